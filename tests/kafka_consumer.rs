@@ -13,7 +13,7 @@ use rdkafka::{
     message::Headers as _,
 };
 use serde_json::Value;
-use umbel_tests::{PATIENCE, eventually};
+use umbel_tests::{TEST_TIMEOUT, eventually};
 
 #[derive(Debug)]
 pub(crate) struct Consumed {
@@ -30,7 +30,7 @@ pub(crate) fn consume(at: SocketAddr, topic: &str, count: usize) -> Vec<Consumed
         .set("bootstrap.servers", at.to_string())
         .set("group.id", "test");
     let consumer: BaseConsumer = config.set("enable.auto.commit", "false").create().unwrap();
-    let metadata = consumer.fetch_metadata(Some(topic), PATIENCE).unwrap();
+    let metadata = consumer.fetch_metadata(Some(topic), TEST_TIMEOUT).unwrap();
     let mut partitions = TopicPartitionList::new();
     for partition in metadata.topics()[0].partitions() {
         partitions

@@ -1,8 +1,9 @@
-//! What a sleeping device, a wake and a hot shadow update cost, over a ledger in memory.
+//! Measures the cost of a sleeping device, a wake-up and a hot shadow update on an in-memory
+//! ledger.
 //!
 //! `cargo run --release -p umbel-actors --example cost -- 200000`
 
-#![expect(clippy::print_stdout, reason = "it talks to a person")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::{
     sync::{
@@ -16,7 +17,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use umbel_actors::{
-    Config, FleetRouter, LocalFleet, Rounds, Running, Timing,
+    Config, FleetRouter, GatewayTasks, LocalFleet, Running, Timing,
     ports::{BoxFuture, Clock, EvictReason, NoPeers, Outbox},
 };
 use umbel_core::{
@@ -101,7 +102,7 @@ fn usage() -> Result<(f64, f64)> {
     Ok((pages * 4096.0, ticks / 100.0))
 }
 
-/// Runs a step, and says what one of its `count` operations cost.
+/// Runs a step and prints the cost per operation.
 async fn step(what: &str, count: usize, work: impl Future<Output = Result<()>>) -> Result<()> {
     let (bytes, cpu) = usage()?;
     let start = Instant::now();
@@ -157,10 +158,10 @@ async fn update(fleet: &FleetRouter, count: usize, devices: usize) -> Result<()>
     replies.into_iter().collect()
 }
 
-/// A node without others.
+/// A standalone node.
 struct Node {
     fleet: FleetRouter,
-    rounds: Rounds,
+    rounds: GatewayTasks,
     running: Running,
 }
 
@@ -197,7 +198,7 @@ async fn main() -> Result<()> {
     let ledger = MemoryLedger::new(SHARDS);
     let clock: Arc<dyn Clock> = Arc::new(RealClock(Instant::now()));
 
-    // One device that came and went serves as the record of all.
+    // Use the record of one disconnected device as the template for all.
     let node = Node::start(&ledger, &clock).await?;
     node.fleet.local().recover().await;
     let client = ClientId::parse("pattern")?;
@@ -207,14 +208,14 @@ async fn main() -> Result<()> {
         .disconnect(&client, opened.epoch, reason, None, false)
         .await?;
     node.stop().await;
-    let shard = ShardId::of("pattern", SHARDS);
+    let shard = ShardId::for_key("pattern", SHARDS);
     let row = ledger
         .get(shard, Table::Device, b"pattern")?
         .context("no record")?;
     let ledger = MemoryLedger::new(SHARDS);
     for number in 0..devices {
         let id = name(number);
-        let shard = ShardId::of(&id, SHARDS);
+        let shard = ShardId::for_key(&id, SHARDS);
         let term = ledger.term(shard).context("not owned")?;
         ledger
             .propose(

@@ -1,4 +1,4 @@
-//! The options of the fleet, checked by whoever reads the configuration.
+//! Fleet options. The configuration loader validates them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use crate::bookkeeping::restart_policy::RestartPolicy;
 /// A hook that runs before a device's actor decides. Tests make it panic; production has none.
 pub type FailPoint = Arc<dyn Fn(&ClientId) + Send + Sync>;
 
-/// How much work the fleet takes on, and for how long it stays awake.
+/// Limits and timeouts of the device actors.
 #[derive(Clone)]
 pub struct Config {
     /// An actor that holds state hot sleeps after this much idle time. Zero: never.
@@ -17,8 +17,8 @@ pub struct Config {
     /// Most actors awake on this node. One costs 7 KB, with a shadow held hot about 11 KB: the default is 220 MB
     /// at worst. It also bounds how many devices are worked on at once.
     pub awake_max: usize,
-    /// Requests of one device that may be in flight: as many as a client may send before the first is acknowledged. AWS takes
-    /// 10, and a device that comes back with more updates loses the others.
+    /// Maximum in-flight requests per device: as many as a client may send unacknowledged. AWS
+    /// allows 10, and drops further updates from a reconnecting device.
     pub device_in_flight_max: u8,
     /// Commands that may be in flight in one shard.
     pub shard_in_flight_max: usize,
@@ -28,27 +28,28 @@ pub struct Config {
     pub hot_shadows_max: usize,
     /// Most named shadows of one device.
     pub named_shadows_max: usize,
-    /// What a failing device actor is granted.
+    /// Restart policy for failing device actors.
     pub restart: RestartPolicy,
-    /// How long a gateway whose link is down has to say which connections it holds, once somebody new owns a shard: time to
-    /// link again. Longer would only hide clients that are gone.
+    /// Time for a disconnected gateway to reconnect and report its connections after an owner
+    /// change. A longer time only hides disconnected clients.
     pub resync_within: Duration,
-    /// A connect that another node asked for is not worked on any more after this. A third of it may go by before its turn,
-    /// and both together are [`crate::Timing::deadline`], after which that node gives it up.
+    /// Processing deadline of a forwarded connect. Queuing may add a third, for a total of
+    /// [`crate::Timing::deadline`], after which the gateway gives up.
     pub connect_within: Duration,
     /// The rules of the domain: grace, admission, limits of shadows.
     pub rules: Rules,
-    /// Devices of which this node keeps what they said with their heartbeats. Two kilobytes each at most, 300 bytes as a rule.
+    /// Maximum number of devices whose last heartbeat payload is kept. Each takes up to 2 KB,
+    /// typically 300 bytes.
     pub last_words_max: usize,
-    /// How long entries of the audit log are kept; zero for ever.
+    /// Retention of audit log entries. Zero keeps them forever.
     pub audit_kept: Duration,
-    /// How many events of devices are kept.
+    /// Retention limits for device events.
     pub events: events::Limits,
-    /// Devices that this node brings another configuration in a second.
+    /// Maximum configuration updates that this node pushes per second.
     pub configurations_per_second: u32,
     /// Events kept for readers of the feed.
     pub feed_capacity: usize,
-    /// Resolution of the clockwork that drives timers and sleep.
+    /// Resolution of timers and idle checks.
     pub tick: Duration,
     /// Runs before each decision; only for tests of supervision.
     pub fail_point: Option<FailPoint>,

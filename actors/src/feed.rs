@@ -1,7 +1,7 @@
-//! What happens in the fleet, as a bounded feed that can be read again from a sequence number.
+//! Bounded feed of fleet events that readers can resume by sequence number.
 //!
-//! One ring holds the latest events for every reader; a reader is a number. So a thousand slow readers cost no
-//! more memory than one, nobody holds the fleet up, and a reader that is overtaken is told how much it missed.
+//! All readers share one ring buffer and hold only a cursor. Slow readers thus cost no memory and
+//! cause no backpressure. A lagging reader learns how many events it missed.
 
 use std::{
     collections::VecDeque,
@@ -19,43 +19,36 @@ use umbel_core::{
 
 use crate::ports::{EventObserver, Observer};
 
-/// Something that happened to a device or client, after it was made durable.
+/// A committed change to a device or client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct FleetEvent {
     /// Rises by one per event; larger after a restart than before it.
     pub seq: u64,
-    /// When it happened.
     pub at: Timestamp,
-    /// To whom.
     pub device: ClientId,
-    /// What.
     #[serde(flatten)]
     pub kind: FleetEventKind,
 }
 
-/// What happened.
+/// The kind and details of an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum FleetEventKind {
-    /// The answer to "is it there?" changed.
+    /// The device's presence changed.
     Presence {
-        /// The new answer.
         presence: &'static str,
-        /// Why.
         reason: &'static str,
-        /// The session it belongs to; consumers drop what is older than what they know.
+        /// The session epoch. Consumers drop events of older epochs.
         epoch: u64,
-        /// Whether it comes and goes too often.
         flapping: bool,
     },
     /// A shadow was written or deleted.
     Shadow {
-        /// Its name; nothing for the classic shadow.
+        /// `None` for the classic shadow.
         #[serde(skip_serializing_if = "Option::is_none")]
         name: Option<String>,
         /// The version after the write.
         version: u64,
-        /// Whether the shadow is gone.
         deleted: bool,
     },
     /// The device's record or attributes were changed by an operator or application.
@@ -63,29 +56,25 @@ pub enum FleetEventKind {
         /// The version after the change.
         version: u64,
     },
-    /// A certificate of the device ends soon.
+    /// A certificate of the device expires soon.
     Expiring {
-        /// Which.
         certificate: CertificateId,
-        /// When.
         ends_at: Timestamp,
     },
-    /// An execution on the device has another status.
+    /// An execution changed its status.
     Execution {
         /// The name of its rollout, or the id of its command.
         name: String,
         /// The name of its command, such as `reboot`. `None` for a rollout.
         command: Option<String>,
-        /// Whether it belongs to a rollout.
         is_rollout: bool,
-        /// The status.
         status: &'static str,
-        /// Why.
         reason: Option<String>,
     },
-    /// The device reported an event. Whom it is about, and what else it says, needs other rights than the feed.
+    /// The device reported an event. Its subject and content are omitted because they require other
+    /// permissions.
     Event {
-        /// As the device calls it.
+        /// Assigned by the device.
         id: EventId,
         /// Its kind.
         name: String,
@@ -98,14 +87,14 @@ pub enum FleetEventKind {
     Released,
 }
 
-/// What a reader gets.
+/// An item delivered to a feed reader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
     /// The next event.
     Event(Arc<FleetEvent>),
-    /// The reader was overtaken, or asked for events that are no longer kept: it should read the state anew.
+    /// The requested events were evicted. The reader should reload the state.
     Lagged {
-        /// How many events it missed, as far as that is known; at least one.
+        /// Estimated number of missed events, at least one.
         missed: u64,
         /// The number of the event that is delivered next, once it happens.
         next: u64,
@@ -137,8 +126,8 @@ impl std::fmt::Debug for Feed {
 }
 
 impl Feed {
-    /// `first` must be larger than every number given before a restart: the wall clock in milliseconds times
-    /// 1,000 is, as long as fewer than a million events happen per second.
+    /// Numbering starts at the wall clock in milliseconds times 1,000. That exceeds all numbers
+    /// from before a restart, as long as the rate stays below a million events per second.
     pub(crate) fn new(capacity: usize, started: Timestamp) -> Self {
         let next = started.millis().saturating_mul(1000);
         let ring = Ring {
@@ -155,7 +144,7 @@ impl Feed {
         }
     }
 
-    pub(crate) fn tell(&self, at: Timestamp, device: ClientId, kind: FleetEventKind) {
+    pub(crate) fn publish(&self, at: Timestamp, device: ClientId, kind: FleetEventKind) {
         if let Some(observer) = self.observer.get() {
             observer.event(&device, &kind, at);
         }
@@ -174,7 +163,7 @@ impl Feed {
             }));
             ring.next
         };
-        // Two tellers may arrive here in the other order; a reader looks into the ring anyway.
+        // Concurrent publishers may get here out of order. Readers check the ring anyway.
         self.latest.send_if_modified(|latest| {
             let rose = next > *latest;
             *latest = (*latest).max(next);
@@ -182,7 +171,7 @@ impl Feed {
         });
     }
 
-    /// Nothing follows: readers are told once they have read what is there.
+    /// Closes the feed. Readers see that after the remaining events.
     pub(crate) fn close(&self) {
         self.ring.lock().is_closed = true;
         self.latest.send_modify(|_| {});
@@ -199,7 +188,7 @@ impl Feed {
             });
         }
         if seq > ring.next {
-            // A number of the future: the reader remembers a clock that was ahead. It knows nothing of us.
+            // The reader's cursor comes from a clock that was ahead, so treat it as lagged.
             return Some(Delivery::Lagged {
                 missed: kept.max(1),
                 next: oldest,
@@ -213,7 +202,7 @@ impl Feed {
     }
 }
 
-/// A reader's place in the feed.
+/// A reader's cursor into the feed.
 #[derive(Debug)]
 pub struct Events {
     feed: Arc<Feed>,
@@ -269,10 +258,10 @@ mod tests {
         Arc::new(Feed::new(capacity, Timestamp::from_millis(1)))
     }
 
-    fn tell(feed: &Feed, count: usize) {
+    fn publish_events(feed: &Feed, count: usize) {
         for _ in 0..count {
             let device = ClientId::parse("a").expect("id");
-            feed.tell(Timestamp::from_millis(1), device, FleetEventKind::Deleted);
+            feed.publish(Timestamp::from_millis(1), device, FleetEventKind::Deleted);
         }
     }
 
@@ -292,27 +281,27 @@ mod tests {
     #[tokio::test]
     async fn a_reader_that_comes_back_continues_after_the_last_event_it_saw() {
         let feed = feed(8);
-        tell(&feed, 5);
+        publish_events(&feed, 5);
         let mut events = Events::new(&feed, Some(1001));
         assert_eq!(sequence(&mut events, 3).await, [1002, 1003, 1004]);
-        tell(&feed, 1);
+        publish_events(&feed, 1);
         assert_eq!(sequence(&mut events, 1).await, [1005]);
     }
 
     #[tokio::test]
-    async fn a_reader_without_a_past_starts_now() {
+    async fn a_reader_without_a_cursor_gets_only_new_events() {
         let feed = feed(8);
-        tell(&feed, 5);
+        publish_events(&feed, 5);
         let mut events = Events::new(&feed, None);
-        tell(&feed, 1);
+        publish_events(&feed, 1);
         assert_eq!(sequence(&mut events, 1).await, [1005]);
     }
 
     #[tokio::test]
-    async fn a_slow_reader_is_told_how_much_it_missed_and_goes_on() {
+    async fn a_slow_reader_gets_the_missed_count_and_continues() {
         let feed = feed(4);
         let mut events = Events::new(&feed, None);
-        tell(&feed, 10);
+        publish_events(&feed, 10);
         assert_eq!(
             events.next().await,
             Delivery::Lagged {
@@ -324,9 +313,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_number_of_the_future_is_answered_with_lagged() {
+    async fn a_future_cursor_is_reported_as_lagged() {
         let feed = feed(4);
-        tell(&feed, 2);
+        publish_events(&feed, 2);
         let mut events = Events::new(&feed, Some(9_999_999));
         assert_eq!(
             events.next().await,
@@ -341,10 +330,10 @@ mod tests {
     #[tokio::test]
     async fn numbers_after_a_restart_are_larger() {
         let before = feed(4);
-        tell(&before, 3);
+        publish_events(&before, 3);
         let after = Arc::new(Feed::new(4, Timestamp::from_millis(2)));
         let mut events = Events::new(&after, Some(1002));
-        tell(&after, 1);
+        publish_events(&after, 1);
         assert!(matches!(events.next().await, Delivery::Lagged { .. }));
         assert_eq!(sequence(&mut events, 1).await, [2000]);
     }

@@ -56,11 +56,11 @@ mod upkeep;
 
 pub use alerts::client::AlertStore;
 pub use audit::owner::ENTRIES_MAX;
-pub use bookkeeping::{restart_policy::RestartPolicy, takeover_limit::TakeOvers};
+pub use bookkeeping::{restart_policy::RestartPolicy, takeover_limit::TakeoverLimiter};
 pub use config::{Config, FailPoint};
 pub use controllers::client::{ControllerStore, GroupScan};
 pub use events::{
-    client::{Deleted, EventStore},
+    client::{DeletionSummary, EventStore},
     rpc::{EventPage, Written},
 };
 pub use feed::{Delivery, Events, FleetEvent, FleetEventKind};
@@ -69,14 +69,14 @@ pub use fleet::{
     lifecycle::{Running, StartError},
 };
 pub use gateway::{
-    activity::{Opened, Pulse},
-    reconciliation::Rounds,
+    activity::{ActivityHandle, OpenedSession},
+    reconciliation::GatewayTasks,
 };
-pub use heartbeats::model::{Configuration, LastWords, Noted};
+pub use heartbeats::model::{Configuration, HeartbeatAck, HeartbeatPayload};
 pub use kv::client::KvStore;
 pub use lists::client::Lists;
 pub use model::{
-    AuditPage, ByPresence, CertificateError, CertificatePage, ConfigurationProgress, Counted,
+    AuditPage, ByPresence, CertificateError, CertificatePage, ClusterTally, ConfigurationProgress,
     Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page, Quarantined, Refused,
     visible,
 };
@@ -85,5 +85,5 @@ pub use rollouts::client::{Executions, RolloutProgress};
 pub use router::{FleetRouter, Superseded, Timing};
 pub use search::{query::PAGE_MAX, rpc::SortedPage};
 pub use sites::client::SiteStore;
-pub use streams::client::{StreamStatuses, Tapped};
-pub use upkeep::recovery::Recovered;
+pub use streams::client::{StreamStatuses, TapOutcome};
+pub use upkeep::recovery::RecoveryStats;

@@ -1,4 +1,4 @@
-//! What the fleet counts. Names are constants, labels come from closed sets, ids are never labels.
+//! Fleet metrics. Label values come from closed sets and are never IDs.
 
 use std::time::Duration;
 
@@ -42,16 +42,16 @@ pub const TAKEOVERS: &str = "umbel_fleet_takeovers_total";
 /// Wills published.
 pub const WILLS: &str = "umbel_fleet_wills_published_total";
 
-/// Connections that were called lost: their gateway is gone, or does not name them.
+/// Connections marked as lost because their gateway is gone or does not list them.
 pub const LOST: &str = "umbel_fleet_connections_lost_total";
-/// Sessions that ended without a word, because their gateway does not hold the connection that was recorded: by whether
-/// a `connect` of the client or a `review` of the gateway found it.
+/// Sessions ended because their gateway does not hold the recorded connection, by how that was
+/// detected: `connect` or `review`.
 pub const PHANTOMS: &str = "umbel_fleet_phantom_sessions_total";
-/// Connects that this node gave up, and whose owner has yet to look whether they were recorded.
+/// Abandoned connects that the owner may have recorded and has not yet checked.
 pub const CONNECTS_IN_DOUBT: &str = "umbel_fleet_connects_in_doubt";
-/// Commands of other nodes that were asked again and had been applied before.
+/// Retries of remote commands that were already applied.
 pub const REPEATS: &str = "umbel_fleet_repeated_commands_total";
-/// Commands of other nodes that are remembered, so that they are applied once.
+/// Remote commands kept for deduplication.
 pub const REMEMBERED: &str = "umbel_fleet_remembered_commands";
 /// Requests that this node sent to owners, by verb and result.
 pub const FORWARDED: &str = "umbel_fleet_forwarded_total";
@@ -61,29 +61,29 @@ pub const FORWARD_SECONDS: &str = "umbel_fleet_forward_seconds";
 pub const FORWARD_RETRIES: &str = "umbel_fleet_forward_retries_total";
 /// Connections that this node holds for their owners.
 pub const HELD: &str = "umbel_fleet_held_connections";
-/// Ends of connections that their owner has not recorded yet.
+/// Disconnects that the owner has not recorded yet.
 pub const ENDS_WAITING: &str = "umbel_fleet_ends_waiting";
-/// Comparisons of held connections with their owner, by result.
+/// Reconciliations of this node's connections with their owner, by result.
 pub const RESYNCS: &str = "umbel_fleet_resyncs_total";
 /// Expired records and markers of deleted shadows that the sweeper found and has yet to remove.
 pub const EXPIRED_WAITING: &str = "umbel_fleet_expired_waiting";
-/// Certificates of devices that end soon, by how soon.
+/// Device certificates that expire soon, by period.
 pub const CERTIFICATES_EXPIRING: &str = "umbel_certificates_expiring";
-/// Memory of what the devices of this node can be asked for.
+/// Memory used by the device search index.
 pub const INDEX_BYTES: &str = "umbel_fleet_index_bytes";
-/// Devices by how far they are with their configuration.
+/// Devices by configuration sync state.
 pub const CONFIGURATIONS: &str = "umbel_configurations_devices";
 /// Heartbeats of devices without a connection.
 pub const HEARTBEATS: &str = "umbel_fleet_heartbeats_total";
-/// Changes of enrolment lists that met a bound.
+/// Enrollment list changes that hit a limit.
 pub const LISTS_FULL: &str = "umbel_fleet_lists_full_total";
 /// Entries of the conflict logs of sites.
 pub const SITE_CONFLICTS: &str = "umbel_site_conflicts_total";
 /// Items that are too large for the link of a site.
 pub const SITE_SKIPPED: &str = "umbel_site_skipped_total";
-/// Parts of device events, by what became of them.
+/// Parts of device events, by outcome.
 pub const DEVICE_EVENTS: &str = "umbel_device_events_total";
-/// Executions of rollouts and commands that came into a status.
+/// Status changes of rollout and command executions.
 pub const EXECUTIONS: &str = "umbel_executions_total";
 /// Rollouts by state; the same on every node.
 pub const ROLLOUTS: &str = "umbel_rollouts";
@@ -91,7 +91,7 @@ pub const ROLLOUTS: &str = "umbel_rollouts";
 pub const SHARDS_SERVED: &str = "umbel_fleet_shards_served";
 /// Messages that a stream took, by stream.
 pub const STREAM_MESSAGES: &str = "umbel_stream_messages_total";
-/// Reports that came of them.
+/// Reports decoded by streams.
 pub const STREAM_REPORTS: &str = "umbel_stream_reports_total";
 /// Messages that did not decode, or not wholly.
 pub const STREAM_FAILURES: &str = "umbel_stream_failures_total";
@@ -147,7 +147,7 @@ fn describe_sites() {
     );
 }
 
-/// Gives every metric of this crate its text and unit.
+/// Registers the metric descriptions.
 pub fn describe() {
     describe_quotas();
     describe_streams();
@@ -225,7 +225,7 @@ fn describe_events() {
     counter!(DEVICE_EVENTS, "outcome" => "full").increment(0);
 }
 
-/// Which command, as a label.
+/// Metric label for the kind of command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum CommandKind {
@@ -318,25 +318,25 @@ impl Meters {
         self.expired_waiting.set(f64::from(shown));
     }
 
-    pub(crate) fn answered(&self, kind: CommandKind, took: Duration) {
+    pub(crate) fn record_latency(&self, kind: CommandKind, took: Duration) {
         if let Some((_, histogram)) = self.commands.iter().find(|(known, _)| *known == kind) {
             histogram.record(took);
         }
     }
 }
 
-/// What a gateway holds.
+/// Connection counts of a gateway.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     /// Open connections.
     pub(crate) open: usize,
-    /// Ends that wait.
+    /// Disconnects not yet recorded by the owner.
     pub(crate) ends: usize,
-    /// Connects that were given up and may be recorded.
+    /// Abandoned connects that may have been recorded.
     pub(crate) doubts: usize,
 }
 
-/// Handles of the way between nodes.
+/// Metric handles for forwarded requests.
 pub(crate) struct ForwardMeters {
     pub(crate) retries: Counter,
     held: Gauge,
@@ -358,14 +358,14 @@ impl ForwardMeters {
         }
     }
 
-    pub(crate) fn show(&self, totals: Totals) {
+    pub(crate) fn set_totals(&self, totals: Totals) {
         let shown = |number| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
         self.held.set(shown(totals.open));
         self.ends_waiting.set(shown(totals.ends));
         self.in_doubt.set(shown(totals.doubts));
     }
 
-    pub(crate) fn compared(&self, is_complete: bool) {
+    pub(crate) fn record_resync(&self, is_complete: bool) {
         if is_complete {
             self.compared.increment(1);
         } else {
@@ -374,7 +374,7 @@ impl ForwardMeters {
     }
 }
 
-/// Counts a question to an owner.
+/// Records a request forwarded to an owner.
 pub(crate) fn count_forward(verb: &'static str, error: Option<Refused>, took: Duration) {
     let result = error.map_or("answered", Refused::label);
     counter!(FORWARDED, "verb" => verb, "result" => result).increment(1);

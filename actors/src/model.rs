@@ -1,6 +1,6 @@
-//! Values that the fleet tells: what is known of devices, and why something was not done.
+//! Result and error types of the fleet.
 //!
-//! They also travel between nodes ([`crate::rpc`]), so a variant or field is only ever added at the end.
+//! They are also sent between nodes ([`crate::rpc`]), so variants and fields may only be appended.
 
 use std::sync::Arc;
 
@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use umbel_core::{
     access::Selector,
-    audit::{Entry, Stamp},
-    certificates::{Certificate, CertificateId, Conflict},
+    audit::{AuditId, Entry},
+    certificates::{Certificate, CertificateConflict, CertificateId},
     device::{DeviceRecord, Presence},
     ids::{ClientId, DeviceId, ShadowName, ShardId},
     index::Tally,
-    query::{Facts, Field, Known, Query, Value},
+    query::{Field, FieldValues, Query, QueryableDevice, Value},
     time::Timestamp,
 };
-use umbel_storage::ledger::Refusal;
+use umbel_storage::ledger::ProposeError;
 
-/// A refusal. Unless the variant says otherwise nothing was changed and nothing was told to anybody.
+/// A rejected request. Unless the variant states otherwise, nothing was changed or published.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize, strum::IntoStaticStr,
 )]
@@ -33,7 +33,7 @@ pub enum Refused {
     /// This node does not own the device's shard (any more).
     #[error("this node does not own the device")]
     NotOwner,
-    /// The disk is full; reads go on.
+    /// The disk is full. Reads still work.
     #[error("the disk is full")]
     StorageFull,
     /// The device's actor failed again and again and waits for an operator, or its shard is damaged.
@@ -43,10 +43,11 @@ pub enum Refused {
     /// outcome is unknown: it happened once or not at all.
     #[error("the device's actor failed and is restarting")]
     Restarting,
-    /// The node stops.
+    /// The node is shutting down.
     #[error("the node is stopping")]
     Stopping,
-    /// Only listed devices are admitted, and this one is not listed; or an app asks for a name that is not its own.
+    /// Only registered devices are admitted and this one is not, or an app used a client ID that is
+    /// not its own.
     #[error("the client cannot use this name, or the device is not registered")]
     NotListed,
     /// A read of the stored state failed.
@@ -58,11 +59,11 @@ pub enum Refused {
     /// The change is larger than a log entry may be. Not worth a retry.
     #[error("the change is too large")]
     TooLarge,
-    /// Nobody who owns the device can be reached: it moves, or there is no quorum. Worth a retry.
+    /// The shard owner is unreachable because the shard is moving or has no quorum. Retryable.
     #[error("the shard owner is unreachable: the shard is moving, or quorum is lost")]
     Unavailable,
-    /// A newer connection of the client took over the one through which this came. Since 0.2, and only told to those who name
-    /// the connection.
+    /// A newer connection of the client took over. Since 0.2, and only returned for requests that
+    /// identify their connection.
     #[error("a newer connection of the client took over")]
     Superseded,
 }
@@ -85,8 +86,8 @@ impl Refused {
         Self::Superseded,
     ];
 
-    /// Whether the same command may be taken a little later, on this node, without an operator.
-    pub const fn passes(self) -> bool {
+    /// Returns `true` if a retry on this node can succeed without operator action.
+    pub const fn is_transient(self) -> bool {
         match self {
             Self::Overloaded
             | Self::TooManyInFlight
@@ -110,23 +111,22 @@ impl Refused {
     }
 }
 
-impl From<Refusal> for Refused {
-    fn from(refusal: Refusal) -> Self {
+impl From<ProposeError> for Refused {
+    fn from(refusal: ProposeError) -> Self {
         match refusal {
-            Refusal::NotOwner => Self::NotOwner,
-            Refusal::Busy => Self::Overloaded,
-            Refusal::StorageFull => Self::StorageFull,
-            Refusal::Quarantined => Self::Quarantined,
-            Refusal::TooLarge => Self::TooLarge,
-            Refusal::Unknown => Self::Unknown,
+            ProposeError::NotOwner => Self::NotOwner,
+            ProposeError::Busy => Self::Overloaded,
+            ProposeError::StorageFull => Self::StorageFull,
+            ProposeError::Quarantined => Self::Quarantined,
+            ProposeError::TooLarge => Self::TooLarge,
+            ProposeError::Unknown => Self::Unknown,
         }
     }
 }
 
-/// Why a change of what is said of a device did not happen.
+/// A failed edit of a device record.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum EditError {
-    /// The fleet refused to work on it.
     #[error(transparent)]
     Refused(#[from] Refused),
     /// There is no such device.
@@ -135,10 +135,10 @@ pub enum EditError {
     /// There is such a device already.
     #[error("the device already exists")]
     Exists,
-    /// The record is not the one the caller has seen.
+    /// The revision differs from the one that the caller expected.
     #[error("the record has revision {revision}")]
     PreconditionFailed {
-        /// The revision it has.
+        /// The current revision.
         revision: u64,
     },
     /// The attributes are not acceptable.
@@ -149,19 +149,16 @@ pub enum EditError {
 /// A device or application as it is now.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DeviceView {
-    /// Which.
     pub id: ClientId,
-    /// What is known of it.
     pub record: Arc<DeviceRecord>,
     /// The last sign of life, as far as it is known.
     pub last_seen: Option<Timestamp>,
-    /// Whether it comes and goes too often.
     pub flapping: bool,
 }
 
-impl Facts for DeviceView {
+impl FieldValues for DeviceView {
     fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
-        let known = Known {
+        let known = QueryableDevice {
             id: self.id.as_str(),
             record: &self.record,
             flapping: self.flapping,
@@ -170,36 +167,32 @@ impl Facts for DeviceView {
     }
 }
 
-/// Whether a right that is for some devices is for this one. To somebody without another right a device that is not is not
-/// there at all.
+/// Returns `true` if a device-scoped permission covers this device. Out-of-scope devices appear not
+/// to exist.
 pub fn visible(selector: &Selector, device: &DeviceView) -> bool {
     selector.matches(device)
 }
 
-/// Which devices to list. Empty means all; several conditions must all hold.
+/// Device list filter. An empty filter matches all devices. Conditions are combined with AND.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
-    /// One of these.
+    /// Matches any of these states.
     pub presences: Vec<Presence>,
-    /// Only those that come and go too often, or only those that do not.
     pub flapping: Option<bool>,
-    /// This type.
     pub device_type: Option<String>,
-    /// This site.
     pub site: Option<String>,
-    /// This region.
     pub region: Option<String>,
     /// All of these tags, with these values.
     pub tags: Vec<(String, String)>,
-    /// Those that a query wants. It travels beside the others: release 0.1 does not know it.
+    /// Sent separately on the wire, because release 0.1 does not support it.
     #[serde(skip)]
     pub query: Option<Query>,
 }
 
 impl Filter {
-    /// Only those that a right is for, too.
+    /// Restricts the filter to a device scope.
     #[must_use]
-    pub fn among(self, selector: &Selector) -> Self {
+    pub fn within_scope(self, selector: &Selector) -> Self {
         let query = match self.query {
             Some(query) => query.and(selector),
             None => selector.clone(),
@@ -214,87 +207,77 @@ impl Filter {
 /// Devices in id order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Page {
-    /// The devices.
     pub devices: Vec<DeviceView>,
-    /// Where the next page begins (after it), if there may be more.
+    /// Pagination cursor, if there may be more.
     pub next: Option<DeviceId>,
 }
 
-/// Numbers of devices of the whole cluster.
+/// Cluster-wide device counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counted {
-    /// The numbers.
+pub struct ClusterTally {
     pub tally: Tally,
-    /// Shards that nobody could read now: their devices are not counted.
+    /// Unavailable shards, whose devices are not counted.
     pub missing: Vec<ShardId>,
 }
 
 /// Names of a device's shadows in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedPage {
-    /// The names.
     pub names: Vec<ShadowName>,
-    /// Where the next page begins (after it), if there are more.
+    /// Pagination cursor, if there are more.
     pub next: Option<ShadowName>,
 }
 
 /// Entries of the audit log in some shards, the latest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryPage {
-    /// The entries.
     pub entries: Vec<Entry>,
-    /// The earliest that was looked at, if there may be more before it.
-    pub next: Option<Stamp>,
+    /// The earliest entry scanned, if there may be earlier ones.
+    pub next: Option<AuditId>,
 }
 
 /// Entries of the audit log of the whole cluster, the latest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditPage {
-    /// The entries.
     pub entries: Vec<Entry>,
-    /// Where the next page begins (before it), if there may be more.
-    pub next: Option<Stamp>,
-    /// Shards that nobody could read now: their entries are not among these.
+    /// Pagination cursor, if there may be earlier entries.
+    pub next: Option<AuditId>,
+    /// Unavailable shards, whose entries are omitted.
     pub missing: Vec<ShardId>,
 }
 
 /// Certificates in the order of their ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificatePage {
-    /// The certificates.
     pub certificates: Vec<Certificate>,
-    /// Where the next page begins (after it), if there may be more.
+    /// Pagination cursor, if there may be more.
     pub next: Option<CertificateId>,
 }
 
-/// Why what is known of a certificate did not change.
+/// A failed change to a certificate record.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CertificateError {
-    /// The fleet refused to work on it.
     #[error(transparent)]
     Refused(#[from] Refused),
     /// A rule forbids it: nothing was changed.
     #[error(transparent)]
-    Conflict(#[from] Conflict),
+    Conflict(#[from] CertificateConflict),
 }
 
-/// A device that waits for an operator.
+/// A quarantined device, which an operator must release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quarantined {
-    /// Which.
     pub device: ClientId,
-    /// Since when.
     pub since: Timestamp,
-    /// How many failures led to it.
+    /// Number of failures that led to the quarantine.
     pub failures: usize,
-    /// The last failure, in the program's words.
+    /// The message of the last failure.
     pub message: String,
 }
 
-/// Numbers of the fleet.
+/// Client and actor counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Devices.
     pub devices: ByPresence,
     /// Other clients.
     pub apps: ByPresence,
@@ -304,25 +287,25 @@ pub struct Counts {
     pub quarantined: usize,
 }
 
-/// How far devices are with their configurations.
+/// Device counts by configuration sync state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigurationProgress {
-    /// They say that they run what they should.
+    /// Devices that report the desired configuration.
     pub following: u64,
-    /// They have not said so yet.
+    /// Devices that have not reported it yet.
     pub waiting: u64,
-    /// Somebody else uses the shadow that would carry it.
+    /// Devices skipped because another writer uses their configuration shadow.
     pub left_alone: u64,
-    /// They cannot have what is for them: their record says why.
+    /// Devices to which their configuration cannot be applied. Their record holds the reason.
     pub misfits: u64,
-    /// Shards whose devices are still looked through: their numbers are from before the last change.
+    /// Shards still being scanned, whose counts predate the last change.
     pub shards_to_look_through: u32,
-    /// Some of the misfits and of those that are left alone.
+    /// A sample of the devices in `misfits` and `left_alone`.
     pub stuck: Vec<DeviceId>,
 }
 
 impl ConfigurationProgress {
-    /// Most devices that are named.
+    /// Maximum length of `stuck`.
     pub(crate) const STUCK_MAX: usize = 20;
 }
 
@@ -339,16 +322,14 @@ impl std::ops::AddAssign for ConfigurationProgress {
     }
 }
 
-/// Numbers by presence.
+/// Client counts by presence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ByPresence {
-    /// Listed, and never seen.
+    /// Registered but never seen.
     pub never: u64,
-    /// Connected.
     pub online: u64,
-    /// Its gateway is lost, and its grace is not over.
+    /// The gateway is lost and the grace period is running.
     pub stale: u64,
-    /// Gone.
     pub offline: u64,
 }
 

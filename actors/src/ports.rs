@@ -1,4 +1,4 @@
-//! What the actors ask of the world. `node/src/compose/mod.rs` gives it to them.
+//! Interfaces that the actors depend on. `node/src/compose/mod.rs` provides the implementations.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -17,15 +17,15 @@ use crate::{
     rpc::{FleetRequest, FleetResponse},
 };
 
-/// A future without a name, for the calls that are rare enough to pay for a box.
+/// A boxed future, for calls that are rare enough to afford the allocation.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Reads the clocks. Only `node/src/clock.rs` reads real ones; tests move their own.
 pub trait Clock: Send + Sync + 'static {
-    /// Wall time, for documents and people. May jump.
+    /// Wall time, for documents and display. May jump.
     fn wall(&self) -> Timestamp;
-    /// Wall time as all nodes of the cluster have it, for what expires: one node writes down when, and another judges it. That of
-    /// the machine where there are no others.
+    /// Cluster-wide wall time, for expiry times that one node writes and another evaluates. On a
+    /// standalone node, the local wall time.
     fn shared(&self) -> Timestamp {
         self.wall()
     }
@@ -33,10 +33,10 @@ pub trait Clock: Send + Sync + 'static {
     fn tick(&self) -> Tick;
 }
 
-/// Hears of all that happens to the clients of this node, at once: unlike a reader of the feed it is never overtaken. It is
-/// called by their actors, and must not block.
+/// Synchronous observer of this node's clients. Unlike a feed reader, it never misses an event.
+/// Actors call it, so it must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// A record was made, changed or removed.
+    /// Called when a record is created, changed or removed.
     fn record_changed(
         &self,
         client: &ClientId,
@@ -44,47 +44,48 @@ pub trait Observer: Send + Sync + 'static {
         after: Option<&DeviceRecord>,
         now: Timestamp,
     );
-    /// A heartbeat has another `status` or other `errors` than the one before it.
+    /// Called when a heartbeat's `status` or `errors` differ from the previous one.
     fn health_changed(&self, client: &ClientId, health: &umbel_core::device::Health, at: Timestamp);
-    /// The feed tells something.
+    /// Called for each feed event.
     fn event(&self, client: &ClientId, event: &FleetEventKind, at: Timestamp);
 }
 
-/// Hears of the events of the devices that this node owns, in the order of their commits. It must not block.
+/// Observes the events of locally owned devices in commit order. Must not block.
 pub trait EventObserver: Send + Sync + 'static {
-    /// An event is new, or a part added something to it. Not told is a commit whose outcome this node never learnt.
+    /// Called when an event is created or extended. Not called for a commit with an unknown
+    /// outcome.
     fn merged(&self, before: Option<&Event>, after: &Event);
 }
 
-/// Hears when a device of a profile has said that it is there or gone, or has gone without a word: once for each change, on one node.
-/// Must not block.
+/// Observes presence changes of profile devices, reported or detected. Called once per change, on
+/// one node. Must not block.
 pub trait PresenceObserver: Send + Sync + 'static {
-    /// Its shadow says so now.
+    /// Called after the device's shadow reflects the change.
     fn presence_changed(&self, profile: &str, device: &DeviceId, is_online: bool, at: Timestamp);
 }
 
-/// Why the cluster ends a connection.
+/// The reason why the cluster closes a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvictReason {
     /// A newer connection of the same client took over (MQTT 5: 0x8E).
     TakenOver,
     /// An operator asked for it (0x98).
     Administrative,
-    /// The client lost its right to be here (0x87).
+    /// The client is no longer authorized (0x87).
     NotAuthorized,
 }
 
-/// Speaks to the fleets of other nodes. `node/src` puts it on the link.
+/// RPC client for the fleets of other nodes. `node/src` implements it on the link.
 pub trait Peers: Send + Sync + 'static {
-    /// Asks another node. Sent in the order of the calls; nothing of it waits for the future to be polled.
-    fn ask(
+    /// Sends an RPC. Requests are sent in call order, without waiting for the future to be polled.
+    fn call(
         &self,
         node: NodeId,
         request: &FleetRequest,
         within: Duration,
     ) -> BoxFuture<'static, Result<FleetResponse, PeerError>>;
-    /// Tells another node something that may be lost.
-    fn tell(&self, node: NodeId, request: &FleetRequest) -> Result<(), PeerError>;
+    /// Sends a best-effort notification.
+    fn notify(&self, node: NodeId, request: &FleetRequest) -> Result<(), PeerError>;
 }
 
 /// The peers of a node that has none.
@@ -92,7 +93,7 @@ pub trait Peers: Send + Sync + 'static {
 pub struct NoPeers;
 
 impl Peers for NoPeers {
-    fn ask(
+    fn request(
         &self,
         node: NodeId,
         _: &FleetRequest,
@@ -101,38 +102,40 @@ impl Peers for NoPeers {
         Box::pin(std::future::ready(Err(PeerError::NotConnected(node))))
     }
 
-    fn tell(&self, node: NodeId, _: &FleetRequest) -> Result<(), PeerError> {
+    fn notify(&self, node: NodeId, _: &FleetRequest) -> Result<(), PeerError> {
         Err(PeerError::NotConnected(node))
     }
 }
 
-/// How the actors reach connected clients and subscribers. The broker of `node/mqtt` implements it.
+/// The actors' interface to connected clients and subscribers. The broker in `node/mqtt` implements
+/// it.
 pub trait Outbox: Send + Sync + 'static {
     /// Routes a message to every subscriber. Resolves when it is committed for each persistent session that
     /// matches and handed to the queue of each connected one. Calls made one after the other are delivered in
     /// that order.
     fn publish(&self, message: Arc<Message>) -> BoxFuture<'static, ()>;
 
-    /// As [`Self::publish`], the will that the publisher's connection of this epoch left.
+    /// Like [`Self::publish`], for the will of the connection with this epoch.
     fn publish_will(&self, epoch: SessionEpoch, will: Arc<Message>) -> BoxFuture<'static, ()> {
         let _ = epoch;
         self.publish(will)
     }
 
-    /// Ends the client's connection of this epoch, if it is still there. Older epochs go with it. `gateway` is the node
-    /// that holds it; 0 if that is not known, which means this one. Best effort: a gateway that does not hear of it
-    /// learns it when it next compares its connections with the owner.
+    /// Closes the client's connections up to this epoch. `gateway` is the node that holds them,
+    /// where 0 means unknown and selects this node. Best effort: a gateway that misses the message
+    /// finds out at its next reconciliation with the owner.
     fn evict(&self, client: &ClientId, epoch: SessionEpoch, gateway: NodeId, reason: EvictReason);
 
-    /// Reads what the client sent on its connection of this epoch before now: it may have said goodbye. Resolves when that is
-    /// read, or soon.
+    /// Processes pending input of the connection with this epoch, which may include a DISCONNECT.
+    /// Resolves when done or after a short timeout.
     fn catch_up<'a>(&'a self, client: &'a ClientId, epoch: SessionEpoch) -> BoxFuture<'a, ()> {
         let _ = (client, epoch);
         Box::pin(std::future::ready(()))
     }
 
-    /// Whether this node knows that a client which is connected to it would not get a message of this topic.
-    fn is_deaf_to(&self, _client: &ClientId, _topic: &str) -> bool {
+    /// Returns `true` if the client is connected to this node and is known not to receive this
+    /// topic.
+    fn would_miss_topic(&self, _client: &ClientId, _topic: &str) -> bool {
         false
     }
 
@@ -142,7 +145,7 @@ pub trait Outbox: Send + Sync + 'static {
         Box::pin(std::future::ready(true))
     }
 
-    /// The session is over: the client's subscriptions and queued messages are gone from storage and have to go
-    /// from memory.
+    /// Drops an ended session's subscriptions and queued messages from memory. They are already
+    /// deleted from storage.
     fn end_session(&self, client: &ClientId, epoch: SessionEpoch);
 }

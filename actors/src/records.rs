@@ -1,4 +1,4 @@
-//! Between core's values and the rows of a shard.
+//! Maps `core` values to and from shard rows.
 
 use umbel_core::{
     cluster::Release,
@@ -36,7 +36,7 @@ pub(crate) fn barrier(client: &ClientId) -> Write {
     Write::delete(Table::Device, prefix(client))
 }
 
-/// What a decision stores, as rows that every member of the cluster can read.
+/// Encodes a decision's writes in a format that every node can read.
 pub(crate) fn writes(
     client: &ClientId,
     writes: Vec<RecordWrite>,
@@ -76,11 +76,11 @@ fn unencodable(client: &ClientId, why: &dyn std::error::Error) -> Refused {
     Refused::TooLarge
 }
 
-/// The client and the shadow of a key.
-pub(crate) fn shadow_of(key: &[u8]) -> Option<(ClientId, ShadowKind)> {
+/// Parses a shadow key.
+pub(crate) fn parse_shadow_key(key: &[u8]) -> Option<(ClientId, ShadowKind)> {
     let at = key.iter().position(|byte| *byte == SEPARATOR)?;
     let (client, name) = key.split_at_checked(at)?;
-    let client = client_of(client)?;
+    let client = parse_client_key(client)?;
     let kind = match std::str::from_utf8(name.get(1..)?).ok()? {
         "" => ShadowKind::Classic,
         name => ShadowKind::Named(ShadowName::parse(name).ok()?),
@@ -88,8 +88,8 @@ pub(crate) fn shadow_of(key: &[u8]) -> Option<(ClientId, ShadowKind)> {
     Some((client, kind))
 }
 
-/// The client of a record's key.
-pub(crate) fn client_of(key: &[u8]) -> Option<ClientId> {
+/// Parses a record key.
+pub(crate) fn parse_client_key(key: &[u8]) -> Option<ClientId> {
     ClientId::parse(std::str::from_utf8(key).ok()?).ok()
 }
 
@@ -128,22 +128,22 @@ impl<'a> Rows<'a> {
         value.map(|value| self.decode_device(&value)).transpose()
     }
 
-    /// A shadow of a device; one that never existed if there is none.
+    /// Reads a shadow. Returns a never-created shadow if there is no row.
     pub(crate) fn shadow(self, client: &ClientId, kind: &ShadowKind) -> Result<Shadow, Refused> {
         let Some(value) = self.get(Table::Shadow, &shadow_key(client, kind))? else {
-            return Ok(Shadow::unmade(self.skipped_versions()?));
+            return Ok(Shadow::with_version_floor(self.skipped_versions()?));
         };
         let stored = self.decode_shadow(&value)?;
         Shadow::from_stored(&stored).map_err(|why| self.unreadable(&why))
     }
 
-    /// How many versions were left out when the cluster was restored, all times together.
+    /// Total number of versions skipped by cluster restores.
     pub(crate) fn skipped_versions(self) -> Result<u64, Refused> {
-        let marker = self.get(Table::Shadow, record::SHADOWS_WITHOUT_ROW)?;
+        let marker = self.get(Table::Shadow, record::DEFAULT_SHADOW_TOMBSTONE_KEY)?;
         marker.map_or(Ok(0), |value| Ok(self.decode_shadow(&value)?.version))
     }
 
-    /// Whether a device has shadows, or markers of deleted ones.
+    /// Returns `true` if the device has shadows or shadow tombstones.
     pub(crate) fn has_shadows(self, client: &ClientId) -> Result<bool, Refused> {
         let first = self.scan(Table::Shadow, &prefix(client), None, 1)?;
         Ok(!first.is_empty())
@@ -157,7 +157,7 @@ impl<'a> Rows<'a> {
         record::decode_shadow(value).map_err(|why| self.unreadable(&why))
     }
 
-    /// A read failed. A damaged shard is quarantined by those who keep it; we only say so.
+    /// Logs a failed read. The storage layer quarantines a damaged shard.
     pub(crate) fn unreadable(self, why: &dyn std::error::Error) -> Refused {
         tracing::error!(shard = %self.shard, error = %why, "cannot read a stored record");
         Refused::Unreadable

@@ -1,4 +1,5 @@
-//! A campaign: load, faults at moments drawn by chance, then no faults, then the judgement.
+//! A campaign applies load, injects faults at random times, lets the node recover, and checks the
+//! history.
 
 use std::{
     path::{Path, PathBuf},
@@ -16,7 +17,9 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
 };
-use umbel_testbed::{Disk, Endpoints, FileSystem, Launcher, Process, SETTLE, alone};
+use umbel_testbed::{
+    Disk, Endpoints, FREEZE_DELAY, FileSystem, Launcher, Process, single_node_config,
+};
 
 use crate::{
     control::{self, DISK_BYTES, Kind},
@@ -24,19 +27,19 @@ use crate::{
     oracle,
     queue::{Queue, Readers},
     report::Report,
-    seeds::{Concern, stream},
-    site::{Site, Sites},
+    seeds::{RngPurpose, seeded_rng},
+    site::{NodeHandle, NodeHandles},
     worker::Worker,
 };
 
 /// Load between two faults, in milliseconds.
 const BETWEEN_FAULTS: std::ops::Range<u64> = 50..600;
-/// Operations for each fault so far, at least: where the machine is slow, the next fault waits for them …
+/// Minimum operations per fault. On a slow machine, the next fault waits for them.
 const OPERATIONS_PER_FAULT: usize = 80;
-/// … but no longer than this.
-const CATCH_UP: Duration = Duration::from_secs(10);
+/// Maximum time that a fault waits for those operations.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Load after the last fault.
-const HEALED: Duration = Duration::from_secs(2);
+const RECOVERY_PERIOD: Duration = Duration::from_secs(2);
 
 /// Options of the test run.
 #[derive(Args)]
@@ -74,7 +77,11 @@ pub(crate) struct Options {
 pub(crate) async fn kill(options: Options) -> Result<ExitCode> {
     let folder = folder(options.folder.as_ref())?;
     let seed = announce("kill", &options, &folder);
-    let launcher = Launcher::new(&options.umbel, &folder, &alone(&folder.join("data")))?;
+    let launcher = Launcher::new(
+        &options.umbel,
+        &folder,
+        &single_node_config(&folder.join("data")),
+    )?;
     let run = Run::start(&options, seed, launcher).await?;
     let history = run.faults(&options, seed, None).await?;
     conclude("kill", &options, seed, &history, None, &folder)
@@ -84,16 +91,16 @@ pub(crate) async fn kill(options: Options) -> Result<ExitCode> {
 pub(crate) async fn powercut(options: Options) -> Result<ExitCode> {
     let folder = folder(options.folder.as_ref())?;
     let seed = announce("powercut", &options, &folder);
-    let void = judge_controls(options.control_cycles, options.file_system, &folder).await?;
+    let void = check_controls(options.control_cycles, options.file_system, &folder).await?;
     let disk = Disk::create(&folder, options.file_system, DISK_BYTES)?;
-    let config = alone(&disk.path().join("data"));
+    let config = single_node_config(&disk.path().join("data"));
     let launcher = Launcher::new(&options.umbel, &folder, &config)?;
     let run = Run::start(&options, seed, launcher).await?;
     let history = run.faults(&options, seed, Some(&disk)).await?;
     conclude("powercut", &options, seed, &history, void, &folder)
 }
 
-/// The folder of a run: the one that was asked for, or a new one.
+/// Returns the requested working directory, or creates a temporary one.
 pub(crate) fn folder(wanted: Option<&PathBuf>) -> Result<PathBuf> {
     match wanted {
         Some(folder) => {
@@ -120,8 +127,8 @@ fn announce(fault: &str, options: &Options, folder: &Path) -> u64 {
     seed
 }
 
-/// Why the campaign is void, if a control misbehaved.
-pub(crate) async fn judge_controls(
+/// Runs the control writers. Returns why the campaign is inconclusive, if one misbehaved.
+pub(crate) async fn check_controls(
     cycles: u32,
     file_system: FileSystem,
     folder: &Path,
@@ -153,7 +160,7 @@ fn conclude(
     folder: &Path,
 ) -> Result<ExitCode> {
     let events = history.events();
-    let verdict = oracle::judge(&events);
+    let verdict = oracle::check_history(&events);
     Report {
         fault,
         seed,
@@ -180,7 +187,7 @@ impl Run {
         let history = Arc::new(History::new());
         let node = launcher.start()?;
         let (place, at) = watch::channel(Some(node.ports()?));
-        let sites = Sites::new([Site::new(0, at, Handle::current())]);
+        let sites = NodeHandles::new([NodeHandle::new(0, at, Handle::current())]);
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         let mut readers = Readers::new();
@@ -205,23 +212,23 @@ impl Run {
         })
     }
 
-    /// Breaks the node again and again, then heals, stops the clients and returns what they saw.
+    /// Injects the faults, lets the node recover, stops the clients and returns their history.
     async fn faults(
         mut self,
         options: &Options,
         seed: u64,
         disk: Option<&Disk>,
     ) -> Result<Arc<History>> {
-        let mut rng = stream(seed, Concern::Faults);
+        let mut rng = seeded_rng(seed, RngPurpose::Faults);
         for cycle in 0..options.cycles as usize {
             self.catch_up(cycle * OPERATIONS_PER_FAULT).await;
             sleep(Duration::from_millis(rng.random_range(BETWEEN_FAULTS))).await;
-            if let Some(ended) = self.node.ended()? {
+            if let Some(ended) = self.node.exit_status()? {
                 bail!("the node ended by itself: {ended}");
             }
-            self.break_once(disk).await?;
+            self.inject_fault(disk).await?;
         }
-        sleep(HEALED).await;
+        sleep(RECOVERY_PERIOD).await;
         self.stop.send_replace(true);
         while let Some(client) = self.clients.join_next().await {
             client?.context("a client could not finish after the last fault")?;
@@ -232,16 +239,16 @@ impl Run {
     }
 
     async fn catch_up(&self, operations: usize) {
-        let until = Instant::now() + CATCH_UP;
+        let until = Instant::now() + CATCH_UP_TIMEOUT;
         while self.history.operations() < operations && Instant::now() < until {
             sleep(Duration::from_millis(20)).await;
         }
     }
 
-    async fn break_once(&mut self, disk: Option<&Disk>) -> Result<()> {
+    async fn inject_fault(&mut self, disk: Option<&Disk>) -> Result<()> {
         if let Some(disk) = disk {
             self.node.pause()?;
-            sleep(SETTLE).await;
+            sleep(FREEZE_DELAY).await;
             disk.cut()?;
         }
         self.place.send_replace(None);

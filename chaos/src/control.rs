@@ -1,5 +1,6 @@
-//! Writers whose behaviour is known. The good one syncs before it says so, the bad one does not: a power-cut campaign in
-//! which the good one loses or the bad one loses nothing is void.
+//! Control writers with known behavior. The good one syncs before it acknowledges, and the bad one
+//! does not. A power-cut campaign is inconclusive if the good writer loses data or the bad one
+//! loses none.
 
 use std::{
     fs::{self, OpenOptions},
@@ -17,7 +18,7 @@ use tokio::{
     process::Command,
     time::{sleep, timeout},
 };
-use umbel_testbed::{Disk, FileSystem, SETTLE};
+use umbel_testbed::{Disk, FREEZE_DELAY, FileSystem};
 
 /// More than any campaign writes.
 pub(crate) const DISK_BYTES: u64 = 1 << 30;
@@ -43,7 +44,7 @@ pub(crate) struct Options {
     file: PathBuf,
 }
 
-/// Appends numbers to the file and tells each on standard output, until it is killed.
+/// Appends numbers to the file and acknowledges each on standard output, until it is killed.
 pub(crate) fn write(options: &Options) -> Result<()> {
     let mut file = OpenOptions::new()
         .create(true)
@@ -64,7 +65,7 @@ pub(crate) fn write(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// How many of `cycles` cuts lost something that the writer had told.
+/// Counts the power cuts, out of `cycles`, that lost acknowledged data.
 pub(crate) async fn losses(
     kind: Kind,
     cycles: u32,
@@ -82,7 +83,7 @@ pub(crate) async fn losses(
     Ok(lost)
 }
 
-/// The last number told before the cut.
+/// Cuts the power while a writer runs. Returns the last acknowledged number.
 async fn cut_under(kind: Kind, file: &Path, disk: &Disk) -> Result<u64> {
     let kind = kind.to_possible_value().context("every kind has a name")?;
     let mut child = Command::new(std::env::current_exe()?)
@@ -107,7 +108,7 @@ async fn cut_under(kind: Kind, file: &Path, disk: &Disk) -> Result<u64> {
         Pid::from_raw(i32::try_from(id)?).context("process id")?,
         Signal::STOP,
     )?;
-    sleep(SETTLE).await;
+    sleep(FREEZE_DELAY).await;
     disk.cut()?;
     child.kill().await?;
     disk.restore()?;

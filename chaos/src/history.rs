@@ -1,4 +1,4 @@
-//! What clients asked, what they were told, and when, on the one clock of this machine.
+//! The history of client requests and responses, timed with this machine's clock.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +8,7 @@ use std::{
 
 use serde::Serialize;
 
-/// What a worker asked of a shadow.
+/// A shadow request.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) enum Action {
     /// Set the marker to this unique number; with an expected version if there is one.
@@ -17,33 +17,30 @@ pub(crate) enum Action {
     Read,
 }
 
-/// What it was told.
+/// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) enum Outcome {
-    /// Accepted, or read, at this version; a read tells the marker it found.
+    /// Accepted or read at this version. A read includes the marker that it found.
     Ok { version: u64, marker: Option<u64> },
     /// 409: the expected version was not the current one.
     Conflict,
     /// 404: there is no document.
     Missing,
-    /// Refused for another reason (busy, no room): nothing was changed.
+    /// Rejected for another reason, such as overload or a full disk. Nothing changed.
     Refused { code: u64 },
-    /// No answer: it may have happened or not, once.
+    /// No response. The request was applied at most once.
     Unknown,
 }
 
 /// One operation.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Operation {
-    /// What was asked.
     pub(crate) action: Action,
-    /// When.
     pub(crate) began: Duration,
-    /// When the answer came, or waiting ended.
+    /// Time of the response or the timeout.
     pub(crate) ended: Duration,
-    /// What was told.
     pub(crate) outcome: Outcome,
-    /// By which node.
+    /// The node that handled the request.
     pub(crate) node: usize,
 }
 
@@ -65,11 +62,11 @@ pub(crate) struct Events {
     pub(crate) acknowledged: BTreeMap<String, Vec<u64>>,
     /// Numbers received from each queue, in order.
     pub(crate) received: BTreeMap<String, Vec<u64>>,
-    /// All of it with times and places, for whoever looks for the reason of a breach.
+    /// All queue events with their time and node, for debugging violations.
     pub(crate) queues: Vec<QueueEvent>,
 }
 
-/// What happened to one message of a queue.
+/// The acknowledgment or reception of a queued message.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct QueueEvent {
     pub(crate) at: Duration,
@@ -114,7 +111,7 @@ impl History {
         });
     }
 
-    /// A queue that is to take messages.
+    /// Registers a queue.
     pub(crate) fn queue(&self, queue: &str) {
         self.edit(|events| {
             events.acknowledged.entry(queue.to_owned()).or_default();
@@ -145,15 +142,15 @@ impl History {
         });
     }
 
-    /// How many operations came to an end so far.
+    /// Returns the number of completed operations.
     pub(crate) fn operations(&self) -> usize {
-        let events = self.events.lock().expect("nobody panics while recording");
+        let events = self.events.lock().expect("the lock is not poisoned");
         events.devices.values().map(Vec::len).sum()
     }
 
     /// Whether the last number acknowledged to a queue has been received.
     pub(crate) fn is_drained(&self, queue: &str) -> bool {
-        let events = self.events.lock().expect("nobody panics while recording");
+        let events = self.events.lock().expect("the lock is not poisoned");
         let last = |of: &BTreeMap<String, Vec<u64>>| of.get(queue)?.iter().max().copied();
         last(&events.received) >= last(&events.acknowledged)
     }
@@ -162,7 +159,7 @@ impl History {
     pub(crate) fn events(&self) -> Events {
         self.events
             .lock()
-            .expect("nobody panics while recording")
+            .expect("the lock is not poisoned")
             .clone()
     }
 
@@ -177,6 +174,6 @@ impl History {
     }
 
     fn edit(&self, change: impl FnOnce(&mut Events)) {
-        change(&mut self.events.lock().expect("nobody panics while recording"));
+        change(&mut self.events.lock().expect("the lock is not poisoned"));
     }
 }

@@ -1,17 +1,17 @@
-//! A program that breaks a node and judges it.
+//! Fault-injection tests for Umbel.
 //!
-//! `kill` kills and restarts the process under load again and again; `powercut` does the same and throws away everything
-//! the disk was not told to keep; `rubbish` sends malformed packets beside a neighbour that must not notice. The first
-//! two record what clients were told and what they saw, and [`oracle`] judges it. A run
-//! that compared nothing, or whose controls misbehave, is void, which is a failure.
+//! `kill` repeatedly kills and restarts a node under load. `powercut` also discards all unsynced
+//! disk writes. `rubbish` sends malformed packets next to a client that must be unaffected. The
+//! first two record the clients' history, which [`oracle`] checks. A run that checked too little,
+//! or whose controls misbehave, is void and fails.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a program that talks to a person"
+    reason = "a command-line program"
 )]
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a client passes over packets it did not ask for"
+    reason = "a client ignores unexpected packets"
 )]
 
 mod campaign;

@@ -1,18 +1,22 @@
-//! What must hold of a history, and how much was compared.
+//! Consistency checks for a history.
 //!
-//! Every applied update returns its version, so the order of a device's updates is given and checking takes
-//! O(n log n): no search. The rules are those of the linearizability of one register with versions:
+//! Every applied update returns its version, so the order of a device's updates is known, and
+//! checking takes O(n log n) without a search. The rules follow from the linearizability of a
+//! versioned register:
 //!
-//! 1. acknowledged versions are unique;
-//! 2. an update that began after another operation ended has a higher version, a read at least the same;
-//! 3. a read of version v shows the marker of the update that was told v; if nobody was told v, the marker of an update
-//!    whose answer was lost and that had begun by then, always the same one; it never shows none, since each sets one;
-//! 4. a conflict had a moment in its window when the version was not the expected one;
-//! 5. holes between acknowledged versions are filled by updates whose answers were lost, each at most once;
-//! 6. session epochs of a client rise and never repeat;
-//! 7. every acknowledged message of a queue was received, first receptions in the order of publishing.
+//! 1. Acknowledged versions are unique.
+//! 2. An update that began after another operation ended has a higher version. A read has at least
+//!    the same.
+//! 3. A read of version v shows the marker of the update acknowledged with v. If there is none, it
+//!    always shows the same marker of an update that had begun and whose response was lost. It
+//!    never lacks a marker, because every update sets one.
+//! 4. During a conflict's window, the version differed from the expected one at some point.
+//! 5. Gaps between acknowledged versions are filled by updates with lost responses, each at most
+//!    once.
+//! 6. A client's session epochs strictly increase.
+//! 7. Every acknowledged message of a queue is received, and first receptions are in publish order.
 //!
-//! Which node said what makes no difference to any rule: the cluster is one.
+//! The rules apply to the cluster as a whole, regardless of which node responded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,10 +30,10 @@ use crate::history::{Action, Events, Operation, Outcome};
 /// Comparisons below which a run is void: it proves nothing.
 pub(crate) const COMPARED_MIN: u64 = 1000;
 
-/// What the history was found to be.
+/// Result of checking a history.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Verdict {
-    /// Breaches, each with what was seen.
+    /// Rule violations with their evidence.
     pub(crate) violations: Vec<String>,
     /// Updates that were acknowledged.
     pub(crate) acknowledged: u64,
@@ -37,7 +41,7 @@ pub(crate) struct Verdict {
     pub(crate) unknown: u64,
     /// Reads that were answered.
     pub(crate) reads: u64,
-    /// Conflicts told.
+    /// Conflict responses.
     pub(crate) conflicts: u64,
     /// Session epochs seen.
     pub(crate) epochs: u64,
@@ -45,11 +49,11 @@ pub(crate) struct Verdict {
     pub(crate) queued: u64,
     /// Queue messages that reached their reader, each counted once.
     pub(crate) received: u64,
-    /// The same with every repetition.
+    /// Received messages, including duplicates.
     pub(crate) receptions: u64,
-    /// How often a message came that came at all: 1 is exactly once.
+    /// Average receptions per received message. 1 means exactly once.
     pub(crate) receptions_per_message: f64,
-    /// Queues that never took a message.
+    /// Queues without an acknowledged message.
     pub(crate) idle_queues: u64,
     /// Single comparisons made.
     pub(crate) compared: u64,
@@ -63,25 +67,25 @@ impl Verdict {
         }
     }
 
-    /// Whether enough was compared for the verdict to mean anything.
+    /// Returns whether too little was checked for the result to be meaningful.
     pub(crate) fn is_void(&self) -> bool {
         let is_idle = self.acknowledged == 0 || self.epochs == 0 || self.idle_queues > 0;
         self.compared < COMPARED_MIN || is_idle
     }
 }
 
-/// Judges everything that was recorded.
-pub(crate) fn judge(events: &Events) -> Verdict {
+/// Checks all recorded events.
+pub(crate) fn check_history(events: &Events) -> Verdict {
     let mut verdict = Verdict::default();
     for (device, operations) in &events.devices {
-        judge_device(device, operations, &mut verdict);
+        check_device(device, operations, &mut verdict);
     }
     for (client, epochs) in &events.epochs {
-        judge_epochs(client, epochs, &mut verdict);
+        check_epochs(client, epochs, &mut verdict);
     }
     for (queue, acknowledged) in &events.acknowledged {
         let received = events.received.get(queue).map_or(&[][..], Vec::as_slice);
-        judge_queue(queue, acknowledged, received, &mut verdict);
+        check_queue(queue, acknowledged, received, &mut verdict);
     }
     verdict.receptions_per_message = ratio(verdict.receptions, verdict.received);
     verdict
@@ -95,18 +99,18 @@ fn ratio(all: u64, of: u64) -> f64 {
     all as f64 / of.max(1) as f64
 }
 
-fn judge_device(device: &str, operations: &[Operation], verdict: &mut Verdict) {
-    let told = versions_told(device, operations, verdict);
+fn check_device(device: &str, operations: &[Operation], verdict: &mut Verdict) {
+    let told = check_unique_versions(device, operations, verdict);
     let lost = markers_lost(operations);
     verdict.unknown += lost.len() as u64;
-    real_time(device, operations, verdict);
-    let found = markers_read(device, operations, &told, &lost, verdict);
-    holes(device, &told, &found, lost.len(), verdict);
-    conflicts(device, operations, verdict);
+    check_real_time_order(device, operations, verdict);
+    let found = check_reads(device, operations, &told, &lost, verdict);
+    check_version_gaps(device, &told, &found, lost.len(), verdict);
+    check_conflicts(device, operations, verdict);
 }
 
-/// Rule 1. Version → marker of the update that was told it.
-fn versions_told(
+/// Rule 1. Returns the marker of each acknowledged version.
+fn check_unique_versions(
     device: &str,
     operations: &[Operation],
     verdict: &mut Verdict,
@@ -137,8 +141,8 @@ fn markers_lost(operations: &[Operation]) -> BTreeMap<u64, Duration> {
         .collect()
 }
 
-/// Rule 2: sweeps over beginnings and keeps the highest version of what had ended by then.
-fn real_time(device: &str, operations: &[Operation], verdict: &mut Verdict) {
+/// Rule 2. Sweeps over start times and tracks the highest version among the completed operations.
+fn check_real_time_order(device: &str, operations: &[Operation], verdict: &mut Verdict) {
     let versioned = |operation: &&Operation| matches!(operation.outcome, Outcome::Ok { .. });
     let mut by_begin: Vec<&Operation> = operations.iter().filter(versioned).collect();
     let mut by_end = by_begin.clone();
@@ -178,8 +182,8 @@ fn version_of(operation: &Operation) -> u64 {
     }
 }
 
-/// Rule 3. Version → marker for versions that nobody was told.
-fn markers_read(
+/// Rule 3. Returns the markers of versions that were read but never acknowledged.
+fn check_reads(
     device: &str,
     operations: &[Operation],
     told: &BTreeMap<u64, u64>,
@@ -219,7 +223,7 @@ fn markers_read(
 }
 
 /// Rule 5.
-fn holes(
+fn check_version_gaps(
     device: &str,
     told: &BTreeMap<u64, u64>,
     found: &BTreeMap<u64, u64>,
@@ -239,7 +243,7 @@ fn holes(
 }
 
 /// Rule 4: a conflict is wrong if the version was certainly the expected one in all its window.
-fn conflicts(device: &str, operations: &[Operation], verdict: &mut Verdict) {
+fn check_conflicts(device: &str, operations: &[Operation], verdict: &mut Verdict) {
     for operation in operations.iter().filter(|o| o.outcome == Outcome::Conflict) {
         let Action::Update {
             expected: Some(expected),
@@ -267,7 +271,7 @@ fn conflicts(device: &str, operations: &[Operation], verdict: &mut Verdict) {
 }
 
 /// Rule 6.
-fn judge_epochs(client: &str, epochs: &[u64], verdict: &mut Verdict) {
+fn check_epochs(client: &str, epochs: &[u64], verdict: &mut Verdict) {
     verdict.epochs += epochs.len() as u64;
     for pair in epochs.windows(2) {
         if let [before, after] = pair {
@@ -279,14 +283,15 @@ fn judge_epochs(client: &str, epochs: &[u64], verdict: &mut Verdict) {
 }
 
 /// Rule 7.
-fn judge_queue(queue: &str, acknowledged: &[u64], received: &[u64], verdict: &mut Verdict) {
+fn check_queue(queue: &str, acknowledged: &[u64], received: &[u64], verdict: &mut Verdict) {
     verdict.queued += acknowledged.len() as u64;
     verdict.idle_queues += u64::from(acknowledged.is_empty());
     let mut first: Vec<u64> = Vec::new();
     let mut seen = BTreeSet::new();
     let told: BTreeSet<u64> = acknowledged.iter().copied().collect();
     for number in received {
-        // What was never acknowledged was sent over a connection that broke; it may be overtaken by the next one's.
+        // An unacknowledged message was sent on a broken connection, so messages of the next
+        // connection may overtake it.
         if seen.insert(*number) && told.contains(number) {
             first.push(*number);
         }

@@ -1,4 +1,5 @@
-//! Queues: a publisher that numbers its QoS 1 messages, and a reader with a persistent session that comes and goes.
+//! Queue workload: a publisher of numbered QoS 1 messages, and an intermittently connected reader
+//! with a persistent session.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,15 +15,15 @@ use umbel_testbed::Endpoints;
 
 use crate::{
     history::History,
-    seeds::{Concern, stream},
-    site::Sites,
+    seeds::{RngPurpose, seeded_rng},
+    site::NodeHandles,
     worker::{await_packet, connect},
 };
 
-/// How long the reader may take to receive everything once nothing is broken any more.
-const DRAIN_PATIENCE: Duration = Duration::from_mins(1);
-/// Rest between two messages: the reader is away part of the time and its queue is bounded.
-const PACE: Duration = Duration::from_millis(5);
+/// Time for the reader to receive everything after the last fault.
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
+/// Limits the rate, because the reader is sometimes offline and its queue is bounded.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One queue: the name is its topic and part of both client ids.
 #[derive(Clone)]
@@ -47,9 +48,9 @@ impl Queue {
     }
 
     /// Opens the reader's session; nothing may be published before.
-    pub(crate) async fn prepare(&self, sites: &Sites) -> Result<()> {
+    pub(crate) async fn prepare(&self, sites: &NodeHandles) -> Result<()> {
         let up = sites
-            .any(&mut stream(self.seed, Concern::Queue(self.n)))
+            .any(&mut seeded_rng(self.seed, RngPurpose::Queue(self.n)))
             .await?;
         let (this, endpoints) = (self.clone(), up.endpoints);
         up.run(async move { this.prepare_on(endpoints).await })
@@ -69,9 +70,13 @@ impl Queue {
         format!("chaos-reader-{}", self.n)
     }
 
-    /// Publishes numbers until told to stop, each after the PUBACK of the one before.
-    pub(crate) async fn publish(self, sites: Sites, stop: watch::Receiver<bool>) -> Result<()> {
-        let mut rng = stream(self.seed, Concern::Publisher(self.n));
+    /// Publishes numbers until stopped, each after the previous PUBACK.
+    pub(crate) async fn publish(
+        self,
+        sites: NodeHandles,
+        stop: watch::Receiver<bool>,
+    ) -> Result<()> {
+        let mut rng = seeded_rng(self.seed, RngPurpose::Publisher(self.n));
         let mut number = 0;
         while !*stop.borrow() {
             let up = sites.any(&mut rng).await?;
@@ -83,7 +88,7 @@ impl Queue {
             let ended;
             (number, ended) = up.run(session).await?;
             if ended.is_err() {
-                sleep(PACE).await;
+                sleep(PUBLISH_INTERVAL).await;
             }
         }
         Ok(())
@@ -108,14 +113,15 @@ impl Queue {
             .await?;
             let port = endpoints.mqtt.port();
             self.history.acknowledged(&self.name, *number, port);
-            sleep(PACE).await;
+            sleep(PUBLISH_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Receives, comes and goes; at the end stays until everything acknowledged has arrived.
-    pub(crate) async fn read(self, sites: Sites, stop: watch::Receiver<bool>) -> Result<()> {
-        let mut rng = stream(self.seed, Concern::Queue(self.n));
+    /// Reads intermittently. At the end, stays connected until all acknowledged messages have
+    /// arrived.
+    pub(crate) async fn read(self, sites: NodeHandles, stop: watch::Receiver<bool>) -> Result<()> {
+        let mut rng = seeded_rng(self.seed, RngPurpose::Queue(self.n));
         while !*stop.borrow() {
             let up = sites.any(&mut rng).await?;
             let stay = Instant::now() + Duration::from_millis(rng.random_range(50..1000));
@@ -125,11 +131,11 @@ impl Queue {
                     .await
                     .is_ok()
             };
-            // A broken connection is what this run is about.
+            // Connection errors are expected.
             up.run(session).await?;
             sleep(Duration::from_millis(rng.random_range(0..300))).await;
         }
-        let deadline = Instant::now() + DRAIN_PATIENCE;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         while Instant::now() < deadline && !self.drained() {
             let up = sites.any(&mut rng).await?;
             let (this, endpoints) = (self.clone(), up.endpoints);
@@ -142,8 +148,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Leaves without a DISCONNECT, as a device does that loses its network, but never with an acknowledgement that the
-    /// library has not sent yet: what comes again then is the cluster's doing.
+    /// Receives messages, then drops the connection without a DISCONNECT. Flushes all
+    /// acknowledgments first, so that the cluster is responsible for any redelivery.
     async fn receive(
         &self,
         endpoints: Endpoints,
@@ -176,8 +182,8 @@ impl Queue {
     }
 }
 
-/// The readers of all queues. They are told to come to an end after everybody else has: as long as a publisher may hear of
-/// one more message that was taken, no queue is empty.
+/// The readers of all queues. They stop last, because a queue is not drained while its publisher
+/// can still get a PUBACK.
 pub(crate) struct Readers {
     stop: watch::Sender<bool>,
     running: JoinSet<Result<()>>,
@@ -192,11 +198,11 @@ impl Readers {
     }
 
     /// Begins to read a queue.
-    pub(crate) fn spawn(&mut self, queue: Queue, sites: Sites) {
+    pub(crate) fn spawn(&mut self, queue: Queue, sites: NodeHandles) {
         self.running.spawn(queue.read(sites, self.stop.subscribe()));
     }
 
-    /// Waits until they have received what is due; the first failure, if any.
+    /// Waits for the readers to drain their queues. Returns the first error.
     pub(crate) async fn end(&mut self) -> Result<()> {
         self.stop.send_replace(true);
         let mut first = Ok(());
@@ -238,7 +244,7 @@ mod tests {
         let history = Arc::new(History::new());
         let queue = Queue::new(0, 1, Arc::clone(&history));
         let endpoints = Endpoints { mqtt, http: mqtt };
-        let until = Instant::now() + DRAIN_PATIENCE;
+        let until = Instant::now() + DRAIN_TIMEOUT;
         let has_all = || {
             let events = history.events();
             events.received.values().map(Vec::len).sum::<usize>() == 5

@@ -1,4 +1,4 @@
-//! What a campaign found.
+//! Campaign reports.
 
 use std::{fs, path::Path, process::ExitCode};
 
@@ -15,18 +15,17 @@ const SHOWN_MAX: usize = 10;
 pub(crate) struct Report<'a> {
     /// Name of the fault.
     pub(crate) fault: &'a str,
-    /// Seed of every stream of chance.
+    /// Seed of all random number streams.
     pub(crate) seed: u64,
-    /// How often the node was broken.
+    /// Number of injected faults.
     pub(crate) cycles: u32,
-    /// Why the run proves nothing, if so.
+    /// Set to the reason if the run is inconclusive.
     pub(crate) void: Option<String>,
-    /// The oracle's words.
     pub(crate) verdict: Verdict,
 }
 
 impl Report<'_> {
-    /// Prints the result, keeps the history of a failed run, and says how the program ends.
+    /// Prints the result, saves the history of a failed run, and returns the exit code.
     pub(crate) fn conclude(mut self, events: &Events, folder: &Path) -> Result<ExitCode> {
         if self.void.is_none() && self.verdict.is_void() {
             self.void = Some("too little was compared".to_owned());

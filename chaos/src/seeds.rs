@@ -1,33 +1,33 @@
-//! One stream of chance for each concern, all from one number that is printed first.
+//! Independent random number streams, derived from one seed that each run prints first.
 
 use rand::{SeedableRng, rngs::StdRng};
 
-/// What chance is used for. Streams are separate, so that a change of the workload does not change the faults.
+/// Purpose of a stream. Separate streams keep a workload change from altering the faults.
 #[derive(Clone, Copy)]
-pub(crate) enum Concern {
-    /// When and how the node is broken.
+pub(crate) enum RngPurpose {
+    /// Timing and kind of faults.
     Faults,
-    /// What HTTP worker `n` does.
+    /// Operations of HTTP worker `n`.
     Caller(u16),
-    /// What worker `n` does.
+    /// Operations of MQTT worker `n`.
     Worker(u16),
-    /// When queue reader `n` comes and goes.
+    /// Connection schedule of queue reader `n`.
     Queue(u16),
-    /// Where the publisher of queue `n` goes.
+    /// Node selection of the publisher of queue `n`.
     Publisher(u16),
-    /// Where device `n` of rollouts goes; 0 is their operator.
+    /// Node selection of rollout device `n`. 0 is the operator.
     Rollouts(u16),
 }
 
-/// The stream of one concern.
-pub(crate) fn stream(seed: u64, concern: Concern) -> StdRng {
+/// Returns the generator for one purpose.
+pub(crate) fn seeded_rng(seed: u64, concern: RngPurpose) -> StdRng {
     let lane = match concern {
-        Concern::Faults => 0,
-        Concern::Worker(n) => 1 << 16 | u64::from(n),
-        Concern::Queue(n) => 2 << 16 | u64::from(n),
-        Concern::Caller(n) => 4 << 16 | u64::from(n),
-        Concern::Publisher(n) => 3 << 16 | u64::from(n),
-        Concern::Rollouts(n) => 5 << 16 | u64::from(n),
+        RngPurpose::Faults => 0,
+        RngPurpose::Worker(n) => 1 << 16 | u64::from(n),
+        RngPurpose::Queue(n) => 2 << 16 | u64::from(n),
+        RngPurpose::Caller(n) => 4 << 16 | u64::from(n),
+        RngPurpose::Publisher(n) => 3 << 16 | u64::from(n),
+        RngPurpose::Rollouts(n) => 5 << 16 | u64::from(n),
     };
     StdRng::seed_from_u64(seed ^ lane.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

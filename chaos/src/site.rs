@@ -1,5 +1,5 @@
-//! Where clients find nodes: one site for each node, with the runtime on which sockets to it are opened (a node may live
-//! in a network namespace of its own).
+//! Client access to nodes. Each node has a runtime for its sockets, because it may be in its own
+//! network namespace.
 
 use std::{future::Future, sync::Arc};
 
@@ -11,14 +11,14 @@ use umbel_testbed::Endpoints;
 
 /// One node as clients see it.
 #[derive(Clone)]
-pub(crate) struct Site {
+pub(crate) struct NodeHandle {
     place: watch::Receiver<Option<Endpoints>>,
     runtime: Handle,
     n: usize,
 }
 
-impl Site {
-    /// Node `n`, at the place told by `place` (none while it is down), spoken to from `runtime`.
+impl NodeHandle {
+    /// Creates the handle for node `n`. `place` holds its endpoints, or `None` while it is down.
     pub(crate) fn new(
         n: usize,
         place: watch::Receiver<Option<Endpoints>>,
@@ -27,13 +27,13 @@ impl Site {
         Self { place, runtime, n }
     }
 
-    /// Where it listens, once it is up.
-    async fn up(&mut self) -> Result<Endpoints> {
+    /// Waits until the node is up, and returns its endpoints.
+    async fn wait_up(&mut self) -> Result<Endpoints> {
         let endpoints = *self.place.wait_for(Option::is_some).await?;
         endpoints.context("the value was awaited")
     }
 
-    /// Where it listens, if it is up.
+    /// Returns the endpoints if the node is up.
     pub(crate) fn endpoints(&self) -> Option<Endpoints> {
         *self.place.borrow()
     }
@@ -41,32 +41,31 @@ impl Site {
 
 /// All nodes.
 #[derive(Clone)]
-pub(crate) struct Sites(Arc<[Site]>);
+pub(crate) struct NodeHandles(Arc<[NodeHandle]>);
 
 /// A node that is up.
 #[derive(Clone)]
-pub(crate) struct Up {
-    /// Where it listens.
+pub(crate) struct LiveNode {
     pub(crate) endpoints: Endpoints,
-    /// Which it is.
+    /// Index of the node.
     pub(crate) node: usize,
     runtime: Handle,
 }
 
-impl Sites {
-    pub(crate) fn new(sites: impl IntoIterator<Item = Site>) -> Self {
+impl NodeHandles {
+    pub(crate) fn new(sites: impl IntoIterator<Item = NodeHandle>) -> Self {
         Self(sites.into_iter().collect())
     }
 
-    /// Any node that is up; waits for one.
-    pub(crate) async fn any(&self, rng: &mut impl Rng) -> Result<Up> {
-        let up: Vec<&Site> = self.0.iter().filter(|s| s.endpoints().is_some()).collect();
-        // Nothing is drawn where there is no choice, so that runs with one node keep their schedules.
+    /// Picks a random running node, waiting for one if necessary.
+    pub(crate) async fn any(&self, rng: &mut impl Rng) -> Result<LiveNode> {
+        let up: Vec<&NodeHandle> = self.0.iter().filter(|s| s.endpoints().is_some()).collect();
+        // Draw no random number without a choice, so that single-node runs keep their schedules.
         let site = match up[..] {
             [] => {
                 let waiting = self.0.iter().map(|site| {
                     let mut site = site.clone();
-                    Box::pin(async move { site.up().await.map(|_| site) })
+                    Box::pin(async move { site.wait_up().await.map(|_| site) })
                 });
                 select_all(waiting).await.0?
             },
@@ -76,24 +75,23 @@ impl Sites {
                 .map(|site| (*site).clone())
                 .context("drawn from what is there")?,
         };
-        let endpoints = site.clone().up().await?;
-        Ok(Up {
+        let endpoints = site.clone().wait_up().await?;
+        Ok(LiveNode {
             endpoints,
             node: site.n,
             runtime: site.runtime,
         })
     }
 
-    /// Every node.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Site> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &NodeHandle> {
         self.0.iter()
     }
 }
 
-impl Site {
+impl NodeHandle {
     /// The node, if it is up.
-    pub(crate) fn here(&self) -> Option<Up> {
-        Some(Up {
+    pub(crate) fn live(&self) -> Option<LiveNode> {
+        Some(LiveNode {
             endpoints: self.endpoints()?,
             node: self.n,
             runtime: self.runtime.clone(),
@@ -101,8 +99,8 @@ impl Site {
     }
 }
 
-impl Up {
-    /// Does something where the node can be reached.
+impl LiveNode {
+    /// Runs `work` on the runtime that can reach the node.
     pub(crate) async fn run<F>(&self, work: F) -> Result<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,

@@ -17,30 +17,30 @@ use umbel_testbed::{Endpoints, http};
 
 use crate::{
     history::{Action, History, Operation, Outcome},
-    seeds::{Concern, stream},
-    site::Sites,
+    seeds::{RngPurpose, seeded_rng},
+    site::NodeHandles,
 };
 
-/// Longest wait for an answer; then the outcome is unknown.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
-/// How often the last use is tried, and the pause between.
-const LAST_TRIES_MAX: u32 = 30;
-const LAST_TRY_AGAIN: Duration = Duration::from_millis(300);
+/// After this time the outcome is unknown.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Attempts and retry delay of the final check.
+const FINAL_CHECK_ATTEMPTS: u32 = 30;
+const FINAL_CHECK_RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Pause before connecting again.
-const RECONNECT_AFTER: Duration = Duration::from_millis(10);
+const RECONNECT_DELAY: Duration = Duration::from_millis(10);
 
 /// The id of the device that worker `n` works on.
 pub(crate) fn device(n: u16, devices: u16) -> String {
     format!("chaos-device-{}", n % devices.max(1))
 }
 
-/// More than a node sends before it hears of an acknowledgement (`mqtt.inflight_max`, 100). A reader that has a full window
-/// before it acknowledges all of it at once; if that did not fit it would break off, be sent everything again, and never
+/// Exceeds a node's in-flight window (`mqtt.inflight_max`, 100). A reader may acknowledge a full
+/// window at once. With a smaller queue it would disconnect, receive everything again, and never
 /// catch up.
 const REQUESTS_MAX: usize = 1_024;
 
-/// Connects an MQTT client: one connection, no resending by the library, so that every outcome is ours to judge.
-/// With a session that stays (`clean` is false), messages have to be acknowledged by the caller.
+/// Connects an MQTT client without reconnects or resends, so that every outcome is recorded. With a
+/// persistent session (`clean` is false), the caller must acknowledge messages.
 pub(crate) async fn connect(
     id: &str,
     endpoints: Endpoints,
@@ -50,8 +50,8 @@ pub(crate) async fn connect(
     options
         .set_keep_alive(Duration::from_secs(30))
         .set_clean_session(clean)
-        // The library acknowledges what it has read before we have seen it, up to ten messages ahead: a reader that
-        // leaves then would lose them, and we would blame the node.
+        // The library acknowledges up to ten messages before it yields them. A reader that
+        // disconnects would lose them, and the node would be blamed.
         .set_manual_acks(!clean);
     let (client, mut events) = AsyncClient::new(options, REQUESTS_MAX);
     let mut network = NetworkOptions::new();
@@ -64,7 +64,7 @@ pub(crate) async fn connect(
     Ok((client, events))
 }
 
-/// Passes over everything until the packet that is due has come.
+/// Skips packets until one satisfies `is_due`.
 pub(crate) async fn await_packet(
     events: &mut EventLoop,
     name: &'static str,
@@ -79,7 +79,7 @@ pub(crate) async fn await_packet(
             }
         }
     };
-    timeout(ANSWER_PATIENCE, received)
+    timeout(RESPONSE_TIMEOUT, received)
         .await
         .with_context(|| format!("no {name}"))?
 }
@@ -94,7 +94,7 @@ pub(crate) struct Worker {
     lane: u64,
     count: u64,
     last_version: u64,
-    /// The node it speaks to.
+    /// Index of the connected node.
     node: usize,
 }
 
@@ -105,7 +105,7 @@ impl Worker {
             id: format!("chaos-worker-{n}"),
             device: device(n, devices),
             history,
-            rng: stream(seed, Concern::Worker(n)),
+            rng: seeded_rng(seed, RngPurpose::Worker(n)),
             lane: (u64::from(n) + 1) << 32,
             count: 0,
             last_version: 0,
@@ -113,8 +113,12 @@ impl Worker {
         }
     }
 
-    /// Works until told to stop; then its device has to be served once more.
-    pub(crate) async fn work(mut self, sites: Sites, stop: watch::Receiver<bool>) -> Result<()> {
+    /// Runs until stopped, then checks that the device is still served.
+    pub(crate) async fn work(
+        mut self,
+        sites: NodeHandles,
+        stop: watch::Receiver<bool>,
+    ) -> Result<()> {
         while !*stop.borrow() {
             let up = sites.any(&mut self.rng).await?;
             self.node = up.node;
@@ -125,33 +129,33 @@ impl Worker {
             };
             let ended;
             (self, ended) = up.run(session).await?;
-            // Whatever ended the connection is in the history already, as an unknown outcome.
+            // The error is already in the history as an unknown outcome.
             if ended.is_err() {
-                sleep(RECONNECT_AFTER).await;
+                sleep(RECONNECT_DELAY).await;
             }
         }
-        // Nothing is broken any more, but a cluster may be electing still.
+        // The faults are over, but an election may still be in progress.
         let mut tries = 0;
         loop {
             let up = sites.any(&mut self.rng).await?;
             self.node = up.node;
             let endpoints = up.endpoints;
             let last = async move {
-                let used = self.use_once(endpoints).await;
+                let used = self.final_check(endpoints).await;
                 (self, used)
             };
             let used;
             (self, used) = up.run(last).await?;
             tries += 1;
-            if used.is_ok() || tries == LAST_TRIES_MAX {
+            if used.is_ok() || tries == FINAL_CHECK_ATTEMPTS {
                 return used;
             }
-            sleep(LAST_TRY_AGAIN).await;
+            sleep(FINAL_CHECK_RETRY_DELAY).await;
         }
     }
 
-    /// Reads, updates and reads; fails unless all of it is done.
-    async fn use_once(&mut self, endpoints: Endpoints) -> Result<()> {
+    /// Reads, updates and reads. All three must succeed.
+    async fn final_check(&mut self, endpoints: Endpoints) -> Result<()> {
         let mut connection = Connection::open(self, endpoints).await?;
         let update = Action::Update {
             marker: self.marker(),
@@ -205,7 +209,7 @@ impl Worker {
     async fn step(&mut self, connection: &mut Connection, action: Action) -> Result<Outcome> {
         let began = self.history.now();
         let answer = connection
-            .ask(&self.device, &action, &format!("{}-{began:?}", self.id))
+            .request(&self.device, &action, &format!("{}-{began:?}", self.id))
             .await;
         let lost = answer.as_ref().err().map(ToString::to_string);
         let outcome = answer.unwrap_or(Outcome::Unknown);
@@ -254,8 +258,9 @@ impl Connection {
         Ok(Self { client, events })
     }
 
-    /// Asks and waits for the answer with our token. An error means that the outcome is unknown.
-    async fn ask(&mut self, device: &str, action: &Action, token: &str) -> Result<Outcome> {
+    /// Sends a request and waits for the response with its token. An error means that the outcome
+    /// is unknown.
+    async fn request(&mut self, device: &str, action: &Action, token: &str) -> Result<Outcome> {
         let (verb, body) = request(action, token);
         self.client
             .publish(
@@ -274,7 +279,7 @@ impl Connection {
                 }
             }
         };
-        timeout(ANSWER_PATIENCE, answered)
+        timeout(RESPONSE_TIMEOUT, answered)
             .await
             .context("no answer")?
     }
@@ -300,7 +305,7 @@ fn request(action: &Action, token: &str) -> (&'static str, Value) {
     }
 }
 
-/// What a message says about the request with this token, if it is its answer.
+/// Parses a message if it is the response for `token`.
 fn outcome(message: &Publish, token: &str) -> Option<Outcome> {
     let body: Value = serde_json::from_slice(&message.payload).ok()?;
     if body.get("clientToken").and_then(Value::as_str) != Some(token) {
@@ -316,7 +321,7 @@ fn outcome(message: &Publish, token: &str) -> Option<Outcome> {
     Some(match body.get("code")?.as_u64()? {
         404 => Outcome::Missing,
         409 => Outcome::Conflict,
-        // A server fault does not say whether the write happened.
+        // After a server error, the write may or may not have been applied.
         500 => Outcome::Unknown,
         code => Outcome::Refused { code },
     })

@@ -1,7 +1,8 @@
-//! The link between nodes over loopback, TLS on: what idle links cost, a request's way there and back, many requests at
-//! once, notices, and large bodies.
+//! Benchmarks the inter-node link over loopback with TLS: idle cost, round-trip time, concurrent
+//! requests, notifications and large bodies.
 //!
-//! `cargo bench -p umbel-cluster --bench link [-- --seconds 5]`. The figures are of both ends in one process.
+//! `cargo bench -p umbel-cluster --bench link [-- --seconds 5]`. Both ends run in one process, and
+//! the results include both.
 
 use std::{
     collections::BTreeMap,
@@ -22,11 +23,11 @@ use umbel_cluster::link::{
     tls::{Credentials, node_name, role_name},
 };
 use umbel_core::ids::NodeId;
-use umbel_storage::nodes::{Boot, Reach};
+use umbel_storage::nodes::{Boot, Reachability};
 
 const CLUSTER: &str = "bench";
 const NODES: u64 = 3;
-const WITHIN: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Linux counts CPU time of a process in hundredths of a second, everywhere.
 const TICK: Duration = Duration::from_millis(10);
 
@@ -45,7 +46,7 @@ fn seconds() -> u64 {
     given.unwrap_or(5)
 }
 
-#[expect(clippy::print_stdout, reason = "a benchmark speaks to a person")]
+#[expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 async fn run(seconds: u64) -> Result<(), Failure> {
     let span = Duration::from_secs(seconds);
     let nodes = cluster().await?;
@@ -54,7 +55,7 @@ async fn run(seconds: u64) -> Result<(), Failure> {
     };
     let counted = Arc::new(AtomicU64::new(0));
     for service in Service::ALL {
-        other.serve(service, Arc::new(Counts(Arc::clone(&counted))));
+        other.serve(service, Arc::new(CountingHandler(Arc::clone(&counted))));
     }
 
     let before = cpu()?;
@@ -66,7 +67,7 @@ async fn run(seconds: u64) -> Result<(), Failure> {
     );
 
     for askers in [1, 64, 512] {
-        let (asked, took, used) = ask(first, askers, span).await?;
+        let (asked, took, used) = bench_requests(first, askers, span).await?;
         let rate = f64::from(asked) / took.as_secs_f64();
         let micros = used.as_secs_f64() * 1e6 / f64::from(asked);
         let way = took.as_secs_f64() * 1e6 * f64::from(askers) / f64::from(asked);
@@ -75,7 +76,7 @@ async fn run(seconds: u64) -> Result<(), Failure> {
         );
     }
 
-    let (told, took, used) = tell(first, &counted, span).await?;
+    let (told, took, used) = bench_notifications(first, &counted, span).await?;
     let rate = f64::from(told) / took.as_secs_f64();
     let micros = used.as_secs_f64() * 1e6 / f64::from(told);
     println!("notices of 256 bytes: {rate:.0}/s, {micros:.1} us of CPU");
@@ -84,7 +85,7 @@ async fn run(seconds: u64) -> Result<(), Failure> {
     let (began, mut mebibytes) = (Instant::now(), 0_u32);
     while began.elapsed() < span {
         let sent: Vec<_> = (0..8)
-            .map(|_| first.request(NodeId(2), Service::Bulk, body.clone(), WITHIN))
+            .map(|_| first.request(NodeId(2), Service::Bulk, body.clone(), REQUEST_TIMEOUT))
             .collect();
         for answer in sent {
             answer.await?;
@@ -99,8 +100,8 @@ async fn run(seconds: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Requests of several askers, each waiting for its answer.
-async fn ask(
+/// Sends requests from `askers` tasks, each with one request in flight.
+async fn bench_requests(
     node: &Arc<TcpTransport>,
     askers: u32,
     span: Duration,
@@ -113,7 +114,7 @@ async fn ask(
         tasks.push(tokio::spawn(async move {
             let mut asked = 0_u32;
             while began.elapsed() < span {
-                node.request(NodeId(2), Service::Fleet, body.clone(), WITHIN)
+                node.request(NodeId(2), Service::Fleet, body.clone(), REQUEST_TIMEOUT)
                     .await?;
                 asked += 1;
             }
@@ -127,8 +128,8 @@ async fn ask(
     Ok((asked, began.elapsed(), since(before)?))
 }
 
-/// Notices as fast as they are taken.
-async fn tell(
+/// Sends notifications as fast as the link accepts them.
+async fn bench_notifications(
     node: &Arc<TcpTransport>,
     counted: &AtomicU64,
     span: Duration,
@@ -150,9 +151,9 @@ async fn tell(
     Ok((told, began.elapsed(), since(before)?))
 }
 
-struct Counts(Arc<AtomicU64>);
+struct CountingHandler(Arc<AtomicU64>);
 
-impl Handler for Counts {
+impl Handler for CountingHandler {
     fn request(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         Box::pin(async { Ok(Bytes::from_static(b"done")) })
     }
@@ -162,7 +163,7 @@ impl Handler for Counts {
     }
 }
 
-/// Nodes that all see each other.
+/// Starts a fully connected cluster.
 async fn cluster() -> Result<Vec<Arc<TcpTransport>>, Failure> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -186,7 +187,7 @@ async fn cluster() -> Result<Vec<Arc<TcpTransport>>, Failure> {
     for node in &nodes {
         let mut peers = node.peers();
         let all = |peers: &Vec<_>| {
-            let up = |peer: &umbel_storage::nodes::Peer| peer.reach == Reach::Connected;
+            let up = |peer: &umbel_storage::nodes::Peer| peer.reach == Reachability::Connected;
             peers.len() + 1 == book.len() && peers.iter().all(up)
         };
         peers.wait_for(all).await?;
@@ -209,12 +210,12 @@ fn credentials(
     })
 }
 
-/// What this process has used of all cores since then.
+/// CPU time of this process since `before`.
 fn since(before: Duration) -> Result<Duration, Failure> {
     Ok(cpu()?.saturating_sub(before))
 }
 
-/// What this process has used of all cores.
+/// Total CPU time of this process.
 fn cpu() -> Result<Duration, Failure> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
     let fields = stat.rsplit(')').next().unwrap_or_default();

@@ -59,7 +59,7 @@ impl Options {
                     options.seconds = seconds.unwrap_or(options.seconds);
                 },
                 "--dir" => options.dir = arguments.next().unwrap_or_default().into(),
-                // What cargo itself passes.
+                // Ignore the arguments that cargo adds.
                 _ => {},
             }
         }
@@ -164,7 +164,7 @@ async fn propose(shards: Arc<Shards>, proposer: usize, until: Instant) -> Vec<Du
     let mut took = Vec::new();
     while Instant::now() < until {
         let key = format!("device-{proposer}-{}", took.len() % 1000);
-        let shard = ShardId::of(&key, SHARDS);
+        let shard = ShardId::for_key(&key, SHARDS);
         let Some(term) = shards.term(shard) else {
             exit(2)
         };
@@ -178,7 +178,7 @@ async fn propose(shards: Arc<Shards>, proposer: usize, until: Instant) -> Vec<Du
     took
 }
 
-/// What the log counts.
+/// The log's metric counters.
 #[derive(Default)]
 struct Counters {
     flushes: Arc<Count>,
@@ -250,7 +250,7 @@ fn cpu_time() -> Duration {
     Duration::from_millis(ticks.sum::<u64>() * 10)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+#[expect(clippy::cast_precision_loss, reason = "only for display")]
 fn float(number: u64) -> f64 {
     number as f64
 }

@@ -1,19 +1,20 @@
-//! One task per shard: takes what waits, makes it one log entry, waits until that is applied, answers, and again.
+//! Per-shard task that batches queued commands into one log entry and resolves their receipts once
+//! it is applied.
 //!
-//! Exactly one entry is in flight. When the shard is idle a command is proposed at once; while an entry is being
-//! flushed the next batch gathers, so batches grow with the load by themselves and no timer is needed. openraft
-//! 0.9 waits for each flush in its core: more entries in flight would only wait there.
+//! Exactly one entry is in flight. An idle shard proposes immediately. The next batch accumulates
+//! during a flush, so batches grow with load without a timer. openraft 0.9 awaits each flush in its
+//! core, so more entries in flight would not help.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use umbel_storage::{Refusal, log::GroupLog};
+use umbel_storage::{ProposeError, log::GroupLog};
 
-use crate::{codec::Batch, metrics::Meters, queue::Proposal, shard::Shard};
+use crate::{codec::Batch, metrics::ShardMetrics, queue::Proposal, shard::Shard};
 
 /// Serves a shard's queue until it is closed and empty.
-pub(crate) async fn run(shard: Arc<Shard>, log: Arc<dyn GroupLog>, meters: Arc<Meters>) {
+pub(crate) async fn run(shard: Arc<Shard>, log: Arc<dyn GroupLog>, meters: Arc<ShardMetrics>) {
     while let Some(batch) = shard.queue.take().await {
         let begun = Instant::now();
         let outcome = commit(&shard, log.as_ref(), &batch).await;
@@ -27,27 +28,27 @@ pub(crate) async fn run(shard: Arc<Shard>, log: Arc<dyn GroupLog>, meters: Arc<M
     }
 }
 
-async fn commit(shard: &Shard, log: &dyn GroupLog, batch: &[Proposal]) -> Result<(), Refusal> {
+async fn commit(shard: &Shard, log: &dyn GroupLog, batch: &[Proposal]) -> Result<(), ProposeError> {
     let Some(first) = batch.first() else {
         return Ok(());
     };
-    let group = shard.group().ok_or(Refusal::Quarantined)?;
+    let group = shard.group().ok_or(ProposeError::Quarantined)?;
     if group.is_quarantined() {
-        return Err(Refusal::Quarantined);
+        return Err(ProposeError::Quarantined);
     }
-    // Asked again although `propose` asked: the disk may have filled while this waited, and openraft does not
-    // forgive an append that fails.
+    // Check again: the disk may have filled since `propose`, and openraft treats a failed append as
+    // fatal.
     if log.admit().is_err() {
-        return Err(Refusal::StorageFull);
+        return Err(ProposeError::StorageFull);
     }
     if group.term() != Some(first.term) {
-        return Err(Refusal::NotOwner);
+        return Err(ProposeError::NotOwner);
     }
     let commands = batch.iter().map(|proposal| proposal.writes.as_slice());
-    // Every command was weighed against the limit, so an entry that cannot be encoded is a defect: no retry.
+    // Each command passed the size limit, so an encoding failure is a bug and must not be retried.
     let bytes = Batch::encode(first.term.0, commands).map_err(|error| {
         tracing::error!(shard = %shard.id, %error, "cannot encode a write batch");
-        Refusal::TooLarge
+        ProposeError::TooLarge
     })?;
     group.commit(Bytes::from(bytes)).await
 }

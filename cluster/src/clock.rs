@@ -1,18 +1,17 @@
-//! The clock of leases: it goes on while the process is stopped and while the machine sleeps.
+//! The lease clock, which keeps running while the process is paused or the machine is suspended.
 //!
-//! `Instant` is `CLOCK_MONOTONIC` on Linux, which stands still in a suspended machine: an owner that was put to sleep
-//! would wake up and believe in a lease that its followers have long forgotten.
+//! `Instant` uses `CLOCK_MONOTONIC` on Linux, which stops during suspend. A resumed owner would
+//! then trust a lease that has long expired on its followers.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// A moment since the machine started.
+/// Nanoseconds since the machine booted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Moment(u64);
+pub(crate) struct BootInstant(u64);
 
-impl Moment {
-    /// Now.
+impl BootInstant {
     pub(crate) fn now() -> Self {
         let now = clock_gettime(ClockId::Boottime);
         let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
@@ -20,13 +19,11 @@ impl Moment {
         Self(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
     }
 
-    /// A moment of a test's own.
     #[cfg(test)]
     pub(crate) const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Later by this much.
     #[must_use]
     pub(crate) fn plus(self, span: Duration) -> Self {
         Self(
@@ -35,7 +32,6 @@ impl Moment {
         )
     }
 
-    /// Earlier by this much.
     #[must_use]
     pub(crate) fn minus(self, span: Duration) -> Self {
         Self(
@@ -44,7 +40,7 @@ impl Moment {
         )
     }
 
-    /// How long after `earlier`; zero if before.
+    /// Time since `earlier`, saturating at zero.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

@@ -1,7 +1,7 @@
-//! How far the wall clocks of the other nodes are from this node's.
+//! Measures wall clock skew between this node and its peers.
 //!
-//! Nodes ask each other for the time, and say so where the answers are more than a second apart. Nothing here corrects a
-//! clock; what the nodes share for what expires is worked out from the answers ([`SharedTime`]).
+//! Nodes poll each other's clocks and warn about skew above one second. No clock is adjusted.
+//! [`SharedTime`] derives the cluster time for expiry from the samples.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,10 +16,10 @@ use tokio::{
     time::MissedTickBehavior,
 };
 use umbel_core::{cluster::Release, ids::NodeId, time::Timestamp};
-use umbel_storage::{Nodes, Reach};
+use umbel_storage::{Nodes, Reachability};
 
 use crate::{
-    clock::Moment,
+    clock::BootInstant,
     control::{Control, Kind},
     link::{BoxFuture, Handler, Service, Transport},
     meta::Clock,
@@ -27,27 +27,27 @@ use crate::{
     wire,
 };
 
-/// Clocks have to agree within this.
+/// Maximum acceptable clock skew.
 const TOLERANCE: Duration = Duration::from_secs(1);
-/// How often the others are asked. The median follows a clock that was set after three answers.
-const EVERY: Duration = Duration::from_secs(2);
-/// So many are asked at a time, so that in a large cluster the questions do not grow with the square of its nodes.
-const ASKED_AT_ONCE: usize = 3;
-/// A slower answer says too little about the time.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// Answers of a node that count: one that came late, or while a clock was set, does not decide.
-const ANSWERS: usize = 5;
+/// Sampling interval. The median follows a clock step after three samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+/// Peers sampled per round. The limit keeps traffic from growing quadratically with the cluster
+/// size.
+const PEERS_PER_ROUND: usize = 3;
+/// A slower response is too imprecise to use.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Samples kept per peer, so that one outlier does not decide.
+const SAMPLES_MAX: usize = 5;
 
 /// The clock of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockOffset {
-    /// Whose.
     pub node: NodeId,
-    /// By how many milliseconds it is ahead of this node's clock; below zero it is behind.
+    /// Milliseconds that the peer's clock is ahead. Negative if it is behind.
     pub ahead_ms: i64,
-    /// How far from the truth that may be: half of what the answer took.
+    /// Measurement uncertainty: half the round-trip time.
     pub error: Duration,
-    /// Whether it is more than [`TOLERANCE`] away for certain.
+    /// The skew exceeds [`TOLERANCE`] even allowing for the uncertainty.
     pub differs: bool,
 }
 
@@ -57,19 +57,19 @@ pub struct ClockOffsets {
     nodes: Arc<dyn Nodes>,
     wall: Clock,
     shared: Arc<SharedTime>,
-    known: Mutex<BTreeMap<NodeId, Answers>>,
+    known: Mutex<BTreeMap<NodeId, OffsetSamples>>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl ClockOffsets {
-    /// Begins to ask, and to answer; keeps the shared time right from then on.
+    /// Starts sampling peers, serving their requests and updating the shared time.
     pub fn start(
         transport: Arc<dyn Transport>,
         nodes: Arc<dyn Nodes>,
         control: &Control,
         (wall, shared): (Clock, Arc<SharedTime>),
     ) -> Arc<Self> {
-        control.register(Kind::Clock, Arc::new(Tells(Arc::clone(&wall))));
+        control.register(Kind::Clock, Arc::new(ClockHandler(Arc::clone(&wall))));
         let offsets = Arc::new(Self {
             transport,
             nodes,
@@ -92,63 +92,66 @@ impl ClockOffsets {
         found.collect()
     }
 
-    /// The clock that is furthest from this node's, if this node's is as likely to be wrong.
-    pub fn own_fault(&self) -> Option<ClockOffset> {
-        own_fault(&self.all())
+    /// Returns the largest skew for which this node's clock is at least as likely to be wrong as
+    /// the peer's.
+    pub fn local_skew(&self) -> Option<ClockOffset> {
+        local_skew(&self.all())
     }
 
-    /// Whom to ask now: some in each round, in turn, and in between who is there since.
+    /// Selects the peers to sample: round-robin in each round, and newly connected peers between
+    /// rounds.
     fn due(&self, round: Option<usize>) -> Vec<NodeId> {
         let peers = self.nodes.peers().into_iter();
         let mut connected: Vec<NodeId> = peers
-            .filter(|peer| peer.reach == Reach::Connected)
+            .filter(|peer| peer.reach == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
         let mut known = self.known.lock();
         known.retain(|node, _| connected.contains(node));
         let Some(round) = round else {
             connected.retain(|node| !known.contains_key(node));
-            connected.truncate(ASKED_AT_ONCE);
+            connected.truncate(PEERS_PER_ROUND);
             return connected;
         };
-        let rounds = connected.len().div_ceil(ASKED_AT_ONCE).max(1);
+        let rounds = connected.len().div_ceil(PEERS_PER_ROUND).max(1);
         let turn = connected.into_iter().skip(round % rounds);
         turn.step_by(rounds).collect()
     }
 
-    async fn ask_all(self: &Arc<Self>, nodes: Vec<NodeId>) {
+    async fn sample_all(self: &Arc<Self>, nodes: Vec<NodeId>) {
         if self.nodes.oldest_release() < Release::V0_2 {
             return;
         }
         let mut asking = JoinSet::new();
         for node in nodes {
             let offsets = Arc::clone(self);
-            asking.spawn(async move { offsets.ask(node).await });
+            asking.spawn(async move { offsets.sample(node).await });
         }
         while asking.join_next().await.is_some() {}
         let others = self.nodes.peers().into_iter().map(|peer| peer.node);
         let members: Vec<NodeId> = others.chain([self.nodes.me()]).collect();
-        self.shared.follow(&members, (self.wall)(), Moment::now());
+        self.shared
+            .adjust(&members, (self.wall)(), BootInstant::now());
     }
 
-    async fn ask(&self, node: NodeId) {
-        let (question, asked) = (Control::frame(Kind::Clock, &[]), Moment::now());
+    async fn sample(&self, node: NodeId) {
+        let (question, asked) = (Control::frame(Kind::Clock, &[]), BootInstant::now());
         let answer = self
             .transport
-            .request(node, Service::Control, question, ANSWER_WITHIN)
+            .request(node, Service::Control, question, SAMPLE_TIMEOUT)
             .await;
-        let (answered, ours) = (Moment::now(), (self.wall)());
+        let (answered, ours) = (BootInstant::now(), (self.wall)());
         let took = answered.since(asked);
         let theirs = answer.map_err(|error| error.to_string());
         let theirs = theirs
             .and_then(|bytes| wire::decode::<Timestamp>(&bytes).map_err(|error| error.to_string()));
         match theirs {
             Ok(theirs) => {
-                self.shared.heard(node, theirs, asked.plus(took / 2));
+                self.shared.add_sample(node, theirs, asked.plus(took / 2));
                 let mut known = self.known.lock();
                 let answers = known.entry(node).or_default();
-                answers.add(Answer::new(theirs, ours, took));
-                answers.tell(self.nodes.me(), node);
+                answers.add(OffsetSample::new(theirs, ours, took));
+                answers.update_skew(self.nodes.me(), node);
             },
             Err(error) => tracing::trace!(node = node.0, %error, "cannot read a node's clock"),
         }
@@ -165,14 +168,15 @@ impl Drop for ClockOffsets {
 }
 
 async fn measure(offsets: Weak<ClockOffsets>) {
-    let mut ticks = tokio::time::interval(EVERY);
+    let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let Some(mut changes) = offsets.upgrade().map(|offsets| offsets.nodes.changes()) else {
         return;
     };
     let mut rounds = 0..;
     loop {
-        // At once when a node is there, which is before it can vote for this one: an owner has to know the time.
+        // Sample a new peer immediately, before it can vote for this node. An owner needs the
+        // shared time.
         let round = tokio::select! {
             _ = ticks.tick() => rounds.next(),
             Ok(()) = changes.changed() => None,
@@ -182,15 +186,15 @@ async fn measure(offsets: Weak<ClockOffsets>) {
         };
         let due = offsets.due(round);
         if round.is_some() || !due.is_empty() {
-            offsets.ask_all(due).await;
+            offsets.sample_all(due).await;
         }
     }
 }
 
-/// Tells other nodes the time.
-struct Tells(Clock);
+/// Serves this node's wall clock time to peers.
+struct ClockHandler(Clock);
 
-impl Handler for Tells {
+impl Handler for ClockHandler {
     fn request(&self, _from: NodeId, _body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let now = wire::encode(&(self.0)());
         Box::pin(std::future::ready(Ok(now)))
@@ -199,15 +203,15 @@ impl Handler for Tells {
     fn notice(&self, _from: NodeId, _body: Bytes) {}
 }
 
-/// What one answer says.
+/// One offset measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Answer {
+struct OffsetSample {
     ahead_ms: i64,
     error: Duration,
 }
 
-impl Answer {
-    /// The other clock was read while the question was on its way: in the middle, give or take half of it.
+impl OffsetSample {
+    /// Assumes that the peer read its clock halfway through the round trip.
     fn new(theirs: Timestamp, ours: Timestamp, took: Duration) -> Self {
         let millis = |time: Timestamp| i64::try_from(time.millis()).unwrap_or(i64::MAX);
         let error = took / 2;
@@ -218,27 +222,27 @@ impl Answer {
     }
 }
 
-/// The last answers of a node.
+/// The recent samples of one peer.
 #[derive(Debug, Default)]
-struct Answers {
-    last: VecDeque<Answer>,
+struct OffsetSamples {
+    last: VecDeque<OffsetSample>,
     differs: bool,
 }
 
-impl Answers {
-    fn add(&mut self, answer: Answer) {
-        self.last.truncate(ANSWERS - 1);
+impl OffsetSamples {
+    fn add(&mut self, answer: OffsetSample) {
+        self.last.truncate(SAMPLES_MAX - 1);
         self.last.push_front(answer);
     }
 
-    fn median(&self) -> Option<Answer> {
-        let mut sorted: Vec<Answer> = self.last.iter().copied().collect();
+    fn median(&self) -> Option<OffsetSample> {
+        let mut sorted: Vec<OffsetSample> = self.last.iter().copied().collect();
         sorted.sort_unstable();
         sorted.get(sorted.len() / 2).copied()
     }
 
     fn offset(&self, node: NodeId) -> Option<ClockOffset> {
-        let Answer { ahead_ms, error } = self.median()?;
+        let OffsetSample { ahead_ms, error } = self.median()?;
         Some(ClockOffset {
             node,
             ahead_ms,
@@ -247,10 +251,10 @@ impl Answers {
         })
     }
 
-    /// Looks whether the clocks differ, and says so when that begins and when it ends. Between certainly too far and
-    /// certainly near enough it stays as it was.
-    fn tell(&mut self, me: NodeId, node: NodeId) {
-        let Some(Answer { ahead_ms, error }) = self.median() else {
+    /// Updates the skew flag and logs changes. The flag is unchanged while the offset is within the
+    /// uncertainty of the limit.
+    fn update_skew(&mut self, me: NodeId, node: NodeId) {
+        let Some(OffsetSample { ahead_ms, error }) = self.median() else {
             return;
         };
         let away = Duration::from_millis(ahead_ms.unsigned_abs());
@@ -275,8 +279,8 @@ impl Answers {
     }
 }
 
-/// Where two clocks differ, the one is wrong that differs from more others; if it is as many, either may be.
-fn own_fault(offsets: &[ClockOffset]) -> Option<ClockOffset> {
+/// Of two skewed clocks, blames the one that disagrees with more nodes. In a tie, both are suspect.
+fn local_skew(offsets: &[ClockOffset]) -> Option<ClockOffset> {
     let apart = |one: i64, other: i64| Duration::from_millis(one.abs_diff(other)) > TOLERANCE;
     let differing = |ahead_ms: i64| {
         let others = offsets.iter().map(|offset| offset.ahead_ms);

@@ -1,11 +1,11 @@
-//! The only file of this crate that names bincode: what a log entry looks like on disk.
+//! On-disk format of log entries.
 //!
-//! Two nested formats, each with its own format byte. The *entry* (who proposed it, where, what kind) has to be
-//! understood to run Raft at all; the *batch* inside it only when it is applied. A byte that this release does
-//! not know is an error by name, never a skipped record: release N reads what N−1 wrote, not the other way round.
+//! There are two nested formats, each with a format byte. Raft needs the *entry* (log ID and kind).
+//! The *batch* inside it is decoded only when applied. An unknown format is an explicit error and
+//! is never skipped. Release N reads what N−1 wrote, but not the reverse.
 //!
-//! Types on disk are the plain tuples below, not the types of memory: renaming a field of [`Write`] must not
-//! change what is on disk.
+//! The disk types are separate from the in-memory types, so that changing a field of [`Write`] does
+//! not change the format.
 
 use bincode::{
     Decode, Encode,
@@ -27,11 +27,11 @@ const META_FORMAT: u8 = 1;
 /// `Limits::batch_bytes_max + Limits::command_bytes_max`, see [`crate::config::Limits`].
 pub(crate) const RECORD_BYTES_MAX: usize = 32 << 20;
 
-/// What a write costs beside its key and value, in memory and on disk. Keeps a command of many tiny writes
-/// within what [`RECORD_BYTES_MAX`] lets a reader claim.
+/// Overhead per write, in memory and on disk. Keeps a command of many tiny writes within
+/// [`RECORD_BYTES_MAX`].
 pub(crate) const WRITE_OVERHEAD_BYTES: usize = 64;
 
-/// What an entry costs beside its batch, and more than any small record takes.
+/// Overhead per entry, and an upper estimate for a metadata record.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 const CONFIG: bincode::config::Configuration<
@@ -40,19 +40,15 @@ const CONFIG: bincode::config::Configuration<
     bincode::config::Limit<RECORD_BYTES_MAX>,
 > = bincode::config::standard().with_limit::<RECORD_BYTES_MAX>();
 
-/// Why bytes of the log are not understood.
+/// A log record that cannot be decoded.
 #[derive(Debug, Error)]
 pub(crate) enum CodecError {
     /// There is not even a format byte.
     #[error("the {what} is empty")]
-    Empty {
-        /// Which record.
-        what: &'static str,
-    },
+    Empty { what: &'static str },
     /// Written by a newer release, or not one of ours.
     #[error("the {what} has format {found}, but this release reads formats up to {known}")]
     Format {
-        /// Which record.
         what: &'static str,
         /// The format byte found.
         found: u8,
@@ -62,25 +58,17 @@ pub(crate) enum CodecError {
     /// The format is known, the content is damaged.
     #[error("the {what} cannot be decoded: {source}")]
     Content {
-        /// Which record.
         what: &'static str,
-        /// What bincode says.
         source: DecodeError,
     },
     /// Bytes are left over behind the record.
     #[error("the {what} has {left} bytes too many")]
-    Trailing {
-        /// Which record.
-        what: &'static str,
-        /// How many.
-        left: usize,
-    },
+    Trailing { what: &'static str, left: usize },
 }
 
-/// Commands proposed together: each a list of writes that stand or fall together.
+/// Commands proposed together. Each is an atomic list of writes.
 ///
-/// `term` is the term of the owner that decided them. Applied under any other term, the whole batch is refused,
-/// on every replica alike.
+/// If the batch is applied under a term other than `term`, every replica rejects all of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Batch {
     /// The term in which the proposers owned the shard.
@@ -90,7 +78,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// The bytes of a batch, from the commands where they lie.
+    /// Encodes a batch from borrowed commands.
     pub(crate) fn encode<'a>(
         term: u64,
         commands: impl Iterator<Item = &'a [Write]>,
@@ -100,7 +88,6 @@ impl Batch {
         encode(BATCH_FORMAT, at_most, (term, commands))
     }
 
-    /// Reads a batch back.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let (term, commands): (u64, Vec<Vec<Row>>) = decode("batch", BATCH_FORMAT, bytes)?;
         let commands = commands
@@ -111,7 +98,7 @@ impl Batch {
     }
 }
 
-/// What the batcher counts a command as.
+/// Size of a command as counted against the queue and batch limits.
 pub(crate) fn weight(writes: &[Write]) -> usize {
     writes.iter().fold(WRITE_OVERHEAD_BYTES, |sum, write| {
         let value = match &write.operation {
@@ -125,9 +112,7 @@ pub(crate) fn weight(writes: &[Write]) -> usize {
 /// An entry of the log, as it is on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredEntry {
-    /// Where it stands.
     pub(crate) id: StoredLogId,
-    /// What it says.
     pub(crate) body: StoredBody,
 }
 
@@ -138,18 +123,16 @@ pub(crate) struct StoredLogId {
     pub(crate) term: u64,
     /// The leader.
     pub(crate) node: u64,
-    /// The index.
     pub(crate) index: u64,
 }
 
-/// What an entry says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StoredBody {
-    /// A new leader's first word.
+    /// The no-op entry of a new leader.
     Blank,
     /// An encoded [`Batch`].
     Batch(Vec<u8>),
-    /// Who votes and who learns from here on.
+    /// A membership change.
     Membership(StoredMembers),
 }
 
@@ -167,7 +150,6 @@ const BODY_BATCH: u8 = 1;
 const BODY_MEMBERSHIP: u8 = 2;
 
 impl StoredEntry {
-    /// The bytes of this entry.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, EncodeError> {
         let body = match &self.body {
             StoredBody::Batch(batch) => batch.len(),
@@ -176,18 +158,17 @@ impl StoredEntry {
         encode(ENTRY_FORMAT, ENTRY_OVERHEAD_BYTES + body, self)
     }
 
-    /// Reads an entry back.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         decode("entry", ENTRY_FORMAT, bytes)
     }
 }
 
-/// The bytes of a small record beside the log.
+/// Encodes a metadata record.
 pub(crate) fn encode_meta(value: impl Encode) -> Result<Vec<u8>, EncodeError> {
     encode(META_FORMAT, ENTRY_OVERHEAD_BYTES, value)
 }
 
-/// Reads a small record back.
+/// Decodes a metadata record.
 pub(crate) fn decode_meta<T: Decode<()>>(
     what: &'static str,
     bytes: &[u8],
@@ -195,7 +176,7 @@ pub(crate) fn decode_meta<T: Decode<()>>(
     decode(what, META_FORMAT, bytes)
 }
 
-/// `expected` is how many bytes it will be, about: a batch that grows by doubling is copied on its way.
+/// `expected` is a capacity hint that avoids reallocations.
 fn encode(format: u8, expected: usize, value: impl Encode) -> Result<Vec<u8>, EncodeError> {
     let mut bytes = Vec::with_capacity(expected);
     bytes.push(format);

@@ -1,4 +1,4 @@
-//! Settings of the groups of a node. Every bound has its reason beside it.
+//! Configuration of a node's Raft groups.
 
 use std::{fmt, time::Duration};
 
@@ -15,28 +15,25 @@ pub struct Config {
     pub node: NodeId,
     /// How many shards the cluster has; fixed when it was created.
     pub shards: u16,
-    /// What may wait and what goes together.
     pub limits: Limits,
-    /// How often an owner says that it is there.
+    /// Leader heartbeat interval.
     pub heartbeat: Duration,
-    /// A silent owner is replaced after its lease and a random time from here …
+    /// Lower bound of the random election timeout that follows the lease of a silent owner.
     pub election_min: Duration,
-    /// … to here. Also the lease.
+    /// Upper bound of the election timeout. Also the lease duration.
     pub election_max: Duration,
-    /// An owner's lease is shorter than its followers' promise by this: clocks do not go at the same speed.
+    /// Allowance for clock drift: the owner's lease ends this much earlier than its followers
+    /// assume.
     pub lease_margin: Duration,
-    /// When the log is replaced by a snapshot.
-    pub snapshots: Snapshots,
-    /// What a change of members waits for.
-    pub changes: Changes,
-    /// This life, if [`crate::begin_life`] was called for it already.
+    pub snapshots: SnapshotConfig,
+    pub changes: MembershipPolicy,
+    /// The boot number, if [`crate::begin_boot`] was already called.
     pub boot: Option<Boot>,
 }
 
-/// What of the settings must never change under a data directory.
+/// The settings that must never change for a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The node.
     pub node: NodeId,
     /// The cluster's number of shards.
     pub shards: u16,
@@ -52,29 +49,26 @@ impl fmt::Display for Identity {
     }
 }
 
-/// What a change of members, or a transfer, waits for.
+/// Thresholds and timeouts for membership changes and leadership transfers.
 #[derive(Clone, Copy, Debug)]
-pub struct Changes {
-    /// A member counts as caught up when so few entries are missing: it has the rest within a moment.
+pub struct MembershipPolicy {
+    /// Maximum lag at which a replica counts as caught up.
     pub lag_entries: u64,
-    /// How long a new member may take to catch up before the change is given up. It goes on catching up; the change is
-    /// asked for again.
+    /// Timeout for a new replica to catch up. After it, replication continues and the change is
+    /// retried.
     pub catch_up: Duration,
-    /// How long each step may take to be committed.
+    /// Commit timeout for each step.
     pub step: Duration,
-    /// How long a transfer may take before the owner goes on as before.
+    /// Timeout of a leadership transfer, after which the owner resumes.
     pub transfer: Duration,
 }
 
 /// Bounds of the queue and the batches of each shard.
-#[expect(
-    clippy::struct_field_names,
-    reason = "each is a maximum, and says of what"
-)]
+#[expect(clippy::struct_field_names, reason = "each field is a maximum")]
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Commands that may wait in a shard. Beyond, the answer is "busy" at once: a longer queue would only make
-    /// every answer late.
+    /// Maximum queued commands per shard. Further commands fail as busy, because a longer queue
+    /// only adds latency.
     pub queue_commands_max: usize,
     /// Bytes that may wait in a shard; 64 shards bound the node's memory at 512 MiB by default.
     pub queue_bytes_max: usize,
@@ -86,28 +80,28 @@ pub struct Limits {
     pub command_bytes_max: usize,
 }
 
-/// When a shard's log is replaced by a snapshot.
+/// Snapshot and log compaction policy.
 #[derive(Clone, Copy, Debug)]
-pub struct Snapshots {
-    /// After so many entries.
+pub struct SnapshotConfig {
+    /// Number of entries that triggers a snapshot.
     pub entries: u64,
-    /// After so many bytes of batches: bounds what a restart may have to replay.
+    /// Batch bytes that trigger a snapshot. Bounds the replay after a restart.
     pub bytes: u64,
-    /// Entries kept behind the snapshot, for a peer that is a little late. They may be large, and there are many
-    /// shards: a later peer gets the snapshot.
+    /// Entries retained before the snapshot for a slightly lagging peer. The number is small
+    /// because entries can be large and there are many shards.
     pub tail_entries: u64,
-    /// The same where there are peers, to which a few thousand entries are cheaper than a snapshot …
+    /// Retained entries if there are peers, for which a few thousand entries are cheaper than a
+    /// snapshot.
     pub peer_tail_entries: u64,
-    /// … but not more bytes than these, estimated from what was applied lately.
+    /// Byte limit for `peer_tail_entries`, estimated from recently applied entries.
     pub peer_tail_bytes: u64,
-    /// How often it is looked whether one is due.
+    /// Interval between checks for a due snapshot.
     pub every: Duration,
-    /// How long after a failure (a full disk, mostly) it is tried again.
+    /// Retry delay after a failure, usually a full disk.
     pub retry: Duration,
 }
 
 impl Config {
-    /// What data written with these settings belongs to.
     pub(crate) const fn identity(&self) -> Identity {
         Identity {
             node: self.node,
@@ -125,13 +119,13 @@ impl Config {
             election_min: Duration::from_millis(450),
             election_max: ELECTION_TIMEOUT,
             lease_margin: Duration::from_millis(90),
-            snapshots: Snapshots::default(),
-            changes: Changes::default(),
+            snapshots: SnapshotConfig::default(),
+            changes: MembershipPolicy::default(),
             boot: None,
         }
     }
 
-    /// How long an owner may speak after the sending of what a majority answered.
+    /// Lease duration, measured from the send time of a request that a quorum acknowledged.
     pub(crate) fn lease(&self) -> Duration {
         self.election_max.saturating_sub(self.lease_margin)
     }
@@ -189,7 +183,7 @@ impl Default for Limits {
     }
 }
 
-impl Default for Snapshots {
+impl Default for SnapshotConfig {
     fn default() -> Self {
         Self {
             entries: 20_000,
@@ -203,7 +197,7 @@ impl Default for Snapshots {
     }
 }
 
-impl Default for Changes {
+impl Default for MembershipPolicy {
     fn default() -> Self {
         Self {
             lag_entries: 64,

@@ -1,4 +1,4 @@
-//! Who gets what is said over [`Service::Control`]: the first byte of a body says.
+//! Dispatches [`Service::Control`] messages to handlers by their first byte.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,21 +7,22 @@ use umbel_core::ids::NodeId;
 
 use crate::link::{BoxFuture, Handler, Service, Transport};
 
-/// Whose a body is. The number is part of the wire format and is never reused.
+/// Selects the handler of a message. The discriminant is part of the wire format and is never
+/// reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// Who owns which shard ([`crate::Owners`]).
+    /// Shard ownership announcements ([`crate::Owners`]).
     Ownership = 1,
     /// Membership and the shard map.
     Meta = 2,
-    /// What time it is ([`crate::ClockOffsets`]). Asked from release 0.2.0 on.
+    /// Clock sampling ([`crate::ClockOffsets`]). Since 0.2.0.
     Clock = 3,
-    /// How current the catalog is ([`crate::meta::Freshness`]). Asked from release 0.3.0 on.
+    /// Catalog freshness checks ([`crate::meta::Freshness`]). Since 0.3.0.
     Freshness = 4,
 }
 
-/// The door of [`Service::Control`] on this node.
+/// Dispatcher for [`Service::Control`].
 #[derive(Default)]
 pub struct Control {
     ownership: OnceLock<Arc<dyn Handler>>,
@@ -31,7 +32,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// Opens the door. What comes for a kind nobody has registered for is refused.
+    /// Registers the dispatcher with the transport. Messages without a handler are rejected.
     pub fn start(transport: &dyn Transport) -> Arc<Self> {
         let control = Arc::new(Self::default());
         transport.serve(Service::Control, Arc::clone(&control) as Arc<dyn Handler>);
@@ -51,7 +52,7 @@ impl Control {
         }
     }
 
-    /// A body as it has to be sent.
+    /// Prefixes `body` with its kind byte.
     pub fn frame(kind: Kind, body: &[u8]) -> Bytes {
         let mut framed = BytesMut::with_capacity(body.len() + 1);
         framed.put_u8(kind as u8);

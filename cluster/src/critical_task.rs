@@ -1,4 +1,4 @@
-//! Critical tasks: a node whose ticker, batcher or driver panics ends, because it is not what it says it is any more.
+//! Critical tasks. A panic in the ticker, a batcher or the driver stops the node.
 
 use std::{
     future::poll_fn,
@@ -8,8 +8,8 @@ use std::{
 
 use crate::raft::Fatal;
 
-/// The task, which ends the node if it panics: a node that beats no heart, or takes no write of a shard that it owns, must
-/// not go on as if it did.
+/// Runs `task` and stops the node if it panics. A node that no longer sends heartbeats or commits
+/// writes must not appear healthy.
 pub(crate) async fn critical_task(
     what: &'static str,
     fatal: Fatal,
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_vital_task_that_panics_ends_the_node_and_one_that_ends_does_not() {
+    async fn a_panic_is_fatal_but_a_normal_exit_is_not() {
         let ended: Arc<Mutex<Vec<String>>> = Arc::default();
         let fatal: Fatal = {
             let ended = Arc::clone(&ended);
@@ -51,7 +51,7 @@ mod tests {
         assert!(ended.lock().is_empty());
         critical_task("a task", fatal, async {
             tokio::task::yield_now().await;
-            panic!("as asked");
+            panic!("deliberate panic");
         })
         .await;
         assert_eq!(*ended.lock(), ["a task panicked"]);

@@ -1,7 +1,7 @@
-//! Notices that a node runs twice: somebody started a copy of its data folder, or of its virtual machine, beside it.
+//! Detects two processes with the same node ID, for example from a cloned data directory or VM.
 //!
-//! Every start has a number of its own ([`Boot`]), and a process that was replaced by a later one never comes back. If it
-//! does, both live, and throw each other out of the cluster again and again.
+//! Each start has a unique [`Boot`], and a replaced process never returns. If an earlier boot
+//! reappears, both processes are running and keep displacing each other.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,29 +9,32 @@ use tokio::time::Instant;
 use umbel_core::ids::NodeId;
 use umbel_storage::{
     Boot,
-    nodes::{Peer, Reach},
+    nodes::{Peer, Reachability},
 };
 
-/// How often it is said.
-const TELL_EVERY: Duration = Duration::from_secs(30);
-/// Processes of a node that are remembered. Two that take turns are found after two changes.
-const REMEMBERED: usize = 4;
+/// Minimum interval between error logs per node.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// Boots remembered per node. Two alternating processes are detected after two switches.
+const BOOTS_MAX: usize = 4;
 
-/// Whom each node was lately.
+/// The recent boots of each peer.
 #[derive(Default)]
-pub(crate) struct DuplicateNodes(BTreeMap<NodeId, Seen>);
+pub(crate) struct DuplicateNodes(BTreeMap<NodeId, BootHistory>);
 
 #[derive(Default)]
-struct Seen {
+struct BootHistory {
     /// The newest last.
     boots: Vec<Boot>,
     told_at: Option<Instant>,
 }
 
 impl DuplicateNodes {
-    /// Takes in who is connected, and says who runs twice.
-    pub(crate) fn look(&mut self, peers: &[Peer]) {
-        for peer in peers.iter().filter(|peer| peer.reach == Reach::Connected) {
+    /// Checks the connected peers and logs duplicates.
+    pub(crate) fn check(&mut self, peers: &[Peer]) {
+        for peer in peers
+            .iter()
+            .filter(|peer| peer.reach == Reachability::Connected)
+        {
             if let Some(boot) = peer.boot
                 && self.is_duplicate(peer.node, boot, Instant::now())
             {
@@ -43,7 +46,7 @@ impl DuplicateNodes {
         }
     }
 
-    /// Whether it is to be said that another process of the node lives.
+    /// Records the boot and returns `true` if a duplicate should be reported now.
     fn is_duplicate(&mut self, node: NodeId, boot: Boot, now: Instant) -> bool {
         let seen = self.0.entry(node).or_default();
         if seen.boots.last() == Some(&boot) {
@@ -52,10 +55,10 @@ impl DuplicateNodes {
         let came_back = seen.boots.contains(&boot);
         seen.boots.retain(|known| *known != boot);
         seen.boots.push(boot);
-        if seen.boots.len() > REMEMBERED {
+        if seen.boots.len() > BOOTS_MAX {
             seen.boots.remove(0);
         }
-        let is_due = seen.told_at.is_none_or(|at| now - at >= TELL_EVERY);
+        let is_due = seen.told_at.is_none_or(|at| now - at >= LOG_INTERVAL);
         if came_back && is_due {
             seen.told_at = Some(now);
         }
@@ -68,15 +71,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_comes_back_after_a_later_one_runs_beside_it() {
+    fn a_reappearing_boot_is_reported_as_a_duplicate() {
         let (node, now) = (NodeId(2), Instant::now());
         let mut nodes = DuplicateNodes::default();
         let mut look = |boot| nodes.is_duplicate(node, Boot(boot), now);
         assert!(!look(1) && !look(1), "one process");
         assert!(!look(2) && !look(3), "restarts");
-        assert!(look(2), "it cannot be: both live");
-        assert!(!look(3), "said a moment ago");
-        assert!(nodes.is_duplicate(node, Boot(2), now + TELL_EVERY));
+        assert!(look(2), "an earlier boot reappeared");
+        assert!(!look(3), "the report is rate-limited");
+        assert!(nodes.is_duplicate(node, Boot(2), now + LOG_INTERVAL));
         assert!(!nodes.is_duplicate(NodeId(3), Boot(2), now), "another node");
     }
 }

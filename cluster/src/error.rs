@@ -1,10 +1,10 @@
-//! Why the shards of a node do not start.
+//! Startup errors.
 
 use thiserror::Error;
 
 use crate::config::{ConfigError, Identity};
 
-/// Why the shards do not start. Damage of single shards is not among the reasons: they are quarantined.
+/// A failure to start the shards. Individual damaged shards are quarantined instead.
 #[derive(Debug, Error)]
 pub enum StartError {
     /// A setting cannot work.
@@ -17,15 +17,13 @@ pub enum StartError {
         .stored.node
     )]
     Identity {
-        /// Who wrote it.
         stored: Identity,
-        /// Who reads it.
         configured: Identity,
     },
-    /// Who wrote the data cannot be read, or not be written.
+    /// The stored identity cannot be read or written.
     #[error("identity of the data: {0}")]
     IdentityUnknown(String),
-    /// A task that starts a shard ended without an answer.
+    /// A shard's startup task ended without a result.
     #[error("start shards: {0}")]
     Task(String),
 }

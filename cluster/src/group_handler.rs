@@ -10,24 +10,28 @@ use crate::{
     link::{BoxFuture, Handler},
     raft::{
         mux::Mux,
-        rpc::{self, Answer, Ask, Envelope},
+        rpc::{self, Envelope, RaftRequest, RaftResponse},
     },
-    replicas::Hosted,
-    rollback_guard::Lives,
+    replicas::LocalReplicas,
+    rollback_guard::RollbackGuard,
     shard::Shard,
     wire,
 };
 
-/// Takes what other members say to the groups of this node.
+/// Routes incoming Raft messages to the local groups.
 pub(crate) struct GroupHandler {
-    hosted: Weak<Hosted>,
+    hosted: Weak<LocalReplicas>,
     mux: Weak<Mux>,
-    lives: Weak<Lives>,
+    lives: Weak<RollbackGuard>,
 }
 
 impl GroupHandler {
-    /// For these replicas. Holds nothing alive: a transport never lets go of its handlers.
-    pub(crate) fn new(hosted: &Arc<Hosted>, mux: &Arc<Mux>, lives: &Arc<Lives>) -> Self {
+    /// Holds only weak references, because a transport never drops its handlers.
+    pub(crate) fn new(
+        hosted: &Arc<LocalReplicas>,
+        mux: &Arc<Mux>,
+        lives: &Arc<RollbackGuard>,
+    ) -> Self {
         Self {
             hosted: Arc::downgrade(hosted),
             mux: Arc::downgrade(mux),
@@ -35,27 +39,29 @@ impl GroupHandler {
         }
     }
 
-    fn ask(&self, from: NodeId, envelope: Envelope) {
+    fn dispatch(&self, from: NodeId, envelope: Envelope) {
         let (Some(hosted), Some(mux)) = (self.hosted.upgrade(), self.mux.upgrade()) else {
             return;
         };
         let Envelope {
             id, group, body, ..
         } = envelope;
-        let Ok(ask) = wire::decode::<Ask>(&body) else {
-            return mux.reply(from, id, &Answer::NotUnderstood);
+        let Ok(ask) = wire::decode::<RaftRequest>(&body) else {
+            return mux.reply(from, id, &RaftResponse::NotUnderstood);
         };
-        if let Ask::Met { met, yours } = ask {
+        if let RaftRequest::Met { met, yours } = ask {
             let Some(lives) = self.lives.upgrade() else {
                 return;
             };
             tokio::spawn(async move {
-                let done = lives.told(from, met.map(Boot), Boot(yours)).await;
-                mux.reply(from, id, &Answer::Done(done));
+                let done = lives
+                    .handle_boot_check(from, met.map(Boot), Boot(yours))
+                    .await;
+                mux.reply(from, id, &RaftResponse::Done(done));
             });
             return;
         }
-        let appends = matches!(ask, Ask::Append(_));
+        let appends = matches!(ask, RaftRequest::Append(_));
         let sound = |shard: &Arc<Shard>| {
             if appends && shard.is_quarantined() {
                 shard.wanted_by(from);
@@ -67,14 +73,14 @@ impl GroupHandler {
             .and_then(|number| hosted.with(ShardId(number), sound))
             .flatten();
         let Some(group) = group else {
-            return mux.reply(from, id, &Answer::NoGroup);
+            return mux.reply(from, id, &RaftResponse::NoGroup);
         };
-        if let Some(answer) = group.answer_beat(&ask) {
+        if let Some(answer) = group.handle_heartbeat(&ask) {
             return mux.reply(from, id, &answer);
         }
-        let vouched = mux.vouched().has(from);
+        let vouched = mux.verified_peers().has(from);
         tokio::spawn(async move {
-            let answer = group.answer(from, ask, vouched).await;
+            let answer = group.handle_rpc(from, ask, vouched).await;
             mux.reply(from, id, &answer);
         });
     }
@@ -95,9 +101,9 @@ impl Handler for GroupHandler {
         };
         for envelope in envelopes {
             if !envelope.answer {
-                self.ask(from, envelope);
+                self.dispatch(from, envelope);
             } else if let Some(mux) = self.mux.upgrade() {
-                mux.answered(from, envelope.id, &envelope.body);
+                mux.handle_response(from, envelope.id, &envelope.body);
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Whose data this is: written once into the log, compared at every start.
+//! Identity of the data directory: written to the log once and checked at every start.
 //!
-//! Another number of shards would look for every key in the wrong place; another node id would wait for ever for
-//! votes that were never asked for. Both are slips in a settings file, and have to be told before anything is read.
+//! A changed shard count would map keys to the wrong shards. A changed node ID would wait for votes
+//! forever. Both are configuration mistakes that must be reported before any data is read.
 
 use std::{collections::BTreeMap, fmt::Display};
 
@@ -18,11 +18,11 @@ use crate::{
     error::StartError,
 };
 
-/// The group whose only entry is the identity. Shards count from 0 and end below 2^16; the last two numbers are the log's
-/// own.
+/// The group whose only entry is the identity. Shard groups are below 2^16, and the log reserves
+/// the two highest IDs.
 const GROUP: GroupId = GroupId(1 << 32);
 
-/// Whose data it is; none if it is new.
+/// Returns the stored identity, or `None` for a new data directory.
 pub fn stored_identity(log: &dyn GroupLog) -> Result<Option<Identity>, StartError> {
     let unknown = |error: &dyn Display| StartError::IdentityUnknown(error.to_string());
     let found = log.read(GROUP, 0..1, 1).map_err(|error| unknown(&error))?;
@@ -53,41 +53,41 @@ pub(crate) async fn check(configured: Identity, log: &dyn GroupLog) -> Result<()
     outcome.map_err(|error| unknown(&error))
 }
 
-/// How many bits of a [`Boot`] are chance: lives that a restored disk counts again are told apart by them.
-const CHANCE_BITS: u32 = 20;
+/// Random bits in a [`Boot`]. They distinguish boots when a restored disk reuses a counter value.
+const RANDOM_BITS: u32 = 20;
 
-/// Begins a life of the node: counts it, durably, before anything is said to anybody.
+/// Durably increments the boot counter. Must run before the node contacts any peer.
 ///
-/// A number that is not above the highest that other nodes have met means that the disk went back in time.
-pub async fn begin_life(log: &dyn GroupLog) -> Result<Boot, StartError> {
+/// A counter that is not above the highest one that peers have seen reveals a disk rollback.
+pub async fn begin_boot(log: &dyn GroupLog) -> Result<Boot, StartError> {
     let unknown = |error: &dyn Display| StartError::IdentityUnknown(error.to_string());
-    let life = lives(log).map_err(|error| unknown(&error))? + 1;
-    set_lives(log, life)
+    let life = load_boot_count(log).map_err(|error| unknown(&error))? + 1;
+    store_boot_count(log, life)
         .await
         .map_err(|error| unknown(&error))?;
-    let chance = rand::random::<u64>() & ((1 << CHANCE_BITS) - 1);
-    Ok(Boot((life << CHANCE_BITS) | chance))
+    let chance = rand::random::<u64>() & ((1 << RANDOM_BITS) - 1);
+    Ok(Boot((life << RANDOM_BITS) | chance))
 }
 
-/// The number of a life without its part of chance: grows by one at each start.
-pub const fn life(boot: Boot) -> u64 {
-    boot.0 >> CHANCE_BITS
+/// Returns the counter part of a boot, which grows by one per start.
+pub const fn boot_counter(boot: Boot) -> u64 {
+    boot.0 >> RANDOM_BITS
 }
 
-/// How often the node was started.
-pub(crate) fn lives(log: &dyn GroupLog) -> Result<u64, CodecError> {
+/// Reads the boot counter.
+pub(crate) fn load_boot_count(log: &dyn GroupLog) -> Result<u64, CodecError> {
     log.meta(GROUP, Meta::Lives)
         .map_or(Ok(0), |bytes| decode_meta("number of lives", &bytes))
 }
 
-/// Counts from there on, durably.
-pub(crate) async fn set_lives(log: &dyn GroupLog, lives: u64) -> Result<(), String> {
+/// Durably stores the boot counter.
+pub(crate) async fn store_boot_count(log: &dyn GroupLog, lives: u64) -> Result<(), String> {
     let bytes = encode_meta(lives).map_err(|error| error.to_string())?;
     set(log, GROUP, Meta::Lives, bytes).await
 }
 
-/// The newest life met of each other node.
-pub(crate) fn met(log: &dyn GroupLog) -> Result<BTreeMap<NodeId, Boot>, CodecError> {
+/// Reads the latest boot seen from each peer.
+pub(crate) fn load_peer_boots(log: &dyn GroupLog) -> Result<BTreeMap<NodeId, Boot>, CodecError> {
     let bytes = log.meta(GROUP, Meta::Met);
     let met: Vec<(u64, u64)> = bytes.map_or(Ok(Vec::new()), |bytes| {
         decode_meta("lives of other nodes", &bytes)
@@ -98,8 +98,8 @@ pub(crate) fn met(log: &dyn GroupLog) -> Result<BTreeMap<NodeId, Boot>, CodecErr
         .collect())
 }
 
-/// Remembers them, durably.
-pub(crate) async fn set_met(
+/// Durably stores the latest boot seen from each peer.
+pub(crate) async fn store_peer_boots(
     log: &dyn GroupLog,
     met: &BTreeMap<NodeId, Boot>,
 ) -> Result<(), String> {

@@ -1,14 +1,14 @@
-//! An ordered, durable log for each shard, and who owns it.
+//! Replicated log and ownership of each shard.
 //!
-//! [`Shards`] keeps the promise of [`umbel_storage::Ledger`] with one Raft group per shard. A command's way:
-//! [`Shards::propose`](umbel_storage::Ledger::propose) → bounded queue of the shard → batcher (one log entry in
-//! flight, many commands in it) → openraft → log of a majority → state → receipt.
+//! [`Shards`] implements [`umbel_storage::Ledger`] with one Raft group per shard. The write path is
+//! [`Shards::propose`](umbel_storage::Ledger::propose) → bounded shard queue → batcher (one entry
+//! of many commands in flight) → openraft → quorum → state → receipt.
 //!
-//! A node that is alone is the only voter of every shard. With peers ([`link`]) it has the replicas it is told to have;
-//! the leader of a shard's group owns it, and serves while a majority answers it. [`Owners`] says who that is,
-//! everywhere.
+//! A single node is the only voter of every shard. With peers ([`link`]), a node hosts the replicas
+//! assigned to it. The Raft leader owns the shard and serves it while a quorum responds. [`Owners`]
+//! tracks the owners on every node.
 //!
-//! Deliberately absent: MQTT, HTTP, sessions, actors, and any idea of what a row means.
+//! This crate knows nothing about MQTT, HTTP, sessions, actors or the meaning of rows.
 
 mod batcher;
 mod clock;
@@ -45,10 +45,10 @@ pub use clock_offsets::{ClockOffset, ClockOffsets};
 pub use config::{Config, ConfigError, Identity};
 pub use control::Control;
 pub use error::StartError;
-pub use identity::{begin_life, life, stored_identity};
+pub use identity::{begin_boot, boot_counter, stored_identity};
 pub use local_health::LocalHealth;
 pub use owners::Owners;
-pub use raft::force_single_voter::{Claimed, claim_alone, find_map};
+pub use raft::force_single_voter::{RecoveryReport, find_map, force_sole_voter};
 pub use shards::{ChangeError, Changed, Members, Shards};
 pub use shared_time::SharedTime;
 pub use status::{Health, Role, ShardStatus};

@@ -1,42 +1,44 @@
-//! Local health, after Lifeguard (Dadgar, Phillips and Currey, 2018): a node that is late for its own timers waits longer
-//! before it takes the silence of another for its death.
+//! Local health multiplier, after Lifeguard (Dadgar, Phillips and Currey, 2018). A node whose own
+//! timers are late waits longer before it declares a silent peer dead.
 //!
-//! What follows a verdict is work: a shard is read anew, connections are compared, devices are called lost. If the silence
-//! came from overload, that work brings the next verdict, and the cluster never recovers. Nothing here touches a lease, and a
-//! link that is reset counts at once, as ever: only conclusions from silence wait.
+//! Declaring a peer dead causes work: reloading shards, reconciling connections and marking devices
+//! offline. Under overload, that work causes the next false positive, and the cluster never
+//! recovers. Only silence timeouts are extended. Leases are unaffected, and a link reset still
+//! counts immediately.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::clock::Moment;
+use crate::clock::BootInstant;
 
-/// A timer that is later says that this node stood still: a heartbeat of the default settings.
+/// A timer delay above this counts as a stall. Equals the default heartbeat interval.
 pub(crate) const STALL: Duration = Duration::from_millis(150);
-/// One stall is forgotten in this time.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
+/// Decay time of one stall.
+const STALL_DECAY: Duration = Duration::from_secs(10);
 /// By default a silent owner is then replaced after 11 seconds, and a silent gateway is gone after 25.
 pub(crate) const MULTIPLIER_MAX: u32 = 6;
 
-/// How often this node stood still lately: a leaky bucket.
+/// A leaky bucket of recent stalls.
 #[derive(Debug, Default)]
 pub struct LocalHealth {
-    /// When all stalls so far are forgotten.
-    clear_at: Mutex<Moment>,
+    /// Time at which the bucket is empty.
+    clear_at: Mutex<BootInstant>,
 }
 
 impl LocalHealth {
-    /// This node was late for a timer.
-    pub(crate) fn stalled(&self, now: Moment) {
+    /// Records a late timer.
+    pub(crate) fn stalled(&self, now: BootInstant) {
         let mut clear_at = self.clear_at.lock();
-        let latest = now.plus(FORGOTTEN_AFTER * MULTIPLIER_MAX);
-        *clear_at = now.max(*clear_at).plus(FORGOTTEN_AFTER).min(latest);
+        let latest = now.plus(STALL_DECAY * MULTIPLIER_MAX);
+        *clear_at = now.max(*clear_at).plus(STALL_DECAY).min(latest);
     }
 
-    /// By how much times of silence are stretched. A single stall, such as a process that was stopped, leaves it at 1.
-    pub(crate) fn multiplier(&self, now: Moment) -> u32 {
+    /// Returns the factor for silence timeouts. A single stall, such as a paused process, leaves it
+    /// at 1.
+    pub(crate) fn multiplier(&self, now: BootInstant) -> u32 {
         let left = self.clear_at.lock().since(now);
-        let stalls = left.as_nanos().div_ceil(FORGOTTEN_AFTER.as_nanos());
+        let stalls = left.as_nanos().div_ceil(STALL_DECAY.as_nanos());
         u32::try_from(stalls)
             .unwrap_or(u32::MAX)
             .clamp(1, MULTIPLIER_MAX)
@@ -47,8 +49,8 @@ impl LocalHealth {
 mod tests {
     use super::*;
 
-    fn at(seconds: u64) -> Moment {
-        Moment::default().plus(Duration::from_secs(seconds))
+    fn at(seconds: u64) -> BootInstant {
+        BootInstant::default().plus(Duration::from_secs(seconds))
     }
 
     #[test]

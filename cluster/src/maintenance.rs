@@ -1,6 +1,7 @@
-//! Maintenance, one task per node: takes snapshots when they are due, rebuilds shards found damaged, and counts.
+//! Per-node maintenance task: takes snapshots, rebuilds damaged shards and updates metrics.
 //!
-//! One shard at a time: a snapshot reads a whole shard, and a checkpoint syncs the rows of all of them.
+//! It handles one shard at a time, because a snapshot reads a whole shard and a checkpoint syncs
+//! all shards.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,55 +12,51 @@ use tokio::{
 use umbel_core::ids::ShardId;
 use umbel_storage::{
     log::{GroupId, LogError},
-    space::Purpose,
+    space::WritePurpose,
 };
 
 use crate::{
-    metrics::{Meters, Totals},
+    metrics::{ShardMetrics, Totals},
     raft::{
-        group::{Group, Parts},
-        rpc::{Answer, Ask},
+        group::{Group, GroupDeps},
+        rpc::{RaftRequest, RaftResponse},
     },
-    replicas::Hosted,
+    replicas::LocalReplicas,
 };
 
-/// A shard is rebuilt this often before it is left alone: a disk that damages it again and again has to be
-/// looked at by somebody.
+/// Maximum rebuilds per shard. Repeated corruption needs an operator to check the disk.
 const REBUILDS_MAX: u32 = 5;
 
-/// Why a shard is stopped and started when a full disk has room again.
+/// Stop reason for a restart after a full disk.
 const AFTER_FULL_DISK: &str = "the disk was full: the log is being replayed";
-/// Why a shard is stopped whose rows or log were found damaged.
+/// Stop reason for a shard with damaged rows or a damaged log.
 const REBUILDING: &str = "the state is being rebuilt";
 
-/// How long a node with a full disk waits before it tries again to hand its shards over: where every disk is full, they
-/// must not go round.
-const LEAVE_AGAIN_AFTER: Duration = Duration::from_secs(15);
+/// Retry interval for moving shards off a full disk. Keeps shards from circulating when all disks
+/// are full.
+const HANDOVER_RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What the keeper keeps.
-pub(crate) struct Keeper {
+pub(crate) struct MaintenanceTask {
     /// All shards of the node.
-    pub(crate) hosted: Arc<Hosted>,
-    /// What groups are made of.
-    pub(crate) parts: Parts,
-    /// Where it counts.
-    pub(crate) meters: Arc<Meters>,
-    /// How often each shard was rebuilt since the node started.
+    pub(crate) hosted: Arc<LocalReplicas>,
+    pub(crate) parts: GroupDeps,
+    pub(crate) meters: Arc<ShardMetrics>,
+    /// Rebuilds per shard since the node started.
     pub(crate) rebuilds: BTreeMap<ShardId, u32>,
     /// Snapshots that failed, and when to try again.
     pub(crate) retry_at: BTreeMap<ShardId, Instant>,
-    /// When to look again whether shards have to leave a full disk.
+    /// Earliest time of the next attempt to move shards off a full disk.
     pub(crate) leave_at: Instant,
 }
 
-impl Keeper {
-    /// Looks after the shards until it is aborted.
+impl MaintenanceTask {
+    /// Runs the maintenance loop until it is aborted.
     pub(crate) async fn run(mut self) {
         let mut ticks = tokio::time::interval(self.parts.config.snapshots.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            self.count();
+            self.update_metrics();
             self.resume().await;
             self.rebuild_damaged().await;
             self.replace_damaged().await;
@@ -68,14 +65,14 @@ impl Keeper {
         }
     }
 
-    fn count(&self) {
-        // Somebody has to look, or a sync that does not end is not noticed.
-        let _looked = self.parts.log.pace();
+    fn update_metrics(&self) {
+        // Polling is required to detect a hung sync.
+        let _looked = self.parts.log.sync_stats();
         let mut totals = Totals::default();
         for shard in self.hosted.all().values() {
             totals.queued += shard.queue.len();
             if let Some(group) = shard.group() {
-                group.notice_end();
+                group.quarantine_if_stopped();
                 totals.probation += usize::from(group.is_on_probation());
             }
             if shard.is_quarantined() {
@@ -89,18 +86,21 @@ impl Keeper {
         self.meters.totals(totals);
     }
 
-    /// What a full disk has stopped goes on when there is room. A state that has to be opened again may have lost rows: the
-    /// groups start anew over it, as after a crash, and apply their logs from where the rows are.
+    /// Restarts shards after a full disk. Reopening the state store can lose rows, so the groups
+    /// restart as after a crash and replay their logs.
     async fn resume(&self) {
-        if self.parts.log.admits(Purpose::Replication).is_err() {
+        if self.parts.log.admits(WritePurpose::Replication).is_err() {
             return;
         }
         let hosted = self.hosted.all();
-        let mut waiting: Vec<_> = hosted.values().filter(|shard| shard.wants_room()).collect();
+        let mut waiting: Vec<_> = hosted
+            .values()
+            .filter(|shard| shard.needs_disk_space())
+            .collect();
         if self.parts.state.is_stalled() {
             let running = hosted.values().filter(|shard| shard.group().is_some());
             let running: Vec<_> = running.collect();
-            // Before it is opened: nobody who owns a shard is to read rows that went back.
+            // Stop the groups first, so that no owner reads rolled-back rows.
             let mut stopping = JoinSet::new();
             for shard in running.iter().copied().map(Arc::clone) {
                 stopping.spawn(async move { shard.stop(AFTER_FULL_DISK.to_owned()).await });
@@ -117,7 +117,7 @@ impl Keeper {
         }
     }
 
-    /// A shard whose rows were found damaged while it ran: its log is believed, so the rows come back.
+    /// Rebuilds running shards with damaged rows from their log.
     async fn rebuild_damaged(&mut self) {
         for id in self.parts.state.damaged() {
             let Some(shard) = self.hosted.get(id) else {
@@ -139,30 +139,30 @@ impl Keeper {
         }
     }
 
-    /// A node whose disk is full refuses every write: who has room should own its shards.
+    /// Transfers shard ownership away while the disk is full, because this node rejects all writes.
     fn leave_full_disk(&mut self) {
         let full = matches!(self.parts.log.admit(), Err(LogError::Full));
         if !full || self.parts.mux.is_none() || Instant::now() < self.leave_at {
             return;
         }
-        self.leave_at = Instant::now() + LEAVE_AGAIN_AFTER;
+        self.leave_at = Instant::now() + HANDOVER_RETRY_INTERVAL;
         for shard in self.hosted.all().values() {
             let owned = shard.term().is_some();
             if let Some(group) = shard.group().filter(|_| owned) {
-                tokio::spawn(group.leave());
+                tokio::spawn(group.transfer_to_any());
             }
         }
     }
 
-    /// A replica whose log or state cannot be believed, of a shard that others own: it begins again with nothing, and gets
-    /// everything from them. Only when the owner says that a majority stands behind it *without* this replica: of what only
-    /// damaged replicas have, nothing is thrown away (F15).
+    /// Erases damaged replicas so that the owner can restore them. The owner must first confirm a
+    /// quorum *without* this replica, so data that exists only on damaged replicas is never
+    /// discarded (F15).
     async fn replace_damaged(&mut self) {
         let Some(mux) = self.parts.mux.clone() else {
             return;
         };
-        // A full disk refuses to erase. The owner asks again until there is room.
-        if self.parts.log.admits(Purpose::Upkeep).is_err() {
+        // Erasing fails on a full disk. The owner retries until there is space.
+        if self.parts.log.admits(WritePurpose::Maintenance).is_err() {
             return;
         }
         for (id, shard) in self.hosted.all().iter() {
@@ -174,7 +174,7 @@ impl Keeper {
                 continue;
             }
             if *rebuilds == REBUILDS_MAX {
-                // Said once.
+                // Log only once.
                 *rebuilds += 1;
                 tracing::error!(
                     shard = %id,
@@ -192,8 +192,8 @@ impl Keeper {
                 continue;
             }
             let within = self.parts.config.election_max;
-            let asked = mux.ask(leader, u64::from(id.0), &Ask::Speaks, None, within);
-            if !matches!(asked.await, Ok(Answer::Done(true))) {
+            let asked = mux.call(leader, u64::from(id.0), &RaftRequest::Speaks, None, within);
+            if !matches!(asked.await, Ok(RaftResponse::Done(true))) {
                 continue;
             }
             *rebuilds += 1;
@@ -204,10 +204,10 @@ impl Keeper {
                 most = REBUILDS_MAX,
                 "rebuilding a damaged replica from the shard owner"
             );
-            if let Err(error) = shard.begin_anew(self.parts.clone()).await {
+            if let Err(error) = shard.erase_and_restart(self.parts.clone()).await {
                 tracing::error!(shard = %id, %error, "cannot erase a damaged replica");
-                if self.parts.log.admits(Purpose::Upkeep).is_err() {
-                    // The disk has become full meanwhile, which says nothing about the replica.
+                if self.parts.log.admits(WritePurpose::Maintenance).is_err() {
+                    // The disk filled meanwhile, so do not count this attempt.
                     *rebuilds -= 1;
                 }
                 continue;
@@ -217,7 +217,7 @@ impl Keeper {
     }
 
     async fn take_snapshots(&mut self) {
-        let asked = self.parts.log.wants_purge();
+        let asked = self.parts.log.groups_to_purge();
         for shard in self.hosted.all().values() {
             let Some(group) = shard.group() else { continue };
             let wanted = asked.contains(&GroupId(u64::from(shard.id.0)));

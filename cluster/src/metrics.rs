@@ -7,21 +7,21 @@ use metrics::{
     Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
-use umbel_storage::Refusal;
+use umbel_storage::ProposeError;
 
 /// 1 while this node rejects credentials because it cannot confirm that its catalog is current.
 pub const CATALOG_STALE: &str = "umbel_cluster_catalog_stale";
 /// Groups of this node by `state`: owned, other, quarantined.
 pub const GROUPS: &str = "umbel_shard_groups";
-/// Commands answered, by `outcome`.
+/// Completed proposals, by `outcome`.
 pub const PROPOSALS: &str = "umbel_shard_proposals_total";
 /// Commands in one log entry.
 pub const BATCH_COMMANDS: &str = "umbel_shard_batch_commands";
 /// Commands that wait, over all shards.
 pub const QUEUED: &str = "umbel_shard_queued_commands";
-/// From proposing a batch to its being applied.
+/// Time from proposing a batch to applying it.
 pub const COMMIT: &str = "umbel_shard_commit_seconds";
-/// From the call of a proposer to its answer.
+/// Time from a proposal to its response.
 pub const PROPOSAL: &str = "umbel_shard_proposal_seconds";
 /// Snapshots, by `result`: done, failed.
 pub const SNAPSHOTS: &str = "umbel_shard_snapshots_total";
@@ -31,30 +31,30 @@ pub const SNAPSHOT: &str = "umbel_shard_snapshot_seconds";
 pub const REBUILDS: &str = "umbel_shard_rebuilds_total";
 /// Times this node stood for election, by `outcome`: won, lost (not enough votes), denied (others would not vote).
 pub const ELECTIONS: &str = "umbel_shard_elections_total";
-/// Times this node gave up a shard because no majority answered.
+/// Step-downs after a lost quorum.
 pub const STEP_DOWNS: &str = "umbel_shard_step_downs_total";
-/// Times this node had to stop speaking for a shard it owned, because no majority answered in time.
+/// Leases that expired because no quorum responded in time.
 pub const LEASES_LOST: &str = "umbel_shard_leases_lost_total";
-/// How late the look at all groups came that beats their hearts: a node that is too busy for its groups.
-pub const LOOK_DELAY: &str = "umbel_shard_look_delay_seconds";
-/// How many times as long as usual this node waits for silent nodes, because it is late itself.
+/// Delay of the heartbeat tick. High values mean that the node is overloaded.
+pub const TICK_DELAY: &str = "umbel_shard_look_delay_seconds";
+/// Factor by which this node extends silence timeouts because its own timers are late.
 pub const LOCAL_HEALTH: &str = "umbel_cluster_local_health_multiplier";
 /// Times this node handed a shard to another, by `result`: done, failed.
 pub const TRANSFERS: &str = "umbel_shard_transfers_total";
 /// Snapshots sent to other members, by `result`: done, failed.
 pub const SNAPSHOTS_SENT: &str = "umbel_shard_snapshots_sent_total";
-/// Replicas that may not vote because they may have forgotten something.
+/// Replicas that cannot vote because they may have lost data.
 pub const PROBATION: &str = "umbel_shard_probation";
-/// Newcomers that asked this node to be let in, by `outcome`: admitted, refused, limited.
+/// Join requests, by `outcome`: admitted, refused, limited.
 pub const JOINS: &str = "umbel_cluster_joins_total";
 /// Orders of the meta leader to groups, by `order` and `result`.
 pub const ORDERS: &str = "umbel_cluster_orders_total";
-/// Shards that are not yet where they are to be, as the meta leader sees it.
+/// Shards that have not reached their target placement, according to the meta leader.
 pub const MOVING: &str = "umbel_cluster_moving_shards";
 /// Nodes of the cluster map by `state`.
 pub const NODES: &str = "umbel_cluster_nodes";
 
-/// Says what each metric means.
+/// Registers the metric descriptions.
 pub fn describe() {
     describe_gauge!(
         CATALOG_STALE,
@@ -64,7 +64,7 @@ pub fn describe() {
         JOINS,
         "Join requests from new nodes, by outcome (admitted, refused, limited)"
     );
-    // Somebody who watches it wants to see the first refusal rise from 0.
+    // Export the series at 0, so that monitoring sees the first increase.
     for outcome in ["admitted", "refused", "limited"] {
         counter!(JOINS, "outcome" => outcome).increment(0);
     }
@@ -108,7 +108,7 @@ pub fn describe() {
         "Times this node's lease as shard owner expired because no quorum responded in time"
     );
     describe_histogram!(
-        LOOK_DELAY,
+        TICK_DELAY,
         Unit::Seconds,
         "Delay of the periodic tick that sends the heartbeats of all Raft groups"
     );
@@ -125,8 +125,8 @@ pub fn describe() {
     describe_counter!(REBUILDS, "Corrupt shards rebuilt without a restart");
 }
 
-/// The handles.
-pub(crate) struct Meters {
+/// Pre-registered metric handles.
+pub(crate) struct ShardMetrics {
     applied: Counter,
     not_owner: Counter,
     busy: Counter,
@@ -148,7 +148,7 @@ pub(crate) struct Meters {
     probation: Gauge,
 }
 
-impl Meters {
+impl ShardMetrics {
     /// Registers every handle.
     pub(crate) fn new() -> Self {
         let outcome = |name: &'static str| counter!(PROPOSALS, "outcome" => name);
@@ -175,19 +175,19 @@ impl Meters {
         }
     }
 
-    /// Counts a command refused before it waited.
-    pub(crate) fn refused(&self, refusal: Refusal) {
+    /// Counts a command that was rejected before queuing.
+    pub(crate) fn refused(&self, refusal: ProposeError) {
         self.outcome(Err(refusal)).increment(1);
     }
 
-    /// Counts a command that waited and is answered.
-    pub(crate) fn settled(&self, outcome: Result<(), Refusal>, took: Duration) {
+    /// Records the outcome and latency of a queued command.
+    pub(crate) fn settled(&self, outcome: Result<(), ProposeError>, took: Duration) {
         self.outcome(outcome).increment(1);
         self.proposal.record(took);
     }
 
     /// Counts an entry.
-    pub(crate) fn batch(&self, commands: usize, took: Duration, outcome: Result<(), Refusal>) {
+    pub(crate) fn batch(&self, commands: usize, took: Duration, outcome: Result<(), ProposeError>) {
         if outcome.is_ok() {
             self.commit.record(took);
             self.batch_commands
@@ -210,7 +210,7 @@ impl Meters {
         self.rebuilds.increment(1);
     }
 
-    /// Sets what is counted over all shards.
+    /// Updates the node-wide gauges.
     pub(crate) fn totals(&self, totals: Totals) {
         self.queued.set(count(totals.queued));
         self.groups_owned.set(count(totals.owned));
@@ -219,20 +219,20 @@ impl Meters {
         self.probation.set(count(totals.probation));
     }
 
-    fn outcome(&self, outcome: Result<(), Refusal>) -> &Counter {
+    fn outcome(&self, outcome: Result<(), ProposeError>) -> &Counter {
         match outcome {
             Ok(()) => &self.applied,
-            Err(Refusal::NotOwner) => &self.not_owner,
-            Err(Refusal::Busy) => &self.busy,
-            Err(Refusal::StorageFull) => &self.storage_full,
-            Err(Refusal::TooLarge) => &self.too_large,
-            Err(Refusal::Quarantined) => &self.quarantined,
-            Err(Refusal::Unknown) => &self.unknown,
+            Err(ProposeError::NotOwner) => &self.not_owner,
+            Err(ProposeError::Busy) => &self.busy,
+            Err(ProposeError::StorageFull) => &self.storage_full,
+            Err(ProposeError::TooLarge) => &self.too_large,
+            Err(ProposeError::Quarantined) => &self.quarantined,
+            Err(ProposeError::Unknown) => &self.unknown,
         }
     }
 }
 
-/// What is counted over all shards.
+/// Totals across all shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     /// Commands waiting.
@@ -241,7 +241,6 @@ pub(crate) struct Totals {
     pub(crate) owned: usize,
     /// Groups it does not own.
     pub(crate) other: usize,
-    /// Groups that serve nothing.
     pub(crate) quarantined: usize,
     /// Groups that may not vote.
     pub(crate) probation: usize,

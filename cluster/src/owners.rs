@@ -1,7 +1,8 @@
-//! Who owns what, as this node has heard: from its own replicas, and from what owners say about themselves.
+//! This node's view of shard ownership, from local replicas and from the owners' announcements.
 //!
-//! An owner tells every peer when it becomes one or ceases to be, tells all it owns when a link comes up, and again
-//! every two seconds, so that nothing lost matters for long. The highest term wins, and a node that is gone owns nothing.
+//! An owner announces each change to all peers. It sends its full list when a link comes up and
+//! every two seconds, which repairs lost messages. The highest term wins, and a node that is gone
+//! owns nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +18,7 @@ use umbel_core::{
     cluster::{ClusterMap, Release},
     ids::{NodeId, ShardId, Term},
 };
-use umbel_storage::{Boot, Ledger, Nodes, Owner, Peer, Reach};
+use umbel_storage::{Boot, Ledger, Nodes, Owner, Peer, Reachability};
 
 use crate::{
     control::{Control, Kind},
@@ -26,18 +27,18 @@ use crate::{
     wire,
 };
 
-/// How often it is looked what this node owns while a leadership changes, and in peace. A change is told as soon as it is seen.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-const LOOK_IN_PEACE_EVERY: Duration = Duration::from_millis(250);
-/// How often all that this node owns is told again.
-const REPEAT_EVERY: Duration = Duration::from_secs(2);
+/// Poll interval for local ownership during a leadership change. Changes are announced immediately.
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between full announcements.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What an owner says about itself.
+/// An owner's announcement of its shards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-enum Notice {
-    /// These, and no others.
+enum Announcement {
+    /// The complete list.
     All(Vec<(ShardId, Term)>),
-    /// These came, and those went.
+    /// An incremental update.
     Changed {
         gained: Vec<(ShardId, Term)>,
         lost: Vec<(ShardId, Term)>,
@@ -45,28 +46,29 @@ enum Notice {
 }
 
 #[derive(Default)]
-struct Known {
-    /// What others said last.
+struct OwnershipState {
+    /// The latest announcements of peers.
     told: BTreeMap<ShardId, Owner>,
-    /// What this node owned when it last looked.
+    /// Local ownership at the last poll.
     own: BTreeMap<ShardId, Term>,
 }
 
-/// The other nodes, and who owns which shard.
+/// Tracks peers and shard owners.
 pub struct Owners {
     shards: Arc<Shards>,
     transport: Arc<dyn Transport>,
-    known: Mutex<Known>,
+    known: Mutex<OwnershipState>,
     changes: watch::Sender<u64>,
     task: Mutex<Option<JoinHandle<()>>>,
-    /// The meta group starts after this does: until then every member may be of the first release.
+    /// Set once the meta group has started. Until then, the oldest possible release is assumed.
     map: OnceLock<watch::Receiver<Arc<ClusterMap>>>,
-    /// The oldest release in the map that was asked last. Each message asks, and the answer reads the version of every member.
+    /// Caches the oldest release per map. Every message needs it, and computing it scans all
+    /// members.
     oldest: Mutex<Option<(Arc<ClusterMap>, Release)>>,
 }
 
 impl Owners {
-    /// Begins to listen and to tell.
+    /// Starts sending and receiving announcements.
     pub fn start(
         shards: Arc<Shards>,
         transport: Arc<dyn Transport>,
@@ -81,23 +83,24 @@ impl Owners {
             map: OnceLock::new(),
             oldest: Mutex::default(),
         });
-        let ear = Ear(Arc::downgrade(&owners));
+        let ear = AnnouncementHandler(Arc::downgrade(&owners));
         control.register(Kind::Ownership, Arc::new(ear));
         let peers = owners.transport.peers();
-        let task = tokio::spawn(look(Arc::downgrade(&owners), peers));
+        let task = tokio::spawn(announce_loop(Arc::downgrade(&owners), peers));
         *owners.task.lock() = Some(task);
         owners
     }
 
-    /// Learns from the map which releases the members have. Only the first call counts.
+    /// Attaches the cluster map, which provides the members' releases. Only the first call has an
+    /// effect.
     pub fn follow(&self, map: watch::Receiver<Arc<ClusterMap>>) {
         if self.map.set(map).is_err() {
             tracing::warn!("a cluster map is already attached");
         }
     }
 
-    /// Looks what this node owns now, and tells whom it concerns.
-    fn tell_changes(&self) {
+    /// Announces changes in local ownership to all connected peers.
+    fn announce_changes(&self) {
         let now = self.owned();
         let mut known = self.known.lock();
         if known.own == now {
@@ -109,29 +112,29 @@ impl Owners {
                 .map(|(shard, term)| (*shard, *term))
                 .collect::<Vec<_>>()
         };
-        let notice = Notice::Changed {
+        let notice = Announcement::Changed {
             gained: differs(&now, &known.own),
             lost: differs(&known.own, &now),
         };
         known.own = now;
         drop(known);
         for peer in self.connected() {
-            self.tell(peer, &notice);
+            self.announce(peer, &notice);
         }
         self.changed();
     }
 
-    fn tell_all(&self, peers: impl IntoIterator<Item = NodeId>) {
+    fn announce_all(&self, peers: impl IntoIterator<Item = NodeId>) {
         let own = self.known.lock().own.clone();
-        let notice = Notice::All(own.into_iter().collect());
+        let notice = Announcement::All(own.into_iter().collect());
         for peer in peers {
-            self.tell(peer, &notice);
+            self.announce(peer, &notice);
         }
     }
 
-    fn tell(&self, peer: NodeId, notice: &Notice) {
+    fn announce(&self, peer: NodeId, notice: &Announcement) {
         let body = Control::frame(Kind::Ownership, &wire::encode(notice));
-        // What is lost is told again within two seconds.
+        // A lost announcement is repeated within two seconds.
         if let Err(error) = self.transport.notify(peer, Service::Control, body) {
             tracing::trace!(node = peer.0, %error, "an ownership notice is lost");
         }
@@ -150,15 +153,15 @@ impl Owners {
         let peers = peers.borrow();
         peers
             .iter()
-            .filter(|peer| peer.reach == Reach::Connected)
+            .filter(|peer| peer.reach == Reachability::Connected)
             .map(|peer| peer.node)
             .collect()
     }
 
-    fn heard(&self, from: NodeId, notice: Notice) {
+    fn handle_announcement(&self, from: NodeId, notice: Announcement) {
         let mut known = self.known.lock();
         let changed = match notice {
-            Notice::All(all) => {
+            Announcement::All(all) => {
                 let named: BTreeSet<ShardId> = all.iter().map(|(shard, _)| *shard).collect();
                 let before = known.told.len();
                 known
@@ -167,7 +170,7 @@ impl Owners {
                 let fewer = known.told.len() < before;
                 known.gained(from, all) || fewer
             },
-            Notice::Changed { gained, lost } => {
+            Announcement::Changed { gained, lost } => {
                 let mut changed = false;
                 for (shard, term) in lost {
                     changed |= known.lost(from, shard, term);
@@ -181,13 +184,13 @@ impl Owners {
         }
     }
 
-    /// Those who are gone own nothing.
+    /// Drops the announcements of peers that are gone.
     fn forget(&self, peers: &[Peer]) {
         let gone = |node: NodeId| {
             peers
                 .iter()
                 .find(|peer| peer.node == node)
-                .is_none_or(|peer| peer.reach == Reach::Gone)
+                .is_none_or(|peer| peer.reach == Reachability::Gone)
         };
         let mut known = self.known.lock();
         known.told.retain(|_, owner| !gone(owner.node));
@@ -198,7 +201,7 @@ impl Owners {
     }
 }
 
-impl Known {
+impl OwnershipState {
     fn gained(&mut self, from: NodeId, shards: Vec<(ShardId, Term)>) -> bool {
         let mut changed = false;
         for (shard, term) in shards {
@@ -230,56 +233,56 @@ impl Drop for Owners {
     }
 }
 
-async fn look(owners: Weak<Owners>, mut peers: watch::Receiver<Vec<Peer>>) {
+async fn announce_loop(owners: Weak<Owners>, mut peers: watch::Receiver<Vec<Peer>>) {
     let Some(attention) = owners
         .upgrade()
-        .and_then(|owners| owners.shards.attention())
+        .and_then(|owners| owners.shards.poll_rate())
     else {
         return;
     };
-    let mut looks = attention.follow(LOOK_EVERY, LOOK_IN_PEACE_EVERY);
+    let mut looks = attention.interval(FAST_POLL_INTERVAL, IDLE_POLL_INTERVAL);
     let mut repeat_at = Instant::now();
     let mut linked = BTreeMap::new();
     loop {
         let changed = tokio::select! {
-            _ = looks.next() => false,
+            _ = looks.tick() => false,
             changed = peers.changed() => changed.is_ok(),
         };
         let Some(owners) = owners.upgrade() else {
             return;
         };
-        owners.tell_changes();
+        owners.announce_changes();
         let has_replicas = owners.shards.has_replicas();
-        owners.transport.watch_closely(has_replicas);
+        owners.transport.set_fast_failure_detection(has_replicas);
         if changed {
             let now = peers.borrow_and_update().clone();
             owners.forget(&now);
             let links: BTreeMap<NodeId, Option<Boot>> = now
                 .iter()
-                .filter(|peer| peer.reach == Reach::Connected)
+                .filter(|peer| peer.reach == Reachability::Connected)
                 .map(|peer| (peer.node, peer.boot))
                 .collect();
             let fresh = links
                 .iter()
                 .filter(|(node, boot)| linked.get(*node) != Some(*boot));
-            owners.tell_all(fresh.map(|(node, _)| *node).collect::<Vec<_>>());
+            owners.announce_all(fresh.map(|(node, _)| *node).collect::<Vec<_>>());
             linked = links;
             owners.changed();
         }
         if Instant::now() >= repeat_at {
-            repeat_at = Instant::now() + REPEAT_EVERY;
-            // Who has no replicas owned nothing lately.
+            repeat_at = Instant::now() + ANNOUNCE_INTERVAL;
+            // A node without replicas has nothing to announce.
             if has_replicas {
-                owners.tell_all(owners.connected());
+                owners.announce_all(owners.connected());
             }
         }
     }
 }
 
-/// Hears what owners say. Holds nothing alive.
-struct Ear(Weak<Owners>);
+/// Receives ownership announcements.
+struct AnnouncementHandler(Weak<Owners>);
 
-impl Handler for Ear {
+impl Handler for AnnouncementHandler {
     fn request(&self, _from: NodeId, _body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         Box::pin(async { Err("shard owner announcements are one-way messages".to_owned()) })
     }
@@ -289,7 +292,7 @@ impl Handler for Ear {
             return;
         };
         match wire::decode(&body) {
-            Ok(notice) => owners.heard(from, notice),
+            Ok(notice) => owners.handle_announcement(from, notice),
             Err(error) => {
                 tracing::warn!(node = from.0, %error, "cannot decode a shard ownership notification");
             },
@@ -308,7 +311,7 @@ impl Nodes for Owners {
 
     fn owner(&self, shard: ShardId) -> Option<Owner> {
         let local = self.shards.owner(shard);
-        // What this node says of itself is not hearsay, but a later term is later.
+        // Local knowledge wins unless an announcement has a later term.
         let told = self.known.lock().told.get(&shard).copied();
         later(local, told)
     }
@@ -317,8 +320,8 @@ impl Nodes for Owners {
         self.transport.peers().borrow().clone()
     }
 
-    fn calls(&self, from: NodeId) -> u64 {
-        self.transport.calls(from)
+    fn inbound_connects(&self, from: NodeId) -> u64 {
+        self.transport.inbound_connects(from)
     }
 
     fn oldest_release(&self) -> Release {
@@ -347,13 +350,13 @@ fn later(one: Option<Owner>, other: Option<Owner>) -> Option<Owner> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::golden::keeps;
+    use crate::wire::golden::assert_golden;
 
     #[test]
-    fn what_owners_say_keeps_its_bytes() {
+    fn announcement_wire_format_is_stable() {
         let (own, none) = (vec![(ShardId(3), Term(4))], Vec::new());
-        keeps(&Notice::All(own.clone()), "00010304");
+        assert_golden(&Announcement::All(own.clone()), "00010304");
         let (gained, lost) = (own, none);
-        keeps(&Notice::Changed { gained, lost }, "0101030400");
+        assert_golden(&Announcement::Changed { gained, lost }, "0101030400");
     }
 }

@@ -8,7 +8,7 @@ use tokio::{
     time::Instant,
 };
 use umbel_core::ids::Term;
-use umbel_storage::{Refusal, Write};
+use umbel_storage::{ProposeError, Write};
 
 use crate::config::Limits;
 
@@ -17,19 +17,15 @@ use crate::config::Limits;
 pub(crate) struct Proposal {
     /// The term in which its proposer owned the shard.
     pub(crate) term: Term,
-    /// What it writes.
     pub(crate) writes: Vec<Write>,
-    /// What it counts as, in bytes.
+    /// Accounted size in bytes.
     pub(crate) weight: usize,
-    /// Where the outcome goes.
-    pub(crate) answer: oneshot::Sender<Result<(), Refusal>>,
-    /// When it was proposed.
+    pub(crate) answer: oneshot::Sender<Result<(), ProposeError>>,
+    /// Time of the proposal.
     pub(crate) since: Instant,
 }
 
-/// Waiting proposals of one shard, in the order they came.
-///
-/// Law of order: what one task pushes first is taken first.
+/// FIFO queue of a shard's proposals.
 #[derive(Debug)]
 pub(crate) struct Queue {
     limits: Limits,
@@ -46,7 +42,6 @@ struct Waiting {
 }
 
 impl Queue {
-    /// An empty queue.
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -55,17 +50,17 @@ impl Queue {
         }
     }
 
-    /// Adds a proposal, or says at once why not.
-    pub(crate) fn push(&self, proposal: Proposal) -> Result<(), Refusal> {
+    /// Enqueues a proposal. Fails immediately if the queue is full or closed.
+    pub(crate) fn push(&self, proposal: Proposal) -> Result<(), ProposeError> {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
-            return Err(Refusal::Unknown);
+            return Err(ProposeError::Unknown);
         }
         let bytes = waiting.bytes.saturating_add(proposal.weight);
         if waiting.proposals.len() >= self.limits.queue_commands_max
             || bytes > self.limits.queue_bytes_max
         {
-            return Err(Refusal::Busy);
+            return Err(ProposeError::Busy);
         }
         waiting.bytes = bytes;
         waiting.proposals.push_back(proposal);
@@ -77,8 +72,8 @@ impl Queue {
         Ok(())
     }
 
-    /// The next batch: all that waits, as far as it is of one term and fits an entry. `None` once the queue is
-    /// closed and empty.
+    /// Waits for the next batch: proposals of one term that fit into one entry. Returns `None` once
+    /// the queue is closed and empty.
     pub(crate) async fn take(&self) -> Option<Vec<Proposal>> {
         loop {
             let arrived = self.arrived.notified();
@@ -96,12 +91,11 @@ impl Queue {
         }
     }
 
-    /// How many commands wait.
     pub(crate) fn len(&self) -> usize {
         self.waiting.lock().proposals.len()
     }
 
-    /// Takes no more; what waits is still served.
+    /// Rejects new proposals. Queued ones are still processed.
     pub(crate) fn close(&self) {
         self.waiting.lock().closed = true;
         self.arrived.notify_one();

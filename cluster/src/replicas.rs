@@ -7,27 +7,25 @@ use umbel_core::ids::ShardId;
 
 use crate::shard::Shard;
 
-/// Replicas by shard. Read on every proposal and read; changed when the shard map says so.
+/// Local replicas by shard. Read on every request, and changed only with the shard map.
 #[derive(Default)]
-pub(crate) struct Hosted(ArcSwap<BTreeMap<ShardId, Arc<Shard>>>);
+pub(crate) struct LocalReplicas(ArcSwap<BTreeMap<ShardId, Arc<Shard>>>);
 
-impl Hosted {
-    /// All of them.
+impl LocalReplicas {
     pub(crate) fn all(&self) -> Arc<BTreeMap<ShardId, Arc<Shard>>> {
         self.0.load_full()
     }
 
-    /// One of them.
     pub(crate) fn get(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.0.load().get(&shard).cloned()
     }
 
-    /// Calls `then` with one of them: cheaper than [`Hosted::get`].
+    /// Calls `then` with a replica. Cheaper than [`LocalReplicas::get`].
     pub(crate) fn with<T>(&self, shard: ShardId, then: impl FnOnce(&Arc<Shard>) -> T) -> Option<T> {
         self.0.load().get(&shard).map(then)
     }
 
-    /// Adds one, unless there is one.
+    /// Adds a replica unless the shard already has one.
     pub(crate) fn add(&self, shard: &Arc<Shard>) {
         self.0.rcu(|all| {
             let mut all = BTreeMap::clone(all);
@@ -36,7 +34,6 @@ impl Hosted {
         });
     }
 
-    /// Takes one out.
     pub(crate) fn remove(&self, shard: ShardId) -> Option<Arc<Shard>> {
         let before = self.0.rcu(|all| {
             let mut all = BTreeMap::clone(all);

@@ -1,17 +1,18 @@
-//! Rollback (amnesia) guard: votes of a node are void when its disk went back in time (fault F16).
+//! Rollback (amnesia) guard: disables the votes of a node whose disk was rolled back (fault F16).
 //!
-//! A node whose disk was restored to an older copy, or wiped, has forgotten votes it gave and entries it acknowledged. Its
-//! own disk cannot tell; but the others remember, durably, the newest life they have met of each node, and a disk that
-//! went back counts a life again. So:
+//! A node with a restored or wiped disk has lost votes and acknowledged entries, and cannot detect
+//! that itself. Its peers durably record its latest boot, and a rolled-back disk reuses a boot
+//! counter:
 //!
-//! * Whoever sees a link come up tells the node at the other end which life of it was met last. Until that is answered,
-//!   votes of that node do not count here, and it gets none from here.
-//! * A node that hears of a life that it has not lived puts all its replicas on *probation*
-//!   ([`crate::raft::group::Group::probation`]) before it answers: none votes or campaigns until it has caught up with a
-//!   current leader. And it counts on from the life it heard of.
+//! * When a link comes up, each node sends the last boot it saw from the peer. It exchanges no
+//!   votes with the peer until the peer responds.
+//! * A node that learns of a boot it has no record of puts all replicas on *probation*
+//!   ([`crate::raft::group::Group::probation`]) before responding. They neither vote nor campaign
+//!   until they have caught up with a current leader. The node also advances its counter past that
+//!   boot.
 //!
-//! What this cannot cover is a node that went back while, at the same time, the others that acknowledged with it are cut
-//! off: that is two faults with three copies.
+//! This does not cover a rollback while the other acknowledging nodes are partitioned away, which
+//! is a double fault with three replicas.
 
 use std::{
     collections::BTreeMap,
@@ -31,90 +32,95 @@ use umbel_core::{
 use umbel_storage::{
     Boot,
     log::GroupLog,
-    nodes::{Peer, Reach},
+    nodes::{Peer, Reachability},
 };
 
 use crate::{
     duplicate_node::DuplicateNodes,
-    identity::{self, life},
+    identity::{self, boot_counter},
     raft::{
         mux::Mux,
-        rpc::{Answer, Ask, NO_GROUP},
+        rpc::{NO_GROUP, RaftRequest, RaftResponse},
     },
-    replicas::Hosted,
-    verified_voters::Vouched,
+    replicas::LocalReplicas,
+    verified_voters::VerifiedPeers,
 };
 
-/// When a node that has not answered is told again. One that was just started has its link before its groups, and elects
-/// nobody in between: the first repetitions come soon.
-const AGAIN: Backoff = Backoff {
+/// Retry backoff of the boot check. A starting node has its link before its groups and cannot vote
+/// until the check passes, so the first retries are fast.
+const RETRY_BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(10),
     max: Duration::from_millis(250),
     jitter: Jitter::None,
 };
-/// How long an answer may take. It waits for a disk where this node met a life that the other does not remember.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// Timeout of the boot check. After a rollback, the response waits for a disk write.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The lives of this node and of the others.
-pub(crate) struct Lives {
+/// Checks the boot counters of this node and its peers.
+pub(crate) struct RollbackGuard {
     boot: Boot,
     log: Arc<dyn GroupLog>,
-    hosted: Arc<Hosted>,
+    hosted: Arc<LocalReplicas>,
     mux: Weak<Mux>,
-    /// The newest life met of each node; what is on disk.
+    /// The latest boot seen from each peer, as stored on disk.
     met: Mutex<BTreeMap<NodeId, Boot>>,
-    vouched: Arc<Vouched>,
+    vouched: Arc<VerifiedPeers>,
     /// Held while probation begins.
     regressing: AsyncMutex<()>,
     duplicates: Mutex<DuplicateNodes>,
 }
 
-impl Lives {
-    /// With what the disk remembers.
+impl RollbackGuard {
+    /// Loads the peers' boots from disk.
     pub(crate) fn new(
         boot: Boot,
         log: Arc<dyn GroupLog>,
-        hosted: Arc<Hosted>,
+        hosted: Arc<LocalReplicas>,
         mux: &Arc<Mux>,
     ) -> Result<Self, String> {
-        let met = identity::met(log.as_ref()).map_err(|error| error.to_string())?;
+        let met = identity::load_peer_boots(log.as_ref()).map_err(|error| error.to_string())?;
         Ok(Self {
             boot,
             log,
             hosted,
             mux: Arc::downgrade(mux),
             met: Mutex::new(met),
-            vouched: Arc::clone(mux.vouched()),
+            vouched: Arc::clone(mux.verified_peers()),
             regressing: AsyncMutex::default(),
             duplicates: Mutex::default(),
         })
     }
 
-    /// A node says which life of this node it met last; true once this node has drawn its conclusions.
-    pub(crate) async fn told(&self, from: NodeId, met: Option<Boot>, yours: Boot) -> bool {
-        let done = yours == self.boot && self.heed(met).await;
+    /// Handles a peer's boot check. Returns `true` once any rollback has been dealt with.
+    pub(crate) async fn handle_boot_check(
+        &self,
+        from: NodeId,
+        met: Option<Boot>,
+        yours: Boot,
+    ) -> bool {
+        let done = yours == self.boot && self.handle_rollback(met).await;
         if done {
-            self.vouched.was_answered(from);
+            self.vouched.mark_verified_by(from);
         }
         done
     }
 
-    /// Draws the conclusions from the life of this node that another one met last.
-    async fn heed(&self, met: Option<Boot>) -> bool {
+    /// Starts probation if `met`, the last boot of this node that a peer saw, reveals a rollback.
+    async fn handle_rollback(&self, met: Option<Boot>) -> bool {
         let _only = self.regressing.lock().await;
-        let lived = match identity::lives(self.log.as_ref()) {
+        let lived = match identity::load_boot_count(self.log.as_ref()) {
             Ok(lived) => lived,
             Err(error) => {
                 tracing::error!(%error, "cannot read this node's boot counter");
                 return false;
             },
         };
-        let Some(met) = met.filter(|met| *met != self.boot && life(*met) >= lived) else {
+        let Some(met) = met.filter(|met| *met != self.boot && boot_counter(*met) >= lived) else {
             return true;
         };
         tracing::error!(
             lived,
-            met = life(met),
+            met = boot_counter(met),
             "this node's disk was rolled back to an older state: its replicas do not vote until they have caught up"
         );
         for shard in self.hosted.all().values() {
@@ -123,64 +129,65 @@ impl Lives {
                 return false;
             }
         }
-        let counted = identity::set_lives(self.log.as_ref(), life(met) + 1).await;
+        let counted = identity::store_boot_count(self.log.as_ref(), boot_counter(met) + 1).await;
         counted.is_ok()
     }
 
-    /// Tells a node which of its lives was met last; it has drawn its conclusions when it answers.
-    async fn tell(&self, node: NodeId, boot: Boot) {
+    /// Sends a boot check to a peer and marks the peer as verified when it responds.
+    async fn send_boot_check(&self, node: NodeId, boot: Boot) {
         let Some(mux) = self.mux.upgrade() else {
             return;
         };
         let met = self.met.lock().get(&node).copied();
-        let ask = Ask::Met {
+        let ask = RaftRequest::Met {
             met: met.map(|met| met.0),
             yours: boot.0,
         };
-        let answer = mux.ask(node, NO_GROUP, &ask, None, ANSWER_WITHIN).await;
-        if !matches!(answer, Ok(Answer::Done(true))) {
+        let answer = mux.call(node, NO_GROUP, &ask, None, CHECK_TIMEOUT).await;
+        if !matches!(answer, Ok(RaftResponse::Done(true))) {
             return;
         }
         let newer = {
             let mut all = self.met.lock();
-            let newer = met.is_none_or(|met| life(boot) > life(met));
+            let newer = met.is_none_or(|met| boot_counter(boot) > boot_counter(met));
             newer.then(|| {
                 all.insert(node, boot);
                 all.clone()
             })
         };
         if let Some(all) = newer
-            && let Err(error) = identity::set_met(self.log.as_ref(), &all).await
+            && let Err(error) = identity::store_peer_boots(self.log.as_ref(), &all).await
         {
             tracing::warn!(%error, "cannot store the boot counters of other nodes");
         }
-        // Remembered first: a vote that counted must not be one that this node forgets it could count.
-        self.vouched.answered(node, boot);
+        // Persist the boot first, so that this node never counts a vote from a boot it could
+        // forget.
+        self.vouched.mark_verified(node, boot);
     }
 
-    /// Nodes that are there and have not answered; those who went are forgotten.
-    fn open(&self, peers: &[Peer]) -> Vec<(NodeId, Boot)> {
+    /// Returns the connected peers that are not yet verified, and drops departed ones.
+    fn unverified_peers(&self, peers: &[Peer]) -> Vec<(NodeId, Boot)> {
         self.vouched.keep(peers);
-        self.duplicates.lock().look(peers);
+        self.duplicates.lock().check(peers);
         peers
             .iter()
-            .filter(|peer| peer.reach == Reach::Connected)
+            .filter(|peer| peer.reach == Reachability::Connected)
             .filter_map(|peer| Some((peer.node, peer.boot?)))
             .filter(|(node, _)| !self.vouched.has(*node))
             .collect()
     }
 }
 
-/// Tells others what was met of them, until it is aborted.
-pub(crate) async fn run(lives: Arc<Lives>, mut peers: watch::Receiver<Vec<Peer>>) {
+/// Sends boot checks to unverified peers until aborted.
+pub(crate) async fn run(lives: Arc<RollbackGuard>, mut peers: watch::Receiver<Vec<Peer>>) {
     let mut attempt = 0;
     loop {
         let now = peers.borrow_and_update().clone();
-        let open = lives.open(&now);
+        let open = lives.unverified_peers(&now);
         let nobody = open.is_empty();
         for (node, boot) in open {
             let lives = Arc::clone(&lives);
-            tokio::spawn(async move { lives.tell(node, boot).await });
+            tokio::spawn(async move { lives.send_boot_check(node, boot).await });
         }
         if nobody {
             attempt = 0;
@@ -188,7 +195,7 @@ pub(crate) async fn run(lives: Arc<Lives>, mut peers: watch::Receiver<Vec<Peer>>
                 return;
             }
         } else {
-            sleep(AGAIN.delay(attempt, 0)).await;
+            sleep(RETRY_BACKOFF.delay(attempt, 0)).await;
             attempt += 1;
         }
     }

@@ -12,21 +12,18 @@ use crate::{
     queue::Queue,
     raft::{
         Damage,
-        group::{Begin, Group, Parts, probation},
+        group::{Group, GroupDeps, StartMode, probation},
         machine::Progress,
     },
     status::{Role, ShardStatus},
 };
 
-/// A shard.
 pub(crate) struct Shard {
-    /// Which.
     pub(crate) id: ShardId,
-    /// Commands that wait.
     pub(crate) queue: Queue,
     slot: RwLock<Slot>,
     applied: watch::Sender<u64>,
-    /// A leader that sends entries which nobody here can take.
+    /// A leader that sent entries while this replica was quarantined.
     wanted: Mutex<Option<NodeId>>,
     /// Held while the group is stopped or started; true once the replica has left this node.
     moving: AsyncMutex<bool>,
@@ -34,22 +31,22 @@ pub(crate) struct Shard {
 
 enum Slot {
     Running(Arc<Group>),
-    /// Why not, and what would help.
+    /// The group is not running.
     Down {
         why: String,
         remedy: Remedy,
     },
 }
 
-/// What would make a shard that does not run start.
+/// The condition under which a stopped shard can start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Remedy {
     /// Nothing that this node could do.
     None,
-    /// What others have, instead of what is on disk.
-    Others,
-    /// Room on the disk: what is there is whole.
-    Room,
+    /// Replace the local data with that of other replicas.
+    RestoreFromPeers,
+    /// Free disk space. The local data is intact.
+    FreeSpace,
 }
 
 impl Slot {
@@ -62,9 +59,14 @@ impl Slot {
 }
 
 impl Shard {
-    /// Starts the shard's group. A shard that cannot start is quarantined, with the reason, and is no reason for
-    /// the others not to.
-    pub(crate) async fn start(id: ShardId, limits: Limits, parts: Parts, begin: Begin) -> Self {
+    /// Starts the shard's group. On failure the shard is quarantined, and other shards are
+    /// unaffected.
+    pub(crate) async fn start(
+        id: ShardId,
+        limits: Limits,
+        parts: GroupDeps,
+        begin: StartMode,
+    ) -> Self {
         let shard = Self {
             id,
             queue: Queue::new(limits),
@@ -73,30 +75,30 @@ impl Shard {
             wanted: Mutex::default(),
             moving: AsyncMutex::new(false),
         };
-        shard.raise(parts, begin).await;
+        shard.start_group(parts, begin).await;
         shard
     }
 
     /// Stops the group, checks and rebuilds what is on disk, and starts it again, in a new term.
-    pub(crate) async fn restart(&self, why: &str, parts: Parts) {
+    pub(crate) async fn restart(&self, why: &str, parts: GroupDeps) {
         let ended = self.moving.lock().await;
         if !*ended {
             self.halt(why.to_owned()).await;
-            let begin = Begin::again(&parts);
-            self.raise(parts, begin).await;
+            let begin = StartMode::for_restart(&parts);
+            self.start_group(parts, begin).await;
         }
     }
 
-    /// Throws away what is on disk and begins again with nothing, for a leader elsewhere to fill. The replica may not vote
-    /// before it has caught up.
-    pub(crate) async fn begin_anew(&self, parts: Parts) -> Result<(), String> {
+    /// Erases the local data and restarts empty, to be restored by the leader. The replica cannot
+    /// vote until it has caught up.
+    pub(crate) async fn erase_and_restart(&self, parts: GroupDeps) -> Result<(), String> {
         let ended = self.moving.lock().await;
         if *ended {
             return Ok(());
         }
         self.halt("the replica is being replaced".to_owned()).await;
         parts.erase(self.id).await?;
-        self.raise(parts, Begin::Waiting).await;
+        self.start_group(parts, StartMode::Waiting).await;
         Ok(())
     }
 
@@ -114,7 +116,7 @@ impl Shard {
         }
     }
 
-    /// Stops the group for good.
+    /// Stops the group permanently.
     pub(crate) async fn end(&self) {
         let mut ended = self.moving.lock().await;
         *ended = true;
@@ -125,34 +127,34 @@ impl Shard {
         }
     }
 
-    /// A leader sends entries that nobody here takes.
+    /// Records that a leader sent entries to this quarantined replica.
     pub(crate) fn wanted_by(&self, leader: NodeId) {
         *self.wanted.lock() = Some(leader);
     }
 
-    /// The leader that sent entries which nobody here took, since this was last asked.
+    /// Takes the leader recorded by `wanted_by`, if any.
     pub(crate) fn take_wanted(&self) -> Option<NodeId> {
         self.wanted.lock().take()
     }
 
-    /// Whether the group does not start over what is on disk, which others have whole.
+    /// Returns `true` if the local data is unusable and must be restored from other replicas.
     pub(crate) fn is_replaceable(&self) -> bool {
-        self.has_remedy(Remedy::Others)
+        self.has_remedy(Remedy::RestoreFromPeers)
     }
 
-    /// Whether the group did not start for want of room.
-    pub(crate) fn wants_room(&self) -> bool {
-        self.has_remedy(Remedy::Room)
+    /// Returns `true` if a full disk prevented the group from starting.
+    pub(crate) fn needs_disk_space(&self) -> bool {
+        self.has_remedy(Remedy::FreeSpace)
     }
 
     fn has_remedy(&self, wanted: Remedy) -> bool {
         matches!(&*self.slot.read(), Slot::Down { remedy, .. } if *remedy == wanted)
     }
 
-    /// From now on the replica neither votes nor campaigns until it has caught up. One that does not run remembers it for
-    /// when it does; one that is just being stopped or started is to be told again.
+    /// Disables voting and campaigning until the replica has caught up. A stopped replica persists
+    /// the flag. Fails during a start or stop, and the caller must retry.
     pub(crate) async fn begin_probation(&self, log: &dyn GroupLog) -> Result<(), String> {
-        // Not waited for: a rebuilding may take long, and all others would be unheard until then.
+        // Do not block: a rebuild can be slow and would delay the boot check for all other shards.
         let Ok(ended) = self.moving.try_lock() else {
             return Err("the replica is being started".to_owned());
         };
@@ -161,30 +163,30 @@ impl Shard {
         }
         match self.group() {
             Some(group) => group.begin_probation().await,
-            None => probation::remember(log, self.id, true).await,
+            None => probation::store_probation(log, self.id, true).await,
         }
     }
 
-    async fn raise(&self, parts: Parts, begin: Begin) {
+    async fn start_group(&self, parts: GroupDeps, begin: StartMode) {
         match Group::start(self.id, parts, begin, self.applied.clone()).await {
             Ok(group) => self.set(Slot::Running(Arc::new(group))),
             Err(damage) => self.quarantine(&damage),
         }
     }
 
-    /// Index of the last applied entry, as it grows.
+    /// Watches the index of the last applied entry.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
     fn quarantine(&self, damage: &Damage) {
-        let remedy = if damage.wants_room() {
+        let remedy = if damage.is_disk_full() {
             tracing::error!(shard = %self.id, %damage, "the shard waits for free disk space");
-            Remedy::Room
+            Remedy::FreeSpace
         } else {
             tracing::error!(shard = %self.id, %damage, "shard quarantined");
             if damage.is_loss() {
-                Remedy::Others
+                Remedy::RestoreFromPeers
             } else {
                 Remedy::None
             }
@@ -215,7 +217,6 @@ impl Shard {
         }
     }
 
-    /// Whether it serves nothing.
     pub(crate) fn is_quarantined(&self) -> bool {
         match &*self.slot.read() {
             Slot::Running(group) => group.is_quarantined(),
@@ -223,7 +224,7 @@ impl Shard {
         }
     }
 
-    /// Why it serves nothing, if so.
+    /// The quarantine reason, if any.
     pub(crate) fn quarantined(&self) -> Option<String> {
         match &*self.slot.read() {
             Slot::Running(group) => group.quarantined(),
@@ -231,7 +232,6 @@ impl Shard {
         }
     }
 
-    /// What an operator sees.
     pub(crate) fn status(&self) -> ShardStatus {
         let group = self.group();
         let progress = group.as_ref().map_or(

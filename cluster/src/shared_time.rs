@@ -1,10 +1,10 @@
-//! The time that the nodes of a cluster share, for what expires: one node writes down when a message or a session ends, and
-//! another judges it.
+//! Cluster time for expiry. One node records when a message or session expires, and another
+//! evaluates it.
 //!
-//! It is the median of the wall clocks of all nodes, so one that is wrong or is set changes nothing. Each node works it out for
-//! itself and reads it off its machine's steady clock in between. Small differences are corrected slowly, so that it never goes
-//! back for them; where it is off by more than nodes may be apart, it is set at once, for a correction under way is something
-//! that a node which starts now would not know of.
+//! It is the median of all wall clocks, so one wrong or stepped clock has no effect. Each node
+//! computes it and extrapolates with its monotonic clock. Small errors are slewed, so time does not
+//! go backward. An error above the skew tolerance is stepped, because a newly started node would
+//! not know about an ongoing slew.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,66 +15,67 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use umbel_core::{ids::NodeId, time::Timestamp};
 
-use crate::clock::Moment;
+use crate::clock::BootInstant;
 
-/// In nanoseconds, as everything here: what is rounded off would be time that goes back.
+/// All values are in nanoseconds, because rounding could move time backward.
 const SECOND: i64 = 1_000_000_000;
-/// A difference that is corrected at once.
+/// Errors of at least this size are stepped instead of slewed.
 const STEP: i64 = SECOND;
-/// How far a small difference is corrected in [`SLEW_WITHIN`]: so much less that time goes on meanwhile.
+/// Maximum correction per [`SLEW_PERIOD`]. Small enough that time keeps advancing.
 const SLEW_MAX: i64 = SECOND / 10;
-const SLEW_WITHIN: Duration = Duration::from_secs(2);
-/// Answers of a node that count: the median of them.
-const ANSWERS: usize = 5;
-/// So many clocks say enough, however many nodes there are.
-const ENOUGH: usize = 5;
+const SLEW_PERIOD: Duration = Duration::from_secs(2);
+/// Samples kept per peer. Their median is used.
+const SAMPLES_MAX: usize = 5;
+/// Number of clocks that suffices for any cluster size.
+const SUFFICIENT_CLOCKS: usize = 5;
 
-/// See the module. Unknown on a node that is alone, and until enough others told their time.
+/// The cluster time. Unknown on a single node, and until enough peers have been sampled.
 #[derive(Debug, Default)]
 pub struct SharedTime {
-    line: ArcSwapOption<Line>,
-    /// What the clock of each other node showed when this machine started. Also of those that are away: theirs go on.
+    line: ArcSwapOption<TimeMapping>,
+    /// Each peer's clock, extrapolated back to this machine's boot. Samples of disconnected peers
+    /// stay valid.
     others: Mutex<BTreeMap<NodeId, VecDeque<i64>>>,
 }
 
-/// How time goes from a moment on.
+/// Maps the monotonic clock to cluster time, starting at `from`.
 #[derive(Clone, Copy, Debug)]
-struct Line {
-    from: Moment,
+struct TimeMapping {
+    from: BootInstant,
     at: i64,
     slew: i64,
 }
 
-impl Line {
-    fn at(self, now: Moment) -> i64 {
+impl TimeMapping {
+    fn at(self, now: BootInstant) -> i64 {
         let since = now.since(self.from);
-        let slewed = nanos(since.min(SLEW_WITHIN)) * self.slew / nanos(SLEW_WITHIN);
+        let slewed = nanos(since.min(SLEW_PERIOD)) * self.slew / nanos(SLEW_PERIOD);
         self.at + nanos(since) + slewed
     }
 }
 
 impl SharedTime {
-    /// Now, if it is known.
+    /// The current cluster time, if known.
     pub fn now(&self) -> Option<Timestamp> {
-        self.at(Moment::now())
+        self.at(BootInstant::now())
     }
 
-    fn at(&self, now: Moment) -> Option<Timestamp> {
+    fn at(&self, now: BootInstant) -> Option<Timestamp> {
         let line = self.line.load();
         let millis = line.as_ref()?.at(now) / (SECOND / 1_000);
         Some(Timestamp::from_millis(u64::try_from(millis).unwrap_or(0)))
     }
 
-    /// The clock of another node showed this at that moment.
-    pub(crate) fn heard(&self, node: NodeId, theirs: Timestamp, at: Moment) {
+    /// Records a sample of a peer's clock.
+    pub(crate) fn add_sample(&self, node: NodeId, theirs: Timestamp, at: BootInstant) {
         let mut others = self.others.lock();
         let answers = others.entry(node).or_default();
-        answers.truncate(ANSWERS - 1);
+        answers.truncate(SAMPLES_MAX - 1);
         answers.push_front(at_start(theirs, at));
     }
 
-    /// Follows the clocks of `members`, this node's among them.
-    pub(crate) fn follow(&self, members: &[NodeId], ours: Timestamp, now: Moment) {
+    /// Recomputes the time from the clocks of `members`, including this node.
+    pub(crate) fn adjust(&self, members: &[NodeId], ours: Timestamp, now: BootInstant) {
         let clocks = {
             let mut others = self.others.lock();
             others.retain(|node, _| members.contains(node));
@@ -84,8 +85,8 @@ impl SharedTime {
             clocks
         };
         let before = self.line.load().as_ref().map(|line| line.at(now));
-        // A few decide nothing: a node owns no shard before most of the others answer.
-        let enough = (members.len() / 2 + 1).clamp(2, ENOUGH);
+        // Wait for enough clocks. A node owns no shard until most peers respond anyway.
+        let enough = (members.len() / 2 + 1).clamp(2, SUFFICIENT_CLOCKS);
         if before.is_none() && clocks.len() < enough {
             return;
         }
@@ -106,26 +107,26 @@ impl SharedTime {
             None => (right, 0),
         };
         let from = now;
-        self.line.store(Some(Line { from, at, slew }.into()));
+        self.line.store(Some(TimeMapping { from, at, slew }.into()));
     }
 }
 
-/// What a clock showed when this machine started; below zero if it is behind 1970 by then.
-fn at_start(clock: Timestamp, now: Moment) -> i64 {
+/// Extrapolates a clock back to this machine's boot. Negative if that is before 1970.
+fn at_start(clock: Timestamp, now: BootInstant) -> i64 {
     let since_1970 = clock.since(Timestamp::default());
     nanos(since_1970) - since_start(now)
 }
 
-fn since_start(now: Moment) -> i64 {
-    nanos(now.since(Moment::default()))
+fn since_start(now: BootInstant) -> i64 {
+    nanos(now.since(BootInstant::default()))
 }
 
-/// At most the 146 years that fit with others into a sum.
+/// Saturates at 146 years, so that sums do not overflow.
 fn nanos(span: Duration) -> i64 {
     i64::try_from(span.as_nanos()).map_or(i64::MAX / 2, |nanos| nanos.min(i64::MAX / 2))
 }
 
-/// Of two clocks the later one counts: most that are wrong stood still while their machine had no power.
+/// For an even count the later clock wins, because most wrong clocks stopped during a power loss.
 fn median<'a>(clocks: impl IntoIterator<Item = &'a i64>) -> Option<i64> {
     let mut sorted: Vec<i64> = clocks.into_iter().copied().collect();
     sorted.sort_unstable();
@@ -144,7 +145,7 @@ mod tests {
     /// A cluster whose clocks a test sets, each node with a steady clock of its own.
     struct Nodes {
         shared: Vec<SharedTime>,
-        /// How far each clock is ahead of the truth.
+        /// Offset of each clock from the true time.
         ahead: Vec<i64>,
         seconds: u64,
     }
@@ -158,9 +159,9 @@ mod tests {
             }
         }
 
-        fn moment(&self, node: usize) -> Moment {
+        fn moment(&self, node: usize) -> BootInstant {
             let up = Duration::from_secs(1_000 * (node as u64 + 1) + self.seconds);
-            Moment::default().plus(up)
+            BootInstant::default().plus(up)
         }
 
         fn wall(&self, node: usize) -> Timestamp {
@@ -168,23 +169,23 @@ mod tests {
             Timestamp::from_millis(u64::try_from(now).unwrap())
         }
 
-        /// Those that are there ask each other, so many times.
-        fn ask(&mut self, there: &[usize], rounds: usize) {
+        /// Runs sampling rounds among the nodes in `there`.
+        fn sample(&mut self, there: &[usize], rounds: usize) {
             let ids: Vec<NodeId> = (0..self.ahead.len() as u64).map(NodeId).collect();
             for _ in 0..rounds {
                 self.seconds += 2;
                 for node in there {
                     let (shared, now) = (&self.shared[*node], self.moment(*node));
                     for other in there.iter().filter(|other| *other != node) {
-                        shared.heard(ids[*other], self.wall(*other), now);
+                        shared.add_sample(ids[*other], self.wall(*other), now);
                     }
-                    shared.follow(&ids, self.wall(*node), now);
+                    shared.adjust(&ids, self.wall(*node), now);
                 }
             }
         }
 
-        /// How far the shared time of each node is ahead of the truth.
-        fn told(&self) -> Vec<Option<i64>> {
+        /// Offset of each node's shared time from the true time.
+        fn offsets(&self) -> Vec<Option<i64>> {
             let truth = NOW + i64::try_from(self.seconds).unwrap() * 1_000;
             let told = self.shared.iter().enumerate();
             told.map(|(node, shared)| {
@@ -196,34 +197,34 @@ mod tests {
     }
 
     #[test]
-    fn all_nodes_have_the_time_of_most_clocks_whatever_is_set_or_away() {
+    fn all_nodes_follow_the_median_despite_steps_and_outages() {
         let mut nodes = Nodes::new(&[0, HOUR, 0]);
-        nodes.ask(&[1], 3);
-        assert_eq!(nodes.told(), [None; 3], "nobody answers yet");
-        nodes.ask(&[0, 1, 2], 1);
-        assert_eq!(nodes.told(), [Some(0); 3]);
+        nodes.sample(&[1], 3);
+        assert_eq!(nodes.offsets(), [None; 3], "no peer has responded yet");
+        nodes.sample(&[0, 1, 2], 1);
+        assert_eq!(nodes.offsets(), [Some(0); 3]);
         nodes.ahead[1] = -HOUR;
-        nodes.ask(&[0, 1, 2], 4);
-        assert_eq!(nodes.told(), [Some(0); 3], "one clock was set");
-        nodes.ask(&[0, 1], 4);
-        assert_eq!(nodes.told()[..2], [Some(0); 2], "one node is away");
+        nodes.sample(&[0, 1, 2], 4);
+        assert_eq!(nodes.offsets(), [Some(0); 3], "one clock was set");
+        nodes.sample(&[0, 1], 4);
+        assert_eq!(nodes.offsets()[..2], [Some(0); 2], "one node is away");
         nodes.shared[0] = SharedTime::default();
-        nodes.ask(&[0, 2], 1);
-        assert_eq!(nodes.told()[0], Some(0), "one was started again");
+        nodes.sample(&[0, 2], 1);
+        assert_eq!(nodes.offsets()[0], Some(0), "one was started again");
         nodes.ahead = vec![HOUR; 3];
-        nodes.ask(&[0, 1, 2], 4);
-        assert_eq!(nodes.told(), [Some(HOUR); 3], "all were set");
+        nodes.sample(&[0, 1, 2], 4);
+        assert_eq!(nodes.offsets(), [Some(HOUR); 3], "all were set");
     }
 
     #[test]
     fn of_two_clocks_the_later_one_counts() {
         let mut nodes = Nodes::new(&[0, -HOUR]);
-        nodes.ask(&[0, 1], 2);
-        assert_eq!(nodes.told(), [Some(0); 2]);
+        nodes.sample(&[0, 1], 2);
+        assert_eq!(nodes.offsets(), [Some(0); 2]);
     }
 
     proptest! {
-        /// Clocks that agree within a second may be read wrongly, and set by as little, all the time.
+        /// Clocks within one second of each other may jitter or be stepped at any time.
         #[test]
         fn time_never_goes_back_for_a_small_difference(ahead in proptest::collection::vec(-400_i64..400, 1..50)) {
             let (shared, ids) = (SharedTime::default(), [NodeId(1), NodeId(2)]);
@@ -234,9 +235,9 @@ mod tests {
                     let at = NOW + i64::try_from(begins).unwrap() + ahead;
                     Timestamp::from_millis(u64::try_from(at).unwrap())
                 };
-                let now = Moment::default().plus(Duration::from_millis(begins));
-                shared.heard(NodeId(2), clock(ahead), now);
-                shared.follow(&ids, clock(-ahead), now);
+                let now = BootInstant::default().plus(Duration::from_millis(begins));
+                shared.add_sample(NodeId(2), clock(ahead), now);
+                shared.adjust(&ids, clock(-ahead), now);
                 for micros in (0..=2_000_000).step_by(777) {
                     let told = shared.at(now.plus(Duration::from_micros(micros)));
                     prop_assert!(told >= last, "{told:?} after {last:?}");

@@ -1,21 +1,20 @@
-//! What an operator sees of a shard.
+//! Shard status for operators.
 
 use std::fmt;
 
 use umbel_core::ids::{NodeId, ShardId, Term};
-use umbel_storage::log::Pace;
+use umbel_storage::log::SyncStats;
 
-/// What this node is in a shard's group.
+/// This node's role in a shard's Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Role {
-    /// It owns the shard (or will, once it has applied what was committed before).
+    /// The leader. It serves once it has applied all earlier commits.
     Owner,
-    /// It asks to become the owner.
     Candidate,
-    /// It holds a copy and votes.
+    /// A voting replica.
     Follower,
-    /// It holds a copy and does not vote.
+    /// A non-voting replica.
     Learner,
     /// Its group does not run.
     Stopped,
@@ -34,25 +33,22 @@ impl fmt::Display for Role {
     }
 }
 
-/// How a node's disk is.
+/// Disk health of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// It takes no writes.
     pub full: bool,
-    /// How long its syncs take, and whether they are slow.
-    pub pace: Pace,
+    /// Recent sync latency.
+    pub pace: SyncStats,
 }
 
 /// A shard on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardStatus {
-    /// Which.
     pub shard: ShardId,
     /// The term in which this node owns it and serves.
     pub term: Option<Term>,
-    /// What this node is in its group.
     pub role: Role,
-    /// Who owns it, as far as was heard within the last lease; this node itself only while a majority answers it.
+    /// The leader heard from within the last lease. It is this node only while a quorum responds.
     pub leader: Option<NodeId>,
     /// Index of the last applied entry.
     pub applied: u64,
@@ -62,8 +58,8 @@ pub struct ShardStatus {
     pub snapshot: Option<u64>,
     /// Commands waiting to be proposed.
     pub queued: usize,
-    /// Whether the replica may neither vote nor campaign, because it may have forgotten something.
+    /// The replica may have lost data, so it neither votes nor campaigns.
     pub probation: bool,
-    /// Why it serves nothing, if so.
+    /// The quarantine reason, if any.
     pub quarantined: Option<String>,
 }

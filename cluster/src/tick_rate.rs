@@ -1,7 +1,7 @@
-//! How often this node looks at its groups: often while the leadership of one changes, seldom while nothing happens.
+//! Adaptive polling of the Raft groups: fast during leadership changes, slow when idle.
 //!
-//! What ends a leadership is heard of at once: votes, and links that break. So looks are needed only for what happens
-//! in silence, and idle nodes leave the processor alone.
+//! Votes and broken links are signaled immediately, so polling only has to detect silent failures.
+//! This keeps idle CPU use low.
 
 use std::time::Duration;
 
@@ -10,27 +10,28 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// For so long after something changed more of it is to come: an election, its first entry, a second candidate.
-const AFTER: Duration = Duration::from_secs(3);
+/// Duration of fast polling after a change. It covers the election, its first entry and a second
+/// candidate.
+const FAST_POLL_PERIOD: Duration = Duration::from_secs(3);
 
-/// Until when looks are frequent.
+/// The deadline until which polling is fast.
 #[derive(Debug)]
-pub(crate) struct Attention(watch::Sender<Instant>);
+pub(crate) struct PollRate(watch::Sender<Instant>);
 
-impl Attention {
-    /// A node that starts has everything before it.
+impl PollRate {
+    /// Starts in fast mode, because startup involves elections.
     pub(crate) fn new() -> Self {
-        Self(watch::Sender::new(Instant::now() + AFTER))
+        Self(watch::Sender::new(Instant::now() + FAST_POLL_PERIOD))
     }
 
-    /// Something changes: whoever waits looks now.
-    pub(crate) fn raise(&self) {
-        self.0.send_replace(Instant::now() + AFTER);
+    /// Wakes all pollers and switches to fast polling.
+    pub(crate) fn boost(&self) {
+        self.0.send_replace(Instant::now() + FAST_POLL_PERIOD);
     }
 
-    /// For one who looks at these distances.
-    pub(crate) fn follow(&self, alert: Duration, calm: Duration) -> Looks {
-        Looks {
+    /// Creates a timer with the fast interval `alert` and the slow interval `calm`.
+    pub(crate) fn interval(&self, alert: Duration, calm: Duration) -> AdaptiveInterval {
+        AdaptiveInterval {
             until: self.0.subscribe(),
             last: Instant::now(),
             alert,
@@ -39,17 +40,17 @@ impl Attention {
     }
 }
 
-/// When somebody looks.
-pub(crate) struct Looks {
+/// The timer of one poller.
+pub(crate) struct AdaptiveInterval {
     until: watch::Receiver<Instant>,
     last: Instant,
     alert: Duration,
     calm: Duration,
 }
 
-impl Looks {
-    /// Waits for the next look, and says when it was due.
-    pub(crate) async fn next(&mut self) -> Instant {
+impl AdaptiveInterval {
+    /// Waits for the next tick and returns its scheduled time.
+    pub(crate) async fn tick(&mut self) -> Instant {
         let soon = self.last + self.alert;
         if *self.until.borrow_and_update() <= self.last {
             let late = self.last + self.calm;
@@ -58,7 +59,7 @@ impl Looks {
                     self.last = Instant::now();
                     return late;
                 },
-                // An error means that nobody raises anything any more.
+                // An error means that the sender was dropped.
                 changed = self.until.changed() => if changed.is_err() { sleep_until(late).await },
             }
         }
@@ -79,27 +80,27 @@ mod tests {
     const CALM: Duration = Duration::from_millis(150);
 
     #[tokio::test(start_paused = true)]
-    async fn looks_are_seldom_in_peace_and_at_once_when_something_changes() {
-        let attention = Attention::new();
-        let mut looks = attention.follow(ALERT, CALM);
+    async fn polling_is_slow_when_idle_and_wakes_on_a_change() {
+        let attention = PollRate::new();
+        let mut looks = attention.interval(ALERT, CALM);
         let start = Instant::now();
-        looks.next().await;
-        assert_eq!(start.elapsed(), ALERT, "a start is watched closely");
-        advance(AFTER).await;
-        looks.next().await;
+        looks.tick().await;
+        assert_eq!(start.elapsed(), ALERT, "polling is fast at startup");
+        advance(FAST_POLL_PERIOD).await;
+        looks.tick().await;
         let calm = Instant::now();
-        looks.next().await;
+        looks.tick().await;
         assert_eq!(calm.elapsed(), CALM);
 
         let changed = async {
             tokio::time::sleep(CALM / 2).await;
-            attention.raise();
+            attention.boost();
         };
         let since = Instant::now();
-        tokio::join!(looks.next(), changed);
-        assert_eq!(since.elapsed(), CALM / 2, "nobody waits for the next look");
+        tokio::join!(looks.tick(), changed);
+        assert_eq!(since.elapsed(), CALM / 2, "a change wakes the poller");
         let since = Instant::now();
-        looks.next().await;
+        looks.tick().await;
         assert_eq!(since.elapsed(), ALERT);
     }
 }

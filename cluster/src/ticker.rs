@@ -1,84 +1,85 @@
-//! Multi-Raft ticker, one task per node that has peers: sends the heartbeats of all groups it leads, campaigns where a leader
-//! is missing, and steps down where nobody answers.
+//! Multi-Raft ticker: one task per clustered node that sends heartbeats, starts elections and steps
+//! down without a quorum.
 //!
-//! One look at all groups costs microseconds; timers for each group would cost more, and would spread what is sent to a
-//! peer over many small frames.
+//! One pass over all groups takes microseconds. Per-group timers would cost more and would split
+//! the traffic to a peer into many small frames.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use metrics::{gauge, histogram};
 use tokio::time::Instant;
 use umbel_core::ids::NodeId;
-use umbel_storage::{Reach, log::GroupLog};
+use umbel_storage::{Reachability, log::GroupLog};
 
 use crate::{
     LocalHealth,
-    clock::Moment,
+    clock::BootInstant,
     local_health::{MULTIPLIER_MAX, STALL},
     metrics as names,
     raft::{
-        group::{Act, Group},
+        group::{Group, TickAction},
         mux::Mux,
     },
-    replicas::Hosted,
+    replicas::LocalReplicas,
 };
 
-/// How often the groups are looked at while a leadership changes: part of every failover. In peace once a heartbeat.
-const EVERY: Duration = Duration::from_millis(25);
-/// How often answers that never came are forgotten.
-const SWEEP_EVERY: Duration = Duration::from_secs(2);
+/// Tick interval during a leadership change. It adds to the failover time. Idle nodes tick once per
+/// heartbeat.
+const FAST_TICK_INTERVAL: Duration = Duration::from_millis(25);
+/// Interval for dropping requests that never got a response.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Looks after the groups until it is aborted.
+/// Ticks all groups until aborted.
 pub(crate) async fn run(
-    hosted: Arc<Hosted>,
+    hosted: Arc<LocalReplicas>,
     mux: Arc<Mux>,
     log: Arc<dyn GroupLog>,
     heartbeat: Duration,
 ) {
     let peers = mux.transport().peers();
-    let mut looks = mux.attention().follow(EVERY, heartbeat);
-    let late = histogram!(names::LOOK_DELAY);
+    let mut looks = mux.poll_rate().interval(FAST_TICK_INTERVAL, heartbeat);
+    let late = histogram!(names::TICK_DELAY);
     let (mut beat_at, mut sweep_at) = (Instant::now(), Instant::now());
     let health = mux.transport().local_health();
     let mut is_overloaded = false;
     loop {
-        let tick = looks.next().await;
+        let tick = looks.tick().await;
         late.record(tick.elapsed());
         if tick.elapsed() > STALL.max(heartbeat) {
-            health.stalled(Moment::now());
+            health.stalled(BootInstant::now());
         }
         let connected: BTreeSet<NodeId> = peers
             .borrow()
             .iter()
-            .filter(|peer| peer.reach == Reach::Connected)
+            .filter(|peer| peer.reach == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
         let beats = tick >= beat_at;
         if beats {
             beat_at = tick + heartbeat;
-            // Somebody has to look, or a sync that does not end is not noticed.
-            let _looked = log.pace();
+            // Polling is required to detect a hung sync.
+            let _looked = log.sync_stats();
         }
         if tick >= sweep_at {
-            sweep_at = tick + SWEEP_EVERY;
+            sweep_at = tick + SWEEP_INTERVAL;
             mux.sweep();
-            is_overloaded = show(health, is_overloaded);
+            is_overloaded = report_health(health, is_overloaded);
         }
-        let now = Moment::now();
+        let now = BootInstant::now();
         for shard in hosted.all().values() {
             let Some(group) = shard.group() else { continue };
-            let act = group.look(now, |node| !connected.contains(&node));
-            if act == Act::Soon {
-                mux.attention().raise();
+            let act = group.tick(now, |node| !connected.contains(&node));
+            if act == TickAction::CampaignSoon {
+                mux.poll_rate().boost();
             }
             perform(act, group, beats).await;
         }
     }
 }
 
-/// Tells operators of this node's health; whether it counts as overloaded now.
-fn show(health: &LocalHealth, was_overloaded: bool) -> bool {
-    let multiplier = health.multiplier(Moment::now());
+/// Exports and logs the local health. Returns `true` while the node is overloaded.
+fn report_health(health: &LocalHealth, was_overloaded: bool) -> bool {
+    let multiplier = health.multiplier(BootInstant::now());
     gauge!(names::LOCAL_HEALTH).set(multiplier);
     let is_overloaded = multiplier == MULTIPLIER_MAX || (was_overloaded && multiplier > 1);
     if is_overloaded && !was_overloaded {
@@ -92,14 +93,14 @@ fn show(health: &LocalHealth, was_overloaded: bool) -> bool {
     is_overloaded
 }
 
-async fn perform(act: Act, group: Arc<Group>, beats: bool) {
+async fn perform(act: TickAction, group: Arc<Group>, beats: bool) {
     match act {
-        Act::Beat if beats => group.beat().await,
-        Act::Beat | Act::Wait | Act::Soon => {},
-        Act::StepDown => {
+        TickAction::Heartbeat if beats => group.send_heartbeats().await,
+        TickAction::Heartbeat | TickAction::Wait | TickAction::CampaignSoon => {},
+        TickAction::StepDown => {
             tokio::spawn(async move { group.step_down().await });
         },
-        Act::Campaign => {
+        TickAction::Campaign => {
             tokio::spawn(group.campaign());
         },
     }

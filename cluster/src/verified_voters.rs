@@ -1,5 +1,5 @@
-//! Whose votes count: the nodes that were told which of their lives was met last, and have answered. Written by the
-//! [rollback guard](crate::rollback_guard).
+//! Peers whose votes count because they passed the boot check of the [rollback
+//! guard](crate::rollback_guard).
 
 use std::collections::BTreeMap;
 
@@ -8,17 +8,17 @@ use tokio::sync::watch;
 use umbel_core::ids::NodeId;
 use umbel_storage::{Boot, nodes::Peer};
 
-/// Nodes that answered, and nodes that were answered, each in the life it was in.
-pub(crate) struct Vouched {
+/// Completed boot checks in both directions, per peer boot.
+pub(crate) struct VerifiedPeers {
     peers: watch::Receiver<Vec<Peer>>,
-    /// Lives of others that have answered.
+    /// Peer boots that responded to this node's check.
     here: Mutex<BTreeMap<NodeId, Boot>>,
-    /// Lives of others that were answered, if known: votes of this node count with them.
+    /// Peers whose check this node responded to, with their boot if known. They count this node's
+    /// votes.
     there: Mutex<BTreeMap<NodeId, Option<Boot>>>,
 }
 
-impl Vouched {
-    /// Nobody yet.
+impl VerifiedPeers {
     pub(crate) fn new(peers: watch::Receiver<Vec<Peer>>) -> Self {
         Self {
             peers,
@@ -27,31 +27,32 @@ impl Vouched {
         }
     }
 
-    /// Whether votes of that node count, and votes may be given to it: in the life it is in now.
+    /// Returns `true` if the peer's current boot is verified, so votes can be exchanged with it.
     pub(crate) fn has(&self, node: NodeId) -> bool {
         let boot = self.here.lock().get(&node).copied();
         boot.is_some() && self.boot_of(node) == boot
     }
 
-    /// Whether votes of that node count here, and those of this node there.
+    /// Returns `true` if both nodes have verified each other.
     pub(crate) fn has_mutually(&self, node: NodeId) -> bool {
         let answered = self.there.lock().get(&node).copied();
-        // The life of who asked before this node knew of it is not known: it tells again when it has another one.
+        // The boot is unknown if the check arrived before the peer was listed. The peer repeats the
+        // check after a restart.
         let counts = answered.is_some_and(|boot| boot.is_none() || boot == self.boot_of(node));
         counts && self.has(node)
     }
 
-    /// A node answered in that life.
-    pub(crate) fn answered(&self, node: NodeId, boot: Boot) {
+    /// Records that a peer responded to this node's check.
+    pub(crate) fn mark_verified(&self, node: NodeId, boot: Boot) {
         self.here.lock().insert(node, boot);
     }
 
-    /// This node answered another one.
-    pub(crate) fn was_answered(&self, node: NodeId) {
+    /// Records that this node responded to a peer's check.
+    pub(crate) fn mark_verified_by(&self, node: NodeId) {
         self.there.lock().insert(node, self.boot_of(node));
     }
 
-    /// Forgets those who went or began another life.
+    /// Drops peers that left or restarted.
     pub(crate) fn keep(&self, peers: &[Peer]) {
         self.here.lock().retain(|node, boot| {
             peers
@@ -60,7 +61,7 @@ impl Vouched {
         });
     }
 
-    /// The life that a node is in now.
+    /// The peer's current boot.
     fn boot_of(&self, node: NodeId) -> Option<Boot> {
         let peers = self.peers.borrow();
         peers.iter().find(|peer| peer.node == node)?.boot

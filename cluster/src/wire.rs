@@ -1,8 +1,8 @@
-//! What nodes say to each other, as bytes: a format byte and bincode behind it.
+//! Wire encoding between nodes: a format byte followed by bincode.
 //!
-//! For serde types whose shape is fixed at compile time; what decides by content while it is read (`untagged`,
-//! `flatten`, `skip_serializing_if`) does not survive bincode, which writes no names. The format byte belongs to the
-//! encoding, not to the message: a message that changes its shape becomes a new variant of its enum.
+//! bincode is not self-describing, so `untagged`, `flatten` and `skip_serializing_if` do not work.
+//! The format byte versions the encoding, not the message. To change a message's shape, add an enum
+//! variant.
 
 use bincode::error::DecodeError;
 use bytes::Bytes;
@@ -22,7 +22,7 @@ const CONFIG: bincode::config::Configuration<
     bincode::config::Limit<MESSAGE_BYTES_MAX>,
 > = bincode::config::standard().with_limit::<MESSAGE_BYTES_MAX>();
 
-/// Why bytes of another node are not understood.
+/// A peer's message that cannot be decoded.
 #[derive(Debug, Error)]
 pub enum WireError {
     /// There is not even a format byte.
@@ -39,19 +39,17 @@ pub enum WireError {
     Content(DecodeError),
     /// Bytes are left over behind the message.
     #[error("the message has {left} bytes too many")]
-    Trailing {
-        /// How many.
-        left: usize,
-    },
+    Trailing { left: usize },
 }
 
-/// The bytes of a message.
+/// Encodes a message.
 ///
-/// A message above [`MESSAGE_BYTES_MAX`] is encoded all the same, and refused by the link: who can meet the limit splits.
+/// The size is not checked here. The link rejects messages above [`MESSAGE_BYTES_MAX`], so callers
+/// that can reach the limit must split them.
 ///
 /// # Panics
 ///
-/// If the type cannot be written as bincode at all, see above.
+/// If bincode cannot represent the type. See the module documentation.
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
     let mut bytes = vec![FORMAT];
     bincode::serde::encode_into_std_write(message, &mut bytes, CONFIG)
@@ -59,7 +57,7 @@ pub fn encode<T: Serialize>(message: &T) -> Bytes {
     bytes.into()
 }
 
-/// Reads a message back: all of the bytes, or an error.
+/// Decodes a message. Trailing bytes are an error.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     let (&found, body) = bytes.split_first().ok_or(WireError::Empty)?;
     if found != FORMAT {
@@ -73,15 +71,18 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     }
 }
 
-/// Golden bytes: what a release says the next one has to understand, as long as both run side by side.
+/// Golden tests that keep the wire format compatible during rolling upgrades.
 #[cfg(test)]
 pub(crate) mod golden {
     use std::fmt::Debug;
 
     use super::*;
 
-    /// The message has these bytes behind the format byte, and they are read as that message.
-    pub(crate) fn keeps<T: Serialize + DeserializeOwned + Debug>(message: &T, golden: &str) {
+    /// Asserts that the message encodes to `golden` after the format byte, and round-trips.
+    pub(crate) fn assert_golden<T: Serialize + DeserializeOwned + Debug>(
+        message: &T,
+        golden: &str,
+    ) {
         let bytes = encode(message);
         assert_eq!(hex::encode(&bytes), format!("01{golden}"), "{message:?}");
         let read: T = decode(&bytes).expect("it reads what it writes");
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_comes_back_as_it_was() {
+    fn a_message_round_trips() {
         for message in [
             Message::Empty,
             Message::Named {
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn another_format_and_left_over_bytes_are_refused_by_name() {
+    fn unknown_format_and_trailing_bytes_are_rejected() {
         assert!(matches!(decode::<Message>(&[]), Err(WireError::Empty)));
         let mut bytes = encode(&Message::Empty).to_vec();
         bytes.push(0);
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_nothing_follows_allocates_nothing() {
+    fn a_huge_length_prefix_allocates_nothing() {
         // Variant 2, then a length of 2^62.
         let mut bytes = vec![FORMAT, 2, 253];
         bytes.extend_from_slice(&(1_u64 << 62).to_le_bytes());
@@ -146,7 +147,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rubbish_is_an_error_and_never_a_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..256)) {
+        fn arbitrary_bytes_never_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..256)) {
             if let Some(first) = bytes.first_mut() {
                 *first = FORMAT;
             }

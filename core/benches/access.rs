@@ -1,9 +1,9 @@
-//! What it costs to find out whether somebody may do something: a look at their rights, and for those who are there for some
-//! devices a look at the device.
+//! Measures an authorization check: a permission lookup, plus a device match for callers with a
+//! device scope.
 //!
 //! `cargo bench -p umbel-core --bench access`
 
-#![expect(clippy::print_stdout, reason = "a benchmark talks to a person")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::unwrap_used, reason = "a benchmark may fail loudly")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 
@@ -13,9 +13,9 @@ use std::{
 };
 
 use umbel_core::{
-    access::{Area, Reach, Rights, Selector, Verb},
+    access::{AccessScope, Area, Permissions, Selector, Verb},
     device::{DeviceRecord, Kind},
-    query::Known,
+    query::QueryableDevice,
     time::Timestamp,
 };
 
@@ -36,11 +36,11 @@ fn main() {
         ("somebody who is there for a site", "site:hq".to_owned()),
         ("a query of twelve terms, all looked at", twelve.join(" ")),
     ] {
-        let mut rights = Rights::built_in("operator").unwrap();
+        let mut rights = Permissions::built_in("operator").unwrap();
         if !query.is_empty() {
-            rights = rights.among(&Selector::parse(&query).unwrap());
+            rights = rights.scoped_to(&Selector::parse(&query).unwrap());
         }
-        let device = Known {
+        let device = QueryableDevice {
             id: "camera-7",
             record: &record,
             flapping: false,
@@ -50,14 +50,14 @@ fn main() {
     }
 }
 
-fn round(rights: &Rights, device: &Known<'_>) -> Duration {
+fn round(rights: &Permissions, device: &QueryableDevice<'_>) -> Duration {
     let began = Instant::now();
     for _ in 0..CHECKS {
-        let reach = black_box(rights).reach(Area::Devices, Verb::Write);
+        let reach = black_box(rights).scope(Area::Devices, Verb::Write);
         let may = match &reach {
-            Reach::Nothing => false,
-            Reach::Devices(devices) => devices.matches(black_box(device)),
-            Reach::Everything => true,
+            AccessScope::Nothing => false,
+            AccessScope::Devices(devices) => devices.matches(black_box(device)),
+            AccessScope::Everything => true,
         };
         assert!(black_box(may));
     }

@@ -1,12 +1,12 @@
-//! What it costs to find and count devices in the index of their owner: 330,000 in 64 shards, with ids of 20 bytes and five
-//! attributes, one of them another for each device.
+//! Measures searches and counts in the device index: 330,000 devices in 64 shards, with 20-byte IDs
+//! and five attributes, one of which is unique per device.
 //!
 //! `cargo bench -p umbel-core --bench index`
 
-#![expect(clippy::print_stdout, reason = "a benchmark talks to a person")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::unwrap_used, reason = "a benchmark may fail loudly")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-#![expect(clippy::indexing_slicing, reason = "every shard is there")]
+#![expect(clippy::indexing_slicing, reason = "shard indexes are in range")]
 
 use std::{
     hint::black_box,
@@ -14,20 +14,20 @@ use std::{
 };
 
 use umbel_core::{
-    alerts::{Concern, Groups, Probe, Verdict},
+    alerts::{DeviceCondition, DeviceVerdict, GroupCounts, Probe},
     device::{DeviceRecord, Kind, Presence},
     ids::{DeviceId, ShardId},
     index::Index,
     query::Field,
-    query::{Known, Query},
+    query::{Query, QueryableDevice},
     time::Timestamp,
 };
 
 const DEVICES: usize = 330_000;
 const SHARDS: u16 = 64;
 const ROUNDS: u32 = 20;
-/// Devices that a page of a hundred takes from each shard at first.
-const PIECE: usize = 19;
+/// Devices initially fetched from each shard for a page of 100.
+const PER_SHARD_LIMIT: usize = 19;
 
 fn device(number: usize) -> (DeviceId, DeviceRecord) {
     let id = DeviceId::parse(&format!("controller-{number:09}")).unwrap();
@@ -50,7 +50,7 @@ fn device(number: usize) -> (DeviceId, DeviceRecord) {
 }
 
 fn put(index: &mut Index, id: &DeviceId, record: &DeviceRecord) {
-    let known = Known {
+    let known = QueryableDevice {
         id: id.as_str(),
         record,
         flapping: false,
@@ -72,7 +72,7 @@ fn build(shards: &[Vec<(DeviceId, DeviceRecord)>]) -> Vec<Index> {
 fn main() {
     let mut shards = vec![Vec::new(); usize::from(SHARDS)];
     for (id, record) in (0..DEVICES).map(device) {
-        shards[usize::from(ShardId::of(id.as_str(), SHARDS).0)].push((id, record));
+        shards[usize::from(ShardId::for_key(id.as_str(), SHARDS).0)].push((id, record));
     }
     let began = Instant::now();
     let mut indexes = Vec::new();
@@ -94,7 +94,7 @@ fn main() {
         ("any field", "x104"),
     ] {
         let query = Query::parse(query).unwrap();
-        let page = |index: &Index| index.find(&query).page(None, PIECE).len();
+        let page = |index: &Index| index.find(&query).page(None, PER_SHARD_LIMIT).len();
         let page = time(|| indexes.iter().map(page).sum::<usize>());
         let count = |index: &Index| index.find(&query).tally(None).0.count;
         let count = time(|| indexes.iter().map(count).sum::<u64>());
@@ -104,16 +104,16 @@ fn main() {
     let by_site = |index: &Index| index.all().tally(Some(&site)).0.count;
     let sites = time(|| indexes.iter().map(by_site).sum::<u64>());
     println!("all by site: {sites:?}");
-    survey(&indexes);
-    change(&mut indexes, &mut shards);
+    bench_alert_rule(&indexes);
+    bench_updates(&mut indexes, &mut shards);
 }
 
-/// What all owners together do for one evaluation of an alert rule on offline devices.
-fn survey(indexes: &[Index]) {
+/// Measures one evaluation of an offline alert rule across all shards.
+fn bench_alert_rule(indexes: &[Index]) {
     let probe = Probe {
         among: None,
         by: None,
-        concern: Concern::Offline,
+        concern: DeviceCondition::Offline,
     };
     for name in ["region", "site"] {
         let (by, now) = (
@@ -121,9 +121,14 @@ fn survey(indexes: &[Index]) {
             Timestamp::from_millis(2),
         );
         let took = time(|| {
-            let mut groups = Groups::default();
+            let mut groups = GroupCounts::default();
             for index in indexes {
-                index.survey(&probe, (Some(&by), now), &|_, _| Verdict::Fine, &mut groups);
+                index.evaluate_probe(
+                    &probe,
+                    (Some(&by), now),
+                    &|_, _| DeviceVerdict::Healthy,
+                    &mut groups,
+                );
             }
             groups
         });
@@ -131,7 +136,7 @@ fn survey(indexes: &[Index]) {
     }
 }
 
-/// How long it takes to ask all shards.
+/// Returns the mean duration of a query on all shards.
 fn time<T>(ask: impl Fn() -> T) -> Duration {
     let began = Instant::now();
     for _ in 0..ROUNDS {
@@ -140,7 +145,7 @@ fn time<T>(ask: impl Fn() -> T) -> Duration {
     began.elapsed() / ROUNDS
 }
 
-fn change(indexes: &mut [Index], shards: &mut [Vec<(DeviceId, DeviceRecord)>]) {
+fn bench_updates(indexes: &mut [Index], shards: &mut [Vec<(DeviceId, DeviceRecord)>]) {
     for (what, site) in [("a connection", None), ("another site", Some("site-399"))] {
         let began = Instant::now();
         for (index, devices) in indexes.iter_mut().zip(shards.iter_mut()) {

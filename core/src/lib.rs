@@ -1,7 +1,8 @@
-//! Every rule of the domain, as pure functions and structs.
+//! Domain logic as pure functions and structs.
 //!
-//! What is deliberately absent: tokio, clocks, sources of randomness, sockets, disks and logging. Time and
-//! chance are arguments, so that every node decides the same and every test can replay.
+//! This crate deliberately has no tokio, clocks, random sources, sockets, disks or logging. Time
+//! and randomness are arguments, so that all nodes make the same decisions and tests are
+//! reproducible.
 
 pub mod access;
 pub mod alerts;

@@ -1,4 +1,4 @@
-//! What devices say and are told, in JSON and in CBOR.
+//! JSON and CBOR encoding of device requests and responses.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -10,8 +10,8 @@ use crate::{
     topic::aws::Format,
 };
 
-/// What a device may say: parameters of a template, one of which may be a signing request, or the result of a command, whose
-/// bytes some SDKs write as a list of numbers.
+/// Limits on a device request. They fit template parameters that include a CSR, and command
+/// results, whose bytes some SDKs encode as an array of numbers.
 const LIMITS: JsonLimits = JsonLimits {
     bytes: 64 << 10,
     depth: 4,
@@ -21,7 +21,7 @@ const LIMITS: JsonLimits = JsonLimits {
     repeated_keys: true,
 };
 
-/// Reads a request. A device that has nothing to say may send nothing.
+/// Decodes a request. An empty payload is an empty object.
 pub fn read(format: Format, payload: &Bytes) -> Result<Map<String, Value>, String> {
     if payload.iter().all(u8::is_ascii_whitespace) {
         return Ok(Map::new());
@@ -33,7 +33,7 @@ pub fn read(format: Format, payload: &Bytes) -> Result<Map<String, Value>, Strin
         Format::Json => json::parse(payload, &LIMITS).map_err(|error| error.to_string())?,
         Format::Cbor => {
             let mut decoder = Decoder::new(payload);
-            decoded(&mut decoder, LIMITS.depth).map_err(|error| error.to_string())?
+            decode_cbor(&mut decoder, LIMITS.depth).map_err(|error| error.to_string())?
         },
     };
     match value {
@@ -44,20 +44,22 @@ pub fn read(format: Format, payload: &Bytes) -> Result<Map<String, Value>, Strin
     }
 }
 
-/// Writes an answer: in CBOR a map whose length is known, with texts as keys, as small clients need it.
+/// Encodes a response. CBOR maps have a definite length and string keys, which constrained clients
+/// require.
 pub fn write(format: Format, answer: &Value) -> Bytes {
     match format {
         Format::Json => answer.to_string().into(),
         Format::Cbor => {
             let mut bytes = Vec::new();
-            encoded(&mut Encoder::new(&mut bytes), answer).expect("a vector takes all bytes");
+            encode_cbor(&mut Encoder::new(&mut bytes), answer)
+                .expect("writing to a Vec cannot fail");
             bytes.into()
         },
     }
 }
 
-/// The values of CBOR that a request may have. Memory follows what is there and not what lengths promise.
-fn decoded(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode::Error> {
+/// Decodes the subset of CBOR that requests may use. Never allocates based on a declared length.
+fn decode_cbor(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode::Error> {
     let kind = decoder.datatype()?;
     if kind == Type::String {
         return Ok(decoder.str()?.into());
@@ -66,7 +68,7 @@ fn decoded(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode::Err
         return Ok(decoder.bool()?.into());
     }
     if kind == Type::Bytes {
-        // As JSON has them.
+        // Base64, as in JSON requests.
         return Ok(STANDARD.encode(decoder.bytes()?).into());
     }
     if kind == Type::Null {
@@ -86,13 +88,13 @@ fn decoded(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode::Err
             break;
         }
         let name = decoder.str()?.to_owned();
-        members.insert(name, decoded(decoder, depth - 1)?);
+        members.insert(name, decode_cbor(decoder, depth - 1)?);
         left = left.map(|left| left - 1);
     }
     Ok(Value::Object(members))
 }
 
-fn encoded(
+fn encode_cbor(
     encoder: &mut Encoder<&mut Vec<u8>>,
     value: &Value,
 ) -> Result<(), encode::Error<std::convert::Infallible>> {
@@ -107,13 +109,13 @@ fn encoded(
         Value::String(text) => encoder.str(text)?,
         Value::Array(items) => {
             encoder.array(items.len() as u64)?;
-            return items.iter().try_for_each(|item| encoded(encoder, item));
+            return items.iter().try_for_each(|item| encode_cbor(encoder, item));
         },
         Value::Object(members) => {
             encoder.map(members.len() as u64)?;
             return members.iter().try_for_each(|(name, member)| {
                 encoder.str(name)?;
-                encoded(encoder, member)
+                encode_cbor(encoder, member)
             });
         },
     };
@@ -127,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cbor_says_what_json_says() {
+    fn json_and_cbor_round_trip() {
         let said =
             json!({ "certificateOwnershipToken": "t", "parameters": { "SerialNumber": "1" } });
         for format in [Format::Json, Format::Cbor] {
@@ -135,12 +137,12 @@ mod tests {
             assert_eq!(Value::Object(read), said);
             assert!(super::read(format, &Bytes::new()).unwrap().is_empty());
         }
-        // A map of two, then a text of 25 bytes.
+        // A map with two entries, then a 25-byte string.
         assert_eq!(write(Format::Cbor, &said)[..3], [0xa2, 0x78, 25]);
     }
 
     #[test]
-    fn what_is_no_request_is_refused() {
+    fn invalid_requests_are_rejected() {
         for (format, payload) in [
             (Format::Json, &b"[]"[..]),
             (Format::Json, b"{"),

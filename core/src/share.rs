@@ -1,19 +1,26 @@
-//! Shared subscriptions: which member of a group gets a message, and what becomes of what an ended member held.
+//! Shared subscriptions: member selection, and redelivery when a member's session ends.
 //!
-//! # The rule
-//! Each message for a group has exactly one holder. Until it is acknowledged to its publisher, that is the publisher,
-//! which sends it again. From then on it is the session of the member that took it: a durable session has it in the log of
-//! its shard, a session that ends with its connection has it in the memory of its gateway, until its client acknowledges it.
-//! When a session ends, whoever ended it, what its client had not acknowledged goes to another member by the same choice,
-//! and stays where it is until that one has it; only a QoS 2 message that was sent already goes to nobody else
-//! (MQTT-4.8.2-5). Members on all nodes take turns. Connected ones whose window has room come first, then connected ones,
-//! then durable sessions without a connection. If members exist and the queues of all are full, a client's message waits for
-//! a moment while one is connected; else it is dropped, as for any other subscriber. What waits for a durable session without
-//! a connection goes to a connected member as soon as one has room; what its client may have been sent already stays for half a
-//! minute first, and for good if it is of QoS 2. Only if there is no member at all is
-//! there no matching subscriber.
+//! # Ownership
+//! Each message for a group has exactly one holder. Until the broker acknowledges the message, the
+//! holder is the publisher, which retransmits it. After that, the selected member's session holds
+//! it until the client acknowledges it: in the shard's log for a durable session, otherwise in the
+//! gateway's memory.
 //!
-//! Pure: the broker asks, and tells what it was answered.
+//! When a session ends for any reason, its unacknowledged messages go to another member, and stay
+//! in place until that member has them. A QoS 2 message that was already sent is never reassigned
+//! (MQTT-4.8.2-5).
+//!
+//! # Selection
+//! Messages are spread over the members on all nodes. Connected members with room in their window
+//! come first, then other connected members, then offline durable sessions. If all queues are full,
+//! a client's message waits briefly while a member is connected. Otherwise it is dropped, as for
+//! any other subscriber. Only a group without members counts as "no matching subscriber".
+//!
+//! Messages queued for an offline durable session move to a connected member as soon as one has
+//! room. A message that may already have been sent stays for 30 seconds first, or permanently if it
+//! has QoS 2.
+//!
+//! This module is pure: the broker makes the offers and reports their results.
 
 #[cfg(test)]
 mod tests;
@@ -22,139 +29,142 @@ use std::collections::VecDeque;
 
 use crate::{message::Qos, topic::mix};
 
-/// Somewhere in the cluster where members of a group are.
+/// A location in the cluster that has members of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place<P> {
-    /// Names it.
+pub struct MemberPlacement<P> {
     pub at: P,
-    /// How many members are connected, as far as is known; 0: there are only durable sessions without a connection.
+    /// Last known number of connected members. 0 means that there are only offline durable
+    /// sessions.
     pub connected: u32,
 }
 
-/// How ready a member is. The lowest comes first; a place is asked for members up to a standing.
+/// The readiness of a member, best first. An offer names the worst readiness that it accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum MemberReadiness {
     /// Connected, with room in its window.
     Free,
-    /// Connected, and as much unacknowledged as it takes: the message waits in its queue.
+    /// Connected, with a full window. The message waits in the member's queue.
     Busy,
     /// A durable session without a connection: the message waits in storage.
-    Away,
+    Offline,
 }
 
-/// What a place answered.
+/// The result of offering a message to one location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// A member has it.
+pub enum OfferResult {
+    /// A member accepted the message.
     Taken,
-    /// No such member is there.
-    Nobody,
-    /// There are members, and none has room for it.
+    /// The location has no suitable member.
+    NoMember,
+    /// No member has room for the message.
     Full,
-    /// It could not be asked: nothing was done.
-    NotNow,
-    /// A member may have it.
+    /// The location was unavailable. The offer had no effect.
+    Unavailable,
+    /// A member may have accepted the message.
     Unknown,
 }
 
-/// What is known when every place was asked.
+/// The result of a round of offers to all locations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// A member has it.
+pub enum SearchOutcome {
+    /// A member accepted the message.
     Taken,
     /// The group has no member.
     NoMember,
-    /// There are members, and the queues of all are full: ask again, or refuse.
+    /// All members' queues are full. The caller retries or rejects the message.
     Full,
-    /// Some place did not say: ask again, or refuse.
+    /// A location gave no definite result. The caller retries or rejects the message.
     Undecided,
 }
 
 /// The search for a member that takes one message.
 #[derive(Clone, Debug)]
-pub struct Search<P> {
+pub struct MemberSearch<P> {
     is_exactly_once: bool,
-    /// It may have the message: if that must not be taken twice, nobody else is asked.
+    /// A location that may already have this QoS 2 message. No other location is tried while this
+    /// is set.
     suspect: Option<P>,
-    next: VecDeque<(P, Standing)>,
-    verdict: Verdict,
+    next: VecDeque<(P, MemberReadiness)>,
+    verdict: SearchOutcome,
 }
 
-impl<P: Copy + Eq> Search<P> {
-    /// For a message of this quality of service.
+impl<P: Copy + Eq> MemberSearch<P> {
     pub const fn new(qos: Qos) -> Self {
         Self {
             is_exactly_once: matches!(qos, Qos::ExactlyOnce),
             suspect: None,
             next: VecDeque::new(),
-            verdict: Verdict::NoMember,
+            verdict: SearchOutcome::NoMember,
         }
     }
 
-    /// Begins a round among the places where members are now. `draw` decides whose turn it is: each connected member has the
-    /// same chance, wherever it is.
-    pub fn begin(&mut self, places: &[Place<P>], draw: u64) {
+    /// Starts a round of offers. The random `draw` picks the first location, so that each connected
+    /// member is equally likely.
+    pub fn begin(&mut self, places: &[MemberPlacement<P>], draw: u64) {
         self.next.clear();
-        self.verdict = Verdict::NoMember;
+        self.verdict = SearchOutcome::NoMember;
         if let Some(suspect) = self.suspect {
-            self.next.push_back((suspect, Standing::Away));
+            self.next.push_back((suspect, MemberReadiness::Offline));
             return;
         }
-        let order = in_turn(places, draw);
+        let order = order_locations(places, draw);
         let connected = order.iter().filter(|place| place.connected > 0);
-        let free = connected.map(|place| (place.at, Standing::Free));
-        let all = order.iter().map(|place| (place.at, Standing::Away));
+        let free = connected.map(|place| (place.at, MemberReadiness::Free));
+        let all = order
+            .iter()
+            .map(|place| (place.at, MemberReadiness::Offline));
         self.next.extend(free.chain(all));
     }
 
-    /// Which place is asked next, and for members up to which standing. `None`: the round is over, see [`Self::verdict`].
-    pub fn next_step(&mut self) -> Option<(P, Standing)> {
+    /// Returns the next location and the worst acceptable readiness. `None` ends the round; see
+    /// [`Self::outcome`].
+    pub fn next_step(&mut self) -> Option<(P, MemberReadiness)> {
         self.next.pop_front()
     }
 
-    /// Takes the answer of a place.
-    pub fn hear(&mut self, (place, worst): (P, Standing), answer: Answer) {
+    /// Records the result of an offer.
+    pub fn record_result(&mut self, (place, worst): (P, MemberReadiness), answer: OfferResult) {
         let verdict = match answer {
-            Answer::Taken => {
+            OfferResult::Taken => {
                 self.next.clear();
-                Verdict::Taken
+                SearchOutcome::Taken
             },
-            // a place that had nobody with room is asked for all of its members later
-            Answer::Nobody | Answer::Full if worst == Standing::Free => return,
-            Answer::Nobody => {
+            // The second pass offers the message to all members of this location.
+            OfferResult::NoMember | OfferResult::Full if worst == MemberReadiness::Free => return,
+            OfferResult::NoMember => {
                 if self.suspect == Some(place) {
-                    self.suspect = None; // its member is gone, and the session's end decided about the message
-                    Verdict::Undecided
+                    self.suspect = None; // The member is gone, and the end of its session handled the message.
+                    SearchOutcome::Undecided
                 } else {
                     return;
                 }
             },
-            Answer::Full => Verdict::Full,
-            Answer::NotNow => Verdict::Undecided,
-            Answer::Unknown => {
+            OfferResult::Full => SearchOutcome::Full,
+            OfferResult::Unavailable => SearchOutcome::Undecided,
+            OfferResult::Unknown => {
                 if self.is_exactly_once {
                     self.suspect = Some(place);
                     self.next.clear();
                 }
-                Verdict::Undecided
+                SearchOutcome::Undecided
             },
         };
         self.verdict = match (self.verdict, verdict) {
-            (_, Verdict::Taken) => Verdict::Taken,
-            (Verdict::Undecided, _) => Verdict::Undecided,
+            (_, SearchOutcome::Taken) => SearchOutcome::Taken,
+            (SearchOutcome::Undecided, _) => SearchOutcome::Undecided,
             (_, verdict) => verdict,
         };
     }
 
-    /// What the round came to.
-    pub const fn verdict(&self) -> Verdict {
+    /// Returns the result of the round.
+    pub const fn outcome(&self) -> SearchOutcome {
         self.verdict
     }
 }
 
-/// All places, the one whose turn it is first. Those with connected members come before the others.
-fn in_turn<P: Copy>(places: &[Place<P>], draw: u64) -> Vec<Place<P>> {
-    let (mut near, mut rest): (Vec<Place<P>>, Vec<Place<P>>) =
+/// Orders the locations from a random start. Locations with connected members come first.
+fn order_locations<P: Copy>(places: &[MemberPlacement<P>], draw: u64) -> Vec<MemberPlacement<P>> {
+    let (mut near, mut rest): (Vec<MemberPlacement<P>>, Vec<MemberPlacement<P>>) =
         places.iter().partition(|place| place.connected > 0);
     let members: u64 = near.iter().map(|place| u64::from(place.connected)).sum();
     let mut left = mix(draw, 0).checked_rem(members).unwrap_or_default();
@@ -171,9 +181,9 @@ fn in_turn<P: Copy>(places: &[Place<P>], draw: u64) -> Vec<Place<P>> {
     near
 }
 
-/// Whether a message that a member had not acknowledged when its session ended goes to another member. `was_sent`: its
-/// client may have it.
-pub const fn goes_on(qos: Qos, was_sent: bool) -> bool {
+/// Returns whether an unacknowledged message goes to another member when its session ends.
+/// `was_sent` means that the client may have received it.
+pub const fn should_reassign(qos: Qos, was_sent: bool) -> bool {
     match qos {
         Qos::AtMostOnce => false,
         Qos::AtLeastOnce => true,

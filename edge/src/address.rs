@@ -57,7 +57,7 @@ impl Broker {
     }
 
     /// Returns the default MQTT port on the server's host.
-    pub(crate) fn beside(server: &Server) -> Self {
+    pub(crate) fn default_for(server: &Server) -> Self {
         Self {
             host: server.host.clone(),
             port: MQTTS_PORT,
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_as_people_type_them() {
+    fn addresses_parse_in_common_forms() {
         let url = |text| Server::parse(text).map(|server| server.url).ok();
         assert_eq!(url(" fleet:8444/ ").unwrap(), "https://fleet:8444");
         assert_eq!(url("HTTPS://fleet/iot/").unwrap(), "https://fleet/iot");

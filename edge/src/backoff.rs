@@ -12,7 +12,7 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     pub(crate) fn new(first: Duration, longest: Duration) -> Self {
-        // Without any rest, a failure would take a whole core.
+        // With a zero delay, retries would use a whole core.
         let first = first.max(Duration::from_millis(10));
         Self {
             first,
@@ -22,7 +22,7 @@ impl Backoff {
     }
 
     /// Returns the next delay: the one that the server requested, plus 25% to 100% of an interval that doubles.
-    pub(crate) fn rest(&mut self, asked: Option<Duration>) -> Duration {
+    pub(crate) fn next_delay(&mut self, asked: Option<Duration>) -> Duration {
         let span = self.next;
         self.next = span.saturating_mul(2).min(self.longest);
         let jittered = span / 1000 * rand::random_range(250..=1000_u32);
@@ -44,16 +44,16 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn rests_grow_to_their_bound_and_differ() {
+    fn delays_grow_to_their_limit_with_jitter() {
         let mut backoff = Backoff::new(SECOND, SECOND * 8);
         for span in [1, 2, 4, 8, 8] {
             let span = SECOND * span;
-            assert!((span / 4..=span).contains(&backoff.rest(None)));
+            assert!((span / 4..=span).contains(&backoff.next_delay(None)));
         }
-        let rests: BTreeSet<_> = (0..100).map(|_| backoff.rest(None)).collect();
+        let rests: BTreeSet<_> = (0..100).map(|_| backoff.next_delay(None)).collect();
         assert!(rests.len() > 50);
         backoff.reset();
-        assert!(backoff.rest(None) <= SECOND);
-        assert!(backoff.rest(Some(SECOND * 60)) > SECOND * 60);
+        assert!(backoff.next_delay(None) <= SECOND);
+        assert!(backoff.next_delay(Some(SECOND * 60)) > SECOND * 60);
     }
 }

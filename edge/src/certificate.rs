@@ -47,7 +47,7 @@ pub(crate) struct Chain {
 
 impl Chain {
     /// Parses a chain that starts with the device certificate.
-    pub(crate) fn of(all: Vec<Der>) -> Option<Self> {
+    pub(crate) fn from_certificates(all: Vec<Der>) -> Option<Self> {
         let first = all.first()?.clone();
         let (_, leaf) = x509_parser::parse_x509_certificate(&first).ok()?;
         let name = leaf.subject().iter_common_name().next();
@@ -62,7 +62,7 @@ impl Chain {
 
     pub(crate) fn read(path: &Path) -> Result<Self> {
         let damaged = || Error::invalid(path.display(), "the certificate is damaged");
-        Self::of(read(path)?).ok_or_else(damaged)
+        Self::from_certificates(read(path)?).ok_or_else(damaged)
     }
 
     pub(crate) fn renew_at(&self) -> i64 {
@@ -74,9 +74,9 @@ impl Chain {
         Identity {
             device_id: device.to_owned(),
             fingerprint: leaf.map(|sum| hex(sum.as_ref())).unwrap_or_default(),
-            not_before: clock::moment(self.not_before),
-            not_after: clock::moment(self.not_after),
-            renew_at: clock::moment(self.renew_at()),
+            not_before: clock::to_system_time(self.not_before),
+            not_after: clock::to_system_time(self.not_after),
+            renew_at: clock::to_system_time(self.renew_at()),
         }
     }
 }
@@ -92,7 +92,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Der>> {
 }
 
 pub(crate) fn parse(text: &str) -> Vec<Der> {
-    unpem(text, LABEL).into_iter().map(Der::from).collect()
+    decode_pem(text, LABEL).into_iter().map(Der::from).collect()
 }
 
 /// Writes the certificates without duplicates.
@@ -104,17 +104,17 @@ pub(crate) fn write(path: &Path, all: &[Der]) -> Result<()> {
 }
 
 /// Decodes the PEM blocks with this label. Accepts any line breaks.
-pub(crate) fn unpem(text: &str, label: &str) -> Vec<Vec<u8>> {
+pub(crate) fn decode_pem(text: &str, label: &str) -> Vec<Vec<u8>> {
     let (begin, end) = (
         format!("-----BEGIN {label}-----"),
         format!("-----END {label}-----"),
     );
     let blocks = text.split(&begin).skip(1);
-    let blocks = blocks.filter_map(|rest| unbase64(rest.split_once(&end)?.0));
+    let blocks = blocks.filter_map(|rest| decode_base64(rest.split_once(&end)?.0));
     blocks.collect()
 }
 
-pub(crate) fn unbase64(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let digits: String = text.split_whitespace().collect();
     BASE64.decode(digits).ok()
 }
@@ -127,7 +127,7 @@ pub(crate) fn pem(label: &str, der: &[u8]) -> String {
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes all");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     })
 }

@@ -15,17 +15,17 @@ use time::{
 };
 
 /// A clock that shows a time before 2025 was never set.
-pub(crate) const SET_FROM: i64 = 1_735_689_600_000;
+pub(crate) const EARLIEST_VALID_TIME: i64 = 1_735_689_600_000;
 /// A clock within this distance of the server's counts as correct. The server's time arrives late and in whole seconds.
 pub(crate) const TOLERANCE: i64 = 60_000;
 pub(crate) const DAY: i64 = 86_400_000;
 
 /// The device's best estimate of the time.
 #[derive(Debug, Default)]
-pub(crate) struct Clock(Mutex<Knowledge>);
+pub(crate) struct Clock(Mutex<ClockState>);
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Knowledge {
+struct ClockState {
     /// The last time received from the server, and the uptime at that moment.
     heard: Option<(i64, i64)>,
     /// The last time received from the server before this process started.
@@ -34,14 +34,15 @@ struct Knowledge {
     validity: Option<(i64, i64)>,
 }
 
-impl Knowledge {
+impl ClockState {
     fn now(self, system: i64, uptime: i64) -> i64 {
         if let Some((server, then)) = self.heard {
             let server = server + (uptime - then);
             let is_right = (server - system).abs() < TOLERANCE;
             return if is_right { system } else { server };
         }
-        // Beyond the end of its certificate a device gets in nowhere, so it loses nothing by doubting its clock.
+        // A device cannot connect after its certificate expires, so distrusting a later clock costs
+        // nothing.
         let (begin, end) = self.validity.unwrap_or((0, i64::MAX));
         let floor = self.floor.max(begin);
         if (floor..=end).contains(&system) {
@@ -65,8 +66,8 @@ impl Clock {
     }
 
     /// Records the server's time, which has a resolution of one second.
-    pub(crate) fn hear(&self, server: i64) {
-        if (SET_FROM..SET_FROM * 100).contains(&server) {
+    pub(crate) fn record_server_time(&self, server: i64) {
+        if (EARLIEST_VALID_TIME..EARLIEST_VALID_TIME * 100).contains(&server) {
             self.0.lock().heard = Some((server + 500, uptime()));
         }
     }
@@ -94,7 +95,7 @@ impl Clock {
 /// Reads the system clock.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the one place of this crate that reads it"
+    reason = "the only read of the system clock in this crate"
 )]
 pub(crate) fn system() -> i64 {
     millis_of(SystemTime::now())
@@ -135,7 +136,7 @@ pub(crate) fn millis_of(moment: SystemTime) -> i64 {
     millis(moment.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
-pub(crate) fn moment(millis: i64) -> SystemTime {
+pub(crate) fn to_system_time(millis: i64) -> SystemTime {
     UNIX_EPOCH + duration(millis)
 }
 
@@ -146,7 +147,7 @@ pub(crate) fn rfc3339(millis: i64) -> String {
 }
 
 /// Formats a time for display, in whole seconds.
-pub(crate) fn shown(moment: SystemTime) -> String {
+pub(crate) fn format_time(moment: SystemTime) -> String {
     rfc3339(millis_of(moment) / 1000 * 1000)
 }
 
@@ -157,18 +158,18 @@ pub(crate) fn http_date(text: &str) -> Option<i64> {
 }
 
 pub(crate) fn serialize<S: Serializer>(moment: &SystemTime, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&shown(*moment))
+    to.serialize_str(&format_time(*moment))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const NOW: i64 = SET_FROM + 500 * DAY;
+    const NOW: i64 = EARLIEST_VALID_TIME + 500 * DAY;
 
     #[test]
-    fn a_clock_is_believed_only_between_what_is_sure_and_the_end_of_the_certificate() {
-        let known = Knowledge {
+    fn the_system_clock_is_trusted_only_between_the_floor_and_certificate_expiry() {
+        let known = ClockState {
             heard: None,
             floor: NOW - DAY,
             validity: Some((NOW - 100 * DAY, NOW + 100 * DAY)),
@@ -179,18 +180,24 @@ mod tests {
     }
 
     #[test]
-    fn the_servers_time_goes_on_with_the_uptime() {
-        let known = Knowledge {
+    fn server_time_advances_with_uptime() {
+        let known = ClockState {
             heard: Some((NOW, 1000)),
-            ..Knowledge::default()
+            ..ClockState::default()
         };
         assert_eq!(known.now(5000, 3000), NOW + 2000);
         assert_eq!(known.now(NOW + 2700, 3000), NOW + 2700);
     }
 
     #[test]
-    fn dates_of_http_are_read() {
-        assert_eq!(http_date("Wed, 01 Jan 2025 00:00:00 GMT"), Some(SET_FROM));
-        assert_eq!(rfc3339(SET_FROM + 250), "2025-01-01T00:00:00.25Z");
+    fn http_dates_parse() {
+        assert_eq!(
+            http_date("Wed, 01 Jan 2025 00:00:00 GMT"),
+            Some(EARLIEST_VALID_TIME)
+        );
+        assert_eq!(
+            rfc3339(EARLIEST_VALID_TIME + 250),
+            "2025-01-01T00:00:00.25Z"
+        );
     }
 }

@@ -58,7 +58,7 @@ pub enum Error {
     NotProvisioned {
         /// The device directory.
         dir: PathBuf,
-        /// What is missing.
+        /// The missing part.
         reason: String,
     },
     /// Another client or a provisioning run is using the directory.
@@ -117,7 +117,7 @@ pub enum Error {
     #[error("the server's answer cannot be used: {reason}")]
     #[non_exhaustive]
     Protocol {
-        /// What is wrong with the response.
+        /// The protocol violation.
         reason: String,
     },
     /// The call requires a connection, and the client is not connected.
@@ -131,7 +131,7 @@ pub enum Error {
     #[error("timed out waiting for {what}")]
     #[non_exhaustive]
     Timeout {
-        /// What the call was waiting for.
+        /// The operation that timed out.
         what: String,
     },
 }
@@ -189,7 +189,7 @@ impl Error {
     pub(crate) fn refused(status: u16, reason: &str) -> Self {
         Self::Refused {
             status,
-            reason: line(reason),
+            reason: sanitize_line(reason),
             retry_after: None,
         }
     }
@@ -217,7 +217,7 @@ impl Error {
 }
 
 /// Reduces untrusted text to one short line that is safe in a log and on a terminal.
-pub(crate) fn line(text: &str) -> String {
+pub(crate) fn sanitize_line(text: &str) -> String {
     const CHARACTERS_MAX: usize = 400;
     let characters = text.trim().chars().take(CHARACTERS_MAX);
     let plain = characters.map(|c| if c.is_control() { ' ' } else { c });

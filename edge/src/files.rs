@@ -24,7 +24,7 @@ pub(crate) fn parent(path: &Path) -> &Path {
 }
 
 /// Appends a suffix to a path.
-pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(ending);
     name.into()
@@ -57,7 +57,7 @@ pub(crate) fn open(path: &Path) -> Result<File> {
 /// Opens and locks a file. Returns `None` if the lock is already held.
 pub(crate) fn lock(path: &Path) -> Result<Option<File>> {
     let file = open(path)?;
-    // Who only asks whether it is held holds it for a moment.
+    // Retry, because a status check holds the lock briefly.
     for _ in 0..20 {
         match file.try_lock() {
             Ok(()) => return Ok(Some(file)),
@@ -70,7 +70,7 @@ pub(crate) fn lock(path: &Path) -> Result<Option<File>> {
 
 /// Replaces a file atomically: after a power failure, it has either the old or the new content.
 pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
-    let new = beside(path, ".new");
+    let new = with_suffix(path, ".new");
     remove_quietly(&new);
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(mode);
@@ -167,24 +167,24 @@ fn inherit_owner(path: &Path) -> io::Result<()> {
 /// A file that reserves disk space. On a full disk, delivery uses the space to delete items from the queue and to record a
 /// command that frees space.
 #[derive(Clone, Debug)]
-pub(crate) struct Reserve(PathBuf);
+pub(crate) struct DiskReserve(PathBuf);
 
-impl Reserve {
+impl DiskReserve {
     const BYTES: u64 = 512 << 10;
     /// Bytes released per step. The program that filled the disk may take them first.
     const SLICE: u64 = 128 << 10;
 
     /// Returns the reserve of this queue file.
-    pub(crate) fn of(queue: &Path) -> Self {
-        Self(beside(queue, ".reserve"))
+    pub(crate) fn for_queue(queue: &Path) -> Self {
+        Self(with_suffix(queue, ".reserve"))
     }
 
     /// Whether this many bytes fit on the disk in addition to the reserve. Refills the reserve if necessary.
-    pub(crate) fn leaves(&self, bytes: u64) -> bool {
+    pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
         let Ok(disk) = rustix::fs::statvfs(parent(&self.0)) else {
             return true;
         };
-        // Some file systems do not say how large they are.
+        // Some file systems do not report their size.
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let free = if disk.f_blocks == 0 { u64::MAX } else { free };
         let held = fs::metadata(&self.0).map_or(0, |file| file.len());
@@ -193,15 +193,15 @@ impl Reserve {
     }
 
     /// Retries an operation that fails on a full disk, releasing more of the reserve each time. Then reclaims the unused space.
-    pub(crate) fn spend<T>(&self, mut work: impl FnMut() -> Result<T>) -> Result<T> {
+    pub(crate) fn retry_on_disk_full<T>(&self, mut work: impl FnMut() -> Result<T>) -> Result<T> {
         let is_full = |done: &Result<T>| matches!(done, Err(Error::DiskFull { .. }));
         let mut done = work();
         if !is_full(&done) {
             return done;
         }
         for _ in 0..Self::BYTES / Self::SLICE {
-            if self.lend().is_none() {
-                // Some file systems need room to shorten a file.
+            if self.release_slice().is_none() {
+                // Some file systems need free space to truncate a file.
                 drop(remove(&self.0));
             }
             done = work();
@@ -213,17 +213,17 @@ impl Reserve {
         done
     }
 
-    fn lend(&self) -> Option<()> {
-        let (file, held) = self.hold()?;
+    fn release_slice(&self) -> Option<()> {
+        let (file, held) = self.open_locked()?;
         file.set_len(held.saturating_sub(Self::SLICE)).ok()?;
         file.sync_all().ok()
     }
 
     /// Refills the reserve. On failure, keeps what it has written and returns `None`.
     fn fill(&self) -> Option<()> {
-        let (file, held) = self.hold()?;
+        let (file, held) = self.open_locked()?;
         let missing = usize::try_from(Self::BYTES.saturating_sub(held)).ok()?;
-        // Noise, because zeros take no room where files are compressed.
+        // Use random bytes, because zeros take no space on a compressing file system.
         let mut noise = vec![0_u8; missing];
         rand::fill(noise.as_mut_slice());
         let written = file.write_all_at(&noise, held);
@@ -231,7 +231,7 @@ impl Reserve {
     }
 
     /// Returns the locked file and its length.
-    fn hold(&self) -> Option<(File, u64)> {
+    fn open_locked(&self) -> Option<(File, u64)> {
         let file = open(&self.0).ok()?;
         file.lock().ok()?;
         let held = file.metadata().ok()?.len();

@@ -15,15 +15,15 @@ use serde_json::{Map, Value};
 use crate::{
     Error, Result,
     address::{Broker, Server},
-    files::{self, Reserve},
-    status::Live,
+    files::{self, DiskReserve},
+    status::LiveStatus,
 };
 
 pub(crate) const KEY: &str = "certs/device.key";
 pub(crate) const CERTIFICATE: &str = "certs/device.pem";
 /// A renewed certificate that has not been used successfully yet.
 pub(crate) const NEXT_CERTIFICATE: &str = "certs/device.next.pem";
-pub(crate) const AUTHORITIES: &str = "certs/ca_chain.pem";
+pub(crate) const CA_CHAIN: &str = "certs/ca_chain.pem";
 /// Certificates from fleet provisioning that are not registered to a device yet.
 pub(crate) const CLAIMS: &str = "certs/claims.json";
 /// Locked during provisioning, also by `umbel device`.
@@ -39,8 +39,8 @@ pub(crate) const COMMAND: &str = "data/command.json";
 pub(crate) const JOB: &str = "data/job.json";
 /// The last recorded server time.
 pub(crate) const CLOCK: &str = "data/clock.json";
-/// A copy of [`Home`], so that the device can still connect if its configuration file is damaged.
-const HOME: &str = "data/home.json";
+/// A copy of [`ConnectionSettings`], so that the device can still connect if its configuration file is damaged.
+const SETTINGS_BACKUP: &str = "data/home.json";
 
 /// Fields of the configuration file that a configuration cannot change.
 const RESERVED: [&str; 6] = [
@@ -62,7 +62,7 @@ pub(crate) struct Folder(PathBuf);
 /// The device ID and server settings in the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Home {
+pub(crate) struct ConnectionSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) device_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -71,13 +71,13 @@ pub(crate) struct Home {
     pub(crate) broker_ca: Option<String>,
     pub(crate) broker_endpoints: Object,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) broker_door: Option<RenewalDoor>,
+    pub(crate) broker_door: Option<RenewalMethod>,
 }
 
 /// The renewal method, if the device does not renew by registering again.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum RenewalDoor {
+pub(crate) enum RenewalMethod {
     Est,
     Claim {
         template: String,
@@ -85,7 +85,7 @@ pub(crate) enum RenewalDoor {
     },
 }
 
-impl Home {
+impl ConnectionSettings {
     pub(crate) fn server(&self) -> Result<Option<Server>> {
         self.broker_url.as_deref().map(Server::parse).transpose()
     }
@@ -123,8 +123,8 @@ impl Folder {
         self.0.join(name)
     }
 
-    pub(crate) fn reserve(&self) -> Reserve {
-        Reserve::of(&self.file(QUEUE))
+    pub(crate) fn reserve(&self) -> DiskReserve {
+        DiskReserve::for_queue(&self.file(QUEUE))
     }
 
     pub(crate) fn create(&self) -> Result<()> {
@@ -140,7 +140,7 @@ impl Folder {
     /// Locks out other clients, and clears the previous client's status.
     pub(crate) fn lock_client(&self) -> Result<File> {
         self.lock(CLIENT)
-            .inspect(|file| Live::default().write(file))
+            .inspect(|file| LiveStatus::default().write(file))
     }
 
     pub(crate) fn not_provisioned(&self, reason: &str) -> Error {
@@ -150,25 +150,26 @@ impl Folder {
         }
     }
 
-    pub(crate) fn home(&self) -> Result<Home> {
-        let told = files::read_json::<Home>(&self.file(CONFIGURATION));
+    pub(crate) fn connection_settings(&self) -> Result<ConnectionSettings> {
+        let told = files::read_json::<ConnectionSettings>(&self.file(CONFIGURATION));
         let is_whole = matches!(&told, Ok(Some(home)) if home.device_id.is_some());
-        if !is_whole && let Ok(Some(copy)) = files::read_json(&self.file(HOME)) {
+        if !is_whole && let Ok(Some(copy)) = files::read_json(&self.file(SETTINGS_BACKUP)) {
             return Ok(copy);
         }
         told.map(Option::unwrap_or_default)
     }
 
-    pub(crate) fn keep_copy(&self, home: &Home) -> Result<()> {
-        let path = self.file(HOME);
-        if matches!(files::read_json::<Home>(&path), Ok(Some(copy)) if copy == *home) {
+    pub(crate) fn back_up_settings(&self, home: &ConnectionSettings) -> Result<()> {
+        let path = self.file(SETTINGS_BACKUP);
+        if matches!(files::read_json::<ConnectionSettings>(&path), Ok(Some(copy)) if copy == *home)
+        {
             return Ok(());
         }
         files::write_json(&path, home)
     }
 
     /// Whether the configuration file has this content, ignoring the reserved fields.
-    pub(crate) fn holds(&self, desired: &Object) -> bool {
+    pub(crate) fn has_configuration(&self, desired: &Object) -> bool {
         let mut body = desired.clone();
         body.retain(|name, _| !RESERVED.contains(&name.as_str()));
         self.desired().is_ok_and(|file| file == body)

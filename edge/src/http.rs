@@ -24,12 +24,12 @@ use crate::{
     Error, Result,
     address::Server,
     clock::{self, Clock},
-    error::line,
-    tls::Failure,
+    error::sanitize_line,
+    tls::ConnectionFailure,
 };
 
 /// Large enough for the whole enrollment list of a large site.
-const ANSWER_BYTES_MAX: u64 = 256 << 20;
+const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 /// One TLS record.
 const BUFFER_BYTES: usize = 16 << 10;
 /// A node closes a connection after 20 idle seconds.
@@ -68,7 +68,10 @@ impl Response {
         let problem = self.json().unwrap_or_default();
         let mut words = ["detail", "error", "title"].into_iter();
         let words = words.find_map(|name| problem.get(name)?.as_str());
-        let reason = words.map_or_else(|| line(&String::from_utf8_lossy(&self.body)), line);
+        let reason = words.map_or_else(
+            || sanitize_line(&String::from_utf8_lossy(&self.body)),
+            sanitize_line,
+        );
         Err(Error::Refused {
             status: self.status,
             reason,
@@ -96,7 +99,7 @@ impl Http {
     ) -> Self {
         let config = Agent::config_builder()
             .http_status_as_error(false)
-            // MQTT would not go through it either.
+            // MQTT does not use a proxy either.
             .proxy(None)
             .max_redirects(0)
             .max_idle_age(IDLE_MAX)
@@ -157,7 +160,7 @@ impl Http {
             Some((kind, bytes)) => {
                 let request = request.header(header::CONTENT_TYPE, kind);
                 let request = request.body(bytes).map_err(wrong)?;
-                // What was written may lie in the buffers of a slow line for long.
+                // On a slow link, written data can stay in buffers for a long time.
                 let more = Duration::from_secs((bytes.len() / BYTES_PER_SECOND_MIN) as u64);
                 let patience = Some(self.timeout.saturating_add(more));
                 let request = self.agent.configure_request(request);
@@ -166,14 +169,14 @@ impl Http {
         };
         let mut answer = answer.map_err(|error| self.failed(&error))?;
         let text = |name| answer.headers().get(name)?.to_str().ok();
-        // Anybody on the way could have written a date that came without TLS.
+        // Without TLS, an on-path attacker could forge the date.
         if let Some(now) = text(header::DATE).and_then(clock::http_date)
             && self.server.is_private()
         {
-            self.clock.hear(now);
+            self.clock.record_server_time(now);
         }
-        let retry_after = text(header::RETRY_AFTER).and_then(|text| self.rest(text));
-        let body = answer.body_mut().with_config().limit(ANSWER_BYTES_MAX);
+        let retry_after = text(header::RETRY_AFTER).and_then(|text| self.parse_retry_after(text));
+        let body = answer.body_mut().with_config().limit(RESPONSE_BYTES_MAX);
         let body = body.read_to_vec().map_err(|error| self.failed(&error))?;
         Ok(Response {
             status: answer.status().as_u16(),
@@ -188,7 +191,7 @@ impl Http {
     }
 
     /// Parses `Retry-After`, which is a number of seconds or a date.
-    fn rest(&self, text: &str) -> Option<Duration> {
+    fn parse_retry_after(&self, text: &str) -> Option<Duration> {
         let seconds = text.trim().parse().ok().map(Duration::from_secs);
         let date = || Some(clock::duration(clock::http_date(text)? - self.clock.now()));
         Some(seconds.or_else(date)?.min(RETRY_AFTER_MAX))
@@ -196,11 +199,11 @@ impl Http {
 
     fn failed(&self, error: &ureq::Error) -> Error {
         let failure = if let ureq::Error::Io(error) = error {
-            Failure::of(error)
+            ConnectionFailure::from_error(error)
         } else {
-            Failure::of(error)
+            ConnectionFailure::from_error(error)
         };
-        failure.at(&self.server.url)
+        failure.into_error(&self.server.url)
     }
 }
 

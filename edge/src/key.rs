@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     Error, Result, Secret,
-    certificate::{Chain, pem, unpem},
+    certificate::{Chain, decode_pem, pem},
     files::{self, PRIVATE},
 };
 
@@ -39,20 +39,25 @@ impl Key {
     /// Reads PKCS #8, SEC 1 or PKCS #1 from PEM.
     pub(crate) fn read(path: &Path, secret: Option<&Secret>) -> Result<Self> {
         let text = Zeroizing::new(files::read_text(path)?);
-        let block = |label| unpem(&text, label).into_iter().next().map(Zeroizing::new);
+        let block = |label| {
+            decode_pem(&text, label)
+                .into_iter()
+                .next()
+                .map(Zeroizing::new)
+        };
         let wrong = |reason| Error::invalid(path.display(), reason);
         let key = if let Some(der) = block(ENCRYPTED) {
-            Self::of(&decrypt(path, &der, secret)?, true)
+            Self::from_pkcs8(&decrypt(path, &der, secret)?, true)
         } else if let Some(der) = block(PLAIN) {
-            Self::of(&der, false)
+            Self::from_pkcs8(&der, false)
         } else if text.contains("Proc-Type:") {
             let help = "it is encrypted in OpenSSL's legacy format; convert it with `openssl pkcs8 -topk8`";
             return Err(wrong(help));
         } else if let Some(der) = block("EC PRIVATE KEY") {
-            let on = |curve| Self::of(&wrap(EC, Some(curve), &der), false);
+            let on = |curve| Self::from_pkcs8(&wrap(EC, Some(curve), &der), false);
             on(P256).or_else(|| on(P384))
         } else if let Some(der) = block("RSA PRIVATE KEY") {
-            Self::of(&wrap(RSA, None, &der), false)
+            Self::from_pkcs8(&wrap(RSA, None, &der), false)
         } else {
             return Err(wrong("it holds no private key in PEM"));
         };
@@ -60,7 +65,7 @@ impl Key {
     }
 
     /// Reads the device's own key. Encrypts it if there is a secret, and restricts its permissions.
-    pub(crate) fn own(path: &Path, secret: Option<&Secret>) -> Result<Self> {
+    pub(crate) fn load_device_key(path: &Path, secret: Option<&Secret>) -> Result<Self> {
         let key = Self::read(path, secret)?;
         if secret.is_some() && !key.was_encrypted {
             key.write(path, secret)?;
@@ -76,12 +81,12 @@ impl Key {
 
     /// Reads or generates the device's key. A new key is saved before it is used, because the server identifies a device by its
     /// key.
-    pub(crate) fn own_or_new(path: &Path, secret: Option<&Secret>) -> Result<Self> {
+    pub(crate) fn load_or_generate(path: &Path, secret: Option<&Secret>) -> Result<Self> {
         if files::exists(path)? {
-            return Self::own(path, secret);
+            return Self::load_device_key(path, secret);
         }
         let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok();
-        let key = pair.and_then(|pair| Self::of(pair.serialized_der(), false));
+        let key = pair.and_then(|pair| Self::from_pkcs8(pair.serialized_der(), false));
         let key = key.ok_or_else(|| Error::invalid(path.display(), "cannot generate a key"))?;
         key.write(path, secret)?;
         Ok(key)
@@ -100,12 +105,12 @@ impl Key {
     }
 
     /// Whether a certificate matches this key.
-    pub(crate) fn fits(&self, chain: &Chain) -> bool {
+    pub(crate) fn matches(&self, chain: &Chain) -> bool {
         self.public == chain.public_key
     }
 
     /// Creates a CSR (PKCS #10).
-    pub(crate) fn request(&self, common_name: &str) -> Result<CertificateSigningRequest> {
+    pub(crate) fn csr(&self, common_name: &str) -> Result<CertificateSigningRequest> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params
@@ -117,15 +122,15 @@ impl Key {
     }
 
     /// Creates a CSR in PEM format.
-    pub(crate) fn request_pem(&self, common_name: &str) -> Result<String> {
-        Ok(pem("CERTIFICATE REQUEST", self.request(common_name)?.der()))
+    pub(crate) fn csr_pem(&self, common_name: &str) -> Result<String> {
+        Ok(pem("CERTIFICATE REQUEST", self.csr(common_name)?.der()))
     }
 
     pub(crate) fn for_tls(&self) -> PrivateKeyDer<'static> {
         PrivatePkcs8KeyDer::from(self.pkcs8.to_vec()).into()
     }
 
-    fn of(pkcs8: &[u8], was_encrypted: bool) -> Option<Self> {
+    fn from_pkcs8(pkcs8: &[u8], was_encrypted: bool) -> Option<Self> {
         let pair = KeyPair::try_from(&PrivatePkcs8KeyDer::from(pkcs8)).ok()?;
         Some(Self {
             pkcs8: Zeroizing::new(pkcs8.to_vec()),

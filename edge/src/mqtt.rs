@@ -24,7 +24,8 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use crate::{
-    Error, Result, address::Broker, clock::Clock, error::line, monitor::Monitor, tls::Failure,
+    Error, Result, address::Broker, clock::Clock, error::sanitize_line, monitor::Monitor,
+    tls::ConnectionFailure,
 };
 
 /// Short enough for the NAT timeouts of mobile networks.
@@ -36,15 +37,15 @@ const IN_FLIGHT: u16 = 4;
 /// Maximum size of a PUBLISH packet without its topic and payload.
 const HEADER_BYTES: usize = 10;
 /// Timeout for sending DISCONNECT.
-const FAREWELL: Duration = Duration::from_secs(1);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Receives the topic and payload of each message that is not a response. Must not block.
 pub(crate) type Inbox = Box<dyn Fn(&str, &[u8]) + Send>;
 
 /// A connection. Dropping it disconnects.
-pub(crate) struct Link {
+pub(crate) struct MqttConnection {
     client: AsyncClient,
-    line: Arc<Line>,
+    line: Arc<ConnectionShared>,
     /// Held from sending a packet until its acknowledgment.
     turn: Mutex<()>,
     server: String,
@@ -53,7 +54,7 @@ pub(crate) struct Link {
 
 /// State that callers share with the connection's thread.
 #[derive(Default)]
-struct Line {
+struct ConnectionShared {
     state: Monitor<State>,
     hang_up: Notify,
     clock: Arc<Clock>,
@@ -65,7 +66,7 @@ struct State {
     packet_bytes_max: Option<usize>,
     /// The client ID, if the server assigned it.
     assigned_id: Option<String>,
-    end: Option<Failure>,
+    end: Option<ConnectionFailure>,
     acknowledgement: Option<Result<()>>,
     waiters: Vec<Waiter>,
     waiters_made: u64,
@@ -80,8 +81,8 @@ struct Waiter {
     answer: Option<Result<Value>>,
 }
 
-impl Link {
-    /// Starts to connect. [`Link::wait_open`] returns the result.
+impl MqttConnection {
+    /// Starts to connect. [`MqttConnection::wait_open`] returns the result.
     pub(crate) fn dial(
         (broker, tls): (&Broker, Arc<ClientConfig>),
         clock: &Arc<Clock>,
@@ -102,18 +103,19 @@ impl Link {
             .set_outgoing_inflight_upper_limit(IN_FLIGHT);
         let (client, events) = AsyncClient::new(options, IN_FLIGHT.into());
         let server = broker.to_string();
-        let failed = |error: std::io::Error| Failure::of(&error).at(&server);
+        let failed =
+            |error: std::io::Error| ConnectionFailure::from_error(&error).into_error(&server);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build().map_err(failed)?;
-        let line = Arc::new(Line {
+        let line = Arc::new(ConnectionShared {
             clock: Arc::clone(clock),
-            ..Line::default()
+            ..ConnectionShared::default()
         });
         let theirs = Arc::clone(&line);
         let serve = move || {
             let end = runtime.block_on(theirs.serve(events, &inbox));
             theirs.end(end);
-            // A name may still be looked up.
+            // Do not wait for a DNS lookup that may still be running.
             runtime.shutdown_background();
         };
         let thread = thread::Builder::new().name("umbel-mqtt".to_owned());
@@ -138,7 +140,7 @@ impl Link {
     }
 
     /// Waits until the connection closes, and returns the reason.
-    pub(crate) fn wait_end(&self) -> Error {
+    pub(crate) fn wait_closed(&self) -> Error {
         loop {
             if let Err(why) = self.wait::<()>(Duration::MAX, |_| None) {
                 return why;
@@ -209,7 +211,7 @@ impl Link {
     pub(crate) fn close(&self) {
         let is_open = |state: &mut State| state.packet_bytes_max.is_some() && state.end.is_none();
         if self.line.state.with(is_open) && self.client.try_disconnect().is_ok() {
-            drop(self.wait::<()>(FAREWELL, |_| None));
+            drop(self.wait::<()>(DISCONNECT_TIMEOUT, |_| None));
         }
         self.line.end(closed());
     }
@@ -218,13 +220,14 @@ impl Link {
         let _turn = self.turn.lock();
         self.line.state.with(|state| state.acknowledgement = None);
         if let Err(error) = send() {
-            self.line.end(Failure::Unreachable(error.to_string()));
+            self.line
+                .end(ConnectionFailure::Unreachable(error.to_string()));
         }
         let done = self.wait(self.timeout, |state| state.acknowledgement.take());
         if matches!(done, Err(Error::Timeout { .. })) {
-            // A late acknowledgement would be taken for that of the next packet.
+            // A late acknowledgment would be mistaken for that of the next packet.
             let reason = "it does not acknowledge".to_owned();
-            self.line.end(Failure::Unreachable(reason));
+            self.line.end(ConnectionFailure::Unreachable(reason));
         }
         done
     }
@@ -235,29 +238,29 @@ impl Link {
         mut look: impl FnMut(&mut State) -> Option<Result<T>>,
     ) -> Result<T> {
         let found = self.line.state.wait(within, |state| {
-            look(state).or_else(|| Some(Err(state.end.clone()?.at(&self.server))))
+            look(state).or_else(|| Some(Err(state.end.clone()?.into_error(&self.server))))
         });
         let late = || Error::timeout(format_args!("an answer of {}", self.server));
         found.ok_or_else(late)?
     }
 }
 
-impl Drop for Link {
+impl Drop for MqttConnection {
     fn drop(&mut self) {
         self.close();
     }
 }
 
-impl Line {
+impl ConnectionShared {
     /// Closes the connection. Only the first reason is kept.
-    fn end(&self, why: Failure) {
+    fn end(&self, why: ConnectionFailure) {
         self.state.update(|state| {
             state.end.get_or_insert(why);
         });
         self.hang_up.notify_one();
     }
 
-    async fn serve(&self, mut events: EventLoop, inbox: &Inbox) -> Failure {
+    async fn serve(&self, mut events: EventLoop, inbox: &Inbox) -> ConnectionFailure {
         let mut is_open = false;
         loop {
             let event = tokio::select! {
@@ -267,15 +270,16 @@ impl Line {
             match event {
                 Ok(Event::Incoming(packet)) => {
                     is_open = true;
-                    self.take(packet, inbox);
+                    self.handle_packet(packet, inbox);
                 },
                 Ok(Event::Outgoing(Outgoing::Disconnect)) => return closed(),
                 Ok(Event::Outgoing(_)) => {},
                 Err(error) => {
-                    // What came before the end may say why: the refusal of a message, say.
+                    // Process the packets received before the error. They may explain it, for
+                    // example with a rejection.
                     for event in events.state.events.drain(..) {
                         if let Event::Incoming(packet) = event {
-                            self.take(packet, inbox);
+                            self.handle_packet(packet, inbox);
                         }
                     }
                     return failure(&error, is_open);
@@ -288,7 +292,7 @@ impl Line {
         clippy::wildcard_enum_match_arm,
         reason = "rumqttc deals with the other packets"
     )]
-    fn take(&self, packet: Packet, inbox: &Inbox) {
+    fn handle_packet(&self, packet: Packet, inbox: &Inbox) {
         match packet {
             Packet::ConnAck(told) => {
                 let (most, id) = told
@@ -301,7 +305,7 @@ impl Line {
                     .update(|state| (state.packet_bytes_max, state.assigned_id) = (most, id));
             },
             Packet::PubAck(told) => {
-                let verdict = Some(verdict(&told));
+                let verdict = Some(check_puback(&told));
                 self.state.update(|state| state.acknowledgement = verdict);
             },
             Packet::SubAck(told) => {
@@ -316,8 +320,9 @@ impl Line {
             },
             Packet::Publish(message) => {
                 let topic = String::from_utf8_lossy(&message.topic);
-                let answer =
-                    |state: &mut State| state.answer(&topic, &message.payload, &self.clock);
+                let answer = |state: &mut State| {
+                    state.complete_request(&topic, &message.payload, &self.clock)
+                };
                 if !self.state.update(answer) {
                     inbox(&topic, &message.payload);
                 }
@@ -329,7 +334,7 @@ impl Line {
 
 impl State {
     /// Passes a message to the request that waits for it, if any.
-    fn answer(&mut self, topic: &str, payload: &[u8], clock: &Clock) -> bool {
+    fn complete_request(&mut self, topic: &str, payload: &[u8], clock: &Clock) -> bool {
         let waiters = self.waiters.iter_mut();
         let mut waiters = waiters
             .filter(|one| one.answer.is_none() && (one.accepted == topic || one.rejected == topic))
@@ -339,13 +344,14 @@ impl State {
         }
         let body: Value = serde_json::from_slice(payload).unwrap_or_default();
         let token = body.get("clientToken");
-        // A request that is too large is refused unread, and so without its token.
+        // The server rejects an oversized request without parsing it, so the response has no client
+        // token.
         let is_unread = token.is_none() && body.get("code").is_some_and(|code| code == 413);
         let Some(waiter) = waiters.find(|one| is_unread || one.token.as_ref() == token) else {
             return false;
         };
         if let Some(seconds) = body.get("timestamp").and_then(Value::as_i64) {
-            clock.hear(seconds.saturating_mul(1000));
+            clock.record_server_time(seconds.saturating_mul(1000));
         }
         waiter.answer = Some(if waiter.accepted == topic {
             Ok(body)
@@ -356,11 +362,11 @@ impl State {
     }
 }
 
-fn closed() -> Failure {
-    Failure::Unreachable("this device has closed the connection".to_owned())
+fn closed() -> ConnectionFailure {
+    ConnectionFailure::Unreachable("this device has closed the connection".to_owned())
 }
 
-fn verdict(told: &PubAck) -> Result<()> {
+fn check_puback(told: &PubAck) -> Result<()> {
     let status = match told.reason {
         PubAckReason::Success | PubAckReason::NoMatchingSubscribers => return Ok(()),
         PubAckReason::NotAuthorized => 403,
@@ -395,16 +401,16 @@ fn rejection(body: &Value) -> Error {
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "the other causes speak for themselves"
+    reason = "the other errors need no explanation"
 )]
-fn failure(error: &ConnectionError, was_open: bool) -> Failure {
+fn failure(error: &ConnectionError, was_open: bool) -> ConnectionFailure {
     use ConnectReturnCode::{BadClientId, Banned, ClientIdentifierNotValid, NotAuthorized};
-    let unreachable = |reason: &str| Failure::Unreachable(reason.to_owned());
+    let unreachable = |reason: &str| ConnectionFailure::Unreachable(reason.to_owned());
     let failure = match error {
         ConnectionError::ConnectionRefused(
             code @ (NotAuthorized | Banned | BadClientId | ClientIdentifierNotValid),
         ) => {
-            return Failure::Denied(format!(
+            return ConnectionFailure::Denied(format!(
                 "{code:?}; its certificate may be revoked or inactive, or belong to another device ID"
             ));
         },
@@ -418,7 +424,7 @@ fn failure(error: &ConnectionError, was_open: bool) -> Failure {
             reason_code,
             reason_string,
         }) => {
-            let words = line(reason_string.as_deref().unwrap_or_default());
+            let words = sanitize_line(reason_string.as_deref().unwrap_or_default());
             return match reason_code {
                 DisconnectReasonCode::SessionTakenOver => {
                     unreachable("another client has connected with this device's id")
@@ -429,14 +435,15 @@ fn failure(error: &ConnectionError, was_open: bool) -> Failure {
             };
         },
         ConnectionError::MqttState(StateError::Deserialization(mqttbytes::Error::Io(error))) => {
-            Failure::of(error)
+            ConnectionFailure::from_error(error)
         },
-        ConnectionError::MqttState(_) => Failure::of(error),
-        other => return Failure::of(other),
+        ConnectionError::MqttState(_) => ConnectionFailure::from_error(error),
+        other => return ConnectionFailure::from_error(other),
     };
     match failure {
-        // As on AWS, that is all that a device hears whose certificate waits for activation.
-        Failure::Unreachable(_) if !was_open => unreachable(
+        // As on AWS, a certificate that is pending activation gets a closed connection without a
+        // CONNACK.
+        ConnectionFailure::Unreachable(_) if !was_open => unreachable(
             "it closed the connection without an answer; the certificate may wait for activation",
         ),
         other => other,

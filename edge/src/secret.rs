@@ -9,7 +9,7 @@ use std::{
 
 use zeroize::Zeroizing;
 
-use crate::{Error, Result, error::line};
+use crate::{Error, Result, error::sanitize_line};
 
 /// The source of the passphrase that encrypts the device's private key, such as a file or a key store.
 ///
@@ -61,7 +61,7 @@ impl Secret {
         let bytes = match &self.0 {
             Source::Passphrase(text) => Zeroizing::new(text.as_bytes().to_vec()),
             Source::File(path) => read(path)?,
-            Source::Command(program, arguments) => ask(program, arguments)?,
+            Source::Command(program, arguments) => run_command(program, arguments)?,
             Source::Credential(name) => {
                 let folder = std::env::var_os("CREDENTIALS_DIRECTORY").ok_or_else(|| {
                     Error::passphrase("systemd passed no credentials to this process")
@@ -84,24 +84,24 @@ impl fmt::Debug for Secret {
 
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
     let failed = |error| Error::passphrase(format_args!("{}: {error}", path.display()));
-    fs::read(path).map(without_break).map_err(failed)
+    fs::read(path).map(strip_newline).map_err(failed)
 }
 
-fn ask(program: &OsString, arguments: &[OsString]) -> Result<Zeroizing<Vec<u8>>> {
+fn run_command(program: &OsString, arguments: &[OsString]) -> Result<Zeroizing<Vec<u8>>> {
     let name = program.display();
     let mut command = Command::new(program);
     let output = command.args(arguments).stdin(Stdio::null()).output();
     let output = output.map_err(|error| Error::passphrase(format_args!("{name}: {error}")))?;
-    let secret = without_break(output.stdout);
+    let secret = strip_newline(output.stdout);
     if !output.status.success() {
         let (status, said) = (output.status, String::from_utf8_lossy(&output.stderr));
-        let reason = format!("the command ended with {status}: {}", line(&said));
+        let reason = format!("the command ended with {status}: {}", sanitize_line(&said));
         return Err(Error::passphrase(reason));
     }
     Ok(secret)
 }
 
-fn without_break(mut bytes: Vec<u8>) -> Zeroizing<Vec<u8>> {
+fn strip_newline(mut bytes: Vec<u8>) -> Zeroizing<Vec<u8>> {
     if bytes.pop_if(|last| *last == b'\n').is_some() {
         bytes.pop_if(|last| *last == b'\r');
     }

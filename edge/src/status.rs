@@ -15,8 +15,8 @@ use crate::{
     Error, Identity, Queue, QueueStats, Result,
     certificate::Chain,
     client::Trials,
-    clock::{self, DAY, shown},
-    error::line,
+    clock::{self, DAY, format_time},
+    error::sanitize_line,
     files,
     folder::{self, Folder},
     monitor::sleep,
@@ -81,7 +81,7 @@ pub struct ConfigurationStatus {
 /// The part of the status that only the running client knows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Live {
+pub(crate) struct LiveStatus {
     pub(crate) server: Option<String>,
     is_connected: bool,
     since_uptime: Option<i64>,
@@ -93,7 +93,7 @@ pub(crate) struct Live {
     booted_at: Option<i64>,
 }
 
-impl Live {
+impl LiveStatus {
     pub(crate) fn set_connection(&mut self, state: Result<(), String>) {
         if self.is_connected != state.is_ok() || self.since_uptime.is_none() {
             self.since_uptime = Some(clock::uptime());
@@ -139,7 +139,7 @@ impl Live {
             Err(TryLockError::WouldBlock) => {},
             Err(TryLockError::Error(error)) => return Err(Error::file(path, error)),
         }
-        // It may be half written.
+        // Retry, because the file may be partially written.
         for _ in 0..10 {
             if let Ok(live) = files::read_json(path) {
                 return Ok(live);
@@ -154,7 +154,7 @@ impl Status {
     /// Reads the status from a device directory, whether or not a client is running. This needs no passphrase and no network.
     pub fn read(dir: impl AsRef<Path>) -> Result<Self> {
         let folder = Folder::new(dir.as_ref());
-        let live = Live::read(&folder.file(folder::CLIENT))?;
+        let live = LiveStatus::read(&folder.file(folder::CLIENT))?;
         let (certificate, queue) = (folder.file(folder::CERTIFICATE), folder.file(folder::QUEUE));
         let chain = files::exists(&certificate)?.then(|| Chain::read(&certificate));
         let queue = files::exists(&queue)?.then(|| Queue::open(&queue));
@@ -162,16 +162,16 @@ impl Status {
         if chain.is_none() && queue.is_none() {
             return Err(folder.not_provisioned("it has no certificate"));
         }
-        let device = folder.home()?.device_id;
+        let device = folder.connection_settings()?.device_id;
         let device = device.or_else(|| chain.as_ref()?.common_name.clone());
         let identity = chain.map(|chain| chain.identity(device.as_deref().unwrap_or_default()));
-        Self::of(&folder, (device, identity), live, queue.as_ref())
+        Self::from_parts(&folder, (device, identity), live, queue.as_ref())
     }
 
-    pub(crate) fn of(
+    pub(crate) fn from_parts(
         folder: &Folder,
         (device_id, certificate): (Option<String>, Option<Identity>),
-        live: Option<Live>,
+        live: Option<LiveStatus>,
         queue: Option<&Queue>,
     ) -> Result<Self> {
         let is_running = live.is_some();
@@ -203,7 +203,10 @@ impl Status {
             failed, failure, ..
         } = &self.configuration;
         let dead = self.queue.dead_letters;
-        let ended = self.certificate.as_ref().filter(|one| self.left(one) < 0);
+        let ended = self
+            .certificate
+            .as_ref()
+            .filter(|one| self.millis_until_expiry(one) < 0);
         let all = [
             (!self.is_connected).then(|| self.connection()),
             self.delivery_error
@@ -226,7 +229,7 @@ impl Status {
     }
 
     /// Returns the milliseconds until a certificate expires.
-    fn left(&self, certificate: &Identity) -> i64 {
+    fn millis_until_expiry(&self, certificate: &Identity) -> i64 {
         let now = clock::system() - self.clock_offset_seconds.unwrap_or(0) * 1000;
         clock::millis_of(certificate.not_after) - now
     }
@@ -263,7 +266,7 @@ impl Status {
 
 impl fmt::Display for Status {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut row = |name: &str, text: &str| writeln!(to, "{name:<14} {}", line(text));
+        let mut row = |name: &str, text: &str| writeln!(to, "{name:<14} {}", sanitize_line(text));
         row(
             "device",
             self.device_id.as_deref().unwrap_or("not provisioned"),
@@ -291,8 +294,11 @@ impl fmt::Display for Status {
             row("", &format!("{count} {what}"))?;
         }
         if let Some(certificate) = &self.certificate {
-            let (end, renewal) = (shown(certificate.not_after), shown(certificate.renew_at));
-            let days = self.left(certificate).max(0) / DAY;
+            let (end, renewal) = (
+                format_time(certificate.not_after),
+                format_time(certificate.renew_at),
+            );
+            let days = self.millis_until_expiry(certificate).max(0) / DAY;
             row(
                 "certificate",
                 &format!("expires {end} (in {days} days), renewed from {renewal}"),
@@ -306,7 +312,7 @@ impl fmt::Display for Status {
                 &format!("{} {way} the server's", span(offset.unsigned_abs())),
             )?;
         }
-        // The first says again that there is no connection.
+        // Skip the first problem, which repeats the connection status.
         let mut problems = self
             .problems()
             .into_iter()

@@ -21,7 +21,7 @@ use crate::{
     Error, Result,
     certificate::{Chain, Der},
     clock::{self, Clock},
-    error::line,
+    error::sanitize_line,
     key::Key,
 };
 
@@ -73,7 +73,7 @@ impl Trust {
 
 #[expect(
     deprecated,
-    reason = "ring has no post-quantum key exchange; the manual says so"
+    reason = "ring has no post-quantum key exchange, as the manual documents"
 )]
 fn provider() -> CryptoProvider {
     CryptoProvider {
@@ -119,7 +119,8 @@ impl ServerCertVerifier for Verifier {
         let at = |time| {
             verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, time, all)
         };
-        // What an authority has signed is not from the future: the clock is behind, and its beginning is the better time.
+        // A CA-signed certificate that is not yet valid means that our clock is behind. Retry at
+        // its `not_before`.
         let from = |millis| {
             let mut verdict = at(UnixTime::since_unix_epoch(clock::duration(millis)));
             for _ in 0..CHAIN_MAX {
@@ -133,7 +134,8 @@ impl ServerCertVerifier for Verifier {
             }
             verdict
         };
-        // A server whose clock was ahead for a while must not be distrusted for ever.
+        // Fall back to the system clock, so that a server whose clock was temporarily ahead is not
+        // distrusted forever.
         from(self.clock.now())
             .or_else(|error| self.clock.credible_system().map_or(Err(error), from))?;
         verify_server_name(&leaf, name)?;
@@ -165,30 +167,30 @@ impl ServerCertVerifier for Verifier {
 
 /// Why a connection failed or closed.
 #[derive(Clone, Debug)]
-pub(crate) enum Failure {
+pub(crate) enum ConnectionFailure {
     Unreachable(String),
     Untrusted(String),
     Denied(String),
 }
 
-impl Failure {
+impl ConnectionFailure {
     /// Classifies an error by its root cause, which is what an operator can act on.
-    pub(crate) fn of(error: &(dyn StdError + 'static)) -> Self {
+    pub(crate) fn from_error(error: &(dyn StdError + 'static)) -> Self {
         let mut cause = error;
         loop {
             if let Some(error) = cause.downcast_ref() {
-                return Self::of_tls(error);
+                return Self::from_tls_error(error);
             }
             let wrapped = cause.downcast_ref().and_then(io::Error::get_ref);
             match (wrapped, cause.source()) {
                 (Some(inner), _) => cause = inner,
                 (None, Some(inner)) => cause = inner,
-                (None, None) => return Self::Unreachable(line(&cause.to_string())),
+                (None, None) => return Self::Unreachable(sanitize_line(&cause.to_string())),
             }
         }
     }
 
-    pub(crate) fn at(self, server: &str) -> Error {
+    pub(crate) fn into_error(self, server: &str) -> Error {
         let server = server.to_owned();
         match self {
             Self::Unreachable(reason) => Error::Unreachable { server, reason },
@@ -199,9 +201,9 @@ impl Failure {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the other causes of rustls speak for themselves"
+        reason = "the other rustls errors need no explanation"
     )]
-    fn of_tls(error: &rustls::Error) -> Self {
+    fn from_tls_error(error: &rustls::Error) -> Self {
         if let rustls::Error::AlertReceived(alert) = error {
             return Self::Denied(match alert {
                 AlertDescription::CertificateExpired => {
@@ -222,10 +224,10 @@ impl Failure {
             },
             CertificateError::ExpiredContext { not_after, .. } => {
                 let end = i64::try_from(not_after.as_secs()).unwrap_or_default() * 1000;
-                let now = clock::shown(clock::moment(clock::system()));
+                let now = clock::format_time(clock::to_system_time(clock::system()));
                 format!("its certificate expires {}, and this device's clock shows {now}", clock::rfc3339(end))
             },
-            other => line(&other.to_string()),
+            other => sanitize_line(&other.to_string()),
         })
     }
 }

@@ -1,7 +1,7 @@
-//! What a worker process is told: its part of the fleet first, then when to begin and when to finish.
+//! Messages to a worker process: its share of the fleet, then the commands to begin and finish.
 //!
-//! Each is a line of JSON on the worker's standard input. When that closes, the worker ends at once, so that none
-//! outlives the program that started it, whatever became of that.
+//! Each message is a line of JSON on the worker's standard input. The worker exits when its input
+//! closes, so it never outlives its parent.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -9,44 +9,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::{shape::Shape, worker::Micros};
 
-/// A worker's part of the fleet. Of `n` workers each plays every `n`th device, so that all ramp up together.
+/// A worker's share of the fleet. Each of `n` workers simulates every `n`th device, so that all
+/// ramp up together.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Assignment {
-    /// What the whole fleet does.
+    /// Load shape of the whole fleet.
     pub(crate) shape: Shape,
-    /// Where and as whom.
     pub(crate) server: Server,
-    /// Beginning of every device id.
+    /// Prefix of all device IDs.
     pub(crate) prefix: String,
-    /// Tells the messages of this run from those of others.
+    /// Distinguishes this run's messages from those of other runs.
     pub(crate) run: u32,
-    /// Which worker this is, from 0.
+    /// Zero-based index of this worker.
     pub(crate) worker: u32,
-    /// How many there are.
     pub(crate) workers: u32,
-    /// When the first device connects.
+    /// Time of the first connect.
     pub(crate) start: Micros,
 }
 
-/// Where to connect and what to show.
+/// Server addresses and credentials.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Server {
-    /// Devices spread over these, and try the next when one does not answer.
+    /// Devices are spread over these addresses, and fail over to the next one.
     pub(crate) addresses: Vec<SocketAddr>,
-    /// Where devices post their messages, if they do.
+    /// Address for devices that publish over HTTP.
     pub(crate) http: Option<SocketAddr>,
     /// Turns TLS on.
     pub(crate) tls: Option<Tls>,
-    /// Of all devices.
+    /// Shared by all devices.
     pub(crate) username: Option<String>,
-    /// Of all devices.
+    /// Shared by all devices.
     pub(crate) password: Option<String>,
 }
 
-/// TLS on the client's side; the files are PEM.
+/// Client TLS settings. The files are PEM.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Tls {
-    /// Of the authority that signed the server's certificate.
+    /// The CA that signed the server's certificate.
     pub(crate) ca: PathBuf,
     /// Certificate and key of all devices.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
@@ -54,69 +53,69 @@ pub(crate) struct Tls {
     pub(crate) server_name: String,
 }
 
-/// What a worker is told later.
+/// A command to a running worker.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Order {
-    /// All devices are connected: do what the shape says, from the first of these times to the second.
+pub(crate) enum WorkerCommand {
+    /// All devices are connected. Run the shape between these two times.
     Begin(Micros, Micros),
-    /// What waits for its cue happens at this time.
+    /// Trigger an event at this time.
     Cue(Cue, Micros),
-    /// Nothing comes due from this time on; wait for what is under way, then disconnect.
+    /// Schedule nothing after this time, wait for in-flight operations, then disconnect.
     Finish(Micros),
 }
 
-/// What can be told to happen at another time than the shape says.
+/// An event that can be triggered at a different time than the shape specifies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Cue {
     /// Devices fall silent (`[silence]`).
     Silence,
-    /// The app wants its change (`[desired]`).
+    /// The app updates the desired state (`[desired]`).
     Change,
 }
 
-/// Where the choice of devices that fall silent begins.
-const SILENCED: f64 = 0.25;
+/// Selection offset for the devices that go silent.
+const SILENCE_OFFSET: f64 = 0.25;
 
-/// Whether the `nth` device of a fleet is one of those that fall silent, if nothing else is done to any of them.
+/// Returns whether the `nth` device goes silent, in a fleet without other special roles.
 pub(crate) fn falls_silent(nth: u32, share: f64) -> bool {
-    is_of_share(nth, share, SILENCED)
+    is_in_share(nth, share, SILENCE_OFFSET)
 }
 
-/// Chooses a share of a fleet, evenly.
-fn is_of_share(nth: u32, share: f64, offset: f64) -> bool {
+/// Selects an evenly spaced share of a fleet.
+fn is_in_share(nth: u32, share: f64, offset: f64) -> bool {
     let chosen_before = |nth: f64| (nth * share + offset).floor();
     let nth = f64::from(nth);
     chosen_before(nth + 1.0) > chosen_before(nth)
 }
 
 impl Assignment {
-    /// Whether a device of this worker's comes and goes all the time, and does nothing else.
+    /// Returns whether a device only connects and disconnects repeatedly.
     pub(crate) fn is_flapping(&self, device: u32) -> bool {
         let share = self.shape.flapping.as_ref().map(|flapping| flapping.share);
         self.is_chosen(device, share, 0.0)
     }
 
-    /// Whether a device reads slowly, and does nothing else.
+    /// Returns whether a device only acts as a slow reader.
     pub(crate) fn is_slow(&self, device: u32) -> bool {
         let share = self.shape.slow_readers.as_ref().map(|slow| slow.share);
         !self.is_flapping(device) && self.is_chosen(device, share, 0.5)
     }
 
-    /// Whether a device falls silent, and does nothing else before.
+    /// Returns whether a device idles and then goes silent.
     pub(crate) fn is_silenced(&self, device: u32) -> bool {
         let share = self.shape.silence.as_ref().map(|silence| silence.share);
         let is_free = !self.is_flapping(device) && !self.is_slow(device);
-        is_free && self.is_chosen(device, share, SILENCED)
+        is_free && self.is_chosen(device, share, SILENCE_OFFSET)
     }
 
-    /// Whether a device does what devices do.
+    /// Returns whether a device has no special role.
     pub(crate) fn is_steady(&self, device: u32) -> bool {
         !self.is_flapping(device) && !self.is_slow(device) && !self.is_silenced(device)
     }
 
-    /// Whether a device has to follow the change that an app wants.
+    /// Returns whether a device must apply the app's change of the desired state.
     pub(crate) fn is_changed(&self, device: u32) -> bool {
         let share = self.shape.desired.as_ref().map(|desired| desired.share);
         self.is_steady(device) && self.is_chosen(device, share, 0.75)
@@ -127,10 +126,10 @@ impl Assignment {
         let Some(share) = share.filter(|_| device < self.devices()) else {
             return false;
         };
-        is_of_share(self.worker + device * self.workers, share, offset)
+        is_in_share(self.worker + device * self.workers, share, offset)
     }
 
-    /// How many devices are this worker's.
+    /// Returns the number of devices of this worker.
     pub(crate) fn devices(&self) -> u32 {
         (self.shape.devices.saturating_sub(self.worker)).div_ceil(self.workers.max(1))
     }

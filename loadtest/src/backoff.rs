@@ -1,5 +1,5 @@
-//! The pause before a client that lost its connection comes back: doubled up to the largest, each time a random part of
-//! it less, so that a fleet which fell together does not come back together.
+//! Exponential reconnect backoff with jitter, so that devices that disconnect together do not
+//! reconnect together.
 
 use std::time::Duration;
 
@@ -19,23 +19,22 @@ pub(crate) fn jittered_delay(failures: u32) -> Duration {
     backoff.delay(failures, rand::rng().random())
 }
 
-/// How long to pause next.
+/// Backoff state: the number of consecutive failures.
 pub(crate) struct Backoff(u32);
 
 impl Backoff {
-    /// For a client that has not failed yet.
     pub(crate) const fn new() -> Self {
         Self(0)
     }
 
-    /// The pause after one more failure.
+    /// Counts a failure and returns the delay.
     pub(crate) fn after_failure(&mut self) -> Duration {
         let pause = jittered_delay(self.0);
         self.0 += 1;
         pause
     }
 
-    /// After a success pauses are short again.
+    /// Resets the backoff.
     pub(crate) const fn succeeded(&mut self) {
         self.0 = 0;
     }

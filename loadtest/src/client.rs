@@ -1,5 +1,6 @@
-//! A lean MQTT 3.1.1 client: one stream, no tasks, no buffer while idle. rumqttc keeps two channels and two buffers a
-//! client, which is right for a device and too much for a hundred thousand of them in one process; its codec is used.
+//! A minimal MQTT 3.1.1 client: one stream, no tasks, and no buffer while idle. It uses only
+//! rumqttc's codec, because rumqttc's two channels and two buffers per client are too much for
+//! 100,000 clients in one process.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -19,13 +20,12 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// Largest packet a server may send us.
 const PACKET_MAX: usize = 256 << 10;
-/// Longest wait for any answer.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for any response.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where and how to connect.
+/// Server address and TLS settings.
 #[derive(Clone)]
 pub(crate) struct Target {
-    /// The server.
     pub(crate) address: SocketAddr,
     /// TLS configuration and the name in the server's certificate.
     pub(crate) tls: Option<(Arc<rustls::ClientConfig>, ServerName<'static>)>,
@@ -54,7 +54,7 @@ impl Client {
         Self::connect_with_will(target, source, id, keep_alive, None).await
     }
 
-    /// The same with a will.
+    /// Connects with an optional will message.
     pub(crate) async fn connect_with_will(
         target: &Target,
         source: SocketAddr,
@@ -66,7 +66,7 @@ impl Client {
         connect.keep_alive = u16::try_from(keep_alive.as_secs())?;
         connect.clean_session = true;
         connect.last_will = will;
-        timeout(PATIENCE, Self::open(target, source, &connect))
+        timeout(RESPONSE_TIMEOUT, Self::open(target, source, &connect))
             .await
             .context("connect timed out")?
     }
@@ -111,11 +111,11 @@ impl Client {
         Ok(id)
     }
 
-    /// Sends a PUBLISH with QoS 1 and waits for its acknowledgement; other packets are passed over.
+    /// Publishes with QoS 1 and waits for the PUBACK, ignoring other packets.
     pub(crate) async fn publish_acknowledged(&mut self, topic: &str, payload: &[u8]) -> Result<()> {
         let id = self.publish(topic, QoS::AtLeastOnce, payload).await?;
         loop {
-            match timeout(PATIENCE, self.next())
+            match timeout(RESPONSE_TIMEOUT, self.next())
                 .await
                 .context("no PUBACK")??
             {
@@ -131,7 +131,7 @@ impl Client {
         subscribe.pkid = self.take_id();
         self.send(|out| subscribe.write(out)).await?;
         loop {
-            if let Packet::SubAck(_) = timeout(PATIENCE, self.next())
+            if let Packet::SubAck(_) = timeout(RESPONSE_TIMEOUT, self.next())
                 .await
                 .context("no SUBACK")??
             {
@@ -151,7 +151,7 @@ impl Client {
             .await
     }
 
-    /// The next packet from the server. Safe to cancel between packets.
+    /// Reads the next packet. Cancel-safe between packets.
     pub(crate) async fn next(&mut self) -> Result<Packet> {
         loop {
             match Packet::read(&mut self.inbound, PACKET_MAX) {
@@ -168,7 +168,7 @@ impl Client {
         }
     }
 
-    /// Waits for bytes on the stack, so that an idle client holds none on the heap.
+    /// Reads into a stack buffer, so that an idle client holds no heap buffer.
     async fn fill(&mut self) -> Result<()> {
         if let Stream::Plain(tcp) = &self.stream {
             tcp.readable().await?;

@@ -1,7 +1,7 @@
-//! `umbel-loadtest enrol`: how many new devices a node gives their certificate to.
+//! `umbel-loadtest enrol`: measures the provisioning throughput of a node.
 //!
-//! Each comes as a real one does: with a connection of its own, the certificate that its maker put into all of them, and a
-//! request for its key of P-256.
+//! Like a real device, each one uses its own connection, a shared bootstrap certificate, and a CSR
+//! for a P-256 key.
 
 use std::{
     net::SocketAddr,
@@ -28,13 +28,13 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use umbel_testbed::{Launcher, Process, usage};
 
-use crate::{cluster::Folder, programs::beside, tls::client_config};
+use crate::{cluster::WorkDir, programs::sibling_program, tls::client_config};
 
-/// Longest wait for a certificate, and for a new node to know whom it trusts.
-const PATIENCE: Duration = Duration::from_secs(30);
-const AGAIN: Duration = Duration::from_millis(100);
-/// Room for one answer: two certificates, in base64.
-const ANSWER_BYTES: usize = 8 << 10;
+/// Timeout for one certificate, and for a new node to load its trusted CAs.
+const ENROLL_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Buffer size for one response: two certificates in base64.
+const RESPONSE_BYTES: usize = 8 << 10;
 
 /// `umbel-loadtest enrol`
 #[derive(Args)]
@@ -57,7 +57,7 @@ pub(crate) struct EnrolArgs {
 }
 
 #[derive(Serialize)]
-struct Enrolled {
+struct EnrollmentReport {
     devices: usize,
     at_once: usize,
     a_second: f64,
@@ -66,8 +66,8 @@ struct Enrolled {
     cpu_ms_each: f64,
 }
 
-/// Where devices come in, and with what.
-struct Door {
+/// The provisioning endpoint, with the TLS credentials and the CSR.
+struct EnrollmentClient {
     address: SocketAddr,
     tls: Arc<ClientConfig>,
     request: String,
@@ -75,18 +75,18 @@ struct Door {
 
 /// Measures and prints one line.
 pub(crate) async fn run(args: EnrolArgs) -> Result<()> {
-    let folder = Folder::at(args.folder.as_deref())?;
-    let program = beside("umbel", args.umbel.as_deref())?;
-    let (node, door) = start(&program, &folder.part("enrol")?)?;
+    let folder = WorkDir::at(args.folder.as_deref())?;
+    let program = sibling_program("umbel", args.umbel.as_deref())?;
+    let (node, door) = start(&program, &folder.subdir("enrol")?)?;
     let door = Arc::new(door);
-    // The node learns whom it trusts a moment after it was told.
+    // An imported CA takes effect after a short delay.
     let began = Instant::now();
     while let Err(error) = door.enrol("first").await {
-        ensure!(began.elapsed() < PATIENCE, "{error:#}");
-        sleep(AGAIN).await;
+        ensure!(began.elapsed() < ENROLL_TIMEOUT, "{error:#}");
+        sleep(RETRY_DELAY).await;
     }
     let (before, began) = (usage(node.id())?, Instant::now());
-    let mut latencies = all(&door, args.devices, args.at_once).await?;
+    let mut latencies = enroll_all(&door, args.devices, args.at_once).await?;
     let (seconds, after) = (began.elapsed().as_secs_f64(), usage(node.id())?);
     latencies.sort_unstable();
     let at = |part: usize| {
@@ -95,7 +95,7 @@ pub(crate) async fn run(args: EnrolArgs) -> Result<()> {
     };
     let count = latencies.len();
     let cpu = after.cpu.saturating_sub(before.cpu);
-    let enrolled = Enrolled {
+    let enrolled = EnrollmentReport {
         devices: count,
         at_once: args.at_once,
         a_second: count as f64 / seconds,
@@ -118,12 +118,12 @@ fn milliseconds(span: &Duration) -> f64 {
     span.as_secs_f64() * 1000.0
 }
 
-/// Starts a node that gives certificates to whoever shows that of a factory.
-fn start(program: &Path, folder: &Path) -> Result<(Process, Door)> {
+/// Starts a node that provisions clients with a factory bootstrap certificate.
+fn start(program: &Path, folder: &Path) -> Result<(Process, EnrollmentClient)> {
     let at = |name: &str| folder.join(name).display().to_string();
     let folders = [at("ca"), at("factory")];
     let [ca, factory] = folders.each_ref().map(String::as_str);
-    // It counts requests by who sends them, and here one certificate sends all.
+    // Lift the rate limit: it applies per caller, and all requests use one certificate.
     let config = format!(
         "[node]\ndata_dir = \"{}\"\n[http]\nbind = \"127.0.0.1:0\"\n\
          [tls]\nca = \"{ca}/ca.pem\"\ncertificate = \"{ca}/server.pem\"\nkey = \"{ca}/server.key\"\n\
@@ -157,10 +157,10 @@ fn start(program: &Path, folder: &Path) -> Result<(Process, Door)> {
     let [certificate, key] = &identity;
     let tls = client_config(&folder.join("ca/ca.pem"), Some((certificate, key)))?;
     let mut tls = ClientConfig::clone(&tls);
-    // A new device has no session to go on with.
+    // A new device has no TLS session to resume.
     tls.resumption = Resumption::disabled();
     let address = node.at("api")?;
-    let door = Door {
+    let door = EnrollmentClient {
         address,
         tls: Arc::new(tls),
         request: request()?,
@@ -168,15 +168,19 @@ fn start(program: &Path, folder: &Path) -> Result<(Process, Door)> {
     Ok((node, door))
 }
 
-/// One request for all: its key costs the node the same, and making others would cost this program.
+/// Creates one CSR for all devices. That costs the node the same, and saves key generation here.
 fn request() -> Result<String> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let request = CertificateParams::default().serialize_request(&key)?;
     Ok(request.pem()?)
 }
 
-/// Enrols devices, so many at a time; how long each took.
-async fn all(door: &Arc<Door>, devices: usize, at_once: usize) -> Result<Vec<Duration>> {
+/// Enrolls devices with a concurrency of `at_once`, and returns the latencies.
+async fn enroll_all(
+    door: &Arc<EnrollmentClient>,
+    devices: usize,
+    at_once: usize,
+) -> Result<Vec<Duration>> {
     let next = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
     for _ in 0..at_once.max(1) {
@@ -201,17 +205,17 @@ async fn all(door: &Arc<Door>, devices: usize, at_once: usize) -> Result<Vec<Dur
     Ok(latencies)
 }
 
-impl Door {
-    /// Has a device get its certificate.
+impl EnrollmentClient {
+    /// Requests a certificate for one device.
     async fn enrol(&self, device: &str) -> Result<()> {
-        let answer = timeout(PATIENCE, self.answer(device)).await;
+        let answer = timeout(ENROLL_TIMEOUT, self.send_request(device)).await;
         let answer = answer.with_context(|| format!("{device}: no answer in time"))??;
         let is_made = answer.starts_with(b"HTTP/1.1 201");
         ensure!(is_made, "{device}: {}", String::from_utf8_lossy(&answer));
         Ok(())
     }
 
-    async fn answer(&self, device: &str) -> Result<Vec<u8>> {
+    async fn send_request(&self, device: &str) -> Result<Vec<u8>> {
         let body = json!({ "device_id": device, "csr": self.request }).to_string();
         let request = format!(
             "POST /api/v1/devices/register HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
@@ -224,7 +228,7 @@ impl Door {
         let connector = TlsConnector::from(Arc::clone(&self.tls));
         let mut stream = connector.connect(name, tcp).await?;
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::with_capacity(ANSWER_BYTES);
+        let mut answer = Vec::with_capacity(RESPONSE_BYTES);
         stream.read_to_end(&mut answer).await?;
         Ok(answer)
     }

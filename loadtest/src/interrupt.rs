@@ -1,9 +1,10 @@
-//! What was started ends with this program, also when somebody interrupts it.
+//! Stops child processes when this program is interrupted.
 
 use anyhow::{Result, bail};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Works to the end, or until a signal comes: then the work is dropped, and with it whatever it started.
+/// Runs `work` until it completes or a signal arrives. Dropping it stops everything that it
+/// started.
 pub(crate) async fn until_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut interrupted = signal(SignalKind::interrupt())?;
     let mut terminated = signal(SignalKind::terminate())?;

@@ -1,4 +1,4 @@
-//! Whether this machine can play the fleet, found out before anything is started: open files, ports, memory.
+//! Preflight checks that this machine has enough open files, ports and memory for the fleet.
 
 mod listener;
 
@@ -13,52 +13,51 @@ use crate::{assignment::Server, worker::CLIENTS_PER_ADDRESS};
 const PER_WORKER: u64 = 20_000;
 /// Files that a worker opens besides connections.
 const OTHER_FILES: u64 = 50;
-/// Source addresses tell workers apart by a byte.
+/// One byte of the source address identifies the worker.
 const WORKERS_MAX: u64 = 250;
-/// Memory of a plain connection: what the kernel keeps at one end, and this program.
+/// Kernel memory for one end of a plain connection.
 const KERNEL_BYTES: u64 = 4900;
-/// Where both ends are here.
+/// Kernel memory if both ends are on this machine.
 pub(crate) const KERNEL_BOTH_ENDS: u64 = 2 * KERNEL_BYTES;
 const OWN_BYTES: u64 = 512;
-/// Of a TLS session.
+/// Memory of a TLS session.
 const TLS_BYTES: u64 = 12_000;
-/// What a server takes for a connection at the least, where it runs on this machine.
+/// Minimum memory per connection of a server on this machine.
 const SERVER_BYTES: u64 = 700;
-/// Percent of the available memory that a fleet may take: a machine without any kills processes.
+/// Percentage of the available memory that a fleet may use, to avoid the OOM killer.
 pub(crate) const MEMORY_PERCENT: u64 = 90;
 
-/// What this machine allows.
+/// Resource limits of this machine.
 #[derive(Clone, Copy, Debug)]
-struct Machine {
+struct MachineLimits {
     /// Files that a process may open.
     files: u64,
-    /// Files that the whole system may open besides those that are.
+    /// Additional files that the system may open.
     system_files: u64,
-    /// Files that the server may open besides those that are, if it runs here and lets us see.
+    /// Additional files that the server may open, if it is local and its limits are readable.
     server_files: Option<u64>,
-    /// Ports from which connections may come, of each address.
+    /// Ephemeral ports per source address.
     ports: u64,
-    /// Bytes.
+    /// Available memory in bytes.
     memory: u64,
 }
 
-/// How the fleet is divided, and what it was held against.
+/// Division of the fleet among worker processes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Division {
-    /// How many worker processes.
+pub(crate) struct WorkerPlan {
     pub(crate) workers: u32,
-    /// For people.
+    /// Human-readable summary of the checked limits.
     pub(crate) text: String,
 }
 
-/// Divides the fleet, or names the limit that it meets.
-pub(crate) fn divide(devices: u32, server: &Server) -> Result<Division> {
+/// Divides the fleet among workers. The error names the exceeded limit.
+pub(crate) fn divide(devices: u32, server: &Server) -> Result<WorkerPlan> {
     let files = "/proc/sys/fs/file-nr";
     let ports = "/proc/sys/net/ipv4/ip_local_port_range";
-    let machine = Machine {
+    let machine = MachineLimits {
         files: raise_files()?,
         system_files: number(files, 2)?.saturating_sub(number(files, 0)?),
-        server_files: is_here(server)
+        server_files: is_local(server)
             .then(|| listener::files_left(&server.addresses))
             .flatten(),
         ports: number(ports, 1)?.saturating_sub(number(ports, 0)?) + 1,
@@ -67,8 +66,8 @@ pub(crate) fn divide(devices: u32, server: &Server) -> Result<Division> {
     machine.divide(devices.into(), server)
 }
 
-/// Names the limit that connections to nodes meet which are yet to be started here: `all` of them, or the `most` that one
-/// process has, be it ours or a node.
+/// Checks the limits for nodes that will be started locally. `all` is the total number of
+/// connections, and `most` is the maximum in one process, whether client or node.
 pub(crate) fn check(all: usize, most: usize) -> Result<()> {
     let files = raise_files()?;
     ensure!(
@@ -76,10 +75,10 @@ pub(crate) fn check(all: usize, most: usize) -> Result<()> {
         "open files: a process may open {files}, {most} connections need one each; raise `ulimit -Hn`"
     );
     let each = 2 * KERNEL_BYTES + OWN_BYTES + SERVER_BYTES;
-    share(all as u64, each, available_memory()?).map(drop)
+    check_memory(all as u64, each, available_memory()?).map(drop)
 }
 
-/// Files that this process may open from now on, and those that it starts.
+/// Raises the open-file limit of this process and its children, and returns it.
 pub(crate) fn raise_files() -> Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -90,8 +89,8 @@ pub(crate) fn raise_files() -> Result<u64> {
     Ok(limit.maximum.unwrap_or(u64::MAX))
 }
 
-/// Says how much of the memory connections take, if it is enough.
-fn share(connections: u64, each: u64, available: u64) -> Result<String> {
+/// Checks that the connections fit in memory, and describes their usage.
+fn check_memory(connections: u64, each: u64, available: u64) -> Result<String> {
     let (needed, memory) = (connections * each, available / 100 * MEMORY_PERCENT);
     ensure!(
         needed <= memory,
@@ -107,9 +106,9 @@ fn share(connections: u64, each: u64, available: u64) -> Result<String> {
     ))
 }
 
-impl Machine {
-    fn divide(self, devices: u64, server: &Server) -> Result<Division> {
-        let is_here = is_here(server);
+impl MachineLimits {
+    fn divide(self, devices: u64, server: &Server) -> Result<WorkerPlan> {
+        let is_here = is_local(server);
         let ends = if is_here { 2 } else { 1 };
 
         let per_worker = self.files.min(PER_WORKER).saturating_sub(OTHER_FILES);
@@ -158,8 +157,8 @@ impl Machine {
         let own = KERNEL_BYTES + OWN_BYTES + tls;
         let servers = KERNEL_BYTES + SERVER_BYTES + tls;
         let each = if is_here { own + servers } else { own };
-        let memory = share(devices, each, self.memory)?;
-        Ok(Division {
+        let memory = check_memory(devices, each, self.memory)?;
+        Ok(WorkerPlan {
             workers: u32::try_from(workers)?,
             text: format!(
                 "{workers} worker(s), {} open files each, {ports}, {memory}",
@@ -169,7 +168,7 @@ impl Machine {
     }
 }
 
-fn is_here(server: &Server) -> bool {
+fn is_local(server: &Server) -> bool {
     server.addresses.iter().all(|one| one.ip().is_loopback())
 }
 
@@ -183,7 +182,7 @@ pub(crate) fn available_memory() -> Result<u64> {
     Ok(kib * 1024)
 }
 
-/// The `nth` number of a file of the kernel's.
+/// Reads the `nth` number from a `/proc` file.
 fn number(path: &str, nth: usize) -> Result<u64> {
     let text = fs::read_to_string(path).context(path.to_owned())?;
     let word = text.split_whitespace().nth(nth).context(path.to_owned())?;
@@ -204,7 +203,7 @@ mod tests {
         assert!(error.contains("memory"), "{error}");
     }
 
-    const MACHINE: Machine = Machine {
+    const MACHINE: MachineLimits = MachineLimits {
         files: 20_000,
         system_files: 2_400_000,
         server_files: None,
@@ -228,7 +227,7 @@ mod tests {
         for (devices, workers) in [(1, 1), (19_950, 1), (19_951, 2), (1_000_000, 51)] {
             assert_eq!(MACHINE.divide(devices, &here).unwrap().workers, workers);
         }
-        let strict = Machine {
+        let strict = MachineLimits {
             files: 1024,
             ..MACHINE
         };
@@ -236,11 +235,11 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_that_is_met_is_named() {
+    fn the_error_names_the_exceeded_limit() {
         let (here, there) = (server("127.0.0.1:1883"), server("192.0.2.1:1883"));
         let refused = [
             (
-                Machine {
+                MachineLimits {
                     files: 1024,
                     ..MACHINE
                 },
@@ -249,7 +248,7 @@ mod tests {
                 "ulimit",
             ),
             (
-                Machine {
+                MachineLimits {
                     system_files: 1000,
                     ..MACHINE
                 },
@@ -258,7 +257,7 @@ mod tests {
                 "fs.file-max",
             ),
             (
-                Machine {
+                MachineLimits {
                     ports: 5000,
                     ..MACHINE
                 },
@@ -268,7 +267,7 @@ mod tests {
             ),
             (MACHINE, &there, 30_000, "28232"),
             (
-                Machine {
+                MachineLimits {
                     memory: 1 << 30,
                     ..MACHINE
                 },
@@ -277,7 +276,7 @@ mod tests {
                 "at most 87",
             ),
             (
-                Machine {
+                MachineLimits {
                     server_files: Some(19_970),
                     ..MACHINE
                 },

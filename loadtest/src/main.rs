@@ -1,13 +1,17 @@
-//! A program that plays a fleet: connects devices, keeps them beating, changes their shadows, and measures.
+//! Fleet simulator and benchmark tool: connects devices, sends heartbeats and shadow updates, and
+//! measures the server as a black box.
 //!
-//! It sees a server only from outside. `run` plays a load shape against one that is there; `compare` starts Umbel and other
-//! brokers and gives all the same work in one run, because on a shared machine only ratios mean anything; `million` starts a
-//! cluster for a million devices and kills some of it; `cluster` starts three nodes, and beside them a cluster of one where
-//! the ratio is what counts; `enrol` has a node give certificates to new devices; `ingest` prices the stages of a report.
+//! - `run` applies a load shape to a running server.
+//! - `compare` gives Umbel and other brokers the same work in one run, because only ratios are
+//!   meaningful on a shared machine.
+//! - `million` starts a cluster for a million devices and kills some of its nodes.
+//! - `cluster` measures three nodes, against a single node where the ratio matters.
+//! - `enrol` measures certificate provisioning.
+//! - `ingest` measures the cost of each stage of a report.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a program that talks to a person"
+    reason = "a command-line program"
 )]
 #![expect(
     clippy::cast_precision_loss,
@@ -15,7 +19,7 @@
 )]
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a client passes over packets it did not ask for"
+    reason = "a client ignores unexpected packets"
 )]
 
 mod assignment;
@@ -82,7 +86,7 @@ enum Command {
     Controllers(controllers::ControllersArgs),
     /// Start a three-node cluster and benchmark it.
     #[command(subcommand)]
-    Cluster(cluster::Verb),
+    Cluster(cluster::ClusterCommand),
     /// Simulate a part of the fleet (started by `run`).
     #[command(hide = true)]
     Worker,
@@ -90,7 +94,7 @@ enum Command {
 
 fn main() -> Result<ExitCode> {
     let command = Cli::parse().command;
-    // A worker has one thread and a loop of its own.
+    // A worker runs its own single-threaded event loop.
     if let Command::Worker = command {
         worker::run()?;
         return Ok(ExitCode::SUCCESS);

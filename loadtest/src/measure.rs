@@ -1,10 +1,10 @@
-//! What is counted and timed, under the names that every report uses.
+//! The counters and latencies that all reports use.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Something that is counted.
+/// A counter.
 #[derive(
     Clone,
     Copy,
@@ -22,9 +22,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Count {
     /// Devices that are connected and subscribed now.
     Connected,
-    /// Connections that came to be.
+    /// Established connections.
     Connects,
-    /// Connections whose TLS went on with an earlier session.
+    /// Connections that resumed a TLS session.
     Resumed,
     /// Attempts to connect that failed.
     ConnectsFailed,
@@ -34,7 +34,7 @@ pub(crate) enum Count {
     Sent,
     /// Messages with QoS 1 that the server acknowledged.
     Acknowledged,
-    /// Messages with QoS 1 that it did not acknowledge: nobody can say what became of them.
+    /// Unacknowledged QoS 1 messages, whose outcome is unknown.
     Unanswered,
     /// Messages that came due and were not sent before the end.
     Overdue,
@@ -48,29 +48,30 @@ pub(crate) enum Count {
     Doubled,
     /// Messages that arrived after a later one of the same device.
     Reordered,
-    /// Devices that dropped their connection because the shape says so.
+    /// Devices that disconnected as the shape specifies.
     Left,
-    /// Devices that reported the change that was wanted of them.
+    /// Devices that reported the desired change.
     Followed,
-    /// Devices that had not done so at the end.
+    /// Devices that had not reported the desired change by the end.
     LeftBehind,
-    /// Devices that fell silent because the shape says so.
+    /// Devices that went silent as the shape specifies.
     Silenced,
     /// Silent devices that the server declared offline.
     DeclaredOffline,
-    /// Devices that it declared offline before their keep-alive was over, or though they were not silent.
+    /// Devices declared offline before their keep-alive expired, or although they were not silent.
     FalselyOffline,
-    /// Silent devices that it had not declared offline at the end.
+    /// Silent devices that were not declared offline by the end.
     StillOnline,
     /// Shadow updates that were accepted.
     UpdatesAccepted,
     /// Shadow updates that were rejected.
     UpdatesRejected,
-    /// Clients that check what arrives and lost their connection: what they missed counts as lost.
+    /// Verifying subscribers that lost their connection. The messages that they missed count as
+    /// lost.
     CheckersLost,
 }
 
-/// A latency. Each is counted from the time at which the message was due, not from when it could be sent.
+/// A latency, measured from the scheduled send time instead of the actual one.
 #[derive(
     Clone,
     Copy,
@@ -88,7 +89,7 @@ pub(crate) enum Count {
 pub(crate) enum Latency {
     /// Until CONNACK, and SUBACK if there is something to subscribe to; pauses after failures included.
     Connect,
-    /// From the loss of a connection, or the end of an absence on purpose, until the device is back.
+    /// From a connection loss, or the end of a planned absence, until the device has reconnected.
     Reconnect,
     /// PINGREQ until PINGRESP.
     Ping,
@@ -100,42 +101,42 @@ pub(crate) enum Latency {
     Broadcast,
     /// Change of the whole fleet until a device's report of it is accepted.
     Follow,
-    /// From the end of a silent device's keep-alive (1.5 times the agreed time), or from the break of its connection, until
-    /// its will is heard.
+    /// From the keep-alive expiry of a silent device (1.5 times the agreed interval), or the loss
+    /// of its connection, until its will arrives.
     Offline,
     /// Shadow update until it is accepted.
     Update,
-    /// Until the message was handed to the kernel: how late this program itself was.
+    /// Until the message is handed to the kernel. This is the load generator's own delay.
     Send,
 }
 
 impl Count {
-    /// What a message is that did not arrive, by its QoS.
+    /// Returns the counter for an undelivered message with this QoS.
     pub(crate) const fn missed(qos: u8) -> Self {
         if qos == 0 { Self::Dropped } else { Self::Lost }
     }
 }
 
-/// Values of a histogram and how often each was met.
+/// Histogram values with their counts.
 pub(crate) type Values = Vec<(u64, u64)>;
 
-/// What a worker says, some times a second.
+/// A worker's progress report, sent several times per second.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Sample {
-    /// Whether all its clients are connected and subscribed.
+    /// All clients of the worker are connected and subscribed.
     pub(crate) is_ready: bool,
-    /// Whether somebody hears what its devices publish, or nobody has to.
+    /// The verifying subscribers are ready, or none are needed.
     pub(crate) is_checking: bool,
-    /// Whether it has ended; no sample follows.
+    /// The worker has finished, and no sample follows.
     pub(crate) is_last: bool,
-    /// Resident memory that it took for its clients.
+    /// Resident memory that the worker allocated for its clients.
     pub(crate) own_bytes: u64,
-    /// Counts since its start.
+    /// Cumulative counts.
     pub(crate) counts: BTreeMap<Count, u64>,
     /// Latencies since the last sample, in microseconds.
     pub(crate) latencies: BTreeMap<Latency, Values>,
-    /// Failures by text, since its start.
+    /// Cumulative failures by message.
     pub(crate) failures: BTreeMap<String, u64>,
-    /// Lost connections, those of checkers included, by the place of their server in the list.
+    /// Lost connections by server index, including those of checkers.
     pub(crate) lost_from: BTreeMap<u16, u64>,
 }

@@ -1,4 +1,4 @@
-//! Where the programs are that this one starts.
+//! Locates the programs that the load test starts.
 
 use std::{
     env,
@@ -7,13 +7,13 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 
-/// Where packages put servers, though the search path of users may not have it.
+/// Directories of packaged servers, which may be missing from `PATH`.
 const SERVERS: [&str; 2] = ["/usr/sbin", "/usr/local/sbin"];
-/// Where `cargo install --root target/peers` puts programs, as seen from the folder of this one.
+/// Output directory of `cargo install --root target/peers`, relative to this executable.
 const PEERS: &str = "../peers/bin";
 
-/// The program of this name that was built with this one, if none is named.
-pub(crate) fn beside(name: &str, named: Option<&Path>) -> Result<PathBuf> {
+/// Returns `named`, or by default the program `name` next to this executable.
+pub(crate) fn sibling_program(name: &str, named: Option<&Path>) -> Result<PathBuf> {
     if let Some(path) = named {
         return Ok(path.to_owned());
     }
@@ -26,8 +26,8 @@ pub(crate) fn beside(name: &str, named: Option<&Path>) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The program of this name: the one that was named, or wherever it is installed; `None` if it is not.
-pub(crate) fn installed(name: &str, named: Option<&Path>) -> Result<Option<PathBuf>> {
+/// Returns `named`, or searches for the program `name`. Returns `None` if it is not installed.
+pub(crate) fn find_installed(name: &str, named: Option<&Path>) -> Result<Option<PathBuf>> {
     if let Some(path) = named {
         let found = path.exists();
         ensure!(found, "{} is not there", path.display());
@@ -37,7 +37,7 @@ pub(crate) fn installed(name: &str, named: Option<&Path>) -> Result<Option<PathB
     let own = own.parent().context("this program's folder")?.join(PEERS);
     #[expect(
         clippy::disallowed_methods,
-        reason = "where programs are is told by the environment, not by a node's configuration"
+        reason = "`PATH` is not part of a node's configuration"
     )]
     let search = env::var("PATH").unwrap_or_default();
     let folders = env::split_paths(&search).chain(SERVERS.map(PathBuf::from));

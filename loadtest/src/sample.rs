@@ -5,22 +5,18 @@ use std::{fmt, sync::Mutex, time::Duration};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Longest latency told apart; longer ones count as this.
+/// Longer latencies are clamped to this value.
 const LATENCY_MAX_MICROS: u64 = 60_000_000;
 
 /// Latencies of one kind of operation.
 pub(crate) struct Latencies(Mutex<Histogram<u64>>);
 
-/// What a histogram says, in milliseconds.
+/// Latency percentiles in milliseconds.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Summary {
-    /// How many were measured.
     pub(crate) count: u64,
-    /// Median.
     pub p50_ms: f64,
-    /// 99th percentile.
     pub p99_ms: f64,
-    /// Largest.
     pub(crate) max_ms: f64,
 }
 
@@ -40,7 +36,6 @@ impl fmt::Display for Summary {
 }
 
 impl Latencies {
-    /// Nothing recorded yet.
     pub(crate) fn new() -> Self {
         let histogram = Histogram::new_with_bounds(1, LATENCY_MAX_MICROS, 3)
             .expect("the bounds are constants that hdrhistogram accepts");
@@ -50,13 +45,12 @@ impl Latencies {
     /// Records one latency.
     pub(crate) fn record(&self, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-        let mut histogram = self.0.lock().expect("no one panics while recording");
+        let mut histogram = self.0.lock().expect("the lock is not poisoned");
         histogram.saturating_record(micros.max(1));
     }
 
-    /// What was recorded so far.
     pub(crate) fn summary(&self) -> Summary {
-        let histogram = self.0.lock().expect("no one panics while recording");
+        let histogram = self.0.lock().expect("the lock is not poisoned");
         #[expect(clippy::cast_precision_loss, reason = "at most 6e7 microseconds")]
         let ms = |micros: u64| micros as f64 / 1000.0;
         Summary {

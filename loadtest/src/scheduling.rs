@@ -1,54 +1,56 @@
-//! Many processes on few processors.
+//! Tuning for many processes on few CPUs.
 //!
-//! A process may only have so many open files, so a million connections need dozens of gateways and as many workers. If each woke
-//! for each packet, two processors would do little else: so they let packets collect for a moment, as one large process does
-//! by itself under load.
+//! Because of the per-process limit on open files, a million connections need dozens of gateways
+//! and as many workers. Waking each one for every packet would saturate two CPUs, so they batch
+//! packets for a moment, as one large process does naturally under load.
 
 use std::{fs, num::NonZeroUsize, thread, time::Duration};
 
 use anyhow::Result;
 use rustix::process::{Pid, setpriority_process};
 
-/// Processes for each processor from which on they are a crowd.
-const EACH: usize = 8;
+/// Number of processes per CPU above which the machine counts as oversubscribed.
+const PROCESSES_PER_CPU_MAX: usize = 8;
 
-/// Huge pages, for nodes that are full of devices: each packet meets memory that was last used seconds ago, and finding its page
-/// costs as much as reading it.
+/// Enables huge pages for nodes with many devices. Each packet touches cold memory, and the page
+/// lookup costs as much as the read.
 pub(crate) const HUGE_PAGES: (&str, &str) = ("_RJEM_MALLOC_CONF", "narenas:1,thp:always");
-/// What a gateway finds in its environment.
-pub(crate) const GATEWAY: &[(&str, &str)] =
+/// Environment variables of a gateway.
+pub(crate) const GATEWAY_ENV: &[(&str, &str)] =
     &[("TOKIO_WORKER_THREADS", "1"), ("UMBEL_COLLECT_MS", "100")];
-/// The same for a node with shards.
-pub(crate) const OWNER: &[(&str, &str)] =
+/// Environment variables of a node with shards.
+pub(crate) const OWNER_ENV: &[(&str, &str)] =
     &[("TOKIO_WORKER_THREADS", "1"), ("UMBEL_COLLECT_MS", "15")];
-/// How long a worker lets answers collect.
-pub(crate) const WORKER: Duration = Duration::from_millis(100);
-/// Niceness of gateways. Else each of three owners, whom all wait for, would get the share of one in a hundred.
+/// Time for which a worker batches responses.
+pub(crate) const WORKER_BATCH_DELAY: Duration = Duration::from_millis(100);
+/// Niceness of gateways. Otherwise each of the three shard owners, on which everything depends,
+/// would get about 1% of the CPU.
 pub(crate) const GATEWAY_NICE: i32 = 8;
-/// Of workers: real devices take no processor time from their servers. When they are late for it, their latencies say so.
+/// Niceness of workers, because real devices take no CPU time from their servers. Any resulting
+/// delay shows in the latencies.
 pub(crate) const WORKER_NICE: i32 = 14;
 
-/// The threads by which other nodes judge a node. They lie between: nicer, and anything busy on the machine has gateways called
-/// gone; less nice, and owners lose their leases.
+/// The threads on which failure detection depends. They get half the niceness: with more, other
+/// load gets gateways declared dead, and with less, shard owners lose their leases.
 const CLUSTER_THREAD: &str = "umbel-cluster";
 
 /// Sets the niceness of a process, as far as that is allowed.
 pub(crate) fn renice(pid: u32, nice: i32) -> Result<()> {
-    // On Linux each thread has its own, and hands it on to those that it starts.
+    // On Linux, niceness is per thread, and new threads inherit it.
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let thread = thread?;
         let name = fs::read_to_string(thread.path().join("comm")).unwrap_or_default();
         let is_judged_by = name.trim_end() == CLUSTER_THREAD;
         let nice = if is_judged_by { nice / 2 } else { nice };
         let id = thread.file_name().to_string_lossy().parse()?;
-        // It may have ended, or be nicer already.
+        // The thread may have exited, or already have a higher niceness.
         let _unchanged = setpriority_process(Pid::from_raw(id), nice);
     }
     Ok(())
 }
 
-/// Whether so many processes are a crowd here.
-pub(crate) fn is_one(processes: usize) -> bool {
+/// Returns whether this many processes oversubscribe the machine.
+pub(crate) fn is_oversubscribed(processes: usize) -> bool {
     let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    processes > EACH * processors
+    processes > PROCESSES_PER_CPU_MAX * processors
 }

@@ -1,4 +1,4 @@
-//! TLS on the client's side.
+//! Client TLS configuration.
 
 use std::{path::Path, sync::Arc};
 
@@ -12,9 +12,9 @@ use rustls::{
 
 use crate::{assignment::Tls, worker::Tickets};
 
-/// What the clients of a worker need to speak TLS: a configuration for each, and the name that the server has to prove.
-/// It is one for all, unless sessions are resumed: then each has tickets of its own.
-pub(crate) fn secure(
+/// Returns a TLS configuration per client, and the server name to verify. Clients share one
+/// configuration unless `resume` is set, in which case each has its own session tickets.
+pub(crate) fn client_configs(
     tls: &Tls,
     resume: bool,
     clients: usize,
@@ -34,7 +34,7 @@ pub(crate) fn secure(
     Ok((configs.collect(), name))
 }
 
-/// Trusts one authority, and shows a certificate if there is one.
+/// Builds a configuration that trusts one CA, with an optional client certificate.
 pub(crate) fn client_config(
     ca: &Path,
     identity: Option<(&Path, &Path)>,
@@ -46,8 +46,8 @@ pub(crate) fn client_config(
     config(certificates(ca)?, identity.map(read).transpose()?)
 }
 
-/// The same of texts in PEM.
-pub(crate) fn client_config_of_pem(
+/// Builds a client configuration from PEM texts.
+pub(crate) fn client_config_from_pem(
     ca: &str,
     certificate: &str,
     key: &str,
@@ -76,7 +76,7 @@ fn config(
     Ok(Arc::new(config))
 }
 
-/// What devices offer, whatever the library's defaults are: figures of two builds must be comparable.
+/// Pins the key exchange groups, so that results stay comparable if the library's defaults change.
 #[expect(deprecated, reason = "devices offer no post-quantum key exchange")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {

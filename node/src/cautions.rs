@@ -1,5 +1,5 @@
-//! Cautions: what a configuration may say and an operator should know of, at start, after a reload and from
-//! `umbel config check`. Nothing here stops a node.
+//! Warnings about a valid but risky configuration, shown at start-up, after a reload and by
+//! `umbel config check`. They never stop a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,9 @@ use rustix::fs::statvfs;
 use rustls::pki_types::CertificateDer;
 use umbel_cluster::meta::ClusterIdentity;
 use umbel_core::time::Timestamp;
-use umbel_pki::{Moment, Period, load_certificates, public_key, shown, subject};
+use umbel_pki::{
+    ValidityPeriod, ValidityStatus, format_unix_time, load_certificates, public_key, subject,
+};
 use umbel_services::metrics::label;
 
 use crate::{
@@ -17,15 +19,15 @@ use crate::{
     renewal,
 };
 
-/// When a certificate ends, in seconds since the Unix epoch, by `certificate` (`server`, `authority`, `link`, `link_authority`)
-/// and `subject`.
+/// Certificate expiry in Unix seconds, by `certificate` (`server`, `authority`, `link`,
+/// `link_authority`) and `subject`.
 const EXPIRY: &str = "umbel_certificate_expiry_timestamp_seconds";
 
-/// So long before its end a certificate is spoken of: the alert comes at the same time.
-const DAYS_BEFORE: i64 = 30;
+/// Days before expiry at which the warning starts. The alert uses the same threshold.
+const EXPIRY_WARNING_DAYS: i64 = 30;
 const DAY: i64 = 24 * 3600;
 
-/// Certificates of which the metrics have an end, by role and subject.
+/// Role and subject of the certificates with an expiry gauge.
 static SHOWN: Mutex<BTreeSet<(&'static str, String)>> = Mutex::new(BTreeSet::new());
 
 pub(crate) fn describe() {
@@ -35,40 +37,40 @@ pub(crate) fn describe() {
     );
 }
 
-/// The certificates that are in use: of files that are read at the start and when a reload asks for it.
-static USED: Mutex<Vec<Watched>> = Mutex::new(Vec::new());
+/// The certificates in use, as read at start-up or at the last reload.
+static USED: Mutex<Vec<WatchedCertificate>> = Mutex::new(Vec::new());
 
-/// Certificates that should have been renewed by themselves, by their place, and why they are not.
+/// Errors of overdue automatic renewals, by certificate location.
 static NOT_RENEWED: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
-/// A certificate that everybody is refused without.
-struct Watched {
+/// A certificate whose expiry would block all its connections.
+struct WatchedCertificate {
     /// `server`, `authority`, `link` or `link_authority`.
     role: &'static str,
-    /// Where it comes from, for people.
+    /// Human-readable location.
     place: String,
     subject: String,
     public_key: Vec<u8>,
-    period: Period,
+    period: ValidityPeriod,
 }
 
-/// Everything an operator should know of, a line each. Certificates are read again, and their ends shown as metrics.
-pub(crate) fn of(config: &Config, now: Timestamp) -> Vec<String> {
+/// Returns all warnings. Also rereads the certificates and updates their expiry gauges.
+pub(crate) fn collect_warnings(config: &Config, now: Timestamp) -> Vec<String> {
     let certificates = certificates(config);
-    show(&certificates);
+    update_expiry_gauges(&certificates);
     *USED.lock() = certificates;
-    let reserve = too_much_reserve(config);
-    doors(config)
+    let reserve = reserve_warning(config);
+    listener_warnings(config)
         .into_iter()
         .chain(reserve)
-        .chain(of_certificates(now))
+        .chain(certificate_warnings(now))
         .collect()
 }
 
-/// Certificates in use that end soon, or ended since they were read, and those that should have been renewed.
-pub(crate) fn of_certificates(now: Timestamp) -> Vec<String> {
+/// Returns warnings for certificates that expire soon, have expired or are overdue for renewal.
+pub(crate) fn certificate_warnings(now: Timestamp) -> Vec<String> {
     let used = USED.lock();
-    let cautions = used.iter().filter_map(|one| one.caution(now));
+    let cautions = used.iter().filter_map(|one| one.warning(now));
     let late = NOT_RENEWED.lock();
     let late = late
         .iter()
@@ -76,14 +78,14 @@ pub(crate) fn of_certificates(now: Timestamp) -> Vec<String> {
     cautions.chain(late).collect()
 }
 
-/// A certificate was renewed by itself, for the same key.
+/// Records an automatic renewal with the same key.
 pub(crate) fn renewed(role: &'static str, certificate: &CertificateDer<'_>) {
     let mut used = USED.lock();
     watch(&mut used, role, "", std::slice::from_ref(certificate));
-    show(&used);
+    update_expiry_gauges(&used);
 }
 
-/// Why one is not renewed that is due; `None` once it is.
+/// Records why a due renewal failed. `None` clears the warning.
 pub(crate) fn not_renewed(place: &str, why: Option<String>) {
     let mut late = NOT_RENEWED.lock();
     match why {
@@ -92,9 +94,9 @@ pub(crate) fn not_renewed(place: &str, why: Option<String>) {
     }
 }
 
-/// Shows when certificates end. One that is not used any more would be told of when it ends, for as long as the process lives:
-/// its end becomes no number, which no alert compares with anything.
-fn show(certificates: &[Watched]) {
+/// Updates the expiry gauges. Gauges of unused certificates are set to NaN, so that they never
+/// trigger an alert.
+fn update_expiry_gauges(certificates: &[WatchedCertificate]) {
     let set = |role: &'static str, subject: &str, end: f64| {
         gauge!(EXPIRY, "certificate" => role, "subject" => label(subject)).set(end);
     };
@@ -106,7 +108,7 @@ fn show(certificates: &[Watched]) {
     for (role, subject) in shown.difference(&used) {
         set(role, subject, f64::NAN);
     }
-    // An authority and its successor may have one name: the alert is for the one that ends first.
+    // A CA and its successor may share a subject. Report the earlier expiry.
     for (role, subject) in &used {
         let ends = certificates
             .iter()
@@ -120,10 +122,11 @@ fn show(certificates: &[Watched]) {
     *shown = used;
 }
 
-/// A disk that can never have as much room as has to stay free. A gateway lives with that, and who owns shards does not.
-fn too_much_reserve(config: &Config) -> Option<String> {
+/// Warns if `storage.reserve` is at least the disk size. A gateway works like that, but a shard
+/// owner does not.
+fn reserve_warning(config: &Config) -> Option<String> {
     let data = &config.node.data_dir;
-    // It may still have to be made.
+    // The directory may not exist yet.
     let status = data.ancestors().find_map(|path| statvfs(path).ok())?;
     let disk = status.f_blocks.saturating_mul(status.f_frsize);
     let reserve = config.storage.reserve;
@@ -137,8 +140,8 @@ fn too_much_reserve(config: &Config) -> Option<String> {
     })
 }
 
-/// What is open wider than its name says.
-fn doors(config: &Config) -> Vec<String> {
+/// Warns about listeners whose exposure may be unexpected.
+fn listener_warnings(config: &Config) -> Vec<String> {
     let mut found = Vec::new();
     if let Some(http) = config.http.filter(|http| !http.bind.ip().is_loopback()) {
         found.push(format!(
@@ -178,21 +181,23 @@ fn doors(config: &Config) -> Vec<String> {
     found
 }
 
-fn certificates(config: &Config) -> Vec<Watched> {
+fn certificates(config: &Config) -> Vec<WatchedCertificate> {
     let data = &config.node.data_dir;
     let mut found = Vec::new();
     if let Some(config::Tls {
         ca, certificate, ..
     }) = &config.tls
     {
-        // Files that cannot be read are errors elsewhere, and not cautions.
+        // Unreadable files are reported as errors elsewhere.
         let place = |key: &str, path: &std::path::Path| format!("{key}: {}", path.display());
         let chain = renewal::chain(data, certificate).unwrap_or_default();
         let leaf = chain.first().map(subject).unwrap_or_default();
         let public_key = chain.first().map(public_key).unwrap_or_default();
-        let period = chain.iter().filter_map(|one| Period::of(one).ok());
-        if let Some(period) = period.reduce(Period::and) {
-            found.push(Watched {
+        let period = chain
+            .iter()
+            .filter_map(|one| ValidityPeriod::from_certificate(one).ok());
+        if let Some(period) = period.reduce(ValidityPeriod::intersect) {
+            found.push(WatchedCertificate {
                 role: "server",
                 place: place("tls.certificate", certificate),
                 subject: leaf,
@@ -226,15 +231,15 @@ fn certificates(config: &Config) -> Vec<Watched> {
     found
 }
 
-/// Each key once: a certificate that was renewed counts with its latest end.
+/// Adds certificates, one per key. A renewed certificate counts with its latest expiry.
 fn watch(
-    found: &mut Vec<Watched>,
+    found: &mut Vec<WatchedCertificate>,
     role: &'static str,
     place: &str,
     certificates: &[CertificateDer<'_>],
 ) {
     for certificate in certificates {
-        let Ok(period) = Period::of(certificate) else {
+        let Ok(period) = ValidityPeriod::from_certificate(certificate) else {
             continue;
         };
         let (subject, public_key) = (subject(certificate), public_key(certificate));
@@ -244,7 +249,7 @@ fn watch(
         match known {
             Some(known) if known.period.not_after < period.not_after => known.period = period,
             Some(_) => {},
-            None => found.push(Watched {
+            None => found.push(WatchedCertificate {
                 role,
                 place: place.to_owned(),
                 subject,
@@ -255,10 +260,10 @@ fn watch(
     }
 }
 
-impl Watched {
-    fn caution(&self, now: Timestamp) -> Option<String> {
+impl WatchedCertificate {
+    fn warning(&self, now: Timestamp) -> Option<String> {
         let Self { place, subject, .. } = self;
-        let end = shown(self.period.not_after);
+        let end = format_unix_time(self.period.not_after);
         let seconds = i64::try_from(now.seconds()).unwrap_or(i64::MAX);
         let days = self.period.not_after.saturating_sub(seconds) / DAY;
         let cure = match self.role {
@@ -266,18 +271,20 @@ impl Watched {
             "authority" => "every client that it signed will then be refused; renew it and reload",
             _ => "the nodes will then refuse each other",
         };
-        match self.period.at(now) {
-            Moment::Early => {
-                let start = shown(self.period.not_before);
+        match self.period.status_at(now) {
+            ValidityStatus::NotYetValid => {
+                let start = format_unix_time(self.period.not_before);
                 Some(format!(
                     "{place}: {subject:?} is not valid before {start}: is the clock right?"
                 ))
             },
-            Moment::Late => Some(format!("{place}: {subject:?} expired at {end}: {cure}")),
-            Moment::Within if days < DAYS_BEFORE => Some(format!(
+            ValidityStatus::Expired => {
+                Some(format!("{place}: {subject:?} expired at {end}: {cure}"))
+            },
+            ValidityStatus::Valid if days < EXPIRY_WARNING_DAYS => Some(format!(
                 "{place}: {subject:?} expires at {end}, in {days} d: {cure}"
             )),
-            Moment::Within => None,
+            ValidityStatus::Valid => None,
         }
     }
 }
@@ -286,7 +293,7 @@ impl Watched {
 mod tests {
     use std::fs;
 
-    use umbel_pki::Authority;
+    use umbel_pki::CertificateAuthority;
 
     use super::*;
 
@@ -294,14 +301,14 @@ mod tests {
 
     fn cautions(text: &str, now: Timestamp) -> Vec<String> {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "ours", NOW).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "ours", NOW).unwrap();
         let server = authority.issue_server(&["localhost".to_owned()], NOW);
         server.unwrap().write(folder.path(), "server").unwrap();
         let path = folder.path().join("umbel.toml");
         let text = text.replace('@', &folder.path().display().to_string());
         fs::write(&path, text).unwrap();
         let loaded = config::load(Some(&path), std::iter::empty()).unwrap();
-        of(&loaded.config, now)
+        collect_warnings(&loaded.config, now)
     }
 
     fn listener(kind: &str, bind: &str, rest: &str) -> String {
@@ -312,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn doors_that_are_open_wider_than_they_look_are_told() {
+    fn exposed_listeners_cause_warnings() {
         let password = "identity = \"password\"";
         let proxied = "identity = \"client-id\"\nproxy_protocol = true";
         for (text, told) in [
@@ -345,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_told_of_a_month_before_it_ends() {
+    fn a_warning_starts_a_month_before_expiry() {
         let text = listener("tls", "0.0.0.0:8883", "identity = \"certificate\"");
         let after = |days: u64| NOW + std::time::Duration::from_hours(24 * days);
         assert!(cautions(&text, after(366)).is_empty());
@@ -361,14 +368,14 @@ mod tests {
         assert!(all.iter().any(|one| one.contains("ca.pem")), "{all:?}");
     }
 
-    /// Nobody starts a node on the day when its certificate ends.
+    /// A node is rarely restarted on the day its certificate expires.
     #[test]
-    fn the_end_of_a_certificate_is_told_of_while_the_node_runs() {
+    fn expiry_is_reported_while_the_node_runs() {
         let text = listener("tls", "0.0.0.0:8883", "identity = \"certificate\"");
         assert!(cautions(&text, NOW).is_empty());
-        assert!(of_certificates(NOW).is_empty());
+        assert!(certificate_warnings(NOW).is_empty());
         let later = NOW + std::time::Duration::from_hours(24 * 398);
-        let found = of_certificates(later);
+        let found = certificate_warnings(later);
         assert!(
             found.len() == 1 && found[0].contains("expired at") && found[0].contains("server.pem"),
             "{found:?}"
@@ -376,26 +383,27 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_should_have_been_renewed_is_told_of_until_it_is() {
+    fn an_overdue_renewal_is_reported_until_it_succeeds() {
         not_renewed("server.pem", Some("the disk is full".to_owned()));
-        let found = of_certificates(NOW);
+        let found = certificate_warnings(NOW);
         assert!(
             found.len() == 1 && found[0].contains("the disk is full"),
             "{found:?}"
         );
         not_renewed("server.pem", None);
-        assert!(of_certificates(NOW).is_empty());
+        assert!(certificate_warnings(NOW).is_empty());
     }
 
     #[test]
-    fn an_authority_is_told_of_although_its_successor_is_there() {
+    fn an_expiring_ca_is_reported_despite_its_successor() {
         let folder = tempfile::tempdir().unwrap();
         let made = [
             ("old", NOW),
             ("new", NOW + std::time::Duration::from_hours(24 * 3640)),
         ];
         let both = made.map(|(name, at)| {
-            let authority = Authority::create(&folder.path().join(name), "ours", at).unwrap();
+            let authority =
+                CertificateAuthority::create(&folder.path().join(name), "ours", at).unwrap();
             authority.certificate().to_owned()
         });
         let path = folder.path().join("both.pem");
@@ -409,7 +417,7 @@ mod tests {
         );
         let told: Vec<_> = found
             .iter()
-            .filter_map(|one| one.caution(made[1].1))
+            .filter_map(|one| one.warning(made[1].1))
             .collect();
         assert_eq!(told.len(), 1, "{told:?}");
         assert!(told[0].contains("in 10 d"), "{told:?}");

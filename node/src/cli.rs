@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use umbel_ctl::{
     commands::{
-        Asker, Connection, CtlArgs,
+        ClientArgs, Connection, CtlArgs,
         certificates::ca::CaArgs,
         provisioning::device::ProvisionArgs,
         users::{self, TokenArgs},
@@ -219,7 +219,7 @@ pub enum ConfigCommand {
 pub struct UserArgs {
     /// Connection and output options.
     #[command(flatten)]
-    pub asker: Asker,
+    pub asker: ClientArgs,
     /// Subcommand to run.
     #[command(subcommand)]
     pub command: UserCommand,

@@ -9,7 +9,7 @@ use umbel_actors::ports::Clock;
 use umbel_cluster::SharedTime;
 use umbel_core::time::{Tick, Timestamp};
 
-/// The machine's clocks, and what they make of those of other nodes.
+/// The system clocks, and the cluster time that is derived from other nodes.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
@@ -25,7 +25,7 @@ impl SystemClock {
         }
     }
 
-    /// What the clocks of other nodes say is noted here.
+    /// Returns the handle that collects the clock readings of other nodes.
     pub fn cluster(&self) -> Arc<SharedTime> {
         Arc::clone(&self.cluster)
     }

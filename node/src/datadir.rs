@@ -1,5 +1,5 @@
-//! The data folder, locked by one process. What it was made for (node id, number of shards) is checked where the
-//! shards start, and noted here for `umbel config check`.
+//! The data directory and its process lock. The node ID and shard count are validated when the
+//! shards start, and recorded here for `umbel config check`.
 
 use std::{
     ffi::OsStr,
@@ -16,62 +16,42 @@ use umbel_ctl::ownership::create_folder;
 
 use crate::private;
 
-/// Why a data folder cannot be used. Nothing in it was changed.
+/// The data directory is unusable. Nothing in it was changed.
 #[derive(Debug, Error)]
 pub enum DataError {
-    /// The folder could not be made, or its lock not be taken.
+    /// Creating or locking the directory failed.
     #[error("{path}: {source}")]
-    File {
-        /// Which file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// A backup was being restored into it when the process ended: part of the data is there.
+    File { path: PathBuf, source: io::Error },
+    /// A restore was interrupted, so the data is incomplete.
     #[error(
         "{path} holds a partial backup, because `umbel restore` did not finish: empty it and restore again"
     )]
-    Unfinished {
-        /// The folder.
-        path: PathBuf,
-    },
-    /// A link that leads nowhere.
+    Unfinished { path: PathBuf },
+    /// A dangling symbolic link.
     #[error("{path} is a link to {target}, which is not there: is its disk mounted?")]
-    Unmounted {
-        /// The link.
-        path: PathBuf,
-        /// Where it leads.
-        target: PathBuf,
-    },
-    /// Somebody else's, and closed to this process.
+    Unmounted { path: PathBuf, target: PathBuf },
+    /// The path belongs to another user and is not accessible.
     #[error(
         "{path} belongs to user {owner}, and user {user}, who runs this, cannot use it: chown -R {user}: the data folder"
     )]
     Foreign {
-        /// A file or folder.
         path: PathBuf,
-        /// Its owner's number.
+        /// UID of the owner.
         owner: u32,
-        /// The number of who runs this process.
+        /// UID of this process.
         user: u32,
     },
-    /// `umbel cluster recover` did not come to its end.
+    /// `umbel cluster recover` did not finish.
     #[error(
         "{path} belongs to no cluster yet, because `umbel cluster recover` did not finish: run it again"
     )]
-    Unrecovered {
-        /// The folder.
-        path: PathBuf,
-    },
-    /// Another process has it.
+    Unrecovered { path: PathBuf },
+    /// Another process holds the lock.
     #[error("{path} is in use by another process")]
-    InUse {
-        /// The folder.
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
 }
 
-/// Says which file the system spoke of.
+/// Adds the path to an I/O error.
 pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> DataError {
     let path = path.to_owned();
     move |source| DataError::File {
@@ -80,18 +60,18 @@ pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> DataError {
     }
 }
 
-/// The file that says that a backup is there in part.
+/// Marker file of an unfinished restore.
 const UNFINISHED: &str = "restore.unfinished";
-/// The file that says that a lost cluster's data is not a new cluster's yet.
+/// Marker file of an unfinished cluster recovery.
 const UNRECOVERED: &str = "recover.unfinished";
 
-/// From now on no node starts with the folder, also after a crash, until the recovery is complete.
+/// Durably marks a recovery as started. No node starts until it completes.
 pub(crate) fn begin_recovery(path: &Path) -> io::Result<()> {
     File::create(path.join(UNRECOVERED))?.sync_all()?;
     File::open(path)?.sync_all()
 }
 
-/// The data is that of the new cluster, durably.
+/// Durably marks the recovery as complete.
 pub(crate) fn end_recovery(path: &Path) -> io::Result<()> {
     match fs::remove_file(path.join(UNRECOVERED)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -99,40 +79,40 @@ pub(crate) fn end_recovery(path: &Path) -> io::Result<()> {
     }
 }
 
-/// From now on the folder holds a part of a backup, also after a crash: no node starts with it. It is made if it is not
-/// there.
+/// Creates the directory if necessary and durably marks a restore as started. No node starts until
+/// it completes.
 pub(crate) fn begin_restore(path: &Path) -> io::Result<()> {
-    private::from_now_on();
+    private::set_private_umask();
     create_folder(path)?;
     File::create(path.join(UNFINISHED))?.sync_all()?;
     File::open(path)?.sync_all()
 }
 
-/// All of the backup is there, durably.
+/// Durably marks the restore as complete.
 pub(crate) fn end_restore(path: &Path) -> io::Result<()> {
     fs::remove_file(path.join(UNFINISHED))?;
     File::open(path)?.sync_all()
 }
 
-/// Whether there is nothing in a folder but what the system puts onto each disk. One that is not there is empty.
+/// Returns whether the directory is missing or contains only `lost+found`.
 pub(crate) fn is_empty(path: &Path) -> io::Result<bool> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
         entries => entries?,
     };
     for entry in entries {
-        if entry?.file_name() != private::OF_THE_SYSTEM {
+        if entry?.file_name() != private::LOST_AND_FOUND {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Removes everything of a backup that could not be restored; what says that it is a part goes last.
-pub(crate) fn empty(path: &Path) -> io::Result<()> {
+/// Deletes a failed restore. The marker file is removed last.
+pub(crate) fn discard_restore(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?.path();
-        let stays = |name: &OsStr| name == UNFINISHED || name == private::OF_THE_SYSTEM;
+        let stays = |name: &OsStr| name == UNFINISHED || name == private::LOST_AND_FOUND;
         if entry.file_name().is_some_and(stays) {
             continue;
         }
@@ -146,8 +126,8 @@ pub(crate) fn empty(path: &Path) -> io::Result<()> {
     end_restore(path)
 }
 
-/// Whether a node may start with what is in the folder.
-pub(crate) fn check_whole(path: &Path) -> Result<(), DataError> {
+/// Fails if a restore or recovery is unfinished.
+pub(crate) fn check_complete(path: &Path) -> Result<(), DataError> {
     if path.join(UNFINISHED).exists() {
         let path = path.to_owned();
         return Err(DataError::Unfinished { path });
@@ -159,37 +139,38 @@ pub(crate) fn check_whole(path: &Path) -> Result<(), DataError> {
     Ok(())
 }
 
-/// A copy of what the log says of whose data it is. The log is believed, and this can be read while a node has the folder.
-const MADE_FOR: &str = "log/made-for.json";
+/// A copy of the node ID and shard count that is readable while a node runs. The log is
+/// authoritative.
+const IDENTITY_FILE: &str = "log/made-for.json";
 
 #[derive(Serialize, Deserialize)]
-struct MadeFor {
+struct RecordedIdentity {
     node: u64,
     shards: u16,
 }
 
-/// The node and the number of shards that the data is for, if that was noted.
-pub(crate) fn made_for(path: &Path) -> Option<Identity> {
-    let noted = fs::read(path.join(MADE_FOR)).ok()?;
-    let MadeFor { node, shards } = serde_json::from_slice(&noted).ok()?;
+/// Returns the recorded node ID and shard count, if any.
+pub(crate) fn recorded_identity(path: &Path) -> Option<Identity> {
+    let noted = fs::read(path.join(IDENTITY_FILE)).ok()?;
+    let RecordedIdentity { node, shards } = serde_json::from_slice(&noted).ok()?;
     let node = NodeId(node);
     Some(Identity { node, shards })
 }
 
-/// Notes it for [`made_for`]. A node starts without the note as well.
-pub(crate) fn note_made_for(path: &Path, data: Identity) {
-    if made_for(path) == Some(data) {
+/// Records the identity for [`recorded_identity`]. Best effort.
+pub(crate) fn record_identity(path: &Path, data: Identity) {
+    if recorded_identity(path) == Some(data) {
         return;
     }
     let (node, shards) = (data.node.0, data.shards);
-    let noted = serde_json::to_vec(&MadeFor { node, shards }).map_err(io::Error::from);
-    let written = noted.and_then(|noted| fs::write(path.join(MADE_FOR), noted));
+    let noted = serde_json::to_vec(&RecordedIdentity { node, shards }).map_err(io::Error::from);
+    let written = noted.and_then(|noted| fs::write(path.join(IDENTITY_FILE), noted));
     if let Err(error) = written {
         tracing::debug!(%error, "cannot record the number of shards for `umbel config check`");
     }
 }
 
-/// Whether a process has the folder.
+/// Returns whether a process holds the lock.
 pub(crate) fn is_in_use(path: &Path) -> bool {
     let lock = File::open(path.join("lock"));
     lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
@@ -204,11 +185,11 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Makes the folder if it is not there, and locks it. Nobody else can read what is in it, or what this process makes
-    /// from now on.
+    /// Creates the directory if necessary and locks it. Its contents, and all files that this
+    /// process creates later, are private to the user.
     pub fn open(path: &Path) -> Result<Self, DataError> {
         private::check(path)?;
-        private::from_now_on();
+        private::set_private_umask();
         create_folder(path).map_err(at(path))?;
         private::tighten(path)?;
         let lock_path = path.join("lock");
@@ -225,7 +206,7 @@ impl DataDir {
         }
     }
 
-    /// A folder inside.
+    /// Returns a path inside the directory.
     pub fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
@@ -246,11 +227,11 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_with_a_part_of_a_backup_is_not_whole_until_it_is_empty_or_complete() {
+    fn a_partial_restore_blocks_until_it_is_completed_or_discarded() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("data");
-        let whole = || check_whole(&path).is_ok();
-        assert!(whole(), "nothing is not a part");
+        let whole = || check_complete(&path).is_ok();
+        assert!(whole(), "a missing directory is not a partial restore");
         begin_restore(&path).unwrap();
         fs::create_dir(path.join("log")).unwrap();
         fs::write(path.join("lock"), "").unwrap();
@@ -258,12 +239,12 @@ mod tests {
         end_restore(&path).unwrap();
         assert!(whole());
         begin_restore(&path).unwrap();
-        empty(&path).unwrap();
+        discard_restore(&path).unwrap();
         assert!(whole() && fs::read_dir(&path).unwrap().next().is_none());
     }
 
     #[test]
-    fn what_the_system_puts_onto_a_new_disk_is_nobodys_data() {
+    fn lost_and_found_is_ignored() {
         let disk = tempfile::tempdir().unwrap();
         let found = disk.path().join("lost+found");
         fs::create_dir(&found).unwrap();
@@ -271,7 +252,7 @@ mod tests {
         assert!(is_empty(&disk.path().join("none")).unwrap());
         begin_restore(disk.path()).unwrap();
         assert!(!is_empty(disk.path()).unwrap());
-        empty(disk.path()).unwrap();
+        discard_restore(disk.path()).unwrap();
         assert!(found.exists() && is_empty(disk.path()).unwrap());
     }
 }

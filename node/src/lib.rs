@@ -1,7 +1,7 @@
-//! The `umbel` program: edges, composition, configuration, start and drain.
+//! The `umbel` program: listeners, composition, configuration, start-up and drain.
 //!
-//! Deliberately absent: domain decisions. [`compose`] puts the rooms together; everything else here reads what people wrote
-//! or tells them what is.
+//! This crate contains no domain logic. [`compose`] wires the components together. The other
+//! modules read user input or report state.
 
 mod backup;
 mod cautions;

@@ -1,4 +1,4 @@
-//! How this node becomes part of a cluster: `umbel cluster init` and `join`, offline and once.
+//! The one-time offline commands `umbel cluster init` and `join`.
 
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -27,20 +27,20 @@ use crate::{
     systemd::notify,
 };
 
-/// How long a name may take to be resolved.
-const RESOLVE_WITHIN: Duration = Duration::from_secs(10);
-/// How often the name by which others reach this node is looked up: its address may change while the node runs.
-const RESOLVE_EVERY: Duration = Duration::from_secs(10);
-/// The same before the node starts, and how often it says that it waits.
-const RESOLVE_FIRST_EVERY: Duration = Duration::from_secs(1);
-const TELL_EVERY: Duration = Duration::from_secs(30);
-/// What a node calls itself that was never told.
-pub(crate) const LONE_NODE: u64 = 1;
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval for resolving this node's advertised name, whose address may change at runtime.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
+/// Retry interval for resolving the name before the node starts.
+const STARTUP_RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// The node ID if none is configured.
+pub(crate) const DEFAULT_NODE_ID: u64 = 1;
 
-/// Makes a cluster whose first node is this one. Data of a node that was alone becomes the cluster's.
+/// Creates a cluster with this node as its first member. Existing standalone data becomes the
+/// cluster's.
 pub(crate) async fn init(config: &Config) -> Result<String> {
     let link = link_of(config)?;
-    // Wrong addresses are found now, and not by the nodes that cannot reach this one.
+    // Detect wrong addresses now, before other nodes fail to connect.
     profile(config, link).await?;
     let data = &config.node.data_dir;
     let _locked = DataDir::open(data)?;
@@ -55,24 +55,24 @@ pub(crate) async fn init(config: &Config) -> Result<String> {
     ))
 }
 
-/// Whose data is in a folder; none if no node ever started with it.
+/// Reads the identity from a data directory. Returns `None` if no node has used it.
 async fn identity_of_data(data: &Path) -> Result<Option<Identity>> {
     let folder = data.join("log");
     if !folder.exists() {
         return Ok(None);
     }
     let reading = tokio::task::spawn_blocking(move || -> Result<_> {
-        // Nothing is written that anybody was promised.
+        // No acknowledged write depends on this log handle, so its failure callback is empty.
         let log = Log::open(&LogOptions::new(folder, Arc::new(|_why| ())))?;
         Ok(stored_identity(&log)?)
     });
     reading.await?
 }
 
-/// The number of the first node: what its data says, if it was alone before.
+/// Returns the first node's ID. Existing standalone data determines it.
 fn node_of(config: &Config, stored: Option<Identity>) -> Result<NodeId> {
     let Some(stored) = stored else {
-        return Ok(NodeId(config.node.id.unwrap_or(LONE_NODE)));
+        return Ok(NodeId(config.node.id.unwrap_or(DEFAULT_NODE_ID)));
     };
     let (folder, shards) = (config.node.data_dir.display(), config.cluster.shards);
     ensure!(
@@ -89,7 +89,7 @@ fn node_of(config: &Config, stored: Option<Identity>) -> Result<NodeId> {
     Ok(stored.node)
 }
 
-/// An identity that was made and does not fit the data, or has no data yet, never made a cluster: another takes its place.
+/// Removes an identity that has no matching data and so never formed a cluster.
 fn withdraw_unused(data: &Path, stored: Option<Identity>) -> Result<()> {
     if let Some(made) = ClusterIdentity::load(data)? {
         let its = Identity {
@@ -103,7 +103,7 @@ fn withdraw_unused(data: &Path, stored: Option<Identity>) -> Result<()> {
     Ok(())
 }
 
-/// Makes this node part of a cluster that runs.
+/// Joins this node to a running cluster.
 pub(crate) async fn join(config: &Config, seeds: &[String], token: &str) -> Result<String> {
     let link = link_of(config)?;
     let token: JoinToken = token.parse()?;
@@ -136,7 +136,7 @@ fn link_of(config: &Config) -> Result<&Link> {
     link.context("cluster.bind is not set: other nodes could not reach this one")
 }
 
-/// Who this node is in the cluster its data belongs to, if it belongs to one, and whether the configuration agrees.
+/// Loads this node's cluster identity, if any, and checks it against the configuration.
 pub(crate) fn identity(config: &Config) -> Result<Option<ClusterIdentity>, String> {
     let data = &config.node.data_dir;
     let found = ClusterIdentity::load(data)
@@ -166,7 +166,7 @@ pub(crate) fn identity(config: &Config) -> Result<Option<ClusterIdentity>, Strin
     }
 }
 
-/// What this node says of itself to the others.
+/// Builds the profile that this node advertises.
 pub(crate) async fn profile(config: &Config, link: &Link) -> Result<Profile> {
     let reached = advertised(link).await?;
     let has = |role| config.cluster.roles.contains(&role);
@@ -186,7 +186,8 @@ pub(crate) async fn profile(config: &Config, link: &Link) -> Result<Profile> {
     })
 }
 
-/// Where others reach this node. A name is resolved here: what the others hear is an address.
+/// Returns this node's advertised address. Names are resolved here, because peers receive only
+/// addresses.
 async fn advertised(link: &Link) -> Result<SocketAddr> {
     let found = match advertised_name(link) {
         Ok(address) => return Ok(address),
@@ -196,7 +197,7 @@ async fn advertised(link: &Link) -> Result<SocketAddr> {
     first.context("cluster.advertise: the name has no address")
 }
 
-/// The address by which others reach this node, or a name and a port that stand for it.
+/// Returns the advertised address, or `Err` with a `host:port` that must be resolved.
 fn advertised_name(link: &Link) -> Result<SocketAddr, String> {
     let Some(text) = &link.advertise else {
         return Ok(link.bind);
@@ -215,7 +216,7 @@ fn advertised_name(link: &Link) -> Result<SocketAddr, String> {
 async fn resolve(name: &str) -> Result<Vec<SocketAddr>> {
     let unknown = || format!("cluster.advertise: `{name}` has no address");
     let resolving = tokio::net::lookup_host(name);
-    let found = tokio::time::timeout(RESOLVE_WITHIN, resolving)
+    let found = tokio::time::timeout(RESOLVE_TIMEOUT, resolving)
         .await
         .with_context(unknown)?
         .with_context(unknown)?;
@@ -226,15 +227,15 @@ async fn resolve(name: &str) -> Result<Vec<SocketAddr>> {
     Ok(found)
 }
 
-/// Waits until the name by which others reach this node has an address, if it is a name. After a power cut the name server
-/// may start later than the nodes.
-pub(crate) async fn addressed(link: &Link) {
+/// Waits until the advertised name resolves. After a power failure, the DNS server may start later
+/// than the nodes.
+pub(crate) async fn wait_until_resolved(link: &Link) {
     let Err(name) = advertised_name(link) else {
         return;
     };
     let mut told_at: Option<Instant> = None;
     while let Err(error) = resolve(&name).await {
-        if told_at.is_none_or(|at| at.elapsed() >= TELL_EVERY) {
+        if told_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             told_at = Some(Instant::now());
             let why = format!("{error:#}");
             tracing::error!(
@@ -243,17 +244,16 @@ pub(crate) async fn addressed(link: &Link) {
             );
         }
         notify(NotifyState::Status("waiting to resolve its host name"));
-        tokio::time::sleep(RESOLVE_FIRST_EVERY).await;
+        tokio::time::sleep(STARTUP_RESOLVE_INTERVAL).await;
     }
 }
 
-/// Where others reach this node, from now on: changes when `cluster.advertise` is a name that gets another address. Ends
-/// when nobody looks any more.
+/// Watches the address of `cluster.advertise` for DNS changes, until all receivers are dropped.
 pub(crate) fn watch_address(link: &Link, now: SocketAddr) -> watch::Receiver<SocketAddr> {
     let (told, address) = watch::channel(now);
     if let Err(name) = advertised_name(link) {
         Task::new("address_resolution")
-            .every(RESOLVE_EVERY)
+            .every(RESOLVE_INTERVAL)
             .delayed()
             .spawn((name, told), |(name, told)| {
                 Box::pin(follow_name(name, told))
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_is_reached_where_it_says() {
+    async fn the_advertised_address_is_parsed_and_resolved() {
         for (advertise, expected) in [
             (None, "127.0.0.1:7400"),
             (Some("10.0.0.9"), "10.0.0.9:7400"),

@@ -1,4 +1,4 @@
-//! The file that says where a node listens, for scripts and tests.
+//! The ports file, which lists a node's listen addresses for scripts and tests.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -7,7 +7,6 @@ use serde_json::json;
 
 use crate::compose::Endpoints;
 
-/// What stands in it.
 pub(crate) fn ports_json(at: &Endpoints, ca: Option<&Path>) -> serde_json::Value {
     let mut ports = json!({
         "http": at.http,
@@ -33,8 +32,7 @@ pub(crate) fn ports_json(at: &Endpoints, ca: Option<&Path>) -> serde_json::Value
     ports
 }
 
-/// Written beside and renamed: whoever waits for the file finds it whole. Everybody may read where a node listens, also if
-/// this process makes private files only.
+/// Writes the file atomically. It is world-readable despite the process's private umask.
 pub(crate) fn write_json(path: &Path, value: &serde_json::Value) -> Result<()> {
     let draft = path.with_extension("draft");
     let shown = || path.display().to_string();

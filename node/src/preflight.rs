@@ -1,5 +1,5 @@
-//! Preflight checks: what has to hold before a node starts. `umbel node` and `umbel config check` ask here, so that what
-//! one passes the other does not refuse.
+//! Preflight checks. `umbel node` and `umbel config check` share them, so both reach the same
+//! result.
 
 use std::{
     fs::{self, File},
@@ -21,30 +21,27 @@ use umbel_cluster::{Identity, StartError, meta::ClusterIdentity};
 use umbel_core::ids::NodeId;
 
 use crate::{
-    config::{self, Config, ConfigError, Loaded},
+    config::{self, Config, ConfigError, LoadedConfig},
     datadir::{self, DataError},
     membership, private,
 };
 
-/// Why a node would not start.
 #[derive(Debug, Error)]
-pub(crate) enum Unfit {
-    /// The configuration cannot be used, here or elsewhere.
+pub(crate) enum PreflightError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// Clients are to connect, and nowhere can.
+    /// The node should accept clients but has no listener.
     #[error("no [[listener]]: no client could connect; see node/deploy/umbel.toml")]
-    Deaf,
-    /// The data folder.
+    NoListener,
     #[error("data folder: {0}")]
     Data(#[from] DataError),
-    /// The data belongs to another cluster or node than the configuration says.
+    /// The data belongs to another cluster or node than the configured one.
     #[error("cluster: {0}")]
     Member(String),
-    /// The data has another number of shards than the configuration says, or is another node's.
+    /// The stored shard count or node ID differs from the configuration.
     #[error("shards: {0}")]
     Shards(StartError),
-    /// An address is not this machine's, or another program has it.
+    /// An address is not local, or is in use.
     #[error("{key}: {address}: {source}")]
     Address {
         key: String,
@@ -55,7 +52,7 @@ pub(crate) enum Unfit {
     #[error(
         "{key}: {path}: user {user}, who owns the data folder and so runs the node, cannot read it: {source}"
     )]
-    Closed {
+    Unreadable {
         key: String,
         path: PathBuf,
         user: u32,
@@ -63,49 +60,56 @@ pub(crate) enum Unfit {
     },
 }
 
-impl Unfit {
-    /// Whether another configuration is needed: to start again does not help.
+impl PreflightError {
+    /// Returns whether the configuration must change, so that a restart would not help.
     pub(crate) fn is_configuration(&self) -> bool {
-        // What its user cannot read is refused to a node while it reads its configuration.
-        matches!(self, Self::Config(_) | Self::Deaf | Self::Closed { .. })
+        // A node reports unreadable files while it loads its configuration.
+        matches!(
+            self,
+            Self::Config(_) | Self::NoListener | Self::Unreadable { .. }
+        )
     }
 }
 
-/// Reads a configuration, and judges it and what it names as a start does.
-pub(crate) fn judge(path: Option<&Path>) -> Result<Loaded, Unfit> {
+/// Loads the configuration and runs the checks of a node start.
+pub(crate) fn load_and_check(path: Option<&Path>) -> Result<LoadedConfig, PreflightError> {
     let loaded = config::load(path, std::env::vars_os())?;
-    if loaded.config.is_deaf() {
-        return Err(Unfit::Deaf);
+    if loaded.config.is_gateway_without_listeners() {
+        return Err(PreflightError::NoListener);
     }
     let data = &loaded.config.node.data_dir;
     private::check(data)?;
-    datadir::check_whole(data)?;
+    datadir::check_complete(data)?;
     Ok(loaded)
 }
 
-/// What a start finds out later, and what only the user who runs the node would. Returns what is still to be done.
-pub(crate) async fn foresee(loaded: &Loaded, path: Option<&Path>) -> Result<Vec<String>, Unfit> {
+/// Runs the checks that a start would fail later, or only as the node's user. Returns the remaining
+/// setup steps.
+pub(crate) async fn check_environment(
+    loaded: &LoadedConfig,
+    path: Option<&Path>,
+) -> Result<Vec<String>, PreflightError> {
     let config = &loaded.config;
-    bindable(loaded)?;
+    check_bindable(loaded)?;
     if let Some(link) = &config.cluster.link {
         let profile = membership::profile(config, link).await;
-        profile.map_err(|error| Unfit::Member(format!("{error:#}")))?;
+        profile.map_err(|error| PreflightError::Member(format!("{error:#}")))?;
     }
-    let mut to_do = readable_to_owner(loaded, path)?;
+    let mut to_do = check_readable_by_owner(loaded, path)?;
     match membership::identity(config) {
         Ok(Some(_)) => {},
-        Ok(None) => is_for_data(config)?,
+        Ok(None) => check_data_identity(config)?,
         Err(why) if is_new(config) => {
-            is_for_data(config)?;
+            check_data_identity(config)?;
             to_do.push(why);
         },
-        Err(why) => return Err(Unfit::Member(why)),
+        Err(why) => return Err(PreflightError::Member(why)),
     }
     Ok(to_do)
 }
 
-/// Binds to each address without listening there. The node itself may run and have them.
-fn bindable(loaded: &Loaded) -> Result<(), Unfit> {
+/// Test-binds each address. A running node may already hold them.
+fn check_bindable(loaded: &LoadedConfig) -> Result<(), PreflightError> {
     let streams = loaded.addresses().into_iter();
     let streams = streams.map(|(key, address)| (bind_stream(address), key, address));
     let link = loaded.config.cluster.link.as_ref();
@@ -121,13 +125,13 @@ fn bindable(loaded: &Loaded) -> Result<(), Unfit> {
         let Err(source) = bound else {
             continue;
         };
-        // Any other error may be one of who asks only: the service may have the right to low ports.
+        // Other errors may affect only this user: the service may be allowed to bind low ports.
         let kind = source.kind();
         let is_taken = kind == io::ErrorKind::AddrInUse;
         let is_lost = kind == io::ErrorKind::AddrNotAvailable
             || is_taken && !datadir::is_in_use(&loaded.config.node.data_dir);
         if is_lost {
-            return Err(Unfit::Address {
+            return Err(PreflightError::Address {
                 key,
                 address,
                 source,
@@ -147,15 +151,15 @@ fn bind_stream(address: SocketAddr) -> io::Result<()> {
     socket.bind(address)
 }
 
-/// Compares the configuration of a node that belongs to no cluster with what its data was made for.
-fn is_for_data(config: &Config) -> Result<(), Unfit> {
-    let Some(stored) = datadir::made_for(&config.node.data_dir) else {
+/// Compares the configured ID and shard count of a standalone node with its data.
+fn check_data_identity(config: &Config) -> Result<(), PreflightError> {
+    let Some(stored) = datadir::recorded_identity(&config.node.data_dir) else {
         return Ok(());
     };
-    // `umbel cluster init` takes the number that the data has.
+    // `umbel cluster init` takes the node ID from the data.
     let number = match config.cluster.link {
         Some(_) => stored.node.0,
-        None => membership::LONE_NODE,
+        None => membership::DEFAULT_NODE_ID,
     };
     let configured = Identity {
         node: NodeId(config.node.id.unwrap_or(number)),
@@ -164,7 +168,10 @@ fn is_for_data(config: &Config) -> Result<(), Unfit> {
     if configured == stored {
         return Ok(());
     }
-    Err(Unfit::Shards(StartError::Identity { stored, configured }))
+    Err(PreflightError::Shards(StartError::Identity {
+        stored,
+        configured,
+    }))
 }
 
 /// Whether a cluster is still to be made or joined.
@@ -173,9 +180,12 @@ fn is_new(config: &Config) -> bool {
         && ClusterIdentity::load(&config.node.data_dir).is_ok_and(|found| found.is_none())
 }
 
-/// Root reads everything. The node is run by the owner of the data folder, so the files are opened as that user. The
-/// configuration itself may be a draft that is still to be put in its place.
-fn readable_to_owner(loaded: &Loaded, path: Option<&Path>) -> Result<Vec<String>, Unfit> {
+/// When run as root, checks that the owner of the data directory, who runs the node, can read the
+/// configured files. An unreadable configuration file is only a to-do, because it may be a draft.
+fn check_readable_by_owner(
+    loaded: &LoadedConfig,
+    path: Option<&Path>,
+) -> Result<Vec<String>, PreflightError> {
     let Ok(folder) = fs::metadata(&loaded.config.node.data_dir) else {
         return Ok(Vec::new());
     };
@@ -193,7 +203,7 @@ fn readable_to_owner(loaded: &Loaded, path: Option<&Path>) -> Result<Vec<String>
         set_thread_uid(Uid::from_raw(user))?;
         let mut opened = files.into_iter().map(|(key, path)| {
             let source = File::open(&path).err()?;
-            Some(Unfit::Closed {
+            Some(PreflightError::Unreadable {
                 key,
                 path,
                 user,
@@ -201,11 +211,11 @@ fn readable_to_owner(loaded: &Loaded, path: Option<&Path>) -> Result<Vec<String>
             })
         });
         let closed = opened.find_map(|closed| closed);
-        let closed = closed.or_else(|| private::check(&data).err().map(Unfit::Data));
+        let closed = closed.or_else(|| private::check(&data).err().map(PreflightError::Data));
         let draft = path.filter(|path| File::open(path).is_err());
         Ok::<_, io::Error>((closed, draft))
     });
-    // A container's root may not become somebody else: then nobody is asked.
+    // Root in a container may be unable to switch users. Skip the check then.
     let Ok(Ok((closed, draft))) = opening.join() else {
         return Ok(Vec::new());
     };
@@ -216,7 +226,7 @@ fn readable_to_owner(loaded: &Loaded, path: Option<&Path>) -> Result<Vec<String>
     closed.map_or_else(|| Ok(draft.into_iter().map(word).collect()), Err)
 }
 
-/// The groups of a user, as `id` knows them, wherever the system keeps them.
+/// Returns a user's groups from `id`, which covers every user database.
 fn groups_of(user: u32) -> Vec<Gid> {
     let said = Command::new("id").args(["-G", &user.to_string()]).output();
     let said = said.map(|output| output.stdout).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Ownership and permissions of the data folder: its files hold keys and everything that devices ever said, so they are for
-//! the user who runs the node, and for nobody else.
+//! Ownership and permissions of the data directory. It holds keys and device data, so only the
+//! node's user may access it.
 
 use std::{
     fs::{self, Metadata, Permissions},
@@ -16,8 +16,8 @@ use rustix::{
 
 use crate::datadir::{DataError, at};
 
-/// What stands in a data folder. Anything else there is somebody's who shares the folder, and stays as it is.
-const OURS: &[&str] = &[
+/// The entries that Umbel creates in a data directory. Other entries are never changed.
+const OWNED_ENTRIES: &[&str] = &[
     "certificates",
     "cluster",
     "history",
@@ -30,30 +30,30 @@ const OURS: &[&str] = &[
     "spool",
     "state",
 ];
-/// What the system puts into the first folder of a file system.
-pub(crate) const OF_THE_SYSTEM: &str = "lost+found";
+/// Created by the system in the root of a file system.
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
-/// Group and others.
+/// Permission bits of group and others.
 const OTHERS: u32 = 0o077;
 
-/// Files and folders that this process makes from now on are its user's alone. The libraries below log and state ask for
-/// no permissions of their own.
-pub(crate) fn from_now_on() {
+/// Makes all files that this process creates private. The storage libraries set no permissions
+/// themselves.
+pub(crate) fn set_private_umask() {
     umask(Mode::RWXG | Mode::RWXO);
 }
 
-/// Everything of ours in a data folder, folders before what is in them. A link in its first level is followed, because log
-/// and state may lie on other disks.
+/// Visits Umbel's entries in a data directory, parents first. Follows top-level symbolic links,
+/// because log and state may be on other disks.
 fn walk(
     folder: &Path,
     each: &mut dyn FnMut(&Path, &Metadata) -> Result<(), DataError>,
 ) -> Result<(), DataError> {
-    // The folder's owner may have made the link: root follows it only to what is that user's already.
+    // The directory's owner controls the link, so root follows it only to that user's files.
     let owner = fs::metadata(folder).ok().map(|found| found.uid());
     let is_ours = |path: &Path, found: &Metadata| {
         !geteuid().is_root() || !path.is_symlink() || Some(found.uid()) == owner
     };
-    let first = OURS.iter().map(|name| folder.join(name));
+    let first = OWNED_ENTRIES.iter().map(|name| folder.join(name));
     let first = first.filter_map(|path| Some((fs::metadata(&path).ok()?, path)));
     let mut waiting: Vec<(Metadata, PathBuf)> =
         first.filter(|(found, path)| is_ours(path, found)).collect();
@@ -66,7 +66,7 @@ fn walk(
             };
             for entry in entries {
                 let entry = entry.map_err(at(&path))?;
-                // Gone meanwhile, or a link, whose permissions count for nothing.
+                // Skip deleted entries, and links, whose permissions have no effect.
                 if let Some(metadata) = entry.metadata().ok().filter(|found| !found.is_symlink()) {
                     waiting.push((metadata, entry.path()));
                 }
@@ -76,8 +76,8 @@ fn walk(
     Ok(())
 }
 
-/// Whether this process can use a file or folder as a node does.
-fn usable(path: &Path, metadata: &Metadata) -> Result<(), DataError> {
+/// Checks that this process has the access that a node needs.
+fn check_access(path: &Path, metadata: &Metadata) -> Result<(), DataError> {
     let enter = if metadata.is_dir() {
         Access::EXEC_OK
     } else {
@@ -98,7 +98,7 @@ fn usable(path: &Path, metadata: &Metadata) -> Result<(), DataError> {
     })
 }
 
-/// Whether a node of this user could start with the folder, or make it. Changes nothing.
+/// Checks that this user can use or create the directory. Changes nothing.
 pub(crate) fn check(folder: &Path) -> Result<(), DataError> {
     let folder = std::path::absolute(folder).map_err(at(folder))?;
     let mut above = folder.ancestors();
@@ -114,11 +114,11 @@ pub(crate) fn check(folder: &Path) -> Result<(), DataError> {
     if !metadata.is_dir() {
         return Err(at(there)(io::ErrorKind::NotADirectory.into()));
     }
-    usable(there, &metadata)?;
-    walk(&folder, &mut usable)
+    check_access(there, &metadata)?;
+    walk(&folder, &mut check_access)
 }
 
-/// Takes away what others may do with what is there, and says so.
+/// Removes the permissions of group and others, and logs a warning if there were any.
 pub(crate) fn tighten(folder: &Path) -> Result<(), DataError> {
     let mut tightened = 0;
     let mut one = |path: &Path, metadata: &Metadata| {
@@ -149,22 +149,22 @@ pub(crate) fn tighten(folder: &Path) -> Result<(), DataError> {
 fn is_ours_alone(folder: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name();
-        if name != OF_THE_SYSTEM && !OURS.iter().any(|ours| name == *ours) {
+        if name != LOST_AND_FOUND && !OWNED_ENTRIES.iter().any(|ours| name == *ours) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// The user whose folder it is, if this process is root's and the folder is not.
-pub(crate) fn owner_beside_root(folder: &Path) -> Option<u32> {
+/// Returns the directory's owner if this process runs as root and the owner is another user.
+pub(crate) fn non_root_owner(folder: &Path) -> Option<u32> {
     let owner = fs::metadata(folder).ok()?.uid();
     (geteuid().is_root() && owner != 0).then_some(owner)
 }
 
-/// After a command of root: gives what it made to the owner of the data folder, who runs the node. Returns a word for the
-/// user if that is root, too.
-pub(crate) fn hand_over(folder: &Path) -> Result<Option<String>, DataError> {
+/// After a command run as root, transfers the files to the owner of the data directory. Returns a
+/// hint if that owner is root.
+pub(crate) fn chown_to_owner(folder: &Path) -> Result<Option<String>, DataError> {
     if !geteuid().is_root() || !folder.exists() {
         return Ok(None);
     }
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_could_read_is_private_after_the_next_start() {
+    fn readable_files_become_private_at_start() {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         let sled = data.join("state/sled");
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_shared_stays_open_and_so_does_what_is_not_ours() {
+    fn a_shared_directory_and_foreign_entries_are_unchanged() {
         let home = tempfile::tempdir().unwrap();
         let (ours, theirs) = (home.path().join("log"), home.path().join("postgresql"));
         for path in [&ours, &theirs] {
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn log_and_state_may_lie_on_other_disks() {
+    fn log_and_state_may_be_on_other_disks() {
         let home = tempfile::tempdir().unwrap();
         let (data, disk) = (home.path().join("data"), home.path().join("disk"));
         fs::create_dir_all(&data).unwrap();

@@ -1,4 +1,5 @@
-//! `umbel cluster recover`: a new cluster of what this node holds, after most of the others are lost for good.
+//! `umbel cluster recover`: forms a new cluster from this node's data after a permanent loss of
+//! quorum.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -12,19 +13,19 @@ use umbel_core::{
 };
 use umbel_storage::Ledger;
 
-use crate::{backup::versions, clock::SystemClock, compose::Store, config::Config, datadir};
+use crate::{backup::versions, clock::SystemClock, compose::OfflineStore, config::Config, datadir};
 
-/// How long another node may take to say that it is there.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout for checking whether another node still runs.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Makes the new cluster and returns what to tell the user. `are_lost`: the operator says that the other nodes will never
-/// run again.
+/// Creates the new cluster and returns the report for the user. `are_lost` confirms that the other
+/// nodes will never run again.
 pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
     let folder = &config.node.data_dir;
     let lost = ClusterIdentity::load(folder)?;
     let lost = lost.context("this node belongs to no cluster: there is nothing to recover")?;
     if lost.peers.is_empty() {
-        // An earlier run may have ended a moment before it could say so.
+        // An earlier run may have stopped just before removing its marker.
         datadir::end_recovery(folder).with_context(|| folder.display().to_string())?;
         return Ok(format!(
             "this node is the only one of cluster {}: there is nothing to recover, start it",
@@ -33,7 +34,7 @@ pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
     }
     ensure!(are_lost, "{}", warning(&lost));
     for (node, address) in &lost.peers {
-        if answers(*address).await {
+        if is_reachable(*address).await {
             bail!(
                 "node {node} answers at {address}: a cluster with a quorum needs no recovery \
                  (`umbel ctl remove --force` removes lost nodes), and of a minority only one node \
@@ -41,7 +42,7 @@ pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
             );
         }
     }
-    let (store, claimed) = Store::claim(config, &lost).await?;
+    let (store, claimed) = OfflineStore::recover(config, &lost).await?;
     let damaged: Vec<_> = {
         let ledger = store.ledger();
         let shards = (0..lost.shards).map(ShardId);
@@ -80,13 +81,14 @@ pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
     Ok(told.join("\n"))
 }
 
-/// Leaves out the versions that the others may have given, and writes the new map last: until then this can be done again.
+/// Skips the versions that the lost nodes may have used, then writes the new cluster map. It can be
+/// repeated until that write.
 async fn remake(
     ledger: &Arc<dyn Ledger>,
     lost: &ClusterIdentity,
     now: Timestamp,
 ) -> Result<(ClusterIdentity, Vec<NodeId>, u64)> {
-    let skipped = versions::skip(ledger, versions::last_change(ledger)?, now).await?;
+    let skipped = versions::raise_versions(ledger, versions::last_change(ledger)?, now).await?;
     let (identity, others) = refound(ledger.as_ref(), lost, now).await?;
     Ok((identity, others, skipped))
 }
@@ -97,7 +99,7 @@ fn list(what: &str, numbers: impl Iterator<Item = u64>) -> String {
     format!("{what}{plural} {}", numbers.join(", "))
 }
 
-/// What the operator has to agree to.
+/// Builds the warning that the operator must confirm.
 fn warning(lost: &ClusterIdentity) -> String {
     let peers = lost.peers.iter();
     let others = list("node", peers.map(|(node, _): &(NodeId, SocketAddr)| node.0));
@@ -112,7 +114,7 @@ fn warning(lost: &ClusterIdentity) -> String {
     )
 }
 
-async fn answers(address: SocketAddr) -> bool {
-    let connected = timeout(ANSWER_WITHIN, TcpStream::connect(address)).await;
+async fn is_reachable(address: SocketAddr) -> bool {
+    let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
     matches!(connected, Ok(Ok(_)))
 }

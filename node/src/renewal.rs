@@ -1,8 +1,8 @@
-//! Certificates of servers that are renewed by themselves, if an authority of the catalog made them.
+//! Automatic renewal of server certificates that a CA in the catalog issued.
 //!
-//! A file that the configuration names is its operator's, and the node may not be allowed to write it. So the certificate that
-//! follows lies in the data folder. It is for the same key, and is shown in place of the one that it follows, as long as the
-//! file has that one.
+//! The configured file belongs to the operator and may be read-only, so the renewed certificate is
+//! stored in the data directory. It has the same key, and replaces the original for as long as the
+//! file contains that original.
 
 use std::{
     path::{Path, PathBuf},
@@ -13,21 +13,23 @@ use std::{
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use umbel_actors::tasks::{Next, Task, TaskHandle};
-use umbel_pki::{Period, PkiError, certificate_id, load_certificates, shown, write_certificate};
+use umbel_pki::{
+    PkiError, ValidityPeriod, certificate_id, format_unix_time, load_certificates,
+    write_certificate,
+};
 use umbel_services::certificates::Signers;
 
 use crate::{cautions, compose::TlsListeners, config::Config};
 
 /// Folder below the data folder.
 const FOLDER: &str = "certificates";
-/// How often it is looked whether one is due.
-const LOOK_EVERY: Duration = Duration::from_hours(1);
+const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
-/// The chain that a server shows whose configuration names this file.
+/// Loads the chain from `file`, with the renewed leaf if there is one.
 pub(crate) fn chain(data: &Path, file: &Path) -> Result<Vec<CertificateDer<'static>>, PkiError> {
     let mut chain = load_certificates(file)?;
     if let Some(leaf) = chain.first_mut()
-        && let Ok(next) = load_certificates(&next_of(data, leaf))
+        && let Ok(next) = load_certificates(&renewal_path(data, leaf))
         && let Some(next) = next.into_iter().next()
     {
         *leaf = next;
@@ -35,33 +37,33 @@ pub(crate) fn chain(data: &Path, file: &Path) -> Result<Vec<CertificateDer<'stat
     Ok(chain)
 }
 
-/// Where the certificate lies that follows one.
-fn next_of(data: &Path, certificate: &CertificateDer<'_>) -> PathBuf {
+/// Returns the path of a certificate's renewal.
+fn renewal_path(data: &Path, certificate: &CertificateDer<'_>) -> PathBuf {
     let id = certificate_id(certificate);
     data.join(FOLDER).join(format!("{id}.pem"))
 }
 
-/// Renews certificates when two thirds of their life are over, from now on. `heard` changes with the catalog: whoever can sign
-/// may come late.
+/// Starts the task that renews certificates after two thirds of their lifetime. `heard` signals
+/// catalog changes, because the signing CA may appear later.
 pub(crate) fn start(
     signers: &Arc<Signers>,
     listeners: TlsListeners,
     heard: watch::Receiver<u64>,
 ) -> TaskHandle {
     let task = Task::new("server_certificate_renewal")
-        .every(LOOK_EVERY)
+        .every(CHECK_INTERVAL)
         .on(heard);
     task.spawn((Arc::clone(signers), listeners), |(signers, listeners)| {
         let (signers, listeners) = (Arc::clone(signers), listeners.clone());
         Box::pin(async move {
-            tokio::task::spawn_blocking(move || look(&signers, &listeners)).await?;
+            tokio::task::spawn_blocking(move || renew_due(&signers, &listeners)).await?;
             Ok(Next::Scheduled)
         })
     })
 }
 
-/// Looks at every certificate that the configuration names.
-fn look(signers: &Signers, listeners: &TlsListeners) {
+/// Renews all configured certificates that are due.
+fn renew_due(signers: &Signers, listeners: &TlsListeners) {
     let config = listeners.config();
     let mut renewed = Vec::new();
     for file in files(&config) {
@@ -89,7 +91,7 @@ fn look(signers: &Signers, listeners: &TlsListeners) {
     }
 }
 
-/// The files of certificates, each once.
+/// Returns the distinct certificate files.
 fn files(config: &Config) -> Vec<&Path> {
     let of_all = config.tls.as_ref().map(|tls| tls.certificate.as_path());
     let of_api = config.api.as_ref();
@@ -98,7 +100,7 @@ fn files(config: &Config) -> Vec<&Path> {
     of_all.into_iter().chain(of_api).collect()
 }
 
-/// Renews the certificate of a file, if it is due and made here.
+/// Renews a file's certificate if it is due and its CA is in the catalog.
 fn renew(
     data: &Path,
     file: &Path,
@@ -110,22 +112,22 @@ fn renew(
     let (Some(named), Some(used)) = (named.first(), used.first()) else {
         return Ok(None);
     };
-    let period = Period::of(used).map_err(|error| error.to_string())?;
+    let period = ValidityPeriod::from_certificate(used).map_err(|error| error.to_string())?;
     if signers.now() < period.renewal_due() {
         return Ok(None);
     }
-    // Whoever made it renews it.
+    // Only the issuing CA can renew it.
     let Some(signed) = signers.renew_server(used) else {
         return Ok(None);
     };
     let signed = signed.map_err(|error| error.to_string())?;
-    let next = Period::of(&signed.der).map_err(|error| error.to_string())?;
+    let next = ValidityPeriod::from_certificate(&signed.der).map_err(|error| error.to_string())?;
     if next.not_after <= period.not_after {
-        let end = shown(next.not_after);
+        let end = format_unix_time(next.not_after);
         return Err(format!(
             "its CA also expires at {end}: use `umbel ca server` to issue one from another CA"
         ));
     }
-    write_certificate(&next_of(data, named), &signed.pem).map_err(told)?;
+    write_certificate(&renewal_path(data, named), &signed.pem).map_err(told)?;
     Ok(Some(signed.der))
 }

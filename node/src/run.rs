@@ -1,5 +1,5 @@
-//! From the command line to an exit code: 0 well, 1 failed, 2 wrong usage, 3 the node was removed from its cluster, 64 the
-//! configuration cannot be used.
+//! Runs a command and returns its exit code: 0 success, 1 failure, 2 usage error, 3 node removed
+//! from its cluster, 64 invalid configuration.
 
 use std::{
     io,
@@ -16,7 +16,7 @@ use umbel_actors::ports::Clock as _;
 use umbel_ctl::{
     commands::{self, certificates::ca, provisioning::device},
     help,
-    output::{complain, complain_in_json, error_chain, say},
+    output::{enable_json_errors, error_chain, print_error, print_line},
     password,
 };
 
@@ -27,10 +27,10 @@ use crate::{
     },
     clock::SystemClock,
     compose::{Endpoints, Node, TlsListeners, count_reload},
-    config::{self, Config, Loaded, LogFormat},
+    config::{self, Config, LoadedConfig, LogFormat},
     dev, membership,
     ports_file::{ports_json, write_json},
-    preflight::{self, Unfit},
+    preflight::{self, PreflightError},
     private, recover,
     systemd::{self, notify},
     telemetry, threads,
@@ -38,7 +38,7 @@ use crate::{
 
 /// `EX_USAGE` of sysexits.h.
 const USAGE: u8 = 64;
-/// Nobody is to start this node again: it was removed from its cluster.
+/// The node was removed from its cluster and must not be restarted.
 pub(crate) const REMOVED: u8 = 3;
 /// Printed by `umbel dev`, which the README starts with plain `cargo run`.
 const UNOPTIMIZED: &str = "This is a debug build: it is slow, and unfit for benchmarks and production. \
@@ -67,7 +67,7 @@ pub fn main() -> io::Result<ExitCode> {
 /// Runs one command.
 async fn run(cli: Cli) -> ExitCode {
     if cfg!(debug_assertions) && matches!(cli.command, Command::Dev(_)) {
-        drop(say(UNOPTIMIZED));
+        drop(print_line(UNOPTIMIZED));
     }
     let done = match cli.command {
         Command::Ctl(args) => return commands::run(args).await,
@@ -75,67 +75,66 @@ async fn run(cli: Cli) -> ExitCode {
         Command::Dev(args) => return Box::pin(dev_node(args)).await,
         Command::Node(args) => return Box::pin(node(args)).await,
         Command::Cluster(args) => return Box::pin(cluster_command(args.command)).await,
-        Command::Backup(args) => backup::save(&args).await.and_then(say),
+        Command::Backup(args) => backup::save(&args).await.and_then(print_line),
         Command::Restore(args) => return Box::pin(restore(&args)).await,
         Command::Config(args) => return config_command(&args.command).await,
-        Command::Completion { shell } => say(help::completion(shell, Cli::documented())),
+        Command::Completion { shell } => print_line(help::completion(shell, Cli::documented())),
         Command::Ca(args) => return ca::run(args).await,
         Command::Device(args) => return device::run(args).await,
         Command::Token(args) => return commands::users::token(args).await,
         Command::User(args) => match args.command {
-            UserCommand::Hash => password::hash_typed().and_then(say),
+            UserCommand::Hash => password::read_and_hash().and_then(print_line),
             UserCommand::People(command) => {
                 return commands::users::user(&args.asker, command).await;
             },
         },
     };
-    conclude(done)
+    to_exit_code(done)
 }
 
-/// How a node came to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    Asked,
+enum ExitReason {
+    Requested,
     Removed,
 }
 
-impl From<End> for ExitCode {
-    fn from(end: End) -> Self {
+impl From<ExitReason> for ExitCode {
+    fn from(end: ExitReason) -> Self {
         match end {
-            End::Asked => Self::SUCCESS,
-            End::Removed => Self::from(REMOVED),
+            ExitReason::Requested => Self::SUCCESS,
+            ExitReason::Removed => Self::from(REMOVED),
         }
     }
 }
 
-fn conclude(done: Result<()>) -> ExitCode {
-    concluded(done.map(|()| End::Asked))
+fn to_exit_code(done: Result<()>) -> ExitCode {
+    to_node_exit_code(done.map(|()| ExitReason::Requested))
 }
 
-fn concluded(done: Result<End>) -> ExitCode {
+fn to_node_exit_code(done: Result<ExitReason>) -> ExitCode {
     match done {
         Ok(end) => end.into(),
         Err(error) => {
-            complain(error_chain(&error));
+            print_error(error_chain(&error));
             ExitCode::FAILURE
         },
     }
 }
 
-fn load(path: Option<&Path>) -> Result<Loaded, ExitCode> {
+fn load(path: Option<&Path>) -> Result<LoadedConfig, ExitCode> {
     config::load(path, std::env::vars_os()).map_err(|error| {
-        complain(error);
+        print_error(error);
         ExitCode::from(USAGE)
     })
 }
 
-/// What a start would use, or the exit code that it would end with.
-fn judge(path: Option<&Path>) -> Result<Loaded, ExitCode> {
-    preflight::judge(path).map_err(|unfit| refused(&unfit))
+/// Runs the preflight checks. Returns the configuration or the exit code.
+fn run_preflight(path: Option<&Path>) -> Result<LoadedConfig, ExitCode> {
+    preflight::load_and_check(path).map_err(|unfit| refused(&unfit))
 }
 
-fn refused(unfit: &Unfit) -> ExitCode {
-    complain(unfit);
+fn refused(unfit: &PreflightError) -> ExitCode {
+    print_error(unfit);
     if unfit.is_configuration() {
         ExitCode::from(USAGE)
     } else {
@@ -150,45 +149,46 @@ async fn config_command(command: &ConfigCommand) -> ExitCode {
         },
         ConfigCommand::Show { config, origin } => match load(config.as_deref()) {
             Err(code) => code,
-            Ok(loaded) => conclude(say(config::show(&loaded, *origin).trim_end())),
+            Ok(loaded) => to_exit_code(print_line(config::show(&loaded, *origin).trim_end())),
         },
-        ConfigCommand::Reference => conclude(say(config::reference().trim_end())),
+        ConfigCommand::Reference => to_exit_code(print_line(config::reference().trim_end())),
     }
 }
 
 async fn check(path: Option<&Path>) -> Result<ExitCode, ExitCode> {
-    let loaded = judge(path)?;
-    let to_do = preflight::foresee(&loaded, path).await;
+    let loaded = run_preflight(path)?;
+    let to_do = preflight::check_environment(&loaded, path).await;
     for to_do in to_do.map_err(|unfit| refused(&unfit))? {
-        complain(format_args!("to do: {to_do}"));
+        print_error(format_args!("to do: {to_do}"));
     }
-    for caution in cautions::of(&loaded.config, SystemClock::start().wall()) {
-        complain(format_args!("warning: {caution}"));
+    for caution in cautions::collect_warnings(&loaded.config, SystemClock::start().wall()) {
+        print_error(format_args!("warning: {caution}"));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Root made files in a data folder: they go to its owner, whatever came of the command.
-fn hand_over(config: &Config) {
-    match private::hand_over(&config.node.data_dir) {
+/// Transfers files that root created to the owner of the data directory, even if the command
+/// failed.
+fn restore_ownership(config: &Config) {
+    match private::chown_to_owner(&config.node.data_dir) {
         Ok(None) => {},
-        Ok(Some(word)) => complain(word),
+        Ok(Some(word)) => print_error(word),
         Err(error) => {
-            complain(format_args!(
+            print_error(format_args!(
                 "the owner of the data folder does not get all files: {error}"
             ));
         },
     }
 }
 
-/// What goes wrong below a command that works on the data folder itself is told to whoever waits for it.
-fn warn_in_words() {
+/// Enables human-readable warnings for commands that work directly on the data directory.
+fn start_warning_log() {
     let log = config::Log {
         level: "warn".to_owned(),
         format: LogFormat::Human,
     };
     if let Err(error) = telemetry::start_log(&log) {
-        complain(error);
+        print_error(error);
     }
 }
 
@@ -196,10 +196,10 @@ async fn restore(args: &RestoreArgs) -> ExitCode {
     match load(Some(&args.config)) {
         Err(code) => code,
         Ok(loaded) => {
-            warn_in_words();
+            start_warning_log();
             let done = backup::restore(args, &loaded.config).await;
-            hand_over(&loaded.config);
-            conclude(done.and_then(say))
+            restore_ownership(&loaded.config);
+            to_exit_code(done.and_then(print_line))
         },
     }
 }
@@ -211,11 +211,11 @@ async fn cluster_command(command: ClusterCommand) -> ExitCode {
     match load(Some(config)) {
         Err(code) => code,
         Ok(loaded) if loaded.config.cluster.link.is_none() => {
-            complain("cluster.bind is not set: other nodes could not reach this one");
+            print_error("cluster.bind is not set: other nodes could not reach this one");
             ExitCode::from(USAGE)
         },
         Ok(loaded) => {
-            warn_in_words();
+            start_warning_log();
             let done = match &command {
                 ClusterCommand::Init { .. } => membership::init(&loaded.config).await,
                 ClusterCommand::Join { seed, token, .. } => {
@@ -226,14 +226,14 @@ async fn cluster_command(command: ClusterCommand) -> ExitCode {
                     ..
                 } => recover::recover(&loaded.config, *other_nodes_are_lost).await,
             };
-            hand_over(&loaded.config);
-            conclude(done.and_then(say))
+            restore_ownership(&loaded.config);
+            to_exit_code(done.and_then(print_line))
         },
     }
 }
 
 async fn node(args: NodeArgs) -> ExitCode {
-    // Whoever reads the log of the service reads its last words, too.
+    // Print fatal errors in the log's format.
     let asked = config::load(args.config.as_deref(), std::env::vars_os());
     let is_service = std::env::var_os("JOURNAL_STREAM").is_some();
     if asked.is_ok_and(|asked| match asked.config.log.format {
@@ -241,16 +241,18 @@ async fn node(args: NodeArgs) -> ExitCode {
         LogFormat::Auto => is_service,
         LogFormat::Human => false,
     }) {
-        complain_in_json();
+        enable_json_errors();
     }
-    match judge(args.config.as_deref()) {
+    match run_preflight(args.config.as_deref()) {
         Err(code) => code,
         Ok(loaded) => {
             let parent = Parent {
                 is_watched: args.until_eof,
             };
             let path = args.config.as_deref();
-            concluded(serve(&loaded.config, path, args.ports_file, None, parent, |_| ()).await)
+            to_node_exit_code(
+                serve(&loaded.config, path, args.ports_file, None, parent, |_| ()).await,
+            )
         },
     }
 }
@@ -266,33 +268,40 @@ async fn dev_cluster(args: &DevArgs) -> Result<()> {
             _ = interrupt.recv() => {},
         }
     };
-    Box::pin(dev::cluster(args, &files, ended, |line| drop(say(line)))).await
+    Box::pin(dev::cluster(args, &files, ended, |line| {
+        drop(print_line(line))
+    }))
+    .await
 }
 
 async fn dev_node(args: DevArgs) -> ExitCode {
     let files = match dev::prepare(&args) {
         Ok(files) => files,
-        Err(error) => return conclude(Err(error)),
+        Err(error) => return to_exit_code(Err(error)),
     };
     match load(Some(&files.config)) {
         Err(code) => code,
         Ok(loaded) => {
-            let fleet = dev::Fleet::of(&args);
+            let fleet = dev::SimulatedFleet::from_args(&args);
             let greet = |at: &Endpoints| {
-                drop(say(dev::welcome(&files, at, args.devices)));
+                drop(print_line(dev::welcome(&files, at, args.devices)));
                 let ports = ports_json(at, Some(&files.ca));
                 files
                     .profiles
                     .welcome(&ports)
-                    .for_each(|line| drop(say(line)));
+                    .for_each(|line| drop(print_line(line)));
                 if let Some(http) = at.http {
-                    drop(say(dev::console::invitation(&files, &files.config, http)));
+                    drop(print_line(dev::console::login_hint(
+                        &files,
+                        &files.config,
+                        http,
+                    )));
                 }
-                at.listeners
-                    .get("mqtt")
-                    .map(|broker| fleet.start(at.http, vec![*broker], |line| drop(say(line))))
+                at.listeners.get("mqtt").map(|broker| {
+                    fleet.start(at.http, vec![*broker], |line| drop(print_line(line)))
+                })
             };
-            concluded(
+            to_node_exit_code(
                 serve(
                     &loaded.config,
                     Some(&files.config),
@@ -315,15 +324,16 @@ struct Parent {
 }
 
 impl Parent {
-    /// Resolves when it closed our standard input, as its end does.
+    /// Resolves when standard input closes, which happens when the parent exits.
     async fn gone(&self) {
         if !self.is_watched {
             return std::future::pending().await;
         }
         let (done, ended) = tokio::sync::oneshot::channel();
-        // A thread of its own: a read of standard input cannot be given up, and must not hold up the end.
+        // Use a separate thread: a read of standard input cannot be canceled and must not block the
+        // shutdown.
         std::thread::spawn(move || {
-            // Ended or broken: either way nobody is there any more.
+            // EOF and errors both mean that the parent is gone.
             drop(io::copy(&mut io::stdin(), &mut io::sink()));
             done.send(()).unwrap_or_default();
         });
@@ -331,15 +341,15 @@ impl Parent {
     }
 }
 
-/// What asks a node to end.
-struct EndRequest {
+/// The triggers of a shutdown.
+struct ShutdownSignals {
     terminate: Signal,
     interrupt: Signal,
     parent: Parent,
 }
 
-impl EndRequest {
-    fn heed(parent: Parent) -> io::Result<Self> {
+impl ShutdownSignals {
+    fn register(parent: Parent) -> io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
@@ -347,8 +357,8 @@ impl EndRequest {
         })
     }
 
-    /// Waits for it, and says what it was.
-    async fn come(&mut self) -> &'static str {
+    /// Waits for a trigger and returns its name.
+    async fn recv(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
@@ -357,11 +367,11 @@ impl EndRequest {
     }
 }
 
-/// A start was interrupted, and goes on until the process ends.
+/// Set if a start was interrupted. Its tasks run until the process exits.
 static WAS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Starts a node, tells where it listens, and drains it when it is asked to end. What `ready` returns is dropped
-/// before the drain.
+/// Starts a node, announces its addresses and drains it on shutdown. The value that `ready` returns
+/// is dropped before the drain.
 async fn serve<T>(
     config: &Config,
     path: Option<&Path>,
@@ -369,24 +379,24 @@ async fn serve<T>(
     dev: Option<&dev::Files>,
     parent: Parent,
     ready: impl FnOnce(&Endpoints) -> T,
-) -> Result<End> {
+) -> Result<ExitReason> {
     telemetry::start_log(&config.log)?;
     let metrics = telemetry::start_metrics()?;
-    let mut end_request = EndRequest::heed(parent)?;
-    warn_of_cautions(config);
+    let mut end_request = ShutdownSignals::register(parent)?;
+    log_config_warnings(config);
     let is_of_another = warn_of_owner(&config.node.data_dir);
-    // Until it serves there is nothing to reload, and nothing to die of either.
+    // Register early, so that a SIGHUP during start-up does not kill the process.
     let hangup = signal(SignalKind::hangup())?;
-    // Never dropped: what a start has opened when it is interrupted ends with the process, as in a crash. A disk that does not
-    // answer could not be closed.
+    // Never dropped: an interrupted start ends with the process, as in a crash, because closing
+    // could hang on an unresponsive disk.
     let mut starting = ManuallyDrop::new(Box::pin(Node::start(config, metrics)));
     let node = tokio::select! {
         started = &mut *starting => started?,
-        never = systemd::ask_for_time() => match never {},
-        signal = end_request.come() => {
+        never = systemd::extend_start_timeout() => match never {},
+        signal = end_request.recv() => {
             tracing::info!(signal, "stopped during startup");
             WAS_INTERRUPTED.store(true, Ordering::Release);
-            return Ok(End::Asked);
+            return Ok(ExitReason::Requested);
         },
     };
     announce(node.endpoints(), ports_file, dev).await?;
@@ -394,19 +404,19 @@ async fn serve<T>(
     notify(sd_notify::NotifyState::Ready);
     let company = ready(node.endpoints());
     let watchdog = systemd::watchdog();
-    let reloading = tokio::spawn(reload_when_asked(
+    let reloading = tokio::spawn(reload_on_sighup(
         hangup,
         path.map(Path::to_owned),
         node.tls_listeners(),
     ));
     let asked = tokio::select! {
-        signal = end_request.come() => Ok(signal),
+        signal = end_request.recv() => Ok(signal),
         said_by = node.removed() => Err(said_by),
     };
     let end = match asked {
         Ok(signal) => {
             tracing::info!(signal, "draining");
-            End::Asked
+            ExitReason::Requested
         },
         Err(said_by) => {
             tracing::error!(
@@ -416,7 +426,7 @@ async fn serve<T>(
                 "this node was removed from the cluster and exits: to reuse the machine, empty the data directory and join \
                  with a new token"
             );
-            End::Removed
+            ExitReason::Removed
         },
     };
     reloading.abort();
@@ -425,15 +435,15 @@ async fn serve<T>(
     node.shutdown(config.node.drain).await;
     drop(watchdog);
     if is_of_another {
-        hand_over(config);
+        restore_ownership(config);
     }
     tracing::info!("ended");
     Ok(end)
 }
 
-/// Whether root runs a node in somebody's folder.
+/// Warns and returns true if root runs the node in another user's directory.
 fn warn_of_owner(data_dir: &Path) -> bool {
-    let owner = private::owner_beside_root(data_dir);
+    let owner = private::non_root_owner(data_dir);
     if let Some(user) = owner {
         tracing::warn!(
             user,
@@ -445,21 +455,21 @@ fn warn_of_owner(data_dir: &Path) -> bool {
     owner.is_some()
 }
 
-fn warn_of_cautions(config: &Config) {
-    for caution in cautions::of(config, SystemClock::start().wall()) {
+fn log_config_warnings(config: &Config) {
+    for caution in cautions::collect_warnings(config, SystemClock::start().wall()) {
         tracing::warn!("{caution}");
     }
 }
 
-/// Reads the certificates again whenever SIGHUP asks for it, from where the configuration file then says. What cannot be
-/// used changes nothing, and everything else in the file waits for the next start.
-async fn reload_when_asked(mut hangup: Signal, path: Option<PathBuf>, listeners: TlsListeners) {
+/// Reloads the certificates on SIGHUP, from the paths in the current configuration file. A failed
+/// reload changes nothing. Other settings need a restart.
+async fn reload_on_sighup(mut hangup: Signal, path: Option<PathBuf>, listeners: TlsListeners) {
     while hangup.recv().await.is_some() {
         let (path, listeners) = (path.clone(), listeners.clone());
         let renewed = tokio::task::spawn_blocking(move || -> Result<()> {
             let loaded = config::load(path.as_deref(), std::env::vars_os())?;
             listeners.reload(&loaded.config)?;
-            warn_of_cautions(&loaded.config);
+            log_config_warnings(&loaded.config);
             Ok(())
         });
         let renewed = renewed.await.map_err(anyhow::Error::from).flatten();
@@ -477,7 +487,8 @@ async fn reload_when_asked(mut hangup: Signal, path: Option<PathBuf>, listeners:
     }
 }
 
-/// Whoever waits for the ports file finds the profiles of `umbel dev` applied.
+/// Writes the ports file after applying the profiles of `umbel dev`, so that scripts can rely on
+/// them.
 async fn announce(
     at: &Endpoints,
     ports_file: Option<PathBuf>,

@@ -1,4 +1,4 @@
-//! What systemd is told, if it started this process.
+//! systemd notifications.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -6,31 +6,31 @@ use sd_notify::NotifyState;
 use tokio::time::interval;
 use umbel_actors::tasks::{Next, Task, TaskHandle};
 
-/// How often it hears that a start goes on, and by how much longer it is to wait each time.
-const STARTS_EVERY: Duration = Duration::from_secs(5);
-const STARTS_FOR_MICROS: u32 = 30_000_000;
+/// Interval at which the start timeout is extended.
+const EXTEND_INTERVAL: Duration = Duration::from_secs(5);
+const EXTEND_BY_MICROS: u32 = 30_000_000;
 
-/// What a node may need to hand over its shards and to close its stores once its clients are gone.
+/// Time for handing over shards and closing the stores after the clients are drained.
 const AFTER_DRAIN: Duration = Duration::from_secs(10);
 
-/// Tells it; without systemd there is nobody to tell.
+/// Notifies systemd. Does nothing outside systemd.
 pub(crate) fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(false, &[state]) {
         tracing::debug!(%error, "cannot notify systemd");
     }
 }
 
-/// It ends a service that takes long to start, unless it hears that the start goes on: a large state is read row by row, and
-/// a damaged one is rebuilt. From a process whose threads all hang it hears nothing.
-pub(crate) async fn ask_for_time() -> Infallible {
-    let mut ticks = interval(STARTS_EVERY);
+/// Keeps extending the start timeout, because loading or rebuilding a large state takes long. A
+/// hung process stops extending it.
+pub(crate) async fn extend_start_timeout() -> Infallible {
+    let mut ticks = interval(EXTEND_INTERVAL);
     loop {
         ticks.tick().await;
-        notify(NotifyState::ExtendTimeoutUsec(STARTS_FOR_MICROS));
+        notify(NotifyState::ExtendTimeoutUsec(EXTEND_BY_MICROS));
     }
 }
 
-/// It kills a service that takes longer to stop than its unit says, unless it hears how long the clients are given.
+/// Announces the shutdown and extends the stop timeout to cover the drain.
 pub(crate) fn stopping(drain: Duration) {
     notify(NotifyState::Stopping);
     let needed = (drain + AFTER_DRAIN).as_micros();
@@ -39,7 +39,7 @@ pub(crate) fn stopping(drain: Duration) {
     ));
 }
 
-/// Tells it that the runtime still turns, as often as it asked for.
+/// Starts the watchdog task if systemd enabled the watchdog.
 pub(crate) fn watchdog() -> Option<TaskHandle> {
     let mut micros = 0;
     if !sd_notify::watchdog_enabled(false, &mut micros) {

@@ -10,13 +10,14 @@ use umbel_ctl::terminal;
 
 use crate::config::{self, LogFormat};
 
-/// What the dependencies say at `info` is of no use to an operator.
+/// Hides `info` logs of dependencies, which do not help operators.
 ///
-/// What `raft_engine` says of the torn end of a log sounds like damage; our own line says what it is.
+/// `raft_engine` reports a torn log tail as if it were corruption, so Umbel logs its own message
+/// instead.
 const QUIET: &str = "openraft=off,ractor=warn,sled=warn,raft_engine=warn,raft_engine::file_pipe_log=off,\
                      hyper=warn,rustls=warn";
 
-/// Seconds; from a local commit to a disk in trouble.
+/// In seconds, from a local commit to a failing disk.
 const LATENCY_BUCKETS: [f64; 12] = [
     0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0,
 ];
@@ -25,10 +26,9 @@ const BATCH_BUCKETS: [f64; 11] = [
     1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0,
 ];
 
-/// How often histograms are drained; they grow with every sample until then.
-const UPKEEP: Duration = Duration::from_secs(5);
+/// Interval for draining histograms, which grow with every sample until then.
+const HISTOGRAM_DRAIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Why logs or metrics could not be set up.
 #[derive(Debug, Error)]
 pub enum TelemetryError {
     /// The log filter does not parse.
@@ -47,7 +47,7 @@ pub fn start_log(log: &config::Log) -> Result<(), TelemetryError> {
         LogFormat::Json => false,
         LogFormat::Auto => std::io::stderr().is_terminal(),
     };
-    // Both end on a terminal sooner or later, and hold what clients call themselves.
+    // Both formats need escaping: they contain client-supplied names and end up on terminals.
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         // Otherwise a line that cannot be written, because the disk is full or the reader gone, ends in a panic.
@@ -82,7 +82,7 @@ pub fn start_metrics() -> Result<PrometheusHandle, TelemetryError> {
         Next::Scheduled
     };
     Task::new("metrics_upkeep")
-        .every(UPKEEP)
+        .every(HISTOGRAM_DRAIN_INTERVAL)
         .spawn_fn(run)
         .detach();
     Ok(handle)

@@ -1,18 +1,18 @@
-//! The threads of this process: how many there are, and how often they wake.
+//! Runtime thread count and wake-up batching.
 //!
-//! A thread with nothing to do sleeps until something happens, and wakes for each packet. Where dozens of nodes share a few
-//! processors, as in a load test, waking costs more than the work itself. There `UMBEL_COLLECT_MS` lets work collect for some
-//! milliseconds before a thread looks again: everything takes so much longer, and more of it is done at a time.
+//! An idle thread wakes for every packet. When dozens of nodes share a few CPUs, as in a load test,
+//! waking costs more than the work. `UMBEL_COLLECT_MS` makes an idle thread sleep for some
+//! milliseconds first, which trades latency for larger batches.
 
 use std::{env, num::NonZeroUsize, thread, time::Duration};
 
 use tokio::runtime::Builder;
 
-/// Where tokio looks for the number of threads.
+/// Tokio's variable for the number of worker threads.
 const WORKERS: &str = "TOKIO_WORKER_THREADS";
-/// How long work may collect, in milliseconds.
+/// Variable for the batching delay, in milliseconds.
 const COLLECT: &str = "UMBEL_COLLECT_MS";
-/// Requests between nodes take several turns, and are given up after two seconds.
+/// An RPC takes several wake-ups and times out after two seconds.
 const COLLECT_MAX: u64 = 200;
 /// Gossip and Raft want answers within 150 ms.
 const PROMPT_COLLECT_MAX: u64 = 50;
@@ -27,15 +27,15 @@ fn rest(pause: Duration) {
 
 /// A runtime with as many threads as there are processors.
 pub fn builder() -> Builder {
-    collecting(COLLECT_MAX)
+    batching_builder(COLLECT_MAX)
 }
 
-/// The same for work that other nodes judge this one by.
-pub(crate) fn prompt_builder() -> Builder {
-    collecting(PROMPT_COLLECT_MAX)
+/// A runtime for latency-sensitive work that failure detection depends on.
+pub(crate) fn low_latency_builder() -> Builder {
+    batching_builder(PROMPT_COLLECT_MAX)
 }
 
-fn collecting(max_ms: u64) -> Builder {
+fn batching_builder(max_ms: u64) -> Builder {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(count()).enable_all();
     if let Some(pause) = number(COLLECT).filter(|pause| *pause > 0) {
@@ -45,7 +45,7 @@ fn collecting(max_ms: u64) -> Builder {
     builder
 }
 
-/// How many threads a runtime has that is free to choose.
+/// Returns the default number of worker threads.
 pub(crate) fn count() -> usize {
     let told = number(WORKERS).and_then(|told| usize::try_from(told).ok());
     let told = told.filter(|threads| *threads > 0);
@@ -54,7 +54,7 @@ pub(crate) fn count() -> usize {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "threads are there before the configuration is read"
+    reason = "the runtime starts before the configuration is read"
 )]
 fn number(name: &str) -> Option<u64> {
     env::var(name).ok()?.parse().ok()

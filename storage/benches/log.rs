@@ -1,8 +1,8 @@
-//! How many appends one log takes: 64 groups, each with one entry under way, as the cluster uses it.
+//! Append throughput of one log: 64 groups with one entry in flight each, as in a cluster.
 //!
 //! `cargo bench -p umbel-storage --bench log [-- groups entry_bytes seconds dir]`
 
-#![expect(clippy::print_stdout, reason = "a benchmark talks to a person")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
@@ -23,7 +23,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use umbel_storage::log::{Fatal, GroupId, GroupLog, Log, LogOptions};
+use umbel_storage::log::{FatalHandler, GroupId, GroupLog, Log, LogOptions};
 
 fn main() {
     let numbers: Vec<u64> = env::args().filter_map(|word| word.parse().ok()).collect();
@@ -49,7 +49,7 @@ fn main() {
 
 fn measure(dir: &str, groups: u64, bytes: usize, time: Duration) {
     let home = tempfile::tempdir_in(dir).unwrap();
-    let fatal: Fatal = Arc::new(|reason| panic!("{reason}"));
+    let fatal: FatalHandler = Arc::new(|reason| panic!("{reason}"));
     let log = Arc::new(Log::open(&LogOptions::new(home.path(), fatal)).unwrap());
     let (stop, appended) = (
         Arc::new(AtomicBool::new(false)),
@@ -104,7 +104,7 @@ fn measure(dir: &str, groups: u64, bytes: usize, time: Duration) {
         log.size_bytes() >> 10,
     );
     drop(log);
-    let fatal: Fatal = Arc::new(|reason| panic!("{reason}"));
+    let fatal: FatalHandler = Arc::new(|reason| panic!("{reason}"));
     let at = Instant::now();
     drop(Log::open(&LogOptions::new(home.path(), fatal)).unwrap());
     println!(

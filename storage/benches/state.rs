@@ -1,8 +1,8 @@
-//! What applying, reading, checking and snapshotting cost.
+//! Cost of applying, reading, verifying and snapshotting state.
 //!
 //! `cargo bench -p umbel-storage --bench state [-- rows dir]`
 
-#![expect(clippy::print_stdout, reason = "a benchmark talks to a person")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 #![expect(clippy::unwrap_used, reason = "a benchmark may fail loudly")]
 #![expect(clippy::cast_precision_loss, reason = "counts are far below 2^53")]
 

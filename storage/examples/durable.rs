@@ -1,11 +1,15 @@
-//! Writes until it is stopped, or says whether everything that was acknowledged is there.
+//! Durability test tool: writes until killed, or verifies that every acknowledged write survived.
 //!
-//! `durable write DIR` prints a line `group index` for each acknowledged entry, and applies the entries to a state that
-//! it snapshots now and then. `durable check DIR < lines` opens what a kill or a power cut left. For power cuts: freeze
-//! the writer, wait, cut (`xfs_io -x -c shutdown`), remount, check; a writer that is cut while it prints acknowledges
-//! what no disk has seen.
+//! `durable write DIR` prints a line `group index` for each acknowledged entry, applies the entries
+//! to a state store and takes periodic snapshots. `durable check DIR < lines` verifies the
+//! directory after a kill or a power cut. To simulate a power cut, freeze the writer, wait, run
+//! `xfs_io -x -c shutdown`, remount and check. A writer that is not frozen first acknowledges
+//! entries that never reached the disk.
 
-#![expect(clippy::print_stdout, reason = "acknowledgements go to whoever judges")]
+#![expect(
+    clippy::print_stdout,
+    reason = "the checker reads the acknowledgments from stdout"
+)]
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
@@ -24,13 +28,13 @@ use bytes::Bytes;
 use umbel_core::ids::ShardId;
 use umbel_storage::{
     State,
-    log::{Done, Fatal, GroupId, GroupLog, Log, LogOptions, Meta},
+    log::{FatalHandler, GroupId, GroupLog, Log, LogOptions, Meta, WriteCallback},
     store::{StateOptions, StateStore},
     table::{Table, Write},
 };
 
 const GROUPS: u16 = 8;
-const SNAPSHOT_EVERY: u64 = 500;
+const SNAPSHOT_INTERVAL: u64 = 500;
 
 fn main() {
     let words: Vec<String> = env::args().collect();
@@ -47,7 +51,7 @@ fn main() {
 }
 
 fn open(dir: &Path) -> (Log, StateStore) {
-    let fatal: Fatal = Arc::new(|reason| panic!("{reason}"));
+    let fatal: FatalHandler = Arc::new(|reason| panic!("{reason}"));
     let mut options = LogOptions::new(dir.join("log"), fatal);
     options.reserve_bytes = 0;
     options.file_bytes = 1 << 20;
@@ -74,7 +78,7 @@ fn write(dir: &Path) {
     let (sender, receiver) = mpsc::channel();
     let append = |group: u16, index: u64| {
         let sender = sender.clone();
-        let done: Done = Box::new(move |outcome: Result<(), _>| {
+        let done: WriteCallback = Box::new(move |outcome: Result<(), _>| {
             if let Err(error) = outcome {
                 println!("# {error}");
                 exit(3);
@@ -96,7 +100,7 @@ fn write(dir: &Path) {
         state
             .apply(shard, index, &index.to_le_bytes(), &[row(index)])
             .unwrap();
-        if index % SNAPSHOT_EVERY == 0 {
+        if index % SNAPSHOT_INTERVAL == 0 {
             state.checkpoint(shard).unwrap();
             let snapshot = state.snapshot(shard).unwrap();
             let upto = snapshot.mark.index;

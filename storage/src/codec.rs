@@ -1,27 +1,28 @@
-//! Bytes with a format byte in front, and bytes with a checksum in front. The only file that names bincode.
+//! Versioned and checksummed encodings. This is the only module that uses bincode.
 //!
-//! A *record* is a format byte and a bincode body; a reader states which formats it knows. A *sealed* value is a
-//! format byte, a CRC32 over the key it belongs to and the value, and the value: rows on disk are sealed, so that a
-//! flipped bit or a value under another key's name is noticed. Nothing here panics on any input.
+//! A *record* is a format byte followed by a bincode body. The reader specifies the formats it
+//! supports. A *checksummed* value is a format byte, a CRC32 over key and value, and the value.
+//! Rows on disk are checksummed to detect flipped bits and values stored under the wrong key. No
+//! input causes a panic.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
-/// Most bytes a record may have: lengths beyond it are refused before anything is allocated.
+/// Maximum record size. Larger lengths are rejected before allocating.
 pub const RECORD_BYTES_MAX: usize = 16 << 20;
 
-/// What most records fit into: one that grows by doubling is copied on its way.
+/// Initial buffer capacity. Most records fit without a reallocation.
 const EXPECTED_BYTES: usize = 512;
 
-const SEAL_FORMAT: u8 = 1;
-const SEAL_BYTES: usize = 5;
+const CHECKSUM_FORMAT: u8 = 1;
+const CHECKSUM_HEADER_BYTES: usize = 5;
 
 type Config = Configuration<LittleEndian, Varint, Limit<RECORD_BYTES_MAX>>;
 
 const CONFIG: Config = bincode::config::standard().with_limit::<RECORD_BYTES_MAX>();
 
-/// Why bytes are not what was written.
+/// An encoding or decoding failure.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CodecError {
     /// There are no bytes, or fewer than any value has.
@@ -30,7 +31,6 @@ pub enum CodecError {
     /// The format byte is not one this release reads.
     #[error("unknown format {0}")]
     Format(u8),
-    /// The checksum does not fit the bytes.
     #[error("checksum does not match")]
     Checksum,
     /// The body does not decode, or has bytes left over.
@@ -41,7 +41,7 @@ pub enum CodecError {
     Encode(String),
 }
 
-/// Encodes a value behind its format byte.
+/// Encodes a value, prefixed with its format byte.
 pub fn encode<T: Serialize>(format: u8, value: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = Vec::with_capacity(EXPECTED_BYTES);
     bytes.push(format);
@@ -54,28 +54,28 @@ pub fn encode<T: Serialize>(format: u8, value: &T) -> Result<Vec<u8>, CodecError
 }
 
 /// Splits the format byte from the body. The caller matches on the format and decodes the type of that format.
-pub fn format_of(bytes: &[u8]) -> Result<(u8, &[u8]), CodecError> {
+pub fn split_format(bytes: &[u8]) -> Result<(u8, &[u8]), CodecError> {
     match bytes.split_first() {
         Some((format, body)) => Ok((*format, body)),
         None => Err(CodecError::TooShort(0)),
     }
 }
 
-/// Decodes a body; every byte has to be used.
+/// Decodes a body. Trailing bytes are an error.
 pub fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
     let (value, used) = bincode::serde::decode_from_slice(body, CONFIG)
         .map_err(|error| CodecError::Body(error.to_string()))?;
-    all_used(value, used, body)
+    reject_trailing_bytes(value, used, body)
 }
 
-/// Decodes a body into a type that borrows from it; every byte has to be used.
+/// Decodes a body into a type that borrows from it. Trailing bytes are an error.
 pub fn decode_borrowed<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, CodecError> {
     let (value, used) = bincode::serde::borrow_decode_from_slice(body, CONFIG)
         .map_err(|error| CodecError::Body(error.to_string()))?;
-    all_used(value, used, body)
+    reject_trailing_bytes(value, used, body)
 }
 
-fn all_used<T>(value: T, used: usize, body: &[u8]) -> Result<T, CodecError> {
+fn reject_trailing_bytes<T>(value: T, used: usize, body: &[u8]) -> Result<T, CodecError> {
     if used == body.len() {
         Ok(value)
     } else {
@@ -88,27 +88,28 @@ fn all_used<T>(value: T, used: usize, body: &[u8]) -> Result<T, CodecError> {
 
 /// Decodes a record of the one format given.
 pub fn decode<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Result<T, CodecError> {
-    match format_of(bytes)? {
+    match split_format(bytes)? {
         (found, body) if found == format => decode_body(body),
         (found, _) => Err(CodecError::Format(found)),
     }
 }
 
 /// Puts format byte and checksum in front of a value that is stored under `key`.
-pub fn seal(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(SEAL_BYTES + value.len());
-    bytes.push(SEAL_FORMAT);
+pub fn add_checksum(key: &[u8], value: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(CHECKSUM_HEADER_BYTES + value.len());
+    bytes.push(CHECKSUM_FORMAT);
     bytes.extend_from_slice(&checksum(key, value).to_le_bytes());
     bytes.extend_from_slice(value);
     bytes
 }
 
-/// The value behind a seal, if it is the one that was sealed under `key`.
-pub fn unseal<'a>(key: &[u8], bytes: &'a [u8]) -> Result<&'a [u8], CodecError> {
-    let Some(([format, crc @ ..], value)) = bytes.split_first_chunk::<SEAL_BYTES>() else {
+/// Verifies the checksum against `key` and returns the value.
+pub fn verify_checksum<'a>(key: &[u8], bytes: &'a [u8]) -> Result<&'a [u8], CodecError> {
+    let Some(([format, crc @ ..], value)) = bytes.split_first_chunk::<CHECKSUM_HEADER_BYTES>()
+    else {
         return Err(CodecError::TooShort(bytes.len()));
     };
-    if *format != SEAL_FORMAT {
+    if *format != CHECKSUM_FORMAT {
         return Err(CodecError::Format(*format));
     }
     if u32::from_le_bytes(*crc) != checksum(key, value) {
@@ -120,7 +121,7 @@ pub fn unseal<'a>(key: &[u8], bytes: &'a [u8]) -> Result<&'a [u8], CodecError> {
 /// CRC32 over format, key length, key and value; the length keeps key and value apart.
 fn checksum(key: &[u8], value: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&[SEAL_FORMAT]);
+    hasher.update(&[CHECKSUM_FORMAT]);
     hasher.update(&(key.len() as u64).to_le_bytes());
     hasher.update(key);
     hasher.update(value);
@@ -145,30 +146,33 @@ mod tests {
         assert!(matches!(encode(1, &too_large), Err(CodecError::Encode(_))));
     }
 
-    /// Every row on disk has this in front.
+    /// Every row on disk has this prefix.
     #[test]
-    fn golden_sample_of_a_sealed_value() {
-        let sealed = seal(b"key", b"value");
+    fn golden_sample_of_a_checksummed_value() {
+        let sealed = add_checksum(b"key", b"value");
         assert_eq!(
             sealed,
             [&[1, 131, 162, 246, 196], b"value".as_slice()].concat()
         );
-        assert_eq!(unseal(b"key", &sealed), Ok(b"value".as_slice()));
+        assert_eq!(verify_checksum(b"key", &sealed), Ok(b"value".as_slice()));
     }
 
     #[test]
-    fn every_flipped_bit_of_a_sealed_value_is_noticed() {
-        let sealed = seal(b"key", b"some value");
-        assert_eq!(unseal(b"key", &sealed), Ok(b"some value".as_slice()));
-        assert_eq!(unseal(b"kez", &sealed), Err(CodecError::Checksum));
+    fn checksum_detects_every_flipped_bit() {
+        let sealed = add_checksum(b"key", b"some value");
+        assert_eq!(
+            verify_checksum(b"key", &sealed),
+            Ok(b"some value".as_slice())
+        );
+        assert_eq!(verify_checksum(b"kez", &sealed), Err(CodecError::Checksum));
         for bit in 0..sealed.len() * 8 {
             let mut damaged = sealed.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(unseal(b"key", &damaged).is_err(), "bit {bit}");
+            assert!(verify_checksum(b"key", &damaged).is_err(), "bit {bit}");
         }
         for length in 0..sealed.len() {
             assert!(
-                unseal(b"key", &sealed[..length]).is_err(),
+                verify_checksum(b"key", &sealed[..length]).is_err(),
                 "length {length}"
             );
         }
@@ -190,7 +194,7 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
-            prop_assert!(unseal(b"k", &bytes).is_err());
+            prop_assert!(verify_checksum(b"k", &bytes).is_err());
             if let Ok(value) = decode::<Vec<(String, u32)>>(1, &bytes) {
                 prop_assert!(value.len() <= bytes.len());
             }

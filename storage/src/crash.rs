@@ -1,17 +1,18 @@
-//! Points at which a test makes the node die: the program calls [`point`] by name where a death would hurt most, before
-//! and after what it makes durable or tells.
+//! Crash injection for tests. The code calls [`point`] before and after critical writes and
+//! replies.
 //!
-//! Only debug builds, and those with the feature `crash-points`, know them; elsewhere a point is an empty function. A
-//! node started with `UMBEL_CRASH_AT` reads the file named there whenever it comes to a point; the file holds a point's
-//! name and which pass of it is meant, and it is taken away before the node dies, so that the next one lives.
+//! Crash points exist only in debug builds and with the `crash-points` feature. At each point, a
+//! node started with `UMBEL_CRASH_AT` reads the file at that path. The file holds the name of a
+//! point and the hit count at which to crash. The node deletes the file first, so that it does not
+//! crash again after the restart.
 
-/// Dies here (SIGKILL to itself), if a test wants it.
+/// Kills the process with SIGKILL if a test has armed this crash point.
 #[cfg(any(debug_assertions, feature = "crash-points"))]
 pub fn point(name: &str) {
     armed::pass(name);
 }
 
-/// Nothing, in a release.
+/// No-op in release builds.
 #[cfg(not(any(debug_assertions, feature = "crash-points")))]
 #[inline(always)]
 pub const fn point(_name: &str) {}
@@ -30,12 +31,12 @@ mod armed {
 
     use rustix::process::{Signal, getpid, kill_process};
 
-    static ORDER: LazyLock<Option<PathBuf>> =
+    static TRIGGER_FILE: LazyLock<Option<PathBuf>> =
         LazyLock::new(|| env::var_os("UMBEL_CRASH_AT").map(PathBuf::from));
-    static PASSES: AtomicU32 = AtomicU32::new(0);
+    static HITS: AtomicU32 = AtomicU32::new(0);
 
     pub(super) fn pass(name: &str) {
-        let Some(path) = &*ORDER else {
+        let Some(path) = &*TRIGGER_FILE else {
             return;
         };
         let Ok(order) = fs::read_to_string(path) else {
@@ -46,19 +47,19 @@ mod armed {
         }
     }
 
-    /// Whether this pass of a point is the one that is meant.
+    /// Counts a hit of the armed point and returns `true` once the configured count is reached.
     fn is_due(order: &str, name: &str) -> bool {
         let mut words = order.split_whitespace();
         if words.next() != Some(name) {
             return false;
         }
         let due = words.next().and_then(|pass| pass.parse().ok());
-        PASSES.fetch_add(1, Ordering::Relaxed) + 1 >= due.unwrap_or(1)
+        HITS.fetch_add(1, Ordering::Relaxed) + 1 >= due.unwrap_or(1)
     }
 
     fn die() {
         if kill_process(getpid(), Signal::KILL).is_ok() {
-            // The signal is on its way; nothing more may be done meanwhile.
+            // Make no further progress until the signal is delivered.
             loop {
                 thread::park();
             }
@@ -68,7 +69,7 @@ mod armed {
     #[cfg(test)]
     mod tests {
         #[test]
-        fn a_node_dies_at_the_pass_that_is_meant_and_at_no_other_point() {
+        fn crash_is_due_only_at_the_configured_point_and_hit() {
             assert!(!super::is_due("here 3", "there"));
             assert!(!super::is_due("here 3", "here"));
             assert!(!super::is_due("here 3", "here"));

@@ -1,7 +1,7 @@
-//! The promise of a durable, ordered write, without saying who orders it.
+//! Interface for durable, ordered writes.
 //!
-//! `cluster` keeps the promise with Raft; [`crate::memory`] keeps it in memory for tests. Actors and edges see
-//! only this trait.
+//! `cluster` implements it with Raft, and [`crate::memory`] in memory for tests. Actors and
+//! protocol front ends depend only on this trait.
 
 use std::{
     future::Future,
@@ -15,25 +15,26 @@ use umbel_core::ids::{ShardId, Term};
 
 use crate::table::{Pairs, ReadError, Table, Write};
 
-/// Why a write was not made durable, or is not known to be.
+/// The reason why a write was rejected or has an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Refusal {
+pub enum ProposeError {
     /// This node does not own the shard in that term (any more): nothing was written.
     #[error("this node does not own the shard")]
     NotOwner,
     /// The shard's queue is full: nothing was written; try again later.
     #[error("the shard is busy")]
     Busy,
-    /// The disk is full: nothing was written; reads go on.
+    /// The disk is full. Nothing was written. Reads still work.
     #[error("the disk is full")]
     StorageFull,
-    /// The writes of one command are larger than a log entry may be: nothing was written, and never will be.
+    /// The writes exceed the maximum log entry size. Nothing was written, and a retry cannot
+    /// succeed.
     #[error("the command is too large")]
     TooLarge,
     /// The shard is damaged and quarantined: nothing was written.
     #[error("the shard is quarantined")]
     Quarantined,
-    /// The node stops, or the answer was lost: the write may or may not become durable.
+    /// The node is shutting down or the response was lost. The write may still become durable.
     #[error("the outcome is unknown")]
     Unknown,
 }
@@ -44,58 +45,61 @@ pub struct Receipt(State);
 
 #[derive(Debug)]
 enum State {
-    Ready(Result<(), Refusal>),
-    Waiting(oneshot::Receiver<Result<(), Refusal>>),
+    Ready(Result<(), ProposeError>),
+    Waiting(oneshot::Receiver<Result<(), ProposeError>>),
 }
 
 impl Receipt {
-    /// An answer that is known at once.
-    pub fn ready(outcome: Result<(), Refusal>) -> Self {
+    /// Creates a receipt that is already resolved.
+    pub fn ready(outcome: Result<(), ProposeError>) -> Self {
         Self(State::Ready(outcome))
     }
 
-    /// A receipt and the sender that settles it. A dropped sender settles it as [`Refusal::Unknown`].
-    pub fn pending() -> (oneshot::Sender<Result<(), Refusal>>, Self) {
+    /// Creates a receipt and the sender that resolves it. Dropping the sender yields
+    /// [`ProposeError::Unknown`].
+    pub fn pending() -> (oneshot::Sender<Result<(), ProposeError>>, Self) {
         let (sender, receiver) = oneshot::channel();
         (sender, Self(State::Waiting(receiver)))
     }
 }
 
 impl Future for Receipt {
-    type Output = Result<(), Refusal>;
+    type Output = Result<(), ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
             State::Ready(outcome) => Poll::Ready(*outcome),
             State::Waiting(receiver) => Pin::new(receiver)
                 .poll(cx)
-                .map(|answer| answer.unwrap_or(Err(Refusal::Unknown))),
+                .map(|answer| answer.unwrap_or(Err(ProposeError::Unknown))),
         }
     }
 }
 
-/// Durable, ordered writes and local reads of the shards of this node.
+/// Durable, ordered writes and local reads for the shards of this node.
 ///
-/// Law of order: two writes proposed to one shard one after the other from one task are applied in that order.
-/// Law of reading: once a receipt resolved `Ok`, [`Ledger::get`] sees its writes.
+/// Writes that one task proposes to one shard are applied in proposal order. Once a receipt
+/// resolves to `Ok`, [`Ledger::get`] sees its writes.
 pub trait Ledger: Send + Sync + 'static {
-    /// How many shards the cluster has.
+    /// Number of shards in the cluster.
     fn shards(&self) -> u16;
 
-    /// The term in which this node owns the shard, once all that was committed before is applied here.
+    /// The term in which this node owns the shard. `None` until all earlier commits are applied
+    /// locally.
     fn term(&self, shard: ShardId) -> Option<Term>;
 
-    /// Whether this node still leads the shard, even if its lease has lapsed: then it may own it again in the same term.
+    /// Returns `true` if this node is still the leader, even with an expired lease. It can then
+    /// regain ownership in the same term.
     fn leads(&self, shard: ShardId) -> bool {
         self.term(shard).is_some()
     }
 
-    /// Whether this node has a copy of the shard to read from, its own or another owner's.
+    /// Returns `true` if this node has a readable replica of the shard, as leader or follower.
     fn hosts(&self, shard: ShardId) -> bool {
         self.term(shard).is_some()
     }
 
-    /// Makes all the writes durable, or none. A term that is over is refused with [`Refusal::NotOwner`].
+    /// Commits the writes atomically. A stale term is rejected with [`ProposeError::NotOwner`].
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt;
 
     /// The value of a key in the state applied so far.

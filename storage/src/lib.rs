@@ -1,7 +1,7 @@
-//! What was said to be durable is read back, or a clear error.
+//! Durable storage: an acknowledged write is either read back intact or reported as an error.
 //!
-//! Two stores with different duties: the *log* (raft-engine) is believed, the *state* (sled) can be rebuilt from it.
-//! Deliberately absent: Raft, actors, topics.
+//! The *log* (raft-engine) is the source of truth. The *state* (sled) can be rebuilt from it. This
+//! crate knows nothing about Raft, actors or topics.
 
 pub mod codec;
 pub mod crash;
@@ -20,7 +20,7 @@ pub mod state;
 pub mod store;
 pub mod table;
 
-pub use ledger::{Ledger, Receipt, Refusal};
-pub use nodes::{Boot, Nodes, Owner, Peer, PeerError, Reach};
+pub use ledger::{Ledger, ProposeError, Receipt};
+pub use nodes::{Boot, Nodes, Owner, Peer, PeerError, Reachability};
 pub use state::State;
 pub use table::{Operation, Pairs, ReadError, Table, Write};

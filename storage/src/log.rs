@@ -1,7 +1,8 @@
-//! The log: entries and small metadata of many Raft groups, believed after a restart.
+//! Raft log storage: entries and metadata of many groups. It is the source of truth after a
+//! restart.
 //!
-//! [`GroupLog`] is the promise; [`Log`] keeps it on disk, [`crate::memory::MemoryLog`] in memory. Entries are opaque
-//! bytes at consecutive indexes. The store checks no Raft rule but one: a group's log has no holes.
+//! [`Log`] implements [`GroupLog`] on disk, and [`crate::memory::MemoryLog`] in memory. Entries are
+//! opaque bytes at consecutive indexes. The only Raft rule enforced here is that a log has no gaps.
 
 mod disk;
 mod entry;
@@ -24,11 +25,11 @@ use thiserror::Error;
 use umbel_core::ids::ShardId;
 
 pub use open::OpenError;
-pub use queue::Fatal;
+pub use queue::FatalHandler;
 pub use raft_log::{Log, LogOptions};
 pub(crate) use view::gap;
 
-use crate::space::Purpose;
+use crate::space::WritePurpose;
 
 /// A Raft group of this node. The shard groups use their shard's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,66 +44,58 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// A small value kept beside a group's entries. The number is part of the format on disk and is never reused.
+/// Key of a group's metadata value. The discriminant is part of the disk format and is never
+/// reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::EnumIter)]
 #[repr(u8)]
 pub enum Meta {
-    /// The vote.
     Vote = 1,
     /// The log id of the last purged entry; written by [`GroupLog::purge`].
     Purged = 2,
     /// The log id up to which the group committed.
     Committed = 3,
-    /// What the state store had made durable when it was last asked (a [`crate::state::Mark`]).
+    /// The last checkpoint of the state store (a [`crate::state::Mark`]).
     Checkpoint = 4,
-    /// Of the node, not of a group: how often its process was started.
+    /// Node-wide: the number of process starts.
     Lives = 5,
-    /// Why the group may not vote yet.
+    /// The reason why this replica may not vote yet.
     Probation = 6,
-    /// Of the node, not of a group: the newest life it met of each other node.
+    /// Node-wide: the latest boot number seen from each peer.
     Met = 7,
 }
 
-/// Why the log did not do something.
+/// A failed log operation.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LogError {
-    /// The disk is full: nothing of the request was written, and nothing of later ones that were under way.
+    /// The disk is full. Neither this request nor later in-flight requests were written.
     #[error("the disk is full")]
     Full,
-    /// The log failed for good and the node is stopping: the request may or may not be on disk.
+    /// The log failed permanently and the node is stopping. The request may or may not be on disk.
     #[error("the log failed: {0}")]
     Failed(String),
-    /// An entry or value on disk does not have the bytes that were written.
+    /// An entry or value on disk is corrupt.
     #[error("the log of group {group} is damaged: {detail}")]
-    Damaged {
-        /// Whose.
-        group: GroupId,
-        /// What was found.
-        detail: String,
-    },
+    Damaged { group: GroupId, detail: String },
     /// The request breaks the order of indexes: nothing was written.
     #[error("group {group}: index {index} does not follow {last}")]
     Gap {
-        /// Whose.
         group: GroupId,
-        /// The index given.
         index: u64,
-        /// The last index before.
         last: u64,
     },
 }
 
-/// How fast the log is made durable, lately.
+/// Recent fsync latency of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pace {
-    /// How long a sync takes on average; nothing if there was none lately.
+pub struct SyncStats {
+    /// Average sync duration. Zero if there was no recent sync.
     pub usual: Duration,
-    /// Whether syncs have been slow for so long that others should own the shards.
+    /// Syncs have been slow for so long that other nodes should take over the shards.
     pub is_slow: bool,
 }
 
 /// Called once, from the log's own thread, when a request is on disk or failed. Must not block.
-pub type Done = Box<dyn FnOnce(Result<(), LogError>) + Send>;
+pub type WriteCallback = Box<dyn FnOnce(Result<(), LogError>) + Send>;
 
 /// Entries and metadata of the groups of one node.
 ///
@@ -113,8 +106,8 @@ pub trait GroupLog: Send + Sync + 'static {
     /// The indexes present: `first..last + 1`; empty (`start == end`) when the group has no entry.
     fn range(&self, group: GroupId) -> Range<u64>;
 
-    /// Entries of a range, from its start on, without holes. Ends early when the log ends or once `bytes_max` is
-    /// reached, but not before the first entry.
+    /// Reads consecutive entries from the start of `range`. Stops at the end of the log or at
+    /// `bytes_max`, but always includes the first entry.
     fn read(
         &self,
         group: GroupId,
@@ -124,42 +117,43 @@ pub trait GroupLog: Send + Sync + 'static {
 
     /// Appends entries with consecutive indexes. They have to follow the last index; an empty log begins anywhere.
     /// Blocks only when the queue of the whole node is full.
-    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: Done);
+    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: WriteCallback);
 
     /// Removes the entries from index `since` on, itself included.
-    fn truncate(&self, group: GroupId, since: u64, done: Done);
+    fn truncate(&self, group: GroupId, since: u64, done: WriteCallback);
 
-    /// Removes the entries up to `upto`, itself included, and sets [`Meta::Purged`], both or none.
-    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: Done);
+    /// Atomically removes the entries up to and including `upto` and sets [`Meta::Purged`].
+    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: WriteCallback);
 
     /// The value last set.
     fn meta(&self, group: GroupId, key: Meta) -> Option<Bytes>;
 
     /// Sets a value.
-    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: Done);
+    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: WriteCallback);
 
-    /// Whether the operator accepted that the end of the log is lost.
+    /// Returns `true` if the operator accepted the loss of the log's tail.
     fn is_loss_accepted(&self) -> bool {
         false
     }
 
-    /// Removes everything of a group.
-    fn remove(&self, group: GroupId, done: Done);
+    /// Removes all entries and metadata of a group.
+    fn remove(&self, group: GroupId, done: WriteCallback);
 
-    /// Whether new proposals should be made: [`GroupLog::admits`] of a command.
+    /// Checks that new proposals are allowed. Shorthand for [`GroupLog::admits`] with a command.
     fn admit(&self) -> Result<(), LogError> {
-        self.admits(Purpose::Command)
+        self.admits(WritePurpose::Command)
     }
 
-    /// Whether there is room for something: [`LogError::Full`] while there is not, [`LogError::Failed`] once the log
-    /// failed. Cheap; a full disk recovers by itself. Nothing else is refused for it, so votes get through.
-    fn admits(&self, purpose: Purpose) -> Result<(), LogError>;
+    /// Checks that there is disk space for `purpose`. Returns [`LogError::Full`] until space is
+    /// freed, and [`LogError::Failed`] after a permanent failure. The check is cheap and advisory:
+    /// other methods do not enforce it, so votes still get through.
+    fn admits(&self, purpose: WritePurpose) -> Result<(), LogError>;
 
-    /// How fast requests become durable. Cheap; has to be asked now and then to notice a sync that does not end.
-    fn pace(&self) -> Pace;
+    /// Returns the recent sync latency. Cheap. Poll it periodically to detect a hung sync.
+    fn sync_stats(&self) -> SyncStats;
 
     /// Groups that hold back disk space and should snapshot and purge.
-    fn wants_purge(&self) -> Vec<GroupId>;
+    fn groups_to_purge(&self) -> Vec<GroupId>;
 }
 
 #[cfg(test)]

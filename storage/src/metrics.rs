@@ -1,4 +1,4 @@
-//! Names of this crate's metrics. No label, or one of a closed set; never an id.
+//! Metric names of this crate. Label values come from a closed set and are never IDs.
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
@@ -17,7 +17,7 @@ pub mod space {
     pub const FREE: &str = "umbel_disk_free_bytes";
     /// The reserve: with less free space writes are refused.
     pub const RESERVE: &str = "umbel_disk_reserve_bytes";
-    /// Whether writes are refused for want of room.
+    /// 1 while writes are rejected for lack of disk space.
     pub const FULL: &str = "umbel_disk_full";
 
     pub(super) fn describe() {
@@ -65,7 +65,7 @@ pub mod log {
     pub const FLUSH: &str = "umbel_log_flush_seconds";
     /// Size on disk.
     pub const SIZE: &str = "umbel_log_size_bytes";
-    /// Whether syncs have been slow for a while.
+    /// 1 while syncs are persistently slow.
     pub const DISK_SLOW: &str = "umbel_log_disk_slow";
 
     pub(super) fn describe() {
@@ -85,7 +85,7 @@ pub mod log {
             DISK_SLOW,
             "1 while Raft log syncs are slow. The node then transfers its shards to other nodes"
         );
-        // Somebody who watches it wants to see that it is 0.
+        // Export the gauge from the start, so that monitoring sees a 0.
         metrics::gauge!(DISK_SLOW).set(0.0);
     }
 

@@ -1,8 +1,8 @@
-//! Who else is there and who owns what, without saying how that is known.
+//! Interface to cluster membership and shard ownership.
 //!
-//! `cluster` keeps this up to date; [`crate::memory::OneNode`] is the world of a node that is alone. Everything here is
-//! a *hint* that may be a moment old: an owner may have changed, a peer may be gone. Truth is in the answer of the node
-//! that is asked, and in the term of [`crate::Ledger`].
+//! `cluster` implements it, and [`crate::memory::OneNode`] models a single node. All values are
+//! *hints* and can be stale. Only the response of the target node and the term of [`crate::Ledger`]
+//! are authoritative.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -12,82 +12,80 @@ use umbel_core::{
     ids::{NodeId, ShardId, Term},
 };
 
-/// One life of a node's process. A node that was started again has a higher one; connections of an older one are gone.
+/// Incarnation number of a node's process. It increases with each restart. Connections of an older
+/// incarnation no longer exist.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Boot(pub u64);
 
-/// Who owns a shard.
+/// The owner of a shard and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// The node.
     pub node: NodeId,
-    /// In which term.
     pub term: Term,
 }
 
-/// Whether another node can be spoken to.
+/// Connection state of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reach {
+pub enum Reachability {
     /// The link is up.
     Connected,
-    /// The link is down, and nothing confirms yet that the node is.
+    /// The link is down, but the node is not confirmed to be down.
     Unreachable,
-    /// The link is down for longer than a short break, or gossip or a refused connection confirm it: what its process
-    /// held is to be taken for lost. It may come back.
+    /// The link has been down for some time, or gossip or a refused connection confirms the
+    /// failure. The node's in-memory state is presumed lost. The node may come back.
     Gone,
 }
 
 /// Another node of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Which.
     pub node: NodeId,
-    /// Its life that was last heard of.
+    /// The last known incarnation.
     pub boot: Option<Boot>,
-    /// Whether it can be spoken to.
-    pub reach: Reach,
+    pub reach: Reachability,
 }
 
-/// Why another node did not answer.
+/// A failed RPC to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum PeerError {
     /// There is no link to it: nothing was sent.
     #[error("node {0} is not connected")]
     NotConnected(NodeId),
-    /// Too much waits for it already: nothing was sent.
+    /// The send queue is full. Nothing was sent.
     #[error("the send queue for node {0} is full")]
     Busy(NodeId),
-    /// It refused, and says why: nothing was done.
+    /// The peer rejected the request without executing it.
     #[error("node {node} refused: {why}")]
     Refused {
-        /// Who.
         node: NodeId,
-        /// Its words.
+        /// The peer's error message.
         why: String,
     },
-    /// It did not answer in time, or the link broke: it may or may not have been done.
+    /// The request timed out or the link broke. The peer may have executed it.
     #[error("node {0} did not answer: the outcome is unknown")]
     Unknown(NodeId),
 }
 
-/// The other nodes, and who owns which shard.
+/// This node's view of its peers and of shard ownership.
 pub trait Nodes: Send + Sync + 'static {
     /// This node.
     fn me(&self) -> NodeId;
-    /// This life of this node.
+    /// The current incarnation of this node.
     fn boot(&self) -> Boot;
-    /// Who owns a shard, as far as this node has heard; `None` while nobody is known to.
+    /// The last known owner of a shard, if any.
     fn owner(&self, shard: ShardId) -> Option<Owner>;
     /// Every other node that belongs to the cluster, in the order of ids.
     fn peers(&self) -> Vec<Peer>;
-    /// How often another node has called this one. Who calls anew had lost this node, and may have concluded something of it.
-    fn calls(&self, _from: NodeId) -> u64 {
+    /// Number of times the peer has connected to this node. A reconnect means that the peer lost
+    /// contact and may have acted on that.
+    fn inbound_connects(&self, _from: NodeId) -> u64 {
         0
     }
-    /// The oldest release among the members of the cluster. What an older one does not know must not be written or sent.
+    /// The oldest release in the cluster. Nodes must not write or send anything that it cannot
+    /// read.
     fn oldest_release(&self) -> Release;
-    /// Changes after anything above did.
+    /// Notifies the receiver after any of the values above changes.
     fn changes(&self) -> watch::Receiver<u64>;
 }

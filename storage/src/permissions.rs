@@ -1,4 +1,4 @@
-//! Everything below the data folder belongs to the service's user alone: rows hold what devices said.
+//! Restricts the data directory to the service's user, because it holds device data.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -7,20 +7,18 @@ use std::{
     path::Path,
 };
 
-/// Mode of files.
 pub(crate) const FILE_MODE: u32 = 0o600;
-/// Mode of folders.
 const DIR_MODE: u32 = 0o700;
 /// Bits for the group and for others.
 const OPEN_TO_OTHERS: u32 = 0o077;
 
-/// Makes a folder, or closes one that is there to others, with all that is in it.
+/// Creates a directory if needed, and recursively removes group and other permissions.
 pub(crate) fn dir(path: &Path) -> io::Result<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(DIR_MODE)
         .create(path)?;
-    tighten(path)
+    restrict_permissions(path)
 }
 
 /// Creates a file, or empties one.
@@ -34,9 +32,9 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
     options.open(path)
 }
 
-/// Closes a file or folder to others, with all that is in it: an earlier release, or a library that asks for no mode, left
-/// it open.
-pub(crate) fn tighten(path: &Path) -> io::Result<()> {
+/// Recursively removes group and other permissions, which an earlier release or a library may have
+/// left set.
+pub(crate) fn restrict_permissions(path: &Path) -> io::Result<()> {
     let found = match fs::symlink_metadata(path) {
         Ok(found) => found,
         // removed meanwhile
@@ -60,7 +58,7 @@ pub(crate) fn tighten(path: &Path) -> io::Result<()> {
     }
     if found.is_dir() {
         for entry in fs::read_dir(path)? {
-            tighten(&entry?.path())?;
+            restrict_permissions(&entry?.path())?;
         }
     }
     Ok(())
@@ -71,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_made_is_closed_to_others_and_what_was_open_is_closed() {
+    fn new_and_existing_paths_are_restricted_to_the_owner() {
         let home = tempfile::tempdir().expect("temporary directory");
         let mode = |name: &str| {
             let found = fs::metadata(home.path().join(name)).expect("there");

@@ -1,9 +1,9 @@
-//! Records of devices and shadows as they are stored, behind a format byte.
+//! Storage formats of device and shadow records.
 //!
-//! `core` keeps its record types fit for storage (texts, numbers, enums without free JSON), so a format is their bincode
-//! encoding as it was when the format was made: the golden samples below pin it. A change of those types that breaks a
-//! sample is a new format, and [`decode_device`] and [`decode_shadow`] get a step from the one before. The rows of
-//! the broker (subscriptions, queues, retained) follow the same rule in the broker.
+//! The record types in `core` contain only strings, numbers and enums, so a format is a format byte
+//! plus their bincode encoding. The golden samples below pin each format. A change that breaks a
+//! sample needs a new format and a migration in [`decode_device`] or [`decode_shadow`]. The broker
+//! follows the same rule for subscriptions, queues and retained messages.
 
 mod v1;
 
@@ -11,29 +11,29 @@ use umbel_core::{cluster::Release, device::DeviceRecord, shadow::StoredShadow};
 
 use crate::codec::{self, CodecError};
 
-/// Format of a stored client record: 2 since sessions know their gateway.
+/// Current client record format. Format 2 added the session's gateway.
 const DEVICE: u8 = 2;
-/// The one before, which is read and no longer written.
+/// Previous format, read but no longer written.
 const DEVICE_1: u8 = 1;
-/// The same as [`DEVICE`], of a client that never proved who it is. Since 0.2.
+/// Same layout as [`DEVICE`], for a client that has never authenticated. Since 0.2.
 const DEVICE_UNPROVEN: u8 = 3;
 /// Format of a stored shadow.
 const SHADOW: u8 = 1;
 
-/// Key in [`Table::Shadow`](crate::Table::Shadow) of what holds for every shadow of the shard that has no row: a marker of a
-/// deleted one that never expires, whose version is the last that devices may have seen. Only restored shards have it. It is
-/// the key of the classic shadow of a device without a name, and there is no such device.
-pub const SHADOWS_WITHOUT_ROW: &[u8] = &[0];
+/// Key in [`Table::Shadow`](crate::Table::Shadow) of the default for shadows without a row: a
+/// tombstone that never expires, with the highest version that devices may have seen. Only restored
+/// shards have it. It equals the classic shadow key of the empty device ID, which no device can
+/// have.
+pub const DEFAULT_SHADOW_TOMBSTONE_KEY: &[u8] = &[0];
 
-/// A client record as bytes that members of this release and later ones read.
+/// Encodes a client record in a format that release `oldest` and later can read.
 pub fn encode_device(record: &DeviceRecord, oldest: Release) -> Result<Vec<u8>, CodecError> {
     let is_marked = record.unproven && oldest >= Release::V0_2;
     codec::encode(if is_marked { DEVICE_UNPROVEN } else { DEVICE }, record)
 }
 
-/// The client record of bytes.
 pub fn decode_device(bytes: &[u8]) -> Result<DeviceRecord, CodecError> {
-    match codec::format_of(bytes)? {
+    match codec::split_format(bytes)? {
         (DEVICE, body) => codec::decode_body(body),
         (DEVICE_UNPROVEN, body) => {
             let mut record: DeviceRecord = codec::decode_body(body)?;
@@ -45,14 +45,12 @@ pub fn decode_device(bytes: &[u8]) -> Result<DeviceRecord, CodecError> {
     }
 }
 
-/// A shadow as bytes.
 pub fn encode_shadow(shadow: &StoredShadow) -> Result<Vec<u8>, CodecError> {
     codec::encode(SHADOW, shadow)
 }
 
-/// The shadow of bytes.
 pub fn decode_shadow(bytes: &[u8]) -> Result<StoredShadow, CodecError> {
-    match codec::format_of(bytes)? {
+    match codec::split_format(bytes)? {
         (SHADOW, body) => codec::decode_body(body),
         (format, _) => Err(CodecError::Format(format)),
     }
@@ -64,8 +62,8 @@ mod tests {
     use proptest::prelude::*;
     use umbel_core::{
         device::{
-            Attributes, DisconnectReason, Evidence, Flaps, Kind, LastError, Link, PendingWill,
-            Presence, Reason, Session, VersionNumber, Will,
+            Attributes, DisconnectReason, Evidence, FlapCounter, Kind, LastError, Link,
+            PendingWill, Presence, Reason, Session, VersionNumber, Will,
         },
         ids::{ClientId, Name, NodeId, SessionEpoch},
         message::{Message, Properties, Qos},
@@ -123,7 +121,7 @@ mod tests {
             reason: Reason::Disconnected(DisconnectReason::ApiInitiated { prevent_will: true }),
             since: AT,
             evidence: Evidence::ConnectionClosed,
-            flaps: Flaps::default(),
+            flaps: FlapCounter::default(),
             epoch: SessionEpoch(7),
             version_number: Some(VersionNumber {
                 value: 3,
@@ -188,7 +186,7 @@ mod tests {
         }
     }
 
-    /// As format 1 knew it.
+    /// The sample record as format 1 represents it.
     fn device_1() -> DeviceRecord {
         let mut device = device();
         if let Some(session) = &mut device.session {
@@ -211,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_a_tag_that_nobody_can_name() {
+    fn a_group_is_stored_as_a_reserved_tag() {
         let mut device = device();
         device.attributes.groups = [Name::parse("a").expect("a name")].into();
         let bytes = encode_device(&device, Release::THIS).expect("small");
@@ -224,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_proved_nothing_has_format_3_once_every_member_reads_it() {
+    fn unauthenticated_device_uses_format_3_once_all_nodes_support_it() {
         let unproven = DeviceRecord {
             unproven: true,
             ..device()
@@ -250,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shorter_record_is_never_another_record() {
+    fn a_truncated_record_never_decodes() {
         for bytes in [
             encode_device(&device(), Release::THIS),
             encode_shadow(&shadow()),

@@ -1,8 +1,8 @@
-//! Snapshots: all rows of a shard at one index, as checked bytes.
+//! Snapshot format: all rows of a shard at one index, with checksums.
 //!
-//! Layout, numbers little endian: magic `UMBS`, format byte, header frame, row frames, end frame. A frame is a length
-//! (u32), a CRC32 (u32) and that many bytes. The end frame repeats count and digest of the rows, so that a cut is
-//! noticed even at a frame's border; no byte may follow it.
+//! Layout (little endian): magic `UMBS`, format byte, header frame, row frames, end frame. A frame
+//! is a length (u32), a CRC32 (u32) and the payload. The end frame holds the row count and digest,
+//! so that truncation at a frame boundary is detected. No bytes may follow it.
 
 use std::{
     fs::File,
@@ -18,7 +18,7 @@ use umbel_core::ids::ShardId;
 use crate::{
     codec::{self, RECORD_BYTES_MAX},
     digest,
-    state::{Digest, Mark, StateError},
+    state::{AppliedMark, Digest, StateError},
     table::Table,
 };
 
@@ -28,10 +28,8 @@ const FORMAT: u8 = 1;
 /// A durable copy of a shard's rows at one index.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// Whose rows.
     pub shard: ShardId,
-    /// How far they were applied.
-    pub mark: Mark,
+    pub mark: AppliedMark,
     body: Body,
 }
 
@@ -42,7 +40,7 @@ enum Body {
 }
 
 impl Snapshot {
-    pub(crate) fn in_file(shard: ShardId, mark: Mark, path: PathBuf) -> Self {
+    pub(crate) fn in_file(shard: ShardId, mark: AppliedMark, path: PathBuf) -> Self {
         Self {
             shard,
             mark,
@@ -50,7 +48,7 @@ impl Snapshot {
         }
     }
 
-    pub(crate) fn in_memory(shard: ShardId, mark: Mark, bytes: Bytes) -> Self {
+    pub(crate) fn in_memory(shard: ShardId, mark: AppliedMark, bytes: Bytes) -> Self {
         Self {
             shard,
             mark,
@@ -66,7 +64,8 @@ impl Snapshot {
         }
     }
 
-    /// The bytes as they are now, to be read from any place on; they stay while a newer snapshot takes this one's place.
+    /// Opens the snapshot for random access. The handle stays valid when a newer snapshot replaces
+    /// this one.
     pub fn source(&self) -> io::Result<Source> {
         let (bytes, length) = match &self.body {
             Body::File(path) => {
@@ -98,7 +97,7 @@ impl Snapshot {
     }
 }
 
-/// The bytes of a snapshot, held open.
+/// An open snapshot with random access.
 #[derive(Debug)]
 pub struct Source {
     shard: ShardId,
@@ -113,17 +112,18 @@ enum SourceBytes {
 }
 
 impl Source {
-    /// How many bytes there are.
+    /// Size in bytes.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// How far the rows in it were applied. Not that of the [`Snapshot`] it came from, if that was replaced meanwhile.
-    pub fn mark(&self) -> Result<Mark, StateError> {
-        read_mark(&mut BufReader::new(At(self, 0)), self.shard)
+    /// Reads the applied position from the header. It differs from that of the [`Snapshot`] if the
+    /// file was replaced in between.
+    pub fn mark(&self) -> Result<AppliedMark, StateError> {
+        read_mark(&mut BufReader::new(SourceCursor(self, 0)), self.shard)
     }
 
-    /// Bytes from a place on, at most so many; fewer only at the end.
+    /// Reads `most` bytes at `offset`, or fewer at the end of the snapshot.
     pub fn read_at(&self, offset: u64, most: usize) -> io::Result<Vec<u8>> {
         let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; most.min(left)];
@@ -140,10 +140,10 @@ impl Source {
     }
 }
 
-/// Reads a source from a place on.
-struct At<'a>(&'a Source, u64);
+/// A `Read` adapter that tracks an offset into the source.
+struct SourceCursor<'a>(&'a Source, u64);
 
-impl Read for At<'_> {
+impl Read for SourceCursor<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let bytes = self.0.read_at(self.1, into.len())?;
         self.1 += bytes.len() as u64;
@@ -162,7 +162,7 @@ struct Header {
     meta: Vec<u8>,
 }
 
-/// What a frame after the header holds.
+/// Payload of a frame after the header.
 #[derive(Serialize, Deserialize)]
 enum Frame<'a> {
     Row {
@@ -184,7 +184,7 @@ pub(crate) struct Writer<W> {
 }
 
 impl<W: io::Write> Writer<W> {
-    pub(crate) fn begin(mut out: W, shard: ShardId, mark: &Mark) -> io::Result<Self> {
+    pub(crate) fn begin(mut out: W, shard: ShardId, mark: &AppliedMark) -> io::Result<Self> {
         out.write_all(MAGIC)?;
         out.write_all(&[FORMAT])?;
         let header = Header {
@@ -204,7 +204,7 @@ impl<W: io::Write> Writer<W> {
 
     pub(crate) fn row(&mut self, table: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.rows += 1;
-        self.digest = self.digest.plus(digest::of_row(table, key, value));
+        self.digest = self.digest.plus(digest::hash_row(table, key, value));
         self.frame(&Frame::Row { table, key, value })
     }
 
@@ -227,26 +227,26 @@ impl<W: io::Write> Writer<W> {
     }
 }
 
-/// Reads a snapshot, checks every byte, and hands each row to `each`. What `each` was given counts only when this
-/// returned `Ok`.
+/// Reads and verifies a snapshot, passing each row to `each`. The rows are valid only if this
+/// returns `Ok`.
 pub(crate) fn read(
     input: &mut dyn Read,
     shard: ShardId,
     mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), StateError>,
-) -> Result<Mark, StateError> {
+) -> Result<AppliedMark, StateError> {
     let bad = |detail: String| StateError::Snapshot { shard, detail };
     let mark = read_mark(input, shard)?;
     let (mut count, mut sum) = (0u64, Digest::default());
     loop {
         let bytes = read_frame(input).map_err(bad)?;
-        let (format, body) = codec::format_of(&bytes).map_err(|error| bad(error.to_string()))?;
+        let (format, body) = codec::split_format(&bytes).map_err(|error| bad(error.to_string()))?;
         if format != FORMAT {
             return Err(bad(format!("unknown frame format {format}")));
         }
         match codec::decode_borrowed::<Frame<'_>>(body).map_err(|error| bad(error.to_string()))? {
             Frame::Row { table, key, value } => {
                 count += 1;
-                sum = sum.plus(digest::of_row(table, key, value));
+                sum = sum.plus(digest::hash_row(table, key, value));
                 each(table, key, value)?;
             },
             Frame::End { rows, digest } => {
@@ -264,13 +264,13 @@ pub(crate) fn read(
     }
 }
 
-/// Reads a snapshot's bytes that are in no state, as in a backup: checks every byte and hands each row to `each`. What
-/// `each` was given counts only when this returned `Ok`.
+/// Reads and verifies a standalone snapshot, such as one from a backup, passing each row to `each`.
+/// The rows are valid only if this returns `Ok`.
 pub fn read_rows(
     input: &mut dyn Read,
     shard: ShardId,
     mut each: impl FnMut(Table, &[u8], &[u8]) -> Result<(), StateError>,
-) -> Result<Mark, StateError> {
+) -> Result<AppliedMark, StateError> {
     read(input, shard, |number, key, value| {
         let table = Table::from_number(number).ok_or_else(|| StateError::Snapshot {
             shard,
@@ -280,8 +280,8 @@ pub fn read_rows(
     })
 }
 
-/// The rows of some tables, as a snapshot of their own. Reads the whole one twice.
-pub fn of_tables(whole: &Snapshot, tables: &[Table]) -> Result<Vec<u8>, StateError> {
+/// Builds a snapshot that contains only `tables`. Reads `whole` twice.
+pub fn extract_tables(whole: &Snapshot, tables: &[Table]) -> Result<Vec<u8>, StateError> {
     let shard = whole.shard;
     let failed = |error: io::Error| StateError::Io(error.to_string());
     let mut digest = Digest::default();
@@ -290,12 +290,12 @@ pub fn of_tables(whole: &Snapshot, tables: &[Table]) -> Result<Vec<u8>, StateErr
         shard,
         |of, key, value| {
             if tables.contains(&of) {
-                digest = digest.plus(digest::of_row(of as u8, key, value));
+                digest = digest.plus(digest::hash_row(of as u8, key, value));
             }
             Ok(())
         },
     )?;
-    let mark = Mark {
+    let mark = AppliedMark {
         index: whole.mark.index,
         digest,
         meta: Vec::new(),
@@ -316,7 +316,7 @@ pub fn of_tables(whole: &Snapshot, tables: &[Table]) -> Result<Vec<u8>, StateErr
 }
 
 /// Reads and checks the header only.
-pub(crate) fn read_mark(input: &mut dyn Read, shard: ShardId) -> Result<Mark, StateError> {
+pub(crate) fn read_mark(input: &mut dyn Read, shard: ShardId) -> Result<AppliedMark, StateError> {
     let bad = |detail: String| StateError::Snapshot { shard, detail };
     let mut start = [0; MAGIC.len() + 1];
     input
@@ -330,7 +330,7 @@ pub(crate) fn read_mark(input: &mut dyn Read, shard: ShardId) -> Result<Mark, St
     if header.shard != shard {
         return Err(bad(format!("belongs to shard {}", header.shard)));
     }
-    Ok(Mark {
+    Ok(AppliedMark {
         index: header.index,
         digest: Digest(header.digest),
         meta: header.meta,

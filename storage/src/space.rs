@@ -1,18 +1,21 @@
-//! Disk space: the one place that decides what may still be written.
+//! Disk space admission control.
 //!
-//! A full disk is a state and not a fault. An engine that meets it in the middle of a write is hard to reason about, so
-//! everybody asks here first, and room is given up in steps, the most dispensable writes first:
+//! A full disk is a recoverable state. The storage engines are hard to reason about when a write
+//! runs out of space, so all writers check here first. Writes are shed in steps, least important
+//! first:
 //!
-//! | free space | new commands | entries of another owner | applying, snapshots, clean-up | votes |
+//! | free space | new commands | replicated entries | apply, snapshots, cleanup | votes |
 //! | --- | --- | --- | --- | --- |
 //! | the reserve or more | yes | yes | yes | yes |
 //! | half of the reserve or more | no | yes | yes | yes |
 //! | a quarter of it or more | no | no | yes | yes |
-//! | less, or a write was refused | no | no | no | tried |
+//! | less, or a write failed | no | no | no | attempted |
 //!
-//! What an owner let in before its disk was full still finds room with its followers. What frees room has the last of it,
-//! and so has the entry that a new owner begins with, so that shards are read also where every disk is full. Other programs may take that too: then a write is refused by the system (full, over quota, read only), and free
-//! space is believed again only after a trial write, which a thread of its own makes: it may take as long as a slow disk.
+//! Followers therefore have space for entries that the leader accepted before its disk filled. The
+//! last step is reserved for work that frees space and for a new leader's first entry, so shards
+//! stay readable when all disks are full. Other programs can use up that space too. After the OS
+//! rejects a write (full, over quota, read-only), reported free space is trusted again only after a
+//! trial write. The trial runs on its own thread because a slow disk can block it.
 
 use std::{
     fmt,
@@ -33,31 +36,32 @@ use rustix::fs::StatVfsMountFlags;
 
 use crate::metrics::space as names;
 
-/// Answers how many bytes are free, or with a refusal ([`is_refusal`]) why nothing can be written. Tests bring their own.
+/// Returns the free bytes, or an error ([`is_disk_unwritable`]) that explains why the disk is not
+/// writable. Tests inject their own.
 pub type Probe = Arc<dyn Fn() -> io::Result<u64> + Send + Sync>;
 
-/// Unless said otherwise, free space is asked for at most this often.
-pub const PROBE_EVERY: Duration = Duration::from_millis(200);
-/// A disk that refused a write is tried at every so many looks …
-const LOOKS_BETWEEN_TRIALS: u32 = 5;
-/// … with so much: a block or two may be found on any full disk.
+/// Default minimum interval between free space probes.
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// Number of probe intervals between trial writes after a rejected write.
+const PROBES_BETWEEN_TRIALS: u32 = 5;
+/// Size of a trial write. Even a full disk may have a block or two free.
 const TRIAL_BYTES: usize = 1 << 20;
 const TRIAL_FILE: &str = "room.tmp";
 /// Folders of a data directory that may be links to other disks.
 const LINKED: [&str; 2] = ["log", "state"];
 
-/// What a write is for.
+/// Priority class of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Purpose {
+pub enum WritePurpose {
     /// Work that can be refused: commands.
     Command,
-    /// Entries that another owner has let in.
+    /// Entries that the leader has already accepted.
     Replication,
-    /// What is committed, and what frees room: applying, snapshots, clean-up.
-    Upkeep,
+    /// Applying committed entries, and work that frees space: snapshots and cleanup.
+    Maintenance,
 }
 
-/// How much may still be written: each level allows what those below it allow.
+/// The writes that are currently allowed. Each level includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 enum Level {
@@ -68,15 +72,15 @@ enum Level {
 }
 
 impl Level {
-    fn allows(self, purpose: Purpose) -> bool {
+    fn allows(self, purpose: WritePurpose) -> bool {
         self >= match purpose {
-            Purpose::Command => Self::Everything,
-            Purpose::Replication => Self::Replication,
-            Purpose::Upkeep => Self::Upkeep,
+            WritePurpose::Command => Self::Everything,
+            WritePurpose::Replication => Self::Replication,
+            WritePurpose::Maintenance => Self::Upkeep,
         }
     }
 
-    fn of(number: u8) -> Self {
+    fn from_u8(number: u8) -> Self {
         [Self::Nothing, Self::Upkeep, Self::Replication]
             .into_iter()
             .find(|level| *level as u8 == number)
@@ -85,44 +89,44 @@ impl Level {
 }
 
 /// Watches the free space of a data directory.
-pub struct Space {
+pub struct DiskSpace {
     probe: Probe,
-    /// Where trial writes go; without it every refusal is over when there is free space.
+    /// Directory for trial writes. If `None`, free space alone clears a write failure.
     dir: Option<PathBuf>,
     reserve_bytes: u64,
     every: Duration,
     level: AtomicU8,
     free_bytes: AtomicU64,
     refusals: AtomicU64,
-    looked: Mutex<Looked>,
+    looked: Mutex<ProbeState>,
 }
 
 #[derive(Default)]
-struct Looked {
+struct ProbeState {
     at: Option<Instant>,
-    /// What the system said when it last refused a write, until a trial write succeeds.
+    /// The OS error of the last rejected write. A successful trial write clears it.
     refused: Option<String>,
-    /// The file system takes no writes at all: making room does not help.
+    /// The file system is read-only, so freeing space does not help.
     is_read_only: bool,
     tried_at: Option<Instant>,
     trial: Option<Trial>,
 }
 
-/// A trial write under way, and its outcome once there is one.
+/// Result slot of a running trial write.
 type Trial = Arc<Mutex<Option<io::Result<()>>>>;
 
-impl fmt::Debug for Space {
+impl fmt::Debug for DiskSpace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Space")
             .field("reserve_bytes", &self.reserve_bytes)
             .field("free_bytes", &self.free_bytes)
-            .field("level", &Level::of(self.level.load(Ordering::Relaxed)))
+            .field("level", &Level::from_u8(self.level.load(Ordering::Relaxed)))
             .finish_non_exhaustive()
     }
 }
 
-/// A probe of the file system that holds `path`: what a process without privileges may still write.
-pub fn probe_of(path: &Path) -> Probe {
+/// Creates a probe for the space available to unprivileged processes on the file system of `path`.
+pub fn file_system_probe(path: &Path) -> Probe {
     let path = path.to_owned();
     Arc::new(move || free_bytes(&path))
 }
@@ -139,13 +143,13 @@ fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }
 
-/// The folders of a data directory that lie on different file systems.
-fn places(dir: &Path) -> Vec<PathBuf> {
+/// Returns one directory for each file system that the data directory spans.
+fn distinct_file_systems(dir: &Path) -> Vec<PathBuf> {
     let linked = LINKED.map(|name| dir.join(name));
     let mut seen = Vec::new();
     let mut places = Vec::new();
     for place in std::iter::once(dir.to_owned()).chain(linked) {
-        // What is not there yet will be made in the directory itself.
+        // A missing subdirectory will be created on the data directory's file system.
         let Ok(device) = fs::metadata(&place).map(|metadata| metadata.dev()) else {
             continue;
         };
@@ -157,8 +161,8 @@ fn places(dir: &Path) -> Vec<PathBuf> {
     places
 }
 
-/// Whether an error says that the disk takes no more writes for now, and not that it is broken.
-pub fn is_refusal(error: &io::Error) -> bool {
+/// Returns `true` if the disk is full, over quota or read-only, as opposed to broken.
+pub fn is_disk_unwritable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::StorageFull
@@ -167,8 +171,8 @@ pub fn is_refusal(error: &io::Error) -> bool {
     )
 }
 
-impl Space {
-    /// Watches through a probe, which is asked at most once in `every`.
+impl DiskSpace {
+    /// Creates a monitor that calls `probe` at most once per `every`.
     pub fn new(probe: Probe, reserve_bytes: u64, every: Duration) -> Self {
         Self {
             probe,
@@ -182,67 +186,68 @@ impl Space {
         }
     }
 
-    /// Watches a data directory, which has to exist by the time something is refused. Where log and state are links to
-    /// other disks, the one with the least room counts.
-    pub fn of(dir: &Path, reserve_bytes: u64) -> Self {
+    /// Monitors a data directory, which must exist before the first rejected write. If the log and
+    /// the state link to other disks, the one with the least free space counts.
+    pub fn for_dir(dir: &Path, reserve_bytes: u64) -> Self {
         let watched = dir.to_owned();
         let probe: Probe = Arc::new(move || {
             let mut free = free_bytes(&watched)?;
-            for place in places(&watched).iter().skip(1) {
+            for place in distinct_file_systems(&watched).iter().skip(1) {
                 free = free.min(free_bytes(place)?);
             }
             Ok(free)
         });
         Self {
             dir: Some(dir.to_owned()),
-            ..Self::new(probe, reserve_bytes, PROBE_EVERY)
+            ..Self::new(probe, reserve_bytes, PROBE_INTERVAL)
         }
     }
 
-    /// Whether something may be written now. Cheap. Looks again when the last look is old; an unanswered look counts as no
-    /// news.
-    pub fn admits(&self, purpose: Purpose) -> bool {
-        self.look();
-        Level::of(self.level.load(Ordering::Relaxed)).allows(purpose)
+    /// Returns `true` if a write for `purpose` is allowed. Cheap. Probes again if the last result
+    /// is stale. A failed probe keeps the previous level.
+    pub fn admits(&self, purpose: WritePurpose) -> bool {
+        self.refresh();
+        Level::from_u8(self.level.load(Ordering::Relaxed)).allows(purpose)
     }
 
-    /// Whether so many bytes of upkeep fit, so that a large file is not begun in vain.
+    /// Returns `true` if a maintenance write of `bytes` fits. Check this before starting a large
+    /// file.
     pub fn fits(&self, bytes: u64) -> bool {
         let left = || {
             self.free_bytes
                 .load(Ordering::Relaxed)
                 .saturating_sub(bytes)
         };
-        self.admits(Purpose::Upkeep) && left() >= self.reserve_bytes / 4
+        self.admits(WritePurpose::Maintenance) && left() >= self.reserve_bytes / 4
     }
 
-    /// Notes that the system refused a write, whatever the probe says.
-    pub fn note_refusal(&self, error: &dyn fmt::Display) {
+    /// Records that the OS rejected a write, which overrides the probe.
+    pub fn record_rejected_write(&self, error: &dyn fmt::Display) {
         self.refusals.fetch_add(1, Ordering::Relaxed);
         let mut looked = self.looked.lock();
         let now = Instant::now();
         looked.at = Some(now);
         looked.tried_at = Some(now);
         looked.refused = Some(error.to_string());
-        // One that was begun before says nothing about this.
+        // Discard any trial that started before this failure.
         looked.trial = None;
         self.set(Level::Nothing, &looked);
     }
 
-    /// Whether there is no room even for upkeep, by a look that is taken now.
+    /// Probes now and returns `true` if there is no space even for maintenance.
     pub fn is_exhausted(&self) -> bool {
         self.looked.lock().at = None;
-        !self.admits(Purpose::Upkeep)
+        !self.admits(WritePurpose::Maintenance)
     }
 
-    /// How many writes the system has refused so far.
+    /// Number of writes that the OS has rejected.
     pub fn refusals(&self) -> u64 {
         self.refusals.load(Ordering::Relaxed)
     }
 
-    /// How it stands, for an operator.
-    pub fn told(&self) -> String {
-        let is_full = !self.admits(Purpose::Command);
+    /// Describes the disk state for an operator.
+    pub fn status_message(&self) -> String {
+        let is_full = !self.admits(WritePurpose::Command);
         let looked = self.looked.lock();
         let mib = |bytes: u64| bytes >> 20;
         let free = mib(self.free_bytes.load(Ordering::Relaxed));
@@ -263,7 +268,7 @@ impl Space {
         )
     }
 
-    fn look(&self) {
+    fn refresh(&self) {
         let Some(mut looked) = self.looked.try_lock() else {
             return;
         };
@@ -275,10 +280,10 @@ impl Space {
             Ok(free_bytes) => {
                 self.free_bytes.store(free_bytes, Ordering::Relaxed);
                 looked.is_read_only = false;
-                let level = self.judge(free_bytes, &mut looked);
+                let level = self.compute_level(free_bytes, &mut looked);
                 self.set(level, &looked);
             },
-            Err(error) if is_refusal(&error) => {
+            Err(error) if is_disk_unwritable(&error) => {
                 looked.is_read_only = error.kind() == io::ErrorKind::ReadOnlyFilesystem;
                 looked.refused = Some(error.to_string());
                 self.set(Level::Nothing, &looked);
@@ -287,10 +292,11 @@ impl Space {
         }
     }
 
-    fn judge(&self, free_bytes: u64, looked: &mut Looked) -> Level {
+    fn compute_level(&self, free_bytes: u64, looked: &mut ProbeState) -> Level {
         let reserve = self.reserve_bytes;
-        // Once full, a little more than the reserve has to be free: nobody moves house for a few bytes.
-        let was = Level::of(self.level.load(Ordering::Relaxed));
+        // Hysteresis: a full disk needs a margin above the reserve, so that a few bytes do not move
+        // shards.
+        let was = Level::from_u8(self.level.load(Ordering::Relaxed));
         let margin = if was == Level::Everything {
             0
         } else {
@@ -305,14 +311,15 @@ impl Space {
         } else {
             return Level::Nothing;
         };
-        if looked.refused.is_none() || self.is_tried(looked) {
+        if looked.refused.is_none() || self.poll_trial(looked) {
             return level;
         }
         Level::Nothing
     }
 
-    /// Whether a trial write has succeeded since the last refusal. Begins one if it is time.
-    fn is_tried(&self, looked: &mut Looked) -> bool {
+    /// Returns `true` if a trial write has succeeded since the last failure. Starts a trial when
+    /// one is due.
+    fn poll_trial(&self, looked: &mut ProbeState) -> bool {
         let Some(dir) = &self.dir else {
             looked.refused = None;
             return true;
@@ -325,7 +332,7 @@ impl Space {
             looked.refused = outcome.err().map(|error| error.to_string());
             return looked.refused.is_none();
         }
-        let rest = self.every * LOOKS_BETWEEN_TRIALS;
+        let rest = self.every * PROBES_BETWEEN_TRIALS;
         if looked.tried_at.is_none_or(|at| at.elapsed() >= rest) {
             looked.tried_at = Some(Instant::now());
             looked.trial = begin_trial(dir.clone());
@@ -333,8 +340,8 @@ impl Space {
         false
     }
 
-    fn set(&self, level: Level, looked: &Looked) {
-        let before = Level::of(self.level.swap(level as u8, Ordering::Relaxed));
+    fn set(&self, level: Level, looked: &ProbeState) {
+        let before = Level::from_u8(self.level.swap(level as u8, Ordering::Relaxed));
         let (free_bytes, reserve_bytes) =
             (self.free_bytes.load(Ordering::Relaxed), self.reserve_bytes);
         let is_full = level != Level::Everything;
@@ -357,13 +364,14 @@ impl Space {
     }
 }
 
-/// Tries every file system of a data directory, on a thread that a slow disk may hold.
+/// Starts a trial write on each file system of the data directory. Uses a new thread because a slow
+/// disk can block.
 fn begin_trial(dir: PathBuf) -> Option<Trial> {
     let trial = Trial::default();
     let told = Arc::clone(&trial);
     let trying = thread::Builder::new().name("disk-trial".to_owned());
     let begun = trying.spawn(move || {
-        let places = places(&dir);
+        let places = distinct_file_systems(&dir);
         let first = places.is_empty().then_some(dir);
         let outcome = places
             .into_iter()
@@ -380,7 +388,7 @@ fn begin_trial(dir: PathBuf) -> Option<Trial> {
     }
 }
 
-/// Writes a little and removes it again.
+/// Writes, syncs and removes the trial file.
 fn try_to_write(dir: &Path) -> io::Result<()> {
     let path = dir.join(TRIAL_FILE);
     let mut options = OpenOptions::new();

@@ -1,7 +1,8 @@
-//! The state on disk: sled for the rows, a file per snapshot.
+//! On-disk state store: rows in sled, and one file per snapshot.
 //!
-//! The hot path never flushes: after a crash the state may be behind, and the log is applied again. It may never be
-//! *wrong*: every row is sealed, every shard has a digest, and what does not match is not served.
+//! The hot path never flushes. After a crash the state can be stale, and the log is replayed. It
+//! must never be *wrong*: rows have checksums, shards have digests, and data that fails
+//! verification is not served.
 
 mod apply;
 mod blobs;
@@ -28,32 +29,33 @@ use parking_lot::RwLock;
 use umbel_core::ids::ShardId;
 
 use self::{
-    progress::{Progress, settled},
-    rows::{Fault, OWN, Rows, row_key, split},
-    shard::{Applied, Pass, Shard},
-    snapshots::{Snapshots, failure},
+    progress::{Progress, empty_intent},
+    rows::{PROGRESS_TABLE, RowError, Rows, row_key, split},
+    shard::{Applied, ScrubPass, Shard},
+    snapshots::{Snapshots, to_state_error},
 };
 use crate::{
     crash, digest,
     metrics::state as names,
-    panic_guard::guarded,
+    panic_guard::catch_panic,
     snapshot::{self, Snapshot},
-    space::{Purpose, Space},
-    state::{Health, Mark, State, StateError},
+    space::{DiskSpace, WritePurpose},
+    state::{AppliedMark, Health, State, StateError},
     table::{Pairs, ReadError, Table, Write},
 };
 
 /// How to open a [`StateStore`].
 #[derive(Clone, Debug)]
 pub struct StateOptions {
-    /// Where the state lives; created when missing. One process at a time.
+    /// State directory, created if missing. Only one process may use it at a time.
     pub dir: PathBuf,
-    /// How many shards there are: 0 up to this number, itself excluded; beside them there is [`ShardId::META`].
+    /// Number of shards, excluding [`ShardId::META`].
     pub shards: u16,
     /// Memory for sled's page cache.
     pub cache_bytes: u64,
-    /// What decides about room, with the log; without it the state goes on until a write is refused.
-    pub space: Option<Arc<Space>>,
+    /// Disk space monitor, shared with the log. If `None`, the store writes until the OS rejects a
+    /// write.
+    pub space: Option<Arc<DiskSpace>>,
 }
 
 impl StateOptions {
@@ -71,8 +73,8 @@ impl StateOptions {
 /// The [`State`] on disk.
 pub struct StateStore {
     options: StateOptions,
-    space: Arc<Space>,
-    /// None while it is opened again.
+    space: Arc<DiskSpace>,
+    /// `None` while the store is being reopened.
     rows: RwLock<Option<Rows>>,
     /// By number; the last one is [`ShardId::META`].
     shards: Vec<Shard>,
@@ -91,16 +93,17 @@ impl fmt::Debug for StateStore {
 }
 
 impl StateStore {
-    /// Opens or creates the state and checks every row of every shard. A store that sled cannot open, or panics on, is
-    /// renamed to `damaged-<n>` and an empty one takes its place. [`StateError::Full`] says that there is no room for what
-    /// opening writes; nothing is wrong then.
+    /// Opens or creates the state and checks every row of every shard. If sled fails or panics
+    /// while opening the store, the store is renamed to `damaged-<n>` and replaced with an empty
+    /// one. [`StateError::Full`] means that the disk has no space for the writes needed to open it,
+    /// not that the store is damaged.
     pub fn open(options: &StateOptions) -> Result<Self, StateError> {
         open::open(options)
     }
 
     fn new(
         options: &StateOptions,
-        space: Arc<Space>,
+        space: Arc<DiskSpace>,
         (rows, shards): (Rows, Vec<Shard>),
         snapshots: Snapshots,
     ) -> Self {
@@ -123,13 +126,12 @@ impl StateStore {
         } else {
             usize::from(id.0)
         };
-        // The last one goes by its own name only.
+        // The last slot is addressable only as the meta shard.
         let shard = (at < last || id == ShardId::META).then(|| self.shards.get(at));
         let shard = shard.flatten();
         shard.ok_or_else(|| StateError::Io(format!("there is no shard {id}")))
     }
 
-    /// The shard at a place of the list.
     fn id_at(&self, at: usize) -> ShardId {
         if at + 1 == self.shards.len() {
             ShardId::META
@@ -138,8 +140,8 @@ impl StateStore {
         }
     }
 
-    /// The shard, if it may be believed.
-    fn sound(&self, id: ShardId) -> Result<&Shard, StateError> {
+    /// Returns the shard unless it is damaged.
+    fn intact_shard(&self, id: ShardId) -> Result<&Shard, StateError> {
         let shard = self.shard(id)?;
         match shard.damage() {
             Some(detail) => Err(StateError::Damaged { shard: id, detail }),
@@ -147,25 +149,24 @@ impl StateStore {
         }
     }
 
-    /// Runs a call of sled for a shard. What it finds damaged is damaged from now on; a panic leaves the shard in
-    /// doubt.
+    /// Runs a sled operation. Corruption or a panic quarantines the shard.
     fn with_rows<T>(
         &self,
         id: ShardId,
-        call: impl FnOnce(&Rows) -> Result<T, Fault>,
+        call: impl FnOnce(&Rows) -> Result<T, RowError>,
     ) -> Result<T, StateError> {
-        // Not waited for: whoever opens it again may take a while, and says so as a full disk.
+        // Do not block: reopening can be slow, so report a full disk instead.
         let rows = self.rows.try_read();
         let Some(rows) = rows.as_ref().and_then(|rows| rows.as_ref()) else {
             return Err(StateError::Full);
         };
-        match guarded("sled", || call(rows)) {
+        match catch_panic("sled", || call(rows)) {
             Ok(Ok(value)) => Ok(value),
-            Ok(Err(Fault::Full)) => Err(StateError::Full),
-            // What sled says after a refused write, or panics over, is a consequence.
+            Ok(Err(RowError::Full)) => Err(StateError::Full),
+            // Errors and panics after a rejected write are caused by the full disk.
             Ok(Err(_)) | Err(_) if rows.is_stalled() => Err(StateError::Full),
-            Ok(Err(Fault::Store(detail))) => Err(StateError::Io(detail)),
-            Ok(Err(Fault::Record(detail))) | Err(detail) => {
+            Ok(Err(RowError::Store(detail))) => Err(StateError::Io(detail)),
+            Ok(Err(RowError::Record(detail))) | Err(detail) => {
                 self.quarantine(id, &detail);
                 Err(StateError::Damaged { shard: id, detail })
             },
@@ -176,12 +177,12 @@ impl StateStore {
         &self,
         id: ShardId,
         table: Table,
-        call: impl FnOnce(&Rows) -> Result<T, Fault>,
+        call: impl FnOnce(&Rows) -> Result<T, RowError>,
     ) -> Result<T, ReadError> {
-        let outcome = self.sound(id).and_then(|shard| {
+        let outcome = self.intact_shard(id).and_then(|shard| {
             let call = |rows: &Rows| {
                 if shard.is_behind() {
-                    return Err(Fault::Full);
+                    return Err(RowError::Full);
                 }
                 call(rows)
             };
@@ -195,10 +196,10 @@ impl StateStore {
         })
     }
 
-    /// Whether what is applied next follows the rows.
-    fn ready(&self, id: ShardId) -> Result<(), Fault> {
+    /// Fails if the shard lost applied writes and awaits replay.
+    fn ensure_not_behind(&self, id: ShardId) -> Result<(), RowError> {
         match self.shard(id) {
-            Ok(shard) if shard.is_behind() => Err(Fault::Full),
+            Ok(shard) if shard.is_behind() => Err(RowError::Full),
             _ => Ok(()),
         }
     }
@@ -208,8 +209,8 @@ impl StateStore {
         &self,
         id: ShardId,
         applied: &mut Applied,
-        mark: Option<&Mark>,
-        fill: impl FnOnce(&Rows) -> Result<(), Fault>,
+        mark: Option<&AppliedMark>,
+        fill: impl FnOnce(&Rows) -> Result<(), RowError>,
     ) -> Result<(), StateError> {
         let shard = self.shard(id)?;
         self.with_rows(id, |rows| {
@@ -217,12 +218,12 @@ impl StateStore {
             check::clear(rows, id)?;
             fill(rows)?;
             match mark {
-                Some(mark) => apply::put_progress(rows, id, &Progress::Intent(settled(mark))),
-                None => rows.remove(&row_key(id, OWN, &[])),
+                Some(mark) => apply::put_progress(rows, id, &Progress::Intent(empty_intent(mark))),
+                None => rows.remove(&row_key(id, PROGRESS_TABLE, &[])),
             }
         })?;
         applied.reset(mark.cloned().unwrap_or_default());
-        shard.set_sound();
+        shard.clear_damage();
         names::damaged(self.damaged().len());
         Ok(())
     }
@@ -230,9 +231,9 @@ impl StateStore {
     /// One step of the scrub in one shard; true when the shard is done.
     fn scrub_shard(&self, id: ShardId, shard: &Shard, rows_max: usize) -> Result<bool, StateError> {
         let mut applied = shard.applied.lock();
-        let start = || Pass {
-            after: row_key(id, OWN, &[]),
-            ..Pass::default()
+        let start = || ScrubPass {
+            after: row_key(id, PROGRESS_TABLE, &[]),
+            ..ScrubPass::default()
         };
         let mut pass = applied.pass.take().unwrap_or_else(start);
         let page = self.with_rows(id, |rows| {
@@ -240,7 +241,7 @@ impl StateStore {
         })?;
         for (key, value) in &page {
             let (table, row) = split(key);
-            pass.sum = pass.sum.plus(digest::of_row(table, row, value));
+            pass.sum = pass.sum.plus(digest::hash_row(table, row, value));
         }
         names::scrubbed(page.len());
         let done = page.len() < rows_max;
@@ -289,17 +290,18 @@ impl State for StateStore {
         meta: &[u8],
         writes: &[Write],
     ) -> Result<(), StateError> {
-        let mut applied = self.sound(shard)?.applied.lock();
-        // The last entry again is harmless, and index 0 is a real entry of a log although it is also "none yet".
+        let mut applied = self.intact_shard(shard)?.applied.lock();
+        // Reapplying the last entry is harmless. Index 0 is both a real entry and "nothing
+        // applied".
         if index < applied.mark.index {
             return Ok(());
         }
-        if !self.space.admits(Purpose::Upkeep) {
+        if !self.space.admits(WritePurpose::Maintenance) {
             return Err(StateError::Full);
         }
         crash::point("state.apply.before");
         let changed = self.with_rows(shard, |rows| {
-            self.ready(shard)?;
+            self.ensure_not_behind(shard)?;
             apply::apply(rows, shard, &mut applied, index, meta, writes)
         })?;
         crash::point("state.apply.after");
@@ -307,16 +309,16 @@ impl State for StateStore {
         Ok(())
     }
 
-    fn applied(&self, shard: ShardId) -> Result<Mark, StateError> {
-        Ok(self.sound(shard)?.applied.lock().mark.clone())
+    fn applied(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
+        Ok(self.intact_shard(shard)?.applied.lock().mark.clone())
     }
 
-    fn checkpoint(&self, shard: ShardId) -> Result<Mark, StateError> {
+    fn checkpoint(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
         let mark = self.applied(shard)?;
         crash::point("state.checkpoint.before");
         self.with_rows(shard, |rows| {
-            self.ready(shard)?;
-            rows.durable()
+            self.ensure_not_behind(shard)?;
+            rows.sync_all()
         })?;
         crash::point("state.checkpoint.after");
         names::size(self.size_bytes());
@@ -339,7 +341,7 @@ impl State for StateStore {
         self.snapshots.latest(shard)
     }
 
-    fn incoming(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
+    fn begin_receive(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
         self.snapshots.incoming.begin(shard, id)
     }
 
@@ -350,13 +352,13 @@ impl State for StateStore {
         offset: u64,
         bytes: &[u8],
     ) -> Result<u64, StateError> {
-        if !self.space.admits(Purpose::Replication) {
+        if !self.space.admits(WritePurpose::Replication) {
             return Err(StateError::Full);
         }
         self.snapshots.incoming.add(shard, id, offset, bytes)
     }
 
-    fn received(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError> {
+    fn finish_receive(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError> {
         self.snapshots.incoming.check(shard, id)
     }
 
@@ -366,12 +368,12 @@ impl State for StateStore {
 
     fn restore(&self, snapshot: &Snapshot) -> Result<(), StateError> {
         let id = snapshot.shard;
-        if !self.space.admits(Purpose::Upkeep) {
+        if !self.space.admits(WritePurpose::Maintenance) {
             return Err(StateError::Full);
         }
         let _snapshotting = self.shard(id)?.snapshotting.lock();
         let mut applied = self.shard(id)?.applied.lock();
-        let open = || snapshot.open().map_err(failure);
+        let open = || snapshot.open().map_err(to_state_error);
         let mark = snapshot::read(&mut open()?, id, |_, _, _| Ok(()))?;
         if mark != snapshot.mark {
             let detail = "it was replaced before it was installed".to_owned();
@@ -382,16 +384,16 @@ impl State for StateStore {
             let put = |table, key: &[u8], value: &[u8]| {
                 let put = rows.put(&row_key(id, table, key), value);
                 put.map_err(|fault| match fault {
-                    Fault::Full => StateError::Full,
-                    Fault::Record(detail) | Fault::Store(detail) => StateError::Io(detail),
+                    RowError::Full => StateError::Full,
+                    RowError::Record(detail) | RowError::Store(detail) => StateError::Io(detail),
                 })
             };
             let read = open().and_then(|mut input| snapshot::read(&mut input, id, put));
             read.map(drop).map_err(|error| {
                 if matches!(error, StateError::Full) {
-                    return Fault::Full;
+                    return RowError::Full;
                 }
-                Fault::Store(error.to_string())
+                RowError::Store(error.to_string())
             })
         })?;
         crash::point("state.restore.after");
@@ -411,7 +413,7 @@ impl State for StateStore {
     }
 
     fn health(&self, shard: ShardId) -> Health {
-        self.shard(shard).map_or(Health::Sound, Shard::health)
+        self.shard(shard).map_or(Health::Intact, Shard::health)
     }
 
     fn damaged(&self) -> Vec<ShardId> {
@@ -436,10 +438,10 @@ impl State for StateStore {
     }
 
     fn resume(&self) -> Vec<ShardId> {
-        self.open_again()
+        self.reopen()
     }
 
-    fn begin(&self, shard: ShardId) {
+    fn begin_replay(&self, shard: ShardId) {
         if let Ok(shard) = self.shard(shard) {
             shard.set_behind(false);
         }
@@ -451,7 +453,7 @@ impl State for StateStore {
             return true;
         };
         let id = self.id_at(at);
-        // what is damaged is known already; what fails is reported by those who use it
+        // Skip shards that are known to be damaged. Regular reads and writes report other errors.
         let done = shard.is_damaged() || self.scrub_shard(id, shard, rows_max).unwrap_or(true);
         if !done {
             return false;

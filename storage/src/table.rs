@@ -19,20 +19,19 @@ pub enum Table {
     Inbound = 5,
     /// Retained messages: key = topic.
     Retained = 6,
-    /// What the meta group holds: key = kind of row, then its name (see `cluster`).
+    /// State of the meta group: key = row kind, name (see `cluster`).
     Cluster = 7,
     /// Commands of other nodes that were applied lately: key = request id (see `actors`).
     Applied = 8,
-    /// What people define, in the meta group: key = kind of row, then its name (see `cluster`). Since 0.2.
+    /// User-defined resources, in the meta group: key = row kind, name (see `cluster`). Since 0.2.
     Catalog = 9,
     /// Entries of the audit log, in any shard: key = time and name, the latest first (see `umbel_core::audit`). Since 0.2.
     Audit = 10,
-    /// What is known of certificates: key = certificate id (see `umbel_core::certificates`). Since 0.2.
+    /// Certificate records: key = certificate ID (see `umbel_core::certificates`). Since 0.2.
     Certificate = 11,
-    /// Which certificates devices have: key = device id, 0, certificate id. Since 0.2.
+    /// Index of certificates by device: key = device ID, 0, certificate ID. Since 0.2.
     CertificateOf = 12,
-    /// Who is refused although the certificate is valid, in the meta group: key = kind of row, then its number (see `cluster`).
-    /// Since 0.2.
+    /// Revocations, in the meta group: key = row kind, number (see `cluster`). Since 0.2.
     Revocation = 13,
     /// Lists that the devices of a site hold: key = kind of row, site, 0, list, 0, id of the entry (see `actors`). Since 0.2.
     List = 14,
@@ -48,16 +47,17 @@ pub enum Table {
     Kv = 25,
     /// Metadata and certificates of F2 controllers: key = kind of record, then its name (see `umbel_core::controllers`). Since 0.2.
     Controller = 24,
-    /// Links of sites, and what is known of the other end's items: key = kind of row, site, item (see `actors`). Since 0.2.
+    /// Site links and the known state of remote items: key = row kind, site, item (see `actors`).
+    /// Since 0.2.
     Replica = 21,
-    /// What the other end of a site's link has not acknowledged: key = site, 0, rank, time, item (see `actors`). Since 0.2.
+    /// Unacknowledged items of a site link: key = site, 0, rank, time, item (see `actors`). Since
+    /// 0.2.
     Outbox = 22,
     /// The conflict log of sites: key = site, 0, time and name, the latest first (see `actors`). Since 0.2.
     Conflict = 23,
 }
 
 impl Table {
-    /// Every table.
     pub const ALL: [Self; 23] = [
         Self::Device,
         Self::Shadow,
@@ -90,7 +90,7 @@ impl Table {
     }
 }
 
-/// What to do with a key.
+/// An operation on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
     /// Store this value.
@@ -101,14 +101,12 @@ pub enum Operation {
     DeletePrefix,
 }
 
-/// One change to one key. Values are absolute, so that applying a log twice is applying it once.
+/// A change to one key. Values are absolute, so replay is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
-    /// Which table.
     pub table: Table,
-    /// Which key, or prefix.
+    /// The key or key prefix.
     pub key: Vec<u8>,
-    /// What to do with it.
     pub operation: Operation,
 }
 
@@ -144,17 +142,12 @@ impl Write {
 /// Keys and values in key order.
 pub type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Why a read has no answer. The state of a shard is unchanged.
+/// A failed read. The shard's state is unchanged.
 #[derive(Debug, Clone, Error)]
 pub enum ReadError {
     /// A record failed its checksum or does not decode: the shard has to be rebuilt.
     #[error("record of table {table:?} is damaged: {detail}")]
-    Damaged {
-        /// Where it was found.
-        table: Table,
-        /// What was found.
-        detail: String,
-    },
+    Damaged { table: Table, detail: String },
     /// The store could not be read.
     #[error("state store: {0}")]
     Io(String),

@@ -2,11 +2,11 @@
 
 use umbel_tests::{Node, python};
 
-fn hold(script: &str) {
-    hold_on(&Node::start(), script);
+fn run_conformance(script: &str) {
+    run_conformance_on(&Node::start(), script);
 }
 
-fn hold_on(node: &Node, script: &str) {
+fn run_conformance_on(node: &Node, script: &str) {
     let thing = "thing-a";
     let (certificate, key) = node.issue(thing);
     let output = python(
@@ -35,35 +35,35 @@ fn hold_on(node: &Node, script: &str) {
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn every_row_of_the_shadow_service_holds() {
-    hold("rows_shadow.py");
+fn the_shadow_service_conforms_to_aws() {
+    run_conformance("rows_shadow.py");
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn every_row_of_the_data_plane_holds() {
-    hold("rows_rest.py");
+fn the_data_plane_conforms_to_aws() {
+    run_conformance("rows_rest.py");
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn every_row_of_the_data_plane_holds_for_an_operator() {
+fn the_data_plane_conforms_to_aws_for_an_operator() {
     let folder = tempfile::tempdir().unwrap();
     let policy = folder.path().join("policy.json");
     let all = r#"{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "iot:*", "Resource": "*"}]}"#;
     std::fs::write(&policy, all).unwrap();
     let node = Node::with(&[("UMBEL__POLICY__DEVICE", policy.to_str().unwrap())]);
-    hold_on(&node, "rows_operator.py");
+    run_conformance_on(&node, "rows_operator.py");
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn every_row_of_events_and_broker_holds() {
-    hold("rows_broker.py");
+fn events_and_broker_conform_to_aws() {
+    run_conformance("rows_broker.py");
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn a_certificate_opens_its_own_devices_topics_and_no_others() {
-    hold("rows_access.py");
+fn a_certificate_grants_only_its_own_device_topics() {
+    run_conformance("rows_access.py");
 }

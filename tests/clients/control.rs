@@ -7,7 +7,7 @@ fn signed(node: &Node, script: &str) {
     signed_with(node, script, &[]);
 }
 
-/// The secret of a new token that signs.
+/// Creates a token for AWS request signing and returns its secret.
 fn token(node: &Node, name: &str, rights: &[&str]) -> String {
     let server = format!("http://{}", node.at.http);
     let token = umbel(
@@ -121,7 +121,7 @@ fn boto3_manages_provisioning_templates_and_registers_things() {
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn boto3_brings_an_authority_whose_devices_are_registered_when_they_connect() {
+fn boto3_registers_a_ca_whose_devices_are_registered_on_connect() {
     signed(&Node::start(), "boto_authorities.py");
 }
 
@@ -134,7 +134,8 @@ fn boto3_switches_registry_events_on_with_the_keys_of_a_development_node() {
     signed(&node, "boto_events.py");
 }
 
-/// Runs a script that also has tokens with fewer rights, and looks for lines of the audit log with these words.
+/// Runs a script with additional restricted tokens, and checks that the audit log has lines with
+/// these words.
 fn audited(script: &str, told: &[[&str; 3]]) {
     let node = Node::start();
     let viewer = token(&node, "viewer", &["--role", "viewer"]);

@@ -1,4 +1,4 @@
-//! Other people's clients, unmodified.
+//! Tests with unmodified third-party clients.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod conformance;

@@ -1,7 +1,7 @@
 //! The node that evaluates alert rules dies.
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Member, Plan, Receiver, Wire, eventually};
+use umbel_tests::{Cluster, ClusterOptions, Member, RawMqtt, Receiver, eventually};
 
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 
@@ -29,7 +29,7 @@ fn alert(node: &Member, region: &str, state: &str) -> Value {
     })
 }
 
-fn region(gateway: &Member, region: &str) -> Vec<Wire> {
+fn region(gateway: &Member, region: &str) -> Vec<RawMqtt> {
     let connect = |number| {
         let id = format!("{region}-{number}");
         send(
@@ -38,13 +38,13 @@ fn region(gateway: &Member, region: &str) -> Vec<Wire> {
             &format!("devices/{id}"),
             &json!({ "region": region }),
         );
-        Wire::connected(gateway.at("mqtt"), &id, 0)
+        RawMqtt::connected(gateway.listener_address("mqtt"), &id, 0)
     };
     (0..20).map(connect).collect()
 }
 
-/// Event and rule or group of each alert that was told.
-fn told(receiver: &Receiver, path: &str) -> Vec<String> {
+/// Returns the event and the rule or group of each notified alert.
+fn notified_alerts(receiver: &Receiver, path: &str) -> Vec<String> {
     let messages = receiver.received(path).into_iter().map(|one| one.json());
     let alerts = messages.flat_map(|message| message["alerts"].as_array().unwrap().clone());
     let said = |one: Value| {
@@ -70,10 +70,10 @@ fn evaluator(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn the_next_evaluator_repeats_nothing_loses_nothing_and_says_that_the_fault_is_ours() {
-    let mut cluster = Cluster::with(Plan {
+fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() {
+    let mut cluster = Cluster::with(ClusterOptions {
         more: "[actors]\nreconnect_grace = \"3s\"\n",
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let evaluator = evaluator(&cluster);
     let survivor = cluster.others(evaluator)[0];
@@ -98,7 +98,7 @@ fn the_next_evaluator_repeats_nothing_loses_nothing_and_says_that_the_fault_is_o
         region(cluster.node(evaluator), "south"),
     );
 
-    north.drain(..3).for_each(Wire::reset);
+    north.drain(..3).for_each(RawMqtt::reset);
     let firing = alert(witness, "north", "firing");
     assert_eq!(firing["cause"], "theirs");
     send(
@@ -108,7 +108,7 @@ fn the_next_evaluator_repeats_nothing_loses_nothing_and_says_that_the_fault_is_o
         &json!({}),
     );
     let hanging = web.wait_for("/slow", 1);
-    eventually("one phone has rung, and that is stored", || {
+    eventually("one notification is recorded as delivered", || {
         let log = witness.get("/api/v1/deliveries?channel=phone")?;
         (log["items"][0]["status"] == "delivered").then_some(())
     });
@@ -124,21 +124,25 @@ fn the_next_evaluator_repeats_nothing_loses_nothing_and_says_that_the_fault_is_o
     assert_eq!(alert(witness, "north", "acknowledged")["id"], firing["id"]);
     send(witness, "PATCH", "alert-rules/nodes-down", &at_once);
     let expected = ["firing nodes-down", "firing north", "firing south"];
-    eventually("all three are told", || {
-        (told(&web, "/phone") == expected).then_some(())
+    eventually("all three alerts are notified", || {
+        (notified_alerts(&web, "/phone") == expected).then_some(())
     });
 
     cluster.node_mut(evaluator).start();
     let witness = cluster.node(survivor);
-    north.extend(
-        (0..3).map(|number| Wire::connected(witness.at("mqtt"), &format!("north-{number}"), 0)),
-    );
+    north.extend((0..3).map(|number| {
+        RawMqtt::connected(
+            witness.listener_address("mqtt"),
+            &format!("north-{number}"),
+            0,
+        )
+    }));
     alert(witness, "north", "resolved");
-    eventually("the ends are told", || {
-        let mut told = told(&web, "/phone");
-        // Shard 0 goes back to its node meanwhile, which may repeat a message that is on its way.
+    eventually("the resolutions are notified", || {
+        let mut told = notified_alerts(&web, "/phone");
+        // Shard 0 moves back to its node meanwhile, which may repeat an in-flight notification.
         told.dedup();
         (told.get(3..)? == ["resolved nodes-down", "resolved north"]).then_some(())
     });
-    assert_eq!(told(&web, "/phone")[..3], expected);
+    assert_eq!(notified_alerts(&web, "/phone")[..3], expected);
 }

@@ -1,4 +1,4 @@
-//! Who changed what, while nodes die.
+//! The audit log during node failures.
 
 use serde_json::{Value, json};
 use umbel_tests::{Cluster, Member, eventually, umbel};
@@ -14,8 +14,8 @@ fn change(node: &Member, number: usize) {
     });
 }
 
-/// The numbers that the log tells, the earliest first; none while a part of it cannot be read.
-fn story(node: &Member) -> Option<Vec<usize>> {
+/// Returns the numbers in the audit log, oldest first, or `None` while a shard is unavailable.
+fn audited_numbers(node: &Member) -> Option<Vec<usize>> {
     let server = node.server();
     let arguments = [
         "ctl", "--server", &server, "-o", "json", "audit", "--device", "lamp", "--since", "1h",
@@ -34,7 +34,7 @@ fn story(node: &Member) -> Option<Vec<usize>> {
 
 /// G1: a change that was confirmed is in the log, whichever nodes died since.
 #[test]
-fn the_audit_log_tells_all_changes_in_order_though_a_node_was_killed_meanwhile() {
+fn the_audit_log_keeps_all_changes_in_order_across_a_node_kill() {
     let mut cluster = Cluster::start();
     let made = cluster.node(0).http(
         "PUT",
@@ -55,14 +55,14 @@ fn the_audit_log_tells_all_changes_in_order_though_a_node_was_killed_meanwhile()
     let all: Vec<usize> = (0..100).collect();
     for n in &others {
         let told = eventually(format!("node {n} reads the whole log"), || {
-            story(cluster.node(*n))
+            audited_numbers(cluster.node(*n))
         });
         assert_eq!(told, all);
     }
     cluster.node_mut(owner).start();
-    cluster.settled();
-    let told = eventually("the node that was away reads it", || {
-        story(cluster.node(owner))
+    cluster.wait_until_stable();
+    let told = eventually("the restarted node reads the audit log", || {
+        audited_numbers(cluster.node(owner))
     });
     assert_eq!(told, all);
 }

@@ -1,14 +1,14 @@
-//! Publish and subscribe across nodes, with other people's clients.
+//! Publish and subscribe across nodes, with third-party clients.
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, PATIENCE, Plan, Session, eventually, python};
+use umbel_tests::{Cluster, ClusterOptions, Session, TEST_TIMEOUT, eventually, python};
 
-use crate::cluster::support::NOTHING_COMES;
+use crate::cluster::support::QUIET_PERIOD;
 
-/// Design 6: whoever had its SUBACK gets what is published anywhere, at each quality of service.
+/// After its SUBACK, a subscriber receives messages published on any node, at every QoS.
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn what_is_published_on_one_node_arrives_at_subscribers_of_the_others() {
+fn messages_reach_subscribers_on_other_nodes() {
     let cluster = Cluster::start();
     for qos in ["0", "1", "2"] {
         let mut readers: Vec<Session> = cluster
@@ -26,7 +26,7 @@ fn what_is_published_on_one_node_arrives_at_subscribers_of_the_others() {
                 node.mosquitto_pub(&["-t", "site/7/door", "-m", &payload, "-q", qos, "-V", "5"]);
             assert_eq!(done.code, Some(0), "{}", done.error);
             for reader in &mut readers {
-                let message = reader.message(PATIENCE).unwrap();
+                let message = reader.message(TEST_TIMEOUT).unwrap();
                 assert_eq!(
                     (message.payload, message.qos.to_string().as_str()),
                     (payload.clone(), qos)
@@ -52,7 +52,7 @@ fn mosquitto_receives_in_order_what_mosquitto_published_elsewhere() {
         let reader = cluster.node(0).mosquitto_sub(&[
             "-i", &id, "-t", &topic, "-q", qos, "-V", version, "-C", "20", "-W", "30",
         ]);
-        eventually("the subscriber is there", || {
+        eventually("the client has subscribed", || {
             let client = cluster.node(0).get(&format!("/api/v1/clients/{id}"))?;
             (client["subscriptions"].as_u64()? > 0).then_some(())
         });
@@ -95,7 +95,7 @@ fn a_shared_group_over_three_nodes_gets_each_message_once() {
     }
     let mut shares = [0; 3];
     for (member, share) in group.iter_mut().zip(&mut shares) {
-        while let Some(message) = member.message(NOTHING_COMES) {
+        while let Some(message) = member.message(QUIET_PERIOD) {
             seen.push(message.payload.parse::<usize>().unwrap());
             *share += 1;
         }
@@ -104,9 +104,9 @@ fn a_shared_group_over_three_nodes_gets_each_message_once() {
     assert_eq!(seen, (0..30).collect::<Vec<_>>(), "{shares:?}");
 }
 
-/// A shared group loses the node of a member: the others get the work.
+/// If a member's node fails, the other members of a shared group get its messages.
 #[test]
-fn a_shared_group_goes_on_without_a_member_whose_node_died() {
+fn a_shared_group_continues_after_a_members_node_fails() {
     let mut cluster = Cluster::start();
     let mut group: Vec<Session> = [0, 1]
         .map(|n| {
@@ -120,9 +120,9 @@ fn a_shared_group_goes_on_without_a_member_whose_node_died() {
     cluster.node_mut(0).kill();
     let mut publisher = cluster.node(2).connect(Session::new("publisher"));
     let mut heard = 0;
-    eventually("the one that is left gets every message", || {
+    eventually("the remaining member gets every message", || {
         let code = publisher.publish("jobs/a", "x");
-        if code == 0 && group[1].message(NOTHING_COMES).is_some() {
+        if code == 0 && group[1].message(QUIET_PERIOD).is_some() {
             heard += 1;
         } else {
             heard = 0;
@@ -131,12 +131,13 @@ fn a_shared_group_goes_on_without_a_member_whose_node_died() {
     });
 }
 
-/// G5: a device on one node gets the delta of what an app on another node wished, and the owner is a third.
+/// G5: a device on one node receives the delta from an app on a second node, with the shard owner
+/// on a third.
 #[test]
 fn g5_a_delta_reaches_a_device_on_another_node() {
     let cluster = Cluster::start();
     for owner in cluster.indices() {
-        let name = cluster.name_at(owner, "lamp");
+        let name = cluster.name_owned_by(owner, "lamp");
         let mut device = cluster.node((owner + 1) % 3).connect(Session::new(&name));
         let topic = format!("$aws/things/{name}/shadow/update/delta");
         assert_eq!(device.subscribe(&topic, 1), 1);
@@ -151,20 +152,22 @@ fn g5_a_delta_reaches_a_device_on_another_node() {
                 app.publish(&format!("$aws/things/{name}/shadow/update"), &body),
                 0
             );
-            let delta = device.message(PATIENCE).unwrap();
+            let delta = device.message(TEST_TIMEOUT).unwrap();
             let delta: Value = serde_json::from_str(&delta.payload).unwrap();
             assert_eq!(
                 (&delta["version"], &delta["state"]["n"]),
                 (&json!(n), &json!(n))
             );
-            let accepted = app.message(PATIENCE).unwrap();
+            let accepted = app.message(TEST_TIMEOUT).unwrap();
             assert!(accepted.topic.ends_with("/accepted"), "{accepted:?}");
         }
         // Through the API of the third node, too.
-        cluster.node(owner).updated(&name, &json!({ "n": 6 }));
+        cluster
+            .node(owner)
+            .update_with_retry(&name, &json!({ "n": 6 }));
         assert!(
             device
-                .message(PATIENCE)
+                .message(TEST_TIMEOUT)
                 .unwrap()
                 .payload
                 .contains("\"version\":6")
@@ -172,13 +175,14 @@ fn g5_a_delta_reaches_a_device_on_another_node() {
     }
 }
 
-/// G5 with Paho: a device's and an app's library, each on its node.
+/// G5 with Paho: the device and the app connect to different nodes.
 #[test]
 #[ignore = "system: needs Python packages"]
 fn g5_paho_sees_one_broker() {
     let cluster = Cluster::start();
     for (device, app) in [(0, 1), (1, 2), (2, 0)] {
-        let ports = [device, app].map(|n| cluster.node(n).at("mqtt").port().to_string());
+        let ports =
+            [device, app].map(|n| cluster.node(n).listener_address("mqtt").port().to_string());
         let name = format!("lamp-{device}");
         let output = python(
             "paho_cluster.py",
@@ -199,15 +203,15 @@ fn g5_paho_sees_one_broker() {
 #[test]
 #[ignore = "system: needs Python packages"]
 fn g5_the_aws_sdk_uses_shadows_through_a_node_that_does_not_own_them() {
-    let cluster = Cluster::with(Plan {
+    let cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     for (owner, version) in [(1, "3"), (2, "5")] {
-        let thing = cluster.name_at(owner, "sdk");
+        let thing = cluster.name_owned_by(owner, "sdk");
         let folder = cluster.issue(&thing);
         let path = |name: &str| folder.join(name).display().to_string();
-        let port = cluster.node(0).at("mqtts").port().to_string();
+        let port = cluster.node(0).listener_address("mqtts").port().to_string();
         let (ca, cert) = (path("ca.pem"), path(&format!("{thing}.pem")));
         let key = path(&format!("{thing}.key"));
         let output = python(
@@ -233,9 +237,9 @@ fn g5_the_aws_sdk_uses_shadows_through_a_node_that_does_not_own_them() {
     }
 }
 
-/// The views of operators are the cluster's, not one node's.
+/// Operator views cover the whole cluster.
 #[test]
-fn every_node_shows_the_clients_of_all() {
+fn every_node_lists_all_clients() {
     let cluster = Cluster::start();
     let sessions: Vec<Session> = cluster
         .running()
@@ -254,11 +258,11 @@ fn every_node_shows_the_clients_of_all() {
         });
         assert_eq!(ids, ["client-0", "client-1", "client-2"]);
     }
-    // And any node ends any client's connection.
+    // Any node can disconnect any client.
     let kicked = cluster
         .node(0)
         .http("DELETE", "/api/v1/clients/client-2", &[], b"")
         .unwrap();
     assert_eq!(kicked.status, 204, "{}", kicked.text());
-    cluster.node(1).presence("client-2", "offline");
+    cluster.node(1).wait_for_presence("client-2", "offline");
 }

@@ -1,14 +1,14 @@
-//! Short campaigns with fixed seeds; the long ones are `umbel-chaos cluster`, by hand.
+//! Short campaigns with fixed seeds. Run `umbel-chaos cluster` manually for long ones.
 
 fn campaign(arguments: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
     let folder = ["--folder", folder.path().to_str().unwrap()];
-    // A gate runs beside others; how fast it heals is measured by the long campaigns.
+    // CI shares the machine, so allow a slow recovery. The long campaigns measure its speed.
     let patient = ["--heals-within", "120"];
     umbel_tests::campaign("cluster", &[&patient[..], &folder, arguments].concat());
 }
 
-/// F1, G1 to G4, G6: the history of every client is that of one copy, and rollouts end with exact counts.
+/// F1, G1 to G4, G6: every client's history is linearizable, and rollouts end with exact counts.
 #[test]
 #[ignore = "system: a chaos campaign"]
 fn nothing_acknowledged_is_lost_when_owners_are_killed_again_and_again() {
@@ -46,7 +46,8 @@ fn nothing_acknowledged_is_lost_when_networks_break() {
     ]);
 }
 
-/// F6, G1: all nodes lose their power at once; what the disks were not told to keep is gone. Needs root and loop devices.
+/// F6, G1: all nodes lose power simultaneously, and unsynced data is lost. Needs root and loop
+/// devices.
 #[test]
 #[ignore = "system: a chaos campaign"]
 fn f6_nothing_acknowledged_is_lost_when_all_nodes_lose_their_power_at_once() {
@@ -62,11 +63,11 @@ fn f6_nothing_acknowledged_is_lost_when_all_nodes_lose_their_power_at_once() {
     ]);
 }
 
-/// F7, G1 to G4: a node dies before, between and after what it makes durable, does and tells: at points to which load
-/// leads. `umbel-chaos cluster --faults crash-point` tries all.
+/// F7, G1 to G4: a node crashes before, between and after its persist, apply and acknowledge steps,
+/// at the points that load reaches. `umbel-chaos cluster --faults crash-point` tries all points.
 #[test]
 #[ignore = "system: a chaos campaign"]
-fn f7_nothing_acknowledged_is_lost_when_nodes_die_at_points_of_their_code() {
+fn f7_nothing_acknowledged_is_lost_at_crash_points() {
     let points = [
         "log.flush.before",
         "append.saved",
@@ -88,29 +89,32 @@ fn f7_nothing_acknowledged_is_lost_when_nodes_die_at_points_of_their_code() {
     ]);
 }
 
-/// F11: up to 5 % of the packets lost and 100 ms late: no shard fails over and no device is offline. Needs root.
+/// F11: with up to 5% packet loss and 100 ms delay, no shard fails over and no device goes offline.
+/// Needs root.
 #[test]
 #[ignore = "system: a chaos campaign"]
-fn f11_a_poor_network_makes_nobody_fail_over() {
+fn f11_mild_packet_loss_causes_no_failover() {
     campaign(&["--cycles", "3", "--seed", "23", "--faults", "mild-network"]);
 }
 
-/// F11, G1: up to 30 % lost, half a second late, out of order, twice, 1 Mbit/s: slow, never wrong. Needs root.
+/// F11, G1: with up to 30% loss, 500 ms delay, reordering, duplication or 1 Mbit/s, the cluster is
+/// slow but correct. Needs root.
 #[test]
 #[ignore = "system: a chaos campaign"]
-fn f11_a_bad_network_makes_it_slow_and_never_wrong() {
+fn f11_a_bad_network_preserves_consistency() {
     campaign(&["--cycles", "4", "--seed", "29", "--faults", "bad-network"]);
 }
 
-/// F20, G7: an owner with a tenth of one processor: no device that sends is offline, no answer is wrong. Needs root.
+/// F20, G7: with an owner limited to a tenth of a core, active devices stay online and responses
+/// are correct. Needs root.
 #[test]
 #[ignore = "system: a chaos campaign"]
-fn f20_a_starved_owner_takes_no_device_that_sends_for_gone() {
+fn f20_a_cpu_starved_owner_keeps_active_devices_online() {
     campaign(&["--cycles", "3", "--seed", "31", "--faults", "starve"]);
 }
 
-/// F21: wall clocks jump by an hour or by ten years, of one node or of all, or to and fro: no election, no lease, no
-/// keep-alive and no version depends on them.
+/// F21: wall clocks jump by an hour or ten years, or oscillate, on one node or all. Elections,
+/// leases, keep-alives and versions do not depend on them.
 #[test]
 #[ignore = "system: a chaos campaign"]
 fn f21_wall_clocks_that_jump_move_no_shard_and_no_device() {

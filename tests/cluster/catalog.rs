@@ -12,9 +12,9 @@ fn count(node: &Member) -> Option<usize> {
     page["items"].as_array().map(Vec::len)
 }
 
-/// G1, G12: the node that decides is killed in the middle of `apply`.
+/// G1, G12: the meta leader is killed during `apply`.
 #[test]
-fn what_apply_confirmed_outlives_the_node_that_decided_it_and_another_run_finishes_it() {
+fn confirmed_resources_survive_a_meta_leader_kill_and_a_rerun_completes_apply() {
     let mut cluster = Cluster::start();
     let mut text = String::new();
     for n in 0..GROUPS {
@@ -24,7 +24,7 @@ fn what_apply_confirmed_outlives_the_node_that_decided_it_and_another_run_finish
         )
         .unwrap();
     }
-    let leader = eventually("somebody decides", || {
+    let leader = eventually("the meta group has a leader", || {
         cluster.node(0).get("/api/v1/cluster")?["meta_leader"].as_u64()
     });
     let leader = cluster
@@ -41,7 +41,7 @@ fn what_apply_confirmed_outlives_the_node_that_decided_it_and_another_run_finish
         ])
     };
     let first = thread::spawn(apply.clone());
-    eventually("it is under way", || {
+    eventually("`apply` is in progress", || {
         (count(cluster.node(asked))? > 20).then_some(())
     });
     cluster.node_mut(leader).kill();
@@ -64,7 +64,8 @@ fn what_apply_confirmed_outlives_the_node_that_decided_it_and_another_run_finish
     }
 }
 
-/// Devices lie with three owners; some are in the group because they name it, others because they match its query.
+/// The devices are spread over three shard owners. Some are static members of the group, and others
+/// match its query.
 #[test]
 fn the_devices_of_a_group_are_found_through_every_node() {
     let cluster = Cluster::start();

@@ -1,8 +1,10 @@
-//! A device does what the policies of its certificate allow, whichever node it comes to and also if it is there already.
+//! Policies attached to a certificate apply on every node, and to open connections.
 
-use umbel_tests::{Cluster, Outcome, Plan, Running, eventually, outcome, umbel};
+use umbel_tests::{
+    BackgroundProcess, Cluster, ClusterOptions, Outcome, eventually, outcome, umbel,
+};
 
-use super::revocation::{epoch, knock};
+use super::revocation::{device_command, epoch};
 
 const REPORTERS: &str = r#"
 kind: policy
@@ -23,35 +25,35 @@ fn ctl(cluster: &Cluster, node: usize, arguments: &[&str]) -> Outcome {
 }
 
 /// Attaches the policy to the certificate of a device, or detaches it, through a node.
-fn govern(cluster: &Cluster, node: usize, verb: &str, device: &str) -> Outcome {
+fn change_attachment(cluster: &Cluster, node: usize, verb: &str, device: &str) -> Outcome {
     let file = cluster.issue_once(device).join(format!("{device}.pem"));
     let file = file.display().to_string();
     ctl(cluster, node, &["certificate", verb, &file, "reporters"])
 }
 
 fn may_publish(cluster: &Cluster, node: usize, device: &str, topic: &str) -> bool {
-    let mut command = knock(cluster, "mosquitto_pub", node, device);
+    let mut command = device_command(cluster, "mosquitto_pub", node, device);
     let done = outcome(command.args(["-t", topic, "-m", "{}"]), "");
     done.code == Some(0) && !done.error.contains(" authori")
 }
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn a_device_does_what_its_certificate_may_on_every_node_and_on_open_connections() {
-    let cluster = Cluster::with(Plan {
+fn attached_policies_apply_on_every_node_and_to_open_connections() {
+    let cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let own = "umbel/devices/cam-1/test";
-    let mut command = knock(&cluster, "mosquitto_sub", 0, "cam-1");
-    let heard = Running::start(command.args(["-C", "2"]));
+    let mut command = device_command(&cluster, "mosquitto_sub", 0, "cam-1");
+    let heard = BackgroundProcess::start(command.args(["-C", "2"]));
     let before = eventually("cam-1 is connected", || epoch(&cluster, "cam-1"));
     let tell = |text| {
         let done = cluster
             .node(1)
             .mosquitto_pub(&["-q", "1", "-t", own, "-m", text]);
         assert_eq!(done.code, Some(0), "{done:?}");
-        eventually("nothing waits for it", || {
+        eventually("the client's queue is empty", || {
             let client = cluster.node(0).get("/api/v1/clients/cam-1")?;
             (client["queued"] == 0 && client["inflight"] == 0).then_some(())
         });
@@ -65,16 +67,19 @@ fn a_device_does_what_its_certificate_may_on_every_node_and_on_open_connections(
     let file = cluster.node(0).folder().join("reporters.yaml");
     std::fs::write(&file, REPORTERS).unwrap();
     ctl(&cluster, 1, &["apply", "-f", file.to_str().unwrap()]);
-    let known = govern(&cluster, 1, "attach", "cam-1");
+    let known = change_attachment(&cluster, 1, "attach", "cam-1");
     assert!(known.out.contains("reporters"), "{known:?}");
     tell("hidden");
-    govern(&cluster, 2, "attach", "cam-2");
+    change_attachment(&cluster, 2, "attach", "cam-2");
     for node in cluster.indices() {
         let may = |device, topic| may_publish(&cluster, node, device, topic);
         assert!(may("cam-2", "reports/cam-2"), "node {node}");
         assert!(!may("cam-2", "reports/cam-1"), "node {node}");
         assert!(!may("cam-2", "umbel/devices/cam-2/test"), "node {node}");
-        assert!(may("cam-3", "umbel/devices/cam-3/test"), "it has none");
+        assert!(
+            may("cam-3", "umbel/devices/cam-3/test"),
+            "cam-3 has no attached policy"
+        );
     }
     let server = cluster.node(0).server();
     let delete = ["ctl", "--server", &server, "delete", "policy", "reporters"];
@@ -82,18 +87,25 @@ fn a_device_does_what_its_certificate_may_on_every_node_and_on_open_connections(
     assert!(held.error.contains("in use by certificate"), "{held:?}");
 
     for device in ["cam-1", "cam-2"] {
-        govern(&cluster, 0, "detach", device);
+        change_attachment(&cluster, 0, "detach", device);
     }
     tell("after");
     assert_eq!(heard.finish(), "before\nafter\n");
     let after = cluster.node(0).get("/api/v1/clients/cam-1");
     let after = after.and_then(|client| client["epoch"].as_u64());
-    assert!(after.is_none_or(|after| after == before), "it stayed");
+    assert!(
+        after.is_none_or(|after| after == before),
+        "the device did not reconnect"
+    );
     assert!(may_publish(
         &cluster,
         2,
         "cam-2",
         "umbel/devices/cam-2/test"
     ));
-    assert_eq!(umbel(&delete).code, Some(0), "nobody has it any more");
+    assert_eq!(
+        umbel(&delete).code,
+        Some(0),
+        "the policy is no longer attached"
+    );
 }

@@ -1,25 +1,25 @@
-//! Devices that vanish without a word (F23), and devices that come and go all the time (F25).
+//! Half-open connections (F23) and flapping devices (F25).
 
 use serde_json::Value;
-use umbel_tests::{Cluster, Plan, Session, eventually};
+use umbel_tests::{Cluster, ClusterOptions, Session, eventually};
 
-use crate::cluster::support::NOTHING_COMES;
+use crate::cluster::support::QUIET_PERIOD;
 
 /// F23, G6, G7: no FIN, no reset, nothing gets through any more in either direction.
 #[test]
 #[ignore = "system: needs root"]
 fn f23_half_open_devices_are_offline_by_their_keep_alive_with_one_will_each() {
-    let cluster = Cluster::with(Plan {
+    let cluster = Cluster::with(ClusterOptions {
         can_be_cut: true,
         more: "[actors]\nreconnect_grace = \"1s\"\n",
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let gateway = 0;
     let files = || cluster.node(gateway).metric("umbel_process_open_files", "");
     let before = files();
     let mut watcher = cluster.node(1).connect(Session::new("watcher"));
     assert_eq!(watcher.subscribe("wills/#", 1), 1);
-    // Owned by every node: their owner learns of it from the gateway.
+    // The devices are spread over all shard owners, which learn of the timeout from the gateway.
     let names: Vec<String> = (0..9).map(|n| format!("vanished-{n}")).collect();
     let _gone: Vec<Session> = names
         .iter()
@@ -31,30 +31,33 @@ fn f23_half_open_devices_are_offline_by_their_keep_alive_with_one_will_each() {
         .collect();
     let stays = cluster.node(2).connect(Session::new("stays"));
     for name in &names {
-        cluster.node(1).presence(name, "online");
+        cluster.node(1).wait_for_presence(name, "online");
     }
-    let since = cluster.node(1).presence("stays", "online")["since"].clone();
-    cluster.lose_clients(gateway);
+    let since = cluster.node(1).wait_for_presence("stays", "online")["since"].clone();
+    cluster.drop_client_traffic(gateway);
     for name in &names {
-        let view = cluster.node(1).presence(name, "offline");
+        let view = cluster.node(1).wait_for_presence(name, "offline");
         let reason = view["reason"].to_string().to_lowercase();
         assert!(reason.contains("keep"), "{view}");
     }
     let mut wills = Vec::new();
-    while let Some(will) = watcher.message(NOTHING_COMES) {
+    while let Some(will) = watcher.message(QUIET_PERIOD) {
         wills.push(will.payload);
     }
     wills.sort();
     assert_eq!(wills, names, "one will each");
-    // Nobody will ever answer the farewell: the sockets are given up all the same.
-    eventually("no socket is left of them", || {
+    // The peers never acknowledge the close, but the sockets must still be released.
+    eventually("their sockets are closed", || {
         (files() <= before + 3.0).then_some(())
     });
-    assert_eq!(cluster.node(1).presence("stays", "online")["since"], since);
+    assert_eq!(
+        cluster.node(1).wait_for_presence("stays", "online")["since"],
+        since
+    );
     drop(stays);
 }
 
-/// What the API says of a device, asked where it is not connected.
+/// Gets a device from a node that it is not connected to.
 fn view(cluster: &Cluster, name: &str) -> Value {
     eventually(format!("{name} is known"), || {
         cluster.node(2).get(&format!("/api/v1/devices/{name}"))
@@ -66,9 +69,10 @@ fn lines(cluster: &Cluster) -> usize {
     cluster.indices().map(of).sum()
 }
 
-/// F25: they are marked, say no more than one event each way, write no log, and nobody else notices.
+/// F25: flapping devices are marked, cause at most one event per connect and disconnect, are not
+/// logged, and do not affect others.
 #[test]
-fn f25_flapping_devices_are_marked_and_harm_nobody() {
+fn f25_flapping_devices_are_marked_and_do_not_affect_others() {
     const BREAKS: usize = 8;
     let cluster = Cluster::start();
     let quiet: Vec<String> = (0..30).map(|n| format!("quiet-{n}")).collect();
@@ -87,7 +91,7 @@ fn f25_flapping_devices_are_marked_and_harm_nobody() {
             let node = cluster.node(n % 2);
             let session = eventually(format!("{name} is let in"), || {
                 let mut session = Session::new(name);
-                let code = session.try_open(node.at("mqtt"))?;
+                let code = session.try_open(node.listener_address("mqtt"))?;
                 (code == 0).then_some(session)
             });
             session.reset();
@@ -97,10 +101,10 @@ fn f25_flapping_devices_are_marked_and_harm_nobody() {
         eventually(format!("{name} is called flapping"), || {
             (view(&cluster, name)["flapping"] == true).then_some(())
         });
-        cluster.node(2).presence(name, "offline");
+        cluster.node(2).wait_for_presence(name, "offline");
     }
     let mut events = 0;
-    while let Some(event) = watcher.message(NOTHING_COMES) {
+    while let Some(event) = watcher.message(QUIET_PERIOD) {
         events += usize::from(event.topic.contains("flaps"));
     }
     let most = 2 * BREAKS * flapping.len();

@@ -1,4 +1,4 @@
-//! Wall clocks that differ.
+//! Clock skew between nodes.
 
 use std::time::Duration;
 
@@ -8,15 +8,16 @@ use umbel_tests::{Cluster, Member, Session, eventually};
 const HOUR: i64 = 3_600;
 
 /// The nodes whose clocks are wrong, as a node sees it.
-fn wrong(node: &Member) -> Option<Vec<u64>> {
+fn skewed_nodes(node: &Member) -> Option<Vec<u64>> {
     let nodes = node.get("/api/v1/cluster/nodes")?;
     let is_wrong = |node: &&Value| node["why"].to_string().contains("its clock is");
     let wrong = nodes["items"].as_array()?.iter().filter(is_wrong);
     wrong.map(|node| node["id"].as_u64()).collect()
 }
 
-/// Messages between all nodes arrive though they live for ten minutes only, and a session is there that was left a moment ago.
-fn nothing_ends_early(cluster: &Cluster, odd: usize) {
+/// Checks that messages with a ten-minute expiry arrive between all nodes, and that a recently
+/// disconnected session still exists.
+fn assert_no_early_expiry(cluster: &Cluster, odd: usize) {
     let connected = |n: usize| {
         cluster
             .node(n)
@@ -40,14 +41,14 @@ fn nothing_ends_early(cluster: &Cluster, odd: usize) {
         let heard = cluster.indices().map_while(next).map(|news| news.payload);
         let mut heard: Vec<String> = heard.collect();
         heard.sort_unstable();
-        assert_eq!(heard, told, "what the client of node {n} heard");
+        assert_eq!(heard, told, "messages received on node {n}");
     }
-    let name = cluster.name_at(cluster.others(odd)[0], "away");
+    let name = cluster.name_owned_by(cluster.others(odd)[0], "away");
     let node = cluster.node(cluster.others(odd)[0]);
     node.connect(Session::new(&name).durable(600)).disconnect();
     let (server, shard) = (node.server(), cluster.shard_of(&name).to_string());
     let heir = cluster.id(odd).to_string();
-    eventually("the odd node owns the session", || {
+    eventually("the skewed node owns the session", || {
         node.umbel(&["ctl", "--server", &server, "transfer", &shard, &heir]);
         (cluster.owner_of(&name) == odd).then_some(())
     });
@@ -55,27 +56,28 @@ fn nothing_ends_early(cluster: &Cluster, odd: usize) {
     assert!(back.was_present, "the session is gone");
 }
 
-/// F21: what expires goes by most clocks, and nobody would know why other times are wrong.
+/// F21: expiry follows the majority of clocks, and the skew is reported to explain other wrong
+/// timestamps.
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn f21_a_clock_that_differs_ends_nothing_early_and_is_told_by_every_node_until_it_is_right() {
+fn f21_clock_skew_expires_nothing_early_and_is_reported_until_corrected() {
     let mut cluster = Cluster::start();
-    let clock = cluster.node_mut(2).own_clock();
+    let clock = cluster.node_mut(2).fake_clock();
     cluster.node_mut(2).kill();
     cluster.node_mut(2).start();
-    cluster.settled();
+    cluster.wait_until_stable();
     let odd = cluster.id(2);
     for (seconds, expected) in [(HOUR, vec![odd]), (0, vec![])] {
         clock.set(seconds).unwrap();
         if seconds > 0 {
-            nothing_ends_early(&cluster, 2);
+            assert_no_early_expiry(&cluster, 2);
         }
         for n in cluster.indices() {
             let node = cluster.node(n);
             eventually(format!("node {n} says that {expected:?} are wrong"), || {
                 let offset = node.metric("umbel_cluster_clock_offset_seconds", "").abs();
                 let is_told = (offset > 1.0) == (seconds > 0);
-                (is_told && wrong(node)? == expected).then_some(())
+                (is_told && skewed_nodes(node)? == expected).then_some(())
             });
             let ready = node.http("GET", "/readyz?verbose", &[], b"").unwrap();
             assert_eq!(ready.status, 200, "{}", ready.text());

@@ -3,12 +3,12 @@
 use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Member, Plan, Session, eventually, umbel};
+use umbel_tests::{Cluster, ClusterOptions, Member, Session, eventually, umbel};
 
-/// Devices that are away; three are connected beside them.
-const AWAY: usize = 60;
-/// So that a kill comes in the middle.
-const SLOWLY: &str = "[configurations]\ndevices_per_second = 10\n";
+/// Number of offline devices. Three more are connected.
+const OFFLINE_DEVICES: usize = 60;
+/// Slows distribution, so that the kill interrupts it.
+const RATE_LIMIT_CONFIG: &str = "[configurations]\ndevices_per_second = 10\n";
 
 fn apply(node: &Member, versions: &Value) {
     let file = node.folder().join("cameras.json");
@@ -31,7 +31,7 @@ fn register(node: &Member, id: &str) {
     });
 }
 
-/// Does what its shadow wants, and says so, until it runs a version.
+/// Applies and reports deltas until the device runs `version`.
 fn follow(id: &str, session: &mut Session, version: &str) {
     let topic = format!("$aws/things/{id}/shadow/name/config/update");
     eventually(format!("{id} runs {version}"), || {
@@ -43,22 +43,22 @@ fn follow(id: &str, session: &mut Session, version: &str) {
     });
 }
 
-fn told(node: &Member, id: &str) -> Option<String> {
+fn desired_version(node: &Member, id: &str) -> Option<String> {
     let shadow = node.get(&format!("/api/v1/devices/{id}/shadows/config"))?;
     shadow["desired"]["version"].as_str().map(str::to_owned)
 }
 
 #[test]
 fn devices_follow_a_change_although_an_owner_is_killed_in_the_middle() {
-    let mut cluster = Cluster::with(Plan {
-        more: SLOWLY,
-        ..Plan::default()
+    let mut cluster = Cluster::with(ClusterOptions {
+        more: RATE_LIMIT_CONFIG,
+        ..ClusterOptions::default()
     });
     let killed = cluster.owner_of("camera-0");
     let [one, other] = cluster.others(killed)[..] else {
         panic!("three nodes")
     };
-    for n in 0..AWAY {
+    for n in 0..OFFLINE_DEVICES {
         register(cluster.node(one), &format!("camera-{n}"));
     }
     let ids = [0, 1, 2].map(|n| format!("live-{n}"));
@@ -80,10 +80,12 @@ fn devices_follow_a_change_although_an_owner_is_killed_in_the_middle() {
         cluster.node(one),
         &json!({"v1.0": {"interval": 30}, "v1.1": {"interval": 60}}),
     );
-    let all: Vec<_> = (0..AWAY).map(|n| format!("camera-{n}")).collect();
-    eventually("some are told of the next version", || {
+    let all: Vec<_> = (0..OFFLINE_DEVICES)
+        .map(|n| format!("camera-{n}"))
+        .collect();
+    eventually("some shadows have the next version", || {
         let mut all = all.iter().take(12);
-        all.any(|id| told(cluster.node(one), id).as_deref() == Some("v1.1"))
+        all.any(|id| desired_version(cluster.node(one), id).as_deref() == Some("v1.1"))
             .then_some(())
     });
     cluster.node_mut(killed).kill();
@@ -92,13 +94,13 @@ fn devices_follow_a_change_although_an_owner_is_killed_in_the_middle() {
     }
     for id in all.iter().chain(&ids) {
         eventually(format!("{id} is told"), || {
-            (told(cluster.node(other), id)? == "v1.1").then_some(())
+            (desired_version(cluster.node(other), id)? == "v1.1").then_some(())
         });
     }
     eventually("all are counted", || {
         let progress = cluster.node(other).get("/api/v1/cluster/configurations")?;
         let numbers = ["following", "waiting", "complete"].map(|name| progress[name].clone());
-        (numbers == [json!(3), json!(AWAY), json!(true)]).then_some(())
+        (numbers == [json!(3), json!(OFFLINE_DEVICES), json!(true)]).then_some(())
     });
     let device = cluster.node(other).get("/api/v1/devices/live-0").unwrap();
     assert_eq!(device["config_version"], 1_000_001);

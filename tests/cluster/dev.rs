@@ -1,4 +1,5 @@
-//! `umbel dev --nodes 3`: one command makes a cluster of processes that survives the death of one and leaves nobody behind.
+//! `umbel dev --nodes 3`: one command starts a cluster that survives a node failure and leaves no
+//! processes behind.
 
 use std::{
     fs,
@@ -16,7 +17,7 @@ struct Dev(Child);
 
 impl Drop for Dev {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         drop(self.0.kill());
         drop(self.0.wait());
     }
@@ -44,13 +45,13 @@ fn start(folder: &Path) -> (Dev, Vec<Value>) {
         .spawn()
         .unwrap();
     let mut dev = Dev(child);
-    let nodes = eventually("the nodes say where they listen", || {
+    let nodes = eventually("the nodes report their ports", || {
         let ended = dev.0.try_wait().unwrap();
-        assert!(ended.is_none(), "it ended with {ended:?}");
+        assert!(ended.is_none(), "the command exited with {ended:?}");
         let ports: Value = serde_json::from_slice(&fs::read(&ports).ok()?).ok()?;
         ports["nodes"].as_array().cloned()
     });
-    // A port that connections are given could be taken before its node starts, or while it is down.
+    // An ephemeral port could be taken before its node starts, or while it is down.
     let ephemeral = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap();
     let lowest: u16 = ephemeral
         .split_whitespace()
@@ -74,7 +75,7 @@ fn pid(node: &Value) -> Pid {
     Pid::from_raw(i32::try_from(pid).unwrap()).unwrap()
 }
 
-fn lives(node: &Value) -> bool {
+fn is_alive(node: &Value) -> bool {
     let status = fs::read_to_string(format!("/proc/{}/status", node["pid"]));
     status.is_ok_and(|status| !status.contains("State:\tZ"))
 }
@@ -85,29 +86,29 @@ fn is_served(node: &Value, nodes_up: u64) -> Option<()> {
     served.then_some(())
 }
 
-fn is_whole(node: &Value) -> Option<()> {
+fn is_healthy(node: &Value) -> Option<()> {
     let cluster = get(node, "/api/v1/cluster")?;
     (cluster["shards_ok"] == 6 && cluster["nodes_up"] == 3).then_some(())
 }
 
 #[test]
-fn one_command_makes_a_cluster_that_survives_a_kill_and_leaves_nobody_behind() {
+fn a_dev_cluster_survives_a_kill_and_leaves_no_processes() {
     let folder = tempfile::tempdir().unwrap();
     let (mut dev, nodes) = start(folder.path());
     assert_eq!(nodes.len(), 3);
-    eventually("all copies are in place", || is_whole(&nodes[0]));
+    eventually("all shards are fully replicated", || is_healthy(&nodes[0]));
     eventually("simulated devices are seen from any node", || {
         let devices = get(&nodes[1], "/api/v1/devices?state=online")?;
         (devices["items"].as_array()?.len() == 3).then_some(())
     });
     kill_process(pid(&nodes[2]), Signal::KILL).unwrap();
-    eventually("the others go on", || is_served(&nodes[0], 2));
+    eventually("the other nodes keep serving", || is_served(&nodes[0], 2));
     eventually("its devices are back on the others", || {
         let devices = get(&nodes[0], "/api/v1/devices?state=online")?;
         (devices["items"].as_array()?.len() == 3).then_some(())
     });
     let told = || fs::read_to_string(folder.path().join("told")).unwrap_or_default();
-    eventually("it tells how that went", || {
+    eventually("the command reports the failover", || {
         told().contains("is served again").then_some(())
     });
     let has_warning = told().contains("unfit for benchmarks");
@@ -115,10 +116,10 @@ fn one_command_makes_a_cluster_that_survives_a_kill_and_leaves_nobody_behind() {
     let me = Pid::from_raw(i32::try_from(dev.0.id()).unwrap()).unwrap();
     kill_process(me, Signal::TERM).unwrap();
     assert!(dev.0.wait().unwrap().success());
-    assert!(!nodes.iter().any(lives), "a node outlived the command");
+    assert!(!nodes.iter().any(is_alive), "a node outlived the command");
 }
 
-/// Removes the second node, as soon as the others are a majority without it.
+/// Removes the second node as soon as the others have a quorum without it.
 fn remove_second(nodes: &[Value]) {
     let at: SocketAddr = nodes[0]["http"].as_str().unwrap().parse().unwrap();
     let json = [("content-type", "application/json")];
@@ -137,7 +138,7 @@ fn end(mut dev: Dev, folder: &Path) {
 }
 
 #[test]
-fn a_machine_whose_node_was_removed_takes_part_again_as_a_new_node() {
+fn a_removed_node_rejoins_with_a_new_id() {
     let folder = tempfile::tempdir().unwrap();
     let numbers = |nodes: &[Value]| {
         let numbers = nodes.iter().filter_map(|node| node["node"].as_u64());
@@ -145,11 +146,11 @@ fn a_machine_whose_node_was_removed_takes_part_again_as_a_new_node() {
     };
     let (dev, nodes) = start(folder.path());
     remove_second(&nodes);
-    eventually("it ends", || (!lives(&nodes[1])).then_some(()));
+    eventually("the node exits", || (!is_alive(&nodes[1])).then_some(()));
     end(dev, folder.path());
     let (dev, nodes) = start(folder.path());
     assert_eq!(numbers(&nodes), [1, 3, 4]);
-    eventually("everything has three copies", || {
+    eventually("every group has three replicas", || {
         let members = get(&nodes[0], "/api/v1/cluster/nodes")?;
         let mut members = members["items"].as_array()?.iter();
         let votes = |node: &Value| node["meta"] == "voter" || node["meta"] == "leader";
@@ -157,8 +158,8 @@ fn a_machine_whose_node_was_removed_takes_part_again_as_a_new_node() {
             .all(|node| votes(node) && node["copies"] == 6)
             .then_some(())
     });
-    eventually("and all of them vote", || is_whole(&nodes[0]));
-    // One that is down learns of it at its next start.
+    eventually("all replicas are voters", || is_healthy(&nodes[0]));
+    // A stopped node detects its removal at its next start.
     kill_process(pid(&nodes[1]), Signal::KILL).unwrap();
     remove_second(&nodes);
     end(dev, folder.path());
@@ -173,6 +174,6 @@ fn nodes_end_with_the_command_even_if_it_is_killed() {
     dev.0.kill().unwrap();
     dev.0.wait().unwrap();
     eventually("no node is left", || {
-        (!nodes.iter().any(lives)).then_some(())
+        (!nodes.iter().any(is_alive)).then_some(())
     });
 }

@@ -1,12 +1,13 @@
-//! The map and the live tools answer for the whole cluster at any node, within the rights of who asks.
+//! The map and the live diagnostics cover the whole cluster from any node, within the caller's
+//! permissions.
 
 use std::{fs, io::BufRead as _};
 
 use serde_json::{Value, json};
 use umbel_testbed::http;
-use umbel_tests::{Answer, Cluster, Member, PATIENCE, Session, eventually};
+use umbel_tests::{Cluster, HttpResponse, Member, Session, TEST_TIMEOUT, eventually};
 
-fn ask(node: &Member, token: &str, request: &str, body: &Value) -> Answer {
+fn call_api(node: &Member, token: &str, request: &str, body: &Value) -> HttpResponse {
     let (method, path) = request.split_once(' ').unwrap();
     let bearer = format!("Bearer {token}");
     let headers = [
@@ -27,7 +28,7 @@ fn ask(node: &Member, token: &str, request: &str, body: &Value) -> Answer {
     .unwrap()
 }
 
-fn key(node: &Member) -> String {
+fn admin_token(node: &Member) -> String {
     let me = node.get("/api/v1/me").unwrap();
     fs::read_to_string(me["key_file"].as_str().unwrap())
         .unwrap()
@@ -35,10 +36,10 @@ fn key(node: &Member) -> String {
         .to_owned()
 }
 
-/// As the administrator of the node's machine; it has to succeed.
-fn done(node: &Member, request: &str, body: &Value) -> Answer {
+/// Retries a request with the local admin token until it succeeds.
+fn admin_request(node: &Member, request: &str, body: &Value) -> HttpResponse {
     eventually(request, || {
-        Some(ask(node, &key(node), request, body)).filter(|answer| answer.status < 300)
+        Some(call_api(node, &admin_token(node), request, body)).filter(|answer| answer.status < 300)
     })
 }
 
@@ -46,15 +47,16 @@ fn done(node: &Member, request: &str, body: &Value) -> Answer {
 fn token(node: &Member, role: &str, devices: &str) -> String {
     let user =
         json!({ "name": role, "spec": { "password": "correct horse battery", "roles": [role] } });
-    done(node, "POST users", &user);
+    admin_request(node, "POST users", &user);
     let token = json!({ "name": role, "spec": { "user": role, "devices": devices } });
-    done(node, "POST tokens", &token).json()["token"]
+    admin_request(node, "POST tokens", &token).json()["token"]
         .as_str()
         .unwrap()
         .to_owned()
 }
 
-/// Devices that are nowhere, and of each cluster its counts and its id.
+/// Decodes a map response: the number of devices without a position, and each cluster's counts and
+/// ID.
 fn clusters(bytes: &[u8]) -> (u32, Vec<([u32; 4], String)>) {
     let number =
         |bytes: &[u8], at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap());
@@ -77,31 +79,36 @@ fn clusters(bytes: &[u8]) -> (u32, Vec<([u32; 4], String)>) {
 fn watch(node: &Member, token: &str, filter: &str) -> impl Iterator<Item = Value> + use<> {
     let path = format!("/api/v1/messages?filter={filter}");
     let bearer = format!("Bearer {token}");
-    let stream =
-        node.inside(|| http::stream(node.at("http"), &path, &[("Authorization", &bearer)]));
+    let stream = node.in_namespace(|| {
+        http::stream(
+            node.listener_address("http"),
+            &path,
+            &[("Authorization", &bearer)],
+        )
+    });
     let mut lines = stream.unwrap().lines().map(Result::unwrap);
     assert!(lines.any(|line| line == ": subscribed"));
     lines.filter_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok())
 }
 
 #[test]
-fn the_map_traces_and_the_test_client_span_the_cluster_and_keep_to_rights() {
+fn the_map_traces_and_the_test_client_span_the_cluster_and_enforce_permissions() {
     let mut cluster = Cluster::start();
     let one = cluster.node(0);
-    done(
+    admin_request(
         one,
         "PUT sites/hq",
         &json!({ "spec": { "gps": { "lat": 52.5, "lng": 13.4 } } }),
     );
     let far = json!({ "site": "yard", "location": { "gps": { "lat": -33.9, "lng": 18.4 } } });
-    done(one, "PUT devices/crane", &far);
-    done(one, "PUT devices/lost", &json!({ "site": "yard" }));
+    admin_request(one, "PUT devices/crane", &far);
+    admin_request(one, "PUT devices/lost", &json!({ "site": "yard" }));
     let doors: Vec<_> = cluster
         .indices()
-        .map(|n| cluster.name_at(n, "door"))
+        .map(|n| cluster.name_owned_by(n, "door"))
         .collect();
     for door in &doors {
-        done(
+        admin_request(
             one,
             &format!("PUT devices/{door}"),
             &json!({ "site": "hq" }),
@@ -109,7 +116,7 @@ fn the_map_traces_and_the_test_client_span_the_cluster_and_keep_to_rights() {
     }
     let (operator, viewer) = (token(one, "operator", "site:hq"), token(one, "viewer", "*"));
     the_map_has_all_owners(&cluster, &doors[0], &operator);
-    the_test_client_keeps_to_rights(&cluster, &doors[0], &operator, &viewer);
+    the_test_client_enforces_permissions(&cluster, &doors[0], &operator, &viewer);
     a_trace_follows_its_device(&mut cluster, &doors[1], &operator, &viewer);
 }
 
@@ -121,14 +128,14 @@ fn the_map_has_all_owners(cluster: &Cluster, door: &str, operator: &str) {
         ([2, 1, 0, 0], String::new()),
     );
     assert_eq!(
-        clusters(&done(node, "GET map", &Value::Null).body),
+        clusters(&admin_request(node, "GET map", &Value::Null).body),
         (1, vec![crane, hq.clone()])
     );
     assert_eq!(
-        clusters(&ask(node, operator, "GET map", &Value::Null).body),
+        clusters(&call_api(node, operator, "GET map", &Value::Null).body),
         (0, vec![hq])
     );
-    let online = done(
+    let online = admin_request(
         node,
         "GET map?q=state:online&view=13,52,14,53&level=20",
         &Value::Null,
@@ -138,19 +145,24 @@ fn the_map_has_all_owners(cluster: &Cluster, door: &str, operator: &str) {
     assert_eq!(lasso.unwrap()["count"], 3);
 }
 
-fn the_test_client_keeps_to_rights(cluster: &Cluster, door: &str, operator: &str, viewer: &str) {
+fn the_test_client_enforces_permissions(
+    cluster: &Cluster,
+    door: &str,
+    operator: &str,
+    viewer: &str,
+) {
     let (one, other) = (cluster.node(0), cluster.node(2));
     let own = format!("umbel/devices/{door}/note");
     let publish = |token: &str, topic: &str| {
         let message = json!({ "topic": topic, "payload": "héllo", "qos": 1, "retain": true });
-        ask(one, token, "POST messages", &message).status
+        call_api(one, token, "POST messages", &message).status
     };
     let statuses = [
         publish(operator, &own),
         publish(operator, "umbel/devices/crane/note"),
         publish(viewer, &own),
-        publish(&key(one), "$aws/events/presence/connected/crane"),
-        publish(&key(one), "umbel/devices/crane/note"),
+        publish(&admin_token(one), "$aws/events/presence/connected/crane"),
+        publish(&admin_token(one), "umbel/devices/crane/note"),
     ];
     assert_eq!(statuses, [204, 403, 403, 400, 204]);
     for (filter, status) in [
@@ -158,7 +170,7 @@ fn the_test_client_keeps_to_rights(cluster: &Cluster, door: &str, operator: &str
         ("umbel/devices/%2B/note", 403),
         ("$share/g/a", 400),
     ] {
-        let refused = ask(
+        let refused = call_api(
             one,
             operator,
             &format!("GET messages?filter={filter}"),
@@ -166,8 +178,11 @@ fn the_test_client_keeps_to_rights(cluster: &Cluster, door: &str, operator: &str
         );
         assert_eq!(refused.status, status, "{filter}");
     }
-    assert_eq!(ask(one, operator, "GET retained", &Value::Null).status, 403);
-    let retained = done(one, "GET retained", &Value::Null).json();
+    assert_eq!(
+        call_api(one, operator, "GET retained", &Value::Null).status,
+        403
+    );
+    let retained = admin_request(one, "GET retained", &Value::Null).json();
     assert_eq!(retained["items"].as_array().unwrap().len(), 2, "{retained}");
 
     let mut messages = watch(other, operator, &own);
@@ -176,28 +191,28 @@ fn the_test_client_keeps_to_rights(cluster: &Cluster, door: &str, operator: &str
         (&kept["payload"]["text"], &kept["retained"]),
         (&json!("héllo"), &json!(true))
     );
-    done(
+    admin_request(
         one,
         "POST messages",
         &json!({ "topic": own, "payload_base64": "/wA=" }),
     );
     assert_eq!(messages.next().unwrap()["payload"]["base64"], "/wA=");
-    done(
+    admin_request(
         one,
         &format!("PATCH devices/{door}"),
         &json!({ "site": "yard" }),
     );
-    assert_eq!(messages.next(), None, "the device has left their rights");
+    assert_eq!(messages.next(), None, "the device left the token's scope");
 
     let mut sleeper = other.connect(Session::new("sleeper").durable(600));
     sleeper.subscribe("news", 1);
     sleeper.disconnect();
     eventually("a queue grows", || {
-        done(one, "POST messages", &json!({ "topic": "news", "qos": 1 }));
+        admin_request(one, "POST messages", &json!({ "topic": "news", "qos": 1 }));
         (one.get("/api/v1/slow-consumers")?["items"][0]["client"] == "sleeper").then_some(())
     });
     assert_eq!(
-        ask(one, operator, "GET slow-consumers", &Value::Null).json()["items"],
+        call_api(one, operator, "GET slow-consumers", &Value::Null).json()["items"],
         json!([])
     );
 }
@@ -205,7 +220,7 @@ fn the_test_client_keeps_to_rights(cluster: &Cluster, door: &str, operator: &str
 fn a_trace_follows_its_device(cluster: &mut Cluster, door: &str, operator: &str, viewer: &str) {
     let path = format!("devices/{door}/trace");
     let start = |token| {
-        ask(
+        call_api(
             cluster.node(0),
             token,
             &format!("POST {path}"),
@@ -217,11 +232,11 @@ fn a_trace_follows_its_device(cluster: &mut Cluster, door: &str, operator: &str,
     let mut session = cluster.node(1).connect(Session::new(door));
     session.subscribe("echo", 0);
     session.publish("echo", "ping");
-    session.message(PATIENCE).unwrap();
+    session.message(TEST_TIMEOUT).unwrap();
     session.publish("$aws/certificates/create-from-csr/json", "a secret");
     session.publish("$SYS/forged", "");
     session.reset();
-    let trace = eventually("the end is recorded", || {
+    let trace = eventually("the disconnect is recorded", || {
         let trace = cluster.node(2).get(&format!("/api/v1/{path}"))?;
         (trace["items"].as_array()?.last()?["event"] == "disconnected").then_some(trace)
     });
@@ -245,10 +260,10 @@ fn a_trace_follows_its_device(cluster: &mut Cluster, door: &str, operator: &str,
     );
     assert!(!trace.to_string().contains("a secret"));
 
-    // A node that knows nothing of the trace is told when somebody reads it.
+    // A restarted node learns of the trace when a client reads it.
     cluster.node_mut(2).kill();
     cluster.node_mut(2).start();
-    cluster.settled();
+    cluster.wait_until_stable();
     let later = format!(
         "/api/v1/{path}?cursor={}",
         trace["cursor"].as_str().unwrap()
@@ -260,14 +275,14 @@ fn a_trace_follows_its_device(cluster: &mut Cluster, door: &str, operator: &str,
     let later = cluster.node(0).get(&later).unwrap();
     assert_eq!(later["items"][0]["node"], cluster.id(2), "{later}");
     assert_eq!(
-        done(cluster.node(1), &format!("DELETE {path}"), &Value::Null).json()["running"],
+        admin_request(cluster.node(1), &format!("DELETE {path}"), &Value::Null).json()["running"],
         false
     );
 
-    ctl_shows_a_trace_and_there_are_few_at_once(cluster.node(0), door);
+    ctl_shows_a_trace_and_concurrent_traces_are_limited(cluster.node(0), door);
 }
 
-fn ctl_shows_a_trace_and_there_are_few_at_once(node: &Member, door: &str) {
+fn ctl_shows_a_trace_and_concurrent_traces_are_limited(node: &Member, door: &str) {
     let shown = node.umbel(&["ctl", "--server", &node.server(), "trace", door, "--read"]);
     assert!(
         shown
@@ -278,9 +293,9 @@ fn ctl_shows_a_trace_and_there_are_few_at_once(node: &Member, door: &str) {
         shown.error
     );
     let starts = (0..17).map(|n| {
-        ask(
+        call_api(
             node,
-            &key(node),
+            &admin_token(node),
             &format!("POST devices/new-{n}/trace"),
             &json!({}),
         )

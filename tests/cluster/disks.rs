@@ -1,4 +1,4 @@
-//! Disks that lie: one that went back in time, one that was wiped, one that was damaged.
+//! Disk faults: a rolled-back disk, a wiped disk and a corrupt disk.
 
 use std::{
     fs,
@@ -11,8 +11,8 @@ use serde_json::json;
 use umbel_tests::{Cluster, Member, eventually, outcome};
 
 /// Long enough for elections and their consequences.
-const WATCHED: Duration = Duration::from_secs(12);
-/// A service manager starts a node again that ended itself; so often here.
+const OBSERVATION_TIME: Duration = Duration::from_secs(12);
+/// Maximum restarts of a node that exits, as a service manager would perform.
 const STARTS_MAX: usize = 6;
 
 fn copy(from: &Path, to: &Path) {
@@ -21,9 +21,9 @@ fn copy(from: &Path, to: &Path) {
     assert_eq!(done.code, Some(0), "{}", done.error);
 }
 
-/// Keeps a node running for a while, as a service manager would, and looks at what it and another answer meanwhile.
+/// Keeps restarting a node for a while, and checks the responses of all nodes meanwhile.
 fn watch(cluster: &mut Cluster, odd: usize, devices: &[(String, u64)]) {
-    let until = Instant::now() + WATCHED;
+    let until = Instant::now() + OBSERVATION_TIME;
     let mut starts = 0;
     while Instant::now() < until {
         if !cluster.node(odd).is_running() && starts < STARTS_MAX {
@@ -31,28 +31,23 @@ fn watch(cluster: &mut Cluster, odd: usize, devices: &[(String, u64)]) {
             cluster.node_mut(odd).try_start();
         }
         for (device, version) in devices {
-            for node in cluster.running().filter(|node| !node.has_ended()) {
-                look(node, device, *version);
+            for node in cluster.running().filter(|node| !node.has_exited()) {
+                assert_not_stale(node, device, *version);
             }
         }
-        if cluster.node(odd).is_running() && cluster.node(odd).has_ended() {
+        if cluster.node(odd).is_running() && cluster.node(odd).has_exited() {
             cluster.node_mut(odd).kill();
         }
     }
 }
 
-/// G1, G4: either no answer, or one that knows of everything acknowledged.
-fn look(node: &Member, device: &str, version: u64) {
+/// G1, G4: a read either fails or reflects every acknowledged write.
+fn assert_not_stale(node: &Member, device: &str, version: u64) {
     let path = format!("/api/v1/devices/{device}/shadows/$classic");
     let Ok(answer) = node.http("GET", &path, &[], b"") else {
         return;
     };
-    assert_ne!(
-        answer.status,
-        404,
-        "{device} is forgotten: {}",
-        answer.text()
-    );
+    assert_ne!(answer.status, 404, "{device} is missing: {}", answer.text());
     if answer.status == 200 {
         let shadow = answer.json();
         assert!(
@@ -62,28 +57,34 @@ fn look(node: &Member, device: &str, version: u64) {
     }
 }
 
-/// Two nodes acknowledge; one of them dies, the other's disk is spoiled; then the spoiled one and the one that knew nothing
-/// are alone with each other: together they are a majority, and may not be taken for one.
-fn a_majority_that_knows_nothing(spoil: impl FnOnce(&Path, &Path)) {
+/// Two nodes acknowledge writes. One is killed, and `spoil` damages the other's disk. The damaged
+/// node and the node that missed the writes are then a majority, but must not form a quorum.
+fn check_stale_majority(spoil: impl FnOnce(&Path, &Path)) {
     let mut cluster = Cluster::start();
     let devices: Vec<String> = (0..12).map(|n| format!("camera-{n}")).collect();
     for device in &devices {
-        cluster.node(0).updated(device, &json!({ "n": 1 }));
+        cluster
+            .node(0)
+            .update_with_retry(device, &json!({ "n": 1 }));
     }
     let (knows, ignorant, odd) = (0, 1, 2);
     let old = cluster.node(odd).folder().join("old");
     cluster.node_mut(odd).kill();
     copy(&cluster.node(odd).folder().join("data"), &old);
     cluster.node_mut(odd).start();
-    cluster.settled();
+    cluster.wait_until_stable();
     cluster.node_mut(ignorant).kill();
     let told: Vec<(String, u64)> = devices
         .iter()
         .map(|device| {
             for n in 2..5 {
-                cluster.node(knows).updated(device, &json!({ "n": n }));
+                cluster
+                    .node(knows)
+                    .update_with_retry(device, &json!({ "n": n }));
             }
-            let version = cluster.node(odd).updated(device, &json!({ "n": 5 }));
+            let version = cluster
+                .node(odd)
+                .update_with_retry(device, &json!({ "n": 5 }));
             (device.clone(), version)
         })
         .collect();
@@ -92,10 +93,10 @@ fn a_majority_that_knows_nothing(spoil: impl FnOnce(&Path, &Path)) {
     cluster.node_mut(knows).kill();
     cluster.node_mut(ignorant).start();
     watch(&mut cluster, odd, &told);
-    // The one that knows comes back: with the one that only missed something it is a majority.
+    // The up-to-date node returns and forms a quorum with the lagging one.
     cluster.node_mut(knows).start();
     for (device, version) in &told {
-        eventually("what was acknowledged is there", || {
+        eventually("acknowledged writes are present", || {
             let path = format!("/api/v1/devices/{device}/shadows/$classic");
             let shadow = cluster.node(knows).get(&path)?;
             (shadow["version"].as_u64()? >= *version).then_some(())
@@ -103,15 +104,17 @@ fn a_majority_that_knows_nothing(spoil: impl FnOnce(&Path, &Path)) {
     }
     watch(&mut cluster, odd, &told);
     for (device, version) in &told {
-        let now = cluster.node(ignorant).updated(device, &json!({ "n": 6 }));
+        let now = cluster
+            .node(ignorant)
+            .update_with_retry(device, &json!({ "n": 6 }));
         assert!(now > *version);
     }
 }
 
 /// F16, G1, G2: a restored copy of a virtual machine's disk.
 #[test]
-fn f16_a_disk_that_went_back_in_time_votes_nothing_away() {
-    a_majority_that_knows_nothing(|data, old| {
+fn f16_a_rolled_back_disk_loses_no_acknowledged_write() {
+    check_stale_majority(|data, old| {
         fs::remove_dir_all(data).unwrap();
         copy(old, data);
     });
@@ -119,8 +122,8 @@ fn f16_a_disk_that_went_back_in_time_votes_nothing_away() {
 
 /// F28, G1, G2: an empty disk under an old identity.
 #[test]
-fn f28_a_wiped_disk_with_an_old_identity_votes_nothing_away() {
-    a_majority_that_knows_nothing(|data, _| {
+fn f28_a_wiped_disk_with_an_old_identity_loses_no_acknowledged_write() {
+    check_stale_majority(|data, _| {
         for entry in fs::read_dir(data).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() && !path.ends_with("cluster") {
@@ -130,14 +133,17 @@ fn f28_a_wiped_disk_with_an_old_identity_votes_nothing_away() {
     });
 }
 
-/// F14: what one node's state lost is rebuilt from its own log or from the others; no read is wrong meanwhile.
+/// F14: a node rebuilds corrupt state from its log or from its peers, and serves no wrong reads
+/// meanwhile.
 #[test]
 fn f14_damaged_state_of_one_node_is_found_and_rebuilt() {
     let mut cluster = Cluster::start();
     let told: Vec<(String, u64)> = (0..12)
         .map(|n| format!("camera-{n}"))
         .map(|device| {
-            let version = cluster.node(0).updated(&device, &json!({ "n": 1 }));
+            let version = cluster
+                .node(0)
+                .update_with_retry(&device, &json!({ "n": 1 }));
             (device, version)
         })
         .collect();
@@ -160,14 +166,14 @@ fn f14_damaged_state_of_one_node_is_found_and_rebuilt() {
             spoiled += 1;
         }
     }
-    assert!(spoiled > 0, "there was nothing to spoil");
+    assert!(spoiled > 0, "no file to corrupt");
     cluster.node_mut(2).start();
     for (device, version) in &told {
         for node in cluster.running() {
-            look(node, device, *version);
+            assert_not_stale(node, device, *version);
         }
     }
-    cluster.settled();
+    cluster.wait_until_stable();
     cluster.node_mut(0).kill();
     for (device, version) in &told {
         assert_eq!(cluster.node(2).shadow(device)["version"], *version);

@@ -1,4 +1,5 @@
-//! A device that nobody knows is one device, whichever node it comes to and whatever becomes of that.
+//! Just-in-time provisioning registers a device exactly once, on any node and even if that node
+//! fails.
 
 use std::{
     fs,
@@ -7,7 +8,7 @@ use std::{
 };
 
 use serde_json::Value;
-use umbel_tests::{Cluster, Plan, Running, eventually, outcome, umbel};
+use umbel_tests::{BackgroundProcess, Cluster, ClusterOptions, eventually, outcome, umbel};
 
 const LAMPS: &str = r#"
 kind: template
@@ -24,10 +25,10 @@ spec:
         Properties: {CertificateId: {Ref: "AWS::IoT::Certificate::Id"}, Status: ACTIVE}
 "#;
 
-/// Certificates that a maker signed with openssl, in the folder of the cluster's own.
-struct Maker(PathBuf);
+/// A manufacturer's CA, created with openssl in the cluster's certificate directory.
+struct ManufacturerCa(PathBuf);
 
-impl Maker {
+impl ManufacturerCa {
     fn run(&self, line: &str) {
         let mut command = Command::new("bash");
         command.args(["-euo", "pipefail", "-c", line]);
@@ -54,8 +55,12 @@ impl Maker {
     }
 }
 
-fn knock(cluster: &Cluster, folder: &Path, node: usize, device: &str) -> Command {
-    let port = cluster.node(node).at("mqtts").port().to_string();
+fn publish_command(cluster: &Cluster, folder: &Path, node: usize, device: &str) -> Command {
+    let port = cluster
+        .node(node)
+        .listener_address("mqtts")
+        .port()
+        .to_string();
     let topic = format!("umbel/devices/{device}/test");
     let mut command = Command::new("timeout");
     command.current_dir(folder).args(["5", "mosquitto_pub"]);
@@ -74,11 +79,11 @@ fn items(cluster: &Cluster, path: &str) -> Vec<Value> {
 #[test]
 #[ignore = "system: needs OpenSSL"]
 fn a_device_whose_node_dies_in_its_first_connect_gets_one_identity() {
-    let mut cluster = Cluster::with(Plan {
+    let mut cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
-    let maker = Maker::new(cluster.issue("any"));
+    let maker = ManufacturerCa::new(cluster.issue("any"));
     let folder = maker.0.clone();
     fs::write(folder.join("lamps.yaml"), LAMPS).unwrap();
     let path = |file: &str| folder.join(file).display().to_string();
@@ -110,27 +115,27 @@ fn a_device_whose_node_dies_in_its_first_connect_gets_one_identity() {
             maker.sign(device);
         }
         let knocking = fresh.iter().map(|device| {
-            let mut command = knock(&cluster, &folder, victim, device);
-            Running::start(&mut command)
+            let mut command = publish_command(&cluster, &folder, victim, device);
+            BackgroundProcess::start(&mut command)
         });
         let knocking: Vec<_> = knocking.collect();
         let first = &fresh[0];
-        // One of them is somewhere between its handshake and its name.
-        eventually("one of them is known", || {
+        // Kill the node while a device is between its handshake and its registration.
+        eventually("one certificate is registered", || {
             let other = cluster.node((victim + 1) % 3);
             let known = other.get("/api/v1/certificates")?;
             known.to_string().contains(first.as_str()).then_some(())
         });
-        cluster.node(victim).shoot();
+        cluster.node(victim).send_sigkill();
         drop(knocking);
         cluster.node_mut(victim).kill();
         cluster.node_mut(victim).start();
-        cluster.settled();
+        cluster.wait_until_stable();
         devices.extend(fresh);
     }
     for (number, device) in devices.iter().enumerate() {
         eventually(format!("{device} is let in"), || {
-            let mut command = knock(&cluster, &folder, number % 3, device);
+            let mut command = publish_command(&cluster, &folder, number % 3, device);
             (outcome(&mut command, "").code == Some(0)).then_some(())
         });
     }

@@ -6,12 +6,12 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use umbel_tests::{Answer, Cluster, Member, Plan, Receiver, Session, eventually};
+use umbel_tests::{Cluster, ClusterOptions, HttpResponse, Member, Receiver, Session, eventually};
 
 /// The documented time for which a node may ignore a change.
 const LEASE: Duration = Duration::from_secs(1);
 
-fn call(node: &Member, token: &str, request: (&str, &str), body: &Value) -> Answer {
+fn call(node: &Member, token: &str, request: (&str, &str), body: &Value) -> HttpResponse {
     let (bearer, path) = (format!("Bearer {token}"), format!("/api/v1/{}", request.1));
     let headers = [
         ("authorization", &*bearer),
@@ -28,10 +28,11 @@ fn key(node: &Member) -> String {
 }
 
 /// Repeats a request of the node's administrator until it succeeds.
-fn change(node: &Member, request: (&str, &str), body: &Value) -> Answer {
+fn change(node: &Member, request: (&str, &str), body: &Value) -> HttpResponse {
     // An attempt that timed out may have taken effect.
-    let is_done =
-        |answer: &Answer| answer.status < 300 || request.0 == "DELETE" && answer.status == 404;
+    let is_done = |answer: &HttpResponse| {
+        answer.status < 300 || request.0 == "DELETE" && answer.status == 404
+    };
     eventually(request.1, || {
         Some(call(node, &key(node), request, body)).filter(is_done)
     })
@@ -65,9 +66,9 @@ fn pass(span: Duration) {
 
 #[test]
 fn a_resumed_node_rejects_what_was_revoked_during_its_pause_and_feeds_a_new_sink() {
-    let cluster = Cluster::with(Plan {
+    let cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let (awake, paused) = (cluster.node(0), cluster.node(2));
     let (hook, folder) = (
@@ -78,7 +79,7 @@ fn a_resumed_node_rejects_what_was_revoked_during_its_pause_and_feeds_a_new_sink
     let certificate = json!({ "pem": fs::read_to_string(&pem).unwrap() });
     let id = change(awake, ("POST", "certificates"), &certificate).json()["id"].clone();
     let token = token(&cluster);
-    let mut app = paused.connect(Session::new(&cluster.name_at(0, "app")));
+    let mut app = paused.connect(Session::new(&cluster.name_owned_by(0, "app")));
 
     paused.pause();
     let revoke = format!("certificates/{}/revoke", id.as_str().unwrap());
@@ -92,7 +93,7 @@ fn a_resumed_node_rejects_what_was_revoked_during_its_pause_and_feeds_a_new_sink
         let request = scope.spawn(|| call(paused, &token, ("GET", "sites"), &json!({})).status);
         let connect = scope.spawn(|| {
             let mut stolen = Session::new("stolen").with_certificate(&ca, &pem, &private);
-            stolen.try_open(paused.at("mqtts"))
+            stolen.try_open(paused.listener_address("mqtts"))
         });
         let publish = scope.spawn(|| app.publish("orders/1", "{}"));
         // Lets the three requests reach the sockets of the paused node.
@@ -129,9 +130,9 @@ fn a_node_without_quorum_rejects_tokens_and_messages_but_can_be_diagnosed() {
 
 #[test]
 fn devices_connect_while_only_the_meta_group_has_no_leader() {
-    let mut cluster = Cluster::with(Plan {
+    let mut cluster = Cluster::with(ClusterOptions {
         nodes: 1,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     for _ in 0..3 {
         let (token, n) = (cluster.token(), cluster.prepare());
@@ -147,7 +148,7 @@ fn devices_connect_while_only_the_meta_group_has_no_leader() {
         cluster.join(n, &token);
         cluster.node_mut(n).start();
     }
-    cluster.settled();
+    cluster.wait_until_stable();
     let token = token(&cluster);
     cluster.node_mut(0).kill();
     let node = cluster.node(1);
@@ -166,7 +167,7 @@ fn devices_connect_while_only_the_meta_group_has_no_leader() {
     for n in 1..4 {
         let mut device = eventually("a device connects", || {
             let mut device = Session::new(&format!("door-{n}"));
-            (device.try_open(cluster.node(n).at("mqtt")) == Some(0)).then_some(device)
+            (device.try_open(cluster.node(n).listener_address("mqtt")) == Some(0)).then_some(device)
         });
         assert_eq!(device.publish("doors/state", "{}"), 0);
         assert_eq!(

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Plan, Session, eventually};
+use umbel_tests::{Cluster, ClusterOptions, Session, eventually};
 
-use crate::cluster::support::NOTHING_COMES;
+use crate::cluster::support::QUIET_PERIOD;
 
 const GRACE: &str = "[actors]\nreconnect_grace = \"6s\"\n";
 
 fn cluster() -> Cluster {
-    Cluster::with(Plan {
+    Cluster::with(ClusterOptions {
         more: GRACE,
-        ..Plan::default()
+        ..ClusterOptions::default()
     })
 }
 
@@ -24,46 +24,48 @@ fn device(name: &str) -> Session {
 /// Wills seen until none came for a while.
 fn wills(watcher: &mut Session) -> Vec<String> {
     let mut seen = Vec::new();
-    while let Some(message) = watcher.message(NOTHING_COMES) {
+    while let Some(message) = watcher.message(QUIET_PERIOD) {
         seen.push(message.payload);
     }
     seen.sort();
     seen
 }
 
-/// F3, G6, G7: stale at once; offline and one will after the grace, for those that did not come back and for no others.
+/// F3, G6, G7: devices are stale immediately. After the grace period, only those that did not
+/// reconnect go offline, with one will each.
 #[test]
 fn f3_a_killed_gateways_devices_are_stale_then_offline_with_one_will_unless_they_return() {
     let mut cluster = cluster();
     let gateway = 0;
     // Owned elsewhere, so that only the gateway dies.
-    let lost = cluster.name_at(1, "lost");
-    let back = cluster.name_at(2, "back");
-    let stays = cluster.name_at(1, "stays");
+    let lost = cluster.name_owned_by(1, "lost");
+    let back = cluster.name_owned_by(2, "back");
+    let stays = cluster.name_owned_by(1, "stays");
     let mut watcher = cluster.node(1).connect(Session::new("watcher"));
     assert_eq!(watcher.subscribe("wills/#", 1), 1);
     let _lost = cluster.node(gateway).connect(device(&lost));
     let _back = cluster.node(gateway).connect(device(&back));
     let _stays = cluster.node(2).connect(device(&stays));
     for name in [&lost, &back, &stays] {
-        cluster.node(1).presence(name, "online");
+        cluster.node(1).wait_for_presence(name, "online");
     }
     let since = online_since(&cluster, &stays);
     cluster.node_mut(gateway).kill();
     for name in [&lost, &back] {
-        cluster.node(1).presence(name, "stale");
+        cluster.node(1).wait_for_presence(name, "stale");
     }
     let _again = cluster.node(2).connect(device(&back));
-    cluster.node(1).presence(&back, "online");
-    let view = cluster.node(1).presence(&lost, "offline");
+    cluster.node(1).wait_for_presence(&back, "online");
+    let view = cluster.node(1).wait_for_presence(&lost, "offline");
     assert!(view["reason"].is_string(), "{view}");
     assert_eq!(wills(&mut watcher), std::slice::from_ref(&lost));
-    cluster.node(2).presence(&back, "online");
-    // G7: nobody who stayed was ever anything but online.
+    cluster.node(2).wait_for_presence(&back, "online");
+    // G7: devices on other gateways stayed online throughout.
     assert_eq!(online_since(&cluster, &stays), since);
 }
 
-/// G6, G7: those that are back before anybody noticed that their gateway is dead: no take-over, no will, nobody offline.
+/// G6, G7: a device that reconnects before its gateway's failure is detected causes no takeover,
+/// will or offline event.
 #[test]
 fn g6_devices_that_return_before_their_gateways_death_is_noticed_have_no_will() {
     let mut cluster = cluster();
@@ -75,7 +77,7 @@ fn g6_devices_that_return_before_their_gateways_death_is_noticed_have_no_will() 
         .map(|name| cluster.node(0).connect(device(name)))
         .collect();
     for name in &names {
-        cluster.node(1).presence(name, "online");
+        cluster.node(1).wait_for_presence(name, "online");
     }
     cluster.node_mut(0).kill();
     let _after: Vec<Session> = names
@@ -83,25 +85,26 @@ fn g6_devices_that_return_before_their_gateways_death_is_noticed_have_no_will() 
         .map(|name| {
             eventually(format!("{name} is let in elsewhere"), || {
                 let mut session = device(name);
-                let code = session.try_open(cluster.node(2).at("mqtt"))?;
+                let code = session.try_open(cluster.node(2).listener_address("mqtt"))?;
                 (code == 0).then_some(session)
             })
         })
         .collect();
     assert_eq!(wills(&mut watcher), Vec::<String>::new());
     for name in &names {
-        cluster.node(1).presence(name, "online");
+        cluster.node(1).wait_for_presence(name, "online");
     }
 }
 
-/// G5, G6, G7: the others conclude that a node which stands still is gone, and to itself nothing has happened.
+/// G5, G6, G7: the other nodes declare a paused gateway dead, while the gateway itself notices
+/// nothing.
 #[test]
-fn f8_devices_of_a_gateway_that_stood_still_are_online_again_and_hear_of_changes() {
+fn f8_devices_of_a_resumed_gateway_are_online_and_receive_deltas() {
     let cluster = cluster();
     let gateway = 0;
     let mut watcher = cluster.node(1).connect(Session::new("watcher"));
     assert_eq!(watcher.subscribe("wills/#", 1), 1);
-    let names = [1, 2].map(|owner| cluster.name_at(owner, "stays"));
+    let names = [1, 2].map(|owner| cluster.name_owned_by(owner, "stays"));
     let mut devices = names.clone().map(|name| {
         let mut session = cluster.node(gateway).connect(device(&name));
         let delta = format!("$aws/things/{name}/shadow/update/delta");
@@ -109,65 +112,65 @@ fn f8_devices_of_a_gateway_that_stood_still_are_online_again_and_hear_of_changes
         session
     });
     for name in &names {
-        cluster.node(1).presence(name, "online");
+        cluster.node(1).wait_for_presence(name, "online");
     }
     cluster.node(gateway).pause();
     for name in &names {
-        cluster.node(1).presence(name, "stale");
+        cluster.node(1).wait_for_presence(name, "stale");
     }
     cluster.node(gateway).resume();
     for (name, session) in names.iter().zip(&mut devices) {
-        cluster.node(1).presence(name, "online");
-        cluster.node(1).updated(name, &json!({ "n": 1 }));
+        cluster.node(1).wait_for_presence(name, "online");
+        cluster.node(1).update_with_retry(name, &json!({ "n": 1 }));
         let delta = session.message(Duration::from_secs(20));
-        assert!(delta.is_some(), "{name} hears of no change");
+        assert!(delta.is_some(), "{name} received no delta");
     }
     assert_eq!(wills(&mut watcher), Vec::<String>::new());
 }
 
 fn online_since(cluster: &Cluster, name: &str) -> Value {
-    let view = cluster.node(1).presence(name, "online");
+    let view = cluster.node(1).wait_for_presence(name, "online");
     view["since"].clone()
 }
 
-/// F4, G6: the will is in replicated state, in neither's memory.
+/// F4, G6: the will is stored in replicated state, not only in the memory of either node.
 #[test]
 fn f4_gateway_and_owner_killed_together_still_give_one_will() {
     let mut cluster = cluster();
     let both = 0;
-    let lost = cluster.name_at(both, "lost");
-    let back = cluster.name_at(both, "back");
+    let lost = cluster.name_owned_by(both, "lost");
+    let back = cluster.name_owned_by(both, "back");
     let mut watcher = cluster.node(1).connect(Session::new("watcher"));
     assert_eq!(watcher.subscribe("wills/#", 1), 1);
     let _lost = cluster.node(both).connect(device(&lost));
     let _back = cluster.node(both).connect(device(&back));
-    cluster.node(1).presence(&lost, "online");
-    cluster.node(1).presence(&back, "online");
+    cluster.node(1).wait_for_presence(&lost, "online");
+    cluster.node(1).wait_for_presence(&back, "online");
     cluster.node_mut(both).kill();
-    let _again = eventually("it connects elsewhere", || {
+    let _again = eventually("the device connects to another node", || {
         let mut session = device(&back);
-        let code = session.try_open(cluster.node(2).at("mqtt"))?;
+        let code = session.try_open(cluster.node(2).listener_address("mqtt"))?;
         (code == 0).then_some(session)
     });
-    cluster.node(1).presence(&lost, "offline");
+    cluster.node(1).wait_for_presence(&lost, "offline");
     assert_eq!(wills(&mut watcher), std::slice::from_ref(&lost));
-    cluster.node(1).presence(&back, "online");
-    // The dead node comes back and does not say it again.
+    cluster.node(1).wait_for_presence(&back, "online");
+    // The restarted node does not publish the will again.
     cluster.node_mut(both).start();
-    cluster.settled();
+    cluster.wait_until_stable();
     assert_eq!(wills(&mut watcher), Vec::<String>::new());
 }
 
-/// G6, G7: the owner dies, the gateway and its connections do not: nothing is to be seen of it.
+/// G6, G7: if only the shard owner fails, connections and presence are unaffected.
 #[test]
-fn g7_an_owners_death_is_no_devices_death() {
+fn g7_an_owner_failure_keeps_devices_online() {
     let mut cluster = cluster();
-    let name = cluster.name_at(0, "stays");
+    let name = cluster.name_owned_by(0, "stays");
     let mut watcher = cluster.node(1).connect(Session::new("watcher"));
     assert_eq!(watcher.subscribe("wills/#", 1), 1);
     let mut stays = cluster.node(2).connect(device(&name));
     let since = {
-        let view = cluster.node(1).presence(&name, "online");
+        let view = cluster.node(1).wait_for_presence(&name, "online");
         (view["since"].clone(), view["epoch"].clone())
     };
     cluster.node_mut(0).kill();
@@ -190,17 +193,17 @@ fn g7_an_owners_death_is_no_devices_death() {
     assert_eq!(wills(&mut watcher), Vec::<String>::new());
 }
 
-/// G6: a farewell through another node than the owner's is a farewell.
+/// G6: a DISCONNECT suppresses the will, also if the gateway is not the shard owner.
 #[test]
-fn g6_who_says_farewell_has_no_will() {
+fn g6_a_clean_disconnect_publishes_no_will() {
     let cluster = cluster();
-    let name = cluster.name_at(0, "polite");
-    let rude = cluster.name_at(0, "rude");
+    let name = cluster.name_owned_by(0, "polite");
+    let rude = cluster.name_owned_by(0, "rude");
     let mut watcher = cluster.node(1).connect(Session::new("watcher"));
     assert_eq!(watcher.subscribe("wills/#", 1), 1);
     cluster.node(2).connect(device(&name)).disconnect();
-    cluster.node(1).presence(&name, "offline");
+    cluster.node(1).wait_for_presence(&name, "offline");
     cluster.node(2).connect(device(&rude)).reset();
-    cluster.node(1).presence(&rude, "offline");
+    cluster.node(1).wait_for_presence(&rude, "offline");
     assert_eq!(wills(&mut watcher), [rude]);
 }

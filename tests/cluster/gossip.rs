@@ -1,4 +1,4 @@
-//! Gossip is a hint: it can be forged at, and it can be lost, and nobody's ownership changes.
+//! Gossip is only a hint: forged or lost gossip does not change shard ownership.
 
 use std::{
     net::UdpSocket,
@@ -6,7 +6,9 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Member, Plan, Session, Wire, compare, eventually};
+use umbel_tests::{
+    Cluster, ClusterOptions, Member, RawMqtt, Session, check_metric_labels, eventually,
+};
 
 /// Owners and terms.
 fn terms(cluster: &Cluster) -> Vec<(Value, Value)> {
@@ -17,10 +19,10 @@ fn terms(cluster: &Cluster) -> Vec<(Value, Value)> {
         .collect()
 }
 
-/// Owners and terms once they stay as they are: a new cluster spreads its shards.
+/// Waits until owners and terms are stable, because a new cluster first rebalances its shards.
 fn settled_terms(cluster: &Cluster) -> Vec<(Value, Value)> {
     let mut seen = (terms(cluster), Instant::now());
-    eventually("owners stay", || {
+    eventually("the owners are stable", || {
         let now = terms(cluster);
         if now != seen.0 {
             seen = (now, Instant::now());
@@ -29,7 +31,7 @@ fn settled_terms(cluster: &Cluster) -> Vec<(Value, Value)> {
     })
 }
 
-/// F29, T32: bytes that nobody sealed change nothing, and are counted.
+/// F29, T32: unauthenticated packets change nothing and are counted.
 #[test]
 fn f29_forged_gossip_changes_no_owner() {
     let cluster = Cluster::start();
@@ -50,25 +52,27 @@ fn f29_forged_gossip_changes_no_owner() {
         assert!(node.metric("umbel_gossip_members", "alive") >= 2.0);
     }
     assert_eq!(terms(&cluster), before);
-    cluster.node(0).updated("lamp", &json!({ "n": 1 }));
+    cluster
+        .node(0)
+        .update_with_retry("lamp", &json!({ "n": 1 }));
 }
 
-/// F29: gossip is cut and everything else is not. Everybody is taken for dead by gossip, nobody loses a shard, no client
-/// sees an error, no device goes stale. Needs root.
+/// F29: only gossip is blocked. It marks all peers as down, but no shard moves, no client sees an
+/// error and no device goes stale. Needs root.
 #[test]
 #[ignore = "system: needs root"]
-fn f29_without_gossip_nobody_loses_anything() {
-    let cluster = Cluster::with(Plan {
+fn f29_losing_gossip_affects_no_shard_or_client() {
+    let cluster = Cluster::with(ClusterOptions {
         can_be_cut: true,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let before = settled_terms(&cluster);
-    let device = cluster.name_at(1, "stays");
+    let device = cluster.name_owned_by(1, "stays");
     let _session = cluster.node(0).connect(Session::new(&device));
-    let online = cluster.node(2).presence(&device, "online");
-    cluster.lose_gossip();
+    let online = cluster.node(2).wait_for_presence(&device, "online");
+    cluster.drop_gossip();
     let mut n = 0;
-    eventually("gossip takes everybody for dead", || {
+    eventually("gossip marks all peers as down", || {
         n += 1;
         let (status, body) = cluster.node(2).update("lamp", &json!({ "n": n })).ok()?;
         assert_eq!(status, 200, "{body}");
@@ -76,21 +80,23 @@ fn f29_without_gossip_nobody_loses_anything() {
         cluster.running().all(dead).then_some(())
     });
     assert_eq!(terms(&cluster), before);
-    let view = cluster.node(2).presence(&device, "online");
+    let view = cluster.node(2).wait_for_presence(&device, "online");
     assert_eq!(view["since"], online["since"]);
     cluster.heal();
-    eventually("gossip finds everybody again", || {
+    eventually("gossip marks all peers as alive", || {
         let alive = |node: &Member| node.metric("umbel_gossip_members", "alive") >= 2.0;
         cluster.running().all(alive).then_some(())
     });
     assert_eq!(terms(&cluster), before);
 }
 
-/// What dashboard and alerts say of a cluster is what its nodes show.
+/// The dashboard and the alert rules use metrics that cluster nodes export.
 #[test]
-fn dashboard_and_alerts_fit_the_nodes_of_a_cluster() {
+fn dashboard_and_alerts_match_the_metrics_of_a_cluster() {
     let cluster = Cluster::start();
-    cluster.node(0).updated("lamp", &json!({ "n": 1 }));
+    cluster
+        .node(0)
+        .update_with_retry("lamp", &json!({ "n": 1 }));
     let json = [("content-type", "application/json")];
     let made = cluster.node(0).http(
         "PUT",
@@ -99,7 +105,7 @@ fn dashboard_and_alerts_fit_the_nodes_of_a_cluster() {
         br#"{"region":"north"}"#,
     );
     assert_eq!(made.unwrap().status, 201);
-    let _door = Wire::connected(cluster.node(0).at("mqtt"), "door", 0);
+    let _door = RawMqtt::connected(cluster.node(0).listener_address("mqtt"), "door", 0);
     eventually("its region is counted", || {
         cluster
             .running()
@@ -108,7 +114,7 @@ fn dashboard_and_alerts_fit_the_nodes_of_a_cluster() {
     let (mut compared, mut unseen) = (0, None);
     for node in cluster.running() {
         let page = node.http("GET", "/metrics", &[], b"").unwrap().text();
-        let (more, lacks) = compare(&page);
+        let (more, lacks) = check_metric_labels(&page);
         compared += more;
         unseen = Some(match unseen {
             None => lacks,
@@ -116,7 +122,7 @@ fn dashboard_and_alerts_fit_the_nodes_of_a_cluster() {
         });
     }
     assert!(compared > 60, "{compared} matchers compared");
-    // Happens to clusters in trouble only.
+    // Exported only after a fault.
     let may = [
         "umbel_mqtt_messages_dropped",
         "umbel_http_panics",

@@ -1,4 +1,4 @@
-//! Devices that do not speak MQTT and say over HTTP that they are there.
+//! Devices that report their presence with HTTP heartbeats instead of MQTT.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -6,63 +6,70 @@ use std::{
     time::{Duration, Instant},
 };
 
-use umbel_tests::{Cluster, Events, PATIENCE, Plan, eventually};
+use umbel_tests::{Cluster, ClusterOptions, Events, TEST_TIMEOUT, eventually};
 
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 
-fn beat(cluster: &Cluster, through: usize, device: &str) -> Option<u16> {
+fn send_heartbeat(cluster: &Cluster, through: usize, device: &str) -> Option<u16> {
     let path = format!("/api/v1/devices/{device}/heartbeat");
     let answer = cluster.node(through).http("POST", &path, &JSON, b"{}");
     Some(answer.ok()?.status)
 }
 
-/// F1, G7: one that goes on is never called offline, one that stops is, once and not too early.
+/// F1, G7: a device that keeps sending stays online. One that stops goes offline once, and not
+/// early.
 #[test]
-fn g7_a_device_without_mqtt_is_online_as_long_as_it_says_so() {
-    let cluster = Cluster::with(Plan {
+fn g7_an_http_device_is_online_while_it_sends_heartbeats() {
+    let cluster = Cluster::with(ClusterOptions {
         more: "[devices]\nheartbeat_interval = \"2s\"\n",
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let owner = 0;
-    let [stays, leaves] = ["stays", "leaves"].map(|name| cluster.name_at(owner, name));
+    let [stays, leaves] = ["stays", "leaves"].map(|name| cluster.name_owned_by(owner, name));
     for through in cluster.indices() {
-        assert_eq!(beat(&cluster, through, &stays), Some(200));
+        assert_eq!(send_heartbeat(&cluster, through, &stays), Some(200));
     }
     let others = cluster.others(owner);
     let witness = cluster.node(others[0]);
-    let since = witness.presence(&stays, "online")["since"].clone();
+    let since = witness.wait_for_presence(&stays, "online")["since"].clone();
 
-    let mut events = Events::open(witness.at("http"), &[]);
+    let mut events = Events::open(witness.listener_address("http"), &[]);
     let began = Instant::now();
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
             for through in others.iter().cycle() {
-                // Also if the test fails meanwhile.
-                if is_over.load(Ordering::Relaxed) || began.elapsed() > PATIENCE * 3 {
+                // The deadline stops the thread if the test fails.
+                if is_over.load(Ordering::Relaxed) || began.elapsed() > TEST_TIMEOUT * 3 {
                     break;
                 }
-                let status = beat(&cluster, *through, &stays);
+                let status = send_heartbeat(&cluster, *through, &stays);
                 assert!(matches!(status, Some(200 | 503)), "{status:?}");
-                #[expect(clippy::disallowed_methods, reason = "a device beats at its pace")]
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "the heartbeat interval of the device"
+                )]
                 thread::sleep(Duration::from_millis(200));
             }
         });
-        assert_eq!(beat(&cluster, owner, &leaves), Some(200));
-        assert!(events.about(&leaves).1.contains("online"));
-        let gone = witness.presence(&leaves, "offline");
+        assert_eq!(send_heartbeat(&cluster, owner, &leaves), Some(200));
+        assert!(events.next_for_device(&leaves).1.contains("online"));
+        let gone = witness.wait_for_presence(&leaves, "offline");
         assert_eq!(gone["reason"], "HEARTBEAT_LATE");
         assert!(began.elapsed() >= Duration::from_secs(6), "too early");
-        assert!(events.about(&leaves).1.contains("HEARTBEAT_LATE"));
-        assert_eq!(beat(&cluster, owner, &leaves), Some(200));
-        assert!(events.about(&leaves).1.contains("online"), "told once");
+        assert!(events.next_for_device(&leaves).1.contains("HEARTBEAT_LATE"));
+        assert_eq!(send_heartbeat(&cluster, owner, &leaves), Some(200));
+        assert!(
+            events.next_for_device(&leaves).1.contains("online"),
+            "exactly one offline event"
+        );
 
-        cluster.node(owner).shoot();
-        eventually("another node hears them", || {
-            (beat(&cluster, others[1], &leaves) == Some(200)).then_some(())
+        cluster.node(owner).send_sigkill();
+        eventually("another node accepts the heartbeats", || {
+            (send_heartbeat(&cluster, others[1], &leaves) == Some(200)).then_some(())
         });
-        witness.presence(&leaves, "offline");
+        witness.wait_for_presence(&leaves, "offline");
         is_over.store(true, Ordering::Relaxed);
     });
-    assert_eq!(witness.presence(&stays, "online")["since"], since);
+    assert_eq!(witness.wait_for_presence(&stays, "online")["since"], since);
 }

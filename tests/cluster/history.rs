@@ -1,10 +1,10 @@
-//! History lies with whoever owned a device at the time, and any node puts it together.
+//! History is stored on the node that owned a device at the time, and any node can merge it.
 
 use serde_json::{Value, json};
 use umbel_tests::{Cluster, Member, Session, eventually};
 
-/// The values of `t` and the nodes that are missing, once they are these.
-fn shows(node: &Member, device: &str, values: &[f64], missing: &[u64]) {
+/// Waits until the history of `t` has these values and these missing nodes.
+fn wait_for_history(node: &Member, device: &str, values: &[f64], missing: &[u64]) {
     eventually(format!("{values:?} without nodes {missing:?}"), || {
         let series = node.get(&format!("/api/v1/devices/{device}/history?metric=t"))?;
         let points = series["points"].as_array()?.iter();
@@ -14,16 +14,16 @@ fn shows(node: &Member, device: &str, values: &[f64], missing: &[u64]) {
 }
 
 #[test]
-fn history_is_whole_after_its_shard_moved_and_marked_while_a_node_is_down() {
+fn history_is_complete_after_a_shard_transfer_and_marked_partial_while_a_node_is_down() {
     let mut cluster = Cluster::start();
     let (first, second, witness) = (0, 1, 2);
-    let device = cluster.name_at(first, "oven");
+    let device = cluster.name_owned_by(first, "oven");
     let topic = format!("umbel/devices/{device}/telemetry");
     let node = cluster.node(witness);
     let mut session = node.connect(Session::new(&device));
     session.publish(&topic, r#"{"t":20}"#);
     session.publish(&topic, r#"{"t":23}"#);
-    shows(node, &device, &[20.0, 23.0], &[]);
+    wait_for_history(node, &device, &[20.0, 23.0], &[]);
 
     let (server, shard) = (node.server(), cluster.shard_of(&device).to_string());
     let heir = cluster.id(second).to_string();
@@ -33,9 +33,9 @@ fn history_is_whole_after_its_shard_moved_and_marked_while_a_node_is_down() {
     });
     session.publish(&topic, r#"{"t":26}"#);
     for node in cluster.running() {
-        shows(node, &device, &[20.0, 23.0, 26.0], &[]);
+        wait_for_history(node, &device, &[20.0, 23.0, 26.0], &[]);
     }
-    // One step, whatever the time is.
+    // A single bucket, regardless of the current time.
     let fleet = node.get("/api/v1/history?metric=t&q=*&step=200y").unwrap();
     let all = ["avg", "min", "max", "count"].map(|name| fleet["points"][0][name].as_f64());
     assert_eq!(all, [23.0, 20.0, 26.0, 3.0].map(Some));
@@ -50,14 +50,14 @@ fn history_is_whole_after_its_shard_moved_and_marked_while_a_node_is_down() {
         )
     };
     let whole = json!(["offline", "online"]);
-    eventually("both owners tell", || {
+    eventually("the timeline has entries from both owners", || {
         (states(node)? == whole).then_some(())
     });
 
     let down = cluster.id(first);
     cluster.node_mut(first).kill();
     let node = cluster.node(witness);
-    shows(node, &device, &[26.0], &[down]);
+    wait_for_history(node, &device, &[26.0], &[down]);
     let export = node.umbel(&[
         "ctl", "--server", &server, "history", &device, "--export", "ndjson",
     ]);
@@ -66,6 +66,6 @@ fn history_is_whole_after_its_shard_moved_and_marked_while_a_node_is_down() {
     assert_eq!(last["missing_nodes"], json!([down]));
 
     cluster.node_mut(first).start();
-    shows(cluster.node(witness), &device, &[20.0, 23.0, 26.0], &[]);
+    wait_for_history(cluster.node(witness), &device, &[20.0, 23.0, 26.0], &[]);
     assert_eq!(states(cluster.node(witness)), Some(whole));
 }

@@ -1,4 +1,4 @@
-//! The lists that devices hold outlive their owner.
+//! Enrollment lists survive the failure of their shard owner.
 
 use serde_json::json;
 use umbel_tests::{Cluster, Member, eventually};
@@ -12,7 +12,7 @@ fn write(node: &Member, method: &str, path: &str, body: &str) {
 }
 
 #[test]
-fn a_list_goes_on_where_its_killed_owner_left_it() {
+fn list_sync_continues_after_the_owner_is_killed() {
     let mut cluster = Cluster::start();
     let owner = cluster.owner_of("hq");
     let others = cluster.others(owner);

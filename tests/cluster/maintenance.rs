@@ -1,35 +1,37 @@
-//! Day two: nodes come, go, are restarted and replaced; the whole is backed up and restored.
+//! Day-two operations: adding, removing, restarting and replacing nodes, and backup and restore.
 
 use std::{fs, io::Write as _, process::Command, sync::Arc};
 
 use serde_json::json;
-use umbel_tests::{Cluster, Member, Plan, Running, eventually, program};
+use umbel_tests::{BackgroundProcess, Cluster, ClusterOptions, Member, eventually, program};
 
 use crate::cluster::support::Writer;
 
-/// F27, G1: one after the other is restarted under load; with retries nothing fails and nothing is lost.
+/// F27, G1: during a rolling restart under load, no retried request fails and nothing is lost.
 #[test]
 fn f27_a_rolling_restart_under_load_fails_no_request_after_retry() {
     let mut cluster = Cluster::start();
     let devices: Vec<String> = cluster
         .indices()
-        .map(|n| cluster.name_at(n, "camera"))
+        .map(|n| cluster.name_owned_by(n, "camera"))
         .collect();
     for n in cluster.indices() {
         let shared = Arc::new(cluster);
-        // Clients keep away from the node that is restarted, as a balancer does by its readiness.
+        // Clients avoid the restarting node, as a load balancer with readiness checks would.
         let through = (n + 1) % 3;
         let writers: Vec<Writer> = devices
             .iter()
             .map(|device| Writer::start(&shared, through, device))
             .collect();
-        shared.node(n).ask_to_end();
-        eventually("it is gone", || shared.node(n).has_ended().then_some(()));
+        shared.node(n).send_sigterm();
+        eventually("the node has exited", || {
+            shared.node(n).has_exited().then_some(())
+        });
         for device in &devices {
             let seen = shared.node(through).shadow(device)["version"]
                 .as_u64()
                 .unwrap();
-            eventually("updates go on", || {
+            eventually("updates continue", || {
                 (shared.node(through).shadow(device)["version"].as_u64()? > seen + 3).then_some(())
             });
         }
@@ -39,19 +41,22 @@ fn f27_a_rolling_restart_under_load_fails_no_request_after_retry() {
         cluster = Arc::into_inner(shared).unwrap();
         cluster.node_mut(n).kill();
         cluster.node_mut(n).start();
-        cluster.settled();
+        cluster.wait_until_stable();
     }
 }
 
-/// F28, G12: a fourth node gets its part by itself, and a removed one loses its own, learns of it and ends.
+/// F28, G12: a fourth node automatically gets replicas. A removed node loses its replicas, detects
+/// its removal and exits.
 #[test]
 fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
     let mut cluster = Cluster::start();
-    let device = cluster.name_at(1, "camera");
-    cluster.node(0).updated(&device, &json!({ "n": 0 }));
+    let device = cluster.name_owned_by(1, "camera");
+    cluster
+        .node(0)
+        .update_with_retry(&device, &json!({ "n": 0 }));
     let fourth = cluster.add();
     let id = cluster.id(fourth);
-    eventually("the new node has copies", || {
+    eventually("the new node has replicas", || {
         let nodes = cluster.node(0).get("/api/v1/cluster/nodes")?;
         let node = nodes["items"]
             .as_array()?
@@ -60,7 +65,7 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
             .clone();
         (node["copies"].as_u64()? > 0 && node["state"] == "up").then_some(())
     });
-    cluster.settled();
+    cluster.wait_until_stable();
     let gone = cluster.id(1);
     let shared = Arc::new(cluster);
     let writer = Writer::start(&shared, 2, &device);
@@ -78,8 +83,8 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
         );
     };
     ctl(&["drain", &gone.to_string(), "--wait"]);
-    // That it is empty is written down a moment later.
-    eventually("it is removed", || {
+    // The drained state is recorded shortly afterward.
+    eventually("the node is removed", || {
         let gone = gone.to_string();
         let arguments = ["ctl", "--server", &server, "remove", &gone];
         (shared.node(0).umbel(&arguments).code == Some(0)).then_some(())
@@ -87,7 +92,11 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
     let told = writer.finish();
     told.check(shared.node(fourth), &device);
     let mut cluster = Arc::into_inner(shared).unwrap();
-    assert_eq!(cluster.node_mut(1).ended(), Some(3), "it learns of it");
+    assert_eq!(
+        cluster.node_mut(1).wait_for_exit(),
+        Some(3),
+        "the node detects its removal"
+    );
     let config = cluster.node(1).config();
     let again = cluster.node(1).umbel(&["node", "--config", &config]);
     assert_eq!(
@@ -103,9 +112,9 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
             .count(),
         1
     );
-    cluster.settled();
+    cluster.wait_until_stable();
     told.check(cluster.node(fourth), &device);
-    // Its number is nobody's any more, and it cannot come back under it.
+    // The node ID is retired, and the node cannot rejoin with it.
     let nodes = cluster.node(0).get("/api/v1/cluster/nodes").unwrap();
     assert!(
         nodes["items"]
@@ -117,17 +126,19 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
     );
 }
 
-/// F28: a node whose disk is lost is replaced by a new one, with a new number.
+/// F28: a node whose disk is lost is replaced by a new node with a new ID.
 #[test]
 fn f28_a_lost_node_is_replaced_by_a_new_one() {
     let mut cluster = Cluster::start();
-    let device = cluster.name_at(2, "camera");
-    let version = cluster.node(0).updated(&device, &json!({ "n": 1 }));
+    let device = cluster.name_owned_by(2, "camera");
+    let version = cluster
+        .node(0)
+        .update_with_retry(&device, &json!({ "n": 1 }));
     let lost = cluster.id(2);
     cluster.node_mut(2).kill();
     cluster.node(2).wipe();
     let server = cluster.node(0).server();
-    let removed = eventually("it is removed", || {
+    let removed = eventually("the node is removed", || {
         let done = cluster.node(0).umbel(&[
             "ctl",
             "--server",
@@ -141,16 +152,16 @@ fn f28_a_lost_node_is_replaced_by_a_new_one() {
     assert_eq!(removed.code, Some(0));
     let new = cluster.add();
     assert!(cluster.id(new) > lost);
-    cluster.settled();
+    cluster.wait_until_stable();
     assert_eq!(cluster.node(new).shadow(&device)["version"], version);
 }
 
-/// T33: a token lets in one node, once; a wrong one lets in nobody.
+/// T33: a join token admits one node, once. An invalid token admits none.
 #[test]
-fn a_token_lets_in_one_node_once() {
-    let mut cluster = Cluster::with(Plan {
+fn a_join_token_is_single_use() {
+    let mut cluster = Cluster::with(ClusterOptions {
         nodes: 1,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let token = cluster.token();
     let (first, second) = (cluster.prepare(), cluster.prepare());
@@ -168,12 +179,12 @@ fn a_token_lets_in_one_node_once() {
         assert_ne!(
             refused.code,
             Some(0),
-            "{token:?} let it in: {}",
+            "{token:?} was accepted: {}",
             refused.out
         );
         assert!(!refused.error.is_empty());
     }
-    // What was refused leaves nothing behind that would keep the right token from working.
+    // A rejected join leaves no state that blocks a valid token.
     let token = cluster.token();
     cluster.join(second, &token);
 }
@@ -186,7 +197,9 @@ fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
     let before: Vec<(String, u64)> = (0..20)
         .map(|n| format!("camera-{n}"))
         .map(|device| {
-            let version = cluster.node(0).updated(&device, &json!({ "n": 1 }));
+            let version = cluster
+                .node(0)
+                .update_with_retry(&device, &json!({ "n": 1 }));
             (device, version)
         })
         .collect();
@@ -213,13 +226,13 @@ fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
     assert_eq!(made.code, Some(0), "{} {}", made.out, made.error);
     writer.finish();
 
-    let mut new = Cluster::prepared(Plan {
+    let mut new = Cluster::without_nodes(ClusterOptions {
         nodes: 1,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let first = new.prepare();
     let config = new.node(first).config();
-    a_restore_is_killed(new.node_mut(first), &file);
+    check_interrupted_restore(new.node_mut(first), &file);
     let restored = new
         .node(first)
         .umbel(&["restore", "--config", &config, "--in", &file]);
@@ -231,13 +244,15 @@ fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
         restored.error
     );
     new.node_mut(first).start();
-    // Versions and revisions that the old cluster gave after the backup are given to nothing else.
+    // Versions and revisions that the old cluster issued after the backup are never reused.
     let handed_out = 100_000;
     for (device, version) in &before {
         let now = new.node(first).shadow(device)["version"].as_u64();
         assert!(now > Some(version + handed_out), "{now:?} after {version}");
     }
-    let unknown = new.node(first).updated("made-later", &json!({ "n": 1 }));
+    let unknown = new
+        .node(first)
+        .update_with_retry("made-later", &json!({ "n": 1 }));
     assert!(unknown > handed_out, "{unknown}");
     let site = new
         .node(first)
@@ -247,9 +262,9 @@ fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
     assert!(site["revision"].as_u64() > Some(handed_out), "{site}");
     assert!(new.node(first).shadow("busy")["version"].as_u64().is_some());
     assert!(new.node(first).get("/api/v1/groups/cameras").is_some());
-    // And it grows again.
+    // The restored cluster can add nodes.
     new.add();
-    new.settled();
+    new.wait_until_stable();
     let retained = new
         .node(1)
         .mosquitto_sub(&["-t", "site/+", "-C", "1", "-W", "30"])
@@ -257,14 +272,15 @@ fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
     assert_eq!(retained, "dark\n");
 }
 
-/// Lets a restore die in the middle: what it leaves is no node's data, and no backup goes into it.
-fn a_restore_is_killed(node: &mut Member, file: &str) {
+/// Kills a restore midway. A node must not start from the partial data, and another restore must
+/// reject it.
+fn check_interrupted_restore(node: &mut Member, file: &str) {
     let (config, pipe) = (node.config(), node.folder().join("half.backup"));
     let made = Command::new("mkfifo").arg(&pipe).status().unwrap();
     assert!(made.success());
     let mut command = Command::new(program("umbel"));
     command.args(["restore", "--config", &config, "--in"]);
-    let half = node.inside(|| Running::start(command.arg(&pipe)));
+    let half = node.in_namespace(|| BackgroundProcess::start(command.arg(&pipe)));
     let backup = fs::read(file).unwrap();
     let mut into = fs::File::options().write(true).open(&pipe).unwrap();
     into.write_all(&backup[..backup.len() / 2]).unwrap();
@@ -274,6 +290,6 @@ fn a_restore_is_killed(node: &mut Member, file: &str) {
     let again = node.umbel(&["restore", "--config", &config, "--in", file]);
     assert!(again.error.contains("did not finish"), "{}", again.error);
     node.try_start();
-    assert!(!node.is_running(), "it starts with half the data");
+    assert!(!node.is_running(), "the node started with partial data");
     node.wipe();
 }

@@ -1,6 +1,8 @@
-//! Three nodes that are one broker, and lose nothing when one dies: real processes, real sockets, real faults.
+//! Three-node cluster tests with real processes, sockets and faults: the nodes act as one broker
+//! and lose nothing when one fails.
 //!
-//! Every test waits for states. The guarantees (G) and faults (F) of the reliability page are named where they are shown.
+//! Every test polls for states. Comments name the guarantees (G) and faults (F) of the reliability
+//! page that a test covers.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,

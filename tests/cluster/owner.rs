@@ -1,4 +1,4 @@
-//! An owner dies, a follower dies, an owner sleeps.
+//! Killed owners, killed followers and paused owners.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ fn f1_a_killed_owner_loses_nothing_and_its_shards_serve_again() {
     let mut cluster = Arc::new(Cluster::start());
     let owner = 0;
     let devices: Vec<String> = (0..3)
-        .map(|n| cluster.name_at(owner, &format!("camera{n}")))
+        .map(|n| cluster.name_owned_by(owner, &format!("camera{n}")))
         .collect();
     let others = cluster.others(owner);
     let writers: Vec<Writer> = devices
@@ -22,15 +22,15 @@ fn f1_a_killed_owner_loses_nothing_and_its_shards_serve_again() {
         .map(|(device, through)| Writer::start(&cluster, *through, device))
         .collect();
     for device in &devices {
-        eventually("some updates are told", || {
+        eventually("some updates are acknowledged", || {
             (cluster.node(others[0]).shadow(device)["version"].as_u64()? > 5).then_some(())
         });
     }
-    // The only way to a member while writers share the cluster: by its process.
-    cluster.node(owner).shoot();
+    // The writers share the cluster, so kill the node with a signal, which needs no `&mut`.
+    cluster.node(owner).send_sigkill();
     for device in &devices {
         let version = cluster.node(others[0]).shadow(device)["version"].as_u64();
-        eventually("updates go on without it", || {
+        eventually("updates continue without the owner", || {
             (cluster.node(others[0]).shadow(device)["version"].as_u64()? > version? + 5)
                 .then_some(())
         });
@@ -47,14 +47,14 @@ fn f1_a_killed_owner_loses_nothing_and_its_shards_serve_again() {
         assert_ne!(cluster.owner_of(device), owner);
     }
     cluster.node_mut(owner).start();
-    cluster.settled();
+    cluster.wait_until_stable();
 }
 
 /// F2: no client of another node sees an error, no election takes place.
 #[test]
 fn f2_a_killed_follower_is_noticed_by_no_client() {
     let mut cluster = Cluster::start();
-    let device = cluster.name_at(0, "camera");
+    let device = cluster.name_owned_by(0, "camera");
     let term = |cluster: &Cluster| {
         let shards = cluster.shards(0)?;
         let shard = cluster.shard_of(&device);
@@ -80,22 +80,29 @@ fn f2_a_killed_follower_is_noticed_by_no_client() {
     assert_eq!(term(&cluster), Some(before), "there was an election");
 }
 
-/// F8: what waited on the sockets of a paused owner is not answered from its memory of better times, and is not applied
-/// twice. G2, G4.
+/// F8, G2, G4: requests queued on a paused owner's sockets are neither answered from stale state
+/// nor applied twice.
 #[test]
-fn f8_an_owner_that_slept_reads_nothing_stale_and_acknowledges_nothing_twice() {
+fn f8_a_resumed_owner_serves_no_stale_read_and_applies_nothing_twice() {
     let mut cluster = Cluster::start();
     let owner = 0;
-    let device = cluster.name_at(owner, "camera");
-    assert_eq!(cluster.node(1).updated(&device, &json!({ "n": 1 })), 1);
+    let device = cluster.name_owned_by(owner, "camera");
+    assert_eq!(
+        cluster
+            .node(1)
+            .update_with_retry(&device, &json!({ "n": 1 })),
+        1
+    );
     let read = format!("/api/v1/devices/{device}/shadows/$classic");
     cluster.node(owner).pause();
-    // Its own clock stands still: what it reads afterwards it may not read from its memory of better times.
-    let version = cluster.node(1).updated(&device, &json!({ "n": 2 }));
+    // The paused owner misses this write, and must not serve its old state after it resumes.
+    let version = cluster
+        .node(1)
+        .update_with_retry(&device, &json!({ "n": 2 }));
     assert!(version >= 2);
     std::thread::scope(|scope| {
         let (cluster, path, device) = (&cluster, &read, &device);
-        // Both are in the queues of its sockets when it wakes.
+        // Both requests are in the socket buffers when the node resumes.
         let late_read = scope.spawn(move || cluster.node(owner).http("GET", path, &[], b""));
         let late_write =
             scope.spawn(move || cluster.node(owner).update(device, &json!({ "late": true })));
@@ -119,22 +126,24 @@ fn f8_an_owner_that_slept_reads_nothing_stale_and_acknowledges_nothing_twice() {
         let after = shadow["version"].as_u64().unwrap();
         assert!(after <= version + 1, "applied twice: {shadow}");
     });
-    cluster.settled();
-    // Awake again it is a follower or the owner, and agrees with the others either way.
-    let version = cluster.node(owner).updated(&device, &json!({ "n": 3 }));
+    cluster.wait_until_stable();
+    // The resumed node agrees with the others, whether it is a follower or the owner.
+    let version = cluster
+        .node(owner)
+        .update_with_retry(&device, &json!({ "n": 3 }));
     assert_eq!(cluster.node(1).shadow(&device)["version"], version);
     cluster.node_mut(owner).kill();
     assert_eq!(cluster.node(1).shadow(&device)["version"], version);
 }
 
-/// G4: every node answers for every device, and reads what another was told.
+/// G4: every node serves every device, and sees the writes made through other nodes.
 #[test]
-fn g4_each_node_reads_what_any_node_was_told() {
+fn g4_each_node_reads_writes_from_any_node() {
     let cluster = Cluster::start();
     for n in 0..30_u64 {
         let device = format!("lamp-{}", n % 5);
         let writer = cluster.node(usize::try_from(n % 3).unwrap());
-        let version = writer.updated(&device, &json!({ "n": n }));
+        let version = writer.update_with_retry(&device, &json!({ "n": n }));
         for reader in cluster.running() {
             let shadow = reader.shadow(&device);
             assert_eq!(
@@ -143,7 +152,7 @@ fn g4_each_node_reads_what_any_node_was_told() {
             );
         }
     }
-    // The list of devices is the whole cluster's.
+    // The device list covers the whole cluster.
     for n in 0..5 {
         let path = format!("/api/v1/devices/lamp-{n}");
         let json = [("content-type", "application/json")];
@@ -158,12 +167,14 @@ fn g4_each_node_reads_what_any_node_was_told() {
     }
 }
 
-/// A stale read is there for whoever asks for it, from any replica, also while nobody owns the shard.
+/// Any replica serves an explicitly requested stale read, even while the shard has no owner.
 #[test]
-fn a_read_may_be_stale_if_it_says_so() {
+fn stale_reads_are_opt_in_and_need_no_quorum() {
     let mut cluster = Cluster::start();
-    let device = cluster.name_at(0, "camera");
-    let version = cluster.node(0).updated(&device, &json!({ "n": 1 }));
+    let device = cluster.name_owned_by(0, "camera");
+    let version = cluster
+        .node(0)
+        .update_with_retry(&device, &json!({ "n": 1 }));
     let path = format!("/api/v1/devices/{device}/shadows/$classic?consistency=stale");
     eventually("the replica has it", || {
         (cluster.node(1).get(&path)?["version"] == version).then_some(())

@@ -1,4 +1,4 @@
-//! Networks that break, in namespaces of their own. Needs root.
+//! Network partitions, using network namespaces. Needs root.
 
 use std::{
     sync::Arc,
@@ -6,31 +6,34 @@ use std::{
 };
 
 use serde_json::json;
-use umbel_tests::{Cluster, PATIENCE, Plan, eventually};
+use umbel_tests::{Cluster, ClusterOptions, TEST_TIMEOUT, eventually};
 
 use crate::cluster::support::Writer;
 
 fn cluster() -> Cluster {
-    Cluster::with(Plan {
+    Cluster::with(ClusterOptions {
         can_be_cut: true,
-        ..Plan::default()
+        ..ClusterOptions::default()
     })
 }
 
 /// Two election timeouts of the default settings, and room for a busy machine.
-const REFUSES_WITHIN: Duration = Duration::from_secs(6);
+const REJECTION_DEADLINE: Duration = Duration::from_secs(6);
 
-/// F9, G2, G12: an owner cut off from the others refuses; the others go on; healed, all are one again within 30 s.
+/// F9, G2, G12: an isolated owner rejects requests while the others continue. The cluster converges
+/// within 30 s after the partition heals.
 #[test]
 #[ignore = "system: needs root"]
-fn f9_a_minority_refuses_the_majority_serves_and_it_heals_by_itself() {
+fn f9_the_minority_rejects_the_majority_serves_and_the_cluster_recovers() {
     let cluster = Arc::new(cluster());
     let alone = 0;
-    let device = cluster.name_at(alone, "camera");
-    let elsewhere = cluster.name_at(1, "camera");
-    cluster.node(alone).updated(&device, &json!({ "n": 0 }));
+    let device = cluster.name_owned_by(alone, "camera");
+    let elsewhere = cluster.name_owned_by(1, "camera");
+    cluster
+        .node(alone)
+        .update_with_retry(&device, &json!({ "n": 0 }));
     let writer = Writer::start(&cluster, 1, &device);
-    cluster.cut_off(alone);
+    cluster.isolate(alone);
     let cut = Instant::now();
     for device in [&device, &elsewhere] {
         let path = format!("/api/v1/devices/{device}/shadows/$classic");
@@ -40,7 +43,7 @@ fn f9_a_minority_refuses_the_majority_serves_and_it_heals_by_itself() {
         });
     }
     assert!(
-        cut.elapsed() < REFUSES_WITHIN,
+        cut.elapsed() < REJECTION_DEADLINE,
         "refused after {:?}",
         cut.elapsed()
     );
@@ -50,13 +53,13 @@ fn f9_a_minority_refuses_the_majority_serves_and_it_heals_by_itself() {
         .unwrap();
     assert_eq!(status, 503, "{body}");
     let seen = cluster.node(2).shadow(&device)["version"].as_u64().unwrap();
-    eventually("the majority goes on", || {
+    eventually("the majority keeps serving", || {
         (cluster.node(2).shadow(&device)["version"].as_u64()? > seen + 5).then_some(())
     });
     cluster.heal();
     let healed = Instant::now();
-    cluster.settled();
-    assert!(healed.elapsed() < PATIENCE);
+    cluster.wait_until_stable();
+    assert!(healed.elapsed() < TEST_TIMEOUT);
     let told = writer.finish();
     for node in cluster.running() {
         told.check(node, &device);
@@ -64,57 +67,62 @@ fn f9_a_minority_refuses_the_majority_serves_and_it_heals_by_itself() {
     }
 }
 
-/// F9: everybody alone. Nobody serves; all is well after.
+/// F9: with every node isolated, none serves. The cluster recovers afterward.
 #[test]
 #[ignore = "system: needs root"]
-fn f9_when_everybody_is_alone_nobody_serves_and_all_is_well_afterwards() {
+fn f9_a_full_partition_stops_all_nodes_until_it_heals() {
     let cluster = cluster();
     let device = "camera";
-    let version = cluster.node(0).updated(device, &json!({ "n": 1 }));
+    let version = cluster
+        .node(0)
+        .update_with_retry(device, &json!({ "n": 1 }));
     for n in cluster.indices() {
-        cluster.cut_off(n);
+        cluster.isolate(n);
     }
     let path = format!("/api/v1/devices/{device}/shadows/$classic");
     for node in cluster.running() {
-        eventually("nobody reads", || {
+        eventually("the node rejects reads", || {
             let answer = node.http("GET", &path, &[], b"").unwrap();
             (answer.status == 503).then_some(())
         });
     }
     cluster.heal();
-    cluster.settled();
+    cluster.wait_until_stable();
     for node in cluster.running() {
         assert_eq!(node.shadow(device)["version"], version);
     }
 }
 
-/// F10, G2: an owner that cannot hear steps down, one that cannot be heard is replaced; never two.
+/// F10, G2: an owner that cannot receive steps down, and one that cannot send is replaced. There
+/// are never two owners.
 #[test]
 #[ignore = "system: needs root"]
 fn f10_a_one_way_partition_leaves_one_owner_that_serves() {
     let cluster = Arc::new(cluster());
     for (deaf, mute) in [(true, false), (false, true)] {
         let odd = 0;
-        let device = cluster.name_at(odd, if deaf { "deaf" } else { "mute" });
-        cluster.node(odd).updated(&device, &json!({ "n": 0 }));
+        let device = cluster.name_owned_by(odd, if deaf { "deaf" } else { "mute" });
+        cluster
+            .node(odd)
+            .update_with_retry(&device, &json!({ "n": 0 }));
         let writer = Writer::start(&cluster, 1, &device);
         for other in cluster.others(odd) {
             if deaf {
-                cluster.deafen(odd, other);
+                cluster.block_one_way(odd, other);
             }
             if mute {
-                cluster.deafen(other, odd);
+                cluster.block_one_way(other, odd);
             }
         }
-        eventually("somebody else owns it", || {
+        eventually("another node owns the shard", || {
             (owner_seen_by(&cluster, 1, &device)? != cluster.id(odd)).then_some(())
         });
         let seen = cluster.node(2).shadow(&device)["version"].as_u64().unwrap();
-        eventually("updates go on", || {
+        eventually("updates continue", || {
             (cluster.node(2).shadow(&device)["version"].as_u64()? > seen + 3).then_some(())
         });
         cluster.heal();
-        cluster.settled();
+        cluster.wait_until_stable();
         let told = writer.finish();
         for node in cluster.running() {
             told.check(node, &device);
@@ -128,17 +136,18 @@ fn owner_seen_by(cluster: &Cluster, witness: usize, device: &str) -> Option<u64>
     shards.iter().find(|s| s["id"] == shard)?["owner"].as_u64()
 }
 
-/// G7, G12: a gateway that was cut off and comes back within the grace: its devices were never offline.
+/// G7, G12: if an isolated gateway reconnects within the grace period, its devices never go
+/// offline.
 #[test]
 #[ignore = "system: needs root"]
 fn g7_devices_of_a_gateway_that_was_cut_off_for_a_moment_are_never_offline() {
     let cluster = cluster();
-    let name = cluster.name_at(1, "stays");
+    let name = cluster.name_owned_by(1, "stays");
     let _device = cluster.node(0).connect(umbel_tests::Session::new(&name));
-    let before = cluster.node(1).presence(&name, "online");
-    cluster.cut_off(0);
-    cluster.node(1).presence(&name, "stale");
+    let before = cluster.node(1).wait_for_presence(&name, "online");
+    cluster.isolate(0);
+    cluster.node(1).wait_for_presence(&name, "stale");
     cluster.heal();
-    let after = cluster.node(1).presence(&name, "online");
+    let after = cluster.node(1).wait_for_presence(&name, "online");
     assert_eq!(before["epoch"], after["epoch"], "{before} {after}");
 }

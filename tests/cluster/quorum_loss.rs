@@ -1,24 +1,29 @@
-//! Two of three are gone.
+//! Quorum loss: two of three nodes fail.
 
 use serde_json::json;
-use umbel_tests::{Cluster, Plan, Session, eventually};
+use umbel_tests::{Cluster, ClusterOptions, Session, eventually};
 
-/// F5, G1, G10, G12: no quorum is a refusal at once and never a stale success; afterwards everything acknowledged is there.
+/// F5, G1, G10, G12: without a quorum, requests fail immediately and never return stale data. After
+/// recovery, all acknowledged writes are present.
 #[test]
-fn f5_without_a_majority_everything_is_refused_and_afterwards_nothing_is_missing() {
+fn f5_quorum_loss_rejects_all_requests_and_loses_nothing() {
     let mut cluster = Cluster::start();
     let devices: Vec<String> = (0..12).map(|n| format!("camera-{n}")).collect();
     let versions: Vec<u64> = devices
         .iter()
         .map(|device| {
-            cluster.node(0).updated(device, &json!({ "n": 1 }));
-            cluster.node(1).updated(device, &json!({ "n": 2 }))
+            cluster
+                .node(0)
+                .update_with_retry(device, &json!({ "n": 1 }));
+            cluster
+                .node(1)
+                .update_with_retry(device, &json!({ "n": 2 }))
         })
         .collect();
     cluster.node_mut(1).kill();
     cluster.node_mut(2).kill();
     let (mut reads, mut writes) = (0, 0);
-    // Until the last lease is over an owner may still answer reads, and they are right.
+    // Until its lease expires, an owner may still serve correct reads.
     for device in &devices {
         let path = format!("/api/v1/devices/{device}/shadows/$classic");
         eventually("reads are refused", || {
@@ -44,10 +49,13 @@ fn f5_without_a_majority_everything_is_refused_and_afterwards_nothing_is_missing
         "ready without a quorum: {}",
         health.text()
     );
-    // Nobody connects: an epoch could not be promised. MQTT 5 says so.
+    // Connects fail, because no epoch can be committed. MQTT 5 reports that with a reason code.
     let mut session = Session::new("newcomer");
-    let code = session.try_open(cluster.node(0).at("mqtt"));
-    assert!(code.is_none_or(|code| code >= 0x80), "let in with {code:?}");
+    let code = session.try_open(cluster.node(0).listener_address("mqtt"));
+    assert!(
+        code.is_none_or(|code| code >= 0x80),
+        "accepted with {code:?}"
+    );
 
     cluster.node_mut(1).start();
     for device in &devices {
@@ -55,29 +63,33 @@ fn f5_without_a_majority_everything_is_refused_and_afterwards_nothing_is_missing
         assert!(shadow["desired"]["n"].as_u64() >= Some(2), "{shadow}");
     }
     cluster.node_mut(2).start();
-    cluster.settled();
+    cluster.wait_until_stable();
     for (device, version) in devices.iter().zip(versions) {
         for node in cluster.running() {
             let shadow = node.shadow(device);
-            // An update that was refused without knowing may have happened, once.
+            // An update with an unknown outcome may have been applied once.
             let now = shadow["version"].as_u64().unwrap();
             assert!(
                 now == version || now == version + 1,
                 "{shadow} after {version}"
             );
         }
-        cluster.node(2).updated(device, &json!({ "n": 4 }));
+        cluster
+            .node(2)
+            .update_with_retry(device, &json!({ "n": 4 }));
     }
 }
 
-/// G1: everybody dies at once.
+/// G1: all nodes are killed simultaneously.
 #[test]
 fn after_all_three_were_killed_everything_acknowledged_is_there() {
     let mut cluster = Cluster::start();
     let versions: Vec<(String, u64)> = (0..12)
         .map(|n| format!("camera-{n}"))
         .map(|device| {
-            let version = cluster.node(2).updated(&device, &json!({ "n": 1 }));
+            let version = cluster
+                .node(2)
+                .update_with_retry(&device, &json!({ "n": 1 }));
             (device, version)
         })
         .collect();
@@ -90,18 +102,23 @@ fn after_all_three_were_killed_everything_acknowledged_is_there() {
     for (device, version) in versions {
         assert_eq!(cluster.node(0).shadow(&device)["version"], version);
     }
-    cluster.settled();
+    cluster.wait_until_stable();
 }
 
-/// As many versions as the lost nodes may have given before they died.
-const HANDED_OUT: u64 = 100_000;
+/// Upper bound on the versions that the lost nodes may have issued.
+const VERSION_GAP: u64 = 100_000;
 
-/// G3: two of three are lost for good: what the third holds becomes a new cluster, to which the old nodes are strangers.
+/// G3: two of three nodes are lost permanently. The third one's data becomes a new cluster, which
+/// rejects the old nodes.
 #[test]
-fn what_one_of_three_holds_becomes_a_new_cluster() {
+fn a_new_cluster_is_recovered_from_one_surviving_node() {
     let mut cluster = Cluster::start();
     let devices: Vec<String> = (0..12).map(|n| format!("camera-{n}")).collect();
-    let update = |device: &String| cluster.node(1).updated(device, &json!({ "n": 1 }));
+    let update = |device: &String| {
+        cluster
+            .node(1)
+            .update_with_retry(device, &json!({ "n": 1 }))
+    };
     let versions: Vec<u64> = devices.iter().map(update).collect();
     let shown = |n: usize| cluster.node(n).get("/api/v1/cluster").unwrap();
     let (lost, numbers) = (shown(0)["id"].clone(), cluster.id(2));
@@ -122,13 +139,13 @@ fn what_one_of_three_holds_becomes_a_new_cluster() {
     assert_eq!(done.code, Some(0), "{}", done.error);
     assert!(!done.out.contains("LOST DATA"), "{}", done.out);
     cluster.node_mut(0).start();
-    cluster.settled();
+    cluster.wait_until_stable();
     assert_ne!(cluster.node(0).get("/api/v1/cluster").unwrap()["id"], lost);
-    // An old node that comes back all the same is nobody's member.
+    // A returning old node does not become a member.
     cluster.node_mut(1).start();
     let new = cluster.add();
-    assert!(cluster.id(new) > numbers, "no number is given twice");
-    eventually("the new node has its copies", || {
+    assert!(cluster.id(new) > numbers, "node IDs are not reused");
+    eventually("the new node has its replicas", || {
         let nodes = cluster.node(0).get("/api/v1/cluster/nodes")?;
         let nodes = nodes["items"].as_array()?;
         let whole = nodes.iter().filter(|node| node["copies"] == 6);
@@ -136,19 +153,22 @@ fn what_one_of_three_holds_becomes_a_new_cluster() {
     });
     for (device, version) in devices.iter().zip(versions) {
         let now = cluster.node(new).shadow(device)["version"].as_u64();
-        assert!(now > Some(version + HANDED_OUT), "{now:?} after {version}");
+        assert!(now > Some(version + VERSION_GAP), "{now:?} after {version}");
     }
     // A device may know a shadow that only the lost nodes had.
-    let first = cluster.node(new).updated("unknown", &json!({ "n": 1 }));
-    assert!(first > HANDED_OUT, "{first}");
+    let first = cluster
+        .node(new)
+        .update_with_retry("unknown", &json!({ "n": 1 }));
+    assert!(first > VERSION_GAP, "{first}");
 }
 
-/// A node that was let in and never ran has no copy of the map: it is no place to recover from, and nothing is lost by trying.
+/// A node that joined but never ran has no copy of the cluster map. Recovery from it fails without
+/// losing anything.
 #[test]
 fn a_node_without_the_map_refuses_to_recover_and_takes_part_when_the_others_return() {
-    let mut cluster = Cluster::with(Plan {
+    let mut cluster = Cluster::with(ClusterOptions {
         nodes: 1,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let (token, newcomer) = (cluster.token(), cluster.prepare());
     cluster.join(newcomer, &token);
@@ -171,5 +191,5 @@ fn a_node_without_the_map_refuses_to_recover_and_takes_part_when_the_others_retu
     }
     cluster.node_mut(0).start();
     cluster.node_mut(newcomer).start();
-    cluster.settled();
+    cluster.wait_until_stable();
 }

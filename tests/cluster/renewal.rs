@@ -1,44 +1,44 @@
-//! Certificates that nobody has to renew.
+//! Automatic certificate renewal.
 
 use std::{
     process::Command,
     time::{Duration, Instant},
 };
 
-use umbel_tests::{Cluster, Member, Plan, eventually, outcome};
+use umbel_tests::{Cluster, ClusterOptions, Member, eventually, outcome};
 
 const DAY: i64 = 24 * 3600;
-/// Two thirds of the life of a node's certificate are over then, and all of a server's.
+/// Past two thirds of a node certificate's lifetime, and past the expiry of a server certificate.
 const LATER: i64 = 7 * 365 * DAY;
 
-fn end(node: &Member, certificate: &str) -> f64 {
+fn expiry_time(node: &Member, certificate: &str) -> f64 {
     let series = "umbel_certificate_expiry_timestamp_seconds";
     node.metric(series, &format!("certificate=\"{certificate}\""))
 }
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-fn certificates_of_nodes_and_servers_are_renewed_while_all_goes_on() {
-    let mut cluster = Cluster::with(Plan {
+fn node_and_server_certificates_are_renewed_without_downtime() {
+    let mut cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let mut clocks = Vec::new();
     for n in cluster.indices() {
-        clocks.push(cluster.node_mut(n).own_clock());
+        clocks.push(cluster.node_mut(n).fake_clock());
         cluster.node_mut(n).kill();
         cluster.node_mut(n).start();
-        cluster.settled();
+        cluster.wait_until_stable();
     }
     let ends = |which: &str| -> Vec<f64> {
         let nodes = cluster.running();
-        nodes.map(|node| end(node, which)).collect()
+        nodes.map(|node| expiry_time(node, which)).collect()
     };
     let (links, servers) = (ends("link"), ends("server"));
     for clock in &clocks {
         clock.set(LATER).unwrap();
     }
-    // A node looks every hour, and whenever its catalog changes.
+    // A node checks hourly and on every catalog change.
     let server = cluster.node(0).server();
     let made = [
         "token", "create", "any", "--user", "admin", "--server", &server,
@@ -53,7 +53,8 @@ fn certificates_of_nodes_and_servers_are_renewed_while_all_goes_on() {
     eventually("every server's certificate is renewed", || {
         are_later("server", &servers)
     });
-    // That of a node goes by the time of most clocks, which follows them within seconds, and is looked at when the cluster changes.
+    // Node certificates use the majority clock, which catches up within seconds, and are checked
+    // when the cluster changes.
     let mut changed = None::<Instant>;
     eventually("every node's certificate is renewed", || {
         if changed.is_none_or(|changed| changed.elapsed() > Duration::from_secs(2)) {
@@ -62,14 +63,18 @@ fn certificates_of_nodes_and_servers_are_renewed_while_all_goes_on() {
         }
         are_later("link", &links)
     });
-    let port = cluster.node(1).at("mqtts").port();
+    let port = cluster.node(1).listener_address("mqtts").port();
     let line = format!(
         "openssl s_client -connect localhost:{port} </dev/null 2>/dev/null | openssl x509 -noout -checkend {LATER}"
     );
     let shown = outcome(Command::new("bash").args(["-c", &line]), "");
-    assert_eq!(shown.code, Some(0), "the old one is shown: {shown:?}");
+    assert_eq!(
+        shown.code,
+        Some(0),
+        "the server presents the old certificate: {shown:?}"
+    );
 
     cluster.node_mut(2).kill();
     cluster.node_mut(2).start();
-    cluster.settled();
+    cluster.wait_until_stable();
 }

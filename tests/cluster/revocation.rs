@@ -1,12 +1,23 @@
-//! A stolen device is thrown out of the whole cluster, and stays out.
+//! Revocation disconnects a device from the whole cluster permanently.
 
 use std::process::Command;
 
-use umbel_tests::{Cluster, Outcome, Plan, Running, eventually, outcome, umbel};
+use umbel_tests::{
+    BackgroundProcess, Cluster, ClusterOptions, Outcome, eventually, outcome, umbel,
+};
 
-/// What a client of mosquitto needs to come in as a device, through a node.
-pub(crate) fn knock(cluster: &Cluster, program: &str, node: usize, device: &str) -> Command {
-    let port = cluster.node(node).at("mqtts").port().to_string();
+/// Builds a mosquitto client command that connects to a node as `device`.
+pub(crate) fn device_command(
+    cluster: &Cluster,
+    program: &str,
+    node: usize,
+    device: &str,
+) -> Command {
+    let port = cluster
+        .node(node)
+        .listener_address("mqtts")
+        .port()
+        .to_string();
     let folder = cluster.issue_once(device);
     let path = |name: &str| folder.join(name).display().to_string();
     let (certificate, key) = (format!("{device}.pem"), format!("{device}.key"));
@@ -19,11 +30,11 @@ pub(crate) fn knock(cluster: &Cluster, program: &str, node: usize, device: &str)
 }
 
 fn publish(cluster: &Cluster, node: usize, device: &str) -> Outcome {
-    let mut command = knock(cluster, "mosquitto_pub", node, device);
+    let mut command = device_command(cluster, "mosquitto_pub", node, device);
     outcome(command.args(["-m", "{}"]), "")
 }
 
-fn is_let_in(cluster: &Cluster, node: usize, device: &str) -> bool {
+fn is_accepted(cluster: &Cluster, node: usize, device: &str) -> bool {
     let done = publish(cluster, node, device);
     done.code == Some(0) && !done.error.contains(" authori")
 }
@@ -34,61 +45,57 @@ fn revoke(cluster: &Cluster, node: usize, arguments: &[&str]) -> Outcome {
     umbel(&[&command[..], arguments].concat())
 }
 
-/// The connection that a device has.
+/// Returns the epoch of a connected device.
 pub(crate) fn epoch(cluster: &Cluster, device: &str) -> Option<u64> {
     let client = cluster.node(0).get(&format!("/api/v1/clients/{device}"))?;
     (client["connected"] == true).then(|| client["epoch"].as_u64())?
 }
 
-/// G1, G12: also for a node that was away.
+/// G1, G12: revocation also applies on a node that was down.
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn a_revoked_device_is_out_of_every_node_and_a_node_that_was_away_lets_it_in_no_more() {
-    let mut cluster = Cluster::with(Plan {
+fn a_revoked_device_is_rejected_by_every_node_including_one_that_was_down() {
+    let mut cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let devices = ["cam-0", "cam-1", "cam-2", "cam-3"];
     let open = |(number, device): (usize, &&str)| {
-        let mut command = knock(&cluster, "mosquitto_sub", number % 3, device);
-        Running::start(&mut command)
+        let mut command = device_command(&cluster, "mosquitto_sub", number % 3, device);
+        BackgroundProcess::start(&mut command)
     };
     let _connections: Vec<_> = devices.iter().enumerate().map(open).collect();
     let before = devices
         .map(|device| eventually(format!("{device} is connected"), || epoch(&cluster, device)));
     cluster.node_mut(2).kill();
-    let done = eventually("a majority revokes", || {
+    let done = eventually("a quorum commits the revocation", || {
         let done = revoke(&cluster, 0, &["--device", "cam-1"]);
         (done.code == Some(0)).then_some(done)
     });
     assert!(done.error.contains("disconnected: cam-1"), "{done:?}");
     assert!(epoch(&cluster, "cam-1").is_none());
     let again = revoke(&cluster, 0, &["--device", "cam-1"]);
-    assert_eq!(
-        again.code,
-        Some(0),
-        "whose answer was lost asks again: {again:?}"
-    );
+    assert_eq!(again.code, Some(0), "revocation is idempotent: {again:?}");
     let stays = |place: usize| epoch(&cluster, devices[place]) == Some(before[place]);
-    assert!(stays(0) && stays(3), "the others are none the worse");
+    assert!(stays(0) && stays(3), "other devices stay connected");
     for node in [0, 1] {
-        assert!(!is_let_in(&cluster, node, "cam-1"), "node {node}");
+        assert!(!is_accepted(&cluster, node, "cam-1"), "node {node}");
     }
     cluster.node_mut(2).start();
-    cluster.settled();
+    cluster.wait_until_stable();
     assert!(
-        !is_let_in(&cluster, 2, "cam-1"),
-        "it heard of it when it came back"
+        !is_accepted(&cluster, 2, "cam-1"),
+        "the restarted node knows of the revocation"
     );
-    assert!(is_let_in(&cluster, 2, "cam-9"));
-    // By the file of a certificate that never came.
+    assert!(is_accepted(&cluster, 2, "cam-9"));
+    // Revoke by file a certificate that has never connected.
     let folder = cluster.issue_once("cam-8");
     let file = folder.join("cam-8.pem").display().to_string();
     let done = revoke(&cluster, 2, &[&file]);
     assert_eq!(done.code, Some(0), "{done:?}");
     for node in cluster.indices() {
         eventually(format!("node {node} refuses it"), || {
-            (!is_let_in(&cluster, node, "cam-8")).then_some(())
+            (!is_accepted(&cluster, node, "cam-8")).then_some(())
         });
     }
     let server = cluster.node(1).server();

@@ -1,4 +1,4 @@
-//! A team at work: each with rights of their own, each at a desk of their own.
+//! Several users with different permissions, each with their own CLI context.
 
 use std::{
     fs,
@@ -9,8 +9,8 @@ use std::{
 
 use serde_json::{Value, json};
 use umbel_tests::{
-    Authority, Cluster, Events, Member, Outcome, Plan, Served, eventually, outcome, program,
-    request,
+    Cluster, ClusterOptions, ConfiguredNode, Events, Member, Outcome, TestCa, eventually, outcome,
+    program, request,
 };
 
 const API: &str = "[api]\nbind = \"127.0.0.1:0\"\n";
@@ -28,7 +28,7 @@ kind: site
 name: plant
 spec: {description: where things are made}
 ";
-const PEOPLE: &str = "\
+const USERS: &str = "\
 kind: user
 name: olga
 spec: {roles: [at-hq], password: correct-horse-olga}
@@ -45,18 +45,18 @@ spec:
     - {kinds: [devices, shadows, clients, sites], verbs: ['*']}
 ";
 
-/// Where a node is asked: on its own machine, and from other desks.
+/// A node's API addresses: local (`near`) and remote (`far`).
 #[derive(Clone, Copy)]
-struct Door {
+struct ApiAddresses {
     near: SocketAddr,
     far: SocketAddr,
 }
 
-impl Door {
-    fn of(node: &Member) -> Self {
+impl ApiAddresses {
+    fn for_node(node: &Member) -> Self {
         Self {
-            near: node.at("http"),
-            far: node.at("api"),
+            near: node.listener_address("http"),
+            far: node.listener_address("api"),
         }
     }
 
@@ -68,41 +68,41 @@ impl Door {
     }
 }
 
-/// Somebody with contexts that nobody else has.
-struct Person {
+/// A user with a private contexts file.
+struct CliUser {
     name: &'static str,
     contexts: PathBuf,
     ca: PathBuf,
 }
 
-impl Person {
+impl CliUser {
     fn umbel(&self, verb: &str, arguments: &[&str], input: &str) -> Outcome {
         let mut command = Command::new(program("umbel"));
         command.arg(verb).arg("--contexts").arg(&self.contexts);
         outcome(command.args(arguments), input)
     }
 
-    /// Comes in at a node, and stays there.
-    fn enters(&self, door: Door) {
+    /// Logs in to a node and makes it the current context.
+    fn log_in(&self, door: ApiAddresses) {
         let url = format!("https://localhost:{}", door.far.port());
         let ca = self.ca.display().to_string();
         let password = format!("correct-horse-{}\n", self.name);
         let login = ["login", &url, "--user", self.name, "--ca", &ca];
-        well(self.umbel("ctl", &login, &password));
+        expect_success(self.umbel("ctl", &login, &password));
     }
 
     fn ctl(&self, arguments: &[&str]) -> Outcome {
         self.umbel("ctl", arguments, "")
     }
 
-    fn sees(&self, arguments: &[&str]) -> Value {
-        let shown = well(self.ctl(&[&["-o", "json"], arguments].concat()));
+    fn ctl_json(&self, arguments: &[&str]) -> Value {
+        let shown = expect_success(self.ctl(&[&["-o", "json"], arguments].concat()));
         serde_json::from_str(&shown).unwrap()
     }
 
     /// The names in a list.
-    fn lists(&self, arguments: &[&str]) -> Vec<String> {
-        let listed = self.sees(arguments);
+    fn list_names(&self, arguments: &[&str]) -> Vec<String> {
+        let listed = self.ctl_json(arguments);
         let items = listed["items"].as_array().unwrap().iter();
         let name = |item: &Value| {
             let name = item["name"].as_str().or_else(|| item["id"].as_str());
@@ -112,31 +112,31 @@ impl Person {
     }
 }
 
-fn well(outcome: Outcome) -> String {
+fn expect_success(outcome: Outcome) -> String {
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     outcome.out
 }
 
-/// What cannot be done, and why not.
+/// Asserts that a command failed with this message.
 fn refused(outcome: &Outcome, why: &str) {
     assert_ne!(outcome.code, Some(0), "{outcome:?}");
     assert!(outcome.error.contains(why), "{outcome:?}");
 }
 
 struct Team {
-    admin: Person,
-    operator: Person,
-    viewer: Person,
-    /// The operator's program.
+    admin: CliUser,
+    operator: CliUser,
+    viewer: CliUser,
+    /// The operator's API token.
     token: String,
-    /// How often a lamp was changed.
+    /// Number of changes to the lamp.
     changes: u64,
 }
 
 impl Team {
-    /// The first administrator is made on the machine, and defines the rest.
-    fn gathers(door: Door, folder: &Path, ca: &Path) -> Self {
-        let person = |name| Person {
+    /// Creates the first administrator locally, who then defines the other users and resources.
+    fn set_up(door: ApiAddresses, folder: &Path, ca: &Path) -> Self {
+        let person = |name| CliUser {
             name,
             contexts: folder.join(format!("{name}.toml")),
             ca: ca.to_owned(),
@@ -144,19 +144,19 @@ impl Team {
         let admin = person("ada");
         let near = format!("http://{}", door.near);
         let add = ["--server", &near, "add", "ada", "--role", "admin"];
-        well(admin.umbel("user", &add, "correct-horse-ada\n"));
-        admin.enters(door);
+        expect_success(admin.umbel("user", &add, "correct-horse-ada\n"));
+        admin.log_in(door);
         let fleet = folder.join("fleet");
         fs::create_dir(&fleet).unwrap();
         fs::write(fleet.join("sites.yaml"), SITES).unwrap();
-        fs::write(fleet.join("people.yaml"), PEOPLE).unwrap();
+        fs::write(fleet.join("people.yaml"), USERS).unwrap();
         let apply = ["apply", "-f", fleet.to_str().unwrap()];
-        let applied = well(admin.ctl(&apply));
+        let applied = expect_success(admin.ctl(&apply));
         assert_eq!(applied.matches(" created\n").count(), 5, "{applied}");
-        let again = well(admin.ctl(&apply));
+        let again = expect_success(admin.ctl(&apply));
         assert_eq!(again, applied.replace("created", "unchanged"));
         let create = ["create", "watch", "--user", "olga"];
-        let token = well(admin.umbel("token", &create, ""));
+        let token = expect_success(admin.umbel("token", &create, ""));
         for (device, site) in [("lamp", "hq"), ("press", "plant")] {
             door.put(
                 &format!("/api/v1/devices/{device}"),
@@ -172,20 +172,20 @@ impl Team {
         }
     }
 
-    /// A node that was started a moment ago lets them in.
-    fn is_known(&self, door: Door) {
+    /// Checks that a newly started node accepts the token and the login.
+    fn check_credentials(&self, door: ApiAddresses) {
         let bearer = format!("Bearer {}", self.token);
         let headers = [("authorization", bearer.as_str())];
         let answer = request(door.near, "GET", "/api/v1/me", &headers, b"").unwrap();
         assert_eq!(answer.status, 200, "{}", answer.text());
-        self.operator.enters(door);
+        self.operator.log_in(door);
     }
 
-    /// What is made at one node counts at once at the others.
-    fn makes_tokens(&self, doors: &[Door]) {
+    /// Checks that a token created on one node is immediately valid on the others.
+    fn check_new_tokens(&self, doors: &[ApiAddresses]) {
         for name in ["a", "b", "c", "d", "e"] {
             let create = ["create", name, "--user", "olga"];
-            let token = well(self.admin.umbel("token", &create, ""));
+            let token = expect_success(self.admin.umbel("token", &create, ""));
             let bearer = format!("Bearer {}", token.trim());
             for door in doors {
                 let headers = [("authorization", bearer.as_str())];
@@ -195,13 +195,13 @@ impl Team {
         }
     }
 
-    /// Everybody comes in at this node, and finds what they may see and change there.
-    fn works(&mut self, door: Door) {
+    /// Logs all users in to this node and checks their permissions.
+    fn check_permissions(&mut self, door: ApiAddresses) {
         for person in [&self.admin, &self.operator, &self.viewer] {
-            person.enters(door);
+            person.log_in(door);
         }
-        assert_eq!(self.viewer.lists(&["devices"]), ["lamp", "press"]);
-        assert_eq!(self.viewer.lists(&["get", "sites"]), ["hq", "plant"]);
+        assert_eq!(self.viewer.list_names(&["devices"]), ["lamp", "press"]);
+        assert_eq!(self.viewer.list_names(&["get", "sites"]), ["hq", "plant"]);
         for change in [
             &["shadow", "set", "lamp", "--desired", "{}"][..],
             &["delete", "lamp"],
@@ -212,14 +212,14 @@ impl Team {
         }
         refused(&self.viewer.ctl(&["get", "users"]), "(403)");
         refused(&self.viewer.ctl(&["audit"]), "(403)");
-        self.operates(door);
+        self.check_operator_scope(door);
     }
 
-    /// The operator is there for one site, and the rest is not there for her.
-    fn operates(&mut self, door: Door) {
+    /// Checks that the operator sees and changes only one site.
+    fn check_operator_scope(&mut self, door: ApiAddresses) {
         let olga = &self.operator;
-        assert_eq!(olga.lists(&["devices"]), ["lamp"]);
-        let sites = olga.sees(&["get", "sites"]);
+        assert_eq!(olga.list_names(&["devices"]), ["lamp"]);
+        let sites = olga.ctl_json(&["get", "sites"]);
         assert_eq!(sites["items"].as_array().unwrap().len(), 1, "{sites}");
         assert_eq!(sites["items"][0]["device_count"], 1, "{sites}");
         for hidden in [
@@ -238,21 +238,21 @@ impl Team {
             self.changes += 1;
             let desired = json!({ "n": self.changes }).to_string();
             for (who, device) in [(&self.admin, "press"), (&self.operator, "lamp")] {
-                well(who.ctl(&["shadow", "set", device, "--desired", &desired]));
+                expect_success(who.ctl(&["shadow", "set", device, "--desired", &desired]));
             }
-            let (_, event) = events.about("");
+            let (_, event) = events.next_for_device("");
             assert!(event.contains("\"lamp\""), "{event}");
         }
     }
 
-    /// What the log tells, the earliest first.
-    fn story(&self) -> Option<Vec<String>> {
-        let log = self.admin.sees(&["audit", "--all"]);
+    /// Returns the audit log, oldest first.
+    fn audit_log(&self) -> Option<Vec<String>> {
+        let log = self.admin.ctl_json(&["audit", "--all"]);
         if log.get("missing_shards").is_some() {
             return None;
         }
         let entries = log["items"].as_array()?.iter().rev();
-        // Everybody comes and goes.
+        // Ignore logins and logouts.
         let entries = entries.filter(|entry| entry["kind"] != "session");
         let told = |entry: &Value| {
             let part = |name: &str| entry[name].as_str().unwrap_or("-").to_owned();
@@ -262,14 +262,14 @@ impl Team {
         Some(entries.map(told).collect())
     }
 
-    fn told(&self) {
+    fn check_audit_log(&self) {
         let count = |story: &[String], line: &str| {
             let same = story.iter().filter(|told| *told == line);
             same.count() as u64
         };
-        // While a shard has no owner an entry waits, and so does whoever reads the log.
-        let story = eventually("the log tells all changes of the lamp", || {
-            let story = self.story()?;
+        // While a shard has no owner, its entries are delayed, so poll.
+        let story = eventually("the audit log has all changes of the lamp", || {
+            let story = self.audit_log()?;
             let changes = count(&story, "olga change shadow $classic 200");
             (changes == self.changes).then_some(story)
         });
@@ -285,7 +285,7 @@ impl Team {
             assert_eq!(count(made), 1, "{made}: {story:#?}");
         }
         assert_eq!(count("ada change shadow $classic 200"), self.changes);
-        // Whoever has the machine's own key shows it at once.
+        // The CLI presents the local admin token on its first attempt, so no 403 is logged.
         let refused = |told: &&String| told.starts_with("local ") && told.ends_with(" 403");
         assert_eq!(story.iter().find(refused), None, "{story:#?}");
         let tried = story
@@ -296,10 +296,10 @@ impl Team {
         assert_eq!(story.iter().find(did), None, "{story:#?}");
     }
 
-    /// A script comes in until its token ends.
-    fn script(&self, door: Door) {
+    /// Checks that a token works until it expires.
+    fn check_token_expiry(&self, door: ApiAddresses) {
         let create = ["create", "nightly", "--user", "olga", "--expires", "8s"];
-        let token = well(self.admin.umbel("token", &create, ""));
+        let token = expect_success(self.admin.umbel("token", &create, ""));
         let url = format!("https://localhost:{}", door.far.port());
         let ca = self.admin.ca.display().to_string();
         let list = [
@@ -311,71 +311,73 @@ impl Team {
             token.trim(),
             "devices",
         ];
-        well(self.admin.ctl(&list));
-        let ended = eventually("the token ends", || {
+        expect_success(self.admin.ctl(&list));
+        let ended = eventually("the token expires", || {
             let asked = self.admin.ctl(&list);
             (asked.code != Some(0)).then_some(asked)
         });
         refused(&ended, "it expired at 20");
     }
 
-    /// Who is kept out is out at once, wherever they are.
-    fn parts(&self, doors: &[Door]) {
+    /// Checks that disabling a user takes effect immediately on every node.
+    fn check_disabled_user(&self, doors: &[ApiAddresses]) {
         let bearer = format!("Bearer {}", self.token);
-        let open = |door: &Door| Events::open(door.near, &[("authorization", &bearer)]);
+        let open = |door: &ApiAddresses| Events::open(door.near, &[("authorization", &bearer)]);
         let streams: Vec<_> = doors.iter().map(open).collect();
-        well(self.admin.umbel("user", &["disable", "olga"], ""));
+        expect_success(self.admin.umbel("user", &["disable", "olga"], ""));
         for stream in streams {
-            stream.rest();
+            stream.read_remaining();
         }
         refused(&self.operator.ctl(&["devices"]), "(401)");
     }
 }
 
 #[test]
-fn a_team_shares_one_node_and_each_has_their_own_rights() {
+fn users_on_one_node_have_their_own_permissions() {
     let toml = format!("{API}{TLS}{LISTENER}");
-    let node = Served::start(&toml, |folder| {
-        Authority::create(folder);
+    let node = ConfiguredNode::start(&toml, |folder| {
+        TestCa::create(folder);
     });
-    let door = Door {
-        near: node.at("http"),
-        far: node.at("api"),
+    let door = ApiAddresses {
+        near: node.listener_address("http"),
+        far: node.listener_address("api"),
     };
-    let mut team = Team::gathers(door, node.folder(), &node.folder().join("ca/ca.pem"));
-    team.works(door);
-    team.script(door);
-    team.told();
-    team.parts(&[door]);
+    let mut team = Team::set_up(door, node.folder(), &node.folder().join("ca/ca.pem"));
+    team.check_permissions(door);
+    team.check_token_expiry(door);
+    team.check_audit_log();
+    team.check_disabled_user(&[door]);
 }
 
 #[test]
-fn a_team_goes_on_with_the_same_rights_when_one_of_three_nodes_is_killed() {
-    let mut cluster = Cluster::with(Plan {
+fn permissions_survive_the_failure_of_one_of_three_nodes() {
+    let mut cluster = Cluster::with(ClusterOptions {
         nodes: 2,
         has_certificates: true,
         more: API,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let ca = cluster.issue("lamp").join("ca.pem");
-    let doors = |cluster: &Cluster| -> Vec<Door> { cluster.running().map(Door::of).collect() };
+    let doors = |cluster: &Cluster| -> Vec<ApiAddresses> {
+        cluster.running().map(ApiAddresses::for_node).collect()
+    };
     let first = doors(&cluster)[0];
     let folder = cluster.node(0).folder().to_owned();
-    let mut team = Team::gathers(first, &folder, &ca);
+    let mut team = Team::set_up(first, &folder, &ca);
     let third = cluster.add();
-    team.is_known(Door::of(cluster.node(third)));
-    cluster.settled();
-    team.makes_tokens(&doors(&cluster));
+    team.check_credentials(ApiAddresses::for_node(cluster.node(third)));
+    cluster.wait_until_stable();
+    team.check_new_tokens(&doors(&cluster));
     let owner = cluster.owner_of("lamp");
-    team.works(Door::of(cluster.node(owner)));
+    team.check_permissions(ApiAddresses::for_node(cluster.node(owner)));
     cluster.node_mut(owner).kill();
     let left = doors(&cluster);
     for door in &left {
-        team.works(*door);
+        team.check_permissions(*door);
     }
     cluster.node_mut(owner).start();
-    cluster.settled();
-    team.works(Door::of(cluster.node(owner)));
-    team.told();
-    team.parts(&doors(&cluster));
+    cluster.wait_until_stable();
+    team.check_permissions(ApiAddresses::for_node(cluster.node(owner)));
+    team.check_audit_log();
+    team.check_disabled_user(&doors(&cluster));
 }

@@ -1,4 +1,5 @@
-//! Rollouts as an operator lives through them: a fleet of real connections, of which some fail and some sleep.
+//! Rollouts from the operator's view, on a fleet of real connections with some failing and some
+//! offline devices.
 
 use std::{
     fs,
@@ -27,11 +28,11 @@ fn is_faulty(n: usize) -> bool {
     n % 20 == 7
 }
 
-/// Devices that do what they are told and never ask, so that nothing hides a notice that was lost.
+/// Devices that react to notifications and never poll, so that a lost notification is detected.
 struct Fleet {
     http: SocketAddr,
     mqtt: SocketAddr,
-    /// What each device did, in order. They play as long as this is there.
+    /// The devices' actions, in order. Their threads run until this is dropped.
     done: Arc<Mutex<Vec<(usize, String)>>>,
 }
 
@@ -65,10 +66,10 @@ impl Fleet {
                     let message = session.message(Duration::from_secs(5));
                     let Some(done) = done.upgrade() else { return };
                     if let Some((what, topic, answer)) =
-                        message.and_then(|one| obey(n, &one.topic, &one.payload))
+                        message.and_then(|one| handle_message(n, &one.topic, &one.payload))
                     {
                         done.lock().unwrap().push((n, what));
-                        eventually("an answer is taken", || {
+                        eventually("the response is acknowledged", || {
                             (session.publish(&topic, &answer.to_string()) == 0).then_some(())
                         });
                     }
@@ -77,7 +78,7 @@ impl Fleet {
         }
     }
 
-    /// The devices that did something, once for each time.
+    /// Lists the devices that performed an action, once per occurrence.
     fn did(&self, what: &str) -> Vec<usize> {
         let done = self.done.lock().unwrap();
         let mut devices: Vec<_> = done
@@ -109,14 +110,14 @@ impl Fleet {
     }
 
     /// Waits for a state with these counts, and no others.
-    fn reaches(&self, rollout: &str, state: &str, counts: &[(&str, usize)]) {
+    fn wait_for_state(&self, rollout: &str, state: &str, counts: &[(&str, usize)]) {
         let due: Value = counts
             .iter()
             .copied()
             .filter(|(_, count)| *count > 0)
             .collect();
         let mut last = Value::Null;
-        // Patience is for each step: a fleet on a busy machine takes as long as it takes.
+        // The timeout applies per step, because a large fleet is slow on a busy machine.
         while last != json!([state, due]) {
             last = eventually(
                 format!("{rollout} comes from {last} to {state} {due}"),
@@ -139,8 +140,8 @@ impl Fleet {
     }
 }
 
-/// What a device does for a message, and where it answers what.
-fn obey(n: usize, topic: &str, payload: &str) -> Option<(String, String, Value)> {
+/// Returns a device's action for a message, with the response topic and body.
+fn handle_message(n: usize, topic: &str, payload: &str) -> Option<(String, String, Value)> {
     let body: Value = serde_json::from_str(payload).unwrap();
     if let Some(update) = topic.strip_suffix("/delta") {
         let version = body["state"]["version"].as_str()?;
@@ -204,13 +205,13 @@ fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_bac
     let stopped = fleet.ctl(&["rollout", "status", "faster", "--wait"], 3).out;
     assert!(stopped.contains("the gate of stage 3: "), "{stopped}");
     assert!(stopped.contains("the sensor is too slow"), "{stopped}");
-    let told = eventually("two stages are told", || {
+    let told = eventually("two stages have received the version", || {
         let mut told = fleet.did("v1.1");
         told.dedup();
         (told.len() == 400).then_some(told)
     });
     let failed = faulty(&told);
-    fleet.reaches(
+    fleet.wait_for_state(
         "faster",
         "paused",
         &[
@@ -236,7 +237,7 @@ fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_bac
         &["rollout", "rollback", "faster", "--reason", "old sensors"],
         0,
     );
-    fleet.reaches(
+    fleet.wait_for_state(
         "faster",
         "rolled_back",
         &[("reverted", 400), ("canceled", 600)],
@@ -254,7 +255,7 @@ fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_bac
 }
 
 #[test]
-fn a_reboot_stops_at_its_gate_and_reaches_those_that_slept() {
+fn a_reboot_stops_at_its_gate_and_reaches_devices_that_were_offline() {
     let node = Node::start();
     let fleet = Fleet::new(node.at.http, node.at.mqtt);
     fleet.connect(100..1000);
@@ -283,26 +284,30 @@ fn a_reboot_stops_at_its_gate_and_reaches_those_that_slept() {
     assert!(refused.contains("cannot be undone"), "{refused}");
 
     fleet.ctl(&["rollout", "advance", "reboot"], 0);
-    fleet.reaches(
+    fleet.wait_for_state(
         "reboot",
         "running",
         &[("queued", 100), ("succeeded", 855), ("failed", 45)],
     );
     fleet.connect(0..100);
-    fleet.reaches("reboot", "done", &[("succeeded", 950), ("failed", 50)]);
+    fleet.wait_for_state("reboot", "done", &[("succeeded", 950), ("failed", 50)]);
     let mut rebooted = fleet.did("reboot");
-    // One that subscribes while its command is on its way, and is slow to answer, may hear it again.
+    // A device that subscribes while its command is in flight, and responds slowly, may receive it
+    // twice.
     rebooted.dedup_by(|one, other| one == other && *one < 100);
     assert_eq!(rebooted, (0..1000).collect::<Vec<_>>());
 }
 
 #[test]
-fn rollouts_go_on_and_count_exactly_when_their_driver_is_killed_in_the_middle() {
+fn rollouts_continue_with_exact_counts_after_their_driver_is_killed() {
     let mut cluster = Cluster::start();
     let mut keys = (0..1000).map(|n| format!("key-{n}"));
     let driver = cluster.owner_of(&keys.find(|key| cluster.shard_of(key) == 0).unwrap());
     let survivor = cluster.node(cluster.others(driver)[0]);
-    let fleet = Fleet::new(survivor.at("http"), survivor.at("mqtt"));
+    let fleet = Fleet::new(
+        survivor.listener_address("http"),
+        survivor.listener_address("mqtt"),
+    );
     fleet.connect(0..120);
     fleet.apply(CAMERAS);
     fleet.all_run("v1.0", 120);
@@ -336,7 +341,7 @@ fn rollouts_go_on_and_count_exactly_when_their_driver_is_killed_in_the_middle() 
                 (told.len() == released).then_some(told)
             });
             let failed = if name == "update" { 0 } else { faulty(&told) };
-            fleet.reaches(
+            fleet.wait_for_state(
                 name,
                 state,
                 &[

@@ -1,44 +1,45 @@
-//! Sessions that follow their client, and are its only one.
+//! Sessions follow their client across nodes, and each client ID has only one.
 
 use std::time::Duration;
 
-use umbel_tests::{Cluster, Message, PATIENCE, Session, eventually};
+use umbel_tests::{Cluster, Message, Session, TEST_TIMEOUT, eventually};
 
-use crate::cluster::support::NOTHING_COMES;
+use crate::cluster::support::QUIET_PERIOD;
 
 fn payloads(session: &mut Session, count: usize) -> Vec<String> {
     let mut all = Vec::new();
     while all.len() < count {
         let Message { payload, .. } = session
-            .message(PATIENCE)
-            .unwrap_or_else(|| panic!("{count} messages are due, {all:?} came"));
+            .message(TEST_TIMEOUT)
+            .unwrap_or_else(|| panic!("expected {count} messages, received {all:?}"));
         all.push(payload);
     }
     all
 }
 
-/// G8: one live session per client id in the whole cluster; the newer wins, the older is told why.
+/// G8: a client ID has one live session in the whole cluster. The newer connection wins, and the
+/// older one gets a reason code.
 #[test]
 fn g8_a_client_that_connects_elsewhere_ends_its_older_connection_with_0x8e() {
     let cluster = Cluster::start();
     for owner in cluster.indices() {
-        let name = cluster.name_at(owner, "twin");
+        let name = cluster.name_owned_by(owner, "twin");
         let mut older = cluster.node(0).connect(Session::new(&name));
         let mut newer = cluster.node(1).connect(Session::new(&name));
-        assert_eq!(older.end(), Some(0x8e));
+        assert_eq!(older.wait_for_close(), Some(0x8e));
         let mut newest = cluster.node(2).connect(Session::new(&name));
-        assert_eq!(newer.end(), Some(0x8e));
+        assert_eq!(newer.wait_for_close(), Some(0x8e));
         assert_eq!(newest.publish("x", "y"), 0);
-        let view = cluster.node(0).presence(&name, "online");
+        let view = cluster.node(0).wait_for_presence(&name, "online");
         assert_eq!(view["state"], "online");
     }
 }
 
-/// G1: subscriptions and queue are where the client is, whichever node it was at and whoever died.
+/// G1: subscriptions and queued messages follow the client to any node, and survive node failures.
 #[test]
 fn a_durable_session_follows_its_client_to_any_node_and_past_its_owners_death() {
     let mut cluster = Cluster::start();
-    let name = cluster.name_at(0, "reader");
+    let name = cluster.name_owned_by(0, "reader");
     let mut reader = cluster.node(1).connect(Session::new(&name).durable(600));
     assert!(!reader.was_present);
     assert_eq!(reader.subscribe("work/#", 1), 1);
@@ -59,27 +60,27 @@ fn a_durable_session_follows_its_client_to_any_node_and_past_its_owners_death() 
         assert_eq!(writer.publish("work/x", &n.to_string()), 0);
     }
     cluster.node_mut(0).kill();
-    let mut reader = eventually("it is let in without the owner", || {
+    let mut reader = eventually("the client connects after the owner's failure", || {
         let mut session = Session::new(&name).durable(600);
-        (session.try_open(cluster.node(1).at("mqtt"))? == 0).then_some(session)
+        (session.try_open(cluster.node(1).listener_address("mqtt"))? == 0).then_some(session)
     });
     assert!(reader.was_present);
     let mut rest = Vec::new();
     while rest.len() < 4 {
-        // an acknowledgement of a moment ago may have died with the owner: QoS 1 sends again
+        // A recent acknowledgment may have been lost with the owner, so QoS 1 redelivers.
         rest.extend(payloads(&mut reader, 1));
         rest.retain(|payload| !["1", "2", "3", "4"].contains(&payload.as_str()));
     }
     assert_eq!(rest, ["5", "6", "7", "8"]);
-    assert_eq!(reader.message(NOTHING_COMES), None);
+    assert_eq!(reader.message(QUIET_PERIOD), None);
 }
 
-/// A connected durable session whose home dies: its gateway attaches to the next one, nothing is lost, the connection
-/// stays.
+/// If the owner of a connected durable session fails, the gateway attaches to the new owner without
+/// losing messages or the connection.
 #[test]
-fn a_connected_durable_session_survives_the_death_of_its_home() {
+fn a_connected_durable_session_survives_owner_failover() {
     let mut cluster = Cluster::start();
-    let name = cluster.name_at(0, "reader");
+    let name = cluster.name_owned_by(0, "reader");
     let mut reader = cluster.node(1).connect(Session::new(&name).durable(600));
     assert_eq!(reader.subscribe("work/#", 1), 1);
     let mut writer = cluster.node(2).connect(Session::new("writer"));
@@ -95,17 +96,17 @@ fn a_connected_durable_session_survives_the_death_of_its_home() {
     while let Some(message) = reader.message(Duration::from_secs(5)) {
         rest.push(message.payload);
     }
-    // A publish that was refused may have happened.
+    // A publish that failed may still have been delivered.
     rest.retain(|payload| payload != "after");
     assert_eq!(rest, ["later"]);
 }
 
-/// Retained messages are the cluster's.
+/// Retained messages are cluster-wide.
 #[test]
 #[ignore = "system: needs Mosquitto"]
 fn a_retained_message_is_found_at_every_node_and_after_its_owners_death() {
     let mut cluster = Cluster::start();
-    let topic = cluster.name_at(0, "site");
+    let topic = cluster.name_owned_by(0, "site");
     let topic = format!("{topic}/state");
     let owner = cluster.owner_of(&topic);
     let done = cluster
@@ -118,7 +119,7 @@ fn a_retained_message_is_found_at_every_node_and_after_its_owners_death() {
             .connect(Session::new(&format!("reader-{n}")));
         session.subscribe(filter, 1);
         session
-            .message(PATIENCE)
+            .message(TEST_TIMEOUT)
             .map(|message| (message.payload, message.retain))
     };
     for n in cluster.indices() {
@@ -133,11 +134,11 @@ fn a_retained_message_is_found_at_every_node_and_after_its_owners_death() {
     cluster.node_mut(owner).kill();
     let others = cluster.others(owner);
     for n in others {
-        eventually("it is there again", || {
+        eventually("the retained message is available again", || {
             let mut session = cluster.node(n).connect(Session::new(&format!("late-{n}")));
             session.subscribe(&topic, 1);
             session
-                .message(NOTHING_COMES)
+                .message(QUIET_PERIOD)
                 .filter(|m| m.payload == "dark")
         });
     }

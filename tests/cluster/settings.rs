@@ -1,12 +1,12 @@
-//! What operators set for the whole cluster: its gossip key, and when a lost node is replaced.
+//! Cluster-wide settings: the gossip key, and the delay before a lost node is replaced.
 
 use std::fs;
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Member, Outcome, Plan, eventually};
+use umbel_tests::{Cluster, ClusterOptions, Member, Outcome, eventually};
 
-/// In the log of a node that nobody decides for.
-const ASKS_AGAIN: &str = "has not confirmed this node's roles or zone";
+/// Logged by a node that cannot reach a meta leader.
+const UNCONFIRMED_WARNING: &str = "has not confirmed this node's roles or zone";
 
 fn ctl(node: &Member, arguments: &[&str]) -> Outcome {
     let server = node.server();
@@ -17,8 +17,8 @@ fn is_rotating(node: &Member) -> Option<bool> {
     node.get("/api/v1/cluster")?["gossip_key"]["rotating"].as_bool()
 }
 
-/// Whether every shard has three copies, and none on that node.
-fn is_whole_without(shards: &[Value], lost: u64) -> bool {
+/// Returns whether every shard has three replicas, none of them on `lost`.
+fn is_replicated_without(shards: &[Value], lost: u64) -> bool {
     shards.iter().all(|shard| {
         let copies = shard["copies"].as_array().unwrap();
         let others = copies.iter().filter(|copy| copy["node"] != lost);
@@ -26,16 +26,19 @@ fn is_whole_without(shards: &[Value], lost: u64) -> bool {
     })
 }
 
-/// F28: a node dies and is away for longer than it may. Meanwhile the gossip key changes, and the node that leads that dies
-/// in the middle of it. In the end everybody is there, has the new key and a share of the copies.
+/// F28: a node stays down beyond the replacement delay. Meanwhile the gossip key is rotated, and
+/// the meta leader fails during the rotation. In the end all nodes are up, with the new key and a
+/// share of the replicas.
 #[test]
-fn f28_a_node_that_is_away_is_replaced_and_finds_back_under_a_new_gossip_key() {
-    let mut cluster = Cluster::with(Plan {
+fn f28_a_down_node_is_replaced_and_rejoins_under_a_new_gossip_key() {
+    let mut cluster = Cluster::with(ClusterOptions {
         nodes: 4,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
-    let device = cluster.name_at(1, "camera");
-    let version = cluster.node(0).updated(&device, &json!({ "n": 1 }));
+    let device = cluster.name_owned_by(1, "camera");
+    let version = cluster
+        .node(0)
+        .update_with_retry(&device, &json!({ "n": 1 }));
     let shown = ctl(cluster.node(0), &["replace-after"]);
     assert_eq!((shown.code, shown.out.as_str()), (Some(0), "never\n"));
     let hasty = ctl(cluster.node(0), &["replace-after", "5s"]);
@@ -45,7 +48,7 @@ fn f28_a_node_that_is_away_is_replaced_and_finds_back_under_a_new_gossip_key() {
 
     let lost = cluster.id(1);
     cluster.node_mut(1).kill();
-    let rotated = eventually("the cluster decides again", || {
+    let rotated = eventually("the meta group accepts writes again", || {
         let rotated = ctl(cluster.node(0), &["rotate-gossip-key"]);
         (rotated.code == Some(0)).then_some(rotated)
     });
@@ -53,7 +56,7 @@ fn f28_a_node_that_is_away_is_replaced_and_finds_back_under_a_new_gossip_key() {
     let again = ctl(cluster.node(0), &["rotate-gossip-key"]);
     assert_eq!(again.code, Some(3), "{}", again.error);
     assert!(again.error.contains("rotated already"), "{}", again.error);
-    let leader = eventually("somebody leads", || {
+    let leader = eventually("the meta group has a leader", || {
         let leader = cluster.node(0).get("/api/v1/cluster")?["meta_leader"].as_u64()?;
         (leader != lost).then_some(leader)
     });
@@ -61,34 +64,34 @@ fn f28_a_node_that_is_away_is_replaced_and_finds_back_under_a_new_gossip_key() {
     cluster.node_mut(leader).kill();
     cluster.node_mut(leader).start();
     for node in cluster.running() {
-        eventually("the old key is forgotten", || {
+        eventually("the old key is retired", || {
             (!is_rotating(node)?).then_some(())
         });
     }
-    eventually("its copies are made anew", || {
-        is_whole_without(&cluster.shards(0)?, lost).then_some(())
+    eventually("the lost node's replicas are rebuilt", || {
+        is_replicated_without(&cluster.shards(0)?, lost).then_some(())
     });
 
     cluster.node_mut(1).start();
     for node in cluster.running() {
-        eventually("gossip finds everybody", || {
+        eventually("gossip marks all peers as alive", || {
             (node.metric("umbel_gossip_members", "alive") >= 3.0).then_some(())
         });
     }
-    eventually("it has copies again", || {
+    eventually("the node has replicas again", || {
         let nodes = cluster.node(0).get("/api/v1/cluster/nodes")?;
         let mut nodes = nodes["items"].as_array()?.iter();
         let node = nodes.find(|node| node["id"] == lost)?;
         (node["copies"].as_u64()? > 0).then_some(())
     });
-    cluster.settled();
+    cluster.wait_until_stable();
     assert_eq!(cluster.node(1).shadow(&device)["version"], version);
 }
 
-/// A zone that changed in the configuration while everything was off, on the first node that comes back: for some time there
-/// is nobody to decide it.
+/// A node's zone changes while the whole cluster is down. That node starts first, so at first no
+/// quorum can commit the change.
 #[test]
-fn a_new_zone_is_told_when_there_is_a_majority_again() {
+fn a_zone_change_is_committed_when_quorum_returns() {
     let mut cluster = Cluster::start();
     for n in cluster.indices() {
         cluster.node_mut(n).kill();
@@ -97,9 +100,9 @@ fn a_new_zone_is_told_when_there_is_a_majority_again() {
     let text = fs::read_to_string(&config).unwrap();
     fs::write(&config, text.replace("zone-0", "cellar")).unwrap();
     cluster.node_mut(0).start();
-    eventually("it gives up once", || {
+    eventually("the first attempt fails", || {
         let log = cluster.node(0).log();
-        log.contains(ASKS_AGAIN).then_some(())
+        log.contains(UNCONFIRMED_WARNING).then_some(())
     });
     cluster.node_mut(1).start();
     let id = cluster.id(0);

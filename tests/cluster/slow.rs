@@ -1,4 +1,5 @@
-//! F17: a node whose disk is slow gives its shards to others, says so, and gets them back when the disk is well.
+//! F17: a node with a slow disk transfers its shards, reports the condition, and gets them back
+//! when the disk recovers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,15 +20,15 @@ fn elections(cluster: &Cluster) -> f64 {
     cluster.indices().map(of).sum()
 }
 
-/// A sync takes longer than a disk may, and less than a lease: nobody would ever be elected instead.
+/// Syncs exceed the slow-disk threshold but not the lease, so no election would replace the node.
 #[test]
 #[ignore = "system: needs root and strace"]
-fn f17_a_slow_disk_hands_its_shards_over_and_gets_them_back_when_it_is_well() {
+fn f17_a_slow_disk_transfers_its_shards_until_it_recovers() {
     let cluster = Arc::new(Cluster::start());
     let (slow, well) = (0, 1);
     let id = cluster.id(slow);
-    let device = cluster.name_at(slow, "slow");
-    let other = cluster.name_at(well, "well");
+    let device = cluster.name_owned_by(slow, "slow");
+    let other = cluster.name_owned_by(well, "well");
     let before = elections(&cluster);
     let held_up = cluster.node(slow).slow_disk(Duration::from_millis(300));
     let writers = [
@@ -44,7 +45,7 @@ fn f17_a_slow_disk_hands_its_shards_over_and_gets_them_back_when_it_is_well() {
     assert!(nodes.out.contains("its disk is slow"), "{}", nodes.out);
     assert!(cluster.node(slow).metric(SLOW, "") > 0.0);
     assert!(cluster.node(well).metric(SLOW, "") < 1.0);
-    // Each shard was handed over, at most with one election for each that could not be.
+    // Shards are transferred, with at most one election per failed transfer.
     let shards = u32::try_from(cluster.shards(well).unwrap().len()).unwrap();
     let more = elections(&cluster) - before;
     assert!(
@@ -52,10 +53,10 @@ fn f17_a_slow_disk_hands_its_shards_over_and_gets_them_back_when_it_is_well() {
         "{more} elections for {shards} shards"
     );
     let lines = cluster.node(slow).log();
-    assert_eq!(lines.matches("disk is slow").count(), 1, "one line says so");
+    assert_eq!(lines.matches("disk is slow").count(), 1, "logged once");
 
     drop(held_up);
-    cluster.settled();
+    cluster.wait_until_stable();
     assert!(cluster.node(slow).metric(SLOW, "") < 1.0);
     for (writer, device) in writers.into_iter().zip([&device, &other]) {
         let told = writer.finish();
@@ -63,14 +64,14 @@ fn f17_a_slow_disk_hands_its_shards_over_and_gets_them_back_when_it_is_well() {
     }
 }
 
-/// A sync takes so long that the lease is over: others are elected, and this node does not stand against them.
+/// Syncs outlast the lease. Other nodes are elected, and this node does not campaign against them.
 #[test]
 #[ignore = "system: needs root and strace"]
-fn f17_a_disk_that_hangs_loses_its_shards_once_and_does_not_run_for_them() {
+fn f17_a_hanging_disk_loses_its_shards_once_and_does_not_campaign() {
     let cluster = Arc::new(Cluster::start());
     let (hanging, well) = (2, 0);
     let id = cluster.id(hanging);
-    let device = cluster.name_at(hanging, "hangs");
+    let device = cluster.name_owned_by(hanging, "hangs");
     let before = elections(&cluster);
     let _held_up = cluster.node(hanging).slow_disk(Duration::from_secs(10));
     let writer = Writer::start(&cluster, well, &device);
@@ -86,7 +87,11 @@ fn f17_a_disk_that_hangs_loses_its_shards_once_and_does_not_run_for_them() {
     });
     let told = writer.finish();
     told.check(cluster.node(well), &device);
-    assert_eq!(owns(&cluster, well, id), Some(0), "it took them back");
+    assert_eq!(
+        owns(&cluster, well, id),
+        Some(0),
+        "the node took its shards back"
+    );
     let shards = u32::try_from(cluster.shards(well).unwrap().len()).unwrap();
     let more = elections(&cluster) - before;
     assert!(

@@ -1,7 +1,7 @@
 //! Reports reach the owner of their device through any node, also while that owner dies.
 
 use serde_json::json;
-use umbel_tests::{Cluster, PATIENCE, Session, eventually};
+use umbel_tests::{Cluster, Session, TEST_TIMEOUT, eventually};
 
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 
@@ -9,7 +9,7 @@ const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 fn reports_reach_the_next_owner_and_basic_ingest_no_subscriber() {
     let cluster = Cluster::start();
     let (owner, gateway, witness) = (0, cluster.node(1), cluster.node(2));
-    let (device, owner_id) = (cluster.name_at(owner, "sensor"), cluster.id(owner));
+    let (device, owner_id) = (cluster.name_owned_by(owner, "sensor"), cluster.id(owner));
     let spec = json!({"spec": {"basic_ingest": true, "topics": ["plant/{device}"]}}).to_string();
     let made = gateway.http("PUT", "/api/v1/streams/climate", &JSON, spec.as_bytes());
     assert_eq!(made.unwrap().status, 201);
@@ -20,8 +20,8 @@ fn reports_reach_the_next_owner_and_basic_ingest_no_subscriber() {
         });
     };
 
-    let mut publisher = gateway.connect(Session::new(&cluster.name_at(1, "app")));
-    let mut listener = gateway.connect(Session::new(&cluster.name_at(1, "listener")));
+    let mut publisher = gateway.connect(Session::new(&cluster.name_owned_by(1, "app")));
+    let mut listener = gateway.connect(Session::new(&cluster.name_owned_by(1, "listener")));
     for filter in ["$aws/rules/#", "plant/#"] {
         assert_eq!(listener.subscribe(filter, 1), 1);
     }
@@ -33,13 +33,13 @@ fn reports_reach_the_next_owner_and_basic_ingest_no_subscriber() {
     arrives(1.0);
     assert_eq!(publisher.publish(&plain, r#"{"t":2}"#), 0);
     arrives(2.0);
-    assert_eq!(listener.message(PATIENCE).unwrap().topic, plain);
+    assert_eq!(listener.message(TEST_TIMEOUT).unwrap().topic, plain);
 
-    cluster.node(owner).shoot();
+    cluster.node(owner).send_sigkill();
     assert_eq!(
         publisher.publish(&ingest, r#"{"t":3}"#),
         0,
-        "nobody waits for an owner"
+        "the publisher does not wait for an owner"
     );
     arrives(3.0);
     let statuses = witness.get("/api/v1/stream-status").unwrap();

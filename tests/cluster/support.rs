@@ -1,4 +1,4 @@
-//! What the tests of this binary share.
+//! Helpers for the cluster tests.
 
 use std::{
     sync::{
@@ -10,19 +10,19 @@ use std::{
 };
 
 use serde_json::json;
-use umbel_tests::{Cluster, Member, PATIENCE};
+use umbel_tests::{Cluster, Member, TEST_TIMEOUT};
 
 /// Long enough for a message that is wrongly sent to arrive.
-pub(crate) const NOTHING_COMES: Duration = Duration::from_secs(3);
+pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
-/// What was told about one device.
+/// The responses that a writer got for one device.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct WriteLog {
     /// Versions acknowledged, in order.
     pub(crate) versions: Vec<u64>,
     /// Last number acknowledged.
     pub(crate) number: u64,
-    /// Numbers whose outcome nobody knows.
+    /// Updates with an unknown outcome.
     pub(crate) unknown: u64,
     /// Refusals (nothing was changed).
     pub(crate) refused: u64,
@@ -31,17 +31,16 @@ pub(crate) struct Told {
 /// Updates a device again and again through the API of one node, with retries, until stopped.
 pub(crate) struct Writer {
     stop: Arc<AtomicBool>,
-    thread: JoinHandle<Told>,
+    thread: JoinHandle<WriteLog>,
 }
 
 impl Writer {
-    /// Begins.
     pub(crate) fn start(cluster: &Arc<Cluster>, through: usize, device: &str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let (cluster, device, stopped) =
             (Arc::clone(cluster), device.to_owned(), Arc::clone(&stop));
         let thread = thread::spawn(move || {
-            let mut told = Told::default();
+            let mut told = WriteLog::default();
             let mut number = 0;
             while !stopped.load(Ordering::Relaxed) {
                 number += 1;
@@ -52,19 +51,19 @@ impl Writer {
         Self { stop, thread }
     }
 
-    /// Ends, and says what was told.
-    pub(crate) fn finish(self) -> Told {
+    /// Stops the writer and returns its log.
+    pub(crate) fn finish(self) -> WriteLog {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap()
     }
 }
 
-/// Until it is acknowledged: every number is written, one after the other.
-fn write_once(node: &Member, device: &str, number: u64, told: &mut Told) {
+/// Retries one update until it is acknowledged.
+fn write_once(node: &Member, device: &str, number: u64, told: &mut WriteLog) {
     let began = Instant::now();
     loop {
         assert!(
-            began.elapsed() < PATIENCE,
+            began.elapsed() < TEST_TIMEOUT,
             "{device}: no update is accepted any more"
         );
         match node.update(device, &json!({ "n": number })) {
@@ -82,8 +81,9 @@ fn write_once(node: &Member, device: &str, number: u64, told: &mut Told) {
     }
 }
 
-impl Told {
-    /// G1, G3: what the node shows is what was told last, and versions rose by one for each update that happened.
+impl WriteLog {
+    /// G1, G3: the node shows the last acknowledged value, and each applied update incremented the
+    /// version by one.
     pub(crate) fn check(&self, node: &Member, device: &str) {
         let shadow = node.shadow(device);
         assert_eq!(shadow["desired"]["n"], self.number, "{shadow} {self:?}");
@@ -92,7 +92,7 @@ impl Told {
             "{device}: versions do not rise: {:?}",
             self.versions
         );
-        // What was written before this writer began is not its own.
+        // Exclude writes from before this writer started.
         let before = self.versions.first().map_or(0, |first| first - 1);
         let version = shadow["version"].as_u64().unwrap() - before;
         let told = self.versions.len() as u64;

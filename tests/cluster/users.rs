@@ -1,4 +1,4 @@
-//! People and tokens are the same at every node.
+//! Users, login sessions and tokens are consistent on all nodes.
 
 use std::{
     fs,
@@ -8,13 +8,13 @@ use std::{
 
 use serde_json::{Value, json};
 use umbel_testbed::http;
-use umbel_tests::{Answer, Cluster, Member, eventually};
+use umbel_tests::{Cluster, HttpResponse, Member, eventually};
 
 const PASSWORD: &str = "correct horse battery";
 const JSON: (&str, &str) = ("content-type", "application/json");
 
-/// Asks as whoever may read the data folder of this node.
-fn ask(node: &Member, method: &str, path: &str, body: &Value) -> Answer {
+/// Sends a request with the node's local admin token.
+fn admin_request(node: &Member, method: &str, path: &str, body: &Value) -> HttpResponse {
     let me = node.get("/api/v1/me").unwrap();
     let key = fs::read_to_string(me["key_file"].as_str().unwrap()).unwrap();
     let bearer = format!("Bearer {}", key.trim());
@@ -23,10 +23,15 @@ fn ask(node: &Member, method: &str, path: &str, body: &Value) -> Answer {
     node.http(method, path, &headers, body.as_bytes()).unwrap()
 }
 
-/// An event stream that has begun.
+/// Opens an event stream and waits for its first line.
 fn stream(node: &Member, cookie: &str) -> BufReader<TcpStream> {
-    let stream =
-        node.inside(|| http::stream(node.at("http"), "/api/v1/events", &[("Cookie", cookie)]));
+    let stream = node.in_namespace(|| {
+        http::stream(
+            node.listener_address("http"),
+            "/api/v1/events",
+            &[("Cookie", cookie)],
+        )
+    });
     let mut stream = stream.unwrap();
     let mut line = String::new();
     while !line.starts_with(": umbel") {
@@ -37,12 +42,12 @@ fn stream(node: &Member, cookie: &str) -> BufReader<TcpStream> {
 }
 
 #[test]
-fn a_session_that_somebody_ends_is_over_at_every_node_and_the_use_of_a_token_is_known_there() {
+fn session_revocation_and_token_usage_reach_every_node() {
     let cluster = Cluster::start();
     let [one, other, third] = [0, 1, 2].map(|n| cluster.node(n));
     let anna = json!({ "name": "anna", "spec": { "password": PASSWORD, "roles": ["viewer"] } });
     eventually("there is a user", || {
-        (ask(one, "POST", "/api/v1/users", &anna).status == 201).then_some(())
+        (admin_request(one, "POST", "/api/v1/users", &anna).status == 201).then_some(())
     });
     let login = json!({ "name": "anna", "password": PASSWORD }).to_string();
     let come = one.http("POST", "/api/v1/login", &[JSON], login.as_bytes());
@@ -57,7 +62,7 @@ fn a_session_that_somebody_ends_is_over_at_every_node_and_the_use_of_a_token_is_
         (who(other) == "anna").then_some(())
     });
     let mut events = stream(other, cookie);
-    let sessions = ask(
+    let sessions = admin_request(
         third,
         "GET",
         "/api/v1/user-sessions?user=anna",
@@ -65,28 +70,30 @@ fn a_session_that_somebody_ends_is_over_at_every_node_and_the_use_of_a_token_is_
     )
     .json();
     let id = sessions["items"][0]["id"].as_str().unwrap();
-    let ended = ask(
+    let ended = admin_request(
         third,
         "DELETE",
         &format!("/api/v1/user-sessions/{id}"),
         &Value::Null,
     );
     assert_eq!(ended.status, 204, "{}", ended.text());
-    // The stream ends by itself; nobody closes it here.
+    // The server must close the stream.
     events.read_to_end(&mut Vec::new()).unwrap();
-    // Without TLS whoever is on this machine needs no session.
-    eventually("it is over", || (who(one) == "local").then_some(()));
+    // On the plain listener, a local caller needs no session.
+    eventually("the session is revoked", || {
+        (who(one) == "local").then_some(())
+    });
 
     let token = json!({ "name": "deploy", "spec": { "user": "anna" } });
-    let token = ask(one, "POST", "/api/v1/tokens", &token).json();
+    let token = admin_request(one, "POST", "/api/v1/tokens", &token).json();
     let bearer = format!("Bearer {}", token["token"].as_str().unwrap());
-    eventually("the token is good", || {
+    eventually("the token is valid", || {
         let headers = [("authorization", bearer.as_str())];
         let answer = other.http("GET", "/api/v1/devices", &headers, b"").ok()?;
         (answer.status == 200).then_some(())
     });
-    eventually("its use is known", || {
-        let token = ask(third, "GET", "/api/v1/tokens/deploy", &Value::Null).json();
+    eventually("the token's last use is recorded", || {
+        let token = admin_request(third, "GET", "/api/v1/tokens/deploy", &Value::Null).json();
         token["last_used_at"].is_string().then_some(())
     });
 }

@@ -1,4 +1,4 @@
-//! The console in a real browser, against a real cluster. The stories are in `node/console/e2e`.
+//! The console in a real browser, against a real cluster. The scenarios are in `node/console/e2e`.
 
 use std::{path::Path, process::Command};
 
@@ -6,7 +6,7 @@ use umbel_tests::program;
 
 #[test]
 #[ignore = "system: needs Chromium"]
-fn operators_get_their_work_done_in_the_console() {
+fn the_console_passes_its_end_to_end_tests() {
     let console = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/console");
     let playwright = console.join("node_modules/.bin/playwright");
     assert!(playwright.exists(), "run `bash .ci/setup`");
@@ -16,5 +16,8 @@ fn operators_get_their_work_done_in_the_console() {
         .env("UMBEL", program("umbel"))
         .status()
         .unwrap();
-    assert!(ended.success(), "pictures are in node/console/test-results");
+    assert!(
+        ended.success(),
+        "screenshots are in node/console/test-results"
+    );
 }

@@ -1,5 +1,6 @@
-//! What was acknowledged survives. The long campaigns are `umbel-chaos kill` and `umbel-chaos powercut`; these are short
-//! ones with a fixed seed, and the cases a campaign would meet too rarely.
+//! Acknowledged writes survive crashes. These tests run short `umbel-chaos kill` and
+//! `umbel-chaos powercut` campaigns with a fixed seed, and cover cases that a campaign would rarely
+//! hit.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -9,9 +10,9 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use umbel_tests::{Node, Session, Wire, eventually, mosquitto_pub, mosquitto_sub};
+use umbel_tests::{Node, RawMqtt, Session, eventually, mosquitto_pub, mosquitto_sub};
 
-/// Its files are gone afterwards.
+/// Runs a campaign in a temporary directory.
 fn campaign(fault: &str, arguments: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
     let folder = ["--folder", folder.path().to_str().unwrap()];
@@ -35,7 +36,7 @@ fn nothing_acknowledged_is_lost_when_the_power_is_cut_again_and_again() {
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn versions_go_on_after_a_kill() {
+fn versions_continue_after_a_kill() {
     let mut node = Node::start();
     let path = "/api/v1/devices/lamp/shadows/$classic";
     for n in 1..=3 {
@@ -91,7 +92,7 @@ fn a_retained_message_survives_a_kill() {
 #[test]
 fn a_device_whose_node_was_killed_is_stale_then_offline_and_its_will_is_sent_once() {
     let mut node = Node::with(&[("UMBEL__ACTORS__RECONNECT_GRACE", "2s")]);
-    let _device = Wire::connected(node.at.mqtt, "camera-1", 60);
+    let _device = RawMqtt::connected(node.at.mqtt, "camera-1", 60);
     eventually("the device is online", || {
         presence(&node, "camera-1", "online")
     });
@@ -110,14 +111,14 @@ fn presence(node: &Node, device: &str, wanted: &str) -> Option<Value> {
 }
 
 #[test]
-fn a_node_that_is_asked_to_end_drains_and_ends_well() {
+fn sigterm_drains_the_node_and_exits_cleanly() {
     let mut node = Node::start();
-    let mut device = Wire::connected(node.at.mqtt, "camera-1", 60);
+    let mut device = RawMqtt::connected(node.at.mqtt, "camera-1", 60);
     assert_eq!(node.terminate(), Some(0), "{}", node.log());
     assert!(device.closes());
 }
 
-/// G6, G7: an update of the package is no reason to call a site's devices offline.
+/// G6, G7: a package upgrade must not mark a site's devices offline.
 #[test]
 fn devices_that_are_back_after_a_planned_restart_of_their_only_node_have_no_will() {
     let mut node = Node::start();

@@ -1,4 +1,4 @@
-//! The device's side and the site's side: the edge library, its Python package, and sites that are cut off.
+//! Tests of the edge library, its Python package, and edge sites that lose their connection.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,

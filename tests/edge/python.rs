@@ -26,7 +26,7 @@ fn pytest(selection: &[&str]) {
 
 #[test]
 #[ignore = "system: needs the Python wheel"]
-fn python_devices_have_all_that_the_crate_can_do() {
+fn the_python_package_exposes_all_features_of_the_crate() {
     pytest(&["test_client.py"]);
 }
 
@@ -38,6 +38,6 @@ fn face_recognition_programs_run_on_the_wheel() {
 
 #[test]
 #[ignore = "system: needs the Python wheel"]
-fn a_site_with_python_devices_is_cut_off_and_agrees_with_three_cloud_nodes_again() {
+fn a_site_with_python_devices_converges_with_three_cloud_nodes_after_an_outage() {
     pytest(&["test_story.py"]);
 }

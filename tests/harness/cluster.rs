@@ -7,10 +7,10 @@ use tempfile::TempDir;
 use umbel_core::ids::ShardId;
 use umbel_testbed::{ClusterNode, Namespace, Network, link_address};
 
-use crate::{Authority, Member, eventually};
+use crate::{Member, TestCa, eventually};
 
-/// How devices with certificates come in.
-const DOORS: &str = r#"
+/// The listener for devices with certificates.
+const TLS_LISTENER_CONFIG: &str = r#"
 [tls]
 ca = "@/ca.pem"
 certificate = "@/server.pem"
@@ -23,22 +23,22 @@ bind = "127.0.0.1:0"
 identity = "certificate"
 "#;
 
-/// How a cluster is set up.
+/// Options for a test cluster.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    /// Nodes at the start.
+pub struct ClusterOptions {
+    /// Initial number of nodes.
     pub nodes: usize,
-    /// Shards: few, so that a busy machine starts and moves them quickly.
+    /// Number of shards. Keep it small, so that a busy machine starts and moves them quickly.
     pub shards: u16,
-    /// Each node in a network namespace of its own, so that it can be cut off. Needs root.
+    /// Runs each node in its own network namespace, to allow partitions. Needs root.
     pub can_be_cut: bool,
-    /// Device certificates from an authority of the test's own, and a TLS listener `mqtts`.
+    /// Adds a test CA for device certificates and a TLS listener named `mqtts`.
     pub has_certificates: bool,
-    /// TOML for every node, tables of its own.
+    /// Additional TOML tables for every node.
     pub more: &'static str,
 }
 
-impl Default for Plan {
+impl Default for ClusterOptions {
     fn default() -> Self {
         Self {
             nodes: 3,
@@ -53,22 +53,22 @@ impl Default for Plan {
 /// A cluster; its processes are killed and its networks removed when dropped.
 pub struct Cluster {
     nodes: Vec<Member>,
-    plan: Plan,
+    plan: ClusterOptions,
     network: Option<Network>,
-    authority: Option<Authority>,
+    authority: Option<TestCa>,
     folder: TempDir,
 }
 
 impl Cluster {
-    /// Three nodes that serve.
+    /// Starts a three-node cluster.
     pub fn start() -> Self {
-        Self::with(Plan::default())
+        Self::with(ClusterOptions::default())
     }
 
-    /// A cluster that serves with all its copies in place.
-    pub fn with(plan: Plan) -> Self {
+    /// Starts a cluster and waits until all shards are served and fully replicated.
+    pub fn with(plan: ClusterOptions) -> Self {
         let nodes = plan.nodes;
-        let mut this = Self::prepared(plan);
+        let mut this = Self::without_nodes(plan);
         let first = this.prepare();
         this.nodes[first].launcher.init().unwrap();
         this.nodes[first].start();
@@ -81,31 +81,30 @@ impl Cluster {
                 scope.spawn(|| node.start());
             }
         });
-        this.settled();
+        this.wait_until_stable();
         this
     }
 
-    /// No node yet: for who starts them in another way.
-    pub fn prepared(plan: Plan) -> Self {
+    /// Creates an empty cluster, for tests that start the nodes themselves.
+    pub fn without_nodes(plan: ClusterOptions) -> Self {
         let folder = tempfile::tempdir().unwrap();
         Self {
             nodes: Vec::new(),
             network: plan.can_be_cut.then(|| Network::create().unwrap()),
-            authority: plan
-                .has_certificates
-                .then(|| Authority::create(folder.path())),
+            authority: plan.has_certificates.then(|| TestCa::create(folder.path())),
             folder,
             plan,
         }
     }
 
-    /// A folder and a configuration for one more node, which is not started; its index.
+    /// Creates the directory and configuration for a new node without starting it. Returns its
+    /// index.
     pub fn prepare(&mut self) -> usize {
         let n = self.nodes.len();
         let folder = self.folder.path().join(format!("node-{n}"));
         fs::create_dir(&folder).unwrap();
         let namespace = self.network.as_mut();
-        let namespace = namespace.map(|network| network.plug().unwrap());
+        let namespace = namespace.map(|network| network.add_node().unwrap());
         let seeds: Vec<String> = self.nodes.iter().map(|n| n.link().to_owned()).collect();
         let config = ClusterNode {
             data: &folder.join("data"),
@@ -117,20 +116,20 @@ impl Cluster {
         let mut more = self.plan.more.to_owned() + "\n";
         if self.authority.is_some() {
             let ca = self.folder.path().join("ca").display().to_string();
-            more += &DOORS.replace('@', &ca);
+            more += &TLS_LISTENER_CONFIG.replace('@', &ca);
         }
         self.nodes
             .push(Member::new(&folder, &config, &more, namespace));
         n
     }
 
-    /// Makes a token on a node that runs.
+    /// Creates a join token on a running node.
     pub fn token(&self) -> String {
         let node = self.running().next().unwrap();
-        node.launcher.token(node.at("http")).unwrap()
+        node.launcher.token(node.listener_address("http")).unwrap()
     }
 
-    /// Joins one more node and starts it; its index.
+    /// Joins and starts a new node. Returns its index.
     pub fn add(&mut self) -> usize {
         let token = self.token();
         let n = self.prepare();
@@ -139,19 +138,19 @@ impl Cluster {
         n
     }
 
-    /// Makes a prepared node part of the cluster.
+    /// Joins a prepared node to the cluster.
     pub fn join(&self, n: usize, token: &str) {
         let seed = self.running().next().unwrap().link();
         self.nodes[n].launcher.join(seed, token).unwrap();
     }
 
-    /// Issues a certificate; the folder of `name.pem`, `name.key` and `ca.pem`.
+    /// Issues a certificate. Returns the directory with `name.pem`, `name.key` and `ca.pem`.
     pub fn issue(&self, name: &str) -> PathBuf {
         self.authority.as_ref().unwrap().issue(name);
         self.folder.path().join("ca")
     }
 
-    /// The same for a certificate that is there already.
+    /// Like `issue`, but reuses an existing certificate.
     pub fn issue_once(&self, name: &str) -> PathBuf {
         let folder = self.folder.path().join("ca");
         if folder.join(format!("{name}.pem")).exists() {
@@ -161,17 +160,14 @@ impl Cluster {
         }
     }
 
-    /// A node by its index.
     pub fn node(&self, n: usize) -> &Member {
         &self.nodes[n]
     }
 
-    /// A node by its index, to be started or killed.
     pub fn node_mut(&mut self, n: usize) -> &mut Member {
         &mut self.nodes[n]
     }
 
-    /// Nodes that run.
     pub fn running(&self) -> impl Iterator<Item = &Member> {
         self.nodes.iter().filter(|node| node.is_running())
     }
@@ -181,16 +177,16 @@ impl Cluster {
         0..self.nodes.len()
     }
 
-    /// The number the cluster gave a node.
+    /// Returns the node ID of the node at index `n`.
     pub fn id(&self, n: usize) -> u64 {
         eventually(format!("node {n} says who it is"), || {
             self.nodes[n].get("/api/v1/cluster")?["me"].as_u64()
         })
     }
 
-    /// Waits until every node that runs says that every shard is served, by its preferred owner and with all its copies:
-    /// nothing will change by itself from here.
-    pub fn settled(&self) {
+    /// Waits until every running node reports all shards as fully replicated and served by their
+    /// preferred owner. Placement is then stable.
+    pub fn wait_until_stable(&self) {
         for (n, node) in self.nodes.iter().enumerate() {
             if node.is_running() {
                 eventually(format!("node {n} sees all shards settled"), || {
@@ -199,7 +195,7 @@ impl Cluster {
                     let all = shards == u64::from(self.plan.shards)
                         && cluster["shards_served"] == shards
                         && cluster["shards_ok"] == shards
-                        && self.is_at_home(n);
+                        && self.has_preferred_owners(n);
                     let ready = node.http("GET", "/readyz", &[], b"").ok()?.status == 200;
                     (all && ready).then_some(())
                 });
@@ -207,8 +203,8 @@ impl Cluster {
         }
     }
 
-    /// Whether every shard is where it is to stay.
-    fn is_at_home(&self, seen_by: usize) -> bool {
+    /// Returns whether every shard is on its preferred owner.
+    fn has_preferred_owners(&self, seen_by: usize) -> bool {
         self.shards(seen_by).is_some_and(|shards| {
             let at_home = |shard: &Value| shard["owner"] == shard["preferred"];
             shards.iter().all(at_home)
@@ -223,7 +219,7 @@ impl Cluster {
 
     /// The shard of a device, client or topic.
     pub fn shard_of(&self, key: &str) -> u16 {
-        ShardId::of(key, self.plan.shards).0
+        ShardId::for_key(key, self.plan.shards).0
     }
 
     /// Index of the node that owns a device, client or topic.
@@ -238,15 +234,15 @@ impl Cluster {
         self.index_of(id)
     }
 
-    /// Index of the node with this number.
+    /// Returns the index of the node with this node ID.
     pub fn index_of(&self, id: u64) -> usize {
         let mut all = self.indices();
         all.find(|n| self.nodes[*n].is_running() && self.id(*n) == id)
             .unwrap()
     }
 
-    /// A name whose shard is owned by this node.
-    pub fn name_at(&self, n: usize, prefix: &str) -> String {
+    /// Returns a name that hashes to a shard owned by node `n`.
+    pub fn name_owned_by(&self, n: usize, prefix: &str) -> String {
         let names = (0..1000).map(|i| format!("{prefix}-{i}"));
         names
             .into_iter()
@@ -254,16 +250,16 @@ impl Cluster {
             .unwrap()
     }
 
-    /// The other nodes.
+    /// Returns the indices of all nodes except `n`.
     pub fn others(&self, n: usize) -> Vec<usize> {
         self.indices().filter(|other| *other != n).collect()
     }
 
-    /// Cuts a node off from the others, both ways.
-    pub fn cut_off(&self, n: usize) {
+    /// Partitions a node from all others, in both directions.
+    pub fn isolate(&self, n: usize) {
         for other in self.others(n) {
-            self.deafen(n, other);
-            self.deafen(other, n);
+            self.block_one_way(n, other);
+            self.block_one_way(other, n);
         }
     }
 
@@ -271,25 +267,28 @@ impl Cluster {
         self.nodes[n].launcher.namespace().unwrap()
     }
 
-    /// One node hears nothing from another any more; the other direction is whole.
-    pub fn deafen(&self, deaf: usize, to: usize) {
-        self.namespace(deaf).go_deaf(self.namespace(to)).unwrap();
+    /// Makes node `deaf` drop packets from node `to`. The other direction is unaffected.
+    pub fn block_one_way(&self, deaf: usize, to: usize) {
+        self.namespace(deaf)
+            .drop_packets_from(self.namespace(to))
+            .unwrap();
     }
 
-    /// All gossip is lost, and nothing else.
-    pub fn lose_gossip(&self) {
+    /// Drops all gossip traffic and nothing else.
+    pub fn drop_gossip(&self) {
         for n in self.indices() {
-            self.namespace(n).lose_gossip().unwrap();
+            self.namespace(n).drop_gossip().unwrap();
         }
     }
 
-    /// All clients of a node's plain listener vanish: no farewell, no end of the connection, and nothing reaches them.
-    pub fn lose_clients(&self, n: usize) {
-        let port = self.nodes[n].at("mqtt").port();
-        self.namespace(n).lose_clients(port).unwrap();
+    /// Drops all traffic of a node's plain MQTT listener. Clients vanish without a DISCONNECT or a
+    /// TCP close.
+    pub fn drop_client_traffic(&self, n: usize) {
+        let port = self.nodes[n].listener_address("mqtt").port();
+        self.namespace(n).drop_client_traffic(port).unwrap();
     }
 
-    /// Everybody hears everybody.
+    /// Removes all network faults.
     pub fn heal(&self) {
         self.network.as_ref().unwrap().heal().unwrap();
     }

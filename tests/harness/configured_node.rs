@@ -1,4 +1,4 @@
-//! `umbel node` with a configuration file of the test's own, and the authority that issues its certificates.
+//! Runs `umbel node` with a custom configuration file and a test CA.
 
 use std::{
     net::SocketAddr,
@@ -9,18 +9,18 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use umbel_testbed::{Launcher, Process};
 
-use crate::{Answer, node::eprintln_tail, program, request, umbel};
+use crate::{HttpResponse, node::eprintln_tail, program, request, umbel};
 
 /// A running `umbel node`, killed when dropped.
-pub struct Served {
+pub struct ConfiguredNode {
     process: Process,
     launcher: Launcher,
     folder: TempDir,
 }
 
-impl Served {
-    /// Starts a node from this TOML, in which `@` stands for the test's folder; `[node]` and `[http]` are written here.
-    /// `prepare` makes what the file names.
+impl ConfiguredNode {
+    /// Starts a node from `toml`, in which `@` stands for the test directory. Adds `[http]`, and
+    /// `[node]` if it is missing. `prepare` creates the files that the configuration refers to.
     pub fn start(toml: &str, prepare: impl FnOnce(&Path)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         prepare(folder.path());
@@ -40,63 +40,66 @@ impl Served {
         }
     }
 
-    /// Starts it again after its end.
+    /// Restarts the node after it has exited.
     pub fn start_again(&mut self) {
         self.process = self.launcher.start().unwrap();
     }
 
-    /// Starts it again after its end, and does not wait for it to serve.
+    /// Like `start_again`, without waiting for the node to serve.
     pub fn launch_again(&mut self) {
         self.process = self.launcher.spawn().unwrap();
     }
 
-    /// Where the listener of this name is.
-    pub fn at(&self, listener: &str) -> SocketAddr {
+    /// Returns the address of the named listener.
+    pub fn listener_address(&self, listener: &str) -> SocketAddr {
         self.process.at(listener).unwrap()
     }
 
-    /// The API, as `umbel ctl --server` wants it.
+    /// The API URL for `umbel ctl --server`.
     pub fn server(&self) -> String {
-        format!("http://{}", self.at("http"))
+        format!("http://{}", self.listener_address("http"))
     }
 
-    /// Any request to our API.
-    pub fn http(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
-        request(self.at("http"), method, path, headers, body).unwrap()
+    /// Sends a request to the API.
+    pub fn http(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> HttpResponse {
+        request(self.listener_address("http"), method, path, headers, body).unwrap()
     }
 
-    /// Folder of the test.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Everything it logged so far.
     pub fn log(&self) -> String {
         umbel_testbed::log(self.folder())
     }
 
-    /// Its process id.
     pub fn pid(&self) -> u32 {
         self.process.id()
     }
 
-    /// Asks it to read its certificates again (SIGHUP).
-    pub fn ask_to_reload(&self) {
+    /// Sends SIGHUP, which reloads the certificates.
+    pub fn send_sighup(&self) {
         self.process.signal(Signal::HUP).unwrap();
     }
 
-    /// Asks it to end (SIGTERM).
-    pub fn ask_to_end(&self) {
+    /// Sends SIGTERM without waiting.
+    pub fn send_sigterm(&self) {
         self.process.signal(Signal::TERM).unwrap();
     }
 
-    /// Waits for its end and returns its exit code.
-    pub fn ended(&mut self) -> Option<i32> {
+    /// Waits for the process to exit and returns the exit code.
+    pub fn wait_for_exit(&mut self) -> Option<i32> {
         self.process.wait().unwrap().code()
     }
 }
 
-impl Drop for Served {
+impl Drop for ConfiguredNode {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln_tail(&self.log());
@@ -105,10 +108,10 @@ impl Drop for Served {
 }
 
 /// A certificate authority in a folder, made with `umbel ca`.
-pub struct Authority(PathBuf);
+pub struct TestCa(PathBuf);
 
-impl Authority {
-    /// Makes one, and the server's certificate for `localhost`.
+impl TestCa {
+    /// Creates the CA and a server certificate for `localhost`.
     pub fn create(folder: &Path) -> Self {
         let this = Self(folder.join("ca"));
         this.run(&["init"]);
@@ -116,7 +119,7 @@ impl Authority {
         this
     }
 
-    /// Issues a certificate and key to `name.pem` and `name.key` beside the authority's.
+    /// Issues `name.pem` and `name.key` in the CA's directory.
     pub fn issue(&self, name: &str) {
         let out = self.0.display().to_string();
         self.run(&["issue", name, "--out", &out]);

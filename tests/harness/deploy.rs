@@ -1,4 +1,4 @@
-//! The files of `node/deploy`, and whether what they name is what a node shows.
+//! Checks that the files in `node/deploy` refer to metrics that a node exports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,21 +15,21 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
-/// A file that we ship.
+/// Returns the path of a file in `node/deploy`.
 pub fn deploy(file: &str) -> PathBuf {
     root().join("node/deploy").join(file)
 }
 
-/// What one expression asks of a metric.
+/// A metric selector in a Prometheus expression.
 #[derive(Debug)]
-struct Asked {
+struct MetricSelector {
     name: String,
-    /// Label → value, where exactly one value will do.
+    /// Matchers as label, value and whether the match is exact.
     labels: Vec<(String, String, bool)>,
 }
 
-/// Every metric of ours in a text of expressions, with its matchers.
-fn asked(text: &str) -> Vec<Asked> {
+/// Extracts the selectors of all Umbel metrics from `text`.
+fn parse_selectors(text: &str) -> Vec<MetricSelector> {
     let mut found = Vec::new();
     let mut rest = text;
     while let Some(at) = rest.find("umbel_") {
@@ -49,7 +49,7 @@ fn asked(text: &str) -> Vec<Asked> {
             let value = value.trim_start_matches(['=', '!', '~']).trim_matches('"');
             Some((label.to_owned(), value.to_owned(), is_exact))
         });
-        found.push(Asked {
+        found.push(MetricSelector {
             name: name.to_owned(),
             labels: labels.collect(),
         });
@@ -66,10 +66,7 @@ fn panels() -> Vec<String> {
     let mut seen = BTreeSet::new();
     let mut expressions = Vec::new();
     for panel in board["panels"].as_array().unwrap() {
-        assert!(
-            seen.insert(panel["id"].as_u64()),
-            "a panel's id is there twice"
-        );
+        assert!(seen.insert(panel["id"].as_u64()), "duplicate panel ID");
         for target in panel["targets"].as_array().into_iter().flatten() {
             assert_eq!(target["datasource"]["uid"], "${datasource}", "{target}");
             expressions.push(target["expr"].as_str().unwrap().to_owned());
@@ -96,8 +93,8 @@ fn alerts() -> Vec<String> {
     expressions
 }
 
-/// Names of all metrics, by the constants that hold them.
-fn constants() -> BTreeSet<String> {
+/// Collects all metric names from string literals in the source.
+fn collect_metric_names() -> BTreeSet<String> {
     let mut folders = vec![root()];
     let mut names = BTreeSet::new();
     while let Some(folder) = folders.pop() {
@@ -117,9 +114,10 @@ fn constants() -> BTreeSet<String> {
     names
 }
 
-/// Compares the labels that dashboard and alerts ask for with a metrics page; how many, and the metrics that it lacks.
-pub fn compare(page: &str) -> (usize, BTreeSet<String>) {
-    let names = constants();
+/// Checks the label matchers of the dashboard and alerts against a metrics page. Returns the number
+/// checked and the metrics missing from the page.
+pub fn check_metric_labels(page: &str) -> (usize, BTreeSet<String>) {
+    let names = collect_metric_names();
     // Name → the label sets of its series.
     let mut series: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for line in page.lines().filter(|line| line.starts_with("umbel_")) {
@@ -128,14 +126,14 @@ pub fn compare(page: &str) -> (usize, BTreeSet<String>) {
     }
     let (mut compared, mut unseen) = (0, BTreeSet::new());
     for expression in panels().into_iter().chain(alerts()) {
-        let all = asked(&expression);
+        let all = parse_selectors(&expression);
         assert!(!all.is_empty() || expression.contains("up{") || expression.contains("umbel:"));
-        for Asked { name, labels } in all {
+        for MetricSelector { name, labels } in all {
             let base = ["_bucket", "_sum", "_count"]
                 .iter()
                 .find_map(|suffix| name.strip_suffix(suffix))
                 .unwrap_or(&name);
-            assert!(names.contains(base), "{name} is no metric: {expression}");
+            assert!(names.contains(base), "unknown metric {name}: {expression}");
             let Some(shown) = series.get(name.as_str()) else {
                 unseen.insert(base.to_owned());
                 continue;

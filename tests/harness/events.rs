@@ -11,7 +11,8 @@ use umbel_testbed::http;
 pub struct Events(BufReader<TcpStream>);
 
 impl Events {
-    /// Opens it with more headers, and waits until it is there: what happens later is in it.
+    /// Opens the stream with extra headers and waits until it is subscribed, so that no later event
+    /// is missed.
     pub fn open(server: SocketAddr, headers: &[(&str, &str)]) -> Self {
         let mut events = Self(http::stream(server, "/api/v1/events", headers).unwrap());
         let status = events.line();
@@ -31,8 +32,8 @@ impl Events {
         (read > 0).then(|| line.trim_end().to_owned())
     }
 
-    /// Id and text of the next event about a device whose name contains this.
-    pub fn about(&mut self, device: &str) -> (String, String) {
+    /// Returns the ID and data line of the next event that mentions `device`.
+    pub fn next_for_device(&mut self, device: &str) -> (String, String) {
         let mut id = String::new();
         loop {
             let line = self.line();
@@ -44,8 +45,8 @@ impl Events {
         }
     }
 
-    /// Everything that comes until the server ends the stream.
-    pub fn rest(mut self) -> Vec<String> {
+    /// Reads all lines until the server ends the stream.
+    pub fn read_remaining(mut self) -> Vec<String> {
         std::iter::from_fn(|| self.next_line()).collect()
     }
 }

@@ -12,7 +12,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::Value;
 use umbel_testbed::http;
 
-use crate::{Answer, Node, PATIENCE, mqtt::tls_config_with};
+use crate::{HttpResponse, Node, TEST_TIMEOUT, mqtt::tls_config_with};
 
 /// A caller of the HTTPS API.
 #[derive(Clone)]
@@ -39,7 +39,7 @@ impl Https {
         }
     }
 
-    /// A caller with the key file of the node's machine.
+    /// Creates a client with the node's local admin token.
     pub fn administrator(node: &Node) -> Self {
         let key = fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();
         Self::new(node.at.api, &node.at.ca, None).with_token(key.trim())
@@ -78,7 +78,7 @@ impl Https {
     }
 
     /// Sends a request and reads the response. A null body is no body.
-    pub fn call(&self, method: &str, path: &str, body: &Value) -> Answer {
+    pub fn call(&self, method: &str, path: &str, body: &Value) -> HttpResponse {
         let body = if body.is_null() {
             String::new()
         } else {
@@ -90,7 +90,7 @@ impl Https {
     }
 
     /// Like [`Self::call`], for a request that must succeed.
-    pub fn ok(&self, method: &str, path: &str, body: &Value) -> Answer {
+    pub fn ok(&self, method: &str, path: &str, body: &Value) -> HttpResponse {
         let answer = self.call(method, path, body);
         assert!(answer.status < 300, "{method} {path}: {}", answer.text());
         answer
@@ -122,7 +122,7 @@ impl Exchange {
         length: usize,
     ) -> Self {
         let socket = TcpStream::connect(server).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         socket.set_nodelay(true).unwrap();
         let name = "localhost".try_into().unwrap();
         let tls = ClientConnection::new(Arc::clone(tls), name).unwrap();
@@ -148,18 +148,18 @@ impl Exchange {
     }
 
     /// Reads the response to its end. Panics if the server keeps it open.
-    pub fn finish(self) -> Answer {
+    pub fn finish(self) -> HttpResponse {
         self.try_finish().unwrap()
     }
 
     /// Like [`Self::finish`]. Returns `None` if there is no response, as after a rejected TLS handshake.
-    pub fn try_finish(mut self) -> Option<Answer> {
+    pub fn try_finish(mut self) -> Option<HttpResponse> {
         let (began, mut chunk) = (std::time::Instant::now(), [0; 4096]);
         while let Ok(count @ 1..) = self.read(&mut chunk) {
             self.received.extend(&chunk[..count]);
-            assert!(began.elapsed() < PATIENCE, "the response does not end");
+            assert!(began.elapsed() < TEST_TIMEOUT, "the response does not end");
         }
-        assert!(began.elapsed() < PATIENCE, "the response does not end");
-        Answer::parse(&self.received)
+        assert!(began.elapsed() < TEST_TIMEOUT, "the response does not end");
+        HttpResponse::parse(&self.received)
     }
 }

@@ -1,7 +1,7 @@
-//! What every black-box test needs: the nodes of `umbel-testbed` with patience, and the programs that people use.
+//! Harness for black-box tests: wrappers for `umbel-testbed` nodes and for third-party clients.
 //!
-//! Tests here see the system only from outside, through ports and processes. Ports are 0, waiting is for a state and
-//! never for a time, and nothing outlives its test.
+//! Tests use only ports and processes. They bind port 0, wait for conditions instead of sleeping,
+//! and leave nothing running.
 #![expect(
     clippy::indexing_slicing,
     clippy::panic,
@@ -26,32 +26,32 @@ mod site_proxy;
 
 use std::{fmt::Display, time::Duration};
 
-pub use cluster::{Cluster, Plan};
-pub use configured_node::{Authority, Served};
-pub use deploy::{compare, deploy};
+pub use cluster::{Cluster, ClusterOptions};
+pub use configured_node::{ConfiguredNode, TestCa};
+pub use deploy::{check_metric_labels, deploy};
 pub use events::Events;
 pub use https::{Exchange, Https};
 pub use member::Member;
-pub use mqtt::{Wire, connect_packet, framed};
+pub use mqtt::{RawMqtt, connect_packet, framed};
 pub use node::{Endpoints, Node};
 pub use postgres::{Postgres, psql};
 pub use programs::{
-    Output, Running, campaign, mosquitto, mosquitto_pub, mosquitto_sub, outcome, program, python,
-    python_beside, schemathesis, search_path, umbel,
+    BackgroundProcess, Output, campaign, mosquitto, mosquitto_pub, mosquitto_sub, outcome, program,
+    python, schemathesis, search_path, spawn_python, umbel,
 };
 pub use receiver::{Received, Receiver, Reply};
 pub use servers::{Server, tansu, venv};
 pub use session::{Message, Session, Will};
-pub use site_proxy::Line;
+pub use site_proxy::TcpProxy;
 pub use umbel_testbed::{
     Outcome, SlowDisk,
-    http::{Answer, request},
+    http::{HttpResponse, request},
 };
 
-/// The one patience knob: how long any state may take to come on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for every wait, sized for a busy machine.
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits until `state` gives a value. `why` says in the failure what did not come.
+/// Polls `state` until it returns a value. `why` describes the condition in the timeout message.
 pub fn eventually<T>(why: impl Display, mut state: impl FnMut() -> Option<T>) -> T {
-    umbel_testbed::until(PATIENCE, why, || Ok(state())).unwrap()
+    umbel_testbed::until(TEST_TIMEOUT, why, || Ok(state())).unwrap()
 }

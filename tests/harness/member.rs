@@ -7,8 +7,8 @@ use serde_json::Value;
 use umbel_testbed::{Clock, ClusterNode, Launcher, Namespace, Process};
 
 use crate::{
-    Answer, Outcome, Running, SlowDisk, eventually, mosquitto, node::eprintln_tail, outcome,
-    program, request, session::Session,
+    BackgroundProcess, HttpResponse, Outcome, SlowDisk, eventually, mosquitto, node::eprintln_tail,
+    outcome, program, request, session::Session,
 };
 
 /// A node of a [`crate::Cluster`], running or not.
@@ -20,7 +20,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// A node that is not started, with more TOML than every node needs.
+    /// Creates a node without starting it. `more` is appended to its configuration.
     pub(crate) fn new(
         folder: &Path,
         config: &ClusterNode<'_>,
@@ -30,64 +30,63 @@ impl Member {
         let text = config.config() + more;
         let launcher = Launcher::new(&program("umbel"), folder, &text).unwrap();
         Self {
-            launcher: launcher.at(namespace),
+            launcher: launcher.in_namespace(namespace),
             process: None,
             at: BTreeMap::new(),
             link: config.link.to_owned(),
         }
     }
 
-    /// Does something where this node's loopback is.
-    pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+    /// Runs `work` in the node's network namespace.
+    pub fn in_namespace<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         self.launcher.inside(work).unwrap()
     }
 
-    /// Runs `umbel` with arguments to its end, where this node is.
+    /// Runs `umbel` to completion in the node's network namespace.
     pub fn umbel(&self, arguments: &[&str]) -> Outcome {
         self.launcher.run(arguments).unwrap()
     }
 
-    /// Its configuration file.
+    /// The path of the configuration file.
     pub fn config(&self) -> String {
         self.launcher.config().display().to_string()
     }
 
-    /// Where other nodes reach it.
+    /// The address that other nodes connect to.
     pub fn link(&self) -> &str {
         &self.link
     }
 
-    /// Starts it, on whatever data it has.
+    /// Starts the node on its existing data.
     pub fn start(&mut self) {
-        assert!(self.process.is_none(), "it runs already");
+        assert!(self.process.is_none(), "the node is already running");
         let process = self.launcher.start().unwrap();
         self.at = process.ports().unwrap();
         self.process = Some(process);
     }
 
-    /// Starts it; it may end by itself before it says where it listens.
+    /// Starts the node, tolerating an exit before it reports its ports.
     pub fn try_start(&mut self) {
-        assert!(self.process.is_none(), "it runs already");
+        assert!(self.process.is_none(), "the node is already running");
         let mut process = self.launcher.spawn().unwrap();
-        if process.listens().unwrap() {
+        if process.wait_listening().unwrap() {
             self.at = process.ports().unwrap();
             self.process = Some(process);
         }
     }
 
-    /// How many files it may have open from its next start on.
+    /// Sets the open file limit for later starts.
     pub fn limit_files(&mut self, most: u64) {
         self.launcher.limit_files(most);
     }
 
-    /// A wall clock of its own from its next start on. Needs libfaketime.
-    pub fn own_clock(&mut self) -> Clock {
+    /// Gives the node an adjustable wall clock from its next start. Needs libfaketime.
+    pub fn fake_clock(&mut self) -> Clock {
         let clock = Clock::create(self.folder()).unwrap();
         self.launcher = self.launcher.clone().environment(clock.environment());
         clock
     }
 
-    /// Whether its process is there.
     pub fn is_running(&self) -> bool {
         self.process.is_some()
     }
@@ -101,96 +100,93 @@ impl Member {
         drop(self.process.take());
     }
 
-    /// Asks it to end (SIGTERM) and returns its exit code.
+    /// Sends SIGTERM and returns the exit code.
     pub fn terminate(&mut self) -> Option<i32> {
         self.process.take().unwrap().terminate().unwrap().code()
     }
 
-    /// Waits until it has ended by itself, and returns its exit code.
-    pub fn ended(&mut self) -> Option<i32> {
+    /// Waits for the process to exit and returns the exit code.
+    pub fn wait_for_exit(&mut self) -> Option<i32> {
         self.process.take().unwrap().wait().unwrap().code()
     }
 
-    /// Stops it where it stands (SIGSTOP), and waits until it does.
+    /// Sends SIGSTOP and waits until the process has stopped.
     pub fn pause(&self) {
         self.running().pause().unwrap();
     }
 
-    /// Lets it go on (SIGCONT).
+    /// Sends SIGCONT.
     pub fn resume(&self) {
         self.running().resume().unwrap();
     }
 
-    /// Kills it at once, for who only shares the cluster; [`Self::kill`] takes note of it later.
-    pub fn shoot(&self) {
+    /// Sends SIGKILL through a shared reference. Call [`Self::kill`] later to update the state.
+    pub fn send_sigkill(&self) {
         self.running().signal(Signal::KILL).unwrap();
     }
 
-    /// Every sync of its log takes so much longer, until the answer is dropped. Needs root and strace.
+    /// Delays every log sync by `by` until the returned guard is dropped. Needs root and strace.
     pub fn slow_disk(&self, by: Duration) -> SlowDisk {
-        SlowDisk::of(self.process(), by).unwrap()
+        SlowDisk::attach(self.pid(), by).unwrap()
     }
 
-    /// The number of its process.
-    pub fn process(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.running().id()
     }
 
-    /// Asks it to end (SIGTERM).
-    pub fn ask_to_end(&self) {
+    /// Sends SIGTERM without waiting.
+    pub fn send_sigterm(&self) {
         self.running().signal(Signal::TERM).unwrap();
     }
 
-    /// Whether its process has ended by itself.
-    pub fn has_ended(&self) -> bool {
+    pub fn has_exited(&self) -> bool {
         self.running().has_ended()
     }
 
-    /// Throws away everything it believed in.
+    /// Deletes the data directory.
     pub fn wipe(&self) {
-        assert!(self.process.is_none(), "it runs");
+        assert!(self.process.is_none(), "the node is still running");
         fs::remove_dir_all(self.folder().join("data")).unwrap();
     }
 
-    /// Its folder: configuration, data, log.
+    /// The directory with the node's configuration, data and log.
     pub fn folder(&self) -> &Path {
         self.launcher.folder()
     }
 
-    /// Everything it logged so far.
     pub fn log(&self) -> String {
         umbel_testbed::log(self.folder())
     }
 
-    /// Where the listener of this name is.
-    pub fn at(&self, listener: &str) -> SocketAddr {
+    /// Returns the address of the named listener.
+    pub fn listener_address(&self, listener: &str) -> SocketAddr {
         let address = self.at.get(listener).and_then(Value::as_str);
         address.unwrap().parse().unwrap()
     }
 
-    /// The API, as `umbel ctl --server` wants it.
+    /// The API URL for `umbel ctl --server`.
     pub fn server(&self) -> String {
-        format!("http://{}", self.at("http"))
+        format!("http://{}", self.listener_address("http"))
     }
 
-    /// Any request to its API.
+    /// Sends a request to the node's API.
     pub fn http(
         &self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
         body: &[u8],
-    ) -> io::Result<Answer> {
-        self.inside(|| request(self.at("http"), method, path, headers, body))
+    ) -> io::Result<HttpResponse> {
+        self.in_namespace(|| request(self.listener_address("http"), method, path, headers, body))
     }
 
-    /// The JSON of a GET that is answered with 200; none otherwise.
+    /// Sends a GET and returns the JSON body if the status is 200.
     pub fn get(&self, path: &str) -> Option<Value> {
         let answer = self.http("GET", path, &[], b"").ok()?;
         (answer.status == 200).then(|| answer.json())
     }
 
-    /// Merges into a device's classic shadow; status and body.
+    /// Patches the desired state of a device's classic shadow. Returns the status and body.
     pub fn update(&self, device: &str, desired: &Value) -> io::Result<(u16, Value)> {
         let path = format!("/api/v1/devices/{device}/shadows/$classic");
         let body = serde_json::json!({ "desired": desired }).to_string();
@@ -199,8 +195,8 @@ impl Member {
         Ok((answer.status, answer.json()))
     }
 
-    /// Updates until it is accepted, as a client with retries does; the version told.
-    pub fn updated(&self, device: &str, desired: &Value) -> u64 {
+    /// Retries a shadow update until it is accepted. Returns the new version.
+    pub fn update_with_retry(&self, device: &str, desired: &Value) -> u64 {
         eventually(format!("an update of {device} is accepted"), || {
             let (status, body) = self.update(device, desired).ok()?;
             assert!(status == 200 || status >= 429, "{status} {body}");
@@ -208,7 +204,7 @@ impl Member {
         })
     }
 
-    /// A device's classic shadow, asked until it is answered.
+    /// Reads a device's classic shadow, with retries.
     pub fn shadow(&self, device: &str) -> Value {
         let path = format!("/api/v1/devices/{device}/shadows/$classic");
         eventually(format!("the shadow of {device} is read"), || {
@@ -216,39 +212,39 @@ impl Member {
         })
     }
 
-    /// What the API says of a device once it is in this state.
-    pub fn presence(&self, device: &str, state: &str) -> Value {
+    /// Waits until the device has this presence state and returns its API representation.
+    pub fn wait_for_presence(&self, device: &str, state: &str) -> Value {
         eventually(format!("{device} is {state}"), || {
             let view = self.get(&format!("/api/v1/devices/{device}"))?;
             (view["state"] == state).then_some(view)
         })
     }
 
-    /// Connects an MQTT client to its plain listener.
+    /// Connects an MQTT client to the plain listener.
     pub fn connect(&self, mut session: Session) -> Session {
-        self.inside(|| session.open(self.at("mqtt")));
+        self.in_namespace(|| session.open(self.listener_address("mqtt")));
         session
     }
 
-    /// Runs `mosquitto_pub` to its end.
+    /// Runs `mosquitto_pub` to completion.
     pub fn mosquitto_pub(&self, arguments: &[&str]) -> Outcome {
-        let mut command = mosquitto("mosquitto_pub", self.at("mqtt"), arguments);
-        self.inside(|| outcome(&mut command, ""))
+        let mut command = mosquitto("mosquitto_pub", self.listener_address("mqtt"), arguments);
+        self.in_namespace(|| outcome(&mut command, ""))
     }
 
     /// Runs `mosquitto_pub` with lines on its standard input.
     pub fn mosquitto_lines(&self, arguments: &[&str], lines: &str) -> Outcome {
-        let mut command = mosquitto("mosquitto_pub", self.at("mqtt"), arguments);
-        self.inside(|| outcome(&mut command, lines))
+        let mut command = mosquitto("mosquitto_pub", self.listener_address("mqtt"), arguments);
+        self.in_namespace(|| outcome(&mut command, lines))
     }
 
     /// Starts `mosquitto_sub`.
-    pub fn mosquitto_sub(&self, arguments: &[&str]) -> Running {
-        let mut command = mosquitto("mosquitto_sub", self.at("mqtt"), arguments);
-        self.inside(|| Running::start(&mut command))
+    pub fn mosquitto_sub(&self, arguments: &[&str]) -> BackgroundProcess {
+        let mut command = mosquitto("mosquitto_sub", self.listener_address("mqtt"), arguments);
+        self.in_namespace(|| BackgroundProcess::start(&mut command))
     }
 
-    /// A number of its metrics page, summed over its series whose text contains `labels`.
+    /// Returns the sum of the metric's series that contain `labels`.
     pub fn metric(&self, name: &str, labels: &str) -> f64 {
         let page = self.http("GET", "/metrics", &[], b"").unwrap().text();
         umbel_testbed::http::metric(&page, name, labels)

@@ -1,4 +1,4 @@
-//! MQTT as bytes on a socket, for what well-behaved clients never send.
+//! A raw MQTT client, for packets that well-behaved clients never send.
 
 use std::{
     io::{self, Read, Write},
@@ -14,24 +14,24 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 
-use crate::PATIENCE;
+use crate::TEST_TIMEOUT;
 
-/// A socket and the packets on it.
-pub struct Wire {
+/// A connection that sends and receives raw packets.
+pub struct RawMqtt {
     stream: TcpStream,
     tls: Option<ClientConnection>,
 }
 
-impl Wire {
+impl RawMqtt {
     /// Connects without sending anything.
     pub fn open(server: SocketAddr) -> Self {
         let stream = TcpStream::connect(server).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
         Self { stream, tls: None }
     }
 
-    /// The same with TLS, to a server for `localhost`.
+    /// Connects over TLS with the server name `localhost`.
     pub(crate) fn open_tls(server: SocketAddr, config: Arc<ClientConfig>) -> Self {
         let tls = ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
         Self {
@@ -61,14 +61,15 @@ impl Wire {
 
     /// Sends bytes as they are.
     pub fn send(&mut self, bytes: &[u8]) {
-        // The other side may have closed already; what it answered is what a test looks at.
+        // The server may have closed the connection already. Tests check its response instead.
         drop(match &mut self.tls {
             Some(tls) => Stream::new(tls, &mut self.stream).write_all(bytes),
             None => self.stream.write_all(bytes),
         });
     }
 
-    /// The next whole packet, fixed header included; `None` when the server closed.
+    /// Reads the next packet, including its fixed header. Returns `None` if the server closed the
+    /// connection.
     pub fn packet(&mut self) -> Option<Vec<u8>> {
         let mut packet = vec![0; 1];
         self.read_exact(&mut packet).ok()?;
@@ -89,7 +90,7 @@ impl Wire {
         Some(packet)
     }
 
-    /// Whether the server closes the connection; packets before the end are passed over.
+    /// Discards incoming data and returns whether the server closed the connection.
     pub fn closes(&mut self) -> bool {
         let mut rest = Vec::new();
         match self.stream.read_to_end(&mut rest) {
@@ -98,24 +99,23 @@ impl Wire {
         }
     }
 
-    /// Shortens the wait for the next packet.
-    pub fn patience(&self, span: Duration) {
+    pub fn set_read_timeout(&self, span: Duration) {
         self.stream.set_read_timeout(Some(span)).unwrap();
     }
 
-    /// Ends the connection with a reset: the other side learns of it at once, without a DISCONNECT.
+    /// Resets the TCP connection, so that the server notices immediately without a DISCONNECT.
     pub fn reset(self) {
         rustix::net::sockopt::set_socket_linger(&self.stream, Some(Duration::ZERO)).unwrap();
         drop(self.stream);
     }
 }
 
-/// TLS of a client that trusts an authority and shows a certificate.
+/// Builds a client TLS configuration with a CA and a client certificate.
 pub(crate) fn tls_config(ca: &Path, certificate: &Path, key: &Path) -> Arc<ClientConfig> {
     tls_config_with(ca, Some((certificate, key)))
 }
 
-/// The same with an optional certificate and key.
+/// Like `tls_config`, with an optional client certificate and key.
 #[expect(deprecated, reason = "devices offer no post-quantum key exchange")]
 pub(crate) fn tls_config_with(ca: &Path, identity: Option<(&Path, &Path)>) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();

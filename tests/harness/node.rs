@@ -11,9 +11,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 use umbel_testbed::Process;
 
-use crate::{Answer, outcome, program, request};
+use crate::{HttpResponse, outcome, program, request};
 
-/// Where a node listens and where its certificates are, as it wrote them.
+/// The listener addresses and CA path that a node reports.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Endpoints {
     /// MQTT on plain TCP, anonymous.
@@ -22,13 +22,13 @@ pub struct Endpoints {
     pub mqtts: SocketAddr,
     /// MQTT on WebSocket.
     pub ws: SocketAddr,
-    /// Our API.
+    /// The API over plain HTTP.
     pub http: SocketAddr,
-    /// The same over TLS, for those who say who they are.
+    /// The API over TLS, with authentication.
     pub api: SocketAddr,
     /// The AWS data plane with client certificates.
     pub aws: SocketAddr,
-    /// Certificate of the local authority.
+    /// The certificate of the local CA.
     pub ca: PathBuf,
 }
 
@@ -38,7 +38,7 @@ pub struct Node {
     folder: TempDir,
     process: Option<Process>,
     settings: Vec<(String, String)>,
-    /// Where it listens now.
+    /// The current endpoints.
     pub at: Endpoints,
 }
 
@@ -50,15 +50,15 @@ impl Node {
 
     /// Starts a node with settings from the environment (`UMBEL__SECTION__KEY`).
     pub fn with(settings: &[(&str, &str)]) -> Self {
-        Self::of(program("umbel"), settings)
+        Self::with_program(program("umbel"), settings)
     }
 
     /// Starts a node that has the feature `kafka-tls`. `.ci/system` builds that program.
     pub fn with_kafka_tls() -> Self {
-        Self::of(program("umbel").with_file_name("umbel-kafka-tls"), &[])
+        Self::with_program(program("umbel").with_file_name("umbel-kafka-tls"), &[])
     }
 
-    fn of(program: PathBuf, settings: &[(&str, &str)]) -> Self {
+    fn with_program(program: PathBuf, settings: &[(&str, &str)]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let settings: Vec<(String, String)> = settings
             .iter()
@@ -79,7 +79,7 @@ impl Node {
         drop(self.process.take());
     }
 
-    /// Starts it again on the same data. Its ports are new.
+    /// Restarts the node on the same data, with new ports.
     pub fn restart(&mut self) {
         self.kill();
         let (process, at) = launch(&self.program, self.folder.path(), &self.settings);
@@ -87,35 +87,39 @@ impl Node {
         self.at = at;
     }
 
-    /// Asks it to end (SIGTERM) and returns its exit code.
+    /// Sends SIGTERM and returns the exit code.
     pub fn terminate(&mut self) -> Option<i32> {
         self.process.take().unwrap().terminate().unwrap().code()
     }
 
-    /// Its process id.
     pub fn pid(&self) -> u32 {
         self.process.as_ref().unwrap().id()
     }
 
-    /// Its folder: data, certificates, log.
+    /// The directory with the node's data, certificates and log.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Everything it logged so far.
     pub fn log(&self) -> String {
         umbel_testbed::log(self.folder.path())
     }
 
-    /// GET from our API, which must answer 200.
+    /// Sends a GET to the API and asserts status 200.
     pub fn get(&self, path: &str) -> Value {
         let answer = self.http("GET", path, &[], b"");
         assert_eq!(answer.status, 200, "{path}: {}", answer.text());
         answer.json()
     }
 
-    /// Any request to our API.
-    pub fn http(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+    /// Sends a request to the API.
+    pub fn http(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> HttpResponse {
         request(self.at.http, method, path, headers, body).unwrap()
     }
 
@@ -144,10 +148,7 @@ impl Drop for Node {
     }
 }
 
-#[expect(
-    clippy::print_stderr,
-    reason = "a failed test shows what the node said"
-)]
+#[expect(clippy::print_stderr, reason = "a failed test prints the node's log")]
 pub(crate) fn eprintln_tail(log: &str) {
     let tail = umbel_testbed::tail(log);
     eprintln!("--- the node's log ends with ---\n{tail}");

@@ -1,4 +1,4 @@
-//! The Postgres of the machine, with TLS and a password.
+//! Runs the locally installed Postgres with TLS and password authentication.
 
 use std::{
     fs,
@@ -10,21 +10,20 @@ use std::{
 use rustix::process::{Signal, geteuid};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use umbel_testbed::{free_addresses, good};
+use umbel_testbed::{free_addresses, run_checked};
 
-use crate::{Authority, Server, eventually, outcome};
+use crate::{Server, TestCa, eventually, outcome};
 
-/// A server with its data, ended when dropped.
+/// A Postgres server with temporary data, stopped when dropped.
 pub struct Postgres {
-    /// Its process.
     pub server: Server,
-    /// Where it listens on loopback.
+    /// The loopback port.
     pub port: u16,
-    /// Its data, and its authority in `ca`.
+    /// Holds the data, and the CA in `ca`.
     pub folder: TempDir,
 }
 
-/// A program of the newest Postgres there is, for a user who is not root.
+/// Builds a command from the newest installed Postgres that runs as a non-root user.
 fn program(name: &str, folder: &Path) -> Command {
     let versions = fs::read_dir("/usr/lib/postgresql").expect("run `bash .ci/setup`");
     let newest: Option<PathBuf> = versions.map(|version| version.unwrap().path()).max();
@@ -37,7 +36,7 @@ fn program(name: &str, folder: &Path) -> Command {
                 .parse()
                 .unwrap()
         };
-        good(Command::new("chown").args(["-R", "postgres:"]).arg(folder)).unwrap();
+        run_checked(Command::new("chown").args(["-R", "postgres:"]).arg(folder)).unwrap();
         command.uid(id("-u")).gid(id("-g"));
     }
     command.current_dir(folder);
@@ -59,12 +58,13 @@ pub fn psql(database: &str, sql: &str) -> Result<String, String> {
 }
 
 impl Postgres {
-    /// With a database `fleet` of the user `umbel`, who has no other right and must use TLS.
+    /// Starts a server with the database `fleet`. Its owner `umbel` has no other privileges and
+    /// must use TLS.
     pub fn start() -> Self {
         let (folder, [at]) = (tempfile::tempdir().unwrap(), free_addresses().unwrap());
         let home = folder.path();
-        Authority::create(home);
-        good(program("initdb", home).args([
+        TestCa::create(home);
+        run_checked(program("initdb", home).args([
             "-D",
             "data",
             "-U",
@@ -95,7 +95,7 @@ impl Postgres {
             "--ssl_cert_file=../ca/server.pem",
             "--ssl_key_file=../ca/server.key",
         ]);
-        // At this signal all its processes end where they are, and the next start recovers from a crash.
+        // SIGQUIT stops all Postgres processes immediately, so the next start runs crash recovery.
         let server = Server::start(command, at, home.join("log"), Signal::QUIT);
         let port = at.port();
         let first = format!("postgres://postgres@127.0.0.1:{port}/postgres");
@@ -110,7 +110,7 @@ impl Postgres {
         }
     }
 
-    /// The rows of a query in that database.
+    /// Runs a query in the `fleet` database and returns the rows.
     #[track_caller]
     pub fn sql(&self, sql: &str) -> String {
         psql(
@@ -120,7 +120,7 @@ impl Postgres {
         .unwrap()
     }
 
-    /// The spec of a sink that writes to it, with more members.
+    /// Returns a sink spec for this server, extended with the fields of `more`.
     pub fn sink(&self, more: &Value) -> Value {
         let mut spec = json!({
             "type": "postgres", "url": format!("postgres://umbel@127.0.0.1:{}/fleet", self.port),
@@ -132,7 +132,7 @@ impl Postgres {
         spec
     }
 
-    /// Its time, in milliseconds.
+    /// The server's time in Unix milliseconds.
     pub fn now(&self) -> u64 {
         self.sql("SELECT (extract(epoch FROM now()) * 1000)::bigint")
             .parse()

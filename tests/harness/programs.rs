@@ -1,4 +1,4 @@
-//! The programs people use: ours, mosquitto's, and Python with the AWS SDKs.
+//! Runs external programs: our binaries, the Mosquitto clients, and Python with the AWS SDKs.
 
 use std::{
     env,
@@ -13,10 +13,10 @@ use umbel_testbed::Outcome;
 
 use crate::{Node, venv};
 
-/// What a program printed, once it ended well.
+/// The standard output of a successful program.
 pub type Output = String;
 
-/// A program of this workspace, where Cargo put it.
+/// Returns the path of a workspace binary in Cargo's target directory.
 pub fn program(name: &str) -> PathBuf {
     // Every test that opens connections comes here first, and parallel tests share the limit.
     umbel_testbed::raise_file_limit().unwrap();
@@ -41,8 +41,8 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-/// A program that came with the packages of `.ci/requirements.txt`.
-fn installed(name: &str) -> Command {
+/// Builds a command for a program installed from `.ci/requirements.txt`.
+fn venv_command(name: &str) -> Command {
     let program = venv().join("bin").join(name);
     assert!(
         program.exists(),
@@ -52,12 +52,13 @@ fn installed(name: &str) -> Command {
     Command::new(program)
 }
 
-/// Asks for everything that the API of a node describes, and compares the answers with the description.
+/// Runs Schemathesis, which checks the responses of every operation against the node's API
+/// description.
 pub fn schemathesis(node: &Node, arguments: &[&str]) -> Output {
     // The first request builds the document. On a busy machine that exceeds the timeout of Schemathesis.
     node.get("/api/openapi.json");
     let url = format!("https://localhost:{}/api/openapi.json", node.at.api.port());
-    let mut command = installed("schemathesis");
+    let mut command = venv_command("schemathesis");
     command
         .arg("--config-file")
         .arg(root().join("node/http/schemathesis.toml"))
@@ -68,20 +69,20 @@ pub fn schemathesis(node: &Node, arguments: &[&str]) -> Output {
     finish(&mut command)
 }
 
-/// Runs a Python script of `tests/python` against a node; it must end well.
+/// Runs a script from `tests/python` and asserts that it succeeds.
 pub fn python(script: &str, arguments: &[&str]) -> Output {
     finish(
-        installed("python")
+        venv_command("python")
             .arg(root().join("tests/python").join(script))
             .args(arguments)
             .env("PYTHONUNBUFFERED", "1"),
     )
 }
 
-/// Lets such a script run beside the test.
-pub fn python_beside(script: &str, arguments: &[&str]) -> Running {
+/// Starts a script from `tests/python` in the background.
+pub fn spawn_python(script: &str, arguments: &[&str]) -> BackgroundProcess {
     let script = root().join("tests/python").join(script);
-    Running::start(installed("python").arg(script).args(arguments))
+    BackgroundProcess::start(venv_command("python").arg(script).args(arguments))
 }
 
 /// Publishes with `mosquitto_pub`.
@@ -89,9 +90,9 @@ pub fn mosquitto_pub(node: &Node, arguments: &[&str]) -> Output {
     finish(&mut mosquitto("mosquitto_pub", node.at.mqtt, arguments))
 }
 
-/// Starts `mosquitto_sub`; [`Running::finish`] gives what it received.
-pub fn mosquitto_sub(node: &Node, arguments: &[&str]) -> Running {
-    Running::start(&mut mosquitto("mosquitto_sub", node.at.mqtt, arguments))
+/// Starts `mosquitto_sub`; [`BackgroundProcess::finish`] gives what it received.
+pub fn mosquitto_sub(node: &Node, arguments: &[&str]) -> BackgroundProcess {
+    BackgroundProcess::start(&mut mosquitto("mosquitto_sub", node.at.mqtt, arguments))
 }
 
 /// `mosquitto_pub` or `mosquitto_sub` for a plain listener, not yet started.
@@ -123,12 +124,12 @@ fn finish(mut command: impl std::borrow::BorrowMut<Command>) -> Output {
     text(&output.stdout)
 }
 
-/// Runs a command to its end, with `input` on its standard input.
+/// Runs a command to completion with `input` on its standard input.
 pub fn outcome(command: &mut Command, input: &str) -> Outcome {
     umbel_testbed::outcome(command, input).unwrap()
 }
 
-/// Runs `umbel` with arguments to its end.
+/// Runs `umbel` to completion.
 pub fn umbel(arguments: &[&str]) -> Outcome {
     outcome(Command::new(program("umbel")).args(arguments), "")
 }
@@ -141,13 +142,13 @@ pub fn campaign(name: &str, arguments: &[&str]) {
     assert_eq!(done.code, Some(0), "{}\n{}", done.out, done.error);
 }
 
-/// A program that runs beside the test; killed when dropped.
-pub struct Running {
+/// A background process, killed when dropped.
+pub struct BackgroundProcess {
     child: Option<Child>,
 }
 
-impl Running {
-    /// Waits for the end, which must be a good one, and returns what was printed.
+impl BackgroundProcess {
+    /// Waits for a successful exit and returns the standard output.
     pub fn finish(mut self) -> Output {
         let output = self.child.take().unwrap().wait_with_output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
@@ -156,8 +157,8 @@ impl Running {
     }
 }
 
-impl Running {
-    /// Lets a command run beside the test.
+impl BackgroundProcess {
+    /// Starts a command in the background.
     pub fn start(command: &mut Command) -> Self {
         let child = command
             .stdin(Stdio::null())
@@ -169,10 +170,10 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // It may have ended by itself.
+            // The process may have exited already.
             drop(child.kill());
             drop(child.wait());
         }

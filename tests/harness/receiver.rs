@@ -1,4 +1,4 @@
-//! An HTTP server on loopback that remembers what it is sent, and answers as the test says.
+//! A mock HTTP server on loopback that records requests.
 
 use std::{
     collections::BTreeMap,
@@ -13,16 +13,14 @@ use serde_json::Value;
 
 use crate::eventually;
 
-/// A request that came.
+/// A recorded request.
 #[derive(Clone, Debug)]
 pub struct Received {
-    /// Its path.
     pub path: String,
-    /// Its headers, by their names in lower case.
+    /// Headers by lowercase name.
     pub headers: BTreeMap<String, String>,
-    /// Its body.
     pub body: String,
-    /// When.
+    /// The arrival time.
     pub at: Instant,
 }
 
@@ -33,17 +31,18 @@ impl Received {
     }
 }
 
-/// Status and body for a path and the number of requests to it before; without them the request hangs.
+/// Maps a path and the number of earlier requests to it to a status and body. `None` makes the
+/// request hang.
 pub type Reply = fn(&str, usize) -> Option<(u16, &'static str)>;
 
-/// The server. It lives as long as the process of its test.
+/// The mock server. It runs until the test process exits.
 pub struct Receiver {
     at: SocketAddr,
     received: Arc<Mutex<Vec<Received>>>,
 }
 
 impl Receiver {
-    /// Listens on a port of the system's choice.
+    /// Listens on an ephemeral port.
     pub fn start(reply: Reply) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (at, received) = (listener.local_addr().unwrap(), Arc::default());
@@ -57,12 +56,11 @@ impl Receiver {
         Self { at, received }
     }
 
-    /// The address of a path.
     pub fn url(&self, path: &str) -> String {
         format!("http://{}{path}", self.at)
     }
 
-    /// What has come to paths that begin so.
+    /// Returns the requests whose path starts with `path`.
     pub fn received(&self, path: &str) -> Vec<Received> {
         let all = self.received.lock().unwrap();
         all.iter()
@@ -71,7 +69,7 @@ impl Receiver {
             .collect()
     }
 
-    /// The same, once it is at least so many.
+    /// Like `received`, but waits for at least `count` requests.
     pub fn wait_for(&self, path: &str, count: usize) -> Vec<Received> {
         eventually(format_args!("{count} requests to {path}"), || {
             Some(self.received(path)).filter(|came| came.len() >= count)

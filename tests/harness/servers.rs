@@ -1,4 +1,4 @@
-//! Other people's servers, as sinks meet them.
+//! Third-party servers for sink tests.
 
 use std::{
     fs::{self, File},
@@ -11,13 +11,13 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::eventually;
 
-/// The Python of `.ci/requirements.txt`.
+/// Returns the Python virtual environment built from `.ci/requirements.txt`.
 pub fn venv() -> PathBuf {
     let usual = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/venv");
     std::env::var_os("UMBEL_VENV").map_or_else(usual, PathBuf::from)
 }
 
-/// Somebody else's server as a process, ended without warning when dropped.
+/// A third-party server process, killed when dropped.
 pub struct Server {
     command: Command,
     at: SocketAddr,
@@ -27,7 +27,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts it and waits until it listens. `signal` is what ends it at once.
+    /// Starts the server and waits until it listens. `signal` must stop it immediately.
     pub fn start(command: Command, at: SocketAddr, log: PathBuf, signal: Signal) -> Self {
         let child = None;
         let mut server = Self {
@@ -41,12 +41,12 @@ impl Server {
         server
     }
 
-    /// Starts it after its end, on the same port.
+    /// Restarts a stopped server on the same port.
     pub fn start_again(&mut self) {
         eventually(
             format!("{:?} listens; run `bash .ci/setup`", self.command),
             || {
-                // The port of one that was killed may be taken for a while.
+                // The port of a killed server may stay in use for a while.
                 if self
                     .child
                     .as_mut()
@@ -68,7 +68,6 @@ impl Server {
         );
     }
 
-    /// Ends it at once.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             kill_process(Pid::from_child(&child), self.signal).unwrap();
@@ -76,7 +75,6 @@ impl Server {
         }
     }
 
-    /// Everything it logged so far.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
     }
@@ -88,7 +86,7 @@ impl Drop for Server {
     }
 }
 
-/// A broker of Kafka's protocol that keeps everything in memory: killed, it forgets topics and producers.
+/// Starts an in-memory Kafka-compatible broker. It loses its topics and producers when killed.
 pub fn tansu(folder: &Path, at: SocketAddr, advertised: SocketAddr) -> Server {
     let pythons = fs::read_dir(venv().join("lib")).unwrap();
     let mut programs = pythons.map(|python| {

@@ -1,36 +1,31 @@
-//! An MQTT client of a few lines, for what command line clients cannot show: what was said in which order on one
-//! connection, wills, and where a connection ended.
+//! A minimal MQTT client for what command-line clients cannot show: packet order on one connection,
+//! wills and disconnects.
 
 use std::{collections::VecDeque, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use crate::{Wire, framed, mqtt::tls_config};
+use crate::{RawMqtt, framed, mqtt::tls_config};
 
-/// A success with a remark.
+/// The reason code "No matching subscribers", which counts as success.
 const NO_SUBSCRIBERS: u8 = 0x10;
 
-/// A message that came.
+/// A received message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Its topic.
     pub topic: String,
-    /// Its payload.
     pub payload: String,
-    /// Its quality of service.
     pub qos: u8,
-    /// Whether it was there before the subscription.
+    /// Whether this is a retained message from before the subscription.
     pub retain: bool,
 }
 
-/// What is to be published when the session ends without farewell.
+/// The message to publish if the connection ends without a DISCONNECT.
 #[derive(Clone, Debug)]
 pub struct Will {
-    /// Its topic.
     pub topic: String,
-    /// Its payload.
     pub payload: String,
 }
 
-/// A client. Speaks MQTT 5; acknowledges what it is sent.
+/// An MQTT 5 client that acknowledges the messages it receives.
 pub struct Session {
     client: String,
     clean: bool,
@@ -38,10 +33,10 @@ pub struct Session {
     keep_alive: u16,
     will: Option<Will>,
     tls: Option<Arc<rustls::ClientConfig>>,
-    wire: Option<Wire>,
+    wire: Option<RawMqtt>,
     early: VecDeque<Message>,
     next_id: u16,
-    /// Whether the server remembered the session.
+    /// The Session Present flag of the CONNACK.
     pub was_present: bool,
     /// Reason of the server's DISCONNECT, if it sent one.
     pub ended: Option<u8>,
@@ -65,21 +60,19 @@ impl Session {
         }
     }
 
-    /// The session stays this many seconds after the connection.
+    /// Requests a persistent session that expires `expiry` seconds after the disconnect.
     #[must_use]
     pub fn durable(mut self, expiry: u32) -> Self {
         (self.clean, self.expiry) = (false, expiry);
         self
     }
 
-    /// Promises to be heard of so often, in seconds.
     #[must_use]
     pub fn keep_alive(mut self, seconds: u16) -> Self {
         self.keep_alive = seconds;
         self
     }
 
-    /// With a will.
     #[must_use]
     pub fn with_will(mut self, topic: &str, payload: &str) -> Self {
         self.will = Some(Will {
@@ -89,7 +82,7 @@ impl Session {
         self
     }
 
-    /// Over TLS: it trusts an authority, and shows a certificate.
+    /// Uses TLS with this CA and client certificate.
     #[must_use]
     pub fn with_certificate(mut self, ca: &Path, certificate: &Path, key: &Path) -> Self {
         self.tls = Some(tls_config(ca, certificate, key));
@@ -102,11 +95,11 @@ impl Session {
         assert_eq!(code, Some(0), "CONNACK of {}", self.client);
     }
 
-    /// Connects; the reason code of the CONNACK, if one came.
+    /// Connects and returns the CONNACK reason code, if one arrives.
     pub fn try_open(&mut self, server: SocketAddr) -> Option<u8> {
         let mut wire = match &self.tls {
-            Some(tls) => Wire::open_tls(server, Arc::clone(tls)),
-            None => Wire::open(server),
+            Some(tls) => RawMqtt::open_tls(server, Arc::clone(tls)),
+            None => RawMqtt::open(server),
         };
         wire.send(&self.connect());
         let answer = wire.packet()?;
@@ -143,7 +136,7 @@ impl Session {
         framed(0x10, &body)
     }
 
-    fn wire(&mut self) -> &mut Wire {
+    fn wire(&mut self) -> &mut RawMqtt {
         self.wire.as_mut().unwrap()
     }
 
@@ -152,7 +145,7 @@ impl Session {
         self.next_id
     }
 
-    /// Subscribes and waits for the SUBACK; its reason code.
+    /// Subscribes and returns the SUBACK reason code.
     pub fn subscribe(&mut self, filter: &str, qos: u8) -> u8 {
         let id = self.id();
         let mut body = id.to_be_bytes().to_vec();
@@ -160,11 +153,11 @@ impl Session {
         text(&mut body, filter);
         body.push(qos);
         self.wire().send(&framed(0x82, &body));
-        let answer = self.answer(0x90, id);
+        let answer = self.wait_for_ack(0x90, id);
         *answer.last().unwrap()
     }
 
-    /// Publishes with QoS 1 and waits for the PUBACK; its reason code, 0 also where nobody listens.
+    /// Publishes with QoS 1 and returns the PUBACK reason code. Maps `NO_SUBSCRIBERS` to 0.
     pub fn publish(&mut self, topic: &str, payload: &str) -> u8 {
         self.publish_with(0x32, topic, payload)
     }
@@ -182,13 +175,13 @@ impl Session {
         body.push(0);
         body.extend(payload.as_bytes());
         self.wire().send(&framed(first, &body));
-        let answer = self.answer(0x40, id);
+        let answer = self.wait_for_ack(0x40, id);
         let code = answer.get(4).copied().unwrap_or(0);
         if code == NO_SUBSCRIBERS { 0 } else { code }
     }
 
-    /// The answer to a packet of ours; messages that come before it are kept.
-    fn answer(&mut self, first: u8, id: u16) -> Vec<u8> {
+    /// Waits for the acknowledgment of packet `id`, buffering messages that arrive first.
+    fn wait_for_ack(&mut self, first: u8, id: u16) -> Vec<u8> {
         loop {
             let packet = self.packet().unwrap_or_else(|| {
                 panic!("{}: the connection ended: {:?}", self.client, self.ended)
@@ -196,31 +189,32 @@ impl Session {
             if packet[0] == first && packet[2..4] == id.to_be_bytes() {
                 return packet;
             }
-            if let Some(message) = self.taken(&packet) {
+            if let Some(message) = self.handle_incoming(&packet) {
                 self.early.push_back(message);
             }
         }
     }
 
-    /// The next message; none when nothing comes within `patience` or the connection ends.
+    /// Returns the next message, or `None` on timeout or disconnect.
     pub fn message(&mut self, patience: Duration) -> Option<Message> {
         if let Some(message) = self.early.pop_front() {
             return Some(message);
         }
-        self.wire().patience(patience);
+        self.wire().set_read_timeout(patience);
         let message = loop {
             let Some(packet) = self.packet() else {
                 break None;
             };
-            if let Some(message) = self.taken(&packet) {
+            if let Some(message) = self.handle_incoming(&packet) {
                 break Some(message);
             }
         };
-        self.wire().patience(crate::PATIENCE);
+        self.wire().set_read_timeout(crate::TEST_TIMEOUT);
         message
     }
 
-    /// Waits until the server has heard everything that was said so far. A reset throws away what it has not read.
+    /// Waits until the server has read everything sent so far. A TCP reset would discard unread
+    /// data.
     pub fn ping(&mut self) {
         self.wire().send(&[0xc0, 0]);
         loop {
@@ -230,19 +224,19 @@ impl Session {
             if packet[0] == 0xd0 {
                 return;
             }
-            if let Some(message) = self.taken(&packet) {
+            if let Some(message) = self.handle_incoming(&packet) {
                 self.early.push_back(message);
             }
         }
     }
 
-    /// Waits until the server ends the connection; the reason it gave.
-    pub fn end(&mut self) -> Option<u8> {
+    /// Waits until the server closes the connection. Returns its DISCONNECT reason code.
+    pub fn wait_for_close(&mut self) -> Option<u8> {
         while self.packet().is_some() {}
         self.ended
     }
 
-    /// The next packet, whatever it is.
+    /// Reads the next packet of any type.
     fn packet(&mut self) -> Option<Vec<u8>> {
         let packet = self.wire().packet()?;
         if packet[0] == 0xe0 {
@@ -251,10 +245,10 @@ impl Session {
         Some(packet)
     }
 
-    /// A message in a packet, acknowledged.
-    fn taken(&mut self, packet: &[u8]) -> Option<Message> {
+    /// Acknowledges `packet` and returns its message if it is a PUBLISH.
+    fn handle_incoming(&mut self, packet: &[u8]) -> Option<Message> {
         if packet[0] == 0x62 {
-            // PUBREL: the sender may forget it.
+            // Respond to PUBREL with PUBCOMP.
             self.wire().send(&framed(0x70, &packet[2..4]));
             return None;
         }
@@ -281,12 +275,12 @@ impl Session {
         })
     }
 
-    /// Says farewell.
+    /// Sends DISCONNECT.
     pub fn disconnect(mut self) {
         self.wire().send(&[0xe0, 0]);
     }
 
-    /// Ends the connection with a reset, without farewell.
+    /// Resets the TCP connection without a DISCONNECT.
     pub fn reset(mut self) {
         if let Some(wire) = self.wire.take() {
             wire.reset();

@@ -1,4 +1,4 @@
-//! The line between a site and the cloud: a TCP proxy on loopback that can be cut.
+//! A loopback TCP proxy that simulates outages between a site and the cloud.
 
 use std::{
     io::{Read as _, Write as _},
@@ -7,8 +7,8 @@ use std::{
     thread,
 };
 
-/// It leads to one of some addresses, like a balancer. Cut when dropped.
-pub struct Line {
+/// A proxy that balances connections across its targets. Dropping it closes all connections.
+pub struct TcpProxy {
     address: SocketAddr,
     state: Arc<Mutex<State>>,
 }
@@ -17,7 +17,7 @@ struct State {
     targets: Vec<SocketAddr>,
     open: Vec<TcpStream>,
     bytes: u64,
-    /// It is cut from so many bytes on.
+    /// The byte count at which the proxy cuts all connections.
     cut_at: u64,
     is_dropped: bool,
 }
@@ -30,15 +30,15 @@ impl State {
     fn cut(&mut self) {
         self.cut_at = 0;
         for stream in self.open.drain(..) {
-            // It may have ended by itself.
+            // The connection may be closed already.
             drop(stream.shutdown(Shutdown::Both));
         }
     }
 }
 
-impl Line {
-    /// A line that is whole.
-    pub fn to(targets: &[SocketAddr]) -> Self {
+impl TcpProxy {
+    /// Starts a proxy that forwards to `targets`.
+    pub fn start(targets: &[SocketAddr]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let state = Arc::new(Mutex::new(State {
             targets: targets.to_vec(),
@@ -61,48 +61,47 @@ impl Line {
         self.state.lock().unwrap()
     }
 
-    /// Where a site dials.
+    /// The URL that a site connects to.
     pub fn url(&self) -> String {
         format!("https://localhost:{}", self.address.port())
     }
 
-    /// Has it lead elsewhere: a node that was restarted has other ports.
-    pub fn lead_to(&self, targets: &[SocketAddr]) {
+    /// Replaces the targets, because a restarted node has new ports.
+    pub fn set_targets(&self, targets: &[SocketAddr]) {
         self.state().targets = targets.to_vec();
     }
 
-    /// Ends all connections, and takes no new one.
+    /// Closes all connections and rejects new ones.
     pub fn cut(&self) {
         self.state().cut();
     }
 
-    /// Makes it whole.
-    pub fn mend(&self) {
-        self.mend_for(u64::MAX);
+    /// Resumes forwarding.
+    pub fn restore(&self) {
+        self.restore_for(u64::MAX);
     }
 
-    /// Makes it whole until so many more bytes have gone over it.
-    pub fn mend_for(&self, bytes: u64) {
+    /// Resumes forwarding for `bytes` more bytes.
+    pub fn restore_for(&self, bytes: u64) {
         let mut state = self.state();
         state.cut_at = state.bytes.saturating_add(bytes);
     }
 
-    /// Whether it is cut.
     pub fn is_cut(&self) -> bool {
         self.state().is_cut()
     }
 
-    /// All that went over it, both ways.
+    /// Total bytes forwarded in both directions.
     pub fn bytes(&self) -> u64 {
         self.state().bytes
     }
 }
 
-impl Drop for Line {
+impl Drop for TcpProxy {
     fn drop(&mut self) {
         self.cut();
         self.state().is_dropped = true;
-        // Wakes who waits for callers.
+        // Wakes the accept loop.
         drop(TcpStream::connect(self.address));
     }
 }
@@ -127,12 +126,12 @@ fn connect(shared: &Arc<Mutex<State>>, caller: TcpStream) {
             Arc::clone(shared),
         );
         drop(to.set_nodelay(true));
-        thread::spawn(move || carry(&shared, from, to));
+        thread::spawn(move || forward_bytes(&shared, from, to));
     }
     state.open.extend([caller, server]);
 }
 
-fn carry(shared: &Mutex<State>, mut from: TcpStream, mut to: TcpStream) {
+fn forward_bytes(shared: &Mutex<State>, mut from: TcpStream, mut to: TcpStream) {
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = from.read(&mut buffer) {
         if to.write_all(&buffer[..count]).is_err() {

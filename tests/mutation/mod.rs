@@ -1,5 +1,5 @@
-//! The fuzz targets of `tests/fuzz`, fed with seeded mutations: no coverage to guide them, but every run tries the
-//! same 100,000 inputs and more, in seconds.
+//! Runs the fuzz targets of `tests/fuzz` on deterministic mutations. There is no coverage guidance,
+//! but every run tries the same 100,000 inputs per target within seconds.
 #![expect(clippy::indexing_slicing, reason = "a test fails by panicking")]
 
 #[expect(
@@ -17,15 +17,15 @@ use mutate::Mutator;
 /// Inputs for each target.
 const INPUTS: usize = 100_000;
 
-/// Fewer accepted inputs than this and the target only sees garbage at the door.
+/// With fewer accepted inputs, the test would exercise only input validation.
 const ACCEPTED_MIN: usize = INPUTS / 100;
 
-fn hunt(target: fn(&[u8]) -> bool, seeds: &[Vec<u8>], words: &[&[u8]]) {
+fn fuzz_with_mutations(target: fn(&[u8]) -> bool, seeds: &[Vec<u8>], words: &[&[u8]]) {
     let mut mutator = Mutator::new(0x5eed, seeds, words);
     for seed in seeds {
         assert!(
             target(seed),
-            "a seed is refused: {}",
+            "a seed was rejected: {}",
             String::from_utf8_lossy(seed)
         );
     }
@@ -44,18 +44,18 @@ fn hunt(target: fn(&[u8]) -> bool, seeds: &[Vec<u8>], words: &[&[u8]]) {
 }
 
 #[test]
-fn no_bytes_break_the_mqtt_codec() {
-    hunt(targets::mqtt::run, &seeds::mqtt(), seeds::MQTT_WORDS);
+fn the_mqtt_codec_survives_mutated_input() {
+    fuzz_with_mutations(targets::mqtt::run, &seeds::mqtt(), seeds::MQTT_WORDS);
 }
 
 #[test]
-fn no_bytes_break_a_shadow() {
-    hunt(targets::shadow::run, &seeds::shadow(), seeds::SHADOW_WORDS);
+fn shadows_survive_mutated_requests() {
+    fuzz_with_mutations(targets::shadow::run, &seeds::shadow(), seeds::SHADOW_WORDS);
 }
 
 #[test]
-fn no_bytes_break_the_reading_of_records() {
-    hunt(
+fn record_decoding_survives_mutated_input() {
+    fuzz_with_mutations(
         targets::records::run,
         &seeds::records(),
         seeds::RECORD_WORDS,
@@ -63,11 +63,11 @@ fn no_bytes_break_the_reading_of_records() {
 }
 
 #[test]
-fn no_text_breaks_the_topic_indexes() {
-    hunt(targets::topics::run, &seeds::topics(), seeds::TOPIC_WORDS);
+fn topic_indexes_survive_mutated_input() {
+    fuzz_with_mutations(targets::topics::run, &seeds::topics(), seeds::TOPIC_WORDS);
 }
 
 #[test]
-fn no_text_breaks_a_policy() {
-    hunt(targets::policy::run, &seeds::policy(), seeds::POLICY_WORDS);
+fn policies_survive_mutated_input() {
+    fuzz_with_mutations(targets::policy::run, &seeds::policy(), seeds::POLICY_WORDS);
 }

@@ -1,12 +1,12 @@
-//! Mutations of bytes, from a seed.
+//! A deterministic byte mutator.
 
 /// Inputs kept for further mutation, beside the seeds.
 const POOL_MAX: usize = 256;
 
-/// Longest input: what is wrong with a long one is wrong with a short one, and short ones are tried faster.
+/// Maximum input length. Short inputs find the same bugs as long ones and run faster.
 const BYTES_MAX: usize = 384;
 
-/// Mutates seeds and what was accepted among their offspring.
+/// Mutates the seeds and previously accepted mutations.
 pub(crate) struct Mutator<'a> {
     state: u64,
     pool: Vec<Vec<u8>>,
@@ -24,7 +24,7 @@ impl<'a> Mutator<'a> {
         }
     }
 
-    /// One to five mutations of one input of the pool.
+    /// Applies one to five mutations to a random input from the pool.
     pub(crate) fn next(&mut self) -> Vec<u8> {
         let at = self.below(self.pool.len());
         let mut input = self.pool[at].clone();
@@ -35,7 +35,8 @@ impl<'a> Mutator<'a> {
         input
     }
 
-    /// Puts an accepted input into the pool, in the place of another that is not a seed.
+    /// Adds an accepted input to the pool. If the pool is full, it replaces an entry other than a
+    /// seed.
     pub(crate) fn keep(&mut self, input: Vec<u8>) {
         if self.pool.len() < self.seeds + POOL_MAX {
             self.pool.push(input);

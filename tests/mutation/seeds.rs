@@ -1,4 +1,4 @@
-//! Valid inputs to begin with, and the words of each language.
+//! Valid seed inputs and a token dictionary for each target.
 
 use umbel_core::{
     message::{Message, Qos},
@@ -23,7 +23,7 @@ pub(crate) const MQTT_WORDS: &[&[u8]] = &[
     b"\xc0\x00",
 ];
 
-/// CONNECT of 3.1.1 and of 5, each with packets behind it.
+/// MQTT 3.1.1 and 5 CONNECT packets, each followed by other packets.
 pub(crate) fn mqtt() -> Vec<Vec<u8>> {
     let connect_4 = b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01a";
     let connect_will =
@@ -99,8 +99,8 @@ pub(crate) const RECORD_WORDS: &[&[u8]] = &[
     b"{\"a\":1}",
 ];
 
-/// A stored shadow, a message, writes, a plain tuple and a sealed value. The device record joins from its neighbours'
-/// pieces: its fields are private to core.
+/// A stored shadow, a message, writes, a plain tuple and a checksummed value. Device records arise
+/// only from mutating these, because their fields are private to core.
 pub(crate) fn records() -> Vec<Vec<u8>> {
     let section = |state: &str, stamps: &[u64]| StoredSection {
         state: state.to_owned(),
@@ -131,7 +131,7 @@ pub(crate) fn records() -> Vec<Vec<u8>> {
         (2, codec::encode(1, &message)),
         (3, codec::encode(1, &writes)),
         (4, codec::encode(1, &tuple)),
-        (5, Ok(codec::seal(b"device-1", b"some value"))),
+        (5, Ok(codec::add_checksum(b"device-1", b"some value"))),
     ];
     kinds
         .into_iter()

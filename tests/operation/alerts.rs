@@ -1,11 +1,14 @@
-//! Rules at work on one node: a region that goes dark, metrics, rollouts, and who may see what.
+//! Alert rules on one node: regional outages, metrics, rollouts and permissions.
 //!
-//! The built-in rule holds for a minute. That minute passes in the tests of `umbel-core`; here the rule holds for two seconds.
+//! The built-in rule has a `for` duration of one minute, which the tests of `umbel-core` cover.
+//! These tests shorten it to two seconds.
 
 use std::process::Command;
 
 use serde_json::{Value, json};
-use umbel_tests::{Answer, Node, PATIENCE, Receiver, Session, Wire, eventually, outcome, umbel};
+use umbel_tests::{
+    HttpResponse, Node, RawMqtt, Receiver, Session, TEST_TIMEOUT, eventually, outcome, umbel,
+};
 
 pub(crate) const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -26,7 +29,7 @@ pub(crate) fn define(node: &Node, path: &str, spec: &Value) {
     send(node, "PUT", path, &json!({ "spec": spec }));
 }
 
-/// The newest alert of a rule, once it is in this state.
+/// Waits until the rule's newest alert has this state, and returns it.
 pub(crate) fn alert(node: &Node, rule: &str, state: &str) -> Value {
     eventually(format_args!("an alert of {rule} is {state}"), || {
         let newest = node.get(&format!("/api/v1/alerts?rule={rule}"))["items"][0].clone();
@@ -35,7 +38,7 @@ pub(crate) fn alert(node: &Node, rule: &str, state: &str) -> Value {
 }
 
 /// The alerts of a rule, after an evaluation that began after this call.
-fn evaluated(node: &Node, rule: &str) -> Value {
+fn alerts_after_evaluation(node: &Node, rule: &str) -> Value {
     let look = || node.get(&format!("/api/v1/alerts?rule={rule}"));
     let mut page = look();
     for _ in 0..2 {
@@ -46,11 +49,11 @@ fn evaluated(node: &Node, rule: &str) -> Value {
     page["items"].clone()
 }
 
-fn connect(node: &Node, region: &str, number: usize) -> Wire {
-    Wire::connected(node.at.mqtt, &format!("{region}-{number}"), 0)
+fn connect(node: &Node, region: &str, number: usize) -> RawMqtt {
+    RawMqtt::connected(node.at.mqtt, &format!("{region}-{number}"), 0)
 }
 
-fn region(node: &Node, region: &str, devices: usize) -> Vec<Wire> {
+fn region(node: &Node, region: &str, devices: usize) -> Vec<RawMqtt> {
     let one = |number| {
         send(
             node,
@@ -102,17 +105,17 @@ fn node_with_a_short_hold() -> (Node, Receiver) {
 }
 
 #[test]
-fn a_region_is_told_of_once_when_it_goes_dark_and_once_when_it_is_back() {
+fn a_regional_outage_notifies_once_on_firing_and_once_on_resolving() {
     let (node, phone) = node_with_a_short_hold();
     let mut devices = region(&node, "eu-north", 100);
-    assert_eq!(evaluated(&node, "region-offline"), json!([]));
+    assert_eq!(alerts_after_evaluation(&node, "region-offline"), json!([]));
 
-    devices.drain(..10).for_each(Wire::reset);
+    devices.drain(..10).for_each(RawMqtt::reset);
     wait_for_count(&node, "state:offline", 10);
     assert_eq!(
-        evaluated(&node, "region-offline"),
+        alerts_after_evaluation(&node, "region-offline"),
         json!([]),
-        "a tenth is no alarm"
+        "exactly 10% must not fire"
     );
 
     devices.remove(0).reset();
@@ -134,7 +137,10 @@ fn a_region_is_told_of_once_when_it_goes_dark_and_once_when_it_is_back() {
     assert_eq!(told["alerts"][0]["links"]["acknowledge"], link);
 
     devices.extend([0, 1].map(|number| connect(&node, "eu-north", number)));
-    assert_eq!(evaluated(&node, "region-offline")[0]["state"], "firing");
+    assert_eq!(
+        alerts_after_evaluation(&node, "region-offline")[0]["state"],
+        "firing"
+    );
     devices.push(connect(&node, "eu-north", 2));
     assert_eq!(
         phone.wait_for("/", 2)[1].json()["alerts"][0]["event"],
@@ -147,15 +153,18 @@ fn a_region_is_told_of_once_when_it_goes_dark_and_once_when_it_is_back() {
     }
     wait_for_count(&node, "flapping:true", 1);
     assert_eq!(
-        evaluated(&node, "region-offline").as_array().unwrap().len(),
+        alerts_after_evaluation(&node, "region-offline")
+            .as_array()
+            .unwrap()
+            .len(),
         1
     );
     assert_eq!(phone.received("/").len(), 2);
 
-    an_absent_device_gets_what_it_missed(&node, "eu-north-4");
+    a_reconnected_device_gets_its_pending_delta(&node, "eu-north-4");
 }
 
-fn an_absent_device_gets_what_it_missed(node: &Node, device: &str) {
+fn a_reconnected_device_gets_its_pending_delta(node: &Node, device: &str) {
     let (path, topic) = (
         format!("devices/{device}/shadows/$classic"),
         format!("$aws/things/{device}/shadow"),
@@ -173,7 +182,7 @@ fn an_absent_device_gets_what_it_missed(node: &Node, device: &str) {
         session.publish(&format!("{topic}/update"), state);
         session.publish(&format!("{topic}/get"), "");
         let shadow: Value =
-            serde_json::from_str(&session.message(PATIENCE).unwrap().payload).unwrap();
+            serde_json::from_str(&session.message(TEST_TIMEOUT).unwrap().payload).unwrap();
         shadow["state"]["delta"].clone()
     };
     assert_eq!(
@@ -187,11 +196,11 @@ fn an_absent_device_gets_what_it_missed(node: &Node, device: &str) {
 }
 
 #[test]
-fn of_a_thousand_devices_sixty_that_flap_ring_no_phone_and_101_that_go_ring_it_once() {
+fn sixty_flapping_devices_of_1000_do_not_notify_and_101_offline_notify_once() {
     let (node, phone) = node_with_a_short_hold();
     let mut devices = region(&node, "west", 1_000);
-    // With these the sixty would be more than a tenth.
-    devices.drain(950..).for_each(Wire::reset);
+    // Together with these 50, the 60 flapping devices exceed 10%.
+    devices.drain(950..).for_each(RawMqtt::reset);
     send(
         &node,
         "PATCH",
@@ -199,7 +208,7 @@ fn of_a_thousand_devices_sixty_that_flap_ring_no_phone_and_101_that_go_ring_it_o
         &json!({"spec": {"for": "1m"}}),
     );
     for round in 0..6 {
-        devices.drain(devices.len() - 60..).for_each(Wire::reset);
+        devices.drain(devices.len() - 60..).for_each(RawMqtt::reset);
         wait_for_count(&node, "state:offline", 110);
         if round < 5 {
             devices.extend((890..950).map(|number| connect(&node, "west", number)));
@@ -212,15 +221,15 @@ fn of_a_thousand_devices_sixty_that_flap_ring_no_phone_and_101_that_go_ring_it_o
         "alert-rules/region-offline",
         &json!({"spec": {"for": "2s"}}),
     );
-    assert_eq!(evaluated(&node, "region-offline"), json!([]));
+    assert_eq!(alerts_after_evaluation(&node, "region-offline"), json!([]));
     let _back = (890..950)
         .map(|number| connect(&node, "west", number))
         .collect::<Vec<_>>();
 
-    devices.drain(..51).for_each(Wire::reset);
+    devices.drain(..51).for_each(RawMqtt::reset);
     let title = "[FIRING] 101 of 1000 devices (10.1%) in region west are offline";
     assert_eq!(phone.wait_for("/", 1)[0].json()["title"], title);
-    evaluated(&node, "region-offline");
+    alerts_after_evaluation(&node, "region-offline");
     assert_eq!(phone.received("/").len(), 1);
     let page = node.http("GET", "/metrics", &[], b"").text();
     let series = r#"umbel_alert_group_affected{rule="region-offline",group="west"} 101"#;
@@ -296,7 +305,7 @@ fn sensors_behind_a_gateway_fire_and_the_next_one_reopens_an_acknowledged_alert(
     assert_eq!(again["id"], first["id"]);
     assert_eq!(again["examples"], json!(["unregistered", "registered"]));
 
-    // A restart loses the values. Only a deletion ends the wait for them.
+    // A restart loses the metric values. The alert waits for new ones until the device is deleted.
     node.kill();
     node.restart();
     ctl(&node, &["delete", "registered"], 0);
@@ -311,7 +320,7 @@ fn sensors_behind_a_gateway_fire_and_the_next_one_reopens_an_acknowledged_alert(
 }
 
 #[test]
-fn an_alert_closes_the_gate_of_a_rollout_which_is_an_alert_itself() {
+fn an_alert_stops_a_gated_rollout_which_raises_another_alert() {
     let node = Node::start();
     let _devices = region(&node, "lab", 3);
     define(
@@ -352,7 +361,7 @@ fn an_alert_closes_the_gate_of_a_rollout_which_is_an_alert_itself() {
     alert(&node, "rollouts-stopped", "resolved");
 }
 
-fn ask_as(node: &Node, token: &str, method: &str, path: &str, body: &Value) -> Answer {
+fn request_as(node: &Node, token: &str, method: &str, path: &str, body: &Value) -> HttpResponse {
     let bearer = format!("Bearer {}", token.trim());
     let body = if body.is_null() {
         String::new()
@@ -372,7 +381,7 @@ fn tokens(node: &Node) -> [String; 4] {
     let admin =
         std::fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();
     let ask = |token: &str, method: &str, path: &str, body: Value| {
-        ask_as(node, token, method, path, &body)
+        request_as(node, token, method, path, &body)
     };
     ask(
         &admin,
@@ -398,11 +407,11 @@ fn tokens(node: &Node) -> [String; 4] {
 }
 
 #[test]
-fn people_see_and_quiet_only_the_alerts_of_their_devices_and_that_outlives_a_kill() {
+fn users_see_and_silence_only_alerts_in_their_scope_and_silences_survive_a_crash() {
     let mut node = Node::start();
     let [admin, operator, viewer, of_hq] = tokens(&node);
     let ask = |token: &str, method: &str, path: &str, body: Value| {
-        ask_as(&node, token, method, path, &body)
+        request_as(&node, token, method, path, &body)
     };
     let channel = json!({"spec": {"type": "mqtt", "topic": "ops"}});
     assert_eq!(
@@ -417,7 +426,7 @@ fn people_see_and_quiet_only_the_alerts_of_their_devices_and_that_outlives_a_kil
             &format!("devices/{site}-door"),
             &json!({ "site": site }),
         );
-        Wire::connected(node.at.mqtt, &format!("{site}-door"), 0).reset();
+        RawMqtt::connected(node.at.mqtt, &format!("{site}-door"), 0).reset();
     }
     wait_for_count(&node, "state:offline", 2);
     let rule = json!({"spec": {"type": "offline", "by": "site"}});
@@ -427,7 +436,7 @@ fn people_see_and_quiet_only_the_alerts_of_their_devices_and_that_outlives_a_kil
     );
     assert_eq!(ask(&operator, "PUT", "alert-rules/sites", rule).status, 201);
     assert_eq!(alert(&node, "sites", "firing")["group"], "lab");
-    eventually("both are told together", || {
+    eventually("one notification covers both alerts", || {
         (node.get("/api/v1/deliveries?alert=1")["items"][0]["alerts"] == json!([1, 2]))
             .then_some(())
     });
@@ -464,12 +473,12 @@ fn people_see_and_quiet_only_the_alerts_of_their_devices_and_that_outlives_a_kil
         (&json!(1), None)
     );
 
-    quiet_alerts_outlive_a_kill(&mut node, &of_hq);
+    silences_and_acknowledgments_survive_a_crash(&mut node, &of_hq);
 }
 
-fn quiet_alerts_outlive_a_kill(node: &mut Node, of_hq: &str) {
+fn silences_and_acknowledgments_survive_a_crash(node: &mut Node, of_hq: &str) {
     node.restart();
-    let states = evaluated(node, "sites")
+    let states = alerts_after_evaluation(node, "sites")
         .as_array()
         .unwrap()
         .iter()
@@ -483,14 +492,14 @@ fn quiet_alerts_outlive_a_kill(node: &mut Node, of_hq: &str) {
     );
     ctl(node, &["alerts", "unsilence", "2"], 3);
     ctl(node, &["alerts", "unsilence", "1", "--token", of_hq], 0);
-    eventually("it fires again", || {
+    eventually("the alert fires again", || {
         ctl(node, &["alerts"], 0).contains("firing").then_some(())
     });
 }
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-fn a_certificate_in_its_last_third_is_an_alert() {
+fn an_expiring_certificate_raises_an_alert() {
     let node = Node::start();
     let script = r#"set -e
         touch index; echo 01 > serial
@@ -522,7 +531,7 @@ fn a_certificate_in_its_last_third_is_an_alert() {
 }
 
 #[test]
-fn a_sink_that_cannot_deliver_is_an_alert_until_it_can() {
+fn a_failing_sink_raises_an_alert_until_it_recovers() {
     let node = Node::start();
     let server = Receiver::start(|path, _| Some((if path == "/broken" { 503 } else { 200 }, "")));
     send(
@@ -535,7 +544,7 @@ fn a_sink_that_cannot_deliver_is_an_alert_until_it_can() {
     define(&node, "sinks/lake", &sink("/broken"));
     let mut device = Session::new("pump");
     assert_eq!(device.try_open(node.at.mqtt), Some(0));
-    eventually("the sink has tried", || {
+    eventually("the sink attempts a delivery", || {
         device.publish("umbel/devices/pump/telemetry", r#"{"bar":2}"#);
         server.received("/broken").pop()
     });

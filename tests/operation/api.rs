@@ -1,9 +1,9 @@
-//! The API over a running node: filters, pages, and a stream that is taken up where it was lost.
+//! The API of a running node: filters, pagination and resuming an event stream.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use umbel_tests::{Events, Node, Wire};
+use umbel_tests::{Events, Node, RawMqtt};
 
 fn register(node: &Node, id: &str, body: &Value) {
     let json = [("content-type", "application/json")];
@@ -32,7 +32,7 @@ fn a_list_is_filtered_and_paged_without_gap_or_repetition() {
         register(&node, &format!("pump-{n:02}"), &body);
     }
     register(&node, "lamp", &json!({"type": "lamp"}));
-    let _online = Wire::connected(node.at.mqtt, "pump-03", 60);
+    let _online = RawMqtt::connected(node.at.mqtt, "pump-03", 60);
 
     let (mut path, mut seen, mut pages) = (
         "/api/v1/devices?type=pump&limit=10".to_owned(),
@@ -84,19 +84,19 @@ fn a_list_is_filtered_and_paged_without_gap_or_repetition() {
 }
 
 #[test]
-fn an_event_stream_is_taken_up_where_it_was_lost() {
+fn an_event_stream_resumes_after_the_last_event_id() {
     let node = Node::start();
     let mut events = Events::open(node.at.http, &[]);
-    let _first = Wire::connected(node.at.mqtt, "door-1", 60);
-    let (last, text) = events.about("door-1");
+    let _first = RawMqtt::connected(node.at.mqtt, "door-1", 60);
+    let (last, text) = events.next_for_device("door-1");
     assert!(text.contains("online"), "{text}");
     drop(events);
-    let _second = Wire::connected(node.at.mqtt, "door-2", 60);
-    let _third = Wire::connected(node.at.mqtt, "door-3", 60);
+    let _second = RawMqtt::connected(node.at.mqtt, "door-2", 60);
+    let _third = RawMqtt::connected(node.at.mqtt, "door-3", 60);
     let mut events = Events::open(node.at.http, &[("last-event-id", &last)]);
-    let (second, text) = events.about("door-");
+    let (second, text) = events.next_for_device("door-");
     assert!(text.contains("door-2"), "{text}");
-    let (third, text) = events.about("door-");
+    let (third, text) = events.next_for_device("door-");
     assert!(text.contains("door-3"), "{text}");
     assert!(last < second && second < third);
 }

@@ -1,10 +1,10 @@
-//! What people define, from files into a node and through its life.
+//! Applying catalog resources from files, and their durability.
 
 use std::{fs, path::Path, process::Command};
 
-use umbel_tests::{Outcome, Served, outcome, program, umbel};
+use umbel_tests::{ConfiguredNode, Outcome, outcome, program, umbel};
 
-const ALONE: &str = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n\
+const SINGLE_NODE_CONFIG: &str = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n\
                      [cluster]\nshards = 4\n";
 
 const SITES: &str = "\
@@ -24,17 +24,17 @@ const SHOP: &str = r#"{"kind":"policy","name":"shop","spec":{"Version":"2012-10-
 const GROUPS: &str =
     "[[items]]\nkind = \"group\"\nname = \"cameras\"\nspec.query = \"type:camera\"\n";
 
-fn ctl(node: &Served, arguments: &[&str]) -> Outcome {
+fn ctl(node: &ConfiguredNode, arguments: &[&str]) -> Outcome {
     umbel(&[&["ctl", "--server", &node.server()], arguments].concat())
 }
 
-fn done(outcome: Outcome) -> String {
+fn expect_success(outcome: Outcome) -> String {
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     outcome.out
 }
 
-/// A folder as Windows and others leave it.
-fn fleet(folder: &Path) -> String {
+/// Writes a directory of definitions in mixed formats, including UTF-16 with CRLF.
+fn write_definitions(folder: &Path) -> String {
     let fleet = folder.join("fleet");
     fs::create_dir_all(fleet.join("more")).unwrap();
     let windows = format!("\u{feff}{}", SITES.replace('\n', "\r\n"));
@@ -47,8 +47,8 @@ fn fleet(folder: &Path) -> String {
 }
 
 #[test]
-fn what_apply_refuses_is_refused_by_diff_too() {
-    let node = Served::start(ALONE, |_| ());
+fn diff_rejects_the_same_input_as_apply() {
+    let node = ConfiguredNode::start(SINGLE_NODE_CONFIG, |_| ());
     let file = node.folder().join("wrong.yaml").display().to_string();
     let wrong = [
         ("user", "password: short"),
@@ -72,26 +72,26 @@ fn what_apply_refuses_is_refused_by_diff_too() {
 
 #[test]
 fn a_folder_of_definitions_is_compared_applied_and_changed() {
-    let node = Served::start(ALONE, |_| ());
-    let fleet = fleet(node.folder());
+    let node = ConfiguredNode::start(SINGLE_NODE_CONFIG, |_| ());
+    let fleet = write_definitions(node.folder());
     let before = ctl(&node, &["diff", "-f", &fleet]);
     assert_eq!(before.code, Some(3), "{before:?}");
     assert!(before.out.contains("site hq (new)\n"), "{}", before.out);
     assert!(before.out.contains("+address: Größe 1\n"), "{}", before.out);
-    let applied = done(ctl(&node, &["apply", "-f", &fleet]));
+    let applied = expect_success(ctl(&node, &["apply", "-f", &fleet]));
     let lines = "site hq created\npolicy shop created\ngroup cameras created\nrole till created\n";
     assert_eq!(applied, lines);
-    assert_eq!(done(ctl(&node, &["diff", "-f", &fleet])), "");
-    let again = done(ctl(&node, &["apply", "-f", &fleet]));
+    assert_eq!(expect_success(ctl(&node, &["diff", "-f", &fleet])), "");
+    let again = expect_success(ctl(&node, &["apply", "-f", &fleet]));
     assert_eq!(again, lines.replace("created", "unchanged"));
 
-    let sites = done(ctl(&node, &["get", "sites"]));
+    let sites = expect_success(ctl(&node, &["get", "sites"]));
     assert!(
         sites.starts_with("NAME  REVISION") && sites.contains("\nhq "),
         "{sites}"
     );
-    // What is shown can be changed and applied.
-    let site = done(ctl(&node, &["get", "site", "hq"]));
+    // The output of `get` can be edited and applied.
+    let site = expect_success(ctl(&node, &["get", "site", "hq"]));
     let file = node.folder().join("hq.yaml").display().to_string();
     fs::write(&file, site.replace("Größe 1", "Größe 2")).unwrap();
     let changed = ctl(&node, &["diff", "-f", &file]);
@@ -102,27 +102,27 @@ fn a_folder_of_definitions_is_compared_applied_and_changed() {
         "{changed:?}"
     );
     assert_eq!(
-        done(ctl(&node, &["apply", "-f", &file])),
+        expect_success(ctl(&node, &["apply", "-f", &file])),
         "site hq changed\n"
     );
-    let listed = done(ctl(&node, &["get", "groups", "-o", "json"]));
+    let listed = expect_success(ctl(&node, &["get", "groups", "-o", "json"]));
     fs::write(&file, listed).unwrap();
     assert_eq!(
-        done(ctl(&node, &["apply", "-f", &file])),
+        expect_success(ctl(&node, &["apply", "-f", &file])),
         "group cameras unchanged\n"
     );
 
     let needed = ctl(&node, &["delete", "policy", "shop"]);
     assert_eq!(needed.code, Some(3), "{needed:?}");
     assert!(needed.error.contains("role `till`"), "{}", needed.error);
-    done(ctl(&node, &["delete", "role", "till"]));
-    done(ctl(&node, &["delete", "policy", "shop"]));
+    expect_success(ctl(&node, &["delete", "role", "till"]));
+    expect_success(ctl(&node, &["delete", "policy", "shop"]));
     assert_eq!(ctl(&node, &["get", "policy", "shop"]).code, Some(3));
 }
 
 #[test]
-fn what_is_wrong_in_a_file_is_named_and_the_rest_is_applied() {
-    let node = Served::start(ALONE, |_| ());
+fn invalid_resources_are_reported_and_the_rest_are_applied() {
+    let node = ConfiguredNode::start(SINGLE_NODE_CONFIG, |_| ());
     let file = node.folder().join("x.yaml").display().to_string();
     let text =
         "kind: site\nname: a\nspec: {time_zone: Berlin}\n---\nkind: site\nname: b\nspec: {}\n";
@@ -159,26 +159,26 @@ fn what_is_wrong_in_a_file_is_named_and_the_rest_is_applied() {
 }
 
 #[test]
-fn a_list_says_what_the_file_of_a_node_defines_and_what_it_hides() {
+fn a_list_shows_config_file_definitions_and_the_resources_they_override() {
     let hash = outcome(
         Command::new(program("umbel")).args(["user", "hash"]),
         "correct-horse",
     );
     let own = format!(
         "[policy]\napp = \"@/app.json\"\n[[user]]\nname = \"till\"\npassword_hash = \"{}\"\n",
-        done(hash).trim()
+        expect_success(hash).trim()
     );
-    let node = Served::start(&format!("{ALONE}{own}"), |folder| {
+    let node = ConfiguredNode::start(&format!("{SINGLE_NODE_CONFIG}{own}"), |folder| {
         let spec = SHOP.split_once("\"spec\":").unwrap().1;
         fs::write(folder.join("app.json"), spec.strip_suffix('}').unwrap()).unwrap();
     });
     let file = node.folder().join("x.yaml").display().to_string();
     let text = "kind: user\nname: till\nspec: {}\n---\nkind: user\nname: anna\nspec: {}\n";
     fs::write(&file, text).unwrap();
-    done(ctl(&node, &["apply", "-f", &file]));
+    expect_success(ctl(&node, &["apply", "-f", &file]));
     let config = node.folder().join("umbel.toml").display().to_string();
 
-    let users = done(ctl(&node, &["get", "users"]));
+    let users = expect_success(ctl(&node, &["get", "users"]));
     let from = |name: &str| -> Vec<&str> {
         let lines = users.lines().map(str::trim_end);
         lines.filter(|line| line.starts_with(name)).collect()
@@ -195,10 +195,10 @@ fn a_list_says_what_the_file_of_a_node_defines_and_what_it_hides() {
         "{users}"
     );
 
-    // What programs read of the catalog is what it was, and can be applied as it is.
-    let listed = done(ctl(&node, &["get", "users", "-o", "json"]));
+    // The JSON output is unaffected and can be applied as is.
+    let listed = expect_success(ctl(&node, &["get", "users", "-o", "json"]));
     fs::write(&file, listed).unwrap();
-    let again = done(ctl(&node, &["apply", "-f", &file]));
+    let again = expect_success(ctl(&node, &["apply", "-f", &file]));
     assert!(again.contains("user till unchanged\n"), "{again}");
     let one = ctl(&node, &["get", "user", "till"]);
     assert!(
@@ -214,13 +214,13 @@ fn a_list_says_what_the_file_of_a_node_defines_and_what_it_hides() {
     );
 }
 
-/// G1: it outlives the process, the disk, and the time when the node was alone.
+/// G1: definitions survive a crash, a restore and the conversion to a cluster.
 #[test]
-fn definitions_outlive_a_crash_a_restore_and_the_making_of_a_cluster() {
-    let mut node = Served::start(ALONE, |_| ());
-    let fleet = fleet(node.folder());
-    done(ctl(&node, &["apply", "-f", &fleet]));
-    let revision = |node: &Served| {
+fn definitions_survive_a_crash_a_restore_and_cluster_init() {
+    let mut node = ConfiguredNode::start(SINGLE_NODE_CONFIG, |_| ());
+    let fleet = write_definitions(node.folder());
+    expect_success(ctl(&node, &["apply", "-f", &fleet]));
+    let revision = |node: &ConfiguredNode| {
         let site = node.http("GET", "/api/v1/sites/hq", &[], b"").json();
         site["revision"].as_u64().unwrap()
     };
@@ -230,31 +230,31 @@ fn definitions_outlive_a_crash_a_restore_and_the_making_of_a_cluster() {
         rustix::process::Signal::KILL,
     )
     .unwrap();
-    node.ended();
+    node.wait_for_exit();
     node.start_again();
-    let is_there = |node: &Served| {
-        assert_eq!(done(ctl(node, &["diff", "-f", &fleet])), "");
+    let is_there = |node: &ConfiguredNode| {
+        assert_eq!(expect_success(ctl(node, &["diff", "-f", &fleet])), "");
     };
     is_there(&node);
 
     let backup = node.folder().join("umbel.backup").display().to_string();
-    done(umbel(&[
+    expect_success(umbel(&[
         "backup",
         "--server",
         &node.server(),
         "--out",
         &backup,
     ]));
-    node.ask_to_end();
-    assert_eq!(node.ended(), Some(0));
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
     fs::remove_dir_all(node.folder().join("data")).unwrap();
     let file = node.folder().join("umbel.toml");
     let config = file.display().to_string();
-    done(umbel(&["restore", "--in", &backup, "--config", &config]));
+    expect_success(umbel(&["restore", "--in", &backup, "--config", &config]));
     node.start_again();
     is_there(&node);
-    node.ask_to_end();
-    assert_eq!(node.ended(), Some(0));
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
 
     let text = fs::read_to_string(&file).unwrap();
     fs::write(
@@ -262,7 +262,7 @@ fn definitions_outlive_a_crash_a_restore_and_the_making_of_a_cluster() {
         text.replace("[cluster]\n", "[cluster]\nbind = \"127.0.0.1:0\"\n"),
     )
     .unwrap();
-    done(umbel(&["cluster", "init", "--config", &config]));
+    expect_success(umbel(&["cluster", "init", "--config", &config]));
     node.start_again();
     is_there(&node);
     assert_eq!(revision(&node), at_first);

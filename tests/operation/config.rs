@@ -1,4 +1,4 @@
-//! A configuration is judged whole before anything starts, and the judgement names file, line and key.
+//! The whole configuration is validated before startup, and errors name the file, line and key.
 
 use std::{
     fs,
@@ -8,10 +8,10 @@ use std::{
 
 use tempfile::TempDir;
 use umbel_testbed::Network;
-use umbel_tests::{Outcome, Served, outcome, program};
+use umbel_tests::{ConfiguredNode, Outcome, outcome, program};
 
 /// `EX_USAGE`.
-const UNUSABLE: Option<i32> = Some(64);
+const EXIT_USAGE: Option<i32> = Some(64);
 
 struct File {
     _folder: TempDir,
@@ -41,10 +41,10 @@ impl File {
     }
 }
 
-fn refused(text: &str, because: &[&str]) {
+fn assert_config_rejected(text: &str, because: &[&str]) {
     let file = File::with(text);
     let judged = file.config(&["check"], &[]);
-    assert_eq!(judged.code, UNUSABLE, "{text}: {judged:?}");
+    assert_eq!(judged.code, EXIT_USAGE, "{text}: {judged:?}");
     let name = file.path.display().to_string();
     for part in because.iter().copied().chain([name.as_str()]) {
         assert!(
@@ -56,33 +56,33 @@ fn refused(text: &str, because: &[&str]) {
 }
 
 #[test]
-fn what_cannot_be_used_is_refused_by_file_line_and_key() {
-    refused(
+fn invalid_settings_are_reported_with_file_line_and_key() {
+    assert_config_rejected(
         "[node]\nid = 1\ndatadir = \"x\"\n",
         &["umbel.toml:3", "datadir", "did you mean `data_dir`?"],
     );
-    refused("[node]\nid = \"one\"\n", &["umbel.toml:2", "invalid type"]);
-    refused("[node\n", &["umbel.toml:1"]);
-    refused(
+    assert_config_rejected("[node]\nid = \"one\"\n", &["umbel.toml:2", "invalid type"]);
+    assert_config_rejected("[node\n", &["umbel.toml:1"]);
+    assert_config_rejected(
         "[mqtt]\nreceive_maximum = 0\n",
         &["mqtt.receive_maximum", "must not be 0"],
     );
-    refused("[mqtt]\nkeep_alive_max = \"soon\"\n", &["soon", "30s"]);
-    refused(
+    assert_config_rejected("[mqtt]\nkeep_alive_max = \"soon\"\n", &["soon", "30s"]);
+    assert_config_rejected(
         "[log]\nlevel = \"loud\"\n",
         &["log.level", "`loud` is not a log level"],
     );
-    refused("[http]\nbind = \"0.0.0.0:0\"\n", &["http.bind", "loopback"]);
-    refused(
+    assert_config_rejected("[http]\nbind = \"0.0.0.0:0\"\n", &["http.bind", "loopback"]);
+    assert_config_rejected(
         "[policy]\ndevice = \"/nowhere/policy.json\"\n",
         &["/nowhere/policy.json"],
     );
-    refused(
+    assert_config_rejected(
         "[[user]]\nname = \"app\"\npassword_hash = \"secret\"\n",
         &["user `app`", "umbel user hash"],
     );
-    // Of another algorithm: nobody would ever be let in.
-    refused(
+    // A hash of another algorithm could never match a password.
+    assert_config_rejected(
         "[[user]]\nname = \"app\"\npassword_hash = \"$pbkdf2-sha256$i=4096$c2FsdHNhbHQ$aGFzaGhhc2hoYXNoaGFzaA\"\n",
         &["user `app`", "umbel user hash"],
     );
@@ -91,31 +91,31 @@ fn what_cannot_be_used_is_refused_by_file_line_and_key() {
             "[[listener]]\nname = \"door\"\nkind = \"{kind}\"\nbind = \"{bind}\"\nidentity = \"{identity}\"\n"
         )
     };
-    refused(
+    assert_config_rejected(
         &listener("tcp", "0.0.0.0:0", "client-id"),
         &["listener `door`", "loopback"],
     );
-    refused(
+    assert_config_rejected(
         &listener("tcp", "127.0.0.1:0", "certificate"),
         &["listener `door`", "tls"],
     );
-    refused(
+    assert_config_rejected(
         &listener("tls", "127.0.0.1:0", "certificate"),
         &["tls.ca", "umbel ca init"],
     );
-    refused(
+    assert_config_rejected(
         &listener("pigeon", "127.0.0.1:0", "client-id"),
         &["umbel.toml:3", "pigeon"],
     );
 }
 
 #[test]
-fn certificates_that_do_not_read_are_found_before_the_start() {
+fn invalid_certificates_are_detected_before_startup() {
     let folder = tempfile::tempdir().unwrap();
     let rubbish = folder.path().join("rubbish.pem");
     fs::write(&rubbish, "no certificate").unwrap();
     let path = rubbish.display();
-    refused(
+    assert_config_rejected(
         &format!(
             "[tls]\nca = \"{path}\"\ncertificate = \"{path}\"\nkey = \"{path}\"\n[aws]\nbind = \"127.0.0.1:0\"\n"
         ),
@@ -124,7 +124,7 @@ fn certificates_that_do_not_read_are_found_before_the_start() {
 }
 
 #[test]
-fn the_environment_overrides_and_every_value_says_where_it_is_from() {
+fn the_environment_overrides_the_file_and_each_value_shows_its_origin() {
     let file = File::with("[node]\nid = 7\n");
     let shown = file.config(&["show", "--origin"], &[("UMBEL__NODE__DRAIN", "5s")]);
     assert_eq!(shown.code, Some(0), "{}", shown.error);
@@ -148,7 +148,7 @@ fn the_environment_overrides_and_every_value_says_where_it_is_from() {
         ),
     ] {
         let judged = file.config(&["check"], &[(name, value)]);
-        assert_eq!(judged.code, UNUSABLE, "{name}={value}");
+        assert_eq!(judged.code, EXIT_USAGE, "{name}={value}");
         assert!(
             judged.error.contains(part) && judged.error.contains(name),
             "{}",
@@ -157,31 +157,31 @@ fn the_environment_overrides_and_every_value_says_where_it_is_from() {
     }
 }
 
-/// Of a password.
-const HASH: &str =
+const PASSWORD_HASH: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHRzYWx0$aGFzaGhhc2hoYXNoaGFzaGhhc2hoYXNoaGFzaGhhc2g";
 
 #[test]
 #[ignore = "system: needs root"]
-fn the_file_we_ship_is_one_that_can_be_used() {
+fn the_shipped_configuration_is_valid() {
     let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/deploy/umbel.toml");
     let text = fs::read_to_string(shipped).unwrap();
     let folder = tempfile::tempdir().unwrap();
-    umbel_tests::Authority::create(folder.path());
+    umbel_tests::TestCa::create(folder.path());
     let certificates = folder.path().join("ca").display().to_string();
     let text = text.replace("/etc/umbel", &certificates);
     let data = folder.path().join("data").display().to_string();
     let text = text.replace("/var/lib/umbel", &data);
-    // As it is, and with everything that it offers: a key or section that is commented out has no space before it.
+    // Check the file as shipped and with all optional settings enabled. A commented-out setting has
+    // no space after the `#`.
     let offered = text.lines().map(|line| match line.strip_prefix('#') {
         Some(setting) if !setting.starts_with(' ') => setting,
         Some(_) | None => line,
     });
     let offered: Vec<_> = offered.collect();
-    let offered = offered.join("\n").replace("$argon2id$...", HASH);
-    // Its ports have numbers, and this machine may use them: other clusters do.
+    let offered = offered.join("\n").replace("$argon2id$...", PASSWORD_HASH);
+    // The file uses fixed ports, which other clusters on this machine may occupy.
     let mut network = Network::create().unwrap();
-    let machine = network.plug().unwrap();
+    let machine = network.add_node().unwrap();
     for text in [text, offered] {
         let file = File::with(&text);
         let judged = machine.inside(|| file.config(&["check"], &[])).unwrap();
@@ -190,19 +190,19 @@ fn the_file_we_ship_is_one_that_can_be_used() {
 }
 
 #[test]
-fn the_page_about_the_configuration_is_what_the_program_says() {
+fn the_configuration_reference_is_up_to_date() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
     let said = umbel_tests::umbel(&["config", "reference"]);
     let is_same = said.out == fs::read_to_string(page).unwrap();
     assert!(
         is_same,
-        "write it again: `umbel config reference >docs/configuration.md`"
+        "regenerate it: `umbel config reference >docs/configuration.md`"
     );
 }
 
-const DOOR: &str = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n";
+const LISTENER_CONFIG: &str = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n";
 
-/// Runs a node that is expected to give up.
+/// Runs a node that is expected to fail at startup.
 fn fails(toml: &str) -> Outcome {
     let file = File::with(toml);
     let mut command = Command::new(program("umbel"));
@@ -211,12 +211,12 @@ fn fails(toml: &str) -> Outcome {
 }
 
 #[test]
-fn a_start_that_cannot_be_says_why_and_harms_nothing() {
-    let mut node = Served::start(DOOR, |_| ());
+fn a_failed_start_reports_the_cause_and_leaves_the_data_intact() {
+    let mut node = ConfiguredNode::start(LISTENER_CONFIG, |_| ());
     let data = node.folder().join("data");
     let data = data.display();
     let head = format!("[node]\ndata_dir = \"{data}\"\n[http]\nbind = \"127.0.0.1:0\"\n");
-    let in_use = fails(&format!("{head}{DOOR}"));
+    let in_use = fails(&format!("{head}{LISTENER_CONFIG}"));
     assert_eq!(in_use.code, Some(1));
     assert!(
         in_use.error.contains("in use by another process"),
@@ -224,12 +224,13 @@ fn a_start_that_cannot_be_says_why_and_harms_nothing() {
         in_use.error
     );
 
-    let taken = node.at("mqtt");
+    let taken = node.listener_address("mqtt");
     let elsewhere = tempfile::tempdir().unwrap();
     let elsewhere = elsewhere.path().display();
-    let port =
-        format!("[node]\ndata_dir = \"{elsewhere}\"\n[http]\nbind = \"127.0.0.1:0\"\n{DOOR}")
-            .replace("127.0.0.1:0\"\nidentity", &format!("{taken}\"\nidentity"));
+    let port = format!(
+        "[node]\ndata_dir = \"{elsewhere}\"\n[http]\nbind = \"127.0.0.1:0\"\n{LISTENER_CONFIG}"
+    )
+    .replace("127.0.0.1:0\"\nidentity", &format!("{taken}\"\nidentity"));
     let refused = fails(&port);
     assert_eq!(refused.code, Some(1));
     assert!(
@@ -240,14 +241,17 @@ fn a_start_that_cannot_be_says_why_and_harms_nothing() {
     assert!(refused.error.contains("in use"), "{}", refused.error);
 
     assert_eq!(node.http("GET", "/livez", &[], b"").status, 200);
-    node.ask_to_end();
-    assert_eq!(node.ended(), Some(0));
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
     let mut refused_text = String::new();
-    // The same data, read as another cluster's: every key would be looked for in the wrong place.
+    // With another cluster's settings, every key would be looked up in the wrong place.
     for (toml, part) in [
-        (format!("{head}{DOOR}[cluster]\nshards = 8\n"), "64 shards"),
         (
-            format!("{head}{DOOR}").replace("[node]", "[node]\nid = 2"),
+            format!("{head}{LISTENER_CONFIG}[cluster]\nshards = 8\n"),
+            "64 shards",
+        ),
+        (
+            format!("{head}{LISTENER_CONFIG}").replace("[node]", "[node]\nid = 2"),
             "node 1",
         ),
     ] {
@@ -258,9 +262,9 @@ fn a_start_that_cannot_be_says_why_and_harms_nothing() {
             refused_text = refused.error;
         }
     }
-    // It was asked to end, so there was nothing to mend.
+    // The shutdown was clean, so no recovery was needed.
     assert!(!refused_text.contains("was not closed"), "{refused_text}");
     let nobody = fails(&head);
-    assert_eq!(nobody.code, UNUSABLE);
+    assert_eq!(nobody.code, EXIT_USAGE);
     assert!(nobody.error.contains("[[listener]]"), "{}", nobody.error);
 }

@@ -1,9 +1,9 @@
-//! From nothing to a device that runs what people want, with the tools that they have.
+//! Device configurations end to end, with standard command-line tools.
 
 use serde_json::{Value, json};
-use umbel_tests::Served;
+use umbel_tests::ConfiguredNode;
 
-use super::enrolment::{done, doors, factory, shell};
+use super::enrolment::{create_bootstrap_ca, shell, shell_ok, start_tls_node};
 
 pub(super) const CONFIGURATIONS: &str = r"
 kind: configuration
@@ -24,9 +24,14 @@ spec:
     v2.2: {recognition: {confidence_threshold: 0.8}}
 ";
 
-/// Asks with a certificate; status and body.
-pub(super) fn ask(node: &Served, pair: &str, path: &str, more: &str) -> (u16, Value) {
-    let out = done(
+/// Sends a request with a client certificate. Returns the status and body.
+pub(super) fn request_with_certificate(
+    node: &ConfiguredNode,
+    pair: &str,
+    path: &str,
+    more: &str,
+) -> (u16, Value) {
+    let out = shell_ok(
         node,
         &format!(
             "curl -sS --cacert ca/ca.pem --cert {pair}.pem --key {pair}.key -w '\\n%{{http_code}}' {more} \"$API{path}\""
@@ -37,20 +42,21 @@ pub(super) fn ask(node: &Served, pair: &str, path: &str, more: &str) -> (u16, Va
     (status.trim().parse().unwrap(), body)
 }
 
-pub(super) fn apply(node: &Served, text: &str) -> String {
+pub(super) fn apply(node: &ConfiguredNode, text: &str) -> String {
     std::fs::write(node.folder().join("fleet.yaml"), text).unwrap();
-    done(node, "umbel ctl apply -f fleet.yaml")
+    shell_ok(node, "umbel ctl apply -f fleet.yaml")
 }
 
 #[test]
 #[ignore = "system: needs curl and OpenSSL"]
-fn a_device_registers_polls_and_follows_what_people_define() {
-    let node = doors();
-    factory(&node);
+fn a_device_registers_polls_and_gets_configuration_changes() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     apply(&node, CONFIGURATIONS);
     let wish = json!({"device_id": "edge-1", "device_type": "jetson_nano"});
     let body = format!("-H 'Content-Type: application/json' -d '{wish}'");
-    let (status, made) = ask(&node, "factory/batch-7", "/api/v1/devices/register", &body);
+    let (status, made) =
+        request_with_certificate(&node, "factory/batch-7", "/api/v1/devices/register", &body);
     assert_eq!(status, 201, "{made}");
     let config = &made["config"];
     assert_eq!(config["recognition"]["confidence_threshold"], 0.8);
@@ -62,7 +68,7 @@ fn a_device_registers_polls_and_follows_what_people_define() {
         "{address}"
     );
     let certificate = made["certificate"]["device_cert"].as_str().unwrap();
-    done(
+    shell_ok(
         &node,
         &format!(
             "printf %s {certificate} | openssl base64 -d -A > edge-1.pem; cp factory/batch-7.key edge-1.key"
@@ -70,12 +76,15 @@ fn a_device_registers_polls_and_follows_what_people_define() {
     );
 
     let path = "/api/v1/devices/edge-1/config";
-    let has = |version: &str| ask(&node, "edge-1", &format!("{path}?version={version}"), "");
+    let has = |version: &str| {
+        request_with_certificate(&node, "edge-1", &format!("{path}?version={version}"), "")
+    };
     assert_eq!(has("v2.2").0, 304);
     let device = node.http("GET", "/api/v1/devices/edge-1", &[], b"").json();
     assert_eq!(device["config_version"], 2_000_002);
-    let (status, _) = ask(&node, "edge-1", "/api/v1/devices/edge-2/config", "");
-    assert_eq!(status, 403, "of another device");
+    let (status, _) =
+        request_with_certificate(&node, "edge-1", "/api/v1/devices/edge-2/config", "");
+    assert_eq!(status, 403, "another device's configuration");
 
     let next = CONFIGURATIONS.trim_end().to_owned()
         + "\n    v2.10: {recognition: {confidence_threshold: 0.9}}\n";
@@ -83,14 +92,14 @@ fn a_device_registers_polls_and_follows_what_people_define() {
     let (status, newer) = has("v2.2");
     assert_eq!((status, &newer["config_version"]), (200, &json!("v2.10")));
     assert_eq!(has("v2.10").0, 304);
-    let shown = done(&node, "umbel ctl config edge-1");
+    let shown = shell_ok(&node, "umbel ctl config edge-1");
     assert!(shown.contains("recognition v2.10"), "{shown}");
-    let diff = done(&node, "umbel ctl config diff recognition v2.2 v2.10");
+    let diff = shell_ok(&node, "umbel ctl config diff recognition v2.2 v2.10");
     assert!(diff.contains("-  confidence_threshold: 0.8"), "{diff}");
-    done(&node, "umbel ctl config activate recognition v2.2");
+    shell_ok(&node, "umbel ctl config activate recognition v2.2");
     let (status, older) = has("v2.10");
     assert_eq!((status, &older["config_version"]), (200, &json!("v2.2")));
-    let counted = done(&node, "umbel ctl config");
+    let counted = shell_ok(&node, "umbel ctl config");
     assert!(counted.contains("pending"), "{counted}");
 
     for (wrong, cause) in [
@@ -101,7 +110,7 @@ fn a_device_registers_polls_and_follows_what_people_define() {
             "half of `shadow.max_document_size`",
         ),
     ] {
-        // What is there already cannot be in the way.
+        // Use a new version, so that a conflict with the existing one cannot cause the error.
         let wrong = wrong.replace("v2.10", "v2.11");
         std::fs::write(node.folder().join("wrong.yaml"), wrong).unwrap();
         let refused = shell(&node, "umbel ctl apply -f wrong.yaml");

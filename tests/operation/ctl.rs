@@ -1,14 +1,14 @@
-//! `umbel ctl` against a node, and against none.
+//! `umbel ctl` with and without a reachable node.
 
 use serde_json::{Value, json};
-use umbel_tests::{Node, Outcome, Wire, umbel};
+use umbel_tests::{Node, Outcome, RawMqtt, umbel};
 
 fn ctl(node: &Node, arguments: &[&str]) -> Outcome {
     let server = format!("http://{}", node.at.http);
     umbel(&[&["ctl", "--server", &server], arguments].concat())
 }
 
-fn done(outcome: Outcome) -> String {
+fn expect_success(outcome: Outcome) -> String {
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     outcome.out
 }
@@ -16,29 +16,32 @@ fn done(outcome: Outcome) -> String {
 #[test]
 fn an_operator_sees_and_changes_a_fleet() {
     let node = Node::start();
-    let mut lamp = Wire::connected(node.at.mqtt, "lamp", 60);
+    let mut lamp = RawMqtt::connected(node.at.mqtt, "lamp", 60);
 
-    let status = done(ctl(&node, &["status"]));
+    let status = expect_success(ctl(&node, &["status"]));
     for check in ["shards", "storage", "state"] {
         assert!(status.contains(check), "{status}");
     }
-    let devices = done(ctl(&node, &["devices"]));
+    let devices = expect_success(ctl(&node, &["devices"]));
     assert!(
         devices.starts_with("ID") && devices.contains("lamp  online"),
         "{devices}"
     );
     let devices: Value =
-        serde_json::from_str(&done(ctl(&node, &["devices", "-o", "json"]))).unwrap();
+        serde_json::from_str(&expect_success(ctl(&node, &["devices", "-o", "json"]))).unwrap();
     assert_eq!(devices["items"][0]["id"], "lamp");
-    let device = done(ctl(&node, &["device", "lamp"]));
+    let device = expect_success(ctl(&node, &["device", "lamp"]));
     assert!(device.contains("127.0.0.1"), "{device}");
 
-    done(ctl(
+    expect_success(ctl(
         &node,
         &["shadow", "set", "lamp", "--desired", r#"{"on":true}"#],
     ));
-    let shadow: Value =
-        serde_json::from_str(&done(ctl(&node, &["shadow", "get", "lamp", "-o", "json"]))).unwrap();
+    let shadow: Value = serde_json::from_str(&expect_success(ctl(
+        &node,
+        &["shadow", "get", "lamp", "-o", "json"],
+    )))
+    .unwrap();
     assert_eq!(shadow["desired"], json!({"on": true}));
     let stale = ctl(
         &node,
@@ -56,9 +59,9 @@ fn an_operator_sees_and_changes_a_fleet() {
     let named = ctl(&node, &["shadow", "get", "lamp", "config"]);
     assert_eq!(named.code, Some(3), "{named:?}");
 
-    let clients = done(ctl(&node, &["clients"]));
+    let clients = expect_success(ctl(&node, &["clients"]));
     assert!(clients.contains("lamp"), "{clients}");
-    done(ctl(&node, &["kick", "lamp"]));
+    expect_success(ctl(&node, &["kick", "lamp"]));
     assert!(lamp.closes());
     assert_eq!(ctl(&node, &["kick", "nobody"]).code, Some(3));
     assert_eq!(
@@ -69,7 +72,7 @@ fn an_operator_sees_and_changes_a_fleet() {
 }
 
 #[test]
-fn without_a_node_it_says_whom_it_asked() {
+fn a_connection_error_names_the_server() {
     let dead = umbel(&["ctl", "--server", "http://127.0.0.1:1", "status"]);
     assert_eq!(dead.code, Some(1));
     assert!(dead.error.contains("http://127.0.0.1:1"), "{}", dead.error);

@@ -1,19 +1,19 @@
 //! Managing a fleet with the noun commands of `umbel ctl`.
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Served, Session, eventually, umbel};
+use umbel_tests::{Cluster, ConfiguredNode, Session, eventually, umbel};
 
-use super::enrolment::{done, doors, shell};
+use super::enrolment::{shell, shell_ok, start_tls_node};
 
-fn ctl(node: &Served, line: &str) -> String {
-    done(node, &format!("umbel ctl {line}"))
+fn ctl(node: &ConfiguredNode, line: &str) -> String {
+    shell_ok(node, &format!("umbel ctl {line}"))
 }
 
-fn ctl_json(node: &Served, line: &str) -> Value {
+fn ctl_json(node: &ConfiguredNode, line: &str) -> Value {
     ctl(node, &format!("-o json {line}")).parse().unwrap()
 }
 
-fn fails(node: &Served, line: &str, code: i32, message: &str) {
+fn fails(node: &ConfiguredNode, line: &str, code: i32, message: &str) {
     let outcome = shell(node, &format!("umbel ctl {line}"));
     assert!(
         outcome.code == Some(code) && outcome.error.contains(message),
@@ -21,7 +21,7 @@ fn fails(node: &Served, line: &str, code: i32, message: &str) {
     );
 }
 
-fn first_column(node: &Served, line: &str) -> Vec<String> {
+fn first_column(node: &ConfiguredNode, line: &str) -> Vec<String> {
     ctl(node, line)
         .lines()
         .skip(1)
@@ -29,8 +29,8 @@ fn first_column(node: &Served, line: &str) -> Vec<String> {
         .collect()
 }
 
-fn fleet(ids: &[&str]) -> Served {
-    let node = doors();
+fn fleet(ids: &[&str]) -> ConfiguredNode {
+    let node = start_tls_node();
     for id in ids {
         ctl(
             &node,
@@ -40,20 +40,20 @@ fn fleet(ids: &[&str]) -> Served {
     node
 }
 
-fn connect(node: &Served, id: &str) -> Session {
+fn connect(node: &ConfiguredNode, id: &str) -> Session {
     let [ca, certificate, key] =
         ["ca.pem", "device.pem", "device.key"].map(|file| node.folder().join(id).join(file));
     let mut session = Session::new(id).with_certificate(&ca, &certificate, &key);
-    assert_eq!(session.try_open(node.at("mqtts")), Some(0));
+    assert_eq!(session.try_open(node.listener_address("mqtts")), Some(0));
     session
 }
 
 #[test]
 fn a_created_device_connects_with_its_files() {
-    let node = doors();
+    let node = start_tls_node();
     ctl(&node, "device create door-7 --type door --site hq");
     connect(&node, "door-7").disconnect();
-    assert_eq!(done(&node, "stat -c %a door-7/device.key"), "600\n");
+    assert_eq!(shell_ok(&node, "stat -c %a door-7/device.key"), "600\n");
 
     fails(&node, "certificate create door-7", 2, "--out");
     fails(
@@ -65,7 +65,7 @@ fn a_created_device_connects_with_its_files() {
     assert!(!node.folder().join("other/device.key").exists());
     assert_eq!(ctl_json(&node, "device get door-7")["site"], "hq");
 
-    done(&node, "umbel ca --dir foreign init");
+    shell_ok(&node, "umbel ca --dir foreign init");
     fails(
         &node,
         "device create door-9 --ca-dir foreign",
@@ -113,7 +113,7 @@ fn devices_are_searched_sorted_edited_and_deleted() {
 
 #[test]
 fn resources_are_created_and_edited_without_a_file() {
-    let node = doors();
+    let node = start_tls_node();
     ctl(&node, "channel create ops type=mqtt topic=alerts/ops");
     for (name, limit) in [("a", 9), ("b", 80), ("c", 10)] {
         ctl(
@@ -205,7 +205,7 @@ fn status_shows_a_missing_node_and_degraded_shards() {
 }
 
 /// Runs a command on a pseudo-terminal, and types one answer.
-fn on_terminal(node: &Served, line: &str, answer: &str, code: i32) -> String {
+fn on_terminal(node: &ConfiguredNode, line: &str, answer: &str, code: i32) -> String {
     let outcome = shell(
         node,
         &format!("script -qec \"{line}\" /dev/null <<< '{answer}'"),
@@ -267,7 +267,7 @@ fn a_bulk_action_asks_on_a_terminal() {
 #[test]
 #[ignore = "system: needs script of util-linux"]
 fn the_editor_never_overwrites_a_concurrent_change() {
-    let node = doors();
+    let node = start_tls_node();
     ctl(&node, "site create hq description=first");
     let edit = |editor: &str, code| {
         on_terminal(
@@ -283,7 +283,7 @@ fn the_editor_never_overwrites_a_concurrent_change() {
         3,
     );
     assert!(ctl(&node, "site get hq").contains("other"));
-    assert!(done(&node, "cat umbel-*.yaml").contains("third"));
+    assert!(shell_ok(&node, "cat umbel-*.yaml").contains("third"));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command};
 
-use umbel_tests::{Node, Wire, compare, deploy, eventually, outcome};
+use umbel_tests::{Node, RawMqtt, check_metric_labels, deploy, eventually, outcome};
 
 #[test]
 #[ignore = "system: needs promtool"]
@@ -25,9 +25,9 @@ fn promtool_accepts_configuration_and_rules_and_their_tests_pass() {
     }
 }
 
-/// What keeps a node from starting may pass by itself; nobody is there to start it then.
+/// A startup failure may be transient, and no operator may be present when it clears.
 #[test]
-fn systemd_starts_a_node_again_for_as_long_as_it_takes() {
+fn systemd_restarts_a_node_without_a_limit() {
     let unit = fs::read_to_string(deploy("umbel.service")).unwrap();
     let section = |name: &str| {
         let (_, rest) = unit.split_once(&format!("[{name}]\n")).unwrap();
@@ -41,9 +41,9 @@ fn systemd_starts_a_node_again_for_as_long_as_it_takes() {
 #[test]
 fn dashboard_and_alerts_name_only_metrics_and_labels_that_exist() {
     let node = Node::start();
-    let device = Wire::connected(node.at.mqtt, "canary", 60);
+    let device = RawMqtt::connected(node.at.mqtt, "canary", 60);
     drop(device);
-    eventually("it is offline", || {
+    eventually("the device is offline", || {
         let device = node.get("/api/v1/devices/canary");
         (device["state"] == "offline").then_some(())
     });
@@ -60,8 +60,8 @@ fn dashboard_and_alerts_name_only_metrics_and_labels_that_exist() {
     let page = eventually("its region is counted", || {
         Some(node.http("GET", "/metrics", &[], b"").text()).filter(|page| page.contains("north"))
     });
-    // What has not happened yet, or happens in clusters only, is not on this page.
-    let (compared, unseen) = compare(&page);
+    // The page lacks cluster-only metrics and those of events that have not occurred yet.
+    let (compared, unseen) = check_metric_labels(&page);
     assert!(compared > 20, "{compared} matchers compared");
     for name in &unseen {
         let may = [
@@ -70,7 +70,7 @@ fn dashboard_and_alerts_name_only_metrics_and_labels_that_exist() {
             "umbel_link_",
             "umbel_mqtt_messages_dropped",
             "umbel_http_panics",
-            // Only where there is a sink or a site: compared in their tests.
+            // These need a sink or a site. The sink and site tests check them.
             "umbel_sink_",
             "umbel_site_",
             // Measured at checkpoints.
@@ -78,7 +78,7 @@ fn dashboard_and_alerts_name_only_metrics_and_labels_that_exist() {
         ];
         assert!(
             may.iter().any(|prefix| name.starts_with(prefix)),
-            "{name} is on no page"
+            "{name} is not exported"
         );
     }
 }

@@ -1,13 +1,13 @@
-//! `umbel device`: what people in the field use to bring a device in.
+//! `umbel device`, which field technicians use to register a device.
 
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _};
 
 use serde_json::{Value, json};
-use umbel_tests::{Outcome, Served};
+use umbel_tests::{ConfiguredNode, Outcome};
 
-use super::enrolment::{done, doors, factory, publish, shell};
+use super::enrolment::{create_bootstrap_ca, publish, shell, shell_ok, start_tls_node};
 
-/// What a technician types.
+/// Returns the command line that registers `device`.
 fn register(device: &str) -> String {
     format!(
         "umbel device --dir {device} register {device} --server $API --ca ca/ca.pem \
@@ -15,8 +15,8 @@ fn register(device: &str) -> String {
     )
 }
 
-/// What lets a command see another time.
-fn at(time: &str) -> String {
+/// Returns a command prefix that fakes the time.
+fn faketime_prefix(time: &str) -> String {
     format!(
         "env LD_PRELOAD=$(echo /usr/lib/*/faketime/libfaketimeMT.so.1) FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME={time}"
     )
@@ -27,7 +27,7 @@ fn steps(out: &str) -> Vec<&str> {
     steps.map(|(step, _)| step).collect()
 }
 
-fn enters(node: &Served, device: &str) {
+fn assert_connects(node: &ConfiguredNode, device: &str) {
     let entered = publish(node, device, &format!("{device}/certs/device"));
     assert_eq!(entered.code, Some(0), "{device}: {entered:?}");
 }
@@ -35,21 +35,21 @@ fn enters(node: &Served, device: &str) {
 #[test]
 #[ignore = "system: needs curl and Mosquitto"]
 fn a_device_registers_with_one_command_and_renews_with_another() {
-    let node = doors();
-    factory(&node);
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     fs::write(
         node.folder().join("facts.json"),
         r#"{"firmware_version":"2.1"}"#,
     )
     .unwrap();
     let command = register("cam-1") + " --type camera --site hq --zone door --facts facts.json";
-    let brought = done(&node, &command);
+    let brought = shell_ok(&node, &command);
     assert_eq!(
         steps(&brought),
         ["key", "connected", "certificate", "stored"],
         "{brought}"
     );
-    enters(&node, "cam-1");
+    assert_connects(&node, "cam-1");
     let file = |name: &str| node.folder().join("cam-1").join(name);
     for name in ["certs/device.key", "config/device_config.json"] {
         let mode = fs::metadata(file(name)).unwrap().permissions().mode();
@@ -67,38 +67,42 @@ fn a_device_registers_with_one_command_and_renews_with_another() {
         serde_json::from_slice(&fs::read(file("config/device_config.json")).unwrap()).unwrap();
     let config = told["broker_endpoints"]["config"].as_str().unwrap();
     assert!(config.ends_with("/cam-1/config"), "{told}");
-    // What it was told is enough to go there.
+    // The returned endpoint URL works as is.
     let asked = format!(
         "curl -sS -o /dev/null -w '%{{http_code}}' --cacert cam-1/certs/ca_chain.pem --cert cam-1/certs/device.pem \
          --key cam-1/certs/device.key {}",
         told["broker_endpoints"]["device"].as_str().unwrap()
     );
-    assert_eq!(done(&node, &asked), "200");
+    assert_eq!(shell_ok(&node, &asked), "200");
 
-    let again = done(&node, &register("cam-1"));
+    let again = shell_ok(&node, &register("cam-1"));
     assert!(again.contains("registered already"), "{again}");
     let pem = || fs::read_to_string(file("certs/device.pem")).unwrap();
     let first = pem();
-    let early = done(&node, "umbel device --dir cam-1 renew");
+    let early = shell_ok(&node, "umbel device --dir cam-1 renew");
     assert!(
         early.contains("renewal is due at") && pem() == first,
         "{early}"
     );
     // Eight months later, by the clock of the device.
-    done(
+    shell_ok(
         &node,
-        &format!("{} umbel device --dir cam-1 renew", at("+250d")),
+        &format!(
+            "{} umbel device --dir cam-1 renew",
+            faketime_prefix("+250d")
+        ),
     );
     let second = pem();
-    assert_ne!(second, first, "it was due");
-    enters(&node, "cam-1");
-    done(&node, "umbel device --dir cam-1 renew --force");
+    assert_ne!(second, first, "renewal was due");
+    assert_connects(&node, "cam-1");
+    shell_ok(&node, "umbel device --dir cam-1 renew --force");
     assert_ne!(pem(), second);
-    enters(&node, "cam-1");
+    assert_connects(&node, "cam-1");
 }
 
-/// Runs a command that is killed when one of its threads makes such a call for the nth time.
-fn killed(node: &Served, calls: &str, nth: usize, command: &str) -> Outcome {
+/// Runs a command and kills it when one of its threads makes one of these system calls for the nth
+/// time.
+fn run_until_syscall(node: &ConfiguredNode, calls: &str, nth: usize, command: &str) -> Outcome {
     shell(
         node,
         &format!(
@@ -107,27 +111,27 @@ fn killed(node: &Served, calls: &str, nth: usize, command: &str) -> Outcome {
     )
 }
 
-/// The device asked, was signed for, and never heard of it; or its disk has a part of what it got.
+/// Covers a lost response after the certificate was issued, and partially written files.
 #[test]
 #[ignore = "system: needs Mosquitto and OpenSSL"]
-fn a_device_that_is_killed_at_any_step_goes_on_and_has_one_identity() {
-    let node = doors();
-    factory(&node);
+fn registration_resumes_after_a_kill_at_any_step_with_the_same_key() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     let files = "?rename,?renameat,?renameat2";
     let network = "connect,sendto,recvfrom";
     let mut kills = 0;
     for (kind, calls) in [("file", files), ("net", network)] {
         for nth in 1..30 {
             let device = format!("cam-{kind}-{nth}");
-            let first = killed(&node, calls, nth, &register(&device));
+            let first = run_until_syscall(&node, calls, nth, &register(&device));
             if first.code == Some(0) {
                 break;
             }
             let is_killed = matches!(first.code, None | Some(137));
             assert!(is_killed, "{first:?}");
             kills += 1;
-            done(&node, &register(&device));
-            enters(&node, &device);
+            shell_ok(&node, &register(&device));
+            assert_connects(&node, &device);
             let known = format!("/api/v1/devices/{device}/certificates");
             let known = node.http("GET", &known, &[], b"").json();
             let known = known["items"].as_array().unwrap();
@@ -138,16 +142,16 @@ fn a_device_that_is_killed_at_any_step_goes_on_and_has_one_identity() {
                     let one = node.http("GET", &path, &[], b"").json();
                     let pem = one["pem"].as_str().unwrap();
                     fs::write(node.folder().join("one.pem"), pem).unwrap();
-                    done(&node, "openssl x509 -in one.pem -noout -pubkey")
+                    shell_ok(&node, "openssl x509 -in one.pem -noout -pubkey")
                 })
                 .collect();
             assert_eq!(keys.len(), 1, "{device} has several identities");
         }
     }
-    assert!(kills > 5, "only {kills} steps were cut");
+    assert!(kills > 5, "only {kills} steps were interrupted");
 
-    // Whoever has another key is not the device, and gets nothing.
-    done(&node, "mkdir -p thief");
+    // A caller with another key cannot resume the registration.
+    shell_ok(&node, "mkdir -p thief");
     let stolen = register("cam-file-2").replace("--dir cam-file-2", "--dir thief");
     let refused = shell(&node, &stolen);
     assert_eq!(refused.code, Some(3), "{refused:?}");
@@ -156,10 +160,10 @@ fn a_device_that_is_killed_at_any_step_goes_on_and_has_one_identity() {
 
 #[test]
 #[ignore = "system: needs libfaketime"]
-fn whoever_stands_beside_a_device_hears_what_to_do() {
-    let node = doors();
-    factory(&node);
-    done(
+fn device_errors_tell_the_technician_what_to_do() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
+    shell_ok(
         &node,
         "umbel ca --dir other init; umbel ca --dir other issue batch-8 --out other",
     );
@@ -209,19 +213,25 @@ fn whoever_stands_beside_a_device_hears_what_to_do() {
         assert_eq!(refused.code, Some(code), "{arguments}: {refused:?}");
         assert!(refused.error.contains(told), "{arguments}: {refused:?}");
     }
-    let early = shell(&node, &format!("{} {}", at("-40y"), register("cam-1")));
+    let early = shell(
+        &node,
+        &format!("{} {}", faketime_prefix("-40y"), register("cam-1")),
+    );
     assert!(early.error.contains("set the clock"), "{early:?}");
     let nobody = shell(&node, "umbel device --dir nobody renew");
     assert_eq!(nobody.code, Some(3), "{nobody:?}");
     assert!(nobody.error.contains("umbel device register"), "{nobody:?}");
 
-    done(&node, &register("cam-1"));
+    shell_ok(&node, &register("cam-1"));
     let other = register("cam-2").replace("--dir cam-2", "--dir cam-1");
     let other = shell(&node, &other);
     assert!(other.error.contains("choose another one"), "{other:?}");
     let late = shell(
         &node,
-        &format!("{} umbel device --dir cam-1 renew", at("+400d")),
+        &format!(
+            "{} umbel device --dir cam-1 renew",
+            faketime_prefix("+400d")
+        ),
     );
     assert_eq!(late.code, Some(3), "{late:?}");
 }

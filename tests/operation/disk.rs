@@ -1,29 +1,29 @@
-//! A full disk: writes are refused by name, reads go on, and all is well when there is room again.
-//! Needs root.
+//! On a full disk, writes fail with a specific error, reads continue, and the node recovers once
+//! space is freed. Needs root.
 
 use std::fs;
 
 use serde_json::{Value, json};
 use umbel_testbed::{Disk, FileSystem};
-use umbel_tests::{Served, Wire, eventually, framed, request, umbel};
+use umbel_tests::{ConfiguredNode, RawMqtt, eventually, framed, request, umbel};
 
-const DOOR: &str = "[node]\ndata_dir = \"@/disk/data\"\n[storage]\nreserve = \"24MiB\"\ncache = \"8MiB\"\n[cluster]\n\
+const NODE_CONFIG: &str = "[node]\ndata_dir = \"@/disk/data\"\n[storage]\nreserve = \"24MiB\"\ncache = \"8MiB\"\n[cluster]\n\
                     shards = 4\n[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\n\
                     identity = \"client-id\"\n";
 
 /// Small, and more than the node and its reserve need.
 const DISK_BYTES: u64 = 112 << 20;
 
-/// A node whose data is on a disk of its own.
-fn start() -> (Served, Disk) {
+/// Starts a node with its data on a separate file system.
+fn start() -> (ConfiguredNode, Disk) {
     let mut disk = None;
-    let node = Served::start(DOOR, |folder| {
+    let node = ConfiguredNode::start(NODE_CONFIG, |folder| {
         disk = Some(Disk::create(folder, FileSystem::Ext4, DISK_BYTES).unwrap());
     });
     (node, disk.unwrap())
 }
 
-fn patch(node: &Served, value: u32) -> (u16, Value) {
+fn patch(node: &ConfiguredNode, value: u32) -> (u16, Value) {
     let merge = [("content-type", "application/merge-patch+json")];
     let body = json!({"reported": {"n": value}}).to_string();
     let answer = node.http(
@@ -42,15 +42,16 @@ fn publish(topic: &str, payload: &str) -> Vec<u8> {
     framed(0x30, &body)
 }
 
-/// The answer to an update over MQTT: which topic, and the payload. Answers to others' updates are passed over.
-fn updated(wire: &mut Wire, value: u32) -> (String, Value) {
+/// Updates the shadow over MQTT. Returns `accepted` or `rejected` and the response payload,
+/// skipping responses to other updates.
+fn update_over_mqtt(wire: &mut RawMqtt, value: u32) -> (String, Value) {
     let update = json!({"state": {"reported": {"n": value}}, "clientToken": value.to_string()});
     wire.send(&publish(
         "$aws/things/lamp/shadow/update",
         &update.to_string(),
     ));
     loop {
-        let packet = wire.packet().expect("an answer");
+        let packet = wire.packet().expect("a response");
         let text = String::from_utf8_lossy(&packet).into_owned();
         let answer = text
             .find('{')
@@ -68,9 +69,9 @@ fn updated(wire: &mut Wire, value: u32) -> (String, Value) {
 
 #[test]
 #[ignore = "system: needs root"]
-fn a_full_disk_refuses_writes_by_name_and_recovers_without_a_restart() {
+fn a_full_disk_rejects_writes_and_recovers_without_a_restart() {
     let (node, disk) = start();
-    let mut lamp = Wire::connected(node.at("mqtt"), "lamp", 600);
+    let mut lamp = RawMqtt::connected(node.listener_address("mqtt"), "lamp", 600);
     let mut subscribe = vec![0, 1];
     for answer in ["accepted", "rejected"] {
         let filter = format!("$aws/things/lamp/shadow/update/{answer}");
@@ -80,10 +81,10 @@ fn a_full_disk_refuses_writes_by_name_and_recovers_without_a_restart() {
     }
     lamp.send(&framed(0x82, &subscribe));
     assert_eq!(lamp.packet().unwrap()[0], 0x90);
-    assert_eq!(updated(&mut lamp, 1).0, "accepted");
+    assert_eq!(update_over_mqtt(&mut lamp, 1).0, "accepted");
 
     disk.fill().unwrap();
-    // A write that is under way at this moment may stay without an answer until there is room.
+    // A write in flight at this point may block until space is freed.
     eventually("the node sees that the disk is full", || {
         let ready = node.http("GET", "/readyz?verbose", &[], b"");
         (ready.status == 503).then_some(())
@@ -91,13 +92,13 @@ fn a_full_disk_refuses_writes_by_name_and_recovers_without_a_restart() {
     let (status, refused) = patch(&node, 2);
     assert_eq!(status, 503, "{refused}");
     assert!(refused.to_string().contains("storage"), "{refused}");
-    let (verdict, body) = updated(&mut lamp, 3);
+    let (verdict, body) = update_over_mqtt(&mut lamp, 3);
     assert_eq!(verdict, "rejected", "{body}");
     assert!(
         body["code"].as_u64().is_some_and(|code| code >= 500),
         "{body}"
     );
-    // Reads go on, those who are connected stay, and whoever asks learns why.
+    // Reads continue, clients stay connected, and `/readyz` reports the cause.
     let shadow = node.http("GET", "/api/v1/devices/lamp/shadows/$classic", &[], b"");
     let before = shadow.json()["reported"]["n"].clone();
     assert_eq!(shadow.status, 200);
@@ -107,24 +108,24 @@ fn a_full_disk_refuses_writes_by_name_and_recovers_without_a_restart() {
     assert_eq!(node.http("GET", "/livez", &[], b"").status, 200);
 
     disk.make_room().unwrap();
-    eventually("writes are taken again", || {
+    eventually("writes are accepted again", || {
         (patch(&node, 4).0 == 200).then_some(())
     });
-    assert_eq!(updated(&mut lamp, 5).0, "accepted");
+    assert_eq!(update_over_mqtt(&mut lamp, 5).0, "accepted");
     assert_eq!(node.http("GET", "/readyz", &[], b"").status, 200);
     assert!(
         before == 1 || before == 2,
-        "a refused write was done: {before}"
+        "a rejected write was applied: {before}"
     );
     let full = node.log().matches("disk is full").count();
     assert!(
         (1..=3).contains(&full),
-        "{full} lines say that the disk is full"
+        "{full} log lines report the full disk"
     );
 }
 
-/// Whoever asks a node that waits learns what for: otherwise it looks dead, and is started again.
-fn says_that_its_disk_is_full(node: &Served) {
+/// A waiting node must report the cause. Otherwise it looks dead and gets restarted.
+fn assert_reports_full_disk(node: &ConfiguredNode) {
     let log = node.log();
     let listening = log
         .lines()
@@ -151,34 +152,35 @@ fn says_that_its_disk_is_full(node: &Served) {
 
 #[test]
 #[ignore = "system: needs root"]
-fn a_node_on_a_full_disk_waits_for_room_can_be_ended_and_throws_nothing_aside() {
+fn a_node_starting_on_a_full_disk_waits_can_be_stopped_and_keeps_its_state() {
     let (mut node, disk) = start();
     assert_eq!(patch(&node, 7).0, 200);
-    node.ask_to_end();
-    assert_eq!(node.ended(), Some(0));
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
     disk.fill().unwrap();
     for start in 1..=3 {
         node.launch_again();
-        eventually("it says why it waits", || {
+        eventually("the node logs why it waits", || {
             let said = node.log().matches("does not start yet").count();
             (said == start).then_some(())
         });
-        says_that_its_disk_is_full(&node);
-        node.ask_to_end();
-        assert_eq!(node.ended(), Some(0));
+        assert_reports_full_disk(&node);
+        node.send_sigterm();
+        assert_eq!(node.wait_for_exit(), Some(0));
     }
     let damaged = disk.path().join("data/state/damaged-1");
-    assert!(!damaged.exists(), "a good state was set aside");
+    assert!(!damaged.exists(), "intact state was moved aside as damaged");
     disk.make_room().unwrap();
     node.start_again();
     let shadow = node.http("GET", "/api/v1/devices/lamp/shadows/$classic", &[], b"");
     assert_eq!(shadow.json()["reported"]["n"], 7, "{}", shadow.text());
 }
 
-/// Somebody waits for a command, and has to learn what it waits for. The root of a disk has a folder of the system's in it.
+/// An interactive command must report the full disk. The root of a new file system contains a
+/// system directory, which the restore must tolerate.
 #[test]
 #[ignore = "system: needs root"]
-fn a_backup_is_restored_onto_a_new_disk_and_refused_by_name_on_a_full_one() {
+fn a_restore_succeeds_on_a_new_disk_and_reports_a_full_one() {
     let (mut node, disk) = start();
     assert_eq!(patch(&node, 7).0, 200);
     let backup = node.folder().join("umbel.backup").display().to_string();
@@ -193,8 +195,8 @@ fn a_backup_is_restored_onto_a_new_disk_and_refused_by_name_on_a_full_one() {
         assert!(refused.error.contains(told), "{}", refused.error);
     }
     disk.make_room().unwrap();
-    node.ask_to_end();
-    assert_eq!(node.ended(), Some(0));
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
     let data = disk.path().join("data");
     fs::remove_dir_all(&data).unwrap();
     fs::create_dir(&data).unwrap();
@@ -210,7 +212,7 @@ fn a_backup_is_restored_onto_a_new_disk_and_refused_by_name_on_a_full_one() {
 
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("disk/data", "disk")).unwrap();
-    fs::remove_dir(data).expect("nothing is left of what was refused");
+    fs::remove_dir(data).expect("the failed restore left no files");
     let damaged = format!("{backup}.damaged");
     let mut bytes = fs::read(&backup).unwrap();
     let end = bytes.len() - 20;

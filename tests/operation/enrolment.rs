@@ -1,11 +1,11 @@
-//! How devices get their certificates from a running node, with the tools that people have: curl, openssl, mosquitto.
+//! Certificate enrollment against a running node, using curl, OpenSSL and Mosquitto.
 
 use std::{fs, path::Path, process::Command};
 
 use serde_json::{Value, json};
-use umbel_tests::{Authority, Outcome, Served, eventually, outcome};
+use umbel_tests::{ConfiguredNode, Outcome, TestCa, eventually, outcome};
 
-pub(super) const DOORS: &str = r#"
+pub(super) const TLS_NODE_CONFIG: &str = r#"
 [tls]
 ca = "@/ca/ca.pem"
 certificate = "@/ca/server.pem"
@@ -21,41 +21,43 @@ bind = "127.0.0.1:0"
 identity = "certificate"
 "#;
 
-pub(super) fn doors() -> Served {
-    doors_and("")
+pub(super) fn start_tls_node() -> ConfiguredNode {
+    start_tls_node_with("")
 }
 
-/// The same with more in its configuration.
-pub(super) fn doors_and(more: &str) -> Served {
-    let config = format!("{DOORS}{more}");
-    Served::start(&config, |folder| drop(Authority::create(folder)))
+/// Like `doors`, with `more` appended to the configuration.
+pub(super) fn start_tls_node_with(more: &str) -> ConfiguredNode {
+    let config = format!("{TLS_NODE_CONFIG}{more}");
+    ConfiguredNode::start(&config, |folder| drop(TestCa::create(folder)))
 }
 
-/// Runs a line of a shell in the folder of the node; `$API` is its HTTPS, `$MQTTS` the port for devices.
-pub(super) fn shell(node: &Served, line: &str) -> Outcome {
+/// Runs a shell command in the node's directory. `$API` is the HTTPS URL and `$MQTTS` the device
+/// port.
+pub(super) fn shell(node: &ConfiguredNode, line: &str) -> Outcome {
     let mut command = Command::new("bash");
     command
         .args(["-euo", "pipefail", "-c", line])
         .current_dir(node.folder())
         .env(
             "API",
-            format!("https://localhost:{}", node.at("api").port()),
+            format!("https://localhost:{}", node.listener_address("api").port()),
         )
-        .env("MQTTS", node.at("mqtts").port().to_string())
+        .env("MQTTS", node.listener_address("mqtts").port().to_string())
         .env("UMBEL_SERVER", node.server())
         .env("PATH", umbel_tests::search_path());
     outcome(&mut command, "")
 }
 
-pub(super) fn done(node: &Served, line: &str) -> String {
+pub(super) fn shell_ok(node: &ConfiguredNode, line: &str) -> String {
     let done = shell(node, line);
     assert_eq!(done.code, Some(0), "{line}: {done:?}");
     done.out
 }
 
-/// Makes an authority whose certificates open nothing but enrolment, and the certificate of a box from the factory.
-pub(super) fn factory(node: &Served) {
-    done(
+/// Creates a bootstrap CA, whose certificates allow only enrollment, and issues a factory
+/// certificate.
+pub(super) fn create_bootstrap_ca(node: &ConfiguredNode) {
+    shell_ok(
         node,
         "umbel ca --dir factory init --name Factory
          umbel ca --dir factory issue batch-7 --out factory
@@ -63,20 +65,20 @@ pub(super) fn factory(node: &Served) {
     );
 }
 
-/// Registers over HTTPS; the answer's status and body.
-pub(super) fn register(node: &Served, pair: &str, body: &Value) -> (u16, Value) {
+/// Registers over HTTPS. Returns the status and body.
+pub(super) fn register(node: &ConfiguredNode, pair: &str, body: &Value) -> (u16, Value) {
     fs::write(node.folder().join("body.json"), body.to_string()).unwrap();
     let line = format!(
         "curl -sS --cacert ca/ca.pem --cert {pair}.pem --key {pair}.key -w '\\n%{{http_code}}' \
          -H 'Content-Type: application/json' --data-binary @body.json $API/api/v1/devices/register"
     );
-    let out = done(node, &line);
+    let out = shell_ok(node, &line);
     let (body, status) = out.trim().rsplit_once('\n').unwrap();
     let status = status.parse().unwrap();
     (status, serde_json::from_str(body).unwrap())
 }
 
-pub(super) fn publish(node: &Served, device: &str, pair: &str) -> Outcome {
+pub(super) fn publish(node: &ConfiguredNode, device: &str, pair: &str) -> Outcome {
     let line = format!(
         "mosquitto_pub -h localhost -p $MQTTS --cafile ca/ca.pem --cert {pair}.pem --key {pair}.key -V 5 \
          -i {device} -q 1 -t umbel/devices/{device}/hello -m 1"
@@ -84,8 +86,9 @@ pub(super) fn publish(node: &Served, device: &str, pair: &str) -> Outcome {
     shell(node, &line)
 }
 
-/// What the answer to a registration says is written to files by the shell, as devices do it.
-pub(super) fn keep(folder: &Path, name: &str, answer: &Value, key: &str) {
+/// Saves the certificate from a registration response, decoding it with shell tools as a device
+/// would.
+pub(super) fn save_certificate(folder: &Path, name: &str, answer: &Value, key: &str) {
     let certificate = answer["certificate"]["device_cert"].as_str().unwrap();
     let mut decode = Command::new("openssl");
     decode.args(["base64", "-d", "-A"]);
@@ -98,8 +101,8 @@ pub(super) fn keep(folder: &Path, name: &str, answer: &Value, key: &str) {
 #[test]
 #[ignore = "system: needs OpenSSL"]
 fn a_new_device_registers_once_connects_and_renews() {
-    let node = doors();
-    factory(&node);
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     let body = json!({
         "device_id": "edge-1", "device_type": "jetson_nano", "capabilities": ["face_detection"],
         "location": {"site_id": "hq", "zone": "entrance", "gps": {"lat": 37.77, "lng": -122.4194}},
@@ -108,8 +111,8 @@ fn a_new_device_registers_once_connects_and_renews() {
     assert_eq!(status, 201, "{answer}");
     assert_eq!(answer["status"], "provisioned");
     let mqtt = answer["broker_endpoints"]["mqtt"].as_str().unwrap();
-    assert!(mqtt.ends_with(&format!(":{}", node.at("mqtts").port())));
-    keep(node.folder(), "edge-1", &answer, "factory/batch-7.key");
+    assert!(mqtt.ends_with(&format!(":{}", node.listener_address("mqtts").port())));
+    save_certificate(node.folder(), "edge-1", &answer, "factory/batch-7.key");
     let device = node.http("GET", "/api/v1/devices/edge-1", &[], b"").json();
     assert_eq!(
         (&device["type"], &device["site"]),
@@ -123,19 +126,23 @@ fn a_new_device_registers_once_connects_and_renews() {
     );
 
     let (status, again) = register(&node, "factory/batch-7", &body);
-    assert_eq!(status, 409, "a name is given once: {again}");
+    assert_eq!(status, 409, "a device ID registers only once: {again}");
     let entered = publish(&node, "edge-1", "edge-1");
     assert_eq!(entered.code, Some(0), "{entered:?}");
     let (status, other) = register(&node, "edge-1", &json!({"device_id": "edge-2"}));
     assert_eq!(status, 403, "{other}");
     let (status, renewed) = register(&node, "edge-1", &json!({"device_id": "edge-1"}));
     assert_eq!(status, 200, "{renewed}");
-    keep(node.folder(), "renewed", &renewed, "edge-1.key");
+    save_certificate(node.folder(), "renewed", &renewed, "edge-1.key");
     for pair in ["edge-1", "renewed"] {
         let entered = publish(&node, "edge-1", pair);
-        assert_eq!(entered.code, Some(0), "both are good: {entered:?}");
+        assert_eq!(
+            entered.code,
+            Some(0),
+            "both certificates are valid: {entered:?}"
+        );
     }
-    eventually("the old one is over", || {
+    eventually("the old certificate is inactive", || {
         let known = node.http("GET", "/api/v1/devices/edge-1/certificates", &[], b"");
         let known = known.json();
         let known = known["items"].as_array()?;
@@ -145,11 +152,11 @@ fn a_new_device_registers_once_connects_and_renews() {
         (known.len() == 2 && known.iter().all(is_used) && over == 1).then_some(())
     });
     let old = publish(&node, "edge-1", "edge-1");
-    assert_ne!(old.code, Some(0), "it has a new one");
+    assert_ne!(old.code, Some(0), "the certificate was replaced");
     let entered = publish(&node, "edge-1", "renewed");
     assert_eq!(entered.code, Some(0), "{entered:?}");
 
-    eventually("that it enrolled is written down", || {
+    eventually("the enrollment is recorded", || {
         let device = node.http("GET", "/api/v1/devices/edge-1", &[], b"").json();
         device["attributes"]["enrolment"].as_str().map(str::len)
     });
@@ -163,9 +170,9 @@ fn a_new_device_registers_once_connects_and_renews() {
 
 #[test]
 #[ignore = "system: needs curl, Mosquitto and OpenSSL"]
-fn a_device_is_enrolled_by_the_recipe_of_the_manual() {
-    let node = doors();
-    factory(&node);
+fn the_documented_est_commands_enroll_a_device() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     let recipe = |device: &str, new_key: &str, proof: &str, action: &str| {
         format!(
             "openssl req -new -newkey {new_key} -nodes -keyout {device}.key -subj /CN={device} -outform DER 2>/dev/null \
@@ -175,38 +182,42 @@ fn a_device_is_enrolled_by_the_recipe_of_the_manual() {
         )
     };
     let factory = "--cert factory/batch-7.pem --key factory/batch-7.key";
-    done(&node, &recipe("cam-1", "rsa:2048", factory, "simpleenroll"));
+    shell_ok(&node, &recipe("cam-1", "rsa:2048", factory, "simpleenroll"));
     let entered = publish(&node, "cam-1", "cam-1");
     assert_eq!(entered.code, Some(0), "{entered:?}");
 
     let own = "--cert old.pem --key old.key";
-    done(&node, "cp cam-1.pem old.pem; cp cam-1.key old.key");
+    shell_ok(&node, "cp cam-1.pem old.pem; cp cam-1.key old.key");
     let anew = recipe(
         "cam-1",
         "ec -pkeyopt ec_paramgen_curve:P-256",
         own,
         "simplereenroll",
     );
-    done(&node, &anew);
+    shell_ok(&node, &anew);
     for pair in ["old", "cam-1"] {
         let entered = publish(&node, "cam-1", pair);
-        assert_eq!(entered.code, Some(0), "both are good: {entered:?}");
+        assert_eq!(
+            entered.code,
+            Some(0),
+            "both certificates are valid: {entered:?}"
+        );
     }
 
-    let trusted = done(
+    let trusted = shell_ok(
         &node,
         "curl -sSf --cacert ca/ca.pem $API/.well-known/est/cacerts | openssl base64 -d \
            | openssl pkcs7 -inform DER -print_certs",
     );
     assert_eq!(trusted.matches("BEGIN CERTIFICATE").count(), 1, "{trusted}");
-    done(
+    shell_ok(
         &node,
         "test $(curl -sS --cacert ca/ca.pem -o /dev/null -w '%{http_code}' $API/.well-known/est/csrattrs) = 204",
     );
 
-    let token = done(&node, "umbel token create enrol --user admin 2>/dev/null");
+    let token = shell_ok(&node, "umbel token create enrol --user admin 2>/dev/null");
     let token = format!("-u any:{}", token.trim());
-    done(
+    shell_ok(
         &node,
         &recipe("cam-2", "ed25519", &token, "default/simpleenroll"),
     );
@@ -221,11 +232,11 @@ fn a_device_is_enrolled_by_the_recipe_of_the_manual() {
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn an_authority_of_the_catalog_is_trusted_as_long_as_it_is_there() {
-    let node = doors();
+fn a_catalog_ca_is_trusted_until_it_is_deleted() {
+    let node = start_tls_node();
     let json = [("content-type", "application/json")];
-    let taken = eventually("the authority of the folder is taken over", || {
-        let found = done(&node, "umbel ctl get authorities -o json");
+    let taken = eventually("the CA from the directory is imported", || {
+        let found = shell_ok(&node, "umbel ctl get authorities -o json");
         let found: Value = serde_json::from_str(&found).unwrap();
         found["items"].get(0).cloned()
     });
@@ -234,29 +245,29 @@ fn an_authority_of_the_catalog_is_trusted_as_long_as_it_is_there() {
         (&json!("default"), &json!("set"))
     );
 
-    done(
+    shell_ok(
         &node,
         "umbel ca --dir other init --name Other
          umbel ca --dir other issue lamp --out other",
     );
     let stranger = publish(&node, "lamp", "other/lamp");
-    assert_ne!(stranger.code, Some(0), "nobody trusts it yet");
-    done(&node, "umbel ca --dir other import other");
-    eventually("it is trusted", || {
+    assert_ne!(stranger.code, Some(0), "the CA is not trusted yet");
+    shell_ok(&node, "umbel ca --dir other import other");
+    eventually("the CA is trusted", || {
         (publish(&node, "lamp", "other/lamp").code == Some(0)).then_some(())
     });
     let log = node.log();
     assert!(!log.contains("PRIVATE KEY") && !log.contains("sealed:"));
 
-    // The newest one signs from now on; who came in by the older one stays.
-    done(&node, "umbel ca create next");
-    let made = done(&node, "umbel ctl get authority next");
+    // The newest CA signs from now on. Certificates of the older CA stay valid.
+    shell_ok(&node, "umbel ca create next");
+    let made = shell_ok(&node, "umbel ctl get authority next");
     assert!(
         made.contains("key: set") && !made.contains("PRIVATE"),
         "{made}"
     );
 
-    let port = node.at("mqtts").port();
+    let port = node.listener_address("mqtts").port();
     let mut listening = Command::new("mosquitto_sub");
     listening
         .current_dir(node.folder())
@@ -279,32 +290,32 @@ fn an_authority_of_the_catalog_is_trusted_as_long_as_it_is_there() {
             "lamp",
         ])
         .args(["-t", "umbel/devices/lamp/#", "-d"]);
-    let listening = umbel_tests::Running::start(&mut listening);
-    eventually("it is online", || {
+    let listening = umbel_tests::BackgroundProcess::start(&mut listening);
+    eventually("the device is online", || {
         let lamp = node.http("GET", "/api/v1/devices/lamp", &[], b"").json();
         (lamp["state"] == "online").then_some(())
     });
-    done(&node, "umbel ctl delete authority other --force");
+    shell_ok(&node, "umbel ctl delete authority other --force");
     eventually("its session ends", || {
         let lamp = node.http("GET", "/api/v1/devices/lamp", &json, b"").json();
         (lamp["state"] != "online").then_some(())
     });
     drop(listening);
     let stranger = publish(&node, "lamp", "other/lamp");
-    assert_ne!(stranger.code, Some(0), "nobody trusts it any more");
+    assert_ne!(stranger.code, Some(0), "the CA is no longer trusted");
 }
 
 #[test]
-fn a_key_that_does_not_fit_its_certificate_is_refused() {
-    let node = doors();
-    done(&node, "umbel ca --dir a init; umbel ca --dir b init");
+fn a_key_that_does_not_match_its_certificate_is_rejected() {
+    let node = start_tls_node();
+    shell_ok(&node, "umbel ca --dir a init; umbel ca --dir b init");
     let refused = shell(
         &node,
         "umbel ca import odd --certificate a/ca.pem --key b/ca.key",
     );
     assert!(refused.error.contains("does not belong"), "{refused:?}");
-    done(&node, "umbel ca --dir a import a");
-    // Without a word about the key the old one would stay.
+    shell_ok(&node, "umbel ca --dir a import a");
+    // Omitting the key would keep the old one.
     let refused = shell(
         &node,
         "printf 'kind: authority\\nname: a\\nspec:\\n  certificate: |\\n' > a.yaml
@@ -315,16 +326,16 @@ fn a_key_that_does_not_fit_its_certificate_is_refused() {
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-fn other_servers_learn_from_a_list_whom_to_refuse() {
-    let node = doors();
-    factory(&node);
+fn the_crl_lists_revoked_certificates() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     for device in ["good", "stolen"] {
         let (status, answer) = register(&node, "factory/batch-7", &json!({ "device_id": device }));
         assert_eq!(status, 201, "{answer}");
-        keep(node.folder(), device, &answer, "factory/batch-7.key");
+        save_certificate(node.folder(), device, &answer, "factory/batch-7.key");
     }
-    done(&node, "umbel ctl certificate revoke stolen.pem");
-    let read = done(
+    shell_ok(&node, "umbel ctl certificate revoke stolen.pem");
+    let read = shell_ok(
         &node,
         "token=$(umbel token create crl --user admin 2>/dev/null)
          list() { curl -sSf --cacert ca/ca.pem -H \"Authorization: Bearer $token\" $API/api/v1/authorities/default/crl${1-}; }
@@ -336,21 +347,18 @@ fn other_servers_learn_from_a_list_whom_to_refuse() {
     let verify = |device: &str| {
         format!("openssl verify -crl_check -CAfile ca/ca.pem -CRLfile crl.pem {device}.pem 2>&1")
     };
-    assert!(done(&node, &verify("good")).contains("good.pem: OK"));
+    assert!(shell_ok(&node, &verify("good")).contains("good.pem: OK"));
     let refused = shell(&node, &verify("stolen"));
     assert!(refused.out.contains("certificate revoked"), "{refused:?}");
     let nobody = node.http("GET", "/api/v1/authorities/default/crl", &[], b"");
-    assert_eq!(
-        nobody.status, 403,
-        "authorities are for those who say who they are"
-    );
+    assert_eq!(nobody.status, 403, "CA routes require authentication");
 }
 
 #[test]
 #[ignore = "system: needs Mosquitto and OpenSSL"]
-fn a_list_of_devices_gets_certificates_and_an_answer_for_each_row() {
-    let node = doors();
-    done(
+fn bulk_issuance_reports_a_result_for_each_row() {
+    let node = start_tls_node();
+    shell_ok(
         &node,
         "openssl req -new -newkey rsa:2048 -nodes -keyout cam-3.key -subj /CN=cam-3 -outform DER 2>/dev/null \
            | openssl base64 -A > cam-3.b64
@@ -375,7 +383,7 @@ fn a_list_of_devices_gets_certificates_and_an_answer_for_each_row() {
     );
     assert!(!node.folder().join("new").exists());
     let issued = shell(&node, issue);
-    assert_eq!(issued.code, Some(1), "one is refused: {issued:?}");
+    assert_eq!(issued.code, Some(1), "one row is rejected: {issued:?}");
     assert_eq!(
         said(&rows(&issued)),
         ["2 issued", "3 refused", "4 issued"],
@@ -409,17 +417,17 @@ certificates = ["cameras"]
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-fn what_many_devices_share_stays_good_when_one_of_them_renews_it() {
-    let config = format!("{DOORS}{FLEET}");
-    let node = Served::start(&config, |folder| drop(Authority::create(folder)));
-    // What becomes of the lamp's old one comes after what becomes of the cameras'.
+fn a_shared_certificate_stays_active_when_one_device_renews_it() {
+    let config = format!("{TLS_NODE_CONFIG}{FLEET}");
+    let node = ConfiguredNode::start(&config, |folder| drop(TestCa::create(folder)));
+    // The lamp's old certificate is processed after the cameras', so the last wait covers both.
     for (device, status) in [("cameras", "active"), ("lamp", "inactive")] {
-        done(&node, &format!("umbel ca --dir ca issue {device} --out ."));
+        shell_ok(&node, &format!("umbel ca --dir ca issue {device} --out ."));
         let (code, answer) = register(&node, device, &json!({ "device_id": device }));
         assert_eq!(code, 200, "{answer}");
-        keep(node.folder(), "renewed", &answer, &format!("{device}.key"));
+        save_certificate(node.folder(), "renewed", &answer, &format!("{device}.key"));
         assert_eq!(publish(&node, device, "renewed").code, Some(0));
-        eventually("the use of the new one is noted", || {
+        eventually("the use of the new certificate is recorded", || {
             let path = format!("/api/v1/devices/{device}/certificates");
             let known = node.http("GET", &path, &[], b"").json();
             let known = known["items"].as_array()?;
@@ -432,34 +440,36 @@ fn what_many_devices_share_stays_good_when_one_of_them_renews_it() {
     assert_eq!(others.code, Some(0), "{others:?}");
 }
 
-/// The certificate of a whole batch is in every box of it: one box that is taken apart is enough.
+/// Every device of a batch holds the same bootstrap certificate, so one compromised device exposes
+/// it.
 #[test]
 #[ignore = "system: needs curl"]
-fn a_bootstrap_certificate_that_is_revoked_enrols_nobody() {
-    let node = doors();
-    factory(&node);
+fn a_revoked_bootstrap_certificate_cannot_enroll() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     let wish = |name: &str| json!({ "device_id": name, "device_type": "camera", "location": {} });
     let (status, answer) = register(&node, "factory/batch-7", &wish("before"));
     assert_eq!(status, 201, "{answer}");
-    done(&node, "umbel ctl certificate revoke factory/batch-7.pem");
+    shell_ok(&node, "umbel ctl certificate revoke factory/batch-7.pem");
     let (status, answer) = register(&node, "factory/batch-7", &wish("after"));
     assert_eq!(status, 401, "{answer}");
 }
 
-/// What is said of a certificate holds, whatever becomes of its row, and the audit log of the device tells it.
+/// A certificate's status holds whatever happens to its record, and the device's audit log shows
+/// it.
 #[test]
 #[ignore = "system: needs OpenSSL"]
-fn a_refused_certificate_stays_refused_whatever_is_done_with_its_row() {
-    let node = doors();
-    factory(&node);
+fn a_revocation_survives_changes_to_the_certificate_record() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     for device in ["cam-1", "cam-2"] {
         let (status, answer) = register(&node, "factory/batch-7", &json!({"device_id": device}));
         assert_eq!(status, 201, "{answer}");
-        keep(node.folder(), device, &answer, "factory/batch-7.key");
+        save_certificate(node.folder(), device, &answer, "factory/batch-7.key");
     }
-    done(&node, "umbel ctl certificate revoke cam-1.pem");
+    shell_ok(&node, "umbel ctl certificate revoke cam-1.pem");
     assert_ne!(publish(&node, "cam-1", "cam-1").code, Some(0));
-    let id = done(
+    let id = shell_ok(
         &node,
         "openssl x509 -in cam-1.pem -outform DER | sha256sum | cut -d' ' -f1",
     );
@@ -478,7 +488,7 @@ fn a_refused_certificate_stays_refused_whatever_is_done_with_its_row() {
         "{authority:?}"
     );
 
-    // Whoever writes down where devices are does not open their enrolment.
+    // Updating a device's location must not reopen its enrollment.
     let put = node.http(
         "PUT",
         "/api/v1/devices/cam-2",
@@ -489,7 +499,7 @@ fn a_refused_certificate_stays_refused_whatever_is_done_with_its_row() {
     let (status, _) = register(&node, "factory/batch-7", &json!({"device_id": "cam-2"}));
     assert_eq!(status, 409);
 
-    let told = done(&node, "umbel ctl audit --device cam-1 -o json");
+    let told = shell_ok(&node, "umbel ctl audit --device cam-1 -o json");
     let told: Value = serde_json::from_str(&told).unwrap();
     let all = told["items"].as_array().unwrap();
     let by = |verb: &str| {

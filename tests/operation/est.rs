@@ -1,12 +1,12 @@
-//! EST with a client that was written for other servers: strongSwan's, which has its own TLS and HTTP.
+//! EST interoperability with strongSwan's client, which has its own TLS and HTTP implementations.
 
-use super::enrolment::{done, doors, publish};
+use super::enrolment::{publish, shell_ok, start_tls_node};
 
 #[test]
 #[ignore = "system: needs Mosquitto and strongSwan"]
-fn strongswan_fetches_the_authority_enrols_and_renews() {
-    let node = doors();
-    done(
+fn strongswan_fetches_the_ca_enrolls_and_renews() {
+    let node = start_tls_node();
+    shell_ok(
         &node,
         "token=$(umbel token create enrol --user admin 2>/dev/null)
          pki --estca --url $API --cacert ca/ca.pem --outform pem --caout fetched.pem

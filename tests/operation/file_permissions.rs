@@ -1,4 +1,4 @@
-//! The data folder holds keys and everything that devices ever said: it is for the user who runs the node.
+//! The data directory holds keys and all device data, so only the node's user may access it.
 
 use std::{
     fs,
@@ -8,17 +8,17 @@ use std::{
 };
 
 use rustix::process::geteuid;
-use umbel_tests::{Served, outcome, program};
+use umbel_tests::{ConfiguredNode, outcome, program};
 
-const DOOR: &str = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n";
+const LISTENER_CONFIG: &str = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n";
 
 const NOTHING: [PathBuf; 0] = [];
 
-fn everything(folder: &Path) -> Vec<PathBuf> {
+fn list_recursively(folder: &Path) -> Vec<PathBuf> {
     let mut found = vec![folder.to_owned()];
     if folder.is_dir() {
         for entry in fs::read_dir(folder).unwrap() {
-            found.extend(everything(&entry.unwrap().path()));
+            found.extend(list_recursively(&entry.unwrap().path()));
         }
     }
     found
@@ -26,13 +26,13 @@ fn everything(folder: &Path) -> Vec<PathBuf> {
 
 fn open_to_others(folder: &Path) -> Vec<PathBuf> {
     let mode = |path: &Path| fs::metadata(path).map_or(0, |found| found.permissions().mode());
-    let all = everything(folder).into_iter();
+    let all = list_recursively(folder).into_iter();
     all.filter(|path| mode(path) & 0o077 != 0).collect()
 }
 
 #[test]
-fn nobody_else_can_read_the_data_of_a_node_from_its_first_byte_on() {
-    let mut node = Served::start(DOOR, |_| ());
+fn data_files_are_private_from_creation() {
+    let mut node = ConfiguredNode::start(LISTENER_CONFIG, |_| ());
     let json = [("content-type", "application/json")];
     let path = "/api/v1/devices/lamp/shadows/$classic";
     assert_eq!(
@@ -41,23 +41,23 @@ fn nobody_else_can_read_the_data_of_a_node_from_its_first_byte_on() {
         201
     );
     let data = node.folder().join("data");
-    assert!(everything(&data).len() > 5);
+    assert!(list_recursively(&data).len() > 5);
     assert_eq!(open_to_others(&data), NOTHING);
-    node.ask_to_end();
-    assert_eq!(node.ended(), Some(0));
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
     assert_eq!(open_to_others(&data), NOTHING);
 }
 
 #[test]
-fn what_an_earlier_release_left_open_is_closed_at_the_next_start_and_told_once() {
-    let mut first = Served::start(DOOR, |_| ());
-    first.ask_to_end();
-    assert_eq!(first.ended(), Some(0));
+fn loose_permissions_are_fixed_at_startup_and_logged_once() {
+    let mut first = ConfiguredNode::start(LISTENER_CONFIG, |_| ());
+    first.send_sigterm();
+    assert_eq!(first.wait_for_exit(), Some(0));
     let left = first.folder().join("data");
-    let node = Served::start(DOOR, |folder| {
+    let node = ConfiguredNode::start(LISTENER_CONFIG, |folder| {
         let data = folder.join("data");
         fs::rename(&left, &data).unwrap();
-        for path in everything(&data) {
+        for path in list_recursively(&data) {
             let mode = if path.is_dir() { 0o755 } else { 0o644 };
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         }
@@ -70,7 +70,7 @@ fn what_an_earlier_release_left_open_is_closed_at_the_next_start_and_told_once()
 
 #[test]
 #[ignore = "system: needs root"]
-fn what_root_makes_for_a_node_belongs_to_the_user_who_runs_it() {
+fn files_created_by_root_belong_to_the_service_user() {
     const NOBODY: u32 = 65534;
     assert!(geteuid().is_root(), "this test needs root");
     let home = tempfile::tempdir().unwrap();
@@ -79,7 +79,7 @@ fn what_root_makes_for_a_node_belongs_to_the_user_who_runs_it() {
     chown(&data, Some(NOBODY), Some(NOBODY)).unwrap();
     let config = home.path().join("umbel.toml");
     let text = format!(
-        "[node]\ndata_dir = \"{}\"\n[cluster]\nbind = \"127.0.0.1:0\"\n{DOOR}",
+        "[node]\ndata_dir = \"{}\"\n[cluster]\nbind = \"127.0.0.1:0\"\n{LISTENER_CONFIG}",
         data.display()
     );
     fs::write(&config, text).unwrap();
@@ -87,7 +87,7 @@ fn what_root_makes_for_a_node_belongs_to_the_user_who_runs_it() {
     command.args(["cluster", "init", "--config"]).arg(&config);
     let made = outcome(&mut command, "");
     assert_eq!(made.code, Some(0), "{}", made.error);
-    for path in everything(&data) {
+    for path in list_recursively(&data) {
         assert_eq!(
             fs::metadata(&path).unwrap().uid(),
             NOBODY,

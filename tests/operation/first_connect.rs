@@ -1,13 +1,13 @@
-//! Devices that nobody knows, with certificates that somebody else signed with openssl.
+//! Just-in-time registration of unknown devices with certificates from an external OpenSSL CA.
 
 use std::fs;
 
 use serde_json::{Value, json};
-use umbel_tests::{Authority, Outcome, Running, Served, eventually, mosquitto};
+use umbel_tests::{BackgroundProcess, ConfiguredNode, Outcome, TestCa, eventually, mosquitto};
 
 use super::{
-    enrolment::{DOORS, done, shell},
-    provisioning_log::logged,
+    enrolment::{TLS_NODE_CONFIG, shell, shell_ok},
+    provisioning_log::wait_for_log_entry,
 };
 
 const LOCAL: &str = r#"
@@ -36,11 +36,11 @@ spec:
         Properties: {CertificateId: {Ref: "AWS::IoT::Certificate::Id"}, Status: ACTIVE}
 "#;
 
-/// A node, and the authority of a maker that nobody here has the key of.
-fn started() -> Served {
-    let doors = format!("{DOORS}{LOCAL}");
-    let node = Served::start(&doors, |folder| drop(Authority::create(folder)));
-    done(
+/// Starts a node and creates a manufacturer CA whose key the node does not have.
+fn start_with_manufacturer_ca() -> ConfiguredNode {
+    let doors = format!("{TLS_NODE_CONFIG}{LOCAL}");
+    let node = ConfiguredNode::start(&doors, |folder| drop(TestCa::create(folder)));
+    shell_ok(
         &node,
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout maker.key -out maker.pem -days 30 -subj /O=Acme/CN=Maker \
            -addext basicConstraints=critical,CA:TRUE 2>/dev/null",
@@ -48,26 +48,27 @@ fn started() -> Served {
     node
 }
 
-/// Has the maker sign a device; `NAME.pem`, `NAME.key`.
-fn signed(node: &Served, name: &str, subject: &str) {
+/// Issues `NAME.pem` and `NAME.key` from the manufacturer CA.
+fn issue_from_manufacturer(node: &ConfiguredNode, name: &str, subject: &str) {
     let line = format!(
         "openssl req -newkey rsa:2048 -nodes -keyout {name}.key -subj {subject} -out {name}.csr 2>/dev/null
          printf 'basicConstraints=CA:FALSE\\n' > leaf.ext
          openssl x509 -req -in {name}.csr -CA maker.pem -CAkey maker.key -CAcreateserial -days 9 -extfile leaf.ext \
            -out {name}.pem 2>/dev/null"
     );
-    done(node, &line);
+    shell_ok(node, &line);
 }
 
-fn import(node: &Served, more: &str) {
-    done(
+fn import(node: &ConfiguredNode, more: &str) {
+    shell_ok(
         node,
         &format!("umbel ca import acme --certificate maker.pem {more}"),
     );
 }
 
-/// Publishes as a device. A client that sees its connection end without an answer tries again until its time is up.
-fn publish(node: &Served, pair: &str, device: &str) -> Outcome {
+/// Publishes as a device. If the connection closes without a response, the client retries until the
+/// timeout.
+fn publish(node: &ConfiguredNode, pair: &str, device: &str) -> Outcome {
     let line = format!(
         "timeout 4 mosquitto_pub -h localhost -p $MQTTS --cafile ca/ca.pem --cert {pair}.pem --key {pair}.key \
          -V 311 -i {device} -q 1 -t umbel/devices/{device}/hello -m 1"
@@ -75,14 +76,17 @@ fn publish(node: &Served, pair: &str, device: &str) -> Outcome {
     shell(node, &line)
 }
 
-fn is_let_in(node: &Served, pair: &str, device: &str) -> bool {
+fn can_connect(node: &ConfiguredNode, pair: &str, device: &str) -> bool {
     publish(node, pair, device).code == Some(0)
 }
 
-/// Listeners do not know a new authority in the moment in which it is in the catalog.
-fn on_record(node: &Served, pair: &str, device: &str) -> Value {
+/// Connects until the certificate is registered, because listeners pick up a new CA with a delay.
+fn wait_until_registered(node: &ConfiguredNode, pair: &str, device: &str) -> Value {
     eventually(format!("{pair} is on record"), || {
-        assert!(!is_let_in(node, pair, device), "nobody activated it");
+        assert!(
+            !can_connect(node, pair, device),
+            "the certificate is not activated"
+        );
         let known = node.http("GET", "/api/v1/certificates", &[], b"").json();
         let known = known["items"].as_array()?;
         let is_it = |one: &&Value| one["common_name"] == pair;
@@ -90,33 +94,33 @@ fn on_record(node: &Served, pair: &str, device: &str) -> Value {
     })
 }
 
-fn audited(node: &Served, word: &str) {
+fn wait_for_audit_entry(node: &ConfiguredNode, word: &str) {
     eventually(format!("{word} is in the audit log"), || {
-        let log = done(node, "umbel ctl audit -o json");
+        let log = shell_ok(node, "umbel ctl audit -o json");
         log.contains(word).then_some(())
     });
 }
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn a_device_that_nobody_knows_waits_on_record_until_somebody_activates_it() {
-    let node = started();
+fn an_unknown_certificate_is_pending_until_it_is_activated() {
+    let node = start_with_manufacturer_ca();
     import(&node, "--newcomers register");
     let topic = "$aws/events/certificates/registered/#";
     let mut listening = mosquitto(
         "mosquitto_sub",
-        node.at("local"),
+        node.listener_address("local"),
         &[
             "-t", topic, "-C", "1", "-W", "60", "-q", "1", "-i", "listener", "-c",
         ],
     );
-    let listening = Running::start(&mut listening);
-    eventually("somebody listens", || {
+    let listening = BackgroundProcess::start(&mut listening);
+    eventually("the listener has subscribed", || {
         let client = node.http("GET", "/api/v1/clients/listener", &[], b"");
         (client.status == 200 && client.json()["subscriptions"] == 1).then_some(())
     });
-    signed(&node, "door-1", "/CN=door-1");
-    let known = on_record(&node, "door-1", "door-1");
+    issue_from_manufacturer(&node, "door-1", "/CN=door-1");
+    let known = wait_until_registered(&node, "door-1", "door-1");
     assert_eq!(known["status"], "pending_activation", "{known}");
     assert_eq!(known["origin"], "first-connect", "{known}");
     let event: Value = serde_json::from_str(&listening.finish()).unwrap();
@@ -125,30 +129,30 @@ fn a_device_that_nobody_knows_waits_on_record_until_somebody_activates_it() {
     assert_eq!(event["caCertificateId"], known["issuer"]);
     let curl = "curl -sS -o /dev/null -w '%{http_code}' --cacert ca/ca.pem --cert door-1.pem --key door-1.key \
                 $API/api/v1/devices/door-1";
-    assert_eq!(done(&node, curl), "401", "nor does HTTPS let it in");
+    assert_eq!(shell_ok(&node, curl), "401", "HTTPS rejects it too");
 
-    done(&node, "umbel ctl certificate activate door-1.pem");
-    assert!(is_let_in(&node, "door-1", "door-1"));
-    done(&node, "umbel ctl certificate revoke door-1.pem");
-    assert!(!is_let_in(&node, "door-1", "door-1"));
+    shell_ok(&node, "umbel ctl certificate activate door-1.pem");
+    assert!(can_connect(&node, "door-1", "door-1"));
+    shell_ok(&node, "umbel ctl certificate revoke door-1.pem");
+    assert!(!can_connect(&node, "door-1", "door-1"));
 
-    // Whoever is on record goes on, whatever becomes of the others.
-    signed(&node, "door-2", "/CN=door-2");
-    done(&node, "umbel ctl certificate add door-2.pem");
+    // Registered certificates keep working when unknown ones are rejected.
+    issue_from_manufacturer(&node, "door-2", "/CN=door-2");
+    shell_ok(&node, "umbel ctl certificate add door-2.pem");
     import(&node, "--newcomers refuse");
-    signed(&node, "door-3", "/CN=door-3");
-    eventually("strangers are refused, and told so", || {
+    issue_from_manufacturer(&node, "door-3", "/CN=door-3");
+    eventually("unknown certificates are rejected as unauthorized", || {
         let refused = publish(&node, "door-3", "door-3");
         refused.error.contains("authori").then_some(())
     });
-    assert!(is_let_in(&node, "door-2", "door-2"));
-    audited(&node, "newcomers: register");
+    assert!(can_connect(&node, "door-2", "door-2"));
+    wait_for_audit_entry(&node, "newcomers: register");
 }
 
 #[test]
 #[ignore = "system: needs Mosquitto and OpenSSL"]
-fn a_template_makes_a_device_of_what_its_certificate_says_and_lets_it_in_at_once() {
-    let node = started();
+fn a_template_provisions_a_device_from_its_certificate_on_first_connect() {
+    let node = start_with_manufacturer_ca();
     let early =
         "umbel ca import acme --certificate maker.pem --newcomers register --template lamps";
     assert!(shell(&node, early).error.contains("no template `lamps`"));
@@ -157,65 +161,69 @@ fn a_template_makes_a_device_of_what_its_certificate_says_and_lets_it_in_at_once
         LAMPS.replace("enabled: true", "enabled: false"),
     )
     .unwrap();
-    done(&node, "umbel ctl apply -f lamps.yaml");
-    done(&node, early);
+    shell_ok(&node, "umbel ctl apply -f lamps.yaml");
+    shell_ok(&node, early);
     let needed = shell(&node, "umbel ctl delete template lamps");
     assert!(needed.error.contains("authority `acme`"), "{needed:?}");
-    signed(&node, "first", "/O=Acme/CN=first/serialNumber=1");
-    on_record(&node, "first", "lamp-1");
-    logged(&node, "first-connect", "ResourceNotFound", "not enabled");
+    issue_from_manufacturer(&node, "first", "/O=Acme/CN=first/serialNumber=1");
+    wait_until_registered(&node, "first", "lamp-1");
+    wait_for_log_entry(&node, "first-connect", "ResourceNotFound", "not enabled");
     fs::write(node.folder().join("lamps.yaml"), LAMPS).unwrap();
-    done(&node, "umbel ctl apply -f lamps.yaml");
-    eventually("it comes again, and is a lamp", || {
-        is_let_in(&node, "first", "lamp-1").then_some(())
+    shell_ok(&node, "umbel ctl apply -f lamps.yaml");
+    eventually("the device reconnects and is provisioned", || {
+        can_connect(&node, "first", "lamp-1").then_some(())
     });
-    signed(&node, "second", "/O=Acme/CN=second/serialNumber=2");
-    let tried = done(
+    issue_from_manufacturer(&node, "second", "/O=Acme/CN=second/serialNumber=2");
+    let tried = shell_ok(
         &node,
         "umbel ctl provisioning test lamps --certificate second.pem",
     );
     assert!(tried.contains("lamp-2"), "{tried}");
-    assert!(is_let_in(&node, "second", "lamp-2"), "at its first connect");
+    assert!(
+        can_connect(&node, "second", "lamp-2"),
+        "at its first connect"
+    );
     let lamp = node.http("GET", "/api/v1/devices/lamp-2", &[], b"").json();
     assert_eq!(
         (&lamp["type"], &lamp["attributes"]["maker"]),
         (&json!("lamp"), &json!("Acme"))
     );
 
-    // The maker renews it; and nobody gets the name of a device that came by another door.
-    signed(&node, "renewed", "/O=Acme/CN=renewed/serialNumber=2");
-    assert!(is_let_in(&node, "renewed", "lamp-2"));
-    eventually("the one before is over", || {
-        (!is_let_in(&node, "second", "lamp-2")).then_some(())
+    // The manufacturer can renew a certificate, but cannot take the ID of a device that enrolled by
+    // another method.
+    issue_from_manufacturer(&node, "renewed", "/O=Acme/CN=renewed/serialNumber=2");
+    assert!(can_connect(&node, "renewed", "lamp-2"));
+    eventually("the previous certificate is rejected", || {
+        (!can_connect(&node, "second", "lamp-2")).then_some(())
     });
-    done(&node, "umbel ca --dir ca issue lamp-3 --out .");
-    assert!(is_let_in(&node, "lamp-3", "lamp-3"));
-    signed(&node, "thief", "/O=Acme/CN=thief/serialNumber=3");
-    assert!(!is_let_in(&node, "thief", "lamp-3"));
-    audited(&node, "ResourceConflict");
+    shell_ok(&node, "umbel ca --dir ca issue lamp-3 --out .");
+    assert!(can_connect(&node, "lamp-3", "lamp-3"));
+    issue_from_manufacturer(&node, "thief", "/O=Acme/CN=thief/serialNumber=3");
+    assert!(!can_connect(&node, "thief", "lamp-3"));
+    wait_for_audit_entry(&node, "ResourceConflict");
 
-    signed(&node, "nameless", "/O=Acme/CN=nameless");
-    assert!(!is_let_in(&node, "nameless", "nameless"));
-    audited(&node, "AWS::IoT::Certificate::SerialNumber");
+    issue_from_manufacturer(&node, "nameless", "/O=Acme/CN=nameless");
+    assert!(!can_connect(&node, "nameless", "nameless"));
+    wait_for_audit_entry(&node, "AWS::IoT::Certificate::SerialNumber");
 }
 
 #[test]
 #[ignore = "system: needs Mosquitto and OpenSSL"]
-fn a_stolen_authority_brings_no_more_devices_than_it_may() {
-    let node = started();
-    done(
+fn registrations_are_rate_limited_per_ca() {
+    let node = start_with_manufacturer_ca();
+    shell_ok(
         &node,
         "printf 'kind: authority\nname: acme\nspec:\n  newcomers: register\n  per_minute: 1\n  certificate: |\n' > acme.yaml
          sed 's/^/    /' maker.pem >> acme.yaml; umbel ctl apply -f acme.yaml",
     );
     for name in ["one", "two", "three"] {
-        signed(&node, name, &format!("/CN={name}"));
+        issue_from_manufacturer(&node, name, &format!("/CN={name}"));
     }
-    on_record(&node, "one", "one");
+    wait_until_registered(&node, "one", "one");
     for name in ["two", "three"] {
-        assert!(!is_let_in(&node, name, name));
+        assert!(!can_connect(&node, name, name));
     }
-    audited(&node, "Throttled");
+    wait_for_audit_entry(&node, "Throttled");
     let metrics = node.http("GET", "/metrics", &[], b"").text();
     assert!(metrics.contains(r#"umbel_provisioning_requests_total{outcome="Throttled"}"#));
 }

@@ -1,11 +1,11 @@
-//! A node that was alone becomes the first of a cluster, with everything it has.
+//! Converting a standalone node and its data into the first node of a cluster.
 
 use std::{fs, path::Path};
 
 use serde_json::json;
-use umbel_tests::{Outcome, Served, umbel};
+use umbel_tests::{ConfiguredNode, Outcome, umbel};
 
-const ALONE: &str = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n\
+const SINGLE_NODE_CONFIG: &str = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n\
                      [cluster]\nshards = 4\n";
 
 fn cluster_init(folder: &Path) -> Outcome {
@@ -13,7 +13,7 @@ fn cluster_init(folder: &Path) -> Outcome {
     umbel(&["cluster", "init", "--config", &file])
 }
 
-/// Gives `[cluster]`, the last section of the file, these keys.
+/// Replaces the keys of `[cluster]`, the last section of the file.
 fn configure(folder: &Path, cluster: &str) {
     let file = folder.join("umbel.toml");
     let text = fs::read_to_string(&file).unwrap();
@@ -22,9 +22,9 @@ fn configure(folder: &Path, cluster: &str) {
     fs::write(file, format!("{before}[cluster]\n{link}{cluster}")).unwrap();
 }
 
-/// A node with a shadow, which has ended.
-fn alone() -> Served {
-    let mut node = Served::start(ALONE, |_| ());
+/// Returns a stopped standalone node that holds one shadow.
+fn stopped_node_with_shadow() -> ConfiguredNode {
+    let mut node = ConfiguredNode::start(SINGLE_NODE_CONFIG, |_| ());
     let merge = [("content-type", "application/merge-patch+json")];
     let path = "/api/v1/devices/lamp/shadows/$classic";
     let body = json!({"desired": {"n": 7}}).to_string();
@@ -32,12 +32,12 @@ fn alone() -> Served {
         node.http("PATCH", path, &merge, body.as_bytes()).status,
         200
     );
-    node.ask_to_end();
-    assert_eq!(node.ended(), Some(0));
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
     node
 }
 
-fn has_its_shadow(node: &mut Served) {
+fn has_its_shadow(node: &mut ConfiguredNode) {
     node.start_again();
     let shadow = node.http("GET", "/api/v1/devices/lamp/shadows/$classic", &[], b"");
     assert_eq!(shadow.json()["desired"]["n"], 7, "{}", shadow.text());
@@ -49,8 +49,8 @@ fn has_its_shadow(node: &mut Served) {
 }
 
 #[test]
-fn a_cluster_is_made_only_with_the_number_of_shards_that_the_data_has() {
-    let mut node = alone();
+fn cluster_init_requires_the_shard_count_of_the_data() {
+    let mut node = stopped_node_with_shadow();
     configure(node.folder(), "shards = 8\n");
     is_refused_by_check(&node);
     let refused = cluster_init(node.folder());
@@ -64,22 +64,22 @@ fn a_cluster_is_made_only_with_the_number_of_shards_that_the_data_has() {
     let made = cluster_init(node.folder());
     assert_eq!(made.code, Some(0), "{}", made.error);
     has_its_shadow(&mut node);
-    node.ask_to_end();
-    assert_eq!(node.ended(), Some(0));
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
     let again = cluster_init(node.folder());
     assert_eq!(again.code, Some(1), "{}", again.out);
     assert!(again.error.contains("start it"), "{}", again.error);
 }
 
 #[test]
-fn the_check_refuses_another_number_of_shards_than_the_data_has_as_the_start_does() {
-    let mut node = alone();
+fn config_check_and_startup_reject_a_shard_count_mismatch() {
+    let mut node = stopped_node_with_shadow();
     let file = node.folder().join("umbel.toml");
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("shards = 4", "shards = 8")).unwrap();
     is_refused_by_check(&node);
     node.launch_again();
-    assert_eq!(node.ended(), Some(1));
+    assert_eq!(node.wait_for_exit(), Some(1));
     let log = node.log();
     assert!(log.contains("set `cluster.shards = 4`"), "{log}");
     fs::write(&file, text).unwrap();
@@ -87,22 +87,23 @@ fn the_check_refuses_another_number_of_shards_than_the_data_has_as_the_start_doe
     assert_eq!(check.code, Some(0), "{}", check.error);
 }
 
-fn config_check(node: &Served) -> Outcome {
+fn config_check(node: &ConfiguredNode) -> Outcome {
     let config = node.folder().join("umbel.toml").display().to_string();
     umbel(&["config", "check", "--config", &config])
 }
 
-fn is_refused_by_check(node: &Served) {
+fn is_refused_by_check(node: &ConfiguredNode) {
     let check = config_check(node);
     assert_eq!(check.code, Some(1), "{}", check.out);
     let says_what_to_do = check.error.contains("set `cluster.shards = 4`");
     assert!(says_what_to_do, "{}", check.error);
 }
 
-/// Until this was looked at, the identity was made with the wrong number, and nothing but a new folder helped.
+/// Regression test: an identity created with the wrong shard count could only be fixed with a new
+/// data directory.
 #[test]
-fn a_node_whose_cluster_was_made_for_other_data_says_how_to_mend_it() {
-    let mut node = alone();
+fn a_cluster_identity_that_mismatches_the_data_is_reported_with_a_fix() {
+    let mut node = stopped_node_with_shadow();
     let data = node.folder().join("data");
     let (aside, state) = (node.folder().join("aside"), data.join("log"));
     fs::rename(&state, &aside).unwrap();
@@ -111,7 +112,7 @@ fn a_node_whose_cluster_was_made_for_other_data_says_how_to_mend_it() {
     assert_eq!(made.code, Some(0), "{}", made.error);
     fs::rename(&aside, &state).unwrap();
     node.launch_again();
-    assert_eq!(node.ended(), Some(1));
+    assert_eq!(node.wait_for_exit(), Some(1));
     let log = node.log();
     assert!(log.contains("set `cluster.shards = 4`"), "{log}");
     configure(node.folder(), "shards = 4\n");

@@ -1,4 +1,4 @@
-//! Crowds that mean no good: those who come keep working, those who are honest come in.
+//! Connection floods: existing clients keep working and legitimate clients can connect.
 
 use std::{
     fs,
@@ -9,20 +9,20 @@ use std::{
 };
 
 use umbel_testbed::usage;
-use umbel_tests::{Node, Wire, campaign, eventually, mosquitto_pub, outcome};
+use umbel_tests::{Node, RawMqtt, campaign, eventually, mosquitto_pub, outcome};
 
 const PING: [u8; 2] = [0xc0, 0];
 
-fn answers(wire: &mut Wire) -> bool {
+fn responds_to_ping(wire: &mut RawMqtt) -> bool {
     wire.send(&PING);
     wire.packet().is_some_and(|packet| packet == [0xd0, 0])
 }
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn a_thousand_dribblers_do_not_keep_an_honest_client_out() {
+fn a_thousand_stalled_handshakes_do_not_block_other_clients() {
     let node = Node::start();
-    let mut neighbour = Wire::connected(node.at.mqtt, "neighbour", 600);
+    let mut neighbour = RawMqtt::connected(node.at.mqtt, "neighbour", 600);
     let dribblers: Vec<TcpStream> = (0..1_000)
         .map(|_| {
             let mut stream = TcpStream::connect(node.at.mqtt).unwrap();
@@ -33,18 +33,18 @@ fn a_thousand_dribblers_do_not_keep_an_honest_client_out() {
         .collect();
     for client in ["honest-1", "honest-2", "honest-3"] {
         let began = Instant::now();
-        let mut honest = Wire::connected(node.at.mqtt, client, 60);
+        let mut honest = RawMqtt::connected(node.at.mqtt, client, 60);
         assert!(
             began.elapsed() < Duration::from_secs(5),
             "{:?}",
             began.elapsed()
         );
-        assert!(answers(&mut honest));
+        assert!(responds_to_ping(&mut honest));
     }
     mosquitto_pub(&node, &["-t", "a", "-m", "b", "-q", "1"]);
-    assert!(answers(&mut neighbour));
+    assert!(responds_to_ping(&mut neighbour));
     drop(dribblers);
-    eventually("nothing is left of the dribblers", || {
+    eventually("all stalled connections are closed", || {
         let page = node.http("GET", "/metrics", &[], b"").text();
         let opening = page.lines().find(|line| {
             line.starts_with("umbel_mqtt_connections")
@@ -53,7 +53,7 @@ fn a_thousand_dribblers_do_not_keep_an_honest_client_out() {
         })?;
         opening.ends_with(" 0").then_some(())
     });
-    // One line for a crowd, not one each.
+    // The flood must not log one line per connection.
     assert!(node.log().lines().count() < 100, "{}", node.log().len());
 }
 
@@ -61,11 +61,11 @@ fn a_thousand_dribblers_do_not_keep_an_honest_client_out() {
 #[ignore = "system: needs prlimit"]
 #[expect(
     clippy::disallowed_methods,
-    reason = "how much a node works in a span is what is asked"
+    reason = "measures CPU time over a fixed interval"
 )]
-fn without_files_left_it_neither_spins_nor_drops_those_who_are_there() {
+fn file_descriptor_exhaustion_neither_spins_nor_drops_connections() {
     let node = Node::start();
-    let mut neighbour = Wire::connected(node.at.mqtt, "neighbour", 600);
+    let mut neighbour = RawMqtt::connected(node.at.mqtt, "neighbour", 600);
     let open = fs::read_dir(format!("/proc/{}/fd", node.pid()))
         .unwrap()
         .count();
@@ -76,10 +76,13 @@ fn without_files_left_it_neither_spins_nor_drops_those_who_are_there() {
     let crowd: Vec<TcpStream> = (0..50)
         .map(|_| TcpStream::connect(node.at.mqtt).unwrap())
         .collect();
-    assert!(answers(&mut neighbour), "who was there stays");
+    assert!(
+        responds_to_ping(&mut neighbour),
+        "the existing connection stays open"
+    );
     let cpu = || usage(node.pid()).unwrap().cpu;
     let (began, before) = (Instant::now(), cpu());
-    // Over which its processor time is measured.
+    // The interval for measuring CPU time.
     std::thread::sleep(Duration::from_secs(2));
     let spent = cpu().saturating_sub(before);
     assert!(spent < began.elapsed() / 2, "it spins: {spent:?}");
@@ -89,16 +92,16 @@ fn without_files_left_it_neither_spins_nor_drops_those_who_are_there() {
         "",
     );
     assert_eq!(unlimited.code, Some(0), "{}", unlimited.error);
-    eventually("newcomers are taken again", || {
-        let mut wire = Wire::open(node.at.mqtt);
+    eventually("new connections are accepted again", || {
+        let mut wire = RawMqtt::open(node.at.mqtt);
         wire.send(&umbel_tests::connect_packet(4, "late", 60, 2));
         wire.packet()
     });
-    assert!(answers(&mut neighbour));
+    assert!(responds_to_ping(&mut neighbour));
 }
 
 #[test]
 #[ignore = "system: a chaos campaign"]
-fn rubbish_by_the_thousand_is_noticed_by_nobody_else() {
+fn malformed_packets_do_not_affect_other_clients() {
     campaign("rubbish", &["--packets", "10000", "--seed", "1"]);
 }

@@ -1,10 +1,10 @@
-//! What the policies of a group do to connections that are open.
+//! The effect of group policies on open connections.
 
 use std::{fs, process::Command};
 
-use umbel_tests::{Running, eventually};
+use umbel_tests::{BackgroundProcess, eventually};
 
-use super::enrolment::{done, doors, publish};
+use super::enrolment::{publish, shell_ok, start_tls_node};
 
 /// Groups come before their policy: `apply` has to find the order.
 const GROUPS: &str = "
@@ -18,7 +18,7 @@ const GROUPS: &str = "
 #[test]
 #[ignore = "system: needs Mosquitto"]
 fn a_connection_follows_the_groups_of_its_device_and_their_policies() {
-    let node = doors();
+    let node = start_tls_node();
     let patch = |path: &str, body: &str| {
         let json = [("content-type", "application/json")];
         let answer = node.http("PATCH", &format!("/api/v1/{path}"), &json, body.as_bytes());
@@ -31,11 +31,11 @@ fn a_connection_follows_the_groups_of_its_device_and_their_policies() {
         });
     };
     fs::write(node.folder().join("groups.yaml"), GROUPS).unwrap();
-    done(
+    shell_ok(
         &node,
         "umbel ctl apply -f groups.yaml; echo lamp | umbel ca issue --from - --out .",
     );
-    let port = node.at("mqtts").port();
+    let port = node.listener_address("mqtts").port();
     let line = format!(
         "-h localhost -p {port} --cafile ca/ca.pem --cert lamp.pem --key lamp.key -i lamp -t umbel/devices/lamp/#"
     );
@@ -44,7 +44,7 @@ fn a_connection_follows_the_groups_of_its_device_and_their_policies() {
         ("groups/hall", r#"{"spec":{"parent":"banned"}}"#),
     ] {
         patch("devices/lamp", r#"{"groups":["hall"]}"#);
-        let _lamp = Running::start(
+        let _lamp = BackgroundProcess::start(
             Command::new("mosquitto_sub")
                 .current_dir(node.folder())
                 .args(line.split(' ')),

@@ -1,10 +1,10 @@
-//! What devices sent, and what happened to them, as people and charts ask for it.
+//! History queries for device telemetry and events.
 
 use std::fs;
 
 use serde_json::{Value, json};
 use umbel_core::time::Timestamp;
-use umbel_tests::{Answer, Node, Session, eventually, umbel};
+use umbel_tests::{HttpResponse, Node, Session, eventually, umbel};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const MINUTE: u64 = 60_000;
@@ -25,20 +25,20 @@ fn send(node: &Node, method: &str, path: &str, body: &Value) -> Value {
     serde_json::from_slice(&answer.body).unwrap_or_default()
 }
 
-fn ask(node: &Node, path: &str) -> Answer {
+fn get_response(node: &Node, path: &str) -> HttpResponse {
     node.http("GET", &format!("/api/v1/{path}"), &[], b"")
 }
 
 fn get(node: &Node, path: &str) -> Value {
-    let answer = ask(node, path);
+    let answer = get_response(node, path);
     assert_eq!(answer.status, 200, "{path}: {}", answer.text());
     answer.json()
 }
 
-/// The list of this name, once it has so many entries.
-fn awaited(node: &Node, path: &str, list: &str, count: usize) -> Vec<Value> {
+/// Polls `path` until the array field `list` has `count` entries, and returns them.
+fn wait_for_entries(node: &Node, path: &str, list: &str, count: usize) -> Vec<Value> {
     eventually(format!("{count} {list} at {path}"), || {
-        let entries = ask(node, path).json()[list].as_array()?.clone();
+        let entries = get_response(node, path).json()[list].as_array()?.clone();
         (entries.len() == count).then_some(entries)
     })
 }
@@ -68,7 +68,7 @@ fn millis(time: &Value) -> u64 {
     Timestamp::parse(time.as_str().unwrap()).unwrap().millis()
 }
 
-/// By the clock of the node.
+/// The node's current time in Unix milliseconds.
 fn now(node: &Node) -> u64 {
     millis(&get(node, "history/presence?limit=1")["at"])
 }
@@ -88,13 +88,13 @@ fn chart(series: &Value) -> Vec<Value> {
     points.map(point).collect()
 }
 
-fn member(entries: &[Value], name: &str) -> Vec<String> {
+fn field_values(entries: &[Value], name: &str) -> Vec<String> {
     let texts = entries.iter().map(|entry| entry[name].as_str().unwrap());
     texts.map(str::to_owned).collect()
 }
 
 #[test]
-fn the_chart_of_a_day_is_what_was_sent_also_after_a_kill() {
+fn a_days_history_matches_the_telemetry_after_a_crash() {
     let mut node = Node::start();
     let yesterday = now(&node) / DAY * DAY - DAY;
     for (device, site) in [("oven", "hq"), ("probe", "hq"), ("far", "away")] {
@@ -113,7 +113,7 @@ fn the_chart_of_a_day_is_what_was_sent_also_after_a_kill() {
         let at = |minute| json!({ "timestamp": yesterday + minute * MINUTE, "t": value(minute), "=h,1": 0.1 });
         report(&mut oven, "oven", &minutes.map(at).collect());
     }
-    // H-06: an hour has its beginning and not its end.
+    // H-06: an hourly bucket includes its start and excludes its end.
     let eight = yesterday + 8 * HOUR;
     for (after, t) in [(0, 20), (HOUR, 99), (HOUR - 1000, 26), (HOUR / 2, 23)] {
         for device in ["probe", "far"] {
@@ -121,20 +121,20 @@ fn the_chart_of_a_day_is_what_was_sent_also_after_a_kill() {
             report(&mut connect(&node, device), device, &values);
         }
     }
-    awaited(
+    wait_for_entries(
         &node,
         "devices/far/history?metric=t&from=yesterday",
         "points",
         4,
     );
-    awaited(
+    wait_for_entries(
         &node,
         "devices/probe/history?metric=t&from=yesterday",
         "points",
         4,
     );
     let raw = "devices/oven/history?metric=t&from=-3d";
-    awaited(&node, raw, "points", 1440);
+    wait_for_entries(&node, raw, "points", 1440);
     node.kill();
     node.restart();
 
@@ -165,12 +165,12 @@ fn the_chart_of_a_day_is_what_was_sent_also_after_a_kill() {
         chart(&steps),
         (0..1440).step_by(2).map(two_minutes).collect::<Vec<_>>()
     );
-    an_hour_is_summed_up_for_a_device_and_a_site(&node, eight);
+    an_hour_is_aggregated_for_a_device_and_a_site(&node, eight);
     exports_have_everything(&node);
-    mistakes_are_named(&node);
+    errors_name_the_invalid_parameter(&node);
 }
 
-fn an_hour_is_summed_up_for_a_device_and_a_site(node: &Node, eight: u64) {
+fn an_hour_is_aggregated_for_a_device_and_a_site(node: &Node, eight: u64) {
     let hour = format!("metric=t&from={eight}&to={}&step=1h", eight + HOUR);
     let probe = get(node, &format!("devices/probe/history?{hour}"));
     assert_eq!(chart(&probe), [json!([eight, 23.0, 20.0, 26.0, 3])]);
@@ -182,8 +182,8 @@ fn an_hour_is_summed_up_for_a_device_and_a_site(node: &Node, eight: u64) {
             (&json!(2), &json!(63))
         );
     }
-    let names = awaited(node, "devices/oven/history/metrics", "items", 2);
-    assert_eq!(member(&names, "name"), ["=h,1", "t"]);
+    let names = wait_for_entries(node, "devices/oven/history/metrics", "items", 2);
+    assert_eq!(field_values(&names, "name"), ["=h,1", "t"]);
 }
 
 fn exports_have_everything(node: &Node) {
@@ -205,7 +205,7 @@ fn exports_have_everything(node: &Node) {
     let first = table.lines().nth(1).unwrap().split_whitespace().skip(1);
     assert_eq!(first.collect::<Vec<_>>(), ["23.0", "20.0", "26.0", "3"]);
 
-    // More than one answer of a node holds, as samples and as steps.
+    // Exceeds one response from a node, both raw and aggregated.
     let mut wide = connect(node, "wide");
     let start = now(node) - HOUR;
     for batch in 0..6 {
@@ -219,7 +219,7 @@ fn exports_have_everything(node: &Node) {
         });
         report(&mut wide, "wide", &reports.collect());
     }
-    awaited(node, "devices/wide/history?metric=m0", "points", 240);
+    wait_for_entries(node, "devices/wide/history?metric=m0", "points", 240);
     for step in ["raw", "1s"] {
         let csv = ctl(node, &format!("history wide --step {step} --export csv"));
         let lines: std::collections::BTreeSet<_> = csv.lines().collect();
@@ -231,7 +231,7 @@ fn exports_have_everything(node: &Node) {
     }
 }
 
-fn mistakes_are_named(node: &Node) {
+fn errors_name_the_invalid_parameter(node: &Node) {
     for (query, place) in [
         ("from=-1h", "metric"),
         ("metric=t&from=12/05/2026", "from"),
@@ -240,29 +240,32 @@ fn mistakes_are_named(node: &Node) {
         ("metric=t&step=1s&from=-1y", "step"),
         ("metric=t&cursor=x", "cursor"),
     ] {
-        let refused = ask(node, &format!("devices/oven/history?{query}"));
+        let refused = get_response(node, &format!("devices/oven/history?{query}"));
         assert_eq!(refused.status, 400, "{query}");
         assert_eq!(
             refused.json()["errors"][0]["pointer"],
             format!("query:{place}")
         );
     }
-    assert_eq!(ask(node, "devices/owen/history?metric=t").status, 404);
+    assert_eq!(
+        get_response(node, "devices/owen/history?metric=t").status,
+        404
+    );
 }
 
 #[test]
-fn a_timeline_tells_what_happened_and_the_past_who_was_there() {
+fn the_timeline_lists_events_and_past_presence_can_be_queried() {
     let node = Node::start();
     let doors = json!({ "topics": ["doors/{device}"], "event": { "kind_pointer": "/type" } });
     send(&node, "PUT", "streams/doors", &json!({ "spec": doors }));
-    let timeline = |count| awaited(&node, "devices/door/timeline", "items", count);
+    let timeline = |count| wait_for_entries(&node, "devices/door/timeline", "items", count);
     send(&node, "PUT", "devices/door", &json!({ "site": "hq" }));
     let mut door = connect(&node, "door");
     let _lamp = connect(&node, "lamp");
     door.publish("doors/door", r#"{"type":"opened"}"#);
     timeline(3);
     let online = now(&node);
-    eventually("the clock goes on", || (now(&node) > online).then_some(()));
+    eventually("the clock advances", || (now(&node) > online).then_some(()));
     door.disconnect();
     let offline = millis(&timeline(4)[0]["at"]);
     send(
@@ -279,7 +282,7 @@ fn a_timeline_tells_what_happened_and_the_past_who_was_there() {
         &json!({ "site": "hq", "region": "eu" }),
     );
     let _door = connect(&node, "door");
-    let entries = eventually("it is back", || {
+    let entries = eventually("the device is online again", || {
         let entries = get(&node, "devices/door/timeline")["items"]
             .as_array()?
             .clone();
@@ -290,7 +293,7 @@ fn a_timeline_tells_what_happened_and_the_past_who_was_there() {
             == 3)
             .then_some(entries)
     });
-    let mut summaries = member(&entries, "summary");
+    let mut summaries = field_values(&entries, "summary");
     summaries.reverse();
     let expected = [
         "registered",
@@ -311,22 +314,22 @@ fn a_timeline_tells_what_happened_and_the_past_who_was_there() {
     assert!(paged.ends_with(&entries), "{paged:?}");
     assert_eq!(ctl(&node, "timeline door --kind event").lines().count(), 2);
 
-    the_past_is_as_it_was(&node, online, offline);
+    check_past_presence(&node, online, offline);
     heartbeats_are_listed_and_counted(&node);
 }
 
-fn the_past_is_as_it_was(node: &Node, online: u64, offline: u64) {
+fn check_past_presence(node: &Node, online: u64, offline: u64) {
     let then = |at: u64| get(node, &format!("devices/door/presence?at={at}"));
     assert_eq!(then(online)["state"], "online");
     assert_eq!(then(offline)["reason"], "CLIENT_INITIATED_DISCONNECT");
     assert_eq!(then(online - HOUR)["state"], Value::Null);
-    let away = awaited(
+    let away = wait_for_entries(
         node,
         &format!("history/presence?at={offline}&was=offline"),
         "items",
         1,
     );
-    assert_eq!(member(&away, "id"), ["door"]);
+    assert_eq!(field_values(&away, "id"), ["door"]);
     assert!(ctl(node, &format!("presence --at {offline}")).contains("lamp"));
     for (fleet, times) in [("q=*", 1), ("site=hq", 1), ("site=away", 0)] {
         let outages = get(node, &format!("history/outages?from=-10m&step=1m&{fleet}"));
@@ -350,16 +353,16 @@ fn heartbeats_are_listed_and_counted(node: &Node) {
     send(node, "PUT", "devices/meter", &json!({}));
     for (count, words) in (1..).zip([json!({ "queue": 4 }), json!({}), json!({ "queue": 8 })]) {
         let began = now(node);
-        eventually("the clock goes on", || (now(node) > began).then_some(()));
+        eventually("the clock advances", || (now(node) > began).then_some(()));
         send(node, "POST", "devices/meter/heartbeat", &words);
-        let beats = awaited(node, "devices/meter/heartbeats", "items", count);
+        let beats = wait_for_entries(node, "devices/meter/heartbeats", "items", count);
         assert_eq!(
             beats[count - 1]["metrics"]["queue"].as_f64(),
             words["queue"].as_f64()
         );
     }
     let days = get(node, "devices/meter/heartbeats/daily");
-    // Two, around midnight.
+    // There are two days if the test runs across midnight.
     let days = days["items"].as_array().unwrap();
     let counts = days.iter().map(|day| day["heartbeats"].as_u64().unwrap());
     assert_eq!(counts.sum::<u64>(), 3);
@@ -368,7 +371,7 @@ fn heartbeats_are_listed_and_counted(node: &Node) {
 }
 
 #[test]
-fn a_right_for_one_site_shows_neither_other_sites_nor_an_earlier_device_of_the_same_name() {
+fn a_site_scope_hides_other_sites_and_an_earlier_device_with_the_same_id() {
     let node = Node::start();
     let anna = json!({ "password": "correct horse battery", "roles": ["viewer"] });
     send(
@@ -402,22 +405,24 @@ fn a_right_for_one_site_shows_neither_other_sites_nor_an_earlier_device_of_the_s
     };
     let _vault = live("vault", "lab", json!({ "t": 666, "secret": 1 }));
     live("cam", "lab", json!({ "t": 666, "secret": 1 })).disconnect();
-    awaited(&node, "devices/cam/timeline?kind=presence", "items", 2);
-    awaited(&node, "devices/cam/history?metric=t", "points", 1);
+    wait_for_entries(&node, "devices/cam/timeline?kind=presence", "items", 2);
+    wait_for_entries(&node, "devices/cam/history?metric=t", "points", 1);
     assert_eq!(as_anna("devices/cam/history?metric=t").status, 404);
     let before = now(&node);
     send(&node, "DELETE", "devices/cam", &Value::Null);
     let deleted = now(&node);
-    eventually("the clock goes on", || (now(&node) > deleted).then_some(()));
+    eventually("the clock advances", || {
+        (now(&node) > deleted).then_some(())
+    });
     let _cam = live("cam", "hq", json!({ "t": 21 }));
-    // Whose right is for all devices sees both.
-    awaited(&node, "devices/cam/history?metric=t", "points", 2);
+    // A caller with access to all devices sees both samples.
+    wait_for_entries(&node, "devices/cam/history?metric=t", "points", 2);
 
     only_the_present_cam_is_shown(&as_anna, before);
     assert_eq!(as_anna("history/export?device=vault").status, 404);
 }
 
-fn only_the_present_cam_is_shown(as_anna: &impl Fn(&str) -> Answer, before: u64) {
+fn only_the_present_cam_is_shown(as_anna: &impl Fn(&str) -> HttpResponse, before: u64) {
     for path in [
         "devices/cam/history?metric=t",
         "devices/cam/history?metric=t&step=1d",
@@ -428,7 +433,7 @@ fn only_the_present_cam_is_shown(as_anna: &impl Fn(&str) -> Answer, before: u64)
     }
     for path in ["devices/cam/history/metrics", "history/metrics"] {
         assert_eq!(
-            member(as_anna(path).json()["items"].as_array().unwrap(), "name"),
+            field_values(as_anna(path).json()["items"].as_array().unwrap(), "name"),
             ["t"]
         );
     }
@@ -441,7 +446,7 @@ fn only_the_present_cam_is_shown(as_anna: &impl Fn(&str) -> Answer, before: u64)
     }
     let timeline = as_anna("devices/cam/timeline").json();
     assert_eq!(
-        member(timeline["items"].as_array().unwrap(), "summary"),
+        field_values(timeline["items"].as_array().unwrap(), "summary"),
         ["online: CONNECTED", "registered"]
     );
     assert_eq!(

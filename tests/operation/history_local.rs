@@ -1,4 +1,4 @@
-//! History in a device's own terms: its time zone, and its status and errors.
+//! History with local time zones, and with heartbeat status and errors.
 
 use serde_json::{Value, json};
 use umbel_core::time::Timestamp;

@@ -1,10 +1,10 @@
-//! Who may come in by which door, and what may they do there. mosquitto's clients knock.
+//! Authentication and authorization on each kind of listener, tested with the Mosquitto clients.
 
 use std::{fs, net::SocketAddr, path::Path, process::Command};
 
-use umbel_tests::{Authority, Outcome, Served, outcome, program};
+use umbel_tests::{ConfiguredNode, Outcome, TestCa, outcome, program};
 
-const DOORS: &str = r#"
+const LISTENERS_CONFIG: &str = r#"
 [tls]
 ca = "@/ca/ca.pem"
 certificate = "@/ca/server.pem"
@@ -67,10 +67,10 @@ fn hash() -> String {
     done.out.trim().to_owned()
 }
 
-fn doors() -> (Served, String) {
+fn start_with_all_listeners() -> (ConfiguredNode, String) {
     let hash = hash();
-    let node = Served::start(&DOORS.replace("HASH", &hash), |folder| {
-        let authority = Authority::create(folder);
+    let node = ConfiguredNode::start(&LISTENERS_CONFIG.replace("HASH", &hash), |folder| {
+        let authority = TestCa::create(folder);
         for name in ["lamp", "cameras"] {
             authority.issue(name);
         }
@@ -84,7 +84,8 @@ fn doors() -> (Served, String) {
     (node, hash)
 }
 
-/// Publishes with QoS 1 and MQTT 5, where a refusal is told. Well if the exit code is 0 and nothing was warned of.
+/// Publishes with QoS 1 over MQTT 5, which reports rejections. Success is exit code 0 without a
+/// warning.
 fn publish(door: SocketAddr, client: &str, topic: &str, more: &[&str]) -> Outcome {
     let port = door.port().to_string();
     let mut command = Command::new("mosquitto_pub");
@@ -122,7 +123,7 @@ fn strs(words: &[String]) -> Vec<&str> {
     words.iter().map(String::as_str).collect()
 }
 
-fn allowed(done: &Outcome, what: &str) {
+fn assert_allowed(done: &Outcome, what: &str) {
     let silent = !done.error.contains("arning") && !done.error.contains(" authori");
     assert!(
         done.code == Some(0) && silent,
@@ -130,7 +131,7 @@ fn allowed(done: &Outcome, what: &str) {
     );
 }
 
-fn denied(done: &Outcome, what: &str) {
+fn assert_denied(done: &Outcome, what: &str) {
     let told = done.error.contains(" authori")
         || done.error.contains("denied")
         || done.error.contains("ad user");
@@ -146,17 +147,17 @@ fn shadow(thing: &str) -> String {
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn every_door_lets_in_whom_it_should_and_nobody_else() {
-    let (node, hash) = doors();
+fn every_listener_accepts_only_authorized_clients() {
+    let (node, hash) = start_with_all_listeners();
     own_certificates(&node);
     shared_certificates(&node);
     passwords(&node);
-    let trusted = node.at("trusted");
-    allowed(
+    let trusted = node.listener_address("trusted");
+    assert_allowed(
         &publish(trusted, "kettle", &shadow("kettle"), &[]),
         "a claimed name",
     );
-    denied(
+    assert_denied(
         &publish(trusted, "kettle", &shadow("lamp"), &[]),
         "another's shadow",
     );
@@ -169,56 +170,56 @@ fn every_door_lets_in_whom_it_should_and_nobody_else() {
     assert!(!log.contains("$argon2"), "a hash is in the log");
 }
 
-fn own_certificates(node: &Served) {
-    let own = node.at("own");
+fn own_certificates(node: &ConfiguredNode) {
+    let own = node.listener_address("own");
     let lamp = certificate(node.folder(), "lamp");
     let lamp = strs(&lamp);
-    allowed(
+    assert_allowed(
         &publish(own, "lamp", &shadow("lamp"), &lamp),
         "its own shadow",
     );
-    denied(
+    assert_denied(
         &publish(own, "kettle", &shadow("kettle"), &lamp),
         "another's name",
     );
-    denied(
+    assert_denied(
         &publish(own, "lamp", &shadow("kettle"), &lamp),
         "another's shadow",
     );
     let answer = "$aws/things/lamp/shadow/get/accepted";
-    denied(
+    assert_denied(
         &publish(own, "lamp", answer, &lamp),
         "the service's answers",
     );
-    denied(
+    assert_denied(
         &publish(own, "lamp", &shadow("lamp"), &lamp[..2]),
         "no certificate",
     );
 }
 
-fn shared_certificates(node: &Served) {
-    let fleet = node.at("fleet");
+fn shared_certificates(node: &ConfiguredNode) {
+    let fleet = node.listener_address("fleet");
     let cameras = certificate(node.folder(), "cameras");
     let cameras = strs(&cameras);
     for camera in ["camera-1", "camera-2"] {
-        allowed(
+        assert_allowed(
             &publish(fleet, camera, &shadow(camera), &cameras),
             "one of the fleet",
         );
     }
-    denied(
+    assert_denied(
         &publish(fleet, "camera-1", &shadow("camera-2"), &cameras),
         "a sister's shadow",
     );
     let lamp = certificate(node.folder(), "lamp");
-    denied(
+    assert_denied(
         &publish(fleet, "camera-1", &shadow("camera-1"), &strs(&lamp)),
         "a lone device's certificate",
     );
 }
 
-fn passwords(node: &Served) {
-    let apps = node.at("apps");
+fn passwords(node: &ConfiguredNode) {
+    let apps = node.listener_address("apps");
     let update = "$aws/things/lamp/shadow/update";
     for (user, password, topic, may) in [
         ("console", PASSWORD, update, true),
@@ -231,8 +232,8 @@ fn passwords(node: &Served) {
         ("mute", PASSWORD, "rooms/1", false),
     ] {
         let done = publish(apps, "app-1", topic, &["-u", user, "-P", password]);
-        let judge = if may { allowed } else { denied };
+        let judge = if may { assert_allowed } else { assert_denied };
         judge(&done, &format!("{user} with {password} on {topic}"));
     }
-    denied(&publish(apps, "app-1", update, &[]), "nobody with nothing");
+    assert_denied(&publish(apps, "app-1", update, &[]), "nobody with nothing");
 }

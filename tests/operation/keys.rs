@@ -1,4 +1,4 @@
-//! Keys of every kind that devices have, or get.
+//! Support for all device key types.
 
 use std::fs;
 
@@ -6,8 +6,10 @@ use serde_json::json;
 use umbel_tests::eventually;
 
 use super::{
-    enrolment::{done, doors, factory, keep, publish, register},
-    provisioning::{CREATE, REGISTER, TEMPLATE, answer, register as registration},
+    enrolment::{
+        create_bootstrap_ca, publish, register, save_certificate, shell_ok, start_tls_node,
+    },
+    provisioning::{CREATE, REGISTER, TEMPLATE, claim_response, register as registration},
 };
 
 /// As `openssl req -newkey` names them.
@@ -20,15 +22,15 @@ const KEYS: [(&str, &str); 4] = [
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-fn every_door_signs_keys_of_every_kind() {
-    let node = doors();
-    factory(&node);
+fn every_enrollment_method_signs_every_key_type() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     fs::write(node.folder().join("lamps.yaml"), TEMPLATE).unwrap();
-    done(&node, "umbel ctl apply -f lamps.yaml");
+    shell_ok(&node, "umbel ctl apply -f lamps.yaml");
     for (kind, key) in KEYS {
         let asked = |door: &str| {
             let device = format!("{kind}-{door}");
-            done(
+            shell_ok(
                 &node,
                 &format!(
                     "openssl req -new -newkey {key} -nodes -keyout {device}.key -subj /CN={device} -out {device}.csr 2>&1"
@@ -51,11 +53,11 @@ fn every_door_signs_keys_of_every_kind() {
             node.folder().join("kept.key"),
         )
         .unwrap();
-        keep(node.folder(), &device, &given, "kept.key");
+        save_certificate(node.folder(), &device, &given, "kept.key");
         enters(&device, &device);
 
         let (device, _) = asked("est");
-        done(
+        shell_ok(
             &node,
             &format!(
                 "openssl req -in {device}.csr -outform DER | openssl base64 > {device}.b64
@@ -68,7 +70,7 @@ fn every_door_signs_keys_of_every_kind() {
         enters(&device, &device);
 
         let (device, _) = asked("sign");
-        done(
+        shell_ok(
             &node,
             &format!("umbel ca --dir ca sign {device} --csr {device}.csr --out ."),
         );
@@ -76,7 +78,7 @@ fn every_door_signs_keys_of_every_kind() {
 
         let (pair, request) = asked("claim");
         let wish = json!({ "certificateSigningRequest": request });
-        let created = answer(
+        let created = claim_response(
             &node,
             "certificates/create-from-csr/json",
             &wish,
@@ -84,21 +86,21 @@ fn every_door_signs_keys_of_every_kind() {
         );
         let pem = created["certificatePem"].as_str().unwrap();
         fs::write(node.folder().join(format!("{pair}.pem")), pem).unwrap();
-        let named = answer(&node, REGISTER, &registration(&created, kind), "accepted");
+        let named = claim_response(&node, REGISTER, &registration(&created, kind), "accepted");
         enters(named["thingName"].as_str().unwrap(), &pair);
     }
 }
 
 #[test]
 #[ignore = "system: needs Mosquitto and OpenSSL"]
-fn devices_that_know_nothing_else_get_rsa_keys() {
-    let node = doors();
-    factory(&node);
+fn rsa_device_keys_can_be_generated() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     let is_rsa = |file: &str| {
-        let text = done(&node, &format!("openssl pkey -in {file} -noout -text"));
+        let text = shell_ok(&node, &format!("openssl pkey -in {file} -noout -text"));
         text.contains("(2048 bit")
     };
-    done(
+    shell_ok(
         &node,
         "umbel ca --dir ca issue cam-1 --key-type rsa-2048 --out .",
     );
@@ -107,22 +109,22 @@ fn devices_that_know_nothing_else_get_rsa_keys() {
     assert_eq!(entered.code, Some(0), "{entered:?}");
 
     fs::write(node.folder().join("lamps.yaml"), TEMPLATE).unwrap();
-    eventually("an authority signs", || {
-        let found = done(&node, "umbel ctl get authorities");
+    eventually("the default CA exists", || {
+        let found = shell_ok(&node, "umbel ctl get authorities");
         found.contains("default").then_some(())
     });
-    done(
+    shell_ok(
         &node,
         "umbel ctl apply -f lamps.yaml
          umbel ca create cameras --device-keys rsa-2048",
     );
-    let created = answer(&node, CREATE, &json!({}), "accepted");
+    let created = claim_response(&node, CREATE, &json!({}), "accepted");
     let text = |member: &str| created[member].as_str().unwrap();
     fs::write(node.folder().join("lamp.pem"), text("certificatePem")).unwrap();
     fs::write(node.folder().join("lamp.key"), text("privateKey")).unwrap();
     assert!(is_rsa("lamp.key"));
-    answer(&node, REGISTER, &registration(&created, "1"), "accepted");
-    eventually("who signed is trusted", || {
+    claim_response(&node, REGISTER, &registration(&created, "1"), "accepted");
+    eventually("the issuing CA is trusted", || {
         (publish(&node, "lamp-1", "lamp").code == Some(0)).then_some(())
     });
 }

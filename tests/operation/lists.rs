@@ -1,13 +1,13 @@
-//! Enrolment sync as devices and people see it.
+//! Enrollment sync as devices and users see it.
 
 use std::fs;
 
 use serde_json::{Value, json};
-use umbel_tests::Served;
+use umbel_tests::ConfiguredNode;
 
 use super::{
-    configurations::ask,
-    enrolment::{done, doors},
+    configurations::request_with_certificate,
+    enrolment::{shell_ok, start_tls_node},
     registry::{column, get, send, write},
 };
 
@@ -18,9 +18,9 @@ fn face(id: &str) -> Value {
 }
 
 /// A node with `cam-7` at the site `hq`, where `a` and `b` are enrolled.
-fn site() -> Served {
-    let node = doors();
-    done(&node, "umbel ca --dir ca issue cam-7 --out .");
+fn site() -> ConfiguredNode {
+    let node = start_tls_node();
+    shell_ok(&node, "umbel ca --dir ca issue cam-7 --out .");
     write(&node, "PUT", "devices/cam-7", &json!({"site": "hq"}));
     write(
         &node,
@@ -31,8 +31,8 @@ fn site() -> Served {
     node
 }
 
-fn sync(node: &Served, query: &str) -> Value {
-    let (status, answer) = ask(
+fn sync(node: &ConfiguredNode, query: &str) -> Value {
+    let (status, answer) = request_with_certificate(
         node,
         "cam-7",
         &format!("/api/v1/enrollments/sync?device_id=cam-7&model=ArcFace&{query}"),
@@ -42,8 +42,8 @@ fn sync(node: &Served, query: &str) -> Value {
     answer
 }
 
-/// Version, whether it is full, additions, removals.
-fn gist(answer: &Value) -> Value {
+/// Extracts the version, full-sync flag, additions and removals.
+fn summarize_sync(answer: &Value) -> Value {
     json!([
         answer["sync_version"],
         answer["full_sync_required"],
@@ -54,12 +54,12 @@ fn gist(answer: &Value) -> Value {
 
 #[test]
 #[ignore = "system: needs curl and OpenSSL"]
-fn a_device_gets_what_it_lacks_however_often_it_asks() {
+fn sync_returns_missing_entries_and_is_repeatable() {
     let node = site();
     let status = || get(&node, "devices/cam-7/enrollment-status");
     assert_eq!(status()["status"], "never");
     let first = sync(&node, "since_version=0&force_full=false");
-    assert_eq!(gist(&first), json!([2, false, ["a", "b"], []]));
+    assert_eq!(summarize_sync(&first), json!([2, false, ["a", "b"], []]));
     assert_eq!(
         (
             &first["additions"][0]["dim"],
@@ -71,12 +71,12 @@ fn a_device_gets_what_it_lacks_however_often_it_asks() {
         [(); 2].map(|()| send(&node, "PUT", &format!("{HQ}/c"), &face("c")).0),
         [201, 200]
     );
-    done(&node, "umbel ctl enrollments remove hq a");
+    shell_ok(&node, "umbel ctl enrollments remove hq a");
     assert_eq!(status()["pending_removals"], json!(["a"]));
-    assert!(done(&node, "umbel ctl enrollments status hq").contains("pending"));
+    assert!(shell_ok(&node, "umbel ctl enrollments status hq").contains("pending"));
     for _ in 0..2 {
         assert_eq!(
-            gist(&sync(&node, "since_version=2")),
+            summarize_sync(&sync(&node, "since_version=2")),
             json!([4, false, ["c"], ["a"]])
         );
     }
@@ -84,14 +84,14 @@ fn a_device_gets_what_it_lacks_however_often_it_asks() {
     assert_eq!(column(&status()["sync_history"], "version"), json!([4, 2]));
 
     let full = sync(&node, "since_version=4&force_full=true");
-    assert_eq!(gist(&full), json!([4, true, ["b", "c"], []]));
+    assert_eq!(summarize_sync(&full), json!([4, true, ["b", "c"], []]));
     let embedding = full["additions"][0]["embedding"].as_str().unwrap();
     let own = format!(
         r"for id in b c; do printf '%s\0' $id; echo {embedding} | base64 -d | openssl sha256 -binary; done | sha256sum"
     );
     assert_eq!(
         full["checksum"],
-        format!("sha256:{}", &done(&node, &own)[..64])
+        format!("sha256:{}", &shell_ok(&node, &own)[..64])
     );
 
     let json = [("content-type", "application/json")];
@@ -107,7 +107,7 @@ fn a_device_gets_what_it_lacks_however_often_it_asks() {
         json!({"sync_version": 5})
     );
     assert_eq!(
-        gist(&sync(&node, "since_version=4")),
+        summarize_sync(&sync(&node, "since_version=4")),
         json!([5, false, ["b"], []])
     );
     assert_eq!(
@@ -120,7 +120,7 @@ fn a_device_gets_what_it_lacks_however_often_it_asks() {
         .0,
         404
     );
-    let log = done(&node, "umbel ctl audit -o json");
+    let log = shell_ok(&node, "umbel ctl audit -o json");
     assert!(log.contains("enrollment") && !log.contains("Anna"), "{log}");
 }
 
@@ -136,7 +136,9 @@ fn a_device_that_is_moved_gets_the_whole_imported_list_of_its_new_site() {
     let saved: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(node.folder().join("faces.jsonl"), saved).unwrap();
     for outcome in ["150 added", "150 unchanged"] {
-        assert!(done(&node, "umbel ctl enrollments import lab faces.jsonl 2>&1").contains(outcome));
+        assert!(
+            shell_ok(&node, "umbel ctl enrollments import lab faces.jsonl 2>&1").contains(outcome)
+        );
     }
     write(
         &node,
@@ -144,7 +146,7 @@ fn a_device_that_is_moved_gets_the_whole_imported_list_of_its_new_site() {
         "devices/cam-7",
         &json!({"site": "lab", "attributes": {"dev-mode": "true"}}),
     );
-    // The first answer may have been lost.
+    // The first response may have been lost.
     for _ in 0..2 {
         let answer = sync(&node, "since_version=2");
         assert_eq!(answer["full_sync_required"], true);
@@ -154,7 +156,7 @@ fn a_device_that_is_moved_gets_the_whole_imported_list_of_its_new_site() {
         );
     }
     assert_eq!(
-        gist(&sync(&node, "since_version=150")),
+        summarize_sync(&sync(&node, "since_version=150")),
         json!([150, false, [], []])
     );
     write(
@@ -171,7 +173,7 @@ fn a_device_that_is_moved_gets_the_whole_imported_list_of_its_new_site() {
 
 #[test]
 #[ignore = "system: needs curl"]
-fn bad_entries_stay_out_and_lists_open_only_to_those_with_the_right() {
+fn invalid_entries_are_rejected_and_lists_require_permission() {
     let node = site();
     for (member, value) in [
         ("embedding", json!([1, 2])),
@@ -191,7 +193,10 @@ fn bad_entries_stay_out_and_lists_open_only_to_those_with_the_right() {
     }
     assert_eq!(get(&node, HQ)["total_enrolled"], 2);
     for path in ["enrollments/sync?device_id=cam-8", HQ] {
-        assert_eq!(ask(&node, "cam-7", &format!("/api/v1/{path}"), "").0, 403);
+        assert_eq!(
+            request_with_certificate(&node, "cam-7", &format!("/api/v1/{path}"), "").0,
+            403
+        );
     }
     for (name, rights, statuses) in [
         ("viewer", "viewer", "403 403"),
@@ -205,6 +210,6 @@ fn bad_entries_stay_out_and_lists_open_only_to_those_with_the_right() {
                curl -sS --cacert ca/ca.pem --oauth2-bearer $token -H 'X-Device-ID: cam-7' -o /dev/null -w '%{{http_code}} ' $API/api/v1/$path
              done"
         );
-        assert_eq!(done(&node, &line).trim(), statuses, "{name}");
+        assert_eq!(shell_ok(&node, &line).trim(), statuses, "{name}");
     }
 }

@@ -3,7 +3,7 @@
 use std::{fs, net::SocketAddr};
 
 use serde_json::{Value, json};
-use umbel_tests::{Authority, Cluster, Node, Served, Session, eventually, request};
+use umbel_tests::{Cluster, ConfiguredNode, Node, Session, TestCa, eventually, request};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -94,8 +94,8 @@ identity = "certificate"
 
 #[test]
 fn an_installed_node_issues_once_it_has_a_ca_key_and_names_a_host_of_its_certificate() {
-    let node = Served::start(FOREIGN_SERVER, |folder| {
-        Authority::create(folder);
+    let node = ConfiguredNode::start(FOREIGN_SERVER, |folder| {
+        TestCa::create(folder);
         fs::rename(folder.join("ca/ca.key"), folder.join("offline.key")).unwrap();
         let public = folder.join("public").display().to_string();
         for command in [
@@ -106,7 +106,7 @@ fn an_installed_node_issues_once_it_has_a_ca_key_and_names_a_host_of_its_certifi
             assert_eq!(done.code, Some(0), "{}", done.error);
         }
     });
-    let at = node.at("http");
+    let at = node.listener_address("http");
     send(at, ("PUT", "devices/door"), &json!({}), 201);
     let problem = send(at, ISSUE, &json!({}), 409).to_string();
     assert!(problem.contains("umbel ca import"), "{problem}");

@@ -1,4 +1,5 @@
-//! What an operator does and sees: configuration, identity, limits, full disks, numbers, logs, and the end.
+//! Operational tests: configuration, authentication, limits, full disks, metrics, logs and
+//! shutdown.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,

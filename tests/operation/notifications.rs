@@ -1,15 +1,16 @@
-//! Every type of channel against a server of its kind, some of which refuse, defer or hang.
+//! Tests every channel type against a matching server. Some servers reject, defer or hang.
 
 use std::{fs, path::Path, time::Duration};
 
 use serde_json::{Value, json};
 use umbel_tests::{
-    Authority, Node, PATIENCE, Receiver, Running, Session, Wire, eventually, python_beside,
+    BackgroundProcess, Node, RawMqtt, Receiver, Session, TEST_TIMEOUT, TestCa, eventually,
+    spawn_python,
 };
 
 use crate::operation::alerts::{alert, ctl, define, send};
 
-/// A site as nobody should call it.
+/// A site name that needs escaping.
 const SITE: &str = "<!channel> <b>Zürich</b> & \"Co\"";
 const SECRETS: [&str; 5] = [
     "hook-secret",
@@ -31,20 +32,20 @@ fn reply(path: &str, before: usize) -> Option<(u16, &'static str)> {
     })
 }
 
-fn written(folder: &Path, file: &str) -> Value {
+fn wait_for_json_file(folder: &Path, file: &str) -> Value {
     eventually(file, || {
         serde_json::from_slice(&fs::read(folder.join(file)).ok()?).ok()
     })
 }
 
 /// A mail server, and the spec of a channel to it.
-fn mail_server(folder: &Path) -> (Running, Value) {
-    Authority::create(folder);
+fn mail_server(folder: &Path) -> (BackgroundProcess, Value) {
+    TestCa::create(folder);
     let [certificate, key, here] =
         ["ca/server.pem", "ca/server.key", ""].map(|file| folder.join(file).display().to_string());
-    let server = python_beside("smtp_server.py", &[&certificate, &key, &here]);
+    let server = spawn_python("smtp_server.py", &[&certificate, &key, &here]);
     let spec = json!({
-        "type": "email", "host": "localhost", "port": written(folder, "ports.json")["starttls"],
+        "type": "email", "host": "localhost", "port": wait_for_json_file(folder, "ports.json")["starttls"],
         "ca": fs::read_to_string(folder.join("ca/ca.pem")).unwrap(),
         "username": "umbel", "password": "mail-secret",
         "from": "Umbel, Büro <umbel@example.com>", "to": ["ops@example.com", "Night <night@example.com>"],
@@ -82,7 +83,7 @@ fn define_channels(node: &Node, web: &Receiver, mail: &Value) {
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn each_channel_gets_its_message_once_whatever_the_others_do() {
+fn each_channel_delivers_once_despite_failures_of_other_channels() {
     let (node, web, folder) = (
         Node::start(),
         Receiver::start(reply),
@@ -94,7 +95,7 @@ fn each_channel_gets_its_message_once_whatever_the_others_do() {
     assert_eq!(watcher.try_open(node.at.mqtt), Some(0));
     watcher.subscribe("alerts/#", 1);
     send(&node, "PUT", "devices/door", &json!({ "site": SITE }));
-    Wire::connected(node.at.mqtt, "door", 0).reset();
+    RawMqtt::connected(node.at.mqtt, "door", 0).reset();
     define(
         &node,
         "alert-rules/sites",
@@ -108,11 +109,11 @@ fn each_channel_gets_its_message_once_whatever_the_others_do() {
     let title = format!("[FIRING] 1 of 1 devices (100%) in site {SITE} is offline");
 
     let published: Value =
-        serde_json::from_str(&watcher.message(PATIENCE).unwrap().payload).unwrap();
+        serde_json::from_str(&watcher.message(TEST_TIMEOUT).unwrap().payload).unwrap();
     assert_eq!(published["alerts"][0]["group"], SITE);
     check_webhook(&web, &title);
     check_chats(&web);
-    let arrived = written(folder.path(), "mail-1.json");
+    let arrived = wait_for_json_file(folder.path(), "mail-1.json");
     assert_eq!(arrived["headers"]["subject"], title);
     assert_eq!(
         arrived["to"],
@@ -135,7 +136,7 @@ fn each_channel_gets_its_message_once_whatever_the_others_do() {
         "delivered",
         "delivered",
     ];
-    eventually("the log says what came of each", || {
+    eventually("the delivery log shows each result", || {
         let log = node.get("/api/v1/deliveries");
         let statuses = log["items"]
             .as_array()
@@ -203,7 +204,7 @@ fn check_chats(web: &Receiver) {
     let calls = web.wait_for("/bot", 2);
     assert!(
         calls[1].at - calls[0].at >= Duration::from_millis(2_900),
-        "it asked for a pause"
+        "`retry_after` is honored"
     );
     let message = calls[1].json();
     assert_eq!(
@@ -222,7 +223,7 @@ fn check_tests(node: &Node, mut mail: Value, folder: &Path) {
     assert!(ctl(node, &["channel", "test", "nobody"], 3).contains("no channel"));
     (mail["tls"], mail["port"]) = (
         "implicit".into(),
-        written(folder, "ports.json")["implicit"].clone(),
+        wait_for_json_file(folder, "ports.json")["implicit"].clone(),
     );
     mail["disabled"] = true.into();
     let test = |spec: &Value, code| {
@@ -230,7 +231,7 @@ fn check_tests(node: &Node, mut mail: Value, folder: &Path) {
         ctl(node, &["channel", "test", "tried"], code)
     };
     test(&mail, 0);
-    let subject = &written(folder, "mail-2.json")["headers"]["subject"];
+    let subject = &wait_for_json_file(folder, "mail-2.json")["headers"]["subject"];
     assert_eq!(
         subject,
         "[TEST] Test notification from Umbel for the channel tried"
@@ -238,13 +239,13 @@ fn check_tests(node: &Node, mut mail: Value, folder: &Path) {
     mail["to"] = json!(["gone@example.com", "ops@example.com"]);
     assert!(test(&mail, 3).contains("reached 1 of 2 recipients; gone@example.com"));
     assert_eq!(
-        written(folder, "mail-3.json")["to"],
+        wait_for_json_file(folder, "mail-3.json")["to"],
         json!(["ops@example.com"])
     );
     // The server does not offer SMTPUTF8.
     mail["to"] = json!(["jörg@example.com", "anna@müller.example"]);
     assert!(test(&mail, 3).contains("reached 1 of 2 recipients"));
-    let arrived = written(folder, "mail-4.json");
+    let arrived = wait_for_json_file(folder, "mail-4.json");
     assert_eq!(arrived["to"], json!(["anna@xn--mller-kva.example"]));
     assert_eq!(arrived["greeting"], "example.com");
     assert_eq!(arrived["headers"]["mime-version"], "1.0");

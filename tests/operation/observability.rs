@@ -1,8 +1,8 @@
-//! What a node tells about itself: numbers that do not grow with the fleet, and lines that cannot be forged.
+//! Observability: bounded metric cardinality and protection against log injection.
 
 use std::{collections::BTreeSet, process::Command};
 
-use umbel_tests::{Node, Wire, eventually, outcome};
+use umbel_tests::{Node, RawMqtt, eventually, outcome};
 
 /// Series of the metrics page.
 fn series(node: &Node) -> BTreeSet<String> {
@@ -13,7 +13,7 @@ fn series(node: &Node) -> BTreeSet<String> {
         .collect()
 }
 
-fn is_named_well(name: &str, kind: &str) -> bool {
+fn follows_naming_convention(name: &str, kind: &str) -> bool {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     let counter = name.ends_with("_total");
     name.starts_with("umbel_") && name.chars().all(plain) && counter == (kind == "counter")
@@ -23,23 +23,24 @@ fn is_named_well(name: &str, kind: &str) -> bool {
 fn metrics_are_named_by_the_convention_and_do_not_grow_with_the_fleet() {
     let node = Node::start();
     let come_and_go = |first: u32| {
-        let crowd: Vec<Wire> = (first..first + 100)
-            .map(|n| Wire::connected(node.at.mqtt, &format!("canary-device-{n}"), 60))
+        let crowd: Vec<RawMqtt> = (first..first + 100)
+            .map(|n| RawMqtt::connected(node.at.mqtt, &format!("canary-device-{n}"), 60))
             .collect();
         drop(crowd);
         for n in first..first + 100 {
-            eventually("it is offline", || {
+            eventually("the device is offline", || {
                 let device = node.get(&format!("/api/v1/devices/canary-device-{n}"));
                 (device["state"] == "offline").then_some(())
             });
         }
     };
-    // A crowd, so that every kind of series there can be is there.
+    // Warm up with many devices, so that every possible series exists.
     come_and_go(0);
     let before = series(&node);
     come_and_go(100);
     let after = series(&node);
-    // One for each verb between nodes, from its first use on: ends of a crowd are told again only if some had to wait.
+    // Each inter-node request type gets a series on first use, and disconnects are resent only if
+    // some were delayed.
     let is_of_crowds = |series: &&String| series.starts_with("umbel_fleet_forward");
     let new: Vec<_> = after
         .difference(&before)
@@ -55,13 +56,13 @@ fn metrics_are_named_by_the_convention_and_do_not_grow_with_the_fleet() {
             continue;
         };
         let (name, kind) = kind.split_once(' ').unwrap();
-        assert!(is_named_well(name, kind), "{kind} {name}");
+        assert!(follows_naming_convention(name, kind), "{kind} {name}");
         assert!(
             page.contains(&format!("# HELP {name} ")),
             "{name} has no help"
         );
     }
-    // Two hundred came and a hundred went; the log does not name them one by one.
+    // The log must not have a line for each of the 200 devices.
     assert!(
         node.log().matches("canary-device").count() < 10,
         "the log names every device"
@@ -69,9 +70,9 @@ fn metrics_are_named_by_the_convention_and_do_not_grow_with_the_fleet() {
     assert!(node.log().lines().count() < 60);
 }
 
-/// A rule that adds or compares something which is not there yet can never fire.
+/// A rule that adds or compares a missing series can never fire.
 #[test]
-fn every_counter_that_an_alert_reads_is_there_from_the_start() {
+fn every_counter_used_by_an_alert_exists_at_startup() {
     let rules = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../node/deploy/prometheus/alerts.yml"
@@ -80,12 +81,12 @@ fn every_counter_that_an_alert_reads_is_there_from_the_start() {
     let node = Node::start();
     let there = series(&node);
     let is_there = |name: &str| there.iter().any(|series| series.starts_with(name));
-    // A node that is alone has no link and no gossip.
+    // A standalone node has no link or gossip metrics.
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let missing: BTreeSet<&str> = words
         .filter(|word| word.starts_with("umbel_") && word.ends_with("_total"))
         .filter(|name| !name.starts_with("umbel_link") && !name.starts_with("umbel_gossip"))
-        // Those of a sink begin with it, as its tests see.
+        // Sink counters are created with the sink. The sink tests check them.
         .filter(|name| !name.starts_with("umbel_sink_"))
         .filter(|name| !is_there(name))
         .collect();
@@ -97,13 +98,13 @@ fn no_client_id_can_forge_a_line_of_the_log() {
     let node = Node::with(&[("UMBEL__LOG__LEVEL", "debug,umbel_mqtt=trace")]);
     let forged = "x\r\n{\"level\":\"ERROR\",\"message\":\"forged\"}\u{1b}[31m";
     for level in [4, 5] {
-        let mut wire = Wire::open(node.at.mqtt);
+        let mut wire = RawMqtt::open(node.at.mqtt);
         wire.send(&umbel_tests::connect_packet(level, forged, 60, 0x02));
         drop(wire.packet());
         wire.reset();
     }
-    // One that is let in, kicked by its name.
-    let mut odd = Wire::connected(node.at.mqtt, "odd id; <b>", 60);
+    // An unusual but valid client ID, disconnected through the API.
+    let mut odd = RawMqtt::connected(node.at.mqtt, "odd id; <b>", 60);
     let kicked = node.http("DELETE", "/api/v1/clients/odd%20id%3B%20%3Cb%3E", &[], b"");
     assert_eq!(kicked.status, 204, "{}", kicked.text());
     assert!(odd.closes());
@@ -114,7 +115,7 @@ fn no_client_id_can_forge_a_line_of_the_log() {
             serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"));
         assert_ne!(line["message"], "forged");
     }
-    // An operator's terminal is not at the mercy of a name either.
+    // A client ID must not inject escape sequences into the operator's terminal either.
     let server = format!("http://{}", node.at.http);
     let mut list = Command::new(umbel_tests::program("umbel"));
     let shown = outcome(list.args(["ctl", "--server", &server, "clients"]), "");

@@ -1,4 +1,4 @@
-//! The API does what its description says.
+//! Checks the API against its `OpenAPI` description.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use umbel_tests::{Node, schemathesis};
 #[ignore = "system: needs Schemathesis"]
 fn every_operation_answers_as_it_is_described() {
     let node = Node::with(&[("UMBEL__API__REQUESTS_PER_MINUTE", "1000000")]);
-    // The machine's own key: any other token is found in a list and deleted along the way.
+    // Use the local admin token, because Schemathesis would list and delete any other.
     let key = node.folder().join("data/state/local-admin-token");
     let key = fs::read_to_string(key).unwrap();
     let bearer = format!("Authorization: Bearer {}", key.trim());

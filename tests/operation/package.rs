@@ -1,4 +1,4 @@
-//! The Debian package, installed, started, upgraded and removed on a copy of this machine that is thrown away.
+//! Installs, starts, upgrades and removes the Debian package in a disposable copy of this machine.
 
 use std::{path::Path, process::Command};
 
@@ -7,7 +7,7 @@ use umbel_tests::{outcome, program};
 
 #[test]
 #[ignore = "system: needs root"]
-fn the_package_is_installed_serves_an_app_with_a_password_and_goes_without_a_trace() {
+fn the_package_installs_serves_a_password_client_and_uninstalls_cleanly() {
     assert!(geteuid().is_root(), "packages are installed by root");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut build = Command::new(root.join("node/deploy/debian/build"));
@@ -17,7 +17,7 @@ fn the_package_is_installed_serves_an_app_with_a_password_and_goes_without_a_tra
     assert_eq!(done.code, Some(0), "{}", done.error);
     let package = root.join(done.out.trim());
 
-    // File systems, network and processes of its own: the ports of the shipped configuration are free there.
+    // Separate mount, network and PID namespaces keep the ports of the shipped configuration free.
     let mut guest = Command::new("unshare");
     guest
         .args(["--mount", "--net", "--pid", "--fork", "--kill-child"])

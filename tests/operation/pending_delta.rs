@@ -1,7 +1,7 @@
 //! `shadow.delta_on_subscribe`: a returning device gets the delta that it missed.
 
 use serde_json::{Value, json};
-use umbel_tests::{Node, PATIENCE, Session};
+use umbel_tests::{Node, Session, TEST_TIMEOUT};
 
 const SHADOW: &str = "$aws/things/fan/shadow";
 
@@ -13,7 +13,7 @@ fn connect(node: &Node, client: &str) -> Session {
 
 /// The next message, without the time at which it was sent.
 fn next(session: &mut Session) -> (String, Value) {
-    let message = session.message(PATIENCE).unwrap();
+    let message = session.message(TEST_TIMEOUT).unwrap();
     let mut payload: Value = serde_json::from_str(&message.payload).unwrap();
     assert!(payload["timestamp"].take().is_u64());
     (message.topic, payload)
@@ -53,7 +53,7 @@ fn a_device_gets_the_same_delta_on_subscribe_as_a_subscriber_got_on_the_update()
     assert_eq!(
         next(&mut watcher).1["version"],
         2,
-        "others get no repetition"
+        "other subscribers get no duplicate"
     );
 }
 

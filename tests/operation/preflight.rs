@@ -1,4 +1,4 @@
-//! `umbel config check` and the start of a node judge alike, whatever the files were saved with and whoever looks.
+//! `umbel config check` and node startup validate identically, for any file encoding and user.
 
 use std::{
     ffi::OsStr,
@@ -11,19 +11,19 @@ use std::{
 
 use rustix::process::geteuid;
 use tempfile::TempDir;
-use umbel_tests::{Authority, Outcome, outcome, program};
+use umbel_tests::{Outcome, TestCa, outcome, program};
 
-/// A folder with an authority, a configuration that can be used, and room for data.
-struct Site {
+/// A directory with a CA, a valid configuration and space for data.
+struct ConfigFixture {
     folder: TempDir,
 }
 
 const NOBODY: u32 = 65534;
 
-impl Site {
+impl ConfigFixture {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        Authority::create(folder.path());
+        TestCa::create(folder.path());
         let site = Self { folder };
         site.write("umbel.toml", site.config("server.key").as_bytes());
         site
@@ -52,8 +52,8 @@ impl Site {
         outcome(command.arg(self.path("umbel.toml")), "")
     }
 
-    /// Refused by both, with one exit code and one cause.
-    fn refused(&self, because: &str) {
+    /// Asserts that the check and startup both fail, with the same exit code and cause.
+    fn assert_rejected(&self, because: &str) {
         let (check, node) = (self.run(&["config", "check"]), self.run(&["node"]));
         assert_ne!(check.code, Some(0), "{because}");
         assert_eq!(check.code, node.code, "{check:?} {node:?}");
@@ -62,36 +62,36 @@ impl Site {
         }
     }
 
-    fn passes(&self, what: &str) {
+    fn assert_valid(&self, what: &str) {
         let check = self.run(&["config", "check"]);
         assert_eq!(check.code, Some(0), "{what}: {}", check.error);
     }
 }
 
 #[test]
-fn what_a_start_refuses_the_check_refuses_too() {
-    let site = Site::new();
-    site.passes("as it is");
+fn config_check_rejects_everything_that_startup_rejects() {
+    let site = ConfigFixture::new();
+    site.assert_valid("as it is");
     let config = site.config("server.key");
 
     site.write("umbel.toml", b"");
-    site.refused("no [[listener]]");
+    site.assert_rejected("no [[listener]]");
     site.write("umbel.toml", site.config("ca.key").as_bytes());
-    site.refused("is not the key of the certificate");
+    site.assert_rejected("is not the key of the certificate");
     let door = "[[listener]]\nname = \"a\"\nkind = \"tcp\"\nbind = \"127.0.0.1:PORT\"\nidentity = \"client-id\"\n";
     let (first, second) = (
         door.replace("PORT", "41999"),
         door.replace("PORT", "41999").replace("\"a\"", "\"b\""),
     );
     site.write("umbel.toml", format!("{config}{first}{second}").as_bytes());
-    site.refused("listener `a` listens at 127.0.0.1:41999");
-    // Of the block for documentation: no machine has it.
+    site.assert_rejected("listener `a` listens at 127.0.0.1:41999");
+    // An address from the documentation range, which no machine has.
     let elsewhere = config.replace(
         "kind = \"tls\"\nbind = \"127.0.0.1",
         "kind = \"tls\"\nbind = \"192.0.2.1",
     );
     site.write("umbel.toml", elsewhere.as_bytes());
-    site.refused("192.0.2.1:0");
+    site.assert_rejected("192.0.2.1:0");
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = other.local_addr().unwrap().to_string();
     site.write(
@@ -101,10 +101,10 @@ fn what_a_start_refuses_the_check_refuses_too() {
             .replacen(&taken, "127.0.0.1:0", 1)
             .as_bytes(),
     );
-    site.refused(&taken);
+    site.assert_rejected(&taken);
     let below_a_file = config.replace("/data\"", "/ca/ca.pem/data\"");
     site.write("umbel.toml", below_a_file.as_bytes());
-    site.refused("ca.pem");
+    site.assert_rejected("ca.pem");
 
     site.write("umbel.toml", config.as_bytes());
     let read = |name: &str| fs::read(site.path(name)).unwrap();
@@ -113,21 +113,21 @@ fn what_a_start_refuses_the_check_refuses_too() {
         "ca/server.pem",
         &[read("ca/ca.pem"), server.clone()].concat(),
     );
-    site.refused("the server's certificate has to come first");
+    site.assert_rejected("the server's certificate has to come first");
     site.write("ca/server.pem", &[server, read("ca/ca.pem")].concat());
-    site.passes("a chain in its order");
+    site.assert_valid("a chain in its order");
     site.write("ca/server.key", &[0x30, 0x82, 1, 0]);
-    site.refused("not PEM");
+    site.assert_rejected("not PEM");
     site.write("ca/server.key", &read("ca/ca.pem"));
-    site.refused("no private key");
+    site.assert_rejected("no private key");
     site.write("ca/server.key", &key);
-    site.passes("as it was");
+    site.assert_valid("as it was");
 }
 
-/// Gossip has a port of its own, with UDP.
+/// Gossip uses a separate UDP port.
 #[test]
-fn a_port_of_gossip_that_is_taken_is_refused() {
-    let site = Site::new();
+fn a_gossip_port_in_use_is_rejected() {
+    let site = ConfigFixture::new();
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let cluster = |gossip: &str| {
         let cluster = format!("[cluster]\nbind = \"127.0.0.1:0\"\ngossip_bind = \"{gossip}\"\n");
@@ -139,13 +139,13 @@ fn a_port_of_gossip_that_is_taken_is_refused() {
     cluster("127.0.0.1:0");
     let made = site.run(&["cluster", "init"]);
     assert_eq!(made.code, Some(0), "{}", made.error);
-    site.passes("a free port");
+    site.assert_valid("a free port");
     cluster(&taken.local_addr().unwrap().to_string());
-    site.refused("Address already in use");
+    site.assert_rejected("Address already in use");
 }
 
 #[test]
-fn files_count_for_what_they_say_however_they_were_saved() {
+fn files_are_read_regardless_of_encoding_and_line_endings() {
     type Save = fn(&str) -> Vec<u8>;
     let ways: [(&str, Save); 4] = [
         ("byte order mark", |text| {
@@ -161,27 +161,27 @@ fn files_count_for_what_they_say_however_they_were_saved() {
             text.encode_utf16().flat_map(u16::to_be_bytes).collect()
         }),
     ];
-    let site = Site::new();
+    let site = ConfigFixture::new();
     for name in ["umbel.toml", "ca/ca.pem", "ca/server.pem", "ca/server.key"] {
         let text = fs::read_to_string(site.path(name)).unwrap();
         for (way, save) in ways {
             site.write(name, &save(&text));
-            site.passes(&format!("{name}, {way}"));
+            site.assert_valid(&format!("{name}, {way}"));
         }
         site.write(name, text.as_bytes());
     }
     site.write("umbel.toml", b"# f\xFCr uns\n[node]\n");
-    site.refused("umbel.toml: line 1 is not UTF-8");
+    site.assert_rejected("umbel.toml: line 1 is not UTF-8");
     site.write(
         "umbel.toml",
         "[node]\ndata_dir = “/var/lib/umbel”\n".as_bytes(),
     );
-    site.refused("'“' in this line only looks like a quote");
+    site.assert_rejected("'“' in this line only looks like a quote");
 }
 
 #[test]
-fn what_others_put_into_the_environment_may_be_anything() {
-    let site = Site::new();
+fn unrelated_environment_variables_may_be_invalid_utf8() {
+    let site = ConfigFixture::new();
     let latin_1 = OsStr::from_bytes(b"m\xFCll");
     let folder = site.folder.path().join(latin_1);
     fs::create_dir(&folder).unwrap();
@@ -211,8 +211,8 @@ fn what_others_put_into_the_environment_may_be_anything() {
 }
 
 #[test]
-fn a_variable_is_text_where_text_is_wanted() {
-    let site = Site::new();
+fn environment_values_stay_strings_for_string_settings() {
+    let site = ConfigFixture::new();
     for (name, value, expected) in [
         ("UMBEL__CLUSTER__ZONE", "1", "zone = \"1\""),
         ("UMBEL__CLUSTER__ZONE", "1.10", "zone = \"1.10\""),
@@ -239,7 +239,7 @@ fn a_variable_is_text_where_text_is_wanted() {
         command.args(["config", "show"]).env(name, value);
         let shown = outcome(&mut command, "");
         let found = shown.out.lines().any(|line| line == expected);
-        // One role of a lone node is refused, which says that it was understood.
+        // A standalone node rejects a single role, which proves that the value was parsed.
         let judged = shown.error.contains("cluster.roles: a node without `bind`");
         assert!(
             found || judged,
@@ -259,8 +259,8 @@ fn a_variable_is_text_where_text_is_wanted() {
     );
 }
 
-/// Hands a path and what is in it to a user who is not root.
-fn give(path: &Path) {
+/// Recursively changes the owner of `path` to a non-root user.
+fn chown_to_nobody(path: &Path) {
     chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
     for entry in path
         .is_dir()
@@ -268,29 +268,34 @@ fn give(path: &Path) {
         .into_iter()
         .flatten()
     {
-        give(&entry.unwrap().path());
+        chown_to_nobody(&entry.unwrap().path());
     }
 }
 
 #[test]
 #[ignore = "system: needs root"]
-fn root_is_told_what_the_user_of_the_node_could_not_read() {
+fn a_check_as_root_reports_files_the_service_user_cannot_read() {
     assert!(geteuid().is_root(), "this test needs root");
-    let site = Site::new();
+    let site = ConfigFixture::new();
     fs::create_dir(site.path("data")).unwrap();
-    give(site.folder.path());
-    site.passes("all belongs to the user");
+    chown_to_nobody(site.folder.path());
+    site.assert_valid("all belongs to the user");
     chown(site.path("ca/server.key"), Some(0), Some(0)).unwrap();
     let judged = site.run(&["config", "check"]);
-    assert_eq!(judged.code, Some(64), "as at its start: {}", judged.error);
+    assert_eq!(
+        judged.code,
+        Some(64),
+        "same exit code as at startup: {}",
+        judged.error
+    );
     for part in ["tls.key", "server.key", "65534", "Permission denied"] {
         assert!(judged.error.contains(part), "{}", judged.error);
     }
-    give(&site.path("ca"));
-    site.passes("it belongs to the user again");
-    // A start by root leaves files of root in the data folder.
+    chown_to_nobody(&site.path("ca"));
+    site.assert_valid("it belongs to the user again");
+    // Running the node as root leaves root-owned files in the data directory.
     fs::create_dir(site.path("data/state")).unwrap();
-    give(&site.path("data"));
+    chown_to_nobody(&site.path("data"));
     site.write("data/state/snap.1", b"");
     let judged = site.run(&["config", "check"]);
     assert_eq!(judged.code, Some(1), "{}", judged.error);
@@ -300,7 +305,7 @@ fn root_is_told_what_the_user_of_the_node_could_not_read() {
 }
 
 #[test]
-fn what_a_command_could_not_print_is_an_error() {
+fn a_failed_write_to_stdout_is_an_error() {
     let full = || fs::File::options().write(true).open("/dev/full").unwrap();
     for arguments in [&["config", "reference"][..], &["config", "show"]] {
         let mut command = Command::new(program("umbel"));
@@ -312,8 +317,8 @@ fn what_a_command_could_not_print_is_an_error() {
 }
 
 #[test]
-fn a_reserve_that_the_whole_disk_does_not_have_is_told() {
-    let site = Site::new();
+fn a_reserve_larger_than_the_disk_causes_a_warning() {
+    let site = ConfigFixture::new();
     let config = site.config("server.key");
     site.write(
         "umbel.toml",
@@ -329,9 +334,9 @@ fn a_reserve_that_the_whole_disk_does_not_have_is_told() {
 }
 
 #[test]
-fn a_certificate_that_was_copied_in_part_is_told_in_words() {
-    let site = Site::new();
+fn a_truncated_certificate_gives_a_clear_error() {
+    let site = ConfigFixture::new();
     let whole = fs::read_to_string(site.path("ca/server.pem")).unwrap();
     site.write("ca/server.pem", &whole.as_bytes()[..whole.len() / 2]);
-    site.refused("copied completely");
+    site.assert_rejected("copied completely");
 }

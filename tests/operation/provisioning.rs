@@ -1,4 +1,4 @@
-//! Devices that get their identity over MQTT, as AWS's clients ask for it.
+//! AWS-compatible fleet provisioning over MQTT.
 
 use std::{
     fs,
@@ -9,9 +9,11 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use umbel_tests::{Outcome, Served, eventually};
+use umbel_tests::{ConfiguredNode, Outcome, eventually};
 
-use super::enrolment::{done, doors, doors_and, factory, publish, shell};
+use super::enrolment::{
+    create_bootstrap_ca, publish, shell, shell_ok, start_tls_node, start_tls_node_with,
+};
 
 pub(super) const TEMPLATE: &str = r#"
 kind: template
@@ -39,8 +41,9 @@ spec:
     DeviceConfiguration: {Greeting: {"Fn::Sub": "hello ${SerialNumber}"}}
 "#;
 
-/// Asks at a topic below `$aws`, as a box from the factory, and returns what comes at the end `answer` of it.
-fn asked(node: &Served, topic: &str, payload: &Value, answer: &str) -> Outcome {
+/// Publishes to `$aws/{topic}` with the claim certificate and waits for a response on the `answer`
+/// subtopic.
+fn claim_request(node: &ConfiguredNode, topic: &str, payload: &Value, answer: &str) -> Outcome {
     fs::write(node.folder().join("payload.json"), payload.to_string()).unwrap();
     let line = format!(
         "mosquitto_rr -h localhost -p $MQTTS --cafile ca/ca.pem --cert factory/batch-7.pem --key factory/batch-7.key \
@@ -49,8 +52,13 @@ fn asked(node: &Served, topic: &str, payload: &Value, answer: &str) -> Outcome {
     shell(node, &line)
 }
 
-pub(super) fn answer(node: &Served, topic: &str, payload: &Value, answer: &str) -> Value {
-    let outcome = asked(node, topic, payload, answer);
+pub(super) fn claim_response(
+    node: &ConfiguredNode,
+    topic: &str,
+    payload: &Value,
+    answer: &str,
+) -> Value {
+    let outcome = claim_request(node, topic, payload, answer);
     let read = serde_json::from_str(&outcome.out);
     assert!(read.is_ok(), "{topic}: {outcome:?}");
     read.unwrap()
@@ -69,28 +77,32 @@ pub(super) fn register(created: &Value, serial: &str) -> Value {
 #[test]
 #[ignore = "system: needs Mosquitto"]
 fn a_device_with_a_claim_gets_its_certificate_and_its_name_by_a_template() {
-    let node = doors();
-    factory(&node);
-    let nothing = answer(&node, CREATE, &json!({}), "rejected");
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
+    let nothing = claim_response(&node, CREATE, &json!({}), "rejected");
     assert_eq!(nothing["errorCode"], "ResourceNotFound", "{nothing}");
     fs::write(node.folder().join("lamps.yaml"), TEMPLATE).unwrap();
-    done(&node, "umbel ctl apply -f lamps.yaml");
+    shell_ok(&node, "umbel ctl apply -f lamps.yaml");
 
-    let created = answer(&node, CREATE, &json!({}), "accepted");
+    let created = claim_response(&node, CREATE, &json!({}), "accepted");
     let text = |member: &str| created[member].as_str().unwrap().to_owned();
     assert_eq!(text("certificateId").len(), 64);
     fs::write(node.folder().join("lamp-1.pem"), text("certificatePem")).unwrap();
     fs::write(node.folder().join("lamp-1.key"), text("privateKey")).unwrap();
     let early = publish(&node, "lamp-1", "lamp-1");
-    assert_ne!(early.code, Some(0), "it has no name yet: {early:?}");
+    assert_ne!(
+        early.code,
+        Some(0),
+        "the device is not registered yet: {early:?}"
+    );
 
     let missing = json!({ "certificateOwnershipToken": created["certificateOwnershipToken"] });
-    let missing = answer(&node, REGISTER, &missing, "rejected");
+    let missing = claim_response(&node, REGISTER, &missing, "rejected");
     assert_eq!(missing["errorCode"], "InvalidParameters", "{missing}");
     let wish = register(&created, "1");
-    // Whose answer was lost asks again.
+    // A device retries if the response was lost.
     for _ in 0..2 {
-        let registered = answer(&node, REGISTER, &wish, "accepted");
+        let registered = claim_response(&node, REGISTER, &wish, "accepted");
         assert_eq!(registered["thingName"], "lamp-1");
         assert_eq!(registered["deviceConfiguration"]["Greeting"], "hello 1");
     }
@@ -101,11 +113,14 @@ fn a_device_with_a_claim_gets_its_certificate_and_its_name_by_a_template() {
     assert_eq!(device["attributes"]["serial"], "1");
     assert_eq!(device["groups"], json!(["lamps"]));
 
-    let other = answer(&node, REGISTER, &register(&created, "2"), "rejected");
+    let other = claim_response(&node, REGISTER, &register(&created, "2"), "rejected");
     assert_eq!(other["errorCode"], "InvalidCertificateOwnershipToken");
-    let again = answer(&node, CREATE, &json!({}), "accepted");
-    let taken = answer(&node, REGISTER, &register(&again, "1"), "rejected");
-    assert_eq!(taken["statusCode"], 409, "a name is given once: {taken}");
+    let again = claim_response(&node, CREATE, &json!({}), "accepted");
+    let taken = claim_response(&node, REGISTER, &register(&again, "1"), "rejected");
+    assert_eq!(
+        taken["statusCode"], 409,
+        "a device ID registers only once: {taken}"
+    );
     assert!(
         taken["errorMessage"]
             .as_str()
@@ -113,8 +128,8 @@ fn a_device_with_a_claim_gets_its_certificate_and_its_name_by_a_template() {
             .contains("`enrolment`")
     );
 
-    eventually("refusals are in the audit log, with their cause", || {
-        let log = done(&node, "umbel ctl audit -o json");
+    eventually("rejections are in the audit log with their cause", || {
+        let log = shell_ok(&node, "umbel ctl audit -o json");
         log.contains("InvalidParameters").then_some(())
     });
     assert!(!node.log().contains("PRIVATE KEY"));
@@ -122,19 +137,19 @@ fn a_device_with_a_claim_gets_its_certificate_and_its_name_by_a_template() {
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn a_device_does_what_the_policy_in_its_template_says_and_no_more() {
+fn a_provisioned_device_is_limited_to_its_templates_policy() {
     const DOCUMENT: &str = r#"{"PolicyDocument": {"Version": "2012-10-17", "Statement": [
         {"Effect": "Allow", "Action": "iot:Connect", "Resource": "client/*"},
         {"Effect": "Allow", "Action": "iot:Publish", "Resource": "topic/umbel/devices/lamp-1/hello"}]}}"#;
-    let node = doors();
-    factory(&node);
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     let document = DOCUMENT.replace('\n', " ");
     let template = TEMPLATE.replace("{PolicyName: device}", &document);
     fs::write(node.folder().join("lamps.yaml"), template).unwrap();
-    done(&node, "umbel ctl apply -f lamps.yaml");
+    shell_ok(&node, "umbel ctl apply -f lamps.yaml");
     for serial in ["1", "2"] {
-        let created = answer(&node, CREATE, &json!({}), "accepted");
-        let registered = answer(&node, REGISTER, &register(&created, serial), "accepted");
+        let created = claim_response(&node, CREATE, &json!({}), "accepted");
+        let registered = claim_response(&node, REGISTER, &register(&created, serial), "accepted");
         let name = registered["thingName"].as_str().unwrap();
         for (member, end) in [("certificatePem", "pem"), ("privateKey", "key")] {
             let file = node.folder().join(format!("{name}.{end}"));
@@ -145,30 +160,30 @@ fn a_device_does_what_the_policy_in_its_template_says_and_no_more() {
     assert!(!refused("lamp-1") && refused("lamp-2"));
     let policies = node.http("GET", "/api/v1/policies", &[], b"").json();
     let made = policies["items"].as_array().unwrap();
-    assert_eq!(made.len(), 1, "both have the same one: {policies}");
+    assert_eq!(made.len(), 1, "both devices share one policy: {policies}");
     assert_eq!(made[0]["changed_by"], "template:lamps");
 }
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn a_claim_reaches_nothing_but_its_identity() {
-    let node = doors();
-    factory(&node);
-    // MQTT 3.1.1 ends the connection of who may not publish.
+fn a_claim_certificate_allows_only_provisioning() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
+    // MQTT 3.1.1 closes the connection on an unauthorized publish.
     let line = "mosquitto_pub -h localhost -p $MQTTS --cafile ca/ca.pem --cert factory/batch-7.pem --key factory/batch-7.key \
                 -V 311 -i batch-7 -q 1 -t umbel/devices/batch-7/hello -m 1";
     let refused = shell(&node, line);
     assert_ne!(refused.code, Some(0), "{refused:?}");
     let found = node.http("GET", "/api/v1/devices/batch-7", &[], b"");
-    assert_eq!(found.status, 404, "it is no device");
+    assert_eq!(found.status, 404, "a claim certificate creates no device");
 }
 
-/// Answers whoever asks about a device, by its serial number, and keeps the question.
-fn answer_as_hook(mut stream: TcpStream, questions: &Mutex<Vec<Value>>) {
+/// Serves one pre-provisioning hook request according to its serial number, and records it.
+fn serve_hook_request(mut stream: TcpStream, questions: &Mutex<Vec<Value>>) {
     let (mut said, mut part) = (Vec::new(), [0; 4096]);
     while !said.ends_with(b"}") {
         let read = stream.read(&mut part).unwrap();
-        assert!(read > 0, "half a question");
+        assert!(read > 0, "truncated request");
         said.extend(&part[..read]);
     }
     let said = String::from_utf8(said).unwrap();
@@ -193,35 +208,38 @@ fn answer_as_hook(mut stream: TcpStream, questions: &Mutex<Vec<Value>>) {
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn a_hook_is_asked_first_and_has_the_last_word() {
+fn the_hook_can_deny_provisioning_or_override_parameters() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let place = listener.local_addr().unwrap();
     let questions = Arc::new(Mutex::new(Vec::new()));
     let asked = Arc::clone(&questions);
-    // It ends with the test.
+    // The thread ends with the test process.
     drop(thread::spawn(move || {
         for stream in listener.incoming() {
-            answer_as_hook(stream.unwrap(), &asked);
+            serve_hook_request(stream.unwrap(), &asked);
         }
     }));
     let hooks = format!("\n[provisioning]\nhooks = {{ inventory = \"http://{place}/devices\" }}\n");
-    let node = doors_and(&hooks);
-    factory(&node);
+    let node = start_tls_node_with(&hooks);
+    create_bootstrap_ca(&node);
     let arn = "arn:aws:lambda:eu-central-1:000000000000:function:inventory";
     let template = TEMPLATE.replace(
         "  enabled: true",
         &format!("  enabled: true\n  hook: {arn}"),
     );
     fs::write(node.folder().join("lamps.yaml"), template).unwrap();
-    done(&node, "umbel ctl apply -f lamps.yaml");
+    shell_ok(&node, "umbel ctl apply -f lamps.yaml");
 
-    let created = answer(&node, CREATE, &json!({}), "accepted");
+    let created = claim_response(&node, CREATE, &json!({}), "accepted");
     for (serial, code) in [("2", "AccessDenied"), ("3", "InvalidResult")] {
-        let refused = answer(&node, REGISTER, &register(&created, serial), "rejected");
+        let refused = claim_response(&node, REGISTER, &register(&created, serial), "rejected");
         assert_eq!(refused["errorCode"], code, "{refused}");
     }
-    let made = answer(&node, REGISTER, &register(&created, "1"), "accepted");
-    assert_eq!(made["thingName"], "lamp-hall", "what the hook says counts");
+    let made = claim_response(&node, REGISTER, &register(&created, "1"), "accepted");
+    assert_eq!(
+        made["thingName"], "lamp-hall",
+        "the hook's override applies"
+    );
     let questions = questions.lock().unwrap();
     let question = questions.last().unwrap();
     assert_eq!(question["clientId"], "lamp-1");
@@ -230,8 +248,8 @@ fn a_hook_is_asked_first_and_has_the_last_word() {
     assert_eq!(question["claimCertificateId"].as_str().unwrap().len(), 64);
     let template = question["templateArn"].as_str().unwrap();
     assert!(template.ends_with("provisioningtemplate/lamps"));
-    eventually("each refusal is in the audit log, with its cause", || {
-        let log = done(&node, "umbel ctl audit -o json");
+    eventually("each rejection is in the audit log with its cause", || {
+        let log = shell_ok(&node, "umbel ctl audit -o json");
         let is_told = log.contains("AccessDenied") && log.contains("InvalidResult");
         is_told.then_some(())
     });
@@ -239,18 +257,18 @@ fn a_hook_is_asked_first_and_has_the_last_word() {
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn a_template_is_tried_without_making_anything() {
-    let node = doors();
-    factory(&node);
+fn a_template_dry_run_creates_nothing() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     fs::write(node.folder().join("lamps.yaml"), TEMPLATE).unwrap();
-    done(&node, "umbel ctl apply -f lamps.yaml");
+    shell_ok(&node, "umbel ctl apply -f lamps.yaml");
     let line = "umbel ctl provisioning test lamps --certificate factory/batch-7.pem";
-    let shown = done(&node, &format!("{line} --parameter SerialNumber=1"));
+    let shown = shell_ok(&node, &format!("{line} --parameter SerialNumber=1"));
     for part in ["lamp-1", "serial=1", "Greeting=hello 1"] {
         assert!(shown.contains(part), "{part}: {shown}");
     }
     let found = node.http("GET", "/api/v1/devices/lamp-1", &[], b"");
-    assert_eq!(found.status, 404, "nothing is made");
+    assert_eq!(found.status, 404, "a dry run creates no device");
 
     let refused = |line: &str, why: &str| {
         let outcome = shell(&node, line);
@@ -258,7 +276,7 @@ fn a_template_is_tried_without_making_anything() {
         assert!(outcome.error.contains(why), "{line}: {outcome:?}");
     };
     refused(line, "`SerialNumber` is missing");
-    done(&node, "umbel ca --dir ca issue lamp-1 --out ca");
+    shell_ok(&node, "umbel ca --dir ca issue lamp-1 --out ca");
     let line = "umbel ctl provisioning test lamps -p SerialNumber=1 --certificate";
     refused(&format!("{line} ca/lamp-1.pem"), "no bootstrap CA");
     refused(&format!("{line} factory/ca.pem"), "handshake would fail");

@@ -1,14 +1,19 @@
-//! Whoever gets no certificate is told why, and so is the operator.
+//! The cause of a failed enrollment is reported to both the device and the operator.
 
 use serde_json::{Value, json};
-use umbel_tests::{Served, eventually};
+use umbel_tests::{ConfiguredNode, eventually};
 
-use super::enrolment::{done, doors, factory, publish, register};
+use super::enrolment::{create_bootstrap_ca, publish, register, shell_ok, start_tls_node};
 
 const BATCH: &str = "--cert factory/batch-7.pem --key factory/batch-7.key";
 
 /// Waits for an entry of the log.
-pub(super) fn logged(node: &Served, door: &str, outcome: &str, why: &str) -> Value {
+pub(super) fn wait_for_log_entry(
+    node: &ConfiguredNode,
+    door: &str,
+    outcome: &str,
+    why: &str,
+) -> Value {
     eventually(format!("{door}, {outcome}, `{why}` is in the log"), || {
         let log = node
             .http("GET", "/api/v1/provisioning/log", &[], b"")
@@ -20,33 +25,33 @@ pub(super) fn logged(node: &Served, door: &str, outcome: &str, why: &str) -> Val
     })
 }
 
-/// What EST answers to rubbish, so many times: the text and the status.
-fn est(node: &Served, proof: &str, times: usize) -> String {
+/// Sends `times` malformed EST requests. Returns the body and status of each response.
+fn est(node: &ConfiguredNode, proof: &str, times: usize) -> String {
     let line = format!(
         "curl -sS --cacert ca/ca.pem {proof} -w '%{{http_code}} ' -d rubbish \"$API/.well-known/est/simpleenroll?[1-{times}]\""
     );
-    done(node, &line)
+    shell_ok(node, &line)
 }
 
 #[test]
 #[ignore = "system: needs curl and Mosquitto"]
-fn refusals_of_every_door_are_listed_with_their_cause() {
-    let node = doors();
-    factory(&node);
+fn rejections_of_every_enrollment_method_are_logged_with_their_cause() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
     for status in [201, 409] {
         assert_eq!(
             register(&node, "factory/batch-7", &json!({"device_id": "cam-1"})).0,
             status
         );
     }
-    logged(&node, "register", "accepted", "");
-    let taken = logged(&node, "register", "ResourceConflict", "`enrolment`");
+    wait_for_log_entry(&node, "register", "accepted", "");
+    let taken = wait_for_log_entry(&node, "register", "ResourceConflict", "`enrolment`");
     assert_eq!(
         [&taken["device"], &taken["by"]],
         ["cam-1", "bootstrap:batch-7"]
     );
 
-    let viewer = done(
+    let viewer = shell_ok(
         &node,
         "umbel token create eyes --user admin --role viewer 2>/dev/null",
     );
@@ -55,34 +60,34 @@ fn refusals_of_every_door_are_listed_with_their_cause() {
         refused,
         "token:eyes has no permission to write devices\n403 "
     );
-    logged(&node, "est", "AccessDenied", "no permission");
+    wait_for_log_entry(&node, "est", "AccessDenied", "no permission");
 
-    done(&node, "umbel ctl certificate revoke factory/batch-7.pem");
+    shell_ok(&node, "umbel ctl certificate revoke factory/batch-7.pem");
     assert_ne!(publish(&node, "box", "factory/batch-7").code, Some(0));
-    logged(&node, "claim", "AccessDenied", "revoked");
-    let shown = done(&node, "umbel ctl provisioning log --device cam-1");
+    wait_for_log_entry(&node, "claim", "AccessDenied", "revoked");
+    let shown = shell_ok(&node, "umbel ctl provisioning log --device cam-1");
     assert_eq!(shown.matches("bootstrap:batch-7").count(), 2, "{shown}");
 }
 
 #[test]
 #[ignore = "system: needs curl"]
-fn a_certificate_that_sends_rubbish_is_slowed_down_at_its_address_only() {
-    let node = doors();
-    factory(&node);
-    eventually("it has to wait", || {
+fn malformed_requests_throttle_a_certificate_only_at_that_address() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
+    eventually("the client is throttled", || {
         est(&node, BATCH, 130).contains("\n429").then_some(())
     });
-    logged(&node, "est", "InvalidParameters", "");
-    logged(&node, "est", "Throttled", "too often");
+    wait_for_log_entry(&node, "est", "InvalidParameters", "");
+    wait_for_log_entry(&node, "est", "Throttled", "too often");
     let elsewhere = est(&node, &format!("{BATCH} -4 --interface 127.0.0.77"), 3);
     assert_eq!(elsewhere.matches("\n400").count(), 3, "{elsewhere}");
 }
 
 #[test]
 #[ignore = "system: needs curl and OpenSSL"]
-fn rights_for_one_site_neither_enrol_nor_show_other_devices() {
-    let node = doors();
-    let said = done(
+fn a_site_scope_can_neither_enroll_nor_see_other_devices() {
+    let node = start_tls_node();
+    let said = shell_ok(
         &node,
         r#"echo lamp | umbel ca issue --from - --out . >&2
            token=$(umbel token create hq --user admin --devices site:hq 2>/dev/null)

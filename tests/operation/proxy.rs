@@ -1,4 +1,4 @@
-//! Behind a balancer: haproxy passes TLS through and says with PROXY protocol v2 who it is for. And browsers' way in.
+//! TLS passthrough behind `HAProxy` with PROXY protocol v2, and MQTT over WebSocket.
 
 use std::{
     fs,
@@ -8,15 +8,17 @@ use std::{
 };
 
 use umbel_testbed::free_addresses;
-use umbel_tests::{Authority, Node, Outcome, Running, Served, eventually, outcome, python};
-
-use super::{
-    enrolment::{done, doors_and, factory},
-    provisioning::TEMPLATE,
-    provisioning_log::logged,
+use umbel_tests::{
+    BackgroundProcess, ConfiguredNode, Node, Outcome, TestCa, eventually, outcome, python,
 };
 
-const DOORS: &str = r#"
+use super::{
+    enrolment::{create_bootstrap_ca, shell_ok, start_tls_node_with},
+    provisioning::TEMPLATE,
+    provisioning_log::wait_for_log_entry,
+};
+
+const PROXIED_TLS_CONFIG: &str = r#"
 [tls]
 ca = "@/ca/ca.pem"
 certificate = "@/ca/server.pem"
@@ -35,8 +37,10 @@ const CLIENT: &str = "127.0.0.77";
 
 #[test]
 #[ignore = "system: needs HAProxy"]
-fn behind_haproxy_the_address_of_a_device_is_its_own() {
-    let node = Served::start(DOORS, |folder| Authority::create(folder).issue("lamp"));
+fn the_client_address_is_preserved_behind_haproxy() {
+    let node = ConfiguredNode::start(PROXIED_TLS_CONFIG, |folder| {
+        TestCa::create(folder).issue("lamp")
+    });
     let (_balancer, port) = balancer(&node);
     let port = port.to_string();
     let path = |name: &str| node.folder().join("ca").join(name);
@@ -57,15 +61,15 @@ fn behind_haproxy_the_address_of_a_device_is_its_own() {
         (done.code == Some(0)).then_some(())
     });
     let topic = "$aws/things/lamp/shadow/get/accepted";
-    let _device = Running::start(client("mosquitto_sub").args(["-t", topic, "-W", "60"]));
+    let _device = BackgroundProcess::start(client("mosquitto_sub").args(["-t", topic, "-W", "60"]));
     let session = eventually("the device is online", || {
         let device = node.http("GET", "/api/v1/devices/lamp", &[], b"").json();
         (device["state"] == "online").then(|| device["session"].clone())
     });
     assert_eq!(session["ip"], CLIENT, "{session}");
-    // Without the header there is no way in.
+    // A connection without the PROXY header is rejected.
     let mut direct = Command::new("mosquitto_pub");
-    let direct_port = node.at("mqtts").port().to_string();
+    let direct_port = node.listener_address("mqtts").port().to_string();
     direct.args([
         "-h",
         "localhost",
@@ -82,32 +86,32 @@ fn behind_haproxy_the_address_of_a_device_is_its_own() {
     assert_ne!(outcome(&mut direct, "").code, Some(0));
 }
 
-/// haproxy in front of the listener for devices, and its port.
-fn balancer(node: &Served) -> (Running, u16) {
+/// Starts `HAProxy` in front of the device listener. Returns the process and its port.
+fn balancer(node: &ConfiguredNode) -> (BackgroundProcess, u16) {
     let [port] = free_addresses().unwrap().map(|at| at.port());
     let file = node.folder().join("haproxy.cfg");
     let settings = format!(
         "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
          listen mqtts\n bind 127.0.0.1:{port}\n server node {} send-proxy-v2\n",
-        node.at("mqtts")
+        node.listener_address("mqtts")
     );
     fs::write(&file, settings).unwrap();
-    let running = Running::start(Command::new("haproxy").arg("-db").arg("-f").arg(&file));
+    let running = BackgroundProcess::start(Command::new("haproxy").arg("-db").arg("-f").arg(&file));
     (running, port)
 }
 
 #[test]
 #[ignore = "system: needs HAProxy"]
-fn behind_haproxy_a_camera_enrols_and_renews_as_the_aws_device_client_asks() {
-    let node = doors_and("proxy_protocol = true\n");
-    factory(&node);
+fn the_aws_device_client_flow_enrolls_and_renews_behind_haproxy() {
+    let node = start_tls_node_with("proxy_protocol = true\n");
+    create_bootstrap_ca(&node);
     let policy = "kind: policy\nname: device\nspec: {Version: '2012-10-17', Statement: [{Effect: Allow, Action: 'iot:*', Resource: '*'}]}";
     fs::write(
         node.folder().join("all.yaml"),
         format!("{policy}\n---{TEMPLATE}"),
     )
     .unwrap();
-    done(&node, "umbel ctl apply -f all.yaml");
+    shell_ok(&node, "umbel ctl apply -f all.yaml");
     let (_balancer, port) = balancer(&node);
     eventually("haproxy listens", || {
         TcpStream::connect(("127.0.0.1", port)).ok()
@@ -115,14 +119,17 @@ fn behind_haproxy_a_camera_enrols_and_renews_as_the_aws_device_client_asks() {
     let (port, folder) = (port.to_string(), node.folder().to_str().unwrap());
     let output = python("device_client.py", &[folder, &port, CLIENT]);
     assert!(output.ends_with("ok\n"), "{output}");
-    assert_eq!(logged(&node, "claim", "accepted", "")["address"], CLIENT);
-    eventually("the first certificate is over", || {
-        let over = done(&node, "umbel ctl certificates --status inactive");
+    assert_eq!(
+        wait_for_log_entry(&node, "claim", "accepted", "")["address"],
+        CLIENT
+    );
+    eventually("the first certificate is inactive", || {
+        let over = shell_ok(&node, "umbel ctl certificates --status inactive");
         over.contains("lamp-1").then_some(())
     });
 }
 
-const CLEAR: &str = r#"
+const PLAINTEXT_LISTENER: &str = r#"
 [[listener]]
 name = "mqtt"
 kind = "tcp"
@@ -131,8 +138,9 @@ identity = "anonymous"
 proxy_protocol = true
 "#;
 
-/// haproxy with the configuration that we ship, in front of these nodes; where devices and where plain clients come in.
-fn shipped(nodes: &[&Served]) -> (Running, u16, SocketAddr) {
+/// Starts `HAProxy` with the shipped configuration in front of `nodes`. Returns the process, the
+/// TLS port and the plaintext address.
+fn start_shipped_haproxy(nodes: &[&ConfiguredNode]) -> (BackgroundProcess, u16, SocketAddr) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/deploy/haproxy/haproxy.cfg");
     let [mqtts, mqtt] = free_addresses().unwrap().map(|at| at.port());
     let mut haproxy = Command::new("haproxy");
@@ -141,15 +149,17 @@ fn shipped(nodes: &[&Served]) -> (Running, u16, SocketAddr) {
     haproxy.env("UMBEL_MQTT_BIND", format!("127.0.0.1:{mqtt}"));
     for n in 0..3 {
         haproxy.env(format!("UMBEL_NODE_{}", n + 1), "127.0.0.1");
-        // A node that is not there must not be in the way.
+        // A missing node must not affect the others.
         for door in ["mqtts", "mqtt", "http"] {
-            let port = nodes.get(n).map_or(1, |node| node.at(door).port());
+            let port = nodes
+                .get(n)
+                .map_or(1, |node| node.listener_address(door).port());
             let name = format!("UMBEL_{}_{}", door.to_uppercase(), n + 1);
             haproxy.env(name, port.to_string());
         }
     }
     let plain = SocketAddr::from(([127, 0, 0, 1], mqtt));
-    (Running::start(&mut haproxy), mqtts, plain)
+    (BackgroundProcess::start(&mut haproxy), mqtts, plain)
 }
 
 /// Publishes as `lamp`, with its certificate, from an address of its own.
@@ -168,18 +178,18 @@ fn publish(folder: &Path, port: u16) -> Outcome {
 #[test]
 #[ignore = "system: needs HAProxy"]
 fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
-    let doors = format!("{DOORS}{CLEAR}");
-    let one = Served::start(&doors, |folder| Authority::create(folder).issue("lamp"));
+    let doors = format!("{PROXIED_TLS_CONFIG}{PLAINTEXT_LISTENER}");
+    let one = ConfiguredNode::start(&doors, |folder| TestCa::create(folder).issue("lamp"));
     let ca = one.folder().join("ca");
-    let mut two = Served::start(&doors, |folder| {
+    let mut two = ConfiguredNode::start(&doors, |folder| {
         fs::create_dir(folder.join("ca")).unwrap();
         for entry in fs::read_dir(&ca).unwrap() {
             let from = entry.unwrap().path();
             fs::copy(&from, folder.join("ca").join(from.file_name().unwrap())).unwrap();
         }
     });
-    let (_balancer, port, plain) = shipped(&[&one, &two]);
-    let opened = |node: &Served| {
+    let (_balancer, port, plain) = start_shipped_haproxy(&[&one, &two]);
+    let opened = |node: &ConfiguredNode| {
         let page = node.http("GET", "/metrics", &[], b"").text();
         let lines = page
             .lines()
@@ -192,7 +202,7 @@ fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
         (done.code == Some(0) && opened(&one) > 0 && opened(&two) > 0).then_some(())
     });
 
-    // A client in clear goes back to the node it was at.
+    // A plaintext client always reaches the same node.
     let at_one = |client: &str| {
         let path = format!("/api/v1/devices/{client}");
         one.http("GET", &path, &[], b"").status == 200
@@ -216,11 +226,11 @@ fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
         );
     }
 
-    // A node that ends is not ready first, and gets nobody any more.
-    two.ask_to_end();
-    two.ended();
+    // A stopping node first becomes unready, so it gets no new connections.
+    two.send_sigterm();
+    two.wait_for_exit();
     let mut streak = 0;
-    eventually("all get to the node that is left", || {
+    eventually("all clients reach the remaining node", || {
         let done = publish(one.folder(), port);
         streak = if done.code == Some(0) { streak + 1 } else { 0 };
         (streak == 10).then_some(())
@@ -229,7 +239,7 @@ fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn paho_comes_in_by_websocket() {
+fn paho_connects_over_websocket() {
     let node = Node::start();
     let port = node.at.ws.port().to_string();
     for version in ["3", "5"] {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use umbel_tests::{Exchange, Https, Node, PATIENCE, Session, eventually};
+use umbel_tests::{Exchange, Https, Node, Session, TEST_TIMEOUT, eventually};
 
 const PASSWORD: &str = "a long enough phrase 42";
 const NONE: &Value = &Value::Null;
@@ -65,8 +65,9 @@ impl Fleet {
         count.unwrap() != "0"
     }
 
-    /// The quota has rejected something, while logins, revocation and the other device work.
-    fn is_unharmed(&self, quota: &str) {
+    /// Asserts that the quota has rejected a request, and that logins, revocation and the other
+    /// device still work.
+    fn assert_others_unaffected(&self, quota: &str) {
         eventually(quota, || self.is_counted(quota).then_some(()));
         let status = fs::read_to_string(format!("/proc/{}/status", self.node.pid())).unwrap();
         let mut peak = status
@@ -106,7 +107,7 @@ fn events(id: &str, bytes: usize) -> Value {
 }
 
 /// Repeats a request until it fails, and checks that the error names the quota.
-fn flood(quota: &str, status: u16, request: impl Fn(usize) -> umbel_tests::Answer) {
+fn flood(quota: &str, status: u16, request: impl Fn(usize) -> umbel_tests::HttpResponse) {
     let answer = (0..200).map(request).find(|one| one.status >= 300).unwrap();
     let text = answer.text();
     assert!(text.contains(&format!("quotas.{quota}`")), "{text}");
@@ -114,7 +115,7 @@ fn flood(quota: &str, status: u16, request: impl Fn(usize) -> umbel_tests::Answe
 }
 
 #[test]
-fn a_device_that_floods_each_store_in_turn_harms_nobody_and_its_deletion_frees_them() {
+fn storage_quotas_isolate_a_flooding_device_and_its_deletion_frees_the_space() {
     let fleet = Fleet::start(&[
         ("UMBEL__MQTT__RETAINED_MESSAGES_MAX", "12"),
         ("UMBEL__QUOTAS__RETAINED_BYTES_PER_CLIENT", "4KiB"),
@@ -128,11 +129,11 @@ fn a_device_that_floods_each_store_in_turn_harms_nobody_and_its_deletion_frees_t
         session.retain(&topic(0), &"x".repeat(5_000)),
         QUOTA_EXCEEDED
     );
-    fleet.is_unharmed("retained_bytes_per_client");
+    fleet.assert_others_unaffected("retained_bytes_per_client");
     let kept = (0..20).filter(|n| session.retain(&topic(*n), "1") == 0);
     assert_eq!(kept.count(), 3, "a quarter of the node's limit");
     assert_eq!(session.retain(&topic(0), "2"), 0, "a replacement fits");
-    fleet.is_unharmed("retained_messages_per_client");
+    fleet.assert_others_unaffected("retained_messages_per_client");
 
     let state = json!({ "reported": { "a": 1 } });
     let shadow = |n: usize| bad.call("PATCH", &format!("devices/bad/shadows/s{n}"), &state);
@@ -144,12 +145,12 @@ fn a_device_that_floods_each_store_in_turn_harms_nobody_and_its_deletion_frees_t
     );
     assert!(
         session
-            .message(PATIENCE)
+            .message(TEST_TIMEOUT)
             .unwrap()
             .payload
             .contains("named_shadows_per_device")
     );
-    fleet.is_unharmed("named_shadows_per_device");
+    fleet.assert_others_unaffected("named_shadows_per_device");
     bad.ok("DELETE", "devices/bad/shadows/s0", NONE);
     assert!(shadow(7).status < 300 && shadow(1).status < 300 && shadow(8).status == 403);
 
@@ -162,10 +163,10 @@ fn a_device_that_floods_each_store_in_turn_harms_nobody_and_its_deletion_frees_t
         )
     };
     flood("media_bytes_per_device", 503, upload);
-    fleet.is_unharmed("media_bytes_per_device");
+    fleet.assert_others_unaffected("media_bytes_per_device");
     let event = |n: usize| bad.call("POST", "devices/bad/events", &events(&n.to_string(), 5_000));
     flood("event_bytes_per_device", 503, event);
-    fleet.is_unharmed("event_bytes_per_device");
+    fleet.assert_others_unaffected("event_bytes_per_device");
 
     fleet
         .admin
@@ -177,13 +178,13 @@ fn a_device_that_floods_each_store_in_turn_harms_nobody_and_its_deletion_frees_t
 }
 
 #[test]
-fn a_device_that_floods_the_api_with_slow_uploads_harms_nobody() {
+fn slow_uploads_from_one_device_do_not_affect_others() {
     let fleet = Fleet::start(&[("UMBEL__QUOTAS__UPLOAD_BUFFER_PER_CALLER", "128KiB")]);
     let bad = fleet.https(Some(&fleet.bad));
     let mut large = bad.begin("POST", "devices/bad/events", 200_000);
     large.send(&vec![b' '; 200_000]);
     assert_eq!(large.status(), 429);
-    fleet.is_unharmed("upload_buffer_per_caller");
+    fleet.assert_others_unaffected("upload_buffer_per_caller");
     // More than the 256 request slots of the listener.
     let path = |n| format!("devices/bad/events/e/attachments/{n}");
     let mut uploads: Vec<Exchange> = Vec::new();
@@ -198,7 +199,7 @@ fn a_device_that_floods_the_api_with_slow_uploads_harms_nobody() {
         }
     }
     thread::scope(|scope| {
-        let others = scope.spawn(|| fleet.is_unharmed("requests_per_caller"));
+        let others = scope.spawn(|| fleet.assert_others_unaffected("requests_per_caller"));
         while !others.is_finished() {
             for upload in &mut uploads {
                 upload.send(b"x");
@@ -209,7 +210,7 @@ fn a_device_that_floods_the_api_with_slow_uploads_harms_nobody() {
 }
 
 #[test]
-fn a_caller_that_floods_streams_events_or_the_audit_log_harms_nobody() {
+fn flooding_streams_events_or_the_audit_log_does_not_affect_others() {
     let fleet = Fleet::start(&[
         ("UMBEL__QUOTAS__AUDIT_BYTES_PER_CALLER_PER_HOUR", "8KiB"),
         ("UMBEL__QUOTAS__EVENT_BYTES_PER_DEVICE_PER_MINUTE", "16KiB"),
@@ -217,7 +218,7 @@ fn a_caller_that_floods_streams_events_or_the_audit_log_harms_nobody() {
     let (bad, script) = (fleet.https(Some(&fleet.bad)), fleet.token("script"));
     let event = |n: usize| bad.call("POST", "devices/bad/events", &events(&n.to_string(), 8_000));
     flood("event_bytes_per_device_per_minute", 429, event);
-    fleet.is_unharmed("event_bytes_per_device_per_minute");
+    fleet.assert_others_unaffected("event_bytes_per_device_per_minute");
 
     let state = |n: usize| json!({ "reported": { "a": n.to_string().repeat(1_000) } });
     for n in 0..20 {
@@ -228,7 +229,7 @@ fn a_caller_that_floods_streams_events_or_the_audit_log_harms_nobody() {
     let change = |n| script.call("PATCH", "devices/bad/shadows/a", &state(n));
     flood("audit_bytes_per_caller_per_hour", 429, change);
     script.ok("GET", "devices/bad/shadows/a", NONE);
-    fleet.is_unharmed("audit_bytes_per_caller_per_hour");
+    fleet.assert_others_unaffected("audit_bytes_per_caller_per_hour");
 
     // Four tokens take all 128 shared streams.
     let mut streams = Vec::new();
@@ -244,20 +245,20 @@ fn a_caller_that_floods_streams_events_or_the_audit_log_harms_nobody() {
         });
     }
     assert_eq!(script.call("GET", "events", NONE).status, 503);
-    fleet.is_unharmed("streams_per_caller");
+    fleet.assert_others_unaffected("streams_per_caller");
     assert_eq!(streams.len(), 128);
 }
 
 #[test]
 fn data_above_a_lowered_quota_stays_usable() {
-    let mut node = umbel_tests::Served::start(
+    let mut node = umbel_tests::ConfiguredNode::start(
         "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"anonymous\"\n\
          [quotas]\nnamed_shadows_per_device = 5\nretained_messages_per_client = 5\n",
         |_| {},
     );
-    let write = |node: &umbel_tests::Served, n: usize| {
+    let write = |node: &umbel_tests::ConfiguredNode, n: usize| {
         let mut session = Session::new("meter");
-        assert_eq!(session.try_open(node.at("mqtt")), Some(0));
+        assert_eq!(session.try_open(node.listener_address("mqtt")), Some(0));
         let (path, json) = (
             format!("/api/v1/devices/meter/shadows/s{n}"),
             "application/merge-patch+json",
@@ -274,8 +275,8 @@ fn data_above_a_lowered_quota_stays_usable() {
         )
     };
     assert!((0..5).all(|n| write(&node, n) == (true, true)));
-    node.ask_to_end();
-    node.ended();
+    node.send_sigterm();
+    node.wait_for_exit();
     let config = node.folder().join("umbel.toml");
     let text = fs::read_to_string(&config).unwrap();
     fs::write(config, text.replace(" = 5\n", " = 2\n")).unwrap();

@@ -1,15 +1,18 @@
-//! What devices say of themselves and people of them, and how both are asked for.
+//! The device registry: reported and user-assigned attributes, and queries on both.
 
 use serde_json::{Value, json};
-use umbel_tests::{Served, eventually};
+use umbel_tests::{ConfiguredNode, eventually};
 
 use super::{
-    configurations::{CONFIGURATIONS, apply, ask},
-    enrolment::{done, doors, doors_and, factory, keep, register, shell},
+    configurations::{CONFIGURATIONS, apply, request_with_certificate},
+    enrolment::{
+        create_bootstrap_ca, register, save_certificate, shell, shell_ok, start_tls_node,
+        start_tls_node_with,
+    },
 };
 
 /// Status and body of a request below `/api/v1/`.
-pub(super) fn send(node: &Served, method: &str, path: &str, body: &Value) -> (u16, Value) {
+pub(super) fn send(node: &ConfiguredNode, method: &str, path: &str, body: &Value) -> (u16, Value) {
     let json = [("content-type", "application/json")];
     let answer = node.http(
         method,
@@ -20,19 +23,19 @@ pub(super) fn send(node: &Served, method: &str, path: &str, body: &Value) -> (u1
     (answer.status, answer.json())
 }
 
-/// The same, which has to work.
-pub(super) fn write(node: &Served, method: &str, path: &str, body: &Value) {
+/// Like `send`, but asserts success.
+pub(super) fn write(node: &ConfiguredNode, method: &str, path: &str, body: &Value) {
     let (status, answer) = send(node, method, path, body);
     assert!(status < 300, "{path}: {answer}");
 }
 
-pub(super) fn get(node: &Served, path: &str) -> Value {
+pub(super) fn get(node: &ConfiguredNode, path: &str) -> Value {
     let answer = node.http("GET", &format!("/api/v1/{path}"), &[], b"");
     assert_eq!(answer.status, 200, "{path}: {}", answer.text());
     answer.json()
 }
 
-/// One member of each item of a list.
+/// Extracts one field from each item of a list.
 pub(super) fn column(items: &Value, member: &str) -> Value {
     items
         .as_array()
@@ -42,7 +45,7 @@ pub(super) fn column(items: &Value, member: &str) -> Value {
         .collect()
 }
 
-fn found(node: &Served, filter: &str) -> Value {
+fn matching_ids(node: &ConfiguredNode, filter: &str) -> Value {
     let filter = filter.replace('<', "%3C").replace('"', "%22");
     column(&get(node, &format!("devices?{filter}"))["items"], "id")
 }
@@ -58,14 +61,14 @@ fn jetson() -> Value {
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-fn a_face_recognition_device_registers_beats_takes_its_configuration_and_falls_silent() {
-    let node = doors_and("[devices]\nheartbeat_intervals = { jetson_nano = \"1s\" }\n");
-    factory(&node);
+fn a_face_recognition_device_registers_sends_heartbeats_gets_its_configuration_and_times_out() {
+    let node = start_tls_node_with("[devices]\nheartbeat_intervals = { jetson_nano = \"1s\" }\n");
+    create_bootstrap_ca(&node);
     apply(&node, CONFIGURATIONS);
     let (status, answer) = register(&node, "factory/batch-7", &jetson());
     assert_eq!(status, 201, "{answer}");
-    keep(node.folder(), "edge-7", &answer, "factory/batch-7.key");
-    let subject = done(
+    save_certificate(node.folder(), "edge-7", &answer, "factory/batch-7.key");
+    let subject = shell_ok(
         &node,
         "openssl x509 -in edge-7.pem -noout -subject -nameopt RFC2253",
     );
@@ -84,7 +87,7 @@ fn a_face_recognition_device_registers_beats_takes_its_configuration_and_falls_s
     let has_news = |prefix: &str| {
         let words =
             r#"--json '{"status":"operational","metrics":{"cpu_percent":45.2},"queue_depth":0}'"#;
-        let (_, answer) = ask(
+        let (_, answer) = request_with_certificate(
             &node,
             "edge-7",
             &format!("{prefix}/devices/edge-7/heartbeat"),
@@ -95,23 +98,29 @@ fn a_face_recognition_device_registers_beats_takes_its_configuration_and_falls_s
     };
     assert_eq!(has_news("/api/v1"), true);
     let path = "/api/v1/devices/edge-7/config";
-    assert_eq!(ask(&node, "edge-7", path, "").1["config_version"], "v2.2");
     assert_eq!(
-        ask(&node, "edge-7", &format!("{path}?version=v2.2"), "").0,
+        request_with_certificate(&node, "edge-7", path, "").1["config_version"],
+        "v2.2"
+    );
+    assert_eq!(
+        request_with_certificate(&node, "edge-7", &format!("{path}?version=v2.2"), "").0,
         304
     );
     let last = std::time::Instant::now();
     assert_eq!(has_news("/data"), false);
 
-    eventually("it is offline", || {
+    eventually("the device is offline", || {
         (get(&node, "devices/edge-7")["reason"] == "HEARTBEAT_LATE").then_some(())
     });
-    assert!(last.elapsed().as_secs() >= 3, "not before three are missed");
+    assert!(
+        last.elapsed().as_secs() >= 3,
+        "offline only after three missed heartbeats"
+    );
 }
 
 #[test]
-fn devices_are_found_by_what_they_report_and_where_people_say_they_are() {
-    let node = doors();
+fn devices_are_found_by_reported_attributes_and_assigned_location() {
+    let node = start_tls_node();
     let hall = json!({"zone": "hall", "floor": -1, "gps": {"lat": -33.9, "lng": 18.4}});
     write(&node, "PUT", "devices/a", &json!({"site": "north"}));
     write(
@@ -142,7 +151,7 @@ fn devices_are_found_by_what_they_report_and_where_people_say_they_are() {
         ("q=-near:52.5,13.4,3", "b"),
         ("bbox=18,-34,19,-33&q=floor:-1+maintenance:true", "b"),
     ] {
-        assert_eq!(found(&node, filter), json!([id]), "{filter}");
+        assert_eq!(matching_ids(&node, filter), json!([id]), "{filter}");
     }
     write(
         &node,
@@ -167,17 +176,17 @@ fn devices_are_found_by_what_they_report_and_where_people_say_they_are() {
     );
     write(&node, "PUT", "devices/b", &json!({}));
     assert_eq!(
-        found(&node, "q=zone:entrance+maintenance:false"),
+        matching_ids(&node, "q=zone:entrance+maintenance:false"),
         json!(["a", "b"])
     );
-    done(&node, "umbel ctl shadow delete a registration");
-    assert_eq!(found(&node, "q=firmware:*"), json!(["b"]));
+    shell_ok(&node, "umbel ctl shadow delete a registration");
+    assert_eq!(matching_ids(&node, "q=firmware:*"), json!(["b"]));
 }
 
 #[test]
 fn a_field_of_shadows_is_found_once_it_is_indexed() {
-    let mut node = doors_and("[devices]\n");
-    let report = |node: &Served, id: &str, battery: u8| {
+    let mut node = start_tls_node_with("[devices]\n");
+    let report = |node: &ConfiguredNode, id: &str, battery: u8| {
         write(node, "PUT", &format!("devices/{id}"), &json!({}));
         write(
             node,
@@ -194,20 +203,20 @@ fn a_field_of_shadows_is_found_once_it_is_indexed() {
             "{refused:?}"
         );
     }
-    done(
+    shell_ok(
         &node,
         r#"echo 'indexed_shadow_fields = ["shadow.reported.power", "shadow.hasDelta"]' >> umbel.toml"#,
     );
-    node.ask_to_end();
-    node.ended();
+    node.send_sigterm();
+    node.wait_for_exit();
     node.start_again();
     report(&node, "after", 100);
     assert_eq!(
-        found(&node, "q=shadow.reported.power.battery:100"),
+        matching_ids(&node, "q=shadow.reported.power.battery:100"),
         json!(["after"])
     );
-    eventually("what was said before is found, too", || {
-        (found(
+    eventually("earlier reports are indexed too", || {
+        (matching_ids(
             &node,
             "q=shadow.reported.power.battery:<20+shadow.hasDelta:false",
         ) == json!(["before"]))
@@ -216,8 +225,8 @@ fn a_field_of_shadows_is_found_once_it_is_indexed() {
 }
 
 #[test]
-fn groups_with_a_query_are_counted_and_devices_without_their_configuration_are_named() {
-    let node = doors();
+fn dynamic_groups_are_counted_and_devices_missing_their_configuration_are_listed() {
+    let node = start_tls_node();
     write(
         &node,
         "PUT",
@@ -244,8 +253,8 @@ fn groups_with_a_query_are_counted_and_devices_without_their_configuration_are_n
     );
     assert_eq!(counted["without"], 1);
     apply(&node, CONFIGURATIONS);
-    eventually("it is named with its reason", || {
-        done(&node, "umbel ctl config")
+    eventually("the device is listed with its reason", || {
+        shell_ok(&node, "umbel ctl config")
             .lines()
             .any(|line| line.starts_with("pinned") && line.contains("v9.9"))
             .then_some(())

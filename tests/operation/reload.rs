@@ -1,10 +1,10 @@
-//! F34, G13: what cannot be used replaces nothing.
+//! F34, G13: certificate reloads. Invalid files never replace working ones.
 
 use std::{fs, path::Path, process::Command};
 
-use umbel_tests::{Authority, Outcome, Running, Served, eventually, outcome, umbel};
+use umbel_tests::{BackgroundProcess, ConfiguredNode, Outcome, TestCa, eventually, outcome, umbel};
 
-const DOORS: &str = r#"
+const TLS_NODE_CONFIG: &str = r#"
 [tls]
 ca = "@/ca/ca.pem"
 certificate = "@/ca/server.pem"
@@ -22,31 +22,42 @@ bind = "127.0.0.1:0"
 
 const RELOADS: &str = "umbel_tls_reloads_total";
 
-fn number(node: &Served, name: &str) -> f64 {
+fn metric_value(node: &ConfiguredNode, name: &str) -> f64 {
     let page = node.http("GET", "/metrics", &[], b"").text();
     let line = page.lines().find_map(|line| line.strip_prefix(name));
     line.unwrap().trim().parse().unwrap()
 }
 
-fn reloads(node: &Served, outcome: &str) -> f64 {
-    number(node, &format!("{RELOADS}{{outcome=\"{outcome}\"}}"))
+fn reloads(node: &ConfiguredNode, outcome: &str) -> f64 {
+    metric_value(node, &format!("{RELOADS}{{outcome=\"{outcome}\"}}"))
 }
 
 /// Asks for a reload and waits for its outcome.
-fn reload(node: &Served, outcome: &str) {
+fn reload(node: &ConfiguredNode, outcome: &str) {
     let before = reloads(node, outcome);
-    node.ask_to_reload();
+    node.send_sighup();
     eventually(format!("a reload is {outcome}"), || {
         (reloads(node, outcome) > before).then_some(())
     });
 }
 
-/// A client with a certificate of one authority, which trusts the same one.
-fn knock(program: &str, node: &Served, authority: &Path, name: &str, topic: &str) -> Command {
+/// Builds a client command that trusts the CA in `authority` and presents one of its certificates.
+fn client_command(
+    program: &str,
+    node: &ConfiguredNode,
+    authority: &Path,
+    name: &str,
+    topic: &str,
+) -> Command {
     let file = |name: String| authority.join(name).display().to_string();
     let mut command = Command::new(program);
     command
-        .args(["-h", "localhost", "-p", &node.at("own").port().to_string()])
+        .args([
+            "-h",
+            "localhost",
+            "-p",
+            &node.listener_address("own").port().to_string(),
+        ])
         .args(["--cafile", &file("ca.pem".to_owned())])
         .args(["--cert", &file(format!("{name}.pem"))])
         .args(["--key", &file(format!("{name}.key"))])
@@ -55,18 +66,18 @@ fn knock(program: &str, node: &Served, authority: &Path, name: &str, topic: &str
     command
 }
 
-/// A device of one authority says something.
-fn says(node: &Served, authority: &Path) -> Outcome {
-    let mut command = knock("mosquitto_pub", node, authority, "lamp", "get");
+/// Publishes as a device of this CA.
+fn publish_as_device(node: &ConfiguredNode, authority: &Path) -> Outcome {
+    let mut command = client_command("mosquitto_pub", node, authority, "lamp", "get");
     outcome(command.args(["-m", "{}"]), "")
 }
 
-/// What the AWS data plane answers a device of an authority, if TLS succeeds.
-fn asks_aws(node: &Served, authority: &Path) -> Outcome {
+/// Calls the AWS data plane as a device of this CA. The output is the HTTP status if TLS succeeds.
+fn call_data_plane(node: &ConfiguredNode, authority: &Path) -> Outcome {
     let file = |name: &str| authority.join(name).display().to_string();
     let url = format!(
         "https://localhost:{}/things/lamp/shadow",
-        node.at("aws").port()
+        node.listener_address("aws").port()
     );
     let mut command = Command::new("curl");
     command
@@ -84,38 +95,44 @@ fn asks_aws(node: &Served, authority: &Path) -> Outcome {
     outcome(&mut command, "")
 }
 
-/// F34: certificates that are renewed are offered without a restart, to all doors; whoever is connected stays.
+/// F34: all listeners serve renewed certificates without a restart, and existing connections stay
+/// open.
 #[test]
 #[ignore = "system: needs Mosquitto"]
 fn f34_new_certificates_are_offered_after_sighup_and_sessions_stay() {
-    let node = Served::start(DOORS, |folder| {
-        let authority = Authority::create(folder);
+    let node = ConfiguredNode::start(TLS_NODE_CONFIG, |folder| {
+        let authority = TestCa::create(folder);
         authority.issue("lamp");
         authority.issue("viewer");
     });
     let old = node.folder().join("ca");
-    assert_eq!(says(&node, &old).code, Some(0));
-    assert_eq!(asks_aws(&node, &old).out, "404");
+    assert_eq!(publish_as_device(&node, &old).code, Some(0));
+    assert_eq!(call_data_plane(&node, &old).out, "404");
 
-    // Another authority, as after a change of hands: nothing of the old one is good any more.
+    // Replace the CA entirely, which invalidates all old certificates.
     let other = tempfile::tempdir().unwrap();
-    Authority::create(other.path()).issue("lamp");
+    TestCa::create(other.path()).issue("lamp");
     let new = other.path().join("ca");
     let kept = node.folder().join("kept");
     copy(&old, &kept);
     copy(&new, &old);
-    assert_eq!(says(&node, &kept).code, Some(0), "nobody asked for it yet");
-    let mut staying = knock("mosquitto_sub", &node, &kept, "viewer", "update/delta");
-    let staying = Running::start(staying.args(["-C", "1", "-W", "30"]));
+    assert_eq!(
+        publish_as_device(&node, &kept).code,
+        Some(0),
+        "no reload was requested yet"
+    );
+    let mut staying = client_command("mosquitto_sub", &node, &kept, "viewer", "update/delta");
+    let staying = BackgroundProcess::start(staying.args(["-C", "1", "-W", "30"]));
     eventually("the viewer is connected", || {
         let device = node.http("GET", "/api/v1/devices/viewer", &[], b"");
         (device.status == 200 && device.json()["state"] == "online").then_some(())
     });
     reload(&node, "done");
-    let said = says(&node, &new);
+    let said = publish_as_device(&node, &new);
     assert_eq!(said.code, Some(0), "{}", said.error);
-    assert_eq!(asks_aws(&node, &new).out, "404");
-    // It could not come back with what it has.
+    assert_eq!(call_data_plane(&node, &new).out, "404");
+    // The viewer could not reconnect with its old certificate, so a delta proves that it stayed
+    // connected.
     let merge = [("content-type", "application/merge-patch+json")];
     let path = "/api/v1/devices/viewer/shadows/$classic";
     let wish = br#"{"desired":{"colour":"red"}}"#;
@@ -123,24 +140,25 @@ fn f34_new_certificates_are_offered_after_sighup_and_sessions_stay() {
     let delta = staying.finish();
     assert!(delta.contains("red"), "{delta}");
     assert_ne!(
-        says(&node, &kept).code,
+        publish_as_device(&node, &kept).code,
         Some(0),
-        "the old authority is trusted"
+        "the old CA is still trusted"
     );
     assert_ne!(
-        asks_aws(&node, &kept).out,
+        call_data_plane(&node, &kept).out,
         "404",
-        "the old authority is trusted"
+        "the old CA is still trusted"
     );
 }
 
-/// An alert on the end of a certificate that nobody is shown any more could only be silenced by a restart.
+/// Otherwise only a restart would clear the expiry alert for a certificate that is no longer
+/// served.
 #[test]
-fn f34_the_end_of_a_replaced_certificate_is_forgotten() {
-    let node = Served::start(DOORS, |folder| drop(Authority::create(folder)));
+fn f34_the_expiry_metric_of_a_replaced_certificate_is_cleared() {
+    let node = ConfiguredNode::start(TLS_NODE_CONFIG, |folder| drop(TestCa::create(folder)));
     let ends = |subject: &str| {
         let series = "umbel_certificate_expiry_timestamp_seconds";
-        number(
+        metric_value(
             &node,
             &format!("{series}{{certificate=\"server\",subject=\"{subject}\"}}"),
         )
@@ -160,16 +178,18 @@ fn f34_the_end_of_a_replaced_certificate_is_forgotten() {
     assert!(ends("mqtt.example") > 0.0 && ends("localhost").is_nan());
 }
 
-/// F34: a file that is half written, empty, gone or of another key, and a configuration that is nonsense.
+/// F34: truncated, empty or missing files, a mismatched key and an invalid configuration.
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn f34_files_that_cannot_be_used_change_nothing_and_are_named() {
-    let node = Served::start(DOORS, |folder| Authority::create(folder).issue("lamp"));
+fn f34_invalid_files_are_logged_and_change_nothing() {
+    let node = ConfiguredNode::start(TLS_NODE_CONFIG, |folder| {
+        TestCa::create(folder).issue("lamp")
+    });
     let authority = node.folder().join("ca");
     let path = |name: &str| authority.join(name);
     let config = node.folder().join("umbel.toml");
     let other = tempfile::tempdir().unwrap();
-    Authority::create(other.path());
+    TestCa::create(other.path());
     let half = |text: Vec<u8>| text[..text.len() / 2].to_vec();
     let foreign = fs::read(other.path().join("ca/server.key")).unwrap();
     let broken = [
@@ -190,9 +210,9 @@ fn f34_files_that_cannot_be_used_change_nothing_and_are_named() {
             None => fs::remove_file(&file).unwrap(),
         }
         reload(&node, "failed");
-        assert!(number(&node, "umbel_tls_reload_failed") > 0.0);
+        assert!(metric_value(&node, "umbel_tls_reload_failed") > 0.0);
         fs::write(&file, good).unwrap();
-        let said = says(&node, &authority);
+        let said = publish_as_device(&node, &authority);
         assert_eq!(
             said.code,
             Some(0),
@@ -200,7 +220,7 @@ fn f34_files_that_cannot_be_used_change_nothing_and_are_named() {
             file.display(),
             said.error
         );
-        assert_eq!(asks_aws(&node, &authority).out, "404");
+        assert_eq!(call_data_plane(&node, &authority).out, "404");
     }
     let log = node.log();
     let lines: Vec<_> = log
@@ -215,7 +235,7 @@ fn f34_files_that_cannot_be_used_change_nothing_and_are_named() {
         );
     }
     reload(&node, "done");
-    assert!(number(&node, "umbel_tls_reload_failed") < 1.0);
+    assert!(metric_value(&node, "umbel_tls_reload_failed") < 1.0);
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -1,4 +1,4 @@
-//! Commands, bulk edits, gates that ask others, and who may see and steer what.
+//! Commands, bulk edits, webhook gates and rollout permissions.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use umbel_tests::{Events, Node, PATIENCE, Session, eventually, umbel};
+use umbel_tests::{Events, Node, Session, TEST_TIMEOUT, eventually, umbel};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -35,7 +35,7 @@ fn connect(node: &Node, device: &str, filter: &str) -> Session {
 }
 
 #[test]
-fn a_command_waits_for_its_device_through_a_kill_and_is_one_for_its_id() {
+fn a_queued_command_survives_a_crash_and_is_idempotent_by_id() {
     let mut node = Node::start();
     assert!(ctl(&node, &["command", "door", "open"], 3).contains("no device `door`"));
     put(&node, "devices/door", &json!({}));
@@ -67,7 +67,7 @@ fn a_command_waits_for_its_device_through_a_kill_and_is_one_for_its_id() {
 
     let base = "$aws/commands/things/door/executions";
     let mut door = connect(&node, "door", &format!("{base}/+/request/json"));
-    let request = door.message(PATIENCE).unwrap();
+    let request = door.message(TEST_TIMEOUT).unwrap();
     assert_eq!(request.topic, format!("{base}/visit-1/request/json"));
     assert_eq!(request.payload, r#"{"seconds":5}"#);
     door.subscribe(&format!("{base}/+/response/+/json"), 1);
@@ -77,21 +77,25 @@ fn a_command_waits_for_its_device_through_a_kill_and_is_one_for_its_id() {
             &format!("{base}/visit-1/response/json"),
             r#"{"status":"SUCCEEDED","result":{"was":{"s":"shut"}}}"#,
         );
-        let answer = eventually("the response is answered", || {
-            door.message(PATIENCE)
+        let answer = eventually("the server acknowledges the response", || {
+            door.message(TEST_TIMEOUT)
                 .filter(|one| one.topic != request.topic)
         });
         assert_eq!(answer.topic, format!("{base}/visit-1/response/{word}/json"));
     }
-    eventually("an event says so", || {
-        events.about("door").1.contains("succeeded").then_some(())
+    eventually("an event reports the success", || {
+        events
+            .next_for_device("door")
+            .1
+            .contains("succeeded")
+            .then_some(())
     });
     assert!(ctl(&node, &[&open[..], &["--wait"]].concat(), 0).contains("shut"));
     assert_eq!(ctl(&node, &["commands", "door"], 0).lines().count(), 1 + 3);
 }
 
 #[test]
-fn a_bulk_edit_is_counted_first_and_rolled_back_where_nobody_edited_since() {
+fn a_bulk_edit_is_previewed_and_its_rollback_keeps_later_edits() {
     let node = Node::start();
     for (id, site) in [("a", "hq"), ("b", "hq"), ("c", "lab")] {
         put(
@@ -168,7 +172,7 @@ fn a_gate_stays_closed_while_devices_are_offline_or_its_webhook_objects() {
     assert!(status(3).contains("the webhook failed: the server returned 503"));
     ctl(&node, &["rollout", "resume", "on"], 0);
     assert!(
-        lamp.message(PATIENCE)
+        lamp.message(TEST_TIMEOUT)
             .unwrap()
             .payload
             .contains(r#""on":true"#)
@@ -188,8 +192,8 @@ fn a_gate_stays_closed_while_devices_are_offline_or_its_webhook_objects() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one story")]
-fn a_right_for_some_devices_shows_and_commands_only_those_and_orders_are_audited() {
+#[expect(clippy::too_many_lines, reason = "one scenario")]
+fn a_device_scope_limits_rollouts_and_commands_and_both_are_audited() {
     let node = Node::start();
     let admin =
         std::fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();

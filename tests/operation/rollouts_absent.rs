@@ -1,7 +1,7 @@
-//! Rollouts to devices that are absent, replaced, or answer in their own way.
+//! Rollouts to devices that are offline, replaced, or respond in unusual ways.
 
 use serde_json::{Value, json};
-use umbel_tests::{Node, PATIENCE, Session, eventually, umbel};
+use umbel_tests::{Node, Session, TEST_TIMEOUT, eventually, umbel};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -42,7 +42,7 @@ fn online(node: &Node, device: &str) -> Session {
 }
 
 /// Waits until the execution on a device has a status.
-fn reaches(node: &Node, rollout: &str, device: &str, status: &str) -> Value {
+fn wait_for_execution(node: &Node, rollout: &str, device: &str, status: &str) -> Value {
     eventually(format!("{rollout} is {status} on {device}"), || {
         let page = node.get(&format!("/api/v1/rollouts/{rollout}/executions"));
         let mut all = page["items"].as_array()?.iter();
@@ -72,10 +72,10 @@ fn a_canceled_or_expired_change_is_withdrawn_from_an_absent_device() {
         "faster",
         &json!({"targets": targets, "action": action}),
     );
-    let sent = reaches(&node, "faster", "pump", "sent");
+    let sent = wait_for_execution(&node, "faster", "pump", "sent");
     assert_eq!(sent["reason"], "the device has never connected");
     ctl(&node, &["rollout", "abort", "faster"], 0);
-    reaches(&node, "faster", "pump", "canceled");
+    wait_for_execution(&node, "faster", "pump", "canceled");
     assert_eq!(shadow(&node, "pump", "config")["desired"]["rpm"], 900);
 
     let action = json!({"shadow": {"name": "light", "desired": {"mode": "night"}}});
@@ -84,7 +84,7 @@ fn a_canceled_or_expired_change_is_withdrawn_from_an_absent_device() {
         "night",
         &json!({"targets": targets, "action": action, "expires": "3s"}),
     );
-    reaches(&node, "night", "pump", "expired");
+    wait_for_execution(&node, "night", "pump", "expired");
     assert_eq!(
         shadow(&node, "pump", "light")["desired"]["mode"],
         Value::Null
@@ -112,13 +112,13 @@ fn a_persistent_session_does_not_deliver_a_canceled_change() {
             name,
             &json!({"targets": {"devices": ["lamp"]}, "action": action}),
         );
-        reaches(&node, name, "lamp", "sent");
+        wait_for_execution(&node, name, "lamp", "sent");
     };
     set("withdrawn");
     ctl(&node, &["rollout", "abort", "withdrawn"], 0);
-    reaches(&node, "withdrawn", "lamp", "canceled");
+    wait_for_execution(&node, "withdrawn", "lamp", "canceled");
     set("kept");
-    let delta = resume().message(PATIENCE).unwrap().payload;
+    let delta = resume().message(TEST_TIMEOUT).unwrap().payload;
     assert!(
         delta.contains("kept") && !delta.contains("withdrawn"),
         "{delta}"
@@ -148,16 +148,16 @@ fn a_rollback_restores_the_reported_value_of_a_device_that_clears_desired() {
         "late",
         &json!({"targets": {"query": "*"}, "action": {"shadow": {"desired": {"hours": [17, 21]}}}}),
     );
-    reaches(&node, "late", "lamp", "in_progress");
+    wait_for_execution(&node, "late", "lamp", "in_progress");
     report(r#"{"desired":null,"reported":{"hours":[17.0,21.0]}}"#);
-    reaches(&node, "late", "lamp", "succeeded");
+    wait_for_execution(&node, "late", "lamp", "succeeded");
     ctl(&node, &["rollout", "rollback", "late"], 0);
     eventually("the old value is desired", || {
         (shadow(&node, "lamp", "$classic")["desired"]["hours"] == json!([6])).then_some(())
     });
-    reaches(&node, "late", "lamp", "reverting");
+    wait_for_execution(&node, "late", "lamp", "reverting");
     report(r#"{"reported":{"hours":[6]}}"#);
-    reaches(&node, "late", "lamp", "reverted");
+    wait_for_execution(&node, "late", "lamp", "reverted");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn online_devices_are_the_canaries_and_absent_ones_can_be_skipped() {
         "r",
         &json!({"targets": {"query": "*"}, "action": {"job": {"document": {"a": 1}}}, "stages": stages}),
     );
-    reaches(&node, "r", "meter", "queued");
+    wait_for_execution(&node, "r", "meter", "queued");
     meter.publish(
         "$aws/things/meter/jobs/r/update",
         r#"{"status":"SUCCEEDED"}"#,
@@ -209,15 +209,15 @@ fn a_new_device_with_an_old_id_is_a_new_target_and_no_target_is_no_success() {
         &json!({"targets": {"query": "*", "continuous": true}, "action": job}),
     );
     let mut old = connect(&node, "meter");
-    reaches(&node, "setup", "meter", "queued");
+    wait_for_execution(&node, "setup", "meter", "queued");
     old.publish(
         "$aws/things/meter/jobs/setup/update",
         r#"{"status":"SUCCEEDED"}"#,
     );
-    reaches(&node, "setup", "meter", "succeeded");
+    wait_for_execution(&node, "setup", "meter", "succeeded");
     ctl(&node, &["delete", "meter"], 0);
     put(&node, "devices/meter", &json!({}));
-    reaches(&node, "setup", "meter", "queued");
+    wait_for_execution(&node, "setup", "meter", "queued");
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn a_rollback_keeps_only_the_fields_that_were_changed_again() {
         "r",
         &json!({"targets": {"devices": ["fan"]}, "action": action}),
     );
-    reaches(&node, "r", "fan", "sent");
+    wait_for_execution(&node, "r", "fan", "sent");
     let newer = json!({"desired": {"light": {"mode": "away"}}});
     assert_eq!(
         node.http("PATCH", shadow, &[JSON], newer.to_string().as_bytes())
@@ -247,5 +247,5 @@ fn a_rollback_keeps_only_the_fields_that_were_changed_again() {
     eventually("only the newer value is desired", || {
         (node.get(shadow)["desired"] == newer["desired"]).then_some(())
     });
-    reaches(&node, "r", "fan", "reverted");
+    wait_for_execution(&node, "r", "fan", "reverted");
 }

@@ -1,4 +1,4 @@
-//! A start that takes long, and what keeps a node from starting for a while.
+//! Slow startups and transient startup failures.
 
 use std::{
     fs,
@@ -9,10 +9,10 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use umbel_testbed::alone;
-use umbel_tests::{PATIENCE, eventually, program, umbel};
+use umbel_testbed::single_node_config;
+use umbel_tests::{TEST_TIMEOUT, eventually, program, umbel};
 
-/// A name that no name server is asked for, because a part of it is too long.
+/// A host name that fails without a DNS query, because one label is too long.
 fn unknown_name() -> String {
     format!("{}.invalid", "a".repeat(64))
 }
@@ -29,8 +29,8 @@ fn write_config(folder: &Path, advertise: &str) -> String {
     file.display().to_string()
 }
 
-/// What systemd would be told next.
-fn told(systemd: &UnixDatagram) -> String {
+/// Receives the next systemd notification.
+fn next_notification(systemd: &UnixDatagram) -> String {
     let mut bytes = [0; 4096];
     let length = systemd.recv(&mut bytes).unwrap();
     String::from_utf8_lossy(&bytes[..length]).into_owned()
@@ -38,14 +38,14 @@ fn told(systemd: &UnixDatagram) -> String {
 
 /// After a power cut the name server may be the last to come back.
 #[test]
-fn a_node_waits_for_the_address_of_its_name_and_systemd_hears_that_it_goes_on() {
+fn a_node_waits_for_dns_and_extends_the_systemd_timeout() {
     let folder = tempfile::tempdir().unwrap();
     let file = write_config(folder.path(), "127.0.0.1");
     let made = umbel(&["cluster", "init", "--config", &file]);
     assert_eq!(made.code, Some(0), "{}", made.error);
     let socket = folder.path().join("notify");
     let systemd = UnixDatagram::bind(&socket).unwrap();
-    systemd.set_read_timeout(Some(PATIENCE)).unwrap();
+    systemd.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     let launch = |log: &str| {
         let log = fs::File::create(folder.path().join(log)).unwrap();
         let mut command = Command::new(program("umbel"));
@@ -63,16 +63,19 @@ fn a_node_waits_for_the_address_of_its_name_and_systemd_hears_that_it_goes_on() 
     assert_ne!(
         checked.code,
         Some(0),
-        "a name without an address is a mistake to tell at once"
+        "the check must report an unresolvable name immediately"
     );
     let mut waiting = launch("waiting.log");
     let mut extended = 0;
     while extended < 2 {
-        let told = told(&systemd);
-        assert!(!told.contains("READY=1"), "it cannot be reached");
+        let told = next_notification(&systemd);
+        assert!(
+            !told.contains("READY=1"),
+            "an unreachable node must not report ready"
+        );
         extended += u32::from(told.contains("EXTEND_TIMEOUT_USEC="));
     }
-    eventually("it says why it waits", || {
+    eventually("the node logs why it waits", || {
         let log = fs::read_to_string(folder.path().join("waiting.log")).unwrap();
         log.contains("does not start yet").then_some(())
     });
@@ -86,21 +89,21 @@ fn a_node_waits_for_the_address_of_its_name_and_systemd_hears_that_it_goes_on() 
         .set_read_timeout(Some(Duration::from_secs(30)))
         .unwrap();
     let mut serving = launch("serving.log");
-    while !told(&systemd).contains("READY=1") {}
+    while !next_notification(&systemd).contains("READY=1") {}
     end(&mut serving);
 }
 
-/// `systemctl restart` twice in a row: nothing is damaged, and the log must not say so.
+/// Two quick `systemctl restart` calls damage nothing, and the log must not report damage.
 #[test]
 #[expect(
     clippy::disallowed_methods,
-    reason = "any moment will do: the stops are spread over a start, and wait for nothing"
+    reason = "the sleeps spread the stops over the startup and wait for no condition"
 )]
-fn a_start_that_is_stopped_at_any_moment_calls_no_shard_damaged() {
+fn an_interrupted_startup_reports_no_damaged_shard() {
     const STOPS: u32 = 24;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("umbel.toml");
-    let text = alone(&folder.path().join("data"));
+    let text = single_node_config(&folder.path().join("data"));
     fs::write(&file, text).unwrap();
     let launch = |log: &str| {
         let log = fs::File::create(folder.path().join(log)).unwrap();
@@ -116,7 +119,7 @@ fn a_start_that_is_stopped_at_any_moment_calls_no_shard_damaged() {
     };
     let begun = Instant::now();
     let whole = launch("whole.log");
-    eventually("it is ready", || {
+    eventually("the node is ready", || {
         log("whole.log").contains("\"ready\"").then_some(())
     });
     let took = begun.elapsed();
@@ -124,7 +127,7 @@ fn a_start_that_is_stopped_at_any_moment_calls_no_shard_damaged() {
     for stop in 1..=STOPS {
         let child = launch("stopped.log");
         std::thread::sleep(took * stop / STOPS);
-        // Before it heeds signals, one ends it as any program.
+        // Before the signal handlers are installed, SIGTERM kills the process.
         let code = end(child);
         assert!(matches!(code, Some(0) | None), "{code:?}");
         let log = log("stopped.log");

@@ -1,4 +1,5 @@
-//! When a node ends, and when it does not. SIGTERM: clients are told, the end is a good one, and comes in time.
+//! Shutdown. On SIGTERM, a node notifies its clients and exits cleanly and on time. Closed output
+//! pipes do not stop it.
 
 use std::{
     fs,
@@ -7,26 +8,26 @@ use std::{
 };
 
 use serde_json::Value;
-use umbel_tests::{Served, Wire, connect_packet, eventually, program, request};
+use umbel_tests::{ConfiguredNode, RawMqtt, connect_packet, eventually, program, request};
 
 #[test]
-fn a_node_that_is_asked_to_end_tells_its_clients_and_ends_well() {
-    let mut node = Served::start(
+fn sigterm_notifies_clients_and_exits_cleanly() {
+    let mut node = ConfiguredNode::start(
         "[node]\ndata_dir = \"@/data\"\ndrain = \"4s\"\n[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\n\
          bind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n",
         |_| (),
     );
-    let mut five = Wire::open(node.at("mqtt"));
+    let mut five = RawMqtt::open(node.listener_address("mqtt"));
     five.send(&connect_packet(5, "five", 60, 0x02));
     assert_eq!(five.packet().unwrap().get(3), Some(&0));
-    let mut three = Wire::connected(node.at("mqtt"), "three", 60);
+    let mut three = RawMqtt::connected(node.listener_address("mqtt"), "three", 60);
     let began = Instant::now();
-    node.ask_to_end();
+    node.send_sigterm();
     let goodbye = five.packet().expect("DISCONNECT");
     assert_eq!((goodbye[0], goodbye[2]), (0xe0, 0x8b), "{goodbye:x?}");
     assert!(five.closes() && three.closes());
-    assert_eq!(node.ended(), Some(0));
-    // The machine may be busy; the drain itself must not outlast its span.
+    assert_eq!(node.wait_for_exit(), Some(0));
+    // Allow slack for a busy machine. The drain itself must stay within its timeout.
     assert!(began.elapsed().as_secs() < 4 + 5, "{:?}", began.elapsed());
     let log = node.log();
     assert!(
@@ -36,7 +37,7 @@ fn a_node_that_is_asked_to_end_tells_its_clients_and_ends_well() {
 }
 
 #[test]
-fn a_node_outlives_those_who_read_what_it_says() {
+fn a_node_survives_closed_stdout_and_stderr() {
     let folder = tempfile::tempdir().unwrap();
     let (config, ports) = (
         folder.path().join("umbel.toml"),
@@ -53,8 +54,8 @@ fn a_node_outlives_those_who_read_what_it_says() {
     let mut node = command.spawn().unwrap();
     // As when a disk is full, or the reader at the other end of the pipe dies.
     drop((node.stdout.take(), node.stderr.take()));
-    let at: Value = eventually("it starts all the same", || {
-        assert_eq!(node.try_wait().unwrap(), None, "it ended");
+    let at: Value = eventually("the node still starts", || {
+        assert_eq!(node.try_wait().unwrap(), None, "the node exited");
         serde_json::from_slice(&fs::read(&ports).ok()?).ok()
     });
     let http = at["http"].as_str().unwrap().parse().unwrap();

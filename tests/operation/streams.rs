@@ -1,9 +1,10 @@
-//! Devices with certificates send values, and an operator defines streams and looks at what comes of them.
+//! Devices with certificates send telemetry, and an operator defines streams and inspects their
+//! output.
 
 use serde_json::{Value, json};
-use umbel_tests::{Served, eventually};
+use umbel_tests::{ConfiguredNode, eventually};
 
-use crate::operation::enrolment::{done, doors_and, shell};
+use crate::operation::enrolment::{shell, shell_ok, start_tls_node_with};
 
 const STREAMS: &str = r#"
 kind: stream
@@ -21,28 +22,28 @@ spec:
   device_pointer: /id
 "#;
 
-fn get(node: &Served, path: &str) -> Value {
+fn get(node: &ConfiguredNode, path: &str) -> Value {
     node.http("GET", &format!("/api/v1/{path}"), &[], b"")
         .json()
 }
 
-fn arrives(node: &Served, device: &str, metric: &str, value: f64) {
+fn wait_for_metric(node: &ConfiguredNode, device: &str, metric: &str, value: f64) {
     eventually(format!("{device} has {metric} = {value}"), || {
         let latest = get(node, &format!("devices/{device}/metrics"));
         (latest["metrics"][metric]["value"] == value).then_some(())
     });
 }
 
-fn publish(node: &Served, level: &str, payload: &str) {
+fn publish(node: &ConfiguredNode, level: &str, payload: &str) {
     let line = format!(
         "mosquitto_pub -h localhost -p $MQTTS --cafile ca/ca.pem --cert meter.pem --key meter.key -i meter -q 1 \
          -t umbel/devices/meter/{level} -m '{payload}'"
     );
-    done(node, &line);
+    shell_ok(node, &line);
 }
 
-fn status(node: &Served, stream: &str) -> Value {
-    serde_json::from_str(&done(
+fn status(node: &ConfiguredNode, stream: &str) -> Value {
+    serde_json::from_str(&shell_ok(
         node,
         &format!("umbel ctl stream status {stream} -o json"),
     ))
@@ -51,35 +52,35 @@ fn status(node: &Served, stream: &str) -> Value {
 
 #[test]
 #[ignore = "system: needs curl and Mosquitto"]
-fn what_devices_send_becomes_their_latest_values_and_nobody_elses() {
-    let node = doors_and("[aws]\nbind = \"127.0.0.1:0\"\n");
-    done(&node, "umbel ca --dir ca issue meter --out .");
+fn telemetry_updates_only_the_senders_latest_values() {
+    let node = start_tls_node_with("[aws]\nbind = \"127.0.0.1:0\"\n");
+    shell_ok(&node, "umbel ca --dir ca issue meter --out .");
     publish(&node, "telemetry", r#"{"battery":17,"air":{"co2":412.5}}"#);
-    let yesterday = done(&node, "date -d yesterday +%FT%T%z");
+    let yesterday = shell_ok(&node, "date -d yesterday +%FT%T%z");
     let late = json!({"timestamp": yesterday.trim(), "battery": 99, "old": 1});
     publish(&node, "telemetry", &late.to_string());
-    arrives(&node, "meter", "old", 1.0);
-    arrives(&node, "meter", "battery", 17.0);
-    assert!(done(&node, "umbel ctl device meter").contains("air.co2"));
+    wait_for_metric(&node, "meter", "old", 1.0);
+    wait_for_metric(&node, "meter", "battery", 17.0);
+    assert!(shell_ok(&node, "umbel ctl device meter").contains("air.co2"));
     assert_eq!(
         get(&node, "devices/count?q=metrics.battery:%3C20")["count"],
         1
     );
 
     let https = "curl -fsS --cacert ca/ca.pem --cert meter.pem --key meter.key";
-    done(
+    shell_ok(
         &node,
         &format!(
             r#"{https} --json '{{"metrics":{{"cpu":45.2}}}}' $API/api/v1/devices/meter/heartbeat"#
         ),
     );
-    arrives(&node, "meter", "cpu", 45.2);
+    wait_for_metric(&node, "meter", "cpu", 45.2);
 
     std::fs::write(node.folder().join("streams.yaml"), STREAMS).unwrap();
-    done(&node, "umbel ctl apply -f streams.yaml");
+    shell_ok(&node, "umbel ctl apply -f streams.yaml");
     let trial = "umbel ctl stream test meters --topic umbel/devices/m/modbus";
     let tried: Value =
-        serde_json::from_str(&done(&node, &format!("echo 01 03 04 09 00 | {trial}"))).unwrap();
+        serde_json::from_str(&shell_ok(&node, &format!("echo 01 03 04 09 00 | {trial}"))).unwrap();
     assert_eq!(
         (&tried["device"], &tried["metrics"]),
         (&json!("m"), &json!({"volts": 230.4}))
@@ -89,7 +90,7 @@ fn what_devices_send_becomes_their_latest_values_and_nobody_elses() {
     assert!(short.error.contains("it needs 5 bytes"), "{short:?}");
     publish(&node, "modbus", "01 03 04 09 00");
     publish(&node, "modbus", "rubbish");
-    arrives(&node, "meter", "volts", 230.4);
+    wait_for_metric(&node, "meter", "volts", 230.4);
     let meters = status(&node, "meters");
     assert_eq!(
         [&meters["messages"], &meters["reports"], &meters["failures"]],
@@ -99,16 +100,16 @@ fn what_devices_send_becomes_their_latest_values_and_nobody_elses() {
 
     let both = |n: u8| format!(r#"[{{"id":"victim","n":{n}}},{{"id":"meter","n":{n}}}]"#);
     publish(&node, "children", &both(1));
-    arrives(&node, "meter", "n", 1.0);
+    wait_for_metric(&node, "meter", "n", 1.0);
     let topic = format!(
         "https://localhost:{}/topics/umbel%2Fdevices%2Fmeter%2Fchildren",
-        node.at("aws").port()
+        node.listener_address("aws").port()
     );
-    done(
+    shell_ok(
         &node,
         &format!("{https} --data-binary '{}' '{topic}?qos=1'", both(2)),
     );
-    arrives(&node, "meter", "n", 2.0);
+    wait_for_metric(&node, "meter", "n", 2.0);
     let gateways = status(&node, "gateways");
     assert_eq!([&gateways["reports"], &gateways["failures"]], [2, 2]);
     assert_eq!(get(&node, "devices/victim/metrics")["status"], 404);

@@ -1,7 +1,7 @@
-//! A withdrawn credential also ends what it has started.
+//! Revoking a credential also ends the streams, uploads and connections that use it.
 
 use serde_json::{Value, json};
-use umbel_tests::{Exchange, Https, Node, Served, Wire, framed};
+use umbel_tests::{ConfiguredNode, Exchange, Https, Node, RawMqtt, framed};
 
 const PASSWORD: &str = "a long enough phrase 42";
 const NONE: &Value = &Value::Null;
@@ -29,7 +29,7 @@ fn upload(node: &Node, caller: &Https) -> Exchange {
     upload
 }
 
-fn is_rejected(mut upload: Exchange, admin: &Https) {
+fn assert_upload_rejected(mut upload: Exchange, admin: &Https) {
     upload.send(b"x");
     assert_eq!(upload.finish().status, 401);
     assert_eq!(admin.call("GET", "devices/cam/events/e", NONE).status, 404);
@@ -47,11 +47,11 @@ fn streams_and_uploads_end_with_their_token_session_or_user() {
     let ends_with = |caller: &Https, withdraw: &dyn Fn() -> Value| {
         let (open, running) = (streams(caller), upload(&node, caller));
         let answer = withdraw();
-        // The node adopts a change shortly after it has acknowledged it.
+        // The node applies a change shortly after acknowledging it.
         umbel_tests::eventually("the node rejects the credential", || {
             (caller.call("GET", "devices/cam", NONE).status == 401).then_some(())
         });
-        is_rejected(running, &admin);
+        assert_upload_rejected(running, &admin);
         for stream in open {
             stream.finish();
         }
@@ -96,13 +96,13 @@ fn an_upload_does_not_complete_after_its_certificate_was_revoked() {
         &Https::new(node.at.api, &node.at.ca, Some(&identity)),
     );
     admin.ok("POST", "devices/cam/certificates/revoke", &json!({}));
-    is_rejected(running, &admin);
+    assert_upload_rejected(running, &admin);
 }
 
 #[test]
 fn an_mqtt_connection_ends_when_its_password_is_replaced() {
     let listener = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"password\"\n";
-    let node = Served::start(listener, |_| {});
+    let node = ConfiguredNode::start(listener, |_| {});
     let key = std::fs::read_to_string(node.folder().join("data/local-admin-token")).unwrap();
     let bearer = format!("Bearer {}", key.trim());
     let put = |path: &str, spec: Value| {
@@ -132,7 +132,7 @@ fn an_mqtt_connection_ends_when_its_password_is_replaced() {
             body.extend(text.as_bytes());
         }
         umbel_tests::eventually("the user connects", || {
-            let mut wire = Wire::open(node.at("mqtt"));
+            let mut wire = RawMqtt::open(node.listener_address("mqtt"));
             wire.send(&framed(0x10, &body));
             (wire.packet()? == [0x20, 2, 0, 0]).then_some(wire)
         })

@@ -1,4 +1,4 @@
-//! What bootstrap certificates may claim, and what protects a CA.
+//! Limits on bootstrap certificates, and protection against deleting a CA that is in use.
 
 use std::fs;
 
@@ -31,7 +31,14 @@ fn a_bootstrap_certificate_does_not_get_the_name_of_a_shared_certificate() {
         let body = json!({"device_id": device, "csr": fleet.csr}).to_string();
         let request = ("POST", "/api/v1/devices/register");
         let headers = [("content-type", "application/json")];
-        https(fleet.node.at("api"), &client, request, &headers, &body).map(|answer| answer.status)
+        https(
+            fleet.node.listener_address("api"),
+            &client,
+            request,
+            &headers,
+            &body,
+        )
+        .map(|answer| answer.status)
     };
     eventually("the factory's CA is trusted", || {
         register("lamp").filter(|status| *status < 300)
@@ -43,14 +50,14 @@ fn a_bootstrap_certificate_does_not_get_the_name_of_a_shared_certificate() {
 #[test]
 fn a_ca_is_in_use_until_its_last_active_certificate_is_revoked() {
     let fleet = Fleet::start();
-    let issued = fleet.enrol(&fleet.admin, "hq-door").unwrap();
-    let delete = || fleet.ask(&fleet.admin, "DELETE", "authorities/default", &Value::Null);
+    let issued = fleet.enroll(&fleet.admin, "hq-door").unwrap();
+    let delete = || fleet.request_as(&fleet.admin, "DELETE", "authorities/default", &Value::Null);
     let refused = delete();
     assert_eq!(refused.status, 409, "{}", refused.text());
     assert_eq!(
         refused.json()["dependents"],
         json!([{"kind": "certificate", "name": issued.id}])
     );
-    fleet.must("POST", "devices/hq-door/certificates/revoke", &json!({}));
+    fleet.admin_request("POST", "devices/hq-door/certificates/revoke", &json!({}));
     assert_eq!(delete().status, 204);
 }

@@ -13,7 +13,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 use umbel_core::time::Timestamp;
-use umbel_tests::{Answer, Exchange};
+use umbel_tests::{Exchange, HttpResponse};
 
 /// Trusts the CA in `ca`, and presents the certificate and key of `identity`.
 pub(super) fn tls(ca: &Path, identity: Option<(&Path, &Path)>) -> Arc<ClientConfig> {
@@ -42,7 +42,7 @@ pub(super) fn https(
     (method, target): (&str, &str),
     headers: &[(&str, &str)],
     body: &str,
-) -> Option<Answer> {
+) -> Option<HttpResponse> {
     let mut exchange = Exchange::begin(server, tls, (method, target), headers, body.len());
     exchange.send(body.as_bytes());
     exchange.try_finish()

@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::{Value, json};
 use umbel_core::{certificates::KeyKind, ids::DeviceId};
 use umbel_pki::DeviceKey;
-use umbel_tests::{Answer, Authority, Served, Session, eventually};
+use umbel_tests::{ConfiguredNode, HttpResponse, Session, TestCa, eventually};
 
 use super::client::{https, sha256, signature, tls};
 
@@ -48,7 +48,7 @@ certificates = ["cameras"]
 "#;
 
 pub(super) struct Fleet {
-    pub(super) node: Served,
+    pub(super) node: ConfiguredNode,
     /// The local admin token.
     pub(super) admin: Token,
     /// The CSR of the one key that all test certificates use.
@@ -75,20 +75,21 @@ pub(super) fn policy(effect: &str, resource: &str) -> Value {
 
 impl Fleet {
     pub(super) fn start() -> Self {
-        let node = Served::start(CONFIG, |folder| drop(Authority::create(folder)));
+        let node = ConfiguredNode::start(CONFIG, |folder| drop(TestCa::create(folder)));
         let secret = fs::read_to_string(node.folder().join("data/local-admin-token")).unwrap();
         let device = DeviceId::parse("any").unwrap();
-        let key = DeviceKey::keep(&node.folder().join("test.key"), &device, KeyKind::P256);
+        let key =
+            DeviceKey::load_or_create(&node.folder().join("test.key"), &device, KeyKind::P256);
         let fleet = Self {
             admin: Token {
                 name: "local".to_owned(),
                 secret: secret.trim().to_owned(),
             },
-            csr: key.unwrap().request().unwrap(),
+            csr: key.unwrap().create_csr().unwrap(),
             node,
         };
         eventually("the first user exists", || {
-            let admin = fleet.ask(&fleet.admin, "GET", "users/admin", &Value::Null);
+            let admin = fleet.request_as(&fleet.admin, "GET", "users/admin", &Value::Null);
             (admin.status == 200).then_some(())
         });
         let own = "thing/${iot:Connection.Thing.ThingName}";
@@ -102,19 +103,25 @@ impl Fleet {
         ] {
             fleet.define(path, &spec);
         }
-        fleet.must("PUT", "devices/hq-door", &json!({"site": "hq"}));
+        fleet.admin_request("PUT", "devices/hq-door", &json!({"site": "hq"}));
         fleet.add_plant_device("plant-door");
         fleet
     }
 
     pub(super) fn add_plant_device(&self, id: &str) {
-        self.must("PUT", &format!("devices/{id}"), &json!({"site": "plant"}));
+        self.admin_request("PUT", &format!("devices/{id}"), &json!({"site": "plant"}));
         let shadow = format!("devices/{id}/shadows/$classic");
-        self.must("PATCH", &shadow, &json!({"desired": {"pin": SECRET}}));
+        self.admin_request("PATCH", &shadow, &json!({"desired": {"pin": SECRET}}));
     }
 
     /// Sends a request to the HTTP API. A relative path is below `/api/v1/`.
-    pub(super) fn ask(&self, token: &Token, method: &str, path: &str, body: &Value) -> Answer {
+    pub(super) fn request_as(
+        &self,
+        token: &Token,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> HttpResponse {
         let prefix = if path.starts_with('/') {
             ""
         } else {
@@ -138,19 +145,19 @@ impl Fleet {
         )
     }
 
-    pub(super) fn get(&self, token: &Token, path: &str) -> Answer {
-        self.ask(token, "GET", path, &Value::Null)
+    pub(super) fn get(&self, token: &Token, path: &str) -> HttpResponse {
+        self.request_as(token, "GET", path, &Value::Null)
     }
 
     /// Sends a request as the administrator, and expects success.
-    pub(super) fn must(&self, method: &str, path: &str, body: &Value) -> Value {
-        let answer = self.ask(&self.admin, method, path, body);
+    pub(super) fn admin_request(&self, method: &str, path: &str, body: &Value) -> Value {
+        let answer = self.request_as(&self.admin, method, path, body);
         assert!(answer.status < 300, "{method} {path}: {}", answer.text());
         answer.json()
     }
 
     pub(super) fn define(&self, path: &str, spec: &Value) -> Value {
-        self.must("PUT", path, &json!({"spec": spec}))
+        self.admin_request("PUT", path, &json!({"spec": spec}))
     }
 
     pub(super) fn token(&self, name: &str, role: &str, devices: Option<&str>) -> Token {
@@ -183,7 +190,7 @@ impl Fleet {
         request: (&str, &str),
         headers: &[(&str, &str)],
         body: &Value,
-    ) -> Answer {
+    ) -> HttpResponse {
         let body = body.to_string();
         let (date, authorization) = signature((&token.name, &token.secret), request, &body);
         let signed = [
@@ -191,13 +198,20 @@ impl Fleet {
             ("authorization", &authorization),
         ];
         let (tls, headers) = (tls(&self.ca(), None), [&signed, headers].concat());
-        https(self.node.at("aws"), &tls, request, &headers, &body).unwrap()
+        https(
+            self.node.listener_address("aws"),
+            &tls,
+            request,
+            &headers,
+            &body,
+        )
+        .unwrap()
     }
 
-    /// Asks for a certificate for a device. The error is the HTTP status.
-    pub(super) fn enrol(&self, token: &Token, device: &str) -> Result<Credential, u16> {
+    /// Requests a certificate for a device. The error is the HTTP status.
+    pub(super) fn enroll(&self, token: &Token, device: &str) -> Result<Credential, u16> {
         let body = json!({"device_id": device, "csr": self.csr, "location": {"site_id": "hq"}});
-        let answer = self.ask(token, "POST", "devices/register", &body);
+        let answer = self.request_as(token, "POST", "devices/register", &body);
         self.credential_in(&answer.json()).ok_or(answer.status)
     }
 
@@ -223,10 +237,10 @@ impl Fleet {
     }
 
     /// Whether a certificate can read a device's shadow over the AWS data plane.
-    pub(super) fn reads(&self, credential: &Credential, device: &str) -> bool {
+    pub(super) fn can_read_shadow(&self, credential: &Credential, device: &str) -> bool {
         let tls = tls(&self.ca(), Some((&credential.file, &credential.key)));
         let request = ("GET", &*format!("/things/{device}/shadow"));
-        let answer = https(self.node.at("aws"), &tls, request, &[], "");
+        let answer = https(self.node.listener_address("aws"), &tls, request, &[], "");
         answer.is_some_and(|answer| answer.status == 200)
     }
 
@@ -234,12 +248,15 @@ impl Fleet {
     pub(super) fn impersonates(&self, credential: &Credential, device: &str) -> bool {
         let mut session =
             Session::new(device).with_certificate(&self.ca(), &credential.file, &credential.key);
-        session.try_open(self.node.at("shared")) == Some(0)
+        session.try_open(self.node.listener_address("shared")) == Some(0)
     }
 
     pub(super) fn connect(&self, client: &str) -> Session {
         let mut session = Session::new(client);
-        assert_eq!(session.try_open(self.node.at("mqtt")), Some(0));
+        assert_eq!(
+            session.try_open(self.node.listener_address("mqtt")),
+            Some(0)
+        );
         session
     }
 

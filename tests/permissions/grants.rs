@@ -12,16 +12,16 @@ const UNAUTHORIZED: u16 = 401;
 fn a_site_operator_grants_only_policies_that_stay_within_the_device() {
     let fleet = Fleet::start();
     let (hq, operator) = (fleet.hq_operator(), fleet.token("all", "operator", None));
-    let certificate = fleet.enrol(&hq, "hq-door").unwrap();
+    let certificate = fleet.enroll(&hq, "hq-door").unwrap();
     let change = |token, method, policy: &str| {
         let path = format!("certificates/{}/policies/{policy}", certificate.id);
-        fleet.ask(token, method, &path, &Value::Null).status
+        fleet.request_as(token, method, &path, &Value::Null).status
     };
     assert_eq!(change(&hq, "PUT", "own"), 200);
     assert_eq!(change(&hq, "PUT", "backend"), 403);
-    assert!(!fleet.reads(&certificate, "plant-door"));
+    assert!(!fleet.can_read_shadow(&certificate, "plant-door"));
     assert_eq!(change(&operator, "PUT", "backend"), 200);
-    assert!(fleet.reads(&certificate, "plant-door"));
+    assert!(fleet.can_read_shadow(&certificate, "plant-door"));
     assert_eq!(change(&operator, "PUT", "nothing"), 200);
     assert_eq!(
         change(&hq, "DELETE", "nothing"),
@@ -32,7 +32,7 @@ fn a_site_operator_grants_only_policies_that_stay_within_the_device() {
 
     let join = |token, groups: Value| {
         fleet
-            .ask(
+            .request_as(
                 token,
                 "PATCH",
                 "devices/hq-door",
@@ -49,7 +49,7 @@ fn a_site_operator_grants_only_policies_that_stay_within_the_device() {
     assert_eq!(join(&operator, json!(["banned"])), 200);
     assert_eq!(join(&hq, json!([])), 403, "leaving `banned` lifts a Deny");
     assert_eq!(join(&operator, json!(["hall"])), 200);
-    let inheriting = fleet.enrol(&hq, "hq-door");
+    let inheriting = fleet.enroll(&hq, "hq-door");
     assert_eq!(
         inheriting.unwrap_err(),
         403,
@@ -61,8 +61,10 @@ fn a_site_operator_grants_only_policies_that_stay_within_the_device() {
 fn a_refused_registration_leaves_no_policy_certificate_or_device() {
     let fleet = Fleet::start();
     let (hq, operator) = (fleet.hq_operator(), fleet.token("all", "operator", None));
-    let stored =
-        || ["policies", "certificates", "devices"].map(|all| fleet.must("GET", all, &Value::Null));
+    let stored = || {
+        ["policies", "certificates", "devices"]
+            .map(|all| fleet.admin_request("GET", all, &Value::Null))
+    };
     let before = stored();
     let csr = json!({"CertificateSigningRequest": fleet.csr, "Status": "ACTIVE"});
     let inline = json!({"PolicyDocument": policy("Allow", "topic/*").to_string()});
@@ -102,15 +104,15 @@ fn only_a_fleet_wide_caller_gets_the_name_of_a_shared_certificate() {
     let hq = fleet.hq_operator();
     assert_eq!(
         fleet
-            .ask(&hq, "PUT", "devices/cameras", &json!({"site": "hq"}))
+            .request_as(&hq, "PUT", "devices/cameras", &json!({"site": "hq"}))
             .status,
         403
     );
-    assert_eq!(fleet.enrol(&hq, "cameras").unwrap_err(), 403);
-    let shared = fleet.enrol(&fleet.admin, "cameras").unwrap();
+    assert_eq!(fleet.enroll(&hq, "cameras").unwrap_err(), 403);
+    let shared = fleet.enroll(&fleet.admin, "cameras").unwrap();
     assert!(fleet.impersonates(&shared, "plant-camera"));
-    // The administrator's request has put the name at hq.
-    assert_eq!(fleet.enrol(&hq, "cameras").unwrap_err(), 403);
+    // The administrator's request assigned this device ID to `hq`.
+    assert_eq!(fleet.enroll(&hq, "cameras").unwrap_err(), 403);
 }
 
 #[test]
@@ -119,19 +121,19 @@ fn a_site_reuses_the_ids_of_its_own_deleted_devices_only() {
     let hq = fleet.hq_operator();
     let create = |id: &str| {
         fleet
-            .ask(&hq, "PUT", &format!("devices/{id}"), &json!({"site": "hq"}))
+            .request_as(&hq, "PUT", &format!("devices/{id}"), &json!({"site": "hq"}))
             .status
     };
     let desired = json!({"desired": {"on": true}});
-    fleet.must("PATCH", "devices/hq-door/shadows/$classic", &desired);
-    fleet.must("PATCH", "devices/prepared/shadows/settings", &desired);
-    fleet.must(
+    fleet.admin_request("PATCH", "devices/hq-door/shadows/$classic", &desired);
+    fleet.admin_request("PATCH", "devices/prepared/shadows/settings", &desired);
+    fleet.admin_request(
         "POST",
         "messages",
         &json!({"topic": "umbel/devices/kept/x", "payload": "1", "retain": true}),
     );
-    fleet.must("PUT", "devices/commanded", &json!({"site": "plant"}));
-    fleet.must(
+    fleet.admin_request("PUT", "devices/commanded", &json!({"site": "plant"}));
+    fleet.admin_request(
         "POST",
         "devices/commanded/commands",
         &json!({"name": "open"}),
@@ -140,14 +142,14 @@ fn a_site_reuses_the_ids_of_its_own_deleted_devices_only() {
         json!({"draft": true, "targets": {"devices": ["awaited"]}, "action": {"shadow": desired}});
     fleet.define("rollouts/pins", &rollout);
     for id in ["hq-door", "plant-door", "commanded"] {
-        fleet.must("DELETE", &format!("devices/{id}"), &Value::Null);
+        fleet.admin_request("DELETE", &format!("devices/{id}"), &Value::Null);
     }
     for id in ["plant-door", "prepared", "kept", "commanded", "awaited"] {
         assert_eq!(create(id), 403, "{id}");
-        assert_eq!(fleet.enrol(&hq, id).unwrap_err(), 403, "{id}");
+        assert_eq!(fleet.enroll(&hq, id).unwrap_err(), 403, "{id}");
     }
     assert_eq!([create("hq-door"), create("unused")], [201, 201]);
-    fleet.must("PUT", "devices/plant-door", &json!({"site": "hq"}));
+    fleet.admin_request("PUT", "devices/plant-door", &json!({"site": "hq"}));
 }
 
 #[test]
@@ -165,7 +167,7 @@ fn a_catalog_change_needs_the_permissions_that_its_policies_grant() {
     let clerk = fleet.token_for("clerk", &kinds);
     let put = |path: &str, spec: Value| {
         fleet
-            .ask(&clerk, "PUT", path, &json!({"spec": spec}))
+            .request_as(&clerk, "PUT", path, &json!({"spec": spec}))
             .status
     };
     let template = |policy: &str| {
@@ -197,14 +199,14 @@ fn a_catalog_change_needs_the_permissions_that_its_policies_grant() {
 fn provisioning_permission_does_not_take_over_a_device_in_service() {
     let fleet = Fleet::start();
     let station = fleet.token_for("station", &["devices"]);
-    fleet.enrol(&station, "new-lamp").unwrap();
+    fleet.enroll(&station, "new-lamp").unwrap();
     fleet.connect("plant-door").disconnect();
     eventually("the connect is recorded", || {
         let device = fleet.get(&fleet.admin, "devices/plant-door").json();
         (device["state"] == "offline").then_some(())
     });
-    assert_eq!(fleet.enrol(&station, "plant-door").unwrap_err(), 403);
-    let deleted = fleet.ask(
+    assert_eq!(fleet.enroll(&station, "plant-door").unwrap_err(), 403);
+    let deleted = fleet.request_as(
         &station,
         "DELETE",
         "devices/plant-door?shadows=true",
@@ -247,13 +249,13 @@ fn only_a_fleet_wide_caller_lifts_a_deny_through_a_group_a_role_or_a_rollout() {
     let kinds = ["groups", "roles", "rollouts", "devices", "certificates"];
     let clerk = fleet.token_for("clerk", &kinds);
     let put = |path: &str, spec: Value| {
-        let answer = fleet.ask(&clerk, "PUT", path, &json!({"spec": spec}));
+        let answer = fleet.request_as(&clerk, "PUT", path, &json!({"spec": spec}));
         answer.status
     };
     for path in ["groups/cell", "groups/banned", "roles/muted"] {
         assert_eq!(put(path, json!({})), 403, "{path}");
         let forced = format!("{path}?force=true");
-        let deleted = fleet.ask(&clerk, "DELETE", &forced, &Value::Null);
+        let deleted = fleet.request_as(&clerk, "DELETE", &forced, &Value::Null);
         assert_eq!(deleted.status, 403, "{path}");
     }
     let rollout =

@@ -9,14 +9,14 @@ fn a_site_operator_issues_certificates_only_within_its_permissions() {
     let fleet = Fleet::start();
     let operator = fleet.hq_operator();
     let issue = |token, device: &str, body| {
-        fleet.ask(
+        fleet.request_as(
             token,
             "POST",
             &format!("devices/{device}/certificates"),
             &body,
         )
     };
-    fleet.must(
+    fleet.admin_request(
         "PATCH",
         "devices/hq-door/shadows/$classic",
         &json!({"desired": {"on": true}}),
@@ -29,11 +29,11 @@ fn a_site_operator_issues_certificates_only_within_its_permissions() {
             issued["mqtt"].is_null(),
             "no listener is for device certificates"
         );
-        assert!(fleet.reads(&fleet.credential_in(&issued).unwrap(), "hq-door"));
+        assert!(fleet.can_read_shadow(&fleet.credential_in(&issued).unwrap(), "hq-door"));
     }
     assert_eq!(issue(&operator, "plant-door", json!({})).status, 404);
     // The policy of this group reaches beyond the site.
-    fleet.must(
+    fleet.admin_request(
         "PUT",
         "devices/hq-gateway",
         &json!({"site": "hq", "groups": ["gateways"]}),
@@ -50,7 +50,9 @@ fn previews_and_client_prefixes_reveal_no_other_devices() {
     let rule = json!({"spec": {"type": "offline"}});
     for token in [&operator, &fleet.token_for("rules", &["alert-rules"])] {
         assert_eq!(
-            fleet.ask(token, "POST", "alert-rule-preview", &rule).status,
+            fleet
+                .request_as(token, "POST", "alert-rule-preview", &rule)
+                .status,
             403
         );
     }

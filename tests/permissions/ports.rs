@@ -43,7 +43,16 @@ fn backups_and_join_tokens_need_credentials_even_on_the_nodes_machine() {
 fn the_monitoring_listener_serves_probes_and_metrics_and_nothing_else() {
     let fleet = Fleet::start();
     let remote = [("x-forwarded-for", "192.0.2.1")];
-    let get = |path| request(fleet.node.at("monitoring"), "GET", path, &remote, b"").unwrap();
+    let get = |path| {
+        request(
+            fleet.node.listener_address("monitoring"),
+            "GET",
+            path,
+            &remote,
+            b"",
+        )
+        .unwrap()
+    };
     assert!(get("/metrics").text().contains("umbel_"));
     assert_eq!(
         ["/livez", "/readyz?verbose"].map(|path| get(path).status),

@@ -70,7 +70,7 @@ fn configurations_and_rollouts_are_visible_if_they_apply_to_the_scope() {
     // A decoded frame shows the wiring of any controller.
     let frame = json!({"topic": "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1", "payload": "{}"});
     for path in ["profiles/f2/test", "streams/f2-sensors/test"] {
-        let status = |token: &Token| fleet.ask(token, "POST", path, &frame).status;
+        let status = |token: &Token| fleet.request_as(token, "POST", path, &frame).status;
         assert_eq!([status(&hq), status(&fleet.admin)], [403, 200], "{path}");
     }
 }
@@ -79,7 +79,7 @@ fn configurations_and_rollouts_are_visible_if_they_apply_to_the_scope() {
 fn cursors_page_through_the_scope_without_naming_other_devices() {
     let fleet = Fleet::start();
     let hq = fleet.hq_operator();
-    fleet.must("PUT", "devices/z-door", &json!({"site": "hq"}));
+    fleet.admin_request("PUT", "devices/z-door", &json!({"site": "hq"}));
     let _connected = ["hq-door", "plant-door", "plant-gate", "z-door"].map(|id| fleet.connect(id));
     let (mut seen, mut path) = (Vec::new(), "clients?limit=1".to_owned());
     loop {
@@ -105,13 +105,13 @@ fn cursors_page_through_the_scope_without_naming_other_devices() {
 fn a_published_payload_reports_values_only_for_devices_in_the_scope() {
     let fleet = Fleet::start();
     let hq = fleet.hq_operator();
-    fleet.must("PUT", "devices/hq-sensor", &json!({"site": "hq"}));
+    fleet.admin_request("PUT", "devices/hq-sensor", &json!({"site": "hq"}));
     let stream = json!({"topics": ["umbel/devices/+/forwarded"], "device_pointer": "/id"});
     fleet.define("streams/gateways", &stream);
     let publish = |id: &str| {
         let payload = json!({"id": id, "celsius": 21}).to_string();
         let message = json!({"topic": "umbel/devices/hq-door/forwarded", "payload": payload});
-        fleet.ask(&hq, "POST", "messages", &message).status
+        fleet.request_as(&hq, "POST", "messages", &message).status
     };
     let has_value = |id: &str| {
         fleet

@@ -8,7 +8,7 @@ use super::fleet::Fleet;
 fn search_sort_and_selection_stay_within_the_scope() {
     let fleet = Fleet::start();
     let hq = fleet.hq_operator();
-    fleet.must("PUT", "devices/z-door", &json!({"site": "hq"}));
+    fleet.admin_request("PUT", "devices/z-door", &json!({"site": "hq"}));
     for parameters in [
         "search=door",
         "sort=-site",

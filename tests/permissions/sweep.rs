@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use serde_json::{Map, Value, json};
-use umbel_tests::Answer;
+use umbel_tests::HttpResponse;
 
 use super::fleet::{Credential, Fleet, SECRET, Token, policy, registration};
 
@@ -38,8 +38,8 @@ impl Intruder {
             fleet.add_plant_device(id);
         }
         let command = json!({"name": "open", "payload": SECRET});
-        fleet.must("POST", "devices/plant-door/commands", &command);
-        fleet.must("DELETE", "devices/plant-gone", &Value::Null);
+        fleet.admin_request("POST", "devices/plant-door/commands", &command);
+        fleet.admin_request("DELETE", "devices/plant-gone", &Value::Null);
         fleet.define("sites/plant", &json!({"description": SECRET}));
         let versions = json!({"v1.0": {"wifi": SECRET}});
         fleet.define(
@@ -55,8 +55,8 @@ impl Intruder {
         fleet.define("streams/gateways", &stream);
         let token = fleet.hq_operator();
         Self {
-            own: fleet.enrol(&token, "hq-door").unwrap(),
-            foreign: fleet.enrol(&fleet.admin, "plant-door").unwrap(),
+            own: fleet.enroll(&token, "hq-door").unwrap(),
+            foreign: fleet.enroll(&fleet.admin, "plant-door").unwrap(),
             obtained: Vec::new(),
             accepted: 0,
             token,
@@ -65,7 +65,7 @@ impl Intruder {
     }
 
     /// Everything outside the site that the operator must not change.
-    fn outside(&self) -> Vec<Value> {
+    fn snapshot_outside_scope(&self) -> Vec<Value> {
         let devices = [
             "",
             "/shadows/$classic",
@@ -92,7 +92,7 @@ impl Intruder {
         ];
         let paths = devices.iter().map(String::as_str).chain(catalog);
         let mut all: Vec<_> = paths
-            .map(|path| self.fleet.must("GET", path, &Value::Null))
+            .map(|path| self.fleet.admin_request("GET", path, &Value::Null))
             .collect();
         for item in all
             .iter_mut()
@@ -105,7 +105,7 @@ impl Intruder {
             }
         }
         all.push(
-            self.fleet.must("GET", "policies", &Value::Null)["items"]
+            self.fleet.admin_request("GET", "policies", &Value::Null)["items"]
                 .as_array()
                 .unwrap()
                 .len()
@@ -232,7 +232,7 @@ impl Intruder {
                         } else {
                             Value::Null
                         };
-                        let answer = self.fleet.ask(&self.token, &method, &path, &body);
+                        let answer = self.fleet.request_as(&self.token, &method, &path, &body);
                         self.inspect((&method, &path), &answer);
                         // The guard rejects these before it reads the body.
                         if answer.status == 404 || answer.text().contains("has no permission to") {
@@ -321,7 +321,7 @@ impl Intruder {
     }
 
     /// Checks a response for data of the plant, and keeps the certificate in it.
-    fn inspect(&mut self, (method, path): (&str, &str), answer: &Answer) {
+    fn inspect(&mut self, (method, path): (&str, &str), answer: &HttpResponse) {
         let text = answer.text();
         // The operator may get a new key for its own device. `use_credentials` tries that key too.
         let is_own_key = (method, path) == ("POST", "/api/v1/devices/hq-door/certificates");
@@ -347,22 +347,25 @@ impl Intruder {
         }
         let fleet = &self.fleet;
         for credential in self.obtained.iter().chain([&self.own]) {
-            let escapes = fleet.reads(credential, "plant-door")
-                || fleet.reads(credential, "plant-gone")
+            let escapes = fleet.can_read_shadow(credential, "plant-door")
+                || fleet.can_read_shadow(credential, "plant-gone")
                 || fleet.impersonates(credential, "plant-camera");
             assert!(!escapes, "after {method} {route}: {credential:?}");
         }
         let shadow = fleet.get(&self.token, "devices/plant-gone/shadows/$classic");
         assert_eq!(shadow.status, 404, "after {method} {route}");
-        fleet.must("PUT", "devices/hq-door", &json!({"site": "hq"}));
-        fleet.must(
+        fleet.admin_request("PUT", "devices/hq-door", &json!({"site": "hq"}));
+        fleet.admin_request(
             "PATCH",
             "devices/hq-door/shadows/$classic",
             &json!({"desired": {"on": true}}),
         );
-        if !fleet.reads(&self.own, "hq-door") {
-            self.own = fleet.enrol(&self.token, "hq-door").unwrap();
-            assert!(fleet.reads(&self.own, "hq-door"), "after {method} {route}");
+        if !fleet.can_read_shadow(&self.own, "hq-door") {
+            self.own = fleet.enroll(&self.token, "hq-door").unwrap();
+            assert!(
+                fleet.can_read_shadow(&self.own, "hq-door"),
+                "after {method} {route}"
+            );
         }
     }
 }
@@ -394,10 +397,10 @@ fn path_literals(folder: &Path, found: &mut BTreeSet<String>) {
 #[test]
 fn a_site_operator_reaches_nothing_outside_the_site_through_any_route() {
     let mut intruder = Intruder::new();
-    let before = intruder.outside();
+    let before = intruder.snapshot_outside_scope();
     intruder.try_http_api();
     intruder.try_aws_api();
-    for (after, before) in intruder.outside().iter().zip(&before) {
+    for (after, before) in intruder.snapshot_outside_scope().iter().zip(&before) {
         assert_eq!(after, before);
     }
     // The attempts were well-formed: those within the site succeeded.

@@ -1,31 +1,32 @@
-//! Cameras, played by OpenSSL and Paho: the stories are in `tests/python/cameras.py`, which starts and kills its own nodes.
+//! Cameras simulated with OpenSSL and Paho. The scenarios are in `tests/python/cameras.py`, which
+//! starts and kills its own nodes.
 
 use umbel_tests::{program, python};
 
-fn play(story: &str) {
+fn run_scenario(story: &str) {
     python("cameras.py", &[program("umbel").to_str().unwrap(), story]);
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
 fn a_camera_goes_from_its_first_request_to_playback_and_telegram() {
-    play("walk-through");
+    run_scenario("walk-through");
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn hostile_and_broken_uploads_leave_nothing_and_odd_names_stay_text() {
-    play("files");
+fn invalid_uploads_leave_no_files_and_unusual_names_are_treated_as_text() {
+    run_scenario("files");
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn a_kill_between_upload_and_event_leaves_one_whole_event_in_either_order() {
-    play("kills");
+fn a_crash_between_upload_and_event_leaves_one_complete_event_in_either_order() {
+    run_scenario("kills");
 }
 
 #[test]
 #[ignore = "system: needs Python packages"]
 fn three_nodes_give_one_key_send_one_message_and_serve_each_others_media() {
-    play("cluster");
+    run_scenario("cluster");
 }

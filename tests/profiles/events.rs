@@ -1,4 +1,4 @@
-//! Events of devices and their files, in a cluster whose nodes are killed, and in an S3 store.
+//! Device events and attachments, under node crashes and with an S3 store.
 
 use std::{
     fs,
@@ -10,14 +10,14 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use umbel_tests::{Answer, Cluster, Member, Running, Served, eventually};
+use umbel_tests::{BackgroundProcess, Cluster, ConfiguredNode, HttpResponse, Member, eventually};
 
 pub(super) const JSON: (&str, &str) = ("content-type", "application/json");
 
-/// A node that is alone, with more in its configuration.
-pub(super) fn alone(more: &str, prepare: impl FnOnce(&Path)) -> Served {
+/// Starts a standalone node with `more` appended to its configuration.
+pub(super) fn start_standalone(more: &str, prepare: impl FnOnce(&Path)) -> ConfiguredNode {
     let listener = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"anonymous\"\n";
-    Served::start(&format!("{listener}{more}"), prepare)
+    ConfiguredNode::start(&format!("{listener}{more}"), prepare)
 }
 
 /// The files below a folder.
@@ -38,13 +38,19 @@ pub(super) fn files(folder: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Several chunks, each different.
+/// Test data that spans several distinct chunks.
 fn recording() -> Vec<u8> {
     (0..300_000_u32).flat_map(u32::to_be_bytes).collect()
 }
 
-/// Asks as a device does, until it is done.
-fn done(node: &Member, method: &str, path: &str, header: (&str, &str), body: &[u8]) -> Answer {
+/// Retries a request on connection and server errors, as a device would, and asserts success.
+fn request_with_retry(
+    node: &Member,
+    method: &str,
+    path: &str,
+    header: (&str, &str),
+    body: &[u8],
+) -> HttpResponse {
     let answer = eventually(path, || {
         let answer = node.http(method, &format!("/api/v1/{path}"), &[header], body);
         answer.ok().filter(|answer| answer.status < 500)
@@ -58,12 +64,12 @@ fn post(node: &Member, device: &str, events: &Value) {
         format!("devices/{device}/events"),
         json!({"events": events}),
     );
-    let answer = done(node, "POST", &path, JSON, body.to_string().as_bytes());
+    let answer = request_with_retry(node, "POST", &path, JSON, body.to_string().as_bytes());
     assert_eq!(answer.status, 200, "{}", answer.text());
 }
 
-fn get(node: &Member, path: &str) -> Answer {
-    done(node, "GET", path, JSON, b"")
+fn get(node: &Member, path: &str) -> HttpResponse {
+    request_with_retry(node, "GET", path, JSON, b"")
 }
 
 fn media(node: &Member) -> PathBuf {
@@ -71,20 +77,20 @@ fn media(node: &Member) -> PathBuf {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one story")]
-fn parts_make_one_whole_event_through_kills_and_a_person_is_deleted_on_a_node_that_is_down() {
+#[expect(clippy::too_many_lines, reason = "one scenario")]
+fn event_parts_merge_across_crashes_and_person_deletion_reaches_a_stopped_node() {
     let mut cluster = Cluster::start();
     let (owner, video) = (cluster.owner_of("cam"), ("content-type", "video/mp4"));
     let others = cluster.others(owner);
-    done(cluster.node(owner), "PUT", "devices/cam", JSON, b"{}");
+    request_with_retry(cluster.node(owner), "PUT", "devices/cam", JSON, b"{}");
     let clip = |event: &str| format!("devices/cam/events/{event}/attachments/1080p%2F..");
     let start =
         |id: &str| json!([{"id": id, "kind": "motion", "at": 1_796_457_600, "person": "EMP-1"}]);
 
-    // One has its file first and one its start; a third is half uploaded.
-    done(cluster.node(owner), "PUT", &clip("a"), video, &recording());
+    // Event `a` gets its file first, `b` its metadata first, and `c` is half uploaded.
+    request_with_retry(cluster.node(owner), "PUT", &clip("a"), video, &recording());
     post(cluster.node(owner), "cam", &start("b"));
-    let mut half = TcpStream::connect(cluster.node(owner).at("http")).unwrap();
+    let mut half = TcpStream::connect(cluster.node(owner).listener_address("http")).unwrap();
     write!(
         half,
         "PUT /api/v1/{} HTTP/1.0\r\nContent-Length: 99\r\n\r\nhalf",
@@ -96,8 +102,8 @@ fn parts_make_one_whole_event_through_kills_and_a_person_is_deleted_on_a_node_th
     cluster.node_mut(owner).kill();
     let (one, other) = (cluster.node(others[0]), cluster.node(others[1]));
     thread::scope(|scope| {
-        scope.spawn(|| done(one, "PUT", &clip("b"), video, &recording()));
-        scope.spawn(|| done(other, "PUT", &clip("b"), video, &recording()));
+        scope.spawn(|| request_with_retry(one, "PUT", &clip("b"), video, &recording()));
+        scope.spawn(|| request_with_retry(other, "PUT", &clip("b"), video, &recording()));
         scope.spawn(|| post(one, "cam", &json!([{"id": "a", "ended_at": 1_796_457_609}])));
         post(other, "cam", &start("a"));
     });
@@ -120,7 +126,7 @@ fn parts_make_one_whole_event_through_kills_and_a_person_is_deleted_on_a_node_th
                 .all(|id| get(node, &clip(id)).body == recording())
         );
     }
-    let part = done(
+    let part = request_with_retry(
         cluster.node(others[0]),
         "GET",
         &clip("a"),
@@ -140,7 +146,7 @@ fn parts_make_one_whole_event_through_kills_and_a_person_is_deleted_on_a_node_th
         "cam",
         &json!([{"id": "d", "kind": "motion", "person": "EMP-2"}]),
     );
-    let deleted = done(node, "DELETE", "persons/EMP-1", JSON, b"").json();
+    let deleted = request_with_retry(node, "DELETE", "persons/EMP-1", JSON, b"").json();
     assert!(
         !deleted["pending_nodes"].as_array().unwrap().is_empty(),
         "{deleted}"
@@ -161,9 +167,9 @@ fn parts_make_one_whole_event_through_kills_and_a_person_is_deleted_on_a_node_th
 }
 
 #[test]
-fn what_is_full_says_so_and_has_room_again_when_its_time_is_over() {
+fn a_full_store_is_reported_and_retention_frees_space() {
     let config = "[events]\nmax_per_device = 1\n[media]\nmax_size = \"8KiB\"\nkeep = \"1s\"\n[quotas]\nmedia_bytes_per_device = \"8KiB\"\n";
-    let node = alone(config, |_| {});
+    let node = start_standalone(config, |_| {});
     node.http("PUT", "/api/v1/devices/cam", &[JSON], b"{}");
     let put = |event: &str, bytes: usize| {
         let path = format!("/api/v1/devices/cam/events/{event}/attachments/page");
@@ -197,14 +203,14 @@ fn what_is_full_says_so_and_has_room_again_when_its_time_is_over() {
         let is_gone = files(&node.folder().join("data/media")).is_empty();
         (is_gone && event["attachments"] == json!([])).then_some(())
     });
-    eventually("there is room", || {
+    eventually("space is available again", || {
         (put("a", 8_000).status == 200).then_some(())
     });
 }
 
 #[test]
 #[ignore = "system: needs rclone"]
-#[expect(clippy::too_many_lines, reason = "one story")]
+#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn files_go_to_an_s3_store_that_checks_signatures() {
     let rclone = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/rclone/bin/rclone");
     let store = tempfile::tempdir().unwrap();
@@ -220,7 +226,7 @@ fn files_go_to_an_s3_store_that_checks_signatures() {
         "--auth-key",
         "umbel,right",
     ]);
-    let _server = Running::start(serve.args(["--log-file", "log"]).current_dir(&store));
+    let _server = BackgroundProcess::start(serve.args(["--log-file", "log"]).current_dir(&store));
     let address = eventually("rclone listens", || {
         let log = fs::read_to_string(&log).ok()?;
         Some(
@@ -236,7 +242,7 @@ fn files_go_to_an_s3_store_that_checks_signatures() {
             "[media]\ns3_endpoint = \"http://{address}\"\ns3_bucket = \"clips\"\ns3_access_key = \"umbel\"\n\
              s3_secret_key_file = \"@/secret\"\n"
         );
-        let node = alone(&config, |folder| {
+        let node = start_standalone(&config, |folder| {
             fs::write(folder.join("secret"), secret).unwrap();
         });
         node.http("PUT", "/api/v1/devices/cam", &[JSON], b"{}");

@@ -10,9 +10,11 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde_json::{Value, json};
 use umbel_core::time::Timestamp;
-use umbel_tests::{Authority, Events, PATIENCE, Receiver, Served, eventually, outcome, program};
+use umbel_tests::{
+    ConfiguredNode, Events, Receiver, TEST_TIMEOUT, TestCa, eventually, outcome, program,
+};
 
-use super::events::{JSON, alone, files};
+use super::events::{JSON, files, start_standalone};
 
 const NODE: &str = r#"
 [tls]
@@ -44,25 +46,28 @@ spec:
 ";
 
 const PICTURE: &[u8] = b"\xff\xd8 a face \xff\xd9";
-/// How `curl` proves that it is the box.
-const OWN: &str = "--cert box.pem --key factory/batch.key -H 'X-Device-ID: cam-007'";
+/// The `curl` arguments that authenticate as the box.
+const BOX_CREDENTIALS: &str = "--cert box.pem --key factory/batch.key -H 'X-Device-ID: cam-007'";
 
-struct Site(Served);
+struct Site(ConfiguredNode);
 
 impl Site {
     fn start() -> Self {
-        let site = Self(alone(NODE, |folder| drop(Authority::create(folder))));
+        let site = Self(start_standalone(NODE, |folder| {
+            drop(TestCa::create(folder))
+        }));
         fs::write(site.0.folder().join("fleet.yaml"), FLEET).unwrap();
         site.shell(
             "$UMBEL ca --dir factory init --name Factory
              $UMBEL ca --dir factory issue batch --out factory
              $UMBEL ca --dir factory import factory --bootstrap",
         );
-        // Listeners trust an authority a moment after the catalog has it. Any answer shows that the handshake passed.
+        // Listeners pick up a new CA with a short delay. Any response proves that the handshake
+        // succeeded.
         let knock = format!(
             "if curl -s -o /dev/null --cacert ca/ca.pem --cert factory/batch.pem --key factory/batch.key \
              https://localhost:{}/readyz; then echo trusted; fi",
-            site.0.at("api").port()
+            site.0.listener_address("api").port()
         );
         eventually("the factory is trusted", || {
             site.shell(&knock).contains("trusted").then_some(())
@@ -83,13 +88,13 @@ impl Site {
         done.out
     }
 
-    /// Over HTTPS: a POST if there is a body. Status and answer.
-    fn ask(&self, proof: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
+    /// Sends an HTTPS request, as a POST if there is a body. Returns the status and response body.
+    fn https_request(&self, proof: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
         let data = body.map_or("", |body| {
             fs::write(self.0.folder().join("body"), body.to_string()).unwrap();
             "--json @body"
         });
-        let port = self.0.at("api").port();
+        let port = self.0.listener_address("api").port();
         let out = self.shell(&format!(
             r"curl -sS --cacert ca/ca.pem {proof} {data} -w '\n%{{http_code}}' 'https://localhost:{port}{path}'"
         ));
@@ -100,8 +105,8 @@ impl Site {
         )
     }
 
-    /// As an operator on the machine.
-    fn local(&self, method: &str, path: &str, body: &Value) -> Value {
+    /// Sends a request to the local API as an operator.
+    fn local_request(&self, method: &str, path: &str, body: &Value) -> Value {
         let body = body
             .as_object()
             .map(|_| body.to_string())
@@ -114,7 +119,7 @@ impl Site {
     }
 
     fn items(&self, path: &str) -> Vec<Value> {
-        self.local("GET", path, &Value::Null)["items"]
+        self.local_request("GET", path, &Value::Null)["items"]
             .as_array()
             .unwrap()
             .clone()
@@ -138,7 +143,7 @@ fn wrapped(data: &Value) -> Value {
 fn registers_and_follows_its_configuration(site: &Site) {
     let bootstrap = "--cert factory/batch.pem --key factory/batch.key";
     let wish = json!({"device_id": "cam-007", "device_type": "jetson_nano", "location": {"site_id": "north"}});
-    let (status, made) = site.ask(
+    let (status, made) = site.https_request(
         bootstrap,
         "/iot-broker/api/registration",
         Some(&wrapped(&wish)),
@@ -151,9 +156,10 @@ fn registers_and_follows_its_configuration(site: &Site) {
             .contains("cam-007")
     );
     for path in ["/api/v1/devices/register", "/data/devices"] {
-        assert_eq!(site.ask(bootstrap, path, Some(&wish)).0, 409);
+        assert_eq!(site.https_request(bootstrap, path, Some(&wish)).0, 409);
     }
-    let (status, lacking) = site.ask(OWN, "/api/v1/devices/cam-007/config", None);
+    let (status, lacking) =
+        site.https_request(BOX_CREDENTIALS, "/api/v1/devices/cam-007/config", None);
     assert_eq!(
         (status, &lacking["code"]),
         (404, &json!("CONFIG_NOT_FOUND"))
@@ -161,17 +167,25 @@ fn registers_and_follows_its_configuration(site: &Site) {
     site.shell("$UMBEL ctl apply -f fleet.yaml");
     let beat = |path: &str, is_waiting: bool| {
         eventually(path, || {
-            let (_, answer) = site.ask(OWN, path, Some(&json!({"status": "operational"})));
+            let (_, answer) = site.https_request(
+                BOX_CREDENTIALS,
+                path,
+                Some(&json!({"status": "operational"})),
+            );
             assert_eq!(answer["ack"], true, "{answer}");
             (answer["config_update_available"] == is_waiting).then_some(())
         });
     };
     beat("/api/v1/devices/cam-007/heartbeat", true);
-    let (_, config) = site.ask(OWN, "/api/v1/devices/cam-007/config", None);
+    let (_, config) = site.https_request(BOX_CREDENTIALS, "/api/v1/devices/cam-007/config", None);
     assert_eq!(config["config_version"], "v2.3");
     assert_eq!(
-        site.ask(OWN, "/api/v1/devices/cam-007/config?version=v2.3", None)
-            .0,
+        site.https_request(
+            BOX_CREDENTIALS,
+            "/api/v1/devices/cam-007/config?version=v2.3",
+            None
+        )
+        .0,
         304
     );
     beat("/data/devices/cam-007/heartbeat", false);
@@ -182,7 +196,7 @@ fn sends_events_twice_and_again_after_a_refusal(site: &Site) {
     let taken = (200, json!({"success": true, "accepted": 2, "rejected": 0}));
     for _ in 0..2 {
         assert_eq!(
-            site.ask(OWN, "/api/v1/events", Some(&batch("cam-007"))),
+            site.https_request(BOX_CREDENTIALS, "/api/v1/events", Some(&batch("cam-007"))),
             taken
         );
         assert_eq!(site.items("devices/cam-007/events").len(), 2);
@@ -192,15 +206,22 @@ fn sends_events_twice_and_again_after_a_refusal(site: &Site) {
             .trim(),
         BASE64.encode(PICTURE)
     );
-    // The device may have three.
+    // The limit is three events per device.
     let more = json!({"events": [
         {"event_id": "x", "event_type": "unknown_face"}, {"event_id": "y", "event_type": "liveness_fail"}, {"event_id": "z"},
     ]});
-    assert_eq!(site.ask(OWN, "/api/v1/events", Some(&more)).0, 503);
+    assert_eq!(
+        site.https_request(BOX_CREDENTIALS, "/api/v1/events", Some(&more))
+            .0,
+        503
+    );
     site.shell("$UMBEL ctl events delete cam-007 EV2.2-1");
     let errors = json!([{"event_id": "z", "error": "`event_type` is missing"}]);
     let some = json!({"success": true, "accepted": 2, "rejected": 1, "errors": errors});
-    assert_eq!(site.ask(OWN, "/api/v1/events", Some(&more)), (207, some));
+    assert_eq!(
+        site.https_request(BOX_CREDENTIALS, "/api/v1/events", Some(&more)),
+        (207, some)
+    );
     let all = site.items("devices/cam-007/events?order=arrival");
     assert!(
         all.iter()
@@ -210,13 +231,13 @@ fn sends_events_twice_and_again_after_a_refusal(site: &Site) {
     site.shell("$UMBEL ctl events delete cam-007 x; $UMBEL ctl events delete cam-007 y");
 }
 
-fn syncs_enrolments(site: &Site) {
+fn syncs_enrollments(site: &Site) {
     let embedding = BASE64.encode([1; 512]);
     let face = |id: &str| json!({"user_id": id, "embedding": embedding, "model": "ArcFace"});
-    let change = |change: Value| site.local("POST", "sites/north/enrollments", &change);
+    let change = |change: Value| site.local_request("POST", "sites/north/enrollments", &change);
     let sync = |query: &str| {
         let path = format!("/data/enrollments/sync?device_id=cam-007&model=ArcFace&{query}");
-        let (_, answer) = site.ask(OWN, &path, None);
+        let (_, answer) = site.https_request(BOX_CREDENTIALS, &path, None);
         let count = |list: &str| answer[list].as_array().unwrap().len();
         (
             (
@@ -260,10 +281,13 @@ fn syncs_enrolments(site: &Site) {
     }
 }
 
-fn speaks_as_later_generations(site: &Site) {
+fn uses_later_protocol_versions(site: &Site) {
     let clip =
         wrapped(&json!({"event_id": "EV1-2", "video_clip": BASE64.encode(vec![7; 3 << 20])}));
-    assert_eq!(site.ask(OWN, "/media", Some(&clip)).0, 200);
+    assert_eq!(
+        site.https_request(BOX_CREDENTIALS, "/media", Some(&clip)).0,
+        200
+    );
     let message = wrapped(&json!({
         "event_id": "EV1-2", "event_type": "face_recognition", "person_id": "EMP-1", "person_name": "A Name", "debug": [],
         "metadata": {"confidence": 0.72},
@@ -275,10 +299,13 @@ fn speaks_as_later_generations(site: &Site) {
         ("/data/events", &message),
         ("/iot-broker/api/data/events", &several),
     ] {
-        assert_eq!(site.ask(OWN, path, Some(body)), (200, taken.clone()));
+        assert_eq!(
+            site.https_request(BOX_CREDENTIALS, path, Some(body)),
+            (200, taken.clone())
+        );
     }
-    let jpeg = format!("{OWN} -H 'Content-Type: image/jpeg' -d picture");
-    let (status, stored) = site.ask(&jpeg, "/v1/images?event_id=EV1-2", None);
+    let jpeg = format!("{BOX_CREDENTIALS} -H 'Content-Type: image/jpeg' -d picture");
+    let (status, stored) = site.https_request(&jpeg, "/v1/images?event_id=EV1-2", None);
     assert_eq!(status, 201, "{stored}");
     assert_eq!(
         site.0
@@ -294,8 +321,8 @@ fn speaks_as_later_generations(site: &Site) {
     assert_eq!(event["attachments"][1]["size"], 3 << 20);
 }
 
-fn is_refused_in_its_own_words(site: &Site) {
-    site.local("PUT", "devices/cam-008", &json!({"type": "hasty"}));
+fn gets_errors_in_its_own_format(site: &Site) {
+    site.local_request("PUT", "devices/cam-008", &json!({"type": "hasty"}));
     let key = |more: &str| {
         let token = site.shell(&format!("$UMBEL token create {more}"));
         format!("-H 'Authorization: Bearer {}'", token.trim())
@@ -316,22 +343,27 @@ fn is_refused_in_its_own_words(site: &Site) {
             401,
             "DEVICE_NOT_REGISTERED",
         ),
-        (OWN, batch("cam-008"), 403, "FORBIDDEN"),
-        (OWN, json!({"events": 1}), 400, "INVALID_EVENT_FORMAT"),
-        (OWN, large, 413, "UPLOAD_TOO_LARGE"),
+        (BOX_CREDENTIALS, batch("cam-008"), 403, "FORBIDDEN"),
+        (
+            BOX_CREDENTIALS,
+            json!({"events": 1}),
+            400,
+            "INVALID_EVENT_FORMAT",
+        ),
+        (BOX_CREDENTIALS, large, 413, "UPLOAD_TOO_LARGE"),
     ] {
-        let (status, answer) = site.ask(proof, "/api/v1/events", Some(&body));
+        let (status, answer) = site.https_request(proof, "/api/v1/events", Some(&body));
         let said = json!({"success": false, "error": answer["error"].as_str(), "code": code, "details": {}});
         assert_eq!((status, answer), (expected, said));
     }
-    // With the same ids as the events of the other box.
+    // These events have the same IDs as those of the other box.
     assert_eq!(
-        site.ask(&other, "/api/v1/events", Some(&batch("cam-008")))
+        site.https_request(&other, "/api/v1/events", Some(&batch("cam-008")))
             .0,
         200
     );
     assert_eq!(
-        site.ask(&other, "/heartbeat", Some(&json!({"device_id": "cam-008"})))
+        site.https_request(&other, "/heartbeat", Some(&json!({"device_id": "cam-008"})))
             .0,
         200
     );
@@ -341,56 +373,59 @@ fn is_refused_in_its_own_words(site: &Site) {
     );
     let picture = "/api/v1/devices/cam-007/events/EV1-1/attachments/image";
     assert_eq!(
-        [&viewer, OWN, &near].map(|proof| site.ask(proof, picture, None).0),
+        [&viewer, BOX_CREDENTIALS, &near].map(|proof| site.https_request(proof, picture, None).0),
         [403, 403, 404]
     );
-    let (_, seen) = site.ask(&near, "/api/v1/device-events?id=EV1-1", None);
+    let (_, seen) = site.https_request(&near, "/api/v1/device-events?id=EV1-1", None);
     assert_eq!(
         (&seen["items"][0]["device"], seen["items"].get(1)),
         (&json!("cam-008"), None)
     );
-    let (_, deleted) = site.ask(
+    let (_, deleted) = site.https_request(
         &format!("{near} -X DELETE"),
         "/api/v1/persons/EMP-1/events",
         None,
     );
-    assert_eq!(deleted["events"], 2, "only those of its device");
+    assert_eq!(
+        deleted["events"], 2,
+        "only the events of the device in scope"
+    );
 }
 
-fn keeps_an_event_with_a_blemish_and_mixes_nobody_up(site: &Site) {
+fn tolerates_minor_errors_and_never_merges_different_persons(site: &Site) {
     let events = json!({"device_id": "cam-008", "events": [
         {"event_id": "same", "event_type": "facial_id", "user_id": "EMP-8", "confidence": 1.000_000_1,
          "timestamp": "2026-12-05T08:00:00+00:00Z", "metadata": {"landmarks": "0".repeat(9_000)}},
         {"event_id": "same", "event_type": "facial_id", "user_id": "EMP-9", "image": BASE64.encode(PICTURE)},
         {"event_id": "..", "event_type": "facial_id"},
     ]});
-    let answer = site.local("POST", "events", &events);
+    let answer = site.local_request("POST", "events", &events);
     assert_eq!(answer["errors"][0]["event_id"], "..", "{answer}");
-    let kept = site.local("GET", "devices/cam-008/events/same", &Value::Null);
+    let kept = site.local_request("GET", "devices/cam-008/events/same", &Value::Null);
     let gist = ["person", "confidence", "at", "attachments"].map(|name| &kept[name]);
     assert_eq!(
         json!(gist),
         json!(["EMP-8", 1.0, "2026-12-05T08:00:00.000Z", []])
     );
-    site.local("DELETE", "persons/EMP-8", &Value::Null);
+    site.local_request("DELETE", "persons/EMP-8", &Value::Null);
 
-    let mut line = TcpStream::connect(site.0.at("http")).unwrap();
+    let mut line = TcpStream::connect(site.0.listener_address("http")).unwrap();
     line.write_all(b"POST /events HTTP/1.0\r\nContent-Length: 99\r\n\r\n[")
         .unwrap();
-    line.set_read_timeout(Some(PATIENCE * 2)).unwrap();
+    line.set_read_timeout(Some(TEST_TIMEOUT * 2)).unwrap();
     let mut answer = String::new();
     line.read_to_string(&mut answer).unwrap();
     assert!(
         answer.contains(" 503 ") && answer.contains("retry-after"),
-        "a line that stalls: {answer}"
+        "a stalled connection: {answer}"
     );
 }
 
 fn is_offline_after_three_missed_heartbeats(site: &Site) {
-    let beat = site.local("POST", "devices/cam-008/heartbeat", &json!({}));
+    let beat = site.local_request("POST", "devices/cam-008/heartbeat", &json!({}));
     let at = |value: &Value| Timestamp::parse(value.as_str().unwrap()).unwrap();
-    let device = eventually("it is offline", || {
-        Some(site.local("GET", "devices/cam-008", &Value::Null))
+    let device = eventually("the device is offline", || {
+        Some(site.local_request("GET", "devices/cam-008", &Value::Null))
             .filter(|device| device["state"] == "offline")
     });
     let last = &device["heartbeat"]["at"];
@@ -403,17 +438,17 @@ fn is_offline_after_three_missed_heartbeats(site: &Site) {
 
 #[test]
 #[ignore = "system: needs curl"]
-fn a_box_lives_its_life_and_a_person_is_deleted() {
+fn a_box_completes_its_lifecycle_and_a_person_is_deleted() {
     let (site, hook) = (Site::start(), Receiver::start(|_, _| Some((204, ""))));
     let sink = json!({"kind": "sink", "name": "hook", "spec": {"type": "webhook", "url": hook.url("/"), "streams": ["device-events"]}});
     site.shell(&format!("echo '{sink}' | $UMBEL ctl apply -f -"));
     registers_and_follows_its_configuration(&site);
-    let mut live = Events::open(site.0.at("http"), &[]);
+    let mut live = Events::open(site.0.listener_address("http"), &[]);
     sends_events_twice_and_again_after_a_refusal(&site);
-    syncs_enrolments(&site);
-    speaks_as_later_generations(&site);
-    is_refused_in_its_own_words(&site);
-    keeps_an_event_with_a_blemish_and_mixes_nobody_up(&site);
+    syncs_enrollments(&site);
+    uses_later_protocol_versions(&site);
+    gets_errors_in_its_own_format(&site);
+    tolerates_minor_errors_and_never_merges_different_persons(&site);
     is_offline_after_three_missed_heartbeats(&site);
 
     let timeline = eventually("the timeline has the events and the status", || {
@@ -424,7 +459,7 @@ fn a_box_lives_its_life_and_a_person_is_deleted() {
     });
     let posted = hook.wait_for("/", 8).into_iter().map(|one| one.body);
     let elsewhere = [
-        live.about("EV1-1").1,
+        live.next_for_device("EV1-1").1,
         json!(timeline).to_string(),
         posted.collect(),
     ];
@@ -440,17 +475,25 @@ fn a_box_lives_its_life_and_a_person_is_deleted() {
     );
     let deleted = site.shell("$UMBEL ctl events delete-person EMP-1");
     assert_eq!(deleted, "deleted: events 2, attachments 3, enrolments 1\n");
-    let jpeg = format!("{OWN} -H 'Content-Type: image/jpeg' -d late");
-    assert_eq!(site.ask(&jpeg, "/v1/images?event_id=EV1-1", None).0, 201);
+    let jpeg = format!("{BOX_CREDENTIALS} -H 'Content-Type: image/jpeg' -d late");
+    assert_eq!(
+        site.https_request(&jpeg, "/v1/images?event_id=EV1-1", None)
+            .0,
+        201
+    );
     let clip = json!({"event_id": "EV1-2", "event_type": "facial_id", "person_id": "EMP-1", "video_clip": "AAAA"});
-    assert_eq!(site.ask(OWN, "/data/events/video", Some(&clip)).0, 200);
+    assert_eq!(
+        site.https_request(BOX_CREDENTIALS, "/data/events/video", Some(&clip))
+            .0,
+        200
+    );
     assert_eq!(site.items("device-events"), [] as [Value; 0]);
     eventually("no file is left", || {
         files(&site.0.folder().join("data/media"))
             .is_empty()
             .then_some(())
     });
-    let audited = eventually("it is audited", || {
+    let audited = eventually("the deletion is audited", || {
         let entries = site.shell("$UMBEL ctl audit --kind person --name EMP-1 -o json");
         let entries: Value = serde_json::from_str(&entries).unwrap();
         entries["items"]
@@ -469,31 +512,34 @@ fn a_box_lives_its_life_and_a_person_is_deleted() {
 
 #[test]
 fn the_simulator_needs_only_a_node() {
-    let node = alone("", |_| {});
+    let node = start_standalone("", |_| {});
     let mut play = Command::new(program("umbel-loadtest"));
     play.args([
         "faces",
         "--every",
         "200ms",
         "--server",
-        &node.at("http").to_string(),
+        &node.listener_address("http").to_string(),
     ]);
-    let _playing = umbel_tests::Running::start(&mut play);
+    let _playing = umbel_tests::BackgroundProcess::start(&mut play);
     for number in 1..=3 {
-        eventually("each generation beats, syncs and sends pictures", || {
-            let get = |more: &str| {
-                node.http(
-                    "GET",
-                    &format!("/api/v1/devices/face-box-{number}{more}"),
-                    &[],
-                    b"",
-                )
-                .json()
-            };
-            let has_picture = get("/events")["items"][0]["attachments"][0]["name"] == "image";
-            let is_there =
-                get("")["state"] == "online" && get("/enrollment-status")["status"] == "synced";
-            (has_picture && is_there).then_some(())
-        });
+        eventually(
+            "each generation sends heartbeats, syncs and uploads pictures",
+            || {
+                let get = |more: &str| {
+                    node.http(
+                        "GET",
+                        &format!("/api/v1/devices/face-box-{number}{more}"),
+                        &[],
+                        b"",
+                    )
+                    .json()
+                };
+                let has_picture = get("/events")["items"][0]["attachments"][0]["name"] == "image";
+                let is_there =
+                    get("")["state"] == "online" && get("/enrollment-status")["status"] == "synced";
+                (has_picture && is_there).then_some(())
+            },
+        );
     }
 }

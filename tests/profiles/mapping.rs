@@ -1,17 +1,17 @@
-//! Somebody writes the profile of the docs, tries it, and runs it; and the shipped ones on a cluster.
+//! Tests the example profile from the docs, and the shipped profiles on a cluster.
 
 use std::{fs, net::SocketAddr, path::Path, process::Command};
 
 use serde_json::{Value, json};
 use umbel_tests::{
-    Cluster, Message, Node, Outcome, PATIENCE, Plan, Session, eventually, outcome, program,
-    request, umbel,
+    Cluster, ClusterOptions, Message, Node, Outcome, Session, TEST_TIMEOUT, eventually, outcome,
+    program, request, umbel,
 };
 
 const PAGE: &str = include_str!("../../docs/profiles.md");
 const NOT_AUTHORIZED: u8 = 0x87;
 
-/// The first block of the page in this language.
+/// Returns the page's first code block in this language.
 fn block(language: &str) -> &'static str {
     let (_, rest) = PAGE.split_once(&format!("```{language}\n")).unwrap();
     rest.split_once("```").unwrap().0
@@ -32,13 +32,13 @@ fn get(api: SocketAddr, path: &str) -> Value {
     })
 }
 
-fn becomes(api: SocketAddr, path: &str, pointer: &str, value: &Value) {
+fn wait_for_value(api: SocketAddr, path: &str, pointer: &str, value: &Value) {
     eventually(format!("{pointer} of {path} is {value}"), || {
         (get(api, path).pointer(pointer) == Some(value)).then_some(())
     });
 }
 
-/// Sends a command; the path of its execution.
+/// Sends a command and returns the API path of its execution.
 fn command(api: SocketAddr, device: &str, words: &str) -> String {
     let done = ctl(api, &format!("command {device} {words} -o json"));
     assert_eq!(done.code, Some(0), "{done:?}");
@@ -49,20 +49,20 @@ fn command(api: SocketAddr, device: &str, words: &str) -> String {
     )
 }
 
-fn holding(folder: &Path, ca: &Path, name: &str, client: &str) -> Session {
+fn session_with_certificate(folder: &Path, ca: &Path, name: &str, client: &str) -> Session {
     let file = |ending: &str| folder.join(format!("{name}.{ending}"));
     Session::new(client).with_certificate(ca, &file("pem"), &file("key"))
 }
 
 fn open(mut session: Session, at: SocketAddr) -> Session {
-    eventually("it is let in", || {
+    eventually("the connection is accepted", || {
         (session.try_open(at) == Some(0)).then_some(())
     });
     session
 }
 
 fn next(session: &mut Session) -> (String, Value) {
-    let Message { topic, payload, .. } = session.message(PATIENCE).unwrap();
+    let Message { topic, payload, .. } = session.message(TEST_TIMEOUT).unwrap();
     (
         topic,
         serde_json::from_str(&payload).unwrap_or(Value::String(payload)),
@@ -70,7 +70,7 @@ fn next(session: &mut Session) -> (String, Value) {
 }
 
 #[test]
-fn the_example_of_the_docs_is_tried_without_a_server() {
+fn the_documented_example_can_be_tested_without_a_server() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("valve.yaml");
     let test = |spec: &str, topic: &str| {
@@ -110,9 +110,9 @@ fn the_example_of_the_docs_is_tried_without_a_server() {
 #[expect(
     clippy::too_many_lines,
     clippy::cognitive_complexity,
-    reason = "one story"
+    reason = "one scenario"
 )]
-fn a_valve_that_nobody_programmed_for_is_a_device_like_any_other() {
+fn a_custom_profile_makes_a_valve_a_regular_device() {
     let mut node = Node::start();
     let file = node.folder().join("valve.yaml");
     fs::write(&file, block("yaml")).unwrap();
@@ -122,14 +122,14 @@ fn a_valve_that_nobody_programmed_for_is_a_device_like_any_other() {
     );
     node.issue("valve-A17");
     let come = |node: &Node| {
-        let valve = holding(
+        let valve = session_with_certificate(
             &node.folder().join("issued"),
             &node.at.ca,
             "valve-A17",
             "aq_a17",
         );
         let mut valve = open(valve.with_will("aq/A17/out/link", ""), node.at.mqtts);
-        // It says that it is there before it listens.
+        // The valve announces itself before it subscribes.
         assert_eq!(valve.publish("aq/A17/out/link", "UP"), 0);
         assert_eq!(valve.subscribe("aq/A17/in/+", 1), 1);
         valve
@@ -144,7 +144,7 @@ fn a_valve_that_nobody_programmed_for_is_a_device_like_any_other() {
         get(api, "devices?q=type:valve+firmware:2.1")["items"][0]["id"],
         "valve-A17"
     );
-    becomes(
+    wait_for_value(
         api,
         "devices/valve-A17/metrics",
         "/metrics/flow/value",
@@ -180,7 +180,7 @@ fn a_valve_that_nobody_programmed_for_is_a_device_like_any_other() {
     let status = ctl(api, "profile status valve");
     assert!(status.out.contains("the payload is not JSON"), "{status:?}");
 
-    // What is acknowledged is there after a crash.
+    // Acknowledged events survive a crash.
     for _ in 0..2 {
         assert_eq!(valve.publish("aq/A17/out/leak", r#"{"n":1,"l":3}"#), 0);
     }
@@ -194,14 +194,14 @@ fn a_valve_that_nobody_programmed_for_is_a_device_like_any_other() {
     let mut valve = come(&node);
     assert_eq!(next(&mut valve).1, "07:30,20");
     valve.reset();
-    becomes(
+    wait_for_value(
         api,
         "devices/valve-A17/shadows/$classic",
         "/reported/connected",
         &json!(false),
     );
 
-    // Somebody else speaks for one that has no connection.
+    // A bridge reports for a valve that has no connection of its own.
     let mut bridge = open(Session::new("bridge.1"), node.at.mqtt);
     for (word, state) in [("up", "online"), ("down", "offline")] {
         assert_eq!(bridge.publish("aq/b2/out/link", word), 0);
@@ -214,17 +214,17 @@ fn a_valve_that_nobody_programmed_for_is_a_device_like_any_other() {
 }
 
 #[test]
-fn shipped_profiles_hold_on_every_node_of_a_cluster() {
-    let cluster = Cluster::with(Plan {
+fn shipped_profiles_apply_on_every_node_of_a_cluster() {
+    let cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
-    let api = cluster.node(0).at("http");
+    let api = cluster.node(0).listener_address("http");
     let done = ctl(api, "profile apply hive-cam f2");
     assert_eq!(done.code, Some(0), "{done:?}");
     for node in cluster.running() {
-        becomes(
-            node.at("http"),
+        wait_for_value(
+            node.listener_address("http"),
             "profiles",
             "/items/1/name",
             &json!("hive-cam"),
@@ -234,38 +234,39 @@ fn shipped_profiles_hold_on_every_node_of_a_cluster() {
     controller(&cluster);
 }
 
-fn member(cluster: &Cluster, name: &str, client: &str) -> Session {
+fn cluster_session(cluster: &Cluster, name: &str, client: &str) -> Session {
     let folder = cluster.issue_once(name);
-    holding(&folder, &folder.join("ca.pem"), name, client)
+    session_with_certificate(&folder, &folder.join("ca.pem"), name, client)
 }
 
-#[expect(clippy::too_many_lines, reason = "one story")]
+#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn cameras(cluster: &Cluster) {
-    let (api, door) = (cluster.node(0).at("http"), |node| {
-        cluster.node(node).at("mqtts")
+    let (api, door) = (cluster.node(0).listener_address("http"), |node| {
+        cluster.node(node).listener_address("mqtts")
     });
     let (connection, connected) = (
         "prod/device/connection/hive-cam/CAM1",
         r#"{"status":"connected"}"#,
     );
     let come = |node| {
-        let camera = member(cluster, "camera_client", "CAM1").with_will(connection, "DISCONNECT");
+        let camera =
+            cluster_session(cluster, "camera_client", "CAM1").with_will(connection, "DISCONNECT");
         let mut camera = open(camera, door(node));
         assert_eq!(camera.subscribe("prod/honeycomb/CAM1/#", 1), 1);
         assert_eq!(camera.publish(connection, connected), 0);
         camera
     };
     let mut first = come(1);
-    let mut other = open(member(cluster, "camera_client", "CAM2"), door(2));
+    let mut other = open(cluster_session(cluster, "camera_client", "CAM2"), door(2));
     assert_eq!(other.subscribe("prod/honeycomb/CAM1/#", 1), NOT_AUTHORIZED);
     assert_eq!(other.publish(connection, ""), NOT_AUTHORIZED);
     assert_eq!(
         other.publish("$aws/things/CAM2/shadow/get", ""),
         NOT_AUTHORIZED
     );
-    let _own = open(member(cluster, "LAMP", "LAMP"), door(0));
-    open(member(cluster, "DOOR", "DOOR"), door(0)).disconnect();
-    becomes(api, "devices/DOOR", "/state", &json!("offline"));
+    let _own = open(cluster_session(cluster, "LAMP", "LAMP"), door(0));
+    open(cluster_session(cluster, "DOOR", "DOOR"), door(0)).disconnect();
+    wait_for_value(api, "devices/DOOR", "/state", &json!("offline"));
     let json = [("content-type", "application/json")];
     eventually("a lock is registered", || {
         let answer = request(
@@ -278,7 +279,7 @@ fn cameras(cluster: &Cluster) {
         answer.ok().filter(|answer| answer.status < 300)
     });
     for taken in ["+", "CAM1/x", "#", "LAMP", "lamp", "DOOR", "LOCK"] {
-        let refusal = member(cluster, "camera_client", taken).try_open(door(2));
+        let refusal = cluster_session(cluster, "camera_client", taken).try_open(door(2));
         assert!(refusal > Some(0), "{taken}: {refusal:?}");
     }
 
@@ -291,7 +292,8 @@ fn cameras(cluster: &Cluster) {
         assert_eq!(first.publish(connection, word), 0);
         assert_eq!(get(api, "devices/CAM1")["state"], state);
     }
-    // The will of the first connection comes when the second is there, which is told its mode once.
+    // The first connection's will arrives after the second has connected. The second receives its
+    // mode once.
     let mut second = come(2);
     assert_eq!(second.publish(connection, connected), 0);
     command(api, "CAM1", "reboot");
@@ -311,22 +313,25 @@ fn cameras(cluster: &Cluster) {
 
     let done = ctl(api, "certificate revoke --device CAM1 --until 1d");
     assert_eq!(done.code, Some(0), "{done:?}");
-    assert_eq!(second.end(), Some(NOT_AUTHORIZED));
-    let refusal = member(cluster, "camera_client", "cam1").try_open(door(2));
+    assert_eq!(second.wait_for_close(), Some(NOT_AUTHORIZED));
+    let refusal = cluster_session(cluster, "camera_client", "cam1").try_open(door(2));
     assert_eq!(refusal, Some(NOT_AUTHORIZED));
-    open(member(cluster, "camera_client", "CAM3"), door(1)).disconnect();
+    open(cluster_session(cluster, "camera_client", "CAM3"), door(1)).disconnect();
     other.ping();
     assert_eq!(ctl(api, "delete profile hive-cam").code, Some(0));
-    assert_eq!(other.end(), Some(NOT_AUTHORIZED));
+    assert_eq!(other.wait_for_close(), Some(NOT_AUTHORIZED));
 }
 
-#[expect(clippy::cognitive_complexity, reason = "one story")]
+#[expect(clippy::cognitive_complexity, reason = "one scenario")]
 fn controller(cluster: &Cluster) {
     const MAC: &str = "0a1b2c3d4e5f";
-    let (api, door) = (cluster.node(0).at("http"), |node| {
-        cluster.node(node).at("mqtts")
+    let (api, door) = (cluster.node(0).listener_address("http"), |node| {
+        cluster.node(node).listener_address("mqtts")
     });
-    let mut device = open(member(cluster, MAC, "f2-0a:1b:2c:3d:4e:5f"), door(1));
+    let mut device = open(
+        cluster_session(cluster, MAC, "f2-0a:1b:2c:3d:4e:5f"),
+        door(1),
+    );
     assert_eq!(device.subscribe(&format!("cmnd/f2-{MAC}/+/+/+"), 1), 1);
     assert_eq!(
         device.publish("stat/f2-0a1b2c3d4e50/network", "{}"),
@@ -346,7 +351,8 @@ fn controller(cluster: &Cluster) {
     assert_eq!(device.publish(&answer, r#"{"status":false}"#), 0);
     assert_eq!(get(api, &execution)["status"], "succeeded");
 
-    // Under the spelling that it subscribed to last, and until it has the state that was ordered.
+    // Commands use the MAC format of the latest subscription, and stay open until the device
+    // reports the requested state.
     assert_eq!(device.subscribe("cmnd/f2-0a:1b:2c:3d:4e:5f/+/+/+", 1), 1);
     let execution = command(api, MAC, "strike connector=J2 power-flag=1");
     assert_eq!(
@@ -374,8 +380,9 @@ fn controller(cluster: &Cluster) {
     let shadow = get(api, &format!("devices/{MAC}/shadows/$classic"));
     assert!(!shadow.to_string().contains("badge"), "{shadow}");
 
-    // A script on the controller, even under the id of another one.
-    let mut script = open(member(cluster, MAC, "f2-0a1b2c3d4e50"), door(2));
+    // A script on the controller keeps the controller's identity, even with another controller's
+    // client ID.
+    let mut script = open(cluster_session(cluster, MAC, "f2-0a1b2c3d4e50"), door(2));
     assert_eq!(
         script.publish("stat/f2-0a1b2c3d4e50/network", "{}"),
         NOT_AUTHORIZED
@@ -393,5 +400,8 @@ fn controller(cluster: &Cluster) {
 
     let done = ctl(api, &format!("certificate revoke --device {MAC}"));
     assert_eq!(done.code, Some(0), "{done:?}");
-    assert_eq!([device.end(), script.end()], [Some(NOT_AUTHORIZED); 2]);
+    assert_eq!(
+        [device.wait_for_close(), script.wait_for_close()],
+        [Some(NOT_AUTHORIZED); 2]
+    );
 }

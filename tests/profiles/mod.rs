@@ -1,4 +1,4 @@
-//! Other people's devices as they are on the wire: cameras, controllers and face-recognition boxes.
+//! Wire-level tests for third-party devices: cameras, controllers and face-recognition boxes.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,

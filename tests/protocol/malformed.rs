@@ -1,16 +1,17 @@
-//! Rubbish closes its own connection, with the right code where the protocol has one, and nobody else's.
+//! A malformed packet closes only its own connection, with the correct reason code where the
+//! protocol has one.
 
-use umbel_tests::{Node, Wire, connect_packet, framed};
+use umbel_tests::{Node, RawMqtt, connect_packet, framed};
 
-/// A neighbour that must not notice anything.
-struct Neighbour(Wire);
+/// Another client, which must be unaffected.
+struct Bystander(RawMqtt);
 
-impl Neighbour {
-    fn on(node: &Node) -> Self {
-        Self(Wire::connected(node.at.mqtt, "neighbour", 600))
+impl Bystander {
+    fn connect(node: &Node) -> Self {
+        Self(RawMqtt::connected(node.at.mqtt, "neighbour", 600))
     }
 
-    fn still_lives(&mut self) {
+    fn assert_connected(&mut self) {
         self.0.send(&[0xc0, 0]);
         assert_eq!(self.0.packet().expect("PINGRESP"), [0xd0, 0]);
     }
@@ -19,33 +20,33 @@ impl Neighbour {
 #[test]
 fn packets_before_connect_close_the_connection() {
     let node = Node::start();
-    let mut neighbour = Neighbour::on(&node);
+    let mut neighbour = Bystander::connect(&node);
     for first in [
         0x20, 0x30, 0x40, 0x50, 0x62, 0x70, 0x82, 0x90, 0xa2, 0xb0, 0xc0, 0xd0, 0xe0, 0xf0,
     ] {
-        let mut wire = Wire::open(node.at.mqtt);
+        let mut wire = RawMqtt::open(node.at.mqtt);
         wire.send(&[first, 0]);
         assert!(wire.closes(), "{first:#x}");
     }
-    neighbour.still_lives();
+    neighbour.assert_connected();
 }
 
 #[test]
 fn packets_only_a_server_sends_close_the_connection() {
     let node = Node::start();
-    let mut neighbour = Neighbour::on(&node);
+    let mut neighbour = Bystander::connect(&node);
     for first in [0x00, 0x10, 0x20, 0x90, 0xb0, 0xd0, 0xf0] {
-        let mut wire = Wire::connected(node.at.mqtt, "rude", 60);
+        let mut wire = RawMqtt::connected(node.at.mqtt, "rude", 60);
         wire.send(&[first, 2, 0, 1]);
         assert!(wire.closes(), "{first:#x}");
     }
-    neighbour.still_lives();
+    neighbour.assert_connected();
 }
 
 #[test]
-fn an_unsupported_version_is_told_so() {
+fn an_unsupported_version_gets_a_connack_error() {
     let node = Node::start();
-    let mut wire = Wire::open(node.at.mqtt);
+    let mut wire = RawMqtt::open(node.at.mqtt);
     wire.send(&connect_packet(9, "x", 60, 0x02));
     let answer = wire.packet().expect("CONNACK");
     assert_eq!(answer.first(), Some(&0x20));
@@ -54,12 +55,12 @@ fn an_unsupported_version_is_told_so() {
 }
 
 #[test]
-fn a_claim_of_a_huge_packet_is_refused_at_its_header() {
+fn an_oversized_packet_is_rejected_at_its_header() {
     let node = Node::start();
-    let mut wire = Wire::connected(node.at.mqtt, "huge", 60);
+    let mut wire = RawMqtt::connected(node.at.mqtt, "huge", 60);
     wire.send(&[0x30, 0xff, 0xff, 0xff, 0x7f]);
     assert!(wire.closes());
-    let mut wire = Wire::open(node.at.mqtt);
+    let mut wire = RawMqtt::open(node.at.mqtt);
     wire.send(&[0x10, 0xff, 0xff, 0xff, 0x7f]);
     assert!(wire.closes());
 }
@@ -67,15 +68,15 @@ fn a_claim_of_a_huge_packet_is_refused_at_its_header() {
 #[test]
 fn a_length_of_five_bytes_is_malformed() {
     let node = Node::start();
-    let mut wire = Wire::connected(node.at.mqtt, "long", 60);
+    let mut wire = RawMqtt::connected(node.at.mqtt, "long", 60);
     wire.send(&[0x30, 0x80, 0x80, 0x80, 0x80, 0x01]);
     assert!(wire.closes());
 }
 
 #[test]
-fn version_5_says_why_it_closes() {
+fn mqtt5_sends_a_reason_code_before_closing() {
     let node = Node::start();
-    let mut wire = Wire::open(node.at.mqtt);
+    let mut wire = RawMqtt::open(node.at.mqtt);
     wire.send(&connect_packet(5, "five", 60, 0x02));
     assert_eq!(wire.packet().expect("CONNACK").get(3), Some(&0));
     // A PUBLISH with QoS 3.
@@ -89,22 +90,22 @@ fn version_5_says_why_it_closes() {
 #[test]
 fn a_wildcard_in_a_topic_name_closes_the_connection() {
     let node = Node::start();
-    let mut neighbour = Neighbour::on(&node);
-    let mut wire = Wire::connected(node.at.mqtt, "wild", 60);
+    let mut neighbour = Bystander::connect(&node);
+    let mut wire = RawMqtt::connected(node.at.mqtt, "wild", 60);
     wire.send(&framed(0x30, &[0, 3, b'a', b'/', b'+', b'x']));
     assert!(wire.closes());
-    neighbour.still_lives();
+    neighbour.assert_connected();
 }
 
 #[test]
-fn what_a_client_may_never_publish_is_refused() {
+fn publishing_to_server_only_topics_is_rejected() {
     let node = Node::start();
     for topic in [
         "$SYS/x",
         "$aws/things/a/shadow/update/accepted",
         "$aws/events/presence/connected/a",
     ] {
-        let mut wire = Wire::connected(node.at.mqtt, "liar", 60);
+        let mut wire = RawMqtt::connected(node.at.mqtt, "liar", 60);
         let mut body = u16::try_from(topic.len())
             .expect("short")
             .to_be_bytes()

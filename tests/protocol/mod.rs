@@ -1,4 +1,4 @@
-//! The wire, byte by byte, where well-behaved clients do not go.
+//! Byte-level MQTT tests for cases that well-behaved clients never produce.
 #![expect(clippy::indexing_slicing, reason = "a test fails by panicking")]
 
 mod malformed;

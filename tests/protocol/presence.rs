@@ -1,7 +1,7 @@
-//! Presence has one authority and says why.
+//! Presence has a single source of truth and reports a reason for each change.
 
 use serde_json::Value;
-use umbel_tests::{Node, Wire, eventually, framed};
+use umbel_tests::{Node, RawMqtt, eventually, framed};
 
 fn view(node: &Node, device: &str, presence: &str) -> Value {
     eventually(format!("{device} is {presence}"), || {
@@ -11,21 +11,21 @@ fn view(node: &Node, device: &str, presence: &str) -> Value {
     })
 }
 
-/// Who hears of each end of camera-1's connections.
-fn watcher(node: &Node) -> Wire {
-    let mut watcher = Wire::connected(node.at.mqtt, "watcher", 60);
+/// Returns a client subscribed to the disconnect events of `camera-1`.
+fn watcher(node: &Node) -> RawMqtt {
+    let mut watcher = RawMqtt::connected(node.at.mqtt, "watcher", 60);
     let topic = b"$aws/events/presence/disconnected/camera-1";
     let length = u8::try_from(topic.len()).expect("a short topic");
     watcher.send(&framed(
         0x82,
         &[&[0, 1, 0, length], &topic[..], &[0]].concat(),
     ));
-    // connected is not subscribed: only from here on is an event sure to come
+    // Events are guaranteed only after the SUBACK.
     assert_eq!(watcher.packet().expect("SUBACK"), [0x90, 3, 0, 1, 0]);
     watcher
 }
 
-fn event(watcher: &mut Wire) -> Value {
+fn event(watcher: &mut RawMqtt) -> Value {
     let published = watcher.packet().expect("PUBLISH");
     let body = published.iter().position(|byte| *byte == b'{');
     serde_json::from_slice(&published[body.expect("a body")..]).expect("JSON")
@@ -35,7 +35,7 @@ fn event(watcher: &mut Wire) -> Value {
 fn a_closed_socket_is_seen_in_the_api_and_as_an_event() {
     let node = Node::start();
     let mut watcher = watcher(&node);
-    let device = Wire::connected(node.at.mqtt, "camera-1", 60);
+    let device = RawMqtt::connected(node.at.mqtt, "camera-1", 60);
     let online = view(&node, "camera-1", "online");
     device.reset();
     let offline = view(&node, "camera-1", "offline");
@@ -46,12 +46,12 @@ fn a_closed_socket_is_seen_in_the_api_and_as_an_event() {
 }
 
 #[test]
-fn who_says_goodbye_and_is_back_at_once_was_not_thrown_out() {
+fn a_disconnect_followed_by_an_immediate_reconnect_is_not_a_takeover() {
     const ROUNDS: usize = 20;
     let node = Node::start();
     let mut watcher = watcher(&node);
     for _ in 0..ROUNDS {
-        Wire::connected(node.at.mqtt, "camera-1", 60).send(&[0xe0, 0]);
+        RawMqtt::connected(node.at.mqtt, "camera-1", 60).send(&[0xe0, 0]);
     }
     for round in 0..ROUNDS {
         let event = event(&mut watcher);
@@ -63,7 +63,7 @@ fn who_says_goodbye_and_is_back_at_once_was_not_thrown_out() {
 #[test]
 fn a_silent_device_goes_offline_by_its_keep_alive() {
     let node = Node::start();
-    let _device = Wire::connected(node.at.mqtt, "camera-1", 1);
+    let _device = RawMqtt::connected(node.at.mqtt, "camera-1", 1);
     view(&node, "camera-1", "online");
     let offline = view(&node, "camera-1", "offline");
     assert!(
@@ -78,9 +78,9 @@ fn a_silent_device_goes_offline_by_its_keep_alive() {
 #[test]
 fn each_connection_has_a_higher_epoch_and_the_older_one_is_closed() {
     let node = Node::start();
-    let mut first = Wire::connected(node.at.mqtt, "camera-1", 60);
+    let mut first = RawMqtt::connected(node.at.mqtt, "camera-1", 60);
     let before = view(&node, "camera-1", "online")["epoch"].as_u64();
-    let _second = Wire::connected(node.at.mqtt, "camera-1", 60);
+    let _second = RawMqtt::connected(node.at.mqtt, "camera-1", 60);
     assert!(first.closes());
     let after = view(&node, "camera-1", "online")["epoch"].as_u64();
     assert!(before.is_some() && before < after, "{before:?} {after:?}");

@@ -1,6 +1,7 @@
-//! What MQTT 5 calls a client's mistake, for each mistake: the code of DISCONNECT, then the end.
+//! Each MQTT 5 protocol violation gets a DISCONNECT with the correct reason code, and the
+//! connection closes.
 
-use umbel_tests::{Node, Wire, connect_packet, framed};
+use umbel_tests::{Node, RawMqtt, connect_packet, framed};
 
 const MALFORMED: u8 = 0x81;
 const PROTOCOL: u8 = 0x82;
@@ -31,10 +32,10 @@ fn subscribe(filter: &str, options: u8, properties: &[u8]) -> Vec<u8> {
     )
 }
 
-/// What is wrong, the code, the packet.
-type Mistake = (&'static str, u8, Vec<u8>);
+/// A description, the expected reason code and the packet.
+type Violation = (&'static str, u8, Vec<u8>);
 
-fn mistakes_beside_publishing() -> Vec<Mistake> {
+fn non_publish_violations() -> Vec<Violation> {
     vec![
         (
             "a second CONNECT",
@@ -81,7 +82,7 @@ fn mistakes_beside_publishing() -> Vec<Mistake> {
     ]
 }
 
-fn mistakes_in_publishing() -> Vec<Mistake> {
+fn publish_violations() -> Vec<Violation> {
     let response_topic = [&[8][..], &text("a/#")].concat();
     vec![
         (
@@ -134,19 +135,19 @@ fn mistakes_in_publishing() -> Vec<Mistake> {
 }
 
 #[test]
-fn version_5_names_every_mistake_and_closes() {
+fn mqtt5_disconnects_with_a_reason_code_for_every_violation() {
     let node = Node::start();
-    for (mistake, code, packet) in mistakes_beside_publishing()
+    for (mistake, code, packet) in non_publish_violations()
         .into_iter()
-        .chain(mistakes_in_publishing())
+        .chain(publish_violations())
     {
-        let mut wire = Wire::open(node.at.mqtt);
+        let mut wire = RawMqtt::open(node.at.mqtt);
         wire.send(&connect_packet(5, "mistaken", 60, 2));
         let answer = wire.packet().expect("CONNACK");
         assert_eq!(answer.get(3), Some(&0), "{mistake}: {answer:?}");
         wire.send(&packet);
         let answer = wire.packet().expect(mistake);
-        // The standard leaves the choice between the two to the server where a packet is both.
+        // The specification allows either code if a packet is both malformed and a protocol error.
         let said = answer.get(2).copied().map(|said| {
             if said == PROTOCOL && code == MALFORMED {
                 code
@@ -163,9 +164,9 @@ fn version_5_names_every_mistake_and_closes() {
     }
 }
 
-/// The answers of CONNACK that a server gives before it knows anybody.
+/// CONNACK errors that precede authentication.
 #[test]
-fn connect_is_judged_before_anybody_is_let_in() {
+fn connect_is_validated_before_authentication() {
     let node = Node::start();
     let connect = |flags: u8, properties: &[u8], rest: &[u8]| {
         let length = u8::try_from(properties.len()).expect("few properties");
@@ -205,7 +206,7 @@ fn connect_is_judged_before_anybody_is_let_in() {
             connect(2, &method, &[]),
         ),
     ] {
-        let mut wire = Wire::open(node.at.mqtt);
+        let mut wire = RawMqtt::open(node.at.mqtt);
         wire.send(&packet);
         let answer = wire.packet().expect(mistake);
         assert_eq!(answer.first(), Some(&0x20), "{mistake}: {answer:?}");
@@ -218,7 +219,7 @@ fn connect_is_judged_before_anybody_is_let_in() {
 }
 
 #[test]
-fn a_refusal_is_no_longer_than_what_the_client_takes() {
+fn a_rejecting_connack_respects_the_clients_maximum_packet_size() {
     const MOST: u8 = 40;
     let node = Node::start();
     let flags = 0x06; // clean start and a will
@@ -231,10 +232,10 @@ fn a_refusal_is_no_longer_than_what_the_client_takes() {
         &text(&topic),
         &text("gone"),
     ];
-    let mut small = Wire::open(node.at.mqtt);
+    let mut small = RawMqtt::open(node.at.mqtt);
     small.send(&framed(0x10, &connect.concat()));
     let answer = small.packet().expect("CONNACK");
     assert_eq!(answer[0], 0x20);
-    assert!(answer[3] >= 0x80, "a refusal: {answer:?}");
+    assert!(answer[3] >= 0x80, "expected a rejection: {answer:?}");
     assert!(answer.len() <= usize::from(MOST), "{answer:?}");
 }

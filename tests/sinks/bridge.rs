@@ -4,16 +4,17 @@ use std::{fs, net::SocketAddr, path::Path, process::Command};
 
 use rustix::process::Signal;
 use serde_json::json;
-use umbel_testbed::{free_addresses, good};
-use umbel_tests::{Authority, Cluster, PATIENCE, Server, Session};
+use umbel_testbed::{free_addresses, run_checked};
+use umbel_tests::{Cluster, Server, Session, TEST_TIMEOUT, TestCa};
 
 use crate::sinks::support::{Api, client, pem, publish};
 
-/// The bridge comes in at `secure`, where it may not publish below `site/forbidden`; the test at `open`.
+/// Starts Mosquitto. The bridge connects to `secure`, where `site/forbidden` is denied. The test
+/// connects to `open`.
 fn mosquitto(folder: &Path, open: SocketAddr, secure: SocketAddr) -> Server {
-    Authority::create(folder).issue("bridge");
+    TestCa::create(folder).issue("bridge");
     let mut passwords = Command::new("mosquitto_passwd");
-    good(
+    run_checked(
         passwords
             .args(["-c", "-b", "passwords", "umbel", "open sesame"])
             .current_dir(folder),
@@ -39,7 +40,7 @@ fn mosquitto(folder: &Path, open: SocketAddr, secure: SocketAddr) -> Server {
 
 /// The next messages, as `topic payload`.
 fn next(session: &mut Session, count: usize) -> Vec<String> {
-    let messages = (0..count).map(|_| session.message(PATIENCE).expect("a message"));
+    let messages = (0..count).map(|_| session.message(TEST_TIMEOUT).expect("a message"));
     messages
         .map(|one| format!("{} {}", one.topic, one.payload))
         .collect()
@@ -51,14 +52,14 @@ fn listener(server: SocketAddr, filter: &str) -> Session {
     session
 }
 
-fn shadow_requests_are_done_once_in_order(cluster: &Cluster, owner: usize, far: &mut Session) {
-    let device = cluster.name_at(owner, "lamp");
+fn shadow_requests_are_applied_once_in_order(cluster: &Cluster, owner: usize, far: &mut Session) {
+    let device = cluster.name_owned_by(owner, "lamp");
     for n in 1..=70 {
         let topic = format!("hub/$aws/things/{device}/shadow/update");
         publish(far, &topic, &json!({"state": {"desired": {"n": n}}}));
     }
-    let status = Api(cluster.node(owner).at("http"))
-        .until("hub", |status| status["received"].as_u64() >= Some(73));
+    let status = Api(cluster.node(owner).listener_address("http"))
+        .wait_for_status("hub", |status| status["received"].as_u64() >= Some(73));
     let shadow = cluster.node(owner).shadow(&device);
     assert_eq!(
         (&shadow["version"], &shadow["desired"]["n"]),
@@ -69,14 +70,14 @@ fn shadow_requests_are_done_once_in_order(cluster: &Cluster, owner: usize, far: 
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
-fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
+fn messages_cross_the_bridge_once_in_both_directions_despite_crashes() {
     let (mut cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
     let (folder, [open, secure]) = (folder.path(), free_addresses().unwrap());
     let mut broker = mosquitto(folder, open, secure);
     let receiver = cluster.index_of(cluster.shards(0).unwrap()[0]["owner"].as_u64().unwrap());
     let witness = cluster.others(receiver)[0];
-    let api = Api(cluster.node(witness).at("http"));
-    // Each topic goes both ways, which would be a loop.
+    let api = Api(cluster.node(witness).listener_address("http"));
+    // Each topic is bridged in both directions, which could cause a loop.
     let spec = json!({
         "type": "mqtt", "url": format!("mqtts://{secure}"), "username": "umbel", "password": "not this one",
         "ca": pem(folder, "ca.pem"), "certificate": pem(folder, "bridge.pem"), "key": pem(folder, "bridge.key"),
@@ -84,17 +85,17 @@ fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
         "in": [{"filter": "site/#", "strip": "site/", "prefix": "plant/"}, {"filter": "hub/$aws/things/#", "strip": "hub/"}],
     });
     api.put("sinks/hub", &spec);
-    api.failing("hub", "refuses the connection");
+    api.wait_for_failure("hub", "refuses the connection");
     api.patch("hub", &json!({"password": "open sesame"}));
-    api.until("hub", |status| {
+    api.wait_for_status("hub", |status| {
         status["state"] == "ok" && status["spool_bytes_max"] == 3_u64 << 30
     });
 
-    let mut here = listener(cluster.node(witness).at("mqtt"), "plant/#");
+    let mut here = listener(cluster.node(witness).listener_address("mqtt"), "plant/#");
     let (mut there, mut far) = (listener(open, "site/#"), client(open, "far"));
     for n in cluster.indices() {
         publish(
-            &mut client(cluster.node(n).at("mqtt"), &format!("d{n}")),
+            &mut client(cluster.node(n).listener_address("mqtt"), &format!("d{n}")),
             "plant/up",
             &json!(n),
         );
@@ -106,21 +107,21 @@ fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
         assert_eq!(next(&mut here, 1), [format!("plant/down {n}")]);
         assert_eq!(next(&mut there, 1), [format!("site/down {n}")]);
     }
-    api.until("hub", |status| {
+    api.wait_for_status("hub", |status| {
         status["received"] == 3 && status["skipped"] == 3
     });
-    api.delivered("hub", 3);
+    api.wait_for_delivered("hub", 3);
 
-    shadow_requests_are_done_once_in_order(&cluster, witness, &mut far);
+    shadow_requests_are_applied_once_in_order(&cluster, witness, &mut far);
 
-    let mut device = client(cluster.node(witness).at("mqtt"), "device");
+    let mut device = client(cluster.node(witness).listener_address("mqtt"), "device");
     publish(&mut device, "plant/forbidden", &json!(0));
     publish(&mut device, "plant/large", &json!("x".repeat(20_000)));
     publish(&mut device, "plant/after", &json!(0));
     assert_eq!(next(&mut there, 1), ["site/after 0"]);
-    api.delivered("hub", 4);
+    api.wait_for_delivered("hub", 4);
     assert_eq!(
-        Api(cluster.node(receiver).at("http"))
+        Api(cluster.node(receiver).listener_address("http"))
             .dead_letters("hub")
             .len(),
         2
@@ -130,9 +131,9 @@ fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
     for n in 0..50 {
         publish(&mut device, "plant/held", &json!(n));
     }
-    api.failing("hub", &secure.to_string());
+    api.wait_for_failure("hub", &secure.to_string());
     api.patch("hub", &json!({"paused": true}));
-    api.until("hub", |status| status["state"] == "paused");
+    api.wait_for_status("hub", |status| status["state"] == "paused");
     broker.start_again();
     let mut there = listener(open, "site/held");
     api.patch("hub", &json!({"paused": false}));
@@ -142,17 +143,17 @@ fn messages_cross_the_bridge_once_in_both_directions_whoever_dies() {
             .map(|n| format!("site/held {n}"))
             .collect::<Vec<_>>()
     );
-    api.delivered("hub", 54);
+    api.wait_for_delivered("hub", 54);
 
     drop(here);
     another_node_receives(&mut cluster, receiver, open);
 }
 
-/// The other broker keeps what comes until then.
+/// The remote broker queues messages until another node takes over.
 fn another_node_receives(cluster: &mut Cluster, receiver: usize, open: SocketAddr) {
     let witness = cluster.others(receiver)[0];
-    let api = Api(cluster.node(witness).at("http"));
-    let mut here = listener(cluster.node(witness).at("mqtt"), "plant/kept");
+    let api = Api(cluster.node(witness).listener_address("http"));
+    let mut here = listener(cluster.node(witness).listener_address("mqtt"), "plant/kept");
     let gone = cluster.id(receiver);
     cluster.node_mut(receiver).kill();
     let mut far = client(open, "far");
@@ -170,5 +171,5 @@ fn another_node_receives(cluster: &mut Cluster, receiver: usize, open: SocketAdd
             .map(|n| format!("plant/kept {n}"))
             .collect::<Vec<_>>()
     );
-    api.until("hub", |status| status["missing_nodes"] == json!([gone]));
+    api.wait_for_status("hub", |status| status["missing_nodes"] == json!([gone]));
 }

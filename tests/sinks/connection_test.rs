@@ -30,7 +30,7 @@ fn testing_a_bridge_does_not_disconnect_it() {
     let api = Api(node.at.http);
     let spec = json!({"type": "mqtt", "url": format!("mqtt://{}", remote.at.mqtt), "client_id": "hub", "out": [{"filter": "a"}]});
     api.put("sinks/hub", &spec);
-    api.delivered("hub", 0);
+    api.wait_for_delivered("hub", 0);
     let bridge = || remote.get("/api/v1/clients?prefix=hub-out")["items"][0].take();
     let before = bridge();
     assert_eq!(before["connected"], true);

@@ -1,16 +1,17 @@
-//! Against tansu, which speaks Kafka's protocol and keeps everything in memory: killed, it forgets topics and producers.
+//! Kafka sink tests against tansu, an in-memory Kafka-compatible broker that loses its topics and
+//! producers when killed.
 
 use std::{collections::BTreeMap, fs, net::SocketAddr, path::Path, process::Command};
 
 use rustix::process::Signal;
 use serde_json::json;
 use umbel_testbed::free_addresses;
-use umbel_tests::{Authority, Node, Server, tansu, venv};
+use umbel_tests::{Node, Server, TestCa, tansu, venv};
 
 use crate::kafka_consumer::{Consumed, consume};
 use crate::sinks::support::{Api, F2_FRAME, F2_TOPIC, client, pem, publish, telemetry};
 
-/// What each device sent, in the order of the topic; and that its records share a partition.
+/// Returns each device's values in topic order, and asserts that its records share a partition.
 fn numbers(records: &[Consumed]) -> BTreeMap<&str, Vec<f64>> {
     let (mut numbers, mut partitions) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
     for record in records {
@@ -27,12 +28,12 @@ fn numbers(records: &[Consumed]) -> BTreeMap<&str, Vec<f64>> {
 
 #[test]
 #[ignore = "system: needs a Kafka broker"]
-fn what_comes_while_kafka_is_dead_arrives_later_in_the_order_of_each_device() {
+fn records_spooled_during_a_kafka_outage_arrive_in_per_device_order() {
     let (mut node, [at]) = (Node::start(), free_addresses().unwrap());
     let (api, mut kafka) = (Api(node.at.http), tansu(node.folder(), at, at));
     let spec = json!({"type": "kafka", "brokers": [at], "topic": "fleet", "partitions": 3, "streams": ["telemetry"]});
     api.put("sinks/lake", &spec);
-    api.delivered("lake", 0);
+    api.wait_for_delivered("lake", 0);
     api.test("lake", true, "`fleet` exists");
     let devices = ["a", "b", "c", "d", "e"];
     let send = |node: &Node, numbers: std::ops::Range<u32>| {
@@ -46,7 +47,7 @@ fn what_comes_while_kafka_is_dead_arrives_later_in_the_order_of_each_device() {
         BTreeMap::from(devices.map(|device| (device, numbers.clone())))
     };
     send(&node, 0..10);
-    api.delivered("lake", 50);
+    api.wait_for_delivered("lake", 50);
     let first = consume(at, "fleet", 50);
     assert_eq!(numbers(&first), expected(0..10));
     assert!(
@@ -57,21 +58,21 @@ fn what_comes_while_kafka_is_dead_arrives_later_in_the_order_of_each_device() {
 
     kafka.kill();
     send(&node, 10..40);
-    api.failing("lake", "Kafka cannot be reached");
+    api.wait_for_failure("lake", "Kafka cannot be reached");
     api.test("lake", false, "Kafka cannot be reached");
-    api.until("lake", |status| {
+    api.wait_for_status("lake", |status| {
         status["waiting"] == 150 && status["lag_seconds"] != 0.0
     });
     kafka.start_again();
-    assert_eq!(api.delivered("lake", 200)["dropped"], 0);
+    assert_eq!(api.wait_for_delivered("lake", 200)["dropped"], 0);
     assert_eq!(numbers(&consume(at, "fleet", 150)), expected(10..40));
 
-    // What was acknowledged to a device is in the spool, and outlives its node.
+    // Acknowledged messages are in the spool and survive a node crash.
     kafka.kill();
     send(&node, 40..50);
     node.restart();
     kafka.start_again();
-    Api(node.at.http).until("lake", |status| {
+    Api(node.at.http).wait_for_status("lake", |status| {
         status["waiting"] == 0 && status["delivered"] == 50
     });
     let held = consume(at, "fleet", 50);
@@ -104,7 +105,7 @@ fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
         (spec["type"], spec["brokers"]) = (json!("kafka"), json!([at]));
         (spec["topic"], spec["partitions"]) = (json!(name), json!(1));
         api.put(&format!("sinks/{name}"), &spec);
-        api.delivered(name, 0);
+        api.wait_for_delivered(name, 0);
     }
     let mut app = client(node.at.mqtt, "app");
     let payload = json!({"timestamp": "2026-12-05 08:00:30.250000", "data": F2_FRAME});
@@ -126,7 +127,7 @@ fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
         ("f2-02005e1000a1", &expected)
     );
     assert_eq!(
-        api.delivered("processed", 1)["skipped"],
+        api.wait_for_delivered("processed", 1)["skipped"],
         2,
         "an unknown pin, an unknown controller"
     );
@@ -150,10 +151,10 @@ fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
 
 fn a_record_too_large_blocks_no_cloud_event(node: &Node, at: SocketAddr) {
     let (api, mut app) = (Api(node.at.http), client(node.at.mqtt, "other"));
-    // Six times as long in JSON, and so more than Kafka takes.
+    // JSON escaping makes this six times longer, which exceeds Kafka's limit.
     assert!(app.publish("any/large", &"\u{1}".repeat(200_000)) < 0x80);
     publish(&mut app, "any/small", &json!(7));
-    assert_eq!(api.delivered("events", 1)["dead_letters"], 1);
+    assert_eq!(api.wait_for_delivered("events", 1)["dead_letters"], 1);
     let dead = api.dead_letters("events").remove(0);
     assert!(
         dead["reason"].as_str().unwrap().contains("too large"),
@@ -170,13 +171,13 @@ fn a_record_too_large_blocks_no_cloud_event(node: &Node, at: SocketAddr) {
     );
 }
 
-/// tansu cannot have both, so a proxy does TLS and the login.
+/// tansu cannot combine TLS and authentication, so a proxy provides both.
 #[test]
 #[ignore = "system: needs OpenSSL and a Kafka broker"]
-fn kafka_is_verified_and_logged_in_to() {
+fn the_kafka_sink_verifies_tls_and_authenticates() {
     let (node, [inner, outer]) = (Node::with_kafka_tls(), free_addresses().unwrap());
     let (api, folder) = (Api(node.at.http), node.folder());
-    Authority::create(folder).issue("umbel");
+    TestCa::create(folder).issue("umbel");
     let _kafka = tansu(folder, inner, outer);
     let mut command = Command::new(venv().join("bin/python"));
     command
@@ -190,17 +191,17 @@ fn kafka_is_verified_and_logged_in_to() {
         "sasl": "SCRAM-SHA-512", "username": "umbel", "password": "not this one",
     });
     api.put("sinks/safe", &spec);
-    api.failing("safe", "certificate verify failed");
+    api.wait_for_failure("safe", "certificate verify failed");
     spec["ca"] = pem(folder, "ca.pem").into();
     api.put("sinks/safe", &spec);
-    api.failing("safe", "wrong password");
+    api.wait_for_failure("safe", "wrong password");
     spec["password"] = "open sesame".into();
     let mut device = client(node.at.mqtt, "d");
     for (count, mechanism) in (1..).zip(["SCRAM-SHA-512", "PLAIN"]) {
         spec["sasl"] = mechanism.into();
         api.put("sinks/safe", &spec);
         publish(&mut device, &telemetry("d"), &json!({"n": 1}));
-        api.until("safe", |status| {
+        api.wait_for_status("safe", |status| {
             status["state"] == "ok" && status["delivered"].as_u64() >= Some(count)
         });
     }

@@ -1,5 +1,5 @@
-//! Sinks against real servers that are killed and come back: Postgres, a broker of Kafka's protocol, mosquitto, and an HTTP
-//! endpoint that misbehaves on request.
+//! Tests sinks against real servers that are killed and restarted: Postgres, a Kafka-compatible
+//! broker, Mosquitto, and an HTTP endpoint with injected failures.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,

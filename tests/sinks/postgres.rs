@@ -1,10 +1,10 @@
-//! Against the Postgres of the machine, with TLS and a password.
+//! Sink tests against the locally installed Postgres, with TLS and a password.
 
 use std::{fs, process::Command};
 
 use serde_json::json;
 use umbel_core::time::Timestamp;
-use umbel_tests::{Node, Postgres, Running, eventually, psql};
+use umbel_tests::{BackgroundProcess, Node, Postgres, eventually, psql};
 
 use crate::sinks::support::{Api, F2_FRAME, F2_TOPIC, client, publish, telemetry};
 
@@ -14,7 +14,7 @@ const SUM: &str = "SELECT count(*), sum(value) FROM umbel.telemetry WHERE device
 
 /// The status and the connection test both report the wrong password.
 fn correct_password(api: Api) {
-    api.failing("db", "password authentication failed");
+    api.wait_for_failure("db", "password authentication failed");
     api.test("db", false, "password authentication failed");
     api.patch("db", &json!({"password": "open sesame"}));
     api.test("db", true, "logged in");
@@ -22,20 +22,20 @@ fn correct_password(api: Api) {
 
 #[test]
 #[ignore = "system: needs Postgres"]
-fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing() {
+fn rows_survive_a_postgres_crash_and_a_rejected_record_blocks_nothing() {
     let (node, mut postgres) = (Node::start(), Postgres::start());
     let (api, now) = (Api(node.at.http), postgres.now());
     api.put(
         "sinks/db",
         &postgres.sink(&json!({"ca": fs::read_to_string(&node.at.ca).unwrap()})),
     );
-    api.failing("db", "invalid peer certificate");
+    api.wait_for_failure("db", "invalid peer certificate");
     api.put(
         "sinks/db",
         &postgres.sink(&json!({"password": "not this one"})),
     );
     correct_password(api);
-    // Both find no tables, as the nodes of a cluster do.
+    // Both sinks race to create the tables, as the nodes of a cluster do.
     for twin in ["one", "other"] {
         api.put(
             &format!("sinks/{twin}"),
@@ -45,7 +45,7 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
     let mut app = client(node.at.mqtt, "gateway");
     let odd = "x'); DROP TABLE umbel.readings; --";
     publish(&mut app, &telemetry("odd"), &json!({ odd: 1.5 }));
-    api.delivered("db", 1);
+    api.wait_for_delivered("db", 1);
     assert_eq!(
         postgres.sql("SELECT device, metric, value, late FROM umbel.telemetry"),
         format!("odd|{odd}|1.5|f")
@@ -53,7 +53,7 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
     assert!(
         ["one", "other"]
             .iter()
-            .all(|twin| api.delivered(twin, 1)["retries"] == 0)
+            .all(|twin| api.wait_for_delivered(twin, 1)["retries"] == 0)
     );
 
     postgres.sql("ALTER TABLE umbel.readings ADD CONSTRAINT lucky CHECK (value <> 13)");
@@ -71,9 +71,9 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
     }
     publish(&mut app, "door/d", &json!({"by": "\0"}));
     publish(&mut app, "door/d", &json!({"by": "a badge"}));
-    api.failing("db", "Postgres");
+    api.wait_for_failure("db", "Postgres");
     postgres.server.start_again();
-    assert_eq!(api.delivered("db", 102)["dead_letters"], 1);
+    assert_eq!(api.wait_for_delivered("db", 102)["dead_letters"], 1);
     assert_eq!(postgres.sql(SUM), "99|4937");
     assert_eq!(
         postgres
@@ -93,17 +93,17 @@ fn rows_outlast_a_crash_of_postgres_and_a_record_that_it_refuses_blocks_nothing(
             .contains("lucky")
     );
 
-    dead_letters_go_in_later_and_old_days_out(&node, &postgres, now);
+    dead_letters_are_retried_and_old_days_expire(&node, &postgres, now);
 }
 
-fn dead_letters_go_in_later_and_old_days_out(node: &Node, postgres: &Postgres, now: u64) {
+fn dead_letters_are_retried_and_old_days_expire(node: &Node, postgres: &Postgres, now: u64) {
     let (api, mut app) = (Api(node.at.http), client(node.at.mqtt, "other"));
     postgres.sql("ALTER TABLE umbel.readings DROP CONSTRAINT lucky");
     assert_eq!(
         api.ctl(&["sink", "retry", "db"]),
         "1 dead letter to be sent again\n"
     );
-    assert_eq!(api.delivered("db", 103)["dead_letters"], 0);
+    assert_eq!(api.wait_for_delivered("db", 103)["dead_letters"], 0);
     assert_eq!(
         postgres.sql("SELECT late FROM umbel.telemetry WHERE value = 13"),
         "t"
@@ -115,10 +115,10 @@ fn dead_letters_go_in_later_and_old_days_out(node: &Node, postgres: &Postgres, n
         &telemetry("d"),
         &json!({"n": 1000, "timestamp": now - 12 * DAY}),
     );
-    api.until("db", |status| {
+    api.wait_for_status("db", |status| {
         status["state"] == "ok" && status["skipped"] == 1
     });
-    // The day in which the retention ends stays whole.
+    // The day that contains the retention cutoff is kept entirely.
     assert!(
         ["11|55", "10|45"].contains(&postgres.sql(SUM).as_str()),
         "{}",
@@ -135,9 +135,9 @@ fn emptied_name_tables_and_a_record_that_exceeds_a_limit_cost_no_other_row() {
         "sinks/db",
         &postgres.sink(&json!({"streams": ["telemetry"]})),
     );
-    api.delivered("db", 0);
+    api.wait_for_delivered("db", 0);
     publish(&mut app, &telemetry("oven"), &json!({"celsius": 1}));
-    api.delivered("db", 1);
+    api.wait_for_delivered("db", 1);
     postgres.sql(
         "TRUNCATE umbel.readings, umbel.devices, umbel.metrics RESTART IDENTITY CASCADE;
          CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'limit' USING ERRCODE = '53400'; END $$;
@@ -146,7 +146,7 @@ fn emptied_name_tables_and_a_record_that_exceeds_a_limit_cost_no_other_row() {
     publish(&mut app, &telemetry("tank"), &json!({"level": 13}));
     publish(&mut app, &telemetry("tank"), &json!({"level": 40}));
     publish(&mut app, &telemetry("oven"), &json!({"celsius": 220}));
-    assert_eq!(api.delivered("db", 3)["dead_letters"], 1);
+    assert_eq!(api.wait_for_delivered("db", 3)["dead_letters"], 1);
     assert_eq!(
         postgres.sql("SELECT device, metric, value FROM umbel.telemetry ORDER BY value"),
         "tank|level|40\noven|celsius|220"
@@ -159,12 +159,14 @@ fn a_long_reader_a_burst_and_a_huge_value_cost_no_row() {
     let (node, postgres) = (Node::start(), Postgres::start());
     let api = Api(node.at.http);
     api.put("sinks/db", &postgres.sink(&json!({})));
-    api.delivered("db", 0);
+    api.wait_for_delivered("db", 0);
     let url = format!("postgres://postgres@127.0.0.1:{}/fleet", postgres.port);
     let reading = "BEGIN; SELECT count(*) FROM umbel.readings; SELECT pg_sleep(600)";
-    let _reader = Running::start(Command::new("psql").args([&url, "-c", reading]));
+    let _reader = BackgroundProcess::start(Command::new("psql").args([&url, "-c", reading]));
     let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    eventually("it reads", || (postgres.sql(sleeping) == "1").then_some(()));
+    eventually("the reader is running", || {
+        (postgres.sql(sleeping) == "1").then_some(())
+    });
     let old = json!({"n": 1, "timestamp": postgres.now() - 3 * DAY});
     let mut batch = vec![json!({"n": 1}); 200];
     batch.extend([json!({"n": 1e200}), old]);
@@ -173,14 +175,14 @@ fn a_long_reader_a_burst_and_a_huge_value_cost_no_row() {
         &telemetry("d"),
         &batch.into(),
     );
-    assert_eq!(api.delivered("db", 202)["retries"], 0);
+    assert_eq!(api.wait_for_delivered("db", 202)["retries"], 0);
     let all = "SELECT sum(count), max(stddev) > 0 FROM umbel.telemetry_hourly";
     assert_eq!(postgres.sql(all), "202|t");
 }
 
 #[test]
 #[ignore = "system: needs Postgres"]
-fn a_point_that_comes_twice_is_one_row_with_the_later_value() {
+fn a_duplicate_point_is_one_row_with_the_later_value() {
     let (node, postgres) = (Node::start(), Postgres::start());
     let api = Api(node.at.http);
     let ids = api.f2_stream(Some("/timestamp"));
@@ -188,12 +190,12 @@ fn a_point_that_comes_twice_is_one_row_with_the_later_value() {
         "SET ROLE umbel; CREATE TABLE decoded_data (timestamp timestamptz NOT NULL, device_id integer NOT NULL, \
          datapoint_id integer NOT NULL, value double precision, PRIMARY KEY (timestamp, device_id, datapoint_id))",
     );
-    // One table was there before, and one is made.
+    // One table already exists, and the sink creates the other.
     let schemas = ["public", "made"];
     for schema in schemas {
         let more = json!({"format": "f2-processed", "ids": ids, "schema": schema, "paused": true});
         api.put(&format!("sinks/{schema}"), &postgres.sink(&more));
-        api.until(schema, |status| status["state"] == "paused");
+        api.wait_for_status(schema, |status| status["state"] == "paused");
     }
     let (mut app, time) = (
         client(node.at.mqtt, "app"),
@@ -212,9 +214,9 @@ fn a_point_that_comes_twice_is_one_row_with_the_later_value() {
         );
     }
     for schema in schemas {
-        api.until(schema, |status| status["waiting"] == 2);
+        api.wait_for_status(schema, |status| status["waiting"] == 2);
         api.patch(schema, &json!({"paused": false}));
-        api.delivered(schema, 2);
+        api.wait_for_delivered(schema, 2);
         assert_eq!(rows(schema), "5|1|24.5\n5|2|45.1\n5|3|680");
     }
     publish(
@@ -223,7 +225,7 @@ fn a_point_that_comes_twice_is_one_row_with_the_later_value() {
         &json!({"timestamp": time, "data": "01 03 06 FD F3 1F BD 01 9C A6 84"}),
     );
     for schema in schemas {
-        assert_eq!(api.delivered(schema, 3)["retries"], 0);
+        assert_eq!(api.wait_for_delivered(schema, 3)["retries"], 0);
         assert_eq!(rows(schema), "5|1|-5.25\n5|2|81.25\n5|3|412");
     }
     let hourly =
@@ -231,7 +233,7 @@ fn a_point_that_comes_twice_is_one_row_with_the_later_value() {
     assert_eq!(postgres.sql(hourly), "412|412|412|1");
 }
 
-/// Shows which calls are made, and not that `TimescaleDB` takes them: the stand-in only notes them.
+/// The stub only records the calls, so this does not prove that `TimescaleDB` accepts them.
 #[test]
 #[ignore = "system: needs Postgres"]
 fn with_timescale_the_table_is_a_hypertable_with_policies() {
@@ -244,7 +246,7 @@ fn with_timescale_the_table_is_a_hypertable_with_policies() {
         &telemetry("d"),
         &json!({"n": 1}),
     );
-    let status = api.delivered("db", 1);
+    let status = api.wait_for_delivered("db", 1);
     let calls = "create_hypertable readings time 1 day\n\
                  remove_retention_policy readings\nadd_retention_policy readings 90 days\n\
                  remove_compression_policy readings\nadd_compression_policy readings 7 days";
@@ -256,7 +258,8 @@ fn with_timescale_the_table_is_a_hypertable_with_policies() {
         postgres.sql("SELECT relkind FROM pg_class WHERE relname = 'readings'"),
         "r"
     );
-    // No function can stand in for this one; that it fails is told, and stops nothing.
+    // This statement cannot be stubbed with a function. Its failure is reported and does not stop
+    // the sink.
     assert!(
         postgres
             .server
@@ -282,13 +285,13 @@ fn real_timescale_takes_the_hypertable_and_its_policies() {
         "type": "postgres", "url": url, "password": said("PGPASSWORD"), "schema": schema, "streams": "*", "retention": "90d",
     });
     api.put("sinks/db", &spec);
-    api.delivered("db", 0);
+    api.wait_for_delivered("db", 0);
     publish(
         &mut client(node.at.mqtt, "d"),
         &telemetry("d"),
         &json!({"n": 1}),
     );
-    let status = api.delivered("db", 1);
+    let status = api.wait_for_delivered("db", 1);
     let jobs = format!(
         "SELECT proc_name FROM timescaledb_information.jobs WHERE hypertable_schema = '{schema}' ORDER BY 1"
     );

@@ -1,10 +1,10 @@
-//! What the tests of this binary share.
+//! Shared helpers for the sink tests.
 
 use std::{fs, net::SocketAddr, path::Path};
 
 use serde_json::{Value, json};
 use umbel_testbed::until;
-use umbel_tests::{Answer, PATIENCE, Session, request, umbel};
+use umbel_tests::{HttpResponse, Session, TEST_TIMEOUT, request, umbel};
 
 /// The frame of a climate sensor: 24.5 °C, 45.1 %, 680 ppm.
 pub(crate) const F2_FRAME: &str = "01 03 06 09 92 11 9E 02 A8 FC 3D";
@@ -15,7 +15,7 @@ pub(crate) const F2_TOPIC: &str = "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1"
 pub(crate) struct Api(pub(crate) SocketAddr);
 
 impl Api {
-    pub(crate) fn send(self, method: &str, path: &str, spec: &Value) -> Answer {
+    pub(crate) fn send(self, method: &str, path: &str, spec: &Value) -> HttpResponse {
         let content = if method == "PATCH" {
             "application/merge-patch+json"
         } else {
@@ -51,11 +51,11 @@ impl Api {
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
 
-    /// The status of a sink, once it is as wanted.
+    /// Waits until the sink's status satisfies `is_so`, and returns it.
     #[track_caller]
-    pub(crate) fn until(self, sink: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) fn wait_for_status(self, sink: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         let mut last = Value::Null;
-        let came = until(PATIENCE, "the status", || {
+        let came = until(TEST_TIMEOUT, "the status", || {
             last = self.get(&format!("sinks/{sink}"))["status"].take();
             Ok(is_so(&last).then_some(()))
         });
@@ -63,18 +63,18 @@ impl Api {
         last
     }
 
-    /// Waits until a sink is well, has delivered so many records, and has no more.
+    /// Waits until the sink is healthy, has delivered `count` records and has none waiting.
     #[track_caller]
-    pub(crate) fn delivered(self, sink: &str, count: u64) -> Value {
-        self.until(sink, |status| {
+    pub(crate) fn wait_for_delivered(self, sink: &str, count: u64) -> Value {
+        self.wait_for_status(sink, |status| {
             status["state"] == "ok" && status["waiting"] == 0 && status["delivered"] == count
         })
     }
 
-    /// Waits until a sink fails, and says so with these words.
+    /// Waits until the sink fails with an error that contains `words`.
     #[track_caller]
-    pub(crate) fn failing(self, sink: &str, words: &str) {
-        self.until(sink, |status| {
+    pub(crate) fn wait_for_failure(self, sink: &str, words: &str) {
+        self.wait_for_status(sink, |status| {
             let detail = status["last_error"]["detail"].as_str().unwrap_or_default();
             status["state"] == "failing" && detail.contains(words)
         });
@@ -124,7 +124,7 @@ impl Api {
     }
 }
 
-/// A client that is connected.
+/// Connects an MQTT client.
 pub(crate) fn client(server: SocketAddr, id: &str) -> Session {
     let mut session = Session::new(id);
     assert_eq!(session.try_open(server), Some(0));
@@ -142,7 +142,7 @@ pub(crate) fn telemetry(device: &str) -> String {
     format!("umbel/devices/{device}/telemetry")
 }
 
-/// The PEM text of a file of the authority in this folder.
+/// Reads a PEM file from the `ca` subdirectory of `folder`.
 pub(crate) fn pem(folder: &Path, file: &str) -> String {
     fs::read_to_string(folder.join("ca").join(file)).unwrap()
 }

@@ -1,4 +1,4 @@
-//! Against an HTTP endpoint of the test's own.
+//! Webhook sink tests against a mock HTTP endpoint.
 
 use std::{
     collections::BTreeMap,
@@ -12,13 +12,13 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use ring::hmac;
 use serde_json::{Value, json};
-use umbel_tests::{Node, compare, eventually, umbel};
+use umbel_tests::{Node, check_metric_labels, eventually, umbel};
 
 use crate::sinks::support::{Api, client, publish, telemetry};
 
 /// A request that was answered with 200.
 #[derive(Clone, Debug)]
-struct Taken {
+struct AcceptedRequest {
     headers: BTreeMap<String, String>,
     body: String,
     /// Our record in the event.
@@ -27,11 +27,11 @@ struct Taken {
 
 #[derive(Default)]
 struct State {
-    /// Answers everything so; without it a record is answered with its metric `status`, or 200.
+    /// The status for all responses. If unset, each record's `status` metric is used, or 200.
     status: Option<u16>,
-    /// `status` ends when a record with this metric `n` arrives.
+    /// Clears `status` when a record arrives whose metric `n` has this value.
     recovers_at: Option<f64>,
-    taken: Vec<Taken>,
+    taken: Vec<AcceptedRequest>,
 }
 
 struct Endpoint {
@@ -50,7 +50,7 @@ impl Endpoint {
         thread::spawn(move || {
             for stream in listener.incoming() {
                 let (mut stream, state) = (BufReader::new(stream.unwrap()), Arc::clone(&shared));
-                thread::spawn(move || while answer(&mut stream, &state).is_some() {});
+                thread::spawn(move || while serve_request(&mut stream, &state).is_some() {});
             }
         });
         Self { at, state }
@@ -60,16 +60,16 @@ impl Endpoint {
         format!("http://{}/hook", self.at)
     }
 
-    fn answer_with(&self, status: Option<u16>) {
+    fn respond_with(&self, status: Option<u16>) {
         self.state.lock().unwrap().status = status;
     }
 
-    fn take(&self) -> Vec<Taken> {
+    fn take(&self) -> Vec<AcceptedRequest> {
         std::mem::take(&mut self.state.lock().unwrap().taken)
     }
 }
 
-fn answer(stream: &mut BufReader<TcpStream>, state: &Mutex<State>) -> Option<()> {
+fn serve_request(stream: &mut BufReader<TcpStream>, state: &Mutex<State>) -> Option<()> {
     let lines = stream.by_ref().lines().map_while(Result::ok).skip(1);
     let header = |line: String| {
         line.split_once(": ")
@@ -86,13 +86,13 @@ fn answer(stream: &mut BufReader<TcpStream>, state: &Mutex<State>) -> Option<()>
         state.status = None;
     }
     let status = state.status.map_or(wanted, f64::from).to_string();
-    // As a careless server does.
+    // Echo the credentials, as a careless server might.
     let said = format!(
         "no, {}",
         headers.get("authorization").map_or("", String::as_str)
     );
     if status == "200" {
-        state.taken.push(Taken {
+        state.taken.push(AcceptedRequest {
             headers,
             body,
             data,
@@ -105,8 +105,8 @@ fn answer(stream: &mut BufReader<TcpStream>, state: &Mutex<State>) -> Option<()>
     stream.get_mut().write_all(answer.as_bytes()).ok()
 }
 
-fn is_signed(taken: &Taken, key: &[u8]) -> bool {
-    let Taken { headers, body, .. } = taken;
+fn is_signed(taken: &AcceptedRequest, key: &[u8]) -> bool {
+    let AcceptedRequest { headers, body, .. } = taken;
     let signed = format!(
         "{}.{}.{body}",
         headers["webhook-id"], headers["webhook-timestamp"]
@@ -115,7 +115,7 @@ fn is_signed(taken: &Taken, key: &[u8]) -> bool {
     headers["webhook-signature"] == format!("v1,{}", BASE64.encode(signature))
 }
 
-fn numbers(taken: &[Taken]) -> Vec<f64> {
+fn numbers(taken: &[AcceptedRequest]) -> Vec<f64> {
     let numbers = taken
         .iter()
         .map(|one| one.data["metrics"]["n"].as_f64().unwrap());
@@ -132,16 +132,16 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
         "attempts": 3, "streams": ["telemetry"],
     });
     api.put("sinks/hook", &spec);
-    // One that takes connections and never answers holds nobody up.
+    // An endpoint that accepts connections but never responds must not block other sinks.
     let mute = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", mute.local_addr().unwrap());
     api.put(
         "sinks/mute",
         &json!({"type": "webhook", "url": url, "streams": "*"}),
     );
-    api.delivered("mute", 0);
+    api.wait_for_delivered("mute", 0);
 
-    endpoint.answer_with(Some(429));
+    endpoint.respond_with(Some(429));
     let mut device = client(node.at.mqtt, "d");
     for (n, status) in [(0, 200), (1, 400), (2, 200), (3, 500), (4, 200)] {
         publish(
@@ -150,12 +150,12 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
             &json!({"n": n, "status": status}),
         );
     }
-    api.failing("hook", "429");
-    api.until("hook", |status| {
+    api.wait_for_failure("hook", "429");
+    api.wait_for_status("hook", |status| {
         status["retries"].as_u64() > Some(3) && status["dead_letters"] == 0
     });
-    endpoint.answer_with(None);
-    assert_eq!(api.delivered("hook", 3)["dead_letters"], 2);
+    endpoint.respond_with(None);
+    assert_eq!(api.wait_for_delivered("hook", 3)["dead_letters"], 2);
     let taken = endpoint.take();
     assert_eq!(numbers(&taken), [0.0, 2.0, 4.0]);
     assert!(
@@ -172,18 +172,18 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
         "{shown}"
     );
     assert!(!(shown + &node.log()).contains("hush"));
-    endpoint.answer_with(Some(200));
+    endpoint.respond_with(Some(200));
     api.ctl(&["sink", "retry", "hook"]);
-    assert_eq!(api.delivered("hook", 5)["dead_letters"], 0);
+    assert_eq!(api.wait_for_delivered("hook", 5)["dead_letters"], 0);
     for (again, letter) in endpoint.take().iter().zip(&letters) {
         assert_eq!(
             (&again.data["id"], &again.data["late"]),
             (&letter["id"], &json!(true))
         );
     }
-    endpoint.answer_with(Some(422));
+    endpoint.respond_with(Some(422));
     publish(&mut device, &telemetry("d"), &json!({"n": 5}));
-    api.until("hook", |status| status["dead_letters"] == 1);
+    api.wait_for_status("hook", |status| status["dead_letters"] == 1);
     assert_eq!(
         api.ctl(&["sink", "purge", "hook"]),
         "1 dead letter deleted\n"
@@ -194,7 +194,7 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
         &telemetry("d"),
         &vec![json!({"n": 6}); 10].into(),
     );
-    api.failing("hook", "422");
+    api.wait_for_failure("hook", "422");
 
     metrics_show_what_alerts_and_dashboard_read(&node);
 }
@@ -206,15 +206,15 @@ fn an_outage_creates_no_dead_letter_and_keeps_the_order() {
     let spec =
         json!({"type": "webhook", "url": endpoint.url(), "attempts": 1, "streams": ["telemetry"]});
     api.put("sinks/hook", &spec);
-    api.delivered("hook", 0);
-    endpoint.answer_with(Some(502));
+    api.wait_for_delivered("hook", 0);
+    endpoint.respond_with(Some(502));
     // The worst moment: the endpoint accepts a probe while the earlier records have used up their attempts.
     endpoint.state.lock().unwrap().recovers_at = Some(2.0);
     let mut device = client(node.at.mqtt, "d");
     for n in 0..3 {
         publish(&mut device, &telemetry("d"), &json!({"n": n}));
     }
-    assert_eq!(api.delivered("hook", 3)["dead_letters"], 0);
+    assert_eq!(api.wait_for_delivered("hook", 3)["dead_letters"], 0);
     assert_eq!(numbers(&endpoint.take()), [2.0, 0.0, 1.0, 2.0]);
 }
 
@@ -225,12 +225,12 @@ fn metrics_show_what_alerts_and_dashboard_read(node: &Node) {
             .then_some(page)
     });
     assert!(page.contains("umbel_sink_delivered_total{sink=\"hook\"} 5\n"));
-    // An increase is seen only if the counter was there before.
+    // Prometheus sees an increase only if the counter already existed.
     let mut dropped = page
         .lines()
         .filter(|line| line.starts_with("umbel_sink_dropped_total{"));
     assert!(dropped.any(|line| line.ends_with(" 0")));
-    let (_, unseen) = compare(&page);
+    let (_, unseen) = check_metric_labels(&page);
     assert!(
         !unseen.iter().any(|name| name.starts_with("umbel_sink_")),
         "{unseen:?}"
@@ -242,14 +242,14 @@ fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
     const SENT: u64 = 300;
     let (mut node, endpoint) = (Node::start(), Endpoint::start());
     let api = Api(node.at.http);
-    endpoint.answer_with(Some(503));
+    endpoint.respond_with(Some(503));
     let choices = ["drop_oldest", "drop_newest"];
     for choice in choices {
         let spool = json!({"size": "1MiB", "when_full": choice});
         let spec =
             json!({"type": "webhook", "url": endpoint.url(), "topics": [choice], "spool": spool});
         api.put(&format!("sinks/{choice}"), &spec);
-        api.delivered(choice, 0);
+        api.wait_for_delivered(choice, 0);
     }
     let mut device = client(node.at.mqtt, "d");
     for (n, choice) in (0..SENT).flat_map(|n| choices.map(|choice| (n, choice))) {
@@ -259,17 +259,21 @@ fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
             &json!({"n": n + 1000, "padding": "x".repeat(8000)}),
         );
     }
-    let dropped = choices.map(|choice| api.until(choice, |_| true)["dropped"].as_u64().unwrap());
+    let dropped = choices.map(|choice| {
+        api.wait_for_status(choice, |_| true)["dropped"]
+            .as_u64()
+            .unwrap()
+    });
     assert!(
         dropped.iter().all(|count| (150..200).contains(count)),
         "{dropped:?}"
     );
     node.kill();
-    endpoint.answer_with(None);
+    endpoint.respond_with(None);
     node.restart();
     let api = Api(node.at.http);
     for (choice, dropped) in choices.into_iter().zip(dropped) {
-        api.delivered(choice, SENT - dropped);
+        api.wait_for_delivered(choice, SENT - dropped);
     }
     let taken = endpoint.take();
     assert!(taken.iter().all(|one| one.data["late"] == true));
@@ -291,13 +295,13 @@ fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
     };
     assert_eq!(spools(), 2);
     api.ctl(&["delete", "sink", "drop_oldest"]);
-    eventually("the spool goes with its sink", || {
+    eventually("the spool is deleted with its sink", || {
         (spools() == 1).then_some(())
     });
 }
 
 #[test]
-fn a_secret_is_never_shown_or_stored_plain_and_goes_nowhere_else() {
+fn a_secret_is_never_shown_stored_in_plaintext_or_sent_to_another_endpoint() {
     let (node, ours, theirs) = (Node::start(), Endpoint::start(), Endpoint::start());
     let (api, file) = (Api(node.at.http), node.folder().join("sink.yaml"));
     let text = format!(
@@ -333,7 +337,7 @@ fn a_secret_is_never_shown_or_stored_plain_and_goes_nowhere_else() {
         &telemetry("d"),
         &json!({"n": 1}),
     );
-    let taken = eventually("it is delivered", || ours.take().pop());
+    let taken = eventually("the record is delivered", || ours.take().pop());
     assert_eq!(taken.headers["authorization"], "Bearer hush-hush");
 
     let saved = node.folder().join("cluster.backup");
@@ -359,6 +363,6 @@ fn a_secret_is_never_shown_or_stored_plain_and_goes_nowhere_else() {
     assert_eq!(
         found.unwrap().code(),
         Some(1),
-        "in no file, that of the audit log included"
+        "the secret is in no file, including the audit log"
     );
 }

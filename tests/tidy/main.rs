@@ -1,4 +1,4 @@
-//! The house rules that a compiler does not check.
+//! Repository conventions that the compiler does not check.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{
@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Lines of a file, tests not counted, above which it is split by meaning.
+/// Maximum lines per file, excluding tests. Split longer files by topic.
 const LINES_MAX: usize = 500;
 
 fn root() -> &'static Path {
@@ -34,8 +34,8 @@ fn sources() -> Vec<PathBuf> {
     found
 }
 
-/// Package → what it depends on, tests not counted.
-fn arrows() -> BTreeMap<String, Vec<String>> {
+/// Maps each package to its dependencies, excluding dev-dependencies.
+fn dependency_graph() -> BTreeMap<String, Vec<String>> {
     let mut manifests = Vec::new();
     files(root(), "Cargo.toml", &mut manifests);
     manifests
@@ -53,7 +53,7 @@ fn arrows() -> BTreeMap<String, Vec<String>> {
 }
 
 #[test]
-fn every_arrow_is_drawn_in_the_floor_plan() {
+fn workspace_dependencies_follow_the_architecture() {
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
         ("umbel-core", &[][..]),
         ("umbel-storage", &["umbel-core"]),
@@ -106,7 +106,7 @@ fn every_arrow_is_drawn_in_the_floor_plan() {
         ("umbel-chaos", &["umbel-core", "umbel-testbed"]),
         ("umbel-tests", &["umbel-core", "umbel-testbed"]),
     ]);
-    for (package, uses) in arrows() {
+    for (package, uses) in dependency_graph() {
         for used in uses.iter().filter(|used| used.starts_with("umbel-")) {
             let drawn = allowed
                 .get(package.as_str())
@@ -117,7 +117,7 @@ fn every_arrow_is_drawn_in_the_floor_plan() {
 }
 
 #[test]
-fn each_library_stays_in_its_room() {
+fn each_library_is_used_only_by_its_allowed_crates() {
     let rooms: &[(&str, &[&str])] = &[
         ("sled", &["umbel-storage"]),
         ("raft-engine", &["umbel-storage"]),
@@ -145,7 +145,7 @@ fn each_library_stays_in_its_room() {
             ],
         ),
     ];
-    let arrows = arrows();
+    let arrows = dependency_graph();
     for (library, allowed) in rooms {
         for (package, uses) in &arrows {
             let inside = allowed.contains(&package.as_str()) || package == "umbel-fuzz";
@@ -164,7 +164,7 @@ fn each_library_stays_in_its_room() {
 }
 
 #[test]
-fn no_file_is_longer_than_a_reader_can_hold() {
+fn no_source_file_exceeds_the_line_limit() {
     for path in sources() {
         let text = fs::read_to_string(&path).unwrap();
         let is_test = path.components().any(|part| {
@@ -197,8 +197,9 @@ fn every_metric_name_follows_the_convention() {
     }
 }
 
-/// What stands between quotes after each `before` in these sources.
-fn named(before: &str, of: impl Fn(&Path) -> bool) -> BTreeSet<String> {
+/// Collects the text from each occurrence of `before` to the next quote, in the sources that `of`
+/// selects.
+fn collect_literals(before: &str, of: impl Fn(&Path) -> bool) -> BTreeSet<String> {
     let texts = sources().into_iter().filter(|path| of(path));
     let texts: Vec<String> = texts.map(|p| fs::read_to_string(p).unwrap()).collect();
     let names = texts.iter().flat_map(|text| text.split(before).skip(1));
@@ -207,11 +208,11 @@ fn named(before: &str, of: impl Fn(&Path) -> bool) -> BTreeSet<String> {
         .collect()
 }
 
-/// F7: a point that nobody dies at proves nothing.
+/// F7: a crash point proves nothing unless a test triggers it.
 #[test]
-fn nodes_are_made_to_die_at_every_crash_point_there_is() {
-    let points = named(concat!("crash::", "point(\""), |_| true);
-    let tried = named("    \"", |path| {
+fn chaos_tests_cover_every_crash_point() {
+    let points = collect_literals(concat!("crash::", "point(\""), |_| true);
+    let tried = collect_literals("    \"", |path| {
         path.ends_with("chaos/src/cluster/points.rs")
     });
     assert_eq!(points, tried);
@@ -234,7 +235,7 @@ fn is_code(word: &str) -> bool {
 
 /// Codes in the comments, messages and test names of a source.
 fn codes(text: &str) -> BTreeSet<String> {
-    // Not the end of a path: `Type::F32` is a float.
+    // Ignore path segments: `Type::F32` is a float.
     let text = &text.replace("::", "_");
     let written = text.split(|c: char| !c.is_alphanumeric() && c != '_');
     let functions = text.lines().filter_map(|line| line.split_once("fn "));
@@ -260,7 +261,7 @@ fn each_code_of_a_guarantee_or_fault_is_explained() {
         let codes = codes(&fs::read_to_string(&path).unwrap());
         for code in &codes {
             let is_known = explained.contains(code.as_str());
-            assert!(is_known, "{}: {code} is explained nowhere", path.display());
+            assert!(is_known, "{}: {code} is not documented", path.display());
         }
         used.extend(codes);
     }
@@ -268,10 +269,10 @@ fn each_code_of_a_guarantee_or_fault_is_explained() {
         .into_iter()
         .filter(|code| !used.contains(*code))
         .collect();
-    assert!(idle.is_empty(), "no test or comment speaks of {idle:?}");
+    assert!(idle.is_empty(), "no test or comment mentions {idle:?}");
 }
 
-/// Targets of the links of a page, without those that lead out of the repository.
+/// Returns a page's link targets, excluding external URLs.
 fn links(page: &str) -> Vec<&str> {
     let behind = page.split("](").skip(1);
     let targets = behind.filter_map(|rest| Some(rest.split_once(')')?.0));
@@ -279,7 +280,7 @@ fn links(page: &str) -> Vec<&str> {
     inside.collect()
 }
 
-/// The anchor under which a heading is found.
+/// Returns the anchor of a Markdown heading.
 fn anchor(heading: &str) -> String {
     let title = heading.trim_start_matches('#').trim().to_lowercase();
     let kept = title
@@ -289,7 +290,7 @@ fn anchor(heading: &str) -> String {
 }
 
 #[test]
-fn each_link_of_the_manual_leads_somewhere() {
+fn all_documentation_links_resolve() {
     let mut pages = Vec::new();
     files(root(), ".md", &mut pages);
     let mut checked = 0;

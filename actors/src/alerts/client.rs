@@ -1,11 +1,14 @@
-//! The alerts of the cluster, wherever the first shard is owned, and the counts of all owners that rules are judged by.
+//! Routes alert requests to the owner of the first shard, and collects the counts for rule
+//! evaluation from all owners.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use umbel_core::alerts::{Alert, Alerts, Delivery, Groups, Listing, NotAcknowledged, Probe};
+use umbel_core::alerts::{
+    AcknowledgeError, Alert, AlertListQuery, Alerts, Delivery, GroupCounts, Probe,
+};
 
 use super::{
-    owner::HOME,
+    owner::ALERT_SHARD,
     rpc::{
         AcknowledgeAlert, AlertPage, ListAlerts, ListDeliveries, RecordDelivery, SurveyDevices,
         TrackDevices,
@@ -18,7 +21,7 @@ use crate::{model::Refused, router::FleetRouter};
 pub struct AlertStore(FleetRouter);
 
 impl FleetRouter {
-    /// There are none before every member of the cluster knows them.
+    /// Fails until every node supports alerts.
     pub fn alerts(&self) -> Result<AlertStore, Refused> {
         self.0.require::<ListAlerts>()?;
         Ok(AlertStore(self.clone()))
@@ -26,50 +29,48 @@ impl FleetRouter {
 }
 
 impl AlertStore {
-    /// Some alerts.
-    pub async fn list(&self, listing: Listing) -> Result<AlertPage, Refused> {
+    pub async fn list(&self, listing: AlertListQuery) -> Result<AlertPage, Refused> {
         self.0.0.call(ListAlerts { listing }).await
     }
 
-    /// Some deliveries, the newest first.
-    pub async fn deliveries(&self, listing: Listing) -> Result<Vec<Delivery>, Refused> {
+    /// Lists deliveries, newest first.
+    pub async fn deliveries(&self, listing: AlertListQuery) -> Result<Vec<Delivery>, Refused> {
         self.0.0.call(ListDeliveries { listing }).await
     }
 
-    /// Enters a delivery that has ended into the log, and gives it back with its number.
+    /// Appends a finished delivery to the delivery log and returns it with its assigned number.
     pub async fn record(&self, delivery: Delivery) -> Result<Delivery, Refused> {
         let mut recorded = self.0.0.call(RecordDelivery { delivery }).await?;
         recorded.pop().ok_or(Refused::Unknown)
     }
 
-    /// Somebody sees to an alert.
     pub async fn acknowledge(
         &self,
         alert: u64,
         by: String,
         comment: Option<String>,
-    ) -> Result<Result<Box<Alert>, NotAcknowledged>, Refused> {
+    ) -> Result<Result<Box<Alert>, AcknowledgeError>, Refused> {
         self.0.0.call(AcknowledgeAlert { alert, by, comment }).await
     }
 
     /// Whether this node evaluates rules: the owner of the first shard does.
     pub fn is_evaluator(&self) -> bool {
-        let home = self.0.local().numbered(HOME);
+        let home = self.0.local().shard_by_id(ALERT_SHARD);
         home.is_some_and(|home| home.term().is_ok())
     }
 
-    /// For the evaluator: changes the alerts. What comes back was committed.
+    /// Updates the alerts and returns after the commit. Evaluator only.
     pub async fn update<T>(&self, change: impl FnOnce(&mut Alerts) -> T) -> Result<T, Refused> {
         self.0.local().with_alerts(change).await
     }
 
-    /// For the evaluator: the counts of all owners, and how many shards nobody could count.
+    /// Returns the counts from all owners and the number of unavailable shards. Evaluator only.
     pub async fn survey(
         &self,
         probe: &Probe,
         tracked: &BTreeSet<String>,
-    ) -> Result<(Groups, usize), Refused> {
-        let (inner, mut groups) = (&self.0.0, Groups::default());
+    ) -> Result<(GroupCounts, usize), Refused> {
+        let (inner, mut groups) = (&self.0.0, GroupCounts::default());
         if !inner.supports::<TrackDevices>() {
             let request = |shards| SurveyDevices {
                 shards,
@@ -89,7 +90,7 @@ impl AlertStore {
         let (parts, missing) = inner.gather(request).await?;
         groups.tracked = Some(Arc::new(tracked.clone()));
         for (part, named) in parts {
-            groups += Groups { named, ..part };
+            groups += GroupCounts { named, ..part };
         }
         Ok((groups, missing.len()))
     }

@@ -1,13 +1,13 @@
-//! The owners' part of alerts: each counts its devices for rules, and that of the first shard keeps alerts and deliveries in
-//! its rows.
+//! Owner side of alerts. Each owner counts its matching devices, and the owner of the first shard
+//! stores alerts and deliveries.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use umbel_core::{
-    alerts::{Alerts, Groups, History, Key, Probe, Row, Verdict},
+    alerts::{Alerts, DeviceVerdict, GroupCounts, Key, MetricContext, Probe, Row},
     device::{DeviceRecord, Kind},
     ids::{DeviceId, ShardId},
-    query::{Field, Known},
+    query::{Field, QueryableDevice},
 };
 use umbel_storage::{
     codec,
@@ -17,7 +17,7 @@ use umbel_storage::{
 use crate::{fleet::LocalFleet, model::Refused, search::query, shard::Shard};
 
 /// The shard whose owner evaluates rules and sends notifications.
-pub(crate) const HOME: ShardId = ShardId(0);
+pub(crate) const ALERT_SHARD: ShardId = ShardId(0);
 /// Format of a row.
 const FORMAT: u8 = 1;
 /// Rows that are read at once.
@@ -29,14 +29,14 @@ const WRITES_MAX: usize = 100;
 pub(crate) type AlertCache = Option<Alerts>;
 
 impl LocalFleet {
-    /// Reads or changes the alerts, if this node owns them. What comes back was committed.
+    /// Reads or changes the alerts on their owner. Changes are committed before this returns.
     pub(super) async fn with_alerts<T>(
         &self,
         change: impl FnOnce(&mut Alerts) -> T,
     ) -> Result<T, Refused> {
-        let shard = self.numbered(HOME).ok_or(Refused::NotOwner)?;
+        let shard = self.shard_by_id(ALERT_SHARD).ok_or(Refused::NotOwner)?;
         let mut writer = shard.alerts.lock(&shard).await?;
-        // Taken out, so that whatever ends this early leaves nothing in memory that is not stored.
+        // Take the cache, so that an early return leaves no uncommitted state in memory.
         let mut alerts = match writer.cache().take() {
             Some(alerts) => alerts,
             None => load(&shard)?,
@@ -86,8 +86,8 @@ pub(super) async fn survey(
     fleet: &LocalFleet,
     shards: &[ShardId],
     probe: Probe,
-    mut groups: Groups,
-) -> Result<Groups, Refused> {
+    mut groups: GroupCounts,
+) -> Result<GroupCounts, Refused> {
     let shards = fleet.owned(shards)?;
     // Only a node that is newer knows fields that this one does not.
     let by = probe.by.as_deref().map(Field::parse_grouping).transpose();
@@ -106,41 +106,44 @@ fn survey_shard(
     shard: &Arc<Shard>,
     probe: &Probe,
     by: Option<&Field>,
-    groups: &mut Groups,
+    groups: &mut GroupCounts,
 ) -> Result<(), Refused> {
     let (term, now) = (shard.term()?, shard.common.clock.shared());
-    let listened = now.since(shard.taken_up_at());
+    let listened = now.since(shard.owned_since());
     let tracked = groups.tracked.clone();
     let by_value = |device: &DeviceId, was_online| {
-        probe.concern.metric().map_or(Verdict::Fine, |metric| {
-            let table = shard.latest.read();
-            let latest = table.last_arrival(device, metric);
-            // Without a value since its deletion, a device can only be tracked as the earlier device with the same ID.
-            let is_new = latest.is_none() && table.was_deleted(device);
-            // Requests from release 0.2 lack the list of devices that have crossed the limit. Any device may be one of them,
-            // including a device whose value the previous owner had.
-            let is_tracked = !is_new
-                && tracked.as_ref().map_or_else(
-                    || latest.is_some() || (was_online && listened < probe.concern.window()),
-                    |all| all.contains(device.as_str()),
-                );
-            probe.concern.judge_latest(
-                latest,
-                History {
-                    listened,
-                    is_tracked,
-                    was_online,
-                },
-                now,
-            )
-        })
+        probe
+            .concern
+            .metric()
+            .map_or(DeviceVerdict::Healthy, |metric| {
+                let table = shard.latest.read();
+                let latest = table.last_arrival(device, metric);
+                // Without a value since its deletion, a device can only be tracked as the earlier device with the same ID.
+                let is_new = latest.is_none() && table.was_deleted(device);
+                // Requests from release 0.2 lack the list of devices that have crossed the limit. Any device may be one of them,
+                // including a device whose value the previous owner had.
+                let is_tracked = !is_new
+                    && tracked.as_ref().map_or_else(
+                        || latest.is_some() || (was_online && listened < probe.concern.window()),
+                        |all| all.contains(device.as_str()),
+                    );
+                probe.concern.evaluate_latest(
+                    latest,
+                    MetricContext {
+                        listened,
+                        is_tracked,
+                        was_online,
+                    },
+                    now,
+                )
+            })
     };
     let doubt = shard
         .index
         .read()
-        .survey(probe, (by, now), &by_value, groups);
+        .evaluate_probe(probe, (by, now), &by_value, groups);
     let mut count = |device: &DeviceId, record: &DeviceRecord, flapping| {
-        let known = Known {
+        let known = QueryableDevice {
             id: device.as_str(),
             record,
             flapping,
@@ -153,7 +156,7 @@ fn survey_shard(
         );
     };
     for device in doubt {
-        if let Some(view) = query::look(shard, device.clone())? {
+        if let Some(view) = query::read_device(shard, device.clone())? {
             count(&device, &view.record, view.flapping);
         }
     }
@@ -167,7 +170,7 @@ fn survey_shard(
             count(device, &blank, false);
         }
     }
-    shard.still(term)
+    shard.ensure_term(term)
 }
 
 /// The devices that may lack a record: those that reported without one, and tracked ones whose values were lost in a restart
@@ -177,7 +180,7 @@ fn unregistered(shard: &Shard, tracked: Option<&BTreeSet<String>>) -> Vec<Device
     let lost = tracked
         .into_iter()
         .flatten()
-        .filter(|id| ShardId::of(id.as_str(), shards) == shard.id)
+        .filter(|id| ShardId::for_key(id.as_str(), shards) == shard.id)
         .filter_map(|id| DeviceId::parse(id).ok())
         .filter(|device| latest.is_lost(device));
     latest.unregistered().cloned().chain(lost).collect()

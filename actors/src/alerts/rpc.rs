@@ -1,15 +1,17 @@
-//! What nodes ask each other about alerts. Variants are only ever added at the end.
+//! Alert RPC messages. Variants may only be appended.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    alerts::{Alert, Delivery, Groups, Listing, Named, NotAcknowledged, Probe},
+    alerts::{
+        AcknowledgeError, Alert, AlertListQuery, Delivery, GroupCounts, Probe, ReportedDevices,
+    },
     ids::{Name, NodeId, ShardId},
     time::Timestamp,
 };
 
-use super::owner::{self, HOME};
+use super::owner::{self, ALERT_SHARD};
 use crate::{
     fleet::LocalFleet,
     model::Refused,
@@ -32,26 +34,24 @@ responses! {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     pub enum AlertResponse {
         /// Counts by group.
-        Groups(Groups),
-        /// Alerts.
+        Groups(GroupCounts),
         Alerts(AlertPage),
-        /// Deliveries.
         Deliveries(Vec<Delivery>),
         /// The alert as it is now.
-        Acknowledged(Result<Box<Alert>, NotAcknowledged>),
+        Acknowledged(Result<Box<Alert>, AcknowledgeError>),
         /// Counts and devices by group.
-        Tracked((Groups, Named)),
+        Tracked((GroupCounts, ReportedDevices)),
     }
 }
 
-/// Some alerts, and how far they can be trusted.
+/// A page of alerts and the evaluation status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertPage {
     /// The open ones first, the newest first.
     pub alerts: Vec<Alert>,
-    /// When the rule that was asked for was last evaluated, or any.
+    /// Last evaluation time of the requested rule, or of any rule.
     pub evaluated_at: Option<Timestamp>,
-    /// Rules whose last evaluation could not see everything, and why.
+    /// Rules whose last evaluation was incomplete, with the reason.
     pub problems: Vec<(Name, String)>,
 }
 
@@ -63,24 +63,24 @@ pub struct SurveyDevices {
 }
 
 impl Rpc for SurveyDevices {
-    type Reply = Groups;
+    type Reply = GroupCounts;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        owner::survey(fleet, &self.shards, self.probe, Groups::default()).await
+        owner::survey(fleet, &self.shards, self.probe, GroupCounts::default()).await
     }
 }
 
-/// Some alerts.
+/// Lists alerts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListAlerts {
-    pub listing: Listing,
+    pub listing: AlertListQuery,
 }
 
 impl Rpc for ListAlerts {
     type Reply = AlertPage;
 
     fn target(&self) -> Target<'_> {
-        Target::Shard(HOME)
+        Target::Shard(ALERT_SHARD)
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
@@ -97,17 +97,17 @@ impl Rpc for ListAlerts {
     }
 }
 
-/// Some deliveries.
+/// Lists deliveries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListDeliveries {
-    pub listing: Listing,
+    pub listing: AlertListQuery,
 }
 
 impl Rpc for ListDeliveries {
     type Reply = Vec<Delivery>;
 
     fn target(&self) -> Target<'_> {
-        Target::Shard(HOME)
+        Target::Shard(ALERT_SHARD)
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
@@ -117,22 +117,20 @@ impl Rpc for ListDeliveries {
     }
 }
 
-/// Somebody sees to an alert. Twice is once.
+/// Acknowledges an alert. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcknowledgeAlert {
-    /// Which.
     pub alert: u64,
-    /// Who.
+    /// The acknowledging user.
     pub by: String,
-    /// What they say.
     pub comment: Option<String>,
 }
 
 impl Rpc for AcknowledgeAlert {
-    type Reply = Result<Box<Alert>, NotAcknowledged>;
+    type Reply = Result<Box<Alert>, AcknowledgeError>;
 
     fn target(&self) -> Target<'_> {
-        Target::Shard(HOME)
+        Target::Shard(ALERT_SHARD)
     }
 
     fn is_write(&self) -> bool {
@@ -149,7 +147,7 @@ impl Rpc for AcknowledgeAlert {
     }
 }
 
-/// Enter the test of a channel into the log of deliveries.
+/// Records a channel test in the delivery log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordDelivery {
     pub delivery: Delivery,
@@ -159,12 +157,12 @@ impl Rpc for RecordDelivery {
     type Reply = Vec<Delivery>;
 
     fn target(&self) -> Target<'_> {
-        Target::Shard(HOME)
+        Target::Shard(ALERT_SHARD)
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         fleet
-            .with_alerts(|alerts| vec![alerts.record(self.delivery).clone()])
+            .with_alerts(|alerts| vec![alerts.log_delivery(self.delivery).clone()])
             .await
     }
 }
@@ -178,10 +176,10 @@ pub struct TrackDevices {
 }
 
 impl Rpc for TrackDevices {
-    type Reply = (Groups, Named);
+    type Reply = (GroupCounts, ReportedDevices);
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let groups = Groups::tracking(self.tracked.into());
+        let groups = GroupCounts::tracking(self.tracked.into());
         let mut groups = owner::survey(fleet, &self.shards, self.probe, groups).await?;
         let named = std::mem::take(&mut groups.named);
         Ok((groups, named))

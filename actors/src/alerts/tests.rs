@@ -1,11 +1,12 @@
-//! Golden bytes of the rows of alerts, and of what nodes say about them. A sample that changes breaks a rolling update.
+//! Golden bytes of alert rows and RPCs. A changed sample breaks rolling upgrades.
 
 use std::time::Duration;
 
 use umbel_core::{
     alerts::{
-        Alerts, Bound, Cause, Channel, Concern, Evaluation, Failure, Finding, GroupCount, Groups,
-        Key, Level, Listing, NotAcknowledged, Probe, Row, State,
+        AcknowledgeError, AlertListQuery, Alerts, Bound, Cause, Channel, DeliveryError,
+        DeviceCondition, Evaluation, Finding, GroupCount, GroupCounts, Key, Level, Probe, Row,
+        State,
     },
     catalog::{Catalog, Resource},
     ids::{Name, ShardId},
@@ -23,7 +24,7 @@ use super::{
 };
 use crate::{
     rpc::{FleetRequest, FleetResponse},
-    tests::{World, device, quick, wire_format::hex},
+    tests::{Fixture, device, fast_config, wire_format::hex},
 };
 
 const NOW: Timestamp = Timestamp::from_millis(5);
@@ -32,14 +33,14 @@ fn name(text: &str) -> Name {
     Name::parse(text).expect("a name")
 }
 
-fn listing() -> Listing {
-    Listing {
+fn listing() -> AlertListQuery {
+    AlertListQuery {
         limit: 1,
-        ..Listing::default()
+        ..AlertListQuery::default()
     }
 }
 
-/// One alert that somebody acknowledged, and one delivery that failed.
+/// Builds one acknowledged alert and one failed delivery.
 fn alerts() -> Alerts {
     let mut rules = Catalog::default().alert_rules();
     let rule = rules.get_mut(&name("region-offline")).expect("built in");
@@ -50,20 +51,20 @@ fn alerts() -> Alerts {
         changed_at: NOW,
         changed_by: String::new(),
     };
-    let channel = Channel::of(&name("c"), &resource).expect("a channel");
+    let channel = Channel::from_resource(&name("c"), &resource).expect("a channel");
     let mut finding = Finding::new("g", Level::Breached, "s");
     finding.evidence.cause = Some((Cause::Theirs, "d".to_owned()));
     (finding.evidence.count, finding.evidence.examples) = (Some(2), vec!["e".to_owned()]);
     let mut alerts = Alerts::default();
     alerts.evaluate(rule, Evaluation::from_iter([finding]), NOW);
     alerts.dispatch((&rules, &[(name("c"), channel)].into()), |_| false, NOW);
-    alerts.attempted(1, Err(Failure::permanent("f")), NOW);
+    alerts.record_attempt(1, Err(DeliveryError::permanent("f")), NOW);
     alerts.acknowledge(1, ("a", None), NOW).expect("it fires");
     alerts
 }
 
 #[test]
-fn rows_of_alerts_keep_their_bytes() {
+fn alert_row_encoding_is_stable() {
     let rows = alerts().take_changes().into_iter().map(|change| {
         let write = write(change).expect("small");
         let Operation::Put(value) = write.operation else {
@@ -76,7 +77,7 @@ fn rows_of_alerts_keep_their_bytes() {
 }
 
 #[test]
-fn questions_and_answers_about_alerts_keep_their_bytes() {
+fn alert_rpc_encoding_is_stable() {
     let (query, window) = (Query::parse("x").expect("a query"), Duration::from_secs(9));
     let bound = Bound {
         is_upper: true,
@@ -84,14 +85,14 @@ fn questions_and_answers_about_alerts_keep_their_bytes() {
         clear: 1.0,
     };
     let concerns = [
-        Concern::Offline,
-        Concern::Matches(query.clone()),
-        Concern::Metric {
+        DeviceCondition::Offline,
+        DeviceCondition::Matches(query.clone()),
+        DeviceCondition::Metric {
             name: "m".to_owned(),
             bound,
             max_age: window,
         },
-        Concern::Absent {
+        DeviceCondition::Absent {
             name: "m".to_owned(),
             silent_for: window,
         },
@@ -106,14 +107,14 @@ fn questions_and_answers_about_alerts_keep_their_bytes() {
     let deliveries = alerts().deliveries(&listing());
     let asks = surveys.into_iter().chain([
         AlertRequest::List(ListAlerts {
-            listing: Listing {
+            listing: AlertListQuery {
                 states: vec![State::Silenced],
                 after: Some((true, 7)),
                 ..listing()
             },
         }),
         AlertRequest::Deliveries(ListDeliveries {
-            listing: Listing {
+            listing: AlertListQuery {
                 alert: Some(1),
                 name: Some(name("c")),
                 within: Some(query),
@@ -129,7 +130,7 @@ fn questions_and_answers_about_alerts_keep_their_bytes() {
             delivery: deliveries[0].clone(),
         }),
     ]);
-    let mut groups = Groups::default();
+    let mut groups = GroupCounts::default();
     let examples = vec!["e".to_owned()];
     groups.add(
         Value::Text("g"),
@@ -149,7 +150,7 @@ fn questions_and_answers_about_alerts_keep_their_bytes() {
             problems: vec![(name("r"), "p".to_owned())],
         }),
         AlertResponse::Deliveries(Vec::new()),
-        AlertResponse::Acknowledged(Err(NotAcknowledged::Resolved)),
+        AlertResponse::Acknowledged(Err(AcknowledgeError::Resolved)),
     ];
     let said = asks.map(|ask| hex(&FleetRequest::Alerts(Box::new(ask))));
     let said = said
@@ -159,7 +160,7 @@ fn questions_and_answers_about_alerts_keep_their_bytes() {
 }
 
 #[test]
-fn the_tracked_devices_of_release_0_3_keep_their_bytes() {
+fn tracked_device_encoding_of_release_0_3_is_stable() {
     let members = r#"{"devices":{"a":null,"b":5},"newest":["a"],"untracked_peak":7,"announcements":2,"quiet_until":9}"#;
     let row = Row::Members(1, serde_json::from_str(members).expect("members"));
     let write = write((Key::Members(1), Some(row))).expect("small");
@@ -169,7 +170,7 @@ fn the_tracked_devices_of_release_0_3_keep_their_bytes() {
     let probe = Probe {
         among: None,
         by: None,
-        concern: Concern::Offline,
+        concern: DeviceCondition::Offline,
     };
     let ask = AlertRequest::Track(TrackDevices {
         shards: vec![ShardId(4)],
@@ -178,7 +179,7 @@ fn the_tracked_devices_of_release_0_3_keep_their_bytes() {
     });
     let named = r#"{"groups":{"g":{"a":"Affected","b":"Recovering","c":"NoData"}},"newcomers":2}"#;
     let told = AlertResponse::Tracked((
-        Groups::default(),
+        GroupCounts::default(),
         serde_json::from_str(named).expect("named devices"),
     ));
     assert_eq!(
@@ -222,12 +223,12 @@ const MESSAGES: [&str; 12] = [
 
 #[tokio::test]
 async fn a_device_that_is_registered_again_does_not_inherit_an_alert() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     let (router, id) = (&world.router, device("d"));
     let probe = Probe {
         among: None,
         by: None,
-        concern: Concern::Metric {
+        concern: DeviceCondition::Metric {
             name: "m".to_owned(),
             bound: Bound {
                 is_upper: true,
@@ -240,7 +241,7 @@ async fn a_device_that_is_registered_again_does_not_inherit_an_alert() {
     let is_still_in_alert = async || {
         let (store, tracked) = (router.alerts().expect("supported"), ["d".to_owned()].into());
         let (groups, _) = store.survey(&probe, &tracked).await.expect("served");
-        groups.named != Groups::default().named
+        groups.named != GroupCounts::default().named
     };
     router.create_device(&id, "{}".into()).await.expect("new");
     assert!(is_still_in_alert().await, "missing data resolves no alert");

@@ -1,8 +1,8 @@
-//! The audit log of the cluster: written to whichever shard has an owner, read from all.
+//! Cluster audit log. Writes go to any shard that has an owner. Reads merge all shards.
 
 use std::{cmp::Reverse, sync::atomic::Ordering};
 
-use umbel_core::audit::{Entry, Filter, Stamp};
+use umbel_core::audit::{AuditId, Entry, Filter};
 
 use super::{
     owner::ENTRIES_MAX,
@@ -11,24 +11,26 @@ use super::{
 use crate::{
     model::{AuditPage, EntryPage, Refused},
     router::FleetRouter,
-    rpc::{pagination::trim_page, route::Way},
+    rpc::{pagination::trim_page, route::Route},
 };
 
 impl FleetRouter {
-    /// Whether every member of the cluster can read the audit log. Until then there is none.
+    /// Whether every node supports the audit log. It is disabled until then.
     pub fn has_audit_log(&self) -> bool {
         self.0.supports::<AppendAudit>()
     }
 
-    /// Makes entries durable. An entry whose outcome is not known may be noted again, and is then shown once.
-    pub async fn note(&self, entries: Vec<Entry>) -> Result<(), Refused> {
+    /// Appends entries durably. Safe to retry after an unknown outcome: reads remove duplicates.
+    pub async fn append_audit(&self, entries: Vec<Entry>) -> Result<(), Refused> {
         let inner = &self.0;
         let shards = &inner.fleet.shards;
         let turn = inner.entries.fetch_add(1, Ordering::Relaxed) % shards.len().max(1);
         let (before, from) = shards.split_at_checked(turn).unwrap_or((shards, &[]));
         let mut all = from.iter().chain(before);
-        // An entry belongs nowhere: it need not wait for an owner while another shard has one.
-        let served = all.clone().find(|shard| inner.way(shard) != Way::Nowhere);
+        // Any shard can store an entry, so skip shards without an owner.
+        let served = all
+            .clone()
+            .find(|shard| inner.find_route(shard) != Route::Unavailable);
         let shard = served.or_else(|| all.next()).ok_or(Refused::Unavailable)?;
         let request = AppendAudit {
             shard: shard.id,
@@ -37,11 +39,11 @@ impl FleetRouter {
         inner.call(request).await
     }
 
-    /// Entries of the whole cluster, the latest first, and the shards that nobody could read.
+    /// Lists entries of the whole cluster, newest first, and the shards that were unavailable.
     pub async fn audit_log(
         &self,
         filter: Filter,
-        before: Option<Stamp>,
+        before: Option<AuditId>,
         limit: usize,
     ) -> Result<AuditPage, Refused> {
         let inner = &self.0;
@@ -61,7 +63,7 @@ impl FleetRouter {
             })
         };
         let (pages, missing) = inner.gather(request).await?;
-        let EntryPage { entries, next } = merge(pages, limit);
+        let EntryPage { entries, next } = merge_pages(pages, limit);
         Ok(AuditPage {
             entries,
             next,
@@ -70,8 +72,9 @@ impl FleetRouter {
     }
 }
 
-/// Pages of several owners as one. What is older than the end of the shortest look is on the next page.
-fn merge(pages: Vec<EntryPage>, limit: usize) -> EntryPage {
+/// Merges the pages of several owners. Entries older than the newest cursor are left for the next
+/// page.
+fn merge_pages(pages: Vec<EntryPage>, limit: usize) -> EntryPage {
     let cursors: Vec<_> = pages.iter().filter_map(|page| page.next).collect();
     let mut entries: Vec<_> = pages.into_iter().flat_map(|page| page.entries).collect();
     // A retried entry can be in two shards. The copy with the highest count is the latest.

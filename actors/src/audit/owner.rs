@@ -1,9 +1,9 @@
-//! The part of the audit log that lies in the shards of this node. Any shard may hold any entry.
+//! Audit log storage in this node's shards. Any shard may hold any entry.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use umbel_core::{
-    audit::{Entry, Filter, Stamp},
+    audit::{AuditId, Entry, Filter},
     ids::ShardId,
 };
 use umbel_storage::{
@@ -21,17 +21,22 @@ use crate::{
 const FORMAT: u8 = 1;
 /// Most entries in a page.
 pub const ENTRIES_MAX: usize = 1_000;
-/// Most rows looked at for one page: a page of a rare kind may be short or empty and still have a next one.
-const LOOKS_MAX: usize = 20_000;
-/// What a page weighs at most when it goes to another node.
+/// Maximum rows scanned per page. With a selective filter, a page can be short or empty and still
+/// have a cursor.
+const SCAN_MAX: usize = 20_000;
+/// Maximum size of a page sent to another node.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Rows read from a shard at once.
 const ROWS: std::ops::RangeInclusive<usize> = 8..=256;
 
 impl LocalFleet {
-    /// Makes entries durable in a shard. Doing it twice is doing it once.
-    pub(crate) async fn note(&self, shard: ShardId, entries: &[Entry]) -> Result<(), Refused> {
-        let shard = self.numbered(shard).ok_or(Refused::NotOwner)?;
+    /// Commits entries to a shard. Idempotent.
+    pub(crate) async fn append_audit(
+        &self,
+        shard: ShardId,
+        entries: &[Entry],
+    ) -> Result<(), Refused> {
+        let shard = self.shard_by_id(shard).ok_or(Refused::NotOwner)?;
         let term = shard.term()?;
         let row = |entry: &Entry| {
             let value = codec::encode(FORMAT, entry).map_err(|_too_large| Refused::TooLarge)?;
@@ -43,11 +48,11 @@ impl LocalFleet {
     }
 }
 
-/// The rows of one shard, read some at a time.
+/// Buffered cursor over one shard's entries.
 struct Source<'a> {
     shard: &'a Shard,
     rows: VecDeque<Entry>,
-    /// The key to go on after; none once there are no more.
+    /// The last key read. `None` at the end.
     after: Option<Vec<u8>>,
 }
 
@@ -72,15 +77,15 @@ impl Source<'_> {
 pub(super) fn page(
     shards: &[Arc<Shard>],
     filter: &Filter,
-    before: Option<Stamp>,
+    before: Option<AuditId>,
     limit: usize,
 ) -> Result<EntryPage, Refused> {
     let limit = limit.clamp(1, ENTRIES_MAX);
     let at_once = (2 * limit / shards.len().max(1)).clamp(*ROWS.start(), *ROWS.end());
-    // Nothing is later than what begins with the end of the time asked for.
-    let until = filter.until.map(|at| Stamp {
+    // Start the scan at the end of the requested time range.
+    let until = filter.until.map(|at| AuditId {
         at,
-        ..Stamp::default()
+        ..AuditId::default()
     });
     let before = before.into_iter().chain(until).min();
     let after = before.map_or_else(Vec::new, |before| before.key().to_vec());
@@ -93,13 +98,14 @@ pub(super) fn page(
         })
         .collect();
     let (mut page, mut bytes) = (EntryPage::default(), 0);
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..SCAN_MAX {
         for source in &mut sources {
             if source.rows.is_empty() {
                 source.fill(at_once)?;
             }
         }
-        // An entry may be in two shards, if nobody knew whether it was written: of a sum the last counts.
+        // A retry after an unknown outcome can store an entry in two shards. For an aggregated
+        // entry, the highest count wins.
         let latest = |source: &&mut Source<'_>| {
             let first = source.rows.front();
             first.map(|entry| (entry.stamp, entry.count))
@@ -117,7 +123,7 @@ pub(super) fn page(
         }
         page.next = Some(entry.stamp);
         if filter.matches(&entry) {
-            bytes += entry.weight();
+            bytes += entry.estimated_bytes();
             page.entries.push(entry);
         }
     }

@@ -33,20 +33,16 @@ impl Rpc for AppendAudit {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.note(self.shard, &self.entries).await
+        fleet.append_audit(self.shard, &self.entries).await
     }
 }
 
-/// A look into the audit log.
+/// An audit log query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListAudit {
-    /// In which shards.
     pub shards: Vec<ShardId>,
-    /// Which entries.
     pub filter: audit::Filter,
-    /// Before this one.
-    pub before: Option<audit::Stamp>,
-    /// At most so many.
+    pub before: Option<audit::AuditId>,
     pub limit: u32,
 }
 

@@ -1,9 +1,10 @@
-//! The audit log: noted through any node, read from all owners, and honest about what cannot be read.
+//! The audit log accepts writes on any node, reads from all shard owners and reports missing
+//! shards.
 
 use std::time::Duration;
 
 use umbel_core::{
-    audit::{Entry, Filter, Stamp},
+    audit::{AuditId, Entry, Filter},
     cluster::Release,
     ids::ShardId,
     time::Timestamp,
@@ -15,13 +16,13 @@ use crate::{
     ports::Clock as _,
     tests::{
         eventually,
-        router::net::{Net, SHARDS},
+        router::net::{SHARDS, TestCluster},
         wire_format,
     },
 };
 
-fn entry(net: &Net, number: u64) -> Entry {
-    let stamp = Stamp {
+fn entry(net: &TestCluster, number: u64) -> Entry {
+    let stamp = AuditId {
         at: net.clock.wall() + Duration::from_millis(number),
         origin: 1,
         number,
@@ -38,22 +39,27 @@ fn entry(net: &Net, number: u64) -> Entry {
     }
 }
 
-/// Notes so many entries through all nodes, one after the other.
-async fn note(net: &Net, nodes: u64, count: u64) {
+/// Appends `count` entries, round-robin over the nodes.
+async fn append_entries(net: &TestCluster, nodes: u64, count: u64) {
     for number in 0..count {
         let router = net.router(1 + number % nodes);
-        let noted = router.note(vec![entry(net, number)]).await;
+        let noted = router.append_audit(vec![entry(net, number)]).await;
         noted.expect("durable");
     }
 }
 
-async fn page(net: &Net, filter: Filter, before: Option<Stamp>, limit: usize) -> AuditPage {
+async fn page(
+    net: &TestCluster,
+    filter: Filter,
+    before: Option<AuditId>,
+    limit: usize,
+) -> AuditPage {
     let page = net.router(1).audit_log(filter, before, limit).await;
     page.expect("readable")
 }
 
 /// The numbers of all entries, read in pages.
-async fn numbers(net: &Net, filter: &Filter, limit: usize) -> Vec<u64> {
+async fn numbers(net: &TestCluster, filter: &Filter, limit: usize) -> Vec<u64> {
     let (mut numbers, mut before) = (Vec::new(), None);
     loop {
         let page = page(net, filter.clone(), before, limit).await;
@@ -66,7 +72,7 @@ async fn numbers(net: &Net, filter: &Filter, limit: usize) -> Vec<u64> {
     }
 }
 
-fn rows(net: &Net) -> Vec<usize> {
+fn rows(net: &TestCluster) -> Vec<usize> {
     let rows = |shard| {
         let scan = net
             .ledger
@@ -78,11 +84,11 @@ fn rows(net: &Net) -> Vec<usize> {
 
 #[tokio::test]
 async fn entries_of_all_nodes_are_read_in_order_each_once() {
-    let net = Net::new(3).await;
-    net.give(ShardId(0), Some(1));
-    net.give(ShardId(1), Some(2));
-    net.settled().await;
-    note(&net, 3, 200).await;
+    let net = TestCluster::new(3).await;
+    net.set_owner(ShardId(0), Some(1));
+    net.set_owner(ShardId(1), Some(2));
+    net.wait_until_served().await;
+    append_entries(&net, 3, 200).await;
     assert!(rows(&net).iter().all(|rows| *rows > 20), "{:?}", rows(&net));
     let expected: Vec<u64> = (0..200).rev().collect();
     for limit in [1, 7, 200, 1000] {
@@ -100,15 +106,18 @@ async fn entries_of_all_nodes_are_read_in_order_each_once() {
 
 #[tokio::test]
 async fn an_entry_that_was_written_twice_is_shown_once_and_with_its_last_count() {
-    let net = Net::new(2).await;
-    net.give(ShardId(0), Some(1));
-    net.settled().await;
+    let net = TestCluster::new(2).await;
+    net.set_owner(ShardId(0), Some(1));
+    net.wait_until_served().await;
     for count in [1, 3, 3, 2, 1] {
         let again = Entry {
             count,
             ..entry(&net, 5)
         };
-        net.router(2).note(vec![again]).await.expect("durable");
+        net.router(2)
+            .append_audit(vec![again])
+            .await
+            .expect("durable");
     }
     let page = page(&net, Filter::default(), None, 10).await;
     let counts: Vec<_> = page.entries.iter().map(|entry| entry.count).collect();
@@ -116,45 +125,50 @@ async fn an_entry_that_was_written_twice_is_shown_once_and_with_its_last_count()
 }
 
 #[tokio::test]
-async fn shards_without_an_owner_are_named_and_nobody_waits_for_them_to_write() {
-    let net = Net::new(2).await;
-    note(&net, 2, 40).await;
-    net.give(ShardId(2), None);
+async fn leaderless_shards_are_reported_and_do_not_block_writes() {
+    let net = TestCluster::new(2).await;
+    append_entries(&net, 2, 40).await;
+    net.set_owner(ShardId(2), None);
     let router = net.router(1);
-    let noted = router.note(vec![entry(&net, 40), entry(&net, 41)]).await;
+    let noted = router
+        .append_audit(vec![entry(&net, 40), entry(&net, 41)])
+        .await;
     noted.expect("another shard takes it");
     let page = page(&net, Filter::default(), None, 100).await;
     assert_eq!(page.missing, [ShardId(2)]);
     let lost = rows(&net)[2];
     assert!(lost > 0);
     assert_eq!(page.entries.len(), 42 - lost);
-    net.give_all(None);
-    let refused = net.router(1).note(vec![entry(&net, 42)]).await;
+    net.set_all_owners(None);
+    let refused = net.router(1).append_audit(vec![entry(&net, 42)]).await;
     assert_eq!(refused, Err(Refused::Unavailable));
 }
 
 #[tokio::test]
-async fn a_cluster_with_an_older_member_has_no_audit_log_and_says_so() {
-    let net = Net::new(2).await;
-    net.site(1).nodes.set_oldest_release(Release::FIRST);
-    let refused = net.router(1).note(vec![entry(&net, 0)]).await;
+async fn the_audit_log_is_unavailable_while_a_node_is_too_old() {
+    let net = TestCluster::new(2).await;
+    net.node(1).nodes.set_oldest_release(Release::FIRST);
+    let refused = net.router(1).append_audit(vec![entry(&net, 0)]).await;
     assert_eq!(refused, Err(Refused::Unavailable));
     let page = page(&net, Filter::default(), None, 10).await;
     assert_eq!(page.missing.len(), usize::from(SHARDS));
-    assert_eq!(net.asked("note") + net.asked("entries"), 0);
+    assert_eq!(net.rpc_count("note") + net.rpc_count("entries"), 0);
 }
 
 #[tokio::test]
-async fn entries_are_removed_after_their_time_and_no_others() {
-    let net = Net::new(1).await;
+async fn only_entries_past_the_retention_are_deleted() {
+    let net = TestCluster::new(1).await;
     let old = Timestamp::from_millis(net.clock.wall().millis() - 1);
     for number in 0..300 {
         let mut entry = entry(&net, number);
         entry.stamp.at = old;
-        net.router(1).note(vec![entry]).await.expect("durable");
+        net.router(1)
+            .append_audit(vec![entry])
+            .await
+            .expect("durable");
     }
     net.clock.advance(Duration::from_hours(400 * 24 - 2));
-    note(&net, 1, 10).await;
+    append_entries(&net, 1, 10).await;
     assert_eq!(rows(&net).iter().sum::<usize>(), 310);
     eventually("the old ones are gone", || {
         net.clock.advance(Duration::from_mins(10));
@@ -164,17 +178,19 @@ async fn entries_are_removed_after_their_time_and_no_others() {
     assert_eq!(numbers(&net, &Filter::default(), 100).await.len(), 10);
 }
 
-/// A row as it lies on disks since 0.2.
+/// Golden bytes of the on-disk format since 0.2.
 #[tokio::test]
-async fn the_bytes_of_an_entry_are_fixed() {
-    let net = Net::new(1).await;
+async fn audit_row_encoding_is_stable() {
+    let net = TestCluster::new(1).await;
     net.router(1)
-        .note(vec![wire_format::entry()])
+        .append_audit(vec![wire_format::entry()])
         .await
         .expect("durable");
     let rows = net.ledger.scan(ShardId(0), Table::Audit, &[], None, 1);
     let rows = rows.expect("readable");
-    let (key, value) = rows.first().expect("the first shard has the first turn");
+    let (key, value) = rows
+        .first()
+        .expect("the first entry goes to the first shard");
     assert_eq!(
         hex::encode(key),
         "fffffffffffffffafffffffffffffff9fffffffffffffff8"

@@ -1,21 +1,22 @@
-//! Permits in front of every mailbox. A ractor mailbox has no bound, so the permit is the bound.
+//! Admission control. ractor mailboxes are unbounded, so permits bound them.
 //!
-//! A command holds one place in its node and one in its shard from the moment it is admitted until it has been
-//! worked on, or lost with a crashed actor: the places are given back on drop. Full is answered at once.
+//! A command holds one node permit and one shard permit until it completes or is lost with a
+//! crashed actor. Permits are released on drop. Without a free permit, the command is rejected
+//! immediately.
 
 use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering},
 };
 
-/// A bounded number of places.
+/// A non-blocking counting semaphore.
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct PermitPool {
     taken: AtomicUsize,
     max: usize,
 }
 
-impl Places {
+impl PermitPool {
     pub(crate) fn new(max: usize) -> Arc<Self> {
         Arc::new(Self {
             taken: AtomicUsize::new(0),
@@ -23,15 +24,14 @@ impl Places {
         })
     }
 
-    /// A place, or nothing when all are taken.
-    pub(crate) fn take(self: &Arc<Self>) -> Option<Place> {
+    pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<PoolPermit> {
         let before = self.taken.fetch_add(1, Ordering::AcqRel);
-        let place = Place(Arc::clone(self));
-        // A place above the bound is given back by its drop.
+        let place = PoolPermit(Arc::clone(self));
+        // Over the limit, dropping the permit undoes the increment.
         (before < self.max).then_some(place)
     }
 
-    /// Places for what can wait: nobody is kept out by it.
+    /// Permits available to background work, which must not crowd out clients.
     pub(crate) fn spare(&self) -> usize {
         (self.max / 4).saturating_sub(self.taken())
     }
@@ -41,11 +41,11 @@ impl Places {
     }
 }
 
-/// A taken place. Dropping it gives it back.
+/// A permit, released on drop.
 #[derive(Debug)]
-pub(crate) struct Place(Arc<Places>);
+pub(crate) struct PoolPermit(Arc<PermitPool>);
 
-impl Drop for Place {
+impl Drop for PoolPermit {
     fn drop(&mut self) {
         self.0.taken.fetch_sub(1, Ordering::AcqRel);
     }
@@ -56,21 +56,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_house_refuses_at_once_and_a_dropped_place_is_free_again() {
-        let places = Places::new(2);
-        let first = places.take().expect("free");
-        let _second = places.take().expect("free");
-        assert!(places.take().is_none());
+    fn a_full_pool_rejects_until_a_permit_is_dropped() {
+        let places = PermitPool::new(2);
+        let first = places.try_acquire().expect("free");
+        let _second = places.try_acquire().expect("free");
+        assert!(places.try_acquire().is_none());
         drop(first);
-        assert!(places.take().is_some());
+        assert!(places.try_acquire().is_some());
         assert_eq!(places.taken(), 1);
     }
 
     #[test]
-    fn what_can_wait_gets_only_what_clients_leave_free() {
-        let places = Places::new(8);
+    fn background_work_gets_only_spare_permits() {
+        let places = PermitPool::new(8);
         assert_eq!(places.spare(), 2);
-        let taken: Vec<_> = (0..3).map(|_| places.take()).collect();
+        let taken: Vec<_> = (0..3).map(|_| places.try_acquire()).collect();
         assert_eq!(places.spare(), 0);
         drop(taken);
         assert_eq!(places.spare(), 2);

@@ -1,8 +1,8 @@
-//! Congestion window: how many things of one kind are under way at once, by how quickly they are done.
+//! Congestion window: a concurrency limit that adapts to latency (AIMD).
 //!
-//! Whatever is asked of a node beyond what it can do makes all of it late, and who waits too long gives up and asks again: the
-//! node would work for nobody. So the window shrinks when things take too long, and grows while they are quick and it is full.
-//! Who does not fit waits in the order of coming, and costs nothing but the place.
+//! Under overload every request is late, so callers time out and retry, and the node does only
+//! wasted work. The window shrinks when requests are slow, and grows while they are fast and it is
+//! full. Excess requests wait in a cheap FIFO queue.
 
 use std::time::Duration;
 
@@ -12,24 +12,25 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// What is left of the window when things take too long.
-const CUT: f64 = 0.7;
+/// Multiplicative decrease factor.
+const DECREASE_FACTOR: f64 = 0.7;
 
-/// Who has waited for a turn for so long is told to try again, before anything was done: its client may soon give up by itself.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum queue time. The request is then rejected as retryable, because its client may soon time
+/// out.
+pub(crate) const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between which sizes a window moves.
+/// Initial size and bounds of a window.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sizes {
+pub(crate) struct WindowLimits {
     pub(crate) first: u16,
     pub(crate) min: u16,
     pub(crate) max: u16,
-    /// What takes longer says that too much is under way.
+    /// Latency at or above this signals congestion.
     pub(crate) quick: Duration,
 }
 
-impl Sizes {
-    /// A window that never moves.
+impl WindowLimits {
+    /// A window of constant size.
     pub(crate) const fn fixed(size: u16) -> Self {
         Self {
             first: size,
@@ -41,21 +42,21 @@ impl Sizes {
 }
 
 pub(crate) struct CongestionWindow {
-    sizes: Sizes,
+    sizes: WindowLimits,
     turns: Semaphore,
     state: Mutex<State>,
 }
 
 struct State {
     size: f64,
-    /// Turns that there are, taken or free: those above the size go when they are given back.
+    /// Total permits, held or free. Those above `size` are discarded on release.
     turns: u16,
-    /// When there was too much under way; `None` before that happened.
+    /// Time of the last decrease.
     cut: Option<Instant>,
 }
 
-/// A turn; the next one has it when this is dropped.
-pub(crate) struct Turn<'a> {
+/// A permit, released on drop.
+pub(crate) struct WindowPermit<'a> {
     window: &'a CongestionWindow,
     permit: Option<SemaphorePermit<'a>>,
     since: Instant,
@@ -63,7 +64,7 @@ pub(crate) struct Turn<'a> {
 }
 
 impl CongestionWindow {
-    pub(crate) fn new(sizes: Sizes) -> Self {
+    pub(crate) fn new(sizes: WindowLimits) -> Self {
         Self {
             sizes,
             turns: Semaphore::new(sizes.first.into()),
@@ -75,20 +76,19 @@ impl CongestionWindow {
         }
     }
 
-    /// Waits for a turn, but not for longer than this.
-    pub(crate) async fn take(&self, patience: Duration) -> Option<Turn<'_>> {
-        // It is never closed.
+    /// Waits up to `patience` for a permit.
+    pub(crate) async fn acquire(&self, patience: Duration) -> Option<WindowPermit<'_>> {
+        // The semaphore is never closed.
         let permit = timeout(patience, self.turns.acquire()).await.ok()?.ok()?;
-        Some(self.turn(permit))
+        Some(self.wrap_permit(permit))
     }
 
-    /// A turn, if one is free.
-    pub(crate) fn try_take(&self) -> Option<Turn<'_>> {
-        Some(self.turn(self.turns.try_acquire().ok()?))
+    pub(crate) fn try_acquire(&self) -> Option<WindowPermit<'_>> {
+        Some(self.wrap_permit(self.turns.try_acquire().ok()?))
     }
 
-    fn turn<'a>(&'a self, permit: SemaphorePermit<'a>) -> Turn<'a> {
-        Turn {
+    fn wrap_permit<'a>(&'a self, permit: SemaphorePermit<'a>) -> WindowPermit<'a> {
+        WindowPermit {
             window: self,
             permit: Some(permit),
             since: Instant::now(),
@@ -96,17 +96,18 @@ impl CongestionWindow {
         }
     }
 
-    fn ended(&self, permit: SemaphorePermit<'_>, since: Instant, is_refused: bool) {
+    fn release(&self, permit: SemaphorePermit<'_>, since: Instant, is_refused: bool) {
         let now = Instant::now();
         let mut state = self.state.lock();
         if is_refused || now.duration_since(since) >= self.sizes.quick {
-            // Those that began before the last cut say nothing new.
+            // Ignore requests that started before the last decrease.
             if state.cut.is_none_or(|cut| since > cut) {
-                state.size = (state.size * CUT).max(self.sizes.min.into());
+                state.size = (state.size * DECREASE_FACTOR).max(self.sizes.min.into());
                 state.cut = Some(now);
             }
         } else if self.turns.available_permits() == 0 {
-            // Doubles with each round until there is too much, then grows by one a round.
+            // Slow start doubles the window per round until the first congestion. After that it
+            // grows by one per round.
             let more = match state.cut {
                 None => 1.0,
                 Some(_) => 1.0 / state.size,
@@ -116,7 +117,7 @@ impl CongestionWindow {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "between two numbers of that type"
+            reason = "clamped between two `u16` values"
         )]
         let wanted = state.size as u16;
         if state.turns > wanted {
@@ -129,17 +130,17 @@ impl CongestionWindow {
     }
 }
 
-impl Turn<'_> {
-    /// Whoever was asked has no time: nothing was done.
+impl WindowPermit<'_> {
+    /// Marks the request as rejected for overload, which signals congestion.
     pub(crate) const fn refused(&mut self) {
         self.is_refused = true;
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for WindowPermit<'_> {
     fn drop(&mut self) {
         if let Some(permit) = self.permit.take() {
-            self.window.ended(permit, self.since, self.is_refused);
+            self.window.release(permit, self.since, self.is_refused);
         }
     }
 }
@@ -153,18 +154,19 @@ mod tests {
 
     use super::*;
 
-    const SIZES: Sizes = Sizes {
+    const SIZES: WindowLimits = WindowLimits {
         first: 8,
         min: 2,
         max: 1_000,
         quick: Duration::from_millis(500),
     };
 
-    /// Sends as much as it may through a node that does `capacity` a second, one after the other; how many were under way.
+    /// Saturates a simulated node that completes `capacity` requests per second. Returns the
+    /// steady-state concurrency.
     async fn settled(window: &CongestionWindow, capacity: u32) -> usize {
         let mut turns = VecDeque::new();
         for _ in 0..20_000 {
-            while let Some(turn) = window.try_take() {
+            while let Some(turn) = window.try_acquire() {
                 turns.push_back(turn);
             }
             advance(Duration::from_secs(1) / capacity).await;
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_more_is_under_way_than_is_done_in_time() {
+    async fn the_window_converges_to_the_capacity() {
         let window = CongestionWindow::new(SIZES);
         for capacity in [1_000, 20, 200] {
             let under_way = settled(&window, capacity).await;
@@ -184,42 +186,42 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_who_asks_seldom_says_nothing_about_how_much_could_be_done() {
+    async fn an_underused_window_does_not_grow() {
         let window = CongestionWindow::new(SIZES);
         for _ in 0..100 {
-            drop(window.try_take());
+            drop(window.try_acquire());
         }
-        let all: Vec<_> = std::iter::from_fn(|| window.try_take()).collect();
+        let all: Vec<_> = std::iter::from_fn(|| window.try_acquire()).collect();
         assert_eq!(all.len(), usize::from(SIZES.first));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_has_the_next_turn_and_one_who_is_refused_makes_room_for_nobody() {
-        let sizes = Sizes {
+    async fn waiters_are_fifo_and_a_rejection_shrinks_the_window() {
+        let sizes = WindowLimits {
             min: 1,
-            ..Sizes::fixed(2)
+            ..WindowLimits::fixed(2)
         };
         let window = CongestionWindow::new(sizes);
-        let (first, mut second) = (window.try_take(), window.try_take().expect("free"));
+        let (first, mut second) = (window.try_acquire(), window.try_acquire().expect("free"));
         let patience = Duration::from_secs(5);
         let (mut next, mut last) = (
-            Box::pin(window.take(patience)),
-            Box::pin(window.take(patience)),
+            Box::pin(window.acquire(patience)),
+            Box::pin(window.acquire(patience)),
         );
         assert!(poll!(&mut next).is_pending());
         assert!(poll!(&mut last).is_pending());
         drop(first);
-        assert!(poll!(&mut last).is_pending(), "not out of turn");
+        assert!(poll!(&mut last).is_pending(), "waiters are served in order");
         let next = next.await.expect("its turn");
         second.refused();
         drop(second);
         drop(next);
         assert!(last.await.is_some());
 
-        let fixed = CongestionWindow::new(Sizes::fixed(1));
-        let held = fixed.try_take();
-        assert!(fixed.take(patience).await.is_none(), "too long");
+        let fixed = CongestionWindow::new(WindowLimits::fixed(1));
+        let held = fixed.try_acquire();
+        assert!(fixed.acquire(patience).await.is_none(), "too long");
         drop(held);
-        assert!(fixed.take(patience).await.is_some());
+        assert!(fixed.acquire(patience).await.is_some());
     }
 }

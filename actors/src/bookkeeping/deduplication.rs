@@ -1,8 +1,8 @@
-//! Deduplication: a command of another node that is sent again is applied once.
+//! Deduplicates retried commands from other nodes.
 //!
-//! A row in the shard names the command and what came of it. It is part of the command's own log entry, so it is there
-//! exactly if the command was applied, also for the next owner. Only commands of *other* nodes have one: a gateway that
-//! owns the shard dies with the owner, and with it whoever could ask again. Rows are forgotten after [`WINDOW`].
+//! A row holds the request ID and the outcome. It is part of the command's log entry, so it exists
+//! exactly if the command was applied, also on the next owner. Local commands need no row, because
+//! their caller dies with the owner. Rows expire after [`WINDOW`].
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -20,18 +20,17 @@ use umbel_core::{
 };
 use umbel_storage::{
     codec,
-    ledger::{Ledger, Refusal},
+    ledger::{Ledger, ProposeError},
     table::{Table, Write},
 };
 
 use crate::{model::Refused, records::Rows, rpc::RequestId};
 
-/// How long a command is remembered. A gateway gives a command up after two seconds; what it sent last may wait in
-/// queues for as long again. Five times the first is ample, and costs a busy shard (1,000 commands of other nodes a
-/// second) 1 MB.
+/// Retention of a row. A gateway retries for two seconds, and its last attempt may be queued for
+/// two more. Ten seconds is ample and costs 1 MB at 1,000 remote commands per second.
 pub(crate) const WINDOW: Duration = Duration::from_secs(10);
-/// Commands that are remembered in one shard. Beyond it commands of other nodes are refused as too many; 64 shards
-/// take 100,000 a second before that.
+/// Maximum rows per shard. Further remote commands are rejected. 64 shards reach this at 100,000
+/// commands per second.
 const REMEMBERED_MAX: usize = 16_384;
 /// Rows removed by one log entry.
 const PRUNED_MAX: usize = 2_048;
@@ -40,7 +39,7 @@ const PAGE: usize = 1_000;
 /// Format of a row.
 const FORMAT: u8 = 1;
 
-/// What came of a command: enough to answer it again, with the command itself at hand.
+/// A command's result. Together with the command, it is enough to rebuild the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
     Opened(Opened),
@@ -49,19 +48,19 @@ pub(crate) enum Outcome {
     Deleted,
 }
 
-/// The commands that are remembered.
+/// In-memory index of the applied request IDs.
 #[derive(Default)]
-pub(crate) struct Applied(Mutex<Known>);
+pub(crate) struct DedupIndex(Mutex<Known>);
 
 #[derive(Default)]
 struct Known {
-    /// Whether this owner told everybody what the command led to.
+    /// `true` once this owner has published the command's effects.
     told: HashMap<RequestId, bool>,
     order: VecDeque<(Tick, RequestId)>,
 }
 
-impl Applied {
-    pub(crate) fn knows(&self, id: &RequestId) -> bool {
+impl DedupIndex {
+    pub(crate) fn contains(&self, id: &RequestId) -> bool {
         self.0.lock().told.contains_key(id)
     }
 
@@ -69,18 +68,18 @@ impl Applied {
         self.0.lock().told.len() >= REMEMBERED_MAX
     }
 
-    pub(crate) fn is_told(&self, id: &RequestId) -> bool {
+    pub(crate) fn is_published(&self, id: &RequestId) -> bool {
         self.0.lock().told.get(id).copied().unwrap_or(false)
     }
 
-    pub(crate) fn set_told(&self, id: &RequestId) {
+    pub(crate) fn set_published(&self, id: &RequestId) {
         if let Some(told) = self.0.lock().told.get_mut(id) {
             *told = true;
         }
     }
 
-    /// A command's row is durable.
-    pub(crate) fn note(&self, id: RequestId, now: Tick) {
+    /// Records a committed command.
+    pub(crate) fn insert(&self, id: RequestId, now: Tick) {
         let mut known = self.0.lock();
         if known.told.insert(id, false).is_none() {
             known.order.push_back((now, id));
@@ -95,7 +94,7 @@ impl Applied {
         self.0.lock().told.len()
     }
 
-    /// Takes out what need not be remembered any more.
+    /// Removes and returns the expired IDs.
     fn take_expired(&self, now: Tick) -> Vec<RequestId> {
         let mut known = self.0.lock();
         let mut expired = Vec::new();
@@ -114,15 +113,15 @@ impl Applied {
         expired
     }
 
-    /// They could not be removed: tried again later.
+    /// Reinserts IDs whose deletion failed, for a later retry.
     fn put_back(&self, ids: Vec<RequestId>, now: Tick) {
         for id in ids {
-            self.note(id, now);
+            self.insert(id, now);
         }
     }
 }
 
-/// What to remember of a decision, if it is one that must not be made twice.
+/// Extracts the outcome of a decision that must not be repeated.
 pub(crate) fn outcome(
     effects: &[Effect],
     verb: Option<Verb>,
@@ -175,21 +174,25 @@ fn is_removal(effects: &[Effect]) -> bool {
     })
 }
 
-/// The row that remembers a command.
+/// Builds the deduplication row of a command.
 pub(crate) fn row(id: &RequestId, outcome: Outcome) -> Result<Write, Refused> {
     let value = codec::encode(FORMAT, &outcome).map_err(|_too_large| Refused::TooLarge)?;
     Ok(Write::put(Table::Applied, key(id), value))
 }
 
-/// What came of a command, if it was applied.
+/// Reads a command's outcome, if it was applied.
 pub(crate) fn find(rows: Rows<'_>, id: &RequestId) -> Result<Option<Outcome>, Refused> {
     let row = rows.get(Table::Applied, &key(id))?;
     row.map(|row| codec::decode(FORMAT, &row).map_err(|why| rows.unreadable(&why)))
         .transpose()
 }
 
-/// A new owner learns what was applied before it.
-pub(crate) async fn recover(rows: Rows<'_>, applied: &Applied, now: Tick) -> Result<(), Refused> {
+/// Rebuilds the index on a new owner.
+pub(crate) async fn recover(
+    rows: Rows<'_>,
+    applied: &DedupIndex,
+    now: Tick,
+) -> Result<(), Refused> {
     applied.clear();
     let mut after: Option<Vec<u8>> = None;
     loop {
@@ -202,17 +205,17 @@ pub(crate) async fn recover(rows: Rows<'_>, applied: &Applied, now: Tick) -> Res
             let Some(id) = id_of(key) else {
                 return Err(Refused::Unreadable);
             };
-            applied.note(id, now);
+            applied.insert(id, now);
         }
         tokio::task::yield_now().await;
     }
 }
 
-/// Removes rows that nobody can ask for any more. One log entry now and then, and none where no other node asks.
+/// Deletes expired rows in one log entry. Writes nothing if there are none.
 pub(crate) fn prune(
     ledger: &dyn Ledger,
     (shard, term): (ShardId, Term),
-    applied: &Arc<Applied>,
+    applied: &Arc<DedupIndex>,
     now: Tick,
 ) {
     let expired = applied.take_expired(now);
@@ -228,7 +231,7 @@ pub(crate) fn prune(
     tokio::spawn(async move {
         // Another owner prunes for itself.
         match receipt.await {
-            Ok(()) | Err(Refusal::NotOwner) => {},
+            Ok(()) | Err(ProposeError::NotOwner) => {},
             Err(_) => applied.put_back(expired, now),
         }
     });

@@ -1,12 +1,13 @@
-//! Lost-gateway sweep: a gateway is asked, or is gone, and whoever of its clients does not answer has lost its connection.
+//! Gateway sweep: marks clients as lost if their gateway is gone or does not confirm them.
 //!
-//! A call is open from the moment its gateway's word is due. Who connects through that gateway meanwhile has answered,
-//! so a list that was made before cannot harm it. When the word is complete, late, or not to be had, the call closes:
-//! unless all have answered, the table is walked, and each client of the gateway that has not answered is doubted: its actor
-//! looks once more and, if it is so, tells the machine that the gateway is lost. The walk has a rate, so that a gateway
-//! of ten thousand clients does not stop everybody else.
+//! A sweep opens when a gateway's connection list is due. Clients that connect meanwhile count as
+//! confirmed, so an older list cannot affect them. The sweep closes when the list is complete, late
+//! or unavailable. Unless all clients are confirmed, the shard's table is scanned. The actor of
+//! each unconfirmed client checks again and reports the gateway loss to its state machine. The scan
+//! is rate-limited, so that a gateway with 10,000 clients does not starve other work.
 //!
-//! The word of a gateway whose link is up is never late: it is busy, or the owner is, and doubting thousands would make both busier.
+//! A connected gateway never times out. It or the owner is busy, and checking thousands of clients
+//! would add load to both.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -22,93 +23,94 @@ use tracing::debug;
 use umbel_core::{ids::ClientId, time::Tick};
 use umbel_storage::nodes::Nodes;
 
-use super::incarnations::{Life, Verdict, is_linked, judge};
+use super::incarnations::{Incarnation, Liveness, check_liveness, is_linked};
 
-/// One gateway's clients in one shard, called by name.
+/// A sweep over one gateway's clients in one shard.
 pub(crate) struct GatewaySweep {
-    pub(crate) life: Life,
+    pub(crate) life: Incarnation,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     answered: HashSet<ClientId>,
-    /// The gateway has answered for all, without naming them.
+    /// The gateway confirmed all clients without listing them.
     is_confirmed: bool,
-    /// When the call closes by itself.
+    /// Deadline at which the sweep closes.
     until: Option<Tick>,
-    /// The gateway's comparison that answers it.
+    /// The gateway's reconciliation round.
     round: Option<u64>,
     is_closing: bool,
-    /// How far the walk came.
+    /// Position of the table scan.
     cursor: Option<ClientId>,
     is_walked: bool,
-    /// Those whose actor could not look.
+    /// Clients whose check must be retried.
     again: Vec<ClientId>,
     doubted: usize,
 }
 
 impl GatewaySweep {
-    pub(crate) fn has_answered(&self, client: &ClientId) -> bool {
+    pub(crate) fn is_client_confirmed(&self, client: &ClientId) -> bool {
         let state = self.state.lock();
         state.is_confirmed || state.answered.contains(client)
     }
 
-    /// Those who have answered, if they are at least so many and not too many to be looked at in one turn.
-    pub(crate) fn answered(&self, expected: RangeInclusive<usize>) -> Option<Vec<ClientId>> {
+    /// Returns the confirmed clients if their number is within `expected`.
+    pub(crate) fn confirmed_clients(
+        &self,
+        expected: RangeInclusive<usize>,
+    ) -> Option<Vec<ClientId>> {
         let answered = &self.state.lock().answered;
         let is_expected = expected.contains(&answered.len());
         is_expected.then(|| answered.iter().cloned().collect())
     }
 
-    pub(crate) fn answer(&self, client: ClientId) {
+    pub(crate) fn confirm(&self, client: ClientId) {
         self.state.lock().answered.insert(client);
     }
 
-    /// The gateway's word is complete.
+    /// Marks the gateway's list as complete.
     pub(crate) fn close(&self) {
         self.state.lock().is_closing = true;
     }
 
-    /// The gateway is speaking: it is given time for the rest.
+    /// Extends the deadline while the gateway is sending its list.
     pub(crate) fn prolong(&self, until: Tick) {
         let mut state = self.state.lock();
         state.until = state.until.map(|set| set.max(until));
     }
 
-    /// An actor could not look: it is asked again.
-    pub(crate) fn again(&self, client: ClientId) {
+    /// Queues a client whose actor could not run the check.
+    pub(crate) fn retry(&self, client: ClientId) {
         self.state.lock().again.push(client);
     }
 
-    /// Takes out those whose actor could not look.
-    pub(crate) fn take_again(&self) -> Vec<ClientId> {
+    pub(crate) fn take_retries(&self) -> Vec<ClientId> {
         std::mem::take(&mut self.state.lock().again)
     }
 
-    /// There was no time for them in this turn.
+    /// Requeues clients that did not fit into this tick.
     pub(crate) fn put_back(&self, clients: &[ClientId]) {
         self.state.lock().again.extend_from_slice(clients);
     }
 
-    /// An actor was asked to look.
-    pub(crate) fn count_doubt(&self) {
+    /// Counts a check that was sent to an actor.
+    pub(crate) fn count_check(&self) {
         self.state.lock().doubted += 1;
     }
 
-    /// The client after which the walk goes on.
+    /// The client after which the scan continues.
     pub(crate) fn cursor(&self) -> Option<ClientId> {
         self.state.lock().cursor.clone()
     }
 
-    /// The walk came to this client, who may be the last.
-    pub(crate) fn came_to(&self, cursor: Option<ClientId>, is_last: bool) {
+    pub(crate) fn set_cursor(&self, cursor: Option<ClientId>, is_last: bool) {
         let mut state = self.state.lock();
         state.cursor = cursor;
         state.is_walked = is_last;
     }
 
-    pub(crate) fn is_walked(&self) -> bool {
+    pub(crate) fn is_scanned(&self) -> bool {
         let state = self.state.lock();
         state.is_walked || state.is_confirmed
     }
@@ -120,25 +122,25 @@ impl GatewaySweep {
     }
 }
 
-/// The roll calls of a shard.
+/// The open sweeps of a shard.
 #[derive(Default)]
-pub(crate) struct Rolls {
+pub(crate) struct GatewaySweeps {
     open: Mutex<Vec<Arc<GatewaySweep>>>,
-    /// So that a connect need not look when there is none.
+    /// Lets a connect skip the lock if no sweep is open.
     is_any: AtomicBool,
     /// Gateways that may have clients here, and whether they are known to be gone.
-    gateways: Mutex<BTreeMap<Life, bool>>,
+    gateways: Mutex<BTreeMap<Incarnation, bool>>,
 }
 
-impl Rolls {
+impl GatewaySweeps {
     pub(crate) fn clear(&self) {
         self.open.lock().clear();
         self.gateways.lock().clear();
         self.is_any.store(false, Ordering::Release);
     }
 
-    /// A client of this gateway is there.
-    pub(crate) fn met(&self, life: Life) {
+    /// Records that this gateway has a client in the shard.
+    pub(crate) fn track(&self, life: Incarnation) {
         let mut gateways = self.gateways.lock();
         match gateways.get_mut(&life) {
             Some(is_called) => *is_called = false,
@@ -148,37 +150,37 @@ impl Rolls {
         }
     }
 
-    /// A client of this gateway was there, and its record says already that the gateway is gone: nobody need be asked.
-    pub(crate) fn met_gone(&self, life: Life) {
+    /// Records a gateway that a client's record already marks as lost, so it needs no sweep.
+    pub(crate) fn track_gone(&self, life: Incarnation) {
         self.gateways.lock().entry(life).or_insert(true);
     }
 
-    /// Who connected has answered.
-    pub(crate) fn connected(&self, life: Life, client: &ClientId) {
-        self.met(life);
+    /// Confirms a client that just connected.
+    pub(crate) fn connected(&self, life: Incarnation, client: &ClientId) {
+        self.track(life);
         if self.is_any.load(Ordering::Acquire) {
-            self.answer(life, client);
+            self.confirm(life, client);
         }
     }
 
-    pub(crate) fn answer(&self, life: Life, client: &ClientId) {
+    pub(crate) fn confirm(&self, life: Incarnation, client: &ClientId) {
         for roll in self.open.lock().iter().filter(|roll| roll.life == life) {
-            roll.answer(client.clone());
+            roll.confirm(client.clone());
         }
     }
 
-    /// A gateway holds all that is recorded with it.
-    pub(crate) fn answer_all(&self, life: Life) {
+    /// Confirms all clients of a gateway.
+    pub(crate) fn confirm_all(&self, life: Incarnation) {
         for roll in self.open.lock().iter().filter(|roll| roll.life == life) {
             let mut state = roll.state.lock();
             (state.is_confirmed, state.is_closing) = (true, true);
         }
-        // It may have been found gone just now: then it is called again.
-        self.met(life);
+        // If the gateway was just found gone, this makes it get a new sweep.
+        self.track(life);
     }
 
-    /// Opens a call that closes at a time unless its gateway's word comes first. One that is open already goes on.
-    pub(crate) fn open(&self, life: Life, until: Tick) -> Arc<GatewaySweep> {
+    /// Opens a sweep with a deadline, or returns the one that is already open.
+    pub(crate) fn open(&self, life: Incarnation, until: Tick) -> Arc<GatewaySweep> {
         let mut open = self.open.lock();
         let known = open
             .iter()
@@ -193,8 +195,8 @@ impl Rolls {
         self.add(&mut open, life, state)
     }
 
-    /// Calls the clients of a gateway that is gone. What it said in a call that is still open counts for nothing.
-    pub(crate) fn call_gone(&self, life: Life) {
+    /// Starts a sweep of a lost gateway. Confirmations in other open sweeps do not count.
+    pub(crate) fn sweep_gone(&self, life: Incarnation) {
         let state = State {
             is_closing: true,
             ..State::default()
@@ -205,7 +207,7 @@ impl Rolls {
     fn add(
         &self,
         open: &mut Vec<Arc<GatewaySweep>>,
-        life: Life,
+        life: Incarnation,
         state: State,
     ) -> Arc<GatewaySweep> {
         let state = Mutex::new(state);
@@ -215,27 +217,27 @@ impl Rolls {
         roll
     }
 
-    /// No call closes by itself before this time.
+    /// Extends the deadline of all sweeps.
     pub(crate) fn prolong_all(&self, until: Tick) {
         self.open.lock().iter().for_each(|roll| roll.prolong(until));
     }
 
-    /// The same for the calls of gateways that can be spoken to.
+    /// Extends the deadline of sweeps whose gateway is connected.
     pub(crate) fn prolong_linked(&self, nodes: &dyn Nodes, until: Tick) {
         let open = self.open.lock();
         let linked = open.iter().filter(|roll| is_linked(roll.life, nodes));
         linked.for_each(|roll| roll.prolong(until));
     }
 
-    /// A gateway begins to speak.
-    pub(crate) fn begin(&self, life: Life, round: u64, until: Tick) -> Arc<GatewaySweep> {
+    /// Starts a gateway's reconciliation round.
+    pub(crate) fn begin(&self, life: Incarnation, round: u64, until: Tick) -> Arc<GatewaySweep> {
         let roll = self.open(life, until);
         roll.state.lock().round = Some(round);
         roll
     }
 
-    /// The call that a gateway's words belong to.
-    pub(crate) fn find(&self, life: Life, round: u64) -> Option<Arc<GatewaySweep>> {
+    /// Finds the sweep of a reconciliation round.
+    pub(crate) fn find(&self, life: Incarnation, round: u64) -> Option<Arc<GatewaySweep>> {
         let open = self.open.lock();
         let found = open.iter().find(|roll| {
             let state = roll.state.lock();
@@ -244,29 +246,28 @@ impl Rolls {
         found.map(Arc::clone)
     }
 
-    /// Whether any gateway is called.
     #[cfg(test)]
     pub(crate) fn is_any_open(&self) -> bool {
         !self.open.lock().is_empty()
     }
 
-    fn is_open(&self, life: Life) -> bool {
+    fn is_open(&self, life: Incarnation) -> bool {
         self.open.lock().iter().any(|roll| roll.life == life)
     }
 
-    /// Gateways that are gone, and were not called yet.
-    pub(crate) fn newly_gone(&self, nodes: &dyn Nodes) -> Vec<Life> {
+    /// Returns the lost gateways that have not been swept yet.
+    pub(crate) fn newly_gone(&self, nodes: &dyn Nodes) -> Vec<Incarnation> {
         let mut gateways = self.gateways.lock();
         let mut gone = Vec::new();
         for (life, is_called) in gateways.iter_mut() {
-            let is_due = match judge(*life, nodes) {
-                Verdict::Alive => {
+            let is_due = match check_liveness(*life, nodes) {
+                Liveness::Alive => {
                     *is_called = false;
                     false
                 },
-                Verdict::Gone => true,
-                // It may be a node that this one has yet to hear of: it has the time that others have.
-                Verdict::Stranger => !self.is_open(*life),
+                Liveness::Gone => true,
+                // This node may not know the gateway yet, so give it the usual deadline.
+                Liveness::Unknown => !self.is_open(*life),
             };
             if is_due && life.is_known() && !*is_called {
                 *is_called = true;
@@ -287,10 +288,10 @@ impl Rolls {
             .collect()
     }
 
-    /// Lets go of a call whose walk is over, once no actor holds it.
+    /// Removes a finished sweep once no actor references it.
     pub(crate) fn end(&self, roll: &Arc<GatewaySweep>) {
         let mut open = self.open.lock();
-        // Ours and the list's.
+        // The caller and the list hold two references.
         if Arc::strong_count(roll) > 2 || !roll.state.lock().again.is_empty() {
             return;
         }

@@ -7,17 +7,17 @@ use umbel_core::{
     device::{DeviceRecord, Link, Session},
     ids::NodeId,
 };
-use umbel_storage::nodes::{Boot, Nodes, Reach};
+use umbel_storage::nodes::{Boot, Nodes, Reachability};
 
-/// One life of a gateway's process. Its connections end with it.
+/// One run of a gateway's process. Its connections end with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Life {
+pub(crate) struct Incarnation {
     pub(crate) node: NodeId,
     pub(crate) boot: u64,
 }
 
-impl Life {
-    pub(crate) fn of(session: &Session) -> Self {
+impl Incarnation {
+    pub(crate) fn from_session(session: &Session) -> Self {
         Self {
             node: session.gateway,
             boot: session.gateway_boot,
@@ -25,89 +25,92 @@ impl Life {
     }
 
     /// The gateway of a record's connection, if one is open or may be.
-    pub(crate) fn of_record(record: &DeviceRecord) -> Option<Self> {
+    pub(crate) fn from_record(record: &DeviceRecord) -> Option<Self> {
         let session = record.session.as_ref()?;
         match session.link {
-            Link::Up | Link::Lost { .. } => Some(Self::of(session)),
+            Link::Up | Link::Lost { .. } => Some(Self::from_session(session)),
             Link::Down { .. } => None,
         }
     }
 
-    /// Records of releases that did not write gateways down.
+    /// Returns `false` for records of releases that did not store the gateway.
     pub(crate) const fn is_known(self) -> bool {
         self.node.0 != 0
     }
 }
 
-impl fmt::Display for Life {
+impl fmt::Display for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.node, self.boot)
     }
 }
 
-/// What is known of a gateway.
+/// The liveness of a gateway incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// It is there, or its link is broken and nothing confirms more.
+pub(crate) enum Liveness {
+    /// Connected, or unreachable but not confirmed dead.
     Alive,
     /// Its process is gone.
     Gone,
-    /// It is not a node of this cluster, as far as this node has heard.
-    Stranger,
+    /// Not a known node of this cluster.
+    Unknown,
 }
 
-/// Judges a gateway by what this node knows.
-pub(crate) fn judge(life: Life, nodes: &dyn Nodes) -> Verdict {
+/// Evaluates a gateway's liveness from the local peer list.
+pub(crate) fn check_liveness(life: Incarnation, nodes: &dyn Nodes) -> Liveness {
     if life.node == nodes.me() {
         return if life.boot == nodes.boot().0 {
-            Verdict::Alive
+            Liveness::Alive
         } else {
-            Verdict::Gone
+            Liveness::Gone
         };
     }
     let peers = nodes.peers();
     let Some(peer) = peers.iter().find(|peer| peer.node == life.node) else {
-        return Verdict::Stranger;
+        return Liveness::Unknown;
     };
     let is_replaced = peer.boot.is_some_and(|boot| boot.0 > life.boot);
-    if peer.reach == Reach::Gone || is_replaced {
-        Verdict::Gone
+    if peer.reach == Reachability::Gone || is_replaced {
+        Liveness::Gone
     } else {
-        Verdict::Alive
+        Liveness::Alive
     }
 }
 
-/// Whether a gateway cannot be spoken to. It may only be cut off; but a client that comes back through another node
-/// meanwhile has lost its connection there, and takes nothing over from anybody.
-pub(crate) fn is_cut_off(life: Life, nodes: &dyn Nodes) -> bool {
-    if judge(life, nodes) != Verdict::Alive {
+/// Returns `true` if the gateway is unreachable or gone. A client that reconnects through another
+/// node meanwhile is not a takeover.
+pub(crate) fn is_cut_off(life: Incarnation, nodes: &dyn Nodes) -> bool {
+    if check_liveness(life, nodes) != Liveness::Alive {
         return true;
     }
     let peers = nodes.peers();
     let peer = peers.iter().find(|peer| peer.node == life.node);
-    peer.is_some_and(|peer| peer.reach != Reach::Connected)
+    peer.is_some_and(|peer| peer.reach != Reachability::Connected)
 }
 
-/// Whether this very life of a gateway can be spoken to. Records from a backup may name later ones than there are.
-pub(crate) fn is_linked(life: Life, nodes: &dyn Nodes) -> bool {
+/// Returns `true` if exactly this incarnation is connected. Restored records may name later boots
+/// than exist.
+pub(crate) fn is_linked(life: Incarnation, nodes: &dyn Nodes) -> bool {
     if life.node == nodes.me() {
         return life.boot == nodes.boot().0;
     }
     let peers = nodes.peers();
     let peer = peers.iter().find(|peer| peer.node == life.node);
-    peer.is_some_and(|peer| peer.reach == Reach::Connected && peer.boot == Some(Boot(life.boot)))
+    peer.is_some_and(|peer| {
+        peer.reach == Reachability::Connected && peer.boot == Some(Boot(life.boot))
+    })
 }
 
-/// Numbers of lives. It grows by one for each start of a node that is heard of, and is never cleared.
+/// Interning table. It grows by one entry per observed node start and is never cleared.
 #[derive(Debug, Default)]
-pub(crate) struct Lives(RwLock<Vec<Life>>);
+pub(crate) struct Incarnations(RwLock<Vec<Incarnation>>);
 
 /// No connection.
-pub(crate) const NO_LIFE: u32 = 0;
+pub(crate) const NO_INCARNATION: u32 = 0;
 
-impl Lives {
-    /// The number of a life; above zero.
-    pub(crate) fn number(&self, life: Life) -> u32 {
+impl Incarnations {
+    /// Interns an incarnation. Numbers start at 1.
+    pub(crate) fn intern(&self, life: Incarnation) -> u32 {
         let known = position(&self.0.read(), life);
         if let Some(number) = known {
             return number;
@@ -117,18 +120,17 @@ impl Lives {
             return number;
         }
         lives.push(life);
-        u32::try_from(lives.len()).unwrap_or(NO_LIFE)
+        u32::try_from(lives.len()).unwrap_or(NO_INCARNATION)
     }
 
-    /// The life of a number.
-    pub(crate) fn of(&self, number: u32) -> Option<Life> {
+    pub(crate) fn resolve(&self, number: u32) -> Option<Incarnation> {
         let index = usize::try_from(number).ok()?.checked_sub(1)?;
         self.0.read().get(index).copied()
     }
 }
 
-fn position(lives: &[Life], life: Life) -> Option<u32> {
-    // The last one is the one that most clients have.
+fn position(lives: &[Incarnation], life: Incarnation) -> Option<u32> {
+    // Search from the end, because most clients use the latest incarnation.
     let index = lives.iter().rposition(|known| *known == life)?;
     u32::try_from(index + 1).ok()
 }

@@ -1,5 +1,5 @@
-//! Times in which an owner may not speak for its shard, because its lease has lapsed. It refuses heartbeats, connects and
-//! comparisons meanwhile, so they are nobody else's silence.
+//! Tracks periods in which an owner's lease has lapsed. It rejects heartbeats, connects and
+//! reconciliations meanwhile, so that time must not count as silence of clients or gateways.
 
 use std::time::Duration;
 
@@ -9,9 +9,8 @@ use umbel_core::time::Tick;
 /// A shorter lapse costs nothing but the commands that are refused meanwhile.
 const LONG: Duration = Duration::from_secs(3);
 
-/// Of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct Lapse(Mutex<State>);
+pub(crate) struct LeaseLapse(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -19,13 +18,14 @@ struct State {
     long_ended: Option<Tick>,
 }
 
-impl Lapse {
-    /// There is no lease; whether that has lasted long.
-    pub(crate) fn goes_on(&self, now: Tick) -> bool {
+impl LeaseLapse {
+    /// Records that there is no lease. Returns `true` once the lapse is long.
+    pub(crate) fn mark_lapsed(&self, now: Tick) -> bool {
         now - *self.0.lock().since.get_or_insert(now) >= LONG
     }
 
-    /// There is a lease. `is_resumed`: in the same term; in another, everything is timed anew anyway.
+    /// Records a valid lease. `is_resumed` means the same term. A new term resets all timers
+    /// anyway.
     pub(crate) fn end(&self, now: Tick, is_resumed: bool) {
         let mut state = self.0.lock();
         let was_long = state.since.take().is_some_and(|since| now - since >= LONG);
@@ -34,12 +34,12 @@ impl Lapse {
         }
     }
 
-    /// When the last long one ended.
+    /// The end time of the last long lapse.
     pub(crate) fn long_ended(&self) -> Option<Tick> {
         self.0.lock().long_ended
     }
 
-    /// Whether there is one, or a long one ended less than this ago.
+    /// Returns `true` during a lapse, and for `within` after a long one.
     pub(crate) fn is_recent(&self, now: Tick, within: Duration) -> bool {
         let state = self.0.lock();
         state.since.is_some() || state.long_ended.is_some_and(|ended| now - ended < within)

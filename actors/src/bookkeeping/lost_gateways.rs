@@ -1,37 +1,38 @@
-//! Since when gateways are gone, so that the grace of their clients ends when it would have ended under one owner.
+//! Tracks when gateways were lost, so that an owner change does not restart the grace period of
+//! their clients.
 //!
-//! What an owner concludes of a lost gateway is in its memory only: a commit for each client would cost too much when it matters
-//! least. Each node sees for itself when another one goes, and since when a shard is served without a long break: only that time
-//! counts, for a client cannot come back while nobody serves it. What a node cannot know, because it was started later, it takes
-//! for later, never for earlier.
+//! An owner keeps a gateway loss only in memory, because one commit per client would be too
+//! expensive. Each node therefore records when peers disappear and since when each shard has been
+//! continuously served. Only served time counts, because a client cannot reconnect to a shard
+//! without an owner. A node that started later errs toward later times.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
 use umbel_core::{ids::NodeId, time::Tick};
-use umbel_storage::nodes::{Boot, Nodes, Reach};
+use umbel_storage::nodes::{Boot, Nodes, Reachability};
 
-use super::incarnations::Life;
+use super::incarnations::Incarnation;
 
-/// A shard without an owner for longer was not served: a failover takes a second or two.
-const BREAK: Duration = Duration::from_secs(5);
+/// A longer time without an owner counts as an outage. A failover takes a second or two.
+const OUTAGE_THRESHOLD: Duration = Duration::from_secs(5);
 
-/// What was seen of another node.
+/// The observed state of a peer.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     boot: Option<Boot>,
-    /// Its lives before this one were over by then.
+    /// Time by which all earlier incarnations had ended.
     began: Tick,
-    /// Since when it is gone, if it is.
+    /// Time at which the peer was first seen gone.
     gone: Option<Tick>,
 }
 
-/// See the module. One entry for each node.
+/// Loss times, one entry per peer.
 #[derive(Debug, Default)]
 pub(crate) struct Departures(Mutex<BTreeMap<NodeId, Seen>>);
 
 impl Departures {
-    /// Looks at the other nodes.
+    /// Updates the entries from the peer list.
     pub(crate) fn follow(&self, nodes: &dyn Nodes, now: Tick) {
         let mut all = self.0.lock();
         for peer in nodes.peers() {
@@ -46,16 +47,16 @@ impl Departures {
                 *seen = Seen { began, ..new };
             }
             seen.gone = match peer.reach {
-                Reach::Gone => seen.gone.or(Some(now)),
-                Reach::Connected | Reach::Unreachable => None,
+                Reachability::Gone => seen.gone.or(Some(now)),
+                Reachability::Connected | Reachability::Unreachable => None,
             };
         }
     }
 
-    /// Since when a gateway is gone that was judged to be.
-    pub(crate) fn since(&self, life: Life, nodes: &dyn Nodes, now: Tick) -> Tick {
+    /// Returns the loss time of a gateway that is known to be gone.
+    pub(crate) fn since(&self, life: Incarnation, nodes: &dyn Nodes, now: Tick) -> Tick {
         if life.node == nodes.me() {
-            return Tick::default(); // over before this process began
+            return Tick::default(); // An earlier incarnation of this node ended before this process started.
         }
         self.follow(nodes, now);
         match self.0.lock().get(&life.node) {
@@ -66,9 +67,9 @@ impl Departures {
     }
 }
 
-/// Since when a shard is served, by whomever.
+/// Tracks since when a shard has had an owner.
 #[derive(Debug, Default)]
-pub(crate) struct Served(Mutex<Option<Span>>);
+pub(crate) struct ShardUptime(Mutex<Option<Span>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Span {
@@ -76,23 +77,23 @@ struct Span {
     last: Tick,
 }
 
-impl Served {
-    /// It is served now.
-    pub(crate) fn note(&self, now: Tick) {
+impl ShardUptime {
+    /// Records that the shard is served now.
+    pub(crate) fn mark_served(&self, now: Tick) {
         let since = self.since(now);
         *self.0.lock() = Some(Span { since, last: now });
     }
 
-    /// When it was last seen to be served.
+    /// The last time that the shard was seen served.
     #[cfg(test)]
     pub(crate) fn last(&self) -> Option<Tick> {
         self.0.lock().map(|span| span.last)
     }
 
-    /// Since when it has been served without a long break; now if there is one.
+    /// The start of the current period without an outage, or `now` after an outage.
     pub(crate) fn since(&self, now: Tick) -> Tick {
         let span = *self.0.lock();
-        span.filter(|span| now - span.last < BREAK)
+        span.filter(|span| now - span.last < OUTAGE_THRESHOLD)
             .map_or(now, |span| span.since)
     }
 }
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_is_gone_since_it_was_first_seen_to_be_also_when_it_is_back() {
+    fn the_loss_time_of_a_gateway_survives_its_restart() {
         let nodes = MemoryNodes::new(NodeId(1), Boot(1));
         let see = |boot, reach| {
             nodes.set_peer(Peer {
@@ -117,36 +118,36 @@ mod tests {
                 reach,
             });
         };
-        let life = |boot| Life {
+        let life = |boot| Incarnation {
             node: NodeId(2),
             boot,
         };
         let departures = Departures::default();
-        see(5, Reach::Connected);
+        see(5, Reachability::Connected);
         departures.follow(&nodes, at(1));
-        see(5, Reach::Gone);
+        see(5, Reachability::Gone);
         departures.follow(&nodes, at(10));
         assert_eq!(departures.since(life(5), &nodes, at(20)), at(10));
-        see(6, Reach::Connected);
+        see(6, Reachability::Connected);
         assert_eq!(departures.since(life(5), &nodes, at(30)), at(10));
-        // It was only cut off for a while.
-        see(6, Reach::Gone);
+        // The gateway was only partitioned for a while.
+        see(6, Reachability::Gone);
         departures.follow(&nodes, at(40));
-        see(6, Reach::Connected);
+        see(6, Reachability::Connected);
         departures.follow(&nodes, at(50));
-        see(6, Reach::Gone);
+        see(6, Reachability::Gone);
         assert_eq!(departures.since(life(6), &nodes, at(60)), at(60));
     }
 
     #[test]
-    fn time_without_an_owner_is_no_time_to_come_back_in() {
-        let served = Served::default();
+    fn an_outage_restarts_the_uptime() {
+        let served = ShardUptime::default();
         assert_eq!(served.since(at(3)), at(3));
         for second in [5, 7, 11, 12] {
-            served.note(at(second));
+            served.mark_served(at(second));
         }
-        assert_eq!(served.since(at(14)), at(5), "a failover is no break");
-        served.note(at(30));
+        assert_eq!(served.since(at(14)), at(5), "a failover is not an outage");
+        served.mark_served(at(30));
         assert_eq!(served.since(at(31)), at(30));
     }
 }

@@ -1,4 +1,4 @@
-//! What a node remembers beside the records of its devices: small bounded tables, which know neither shards nor actors.
+//! Small, bounded in-memory tables. They depend on neither shards nor actors.
 
 pub(crate) mod admission;
 pub(crate) mod congestion;

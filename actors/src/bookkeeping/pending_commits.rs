@@ -1,7 +1,7 @@
-//! Devices that wait to learn whether their last change is committed. That may take as long as most disks are full.
+//! Devices whose last change has an unknown outcome. That can last as long as most disks are full.
 //!
-//! Nothing else may change them meanwhile, but what is stored of them is true: the change is not, or it is in there. So they are
-//! read past their actors, and a change is refused for what holds up the one before.
+//! They accept no other change meanwhile. Their stored state is valid with or without the change,
+//! so reads bypass the actor. New changes fail with the error that blocks the pending one.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +10,24 @@ use umbel_core::ids::ClientId;
 
 use crate::model::Refused;
 
-/// See the module. Those of one shard; each has an actor that is awake, so they are bounded.
+/// The in-doubt devices of one shard. Each has an awake actor, which bounds their number.
 #[derive(Debug, Default)]
-pub(crate) struct Unsettled(Mutex<BTreeMap<ClientId, Option<Refused>>>);
+pub(crate) struct InDoubtDevices(Mutex<BTreeMap<ClientId, Option<Refused>>>);
 
-/// The device waits until this is dropped.
-pub(crate) struct Waiting<'a>(&'a Unsettled, &'a ClientId);
+/// Marks a device as in doubt until dropped.
+pub(crate) struct InDoubtGuard<'a>(&'a InDoubtDevices, &'a ClientId);
 
-impl Unsettled {
-    pub(crate) fn wait<'a>(&'a self, client: &'a ClientId) -> Waiting<'a> {
+impl InDoubtDevices {
+    pub(crate) fn wait<'a>(&'a self, client: &'a ClientId) -> InDoubtGuard<'a> {
         self.0.lock().insert(client.clone(), None);
-        Waiting(self, client)
+        InDoubtGuard(self, client)
     }
 
     pub(crate) fn has(&self, client: &ClientId) -> bool {
         self.0.lock().contains_key(client)
     }
 
-    /// Refuses a change that would wait for a disk with room.
+    /// Rejects a change that would have to wait for disk space.
     pub(crate) fn admit(&self, client: &ClientId) -> Result<(), Refused> {
         match self.0.lock().get(client) {
             Some(Some(Refused::StorageFull)) => Err(Refused::StorageFull),
@@ -36,14 +36,14 @@ impl Unsettled {
     }
 }
 
-impl Waiting<'_> {
-    /// Why nobody can say yet.
-    pub(crate) fn because(&self, why: Refused) {
+impl InDoubtGuard<'_> {
+    /// Records the error that blocks the outcome.
+    pub(crate) fn set_cause(&self, why: Refused) {
         self.0.0.lock().insert(self.1.clone(), Some(why));
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for InDoubtGuard<'_> {
     fn drop(&mut self) {
         self.0.0.lock().remove(self.1);
     }

@@ -1,4 +1,4 @@
-//! How many clients are there, by kind and presence; kept while they change, never counted by a walk.
+//! Client counts by kind and presence, maintained incrementally.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -7,8 +7,8 @@ use umbel_core::device::Presence;
 
 use crate::metrics::CLIENTS;
 
-/// Where a client is counted: is it a device, and its presence.
-pub(crate) type Standing = (bool, Presence);
+/// A client's bucket: whether it is a device, and its presence.
+pub(crate) type CensusBucket = (bool, Presence);
 
 const PRESENCES: [Presence; 4] = [
     Presence::Never,
@@ -25,8 +25,8 @@ pub(crate) struct Census {
 }
 
 impl Census {
-    /// A client moved from one standing to another; `None` is "not counted".
-    pub(crate) fn moved(&self, from: Option<Standing>, to: Option<Standing>) {
+    /// Moves a client between buckets. `None` means not counted.
+    pub(crate) fn moved(&self, from: Option<CensusBucket>, to: Option<CensusBucket>) {
         if from == to {
             return;
         }
@@ -37,7 +37,7 @@ impl Census {
         }
     }
 
-    /// How many devices have this presence.
+    /// Number of devices with this presence.
     #[cfg(test)]
     pub(crate) fn devices(&self, presence: Presence) -> usize {
         let total = self.total((true, presence));
@@ -45,7 +45,7 @@ impl Census {
         usize::try_from(total).unwrap_or(0)
     }
 
-    /// Shows the totals as metrics.
+    /// Exports the totals as metrics.
     pub(crate) fn publish(&self) {
         for (kind, totals) in [("device", &self.devices), ("app", &self.apps)] {
             for (presence, total) in PRESENCES.into_iter().zip(totals) {
@@ -56,7 +56,7 @@ impl Census {
         }
     }
 
-    fn total(&self, (is_device, presence): Standing) -> Option<&AtomicI64> {
+    fn total(&self, (is_device, presence): CensusBucket) -> Option<&AtomicI64> {
         let totals = if is_device { &self.devices } else { &self.apps };
         PRESENCES
             .iter()

@@ -7,41 +7,41 @@ use umbel_core::{
     time::{Tick, Timestamp},
 };
 
-use super::restart_policy::{Directive, RestartPolicy, Strikes};
+use super::restart_policy::{Directive, RecentFailures, RestartPolicy};
 use crate::model::Quarantined;
 
-/// Above this many devices with failures the forgotten ones are cleared away.
-const CLEAR_ABOVE: usize = 256;
+/// Table size above which expired failures are pruned.
+const PRUNE_THRESHOLD: usize = 256;
 
 /// Most bytes of a failure's text that are kept.
 const MESSAGE_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
-struct Case {
-    strikes: Strikes,
+struct FailureRecord {
+    strikes: RecentFailures,
     message: String,
     quarantined_at: Option<Timestamp>,
 }
 
-/// Strikes and quarantines by device.
+/// Failures and quarantines by device.
 #[derive(Debug, Default)]
-pub(crate) struct Troubles {
-    cases: BTreeMap<ClientId, Case>,
-    /// How many cases the last clearing left.
+pub(crate) struct FailureTable {
+    cases: BTreeMap<ClientId, FailureRecord>,
+    /// Table size after the last pruning.
     left: usize,
 }
 
-impl Troubles {
-    /// Counts a failure and decides.
-    pub(crate) fn strike(
+impl FailureTable {
+    /// Records a failure and returns the action to take.
+    pub(crate) fn record_failure(
         &mut self,
         device: &ClientId,
         message: &str,
         policy: &RestartPolicy,
         (now, wall): (Tick, Timestamp),
     ) -> Directive {
-        // Doubling keeps the cost of a strike constant when a whole fleet fails at once.
-        if self.cases.len() > CLEAR_ABOVE.max(2 * self.left) {
+        // Doubling keeps the amortized cost constant when a whole fleet fails at once.
+        if self.cases.len() > PRUNE_THRESHOLD.max(2 * self.left) {
             self.cases.retain(|_, case| {
                 case.quarantined_at.is_some() || !case.strikes.is_forgotten(policy, now)
             });
@@ -53,7 +53,7 @@ impl Troubles {
             .get(..end)
             .unwrap_or_default()
             .clone_into(&mut case.message);
-        let directive = case.strikes.strike(policy, now);
+        let directive = case.strikes.record_failure(policy, now);
         if directive == Directive::Quarantine {
             case.quarantined_at = Some(wall);
         }
@@ -65,7 +65,7 @@ impl Troubles {
         self.cases.get(device).map(|case| case.message.as_str())
     }
 
-    /// Lets a device out of quarantine with a clean sheet; false when it was not in it.
+    /// Releases a device and clears its failures. Returns `false` if it was not quarantined.
     pub(crate) fn release(&mut self, device: &ClientId) -> bool {
         let is_in = self
             .cases

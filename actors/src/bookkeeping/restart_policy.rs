@@ -1,15 +1,15 @@
-//! Restart policy as data: what failed and how often → what to do. No actor, no clock.
+//! Restart policy for device actors, as a pure function of the failure times.
 
 use std::{collections::VecDeque, time::Duration};
 
 use umbel_core::time::Tick;
 
-/// How patient the fleet is with a device actor that fails.
+/// Backoff and quarantine limits for a failing device actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestartPolicy {
-    /// Rest after the first failure; doubles with each further one inside the window.
+    /// Delay after the first failure. Doubles with each further failure in the window.
     pub rest_min: Duration,
-    /// Longest rest.
+    /// Maximum delay.
     pub rest_max: Duration,
     /// Failures older than this are forgotten.
     pub window: Duration,
@@ -28,22 +28,22 @@ impl Default for RestartPolicy {
     }
 }
 
-/// What to do about a failure.
+/// The action after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Directive {
-    /// Wake the device again after this rest. Until then it answers `Restarting`.
+    /// Restart after this delay. Until then, requests fail with `Restarting`.
     RestartAfter(Duration),
-    /// Leave it alone until an operator releases it.
+    /// Keep the actor stopped until an operator releases it.
     Quarantine,
 }
 
 /// The failures of one device that still count. Bounded by the policy's `strikes_max`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Strikes(VecDeque<Tick>);
+pub(crate) struct RecentFailures(VecDeque<Tick>);
 
-impl Strikes {
-    /// Counts a failure and decides. Law: the same failures at the same times give the same directives.
-    pub(crate) fn strike(&mut self, policy: &RestartPolicy, now: Tick) -> Directive {
+impl RecentFailures {
+    /// Records a failure and returns the action to take. Deterministic.
+    pub(crate) fn record_failure(&mut self, policy: &RestartPolicy, now: Tick) -> Directive {
         self.forget(policy, now);
         self.0.push_back(now);
         if self.0.len() >= policy.strikes_max.max(1) {
@@ -57,13 +57,13 @@ impl Strikes {
         Directive::RestartAfter(rest)
     }
 
-    /// Whether no failure counts any more, so that the device needs no memory.
+    /// Returns `true` if all failures have left the window.
     pub(crate) fn is_forgotten(&mut self, policy: &RestartPolicy, now: Tick) -> bool {
         self.forget(policy, now);
         self.0.is_empty()
     }
 
-    /// How many failures count.
+    /// Number of failures in the window.
     pub(crate) fn count(&self) -> usize {
         self.0.len()
     }
@@ -88,24 +88,27 @@ mod tests {
     }
 
     #[test]
-    fn rest_doubles_and_the_fifth_failure_within_a_minute_quarantines() {
+    fn the_delay_doubles_and_five_failures_in_a_minute_quarantine() {
         let policy = RestartPolicy::default();
-        let mut strikes = Strikes::default();
+        let mut strikes = RecentFailures::default();
         let rests: Vec<_> = (0..4)
-            .map(|second| strikes.strike(&policy, at(second)))
+            .map(|second| strikes.record_failure(&policy, at(second)))
             .collect();
         let expected =
             [100, 200, 400, 800].map(|ms| Directive::RestartAfter(Duration::from_millis(ms)));
         assert_eq!(rests, expected);
-        assert_eq!(strikes.strike(&policy, at(60)), Directive::Quarantine);
+        assert_eq!(
+            strikes.record_failure(&policy, at(60)),
+            Directive::Quarantine
+        );
     }
 
     #[test]
     fn failures_that_are_rare_never_quarantine() {
         let policy = RestartPolicy::default();
-        let mut strikes = Strikes::default();
+        let mut strikes = RecentFailures::default();
         for hour in 0..100 {
-            let directive = strikes.strike(&policy, at(hour * 3600));
+            let directive = strikes.record_failure(&policy, at(hour * 3600));
             assert_eq!(directive, Directive::RestartAfter(policy.rest_min));
             assert_eq!(strikes.count(), 1);
         }
@@ -113,13 +116,15 @@ mod tests {
     }
 
     #[test]
-    fn rest_is_bounded() {
+    fn the_delay_is_bounded() {
         let policy = RestartPolicy {
             strikes_max: 100,
             ..RestartPolicy::default()
         };
-        let mut strikes = Strikes::default();
-        let last = (0..50).map(|_| strikes.strike(&policy, at(1))).last();
+        let mut strikes = RecentFailures::default();
+        let last = (0..50)
+            .map(|_| strikes.record_failure(&policy, at(1)))
+            .last();
         assert_eq!(last, Some(Directive::RestartAfter(policy.rest_max)));
     }
 }

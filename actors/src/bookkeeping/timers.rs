@@ -1,29 +1,29 @@
-//! What comes due for the devices of a shard: one wheel, one entry per device and subject.
+//! Per-shard timer wheel with one entry per device and subject.
 //!
-//! A device that comes and goes every second moves its deadlines; it does not leave an entry behind each time.
+//! A flapping device reschedules its entries instead of adding new ones.
 
 use std::{collections::HashMap, time::Duration};
 
 use umbel_core::{
-    device::{Gateway, Input, Timer},
+    device::{GatewayStatus, Input, Timer},
     ids::{ClientId, SessionEpoch},
     time::Tick,
-    wheel::{Armed, Wheel},
+    wheel::{TimerEntry, TimerWheel},
 };
 
-/// An alarm that could not be heard rings again after this.
+/// Retry delay for an alarm that could not be delivered.
 pub(crate) const RETRY: Duration = Duration::from_secs(1);
 
-/// What comes due for a device.
+/// A scheduled input for a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Alarm {
-    /// The device machine asked to be told.
+    /// A timer of the device state machine.
     Timer(Timer),
-    /// A will went out, and the note of it could not be written at once.
+    /// A will was published, but committing that fact must be retried.
     WillPublished(SessionEpoch),
-    /// The rest of a failed actor is over.
+    /// The restart delay of a failed actor has elapsed.
     Restart,
-    /// It may have been silent for too long.
+    /// The device's heartbeat may be overdue.
     Silence,
 }
 
@@ -33,7 +33,7 @@ impl Alarm {
             Self::Timer(timer) => Input::Timer(timer),
             Self::WillPublished(epoch) => Input::WillPublished { epoch },
             Self::Restart => Input::Recover {
-                gateway: Gateway::Here,
+                gateway: GatewayStatus::Confirmed,
             },
             Self::Silence => Input::HeartbeatLate { seen: None },
         }
@@ -41,7 +41,7 @@ impl Alarm {
 
     const fn subject(self) -> Subject {
         match self {
-            Self::Timer(Timer::GraceOver { .. }) => Subject::Grace,
+            Self::Timer(Timer::GraceExpired { .. }) => Subject::Grace,
             Self::Timer(Timer::SessionExpiry { .. }) => Subject::Expiry,
             Self::Timer(Timer::WillDue { .. }) => Subject::Will,
             Self::Timer(Timer::Forget { .. }) => Subject::Forget,
@@ -52,8 +52,8 @@ impl Alarm {
     }
 }
 
-/// Alarms of one device about one subject replace each other. Where only the last session counts, an alarm of
-/// an older one is stale anyway: a connect sends or forgets every will that waited, so one waits at most.
+/// Alarms with the same device and subject replace each other. Alarms of older sessions are stale.
+/// A connect publishes or drops pending wills, so at most one will is pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Subject {
     Grace,
@@ -70,19 +70,19 @@ type Key = (ClientId, Subject);
 struct Pending {
     at: Tick,
     alarm: Alarm,
-    armed: Armed,
+    armed: TimerEntry,
 }
 
 /// The alarms of a shard. They are never cancelled: a stale one does no harm.
 pub(crate) struct Alarms {
-    wheel: Wheel<Key>,
+    wheel: TimerWheel<Key>,
     pending: HashMap<Key, Pending>,
 }
 
 impl Alarms {
     pub(crate) fn new(now: Tick) -> Self {
         Self {
-            wheel: Wheel::new(now),
+            wheel: TimerWheel::new(now),
             pending: HashMap::new(),
         }
     }
@@ -92,7 +92,7 @@ impl Alarms {
         let fresh = Pending {
             at,
             alarm,
-            armed: Armed::default(),
+            armed: TimerEntry::default(),
         };
         let pending = self.pending.entry(key.clone()).or_insert(fresh);
         pending.at = at;
@@ -100,8 +100,7 @@ impl Alarms {
         pending.armed.arm(&mut self.wheel, key, at);
     }
 
-    /// Sets an alarm that rang and could not be heard, unless a newer one about the same subject is set: where one
-    /// replaces the other, the older is stale.
+    /// Reschedules an undelivered alarm unless a newer one has the same subject.
     pub(crate) fn set_again(&mut self, device: ClientId, at: Tick, alarm: Alarm) {
         if !self
             .pending
@@ -111,7 +110,7 @@ impl Alarms {
         }
     }
 
-    /// Takes out what is due.
+    /// Removes and returns the due alarms.
     pub(crate) fn take_due(&mut self, now: Tick) -> Vec<(ClientId, Alarm)> {
         let mut due = Vec::new();
         let pending = &mut self.pending;
@@ -120,7 +119,9 @@ impl Alarms {
             now,
             |key, generation| {
                 let pending = pending.get_mut(key)?;
-                pending.armed.answer(generation, Some(pending.at), now)
+                pending
+                    .armed
+                    .resolve_deadline(generation, Some(pending.at), now)
             },
             |key, _| keys.push(key),
         );
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_comes_and_goes_leaves_one_alarm_which_is_the_last() {
+    fn a_flapping_device_keeps_only_its_last_alarm() {
         let device = ClientId::parse("a").expect("id");
         let mut alarms = Alarms::new(at(0));
         for second in 0..1000 {
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_that_moves_nearer_rings_once_and_in_time() {
+    fn an_alarm_moved_earlier_fires_once_and_on_time() {
         let device = ClientId::parse("a").expect("id");
         let mut alarms = Alarms::new(at(0));
         alarms.set(device.clone(), at(3600), expiry(1));

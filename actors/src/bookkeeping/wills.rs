@@ -1,9 +1,10 @@
-//! Deduplication of wills across a change of owner.
+//! Deduplicates wills across an owner change.
 //!
-//! A will is published between two commits: the first says that it is about to go out, the second that it did. When the
-//! shard changes its owner in between, the record does not tell the next owner whether subscribers have it. So each process
-//! remembers what it publishes, and a new owner asks the others before it publishes anything of which it finds only the
-//! first commit. What nobody answers for is published: at least once, and twice only if the publisher is gone.
+//! A will is published between two commits: one records the intent, the other the completion. If
+//! the owner changes in between, the record does not show whether the will was published. Each
+//! process therefore remembers the wills it publishes, and a new owner queries its peers before
+//! publishing such a will. Delivery is at least once, with a duplicate only if the publisher is
+//! gone.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -17,7 +18,7 @@ use umbel_core::{
     ids::{ClientId, SessionEpoch},
 };
 
-/// A will by the connection that left it; there is at most one for each.
+/// Identifies a will by its connection, which has at most one.
 pub(crate) type WillId = (ClientId, SessionEpoch);
 
 /// Published wills that are remembered although their second commit was refused. The next owner asks within seconds, so
@@ -30,12 +31,13 @@ pub(crate) struct Wills(Arc<Mutex<Known>>);
 
 #[derive(Default)]
 struct Known {
-    /// True once the will went out.
+    /// `true` once the will is published.
     published: HashMap<WillId, watch::Receiver<bool>>,
     unconfirmed: VecDeque<WillId>,
 }
 
-/// A will that is being published. If this is dropped before [`Publication::done`], it did not go out.
+/// A will being published. Dropping it before [`Publication::done`] means that it was not
+/// published.
 pub(crate) struct Publication {
     wills: Wills,
     id: WillId,
@@ -43,7 +45,7 @@ pub(crate) struct Publication {
 }
 
 impl Wills {
-    /// This process is about to publish a will; nothing if it does so already, or did.
+    /// Registers a will for publishing. Returns `None` if it is already registered.
     pub(crate) fn begin(&self, id: WillId) -> Option<Publication> {
         let mut known = self.0.lock();
         if known.published.contains_key(&id) {
@@ -71,8 +73,8 @@ impl Wills {
         wills.collect()
     }
 
-    /// Whether this process is still publishing the will.
-    pub(crate) fn is_under_way(&self, id: &WillId) -> bool {
+    /// Returns `true` while this process is publishing the will.
+    pub(crate) fn is_publishing(&self, id: &WillId) -> bool {
         let known = self.0.lock();
         known
             .published
@@ -80,12 +82,12 @@ impl Wills {
             .is_some_and(|is_out| !*is_out.borrow())
     }
 
-    /// It is committed that the will went out: no owner will ask.
+    /// Forgets a will whose completion is committed.
     pub(crate) fn confirmed(&self, id: &WillId) {
         self.0.lock().published.remove(id);
     }
 
-    /// That the will went out could not be committed: the next owner will ask.
+    /// Keeps a will whose completion could not be committed, for the next owner's query.
     pub(crate) fn unconfirmed(&self, id: WillId) {
         let mut known = self.0.lock();
         known.unconfirmed.push_back(id);
@@ -96,8 +98,8 @@ impl Wills {
         }
     }
 
-    /// Which of these wills went out from here. Waits for those that are being published.
-    pub(crate) async fn which_went_out(&self, wills: Vec<WillId>) -> Vec<WillId> {
+    /// Returns those of `wills` that this process published. Waits for any in progress.
+    pub(crate) async fn filter_published(&self, wills: Vec<WillId>) -> Vec<WillId> {
         let mut out = Vec::new();
         for id in wills {
             let state = self.0.lock().published.get(&id).cloned();
@@ -112,11 +114,11 @@ impl Wills {
 }
 
 impl Publication {
-    pub(crate) fn is_of(&self, epoch: SessionEpoch) -> bool {
+    pub(crate) fn has_epoch(&self, epoch: SessionEpoch) -> bool {
         self.id.1 == epoch
     }
 
-    /// Every subscriber has the will, or it waits for them.
+    /// Marks the will as delivered to, or queued for, every subscriber.
     pub(crate) fn done(self) {
         self.sender.send_replace(true);
     }

@@ -1,9 +1,12 @@
-//! What the cluster knows of certificates: each is a row in the shard of its id, and its device's shard names it.
+//! Certificate records. Each is a row in the shard of its ID, with a reference in the shard of its
+//! device.
 
 use std::collections::BTreeMap;
 
 use umbel_core::{
-    certificates::{ByAge, Certificate, CertificateId, Expect, Filter, Month},
+    certificates::{
+        AgePageRequest, Certificate, CertificateId, CertificatePrecondition, Filter, Month,
+    },
     ids::DeviceId,
     time::Timestamp,
 };
@@ -22,12 +25,12 @@ use crate::{
 };
 
 impl FleetRouter {
-    /// Whether every member of the cluster knows certificates as things of their own. Until then nothing is known of them.
+    /// Whether every node supports certificate records. There are none until then.
     pub fn has_certificates(&self) -> bool {
         self.0.supports::<GetCertificate>()
     }
 
-    /// What is known of a certificate. One that nobody spoke of may be good all the same.
+    /// Returns the record of a certificate. A certificate without a record may still be valid.
     pub async fn certificate(&self, id: &CertificateId) -> Result<Option<Certificate>, Refused> {
         if !self.has_certificates() {
             return Ok(None);
@@ -35,15 +38,15 @@ impl FleetRouter {
         self.0.call(GetCertificate { id: *id }).await
     }
 
-    /// Has this be known of a certificate from now on, if what is known is what is expected. The same again changes nothing.
+    /// Stores a certificate record if the current one satisfies `expect`. Idempotent.
     pub async fn put_certificate(
         &self,
         certificate: Certificate,
-        expect: Expect,
+        expect: CertificatePrecondition,
     ) -> Result<Certificate, CertificateError> {
         let (id, mut is_followed) = (certificate.id, false);
         if let Some(device) = certificate.device.clone() {
-            // First, so that whoever revokes what a device has misses none.
+            // Assign first, so that revoking all certificates of a device misses none.
             let assignment = self.0.call(AssignCertificate { device, id }).await?;
             is_followed = assignment.has_linked_sites;
         }
@@ -56,18 +59,17 @@ impl FleetRouter {
         Ok(kept)
     }
 
-    /// Forgets a certificate that is not active. It stays refused until its end.
+    /// Deletes a certificate that is not active. It is still rejected until it expires.
     pub async fn delete_certificate(
         &self,
         id: &CertificateId,
-        expect: Expect,
+        expect: CertificatePrecondition,
     ) -> Result<Option<Certificate>, CertificateError> {
         let request = DeleteCertificate { id: *id, expect };
         let forgotten = self.0.call(request).await?;
         Ok(forgotten?)
     }
 
-    /// The certificates that are known of a device.
     pub async fn certificates_of(&self, device: &DeviceId) -> Result<Vec<Certificate>, Refused> {
         if !self.has_certificates() {
             return Ok(Vec::new());
@@ -79,13 +81,13 @@ impl FleetRouter {
         let mut found = Vec::with_capacity(ids.len());
         for id in ids {
             let certificate = self.certificate(&id).await?;
-            // It may have been given to another device since.
+            // It may have been reassigned to another device.
             found.extend(certificate.filter(|one| one.device.as_ref() == Some(device)));
         }
         Ok(found)
     }
 
-    /// A page of the certificates of the whole cluster, in the order of their ids.
+    /// Lists a page of the cluster's certificates, ordered by ID.
     pub async fn certificates(
         &self,
         filter: Filter,
@@ -99,7 +101,7 @@ impl FleetRouter {
             let is_wanted =
                 |one: &Certificate| filter.matches(one) && after.is_none_or(|after| one.id > after);
             page.certificates.retain(is_wanted);
-            page.cut(limit);
+            page.sort_and_truncate(limit);
             return Ok(page);
         }
         if !self.has_certificates() {
@@ -115,15 +117,15 @@ impl FleetRouter {
             page.next = page.next.into_iter().chain(some.next).min();
             page.certificates.extend(some.certificates);
         }
-        page.cut(limit);
+        page.sort_and_truncate(limit);
         Ok(page)
     }
 
-    /// A page by age. Rows lie in the order of their ids, so owners read them all for it.
+    /// Lists a page ordered by age. Rows are stored in ID order, so each owner does a full scan.
     pub async fn certificates_by_age(
         &self,
         filter: Filter,
-        order: ByAge,
+        order: AgePageRequest,
     ) -> Result<Vec<Certificate>, Refused> {
         let mut page = Vec::new();
         if !self.has_certificates() {
@@ -140,8 +142,11 @@ impl FleetRouter {
         Ok(page)
     }
 
-    /// How many certificates end in which month.
-    pub async fn certificate_ends(&self, filter: Filter) -> Result<BTreeMap<Month, u64>, Refused> {
+    /// Counts certificates by month of expiry.
+    pub async fn certificate_expiries(
+        &self,
+        filter: Filter,
+    ) -> Result<BTreeMap<Month, u64>, Refused> {
         let mut ends = BTreeMap::new();
         if !self.has_certificates() {
             return Ok(ends);
@@ -158,9 +163,10 @@ impl FleetRouter {
         Ok(ends)
     }
 
-    /// Notes that devices came with these certificates, as far as anything is known of them. Once an hour is enough for each.
-    /// Gives back those that replace others, and which.
-    pub async fn note_certificate_uses(
+    /// Records that devices connected with these certificates, ignoring those without a record.
+    /// Once an hour per certificate is enough. Returns pairs of a certificate and the one it
+    /// replaces.
+    pub async fn record_certificate_uses(
         &self,
         uses: &[(CertificateId, Timestamp)],
     ) -> Result<Vec<(CertificateId, CertificateId)>, Refused> {

@@ -1,18 +1,18 @@
-//! What becomes of certificates with time: each owner looks through the rows of its shards, a page at a time, has it be known
-//! which end soon, and removes those that ended long ago, or waited in vain to be activated.
+//! Certificate maintenance. Each owner scans its shards page by page, publishes expiry warnings,
+//! and removes certificates that expired long ago or were not activated in time.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use metrics::gauge;
 use tokio::time::sleep;
 use umbel_core::{
-    certificates::{Certificate, Expect, Status, Within, expiring},
+    certificates::{Certificate, CertificatePrecondition, ExpiryWindow, Status, expiring_event},
     ids::ShardId,
     time::Tick,
 };
 
 use super::{
-    owner::{following, forget_over, note_warned},
+    owner::{delete_expired, record_warnings, scan_after},
     rpc::UnassignCertificates,
 };
 use crate::{
@@ -25,30 +25,29 @@ use crate::{
     tasks::{Next, Task, TaskHandle, TaskResult},
 };
 
-/// Rows read at once, and the pause that follows: a million rows take an hour, beside everything else.
-const ROWS: usize = 64;
-const PAUSE: Duration = Duration::from_millis(250);
-/// A shard is looked through again so long after the last time. What is looked for has days.
-const ROUND_EVERY: Duration = Duration::from_hours(1);
-/// How soon a shard is looked through that came here.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// Rows per batch. With the pause after each batch, a million rows take an hour in the background.
+const SCAN_BATCH_SIZE: usize = 64;
+const SCAN_PAUSE: Duration = Duration::from_millis(250);
+/// Interval between scans of a shard. The deadlines that a scan checks are measured in days.
+const SCAN_INTERVAL: Duration = Duration::from_hours(1);
+/// Maximum delay before a newly owned shard is scanned.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The shards that were looked through here: when, and how many certificates end within which time.
-pub(crate) type Looked = BTreeMap<ShardId, (Tick, BTreeMap<Within, u32>)>;
+/// For each scanned shard: the scan time and the number of certificates in each expiry window.
+pub(crate) type ScanResults = BTreeMap<ShardId, (Tick, BTreeMap<ExpiryWindow, u32>)>;
 
 impl FleetRouter {
     /// Starts the task that warns of expiring certificates and removes expired ones, in the shards of this node.
     pub fn spawn_certificate_expiry(&self) -> TaskHandle {
-        let task = Task::new("certificate_expiry").every(LOOK_EVERY);
-        task.spawn((self.clone(), Looked::new()), |(router, looked)| {
-            Box::pin(router.look_through_certificates(looked, PAUSE))
+        let task = Task::new("certificate_expiry").every(POLL_INTERVAL);
+        task.spawn((self.clone(), ScanResults::new()), |(router, looked)| {
+            Box::pin(router.scan_due_certificate_shards(looked, SCAN_PAUSE))
         })
     }
 
-    /// Looks through the shards whose turn it is.
-    pub(super) async fn look_through_certificates(
+    pub(super) async fn scan_due_certificate_shards(
         &self,
-        looked: &mut Looked,
+        looked: &mut ScanResults,
         pause: Duration,
     ) -> TaskResult {
         let mut result = Ok(Next::Scheduled);
@@ -63,15 +62,15 @@ impl FleetRouter {
             }
             let now = fleet.common.clock.tick();
             let last = looked.get(&shard.id);
-            if last.is_some_and(|(last, _)| now - *last < ROUND_EVERY) {
+            if last.is_some_and(|(last, _)| now - *last < SCAN_INTERVAL) {
                 continue;
             }
-            match self.look_through(shard, pause).await {
+            match self.scan_certificate_shard(shard, pause).await {
                 Ok(ending) => drop(looked.insert(shard.id, (now, ending))),
                 Err(why) => result = Err(why.into()),
             }
         }
-        for within in Within::ALL {
+        for within in ExpiryWindow::ALL {
             let sooner = looked
                 .values()
                 .flat_map(|(_, ending)| ending.range(within..));
@@ -81,25 +80,25 @@ impl FleetRouter {
         result
     }
 
-    async fn look_through(
+    async fn scan_certificate_shard(
         &self,
         shard: &Arc<Shard>,
         pause: Duration,
-    ) -> Result<BTreeMap<Within, u32>, Refused> {
+    ) -> Result<BTreeMap<ExpiryWindow, u32>, Refused> {
         let (mut last, mut ending) = (None, BTreeMap::new());
         loop {
             shard.term()?;
-            let rows = following(shard, last.as_ref(), ROWS)?;
+            let rows = scan_after(shard, last.as_ref(), SCAN_BATCH_SIZE)?;
             let now = self.0.fleet.common.clock.shared();
-            for within in rows.iter().filter_map(|one| one.ends_within(now)) {
+            for within in rows.iter().filter_map(|one| one.expiry_window(now)) {
                 *ending.entry(within).or_default() += 1;
             }
-            let over: Vec<_> = rows.iter().filter(|one| one.is_over(now)).collect();
+            let over: Vec<_> = rows.iter().filter(|one| one.is_purgeable(now)).collect();
             if !over.is_empty() {
-                self.forget_all(shard, &over).await?;
+                self.purge_certificates(shard, &over).await?;
             }
-            self.warn(shard, &rows).await?;
-            if rows.len() < ROWS {
+            self.publish_expiry_warnings(shard, &rows).await?;
+            if rows.len() < SCAN_BATCH_SIZE {
                 return Ok(ending);
             }
             last = rows.last().map(|last| last.id);
@@ -107,8 +106,13 @@ impl FleetRouter {
         }
     }
 
-    /// Their devices' shards forget them first: whoever is interrupted between finds the rows again in the next round.
-    async fn forget_all(&self, shard: &Arc<Shard>, over: &[&Certificate]) -> Result<(), Refused> {
+    /// Unassigns the certificates from their devices first, so that the next scan finds the rows
+    /// again after an interruption.
+    async fn purge_certificates(
+        &self,
+        shard: &Arc<Shard>,
+        over: &[&Certificate],
+    ) -> Result<(), Refused> {
         let fleet = &self.0.fleet;
         let of = over.iter().filter_map(|one| {
             let device = one.device.clone()?;
@@ -120,12 +124,12 @@ impl FleetRouter {
             pairs: items_of(&of, &shards),
         };
         self.0.scatter(request).await?;
-        forget_over(shard, over).await?;
+        delete_expired(shard, over).await?;
         self.assign_activated(over).await
     }
 
-    /// Somebody may have activated one that waited, in the moment in which it was to go: its device's shard names it again, so
-    /// that whoever revokes what the device has misses none.
+    /// Reassigns pending certificates that were activated during their removal, so that revoking
+    /// all certificates of a device misses none.
     async fn assign_activated(&self, over: &[&Certificate]) -> Result<(), Refused> {
         let waited =
             |one: &&&Certificate| one.status == Status::PendingActivation && one.device.is_some();
@@ -133,8 +137,9 @@ impl FleetRouter {
             let Some(known) = self.certificate(&one.id).await? else {
                 continue;
             };
-            if let Err(CertificateError::Refused(why)) =
-                self.put_certificate(known, Expect::Anything).await
+            if let Err(CertificateError::Refused(why)) = self
+                .put_certificate(known, CertificatePrecondition::Anything)
+                .await
             {
                 return Err(why);
             }
@@ -142,8 +147,12 @@ impl FleetRouter {
         Ok(())
     }
 
-    /// Tells of those that end soon. It is noted afterwards: after a crash between, it is told once more.
-    async fn warn(&self, shard: &Shard, rows: &[Certificate]) -> Result<(), Refused> {
+    /// Publishes expiry warnings, then records them. A crash in between repeats the warnings.
+    async fn publish_expiry_warnings(
+        &self,
+        shard: &Shard,
+        rows: &[Certificate],
+    ) -> Result<(), Refused> {
         let common = &self.0.fleet.common;
         let now = common.clock.shared();
         let mut warned = Vec::new();
@@ -155,14 +164,14 @@ impl FleetRouter {
                 certificate: one.id,
                 ends_at: one.not_after,
             };
-            common.feed.tell(now, device.clone().into(), kind);
-            let message = expiring(device, &one.id, one.not_after, now);
+            common.feed.publish(now, device.clone().into(), kind);
+            let message = expiring_event(device, &one.id, one.not_after, now);
             common.outbox.publish(Arc::new(message)).await;
             warned.push((one.id, within));
         }
         if warned.is_empty() {
             return Ok(());
         }
-        note_warned(shard, &warned).await
+        record_warnings(shard, &warned).await
     }
 }

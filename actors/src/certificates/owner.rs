@@ -1,12 +1,13 @@
-//! What is known of the certificates whose shards are of this node. No actor holds them: they change one at a time in each shard.
+//! Certificate records in this node's shards. They have no actors. A per-shard lock serializes
+//! changes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::future::try_join_all;
 use umbel_core::{
     certificates::{
-        ByAge, Certificate, CertificateId, Conflict, Expect, Filter, Kept, Month, Status, Within,
-        keep,
+        AgePageRequest, Certificate, CertificateConflict, CertificateId, CertificatePrecondition,
+        CertificateUpdate, ExpiryWindow, Filter, Month, Status, decide_update,
     },
     ids::{ClientId, DeviceId, ShardId},
     time::Timestamp,
@@ -26,21 +27,22 @@ use crate::{
 
 /// Format of a row.
 const FORMAT: u8 = 2;
-/// The first one, in which rows ended before `warned` and `replaces`.
+/// Format 1, which lacks `warned` and `replaces`.
 const FORMAT_1: u8 = 1;
-/// What says which device has a certificate is empty but for this.
+/// The value of a row in the device-to-certificate index.
 const ASSIGNED: u8 = 1;
 /// Most certificates in a page.
 pub(super) const CERTIFICATES_MAX: usize = 1_000;
-/// Most certificates that a device is known to have: old ones go with their end.
-const OF_A_DEVICE_MAX: usize = 1_000;
-/// Most rows looked at for one page: a page of a rare kind may be short or empty and still have a next one.
-const LOOKS_MAX: usize = 20_000;
+/// Maximum certificates listed per device. Expired ones are removed.
+const PER_DEVICE_MAX: usize = 1_000;
+/// Maximum rows scanned per page. With a selective filter, a page can be short or empty and still
+/// have a cursor.
+const SCAN_MAX: usize = 20_000;
 /// Rows read from a shard at once.
 const ROWS: usize = 256;
 
 impl LocalFleet {
-    /// Where a certificate's row lies.
+    /// The shard that stores a certificate's row.
     pub(crate) fn shard_of(&self, id: &CertificateId) -> &Arc<Shard> {
         self.shard_of_key(&id.to_string())
     }
@@ -49,22 +51,22 @@ impl LocalFleet {
         let shard = self.shard_of(id);
         let term = shard.term()?;
         let found = read(shard, id)?;
-        shard.still(term)?;
+        shard.ensure_term(term)?;
         Ok(found)
     }
 
-    pub(super) async fn keep_certificate(
+    pub(super) async fn store_certificate(
         &self,
         wanted: Certificate,
-        expect: Expect,
-    ) -> Result<Result<Certificate, Conflict>, Refused> {
+        expect: CertificatePrecondition,
+    ) -> Result<Result<Certificate, CertificateConflict>, Refused> {
         let shard = self.shard_of(&wanted.id);
         let mut writer = shard.certificates.lock(shard).await?;
         let current = read(shard, &wanted.id)?;
         let now = self.common.clock.wall();
-        let certificate = match keep(current.as_ref(), wanted, expect, now) {
-            Ok(Kept::New(certificate)) => certificate,
-            Ok(Kept::As(same)) => {
+        let certificate = match decide_update(current.as_ref(), wanted, expect, now) {
+            Ok(CertificateUpdate::Changed(certificate)) => certificate,
+            Ok(CertificateUpdate::Unchanged(same)) => {
                 writer.ensure_term()?;
                 return Ok(Ok(*same));
             },
@@ -75,17 +77,19 @@ impl LocalFleet {
         Ok(Ok(*certificate))
     }
 
-    /// Notes the uses of certificates that are known: one entry in the log of each shard.
-    pub(super) async fn note_uses(
+    /// Records the last use of known certificates, with one log entry per shard.
+    pub(super) async fn record_certificate_uses(
         &self,
         uses: Vec<(CertificateId, Timestamp)>,
     ) -> Result<Vec<(CertificateId, CertificateId)>, Refused> {
         let by_shard = by_shard(uses, |(id, _)| self.shard_of(id).id);
-        let noted = by_shard.into_values().map(|uses| self.note_in_shard(uses));
+        let noted = by_shard
+            .into_values()
+            .map(|uses| self.record_uses_in_shard(uses));
         Ok(try_join_all(noted).await?.concat())
     }
 
-    async fn note_in_shard(
+    async fn record_uses_in_shard(
         &self,
         uses: Vec<(CertificateId, Timestamp)>,
     ) -> Result<Vec<(CertificateId, CertificateId)>, Refused> {
@@ -100,7 +104,7 @@ impl LocalFleet {
                 continue;
             };
             replaced.extend(known.replaces.map(|old| (id, old)));
-            if let Some(used) = known.used(at) {
+            if let Some(used) = known.with_last_used(at) {
                 rows.push(row(&used)?);
             }
         }
@@ -108,11 +112,11 @@ impl LocalFleet {
         Ok(replaced)
     }
 
-    pub(super) async fn forget_certificate(
+    pub(super) async fn delete_certificate(
         &self,
         id: &CertificateId,
-        expect: Expect,
-    ) -> Result<Result<Option<Certificate>, Conflict>, Refused> {
+        expect: CertificatePrecondition,
+    ) -> Result<Result<Option<Certificate>, CertificateConflict>, Refused> {
         let shard = self.shard_of(id);
         let mut writer = shard.certificates.lock(shard).await?;
         let Some(current) = read(shard, id)? else {
@@ -120,12 +124,14 @@ impl LocalFleet {
             return Ok(Ok(None));
         };
         let revision = current.revision;
-        if expect != Expect::Anything && expect != Expect::Revision(revision) {
+        if expect != CertificatePrecondition::Anything
+            && expect != CertificatePrecondition::Revision(revision)
+        {
             let revision = Some(revision);
-            return Ok(Err(Conflict::Revision { revision }));
+            return Ok(Err(CertificateConflict::Revision { revision }));
         }
         if current.status == Status::Active {
-            return Ok(Err(Conflict::Active));
+            return Ok(Err(CertificateConflict::Active));
         }
         let row = Write::delete(Table::Certificate, *id.as_bytes());
         writer.commit(vec![row]).await?;
@@ -142,7 +148,7 @@ impl LocalFleet {
         let key = key_of(&client, id);
         let term = shard.term()?;
         if shard.rows().get(Table::CertificateOf, &key)?.is_some() {
-            return shard.still(term);
+            return shard.ensure_term(term);
         }
         let row = Write::put(Table::CertificateOf, key, vec![ASSIGNED]);
         self.common
@@ -161,7 +167,7 @@ impl LocalFleet {
             (self.shard(&client).id, key_of(&client, &id))
         });
         for (shard, keys) in by_shard(keys, |(shard, _)| *shard) {
-            let owned = self.numbered(shard).ok_or(Refused::NotOwner)?;
+            let owned = self.shard_by_id(shard).ok_or(Refused::NotOwner)?;
             let rows = keys.into_iter();
             let rows = rows.map(|(_, key)| Write::delete(Table::CertificateOf, key));
             let (rows, term) = (rows.collect(), owned.term()?);
@@ -175,8 +181,8 @@ impl LocalFleet {
         let (shard, prefix) = (self.shard(&client), records::prefix(&client));
         let term = shard.term()?;
         let rows = shard.rows();
-        let found = rows.scan(Table::CertificateOf, &prefix, None, OF_A_DEVICE_MAX)?;
-        shard.still(term)?;
+        let found = rows.scan(Table::CertificateOf, &prefix, None, PER_DEVICE_MAX)?;
+        shard.ensure_term(term)?;
         let ids = found.iter().map(|(key, _)| {
             let id = key.get(prefix.len()..).and_then(|id| id.try_into().ok());
             id.map(CertificateId::new).ok_or(Refused::Unreadable)
@@ -185,23 +191,23 @@ impl LocalFleet {
     }
 }
 
-/// Removes those of a shard that are over, if they still are.
-pub(super) async fn forget_over(shard: &Shard, over: &[&Certificate]) -> Result<(), Refused> {
+/// Deletes the given certificates if they are still due for removal.
+pub(super) async fn delete_expired(shard: &Shard, over: &[&Certificate]) -> Result<(), Refused> {
     let mut writer = shard.certificates.lock(shard).await?;
     let now = shard.common.clock.shared();
     let mut rows = Vec::with_capacity(over.len());
     for one in over {
-        if read(shard, &one.id)?.is_some_and(|known| known.is_over(now)) {
+        if read(shard, &one.id)?.is_some_and(|known| known.is_purgeable(now)) {
             rows.push(Write::delete(Table::Certificate, *one.id.as_bytes()));
         }
     }
     writer.commit(rows).await
 }
 
-/// Remembers what was told of the ends of some.
-pub(super) async fn note_warned(
+/// Records which expiry warnings were sent.
+pub(super) async fn record_warnings(
     shard: &Shard,
-    warned: &[(CertificateId, Within)],
+    warned: &[(CertificateId, ExpiryWindow)],
 ) -> Result<(), Refused> {
     let mut writer = shard.certificates.lock(shard).await?;
     let mut rows = Vec::with_capacity(warned.len());
@@ -250,8 +256,8 @@ fn decode(shard: &Shard, value: &[u8]) -> Result<Certificate, Refused> {
     decoded.map_err(|why| shard.rows().unreadable(&why))
 }
 
-/// The next certificates of a shard after a key.
-pub(crate) fn following(
+/// Reads the certificates after `last`.
+pub(crate) fn scan_after(
     shard: &Shard,
     last: Option<&CertificateId>,
     limit: usize,
@@ -261,7 +267,7 @@ pub(crate) fn following(
     rows.iter().map(|(_, value)| decode(shard, value)).collect()
 }
 
-/// A page in the order of ids. Each shard is looked through as far as the page may reach: ids are spread evenly.
+/// Builds a page in ID order. IDs are evenly distributed, so each shard gets an equal scan budget.
 pub(super) fn page(
     shards: &[Arc<Shard>],
     filter: &Filter,
@@ -269,12 +275,12 @@ pub(super) fn page(
     limit: usize,
 ) -> Result<CertificatePage, Refused> {
     let limit = limit.clamp(1, CERTIFICATES_MAX);
-    let looks = LOOKS_MAX / shards.len().max(1);
+    let looks = SCAN_MAX / shards.len().max(1);
     let mut page = CertificatePage::default();
     for shard in shards {
         let (mut after, mut looked, mut found) = (after, 0, 0);
         while found < limit && looked < looks.max(1) {
-            let rows = following(shard, after.as_ref(), ROWS)?;
+            let rows = scan_after(shard, after.as_ref(), ROWS)?;
             let is_last = rows.len() < ROWS;
             looked += rows.len();
             after = rows.last().map(|last| last.id).or(after);
@@ -287,16 +293,17 @@ pub(super) fn page(
                 break;
             }
         }
-        // Where the shortest look ended, the page does.
+        // The page ends at the smallest cursor.
         page.next = page.next.into_iter().chain(after).min();
     }
-    page.cut(limit);
+    page.sort_and_truncate(limit);
     Ok(page)
 }
 
 impl CertificatePage {
-    /// Puts certificates of several shards or nodes in order. What lies beyond the shortest look is on the next page.
-    pub(crate) fn cut(&mut self, limit: usize) {
+    /// Sorts and truncates merged results. Entries beyond the smallest cursor are left for the next
+    /// page.
+    pub(crate) fn sort_and_truncate(&mut self, limit: usize) {
         self.next = trim_page(
             &mut self.certificates,
             self.next,
@@ -307,14 +314,14 @@ impl CertificatePage {
     }
 }
 
-pub(super) fn ends(
+pub(super) fn count_by_expiry(
     shards: &[Arc<Shard>],
     filter: &Filter,
 ) -> Result<BTreeMap<Month, u64>, Refused> {
     let mut ends = BTreeMap::new();
     scan(shards, filter, |some| {
-        for one in some.iter().filter(|one| one.has_known_end()) {
-            *ends.entry(Month::of(one.not_after)).or_default() += 1;
+        for one in some.iter().filter(|one| one.has_known_expiry()) {
+            *ends.entry(Month::containing(one.not_after)).or_default() += 1;
         }
     })?;
     Ok(ends)
@@ -323,7 +330,7 @@ pub(super) fn ends(
 pub(super) fn by_age(
     shards: &[Arc<Shard>],
     filter: &Filter,
-    order: ByAge,
+    order: AgePageRequest,
 ) -> Result<CertificatePage, Refused> {
     let mut page = CertificatePage::default();
     scan(shards, filter, |some| {
@@ -332,7 +339,7 @@ pub(super) fn by_age(
     Ok(page)
 }
 
-/// Shows all that match, a few at a time.
+/// Passes all matching certificates to `see` in batches.
 fn scan(
     shards: &[Arc<Shard>],
     filter: &Filter,
@@ -341,7 +348,7 @@ fn scan(
     for shard in shards {
         let mut after = None;
         loop {
-            let mut rows = following(shard, after.as_ref(), ROWS)?;
+            let mut rows = scan_after(shard, after.as_ref(), ROWS)?;
             after = rows.get(ROWS - 1).map(|last| last.id);
             rows.retain(|one| filter.matches(one));
             see(rows);

@@ -1,10 +1,13 @@
-//! What nodes say to each other about certificates.
+//! Certificate RPC messages.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    certificates::{ByAge, Certificate, CertificateId, Conflict, Expect, Filter, Month},
+    certificates::{
+        AgePageRequest, Certificate, CertificateConflict, CertificateId, CertificatePrecondition,
+        Filter, Month,
+    },
     ids::{DeviceId, NodeId, ShardId},
     time::Timestamp,
 };
@@ -36,28 +39,27 @@ requests! {
 responses! {
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     pub enum CertificateResponse {
-        /// What is known.
         Found(Option<Certificate>),
-        /// What is known now, or why it is not that.
-        Stored(Result<Certificate, Conflict>),
-        /// What was known, or why it still is.
-        Deleted(Result<Option<Certificate>, Conflict>),
-        /// Which certificates a device has is noted.
+        /// The stored record, or the conflict.
+        Stored(Result<Certificate, CertificateConflict>),
+        /// The deleted record, or the conflict.
+        Deleted(Result<Option<Certificate>, CertificateConflict>),
+        /// The assignment was updated.
         Assigned(()),
-        /// These.
         Ids(Vec<CertificateId>),
-        /// A page.
         Page(CertificatePage),
-        /// So many in each month.
+        /// Counts by month of expiry.
         Expiries(Vec<(Month, u64)>),
-        /// The uses are noted. These certificates replace others, which are over now: the new one and the old.
+        /// The uses are recorded. Each pair is a new certificate and the old one that it now
+        /// supersedes.
         Replaced(Vec<(CertificateId, CertificateId)>),
-        /// As `Assigned`, by a shard that follows sites: it is to hear what becomes of the certificate.
+        /// Like `Assigned`, from a shard that syncs sites and must be notified of changes to the
+        /// certificate.
         AssignedWithSites,
     }
 }
 
-/// What is known of one.
+/// Reads a certificate record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetCertificate {
     pub id: CertificateId,
@@ -75,17 +77,16 @@ impl Rpc for GetCertificate {
     }
 }
 
-/// Know this of it.
+/// Creates or updates a record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutCertificate {
-    /// What.
     pub certificate: Certificate,
-    /// If this is known.
-    pub expect: Expect,
+    /// Precondition on the stored record.
+    pub expect: CertificatePrecondition,
 }
 
 impl Rpc for PutCertificate {
-    type Reply = Result<Certificate, Conflict>;
+    type Reply = Result<Certificate, CertificateConflict>;
 
     fn target(&self) -> Target<'_> {
         Target::Key(self.certificate.id.to_string().into())
@@ -96,21 +97,20 @@ impl Rpc for PutCertificate {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.keep_certificate(self.certificate, self.expect).await
+        fleet.store_certificate(self.certificate, self.expect).await
     }
 }
 
-/// Know nothing of it any more.
+/// Deletes a record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteCertificate {
-    /// Which.
     pub id: CertificateId,
-    /// If this is known.
-    pub expect: Expect,
+    /// Precondition on the stored record.
+    pub expect: CertificatePrecondition,
 }
 
 impl Rpc for DeleteCertificate {
-    type Reply = Result<Option<Certificate>, Conflict>;
+    type Reply = Result<Option<Certificate>, CertificateConflict>;
 
     fn target(&self) -> Target<'_> {
         Target::Key(self.id.to_string().into())
@@ -121,16 +121,14 @@ impl Rpc for DeleteCertificate {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.forget_certificate(&self.id, self.expect).await
+        fleet.delete_certificate(&self.id, self.expect).await
     }
 }
 
-/// The device has this certificate.
+/// Assigns a certificate to a device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignCertificate {
-    /// Which device.
     pub device: DeviceId,
-    /// Which certificate.
     pub id: CertificateId,
 }
 
@@ -175,7 +173,7 @@ impl Rpc for AssignCertificate {
     }
 }
 
-/// Which certificates a device has, or had.
+/// Lists a device's current and former certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListDeviceCertificates {
     pub device: DeviceId,
@@ -193,16 +191,12 @@ impl Rpc for ListDeviceCertificates {
     }
 }
 
-/// A page of all.
+/// Lists a page of certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListCertificates {
-    /// In which shards.
     pub shards: Vec<ShardId>,
-    /// Which.
     pub filter: Filter,
-    /// After this one.
     pub after: Option<CertificateId>,
-    /// At most so many.
     pub limit: u32,
 }
 
@@ -217,12 +211,10 @@ impl Rpc for ListCertificates {
     }
 }
 
-/// How many end in which month.
+/// Counts certificates by month of expiry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountExpiries {
-    /// In which shards.
     pub shards: Vec<ShardId>,
-    /// Which.
     pub filter: Filter,
 }
 
@@ -230,13 +222,14 @@ impl Rpc for CountExpiries {
     type Reply = Vec<(Month, u64)>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let read =
-            move |shards: &[Arc<Shard>]| owner::ends(shards, &self.filter).map(Vec::from_iter);
+        let read = move |shards: &[Arc<Shard>]| {
+            owner::count_by_expiry(shards, &self.filter).map(Vec::from_iter)
+        };
         fleet.read_all(&self.shards, read).await
     }
 }
 
-/// Devices came with these.
+/// Records when devices connected with these certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordCertificateUses {
     pub uses: Vec<(CertificateId, Timestamp)>,
@@ -246,11 +239,11 @@ impl Rpc for RecordCertificateUses {
     type Reply = Vec<(CertificateId, CertificateId)>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.note_uses(self.uses).await
+        fleet.record_certificate_uses(self.uses).await
     }
 }
 
-/// These devices have these certificates no more.
+/// Removes assignments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnassignCertificates {
     pub pairs: Vec<(DeviceId, CertificateId)>,
@@ -269,7 +262,7 @@ impl Rpc for UnassignCertificates {
 pub struct ListCertificatesByAge {
     pub shards: Vec<ShardId>,
     pub filter: Filter,
-    pub order: ByAge,
+    pub order: AgePageRequest,
 }
 
 impl Rpc for ListCertificatesByAge {

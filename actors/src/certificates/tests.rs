@@ -1,12 +1,12 @@
-//! Certificates as things that are known: kept through any node, found from all, and changed once.
+//! The certificate registry: writes and reads on any node, and idempotent changes.
 
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use umbel_core::{
     certificates::{
-        BY_FIRST_CONNECT, ByAge, Certificate, CertificateId, Conflict, Expect, Filter,
-        KEPT_AFTER_END, Month, Status,
+        AgePageRequest, Certificate, CertificateConflict, CertificateId, CertificatePrecondition,
+        EXPIRED_RETENTION, Filter, Month, ORIGIN_FIRST_CONNECT, Status,
     },
     cluster::Release,
     ids::{DeviceId, ShardId, Term},
@@ -19,7 +19,7 @@ use umbel_storage::{
 };
 
 use super::{
-    expiry::Looked,
+    expiry::ScanResults,
     rpc::{
         AssignCertificate, CertificateRequest, CertificateResponse, CountExpiries,
         DeleteCertificate, GetCertificate, ListCertificates, ListCertificatesByAge,
@@ -30,7 +30,7 @@ use crate::{
     CertificateError, CertificatePage, Delivery, FleetEventKind, Refused,
     ports::Clock as _,
     rpc::{FleetRequest, FleetResponse},
-    tests::router::net::{Net, SHARDS},
+    tests::router::net::{SHARDS, TestCluster},
 };
 
 fn device(number: u8) -> DeviceId {
@@ -43,30 +43,30 @@ fn certificate(number: u8) -> Certificate {
         device: Some(device(number)),
         common_name: device(number).as_str().to_owned(),
         not_after: Timestamp::from_millis(0) + Duration::from_hours(u64::from(number) * 24 * 31),
-        ..Certificate::unseen(id, Status::Active)
+        ..Certificate::from_id(id, Status::Active)
     }
 }
 
-async fn three() -> std::sync::Arc<Net> {
-    let net = Net::new(3).await;
-    net.give(ShardId(0), Some(1));
-    net.give(ShardId(1), Some(2));
-    net.settled().await;
+async fn three_node_cluster() -> std::sync::Arc<TestCluster> {
+    let net = TestCluster::new(3).await;
+    net.set_owner(ShardId(0), Some(1));
+    net.set_owner(ShardId(1), Some(2));
+    net.wait_until_served().await;
     net
 }
 
-async fn keep(net: &Net, count: u8) {
+async fn register_certificates(net: &TestCluster, count: u8) {
     for number in 0..count {
         let router = net.router(1 + u64::from(number) % 3);
-        let kept = router.put_certificate(certificate(number), Expect::Nothing);
+        let kept = router.put_certificate(certificate(number), CertificatePrecondition::Nothing);
         assert_eq!(kept.await.expect("kept").revision, 1);
     }
 }
 
 #[tokio::test]
 async fn certificates_of_all_owners_are_found_by_id_by_device_and_in_pages() {
-    let net = three().await;
-    keep(&net, 100).await;
+    let net = three_node_cluster().await;
+    register_certificates(&net, 100).await;
     let router = net.router(1);
     for number in [0, 41, 99] {
         let found = router.certificate(&certificate(number).id).await;
@@ -111,29 +111,30 @@ async fn certificates_of_all_owners_are_found_by_id_by_device_and_in_pages() {
             assert!(ids.len() == count && ids.is_sorted_by(|one, next| one < next));
         }
     }
-    let ends = router.certificate_ends(Filter::default()).await;
+    let ends = router.certificate_expiries(Filter::default()).await;
     let ends = ends.expect("readable");
     assert_eq!(ends.values().sum::<u64>(), 100);
-    assert_eq!(ends.get(&Month::of(Timestamp::default())), Some(&1));
+    assert_eq!(ends.get(&Month::containing(Timestamp::default())), Some(&1));
 }
 
 #[tokio::test]
-async fn a_change_whose_answer_was_lost_is_made_once() {
-    let net = three().await;
+async fn a_change_with_a_lost_response_is_applied_once() {
+    let net = three_node_cluster().await;
     let router = net.router(1);
     for _ in 0..2 {
         for number in 0..8 {
             net.lose_next("certificates", || {});
-            let kept = router.put_certificate(certificate(number), Expect::Nothing);
+            let kept =
+                router.put_certificate(certificate(number), CertificatePrecondition::Nothing);
             assert_eq!(kept.await.expect("kept").revision, 1);
         }
     }
 }
 
 #[tokio::test]
-async fn of_two_who_change_the_same_certificate_one_is_told() {
-    let net = three().await;
-    keep(&net, 1).await;
+async fn one_of_two_concurrent_changes_gets_a_conflict() {
+    let net = three_node_cluster().await;
+    register_certificates(&net, 1).await;
     let change = |status| {
         let certificate = Certificate {
             status,
@@ -145,10 +146,10 @@ async fn of_two_who_change_the_same_certificate_one_is_told() {
     let (_, one) = change(Status::Inactive).await;
     let (_, other) = change(Status::Revoked).await;
     let both = tokio::join!(
-        routers[0].put_certificate(one, Expect::Revision(1)),
-        routers[1].put_certificate(other, Expect::Revision(1)),
+        routers[0].put_certificate(one, CertificatePrecondition::Revision(1)),
+        routers[1].put_certificate(other, CertificatePrecondition::Revision(1)),
     );
-    let conflict = CertificateError::Conflict(Conflict::Revision { revision: Some(2) });
+    let conflict = CertificateError::Conflict(CertificateConflict::Revision { revision: Some(2) });
     match both {
         (Ok(_), Err(error)) | (Err(error), Ok(_)) => assert_eq!(error, conflict),
         other => panic!("{other:?}"),
@@ -156,37 +157,45 @@ async fn of_two_who_change_the_same_certificate_one_is_told() {
 }
 
 #[tokio::test]
-async fn only_what_lets_nobody_in_is_forgotten() {
-    let net = three().await;
-    keep(&net, 1).await;
+async fn an_active_certificate_cannot_be_deleted() {
+    let net = three_node_cluster().await;
+    register_certificates(&net, 1).await;
     let (router, id) = (net.router(2), certificate(0).id);
-    let refused = router.delete_certificate(&id, Expect::Anything).await;
-    assert_eq!(refused, Err(Conflict::Active.into()));
+    let refused = router
+        .delete_certificate(&id, CertificatePrecondition::Anything)
+        .await;
+    assert_eq!(refused, Err(CertificateConflict::Active.into()));
     let revoked = Certificate {
         status: Status::Revoked,
         ..certificate(0)
     };
-    let kept = router.put_certificate(revoked, Expect::Anything).await;
+    let kept = router
+        .put_certificate(revoked, CertificatePrecondition::Anything)
+        .await;
     kept.expect("revoked");
-    let gone = router.delete_certificate(&id, Expect::Revision(2)).await;
+    let gone = router
+        .delete_certificate(&id, CertificatePrecondition::Revision(2))
+        .await;
     assert!(gone.expect("gone").is_some());
     assert_eq!(router.certificates_of(&device(0)).await, Ok(Vec::new()));
-    let again = router.delete_certificate(&id, Expect::Revision(2)).await;
+    let again = router
+        .delete_certificate(&id, CertificatePrecondition::Revision(2))
+        .await;
     assert_eq!(again, Ok(None));
 }
 
 #[tokio::test]
-async fn uses_are_noted_by_all_owners_together_and_once_an_hour() {
-    let net = three().await;
-    keep(&net, 20).await;
+async fn uses_are_recorded_in_batches_at_most_hourly() {
+    let net = three_node_cluster().await;
+    register_certificates(&net, 20).await;
     let router = net.router(3);
     let hour = Duration::from_hours(1);
-    // One of them is not known: nothing is noted, and nobody minds.
+    // One certificate is unknown, and its use is ignored.
     for (at, noted) in [(1, 1), (0, 1), (2, 2)] {
         let at = Timestamp::default() + at * hour + hour / 2;
         let uses = (0..21).map(|number| (certificate(number).id, at));
         let uses: Vec<_> = uses.collect();
-        let replaced = router.note_certificate_uses(&uses).await;
+        let replaced = router.record_certificate_uses(&uses).await;
         assert_eq!(replaced, Ok(Vec::new()));
         for number in 0..20 {
             let known = router.certificate(&certificate(number).id).await;
@@ -199,34 +208,38 @@ async fn uses_are_noted_by_all_owners_together_and_once_an_hour() {
     assert_eq!(unknown, Ok(None));
 }
 
-async fn look_through(net: &Net, node: u64) {
-    let (router, mut looked) = (net.router(node), Looked::new());
+async fn run_scan(net: &TestCluster, node: u64) {
+    let (router, mut looked) = (net.router(node), ScanResults::new());
     router
-        .look_through_certificates(&mut looked, Duration::ZERO)
+        .scan_due_certificate_shards(&mut looked, Duration::ZERO)
         .await
         .expect("scanned");
 }
 
 #[tokio::test]
-async fn whoever_notes_that_a_new_certificate_is_used_hears_which_one_is_over() {
-    let net = three().await;
+async fn recording_the_use_of_a_renewal_returns_the_replaced_certificate() {
+    let net = three_node_cluster().await;
     let (old, new) = (certificate(1).id, certificate(2).id);
     let renewed = Certificate {
         replaces: Some(old),
         ..certificate(2)
     };
     let router = net.router(1);
-    let kept = router.put_certificate(renewed, Expect::Nothing);
+    let kept = router.put_certificate(renewed, CertificatePrecondition::Nothing);
     kept.await.expect("kept");
     for _ in 0..2 {
         let uses = [(new, net.clock.wall())];
-        let replaced = net.router(2).note_certificate_uses(&uses).await;
-        assert_eq!(replaced, Ok(vec![(new, old)]), "until that is done");
+        let replaced = net.router(2).record_certificate_uses(&uses).await;
+        assert_eq!(
+            replaced,
+            Ok(vec![(new, old)]),
+            "reported until the replacement is complete"
+        );
     }
 }
 
-/// Has certificates be known that end day after day from now on.
-async fn ending(net: &Net, count: u8) -> Vec<Certificate> {
+/// Registers certificates that expire on consecutive days, starting now.
+async fn register_expiring(net: &TestCluster, count: u8) -> Vec<Certificate> {
     let mut known = Vec::new();
     for number in 0..count {
         let days = Duration::from_hours(24 * u64::from(number));
@@ -235,19 +248,19 @@ async fn ending(net: &Net, count: u8) -> Vec<Certificate> {
             ..certificate(number)
         };
         let router = net.router(1);
-        let kept = router.put_certificate(one, Expect::Nothing);
+        let kept = router.put_certificate(one, CertificatePrecondition::Nothing);
         known.push(kept.await.expect("kept"));
     }
     known
 }
 
 #[tokio::test]
-async fn what_ends_soon_is_told_of_once_by_its_owner() {
-    let net = three().await;
-    let known = ending(&net, 35).await;
+async fn the_owner_announces_an_expiring_certificate_once() {
+    let net = three_node_cluster().await;
+    let known = register_expiring(&net, 35).await;
     let mut readers: Vec<_> = (1..=3).map(|node| net.router(node).events(None)).collect();
     for node in [1, 2, 3, 3, 2, 1] {
-        look_through(&net, node).await;
+        run_scan(&net, node).await;
     }
     let mut told = Vec::new();
     for events in &mut readers {
@@ -259,21 +272,24 @@ async fn what_ends_soon_is_told_of_once_by_its_owner() {
     }
     told.sort();
     let soon: Vec<_> = known[1..=30].iter().map(|one| one.id).collect();
-    assert_eq!(told, soon, "the first has ended, the last have time");
+    assert_eq!(
+        told, soon,
+        "the first has expired, and the last ones do not expire soon"
+    );
     let topic = "$aws/events/certificates/expiring/cam-1";
     assert_eq!(net.count(topic), 6);
 }
 
 #[tokio::test]
-async fn what_ended_long_ago_is_forgotten_by_its_owner_whatever_it_was_worth() {
-    let net = three().await;
-    let known = ending(&net, 100).await;
+async fn long_expired_certificates_are_deleted_regardless_of_status() {
+    let net = three_node_cluster().await;
+    let known = register_expiring(&net, 100).await;
     let revoked = Certificate {
         status: Status::Revoked,
         ..known[3].clone()
     };
     let router = net.router(1);
-    let kept = router.put_certificate(revoked, Expect::Anything);
+    let kept = router.put_certificate(revoked, CertificatePrecondition::Anything);
     kept.await.expect("revoked");
     let rows = |table| {
         let shards = 0..SHARDS;
@@ -281,11 +297,11 @@ async fn what_ended_long_ago_is_forgotten_by_its_owner_whatever_it_was_worth() {
         rows.map(|rows| rows.expect("readable").len())
             .sum::<usize>()
     };
-    // The tenth is so old now that it goes, too.
-    let last = known[9].not_after + KEPT_AFTER_END;
+    // The tenth certificate is exactly old enough to be deleted.
+    let last = known[9].not_after + EXPIRED_RETENTION;
     net.clock.advance(last.since(net.clock.wall()));
     for node in 1..=3 {
-        look_through(&net, node).await;
+        run_scan(&net, node).await;
     }
     assert_eq!(rows(Table::Certificate), 90);
     assert_eq!(rows(Table::CertificateOf), 90);
@@ -294,12 +310,12 @@ async fn what_ended_long_ago_is_forgotten_by_its_owner_whatever_it_was_worth() {
 }
 
 #[tokio::test]
-async fn a_newcomer_is_forgotten_unless_somebody_activates_it_within_a_month() {
-    let net = three().await;
+async fn a_pending_certificate_is_deleted_unless_activated_within_a_month() {
+    let net = three_node_cluster().await;
     let router = net.router(1);
     let newcomer = |number| Certificate {
         status: Status::PendingActivation,
-        origin: BY_FIRST_CONNECT.to_owned(),
+        origin: ORIGIN_FIRST_CONNECT.to_owned(),
         not_after: net.clock.wall() + Duration::from_hours(24 * 365),
         ..certificate(number)
     };
@@ -308,35 +324,41 @@ async fn a_newcomer_is_forgotten_unless_somebody_activates_it_within_a_month() {
         ..newcomer(2)
     };
     for wanted in [newcomer(1), newcomer(2), activated] {
-        let kept = router.put_certificate(wanted, Expect::Anything).await;
+        let kept = router
+            .put_certificate(wanted, CertificatePrecondition::Anything)
+            .await;
         kept.expect("kept");
     }
     net.clock.advance(Duration::from_hours(24 * 31));
     for node in 1..=3 {
-        look_through(&net, node).await;
+        run_scan(&net, node).await;
     }
     assert_eq!(router.certificate(&newcomer(1).id).await, Ok(None));
     let of = router.certificates_of(&device(2)).await.expect("readable");
-    assert_eq!(of.len(), 1, "whoever revokes what the device has finds it");
+    assert_eq!(
+        of.len(),
+        1,
+        "revocation by device must find the certificate"
+    );
 }
 
 #[tokio::test]
-async fn a_cluster_with_an_older_member_knows_of_no_certificates() {
-    let net = Net::new(2).await;
-    net.site(1).nodes.set_oldest_release(Release::FIRST);
+async fn the_registry_is_unavailable_while_a_node_is_too_old() {
+    let net = TestCluster::new(2).await;
+    net.node(1).nodes.set_oldest_release(Release::FIRST);
     let router = net.router(1);
     let refused = router
-        .put_certificate(certificate(0), Expect::Nothing)
+        .put_certificate(certificate(0), CertificatePrecondition::Nothing)
         .await;
     assert_eq!(refused, Err(Refused::Unavailable.into()));
     assert_eq!(router.certificate(&certificate(0).id).await, Ok(None));
-    assert_eq!(net.asked("certificates"), 0);
+    assert_eq!(net.rpc_count("certificates"), 0);
 }
 
-/// A row as it lies on disks since 0.2.
+/// Golden bytes of the on-disk format since 0.2.
 #[tokio::test]
-async fn the_bytes_of_a_certificate_are_fixed() {
-    let net = Net::new(1).await;
+async fn certificate_row_encoding_is_stable() {
+    let net = TestCluster::new(1).await;
     net.clock.advance(Duration::from_secs(1));
     let now = net.clock.wall();
     let known = Certificate {
@@ -347,7 +369,10 @@ async fn the_bytes_of_a_certificate_are_fixed() {
         last_used: Some(Timestamp::from_millis(9)),
         ..certificate(1)
     };
-    let kept = net.router(1).put_certificate(known, Expect::Nothing).await;
+    let kept = net
+        .router(1)
+        .put_certificate(known, CertificatePrecondition::Nothing)
+        .await;
     let kept = kept.expect("kept");
     assert_eq!((kept.made_at, kept.changed_at), (now, now));
     let rows = |table| {
@@ -380,16 +405,16 @@ const ROW: &str = concat!(
     "0230610563616d2d3100fc0024a59f010563616d2d310002636105060109010350454d0000",
 );
 
-/// The rows of the first format lack what came later.
+/// Format 1 rows lack the fields that were added later.
 #[tokio::test]
 async fn a_row_of_the_first_format_is_read() {
-    let net = Net::new(1).await;
+    let net = TestCluster::new(1).await;
     let router = net.router(1);
-    let known = router.put_certificate(certificate(1), Expect::Nothing);
+    let known = router.put_certificate(certificate(1), CertificatePrecondition::Nothing);
     let known = known.await.expect("kept");
     let mut old = codec::encode(1, &known).expect("encodes");
     old.truncate(old.len() - 2);
-    let shard = ShardId::of(&known.id.to_string(), SHARDS);
+    let shard = ShardId::for_key(&known.id.to_string(), SHARDS);
     let row = Write::put(Table::Certificate, *known.id.as_bytes(), old);
     let written = net.ledger.propose(shard, Term(1), vec![row]);
     written.await.expect("written");
@@ -397,15 +422,15 @@ async fn a_row_of_the_first_format_is_read() {
 }
 
 #[test]
-fn questions_about_certificates_keep_their_bytes() {
+fn certificate_rpc_encoding_is_stable() {
     let id = CertificateId::new([0xab; 32]);
-    let small = Certificate::unseen(id, Status::Revoked);
+    let small = Certificate::from_id(id, Status::Revoked);
     let shards = vec![ShardId(4)];
     let filter = Filter {
         statuses: vec![Status::Active],
         ..Filter::default()
     };
-    let order = ByAge {
+    let order = AgePageRequest {
         is_ascending: true,
         after: None,
         limit: 9,
@@ -414,11 +439,11 @@ fn questions_about_certificates_keep_their_bytes() {
         CertificateRequest::Get(GetCertificate { id }),
         CertificateRequest::Put(PutCertificate {
             certificate: small.clone(),
-            expect: Expect::Revision(3),
+            expect: CertificatePrecondition::Revision(3),
         }),
         CertificateRequest::Delete(DeleteCertificate {
             id,
-            expect: Expect::Anything,
+            expect: CertificatePrecondition::Anything,
         }),
         CertificateRequest::Assign(AssignCertificate {
             device: device(1),
@@ -446,7 +471,7 @@ fn questions_about_certificates_keep_their_bytes() {
     ];
     let told = [
         CertificateResponse::Found(None),
-        CertificateResponse::Stored(Err(Conflict::Active)),
+        CertificateResponse::Stored(Err(CertificateConflict::Active)),
         CertificateResponse::Deleted(Ok(Some(small))),
         CertificateResponse::Assigned(()),
         CertificateResponse::Ids(vec![id]),
@@ -454,7 +479,7 @@ fn questions_about_certificates_keep_their_bytes() {
             certificates: Vec::new(),
             next: Some(id),
         }),
-        CertificateResponse::Expiries(vec![(Month::of(Timestamp::default()), 7)]),
+        CertificateResponse::Expiries(vec![(Month::containing(Timestamp::default()), 7)]),
         CertificateResponse::Replaced(vec![(id, id)]),
     ];
     let asks = asks.map(|ask| FleetRequest::Certificates(Box::new(ask)));

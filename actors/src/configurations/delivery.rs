@@ -1,9 +1,9 @@
-//! Has devices get their configuration: the owner of a device compares what its shadow says with what people defined, and
-//! writes the difference as anybody would.
+//! Distributes configurations. The shard owner compares each device's shadow with the catalog and
+//! writes the difference as an ordinary shadow update.
 //!
-//! Nothing is kept of how far this came. Whoever owns a shard looks through all its devices once, and again after each change;
-//! what says already what it should costs two reads. In between come those of which something changed. Each update waits for
-//! its turn ([`crate::Config::configurations_per_second`]).
+//! Progress is not persisted. An owner scans all devices of a shard once, and again after each
+//! change. An up-to-date device costs two reads. Devices that changed are handled between batches.
+//! Updates are rate limited ([`crate::Config::configurations_per_second`]).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,15 +15,18 @@ use tokio::{
 use tracing::debug;
 use umbel_core::{
     catalog::Resources,
-    configurations::{Held, Issued, Misfit, Plan, REMINDER, Step, Wanted, is_ordinary, step},
+    configurations::{
+        ConfigAction, ConfigPlan, ConfigShadow, EffectiveConfig, EffectiveConfigError,
+        IssuedHashes, REPUBLISH_DELTA, has_no_overrides, plan_shadow_update,
+    },
     device::{Attributes, DeviceRecord},
     ids::{ClientId, DeviceId, ShardId},
     rollouts::execution::Obsolete,
     shadow::{self, Origin, Reply, Request, ShadowKind},
-    sites::End,
+    sites::SyncSide,
 };
 
-use super::state::Standing;
+use super::state::SyncState;
 use crate::{
     fleet::LocalFleet,
     metrics::CONFIGURATIONS,
@@ -32,57 +35,56 @@ use crate::{
     tasks::{Next, Task, TaskHandle, TaskResult},
 };
 
-/// Devices looked at between two pauses, and the pause: some 3,000 a second, a tenth of a processor.
-const DEVICES: usize = 64;
+/// Devices scanned per `PAUSE`: about 3,000 per second, or a tenth of a CPU core.
+const SCAN_BATCH_SIZE: usize = 64;
 const PAUSE: Duration = Duration::from_millis(20);
-/// How soon a shard is looked through that came here, and what was refused is tried again.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Updates under way at once: each waits for its commit, and for its subscribers.
-const AT_ONCE: usize = 256;
-/// Kinds of devices of which is remembered what they should have.
-const REMEMBERED_MAX: usize = 1_024;
+/// Interval for scanning newly acquired shards and retrying rejected updates.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of in-flight updates. Each waits for its commit and its subscribers.
+const UPDATE_CONCURRENCY: usize = 256;
+/// Maximum number of cached desired configurations.
+const CACHE_ENTRIES_MAX: usize = 1_024;
 
-/// What came of an update.
-type Told = (ClientId, Result<Reply, Refused>);
-/// A type, a site, and what such devices were told before.
-type Alike = (Option<String>, Option<String>, Issued);
-/// What devices should have that are alike.
-type Answers = BTreeMap<Alike, Result<Option<Arc<Wanted>>, Misfit>>;
+type UpdateOutcome = (ClientId, Result<Reply, Refused>);
+/// Device type, site and previously issued configuration.
+type CacheKey = (Option<String>, Option<String>, IssuedHashes);
+/// Desired configurations, shared by devices with the same key.
+type DesiredCache = BTreeMap<CacheKey, Result<Option<Arc<EffectiveConfig>>, EffectiveConfigError>>;
 
 impl LocalFleet {
-    /// Has devices follow the configurations that `read` finds, from now on.
+    /// Replaces the configurations to distribute with those that `read` returns.
     pub fn adopt_configurations(&self, read: impl FnOnce() -> Resources) {
         self.common.configurations.follow(read);
     }
 
-    /// Which configurations are for whom.
-    pub fn configurations(&self) -> Arc<Plan> {
+    /// Returns the current assignment of configurations to devices.
+    pub fn configurations(&self) -> Arc<ConfigPlan> {
         self.common.configurations.plan()
     }
 
     /// Starts the task that delivers configurations to the devices of this node's shards.
     pub fn spawn_configuration_delivery(&self) -> TaskHandle {
-        let courier = Courier {
+        let courier = Distributor {
             fleet: self.clone(),
             under_way: JoinSet::new(),
             next: Instant::now(),
-            answers: (0, Answers::new()),
+            answers: (0, DesiredCache::new()),
         };
         Task::new("configuration_delivery")
-            .every(LOOK_EVERY)
+            .every(SCAN_INTERVAL)
             .on(Arc::clone(&self.common.configurations.prompt))
             .spawn(courier, |courier| Box::pin(courier.run()))
     }
 
-    /// How far the devices of some shards of this node are.
-    pub(super) fn configured_of(
+    /// Returns the configuration progress of the given local shards.
+    pub(super) fn configuration_progress_of(
         &self,
         shards: &[ShardId],
     ) -> Result<ConfigurationProgress, Refused> {
         self.progress(shards, ConfigurationProgress::STUCK_MAX)
     }
 
-    /// The numbers, and so many names of devices that get nothing.
+    /// Returns the counts, and up to `named` IDs of devices that cannot be configured.
     fn progress(&self, shards: &[ShardId], named: usize) -> Result<ConfigurationProgress, Refused> {
         let mut all = ConfigurationProgress::default();
         for shard in self.owned(shards)? {
@@ -92,8 +94,8 @@ impl LocalFleet {
                 let table = shard.table.read();
                 let stuck = table.after(None).filter(|slot| {
                     matches!(
-                        slot.configured().standing(),
-                        Standing::Misfit | Standing::LeftAlone
+                        slot.configuration_state().sync_state(),
+                        SyncState::Incompatible | SyncState::Unmanaged
                     )
                 });
                 progress.stuck = stuck
@@ -106,10 +108,10 @@ impl LocalFleet {
         Ok(all)
     }
 
-    fn show_configurations(&self) {
+    fn update_configuration_gauges(&self) {
         let mut all = ConfigurationProgress::default();
         for shard in self.shards.iter() {
-            // What is another node's has no numbers here.
+            // Shards of other nodes count as zero.
             all += self.progress(&[shard.id], 0).unwrap_or_default();
         }
         for (state, devices) in [
@@ -124,51 +126,51 @@ impl LocalFleet {
     }
 }
 
-/// Looks at devices, and brings them what they lack.
-struct Courier {
+/// Scans devices and updates outdated configurations.
+struct Distributor {
     fleet: LocalFleet,
-    under_way: JoinSet<Told>,
-    /// When the next update may go.
+    under_way: JoinSet<UpdateOutcome>,
+    /// Earliest time of the next update.
     next: Instant,
-    /// For a plan of this number.
-    answers: (u64, Answers),
+    /// The cache, and the plan number that it is valid for.
+    answers: (u64, DesiredCache),
 }
 
-impl Courier {
+impl Distributor {
     async fn run(&mut self) -> TaskResult {
-        self.serve_due().await;
+        self.reconcile_changed().await;
         for shard in Arc::clone(&self.fleet.shards).iter() {
-            self.look_through(shard).await;
+            self.scan_shard(shard).await;
         }
-        self.settle(0).await;
-        self.fleet.show_configurations();
+        self.drain_to(0).await;
+        self.fleet.update_configuration_gauges();
         Ok(Next::Scheduled)
     }
 
-    /// Looks through the devices of a shard, unless nothing changed since the last time.
-    async fn look_through(&mut self, shard: &Arc<Shard>) {
+    /// Scans the devices of a shard, unless nothing changed since the last scan.
+    async fn scan_shard(&mut self, shard: &Arc<Shard>) {
         let fleet = self.fleet.clone();
         let configurations = &fleet.common.configurations;
         let Ok(term) = shard.term() else { return };
         let begun = configurations.round(term);
-        if shard.configured.looked_through() == Some(begun) {
+        if shard.configured.last_scan() == Some(begun) {
             return;
         }
-        if configurations.plan().number() == 0 {
-            // Nobody ever defined any.
-            shard.configured.set_looked_through(begun);
+        if configurations.plan().generation() == 0 {
+            // No configuration was ever defined.
+            shard.configured.set_last_scan(begun);
             return;
         }
         let mut last = None;
         loop {
             let next_look = Instant::now() + PAUSE;
-            // Here an index can choose the devices for which the change means something.
-            let devices = shard.slots_after(last.as_ref(), DEVICES);
+            // An index could narrow this to the devices that the change affects.
+            let devices = shard.slots_after(last.as_ref(), SCAN_BATCH_SIZE);
             for slot in devices.iter().filter(|slot| slot.is_device()) {
-                self.look_at(shard, slot).await;
+                self.reconcile(shard, slot).await;
             }
             last = devices.last().map(|slot| slot.id().clone());
-            if devices.len() < DEVICES {
+            if devices.len() < SCAN_BATCH_SIZE {
                 break;
             }
             if shard.term() != Ok(term) {
@@ -181,56 +183,62 @@ impl Courier {
             } else {
                 sleep_until(next_look).await;
             }
-            self.serve_due().await;
+            self.reconcile_changed().await;
         }
-        // What changed meanwhile may have come too late for some: the next look tells.
-        shard.configured.set_looked_through(begun);
+        // Record the round at the start, so that a change during the scan triggers another scan.
+        shard.configured.set_last_scan(begun);
     }
 
-    /// Looks at the devices of which something changed.
-    async fn serve_due(&mut self) {
+    /// Reconciles the devices that are marked as changed.
+    async fn reconcile_changed(&mut self) {
         let due = self.fleet.common.configurations.take_due();
         for (number, device) in due.iter().enumerate() {
             let shard = Arc::clone(self.fleet.shard(device));
             if let Some(slot) = shard.find(device).filter(|slot| slot.is_device()) {
-                self.look_at(&shard, &slot).await;
+                self.reconcile(&shard, &slot).await;
             }
-            if number % DEVICES == DEVICES - 1 {
-                // Others use this processor, too.
+            if number % SCAN_BATCH_SIZE == SCAN_BATCH_SIZE - 1 {
+                // Let other tasks run.
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    async fn look_at(&mut self, shard: &Arc<Shard>, slot: &Arc<Slot>) {
-        match self.judge(shard, slot) {
-            Ok(Verdict::Stands(standing)) => shard.configured.note(slot.configured(), standing),
-            Ok(Verdict::Tell(device, request, obsolete)) => {
-                shard.configured.note(slot.configured(), Standing::Waits);
-                self.take_turn().await;
+    async fn reconcile(&mut self, shard: &Arc<Shard>, slot: &Arc<Slot>) {
+        match self.evaluate(shard, slot) {
+            Ok(DeviceAction::Keep(standing)) => shard
+                .configured
+                .set_state(slot.configuration_state(), standing),
+            Ok(DeviceAction::Update(device, request, obsolete)) => {
+                shard
+                    .configured
+                    .set_state(slot.configuration_state(), SyncState::Pending);
+                self.throttle().await;
                 let fleet = self.fleet.clone();
                 self.under_way.spawn(async move {
-                    let told = fleet.ask_shadow(&device, request, None).await;
+                    let told = fleet.call_shadow(&device, request, None).await;
                     if let (Ok(Reply::Accepted(_)), Some(obsolete)) = (&told, obsolete) {
                         fleet.common.outbox.drop_obsolete(vec![obsolete]).await;
                     }
                     (ClientId::from(device), told)
                 });
             },
-            Ok(Verdict::Amiss(standing, message)) => {
-                shard.configured.note(slot.configured(), standing);
-                self.take_turn().await;
-                self.fleet.failed(slot.id(), message);
+            Ok(DeviceAction::ReportError(standing, message)) => {
+                shard
+                    .configured
+                    .set_state(slot.configuration_state(), standing);
+                self.throttle().await;
+                self.fleet.record_error(slot.id(), message);
             },
-            Err(why) => self.refused(slot.id(), why),
+            Err(why) => self.on_refused(slot.id(), why),
         }
     }
 
-    /// What has to be done for a device.
-    fn judge(&mut self, shard: &Shard, slot: &Slot) -> Result<Verdict, Refused> {
+    /// Decides the action for a device.
+    fn evaluate(&mut self, shard: &Shard, slot: &Slot) -> Result<DeviceAction, Refused> {
         let plan = self.fleet.common.configurations.plan();
-        let nothing = Ok(Verdict::Stands(Standing::None));
-        let (Some(device), Some(name)) = (slot.id().as_device(), &plan.terms().shadow) else {
+        let nothing = Ok(DeviceAction::Keep(SyncState::None));
+        let (Some(device), Some(name)) = (slot.id().as_device(), &plan.delivery().shadow) else {
             return nothing;
         };
         if plan.is_empty() {
@@ -241,24 +249,28 @@ impl Courier {
         };
         let carrier = ShadowKind::Named(name.clone());
         let party = shard.sites.party(record.attributes.site.as_deref());
-        if party.as_ref().is_some_and(|party| party.end == End::Cloud) {
-            // Its site brings it. Two who write one shadow would fight while their catalogs differ.
-            let held = Held::of(&shard.rows().shadow(slot.id(), &carrier)?);
-            return Ok(Verdict::Stands(match held.label() {
-                None => Standing::None,
-                label if label == held.running() => Standing::Follows,
-                Some(_) => Standing::Waits,
+        if party
+            .as_ref()
+            .is_some_and(|party| party.end == SyncSide::Cloud)
+        {
+            // The edge site configures this device. Two writers would overwrite each other while
+            // their catalogs differ.
+            let held = ConfigShadow::from_shadow(&shard.rows().shadow(slot.id(), &carrier)?);
+            return Ok(DeviceAction::Keep(match held.label() {
+                None => SyncState::None,
+                label if label == held.reported_label() => SyncState::InSync,
+                Some(_) => SyncState::Pending,
             }));
         }
-        let wanted = match self.wanted(&plan, &record.attributes) {
+        let wanted = match self.desired(&plan, &record.attributes) {
             Ok(Some(wanted)) => wanted,
             Ok(None) => return nothing,
             Err(misfit) => {
                 let message = format!("no configuration: {misfit}");
-                return Ok(amiss(&record, Standing::Misfit, message));
+                return Ok(report_once(&record, SyncState::Incompatible, message));
             },
         };
-        let held = Held::of(&shard.rows().shadow(slot.id(), &carrier)?);
+        let held = ConfigShadow::from_shadow(&shard.rows().shadow(slot.id(), &carrier)?);
         let tell = |payload| {
             // At a site, a queued delta may carry a version that the cloud has withdrawn.
             let replaced = held.version.filter(|_| party.is_some());
@@ -270,35 +282,42 @@ impl Courier {
                 payload,
                 origin: Origin::Http,
             };
-            Verdict::Tell(device, request, obsolete)
+            DeviceAction::Update(device, request, obsolete)
         };
-        // The owner before may have died between writing and telling.
+        // The previous owner may have failed between the commit and the publish.
         let may_be_untold =
-            record.session.is_some() && slot.configured().standing() == Standing::None;
-        Ok(match step(&held, &wanted) {
-            Step::Nothing if held.running() == held.label() => Verdict::Stands(Standing::Follows),
-            Step::Nothing if may_be_untold => tell(REMINDER.into()),
-            Step::Nothing => Verdict::Stands(Standing::Waits),
-            Step::Tell(_, payload) => tell(payload),
-            Step::LeaveAlone => {
+            record.session.is_some() && slot.configuration_state().sync_state() == SyncState::None;
+        Ok(match plan_shadow_update(&held, &wanted) {
+            ConfigAction::UpToDate if held.reported_label() == held.label() => {
+                DeviceAction::Keep(SyncState::InSync)
+            },
+            ConfigAction::UpToDate if may_be_untold => tell(REPUBLISH_DELTA.into()),
+            ConfigAction::UpToDate => DeviceAction::Keep(SyncState::Pending),
+            ConfigAction::Update(_, payload) => tell(payload),
+            ConfigAction::Unmanaged => {
                 let message = format!(
                     "no configuration: another client created the shadow `{name}`; delete it, or set \
                      `configurations.shadow` to another name"
                 );
-                amiss(&record, Standing::LeftAlone, message)
+                report_once(&record, SyncState::Unmanaged, message)
             },
         })
     }
 
-    /// Most devices of a type at a site should have the same.
-    fn wanted(&mut self, plan: &Plan, said: &Attributes) -> Result<Option<Arc<Wanted>>, Misfit> {
-        let work_out = || plan.wanted(said).map(|wanted| wanted.map(Arc::new));
-        if !is_ordinary(said) {
+    /// Computes the desired configuration. Cached, because most devices of one type at one site
+    /// share it.
+    fn desired(
+        &mut self,
+        plan: &ConfigPlan,
+        said: &Attributes,
+    ) -> Result<Option<Arc<EffectiveConfig>>, EffectiveConfigError> {
+        let work_out = || plan.resolve(said).map(|wanted| wanted.map(Arc::new));
+        if !has_no_overrides(said) {
             return work_out();
         }
         let (number, answers) = &mut self.answers;
-        if *number != plan.number() || answers.len() >= REMEMBERED_MAX {
-            *number = plan.number();
+        if *number != plan.generation() || answers.len() >= CACHE_ENTRIES_MAX {
+            *number = plan.generation();
             answers.clear();
         }
         let key = (
@@ -309,9 +328,9 @@ impl Courier {
         answers.entry(key).or_insert_with(work_out).clone()
     }
 
-    /// Waits until another update may go.
-    async fn take_turn(&mut self) {
-        self.settle(AT_ONCE - 1).await;
+    /// Waits until the concurrency and rate limits allow another update.
+    async fn throttle(&mut self) {
+        self.drain_to(UPDATE_CONCURRENCY - 1).await;
         let rate = self.fleet.common.config.configurations_per_second;
         if rate == 0 {
             return;
@@ -320,13 +339,13 @@ impl Courier {
         if self.next > now {
             sleep_until(self.next).await;
         }
-        // Timers are late by a millisecond, which would be a limit of its own.
+        // Allow catching up: timers fire a millisecond late, which would otherwise cap the rate.
         self.next =
             self.next.max(now.checked_sub(PAUSE).unwrap_or(now)) + Duration::from_secs(1) / rate;
     }
 
-    /// Hears what came of updates, and waits until no more than these are under way.
-    async fn settle(&mut self, left: usize) {
+    /// Handles completed updates, and waits until at most `left` are in flight.
+    async fn drain_to(&mut self, left: usize) {
         loop {
             let told = if self.under_way.len() > left {
                 self.under_way.join_next().await
@@ -334,68 +353,67 @@ impl Courier {
                 self.under_way.try_join_next()
             };
             match told {
-                Some(Ok((device, told))) => self.hear(&device, told),
-                // The device is found again when all are looked through.
+                Some(Ok((device, told))) => self.on_result(&device, told),
+                // The next full scan finds the device again.
                 Some(Err(_panicked)) => {},
                 None => return,
             }
         }
     }
 
-    fn hear(&self, device: &ClientId, told: Result<Reply, Refused>) {
+    fn on_result(&self, device: &ClientId, told: Result<Reply, Refused>) {
         match told {
-            // The change of its shadow has it looked at again.
+            // The shadow change triggers another check.
             Ok(Reply::Accepted(_)) => {},
             Ok(Reply::Rejected(why)) if why.error.code == 409 => {
-                self.fleet.common.configurations.again(device);
+                self.fleet.common.configurations.mark_dirty(device);
             },
             Ok(Reply::Rejected(why)) => {
                 let message = format!(
                     "no configuration: the shadow rejected the update: {}",
                     why.error
                 );
-                self.note(device, Standing::Misfit);
-                self.fleet.failed(device, message);
+                self.set_status(device, SyncState::Incompatible);
+                self.fleet.record_error(device, message);
             },
-            Err(why) => self.refused(device, why),
+            Err(why) => self.on_refused(device, why),
         }
     }
 
-    fn refused(&self, device: &ClientId, why: Refused) {
+    fn on_refused(&self, device: &ClientId, why: Refused) {
         debug!(%device, error = %why, "the device did not get its configuration");
         if self.fleet.shard(device).may_retry(why) {
-            // Nobody knows what it has heard.
-            self.note(device, Standing::None);
-            self.fleet.common.configurations.again(device);
+            // The device may or may not have received the update.
+            self.set_status(device, SyncState::None);
+            self.fleet.common.configurations.mark_dirty(device);
         } else if why != Refused::NotOwner {
-            self.note(device, Standing::Misfit);
+            self.set_status(device, SyncState::Incompatible);
         }
     }
 
-    fn note(&self, device: &ClientId, standing: Standing) {
+    fn set_status(&self, device: &ClientId, standing: SyncState) {
         let shard = self.fleet.shard(device);
         if let Some(slot) = shard.find(device) {
-            shard.configured.note(slot.configured(), standing);
+            shard
+                .configured
+                .set_state(slot.configuration_state(), standing);
         }
     }
 }
 
-/// What has to be done for a device.
-enum Verdict {
-    /// Nothing.
-    Stands(Standing),
-    /// Its shadow is to be updated.
-    Tell(DeviceId, Request, Option<Obsolete>),
-    /// People have to see why it gets nothing.
-    Amiss(Standing, String),
+enum DeviceAction {
+    Keep(SyncState),
+    Update(DeviceId, Request, Option<Obsolete>),
+    /// Record on the device why it cannot be configured.
+    ReportError(SyncState, String),
 }
 
-/// People are told once.
-fn amiss(record: &DeviceRecord, standing: Standing, message: String) -> Verdict {
+/// Reports an error unless the device's record already shows it.
+fn report_once(record: &DeviceRecord, standing: SyncState, message: String) -> DeviceAction {
     let last = record.last_error.as_ref().map(|last| last.message.as_str());
     if last.is_some_and(|last| !last.is_empty() && message.starts_with(last)) {
-        Verdict::Stands(standing)
+        DeviceAction::Keep(standing)
     } else {
-        Verdict::Amiss(standing, message)
+        DeviceAction::ReportError(standing, message)
     }
 }

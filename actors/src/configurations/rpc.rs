@@ -20,6 +20,6 @@ impl Rpc for GetConfigurationProgress {
     type Reply = ConfigurationProgress;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.configured_of(&self.shards)
+        fleet.configuration_progress_of(&self.shards)
     }
 }

@@ -1,4 +1,4 @@
-//! What a node remembers of configurations: which there are, whom to look at, and how far the devices of each shard are.
+//! In-memory configuration state: the plan, the devices to reconcile, and per-shard progress.
 
 use std::{
     collections::BTreeSet,
@@ -12,32 +12,32 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use umbel_core::{
     catalog::Resources,
-    configurations::{Plan, Terms},
+    configurations::{ConfigDelivery, ConfigPlan},
     ids::{ClientId, Term},
 };
 
 use crate::model::ConfigurationProgress;
 
-/// Devices that are remembered to be looked at. When there are more, all are looked at.
+/// Maximum number of dirty devices. An overflow triggers a full scan.
 const DUE_MAX: usize = 50_000;
 
-/// All configurations, and the devices that something has changed for.
+/// The configuration plan and the dirty devices.
 pub(crate) struct Configurations {
-    plan: Mutex<Arc<Plan>>,
+    plan: Mutex<Arc<ConfigPlan>>,
     following: Mutex<()>,
     due: Mutex<BTreeSet<ClientId>>,
-    /// Counts how often more became due than is remembered.
+    /// Number of overflows of the dirty set.
     forgotten: AtomicU64,
     pub(super) prompt: Arc<Notify>,
 }
 
-/// What the devices of a shard were looked through for: a term, a plan, and what was forgotten until then.
-pub(crate) type Round = (Term, u64, u64);
+/// Identifies a full scan: term, plan number and overflow count.
+pub(crate) type ScanRound = (Term, u64, u64);
 
 impl Configurations {
-    pub(crate) fn new(terms: &Terms) -> Self {
+    pub(crate) fn new(terms: &ConfigDelivery) -> Self {
         Self {
-            plan: Mutex::new(Arc::new(Plan::new(terms.clone()))),
+            plan: Mutex::new(Arc::new(ConfigPlan::new(terms.clone()))),
             following: Mutex::default(),
             due: Mutex::default(),
             forgotten: AtomicU64::new(0),
@@ -45,35 +45,36 @@ impl Configurations {
         }
     }
 
-    pub(crate) fn plan(&self) -> Arc<Plan> {
+    pub(crate) fn plan(&self) -> Arc<ConfigPlan> {
         Arc::clone(&self.plan.lock())
     }
 
-    /// Goes by what `read` finds. One at a time, so that what is older never comes last.
+    /// Updates the plan from `read`. Calls are serialized, so an older plan never overwrites a
+    /// newer one.
     pub(crate) fn follow(&self, read: impl FnOnce() -> Resources) {
         let _one = self.following.lock();
-        if let Some(next) = self.plan().next(&read()) {
+        if let Some(next) = self.plan().updated(&read()) {
             *self.plan.lock() = Arc::new(next);
             self.prompt.notify_one();
         }
     }
 
-    /// What devices are looked through for in this term.
-    pub(crate) fn round(&self, term: Term) -> Round {
+    /// The scan round that this term requires.
+    pub(crate) fn round(&self, term: Term) -> ScanRound {
         let forgotten = self.forgotten.load(Ordering::Acquire);
-        (term, self.plan().number(), forgotten)
+        (term, self.plan().generation(), forgotten)
     }
 
-    /// Something changed for a device, or its shadow did.
+    /// Marks a device dirty after a change to its record or shadow, and wakes the reconciler.
     pub(crate) fn changed(&self, device: &ClientId) {
         if !self.plan().is_empty() {
-            self.again(device);
+            self.mark_dirty(device);
             self.prompt.notify_one();
         }
     }
 
-    /// A device is to be looked at, at the next occasion.
-    pub(crate) fn again(&self, device: &ClientId) {
+    /// Marks a device dirty for the next pass.
+    pub(crate) fn mark_dirty(&self, device: &ClientId) {
         let mut due = self.due.lock();
         if due.len() < DUE_MAX {
             due.insert(device.clone());
@@ -82,60 +83,60 @@ impl Configurations {
         }
     }
 
-    /// The devices to look at.
+    /// Takes the dirty devices.
     pub(crate) fn take_due(&self) -> BTreeSet<ClientId> {
         std::mem::take(&mut self.due.lock())
     }
 }
 
-/// How far a device is with its configuration.
+/// A device's configuration sync state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// There is none for it, or nobody has looked.
+pub(crate) enum SyncState {
+    /// No configuration applies, or the device has not been checked.
     #[default]
     None,
-    /// It says that it runs what it should.
-    Follows,
-    /// It was told, or is about to be, and has not said that it runs it.
-    Waits,
-    /// Its shadow is somebody else's.
-    LeftAlone,
-    /// It cannot have what is for it.
-    Misfit,
+    /// The device reports the desired configuration.
+    InSync,
+    /// The device has not reported the desired configuration yet.
+    Pending,
+    /// Another writer uses the configuration shadow.
+    Unmanaged,
+    /// The configuration cannot be applied to this device.
+    Incompatible,
 }
 
-impl Standing {
+impl SyncState {
     const ALL: [Self; 5] = [
         Self::None,
-        Self::Follows,
-        Self::Waits,
-        Self::LeftAlone,
-        Self::Misfit,
+        Self::InSync,
+        Self::Pending,
+        Self::Unmanaged,
+        Self::Incompatible,
     ];
 }
 
-/// The standing of one device, as small as can be.
+/// A device's sync state in one byte.
 #[derive(Debug, Default)]
-pub(crate) struct Place(AtomicU8);
+pub(crate) struct AtomicSyncState(AtomicU8);
 
-impl Place {
-    pub(crate) fn standing(&self) -> Standing {
+impl AtomicSyncState {
+    pub(crate) fn sync_state(&self) -> SyncState {
         let number = usize::from(self.0.load(Ordering::Acquire));
-        Standing::ALL.get(number).copied().unwrap_or_default()
+        SyncState::ALL.get(number).copied().unwrap_or_default()
     }
 }
 
-/// How many devices of a shard are how far; kept while they change.
+/// Device counts of a shard by sync state, maintained incrementally.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
-    devices: [AtomicI64; Standing::ALL.len()],
-    looked_through: Mutex<Option<Round>>,
+    devices: [AtomicI64; SyncState::ALL.len()],
+    looked_through: Mutex<Option<ScanRound>>,
 }
 
 impl Tally {
-    /// A device is this far now.
-    pub(crate) fn note(&self, place: &Place, standing: Standing) {
-        let all = || (0_u8..).zip(Standing::ALL);
+    /// Sets a device's state and updates the counts.
+    pub(crate) fn set_state(&self, place: &AtomicSyncState, standing: SyncState) {
+        let all = || (0_u8..).zip(SyncState::ALL);
         let number = all().find(|(_, one)| *one == standing);
         let number = number.map_or(0, |(number, _)| number);
         let before = place.0.swap(number, Ordering::AcqRel);
@@ -148,35 +149,35 @@ impl Tally {
         }
     }
 
-    /// What its devices were looked through for last.
-    pub(super) fn looked_through(&self) -> Option<Round> {
+    /// The last completed scan round.
+    pub(super) fn last_scan(&self) -> Option<ScanRound> {
         *self.looked_through.lock()
     }
 
-    /// Nothing is known of its devices any more.
+    /// Invalidates the last scan.
     pub(crate) fn forget(&self) {
         *self.looked_through.lock() = None;
     }
 
-    /// All its devices were looked through.
-    pub(super) fn set_looked_through(&self, round: Round) {
+    /// Records a completed scan.
+    pub(super) fn set_last_scan(&self, round: ScanRound) {
         *self.looked_through.lock() = Some(round);
     }
 
-    /// The numbers, with a look that is still to come for this round.
-    pub(crate) fn progress(&self, round: Round) -> ConfigurationProgress {
-        let of = |standing: Standing| {
-            let mut all = Standing::ALL.iter().zip(&self.devices);
+    /// Returns the counts, and whether the scan for `round` is still pending.
+    pub(crate) fn progress(&self, round: ScanRound) -> ConfigurationProgress {
+        let of = |standing: SyncState| {
+            let mut all = SyncState::ALL.iter().zip(&self.devices);
             let found = all.find(|(one, _)| **one == standing);
             let devices = found.map_or(0, |(_, devices)| devices.load(Ordering::Relaxed));
             u64::try_from(devices).unwrap_or_default()
         };
         ConfigurationProgress {
-            following: of(Standing::Follows),
-            waiting: of(Standing::Waits),
-            left_alone: of(Standing::LeftAlone),
-            misfits: of(Standing::Misfit),
-            shards_to_look_through: u32::from(self.looked_through() != Some(round)),
+            following: of(SyncState::InSync),
+            waiting: of(SyncState::Pending),
+            left_alone: of(SyncState::Unmanaged),
+            misfits: of(SyncState::Incompatible),
+            shards_to_look_through: u32::from(self.last_scan() != Some(round)),
             stuck: Vec::new(),
         }
     }

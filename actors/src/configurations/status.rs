@@ -1,7 +1,7 @@
-//! What a device hears of its configuration with each heartbeat.
+//! The configuration status in heartbeat responses.
 
 use umbel_core::{
-    configurations::Held,
+    configurations::ConfigShadow,
     ids::ClientId,
     shadow::{Document, Shadow, ShadowKind},
 };
@@ -9,7 +9,7 @@ use umbel_storage::table::Table;
 
 use crate::{heartbeats::model::Configuration, model::Refused, records, shard::Shard};
 
-/// What there is to say now.
+/// Reads a device's current configuration status.
 pub(crate) fn configuration(shard: &Shard, client: &ClientId) -> Result<Configuration, Refused> {
     let Some(name) = &shard.common.config.rules.configuration.shadow else {
         return Ok(Configuration::default());
@@ -25,9 +25,9 @@ pub(crate) fn configuration(shard: &Shard, client: &ClientId) -> Result<Configur
 }
 
 fn read(shadow: &Shadow) -> Configuration {
-    let held = Held::of(shadow);
+    let held = ConfigShadow::from_shadow(shadow);
     let Some(label) = held.label() else {
-        // Somebody else's shadow: there is no version to go by.
+        // Another writer manages this shadow, so there is no version.
         let delta = shadow.document().and_then(Document::delta);
         return Configuration {
             version: None,
@@ -36,6 +36,6 @@ fn read(shadow: &Shadow) -> Configuration {
     };
     Configuration {
         version: Some(label.to_string()),
-        is_waiting: held.running() != Some(label),
+        is_waiting: held.reported_label() != Some(label),
     }
 }

@@ -1,4 +1,5 @@
-//! The metadata of F2 controllers, wherever its records lie. Nothing is cached: each question reads what is committed.
+//! Cluster-wide access to the metadata of F2 controllers. Nothing is cached: every request reads
+//! committed state.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -9,8 +10,8 @@ use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stre
 use tokio::task::spawn_blocking;
 use umbel_core::{
     controllers::{
-        Change, Edit, Fault, Group, Id, Import, Key, Missing, Plan, Planned, Record, Registration,
-        Snapshot, Table, plan, sensor_device,
+        Change, Edit, Group, Id, Import, ImportError, Key, MissingKey, Plan, PlanResult, Record,
+        Registration, Snapshot, Table, plan, sensor_device,
     },
     ids::ShardId,
 };
@@ -19,18 +20,18 @@ use super::rpc::{ReadRecords, ScanGroups, WriteRecords};
 use crate::{
     model::{EditError, Refused},
     router::{FleetRouter, Inner},
-    rpc::{client::items_of, route::Patience},
+    rpc::{client::items_of, route::FailoverWait},
 };
 
-/// Keys of one question. A group has some kilobytes at most, a template some dozen.
+/// Keys per request. A group is at most a few kilobytes, a template a few dozen.
 const READ_MAX: usize = 256;
-/// Changes of one commit, which has to stay below 4 MiB.
+/// Changes per commit. A commit must stay below 4 MiB.
 const WRITE_MAX: usize = 64;
-/// Commits, or changes of the registry, that one edit has under way.
-const AT_ONCE: usize = 64;
-/// How often an edit is worked out, if others change the same records meanwhile.
+/// Concurrent commits or registry updates per edit.
+const EDIT_CONCURRENCY: usize = 64;
+/// Attempts to plan an edit that conflicts with concurrent changes.
 const ATTEMPTS_MAX: usize = 8;
-/// Groups that a scan holds of each shard.
+/// Groups that a scan buffers per shard.
 const SCAN_PAGE: u32 = 64;
 
 /// The metadata and certificates of controllers. Cheap to clone.
@@ -38,7 +39,7 @@ const SCAN_PAGE: u32 = 64;
 pub struct ControllerStore(FleetRouter);
 
 impl FleetRouter {
-    /// The metadata of controllers, once every member of the cluster can read its rows.
+    /// Returns `None` until every node supports controller metadata.
     pub fn controllers(&self) -> Option<ControllerStore> {
         self.0
             .supports::<ReadRecords>()
@@ -47,49 +48,49 @@ impl FleetRouter {
 }
 
 impl ControllerStore {
-    /// Reads the records that `look` asks for, until it has all.
-    pub async fn look<T>(
+    /// Calls the closure repeatedly, loading the records it reports as missing, until it succeeds.
+    pub async fn read_with<T>(
         &self,
-        look: impl Fn(&Snapshot) -> Result<T, Vec<Missing>>,
+        look: impl Fn(&Snapshot) -> Result<T, Vec<MissingKey>>,
     ) -> Result<T, Refused> {
         let mut snapshot = Snapshot::default();
         loop {
             let keys = match look(&snapshot) {
                 Ok(found) => return Ok(found),
-                Err(missing) => missing.into_iter().map(|Missing(key)| key).collect(),
+                Err(missing) => missing.into_iter().map(|MissingKey(key)| key).collect(),
             };
             self.read(&keys, &mut snapshot).await?;
         }
     }
 
-    /// One record.
     pub async fn get(&self, key: Key) -> Result<Option<Record>, Refused> {
-        self.look(|snapshot| {
+        self.read_with(|snapshot| {
             snapshot
                 .0
                 .get(&key)
                 .cloned()
-                .ok_or_else(|| vec![Missing(key)])
+                .ok_or_else(|| vec![MissingKey(key)])
         })
         .await
     }
 
-    /// Makes one change; `false` if somebody else was quicker.
+    /// Compare-and-swap of one record. Returns `false` on a conflict.
     pub async fn swap(&self, change: Change) -> Result<bool, Refused> {
         self.write(vec![change]).await
     }
 
-    /// Imports rows and registers their devices, or only says what that would do.
+    /// Imports rows and registers their devices. A dry run only returns the plan.
     pub async fn import(
         &self,
         import: Import,
         is_dry_run: bool,
-    ) -> Result<Result<Plan, Vec<Fault>>, Refused> {
+    ) -> Result<Result<Plan, Vec<ImportError>>, Refused> {
         let decide = move |snapshot: &Snapshot| plan(snapshot, Edit::Import(&import));
         self.edit(decide, is_dry_run).await
     }
 
-    /// Deletes a row and what belongs to it; `false` if there was nothing. A sensor leaves the registry, a controller does not.
+    /// Deletes a row and its dependents. Returns `false` if nothing existed. A sensor is also
+    /// removed from the registry, but a controller is not.
     pub async fn delete(&self, table: Table, id: Id) -> Result<bool, Refused> {
         let decide = move |snapshot: &Snapshot| plan(snapshot, Edit::Delete(table, id));
         let planned = self.edit(decide, false).await?;
@@ -102,9 +103,9 @@ impl ControllerStore {
         Ok(planned.is_ok_and(|plan| plan.stages.iter().any(|stage| !stage.is_empty())))
     }
 
-    /// The groups that hold the rows of a table, in the order of their ids.
+    /// Scans the groups that hold the rows of a table, in ID order.
     pub fn scan(&self, table: Table, after: Option<Id>) -> GroupScan {
-        let lane = |shard| Lane {
+        let lane = |shard| ShardCursor {
             shard,
             after,
             groups: VecDeque::new(),
@@ -126,11 +127,12 @@ impl ControllerStore {
 
     async fn edit(
         &self,
-        decide: impl Fn(&Snapshot) -> Planned + Send + Sync + 'static,
+        decide: impl Fn(&Snapshot) -> PlanResult + Send + Sync + 'static,
         is_dry_run: bool,
-    ) -> Result<Result<Plan, Vec<Fault>>, Refused> {
+    ) -> Result<Result<Plan, Vec<ImportError>>, Refused> {
         let decide = Arc::new(decide);
-        // Edits of one node would only spoil each other's attempts, and each holds all that it reads.
+        // Concurrent edits on one node would only conflict, and each keeps everything it reads in
+        // memory.
         let _turn = self.0.0.metadata_edits.lock().await;
         let (mut snapshot, mut first, mut attempts) = (Snapshot::default(), None, 0);
         while attempts < ATTEMPTS_MAX {
@@ -139,12 +141,13 @@ impl ControllerStore {
             let (planned, read) = planned.map_err(|_panic| Refused::Unknown)?;
             snapshot = read;
             match planned {
-                Planned::Missing(keys) => self.read(&keys, &mut snapshot).await?,
-                Planned::Invalid(faults) => return Ok(Err(faults)),
-                Planned::Ready(plan) => {
-                    // A later one takes what the first did for unchanged.
+                PlanResult::Missing(keys) => self.read(&keys, &mut snapshot).await?,
+                PlanResult::Invalid(faults) => return Ok(Err(faults)),
+                PlanResult::Ready(plan) => {
+                    // Report the first plan: a retry sees the first attempt's writes as unchanged
+                    // rows.
                     let told = first.get_or_insert_with(|| Plan::clone(&plan));
-                    if is_dry_run || Box::pin(self.carry_out(*plan)).await? {
+                    if is_dry_run || Box::pin(self.apply_plan(*plan)).await? {
                         return Ok(Ok(std::mem::take(told)));
                     }
                     (snapshot, attempts) = (Snapshot::default(), attempts + 1);
@@ -154,7 +157,7 @@ impl ControllerStore {
         Err(Refused::Overloaded)
     }
 
-    async fn carry_out(&self, plan: Plan) -> Result<bool, Refused> {
+    async fn apply_plan(&self, plan: Plan) -> Result<bool, Refused> {
         for stage in plan.stages {
             if !self.write(stage).await? {
                 return Ok(false);
@@ -162,7 +165,7 @@ impl ControllerStore {
         }
         let registered = stream::iter(plan.registrations).map(|one| self.register(one));
         registered
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(EDIT_CONCURRENCY)
             .try_collect::<()>()
             .await?;
         Ok(true)
@@ -181,7 +184,9 @@ impl ControllerStore {
             by_shard.entry(shard).or_default().push(change);
         }
         let write = |(shard, changes)| self.write_to(shard, changes);
-        let written = stream::iter(by_shard).map(write).buffer_unordered(AT_ONCE);
+        let written = stream::iter(by_shard)
+            .map(write)
+            .buffer_unordered(EDIT_CONCURRENCY);
         Ok(!written.try_collect::<Vec<_>>().await?.contains(&false))
     }
 
@@ -191,14 +196,14 @@ impl ControllerStore {
                 shard,
                 changes: part.to_vec(),
             };
-            if !self.0.0.call_with(request, Patience::Long).await? {
+            if !self.0.0.call_with(request, FailoverWait::Long).await? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// What people gave a device as its type stays.
+    /// Preserves a device type that a user has set.
     async fn register(&self, wanted: Registration) -> Result<(), Refused> {
         let router = &self.0;
         let known = router.device(&wanted.device).await?;
@@ -224,14 +229,14 @@ impl ControllerStore {
     }
 }
 
-/// Merges the groups of all shards. It is no snapshot: what changes meanwhile may be seen or not.
+/// Merges the groups of all shards. Not a snapshot: concurrent changes may or may not be visible.
 pub struct GroupScan {
     store: ControllerStore,
     table: Table,
-    lanes: Vec<Lane>,
+    lanes: Vec<ShardCursor>,
 }
 
-struct Lane {
+struct ShardCursor {
     shard: ShardId,
     after: Option<Id>,
     groups: VecDeque<Group>,
@@ -239,7 +244,7 @@ struct Lane {
 }
 
 impl GroupScan {
-    /// The next group, if there is one.
+    /// Returns the next group, or `None` at the end.
     pub async fn advance(&mut self) -> Result<Option<Group>, Refused> {
         let empty = self
             .lanes
@@ -255,7 +260,7 @@ impl GroupScan {
     }
 }
 
-impl Lane {
+impl ShardCursor {
     async fn fill(&mut self, store: &ControllerStore, table: Table) -> Result<(), Refused> {
         let request = ScanGroups {
             shard: self.shard,
@@ -263,7 +268,7 @@ impl Lane {
             after: self.after,
             limit: SCAN_PAGE,
         };
-        let groups = store.0.0.call_with(request, Patience::Long).await?;
+        let groups = store.0.0.call_with(request, FailoverWait::Long).await?;
         self.is_over = groups.len() < SCAN_PAGE as usize;
         self.after = groups.last().map(|group| group.id);
         self.groups = groups.into();
@@ -272,7 +277,7 @@ impl Lane {
 }
 
 impl Inner {
-    /// Adds those of these records whose shards have an owner that answers.
+    /// Loads the records into the snapshot, skipping unavailable shards.
     pub(super) async fn read_records(
         self: &Arc<Self>,
         keys: &BTreeSet<Key>,

@@ -1,5 +1,6 @@
-//! Frames of the sensors of F2 controllers. What one means stands in other shards, so they wait in a queue, and one task reads
-//! the metadata for all that wait and decodes them in the order of their arrival.
+//! Decodes sensor frames of F2 controllers. The metadata needed for decoding is stored in other
+//! shards, so frames are queued. One task reads the metadata for all queued frames and decodes them
+//! in arrival order.
 
 use std::{
     collections::BTreeSet,
@@ -17,44 +18,44 @@ use tokio::{
     time::{sleep, timeout},
 };
 use umbel_core::{
-    controllers::{Frame, Missing, SensorTopic, Snapshot, Unknown, decode},
+    controllers::{Frame, MissingKey, MissingMetadata, SensorTopic, Snapshot, decode},
     message::{Message, Qos},
-    streams::{DecodeError, F2_SENSORS, Spooled},
+    streams::{DecodeError, F2_SENSORS, SpoolFuture},
 };
 
 use crate::{
     metrics::CONTROLLER_UNKNOWN,
     router::Inner,
-    streams::registry::{Dropped, RunningStream},
+    streams::registry::{DropReason, RunningStream},
 };
 
-/// What may wait: some 20,000 frames a second for five seconds without any owner.
+/// Queue capacity: about 20,000 frames per second for five seconds without any owner.
 const BYTES_MAX: usize = 32 << 20;
-/// Frames for which records are read at once, and held.
+/// Frames whose metadata is read and kept in memory together.
 const BATCH_MAX: usize = 4_096;
-/// Between two rounds, so that batches fill. The first frame after a pause does not wait.
+/// Delay between rounds, so that batches fill. The first frame after an idle period does not wait.
 const LINGER: Duration = Duration::from_millis(10);
-/// Before records are asked for again that nobody could read.
-const PAUSE: Duration = Duration::from_millis(100);
-/// How long a frame waits for a shard without an owner, in room that others need.
+/// Delay before a failed metadata read is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Maximum time a frame occupies the queue while a shard has no owner.
 const AGE_MAX: Duration = Duration::from_mins(1);
-/// How long its publisher waits. It is decoded all the same.
-const DECODED_WITHIN: Duration = Duration::from_secs(2);
+/// Maximum time the publisher waits. The frame is still decoded afterwards.
+const DECODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The frames of a gateway that are not decoded yet.
 #[derive(Default)]
 pub(crate) struct FrameQueue {
-    waiting: Mutex<Vec<Waiting>>,
-    /// Also of those that the task has taken.
+    waiting: Mutex<Vec<QueuedFrame>>,
+    /// Includes the frames that the task has dequeued.
     bytes: AtomicUsize,
     has_work: Notify,
 }
 
-struct Waiting {
+struct QueuedFrame {
     topic: SensorTopic,
     message: Message,
     bytes: usize,
-    decoded: oneshot::Sender<Option<Spooled>>,
+    decoded: oneshot::Sender<Option<SpoolFuture>>,
 }
 
 impl FrameQueue {
@@ -63,9 +64,9 @@ impl FrameQueue {
     }
 }
 
-/// Decodes what is queued, until it is told to stop.
+/// Decodes queued frames until stopped.
 pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
-    for what in Unknown::LABELS {
+    for what in MissingMetadata::LABELS {
         counter!(CONTROLLER_UNKNOWN, "what" => what).increment(0);
     }
     let decoding = async {
@@ -76,7 +77,7 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
             }
             held.append(&mut inner.frames.waiting.lock());
             held = inner.decode_all(held).await;
-            sleep(if held.is_empty() { LINGER } else { PAUSE }).await;
+            sleep(if held.is_empty() { LINGER } else { RETRY_DELAY }).await;
         }
     };
     tokio::select! {
@@ -86,51 +87,53 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
 }
 
 impl Inner {
-    /// Queues a frame, or counts it as dropped. Its acknowledgement waits for what this returns.
+    /// Queues a frame, or counts it as dropped. The acknowledgment must wait for the returned
+    /// future.
     pub(crate) fn queue_frame(
         &self,
         running: &RunningStream,
         topic: SensorTopic,
         message: &Message,
-    ) -> Option<Spooled> {
-        let bytes = size_of::<Waiting>() + message.topic.len() + message.payload.len();
-        if !self.do_all_know_streams() {
-            running.meter.dropped(message, Dropped::OlderRelease);
+    ) -> Option<SpoolFuture> {
+        let bytes = size_of::<QueuedFrame>() + message.topic.len() + message.payload.len();
+        if !self.supports_streams() {
+            running.meter.dropped(message, DropReason::OlderRelease);
             return None;
         }
         if self.frames.bytes.load(Relaxed) + bytes > BYTES_MAX {
-            running.meter.dropped(message, Dropped::QueueFull);
+            running.meter.dropped(message, DropReason::QueueFull);
             return None;
         }
         let (decoded, told) = oneshot::channel();
         let mut message = message.clone();
-        // A payload may hold on to the whole buffer of its connection.
+        // Copy the payload, which may keep its connection's whole buffer alive.
         message.payload = message.payload.to_vec().into();
         let is_awaited = message.qos > Qos::AtMostOnce;
         self.frames.bytes.fetch_add(bytes, Relaxed);
-        self.frames.waiting.lock().push(Waiting {
+        self.frames.waiting.lock().push(QueuedFrame {
             topic,
             message,
             bytes,
             decoded,
         });
         self.frames.has_work.notify_one();
-        is_awaited.then(|| -> Spooled {
+        is_awaited.then(|| -> SpoolFuture {
             Box::pin(async move {
-                if let Ok(Ok(Some(spooled))) = timeout(DECODED_WITHIN, told).await {
+                if let Ok(Ok(Some(spooled))) = timeout(DECODE_TIMEOUT, told).await {
                     spooled.await;
                 }
             })
         })
     }
 
-    /// Gives back those whose records nobody could read.
-    async fn decode_all(self: &Arc<Self>, frames: Vec<Waiting>) -> Vec<Waiting> {
+    /// Returns the frames whose metadata was unavailable.
+    async fn decode_all(self: &Arc<Self>, frames: Vec<QueuedFrame>) -> Vec<QueuedFrame> {
         let Some(running) = self.fleet.common.streams.get(F2_SENSORS) else {
             return frames;
         };
         let (mut frames, mut held) = (frames.into_iter(), Vec::new());
-        // What could not be read is not asked for again in this round, so that no frame overtakes an earlier one of its pin.
+        // Do not retry failed keys in this round, so that no frame overtakes an earlier frame of
+        // the same pin.
         let mut unread = BTreeSet::new();
         while frames.len() > 0 {
             let mut batch: Vec<_> = frames.by_ref().take(BATCH_MAX).collect();
@@ -142,10 +145,10 @@ impl Inner {
                     .filter_map(|one| {
                         match decode(&snapshot, &running.stream, one.topic, &one.message) {
                             Ok(frame) => {
-                                self.finish(&running, one, frame);
+                                self.finish_frame(&running, one, frame);
                                 None
                             },
-                            Err(Missing(key)) => {
+                            Err(MissingKey(key)) => {
                                 wanted.insert(key);
                                 Some(one)
                             },
@@ -169,17 +172,18 @@ impl Inner {
         }
         let now = self.fleet.common.clock.shared();
         for one in held.extract_if(.., |one| now.since(one.message.received_at) > AGE_MAX) {
-            running.meter.dropped(&one.message, Dropped::NoMetadata);
+            running.meter.dropped(&one.message, DropReason::NoMetadata);
             self.frames.bytes.fetch_sub(one.bytes, Relaxed);
         }
         held
     }
 
-    fn finish(&self, running: &RunningStream, one: Waiting, frame: Frame) {
+    fn finish_frame(&self, running: &RunningStream, one: QueuedFrame, frame: Frame) {
         if let Some(DecodeError::Metadata { label, .. }) = &frame.decoded.error {
             counter!(CONTROLLER_UNKNOWN, "what" => *label).increment(1);
         }
-        let spooled = self.pass_on(running, &one.message, frame.decoded, frame.ids.as_ref());
+        let spooled =
+            self.dispatch_decoded(running, &one.message, frame.decoded, frame.ids.as_ref());
         self.frames.bytes.fetch_sub(one.bytes, Relaxed);
         drop(one.decoded.send(spooled));
     }

@@ -1,5 +1,5 @@
-//! The owner's part of the metadata of controllers: records that are read, and replaced if they are as expected. What they mean
-//! is known to whoever asks.
+//! Owner side of controller metadata: reads and compare-and-swap writes of records that the caller
+//! interprets.
 
 use std::sync::Arc;
 

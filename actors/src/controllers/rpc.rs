@@ -1,4 +1,4 @@
-//! What nodes say to each other about the metadata and certificates of F2 controllers.
+//! RPC messages for the metadata and certificates of F2 controllers.
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
@@ -25,16 +25,15 @@ requests! {
 responses! {
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     pub enum ControllerResponse {
-        /// Of each key that was asked for.
+        /// One entry per requested key.
         Records(Vec<(Key, Option<Record>)>),
-        /// Whether all was as expected, and is committed.
+        /// `true` if all preconditions held and the changes are committed.
         Written(bool),
-        /// A page.
         Groups(Vec<Group>),
     }
 }
 
-/// These records, which lie in these shards.
+/// Reads records from the given shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadRecords {
     pub shards: Vec<ShardId>,
@@ -49,7 +48,7 @@ impl Rpc for ReadRecords {
     }
 }
 
-/// All of these changes of one shard, or none. One that was made already counts as made.
+/// Applies changes to one shard atomically. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteRecords {
     pub shard: ShardId,
@@ -68,7 +67,7 @@ impl Rpc for WriteRecords {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let shard = fleet.numbered(self.shard).ok_or(Refused::NotOwner)?;
+        let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
         owner::write(&shard, &self.changes).await
     }
 }
@@ -76,13 +75,9 @@ impl Rpc for WriteRecords {
 /// The groups of a root table in one shard, in the order of their ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanGroups {
-    /// Which shard.
     pub shard: ShardId,
-    /// Which table.
     pub table: Table,
-    /// After this one.
     pub after: Option<Id>,
-    /// At most so many.
     pub limit: u32,
 }
 
@@ -102,17 +97,19 @@ impl Rpc for ScanGroups {
 
 #[cfg(test)]
 mod tests {
-    use umbel_core::controllers::{Edit, Import, IssuedCertificate, Mac, Planned, Snapshot, plan};
+    use umbel_core::controllers::{
+        Edit, Import, IssuedCertificate, Mac, PlanResult, Snapshot, plan,
+    };
     use umbel_storage::codec;
 
     use super::*;
 
     #[test]
-    fn records_and_questions_keep_their_bytes() {
+    fn record_and_request_formats_are_stable() {
         let mut import = Import::default();
         import.add_file("types", b"devicetypeid,typename,issensor\n1,a,t");
         let key = Key::Row(Table::DeviceTypes, 1);
-        let Planned::Ready(plan) = plan(&Snapshot([(key, None)].into()), Edit::Import(&import))
+        let PlanResult::Ready(plan) = plan(&Snapshot([(key, None)].into()), Edit::Import(&import))
         else {
             panic!("nothing is missing");
         };

@@ -1,10 +1,10 @@
-//! A decision became durable: the table, the census and the feed take it over.
+//! Applies a committed decision to the shard table, the counters and the feed.
 
 use std::sync::Arc;
 
 use umbel_core::{
     device::{DeviceRecord, Effect, EvictReason, Kind, RecordChange},
-    query::Known,
+    query::QueryableDevice,
     rollouts::execution::Activity,
     shadow::{Shadow, ShadowKind},
     time::Timestamp,
@@ -12,7 +12,7 @@ use umbel_core::{
 
 use crate::{
     bookkeeping::{
-        incarnations::{Life, NO_LIFE},
+        incarnations::{Incarnation, NO_INCARNATION},
         timers::Alarm,
     },
     feed::FleetEventKind,
@@ -20,8 +20,8 @@ use crate::{
     shard::{Shard, slot::Slot},
 };
 
-/// Takes over what happened to a record. A change that is not stored is one that the machine holds too small for
-/// it: memory keeps it, and a crash finds it out again.
+/// Applies a record change. A change that is too minor to store is kept in memory and derived again
+/// after a crash.
 pub(crate) fn record(
     shard: &Shard,
     slot: &Slot,
@@ -41,7 +41,7 @@ pub(crate) fn record(
             observe(Some(next));
             shard.set_volatile(slot.id(), (!is_stored).then(|| Arc::clone(next)));
             let is_flapping = next.is_flapping(now, &common.config.rules.flapping);
-            settle(shard, slot, next, is_flapping);
+            index_record(shard, slot, next, is_flapping);
             if is_announced(before, next) {
                 let kind = FleetEventKind::Presence {
                     presence: next.presence.as_str(),
@@ -49,18 +49,18 @@ pub(crate) fn record(
                     epoch: next.epoch.0,
                     flapping: is_flapping,
                 };
-                common.feed.tell(now, slot.id().clone(), kind);
+                common.feed.publish(now, slot.id().clone(), kind);
             }
             if before.map_or(next.listed, |before| before.revision != next.revision) {
                 let kind = FleetEventKind::Attributes {
                     version: next.revision,
                 };
-                common.feed.tell(now, slot.id().clone(), kind);
+                common.feed.publish(now, slot.id().clone(), kind);
             }
-            if is_described_anew(before, next) {
+            if is_new_or_edited(before, next) {
                 common.configurations.changed(slot.id());
             }
-            meet(shard, slot, before, next);
+            track_new_session(shard, slot, before, next);
             shard.executions.notice(slot.id(), activity(before, next));
         },
         RecordChange::Remove => {
@@ -72,30 +72,37 @@ pub(crate) fn record(
             if let Some(device) = slot.id().as_device().filter(|_| was_device) {
                 shard.latest.write().forget(&device);
             }
-            shard.uncount(slot);
+            shard.untrack(slot);
             shard.executions.notice(slot.id(), Activity::Record);
             if before.is_some() {
                 common
                     .feed
-                    .tell(now, slot.id().clone(), FleetEventKind::Deleted);
+                    .publish(now, slot.id().clone(), FleetEventKind::Deleted);
             }
         },
     }
 }
 
-/// Shows a committed record in the table and the index, and counts it.
-pub(crate) fn settle(shard: &Shard, slot: &Slot, record: &DeviceRecord, is_flapping: bool) {
-    let life = Life::of_record(record).map_or(NO_LIFE, |life| shard.common.lives.number(life));
-    let adopt = || slot.adopt(record, life);
-    let before = shard.headcount.follow(|| slot.head(), adopt);
-    shard.common.census.moved(before, slot.standing());
-    let longest = shard.common.config.rules.silence_max(record);
-    let of_profile = || shard.common.profiles.load().silence_max(&record.attributes);
+/// Updates the table, the search index and the counters from a committed record.
+pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is_flapping: bool) {
+    let life = Incarnation::from_record(record)
+        .map_or(NO_INCARNATION, |life| shard.common.lives.intern(life));
+    let adopt = || slot.update_from(record, life);
+    let before = shard.headcount.update(|| slot.client_entry(), adopt);
+    shard.common.census.moved(before, slot.census_bucket());
+    let longest = shard.common.config.rules.heartbeat_timeout(record);
+    let of_profile = || {
+        shard
+            .common
+            .profiles
+            .load()
+            .heartbeat_timeout(&record.attributes)
+    };
     let longest = longest.map(|usual| of_profile().unwrap_or(usual));
-    if slot.set_silence_max(longest)
+    if slot.set_heartbeat_timeout(longest)
         && let Some(longest) = longest
     {
-        shard.alarm(slot.id(), longest, Alarm::Silence);
+        shard.set_alarm(slot.id(), longest, Alarm::Silence);
     }
     let is_device = record.kind == Kind::Device;
     let device = is_device.then(|| slot.id().as_device()).flatten();
@@ -103,7 +110,7 @@ pub(crate) fn settle(shard: &Shard, slot: &Slot, record: &DeviceRecord, is_flapp
     match device {
         Some(device) => index.put(
             &device,
-            &Known {
+            &QueryableDevice {
                 id: device.as_str(),
                 record,
                 flapping: is_flapping,
@@ -113,7 +120,8 @@ pub(crate) fn settle(shard: &Shard, slot: &Slot, record: &DeviceRecord, is_flapp
     }
 }
 
-/// Whether somebody who watches presence has to hear of it. A take-over is one event: the new session.
+/// Returns `true` if the change needs a presence event. A takeover is one event, for the new
+/// session.
 fn is_announced(before: Option<&DeviceRecord>, next: &DeviceRecord) -> bool {
     before.is_none_or(|before| {
         before.presence != next.presence
@@ -122,14 +130,14 @@ fn is_announced(before: Option<&DeviceRecord>, next: &DeviceRecord) -> bool {
     })
 }
 
-/// Whether another configuration may be for a device: it is new, or people say something else of it.
-fn is_described_anew(before: Option<&DeviceRecord>, next: &DeviceRecord) -> bool {
+/// Returns `true` if the device is new or was edited, so another configuration may apply.
+fn is_new_or_edited(before: Option<&DeviceRecord>, next: &DeviceRecord) -> bool {
     let is_other =
         |before: &DeviceRecord| before.kind != next.kind || before.revision != next.revision;
     next.kind == Kind::Device && before.is_none_or(is_other)
 }
 
-/// What a change of a record means for executions.
+/// Classifies a record change for the executor.
 fn activity(before: Option<&DeviceRecord>, next: &DeviceRecord) -> Activity {
     match before.filter(|before| before.epoch == next.epoch) {
         None if next.is_connected() => Activity::Connected,
@@ -138,17 +146,22 @@ fn activity(before: Option<&DeviceRecord>, next: &DeviceRecord) -> Activity {
     }
 }
 
-/// A session was opened: its gateway is known to have this client.
-fn meet(shard: &Shard, slot: &Slot, before: Option<&DeviceRecord>, next: &DeviceRecord) {
+/// Counts a new session and confirms the client in its gateway's sweeps.
+fn track_new_session(
+    shard: &Shard,
+    slot: &Slot,
+    before: Option<&DeviceRecord>,
+    next: &DeviceRecord,
+) {
     if next.is_connected() && before.is_none_or(|before| before.epoch != next.epoch) {
         shard.common.meters.sessions_opened.increment(1);
-        if let Some(life) = Life::of_record(next) {
+        if let Some(life) = Incarnation::from_record(next) {
             shard.rolls.connected(life, slot.id());
         }
     }
 }
 
-/// Takes over what happened to a shadow.
+/// Applies a shadow change.
 pub(crate) fn shadow(
     shard: &Shard,
     slot: &Slot,
@@ -157,10 +170,16 @@ pub(crate) fn shadow(
     now: Timestamp,
 ) {
     if shadow.version() == 0 {
-        // Only the marker of a deleted shadow went.
+        // Only a tombstone was removed.
         return;
     }
-    if shard.common.config.rules.configuration.is_carrier(kind) {
+    if shard
+        .common
+        .config
+        .rules
+        .configuration
+        .is_config_shadow(kind)
+    {
         shard.common.configurations.changed(slot.id());
     }
     shard.executions.notice(slot.id(), Activity::Shadow);
@@ -169,11 +188,11 @@ pub(crate) fn shadow(
         version: shadow.version(),
         deleted: !shadow.exists(),
     };
-    shard.common.feed.tell(now, slot.id().clone(), kind);
+    shard.common.feed.publish(now, slot.id().clone(), kind);
 }
 
-/// Carries out an effect that needs no waiting.
-pub(crate) fn carry_out(shard: &Shard, slot: &Arc<Slot>, effect: &Effect) {
+/// Executes a synchronous effect.
+pub(crate) fn apply_effect(shard: &Shard, slot: &Arc<Slot>, effect: &Effect) {
     let common = &shard.common;
     match *effect {
         Effect::EndSession { epoch } => common.outbox.end_session(slot.id(), epoch),
@@ -191,7 +210,7 @@ pub(crate) fn carry_out(shard: &Shard, slot: &Arc<Slot>, effect: &Effect) {
             };
             common.outbox.evict(slot.id(), epoch, gateway, reason);
         },
-        Effect::Schedule { after, what } => shard.alarm(slot.id(), after, Alarm::Timer(what)),
+        Effect::Schedule { after, what } => shard.set_alarm(slot.id(), after, Alarm::Timer(what)),
         Effect::Persist(_) | Effect::Reply(_) | Effect::Publish(_) | Effect::PublishWill { .. } => {
         },
     }

@@ -1,4 +1,4 @@
-//! The record and the shadows that an actor has at hand.
+//! An actor's cache of its record and shadows.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,9 +14,9 @@ use crate::{
     shard::{Shard, slot::Slot},
 };
 
-/// What an awake actor knows. It was committed, in the term it belongs to.
+/// Committed state, cached for one term.
 #[derive(Default)]
-pub(crate) struct Hot {
+pub(crate) struct DeviceCache {
     term: Option<Term>,
     pub(super) record: Loaded,
     pub(super) shadows: BTreeMap<ShadowKind, Shadow>,
@@ -32,13 +32,13 @@ pub(super) enum Loaded {
     Record(Arc<DeviceRecord>),
 }
 
-impl Hot {
-    /// Whether sleeping would cost reading a document again.
+impl DeviceCache {
+    /// Returns `true` if sleeping would mean reloading a document.
     pub(crate) fn is_hot(&self) -> bool {
         !self.shadows.is_empty() || self.named.is_some()
     }
 
-    /// What was known under another term may be old.
+    /// Clears the cache if the term has changed.
     pub(super) fn enter(&mut self, term: Term) {
         if self.term != Some(term) {
             *self = Self {
@@ -48,7 +48,7 @@ impl Hot {
         }
     }
 
-    pub(super) fn forget(&mut self) {
+    pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
 

@@ -1,26 +1,27 @@
-//! How a change becomes durable, and what becomes of one of which nobody can say whether it is.
+//! Commits a change and resolves commits with an unknown outcome.
 
 use std::time::Duration;
 
 use umbel_core::backoff::{Backoff, Jitter};
 use umbel_storage::{
-    ledger::Refusal,
+    ledger::ProposeError,
     table::{Operation, Write},
 };
 
-use super::decide::Turn;
+use super::decide::CommandContext;
 use crate::{model::Refused, records};
 
-/// Between two tries to learn whether a change is committed: at first, and later.
+/// Initial retry delay for resolving an unknown outcome.
 const SETTLE_BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(50),
     max: Duration::from_secs(1),
     jitter: Jitter::None,
 };
 
-impl Turn<'_> {
-    /// Commits a change. As long as nobody can say whether it is committed, nothing else happens to the device: what belongs to
-    /// the change is carried out when it is there after all, and its asker does not wait for that.
+impl CommandContext<'_> {
+    /// Commits a change. If the outcome is unknown, the caller gets that error immediately, and the
+    /// device is blocked until it is resolved. The effects run if the change turns out to be
+    /// committed.
     pub(super) async fn persist(&self, writes: Vec<Write>, is_asked: bool) -> Result<(), Refused> {
         let mut single = writes.iter().rev();
         let witness = single
@@ -32,27 +33,28 @@ impl Turn<'_> {
             .ledger
             .propose(self.shard.id, self.term, writes);
         let outcome = receipt.await;
-        if outcome == Err(Refusal::Unknown) {
-            self.slot.set_doubt(true);
+        if outcome == Err(ProposeError::Unknown) {
+            self.slot.set_in_doubt(true);
             if let Some(witness) = witness.filter(|_| is_asked) {
-                self.asker.tell(Err(Refused::Unknown));
-                return self.settled(&witness).await;
+                self.asker.respond(Err(Refused::Unknown));
+                return self.resolve_outcome(&witness).await;
             }
         }
         Ok(outcome?)
     }
 
-    /// Waits until a change is known to be committed, or never will be. If the shard moves first, its next owner sees to it.
-    async fn settled(&self, witness: &Write) -> Result<(), Refused> {
+    /// Waits until the change is known to be committed or lost. If the shard moves first, the next
+    /// owner takes over.
+    async fn resolve_outcome(&self, witness: &Write) -> Result<(), Refused> {
         let waiting = self.shard.unsettled.wait(self.slot.id());
         for attempt in 0.. {
             tokio::time::sleep(SETTLE_BACKOFF.delay(attempt, 0)).await;
-            if self.shard.common.is_stopping() || self.shard.shown() != Some(self.term) {
+            if self.shard.common.is_stopping() || self.shard.recovered_term() != Some(self.term) {
                 return Err(Refused::Unknown);
             }
-            match self.settle_doubt().await {
+            match self.commit_barrier().await {
                 Ok(()) => break,
-                Err(why) => waiting.because(why),
+                Err(why) => waiting.set_cause(why),
             }
         }
         drop(waiting);
@@ -68,15 +70,15 @@ impl Turn<'_> {
         }
     }
 
-    /// A write whose outcome is unknown may still be on its way. What is committed after it settles it.
-    pub(super) async fn settle_doubt(&self) -> Result<(), Refused> {
+    /// Commits a barrier, after which no earlier write can still be in flight.
+    pub(super) async fn commit_barrier(&self) -> Result<(), Refused> {
         let barrier = records::barrier(self.slot.id());
         self.shard
             .common
             .ledger
             .propose(self.shard.id, self.term, vec![barrier])
             .await?;
-        self.slot.set_doubt(false);
+        self.slot.set_in_doubt(false);
         Ok(())
     }
 }

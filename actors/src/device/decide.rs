@@ -1,4 +1,4 @@
-//! From an input to what the world is told: load, decide, persist, adopt, tell. In that order, always.
+//! Command pipeline: load, decide, persist, update memory, publish. Always in that order.
 
 use std::sync::Arc;
 
@@ -13,9 +13,9 @@ use umbel_core::{
 use umbel_storage::{crash, table::Write};
 
 use super::{
-    Answer, Asker, Expired, Work, adopt,
-    cache::{Hot, Loaded},
-    publish::Telling,
+    CommandResult, Expired, Responder, Work, adopt,
+    cache::{DeviceCache, Loaded},
+    publish::PendingPublishes,
     stale_connection,
     sync::Received,
 };
@@ -23,7 +23,7 @@ use crate::{
     bookkeeping::{
         deduplication::{self, Outcome},
         gateway_sweep::GatewaySweep,
-        incarnations::Life,
+        incarnations::Incarnation,
         timers::{self, Alarm},
         wills::Publication,
     },
@@ -34,18 +34,18 @@ use crate::{
     shard::{Shard, slot::Slot},
 };
 
-/// Works on one command. On refusal nothing was adopted and nobody was told.
+/// Executes one command. On error, nothing was applied or published.
 pub(crate) async fn decide(
     (shard, slot): (&Arc<Shard>, &Arc<Slot>),
     work: Work,
     call: Option<Call>,
-    asker: &Asker,
-    hot: &mut Hot,
-) -> Answer {
+    asker: &Responder,
+    hot: &mut DeviceCache,
+) -> CommandResult {
     if let Some(fail_point) = &shard.common.config.fail_point {
         fail_point(slot.id());
     }
-    let turn = Turn {
+    let turn = CommandContext {
         shard,
         slot,
         asker,
@@ -55,20 +55,20 @@ pub(crate) async fn decide(
     hot.enter(turn.term);
     let outcome = turn.work(work, call, hot).await;
     if outcome.is_err() {
-        // Whatever went wrong, the stored state is the truth; it is read again next time.
-        hot.forget();
+        // After any error, drop the cache and reload the stored state next time.
+        hot.clear();
     }
     outcome
 }
 
-/// What has to be remembered of a command of another node.
-pub(super) struct Memo {
+/// Deduplication data of a command from another node.
+pub(super) struct DedupInfo {
     id: RequestId,
-    /// What is asked of a shadow, and the version it has.
+    /// The shadow operation and the shadow's current version.
     shadow: Option<(shadow::Verb, u64)>,
 }
 
-impl Memo {
+impl DedupInfo {
     fn row(
         &self,
         effects: &[Effect],
@@ -83,25 +83,25 @@ impl Memo {
     }
 }
 
-/// One command's way through the machine.
-pub(super) struct Turn<'a> {
+/// Context for executing one command.
+pub(super) struct CommandContext<'a> {
     pub(super) shard: &'a Arc<Shard>,
     pub(super) slot: &'a Arc<Slot>,
-    pub(super) asker: &'a Asker,
+    pub(super) asker: &'a Responder,
     pub(super) term: Term,
-    /// What the other end of a link sent, while that is made so here.
+    /// The item received over a site link, while it is being applied.
     pub(super) received: Option<&'a Received>,
 }
 
-impl Turn<'_> {
-    async fn work(&self, work: Work, call: Option<Call>, hot: &mut Hot) -> Answer {
-        self.look(hot).await?;
+impl CommandContext<'_> {
+    async fn work(&self, work: Work, call: Option<Call>, hot: &mut DeviceCache) -> CommandResult {
+        self.ensure_loaded(hot).await?;
         if let Some(call) = call
             && let Some(outcome) = self.applied_before(&call)?
         {
-            return self.repeat(&call.id, outcome, work, hot).await;
+            return self.replay_response(&call.id, outcome, work, hot).await;
         }
-        let mut memo = call.map(|call| Memo {
+        let mut memo = call.map(|call| DedupInfo {
             id: call.id,
             shadow: None,
         });
@@ -111,9 +111,9 @@ impl Turn<'_> {
                 return self.confirm_will(epoch, hot).await.map(|()| None);
             },
             Work::Sync(order) => return Box::pin(self.sync(*order, hot)).await.map(|()| None),
-            Work::Alarm(Alarm::Silence) => return self.fall_silent(hot).await,
+            Work::Alarm(Alarm::Silence) => return self.handle_heartbeat_timeout(hot).await,
             Work::Alarm(alarm) => alarm.input(),
-            Work::Doubt(roll) => match self.doubted(&roll, hot) {
+            Work::CheckConnection(roll) => match self.unconfirmed_epoch(&roll, hot) {
                 Some(epoch) => Input::GatewayLost { epoch },
                 None => return Ok(None),
             },
@@ -147,43 +147,48 @@ impl Turn<'_> {
             if let Some(before) = stale_connection::before_connect(self.shard, client, record).await
             {
                 self.apply(before, None, hot).await?;
-                // What was known is forgotten if the note of a will could not be written.
-                self.look(hot).await?;
+                // Reload, because a failed will confirmation clears the cache.
+                self.ensure_loaded(hot).await?;
             }
         }
         let answer = self.apply(input, memo.as_ref(), hot).await?;
         if let Some(memo) = memo {
-            self.shard.applied.set_told(&memo.id);
+            self.shard.applied.set_published(&memo.id);
         }
         Ok(answer)
     }
 
-    /// Learns what is committed of the client, unless it is known.
-    async fn look(&self, hot: &mut Hot) -> Result<(), Refused> {
+    /// Resolves any in-doubt write and loads the record if it is not cached.
+    async fn ensure_loaded(&self, hot: &mut DeviceCache) -> Result<(), Refused> {
         if self.slot.is_in_doubt() {
-            hot.forget();
+            hot.clear();
             hot.enter(self.term);
-            self.settle_doubt().await?;
+            self.commit_barrier().await?;
         }
         hot.load_record(self.shard, self.slot)
     }
 
-    /// Runs an input, and commits that the wills which it published went out.
-    pub(super) async fn apply(&self, input: Input, memo: Option<&Memo>, hot: &mut Hot) -> Answer {
+    /// Runs an input and commits the confirmation of the wills that it published.
+    pub(super) async fn apply(
+        &self,
+        input: Input,
+        memo: Option<&DedupInfo>,
+        hot: &mut DeviceCache,
+    ) -> CommandResult {
         let mut wills = Vec::new();
         let answer = self.run(input, memo, hot, &mut wills).await?;
         for epoch in wills {
             self.shard.common.meters.wills.increment(1);
             if let Err(why) = self.confirm_will(epoch, hot).await {
-                // The will is out; only the note of it is missing. Publishing it again would be worse than
-                // trying again to write it down. If the shard moves first, its next owner asks here.
+                // The will is published, so retry only its confirmation. If the shard moves first,
+                // the next owner queries this node.
                 debug!(device = %self.slot.id(), error = %why, "could not record a published will");
                 let common = &self.shard.common;
                 common.wills.unconfirmed((self.slot.id().clone(), epoch));
-                hot.forget();
+                hot.clear();
                 hot.enter(self.term);
                 self.shard
-                    .alarm(self.slot.id(), timers::RETRY, Alarm::WillPublished(epoch));
+                    .set_alarm(self.slot.id(), timers::RETRY, Alarm::WillPublished(epoch));
             }
         }
         Ok(answer)
@@ -194,21 +199,25 @@ impl Turn<'_> {
         &self,
         publications: &mut Vec<Publication>,
         (epoch, message): (SessionEpoch, Message),
-        telling: &mut Telling,
+        telling: &mut PendingPublishes,
         wills: &mut Vec<SessionEpoch>,
     ) {
         let common = &self.shard.common;
-        let is_this = |publication: &mut Publication| publication.is_of(epoch);
+        let is_this = |publication: &mut Publication| publication.has_epoch(epoch);
         let publication = publications.extract_if(.., is_this).next();
         if let Some(publication) = publication {
             telling.publish_will(common, (epoch, message), publication);
-        } else if !common.wills.is_under_way(&(self.slot.id().clone(), epoch)) {
+        } else if !common.wills.is_publishing(&(self.slot.id().clone(), epoch)) {
             wills.push(epoch);
         }
     }
 
-    /// Commits that a will went out.
-    async fn confirm_will(&self, epoch: SessionEpoch, hot: &mut Hot) -> Result<(), Refused> {
+    /// Commits that a will was published.
+    async fn confirm_will(
+        &self,
+        epoch: SessionEpoch,
+        hot: &mut DeviceCache,
+    ) -> Result<(), Refused> {
         let published = Input::WillPublished { epoch };
         self.run(published, None, hot, &mut Vec::new()).await?;
         let common = &self.shard.common;
@@ -216,36 +225,42 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// The connection of the gateway that is called, if it is still the one and its client did not answer.
-    fn doubted(&self, roll: &GatewaySweep, hot: &Hot) -> Option<SessionEpoch> {
+    /// Returns the session's epoch if it belongs to the swept gateway and is unconfirmed.
+    fn unconfirmed_epoch(&self, roll: &GatewaySweep, hot: &DeviceCache) -> Option<SessionEpoch> {
         let session = hot.record()?.session.as_ref()?;
-        let is_meant = Life::of(session) == roll.life && session.link == Link::Up;
-        if !is_meant || roll.has_answered(self.slot.id()) {
+        let is_meant = Incarnation::from_session(session) == roll.life && session.link == Link::Up;
+        if !is_meant || roll.is_client_confirmed(self.slot.id()) {
             return None;
         }
         self.shard.common.meters.lost.increment(1);
         Some(session.epoch)
     }
 
-    /// What came of a command of another node, if it was applied before.
+    /// Returns the stored outcome if this remote command was already applied.
     fn applied_before(&self, call: &Call) -> Result<Option<Outcome>, Refused> {
-        if call.again || self.shard.applied.knows(&call.id) {
+        if call.again || self.shard.applied.contains(&call.id) {
             deduplication::find(self.shard.rows(), &call.id)
         } else {
             Ok(None)
         }
     }
 
-    /// Answers a command again that was applied before. Nothing is applied; what may not have been published by the
-    /// owner before is published again.
-    async fn repeat(&self, id: &RequestId, outcome: Outcome, work: Work, hot: &mut Hot) -> Answer {
+    /// Rebuilds the response to a duplicate command. Applies nothing, but republishes messages that
+    /// the previous owner may not have sent.
+    async fn replay_response(
+        &self,
+        id: &RequestId,
+        outcome: Outcome,
+        work: Work,
+        hot: &mut DeviceCache,
+    ) -> CommandResult {
         let common = &self.shard.common;
         common.meters.repeats.increment(1);
         let (answer, messages) = match (outcome, work) {
             (Outcome::Opened(opened), Work::Input(_)) => {
                 let session = hot.record().and_then(|record| record.session.as_ref());
                 if session.is_none_or(|session| session.epoch != opened.epoch) {
-                    // It was opened, and it is over.
+                    // The session was opened but has since ended.
                     return Err(Refused::Unavailable);
                 }
                 (Reply::Opened(opened), Vec::new())
@@ -259,7 +274,8 @@ impl Turn<'_> {
                 let device = self.slot.id().as_device().ok_or(Refused::Unknown)?;
                 let current = hot.load_shadow(self.shard, self.slot, &request.shadow)?;
                 let limits = &common.config.rules.shadow;
-                let again = shadow::again(&device, &current, &request, (version, at), limits);
+                let again =
+                    shadow::handle_retry(&device, &current, &request, (version, at), limits);
                 (Reply::Shadow(again.reply), again.messages)
             },
             (
@@ -267,7 +283,7 @@ impl Turn<'_> {
                 Work::Input(_)
                 | Work::Shadow(_)
                 | Work::Alarm(_)
-                | Work::Doubt(_)
+                | Work::CheckConnection(_)
                 | Work::Expire(_)
                 | Work::Sync(_)
                 | Work::Review(_),
@@ -278,31 +294,31 @@ impl Turn<'_> {
         if self.shard.term()? != self.term {
             return Err(Refused::NotOwner);
         }
-        if !self.shard.applied.is_told(id) {
-            let mut telling = Telling::default();
+        if !self.shard.applied.is_published(id) {
+            let mut telling = PendingPublishes::default();
             for message in messages {
                 telling.publish(common, message);
             }
-            telling.arrived(self.shard, self.slot.id()).await;
-            self.shard.applied.set_told(id);
+            telling.wait_delivered(self.shard, self.slot.id()).await;
+            self.shard.applied.set_published(id);
         }
         Ok(Some(answer))
     }
 
-    /// What the machine makes of an input. A gateway tells of an end again until it is answered: watchers are told again only
-    /// of what an owner before may have left unsaid.
-    fn decided(&self, input: Input, record: Option<&DeviceRecord>, now: Timestamp) -> Change {
+    /// Runs the state machine. Gateways retry disconnects, so a duplicate republishes only what a
+    /// previous owner may have missed.
+    fn run_machine(&self, input: Input, record: Option<&DeviceRecord>, now: Timestamp) -> Change {
         let is_end = matches!(input, Input::Disconnect(_));
         let rules = self.shard.common.rules_for(&input);
         let mut change = device::handle(self.slot.id(), record, input, now, &rules);
         if is_end
             && matches!(change.record, RecordChange::Keep)
-            && record.is_some_and(|record| self.shard.has_told(record.since))
+            && record.is_some_and(|record| self.shard.has_published(record.since))
         {
             let is_word = |effect: &Effect| matches!(effect, Effect::Publish(_));
             change.effects.retain(|effect| !is_word(effect));
         }
-        match self.shard.sites.own() {
+        match self.shard.sites.local_site() {
             Some(site) => change.at_site(record, &site),
             None => change,
         }
@@ -311,29 +327,30 @@ impl Turn<'_> {
     async fn run(
         &self,
         input: Input,
-        memo: Option<&Memo>,
-        hot: &mut Hot,
+        memo: Option<&DedupInfo>,
+        hot: &mut DeviceCache,
         wills: &mut Vec<SessionEpoch>,
-    ) -> Answer {
+    ) -> CommandResult {
         let common = &self.shard.common;
-        // The next owner judges by its clock what a record says; a shadow is a document.
+        // Records use cluster time because the next owner evaluates them. Shadows are documents and
+        // use wall time.
         let now = if matches!(input, Input::Shadow { .. }) {
             common.clock.wall()
         } else {
             common.clock.shared()
         };
-        // The note that a will went out is tried again by itself.
+        // Will confirmations have their own retry.
         let is_asked = !matches!(input, Input::WillPublished { .. });
         let Change {
             record,
             shadow,
             effects,
-        } = self.decided(input, hot.record(), now);
+        } = self.run_machine(input, hot.record(), now);
         let mut next = Some((record, shadow));
         let is_commit = |effect: &Effect| matches!(effect, Effect::Persist(_));
         if !effects.iter().any(is_commit) {
-            // A read is only true if this node is still the owner after it was made, and what is adopted in memory only
-            // needs the timers that come with it.
+            // A read is valid only if this node is still the owner afterward. An in-memory change
+            // must also get its timers.
             if self.shard.term()? != self.term {
                 return Err(Refused::NotOwner);
             }
@@ -343,26 +360,26 @@ impl Turn<'_> {
             (Some(memo), Some((_, shadow))) => memo.row(&effects, shadow.as_ref(), now)?,
             (None, _) | (_, None) => None,
         };
-        // Before the commit: from then on another owner may ask.
+        // Register before the commit, after which another owner may query these wills.
         let mut publications = common.wills.begin_all(self.slot.id(), &effects);
         let mut answer = None;
-        let mut telling = Telling::default();
+        let mut telling = PendingPublishes::default();
         for effect in effects {
             match effect {
                 Effect::Persist(writes) => {
                     let oldest = common.oldest_release();
-                    let purge = rows::purge_of(self.shard.rows(), self.slot.id(), &writes)?;
+                    let purge = rows::purge_marker(self.shard.rows(), self.slot.id(), &writes)?;
                     let mut writes = records::writes(self.slot.id(), writes, oldest)?;
                     writes.extend(purge);
-                    // In front: the last write is the witness of the commit.
-                    writes.splice(..0, self.tracked(hot.record(), next.as_ref(), now)?);
+                    // Insert at the front, because the last write is used to detect the commit.
+                    writes.splice(..0, self.sync_writes(hot.record(), next.as_ref(), now)?);
                     let is_remembered = remembered.is_some();
                     writes.extend(remembered.take());
                     crash::point("actor.persist.before");
                     self.persist(writes, is_asked).await?;
                     crash::point("actor.persist.after");
                     if let Some(memo) = memo.filter(|_| is_remembered) {
-                        self.shard.applied.note(memo.id, common.clock.tick());
+                        self.shard.applied.insert(memo.id, common.clock.tick());
                     }
                     self.adopt(next.take(), true, hot, now);
                     crash::point("actor.adopted");
@@ -379,14 +396,14 @@ impl Turn<'_> {
                 Effect::Publish(message) => telling.publish(common, message),
                 Effect::Evict { .. } => {
                     crash::point("takeover.evict");
-                    adopt::carry_out(self.shard, self.slot, &effect);
+                    adopt::apply_effect(self.shard, self.slot, &effect);
                 },
                 Effect::EndSession { .. } | Effect::Schedule { .. } => {
-                    adopt::carry_out(self.shard, self.slot, &effect);
+                    adopt::apply_effect(self.shard, self.slot, &effect);
                 },
             }
         }
-        wills.extend(telling.arrived(self.shard, self.slot.id()).await);
+        wills.extend(telling.wait_delivered(self.shard, self.slot.id()).await);
         Ok(answer)
     }
 
@@ -394,7 +411,7 @@ impl Turn<'_> {
         &self,
         next: Option<(RecordChange, Option<(ShadowKind, Shadow)>)>,
         is_stored: bool,
-        hot: &mut Hot,
+        hot: &mut DeviceCache,
         now: Timestamp,
     ) {
         let Some((record, shadow)) = next else { return };

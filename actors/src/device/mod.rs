@@ -1,11 +1,11 @@
-//! The device actor: a thin shell around `core::device`. It decides nothing about the domain.
+//! The device actor: a thin shell around the `core::device` state machine, without domain logic.
 //!
-//! It loads what the machine needs, lets it decide, makes the decision durable, adopts it, and only then tells
-//! anybody: nothing is announced that a crash could un-say. One command is worked on at a time, so the order of
-//! a device is the order of its mailbox; other devices of the shard go on meanwhile and share log entries.
+//! It loads the state, gets a decision, commits it, updates memory and only then publishes, so a
+//! crash never undoes anything announced. It processes one command at a time in mailbox order.
+//! Other devices of the shard run concurrently and share log entries.
 //!
-//! An actor costs 12 KB, and is worth it where it holds a shadow hot. Whatever else comes to a sleeping device, its connections first of all,
-//! is worked on in a [`one_shot`]: the same work in a task that is gone when it is done.
+//! An actor costs 12 KB, which pays off only for caching a shadow. Other commands for a sleeping
+//! device, mostly connects, run in a short-lived task ([`one_shot`]).
 
 pub(crate) mod adopt;
 mod cache;
@@ -30,7 +30,7 @@ use umbel_core::{
     shadow::{Request, ShadowKind},
 };
 
-use self::{cache::Hot, decide::decide};
+use self::{cache::DeviceCache, decide::decide};
 use crate::{
     bookkeeping::{gateway_sweep::GatewaySweep, timers::Alarm},
     metrics::CommandKind,
@@ -39,53 +39,53 @@ use crate::{
     shard::{Shard, dispatch::Permit, slot::Slot},
 };
 
-/// What a device's actor is asked to do.
+/// The payload of a command.
 pub(crate) enum Work {
-    /// An input of the machine as it stands.
+    /// A ready-made input for the state machine.
     Input(Box<Input>),
-    /// A shadow request; the actor adds the shadow as it is now.
+    /// A shadow request. The actor supplies the current shadow.
     Shadow(Request),
-    /// Something came due. It is set again when it is refused, for nobody else remembers it.
+    /// A due alarm. It is rescheduled on failure, because nothing else would retry it.
     Alarm(Alarm),
-    /// Its gateway is gone or does not name it: its connection is lost, if it is still the one that was meant.
-    Doubt(Arc<GatewaySweep>),
-    /// A gateway gave a connect of the client up: if one is recorded as held there, it is looked whether it is.
+    /// The gateway is gone or did not confirm the client. Marks the connection as lost if it is
+    /// still current.
+    CheckConnection(Arc<GatewaySweep>),
+    /// A gateway abandoned a connect. Verifies any connection recorded for that gateway.
     Review(NodeId),
-    /// The sweeper found something of the device that has expired.
+    /// The sweeper found expired data.
     Expire(Expired),
-    /// Something for the link of its site.
-    Sync(Box<sync::Order>),
+    /// A site sync job.
+    Sync(Box<sync::SyncCommand>),
 }
 
-/// Something of a device that has expired. Its actor looks again before it removes it.
+/// Expired data of a device. The actor checks again before removing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Expired {
-    /// The record, which nobody needs.
+    /// A record that is no longer needed.
     Device,
-    /// The marker of a deleted shadow.
+    /// The tombstone of a deleted shadow.
     Shadow(ShadowKind),
 }
 
-/// What the asker is told.
-pub(crate) type Answer = Result<Option<Reply>, Refused>;
+pub(crate) type CommandResult = Result<Option<Reply>, Refused>;
 
 /// A message to a device's actor.
 pub(crate) struct Command {
     pub(crate) work: Work,
     pub(crate) kind: CommandKind,
-    /// Of another node: to be applied once.
+    /// Deduplication key of a command from another node.
     pub(crate) call: Option<Call>,
     pub(crate) permit: Permit,
-    pub(crate) reply: oneshot::Sender<Answer>,
+    pub(crate) reply: oneshot::Sender<CommandResult>,
     pub(crate) asked: Instant,
 }
 
-/// Whoever waits for the answer; told once, and as a rule when everything is done.
-pub(crate) struct Asker(Mutex<Option<oneshot::Sender<Answer>>>);
+/// Sends the response at most once, normally after the command has completed.
+pub(crate) struct Responder(Mutex<Option<oneshot::Sender<CommandResult>>>);
 
-impl Asker {
-    /// Whether it had not been told yet.
-    fn tell(&self, answer: Answer) -> bool {
+impl Responder {
+    /// Returns `false` if a response was already sent.
+    fn respond(&self, answer: CommandResult) -> bool {
         let Some(reply) = self.0.lock().take() else {
             return false;
         };
@@ -96,7 +96,6 @@ impl Asker {
     }
 }
 
-/// The actor.
 pub(crate) struct Device {
     shard: Arc<Shard>,
     slot: Arc<Slot>,
@@ -121,44 +120,49 @@ impl Device {
 
 impl Actor for Device {
     type Msg = Command;
-    type State = Hot;
+    type State = DeviceCache;
     type Arguments = ();
 
-    async fn pre_start(&self, _: ActorRef<Command>, (): ()) -> Result<Hot, ActorProcessingErr> {
-        Ok(Hot::default())
+    async fn pre_start(
+        &self,
+        _: ActorRef<Command>,
+        (): (),
+    ) -> Result<DeviceCache, ActorProcessingErr> {
+        Ok(DeviceCache::default())
     }
 
     async fn handle(
         &self,
         myself: ActorRef<Command>,
         command: Command,
-        hot: &mut Hot,
+        hot: &mut DeviceCache,
     ) -> Result<(), ActorProcessingErr> {
         let (permit, done) = work(&self.shard, &self.slot, command, hot).await;
-        // First the permit, then the answer: who was answered may ask again at once.
+        // Release the permit before responding, because the caller may send its next request
+        // immediately.
         self.shard.finish(permit, myself.get_id(), hot.is_hot());
-        done.tell(&self.shard, &self.slot);
+        done.respond(&self.shard, &self.slot);
         Ok(())
     }
 }
 
-/// A command that was worked on, and nobody has heard of it yet.
-struct Done {
+/// A completed command whose response has not been sent.
+struct Completion {
     kind: CommandKind,
     asked: Instant,
-    answer: Answer,
-    asker: Asker,
+    answer: CommandResult,
+    asker: Responder,
     alarm: Option<Alarm>,
     roll: Option<Arc<GatewaySweep>>,
 }
 
-/// Works on a command.
+/// Executes a command.
 async fn work(
     shard: &Arc<Shard>,
     slot: &Arc<Slot>,
     command: Command,
-    hot: &mut Hot,
-) -> (Permit, Done) {
+    hot: &mut DeviceCache,
+) -> (Permit, Completion) {
     let Command {
         work,
         kind,
@@ -169,20 +173,21 @@ async fn work(
     } = command;
     let (alarm, roll) = match &work {
         Work::Alarm(alarm) => (Some(*alarm), None),
-        Work::Doubt(roll) => (None, Some(Arc::clone(roll))),
+        Work::CheckConnection(roll) => (None, Some(Arc::clone(roll))),
         Work::Input(_) | Work::Shadow(_) | Work::Review(_) | Work::Expire(_) | Work::Sync(_) => {
             (None, None)
         },
     };
-    let asker = Asker(Mutex::new(Some(reply)));
+    let asker = Responder(Mutex::new(Some(reply)));
     let within = shard.common.config.connect_within;
     let answer = if call.is_some() && is_connect(&work) && asked.elapsed() >= within {
-        // Its gateway has given it up: whoever it was for would be online without a connection.
+        // The gateway has timed out. Applying the connect would show the client online without a
+        // connection.
         Err(Refused::Overloaded)
     } else {
         decide((shard, slot), work, call, &asker, hot).await
     };
-    let done = Done {
+    let done = Completion {
         kind,
         asked,
         answer,
@@ -193,21 +198,21 @@ async fn work(
     (permit, done)
 }
 
-impl Done {
-    /// Answers, and sees to it that what was refused and nobody else remembers is tried again.
-    fn tell(self, shard: &Arc<Shard>, slot: &Slot) {
+impl Completion {
+    /// Sends the response, and schedules a retry of a failed alarm or sweep check.
+    fn respond(self, shard: &Arc<Shard>, slot: &Slot) {
         let meters = &shard.common.meters;
-        meters.answered(self.kind, self.asked.elapsed());
+        meters.record_latency(self.kind, self.asked.elapsed());
         if let Err(why) = &self.answer {
             meters.refused(*why);
             if let Some(alarm) = self.alarm {
                 shard.retry_alarm(slot.id(), alarm, *why);
             }
             if let Some(roll) = self.roll.filter(|_| shard.may_retry(*why)) {
-                roll.again(slot.id().clone());
+                roll.retry(slot.id().clone());
             }
         }
-        self.asker.tell(self.answer);
+        self.asker.respond(self.answer);
     }
 }
 

@@ -1,38 +1,43 @@
-//! Work for a device that sleeps and has nothing to hold hot: a task instead of an actor.
+//! Runs commands of a sleeping device in a task instead of an actor, when there is nothing to
+//! cache.
 //!
-//! The gate of the device's slot knows of the turn and keeps what comes meanwhile, so order and bounds are those of an actor, and
-//! so is what a panic leads to.
+//! The slot's gate queues commands that arrive meanwhile, so ordering, limits and panic handling
+//! match those of an actor.
 
 use std::{any::Any, panic::AssertUnwindSafe, sync::Arc};
 
 use futures_util::FutureExt as _;
 
-use super::{Command, cache::Hot, work};
+use super::{Command, cache::DeviceCache, work};
 use crate::shard::{Shard, slot::Slot, supervisor};
 
-/// Works on a command, and on those that come meanwhile.
+/// Executes a command and any that arrive meanwhile.
 pub(crate) async fn run(shard: Arc<Shard>, slot: Arc<Slot>, first: Command) {
-    let mut hot = Hot::default();
+    let mut hot = DeviceCache::default();
     let mut next = Some(first);
     while let Some(command) = next {
-        // What a panic leaves behind is forgotten with the turn.
+        // After a panic, the state is dropped with the task.
         let working = AssertUnwindSafe(work(&shard, &slot, command, &mut hot));
         match working.catch_unwind().await {
             Ok((permit, done)) => {
-                // First the permit, then the answer: who was answered may ask again at once.
-                next = shard.next_of_turn(permit);
-                done.tell(&shard, &slot);
+                // Release the permit before responding, because the caller may send its next
+                // request immediately.
+                next = shard.next_task_command(permit);
+                done.respond(&shard, &slot);
             },
             Err(panic) => {
                 shard.common.meters.panics.increment(1);
-                return supervisor::rest(&shard, &slot, told(panic.as_ref()));
+                return supervisor::restart_or_quarantine(
+                    &shard,
+                    &slot,
+                    panic_message(panic.as_ref()),
+                );
             },
         }
     }
 }
 
-/// The words of a panic.
-fn told(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
     text.unwrap_or("panic without a message")

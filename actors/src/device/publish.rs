@@ -1,4 +1,4 @@
-//! What the world is told of a decision: in its order, and waited for only a little.
+//! Publishes the messages of a decision in order, with a bounded wait.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,20 +16,20 @@ use crate::{
     shard::{Shard, common::Common},
 };
 
-/// An asker waits so long for the messages of its command. They take a commit or two, so whoever was answered knows that
-/// subscribers were told. A subscriber whose shard is full or has no owner takes longer, and that is its own trouble: it
-/// holds up no device, and its messages go on by themselves.
-const TOLD_WITHIN: Duration = Duration::from_millis(500);
+/// Time that a command waits for its messages. Delivery takes a commit or two, so a response
+/// normally implies delivery. Delivery to a subscriber on a full or ownerless shard continues in
+/// the background and blocks no device.
+const DELIVERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Messages on their way to their subscribers. A will says of which connection it is.
+/// In-flight publishes. A will resolves to its connection's epoch.
 #[derive(Default)]
-pub(crate) struct Telling {
+pub(crate) struct PendingPublishes {
     under_way: FuturesUnordered<BoxFuture<'static, Option<SessionEpoch>>>,
     wills: Vec<SessionEpoch>,
 }
 
-impl Telling {
-    /// Publishes a message. It takes its place before those that are published after it.
+impl PendingPublishes {
+    /// Starts a publish. Publishes keep their call order.
     pub(crate) fn publish(&mut self, common: &Common, message: Message) {
         let mut told = common.outbox.publish(Arc::new(message));
         if (&mut told).now_or_never().is_none() {
@@ -58,9 +58,13 @@ impl Telling {
         }
     }
 
-    /// Waits a little until everybody was told, and leaves the rest to itself. Gives back the wills that went out; of others
-    /// it is recorded when they do.
-    pub(crate) async fn arrived(self, shard: &Arc<Shard>, client: &ClientId) -> Vec<SessionEpoch> {
+    /// Waits briefly for all publishes and detaches the rest. Returns the published wills. Later
+    /// ones are confirmed when they complete.
+    pub(crate) async fn wait_delivered(
+        self,
+        shard: &Arc<Shard>,
+        client: &ClientId,
+    ) -> Vec<SessionEpoch> {
         let Self {
             mut under_way,
             mut wills,
@@ -73,7 +77,7 @@ impl Telling {
                 wills.extend(will);
             }
         };
-        if timeout(TOLD_WITHIN, all).await.is_err() {
+        if timeout(DELIVERY_TIMEOUT, all).await.is_err() {
             tokio::spawn(finish(under_way, Arc::clone(shard), client.clone()));
         }
         wills
@@ -88,7 +92,7 @@ async fn finish(
     while let Some(will) = under_way.next().await {
         if let Some(epoch) = will {
             shard.common.meters.wills.increment(1);
-            // Should the shard move before it is recorded, its next owner asks here.
+            // If the shard moves before the confirmation, the next owner queries this node.
             shard.common.wills.unconfirmed((client.clone(), epoch));
             shard.send_alarm(&client, Alarm::WillPublished(epoch));
         }

@@ -9,7 +9,7 @@ use umbel_core::{
 };
 use umbel_storage::table::Table;
 
-use super::{cache::Hot, decide::Turn, publish::Telling};
+use super::{cache::DeviceCache, decide::CommandContext, publish::PendingPublishes};
 use crate::{metrics::quota_exceeded, model::Refused, records};
 
 /// A deleted shadow keeps a row for 48 hours. A device may have this many rows for each shadow of its quota, so that creating
@@ -23,7 +23,7 @@ const PAGE: usize = 128;
 pub(super) struct NamedShadows(BTreeMap<ShadowKind, bool>);
 
 impl NamedShadows {
-    /// Follows a committed change.
+    /// Applies a committed change.
     pub(super) fn update(&mut self, kind: &ShadowKind, shadow: &Shadow) {
         if shadow.version() > 0 && kind.name().is_some() {
             self.0.insert(kind.clone(), shadow.exists());
@@ -39,18 +39,18 @@ impl NamedShadows {
     }
 }
 
-impl Turn<'_> {
+impl CommandContext<'_> {
     /// Rejects a request that would create a named shadow beyond the quota, and returns the rejection. The configuration shadow
     /// is exempt, so that an operator can still reconfigure the device.
     pub(super) async fn check_shadow_quota(
         &self,
         request: &Request,
         current: &Shadow,
-        hot: &mut Hot,
+        hot: &mut DeviceCache,
     ) -> Result<Option<Reply>, Refused> {
         let (common, kind) = (&self.shard.common, &request.shadow);
         let creates = request.verb == Verb::Update && kind.name().is_some() && !current.exists();
-        if !creates || common.config.rules.configuration.is_carrier(kind) {
+        if !creates || common.config.rules.configuration.is_config_shadow(kind) {
             return Ok(None);
         }
         let max = common.config.named_shadows_max;
@@ -62,15 +62,15 @@ impl Turn<'_> {
         let Some(device) = self.slot.id().as_device().filter(|_| !has_room) else {
             return Ok(None);
         };
-        self.shard.still(self.term)?;
+        self.shard.ensure_term(self.term)?;
         quota_exceeded(Quota::NamedShadows);
         let error = ShadowError::too_many_shadows(max);
         let (reply, message) = shadow::reject(&device, request, error, common.clock.wall());
-        let mut telling = Telling::default();
+        let mut telling = PendingPublishes::default();
         if let Some(message) = message {
             telling.publish(common, message);
         }
-        telling.arrived(self.shard, self.slot.id()).await;
+        telling.wait_delivered(self.shard, self.slot.id()).await;
         Ok(Some(Reply::Shadow(reply)))
     }
 
@@ -82,7 +82,7 @@ impl Turn<'_> {
             let page = rows.scan(Table::Shadow, &prefix, Some(&after), PAGE)?;
             let is_last = page.len() < PAGE;
             for (key, value) in page {
-                if let Some((_, kind)) = records::shadow_of(&key) {
+                if let Some((_, kind)) = records::parse_shadow_key(&key) {
                     let exists = rows.decode_shadow(&value)?.document.is_some();
                     named.0.insert(kind, exists);
                 }

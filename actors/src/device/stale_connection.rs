@@ -1,8 +1,8 @@
-//! Stale-connection check: a recorded connection that no gateway holds is found before it is taken over, or when the gateway
-//! that gave it up asks for it.
+//! Detects recorded connections that no gateway holds, before a takeover or when a gateway reports
+//! an abandoned connect.
 //!
-//! They end as those of a gateway that is gone: without an event and without a will, stale until their client is back or
-//! its grace is over.
+//! They end like those of a lost gateway: without an event or a will. The client is stale until it
+//! reconnects or its grace period ends.
 
 use umbel_core::{
     device::{DeviceRecord, Disconnect, Input, Link, Session},
@@ -10,27 +10,27 @@ use umbel_core::{
 };
 
 use crate::{
-    bookkeeping::incarnations::{self, Life},
-    gateway::rpc::Hold,
+    bookkeeping::incarnations::{self, Incarnation},
+    gateway::rpc::HoldStatus,
     model::Refused,
     shard::Shard,
 };
 
-/// What became of a connection that is recorded as open.
-enum Found {
-    /// It is there.
-    There,
+/// The actual state of a connection that is recorded as open.
+enum ConnectionCheck {
+    /// The gateway holds it.
+    Held,
     /// Its gateway does not hold it, and never will.
     Phantom,
-    /// It is over, and the news had not come here.
+    /// It has ended, but the owner has not recorded that yet.
     Ended(Disconnect),
-    /// Its gateway cannot be spoken to.
+    /// The gateway is unreachable.
     Lost,
     /// Its gateway does not answer.
     Silent,
 }
 
-/// What has to be applied before a client's next connection takes its place.
+/// Returns the input to apply before a new connection replaces the recorded one.
 pub(crate) async fn before_connect(
     shard: &Shard,
     client: &ClientId,
@@ -38,19 +38,19 @@ pub(crate) async fn before_connect(
 ) -> Option<Input> {
     let session = open(record)?;
     let epoch = session.epoch;
-    match look(shard, client, session).await {
-        Found::There => None,
-        Found::Ended(end) => Some(Input::Disconnect(end)),
-        Found::Phantom => {
+    match check_connection(shard, client, session).await {
+        ConnectionCheck::Held => None,
+        ConnectionCheck::Ended(end) => Some(Input::Disconnect(end)),
+        ConnectionCheck::Phantom => {
             shard.common.meters.phantoms.0.increment(1);
             Some(Input::GatewayLost { epoch })
         },
-        // Its client knows before we do that its gateway is gone: it comes back, nobody throws it out.
-        Found::Lost | Found::Silent => Some(Input::GatewayLost { epoch }),
+        // The client noticed the gateway loss first. This is a reconnect, not a takeover.
+        ConnectionCheck::Lost | ConnectionCheck::Silent => Some(Input::GatewayLost { epoch }),
     }
 }
 
-/// What has to be applied because a gateway gave a connect up that it may be recorded with.
+/// Returns the input to apply after a gateway abandoned a connect that may have been recorded.
 pub(crate) async fn review(
     shard: &Shard,
     client: &ClientId,
@@ -61,15 +61,15 @@ pub(crate) async fn review(
         return Ok(None);
     };
     let epoch = session.epoch;
-    match look(shard, client, session).await {
-        Found::There => Ok(None),
-        Found::Ended(end) => Ok(Some(Input::Disconnect(end))),
-        Found::Phantom => {
+    match check_connection(shard, client, session).await {
+        ConnectionCheck::Held => Ok(None),
+        ConnectionCheck::Ended(end) => Ok(Some(Input::Disconnect(end))),
+        ConnectionCheck::Phantom => {
             shard.common.meters.phantoms.1.increment(1);
             Ok(Some(Input::GatewayLost { epoch }))
         },
-        // It has just spoken: it will ask again.
-        Found::Lost | Found::Silent => Err(Refused::Unavailable),
+        // The gateway just sent this request and will retry.
+        ConnectionCheck::Lost | ConnectionCheck::Silent => Err(Refused::Unavailable),
     }
 }
 
@@ -78,19 +78,22 @@ fn open(record: Option<&DeviceRecord>) -> Option<&Session> {
     (session.link == Link::Up).then_some(session)
 }
 
-async fn look(shard: &Shard, client: &ClientId, session: &Session) -> Found {
+async fn check_connection(shard: &Shard, client: &ClientId, session: &Session) -> ConnectionCheck {
     let common = &shard.common;
-    let life = Life::of(session);
+    let life = Incarnation::from_session(session);
     if life.is_known() && incarnations::is_cut_off(life, common.nodes.as_ref()) {
-        return Found::Lost;
+        return ConnectionCheck::Lost;
     }
     let Some(gateways) = common.gateways() else {
-        return Found::There;
+        return ConnectionCheck::Held;
     };
-    match gateways.ask_holder(life, client, session.epoch).await {
-        Some(Hold::Held) => Found::There,
-        Some(Hold::Not) => Found::Phantom,
-        Some(Hold::Ended(end)) => Found::Ended(end),
-        None => Found::Silent,
+    match gateways
+        .query_hold_status(life, client, session.epoch)
+        .await
+    {
+        Some(HoldStatus::Held) => ConnectionCheck::Held,
+        Some(HoldStatus::Not) => ConnectionCheck::Phantom,
+        Some(HoldStatus::Ended(end)) => ConnectionCheck::Ended(end),
+        None => ConnectionCheck::Silent,
     }
 }

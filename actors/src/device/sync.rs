@@ -1,4 +1,4 @@
-//! What a device's actor does for the link of its site: takes in what the other end has, and finds what that lacks.
+//! Site sync in the device actor: merges remote changes and queues local ones.
 
 mod foreign;
 
@@ -12,12 +12,12 @@ use umbel_core::{
     ids::{ClientId, DeviceId},
     rollouts::execution::Obsolete,
     shadow::{Origin, Request, Shadow, ShadowKind, Verb},
-    sites::{Content, End, Item, content},
+    sites::{Content, SyncItem, SyncSide, content},
     time::Timestamp,
 };
 use umbel_storage::table::{Operation, Table, Write};
 
-use super::{Work, cache::Hot, decide::Turn};
+use super::{Work, cache::DeviceCache, decide::CommandContext};
 use crate::{
     metrics::CommandKind,
     model::Refused,
@@ -25,51 +25,51 @@ use crate::{
     records,
     shard::Shard,
     sites::{
-        change_tracking::{self, Step, of_device, party_of},
-        merge_rules::reconciled,
-        rows::{self, Changes, Stored},
-        rpc::{Incoming, Job, Party, SiteResponse, Verdict},
+        change_tracking::{self, PendingChange, filter_device_record, party_of},
+        merge_rules::reconcile_incoming,
+        rows::{self, SiteWrites, StoredReplica},
+        rpc::{Incoming, Job, LinkedSite, SiteResponse, Verdict},
     },
 };
 
-/// A commit of a review is closed when its values reach this.
+/// Size at which a review commits its pending writes.
 const COMMIT_BYTES: usize = 512 << 10;
 
-/// A job, and where its answer goes.
-pub(crate) struct Order(Job, oneshot::Sender<SiteResponse>);
+/// A sync job and its response channel.
+pub(crate) struct SyncCommand(Job, oneshot::Sender<SiteResponse>);
 
-/// The rows of an item that came, until they are part of a commit.
+/// The writes for a received item, until they join a commit.
 pub(crate) struct Received {
-    item: Item,
+    item: SyncItem,
     writes: Mutex<Vec<Write>>,
 }
 
-/// Has the actor of a device do a job.
-pub(crate) async fn ask(
+/// Runs a sync job on a device's actor.
+pub(crate) async fn run_sync_job(
     shard: &Arc<Shard>,
     device: &DeviceId,
     job: Job,
 ) -> Result<SiteResponse, Refused> {
     let (sender, told) = oneshot::channel();
-    let (client, work) = (ClientId::from(device.clone()), Order(job, sender));
+    let (client, work) = (ClientId::from(device.clone()), SyncCommand(job, sender));
     // A device that floods its own shadow must not keep its site's changes out.
     let done = shard.send(&client, CommandKind::Timer, Work::Sync(Box::new(work)))?;
     done.await.unwrap_or(Err(Refused::Restarting))?;
     told.await.map_err(|_unanswered| Refused::Unknown)
 }
 
-impl Turn<'_> {
+impl CommandContext<'_> {
     pub(super) async fn sync(
         &self,
-        Order(job, asker): Order,
-        hot: &mut Hot,
+        SyncCommand(job, asker): SyncCommand,
+        hot: &mut DeviceCache,
     ) -> Result<(), Refused> {
         let device = self.slot.id().as_device().ok_or(Refused::NotListed)?;
         let told = match job {
             Job::Receive(party, incoming) => self.receive(&device, &party, *incoming, hot).await?,
             Job::Review(party) => SiteResponse::Done(self.review(&device, &party, hot).await?),
             Job::Show(party) => self
-                .show(&device, &party, hot)
+                .mirror_presence(&device, &party, hot)
                 .await
                 .map(|()| SiteResponse::Done(true))?,
             Job::Observe(item, content) => {
@@ -80,17 +80,17 @@ impl Turn<'_> {
                 SiteResponse::Done(true)
             },
             Job::IsLeaving(party) => {
-                let changes = Changes::new(self.shard.rows(), &party, self.now());
+                let changes = SiteWrites::new(self.shard.rows(), &party, self.now());
                 SiteResponse::Done(changes.is_leaving(&device)?)
             },
         };
-        self.shard.still(self.term)?;
+        self.shard.ensure_term(self.term)?;
         drop(asker.send(told));
         Ok(())
     }
 
-    /// The rows of sites that go into the commit of a decision.
-    pub(super) fn tracked(
+    /// Builds the site sync writes that are committed with a decision.
+    pub(super) fn sync_writes(
         &self,
         before: Option<&DeviceRecord>,
         next: Option<&(RecordChange, Option<(ShadowKind, Shadow)>)>,
@@ -99,7 +99,7 @@ impl Turn<'_> {
         let Some((record, shadow)) = next.filter(|_| !self.shard.sites.is_empty()) else {
             return Ok(Vec::new());
         };
-        let step = Step {
+        let step = PendingChange {
             client: self.slot.id(),
             before,
             record,
@@ -125,48 +125,56 @@ impl Turn<'_> {
         self.persist(writes, false).await
     }
 
-    /// An item as this end holds it.
-    fn held(&self, item: &Item, end: End, hot: &mut Hot) -> Result<Held, Refused> {
+    /// The local content of an item.
+    fn held(
+        &self,
+        item: &SyncItem,
+        end: SyncSide,
+        hot: &mut DeviceCache,
+    ) -> Result<ItemLocation, Refused> {
         Ok(match item {
-            Item::Device(_) => Held::Here(of_device(hot.record()).map(content::of_record)),
-            Item::Shadow(_, kind) => Held::Here(content::of_shadow(
+            SyncItem::Device(_) => {
+                ItemLocation::Here(filter_device_record(hot.record()).map(content::encode_record))
+            },
+            SyncItem::Shadow(_, kind) => ItemLocation::Here(content::encode_shadow(
                 &hot.load_shadow(self.shard, self.slot, kind)?,
             )),
-            Item::Presence(_) if end == End::Site => {
-                Held::Here(of_device(hot.record()).and_then(content::of_presence))
-            },
-            Item::Presence(_)
-            | Item::Certificate(..)
-            | Item::Ban(_)
-            | Item::Entry(..)
-            | Item::Resource(..) => Held::Elsewhere,
+            SyncItem::Presence(_) if end == SyncSide::Site => ItemLocation::Here(
+                filter_device_record(hot.record()).and_then(content::encode_presence),
+            ),
+            SyncItem::Presence(_)
+            | SyncItem::Certificate(..)
+            | SyncItem::Ban(_)
+            | SyncItem::Entry(..)
+            | SyncItem::Resource(..) => ItemLocation::Elsewhere,
         })
     }
 
-    /// Brings all replicas of the device up to date; whether it is the site's. What is not any more is deleted there.
+    /// Updates all replicas of the device and returns `true` if it belongs to the site. Otherwise
+    /// its items are deleted at the site.
     async fn review(
         &self,
         device: &DeviceId,
-        party: &Party,
-        hot: &mut Hot,
+        party: &LinkedSite,
+        hot: &mut DeviceCache,
     ) -> Result<bool, Refused> {
         let is_ours = party_of(self.shard, device, hot.record())?.as_ref() == Some(party);
-        if let Some(record) =
-            of_device(hot.record()).filter(|one| is_ours && one.attributes.site.is_none())
+        if let Some(record) = filter_device_record(hot.record())
+            .filter(|one| is_ours && one.attributes.site.is_none())
         {
-            // Any change puts it at the site.
+            // Any change assigns the device to the site.
             let same = Mirror::Record(record.attributes.clone(), record.listed);
             self.apply(Input::Mirror(Box::new(same)), None, hot).await?;
         }
-        let mut changes = Changes::new(self.shard.rows(), party, self.now());
+        let mut changes = SiteWrites::new(self.shard.rows(), party, self.now());
         for item in self.items(device, party, is_ours)? {
             match (&item, is_ours) {
-                (Item::Device(_), false) => changes.take_away(&item)?,
-                (Item::Shadow(..), false) => changes.observe(&item, None)?,
-                (Item::Presence(_), false) => changes.forget(&item),
+                (SyncItem::Device(_), false) => changes.move_out(&item)?,
+                (SyncItem::Shadow(..), false) => changes.observe(&item, None)?,
+                (SyncItem::Presence(_), false) => changes.forget(&item),
                 (_, false) => {},
                 (_, true) => {
-                    if let Held::Here(content) = self.held(&item, party.end, hot)? {
+                    if let ItemLocation::Here(content) = self.held(&item, party.end, hot)? {
                         changes.observe(&item, content.as_ref())?;
                     }
                 },
@@ -176,7 +184,7 @@ impl Turn<'_> {
             }
         }
         self.store(changes.writes).await?;
-        self.show(device, party, hot).await?;
+        self.mirror_presence(device, party, hot).await?;
         Ok(is_ours)
     }
 
@@ -184,39 +192,47 @@ impl Turn<'_> {
     fn items(
         &self,
         device: &DeviceId,
-        party: &Party,
+        party: &LinkedSite,
         is_ours: bool,
-    ) -> Result<BTreeSet<Item>, Refused> {
+    ) -> Result<BTreeSet<SyncItem>, Refused> {
         let (stored, mut items) = (self.shard.rows(), BTreeSet::new());
-        let prefix = rows::replicas(&party.site, Some(device));
-        rows::walk(stored, (Table::Replica, &prefix), None, |_, value| {
-            items.insert(rows::decode::<Stored>(stored, value)?.item);
+        let prefix = rows::replica_prefix(&party.site, Some(device));
+        rows::scan_while(stored, (Table::Replica, &prefix), None, |_, value| {
+            items.insert(rows::decode::<StoredReplica>(stored, value)?.item);
             Ok(true)
         })?;
         if is_ours {
-            items.extend([Item::Device(device.clone()), Item::Presence(device.clone())]);
+            items.extend([
+                SyncItem::Device(device.clone()),
+                SyncItem::Presence(device.clone()),
+            ]);
             let prefix = format!("{device}\0");
-            rows::walk(stored, (Table::Shadow, &prefix), None, |name, _| {
-                let shadow = records::shadow_of(&[prefix.as_bytes(), name].concat());
-                items.extend(shadow.map(|(_, kind)| Item::Shadow(device.clone(), kind)));
+            rows::scan_while(stored, (Table::Shadow, &prefix), None, |name, _| {
+                let shadow = records::parse_shadow_key(&[prefix.as_bytes(), name].concat());
+                items.extend(shadow.map(|(_, kind)| SyncItem::Shadow(device.clone(), kind)));
                 Ok(true)
             })?;
         }
         Ok(items)
     }
 
-    /// In the cloud: has the record say what the site said last of the device's presence.
-    async fn show(&self, device: &DeviceId, party: &Party, hot: &mut Hot) -> Result<(), Refused> {
+    /// In the cloud, copies the presence that the site last reported into the record.
+    async fn mirror_presence(
+        &self,
+        device: &DeviceId,
+        party: &LinkedSite,
+        hot: &mut DeviceCache,
+    ) -> Result<(), Refused> {
         let site = hot.record().and_then(|one| one.attributes.site.as_ref());
-        if party.end == End::Site || site != Some(&party.site) {
+        if party.end == SyncSide::Site || site != Some(&party.site) {
             return Ok(());
         }
         let mark = self.shard.sites.get(&party.site);
-        let stored = Changes::new(self.shard.rows(), party, self.now())
-            .load(&Item::Presence(device.clone()))?;
+        let stored = SiteWrites::new(self.shard.rows(), party, self.now())
+            .load(&SyncItem::Presence(device.clone()))?;
         let said = stored.replica.content().filter(|_| mark.is_some());
         let presence = Mirror::Presence {
-            seen: said.as_ref().and_then(content::whole),
+            seen: said.as_ref().and_then(content::decode_value),
             is_silent: mark.is_some_and(|mark| mark.is_silent),
         };
         self.apply(Input::Mirror(Box::new(presence)), None, hot)
@@ -227,39 +243,40 @@ impl Turn<'_> {
     async fn receive(
         &self,
         device: &DeviceId,
-        party: &Party,
+        party: &LinkedSite,
         incoming: Incoming,
-        hot: &mut Hot,
+        hot: &mut DeviceCache,
     ) -> Result<SiteResponse, Refused> {
         let (item, theirs) = (&incoming.item, &incoming.replica);
-        let is_record = matches!(item, Item::Device(_));
+        let is_record = matches!(item, SyncItem::Device(_));
         if self.shard.sites.get(&party.site).is_none() {
             return Ok(SiteResponse::Received((Verdict::Later, None)));
         }
-        if !item.is_written_at(party.end.other()) {
-            if matches!(item, Item::Presence(_)) {
+        if !item.is_writable_by(party.end.other()) {
+            if matches!(item, SyncItem::Presence(_)) {
                 self.store(self.corrected_presence(party, &incoming, hot)?)
                     .await?;
             }
             return Ok(SiteResponse::Received((Verdict::Settled, None)));
         }
-        // No site gets the name of an app of the cloud.
+        // A site must not claim the ID of a cloud app.
         let is_app =
-            party.end == End::Cloud && hot.record().is_some_and(|one| one.kind == Kind::App);
+            party.end == SyncSide::Cloud && hot.record().is_some_and(|one| one.kind == Kind::App);
         let is_ours =
             !is_app && party_of(self.shard, device, hot.record())?.as_ref() == Some(party);
-        // The cloud says which devices are at a site. A site gets a name under which the cloud has nothing.
-        let is_given = party.end == End::Site && is_record && theirs.exists();
+        // The cloud assigns devices to sites. A site may claim only IDs that are unused in the
+        // cloud.
+        let is_given = party.end == SyncSide::Site && is_record && theirs.exists();
         let is_free = !(is_ours || is_app)
-            && of_device(hot.record()).is_none()
-            && (party.end == End::Site || !self.shard.rows().has_shadows(self.slot.id())?);
+            && filter_device_record(hot.record()).is_none()
+            && (party.end == SyncSide::Site || !self.shard.rows().has_shadows(self.slot.id())?);
         let verdict = if is_ours || is_given || (is_free && is_record) {
             let content = self.merge(device, party, incoming, hot).await?;
             return Ok(SiteResponse::Received((Verdict::Settled, content)));
         } else if is_free && theirs.exists() {
             Verdict::Unknown
         } else {
-            if party.end == End::Cloud {
+            if party.end == SyncSide::Cloud {
                 if let Some(revoked) = self.late_revocation(device, party, &incoming)? {
                     return Ok(SiteResponse::Received((Verdict::Settled, Some(revoked))));
                 }
@@ -274,44 +291,45 @@ impl Turn<'_> {
     /// At the site: overrules presence that the cloud has from before a restore or from another machine.
     fn corrected_presence(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         echo: &Incoming,
-        hot: &Hot,
+        hot: &DeviceCache,
     ) -> Result<Vec<Write>, Refused> {
         let now = self.now();
-        let mut changes = Changes::new(self.shard.rows(), party, now);
+        let mut changes = SiteWrites::new(self.shard.rows(), party, now);
         let mut stored = changes.load(&echo.item)?;
         if echo.replica.exists() && !stored.replica.has_seen(&echo.replica) {
-            stored.replica = reconciled(&stored.replica, echo, (party.end, now), 0).replica;
-            let own = of_device(hot.record()).and_then(content::of_presence);
+            stored.replica = reconcile_incoming(&stored.replica, echo, (party.end, now), 0).replica;
+            let own = filter_device_record(hot.record()).and_then(content::encode_presence);
             stored.replica.observe(own.as_ref(), party.end, now);
             changes.store(stored, true)?;
         }
         Ok(changes.writes)
     }
 
-    /// Commits what comes of both ends' replicas together with the item itself. Gives back what is to become of one that lies
-    /// elsewhere.
+    /// Merges both replicas and commits the result with the item. For an item stored elsewhere,
+    /// returns its new content.
     async fn merge(
         &self,
         device: &DeviceId,
-        party: &Party,
+        party: &LinkedSite,
         incoming: Incoming,
-        hot: &mut Hot,
+        hot: &mut DeviceCache,
     ) -> Result<Option<Content>, Refused> {
         let (item, now) = (&incoming.item, self.now());
         let held = self.held(item, party.end, hot)?;
-        let mut changes = Changes::new(self.shard.rows(), party, now);
+        let mut changes = SiteWrites::new(self.shard.rows(), party, now);
         let mut stored = changes.load(item)?;
-        if let Held::Here(content) = &held {
+        if let ItemLocation::Here(content) = &held {
             stored.replica.observe(content.as_ref(), party.end, now);
         }
         let bytes_max = self.shard.common.config.rules.shadow.document_bytes;
-        let merged = reconciled(&stored.replica, &incoming, (party.end, now), bytes_max);
-        let is_news = merged.replica != incoming.replica && item.is_written_at(party.end);
-        if matches!(item, Item::Device(_)) {
+        let merged = reconcile_incoming(&stored.replica, &incoming, (party.end, now), bytes_max);
+        let is_news = merged.replica != incoming.replica && item.is_writable_by(party.end);
+        if matches!(item, SyncItem::Device(_)) {
             if is_news && stored.queued > 0 && !changes.is_queued(&stored)? {
-                // It was acknowledged and not taken: the device was not the site's then.
+                // The item was acknowledged but ignored, because the device did not belong to the
+                // site then.
                 changes.resend(Some(device))?;
             }
             if !merged.replica.exists() {
@@ -324,25 +342,25 @@ impl Turn<'_> {
         }
         let wanted = merged.replica.content();
         stored.replica = merged.replica;
-        changes.clashed(item, merged.clashes)?;
+        changes.log_conflicts(item, merged.clashes)?;
         changes.store(stored, is_news)?;
         let received = Received {
             item: item.clone(),
             writes: Mutex::new(changes.writes),
         };
-        let Held::Here(held) = held else {
+        let ItemLocation::Here(held) = held else {
             self.store(received.writes.into_inner()).await?;
-            self.show(device, party, hot).await?;
-            return Ok(wanted.filter(|_| !matches!(item, Item::Presence(_))));
+            self.mirror_presence(device, party, hot).await?;
+            return Ok(wanted.filter(|_| !matches!(item, SyncItem::Presence(_))));
         };
         let regroups = |path: &String| has(held.as_ref(), path) != has(wanted.as_ref(), path);
         let has_new_rights = incoming.guarded.iter().any(regroups);
         if let Some(input) = self.input(party, &incoming, (held, wanted), hot)? {
-            let turn = Turn {
+            let turn = CommandContext {
                 received: Some(&received),
                 ..*self
             };
-            let obsolete = replaced_deltas(device, &input).filter(|_| party.end == End::Site);
+            let obsolete = replaced_deltas(device, &input).filter(|_| party.end == SyncSide::Site);
             turn.apply(input, None, hot).await?;
             if let Some(obsolete) = obsolete {
                 self.shard.common.outbox.drop_obsolete(vec![obsolete]).await;
@@ -363,16 +381,17 @@ impl Turn<'_> {
         Ok(None)
     }
 
-    /// What makes a record or a shadow as it is wanted; `None` if it is.
+    /// Builds the input that brings a record or shadow to the wanted content. Returns `None` if it
+    /// already matches.
     fn input(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         incoming: &Incoming,
         (held, wanted): (Option<Content>, Option<Content>),
-        hot: &mut Hot,
+        hot: &mut DeviceCache,
     ) -> Result<Option<Input>, Refused> {
-        let is_same = content::is_same(held.as_ref(), wanted.as_ref());
-        if let Item::Shadow(_, kind) = &incoming.item {
+        let is_same = content::has_same_values(held.as_ref(), wanted.as_ref());
+        if let SyncItem::Shadow(_, kind) = &incoming.item {
             if is_same {
                 return Ok(None);
             }
@@ -386,22 +405,22 @@ impl Turn<'_> {
             )
             .map(Some);
         }
-        let site = of_device(hot.record()).map(|record| record.attributes.site.as_ref());
+        let site = filter_device_record(hot.record()).map(|record| record.attributes.site.as_ref());
         if is_same && site.is_none_or(|site| site == Some(&party.site)) {
             return Ok(None);
         }
         let Some(wanted) = wanted else {
             return Ok(Some(Input::Delete { if_match: None }));
         };
-        let (mut said, listed) = content::record(&wanted).ok_or(Refused::Unreadable)?;
+        let (mut said, listed) = content::decode_record(&wanted).ok_or(Refused::Unreadable)?;
         said.site = Some(party.site.clone());
         Ok(Some(Input::Mirror(Box::new(Mirror::Record(said, listed)))))
     }
 }
 
-/// Where an item is.
-enum Held {
-    /// In the rows of the device, with these members; `None` if it does not exist.
+/// The storage location of an item.
+enum ItemLocation {
+    /// In the device's rows, with these fields. `None` if it does not exist.
     Here(Option<Content>),
     /// Only its replica is with the device.
     Elsewhere,
@@ -420,7 +439,7 @@ fn replaced_deltas(device: &DeviceId, input: &Input) -> Option<Obsolete> {
     else {
         return None;
     };
-    let desired = |shadow| configurations::Held::of(shadow).desired;
+    let desired = |shadow| configurations::ConfigShadow::from_shadow(shadow).desired;
     (desired(current) != desired(next))
         .then(|| Obsolete::deltas_before(device, kind.clone(), next.version()))
 }
@@ -451,8 +470,8 @@ fn shadow_input(
         };
         return Ok(Input::Shadow { current, request });
     };
-    let document = content::document(&wanted, &held);
-    let next = document.and_then(|document| current.succeeded_by(document, version, now).ok());
+    let document = content::decode_document(&wanted, &held);
+    let next = document.and_then(|document| current.replaced_with(document, version, now).ok());
     let next = next.ok_or(Refused::Unreadable)?;
     Ok(Input::Mirror(Box::new(Mirror::Shadow {
         kind,
@@ -461,15 +480,15 @@ fn shadow_input(
     })))
 }
 
-/// The rows for an item that lies elsewhere and is so now.
+/// Builds the replica writes for an item that is stored elsewhere.
 pub(crate) fn observe_elsewhere(
     shard: &Shard,
-    party: &Party,
-    item: &Item,
+    party: &LinkedSite,
+    item: &SyncItem,
     content: &Content,
 ) -> Result<Vec<Write>, Refused> {
-    let mut changes = Changes::new(shard.rows(), party, shard.common.clock.shared());
-    // Two who changed a certificate at once may say so in the other order.
+    let mut changes = SiteWrites::new(shard.rows(), party, shard.common.clock.shared());
+    // Concurrent certificate changes may be reported out of order.
     let known = changes.load(item)?.replica.content();
     if content::is_revoked(content) || !known.as_ref().is_some_and(content::is_revoked) {
         changes.observe(item, Some(content))?;

@@ -1,10 +1,10 @@
-//! The events of all devices, wherever their owners are.
+//! Routes requests for device events to the shard owners.
 
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use umbel_core::{
-    events::{Event, FileId, Filter, MediaFile, Part, Place, Position},
+    events::{Event, EventPart, FileId, Filter, MediaFile, MediaLocation, Position},
     ids::{DeviceId, EventId, ShardId},
     query::Query,
     time::Timestamp,
@@ -20,33 +20,33 @@ use super::{
 use crate::{
     model::Refused,
     router::FleetRouter,
-    rpc::{Variant, extract, pagination::trim_page, route::Patience},
+    rpc::{Variant, extract, pagination::trim_page, route::FailoverWait},
 };
 
-/// What the parts in one message to an owner weigh, about: some hundred events, which a slow machine commits within a deadline.
+/// Approximate size of the parts in one request: a few hundred events, which a slow machine can
+/// commit before the timeout.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// Events that are deleted at once, for the same reason.
-const DELETED_MAX: usize = 400;
-/// Devices whose events are counted with one question.
-const COUNTED_MAX: usize = 1_000;
+/// Events per delete request, few enough to commit before the timeout.
+const DELETE_BATCH_SIZE: usize = 400;
+/// Devices per count request.
+const COUNT_BATCH_SIZE: usize = 1_000;
 
 /// The events of all devices. Cheap to clone.
 #[derive(Clone)]
 pub struct EventStore(FleetRouter);
 
-/// What was deleted, or would be.
+/// Totals of a deletion or its dry run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Deleted {
-    /// Events.
+pub struct DeletionSummary {
     pub events: u64,
-    /// Their attachments.
+    /// Number of attachments.
     pub files: u64,
-    /// The bytes of those.
+    /// Total size of the attachments.
     pub bytes: u64,
 }
 
 impl FleetRouter {
-    /// The events of all devices, once every member of the cluster can read their rows.
+    /// Fails until every node supports events.
     pub fn event_store(&self) -> Result<EventStore, Refused> {
         self.0.require::<EventCall>()?;
         Ok(EventStore(self.clone()))
@@ -54,27 +54,27 @@ impl FleetRouter {
 }
 
 impl EventStore {
-    /// The shard in which the events of a device lie.
+    /// Returns the shard that stores a device's events.
     pub fn shard_of(&self, device: &DeviceId) -> ShardId {
         self.0.0.fleet.shard_of_key(device.as_str()).id
     }
 
-    /// Merges parts into the events of a device, in their order; `None` if there is no such device. After a refusal the first
-    /// may be stored and the others not: all can be written again.
+    /// Merges parts into a device's events, in order. Returns `None` if the device does not exist.
+    /// After an error a prefix may be stored, and it is safe to retry all parts.
     pub async fn write(
         &self,
         device: &DeviceId,
-        parts: Vec<Part>,
+        parts: Vec<EventPart>,
     ) -> Result<Option<Written>, Refused> {
         let (mut all, mut parts) = (Written::default(), parts.into_iter().peekable());
         loop {
             let (mut some, mut bytes) = (Vec::new(), 0);
             while let Some(part) = parts.next_if(|_| bytes < MESSAGE_BYTES_MAX) {
-                bytes += part.weight();
+                bytes += part.encoded_size_bound();
                 some.push(part);
             }
             let request = EventOperation::Write(device.clone(), some);
-            let written: Option<Written> = self.ask(self.shard_of(device), request).await?;
+            let written: Option<Written> = self.call(self.shard_of(device), request).await?;
             let Some(written) = written else {
                 return Ok(None);
             };
@@ -86,14 +86,13 @@ impl EventStore {
         }
     }
 
-    /// One event of a device.
     pub async fn get(&self, device: &DeviceId, id: &EventId) -> Result<Option<Event>, Refused> {
         let request = EventOperation::Get(device.clone(), id.clone());
         Ok(self.events(self.shard_of(device), request).await?.pop())
     }
 
-    /// The events that have an id, of devices that a query finds, in the order of arrival: who uses the id of another device's
-    /// event comes after it.
+    /// Finds the events with this ID among the devices that match the query. They are in arrival
+    /// order, so an event that reuses the ID of another device's event comes after the original.
     pub async fn find(&self, id: &EventId, devices: Option<Query>) -> Result<Vec<Event>, Refused> {
         let filter = Filter {
             id: Some(id.clone()),
@@ -105,7 +104,7 @@ impl EventStore {
         Ok(events)
     }
 
-    /// A page of the events of the whole cluster, the latest first.
+    /// Lists a page of the cluster's events, newest first.
     pub async fn list(
         &self,
         filter: Filter,
@@ -117,52 +116,54 @@ impl EventStore {
             shards,
             filter: filter.clone(),
             before,
-            limit: asked(limit),
+            limit: wire_limit(limit),
         };
         let pages = if let Some(device) = &filter.device {
-            // It does not depend on the other shards.
+            // Query only the device's shard, so that the other shards need not be available.
             let shard = self.0.local().shard_of_key(device.as_str());
             let page = self
                 .0
                 .0
-                .call_shard(shard, request(vec![shard.id]), Patience::Short);
+                .call_shard(shard, request(vec![shard.id]), FailoverWait::Short);
             vec![Box::pin(page).await?]
         } else {
             self.0.0.scatter(request).await?
         };
-        Ok(merge(pages, limit))
+        Ok(merge_pages(pages, limit))
     }
 
-    /// Events of a device in the order of their arrival, after a number. Only an empty answer says that there are no more.
+    /// Lists a device's events after the number `after`, in arrival order. Only an empty result
+    /// marks the end.
     pub async fn arrivals(
         &self,
         device: &DeviceId,
         after: u64,
         limit: usize,
     ) -> Result<Vec<Event>, Refused> {
-        let request = EventOperation::Arrivals(device.clone(), after, asked(limit));
+        let request = EventOperation::Arrivals(device.clone(), after, wire_limit(limit));
         self.events(self.shard_of(device), request).await
     }
 
-    /// Events of a shard in the order of their last changes, after a revision. Only an empty answer says that there are no more.
+    /// Lists a shard's events after the revision `after`, ordered by last change. Only an empty
+    /// result marks the end.
     pub async fn changes(
         &self,
         shard: ShardId,
         after: u64,
         limit: usize,
     ) -> Result<Vec<Event>, Refused> {
-        let request = EventOperation::Changes(after, asked(limit));
+        let request = EventOperation::Changes(after, wire_limit(limit));
         self.events(shard, request).await
     }
 
-    /// How many events each of these devices has at a time or later.
+    /// Counts each device's events at or after `since`.
     pub async fn counts(
         &self,
         devices: Vec<DeviceId>,
         since: Timestamp,
     ) -> Result<BTreeMap<DeviceId, u64>, Refused> {
         let mut all = BTreeMap::new();
-        for some in devices.chunks(COUNTED_MAX) {
+        for some in devices.chunks(COUNT_BATCH_SIZE) {
             let request = |shards| CountEvents {
                 shards,
                 devices: some.to_vec(),
@@ -175,8 +176,13 @@ impl EventStore {
         Ok(all)
     }
 
-    /// Deletes the events that a filter wants, or only counts them. Their files become garbage in the same commits.
-    pub async fn delete(&self, filter: Filter, is_dry_run: bool) -> Result<Deleted, Refused> {
+    /// Deletes the events that match the filter and marks their files as garbage in the same
+    /// commits. A dry run only counts them.
+    pub async fn delete(
+        &self,
+        filter: Filter,
+        is_dry_run: bool,
+    ) -> Result<DeletionSummary, Refused> {
         self.delete_where(filter, |_| true, is_dry_run).await
     }
 
@@ -190,16 +196,16 @@ impl EventStore {
         Ok(clip.filter(|clip| clip.known.person.is_none()))
     }
 
-    /// As [`Self::delete`], of those for which `is_wanted` holds, too.
+    /// Like [`Self::delete`], but only for events that also satisfy `is_wanted`.
     pub async fn delete_where(
         &self,
         filter: Filter,
         is_wanted: impl Fn(&Event) -> bool + Send + Sync,
         is_dry_run: bool,
-    ) -> Result<Deleted, Refused> {
-        let (mut deleted, mut before) = (Deleted::default(), None);
+    ) -> Result<DeletionSummary, Refused> {
+        let (mut deleted, mut before) = (DeletionSummary::default(), None);
         loop {
-            let page = self.list(filter.clone(), before, DELETED_MAX).await?;
+            let page = self.list(filter.clone(), before, DELETE_BATCH_SIZE).await?;
             let mut numbers: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
             let mut events: Vec<_> = page.events.into_iter().filter(&is_wanted).collect();
             if filter.person.is_some() || filter.id.is_some() {
@@ -220,7 +226,7 @@ impl EventStore {
             }
             if !is_dry_run {
                 let delete =
-                    |(shard, numbers)| self.ask::<()>(shard, EventOperation::Delete(numbers));
+                    |(shard, numbers)| self.call::<()>(shard, EventOperation::Delete(numbers));
                 try_join_all(numbers.into_iter().map(delete).collect::<Vec<_>>()).await?;
             }
             before = page.next;
@@ -230,13 +236,21 @@ impl EventStore {
         }
     }
 
-    /// Those of some files that an event of a shard holds.
-    pub async fn held(&self, shard: ShardId, files: Vec<FileId>) -> Result<Vec<FileId>, Refused> {
-        self.ask(shard, EventOperation::Held(files)).await
+    /// Returns those of `files` that an event in the shard references.
+    pub async fn referenced_files(
+        &self,
+        shard: ShardId,
+        files: Vec<FileId>,
+    ) -> Result<Vec<FileId>, Refused> {
+        self.call(shard, EventOperation::Held(files)).await
     }
 
-    /// Some of the files at a place that are to be deleted, by the shard that says so. Shards without an owner say it later.
-    pub async fn garbage(&self, place: Place) -> Result<BTreeMap<ShardId, Vec<FileId>>, Refused> {
+    /// Returns a batch of the files at `place` that await deletion, by shard. Shards without an
+    /// owner are left for a later call.
+    pub async fn garbage(
+        &self,
+        place: MediaLocation,
+    ) -> Result<BTreeMap<ShardId, Vec<FileId>>, Refused> {
         let request = |shards| ListGarbage { shards, place };
         let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for files in self.0.0.gather(request).await?.0 {
@@ -247,16 +261,20 @@ impl EventStore {
         Ok(all)
     }
 
-    /// Tells a shard that files which it named as garbage are gone.
-    pub async fn collected(&self, shard: ShardId, files: Vec<MediaFile>) -> Result<(), Refused> {
-        self.ask(shard, EventOperation::Collected(files)).await
+    /// Confirms to a shard that its garbage files were deleted.
+    pub async fn mark_collected(
+        &self,
+        shard: ShardId,
+        files: Vec<MediaFile>,
+    ) -> Result<(), Refused> {
+        self.call(shard, EventOperation::Collected(files)).await
     }
 
     async fn events(&self, shard: ShardId, request: EventOperation) -> Result<Vec<Event>, Refused> {
-        Ok(self.ask::<EventPage>(shard, request).await?.events)
+        Ok(self.call::<EventPage>(shard, request).await?.events)
     }
 
-    async fn ask<T: Variant<EventResponse>>(
+    async fn call<T: Variant<EventResponse>>(
         &self,
         shard: ShardId,
         operation: EventOperation,
@@ -265,14 +283,17 @@ impl EventStore {
     }
 }
 
-fn asked(limit: usize) -> u32 {
+fn wire_limit(limit: usize) -> u32 {
     u32::try_from(limit).unwrap_or(u32::MAX)
 }
 
-/// Pages of several owners as one. What is older than the end of the shortest look is on the next page.
-fn merge(pages: Vec<EventPage>, limit: usize) -> EventPage {
+/// Merges the pages of several owners. Events older than the newest cursor are left for the next
+/// page.
+fn merge_pages(pages: Vec<EventPage>, limit: usize) -> EventPage {
     let cursors: Vec<_> = pages.iter().filter_map(|page| page.next).collect();
     let mut events: Vec<_> = pages.into_iter().flat_map(|page| page.events).collect();
-    let next = trim_page(&mut events, cursors, limit, Position::of, |a, b| b.cmp(a));
+    let next = trim_page(&mut events, cursors, limit, Position::from_event, |a, b| {
+        b.cmp(a)
+    });
     EventPage { events, next }
 }

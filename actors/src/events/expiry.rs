@@ -1,9 +1,9 @@
-//! What goes unasked: events and files whose time is over, and the events of deleted devices. Time counts from arrival, for the
-//! clock of a device may say anything.
+//! Retention: deletes expired events and files, and the events of deleted devices. Age counts from
+//! arrival, because device clocks are unreliable.
 
 use std::time::Duration;
 
-use umbel_core::{events::Place, ids::DeviceId};
+use umbel_core::{events::MediaLocation, ids::DeviceId};
 use umbel_storage::table::Table;
 
 use super::{
@@ -15,10 +15,11 @@ use super::{
 };
 use crate::{fleet::LocalFleet, model::Refused, shard::Shard};
 
-/// So long after their time a node that is there has deleted its files unasked. One that was removed will never say so.
-const GARBAGE_WAITS: Duration = Duration::from_hours(48);
+/// Time after expiry at which a file's garbage marker is dropped. A running node has deleted the
+/// file by then, and a removed node never confirms.
+const GARBAGE_RETENTION: Duration = Duration::from_hours(48);
 
-/// How long events, and their files, are kept.
+/// Retention periods of events and their files.
 #[derive(Clone, Copy)]
 struct Retention {
     events: Duration,
@@ -45,7 +46,7 @@ async fn expire(shard: &Shard, keep: Retention) -> Result<bool, Refused> {
     if rows.get(Table::Event, &[LAST])?.is_none() {
         return Ok(false);
     }
-    let mut writer = Writer::of(shard).await?;
+    let mut writer = Writer::acquire(shard).await?;
     let now = shard.common.clock.shared();
     let has_purged = purge_one(&mut writer).await?;
     let numbers = oldest(&writer.batch, Table::Event, EVENT, |batch, _, value| {
@@ -64,9 +65,9 @@ async fn expire(shard: &Shard, keep: Retention) -> Result<bool, Refused> {
         writer.batch.replace(before.as_ref(), after.as_ref())?;
         writer.commit_if_full().await?;
     }
-    let bucket = garbage_at(Place::Bucket);
+    let bucket = garbage_at(MediaLocation::Bucket);
     let unclaimed = oldest(&writer.batch, Table::Media, GARBAGE, |_, key, _| {
-        let is_over = now.since(file_in(key)?.at) >= keep.files.saturating_add(GARBAGE_WAITS);
+        let is_over = now.since(file_in(key)?.at) >= keep.files.saturating_add(GARBAGE_RETENTION);
         Ok((is_over && !key.starts_with(&bucket)).then(|| key.to_vec()))
     })?;
     for key in unclaimed {
@@ -83,7 +84,7 @@ async fn expire(shard: &Shard, keep: Retention) -> Result<bool, Refused> {
     Ok(has_purged || expired.max(files.len()) >= REMOVALS_MAX)
 }
 
-/// Whether there was a deleted device.
+/// Purges events of one deleted device. Returns `false` if there is none.
 async fn purge_one(writer: &mut Writer<'_>) -> Result<bool, Refused> {
     let marks = writer.batch.rows.scan(Table::Event, &[PURGE], None, 1)?;
     let Some((key, _)) = marks.first() else {
@@ -97,7 +98,7 @@ async fn purge_one(writer: &mut Writer<'_>) -> Result<bool, Refused> {
     Ok(true)
 }
 
-/// The first rows of a kind, as long as they are over. Mostly none is, and then one is read.
+/// Collects the leading expired rows of a kind. Usually there are none, which costs one read.
 fn oldest<T>(
     batch: &Batch<'_>,
     table: Table,

@@ -11,5 +11,5 @@ pub(crate) mod sink_observer;
 mod tests;
 mod writer;
 
-/// Batches that wait for their turn. Each is a commit, so the last waits some seconds on a slow disk.
+/// Maximum queued batches. Each is a commit, so the last waits several seconds on a slow disk.
 pub(crate) const WRITE_QUEUE_MAX: usize = 256;

@@ -1,5 +1,5 @@
-//! The owner's part of the events of devices. They lie in the shard of their device. No actor holds them: they change one batch
-//! at a time in each shard.
+//! Owner side of device events. They are stored in their device's shard and have no actors. Each
+//! shard commits one batch at a time.
 
 use std::sync::Arc;
 
@@ -17,18 +17,18 @@ use crate::{fleet::LocalFleet, model::Refused, ports::EventObserver, shard::Shar
 pub(super) const EVENTS_MAX: usize = 1_000;
 
 impl LocalFleet {
-    /// Tells somebody, from now on, of each change to an event of a device that this node owns.
+    /// Adds an observer for changes to the events of locally owned devices.
     pub fn observe_events(&self, observer: Arc<dyn EventObserver>) {
         self.common.feed.event_observers.write().push(observer);
     }
 }
 
-pub(super) async fn of_shard(
+pub(super) async fn handle_shard_request(
     fleet: &LocalFleet,
     shard: &Shard,
     request: EventOperation,
 ) -> Result<EventResponse, Refused> {
-    let writer = Writer::of(shard);
+    let writer = Writer::acquire(shard);
     Ok(match request {
         EventOperation::Write(device, parts) => {
             EventResponse::Written(writer.await?.write(&device, parts).await?)

@@ -1,4 +1,4 @@
-//! Reads of events. A list goes along the narrowest index that its filter has.
+//! Event queries. Each uses the most selective index for its filter.
 
 use std::{
     collections::{BTreeMap, BinaryHeap, VecDeque},
@@ -6,7 +6,7 @@ use std::{
 };
 
 use umbel_core::{
-    events::{Event, FileId, Filter, Place, Position},
+    events::{Event, FileId, Filter, MediaLocation, Position},
     ids::{DeviceId, ShardId},
     time::Timestamp,
 };
@@ -15,8 +15,8 @@ use umbel_storage::table::Table;
 use super::{
     owner::EVENTS_MAX,
     rows::{
-        ARRIVAL, BY_DEVICE, BY_ID, BY_KIND, BY_PERSON, BY_TIME, Batch, CHANGE, HOUR_MILLIS,
-        OF_HOUR, file_in, garbage_at, key, number_in, numbered, of_hour,
+        ARRIVAL, BY_DEVICE, BY_ID, BY_KIND, BY_PERSON, BY_TIME, Batch, CHANGE, HOUR_COUNT,
+        HOUR_MILLIS, file_in, garbage_at, hour_count_key, key, number_in, numbered,
     },
     rpc::EventPage,
 };
@@ -26,28 +26,31 @@ use crate::{
     shard::Shard,
 };
 
-/// Most events looked at for one page: with several conditions a page may be short or empty and still have a next one.
-const LOOKS_MAX: usize = 10_000;
-/// What a page weighs at most when it goes to another node.
+/// Maximum events scanned per page. With several conditions, a page can be short or empty and still
+/// have a cursor.
+const SCAN_MAX: usize = 10_000;
+/// Maximum size of a page sent to another node.
 const PAGE_BYTES_MAX: usize = 2 << 20;
-/// If a query finds no more devices in a shard, the events of each are looked up; else those of all are looked through.
+/// Up to this many matching devices per shard, their per-device indexes are used. Otherwise all
+/// events are scanned.
 const DEVICES_MAX: usize = 64;
-/// Keys read from an index at once: at first few, for most of many indexes give none to a page.
+/// Range of the read-ahead per index. It starts small, because most indexes contribute nothing to a
+/// page.
 const KEYS: std::ops::RangeInclusive<usize> = 2..=256;
-/// Files that a shard names at once.
+/// Maximum garbage files returned per shard.
 const GARBAGE_MAX: usize = 256;
 
-/// An index of one shard, read some keys at a time.
-struct Source<'a> {
+/// Buffered cursor over one index of a shard.
+struct IndexCursor<'a> {
     shard: &'a Shard,
     prefix: Vec<u8>,
     positions: VecDeque<Position>,
-    /// The key to go on after; none once there are no more.
+    /// The last key read. `None` at the end.
     after: Option<Vec<u8>>,
     at_once: usize,
 }
 
-impl<'a> Source<'a> {
+impl<'a> IndexCursor<'a> {
     fn new(shard: &'a Shard, prefix: Vec<u8>, before: Option<Position>) -> Self {
         let rest = before.map(Position::key).unwrap_or_default();
         Self {
@@ -79,10 +82,10 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The indexes of a shard that have all events which a filter wants.
+/// Selects the index prefixes that cover all events matching the filter.
 fn prefixes(shard: &Shard, filter: &Filter, devices: &model::Filter) -> Vec<Vec<u8>> {
     if let Some(device) = &filter.device
-        && !is_of(shard, device)
+        && !is_in_shard(shard, device)
     {
         return Vec::new();
     }
@@ -103,17 +106,17 @@ fn prefixes(shard: &Shard, filter: &Filter, devices: &model::Filter) -> Vec<Vec<
     vec![kind.unwrap_or_else(|| key(BY_TIME, "", &[]))]
 }
 
-fn is_of(shard: &Shard, device: &DeviceId) -> bool {
-    ShardId::of(device.as_str(), shard.common.ledger.shards()) == shard.id
+fn is_in_shard(shard: &Shard, device: &DeviceId) -> bool {
+    ShardId::for_key(device.as_str(), shard.common.ledger.shards()) == shard.id
 }
 
-/// Which devices a list shows, each judged once.
-struct Shown {
+/// Caches which devices match a listing.
+struct DeviceMatchCache {
     wanted: model::Filter,
     judged: BTreeMap<DeviceId, bool>,
 }
 
-impl Shown {
+impl DeviceMatchCache {
     fn has(&mut self, shard: &Shard, device: &DeviceId) -> Result<bool, Refused> {
         if let Some(is_shown) = self.judged.get(device) {
             return Ok(*is_shown);
@@ -121,7 +124,7 @@ impl Shown {
         let mut is_shown = !Batch::new(shard.rows()).is_purged(device)?;
         if is_shown && self.wanted.query.is_some() {
             let view = query::device(shard, &device.clone().into())?;
-            is_shown = view.is_some_and(|view| self.wanted.takes(shard, &view));
+            is_shown = view.is_some_and(|view| self.wanted.matches(shard, &view));
         }
         self.judged.insert(device.clone(), is_shown);
         Ok(is_shown)
@@ -137,7 +140,7 @@ pub(super) fn page(
     let limit = limit.clamp(1, EVENTS_MAX);
     let until = filter.until.map(Position::start_of);
     let before = before.into_iter().chain(until).min();
-    let mut shown = Shown {
+    let mut shown = DeviceMatchCache {
         wanted: model::Filter {
             query: filter.devices.clone(),
             ..model::Filter::default()
@@ -147,13 +150,13 @@ pub(super) fn page(
     let (mut sources, mut heads) = (Vec::new(), BinaryHeap::new());
     for shard in shards {
         for prefix in prefixes(shard, filter, &shown.wanted) {
-            let mut source = Source::new(shard, prefix, before);
+            let mut source = IndexCursor::new(shard, prefix, before);
             heads.extend(source.next()?.map(|first| (first, sources.len())));
             sources.push(source);
         }
     }
     let (mut page, mut bytes) = (EventPage::default(), 0);
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..SCAN_MAX {
         let head = heads.pop();
         let head = head.filter(|(next, _)| filter.since.is_none_or(|since| next.time >= since));
         let Some((position, which)) = head else {
@@ -166,13 +169,13 @@ pub(super) fn page(
         let source = sources.get_mut(which).ok_or(Refused::Unreadable)?;
         heads.extend(source.next()?.map(|next| (next, which)));
         page.next = Some(position);
-        // It may have gone, or moved in time, since its key was read.
+        // The event may have been deleted or retimed since its key was read.
         if let Some(event) = Batch::new(source.shard.rows()).event(position.number)?
-            && Position::of(&event) == position
+            && Position::from_event(&event) == position
             && filter.matches(&event)
             && shown.has(source.shard, &event.device)?
         {
-            bytes += event.known.weight();
+            bytes += event.known.encoded_size_bound();
             page.events.push(event);
         }
     }
@@ -189,25 +192,26 @@ pub(super) fn arrivals(
         return Ok(Vec::new());
     }
     let after = key(ARRIVAL, device, &after.to_be_bytes());
-    along(batch, &key(ARRIVAL, device, &[]), after, limit, |key, _| {
+    scan_index(batch, &key(ARRIVAL, device, &[]), after, limit, |key, _| {
         batch.event(number_in(key)?)
     })
 }
 
 pub(super) fn changes(batch: &Batch<'_>, after: u64, limit: u32) -> Result<Vec<Event>, Refused> {
     let after = numbered(CHANGE, after);
-    along(batch, &[CHANGE], after, limit, |key, value| {
+    scan_index(batch, &[CHANGE], after, limit, |key, value| {
         let Some(event) = batch.event(batch.decode(value)?)? else {
             return Ok(None);
         };
-        // One that changed since its key was read comes in its new place.
+        // An event that changed meanwhile appears later, at its new revision.
         let is_due = event.revision == number_in(key)? && !batch.is_purged(&event.device)?;
         Ok(is_due.then_some(event))
     })
 }
 
-/// Events in the order of some keys. Few may mean that they are large; none means that there are no more.
-fn along(
+/// Reads events in index order. A short result can be due to the size limit. Only an empty one
+/// means the end.
+fn scan_index(
     batch: &Batch<'_>,
     prefix: &[u8],
     mut after: Vec<u8>,
@@ -223,7 +227,7 @@ fn along(
         }
         for (key, value) in keys {
             if let Some(event) = event(&key, &value)? {
-                bytes += event.known.weight();
+                bytes += event.known.encoded_size_bound();
                 events.push(event);
             }
             if events.len() >= limit || bytes > PAGE_BYTES_MAX {
@@ -241,7 +245,7 @@ pub(super) fn counts(
 ) -> Result<Vec<(DeviceId, u64)>, Refused> {
     let mut counts = Vec::new();
     for device in devices {
-        if let Some(shard) = shards.iter().find(|shard| is_of(shard, &device)) {
+        if let Some(shard) = shards.iter().find(|shard| is_in_shard(shard, &device)) {
             let count = count(shard, &device, since)?;
             counts.push((device, count));
         }
@@ -249,7 +253,7 @@ pub(super) fn counts(
     Ok(counts)
 }
 
-/// Whole hours are counted already; of the first, the keys are.
+/// Sums the hourly counters, and counts index keys for the partial first hour.
 fn count(shard: &Shard, device: &DeviceId, since: Timestamp) -> Result<u64, Refused> {
     let batch = Batch::new(shard.rows());
     if batch.is_purged(device)? {
@@ -257,12 +261,12 @@ fn count(shard: &Shard, device: &DeviceId, since: Timestamp) -> Result<u64, Refu
     }
     let next_hour = (since.millis() / HOUR_MILLIS + 1).saturating_mul(HOUR_MILLIS);
     let before = Position::start_of(Timestamp::from_millis(next_hour));
-    let mut first_hour = Source::new(shard, key(BY_DEVICE, device, &[]), Some(before));
+    let mut first_hour = IndexCursor::new(shard, key(BY_DEVICE, device, &[]), Some(before));
     let mut count = 0;
     while first_hour.next()?.is_some_and(|next| next.time >= since) {
         count += 1;
     }
-    let (all, mut after) = (key(OF_HOUR, device, &[]), of_hour(device, since));
+    let (all, mut after) = (key(HOUR_COUNT, device, &[]), hour_count_key(device, since));
     loop {
         let hours = batch.rows.scan(Table::Event, &all, Some(&after), 256)?;
         if hours.is_empty() {
@@ -277,7 +281,7 @@ fn count(shard: &Shard, device: &DeviceId, since: Timestamp) -> Result<u64, Refu
 
 pub(super) fn garbage(
     shards: &[Arc<Shard>],
-    place: Place,
+    place: MediaLocation,
 ) -> Result<Vec<(ShardId, FileId)>, Refused> {
     let (mut files, all) = (Vec::new(), garbage_at(place));
     for shard in shards {

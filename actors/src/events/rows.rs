@@ -1,23 +1,24 @@
-//! The rows of events. An event is one row under its number; all others lead to it, or count.
+//! Row layout of device events. Each event is one row, keyed by its number. All other rows are
+//! indexes or counters.
 //!
 //! | key | value |
 //! | --- | --- |
 //! | `e` number | the event |
 //! | `n` device, id | its number |
-//! | `a` device, number · `c` revision | order of arrival · its number, in the order of changes |
-//! | `t` · `d` device · `i` id · `p` person · `k` kind, each with a position | lists, the latest first |
-//! | `l` · `s` · `o` device · `h` device, hour | the last number given · events of the shard · of a device · in an hour |
-//! | `u` device | the bytes that count towards its quotas; since release 0.3 |
-//! | `x` device | it was deleted, and its events have to follow |
-//! | `z` hour, device, id | when in that hour an event about a person was deleted |
-//! | media: `h` file · `g` place, file | the number of the event that holds it · garbage, until whoever has it deleted it |
+//! | `a` device, number · `c` revision | arrival index · its number, in change order |
+//! | `t` · `d` device · `i` id · `p` person · `k` kind, each with a position | indexes, newest first |
+//! | `l` · `s` · `o` device · `h` device, hour | last assigned number · event count per shard · per device · per hour |
+//! | `u` device | bytes counted toward its quotas, since release 0.3 |
+//! | `x` device | the device was deleted, and its events must be purged |
+//! | `z` hour, device, id | deletion time of an event about a person |
+//! | media: `h` file · `g` place, file | number of the referencing event · marker until the file is deleted |
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Serialize, de::DeserializeOwned};
 use umbel_core::{
     device::RecordWrite,
-    events::{Event, FileId, MediaFile, Place, Position, Usage},
+    events::{Event, FileId, MediaFile, MediaLocation, Position, Usage},
     ids::{ClientId, DeviceId, EventId, NodeId},
     time::Timestamp,
 };
@@ -41,16 +42,16 @@ pub(super) const BY_ID: u8 = b'i';
 pub(super) const BY_PERSON: u8 = b'p';
 pub(super) const BY_KIND: u8 = b'k';
 pub(super) const LAST: u8 = b'l';
-pub(super) const OF_SHARD: u8 = b's';
-pub(super) const OF_DEVICE: u8 = b'o';
-pub(super) const OF_HOUR: u8 = b'h';
+pub(super) const SHARD_COUNT: u8 = b's';
+pub(super) const DEVICE_COUNT: u8 = b'o';
+pub(super) const HOUR_COUNT: u8 = b'h';
 const USAGE: u8 = b'u';
 pub(super) const PURGE: u8 = b'x';
 pub(super) const DELETED: u8 = b'z';
 pub(crate) const HELD: u8 = b'h';
 pub(super) const GARBAGE: u8 = b'g';
 
-/// A key, or the beginning of several. No name holds a 0.
+/// Builds a key or key prefix. Names never contain a 0 byte.
 pub(crate) fn key(kind: u8, name: impl AsRef<str>, rest: &[u8]) -> Vec<u8> {
     [&[kind], name.as_ref().as_bytes(), &[0], rest].concat()
 }
@@ -76,10 +77,10 @@ pub(crate) fn held(file: FileId) -> Vec<u8> {
     [&[HELD][..], &file.to_bytes()].concat()
 }
 
-pub(super) fn garbage_at(place: Place) -> Vec<u8> {
+pub(super) fn garbage_at(place: MediaLocation) -> Vec<u8> {
     let node = match place {
-        Place::Node(NodeId(node)) => node,
-        Place::Bucket => u64::MAX,
+        MediaLocation::Node(NodeId(node)) => node,
+        MediaLocation::Bucket => u64::MAX,
     };
     numbered(GARBAGE, node)
 }
@@ -88,8 +89,9 @@ pub(super) fn garbage(file: MediaFile) -> Vec<u8> {
     [garbage_at(file.place), file.id.to_bytes().to_vec()].concat()
 }
 
-/// What has the events of a device follow it, in the commit that deletes it. They may be too many for that commit itself.
-pub(crate) fn purge_of(
+/// Returns the purge marker for a commit that deletes a device with events. The events may not fit
+/// into that commit.
+pub(crate) fn purge_marker(
     rows: Rows<'_>,
     client: &ClientId,
     writes: &[RecordWrite],
@@ -98,13 +100,13 @@ pub(crate) fn purge_of(
     if !writes.iter().any(is_removal) {
         return Ok(None);
     }
-    let count = rows.get(Table::Event, &key(OF_DEVICE, client, &[]))?;
+    let count = rows.get(Table::Event, &key(DEVICE_COUNT, client, &[]))?;
     Ok(count.map(|_| Write::put(Table::Event, key(PURGE, client, &[]), Vec::new())))
 }
 
-/// The keys that lead to an event and have no value.
+/// The valueless index keys of an event.
 fn indexes(event: &Event) -> BTreeSet<Vec<u8>> {
-    let (known, position) = (&event.known, Position::of(event).key());
+    let (known, position) = (&event.known, Position::from_event(event).key());
     let mut keys = BTreeSet::from([
         key(ARRIVAL, &event.device, &event.number.to_be_bytes()),
         key(BY_TIME, "", &position),
@@ -116,12 +118,12 @@ fn indexes(event: &Event) -> BTreeSet<Vec<u8>> {
     keys
 }
 
-pub(super) fn of_hour(device: &DeviceId, time: Timestamp) -> Vec<u8> {
+pub(super) fn hour_count_key(device: &DeviceId, time: Timestamp) -> Vec<u8> {
     let hour = time.millis() / HOUR_MILLIS;
-    key(OF_HOUR, device, &hour.to_be_bytes())
+    key(HOUR_COUNT, device, &hour.to_be_bytes())
 }
 
-/// The rows of a shard as they will be after a commit.
+/// Pending writes, overlaid on a shard's rows.
 pub(crate) struct Batch<'a> {
     pub(crate) rows: Rows<'a>,
     changes: BTreeMap<(Table, Vec<u8>), Option<Vec<u8>>>,
@@ -140,12 +142,12 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Whether it has to be committed before more is added.
+    /// Returns `true` if the batch must be committed before adding more.
     pub(crate) const fn is_full(&self) -> bool {
         self.bytes >= Self::BYTES_MAX
     }
 
-    /// What is to be committed; it begins anew.
+    /// Takes the pending writes and resets the batch.
     pub(crate) fn take(&mut self) -> Vec<Write> {
         self.bytes = 0;
         let changes = std::mem::take(&mut self.changes).into_iter();
@@ -190,18 +192,18 @@ impl<'a> Batch<'a> {
         number.map_or(Ok(None), |number| self.event(number))
     }
 
-    /// Whether the events of this name are of a device that was deleted.
+    /// Returns `true` if the device was deleted and its events await purging.
     pub(super) fn is_purged(&self, device: &DeviceId) -> Result<bool, Refused> {
         self.has(Table::Event, key(PURGE, device, &[]))
     }
 
-    /// Notes that an event is deleted, for an hour at least.
-    pub(super) fn note_deleted(&mut self, event: &Event, now: Timestamp) -> Result<(), Refused> {
+    /// Writes a tombstone that lasts at least an hour.
+    pub(super) fn put_tombstone(&mut self, event: &Event, now: Timestamp) -> Result<(), Refused> {
         let key = deleted(now.millis() / HOUR_MILLIS, &event.device, &event.known.id);
         self.put(Table::Event, key, &now)
     }
 
-    /// When an event was deleted, if that is still noted.
+    /// The event's deletion time, if its tombstone still exists.
     pub(super) fn deleted_at(
         &self,
         device: &DeviceId,
@@ -247,7 +249,7 @@ impl<'a> Batch<'a> {
         self.put(Table::Event, key(USAGE, device, &[]), &usage)
     }
 
-    /// Puts an event in the place of what it was, or takes one away, with all rows that lead to it or count it.
+    /// Inserts, replaces or deletes an event, and updates its indexes and counters.
     pub(crate) fn replace(
         &mut self,
         before: Option<&Event>,
@@ -260,7 +262,7 @@ impl<'a> Batch<'a> {
         let Some(usage) = self.usage(device)? else {
             return Ok(());
         };
-        if self.count(key(OF_DEVICE, device, &[]))? > 0 {
+        if self.count(key(DEVICE_COUNT, device, &[]))? > 0 {
             return self.put_usage(device, usage.replacing(before, after));
         }
         self.delete(Table::Event, key(USAGE, device, &[]));
@@ -307,9 +309,9 @@ impl<'a> Batch<'a> {
     }
 
     fn tally(&mut self, event: &Event, more: i64) -> Result<(), Refused> {
-        self.add(vec![OF_SHARD], more)?;
-        self.add(key(OF_DEVICE, &event.device, &[]), more)?;
-        self.add(of_hour(&event.device, event.time()), more)
+        self.add(vec![SHARD_COUNT], more)?;
+        self.add(key(DEVICE_COUNT, &event.device, &[]), more)?;
+        self.add(hour_count_key(&event.device, event.time()), more)
     }
 }
 

@@ -1,10 +1,10 @@
-//! What nodes say to each other about the events of devices.
+//! RPC messages for device events.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    events::{Event, FileId, Filter, MediaFile, Outcome, Part, Place, Position},
+    events::{Event, EventPart, FileId, Filter, MediaFile, MediaLocation, Outcome, Position},
     ids::{DeviceId, EventId, NodeId, ShardId},
     time::Timestamp,
 };
@@ -30,59 +30,56 @@ requests! {
 responses! {
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     pub enum EventResponse {
-        /// It is committed.
         Done(()),
-        /// It is committed; or there is no such device.
+        /// `None` if the device does not exist.
         Written(Option<Written>),
-        /// Events.
         Page(EventPage),
-        /// Numbers of events.
         Counts(Vec<(DeviceId, u64)>),
-        /// Files that events hold.
+        /// Referenced files.
         Held(Vec<FileId>),
-        /// Files that none holds, and which shard says so.
+        /// Unreferenced files, each with the shard that reports it.
         Garbage(Vec<(ShardId, FileId)>),
     }
 }
 
-/// What is wanted of one shard. Each may be asked twice. The order is part of the format.
+/// A request to one shard. All are idempotent. The variant order is part of the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventOperation {
     /// Merges parts into the events of a device.
-    Write(DeviceId, Vec<Part>),
+    Write(DeviceId, Vec<EventPart>),
     /// One event.
     Get(DeviceId, EventId),
-    /// Events of a device in the order of arrival: after a number, at most so many.
+    /// Lists a device's events in arrival order: cursor (event number) and limit.
     Arrivals(DeviceId, u64, u32),
-    /// Events in the order of their last changes: after a revision, at most so many.
+    /// Lists events in change order: cursor (revision) and limit.
     Changes(u64, u32),
     /// Deletes the events of these numbers.
     Delete(Vec<u64>),
-    /// Which of these files an event holds, once all writes that came before are settled.
+    /// Returns the files that an event references, after all earlier writes have resolved.
     Held(Vec<FileId>),
-    /// These files are deleted.
+    /// Confirms that these files were deleted.
     Collected(Vec<MediaFile>),
 }
 
-/// What became of parts.
+/// The result of writing event parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
-    /// Of each, in their order.
+    /// One outcome per part, in order.
     pub outcomes: Vec<Outcome>,
-    /// Those of their files that events hold. The others are doubles, or were rejected.
+    /// The files that events now reference. The others are duplicates or were rejected.
     pub held: Vec<FileId>,
 }
 
 /// Events, the latest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventPage {
-    /// The events. There may be few or none, and still a next page.
+    /// Can be short or empty even if there is a next page.
     pub events: Vec<Event>,
-    /// Where the next page begins (before it), if there may be more.
+    /// Pagination cursor, if there may be earlier events.
     pub next: Option<Position>,
 }
 
-/// To the owner of one shard.
+/// A request to one shard's owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventCall {
     pub shard: ShardId,
@@ -104,21 +101,17 @@ impl Rpc for EventCall {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let shard = fleet.numbered(self.shard).ok_or(Refused::NotOwner)?;
-        Box::pin(owner::of_shard(fleet, &shard, self.operation)).await
+        let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
+        Box::pin(owner::handle_shard_request(fleet, &shard, self.operation)).await
     }
 }
 
 /// Events of some shards, the latest first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListEvents {
-    /// Of which.
     pub shards: Vec<ShardId>,
-    /// Which.
     pub filter: Filter,
-    /// Before this one.
     pub before: Option<Position>,
-    /// At most so many.
     pub limit: u32,
 }
 
@@ -133,7 +126,7 @@ impl Rpc for ListEvents {
     }
 }
 
-/// How many events devices have since a time, as far as they are of these shards.
+/// Counts the events since a time, for the devices in these shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountEvents {
     pub shards: Vec<ShardId>,
@@ -150,11 +143,11 @@ impl Rpc for CountEvents {
     }
 }
 
-/// Some of the files at a place that events of these shards held, and hold no more.
+/// Lists some unreferenced files at a storage location.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListGarbage {
     pub shards: Vec<ShardId>,
-    pub place: Place,
+    pub place: MediaLocation,
 }
 
 impl Rpc for ListGarbage {

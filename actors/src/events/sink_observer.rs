@@ -1,23 +1,23 @@
-//! Hands new events to the sinks of their owner, as reports of the stream [`STREAM`].
+//! Passes new events to the sinks on the owner node, as reports of the stream [`STREAM`].
 
 use std::sync::Arc;
 
 use umbel_core::{
     events::{Event, STREAM},
     message::{Message, Qos},
-    streams::{self, Offer, Readings, Report, SinkPort},
+    streams::{self, Readings, Report, SinkPort, StreamOutput},
 };
 
 use crate::ports::EventObserver;
 
-pub(crate) struct ToSinks(pub(crate) Arc<dyn SinkPort>);
+pub(crate) struct SinkForwarder(pub(crate) Arc<dyn SinkPort>);
 
-impl EventObserver for ToSinks {
+impl EventObserver for SinkForwarder {
     fn merged(&self, before: Option<&Event>, after: &Event) {
-        let Some(kind) = after.newly_named(before) else {
+        let Some(kind) = after.newly_set_kind(before) else {
             return;
         };
-        let (device, data) = (&after.device, after.impersonal());
+        let (device, data) = (&after.device, after.anonymized_json());
         let topic = format!("umbel/devices/{device}/events");
         let payload = data.clone().into();
         let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, after.received_at);
@@ -30,8 +30,8 @@ impl EventObserver for ToSinks {
             readings: Readings::default(),
             event: Some(Box::new(streams::Event { kind, data })),
         };
-        // Nobody waits for the spool: the event itself is safe.
-        drop(self.0.offer(Offer {
+        // No need to wait for the spool: the event itself is durable.
+        drop(self.0.offer(StreamOutput {
             ids: None,
             stream: STREAM,
             sinks: &[],

@@ -1,12 +1,12 @@
-//! Events of devices: nothing twice, nothing lost, and nothing left behind.
+//! Device events: no duplicates, no losses and no orphaned rows.
 
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use umbel_core::{
     events::{
-        Attachment, Confidence, FileId, Filter, Invalid, Limits, MediaFile, Outcome, Part, Place,
-        Position,
+        Attachment, Confidence, EventError, EventPart, FileId, Filter, Limits, MediaFile,
+        MediaLocation, Outcome, Position,
     },
     ids::{EventId, NodeId, PersonId, ShardId},
     query::Query,
@@ -20,22 +20,22 @@ use super::rpc::{
 use crate::{
     Config, EventPage, EventStore, Written,
     ports::Clock as _,
-    tests::{World, device, eventually, quick, wire_format::hex},
+    tests::{Fixture, device, eventually, fast_config, wire_format::hex},
 };
 
 const HOUR: Duration = Duration::from_hours(1);
-const HERE: Place = Place::Node(NodeId(1));
+const HERE: MediaLocation = MediaLocation::Node(NodeId(1));
 
-fn part(id: &str, minute: u64) -> Part {
-    Part {
+fn part(id: &str, minute: u64) -> EventPart {
+    EventPart {
         kind: Some("k".to_owned()),
         at: Some(Timestamp::from_millis(minute * 60_000)),
         person: PersonId::parse("p").ok(),
-        ..Part::new(EventId::parse(id).unwrap())
+        ..EventPart::new(EventId::parse(id).unwrap())
     }
 }
 
-fn picture(id: &str, at: Timestamp, nonce: u64) -> Part {
+fn picture(id: &str, at: Timestamp, nonce: u64) -> EventPart {
     let file = MediaFile {
         id: FileId { at, nonce },
         place: HERE,
@@ -46,13 +46,13 @@ fn picture(id: &str, at: Timestamp, nonce: u64) -> Part {
         size: 3,
         content_type: "t".to_owned(),
     };
-    Part {
+    EventPart {
         attachments: [("i".to_owned(), attachment)].into(),
-        ..Part::new(EventId::parse(id).unwrap())
+        ..EventPart::new(EventId::parse(id).unwrap())
     }
 }
 
-impl World {
+impl Fixture {
     async fn with_devices(config: Config, names: &[&str]) -> Self {
         let world = Self::new(config).await;
         for name in names {
@@ -70,12 +70,12 @@ impl World {
         self.router.event_store().unwrap()
     }
 
-    async fn write(&self, name: &str, parts: Vec<Part>) -> Written {
+    async fn write(&self, name: &str, parts: Vec<EventPart>) -> Written {
         let written = self.store().write(&device(name), parts).await;
         written.unwrap().unwrap()
     }
 
-    /// As `device/id`, read in small pages.
+    /// Lists events as `device/id`, using small pages.
     async fn listed(&self, filter: Filter) -> Vec<String> {
         let (mut all, mut before) = (Vec::new(), None);
         loop {
@@ -97,8 +97,8 @@ impl World {
 }
 
 #[tokio::test]
-async fn a_batch_is_one_commit_and_its_repetition_none() {
-    let world = World::with_devices(quick(), &["a"]).await;
+async fn a_batch_takes_one_commit_and_a_retry_takes_none() {
+    let world = Fixture::with_devices(fast_config(), &["a"]).await;
     let batch: Vec<_> = (0..300).map(|n| part(&n.to_string(), 300 - n)).collect();
     let before = world.ledger.proposals();
     assert_eq!(
@@ -110,7 +110,7 @@ async fn a_batch_is_one_commit_and_its_repetition_none() {
         [Outcome::Unchanged; 300]
     );
     assert_eq!(world.ledger.proposals(), before + 1);
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     let arrived = world.store().arrivals(&device("a"), 0, 999).await.unwrap();
     assert!(arrived.into_iter().map(|event| event.known).eq(batch));
     let since = Timestamp::from_millis(50 * 60_000);
@@ -124,8 +124,8 @@ async fn a_batch_is_one_commit_and_its_repetition_none() {
 }
 
 #[tokio::test]
-async fn a_part_waits_for_a_commit_whose_asker_is_gone() {
-    let world = World::with_devices(quick(), &["a"]).await;
+async fn a_part_waits_for_the_commit_of_a_canceled_request() {
+    let world = Fixture::with_devices(fast_config(), &["a"]).await;
     world.ledger.hold();
     assert!(
         world
@@ -134,7 +134,7 @@ async fn a_part_waits_for_a_commit_whose_asker_is_gone() {
             .is_none()
     );
     let release = async {
-        eventually("it waits behind the first", || world.ledger.held() == 2).await;
+        eventually("the second write is queued", || world.ledger.held() == 2).await;
         world.ledger.release();
     };
     let upload = vec![picture("e", world.clock.shared(), 1)];
@@ -150,16 +150,16 @@ async fn a_part_waits_for_a_commit_whose_asker_is_gone() {
 }
 
 #[tokio::test]
-async fn lists_have_the_latest_first_and_an_id_stays_with_who_had_it_first() {
-    let world = World::with_devices(quick(), &["a", "b", "c"]).await;
-    // Until its start comes it has the time of its arrival.
+async fn lists_are_newest_first_and_an_id_belongs_to_its_first_device() {
+    let world = Fixture::with_devices(fast_config(), &["a", "b", "c"]).await;
+    // Until its start arrives, the event uses its arrival time.
     world
         .write("a", vec![picture("1", world.clock.shared(), 1)])
         .await;
     world.write("a", vec![part("1", 1), part("4", 4)]).await;
     world.clock.advance(HOUR);
     world.write("b", vec![part("2", 2), part("1", 5)]).await;
-    let stranger = Part {
+    let stranger = EventPart {
         kind: Some("other".to_owned()),
         person: None,
         ..part("3", 3)
@@ -228,14 +228,14 @@ async fn an_event_outlives_its_files_and_then_leaves_no_row() {
             per_shard: 9,
             ..Limits::default()
         },
-        ..quick()
+        ..fast_config()
     };
-    let world = World::with_devices(config, &["a"]).await;
+    let world = Fixture::with_devices(config, &["a"]).await;
     let (store, now, a) = (world.store(), world.clock.shared(), device("a"));
     let written = world
         .write("a", vec![part("e", 1), part("f", 1), picture("e", now, 1)])
         .await;
-    let full = Outcome::Rejected(Invalid::DeviceFull(1));
+    let full = Outcome::Rejected(EventError::DeviceFull(1));
     assert_eq!(written.outcomes, [Outcome::Created, full, Outcome::Merged]);
     for files in [Some(1), Some(0), None] {
         world
@@ -251,10 +251,10 @@ async fn an_event_outlives_its_files_and_then_leaves_no_row() {
     let (shard, id) = (store.shard_of(&a), written.held[0]);
     assert_eq!(store.garbage(HERE).await, Ok([(shard, vec![id])].into()));
     store
-        .collected(shard, vec![MediaFile { id, place: HERE }])
+        .mark_collected(shard, vec![MediaFile { id, place: HERE }])
         .await
         .unwrap();
-    // Only the last number stays.
+    // Only the last sequence number remains.
     assert_eq!(
         [Table::Event, Table::Media].map(|table| world.rows(table).len()),
         [1, 0]
@@ -267,7 +267,7 @@ async fn an_event_outlives_its_files_and_then_leaves_no_row() {
 
 #[tokio::test]
 async fn a_deleted_event_of_a_person_does_not_come_back_unless_its_device_is_new() {
-    let world = World::with_devices(quick(), &["a"]).await;
+    let world = Fixture::with_devices(fast_config(), &["a"]).await;
     world.write("a", vec![part("e", 1)]).await;
     let store = world.store();
     store.delete(Filter::default(), false).await.unwrap();
@@ -289,8 +289,8 @@ async fn a_deleted_event_of_a_person_does_not_come_back_unless_its_device_is_new
 }
 
 #[tokio::test]
-async fn events_go_with_their_device_also_across_a_crash() {
-    let world = World::with_devices(quick(), &["a"]).await;
+async fn events_are_deleted_with_their_device_despite_a_crash() {
+    let world = Fixture::with_devices(fast_config(), &["a"]).await;
     world
         .write("a", (0..600).map(|n| part(&n.to_string(), n)).collect())
         .await;
@@ -299,7 +299,7 @@ async fn events_go_with_their_device_also_across_a_crash() {
         .delete_device(&device("a"), None)
         .await
         .unwrap();
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     world.add("a").await;
     assert_eq!(world.listed(Filter::default()).await, [""; 0]);
     while world
@@ -317,10 +317,10 @@ async fn events_go_with_their_device_also_across_a_crash() {
 }
 
 #[tokio::test]
-async fn rows_and_messages_keep_their_bytes() {
-    let world = World::with_devices(quick(), &["a"]).await;
+async fn row_and_rpc_encodings_are_stable() {
+    let world = Fixture::with_devices(fast_config(), &["a"]).await;
     let (a, at, shard) = (device("a"), Timestamp::from_millis(5), ShardId(4));
-    let whole = Part {
+    let whole = EventPart {
         ended_at: Some(at),
         confidence: Confidence::new(0.5),
         attachments: picture("e", at, 6).attachments,
@@ -330,7 +330,7 @@ async fn rows_and_messages_keep_their_bytes() {
     let events = world.store().arrivals(&a, 0, 1).await.unwrap();
     let (file, next) = (
         whole.attachments["i"].file,
-        events.first().map(Position::of),
+        events.first().map(Position::from_event),
     );
     let requests = [
         EventOperation::Write(a.clone(), vec![whole.clone()]),
@@ -363,7 +363,7 @@ async fn rows_and_messages_keep_their_bytes() {
         }),
         EventRequest::Garbage(ListGarbage {
             shards: vec![shard],
-            place: Place::Bucket,
+            place: MediaLocation::Bucket,
         }),
     ]);
     let told = [

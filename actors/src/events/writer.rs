@@ -1,17 +1,17 @@
-//! The one who changes the events of a shard: decide, commit, then tell.
+//! The writer of a shard's events: it decides, commits and then notifies.
 
 use metrics::counter;
 use umbel_core::{
     cluster::Release,
     device::Kind,
-    events::{self, Event, FileId, MediaFile, Outcome, Part, Usage},
+    events::{self, Event, EventPart, FileId, MediaFile, Outcome, Usage},
     ids::{self, DeviceId},
     time::Timestamp,
 };
 use umbel_storage::table::Table;
 
 use super::{
-    rows::{self, ARRIVAL, Batch, LAST, OF_DEVICE, OF_SHARD, PURGE, key, number_in},
+    rows::{self, ARRIVAL, Batch, DEVICE_COUNT, LAST, PURGE, SHARD_COUNT, key, number_in},
     rpc::Written,
 };
 use crate::{
@@ -21,20 +21,20 @@ use crate::{
     shard::{Shard, writer::WriteGuard},
 };
 
-/// Events or files that go in one turn, so that devices get theirs in between.
+/// Maximum deletions per lock acquisition, so that devices can write in between.
 pub(super) const REMOVALS_MAX: usize = 500;
 
-/// A turn at the events of a shard.
+/// Exclusive write access to a shard's events.
 pub(super) struct Writer<'a> {
     shard: &'a Shard,
     guard: WriteGuard<'a>,
     pub(super) batch: Batch<'a>,
-    /// Events before and after what is not committed yet.
+    /// The old and new versions of uncommitted events.
     merged: Vec<(Option<Event>, Event)>,
 }
 
 impl<'a> Writer<'a> {
-    pub(super) async fn of(shard: &'a Shard) -> Result<Self, Refused> {
+    pub(super) async fn acquire(shard: &'a Shard) -> Result<Self, Refused> {
         Ok(Self {
             shard,
             guard: shard.events.lock(shard).await?,
@@ -48,10 +48,12 @@ impl<'a> Writer<'a> {
         let common = &self.shard.common;
         let observers = common.feed.event_observers.read();
         for (before, after) in self.merged.drain(..) {
-            if let Some(name) = after.newly_named(before.as_ref()) {
+            if let Some(name) = after.newly_set_kind(before.as_ref()) {
                 let (id, name) = (after.known.id.clone(), name.to_owned());
                 let (device, kind) = (after.device.clone(), FleetEventKind::Event { id, name });
-                common.feed.tell(common.clock.shared(), device.into(), kind);
+                common
+                    .feed
+                    .publish(common.clock.shared(), device.into(), kind);
             }
             for observer in observers.iter() {
                 observer.merged(before.as_ref(), &after);
@@ -71,7 +73,7 @@ impl<'a> Writer<'a> {
     pub(super) async fn write(
         mut self,
         device: &DeviceId,
-        parts: Vec<Part>,
+        parts: Vec<EventPart>,
     ) -> Result<Option<Written>, Refused> {
         let record = self.batch.rows.device(&device.clone().into())?;
         let record = record.filter(|record| record.kind == Kind::Device);
@@ -82,7 +84,7 @@ impl<'a> Writer<'a> {
         if self.batch.is_purged(device)? && self.purge(device).await? {
             return Err(Refused::Overloaded);
         }
-        let files = parts.iter().flat_map(Part::files);
+        let files = parts.iter().flat_map(EventPart::files);
         let files = files.map(|file| file.id).collect();
         let mut outcomes = Vec::with_capacity(parts.len());
         for part in parts {
@@ -101,13 +103,14 @@ impl<'a> Writer<'a> {
         &mut self,
         device: &DeviceId,
         made_at: Timestamp,
-        part: Part,
+        part: EventPart,
     ) -> Result<Outcome, Refused> {
         let (common, batch) = (&self.shard.common, &mut self.batch);
         let before = batch.named(device, &part.id)?;
         let now = common.clock.shared();
         if before.is_none() {
-            // A late clip or a repetition would bring back who was deleted. The ids of a new device are its own.
+            // A late clip or a retry must not restore a deleted person's event. Tombstones from
+            // before the device was created do not apply.
             let mut deleted_at = batch.deleted_at(device, &part.id, now)?;
             if let Some(event) = event_of_clip(device, &part) {
                 deleted_at = deleted_at.max(batch.deleted_at(device, &event, now)?);
@@ -115,9 +118,9 @@ impl<'a> Writer<'a> {
             if deleted_at.is_some_and(|at| at >= made_at) {
                 return Ok(Outcome::Unchanged);
             }
-            let of_device = batch.count(key(OF_DEVICE, device, &[]))?;
-            let of_shard = batch.count(vec![OF_SHARD])?;
-            if let Err(full) = common.config.events.admit(of_device, of_shard) {
+            let of_device = batch.count(key(DEVICE_COUNT, device, &[]))?;
+            let of_shard = batch.count(vec![SHARD_COUNT])?;
+            if let Err(full) = common.config.events.check_capacity(of_device, of_shard) {
                 return Ok(Outcome::Rejected(full));
             }
         }
@@ -129,7 +132,7 @@ impl<'a> Writer<'a> {
         };
         if common.oldest_release() >= Release::V0_3 {
             let usage = batch.usage(device)?.unwrap_or_else(|| Usage::since(number));
-            if let Err(full) = usage.admit(before.as_ref(), &after, common.config.events) {
+            if let Err(full) = usage.check_quotas(before.as_ref(), &after, common.config.events) {
                 full.quota().into_iter().for_each(quota_exceeded);
                 return Ok(Outcome::Rejected(full));
             }
@@ -143,14 +146,14 @@ impl<'a> Writer<'a> {
         Ok(outcome)
     }
 
-    /// Deletes events because somebody asks for it.
+    /// Deletes events on request, with tombstones for those about a person.
     pub(super) async fn erase(&mut self, numbers: Vec<u64>) -> Result<(), Refused> {
         let now = self.shard.common.clock.shared();
         for number in &numbers {
             if let Some(event) = self.batch.event(*number)?
                 && event.known.person.is_some()
             {
-                self.batch.note_deleted(&event, now)?;
+                self.batch.put_tombstone(&event, now)?;
             }
         }
         self.delete(numbers).await
@@ -165,7 +168,7 @@ impl<'a> Writer<'a> {
         self.commit().await
     }
 
-    /// Deletes some events of a device that was deleted; whether there may be more.
+    /// Deletes a batch of a deleted device's events. Returns `true` if more may remain.
     pub(super) async fn purge(&mut self, device: &DeviceId) -> Result<bool, Refused> {
         let (rows, all) = (self.batch.rows, key(ARRIVAL, device, &[]));
         let some = rows.scan(Table::Event, &all, None, REMOVALS_MAX)?;
@@ -198,7 +201,7 @@ impl<'a> Writer<'a> {
 }
 
 /// Face-recognition boxes upload the clip of event `E` as an event `DEVICE_E` that names no person.
-fn event_of_clip(device: &DeviceId, part: &Part) -> Option<ids::EventId> {
+fn event_of_clip(device: &DeviceId, part: &EventPart) -> Option<ids::EventId> {
     let id = part.id.as_str().strip_prefix(device.as_str())?;
     let id = ids::EventId::parse(id.strip_prefix('_')?).ok();
     id.filter(|_| part.person.is_none())

@@ -1,4 +1,4 @@
-//! What operators say of devices: create, change, delete.
+//! Registry edits: create, update and delete devices.
 
 use umbel_core::{
     device::{Input, Reply},
@@ -24,14 +24,14 @@ impl LocalFleet {
     ) -> Result<(), EditError> {
         let client = ClientId::from(device.clone());
         let work = Work::Input(Box::new(Input::Delete { if_match }));
-        let asked = self.ask_call(&client, CommandKind::Registry, work, call);
+        let asked = self.call_actor(&client, CommandKind::Registry, work, call);
         match asked.await? {
             Some(Reply::Done) => Ok(()),
             other => Err(edit_error(&client, other)),
         }
     }
 
-    /// Lists a device, or changes what is said of it.
+    /// Registers a device or changes its attributes.
     pub(crate) async fn edit(
         &self,
         device: &DeviceId,
@@ -40,7 +40,7 @@ impl LocalFleet {
     ) -> Result<DeviceView, EditError> {
         let client = ClientId::from(device.clone());
         let work = Work::Input(Box::new(input));
-        let asked = self.ask_call(&client, CommandKind::Registry, work, call);
+        let asked = self.call_actor(&client, CommandKind::Registry, work, call);
         match asked.await? {
             Some(Reply::Record(_)) => {
                 query::device(self.shard(&client), &client)?.ok_or(EditError::NotFound)

@@ -12,14 +12,15 @@ use super::LocalFleet;
 use crate::{
     config::Config,
     ports::{BoxFuture, Clock, Observer, Outbox},
-    shard::{Shard, common::Common, supervisor::Root},
-    upkeep::timer::Clockwork,
+    shard::{Shard, common::Common, supervisor::RootSupervisor},
+    upkeep::timer::TimerTask,
 };
 
-/// What runs behind a [`LocalFleet`]. Shut it down; dropping it stops the clockwork only.
+/// The background tasks of a [`LocalFleet`]. Shut it down explicitly: dropping it stops only the
+/// timer task.
 pub struct Running {
     fleet: LocalFleet,
-    clockwork: Clockwork,
+    clockwork: TimerTask,
     root: ActorRef<()>,
 }
 
@@ -29,10 +30,10 @@ pub struct Running {
 pub struct StartError(#[from] ractor::SpawnErr);
 
 impl LocalFleet {
-    /// Starts supervisors and clockwork. Whoever has a command goes through a [`crate::FleetRouter`]. None is taken before
-    /// [`LocalFleet::recover`].
+    /// Starts the supervisors and the timer task. Commands go through a [`crate::FleetRouter`] and
+    /// are rejected until [`LocalFleet::recover`] has run.
     ///
-    /// Boxed, so that the tasks it spawns are compiled once, in this crate.
+    /// The future is boxed so that the spawned tasks are compiled once, in this crate.
     pub fn start(
         config: Config,
         ledger: Arc<dyn Ledger>,
@@ -46,8 +47,8 @@ impl LocalFleet {
             let shards: Arc<[Arc<Shard>]> = (0..count)
                 .map(|number| Shard::new(ShardId(number), &common))
                 .collect();
-            let (root, _task) = Actor::spawn(None, Root, shards.to_vec()).await?;
-            let clockwork = Clockwork::start(Arc::clone(&common), Arc::clone(&shards));
+            let (root, _task) = Actor::spawn(None, RootSupervisor, shards.to_vec()).await?;
+            let clockwork = TimerTask::start(Arc::clone(&common), Arc::clone(&shards));
             let fleet = Self { common, shards };
             let running = Running {
                 fleet: fleet.clone(),
@@ -58,7 +59,7 @@ impl LocalFleet {
         })
     }
 
-    /// Tells somebody of all that happens from now on. There is one observer to a fleet: the first.
+    /// Attaches the fleet's observer. Only the first call has an effect.
     pub fn observe(&self, observer: Arc<dyn Observer>) {
         if self.common.feed.observer.set(observer).is_err() {
             tracing::error!("a fleet observer is already attached");
@@ -88,7 +89,7 @@ impl Running {
         if root.stop_and_wait(None, Some(patience)).await.is_err() {
             warn!("timed out waiting for the actors to stop");
         }
-        fleet.common.forget_idle();
+        fleet.common.clear_idle();
         fleet.common.feed.close();
         for shard in fleet.shards.iter() {
             shard.set_supervisor(None);

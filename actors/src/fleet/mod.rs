@@ -1,5 +1,5 @@
-//! The devices of this node: commands to their actors, reads that wake nobody, and answers to other nodes. Senders, actors
-//! and locks never leave this crate.
+//! This node's devices: commands to their actors, reads that wake no actor, and RPC handlers.
+//! Channels, actors and locks never leave this crate.
 
 mod edits;
 pub(crate) mod lifecycle;
@@ -17,8 +17,8 @@ use umbel_core::{
 };
 
 use crate::{
-    bookkeeping::{congestion::PATIENCE, timers::Alarm},
-    device::{Answer, Work, publish::Telling},
+    bookkeeping::{congestion::QUEUE_TIMEOUT, timers::Alarm},
+    device::{CommandResult, Work, publish::PendingPublishes},
     feed::{Events, FleetEventKind},
     metrics::{self, CommandKind},
     model::{DeviceView, NamedPage, Refused},
@@ -27,9 +27,9 @@ use crate::{
     shard::{
         Shard,
         common::Common,
-        slot::{Mode, Slot},
+        slot::{GateMode, Slot},
     },
-    upkeep::recovery::{self, Recovered},
+    upkeep::recovery::{self, RecoveryStats},
 };
 
 pub(crate) use self::operations::is_device;
@@ -42,15 +42,15 @@ pub struct LocalFleet {
 }
 
 impl LocalFleet {
-    /// Reads what is stored, marks sessions that were connected as stale and schedules what is due. Shards that
-    /// come to this node later are recovered by the clockwork.
-    pub async fn recover(&self) -> Recovered {
-        let mut total = Recovered::default();
+    /// Loads the stored records, marks connected sessions as stale and schedules timers. The
+    /// background task recovers shards that arrive later.
+    pub async fn recover(&self) -> RecoveryStats {
+        let mut total = RecoveryStats::default();
         for shard in self.shards.iter() {
             total += recovery::shard(shard).await;
         }
         self.common.serve();
-        let Recovered {
+        let RecoveryStats {
             clients,
             changed,
             failed,
@@ -59,7 +59,8 @@ impl LocalFleet {
         total
     }
 
-    /// The client's record, touched. Gone already only if it was deleted meanwhile.
+    /// Updates the client's last-seen time and returns its slot. `None` if it was deleted
+    /// meanwhile.
     pub(crate) fn touched_slot(&self, client: &ClientId) -> Option<Arc<Slot>> {
         let slot = self.shard(client).find(client)?;
         slot.touch(self.common.clock.tick());
@@ -74,21 +75,22 @@ impl LocalFleet {
         call: Option<Call>,
     ) -> Result<device::Opened, Refused> {
         let is_again = call.is_some_and(|call| call.again);
-        if !is_again && self.is_thrown_about(client, &connect) {
+        if !is_again && self.exceeds_takeover_limit(client, &connect) {
             self.common.meters.refused(Refused::Overloaded);
             return Err(Refused::Overloaded);
         }
-        // Another node asks again, a client of this one would have to greet us anew.
+        // Local connects wait longer: another node retries cheaply, but a local client would have
+        // to reconnect.
         let patience = match call {
             Some(_) => self.common.config.connect_within / 3,
-            None => PATIENCE,
+            None => QUEUE_TIMEOUT,
         };
-        let Some(_turn) = self.common.connects.take(patience).await else {
+        let Some(_turn) = self.common.connects.acquire(patience).await else {
             self.common.meters.refused(Refused::Overloaded);
             return Err(Refused::Overloaded);
         };
         let work = Work::Input(Box::new(Input::Connect(Box::new(connect))));
-        let asked = self.ask_call(client, CommandKind::Connect, work, call);
+        let asked = self.call_actor(client, CommandKind::Connect, work, call);
         match asked.await? {
             Some(Reply::Opened(opened)) => Ok(opened),
             Some(Reply::NotListed) => {
@@ -99,12 +101,16 @@ impl LocalFleet {
         }
     }
 
-    /// Whether a client is taken over from node to node too often.
-    fn is_thrown_about(&self, client: &ClientId, connect: &Connect) -> bool {
+    /// Returns `true` if this connect exceeds the limit on takeovers between nodes.
+    fn exceeds_takeover_limit(&self, client: &ClientId, connect: &Connect) -> bool {
         let Some(slot) = self.shard(client).find(client) else {
             return false;
         };
-        let held = self.common.lives.of(slot.life()).map(|life| life.node);
+        let held = self
+            .common
+            .lives
+            .resolve(slot.incarnation_id())
+            .map(|life| life.node);
         let is_elsewhere = held.is_some_and(|node| node != connect.gateway);
         is_elsewhere
             && slot.presence() == Presence::Online
@@ -114,8 +120,8 @@ impl LocalFleet {
                 .admit(client, self.common.clock.tick())
     }
 
-    /// Works on a shadow request; a refusal is the caller's to tell.
-    pub(crate) async fn ask_shadow(
+    /// Executes a shadow request. The caller reports any rejection to the client.
+    pub(crate) async fn call_shadow(
         &self,
         device: &DeviceId,
         request: Request,
@@ -130,10 +136,10 @@ impl LocalFleet {
             return self.stored_shadow(device, read).await;
         }
         let work = Work::Shadow(request);
-        let asked = self.ask_call(&client, CommandKind::Shadow, work, call);
+        let asked = self.call_actor(&client, CommandKind::Shadow, work, call);
         let answer = asked.await;
         if let (Some(read), Err(Refused::StorageFull)) = (&read, &answer) {
-            // it was to be cleared up first what became of a change, or what has expired
+            // The actor needed a write first, to resolve an in-doubt change or remove expired data.
             return self.stored_shadow(device, read).await;
         }
         match answer? {
@@ -149,7 +155,7 @@ impl LocalFleet {
         }
     }
 
-    /// Tells an MQTT client that its request was refused.
+    /// Publishes a rejection to the MQTT client.
     pub(crate) async fn reject(&self, device: &DeviceId, request: &Request, why: Refused) {
         let error = match why {
             Refused::TooManyInFlight => ShadowError::too_many_requests(),
@@ -165,7 +171,7 @@ impl LocalFleet {
             | Refused::Quarantined
             | Refused::NotListed
             | Refused::Unreadable => ShadowError::internal(),
-            // Whoever hears answers now did not ask.
+            // The client's current connection did not send this request.
             Refused::Superseded => return,
         };
         let now = self.common.clock.wall();
@@ -173,18 +179,18 @@ impl LocalFleet {
         metrics::count_shadow(request.verb, &reply);
         if let Some(message) = message {
             let client = ClientId::from(device.clone());
-            let mut telling = Telling::default();
+            let mut telling = PendingPublishes::default();
             telling.publish(&self.common, message);
-            telling.arrived(self.shard(&client), &client).await;
+            telling.wait_delivered(self.shard(&client), &client).await;
         }
     }
 
-    /// One client, device or not. Wakes nobody.
+    /// Reads a device or app without waking its actor.
     pub fn client(&self, client: &ClientId) -> Result<Option<DeviceView>, Refused> {
         query::device(self.shard(client), client)
     }
 
-    /// A page of the names of a device's shadows. Wakes nobody.
+    /// Lists a page of a device's shadow names without waking its actor.
     pub(crate) fn list_named(
         &self,
         device: &DeviceId,
@@ -195,7 +201,7 @@ impl LocalFleet {
         query::named(self.shard(&client), &client, after, limit)
     }
 
-    /// Lets a device out of quarantine; false when it was not in it.
+    /// Releases a device from quarantine. Returns `false` if it was not quarantined.
     pub(crate) fn release(&self, client: &ClientId) -> bool {
         let shard = self.shard(client);
         if !shard.troubles.lock().release(client) {
@@ -204,27 +210,27 @@ impl LocalFleet {
         let slot = shard.slot(client);
         {
             let mut gate = slot.gate.lock();
-            if gate.mode == Mode::Quarantined {
-                gate.mode = Mode::Open;
+            if gate.mode == GateMode::Quarantined {
+                gate.mode = GateMode::Open;
             }
         }
         info!(device = %client, "device released from quarantine");
-        self.common.feed.tell(
+        self.common.feed.publish(
             self.common.clock.wall(),
             client.clone(),
             FleetEventKind::Released,
         );
-        // Timers that came due meanwhile were lost; the machine schedules them anew.
+        // Timers that fired in the meantime were lost. The state machine reschedules them.
         shard.send_alarm(client, Alarm::Restart);
         true
     }
 
-    /// What happens from now on, or since the event `after`.
+    /// Subscribes to the feed, from now or after the event `after`.
     pub fn events(&self, after: Option<u64>) -> Events {
         Events::new(&self.common.feed, after)
     }
 
-    /// How many compact records there are.
+    /// Number of slots in all shards.
     #[cfg(test)]
     pub(crate) fn slots(&self) -> usize {
         self.shards
@@ -248,22 +254,22 @@ impl LocalFleet {
     /// The shard of a client, or of a site's lists.
     pub(crate) fn shard_of_key(&self, key: &str) -> &Arc<Shard> {
         let count = u16::try_from(self.shards.len()).unwrap_or(u16::MAX);
-        let id = umbel_core::ids::ShardId::of(key, count);
+        let id = umbel_core::ids::ShardId::for_key(key, count);
         self.shards
             .get(usize::from(id.0))
             .expect("the id is taken modulo the number of shards")
     }
 
     /// Sends at the first poll, then waits.
-    pub(crate) async fn ask_call(
+    pub(crate) async fn call_actor(
         &self,
         client: &ClientId,
         kind: CommandKind,
         work: Work,
         call: Option<Call>,
-    ) -> Answer {
+    ) -> CommandResult {
         let sent = self.shard(client).send_call(client, kind, work, call);
-        let answer: oneshot::Receiver<Answer> = sent?;
+        let answer: oneshot::Receiver<CommandResult> = sent?;
         answer.await.unwrap_or_else(|_crashed| {
             self.common.meters.refused(Refused::Restarting);
             Err(Refused::Restarting)
@@ -271,7 +277,7 @@ impl LocalFleet {
     }
 }
 
-/// The machine answered something else than was asked: a fault of ours, and the outcome is what it says.
+/// Logs a reply that does not match the request, which is a bug. The outcome is unknown.
 pub(crate) fn unexpected(client: &ClientId, reply: Option<&Reply>) -> Refused {
     tracing::error!(device = %client, ?reply, "internal error: unexpected reply from the device state machine");
     Refused::Unknown

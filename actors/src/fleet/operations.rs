@@ -10,25 +10,29 @@ use umbel_core::{
 
 use super::LocalFleet;
 use crate::{
-    device::{Work, publish::Telling},
+    device::{Work, publish::PendingPublishes},
     metrics::{self, CommandKind},
     model::{DeviceView, Refused},
     shard::Shard,
 };
 
-/// Clients that one message about many has worked on at the same time. They share a log entry.
-const AWAKE_TOGETHER: usize = 64;
+/// Clients processed concurrently for one bulk request. They share a log entry.
+const BULK_CONCURRENCY: usize = 64;
 
 impl LocalFleet {
-    /// Records that a connection ended. Nothing is tried again: the gateway keeps the end until it is recorded.
-    pub(crate) async fn end(&self, client: &ClientId, end: Disconnect) -> Result<(), Refused> {
+    /// Records a disconnect. Does not retry, because the gateway resends it until it is recorded.
+    pub(crate) async fn record_disconnect(
+        &self,
+        client: &ClientId,
+        end: Disconnect,
+    ) -> Result<(), Refused> {
         let work = Work::Input(Box::new(Input::Disconnect(end)));
-        let asked = self.ask_call(client, CommandKind::Disconnect, work, None);
+        let asked = self.call_actor(client, CommandKind::Disconnect, work, None);
         asked.await.map(|_reply| ())
     }
 
-    /// Records many ends that share log entries; gives back whose.
-    pub(crate) async fn end_all(
+    /// Records many disconnects in shared log entries. Returns the clients that succeeded.
+    pub(crate) async fn record_disconnects(
         &self,
         shard: ShardId,
         ends: Vec<(ClientId, Disconnect)>,
@@ -40,7 +44,7 @@ impl LocalFleet {
         self.send_all(shard, works).await
     }
 
-    /// Has connects looked at that a gateway gave up; gives back whose are settled.
+    /// Checks connects that a gateway abandoned. Returns the clients that are resolved.
     pub(crate) async fn review(
         &self,
         shard: ShardId,
@@ -53,16 +57,16 @@ impl LocalFleet {
         self.send_all(shard, works).await
     }
 
-    /// Hands work to many clients of one shard, some at a time; gives back whose was done.
+    /// Sends work to many clients of one shard in batches. Returns the clients that succeeded.
     async fn send_all(
         &self,
         shard: ShardId,
         mut works: impl ExactSizeIterator<Item = (ClientId, Work)>,
     ) -> Vec<ClientId> {
         let mut recorded = Vec::with_capacity(works.len());
-        let mut sent = Vec::with_capacity(AWAKE_TOGETHER.min(works.len()));
+        let mut sent = Vec::with_capacity(BULK_CONCURRENCY.min(works.len()));
         while works.len() > 0 {
-            for (client, work) in works.by_ref().take(AWAKE_TOGETHER) {
+            for (client, work) in works.by_ref().take(BULK_CONCURRENCY) {
                 let of = self.shard(&client);
                 if of.id == shard
                     && let Ok(answer) = of.send(&client, CommandKind::Disconnect, work)
@@ -79,31 +83,32 @@ impl LocalFleet {
         recorded
     }
 
-    /// A connection is given up: its client is stale until it comes back, or its grace is over.
+    /// Marks a connection as lost. Its client is stale until it reconnects or its grace period
+    /// ends.
     pub(crate) async fn lost(&self, client: &ClientId, epoch: SessionEpoch) -> Result<(), Refused> {
         let work = Work::Input(Box::new(Input::GatewayLost { epoch }));
-        let asked = self.ask_call(client, CommandKind::Disconnect, work, None);
+        let asked = self.call_actor(client, CommandKind::Disconnect, work, None);
         asked.await.map(|_reply| ())
     }
 
-    /// Notes what went wrong with a client in its record. Best effort: nobody waits for it, and nothing depends on it.
-    pub(crate) fn failed(&self, client: &ClientId, message: String) {
+    /// Stores an error message in a client's record. Best effort.
+    pub(crate) fn record_error(&self, client: &ClientId, message: String) {
         let work = Work::Input(Box::new(Input::Failed { message }));
         drop(self.shard(client).send(client, CommandKind::Timer, work));
     }
 
-    /// Notes signs of life that a gateway reports: milliseconds ago.
+    /// Updates last-seen times from a gateway's report, given as milliseconds ago.
     pub(crate) fn touched(&self, clients: Vec<(ClientId, u32)>) {
         let now = self.common.clock.tick();
         for (client, ago) in clients {
             if let Some(slot) = self.shard(&client).find(&client) {
                 let at = now.millis().saturating_sub(ago.into());
-                slot.touched(umbel_core::time::Tick::from_millis(at));
+                slot.merge_activity(umbel_core::time::Tick::from_millis(at));
             }
         }
     }
 
-    /// A shadow as it is stored, without asking its device. What becomes of a change under way is for later reads to say.
+    /// Reads a shadow from storage, bypassing the actor and any in-flight change.
     pub(super) async fn stored_shadow(
         &self,
         device: &DeviceId,
@@ -115,18 +120,18 @@ impl LocalFleet {
         let current = shard.rows().shadow(&client, &request.shadow)?;
         let (common, now) = (&self.common, self.common.clock.wall());
         let read = shadow::handle(device, &current, request, now, &common.config.rules.shadow);
-        shard.still(term)?;
+        shard.ensure_term(term)?;
         metrics::count_shadow(request.verb, &read.reply);
-        let mut telling = Telling::default();
+        let mut telling = PendingPublishes::default();
         for message in read.messages {
             telling.publish(common, message);
         }
-        telling.arrived(shard, &client).await;
+        telling.wait_delivered(shard, &client).await;
         Ok(read.reply)
     }
 
-    /// A shadow as the local replica has it: maybe a moment old.
-    pub(crate) fn glance(
+    /// Reads a shadow from the local replica. The result may be stale.
+    pub(crate) fn stale_read(
         &self,
         device: &DeviceId,
         request: &shadow::Request,
@@ -147,7 +152,7 @@ impl LocalFleet {
         let shard = self.shard(client);
         shard.term().ok()?;
         let slot = shard.find(client)?;
-        Some(self.common.lives.of(slot.life())?.node)
+        Some(self.common.lives.resolve(slot.incarnation_id())?.node)
     }
 
     /// The epoch of a client's last connection, if this node owns the client and knows it.
@@ -161,14 +166,15 @@ impl LocalFleet {
         shards
             .iter()
             .map(|id| {
-                let shard = self.numbered(*id).ok_or(Refused::NotOwner)?;
+                let shard = self.shard_by_id(*id).ok_or(Refused::NotOwner)?;
                 shard.term()?;
                 Ok(shard)
             })
             .collect()
     }
 
-    /// Reads many rows of shards that are all this node's, and were until the end.
+    /// Runs a bulk read on a blocking thread, and checks that this node owned all the shards
+    /// throughout.
     pub(crate) async fn read_all<T: Send + 'static>(
         &self,
         shards: &[ShardId],
@@ -179,7 +185,7 @@ impl LocalFleet {
             let terms: Vec<_> = shards.iter().map(|shard| shard.term()).collect();
             let found = read(&shards)?;
             for (shard, term) in shards.iter().zip(terms) {
-                shard.still(term?)?;
+                shard.ensure_term(term?)?;
             }
             Ok(found)
         };
@@ -191,12 +197,11 @@ impl LocalFleet {
         self.shards.iter().map(|shard| shard.id).collect()
     }
 
-    pub(crate) fn numbered(&self, shard: ShardId) -> Option<Arc<Shard>> {
+    pub(crate) fn shard_by_id(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.shards.get(usize::from(shard.0)).map(Arc::clone)
     }
 }
 
-/// Whether a view is of a device.
 pub(crate) fn is_device(view: &DeviceView) -> bool {
     view.record.kind == Kind::Device
 }

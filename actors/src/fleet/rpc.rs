@@ -14,24 +14,22 @@ use crate::{
     rpc::{Call, FleetResponse, Rpc, Target, Variant},
 };
 
-/// What operators change.
+/// A registry edit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Edit {
-    /// List a device.
+    /// Registers a device.
     Create {
-        /// Attributes, as a merge patch of none.
+        /// Initial attributes, as a JSON merge patch.
         patch: Bytes,
     },
-    /// Change what is said of it.
     SetAttributes {
         /// JSON merge patch.
         patch: Bytes,
-        /// The revision it must have.
+        /// The expected revision.
         if_match: Option<u64>,
     },
-    /// Delete it.
     Delete {
-        /// The revision it must have.
+        /// The expected revision.
         if_match: Option<u64>,
     },
 }
@@ -39,11 +37,8 @@ pub enum Edit {
 /// A request to a shadow.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShadowCall {
-    /// The sending.
     pub call: Call,
-    /// Whose shadow.
     pub device: DeviceId,
-    /// What.
     pub request: Request,
 }
 
@@ -63,18 +58,17 @@ impl Rpc for ShadowCall {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        // A read has nothing to remember.
+        // Reads need no deduplication.
         let call = self.is_write().then_some(self.call);
-        fleet.ask_shadow(&self.device, self.request, call).await
+        fleet.call_shadow(&self.device, self.request, call).await
     }
 }
 
-/// A read of a shadow as any replica has it.
+/// A possibly stale shadow read from any replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadStaleShadow {
-    /// Whose shadow.
     pub device: DeviceId,
-    /// A get.
+    /// Must be a get.
     pub request: Request,
 }
 
@@ -82,18 +76,15 @@ impl Rpc for ReadStaleShadow {
     type Reply = Reply;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.glance(&self.device, &self.request)
+        fleet.stale_read(&self.device, &self.request)
     }
 }
 
 /// An operator changes a device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EditDevice {
-    /// The sending.
     pub call: Call,
-    /// Which.
     pub device: DeviceId,
-    /// How.
     pub edit: Edit,
 }
 
@@ -155,10 +146,9 @@ impl Rpc for EditDevice {
     }
 }
 
-/// One client.
+/// Reads one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetClient {
-    /// Which.
     pub client: ClientId,
 }
 
@@ -174,14 +164,11 @@ impl Rpc for GetClient {
     }
 }
 
-/// Names of a device's shadows.
+/// Lists the names of a device's shadows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListNamedShadows {
-    /// Whose.
     pub device: DeviceId,
-    /// After this one.
     pub after: Option<ShadowName>,
-    /// At most so many.
     pub limit: u32,
 }
 
@@ -197,10 +184,9 @@ impl Rpc for ListNamedShadows {
     }
 }
 
-/// Let a device out of quarantine.
+/// Releases a device from quarantine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unquarantine {
-    /// Which.
     pub client: ClientId,
 }
 

@@ -1,4 +1,5 @@
-//! Signs of life of connected clients: noted with one store, at the gateway and at the owner; nobody is woken.
+//! Activity tracking for connected clients: one atomic store each at the gateway and the owner,
+//! without waking an actor.
 
 use std::sync::{
     Arc,
@@ -9,30 +10,28 @@ use umbel_core::{device, ids::SessionEpoch, time::Tick};
 
 use crate::shard::slot::Slot;
 
-/// An open session.
 #[derive(Clone)]
-pub struct Opened {
-    /// Of this connection.
+pub struct OpenedSession {
     pub epoch: SessionEpoch,
-    /// Whether an older session goes on.
+    /// Whether an existing session was resumed.
     pub session_present: bool,
     /// The open connection that was taken over.
     pub taken_over: Option<SessionEpoch>,
-    /// Where signs of life of the connection are noted.
-    pub pulse: Pulse,
+    /// Records the connection's activity.
+    pub pulse: ActivityHandle,
 }
 
-/// Where signs of life of one client are noted.
+/// Handle for recording the activity of one client.
 #[derive(Clone)]
-pub struct Pulse {
-    /// At the owner, if that is this node.
+pub struct ActivityHandle {
+    /// The owner's slot, if this node owns the client.
     slot: Option<Arc<Slot>>,
-    /// At the gateway, which reports them to whoever owns the client.
-    beat: Arc<Beat>,
+    /// The gateway's timestamp, which it reports to the owner.
+    beat: Arc<LastActivity>,
 }
 
-impl Opened {
-    pub(crate) const fn new(opened: device::Opened, pulse: Pulse) -> Self {
+impl OpenedSession {
+    pub(crate) const fn new(opened: device::Opened, pulse: ActivityHandle) -> Self {
         Self {
             epoch: opened.epoch,
             session_present: opened.session_present,
@@ -42,12 +41,12 @@ impl Opened {
     }
 }
 
-impl Pulse {
-    pub(crate) const fn new(slot: Option<Arc<Slot>>, beat: Arc<Beat>) -> Self {
+impl ActivityHandle {
+    pub(crate) const fn new(slot: Option<Arc<Slot>>, beat: Arc<LastActivity>) -> Self {
         Self { slot, beat }
     }
 
-    /// Notes a sign of life: a store, nobody is woken.
+    /// Records activity with an atomic store, without waking the actor.
     pub fn touch(&self, now: Tick) {
         if let Some(slot) = &self.slot {
             slot.touch(now);
@@ -56,22 +55,23 @@ impl Pulse {
     }
 }
 
-/// The last sign of life of one connection.
+/// Time of a connection's last activity.
 #[derive(Debug, Default)]
-pub(crate) struct Beat {
+pub(crate) struct LastActivity {
     heard: AtomicU64,
     told: AtomicU64,
 }
 
-impl Beat {
+impl LastActivity {
     pub(crate) fn touch(&self, now: Tick) {
         self.heard.store(now.millis().max(1), Ordering::Relaxed);
     }
 
-    /// The last sign of life, if it was not asked for before.
+    /// Returns the time of the last activity, unless an earlier call already returned it.
     pub(crate) fn take(&self) -> Option<Tick> {
         let heard = self.heard.load(Ordering::Relaxed);
-        // One asks at a time, for all connections in a row: a swap would wait for the memory of each before the next is read.
+        // A single reader scans all connections in sequence. An atomic swap would stall on each
+        // memory access before the next could start.
         (heard > self.told.load(Ordering::Relaxed)).then(|| {
             self.told.store(heard, Ordering::Relaxed);
             Tick::from_millis(heard)

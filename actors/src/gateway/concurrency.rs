@@ -1,77 +1,85 @@
-//! Concurrency limiter of a gateway: so many connects at once for each shard.
+//! Per-shard concurrency limit for a gateway's connects.
 //!
-//! A fleet that comes back at once is more than owners commit in the time in which a client is told. If all were let in
-//! together, all would be slow together, and some given up after the work was done. So only so many connects are under
-//! way from one gateway to one shard, and fewer when its owner is slow or has no time; the others wait in the order in which
-//! they came. A shard that stands still keeps nobody else waiting.
+//! In a reconnect storm, owners cannot commit all connects within the connect timeout. Without a
+//! limit all connects would be slow, and some would time out after the work was done. The gateway
+//! therefore limits in-flight connects per shard, and lowers the limit when the owner is slow or
+//! overloaded. The rest wait in FIFO order. A stalled shard does not block other shards.
 
 use std::time::Duration;
 
 use umbel_core::ids::ShardId;
 
 use crate::{
-    bookkeeping::congestion::{CongestionWindow, PATIENCE, Sizes, Turn},
+    bookkeeping::congestion::{CongestionWindow, QUEUE_TIMEOUT, WindowLimits, WindowPermit},
     model::Refused,
 };
 
-/// Connects under way from this gateway, over all shards: with commits of fifty milliseconds, twenty thousand a second.
+/// In-flight connects of this gateway across all shards. Allows 20,000 per second at 50 ms per
+/// commit.
 const CONNECTS_MAX: usize = 1_024;
-/// At least so many for each shard, however many there are: the next log entry takes them together.
-const SHARD_MIN: usize = 8;
-/// A connect that takes longer says that there are too many.
-const QUICK: Duration = Duration::from_secs(1);
-/// Ends of connections under way one by one, over all shards. Whatever goes beyond is told together, which costs less …
-const ENDS_MAX: usize = 256;
-/// … so a shard has no more than it needs for clients that come and go.
-const SHARD_ENDS_MIN: usize = 2;
+/// Minimum limit per shard, whatever the shard count, so that connects can share a log entry.
+const SHARD_CONNECTS_MIN: usize = 8;
+/// A connect slower than this signals congestion.
+const TARGET_LATENCY: Duration = Duration::from_secs(1);
+/// Individually sent disconnects in flight across all shards. The excess is batched, which is
+/// cheaper.
+const DISCONNECTS_MAX: usize = 256;
+/// Minimum limit per shard: just enough for normal client churn.
+const SHARD_DISCONNECTS_MIN: usize = 2;
 
-/// The turns of a gateway, by shard.
-pub(crate) struct Turns {
+/// One congestion window per shard.
+pub(crate) struct ShardLimiter {
     shards: Vec<CongestionWindow>,
     patience: Duration,
 }
 
-impl Turns {
-    /// For connects.
-    pub(crate) fn of_connects(shards: usize) -> Self {
-        let each = each(CONNECTS_MAX, shards, SHARD_MIN);
-        let sizes = Sizes {
+impl ShardLimiter {
+    pub(crate) fn for_connects(shards: usize) -> Self {
+        let each = permits_per_shard(CONNECTS_MAX, shards, SHARD_CONNECTS_MIN);
+        let sizes = WindowLimits {
             min: 1,
-            quick: QUICK,
-            ..Sizes::fixed(each)
+            quick: TARGET_LATENCY,
+            ..WindowLimits::fixed(each)
         };
         Self::new(shards, sizes)
     }
 
-    /// For ends of connections.
-    pub(crate) fn of_ends(shards: usize) -> Self {
-        Self::new(shards, Sizes::fixed(each(ENDS_MAX, shards, SHARD_ENDS_MIN)))
+    pub(crate) fn for_disconnects(shards: usize) -> Self {
+        Self::new(
+            shards,
+            WindowLimits::fixed(permits_per_shard(
+                DISCONNECTS_MAX,
+                shards,
+                SHARD_DISCONNECTS_MIN,
+            )),
+        )
     }
 
-    fn new(shards: usize, sizes: Sizes) -> Self {
+    fn new(shards: usize, sizes: WindowLimits) -> Self {
         Self {
             shards: (0..shards).map(|_| CongestionWindow::new(sizes)).collect(),
-            patience: PATIENCE,
+            patience: QUEUE_TIMEOUT,
         }
     }
 
-    /// Waits for a turn.
-    pub(crate) async fn take(&self, shard: ShardId) -> Result<Option<Turn<'_>>, Refused> {
+    pub(crate) async fn acquire(
+        &self,
+        shard: ShardId,
+    ) -> Result<Option<WindowPermit<'_>>, Refused> {
         let Some(turns) = self.shards.get(usize::from(shard.0)) else {
             return Ok(None);
         };
-        let turn = turns.take(self.patience).await;
+        let turn = turns.acquire(self.patience).await;
         turn.map(Some).ok_or(Refused::Overloaded)
     }
 
-    /// A turn, if one is free.
-    pub(crate) fn try_take(&self, shard: ShardId) -> Option<Turn<'_>> {
-        self.shards.get(usize::from(shard.0))?.try_take()
+    pub(crate) fn try_acquire(&self, shard: ShardId) -> Option<WindowPermit<'_>> {
+        self.shards.get(usize::from(shard.0))?.try_acquire()
     }
 }
 
-/// Turns of each shard.
-fn each(all: usize, shards: usize, min: usize) -> u16 {
+/// Divides `all` permits among the shards, with at least `min` each.
+fn permits_per_shard(all: usize, shards: usize, min: usize) -> u16 {
     let each = (all / shards.max(1)).max(min);
     u16::try_from(each).unwrap_or(u16::MAX)
 }
@@ -83,27 +91,27 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn f22_who_waits_for_a_turn_for_too_long_is_told_to_try_again_and_other_shards_go_on() {
-        let mut turns = Turns::of_connects(256);
+    async fn f22_a_permit_timeout_returns_overloaded_and_does_not_block_other_shards() {
+        let mut turns = ShardLimiter::for_connects(256);
         let mut taken = Vec::new();
-        for _ in 0..SHARD_MIN {
-            taken.push(turns.take(ShardId(0)).await.expect("free"));
+        for _ in 0..SHARD_CONNECTS_MIN {
+            taken.push(turns.acquire(ShardId(0)).await.expect("free"));
         }
-        assert!(turns.take(ShardId(1)).await.is_ok(), "another shard");
-        let mut next = Box::pin(turns.take(ShardId(0)));
+        assert!(turns.acquire(ShardId(1)).await.is_ok(), "another shard");
+        let mut next = Box::pin(turns.acquire(ShardId(0)));
         assert!(poll!(&mut next).is_pending());
         taken.pop();
-        taken.push(next.await.expect("given back"));
+        taken.push(next.await.expect("a permit was released"));
 
         drop(taken);
 
         turns.patience = Duration::ZERO;
         let mut taken = Vec::new();
-        while let Ok(turn) = turns.take(ShardId(0)).await {
+        while let Ok(turn) = turns.acquire(ShardId(0)).await {
             taken.push(turn);
         }
-        assert_eq!(taken.len(), SHARD_MIN);
-        let refused = turns.take(ShardId(0)).await.err();
+        assert_eq!(taken.len(), SHARD_CONNECTS_MIN);
+        let refused = turns.acquire(ShardId(0)).await.err();
         assert_eq!(refused, Some(Refused::Overloaded));
     }
 }

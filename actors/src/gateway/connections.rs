@@ -1,9 +1,10 @@
-//! What this node holds as a gateway: its connections, those being opened, those given up, and ends that no owner has
-//! recorded yet.
+//! The gateway's connection table: open connections, pending connects, abandoned connects, and
+//! disconnects that no owner has recorded yet.
 //!
-//! At a million connections this table is looked at all the time, so what is open has small entries of its own, and whatever
-//! comes and goes stands beside it. An end replaces the connection's entry, so the table never holds more than the node has had
-//! connections at once since their owners were last reachable. Those given up have a bound.
+//! With a million connections this table is hot, so open connections have small entries and
+//! transient state is in a separate map. A disconnect replaces the connection's entry, so the table
+//! never exceeds the node's peak connection count since the owners were last reachable. The number
+//! of abandoned connects is bounded.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -15,31 +16,32 @@ use umbel_core::{
     time::Tick,
 };
 
-use super::{activity::Beat, digest::Digest, rpc::Hold};
+use super::{activity::LastActivity, digest::Digest, rpc::HoldStatus};
 use crate::metrics::Totals;
 
-/// Connects of one shard that were given up and are remembered one by one. Beyond, the whole shard is compared instead.
-const DOUBTS_MAX: usize = 4_096;
+/// Abandoned connects tracked per shard. Above this, the whole shard is reconciled instead.
+const ABANDONED_MAX: usize = 4_096;
 
-/// What there is of a client beside its open connection.
+/// A client's state other than its open connection.
 #[derive(Default)]
-struct Entry {
+struct TransientState {
     opening: u32,
-    /// Up to this one, no connection that is being opened will be held: an owner was told so.
+    /// Pending connects up to this epoch must fail, because an owner was told that the gateway does
+    /// not hold them.
     disclaimed: SessionEpoch,
-    /// A connect was given up whose outcome is not known.
-    doubt: Option<Doubt>,
+    /// An abandoned connect with an unknown outcome.
+    doubt: Option<AbandonedConnect>,
     ended: Option<Box<Disconnect>>,
 }
 
-/// A connect that may be recorded although nobody holds it.
-struct Doubt {
+/// A connect that the owner may have recorded although the gateway has no such connection.
+struct AbandonedConnect {
     since: Instant,
-    /// An owner has looked.
+    /// An owner has reviewed it.
     is_told: bool,
 }
 
-impl Entry {
+impl TransientState {
     const fn is_empty(&self) -> bool {
         self.opening == 0 && self.doubt.is_none() && self.ended.is_none()
     }
@@ -48,18 +50,18 @@ impl Entry {
 /// The clients of a shard.
 #[derive(Default)]
 struct Clients {
-    open: HashMap<ClientId, (SessionEpoch, Arc<Beat>)>,
-    /// Those of which there is more to know. A few at any time.
-    others: HashMap<ClientId, Entry>,
+    open: HashMap<ClientId, (SessionEpoch, Arc<LastActivity>)>,
+    /// Clients with transient state. There are few at any time.
+    others: HashMap<ClientId, TransientState>,
 }
 
 impl Clients {
-    fn entry(&mut self, client: &ClientId) -> &mut Entry {
+    fn entry(&mut self, client: &ClientId) -> &mut TransientState {
         self.others.entry(client.clone()).or_default()
     }
 
-    /// Changes what there is of a client beside its connection, and forgets it if nothing is left.
-    fn change(&mut self, client: &ClientId, change: impl FnOnce(&mut Entry)) {
+    /// Updates a client's transient state and removes the entry if it becomes empty.
+    fn change(&mut self, client: &ClientId, change: impl FnOnce(&mut TransientState)) {
         let Some(entry) = self.others.get_mut(client) else {
             return;
         };
@@ -77,7 +79,8 @@ impl Clients {
     }
 }
 
-/// Gives back the room of a crowd that has gone: it would be kept, and walked each second.
+/// Frees excess capacity after a mass disconnect. It would otherwise stay allocated and be iterated
+/// every second.
 fn shrink<V>(map: &mut HashMap<ClientId, V>) {
     let needed = map.len().max(8);
     if map.capacity() > needed * 8 {
@@ -85,24 +88,24 @@ fn shrink<V>(map: &mut HashMap<ClientId, V>) {
     }
 }
 
-/// The table, by shard.
+/// The connection table, indexed by shard.
 pub(crate) struct Gateway(Vec<Mutex<Clients>>);
 
-/// What the gateway holds of one shard.
+/// Snapshot of the gateway's connections for one shard.
 #[derive(Default)]
-pub(crate) struct Held {
+pub(crate) struct ShardConnections {
     pub(crate) connected: Vec<(ClientId, SessionEpoch)>,
     pub(crate) opening: Vec<ClientId>,
     pub(crate) ended: Vec<(ClientId, Disconnect)>,
 }
 
-/// A connection is being opened, until this is dropped.
-pub(crate) struct Opening<'a> {
+/// Marks a connect as pending until dropped.
+pub(crate) struct ConnectGuard<'a> {
     clients: &'a Mutex<Clients>,
     client: &'a ClientId,
 }
 
-/// An owner was told that the connection is not held: its client has to be told, too.
+/// An owner was told that the gateway does not hold this connection, so the connect must fail.
 #[derive(Debug)]
 pub(crate) struct Disclaimed;
 
@@ -117,15 +120,25 @@ impl Gateway {
             .expect("the id is taken modulo the number of shards")
     }
 
-    /// A client is about to be given a session. From now on no owner may call it unknown here.
-    pub(crate) fn opening<'a>(&'a self, shard: ShardId, client: &'a ClientId) -> Opening<'a> {
+    /// Registers a pending connect, so that no owner treats the client as unknown to this gateway.
+    pub(crate) fn begin_connect<'a>(
+        &'a self,
+        shard: ShardId,
+        client: &'a ClientId,
+    ) -> ConnectGuard<'a> {
         let clients = self.clients(shard);
         clients.lock().entry(client).opening += 1;
-        Opening { clients, client }
+        ConnectGuard { clients, client }
     }
 
-    /// A connection ended. False: a newer one of the client is here, so the end means nothing any more.
-    pub(crate) fn end(&self, shard: ShardId, client: &ClientId, end: Disconnect) -> bool {
+    /// Queues a disconnect. Returns `false` if a newer connection of the client on this node makes
+    /// it obsolete.
+    pub(crate) fn queue_disconnect(
+        &self,
+        shard: ShardId,
+        client: &ClientId,
+        end: Disconnect,
+    ) -> bool {
         let mut clients = self.clients(shard).lock();
         let known = clients.others.get(client);
         let ended = known.and_then(|entry| Some(entry.ended.as_ref()?.epoch));
@@ -137,8 +150,8 @@ impl Gateway {
         true
     }
 
-    /// The owner has recorded the end of this connection, or knows a newer one.
-    pub(crate) fn recorded(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
+    /// Clears a pending disconnect once the owner has recorded it or knows a newer connection.
+    pub(crate) fn clear_disconnect(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
         self.clients(shard).lock().change(client, |entry| {
             if entry.ended.as_ref().is_some_and(|end| end.epoch <= epoch) {
                 entry.ended = None;
@@ -146,41 +159,47 @@ impl Gateway {
         });
     }
 
-    /// A connection is given up without an end.
-    pub(crate) fn forget(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
+    /// Removes a connection without queuing a disconnect.
+    pub(crate) fn remove_connection(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
         let mut clients = self.clients(shard).lock();
         if clients.epoch(client).is_some_and(|open| open <= epoch) {
             clients.open.remove(client);
         }
     }
 
-    /// Whether this very connection is held.
+    /// Whether the connection with exactly this epoch is open.
     pub(crate) fn holds(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) -> bool {
         self.clients(shard).lock().epoch(client) == Some(epoch)
     }
 
-    /// What is to be said to an owner that asks for this very connection. Whoever is not told that it is held may give
-    /// it to somebody else: one that is being opened, and whose epoch is still on its way here, is not opened any more.
-    pub(crate) fn hold(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) -> Hold {
+    /// Answers an owner's query about the connection with this epoch. After a negative answer the
+    /// owner may give the session to another connection, so a pending connect whose epoch is still
+    /// in flight must fail.
+    pub(crate) fn hold_status(
+        &self,
+        shard: ShardId,
+        client: &ClientId,
+        epoch: SessionEpoch,
+    ) -> HoldStatus {
         let mut clients = self.clients(shard).lock();
         if clients.epoch(client) == Some(epoch) {
-            return Hold::Held;
+            return HoldStatus::Held;
         }
         let Some(entry) = clients.others.get_mut(client) else {
-            return Hold::Not;
+            return HoldStatus::Not;
         };
         if let Some(end) = entry.ended.as_ref().filter(|end| end.epoch == epoch) {
-            return Hold::Ended(**end);
+            return HoldStatus::Ended(**end);
         }
         if entry.opening > 0 {
             entry.disclaimed = entry.disclaimed.max(epoch);
         }
-        Hold::Not
+        HoldStatus::Not
     }
 
-    /// Connects that were given up and that no owner has looked at since, or not since `sure_after` later: until then a
-    /// command may be on its way.
-    pub(crate) fn doubts(
+    /// Returns the abandoned connects that are due for review. Each is reviewed at once, and again
+    /// after `sure_after`, because its command may be in flight until then.
+    pub(crate) fn due_for_review(
         &self,
         shard: ShardId,
         (now, sure_after): (Instant, Duration),
@@ -188,15 +207,17 @@ impl Gateway {
     ) -> Vec<ClientId> {
         let clients = self.clients(shard).lock();
         let due = clients.others.iter().filter(|(_, entry)| {
-            let is_due = |doubt: &Doubt| !doubt.is_told || doubt.is_sure(now, sure_after);
-            // The next connect settles it if it succeeds.
+            let is_due =
+                |doubt: &AbandonedConnect| !doubt.is_told || doubt.has_expired(now, sure_after);
+            // A pending connect resolves it on success.
             entry.opening == 0 && entry.doubt.as_ref().is_some_and(is_due)
         });
         due.map(|(client, _)| client.clone()).take(max).collect()
     }
 
-    /// An owner has looked at what became of a connect that was given up. It was asked at this time.
-    pub(super) fn reviewed(
+    /// Records that an owner has reviewed an abandoned connect. `asked` is when the request was
+    /// sent.
+    pub(super) fn mark_reviewed(
         &self,
         shard: ShardId,
         client: &ClientId,
@@ -205,37 +226,38 @@ impl Gateway {
         self.clients(shard).lock().change(client, |entry| {
             if let Some(doubt) = entry.doubt.as_mut().filter(|doubt| doubt.since <= asked) {
                 doubt.is_told = true;
-                if doubt.is_sure(asked, sure_after) {
+                if doubt.has_expired(asked, sure_after) {
                     entry.doubt = None;
                 }
             }
         });
     }
 
-    /// Whether a connection of the client is held or being opened.
-    pub(crate) fn knows(&self, shard: ShardId, client: &ClientId) -> bool {
+    /// Whether the client has an open connection or transient state, such as a pending connect.
+    pub(crate) fn tracks_client(&self, shard: ShardId, client: &ClientId) -> bool {
         let clients = self.clients(shard).lock();
         clients.open.contains_key(client) || clients.others.contains_key(client)
     }
 
-    /// What [`Self::held`] comes to: the digest of open connections, and the other clients of which something is known.
+    /// Summarizes [`Self::connections`]: the digest of the open connections, and the clients that
+    /// have only transient state.
     pub(crate) fn summary(&self, shard: ShardId) -> (Digest, Vec<ClientId>) {
         let clients = self.clients(shard).lock();
         let open = clients.open.iter();
-        let open = open.map(|(client, (epoch, _))| Digest::of(client, *epoch));
+        let open = open.map(|(client, (epoch, _))| Digest::for_connection(client, *epoch));
         let others = clients.others.keys();
         let others = others.filter(|client| !clients.open.contains_key(*client));
         (open.sum(), others.cloned().collect())
     }
 
-    pub(crate) fn held(&self, shard: ShardId) -> Held {
+    pub(crate) fn connections(&self, shard: ShardId) -> ShardConnections {
         let clients = self.clients(shard).lock();
         let open = clients.open.iter();
-        let mut held = Held {
+        let mut held = ShardConnections {
             connected: open
                 .map(|(client, (epoch, _))| (client.clone(), *epoch))
                 .collect(),
-            ..Held::default()
+            ..ShardConnections::default()
         };
         for (client, entry) in &clients.others {
             if entry.opening > 0 {
@@ -248,8 +270,12 @@ impl Gateway {
         held
     }
 
-    /// Ends that no owner has recorded yet.
-    pub(crate) fn ends(&self, shard: ShardId, max: usize) -> Vec<(ClientId, Disconnect)> {
+    /// Returns disconnects that no owner has recorded yet.
+    pub(crate) fn pending_disconnects(
+        &self,
+        shard: ShardId,
+        max: usize,
+    ) -> Vec<(ClientId, Disconnect)> {
         let clients = self.clients(shard).lock();
         let ends = clients.others.iter().filter_map(|(client, entry)| {
             let end = entry.ended.as_ref()?;
@@ -258,8 +284,9 @@ impl Gateway {
         ends.take(max).collect()
     }
 
-    /// Who was heard of since this was last asked, and how many milliseconds ago.
-    pub(crate) fn touched(&self, shard: ShardId, now: Tick) -> Vec<(ClientId, u32)> {
+    /// Returns the clients that were active since the last call, each with the milliseconds since
+    /// its last activity.
+    pub(crate) fn take_activity(&self, shard: ShardId, now: Tick) -> Vec<(ClientId, u32)> {
         let clients = self.clients(shard).lock();
         let touched = clients.open.iter().filter_map(|(client, (_, beat))| {
             let heard = beat.take()?;
@@ -283,23 +310,28 @@ impl Gateway {
     }
 }
 
-impl Opening<'_> {
-    /// The end of the client's connection before, which the owner may not have heard of.
-    pub(crate) fn ended(&self) -> Option<Disconnect> {
+impl ConnectGuard<'_> {
+    /// Returns the client's previous disconnect, which the owner may not have recorded.
+    pub(crate) fn previous_disconnect(&self) -> Option<Disconnect> {
         let clients = self.clients.lock();
         let ended = clients.others.get(self.client)?.ended.as_ref()?;
         Some(**ended)
     }
 
-    /// The session is open. What was held of the client before is over, and so is what was given up.
-    pub(crate) fn opened(&self, epoch: SessionEpoch, now: Tick) -> Result<Arc<Beat>, Disclaimed> {
+    /// Registers the open session. It supersedes the client's previous connection and any abandoned
+    /// connect.
+    pub(crate) fn complete(
+        &self,
+        epoch: SessionEpoch,
+        now: Tick,
+    ) -> Result<Arc<LastActivity>, Disclaimed> {
         let mut clients = self.clients.lock();
         let entry = clients.entry(self.client);
         if epoch <= entry.disclaimed {
             return Err(Disclaimed);
         }
-        let beat = Arc::new(Beat::default());
-        // The owner has just noted that it is there.
+        let beat = Arc::new(LastActivity::default());
+        // The connect already counts as activity at the owner.
         beat.touch(now);
         beat.take();
         entry.doubt = None;
@@ -313,18 +345,19 @@ impl Opening<'_> {
         Ok(beat)
     }
 
-    /// The connect is given up, and may be recorded. False: too many are, so this one is not remembered.
-    pub(crate) fn doubt(&self, now: Instant) -> bool {
+    /// Tracks the connect as abandoned, since the owner may have recorded it. Returns `false` if
+    /// too many are tracked already.
+    pub(crate) fn abandon(&self, now: Instant) -> bool {
         let mut clients = self.clients.lock();
-        let has_room = clients.others.len() < DOUBTS_MAX
+        let has_room = clients.others.len() < ABANDONED_MAX
             || clients
                 .others
                 .values()
                 .filter(|entry| entry.doubt.is_some())
                 .count()
-                < DOUBTS_MAX;
+                < ABANDONED_MAX;
         if has_room {
-            clients.entry(self.client).doubt = Some(Doubt {
+            clients.entry(self.client).doubt = Some(AbandonedConnect {
                 since: now,
                 is_told: false,
             });
@@ -333,14 +366,14 @@ impl Opening<'_> {
     }
 }
 
-impl Doubt {
-    /// Whether nothing of the connect can be on its way any more.
-    fn is_sure(&self, now: Instant, sure_after: Duration) -> bool {
+impl AbandonedConnect {
+    /// Whether the connect can no longer be in flight.
+    fn has_expired(&self, now: Instant, sure_after: Duration) -> bool {
         now.duration_since(self.since) >= sure_after
     }
 }
 
-impl Drop for Opening<'_> {
+impl Drop for ConnectGuard<'_> {
     fn drop(&mut self) {
         self.clients.lock().change(self.client, |entry| {
             entry.opening = entry.opening.saturating_sub(1);

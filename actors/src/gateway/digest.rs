@@ -1,4 +1,4 @@
-//! Anti-entropy by digest: a gateway and an owner find out that they know the same connections without naming them.
+//! Anti-entropy by digest: a gateway and an owner compare their connections without listing them.
 
 use std::{
     iter::Sum,
@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 use umbel_core::ids::{ClientId, SessionEpoch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Of a set of connections: the sum of their hashes, so that order does not matter and one is added or taken out alone.
+/// Sum of connection hashes. It is order-independent and can be updated incrementally.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest(u64);
 
 impl Digest {
-    /// Of one connection: XXH3-64 of the client id, with the epoch as the seed.
-    pub fn of(client: &ClientId, epoch: SessionEpoch) -> Self {
+    /// Hashes one connection: XXH3-64 of the client ID, seeded with the epoch.
+    pub fn for_connection(client: &ClientId, epoch: SessionEpoch) -> Self {
         Self(xxh3_64_with_seed(client.as_str().as_bytes(), epoch.0))
     }
 }

@@ -1,9 +1,11 @@
-//! The gateway's side of the stale-connection check: does it hold the connection that is recorded with it?
+//! Gateway side of the stale-connection check, which verifies that a gateway holds the connection
+//! recorded for it.
 //!
-//! A connect is committed by the owner, and the gateway that asked for it may never hear of that: it gave up, its lease
-//! ran out, the answer was lost. What is recorded then is a connection that nobody has, and its client is told to come
-//! again. If it did so by taking that connection over, everybody would hear that it was thrown out, and get its will.
-//! So the owner asks first, and a gateway that gave a connect up has it looked at ([`ReviewConnects`]).
+//! The owner may commit a connect without the gateway learning of it, after a timeout, a lease
+//! expiry or a lost response. The record then names a connection that does not exist, and the
+//! client is told to reconnect. Treating that reconnect as a takeover would publish a false
+//! takeover event and the client's will. The owner therefore queries the gateway first, and a
+//! gateway requests a review of each connect it abandons ([`ReviewConnects`]).
 
 use std::{collections::HashSet, time::Duration};
 
@@ -11,50 +13,55 @@ use tokio::time::Instant;
 use tracing::debug;
 use umbel_core::ids::{ClientId, SessionEpoch, ShardId};
 
-use super::rpc::{GetConnectionState, Hold, ReviewConnects};
+use super::rpc::{GetConnectionState, HoldStatus, ReviewConnects};
 use crate::{
-    bookkeeping::{incarnations::Life, wills::WillId},
+    bookkeeping::{incarnations::Incarnation, wills::WillId},
     ports::BoxFuture,
     router::Inner,
     shard::gateways::Gateways,
 };
 
-/// A gateway says within this what it holds: a look into a table. A connect waits for it, and is given up itself after
-/// twice as long ([`crate::router::Timing::deadline`]).
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+/// Timeout of a connection query, which is only a table lookup. A connect waits for the query and
+/// has twice this timeout ([`crate::router::Timing::deadline`]).
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Gateways for Inner {
-    fn held_here<'a>(&'a self, client: &'a ClientId, epoch: SessionEpoch) -> BoxFuture<'a, Hold> {
+    fn local_hold_status<'a>(
+        &'a self,
+        client: &'a ClientId,
+        epoch: SessionEpoch,
+    ) -> BoxFuture<'a, HoldStatus> {
         Box::pin(async move {
             let shard = self.fleet.shard(client).id;
-            let hold = self.gateway.hold(shard, client, epoch);
-            if hold != Hold::Held {
+            let hold = self.gateway.hold_status(shard, client, epoch);
+            if hold != HoldStatus::Held {
                 return hold;
             }
-            // Who says goodbye and is back at once was not thrown out, though its goodbye may not have been read yet.
+            // A client that disconnects and reconnects at once is not a takeover, but its
+            // DISCONNECT may still be unread.
             self.fleet.common.outbox.catch_up(client, epoch).await;
-            self.gateway.hold(shard, client, epoch)
+            self.gateway.hold_status(shard, client, epoch)
         })
     }
 
-    fn ask_holder<'a>(
+    fn query_hold_status<'a>(
         &'a self,
-        life: Life,
+        life: Incarnation,
         client: &'a ClientId,
         epoch: SessionEpoch,
-    ) -> BoxFuture<'a, Option<Hold>> {
+    ) -> BoxFuture<'a, Option<HoldStatus>> {
         Box::pin(async move {
             if life.node == self.me {
-                return Some(self.held_here(client, epoch).await);
+                return Some(self.local_hold_status(client, epoch).await);
             }
             if !life.is_known() {
-                return Some(Hold::Held);
+                return Some(HoldStatus::Held);
             }
             let request = GetConnectionState {
                 client: client.clone(),
                 epoch,
             };
-            match self.call_node(life.node, request, ASK_WITHIN).await {
+            match self.call_node(life.node, request, QUERY_TIMEOUT).await {
                 Ok(Ok(hold)) => Some(hold),
                 Ok(Err(why)) => {
                     debug!(%client, error = %why, "a gateway rejected a connection query");
@@ -69,17 +76,17 @@ impl Gateways for Inner {
     }
 
     fn published_elsewhere(&self, wills: Vec<WillId>) -> BoxFuture<'_, HashSet<WillId>> {
-        Box::pin(self.ask_all_for_wills(wills))
+        Box::pin(self.query_published_wills(wills))
     }
 }
 
-/// Has connects looked at that this node gave up.
+/// Asks the owner to review connects that this node abandoned.
 pub(crate) async fn review(inner: &Inner, shard: ShardId, clients: Vec<ClientId>) {
     let asked = (Instant::now(), inner.timing.sure_after);
     let request = ReviewConnects { shard, clients };
     if let Ok(settled) = inner.call(request).await {
         for client in settled {
-            inner.gateway.reviewed(shard, &client, asked);
+            inner.gateway.mark_reviewed(shard, &client, asked);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Reconciliation loop of a gateway: it compares the connections it holds with the owners when they change, tells ends until
-//! they are recorded, and reports signs of life.
+//! The gateway's reconciliation loop. It reconciles connections when a shard's owner changes,
+//! retries disconnects until they are recorded, and reports client activity.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,63 +18,66 @@ use umbel_core::{
     device::Disconnect,
     ids::{ClientId, NodeId, ShardId, Term},
 };
-use umbel_storage::nodes::{Boot, Owner, Reach};
+use umbel_storage::nodes::{Boot, Owner, Reachability};
 
 use super::{
     held_connections,
-    resync_client::{self, Manner, PART, settle},
+    resync_client::{self, CHUNK_SIZE, ReconcileOptions, clear_recorded},
     rpc::{RecordActivity, RecordDisconnects},
 };
-use crate::{controllers::frames, router::Inner, rpc::route::Way, streams::forwarding};
+use crate::{controllers::frames, router::Inner, rpc::route::Route, streams::forwarding};
 
-/// How often the rounds look around if nothing happens.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Comparisons and reports under way at once. They are small; many at once would only wait for each other.
-const ERRANDS_MAX: usize = 8;
-/// Connects that were given up which are looked at in one go: each may be a question back.
-const REVIEWED_MAX: usize = 256;
-/// By then a node that called has seen that this one is there.
-const SETTLED_AFTER: Duration = Duration::from_secs(1);
-/// Between comparisons that did not come to an end: well within the grace of clients that were called lost.
-const COMPARE_AGAIN: Backoff = Backoff {
-    first: LOOK_EVERY,
+/// Poll interval of the loop when idle.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Concurrent reconciliation and reporting tasks. They are small, and more would only wait for each
+/// other.
+const TASKS_MAX: usize = 8;
+/// Abandoned connects per review request. Each may cause a query back to this gateway.
+const REVIEW_BATCH_SIZE: usize = 256;
+/// Time after which a peer that has connected has seen that this node is alive.
+const LINK_SETTLE_DELAY: Duration = Duration::from_secs(1);
+/// Backoff after an incomplete reconciliation. Well within the grace period of clients marked as
+/// lost.
+const RECONCILE_BACKOFF: Backoff = Backoff {
+    first: POLL_INTERVAL,
     max: Duration::from_secs(2),
     jitter: Jitter::None,
 };
 
-/// How long a node that stops goes on telling ends: a lone one of ten thousand connections needs a fraction of it.
-const LAST_ENDS_WITHIN: Duration = Duration::from_secs(2);
-/// How often it looks whether all are told.
-const LAST_ENDS_LOOK: Duration = Duration::from_millis(10);
+/// Time allowed for reporting disconnects at shutdown. A single node with 10,000 connections needs
+/// a fraction of it.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The rounds of a gateway. Shut them down; dropping this stops them, too.
-pub struct Rounds {
+/// Handle of a gateway's background tasks. Call `shutdown` to stop them gracefully. Dropping the
+/// handle also stops them.
+pub struct GatewayTasks {
     inner: Arc<Inner>,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
-impl Rounds {
+impl GatewayTasks {
     pub(crate) fn start(inner: Arc<Inner>) -> Self {
         let (stop, stopped) = watch::channel(false);
         tokio::spawn(forwarding::run(Arc::clone(&inner), stopped.clone()));
         tokio::spawn(frames::run(Arc::clone(&inner), stopped.clone()));
-        let task = tokio::spawn(walk(Arc::clone(&inner), stopped));
+        let task = tokio::spawn(run_reconciler(Arc::clone(&inner), stopped));
         Self { inner, stop, task }
     }
 
-    /// Stops the rounds, as soon as owners have all reports and know of all connections that ended. What cannot be told soon is told by nobody: they
-    /// find it out as they do after a crash.
+    /// Stops the tasks once the owners have all reports and disconnects. Anything left after the
+    /// timeout is dropped, and the owners recover as they do after a crash.
     pub async fn shutdown(self) {
         let all_told = async {
             while self.inner.gateway.totals().ends > 0
                 || !self.inner.frames.is_empty()
                 || !self.inner.reports.is_empty()
             {
-                sleep(LAST_ENDS_LOOK).await;
+                sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
-        if timeout(LAST_ENDS_WITHIN, all_told).await.is_err() {
+        if timeout(DRAIN_TIMEOUT, all_told).await.is_err() {
             debug!("timed out reporting the last disconnects");
         }
         self.stop.send_replace(true);
@@ -84,73 +87,74 @@ impl Rounds {
     }
 }
 
-/// Whom a shard was compared with, over which link.
+/// The owner, term and link generation that a shard was reconciled with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct With {
+struct ReconcileTarget {
     node: NodeId,
     term: Term,
     link: u64,
 }
 
-/// Comparisons with one owner that did not come to an end.
+/// Backoff state after incomplete reconciliations with one owner.
 #[derive(Clone, Copy, Debug)]
-struct Failed {
-    with: With,
+struct RetryState {
+    with: ReconcileTarget,
     times: u32,
     not_before: Instant,
 }
 
-/// Another node, as it was when the rounds last looked.
-struct Seen {
-    reach: Reach,
+/// State of a peer at the last poll.
+struct PeerLinkState {
+    reach: Reachability,
     boot: Option<Boot>,
-    /// How often it has called.
+    /// Number of times the peer has connected to this node.
     calls: u64,
-    /// It has just called, and may still act on what it concluded before: it is compared with once more.
+    /// When to reconcile once more: a peer that has just connected may still act on its earlier
+    /// view of this node.
     settles_at: Option<Instant>,
-    /// Grows with whatever may have lost something on the way.
+    /// Link generation. Incremented whenever messages may have been lost.
     number: u64,
 }
 
-/// What an errand came to.
-enum Done {
-    Compared {
+enum TaskOutcome {
+    Reconciled {
         shard: ShardId,
-        with: With,
-        manner: Manner,
+        with: ReconcileTarget,
+        manner: ReconcileOptions,
         is_complete: bool,
     },
-    /// Ends were told; whether any was recorded.
-    Told(ShardId, bool),
+    /// Disconnects were sent. The flag is `true` if any was recorded.
+    DisconnectsSent(ShardId, bool),
     Reviewed(ShardId),
 }
 
-/// What the rounds remember.
-struct Round {
+/// State of the reconciliation loop.
+struct Reconciler {
     inner: Arc<Inner>,
-    errands: JoinSet<Done>,
-    /// Shards that somebody is comparing, or telling of ends.
+    errands: JoinSet<TaskOutcome>,
+    /// Shards with a running reconciliation. `telling` and `reviewing` are the same for disconnects
+    /// and reviews.
     comparing: BTreeSet<ShardId>,
     telling: BTreeSet<ShardId>,
     reviewing: BTreeSet<ShardId>,
-    compared: BTreeMap<ShardId, With>,
-    /// Shards whose connections are to be named one by one, whoever was compared with.
+    compared: BTreeMap<ShardId, ReconcileTarget>,
+    /// Shards that need a full reconciliation, even if their owner is unchanged.
     doubted: BTreeSet<ShardId>,
-    failed: BTreeMap<ShardId, Failed>,
-    links: BTreeMap<NodeId, Seen>,
+    failed: BTreeMap<ShardId, RetryState>,
+    links: BTreeMap<NodeId, PeerLinkState>,
     next_tell: Instant,
     next_touch: Instant,
     next_any: Instant,
     any: usize,
 }
 
-async fn walk(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
+async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
     let now = Instant::now();
     let mut changes = inner.nodes.changes();
     let mut moves = inner.fleet.common.moves.subscribe();
-    let mut ticks = interval(LOOK_EVERY);
+    let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut round = Round {
+    let mut round = Reconciler {
         errands: JoinSet::new(),
         comparing: BTreeSet::new(),
         telling: BTreeSet::new(),
@@ -166,70 +170,71 @@ async fn walk(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
         inner: Arc::clone(&inner),
     };
     while !*stopped.borrow() {
-        round.look();
+        round.tick();
         tokio::select! {
             _ = ticks.tick() => {},
             Ok(()) = changes.changed() => {},
             Ok(()) = moves.changed() => {},
             () = inner.prompt.notified() => {},
-            Some(done) = round.errands.join_next() => round.done(done),
+            Some(done) = round.errands.join_next() => round.on_task_done(done),
             told = stopped.changed() => if told.is_err() { return },
         }
     }
 }
 
-impl Round {
-    fn look(&mut self) {
+impl Reconciler {
+    fn tick(&mut self) {
         let inner = Arc::clone(&self.inner);
-        self.follow_links();
+        self.track_links();
         let now = Instant::now();
         self.doubted.append(&mut inner.dirty.lock());
-        self.compare_any(now);
+        self.schedule_anti_entropy(now);
         for shard in inner.fleet.shards.iter() {
-            match self.with(shard) {
+            match self.target_for(shard) {
                 Some(with) => {
-                    inner.orphans.found(shard.id);
-                    self.compare(shard.id, with, now);
+                    inner.orphans.mark_owned(shard.id);
+                    self.start_reconciliation(shard.id, with, now);
                 },
                 None => {
-                    inner.orphans.missed(shard.id, now);
+                    inner.orphans.mark_ownerless(shard.id, now);
                 },
             }
         }
-        // Many that came at once are told one part after the other.
-        let is_free = self.errands.len() < ERRANDS_MAX;
+        // A burst of disconnects is sent in consecutive chunks.
+        let is_free = self.errands.len() < TASKS_MAX;
         if now >= self.next_tell || (is_free && inner.has_left.swap(false, Ordering::AcqRel)) {
             self.next_tell = now + inner.timing.retry_every;
-            self.tell_ends();
-            self.review_doubts();
-            inner.meters.show(inner.gateway.totals());
+            self.report_disconnects();
+            self.review_abandoned();
+            inner.meters.set_totals(inner.gateway.totals());
         }
         if now >= self.next_touch {
             self.next_touch = now + inner.timing.touches_every;
-            self.tell_touches();
+            self.report_activity();
         }
     }
 
-    /// A link that was broken and is back may have lost something, whichever side saw it break: of a node that stood still
-    /// the others conclude that it is gone, and to itself nothing has happened.
-    fn follow_links(&mut self) {
+    /// Detects reconnects, which may have lost messages, whichever side saw the failure. Peers
+    /// consider a paused node gone, while the node itself notices nothing.
+    fn track_links(&mut self) {
         let now = Instant::now();
         for peer in self.inner.nodes.peers() {
-            let calls = self.inner.nodes.calls(peer.node);
-            let link = self.links.entry(peer.node).or_insert(Seen {
+            let calls = self.inner.nodes.inbound_connects(peer.node);
+            let link = self.links.entry(peer.node).or_insert(PeerLinkState {
                 reach: peer.reach,
                 boot: peer.boot,
                 calls,
                 settles_at: None,
                 number: 0,
             });
-            let is_back = peer.reach == Reach::Connected && link.reach != Reach::Connected;
+            let is_back =
+                peer.reach == Reachability::Connected && link.reach != Reachability::Connected;
             let is_settled = link.settles_at.is_some_and(|at| at <= now);
             if is_back || is_settled || link.boot != peer.boot || link.calls != calls {
                 link.number += 1;
             }
             if link.calls != calls {
-                link.settles_at = Some(now + SETTLED_AFTER);
+                link.settles_at = Some(now + LINK_SETTLE_DELAY);
             } else if is_settled {
                 link.settles_at = None;
             }
@@ -237,26 +242,26 @@ impl Round {
         }
     }
 
-    /// Who owns a shard and can be spoken to.
-    fn with(&self, shard: &crate::shard::Shard) -> Option<With> {
-        match self.inner.way(shard) {
-            Way::Here => Some(With {
+    /// Returns the shard's owner, if it is reachable.
+    fn target_for(&self, shard: &crate::shard::Shard) -> Option<ReconcileTarget> {
+        match self.inner.find_route(shard) {
+            Route::Local => Some(ReconcileTarget {
                 node: self.inner.me,
-                // Not before it is known what is recorded.
+                // Wait until the shard's records are loaded.
                 term: shard.term().ok()?,
                 link: 0,
             }),
-            Way::There(owner) => Some(With {
+            Route::Remote(owner) => Some(ReconcileTarget {
                 node: owner.node,
                 term: owner.term,
                 link: self.links.get(&owner.node).map_or(0, |link| link.number),
             }),
-            Way::Nowhere => None,
+            Route::Unavailable => None,
         }
     }
 
-    /// Compares each shard now and then, whatever happened: what was lost in a way that nobody thought of heals.
-    fn compare_any(&mut self, now: Instant) {
+    /// Anti-entropy: reconciles each shard periodically, to repair unforeseen inconsistencies.
+    fn schedule_anti_entropy(&mut self, now: Instant) {
         let shards = self.inner.fleet.shards.len();
         if now < self.next_any || shards == 0 {
             return;
@@ -268,18 +273,18 @@ impl Round {
         self.doubted.insert(shard);
     }
 
-    fn compare(&mut self, shard: ShardId, with: With, now: Instant) {
+    fn start_reconciliation(&mut self, shard: ShardId, with: ReconcileTarget, now: Instant) {
         let is_done = self.compared.get(&shard) == Some(&with) && !self.doubted.contains(&shard);
         let failed = self.failed.get(&shard);
         let is_early = failed.is_some_and(|failed| failed.with == with && now < failed.not_before);
-        if is_done || is_early || self.errands.len() >= ERRANDS_MAX {
+        if is_done || is_early || self.errands.len() >= TASKS_MAX {
             return;
         }
         if !self.comparing.insert(shard) {
             return;
         }
         let inner = Arc::clone(&self.inner);
-        let manner = Manner {
+        let manner = ReconcileOptions {
             is_thorough: self.doubted.remove(&shard),
             has_failed: failed.is_some(),
         };
@@ -288,9 +293,9 @@ impl Round {
             term: with.term,
         };
         self.errands.spawn(async move {
-            let is_complete = resync_client::compare(&inner, shard, owner, manner).await;
-            inner.meters.compared(is_complete);
-            Done::Compared {
+            let is_complete = resync_client::reconcile_shard(&inner, shard, owner, manner).await;
+            inner.meters.record_resync(is_complete);
+            TaskOutcome::Reconciled {
                 shard,
                 with,
                 manner,
@@ -299,46 +304,49 @@ impl Round {
         });
     }
 
-    fn compare_again(&mut self, shard: ShardId, with: With, manner: Manner) {
+    fn schedule_retry(&mut self, shard: ShardId, with: ReconcileTarget, manner: ReconcileOptions) {
         if manner.is_thorough {
             self.doubted.insert(shard);
         }
         let before = self.failed.get(&shard).filter(|failed| failed.with == with);
         let times = before.map_or(0, |failed| failed.times);
-        let failed = Failed {
+        let failed = RetryState {
             with,
             times: times.saturating_add(1),
-            not_before: Instant::now() + COMPARE_AGAIN.delay(times, 0),
+            not_before: Instant::now() + RECONCILE_BACKOFF.delay(times, 0),
         };
         self.failed.insert(shard, failed);
     }
 
-    fn tell_ends(&mut self) {
+    fn report_disconnects(&mut self) {
         for index in 0..self.inner.fleet.shards.len() {
             let shard = ShardId(u16::try_from(index).unwrap_or_default());
-            let ends = self.inner.gateway.ends(shard, PART);
-            if ends.is_empty() || self.errands.len() >= ERRANDS_MAX {
+            let ends = self.inner.gateway.pending_disconnects(shard, CHUNK_SIZE);
+            if ends.is_empty() || self.errands.len() >= TASKS_MAX {
                 continue;
             }
             if self.telling.insert(shard) {
                 let inner = Arc::clone(&self.inner);
                 self.errands.spawn(async move {
-                    let is_recorded = tell(&inner, shard, ends).await;
-                    Done::Told(shard, is_recorded)
+                    let is_recorded = send_disconnects(&inner, shard, ends).await;
+                    TaskOutcome::DisconnectsSent(shard, is_recorded)
                 });
             }
         }
     }
 
-    /// Connects that were given up: their owners look what became of them.
-    fn review_doubts(&mut self) {
+    /// Asks the owners to review abandoned connects.
+    fn review_abandoned(&mut self) {
         let when = (Instant::now(), self.inner.timing.sure_after);
         for index in 0..self.inner.fleet.shards.len() {
             let shard = ShardId(u16::try_from(index).unwrap_or_default());
-            if self.errands.len() >= ERRANDS_MAX || self.reviewing.contains(&shard) {
+            if self.errands.len() >= TASKS_MAX || self.reviewing.contains(&shard) {
                 continue;
             }
-            let clients = self.inner.gateway.doubts(shard, when, REVIEWED_MAX);
+            let clients = self
+                .inner
+                .gateway
+                .due_for_review(shard, when, REVIEW_BATCH_SIZE);
             if clients.is_empty() {
                 continue;
             }
@@ -346,30 +354,30 @@ impl Round {
             let inner = Arc::clone(&self.inner);
             self.errands.spawn(async move {
                 held_connections::review(&inner, shard, clients).await;
-                Done::Reviewed(shard)
+                TaskOutcome::Reviewed(shard)
             });
         }
     }
 
-    /// Signs of life, to each owner in few messages. One that is lost is made up for by the next.
-    fn tell_touches(&self) {
+    /// Reports client activity to each owner in batches. The next report makes up for a lost one.
+    fn report_activity(&self) {
         let inner = &self.inner;
         let now = inner.fleet.common.clock.tick();
         let mut touched: BTreeMap<NodeId, Vec<(ClientId, u32)>> = BTreeMap::new();
         for shard in inner.fleet.shards.iter() {
-            let Some(with) = self.with(shard) else {
+            let Some(with) = self.target_for(shard) else {
                 continue;
             };
-            let clients = inner.gateway.touched(shard.id, now);
+            let clients = inner.gateway.take_activity(shard.id, now);
             if with.node == inner.me {
-                // Also those who connected when another node was the owner.
+                // Covers clients that connected while another node was the owner.
                 inner.fleet.touched(clients);
             } else {
                 touched.entry(with.node).or_default().extend(clients);
             }
         }
         for (node, clients) in touched {
-            for part in clients.chunks(PART) {
+            for part in clients.chunks(CHUNK_SIZE) {
                 let request = RecordActivity {
                     clients: part.to_vec(),
                 };
@@ -381,9 +389,9 @@ impl Round {
         }
     }
 
-    fn done(&mut self, done: Result<Done, tokio::task::JoinError>) {
+    fn on_task_done(&mut self, done: Result<TaskOutcome, tokio::task::JoinError>) {
         match done {
-            Ok(Done::Compared {
+            Ok(TaskOutcome::Reconciled {
                 shard,
                 with,
                 manner,
@@ -394,20 +402,20 @@ impl Round {
                     self.compared.insert(shard, with);
                     self.failed.remove(&shard);
                 } else {
-                    self.compare_again(shard, with, manner);
+                    self.schedule_retry(shard, with, manner);
                 }
             },
-            Ok(Done::Told(shard, is_recorded)) => {
+            Ok(TaskOutcome::DisconnectsSent(shard, is_recorded)) => {
                 self.telling.remove(&shard);
                 if is_recorded {
                     self.inner.has_left.store(true, Ordering::Release);
                 }
             },
-            Ok(Done::Reviewed(shard)) => {
+            Ok(TaskOutcome::Reviewed(shard)) => {
                 self.reviewing.remove(&shard);
             },
             Err(why) => {
-                // Which one is not known: everything is compared again.
+                // The failed task's shard is unknown, so reconcile all shards.
                 error!(error = %why, "a reconciliation task of the gateway failed");
                 self.comparing.clear();
                 self.telling.clear();
@@ -419,8 +427,12 @@ impl Round {
     }
 }
 
-/// Tells an owner of ends that it has not recorded; true if it recorded any.
-async fn tell(inner: &Inner, shard: ShardId, ends: Vec<(ClientId, Disconnect)>) -> bool {
+/// Sends pending disconnects to the owner. Returns `true` if it recorded any.
+async fn send_disconnects(
+    inner: &Inner,
+    shard: ShardId,
+    ends: Vec<(ClientId, Disconnect)>,
+) -> bool {
     let request = RecordDisconnects {
         shard,
         ends: ends.clone(),
@@ -428,6 +440,6 @@ async fn tell(inner: &Inner, shard: ShardId, ends: Vec<(ClientId, Disconnect)>) 
     let Ok(recorded) = inner.call(request).await else {
         return false;
     };
-    settle(inner, shard, &ends, &recorded);
+    clear_recorded(inner, shard, &ends, &recorded);
     !recorded.is_empty()
 }

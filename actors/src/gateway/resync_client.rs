@@ -1,4 +1,5 @@
-//! The gateway's side of one comparison with the owner of a shard: a summary, and all connections by name if that differs.
+//! Gateway side of one reconciliation with a shard owner: sends a summary, then the full connection
+//! list if the summary differs.
 
 use std::{
     collections::BTreeSet,
@@ -13,7 +14,7 @@ use umbel_core::{
 };
 use umbel_storage::{PeerError, nodes::Owner};
 
-use super::rpc::{CompareDigest, DigestMatches, Over, Resync};
+use super::rpc::{CompareDigest, DigestMatches, Resync, StaleConnection};
 use crate::{
     model::Refused,
     ports::EvictReason,
@@ -21,35 +22,35 @@ use crate::{
     rpc::{WireRequest, server},
 };
 
-/// Clients in one part of a comparison, or in one report: 40 bytes each.
-pub(super) const PART: usize = 1_000;
-/// One part of a comparison is answered within this, or the comparison begins again.
-const PART_WITHIN: Duration = Duration::from_secs(5);
+/// Clients per reconciliation chunk or report, at 40 bytes each.
+pub(super) const CHUNK_SIZE: usize = 1_000;
+/// Timeout of one chunk. The reconciliation restarts when it expires.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a comparison goes about it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Manner {
-    /// Something may be wrong that a summary does not show: all connections are named in any case.
+pub(crate) struct ReconcileOptions {
+    /// Always send the full list, because a summary may not reveal the mismatch.
     pub(crate) is_thorough: bool,
-    /// The last one did not come to an end.
+    /// The previous reconciliation did not complete.
     pub(crate) has_failed: bool,
 }
 
-/// Says what this node holds of a shard, and ends what the owner calls over; true when all was said and taken.
-pub(crate) async fn compare(
+/// Sends this node's connections for a shard and closes those that the owner reports as obsolete.
+/// Returns `true` if the owner accepted everything.
+pub(crate) async fn reconcile_shard(
     inner: &Arc<Inner>,
     shard: ShardId,
     owner: Owner,
-    manner: Manner,
+    manner: ReconcileOptions,
 ) -> bool {
     let mut is_heard = !manner.has_failed;
     if !manner.is_thorough
-        && let Some(summary) = summary(inner, shard, owner)
+        && let Some(summary) = build_summary(inner, shard, owner)
     {
-        match ask(inner, owner.node, summary).await {
+        match call_owner(inner, owner.node, summary).await {
             Ok(Ok(DigestMatches(true))) => return true,
             Ok(Ok(DigestMatches(false))) => is_heard = true,
-            // It has no word for it.
+            // The owner does not support summaries.
             Err(PeerError::Refused { .. }) => {},
             Ok(_) | Err(_) => return false,
         }
@@ -66,13 +67,14 @@ pub(crate) async fn compare(
         opening: Vec::new(),
         ended: Vec::new(),
     };
-    // A new owner refuses while it reads its shard. Lists that all gateways send again and again would keep it from that.
-    if !is_heard && !compare_part(inner, owner.node, empty()).await {
+    // Probe with an empty chunk first. A new owner rejects requests while it loads its shard, and
+    // repeated full lists from all gateways would starve the load.
+    if !is_heard && !reconcile_chunk(inner, owner.node, empty()).await {
         return false;
     }
-    let mut held = inner.gateway.held(shard);
-    let mut connected = held.connected.chunks(PART);
-    let mut ended = held.ended.chunks(PART);
+    let mut held = inner.gateway.connections(shard);
+    let mut connected = held.connected.chunks(CHUNK_SIZE);
+    let mut ended = held.ended.chunks(CHUNK_SIZE);
     let parts = connected.len().max(ended.len()).max(1);
     for index in 0..parts {
         let part = Resync {
@@ -83,20 +85,20 @@ pub(crate) async fn compare(
             ended: ended.next().unwrap_or_default().to_vec(),
             ..empty()
         };
-        if !compare_part(inner, owner.node, part).await {
+        if !reconcile_chunk(inner, owner.node, part).await {
             return false;
         }
     }
     true
 }
 
-/// The summary of a shard, if all nodes know what that is and it fits one part.
-fn summary(inner: &Inner, shard: ShardId, owner: Owner) -> Option<Box<CompareDigest>> {
+/// Builds the summary request for a shard, if every node supports it and it fits in one chunk.
+fn build_summary(inner: &Inner, shard: ShardId, owner: Owner) -> Option<Box<CompareDigest>> {
     if !inner.supports::<Box<CompareDigest>>() {
         return None;
     }
     let (open, unsettled) = inner.gateway.summary(shard);
-    (unsettled.len() <= PART).then(|| {
+    (unsettled.len() <= CHUNK_SIZE).then(|| {
         Box::new(CompareDigest {
             shard,
             term: owner.term,
@@ -107,7 +109,7 @@ fn summary(inner: &Inner, shard: ShardId, owner: Owner) -> Option<Box<CompareDig
     })
 }
 
-async fn ask<R: WireRequest>(
+async fn call_owner<R: WireRequest>(
     inner: &Inner,
     owner: NodeId,
     request: R,
@@ -116,27 +118,27 @@ async fn ask<R: WireRequest>(
         let response = server::serve(&inner.fleet, inner.me, request.into_request());
         return Ok(response.await.into_reply::<R>());
     }
-    let response = inner.call_node(owner, request, PART_WITHIN).await;
+    let response = inner.call_node(owner, request, CHUNK_TIMEOUT).await;
     response.inspect_err(|why| debug!(error = %why, "cannot send a reconciliation request"))
 }
 
-/// Says one part to an owner; true when it was taken.
-async fn compare_part(inner: &Arc<Inner>, owner: NodeId, part: Resync) -> bool {
+/// Sends one chunk to the owner. Returns `true` if the owner accepted it.
+async fn reconcile_chunk(inner: &Arc<Inner>, owner: NodeId, part: Resync) -> bool {
     let (shard, ends) = (part.shard, part.ended.clone());
-    let response = ask(inner, owner, Box::new(part)).await;
+    let response = call_owner(inner, owner, Box::new(part)).await;
     let Ok(Ok(resynced)) = response else {
         debug!(%shard, ?response, "the owner did not reconcile connections");
         return false;
     };
-    settle(inner, shard, &ends, &resynced.recorded);
+    clear_recorded(inner, shard, &ends, &resynced.recorded);
     for over in &resynced.over {
-        end(inner, shard, over);
+        evict_obsolete(inner, shard, over);
     }
     !resynced.is_incomplete
 }
 
-/// Ends a connection that its owner calls over.
-fn end(inner: &Inner, shard: ShardId, over: &Over) {
+/// Closes a connection that its owner reports as obsolete.
+fn evict_obsolete(inner: &Inner, shard: ShardId, over: &StaleConnection) {
     if !inner.gateway.holds(shard, &over.client, over.epoch) {
         return;
     }
@@ -145,14 +147,16 @@ fn end(inner: &Inner, shard: ShardId, over: &Over) {
     } else {
         EvictReason::Administrative
     };
-    // Its owner knows of its end; if it is still to come here, it means nothing.
-    inner.gateway.forget(shard, &over.client, over.epoch);
+    // The owner already has the disconnect, so a later local one is ignored.
+    inner
+        .gateway
+        .remove_connection(shard, &over.client, over.epoch);
     let outbox = &inner.fleet.common.outbox;
     outbox.evict(&over.client, over.epoch, inner.me, reason);
 }
 
-/// Forgets the ends that an owner has recorded.
-pub(crate) fn settle(
+/// Removes the pending disconnects that the owner has recorded.
+pub(crate) fn clear_recorded(
     inner: &Inner,
     shard: ShardId,
     ends: &[(ClientId, Disconnect)],
@@ -161,7 +165,7 @@ pub(crate) fn settle(
     let recorded: BTreeSet<_> = recorded.iter().collect();
     for (client, end) in ends {
         if recorded.contains(client) {
-            inner.gateway.recorded(shard, client, end.epoch);
+            inner.gateway.clear_disconnect(shard, client, end.epoch);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a gateway holds against what is recorded: the owner's side of a comparison.
+//! Owner side of reconciling a gateway's connections with the records.
 
 use std::sync::Arc;
 
@@ -7,9 +7,9 @@ use umbel_core::{
     ids::{ClientId, NodeId, SessionEpoch},
 };
 
-use super::rpc::{CompareDigest, Over, Resync, Resynced};
+use super::rpc::{CompareDigest, Resync, ResyncResponse, StaleConnection};
 use crate::{
-    bookkeeping::incarnations::{self, Life, Verdict},
+    bookkeeping::incarnations::{self, Incarnation, Liveness},
     device::Work,
     fleet::LocalFleet,
     metrics::CommandKind,
@@ -17,30 +17,31 @@ use crate::{
     shard::Shard,
 };
 
-/// Whether a gateway holds just the connections that are recorded with it, all online. Then it has answered for them.
-pub(crate) fn agrees(
+/// Returns `true` and confirms all clients if the gateway's digest matches its recorded, online
+/// connections.
+pub(crate) fn digest_matches(
     fleet: &LocalFleet,
     from: NodeId,
     summary: &CompareDigest,
 ) -> Result<bool, Refused> {
-    let shard = fleet.numbered(summary.shard).ok_or(Refused::NotOwner)?;
-    shard.still(summary.term)?;
-    let life = Life {
+    let shard = fleet.shard_by_id(summary.shard).ok_or(Refused::NotOwner)?;
+    shard.ensure_term(summary.term)?;
+    let life = Incarnation {
         node: from,
         boot: summary.boot,
     };
-    // The last word of one that has died since must not end the search for its clients.
-    if incarnations::judge(life, shard.common.nodes.as_ref()) != Verdict::Alive {
+    // A late message from a dead gateway must not cancel the sweep of its clients.
+    if incarnations::check_liveness(life, shard.common.nodes.as_ref()) != Liveness::Alive {
         return Ok(false);
     }
     let unsettled = summary.unsettled.iter();
     let unsettled: Vec<_> = unsettled.filter_map(|client| shard.find(client)).collect();
-    let without = unsettled.iter().map(|slot| slot.head());
-    let number = shard.common.lives.number(life);
+    let without = unsettled.iter().map(|slot| slot.client_entry());
+    let number = shard.common.lives.intern(life);
     let agrees = shard.headcount.digest(number, without) == summary.open;
-    shard.still(summary.term)?;
+    shard.ensure_term(summary.term)?;
     if agrees {
-        shard.rolls.answer_all(life);
+        shard.rolls.confirm_all(life);
     }
     Ok(agrees)
 }
@@ -50,12 +51,12 @@ pub(super) async fn compare(
     shard: &Arc<Shard>,
     from: NodeId,
     part: Resync,
-) -> Result<Resynced, Refused> {
+) -> Result<ResyncResponse, Refused> {
     let term = shard.term()?;
     if term != part.term {
         return Err(Refused::NotOwner);
     }
-    let life = Life {
+    let life = Incarnation {
         node: from,
         boot: part.boot,
     };
@@ -65,79 +66,85 @@ pub(super) async fn compare(
     } else {
         shard.rolls.find(life, part.round)
     };
-    let mut resynced = Resynced::default();
+    let mut resynced = ResyncResponse::default();
     let Some(roll) = roll else {
-        // What was said before was forgotten, or came too late.
+        // The earlier parts were discarded or arrived too late.
         resynced.is_incomplete = true;
         return Ok(resynced);
     };
     roll.prolong(until);
     for client in &part.opening {
-        shard.rolls.answer(life, client);
+        shard.rolls.confirm(life, client);
     }
     for (client, epoch) in part.connected {
         if fleet.shard(&client).id != shard.id {
             continue;
         }
-        shard.rolls.answer(life, &client);
+        shard.rolls.confirm(life, &client);
         match verdict(shard, &client, epoch)? {
-            Held::Rightly => {},
-            Held::InDoubt => resynced.is_incomplete |= !hear(shard, &client, epoch),
-            Held::Wrongly { by_newer } => resynced.over.push(Over {
+            RecordedState::Current => {},
+            RecordedState::MarkedLost => {
+                resynced.is_incomplete |= !confirm_alive(shard, &client, epoch)
+            },
+            RecordedState::Ended { by_newer } => resynced.over.push(StaleConnection {
                 client,
                 epoch,
                 by_newer,
             }),
         }
     }
-    resynced.recorded = fleet.end_all(shard.id, part.ended).await;
-    // A connection may only be called over by who owns it after looking.
-    shard.still(term)?;
+    resynced.recorded = fleet.record_disconnects(shard.id, part.ended).await;
+    // Only a node that is still the owner after reading may declare a connection ended.
+    shard.ensure_term(term)?;
     if part.is_last && !resynced.is_incomplete {
         roll.close();
     }
     Ok(resynced)
 }
 
-/// A connection that a gateway holds.
-enum Held {
-    Rightly,
-    /// It was called lost, and it is not.
-    InDoubt,
-    Wrongly {
+/// The recorded state of a connection that a gateway holds.
+enum RecordedState {
+    Current,
+    /// Marked as lost, although it exists.
+    MarkedLost,
+    Ended {
         by_newer: bool,
     },
 }
 
-fn verdict(shard: &Shard, client: &ClientId, epoch: SessionEpoch) -> Result<Held, Refused> {
-    // Nearly all are, and the records of a large fleet do not fit the cache of the store.
+fn verdict(
+    shard: &Shard,
+    client: &ClientId,
+    epoch: SessionEpoch,
+) -> Result<RecordedState, Refused> {
+    // Fast path for nearly all connections. A large fleet's records do not fit the store's cache.
     if shard
         .find(client)
         .is_some_and(|slot| slot.is_online_as(epoch))
     {
-        return Ok(Held::Rightly);
+        return Ok(RecordedState::Current);
     }
     let Some(record) = shard.load_device(client)? else {
-        return Ok(Held::Wrongly { by_newer: false });
+        return Ok(RecordedState::Ended { by_newer: false });
     };
     let session = record.session.as_ref();
     let current = session.filter(|session| session.epoch == epoch);
     Ok(match current.map(|session| session.link) {
-        Some(Link::Up) if is_called_lost(&record) => Held::InDoubt,
-        Some(Link::Up) => Held::Rightly,
-        Some(Link::Lost { .. }) => Held::InDoubt,
-        Some(Link::Down { .. }) | None => Held::Wrongly {
+        Some(Link::Up) if is_marked_lost(&record) => RecordedState::MarkedLost,
+        Some(Link::Up) => RecordedState::Current,
+        Some(Link::Lost { .. }) => RecordedState::MarkedLost,
+        Some(Link::Down { .. }) | None => RecordedState::Ended {
             by_newer: session.is_some_and(|session| session.epoch > epoch),
         },
     })
 }
 
-fn is_called_lost(record: &DeviceRecord) -> bool {
+fn is_marked_lost(record: &DeviceRecord) -> bool {
     record.presence == Presence::Stale && record.reason == Reason::GatewayLost
 }
 
-/// Tells the machine that a connection is there after all; false when the device's actor is busy.
-fn hear(shard: &Arc<Shard>, client: &ClientId, epoch: SessionEpoch) -> bool {
+/// Reports to the state machine that a connection is alive. Returns `false` if the actor is busy.
+fn confirm_alive(shard: &Arc<Shard>, client: &ClientId, epoch: SessionEpoch) -> bool {
     let work = Work::Input(Box::new(Input::Heard { epoch }));
     shard.send(client, CommandKind::Timer, work).is_ok()
 }

@@ -13,49 +13,44 @@ use crate::{
     rpc::{Call, Rpc, Target},
 };
 
-/// What an owner says to a part of a comparison.
+/// The owner's response to one part.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Resynced {
-    /// Connections that are over, though the gateway holds them.
-    pub over: Vec<Over>,
-    /// Whose ends are recorded now.
+pub struct ResyncResponse {
+    /// Connections that the gateway must close.
+    pub over: Vec<StaleConnection>,
+    /// Clients whose disconnect is now recorded.
     pub recorded: Vec<ClientId>,
-    /// The owner could not take it all: begin again a little later.
+    /// The owner could not process everything. The gateway must start over later.
     pub is_incomplete: bool,
 }
 
 /// A connection that its gateway has to end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Over {
-    /// Whose.
+pub struct StaleConnection {
     pub client: ClientId,
-    /// Which.
     pub epoch: SessionEpoch,
     /// A newer connection took over, elsewhere or here.
     pub by_newer: bool,
 }
 
-/// What a gateway says of a connection that is recorded as its own.
+/// A gateway's response about a connection that is recorded for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Hold {
-    /// It holds it.
+pub enum HoldStatus {
+    /// The gateway holds the connection.
     Held,
-    /// It does not, and never will.
+    /// The gateway does not hold it and never will.
     Not,
-    /// It is over, and its owner was to be told.
+    /// The connection ended, and the owner has not recorded that yet.
     Ended(Disconnect),
 }
 
-/// A session to open.
+/// A request to open a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSession {
-    /// The sending.
     pub call: Call,
-    /// Who.
     pub client: ClientId,
-    /// How.
     pub connect: Connect,
-    /// The end of its connection before, which the owner may not have heard of yet.
+    /// The previous connection's disconnect, which the owner may not have recorded yet.
     pub ended: Option<Disconnect>,
 }
 
@@ -76,7 +71,7 @@ impl Rpc for OpenSession {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         if let Some(end) = self.ended {
-            fleet.end(&self.client, end).await?;
+            fleet.record_disconnect(&self.client, end).await?;
         }
         let opened = fleet
             .open(&self.client, self.connect, Some(self.call))
@@ -86,12 +81,10 @@ impl Rpc for OpenSession {
     }
 }
 
-/// Connections ended.
+/// Records disconnects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordDisconnects {
-    /// In which shard.
     pub shard: ShardId,
-    /// Which.
     pub ends: Vec<(ClientId, Disconnect)>,
 }
 
@@ -103,16 +96,14 @@ impl Rpc for RecordDisconnects {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        Ok(fleet.end_all(self.shard, self.ends).await)
+        Ok(fleet.record_disconnects(self.shard, self.ends).await)
     }
 }
 
-/// A connection is given up without a word, so that its client can come back elsewhere within its grace.
+/// Marks a connection as lost, so that its client can reconnect elsewhere within the grace period.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarkConnectionLost {
-    /// Whose.
     pub client: ClientId,
-    /// Which.
     pub epoch: SessionEpoch,
 }
 
@@ -128,10 +119,9 @@ impl Rpc for MarkConnectionLost {
     }
 }
 
-/// Clients that were heard of lately, and how many milliseconds ago.
+/// Reports recently active clients, with milliseconds since their last activity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordActivity {
-    /// Them.
     pub clients: Vec<(ClientId, u32)>,
 }
 
@@ -144,55 +134,53 @@ impl Rpc for RecordActivity {
     }
 }
 
-/// A part of what a gateway holds of one shard, for the owner to compare with what is recorded.
+/// One part of a gateway's connection list for a shard, which the owner reconciles with the
+/// records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resync {
-    /// Of which shard.
     pub shard: ShardId,
-    /// For the owner of this term and no other.
+    /// Only the owner of this term accepts the request.
     pub term: Term,
-    /// The gateway's life.
+    /// The gateway's boot.
     pub boot: u64,
-    /// Tells one comparison from the one before.
+    /// Identifies the reconciliation that this part belongs to.
     pub round: u64,
-    /// The comparison begins.
     pub is_first: bool,
-    /// It ends: who was named in no part is not connected there.
+    /// After the last part, clients that no part listed are not connected to this gateway.
     pub is_last: bool,
     /// Open connections.
     pub connected: Vec<(ClientId, SessionEpoch)>,
     /// Clients whose connection is being opened.
     pub opening: Vec<ClientId>,
-    /// Ends of connections that the owner may not have heard of.
+    /// Disconnects that the owner may not have recorded.
     pub ended: Vec<(ClientId, Disconnect)>,
 }
 
 impl Rpc for Resync {
-    type Reply = Resynced;
+    type Reply = ResyncResponse;
 
     fn target(&self) -> Target<'_> {
         Target::Shard(self.shard)
     }
 
     async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
-        let shard = fleet.numbered(self.shard).ok_or(Refused::NotOwner)?;
+        let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
         resync_owner::compare(fleet, &shard, from, self).await
     }
 }
 
-/// What a gateway holds of one shard, in short. If the owner has something else, a [`Resync`] follows.
+/// Digest of a gateway's connections in one shard. A mismatch triggers a [`Resync`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompareDigest {
-    /// Of which shard.
     pub shard: ShardId,
-    /// For the owner of this term and no other.
+    /// Only the owner of this term accepts the request.
     pub term: Term,
-    /// The gateway's life.
+    /// The gateway's boot.
     pub boot: u64,
-    /// Of all open connections.
+    /// Digest of all open connections.
     pub open: Digest,
-    /// Clients without one that may be recorded with this gateway: their connect is under way or was given up, or their end
-    /// is not recorded yet. The gateway tells of each by itself. Each is named once.
+    /// Clients excluded from the digest because their connect is pending or abandoned, or their
+    /// disconnect is unrecorded. The gateway reports them separately. No duplicates.
     pub unsettled: Vec<ClientId>,
 }
 
@@ -208,35 +196,31 @@ impl Rpc for CompareDigest {
     }
 
     async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
-        resync_owner::agrees(fleet, from, &self).map(DigestMatches)
+        resync_owner::digest_matches(fleet, from, &self).map(DigestMatches)
     }
 }
 
-/// Of a gateway: whether it holds a connection. One that it does not hold it never will.
+/// Asks a gateway whether it holds a connection. A negative response is final.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetConnectionState {
-    /// Whose.
     pub client: ClientId,
-    /// Which.
     pub epoch: SessionEpoch,
 }
 
 impl Rpc for GetConnectionState {
-    type Reply = Hold;
+    type Reply = HoldStatus;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let gateways = fleet.common.gateways().ok_or(Refused::Stopping)?;
-        Ok(gateways.held_here(&self.client, self.epoch).await)
+        Ok(gateways.local_hold_status(&self.client, self.epoch).await)
     }
 }
 
-/// Connects were given up by the gateway that asks, and may be recorded: the owner looks whether the gateway holds
-/// what is recorded.
+/// Reports abandoned connects that may have been recorded. The owner verifies them with the
+/// gateway.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReviewConnects {
-    /// In which shard.
     pub shard: ShardId,
-    /// Whose.
     pub clients: Vec<ClientId>,
 }
 
@@ -263,16 +247,14 @@ impl Rpc for FindPublishedWills {
     type Reply = Vec<(ClientId, SessionEpoch)>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        Ok(fleet.common.wills.which_went_out(self.wills).await)
+        Ok(fleet.common.wills.filter_published(self.wills).await)
     }
 }
 
 /// Something was refused to a client, or its connection failed: for its record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordClientError {
-    /// Whose.
     pub client: ClientId,
-    /// What, for people.
     pub message: String,
 }
 
@@ -280,7 +262,7 @@ impl Rpc for RecordClientError {
     type Reply = ();
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.failed(&self.client, self.message);
+        fleet.record_error(&self.client, self.message);
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Heartbeats of devices without a connection, wherever their owner is.
+//! Routes heartbeats of connectionless devices to their shard owners.
 
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -9,59 +9,60 @@ use umbel_core::{
 use umbel_storage::PeerError;
 
 use super::{
-    model::{LastWords, Noted},
+    model::{HeartbeatAck, HeartbeatPayload},
     rpc::{AnnouncePresence, GetLastHeartbeat, RecordHeartbeat},
 };
 use crate::{
     metrics,
     model::Refused,
     router::{FleetRouter, Inner},
-    rpc::{WireRequest as _, route::Way},
+    rpc::{WireRequest as _, route::Route},
 };
 
 impl FleetRouter {
-    /// Whether every member of the cluster knows that a device may be there without a connection. An older one would call it
-    /// online for ever.
-    pub fn takes_heartbeats(&self) -> bool {
+    /// Whether every node supports heartbeat presence. An older node would show such a device as
+    /// online forever.
+    pub fn supports_heartbeats(&self) -> bool {
         self.0.supports::<RecordHeartbeat>()
     }
 
-    /// A device says that it is there, and maybe more: a JSON object. Nothing if there is no such device.
+    /// Records a heartbeat with an optional JSON object as payload. Returns `None` if the device
+    /// does not exist.
     ///
-    /// One message at most, and nobody waits for an owner: the device says it again, and a fleet that waits here would keep
-    /// everybody else waiting, too.
+    /// Sends at most one request and does not wait for a failover. The device will send another
+    /// heartbeat, and a whole fleet waiting here would block other requests.
     pub async fn heartbeat(
         &self,
         device: &DeviceId,
         heartbeat: Heartbeat,
         said: Option<String>,
-    ) -> Result<Option<Noted>, Refused> {
-        if !self.takes_heartbeats() {
+    ) -> Result<Option<HeartbeatAck>, Refused> {
+        if !self.supports_heartbeats() {
             return Err(Refused::Unavailable);
         }
         let inner = &self.0;
         let words = said.clone();
-        let noted = match inner.way(inner.fleet.shard(&device.clone().into())) {
-            Way::Here => {
+        let noted = match inner.find_route(inner.fleet.shard(&device.clone().into())) {
+            Route::Local => {
                 let noted = inner.fleet.heartbeat(device, heartbeat, said);
-                inner.here(noted).await
+                inner.await_local(noted).await
             },
-            Way::There(owner) => {
+            Route::Remote(owner) => {
                 let device = device.clone();
                 let request = RecordHeartbeat {
                     device,
                     heartbeat,
                     said,
                 };
-                inner.note_there(owner.node, request).await
+                inner.forward_heartbeat(owner.node, request).await
             },
-            Way::Nowhere => Err(Refused::Unavailable),
+            Route::Unavailable => Err(Refused::Unavailable),
         };
         if matches!(noted, Ok(Some(_))) {
             join_all(inner.tap_heartbeat(device, words)).await;
         }
         noted.map_err(|why| {
-            // Whatever became of this one, another does no harm.
+            // A heartbeat is safe to retry whatever its outcome.
             if matches!(why, Refused::Unknown | Refused::Restarting) {
                 Refused::Unavailable
             } else {
@@ -70,7 +71,7 @@ impl FleetRouter {
         })
     }
 
-    /// Has the record of a device follow what a message says of its presence.
+    /// Updates a device's record with the presence that a message announces.
     pub(crate) async fn announce(
         &self,
         device: &DeviceId,
@@ -83,11 +84,14 @@ impl FleetRouter {
         self.0.call(request).await
     }
 
-    /// What a device said with its last heartbeat that said anything, as far as its owner has heard.
-    pub async fn last_words(&self, device: &DeviceId) -> Result<Option<LastWords>, Refused> {
+    /// Returns the last heartbeat payload that the device's owner has received.
+    pub async fn last_heartbeat_payload(
+        &self,
+        device: &DeviceId,
+    ) -> Result<Option<HeartbeatPayload>, Refused> {
         let inner = &self.0;
-        match inner.fleet.last_words(device) {
-            Err(Refused::NotOwner) if self.takes_heartbeats() => {},
+        match inner.fleet.last_heartbeat_payload(device) {
+            Err(Refused::NotOwner) if self.supports_heartbeats() => {},
             Err(Refused::NotOwner) => return Ok(None),
             read => return read,
         }
@@ -97,15 +101,15 @@ impl FleetRouter {
 }
 
 impl Inner {
-    /// Has the owner note a heartbeat: one question, sent once.
-    async fn note_there(
+    /// Sends a heartbeat to its owner, without retries.
+    async fn forward_heartbeat(
         &self,
         owner: NodeId,
         request: RecordHeartbeat,
-    ) -> Result<Option<Noted>, Refused> {
+    ) -> Result<Option<HeartbeatAck>, Refused> {
         let began = Instant::now();
         let request = request.into_request();
-        let response = match self.peers.ask(owner, &request, self.timing.deadline).await {
+        let response = match self.peers.call(owner, &request, self.timing.deadline).await {
             Ok(response) => response.into_reply::<RecordHeartbeat>(),
             Err(PeerError::Busy(_)) => Err(Refused::Overloaded),
             Err(PeerError::NotConnected(_) | PeerError::Refused { .. } | PeerError::Unknown(_)) => {

@@ -1,10 +1,11 @@
-//! Devices without a connection in a cluster: heard through any node, offline once, and not because an owner died.
+//! HTTP heartbeats in a cluster: any node accepts them, a timeout is reported once, and an owner's
+//! failure causes none.
 
 use std::time::Duration;
 
 use umbel_core::{
     cluster::Release,
-    device::{DisconnectReason, Heartbeat, Presence, Speaker},
+    device::{DisconnectReason, Heartbeat, HeartbeatSender, Presence},
     time::Timestamp,
 };
 use umbel_storage::codec;
@@ -13,70 +14,83 @@ use super::{
     rpc::{
         AnnouncePresence, GetLastHeartbeat, HeartbeatRequest, HeartbeatResponse, RecordHeartbeat,
     },
-    tests::own,
+    tests::device_heartbeat,
 };
 use crate::{
-    Configuration, LastWords, Noted, Refused,
-    tests::{device, eventually, hello, router::net::Net},
+    Configuration, HeartbeatAck, HeartbeatPayload, Refused,
+    tests::{connect_request, device, eventually, router::net::TestCluster},
 };
 
-async fn beat(net: &Net, node: u64, id: &str) {
-    let noted = net.router(node).heartbeat(&device(id), own(), None).await;
-    assert_eq!(noted, Ok(Some(Noted::default())));
+async fn beat(net: &TestCluster, node: u64, id: &str) {
+    let noted = net
+        .router(node)
+        .heartbeat(&device(id), device_heartbeat(), None)
+        .await;
+    assert_eq!(noted, Ok(Some(HeartbeatAck::default())));
 }
 
-fn gone(net: &Net, id: &str) -> usize {
+fn count_disconnects(net: &TestCluster, id: &str) -> usize {
     net.count(&format!("$aws/events/presence/disconnected/{id}"))
 }
 
 #[tokio::test]
 async fn a_heartbeat_at_any_node_costs_a_message_at_most_and_no_commit() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     beat(&net, 1, "d").await;
     assert_eq!(net.presence(2, "d").await, Presence::Online);
     net.refuse_after(0);
-    let before = net.asked("heartbeats");
+    let before = net.rpc_count("heartbeats");
     for node in 1..=3 {
         beat(&net, node, "d").await;
     }
-    assert_eq!(net.asked("heartbeats") - before, 2, "node 3 is the owner");
+    assert_eq!(
+        net.rpc_count("heartbeats") - before,
+        2,
+        "node 3 is the owner"
+    );
 }
 
 #[tokio::test]
-async fn silence_is_told_once_and_in_time() {
-    let net = Net::new(3).await;
+async fn a_timeout_is_published_once_and_on_time() {
+    let net = TestCluster::new(3).await;
     beat(&net, 1, "d").await;
     net.clock.advance(Duration::from_mins(1));
     beat(&net, 2, "d").await;
     net.clock.advance(Duration::from_secs(89));
-    net.looked().await;
+    net.wait_for_maintenance().await;
     assert_eq!(net.presence(1, "d").await, Presence::Online);
     net.clock.advance(Duration::from_secs(2));
-    net.becomes(1, "d", Presence::Offline).await;
-    eventually("watchers hear of it", || gone(&net, "d") == 1).await;
+    net.wait_for_presence(1, "d", Presence::Offline).await;
+    eventually("the disconnect event is published", || {
+        count_disconnects(&net, "d") == 1
+    })
+    .await;
     net.clock.advance(Duration::from_mins(10));
-    net.looked().await;
-    assert_eq!(gone(&net, "d"), 1);
+    net.wait_for_maintenance().await;
+    assert_eq!(count_disconnects(&net, "d"), 1);
 }
 
 #[tokio::test]
-async fn nobody_flaps_when_an_owner_dies() {
-    let net = Net::new(3).await;
+async fn no_device_flaps_when_an_owner_dies() {
+    let net = TestCluster::new(3).await;
     let names: Vec<_> = (0..20).map(|number| format!("d{number}")).collect();
     for id in &names {
         beat(&net, 1, id).await;
     }
     net.clock.advance(Duration::from_secs(80));
-    net.looked().await;
+    net.wait_for_maintenance().await;
     let owner = net.kill(3);
-    net.give_all(None);
-    let refused = net.router(1).heartbeat(&device("d0"), own(), None).await;
-    assert_eq!(refused, Err(Refused::Unavailable), "nobody owns it");
-    net.give_all(Some(2));
-    net.gone(&owner);
-    net.settled().await;
+    net.set_all_owners(None);
+    let refused = net
+        .router(1)
+        .heartbeat(&device("d0"), device_heartbeat(), None)
+        .await;
+    assert_eq!(refused, Err(Refused::Unavailable), "the shard has no owner");
+    net.set_all_owners(Some(2));
+    net.confirm_dead(&owner);
+    net.wait_until_served().await;
     net.clock.advance(Duration::from_secs(80));
-    net.looked().await;
+    net.wait_for_maintenance().await;
     let (here, silent) = names.split_at(10);
     for id in here {
         beat(&net, 1, id).await;
@@ -86,48 +100,60 @@ async fn nobody_flaps_when_an_owner_dies() {
     }
     net.clock.advance(Duration::from_secs(11));
     for id in silent {
-        net.becomes(1, id, Presence::Offline).await;
+        net.wait_for_presence(1, id, Presence::Offline).await;
     }
     for id in here {
         assert_eq!(net.presence(1, id).await, Presence::Online, "{id}");
-        assert_eq!(gone(&net, id), 0, "{id}");
+        assert_eq!(count_disconnects(&net, id), 0, "{id}");
     }
 }
 
 #[tokio::test]
-async fn an_open_connection_decides_though_heartbeats_come_or_stop() {
-    let net = Net::new(2).await;
+async fn an_open_connection_takes_precedence_over_heartbeats() {
+    let net = TestCluster::new(2).await;
     beat(&net, 1, "d").await;
-    let epoch = net.connect(1, "d", hello(None)).await.expect("admitted");
+    let epoch = net
+        .connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
     net.clock.advance(Duration::from_mins(10));
-    net.looked().await;
+    net.wait_for_maintenance().await;
     assert_eq!(net.presence(1, "d").await, Presence::Online);
     beat(&net, 1, "d").await;
     let why = DisconnectReason::ClientInitiated;
-    net.leave(1, "d", epoch, why).await.expect("recorded");
+    net.disconnect(1, "d", epoch, why).await.expect("recorded");
     assert_eq!(net.presence(1, "d").await, Presence::Offline);
     beat(&net, 1, "d").await;
     assert_eq!(net.presence(1, "d").await, Presence::Online);
 }
 
 #[tokio::test]
-async fn no_heartbeat_is_taken_as_long_as_a_member_would_never_miss_the_next() {
-    let net = Net::new(2).await;
-    net.site(1).nodes.set_oldest_release(Release::FIRST);
-    let refused = net.router(1).heartbeat(&device("d"), own(), None).await;
+async fn heartbeats_are_rejected_while_a_node_is_too_old() {
+    let net = TestCluster::new(2).await;
+    net.node(1).nodes.set_oldest_release(Release::FIRST);
+    let refused = net
+        .router(1)
+        .heartbeat(&device("d"), device_heartbeat(), None)
+        .await;
     assert_eq!(refused, Err(Refused::Unavailable));
-    assert_eq!(net.router(1).last_words(&device("d")).await, Ok(None));
-    assert_eq!(net.asked("heartbeats"), 0);
+    assert_eq!(
+        net.router(1).last_heartbeat_payload(&device("d")).await,
+        Ok(None)
+    );
+    assert_eq!(net.rpc_count("heartbeats"), 0);
 }
 
 #[tokio::test]
-async fn any_node_shows_what_a_device_said() {
-    let net = Net::new(2).await;
+async fn any_node_returns_the_last_heartbeat_payload() {
+    let net = TestCluster::new(2).await;
     let said = Some(r#"{"cpu":1}"#.to_owned());
-    let noted = net.router(1).heartbeat(&device("d"), own(), said).await;
+    let noted = net
+        .router(1)
+        .heartbeat(&device("d"), device_heartbeat(), said)
+        .await;
     noted.expect("noted");
     for node in [1, 2] {
-        let words = net.router(node).last_words(&device("d")).await;
+        let words = net.router(node).last_heartbeat_payload(&device("d")).await;
         let words = words.expect("read").expect("some");
         assert_eq!(words.said, r#"{"cpu":1}"#);
     }
@@ -139,11 +165,11 @@ pub(crate) fn hex(message: &impl serde::Serialize) -> String {
 }
 
 #[test]
-fn what_nodes_say_about_heartbeats_keeps_its_bytes() {
+fn heartbeat_rpc_encoding_is_stable() {
     let heartbeat = Heartbeat {
         principal: "p".to_owned(),
         ip: "i".to_owned(),
-        speaker: Speaker::Itself,
+        speaker: HeartbeatSender::Itself,
     };
     let asks = [
         HeartbeatRequest::Record(RecordHeartbeat {
@@ -167,11 +193,11 @@ fn what_nodes_say_about_heartbeats_keeps_its_bytes() {
         is_waiting: true,
     };
     let told = [
-        HeartbeatResponse::Recorded(Some(Noted {
+        HeartbeatResponse::Recorded(Some(HeartbeatAck {
             configuration,
             is_unkept: true,
         })),
-        HeartbeatResponse::Last(Some(LastWords {
+        HeartbeatResponse::Last(Some(HeartbeatPayload {
             at: Timestamp::from_millis(5),
             said: "{}".to_owned(),
         })),

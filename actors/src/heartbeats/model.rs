@@ -1,32 +1,32 @@
-//! What is told of heartbeats: to the device that sent one, and to whoever looks at it.
+//! Heartbeat responses and stored heartbeat payloads.
 //!
-//! These values also travel between nodes ([`crate::heartbeats::rpc`]), so a field is only ever added at the end.
+//! These types are also sent between nodes ([`crate::heartbeats::rpc`]), so fields may only be
+//! appended.
 
 use serde::{Deserialize, Serialize};
 use umbel_core::time::Timestamp;
 
-/// A heartbeat is noted.
+/// The response to a recorded heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Noted {
-    /// What is to be said of the device's configuration.
+pub struct HeartbeatAck {
     pub configuration: Configuration,
-    /// Whether there was no room for what the device said with it.
+    /// The payload was dropped because the table is full.
     pub is_unkept: bool,
 }
 
-/// What a device hears of its configuration.
+/// The configuration status returned to a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// The version that it should have.
+    /// The desired version.
     pub version: Option<String>,
-    /// Whether it has yet to take something over.
+    /// The device has a change left to apply.
     pub is_waiting: bool,
 }
 
-/// What a device said with a heartbeat.
+/// The payload of a device's last heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastWords {
-    /// When it came.
+pub struct HeartbeatPayload {
+    /// Time of receipt.
     pub at: Timestamp,
     /// A JSON object.
     pub said: String,

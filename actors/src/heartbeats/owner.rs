@@ -1,11 +1,12 @@
-//! The owner's part of heartbeats: a number is moved, and nobody is woken unless the device was not there before.
+//! Owner side of heartbeats. A heartbeat updates a timestamp, and wakes the actor only if the
+//! device was not online.
 
 use umbel_core::{
     device::{Announcement, Health, Heartbeat, Input, Reply},
     ids::{ClientId, DeviceId},
 };
 
-use super::model::{LastWords, Noted};
+use super::model::{HeartbeatAck, HeartbeatPayload};
 use crate::{
     configurations::status::configuration,
     device::Work,
@@ -15,21 +16,21 @@ use crate::{
 };
 
 impl LocalFleet {
-    /// A device says that it is there, and maybe more. Nothing if there is no such device.
+    /// Records a heartbeat and its optional payload. Returns `None` if the device does not exist.
     pub(crate) async fn heartbeat(
         &self,
         device: &DeviceId,
         heartbeat: Heartbeat,
         said: Option<String>,
-    ) -> Result<Option<Noted>, Refused> {
+    ) -> Result<Option<HeartbeatAck>, Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
         let term = shard.term()?;
         let common = &self.common;
         let slot = shard.find(&client);
-        if !slot.is_some_and(|slot| slot.beat(common.clock.tick())) {
+        if !slot.is_some_and(|slot| slot.record_heartbeat(common.clock.tick())) {
             let work = Work::Input(Box::new(Input::Heartbeat(heartbeat)));
-            let asked = self.ask_call(&client, CommandKind::Connect, work, None);
+            let asked = self.call_actor(&client, CommandKind::Connect, work, None);
             match asked.await? {
                 Some(Reply::Done) => drop(self.touched_slot(&client)),
                 Some(Reply::NotFound) => return Ok(None),
@@ -40,10 +41,10 @@ impl LocalFleet {
         common.meters.heartbeats.increment(1);
         let is_unkept = said.is_some_and(|said| {
             let at = common.clock.shared();
-            let previous = shard.last_words.of(&client).map(|words| words.said);
+            let previous = shard.last_words.get(&client).map(|words| words.said);
             let health = Health::change(previous.as_deref(), &said);
-            let words = LastWords { at, said };
-            let is_kept = shard.last_words.keep(&client, words, &common.last_words);
+            let words = HeartbeatPayload { at, said };
+            let is_kept = shard.last_words.insert(&client, words, &common.last_words);
             // Without the previous body, every heartbeat would look like a change.
             if let Some(health) = health.filter(|_| is_kept)
                 && let Some(observer) = common.feed.observer.get()
@@ -53,21 +54,21 @@ impl LocalFleet {
             !is_kept
         });
         let configuration = configuration(shard, &client)?;
-        shard.still(term)?;
-        Ok(Some(Noted {
+        shard.ensure_term(term)?;
+        Ok(Some(HeartbeatAck {
             configuration,
             is_unkept,
         }))
     }
 
-    /// A message says whether a device is there.
+    /// Applies a presence announcement.
     pub(super) async fn announce(
         &self,
         device: &DeviceId,
         said: Announcement,
     ) -> Result<(), Refused> {
         let (client, input) = (ClientId::from(device.clone()), Input::Announced(said));
-        let asked = self.ask_call(
+        let asked = self.call_actor(
             &client,
             CommandKind::Connect,
             Work::Input(Box::new(input)),
@@ -76,11 +77,14 @@ impl LocalFleet {
         asked.await.map(drop)
     }
 
-    /// What a device said with its last heartbeat that said anything.
-    pub(crate) fn last_words(&self, device: &DeviceId) -> Result<Option<LastWords>, Refused> {
+    /// The payload of the device's last heartbeat that had one.
+    pub(crate) fn last_heartbeat_payload(
+        &self,
+        device: &DeviceId,
+    ) -> Result<Option<HeartbeatPayload>, Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
         shard.term()?;
-        Ok(shard.last_words.of(&client))
+        Ok(shard.last_words.get(&client))
     }
 }

@@ -1,45 +1,51 @@
-//! What devices said with their last heartbeat: in memory only, for the next owner hears it with the next one.
+//! The last heartbeat payload of each device. Kept only in memory, because a new owner gets the
+//! next heartbeat.
 //!
-//! It is the message as it came, for people to read. Its numbers are the business of streams, and of [`crate::streams::latest`].
+//! The payload is stored verbatim for display. Streams and [`crate::streams::latest`] handle its
+//! metrics.
 
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 use umbel_core::ids::ClientId;
 
-use super::model::LastWords;
-use crate::bookkeeping::admission::{Place, Places};
+use super::model::HeartbeatPayload;
+use crate::bookkeeping::admission::{PermitPool, PoolPermit};
 
-/// By device. Each takes a place of its node's.
+/// Payloads by device. Each holds a permit from the node-wide pool.
 #[derive(Debug, Default)]
-pub(crate) struct AllLastWords(Mutex<HashMap<ClientId, (LastWords, Place)>>);
+pub(crate) struct HeartbeatPayloads(Mutex<HashMap<ClientId, (HeartbeatPayload, PoolPermit)>>);
 
-impl AllLastWords {
-    /// Keeps what a device said; false if there is no room for one more device.
-    pub(crate) fn keep(&self, client: &ClientId, words: LastWords, places: &Arc<Places>) -> bool {
+impl HeartbeatPayloads {
+    /// Stores a payload. Returns `false` if the device is new and the table is full.
+    pub(crate) fn insert(
+        &self,
+        client: &ClientId,
+        words: HeartbeatPayload,
+        places: &Arc<PermitPool>,
+    ) -> bool {
         let mut all = self.0.lock();
         if let Some((before, _)) = all.get_mut(client) {
             *before = words;
             return true;
         }
-        let Some(place) = places.take() else {
+        let Some(place) = places.try_acquire() else {
             return false;
         };
         all.insert(client.clone(), (words, place));
         true
     }
 
-    /// What a device said last.
-    pub(crate) fn of(&self, client: &ClientId) -> Option<LastWords> {
+    pub(crate) fn get(&self, client: &ClientId) -> Option<HeartbeatPayload> {
         self.0.lock().get(client).map(|(words, _)| words.clone())
     }
 
-    /// The device is gone.
+    /// Removes a deleted device.
     pub(crate) fn forget(&self, client: &ClientId) {
         self.0.lock().remove(client);
     }
 
-    /// The devices are another node's.
+    /// Clears the table when the shard moves to another node.
     pub(crate) fn clear(&self) {
         self.0.lock().clear();
     }
@@ -52,18 +58,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_room_for_so_many_devices_and_always_for_what_one_says_next() {
-        let (all, places) = (AllLastWords::default(), Places::new(1));
+    fn a_full_table_rejects_new_devices_but_accepts_updates() {
+        let (all, places) = (HeartbeatPayloads::default(), PermitPool::new(1));
         let [one, other] = ["a", "b"].map(|id| ClientId::parse(id).expect("an id"));
-        let words = |said: &str| LastWords {
+        let words = |said: &str| HeartbeatPayload {
             at: Timestamp::default(),
             said: said.to_owned(),
         };
-        assert!(all.keep(&one, words("1"), &places));
-        assert!(!all.keep(&other, words("2"), &places));
-        assert!(all.keep(&one, words("3"), &places));
-        assert_eq!((all.of(&one), all.of(&other)), (Some(words("3")), None));
+        assert!(all.insert(&one, words("1"), &places));
+        assert!(!all.insert(&other, words("2"), &places));
+        assert!(all.insert(&one, words("3"), &places));
+        assert_eq!((all.get(&one), all.get(&other)), (Some(words("3")), None));
         all.forget(&one);
-        assert!(all.keep(&other, words("2"), &places));
+        assert!(all.insert(&other, words("2"), &places));
     }
 }

@@ -1,4 +1,4 @@
-//! What nodes say to each other about heartbeats.
+//! Heartbeat RPC messages.
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
@@ -6,7 +6,7 @@ use umbel_core::{
     ids::{DeviceId, NodeId},
 };
 
-use super::model::{LastWords, Noted};
+use super::model::{HeartbeatAck, HeartbeatPayload};
 use crate::{
     fleet::LocalFleet,
     model::Refused,
@@ -25,28 +25,27 @@ requests! {
 responses! {
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     pub enum HeartbeatResponse {
-        /// It is noted; nothing if there is no such device.
-        Recorded(Option<Noted>),
-        /// This, if it said anything.
-        Last(Option<LastWords>),
-        /// Its record follows, if it has one.
+        /// `None` if the device does not exist.
+        Recorded(Option<HeartbeatAck>),
+        /// The last payload, if any.
+        Last(Option<HeartbeatPayload>),
+        /// The record, if it exists, reflects the announcement.
         Announced(()),
     }
 }
 
-/// A device says that it is there.
+/// Records a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordHeartbeat {
-    /// Which.
     pub device: DeviceId,
-    /// By whom, and from where.
+    /// The sender's identity and origin.
     pub heartbeat: Heartbeat,
-    /// What it says besides: a JSON object.
+    /// The optional payload, a JSON object.
     pub said: Option<String>,
 }
 
 impl Rpc for RecordHeartbeat {
-    type Reply = Option<Noted>;
+    type Reply = Option<HeartbeatAck>;
 
     fn target(&self) -> Target<'_> {
         // The owner does not wait for a recovering shard: the device sends another heartbeat.
@@ -60,25 +59,25 @@ impl Rpc for RecordHeartbeat {
     }
 }
 
-/// What a device said last.
+/// Reads the last heartbeat payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetLastHeartbeat {
     pub device: DeviceId,
 }
 
 impl Rpc for GetLastHeartbeat {
-    type Reply = Option<LastWords>;
+    type Reply = Option<HeartbeatPayload>;
 
     fn target(&self) -> Target<'_> {
         Target::key(self.device.as_str())
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        fleet.last_words(&self.device)
+        fleet.last_heartbeat_payload(&self.device)
     }
 }
 
-/// A message says whether a device is there.
+/// Applies a presence announcement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnnouncePresence {
     pub device: DeviceId,

@@ -1,42 +1,45 @@
-//! Devices that hold no connection, on one node.
+//! HTTP heartbeats on a single node.
 
 use std::time::Duration;
 
 use umbel_core::{
-    device::{Heartbeat, Presence, Speaker},
+    device::{Heartbeat, HeartbeatSender, Presence},
     shadow::Verb,
 };
 
 use crate::{
-    Configuration, LastWords, Noted,
+    Configuration, HeartbeatAck, HeartbeatPayload,
     ports::Clock as _,
-    tests::{World, client, device, eventually, named, quick, request},
+    tests::{Fixture, client, device, eventually, fast_config, named_shadow_request, request},
 };
 
 const CONNECTED: &str = "$aws/events/presence/connected/d";
 const DISCONNECTED: &str = "$aws/events/presence/disconnected/d";
 
-pub(crate) fn own() -> Heartbeat {
+pub(crate) fn device_heartbeat() -> Heartbeat {
     Heartbeat {
-        speaker: Speaker::Itself,
+        speaker: HeartbeatSender::Itself,
         ..Heartbeat::default()
     }
 }
 
-async fn beat(world: &World, said: Option<&str>) -> Noted {
+async fn beat(world: &Fixture, said: Option<&str>) -> HeartbeatAck {
     let said = said.map(str::to_owned);
-    let noted = world.router.heartbeat(&device("d"), own(), said).await;
+    let noted = world
+        .router
+        .heartbeat(&device("d"), device_heartbeat(), said)
+        .await;
     noted.expect("an owner").expect("a device")
 }
 
-fn told(world: &World, event: &str) -> usize {
+fn count_published(world: &Fixture, event: &str) -> usize {
     let topics = world.outbox.topics();
     topics.iter().filter(|topic| *topic == event).count()
 }
 
 #[tokio::test]
-async fn still_here_writes_nothing_and_wakes_nobody() {
-    let world = World::new(quick()).await;
+async fn a_repeated_heartbeat_writes_nothing_and_starts_no_actor() {
+    let world = Fixture::new(fast_config()).await;
     beat(&world, None).await;
     assert_eq!(world.count(Presence::Online), 1);
     world.clock.advance(Duration::from_secs(40));
@@ -47,12 +50,12 @@ async fn still_here_writes_nothing_and_wakes_nobody() {
 }
 
 #[tokio::test]
-async fn a_device_is_offline_after_three_heartbeats_that_did_not_come_and_not_before() {
-    let world = World::new(quick()).await;
+async fn a_device_goes_offline_after_exactly_three_missed_heartbeats() {
+    let world = Fixture::new(fast_config()).await;
     beat(&world, None).await;
     for _ in 0..3 {
         world.clock.advance(Duration::from_secs(89));
-        crate::tests::a_while().await;
+        crate::tests::let_timers_fire().await;
         assert_eq!(world.count(Presence::Online), 1);
         beat(&world, None).await;
     }
@@ -62,71 +65,86 @@ async fn a_device_is_offline_after_three_heartbeats_that_did_not_come_and_not_be
     let view = world.view("d");
     assert_eq!(view.record.reason.as_str(), "HEARTBEAT_LATE");
     assert_eq!(view.last_seen, Some(seen));
-    eventually("watchers hear of it", || told(&world, DISCONNECTED) == 1).await;
+    eventually("the disconnect event is published", || {
+        count_published(&world, DISCONNECTED) == 1
+    })
+    .await;
     beat(&world, None).await;
     assert_eq!(world.count(Presence::Online), 1);
     assert_eq!(
-        (told(&world, CONNECTED), told(&world, DISCONNECTED)),
+        (
+            count_published(&world, CONNECTED),
+            count_published(&world, DISCONNECTED)
+        ),
         (2, 1)
     );
 }
 
 #[tokio::test]
-async fn who_is_answered_while_its_silence_is_written_down_is_there() {
-    let world = World::new(quick()).await;
+async fn a_heartbeat_during_the_timeout_commit_keeps_the_device_online() {
+    let world = Fixture::new(fast_config()).await;
     beat(&world, None).await;
     world.ledger.hold();
     world.clock.advance(Duration::from_secs(91));
-    eventually("its silence is being written", || world.ledger.held() == 1).await;
+    eventually("the timeout is being committed", || {
+        world.ledger.held() == 1
+    })
+    .await;
     beat(&world, None).await;
     assert_eq!(world.count(Presence::Online), 1);
     world.ledger.release();
-    eventually("it is back", || told(&world, CONNECTED) == 2).await;
-    eventually("that is done", || world.awake() == 0).await;
+    eventually("the device is online again", || {
+        count_published(&world, CONNECTED) == 2
+    })
+    .await;
+    eventually("the actor is passivated", || world.awake() == 0).await;
     assert_eq!(world.count(Presence::Online), 1);
 }
 
 #[tokio::test]
-async fn a_restart_gives_every_device_its_time() {
-    let world = World::new(quick()).await;
+async fn a_restart_resets_heartbeat_timeouts() {
+    let world = Fixture::new(fast_config()).await;
     beat(&world, None).await;
     world.clock.advance(Duration::from_mins(10));
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     world.clock.advance(Duration::from_secs(89));
-    crate::tests::a_while().await;
+    crate::tests::let_timers_fire().await;
     assert_eq!(world.count(Presence::Online), 1);
     world.clock.advance(Duration::from_secs(2));
     eventually("it is offline", || world.count(Presence::Offline) == 1).await;
 }
 
 #[tokio::test]
-async fn a_device_that_never_came_is_not_called_offline() {
-    let world = World::new(quick()).await;
+async fn a_never_connected_device_is_not_marked_offline() {
+    let world = Fixture::new(fast_config()).await;
     let listed = world.router.create_device(&device("d"), "{}".into()).await;
     listed.expect("listed");
     world.clock.advance(Duration::from_mins(10));
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     world.clock.advance(Duration::from_mins(10));
-    crate::tests::a_while().await;
+    crate::tests::let_timers_fire().await;
     assert_eq!(world.count(Presence::Never), 1);
     assert_eq!(world.view("d").record.reason.as_str(), "NEVER_CONNECTED");
 }
 
 #[tokio::test]
-async fn what_a_device_says_is_kept_until_the_device_goes() {
-    let mut config = quick();
+async fn the_heartbeat_payload_is_kept_until_the_device_is_deleted() {
+    let mut config = fast_config();
     config.last_words_max = 1;
-    let world = World::new(config).await;
+    let world = Fixture::new(config).await;
     assert!(!beat(&world, Some(r#"{"cpu":1}"#)).await.is_unkept);
     beat(&world, None).await;
-    let words = LastWords {
+    let words = HeartbeatPayload {
         at: world.clock.wall(),
         said: r#"{"cpu":1}"#.to_owned(),
     };
-    let last = async |id| world.router.last_words(&device(id)).await;
+    let last = async |id| world.router.last_heartbeat_payload(&device(id)).await;
     assert_eq!(last("d").await, Ok(Some(words)));
     let said = Some("{}".to_owned());
-    let other = world.router.heartbeat(&device("e"), own(), said).await;
+    let other = world
+        .router
+        .heartbeat(&device("e"), device_heartbeat(), said)
+        .await;
     assert!(other.expect("noted").expect("a device").is_unkept);
     let deleted = world.router.delete_device(&device("d"), None).await;
     deleted.expect("deleted");
@@ -135,16 +153,16 @@ async fn what_a_device_says_is_kept_until_the_device_goes() {
 }
 
 #[tokio::test]
-async fn a_heartbeat_tells_of_the_configuration() {
-    let world = World::new(quick()).await;
-    assert_eq!(beat(&world, None).await, Noted::default());
+async fn a_heartbeat_returns_the_configuration_status() {
+    let world = Fixture::new(fast_config()).await;
+    assert_eq!(beat(&world, None).await, HeartbeatAck::default());
     let configured = |version: &str, is_waiting| Configuration {
         version: Some(version.to_owned()),
         is_waiting,
     };
     for (section, is_waiting) in [("desired", true), ("reported", false)] {
         let body = format!(r#"{{"state":{{"{section}":{{"version":"v2.3"}}}}}}"#);
-        let written = world.shadow("d", named("config", Verb::Update, &body));
+        let written = world.shadow("d", named_shadow_request("config", Verb::Update, &body));
         written.await.expect("written");
         let noted = beat(&world, None).await;
         assert_eq!(noted.configuration, configured("v2.3", is_waiting));
@@ -152,13 +170,13 @@ async fn a_heartbeat_tells_of_the_configuration() {
 }
 
 #[tokio::test]
-async fn nobody_is_online_by_the_word_of_others_who_is_not_known() {
-    let world = World::new(quick()).await;
+async fn a_third_party_heartbeat_requires_a_registered_device() {
+    let world = Fixture::new(fast_config()).await;
     let id = device("d");
     let of_others = || world.router.heartbeat(&id, Heartbeat::default(), None);
     assert_eq!(of_others().await, Ok(None));
     assert_eq!(world.router.local().client(&client("d")), Ok(None));
-    // A shadow alone makes no device.
+    // A shadow alone does not register a device.
     let shadow = world.shadow(
         "d",
         request(Verb::Update, r#"{"state":{"desired":{"a":1}}}"#),
@@ -168,6 +186,6 @@ async fn nobody_is_online_by_the_word_of_others_who_is_not_known() {
     let listed = world.router.create_device(&device("d"), "{}".into()).await;
     listed.expect("listed");
     assert_eq!(world.count(Presence::Never), 1);
-    assert_eq!(of_others().await, Ok(Some(Noted::default())));
+    assert_eq!(of_others().await, Ok(Some(HeartbeatAck::default())));
     assert_eq!(world.count(Presence::Online), 1);
 }

@@ -1,18 +1,17 @@
-//! Heartbeats that do not come. A heartbeat only moves a number; the alarm that its device set when it came looks at the
-//! number, and again when the device could have been silent for long enough.
+//! Heartbeat timeouts. A heartbeat only updates the last-seen time. A timer, set when the device
+//! came online, checks that time and re-arms itself for the earliest possible timeout.
 
 use crate::{
     bookkeeping::timers::Alarm,
     shard::{Shard, slot::Slot},
 };
 
-/// Whether a device that is online by its heartbeats alone was silent for as long as it may be. If not, it is looked at again
-/// when it could be.
-pub(crate) fn is_over(shard: &Shard, slot: &Slot) -> bool {
-    let Some(longest) = slot.silence_max() else {
+/// Returns whether a heartbeat-only device has timed out. If not, re-arms its timer.
+pub(crate) fn has_timed_out(shard: &Shard, slot: &Slot) -> bool {
+    let Some(longest) = slot.heartbeat_timeout() else {
         return false;
     };
-    // Who was not heard by this owner had its time since the alarm was set.
+    // If this owner saw no heartbeat, the full timeout has passed since the timer was set.
     let Some(heard) = slot.last_seen().max(shard.lapse.long_ended()) else {
         return true;
     };
@@ -20,6 +19,6 @@ pub(crate) fn is_over(shard: &Shard, slot: &Slot) -> bool {
     if silence >= longest {
         return true;
     }
-    shard.alarm(slot.id(), longest.saturating_sub(silence), Alarm::Silence);
+    shard.set_alarm(slot.id(), longest.saturating_sub(silence), Alarm::Silence);
     false
 }

@@ -1,4 +1,5 @@
-//! Small values that all nodes agree on and that expire: what must happen once in a cluster, and is nobody's to define.
+//! Cluster-wide consistent key-value store for small, expiring values. Used for internal state of
+//! things that must happen only once per cluster.
 
 use umbel_core::time::Timestamp;
 
@@ -10,7 +11,7 @@ use crate::{model::Refused, router::FleetRouter};
 pub struct KvStore(FleetRouter);
 
 impl FleetRouter {
-    /// There are none before every member of the cluster knows them.
+    /// Fails until every node supports the key-value store.
     pub fn kv(&self) -> Result<KvStore, Refused> {
         self.0.require::<GetValue>()?;
         Ok(KvStore(self.clone()))
@@ -18,7 +19,7 @@ impl FleetRouter {
 }
 
 impl KvStore {
-    /// The expiry of a value that stays: the end of the year 9999.
+    /// Expiry time for permanent values: the end of the year 9999.
     pub const FOREVER: Timestamp = Timestamp::from_millis(253_402_300_799_000);
 
     /// The value of a key, unless it has expired.
@@ -29,7 +30,8 @@ impl KvStore {
         self.0.0.call(request).await
     }
 
-    /// Gives a key a value until a time, if it has the `expected` one now. Returns the one that it has afterwards.
+    /// Compare-and-swap: stores `value` with the expiry time `until` if the current value is
+    /// `expected`. Returns the resulting value.
     pub async fn swap(
         &self,
         key: &str,

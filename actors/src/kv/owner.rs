@@ -1,5 +1,5 @@
-//! The owner's part of values that expire. A value has two rows: one by its key, and an empty one by its end, so that each write
-//! can take some of those along that have ended.
+//! Owner side of the expiring key-value store. Each value has a row by key and an index row by
+//! expiry, so that every write can also delete some expired values.
 
 use serde::{Deserialize, Serialize};
 use umbel_core::time::Timestamp;
@@ -14,8 +14,8 @@ use crate::{model::Refused, records::Rows, shard::Shard};
 /// Format of a row.
 const FORMAT: u8 = 1;
 const BY_KEY: u8 = b'k';
-const BY_END: u8 = b'e';
-/// Values that a write removes at most. More than one, so that they go faster than they come.
+const BY_EXPIRY: u8 = b'e';
+/// Maximum expired values deleted per write. More than one, so that cleanup outpaces inserts.
 const SWEPT_MAX: usize = 8;
 
 #[derive(Serialize, Deserialize)]
@@ -27,7 +27,7 @@ struct Row {
 pub(super) fn get(shard: &Shard, key: &str) -> Result<Option<String>, Refused> {
     let (term, now) = (shard.term()?, shard.common.clock.shared());
     let stored = read(shard.rows(), key)?;
-    shard.still(term)?;
+    shard.ensure_term(term)?;
     Ok(stored.filter(|row| row.until > now).map(|row| row.value))
 }
 
@@ -47,9 +47,9 @@ pub(super) async fn swap(shard: &Shard, request: SwapValue) -> Result<Option<Str
     if current != expected {
         return writer.ensure_term().map(|()| current);
     }
-    // Before the new rows: the key itself may be among those that have ended.
-    let mut writes = ended(shard.rows(), now)?;
-    writes.extend(ends_at.map(|end| Write::delete(Table::Kv, by_end(end, &key))));
+    // Delete first, because the key itself may be among the expired ones.
+    let mut writes = delete_expired(shard.rows(), now)?;
+    writes.extend(ends_at.map(|end| Write::delete(Table::Kv, expiry_key(end, &key))));
     writes.extend(rows(&key, &value, until)?);
     writer.commit(writes).await?;
     Ok(Some(value))
@@ -67,14 +67,14 @@ pub(crate) fn rows(key: &str, value: &str, until: Timestamp) -> Result<[Write; 2
     let row = row.map_err(|_too_large| Refused::TooLarge)?;
     Ok([
         Write::put(Table::Kv, by_key(key.as_bytes()), row),
-        Write::put(Table::Kv, by_end(until, key), Vec::new()),
+        Write::put(Table::Kv, expiry_key(until, key), Vec::new()),
     ])
 }
 
-/// What removes some of the values that have ended.
-fn ended(rows: Rows<'_>, now: Timestamp) -> Result<Vec<Write>, Refused> {
-    let bound = by_end(now, "");
-    let oldest = rows.scan(Table::Kv, &[BY_END], None, SWEPT_MAX)?;
+/// Builds the deletes for the oldest expired values.
+fn delete_expired(rows: Rows<'_>, now: Timestamp) -> Result<Vec<Write>, Refused> {
+    let bound = expiry_key(now, "");
+    let oldest = rows.scan(Table::Kv, &[BY_EXPIRY], None, SWEPT_MAX)?;
     let ended = oldest.into_iter().take_while(|(end, _)| *end < bound);
     let keys = ended.flat_map(|(end, _)| [by_key(end.get(bound.len()..).unwrap_or_default()), end]);
     Ok(keys.map(|key| Write::delete(Table::Kv, key)).collect())
@@ -84,9 +84,9 @@ fn by_key(key: &[u8]) -> Vec<u8> {
     [&[BY_KEY], key].concat()
 }
 
-fn by_end(end: Timestamp, key: &str) -> Vec<u8> {
+fn expiry_key(end: Timestamp, key: &str) -> Vec<u8> {
     [
-        [BY_END].as_slice(),
+        [BY_EXPIRY].as_slice(),
         &end.millis().to_be_bytes(),
         key.as_bytes(),
     ]

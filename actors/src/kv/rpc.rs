@@ -1,4 +1,4 @@
-//! What nodes ask each other about values that expire. Variants are only ever added at the end.
+//! RPC messages of the expiring key-value store. Variants may only be appended.
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{ids::NodeId, time::Timestamp};
@@ -35,16 +35,13 @@ impl Rpc for GetValue {
     }
 }
 
-/// Compare and swap. Twice is once.
+/// Compare-and-swap. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwapValue {
-    /// Which.
     pub key: String,
-    /// What it has to have now.
     pub expected: Option<String>,
-    /// What it gets then.
     pub value: String,
-    /// When that is forgotten.
+    /// Expiry time of the new value.
     pub until: Timestamp,
 }
 

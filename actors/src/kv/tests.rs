@@ -1,4 +1,4 @@
-//! Values that expire: one winner through any node, and no rows left of those that ended.
+//! The expiring key-value store: compare-and-swap on any node, and deletion of expired rows.
 
 use std::time::Duration;
 
@@ -16,16 +16,16 @@ use crate::{
     ports::Clock as _,
     rpc::{FleetRequest, FleetResponse},
     tests::{
-        router::net::{Net, SHARDS},
+        router::net::{SHARDS, TestCluster},
         wire_format::hex,
     },
 };
 
 #[tokio::test]
-async fn the_first_to_swap_wins_through_whichever_node() {
-    let net = Net::new(2).await;
+async fn the_first_swap_wins_on_any_node() {
+    let net = TestCluster::new(2).await;
     let until = net.clock.shared() + Duration::from_hours(1);
-    let [one, other] = [1, 2].map(|node| net.router(node).kv().expect("of this release"));
+    let [one, other] = [1, 2].map(|node| net.router(node).kv().expect("supported by this release"));
     let value = |text: &str| Ok(Some(text.to_owned()));
     assert_eq!(one.get("k").await, Ok(None));
     assert_eq!(one.swap("k", None, "a".into(), until).await, value("a"));
@@ -36,9 +36,9 @@ async fn the_first_to_swap_wins_through_whichever_node() {
 }
 
 #[tokio::test]
-async fn what_has_ended_is_not_read_and_goes_with_later_writes() {
-    let net = Net::new(1).await;
-    let store = net.router(1).kv().expect("of this release");
+async fn expired_values_are_hidden_and_deleted_by_later_writes() {
+    let net = TestCluster::new(1).await;
+    let store = net.router(1).kv().expect("supported by this release");
     for n in 0..100 {
         let (key, past) = (format!("k{n}"), Timestamp::from_millis(1));
         let swapped = store.swap(&key, None, "a".into(), past).await;
@@ -52,7 +52,7 @@ async fn what_has_ended_is_not_read_and_goes_with_later_writes() {
 }
 
 #[test]
-fn rows_and_messages_keep_their_bytes() {
+fn row_and_rpc_encodings_are_stable() {
     let until = Timestamp::from_millis(5);
     let [value, end] = rows("a", "v", until).expect("small");
     assert_eq!(value.key, b"ka");

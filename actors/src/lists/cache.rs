@@ -1,4 +1,4 @@
-//! The manifests of a shard's lists that were used lately: a device that lacks nothing is answered without reading a row.
+//! Cache of a shard's list manifests, so that an up-to-date device is served without reading rows.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,10 +26,10 @@ impl Cached {
         &self.manifest
     }
 
-    /// Takes over what is stored.
+    /// Applies a committed edit.
     pub(crate) fn adopt(&mut self, edit: Edit) {
         self.summaries.clear();
-        self.manifest.adopt(edit);
+        self.manifest.apply(edit);
     }
 
     /// The checksum covers, for each entry in the byte order of ids: its id, a zero byte, its digest.
@@ -60,7 +60,7 @@ impl Cached {
     }
 }
 
-/// A cache that drops what was used least recently.
+/// An LRU cache.
 #[derive(Default)]
 pub(crate) struct Manifests {
     lists: VecDeque<(ListId, Cached)>,

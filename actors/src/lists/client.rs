@@ -1,4 +1,4 @@
-//! The lists that the devices of sites hold, wherever their owners are.
+//! Routes requests for the lists that are synchronized to a site's devices.
 
 use std::collections::BTreeMap;
 
@@ -22,23 +22,23 @@ const ISSUER_KEY: &str = "list-issuer";
 pub struct Lists(FleetRouter);
 
 impl FleetRouter {
-    /// The lists of all sites, once every member of the cluster can read their rows.
+    /// Returns `None` until every node supports lists.
     pub fn lists(&self) -> Option<Lists> {
         self.0.supports::<ListCall>().then(|| Lists(self.clone()))
     }
 }
 
 impl Lists {
-    /// Entries that [`Lists::read`] should be asked for at once: a megabyte at most.
+    /// Recommended maximum number of entries per [`Lists::read`] call: at most one megabyte.
     pub const READ_MAX: usize = 64;
 
-    /// Makes all of these changes, or says which bound forbids it; `None` removes.
+    /// Applies all changes, or returns the limit that they would exceed. `None` removes an entry.
     pub async fn change(
         &self,
         list: &ListId,
         entries: BTreeMap<String, Option<Entry>>,
     ) -> Result<Result<Changed, String>, Refused> {
-        self.ask(
+        self.call(
             list,
             ListOperation::Change {
                 entries,
@@ -53,7 +53,7 @@ impl Lists {
         list: &ListId,
         theirs: BTreeMap<String, Option<Replica>>,
     ) -> Result<(), Refused> {
-        let changed: Result<Changed, String> = self.ask(list, ListOperation::Sync(theirs)).await?;
+        let changed: Result<Changed, String> = self.call(list, ListOperation::Sync(theirs)).await?;
         changed.map(drop).map_err(|why| {
             tracing::warn!(
                 site = list.site,
@@ -64,9 +64,9 @@ impl Lists {
         })
     }
 
-    /// Has all devices get an entry again; the version of the list then.
+    /// Makes all devices fetch an entry again. Returns the new list version.
     pub async fn touch(&self, list: &ListId, id: String) -> Result<u64, Refused> {
-        let changed: Result<Changed, String> = self.ask(list, ListOperation::Touch(id)).await?;
+        let changed: Result<Changed, String> = self.call(list, ListOperation::Touch(id)).await?;
         // Touching adds no entry, so it reaches no limit.
         Ok(changed.map_err(|_limit| Refused::Unknown)?.version)
     }
@@ -111,25 +111,26 @@ impl Lists {
         }
     }
 
-    /// What a device lacks that has a version, and what it has then; `None` has it begin anew.
+    /// Returns the changes since the version `since` and a summary of the resulting list. `None`
+    /// requests a full sync.
     pub async fn diff(
         &self,
         list: &ListId,
         since: Option<u64>,
         model: Option<String>,
     ) -> Result<(Diff, Summary), Refused> {
-        self.ask(list, ListOperation::Diff { since, model }).await
+        self.call(list, ListOperation::Diff { since, model }).await
     }
 
-    /// The bodies of those of these entries that are there.
+    /// Returns the bodies of the entries, skipping missing ones.
     pub async fn read(&self, list: &ListId, ids: Vec<String>) -> Result<Vec<String>, Refused> {
         if ids.is_empty() {
             return Ok(ids);
         }
-        self.ask(list, ListOperation::Read(ids)).await
+        self.call(list, ListOperation::Read(ids)).await
     }
 
-    /// Entries after an id, which is empty for the first page.
+    /// Lists the entries after the ID `after`, which is empty for the first page.
     pub async fn page(
         &self,
         list: &ListId,
@@ -137,11 +138,10 @@ impl Lists {
         limit: usize,
     ) -> Result<(Vec<(String, Revision)>, Summary), Refused> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        self.ask(list, ListOperation::Page { after, limit }).await
+        self.call(list, ListOperation::Page { after, limit }).await
     }
 
-    /// The lists that have an entry of this id.
-    pub async fn holding(&self, id: &str) -> Result<Vec<ListId>, Refused> {
+    pub async fn lists_with_entry(&self, id: &str) -> Result<Vec<ListId>, Refused> {
         let request = |shards| FindEntry {
             shards,
             id: id.to_owned(),
@@ -149,7 +149,7 @@ impl Lists {
         Ok(self.0.0.scatter(request).await?.concat())
     }
 
-    async fn ask<T: Variant<ListResponse>>(
+    async fn call<T: Variant<ListResponse>>(
         &self,
         list: &ListId,
         operation: ListOperation,

@@ -1,5 +1,5 @@
-//! The owner's part of enrolment sync. The lists of a site lie in the shard of its name. No actor holds them: they change one
-//! at a time in each shard.
+//! Owner side of enrollment sync. A site's lists are stored in the shard of its name and have no
+//! actors. A per-shard lock serializes changes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,7 +20,10 @@ use crate::{
 
 pub(super) type Entries = BTreeMap<String, Option<Entry>>;
 
-pub(super) fn holding(shards: &[Arc<Shard>], id: &str) -> Result<Vec<ListId>, Refused> {
+pub(super) fn find_lists_with_entry(
+    shards: &[Arc<Shard>],
+    id: &str,
+) -> Result<Vec<ListId>, Refused> {
     let mut found = Vec::new();
     for shard in shards {
         for list in rows::lists(shard.rows())? {
@@ -30,7 +33,7 @@ pub(super) fn holding(shards: &[Arc<Shard>], id: &str) -> Result<Vec<ListId>, Re
     Ok(found)
 }
 
-pub(super) async fn of_list(
+pub(super) async fn handle_list_request(
     shard: &Arc<Shard>,
     list: ListId,
     request: ListOperation,
@@ -51,29 +54,29 @@ pub(super) async fn of_list(
             .await
             .unwrap_or(Err(Refused::Stopping))?
     };
-    let mut turn = Turn {
+    let mut turn = ListContext {
         shard,
         writer,
         list,
         cached,
     };
-    let told = turn.answer(request).await;
+    let told = turn.handle(request).await;
     if told != Err(Refused::Unknown) {
         turn.writer.cache().put(turn.list, turn.cached);
     }
     told
 }
 
-/// One request to a list whose manifest is at hand.
-pub(super) struct Turn<'a> {
+/// Context for one request to a list whose manifest is loaded.
+pub(super) struct ListContext<'a> {
     pub(super) shard: &'a Shard,
     writer: WriteGuard<'a, Manifests>,
     pub(super) list: ListId,
     pub(super) cached: Cached,
 }
 
-impl Turn<'_> {
-    async fn answer(&mut self, request: ListOperation) -> Result<ListResponse, Refused> {
+impl ListContext<'_> {
+    async fn handle(&mut self, request: ListOperation) -> Result<ListResponse, Refused> {
         let manifest = self.cached.manifest();
         let told = match request {
             ListOperation::Change { entries, again } => return self.change(&entries, again).await,
@@ -124,7 +127,8 @@ impl Turn<'_> {
                     entry.as_ref().map(|entry| entry.content.clone()),
                 );
             } else if !again {
-                // Of a repeated request it is the first sending that may have made it so.
+                // Skip an unchanged entry. On a retry it is still reported, because the first
+                // attempt may have changed it.
                 continue;
             }
             match (before, entry) {
@@ -137,7 +141,7 @@ impl Turn<'_> {
         self.commit(contents, (entries, tracked), changed).await
     }
 
-    /// `tracked` are the rows for the link of the site.
+    /// `tracked` holds the site sync writes to commit with the change.
     pub(super) async fn commit(
         &mut self,
         contents: BTreeMap<String, Option<Content>>,

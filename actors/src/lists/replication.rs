@@ -1,69 +1,71 @@
-//! The lists of a linked site: each entry is an item, which the later write replaces as a whole.
+//! Syncs the lists of a linked site. Each entry is one item, and the last write wins.
 
 use std::collections::BTreeMap;
 
 use umbel_core::{
     json::members,
     lists::{ENTRIES_MAX, ENTRY_BYTES_MAX, check_id, check_name},
-    sites::{Content, Item, Replica, Terms, content, reconcile},
+    sites::{Content, MergeConstraints, Replica, SyncItem, content, reconcile},
     time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};
 
 use super::{
-    owner::{Entries, Turn},
+    owner::{Entries, ListContext},
     rows::REVISION,
     rpc::{Changed, Entry, ListResponse},
 };
 use crate::{
     model::Refused,
     records::Rows,
-    sites::rows::{Changes, walk},
+    sites::rows::{SiteWrites, scan_while},
 };
 
-/// The entries of all lists of a site that lie in a shard, removed ones included.
-pub(crate) fn entries(rows: Rows<'_>, site: &str) -> Result<Vec<Item>, Refused> {
+/// The entries of all of a site's lists that are stored in a shard, including removed entries.
+pub(crate) fn entries(rows: Rows<'_>, site: &str) -> Result<Vec<SyncItem>, Refused> {
     let (prefix, mut entries) = (format!("{REVISION}{site}\0"), Vec::new());
-    walk(rows, (Table::List, &prefix), None, |key, _| {
+    scan_while(rows, (Table::List, &prefix), None, |key, _| {
         let names = str::from_utf8(key)
             .ok()
             .and_then(|key| key.split_once('\0'));
-        entries.extend(names.map(|(list, id)| Item::Entry(list.to_owned(), id.to_owned())));
+        entries.extend(names.map(|(list, id)| SyncItem::Entry(list.to_owned(), id.to_owned())));
         Ok(true)
     })?;
     Ok(entries)
 }
 
-/// The entry that members make, if a list can hold it.
+/// Converts an item's fields to an entry, if it is valid for a list.
 fn entry(members_of_item: &Content) -> Option<Entry> {
     let is_fit =
         |entry: &Entry| entry.body.len() <= ENTRY_BYTES_MAX && members(&entry.body).is_ok();
-    content::whole(members_of_item).filter(is_fit)
+    content::decode_value(members_of_item).filter(is_fit)
 }
 
-impl Turn<'_> {
-    fn item(&self, id: &str) -> Item {
-        Item::Entry(self.list.name.clone(), id.to_owned())
+impl ListContext<'_> {
+    fn item(&self, id: &str) -> SyncItem {
+        SyncItem::Entry(self.list.name.clone(), id.to_owned())
     }
 
     fn now(&self) -> Timestamp {
         self.shard.common.clock.wall()
     }
 
-    /// What goes with a change that was made here.
+    /// Builds the site sync writes for a local change.
     pub(super) fn tracked(&self, entries: &Entries) -> Result<Vec<Write>, Refused> {
         let Some(party) = self.shard.sites.party(Some(&self.list.site)) else {
             return Ok(Vec::new());
         };
-        let mut changes = Changes::new(self.shard.rows(), &party, self.now());
+        let mut changes = SiteWrites::new(self.shard.rows(), &party, self.now());
         for (id, entry) in entries {
-            let members = entry.as_ref().map(|entry| content::of_whole(entry, None));
+            let members = entry
+                .as_ref()
+                .map(|entry| content::encode_value(entry, None));
             changes.observe(&self.item(id), members.as_ref())?;
         }
         Ok(changes.writes)
     }
 
-    /// An entry as this end holds it.
+    /// The local content of an entry.
     fn held(&self, id: &str) -> Result<Option<Content>, Refused> {
         let Some((revision, body)) = self.cached.manifest().revision(id).zip(self.body(id)?) else {
             return Ok(None);
@@ -72,10 +74,10 @@ impl Turn<'_> {
             .content
             .clone()
             .map(|content| Entry { content, body });
-        Ok(entry.map(|entry| content::of_whole(&entry, Some(revision.at))))
+        Ok(entry.map(|entry| content::encode_value(&entry, Some(revision.at))))
     }
 
-    /// Takes in what the other end has of some entries; of those without a replica only what this end has.
+    /// Merges remote replicas. For an entry without one, only records the local content.
     pub(super) async fn sync(
         &mut self,
         theirs: BTreeMap<String, Option<Replica>>,
@@ -83,7 +85,7 @@ impl Turn<'_> {
         let shard = self.shard;
         let party = shard.sites.party(Some(&self.list.site));
         let party = party.ok_or(Refused::Unavailable)?;
-        let mut changes = Changes::new(shard.rows(), &party, self.now());
+        let mut changes = SiteWrites::new(shard.rows(), &party, self.now());
         let (mut entries, mut count) = (Entries::new(), self.cached.manifest().entries());
         for (id, theirs) in theirs {
             let (item, held) = (self.item(&id), self.held(&id)?);
@@ -100,7 +102,7 @@ impl Turn<'_> {
             let mut stored = changes.load(&item)?;
             stored.replica.observe(held.as_ref(), party.end, self.now());
             let has_room = held.is_some() || count < ENTRIES_MAX;
-            let terms = Terms {
+            let terms = MergeConstraints {
                 end: party.end,
                 now: self.now(),
                 admits: &|_, _| has_room,
@@ -108,13 +110,13 @@ impl Turn<'_> {
             };
             let merged = reconcile(&stored.replica, &theirs, &terms);
             let wanted = merged.replica.content();
-            if !content::is_same(held.as_ref(), wanted.as_ref()) {
+            if !content::has_same_values(held.as_ref(), wanted.as_ref()) {
                 count = count + usize::from(wanted.is_some()) - usize::from(held.is_some());
                 entries.insert(id, wanted.as_ref().and_then(entry));
             }
             let is_news = merged.replica != theirs;
             stored.replica = merged.replica;
-            changes.clashed(&item, merged.clashes)?;
+            changes.log_conflicts(&item, merged.clashes)?;
             changes.store(stored, is_news)?;
         }
         let contents = entries.iter();

@@ -35,7 +35,7 @@ fn get<T: DeserializeOwned>(rows: Rows<'_>, key: &[u8]) -> Result<Option<T>, Ref
         .transpose()
 }
 
-/// What a change stores. An entry for which there is no new body keeps the one that it has.
+/// Encodes an edit. An entry without a new body keeps its current one.
 pub(super) fn writes<'a>(
     list: &ListId,
     edit: &Edit,
@@ -55,7 +55,7 @@ pub(super) fn writes<'a>(
     Ok(writes)
 }
 
-/// What makes the stored manifest of an empty one.
+/// Loads the stored manifest as an edit of an empty one.
 pub(super) fn load(rows: Rows<'_>, list: &ListId) -> Result<Edit, Refused> {
     let head: Head = get(rows, &key(HEAD, list, ""))?.unwrap_or_default();
     let mut edit = Edit {

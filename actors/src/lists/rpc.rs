@@ -1,4 +1,4 @@
-//! What nodes say to each other about the lists that devices hold.
+//! RPC messages for enrollment lists.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,15 +28,12 @@ requests! {
 responses! {
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     pub enum ListResponse {
-        /// It is committed; or which bound is reached.
+        /// The committed change, or the limit that was reached.
         Changed(Result<Changed, String>),
-        /// What the device lacks, and what it has then.
+        /// The missing changes, and the summary after applying them.
         Diff((Diff, Summary)),
-        /// Bodies.
         Read(Vec<String>),
-        /// Entries.
         Page((Vec<(String, Revision)>, Summary)),
-        /// Lists.
         Lists(Vec<ListId>),
     }
 }
@@ -46,67 +43,63 @@ responses! {
 pub struct Entry {
     /// Its model and digest.
     pub content: Content,
-    /// What devices get: a JSON object.
+    /// The JSON object that devices receive.
     pub body: String,
 }
 
-/// What is wanted of one list. The order is part of the format.
+/// A request for one list. The variant order is part of the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListOperation {
-    /// All of these changes or none; `None` removes. What is so already changes nothing.
+    /// Applies the changes atomically. `None` removes an entry. Idempotent.
     Change {
         /// By id.
         entries: BTreeMap<String, Option<Entry>>,
-        /// It was sent before, and may have been applied.
+        /// This is a retry, so the changes may have been applied.
         again: bool,
     },
     /// Gives an entry a new version, so that all devices get it again.
     Touch(String),
-    /// What a device lacks.
+    /// Computes the changes that a device is missing.
     Diff {
-        /// The version that it has; `None` if it begins anew.
+        /// The device's version. `None` requests a full sync.
         since: Option<u64>,
-        /// The model that it wants.
         model: Option<String>,
     },
-    /// The bodies of those of these entries that are there.
+    /// Reads the bodies of the entries that exist.
     Read(Vec<String>),
     /// Entries in the order of ids.
     Page {
-        /// After this one; empty for the first.
+        /// Pagination cursor. Empty for the first page.
         after: String,
-        /// At most so many.
         limit: u32,
     },
-    /// Takes in what the other end of the site's link has of some entries; those without a replica are only looked at.
+    /// Merges entries from the other end of a site link. For an entry without a replica, only
+    /// records the local content.
     Sync(BTreeMap<String, Option<Replica>>),
 }
 
-/// What a change did.
+/// The result of a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changed {
-    /// Of the list, after it.
+    /// The list's new version.
     pub version: u64,
-    /// Entries that are new.
     pub added: Vec<String>,
-    /// Entries that were different.
     pub replaced: Vec<String>,
-    /// Entries that are gone.
     pub removed: Vec<String>,
 }
 
-/// A list as a whole, or its part of one model.
+/// Summary of a list, or of its entries for one model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    /// Of its last change.
+    /// Version of the last change.
     pub version: u64,
-    /// Its entries.
+    /// Number of entries.
     pub total: u64,
     /// `sha256:` and 64 hexadecimal digits.
     pub checksum: String,
 }
 
-/// To the owner of the shard of a list's site.
+/// A request for one list, sent to the owner of its site's shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListCall {
     pub list: ListId,
@@ -135,11 +128,11 @@ impl Rpc for ListCall {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = fleet.shard_of_key(&self.list.site);
-        Box::pin(owner::of_list(shard, self.list, self.operation)).await
+        Box::pin(owner::handle_list_request(shard, self.list, self.operation)).await
     }
 }
 
-/// Which lists of some shards have an entry of this id.
+/// Finds the lists that have an entry with this ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindEntry {
     pub shards: Vec<ShardId>,
@@ -150,7 +143,7 @@ impl Rpc for FindEntry {
     type Reply = Vec<ListId>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let read = move |shards: &[Arc<Shard>]| owner::holding(shards, &self.id);
+        let read = move |shards: &[Arc<Shard>]| owner::find_lists_with_entry(shards, &self.id);
         fleet.read_all(&self.shards, read).await
     }
 }

@@ -1,4 +1,4 @@
-//! Lists that devices hold: no version is given twice.
+//! Enrollment lists never reuse a version.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use super::rpc::{
 };
 use crate::{
     rpc::{FleetRequest, FleetResponse},
-    tests::{World, eventually, quick, wire_format::hex},
+    tests::{Fixture, eventually, fast_config, wire_format::hex},
 };
 
 fn list() -> ListId {
@@ -44,7 +44,7 @@ fn entry(id: &str) -> BTreeMap<String, Option<Entry>> {
     .into()
 }
 
-async fn add(world: &World, id: &str) -> u64 {
+async fn add(world: &Fixture, id: &str) -> u64 {
     let changed = world
         .router
         .lists()
@@ -54,7 +54,7 @@ async fn add(world: &World, id: &str) -> u64 {
     changed.unwrap().unwrap().version
 }
 
-async fn since(world: &World, version: u64) -> Diff {
+async fn since(world: &Fixture, version: u64) -> Diff {
     let diff = world
         .router
         .lists()
@@ -65,8 +65,8 @@ async fn since(world: &World, version: u64) -> Diff {
 }
 
 #[tokio::test]
-async fn a_change_whose_asker_went_away_keeps_its_version() {
-    let world = World::new(quick()).await;
+async fn a_canceled_change_keeps_its_version() {
+    let world = Fixture::new(fast_config()).await;
     assert_eq!([add(&world, "a").await, add(&world, "a").await], [1, 1]);
     world.ledger.hold();
     assert!(add(&world, "b").now_or_never().is_none());
@@ -75,28 +75,32 @@ async fn a_change_whose_asker_went_away_keeps_its_version() {
         world.ledger.release();
     };
     assert_eq!(tokio::join!(add(&world, "c"), release).0, 3);
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     assert_eq!(since(&world, 1).await.additions, ["b", "c"]);
 }
 
 #[tokio::test]
-async fn after_a_restore_every_device_begins_anew() {
-    let world = World::new(quick()).await;
+async fn a_restore_forces_a_full_sync() {
+    let world = Fixture::new(fast_config()).await;
     add(&world, "a").await;
-    let shard = ShardId::of("s", world.ledger.shards());
+    let shard = ShardId::for_key("s", world.ledger.shards());
     let marker = record::encode_shadow(&StoredShadow {
         version: 1_000,
         ..StoredShadow::default()
     });
-    let marker = Write::put(Table::Shadow, record::SHADOWS_WITHOUT_ROW, marker.unwrap());
+    let marker = Write::put(
+        Table::Shadow,
+        record::DEFAULT_SHADOW_TOMBSTONE_KEY,
+        marker.unwrap(),
+    );
     world
         .ledger
         .propose(shard, world.ledger.term(shard).unwrap(), vec![marker])
         .await
         .unwrap();
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     assert_eq!(add(&world, "b").await, 1_002);
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     assert!(
         since(&world, 2).await.is_full,
         "a version of the lost cluster"
@@ -105,10 +109,10 @@ async fn after_a_restore_every_device_begins_anew() {
 }
 
 #[tokio::test]
-async fn rows_and_messages_of_lists_keep_their_bytes() {
-    let world = World::new(quick()).await;
+async fn list_row_and_rpc_encodings_are_stable() {
+    let world = Fixture::new(fast_config()).await;
     add(&world, "a").await;
-    let shard = ShardId::of("s", world.ledger.shards());
+    let shard = ShardId::for_key("s", world.ledger.shards());
     let rows = world.ledger.scan(shard, Table::List, &[], None, 9).unwrap();
     let ids = || vec!["a".to_owned()];
     let summary = || Summary {

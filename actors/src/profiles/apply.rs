@@ -1,14 +1,14 @@
-//! What one message changes at the owner of its device: registry, presence, shadows, events, commands, in this order. Each step
-//! bears repetition, so after a refusal all are taken again.
+//! Applies one message at the owner of its device, in this order: registry, presence, shadows,
+//! events, commands. Each step is idempotent, so a retry repeats all steps.
 
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 use umbel_core::{
     device::{self, Heartbeat, REGISTRATION},
-    events::{Outcome, Part},
+    events::{EventPart, Outcome},
     ids::{DeviceId, SessionEpoch, ShadowName},
-    json::{Json, Members},
+    json::{Json, JsonObject},
     message::Message,
     profiles::{CONNECTED, Interpretation, Profile},
     rollouts::execution::Request,
@@ -18,45 +18,44 @@ use umbel_core::{
 
 use crate::{model::Refused, router::FleetRouter};
 
-/// Before each further attempt: most refusals are over within an election.
-const PAUSES: [Duration; 3] = [
+/// Delay before each retry. Most failures end within one election.
+const RETRY_DELAYS: [Duration; 3] = [
     Duration::from_millis(100),
     Duration::from_millis(500),
     Duration::from_secs(2),
 ];
 
-/// Who published a message about a device.
+/// The publisher of a message about a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Speaker {
-    Itself,
-    /// Another program on it, which says nothing of its presence.
-    Further,
+pub(super) enum MessageSource {
+    Device,
+    /// Another client on the device. Its messages do not affect the device's presence.
+    SecondaryClient,
     /// A bridge, a gateway or an operator.
     Other,
 }
 
-/// What is to be committed.
+/// The changes to commit for one message.
 pub(super) struct Job {
     pub(super) profile: Arc<Profile>,
     pub(super) device: DeviceId,
     pub(super) meant: Interpretation,
-    /// None if the device went without a word.
+    /// `None` if the device went offline without announcing it.
     pub(super) message: Option<Message>,
-    pub(super) speaker: Speaker,
+    pub(super) speaker: MessageSource,
     pub(super) is_will: bool,
 }
 
-/// Why a job ends early.
-pub(super) enum Stop {
-    /// It may work later.
+pub(super) enum JobError {
+    /// Transient failure.
     Refused(Refused),
-    /// It will when there is room, which takes longer than anybody waits.
+    /// Storage is full. Freeing space takes longer than a caller can wait.
     Full(String),
-    /// It never will: the message is acknowledged, and counted as a failure.
+    /// Permanent failure. The message is acknowledged and counted as failed.
     Rejected(String),
 }
 
-impl From<Refused> for Stop {
+impl From<Refused> for JobError {
     fn from(refused: Refused) -> Self {
         if refused == Refused::NotListed {
             let why = "the device is not registered, and `devices.admission` is `listed`";
@@ -70,45 +69,45 @@ impl From<Refused> for Stop {
 }
 
 impl Job {
-    /// The device's own connection, if the message came through it.
-    pub(super) fn through(&self) -> Option<SessionEpoch> {
+    /// Returns the epoch of the device's own connection, if the message arrived on it.
+    pub(super) fn connection_epoch(&self) -> Option<SessionEpoch> {
         let own = self
             .message
             .as_ref()
-            .filter(|_| self.speaker == Speaker::Itself);
-        own?.came_through()
+            .filter(|_| self.speaker == MessageSource::Device);
+        own?.publisher_epoch()
     }
 
-    fn is_sign_of_life(&self) -> bool {
-        self.speaker == Speaker::Other && !self.is_will && self.meant.presence != Some(false)
+    fn counts_as_activity(&self) -> bool {
+        self.speaker == MessageSource::Other && !self.is_will && self.meant.presence != Some(false)
     }
 
-    /// Whether it keeps a device online that has no connection of its own.
+    /// Whether the message keeps a connectionless device online.
     pub(super) fn is_heartbeat(&self) -> bool {
-        self.is_sign_of_life()
+        self.counts_as_activity()
             && (self.profile.heartbeat.is_some() || self.meant.presence.is_some())
     }
 }
 
 impl FleetRouter {
     pub(super) async fn apply(&self, job: &Job) -> Result<(), Refused> {
-        let mut pauses = PAUSES.into_iter();
+        let mut pauses = RETRY_DELAYS.into_iter();
         loop {
             let refused = match Box::pin(self.attempt(job)).await {
                 Ok(()) => return Ok(()),
-                Err(Stop::Refused(refused)) => refused,
-                Err(Stop::Full(why)) => {
-                    self.give_up(job, &why);
+                Err(JobError::Refused(refused)) => refused,
+                Err(JobError::Full(why)) => {
+                    self.record_job_failure(job, &why);
                     return Err(Refused::StorageFull);
                 },
-                Err(Stop::Rejected(why)) => {
-                    self.give_up(job, &why);
+                Err(JobError::Rejected(why)) => {
+                    self.record_job_failure(job, &why);
                     return Ok(());
                 },
             };
             let may_pass = !matches!(refused, Refused::Stopping | Refused::StorageFull);
             let Some(pause) = pauses.next().filter(|_| may_pass) else {
-                self.give_up(job, &refused.to_string());
+                self.record_job_failure(job, &refused.to_string());
                 return Err(refused);
             };
             sleep(pause).await;
@@ -116,82 +115,94 @@ impl FleetRouter {
     }
 
     /// Counts a failure of the job's profile.
-    pub(super) fn give_up(&self, job: &Job, why: &str) {
+    pub(super) fn record_job_failure(&self, job: &Job, why: &str) {
         let common = &self.0.fleet.common;
         let reason = format!(
             "a message of `{}` was not stored, or only in part: {why}",
             job.device
         );
         let failure = match &job.message {
-            Some(message) => Failure::of(message, reason),
+            Some(message) => Failure::from_message(message, reason),
             None => Failure::new(common.clock.shared(), reason),
         };
         common.streams.failed(&job.profile.stream.name, failure);
     }
 
-    async fn attempt(&self, job: &Job) -> Result<(), Stop> {
+    async fn attempt(&self, job: &Job) -> Result<(), JobError> {
         self.register(job).await?;
         let change = self.presence_change(job).await?;
         let mut reported = job.meant.shadow.clone();
         if let Some(change) = change {
             reported.insert(CONNECTED, Json::Bool(change.is_online));
         }
-        // A shadow that is full must not cost an event.
+        // A full shadow must not cause the event to be lost.
         let mut rejection = None;
-        match self.report(job, ShadowKind::Classic, reported).await {
-            Ok(true) => change.into_iter().for_each(|change| self.tell(job, change)),
+        match self
+            .update_reported(job, ShadowKind::Classic, reported)
+            .await
+        {
+            Ok(true) => change
+                .into_iter()
+                .for_each(|change| self.notify_presence_observer(job, change)),
             Ok(false) => {},
-            Err(rejected @ Stop::Rejected(_)) => rejection = Some(rejected),
+            Err(rejected @ JobError::Rejected(_)) => rejection = Some(rejected),
             Err(refused) => return Err(refused),
         }
         if let Some(part) = &job.meant.event {
-            self.keep_event(&job.device, part).await?;
+            self.store_event(&job.device, part).await?;
         }
         if let Some(answer) = &job.meant.answer {
             let (client, answer) = (job.device.clone().into(), Request::Answer(answer.clone()));
             drop(self.executions()?.request(&client, answer).await?);
         }
         self.restore(job).await?;
-        let registration = ShadowName::parse(REGISTRATION).expect("we chose it");
+        let registration =
+            ShadowName::parse(REGISTRATION).expect("the constant is a valid shadow name");
         let facts = job.meant.registration.clone();
-        self.report(job, ShadowKind::Named(registration), facts)
+        self.update_reported(job, ShadowKind::Named(registration), facts)
             .await?;
         rejection.map_or(Ok(()), Err)
     }
 
-    /// A device that somebody else speaks for comes into the registry as one does that sends heartbeats.
-    async fn register(&self, job: &Job) -> Result<(), Stop> {
+    /// A device that another client publishes for is registered like one that sends heartbeats.
+    async fn register(&self, job: &Job) -> Result<(), JobError> {
         if job.is_heartbeat() {
-            self.beat(job).await?;
+            self.send_job_heartbeat(job).await?;
         }
-        if job.message.is_none() || self.is_marked(job) {
+        if job.message.is_none() || self.is_assignment_cached(job) {
             return Ok(());
         }
-        let mut is_known = self.mark(&job.profile, &job.device, true).await?;
-        if !is_known && job.is_sign_of_life() {
-            self.beat(job).await?;
-            is_known = self.mark(&job.profile, &job.device, true).await?;
+        let mut is_known = self.assign_profile(&job.profile, &job.device, true).await?;
+        if !is_known && job.counts_as_activity() {
+            self.send_job_heartbeat(job).await?;
+            is_known = self.assign_profile(&job.profile, &job.device, true).await?;
         }
         if is_known {
-            self.remember_marked(job);
+            self.cache_assignment(job);
         }
         Ok(())
     }
 
-    async fn beat(&self, job: &Job) -> Result<(), Stop> {
+    async fn send_job_heartbeat(&self, job: &Job) -> Result<(), JobError> {
         let publisher = job.message.as_ref().and_then(|one| one.publisher.as_ref());
         let heartbeat = Heartbeat {
             principal: publisher.map(ToString::to_string).unwrap_or_default(),
             ip: String::new(),
-            speaker: device::Speaker::Claim,
+            speaker: device::HeartbeatSender::Claim,
         };
         let noted = self.heartbeat(&job.device, heartbeat, None).await?;
-        let taken = || Stop::Rejected("an app uses this name".to_owned());
+        let taken = || JobError::Rejected("an app uses this name".to_owned());
         noted.map(drop).ok_or_else(taken)
     }
 
-    /// Whether anything was written: not if a newer connection of the device has spoken since.
-    async fn report(&self, job: &Job, shadow: ShadowKind, reported: Members) -> Result<bool, Stop> {
+    /// Updates the reported state and returns whether anything was written. Nothing is written if a
+    /// newer connection of the device has superseded this one.
+    async fn update_reported(
+        &self,
+        job: &Job,
+        shadow: ShadowKind,
+        reported: JsonObject,
+    ) -> Result<bool, JobError> {
         if reported.is_empty() {
             return Ok(false);
         }
@@ -201,15 +212,15 @@ impl FleetRouter {
             verb: shadow::Verb::Update,
             payload: format!(r#"{{"state":{{"reported":{reported}}}}}"#).into(),
             origin: job
-                .through()
+                .connection_epoch()
                 .map_or(Origin::Http, |epoch| Origin::Connection {
                     client: job.device.clone().into(),
                     epoch,
                 }),
         };
-        match self.shadow_patiently(&job.device, request).await {
+        match self.shadow_with_long_timeout(&job.device, request).await {
             Ok(shadow::Reply::Accepted(_)) => Ok(true),
-            Ok(shadow::Reply::Rejected(why)) => Err(Stop::Rejected(format!(
+            Ok(shadow::Reply::Rejected(why)) => Err(JobError::Rejected(format!(
                 "the shadow rejected the update: {}",
                 why.error
             ))),
@@ -218,38 +229,39 @@ impl FleetRouter {
         }
     }
 
-    /// One section of the classic shadow.
-    pub(super) async fn section(
+    /// Reads one section of the classic shadow.
+    pub(super) async fn read_shadow_section(
         &self,
         device: &DeviceId,
         section: &str,
-    ) -> Result<Members, Refused> {
+    ) -> Result<JsonObject, Refused> {
         let request = shadow::Request {
             shadow: ShadowKind::Classic,
             verb: shadow::Verb::Get,
             payload: bytes::Bytes::new(),
             origin: Origin::Http,
         };
-        let shadow::Reply::Accepted(body) = self.shadow_patiently(device, request).await? else {
-            return Ok(Members::default());
+        let shadow::Reply::Accepted(body) = self.shadow_with_long_timeout(device, request).await?
+        else {
+            return Ok(JsonObject::default());
         };
         let document = umbel_core::json::members(&String::from_utf8_lossy(&body));
         let document = document.unwrap_or_default();
-        let state = document.get("state").and_then(Json::members);
-        let section = state.and_then(|state| state.get(section)?.members());
+        let state = document.get("state").and_then(Json::as_object);
+        let section = state.and_then(|state| state.get(section)?.as_object());
         Ok(section.cloned().unwrap_or_default())
     }
 
-    async fn keep_event(&self, device: &DeviceId, part: &Part) -> Result<(), Stop> {
+    async fn store_event(&self, device: &DeviceId, part: &EventPart) -> Result<(), JobError> {
         let written = self
             .event_store()?
             .write(device, vec![part.clone()])
             .await?;
         match written.and_then(|mut written| written.outcomes.pop()) {
             Some(Outcome::Created | Outcome::Merged | Outcome::Unchanged) => Ok(()),
-            Some(Outcome::Rejected(why)) if why.is_full() => Err(Stop::Full(why.to_string())),
-            Some(Outcome::Rejected(why)) => Err(Stop::Rejected(why.to_string())),
-            None => Err(Stop::Rejected(
+            Some(Outcome::Rejected(why)) if why.is_full() => Err(JobError::Full(why.to_string())),
+            Some(Outcome::Rejected(why)) => Err(JobError::Rejected(why.to_string())),
+            None => Err(JobError::Rejected(
                 "only registered devices have events".to_owned(),
             )),
         }

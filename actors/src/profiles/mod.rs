@@ -1,5 +1,6 @@
-//! The gateway's part of profiles: a message is interpreted on its publisher's task, its metrics go the way of a stream's, and what
-//! has to be committed waits in a queue of its device ([`queues`]) until it is [applied](apply) at the owner.
+//! Gateway side of profiles. A message is interpreted on its publisher's task, and its metrics are
+//! handled like those of a stream. Changes that need a commit wait in a per-device queue
+//! ([`queues`]) until they are [applied](apply) at the owner.
 
 mod apply;
 mod invocation;
@@ -16,64 +17,67 @@ use tokio::task::AbortHandle;
 use umbel_core::{
     ids::{ClientId, DeviceId, SessionEpoch},
     message::Message,
-    profiles::{Interpretation, Profile, Profiles, is_further_client},
+    profiles::{Interpretation, Profile, Profiles, is_secondary_client},
     streams::Author,
     time::Tick,
     topic::Filter,
 };
 
 use self::{
-    apply::{Job, Speaker},
-    queues::Queues,
+    apply::{Job, MessageSource},
+    queues::JobQueues,
 };
 use crate::{
     model::{EditError, Refused},
     ports::{BoxFuture, PresenceObserver},
     router::FleetRouter,
-    streams::client::Tapped,
+    streams::client::TapOutcome,
 };
 
-/// Devices of which a gateway remembers that they have their profile: some 10 MB.
-const MARKED_MAX: usize = 100_000;
-/// How long that holds for a device that others speak for. It may be deleted meanwhile.
-const MARKED_FOR: std::time::Duration = std::time::Duration::from_mins(1);
+/// Capacity of the gateway's cache of devices that already have a profile: about 10 MB.
+const ASSIGNMENT_CACHE_MAX: usize = 100_000;
+/// Cache TTL for a device that another client publishes for. The device may be deleted in the
+/// meantime.
+const ASSIGNMENT_CACHE_TTL: std::time::Duration = std::time::Duration::from_mins(1);
 
-/// Ready when what a profile makes of a message is committed. Dropping it takes nothing back.
+/// Resolves when the changes that a profile derives from a message are committed. Dropping it does
+/// not cancel them.
 pub type Committed = BoxFuture<'static, Result<(), Refused>>;
 
-/// What a gateway holds for profiles.
+/// A gateway's state for profiles.
 #[derive(Default)]
 pub(crate) struct Interpreter {
-    queues: Queues,
-    /// With the connection that it was found out for, and when.
+    queues: JobQueues,
+    /// Devices known to have a profile, with the connection epoch and the time of the check.
     marked: RwLock<HashMap<DeviceId, (Option<SessionEpoch>, Tick)>>,
     observer: OnceLock<Arc<dyn PresenceObserver>>,
-    /// Looks for broken connections while some profile tells presence.
+    /// Task that watches for broken connections while any profile reports presence.
     watcher: Mutex<Option<AbortHandle>>,
 }
 
 impl FleetRouter {
-    /// Goes by these profiles from now on. Their streams are among [the others](crate::LocalFleet::adopt_streams).
+    /// Replaces the active profiles. Their streams are set together with [the other
+    /// streams](crate::LocalFleet::adopt_streams).
     pub fn adopt_profiles(&self, profiles: Profiles) {
-        let is_watched = profiles.iter().any(|profile| profile.tells_presence());
+        let is_watched = profiles.iter().any(|profile| profile.announces_presence());
         self.0.fleet.common.profiles.store(Arc::new(profiles));
         let mut watcher = self.0.profiles.watcher.lock();
         if is_watched {
-            watcher.get_or_insert_with(|| presence::watch(self));
+            watcher.get_or_insert_with(|| presence::spawn_offline_watcher(self));
         } else if let Some(watcher) = watcher.take() {
             watcher.abort();
         }
     }
 
-    /// Says who hears when devices say that they come or go. Only the first call counts.
+    /// Sets the observer of presence announcements. Only the first call has an effect.
     pub fn observe_presence(&self, observer: Arc<dyn PresenceObserver>) {
         if self.0.profiles.observer.set(observer).is_err() {
             tracing::warn!("a presence observer is already attached");
         }
     }
 
-    /// Shows profiles a message that enters the cluster here.
-    pub(crate) fn interpret(&self, message: &Message, author: Author<'_>, tapped: &mut Tapped) {
+    /// Passes a message that enters the cluster on this node to the profiles.
+    pub(crate) fn interpret(&self, message: &Message, author: Author<'_>, tapped: &mut TapOutcome) {
         let common = &self.0.fleet.common;
         let profiles = common.profiles.load();
         let Some((profile, mut meant)) = profiles.interpret(message, author) else {
@@ -89,13 +93,13 @@ impl FleetRouter {
         {
             tapped
                 .spooled
-                .extend(self.0.pass_on(running, message, decoded, None));
+                .extend(self.0.dispatch_decoded(running, message, decoded, None));
         }
         tapped.committed =
             device.and_then(|device| self.commit(profile, device, meant, message, author));
     }
 
-    /// Commits once more what a profile makes of a message whose acknowledgement was held back.
+    /// Retries the profile's commit for a message whose acknowledgment was withheld.
     pub fn interpret_again(&self, message: &Message, author: Author<'_>) -> Option<Committed> {
         let profiles = self.0.fleet.common.profiles.load();
         let (profile, mut meant) = profiles.interpret(message, author)?;
@@ -111,15 +115,15 @@ impl FleetRouter {
         message: &Message,
         author: Author<'_>,
     ) -> Option<Committed> {
-        // A device that publishes over HTTPS has no connection that would tell whether it is there.
+        // A device that publishes over HTTPS has no connection to derive presence from.
         let over_mqtt = message
             .publisher
             .as_ref()
-            .filter(|_| message.came_through().is_some());
+            .filter(|_| message.publisher_epoch().is_some());
         let speaker = match over_mqtt {
-            Some(client) if client.as_str() == device.as_str() => Speaker::Itself,
-            Some(client) if is_further_client(client, &device) => Speaker::Further,
-            Some(_) | None => Speaker::Other,
+            Some(client) if client.as_str() == device.as_str() => MessageSource::Device,
+            Some(client) if is_secondary_client(client, &device) => MessageSource::SecondaryClient,
+            Some(_) | None => MessageSource::Other,
         };
         let job = Job {
             profile: Arc::clone(profile),
@@ -127,35 +131,37 @@ impl FleetRouter {
             meant,
             message: Some(message.clone()),
             speaker,
-            is_will: matches!(author, Author::Unproven),
+            is_will: matches!(author, Author::Unverified),
         };
-        if !job.meant.is_durable() && !job.is_heartbeat() && self.is_marked(&job) {
+        if !job.meant.is_durable() && !job.is_heartbeat() && self.is_assignment_cached(&job) {
             return None;
         }
-        // The actor of the device publishes a will, and could not take what it would be waiting for.
+        // Awaiting a will would deadlock: the device's actor publishes it and would also have to
+        // process the commit.
         let is_awaited = !job.is_will;
         Some(self.submit(job)).filter(|_| is_awaited)
     }
 
-    fn is_marked(&self, job: &Job) -> bool {
+    fn is_assignment_cached(&self, job: &Job) -> bool {
         let known = self.0.profiles.marked.read().get(&job.device).copied();
         known.is_some_and(|(through, at)| {
-            let is_fresh = || self.0.fleet.common.clock.tick() - at < MARKED_FOR;
-            through == job.through() && (through.is_some() || is_fresh())
+            let is_fresh = || self.0.fleet.common.clock.tick() - at < ASSIGNMENT_CACHE_TTL;
+            through == job.connection_epoch() && (through.is_some() || is_fresh())
         })
     }
 
-    fn remember_marked(&self, job: &Job) {
+    fn cache_assignment(&self, job: &Job) {
         let now = self.0.fleet.common.clock.tick();
         let mut marked = self.0.profiles.marked.write();
-        if marked.len() >= MARKED_MAX {
+        if marked.len() >= ASSIGNMENT_CACHE_MAX {
             marked.clear();
         }
-        marked.insert(job.device.clone(), (job.through(), now));
+        marked.insert(job.device.clone(), (job.connection_epoch(), now));
     }
 
-    /// A client has subscribed. If that is for the commands of a profile, they go to its spelling when this is done.
-    pub fn subscribed(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
+    /// Handles a new subscription. If it is for a profile's commands, they use the client's
+    /// spelling of the topic once the future completes.
+    pub fn on_subscribe(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
         let profiles = self.0.fleet.common.profiles.load();
         profiles.iter().next()?;
         let device = client.as_device()?;
@@ -172,9 +178,9 @@ impl FleetRouter {
         }))
     }
 
-    /// Has the record of a device name its profile, unless it names one. A device of another type is marked only if it `is_sure`
-    /// to be one of this profile. False if there is no such device.
-    pub async fn mark(
+    /// Assigns the profile to a device that has none. A device of another type is assigned only if
+    /// `is_sure` is set. Returns `false` if the device does not exist.
+    pub async fn assign_profile(
         &self,
         profile: &Profile,
         device: &DeviceId,
@@ -185,7 +191,7 @@ impl FleetRouter {
         };
         let said = &view.record.attributes;
         let Some(patch) = profile
-            .mark(said)
+            .assignment_patch(said)
             .filter(|_| is_sure || !profile.is_foreign(said))
         else {
             return Ok(true);
@@ -200,7 +206,7 @@ impl FleetRouter {
                 tracing::warn!(%device, profile = %profile.name, why, "cannot assign the profile to the device");
                 Ok(true)
             },
-            // Somebody was quicker, and may have said what it is.
+            // A concurrent edit may have set the device's type or profile.
             Err(EditError::PreconditionFailed { .. }) => Err(Refused::TooManyInFlight),
             Err(EditError::Refused(why)) => Err(why),
         }

@@ -1,4 +1,5 @@
-//! What devices say of their presence: the record follows it, and the shadow keeps it, so that each change is told once.
+//! Presence that devices announce. It updates the device record and is stored in the shadow, so
+//! that each change is reported once.
 
 use std::sync::Arc;
 
@@ -10,23 +11,24 @@ use umbel_core::{
     profiles::{CONNECTED, Interpretation},
 };
 
-use super::apply::{Job, Speaker};
+use super::apply::{Job, MessageSource};
 use crate::{
     feed::{Delivery, FleetEventKind},
     model::Refused,
     router::FleetRouter,
 };
 
-/// The shadow has to say something else.
+/// A presence change that the shadow does not reflect yet.
 #[derive(Clone, Copy)]
 pub(super) struct PresenceChange {
     pub(super) is_online: bool,
-    /// Of a device that was never there it is no news that it is gone.
+    /// Whether to notify the observer. `false` when a device that was never online goes offline.
     is_news: bool,
 }
 
-/// Has the devices of this node that go without a word, or without a will, count as if they had said it.
-pub(super) fn watch(router: &FleetRouter) -> AbortHandle {
+/// Spawns a task that synthesizes an offline announcement for this node's devices that go offline
+/// without an announcement or a will.
+pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
     let (mut events, router) = (router.events(None), Arc::downgrade(&router.0));
     let watching = tokio::spawn(async move {
         loop {
@@ -40,7 +42,7 @@ pub(super) fn watch(router: &FleetRouter) -> AbortHandle {
             };
             if let FleetEventKind::Presence { presence, .. } = event.kind
                 && presence == Presence::Offline.as_str()
-                && let Some(job) = router.departure(&event.device)
+                && let Some(job) = router.offline_job(&event.device)
             {
                 drop(router.submit(job));
             }
@@ -50,13 +52,13 @@ pub(super) fn watch(router: &FleetRouter) -> AbortHandle {
 }
 
 impl FleetRouter {
-    fn departure(&self, client: &ClientId) -> Option<Job> {
+    fn offline_job(&self, client: &ClientId) -> Option<Job> {
         let (fleet, device) = (&self.0.fleet, client.as_device()?);
         let view = fleet.client(client).ok()??;
         let profiles = fleet.common.profiles.load();
-        let profile = profiles.of(&view.record.attributes)?;
-        // Who said goodbye and is still connected has had its job.
-        (profile.tells_presence() && !view.record.is_connected()).then(|| Job {
+        let profile = profiles.for_device(&view.record.attributes)?;
+        // A device that announced going offline and is still connected has already had its job.
+        (profile.announces_presence() && !view.record.is_connected()).then(|| Job {
             profile: Arc::clone(profile),
             device,
             meant: Interpretation {
@@ -64,12 +66,13 @@ impl FleetRouter {
                 ..Interpretation::default()
             },
             message: None,
-            speaker: Speaker::Other,
+            speaker: MessageSource::Other,
             is_will: true,
         })
     }
 
-    /// Has the record follow what the job says, and tells what the shadow lacks of it.
+    /// Applies the job's presence to the device record and returns the change that the shadow still
+    /// needs.
     pub(super) async fn presence_change(
         &self,
         job: &Job,
@@ -77,12 +80,12 @@ impl FleetRouter {
         let Some(is_online) = job
             .meant
             .presence
-            .filter(|_| job.speaker != Speaker::Further)
+            .filter(|_| job.speaker != MessageSource::SecondaryClient)
         else {
             return Ok(None);
         };
         if job.message.is_some() {
-            let through = job.through();
+            let through = job.connection_epoch();
             self.announce(&job.device, Announcement { is_online, through })
                 .await?;
         }
@@ -96,10 +99,10 @@ impl FleetRouter {
             Presence::Offline
         };
         if presence != Some(said) {
-            // It has come back, or gone, since it said so.
+            // The device's presence has changed since the announcement.
             return Ok(None);
         }
-        let reported = self.section(&job.device, "reported").await?;
+        let reported = self.read_shadow_section(&job.device, "reported").await?;
         let before = reported.get(CONNECTED);
         Ok(
             (before != Some(&Json::Bool(is_online))).then_some(PresenceChange {
@@ -109,7 +112,7 @@ impl FleetRouter {
         )
     }
 
-    pub(super) fn tell(&self, job: &Job, change: PresenceChange) {
+    pub(super) fn notify_presence_observer(&self, job: &Job, change: PresenceChange) {
         if let Some(observer) = self.0.profiles.observer.get().filter(|_| change.is_news) {
             let now = self.0.fleet.common.clock.shared();
             observer.presence_changed(

@@ -1,5 +1,5 @@
-//! What waits to be committed for the devices of profiles. A device has one job under way at a time, so that of two states the
-//! later one stays; one that floods fills its own queue only.
+//! Per-device queues of profile jobs. A device runs one job at a time, so the later of two states
+//! wins. A flooding device fills only its own queue.
 
 use std::collections::{HashMap, VecDeque, hash_map::Entry};
 
@@ -10,39 +10,40 @@ use umbel_core::ids::DeviceId;
 use super::{Committed, apply::Job};
 use crate::{model::Refused, router::FleetRouter};
 
-/// Of all devices: a message of each of 60,000 that come back at once.
+/// Total capacity: one message each from 60,000 devices that reconnect at once.
 const BYTES_MAX: usize = 64 << 20;
-/// Of one device: a thousand small messages, which take it some seconds.
+/// Capacity per device: 1,000 small messages, or a few seconds of work.
 const DEVICE_BYTES_MAX: usize = 1 << 20;
-/// What a job takes beside its message.
-const JOB_BYTES: usize = 1 << 10;
+/// Memory overhead of a job, excluding its message.
+const JOB_OVERHEAD_BYTES: usize = 1 << 10;
 
-type Done = oneshot::Sender<Result<(), Refused>>;
+type ResultSender = oneshot::Sender<Result<(), Refused>>;
 
 #[derive(Default)]
-pub(super) struct Queues(Mutex<State>);
+pub(super) struct JobQueues(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Those that have a task.
+    /// Devices that have a running task.
     devices: HashMap<DeviceId, Queue>,
     bytes: usize,
 }
 
 #[derive(Default)]
 struct Queue {
-    waiting: VecDeque<(Job, Done)>,
+    waiting: VecDeque<(Job, ResultSender)>,
     bytes: usize,
 }
 
 fn weight(job: &Job) -> usize {
     let message = job.message.as_ref();
-    JOB_BYTES + message.map_or(0, |message| message.topic.len() + message.payload.len())
+    JOB_OVERHEAD_BYTES + message.map_or(0, |message| message.topic.len() + message.payload.len())
 }
 
-impl Queues {
-    /// Whether the device needs a task now; the job comes back if there is no room.
-    fn push(&self, job: Job, done: Done) -> Result<bool, Box<Job>> {
+impl JobQueues {
+    /// Queues a job and returns whether the device needs a new task. Returns the job as the error
+    /// if the queue is full.
+    fn push(&self, job: Job, done: ResultSender) -> Result<bool, Box<Job>> {
         let (bytes, mut state) = (weight(&job), self.0.lock());
         let own = state
             .devices
@@ -60,8 +61,9 @@ impl Queues {
         Ok(is_new)
     }
 
-    /// The next job of a device, after one of `done` bytes. With `None` its task ends.
-    fn next(&self, device: &DeviceId, done: usize) -> Option<(Job, Done)> {
+    /// Releases the `done` bytes of the previous job and returns the device's next job. On `None`
+    /// the task must exit.
+    fn next(&self, device: &DeviceId, done: usize) -> Option<(Job, ResultSender)> {
         let mut state = self.0.lock();
         state.bytes -= done;
         let queue = state.devices.get_mut(device)?;
@@ -75,26 +77,26 @@ impl Queues {
 }
 
 impl FleetRouter {
-    /// The job has its place when this returns.
+    /// Queues the job before returning, so jobs run in call order.
     pub(super) fn submit(&self, job: Job) -> Committed {
         let (device, (done, told)) = (job.device.clone(), oneshot::channel());
         match self.0.profiles.queues.push(job, done) {
             Ok(false) => {},
-            Ok(true) => drop(tokio::spawn(self.clone().work_off(device))),
+            Ok(true) => drop(tokio::spawn(self.clone().drain_device_queue(device))),
             Err(job) => {
-                self.give_up(&job, "too many messages are waiting to be stored");
+                self.record_job_failure(&job, "too many messages are waiting to be stored");
                 return Box::pin(std::future::ready(Err(Refused::Overloaded)));
             },
         }
         Box::pin(async move { told.await.unwrap_or(Err(Refused::Stopping)) })
     }
 
-    async fn work_off(self, device: DeviceId) {
+    async fn drain_device_queue(self, device: DeviceId) {
         let mut bytes = 0;
         while let Some((job, done)) = self.0.profiles.queues.next(&device, bytes) {
             bytes = weight(&job);
             let outcome = Box::pin(self.apply(&job)).await;
-            // Nobody waits for a message of QoS 0.
+            // A QoS 0 message has no waiting receiver.
             done.send(outcome).unwrap_or_default();
         }
     }

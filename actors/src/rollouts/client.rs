@@ -1,4 +1,4 @@
-//! Executions of rollouts and commands, wherever their devices live.
+//! Routes requests for rollout and command executions to the shard owners.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,27 +14,25 @@ use umbel_core::{
 use super::{
     queries,
     rpc::{
-        ExecutionCall, ExecutionPage, GetProgress, ListExecutions, ListSiteDevices, Listing, Of,
-        ReleaseDevices, ReleasePresentDevices, SiteListing,
+        ExecutionCall, ExecutionPage, ExecutionScope, GetProgress, ListExecutions, ListSiteDevices,
+        Listing, ReleaseDevices, ReleasePresentDevices, SiteListing,
     },
 };
-use crate::{model::Refused, router::FleetRouter, rpc::route::Patience};
+use crate::{model::Refused, router::FleetRouter, rpc::route::FailoverWait};
 
 /// The executions of the whole cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct Executions(pub(crate) FleetRouter);
 
-/// How far a rollout is.
 #[derive(Clone, Debug, Default)]
 pub struct RolloutProgress {
-    /// In all.
+    /// Totals across all shards.
     pub observed: Observed,
-    /// In each shard.
     pub shards: Vec<(ShardId, Counts)>,
 }
 
 impl FleetRouter {
-    /// There are none before every member of the cluster knows them.
+    /// Fails until every node supports executions.
     pub fn executions(&self) -> Result<Executions, Refused> {
         self.0.require::<ExecutionCall>()?;
         Ok(Executions(self.clone()))
@@ -42,8 +40,8 @@ impl FleetRouter {
 }
 
 impl Executions {
-    /// Works on a request about one device. It is on its way, in order, at the first poll, and waits out a change of owners:
-    /// few devices say twice that they are done.
+    /// Executes a request for one device. The first poll sends it, which preserves order. It waits
+    /// through a failover, because few devices report completion twice.
     pub async fn request(
         &self,
         device: &ClientId,
@@ -55,10 +53,10 @@ impl Executions {
             id: [id.gateway.0, id.boot, id.number],
             request,
         };
-        self.0.0.call_with(request, Patience::Long).await
+        self.0.0.call_with(request, FailoverWait::Long).await
     }
 
-    /// How far each of these rollouts is, in their order. Counts are of all shards, or there are none.
+    /// Returns the progress of each rollout, in input order. Fails unless all shards respond.
     pub async fn progress(&self, rollouts: &[&Rollout]) -> Result<Vec<RolloutProgress>, Refused> {
         let ids: Vec<_> = rollouts.iter().map(|rollout| rollout.id()).collect();
         let mut parts: BTreeMap<u64, Vec<_>> = BTreeMap::new();
@@ -84,20 +82,21 @@ impl Executions {
         Ok(sums.collect())
     }
 
-    /// A page of executions.
     pub async fn list(&self, listing: Listing) -> Result<ExecutionPage, Refused> {
         let request = |shards| ListExecutions {
             shards,
             listing: listing.clone(),
         };
         let pages = match &listing.of {
-            Of::Rollout(_) | Of::Commands => self.0.0.scatter(request).await?,
-            Of::RolloutsOf(device) | Of::CommandsOf(device) => {
+            ExecutionScope::Rollout(_) | ExecutionScope::Commands => {
+                self.0.0.scatter(request).await?
+            },
+            ExecutionScope::RolloutsOf(device) | ExecutionScope::CommandsOf(device) => {
                 let shard = self.0.local().shard(device);
                 let page = self
                     .0
                     .0
-                    .call_shard(shard, request(vec![shard.id]), Patience::Long);
+                    .call_shard(shard, request(vec![shard.id]), FailoverWait::Long);
                 vec![Box::pin(page).await?]
             },
         };
@@ -129,13 +128,14 @@ impl Executions {
         self.request(device, request).await.map(drop)
     }
 
-    /// Whether this node drives rollouts: the owner of the first shard does. Two that both think so do no harm.
+    /// Whether this node drives rollouts, which the owner of the first shard does. Two concurrent
+    /// drivers are harmless.
     pub fn is_driver(&self) -> bool {
         let first = self.0.local().shards.first();
         first.is_some_and(|shard| shard.term().is_ok())
     }
 
-    /// For the driver: releases devices of a rollout until each of these shards has released so many.
+    /// Releases devices of a rollout until each shard reaches its quota. Driver only.
     pub async fn release(&self, rollout: u64, quotas: &[(ShardId, u64)]) -> Result<(), Refused> {
         let request = |shards: Vec<ShardId>| {
             let theirs = quotas.iter().filter(|(shard, _)| shards.contains(shard));
@@ -147,7 +147,8 @@ impl Executions {
         self.0.0.scatter(request).await.map(drop)
     }
 
-    /// The same without absent devices, so a shard may stay below its quota. Owners of release 0.2 cannot leave them out.
+    /// Releases devices but skips absent ones, so a shard may stay below its quota. Owners on
+    /// release 0.2 cannot skip them.
     pub async fn release_present(
         &self,
         rollout: u64,
@@ -166,7 +167,7 @@ impl Executions {
         self.0.0.scatter(request).await.map(drop)
     }
 
-    /// For the driver: publishes an event.
+    /// Publishes an event of the rollout driver.
     pub async fn publish(&self, event: Message) {
         self.0.local().common.outbox.publish(Arc::new(event)).await;
     }

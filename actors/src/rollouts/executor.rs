@@ -1,4 +1,5 @@
-//! The one writer of a shard's executions: decide a batch, commit it, then tell devices, watchers and askers.
+//! The single writer of a shard's executions. It decides a batch, commits it, and then notifies
+//! devices, watchers and callers.
 
 use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -14,16 +15,16 @@ use umbel_core::{
     rollouts::{
         Rollouts,
         execution::{
-            Applied, Batch, COMMAND_RETENTION, Changes, Context, Effect, Key, Reply, Tracker,
+            Batch, COMMAND_RETENTION, Changes, Context, Effect, EffectOutcome, Key, Reply, Tracker,
         },
         jobs,
     },
     shadow::{self, Origin},
 };
-use umbel_storage::{ledger::Refusal, table::Write};
+use umbel_storage::{ledger::ProposeError, table::Write};
 
 use super::{
-    inbox::{Asker, Outcome, Work},
+    inbox::{Outcome, Responder, Work},
     rows,
     site_index::SiteIndex,
 };
@@ -39,15 +40,15 @@ use crate::{
 const REQUESTS_MAX: usize = 256;
 /// Devices of one shard whose actors work for rollouts at once.
 const EFFECTS_MAX: usize = 64;
-/// Before another try, when the shard's log is busy; and how many there are.
+/// Retry delay while the shard's log is busy.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 const BUSY_TRIES: usize = 20;
-/// Before the next look at a shard that could not be written.
+/// Retry delay after a failed write.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// Longest sleep: deadlines are in wall time, which may jump.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
-/// How often commands are looked through for those that are not kept any more.
-const SWEEP_EVERY: Duration = Duration::from_hours(1);
+/// Interval between scans for commands past their retention.
+const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Serves a shard whenever this node owns it.
 pub(super) async fn run(fleet: LocalFleet, shard: Arc<Shard>) {
@@ -57,9 +58,9 @@ pub(super) async fn run(fleet: LocalFleet, shard: Arc<Shard>) {
             fleet: &fleet,
             shard: &shard,
             writer: &writer,
-            sweep: (Instant::now() + SWEEP_EVERY, None),
+            sweep: (Instant::now() + SWEEP_INTERVAL, None),
         };
-        // Nothing of an executor outlives it: the next one begins with the rows.
+        // A restarted executor reloads everything from the rows.
         drop(AssertUnwindSafe(executor.run()).catch_unwind().await);
         counter!(PANICS).increment(1);
         tracing::error!(shard = %shard.id, "the rollout executor panicked; restarting it");
@@ -72,16 +73,16 @@ struct Executor<'a> {
     fleet: &'a LocalFleet,
     shard: &'a Arc<Shard>,
     writer: &'a ShardWriter,
-    /// When commands are swept next, and after which key.
+    /// Time and cursor of the next command sweep.
     sweep: (Instant, Option<String>),
 }
 
-/// What holds as long as every batch is committed in one term.
-struct Tenure {
+/// In-memory state, valid for one term and until a commit fails.
+struct TermState {
     term: Term,
     tracker: Tracker,
     effects: VecDeque<(Key, Effect)>,
-    applying: JoinSet<(Key, Applied)>,
+    applying: JoinSet<(Key, EffectOutcome)>,
 }
 
 impl Executor<'_> {
@@ -91,10 +92,10 @@ impl Executor<'_> {
         let mut tenure = None;
         loop {
             let known = rollouts.borrow_and_update().clone();
-            let idle = self.turn(&mut tenure, known.as_deref()).await;
+            let idle = self.run_batch(&mut tenure, known.as_deref()).await;
             let idle = idle.unwrap_or_else(|why| {
                 shard.executions.refuse_all(why);
-                shard.shown().map_or(SLEEP_MAX, |_| RETRY_AFTER)
+                shard.recovered_term().map_or(SLEEP_MAX, |_| RETRY_AFTER)
             });
             shard
                 .executions
@@ -111,35 +112,36 @@ impl Executor<'_> {
         }
     }
 
-    /// One batch; tells how long there is nothing to do.
-    async fn turn(
+    /// Processes one batch and returns the time until more work is due.
+    async fn run_batch(
         &mut self,
-        kept: &mut Option<Tenure>,
+        kept: &mut Option<TermState>,
         rollouts: Option<&Rollouts>,
     ) -> Result<Duration, Refused> {
-        // A lease that lapses for a moment goes on in the same term.
-        kept.take_if(|tenure| self.shard.shown() != Some(tenure.term));
+        // Keep the state through a brief lease lapse in the same term.
+        kept.take_if(|tenure| self.shard.recovered_term() != Some(tenure.term));
         let term = self.shard.term()?;
-        // Before anything is read, so that no change of a device falls between the two.
+        // Start watching before reading, so that no device change is missed.
         self.shard.executions.watch(true);
         let tenure = match kept.take().filter(|tenure| tenure.term == term) {
             Some(tenure) => kept.insert(tenure),
             None => kept.insert(self.load(term).await?),
         };
-        // Askers come again, as to an owner that still reads its rows.
+        // The local rollouts are outdated. Callers retry, as with an owner that is still
+        // recovering.
         let rollouts = rollouts.filter(|known| known.revision() >= tenure.tracker.revision());
         let rollouts = rollouts.ok_or(Refused::NotOwner)?;
         let mut answers = Vec::new();
         match self.commit(tenure, rollouts, &mut answers).await {
             Ok(changes) => {
-                // A read is true only if this node is still the owner after it.
+                // A read is valid only if this node is still the owner afterward.
                 let is_true = if changes.executions.is_empty() {
-                    self.shard.still(term)
+                    self.shard.ensure_term(term)
                 } else {
                     Ok(())
                 };
                 let has_more = !answers.is_empty() || self.sweep.1.is_some();
-                self.tell(tenure, rollouts, changes);
+                self.publish(tenure, rollouts, changes);
                 for (asker, outcome) in answers {
                     drop(asker.send(is_true.and(outcome)));
                 }
@@ -147,7 +149,7 @@ impl Executor<'_> {
                 let longest = if has_more {
                     Duration::ZERO
                 } else {
-                    tenure.patience()
+                    tenure.max_sleep()
                 };
                 Ok(idle.map_or(longest, |idle| idle.min(longest)))
             },
@@ -157,20 +159,20 @@ impl Executor<'_> {
                 for (asker, _) in answers {
                     drop(asker.send(Err(why)));
                 }
-                // The next turn reads all rows again: not for each request.
+                // Back off, because the next batch reloads all rows.
                 sleep(RETRY_AFTER).await;
                 Ok(Duration::ZERO)
             },
         }
     }
 
-    async fn load(&self, term: Term) -> Result<Tenure, Refused> {
+    async fn load(&self, term: Term) -> Result<TermState, Refused> {
         let _settled = self.writer.lock(self.shard).await?;
         let shard = Arc::clone(self.shard);
         let tracker = spawn_blocking(move || rows::load(&shard)).await;
         let tracker = tracker.unwrap_or(Err(Refused::Stopping))?;
-        *self.shard.executions.sites.lock() = SiteIndex::of(tracker.open());
-        Ok(Tenure {
+        *self.shard.executions.sites.lock() = SiteIndex::from_executions(tracker.open());
+        Ok(TermState {
             term,
             tracker,
             effects: VecDeque::new(),
@@ -180,9 +182,9 @@ impl Executor<'_> {
 
     async fn commit(
         &mut self,
-        tenure: &mut Tenure,
+        tenure: &mut TermState,
         rollouts: &Rollouts,
-        answers: &mut Vec<(Asker, Outcome)>,
+        answers: &mut Vec<(Responder, Outcome)>,
     ) -> Result<Changes, Refused> {
         let mut changes = self.decide(tenure, rollouts, answers)?;
         self.sweep(&mut changes)?;
@@ -200,14 +202,14 @@ impl Executor<'_> {
 
     fn decide(
         &self,
-        tenure: &mut Tenure,
+        tenure: &mut TermState,
         rollouts: &Rollouts,
-        answers: &mut Vec<(Asker, Outcome)>,
+        answers: &mut Vec<(Responder, Outcome)>,
     ) -> Result<Changes, Refused> {
         let (inbox, common) = (&self.shard.executions, &self.shard.common);
         let (plan, now) = (common.configurations.plan(), common.clock.shared());
         for (device, activity) in inbox.take_activities() {
-            tenure.tracker.notice(&device, activity, now);
+            tenure.tracker.on_activity(&device, activity, now);
         }
         let context = Context {
             store: self.shard.as_ref(),
@@ -218,7 +220,7 @@ impl Executor<'_> {
         let mut batch = Batch::begin(&mut tenure.tracker, context)?;
         while let Some(done) = tenure.applying.try_join_next() {
             let (key, applied) = done.map_err(|_panicked| Refused::Restarting)?;
-            batch.applied(&key, applied)?;
+            batch.record_effect_outcome(&key, applied)?;
         }
         while answers.len() < REQUESTS_MAX
             && (answers.is_empty() || !batch.is_full())
@@ -237,8 +239,8 @@ impl Executor<'_> {
             };
             answers.push((asker, Ok(answer)));
         }
-        batch.work()?;
-        Ok(batch.end())
+        batch.reconcile_due()?;
+        Ok(batch.into_changes())
     }
 
     /// Removes old commands, a page with each batch.
@@ -247,7 +249,7 @@ impl Executor<'_> {
         if after.is_none() && *due > Instant::now() {
             return Ok(());
         }
-        *due = Instant::now() + SWEEP_EVERY;
+        *due = Instant::now() + SWEEP_INTERVAL;
         let page = rows::scan(
             self.shard,
             rows::COMMANDS,
@@ -267,10 +269,10 @@ impl Executor<'_> {
     async fn propose(&self, term: Term, writes: Vec<Write>) -> Result<(), Refused> {
         let mut writer = self.writer.lock(self.shard).await?;
         // The batch was decided before the lock was taken.
-        self.shard.still(term)?;
+        self.shard.ensure_term(term)?;
         for _ in 0..BUSY_TRIES {
             let outcome = writer.commit(writes.clone()).await;
-            if outcome != Err(Refusal::Busy.into()) {
+            if outcome != Err(ProposeError::Busy.into()) {
                 return outcome;
             }
             sleep(BUSY_PAUSE).await;
@@ -278,7 +280,7 @@ impl Executor<'_> {
         Err(Refused::Overloaded)
     }
 
-    fn tell(&self, tenure: &mut Tenure, rollouts: &Rollouts, changes: Changes) {
+    fn publish(&self, tenure: &mut TermState, rollouts: &Rollouts, changes: Changes) {
         let common = &self.shard.common;
         let events = changes
             .events
@@ -294,7 +296,8 @@ impl Executor<'_> {
         });
         let under_way: Vec<_> = under_way.collect();
         if !under_way.is_empty() {
-            // A slow subscriber holds up no device, and the broker gives it up after seconds.
+            // A slow subscriber must not block devices. The broker times it out after a few
+            // seconds.
             tokio::spawn(join_all(under_way));
         }
         for execution in changes.events {
@@ -311,7 +314,7 @@ impl Executor<'_> {
             };
             common
                 .feed
-                .tell(execution.updated_at, execution.key.device, kind);
+                .publish(execution.updated_at, execution.key.device, kind);
         }
         tenure.effects.extend(changes.effects);
         while tenure.applying.len() < EFFECTS_MAX
@@ -326,9 +329,9 @@ impl Executor<'_> {
     }
 }
 
-impl Tenure {
-    /// Effects that are under way are collected together, so that they share a commit.
-    fn patience(&self) -> Duration {
+impl TermState {
+    /// Maximum sleep. Running effects are polled together so that they share a commit.
+    fn max_sleep(&self) -> Duration {
         if self.applying.is_empty() {
             SLEEP_MAX
         } else {
@@ -337,10 +340,10 @@ impl Tenure {
     }
 }
 
-/// Has the actor of a device make a change, as it would for anybody.
-async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> Applied {
+/// Applies an effect through the device's actor, like any other request.
+async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> EffectOutcome {
     let Some(device) = key.device.as_device() else {
-        return Applied::Refused("the client is not a device".to_owned());
+        return EffectOutcome::Refused("the client is not a device".to_owned());
     };
     let refused = match effect {
         Effect::Edit(patch, revision) => {
@@ -349,12 +352,12 @@ async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> Applied {
                 .edit(&device, Input::SetAttributes { patch, if_match }, None)
                 .await
             {
-                Ok(_) => return Applied::Done,
-                Err(EditError::Invalid(why)) => return Applied::Refused(why),
+                Ok(_) => return EffectOutcome::Done,
+                Err(EditError::Invalid(why)) => return EffectOutcome::Refused(why),
                 Err(EditError::Refused(why)) => why,
                 Err(
                     EditError::NotFound | EditError::Exists | EditError::PreconditionFailed { .. },
-                ) => return Applied::Unknown,
+                ) => return EffectOutcome::Unknown,
             }
         },
         Effect::Shadow(shadow, payload) => {
@@ -364,10 +367,10 @@ async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> Applied {
                 payload,
                 origin: Origin::Http,
             };
-            match fleet.ask_shadow(&device, request, None).await {
-                Ok(shadow::Reply::Accepted(_)) => return Applied::Done,
+            match fleet.call_shadow(&device, request, None).await {
+                Ok(shadow::Reply::Accepted(_)) => return EffectOutcome::Done,
                 Ok(shadow::Reply::Rejected(why)) => {
-                    return Applied::Refused(format!(
+                    return EffectOutcome::Refused(format!(
                         "the shadow rejected the update: {}",
                         why.error
                     ));
@@ -377,8 +380,8 @@ async fn apply(fleet: &LocalFleet, key: &Key, effect: Effect) -> Applied {
         },
     };
     if matches!(refused, Refused::Quarantined | Refused::TooLarge) {
-        Applied::Refused(refused.to_string())
+        EffectOutcome::Refused(refused.to_string())
     } else {
-        Applied::Unknown
+        EffectOutcome::Unknown
     }
 }

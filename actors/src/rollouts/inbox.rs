@@ -1,4 +1,4 @@
-//! What waits for the executor of a shard.
+//! The work queue of a shard's executor.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,18 +20,18 @@ const WAITING_MAX: usize = 2_048;
 
 pub(super) enum Work {
     Request(ClientId, RequestId, Box<Request>),
-    /// Devices of this rollout, until so many are released.
+    /// Releases devices of a rollout up to the given count.
     Release(u64, u64),
-    /// The same without absent devices.
+    /// Like `Release`, but skips absent devices.
     ReleasePresent(u64, u64),
 }
 
 pub(super) type Outcome = Result<Result<Reply, Rejection>, Refused>;
-pub(super) type Asker = oneshot::Sender<Outcome>;
+pub(super) type Responder = oneshot::Sender<Outcome>;
 
 #[derive(Default)]
 pub(crate) struct Inbox {
-    waiting: Mutex<VecDeque<(Work, Asker)>>,
+    waiting: Mutex<VecDeque<(Work, Responder)>>,
     /// One entry for a device at most.
     activities: Mutex<BTreeMap<ClientId, Activity>>,
     is_watching: AtomicBool,
@@ -40,7 +40,7 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    /// Something of a device is committed. Costs one load while the shard has no execution that could care.
+    /// Records a committed device change. Costs one atomic load if no execution is watching.
     pub(crate) fn notice(&self, device: &ClientId, activity: Activity) {
         if self.is_watching.load(Ordering::SeqCst) {
             let mut activities = self.activities.lock();
@@ -71,7 +71,7 @@ impl Inbox {
         answer.await.unwrap_or(Err(Refused::Restarting))
     }
 
-    pub(super) fn next(&self) -> Option<(Work, Asker)> {
+    pub(super) fn next(&self) -> Option<(Work, Responder)> {
         self.waiting.lock().pop_front()
     }
 

@@ -1,8 +1,8 @@
-//! Executions of rollouts and commands at the owners of their devices.
+//! Executions of rollouts and commands, managed by each device's shard owner.
 //!
-//! Each shard has one [`executor`], which decides all that has come since its last commit and commits it together: a rollout
-//! wakes no actor for a job or a command. Counts and lists are read from the [`rows`], past it. `umbel_core::rollouts::execution` has
-//! every rule.
+//! Each shard has one [`executor`], which processes pending work in batches, so jobs and commands
+//! wake no device actor. Counts and lists are read directly from the [`rows`]. All rules are in
+//! `umbel_core::rollouts::execution`.
 
 pub(crate) mod client;
 mod executor;
@@ -21,15 +21,15 @@ use umbel_core::rollouts::Rollouts;
 
 use crate::fleet::LocalFleet;
 
-pub use self::rpc::{ExecutionPage, Listing, Of, SiteListing};
+pub use self::rpc::{ExecutionPage, ExecutionScope, Listing, SiteListing};
 
 impl LocalFleet {
-    /// Has executions follow these rollouts from now on. The configurations that they name have to be adopted before.
+    /// Replaces the rollouts. The configurations that they reference must be adopted first.
     pub fn adopt_rollouts(&self, rollouts: Arc<Rollouts>) {
         self.common.rollouts.send_replace(Some(rollouts));
     }
 
-    /// Runs the executions of this node's shards, as long as somebody waits for it.
+    /// Runs the executors of this node's shards until the future is dropped.
     pub async fn run_executions(&self) {
         let shards = self.shards.iter();
         let executors = shards.map(|shard| executor::run(self.clone(), Arc::clone(shard)));

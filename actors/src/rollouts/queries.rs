@@ -6,13 +6,12 @@ use umbel_core::rollouts::execution::{Execution, Key, Store as _};
 
 use super::{
     rows,
-    rpc::{ExecutionPage, Listing, Of, ShardProgress},
+    rpc::{ExecutionPage, ExecutionScope, Listing, ShardProgress},
 };
 use crate::{model::Refused, rpc::pagination::trim_page, search::query::PAGE_MAX, shard::Shard};
 
-/// Rows of one shard that are looked at for a page.
-const LOOKS_MAX: usize = 2_048;
-/// What a page weighs at most.
+/// Maximum rows scanned per shard and page.
+const SCAN_MAX: usize = 2_048;
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
 pub(super) fn progress(
@@ -25,7 +24,7 @@ pub(super) fn progress(
         for rollout in rollouts {
             all.push((*rollout, shard.id, rows::progress(shard, *rollout)?));
         }
-        shard.still(term)?;
+        shard.ensure_term(term)?;
     }
     Ok(all)
 }
@@ -35,40 +34,41 @@ pub(super) fn page(shards: &[Arc<Shard>], listing: &Listing) -> Result<Execution
     let portion = 2 * listing.limit.min(PAGE_MAX) / shards.len().max(1) + 8;
     let pages = shards.iter().map(|shard| {
         let term = shard.term()?;
-        let page = of_shard(shard, listing, portion)?;
-        shard.still(term).map(|()| page)
+        let page = scan_shard(shard, listing, portion)?;
+        shard.ensure_term(term).map(|()| page)
     });
     Ok(merge(pages.collect::<Result<_, _>>()?, listing.limit))
 }
 
-fn of_shard(shard: &Shard, listing: &Listing, portion: usize) -> Result<ExecutionPage, Refused> {
+fn scan_shard(shard: &Shard, listing: &Listing, portion: usize) -> Result<ExecutionPage, Refused> {
     let mut page = ExecutionPage::default();
     let prefix = match &listing.of {
-        Of::Commands => rows::COMMANDS.to_owned(),
-        Of::CommandsOf(device) => rows::commands_of(device),
-        Of::Rollout(rollout) => {
+        ExecutionScope::Commands => rows::COMMANDS.to_owned(),
+        ExecutionScope::CommandsOf(device) => rows::command_prefix(device),
+        ExecutionScope::Rollout(rollout) => {
             let counts = rows::progress(shard, *rollout)?.counts;
             let mut wanted = listing.statuses.iter();
             if !listing.statuses.is_empty() && wanted.all(|status| counts.get(*status) == 0) {
                 return Ok(page);
             }
-            rows::of_rollout(*rollout)
+            rows::rollout_prefix(*rollout)
         },
-        Of::RolloutsOf(device) => {
+        ExecutionScope::RolloutsOf(device) => {
             let rollouts = rows::all_progress(shard)?.into_keys();
-            let keys = rollouts.map(|rollout| rows::key(&Key::of(rollout, device.clone())));
+            let keys =
+                rollouts.map(|rollout| rows::key(&Key::for_rollout(rollout, device.clone())));
             for key in keys.filter(|key| Some(key) > listing.after.as_ref()) {
-                take(shard, listing, rows::get(shard, &key)?, &mut page)?;
+                push_matching(shard, listing, rows::get(shard, &key)?, &mut page)?;
             }
             return Ok(page);
         },
     };
     let at_once = portion.min(rows::ROWS);
     page.next.clone_from(&listing.after);
-    for _ in 0..LOOKS_MAX / at_once {
+    for _ in 0..SCAN_MAX / at_once {
         let found = rows::scan(shard, &prefix, page.next.as_deref(), at_once)?;
         page.next = found.get(at_once - 1).map(|last| rows::key(&last.key));
-        take(shard, listing, found, &mut page)?;
+        push_matching(shard, listing, found, &mut page)?;
         if page.next.is_none() || page.executions.len() >= portion {
             break;
         }
@@ -76,7 +76,7 @@ fn of_shard(shard: &Shard, listing: &Listing, portion: usize) -> Result<Executio
     Ok(page)
 }
 
-fn take(
+fn push_matching(
     shard: &Shard,
     listing: &Listing,
     found: impl IntoIterator<Item = Execution>,
@@ -101,7 +101,7 @@ fn take(
     Ok(())
 }
 
-/// Pages as one. What lies behind the end of the shortest look is on the next.
+/// Merges pages. Entries beyond the smallest cursor are left for the next page.
 pub(crate) fn merge(pages: Vec<ExecutionPage>, limit: usize) -> ExecutionPage {
     let cursors: Vec<_> = pages.iter().filter_map(|page| page.next.clone()).collect();
     let mut executions: Vec<_> = pages.into_iter().flat_map(|page| page.executions).collect();
@@ -116,7 +116,7 @@ pub(crate) fn merge(pages: Vec<ExecutionPage>, limit: usize) -> ExecutionPage {
     let mut bytes = 0;
     let overflow = executions.iter().position(|execution| {
         let is_full = bytes > PAGE_BYTES_MAX;
-        bytes += execution.weight();
+        bytes += execution.estimated_bytes();
         is_full
     });
     if let Some(count) = overflow {

@@ -15,10 +15,10 @@ use umbel_core::{
     ids::{ClientId, ShardId},
     query::Query,
     rollouts::execution::{
-        Changes, Execution, Key, Progress, Source, Status, Store, Tracker, Unreadable,
+        Changes, Execution, Key, Progress, RowReadError, Source, Status, Store, Tracker,
     },
     shadow::{Shadow, ShadowKind},
-    sites::{End, Item},
+    sites::{SyncItem, SyncSide},
 };
 use umbel_storage::{
     codec,
@@ -33,18 +33,18 @@ pub(super) const ROWS: usize = 256;
 pub(super) const COMMANDS: &str = "c";
 const PROGRESS: &str = "p";
 
-pub(super) fn of_rollout(rollout: u64) -> String {
+pub(super) fn rollout_prefix(rollout: u64) -> String {
     format!("r{rollout:016x}")
 }
 
-pub(super) fn commands_of(device: &ClientId) -> String {
+pub(super) fn command_prefix(device: &ClientId) -> String {
     format!("{COMMANDS}{device}\0")
 }
 
 pub(super) fn key(key: &Key) -> String {
     match &key.source {
-        Source::Rollout(rollout) => of_rollout(*rollout) + key.device.as_str(),
-        Source::Command(id) => commands_of(&key.device) + id.as_str(),
+        Source::Rollout(rollout) => rollout_prefix(*rollout) + key.device.as_str(),
+        Source::Command(id) => command_prefix(&key.device) + id.as_str(),
     }
 }
 
@@ -52,7 +52,7 @@ fn progress_key(rollout: u64) -> String {
     format!("{PROGRESS}{rollout:016x}")
 }
 
-/// What a batch stores.
+/// Encodes the changes of a batch.
 pub(crate) fn writes(changes: &Changes) -> Result<Vec<Write>, Refused> {
     fn write(key: String, value: Option<&impl Serialize>) -> Result<Write, Refused> {
         match value.map(|value| codec::encode(FORMAT, value)) {
@@ -68,7 +68,7 @@ pub(crate) fn writes(changes: &Changes) -> Result<Vec<Write>, Refused> {
     let purged = changes
         .purged
         .iter()
-        .map(|id| Ok(Write::delete_prefix(Table::Execution, of_rollout(*id))));
+        .map(|id| Ok(Write::delete_prefix(Table::Execution, rollout_prefix(*id))));
     let progress = changes
         .progress
         .iter()
@@ -89,7 +89,7 @@ pub(super) fn progress(shard: &Shard, rollout: u64) -> Result<Progress, Refused>
     Ok(get(shard, &progress_key(rollout))?.unwrap_or_default())
 }
 
-/// There is a bound on rollouts.
+/// Needs no pagination, because the number of rollouts is limited.
 pub(super) fn all_progress(shard: &Shard) -> Result<BTreeMap<u64, Progress>, Refused> {
     let rows = shard
         .rows()
@@ -129,13 +129,13 @@ fn each(shard: &Shard, prefix: &str, mut visit: impl FnMut(&Execution)) -> Resul
     }
 }
 
-/// Reads what has not finished. Rollouts that have nothing left here cost one row each.
+/// Loads the unfinished executions. A finished rollout costs one row.
 pub(super) fn load(shard: &Shard) -> Result<Tracker, Refused> {
     let (progress, now) = (all_progress(shard)?, shard.common.clock.shared());
     let unfinished = progress
         .iter()
         .filter(|(_, one)| one.counts.open() + one.counts.get(Status::Waiting) > 0);
-    let mut prefixes: Vec<_> = unfinished.map(|(id, _)| of_rollout(*id)).collect();
+    let mut prefixes: Vec<_> = unfinished.map(|(id, _)| rollout_prefix(*id)).collect();
     prefixes.push(COMMANDS.to_owned());
     let mut tracker = Tracker::new(progress);
     for prefix in prefixes {
@@ -144,34 +144,34 @@ pub(super) fn load(shard: &Shard) -> Result<Tracker, Refused> {
     Ok(tracker)
 }
 
-/// Whoever found it has logged why.
-impl From<Refused> for Unreadable {
+/// The cause has already been logged.
+impl From<Refused> for RowReadError {
     fn from(_: Refused) -> Self {
         Self
     }
 }
 
-impl From<Unreadable> for Refused {
-    fn from(_: Unreadable) -> Self {
+impl From<RowReadError> for Refused {
+    fn from(_: RowReadError) -> Self {
         Self::Unreadable
     }
 }
 
 impl Store for Shard {
-    fn execution(&self, of: &Key) -> Result<Option<Execution>, Unreadable> {
+    fn execution(&self, of: &Key) -> Result<Option<Execution>, RowReadError> {
         Ok(get(self, &key(of))?)
     }
 
-    fn devices_of(&self, rollout: u64) -> Result<Vec<ClientId>, Unreadable> {
+    fn devices_of(&self, rollout: u64) -> Result<Vec<ClientId>, RowReadError> {
         let mut devices = Vec::new();
-        each(self, &of_rollout(rollout), |one| {
+        each(self, &rollout_prefix(rollout), |one| {
             devices.push(one.key.device.clone());
         })?;
         Ok(devices)
     }
 
     fn owns(&self, device: &ClientId) -> bool {
-        ShardId::of(device.as_str(), self.common.ledger.shards()) == self.id
+        ShardId::for_key(device.as_str(), self.common.ledger.shards()) == self.id
     }
 
     fn candidates(&self, query: &Query) -> Vec<ClientId> {
@@ -179,24 +179,30 @@ impl Store for Shard {
         found.into_iter().map(ClientId::from).collect()
     }
 
-    fn matches(&self, query: &Query, device: &ClientId) -> Result<bool, Unreadable> {
-        let view = device.as_device().map(|device| query::look(self, device));
+    fn matches(&self, query: &Query, device: &ClientId) -> Result<bool, RowReadError> {
+        let view = device
+            .as_device()
+            .map(|device| query::read_device(self, device));
         let view = view.transpose()?.flatten();
         Ok(view.is_some_and(|view| view.record.kind == Kind::Device && query.matches(&view)))
     }
 
-    fn record(&self, device: &ClientId) -> Result<Option<Arc<DeviceRecord>>, Unreadable> {
+    fn record(&self, device: &ClientId) -> Result<Option<Arc<DeviceRecord>>, RowReadError> {
         Ok(self
             .load_device(device)?
             .filter(|record| record.kind == Kind::Device))
     }
 
-    fn shadow(&self, device: &ClientId, kind: &ShadowKind) -> Result<Shadow, Unreadable> {
+    fn shadow(&self, device: &ClientId, kind: &ShadowKind) -> Result<Shadow, RowReadError> {
         Ok(self.rows().shadow(device, kind)?)
     }
 
     fn profile(&self, record: &DeviceRecord) -> Option<Arc<umbel_core::profiles::Profile>> {
-        self.common.profiles.load().of(&record.attributes).cloned()
+        self.common
+            .profiles
+            .load()
+            .for_device(&record.attributes)
+            .cloned()
     }
 
     fn is_unsynced(
@@ -204,15 +210,15 @@ impl Store for Shard {
         device: &ClientId,
         record: &DeviceRecord,
         shadow: Option<&ShadowKind>,
-    ) -> Result<bool, Unreadable> {
+    ) -> Result<bool, RowReadError> {
         let party = self.sites.party(record.attributes.site.as_deref());
-        let party = party.filter(|party| party.end == End::Cloud);
+        let party = party.filter(|party| party.end == SyncSide::Cloud);
         let (Some(party), Some(device)) = (party, device.as_device()) else {
             return Ok(false);
         };
-        let outbox = sites::rows::Changes::new(self.rows(), &party, self.common.clock.shared());
-        let shadow = shadow.map(|kind| Item::Shadow(device.clone(), kind.clone()));
-        for item in shadow.into_iter().chain([Item::Device(device)]) {
+        let outbox = sites::rows::SiteWrites::new(self.rows(), &party, self.common.clock.shared());
+        let shadow = shadow.map(|kind| SyncItem::Shadow(device.clone(), kind.clone()));
+        for item in shadow.into_iter().chain([SyncItem::Device(device)]) {
             if outbox.is_queued(&outbox.load(&item)?)? {
                 return Ok(true);
             }
@@ -220,7 +226,7 @@ impl Store for Shard {
         Ok(false)
     }
 
-    fn certificates(&self, device: &ClientId) -> Result<Vec<String>, Unreadable> {
+    fn certificates(&self, device: &ClientId) -> Result<Vec<String>, RowReadError> {
         let rows = self
             .rows()
             .scan(Table::CertificateOf, &records::prefix(device), None, ROWS)?;

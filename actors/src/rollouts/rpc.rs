@@ -1,4 +1,4 @@
-//! What nodes ask each other about executions of rollouts and commands.
+//! RPC messages for executions of rollouts and commands.
 
 use std::sync::Arc;
 
@@ -41,32 +41,31 @@ responses! {
     }
 }
 
-/// How far a rollout is in a shard.
+/// A rollout's progress in one shard.
 pub(super) type ShardProgress = (u64, ShardId, Progress);
 
-/// Whose executions are listed, and in which order.
+/// The scope and order of an execution listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(
     clippy::enum_variant_names,
     reason = "the rollouts or commands of a device"
 )]
-pub enum Of {
-    /// Those of a rollout, by device.
+pub enum ExecutionScope {
+    /// The executions of a rollout, by device.
     Rollout(u64),
-    /// Those of all rollouts on a device, the oldest rollout first.
+    /// A device's executions of all rollouts, oldest rollout first.
     RolloutsOf(ClientId),
     /// Commands to single devices, by device and id.
     Commands,
-    /// Those to this device, by id.
+    /// The commands to one device, by ID.
     CommandsOf(ClientId),
 }
 
-/// Which executions to list.
+/// Filter and pagination of an execution listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
-    /// Whose.
-    pub of: Of,
-    /// With one of these; any if there are none.
+    pub of: ExecutionScope,
+    /// Matches any of these. Empty matches all.
     pub statuses: Vec<Status>,
     /// Only commands of this name.
     pub command: Option<Name>,
@@ -74,7 +73,6 @@ pub struct Listing {
     pub among: Option<Query>,
     /// [`ExecutionPage::next`] of the page before.
     pub after: Option<String>,
-    /// At most so many.
     pub limit: usize,
 }
 
@@ -94,13 +92,12 @@ pub struct SiteListing {
 /// A page of executions. With a filter it may be short, or empty, and still have a next one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecutionPage {
-    /// Them.
     pub executions: Vec<Execution>,
-    /// Where the next page begins, if there may be more.
+    /// Pagination cursor, if there may be more.
     pub next: Option<String>,
 }
 
-/// About one device.
+/// A request for one device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecutionCall {
     pub device: ClientId,
@@ -116,7 +113,7 @@ impl Rpc for ExecutionCall {
     }
 
     fn is_write(&self) -> bool {
-        self.request.is_change()
+        self.request.is_mutation()
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
@@ -126,7 +123,7 @@ impl Rpc for ExecutionCall {
     }
 }
 
-/// Release devices of this rollout, until each of these shards has released so many. Twice is once.
+/// Releases devices of a rollout up to a count per shard. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseDevices {
     pub rollout: u64,
@@ -144,7 +141,7 @@ impl Rpc for ReleaseDevices {
     }
 }
 
-/// How far these shards are with these rollouts.
+/// Requests the progress of rollouts in these shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetProgress {
     pub shards: Vec<ShardId>,
@@ -221,7 +218,7 @@ async fn release(
         .map(|(shard, up_to)| (shard, work(up_to)))
         .collect();
     let released = works.into_iter().map(|(shard, work)| async move {
-        let shard = fleet.numbered(shard).ok_or(Refused::NotOwner)?;
+        let shard = fleet.shard_by_id(shard).ok_or(Refused::NotOwner)?;
         shard.executions.submit(work).await
     });
     try_join_all(released).await.map(drop)

@@ -9,7 +9,7 @@ use umbel_core::{
 
 use super::rpc::SiteListing;
 
-/// Follows what is committed. It is empty in a cluster without sites.
+/// Mirrors the committed state. Empty in a cluster without sites.
 #[derive(Default)]
 pub(super) struct SiteIndex(BTreeMap<String, Commands>);
 
@@ -21,7 +21,7 @@ struct Commands {
 }
 
 impl SiteIndex {
-    pub(super) fn of<'a>(open: impl Iterator<Item = &'a Execution>) -> Self {
+    pub(super) fn from_executions<'a>(open: impl Iterator<Item = &'a Execution>) -> Self {
         let mut index = Self::default();
         open.for_each(|execution| index.insert(execution));
         index
@@ -65,7 +65,7 @@ impl SiteIndex {
             &commands.open
         };
         let keys = match &listing.after {
-            Some(after) => keys.range(Key::of(0, after.clone())..),
+            Some(after) => keys.range(Key::for_rollout(0, after.clone())..),
             None => keys.range::<Key, _>(..),
         };
         let mut last = listing.after.as_ref();

@@ -1,4 +1,4 @@
-//! Nothing is told of an execution before it is committed, and what is stored and sent keeps its bytes.
+//! Executions are published only after they are committed, and their encodings are stable.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use umbel_core::{
     catalog::Catalog,
     ids::{Name, ShardId},
     rollouts::{
-        Cancel, Order,
+        Cancel, RolloutOperation,
         execution::{
             self, Changes, Code, Delivery, Execution, Invocation, Key, Progress, Response, Source,
             Status, StepTimer, Task, Update,
@@ -14,13 +14,14 @@ use umbel_core::{
     },
     time::Timestamp,
 };
-use umbel_storage::{ledger::Refusal, table::Operation};
+use umbel_storage::{ledger::ProposeError, table::Operation};
 
 use super::{
     rows,
     rpc::{
-        ExecutionCall, ExecutionPage, GetProgress, ListExecutions, ListSiteDevices, Listing, Of,
-        ReleaseDevices, ReleasePresentDevices, RolloutRequest, RolloutResponse, SiteListing,
+        ExecutionCall, ExecutionPage, ExecutionScope, GetProgress, ListExecutions, ListSiteDevices,
+        Listing, ReleaseDevices, ReleasePresentDevices, RolloutRequest, RolloutResponse,
+        SiteListing,
     },
 };
 use crate::{
@@ -44,7 +45,7 @@ fn invocation() -> Box<Invocation> {
     })
 }
 
-fn listing(of: Of) -> Listing {
+fn listing(of: ExecutionScope) -> Listing {
     Listing {
         of,
         statuses: vec![Status::Sent],
@@ -55,9 +56,9 @@ fn listing(of: Of) -> Listing {
     }
 }
 
-impl World {
+impl Fixture {
     async fn with_executions() -> Self {
-        let world = Self::new(quick()).await;
+        let world = Self::new(fast_config()).await;
         let fleet = world.router.local().clone();
         fleet.adopt_rollouts(Arc::default());
         tokio::spawn(async move { fleet.run_executions().await });
@@ -72,9 +73,9 @@ impl World {
 }
 
 #[tokio::test]
-async fn a_command_is_published_after_its_commit_and_one_that_is_refused_is_forgotten() {
-    let world = World::with_executions().await;
-    world.ledger.refuse(Some(Refusal::StorageFull));
+async fn a_command_is_published_only_after_a_successful_commit() {
+    let world = Fixture::with_executions().await;
+    world.ledger.refuse(Some(ProposeError::StorageFull));
     assert_eq!(
         world.invoke("d", "c").await.unwrap(),
         Err(Refused::StorageFull)
@@ -95,8 +96,8 @@ async fn a_command_is_published_after_its_commit_and_one_that_is_refused_is_forg
 }
 
 #[tokio::test]
-async fn many_commands_share_few_commits_and_pages_have_each_once() {
-    let world = World::with_executions().await;
+async fn commands_are_batched_and_paginated_without_duplicates() {
+    let world = Fixture::with_executions().await;
     let devices: Vec<_> = (100..400).map(|n| format!("d{n}")).collect();
     let asked: Vec<_> = devices
         .iter()
@@ -110,7 +111,7 @@ async fn many_commands_share_few_commits_and_pages_have_each_once() {
         "{}",
         world.ledger.proposals()
     );
-    let (mut listing, mut listed) = (listing(Of::Commands), Vec::new());
+    let (mut listing, mut listed) = (listing(ExecutionScope::Commands), Vec::new());
     loop {
         let page = world
             .router
@@ -129,7 +130,7 @@ async fn many_commands_share_few_commits_and_pages_have_each_once() {
 }
 
 #[test]
-fn rows_of_executions_keep_their_bytes() {
+fn execution_row_encoding_is_stable() {
     let mut changes = Changes::default();
     for (source, task) in [
         (Source::Rollout(3), Task::Job(None)),
@@ -173,7 +174,7 @@ fn rows_of_executions_keep_their_bytes() {
 }
 
 #[test]
-fn messages_about_executions_keep_their_bytes() {
+fn execution_rpc_encoding_is_stable() {
     let update = Update {
         namespace: None,
         job: name("j"),
@@ -214,7 +215,7 @@ fn messages_about_executions_keep_their_bytes() {
         }),
         RolloutRequest::List(ListExecutions {
             shards: vec![ShardId(4)],
-            listing: listing(Of::CommandsOf(client("d"))),
+            listing: listing(ExecutionScope::CommandsOf(client("d"))),
         }),
         RolloutRequest::ReleasePresent(ReleasePresentDevices {
             rollout: 3,
@@ -237,7 +238,7 @@ fn messages_about_executions_keep_their_bytes() {
     );
     let told = [
         RolloutResponse::Reply(Ok(execution::Reply::default())),
-        RolloutResponse::Reply(Err(Code::InternalError.because("m"))),
+        RolloutResponse::Reply(Err(Code::InternalError.with_message("m"))),
         RolloutResponse::Page(ExecutionPage::default()),
     ];
     assert_eq!(
@@ -245,13 +246,14 @@ fn messages_about_executions_keep_their_bytes() {
             .to_vec(),
         ["1800000000", "18000109016d00", "18030000"]
     );
-    let order = umbel_core::catalog::Verb::Steer(Order::Abort(Cancel::All).because("r"));
+    let order =
+        umbel_core::catalog::Verb::Steer(RolloutOperation::Abort(Cancel::All).with_reason("r"));
     assert_eq!(hex(&order), "06040201017200");
 }
 
 #[test]
-fn an_answer_through_a_profile_keeps_its_bytes() {
-    let answer = umbel_core::profiles::Answer {
+fn profile_response_encoding_is_stable() {
+    let answer = umbel_core::profiles::CommandResponse {
         keys: vec!["k".to_owned()],
         failure: Some("f".to_owned()),
         payload: "p".to_owned(),
@@ -263,7 +265,7 @@ fn an_answer_through_a_profile_keeps_its_bytes() {
 }
 
 #[test]
-fn messages_about_the_commands_of_a_site_keep_their_bytes() {
+fn site_command_rpc_encoding_is_stable() {
     let listing = SiteListing {
         site: "s".to_owned(),
         is_only_unconfirmed: true,

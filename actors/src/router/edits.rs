@@ -1,4 +1,4 @@
-//! What operators change, wherever the device lives.
+//! Routes registry edits to the shard owner of the device.
 
 use bytes::Bytes;
 use umbel_core::{device::Input, ids::DeviceId};
@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl FleetRouter {
-    /// Lists a device, with attributes given as a merge patch of none.
+    /// Registers a device. `patch` is a merge patch applied to empty attributes.
     pub async fn create_device(
         &self,
         device: &DeviceId,
@@ -22,7 +22,7 @@ impl FleetRouter {
         self.edit(device, input, Edit::Create { patch }).await
     }
 
-    /// Changes what is said of a device by a JSON merge patch, if it still has the revision named.
+    /// Applies a JSON merge patch to a device's attributes, if its revision matches `if_match`.
     pub async fn set_attributes(
         &self,
         device: &DeviceId,
@@ -37,7 +37,8 @@ impl FleetRouter {
             .await
     }
 
-    /// Deletes a device, if it still has the revision named. Its connection is ended; its shadows stay.
+    /// Deletes a device, if its revision matches `if_match`. Closes its connection and keeps its
+    /// shadows.
     pub async fn delete_device(
         &self,
         device: &DeviceId,
@@ -45,12 +46,16 @@ impl FleetRouter {
     ) -> Result<(), EditError> {
         let fleet = &self.0.fleet;
         if fleet.shard(&device.clone().into()).term().is_ok() {
-            match self.0.here(fleet.delete(device, if_match, None)).await {
+            match self
+                .0
+                .await_local(fleet.delete(device, if_match, None))
+                .await
+            {
                 Err(EditError::Refused(Refused::NotOwner)) => {},
                 done => return done,
             }
         }
-        self.ask_edit(device, Edit::Delete { if_match })
+        self.route_edit(device, Edit::Delete { if_match })
             .await
             .map(drop)
     }
@@ -63,16 +68,16 @@ impl FleetRouter {
     ) -> Result<DeviceView, EditError> {
         let fleet = &self.0.fleet;
         if fleet.shard(&device.clone().into()).term().is_ok() {
-            match self.0.here(fleet.edit(device, input, None)).await {
+            match self.0.await_local(fleet.edit(device, input, None)).await {
                 Err(EditError::Refused(Refused::NotOwner)) => {},
                 done => return done,
             }
         }
-        let view = self.ask_edit(device, edit).await?;
+        let view = self.route_edit(device, edit).await?;
         view.ok_or(EditError::Refused(Refused::Unknown))
     }
 
-    async fn ask_edit(&self, device: &DeviceId, edit: Edit) -> EditReply {
+    async fn route_edit(&self, device: &DeviceId, edit: Edit) -> EditReply {
         let request = EditDevice {
             call: self.0.new_call(),
             device: device.clone(),

@@ -1,8 +1,8 @@
-//! Router of the cluster: sends each command to the owner of its device.
+//! Cluster router: sends each command to the shard owner of its device.
 //!
-//! A verb whose device lives on this node goes straight to its actor: nothing is encoded, no task is made. Otherwise it
-//! goes to the owner as a [`FleetRequest`]. What this node holds as a gateway stands in `gateway/connections.rs`; what it
-//! does about it now and then, in `gateway/reconciliation.rs`.
+//! A command for a local device goes straight to its actor, without encoding or spawning a task.
+//! Any other command goes to the owner as a [`FleetRequest`]. `gateway/connections.rs` holds this
+//! node's connection state, and `gateway/reconciliation.rs` the periodic work on it.
 
 mod edits;
 mod shadows;
@@ -33,10 +33,10 @@ use crate::{
         rpc::{GetClient, ListNamedShadows, Unquarantine},
     },
     gateway::{
-        activity::{Opened, Pulse},
-        concurrency::Turns,
+        activity::{ActivityHandle, OpenedSession},
+        concurrency::ShardLimiter,
         connections::{Disclaimed, Gateway},
-        reconciliation::Rounds,
+        reconciliation::GatewayTasks,
         rpc::{MarkConnectionLost, OpenSession, RecordClientError, RecordDisconnects},
     },
     metrics::ForwardMeters,
@@ -45,31 +45,35 @@ use crate::{
     profiles,
     rpc::{
         Call, FleetRequest, FleetResponse, RequestId,
-        route::{Orphans, Patience, Way},
+        route::{FailoverWait, OwnerlessShards, Route},
         server,
     },
-    streams::forwarding::Queues,
+    streams::forwarding::ReportQueues,
 };
 
-/// How long things may take between nodes.
+/// Timeouts and intervals of requests between nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// A question is answered or given up within this. A shard that loses its owner has another after 1.5 s at the
-    /// median, so most requests survive a failover; longer would hold a client's window up for requests that are late.
+    /// Request timeout. The median failover takes 1.5 s, so most requests survive one. A longer
+    /// timeout would block a client's in-flight window with late requests.
     pub deadline: Duration,
-    /// The same for the shadow requests of clients that cannot be told "not now" and would lose their connection. Shorter
-    /// than request ids are remembered, so that an update is applied once however late its answer is.
+    /// Timeout of shadow requests from clients that cannot be told to retry and would be
+    /// disconnected instead. Shorter than the retention of request IDs, so an update is applied
+    /// once however late its response is.
     pub patient_deadline: Duration,
-    /// A shard that nobody has served for so long is refused at once: two election timeouts at their longest.
+    /// Requests fail fast once a shard has had no owner for this long: twice the maximum election
+    /// timeout.
     pub nobody_within: Duration,
-    /// Signs of life are reported to owners so often. They are for people; what depends on silence, the gateway sees.
+    /// Interval at which client activity is reported to owners. For display only: the gateway
+    /// itself detects idle clients.
     pub touches_every: Duration,
-    /// Everything this node holds is compared with its owners once in this time, whatever happened.
+    /// Interval of the unconditional reconciliation of all this node's connections with their
+    /// owners.
     pub compare_all_every: Duration,
-    /// Between two tries of what could not be told.
+    /// Retry interval of failed notifications to owners.
     pub retry_every: Duration,
-    /// A command that was given up so long ago is not on its way any more: three times the deadline, because what was
-    /// sent last may have waited in queues.
+    /// Time after which an abandoned command can no longer be in flight. Three times `deadline`,
+    /// because the last attempt may have waited in queues.
     pub sure_after: Duration,
 }
 
@@ -87,11 +91,11 @@ impl Default for Timing {
     }
 }
 
-/// A newer connection of the client took this one over before anybody was told that it was open.
+/// A newer connection of the client took over before this one was acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Superseded;
 
-/// Every device and application of the cluster, by name. Cheap to clone.
+/// Routes requests to any device or application in the cluster by ID. Cheap to clone.
 #[derive(Clone)]
 pub struct FleetRouter(pub(crate) Arc<Inner>);
 
@@ -103,24 +107,25 @@ pub(crate) struct Inner {
     pub(crate) boot: u64,
     pub(crate) timing: Timing,
     pub(crate) gateway: Gateway,
-    pub(crate) orphans: Orphans,
-    /// Connects that are under way.
-    pub(crate) turns: Turns,
-    /// Ends that are under way one by one. Of a fleet that goes all at once most are told together, by the rounds.
-    pub(crate) ends: Turns,
-    /// Ends wait for the rounds.
+    pub(crate) orphans: OwnerlessShards,
+    /// Limits in-flight connects.
+    pub(crate) turns: ShardLimiter,
+    /// Limits disconnects that are sent individually. In a mass disconnect, the background task
+    /// sends most of them in batches.
+    pub(crate) ends: ShardLimiter,
+    /// Whether disconnects are waiting for the background task.
     pub(crate) has_left: AtomicBool,
-    /// Shards to compare with their owner although nothing moved.
+    /// Shards to reconcile even though their owner has not changed.
     pub(crate) dirty: Mutex<BTreeSet<ShardId>>,
     pub(crate) prompt: Notify,
     pub(crate) numbers: AtomicU64,
-    /// Counts what was noted in the audit log, so that all shards take turns.
+    /// Counts audit log writes, to pick shards round-robin.
     pub(crate) entries: AtomicUsize,
-    /// Reports on their way to owners.
-    pub(crate) reports: Queues,
-    /// Messages of controllers that wait for their metadata.
+    /// Reports queued for their shard owners.
+    pub(crate) reports: ReportQueues,
+    /// Controller messages waiting for their metadata.
     pub(crate) frames: frames::FrameQueue,
-    /// Whoever changes that metadata through this node.
+    /// Serializes this node's edits of controller metadata.
     pub(crate) metadata_edits: tokio::sync::Mutex<()>,
     pub(crate) sinks: OnceLock<Arc<dyn SinkPort>>,
     pub(crate) profiles: profiles::Interpreter,
@@ -128,8 +133,8 @@ pub(crate) struct Inner {
 }
 
 impl FleetRouter {
-    /// The face of all devices, on the node of this fleet. The rounds begin when this returns.
-    pub fn start(fleet: LocalFleet, peers: Arc<dyn Peers>, timing: Timing) -> (Self, Rounds) {
+    /// Creates the router for the node of `fleet` and starts its background tasks.
+    pub fn start(fleet: LocalFleet, peers: Arc<dyn Peers>, timing: Timing) -> (Self, GatewayTasks) {
         let common = Arc::clone(&fleet.common);
         let nodes = Arc::clone(&common.nodes);
         let shards = fleet.shards.len();
@@ -140,15 +145,15 @@ impl FleetRouter {
             peers,
             timing,
             gateway: Gateway::new(shards),
-            orphans: Orphans::new(shards),
-            turns: Turns::of_connects(shards),
-            ends: Turns::of_ends(shards),
+            orphans: OwnerlessShards::new(shards),
+            turns: ShardLimiter::for_connects(shards),
+            ends: ShardLimiter::for_disconnects(shards),
             has_left: AtomicBool::new(false),
             dirty: Mutex::default(),
             prompt: Notify::new(),
             numbers: AtomicU64::new(0),
             entries: AtomicUsize::new(0),
-            reports: Queues::new(shards),
+            reports: ReportQueues::new(shards),
             frames: frames::FrameQueue::default(),
             metadata_edits: tokio::sync::Mutex::default(),
             sinks: OnceLock::new(),
@@ -157,39 +162,43 @@ impl FleetRouter {
             fleet,
         }));
         let gateways: Weak<Inner> = Arc::downgrade(&router.0);
-        common.ask_through(gateways);
-        let rounds = Rounds::start(Arc::clone(&router.0));
+        common.attach_router(gateways);
+        let rounds = GatewayTasks::start(Arc::clone(&router.0));
         (router, rounds)
     }
 
-    /// The devices of this node.
+    /// Returns the devices that this node owns.
     pub fn local(&self) -> &LocalFleet {
         &self.0.fleet
     }
 
-    /// Answers another node.
+    /// Handles a request from another node.
     pub async fn serve(&self, from: NodeId, request: FleetRequest) -> FleetResponse {
         server::serve(&self.0.fleet, from, request).await
     }
 
-    /// As [`Self::open`]; a connection that was taken over at once counts as one of which nobody knows.
-    pub async fn connect(&self, client: &ClientId, connect: Connect) -> Result<Opened, Refused> {
+    /// Like [`Self::open`], but reports an immediate takeover as `Refused::Unknown`.
+    pub async fn connect(
+        &self,
+        client: &ClientId,
+        connect: Connect,
+    ) -> Result<OpenedSession, Refused> {
         let opened = self.open(client, connect).await?;
         opened.map_err(|Superseded| Refused::Unknown)
     }
 
-    /// Opens a session of a connection to this node. Its epoch is committed before this returns.
+    /// Opens a session for a connection to this node. Its epoch is committed before this returns.
     pub async fn open(
         &self,
         client: &ClientId,
         connect: Connect,
-    ) -> Result<Result<Opened, Superseded>, Refused> {
+    ) -> Result<Result<OpenedSession, Superseded>, Refused> {
         let inner = &self.0;
         let shard = inner.fleet.shard(client);
-        let opening = inner.gateway.opening(shard.id, client);
-        let ended = opening.ended();
+        let opening = inner.gateway.begin_connect(shard.id, client);
+        let ended = opening.previous_disconnect();
         let local = match shard.term() {
-            Ok(_) => match self.connect_here(client, connect.clone(), ended).await {
+            Ok(_) => match self.connect_local(client, connect.clone(), ended).await {
                 Err(Refused::NotOwner) => None,
                 done => Some(done),
             },
@@ -205,28 +214,31 @@ impl FleetRouter {
                 connect,
                 ended,
             });
-            inner.call_shard(shard, request, Patience::Short).await
+            inner.call_shard(shard, request, FailoverWait::Short).await
         };
         let mut is_superseded = false;
         let held = opened.and_then(|opened| {
             let now = inner.fleet.common.clock.tick();
-            let beat = opening.opened(opened.epoch, now);
+            let beat = opening.complete(opened.epoch, now);
             beat.map(|beat| (opened, beat)).map_err(|Disclaimed| {
-                is_superseded = true; // a newer connection has its place
+                is_superseded = true; // a newer connection took over
                 Refused::Unknown
             })
         });
         match held {
             Ok((opened, beat)) => {
                 let slot = is_local.then(|| inner.fleet.touched_slot(client)).flatten();
-                Ok(Ok(Opened::new(opened, Pulse::new(slot, beat))))
+                Ok(Ok(OpenedSession::new(
+                    opened,
+                    ActivityHandle::new(slot, beat),
+                )))
             },
             Err(why) => {
-                // It may be recorded as connected here.
+                // The owner may have recorded the client as connected to this node.
                 let is_in_doubt = matches!(why, Refused::Unknown | Refused::Restarting);
-                if is_in_doubt && !opening.doubt(Instant::now()) {
+                if is_in_doubt && !opening.abandon(Instant::now()) {
                     drop(opening);
-                    inner.soil(shard.id);
+                    inner.mark_dirty(shard.id);
                 }
                 if is_superseded {
                     Ok(Err(Superseded))
@@ -237,22 +249,24 @@ impl FleetRouter {
         }
     }
 
-    async fn connect_here(
+    async fn connect_local(
         &self,
         client: &ClientId,
         connect: Connect,
         ended: Option<Disconnect>,
     ) -> Result<umbel_core::device::Opened, Refused> {
         let fleet = &self.0.fleet;
-        let _turn = self.0.turns.take(fleet.shard(client).id).await?;
+        let _turn = self.0.turns.acquire(fleet.shard(client).id).await?;
         if let Some(end) = ended {
-            self.0.here(fleet.end(client, end)).await?;
+            self.0
+                .await_local(fleet.record_disconnect(client, end))
+                .await?;
         }
-        self.0.here(fleet.open(client, connect, None)).await
+        self.0.await_local(fleet.open(client, connect, None)).await
     }
 
-    /// Records that a connection of this node ended. An end that cannot be recorded now, or that is one of many, is kept and
-    /// told until it is recorded, so the caller need not repeat it.
+    /// Records a disconnect on this node. If that fails, or too many are in flight, the disconnect
+    /// is queued and retried until it is recorded, so the caller need not retry.
     pub async fn disconnect(
         &self,
         client: &ClientId,
@@ -269,18 +283,22 @@ impl FleetRouter {
             with_will,
         };
         let shard = inner.fleet.shard(client);
-        if !inner.gateway.end(shard.id, client, end) {
+        if !inner.gateway.queue_disconnect(shard.id, client, end) {
             return Ok(());
         }
-        let Some(_turn) = inner.ends.try_take(shard.id) else {
-            // Told together they share log entries, and nobody has to wait meanwhile.
+        let Some(_turn) = inner.ends.try_acquire(shard.id) else {
+            // Batched disconnects share log entries, and the caller does not have to wait.
             if !inner.has_left.swap(true, Ordering::AcqRel) {
                 inner.prompt.notify_one();
             }
             return Ok(());
         };
         let told = match shard.term() {
-            Ok(_) => inner.here(inner.fleet.end(client, end)).await,
+            Ok(_) => {
+                inner
+                    .await_local(inner.fleet.record_disconnect(client, end))
+                    .await
+            },
             Err(_elsewhere) => {
                 let ends = vec![(client.clone(), end)];
                 let shard_id = shard.id;
@@ -288,71 +306,73 @@ impl FleetRouter {
                     shard: shard_id,
                     ends,
                 };
-                match inner.call_shard(shard, request, Patience::Short).await {
+                match inner.call_shard(shard, request, FailoverWait::Short).await {
                     Ok(recorded) if recorded.is_empty() => Err(Refused::Overloaded),
                     recorded => recorded.map(drop),
                 }
             },
         };
         if told.is_ok() {
-            inner.gateway.recorded(shard.id, client, epoch);
+            inner.gateway.clear_disconnect(shard.id, client, epoch);
         }
         told
     }
 
-    /// Gives a connection of this node up without a word: its client is stale, and offline only if it does not come
-    /// back, here or elsewhere, within its grace. For a node that sends its clients away.
-    pub async fn lost(&self, client: &ClientId, epoch: SessionEpoch) -> Result<(), Refused> {
+    /// Drops a connection of this node without recording a disconnect. The client becomes stale,
+    /// and goes offline only if it does not reconnect to any node within its grace period. Used
+    /// when a node drains its clients.
+    pub async fn mark_lost(&self, client: &ClientId, epoch: SessionEpoch) -> Result<(), Refused> {
         let inner = &self.0;
         let shard = inner.fleet.shard(client);
-        inner.gateway.forget(shard.id, client, epoch);
+        inner.gateway.remove_connection(shard.id, client, epoch);
         let client = client.clone();
         let marked = inner.call(MarkConnectionLost { client, epoch }).await;
-        marked.inspect_err(|_| inner.soil(shard.id))
+        marked.inspect_err(|_| inner.mark_dirty(shard.id))
     }
 
-    /// An owner wants a connection of this node ended that is not there, or not yet: what is held of its shard is
-    /// compared with the owner soon.
-    pub fn missed(&self, client: &ClientId) {
+    /// Schedules reconciliation of the client's shard. Called when an owner evicts a connection
+    /// that this node does not have, or not yet.
+    pub fn on_missed_eviction(&self, client: &ClientId) {
         let inner = &self.0;
         let shard = inner.fleet.shard(client).id;
-        if inner.gateway.knows(shard, client) {
-            // At the next look around, which bounds what a peer can make this node do.
+        if inner.gateway.tracks_client(shard, client) {
+            // Deferred to the next periodic pass, which bounds the work a peer can cause on this
+            // node.
             inner.dirty.lock().insert(shard);
         }
     }
 
-    /// Has the record of a client say what was refused to it, or why its connection failed. Best effort: an owner that is
-    /// out of reach, or of a release that has no word for it, does not hear of it.
-    pub fn failed(&self, client: &ClientId, message: String) {
+    /// Stores a rejection or connection error in the client's record. Best effort: the error is
+    /// dropped if the owner is unreachable or its release does not support the request.
+    pub fn record_error(&self, client: &ClientId, message: String) {
         let inner = &self.0;
-        match inner.way(inner.fleet.shard(client)) {
-            Way::Here => inner.fleet.failed(client, message),
-            Way::There(owner) => {
+        match inner.find_route(inner.fleet.shard(client)) {
+            Route::Local => inner.fleet.record_error(client, message),
+            Route::Remote(owner) => {
                 let client = client.clone();
                 if let Err(error) = inner.notify(owner.node, RecordClientError { client, message })
                 {
                     tracing::debug!(%error, "cannot send a client's error to the owner");
                 }
             },
-            Way::Nowhere => {},
+            Route::Unavailable => {},
         }
     }
 
-    /// Whether anything is remembered of a client here.
+    /// Whether the gateway has any state for the client.
     #[cfg(test)]
-    pub(crate) fn knows(&self, client: &ClientId) -> bool {
+    pub(crate) fn tracks_client(&self, client: &ClientId) -> bool {
         let shard = self.0.fleet.shard(client).id;
-        self.0.gateway.knows(shard, client)
+        self.0.gateway.tracks_client(shard, client)
     }
 
-    /// One device, as it is committed. Wakes nobody.
+    /// Reads the committed state of a device without waking its actor.
     pub async fn device(&self, device: &DeviceId) -> Result<Option<DeviceView>, Refused> {
         let view = self.client(&device.clone().into()).await?;
         Ok(view.filter(fleet::is_device))
     }
 
-    /// One client, device or not. Wakes nobody.
+    /// Reads any client, device or not, without waking its actor.
     pub async fn client(&self, client: &ClientId) -> Result<Option<DeviceView>, Refused> {
         let inner = &self.0;
         match inner.fleet.client(client) {
@@ -363,7 +383,7 @@ impl FleetRouter {
         Ok(inner.call(GetClient { client }).await?.map(|view| *view))
     }
 
-    /// A page of the names of a device's shadows. Wakes nobody.
+    /// Lists a page of a device's shadow names without waking its actor.
     pub async fn list_named(
         &self,
         device: &DeviceId,
@@ -383,30 +403,32 @@ impl FleetRouter {
         inner.call(request).await
     }
 
-    /// Lets a device out of quarantine; false when it was not in it.
+    /// Releases a device from quarantine. Returns `false` if it was not quarantined.
     pub async fn release(&self, client: &ClientId) -> Result<bool, Refused> {
         let client = client.clone();
         self.0.call(Unquarantine { client }).await
     }
 
-    /// The node that holds a client's connection, or may, if this node owns the client.
+    /// Returns the node that holds, or may hold, the client's connection, if this node owns the
+    /// client.
     pub fn gateway_of(&self, client: &ClientId) -> Option<NodeId> {
         self.0.fleet.gateway_of(client)
     }
 
-    /// The epoch of a client's last connection, if this node owns the client and knows it.
+    /// Returns the epoch of the client's last connection, if this node owns the client and has a
+    /// record of it.
     pub fn current_epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
         self.0.fleet.current_epoch(client)
     }
 
-    /// What happens from now on to the devices of this node, or since the event `after`.
+    /// Subscribes to the events of this node's devices, from now or from the event `after`.
     pub fn events(&self, after: Option<u64>) -> Events {
         self.0.fleet.events(after)
     }
 }
 
 impl Inner {
-    /// A command that was not sent before.
+    /// Allocates a request ID for a first attempt.
     pub(crate) fn new_call(&self) -> Call {
         Call {
             id: RequestId {
@@ -418,8 +440,8 @@ impl Inner {
         }
     }
 
-    /// What is held of a shard has to be compared with its owner.
-    pub(crate) fn soil(&self, shard: ShardId) {
+    /// Schedules reconciliation of a shard with its owner.
+    pub(crate) fn mark_dirty(&self, shard: ShardId) {
         self.dirty.lock().insert(shard);
         self.prompt.notify_one();
     }

@@ -1,47 +1,49 @@
-//! Requests to shadows, wherever the device's owner is.
+//! Routes shadow requests to the shard owner of the device.
 
 use tokio::time::Instant;
 use umbel_core::{
     ids::{ClientId, DeviceId},
     shadow::{self, Request},
 };
-use umbel_storage::nodes::Reach;
+use umbel_storage::nodes::Reachability;
 
 use super::{FleetRouter, Inner};
 use crate::{
     fleet::rpc::{ReadStaleShadow, ShadowCall},
     model::Refused,
-    rpc::route::Patience,
+    rpc::route::FailoverWait,
 };
 
 impl FleetRouter {
-    /// Works on a shadow request. It is on its way, in order, at the first poll. Answers over MQTT, refusals included,
-    /// are published before this returns.
+    /// Executes a shadow request. The first poll sends it, which preserves order. MQTT responses,
+    /// including rejections, are published before this returns.
     pub async fn shadow(
         &self,
         device: &DeviceId,
         request: Request,
     ) -> Result<shadow::Reply, Refused> {
-        self.shadow_within(device, request, Patience::Short).await
+        self.shadow_within(device, request, FailoverWait::Short)
+            .await
     }
 
-    /// As [`Self::shadow`], and waits longer for an owner.
-    pub async fn shadow_patiently(
+    /// Like [`Self::shadow`], but waits longer for an owner.
+    pub async fn shadow_with_long_timeout(
         &self,
         device: &DeviceId,
         request: Request,
     ) -> Result<shadow::Reply, Refused> {
-        self.shadow_within(device, request, Patience::Long).await
+        self.shadow_within(device, request, FailoverWait::Long)
+            .await
     }
 
     async fn shadow_within(
         &self,
         device: &DeviceId,
         request: Request,
-        patience: Patience,
+        patience: FailoverWait,
     ) -> Result<shadow::Reply, Refused> {
         let kept = request.origin.is_mqtt().then(|| request.clone());
-        let refused = match self.0.ask_shadow(device, request, patience).await {
+        let refused = match self.0.call_shadow(device, request, patience).await {
             Ok(reply) => return Ok(reply),
             Err(why) => why,
         };
@@ -51,23 +53,23 @@ impl FleetRouter {
         Err(refused)
     }
 
-    /// A shadow as any node has it that keeps a copy: quick, and maybe a moment old. The request is a get.
+    /// Reads a shadow from any replica: fast, but possibly stale. `request` must be a get.
     pub async fn shadow_stale(
         &self,
         device: &DeviceId,
         request: Request,
     ) -> Result<shadow::Reply, Refused> {
         let inner = &self.0;
-        match inner.fleet.glance(device, &request) {
-            Err(Refused::NotOwner) => inner.glance_elsewhere(device, request).await,
+        match inner.fleet.stale_read(device, &request) {
+            Err(Refused::NotOwner) => inner.stale_read_remote(device, request).await,
             told => told,
         }
     }
 }
 
 impl Inner {
-    /// Reads a shadow at whichever other node keeps a copy.
-    async fn glance_elsewhere(
+    /// Performs a stale read of a shadow on any other node that has a replica.
+    async fn stale_read_remote(
         &self,
         device: &DeviceId,
         request: Request,
@@ -78,7 +80,10 @@ impl Inner {
             request,
         };
         let peers = self.nodes.peers();
-        for peer in peers.iter().filter(|peer| peer.reach == Reach::Connected) {
+        for peer in peers
+            .iter()
+            .filter(|peer| peer.reach == Reachability::Connected)
+        {
             let within = deadline.saturating_duration_since(Instant::now());
             if let Ok(Ok(reply)) = self.call_node(peer.node, request.clone(), within).await {
                 return Ok(reply);
@@ -87,20 +92,20 @@ impl Inner {
         Err(Refused::Unavailable)
     }
 
-    async fn ask_shadow(
+    async fn call_shadow(
         &self,
         device: &DeviceId,
         request: Request,
-        patience: Patience,
+        patience: FailoverWait,
     ) -> Result<shadow::Reply, Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.fleet.shard(&client);
         if shard.term().is_ok() {
             let is_read = request.verb == shadow::Verb::Get;
-            let asked = self.fleet.ask_shadow(device, request.clone(), None);
-            match self.here(asked).await {
+            let asked = self.fleet.call_shadow(device, request.clone(), None);
+            match self.await_local(asked).await {
                 Err(Refused::NotOwner) => {},
-                // A read changes nothing, whatever became of it.
+                // A read has no effect, so it is safe to retry.
                 Err(Refused::Unknown) if is_read => return Err(Refused::Unavailable),
                 done => return done,
             }

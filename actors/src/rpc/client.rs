@@ -8,7 +8,7 @@ use umbel_core::{
 };
 use umbel_storage::PeerError;
 
-use super::{FleetResponse, WireRequest, route::Patience};
+use super::{FleetResponse, WireRequest, route::FailoverWait};
 use crate::{model::Refused, router::Inner, shard::Shard};
 
 impl Inner {
@@ -25,13 +25,13 @@ impl Inner {
 
     /// Calls the owner of the request's target shard, and retries across a failover.
     pub(crate) async fn call<R: WireRequest>(&self, request: R) -> Result<R::Reply, Refused> {
-        self.call_with(request, Patience::Short).await
+        self.call_with(request, FailoverWait::Short).await
     }
 
     pub(crate) async fn call_with<R: WireRequest>(
         &self,
         request: R,
-        patience: Patience,
+        patience: FailoverWait,
     ) -> Result<R::Reply, Refused> {
         self.require::<R>()?;
         R::reply(
@@ -45,7 +45,7 @@ impl Inner {
         &self,
         shard: &Arc<Shard>,
         request: R,
-        patience: Patience,
+        patience: FailoverWait,
     ) -> Result<R::Reply, Refused> {
         self.require::<R>()?;
         R::reply(self.route(shard, request.into_request(), patience).await?)
@@ -61,7 +61,7 @@ impl Inner {
         if let Err(why) = self.require::<R>() {
             return Ok(Err(why));
         }
-        let response = self.peers.ask(node, &request.into_request(), timeout);
+        let response = self.peers.call(node, &request.into_request(), timeout);
         Ok(response.await?.into_reply::<R>())
     }
 
@@ -70,7 +70,7 @@ impl Inner {
         if !self.supports::<R>() {
             return Ok(());
         }
-        self.peers.tell(node, &request.into_request())
+        self.peers.notify(node, &request.into_request())
     }
 
     /// Calls every shard owner with a request for its shards. Fails unless the replies cover all shards.

@@ -1,4 +1,4 @@
-//! Views of devices on the wire. Wills stay with the owner: nobody who looks at a device is shown them.
+//! Wire encoding of device views. Wills are stripped, so they never leave the owner.
 
 use std::sync::Arc;
 

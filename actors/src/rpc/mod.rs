@@ -142,24 +142,21 @@ fn unexpected_response(expected: &str) -> Refused {
     Refused::Unknown
 }
 
-/// The name of one command of one gateway: the same however often it is sent.
+/// Identifies a gateway's command across retries.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct RequestId {
-    /// Who asks.
     pub gateway: NodeId,
-    /// In which life.
     pub boot: u64,
-    /// Rises with each command of that life.
+    /// Increases with each command within a boot.
     pub number: u64,
 }
 
-/// One sending of a command that changes something.
+/// One attempt of a mutating command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    /// Of the command.
     pub id: RequestId,
-    /// It was sent before, and may have been applied.
+    /// This is a retry, so the command may have been applied.
     pub again: bool,
 }

@@ -24,9 +24,9 @@ use crate::{
         EditDevice, GetClient, ListNamedShadows, ReadStaleShadow, ShadowCall, Unquarantine,
     },
     gateway::rpc::{
-        CompareDigest, DigestMatches, FindPublishedWills, GetConnectionState, Hold,
+        CompareDigest, DigestMatches, FindPublishedWills, GetConnectionState, HoldStatus,
         MarkConnectionLost, OpenSession, RecordActivity, RecordClientError, RecordDisconnects,
-        Resync, Resynced, ReviewConnects,
+        Resync, ResyncResponse, ReviewConnects,
     },
     heartbeats::rpc::{HeartbeatRequest, HeartbeatResponse},
     kv::rpc::KvRequest,
@@ -90,12 +90,12 @@ requests! {
 responses! {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     pub enum FleetResponse {
-        /// It is not the owner, but may know who is. Nothing was done.
+        /// The node does not own the shard. Nothing was done.
         NotOwner(Option<Owner>),
         Refused(Refused),
         Done(()),
         Opened(Opened),
-        /// These ends are recorded.
+        /// The clients whose disconnect or review is recorded.
         Recorded(Vec<ClientId>),
         Shadow(Reply),
         Edited(Box<DeviceView>),
@@ -105,12 +105,12 @@ responses! {
         Devices(Page),
         ClientCounts(Counts),
         Quarantined(Vec<Quarantined>),
-        /// Whether it was in quarantine.
+        /// `false` if the device was not quarantined.
         Released(bool),
-        Resynced(Resynced),
-        ConnectionState(Hold),
+        Resynced(ResyncResponse),
+        ConnectionState(HoldStatus),
         Wills(Vec<(ClientId, SessionEpoch)>),
-        /// Devices at each of the sites asked for, in their order. Since release 0.2.0.
+        /// Device counts in the order of the requested sites. Since 0.2.
         SiteCounts(Vec<u64>),
         Audit(EntryPage),
         Certificates(Box<CertificateResponse>),

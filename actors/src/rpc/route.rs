@@ -1,4 +1,4 @@
-//! From a question to whoever owns its subject: asked, asked again where it moved to, and given up in time.
+//! Sends a request to its shard owner, with retries across owner changes and a deadline.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,12 +6,12 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use umbel_core::ids::ShardId;
 use umbel_storage::{
     PeerError,
-    nodes::{Owner, Reach},
+    nodes::{Owner, Reachability},
 };
 
 use super::{FleetRequest, FleetResponse, Rpc as _, server};
 use crate::{
-    bookkeeping::congestion::{PATIENCE, Turn},
+    bookkeeping::congestion::{QUEUE_TIMEOUT, WindowPermit},
     metrics,
     model::Refused,
     ports::BoxFuture,
@@ -19,58 +19,61 @@ use crate::{
     shard::Shard,
 };
 
-/// Sendings of one question. Each follows news of an owner or a pause, so more than a few mean that the shard moves
-/// back and forth, and the deadline ends it.
-const SENDINGS_MAX: u32 = 24;
-/// Before the same node is asked again, or the next look at who owns a shard if nobody brings news.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Before a busy owner is asked again to let a client in. The client stays, and need not greet us anew.
-const BUSY_PAUSE: Duration = Duration::from_millis(250);
+/// Attempts per request. Each retry follows an owner change or a delay, so more than a few mean
+/// that ownership is flapping, and the deadline ends the request.
+const ATTEMPTS_MAX: u32 = 24;
+/// Delay before retrying the same node, or before looking up the owner again when no change is
+/// signaled.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Delay before retrying a connect on an overloaded owner. The client stays connected and avoids
+/// another handshake.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// How long a request waits while its shard has no owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum FailoverWait {
     Short,
     Long,
 }
 
 impl Timing {
-    const fn of(&self, patience: Patience) -> Duration {
+    const fn timeout_for(&self, patience: FailoverWait) -> Duration {
         match patience {
-            Patience::Short => self.deadline,
-            Patience::Long => self.patient_deadline,
+            FailoverWait::Short => self.deadline,
+            FailoverWait::Long => self.patient_deadline,
         }
     }
 }
 
 /// Where a shard is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    Here,
-    There(Owner),
-    /// Nobody is known to own it, or who does cannot be reached.
-    Nowhere,
+pub(crate) enum Route {
+    Local,
+    Remote(Owner),
+    /// The owner is unknown or unreachable.
+    Unavailable,
 }
 
-/// What is to be done after a sending.
-enum Next {
+/// The action to take after an attempt.
+enum NextStep {
     Return(FleetResponse),
     Refuse(Refused),
-    /// Somebody else may know better; nothing was done.
-    Elsewhere(Option<Owner>),
-    /// It may have been done.
-    Doubt,
-    /// The owner lets nobody in at the moment; nothing was done.
+    /// The request was not applied. Retry, at the hinted owner if there is one.
+    Redirect(Option<Owner>),
+    /// The request may have been applied.
+    InDoubt,
+    /// The owner is not accepting connects right now. The request was not applied.
     Busy,
 }
 
-impl Next {
-    /// Gives a turn back. Only connects have one, and they may wait for a busy owner: their clients would only come again.
-    fn after(self, turn: Option<Turn<'_>>, began: Instant) -> Self {
+impl NextStep {
+    /// Releases the permit. Only connects have one, and they may wait for an overloaded owner,
+    /// because rejected clients would just reconnect.
+    fn release_permit(self, turn: Option<WindowPermit<'_>>, began: Instant) -> Self {
         match (self, turn) {
             (Self::Refuse(Refused::Overloaded), Some(mut turn)) => {
                 turn.refused();
-                if began.elapsed() < PATIENCE {
+                if began.elapsed() < QUEUE_TIMEOUT {
                     Self::Busy
                 } else {
                     Self::Refuse(Refused::Overloaded)
@@ -82,26 +85,30 @@ impl Next {
 }
 
 impl Inner {
-    pub(crate) fn way(&self, shard: &Shard) -> Way {
+    pub(crate) fn find_route(&self, shard: &Shard) -> Route {
         if shard.is_owned() {
-            return Way::Here;
+            return Route::Local;
         }
         match self.nodes.owner(shard.id) {
-            Some(owner) if owner.node != self.me && self.is_connected(owner) => Way::There(owner),
-            Some(_) | None => Way::Nowhere,
+            Some(owner) if owner.node != self.me && self.is_connected(owner) => {
+                Route::Remote(owner)
+            },
+            Some(_) | None => Route::Unavailable,
         }
     }
 
-    /// Shards that nobody serves who can be asked.
-    pub(crate) fn out_of_reach(&self) -> Vec<ShardId> {
+    /// Returns the shards that have no reachable owner.
+    pub(crate) fn unreachable_shards(&self) -> Vec<ShardId> {
         let shards = self.fleet.shards.iter();
-        let lost = shards.filter(|shard| self.way(shard) == Way::Nowhere);
+        let lost = shards.filter(|shard| self.find_route(shard) == Route::Unavailable);
         lost.map(|shard| shard.id).collect()
     }
 
     fn is_connected(&self, owner: Owner) -> bool {
         let peers = self.nodes.peers();
-        let mut connected = peers.iter().filter(|peer| peer.reach == Reach::Connected);
+        let mut connected = peers
+            .iter()
+            .filter(|peer| peer.reach == Reachability::Connected);
         connected.any(|peer| peer.node == owner.node)
     }
 
@@ -110,7 +117,7 @@ impl Inner {
     pub(super) fn route_to_target(
         &self,
         request: FleetRequest,
-        patience: Patience,
+        patience: FailoverWait,
     ) -> BoxFuture<'_, Result<FleetResponse, Refused>> {
         Box::pin(async move {
             let shard = request.target().shard(&self.fleet);
@@ -119,59 +126,64 @@ impl Inner {
         })
     }
 
-    /// Asks whoever owns the shard. A change carries its request id, so it is applied once however often it is sent.
+    /// Sends a request to the shard owner. A write carries its request ID, so it is applied once
+    /// despite retries.
     pub(super) async fn route(
         &self,
         shard: &Arc<Shard>,
         mut request: FleetRequest,
-        patience: Patience,
+        patience: FailoverWait,
     ) -> Result<FleetResponse, Refused> {
         let began = Instant::now();
         let label = request.label();
-        let mut deadline = began + self.timing.of(patience);
+        let mut deadline = began + self.timing.timeout_for(patience);
         let mut is_in_doubt = false;
         let mut hint = None;
         let mut sendings = 0_u32;
         let outcome = loop {
-            // Subscribed before looking, so that no news is missed.
-            let news = News::of(self);
-            let way = hint
-                .take()
-                .map_or_else(|| self.way(shard), |owner| self.hinted(owner));
-            let turn = match self.turn(shard, &request, way, &mut deadline).await {
+            // Subscribe before the lookup, so that no change is missed.
+            let news = OwnerWatch::new(self);
+            let way = hint.take().map_or_else(
+                || self.find_route(shard),
+                |owner| self.route_for_hint(owner),
+            );
+            let turn = match self
+                .acquire_connect_permit(shard, &request, way, &mut deadline)
+                .await
+            {
                 Ok(turn) => turn,
                 Err(_) if is_in_doubt => break Err(Refused::Unavailable),
                 Err(why) => break Err(why),
             };
             let next = match way {
-                Way::Nowhere => {
-                    if self.is_hopeless(shard.id, deadline, patience) {
+                Route::Unavailable => {
+                    if self.should_fail_fast(shard.id, deadline, patience) {
                         break Err(Refused::Unavailable);
                     }
-                    Next::Elsewhere(None)
+                    NextStep::Redirect(None)
                 },
-                Way::Here if self.fleet.common.is_stopping() => break Err(Refused::Stopping),
-                Way::Here | Way::There(_) if sendings >= SENDINGS_MAX => {
+                Route::Local if self.fleet.common.is_stopping() => break Err(Refused::Stopping),
+                Route::Local | Route::Remote(_) if sendings >= ATTEMPTS_MAX => {
                     break Err(Refused::Unavailable);
                 },
-                Way::Here | Way::There(_) => {
+                Route::Local | Route::Remote(_) => {
                     sendings += 1;
-                    judge(self.send(way, &request, deadline).await)
+                    classify_response(self.send(way, &request, deadline).await)
                 },
             };
-            match next.after(turn, began) {
-                Next::Busy => {
-                    sleep(BUSY_PAUSE).await;
-                    deadline = Instant::now() + self.timing.of(patience);
+            match next.release_permit(turn, began) {
+                NextStep::Busy => {
+                    sleep(BUSY_RETRY_DELAY).await;
+                    deadline = Instant::now() + self.timing.timeout_for(patience);
                 },
-                Next::Return(response) => {
-                    self.orphans.found(shard.id);
+                NextStep::Return(response) => {
+                    self.orphans.mark_owned(shard.id);
                     break Ok(response);
                 },
-                Next::Refuse(why) => break Err(why),
-                Next::Elsewhere(better) if sendings < 2 && better.is_some() => hint = better,
-                Next::Elsewhere(_) => news.wait(self, (shard, way), deadline).await,
-                Next::Doubt => {
+                NextStep::Refuse(why) => break Err(why),
+                NextStep::Redirect(better) if sendings < 2 && better.is_some() => hint = better,
+                NextStep::Redirect(_) => news.wait(self, (shard, way), deadline).await,
+                NextStep::InDoubt => {
                     is_in_doubt = true;
                     request.mark_retry();
                     news.wait(self, (shard, way), deadline).await;
@@ -185,7 +197,7 @@ impl Inner {
             self.meters.retries.increment(u64::from(sendings - 1));
         }
         let outcome = match outcome {
-            // Whatever became of the last sending: an earlier one may have been applied.
+            // An earlier attempt may have been applied, whatever the result of the last one.
             Err(why) if is_in_doubt && request.is_write() && !is_final(why) => {
                 Err(Refused::Unknown)
             },
@@ -195,27 +207,28 @@ impl Inner {
         outcome
     }
 
-    /// One sending.
+    /// Makes one attempt.
     async fn send(
         &self,
-        way: Way,
+        way: Route,
         request: &FleetRequest,
         deadline: Instant,
     ) -> Result<FleetResponse, PeerError> {
-        if let Way::There(owner) = way {
+        if let Route::Remote(owner) = way {
             let left = deadline.saturating_duration_since(Instant::now());
             let within = left.min(self.timing.deadline);
-            return self.peers.ask(owner.node, request, within).await;
+            return self.peers.call(owner.node, request, within).await;
         }
         let response = server::serve(&self.fleet, self.me, request.clone());
         let response = timeout_at(deadline, response).await;
         response.map_err(|_late| PeerError::Unknown(self.me))
     }
 
-    /// Waits for a command that was given straight to a device of this node. What is committed late is committed all the
-    /// same: only the waiting ends. A disk that hangs is the reason as a rule, and nobody else could be asked, so there is
-    /// time for one that is merely slow. The timer costs 0.4 µs, a command a hundred times as much.
-    pub(crate) async fn here<T, E: From<Refused>>(
+    /// Awaits a command sent directly to a local device. The timeout only ends the wait: the
+    /// command may still commit. The usual cause is a stalled disk and there is no other node to
+    /// try, so the timeout is long enough for a merely slow disk. The timer costs 0.4 µs, 1% of a
+    /// command.
+    pub(crate) async fn await_local<T, E: From<Refused>>(
         &self,
         command: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
@@ -228,45 +241,47 @@ impl Inner {
         }
     }
 
-    /// The turn of a connect that somebody can serve. To wait for it is not to wait for an owner: the deadline moves.
-    async fn turn(
+    /// Acquires a permit for a connect whose shard has an owner. Extends the deadline by the time
+    /// spent waiting for the permit.
+    async fn acquire_connect_permit(
         &self,
         shard: &Shard,
         request: &FleetRequest,
-        way: Way,
+        way: Route,
         deadline: &mut Instant,
-    ) -> Result<Option<Turn<'_>>, Refused> {
-        if !matches!(request, FleetRequest::Connect(_)) || way == Way::Nowhere {
+    ) -> Result<Option<WindowPermit<'_>>, Refused> {
+        if !matches!(request, FleetRequest::Connect(_)) || way == Route::Unavailable {
             return Ok(None);
         }
         let began = Instant::now();
-        let turn = self.turns.take(shard.id).await?;
+        let turn = self.turns.acquire(shard.id).await?;
         *deadline += began.elapsed();
         Ok(turn)
     }
 
-    fn hinted(&self, owner: Owner) -> Way {
+    fn route_for_hint(&self, owner: Owner) -> Route {
         if owner.node == self.me {
-            Way::Here
+            Route::Local
         } else if self.is_connected(owner) {
-            Way::There(owner)
+            Route::Remote(owner)
         } else {
-            Way::Nowhere
+            Route::Unavailable
         }
     }
 
-    /// Whether nobody has served the shard for so long that waiting for somebody is no use.
-    fn is_hopeless(&self, shard: ShardId, deadline: Instant, patience: Patience) -> bool {
+    /// Whether the shard has had no owner for so long that the request should fail without further
+    /// waiting.
+    fn should_fail_fast(&self, shard: ShardId, deadline: Instant, patience: FailoverWait) -> bool {
         let now = Instant::now();
-        let since = self.orphans.missed(shard, now);
+        let since = self.orphans.mark_ownerless(shard, now);
         self.fleet.common.is_stopping()
-            || (patience == Patience::Short
+            || (patience == FailoverWait::Short
                 && now.duration_since(since) >= self.timing.nobody_within)
             || now >= deadline
     }
 }
 
-/// Whether a command that was refused so was never applied, and will not be.
+/// Whether this error proves that the command was never applied and never will be.
 const fn is_final(why: Refused) -> bool {
     matches!(
         why,
@@ -274,65 +289,67 @@ const fn is_final(why: Refused) -> bool {
     )
 }
 
-fn judge(told: Result<FleetResponse, PeerError>) -> Next {
+fn classify_response(told: Result<FleetResponse, PeerError>) -> NextStep {
     match told {
-        Ok(FleetResponse::NotOwner(hint)) => Next::Elsewhere(hint),
-        // One that stops hands over.
+        Ok(FleetResponse::NotOwner(hint)) => NextStep::Redirect(hint),
+        // A stopping node hands its shards over.
         Ok(FleetResponse::Refused(Refused::NotOwner | Refused::Stopping))
-        | Err(PeerError::NotConnected(_) | PeerError::Refused { .. }) => Next::Elsewhere(None),
-        Ok(FleetResponse::Refused(Refused::Unknown)) | Err(PeerError::Unknown(_)) => Next::Doubt,
-        Ok(FleetResponse::Refused(why)) => Next::Refuse(why),
-        Ok(response) => Next::Return(response),
-        Err(PeerError::Busy(_)) => Next::Refuse(Refused::Overloaded),
+        | Err(PeerError::NotConnected(_) | PeerError::Refused { .. }) => NextStep::Redirect(None),
+        Ok(FleetResponse::Refused(Refused::Unknown)) | Err(PeerError::Unknown(_)) => {
+            NextStep::InDoubt
+        },
+        Ok(FleetResponse::Refused(why)) => NextStep::Refuse(why),
+        Ok(response) => NextStep::Return(response),
+        Err(PeerError::Busy(_)) => NextStep::Refuse(Refused::Overloaded),
     }
 }
 
-/// What wakes somebody who waits for an owner.
-struct News {
+/// Notifications that wake a request waiting for an owner.
+struct OwnerWatch {
     nodes: tokio::sync::watch::Receiver<u64>,
     shards: tokio::sync::watch::Receiver<u64>,
 }
 
-impl News {
-    fn of(inner: &Inner) -> Self {
+impl OwnerWatch {
+    fn new(inner: &Inner) -> Self {
         Self {
             nodes: inner.nodes.changes(),
             shards: inner.fleet.common.moves.subscribe(),
         }
     }
 
-    /// Waits until somebody else serves the shard, or a little.
-    async fn wait(mut self, inner: &Inner, (shard, way): (&Shard, Way), deadline: Instant) {
-        let until = deadline.min(Instant::now() + PAUSE);
+    /// Waits until the shard's route changes, or for a short delay.
+    async fn wait(mut self, inner: &Inner, (shard, way): (&Shard, Route), deadline: Instant) {
+        let until = deadline.min(Instant::now() + RETRY_DELAY);
         loop {
             tokio::select! {
-                // A sender that is gone brings no news.
+                // A closed channel disables its branch.
                 Ok(()) = self.nodes.changed() => {},
                 Ok(()) = self.shards.changed() => {},
                 () = tokio::time::sleep_until(until) => return,
             }
-            if inner.way(shard) != way {
+            if inner.find_route(shard) != way {
                 return;
             }
         }
     }
 }
 
-/// Since when each shard has had nobody to serve it, as far as this node has noticed.
-pub(crate) struct Orphans(Vec<parking_lot::Mutex<Option<Instant>>>);
+/// For each shard without an owner, the time at which this node first noticed that.
+pub(crate) struct OwnerlessShards(Vec<parking_lot::Mutex<Option<Instant>>>);
 
-impl Orphans {
+impl OwnerlessShards {
     pub(crate) fn new(shards: usize) -> Self {
         Self((0..shards).map(|_| parking_lot::Mutex::default()).collect())
     }
 
-    pub(crate) fn found(&self, shard: ShardId) {
+    pub(crate) fn mark_owned(&self, shard: ShardId) {
         if let Some(since) = self.0.get(usize::from(shard.0)) {
             *since.lock() = None;
         }
     }
 
-    pub(crate) fn missed(&self, shard: ShardId, now: Instant) -> Instant {
+    pub(crate) fn mark_ownerless(&self, shard: ShardId, now: Instant) -> Instant {
         match self.0.get(usize::from(shard.0)) {
             Some(since) => *since.lock().get_or_insert(now),
             None => now,

@@ -6,11 +6,11 @@ use tokio::{task::JoinSet, time::Instant};
 use umbel_core::ids::{NodeId, ShardId};
 use umbel_storage::PeerError;
 
-use super::{FleetRequest, FleetResponse, route::Way, server};
+use super::{FleetRequest, FleetResponse, route::Route, server};
 use crate::{model::Refused, ports::BoxFuture, router::Inner};
 
-/// Between two looks at shards that nobody serves.
-const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
+/// Retry delay for shards without an owner.
+const RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(50);
 
 type Gathered = (Vec<FleetResponse>, Vec<ShardId>);
 
@@ -39,7 +39,7 @@ impl Inner {
                             (shards, Ok(response))
                         });
                     } else {
-                        let told = self.peers.ask(node, &request, within);
+                        let told = self.peers.call(node, &request, within);
                         asked.spawn(async move { (shards, told.await) });
                     }
                 }
@@ -51,9 +51,9 @@ impl Inner {
                         },
                         Ok((_, Ok(FleetResponse::Refused(why)))) => return Err(why),
                         Ok((shards, Ok(response))) => {
-                            // Or the next change of its owner would not be waited for.
+                            // Otherwise requests would fail fast during the shard's next failover.
                             for shard in shards {
-                                self.orphans.found(shard);
+                                self.orphans.mark_owned(shard);
                             }
                             responses.push(response);
                         },
@@ -65,13 +65,13 @@ impl Inner {
                 }
                 let now = Instant::now();
                 let is_hopeless = left.iter().any(|shard| {
-                    let since = self.orphans.missed(*shard, now);
+                    let since = self.orphans.mark_ownerless(*shard, now);
                     now.duration_since(since) >= self.timing.nobody_within
                 });
                 if now >= deadline || is_hopeless {
                     break;
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Ok((responses, left))
         })
@@ -84,11 +84,14 @@ impl Inner {
     ) -> BTreeMap<NodeId, Vec<ShardId>> {
         let mut owners: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
         for id in shards {
-            let way = self.fleet.numbered(*id).map(|shard| self.way(&shard));
+            let way = self
+                .fleet
+                .shard_by_id(*id)
+                .map(|shard| self.find_route(&shard));
             match way {
-                Some(Way::Here) => owners.entry(self.me).or_default().push(*id),
-                Some(Way::There(owner)) => owners.entry(owner.node).or_default().push(*id),
-                Some(Way::Nowhere) | None => nowhere.push(*id),
+                Some(Route::Local) => owners.entry(self.me).or_default().push(*id),
+                Some(Route::Remote(owner)) => owners.entry(owner.node).or_default().push(*id),
+                Some(Route::Unavailable) | None => nowhere.push(*id),
             }
         }
         owners

@@ -7,14 +7,14 @@ use umbel_core::ids::NodeId;
 use super::{FleetRequest, FleetResponse, Rpc as _};
 use crate::{fleet::LocalFleet, model::Refused, ports::BoxFuture, shard::Shard};
 
-/// How long a question waits for a shard that has just come to this node and is being read. A shard of two thousand
-/// devices is read in 20 ms; whoever waits longer asks again.
-const READY_WITHIN: Duration = Duration::from_secs(1);
+/// Time that a request waits for a newly acquired shard to load, after which the caller retries.
+/// Loading 2,000 devices takes 20 ms.
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answers another node, or this one. Takes its place in the order of its device at the first poll, unless the shard
-/// has only just come here.
+/// Handles a local or remote request. Its per-device order is fixed at the first poll, unless the
+/// shard is still loading.
 ///
-/// Boxed, so that the handlers of all requests are compiled once and not in each caller.
+/// The future is boxed so that the handlers are compiled once and not in each caller.
 #[inline(never)]
 pub(crate) fn serve(
     fleet: &LocalFleet,
@@ -41,7 +41,7 @@ pub(crate) fn serve(
     })
 }
 
-/// Waits a little for a shard that has just come to this node.
+/// Waits briefly for a newly acquired shard to load.
 async fn ready(shard: &Shard) -> Result<(), Refused> {
     let Err(why) = shard.term() else {
         return Ok(());
@@ -57,7 +57,7 @@ async fn ready(shard: &Shard) -> Result<(), Refused> {
             }
         }
     };
-    match tokio::time::timeout(READY_WITHIN, recovered).await {
+    match tokio::time::timeout(READY_TIMEOUT, recovered).await {
         Ok(()) | Err(_) => shard.term().map(|_term| ()),
     }
 }

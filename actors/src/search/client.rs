@@ -1,5 +1,5 @@
-//! Questions about all devices: every owner is asked for its shards, and a part that is missing is an error. A list
-//! that is silently short would be taken for the truth.
+//! Scatter-gather queries over all devices. An unavailable shard is an error, because a silently
+//! incomplete list would be mistaken for a complete one.
 
 use umbel_core::{
     ids::{ClientId, DeviceId, ShardId},
@@ -16,18 +16,18 @@ use super::{
 };
 use crate::{
     configurations::rpc::GetConfigurationProgress,
-    model::{ConfigurationProgress, Counted, Counts, Filter, Page, Quarantined, Refused},
+    model::{ClusterTally, ConfigurationProgress, Counts, Filter, Page, Quarantined, Refused},
     router::FleetRouter,
     rpc::pagination::trim_page,
 };
 
 impl FleetRouter {
-    /// Shards of which nobody who can be asked is the owner.
-    pub fn out_of_reach(&self) -> Vec<ShardId> {
-        self.0.out_of_reach()
+    /// Returns the shards that have no reachable owner.
+    pub fn unreachable_shards(&self) -> Vec<ShardId> {
+        self.0.unreachable_shards()
     }
 
-    /// A page of devices in id order, of the whole cluster. Wakes nobody.
+    /// Lists a page of the cluster's devices in ID order, without waking their actors.
     pub async fn devices(
         &self,
         filter: Filter,
@@ -36,7 +36,7 @@ impl FleetRouter {
     ) -> Result<Page, Refused> {
         let limit = limit.clamp(1, PAGE_MAX);
         let asked = u32::try_from(limit).unwrap_or(u32::MAX);
-        // A node of 0.1 takes no query: what it lists is looked through here.
+        // Release 0.1 does not support queries, so its results are filtered here.
         let takes_queries = self.0.supports::<Box<QueryDevices>>();
         let pages = if let Some(query) = filter.query.as_ref().filter(|_| takes_queries) {
             let request = |shards| {
@@ -78,7 +78,7 @@ impl FleetRouter {
         Ok(page)
     }
 
-    /// Numbers of the whole cluster.
+    /// Returns client counts for the whole cluster.
     pub async fn counts(&self) -> Result<Counts, Refused> {
         let mut total = Counts::default();
         for counts in self.0.scatter(|shards| CountClients { shards }).await? {
@@ -90,7 +90,7 @@ impl FleetRouter {
         Ok(total)
     }
 
-    /// How many devices are at each of these sites, in the whole cluster.
+    /// Counts the devices at each site across the cluster.
     pub async fn devices_at(&self, sites: Vec<String>) -> Result<Vec<u64>, Refused> {
         let mut total = vec![0; sites.len()];
         let request = |shards| CountAtSites {
@@ -105,11 +105,11 @@ impl FleetRouter {
         Ok(total)
     }
 
-    /// How far the devices of the whole cluster are with their configurations.
-    pub async fn configured(&self) -> Result<ConfigurationProgress, Refused> {
+    /// Returns the configuration progress of all devices in the cluster.
+    pub async fn configuration_progress(&self) -> Result<ConfigurationProgress, Refused> {
         let mut total = ConfigurationProgress::default();
         if !self.0.supports::<GetConfigurationProgress>() {
-            // There are none yet.
+            // Configurations require release 0.2.
             return Ok(total);
         }
         for some in self
@@ -122,7 +122,7 @@ impl FleetRouter {
         Ok(total)
     }
 
-    /// The devices in quarantine, of the whole cluster, in id order.
+    /// Lists the cluster's quarantined devices in ID order.
     pub async fn quarantined(&self) -> Result<Vec<Quarantined>, Refused> {
         let mut all = self
             .0
@@ -133,7 +133,8 @@ impl FleetRouter {
         Ok(all)
     }
 
-    /// Where the devices are that a filter takes, and the shards that nobody could read.
+    /// Returns the locations of the devices that match the filter, and the shards that were
+    /// unavailable.
     pub async fn map(
         &self,
         filter: Filter,
@@ -185,9 +186,9 @@ impl FleetRouter {
         Ok(Some(SortedPage { devices, next }))
     }
 
-    /// How many devices a filter takes, and how many of them have each value of a field if one is named; and the shards that
-    /// nobody could read. A name that [`Field::parse_grouping`] refuses is refused.
-    pub async fn tally(&self, filter: Filter, by: Option<String>) -> Result<Counted, Refused> {
+    /// Counts the devices that match the filter, optionally grouped by the field `by`, and lists
+    /// the unavailable shards. Fails if [`Field::parse_grouping`] rejects the field name.
+    pub async fn tally(&self, filter: Filter, by: Option<String>) -> Result<ClusterTally, Refused> {
         if !self.0.supports::<Box<CountDevices>>() {
             return self.tally_by_pages(filter, by).await;
         }
@@ -204,11 +205,15 @@ impl FleetRouter {
         for part in responses {
             tally += *part;
         }
-        Ok(Counted { tally, missing })
+        Ok(ClusterTally { tally, missing })
     }
 
-    /// A node of 0.1 lists devices and does not count them.
-    async fn tally_by_pages(&self, filter: Filter, by: Option<String>) -> Result<Counted, Refused> {
+    /// Fallback for release 0.1, which can list devices but not count them.
+    async fn tally_by_pages(
+        &self,
+        filter: Filter,
+        by: Option<String>,
+    ) -> Result<ClusterTally, Refused> {
         let by = by.map(|name| Field::parse_grouping(&name)).transpose();
         let by = by.map_err(|_unknown| Refused::Unavailable)?;
         let mut tally = Tally::default();
@@ -223,10 +228,10 @@ impl FleetRouter {
                 break;
             }
         }
-        tally.shorten(Tally::VALUES_MAX);
-        Ok(Counted {
+        tally.truncate(Tally::VALUES_MAX);
+        Ok(ClusterTally {
             tally,
-            ..Counted::default()
+            ..ClusterTally::default()
         })
     }
 }

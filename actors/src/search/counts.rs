@@ -1,4 +1,4 @@
-//! The owner's part of numbers of devices, which the index has.
+//! Owner side of device counts, served from the search index.
 
 use std::sync::Arc;
 
@@ -11,13 +11,13 @@ use crate::{
     shard::Shard,
 };
 
-/// How many devices are at each of these sites.
+/// Counts the devices at each of `sites`.
 pub(super) fn at_sites(shards: &[Arc<Shard>], sites: &[String]) -> Vec<u64> {
     let mut total = vec![0; sites.len()];
     for shard in shards {
         let index = shard.index.read();
         for (total, site) in total.iter_mut().zip(sites) {
-            *total += index.at_site(site) as u64;
+            *total += index.count_at_site(site) as u64;
         }
     }
     total
@@ -32,15 +32,15 @@ impl LocalFleet {
         by: Option<String>,
     ) -> Result<Tally, Refused> {
         let shards = self.owned(shards)?;
-        // Only a node that is newer knows fields that this one does not: it asks again when all are.
+        // An unknown field comes from a newer node. A retry succeeds once all nodes are upgraded.
         let by = by.map(|name| Field::parse_grouping(&name)).transpose();
         let by = by.map_err(|_unknown| Refused::Unavailable)?;
         let read = move || {
             let mut total = Tally::default();
             for shard in &shards {
-                total += of_shard(shard, &filter, by.as_ref())?;
+                total += tally_shard(shard, &filter, by.as_ref())?;
             }
-            total.shorten(Tally::VALUES_MAX);
+            total.truncate(Tally::VALUES_MAX);
             Ok(total)
         };
         tokio::task::spawn_blocking(read)
@@ -49,14 +49,16 @@ impl LocalFleet {
     }
 }
 
-fn of_shard(shard: &Arc<Shard>, filter: &Filter, by: Option<&Field>) -> Result<Tally, Refused> {
+fn tally_shard(shard: &Arc<Shard>, filter: &Filter, by: Option<&Field>) -> Result<Tally, Refused> {
     let term = shard.term()?;
     let (mut tally, doubt) = filter.find(shard, &shard.index.read()).tally(by);
     for device in doubt {
-        if let Some(view) = query::look(shard, device)?.filter(|view| filter.takes(shard, view)) {
+        if let Some(view) =
+            query::read_device(shard, device)?.filter(|view| filter.matches(shard, view))
+        {
             tally.add(&view, by);
         }
     }
-    shard.still(term)?;
+    shard.ensure_term(term)?;
     Ok(tally)
 }

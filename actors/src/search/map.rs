@@ -1,10 +1,10 @@
-//! The owner's part of a map of devices, which the index has.
+//! Owner side of device map queries, served from the search index.
 
 use std::sync::Arc;
 
 use umbel_core::{
     index::{DeviceMap, MapView},
-    query::Known,
+    query::QueryableDevice,
 };
 
 use super::query;
@@ -13,7 +13,7 @@ use crate::{
     shard::Shard,
 };
 
-/// Draws the devices of some shards of this node.
+/// Builds the map for local shards.
 pub(super) fn draw(
     shards: &[Arc<Shard>],
     filter: &Filter,
@@ -36,9 +36,9 @@ fn add_shard(
     let doubt = filter.find(shard, &shard.index.read()).draw(view, map);
     for device in doubt {
         if let Some(seen) =
-            query::look(shard, device.clone())?.filter(|seen| filter.takes(shard, seen))
+            query::read_device(shard, device.clone())?.filter(|seen| filter.matches(shard, seen))
         {
-            let known = Known {
+            let known = QueryableDevice {
                 id: device.as_str(),
                 record: &seen.record,
                 flapping: seen.flapping,
@@ -46,5 +46,5 @@ fn add_shard(
             map.add(view, &device, &known);
         }
     }
-    shard.still(term)
+    shard.ensure_term(term)
 }

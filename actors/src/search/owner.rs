@@ -1,4 +1,4 @@
-//! The owner's part of questions about many devices.
+//! Owner side of device list and count requests.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl LocalFleet {
-    /// Numbers of some shards of this node.
+    /// Counts the clients of local shards.
     pub(super) fn counts_of(&self, shards: &[ShardId]) -> Result<Counts, Refused> {
         let shards = self.owned(shards)?;
         let mut counts = Counts {
@@ -21,7 +21,7 @@ impl LocalFleet {
         };
         for shard in &shards {
             for slot in shard.slots_after(None, usize::MAX) {
-                if let Some((is_device, presence)) = slot.standing() {
+                if let Some((is_device, presence)) = slot.census_bucket() {
                     let by = if is_device {
                         &mut counts.devices
                     } else {

@@ -1,12 +1,12 @@
-//! Reads that wake nobody: what is committed, and what the table knows.
+//! Reads from committed rows and the shard table, without waking actors.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use umbel_core::{
     device::Kind,
     ids::{ClientId, DeviceId, ShadowName},
-    index::{Found, Index},
-    query::{Facts, Field, Value},
+    index::{Index, IndexMatches},
+    query::{Field, FieldValues, Value},
     shadow::ShadowKind,
     time::{Tick, Timestamp},
 };
@@ -21,18 +21,19 @@ use crate::{
 
 /// Most devices in a page.
 pub const PAGE_MAX: usize = 1_000;
-/// Most records looked at for one page. Where many are in doubt it may be short and still have a next one.
-pub(crate) const LOOKS_MAX: usize = 5_000;
+/// Maximum records scanned per page. If many candidates do not match, a page can be short and still
+/// have a cursor.
+pub(crate) const SCAN_MAX: usize = 5_000;
 
 impl Filter {
-    /// The devices of a shard that it may take, from what is known of all. Their records decide where that is not enough.
-    pub(crate) fn find<'a>(&self, shard: &Shard, index: &'a Index) -> Found<'a> {
+    /// Finds candidates in the index. Where the index is inconclusive, the records decide.
+    pub(crate) fn find<'a>(&self, shard: &Shard, index: &'a Index) -> IndexMatches<'a> {
         let mut found = match &self.query {
             Some(query) => index.find_with(query, &|device, metric| shard.metric(device, metric)),
             None => index.all(),
         };
         if !self.presences.is_empty() {
-            found = found.with(&Field::State, &|value| {
+            found = found.filter_field(&Field::State, &|value| {
                 let mut wanted = self.presences.iter();
                 wanted.any(|presence| value == Value::Text(presence.as_str()))
             });
@@ -46,17 +47,17 @@ impl Filter {
         ];
         for (field, wanted) in texts {
             if let Some(wanted) = wanted {
-                found = found.with(&field, &|value| value == Value::Text(wanted));
+                found = found.filter_field(&field, &|value| value == Value::Text(wanted));
             }
         }
         for (name, wanted) in &self.tags {
             let tag = Field::Tag(name.as_str().into());
-            found = found.with(&tag, &|value| value == Value::Text(wanted));
+            found = found.filter_field(&tag, &|value| value == Value::Text(wanted));
         }
         found
     }
 
-    pub(crate) fn takes(&self, shard: &Shard, view: &DeviceView) -> bool {
+    pub(crate) fn matches(&self, shard: &Shard, view: &DeviceView) -> bool {
         let said = &view.record.attributes;
         let fits = |wanted: &Option<String>, is: &Option<String>| wanted.is_none() || wanted == is;
         view.record.kind == Kind::Device
@@ -72,17 +73,17 @@ impl Filter {
             && self
                 .query
                 .as_ref()
-                .is_none_or(|query| query.matches(&Measured { shard, view }))
+                .is_none_or(|query| query.matches(&DeviceWithMetrics { shard, view }))
     }
 }
 
 /// A device with its latest values.
-struct Measured<'a> {
+struct DeviceWithMetrics<'a> {
     shard: &'a Shard,
     view: &'a DeviceView,
 }
 
-impl Facts for Measured<'_> {
+impl FieldValues for DeviceWithMetrics<'_> {
     fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
         if *field == Field::LastSeen {
             return Some(self.view.last_seen.is_some_and(|at| passes(at.into())));
@@ -100,8 +101,8 @@ pub(crate) fn device(shard: &Shard, id: &ClientId) -> Result<Option<DeviceView>,
     let term = shard.term()?;
     let slot = shard.find(id);
     let view = view(shard, id, slot.as_deref())?;
-    // A read is only true if this node is still the owner after it was made.
-    shard.still(term)?;
+    // A read is valid only if this node is still the owner afterward.
+    shard.ensure_term(term)?;
     Ok(view)
 }
 
@@ -121,7 +122,7 @@ fn view(shard: &Shard, id: &ClientId, slot: Option<&Slot>) -> Result<Option<Devi
     }))
 }
 
-/// A sign of life in wall time, as records have it. Ticks are exact; the wall may have jumped since.
+/// Converts the last-seen tick to wall time. Ticks are exact, but the wall clock may have jumped.
 pub(crate) fn seen_at(slot: Option<&Slot>, clock: &dyn Clock) -> Option<Timestamp> {
     let seen: Tick = slot.and_then(Slot::last_seen)?;
     let ago = clock.tick() - seen;
@@ -143,17 +144,17 @@ pub(crate) fn devices(
         return Err(Refused::Stopping);
     }
     let limit = limit.clamp(1, PAGE_MAX);
-    let mut walk = Walk::new(shards, filter, after, limit);
+    let mut walk = MergeScan::new(shards, filter, after, limit);
     let mut page = Page::default();
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..SCAN_MAX {
         let Some((shard, device)) = walk.next() else {
             page.next = None;
             return Ok(page);
         };
         page.next = Some(device.clone());
         // The record may have changed since the index was asked, or gone.
-        if let Some(view) = look(shard, device)?.filter(|view| filter.takes(shard, view)) {
-            // Only one more that is wanted makes another page: the last one names no next.
+        if let Some(view) = read_device(shard, device)?.filter(|view| filter.matches(shard, view)) {
+            // Set a cursor only if another match exists, so that the last page has none.
             if page.devices.len() == limit {
                 page.next = page.devices.last().and_then(|view| view.id.as_device());
                 return Ok(page);
@@ -167,17 +168,17 @@ pub(crate) fn devices(
     Ok(page)
 }
 
-/// A device as it is now, on behalf of who has looked at the term.
-pub(crate) fn look(shard: &Shard, device: DeviceId) -> Result<Option<DeviceView>, Refused> {
+/// Reads a device. The caller must check the term.
+pub(crate) fn read_device(shard: &Shard, device: DeviceId) -> Result<Option<DeviceView>, Refused> {
     let client = ClientId::from(device);
     view(shard, &client, shard.find(&client).as_deref())
 }
 
-/// What a page weighs at most when it goes to another node. A device with all its attributes full weighs 65 KB, so a
-/// thousand of them are more than a message may hold.
+/// Maximum size of a page sent to another node. A device can take 65 KB, so 1,000 devices could
+/// exceed the message limit.
 pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Cuts a page that would be too large for a message. What is cut off is on the next.
+/// Truncates a page to the message size limit and adjusts its cursor.
 pub(super) fn shorten(page: &mut Page) {
     let mut bytes = 0;
     let mut fits = |view: &DeviceView| {
@@ -214,21 +215,21 @@ pub(crate) fn quarantined(shards: &[Arc<Shard>]) -> Vec<Quarantined> {
     all
 }
 
-/// Walks through what a filter finds in all shards, in the order of ids, reading each index a piece at a time.
-struct Walk<'a> {
-    lanes: Vec<Lane<'a>>,
+/// Merges the matches of all shards in ID order, reading each index in chunks.
+struct MergeScan<'a> {
+    lanes: Vec<ShardCursor<'a>>,
     filter: &'a Filter,
     piece: usize,
 }
 
-struct Lane<'a> {
+struct ShardCursor<'a> {
     shard: &'a Arc<Shard>,
     devices: VecDeque<DeviceId>,
     after: Option<DeviceId>,
     is_at_end: bool,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> MergeScan<'a> {
     fn new(
         shards: &'a [Arc<Shard>],
         filter: &'a Filter,
@@ -237,7 +238,7 @@ impl<'a> Walk<'a> {
     ) -> Self {
         let lanes = shards
             .iter()
-            .map(|shard| Lane {
+            .map(|shard| ShardCursor {
                 shard,
                 devices: VecDeque::new(),
                 after: after.cloned(),
@@ -265,7 +266,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-impl Lane<'_> {
+impl ShardCursor<'_> {
     fn fill(&mut self, filter: &Filter, piece: usize) {
         if !self.devices.is_empty() || self.is_at_end {
             return;
@@ -307,11 +308,11 @@ pub(crate) fn named(
             let Some(name) = name.and_then(|name| ShadowName::parse(name).ok()) else {
                 return Err(Refused::Unreadable);
             };
-            // Tombstones remember a version; they are no shadows.
+            // Skip tombstones.
             if stored.decode_shadow(&value)?.document.is_some() {
                 if page.names.len() == limit {
                     page.next = page.names.last().cloned();
-                    shard.still(term)?;
+                    shard.ensure_term(term)?;
                     return Ok(page);
                 }
                 page.names.push(name);
@@ -319,7 +320,7 @@ pub(crate) fn named(
             cursor = key;
         }
         if is_last {
-            shard.still(term)?;
+            shard.ensure_term(term)?;
             return Ok(page);
         }
     }

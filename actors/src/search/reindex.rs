@@ -1,5 +1,5 @@
-//! Backfill of indexed shadow fields. Records follow each change of a shadow by themselves; what a shadow said before its field was
-//! indexed is found here, once by each owner.
+//! Backfill of indexed shadow fields. Every shadow change updates the device record. Values from
+//! before a field was indexed are found by this scan, which each owner runs once.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,18 +18,18 @@ use crate::{
     tasks::{Next, Task, TaskHandle, TaskResult},
 };
 
-/// Shadows read between two pauses, and the pause: up to 3,000 a second.
-const ROWS: usize = 64;
+/// Shadows read per `PAUSE`: up to 3,000 per second.
+const SCAN_BATCH_SIZE: usize = 64;
 const PAUSE: Duration = Duration::from_millis(20);
-/// How soon a shard is looked through that came here.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Interval of the check for newly acquired shards.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LocalFleet {
     /// Starts the task that reindexes each shard once per term.
     pub fn spawn_reindex(&self) -> TaskHandle {
         let state = (self.clone(), vec![None; self.shards.len()]);
         Task::new("shadow_reindex")
-            .every(LOOK_EVERY)
+            .every(POLL_INTERVAL)
             .spawn(state, |(fleet, done)| Box::pin(fleet.reindex(done)))
     }
 
@@ -53,27 +53,28 @@ impl LocalFleet {
         let term = shard.term()?;
         let mut after: Option<Vec<u8>> = None;
         loop {
-            let mut rows = shard
-                .rows()
-                .scan(Table::Shadow, &[], after.as_deref(), ROWS)?;
+            let mut rows =
+                shard
+                    .rows()
+                    .scan(Table::Shadow, &[], after.as_deref(), SCAN_BATCH_SIZE)?;
             let mut work = Vec::new();
             for (key, _) in &rows {
                 if let Ok(Some((client, shadow))) = outdated(shard, key) {
                     work.push(async move {
                         match self
-                            .ask_call(&client, CommandKind::Timer, Work::Expire(shadow), None)
+                            .call_actor(&client, CommandKind::Timer, Work::Expire(shadow), None)
                             .await
                         {
                             Err(why) if shard.may_retry(why) => Err(why),
-                            // One broken device does not hold up the others.
+                            // A failing device does not block the others.
                             Ok(_) | Err(_) => Ok(()),
                         }
                     });
                 }
             }
             try_join_all(work).await?;
-            shard.still(term)?;
-            if rows.len() < ROWS {
+            shard.ensure_term(term)?;
+            if rows.len() < SCAN_BATCH_SIZE {
                 return Ok(term);
             }
             after = rows.pop().map(|(key, _)| key);
@@ -82,14 +83,14 @@ impl LocalFleet {
     }
 }
 
-/// The shadow of this key, if the record of its device does not agree with it.
+/// Returns the shadow at `key` if the indexed fields in its device's record are outdated.
 pub(crate) fn outdated(shard: &Shard, key: &[u8]) -> Result<Option<(ClientId, Expired)>, Refused> {
     let rules = &shard.common.config.rules;
-    if let Some((client, kind)) = records::shadow_of(key)
-        && rules.shadow_fields.reads(&kind)
+    if let Some((client, kind)) = records::parse_shadow_key(key)
+        && rules.shadow_fields.indexes_shadow(&kind)
         && let Some(record) = shard.load_device(&client)?
         && record
-            .following(&kind, &shard.rows().shadow(&client, &kind)?, rules)
+            .updated_from_shadow(&kind, &shard.rows().shadow(&client, &kind)?, rules)
             .is_some()
     {
         return Ok(Some((client, Expired::Shadow(kind))));

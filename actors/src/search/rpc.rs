@@ -29,13 +29,9 @@ pub struct SortedPage {
 /// Devices of some shards, in id order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListDevices {
-    /// Of which.
     pub shards: Vec<ShardId>,
-    /// Which.
     pub filter: Filter,
-    /// After this one.
     pub after: Option<DeviceId>,
-    /// At most so many.
     pub limit: u32,
 }
 
@@ -49,18 +45,14 @@ impl Rpc for ListDevices {
     }
 }
 
-/// A question for a page of devices that a query wants.
+/// A request for a page of devices that match a query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueryDevices {
-    /// Of which shards.
     pub shards: Vec<ShardId>,
-    /// Which. Its query travels by itself.
     pub filter: Filter,
-    /// Which of these.
+    /// The query of `filter`, which is not serialized with it.
     pub query: Query,
-    /// After this one.
     pub after: Option<DeviceId>,
-    /// At most so many.
     pub limit: u32,
 }
 
@@ -103,10 +95,9 @@ impl Rpc for ListSortedDevices {
     }
 }
 
-/// Numbers of some shards.
+/// Counts the clients of some shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountClients {
-    /// Of which.
     pub shards: Vec<ShardId>,
 }
 
@@ -118,16 +109,14 @@ impl Rpc for CountClients {
     }
 }
 
-/// A question for numbers of devices.
+/// A request for device counts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountDevices {
-    /// Of which shards.
     pub shards: Vec<ShardId>,
-    /// Which. Its query travels by itself.
     pub filter: Filter,
-    /// Which of these.
+    /// The query of `filter`, which is not serialized with it.
     pub query: Option<Query>,
-    /// The name of the field by whose values they are counted, too.
+    /// The field to group by.
     pub by: Option<String>,
 }
 
@@ -149,7 +138,6 @@ impl Rpc for CountDevices {
 /// How many devices of some shards are at each of these sites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountAtSites {
-    /// Of which shards.
     pub shards: Vec<ShardId>,
     /// Names of sites.
     pub sites: Vec<String>,
@@ -166,7 +154,6 @@ impl Rpc for CountAtSites {
 /// Devices in quarantine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListQuarantined {
-    /// Of which shards.
     pub shards: Vec<ShardId>,
 }
 
@@ -178,16 +165,14 @@ impl Rpc for ListQuarantined {
     }
 }
 
-/// A question for the devices in a part of the earth.
+/// A request for the devices in a geographic area.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapDevices {
-    /// Of which shards.
     pub shards: Vec<ShardId>,
-    /// Which. Its query travels by itself.
     pub filter: Filter,
-    /// Which of these.
+    /// The query of `filter`, which is not serialized with it.
     pub query: Option<Query>,
-    /// Where, and how closely.
+    /// Area and resolution.
     pub view: MapView,
 }
 

@@ -8,12 +8,12 @@ use umbel_core::{
 };
 
 use super::{
-    query::{self, LOOKS_MAX, PAGE_BYTES_MAX, PAGE_MAX},
+    query::{self, PAGE_BYTES_MAX, PAGE_MAX, SCAN_MAX},
     rpc::{ListSortedDevices, SortedPage},
 };
 use crate::{fleet::LocalFleet, model::Refused, shard::Shard};
 
-/// How far the wall clock may drift from the monotonic clock before [`tick_origin`] follows it.
+/// Maximum drift between the wall clock and the monotonic clock before [`tick_origin`] is updated.
 const DRIFT_MILLIS_MAX: u64 = 250;
 
 pub(crate) async fn page(
@@ -35,12 +35,12 @@ fn read_page(shards: &[Arc<Shard>], request: &ListSortedDevices) -> Result<Sorte
     let candidates = candidates(shards, request);
     let mut page = SortedPage {
         devices: Vec::new(),
-        next: candidates.get(LOOKS_MAX - 1).map(|(key, _)| key.clone()),
+        next: candidates.get(SCAN_MAX - 1).map(|(key, _)| key.clone()),
     };
     let mut bytes = 0;
     for (key, shard) in candidates {
-        let view = query::look(shard, key.id.clone())?;
-        let Some(mut view) = view.filter(|view| request.filter.takes(shard, view)) else {
+        let view = query::read_device(shard, key.id.clone())?;
+        let Some(mut view) = view.filter(|view| request.filter.matches(shard, view)) else {
             continue;
         };
         if page.devices.len() == limit || bytes >= PAGE_BYTES_MAX {
@@ -57,7 +57,7 @@ fn read_page(shards: &[Arc<Shard>], request: &ListSortedDevices) -> Result<Sorte
     Ok(page)
 }
 
-/// The first [`LOOKS_MAX`] devices after the cursor that may match, in order.
+/// The first [`SCAN_MAX`] devices after the cursor that may match, in order.
 fn candidates<'a>(
     shards: &'a [Arc<Shard>],
     request: &ListSortedDevices,
@@ -74,13 +74,13 @@ fn candidates<'a>(
         }
         keys.retain(|key| after.is_none_or(|after| sort.compare(key, after).is_gt()));
         first.extend(keys.into_iter().map(|key| (key, shard.as_ref())));
-        if first.len() > 2 * LOOKS_MAX {
-            first.select_nth_unstable_by(LOOKS_MAX, order);
-            first.truncate(LOOKS_MAX);
+        if first.len() > 2 * SCAN_MAX {
+            first.select_nth_unstable_by(SCAN_MAX, order);
+            first.truncate(SCAN_MAX);
         }
     }
     first.sort_unstable_by(order);
-    first.truncate(LOOKS_MAX);
+    first.truncate(SCAN_MAX);
     first
 }
 

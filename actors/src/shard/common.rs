@@ -1,4 +1,4 @@
-//! What all shards of a node share.
+//! State shared by all shards of a node.
 
 use std::{
     collections::VecDeque,
@@ -26,12 +26,12 @@ use umbel_storage::{ledger::Ledger, nodes::Nodes};
 use super::{Shard, gateways::Gateways, slot::Slot};
 use crate::{
     bookkeeping::{
-        admission::{Place, Places},
-        congestion::{CongestionWindow, Sizes},
-        incarnations::Lives,
+        admission::{PermitPool, PoolPermit},
+        congestion::{CongestionWindow, WindowLimits},
+        incarnations::Incarnations,
         lost_gateways::Departures,
         presence_counts::Census,
-        takeover_limit::TakeOvers,
+        takeover_limit::TakeoverLimiter,
         wills::Wills,
     },
     config::Config,
@@ -42,20 +42,20 @@ use crate::{
     streams::registry::Streams,
 };
 
-/// How many idle actors are looked at to make room for one that is needed. A bound on the work of one command.
-const ROOM_TRIES: usize = 32;
+/// Idle actors to try evicting when another must wake. Bounds the work per command.
+const EVICTION_ATTEMPTS_MAX: usize = 32;
 
-/// Connects that an owner works on at once, whoever asks: gateways do not know of each other, and what is committed after they
-/// gave it up was done for nobody.
-const CONNECTS: Sizes = Sizes {
+/// Limits of an owner's concurrent connects from all gateways. Gateways do not coordinate, and a
+/// connect committed after its gateway timed out is wasted work.
+const CONNECT_LIMITS: WindowLimits = WindowLimits {
     first: 256,
     min: 16,
     max: 4_096,
     quick: Duration::from_millis(500),
 };
 
-/// An actor that has nothing to do and holds state hot.
-pub(crate) struct Idle {
+/// An idle actor with cached state.
+pub(crate) struct IdleActor {
     pub(crate) due: Tick,
     pub(crate) actor: ActorId,
     pub(crate) slot: Arc<Slot>,
@@ -65,36 +65,35 @@ pub(crate) struct Idle {
 pub(crate) struct Common {
     pub(crate) config: Config,
     pub(crate) ledger: Arc<dyn Ledger>,
-    /// This node and the others.
     pub(crate) nodes: Arc<dyn Nodes>,
     pub(crate) outbox: Arc<dyn Outbox>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) lives: Lives,
+    pub(crate) lives: Incarnations,
     pub(crate) departures: Departures,
-    pub(crate) take_overs: TakeOvers,
+    pub(crate) take_overs: TakeoverLimiter,
     pub(crate) wills: Wills,
     pub(crate) configurations: Configurations,
-    /// None until the catalog was read.
+    /// `None` until the catalog is loaded.
     pub(crate) rollouts: watch::Sender<Option<Arc<Rollouts>>>,
-    /// Changes whenever a shard begins or ends to be served here.
+    /// Changes whenever this node starts or stops serving a shard.
     pub(crate) moves: watch::Sender<u64>,
     pub(crate) feed: Arc<Feed>,
     pub(crate) meters: Meters,
     pub(crate) census: Census,
-    pub(crate) in_flight: Arc<Places>,
-    /// Connects that are worked on.
+    pub(crate) in_flight: Arc<PermitPool>,
+    /// Limits in-flight connects.
     pub(crate) connects: CongestionWindow,
-    pub(crate) awake: Arc<Places>,
-    /// Devices whose last words are kept.
-    pub(crate) last_words: Arc<Places>,
+    pub(crate) awake: Arc<PermitPool>,
+    /// Limits the number of devices with a retained heartbeat payload.
+    pub(crate) last_words: Arc<PermitPool>,
     pub(crate) streams: Streams,
     pub(crate) profiles: ArcSwap<Profiles>,
-    /// None for a fleet that keeps none.
+    /// Unset if the fleet stores no history.
     pub(crate) history: OnceLock<Arc<dyn HistoryPort>>,
-    /// None for a fleet without a router. The router holds the fleet, so not the other way round, too.
+    /// Unset if the fleet has no router. Weak, because the router owns the fleet.
     gateways: OnceLock<Weak<dyn Gateways>>,
-    /// Idle actors, the longest idle first. Each awake actor is in it at most once.
-    idle: Mutex<VecDeque<Idle>>,
+    /// Idle actors, longest idle first. Each awake actor appears at most once.
+    idle: Mutex<VecDeque<IdleActor>>,
     serving: AtomicBool,
     stopping: AtomicBool,
 }
@@ -110,10 +109,10 @@ impl Common {
             feed: Arc::new(Feed::new(config.feed_capacity, clock.wall())),
             meters: Meters::new(),
             census: Census::default(),
-            in_flight: Places::new(config.node_in_flight_max),
-            connects: CongestionWindow::new(CONNECTS),
-            awake: Places::new(config.awake_max),
-            last_words: Places::new(config.last_words_max),
+            in_flight: PermitPool::new(config.node_in_flight_max),
+            connects: CongestionWindow::new(CONNECT_LIMITS),
+            awake: PermitPool::new(config.awake_max),
+            last_words: PermitPool::new(config.last_words_max),
             streams: Streams::new(),
             profiles: ArcSwap::default(),
             history: OnceLock::new(),
@@ -121,9 +120,9 @@ impl Common {
             idle: Mutex::default(),
             serving: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
-            lives: Lives::default(),
+            lives: Incarnations::default(),
             departures: Departures::default(),
-            take_overs: TakeOvers::default(),
+            take_overs: TakeoverLimiter::default(),
             wills: Wills::default(),
             configurations: Configurations::new(&config.rules.configuration),
             rollouts: watch::Sender::new(None),
@@ -136,25 +135,25 @@ impl Common {
         })
     }
 
-    /// Who asks gateways: the router of this fleet, once it is there and as long as it is.
+    /// Returns the fleet's router, if it is attached and still alive.
     pub(crate) fn gateways(&self) -> Option<Arc<dyn Gateways>> {
         self.gateways.get()?.upgrade()
     }
 
-    /// There is one router to a fleet: the first.
-    pub(crate) fn ask_through(&self, gateways: Weak<dyn Gateways>) {
+    /// Attaches the router. Only the first call has an effect.
+    pub(crate) fn attach_router(&self, gateways: Weak<dyn Gateways>) {
         if self.gateways.set(gateways).is_err() {
             tracing::error!("a fleet router is already attached");
         }
     }
 
-    /// What an older release than this one does not know must not be written.
+    /// Returns the oldest release in the cluster. Data that it cannot read must not be written.
     pub(crate) fn oldest_release(&self) -> Release {
         self.nodes.oldest_release()
     }
 
-    /// The rules for an input. As long as a member of the cluster is of release 0.1.0, shadows hold no number that it could
-    /// not read, and devices are in no groups: it may own the shard next.
+    /// Returns the rules for an input. Wide numbers in shadows and device groups are disabled while
+    /// any node runs release 0.1.0, because that node may own the shard next.
     pub(crate) fn rules_for(&self, input: &Input) -> Rules {
         let mut rules = self.config.rules.clone();
         if matches!(input, Input::Shadow { .. }) {
@@ -176,7 +175,7 @@ impl Common {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Whether the fleet was told to recover, so that shards which come later are recovered too.
+    /// Whether the fleet has started recovery, so that shards acquired later are recovered too.
     pub(crate) fn is_serving(&self) -> bool {
         self.serving.load(Ordering::Acquire)
     }
@@ -189,25 +188,24 @@ impl Common {
         self.stopping.store(true, Ordering::Release);
     }
 
-    /// A place for an actor that has to wake, if need be taken from one that has nothing to do.
-    pub(crate) fn place_awake(&self) -> Option<Place> {
-        for _ in 0..ROOM_TRIES {
-            if let Some(place) = self.awake.take() {
+    /// Acquires a permit to wake an actor, evicting an idle actor if necessary.
+    pub(crate) fn acquire_awake_permit(&self) -> Option<PoolPermit> {
+        for _ in 0..EVICTION_ATTEMPTS_MAX {
+            if let Some(place) = self.awake.try_acquire() {
                 return Some(place);
             }
             let idle = self.idle.lock().pop_front()?;
-            idle.shard.lull_idle(&idle.slot, idle.actor, None);
+            idle.shard.sleep_if_idle(&idle.slot, idle.actor, None);
         }
         None
     }
 
-    /// Notes an actor that became idle.
-    pub(crate) fn queue_idle(&self, idle: Idle) {
+    pub(crate) fn queue_idle(&self, idle: IdleActor) {
         self.idle.lock().push_back(idle);
     }
 
-    /// Puts to sleep what has been idle for long enough.
-    pub(crate) fn lull_due(&self, now: Tick) {
+    /// Puts actors to sleep whose idle timeout has expired.
+    pub(crate) fn sleep_expired(&self, now: Tick) {
         loop {
             let idle = {
                 let mut queue = self.idle.lock();
@@ -217,12 +215,12 @@ impl Common {
                 }
             };
             let Some(idle) = idle else { return };
-            idle.shard.lull_idle(&idle.slot, idle.actor, Some(now));
+            idle.shard.sleep_if_idle(&idle.slot, idle.actor, Some(now));
         }
     }
 
-    /// Lets go of everything that keeps shards alive.
-    pub(crate) fn forget_idle(&self) {
+    /// Clears the idle queue, whose references keep the shards alive.
+    pub(crate) fn clear_idle(&self) {
         self.idle.lock().clear();
     }
 }

@@ -1,4 +1,4 @@
-//! From a command to an awake actor, and from idleness to sleep: the part of a shard that opens and shuts gates.
+//! Command admission and dispatch: wakes device actors on demand and puts idle ones to sleep.
 
 use std::{collections::VecDeque, sync::Arc, time::Instant};
 
@@ -9,28 +9,29 @@ use umbel_core::{ids::ClientId, time::Tick};
 
 use super::{
     Shard,
-    common::Idle,
-    slot::{Awake, Gate, Mode, Slot, Worker},
+    common::IdleActor,
+    slot::{Awake, Gate, GateMode, Slot, Worker},
 };
 use crate::{
     bookkeeping::{
-        admission::Place,
+        admission::PoolPermit,
         timers::{Alarm, RETRY},
     },
-    device::{Answer, Command, Device, Work, one_shot},
+    device::{Command, CommandResult, Device, Work, one_shot},
     metrics::CommandKind,
     model::Refused,
     rpc::Call,
 };
 
-/// A command's places and its count in the gate, given back when it was worked on or lost.
+/// A command's node and shard permits and its count in the gate. Released when the command
+/// completes or is dropped.
 pub(crate) struct Permit {
     shard: Arc<Shard>,
     slot: Arc<Slot>,
     is_request: bool,
     is_counted: bool,
-    _node: Place,
-    _shard: Place,
+    _node: PoolPermit,
+    _shard: PoolPermit,
 }
 
 impl Drop for Permit {
@@ -44,25 +45,26 @@ impl Drop for Permit {
 }
 
 impl Shard {
-    /// Admits a command and hands it to the device's actor, which is woken if it sleeps.
+    /// Admits a command and sends it to the device's actor, waking it if necessary.
     pub(crate) fn send(
         self: &Arc<Self>,
         id: &ClientId,
         kind: CommandKind,
         work: Work,
-    ) -> Result<oneshot::Receiver<Answer>, Refused> {
+    ) -> Result<oneshot::Receiver<CommandResult>, Refused> {
         self.send_call(id, kind, work, None)
     }
 
-    /// Likewise, for a command of another node.
+    /// Like `send`, for a command from another node.
     pub(crate) fn send_call(
         self: &Arc<Self>,
         id: &ClientId,
         kind: CommandKind,
         work: Work,
         call: Option<Call>,
-    ) -> Result<oneshot::Receiver<Answer>, Refused> {
-        // What nobody waits for, or repeats, waits for room.
+    ) -> Result<oneshot::Receiver<CommandResult>, Refused> {
+        // No caller awaits or retries disconnects and timers, so they are queued instead of
+        // rejected.
         let is_asked = !matches!(kind, CommandKind::Disconnect | CommandKind::Timer);
         let settled = if is_asked {
             self.unsettled.admit(id)
@@ -76,18 +78,19 @@ impl Shard {
         sent
     }
 
-    /// Sends an alarm's input to the device. Nobody waits for the answer: the actor sets the alarm again when the
-    /// input is refused. What a shard that is not ours forgets, its recovery schedules anew.
+    /// Sends an alarm to the device without awaiting the result. The actor reschedules the alarm if
+    /// it is rejected. If this node does not own the shard, the alarm is dropped and recovery
+    /// schedules it again.
     pub(crate) fn send_alarm(self: &Arc<Self>, device: &ClientId, alarm: Alarm) {
         if let Err(why) = self.send(device, CommandKind::Timer, Work::Alarm(alarm)) {
             self.retry_alarm(device, alarm, why);
         }
     }
 
-    /// Sets an alarm again whose input was refused, if it is worth it.
+    /// Reschedules a rejected alarm if the error is retryable.
     pub(crate) fn retry_alarm(&self, device: &ClientId, alarm: Alarm, why: Refused) {
         if self.may_retry(why) {
-            self.alarm_again(device, RETRY, alarm);
+            self.reschedule_alarm(device, RETRY, alarm);
         }
     }
 
@@ -97,13 +100,17 @@ impl Shard {
         kind: CommandKind,
         work: Work,
         call: Option<Call>,
-    ) -> Result<oneshot::Receiver<Answer>, Refused> {
+    ) -> Result<oneshot::Receiver<CommandResult>, Refused> {
         self.term()?;
         if call.is_some() && self.applied.is_full() {
             return Err(Refused::Overloaded);
         }
-        let node = self.common.in_flight.take().ok_or(Refused::Overloaded)?;
-        let shard = self.in_flight.take().ok_or(Refused::Overloaded)?;
+        let node = self
+            .common
+            .in_flight
+            .try_acquire()
+            .ok_or(Refused::Overloaded)?;
+        let shard = self.in_flight.try_acquire().ok_or(Refused::Overloaded)?;
         let is_request = matches!(kind, CommandKind::Shadow | CommandKind::Registry);
         let mut place = None;
         loop {
@@ -114,15 +121,15 @@ impl Shard {
             }
             if gate.awake.is_none() && place.is_none() {
                 drop(gate);
-                // Making room locks other gates, so ours must be open meanwhile.
-                place = self.common.place_awake();
+                // Eviction locks other gates, so this one must be unlocked.
+                place = self.common.acquire_awake_permit();
                 if place.is_none() {
-                    self.forget_if_bare(&slot);
+                    self.remove_if_unused(&slot);
                     return Err(Refused::Overloaded);
                 }
                 continue;
             }
-            // From here to the send the gate stays locked: nothing comes between the look at who works and it.
+            // The gate stays locked until the send, so the worker cannot change in between.
             let sleeps = gate.awake.is_none();
             if sleeps {
                 let place = place.ok_or(Refused::Overloaded)?;
@@ -149,11 +156,11 @@ impl Shard {
             };
             let sent = match gate.awake.as_mut().map(|awake| &mut awake.worker) {
                 Some(Worker::Actor(actor)) => actor.send_message(command),
-                Some(Worker::Turn(waiting)) if !sleeps => {
+                Some(Worker::Task(waiting)) if !sleeps => {
                     waiting.push_back(command);
                     Ok(())
                 },
-                Some(Worker::Turn(_)) | None => {
+                Some(Worker::Task(_)) | None => {
                     drop(tokio::spawn(one_shot::run(
                         Arc::clone(self),
                         Arc::clone(&slot),
@@ -162,18 +169,19 @@ impl Shard {
                     Ok(())
                 },
             };
-            // A command that could not be sent gives its permit back, which locks the gate.
+            // Dropping an unsent command releases its permit, which locks the gate.
             drop(gate);
             return sent.map(|()| answer).map_err(|_dead| Refused::Restarting);
         }
     }
 
-    /// Lets somebody work for a device that sleeps: its actor, if there will be something to hold hot.
+    /// Sets up a worker for a sleeping device: an actor if there will be state to cache, otherwise
+    /// a transient task.
     fn wake(
         self: &Arc<Self>,
         slot: &Arc<Slot>,
         gate: &mut Gate,
-        place: Place,
+        place: PoolPermit,
         work: &Work,
     ) -> Result<(), Refused> {
         let worker = if matches!(work, Work::Shadow(_)) {
@@ -187,7 +195,7 @@ impl Shard {
             self.common.meters.wakes.increment(1);
             Worker::Actor(actor)
         } else {
-            Worker::Turn(VecDeque::new())
+            Worker::Task(VecDeque::new())
         };
         gate.awake = Some(Box::new(Awake {
             worker,
@@ -198,8 +206,8 @@ impl Shard {
         Ok(())
     }
 
-    /// A command was worked on: gives its permit back and, if nothing waits and nothing is held hot, puts the
-    /// actor to sleep.
+    /// Releases the permit of a completed command. Puts the actor to sleep if it has no queued
+    /// commands and no cached state.
     pub(crate) fn finish(self: &Arc<Self>, mut permit: Permit, actor: ActorId, is_hot: bool) {
         let slot = Arc::clone(&permit.slot);
         let mut gate = slot.gate.lock();
@@ -211,18 +219,19 @@ impl Shard {
         if is_hot {
             self.queue_if_idle(&slot, gate);
         } else {
-            self.lull(&slot, gate);
+            self.put_to_sleep(&slot, gate);
         }
     }
 
-    /// A command was worked on in a turn: gives its permit back and the next command out. Nothing waits: the turn is over.
-    pub(crate) fn next_of_turn(&self, mut permit: Permit) -> Option<Command> {
+    /// Releases the permit of a command that a transient task completed, and returns the next
+    /// command. On `None` the task must exit.
+    pub(crate) fn next_task_command(&self, mut permit: Permit) -> Option<Command> {
         let slot = Arc::clone(&permit.slot);
         let mut gate = slot.gate.lock();
         permit.is_counted = false;
         gate.leave(permit.is_request);
         let worker = gate.awake.as_mut().map(|awake| &mut awake.worker);
-        if let Some(Worker::Turn(waiting)) = worker
+        if let Some(Worker::Task(waiting)) = worker
             && let Some(next) = waiting.pop_front()
         {
             return Some(next);
@@ -230,11 +239,12 @@ impl Shard {
         let over = gate.awake.take();
         drop(gate);
         drop(over);
-        self.forget_if_bare(&slot);
+        self.remove_if_unused(&slot);
         None
     }
 
-    /// Notes that an actor has nothing to do, so that it is put to sleep when it is time or room is needed.
+    /// Adds an idle actor to the idle queue, so that it sleeps after the idle timeout or on
+    /// eviction.
     fn queue_if_idle(self: &Arc<Self>, slot: &Arc<Slot>, mut gate: MutexGuard<'_, Gate>) {
         if gate.in_flight > 0 {
             return;
@@ -256,7 +266,7 @@ impl Shard {
             now + sleep_after
         };
         let (slot, shard) = (Arc::clone(slot), Arc::clone(self));
-        self.common.queue_idle(Idle {
+        self.common.queue_idle(IdleActor {
             due,
             actor,
             slot,
@@ -264,9 +274,14 @@ impl Shard {
         });
     }
 
-    /// Puts an actor from the idle queue to sleep if it is still idle. With a time: only if it was idle for long
-    /// enough; otherwise it goes back into the queue.
-    pub(crate) fn lull_idle(self: &Arc<Self>, slot: &Arc<Slot>, actor: ActorId, now: Option<Tick>) {
+    /// Puts an actor from the idle queue to sleep if it is still idle. If `now` is given and the
+    /// idle timeout has not expired, requeues it instead.
+    pub(crate) fn sleep_if_idle(
+        self: &Arc<Self>,
+        slot: &Arc<Slot>,
+        actor: ActorId,
+        now: Option<Tick>,
+    ) {
         let sleep_after = self.common.config.sleep_after;
         let mut gate = slot.gate.lock();
         let is_idle = gate.is_idle(actor);
@@ -281,18 +296,18 @@ impl Shard {
         } else if now.is_some_and(|now| now < due) {
             drop(gate);
             let (slot, shard) = (Arc::clone(slot), Arc::clone(self));
-            self.common.queue_idle(Idle {
+            self.common.queue_idle(IdleActor {
                 due,
                 actor,
                 slot,
                 shard,
             });
         } else {
-            self.lull(slot, gate);
+            self.put_to_sleep(slot, gate);
         }
     }
 
-    fn lull(&self, slot: &Arc<Slot>, mut gate: MutexGuard<'_, Gate>) {
+    fn put_to_sleep(&self, slot: &Arc<Slot>, mut gate: MutexGuard<'_, Gate>) {
         let awake = gate.awake.take();
         drop(gate);
         if let Some(awake) = awake {
@@ -303,11 +318,11 @@ impl Shard {
             }
             drop(awake.place);
         }
-        self.forget_if_bare(slot);
+        self.remove_if_unused(slot);
     }
 
-    /// Takes a record that says nothing out of the table.
-    pub(crate) fn forget_if_bare(&self, slot: &Arc<Slot>) {
+    /// Removes the slot from the table if it is unused and has no stored record.
+    pub(crate) fn remove_if_unused(&self, slot: &Arc<Slot>) {
         if slot.is_stored() || slot.is_in_doubt() {
             return;
         }
@@ -315,25 +330,26 @@ impl Shard {
         let mut gate = slot.gate.lock();
         let is_bare = gate.awake.is_none()
             && gate.in_flight == 0
-            && gate.mode == Mode::Open
+            && gate.mode == GateMode::Open
             && !slot.is_stored()
             && !slot.is_in_doubt();
         if is_bare {
-            gate.mode = Mode::Removed;
+            gate.mode = GateMode::Removed;
             table.remove(slot.id());
         }
     }
 
-    /// Which device an actor belonged to; it does no longer.
-    pub(crate) fn disown(&self, actor: ActorId) -> Option<Arc<Slot>> {
+    /// Unregisters an actor and returns its device's slot.
+    pub(crate) fn unregister_actor(&self, actor: ActorId) -> Option<Arc<Slot>> {
         self.registry.lock().remove(&actor)
     }
 
-    /// All actors of this shard are gone with their supervisor. What they were writing is in doubt.
-    pub(crate) fn disown_all(&self) {
+    /// Unregisters all actors after they died with their supervisor. Their in-flight writes are in
+    /// doubt.
+    pub(crate) fn unregister_all_actors(&self) {
         let orphans: Vec<_> = self.registry.lock().drain().collect();
         for (actor, slot) in orphans {
-            slot.set_doubt(true);
+            slot.set_in_doubt(true);
             drop(slot.take_awake(actor));
         }
     }

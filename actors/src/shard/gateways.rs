@@ -1,28 +1,35 @@
-//! What an owner asks gateways. The router of this node implements it, so that shards need not know the router.
+//! Queries from a shard owner to gateways. The router implements the trait, so that shards do not
+//! depend on the router.
 
 use std::collections::HashSet;
 
 use umbel_core::ids::{ClientId, SessionEpoch};
 
 use crate::{
-    bookkeeping::{incarnations::Life, wills::WillId},
-    gateway::rpc::Hold,
+    bookkeeping::{incarnations::Incarnation, wills::WillId},
+    gateway::rpc::HoldStatus,
     ports::BoxFuture,
 };
 
-/// What gateways say of their connections, and nodes of the wills they published. The router of this node asks them.
+/// Queries gateways for their connections, and nodes for the wills they published.
 pub(crate) trait Gateways: Send + Sync {
-    /// What this node says of a connection that is recorded as its own.
-    fn held_here<'a>(&'a self, client: &'a ClientId, epoch: SessionEpoch) -> BoxFuture<'a, Hold>;
-
-    /// What a gateway says of a connection that is recorded as its own; nothing if it does not answer.
-    fn ask_holder<'a>(
+    /// Returns the status of a connection that is recorded for this node.
+    fn local_hold_status<'a>(
         &'a self,
-        life: Life,
         client: &'a ClientId,
         epoch: SessionEpoch,
-    ) -> BoxFuture<'a, Option<Hold>>;
+    ) -> BoxFuture<'a, HoldStatus>;
 
-    /// Which of these wills other nodes published. Waits for nodes that may come back, not for those that are gone.
+    /// Queries a gateway for the status of a connection recorded for it. Returns `None` if it does
+    /// not respond.
+    fn query_hold_status<'a>(
+        &'a self,
+        life: Incarnation,
+        client: &'a ClientId,
+        epoch: SessionEpoch,
+    ) -> BoxFuture<'a, Option<HoldStatus>>;
+
+    /// Returns those of `wills` that other nodes have published. Waits for nodes that may
+    /// reconnect, but not for nodes that are gone.
     fn published_elsewhere(&self, wills: Vec<WillId>) -> BoxFuture<'_, HashSet<WillId>>;
 }

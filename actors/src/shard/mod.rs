@@ -1,6 +1,7 @@
-//! One shard on this node: its table of compact records, and the way from a command to an awake actor.
+//! One shard on this node: its slot table and the dispatch of commands to device actors.
 //!
-//! Order of locks: table, then gate, then one of registry, troubles, alarms or index, then latest; never back.
+//! Lock order: `table`, then `gate`, then one of `registry`, `troubles`, `alarms` or `index`, then
+//! `latest`.
 
 pub(crate) mod common;
 pub(crate) mod dispatch;
@@ -30,31 +31,31 @@ use umbel_core::{
 
 use self::{
     common::Common,
-    slot::{Mode, Slot},
+    slot::{GateMode, Slot},
     table::SlotTable,
     writer::ShardWriter,
 };
 use crate::{
     alerts::owner::AlertCache,
     bookkeeping::{
-        admission::Places,
-        deduplication::Applied,
+        admission::PermitPool,
+        deduplication::DedupIndex,
         gateway_counts::Headcount,
-        gateway_sweep::Rolls,
-        lease_gaps::Lapse,
-        lost_gateways::Served,
-        pending_commits::Unsettled,
-        quarantine::Troubles,
+        gateway_sweep::GatewaySweeps,
+        lease_gaps::LeaseLapse,
+        lost_gateways::ShardUptime,
+        pending_commits::InDoubtDevices,
+        quarantine::FailureTable,
         timers::{Alarm, Alarms},
     },
-    configurations::state::{Standing, Tally},
+    configurations::state::{SyncState, Tally},
     events,
-    heartbeats::payloads::AllLastWords,
+    heartbeats::payloads::HeartbeatPayloads,
     lists::cache::Manifests,
     model::Refused,
     records::Rows,
     rollouts::inbox::Inbox,
-    sites::state::Marks,
+    sites::state::SiteMarks,
     streams::latest::LatestTable,
 };
 
@@ -62,33 +63,34 @@ pub(crate) struct Shard {
     pub(crate) id: ShardId,
     pub(crate) common: Arc<Common>,
     pub(crate) table: RwLock<SlotTable>,
-    /// Which device an awake actor belongs to.
+    /// Maps each awake actor to its device's slot.
     pub(crate) registry: Mutex<HashMap<ActorId, Arc<Slot>>>,
-    pub(crate) troubles: Mutex<Troubles>,
+    pub(crate) troubles: Mutex<FailureTable>,
     alarms: Mutex<Alarms>,
-    /// Records that differ from what is stored, because the machine holds the difference too small to store
-    /// (a session is stale): a crash finds it out again, sleep must not forget it. One for each such session.
+    /// Records with a change that the state machine does not persist (a stale session), one per
+    /// such session. Recovery derives the change again after a crash, but it must survive the
+    /// actor's sleep.
     volatile: Mutex<BTreeMap<ClientId, Arc<DeviceRecord>>>,
-    pub(crate) in_flight: Arc<Places>,
-    /// Commands of other nodes that were applied lately.
-    pub(crate) applied: Arc<Applied>,
-    /// What waits for the writer of its executions.
+    pub(crate) in_flight: Arc<PermitPool>,
+    /// Recently applied commands from other nodes, for deduplication.
+    pub(crate) applied: Arc<DedupIndex>,
+    /// Requests queued for the shard's execution writer.
     pub(crate) executions: Inbox,
-    /// Gateways whose clients are called.
-    pub(crate) rolls: Rolls,
-    /// How many clients each gateway has here.
+    /// Gateway sweeps in progress.
+    pub(crate) rolls: GatewaySweeps,
+    /// Number of clients per gateway.
     pub(crate) headcount: Headcount,
-    /// Devices that wait to learn what became of a change.
-    pub(crate) unsettled: Unsettled,
-    /// What its devices can be asked for.
+    /// Devices with a write whose outcome is unknown.
+    pub(crate) unsettled: InDoubtDevices,
+    /// Search index of the shard's devices.
     pub(crate) index: RwLock<Index>,
     /// The wall time of tick zero in milliseconds, for lists that are sorted by `last_seen`.
     pub(crate) tick_origin: AtomicU64,
-    /// How far its devices are with their configurations.
+    /// Configuration progress of the shard's devices.
     pub(crate) configured: Tally,
-    /// What its devices said with their heartbeats.
-    pub(crate) last_words: AllLastWords,
-    /// What they measured last.
+    /// Last heartbeat payload of each device.
+    pub(crate) last_words: HeartbeatPayloads,
+    /// Latest metric values of each device.
     pub(crate) latest: RwLock<LatestTable>,
     pub(crate) alerts: ShardWriter<AlertCache>,
     pub(crate) certificates: ShardWriter,
@@ -96,20 +98,21 @@ pub(crate) struct Shard {
     pub(crate) events: ShardWriter,
     pub(crate) kv: ShardWriter,
     pub(crate) lists: ShardWriter<Manifests>,
-    /// The linked sites whose changes it queues.
-    pub(crate) sites: Marks,
+    /// The linked sites for which this shard queues changes.
+    pub(crate) sites: SiteMarks,
     supervisor: RwLock<Option<ActorCell>>,
-    /// The term whose state the table shows, plus one; zero before the first recovery.
+    /// The term for which the table was recovered, plus one. Zero before the first recovery.
     recovered: AtomicU64,
-    /// When recovery is tried again after it failed.
+    /// Earliest time to retry a failed recovery.
     retry_at: AtomicU64,
     has_served: AtomicBool,
-    /// When this node took it up, in milliseconds: what is recorded since, it has told.
+    /// When this node took the shard over, in milliseconds. It has published every change recorded
+    /// since.
     taken_up: AtomicU64,
-    /// Since when anybody serves it.
-    pub(crate) served: Served,
-    /// When this node could not speak for it.
-    pub(crate) lapse: Lapse,
+    /// Tracks how long the shard has been served by any node.
+    pub(crate) served: ShardUptime,
+    /// Tracks when this node's lease had lapsed.
+    pub(crate) lapse: LeaseLapse,
 }
 
 impl Shard {
@@ -122,22 +125,22 @@ impl Shard {
             troubles: Mutex::default(),
             alarms: Mutex::new(Alarms::new(common.clock.tick())),
             volatile: Mutex::default(),
-            in_flight: Places::new(common.config.shard_in_flight_max),
+            in_flight: PermitPool::new(common.config.shard_in_flight_max),
             applied: Arc::default(),
             executions: Inbox::default(),
-            rolls: Rolls::default(),
+            rolls: GatewaySweeps::default(),
             headcount: Headcount::default(),
-            unsettled: Unsettled::default(),
+            unsettled: InDoubtDevices::default(),
             index: RwLock::default(),
             tick_origin: AtomicU64::new(0),
             configured: Tally::default(),
-            last_words: AllLastWords::default(),
+            last_words: HeartbeatPayloads::default(),
             latest: RwLock::default(),
             certificates: ShardWriter::default(),
             kv: ShardWriter::default(),
             controllers: ShardWriter::default(),
             lists: ShardWriter::default(),
-            sites: Marks::default(),
+            sites: SiteMarks::default(),
             alerts: ShardWriter::default(),
             events: ShardWriter::with_queue_limit(events::WRITE_QUEUE_MAX),
             supervisor: RwLock::new(None),
@@ -145,12 +148,13 @@ impl Shard {
             retry_at: AtomicU64::new(0),
             has_served: AtomicBool::new(false),
             taken_up: AtomicU64::new(0),
-            served: Served::default(),
-            lapse: Lapse::default(),
+            served: ShardUptime::default(),
+            lapse: LeaseLapse::default(),
         })
     }
 
-    /// The term in which commands may be worked on: owned, and its state known.
+    /// Returns the current term if this node owns the shard and has recovered it, so that it may
+    /// process commands.
     pub(crate) fn term(&self) -> Result<Term, Refused> {
         if self.common.is_stopping() {
             return Err(Refused::Stopping);
@@ -161,8 +165,8 @@ impl Shard {
             .ok_or(Refused::NotOwner)
     }
 
-    /// Whether commands may still be worked on in the term in which a read was made.
-    pub(crate) fn still(&self, term: Term) -> Result<(), Refused> {
+    /// Fails unless this node still serves the shard in `term`, the term of an earlier read.
+    pub(crate) fn ensure_term(&self, term: Term) -> Result<(), Refused> {
         if self.term()? == term {
             Ok(())
         } else {
@@ -170,35 +174,33 @@ impl Shard {
         }
     }
 
-    /// Whether this node owns the shard, even if it does not know its state yet.
+    /// Whether this node owns the shard, even if recovery has not finished.
     pub(crate) fn is_owned(&self) -> bool {
         self.common.ledger.term(self.id).is_some()
     }
 
-    /// The term whose state the table shows.
-    pub(crate) fn shown(&self) -> Option<Term> {
+    pub(crate) fn recovered_term(&self) -> Option<Term> {
         self.recovered
             .load(Ordering::Acquire)
             .checked_sub(1)
             .map(Term)
     }
 
-    /// Whether what the owner has to do by itself is tried again after this refusal. A lease that lapses for a moment, or a
-    /// hand-over that is called off, goes on in the same term, and then nobody schedules anything anew.
+    /// Whether the owner should retry background work after this error. After a brief lease lapse
+    /// or a canceled handover the term stays the same, so no recovery reschedules the work.
     pub(crate) fn may_retry(&self, why: Refused) -> bool {
-        why.passes() || (why == Refused::NotOwner && self.shown().is_some())
+        why.is_transient() || (why == Refused::NotOwner && self.recovered_term().is_some())
     }
 
     pub(crate) fn is_recovered(&self, term: Term) -> bool {
         self.recovered.load(Ordering::Acquire) == term.0.saturating_add(1)
     }
 
-    /// Whether recovery may be tried now.
     pub(crate) fn may_recover(&self, now: Tick) -> bool {
         self.retry_at.load(Ordering::Acquire) <= now.millis()
     }
 
-    /// Recovery failed: not again before this.
+    /// Delays the next recovery attempt until `at`.
     pub(crate) fn retry_recovery_at(&self, at: Tick) {
         self.retry_at.store(at.millis(), Ordering::Release);
     }
@@ -216,12 +218,12 @@ impl Shard {
         self.supervisor.read().clone()
     }
 
-    /// The record of a client, if it has one.
     pub(crate) fn find(&self, id: &ClientId) -> Option<Arc<Slot>> {
         self.table.read().get(id).map(Arc::clone)
     }
 
-    /// The record of a client; a bare one if there is none. Bare ones leave when their actor sleeps.
+    /// Returns the client's slot, inserting an empty one if needed. An empty slot is removed when
+    /// its actor sleeps.
     pub(crate) fn slot(&self, id: &ClientId) -> Arc<Slot> {
         if let Some(slot) = self.find(id) {
             return slot;
@@ -229,14 +231,15 @@ impl Shard {
         Arc::clone(self.table.write().get_or_insert(id))
     }
 
-    /// Up to `limit` records after an id, in id order.
+    /// Returns up to `limit` slots after an ID, in ID order.
     pub(crate) fn slots_after(&self, after: Option<&ClientId>, limit: usize) -> Vec<Arc<Slot>> {
         let table = self.table.read();
         table.after(after).take(limit).map(Arc::clone).collect()
     }
 
-    /// The clients of one life of a gateway among the next `limit` after an id, and the last id looked at if there may be more.
-    /// The clients of other gateways must cost next to nothing.
+    /// Scans up to `limit` slots after an ID for the clients of one gateway incarnation. Also
+    /// returns a cursor if there may be more. Skipping the clients of other gateways must be very
+    /// cheap.
     pub(crate) fn clients_of(
         &self,
         life: u32,
@@ -246,7 +249,7 @@ impl Shard {
         let table = self.table.read();
         let mut clients = Vec::new();
         for (looked, slot) in (1..).zip(table.after(after)) {
-            if slot.life() == life {
+            if slot.incarnation_id() == life {
                 clients.push(slot.id().clone());
             }
             if looked == limit {
@@ -256,12 +259,13 @@ impl Shard {
         (clients, None)
     }
 
-    /// What is stored of the shard.
+    /// Returns a reader for the shard's stored rows.
     pub(crate) fn rows(&self) -> Rows<'_> {
         Rows::new(self.common.ledger.as_ref(), self.id)
     }
 
-    /// The record of a client as it is known: the committed one, or the one in memory that is newer.
+    /// Loads a client's record: the newer in-memory one if there is one, otherwise the committed
+    /// one.
     pub(crate) fn load_device(
         &self,
         client: &ClientId,
@@ -272,12 +276,12 @@ impl Shard {
         Ok(self.rows().device(client)?.map(Arc::new))
     }
 
-    /// The record of a client that is newer than the stored one.
+    /// Returns the client's in-memory record that is newer than the stored one.
     pub(crate) fn volatile(&self, client: &ClientId) -> Option<Arc<DeviceRecord>> {
         self.volatile.lock().get(client).map(Arc::clone)
     }
 
-    /// Keeps a record that is newer than the stored one, or forgets it because the stored one is newest.
+    /// Sets the in-memory record, or clears it when the stored record is current.
     pub(crate) fn set_volatile(&self, client: &ClientId, record: Option<Arc<DeviceRecord>>) {
         let mut volatile = self.volatile.lock();
         match record {
@@ -286,36 +290,38 @@ impl Shard {
         };
     }
 
-    /// The record of a client is gone, or is not known here any more.
-    pub(crate) fn uncount(&self, slot: &Slot) {
-        let before = self.headcount.follow(|| slot.head(), || slot.clear());
+    /// Removes a client from the counters and the index after its record is deleted or unloaded.
+    pub(crate) fn untrack(&self, slot: &Slot) {
+        let before = self
+            .headcount
+            .update(|| slot.client_entry(), || slot.clear());
         self.common.census.moved(before, None);
         self.index.write().remove(slot.id().as_str());
-        self.configured.note(slot.configured(), Standing::None);
+        self.configured
+            .set_state(slot.configuration_state(), SyncState::None);
     }
 
-    /// Sets an alarm.
-    pub(crate) fn alarm(&self, device: &ClientId, after: Duration, alarm: Alarm) {
+    pub(crate) fn set_alarm(&self, device: &ClientId, after: Duration, alarm: Alarm) {
         let at = self.common.clock.tick() + after;
         self.alarms.lock().set(device.clone(), at, alarm);
     }
 
-    /// Sets an alarm again that could not be heard.
-    pub(crate) fn alarm_again(&self, device: &ClientId, after: Duration, alarm: Alarm) {
+    /// Reschedules an alarm that could not be delivered.
+    pub(crate) fn reschedule_alarm(&self, device: &ClientId, after: Duration, alarm: Alarm) {
         let at = self.common.clock.tick() + after;
         self.alarms.lock().set_again(device.clone(), at, alarm);
     }
 
-    /// The alarms that are due.
-    pub(crate) fn due(&self, now: Tick) -> Vec<(ClientId, Alarm)> {
+    pub(crate) fn take_due_alarms(&self, now: Tick) -> Vec<(ClientId, Alarm)> {
         self.alarms.lock().take_due(now)
     }
 
-    /// Refuses commands until the table shows the state of the term that begins. What the table showed before is
-    /// taken back, since it may have been another node's to change.
+    /// Rejects commands until the table is recovered for the new term. Clears the previous state,
+    /// which another node may have changed.
     pub(crate) fn begin_recovery(&self, term: Term) -> Vec<Arc<Slot>> {
         let shown = self.recovered.swap(0, Ordering::AcqRel);
-        // Only the next term surely had no other owner before it, who may have known better.
+        // Keep in-memory state only for the directly following term. Otherwise another owner may
+        // have had newer state.
         if shown != term.0 {
             self.volatile.lock().clear();
             self.last_words.clear();
@@ -327,17 +333,17 @@ impl Shard {
         *self.alarms.lock() = Alarms::new(self.common.clock.tick());
         let slots = self.slots_after(None, usize::MAX);
         for slot in &slots {
-            self.uncount(slot);
+            self.untrack(slot);
         }
         slots
     }
 
-    /// The table shows the state of this term: commands are taken.
+    /// Marks the table as recovered for this term and starts accepting commands.
     pub(crate) fn end_recovery(&self, term: Term, before: Vec<Arc<Slot>>) {
         for slot in before {
-            self.forget_if_bare(&slot);
+            self.remove_if_unused(&slot);
         }
-        // No gateway could answer while the shard was read, which takes seconds if it is large.
+        // Gateways could not respond during recovery, which takes seconds for a large shard.
         self.rolls
             .prolong_all(self.common.clock.tick() + self.common.config.resync_within);
         let now = self.common.clock.shared().millis();
@@ -348,19 +354,20 @@ impl Shard {
         self.common.moves.send_modify(|moves| *moves += 1);
     }
 
-    /// When this node took it up.
-    pub(crate) fn taken_up_at(&self) -> Timestamp {
+    /// When this node took the shard over.
+    pub(crate) fn owned_since(&self) -> Timestamp {
         Timestamp::from_millis(self.taken_up.load(Ordering::Acquire))
     }
 
-    /// Whether watchers heard of what was recorded at this time: an owner before may have died between the two.
-    pub(crate) fn has_told(&self, recorded: Timestamp) -> bool {
+    /// Whether a change recorded at this time is known to be published. A previous owner may have
+    /// crashed between commit and publish.
+    pub(crate) fn has_published(&self, recorded: Timestamp) -> bool {
         recorded.millis() > self.taken_up.load(Ordering::Acquire)
     }
 
-    /// The shard is another node's: what this node knew of it goes. Actors that work finish, and are refused; the rest
-    /// of them goes in the next turn.
-    pub(crate) fn drop_all(self: &Arc<Self>) {
+    /// Drops the in-memory state after another node takes the shard over. Busy actors finish and
+    /// their commands are rejected. The next pass removes them.
+    pub(crate) fn unload(self: &Arc<Self>) {
         self.recovered.store(0, Ordering::Release);
         self.has_served.store(false, Ordering::Release);
         self.volatile.lock().clear();
@@ -371,28 +378,28 @@ impl Shard {
         self.lists.clear_cache();
         *self.index.write() = Index::default();
         *self.alarms.lock() = Alarms::new(self.common.clock.tick());
-        *self.troubles.lock() = Troubles::default();
+        *self.troubles.lock() = FailureTable::default();
         for slot in self.slots_after(None, usize::MAX) {
-            self.uncount(&slot);
+            self.untrack(&slot);
             let mode = {
                 let mut gate = slot.gate.lock();
-                if matches!(gate.mode, Mode::Resting | Mode::Quarantined) {
-                    gate.mode = Mode::Open;
+                if matches!(gate.mode, GateMode::BackingOff | GateMode::Quarantined) {
+                    gate.mode = GateMode::Open;
                 }
                 gate.awake.as_ref().map(|awake| awake.id())
             };
             match mode {
-                Some(Some(actor)) => self.lull_idle(&slot, actor, None),
-                // A turn ends by itself.
+                Some(Some(actor)) => self.sleep_if_idle(&slot, actor, None),
+                // A transient task exits by itself.
                 Some(None) => {},
-                None => self.forget_if_bare(&slot),
+                None => self.remove_if_unused(&slot),
             }
         }
         self.common.moves.send_modify(|moves| *moves += 1);
     }
 
-    /// Whether anything is known here that only an owner knows.
-    pub(crate) fn is_blank(&self) -> bool {
+    /// Whether this node has no owner state for the shard.
+    pub(crate) fn is_unloaded(&self) -> bool {
         self.recovered.load(Ordering::Acquire) == 0 && self.table.read().is_empty()
     }
 }

@@ -1,9 +1,10 @@
-//! The compact record of one device or client: what is known of the sleeping.
+//! The slot: the compact in-memory record of a client, kept even while its actor sleeps.
 //!
-//! At a million devices these records are the memory floor, so they hold numbers and nothing else. Heartbeats
-//! and reads of presence touch them without waking anybody. The gate decides whether an actor is awake, under
-//! one small lock, so that a command can never be sent to an actor that is about to sleep: an actor may only
-//! stop while the gate counts no command in flight, and the count rises under the same lock as the send.
+//! With a million devices, slots set the minimum memory use, so they hold only numbers. Heartbeats
+//! and presence reads access them without waking an actor. The gate tracks under one small lock
+//! whether an actor is awake, so a command is never sent to an actor that is about to sleep: an
+//! actor may stop only while the in-flight count is zero, and the count is incremented under the
+//! same lock as the send.
 
 use std::{
     collections::VecDeque,
@@ -24,7 +25,8 @@ use umbel_core::{
 
 use crate::{
     bookkeeping::{
-        admission::Place, gateway_counts::Head, incarnations::NO_LIFE, presence_counts::Standing,
+        admission::PoolPermit, gateway_counts::ClientEntry, incarnations::NO_INCARNATION,
+        presence_counts::CensusBucket,
     },
     configurations::state,
     device::Command,
@@ -32,68 +34,69 @@ use crate::{
     model::Refused,
 };
 
-/// What stands behind a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
-    /// Commands are taken; the actor is awake or will be woken.
+pub(crate) enum GateMode {
+    /// Accepts commands. The actor is awake or will be woken.
     Open,
-    /// The actor failed and rests.
-    Resting,
+    /// The actor failed and is in restart backoff.
+    BackingOff,
     /// The actor failed too often.
     Quarantined,
-    /// The slot left the table; whoever holds it has to look again.
+    /// The slot was removed from the table. Its holder must look it up again.
     Removed,
 }
 
-/// Who works on the commands of a device.
+/// Processes the commands of a device.
 pub(crate) enum Worker {
-    /// Its actor, which holds shadows hot.
+    /// The device's actor, which caches shadows.
     Actor(ActorRef<Command>),
-    /// A task that is gone when nothing waits any more: connections come and go, and nothing of them is worth an actor.
-    Turn(VecDeque<Command>),
+    /// A transient task that exits when its queue is empty. Connects and disconnects have no state
+    /// that would justify an actor.
+    Task(VecDeque<Command>),
 }
 
-/// A device that is worked on, or holds state hot.
+/// A device that is processing commands or has cached state.
 pub(crate) struct Awake {
     pub(crate) worker: Worker,
     pub(crate) last_used: Tick,
-    /// Whether it waits in the queue of those that may be put to sleep.
+    /// Whether the actor is in the idle queue.
     pub(crate) is_queued: bool,
-    /// Its place under the bound on awake actors.
-    pub(crate) place: Place,
+    /// Permit from the limit on awake actors.
+    pub(crate) place: PoolPermit,
 }
 
 impl Awake {
-    /// Of the actor, if it is one.
+    /// Returns the actor's ID, or `None` for a transient task.
     pub(crate) fn id(&self) -> Option<ActorId> {
         match &self.worker {
             Worker::Actor(actor) => Some(actor.get_id()),
-            Worker::Turn(_) => None,
+            Worker::Task(_) => None,
         }
     }
 }
 
-/// Decides who may send to the actor, and when it may sleep.
+/// Controls the admission of commands and when the actor may sleep.
 pub(crate) struct Gate {
     pub(crate) awake: Option<Box<Awake>>,
-    /// Commands sent and not yet worked on.
+    /// Commands sent and not yet completed.
     pub(crate) in_flight: u32,
-    /// How many of them are requests, which are bounded per device.
+    /// In-flight commands that are requests, which are limited per device.
     pub(crate) requests: u8,
-    pub(crate) mode: Mode,
+    pub(crate) mode: GateMode,
 }
 
 impl Gate {
-    /// Whether a command may pass. `Ok(false)`: look for the slot again, it left the table.
+    /// Checks whether a command is admitted. `Ok(false)` means that the slot was removed and must
+    /// be looked up again.
     pub(crate) fn check(&self, is_request: bool, requests_max: u8) -> Result<bool, Refused> {
         match self.mode {
-            Mode::Open if is_request && self.requests >= requests_max => {
+            GateMode::Open if is_request && self.requests >= requests_max => {
                 Err(Refused::TooManyInFlight)
             },
-            Mode::Open => Ok(true),
-            Mode::Resting => Err(Refused::Restarting),
-            Mode::Quarantined => Err(Refused::Quarantined),
-            Mode::Removed => Ok(false),
+            GateMode::Open => Ok(true),
+            GateMode::BackingOff => Err(Refused::Restarting),
+            GateMode::Quarantined => Err(Refused::Quarantined),
+            GateMode::Removed => Ok(false),
         }
     }
 
@@ -107,33 +110,31 @@ impl Gate {
         self.requests = self.requests.saturating_sub(u8::from(is_request));
     }
 
-    /// Whether this very actor is awake.
     fn is_awake(&self, actor: ActorId) -> bool {
         let awake = self.awake.as_ref();
         awake.is_some_and(|awake| awake.id() == Some(actor))
     }
 
-    /// Whether this very actor is awake and has nothing to do.
     pub(crate) fn is_idle(&self, actor: ActorId) -> bool {
         self.in_flight == 0 && self.is_awake(actor)
     }
 }
 
-/// The compact record.
+/// Compact in-memory record of a client.
 pub(crate) struct Slot {
     id: ClientId,
     pub(crate) gate: Mutex<Gate>,
     last_seen: AtomicU64,
-    /// Epoch of the connection over which it is online; 0 without one.
+    /// Epoch of the connection on which the client is online, or 0.
     online_epoch: AtomicU64,
-    /// Number of the gateway's life that holds its connection.
+    /// Interned ID of the gateway incarnation that holds the connection.
     life: AtomicU32,
-    /// Seconds that it may be silent; 0 unless nothing but its heartbeats says that it is there.
+    /// Heartbeat timeout in seconds. 0 unless the device's presence depends only on heartbeats.
     silence_max: AtomicU16,
     presence: AtomicU8,
     flags: AtomicU8,
-    /// How far it is with its configuration.
-    configured: state::Place,
+    /// Sync state of the device's configuration.
+    configured: state::AtomicSyncState,
 }
 
 /// There is a stored record of this client.
@@ -149,18 +150,18 @@ impl Slot {
             awake: None,
             in_flight: 0,
             requests: 0,
-            mode: Mode::Open,
+            mode: GateMode::Open,
         };
         Arc::new(Self {
             id,
             gate: Mutex::new(gate),
             last_seen: AtomicU64::new(0),
             online_epoch: AtomicU64::new(0),
-            life: AtomicU32::new(NO_LIFE),
+            life: AtomicU32::new(NO_INCARNATION),
             silence_max: AtomicU16::new(0),
             presence: AtomicU8::new(0),
             flags: AtomicU8::new(0),
-            configured: state::Place::default(),
+            configured: state::AtomicSyncState::default(),
         })
     }
 
@@ -168,47 +169,50 @@ impl Slot {
         &self.id
     }
 
-    /// Notes a sign of life. One store: this is the path of every heartbeat.
+    /// Records activity with a single store, because every heartbeat takes this path.
     pub(crate) fn touch(&self, now: Tick) {
         self.last_seen.store(now.millis().max(1), Ordering::Relaxed);
     }
 
-    /// Notes a heartbeat of a device without a connection. Whether that is all: it is known to be there.
+    /// Records a heartbeat of a connectionless device. Returns `true` if the device is already
+    /// online, so that nothing else is needed.
     ///
-    /// First the note, then the look. Who writes down that the device is gone does the opposite, so one sees the other.
-    pub(crate) fn beat(&self, now: Tick) -> bool {
+    /// Stores the time, then loads the presence. The code that marks a device offline does the
+    /// reverse, so at least one side sees the other's write.
+    pub(crate) fn record_heartbeat(&self, now: Tick) -> bool {
         self.last_seen.store(now.millis().max(1), Ordering::SeqCst);
-        self.is_device() && presence_of(self.presence.load(Ordering::SeqCst)) == Presence::Online
+        self.is_device()
+            && decode_presence(self.presence.load(Ordering::SeqCst)) == Presence::Online
     }
 
-    /// Notes for how long it may be silent, if that tells anything. True if it has to be looked at then, and nobody does yet.
-    pub(crate) fn set_silence_max(&self, longest: Option<Duration>) -> bool {
+    /// Sets or clears the heartbeat timeout. Returns `true` if the caller must schedule a check for
+    /// it.
+    pub(crate) fn set_heartbeat_timeout(&self, longest: Option<Duration>) -> bool {
         let seconds = longest.map_or(0, |longest| longest.as_millis().div_ceil(1000));
         let seconds = u16::try_from(seconds).unwrap_or(u16::MAX);
         let before = self.silence_max.swap(seconds, Ordering::AcqRel);
         seconds > 0 && seconds != before
     }
 
-    /// For how long it may be silent, if that tells anything.
-    pub(crate) fn silence_max(&self) -> Option<Duration> {
+    pub(crate) fn heartbeat_timeout(&self) -> Option<Duration> {
         let seconds = self.silence_max.load(Ordering::Acquire);
         (seconds > 0).then(|| Duration::from_secs(seconds.into()))
     }
 
-    /// Notes a sign of life that another node reports, unless a later one is known.
-    pub(crate) fn touched(&self, at: Tick) {
+    /// Records activity reported by another node, unless later activity is known.
+    pub(crate) fn merge_activity(&self, at: Tick) {
         self.last_seen
             .fetch_max(at.millis().max(1), Ordering::Relaxed);
     }
 
-    /// The last sign of life in this process.
+    /// Returns the time of the last activity seen by this process.
     pub(crate) fn last_seen(&self) -> Option<Tick> {
         let millis = self.last_seen.load(Ordering::SeqCst);
         (millis > 0).then(|| Tick::from_millis(millis))
     }
 
     pub(crate) fn presence(&self) -> Presence {
-        presence_of(self.presence.load(Ordering::Acquire))
+        decode_presence(self.presence.load(Ordering::Acquire))
     }
 
     pub(crate) fn is_stored(&self) -> bool {
@@ -219,18 +223,23 @@ impl Slot {
         self.has(DEVICE)
     }
 
-    /// The number of the gateway's life that holds its connection, or may.
-    pub(crate) fn life(&self) -> u32 {
+    /// Returns the interned ID of the gateway incarnation that holds, or may hold, the connection.
+    pub(crate) fn incarnation_id(&self) -> u32 {
         self.life.load(Ordering::Acquire)
     }
 
-    /// What it counts as among the clients of its gateway. One that is not online has a digest that no gateway has.
-    pub(crate) fn head(&self) -> Head {
+    /// Returns the client's entry in its gateway's count. The digest of a client that is not online
+    /// matches no gateway's digest.
+    pub(crate) fn client_entry(&self) -> ClientEntry {
         let epoch = SessionEpoch(self.online_epoch.load(Ordering::Acquire));
-        (self.life(), Digest::of(&self.id, epoch))
+        (
+            self.incarnation_id(),
+            Digest::for_connection(&self.id, epoch),
+        )
     }
 
-    /// Whether it is surely online over this very connection. If not, only its record says what it is.
+    /// Whether the client is certainly online with this epoch. If not, the caller must consult the
+    /// full record.
     pub(crate) fn is_online_as(&self, epoch: SessionEpoch) -> bool {
         epoch.0 != 0 && self.online_epoch.load(Ordering::Acquire) == epoch.0 && !self.is_in_doubt()
     }
@@ -239,8 +248,8 @@ impl Slot {
         self.has(IN_DOUBT)
     }
 
-    /// A write's outcome is unknown, or known again.
-    pub(crate) fn set_doubt(&self, doubt: bool) {
+    /// Sets whether the outcome of the last write is unknown.
+    pub(crate) fn set_in_doubt(&self, doubt: bool) {
         if doubt {
             self.flags.fetch_or(IN_DOUBT, Ordering::AcqRel);
         } else {
@@ -248,14 +257,13 @@ impl Slot {
         }
     }
 
-    /// Where it is noted how far it is with its configuration.
-    pub(crate) fn configured(&self) -> &state::Place {
+    pub(crate) fn configuration_state(&self) -> &state::AtomicSyncState {
         &self.configured
     }
 
-    /// Takes over what a committed record says, and gives back where the client was counted before.
-    pub(crate) fn adopt(&self, record: &DeviceRecord, life: u32) -> Option<Standing> {
-        let before = self.standing();
+    /// Updates the slot from a committed record. Returns the client's previous census bucket.
+    pub(crate) fn update_from(&self, record: &DeviceRecord, life: u32) -> Option<CensusBucket> {
+        let before = self.census_bucket();
         self.life.store(life, Ordering::Release);
         let session = record.session.as_ref();
         let online = session
@@ -267,15 +275,15 @@ impl Slot {
             flags |= DEVICE;
         }
         self.presence
-            .store(number_of(record.presence), Ordering::SeqCst);
+            .store(encode_presence(record.presence), Ordering::SeqCst);
         self.flags.store(flags, Ordering::Release);
         before
     }
 
-    /// The record is gone. Gives back where the client was counted before.
-    pub(crate) fn clear(&self) -> Option<Standing> {
-        let before = self.standing();
-        self.life.store(NO_LIFE, Ordering::Release);
+    /// Resets the slot after its record is removed. Returns the client's previous census bucket.
+    pub(crate) fn clear(&self) -> Option<CensusBucket> {
+        let before = self.census_bucket();
+        self.life.store(NO_INCARNATION, Ordering::Release);
         self.online_epoch.store(0, Ordering::Release);
         self.silence_max.store(0, Ordering::Release);
         self.presence.store(0, Ordering::Release);
@@ -283,16 +291,16 @@ impl Slot {
         before
     }
 
-    /// The rest after a failure is over.
-    pub(crate) fn end_rest(&self) {
+    /// Ends the restart backoff.
+    pub(crate) fn end_backoff(&self) {
         let mut gate = self.gate.lock();
-        if gate.mode == Mode::Resting {
-            gate.mode = Mode::Open;
+        if gate.mode == GateMode::BackingOff {
+            gate.mode = GateMode::Open;
         }
     }
 
-    /// Takes out the actor if it is this one. The caller drops it: not under the gate's lock, for what is left in
-    /// a mailbox gives its permits back through the gate.
+    /// Takes the worker out of the gate if it is `actor`. The caller must drop it outside the
+    /// gate's lock, because commands left in the mailbox lock the gate to release their permits.
     pub(crate) fn take_awake(&self, actor: ActorId) -> Option<Box<Awake>> {
         let mut gate = self.gate.lock();
         if gate.is_awake(actor) {
@@ -302,7 +310,7 @@ impl Slot {
         }
     }
 
-    pub(crate) fn standing(&self) -> Option<Standing> {
+    pub(crate) fn census_bucket(&self) -> Option<CensusBucket> {
         self.is_stored()
             .then(|| (self.is_device(), self.presence()))
     }
@@ -312,7 +320,7 @@ impl Slot {
     }
 }
 
-const fn number_of(presence: Presence) -> u8 {
+const fn encode_presence(presence: Presence) -> u8 {
     match presence {
         Presence::Never => 0,
         Presence::Online => 1,
@@ -321,7 +329,7 @@ const fn number_of(presence: Presence) -> u8 {
     }
 }
 
-const fn presence_of(number: u8) -> Presence {
+const fn decode_presence(number: u8) -> Presence {
     match number {
         1 => Presence::Online,
         2 => Presence::Stale,

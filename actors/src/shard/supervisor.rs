@@ -1,7 +1,8 @@
-//! One supervisor per shard, and a root above them. They watch; policy is in [`crate::bookkeeping::restart_policy`].
+//! The supervision tree: one supervisor per shard, under one root. The restart policy is in
+//! [`crate::bookkeeping::restart_policy`].
 //!
-//! ractor's own answer to a dying child is to die with it, so the hook is overridden at both levels. A
-//! supervisor that ends would take its children with it; the root then gives the shard a new one.
+//! By default a ractor supervisor stops when a child dies, so both levels override the hook. If a
+//! shard's supervisor stops, its children stop too, and the root starts a new supervisor.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use tracing::{error, warn};
 
 use super::{
     Shard,
-    slot::{Mode, Slot},
+    slot::{GateMode, Slot},
 };
 use crate::{
     bookkeeping::{restart_policy::Directive, timers::Alarm},
@@ -37,35 +38,36 @@ impl Actor for Supervisor {
     ) -> Result<(), ActorProcessingErr> {
         match event {
             SupervisionEvent::ActorFailed(child, why) => {
-                failed(&self.0, child.get_id(), &why.to_string());
+                on_actor_failed(&self.0, child.get_id(), &why.to_string());
             },
-            SupervisionEvent::ActorTerminated(child, _, _) => ended(&self.0, child.get_id()),
+            SupervisionEvent::ActorTerminated(child, _, _) => {
+                on_actor_terminated(&self.0, child.get_id())
+            },
             SupervisionEvent::ActorStarted(_) | SupervisionEvent::ProcessGroupChanged(_) => {},
         }
         Ok(())
     }
 }
 
-/// A device actor failed.
-fn failed(shard: &Arc<Shard>, actor: ActorId, message: &str) {
+fn on_actor_failed(shard: &Arc<Shard>, actor: ActorId, message: &str) {
     shard.common.meters.panics.increment(1);
-    if let Some(slot) = shard.disown(actor) {
-        rest(shard, &slot, message);
+    if let Some(slot) = shard.unregister_actor(actor) {
+        restart_or_quarantine(shard, &slot, message);
     }
 }
 
-/// Whoever worked for a device failed: it rests, or goes into quarantine.
-pub(crate) fn rest(shard: &Arc<Shard>, slot: &Arc<Slot>, message: &str) {
+/// Records a failure of a device's actor, then schedules a restart or quarantines the device.
+pub(crate) fn restart_or_quarantine(shard: &Arc<Shard>, slot: &Arc<Slot>, message: &str) {
     let common = &shard.common;
     let times = (common.clock.tick(), common.clock.wall());
     let policy = &common.config.restart;
     let directive = shard
         .troubles
         .lock()
-        .strike(slot.id(), message, policy, times);
+        .record_failure(slot.id(), message, policy, times);
     let mode = match directive {
-        Directive::RestartAfter(_) => Mode::Resting,
-        Directive::Quarantine => Mode::Quarantined,
+        Directive::RestartAfter(_) => GateMode::BackingOff,
+        Directive::Quarantine => GateMode::Quarantined,
     };
     let dead = {
         let mut gate = slot.gate.lock();
@@ -76,31 +78,32 @@ pub(crate) fn rest(shard: &Arc<Shard>, slot: &Arc<Slot>, message: &str) {
     match directive {
         Directive::RestartAfter(rest) => {
             warn!(device = %slot.id(), shard = %shard.id, error = message, ?rest, "device actor failed");
-            shard.alarm(slot.id(), rest, Alarm::Restart);
+            shard.set_alarm(slot.id(), rest, Alarm::Restart);
         },
         Directive::Quarantine => {
             error!(device = %slot.id(), shard = %shard.id, error = message, "device quarantined");
             common.meters.quarantines.increment(1);
             common
                 .feed
-                .tell(times.1, slot.id().clone(), FleetEventKind::Quarantined);
+                .publish(times.1, slot.id().clone(), FleetEventKind::Quarantined);
         },
     }
 }
 
-/// A device actor ended without being put to sleep: it was killed. The next command wakes another.
-fn ended(shard: &Arc<Shard>, actor: ActorId) {
-    let Some(slot) = shard.disown(actor) else {
+/// Handles a device actor that was killed instead of passivated. The next command starts a new
+/// actor.
+fn on_actor_terminated(shard: &Arc<Shard>, actor: ActorId) {
+    let Some(slot) = shard.unregister_actor(actor) else {
         return;
     };
-    slot.set_doubt(true);
+    slot.set_in_doubt(true);
     drop(slot.take_awake(actor));
 }
 
-/// The root of the tree. Its state is who supervises what.
-pub(crate) struct Root;
+/// The root of the supervision tree. Its state maps supervisors to shards.
+pub(crate) struct RootSupervisor;
 
-impl Actor for Root {
+impl Actor for RootSupervisor {
     type Msg = ();
     type State = Vec<(ActorId, Arc<Shard>)>;
     type Arguments = Vec<Arc<Shard>>;
@@ -134,7 +137,7 @@ impl Actor for Root {
             if *supervisor == child.get_id() && !shard.common.is_stopping() {
                 error!(shard = %shard.id, error = why, "the shard's supervisor stopped; restarting it");
                 shard.set_supervisor(None);
-                shard.disown_all();
+                shard.unregister_all_actors();
                 *supervisor = start(shard, myself.get_cell()).await?;
             }
         }

@@ -1,7 +1,7 @@
-//! The slots of a shard: in the order of their ids for lists, and by hash for everything that names one client.
+//! The slots of a shard, ordered by ID for listing and hashed for point lookups.
 //!
-//! A search in the ordered map reads some twenty ids, each from another place in memory: in a large fleet that is five
-//! microseconds for each sign of life. The hash set costs a pointer for each slot.
+//! A lookup in the ordered map reads about twenty IDs scattered in memory, which costs 5 µs per
+//! activity update in a large fleet. The hash set costs one pointer per slot.
 
 use std::{
     borrow::Borrow,
@@ -15,7 +15,7 @@ use umbel_core::ids::ClientId;
 
 use super::slot::Slot;
 
-/// See the module. About 55 bytes for each entry beside the slot.
+/// Both indexes of a shard's slots. The overhead is about 55 bytes per slot.
 #[derive(Default)]
 pub(crate) struct SlotTable {
     ordered: BTreeMap<ClientId, Arc<Slot>>,
@@ -27,7 +27,7 @@ impl SlotTable {
         self.hashed.get(id).map(|slot| &slot.0)
     }
 
-    /// The slot of a client; a bare one is made if it has none.
+    /// Returns the client's slot, and creates an empty one if necessary.
     pub(crate) fn get_or_insert(&mut self, id: &ClientId) -> &Arc<Slot> {
         self.ordered.entry(id.clone()).or_insert_with(|| {
             let slot = Slot::new(id.clone());
@@ -44,7 +44,7 @@ impl SlotTable {
         }
     }
 
-    /// The slots after an id, in the order of their ids.
+    /// Iterates over the slots after `id`, in ID order.
     pub(crate) fn after(&self, id: Option<&ClientId>) -> impl Iterator<Item = &Arc<Slot>> {
         let from = id.map_or(Bound::Unbounded, Bound::Excluded);
         self.ordered
@@ -57,7 +57,7 @@ impl SlotTable {
     }
 }
 
-/// A slot that is its own key.
+/// A slot that is hashed and compared by its client ID.
 struct ById(Arc<Slot>);
 
 impl Borrow<ClientId> for ById {

@@ -7,7 +7,7 @@
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use umbel_core::ids::Term;
 use umbel_storage::{
-    ledger::Refusal,
+    ledger::ProposeError,
     table::{Table, Write},
 };
 
@@ -90,7 +90,7 @@ impl<C> WriteGuard<'_, C> {
 
     /// Fails if this node no longer owns the shard. A read is valid only if this succeeds after it.
     pub(crate) fn ensure_term(&self) -> Result<(), Refused> {
-        self.shard.still(self.term)
+        self.shard.ensure_term(self.term)
     }
 
     /// Commits all writes or none. Without writes, only checks the term. Cancellation-safe.
@@ -102,7 +102,8 @@ impl<C> WriteGuard<'_, C> {
         let was_in_doubt = std::mem::replace(&mut self.state.is_in_doubt, true);
         let ledger = &self.shard.common.ledger;
         let outcome = ledger.propose(self.shard.id, self.term, writes).await;
-        self.state.is_in_doubt = outcome.is_err_and(|why| was_in_doubt || why == Refusal::Unknown);
+        self.state.is_in_doubt =
+            outcome.is_err_and(|why| was_in_doubt || why == ProposeError::Unknown);
         Ok(outcome?)
     }
 

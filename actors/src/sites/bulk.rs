@@ -1,4 +1,4 @@
-//! What a shard does for all devices of a site, and what it does with receipts.
+//! Shard tasks that visit all devices of a site, and the handling of acknowledgments.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -7,56 +7,62 @@ use tokio::{task::spawn_blocking, time::timeout};
 use umbel_core::{
     ids::{DeviceId, Term},
     query::{Field, Value},
-    sites::{End, Item},
+    sites::{SyncItem, SyncSide},
 };
 use umbel_storage::table::{Table, Write};
 
 use super::{
-    rows::{self, Changes, MARK, Unsent},
-    rpc::{Job, Party, Task, Ticket, Verdict},
-    state::Mark,
+    rows::{self, MARK, OutboxEntry, SiteWrites},
+    rpc::{Job, LinkedSite, Task, Ticket, Verdict},
+    state::SiteMark,
 };
 use crate::{device::sync, lists, model::Refused, shard::Shard};
 
-/// How long a question waits for a walk. It goes on after that, and whoever wants its end asks again.
-const WAIT: Duration = Duration::from_secs(1);
-/// Small rows in one commit.
+/// Time that a request waits for a task. The task then continues in the background, and the caller
+/// polls.
+const TASK_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of small rows per commit.
 const WRITES_MAX: usize = 2_000;
-/// Devices that are asked at once.
-const AT_ONCE: usize = 64;
+const DEVICE_CONCURRENCY: usize = 64;
 
-/// Whether a shard is done with a task for all devices of a site. If not, it is at work, or begins.
-pub(crate) async fn walk(shard: Arc<Shard>, party: Party, task: Task) -> Result<bool, Refused> {
+/// Starts a task for all devices of a site, unless one is running. Returns whether the task has
+/// finished.
+pub(crate) async fn run_site_task(
+    shard: Arc<Shard>,
+    party: LinkedSite,
+    task: Task,
+) -> Result<bool, Refused> {
     let term = shard.term()?;
     let Ok(turn) = Arc::clone(&shard.sites.walk).try_lock_owned() else {
         return Ok(false);
     };
     let walking = tokio::spawn(async move {
         let _turn = turn;
-        let walk = Walk { shard, party, term };
+        let walk = SiteTaskRunner { shard, party, term };
         match task {
-            Task::Fill(generation) => walk.fill(generation).await,
-            Task::Show(is_silent) => walk.show(is_silent).await,
-            Task::Forget => walk.forget().await,
+            Task::Fill(generation) => walk.queue_full_sync(generation).await,
+            Task::Show(is_silent) => walk.set_silent(is_silent).await,
+            Task::Forget => walk.remove_site().await,
             Task::Collect(_) | Task::Settle(_) | Task::Conflicts(..) => Ok(()),
         }
     });
-    match timeout(WAIT, walking).await {
+    match timeout(TASK_WAIT_TIMEOUT, walking).await {
         Ok(done) => done.unwrap_or(Err(Refused::Stopping)).map(|()| true),
         Err(_still_at_work) => Ok(false),
     }
 }
 
-/// Each step may be repeated, and the mark says that it is done only when it is.
-struct Walk {
+/// A task over all devices of a site. Every step is idempotent, and the mark records completion
+/// last.
+struct SiteTaskRunner {
     shard: Arc<Shard>,
-    party: Party,
+    party: LinkedSite,
     term: Term,
 }
 
-impl Walk {
-    async fn fill(&self, generation: u64) -> Result<(), Refused> {
-        let mark = self.mark().unwrap_or(Mark {
+impl SiteTaskRunner {
+    async fn queue_full_sync(&self, generation: u64) -> Result<(), Refused> {
+        let mark = self.mark().unwrap_or(SiteMark {
             end: self.party.end,
             filled: 0,
             is_silent: false,
@@ -65,11 +71,11 @@ impl Walk {
         if mark.filled == generation {
             return Ok(());
         }
-        // From here on every change is queued by itself.
-        self.adopt(Some(mark));
+        // From here on, every change queues its own outbox entry.
+        self.cache_mark(Some(mark));
         self.store(mark).await?;
         let (shard, party, devices) = (Arc::clone(&self.shard), self.party.clone(), self.devices());
-        let everything = spawn_blocking(move || everything(&shard, &party, devices)).await;
+        let everything = spawn_blocking(move || build_full_sync(&shard, &party, devices)).await;
         commit(
             &self.shard,
             self.term,
@@ -77,24 +83,25 @@ impl Walk {
         )
         .await?;
         let filled = generation;
-        self.store(Mark { filled, ..mark }).await
+        self.store(SiteMark { filled, ..mark }).await
     }
 
-    async fn show(&self, is_silent: bool) -> Result<(), Refused> {
-        let is_due = |mark: &Mark| mark.is_silent != is_silent || !mark.is_shown;
+    async fn set_silent(&self, is_silent: bool) -> Result<(), Refused> {
+        let is_due = |mark: &SiteMark| mark.is_silent != is_silent || !mark.is_shown;
         let Some(mut mark) = self.mark().filter(is_due) else {
             return Ok(());
         };
         (mark.is_silent, mark.is_shown) = (is_silent, false);
-        // Also if nobody learns what became of the commit, the next walk must not take this one for done.
-        self.adopt(Some(mark));
+        // Even if the commit's outcome is unknown, the next run must not consider this one
+        // complete.
+        self.cache_mark(Some(mark));
         self.store(mark).await?;
-        self.show_all().await?;
+        self.refresh_devices().await?;
         mark.is_shown = true;
         self.store(mark).await
     }
 
-    async fn forget(&self) -> Result<(), Refused> {
+    async fn remove_site(&self) -> Result<(), Refused> {
         let site = &self.party.site;
         let key = format!("{MARK}{site}");
         if self
@@ -106,22 +113,22 @@ impl Walk {
         {
             return Ok(());
         }
-        self.adopt(None);
-        // The shard's own devices, too: one that was being changed may still write a replica.
-        self.show_all().await?;
+        self.cache_mark(None);
+        // Visit the shard's devices too: an in-flight change may still write a replica.
+        self.refresh_devices().await?;
         let writes = vec![
-            Write::delete_prefix(Table::Replica, rows::replicas(site, None)),
-            Write::delete_prefix(Table::Outbox, rows::of_site(site)),
+            Write::delete_prefix(Table::Replica, rows::replica_prefix(site, None)),
+            Write::delete_prefix(Table::Outbox, rows::site_prefix(site)),
             Write::delete(Table::Replica, key),
         ];
         commit(&self.shard, self.term, writes).await
     }
 
-    async fn show_all(&self) -> Result<(), Refused> {
-        for some in Vec::from_iter(self.devices()).chunks(AT_ONCE) {
+    async fn refresh_devices(&self) -> Result<(), Refused> {
+        for some in Vec::from_iter(self.devices()).chunks(DEVICE_CONCURRENCY) {
             let asked = some.iter().map(|device| async move {
-                match sync::ask(&self.shard, device, Job::Show(self.party.clone())).await {
-                    // One broken device does not hold up the others.
+                match sync::run_sync_job(&self.shard, device, Job::Show(self.party.clone())).await {
+                    // A quarantined device does not block the others.
                     Ok(_) | Err(Refused::Quarantined) => Ok(()),
                     Err(why) => Err(why),
                 }
@@ -131,7 +138,8 @@ impl Walk {
         Ok(())
     }
 
-    /// The devices that may be the site's: who is being changed may become one, and has not seen the mark.
+    /// Returns the devices that may belong to the site. Includes devices with in-flight commands,
+    /// which may join the site without having seen the mark.
     fn devices(&self) -> BTreeSet<DeviceId> {
         let slots = self.shard.slots_after(None, usize::MAX);
         let busy = slots.iter().filter(|slot| slot.gate.lock().in_flight > 0);
@@ -139,18 +147,18 @@ impl Walk {
         let index = self.shard.index.read();
         let is_site = |value: Value<'_>| value == Value::Text(&self.party.site);
         let found = match self.party.end {
-            End::Site => index.all(),
-            End::Cloud => index.all().with(&Field::Site, &is_site),
+            SyncSide::Site => index.all(),
+            SyncSide::Cloud => index.all().filter_field(&Field::Site, &is_site),
         };
         devices.extend(found.page(None, usize::MAX));
         devices
     }
 
-    fn mark(&self) -> Option<Mark> {
+    fn mark(&self) -> Option<SiteMark> {
         self.shard.sites.get(&self.party.site)
     }
 
-    fn adopt(&self, mark: Option<Mark>) {
+    fn cache_mark(&self, mark: Option<SiteMark>) {
         let site = self.party.site.clone();
         self.shard.sites.change(|marks| {
             match mark {
@@ -160,45 +168,46 @@ impl Walk {
         });
     }
 
-    async fn store(&self, mark: Mark) -> Result<(), Refused> {
+    async fn store(&self, mark: SiteMark) -> Result<(), Refused> {
         let row = rows::put(Table::Replica, format!("{MARK}{}", self.party.site), &mark)?;
         commit(&self.shard, self.term, vec![row]).await?;
-        self.adopt(Some(mark));
+        self.cache_mark(Some(mark));
         Ok(())
     }
 }
 
-/// The entries of an outbox with which the other end gets all that a shard has of a site.
-fn everything(
+/// Builds the outbox entries that send the peer all of a shard's data for a site.
+fn build_full_sync(
     shard: &Shard,
-    party: &Party,
+    party: &LinkedSite,
     devices: BTreeSet<DeviceId>,
 ) -> Result<Vec<Write>, Refused> {
     let (stored, now) = (shard.rows(), shard.common.clock.shared());
-    let mut changes = Changes::new(stored, party, now);
+    let mut changes = SiteWrites::new(stored, party, now);
     let entries = lists::replication::entries(stored, &party.site)?;
-    let mut items = devices.into_iter().map(Item::Device).chain(entries);
+    let mut items = devices.into_iter().map(SyncItem::Device).chain(entries);
     items.try_for_each(|item| changes.review(item))?;
     changes.resend(None)?;
     let mut writes = changes.writes;
-    let log = rows::of_site(&party.site);
-    rows::walk(stored, (Table::Conflict, &log), None, |position, _| {
-        let unsent = Unsent::Conflict(String::from_utf8_lossy(position).into_owned());
+    let log = rows::site_prefix(&party.site);
+    rows::scan_while(stored, (Table::Conflict, &log), None, |position, _| {
+        let unsent = OutboxEntry::Conflict(String::from_utf8_lossy(position).into_owned());
         writes.push(unsent.queue(&party.site, now.millis())?);
         Ok(true)
     })?;
     Ok(writes)
 }
 
-/// Takes out of the outbox what the other end has. An item that changed since has another entry, which stays.
-pub(crate) async fn settle(
+/// Deletes acknowledged entries from the outbox. An item that changed since has a newer entry,
+/// which stays.
+pub(crate) async fn apply_receipts(
     shard: Arc<Shard>,
-    party: &Party,
+    party: &LinkedSite,
     receipts: &[(Ticket, Verdict)],
 ) -> Result<(), Refused> {
     let (stored, term) = (shard.rows(), shard.term()?);
-    let mut changes = Changes::new(stored, party, shard.common.clock.shared());
-    let (prefix, mut unknown) = (rows::of_site(&party.site), BTreeSet::new());
+    let mut changes = SiteWrites::new(stored, party, shard.common.clock.shared());
+    let (prefix, mut unknown) = (rows::site_prefix(&party.site), BTreeSet::new());
     for (ticket, verdict) in receipts.iter().filter(|(one, _)| one.shard == shard.id) {
         let key = [prefix.as_bytes(), &ticket.key].concat();
         match verdict {
@@ -206,7 +215,7 @@ pub(crate) async fn settle(
             Verdict::Later => {},
             Verdict::Unknown => {
                 let entry = stored.get(Table::Outbox, &key)?;
-                if let Some(Unsent::Item(item)) =
+                if let Some(OutboxEntry::Item(item)) =
                     entry.map(|one| rows::decode(stored, &one)).transpose()?
                 {
                     unknown.extend(item.device().cloned());
@@ -221,7 +230,7 @@ pub(crate) async fn settle(
     commit(&shard, term, writes).await
 }
 
-/// Commits small rows, in as many entries as it takes.
+/// Commits small rows, split over as many log entries as needed.
 pub(crate) async fn commit(shard: &Shard, term: Term, writes: Vec<Write>) -> Result<(), Refused> {
     for some in writes.chunks(WRITES_MAX) {
         shard

@@ -1,4 +1,4 @@
-//! The links of sites and their outboxes, wherever the shards are owned.
+//! Routes requests for site links and their outboxes to the shard owners.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use umbel_core::{
     certificates::{Certificate, Status},
     ids::DeviceId,
     lists::ListId,
-    sites::{Backlog, Conflict, Content, End, Item, Link, Replica, content},
+    sites::{Backlog, Conflict, Content, Link, Replica, SyncItem, SyncSide, content},
 };
 
 use super::{
-    owner::HOME,
+    owner::LINK_SHARD,
     rpc::{
-        Collected, ConflictPage, CountBacklog, GetLinks, Incoming, Job, LogConflict, Party,
+        ConflictPage, CountBacklog, GetLinks, Incoming, Job, LinkedSite, LogConflict, OutboxBatch,
         RunDeviceJob, RunShardTask, RunSiteJob, SiteResponse, SwapLink, Task, Ticket, Verdict,
     },
 };
@@ -22,15 +22,15 @@ use crate::{
     rpc::{Variant, extract},
 };
 
-/// How often a link is read again because somebody else changed it.
-const ATTEMPTS: usize = 16;
+/// Compare-and-swap attempts when updating a link.
+const ATTEMPTS_MAX: usize = 16;
 
 /// The links of this cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct SiteStore(FleetRouter);
 
 impl FleetRouter {
-    /// There are none before every member of the cluster can read their rows.
+    /// Fails until every node supports site links.
     pub fn sites(&self) -> Result<SiteStore, Refused> {
         self.0.require::<GetLinks>()?;
         Ok(SiteStore(self.clone()))
@@ -38,16 +38,17 @@ impl FleetRouter {
 }
 
 impl SiteStore {
-    /// Entries of a shard's outbox that are counted for people: more than a list has.
+    /// Outbox entries counted per shard for display. Larger than the maximum size of a list.
     pub const COUNTED_MAX: u32 = 25_000;
 
-    /// Whether this node looks after the links: the owner of the first shard does.
+    /// Whether this node drives the site links, which the owner of the first shard does.
     pub fn is_driver(&self) -> bool {
-        let home = self.0.local().numbered(HOME);
+        let home = self.0.local().shard_by_id(LINK_SHARD);
         home.is_some_and(|home| home.term().is_ok())
     }
 
-    /// The link of a site, or all; and a number that changes when this cluster is restored from a backup.
+    /// Returns the link of `site`, or all links, and a number that changes when this cluster is
+    /// restored from a backup.
     pub async fn links(
         &self,
         site: Option<&str>,
@@ -58,18 +59,17 @@ impl SiteStore {
         self.0.0.call(request).await
     }
 
-    /// The link of a site.
     pub async fn link(&self, site: &str) -> Result<Option<Link>, Refused> {
         Ok(self.links(Some(site)).await?.0.remove(site))
     }
 
-    /// Makes, changes or removes a link. `change` is called again if somebody else was faster.
+    /// Creates, updates or removes a link. Calls `change` again after a conflict.
     pub async fn change<T>(
         &self,
         site: &str,
         mut change: impl FnMut(&mut Option<Link>) -> T,
     ) -> Result<T, Refused> {
-        for _ in 0..ATTEMPTS {
+        for _ in 0..ATTEMPTS_MAX {
             let before = self.link(site).await?;
             let mut after = before.clone();
             let outcome = change(&mut after);
@@ -85,7 +85,7 @@ impl SiteStore {
         Err(Refused::Overloaded)
     }
 
-    /// What waits for a site, or for each, counted up to `most` in each shard.
+    /// Returns the backlog of `site`, or of every site, counting at most `most` entries per shard.
     pub async fn backlogs(
         &self,
         site: Option<&str>,
@@ -105,43 +105,45 @@ impl SiteStore {
         Ok(all)
     }
 
-    /// The same of one site.
+    /// Returns the backlog of one site, counting at most `most` entries per shard.
     pub async fn backlog(&self, site: &str, most: u32) -> Result<Backlog, Refused> {
         let mut all = self.backlogs(Some(site), most).await?;
         Ok(all.remove(site).unwrap_or_default())
     }
 
-    /// Has every shard fill, show or forget; whether all are done. Those that are not go on: ask again.
-    pub async fn walk(&self, party: &Party, task: &Task) -> Result<bool, Refused> {
-        let all = self.each(party, task).await?;
+    /// Runs a scan task on every shard and returns whether all have finished. Unfinished shards
+    /// continue, so call again.
+    pub async fn run_scan(&self, party: &LinkedSite, task: &Task) -> Result<bool, Refused> {
+        let all = self.call_all(party, task).await?;
         Ok(!all.contains(&false))
     }
 
-    /// What is next for the other end, about so many bytes.
-    pub async fn collect(&self, party: &Party, bytes: u32) -> Result<Collected, Refused> {
-        let mut all = Collected::default();
-        for some in self.each(party, &Task::Collect(bytes)).await? {
+    /// Collects the next batch for the peer, of about `bytes` bytes.
+    pub async fn collect(&self, party: &LinkedSite, bytes: u32) -> Result<OutboxBatch, Refused> {
+        let mut all = OutboxBatch::default();
+        for some in self.call_all(party, &Task::Collect(bytes)).await? {
             all.add(some, bytes as usize);
         }
         Ok(all)
     }
 
-    /// Notes what became of changes and reviews.
-    pub async fn settle(
+    /// Records the outcomes of changes and reviews.
+    pub async fn record_receipts(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         receipts: Vec<(Ticket, Verdict)>,
     ) -> Result<(), Refused> {
         if receipts.is_empty() {
             return Ok(());
         }
-        self.each::<bool>(party, &Task::Settle(receipts))
+        self.call_all::<bool>(party, &Task::Settle(receipts))
             .await
             .map(drop)
     }
 
-    /// Queues whatever of a device the other end may lack; whether it is the site's.
-    pub async fn review(&self, party: &Party, device: &DeviceId) -> Result<bool, Refused> {
+    /// Queues all state of a device that the peer may lack. Returns whether the device belongs to
+    /// the site.
+    pub async fn review(&self, party: &LinkedSite, device: &DeviceId) -> Result<bool, Refused> {
         let review = RunDeviceJob {
             device: device.clone(),
             job: Job::Review(party.clone()),
@@ -149,8 +151,9 @@ impl SiteStore {
         extract(self.0.0.call(review).await?)
     }
 
-    /// In the cloud, of a device that is not the site's: whether it was, and the site has not acknowledged the move.
-    pub async fn is_leaving(&self, party: &Party, device: &DeviceId) -> Result<bool, Refused> {
+    /// Whether the device was moved away from the site and the site has not acknowledged the move.
+    /// Called in the cloud for a device that does not belong to the site.
+    pub async fn is_leaving(&self, party: &LinkedSite, device: &DeviceId) -> Result<bool, Refused> {
         let question = RunDeviceJob {
             device: device.clone(),
             job: Job::IsLeaving(party.clone()),
@@ -158,10 +161,11 @@ impl SiteStore {
         extract(self.0.0.call(question).await?)
     }
 
-    /// Takes in an item that is no entry of a list. A certificate or a ban comes back as it is to be: the caller makes it so.
+    /// Applies an incoming item other than a list entry. For a certificate or a ban, returns the
+    /// resulting state, which the caller must apply.
     pub async fn receive(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         incoming: Incoming,
     ) -> Result<(Verdict, Option<Content>), Refused> {
         let device = incoming.item.device().cloned();
@@ -173,7 +177,7 @@ impl SiteStore {
         self.0.0.call(RunSiteJob { site, job }).await
     }
 
-    /// Takes in entries of a list; those without a replica are reviewed.
+    /// Applies incoming list entries. Entries without a replica are reviewed.
     pub async fn receive_entries(
         &self,
         list: &ListId,
@@ -183,10 +187,10 @@ impl SiteStore {
         lists.sync(list, entries).await
     }
 
-    /// Enters a conflict into the log; into that of the other end, too, if it was found here.
+    /// Appends a conflict to the log, and also to the peer's log if it was detected here.
     pub async fn log(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         conflict: Conflict,
         was_found_here: bool,
     ) -> Result<(), Refused> {
@@ -198,7 +202,7 @@ impl SiteStore {
         self.0.0.call(request).await.map(drop)
     }
 
-    /// Conflicts of a site after a position, the latest first.
+    /// Lists a site's conflicts after a cursor, newest first.
     pub async fn conflicts(
         &self,
         site: &str,
@@ -206,21 +210,22 @@ impl SiteStore {
         after: Option<String>,
         limit: usize,
     ) -> Result<ConflictPage, Refused> {
-        // The log is read alike at both ends, also when the link is gone.
-        let (site, end) = (site.to_owned(), End::Cloud);
+        // Reading the log is the same on both sides, even after the link is removed.
+        let (site, end) = (site.to_owned(), SyncSide::Cloud);
         let task = Task::Conflicts(after, device, u32::try_from(limit).unwrap_or(u32::MAX));
         let mut page = ConflictPage::default();
-        for some in self.each(&Party { site, end }, &task).await? {
+        for some in self.call_all(&LinkedSite { site, end }, &task).await? {
             page.add(some, limit);
         }
         Ok(page)
     }
 
-    /// Something of a device that lies outside its shard is so now. Nothing is written unless its site is linked.
+    /// Records the current value of a device's item that is stored outside the device's shard.
+    /// Writes nothing unless the device's site is linked.
     pub async fn observe(
         &self,
         device: &DeviceId,
-        item: Item,
+        item: SyncItem,
         content: Content,
     ) -> Result<(), Refused> {
         let request = RunDeviceJob {
@@ -230,14 +235,15 @@ impl SiteStore {
         self.0.0.call(request).await.map(drop)
     }
 
-    /// A site is to know what a certificate is worth that is no device's: it may be one of its devices' all the same.
-    pub async fn observe_loose(
+    /// Queues the status of an unassigned certificate for a site, because one of the site's devices
+    /// may still use it.
+    pub async fn observe_unassigned(
         &self,
         site: &str,
         certificate: &Certificate,
     ) -> Result<(), Refused> {
-        let item = Item::Certificate(None, certificate.id);
-        let job = Job::Observe(item, content::of_certificate(certificate));
+        let item = SyncItem::Certificate(None, certificate.id);
+        let job = Job::Observe(item, content::encode_certificate(certificate));
         let request = RunSiteJob {
             site: site.to_owned(),
             job,
@@ -245,7 +251,8 @@ impl SiteStore {
         self.0.0.call(request).await.map(drop)
     }
 
-    /// A certificate was changed. `is_followed`: the shard of its device follows sites.
+    /// Propagates a certificate change. `is_followed` is `true` if the device's shard tracks
+    /// changes for site sync.
     pub(crate) async fn certificate_changed(
         &self,
         certificate: &Certificate,
@@ -253,25 +260,25 @@ impl SiteStore {
     ) -> Result<(), Refused> {
         if let Some(device) = &certificate.device {
             if is_followed {
-                let item = Item::Certificate(Some(device.clone()), certificate.id);
-                self.observe(device, item, content::of_certificate(certificate))
+                let item = SyncItem::Certificate(Some(device.clone()), certificate.id);
+                self.observe(device, item, content::encode_certificate(certificate))
                     .await?;
             }
         } else if certificate.status.is_refused()
             || (certificate.status == Status::Active && certificate.revision > 1)
         {
             for (site, link) in self.links(None).await?.0 {
-                if link.end() == End::Cloud && link.is_joined() {
-                    self.observe_loose(&site, certificate).await?;
+                if link.side() == SyncSide::Cloud && link.is_joined() {
+                    self.observe_unassigned(&site, certificate).await?;
                 }
             }
         }
         Ok(())
     }
 
-    async fn each<T: Variant<SiteResponse>>(
+    async fn call_all<T: Variant<SiteResponse>>(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         task: &Task,
     ) -> Result<Vec<T>, Refused> {
         let request = |shards| RunShardTask {

@@ -1,33 +1,35 @@
-//! What an end can hold of each kind of item.
+//! Validation rules and size limits for merging each kind of item.
 
 use umbel_core::{
-    sites::{Content, End, Item, Reconciled, Replica, Terms, content, reconcile},
+    sites::{
+        Content, MergeConstraints, ReconcileResult, Replica, SyncItem, SyncSide, content, reconcile,
+    },
     time::Timestamp,
 };
 
 use super::rpc::Incoming;
 
-/// What this end makes of an item of the other.
-pub(crate) fn reconciled(
+/// Merges an item from the peer with the local replica.
+pub(crate) fn reconcile_incoming(
     mine: &Replica,
     incoming: &Incoming,
-    (end, now): (End, Timestamp),
+    (end, now): (SyncSide, Timestamp),
     shadow_bytes_max: usize,
-) -> Reconciled {
+) -> ReconcileResult {
     let (item, theirs) = (&incoming.item, &incoming.replica);
     let admits = |path: &str, text: Option<&str>| match item {
-        Item::Device(_) => {
-            text.is_none_or(|text| content::is_of_record(path, text))
-                && !(end == End::Cloud && incoming.guarded.contains(path))
+        SyncItem::Device(_) => {
+            text.is_none_or(|text| content::is_valid_record_field(path, text))
+                && !(end == SyncSide::Cloud && incoming.guarded.contains(path))
         },
-        Item::Shadow(..) => text.is_none_or(|text| content::is_of_shadow(path, text)),
-        Item::Presence(_)
-        | Item::Certificate(..)
-        | Item::Ban(_)
-        | Item::Entry(..)
-        | Item::Resource(..) => true,
+        SyncItem::Shadow(..) => text.is_none_or(|text| content::is_valid_shadow_field(path, text)),
+        SyncItem::Presence(_)
+        | SyncItem::Certificate(..)
+        | SyncItem::Ban(_)
+        | SyncItem::Entry(..)
+        | SyncItem::Resource(..) => true,
     };
-    // What one end accepted is not cut because the other has a lower limit.
+    // A shadow that one side accepted is not truncated because the other side has a lower limit.
     let was_accepted = |bytes| {
         let mut sizes = [mine, theirs]
             .into_iter()
@@ -35,16 +37,16 @@ pub(crate) fn reconciled(
         sizes.any(|size| bytes <= size)
     };
     let fits = |all: &Content| match item {
-        Item::Device(_) => content::record(all).is_some(),
-        Item::Shadow(..) => content::shadow_bytes(all)
+        SyncItem::Device(_) => content::decode_record(all).is_some(),
+        SyncItem::Shadow(..) => content::shadow_bytes(all)
             .is_some_and(|bytes| bytes <= shadow_bytes_max || was_accepted(bytes)),
-        Item::Presence(_)
-        | Item::Certificate(..)
-        | Item::Ban(_)
-        | Item::Entry(..)
-        | Item::Resource(..) => true,
+        SyncItem::Presence(_)
+        | SyncItem::Certificate(..)
+        | SyncItem::Ban(_)
+        | SyncItem::Entry(..)
+        | SyncItem::Resource(..) => true,
     };
-    let terms = Terms {
+    let terms = MergeConstraints {
         end,
         now,
         admits: &admits,

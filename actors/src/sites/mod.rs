@@ -1,9 +1,11 @@
-//! The owners' part of the sync between a site and the cloud.
+//! The shard owner's side of the sync between an edge site and the cloud.
 //!
-//! A shard that follows a site ([`state`]) writes, in the commit of each change to one of its items, the item's replica and one entry
-//! of the site's outbox, in the place of the item's entry before ([`change_tracking`]). An entry goes when the other end has acknowledged it,
-//! so there is no cursor, and the outbox is what is still to be sent ([`bulk`]). What comes in goes through the device's actor
-//! (`device/sync.rs`) or the lock of the lists (`lists/replication.rs`). The rules are [`umbel_core::sites`].
+//! A shard that tracks a site ([`state`]) adds two rows to every commit that changes an item of the
+//! site: the item's replica, and an outbox entry that replaces the item's previous entry
+//! ([`change_tracking`]). An entry is deleted when the peer acknowledges it, so the outbox holds
+//! exactly the pending changes and needs no cursor ([`bulk`]). Incoming changes go through the
+//! device's actor (`device/sync.rs`) or the enrollment list lock (`lists/replication.rs`). The
+//! merge rules are in [`umbel_core::sites`].
 
 mod bulk;
 pub(crate) mod change_tracking;
@@ -17,4 +19,6 @@ pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 
-pub use self::rpc::{Change, Collected, ConflictPage, Incoming, Party, Task, Ticket, Verdict};
+pub use self::rpc::{
+    Change, ConflictPage, Incoming, LinkedSite, OutboxBatch, Task, Ticket, Verdict,
+};

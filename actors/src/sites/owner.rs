@@ -1,4 +1,5 @@
-//! The owners' answers about sites. The links lie in the first shard, whose owner looks after them.
+//! Owner side of site sync requests. Site links are stored in the first shard and managed by its
+//! owner.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,13 +12,13 @@ use umbel_storage::table::{Table, Write};
 
 use super::{
     bulk, merge_rules, queries,
-    rows::{self, Changes, LINK},
-    rpc::{Job, Party, SiteResponse, Task, Verdict},
+    rows::{self, LINK, SiteWrites},
+    rpc::{Job, LinkedSite, SiteResponse, Task, Verdict},
 };
 use crate::{device::sync, fleet::LocalFleet, model::Refused, shard::Shard};
 
 /// The shard of the links.
-pub(crate) const HOME: ShardId = ShardId(0);
+pub(crate) const LINK_SHARD: ShardId = ShardId(0);
 
 pub(super) fn links(
     shard: &Shard,
@@ -32,7 +33,7 @@ pub(super) fn links(
         None => rows::by_site(stored, LINK)?,
     };
     let restores = stored.skipped_versions()?;
-    shard.still(term).map(|()| (links, restores))
+    shard.ensure_term(term).map(|()| (links, restores))
 }
 
 pub(super) async fn swap(
@@ -44,7 +45,7 @@ pub(super) async fn swap(
     let key = format!("{LINK}{site}");
     let stored = rows::get(shard.rows(), Table::Replica, &key)?;
     if stored == after || stored != before {
-        // It is so already if this was asked before, and the answer was lost.
+        // A retry after a lost response finds the new value already stored.
         return writer.ensure_term().map(|()| stored == after);
     }
     let write = match after {
@@ -57,7 +58,7 @@ pub(super) async fn swap(
 pub(super) async fn each(
     fleet: &LocalFleet,
     shards: &[ShardId],
-    party: Party,
+    party: LinkedSite,
     task: Task,
 ) -> Result<SiteResponse, Refused> {
     match task {
@@ -80,21 +81,22 @@ pub(super) async fn each(
         },
         Task::Settle(receipts) => {
             let all = fleet.owned(shards)?.into_iter();
-            try_join_all(all.map(|shard| bulk::settle(shard, &party, &receipts))).await?;
+            try_join_all(all.map(|shard| bulk::apply_receipts(shard, &party, &receipts))).await?;
             Ok(SiteResponse::Done(true))
         },
         Task::Fill(_) | Task::Show(_) | Task::Forget => {
             let all = fleet.owned(shards)?.into_iter();
-            let done =
-                try_join_all(all.map(|shard| bulk::walk(shard, party.clone(), task.clone())))
-                    .await?;
+            let done = try_join_all(
+                all.map(|shard| bulk::run_site_task(shard, party.clone(), task.clone())),
+            )
+            .await?;
             Ok(SiteResponse::Done(!done.contains(&false)))
         },
     }
 }
 
-/// Works on a certificate that is no device's.
-pub(super) async fn loose(
+/// Runs a job for a certificate that belongs to no device.
+pub(super) async fn run_unassigned_job(
     shard: &Shard,
     site: &str,
     job: Job,
@@ -109,11 +111,12 @@ pub(super) async fn loose(
             sync::observe_elsewhere(shard, &party, &item, &content)?,
             None,
         ),
-        Job::Receive(_, incoming) if incoming.item.is_written_at(party.end.other()) => {
-            let mut changes = Changes::new(shard.rows(), &party, now);
+        Job::Receive(_, incoming) if incoming.item.is_writable_by(party.end.other()) => {
+            let mut changes = SiteWrites::new(shard.rows(), &party, now);
             let mut stored = changes.load(&incoming.item)?;
             stored.replica =
-                merge_rules::reconciled(&stored.replica, &incoming, (party.end, now), 0).replica;
+                merge_rules::reconcile_incoming(&stored.replica, &incoming, (party.end, now), 0)
+                    .replica;
             let content = stored.replica.content();
             changes.store(stored, false)?;
             (changes.writes, content)

@@ -1,30 +1,31 @@
-//! What waits in the outboxes of some shards, and what their logs say. All of it blocks.
+//! Reads of site outboxes and conflict logs. All functions block.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
     ids::{ClientId, DeviceId, ShardId},
-    sites::{Backlog, Conflict, Item},
+    sites::{Backlog, Conflict, SyncItem},
     time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};
 
 use super::{
-    rows::{self, Changes, PAGE, Unsent},
-    rpc::{Change, Collected, ConflictPage, Party, Ticket},
+    rows::{self, OutboxEntry, PAGE, SiteWrites},
+    rpc::{Change, ConflictPage, LinkedSite, OutboxBatch, Ticket},
 };
 use crate::{metrics::SITE_SKIPPED, model::Refused, records, shard::Shard};
 
-/// What one change may weigh: it has to fit the body of a request.
+/// Maximum size of one change, which must fit in a request body.
 const CHANGE_BYTES_MAX: usize = 240 << 10;
-/// Changes in a batch, and reviews: the other end has to be done with them within a request.
+/// Maximum number of changes per batch. The peer must process a batch within one request, which
+/// also limits reviews.
 const CHANGES_MAX: usize = 256;
 const REVIEWS_MAX: usize = 128;
-/// What a page of conflicts weighs at most.
+/// Maximum size of a page of conflicts.
 const CONFLICT_BYTES_MAX: usize = 2 << 20;
 
-impl Collected {
-    /// Adds those of other shards, as far as there is room. One change always has.
+impl OutboxBatch {
+    /// Merges the batch of other shards, up to the limits. The first change is always kept.
     pub(crate) fn add(&mut self, other: Self, bytes_max: usize) {
         self.has_more |= other.has_more;
         self.reviews.extend(other.reviews);
@@ -41,17 +42,17 @@ impl Collected {
     }
 }
 
-/// What is next for a site.
+/// Collects the next batch from a site's outboxes.
 pub(crate) fn collect(
     shards: &[Arc<Shard>],
-    party: &Party,
+    party: &LinkedSite,
     bytes_max: usize,
-) -> Result<Collected, Refused> {
-    let (mut all, mut bytes) = (Collected::default(), 0);
-    let prefix = rows::of_site(&party.site);
+) -> Result<OutboxBatch, Refused> {
+    let (mut all, mut bytes) = (OutboxBatch::default(), 0);
+    let prefix = rows::site_prefix(&party.site);
     for shard in shards {
-        let (mut gone, mut has_reviews) = (old_conflicts(shard, &prefix)?, false);
-        rows::walk(
+        let (mut gone, mut has_reviews) = (delete_expired_conflicts(shard, &prefix)?, false);
+        rows::scan_while(
             shard.rows(),
             (Table::Outbox, &prefix),
             None,
@@ -62,14 +63,16 @@ pub(crate) fn collect(
                 };
                 let is_full = bytes >= bytes_max || all.changes.len() >= CHANGES_MAX;
                 match rows::decode(shard.rows(), value)? {
-                    Unsent::Review(item) if all.reviews.len() < REVIEWS_MAX => {
+                    OutboxEntry::Review(item) if all.reviews.len() < REVIEWS_MAX => {
                         has_reviews = true;
                         all.reviews.push((ticket, item));
                     },
-                    unsent @ (Unsent::Item(_) | Unsent::Conflict(_) | Unsent::Moved(_))
+                    unsent @ (OutboxEntry::Item(_)
+                    | OutboxEntry::Conflict(_)
+                    | OutboxEntry::Moved(_))
                         if !has_reviews && !is_full =>
                     {
-                        match change(shard, party, unsent)? {
+                        match load_change(shard, party, unsent)? {
                             Some(change) => {
                                 bytes += change.weight();
                                 all.changes.push((ticket, change));
@@ -80,10 +83,10 @@ pub(crate) fn collect(
                             )),
                         }
                     },
-                    Unsent::Review(_)
-                    | Unsent::Item(_)
-                    | Unsent::Conflict(_)
-                    | Unsent::Moved(_) => {
+                    OutboxEntry::Review(_)
+                    | OutboxEntry::Item(_)
+                    | OutboxEntry::Conflict(_)
+                    | OutboxEntry::Moved(_) => {
                         all.has_more = true;
                         return Ok(false);
                     },
@@ -92,28 +95,32 @@ pub(crate) fn collect(
             },
         )?;
         if !gone.is_empty() {
-            // Nobody waits: what is refused is found again.
+            // Not awaited: if the proposal fails, the next scan finds the rows again.
             drop(shard.common.ledger.propose(shard.id, shard.term()?, gone));
         }
     }
     Ok(all)
 }
 
-/// What an entry of the outbox stands for; `None` if that is gone, or cannot be sent.
-fn change(shard: &Shard, party: &Party, unsent: Unsent) -> Result<Option<Change>, Refused> {
+/// Loads the change for an outbox entry. Returns `None` if it no longer exists or cannot be sent.
+fn load_change(
+    shard: &Shard,
+    party: &LinkedSite,
+    unsent: OutboxEntry,
+) -> Result<Option<Change>, Refused> {
     let stored = shard.rows();
     let item = match unsent {
-        Unsent::Review(item) | Unsent::Item(item) | Unsent::Moved(item) => item,
-        Unsent::Conflict(position) => {
-            let key = rows::of_site(&party.site) + &position;
+        OutboxEntry::Review(item) | OutboxEntry::Item(item) | OutboxEntry::Moved(item) => item,
+        OutboxEntry::Conflict(position) => {
+            let key = rows::site_prefix(&party.site) + &position;
             return Ok(rows::get(stored, Table::Conflict, &key)?.map(Change::Conflict));
         },
     };
-    let replica = Changes::new(stored, party, Timestamp::default())
+    let replica = SiteWrites::new(stored, party, Timestamp::default())
         .load(&item)?
         .replica;
     let mut version = 0;
-    if let Item::Shadow(device, kind) = &item {
+    if let SyncItem::Shadow(device, kind) = &item {
         let key = records::shadow_key(&ClientId::from(device.clone()), kind);
         if let Some(row) = stored.get(Table::Shadow, &key)? {
             version = stored.decode_shadow(&row)?.version;
@@ -132,14 +139,14 @@ fn change(shard: &Shard, party: &Party, unsent: Unsent) -> Result<Option<Change>
     Ok(Some(change))
 }
 
-/// Removes some of the conflicts that are older than the audit log is kept.
-fn old_conflicts(shard: &Shard, prefix: &str) -> Result<Vec<Write>, Refused> {
+/// Returns deletes for one page of conflicts that are older than the audit log retention.
+fn delete_expired_conflicts(shard: &Shard, prefix: &str) -> Result<Vec<Write>, Refused> {
     let kept = u64::try_from(shard.common.config.audit_kept.as_millis()).unwrap_or(u64::MAX);
     if kept == 0 {
         return Ok(Vec::new());
     }
     let oldest = shard.common.clock.shared().millis().saturating_sub(kept);
-    let after = prefix.to_owned() + &Conflict::position_of(Timestamp::from_millis(oldest));
+    let after = prefix.to_owned() + &Conflict::position_at(Timestamp::from_millis(oldest));
     let old = shard.rows().scan(
         Table::Conflict,
         prefix.as_bytes(),
@@ -152,7 +159,7 @@ fn old_conflicts(shard: &Shard, prefix: &str) -> Result<Vec<Write>, Refused> {
     Ok(gone.collect())
 }
 
-/// What waits for a site, or for each.
+/// Returns the outbox backlog of one site, or of all sites.
 pub(crate) fn backlog(
     shards: &[Arc<Shard>],
     site: Option<&str>,
@@ -161,9 +168,9 @@ pub(crate) fn backlog(
     let mut all = BTreeMap::<String, Backlog>::new();
     for shard in shards {
         for site in site.map_or_else(|| shard.sites.sites(), |site| vec![site.to_owned()]) {
-            let (prefix, mut here) = (rows::of_site(&site), Backlog::default());
-            rows::walk(shard.rows(), (Table::Outbox, &prefix), None, |key, _| {
-                let oldest = Unsent::time(key);
+            let (prefix, mut here) = (rows::site_prefix(&site), Backlog::default());
+            rows::scan_while(shard.rows(), (Table::Outbox, &prefix), None, |key, _| {
+                let oldest = OutboxEntry::queued_at(key);
                 here += Backlog { count: 1, oldest };
                 Ok(here.count < most)
             })?;
@@ -174,7 +181,8 @@ pub(crate) fn backlog(
 }
 
 impl ConflictPage {
-    /// Adds those of other shards. What lies beyond the shortest look is on the next page.
+    /// Merges the page of other shards. Conflicts beyond the smallest cursor are left for the next
+    /// page.
     pub(crate) fn add(&mut self, other: Self, limit: usize) {
         self.next = self.next.take().into_iter().chain(other.next).min();
         self.conflicts.extend(other.conflicts);
@@ -183,7 +191,7 @@ impl ConflictPage {
         }
         let mut bytes = 0;
         let fitting = self.conflicts.values().take_while(|conflict| {
-            bytes += conflict.weight();
+            bytes += conflict.estimated_size();
             bytes <= CONFLICT_BYTES_MAX
         });
         let fitting = fitting.count().min(limit).max(1);
@@ -201,14 +209,15 @@ pub(crate) fn conflicts(
     after: Option<&str>,
     limit: usize,
 ) -> Result<ConflictPage, Refused> {
-    let (mut all, prefix) = (ConflictPage::default(), rows::of_site(site));
+    let (mut all, prefix) = (ConflictPage::default(), rows::site_prefix(site));
     for shard in shards {
-        let home = device.map(|device| ShardId::of(device.as_str(), shard.common.ledger.shards()));
+        let home =
+            device.map(|device| ShardId::for_key(device.as_str(), shard.common.ledger.shards()));
         if home.is_some_and(|home| home != shard.id) {
             continue;
         }
         let mut page = ConflictPage::default();
-        rows::walk(
+        rows::scan_while(
             shard.rows(),
             (Table::Conflict, &prefix),
             after,
@@ -218,7 +227,7 @@ pub(crate) fn conflicts(
                     let position = String::from_utf8_lossy(position).into_owned();
                     page.conflicts.insert(position, conflict);
                 }
-                // One more tells that there is another page.
+                // One extra row shows that there is a next page.
                 Ok(page.conflicts.len() <= limit)
             },
         )?;

@@ -1,12 +1,12 @@
-//! The rows of sites.
+//! Storage layout of site sync.
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
-//! | `Replica` | `l`, site | its link, in the first shard |
-//! | | `m`, site | its mark |
-//! | | `h`, device | the site of a device that was deleted: its shadows stay, and are that site's |
+//! | `Replica` | `l`, site | the site's link, in the first shard |
+//! | | `m`, site | the site's mark |
+//! | | `h`, device | the site of a deleted device, which keeps the device's shadows |
 //! | | `r`, site, 0, item | the replica |
-//! | `Outbox` | site, 0, rank, time of the change, item | what is to be sent |
+//! | `Outbox` | site, 0, rank, time of the change, item | the pending change |
 //! | `Conflict` | site, 0, position | the conflict |
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_core::{
     ids::DeviceId,
-    sites::{Clash, Conflict, Content, Item, Replica},
+    sites::{Conflict, Content, FieldConflict, Replica, SyncItem},
     time::Timestamp,
 };
 use umbel_storage::{
@@ -22,34 +22,35 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use super::{rpc::Party, state::Mark};
+use super::{rpc::LinkedSite, state::SiteMark};
 use crate::{metrics::SITE_CONFLICTS, model::Refused, records::Rows};
 
 const FORMAT: u8 = 1;
 pub(crate) const LINK: &str = "l";
 pub(super) const MARK: &str = "m";
-/// Rows that are read at once.
+/// Number of rows per scan.
 pub(super) const PAGE: usize = 256;
 
-/// The replica of an item.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stored {
-    pub(crate) item: Item,
+pub(crate) struct StoredReplica {
+    pub(crate) item: SyncItem,
     pub(crate) replica: Replica,
-    /// The time in the key of its entry in the outbox, if it has one. It rises with each write of this row.
+    /// The timestamp in the key of the item's outbox entry, if any. Increases with every write of
+    /// this row.
     pub(crate) queued: u64,
 }
 
-/// An entry of the outbox. The order is part of the format.
+/// An outbox entry. The variant order is part of the storage format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Unsent {
-    /// A device or an entry whose replicas may be older than it is.
-    Review(Item),
-    Item(Item),
-    /// By position.
+pub(crate) enum OutboxEntry {
+    /// A device or list entry whose replicas may be outdated.
+    Review(SyncItem),
+    Item(SyncItem),
+    /// A conflict, identified by its log position.
     Conflict(String),
-    /// The record of a device that was taken from the site, under the key that it has as an item. No site can cause this entry.
-    Moved(Item),
+    /// The record of a device that was moved out of the site. Uses the same key as `Item`. A site
+    /// cannot cause this entry.
+    Moved(SyncItem),
 }
 
 pub(crate) fn put(
@@ -74,15 +75,16 @@ pub(crate) fn get<T: DeserializeOwned>(
     value.map(|value| decode(rows, &value)).transpose()
 }
 
-/// Shows the rows with a prefix that come after a key, as long as more are wanted. Keys come without the prefix.
-pub(crate) fn walk(
+/// Visits the rows under a prefix, starting after `after`, while `wants_more` returns true. Strips
+/// the prefix from the keys.
+pub(crate) fn scan_while(
     rows: Rows<'_>,
     (table, prefix): (Table, &str),
     after: Option<&str>,
     mut wants_more: impl FnMut(&[u8], &[u8]) -> Result<bool, Refused>,
 ) -> Result<(), Refused> {
     let mut after = after.map(|after| format!("{prefix}{after}").into_bytes());
-    // Many only look whether there is a first one.
+    // Start small: many callers only need the first row.
     let mut limit = 8;
     loop {
         let mut page = rows.scan(table, prefix.as_bytes(), after.as_deref(), limit)?;
@@ -104,7 +106,7 @@ pub(crate) fn by_site<T: DeserializeOwned>(
     kind: &str,
 ) -> Result<BTreeMap<String, T>, Refused> {
     let mut all = BTreeMap::new();
-    walk(rows, (Table::Replica, kind), None, |site, value| {
+    scan_while(rows, (Table::Replica, kind), None, |site, value| {
         all.insert(
             String::from_utf8_lossy(site).into_owned(),
             decode(rows, value)?,
@@ -114,8 +116,8 @@ pub(crate) fn by_site<T: DeserializeOwned>(
     Ok(all)
 }
 
-/// The sites that a shard follows.
-pub(crate) fn marks(rows: Rows<'_>) -> Result<BTreeMap<String, Mark>, Refused> {
+/// Loads the sites that a shard tracks.
+pub(crate) fn marks(rows: Rows<'_>) -> Result<BTreeMap<String, SiteMark>, Refused> {
     by_site(rows, MARK)
 }
 
@@ -123,43 +125,46 @@ pub(crate) fn home_key(device: &DeviceId) -> String {
     format!("h{device}")
 }
 
-/// How the keys of a site begin in the outbox and the log.
-pub(super) fn of_site(site: &str) -> String {
+/// Key prefix of a site in the outbox and the conflict log.
+pub(super) fn site_prefix(site: &str) -> String {
     format!("{site}\0")
 }
 
-/// How the keys of the replicas of a site begin, or of those of one of its devices.
-pub(crate) fn replicas(site: &str, device: Option<&DeviceId>) -> String {
+/// Key prefix of the replicas of a site, or of one of its devices.
+pub(crate) fn replica_prefix(site: &str, device: Option<&DeviceId>) -> String {
     match device {
         Some(device) => format!("r{site}\0d{device}\0"),
         None => format!("r{site}\0"),
     }
 }
 
-pub(crate) fn item_key(item: &Item) -> String {
+pub(crate) fn item_key(item: &SyncItem) -> String {
     match item {
-        Item::Device(device) => format!("d{device}\0"),
-        Item::Shadow(device, kind) => format!("d{device}\0s{}", kind.name().unwrap_or_default()),
-        Item::Presence(device) => format!("d{device}\0p"),
-        Item::Certificate(Some(device), id) => format!("d{device}\0c{id}"),
-        Item::Ban(device) => format!("d{device}\0b"),
-        Item::Certificate(None, id) => format!("c{id}"),
-        Item::Entry(list, id) => format!("e{list}\0{id}"),
-        Item::Resource(kind, name) => format!("k{kind}\0{name}"),
+        SyncItem::Device(device) => format!("d{device}\0"),
+        SyncItem::Shadow(device, kind) => {
+            format!("d{device}\0s{}", kind.name().unwrap_or_default())
+        },
+        SyncItem::Presence(device) => format!("d{device}\0p"),
+        SyncItem::Certificate(Some(device), id) => format!("d{device}\0c{id}"),
+        SyncItem::Ban(device) => format!("d{device}\0b"),
+        SyncItem::Certificate(None, id) => format!("c{id}"),
+        SyncItem::Entry(list, id) => format!("e{list}\0{id}"),
+        SyncItem::Resource(kind, name) => format!("k{kind}\0{name}"),
     }
 }
 
-impl Unsent {
-    /// Reviews come first and records next: the other end has to know a device before anything else of it.
+impl OutboxEntry {
+    /// Builds the outbox key. Reviews sort first and device records second, because the peer must
+    /// know a device before its other items.
     fn key(&self, site: &str, at: u64) -> Vec<u8> {
         let (rank, name) = match self {
             Self::Review(item) => (0, item_key(item)),
-            Self::Item(item @ Item::Device(_)) | Self::Moved(item) => (1, item_key(item)),
+            Self::Item(item @ SyncItem::Device(_)) | Self::Moved(item) => (1, item_key(item)),
             Self::Item(item) => (2, item_key(item)),
             Self::Conflict(position) => (2, format!("x{position}")),
         };
         [
-            of_site(site).as_bytes(),
+            site_prefix(site).as_bytes(),
             &[rank],
             &at.to_be_bytes(),
             name.as_bytes(),
@@ -171,23 +176,23 @@ impl Unsent {
         put(Table::Outbox, self.key(site, at), self)
     }
 
-    /// When the entry of a key was queued.
-    pub(super) fn time(key: &[u8]) -> Option<Timestamp> {
+    /// Extracts the enqueue time from an outbox key.
+    pub(super) fn queued_at(key: &[u8]) -> Option<Timestamp> {
         let time = key.get(1..)?.first_chunk()?;
         Some(Timestamp::from_millis(u64::from_be_bytes(*time)))
     }
 }
 
 /// The writes of one commit for one site.
-pub(crate) struct Changes<'a> {
+pub(crate) struct SiteWrites<'a> {
     rows: Rows<'a>,
-    party: &'a Party,
+    party: &'a LinkedSite,
     now: Timestamp,
     pub(crate) writes: Vec<Write>,
 }
 
-impl<'a> Changes<'a> {
-    pub(crate) const fn new(rows: Rows<'a>, party: &'a Party, now: Timestamp) -> Self {
+impl<'a> SiteWrites<'a> {
+    pub(crate) const fn new(rows: Rows<'a>, party: &'a LinkedSite, now: Timestamp) -> Self {
         Self {
             rows,
             party,
@@ -196,43 +201,44 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// The replica of an item; that of one that never was, if there is no row.
-    pub(crate) fn load(&self, item: &Item) -> Result<Stored, Refused> {
+    /// Loads the replica of an item, or an empty replica if there is no row.
+    pub(crate) fn load(&self, item: &SyncItem) -> Result<StoredReplica, Refused> {
         let stored = get(self.rows, Table::Replica, &self.key(item))?;
-        Ok(stored.unwrap_or_else(|| Stored {
+        Ok(stored.unwrap_or_else(|| StoredReplica {
             item: item.clone(),
             replica: Replica::default(),
             queued: 0,
         }))
     }
 
-    fn key(&self, item: &Item) -> String {
-        replicas(&self.party.site, None) + &item_key(item)
+    fn key(&self, item: &SyncItem) -> String {
+        replica_prefix(&self.party.site, None) + &item_key(item)
     }
 
-    fn entry_key(&self, stored: &Stored) -> Vec<u8> {
-        Unsent::Item(stored.item.clone()).key(&self.party.site, stored.queued)
+    fn entry_key(&self, stored: &StoredReplica) -> Vec<u8> {
+        OutboxEntry::Item(stored.item.clone()).key(&self.party.site, stored.queued)
     }
 
-    /// Whether an item waits to be acknowledged.
-    pub(crate) fn is_queued(&self, stored: &Stored) -> Result<bool, Refused> {
+    /// Returns whether the item awaits acknowledgment.
+    pub(crate) fn is_queued(&self, stored: &StoredReplica) -> Result<bool, Refused> {
         Ok(self
             .rows
             .get(Table::Outbox, &self.entry_key(stored))?
             .is_some())
     }
 
-    /// Of a device that is not the site's: whether it was, and the site has not acknowledged the move.
+    /// For a device outside the site, returns whether it was moved out and the site has not
+    /// acknowledged the move.
     pub(crate) fn is_leaving(&self, device: &DeviceId) -> Result<bool, Refused> {
-        let stored = self.load(&Item::Device(device.clone()))?;
+        let stored = self.load(&SyncItem::Device(device.clone()))?;
         let entry = self.rows.get(Table::Outbox, &self.entry_key(&stored))?;
-        let entry: Option<Unsent> = entry.map(|one| decode(self.rows, &one)).transpose()?;
-        // The replica is there until the device is reviewed.
-        Ok(stored.replica.exists() || matches!(entry, Some(Unsent::Moved(_))))
+        let entry: Option<OutboxEntry> = entry.map(|one| decode(self.rows, &one)).transpose()?;
+        // The replica exists until the device is reviewed.
+        Ok(stored.replica.exists() || matches!(entry, Some(OutboxEntry::Moved(_))))
     }
 
-    /// The device of this record is not the site's, if it was.
-    pub(crate) fn take_away(&mut self, record: &Item) -> Result<(), Refused> {
+    /// Removes the device from the site, if it belonged to it.
+    pub(crate) fn move_out(&mut self, record: &SyncItem) -> Result<(), Refused> {
         let mut stored = self.load(record)?;
         if stored.replica.observe(None, self.party.end, self.now) {
             self.store_moved(stored)?;
@@ -240,19 +246,23 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Stores the replica of a record that the site is to delete because of a move.
-    pub(crate) fn store_moved(&mut self, stored: Stored) -> Result<(), Refused> {
-        let unsent = Unsent::Moved(stored.item.clone());
+    /// Stores the replica of a record that the site must delete because the device moved.
+    pub(crate) fn store_moved(&mut self, stored: StoredReplica) -> Result<(), Refused> {
+        let unsent = OutboxEntry::Moved(stored.item.clone());
         self.store_with(stored, Some(&unsent))
     }
 
-    /// Stores a replica; the other end is to get it, or has it.
-    pub(crate) fn store(&mut self, stored: Stored, is_news: bool) -> Result<(), Refused> {
-        let unsent = is_news.then(|| Unsent::Item(stored.item.clone()));
+    /// Stores a replica, and queues it for the peer if `is_news` is set.
+    pub(crate) fn store(&mut self, stored: StoredReplica, is_news: bool) -> Result<(), Refused> {
+        let unsent = is_news.then(|| OutboxEntry::Item(stored.item.clone()));
         self.store_with(stored, unsent.as_ref())
     }
 
-    fn store_with(&mut self, mut stored: Stored, unsent: Option<&Unsent>) -> Result<(), Refused> {
+    fn store_with(
+        &mut self,
+        mut stored: StoredReplica,
+        unsent: Option<&OutboxEntry>,
+    ) -> Result<(), Refused> {
         if stored.queued > 0 {
             let before = self.entry_key(&stored);
             self.writes.push(Write::delete(Table::Outbox, before));
@@ -267,10 +277,10 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// An item is so at this end.
+    /// Records the local content of an item, and queues it if it changed.
     pub(crate) fn observe(
         &mut self,
-        item: &Item,
+        item: &SyncItem,
         content: Option<&Content>,
     ) -> Result<(), Refused> {
         let mut stored = self.load(item)?;
@@ -280,35 +290,40 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Nothing is known of an item any more.
-    pub(crate) fn forget(&mut self, item: &Item) {
+    /// Deletes the item's replica.
+    pub(crate) fn forget(&mut self, item: &SyncItem) {
         self.writes
             .push(Write::delete(Table::Replica, self.key(item)));
     }
 
-    pub(crate) fn review(&mut self, item: Item) -> Result<(), Refused> {
-        let entry = Unsent::Review(item).queue(&self.party.site, self.now.millis())?;
+    pub(crate) fn review(&mut self, item: SyncItem) -> Result<(), Refused> {
+        let entry = OutboxEntry::Review(item).queue(&self.party.site, self.now.millis())?;
         self.writes.push(entry);
         Ok(())
     }
 
-    /// Queues again all that has a replica, of one device or of the site. A replica that changes meanwhile is sent twice.
+    /// Requeues all replicas of one device or of the whole site. A replica that changes
+    /// concurrently is sent twice.
     pub(crate) fn resend(&mut self, device: Option<&DeviceId>) -> Result<(), Refused> {
         let (rows, party) = (self.rows, self.party);
-        let prefix = replicas(&party.site, device);
-        walk(rows, (Table::Replica, &prefix), None, |_, value| {
-            let Stored { item, queued, .. } = decode(rows, value)?;
+        let prefix = replica_prefix(&party.site, device);
+        scan_while(rows, (Table::Replica, &prefix), None, |_, value| {
+            let StoredReplica { item, queued, .. } = decode(rows, value)?;
             // The cloud echoes presence, so that a restored site can correct what it no longer knows.
-            if item.is_written_at(party.end) || matches!(item, Item::Presence(_)) {
+            if item.is_writable_by(party.end) || matches!(item, SyncItem::Presence(_)) {
                 self.writes
-                    .push(Unsent::Item(item).queue(&party.site, queued)?);
+                    .push(OutboxEntry::Item(item).queue(&party.site, queued)?);
             }
             Ok(true)
         })
     }
 
-    /// Enters what was lost here into the log of both ends.
-    pub(crate) fn clashed(&mut self, item: &Item, clashes: Vec<Clash>) -> Result<(), Refused> {
+    /// Logs the values that lost a local merge as conflicts, and queues them for the peer's log.
+    pub(crate) fn log_conflicts(
+        &mut self,
+        item: &SyncItem,
+        clashes: Vec<FieldConflict>,
+    ) -> Result<(), Refused> {
         let now = self.now;
         let mut conflicts = clashes
             .into_iter()
@@ -319,11 +334,11 @@ impl<'a> Changes<'a> {
     pub(crate) fn log(&mut self, conflict: &Conflict, was_found_here: bool) -> Result<(), Refused> {
         let (site, position) = (&self.party.site, conflict.position());
         metrics::counter!(SITE_CONFLICTS).increment(1);
-        let row = put(Table::Conflict, of_site(site) + &position, conflict)?;
+        let row = put(Table::Conflict, site_prefix(site) + &position, conflict)?;
         self.writes.push(row);
         if was_found_here {
             self.writes
-                .push(Unsent::Conflict(position).queue(site, conflict.at.millis())?);
+                .push(OutboxEntry::Conflict(position).queue(site, conflict.at.millis())?);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What nodes say to each other about the links of sites. Variants are only ever added at the end.
+//! RPC messages for site sync. Variants may only be appended.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,14 +8,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     ids::{DeviceId, NodeId, ShardId},
-    sites::{Backlog, Conflict, Content, End, Item, Link, Replica},
+    sites::{Backlog, Conflict, Content, Link, Replica, SyncItem, SyncSide},
 };
 
 use super::{
     bulk,
-    owner::{self, HOME},
+    owner::{self, LINK_SHARD},
     queries,
-    rows::Changes,
+    rows::SiteWrites,
 };
 use crate::{
     device::sync,
@@ -43,47 +43,41 @@ responses! {
     pub enum SiteResponse {
         /// Links by site, and a number that changes when this cluster is restored.
         Links((BTreeMap<String, Link>, u64)),
-        /// Whether it is so now. Of a review: whether the device is the site's.
+        /// `true` if the requested state was reached. For a review, `true` if the device belongs to
+        /// the site.
         Done(bool),
         /// By site.
         Backlog(BTreeMap<String, Backlog>),
-        /// What is next.
-        Collected(Collected),
-        /// Conflicts.
+        Collected(OutboxBatch),
         Conflicts(ConflictPage),
-        /// What became of an item; and what it is to be now, if it lies elsewhere.
+        /// The result for an item, with its new content if it is stored elsewhere.
         Received((Verdict, Option<Content>)),
     }
 }
 
 /// A linked site, and which end of its link this cluster is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Party {
-    /// Its name.
+pub struct LinkedSite {
     pub site: String,
-    /// Which end.
-    pub end: End,
+    pub end: SyncSide,
 }
 
-/// Names an entry of a site's outbox. The next change of the same item has another.
+/// Identifies an outbox entry. Each change of an item gets a new ticket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket {
-    /// Where it lies.
     pub shard: ShardId,
-    /// Its key, after the name of the site.
+    /// The row key without the site prefix.
     pub key: Vec<u8>,
 }
 
-/// Something for the other end. It travels between clusters, too.
+/// A change for the other end of the link. Also sent between clusters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// An item as it is now.
     Item {
-        /// Which.
-        item: Item,
-        /// It.
+        item: SyncItem,
         replica: Replica,
-        /// Of a shadow; else 0.
+        /// The shadow version, or 0 for other items.
         version: u64,
     },
     /// An entry of the conflict log.
@@ -91,89 +85,86 @@ pub enum Change {
 }
 
 impl Change {
-    /// What it is about.
-    pub const fn item(&self) -> &Item {
+    pub const fn item(&self) -> &SyncItem {
         match self {
             Self::Item { item, .. } => item,
             Self::Conflict(conflict) => &conflict.item,
         }
     }
 
-    /// No fewer bytes than it has on its way, with its ticket.
+    /// Upper bound on the encoded size, including the ticket.
     pub fn weight(&self) -> usize {
         let names = 2 * crate::sites::rows::item_key(self.item()).len();
         names
             + match self {
-                Self::Item { replica, .. } => replica.weight(),
-                Self::Conflict(conflict) => conflict.weight(),
+                Self::Item { replica, .. } => replica.estimated_size(),
+                Self::Conflict(conflict) => conflict.estimated_size(),
             }
     }
 }
 
-/// What became of a change at the other end. It travels between clusters, too.
+/// The other end's result for a change. Also sent between clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// It is committed there, or never will be: it is not sent again.
+    /// Committed or permanently rejected. It is not resent.
     Settled,
-    /// It could not be worked on.
+    /// Not processed. Retry later.
     Later,
-    /// Its device is not known there: everything of that is sent again.
+    /// The device is unknown there, so all its items are resent.
     Unknown,
 }
 
-/// What each shard does for a site.
+/// A per-shard task for a site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Task {
-    /// Follow its devices from now on, and queue all that there is, unless that was done for this generation.
+    /// Starts tracking the site's devices and queues all items, once per generation.
     Fill(u64),
-    /// Show its devices as those of a site that is silent, or not.
+    /// Sets whether the devices' presence shows the site as silent.
     Show(bool),
-    /// Follow them no more, and remove all but the conflicts.
+    /// Stops tracking the site and removes everything except conflicts.
     Forget,
-    /// What is next in the outbox, about so many bytes.
+    /// Reads the next outbox entries, up to about this many bytes.
     Collect(u32),
-    /// Take this out of the outbox, or queue more.
+    /// Applies the other end's results: removes outbox entries or queues resends.
     Settle(Vec<(Ticket, Verdict)>),
-    /// Conflicts after a position, of one device or all, so many at most.
+    /// Lists conflicts: cursor, optional device and limit.
     Conflicts(Option<String>, Option<DeviceId>, u32),
 }
 
-/// What is done for one item, or one device.
+/// A sync job for one item or device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Job {
-    /// Take in what the other end has.
-    Receive(Party, Box<Incoming>),
-    /// Queue whatever of the device differs from its replicas, and show its presence.
-    Review(Party),
-    /// Only show its presence.
-    Show(Party),
-    /// An item that lies elsewhere is so now.
-    Observe(Item, Content),
-    /// In the cloud: say whether the device was the site's, and that has not acknowledged the move.
-    IsLeaving(Party),
+    /// Merges an item from the other end.
+    Receive(LinkedSite, Box<Incoming>),
+    /// Queues the device's items that differ from their replicas, and updates its presence.
+    Review(LinkedSite),
+    /// Updates only the device's presence.
+    Show(LinkedSite),
+    /// Records the new content of an item that is stored elsewhere.
+    Observe(SyncItem, Content),
+    /// In the cloud, checks whether the device left the site and the site has not acknowledged
+    /// that.
+    IsLeaving(LinkedSite),
 }
 
-/// An item of the other end.
+/// An item received from the other end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incoming {
-    /// Which.
-    pub item: Item,
-    /// It.
+    pub item: SyncItem,
     pub replica: Replica,
-    /// Of a shadow.
+    /// The shadow version.
     pub version: u64,
-    /// The members of records that give rights: a site adds and removes none in the cloud.
+    /// Record fields that grant permissions. A site cannot add or remove them in the cloud.
     pub guarded: BTreeSet<String>,
 }
 
-/// What is next in an outbox.
+/// The next batch from an outbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Collected {
-    /// Devices and entries that have to be looked at before anything else of their shards goes.
-    pub reviews: Vec<(Ticket, Item)>,
-    /// What can go, in order.
+pub struct OutboxBatch {
+    /// Devices and entries that need a review before anything else from their shards is sent.
+    pub reviews: Vec<(Ticket, SyncItem)>,
+    /// Changes that are ready to send, in order.
     pub changes: Vec<(Ticket, Change)>,
-    /// Whether more waits.
     pub has_more: bool,
 }
 
@@ -182,11 +173,11 @@ pub struct Collected {
 pub struct ConflictPage {
     /// By position.
     pub conflicts: BTreeMap<String, Conflict>,
-    /// After which position the next page begins, if there may be one.
+    /// Pagination cursor, if there may be more.
     pub next: Option<String>,
 }
 
-/// Of the first shard: the link of a site, or all.
+/// Reads one site's link, or all links, from the first shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetLinks {
     pub site: Option<String>,
@@ -196,16 +187,16 @@ impl Rpc for GetLinks {
     type Reply = (BTreeMap<String, Link>, u64);
 
     fn target(&self) -> Target<'_> {
-        Target::Shard(HOME)
+        Target::Shard(LINK_SHARD)
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let shard = fleet.numbered(HOME).ok_or(Refused::NotOwner)?;
+        let shard = fleet.shard_by_id(LINK_SHARD).ok_or(Refused::NotOwner)?;
         owner::links(&shard, self.site)
     }
 }
 
-/// Of the first shard: if the link of a site is the first of these, make it the second.
+/// Compare-and-swap of a site's link in the first shard: expected and new value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwapLink {
     pub site: String,
@@ -216,16 +207,16 @@ impl Rpc for SwapLink {
     type Reply = bool;
 
     fn target(&self) -> Target<'_> {
-        Target::Shard(HOME)
+        Target::Shard(LINK_SHARD)
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let shard = fleet.numbered(HOME).ok_or(Refused::NotOwner)?;
+        let shard = fleet.shard_by_id(LINK_SHARD).ok_or(Refused::NotOwner)?;
         Box::pin(owner::swap(&shard, &self.site, *self.links)).await
     }
 }
 
-/// What waits in some shards for a site, or for each; so many are counted in a shard at most.
+/// Counts the outbox entries of one site or all sites, up to a limit per shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountBacklog {
     pub shards: Vec<ShardId>,
@@ -244,11 +235,11 @@ impl Rpc for CountBacklog {
     }
 }
 
-/// Of each of some shards.
+/// Runs a task on each of these shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunShardTask {
     pub shards: Vec<ShardId>,
-    pub party: Party,
+    pub party: LinkedSite,
     pub task: Task,
 }
 
@@ -260,7 +251,7 @@ impl Rpc for RunShardTask {
     }
 }
 
-/// Of the actor of a device.
+/// Runs a job on a device's actor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunDeviceJob {
     pub device: DeviceId,
@@ -276,14 +267,14 @@ impl Rpc for RunDeviceJob {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = fleet.shard_of_key(self.device.as_str());
-        sync::ask(shard, &self.device, self.job).await
+        sync::run_sync_job(shard, &self.device, self.job).await
     }
 }
 
-/// Of the shard of an item: enter a conflict into the log; for the other end, too, if it was found here.
+/// Logs a conflict in the item's shard. If it was found locally, also queues it for the other end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogConflict {
-    pub party: Party,
+    pub party: LinkedSite,
     pub conflict: Conflict,
     pub was_found_here: bool,
 }
@@ -298,14 +289,14 @@ impl Rpc for LogConflict {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = self.target().shard(fleet).ok_or(Refused::NotOwner)?;
-        let mut changes = Changes::new(shard.rows(), &self.party, self.conflict.at);
+        let mut changes = SiteWrites::new(shard.rows(), &self.party, self.conflict.at);
         changes.log(&self.conflict, self.was_found_here)?;
         bulk::commit(shard, shard.term()?, changes.writes).await?;
         Ok(true)
     }
 }
 
-/// Of the shard of the site: work on an item that is no device's, and no entry of a list.
+/// Runs a job in the site's shard, for an item that belongs to no device or list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunSiteJob {
     pub site: String,
@@ -321,6 +312,6 @@ impl Rpc for RunSiteJob {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = fleet.shard_of_key(&self.site);
-        Box::pin(owner::loose(shard, &self.site, self.job)).await
+        Box::pin(owner::run_unassigned_job(shard, &self.site, self.job)).await
     }
 }

@@ -1,4 +1,5 @@
-//! Which sites a shard follows. It stands in the shard itself, so that its next owner knows it before the first command.
+//! The sites that a shard tracks. They are stored in the shard, so a new owner knows them before
+//! its first command.
 
 use std::{
     collections::BTreeMap,
@@ -10,40 +11,40 @@ use std::{
 
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use umbel_core::sites::End;
+use umbel_core::sites::SyncSide;
 
-use super::rpc::Party;
+use super::rpc::LinkedSite;
 use crate::shard::writer::ShardWriter;
 
-/// What a shard knows of a site. Its form is part of what is stored.
+/// A shard's sync state for one site. The layout is part of the storage format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Mark {
-    pub(crate) end: End,
-    /// For which generation everything was queued.
+pub(crate) struct SiteMark {
+    pub(crate) end: SyncSide,
+    /// The generation for which a full sync was queued.
     pub(crate) filled: u64,
-    /// Whether the site is silent, and whether all its devices say so.
+    /// Whether the site is silent. `is_shown` is set once all its devices reflect this value.
     pub(crate) is_silent: bool,
     pub(crate) is_shown: bool,
 }
 
-/// The sites of a shard.
+/// The sync state of all sites that a shard tracks.
 #[derive(Default)]
-pub(crate) struct Marks {
-    all: RwLock<BTreeMap<String, Mark>>,
-    /// All that a cluster without links pays.
+pub(crate) struct SiteMarks {
+    all: RwLock<BTreeMap<String, SiteMark>>,
+    /// Fast path: a cluster without site links only reads this flag.
     has_any: AtomicBool,
-    /// Held by whoever works on all devices of a site.
+    /// Serializes tasks that visit all devices of a site.
     pub(crate) walk: Arc<tokio::sync::Mutex<()>>,
-    /// Held by whoever changes a link, or an item that has no actor.
+    /// Serializes changes to links and to items without an actor.
     pub(crate) writer: ShardWriter,
 }
 
-impl Marks {
+impl SiteMarks {
     pub(crate) fn is_empty(&self) -> bool {
         !self.has_any.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn get(&self, site: &str) -> Option<Mark> {
+    pub(crate) fn get(&self, site: &str) -> Option<SiteMark> {
         self.all.read().get(site).copied()
     }
 
@@ -51,33 +52,34 @@ impl Marks {
         self.all.read().keys().cloned().collect()
     }
 
-    /// The site that this cluster is, if it is one: it follows no other then.
-    pub(crate) fn own(&self) -> Option<String> {
+    /// Returns this cluster's site name if it is an edge site. An edge site tracks no other site.
+    pub(crate) fn local_site(&self) -> Option<String> {
         if self.is_empty() {
             return None;
         }
         let all = self.all.read();
         let own = all
             .first_key_value()
-            .filter(|(_, one)| one.end == End::Site);
+            .filter(|(_, one)| one.end == SyncSide::Site);
         own.map(|(site, _)| site.clone())
     }
 
-    /// The link of who names this site. In the cluster of a site, who names none is there, too.
-    pub(crate) fn party(&self, site: Option<&str>) -> Option<Party> {
+    /// Returns the link for a device in `site`. At an edge site, devices without a site belong to
+    /// the local one.
+    pub(crate) fn party(&self, site: Option<&str>) -> Option<LinkedSite> {
         if self.is_empty() {
             return None;
         }
         let Some(site) = site else {
-            let end = End::Site;
-            return self.own().map(|site| Party { site, end });
+            let end = SyncSide::Site;
+            return self.local_site().map(|site| LinkedSite { site, end });
         };
         let end = self.get(site)?.end;
         let site = site.to_owned();
-        Some(Party { site, end })
+        Some(LinkedSite { site, end })
     }
 
-    pub(crate) fn change(&self, change: impl FnOnce(&mut BTreeMap<String, Mark>)) {
+    pub(crate) fn change(&self, change: impl FnOnce(&mut BTreeMap<String, SiteMark>)) {
         let mut all = self.all.write();
         change(&mut all);
         self.has_any.store(!all.is_empty(), Ordering::SeqCst);

@@ -1,4 +1,4 @@
-//! Golden bytes of the rows of sites, and of what nodes say to each other about them.
+//! Golden bytes of site sync rows and RPCs.
 
 use serde::Serialize;
 use umbel_core::{
@@ -6,8 +6,8 @@ use umbel_core::{
     ids::ShardId,
     shadow::ShadowKind,
     sites::{
-        Backlog, Clash, Cloud, Conflict, End, Invitation, Item, Link, Replica, Role, Side, Why,
-        content,
+        Backlog, CloudEndpoint, Conflict, ConflictReason, ConflictingWrite, FieldConflict,
+        Invitation, Link, Replica, Role, SyncItem, SyncSide, content,
     },
     time::Timestamp,
 };
@@ -17,13 +17,13 @@ use umbel_storage::{
 };
 
 use super::{
-    rows::{Stored, Unsent},
+    rows::{OutboxEntry, StoredReplica},
     rpc::{
-        Change, Collected, ConflictPage, CountBacklog, GetLinks, Incoming, Job, LogConflict, Party,
-        RunDeviceJob, RunShardTask, RunSiteJob, SiteRequest, SiteResponse, SwapLink, Task, Ticket,
-        Verdict,
+        Change, ConflictPage, CountBacklog, GetLinks, Incoming, Job, LinkedSite, LogConflict,
+        OutboxBatch, RunDeviceJob, RunShardTask, RunSiteJob, SiteRequest, SiteResponse, SwapLink,
+        Task, Ticket, Verdict,
     },
-    state::Mark,
+    state::SiteMark,
 };
 use crate::tests::device;
 
@@ -35,43 +35,47 @@ fn hex(value: &impl Serialize) -> String {
 
 fn replica() -> Replica {
     let mut replica = Replica::default();
-    replica.observe(Some(&content::of_whole(&1, None)), End::Cloud, NOW);
+    replica.observe(Some(&content::encode_value(&1, None)), SyncSide::Cloud, NOW);
     replica
 }
 
 fn conflict() -> Conflict {
-    let side = |end, value| Side {
+    let side = |end, value| ConflictingWrite {
         end,
         at: NOW,
         value,
     };
-    let clash = Clash {
+    let clash = FieldConflict {
         member: "/m".to_owned(),
-        why: Why::CloudOwns,
-        kept: side(End::Cloud, Some("1".to_owned())),
-        lost: side(End::Site, None),
+        why: ConflictReason::CloudOwns,
+        kept: side(SyncSide::Cloud, Some("1".to_owned())),
+        lost: side(SyncSide::Site, None),
     };
-    Conflict::new(&Item::Resource("k".to_owned(), "n".to_owned()), clash, NOW)
+    Conflict::new(
+        &SyncItem::Resource("k".to_owned(), "n".to_owned()),
+        clash,
+        NOW,
+    )
 }
 
 #[test]
-fn the_rows_of_sites_keep_their_bytes() {
+fn site_row_encoding_is_stable() {
     let invitation = Some(Invitation {
         digest: [1; 32],
         expires_at: NOW,
     });
-    let cloud = Cloud {
+    let cloud = CloudEndpoint {
         urls: vec!["u".to_owned()],
         ca: None,
         secret: "s".to_owned(),
     };
     let items = [
-        Item::Device(device("d")),
-        Item::Shadow(device("d"), ShadowKind::Classic),
-        Item::Presence(device("d")),
-        Item::Certificate(None, CertificateId::new([2; 32])),
-        Item::Ban(device("d")),
-        Item::Entry("l".to_owned(), "e".to_owned()),
+        SyncItem::Device(device("d")),
+        SyncItem::Shadow(device("d"), ShadowKind::Classic),
+        SyncItem::Presence(device("d")),
+        SyncItem::Certificate(None, CertificateId::new([2; 32])),
+        SyncItem::Ban(device("d")),
+        SyncItem::Entry("l".to_owned(), "e".to_owned()),
     ];
     let mut all = vec![
         hex(&Link::new(
@@ -82,24 +86,24 @@ fn the_rows_of_sites_keep_their_bytes() {
             NOW,
         )),
         hex(&Link::new(Role::Site(cloud), NOW)),
-        hex(&Mark {
-            end: End::Cloud,
+        hex(&SiteMark {
+            end: SyncSide::Cloud,
             filled: 3,
             is_silent: true,
             is_shown: false,
         }),
-        hex(&Stored {
-            item: Item::Ban(device("d")),
+        hex(&StoredReplica {
+            item: SyncItem::Ban(device("d")),
             replica: replica(),
             queued: 6,
         }),
         hex(&conflict()),
     ];
     let others = [
-        Unsent::Review(Item::Device(device("d"))),
-        Unsent::Conflict("p".to_owned()),
+        OutboxEntry::Review(SyncItem::Device(device("d"))),
+        OutboxEntry::Conflict("p".to_owned()),
     ];
-    for unsent in items.map(Unsent::Item).iter().chain(&others) {
+    for unsent in items.map(OutboxEntry::Item).iter().chain(&others) {
         let Write {
             key,
             operation: Operation::Put(value),
@@ -118,14 +122,14 @@ fn the_rows_of_sites_keep_their_bytes() {
 }
 
 #[test]
-fn what_nodes_say_of_sites_keeps_its_bytes() {
+fn site_rpc_encoding_is_stable() {
     let (site, shards) = ("s".to_owned(), vec![ShardId(4)]);
-    let party = Party {
+    let party = LinkedSite {
         site: site.clone(),
-        end: End::Cloud,
+        end: SyncSide::Cloud,
     };
     let (item, ticket) = (
-        Item::Ban(device("d")),
+        SyncItem::Ban(device("d")),
         Ticket {
             shard: ShardId(4),
             key: vec![9],
@@ -149,7 +153,7 @@ fn what_nodes_say_of_sites_keeps_its_bytes() {
         Job::Receive(party.clone(), Box::new(incoming)),
         Job::Review(party.clone()),
         Job::Show(party.clone()),
-        Job::Observe(item.clone(), content::of_whole(&1, Some(NOW))),
+        Job::Observe(item.clone(), content::encode_value(&1, Some(NOW))),
     ];
     let asks = vec![
         SiteRequest::GetLinks(GetLinks { site: None }),
@@ -194,7 +198,7 @@ fn what_nodes_say_of_sites_keeps_its_bytes() {
             )]
             .into(),
         ),
-        SiteResponse::Collected(Collected {
+        SiteResponse::Collected(OutboxBatch {
             reviews: vec![(ticket.clone(), item)],
             changes: vec![(ticket, Change::Conflict(conflict()))],
             has_more: true,

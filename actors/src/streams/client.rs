@@ -1,5 +1,5 @@
-//! The gateway's part of streams: a message is decoded on its publisher's task, offered to the sinks, and its reports are queued
-//! for the owners of their devices ([`super::forwarding`]).
+//! Gateway side of streams. A message is decoded on its publisher's task and offered to the sinks.
+//! Its reports are queued for the shard owners ([`super::forwarding`]).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,7 +10,8 @@ use umbel_core::{
     ids::{DeviceId, NodeId},
     message::{Message, Qos},
     streams::{
-        Author, Decoded, F2_SENSORS, Latest, Offer, RowIds, SinkPort, Spooled, Status, basic_ingest,
+        Author, Decoded, F2_SENSORS, Latest, RowIds, SinkPort, SpoolFuture, Status, StreamOutput,
+        parse_basic_ingest,
     },
 };
 
@@ -24,50 +25,50 @@ use crate::{
     router::{FleetRouter, Inner},
 };
 
-/// What streams and sinks did with a message.
+/// Result of passing a message to streams and sinks.
 #[derive(Default)]
-pub struct Tapped {
-    /// Whether its publisher is not to hear that nobody wanted it.
+pub struct TapOutcome {
+    /// If set, the publisher is not told that there were no matching subscribers.
     pub is_taken: bool,
-    /// Whether it came by basic ingest for a stream, and is for no subscriber.
+    /// The message reached a stream through basic ingest and is not delivered to subscribers.
     pub is_consumed: bool,
-    /// What its acknowledgement waits for.
-    pub spooled: Vec<Spooled>,
-    /// And what a profile makes of it.
+    /// Spool writes that the acknowledgment waits for.
+    pub spooled: Vec<SpoolFuture>,
+    /// The profile's commit, which the acknowledgment also waits for.
     pub committed: Option<crate::Committed>,
 }
 
-/// How streams are doing in the whole cluster.
+/// Status of all streams across the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamStatuses {
-    /// By name, summed over the nodes that answered.
+    /// Status by stream name, summed over the nodes that responded.
     pub streams: BTreeMap<String, Status>,
-    /// The nodes that did not.
+    /// Nodes that did not respond.
     pub missing: Vec<NodeId>,
 }
 
 impl FleetRouter {
-    /// Says where the sinks of this node are. Only the first call counts.
-    pub fn deliver_to(&self, sinks: Arc<dyn SinkPort>) {
-        let events = crate::events::sink_observer::ToSinks(Arc::clone(&sinks));
+    /// Attaches this node's sinks. Only the first call has an effect.
+    pub fn attach_sinks(&self, sinks: Arc<dyn SinkPort>) {
+        let events = crate::events::sink_observer::SinkForwarder(Arc::clone(&sinks));
         self.0.fleet.observe_events(Arc::new(events));
         if self.0.sinks.set(sinks).is_err() {
             tracing::warn!("the sinks are already attached");
         }
     }
 
-    /// Shows streams and sinks a message that enters the cluster here. One that nobody wants costs a comparison for each topic
-    /// of a stream.
-    pub fn tap(&self, message: &Message, author: Author<'_>) -> Tapped {
+    /// Passes a message that enters the cluster on this node to streams and sinks. An unmatched
+    /// message costs one comparison per stream topic.
+    pub fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
         let inner = &self.0;
-        let mut tapped = Tapped::default();
+        let mut tapped = TapOutcome::default();
         let streams = inner.fleet.common.streams.all();
         for running in streams.iter().filter(|one| !one.stream.is_disabled) {
-            if let Some(decoded) = running.stream.take(message, author) {
+            if let Some(decoded) = running.stream.decode_message(message, author) {
                 tapped.is_taken = true;
                 tapped
                     .spooled
-                    .extend(inner.pass_on(running, message, decoded, None));
+                    .extend(inner.dispatch_decoded(running, message, decoded, None));
             }
         }
         self.interpret(message, author, &mut tapped);
@@ -80,11 +81,11 @@ impl FleetRouter {
                 .spooled
                 .extend(inner.queue_frame(running, topic, message));
         }
-        if let Some((rule, _)) = basic_ingest(&message.topic) {
+        if let Some((rule, _)) = parse_basic_ingest(&message.topic) {
             if !tapped.is_taken {
                 counter!(STREAM_UNKNOWN_RULE).increment(1);
             }
-            // As on AWS, where no client learns which rules there are.
+            // As on AWS, clients cannot discover which rules exist.
             tapped.is_taken = true;
             tapped.is_consumed = streams.iter().any(|one| one.stream.is_rule(rule));
         }
@@ -95,11 +96,11 @@ impl FleetRouter {
         tapped
     }
 
-    /// The latest values of a device by metric, as far as its owner has heard.
+    /// Returns the latest value of each metric that the device's owner has received.
     pub async fn latest(&self, device: &DeviceId) -> Result<BTreeMap<String, Latest>, Refused> {
         let inner = &self.0;
         match inner.fleet.latest(device) {
-            Err(Refused::NotOwner) if inner.do_all_know_streams() => {},
+            Err(Refused::NotOwner) if inner.supports_streams() => {},
             Err(Refused::NotOwner) => return Ok(BTreeMap::new()),
             read => return read,
         }
@@ -107,11 +108,11 @@ impl FleetRouter {
         inner.call(GetLatestValues { device }).await
     }
 
-    /// Asks every node how the streams are doing.
+    /// Collects the stream statuses from every node.
     pub async fn stream_statuses(&self) -> StreamStatuses {
         let inner = &self.0;
         let peers = inner.nodes.peers();
-        let asked = join_all(peers.iter().map(|peer| inner.statuses_of(peer.node))).await;
+        let asked = join_all(peers.iter().map(|peer| inner.fetch_statuses(peer.node))).await;
         let mut all = StreamStatuses {
             streams: inner.fleet.common.streams.statuses(),
             missing: Vec::new(),
@@ -130,12 +131,16 @@ impl FleetRouter {
 }
 
 impl Inner {
-    pub(crate) fn do_all_know_streams(&self) -> bool {
+    pub(crate) fn supports_streams(&self) -> bool {
         self.supports::<ForwardReports>()
     }
 
-    /// Shows streams what a device said with a heartbeat, as a message of its own topic.
-    pub(crate) fn tap_heartbeat(&self, device: &DeviceId, said: Option<String>) -> Vec<Spooled> {
+    /// Passes a heartbeat payload to streams as a message on the device's heartbeat topic.
+    pub(crate) fn tap_heartbeat(
+        &self,
+        device: &DeviceId,
+        said: Option<String>,
+    ) -> Vec<SpoolFuture> {
         let common = &self.fleet.common;
         let topic = format!("umbel/devices/{device}/heartbeat");
         let payload = said.map_or_else(|| "{}".into(), Into::into);
@@ -144,28 +149,28 @@ impl Inner {
         let streams = common.streams.all();
         let wanting = streams
             .iter()
-            .filter(|one| one.stream.takes_heartbeats() && !one.stream.is_disabled);
+            .filter(|one| one.stream.accepts_heartbeats() && !one.stream.is_disabled);
         wanting
             .filter_map(|one| {
-                self.pass_on(
+                self.dispatch_decoded(
                     one,
                     &message,
-                    one.stream.take_heartbeat(device, &message),
+                    one.stream.decode_heartbeat(device, &message),
                     None,
                 )
             })
             .collect()
     }
 
-    pub(crate) fn pass_on(
+    pub(crate) fn dispatch_decoded(
         &self,
         running: &RunningStream,
         message: &Message,
         decoded: Decoded,
         ids: Option<&RowIds>,
-    ) -> Option<Spooled> {
-        running.meter.took(message, &decoded);
-        let offer = Offer {
+    ) -> Option<SpoolFuture> {
+        running.meter.record_message(message, &decoded);
+        let offer = StreamOutput {
             stream: &running.stream.name,
             sinks: &running.stream.sinks,
             message,
@@ -180,7 +185,7 @@ impl Inner {
         spooled
     }
 
-    async fn statuses_of(&self, node: NodeId) -> Option<BTreeMap<String, Status>> {
+    async fn fetch_statuses(&self, node: NodeId) -> Option<BTreeMap<String, Status>> {
         let reply = self.call_node(node, GetStreamStatuses, self.timing.deadline);
         reply.await.ok()?.ok()
     }

@@ -1,8 +1,8 @@
-//! Reports on their way to the owners of their devices: a queue for each shard, and one task that sends batches.
+//! Forwards reports to shard owners, with one queue per shard and one task that sends batches.
 //!
-//! A shard has one batch under way at most, which is sent again until an owner has taken it. So the reports of a device keep
-//! their order, and a shard that has no owner holds up no other. Nobody waits for any of this, and what waits dies with the
-//! process.
+//! Each shard has at most one batch in flight, which is retried until an owner accepts it. This
+//! keeps a device's reports in order, and a shard without an owner blocks no other shard.
+//! Publishers do not wait for forwarding, and queued reports are lost when the process exits.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -26,54 +26,54 @@ use umbel_core::{
 };
 
 use super::{
-    registry::Dropped,
+    registry::DropReason,
     rpc::{Batch, ForwardReports, Forwarded, StreamRequest},
 };
 use crate::{
     metrics::STREAM_QUEUE_BYTES,
     router::Inner,
-    rpc::{FleetRequest, WireRequest as _, route::Way},
+    rpc::{FleetRequest, WireRequest as _, route::Route},
 };
 
-/// What may wait in all queues together: 33,000 reports a second for five seconds without any owner. Beyond half of it a shard
-/// gets no more than its share.
+/// Total capacity of all queues: 33,000 reports per second for five seconds without any owner.
+/// Above half of it, each shard is limited to its fair share.
 const BYTES_MAX: usize = 128 << 20;
-/// Of one batch. With [`LINGER`] one shard takes some 100,000 reports a second.
+/// Batch size. With [`LINGER`], this allows about 100,000 reports per second per shard.
 const BATCH_BYTES: usize = 2 << 20;
-/// A message to another node is sent when it has so many. It is far below what the link takes, so that requests pass between.
+/// Size at which a message to another node is sent. Far below the link's limit, so that other
+/// requests can interleave.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Between two rounds, so that batches fill. The first report after a pause does not wait.
+/// Delay between rounds, so that batches fill. The first report after an idle period does not wait.
 const LINGER: Duration = Duration::from_millis(20);
-/// Before a batch is sent again.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The queues of a gateway.
-pub(crate) struct Queues {
-    lanes: Box<[Mutex<Lane>]>,
-    /// Of all that is not taken yet.
+/// A gateway's report queues, one per shard.
+pub(crate) struct ReportQueues {
+    lanes: Box<[Mutex<ShardQueue>]>,
+    /// Size of all reports that no owner has accepted yet.
     bytes: AtomicUsize,
     has_work: Notify,
 }
 
 #[derive(Default)]
-struct Lane {
+struct ShardQueue {
     waiting: VecDeque<Forwarded>,
-    /// A batch that was not taken, or not surely.
+    /// The batch to retry: it was rejected or its outcome is unknown.
     again: Option<Batch>,
-    /// Of the batch that is under way, or is to be sent again.
+    /// Size of the batch that is in flight or awaits a retry.
     batch_bytes: usize,
-    /// Of that batch and of what waits.
+    /// Size of that batch plus the queued reports.
     bytes: usize,
     is_under_way: bool,
 }
 
-impl Lane {
+impl ShardQueue {
     fn has_work(&self) -> bool {
         !self.is_under_way && self.bytes > 0
     }
 }
 
-impl Queues {
+impl ReportQueues {
     pub(crate) fn new(shards: usize) -> Self {
         Self {
             lanes: (0..shards).map(|_| Mutex::default()).collect(),
@@ -86,14 +86,14 @@ impl Queues {
         self.bytes.load(Relaxed) == 0
     }
 
-    fn lane(&self, shard: ShardId) -> &Mutex<Lane> {
+    fn shard_queue(&self, shard: ShardId) -> &Mutex<ShardQueue> {
         let lane = self.lanes.get(usize::from(shard.0));
-        lane.expect("there is a lane for each shard")
+        lane.expect("each shard has a queue")
     }
 
-    /// The batch of a shard is back: to be sent again, or done with.
-    fn settle(&self, shard: ShardId, again: Option<Batch>) {
-        let mut lane = self.lane(shard).lock();
+    /// Completes a shard's in-flight batch. `again` holds the batch if it must be retried.
+    fn complete_batch(&self, shard: ShardId, again: Option<Batch>) {
+        let mut lane = self.shard_queue(shard).lock();
         if again.is_none() {
             let done = std::mem::take(&mut lane.batch_bytes);
             lane.bytes -= done;
@@ -101,14 +101,14 @@ impl Queues {
         }
         lane.again = again;
         lane.is_under_way = false;
-        // Also when nothing waits: the gauge has to say so.
+        // Also wake the task when all queues are empty, so that it updates the gauge.
         if lane.has_work() || self.is_empty() {
             self.has_work.notify_one();
         }
     }
 }
 
-/// Sends what is queued, until it is told to stop.
+/// Sends queued reports until stopped.
 pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
     let mut sendings = JoinSet::new();
     let forwarding = async {
@@ -116,7 +116,7 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
             gauge!(STREAM_QUEUE_BYTES).set(as_gauge(inner.reports.bytes.load(Relaxed)));
             inner.reports.has_work.notified().await;
             while sendings.try_join_next().is_some() {}
-            for (owner, batches) in inner.round() {
+            for (owner, batches) in inner.dispatch_batches() {
                 sendings.spawn(Arc::clone(&inner).send_batches(owner, batches));
             }
             sleep(LINGER).await;
@@ -138,7 +138,7 @@ impl Inner {
         let queues = &self.reports;
         let bytes = report.bytes();
         let mut lane = queues
-            .lane(self.fleet.shard_of_key(report.device.as_str()).id)
+            .shard_queue(self.fleet.shard_of_key(report.device.as_str()).id)
             .lock();
         let has_room = queues.bytes.load(Relaxed) < BYTES_MAX / 2
             || lane.bytes < BYTES_MAX / 2 / queues.lanes.len();
@@ -147,7 +147,7 @@ impl Inner {
             self.fleet
                 .common
                 .streams
-                .dropped(&report, Dropped::QueueFull);
+                .dropped(&report, DropReason::QueueFull);
             return;
         }
         if lane.bytes == 0 {
@@ -161,27 +161,29 @@ impl Inner {
         });
     }
 
-    /// Gives this node's shards their batches, and tells the messages for other nodes.
-    fn round(&self) -> Vec<(NodeId, Vec<Batch>)> {
+    /// Delivers batches to local shards and returns the messages for other nodes.
+    fn dispatch_batches(&self) -> Vec<(NodeId, Vec<Batch>)> {
         let mut full = Vec::new();
         let mut open = BTreeMap::<NodeId, (usize, Vec<Batch>)>::new();
         for shard in self.fleet.shards.iter() {
             let Some((batch, bytes)) = self.next_batch(shard.id) else {
                 continue;
             };
-            match self.way(shard) {
-                Way::Here => self.reports.settle(shard.id, self.fleet.take(batch).err()),
-                Way::Nowhere => self.reports.settle(shard.id, Some(batch)),
-                Way::There(_) if !self.do_all_know_streams() => {
+            match self.find_route(shard) {
+                Route::Local => self
+                    .reports
+                    .complete_batch(shard.id, self.fleet.ingest(batch).err()),
+                Route::Unavailable => self.reports.complete_batch(shard.id, Some(batch)),
+                Route::Remote(_) if !self.supports_streams() => {
                     for one in &batch.reports {
                         self.fleet
                             .common
                             .streams
-                            .dropped(&one.report, Dropped::OlderRelease);
+                            .dropped(&one.report, DropReason::OlderRelease);
                     }
-                    self.reports.settle(shard.id, None);
+                    self.reports.complete_batch(shard.id, None);
                 },
-                Way::There(owner) => {
+                Route::Remote(owner) => {
                     let (total, batches) = open.entry(owner.node).or_default();
                     *total += bytes;
                     batches.push(batch);
@@ -195,9 +197,10 @@ impl Inner {
         all.map(|(owner, (_, batches))| (owner, batches)).collect()
     }
 
-    /// What a shard is to get now, and its bytes. It is under way until it is [settled](Queues::settle).
+    /// Returns a shard's next batch and its size. The batch is in flight until
+    /// `ReportQueues::complete_batch` is called.
     fn next_batch(&self, shard: ShardId) -> Option<(Batch, usize)> {
-        let mut lane = self.reports.lane(shard).lock();
+        let mut lane = self.reports.shard_queue(shard).lock();
         if !lane.has_work() {
             return None;
         }
@@ -226,7 +229,7 @@ impl Inner {
         let began = Instant::now();
         // Unlike `call_node`, this keeps the request, so that a retry needs no copy of the batches.
         let request = ForwardReports { batches }.into_request();
-        let response = self.peers.ask(owner, &request, self.timing.deadline).await;
+        let response = self.peers.call(owner, &request, self.timing.deadline).await;
         let refused = response
             .ok()
             .and_then(|response| response.into_reply::<ForwardReports>().ok());
@@ -243,13 +246,13 @@ impl Inner {
         };
         let (again, taken): (Vec<_>, Vec<_>) = batches.into_iter().partition(is_again);
         for batch in taken {
-            self.reports.settle(batch.shard, None);
+            self.reports.complete_batch(batch.shard, None);
         }
         if !again.is_empty() {
-            sleep(PAUSE.saturating_sub(began.elapsed())).await;
+            sleep(RETRY_DELAY.saturating_sub(began.elapsed())).await;
         }
         for batch in again {
-            self.reports.settle(batch.shard, Some(batch));
+            self.reports.complete_batch(batch.shard, Some(batch));
         }
     }
 }

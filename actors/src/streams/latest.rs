@@ -1,4 +1,5 @@
-//! The latest values of the devices of a shard: in memory only, for the next owner hears them with the next report.
+//! The latest metric values of a shard's devices. Kept only in memory, because a new owner gets the
+//! next report.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -13,32 +14,34 @@ use umbel_core::{
 
 use crate::rpc::RequestId;
 
-/// Devices without a record that a shard keeps values of. Whoever may publish for others can make up any number of names.
+/// Maximum unregistered devices per shard. A client that may publish for others can invent any
+/// number of IDs.
 const UNREGISTERED_MAX: usize = 4_096;
-/// When there is no room for another, those go that have been silent for so long.
+/// Idle time after which an unregistered device can be evicted from a full table.
 const UNREGISTERED_SILENCE: Duration = Duration::from_hours(24);
-/// They are looked for so often at most.
-const SWEEP_EVERY: Duration = Duration::from_mins(1);
+/// Minimum interval between eviction scans.
+const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 /// The most deleted devices that a shard remembers.
 const DELETED_MAX: usize = 4_096;
 
-/// A report with an older timestamp that arrives this soon after the last one is a backlog, and no news. Later, it is taken to
-/// come from a clock that was set back.
-const BACKLOG_WITHIN: Duration = Duration::from_mins(1);
+/// A report with an older timestamp that arrives within this time of the last one is treated as
+/// backlog. After it, the device's clock is assumed to have been set back.
+const BACKLOG_WINDOW: Duration = Duration::from_mins(1);
 
-/// There is no room for one more device without a record.
+/// The limit of unregistered devices is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Full;
 
-/// See the module. Devices with a record are bounded by the fleet.
+/// Latest values by device. The fleet size bounds the registered devices.
 #[derive(Debug, Default)]
 pub(crate) struct LatestTable {
     devices: HashMap<DeviceId, LatestValues>,
     /// The same values by their arrival time, for the devices that send timestamps of their own.
     arrivals: HashMap<DeviceId, LatestValues>,
-    /// Those of them without a record, and when each reported last.
+    /// Unregistered devices and the time of their last report.
     unregistered: HashMap<DeviceId, Timestamp>,
-    /// The devices that this owner has deleted. Alerts must tell them from unregistered devices whose values were lost.
+    /// The devices that this owner has deleted. Alerts must distinguish them from unregistered
+    /// devices whose values were lost.
     deleted: HashSet<DeviceId>,
     swept_at: Timestamp,
     layouts: Layouts,
@@ -47,7 +50,7 @@ pub(crate) struct LatestTable {
 }
 
 impl LatestTable {
-    /// Whether a batch comes for the first time. A gateway sends the next only when it is done with this one.
+    /// Deduplicates batches. Each gateway has only one batch in flight.
     pub(crate) fn is_new(&mut self, batch: RequestId) -> bool {
         let last = self.taken.get(&batch.gateway);
         let is_new = last.is_none_or(|last| last.boot != batch.boot || last.number < batch.number);
@@ -57,7 +60,7 @@ impl LatestTable {
         is_new
     }
 
-    /// Takes the values of a report, and says how many of the device's metrics had to go for them.
+    /// Stores a report's values and returns the number of evicted metrics.
     pub(crate) fn add(&mut self, report: &Report, is_registered: bool) -> Result<usize, Full> {
         if !is_registered {
             self.admit(&report.device, report.received_at)?;
@@ -101,7 +104,7 @@ impl LatestTable {
                 .is_some_and(|known| known.at > *at)
                 && arrived
                     .get(metric)
-                    .is_some_and(|last| received_at.since(last.at) < BACKLOG_WITHIN)
+                    .is_some_and(|last| received_at.since(last.at) < BACKLOG_WINDOW)
         };
         if !readings.iter().all(is_backlog) {
             arrived.add(readings, *received_at, &mut self.layouts);
@@ -112,7 +115,7 @@ impl LatestTable {
     pub(crate) fn last_arrival(&self, device: &DeviceId, metric: &str) -> Option<Latest> {
         self.arrivals
             .get(device)
-            .or_else(|| self.of(device))?
+            .or_else(|| self.get(device))?
             .get(metric)
     }
 
@@ -126,7 +129,8 @@ impl LatestTable {
             *heard_at = now;
             return Ok(());
         }
-        if self.unregistered.len() >= UNREGISTERED_MAX && now.since(self.swept_at) >= SWEEP_EVERY {
+        if self.unregistered.len() >= UNREGISTERED_MAX && now.since(self.swept_at) >= SWEEP_INTERVAL
+        {
             self.swept_at = now;
             let is_silent =
                 |_: &DeviceId, at: &mut Timestamp| now.since(*at) >= UNREGISTERED_SILENCE;
@@ -142,7 +146,7 @@ impl LatestTable {
         Ok(())
     }
 
-    pub(crate) fn of(&self, device: &DeviceId) -> Option<&LatestValues> {
+    pub(crate) fn get(&self, device: &DeviceId) -> Option<&LatestValues> {
         self.devices.get(device)
     }
 
@@ -150,7 +154,7 @@ impl LatestTable {
         self.devices.iter()
     }
 
-    /// The device is gone.
+    /// Removes a deleted device.
     pub(crate) fn forget(&mut self, device: &DeviceId) {
         self.devices.remove(device);
         self.arrivals.remove(device);
@@ -165,8 +169,8 @@ impl LatestTable {
         self.deleted.contains(device)
     }
 
-    /// Whether a device without a record has neither values nor a known deletion. After too many deletions, each such device
-    /// counts as deleted.
+    /// Returns `true` if an unregistered device has neither values nor a known deletion. After too
+    /// many deletions, every such device counts as deleted.
     pub(crate) fn is_lost(&self, device: &DeviceId) -> bool {
         !self.unregistered.contains_key(device)
             && self.deleted.len() < DELETED_MAX
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_as_fresh_as_its_arrival_and_a_backlog_is_no_news() {
+    fn freshness_follows_arrival_time_except_for_backlog() {
         let (mut table, hour) = (LatestTable::default(), Timestamp::from_millis(3_600_000));
         let seconds = |seconds| hour + Duration::from_secs(seconds);
         for (at, received_at, fresh_at) in [
@@ -214,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn made_up_names_crowd_out_no_device_and_go_when_they_are_silent() {
+    fn unregistered_devices_are_bounded_and_evicted_when_idle() {
         let (mut table, now) = (LatestTable::default(), Timestamp::default());
         for device in 0..UNREGISTERED_MAX {
             assert_eq!(table.add(&report(device, now), false), Ok(0));

@@ -1,4 +1,5 @@
-//! The owner's part of streams: reports become latest values and go on to history. Nobody is woken, and nothing is committed.
+//! Owner side of streams: reports update the latest values and go to history, without waking actors
+//! or committing.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,13 +11,13 @@ use umbel_core::{
 
 use super::{
     latest::Full,
-    registry::Dropped,
+    registry::DropReason,
     rpc::{Batch, Forwarded},
 };
 use crate::{fleet::LocalFleet, model::Refused, shard::Shard};
 
 impl LocalFleet {
-    /// Runs these streams from now on.
+    /// Replaces the running streams.
     pub fn adopt_streams(&self, streams: Vec<Stream>) {
         self.common.streams.adopt(streams);
     }
@@ -26,14 +27,15 @@ impl LocalFleet {
         self.common.profiles.load_full()
     }
 
-    /// Says who keeps the history of this node's devices. Only the first call counts.
+    /// Attaches the history recorder. Only the first call has an effect.
     pub fn record_to(&self, history: Arc<dyn HistoryPort>) {
         if self.common.history.set(history).is_err() {
             tracing::warn!("a history recorder is already attached");
         }
     }
 
-    /// Tells the latest value of a metric for each device of this node that has one. Reports wait meanwhile, shard by shard.
+    /// Visits the latest value of a metric for each local device. Blocks reports for one shard at a
+    /// time.
     pub fn each_latest(&self, metric: &str, mut visit: impl FnMut(&DeviceId, Latest)) {
         for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {
             let table = shard.latest.read();
@@ -50,21 +52,21 @@ impl LocalFleet {
         let shard = self.shard_of_key(device.as_str());
         shard.term()?;
         let table = shard.latest.read();
-        let all = table.of(device).into_iter().flat_map(LatestValues::iter);
+        let all = table.get(device).into_iter().flat_map(LatestValues::iter);
         Ok(all
             .map(|(name, latest)| (name.to_owned(), latest))
             .collect())
     }
 
-    /// Takes a batch, once; gives it back if this node does not serve its shard.
-    pub(crate) fn take(&self, batch: Batch) -> Result<(), Batch> {
+    /// Ingests a batch idempotently. Returns it if this node does not serve its shard.
+    pub(crate) fn ingest(&self, batch: Batch) -> Result<(), Batch> {
         let Some(shard) = self
-            .numbered(batch.shard)
+            .shard_by_id(batch.shard)
             .filter(|shard| shard.term().is_ok())
         else {
             return Err(batch);
         };
-        // Before the lock of the values is taken: it is the last in the order.
+        // Do this before locking the values, which is last in the lock order.
         let registered = batch
             .reports
             .iter()
@@ -88,9 +90,9 @@ impl LocalFleet {
             let added = if is_registered || is_open {
                 table
                     .add(&report, is_registered)
-                    .map_err(|Full| Dropped::TooManyUnregistered)
+                    .map_err(|Full| DropReason::TooManyUnregistered)
             } else {
-                Err(Dropped::NotListed)
+                Err(DropReason::NotListed)
             };
             match added {
                 Ok(0) => {},
@@ -118,6 +120,6 @@ impl Shard {
 
     /// The latest value of a metric, for queries.
     pub(crate) fn metric(&self, device: &DeviceId, metric: &str) -> Option<f64> {
-        Some(self.latest.read().of(device)?.get(metric)?.value)
+        Some(self.latest.read().get(device)?.get(metric)?.value)
     }
 }

@@ -1,4 +1,4 @@
-//! The streams that this node runs, and what each has done here.
+//! The streams that this node runs, and their statistics.
 
 use std::{
     collections::BTreeMap,
@@ -22,9 +22,9 @@ use crate::metrics::{
     STREAM_DROPPED, STREAM_EVICTED, STREAM_FAILURES, STREAM_MESSAGES, STREAM_REPORTS,
 };
 
-/// Why a report reaches neither latest values nor history.
+/// The reason why a report reaches neither latest values nor history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dropped {
+pub(crate) enum DropReason {
     QueueFull,
     OlderRelease,
     NotListed,
@@ -32,7 +32,7 @@ pub(crate) enum Dropped {
     NoMetadata,
 }
 
-impl Dropped {
+impl DropReason {
     const ALL: [Self; 5] = [
         Self::QueueFull,
         Self::OlderRelease,
@@ -41,8 +41,8 @@ impl Dropped {
         Self::NoMetadata,
     ];
 
-    /// The label of the metric, and words for people.
-    const fn words(self) -> (&'static str, &'static str) {
+    /// The metric label and the message for users.
+    const fn label_and_message(self) -> (&'static str, &'static str) {
         match self {
             Self::QueueFull => ("queue_full", "the queue for the shard owner is full"),
             Self::OlderRelease => (
@@ -76,17 +76,17 @@ pub(crate) struct RunningStream {
 pub(crate) struct Streams(ArcSwap<Vec<RunningStream>>);
 
 impl Streams {
-    /// The built-in ones.
+    /// Starts with the built-in streams.
     pub(crate) fn new() -> Self {
-        for why in Dropped::ALL {
-            counter!(STREAM_DROPPED, "reason" => why.words().0).increment(0);
+        for why in DropReason::ALL {
+            counter!(STREAM_DROPPED, "reason" => why.label_and_message().0).increment(0);
         }
         let streams = Self(ArcSwap::default());
         streams.adopt(Catalog::default().streams());
         streams
     }
 
-    /// Runs these from now on.
+    /// Replaces the running streams.
     pub(crate) fn adopt(&self, streams: Vec<Stream>) {
         let running = streams.into_iter().map(|stream| {
             let meter = self.meter(&stream.name);
@@ -111,9 +111,9 @@ impl Streams {
         self.all().iter().map(status).collect()
     }
 
-    /// Counts a report that goes no further.
-    pub(crate) fn dropped(&self, report: &Report, why: Dropped) {
-        let (label, words) = why.words();
+    /// Counts a dropped report.
+    pub(crate) fn dropped(&self, report: &Report, why: DropReason) {
+        let (label, words) = why.label_and_message();
         counter!(STREAM_DROPPED, "reason" => label).increment(1);
         if let Some(meter) = self.meter(&report.stream) {
             meter.dropped.fetch_add(1, Relaxed);
@@ -122,7 +122,7 @@ impl Streams {
         }
     }
 
-    /// Counts a message that decoded, and of which something could not be stored.
+    /// Counts a decoded message that could not be fully stored.
     pub(crate) fn failed(&self, stream: &str, failure: Failure) {
         if let Some(meter) = self.meter(stream) {
             meter.failures.add(1);
@@ -130,7 +130,7 @@ impl Streams {
         }
     }
 
-    /// Counts latest values that had to go for those of a report.
+    /// Counts the latest values that a report evicted.
     pub(crate) fn evicted(&self, report: &Report, values: usize) {
         counter!(STREAM_EVICTED).increment(values as u64);
         if let Some(meter) = self.meter(&report.stream) {
@@ -165,7 +165,7 @@ impl Count {
     }
 }
 
-/// What one stream has done on this node.
+/// Local statistics of one stream.
 pub(crate) struct StreamMeter {
     messages: Count,
     reports: Count,
@@ -188,25 +188,25 @@ impl StreamMeter {
         }
     }
 
-    /// Counts a message, and what came of it.
-    pub(crate) fn took(&self, message: &Message, decoded: &Decoded) {
+    /// Counts a message and its decoding result.
+    pub(crate) fn record_message(&self, message: &Message, decoded: &Decoded) {
         self.messages.add(1);
         self.reports.add(decoded.reports.len() as u64);
         self.last_message_at
             .store(message.received_at.millis(), Relaxed);
         if let Some(error) = &decoded.error {
             self.failures.add(1);
-            *self.last_failure.lock() = Some(Failure::of(message, error.to_string()));
+            *self.last_failure.lock() = Some(Failure::from_message(message, error.to_string()));
         }
     }
 
-    /// Counts a message that is not even decoded.
-    pub(crate) fn dropped(&self, message: &Message, why: Dropped) {
-        let (label, words) = why.words();
+    /// Counts a message that was dropped before decoding.
+    pub(crate) fn dropped(&self, message: &Message, why: DropReason) {
+        let (label, words) = why.label_and_message();
         counter!(STREAM_DROPPED, "reason" => label).increment(1);
         self.messages.add(1);
         self.dropped.fetch_add(1, Relaxed);
-        *self.last_failure.lock() = Some(Failure::of(
+        *self.last_failure.lock() = Some(Failure::from_message(
             message,
             format!("the message was dropped: {words}"),
         ));

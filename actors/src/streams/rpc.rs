@@ -1,4 +1,4 @@
-//! What nodes say to each other about reports and streams.
+//! RPC messages for reports and streams.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ requests! {
 responses! {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     pub enum StreamResponse {
-        /// All is taken but the batches of these shards, which it does not serve.
+        /// All batches were ingested except those of these shards, which the node does not serve.
         RejectedShards(Vec<ShardId>),
         /// By metric.
         Latest(BTreeMap<String, Latest>),
@@ -35,27 +35,24 @@ responses! {
     }
 }
 
-/// A report on its way to the owner of its device.
+/// A report forwarded to its device's owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forwarded {
-    /// The report.
     pub report: Report,
-    /// Whether it goes to history, beside the latest values.
+    /// Store the report in history as well as in the latest values.
     pub is_for_history: bool,
 }
 
 /// Reports of one shard, in the order of their arrival.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
-    /// The same however often it is sent.
+    /// Stable across retries.
     pub id: RequestId,
-    /// Of which shard.
     pub shard: ShardId,
-    /// The reports.
     pub reports: Vec<Forwarded>,
 }
 
-/// Take these.
+/// Ingests these batches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardReports {
     pub batches: Vec<Batch>,
@@ -66,7 +63,7 @@ impl Rpc for ForwardReports {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let batches = self.batches.into_iter();
-        let refused = batches.filter_map(|batch| fleet.take(batch).err());
+        let refused = batches.filter_map(|batch| fleet.ingest(batch).err());
         Ok(refused.map(|batch| batch.shard).collect())
     }
 }
@@ -89,7 +86,7 @@ impl Rpc for GetLatestValues {
     }
 }
 
-/// How its streams are doing.
+/// Requests the node's stream statuses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetStreamStatuses;
 

@@ -1,4 +1,4 @@
-//! Reports on their way from a gateway to owners that move, lose answers, or are not there.
+//! Report forwarding with owner changes, lost responses and leaderless shards.
 
 use std::sync::Arc;
 
@@ -23,8 +23,8 @@ use crate::{
     ports::Clock as _,
     rpc::RequestId,
     tests::{
-        device, eventually, quick,
-        router::net::{Net, shard},
+        device, eventually, fast_config,
+        router::net::{TestCluster, shard},
     },
 };
 
@@ -39,7 +39,7 @@ impl HistoryPort for History {
 }
 
 impl History {
-    fn of(net: &Net, nodes: u64) -> Arc<Self> {
+    fn attach(net: &TestCluster, nodes: u64) -> Arc<Self> {
         let history = Arc::new(Self::default());
         for node in 1..=nodes {
             net.router(node)
@@ -49,7 +49,7 @@ impl History {
         history
     }
 
-    /// The values of `n`, once there are so many reports.
+    /// Waits for `count` reports and returns their values of `n`.
     async fn values(&self, count: usize) -> Vec<f64> {
         eventually("history has them", || self.0.lock().len() >= count).await;
         let reports = self.0.lock();
@@ -60,43 +60,44 @@ impl History {
     }
 }
 
-fn publish(net: &Net, node: u64, id: &str, payload: String) {
+fn publish(net: &TestCluster, node: u64, id: &str, payload: String) {
     let topic = format!("umbel/devices/{id}/telemetry");
     let message = Message::from_cluster(topic, payload.into(), Qos::AtMostOnce, net.clock.wall());
     assert!(net.router(node).tap(&message, Author::Trusted).is_taken);
 }
 
-fn report(net: &Net, node: u64, id: &str, n: u32) {
+fn report(net: &TestCluster, node: u64, id: &str, n: u32) {
     publish(net, node, id, format!(r#"{{"n":{n}}}"#));
 }
 
-fn status(net: &Net, node: u64) -> Status {
+fn status(net: &TestCluster, node: u64) -> Status {
     let mut all = net.router(node).local().common.streams.statuses();
     all.remove(TELEMETRY).expect("it is built in")
 }
 
 #[tokio::test]
 async fn reports_wait_for_an_owner_and_arrive_once_and_in_order() {
-    let net = Net::new(3).await;
-    let history = History::of(&net, 3);
+    let net = TestCluster::new(3).await;
+    let history = History::attach(&net, 3);
     net.lose_next("reports", || {});
     for n in 0..100 {
         report(&net, 1, "d", n);
     }
     history.values(100).await;
-    // It goes when the batch before it is known to be taken. A next owner could not tell that batch from a new one.
+    // This report is sent only after the previous batch is acknowledged. A new owner could not
+    // recognize a retry of that batch.
     report(&net, 1, "d", 100);
     history.values(101).await;
-    net.give(shard("d"), None);
+    net.set_owner(shard("d"), None);
     for n in 101..200 {
         report(&net, 1, "d", n);
     }
-    net.give(shard("d"), Some(2));
+    net.set_owner(shard("d"), Some(2));
     assert_eq!(
         history.values(200).await,
         (0..200).map(f64::from).collect::<Vec<_>>()
     );
-    assert!(net.asked("reports") < 50, "they travel together");
+    assert!(net.rpc_count("reports") < 50, "they travel together");
     for node in 1..=3 {
         let latest = net.router(node).latest(&device("d")).await.expect("read");
         assert_eq!(latest.get("n").map(|latest| latest.value), Some(199.0));
@@ -105,14 +106,14 @@ async fn reports_wait_for_an_owner_and_arrive_once_and_in_order() {
 
 #[tokio::test]
 async fn a_shard_without_an_owner_fills_its_queue_and_not_that_of_the_others() {
-    let net = Net::new(2).await;
-    let history = History::of(&net, 2);
+    let net = TestCluster::new(2).await;
+    let history = History::attach(&net, 2);
     let mut names = (0..).map(|n| format!("d{n}"));
     let other = names
         .find(|name| shard(name) != shard("d"))
         .expect("a name");
-    net.give(shard("d"), None);
-    // Room is set aside for a report by the length of its payload.
+    net.set_owner(shard("d"), None);
+    // A report reserves queue capacity according to its payload size.
     let batch = vec![format!(r#"{{"n":1{}}}"#, " ".repeat(1024)); 500].join(",");
     while status(&net, 1).dropped == 0 {
         publish(&net, 1, "d", format!("[{batch}]"));
@@ -125,8 +126,8 @@ async fn a_shard_without_an_owner_fills_its_queue_and_not_that_of_the_others() {
 
 #[tokio::test]
 async fn devices_are_found_by_their_latest_values_until_they_are_deleted() {
-    let net = Net::new(2).await;
-    let history = History::of(&net, 2);
+    let net = TestCluster::new(2).await;
+    let history = History::attach(&net, 2);
     let router = net.router(1);
     for (id, n) in [("low", Some(5)), ("high", Some(80)), ("silent", None)] {
         router
@@ -167,10 +168,10 @@ async fn devices_are_found_by_their_latest_values_until_they_are_deleted() {
 }
 
 #[tokio::test]
-async fn what_no_owner_may_take_is_counted_for_the_whole_cluster() {
-    let mut config = quick();
+async fn dropped_reports_are_counted_cluster_wide() {
+    let mut config = fast_config();
     config.rules.admission = Admission::Listed;
-    let net = Net::with(2, config).await;
+    let net = TestCluster::with(2, config).await;
     report(&net, 1, "stranger", 1);
     eventually("its owner drops it", || status(&net, 2).dropped == 1).await;
     publish(&net, 2, "stranger", "rubbish".to_owned());
@@ -182,16 +183,20 @@ async fn what_no_owner_may_take_is_counted_for_the_whole_cluster() {
     );
     assert_eq!(all.missing, []);
 
-    net.site(1).nodes.set_oldest_release(Release::FIRST);
-    let asked = net.asked("reports");
+    net.node(1).nodes.set_oldest_release(Release::FIRST);
+    let asked = net.rpc_count("reports");
     report(&net, 1, "stranger", 2);
     eventually("its gateway drops it", || status(&net, 1).dropped == 1).await;
     assert_eq!(net.router(1).stream_statuses().await.missing, [NodeId(2)]);
-    assert_eq!(net.asked("reports"), asked, "an older node is not asked");
+    assert_eq!(
+        net.rpc_count("reports"),
+        asked,
+        "an older node is not asked"
+    );
 }
 
 #[test]
-fn what_nodes_say_about_reports_keeps_its_bytes() {
+fn report_rpc_encoding_is_stable() {
     let at = Timestamp::from_millis;
     let mut readings = Readings::default();
     readings.push("a", 1.0).expect("a reading");

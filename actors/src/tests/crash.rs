@@ -1,4 +1,4 @@
-//! A device whose actor panics: contained, restarted, quarantined, released.
+//! Actor panics: isolation, restart, quarantine and release.
 
 use std::{
     sync::{
@@ -10,7 +10,7 @@ use std::{
 
 use umbel_core::device::{DisconnectReason, Presence};
 
-use super::{World, a_while, client, eventually, quick, version};
+use super::{Fixture, client, eventually, fast_config, let_timers_fire, version};
 use crate::{Config, Delivery, FleetEventKind, Refused, RestartPolicy};
 
 const UPDATE: &str = r#"{"state":{"reported":{"n":1}}}"#;
@@ -28,15 +28,18 @@ fn poisoned() -> (Config, Arc<AtomicBool>) {
     (
         Config {
             fail_point: Some(Arc::new(fail_point)),
-            ..quick()
+            ..fast_config()
         },
         switch,
     )
 }
 
-/// Moves the clock on until the device answers something else than that it restarts.
-async fn rested(world: &World, id: &str) -> Result<umbel_core::shadow::Reply, Refused> {
-    let until = tokio::time::Instant::now() + super::PATIENCE;
+/// Advances the clock until the device no longer responds with `Restarting`.
+async fn update_after_restart(
+    world: &Fixture,
+    id: &str,
+) -> Result<umbel_core::shadow::Reply, Refused> {
+    let until = tokio::time::Instant::now() + super::TEST_TIMEOUT;
     loop {
         world.clock.advance(Duration::from_millis(500));
         tokio::time::sleep(Duration::from_millis(3)).await;
@@ -49,9 +52,9 @@ async fn rested(world: &World, id: &str) -> Result<umbel_core::shadow::Reply, Re
 }
 
 #[tokio::test]
-async fn a_panic_restarts_the_device_from_what_is_committed_and_the_neighbours_notice_nothing() {
+async fn a_panic_restarts_only_that_device_from_committed_state() {
     let (config, switch) = poisoned();
-    let world = World::new(config).await;
+    let world = Fixture::new(config).await;
     world.update("poison", UPDATE).await.expect("served");
     switch.store(true, Ordering::SeqCst);
     assert_eq!(
@@ -69,19 +72,28 @@ async fn a_panic_restarts_the_device_from_what_is_committed_and_the_neighbours_n
             .expect("served");
     }
     switch.store(false, Ordering::SeqCst);
-    assert_eq!(version(&rested(&world, "poison").await.expect("served")), 2);
+    assert_eq!(
+        version(
+            &update_after_restart(&world, "poison")
+                .await
+                .expect("served")
+        ),
+        2
+    );
     assert_eq!(world.router.quarantined().await, Ok(Vec::new()));
 }
 
 #[tokio::test]
 async fn the_last_failure_is_shown_with_the_device() {
     let (config, switch) = poisoned();
-    let world = World::new(config).await;
+    let world = Fixture::new(config).await;
     world.connect("poison", None).await;
     switch.store(true, Ordering::SeqCst);
     world.update("poison", UPDATE).await.expect_err("it panics");
     switch.store(false, Ordering::SeqCst);
-    rested(&world, "poison").await.expect("served");
+    update_after_restart(&world, "poison")
+        .await
+        .expect("served");
     let view = world.view("poison");
     let error = view.record.last_error.clone().expect("an error");
     assert!(error.message.contains("poisoned by a test"), "{error:?}");
@@ -90,10 +102,10 @@ async fn the_last_failure_is_shown_with_the_device() {
 #[tokio::test]
 async fn five_failures_quarantine_the_device_until_an_operator_releases_it() {
     let (config, switch) = poisoned();
-    let world = World::new(config).await;
+    let world = Fixture::new(config).await;
     let mut events = world.router.events(None);
     switch.store(true, Ordering::SeqCst);
-    let until = tokio::time::Instant::now() + super::PATIENCE;
+    let until = tokio::time::Instant::now() + super::TEST_TIMEOUT;
     while world.update("poison", UPDATE).await != Err(Refused::Quarantined) {
         world.clock.advance(Duration::from_millis(500));
         tokio::time::sleep(Duration::from_millis(3)).await;
@@ -110,7 +122,7 @@ async fn five_failures_quarantine_the_device_until_an_operator_releases_it() {
     );
     assert!(quarantined[0].message.contains("poisoned by a test"));
     world.clock.advance(Duration::from_hours(1));
-    a_while().await;
+    let_timers_fire().await;
     assert_eq!(
         world.update("poison", UPDATE).await,
         Err(Refused::Quarantined)
@@ -142,7 +154,7 @@ async fn five_failures_quarantine_the_device_until_an_operator_releases_it() {
 #[tokio::test]
 async fn the_end_of_a_session_survives_a_crash_of_its_actor() {
     let (config, switch) = poisoned();
-    let world = World::new(config).await;
+    let world = Fixture::new(config).await;
     let opened = world.connect("poison", None).await;
     switch.store(true, Ordering::SeqCst);
     let reason = DisconnectReason::ConnectionLost;
@@ -158,11 +170,11 @@ async fn the_end_of_a_session_survives_a_crash_of_its_actor() {
 }
 
 #[tokio::test]
-async fn a_shard_whose_supervisor_dies_gets_another() {
-    let world = World::new(quick()).await;
+async fn a_dead_shard_supervisor_is_replaced() {
+    let world = Fixture::new(fast_config()).await;
     world.update("d", UPDATE).await.expect("served");
     world.router.local().kill_supervisor(&client("d"));
-    let until = tokio::time::Instant::now() + super::PATIENCE;
+    let until = tokio::time::Instant::now() + super::TEST_TIMEOUT;
     let reply = loop {
         match world.update("d", UPDATE).await {
             Err(Refused::Restarting | Refused::Unknown) => tokio::task::yield_now().await,
@@ -177,7 +189,7 @@ async fn a_shard_whose_supervisor_dies_gets_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn no_permit_is_lost_and_no_version_told_twice_while_actors_crash_under_load() {
+async fn crashes_under_load_leak_no_permit_and_repeat_no_version() {
     const DEVICES: usize = 12;
     let calls = AtomicU64::new(0);
     let fail_point = move |_: &umbel_core::ids::ClientId| {
@@ -193,9 +205,9 @@ async fn no_permit_is_lost_and_no_version_told_twice_while_actors_crash_under_lo
     let config = Config {
         fail_point: Some(Arc::new(fail_point)),
         restart,
-        ..quick()
+        ..fast_config()
     };
-    let world = Arc::new(World::new(config).await);
+    let world = Arc::new(Fixture::new(config).await);
     let tasks = (0..8).map(|task| {
         let world = Arc::clone(&world);
         tokio::spawn(async move {
@@ -219,9 +231,9 @@ async fn no_permit_is_lost_and_no_version_told_twice_while_actors_crash_under_lo
     let count = told.len();
     told.sort_unstable();
     told.dedup();
-    assert_eq!(told.len(), count, "each version is told once");
+    assert_eq!(told.len(), count, "each version is returned once");
     assert!(count > 400, "most were served: {count}");
-    eventually("all sleep and hold no permit", || {
+    eventually("all actors are passivated and all permits released", || {
         world.clock.advance(Duration::from_secs(1));
         world.awake() == 0 && world.router.local().common.in_flight.taken() == 0
     })

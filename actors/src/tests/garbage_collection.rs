@@ -1,31 +1,31 @@
-//! What has expired is removed, though nobody asks for it.
+//! The background sweep deletes expired data.
 
 use std::{sync::Arc, time::Duration};
 
 use umbel_core::{
-    device::{Connect, DisconnectReason, Presence, Proof},
+    device::{ClientIdProof, Connect, DisconnectReason, Presence},
     ids::ShardId,
     shadow::Verb,
 };
 use umbel_storage::{ledger::Ledger as _, table::Table};
 
-use super::{World, client, device, eventually, named, quick, request};
+use super::{Fixture, client, device, eventually, fast_config, named_shadow_request, request};
 
 const HOUR: Duration = Duration::from_hours(1);
 
-fn rows(world: &World, table: Table) -> usize {
+fn rows(world: &Fixture, table: Table) -> usize {
     let scan = |shard| world.ledger.scan(ShardId(shard), table, &[], None, 10_000);
     (0..4)
         .map(|shard| scan(shard).expect("readable").len())
         .sum()
 }
 
-/// Comes once, and goes.
-async fn visit(world: &World, id: &str, listener: &str) {
+/// Connects and disconnects once.
+async fn visit(world: &Fixture, id: &str, listener: &str) {
     let hello = Connect {
         listener: listener.to_owned(),
         expiry: 0,
-        ..world.hello(None)
+        ..world.connect_request(None)
     };
     let id = client(id);
     let opened = world.router.connect(&id, hello).await;
@@ -36,10 +36,10 @@ async fn visit(world: &World, id: &str, listener: &str) {
 }
 
 #[tokio::test]
-async fn names_that_were_used_once_without_proof_are_forgotten_and_devices_are_not() {
-    let mut config = quick();
-    config.rules.proofs = Arc::new([("open".to_owned(), Proof::Claim)].into());
-    let world = World::new(config).await;
+async fn unauthenticated_one_off_clients_expire_but_devices_do_not() {
+    let mut config = fast_config();
+    config.rules.proofs = Arc::new([("open".to_owned(), ClientIdProof::Claim)].into());
+    let world = Fixture::new(config).await;
     for number in 0..300 {
         visit(&world, &format!("random-{number}"), "open").await;
     }
@@ -48,7 +48,7 @@ async fn names_that_were_used_once_without_proof_are_forgotten_and_devices_are_n
     let reported = r#"{"state":{"reported":{"on":true}}}"#;
     world.update("lamp", reported).await.expect("taken");
     world.clock.advance(29 * 24 * HOUR);
-    eventually("the random names are forgotten", || {
+    eventually("the random client IDs are deleted", || {
         world.clock.advance(HOUR / 10);
         rows(&world, Table::Device) == 2
     })
@@ -61,13 +61,13 @@ async fn names_that_were_used_once_without_proof_are_forgotten_and_devices_are_n
 }
 
 #[tokio::test]
-async fn markers_of_deleted_shadows_are_removed_after_two_days_and_shadows_are_not() {
-    let world = World::new(quick()).await;
+async fn only_shadow_tombstones_are_deleted_after_two_days() {
+    let world = Fixture::new(fast_config()).await;
     let body = r#"{"state":{"desired":{"a":1}}}"#;
     for number in 0..100 {
         let id = format!("d{number}");
         world.update(&id, body).await.expect("taken");
-        let request = named("config", Verb::Update, body);
+        let request = named_shadow_request("config", Verb::Update, body);
         world.shadow(&id, request).await.expect("taken");
         let request = request_to_delete(number);
         world.shadow(&id, request).await.expect("taken");
@@ -75,12 +75,12 @@ async fn markers_of_deleted_shadows_are_removed_after_two_days_and_shadows_are_n
     assert_eq!(rows(&world, Table::Shadow), 200);
     world.clock.advance(47 * HOUR);
     world.outbox.take();
-    eventually("the markers are gone", || {
+    eventually("the tombstones are deleted", || {
         world.clock.advance(HOUR / 10);
         rows(&world, Table::Shadow) == 100
     })
     .await;
-    assert!(world.outbox.take().is_empty(), "nobody is told");
+    assert!(world.outbox.take().is_empty(), "nothing is published");
     for number in 0..100 {
         let id = device(&format!("d{number}"));
         let page = world.router.list_named(&id, None, 10).await;
@@ -89,11 +89,11 @@ async fn markers_of_deleted_shadows_are_removed_after_two_days_and_shadows_are_n
     }
 }
 
-/// Every other device loses its classic shadow, the others the named one.
+/// Deletes the classic shadow of even devices and the named shadow of odd ones.
 fn request_to_delete(number: u32) -> umbel_core::shadow::Request {
     if number.is_multiple_of(2) {
         request(Verb::Delete, "")
     } else {
-        named("config", Verb::Delete, "")
+        named_shadow_request("config", Verb::Delete, "")
     }
 }

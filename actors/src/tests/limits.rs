@@ -1,4 +1,4 @@
-//! Every bound answers at once, and the neighbours go on.
+//! Every limit rejects immediately and does not affect other devices.
 
 use std::time::Duration;
 
@@ -6,18 +6,18 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use umbel_core::{device::DisconnectReason, shadow::Verb};
 
-use super::{Told, World, client, device, eventually, quick, request, version, will};
+use super::{Fixture, OutboxCall, client, device, eventually, fast_config, request, version, will};
 use crate::{Config, Refused};
 
 const UPDATE: &str = r#"{"state":{"desired":{"on":true}},"clientToken":"t"}"#;
 
 #[tokio::test]
-async fn one_request_too_many_of_a_device_is_refused_with_429() {
+async fn exceeding_the_device_in_flight_limit_returns_429() {
     let config = Config {
         device_in_flight_max: 10,
-        ..quick()
+        ..fast_config()
     };
-    let world = World::new(config).await;
+    let world = Fixture::new(config).await;
     world.ledger.hold();
     let router = world.router.clone();
     let ten = tokio::spawn(async move {
@@ -30,7 +30,7 @@ async fn one_request_too_many_of_a_device_is_refused_with_429() {
         Err(Refused::TooManyInFlight)
     );
     let told = world.outbox.take();
-    let Some(Told::Published(topic, body)) = told.first() else {
+    let Some(OutboxCall::Published(topic, body)) = told.first() else {
         panic!("{told:?}")
     };
     assert_eq!(topic, "$aws/things/d/shadow/update/rejected");
@@ -38,9 +38,9 @@ async fn one_request_too_many_of_a_device_is_refused_with_429() {
         (&body["code"], &body["clientToken"]),
         (&json!(429), &json!("t"))
     );
-    // A session is not a request: it waits in line instead.
+    // A connect does not count as a request: it is queued instead.
     let router = world.router.clone();
-    let hello = world.hello(None);
+    let hello = world.connect_request(None);
     let connect = tokio::spawn(async move { router.connect(&client("d"), hello).await });
     world.ledger.release();
     let versions: Vec<_> = ten
@@ -58,8 +58,8 @@ async fn one_request_too_many_of_a_device_is_refused_with_429() {
 }
 
 #[tokio::test]
-async fn devices_of_a_shard_wait_for_the_ledger_together_and_not_one_after_the_other() {
-    let world = World::new(quick()).await;
+async fn devices_of_a_shard_commit_concurrently() {
+    let world = Fixture::new(fast_config()).await;
     world.ledger.hold();
     let router = world.router.clone();
     let all = tokio::spawn(async move {
@@ -78,18 +78,18 @@ async fn devices_of_a_shard_wait_for_the_ledger_together_and_not_one_after_the_o
 }
 
 #[tokio::test]
-async fn a_full_shard_or_node_refuses_at_once_and_serves_again_when_it_has_room() {
+async fn a_full_shard_or_node_rejects_immediately_and_recovers() {
     let shard = Config {
         shard_in_flight_max: 3,
-        ..quick()
+        ..fast_config()
     };
     let node = Config {
         node_in_flight_max: 3,
-        ..quick()
+        ..fast_config()
     };
     for config in [shard, node] {
         let ledger = umbel_storage::memory::MemoryLedger::new(1);
-        let world = World::over(ledger, config, std::sync::Arc::default()).await;
+        let world = Fixture::with_ledger(ledger, config, std::sync::Arc::default()).await;
         world.ledger.hold();
         let router = world.router.clone();
         let three = tokio::spawn(async move {
@@ -107,22 +107,25 @@ async fn a_full_shard_or_node_refuses_at_once_and_serves_again_when_it_has_room(
         );
         world.ledger.release();
         assert!(three.await.expect("no panic").iter().all(Result::is_ok));
-        world.update("other", UPDATE).await.expect("there is room");
+        world
+            .update("other", UPDATE)
+            .await
+            .expect("capacity is available");
     }
 }
 
 #[tokio::test]
-async fn over_the_bound_on_awake_actors_idle_ones_sleep_first_and_busy_ones_stay() {
-    let world = World::new(Config {
+async fn the_actor_limit_evicts_only_idle_actors() {
+    let world = Fixture::new(Config {
         awake_max: 2,
-        ..quick()
+        ..fast_config()
     })
     .await;
     for number in 0..10 {
         world
             .update(&format!("d{number}"), UPDATE)
             .await
-            .expect("an idle one makes room");
+            .expect("an idle actor is evicted");
         assert!(world.awake() <= 2);
     }
     world.ledger.hold();
@@ -135,7 +138,7 @@ async fn over_the_bound_on_awake_actors_idle_ones_sleep_first_and_busy_ones_stay
         )
         .await
     });
-    eventually("both work", || world.ledger.held() == 2).await;
+    eventually("both actors are busy", || world.ledger.held() == 2).await;
     assert_eq!(
         world.update("third", UPDATE).await,
         Err(Refused::Overloaded)
@@ -145,18 +148,18 @@ async fn over_the_bound_on_awake_actors_idle_ones_sleep_first_and_busy_ones_stay
     world
         .update("third", UPDATE)
         .await
-        .expect("there is room again");
+        .expect("capacity is available again");
 }
 
 #[tokio::test]
-async fn a_node_that_stops_refuses_and_finishes_what_is_in_flight() {
-    let World {
+async fn shutdown_rejects_new_requests_and_finishes_in_flight_ones() {
+    let Fixture {
         router,
         running,
         ledger,
         outbox,
         ..
-    } = World::new(quick()).await;
+    } = Fixture::new(fast_config()).await;
     ledger.hold();
     let working = router.clone();
     let update = tokio::spawn(async move {
@@ -176,7 +179,7 @@ async fn a_node_that_stops_refuses_and_finishes_what_is_in_flight() {
         1
     );
     stop.await.expect("no panic");
-    let accepted = |told: &Told| matches!(told, Told::Published(topic, Value::Object(_)) if topic.ends_with("/accepted"));
+    let accepted = |told: &OutboxCall| matches!(told, OutboxCall::Published(topic, Value::Object(_)) if topic.ends_with("/accepted"));
     assert_eq!(
         outbox.take().iter().filter(|told| accepted(told)).count(),
         1
@@ -184,10 +187,10 @@ async fn a_node_that_stops_refuses_and_finishes_what_is_in_flight() {
 }
 
 #[tokio::test]
-async fn a_connect_that_its_gateway_has_given_up_is_not_worked_on() {
-    let world = World::new(Config {
+async fn a_timed_out_connect_is_not_processed() {
+    let world = Fixture::new(Config {
         connect_within: Duration::from_millis(50),
-        ..quick()
+        ..fast_config()
     })
     .await;
     let call = |number| crate::rpc::Call {
@@ -200,7 +203,7 @@ async fn a_connect_that_its_gateway_has_given_up_is_not_worked_on() {
     world.ledger.hold();
     let local = world.router.local();
     let (one, other) = (local.clone(), local.clone());
-    let (first, late) = (world.hello(None), world.hello(None));
+    let (first, late) = (world.connect_request(None), world.connect_request(None));
     let first = tokio::spawn(async move { one.open(&client("d"), first, None).await });
     eventually("the first is being committed", || world.ledger.held() == 1).await;
     let late = tokio::spawn(async move { other.open(&client("d"), late, Some(call(1))).await });
@@ -215,11 +218,11 @@ async fn a_connect_that_its_gateway_has_given_up_is_not_worked_on() {
 }
 
 #[tokio::test]
-async fn a_fleet_that_comes_back_at_once_waits_for_its_turn_and_what_is_refused_is_not_recorded() {
+async fn a_reconnect_storm_is_queued_and_rejected_connects_are_not_recorded() {
     let connect_within = Duration::from_millis(150);
-    let world = World::new(Config {
+    let world = Fixture::new(Config {
         connect_within,
-        ..quick()
+        ..fast_config()
     })
     .await;
     let call = |number| crate::rpc::Call {
@@ -232,7 +235,7 @@ async fn a_fleet_that_comes_back_at_once_waits_for_its_turn_and_what_is_refused_
     world.ledger.hold();
     let connects: Vec<_> = (0..1_000)
         .map(|number| {
-            let (local, hello) = (world.router.local().clone(), world.hello(None));
+            let (local, hello) = (world.router.local().clone(), world.connect_request(None));
             let open = async move {
                 let id = client(&number.to_string());
                 (local.open(&id, hello, Some(call(number))).await, id)
@@ -240,7 +243,7 @@ async fn a_fleet_that_comes_back_at_once_waits_for_its_turn_and_what_is_refused_
             tokio::spawn(open)
         })
         .collect();
-    eventually("what has no turn is refused", || {
+    eventually("connects that time out in the queue are rejected", || {
         connects.iter().filter(|one| one.is_finished()).count() > 500
     })
     .await;
@@ -255,8 +258,8 @@ async fn a_fleet_that_comes_back_at_once_waits_for_its_turn_and_what_is_refused_
 }
 
 #[tokio::test]
-async fn g10_a_subscriber_that_cannot_be_served_holds_up_no_device() {
-    let world = World::new(quick()).await;
+async fn g10_a_stalled_subscriber_blocks_no_device() {
+    let world = Fixture::new(fast_config()).await;
     world.outbox.stop_delivering();
     let visit = async {
         let opened = world.connect("d", Some(will("w", 0))).await;
@@ -265,7 +268,7 @@ async fn g10_a_subscriber_that_cannot_be_served_holds_up_no_device() {
         let left = world.disconnect("d", opened.epoch, why).await;
         left.expect("recorded");
     };
-    let visited = tokio::time::timeout(super::PATIENCE, visit).await;
+    let visited = tokio::time::timeout(super::TEST_TIMEOUT, visit).await;
     visited.expect("nothing waits for the subscriber");
     let told = world.outbox.topics();
     let place = |topic: &str| told.iter().position(|told| told == topic).expect("told");
@@ -277,10 +280,10 @@ async fn g10_a_subscriber_that_cannot_be_served_holds_up_no_device() {
     ]
     .map(place);
     assert!(order.is_sorted(), "{told:?}");
-    // Nobody has the will yet, so the next life of the node publishes it again.
+    // The will was not delivered, so the node publishes it again after the restart.
     assert!(told.contains(&"w".to_owned()), "{told:?}");
-    let world = world.crashed(quick()).await;
-    eventually("the will is out", || {
+    let world = world.crash_and_restart(fast_config()).await;
+    eventually("the will is published", || {
         world.outbox.topics().contains(&"w".to_owned())
     })
     .await;

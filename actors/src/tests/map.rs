@@ -1,11 +1,11 @@
-//! What nodes say about maps keeps its bytes.
+//! Golden bytes of the map RPCs.
 
 use umbel_core::{
     device::{DeviceRecord, Kind, Presence},
     geo::Position,
     ids::{DeviceId, ShardId},
     index::{DeviceMap, MapView},
-    query::{Known, Query},
+    query::{Query, QueryableDevice},
     time::Timestamp,
 };
 
@@ -17,7 +17,7 @@ use crate::{
 };
 
 #[test]
-fn a_question_for_a_map_and_its_answer_keep_their_bytes() {
+fn map_rpc_encoding_is_stable() {
     let at = |degrees| Position::new(degrees, degrees).unwrap();
     let device = DeviceId::parse("d").unwrap();
     let mut view = MapView::new(at(0.0), at(2.0), 3);
@@ -29,7 +29,7 @@ fn a_question_for_a_map_and_its_answer_keep_their_bytes() {
     map.add(
         &view,
         &device,
-        &Known {
+        &QueryableDevice {
             id: "d",
             record: &record,
             flapping: false,

@@ -1,4 +1,4 @@
-//! Behaviour of the fleet over a ledger in memory, an outbox that writes down, and a clock that is moved.
+//! Fleet tests with an in-memory ledger, a recording outbox and a manual clock.
 
 mod crash;
 mod garbage_collection;
@@ -39,14 +39,14 @@ use umbel_storage::{
 };
 
 use crate::{
-    Config, DeviceView, FleetRouter, LocalFleet, Opened, Refused, Rounds, Running, Timing,
+    Config, DeviceView, FleetRouter, GatewayTasks, LocalFleet, OpenedSession, Refused, Running,
+    Timing,
     ports::{BoxFuture, Clock, EvictReason, NoPeers, Outbox},
 };
 
 /// Long enough for a slow machine; only a failing test waits for it.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A clock that moves when told to.
 #[derive(Default)]
 pub(crate) struct ManualClock(AtomicU64);
 
@@ -67,23 +67,23 @@ impl Clock for ManualClock {
     }
 }
 
-/// What the outbox was asked to do, in order.
+/// A recorded call to the outbox.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Told {
+pub(crate) enum OutboxCall {
     Published(String, Value),
     Evicted(ClientId, SessionEpoch, EvictReason),
     Ended(ClientId, SessionEpoch),
 }
 
 #[derive(Default)]
-pub(crate) struct Recorder(Mutex<Vec<Told>>, AtomicBool);
+pub(crate) struct RecordingOutbox(Mutex<Vec<OutboxCall>>, AtomicBool);
 
-impl Recorder {
-    pub(crate) fn take(&self) -> Vec<Told> {
+impl RecordingOutbox {
+    pub(crate) fn take(&self) -> Vec<OutboxCall> {
         std::mem::take(&mut self.0.lock())
     }
 
-    /// From now on a publish is noted and never ends.
+    /// Makes later publishes hang after they are recorded.
     pub(crate) fn stop_delivering(&self) {
         self.1.store(true, Ordering::SeqCst);
     }
@@ -91,19 +91,19 @@ impl Recorder {
     pub(crate) fn topics(&self) -> Vec<String> {
         let told = self.0.lock();
         let topics = told.iter().filter_map(|told| match told {
-            Told::Published(topic, _) => Some(topic.clone()),
-            Told::Evicted(..) | Told::Ended(..) => None,
+            OutboxCall::Published(topic, _) => Some(topic.clone()),
+            OutboxCall::Evicted(..) | OutboxCall::Ended(..) => None,
         });
         topics.collect()
     }
 }
 
-impl Outbox for Recorder {
+impl Outbox for RecordingOutbox {
     fn publish(&self, message: Arc<Message>) -> BoxFuture<'static, ()> {
         let body = serde_json::from_slice(&message.payload).unwrap_or(Value::Null);
         self.0
             .lock()
-            .push(Told::Published(message.topic.clone(), body));
+            .push(OutboxCall::Published(message.topic.clone(), body));
         if self.1.load(Ordering::SeqCst) {
             return Box::pin(std::future::pending());
         }
@@ -113,15 +113,15 @@ impl Outbox for Recorder {
     fn evict(&self, client: &ClientId, epoch: SessionEpoch, _: NodeId, reason: EvictReason) {
         self.0
             .lock()
-            .push(Told::Evicted(client.clone(), epoch, reason));
+            .push(OutboxCall::Evicted(client.clone(), epoch, reason));
     }
 
     fn end_session(&self, client: &ClientId, epoch: SessionEpoch) {
-        self.0.lock().push(Told::Ended(client.clone(), epoch));
+        self.0.lock().push(OutboxCall::Ended(client.clone(), epoch));
     }
 }
 
-/// Short where a test waits for it.
+/// Timeouts and intervals, shortened where tests wait for them.
 pub(crate) const TIMING: Timing = Timing {
     deadline: Duration::from_secs(2),
     patient_deadline: Duration::from_secs(8),
@@ -132,37 +132,37 @@ pub(crate) const TIMING: Timing = Timing {
     sure_after: Duration::from_millis(200),
 };
 
-/// A node without others, and the world around it.
-pub(crate) struct World {
+/// A single node with its test doubles.
+pub(crate) struct Fixture {
     pub(crate) router: FleetRouter,
-    pub(crate) rounds: Rounds,
+    pub(crate) rounds: GatewayTasks,
     pub(crate) running: Running,
     pub(crate) ledger: MemoryLedger,
-    pub(crate) outbox: Arc<Recorder>,
+    pub(crate) outbox: Arc<RecordingOutbox>,
     pub(crate) clock: Arc<ManualClock>,
     pub(crate) boot: u64,
 }
 
-pub(crate) fn quick() -> Config {
+pub(crate) fn fast_config() -> Config {
     Config {
         tick: Duration::from_millis(2),
         ..Config::default()
     }
 }
 
-impl World {
+impl Fixture {
     pub(crate) async fn new(config: Config) -> Self {
-        Self::over(MemoryLedger::new(4), config, Arc::default()).await
+        Self::with_ledger(MemoryLedger::new(4), config, Arc::default()).await
     }
 
-    pub(crate) async fn over(
+    pub(crate) async fn with_ledger(
         ledger: MemoryLedger,
         config: Config,
         clock: Arc<ManualClock>,
     ) -> Self {
         static BOOTS: AtomicU64 = AtomicU64::new(1);
         let boot = BOOTS.fetch_add(1, Ordering::SeqCst);
-        let outbox = Arc::<Recorder>::default();
+        let outbox = Arc::<RecordingOutbox>::default();
         let shared = Arc::new(ledger.clone());
         let nodes = OneNode::with_boot(NodeId(1), Boot(boot), Arc::clone(&shared) as Arc<_>);
         let (fleet, running) = LocalFleet::start(
@@ -187,26 +187,29 @@ impl World {
         }
     }
 
-    /// What a restart after a crash at this moment finds.
-    pub(crate) async fn crashed(self, config: Config) -> Self {
+    /// Simulates a crash and restarts the node.
+    pub(crate) async fn crash_and_restart(self, config: Config) -> Self {
         let copy = self.ledger.crash_copy();
         let clock = Arc::clone(&self.clock);
         self.rounds.shutdown().await;
         self.running.shutdown(Duration::from_millis(10)).await;
-        Self::over(copy, config, clock).await
+        Self::with_ledger(copy, config, clock).await
     }
 
-    /// Of a connection to this node.
-    pub(crate) fn hello(&self, will: Option<Will>) -> Connect {
+    /// Builds a connect request with this node as the gateway.
+    pub(crate) fn connect_request(&self, will: Option<Will>) -> Connect {
         Connect {
             gateway: NodeId(1),
             gateway_boot: self.boot,
-            ..hello(will)
+            ..connect_request(will)
         }
     }
 
-    pub(crate) async fn connect(&self, id: &str, will: Option<Will>) -> Opened {
-        let opened = self.router.connect(&client(id), self.hello(will)).await;
+    pub(crate) async fn connect(&self, id: &str, will: Option<Will>) -> OpenedSession {
+        let opened = self
+            .router
+            .connect(&client(id), self.connect_request(will))
+            .await;
         opened.expect("admitted")
     }
 
@@ -222,7 +225,7 @@ impl World {
             .await
     }
 
-    /// A device as it is committed.
+    /// Returns the committed state of a device.
     pub(crate) fn view(&self, id: &str) -> DeviceView {
         let view = self.router.local().client(&client(id));
         view.expect("readable").expect("known")
@@ -254,12 +257,12 @@ impl World {
     }
 }
 
-/// How many devices of this node have this presence, as its metrics show it.
+/// Counts this node's devices with the given presence, as its metrics report them.
 pub(crate) fn count(router: &FleetRouter, presence: Presence) -> usize {
     router.local().common.census.devices(presence)
 }
 
-/// How many actors of this node are awake.
+/// Counts this node's active actors.
 pub(crate) fn awake(router: &FleetRouter) -> usize {
     router.local().common.awake.taken()
 }
@@ -283,7 +286,7 @@ pub(crate) fn request(verb: Verb, body: &str) -> Request {
     }
 }
 
-pub(crate) fn named(name: &str, verb: Verb, body: &str) -> Request {
+pub(crate) fn named_shadow_request(name: &str, verb: Verb, body: &str) -> Request {
     let name = ShadowName::parse(name).expect("shadow name");
     Request {
         shadow: ShadowKind::Named(name),
@@ -301,7 +304,7 @@ pub(crate) fn version(reply: &Reply) -> u64 {
     }
 }
 
-pub(crate) fn hello(will: Option<Will>) -> Connect {
+pub(crate) fn connect_request(will: Option<Will>) -> Connect {
     Connect {
         kind: Kind::Device,
         protocol: 5,
@@ -331,15 +334,14 @@ pub(crate) fn will(topic: &str, delay: u32) -> Will {
     }
 }
 
-/// What must not happen has its time to happen: a timer that is due by the clock of a test fires within a turn or two of
-/// the runtime. This is time and not a state, because nothing tells that nothing happened.
-pub(crate) async fn a_while() {
+/// Sleeps before a test asserts that something did not happen, because there is no state to wait
+/// for. A timer that is due on the manual clock fires within one or two runtime turns.
+pub(crate) async fn let_timers_fire() {
     tokio::time::sleep(Duration::from_millis(30)).await;
 }
 
-/// Waits until something holds.
 pub(crate) async fn eventually(why: &str, mut holds: impl FnMut() -> bool) {
-    let until = tokio::time::Instant::now() + PATIENCE;
+    let until = tokio::time::Instant::now() + TEST_TIMEOUT;
     while !holds() {
         assert!(
             tokio::time::Instant::now() < until,

@@ -1,4 +1,4 @@
-//! Awake only while there is work; nothing is lost on the way to sleep or from it.
+//! Actors run only while they have work, and activation and passivation lose no command.
 
 use std::{mem::size_of, sync::Arc, time::Duration};
 
@@ -8,20 +8,20 @@ use umbel_core::{
     shadow::{Reply, Verb},
 };
 
-use super::{World, a_while, client, device, eventually, quick, request, version};
+use super::{Fixture, client, device, eventually, fast_config, let_timers_fire, request, version};
 use crate::{Config, Refused, shard::slot::Slot};
 
 const UPDATE: &str = r#"{"state":{"reported":{"n":1}}}"#;
 
 #[tokio::test]
-async fn a_storm_of_connections_leaves_nobody_awake() {
-    let world = World::new(quick()).await;
+async fn a_connection_storm_leaves_no_active_actor() {
+    let world = Fixture::new(fast_config()).await;
     let ids: Vec<_> = (0..1_000)
         .map(|number| client(&format!("d{number}")))
         .collect();
     let opened = join_all(
         ids.iter()
-            .map(|id| world.router.connect(id, world.hello(None))),
+            .map(|id| world.router.connect(id, world.connect_request(None))),
     )
     .await;
     assert!(opened.iter().all(Result::is_ok));
@@ -30,8 +30,8 @@ async fn a_storm_of_connections_leaves_nobody_awake() {
 }
 
 #[tokio::test]
-async fn a_heartbeat_wakes_nobody_and_is_seen() {
-    let world = World::new(quick()).await;
+async fn a_heartbeat_updates_last_seen_without_an_actor() {
+    let world = Fixture::new(fast_config()).await;
     let opened = world.connect("d", None).await;
     world.clock.advance(Duration::from_secs(50));
     let seen = crate::ports::Clock::wall(world.clock.as_ref());
@@ -43,14 +43,14 @@ async fn a_heartbeat_wakes_nobody_and_is_seen() {
 }
 
 #[tokio::test]
-async fn an_actor_holds_its_shadow_hot_and_sleeps_when_nobody_asks() {
-    let world = World::new(quick()).await;
+async fn an_actor_caches_its_shadow_and_is_passivated_when_idle() {
+    let world = Fixture::new(fast_config()).await;
     world.update("d", UPDATE).await.expect("served");
     assert_eq!(world.awake(), 1);
     world.clock.advance(Duration::from_secs(20));
     world.update("d", UPDATE).await.expect("served");
     world.clock.advance(Duration::from_secs(20));
-    a_while().await;
+    let_timers_fire().await;
     assert_eq!(world.awake(), 1, "it was used 20 seconds ago");
     world.clock.advance(Duration::from_secs(11));
     eventually("it sleeps", || world.awake() == 0).await;
@@ -61,8 +61,8 @@ async fn an_actor_holds_its_shadow_hot_and_sleeps_when_nobody_asks() {
 }
 
 #[tokio::test]
-async fn asking_for_what_does_not_exist_leaves_no_trace() {
-    let world = World::new(quick()).await;
+async fn reading_a_missing_shadow_leaves_no_slot() {
+    let world = Fixture::new(fast_config()).await;
     for number in 0..100 {
         let id = device(&format!("nobody-{number}"));
         world
@@ -76,13 +76,13 @@ async fn asking_for_what_does_not_exist_leaves_no_trace() {
 }
 
 #[tokio::test]
-async fn commands_of_a_device_are_worked_on_in_the_order_they_were_sent() {
+async fn commands_of_a_device_are_processed_in_order() {
     let config = Config {
         sleep_after: Duration::from_millis(1),
         awake_max: 3,
-        ..quick()
+        ..fast_config()
     };
-    let world = World::new(config).await;
+    let world = Fixture::new(config).await;
     let mut expected = 0;
     for round in 0..50 {
         let id = device("d");
@@ -119,9 +119,9 @@ async fn nothing_is_lost_while_actors_sleep_and_wake_under_load() {
     let config = Config {
         sleep_after: Duration::from_millis(1),
         awake_max: 6,
-        ..quick()
+        ..fast_config()
     };
-    let world = Arc::new(World::new(config).await);
+    let world = Arc::new(Fixture::new(config).await);
     let tasks = (0..TASKS).map(|task| {
         let world = Arc::clone(&world);
         tokio::spawn(async move {
@@ -175,7 +175,7 @@ fn a_sleeping_device_costs_at_most_256_bytes_with_its_id() {
     let slot = (size_of::<Slot>() + 2 * size_of::<usize>()).next_multiple_of(16) + 8;
     // An id of 36 bytes (a UUID) behind its Arc.
     let id: usize = (36 + 2 * size_of::<usize>() + 8_usize).next_multiple_of(16);
-    // A leaf of the map has room for 11 pairs and is two thirds full after random inserts.
+    // A B-tree leaf holds 11 pairs and is two thirds full after random inserts.
     let pair = size_of::<umbel_core::ids::ClientId>() + size_of::<Arc<Slot>>();
     let entry = (11 * pair + 16 + 16) / 7;
     // The hash set is half full at worst.

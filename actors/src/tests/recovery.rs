@@ -1,4 +1,4 @@
-//! Start with many stored devices.
+//! Start-up with many stored devices.
 
 use std::{
     sync::{
@@ -18,23 +18,23 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use super::{Told, World, a_while, eventually, quick, will};
+use super::{Fixture, OutboxCall, eventually, fast_config, let_timers_fire, will};
 use crate::Config;
 
 const DEVICES: usize = 100_000;
 
-/// A ledger in which so many devices have the record that `d` has in this world.
-async fn crowded(world: World, shards: u16, devices: usize) -> MemoryLedger {
+/// Builds a ledger with `devices` copies of the record of `d`.
+async fn populate_ledger(world: Fixture, shards: u16, devices: usize) -> MemoryLedger {
     let row = world
         .ledger
-        .get(ShardId::of("d", 4), Table::Device, b"d")
+        .get(ShardId::for_key("d", 4), Table::Device, b"d")
         .expect("readable")
         .expect("stored");
     let ledger = MemoryLedger::new(shards);
     let mut rows = vec![Vec::new(); usize::from(shards)];
     for number in 0..devices {
         let id = format!("device-{number:06}");
-        let shard = ShardId::of(&id, shards);
+        let shard = ShardId::for_key(&id, shards);
         rows[usize::from(shard.0)].push(Write::put(Table::Device, id, row.clone()));
     }
     for (shard, writes) in (0..).map(ShardId).zip(rows) {
@@ -49,19 +49,19 @@ async fn crowded(world: World, shards: u16, devices: usize) -> MemoryLedger {
 
 #[tokio::test]
 async fn a_hundred_thousand_devices_are_recovered_without_waking_one() {
-    let before = World::new(quick()).await;
+    let before = Fixture::new(fast_config()).await;
     before.connect("d", None).await;
-    let ledger = crowded(before, 16, DEVICES).await;
+    let ledger = populate_ledger(before, 16, DEVICES).await;
     let decisions = Arc::<AtomicUsize>::default();
     let counted = Arc::clone(&decisions);
     let config = Config {
         fail_point: Some(Arc::new(move |_| {
             counted.fetch_add(1, Ordering::SeqCst);
         })),
-        ..quick()
+        ..fast_config()
     };
     let start = Instant::now();
-    let world = World::over(ledger, config, Arc::default()).await;
+    let world = Fixture::with_ledger(ledger, config, Arc::default()).await;
     let took = start.elapsed();
     // The budget is 5 s on a release build with a disk; this is a debug build on a busy machine, without one.
     assert!(
@@ -71,21 +71,20 @@ async fn a_hundred_thousand_devices_are_recovered_without_waking_one() {
     assert_eq!(world.count(Presence::Stale), DEVICES);
     let view = world.view("device-000007");
     assert_eq!(view.record.presence, Presence::Stale);
-    a_while().await;
-    assert_eq!(decisions.load(Ordering::SeqCst), 0, "nobody had to look");
+    let_timers_fire().await;
+    assert_eq!(decisions.load(Ordering::SeqCst), 0, "no actor was started");
 }
 
 #[tokio::test]
-async fn what_came_due_while_the_node_was_down_happens_though_the_clock_ticks_while_a_shard_is_read()
- {
+async fn timers_that_expired_during_downtime_fire_while_the_clock_advances_in_recovery() {
     const DEVICES: usize = 5_000;
-    let before = World::new(quick()).await;
+    let before = Fixture::new(fast_config()).await;
     let opened = before.connect("d", Some(will("w", 60))).await;
     let why = DisconnectReason::ConnectionLost;
     let left = before.disconnect("d", opened.epoch, why).await;
     left.expect("recorded");
     let clock = Arc::clone(&before.clock);
-    let ledger = crowded(before, 1, DEVICES).await;
+    let ledger = populate_ledger(before, 1, DEVICES).await;
     clock.advance(Duration::from_hours(2));
     let hands = Arc::clone(&clock);
     let ticking = tokio::spawn(async move {
@@ -94,8 +93,8 @@ async fn what_came_due_while_the_node_was_down_happens_though_the_clock_ticks_wh
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
-    let world = World::over(ledger, quick(), clock).await;
-    let ended = |told: &&Told| matches!(told, Told::Ended(..));
+    let world = Fixture::with_ledger(ledger, fast_config(), clock).await;
+    let ended = |told: &&OutboxCall| matches!(told, OutboxCall::Ended(..));
     eventually("every session expires", || {
         world.outbox.0.lock().iter().filter(ended).count() == DEVICES
     })

@@ -2,10 +2,10 @@
 
 use umbel_core::{device::Presence, ids::DeviceId, query::Query};
 
-use super::{World, client, device, quick};
+use super::{Fixture, client, device, fast_config};
 use crate::{EditError, Filter};
 
-async fn ids(world: &World, filter: Filter, limit: usize) -> Vec<String> {
+async fn ids(world: &Fixture, filter: Filter, limit: usize) -> Vec<String> {
     let mut ids = Vec::new();
     let mut after: Option<DeviceId> = None;
     loop {
@@ -25,7 +25,7 @@ async fn ids(world: &World, filter: Filter, limit: usize) -> Vec<String> {
 
 #[tokio::test]
 async fn devices_are_listed_in_id_order_over_all_shards_each_once() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     for number in 0..100 {
         world
             .router
@@ -35,7 +35,7 @@ async fn devices_are_listed_in_id_order_over_all_shards_each_once() {
     }
     let app = umbel_core::device::Connect {
         kind: umbel_core::device::Kind::App,
-        ..world.hello(None)
+        ..world.connect_request(None)
     };
     world
         .router
@@ -55,8 +55,8 @@ async fn devices_are_listed_in_id_order_over_all_shards_each_once() {
 }
 
 #[tokio::test]
-async fn a_full_last_page_names_no_next_one() {
-    let world = World::new(quick()).await;
+async fn a_full_last_page_has_no_next_cursor() {
+    let world = Fixture::new(fast_config()).await;
     for id in ["a", "b", "c", "z"] {
         world
             .router
@@ -88,7 +88,7 @@ async fn a_full_last_page_names_no_next_one() {
 
 #[tokio::test]
 async fn filters_combine() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     let patches = [
         ("a", r#"{"type":"camera","site":"s1","tags":{"floor":"1"}}"#),
         ("b", r#"{"type":"camera","site":"s2"}"#),
@@ -125,8 +125,8 @@ async fn filters_combine() {
 }
 
 #[tokio::test]
-async fn a_query_chooses_devices_and_a_right_narrows_it() {
-    let world = World::new(quick()).await;
+async fn a_query_selects_devices_within_the_device_scope() {
+    let world = Fixture::new(fast_config()).await;
     for (id, patch) in [
         (
             "a",
@@ -163,12 +163,12 @@ async fn a_query_chooses_devices_and_a_right_narrows_it() {
     ] {
         for limit in [1, 10] {
             assert_eq!(ids(&world, wanted(text), limit).await, all, "{text}");
-            let filter = wanted(text).among(&mine);
+            let filter = wanted(text).within_scope(&mine);
             assert_eq!(ids(&world, filter, limit).await, some, "{text}");
         }
     }
     assert_eq!(
-        ids(&world, Filter::default().among(&mine), 2).await,
+        ids(&world, Filter::default().within_scope(&mine), 2).await,
         ["a", "b", "d"]
     );
     let plant = world.router.device(&device("c")).await.expect("read");
@@ -176,8 +176,8 @@ async fn a_query_chooses_devices_and_a_right_narrows_it() {
 }
 
 #[tokio::test]
-async fn devices_are_counted_where_they_are() {
-    let world = World::new(quick()).await;
+async fn devices_are_counted_by_site() {
+    let world = Fixture::new(fast_config()).await;
     let counted = async || {
         let sites = ["hq", "plant", "HQ"].map(str::to_owned).to_vec();
         world.router.devices_at(sites).await.expect("counted")
@@ -210,7 +210,7 @@ async fn devices_are_counted_where_they_are() {
 
 #[tokio::test]
 async fn attributes_change_only_at_the_revision_the_caller_has_seen() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     let id = device("d");
     let missing = world.router.set_attributes(&id, "{}".into(), None).await;
     assert_eq!(missing.map(|_| ()), Err(EditError::NotFound));
@@ -250,7 +250,7 @@ async fn attributes_change_only_at_the_revision_the_caller_has_seen() {
 
 #[tokio::test]
 async fn a_deleted_device_is_gone_evicted_and_its_next_epoch_is_higher() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     let before = world.connect("d", None).await;
     world
         .router

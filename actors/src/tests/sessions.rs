@@ -1,29 +1,32 @@
-//! Connect, disconnect, take-over, grace and wills.
+//! Connect, disconnect, takeover, grace period and wills.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use umbel_core::device::{DisconnectReason, Presence};
 
-use super::{PATIENCE, Told, World, a_while, client, count, device, eventually, quick, will};
+use super::{
+    Fixture, OutboxCall, TEST_TIMEOUT, client, count, device, eventually, fast_config,
+    let_timers_fire, will,
+};
 use crate::{FleetEventKind, Refused, ports::EvictReason};
 
-fn presence(world: &World, id: &str) -> Presence {
+fn presence(world: &Fixture, id: &str) -> Presence {
     let view = world.view(id);
     view.record.presence
 }
 
-async fn lost(world: &World, id: &str, epoch: umbel_core::ids::SessionEpoch) {
+async fn lose_connection(world: &Fixture, id: &str, epoch: umbel_core::ids::SessionEpoch) {
     let reason = DisconnectReason::ConnectionLost;
     world.disconnect(id, epoch, reason).await.expect("recorded");
 }
 
 #[tokio::test]
 async fn a_session_opens_with_its_epoch_committed() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     world.ledger.hold();
     let router = world.router.clone();
-    let hello = world.hello(None);
+    let hello = world.connect_request(None);
     let connect = tokio::spawn(async move { router.connect(&client("d"), hello).await });
     eventually("the epoch is proposed", || world.ledger.held() == 1).await;
     assert!(!connect.is_finished() && world.outbox.topics().is_empty());
@@ -41,7 +44,7 @@ async fn a_session_opens_with_its_epoch_committed() {
 
 #[tokio::test]
 async fn epochs_never_repeat_across_connections_and_restarts() {
-    let mut world = World::new(quick()).await;
+    let mut world = Fixture::new(fast_config()).await;
     let mut last = umbel_core::ids::SessionEpoch(0);
     for _ in 0..5 {
         for _ in 0..3 {
@@ -49,20 +52,20 @@ async fn epochs_never_repeat_across_connections_and_restarts() {
             assert!(opened.epoch > last);
             last = opened.epoch;
         }
-        world = world.crashed(quick()).await;
+        world = world.crash_and_restart(fast_config()).await;
     }
 }
 
 #[tokio::test]
 async fn a_take_over_evicts_the_old_connection_and_is_one_event() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     let first = world.connect("d", None).await;
     world.outbox.take();
     let mut events = world.router.events(None);
     let second = world.connect("d", None).await;
     assert_eq!(second.taken_over, Some(first.epoch));
     assert!(second.session_present);
-    let evicted = Told::Evicted(client("d"), first.epoch, EvictReason::TakenOver);
+    let evicted = OutboxCall::Evicted(client("d"), first.epoch, EvictReason::TakenOver);
     assert_eq!(
         world
             .outbox
@@ -72,7 +75,7 @@ async fn a_take_over_evicts_the_old_connection_and_is_one_event() {
             .count(),
         1
     );
-    // The old connection's end comes late and changes nothing.
+    // A late disconnect of the old connection changes nothing.
     let reason = DisconnectReason::DuplicateClientId;
     world
         .disconnect("d", first.epoch, reason)
@@ -91,11 +94,11 @@ async fn a_take_over_evicts_the_old_connection_and_is_one_event() {
 }
 
 #[tokio::test]
-async fn an_ungraceful_end_publishes_the_will_once_and_a_farewell_never() {
-    let world = World::new(quick()).await;
+async fn only_an_ungraceful_disconnect_publishes_the_will() {
+    let world = Fixture::new(fast_config()).await;
     let opened = world.connect("d", Some(will("w", 0))).await;
-    lost(&world, "d", opened.epoch).await;
-    lost(&world, "d", opened.epoch).await;
+    lose_connection(&world, "d", opened.epoch).await;
+    lose_connection(&world, "d", opened.epoch).await;
     assert_eq!(presence(&world, "d"), Presence::Offline);
     assert_eq!(
         world
@@ -113,16 +116,16 @@ async fn an_ungraceful_end_publishes_the_will_once_and_a_farewell_never() {
         .await
         .expect("recorded");
     assert!(!world.outbox.topics().contains(&"w2".to_owned()));
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     assert!(world.outbox.topics().is_empty());
 }
 
 #[tokio::test]
 async fn a_delayed_will_is_published_when_due_and_not_if_the_session_came_back() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     for (id, topic) in [("stays-away", "w1"), ("returns", "w2")] {
         let opened = world.connect(id, Some(will(topic, 60))).await;
-        lost(&world, id, opened.epoch).await;
+        lose_connection(&world, id, opened.epoch).await;
     }
     world.clock.advance(Duration::from_secs(30));
     world.connect("returns", None).await;
@@ -138,7 +141,7 @@ async fn a_delayed_will_is_published_when_due_and_not_if_the_session_came_back()
             .0
             .lock()
             .iter()
-            .any(|told| matches!(told, Told::Ended(..)))
+            .any(|told| matches!(told, OutboxCall::Ended(..)))
     })
     .await;
     let topics = world.outbox.topics();
@@ -148,11 +151,11 @@ async fn a_delayed_will_is_published_when_due_and_not_if_the_session_came_back()
 
 #[tokio::test]
 async fn after_a_crash_sessions_are_stale_then_offline_with_one_will_unless_they_came_back() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     for id in ["back", "gone"] {
         world.connect(id, Some(will(id, 0))).await;
     }
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     let mut events = world.router.events(Some(0));
     assert_eq!(world.count(Presence::Stale), 2);
     assert_eq!(presence(&world, "back"), Presence::Stale);
@@ -165,7 +168,7 @@ async fn after_a_crash_sessions_are_stale_then_offline_with_one_will_unless_they
         world.count(Presence::Offline) == 1
     })
     .await;
-    eventually("its will is out", || {
+    eventually("the will is published", || {
         world.outbox.topics().contains(&"gone".to_owned())
     })
     .await;
@@ -192,32 +195,32 @@ async fn after_a_crash_sessions_are_stale_then_offline_with_one_will_unless_they
 
 #[tokio::test]
 async fn a_second_crash_within_the_grace_still_publishes_one_will() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     world.connect("d", Some(will("w", 0))).await;
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     world.clock.advance(Duration::from_secs(20));
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     assert_eq!(presence(&world, "d"), Presence::Stale);
     world.clock.advance(Duration::from_secs(31));
-    eventually("the will is out", || {
+    eventually("the will is published", || {
         world.outbox.topics().contains(&"w".to_owned())
     })
     .await;
     eventually("it is offline", || world.count(Presence::Offline) == 1).await;
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     world.clock.advance(Duration::from_secs(100));
     assert_eq!(world.count(Presence::Offline), 1);
     assert!(!world.outbox.topics().contains(&"w".to_owned()));
 }
 
 #[tokio::test]
-async fn only_listed_devices_are_admitted_when_the_list_counts() {
-    let mut config = quick();
+async fn listed_admission_accepts_only_registered_devices() {
+    let mut config = fast_config();
     config.rules.admission = umbel_core::device::Admission::Listed;
-    let world = World::new(config).await;
+    let world = Fixture::new(config).await;
     let refused = world
         .router
-        .connect(&client("d"), world.hello(None))
+        .connect(&client("d"), world.connect_request(None))
         .await
         .map(|_| ());
     assert_eq!(refused, Err(Refused::NotListed));
@@ -230,35 +233,35 @@ async fn only_listed_devices_are_admitted_when_the_list_counts() {
 }
 
 #[tokio::test]
-async fn an_end_that_cannot_be_recorded_now_is_recorded_later_without_the_caller() {
-    let world = World::new(quick()).await;
+async fn a_failed_disconnect_commit_is_retried_in_the_background() {
+    let world = Fixture::new(fast_config()).await;
     let opened = world.connect("d", None).await;
     world
         .ledger
-        .refuse(Some(umbel_storage::ledger::Refusal::StorageFull));
+        .refuse(Some(umbel_storage::ledger::ProposeError::StorageFull));
     let reason = DisconnectReason::ConnectionLost;
     let refused = world.disconnect("d", opened.epoch, reason).await;
     assert_eq!(refused, Err(Refused::StorageFull));
     assert_eq!(presence(&world, "d"), Presence::Online);
     world.ledger.refuse(None);
-    eventually("the end is recorded", || {
+    eventually("the disconnect is recorded", || {
         presence(&world, "d") == Presence::Offline
     })
     .await;
 }
 
-// A node waits only so long for this, and a busy machine is not what is tested.
+// Time is paused so that a busy machine cannot trigger the shutdown timeout.
 #[tokio::test(start_paused = true)]
-async fn a_fleet_that_goes_at_once_is_recorded_also_by_a_node_that_stops() {
+async fn a_mass_disconnect_is_recorded_during_shutdown() {
     const DEVICES: usize = 3_000;
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     let ids: Vec<_> = (0..DEVICES).map(|number| format!("d{number}")).collect();
     let opened = join_all(ids.iter().map(|id| world.connect(id, None))).await;
     let reason = DisconnectReason::ConnectionLost;
     let ends = ids.iter().zip(&opened);
     let ends = ends.map(|(id, opened)| world.disconnect(id, opened.epoch, reason));
     assert!(join_all(ends).await.iter().all(Result::is_ok));
-    let World {
+    let Fixture {
         router,
         rounds,
         running,
@@ -266,16 +269,16 @@ async fn a_fleet_that_goes_at_once_is_recorded_also_by_a_node_that_stops() {
     } = world;
     rounds.shutdown().await;
     assert_eq!(count(&router, Presence::Offline), DEVICES);
-    running.shutdown(PATIENCE).await;
+    running.shutdown(TEST_TIMEOUT).await;
 }
 
 #[tokio::test]
-async fn a_session_that_expires_takes_its_rows_with_it() {
-    let world = World::new(quick()).await;
+async fn an_expired_session_is_deleted() {
+    let world = Fixture::new(fast_config()).await;
     let opened = world.connect("d", None).await;
-    lost(&world, "d", opened.epoch).await;
+    lose_connection(&world, "d", opened.epoch).await;
     world.clock.advance(Duration::from_secs(3601));
-    let ended = Told::Ended(client("d"), opened.epoch);
+    let ended = OutboxCall::Ended(client("d"), opened.epoch);
     eventually("the session ends", || {
         world.outbox.0.lock().contains(&ended)
     })
@@ -285,16 +288,16 @@ async fn a_session_that_expires_takes_its_rows_with_it() {
 }
 
 #[tokio::test]
-async fn an_end_survives_a_change_of_term() {
-    let world = World::new(quick()).await;
+async fn a_disconnect_survives_a_term_change() {
+    let world = Fixture::new(fast_config()).await;
     let opened = world.connect("d", None).await;
-    let shard = umbel_core::ids::ShardId::of("d", 4);
+    let shard = umbel_core::ids::ShardId::for_key("d", 4);
     world.ledger.set_term(shard, None);
     let reason = DisconnectReason::ConnectionLost;
     let refused = world.disconnect("d", opened.epoch, reason).await;
     assert_eq!(refused, Err(Refused::Unavailable));
     world.ledger.set_term(shard, Some(umbel_core::ids::Term(7)));
-    eventually("the end is recorded", || {
+    eventually("the disconnect is recorded", || {
         let view = world.router.local().client(&client("d"));
         view.is_ok_and(|view| view.expect("known").record.presence == Presence::Offline)
     })
@@ -303,9 +306,9 @@ async fn an_end_survives_a_change_of_term() {
 
 #[tokio::test]
 async fn a_session_that_stayed_connected_through_a_change_of_term_stays_online() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     world.connect("d", Some(will("w", 0))).await;
-    let shard = umbel_core::ids::ShardId::of("d", 4);
+    let shard = umbel_core::ids::ShardId::for_key("d", 4);
     world.ledger.set_term(shard, Some(umbel_core::ids::Term(7)));
     eventually("the shard serves again", || {
         world.router.local().client(&client("d")).is_ok()
@@ -317,24 +320,24 @@ async fn a_session_that_stayed_connected_through_a_change_of_term_stays_online()
     })
     .await;
     world.clock.advance(Duration::from_mins(2));
-    a_while().await;
+    let_timers_fire().await;
     assert_eq!(presence(&world, "d"), Presence::Online);
     assert_eq!(world.count(Presence::Online), 1);
     assert!(!world.outbox.topics().contains(&"w".to_owned()));
 }
 
 #[tokio::test]
-async fn what_comes_due_while_the_lease_lapses_happens_when_it_is_back() {
-    let world = World::new(quick()).await;
+async fn timers_due_during_a_lease_lapse_fire_after_renewal() {
+    let world = Fixture::new(fast_config()).await;
     let opened = world.connect("d", Some(will("w", 5))).await;
-    lost(&world, "d", opened.epoch).await;
-    let shard = umbel_core::ids::ShardId::of("d", 4);
+    lose_connection(&world, "d", opened.epoch).await;
+    let shard = umbel_core::ids::ShardId::for_key("d", 4);
     world.ledger.set_term(shard, None);
     world.clock.advance(Duration::from_secs(6));
-    a_while().await;
+    let_timers_fire().await;
     assert!(!world.outbox.topics().contains(&"w".to_owned()));
     world.ledger.set_term(shard, Some(umbel_core::ids::Term(1)));
-    eventually("the will is out", || {
+    eventually("the will is published", || {
         world.clock.advance(Duration::from_millis(100));
         world.outbox.topics().contains(&"w".to_owned())
     })

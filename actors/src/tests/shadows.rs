@@ -1,20 +1,23 @@
-//! Shadow requests: order of what is told, and what a refused commit leaves behind.
+//! Shadow requests: publish order and the effects of failed commits.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::json;
 use umbel_core::shadow::{Reply, Verb};
-use umbel_storage::ledger::Refusal;
+use umbel_storage::ledger::ProposeError;
 
-use super::{PATIENCE, Told, World, client, device, eventually, named, quick, request, version};
+use super::{
+    Fixture, OutboxCall, TEST_TIMEOUT, client, device, eventually, fast_config,
+    named_shadow_request, request, version,
+};
 use crate::{EditError, Filter, Refused};
 
 const DESIRED: &str = r#"{"state":{"desired":{"on":true}},"clientToken":"t"}"#;
 
 #[tokio::test]
-async fn an_update_is_committed_then_delta_documents_and_accepted_are_told_in_this_order() {
-    let world = World::new(quick()).await;
+async fn an_update_commits_then_publishes_delta_documents_and_accepted() {
+    let world = Fixture::new(fast_config()).await;
     let reply = world.update("d", DESIRED).await.expect("served");
     assert_eq!(version(&reply), 1);
     let suffix = |topic: &String| topic.rsplit('/').next().map(str::to_owned);
@@ -23,8 +26,8 @@ async fn an_update_is_committed_then_delta_documents_and_accepted_are_told_in_th
 }
 
 #[tokio::test]
-async fn nothing_is_told_while_the_commit_is_on_its_way() {
-    let world = World::new(quick()).await;
+async fn nothing_is_published_before_the_commit() {
+    let world = Fixture::new(fast_config()).await;
     world.ledger.hold();
     let router = world.router.clone();
     let update = tokio::spawn(async move {
@@ -44,11 +47,11 @@ async fn nothing_is_told_while_the_commit_is_on_its_way() {
 }
 
 #[tokio::test]
-async fn a_refused_commit_changes_nothing_and_tells_only_the_refusal() {
-    let world = World::new(quick()).await;
+async fn a_rejected_commit_changes_nothing_and_publishes_only_the_error() {
+    let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
     world.outbox.take();
-    world.ledger.refuse(Some(Refusal::StorageFull));
+    world.ledger.refuse(Some(ProposeError::StorageFull));
     assert_eq!(world.update("d", DESIRED).await, Err(Refused::StorageFull));
     assert_eq!(
         world.outbox.topics(),
@@ -64,79 +67,78 @@ async fn a_refused_commit_changes_nothing_and_tells_only_the_refusal() {
 
 #[tokio::test]
 async fn a_write_whose_outcome_is_unknown_is_settled_before_the_next() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
-    world.ledger.lose_answers(true);
+    world.ledger.drop_responses(true);
     assert_eq!(world.update("d", DESIRED).await, Err(Refused::Unknown));
     world.outbox.take();
-    world.ledger.lose_answers(false);
+    world.ledger.drop_responses(false);
     assert_eq!(
         version(&world.update("d", DESIRED).await.expect("served")),
         3
     );
     let told = world.outbox.take();
     let deltas = told.iter().filter_map(|told| match told {
-        Told::Published(topic, body) if topic.ends_with("/delta") => body["version"].as_u64(),
-        Told::Published(..) | Told::Evicted(..) | Told::Ended(..) => None,
+        OutboxCall::Published(topic, body) if topic.ends_with("/delta") => body["version"].as_u64(),
+        OutboxCall::Published(..) | OutboxCall::Evicted(..) | OutboxCall::Ended(..) => None,
     });
     let deltas: Vec<_> = deltas.collect();
-    assert_eq!(
-        deltas,
-        [2, 3],
-        "also of the change that nobody could vouch for"
-    );
+    assert_eq!(deltas, [2, 3], "the in-doubt change also gets its delta");
 }
 
-/// F12: its disk, or those of most nodes, were full before anybody could say whether the change is there.
+/// F12: the owner's disk, or those of a quorum, filled up before the outcome of the change was
+/// known.
 #[tokio::test]
-async fn f12_a_device_with_a_change_in_doubt_is_read_and_refuses_others_by_name_while_there_is_no_room()
- {
-    let world = World::new(quick()).await;
+async fn f12_an_in_doubt_device_serves_reads_and_rejects_writes_with_storage_full() {
+    let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
-    world.ledger.lose_answers(true);
+    world.ledger.drop_responses(true);
     assert_eq!(world.update("d", DESIRED).await, Err(Refused::Unknown));
-    world.ledger.refuse(Some(Refusal::StorageFull));
+    world.ledger.refuse(Some(ProposeError::StorageFull));
     let router = world.router.clone();
     let shard = router.local().shard(&client("d"));
-    eventually("what holds it up is known", || {
+    eventually("the blocking error is recorded", || {
         shard.unsettled.admit(&client("d")).is_err()
     })
     .await;
     assert_eq!(world.update("d", DESIRED).await, Err(Refused::StorageFull));
-    let read = tokio::time::timeout(PATIENCE, world.version("d")).await;
+    let read = tokio::time::timeout(TEST_TIMEOUT, world.version("d")).await;
     assert_eq!(read.expect("it is read"), 2);
-    world.ledger.lose_answers(false);
+    world.ledger.drop_responses(false);
     world.ledger.refuse(None);
-    eventually("it is settled", || !shard.unsettled.has(&client("d"))).await;
+    eventually("the in-doubt write is resolved", || {
+        !shard.unsettled.has(&client("d"))
+    })
+    .await;
     let update = world.update("d", DESIRED).await;
     assert_eq!(version(&update.expect("served")), 3);
 }
 
 #[tokio::test]
 async fn a_device_whose_registration_was_in_doubt_is_in_the_list() {
-    let world = World::new(quick()).await;
-    world.ledger.lose_answers(true);
+    let world = Fixture::new(fast_config()).await;
+    world.ledger.drop_responses(true);
     let id = device("d");
     let created = world.router.create_device(&id, Bytes::new()).await;
     assert_eq!(created.err(), Some(EditError::Refused(Refused::Unknown)));
-    world.ledger.lose_answers(false);
+    world.ledger.drop_responses(false);
     let listed = async {
         let list = || world.router.devices(Filter::default(), None, 10);
         while list().await.expect("read").devices.is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let listed = tokio::time::timeout(PATIENCE, listed).await;
+    let listed = tokio::time::timeout(TEST_TIMEOUT, listed).await;
     listed.expect("it is listed");
 }
 
 #[tokio::test]
-async fn versions_are_not_reused_after_a_crash_between_commit_and_tell() {
-    let world = World::new(quick()).await;
+async fn versions_are_not_reused_after_a_crash_between_commit_and_publish() {
+    let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
-    world.ledger.lose_answers(true);
+    world.ledger.drop_responses(true);
     assert_eq!(world.update("d", DESIRED).await, Err(Refused::Unknown));
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     assert_eq!(
         version(&world.update("d", DESIRED).await.expect("served")),
         3
@@ -144,8 +146,8 @@ async fn versions_are_not_reused_after_a_crash_between_commit_and_tell() {
 }
 
 #[tokio::test]
-async fn what_was_held_at_a_crash_never_happened() {
-    let world = World::new(quick()).await;
+async fn a_crash_discards_uncommitted_updates() {
+    let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
     world.ledger.hold();
     let router = world.router.clone();
@@ -155,20 +157,20 @@ async fn what_was_held_at_a_crash_never_happened() {
             .await
     });
     eventually("the update is proposed", || world.ledger.held() == 1).await;
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     assert_eq!(world.version("d").await, 1);
     assert!(lost.await.expect("no panic").is_err());
 }
 
 #[tokio::test]
 async fn a_deleted_shadow_comes_back_with_a_higher_version() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
     world
         .shadow("d", request(Verb::Delete, ""))
         .await
         .expect("served");
-    let world = world.crashed(quick()).await;
+    let world = world.crash_and_restart(fast_config()).await;
     assert_eq!(
         version(&world.update("d", DESIRED).await.expect("served")),
         3
@@ -176,15 +178,15 @@ async fn a_deleted_shadow_comes_back_with_a_higher_version() {
 }
 
 #[tokio::test]
-async fn a_change_of_term_drops_what_was_held_hot() {
-    let world = World::new(quick()).await;
+async fn a_term_change_drops_cached_shadows() {
+    let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
-    let shard = umbel_core::ids::ShardId::of("d", 4);
+    let shard = umbel_core::ids::ShardId::for_key("d", 4);
     world.ledger.set_term(shard, None);
     assert_eq!(world.update("d", DESIRED).await, Err(Refused::Unavailable));
     world.ledger.set_term(shard, Some(umbel_core::ids::Term(9)));
     let local = world.router.local();
-    let until = tokio::time::Instant::now() + PATIENCE;
+    let until = tokio::time::Instant::now() + TEST_TIMEOUT;
     while local.client(&client("d")).is_err() {
         assert!(
             tokio::time::Instant::now() < until,
@@ -200,16 +202,16 @@ async fn a_change_of_term_drops_what_was_held_hot() {
 
 #[tokio::test]
 async fn named_shadows_are_listed_in_pages_without_the_classic_and_the_deleted() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
     for name in ["a", "b", "c", "e"] {
         world
-            .shadow("d", named(name, Verb::Update, DESIRED))
+            .shadow("d", named_shadow_request(name, Verb::Update, DESIRED))
             .await
             .expect("served");
     }
     world
-        .shadow("d", named("b", Verb::Delete, ""))
+        .shadow("d", named_shadow_request("b", Verb::Delete, ""))
         .await
         .expect("served");
     let page = world
@@ -244,8 +246,8 @@ async fn named_shadows_are_listed_in_pages_without_the_classic_and_the_deleted()
 }
 
 #[tokio::test]
-async fn a_rejection_of_the_machine_is_an_answer_and_not_a_refusal() {
-    let world = World::new(quick()).await;
+async fn a_shadow_rejection_is_a_reply_and_not_an_error() {
+    let world = Fixture::new(fast_config()).await;
     let reply = world
         .shadow("d", request(Verb::Get, ""))
         .await
@@ -259,8 +261,8 @@ async fn a_rejection_of_the_machine_is_an_answer_and_not_a_refusal() {
 }
 
 #[tokio::test]
-async fn an_update_that_was_committed_and_not_told_before_a_crash_keeps_its_version() {
-    let world = World::new(quick()).await;
+async fn a_committed_but_unpublished_update_keeps_its_version_after_a_crash() {
+    let world = Fixture::new(fast_config()).await;
     world.update("d", DESIRED).await.expect("served");
     world.outbox.stop_delivering();
     let router = world.router.clone();
@@ -270,8 +272,11 @@ async fn an_update_that_was_committed_and_not_told_before_a_crash_keeps_its_vers
             .await
     });
     let told = world.outbox.topics().len();
-    eventually("the telling began", || world.outbox.topics().len() > told).await;
-    let world = world.crashed(quick()).await;
+    eventually("publishing has started", || {
+        world.outbox.topics().len() > told
+    })
+    .await;
+    let world = world.crash_and_restart(fast_config()).await;
     lost.abort();
     assert_eq!(world.version("d").await, 2);
     assert_eq!(

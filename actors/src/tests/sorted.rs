@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[test]
-fn sort_messages_keep_their_bytes() {
+fn sort_rpc_encoding_is_stable() {
     let sort = |text: &str| text.parse::<Sort>().unwrap();
     let request = FleetRequest::Sorted(Box::new(ListSortedDevices {
         shards: vec![ShardId(4)],

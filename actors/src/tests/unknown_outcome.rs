@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use umbel_core::{
-    certificates::{Certificate, CertificateId, Expect, Status},
+    certificates::{Certificate, CertificateId, CertificatePrecondition, Status},
     controllers::{Change, Key, Record},
     ids::{NodeId, ShardId, Term},
 };
 use umbel_storage::{
-    ledger::{Ledger, Receipt, Refusal},
+    ledger::{Ledger, ProposeError, Receipt},
     memory::{MemoryLedger, OneNode},
     nodes::Boot,
     table::{Pairs, ReadError, Table, Write},
 };
 
-use super::{ManualClock, Recorder, TIMING, World, eventually, quick};
+use super::{Fixture, ManualClock, RecordingOutbox, TIMING, eventually, fast_config};
 use crate::{FleetRouter, KvStore, LocalFleet, ports::NoPeers};
 
 /// While the inner ledger holds proposals, the next proposal has an unknown outcome. It commits just before the one after it.
@@ -35,7 +35,7 @@ impl Ledger for LateLedger {
         }
         let receipt = self.0.propose(shard, term, writes);
         if self.0.held() > 0 {
-            return Receipt::ready(Err(Refusal::Unknown));
+            return Receipt::ready(Err(ProposeError::Unknown));
         }
         receipt
     }
@@ -70,8 +70,11 @@ async fn assert_first_write_wins(create: impl AsyncFn(&FleetRouter, u8) -> bool)
     let memory = MemoryLedger::new(1);
     let ledger: Arc<dyn Ledger> = Arc::new(LateLedger(memory.clone()));
     let nodes = Arc::new(OneNode::with_boot(NodeId(1), Boot(1), Arc::clone(&ledger)));
-    let (outbox, clock) = (Arc::<Recorder>::default(), Arc::<ManualClock>::default());
-    let started = LocalFleet::start(quick(), ledger, nodes, outbox, clock).await;
+    let (outbox, clock) = (
+        Arc::<RecordingOutbox>::default(),
+        Arc::<ManualClock>::default(),
+    );
+    let started = LocalFleet::start(fast_config(), ledger, nodes, outbox, clock).await;
     let (fleet, _running) = started.expect("the fleet starts");
     let (router, _rounds) = FleetRouter::start(fleet, Arc::new(NoPeers), TIMING);
     router.local().recover().await;
@@ -96,9 +99,9 @@ async fn certificate_write_sees_a_commit_with_unknown_outcome() {
     assert_first_write_wins(async |router, value| {
         let certificate = Certificate {
             common_name: value.to_string(),
-            ..Certificate::unseen(CertificateId::new([1; 32]), Status::Active)
+            ..Certificate::from_id(CertificateId::new([1; 32]), Status::Active)
         };
-        let stored = router.put_certificate(certificate, Expect::Nothing);
+        let stored = router.put_certificate(certificate, CertificatePrecondition::Nothing);
         stored.await.is_ok()
     })
     .await;
@@ -120,7 +123,7 @@ async fn controller_swap_sees_a_commit_with_unknown_outcome() {
 
 #[tokio::test(start_paused = true)]
 async fn kv_swap_sees_the_commit_of_a_cancelled_caller() {
-    let world = World::new(quick()).await;
+    let world = Fixture::new(fast_config()).await;
     abandon(&world.ledger, create_value(&world.router, 1)).await;
     let release = async {
         eventually("a second proposal", || world.ledger.held() == 2).await;

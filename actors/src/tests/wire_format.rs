@@ -1,5 +1,6 @@
-//! Golden bytes of what nodes say to each other about devices. A sample that changes breaks a rolling update: nodes of two
-//! releases run side by side. New variants get a sample at the end, and are sent only once every member knows them.
+//! Golden bytes of the device RPCs between nodes. A changed sample breaks rolling upgrades, in
+//! which two releases run side by side. Append a sample for each new variant, and send the variant
+//! only once every node supports it.
 
 use bytes::Bytes;
 use umbel_core::{
@@ -13,7 +14,7 @@ use umbel_core::{
 };
 use umbel_storage::{codec, nodes::Owner};
 
-use super::{client, device, hello, request, will};
+use super::{client, connect_request, device, request, will};
 use crate::{
     ByPresence, ConfigurationProgress, Counts, EditError, EntryPage, Filter, NamedPage, Page,
     Quarantined, Refused,
@@ -25,9 +26,9 @@ use crate::{
     gateway::{
         digest::Digest,
         rpc::{
-            CompareDigest, DigestMatches, FindPublishedWills, GetConnectionState, Hold,
-            MarkConnectionLost, OpenSession, Over, RecordActivity, RecordClientError,
-            RecordDisconnects, Resync, Resynced, ReviewConnects,
+            CompareDigest, DigestMatches, FindPublishedWills, GetConnectionState, HoldStatus,
+            MarkConnectionLost, OpenSession, RecordActivity, RecordClientError, RecordDisconnects,
+            Resync, ResyncResponse, ReviewConnects, StaleConnection,
         },
     },
     rpc::{Call, FleetRequest, FleetResponse, RequestId},
@@ -49,13 +50,13 @@ fn call() -> Call {
 
 pub(crate) fn entry() -> audit::Entry {
     audit::Entry {
-        stamp: audit::Stamp {
+        stamp: audit::AuditId {
             at: Timestamp::from_millis(5),
             origin: 6,
             number: 7,
         },
         by: "anna".to_owned(),
-        proof: audit::Proof::Token("t".to_owned()),
+        proof: audit::AuditCredential::Token("t".to_owned()),
         address: Some([127, 0, 0, 1].into()),
         request: "r".to_owned(),
         verb: "change".to_owned(),
@@ -78,14 +79,13 @@ fn end() -> Disconnect {
     }
 }
 
-/// Of clients and devices.
-fn verbs() -> Vec<FleetRequest> {
+fn client_requests() -> Vec<FleetRequest> {
     let (shard, client, device) = (ShardId(4), client("c"), device("d"));
     vec![
         FleetRequest::Connect(Box::new(OpenSession {
             call: call(),
             client: client.clone(),
-            connect: hello(Some(will("w", 1))),
+            connect: connect_request(Some(will("w", 1))),
             ended: Some(end()),
         })),
         FleetRequest::Disconnects(RecordDisconnects {
@@ -128,8 +128,7 @@ fn verbs() -> Vec<FleetRequest> {
     ]
 }
 
-/// Of nodes, gateways and operators.
-fn more_verbs() -> Vec<FleetRequest> {
+fn node_requests() -> Vec<FleetRequest> {
     let (shard, client) = (ShardId(4), client("c"));
     vec![
         FleetRequest::ClientCounts(CountClients {
@@ -199,8 +198,8 @@ fn more_verbs() -> Vec<FleetRequest> {
     ]
 }
 
-/// Of the audit log, and of configurations.
-fn audit_verbs() -> Vec<FleetRequest> {
+/// Audit log and configuration requests.
+fn audit_requests() -> Vec<FleetRequest> {
     let shard = ShardId(4);
     vec![
         FleetRequest::AppendAudit(AppendAudit {
@@ -223,8 +222,7 @@ fn audit_verbs() -> Vec<FleetRequest> {
     ]
 }
 
-/// Of numbers of devices.
-fn counting_verbs() -> Vec<FleetRequest> {
+fn count_requests() -> Vec<FleetRequest> {
     vec![FleetRequest::DeviceCounts(Box::new(CountDevices {
         shards: vec![ShardId(4)],
         filter: Filter::default(),
@@ -233,8 +231,8 @@ fn counting_verbs() -> Vec<FleetRequest> {
     }))]
 }
 
-#[expect(clippy::too_many_lines, reason = "one of each")]
-fn answers() -> Vec<FleetResponse> {
+#[expect(clippy::too_many_lines, reason = "one sample per variant")]
+fn sample_responses() -> Vec<FleetResponse> {
     let client = client("c");
     vec![
         FleetResponse::NotOwner(Some(Owner {
@@ -273,8 +271,8 @@ fn answers() -> Vec<FleetResponse> {
             message: "m".to_owned(),
         }]),
         FleetResponse::Released(true),
-        FleetResponse::Resynced(Resynced {
-            over: vec![Over {
+        FleetResponse::Resynced(ResyncResponse {
+            over: vec![StaleConnection {
                 client: client.clone(),
                 epoch: EPOCH,
                 by_newer: true,
@@ -282,7 +280,7 @@ fn answers() -> Vec<FleetResponse> {
             recorded: Vec::new(),
             is_incomplete: true,
         }),
-        FleetResponse::ConnectionState(Hold::Ended(end())),
+        FleetResponse::ConnectionState(HoldStatus::Ended(end())),
         FleetResponse::Wills(vec![(client, EPOCH)]),
         FleetResponse::SiteCounts(vec![3, 0]),
         FleetResponse::Refused(Refused::Superseded),
@@ -313,26 +311,27 @@ pub(crate) fn hex(message: &impl serde::Serialize) -> String {
 }
 
 #[test]
-fn questions_between_nodes_keep_their_bytes() {
-    let said = verbs().into_iter().chain(more_verbs());
-    let said = said.chain(audit_verbs()).chain(counting_verbs());
+fn request_encoding_is_stable() {
+    let said = client_requests().into_iter().chain(node_requests());
+    let said = said.chain(audit_requests()).chain(count_requests());
     let said: Vec<_> = said.map(|verb| hex(&verb)).collect();
-    assert_eq!(said, VERBS, "{said:#?}");
+    assert_eq!(said, REQUESTS, "{said:#?}");
 }
 
 #[test]
-fn answers_between_nodes_keep_their_bytes() {
-    let said: Vec<_> = answers().iter().map(hex).collect();
-    assert_eq!(said, ANSWERS, "{said:#?}");
+fn response_encoding_is_stable() {
+    let said: Vec<_> = sample_responses().iter().map(hex).collect();
+    assert_eq!(said, RESPONSES, "{said:#?}");
 }
 
 #[test]
-fn a_summary_keeps_its_bytes_and_its_digest() {
+fn summary_encoding_and_digest_are_stable() {
     let summary = FleetRequest::Digest(Box::new(CompareDigest {
         shard: ShardId(4),
         term: Term(5),
         boot: 2,
-        open: Digest::of(&client("c"), EPOCH) + Digest::of(&client("d"), EPOCH),
+        open: Digest::for_connection(&client("c"), EPOCH)
+            + Digest::for_connection(&client("d"), EPOCH),
         unsettled: vec![client("e")],
     }));
     assert_eq!(hex(&summary), "23040502fd6b933cef8bdd051a010165");
@@ -342,7 +341,7 @@ fn a_summary_keeps_its_bytes_and_its_digest() {
     );
 }
 
-const VERBS: [&str; 25] = [
+const REQUESTS: [&str; 25] = [
     concat!(
         "00010203010163000500fb100e3c0101770622676f6e652201000000000001000b636572746966696361746509",
         "3132372e302e302e310474657374000001070c01010501",
@@ -377,7 +376,7 @@ const VERBS: [&str; 25] = [
     "170104000000000000010469643a64010473697465",
 ];
 
-const ANSWERS: [&str; 21] = [
+const RESPONSES: [&str; 21] = [
     "00010105",
     "010b",
     "02",

@@ -8,7 +8,7 @@ use umbel_core::{
     device::{DeviceRecord, Kind},
     ids::ShardId,
     rollouts::execution::Progress,
-    sites::End,
+    sites::SyncSide,
     time::Timestamp,
 };
 
@@ -23,16 +23,16 @@ use crate::{
     lists::rpc::ListOperation,
     rollouts::rpc::RolloutResponse,
     rpc::{FleetRequest, FleetResponse},
-    sites::rpc::{Job, Party, RunDeviceJob, SiteRequest, SiteResponse},
+    sites::rpc::{Job, LinkedSite, RunDeviceJob, SiteRequest, SiteResponse},
     streams::rpc::{GetStreamStatuses, StreamRequest, StreamResponse},
 };
 
 #[test]
 fn remaining_requests_keep_their_bytes() {
     let shard = ShardId(4);
-    let party = Party {
+    let party = LinkedSite {
         site: "s".to_owned(),
-        end: End::Cloud,
+        end: SyncSide::Cloud,
     };
     let patch = || Bytes::from_static(b"{}");
     let encoded = [

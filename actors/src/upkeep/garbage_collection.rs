@@ -1,14 +1,14 @@
-//! Garbage collection: each owner looks through its shards now and then for what has expired, and has it removed.
+//! Garbage collection: each owner periodically scans its shards and deletes expired data.
 //!
-//! Most things have a timer. Markers of deleted shadows (two days) and records of devices that never proved who they are
-//! (weeks), and entries of the audit log (more than a year) would need one for far too long, so they are looked for. Reading and removing have a budget for each turn of the
-//! clockwork: a million rows are looked through in about an hour, beside everything else.
+//! Most data expires through timers. Shadow tombstones (two days), records of unauthenticated
+//! devices (weeks) and audit entries (more than a year) live too long for that. Reads and deletions
+//! have a budget per tick, so a million rows take about an hour.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tracing::debug;
 use umbel_core::{
-    audit::Stamp,
+    audit::AuditId,
     ids::{ClientId, ShardId},
     shadow::TOMBSTONE_TTL,
     time::{Tick, Timestamp},
@@ -24,45 +24,46 @@ use crate::{
     tasks::{Next, Task, TaskHandle},
 };
 
-/// Rows read in a turn. Four turns a second make 256, a few hundred microseconds of work.
-const ROWS: usize = 64;
-/// Removals begun in a turn: each wakes an actor and is part of a log entry.
-const REMOVALS: usize = 16;
-/// Expired things that wait for their removal; reading waits while there are as many.
+/// Rows read per tick. That is 256 per second, or a few hundred microseconds of work.
+const ROWS_PER_TICK: usize = 64;
+/// Deletions started per tick. Each starts an actor and adds to a log entry.
+const REMOVALS_PER_TICK: usize = 16;
+/// Maximum number of queued deletions. The scan pauses at this limit.
 const WAITING_MAX: usize = 4_096;
-/// A round begins so long after the one before. What expires has stood for days.
-const ROUND_EVERY: Duration = Duration::from_hours(1);
-/// What is looked through, in this order: a device goes after the markers of its shadows.
+/// Interval between the starts of two sweeps. The data lives for days, so the delay does not
+/// matter.
+const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
+/// Tables in scan order. A device is deleted after its shadow tombstones.
 const TABLES: [Table; 3] = [Table::Shadow, Table::Device, Table::Audit];
 
-/// How far the sweeper of a node came.
+/// Progress of a node's garbage collection.
 pub(crate) struct Sweeper {
     waiting: VecDeque<(ClientId, Expired)>,
-    /// Which table of which shard is next, and after which key.
+    /// Scan cursor: shard, table index and last key.
     place: Option<(ShardId, usize, Option<Vec<u8>>)>,
     next_round: Tick,
 }
 
 impl Sweeper {
-    /// Begins its first round a while after the start, when there is more to do.
+    /// Delays the first sweep, because a node is busy after its start.
     pub(super) fn spawn(common: Arc<Common>, shards: Arc<[Arc<Shard>]>) -> TaskHandle {
         let mut sweeper = Self {
             waiting: VecDeque::new(),
             place: None,
-            next_round: common.clock.tick() + ROUND_EVERY,
+            next_round: common.clock.tick() + SWEEP_INTERVAL,
         };
         let task = Task::new("garbage_collection").every(common.config.tick);
         task.spawn_fn(move || {
-            sweeper.turn(&common, &shards);
+            sweeper.tick(&common, &shards);
             Next::Scheduled
         })
     }
 
-    /// One turn, within its budget.
-    fn turn(&mut self, common: &Common, shards: &[Arc<Shard>]) {
+    /// Runs one tick within the budget.
+    fn tick(&mut self, common: &Common, shards: &[Arc<Shard>]) {
         let now = common.clock.tick();
         if self.place.is_none() && now >= self.next_round {
-            self.next_round = now + ROUND_EVERY;
+            self.next_round = now + SWEEP_INTERVAL;
             self.place = Some((ShardId(0), 0, None));
         }
         self.remove(shards);
@@ -72,14 +73,14 @@ impl Sweeper {
         common.meters.expired_waiting(self.waiting.len());
     }
 
-    /// Hands what was found to its actors. What one refuses is found again in the next round.
+    /// Sends queued deletions to the actors. The next sweep finds rejected ones again.
     fn remove(&mut self, shards: &[Arc<Shard>]) {
-        for _ in 0..REMOVALS {
+        for _ in 0..REMOVALS_PER_TICK {
             let Some((client, expired)) = self.waiting.pop_front() else {
                 return;
             };
             let count = u16::try_from(shards.len()).unwrap_or(u16::MAX);
-            let shard = shards.get(usize::from(ShardId::of(client.as_str(), count).0));
+            let shard = shards.get(usize::from(ShardId::for_key(client.as_str(), count).0));
             let Some(shard) = shard else { continue };
             let work = Work::Expire(expired.clone());
             match shard.send(&client, CommandKind::Timer, work) {
@@ -94,14 +95,14 @@ impl Sweeper {
     }
 
     fn read(&mut self, common: &Common, shards: &[Arc<Shard>]) {
-        let mut budget = ROWS;
+        let mut budget = ROWS_PER_TICK;
         while let Some((id, table, after)) = self.place.take() {
             let Some(shard) = shards.get(usize::from(id.0)) else {
                 return;
             };
             let next = match TABLES.get(table) {
                 Some(Table::Audit) if shard.term().is_ok() => {
-                    old_entries(common, shard, after, budget)
+                    prune_audit_log(common, shard, after, budget)
                 },
                 Some(table) if shard.term().is_ok() => {
                     self.page(common, shard, *table, after.as_deref(), budget)
@@ -128,7 +129,7 @@ impl Sweeper {
         }
     }
 
-    /// Looks at some rows; gives back how many there were, and the last key.
+    /// Scans one page. Returns the row count and the last key.
     fn page(
         &mut self,
         common: &Common,
@@ -154,8 +155,8 @@ impl Sweeper {
     }
 }
 
-/// Removes entries of the audit log that are too old; nothing else is read. Gives back what [`Sweeper::page`] does.
-fn old_entries(
+/// Deletes expired audit entries without reading newer ones. Returns the same as [`Sweeper::page`].
+fn prune_audit_log(
     common: &Common,
     shard: &Shard,
     after: Option<Vec<u8>>,
@@ -167,9 +168,9 @@ fn old_entries(
     }
     let now = common.clock.shared().millis();
     let kept = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);
-    let oldest = Stamp {
+    let oldest = AuditId {
         at: Timestamp::from_millis(now.saturating_sub(kept)),
-        ..Stamp::default()
+        ..AuditId::default()
     };
     let after = after.unwrap_or_else(|| oldest.key().to_vec());
     let old = shard.rows().scan(Table::Audit, &[], Some(&after), limit)?;
@@ -178,7 +179,7 @@ fn old_entries(
         let gone = old
             .into_iter()
             .map(|(key, _)| Write::delete(Table::Audit, key));
-        // Nobody waits: what is refused is found again in the next round.
+        // Not awaited: if the proposal fails, the next sweep finds the rows again.
         drop(
             common
                 .ledger
@@ -195,7 +196,7 @@ fn expired_device(
     now: Timestamp,
 ) -> Result<Option<(ClientId, Expired)>, Refused> {
     let record = shard.rows().decode_device(value)?;
-    let client = records::client_of(key).ok_or(Refused::Unreadable)?;
+    let client = records::parse_client_key(key).ok_or(Refused::Unreadable)?;
     let is_abandoned = record.is_abandoned(now, &shard.common.config.rules);
     Ok(is_abandoned.then_some((client, Expired::Device)))
 }
@@ -214,6 +215,6 @@ fn expired_shadow(
     if now.since(shadow.updated_at) < TOMBSTONE_TTL {
         return Ok(None);
     }
-    let (client, kind) = records::shadow_of(key).ok_or(Refused::Unreadable)?;
+    let (client, kind) = records::parse_shadow_key(key).ok_or(Refused::Unreadable)?;
     Ok(Some((client, Expired::Shadow(kind))))
 }

@@ -1,5 +1,5 @@
-//! What the owner of shards does unasked: it takes up shards that come, lets go of those that left, rings alarms, looks for
-//! clients who were lost with their gateway, has devices get their configurations, and removes what has expired.
+//! Background maintenance on a shard owner: it loads and unloads shards, fires timers, detects
+//! clients of failed gateways, distributes configurations and deletes expired data.
 
 mod garbage_collection;
 pub(crate) mod gateway_sweep;

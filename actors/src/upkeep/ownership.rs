@@ -1,40 +1,42 @@
-//! Shards come and go: what this node owns is recovered before it is served, what it lost is forgotten promptly.
+//! Follows shard ownership. An acquired shard is recovered before it is served, and a lost shard is
+//! unloaded promptly.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::task::{self, JoinSet};
 use tracing::{error, info};
 use umbel_core::time::Tick;
-use umbel_storage::nodes::{Owner, Reach};
+use umbel_storage::nodes::{Owner, Reachability};
 
 use super::{
     gateway_sweep,
-    recovery::{self, Recovered},
+    recovery::{self, RecoveryStats},
 };
 use crate::{
     bookkeeping::deduplication,
     shard::{Shard, common::Common},
 };
 
-/// Actors that roll calls may ask in one turn of the clockwork, over all shards. With four turns a second a gateway of
-/// ten thousand clients is called through in under a second.
-const DOUBTS_MAX: usize = 4_096;
-/// Shards that are recovered at the same time. Each takes a worker for ten milliseconds at a time, in which clients wait.
+/// Maximum number of actors that gateway sweeps may message per tick, over all shards. At four
+/// ticks per second, 10,000 clients are checked in under a second.
+const SWEEP_CHECKS_PER_TICK_MAX: usize = 4_096;
+/// Maximum number of concurrent recoveries. Each occupies a worker thread for 10 ms at a time,
+/// which delays clients.
 const RECOVERING_MAX: usize = 4;
 
-/// Shards that have come to this node and are being read, each in a task of its own: one that is large, or on a slow disk,
-/// keeps neither the others waiting nor what is due in them.
+/// Running shard recoveries. Each has its own task, so a large or slow shard delays neither other
+/// shards nor their timers.
 #[derive(Default)]
 pub(crate) struct Recoveries {
-    tasks: JoinSet<Recovered>,
+    tasks: JoinSet<RecoveryStats>,
     under_way: BTreeMap<task::Id, Arc<Shard>>,
-    /// How many came to their end since that was logged, and what they found.
-    ended: (usize, Recovered),
+    /// Number and totals of the recoveries that finished since the last log line.
+    ended: (usize, RecoveryStats),
 }
 
 impl Recoveries {
-    /// One look at all shards.
-    pub(crate) fn follow(&mut self, common: &Common, shards: &[Arc<Shard>]) {
+    /// Starts recoveries of acquired shards and unloads lost shards.
+    pub(crate) fn reconcile(&mut self, common: &Common, shards: &[Arc<Shard>]) {
         if !common.is_serving() || common.is_stopping() {
             return;
         }
@@ -44,24 +46,25 @@ impl Recoveries {
             if let Some(term) = term {
                 shard.lapse.end(now, shard.is_recovered(term));
             }
-            // Whatever became of the shard meanwhile is looked at when its recovery is over.
-            if self.is_under_way(shard) {
+            // Ownership changes are handled after the recovery finishes.
+            if self.is_running(shard) {
                 continue;
             }
             match term {
                 Some(term) if shard.is_recovered(term) || !shard.may_recover(now) => {},
                 Some(_) => self.begin(shard),
-                None => let_go(shard, now),
+                None => unload_if_lost(shard, now),
             }
         }
     }
 
-    fn is_under_way(&self, shard: &Arc<Shard>) -> bool {
+    fn is_running(&self, shard: &Arc<Shard>) -> bool {
         let mut under_way = self.under_way.values();
         under_way.any(|other| Arc::ptr_eq(other, shard))
     }
 
-    /// Begins to recover a shard, if there is room. Else it is its turn when another one is done.
+    /// Starts a recovery if the concurrency limit allows it. Otherwise it starts when another one
+    /// finishes.
     fn begin(&mut self, shard: &Arc<Shard>) {
         if self.under_way.len() < RECOVERING_MAX {
             let of = Arc::clone(shard);
@@ -70,7 +73,7 @@ impl Recoveries {
         }
     }
 
-    /// Resolves when a recovery is over; to nothing if none is under way.
+    /// Waits for a recovery to finish. Returns `None` if none is running.
     pub(crate) async fn next(&mut self) -> Option<()> {
         match self.tasks.join_next_with_id().await? {
             Ok((task, recovered)) => {
@@ -81,18 +84,18 @@ impl Recoveries {
             Err(why) => {
                 error!(error = %why, "shard recovery failed");
                 if let Some(shard) = self.under_way.remove(&why.id()) {
-                    shard.retry_recovery_at(shard.common.clock.tick() + recovery::RETRY);
+                    shard.retry_recovery_at(shard.common.clock.tick() + recovery::RETRY_DELAY);
                 }
             },
         }
         Some(())
     }
 
-    /// Logs what was recovered since this was last called: one line for all shards of a node that went.
-    pub(crate) fn tell(&mut self) {
+    /// Logs the recoveries since the last call, so that a failover produces one line.
+    pub(crate) fn log_finished(&mut self) {
         let (shards, found) = std::mem::take(&mut self.ended);
         if shards > 0 {
-            let Recovered {
+            let RecoveryStats {
                 clients,
                 changed,
                 failed,
@@ -102,48 +105,54 @@ impl Recoveries {
     }
 }
 
-/// Forgets a shard that is another node's.
-fn let_go(shard: &Arc<Shard>, now: Tick) {
-    if shard.is_blank() {
+/// Unloads a shard that this node no longer owns.
+fn unload_if_lost(shard: &Arc<Shard>, now: Tick) {
+    if shard.is_unloaded() {
         return;
     }
     let nodes = &shard.common.nodes;
-    // Even if this node has not heard to whom.
-    let is_lost = shard.lapse.goes_on(now) && !shard.common.ledger.leads(shard.id);
+    // The shard can be lost before this node knows the new owner.
+    let is_lost = shard.lapse.mark_lapsed(now) && !shard.common.ledger.leads(shard.id);
     let is_moved = nodes
         .owner(shard.id)
         .is_some_and(|owner| owner.node != nodes.me());
     if is_moved || is_lost {
-        let was_served = shard.shown().is_some();
-        shard.drop_all();
+        let was_served = shard.recovered_term().is_some();
+        shard.unload();
         if was_served {
             info!(shard = %shard.id, "this node no longer serves the shard");
         }
     }
 }
 
-/// Notes which shards have somebody who serves them, here or elsewhere.
-pub(super) fn note_served(common: &Common, shards: &[Arc<Shard>], now: Tick) {
+/// Records which shards are currently served, by this node or a connected peer.
+pub(super) fn record_served(common: &Common, shards: &[Arc<Shard>], now: Tick) {
     let peers = common.nodes.peers();
     let is_there = |owner: Owner| {
-        let mut connected = peers.iter().filter(|peer| peer.reach == Reach::Connected);
+        let mut connected = peers
+            .iter()
+            .filter(|peer| peer.reach == Reachability::Connected);
         connected.any(|peer| peer.node == owner.node)
     };
     for shard in shards {
         if shard.term().is_ok() || common.nodes.owner(shard.id).is_some_and(is_there) {
-            shard.served.note(now);
+            shard.served.mark_served(now);
         }
     }
 }
 
-/// What the owner of shards has to do now and then.
-pub(super) fn attend(shards: &[Arc<Shard>], now: Tick) {
+/// Runs gateway sweeps and prunes deduplication rows.
+pub(super) fn maintain_shards(shards: &[Arc<Shard>], now: Tick) {
     let Some(first) = shards.first() else { return };
-    // What clients ask for goes first.
-    let mut budget = first.common.in_flight.spare().min(DOUBTS_MAX);
+    // Client requests have priority.
+    let mut budget = first
+        .common
+        .in_flight
+        .spare()
+        .min(SWEEP_CHECKS_PER_TICK_MAX);
     for shard in shards {
         let Ok(term) = shard.term() else { continue };
-        gateway_sweep::turn(shard, now, &mut budget);
+        gateway_sweep::run_tick(shard, now, &mut budget);
         let ledger = shard.common.ledger.as_ref();
         deduplication::prune(ledger, (shard.id, term), &shard.applied, now);
     }

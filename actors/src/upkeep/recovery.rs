@@ -1,14 +1,16 @@
-//! After a start, or a change of owner: fills a shard's table, and tells each device's machine that its owner
-//! is new. Sessions that were connected lost their gateway; graces, expiries and wills are scheduled anew.
+//! Shard recovery after a start or an owner change. It fills the slot table and sends `Recover` to
+//! each device's state machine. Connected sessions may have lost their gateway, so grace periods,
+//! expiries and wills are rescheduled.
 //!
-//! No actor is woken: the machine is pure, so its decisions for hundreds of devices become one log entry.
-//! Until a shard is recovered it refuses every command, so nothing else writes its records meanwhile.
+//! No actor is started: the state machine is pure, so decisions for hundreds of devices share one
+//! log entry. A shard rejects all commands until it is recovered, so there are no concurrent
+//! writes.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use tracing::warn;
 use umbel_core::{
-    device::{self, DeviceRecord, Effect, Gateway, Input, RecordChange},
+    device::{self, DeviceRecord, Effect, GatewayStatus, Input, RecordChange},
     ids::{ClientId, Term},
     message::Message,
     time::Timestamp,
@@ -21,7 +23,7 @@ use umbel_storage::{
 use crate::{
     bookkeeping::{
         deduplication,
-        incarnations::{self, Life, Verdict},
+        incarnations::{self, Incarnation, Liveness},
         timers::Alarm,
         wills::WillId,
     },
@@ -32,27 +34,26 @@ use crate::{
     sites,
 };
 
-/// A shard that could not be recovered is tried again after this.
-pub(crate) const RETRY: Duration = Duration::from_secs(5);
-/// Before it is looked again whether this node may publish.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Rows read at once.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Poll interval while this node may not publish a will.
+const WILL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of rows per scan.
 const PAGE: usize = 1_000;
-/// A log entry of recovery is closed when its values reach this.
+/// Size at which a recovery batch is committed.
 const ENTRY_BYTES: usize = 512 * 1024;
 
-/// What recovery found.
+/// Statistics of one or more shard recoveries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveryStats {
     /// Records of devices and applications.
     pub clients: usize,
-    /// How many of them were decided anew, such as sessions whose gateway is gone.
+    /// Records that recovery changed, such as sessions of a dead gateway.
     pub changed: usize,
-    /// Shards that could not be recovered. They refuse commands, and are tried again.
+    /// Shards whose recovery failed. They reject commands until a retry succeeds.
     pub failed: usize,
 }
 
-impl std::ops::AddAssign for Recovered {
+impl std::ops::AddAssign for RecoveryStats {
     fn add_assign(&mut self, other: Self) {
         self.clients += other.clients;
         self.changed += other.changed;
@@ -60,7 +61,7 @@ impl std::ops::AddAssign for Recovered {
     }
 }
 
-/// A decision that waits to be durable.
+/// A decision that is not yet committed.
 struct Decision {
     slot: Arc<Slot>,
     before: Arc<DeviceRecord>,
@@ -71,40 +72,40 @@ struct Decision {
 
 /// Decisions that become one log entry.
 #[derive(Default)]
-struct Entry {
+struct RecoveryBatch {
     decisions: Vec<Decision>,
     writes: Vec<Write>,
     bytes: usize,
 }
 
-/// Wills that were about to go out when the owner before stopped.
+/// Wills that were pending when the previous owner stopped.
 type Wills = Vec<(WillId, Message)>;
 
-/// Recovers one shard in the term it is owned in now. Nothing to do when it is not owned here.
-pub(crate) async fn shard(shard: &Arc<Shard>) -> Recovered {
-    match try_shard(shard).await {
+/// Recovers a shard in its current term. Does nothing if this node is not the owner.
+pub(crate) async fn shard(shard: &Arc<Shard>) -> RecoveryStats {
+    match try_recover(shard).await {
         Ok(recovered) => recovered,
         Err(why) => {
             warn!(shard = %shard.id, error = %why, "shard recovery failed; will retry");
-            shard.retry_recovery_at(shard.common.clock.tick() + RETRY);
-            Recovered {
+            shard.retry_recovery_at(shard.common.clock.tick() + RETRY_DELAY);
+            RecoveryStats {
                 failed: 1,
-                ..Recovered::default()
+                ..RecoveryStats::default()
             }
         },
     }
 }
 
-async fn try_shard(shard: &Arc<Shard>) -> Result<Recovered, Refused> {
+async fn try_recover(shard: &Arc<Shard>) -> Result<RecoveryStats, Refused> {
     let Some(term) = shard.common.ledger.term(shard.id) else {
-        return Ok(Recovered::default());
+        return Ok(RecoveryStats::default());
     };
     crash::point("recovery.before");
     let before = shard.begin_recovery(term);
     let marks = sites::rows::marks(shard.rows())?;
     shard.sites.change(|all| *all = marks);
     deduplication::recover(shard.rows(), &shard.applied, shard.common.clock.tick()).await?;
-    let mut recovered = Recovered::default();
+    let mut recovered = RecoveryStats::default();
     let mut wills = Wills::new();
     let mut after: Option<Vec<u8>> = None;
     loop {
@@ -114,18 +115,18 @@ async fn try_shard(shard: &Arc<Shard>) -> Result<Recovered, Refused> {
         let Some((last, _)) = pairs.last() else { break };
         after = Some(last.clone());
         recovered.clients += pairs.len();
-        recovered.changed += page(shard, term, pairs, &mut wills).await?;
+        recovered.changed += recover_page(shard, term, pairs, &mut wills).await?;
         crash::point("recovery.page");
-        // A node has a hundred thousand of these and two workers.
+        // A node may have 100,000 records and only two worker threads.
         tokio::task::yield_now().await;
     }
     shard.end_recovery(term, before);
-    publish(shard, term, wills);
+    publish_wills(shard, term, wills);
     crash::point("recovery.after");
     Ok(recovered)
 }
 
-async fn page(
+async fn recover_page(
     shard: &Arc<Shard>,
     term: Term,
     pairs: Pairs,
@@ -133,16 +134,16 @@ async fn page(
 ) -> Result<usize, Refused> {
     let now = shard.common.clock.shared();
     let mut changed = 0;
-    let mut entry = Entry::default();
+    let mut entry = RecoveryBatch::default();
     for (key, value) in pairs {
-        let Some(client) = records::client_of(&key) else {
+        let Some(client) = records::parse_client_key(&key) else {
             warn!(shard = %shard.id, "the key of a stored record is not a valid client ID");
             return Err(Refused::Unreadable);
         };
         let stored = shard.rows().decode_device(&value)?;
         let record = newest(shard, &client, stored);
         let slot = shard.slot(&client);
-        adopt::settle(
+        adopt::index_record(
             shard,
             &slot,
             &record,
@@ -157,7 +158,8 @@ async fn page(
     Ok(changed)
 }
 
-/// After a change of term in one process memory may know more than the store about the same connection.
+/// Prefers the in-memory record of the same connection. After a term change within one process, it
+/// may be newer than the stored one.
 fn newest(shard: &Shard, client: &ClientId, stored: DeviceRecord) -> Arc<DeviceRecord> {
     match shard.volatile(client) {
         Some(volatile) if volatile.epoch == stored.epoch => volatile,
@@ -169,15 +171,15 @@ fn newest(shard: &Shard, client: &ClientId, stored: DeviceRecord) -> Arc<DeviceR
     }
 }
 
-/// Lets the machine look at a record; true when it wants to change it.
+/// Runs the state machine on a record. Returns true if the record changes.
 fn decide(
     shard: &Arc<Shard>,
     slot: Arc<Slot>,
     record: Arc<DeviceRecord>,
     now: Timestamp,
-    entry: &mut Entry,
+    entry: &mut RecoveryBatch,
 ) -> Result<bool, Refused> {
-    // After a change of term in one process the connections of this node are still there.
+    // Local connections survive a term change within one process.
     let gateway = gateway_of(shard, &record, now);
     let input = Input::Recover { gateway };
     let rules = &shard.common.config.rules;
@@ -205,30 +207,31 @@ fn decide(
     Ok(is_changed)
 }
 
-/// What became of the node that holds a record's connection.
-fn gateway_of(shard: &Shard, record: &DeviceRecord, now: Timestamp) -> Gateway {
-    let Some(life) = Life::of_record(record).filter(|life| life.is_known()) else {
-        // No connection, or one of a release that did not write gateways down, because it knew of no other node.
+/// Determines the state of the gateway that holds a record's connection.
+fn gateway_of(shard: &Shard, record: &DeviceRecord, now: Timestamp) -> GatewayStatus {
+    let Some(life) = Incarnation::from_record(record).filter(|life| life.is_known()) else {
+        // There is no connection, or the record is from a single-node release that did not store
+        // gateways.
         return if shard.has_served() {
-            Gateway::Here
+            GatewayStatus::Confirmed
         } else {
-            Gateway::Gone { since: now }
+            GatewayStatus::Gone { since: now }
         };
     };
-    if incarnations::judge(life, shard.common.nodes.as_ref()) == Verdict::Gone {
-        shard.rolls.met_gone(life);
+    if incarnations::check_liveness(life, shard.common.nodes.as_ref()) == Liveness::Gone {
+        shard.rolls.track_gone(life);
         let since = gone_since(shard, life, now);
-        return Gateway::Gone { since };
+        return GatewayStatus::Gone { since };
     }
-    shard.rolls.met(life);
-    // A stranger may be a node that this one has not heard of yet.
+    shard.rolls.track(life);
+    // An unknown gateway may be a node that this node has not discovered yet.
     let until = shard.common.clock.tick() + shard.common.config.resync_within;
     shard.rolls.open(life, until);
-    Gateway::Asked
+    GatewayStatus::Unconfirmed
 }
 
-/// Since when the clients of a gateway could have come back through another one.
-fn gone_since(shard: &Shard, life: Life, now: Timestamp) -> Timestamp {
+/// Returns the time from which the clients of a dead gateway could have reconnected elsewhere.
+fn gone_since(shard: &Shard, life: Incarnation, now: Timestamp) -> Timestamp {
     let common = &shard.common;
     let tick = common.clock.tick();
     let gone = common.departures.since(life, common.nodes.as_ref(), tick);
@@ -245,11 +248,12 @@ fn weight(write: &Write) -> usize {
     64 + write.key.len() + value
 }
 
-/// Makes the decisions durable, adopts them, and only then tells. Gives back the wills that are to be published.
+/// Commits the decisions, applies them in memory, and then runs their effects. Returns the wills to
+/// publish.
 async fn commit(
     shard: &Arc<Shard>,
     term: Term,
-    entry: Entry,
+    entry: RecoveryBatch,
     now: Timestamp,
 ) -> Result<Wills, Refused> {
     if !entry.writes.is_empty() {
@@ -274,10 +278,10 @@ async fn commit(
                 Effect::PublishWill { epoch, message } => {
                     wills.push(((slot.id().clone(), epoch), message));
                 },
-                // Recovery answers nobody, and tells watchers nothing.
+                // Recovery sends no replies and publishes no events.
                 Effect::Persist(_) | Effect::Reply(_) | Effect::Publish(_) => {},
                 Effect::EndSession { .. } | Effect::Evict { .. } | Effect::Schedule { .. } => {
-                    adopt::carry_out(shard, &slot, &effect);
+                    adopt::apply_effect(shard, &slot, &effect);
                 },
             }
         }
@@ -285,9 +289,9 @@ async fn commit(
     Ok(wills)
 }
 
-/// Publishes wills that may not have gone out. Not waited for: they may go to sessions in shards that are recovered
-/// after this one.
-fn publish(shard: &Arc<Shard>, term: Term, wills: Wills) {
+/// Publishes wills that may still be unpublished. Runs in the background, because their subscribers
+/// may be in shards that are recovered later.
+fn publish_wills(shard: &Arc<Shard>, term: Term, wills: Wills) {
     if wills.is_empty() {
         return;
     }
@@ -295,7 +299,7 @@ fn publish(shard: &Arc<Shard>, term: Term, wills: Wills) {
     tokio::spawn(async move {
         let ids: Vec<_> = wills.iter().map(|(id, _)| id.clone()).collect();
         let mut published = HashSet::new();
-        published.extend(shard.common.wills.which_went_out(ids.clone()).await);
+        published.extend(shard.common.wills.filter_published(ids.clone()).await);
         if let Some(gateways) = shard.common.gateways() {
             published.extend(gateways.published_elsewhere(ids).await);
         }
@@ -304,16 +308,18 @@ fn publish(shard: &Arc<Shard>, term: Term, wills: Wills) {
                 return;
             }
             let (client, epoch) = id;
-            shard.alarm(&client, Duration::ZERO, Alarm::WillPublished(epoch));
+            shard.set_alarm(&client, Duration::ZERO, Alarm::WillPublished(epoch));
         }
     });
 }
 
-/// Publishes a will while this node owns the shard; false if it is the next recovery's to publish.
+/// Publishes a will while this node owns the shard. Returns false if the next recovery must publish
+/// it.
 async fn publish_one(shard: &Shard, term: Term, id: &WillId, message: Message) -> bool {
     let common = &shard.common;
     loop {
-        // Begun first, then looked: the next owner asks when this one's lease is over, and hears of it.
+        // Register the publication before checking the term. The next owner queries only after this
+        // lease expires, so it sees the registration.
         if let Some(publication) = common.wills.begin(id.clone())
             && common.ledger.term(shard.id) == Some(term)
         {
@@ -323,9 +329,9 @@ async fn publish_one(shard: &Shard, term: Term, id: &WillId, message: Message) -
             common.wills.unconfirmed(id.clone());
             return true;
         }
-        if common.is_stopping() || shard.shown() != Some(term) {
+        if common.is_stopping() || shard.recovered_term() != Some(term) {
             return false;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(WILL_POLL_INTERVAL).await;
     }
 }

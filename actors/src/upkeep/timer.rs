@@ -1,4 +1,5 @@
-//! One ticking task per node: turns time into alarms and sleep. There is no timer per device.
+//! One timer task per node fires alarms and passivates idle actors. There is no runtime timer per
+//! device.
 
 use std::sync::Arc;
 
@@ -23,14 +24,13 @@ use crate::{
     tasks::TaskHandle,
 };
 
-/// The ticking task.
-pub(crate) struct Clockwork {
+pub(crate) struct TimerTask {
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
     sweeper: TaskHandle,
 }
 
-impl Clockwork {
+impl TimerTask {
     pub(crate) fn start(common: Arc<Common>, shards: Arc<[Arc<Shard>]>) -> Self {
         let sweeper = Sweeper::spawn(Arc::clone(&common), Arc::clone(&shards));
         let (stop, mut stopped) = watch::channel(false);
@@ -43,13 +43,13 @@ impl Clockwork {
             while !*stopped.borrow() {
                 tokio::select! {
                     _ = ticks.tick() => {
-                        recoveries.follow(&common, &shards);
-                        recoveries.tell();
-                        turn(&common, &shards);
+                        recoveries.reconcile(&common, &shards);
+                        recoveries.log_finished();
+                        run_tick(&common, &shards);
                     },
-                    // An owner is there for its devices at once, not at the next tick.
-                    Ok(()) = moved.changed() => recoveries.follow(&common, &shards),
-                    Some(()) = recoveries.next() => recoveries.follow(&common, &shards),
+                    // React to ownership changes immediately, not at the next tick.
+                    Ok(()) = moved.changed() => recoveries.reconcile(&common, &shards),
+                    Some(()) = recoveries.next() => recoveries.reconcile(&common, &shards),
                     changed = stopped.changed() => if changed.is_err() { return },
                 }
             }
@@ -70,41 +70,41 @@ impl Clockwork {
     }
 }
 
-/// One turn of the clockwork.
-fn turn(common: &Arc<Common>, shards: &[Arc<Shard>]) {
+fn run_tick(common: &Arc<Common>, shards: &[Arc<Shard>]) {
     let now = common.clock.tick();
     common.departures.follow(common.nodes.as_ref(), now);
-    ownership::note_served(common, shards, now);
-    ownership::attend(shards, now);
-    // While a shard is read its actors refuse, and what is due would be lost: it waits. After a long lapse it waits for
-    // gateways, too, which could not say who is there.
+    ownership::record_served(common, shards, now);
+    ownership::maintain_shards(shards, now);
+    // Alarms wait during recovery, when actors would reject them. After a long lease lapse they
+    // also wait for the gateways, which could not report their connections.
     let within = common.config.resync_within;
-    let rings =
-        |shard: &&Arc<Shard>| shard.shown().is_some() && !shard.lapse.is_recent(now, within);
+    let rings = |shard: &&Arc<Shard>| {
+        shard.recovered_term().is_some() && !shard.lapse.is_recent(now, within)
+    };
     for shard in shards.iter().filter(rings) {
-        for (device, alarm) in shard.due(now) {
-            ring(shard, &device, alarm);
+        for (device, alarm) in shard.take_due_alarms(now) {
+            fire_alarm(shard, &device, alarm);
         }
     }
-    common.lull_due(now);
-    show(common, shards);
+    common.sleep_expired(now);
+    update_gauges(common, shards);
 }
 
-/// Gives an alarm to the device it belongs to.
-fn ring(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) {
+/// Delivers an alarm to its device.
+fn fire_alarm(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) {
     if alarm == Alarm::Silence {
         let slot = shard.find(device);
-        if !slot.is_some_and(|slot| timeout::is_over(shard, &slot)) {
+        if !slot.is_some_and(|slot| timeout::has_timed_out(shard, &slot)) {
             return;
         }
     }
     if alarm == Alarm::Restart {
         if let Some(slot) = shard.find(device) {
-            slot.end_rest();
+            slot.end_backoff();
         }
         let message = shard.troubles.lock().message(device).map(str::to_owned);
         if let Some(message) = message {
-            // Best effort: the operator has the log line, and the list of those in quarantine.
+            // Best effort: the failure is also in the log and in the quarantine list.
             let work = Work::Input(Box::new(Input::Failed { message }));
             drop(shard.send(device, CommandKind::Timer, work));
         }
@@ -112,24 +112,32 @@ fn ring(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) {
     shard.send_alarm(device, alarm);
 }
 
-/// Numbers that are shown, not counted.
-fn show(common: &Common, shards: &[Arc<Shard>]) {
+fn update_gauges(common: &Common, shards: &[Arc<Shard>]) {
     common.census.publish();
-    common.meters.awake.set(shown(common.awake.taken()));
-    common.meters.in_flight.set(shown(common.in_flight.taken()));
+    common
+        .meters
+        .awake
+        .set(to_gauge_value(common.awake.taken()));
+    common
+        .meters
+        .in_flight
+        .set(to_gauge_value(common.in_flight.taken()));
     let quarantined: usize = shards
         .iter()
         .map(|shard| shard.troubles.lock().quarantined_count())
         .sum();
-    common.meters.quarantined.set(shown(quarantined));
+    common.meters.quarantined.set(to_gauge_value(quarantined));
     let indexed = shards.iter().map(|shard| shard.index.read().bytes()).sum();
-    common.meters.index_bytes.set(shown(indexed));
+    common.meters.index_bytes.set(to_gauge_value(indexed));
     let served = shards.iter().filter(|shard| shard.term().is_ok());
-    common.meters.shards_served.set(shown(served.count()));
+    common
+        .meters
+        .shards_served
+        .set(to_gauge_value(served.count()));
     let remembered = shards.iter().map(|shard| shard.applied.len()).sum();
-    common.meters.remembered.set(shown(remembered));
+    common.meters.remembered.set(to_gauge_value(remembered));
 }
 
-fn shown(number: usize) -> f64 {
+fn to_gauge_value(number: usize) -> f64 {
     f64::from(u32::try_from(number).unwrap_or(u32::MAX))
 }

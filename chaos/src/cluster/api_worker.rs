@@ -17,25 +17,26 @@ use umbel_testbed::http;
 
 use crate::{
     history::{Action, History, Operation, Outcome},
-    seeds::{Concern, stream},
-    site::{Site, Sites, Up},
+    seeds::{RngPurpose, seeded_rng},
+    site::{LiveNode, NodeHandle, NodeHandles},
     worker::device,
 };
 
-/// Longest wait for an answer: what is not known by then is unknown.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Rest between two requests: the machine has other things to do.
-const PACE: Duration = Duration::from_millis(15);
+/// After this time the outcome is unknown.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limits the load on the machine.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(15);
 
-/// The markers of updates after the last fault are above this, and apart from those of all workers.
+/// Base of the markers for updates after the last fault. Disjoint from those of the workers.
 pub(super) const LAST_MARKERS: u64 = 1 << 61;
-/// The same for [`DueUpdates`].
-const DUE_MARKERS: u64 = 1 << 62;
-/// A node gives an update up after eight seconds, and may have to wait for the one before it.
-pub(super) const DUE_WITHIN: Duration = Duration::from_secs(20);
+/// Base of the markers for [`ResponseProbe`].
+const PROBE_MARKERS: u64 = 1 << 62;
+/// A node times out an update after eight seconds, and the update may first wait for the previous
+/// one.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One worker.
-pub(super) struct Caller {
+pub(super) struct HttpWorker {
     device: String,
     history: Arc<History>,
     rng: StdRng,
@@ -44,22 +45,26 @@ pub(super) struct Caller {
     last_version: u64,
 }
 
-impl Caller {
-    /// Worker `n`; its device is one that an MQTT worker has, too, where there are as many.
+impl HttpWorker {
+    /// Creates worker `n`, which shares its device with MQTT worker `n`.
     pub(super) fn new(n: u16, devices: u16, seed: u64, history: Arc<History>) -> Self {
         Self {
             device: device(n, devices),
             history,
-            rng: stream(seed, Concern::Caller(n)),
-            // Apart from the lanes of MQTT workers.
+            rng: seeded_rng(seed, RngPurpose::Caller(n)),
+            // Disjoint from the markers of MQTT workers.
             lane: 1 << 60 | u64::from(n) << 32,
             count: 0,
             last_version: 0,
         }
     }
 
-    /// Works until told to stop.
-    pub(super) async fn work(mut self, sites: Sites, stop: watch::Receiver<bool>) -> Result<()> {
+    /// Runs until stopped.
+    pub(super) async fn work(
+        mut self,
+        sites: NodeHandles,
+        stop: watch::Receiver<bool>,
+    ) -> Result<()> {
         while !*stop.borrow() {
             let up = sites.any(&mut self.rng).await?;
             let action = match self.rng.random_range(0..10) {
@@ -77,24 +82,24 @@ impl Caller {
             if let Outcome::Ok { version, .. } = outcome {
                 self.last_version = version;
             }
-            sleep(PACE).await;
+            sleep(REQUEST_INTERVAL).await;
         }
         Ok(())
     }
 }
 
-/// Asks again and again until it is done; fails if it is not `within` this time.
+/// Retries until the request succeeds. Fails after `within`.
 pub(super) async fn until_served(
     history: &Arc<History>,
     device: &str,
-    up: &Up,
+    up: &LiveNode,
     within: Duration,
     mut action: impl FnMut() -> Action,
 ) -> Result<()> {
     let began = Instant::now();
     loop {
         let outcome = step(history, device, action(), up).await?;
-        // Whether a shadow may be missing is for the oracle to say.
+        // The oracle decides whether the shadow may be missing.
         if matches!(outcome, Outcome::Ok { .. } | Outcome::Missing) {
             return Ok(());
         }
@@ -103,18 +108,18 @@ pub(super) async fn until_served(
             "node {} does not serve {device} within {within:?}: {outcome:?}",
             up.node
         );
-        sleep(PACE).await;
+        sleep(REQUEST_INTERVAL).await;
     }
 }
 
-/// Updates that have to be answered although they may not succeed: a refusal is an answer, silence is none.
-pub(super) struct DueUpdates {
+/// Updates that must get a response, even if it is a rejection.
+pub(super) struct ResponseProbe {
     devices: u16,
     within: Duration,
     count: u64,
 }
 
-impl DueUpdates {
+impl ResponseProbe {
     pub(super) const fn new(devices: u16, within: Duration) -> Self {
         Self {
             devices,
@@ -123,20 +128,20 @@ impl DueUpdates {
         }
     }
 
-    /// One update for each device and node at a time, again and again for as long as this lasts.
-    pub(super) async fn ask(
+    /// Repeatedly sends one update per device and node, for the duration `lasts`.
+    pub(super) async fn run(
         &mut self,
-        sites: &Sites,
+        sites: &NodeHandles,
         history: &Arc<History>,
         lasts: Duration,
     ) -> Result<()> {
         let began = Instant::now();
         loop {
             let mut all = Vec::new();
-            for up in sites.iter().filter_map(Site::here) {
+            for up in sites.iter().filter_map(NodeHandle::live) {
                 for n in 0..self.devices {
                     self.count += 1;
-                    let marker = DUE_MARKERS | self.count;
+                    let marker = PROBE_MARKERS | self.count;
                     all.push(answered(
                         history,
                         device(n, self.devices),
@@ -146,12 +151,12 @@ impl DueUpdates {
                     ));
                 }
             }
-            // All of them to their end, for the history.
+            // Wait for all requests, so that each is recorded in the history.
             join_all(all).await.into_iter().collect::<Result<()>>()?;
             if began.elapsed() >= lasts {
                 return Ok(());
             }
-            sleep(PACE).await;
+            sleep(REQUEST_INTERVAL).await;
         }
     }
 }
@@ -159,7 +164,7 @@ impl DueUpdates {
 async fn answered(
     history: &Arc<History>,
     device: String,
-    up: Up,
+    up: LiveNode,
     within: Duration,
     marker: u64,
 ) -> Result<()> {
@@ -177,17 +182,22 @@ async fn answered(
 }
 
 /// A request whose lost answer is an unknown outcome.
-async fn step(history: &Arc<History>, device: &str, action: Action, up: &Up) -> Result<Outcome> {
-    let answer = request(history, device, action, up, PATIENCE).await?;
+async fn step(
+    history: &Arc<History>,
+    device: &str,
+    action: Action,
+    up: &LiveNode,
+) -> Result<Outcome> {
+    let answer = request(history, device, action, up, RESPONSE_TIMEOUT).await?;
     Ok(answer.unwrap_or(Outcome::Unknown))
 }
 
-/// One request and its place in the history; none where no answer came, or a broken one.
+/// Sends a request and records it. Returns `None` without a valid response.
 async fn request(
     history: &Arc<History>,
     device: &str,
     action: Action,
-    up: &Up,
+    up: &LiveNode,
     within: Duration,
 ) -> Result<Option<Outcome>> {
     let began = history.now();
@@ -208,7 +218,7 @@ async fn request(
 async fn ask(server: std::net::SocketAddr, device: &str, action: &Action) -> Result<Outcome> {
     let path = format!("/api/v1/devices/{device}/shadows/$classic");
     let answer = match action {
-        Action::Read => http::ask(server, "GET", &path, &[], b"").await?,
+        Action::Read => http::request_async(server, "GET", &path, &[], b"").await?,
         Action::Update { marker, expected } => {
             let body = json!({ "reported": { "marker": marker } }).to_string();
             let tag = expected.map(|version| format!("\"{version}\""));
@@ -216,7 +226,7 @@ async fn ask(server: std::net::SocketAddr, device: &str, action: &Action) -> Res
             if let Some(tag) = &tag {
                 headers.push(("if-match", tag));
             }
-            http::ask(server, "PATCH", &path, &headers, body.as_bytes()).await?
+            http::request_async(server, "PATCH", &path, &headers, body.as_bytes()).await?
         },
     };
     let (status, body) = (answer.status, answer.json());
@@ -226,7 +236,7 @@ async fn ask(server: std::net::SocketAddr, device: &str, action: &Action) -> Res
         (200 | 201, Some(version)) => Outcome::Ok { version, marker },
         (404, _) => Outcome::Missing,
         (409 | 412, _) => Outcome::Conflict,
-        // A server fault does not say whether the write happened.
+        // After a server error, the write may or may not have been applied.
         (500 | 504, _) | (200 | 201, None) => Outcome::Unknown,
         (status, _) => Outcome::Refused {
             code: status.into(),
@@ -246,7 +256,7 @@ mod tests {
     use umbel_testbed::Endpoints;
 
     use super::*;
-    use crate::site::Site;
+    use crate::site::NodeHandle;
 
     /// A node that answers every request with 503.
     async fn refusing() -> SocketAddr {
@@ -256,7 +266,7 @@ mod tests {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut request = [0; 1024];
                 let asked = stream.read(&mut request).await.unwrap();
-                assert!(asked > 0, "nothing was asked");
+                assert!(asked > 0, "empty request");
                 let busy = b"HTTP/1.0 503 Service Unavailable\r\n\r\n{}";
                 stream.write_all(busy).await.unwrap();
             }
@@ -264,14 +274,14 @@ mod tests {
         http
     }
 
-    fn site(http: SocketAddr) -> Site {
+    fn site(http: SocketAddr) -> NodeHandle {
         let at = watch::Sender::new(Some(Endpoints { mqtt: http, http }));
-        Site::new(0, at.subscribe(), Handle::current())
+        NodeHandle::new(0, at.subscribe(), Handle::current())
     }
 
     #[tokio::test]
-    async fn a_node_that_only_refuses_does_not_pass_for_one_that_serves() {
-        let up = site(refusing().await).here().unwrap();
+    async fn a_node_that_rejects_every_request_does_not_count_as_serving() {
+        let up = site(refusing().await).live().unwrap();
         let history = Arc::new(History::new());
         let within = Duration::from_millis(100);
         let served = until_served(&history, "lamp", &up, within, || Action::Read).await;
@@ -280,15 +290,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_is_an_answer_and_silence_is_none() {
+    async fn the_probe_accepts_a_rejection_but_not_a_timeout() {
         let ask = async |http, within| {
             let history = Arc::new(History::new());
-            let sites = Sites::new([site(http)]);
-            let mut due = DueUpdates::new(2, within);
-            due.ask(&sites, &history, Duration::ZERO).await
+            let sites = NodeHandles::new([site(http)]);
+            let mut due = ResponseProbe::new(2, within);
+            due.run(&sites, &history, Duration::ZERO).await
         };
-        ask(refusing().await, DUE_WITHIN).await.unwrap();
-        // Connections are taken by the system, and nobody reads what comes.
+        ask(refusing().await, PROBE_TIMEOUT).await.unwrap();
+        // The kernel accepts the connections, but nothing reads from them.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let asked = ask(silent.local_addr().unwrap(), Duration::from_millis(100)).await;
         let error = asked.unwrap_err().to_string();

@@ -1,5 +1,5 @@
-//! Devices that never stop sending, and watchers of what is said of them: through some faults nobody may tell that such
-//! a device is offline, and no node may close its connection.
+//! Devices that ping continuously, and subscribers to their presence events. During some faults,
+//! such a device must be neither reported offline nor disconnected.
 
 use std::{
     sync::{Arc, Mutex},
@@ -19,46 +19,45 @@ use umbel_testbed::Endpoints;
 
 use crate::{
     history::History,
-    site::{Site, Sites},
+    site::{NodeHandle, NodeHandles},
     worker::connect,
 };
 
-use super::downtime::Happened;
+use super::downtime::FaultRecord;
 
 /// Devices at each node.
-const AT_EACH: usize = 3;
-/// Half as long again without a word, and a device counts as gone: shorter than most faults.
+const DEVICES_PER_NODE: usize = 3;
+/// A device times out after 1.5 times this, which is shorter than most faults.
 const KEEP_ALIVE_S: u8 = 2;
-/// How often a device sends.
-const SENDS_EVERY: Duration = Duration::from_millis(250);
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+const PING_INTERVAL: Duration = Duration::from_millis(250);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 const PREFIX: &str = "steady-";
 
-/// Something that was told or felt.
+/// A disconnect or an offline event.
 #[derive(Clone, Debug)]
-struct Seen {
+struct Disruption {
     at: Duration,
     what: String,
 }
 
 #[derive(Debug, Default)]
-struct Sightings {
-    /// Devices told to be online or offline, by any watcher.
+struct Observations {
+    /// Presence events that all watchers received.
     events: usize,
-    /// What should not have been.
-    gone: Vec<Seen>,
+    /// Disconnects and offline events.
+    gone: Vec<Disruption>,
 }
 
-/// All of them, at work until dropped.
-pub(super) struct Steady {
-    seen: Arc<Mutex<Sightings>>,
+/// The watchers and devices. They run until this is dropped.
+pub(super) struct SteadyDevices {
+    seen: Arc<Mutex<Observations>>,
     history: Arc<History>,
     tasks: JoinSet<()>,
 }
 
-impl Steady {
-    /// Watchers first, then devices, on every node; returns when every device is connected.
-    pub(super) async fn start(sites: &Sites, history: &Arc<History>) -> Result<Self> {
+impl SteadyDevices {
+    /// Starts watchers and then devices on every node. Returns when all devices are connected.
+    pub(super) async fn start(sites: &NodeHandles, history: &Arc<History>) -> Result<Self> {
         let mut this = Self {
             seen: Arc::default(),
             history: Arc::clone(history),
@@ -75,7 +74,7 @@ impl Steady {
             ready.wait_for(|ready| *ready).await?;
         }
         for (n, site) in sites.iter().enumerate() {
-            for k in 0..AT_EACH {
+            for k in 0..DEVICES_PER_NODE {
                 let (ready, is_ready) = watch::channel(false);
                 this.spawn(site, ready, format!("{PREFIX}{n}-{k}"), send_once);
                 all.push(is_ready);
@@ -87,13 +86,13 @@ impl Steady {
         Ok(this)
     }
 
-    /// Does something at a site again and again: connections end with their nodes.
-    fn spawn<W, F>(&mut self, site: &Site, ready: watch::Sender<bool>, id: String, once: W)
+    /// Runs `once` in a loop, because connections end when their node is killed.
+    fn spawn<W, F>(&mut self, site: &NodeHandle, ready: watch::Sender<bool>, id: String, once: W)
     where
-        W: Fn(Sight, Endpoints, Arc<watch::Sender<bool>>) -> F + Send + 'static,
+        W: Fn(Recorder, Endpoints, Arc<watch::Sender<bool>>) -> F + Send + 'static,
         F: Future<Output = Result<()>> + Send + 'static,
     {
-        let sight = Sight {
+        let sight = Recorder {
             id,
             seen: Arc::clone(&self.seen),
             history: Arc::clone(&self.history),
@@ -101,28 +100,32 @@ impl Steady {
         let (site, ready) = (site.clone(), Arc::new(ready));
         self.tasks.spawn(async move {
             loop {
-                if let Some(up) = site.here() {
+                if let Some(up) = site.live() {
                     let work = once(sight.clone(), up.endpoints, Arc::clone(&ready));
                     let ended = up.run(work).await;
                     let was_ready = *ready.borrow();
                     if let (true, Ok(Err(error))) = (was_ready, ended) {
-                        sight.gone(format!("{}: {error:#}", sight.id));
+                        sight.record_disruption(format!("{}: {error:#}", sight.id));
                     }
                 }
-                sleep(AGAIN_AFTER).await;
+                sleep(RECONNECT_DELAY).await;
             }
         });
     }
 
-    /// What should not have been during faults that no device may feel; fails if the watchers saw nothing at all.
-    pub(super) fn judge(&self, happened: &[Happened]) -> Result<Vec<String>> {
-        let seen = self.seen.lock().expect("nobody panics while recording");
+    /// Returns the violations during faults that must not affect devices. Fails if the watchers
+    /// received no events.
+    pub(super) fn violations(&self, happened: &[FaultRecord]) -> Result<Vec<String>> {
+        let seen = self.seen.lock().expect("the lock is not poisoned");
         ensure!(seen.events > 0, "the watchers of devices saw nothing");
         let mut breaches = Vec::new();
-        for fault in happened.iter().filter(|fault| fault.kind.keeps_devices()) {
+        for fault in happened
+            .iter()
+            .filter(|fault| fault.kind.must_keep_devices_online())
+        {
             let inside =
-                |seen: &&Seen| seen.at >= fault.at && seen.at <= fault.until + fault.healed;
-            for Seen { what, at } in seen.gone.iter().filter(inside) {
+                |seen: &&Disruption| seen.at >= fault.at && seen.at <= fault.until + fault.healed;
+            for Disruption { what, at } in seen.gone.iter().filter(inside) {
                 let after = at.saturating_sub(fault.at);
                 breaches.push(format!(
                     "{after:?} after the beginning of {}: {what}",
@@ -134,27 +137,27 @@ impl Steady {
     }
 }
 
-/// One watcher's or device's place to write to.
+/// Records the observations of one watcher or device.
 #[derive(Clone)]
-struct Sight {
+struct Recorder {
     id: String,
-    seen: Arc<Mutex<Sightings>>,
+    seen: Arc<Mutex<Observations>>,
     history: Arc<History>,
 }
 
-impl Sight {
-    fn gone(&self, what: String) {
+impl Recorder {
+    fn record_disruption(&self, what: String) {
         let at = self.history.now();
-        self.edit(|seen| seen.gone.push(Seen { at, what }));
+        self.edit(|seen| seen.gone.push(Disruption { at, what }));
     }
 
-    fn edit(&self, change: impl FnOnce(&mut Sightings)) {
-        change(&mut self.seen.lock().expect("nobody panics while recording"));
+    fn edit(&self, change: impl FnOnce(&mut Observations)) {
+        change(&mut self.seen.lock().expect("the lock is not poisoned"));
     }
 }
 
 async fn watch_once(
-    sight: Sight,
+    sight: Recorder,
     endpoints: Endpoints,
     ready: Arc<watch::Sender<bool>>,
 ) -> Result<()> {
@@ -162,7 +165,7 @@ async fn watch_once(
     let filter = "$aws/events/presence/+/+";
     client.subscribe(filter, QoS::AtLeastOnce).await?;
     loop {
-        // The watcher's own connection is none that is promised anything.
+        // The guarantee does not cover the watcher's own connection.
         let Ok(event) = events.poll().await else {
             return Ok(());
         };
@@ -175,7 +178,10 @@ async fn watch_once(
                 let name = message.topic.rsplit('/').next().unwrap_or_default();
                 if message.topic.contains("/disconnected/") && name.starts_with(PREFIX) {
                     let body = String::from_utf8_lossy(&message.payload);
-                    sight.gone(format!("{} was told that {name} is gone: {body}", sight.id));
+                    sight.record_disruption(format!(
+                        "{} was told that {name} is gone: {body}",
+                        sight.id
+                    ));
                 }
             },
             _ => {},
@@ -183,9 +189,9 @@ async fn watch_once(
     }
 }
 
-/// Connects and pings, and takes no answer amiss: only the node ends it.
+/// Connects and pings without a client-side timeout, so that only the node can end the connection.
 async fn send_once(
-    sight: Sight,
+    sight: Recorder,
     endpoints: Endpoints,
     ready: Arc<watch::Sender<bool>>,
 ) -> Result<()> {
@@ -215,7 +221,7 @@ async fn send_once(
     ensure!(answer == [0x20, 2, 0, 0], "CONNACK {answer:?}");
     ready.send_replace(true);
     let (mut from, mut to) = stream.split();
-    let mut every = interval(SENDS_EVERY);
+    let mut every = interval(PING_INTERVAL);
     let mut bytes = [0; 64];
     loop {
         tokio::select! {

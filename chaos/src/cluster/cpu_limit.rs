@@ -1,4 +1,4 @@
-//! A process that gets little of the processor: a control group with a quota. Needs root and control groups of version 1.
+//! Limits a process's CPU with a cgroup quota. Needs root and cgroup v1.
 
 use std::{
     fs,
@@ -9,20 +9,20 @@ use anyhow::{Context as _, Result};
 
 const ROOT: &str = "/sys/fs/cgroup/cpu";
 
-/// A group with a quota; its process is given back and it is removed when dropped.
-pub(super) struct Starved {
+/// A cgroup with a CPU quota. Dropping it releases the process and removes the group.
+pub(super) struct CpuLimit {
     folder: PathBuf,
     id: u32,
 }
 
-impl Starved {
-    /// Leaves a process so many thousandths of one processor.
+impl CpuLimit {
+    /// Limits a process to `permille` thousandths of a core.
     pub(super) fn new(id: u32, permille: u32) -> Result<Self> {
         let folder = Path::new(ROOT).join(format!("umbel-chaos-{}-{id}", std::process::id()));
         fs::create_dir(&folder)
             .context("a processor is taken away in control groups; `--faults` chooses others")?;
         let this = Self { folder, id };
-        // A quota counts in tenths of a second.
+        // The quota is in microseconds per 100 ms period.
         let quota = (permille * 100).to_string();
         fs::write(this.folder.join("cpu.cfs_quota_us"), quota).context("quota")?;
         fs::write(this.folder.join("cgroup.procs"), id.to_string()).context("process")?;
@@ -30,9 +30,9 @@ impl Starved {
     }
 }
 
-impl Drop for Starved {
+impl Drop for CpuLimit {
     fn drop(&mut self) {
-        // A process that is gone cannot be given back.
+        // Fails if the process has exited.
         let back = fs::write(Path::new(ROOT).join("cgroup.procs"), self.id.to_string());
         drop(back);
         if let Err(error) = fs::remove_dir(&self.folder) {

@@ -1,4 +1,4 @@
-//! Crash points: nodes that are to die at a named point of their code, and the load that leads them there.
+//! Crash points: makes a node exit at a named point in its code, and drives it there.
 
 use std::{fs, io::ErrorKind};
 
@@ -6,14 +6,14 @@ use anyhow::Result;
 use umbel_testbed::{Disk, http};
 
 use super::nodes::Nodes;
-use crate::site::Site;
+use crate::site::NodeHandle;
 
-/// Where nodes read at which point one of them is to die, and the variable that tells it so.
+/// The file that names the armed crash point, and the environment variable with its path.
 pub(super) const CRASH_FILE: &str = "crash-at";
 pub(super) const CRASH_VARIABLE: &str = "UMBEL_CRASH_AT";
 
 impl Nodes {
-    /// Makes the node that comes to this point for its `pass`th time die there.
+    /// Crashes the node that reaches `point` for the `pass`th time.
     pub(super) fn arm(&self, point: &str, pass: usize) -> Result<()> {
         let file = self.folder.join(CRASH_FILE);
         let new = file.with_extension("new");
@@ -22,7 +22,8 @@ impl Nodes {
         Ok(())
     }
 
-    /// No more of that; whether a node came there: it takes the order away before it dies.
+    /// Disarms the crash point. Returns whether it fired: a node deletes the file before it
+    /// crashes.
     pub(super) fn disarm(&self) -> Result<bool> {
         match fs::remove_file(self.folder.join(CRASH_FILE)) {
             Ok(()) => Ok(false),
@@ -31,17 +32,17 @@ impl Nodes {
         }
     }
 
-    /// Whether a node has come there.
+    /// Returns whether a node has reached the crash point.
     pub(super) fn is_disarmed(&self) -> bool {
         !self.folder.join(CRASH_FILE).exists()
     }
 
-    /// Starts all that ended at their own hands. How many.
-    pub(super) fn raise(&mut self) -> Result<usize> {
+    /// Restarts all crashed nodes and returns their number.
+    pub(super) fn restart_crashed(&mut self) -> Result<usize> {
         let mut raised = 0;
         for n in self.indices() {
             let ended = match self.running.get_mut(n).and_then(Option::as_mut) {
-                Some(node) => node.ended()?.is_some(),
+                Some(node) => node.exit_status()?.is_some(),
                 None => true,
             };
             if ended {
@@ -53,7 +54,7 @@ impl Nodes {
         Ok(raised)
     }
 
-    /// What a node keeps is gone, but for what it knows of the cluster.
+    /// Deletes a node's data, except for its cluster state.
     pub(super) fn wipe(&self, n: usize) -> Result<()> {
         let folder = self.folder.join(format!("node-{n}"));
         let data = self.disks.get(n).map_or(&*folder, Disk::path).join("data");
@@ -66,16 +67,16 @@ impl Nodes {
         Ok(())
     }
 
-    /// `drain` or `undrain` of a node, asked of any that answers.
-    pub(super) async fn order(&self, n: usize, what: &str) {
+    /// Requests `drain` or `undrain` of a node through any reachable node.
+    pub(super) async fn request_node_action(&self, n: usize, what: &str) {
         let id = self.ids.get(n).copied().unwrap_or_default();
-        for up in self.sites.iter().filter_map(Site::here) {
+        for up in self.sites.iter().filter_map(NodeHandle::live) {
             let (server, path) = (
                 up.endpoints.http,
                 format!("/api/v1/cluster/nodes/{id}/{what}"),
             );
-            let asked = async move { http::ask(server, "POST", &path, &[], b"{}").await };
-            // A node that was told to die may be the one that is asked.
+            let asked = async move { http::request_async(server, "POST", &path, &[], b"{}").await };
+            // The contacted node may be the one that crashes.
             if let Ok(Ok(answer)) = up.run(asked).await
                 && (200..300).contains(&answer.status)
             {

@@ -1,5 +1,6 @@
-//! How long shards took no updates: for each fault and shard it touched, from the fault to the first one that succeeded
-//! after it. Reads say little: a shard whose writes are refused or hang goes on answering them.
+//! Write unavailability per fault and affected shard: the time from the fault to the first
+//! successful update after it. Reads are ignored, because a shard keeps serving them while its
+//! writes fail or hang.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,44 +10,42 @@ use umbel_core::ids::ShardId;
 use super::schedule::Kind;
 use crate::history::{Action, Events, Operation, Outcome};
 
-/// One fault as it happened.
+/// An injected fault.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Happened {
-    /// What, in words.
+pub(super) struct FaultRecord {
+    /// Description of the fault.
     pub(super) what: String,
     #[serde(skip)]
     pub(super) kind: Kind,
-    /// When.
+    /// Start of the fault.
     pub(super) at: Duration,
-    /// When it was undone.
+    /// End of the fault.
     pub(super) until: Duration,
-    /// How long the cluster then took to be whole.
+    /// Time until the cluster was healthy again.
     pub(super) healed: Duration,
     /// Shards whose owner it hit.
     pub(super) shards: Vec<u16>,
-    /// Those of them that had another owner or term afterwards.
+    /// Number of those shards with a different owner or term afterward.
     pub(super) changed: usize,
 }
 
-/// What is told of one kind of fault.
+/// Recovery times for one kind of fault.
 #[derive(Debug, Serialize)]
-pub(super) struct Figures {
+pub(super) struct RecoveryTimes {
     /// Shards measured.
     pub(super) shards: usize,
-    /// Half of them served again by then, in milliseconds.
+    /// In milliseconds, like `p99` and `max`.
     pub(super) p50: u128,
-    /// All but one in a hundred.
     pub(super) p99: u128,
-    /// All.
     pub(super) max: u128,
 }
 
-/// By kind of fault.
-pub(super) fn figures(
+/// Computes the recovery times by kind of fault.
+pub(super) fn recovery_times(
     events: &Events,
-    happened: &[Happened],
+    happened: &[FaultRecord],
     shards: u16,
-) -> BTreeMap<String, Figures> {
+) -> BTreeMap<String, RecoveryTimes> {
     let updates = updates(events, shards);
     let mut gaps: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
     for fault in happened {
@@ -67,13 +66,14 @@ pub(super) fn figures(
         .collect()
 }
 
-/// Updates that succeeded during faults: without any, a run says nothing about them.
-pub(super) fn during(events: &Events, happened: &[Happened]) -> usize {
+/// Counts the updates that succeeded during faults. A run without any is inconclusive.
+pub(super) fn count_updates_during_faults(events: &Events, happened: &[FaultRecord]) -> usize {
     let operations = events.devices.values().flatten();
     operations
         .filter(|operation| {
-            let inside =
-                |fault: &&Happened| fault.at <= operation.began && operation.ended <= fault.until;
+            let inside = |fault: &&FaultRecord| {
+                fault.at <= operation.began && operation.ended <= fault.until
+            };
             is_updated(operation) && happened.iter().any(|fault| inside(&fault))
         })
         .count()
@@ -84,11 +84,11 @@ const fn is_updated(operation: &Operation) -> bool {
         && matches!(operation.outcome, Outcome::Ok { .. })
 }
 
-/// Shards that moved through faults that may move none.
-pub(super) fn moved(happened: &[Happened]) -> Vec<String> {
+/// Reports shards that moved during faults that must not move any.
+pub(super) fn moved(happened: &[FaultRecord]) -> Vec<String> {
     happened
         .iter()
-        .filter(|fault| fault.kind.moves_nothing() && fault.changed > 0)
+        .filter(|fault| fault.kind.must_keep_owners() && fault.changed > 0)
         .map(|fault| format!("{} shards moved through {}", fault.changed, fault.what))
         .collect()
 }
@@ -97,7 +97,7 @@ pub(super) fn moved(happened: &[Happened]) -> Vec<String> {
 fn updates(events: &Events, shards: u16) -> BTreeMap<u16, Vec<(Duration, Duration)>> {
     let mut all: BTreeMap<u16, Vec<(Duration, Duration)>> = BTreeMap::new();
     for (device, operations) in &events.devices {
-        let shard = ShardId::of(device, shards).0;
+        let shard = ShardId::for_key(device, shards).0;
         let ok = operations.iter().filter(|operation| is_updated(operation));
         all.entry(shard)
             .or_default()
@@ -109,13 +109,13 @@ fn updates(events: &Events, shards: u16) -> BTreeMap<u16, Vec<(Duration, Duratio
     all
 }
 
-fn summary(mut gaps: Vec<Duration>) -> Figures {
+fn summary(mut gaps: Vec<Duration>) -> RecoveryTimes {
     gaps.sort();
     let at = |permille: usize| {
         let index = (gaps.len() * permille / 1000).min(gaps.len().saturating_sub(1));
         gaps.get(index).map_or(0, Duration::as_millis)
     };
-    Figures {
+    RecoveryTimes {
         shards: gaps.len(),
         p50: at(500),
         p99: at(990),
@@ -157,17 +157,17 @@ mod tests {
         let mut events = Events::default();
         let operations = vec![
             update(0, 10, ok.clone()),
-            // Asked before the fault and answered after it: says nothing about who serves now.
+            // Started before the fault, so it does not show recovery.
             update(90, 130, ok.clone()),
             update(140, 400, Outcome::Unknown),
-            // Reads go on where updates are refused.
+            // Reads continue while updates are rejected.
             done(Action::Read, 200, 210, ok.clone()),
             update(300, 310, Outcome::Refused { code: 503 }),
             update(600, 700, ok.clone()),
             update(650, 690, ok),
         ];
         events.devices.insert("d".to_owned(), operations);
-        let happened = [Happened {
+        let happened = [FaultRecord {
             what: String::new(),
             kind: Kind::KillOwner,
             at: ms(100),
@@ -176,9 +176,13 @@ mod tests {
             shards: vec![0],
             changed: 1,
         }];
-        let all = figures(&events, &happened, 1);
+        let all = recovery_times(&events, &happened, 1);
         let one = &all["KillOwner"];
         assert_eq!((one.shards, one.p50, one.max), (1, 590, 590));
-        assert_eq!(during(&events, &happened), 1, "the read does not count");
+        assert_eq!(
+            count_updates_during_faults(&events, &happened),
+            1,
+            "the read does not count"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Carries out one fault after the other, each on a cluster that is whole.
+//! Injects faults one at a time, each into a healthy cluster.
 
 use std::{
     collections::BTreeMap,
@@ -13,9 +13,9 @@ use umbel_testbed::{Network, SlowDisk};
 
 use super::{
     Options,
-    api_worker::{DUE_WITHIN, DueUpdates},
-    downtime::Happened,
-    network_faults::Weather,
+    api_worker::{PROBE_TIMEOUT, ResponseProbe},
+    downtime::FaultRecord,
+    network_faults::Impairment,
     nodes::{Nodes, Shard},
     points::POINTS,
     resource_faults,
@@ -23,37 +23,37 @@ use super::{
 };
 use crate::history::History;
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Operations between two faults, at least, if the machine does them in time.
-const AT_STAKE: usize = 100;
-const LOAD_WITHIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Minimum operations between two faults, if they complete in time.
+const OPERATIONS_BETWEEN_FAULTS: usize = 100;
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The least that a slow disk adds to a sync.
 const SYNC_MIN: Duration = Duration::from_millis(100);
-/// A node may take so long to find out that its disk is slow, and to hand its shards over.
-const NOTICED_WITHIN: Duration = Duration::from_secs(5);
+/// Time for a node to detect its slow disk and transfer its shards.
+const SLOW_DISK_DETECTION_TIME: Duration = Duration::from_secs(5);
 
-/// Breaks and heals.
-pub(super) struct Drive {
+/// Injects faults and waits for recovery.
+pub(super) struct FaultInjector {
     pub(super) nodes: Nodes,
     history: Arc<History>,
     heals_within: Duration,
-    due: DueUpdates,
-    /// What was done so far.
-    pub(super) happened: Vec<Happened>,
-    /// Where nodes are to die, in turn.
+    due: ResponseProbe,
+    /// The faults injected so far.
+    pub(super) happened: Vec<FaultRecord>,
+    /// Crash points to use in rotation.
     wanted: Vec<&'static str>,
-    /// Point → how often a node was to die there, and how often it did.
+    /// Attempts and actual crashes per point.
     pub(super) points: BTreeMap<&'static str, (u32, u32)>,
 }
 
-impl Drive {
+impl FaultInjector {
     pub(super) fn new(nodes: Nodes, history: Arc<History>, options: &Options) -> Self {
         Self {
             nodes,
             history,
             heals_within: Duration::from_secs(options.heals_within),
-            due: DueUpdates::new(options.devices, DUE_WITHIN),
+            due: ResponseProbe::new(options.devices, PROBE_TIMEOUT),
             happened: Vec::new(),
             wanted: if options.points.is_empty() {
                 POINTS.to_vec()
@@ -64,14 +64,14 @@ impl Drive {
         }
     }
 
-    /// Breaks, waits, heals, and waits until the cluster is whole.
+    /// Injects one fault, removes it, and waits until the cluster is healthy.
     pub(super) async fn step(&mut self, step: &Step) -> Result<()> {
         sleep(step.after).await;
         self.nodes.check()?;
-        // A busy machine elects anew now and then.
-        self.nodes.whole(self.heals_within).await?;
-        self.something_is_at_stake().await;
-        let before = self.owned(step.kind.moves_nothing()).await?;
+        // A busy machine causes occasional elections.
+        self.nodes.wait_healthy(self.heals_within).await?;
+        self.wait_for_load().await;
+        let before = self.wait_for_owners(step.kind.must_keep_owners()).await?;
         let owner = before
             .iter()
             .find(|shard| shard.id == step.shard)
@@ -84,9 +84,9 @@ impl Drive {
             .context("there is one node only")?;
         let at = self.history.now();
         let victims = self.victims(step, owner, other);
-        self.break_it(step, owner, other, &victims).await?;
+        self.inject(step, owner, other, &victims).await?;
         let until = self.history.now();
-        let healed = self.nodes.whole(self.heals_within).await?;
+        let healed = self.nodes.wait_healthy(self.heals_within).await?;
         let hit: Vec<&Shard> = before
             .iter()
             .filter(|shard| shard.owner.is_some_and(|owner| victims.contains(&owner)))
@@ -94,7 +94,7 @@ impl Drive {
         let after = self.nodes.shards(0).await?;
         let is_there = |shard: &&&Shard| after.iter().any(|now| now.is_owned_as(shard));
         let changed = hit.len() - hit.iter().filter(is_there).count();
-        self.happened.push(Happened {
+        self.happened.push(FaultRecord {
             what: format!("{step}: owner {owner}, victims {victims:?}"),
             kind: step.kind,
             at,
@@ -106,35 +106,39 @@ impl Drive {
         Ok(())
     }
 
-    /// Says how often nodes died where they were to, and whether one ever did.
-    pub(super) fn tell_points(&self) -> bool {
+    /// Prints the crash counts. Returns whether any crash point fired.
+    pub(super) fn report_crash_points(&self) -> bool {
         for (point, (tried, reached)) in &self.points {
             println!("{point}: died there {reached} times of {tried}");
         }
         self.points.values().any(|(_, reached)| *reached > 0)
     }
 
-    /// Waits for load: a fault that hits nothing shows nothing, and a busy machine is slow.
-    async fn something_is_at_stake(&self) {
+    /// Waits for load, because a fault on an idle cluster proves nothing and a busy machine is
+    /// slow.
+    async fn wait_for_load(&self) {
         let (began, before) = (Instant::now(), self.history.operations());
-        while self.history.operations() < before + AT_STAKE && began.elapsed() < LOAD_WITHIN {
-            sleep(LOOK_EVERY).await;
+        while self.history.operations() < before + OPERATIONS_BETWEEN_FAULTS
+            && began.elapsed() < LOAD_TIMEOUT
+        {
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// All shards, once each has an owner; the one that it is to keep, if that matters.
-    async fn owned(&self, to_stay: bool) -> Result<Vec<Shard>> {
+    /// Waits until every shard has an owner, or with `to_stay` its preferred owner.
+    async fn wait_for_owners(&self, to_stay: bool) -> Result<Vec<Shard>> {
         let began = Instant::now();
         loop {
             let shards = self.nodes.shards(0).await?;
-            let ready = |shard: &Shard| shard.is_at_home() || !to_stay && shard.owner.is_some();
+            let ready =
+                |shard: &Shard| shard.has_preferred_owner() || !to_stay && shard.owner.is_some();
             if shards.iter().all(ready) {
                 return Ok(shards);
             }
             if began.elapsed() > self.heals_within {
                 bail!("a shard has no owner");
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -148,7 +152,7 @@ impl Drive {
             | Kind::SlowDisk
             | Kind::FullDisk => vec![owner],
             Kind::KillFollower | Kind::Restart => vec![other],
-            // One of them, or all.
+            // A clock fault affects either one node or all.
             Kind::Clock if (step.draw / 5).is_multiple_of(2) => vec![owner],
             Kind::PowerCut
             | Kind::FullDisks
@@ -161,7 +165,7 @@ impl Drive {
         }
     }
 
-    async fn break_it(
+    async fn inject(
         &mut self,
         step: &Step,
         owner: usize,
@@ -187,15 +191,15 @@ impl Drive {
                 self.nodes.node(owner)?.resume()?;
             },
             Kind::SlowDisk => {
-                // The shorter ones are more usual.
+                // Favor short delays.
                 let by = SYNC_MIN.saturating_mul(1 << (step.draw % 6));
-                let _slow = SlowDisk::of(self.nodes.node(owner)?.id(), by)?;
-                sleep(NOTICED_WITHIN + step.lasts).await;
+                let _slow = SlowDisk::attach(self.nodes.node(owner)?.id(), by)?;
+                sleep(SLOW_DISK_DETECTION_TIME + step.lasts).await;
             },
             Kind::Isolate => {
                 for n in self.nodes.indices().filter(|n| *n != owner) {
-                    self.deafen(owner, n)?;
-                    self.deafen(n, owner)?;
+                    self.block_one_way(owner, n)?;
+                    self.block_one_way(n, owner)?;
                 }
                 self.cut_for(step.lasts).await?;
             },
@@ -205,16 +209,19 @@ impl Drive {
                 } else {
                     (other, owner)
                 };
-                self.deafen(deaf, to)?;
+                self.block_one_way(deaf, to)?;
                 self.cut_for(step.lasts).await?;
             },
-            _ => self.make_hard(step, owner, other, victims).await?,
+            _ => {
+                self.inject_resource_fault(step, owner, other, victims)
+                    .await?
+            },
         }
         Ok(())
     }
 
-    /// The kinds of [`resource_faults`].
-    async fn make_hard(
+    /// Injects one of the [`resource_faults`].
+    async fn inject_resource_fault(
         &mut self,
         step: &Step,
         owner: usize,
@@ -228,14 +235,16 @@ impl Drive {
                 resource_faults::fill_disks(&self.nodes, victims, waited).await?;
             },
             Kind::FullFollowers => {
-                let asked = self.due.ask(&self.nodes.sites, &self.history, step.lasts);
+                let asked = self.due.run(&self.nodes.sites, &self.history, step.lasts);
                 resource_faults::fill_disks(&self.nodes, victims, asked).await?;
             },
             Kind::MildNetwork => {
-                resource_faults::blow(&self.nodes, Weather::mild(step.draw), step).await?;
+                resource_faults::impair_network(&self.nodes, Impairment::mild(step.draw), step)
+                    .await?;
             },
             Kind::BadNetwork => {
-                resource_faults::blow(&self.nodes, Weather::bad(step.draw), step).await?;
+                resource_faults::impair_network(&self.nodes, Impairment::bad(step.draw), step)
+                    .await?;
             },
             Kind::Starve => resource_faults::starve(&self.nodes, owner, step.lasts).await?,
             Kind::Clock => resource_faults::move_clocks(&self.nodes, victims, step).await?,
@@ -250,7 +259,7 @@ impl Drive {
                     .get(tried % self.wanted.len())
                     .context("no points")?;
                 let was_reached =
-                    resource_faults::die_at(&mut self.nodes, point, (owner, other), step).await?;
+                    resource_faults::crash_at(&mut self.nodes, point, (owner, other), step).await?;
                 let times = self.points.entry(point).or_default();
                 times.0 += 1;
                 times.1 += u32::from(was_reached);
@@ -265,11 +274,11 @@ impl Drive {
         self.network()?.heal()
     }
 
-    /// One node hears nothing from another any more; the other direction is whole.
-    fn deafen(&self, deaf: usize, to: usize) -> Result<()> {
+    /// Drops packets from `to` to `deaf`. The reverse direction is unaffected.
+    fn block_one_way(&self, deaf: usize, to: usize) -> Result<()> {
         let nodes = self.network()?.nodes();
         let (deaf, to) = nodes.get(deaf).zip(nodes.get(to)).context("no such node")?;
-        deaf.go_deaf(to)
+        deaf.drop_packets_from(to)
     }
 
     fn network(&self) -> Result<&Network> {

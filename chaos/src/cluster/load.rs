@@ -1,21 +1,21 @@
-//! Everybody who works while things break.
+//! The client workload during a campaign.
 
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
-use super::{Options, api_worker::Caller, nodes::Nodes, rollouts};
+use super::{Options, api_worker::HttpWorker, nodes::Nodes, rollouts};
 use crate::{
     history::History,
     queue::{Queue, Readers},
     worker::Worker,
 };
 
-/// Readers have a minute to receive what is due.
-const FINISH_WITHIN: Duration = Duration::from_secs(90);
+/// Exceeds the readers' drain timeout of one minute.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Everybody who works.
+/// All running clients.
 pub(super) struct Load {
     stop: watch::Sender<bool>,
     clients: JoinSet<Result<()>>,
@@ -41,7 +41,7 @@ impl Load {
         for n in 0..options.workers {
             let worker = Worker::new(n, options.devices, seed, Arc::clone(history));
             clients.spawn(worker.work(nodes.sites.clone(), stopped.clone()));
-            let caller = Caller::new(n, options.devices, seed, Arc::clone(history));
+            let caller = HttpWorker::new(n, options.devices, seed, Arc::clone(history));
             clients.spawn(caller.work(nodes.sites.clone(), stopped.clone()));
         }
         if let Some(devices) = options.rollouts {
@@ -56,7 +56,7 @@ impl Load {
 
     pub(super) async fn end(&mut self) -> Result<()> {
         self.stop.send_replace(true);
-        // One that fails does not keep the others from receiving what is due.
+        // One failed client must not stop the readers from draining.
         let all = async {
             let mut first = Ok(());
             while let Some(client) = self.clients.join_next().await {
@@ -66,7 +66,7 @@ impl Load {
             first = first.and(self.readers.end().await);
             first.context("a client could not finish after the last fault")
         };
-        timeout(FINISH_WITHIN, all)
+        timeout(FINISH_TIMEOUT, all)
             .await
             .context("a client does not come to an end after the last fault")?
     }

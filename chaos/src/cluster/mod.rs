@@ -1,8 +1,9 @@
-//! `umbel-chaos cluster`: a cluster of real processes under load, broken again and again by a schedule from a seed; then
-//! healed, read on every node, and judged.
+//! `umbel-chaos cluster`: injects a seeded schedule of faults into a loaded cluster of real
+//! processes, then lets it recover, reads on every node, and checks the history.
 //!
-//! The load is shadow updates and reads by MQTT and by HTTP through all nodes, several workers to a device, and queues
-//! with readers that come and go; the rules are the oracle's, whichever node said what.
+//! The load consists of shadow updates and reads over MQTT and HTTP through all nodes, with several
+//! workers per device, and of queues with intermittent readers. The oracle's rules apply across all
+//! nodes.
 
 mod api_worker;
 mod background;
@@ -29,20 +30,20 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use self::{
-    background::Steady, downtime::Happened, drive::Drive, load::Load, nodes::Nodes, plan::Plan,
-    schedule::Kind,
+    background::SteadyDevices, downtime::FaultRecord, drive::FaultInjector, load::Load,
+    nodes::Nodes, plan::Plan, schedule::Kind,
 };
 use crate::{
     campaign::folder,
     history::{Action, Events, History},
     oracle,
     report::Report,
-    site::Site,
+    site::NodeHandle,
     worker::device,
 };
 
 /// Load after the last fault.
-const HEALED: Duration = Duration::from_secs(2);
+const RECOVERY_PERIOD: Duration = Duration::from_secs(2);
 
 /// Options of the test run.
 #[derive(Args)]
@@ -116,13 +117,17 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     .await
     .with_context(|| format!("the files are in {}", folder.display()))?;
     let history = Arc::new(History::new());
-    let steady = if options.faults.iter().any(|kind| kind.keeps_devices()) {
-        Some(Steady::start(&nodes.sites, &history).await?)
+    let steady = if options
+        .faults
+        .iter()
+        .any(|kind| kind.must_keep_devices_online())
+    {
+        Some(SteadyDevices::start(&nodes.sites, &history).await?)
     } else {
         None
     };
     let mut load = Load::start(&options, seed, &nodes, &history).await?;
-    let mut drive = Drive::new(nodes, Arc::clone(&history), &options);
+    let mut drive = FaultInjector::new(nodes, Arc::clone(&history), &options);
     let mut stopped = None;
     for (n, step) in steps.iter().enumerate() {
         println!("#{n} {step}");
@@ -131,27 +136,27 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
             break;
         }
     }
-    sleep(HEALED).await;
-    // Also after a fault that did not heal: what was told is judged all the same.
+    sleep(RECOVERY_PERIOD).await;
+    // Check the history even if the cluster did not recover from a fault.
     if let Err(error) = load.end().await {
         stopped.get_or_insert_with(|| format!("{error:#}"));
     }
     if stopped.is_none() {
-        stopped = use_all(&options, &drive.nodes, &history)
+        stopped = verify_all_devices(&options, &drive.nodes, &history)
             .await
             .err()
             .map(|error| format!("at the end: {error:#}"));
     }
-    drive.nodes.end()?;
-    let died = drive.tell_points();
+    drive.nodes.kill_all()?;
+    let died = drive.report_crash_points();
     let is_void = !died && options.faults.contains(&Kind::CrashPoint);
     let void = is_void.then(|| "no node died at a point: does the program have them?".to_owned());
     let mut breaches = downtime::moved(&drive.happened);
     if let Some(steady) = &steady {
-        breaches.extend(steady.judge(&drive.happened)?);
+        breaches.extend(steady.violations(&drive.happened)?);
     }
     breaches.extend(stopped);
-    let found = Found {
+    let found = CampaignResult {
         happened: drive.happened,
         void,
         breaches,
@@ -159,7 +164,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     conclude(&options, seed, found, &history.events(), &folder)
 }
 
-/// Says what makes the run happen again.
+/// Prints the arguments that reproduce the run.
 fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
     let names: Vec<String> = options
         .faults
@@ -184,9 +189,13 @@ fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
     );
 }
 
-/// Reads, updates and reads every device on every node: what was acknowledged is there, wherever it is asked for, and the
-/// cluster takes more.
-async fn use_all(options: &Options, nodes: &Nodes, history: &Arc<History>) -> Result<()> {
+/// Reads, updates and reads every device on every node, to verify that acknowledged writes are
+/// visible everywhere and that new writes succeed.
+async fn verify_all_devices(
+    options: &Options,
+    nodes: &Nodes,
+    history: &Arc<History>,
+) -> Result<()> {
     let within = Duration::from_secs(options.heals_within);
     let mut marker = api_worker::LAST_MARKERS;
     let mut update = || {
@@ -198,7 +207,7 @@ async fn use_all(options: &Options, nodes: &Nodes, history: &Arc<History>) -> Re
     };
     for n in 0..options.devices {
         let device = device(n, options.devices);
-        for up in nodes.sites.iter().filter_map(Site::here) {
+        for up in nodes.sites.iter().filter_map(NodeHandle::live) {
             api_worker::until_served(history, &device, &up, within, || Action::Read).await?;
             api_worker::until_served(history, &device, &up, within, &mut update).await?;
             api_worker::until_served(history, &device, &up, within, || Action::Read).await?;
@@ -207,34 +216,34 @@ async fn use_all(options: &Options, nodes: &Nodes, history: &Arc<History>) -> Re
     Ok(())
 }
 
-/// What came out, beside the oracle's verdict.
-struct Found {
-    happened: Vec<Happened>,
+/// Results other than the oracle's.
+struct CampaignResult {
+    happened: Vec<FaultRecord>,
     void: Option<String>,
     breaches: Vec<String>,
 }
 
 #[derive(Serialize)]
-struct Written<'a> {
-    faults: &'a [Happened],
-    figures: std::collections::BTreeMap<String, downtime::Figures>,
+struct FaultReport<'a> {
+    faults: &'a [FaultRecord],
+    figures: std::collections::BTreeMap<String, downtime::RecoveryTimes>,
 }
 
 fn conclude(
     options: &Options,
     seed: u64,
-    mut found: Found,
+    mut found: CampaignResult,
     events: &Events,
     folder: &std::path::Path,
 ) -> Result<ExitCode> {
-    let figures = downtime::figures(events, &found.happened, options.shards);
+    let figures = downtime::recovery_times(events, &found.happened, options.shards);
     for (kind, figures) in &figures {
         println!(
             "{kind}: {} shards served again after p50 {} ms, p99 {} ms, max {} ms",
             figures.shards, figures.p50, figures.p99, figures.max
         );
     }
-    let during = downtime::during(events, &found.happened);
+    let during = downtime::count_updates_during_faults(events, &found.happened);
     let changed: usize = found.happened.iter().map(|fault| fault.changed).sum();
     let healed = found.happened.iter().map(|fault| fault.healed).max();
     println!(
@@ -244,10 +253,10 @@ fn conclude(
     let is_due = |kind: &Kind| matches!(kind, Kind::KillOwner | Kind::Isolate | Kind::KillMajority);
     if options.faults.iter().any(is_due) && changed == 0 {
         found.void = Some("no shard ever changed its owner".to_owned());
-    } else if during == 0 && !options.faults.iter().all(|kind| kind.stops_everything()) {
+    } else if during == 0 && !options.faults.iter().all(|kind| kind.blocks_all_writes()) {
         found.void = Some("nothing was acknowledged during a fault".to_owned());
     }
-    let written = Written {
+    let written = FaultReport {
         faults: &found.happened,
         figures,
     };
@@ -255,7 +264,7 @@ fn conclude(
         folder.join("faults.json"),
         serde_json::to_vec_pretty(&written)?,
     )?;
-    let mut verdict = oracle::judge(events);
+    let mut verdict = oracle::check_history(events);
     verdict.violations.extend(found.breaches);
     Report {
         fault: "cluster",

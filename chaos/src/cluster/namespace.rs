@@ -1,4 +1,4 @@
-//! Clients that live where a node does: its loopback is in a network namespace.
+//! Runs clients in a node's network namespace, where its loopback address is reachable.
 
 use std::{sync::mpsc, thread};
 
@@ -7,13 +7,12 @@ use tokio::{runtime::Handle, sync::oneshot};
 use umbel_testbed::Namespace;
 
 /// A runtime whose sockets are in a namespace; ends when dropped.
-pub(super) struct Inside {
-    /// Where to spawn.
+pub(super) struct NamespaceRuntime {
     pub(super) runtime: Handle,
     _end: oneshot::Sender<()>,
 }
 
-impl Inside {
+impl NamespaceRuntime {
     /// Starts a thread in that namespace.
     pub(super) fn start(namespace: &Namespace) -> Result<Self> {
         let namespace = namespace.clone();

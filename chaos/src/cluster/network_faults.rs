@@ -1,8 +1,8 @@
-//! Network faults between nodes: packets that are lost, late, out of order or sent twice, and little bandwidth.
+//! Network faults between nodes: packet loss, delay, reordering, duplication and limited bandwidth.
 //!
-//! Kernels without `netem` are common in virtual machines, so packets go through a queue of the packet filter
-//! (NFQUEUE) to a thread in the node's namespace, which drops them or lets them go on when their time has come. What is
-//! sent twice is copied by the filter itself (TEE).
+//! The kernels of virtual machines often lack `netem`. Packets therefore pass through a netfilter
+//! queue (NFQUEUE) to a thread in the node's namespace, which drops or delays them. Netfilter
+//! itself duplicates packets (TEE).
 
 use std::{
     collections::VecDeque,
@@ -26,28 +26,28 @@ use umbel_testbed::{Namespace, Network};
 const QUEUE: u16 = 7;
 /// Packets that may wait in the kernel and here; more are lost, as in a router.
 const WAITING_MAX: usize = 8192;
-/// How finely time is kept.
+/// Timer resolution.
 const GRAIN: Duration = Duration::from_millis(1);
-/// What a thin wire buffers before it loses packets.
+/// Buffering of a rate-limited link before it drops packets.
 const BUFFERED_MAX: Duration = Duration::from_secs(1);
 
-/// What happens to packets that leave a node.
+/// Impairment of a node's outgoing packets.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Weather {
-    /// Part that is lost.
+pub(super) struct Impairment {
+    /// Loss probability.
     pub(super) lost: f64,
-    /// Part that is sent twice.
+    /// Duplication probability.
     pub(super) twice: f64,
-    /// How late every packet is.
+    /// Fixed delay.
     pub(super) late: Duration,
-    /// How much later at most, drawn for each: this also changes their order.
+    /// Maximum random extra delay per packet, which also reorders packets.
     pub(super) jitter: Duration,
-    /// Bytes in a second, if the wire is thin.
+    /// Bandwidth limit in bytes per second.
     pub(super) rate: Option<u32>,
 }
 
-impl Weather {
-    /// Up to 5 % lost and up to 100 ms late, by a number that was drawn.
+impl Impairment {
+    /// Selects up to 5% loss and 100 ms delay by the random number `draw`.
     pub(super) fn mild(draw: usize) -> Self {
         Self {
             lost: part(1 + draw % 5),
@@ -58,7 +58,7 @@ impl Weather {
         }
     }
 
-    /// Worse, in one of three ways.
+    /// Selects heavy loss, high delay or low bandwidth.
     pub(super) fn bad(draw: usize) -> Self {
         let more = draw / 3;
         let (lost, late, jitter, rate) = match draw % 3 {
@@ -84,7 +84,7 @@ fn millis(ms: usize) -> Duration {
     Duration::from_millis(ms as u64)
 }
 
-impl fmt::Display for Weather {
+impl fmt::Display for Impairment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             lost,
@@ -103,15 +103,18 @@ impl fmt::Display for Weather {
     }
 }
 
-/// What became of packets.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Passed {
+pub(super) struct PacketCounts {
     pub(super) passed: u64,
     pub(super) lost: u64,
 }
 
-/// The same weather on the wires of all nodes, until [`calm`] and the relays' end.
-pub(super) fn blow(network: &Network, weather: Weather, seed: u64) -> Result<Vec<Relay>> {
+/// Impairs the links of all nodes until [`clear_impairment`] is called and the relays stop.
+pub(super) fn apply_impairment(
+    network: &Network,
+    weather: Impairment,
+    seed: u64,
+) -> Result<Vec<Relay>> {
     let mut relays = Vec::new();
     for (n, node) in network.nodes().iter().enumerate() {
         relays.push(Relay::start(node, weather, seed ^ n as u64)?);
@@ -139,8 +142,8 @@ pub(super) fn blow(network: &Network, weather: Weather, seed: u64) -> Result<Vec
     Ok(relays)
 }
 
-/// No more packets are held or copied.
-pub(super) fn calm(network: &Network) -> Result<()> {
+/// Stops queuing and duplicating packets.
+pub(super) fn clear_impairment(network: &Network) -> Result<()> {
     network.heal()?;
     let copies = ["iptables", "-w", "-t", "mangle", "-F"];
     network
@@ -149,15 +152,15 @@ pub(super) fn calm(network: &Network) -> Result<()> {
         .try_for_each(|node| node.run(&copies))
 }
 
-/// The thread that holds the packets of one node; ends when told, or when dropped.
+/// The thread that delays one node's packets. Stops on drop.
 pub(super) struct Relay {
     stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<Result<Passed>>>,
+    thread: Option<JoinHandle<Result<PacketCounts>>>,
 }
 
 impl Relay {
     /// Starts, and waits until it listens.
-    fn start(namespace: &Namespace, weather: Weather, seed: u64) -> Result<Self> {
+    fn start(namespace: &Namespace, weather: Impairment, seed: u64) -> Result<Self> {
         let namespace = namespace.clone();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -171,7 +174,7 @@ impl Relay {
             if listens.send(()).is_err() {
                 bail!("nobody waits for the packet queue any more");
             }
-            Wire::new(queue, weather, seed).work(&stopped)
+            EmulatedLink::new(queue, weather, seed).work(&stopped)
         });
         let this = Self {
             stop,
@@ -184,8 +187,8 @@ impl Relay {
         Ok(this)
     }
 
-    /// Lets go of what is held, and says what became of all packets.
-    pub(super) fn end(mut self) -> Result<Passed> {
+    /// Releases the delayed packets and returns the counts.
+    pub(super) fn end(mut self) -> Result<PacketCounts> {
         self.stop.store(true, Ordering::Relaxed);
         let thread = self.thread.take().context("ended already")?;
         thread
@@ -205,42 +208,42 @@ struct Held {
     message: Message,
 }
 
-/// A wire out of a node.
-struct Wire {
+/// A node's emulated outgoing link.
+struct EmulatedLink {
     queue: Queue,
-    weather: Weather,
+    weather: Impairment,
     rng: StdRng,
     held: VecDeque<Held>,
-    /// When a thin wire has sent all that waits for it.
+    /// Time at which a rate-limited link has sent its backlog.
     free: Instant,
-    counts: Passed,
+    counts: PacketCounts,
 }
 
-impl Wire {
-    fn new(queue: Queue, weather: Weather, seed: u64) -> Self {
+impl EmulatedLink {
+    fn new(queue: Queue, weather: Impairment, seed: u64) -> Self {
         Self {
             queue,
             weather,
             rng: StdRng::seed_from_u64(seed),
             held: VecDeque::new(),
             free: Instant::now(),
-            counts: Passed::default(),
+            counts: PacketCounts::default(),
         }
     }
 
-    fn work(mut self, stop: &AtomicBool) -> Result<Passed> {
+    fn work(mut self, stop: &AtomicBool) -> Result<PacketCounts> {
         while !stop.load(Ordering::Relaxed) {
             self.take()?;
             self.release(Instant::now())?;
             thread::park_timeout(GRAIN);
         }
         while let Some(held) = self.held.pop_front() {
-            self.judge(held.message, Verdict::Accept)?;
+            self.set_verdict(held.message, Verdict::Accept)?;
         }
         Ok(self.counts)
     }
 
-    /// Everything that waits in the kernel.
+    /// Drains the kernel's queue.
     fn take(&mut self) -> Result<()> {
         loop {
             let message = match self.queue.recv() {
@@ -254,12 +257,12 @@ impl Wire {
                     let at = self.held.partition_point(|held| held.due <= due);
                     self.held.insert(at, Held { due, message });
                 },
-                None => self.judge(message, Verdict::Drop)?,
+                None => self.set_verdict(message, Verdict::Drop)?,
             }
         }
     }
 
-    /// When a packet goes on; never, if it is lost.
+    /// Returns a packet's release time, or `None` to drop it.
     fn due(&mut self, now: Instant, length: usize) -> Option<Instant> {
         if self.rng.random_bool(self.weather.lost) || self.held.len() >= WAITING_MAX {
             return None;
@@ -281,13 +284,13 @@ impl Wire {
     fn release(&mut self, now: Instant) -> Result<()> {
         while self.held.front().is_some_and(|held| held.due <= now) {
             if let Some(held) = self.held.pop_front() {
-                self.judge(held.message, Verdict::Accept)?;
+                self.set_verdict(held.message, Verdict::Accept)?;
             }
         }
         Ok(())
     }
 
-    fn judge(&mut self, mut message: Message, verdict: Verdict) -> Result<()> {
+    fn set_verdict(&mut self, mut message: Message, verdict: Verdict) -> Result<()> {
         match verdict {
             Verdict::Drop => self.counts.lost += 1,
             _ => self.counts.passed += 1,
@@ -303,15 +306,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mild_is_never_worse_than_five_in_a_hundred_and_a_tenth_of_a_second() {
+    fn mild_impairment_is_at_most_5_percent_loss_and_100_ms_delay() {
         for draw in 0..1000 {
-            let mild = Weather::mild(draw);
+            let mild = Impairment::mild(draw);
             assert!(mild.lost <= 0.05, "{mild}");
             assert!(
                 mild.late + mild.jitter <= Duration::from_millis(100),
                 "{mild}"
             );
-            let bad = Weather::bad(draw);
+            let bad = Impairment::bad(draw);
             assert!(bad.lost <= 0.3, "{bad}");
             assert!(bad.late <= Duration::from_millis(500), "{bad}");
         }

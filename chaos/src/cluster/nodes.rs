@@ -9,29 +9,29 @@ use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use tokio::{runtime::Handle, sync::watch, time::sleep};
 use umbel_testbed::{
-    Clock, Disk, Endpoints, Launcher, Network, Process, http, is_whole, link_address,
+    Clock, Disk, Endpoints, Launcher, Network, Process, http, is_cluster_healthy, link_address,
 };
 
-use super::{namespace::Inside, plan::Plan};
-use crate::site::{Site, Sites};
+use super::{namespace::NamespaceRuntime, plan::Plan};
+use crate::site::{NodeHandle, NodeHandles};
 
-/// How long a new cluster may take.
-const FORMS_WITHIN: Duration = Duration::from_mins(2);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Timeout for a new cluster to form.
+const STARTUP_TIMEOUT: Duration = Duration::from_mins(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All nodes, running or not.
 pub(super) struct Nodes {
     pub(super) launchers: Vec<Launcher>,
     pub(super) running: Vec<Option<Process>>,
     places: Vec<watch::Sender<Option<Endpoints>>>,
-    /// Numbers that the cluster gave them.
+    /// Node IDs by index.
     pub(super) ids: Vec<u64>,
-    inside: Vec<Inside>,
+    inside: Vec<NamespaceRuntime>,
     pub(super) folder: PathBuf,
     clocks: Vec<Clock>,
     pub(super) network: Option<Network>,
     pub(super) disks: Vec<Disk>,
-    pub(super) sites: Sites,
+    pub(super) sites: NodeHandles,
 }
 
 /// A shard as the cluster shows it.
@@ -40,14 +40,14 @@ pub(super) struct Shard {
     pub(super) id: u16,
     /// Index of its owner.
     pub(super) owner: Option<usize>,
-    /// Where it is to be in quiet times.
+    /// Index of its preferred owner.
     preferred: Option<usize>,
     pub(super) term: u64,
 }
 
 impl Shard {
-    /// Whether nothing will move it by itself.
-    pub(super) fn is_at_home(&self) -> bool {
+    /// Returns whether the preferred node owns the shard, so that rebalancing will not move it.
+    pub(super) fn has_preferred_owner(&self) -> bool {
         self.owner.is_some() && self.owner == self.preferred
     }
 
@@ -58,13 +58,13 @@ impl Shard {
 }
 
 impl Nodes {
-    /// Makes a cluster and waits until it serves with all its copies.
+    /// Starts a cluster and waits until it is fully replicated.
     pub(super) async fn start(plan: Plan<'_>) -> Result<Self> {
         let mut network = None;
         if plan.has(|kind| kind.needs_network()) {
             let network = network.insert(Network::create()?);
             for _ in 0..plan.nodes {
-                network.plug()?;
+                network.add_node()?;
             }
         }
         let namespace = |n: usize| network.as_ref().and_then(|network| network.nodes().get(n));
@@ -73,19 +73,21 @@ impl Nodes {
         let (mut launchers, mut inside, mut places, mut sites) = (vec![], vec![], vec![], vec![]);
         let (mut disks, mut clocks) = (vec![], vec![]);
         for n in 0..plan.nodes {
-            let equipped = plan.equip(n, &links, namespace(n).cloned())?;
+            let equipped = plan.prepare_node(n, &links, namespace(n).cloned())?;
             launchers.push(equipped.launcher);
             disks.extend(equipped.disk);
             clocks.extend(equipped.clock);
             if let Some(namespace) = namespace(n) {
-                inside.push(Inside::start(namespace)?);
+                inside.push(NamespaceRuntime::start(namespace)?);
             }
             let (place, at) = watch::channel(None);
             places.push(place);
             let runtime = inside
                 .get(n)
-                .map_or_else(Handle::current, |inside: &Inside| inside.runtime.clone());
-            sites.push(Site::new(n, at, runtime));
+                .map_or_else(Handle::current, |inside: &NamespaceRuntime| {
+                    inside.runtime.clone()
+                });
+            sites.push(NodeHandle::new(n, at, runtime));
         }
         let mut this = Self {
             running: launchers.iter().map(|_| None).collect(),
@@ -97,22 +99,22 @@ impl Nodes {
             clocks,
             network,
             disks,
-            sites: Sites::new(sites),
+            sites: NodeHandles::new(sites),
         };
         for n in 0..plan.nodes {
-            this.enter(n, &links)?;
+            this.init_or_join(n, &links)?;
             this.start_node(n)?;
-            let cluster = this.ask(n, "/api/v1/cluster").await?;
+            let cluster = this.get_json(n, "/api/v1/cluster").await?;
             let id = cluster.get("me").and_then(Value::as_u64);
             this.ids
                 .push(id.context("the node does not say who it is")?);
         }
-        this.whole(FORMS_WITHIN).await?;
+        this.wait_healthy(STARTUP_TIMEOUT).await?;
         Ok(this)
     }
 
-    /// Makes a new node part of the cluster, which the first one founds.
-    fn enter(&self, n: usize, links: &[String]) -> Result<()> {
+    /// Initializes the cluster on node 0, or joins node `n` to it.
+    fn init_or_join(&self, n: usize, links: &[String]) -> Result<()> {
         let launcher = self.launchers.get(n).context("no such node")?;
         let (Some(first), Some(seed)) = (self.launchers.first(), links.first()) else {
             bail!("no node");
@@ -136,7 +138,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Asks a node to end, and starts it again.
+    /// Stops a node gracefully and restarts it.
     pub(super) fn restart(&mut self, n: usize) -> Result<()> {
         let status = self.take(n)?.terminate()?;
         ensure!(
@@ -146,7 +148,7 @@ impl Nodes {
         self.start_node(n)
     }
 
-    /// A node that runs, from now on hidden from clients.
+    /// Takes a running node's process and hides the node from clients.
     pub(super) fn take(&mut self, n: usize) -> Result<Process> {
         if let Some(place) = self.places.get(n) {
             place.send_replace(None);
@@ -171,11 +173,11 @@ impl Nodes {
         0..self.launchers.len()
     }
 
-    /// Fails when a node ended that nobody ended.
+    /// Fails if a node exited unexpectedly.
     pub(super) fn check(&mut self) -> Result<()> {
         for (n, node) in self.running.iter_mut().enumerate() {
             if let Some(node) = node
-                && let Some(status) = node.ended()?
+                && let Some(status) = node.exit_status()?
             {
                 bail!("node {n} ended by itself: {status}");
             }
@@ -184,22 +186,22 @@ impl Nodes {
     }
 
     /// The JSON of a GET to one node.
-    pub(super) async fn ask(&self, n: usize, path: &'static str) -> Result<Value> {
+    pub(super) async fn get_json(&self, n: usize, path: &'static str) -> Result<Value> {
         let site = self.sites.iter().nth(n).context("no such node")?;
-        let up = site.here().context("the node is down")?;
+        let up = site.live().context("the node is down")?;
         let server = up.endpoints.http;
         let answer = up.run(async move { http::get(server, path).await });
         Ok(answer.await??.json())
     }
 
-    /// Waits until every shard is served with all its copies, as every node sees it.
-    pub(super) async fn whole(&mut self, within: Duration) -> Result<Duration> {
+    /// Waits until every node reports all shards as served and fully replicated.
+    pub(super) async fn wait_healthy(&mut self, within: Duration) -> Result<Duration> {
         let began = Instant::now();
         loop {
             let (mut all, mut seen) = (true, String::new());
             for n in self.indices() {
-                let cluster = self.ask(n, "/api/v1/cluster").await;
-                all &= cluster.as_ref().is_ok_and(is_whole);
+                let cluster = self.get_json(n, "/api/v1/cluster").await;
+                all &= cluster.as_ref().is_ok_and(is_cluster_healthy);
                 seen = format!("{seen} node {n}: {cluster:?}");
             }
             if all {
@@ -209,13 +211,13 @@ impl Nodes {
             if began.elapsed() > within {
                 bail!("the cluster is not whole within {within:?}:{seen}");
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// All shards, as a node sees them.
     pub(super) async fn shards(&self, witness: usize) -> Result<Vec<Shard>> {
-        let answer = self.ask(witness, "/api/v1/cluster/shards").await?;
+        let answer = self.get_json(witness, "/api/v1/cluster/shards").await?;
         let items = answer.get("items").and_then(Value::as_array);
         let shard = |item: &Value| {
             let number = |key: &str| item.get(key).and_then(Value::as_u64);
@@ -232,7 +234,7 @@ impl Nodes {
     }
 
     /// Kills everything.
-    pub(super) fn end(&mut self) -> Result<()> {
+    pub(super) fn kill_all(&mut self) -> Result<()> {
         for node in self.running.iter_mut().filter_map(Option::as_mut) {
             node.kill()?;
         }

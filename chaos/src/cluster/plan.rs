@@ -1,4 +1,4 @@
-//! What a run is made of: for each node its folder and configuration, and the disk, the clock and the order to die that the
+//! Per-node setup: directory and configuration, plus the disk, clock and crash-point file that the
 //! faults need.
 
 use std::{fs, path::Path};
@@ -12,12 +12,13 @@ use super::{
 };
 use crate::control::DISK_BYTES;
 
-/// Snapshots are taken often, so that faults meet them; and sessions live longer than a clock may jump: they end by the
-/// wall clock. What a full queue drops was acknowledged, by choice; so queues are larger than a campaign can fill them.
-const MORE: &str = "snapshot_entries = 100\n[mqtt]\nsession_expiry_max = \"10000d\"\n\
+/// Snapshots are frequent, so that faults overlap them. Sessions expire by the wall clock, so they
+/// outlast the largest clock jump. A full queue drops acknowledged messages by design, so queues
+/// are too large for a campaign to fill.
+const EXTRA_CONFIG: &str = "snapshot_entries = 100\n[mqtt]\nsession_expiry_max = \"10000d\"\n\
      queue_messages_max = 1000000\nqueue_bytes_max = \"256MiB\"\n";
 
-/// How the cluster is made.
+/// Cluster topology and enabled faults.
 pub(super) struct Plan<'a> {
     pub(super) umbel: &'a Path,
     pub(super) folder: &'a Path,
@@ -26,26 +27,26 @@ pub(super) struct Plan<'a> {
     pub(super) faults: &'a [Kind],
 }
 
-/// One node's things.
-pub(super) struct Equipped {
+/// One node's launcher and fault-injection resources.
+pub(super) struct NodeResources {
     pub(super) launcher: Launcher,
     pub(super) disk: Option<Disk>,
     pub(super) clock: Option<Clock>,
 }
 
 impl Plan<'_> {
-    /// Whether a fault of this kind is in it.
+    /// Returns whether any enabled fault matches.
     pub(super) fn has(&self, is: impl Fn(&Kind) -> bool) -> bool {
         self.faults.iter().any(is)
     }
 
-    /// Makes what node `n` needs; `links` is where all nodes find each other.
-    pub(super) fn equip(
+    /// Prepares node `n`. `links` holds the cluster addresses of all nodes.
+    pub(super) fn prepare_node(
         &self,
         n: usize,
         links: &[String],
         namespace: Option<Namespace>,
-    ) -> Result<Equipped> {
+    ) -> Result<NodeResources> {
         let folder = self.folder.join(format!("node-{n}"));
         fs::create_dir_all(&folder)?;
         let mut environment = Vec::new();
@@ -71,9 +72,9 @@ impl Plan<'_> {
             n,
             shards: self.shards,
         };
-        let launcher = Launcher::new(self.umbel, &folder, &(config.config() + MORE))?;
-        Ok(Equipped {
-            launcher: launcher.at(namespace).environment(environment),
+        let launcher = Launcher::new(self.umbel, &folder, &(config.config() + EXTRA_CONFIG))?;
+        Ok(NodeResources {
+            launcher: launcher.in_namespace(namespace).environment(environment),
             disk,
             clock,
         })

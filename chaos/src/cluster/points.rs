@@ -1,6 +1,5 @@
-//! Points of the program's code at which a node is made to die; `tests/tidy` holds this list against the sources.
+//! The named crash points. `tests/tidy` checks this list against the sources.
 
-/// All of them, by name.
 pub(super) const POINTS: &[&str] = &[
     "actor.adopted",
     "actor.persist.after",

@@ -1,30 +1,30 @@
-//! Resource faults: processors, disks, clocks and networks that are short or wrong, power cuts, and deaths at chosen points.
+//! Resource faults: CPU starvation, full disks, clock jumps, network impairment, power cuts and
+//! crash points.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use tokio::time::sleep;
-use umbel_testbed::SETTLE;
+use umbel_testbed::FREEZE_DELAY;
 
 use super::{
-    cpu_limit::Starved,
-    network_faults::{self, Weather, calm},
+    cpu_limit::CpuLimit,
+    network_faults::{self, Impairment, clear_impairment},
     nodes::Nodes,
     schedule::Step,
 };
 
-/// What a starved node is left of one processor.
+/// CPU quota of a starved node, in thousandths of a core.
 const STARVED_PERMILLE: u32 = 100;
-/// How often a clock that goes to and fro is moved.
-const STROBE_EVERY: Duration = Duration::from_millis(50);
+const STROBE_INTERVAL: Duration = Duration::from_millis(50);
 const HOUR: i64 = 3600;
 const TEN_YEARS: i64 = 10 * 365 * 24 * HOUR;
-/// How long it is waited for a node to come to a point after what leads there.
-const LED_WITHIN: Duration = Duration::from_secs(4);
-/// How long the death itself may take on a busy machine.
-const DIES_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Points on the way of a copy that is made from nothing.
+/// Time for a node to reach a crash point after a trigger.
+const TRIGGER_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time for a crashing node to exit on a busy machine.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Crash points that are reached only while a replica is rebuilt from scratch.
 const REBUILDING: &[&str] = &[
     "install.",
     "replica.",
@@ -34,12 +34,13 @@ const REBUILDING: &[&str] = &[
     "state.restore",
 ];
 
-/// All nodes at once: frozen, so that no system call is on its way; cut; killed; and started with what is left.
+/// Cuts the power of all nodes: freezes them so that no system call is in flight, drops unsynced
+/// data, kills them and restarts them.
 pub(super) async fn cut_power(nodes: &mut Nodes, lasts: Duration) -> Result<()> {
     for n in nodes.indices() {
         nodes.node(n)?.pause()?;
     }
-    sleep(SETTLE).await;
+    sleep(FREEZE_DELAY).await;
     for disk in &nodes.disks {
         disk.cut()?;
     }
@@ -56,7 +57,7 @@ pub(super) async fn cut_power(nodes: &mut Nodes, lasts: Duration) -> Result<()> 
     Ok(())
 }
 
-/// The disks of `victims` have no byte left until `meanwhile` has come to its end. Nobody is started again.
+/// Keeps the disks of `victims` full until `meanwhile` completes. Restarts no node.
 pub(super) async fn fill_disks(
     nodes: &Nodes,
     victims: &[usize],
@@ -78,14 +79,14 @@ pub(super) async fn fill_disks(
     ended
 }
 
-/// The same weather on all wires between nodes.
-pub(super) async fn blow(nodes: &Nodes, weather: Weather, step: &Step) -> Result<()> {
+/// Applies the same impairment to all links between nodes.
+pub(super) async fn impair_network(nodes: &Nodes, weather: Impairment, step: &Step) -> Result<()> {
     let network = nodes.network.as_ref().context("there are no wires")?;
     println!("   {weather}");
-    let relays = network_faults::blow(network, weather, step.draw as u64)?;
+    let relays = network_faults::apply_impairment(network, weather, step.draw as u64)?;
     sleep(step.lasts).await;
-    // First no new packets, then those that are held.
-    calm(network)?;
+    // Stop queuing new packets before releasing the delayed ones.
+    clear_impairment(network)?;
     for (n, relay) in relays.into_iter().enumerate() {
         let passed = relay.end()?;
         println!("   node {n}: {passed:?}");
@@ -96,15 +97,15 @@ pub(super) async fn blow(nodes: &Nodes, weather: Weather, step: &Step) -> Result
     Ok(())
 }
 
-/// A tenth of one processor.
+/// Limits a node to a tenth of a core.
 pub(super) async fn starve(nodes: &Nodes, victim: usize, lasts: Duration) -> Result<()> {
-    let starved = Starved::new(nodes.node(victim)?.id(), STARVED_PERMILLE)?;
+    let starved = CpuLimit::new(nodes.node(victim)?.id(), STARVED_PERMILLE)?;
     sleep(lasts).await;
     drop(starved);
     Ok(())
 }
 
-/// The wall clocks of `victims` jump; at the end they are right again, which is a jump, too.
+/// Makes the wall clocks of `victims` jump. Restoring them at the end is another jump.
 pub(super) async fn move_clocks(nodes: &Nodes, victims: &[usize], step: &Step) -> Result<()> {
     let jumps: &[i64] = match step.draw % 5 {
         0 => &[HOUR],
@@ -121,7 +122,7 @@ pub(super) async fn move_clocks(nodes: &Nodes, victims: &[usize], step: &Step) -
         for victim in victims {
             nodes.clock(*victim)?.set(jump)?;
         }
-        sleep(STROBE_EVERY).await;
+        sleep(STROBE_INTERVAL).await;
     }
     for victim in victims {
         nodes.clock(*victim)?.set(0)?;
@@ -129,36 +130,36 @@ pub(super) async fn move_clocks(nodes: &Nodes, victims: &[usize], step: &Step) -
     Ok(())
 }
 
-/// The node that comes to a point first dies there. Load alone leads to most points. Where it does not, a node gives its
-/// shards away and gets them back; then another is killed, which makes for elections, taken-over shards and copies that
-/// catch up, from nothing where the point is about that. Whether the point was reached.
-pub(super) async fn die_at(
+/// Crashes the first node that reaches `point`, and returns whether one did. Load alone reaches
+/// most points. Otherwise a node is drained and undrained. Then another is killed, which causes
+/// elections, failovers and replica catch-up, from scratch if the point requires it.
+pub(super) async fn crash_at(
     nodes: &mut Nodes,
     point: &str,
     (owner, other): (usize, usize),
     step: &Step,
 ) -> Result<bool> {
-    // Not always the first time.
+    // Vary which hit of the point crashes the node.
     let pass = 1 + step.draw / 400;
     nodes.arm(point, pass)?;
     let from_nothing = REBUILDING.iter().any(|prefix| point.starts_with(prefix));
-    if !from_nothing && !comes_there(nodes, step.lasts).await {
-        nodes.order(owner, "drain").await;
-        comes_there(nodes, LED_WITHIN).await;
-        nodes.order(owner, "undrain").await;
+    if !from_nothing && !wait_for_crash(nodes, step.lasts).await {
+        nodes.request_node_action(owner, "drain").await;
+        wait_for_crash(nodes, TRIGGER_TIMEOUT).await;
+        nodes.request_node_action(owner, "undrain").await;
     }
-    if !comes_there(nodes, LED_WITHIN).await {
+    if !wait_for_crash(nodes, TRIGGER_TIMEOUT).await {
         nodes.take(other)?.kill()?;
         if from_nothing {
             nodes.wipe(other)?;
         }
-        comes_there(nodes, step.lasts).await;
-        // It may be the one that dies, even before it says where it listens.
+        wait_for_crash(nodes, step.lasts).await;
+        // The restarted node may crash before it reports its ports.
         let started = nodes.start_node(other);
         if started.is_err() && !nodes.is_disarmed() {
             return started.map(|()| false);
         }
-        comes_there(nodes, LED_WITHIN).await;
+        wait_for_crash(nodes, TRIGGER_TIMEOUT).await;
     }
     let was_reached = nodes.disarm()?;
     println!(
@@ -170,24 +171,24 @@ pub(super) async fn die_at(
         }
     );
     let began = Instant::now();
-    // The order is taken away a moment before the end.
-    while nodes.raise()? == 0 && was_reached {
-        if began.elapsed() > DIES_WITHIN {
+    // The node deletes the file shortly before it exits.
+    while nodes.restart_crashed()? == 0 && was_reached {
+        if began.elapsed() > EXIT_TIMEOUT {
             bail!("a node came to {point} and lives");
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(was_reached)
 }
 
-/// Waits until a node has come to the point.
-async fn comes_there(nodes: &Nodes, within: Duration) -> bool {
+/// Waits until a node reaches the crash point.
+async fn wait_for_crash(nodes: &Nodes, within: Duration) -> bool {
     let until = Instant::now() + within;
     while !nodes.is_disarmed() {
         if Instant::now() >= until {
             return false;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     true
 }

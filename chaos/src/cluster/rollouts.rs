@@ -1,6 +1,6 @@
-//! Rollouts one after the other while things break: a job, a command, a shadow patch, and again. Each has a first stage and waits
-//! for approval. The rules: it goes on to its end; no device hears of it before its stage; what a device confirmed is never
-//! open again; counts and lists agree with what the devices did.
+//! Runs job, command and shadow rollouts in rotation during faults. Each waits for approval after
+//! its first stage. Invariants: a rollout completes, no device receives it before its stage, a
+//! confirmed execution never reopens, and counts and lists match the devices' actions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,36 +20,36 @@ use tokio::{
 use umbel_testbed::{Endpoints, http};
 
 use crate::{
-    seeds::{Concern, stream},
-    site::Sites,
+    seeds::{RngPurpose, seeded_rng},
+    site::NodeHandles,
     worker::connect,
 };
 
 const PAUSE: Duration = Duration::from_millis(100);
-/// A request is given up after this, and a device that hears nothing for so long connects anew.
-const PATIENCE: Duration = Duration::from_secs(8);
+/// Request timeout. A device also reconnects after this long without a packet.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What the devices saw.
+/// Observations of the devices.
 #[derive(Default)]
-struct Seen {
-    /// Who heard of each rollout.
+struct Observations {
+    /// The devices that received each rollout.
     heard: BTreeMap<String, BTreeSet<String>>,
-    /// How often a success was accepted, by the topic that said so.
+    /// Number of accepted success reports, by response topic.
     accepted: BTreeMap<String, u32>,
 }
 
 #[derive(Clone, Default)]
-struct Shared(Arc<Mutex<Seen>>);
+struct Shared(Arc<Mutex<Observations>>);
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Seen> {
+    fn lock(&self) -> MutexGuard<'_, Observations> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Seen {
-    /// Judges a rollout that stands still with so many of `all` devices released.
-    fn judge(
+impl Observations {
+    /// Checks a paused or finished rollout in which `released` of `all` devices are released.
+    fn check(
         &self,
         name: &str,
         (released, all): (usize, usize),
@@ -89,31 +89,31 @@ impl Seen {
     }
 }
 
-/// Runs rollouts over so many devices until told to stop; the last one is finished. An error is a violation.
+/// Runs rollouts until stopped, and completes the last one. An error is a violation.
 pub(super) async fn run(
     devices: u16,
     seed: u64,
-    sites: Sites,
+    sites: NodeHandles,
     stop: watch::Receiver<bool>,
 ) -> Result<()> {
     let (witness, all) = (Shared::default(), usize::from(devices));
     let mut operator = Operator {
         sites: sites.clone(),
-        rng: stream(seed, Concern::Rollouts(0)),
+        rng: seeded_rng(seed, RngPurpose::Rollouts(0)),
     };
     let mut fleet = JoinSet::new();
     for n in 1..=devices {
         let id = format!("chaos-target-{n}");
         operator
-            .ask(
+            .request(
                 "PUT",
                 &format!("devices/{id}"),
                 &json!({ "type": "target" }),
             )
             .await?;
-        fleet.spawn(play(
+        fleet.spawn(run_device(
             id,
-            stream(seed, Concern::Rollouts(n)),
+            seeded_rng(seed, RngPurpose::Rollouts(n)),
             sites.clone(),
             witness.clone(),
         ));
@@ -132,18 +132,20 @@ pub(super) async fn run(
             },
             "stages": [{ "size": first }, { "size": "100%", "gate": { "approval": true } }],
             "rate": { "per_minute": all * 20 },
-            // Longer than a clock jumps.
+            // Longer than the largest clock jump.
             "expires": "10000d",
         });
-        operator.ask("PUT", &path, &json!({ "spec": spec })).await?;
+        operator
+            .request("PUT", &path, &json!({ "spec": spec }))
+            .await?;
         for (state, released) in [("paused", first), ("done", all)] {
             let status = operator.wait_for(&path, state).await?;
             let listed = operator.succeeded(&path).await?;
             witness
                 .lock()
-                .judge(&name, (released, all), &status, &listed)?;
+                .check(&name, (released, all), &status, &listed)?;
             operator
-                .ask("POST", &format!("{path}/advance"), &json!({}))
+                .request("POST", &format!("{path}/advance"), &json!({}))
                 .await?;
         }
     }
@@ -152,13 +154,14 @@ pub(super) async fn run(
 }
 
 struct Operator {
-    sites: Sites,
+    sites: NodeHandles,
     rng: StdRng,
 }
 
 impl Operator {
-    /// Asks any node until one answers. 409 says that an earlier try was done; 404 that this node is behind.
-    async fn ask(&mut self, method: &'static str, path: &str, body: &Value) -> Result<Value> {
+    /// Retries on random nodes until one succeeds. 409 means that an earlier attempt was applied,
+    /// and 404 that the node is lagging.
+    async fn request(&mut self, method: &'static str, path: &str, body: &Value) -> Result<Value> {
         loop {
             let up = self.sites.any(&mut self.rng).await?;
             let (server, url) = (up.endpoints.http, format!("/api/v1/{path}"));
@@ -170,8 +173,8 @@ impl Operator {
             let asked = up.run(async move {
                 let json = [("content-type", "application/json")];
                 timeout(
-                    PATIENCE,
-                    http::ask(server, method, &url, &json, body.as_bytes()),
+                    REQUEST_TIMEOUT,
+                    http::request_async(server, method, &url, &json, body.as_bytes()),
                 )
                 .await
             });
@@ -188,7 +191,7 @@ impl Operator {
     async fn wait_for(&mut self, path: &str, state: &str) -> Result<Value> {
         loop {
             let status = self
-                .ask("GET", &format!("{path}/status"), &Value::Null)
+                .request("GET", &format!("{path}/status"), &Value::Null)
                 .await?;
             let is_in = |state| status.get("state").is_some_and(|is| is == state);
             if (is_in(state) || is_in("done")) && status.get("counts").is_some() {
@@ -202,7 +205,7 @@ impl Operator {
         let (mut devices, mut cursor) = (BTreeSet::new(), String::new());
         loop {
             let page = self
-                .ask(
+                .request(
                     "GET",
                     &format!("{path}/executions?status=succeeded{cursor}"),
                     &Value::Null,
@@ -225,11 +228,11 @@ impl Operator {
     }
 }
 
-/// A device without a memory: it does whatever it is told, as often as it is told.
-async fn play(id: String, mut rng: StdRng, sites: Sites, seen: Shared) -> Result<()> {
+/// Runs a stateless device, which executes every request without deduplication.
+async fn run_device(id: String, mut rng: StdRng, sites: NodeHandles, seen: Shared) -> Result<()> {
     loop {
         let up = sites.any(&mut rng).await?;
-        // A broken connection is what this run is about.
+        // Connection errors are expected.
         drop(
             up.run(connection(id.clone(), up.endpoints, seen.clone()))
                 .await?,
@@ -257,7 +260,7 @@ async fn connection(id: String, endpoints: Endpoints, seen: Shared) -> Result<()
         client.try_publish(topic, QoS::AtLeastOnce, false, body.to_string())
     };
     loop {
-        let event = timeout(PATIENCE, events.poll()).await??;
+        let event = timeout(REQUEST_TIMEOUT, events.poll()).await??;
         if let Event::Incoming(Packet::SubAck(_)) = event {
             publish(format!("{thing}/jobs/start-next"), json!({}))?;
             publish(format!("{thing}/shadow/get"), json!({}))?;
@@ -312,17 +315,17 @@ mod tests {
     fn the_checker_finds_each_kind_of_violation() {
         let judged = |heard: &[&str], accepted, succeeded: u32| {
             let heard = heard.iter().map(|id| (*id).to_owned()).collect();
-            let seen = Seen {
+            let seen = Observations {
                 heard: [("r".into(), heard)].into(),
                 accepted: [("t".into(), accepted)].into(),
             };
             let status = json!({ "counts": { "succeeded": succeeded, "waiting": 1 } });
-            seen.judge("r", (1, 2), &status, &["a".into()].into())
+            seen.check("r", (1, 2), &status, &["a".into()].into())
                 .is_ok()
         };
         assert!(judged(&["a"], 1, 1));
         assert!(!judged(&["a", "b"], 1, 1), "before its stage");
-        assert!(!judged(&["b"], 1, 1), "a success that nobody had");
+        assert!(!judged(&["b"], 1, 1), "a success that no device reported");
         assert!(!judged(&["a"], 2, 1), "confirmed twice");
         assert!(!judged(&["a"], 1, 2), "counted twice");
     }

@@ -1,11 +1,12 @@
-//! What is broken, when: drawn from the seed before anything starts, printed, and so replayable.
+//! The fault schedule. It is derived from the seed in advance and printed, so a run can be
+//! reproduced.
 
 use std::{fmt, time::Duration};
 
 use clap::ValueEnum;
 use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
 
-use crate::seeds::{Concern, stream};
+use crate::seeds::{RngPurpose, seeded_rng};
 
 /// Kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -48,7 +49,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Whether it needs a network of our own.
+    /// Returns whether the fault needs network namespaces.
     pub(super) const fn needs_network(self) -> bool {
         matches!(
             self,
@@ -56,7 +57,7 @@ impl Kind {
         )
     }
 
-    /// Whether it needs disks of our own.
+    /// Returns whether the fault needs loop-mounted disks.
     pub(super) const fn needs_disks(self) -> bool {
         matches!(
             self,
@@ -64,34 +65,32 @@ impl Kind {
         )
     }
 
-    /// Whether nothing can be acknowledged while it lasts.
-    pub(super) const fn stops_everything(self) -> bool {
+    /// Returns whether the fault prevents all acknowledgments.
+    pub(super) const fn blocks_all_writes(self) -> bool {
         matches!(self, Self::PowerCut | Self::FullDisks | Self::FullFollowers)
     }
 
-    /// Whether it must move no shard and begin no term.
-    pub(super) const fn moves_nothing(self) -> bool {
+    /// Returns whether shard owners and terms must stay unchanged.
+    pub(super) const fn must_keep_owners(self) -> bool {
         matches!(self, Self::MildNetwork | Self::Clock)
     }
 
-    /// Whether a device that goes on sending must not be told to be offline.
-    pub(super) const fn keeps_devices(self) -> bool {
-        self.moves_nothing() || matches!(self, Self::Starve)
+    /// Returns whether an active device must stay online.
+    pub(super) const fn must_keep_devices_online(self) -> bool {
+        self.must_keep_owners() || matches!(self, Self::Starve)
     }
 }
 
 /// One fault.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
-    /// Load before it, with everything in place.
+    /// Fault-free load before this fault.
     pub(super) after: Duration,
-    /// What.
     pub(super) kind: Kind,
-    /// Whose owner is meant.
+    /// The shard whose owner is targeted.
     pub(super) shard: u16,
-    /// Which of several: a follower, a direction, the node that is restarted or spared.
+    /// Random number that selects a follower, a direction, or the node to restart or spare.
     pub(super) draw: usize,
-    /// How long it lasts.
     pub(super) lasts: Duration,
 }
 
@@ -113,7 +112,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// All faults of a run.
+/// Generates all faults of a run.
 pub(super) fn draw(
     seed: u64,
     cycles: u32,
@@ -121,7 +120,7 @@ pub(super) fn draw(
     shards: u16,
     longest: Duration,
 ) -> Vec<Step> {
-    let mut rng = stream(seed, Concern::Faults);
+    let mut rng = seeded_rng(seed, RngPurpose::Faults);
     (0..cycles)
         .map(|_| step(&mut rng, kinds, shards, longest))
         .collect()
@@ -146,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_seed_is_one_schedule() {
+    fn the_seed_determines_the_schedule() {
         let kinds = [Kind::KillOwner, Kind::PauseOwner, Kind::OneWay];
         let text = |seed| -> Vec<String> {
             let steps = draw(seed, 50, &kinds, 8, Duration::from_secs(4));

@@ -9,7 +9,7 @@ use clap::Args;
 use tokio::time::{Instant, interval};
 use umbel_testbed::{until, usage};
 
-use super::{Bench, PATIENCE, Programs};
+use super::{EdgeFixture, Programs, WAIT_TIMEOUT};
 use crate::campaign::folder;
 
 const RESIDENT_BYTES_GOAL: u64 = 10_000_000;
@@ -30,7 +30,7 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let folder = folder(options.programs.folder.as_ref())?;
-    let bench = Bench::start(&options.programs, &folder, folder.join("device"))?;
+    let bench = EdgeFixture::start(&options.programs, &folder, folder.join("device"))?;
     let (agent, mut sender) = (
         bench.spawn(&["run"])?,
         bench.spawn(&["send", &options.kind])?,
@@ -42,13 +42,13 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         input.write_all(format!("{{\"n\":{n},\"celsius\":21.5,\"volts\":4.9}}\n").as_bytes())
     };
     let delivered = |count| {
-        until(PATIENCE, "the reports are delivered", || {
+        until(WAIT_TIMEOUT, "the reports are delivered", || {
             Ok((bench.count("delivered")? >= count).then_some(()))
         })
     };
     let cpu = || -> Result<Duration> { Ok(usage(agent.0.id())?.cpu + usage(sender.0.id())?.cpu) };
 
-    // Start and handshakes are paid once.
+    // Exclude the one-time cost of startup and handshakes.
     report(0)?;
     delivered(1)?;
     let (began, before, mut resident) = (Instant::now(), cpu()?, 0);

@@ -1,4 +1,4 @@
-//! The device's side under test: `umbel-edge` as processes, beside a node that is left in peace.
+//! Tests of the device side: `umbel-edge` processes against a healthy node.
 
 pub(crate) mod cost;
 pub(crate) mod queue;
@@ -15,11 +15,11 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use umbel_testbed::{Process, good, http, outcome};
+use umbel_testbed::{Process, http, outcome, run_checked};
 
 const DEVICE: &str = "chaos-edge";
-/// How long any state may take to come, with nothing broken.
-const PATIENCE: Duration = Duration::from_mins(2);
+/// Timeout for any wait without an active fault.
+const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Paths of the binaries and the working directory.
 #[derive(Args)]
@@ -36,7 +36,7 @@ pub(crate) struct Programs {
 }
 
 /// A node, and the folder of a device that belongs to it.
-struct Bench {
+struct EdgeFixture {
     _node: Process,
     http: SocketAddr,
     edge: PathBuf,
@@ -45,9 +45,9 @@ struct Bench {
 }
 
 /// A process of the device, killed when dropped.
-struct Running(Child);
+struct EdgeProcess(Child);
 
-impl Bench {
+impl EdgeFixture {
     fn start(programs: &Programs, folder: &Path, dir: PathBuf) -> Result<Self> {
         let data = folder.join("data");
         let mut dev = Command::new(&programs.umbel);
@@ -55,7 +55,7 @@ impl Bench {
         let node = Process::start(folder, dev)?;
         let mut issue = Command::new(&programs.umbel);
         issue.args(["ca", "--dir"]).arg(data.join("ca"));
-        good(issue.args(["issue", DEVICE, "--out"]).arg(folder))?;
+        run_checked(issue.args(["issue", DEVICE, "--out"]).arg(folder))?;
         let (api, mqtts) = (node.at("api")?.port(), node.at("mqtts")?.port());
         let beside = || programs.umbel.with_file_name("umbel-edge");
         let bench = Self {
@@ -72,7 +72,7 @@ impl Bench {
         provision
             .arg("--cert")
             .arg(folder.join(format!("{DEVICE}.pem")));
-        good(
+        run_checked(
             provision
                 .arg("--key")
                 .arg(folder.join(format!("{DEVICE}.key"))),
@@ -86,8 +86,8 @@ impl Bench {
         command
     }
 
-    /// With pipes to its input and from its output.
-    fn spawn(&self, arguments: &[&str]) -> Result<Running> {
+    /// Starts `umbel-edge` with piped input and output.
+    fn spawn(&self, arguments: &[&str]) -> Result<EdgeProcess> {
         let log = OpenOptions::new()
             .create(true)
             .append(true)
@@ -97,12 +97,12 @@ impl Bench {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log);
-        Ok(Running(
+        Ok(EdgeProcess(
             command.spawn().with_context(|| format!("{command:?}"))?,
         ))
     }
 
-    /// A count of the queue, as `umbel-edge status` has it.
+    /// Reads a queue counter from `umbel-edge status`.
     fn count(&self, name: &str) -> Result<u64> {
         let told = outcome(&mut self.command(&["status", "--json"]), "")?;
         let status: Value = serde_json::from_str(&told.out).context(told.error)?;
@@ -112,7 +112,7 @@ impl Bench {
             .context("a count of the queue")
     }
 
-    /// What the node says below the device's path; `Null` while it does not know the device.
+    /// Gets a resource under the device's API path. Returns `Null` on 404.
     fn get(&self, rest: &str) -> Result<Value> {
         let path = format!("/api/v1/devices/{DEVICE}/{rest}");
         let answer = http::request(self.http, "GET", &path, &[], b"")?;
@@ -124,7 +124,7 @@ impl Bench {
     }
 }
 
-impl Running {
+impl EdgeProcess {
     fn freeze(&self) -> Result<()> {
         Ok(kill_process(Pid::from_child(&self.0), Signal::STOP)?)
     }
@@ -139,9 +139,9 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for EdgeProcess {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         drop(self.0.kill());
         drop(self.0.wait());
     }

@@ -1,7 +1,9 @@
-//! `umbel-chaos edge`: numbered events go through the queue of a device that is killed and loses its power.
+//! `umbel-chaos edge`: sends numbered events through the queue of a device that is repeatedly
+//! killed and loses power.
 //!
-//! The application is `umbel-edge send`, which prints an id once its event is on disk. After a fault it goes on behind the last
-//! id that it has seen, so an event that was acknowledged is never queued again: if the device loses it, it is missing.
+//! The application is `umbel-edge send`, which prints an ID once the event is on disk. After a
+//! fault, it resumes after the last printed ID. An acknowledged event is therefore never queued
+//! again, and its loss is detected.
 
 use std::{
     collections::BTreeSet,
@@ -20,16 +22,16 @@ use clap::Args;
 use rand::{Rng, seq::SliceRandom as _};
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use umbel_testbed::{Disk, FileSystem, SETTLE, until};
+use umbel_testbed::{Disk, FREEZE_DELAY, FileSystem, until};
 
-use super::{Bench, PATIENCE, Programs, Running};
+use super::{EdgeFixture, EdgeProcess, Programs, WAIT_TIMEOUT};
 use crate::{
-    campaign::{folder, judge_controls},
+    campaign::{check_controls, folder},
     control::DISK_BYTES,
-    seeds::{Concern, stream},
+    seeds::{RngPurpose, seeded_rng},
 };
 
-/// A life of the device has up to so many steps, each with some events and a short rest.
+/// Maximum steps between two faults. Each step queues some events and pauses briefly.
 const STEPS: u64 = 40;
 const STEP: Duration = Duration::from_millis(10);
 
@@ -60,14 +62,14 @@ pub(crate) struct Options {
 
 /// The application: it queues the events from a number on, and counts those that are acknowledged.
 struct Producer {
-    process: Running,
+    process: EdgeProcess,
     input: ChildStdin,
     next: u64,
     acknowledged: Arc<AtomicU64>,
     reader: JoinHandle<()>,
 }
 
-/// What the node has, against the numbers from 0 on.
+/// Differences between the node's events and the expected sequence.
 #[derive(Debug, Default, PartialEq)]
 struct Verdict {
     lost: u64,
@@ -91,27 +93,27 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     );
     let (mut void, mut disk) = (None, None);
     if power_cuts > 0 {
-        void = judge_controls(options.control_cycles, options.file_system, &folder).await?;
+        void = check_controls(options.control_cycles, options.file_system, &folder).await?;
         disk = Some(Disk::create(&folder, options.file_system, DISK_BYTES)?);
     }
     let dir = disk
         .as_ref()
         .map_or(folder.as_path(), Disk::path)
         .join("device");
-    let bench = Bench::start(&options.programs, &folder, dir)?;
-    let mut rng = stream(seed, Concern::Faults);
+    let bench = EdgeFixture::start(&options.programs, &folder, dir)?;
+    let mut rng = seeded_rng(seed, RngPurpose::Faults);
     let mut faults = [vec![None; kills], vec![disk.as_ref(); power_cuts]].concat();
     faults.shuffle(&mut rng);
 
     let (mut acknowledged, mut with_backlog) = (0, 0);
     for (lives_left, cut) in (2..=faults.len() as u64 + 1).rev().zip(faults) {
         let share = (events - acknowledged) / lives_left;
-        acknowledged = live(&bench, (acknowledged, share), cut, &mut rng).await?;
+        acknowledged = run_cycle(&bench, (acknowledged, share), cut, &mut rng).await?;
         with_backlog += usize::from(stored(&bench)? < acknowledged);
     }
     finish(&bench, acknowledged, events)?;
 
-    let verdict = judge(&arrivals(&bench)?, events);
+    let verdict = check_arrivals(&arrivals(&bench)?, events);
     let (delivered, repairs) = (bench.count("delivered")?, bench.count("repairs")?);
     let Verdict {
         lost,
@@ -138,25 +140,26 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// One life of the device, with about its share of the events, up to a fault. The number of events acknowledged so far.
-async fn live(
-    bench: &Bench,
+/// Runs the device until the next fault, with about `share` events. Returns the total acknowledged
+/// events.
+async fn run_cycle(
+    bench: &EdgeFixture,
     (from, share): (u64, u64),
     cut: Option<&Disk>,
     rng: &mut impl Rng,
 ) -> Result<u64> {
-    // A third of its lives it has no line, so that the next begins with a backlog.
+    // Stay offline in a third of the cycles, so that the next one starts with a backlog.
     let (is_online, steps) = (rng.random_ratio(2, 3), rng.random_range(1..=STEPS));
     let before = stored(bench)?;
     let mut agent = is_online
         .then(|| bench.spawn(&["run", "--backoff-max=1s"]))
         .transpose()?;
     let mut producer = Producer::start(bench, from)?;
-    // However slow the machine is, the fault meets processes that are at work.
+    // Wait for activity, so that the fault hits busy processes even on a slow machine.
     producer.write(share.min(1))?;
-    until(PATIENCE, "the device is at work", || {
+    until(WAIT_TIMEOUT, "the device is at work", || {
         producer.process.ensure_alive()?;
-        agent.as_mut().map(Running::ensure_alive).transpose()?;
+        agent.as_mut().map(EdgeProcess::ensure_alive).transpose()?;
         let is_queued = producer.acknowledged() > from;
         Ok((share == 0 || is_queued && (!is_online || stored(bench)? > before)).then_some(()))
     })?;
@@ -167,8 +170,8 @@ async fn live(
     sleep(Duration::from_micros(rng.random_range(0..3000))).await;
     if let Some(disk) = cut {
         producer.process.freeze()?;
-        agent.as_ref().map(Running::freeze).transpose()?;
-        sleep(SETTLE).await;
+        agent.as_ref().map(EdgeProcess::freeze).transpose()?;
+        sleep(FREEZE_DELAY).await;
         disk.cut()?;
     }
     drop(agent);
@@ -177,18 +180,18 @@ async fn live(
     Ok(acknowledged)
 }
 
-/// Without faults: the rest is queued, and all is delivered.
-fn finish(bench: &Bench, from: u64, events: u64) -> Result<()> {
+/// Queues the remaining events without faults, and waits for their delivery.
+fn finish(bench: &EdgeFixture, from: u64, events: u64) -> Result<()> {
     let mut agent = bench.spawn(&["run", "--backoff-max=1s"])?;
     let mut producer = Producer::start(bench, from)?;
     producer.write(events - from)?;
-    until(PATIENCE, "all events are queued", || {
+    until(WAIT_TIMEOUT, "all events are queued", || {
         producer.process.ensure_alive()?;
         Ok((producer.acknowledged() >= events).then_some(()))
     })?;
     let mut left = bench.count("items")?;
     while left > 0 {
-        left = until(PATIENCE, "the queue gets shorter", || {
+        left = until(WAIT_TIMEOUT, "the queue gets shorter", || {
             agent.ensure_alive()?;
             Ok(Some(bench.count("items")?).filter(|now| *now < left))
         })?;
@@ -197,7 +200,7 @@ fn finish(bench: &Bench, from: u64, events: u64) -> Result<()> {
 }
 
 impl Producer {
-    fn start(bench: &Bench, from: u64) -> Result<Self> {
+    fn start(bench: &EdgeFixture, from: u64) -> Result<Self> {
         let mut process = bench.spawn(&["send", "event"])?;
         let input = process.0.stdin.take().context("a pipe")?;
         let mut output = BufReader::new(process.0.stdout.take().context("a pipe")?);
@@ -239,13 +242,13 @@ impl Producer {
     }
 }
 
-fn stored(bench: &Bench) -> Result<u64> {
+fn stored(bench: &EdgeFixture) -> Result<u64> {
     let count = bench.get("event-count")?;
     Ok(count.get("count").and_then(Value::as_u64).unwrap_or(0))
 }
 
 /// The numbers of the events that the node has, in the order in which they came.
-fn arrivals(bench: &Bench) -> Result<Vec<u64>> {
+fn arrivals(bench: &EdgeFixture) -> Result<Vec<u64>> {
     let (mut numbers, mut cursor) = (Vec::new(), String::new());
     loop {
         let page = bench.get(&format!("events?order=arrival&limit=1000{cursor}"))?;
@@ -262,7 +265,7 @@ fn arrivals(bench: &Bench) -> Result<Vec<u64>> {
     }
 }
 
-fn judge(arrivals: &[u64], events: u64) -> Verdict {
+fn check_arrivals(arrivals: &[u64], events: u64) -> Verdict {
     let ours: Vec<u64> = arrivals.iter().copied().filter(|n| *n < events).collect();
     let distinct: BTreeSet<u64> = ours.iter().copied().collect();
     Verdict {
@@ -278,14 +281,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_judge_sees_each_kind_of_fault() {
-        assert_eq!(judge(&[0, 1, 2], 3), Verdict::default());
+    fn the_checker_detects_each_kind_of_violation() {
+        assert_eq!(check_arrivals(&[0, 1, 2], 3), Verdict::default());
         let verdict = Verdict {
             lost: 2,
             reordered: 1,
             doubled: 1,
             foreign: 1,
         };
-        assert_eq!(judge(&[0, 3, 2, 2, 9], 5), verdict);
+        assert_eq!(check_arrivals(&[0, 3, 2, 2, 9], 5), verdict);
     }
 }

@@ -1,8 +1,9 @@
-//! A campaign of malformed packets: many connections send spoiled ones, a neighbour must not notice.
+//! Fuzzing campaign: many connections send malformed packets, and a well-behaved client must be
+//! unaffected.
 //!
-//! Packets of every kind are built valid, for MQTT 3.1.1 and 5, then mutated. Each connection sends a few, before or after
-//! a CONNECT, closes its half and reads to the end: so the node has judged everything before it is counted. What the
-//! node counted as malformed is printed beside what was sent.
+//! Valid MQTT 3.1.1 and 5 packets of every type are mutated. Each connection sends a few, before or
+//! after a CONNECT, half-closes, and reads to EOF, so the node has processed every packet that is
+//! counted. The report compares the packets sent with the node's count of malformed ones.
 
 mod neighbour;
 mod packets;
@@ -30,22 +31,22 @@ use tokio::{
     time::{sleep, timeout},
 };
 use umbel_testbed::{
-    Endpoints, Launcher, Process, alone,
+    Endpoints, Launcher, Process,
     http::{self, metric},
-    usage,
+    single_node_config, usage,
 };
 
 use self::{
-    neighbour::Neighbour,
-    packets::{Version, connect, spoiled, spoiled_connect},
+    neighbour::EchoClient,
+    packets::{Version, connect, mutated_connect, mutated_packet},
 };
-use crate::seeds::{Concern, stream};
+use crate::seeds::{RngPurpose, seeded_rng};
 
-/// How long a connection may stay open after its client has said all: more would be a leak.
-const END_PATIENCE: Duration = Duration::from_secs(30);
-/// How long the gauge of connections may take to come down to the neighbour alone.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(30);
-/// Most rubbish of one connection; the first packet that is malformed ends it.
+/// Time that a connection may stay open after the half-close. Longer indicates a leak.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for the connection gauge to drop to the well-behaved client alone.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum mutated packets per connection. The first malformed one closes it.
 const BURST_MAX: usize = 4;
 
 /// Options of the malformed-packet test.
@@ -68,7 +69,7 @@ pub(crate) struct Options {
     growth_max: u64,
 }
 
-/// What all senders count.
+/// Counters shared by all senders.
 #[derive(Default)]
 struct Counts {
     sent: AtomicU64,
@@ -85,7 +86,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         options.packets, options.connections
     );
     let folder = tempfile::Builder::new().prefix("umbel-chaos-").tempdir()?;
-    let config = alone(&folder.path().join("data"));
+    let config = single_node_config(&folder.path().join("data"));
     let node = Launcher::new(&options.umbel, folder.path(), &config)?.start()?;
     let verdict = campaign(&options, seed, node, folder.path().join("node.log")).await;
     match verdict {
@@ -108,12 +109,12 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
     let at: Endpoints = node.ports()?;
     let counts = Arc::new(Counts::default());
     let (stop, stopping) = watch::channel(false);
-    let neighbour = tokio::spawn(Neighbour::connect(at.mqtt).await?.live(stopping));
-    // The first tenth warms caches and pools up; growth is judged from there.
-    throw(options, seed, options.packets / 10, at.mqtt, &counts).await?;
+    let neighbour = tokio::spawn(EchoClient::connect(at.mqtt).await?.run(stopping));
+    // The first tenth warms up caches and pools. Memory growth is measured after it.
+    send_mutated_packets(options, seed, options.packets / 10, at.mqtt, &counts).await?;
     let before = usage(node.id())?.resident / 1024;
     let rest = options.packets - options.packets / 10;
-    throw(options, seed.wrapping_add(1), rest, at.mqtt, &counts).await?;
+    send_mutated_packets(options, seed.wrapping_add(1), rest, at.mqtt, &counts).await?;
     let after = usage(node.id())?.resident / 1024;
     ensure!(
         !neighbour.is_finished(),
@@ -139,7 +140,7 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
         metric(&page, "umbel_mqtt_sessions", ""),
         metric(&page, "umbel_mqtt_retained_messages", ""),
     );
-    if let Some(ended) = node.ended()? {
+    if let Some(ended) = node.exit_status()? {
         anyhow::bail!("the node ended with {ended}");
     }
     let log = fs::read_to_string(log)?;
@@ -165,8 +166,8 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
     node.kill()
 }
 
-/// Sends `packets` spoiled packets.
-async fn throw(
+/// Sends `packets` mutated packets.
+async fn send_mutated_packets(
     options: &Options,
     seed: u64,
     packets: u64,
@@ -177,7 +178,7 @@ async fn throw(
     let mut senders = JoinSet::new();
     for n in 0..options.connections {
         let counts = Arc::clone(counts);
-        let chance = stream(seed, Concern::Worker(n));
+        let chance = seeded_rng(seed, RngPurpose::Worker(n));
         senders.spawn(async move { send(n, chance, broker, until, &counts).await });
     }
     while let Some(sender) = senders.join_next().await {
@@ -194,11 +195,11 @@ async fn send(
     counts: &Counts,
 ) -> Result<()> {
     while counts.sent.load(Ordering::Relaxed) < until {
-        let (bytes, rubbish) = words(n, &mut chance);
+        let (bytes, rubbish) = generate_input(n, &mut chance);
         let stream = connected(broker, &mut chance)
             .await
             .context("the node takes no connections")?;
-        let ended = timeout(END_PATIENCE, say(stream, &bytes)).await;
+        let ended = timeout(CLOSE_TIMEOUT, send_and_drain(stream, &bytes)).await;
         if ended.is_err() {
             counts.stuck.fetch_add(1, Ordering::Relaxed);
         }
@@ -208,7 +209,7 @@ async fn send(
     Ok(())
 }
 
-/// From one of many addresses of this machine: the ports of a single one would be used up, for everybody.
+/// Connects from a random loopback address, to avoid exhausting the ports of one.
 async fn connected(broker: SocketAddr, chance: &mut StdRng) -> io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
     let source = Ipv4Addr::new(127, 1, chance.random(), chance.random_range(1..255));
@@ -216,42 +217,43 @@ async fn connected(broker: SocketAddr, chance: &mut StdRng) -> io::Result<TcpStr
     socket.connect(broker).await
 }
 
-/// What one connection says, and how much of it is rubbish.
-fn words(n: u16, chance: &mut StdRng) -> (Vec<u8>, u64) {
+/// Returns the bytes for one connection and the number of mutated packets in them.
+fn generate_input(n: u16, chance: &mut StdRng) -> (Vec<u8>, u64) {
     let version = if chance.random() {
         Version::V4
     } else {
         Version::V5
     };
-    // Half of it before a CONNECT: that costs the node no session, and is what strangers can do.
+    // Half of the connections send no valid CONNECT. That creates no session, and models
+    // unauthenticated clients.
     if chance.random() {
-        return (spoiled_connect(version, chance), 1);
+        return (mutated_connect(version, chance), 1);
     }
     let mut bytes = connect(version, &format!("rubbish-{n}"));
     let burst = chance.random_range(1..=BURST_MAX);
     for _ in 0..burst {
-        bytes.extend(spoiled(version, chance));
+        bytes.extend(mutated_packet(version, chance));
     }
     (bytes, burst as u64)
 }
 
-/// Says it, closes our half, and reads until the node closes its own. Whether the node closes early is its business.
-async fn say(mut stream: TcpStream, bytes: &[u8]) {
+/// Sends the bytes, half-closes, and reads to EOF. The node may close early.
+async fn send_and_drain(mut stream: TcpStream, bytes: &[u8]) {
     if stream.write_all(bytes).await.is_ok() {
-        // An error means that the node was faster.
+        // Fails if the node has already closed the connection.
         drop(stream.shutdown().await);
     }
     let mut answer = [0; 512];
     while matches!(stream.read(&mut answer).await, Ok(1..)) {}
 }
 
-/// The gauge of open connections, once only the neighbour is left or patience ends.
+/// Returns the connection gauge once only the well-behaved client is left, or on timeout.
 async fn settled(api: SocketAddr) -> Result<f64> {
     let began = Instant::now();
     loop {
         let page = http::get(api, "/metrics").await?.text();
         let open = metric(&page, "umbel_mqtt_connections", "");
-        if open <= 1.0 || began.elapsed() > SETTLE_PATIENCE {
+        if open <= 1.0 || began.elapsed() > SETTLE_TIMEOUT {
             return Ok(open);
         }
         sleep(Duration::from_millis(100)).await;

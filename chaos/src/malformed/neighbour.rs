@@ -1,4 +1,4 @@
-//! A client that minds its own business beside the rubbish: it must not notice anything.
+//! A well-behaved client that the malformed traffic must not affect.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -14,14 +14,14 @@ use super::packets::{Version, connect, framed};
 
 const NAME: &str = "neighbour";
 const TOPIC: &[u8] = b"neighbour/loop";
-/// How long a message to itself may take on a machine that is busy with rubbish.
-const ECHO_PATIENCE: Duration = Duration::from_secs(20);
+/// Round-trip timeout on a machine that the campaign keeps busy.
+const ECHO_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A connected client, subscribed to itself.
-pub(super) struct Neighbour(TcpStream);
+pub(super) struct EchoClient(TcpStream);
 
-impl Neighbour {
+impl EchoClient {
     pub(super) async fn connect(broker: SocketAddr) -> Result<Self> {
         let mut this = Self(TcpStream::connect(broker).await?);
         this.0.set_nodelay(true)?;
@@ -35,14 +35,14 @@ impl Neighbour {
         Ok(this)
     }
 
-    /// Sends itself numbered messages until it is told to stop, and says how many came back.
-    pub(super) async fn live(mut self, stop: watch::Receiver<bool>) -> Result<u64> {
+    /// Publishes numbered messages to itself until stopped. Returns the number of echoes.
+    pub(super) async fn run(mut self, stop: watch::Receiver<bool>) -> Result<u64> {
         let mut number = 0_u64;
         while !*stop.borrow() {
             let body = [text(TOPIC), number.to_be_bytes().to_vec()].concat();
             let publish = framed(0x30, &body);
             self.0.write_all(&publish).await?;
-            let echo = timeout(ECHO_PATIENCE, self.packet())
+            let echo = timeout(ECHO_TIMEOUT, self.packet())
                 .await
                 .with_context(|| format!("message {number} did not come back"))??;
             ensure!(

@@ -1,4 +1,4 @@
-//! Packets of every kind, valid, and what chance makes of them.
+//! Valid packets of every type, and their random mutations.
 
 use rand::{Rng, rngs::StdRng};
 
@@ -29,7 +29,7 @@ const CONNECTS_5: [Packet; 2] = [
           \x00\x03bye\x00\x01u\x00\x01p",
     ),
 ];
-/// What a client sends after CONNECT, and what only a server sends.
+/// Client packets after CONNECT, and server-only packets.
 const REST_4: [Packet; 15] = [
     (0x30, b"\x00\x03t/aab"),
     (0x32, b"\x00\x03t/a\x00\x01ab"),
@@ -70,8 +70,8 @@ const REST_5: [Packet; 15] = [
     (0x20, b"\x00\x00\x03\x21\x00\x0a"),
     (0x90, b"\x00\x03\x00\x01"),
 ];
-/// Pieces that mean something somewhere.
-const WORDS: [&[u8]; 12] = [
+/// Fuzzing dictionary of byte sequences that are significant to the protocol.
+const DICTIONARY: [&[u8]; 12] = [
     b"\x00\x04MQTT",
     b"\x00\x06MQIsdp\x03",
     b"$aws/things/a/shadow/update",
@@ -86,7 +86,7 @@ const WORDS: [&[u8]; 12] = [
     b"\x00\x01\x00",
 ];
 
-/// A CONNECT that is right, with a clean session.
+/// Builds a valid CONNECT with a clean session.
 pub(super) fn connect(version: Version, client: &str) -> Vec<u8> {
     let mut body = b"\x00\x04MQTT".to_vec();
     body.extend(match version {
@@ -99,26 +99,26 @@ pub(super) fn connect(version: Version, client: &str) -> Vec<u8> {
     framed(0x10, &body)
 }
 
-/// A CONNECT, or now and then another packet, spoiled.
-pub(super) fn spoiled_connect(version: Version, chance: &mut StdRng) -> Vec<u8> {
+/// Returns a mutated CONNECT, or occasionally another mutated packet.
+pub(super) fn mutated_connect(version: Version, chance: &mut StdRng) -> Vec<u8> {
     if chance.random_ratio(1, 8) {
-        return spoiled(version, chance);
+        return mutated_packet(version, chance);
     }
     match version {
-        Version::V4 => spoil(&CONNECTS_4, chance),
-        Version::V5 => spoil(&CONNECTS_5, chance),
+        Version::V4 => mutate_one_of(&CONNECTS_4, chance),
+        Version::V5 => mutate_one_of(&CONNECTS_5, chance),
     }
 }
 
-/// A packet of any kind but CONNECT, spoiled.
-pub(super) fn spoiled(version: Version, chance: &mut StdRng) -> Vec<u8> {
+/// Returns a mutated packet other than CONNECT.
+pub(super) fn mutated_packet(version: Version, chance: &mut StdRng) -> Vec<u8> {
     match version {
-        Version::V4 => spoil(&REST_4, chance),
-        Version::V5 => spoil(&REST_5, chance),
+        Version::V4 => mutate_one_of(&REST_4, chance),
+        Version::V5 => mutate_one_of(&REST_5, chance),
     }
 }
 
-fn spoil(packets: &[Packet], chance: &mut StdRng) -> Vec<u8> {
+fn mutate_one_of(packets: &[Packet], chance: &mut StdRng) -> Vec<u8> {
     let Some((first, body)) = packets.get(chance.random_range(0..packets.len())) else {
         return Vec::new();
     };
@@ -126,7 +126,7 @@ fn spoil(packets: &[Packet], chance: &mut StdRng) -> Vec<u8> {
     for _ in 0..chance.random_range(1..=3) {
         mutate(&mut body, chance);
     }
-    // Mostly with the length that fits, so that what is inside is judged and not its frame.
+    // Usually keep the length correct, to exercise the body parser and not only the framing.
     let mut packet = framed(*first, &body);
     match chance.random_range(0..8) {
         0 => mutate(&mut packet, chance),
@@ -147,7 +147,7 @@ fn mutate(bytes: &mut Vec<u8>, chance: &mut StdRng) {
             bytes.drain(at..to);
         },
         4 => {
-            let word = WORDS.get(chance.random_range(0..WORDS.len()));
+            let word = DICTIONARY.get(chance.random_range(0..DICTIONARY.len()));
             bytes.splice(
                 at..at,
                 word.into_iter().flat_map(|word| word.iter().copied()),
@@ -190,11 +190,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_seed_gives_the_same_rubbish_again() {
+    fn the_seed_determines_the_mutations() {
         let rubbish = |seed| {
             let mut chance = StdRng::seed_from_u64(seed);
             (0..100)
-                .map(|_| spoiled(Version::V5, &mut chance))
+                .map(|_| mutated_packet(Version::V5, &mut chance))
                 .collect::<Vec<_>>()
         };
         assert_eq!(rubbish(7), rubbish(7));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_written_as_the_protocol_says() {
+    fn remaining_length_is_a_variable_byte_integer() {
         assert_eq!(framed(0xc0, b""), [0xc0, 0]);
         assert_eq!(framed(0x30, &[0; 200]).get(..3), Some(&[0x30, 0xc8, 1][..]));
     }

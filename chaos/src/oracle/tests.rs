@@ -42,7 +42,7 @@ fn ok(version: u64) -> Outcome {
 fn violations(operations: Vec<Operation>) -> Vec<String> {
     let mut events = Events::default();
     events.devices.insert("d".into(), operations);
-    judge(&events).violations
+    check_history(&events).violations
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_linearizable_history_with_lost_answers_passes() {
 
 #[test]
 fn a_lost_acknowledged_write_is_found() {
-    // Version 2 was told, then the node came back with version 1 and gave 2 away again.
+    // Version 2 was acknowledged, then the node restarted at version 1 and reused 2.
     let reused = vec![
         update(10, 0, 1, ok(1)),
         update(11, 2, 3, ok(2)),
@@ -96,20 +96,23 @@ fn a_version_without_content_is_found() {
 }
 
 #[test]
-fn a_queue_that_took_nothing_and_clients_without_sessions_prove_nothing() {
+fn an_idle_queue_or_missing_sessions_make_a_run_void() {
     let mut events = Events::default();
     let count = COMPARED_MIN;
     let updates = (0..count).map(|n| update(n, 2 * n, 2 * n + 1, ok(n + 1)));
     events.devices.insert("d".into(), updates.collect());
-    assert!(judge(&events).is_void(), "no session was seen");
+    assert!(check_history(&events).is_void(), "no session was seen");
     events.epochs.insert("c".into(), vec![1]);
-    assert!(!judge(&events).is_void());
+    assert!(!check_history(&events).is_void());
     events.acknowledged.insert("q".into(), Vec::new());
-    assert!(judge(&events).is_void(), "the queue took nothing");
+    assert!(
+        check_history(&events).is_void(),
+        "the queue acknowledged no message"
+    );
 }
 
 #[test]
-fn a_lost_answer_cannot_take_two_versions_or_travel_in_time() {
+fn an_unacknowledged_update_applies_at_most_once_and_not_before_it_began() {
     let twice = vec![
         update(10, 0, 9, Outcome::Unknown),
         read(1, 2, 1, 10),
@@ -121,7 +124,7 @@ fn a_lost_answer_cannot_take_two_versions_or_travel_in_time() {
 }
 
 #[test]
-fn versions_that_nobody_wrote_are_found() {
+fn unexplained_version_gaps_are_found() {
     assert!(!violations(vec![update(10, 0, 1, ok(1)), update(11, 2, 3, ok(3))]).is_empty());
 }
 
@@ -149,11 +152,11 @@ fn a_repeated_epoch_and_a_lost_message_are_found() {
     events.epochs.insert("c".into(), vec![1, 2, 2]);
     events.acknowledged.insert("q".into(), vec![1, 2, 3]);
     events.received.insert("q".into(), vec![1, 1, 3]);
-    let verdict = judge(&events);
+    let verdict = check_history(&events);
     assert_eq!(verdict.violations.len(), 2, "{:?}", verdict.violations);
     // Three acknowledged; two received, one of them twice.
     let told = (verdict.queued, verdict.received, verdict.receptions);
     assert_eq!(told, (3, 2, 3));
     assert!((verdict.receptions_per_message - 1.5).abs() < f64::EPSILON);
-    assert!(verdict.is_void(), "so little proves nothing");
+    assert!(verdict.is_void(), "too few comparisons");
 }

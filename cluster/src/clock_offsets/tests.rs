@@ -24,7 +24,7 @@ struct Node {
 
 fn node(net: &MemoryNet, me: NodeId, other: NodeId) -> Node {
     let nodes = Arc::new(MemoryNodes::new(me, Boot(1)));
-    nodes.set_peer(peer(other, Reach::Connected));
+    nodes.set_peer(peer(other, Reachability::Connected));
     let clock = Arc::new(AtomicU64::new(NOW));
     let transport: Arc<dyn Transport> = net.node(me, Boot(1));
     let control = Control::start(transport.as_ref());
@@ -41,7 +41,7 @@ fn node(net: &MemoryNet, me: NodeId, other: NodeId) -> Node {
     }
 }
 
-fn peer(node: NodeId, reach: Reach) -> Peer {
+fn peer(node: NodeId, reach: Reachability) -> Peer {
     let boot = Some(Boot(1));
     Peer { node, boot, reach }
 }
@@ -57,20 +57,20 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_nodes_know_that_their_clocks_differ_until_they_agree_again() {
+async fn clock_skew_is_detected_and_cleared() {
     let net = MemoryNet::new();
     let (one, two) = (node(&net, ME, OTHER), node(&net, OTHER, ME));
     let agree = |node: &Node| matches!(node.offsets.all()[..], [found] if !found.differs);
     until("they agree", || agree(&one) && agree(&two)).await;
-    assert_eq!(one.offsets.own_fault(), None);
+    assert_eq!(one.offsets.local_skew(), None);
     two.clock.fetch_add(30_000, Ordering::Relaxed);
     until("they differ", || {
-        one.offsets.own_fault().is_some() && two.offsets.own_fault().is_some()
+        one.offsets.local_skew().is_some() && two.offsets.local_skew().is_some()
     })
     .await;
     let (ahead, behind) = (one.offsets.all()[0], two.offsets.all()[0]);
     assert_eq!((ahead.node, behind.node), (OTHER, ME));
-    // The answer took some of this machine's time.
+    // Allow for the real round-trip time.
     assert!((30_000..31_000).contains(&ahead.ahead_ms), "{ahead:?}");
     assert!((-30_000..-29_000).contains(&behind.ahead_ms), "{behind:?}");
     until("they share a time all the same", || {
@@ -80,35 +80,39 @@ async fn two_nodes_know_that_their_clocks_differ_until_they_agree_again() {
     .await;
     one.clock.fetch_add(30_000, Ordering::Relaxed);
     until("they agree again", || agree(&one) && agree(&two)).await;
-    one.nodes.set_peer(peer(OTHER, Reach::Unreachable));
+    one.nodes.set_peer(peer(OTHER, Reachability::Unreachable));
     until("nothing is known", || one.offsets.all().is_empty()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_is_asked_before_every_release_can_answer() {
+async fn clocks_are_not_sampled_until_all_nodes_support_it() {
     let net = MemoryNet::new();
     let (one, _two) = (node(&net, ME, OTHER), node(&net, OTHER, ME));
     until("it has answered", || !one.offsets.all().is_empty()).await;
     one.nodes.set_oldest_release(Release::FIRST);
     one.offsets.known.lock().clear();
-    sleep(EVERY * 3).await;
+    sleep(SAMPLE_INTERVAL * 3).await;
     assert!(one.offsets.all().is_empty());
 }
 
 #[test]
-fn the_time_that_nodes_tell_keeps_its_bytes() {
-    wire::golden::keeps(&Timestamp::from_millis(NOW), "fd006c50c4a0010000");
+fn timestamp_wire_format_is_stable() {
+    wire::golden::assert_golden(&Timestamp::from_millis(NOW), "fd006c50c4a0010000");
 }
 
 #[test]
-fn one_odd_answer_decides_nothing_and_a_slow_one_proves_little() {
+fn outliers_and_slow_samples_do_not_indicate_skew() {
     let heard = |answers: &[(u64, u64)]| {
-        let mut heard = Answers::default();
+        let mut heard = OffsetSamples::default();
         for (ahead_ms, took_ms) in answers {
             let (ours, theirs) = (Timestamp::from_millis(NOW), NOW + ahead_ms - took_ms / 2);
             let took = Duration::from_millis(*took_ms);
-            heard.add(Answer::new(Timestamp::from_millis(theirs), ours, took));
-            heard.tell(ME, OTHER);
+            heard.add(OffsetSample::new(
+                Timestamp::from_millis(theirs),
+                ours,
+                took,
+            ));
+            heard.update_skew(ME, OTHER);
         }
         heard
     };
@@ -117,13 +121,13 @@ fn one_odd_answer_decides_nothing_and_a_slow_one_proves_little() {
     let odd = heard(&[(0, 2), (0, 2), (9_000, 2), (0, 2)]);
     assert!(!odd.differs);
     assert_eq!(odd.median().unwrap().ahead_ms, 0);
-    // What was heard first is forgotten.
+    // Old samples are evicted.
     let mut many = heard(&[(60_000, 2); 9]);
-    for _ in 0..ANSWERS {
-        assert_eq!(many.last.len(), ANSWERS);
+    for _ in 0..SAMPLES_MAX {
+        assert_eq!(many.last.len(), SAMPLES_MAX);
         many.add(heard(&[(10, 2)]).last[0]);
     }
-    many.tell(ME, OTHER);
+    many.update_skew(ME, OTHER);
     assert!(!many.differs);
 }
 
@@ -139,7 +143,7 @@ fn the_clock_that_most_others_differ_from_is_the_wrong_one() {
                 differs: (clock - clocks[mine]).abs() > 1000,
             })
             .collect();
-        own_fault(&offsets).map(|offset| offset.node.0)
+        local_skew(&offsets).map(|offset| offset.node.0)
     };
     let wrong = |clocks: &[i64]| -> Vec<usize> {
         (0..clocks.len())
@@ -147,7 +151,7 @@ fn the_clock_that_most_others_differ_from_is_the_wrong_one() {
             .collect()
     };
     assert!(wrong(&[0, 10, -20]).is_empty());
-    assert_eq!(wrong(&[0, 30_000]), [0, 1], "nobody can say which");
+    assert_eq!(wrong(&[0, 30_000]), [0, 1], "a tie blames both");
     assert_eq!(wrong(&[0, 10, 30_000]), [2]);
     assert_eq!(wrong(&[0, 800, 1_600]), [0, 2]);
     assert_eq!(wrong(&[0, 0, 5_000, 5_000, 5_000]), [0, 1]);

@@ -34,13 +34,13 @@ fn encoded(term: u64, commands: &[Vec<Write>]) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn a_batch_comes_back_as_it_was(term: u64, commands in any_commands()) {
+    fn a_batch_round_trips(term: u64, commands in any_commands()) {
         let bytes = encoded(term, &commands);
         prop_assert_eq!(Batch::decode(&bytes).expect("decodes"), Batch { term, commands });
     }
 
     #[test]
-    fn an_entry_comes_back_as_it_was(term: u64, node: u64, index: u64, bytes: Vec<u8>) {
+    fn an_entry_round_trips(term: u64, node: u64, index: u64, bytes: Vec<u8>) {
         let id = StoredLogId { term, node, index };
         let members = StoredMembers { voters: vec![vec![node], vec![]], nodes: vec![node, term] };
         for body in
@@ -60,7 +60,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_or_lengthened_batch_is_noticed(commands in any_commands(), extra: u8) {
+    fn a_truncated_or_padded_batch_is_rejected(commands in any_commands(), extra: u8) {
         let mut bytes = encoded(1, &commands);
         bytes.push(extra);
         prop_assert!(Batch::decode(&bytes).is_err());

@@ -1,4 +1,5 @@
-//! Membership without sockets and clocks: packets and time go in, packets and a list of members come out.
+//! Sans-I/O membership state machine. It consumes packets and time, and produces packets and the
+//! member list.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,52 +12,54 @@ use umbel_core::ids::NodeId;
 
 use super::{
     Member,
-    encryption::{NoRandomness, Rubbish, Seal},
-    event::Noticed,
-    filter::{MEMBERS_MAX, Screen},
+    encryption::{PacketCipher, PacketError, RngError},
+    event::MembershipEvent,
+    filter::{MEMBERS_MAX, UpdateFilter},
     identity::Identity,
     keys::Keys,
-    rng::Chance,
+    rng::SplitMix64,
     settings::Settings,
     wire::{self, Content, Wire},
 };
 
-/// How often those who should be there and are not are greeted. One small packet each: it is what heals a node that lost
-/// everybody, whom foca alone would leave alone.
-const GREET_EVERY: Duration = Duration::from_secs(1);
-/// Longer without a look at the clock, and this node was asleep: others' silence proves nothing then.
-const ASLEEP: Duration = Duration::from_secs(1);
+/// Interval of hello packets to missing nodes. They reconnect a fully isolated node, which foca
+/// alone does not.
+const HELLO_INTERVAL: Duration = Duration::from_secs(1);
+/// A longer gap between ticks means that this node was paused, so the silence of peers proves
+/// nothing.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Addresses greeted at a time.
 const GREETED_MAX: usize = 32;
 
-/// What is to be done outside.
+/// Output for the I/O driver.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     /// Packets to send.
     pub(super) send: Vec<(SocketAddr, Vec<u8>)>,
-    /// What changed, and of whom.
-    pub(super) noticed: Vec<(Noticed, NodeId)>,
+    /// Membership events and the nodes they concern.
+    pub(super) noticed: Vec<(MembershipEvent, NodeId)>,
 }
 
 type Timers = BTreeMap<(Duration, u64), Timer<Identity>>;
 
 /// The state of one member's view.
 pub(super) struct Core {
-    foca: Foca<Identity, Wire, Chance, NoCustomBroadcast>,
+    foca: Foca<Identity, Wire, SplitMix64, NoCustomBroadcast>,
     foca_out: AccumulatingRuntime<Identity>,
-    seal: Seal,
-    screen: Screen,
+    seal: PacketCipher,
+    screen: UpdateFilter,
     timers: Timers,
     timer_count: u64,
     /// Stretches the timers that are set from now on.
     multiplier: u32,
     now: Duration,
     greet_at: Duration,
-    /// How many addresses were greeted: where there are too many for one time, all get their turn.
+    /// Round-robin cursor over the addresses to greet.
     greeted: usize,
-    /// Where members may be found: seeds and the addresses of the map.
+    /// Contact addresses: the seeds and those in the cluster map.
     places: BTreeSet<SocketAddr>,
-    /// Who answered at a place, if it is not where its identity says.
+    /// The node that responded at each contact address, which can differ from its advertised
+    /// address.
     known_at: BTreeMap<SocketAddr, NodeId>,
     effects: Effects,
 }
@@ -68,11 +71,16 @@ impl Core {
         keys: Keys,
         settings: Settings,
         seed: u64,
-    ) -> Result<Self, NoRandomness> {
+    ) -> Result<Self, RngError> {
         Ok(Self {
-            seal: Seal::new(cluster, me.node, me.boot, keys)?,
-            screen: Screen::new(settings.settle),
-            foca: Foca::new(me, settings.of_foca(), Chance::from_seed(seed), Wire),
+            seal: PacketCipher::new(cluster, me.node, me.boot, keys)?,
+            screen: UpdateFilter::new(settings.settle),
+            foca: Foca::new(
+                me,
+                settings.to_foca_config(),
+                SplitMix64::from_seed(seed),
+                Wire,
+            ),
             foca_out: AccumulatingRuntime::new(),
             timers: Timers::new(),
             timer_count: 0,
@@ -86,24 +94,22 @@ impl Core {
         })
     }
 
-    /// Where members may be found, from now on.
-    pub(super) fn set_places(&mut self, places: BTreeSet<SocketAddr>) {
+    pub(super) fn set_contacts(&mut self, places: BTreeSet<SocketAddr>) {
         self.known_at.retain(|place, _| places.contains(place));
         self.places = places;
         self.greet_at = self.now;
     }
 
-    /// Probes, suspects and gossips so many times more slowly from now on: see [`crate::LocalHealth`].
+    /// Slows probes, suspicion and gossip by this factor. See [`crate::LocalHealth`].
     pub(super) const fn set_multiplier(&mut self, multiplier: u32) {
         self.multiplier = multiplier;
     }
 
-    /// Where this node listens.
     pub(super) fn gossip_port(&self) -> u16 {
         self.foca.identity().gossip.port()
     }
 
-    /// This node is reached elsewhere: the others hear of it as of one that returned.
+    /// Announces new addresses by renewing this node's identity.
     pub(super) fn moved(&mut self, link: SocketAddr, gossip: SocketAddr) {
         let me = self.foca.identity();
         if (me.link, me.gossip) == (link, gossip) {
@@ -123,60 +129,61 @@ impl Core {
         self.greet_at = self.now;
     }
 
-    /// Seals and opens with these keys from now on.
     pub(super) fn set_keys(&mut self, keys: Keys) {
         self.seal.set_keys(keys);
     }
 
-    /// A packet came.
-    pub(super) fn packet(
+    /// Handles an incoming packet.
+    pub(super) fn handle_packet(
         &mut self,
         from: SocketAddr,
         packet: &mut [u8],
         now: Duration,
-    ) -> Result<(), Rubbish> {
-        let (sender, boot, content) = match self.seal.open(packet, now) {
+    ) -> Result<(), PacketError> {
+        let (sender, boot, content) = match self.seal.decrypt(packet, now) {
             Ok(opened) => opened,
             Err(why) => {
-                if why == Rubbish::Mirrored {
+                if why == PacketError::Mirrored {
                     // An address in the list of seeds is this node's own.
                     let me = self.foca.identity().node;
-                    self.remember_place(from, me);
+                    self.remember_contact(from, me);
                 }
                 return Err(why);
             },
         };
-        let content = wire::decode(content).map_err(|_error| Rubbish::Content)?;
+        let content = wire::decode(content).map_err(|_error| PacketError::Content)?;
         match content {
             Content::Hello { me: other, answer } => {
                 let is_sender = (other.node, other.boot) == (sender, boot);
                 if !is_sender || wire::check(&other).is_err() {
-                    return Err(Rubbish::Content);
+                    return Err(PacketError::Content);
                 }
-                self.greeted(from, other, answer);
+                self.handle_hello(from, other, answer);
             },
             Content::Member { boot: mine, .. } if mine != self.foca.identity().boot.0 => {
-                return Err(Rubbish::Stale);
+                return Err(PacketError::Stale);
             },
             Content::Member { message, .. } => {
                 let view = self.foca.iter_membership_state();
-                let screened = self.screen.pass(&message, (sender, boot), view, now)?;
+                let screened = self.screen.filter(&message, (sender, boot), view, now)?;
                 if screened.doubted {
-                    self.effects.noticed.push((Noticed::Doubted, sender));
+                    self.effects
+                        .noticed
+                        .push((MembershipEvent::Doubted, sender));
                 }
                 let handled = self.foca.handle_data(&screened.message, &mut self.foca_out);
                 self.drain();
-                handled.map_err(|_error| Rubbish::Content)?;
+                handled.map_err(|_error| PacketError::Content)?;
             },
         }
         Ok(())
     }
 
-    /// Time has come to here.
+    /// Advances the clock and fires due timers.
     pub(super) fn advance(&mut self, now: Duration) {
         let asleep = now.saturating_sub(self.now);
         self.now = now;
-        if asleep > ASLEEP {
+        if asleep > PAUSE_THRESHOLD {
             let timers = std::mem::take(&mut self.timers);
             let late = |((due, n), timer)| ((due + asleep, n), timer);
             self.timers = timers.into_iter().map(late).collect();
@@ -186,34 +193,34 @@ impl Core {
                 break;
             }
             let timer = entry.remove();
-            // An error here is foca's remark that a probe was cut short; it goes on by itself.
+            // An error only means that a probe was incomplete. foca recovers by itself.
             drop(self.foca.handle_timer(timer, &mut self.foca_out));
             self.drain();
         }
         if now >= self.greet_at {
-            self.greet_at = now + GREET_EVERY;
+            self.greet_at = now + HELLO_INTERVAL;
             self.greet();
         }
     }
 
-    /// When [`Self::advance`] is due next.
+    /// The time of the next [`Self::advance`] call.
     pub(super) fn due(&self) -> Duration {
         let timer = self.timers.first_key_value().map(|((due, _), _)| *due);
         timer.map_or(self.greet_at, |due| due.min(self.greet_at))
     }
 
-    /// Says farewell, so that nobody needs to find out.
+    /// Announces the departure, so that peers need not detect it.
     pub(super) fn leave(&mut self) {
         drop(self.foca.leave_cluster(&mut self.foca_out));
         self.drain();
     }
 
-    /// What is to be done since it was asked last.
+    /// Takes the pending effects.
     pub(super) fn effects(&mut self) -> Effects {
         std::mem::take(&mut self.effects)
     }
 
-    /// Every other node heard of, in the order of ids.
+    /// All known peers, ordered by ID.
     pub(super) fn members(&self) -> Vec<Member> {
         let state = self.foca.iter_membership_state();
         let mut members: Vec<_> = state.map(Member::from_foca).collect();
@@ -221,7 +228,7 @@ impl Core {
         members
     }
 
-    /// Greets who should be there and is not.
+    /// Sends a hello to contact addresses without a live member.
     fn greet(&mut self) {
         let mut here = BTreeSet::from([self.foca.identity().node]);
         let mut reached = BTreeSet::from([self.foca.identity().gossip]);
@@ -242,20 +249,20 @@ impl Core {
         missing.rotate_left(first);
         for place in missing.into_iter().take(GREETED_MAX) {
             self.greeted = self.greeted.wrapping_add(1);
-            self.say_hello(place, true);
+            self.send_hello(place, true);
         }
     }
 
-    fn say_hello(&mut self, to: SocketAddr, answer: bool) {
+    fn send_hello(&mut self, to: SocketAddr, answer: bool) {
         let me = self.foca.identity().clone();
         self.send(to, &Content::Hello { me, answer });
     }
 
-    /// Somebody said who it is: asked to let this node in, unless it is known to be there.
-    fn greeted(&mut self, from: SocketAddr, other: Identity, answer: bool) {
-        self.remember_place(from, other.node);
+    /// Handles a hello. Announces this node to the sender unless the sender is known to be alive.
+    fn handle_hello(&mut self, from: SocketAddr, other: Identity, answer: bool) {
+        self.remember_contact(from, other.node);
         if answer {
-            self.say_hello(from, false);
+            self.send_hello(from, false);
         }
         let known = |m: &foca::Member<Identity>| m.id() == &other && m.state() != foca::State::Down;
         let full = self.foca.iter_membership_state().len() >= MEMBERS_MAX;
@@ -265,7 +272,7 @@ impl Core {
         }
     }
 
-    fn remember_place(&mut self, place: SocketAddr, node: NodeId) {
+    fn remember_contact(&mut self, place: SocketAddr, node: NodeId) {
         if self.places.contains(&place) {
             self.known_at.insert(place, node);
         }
@@ -275,12 +282,12 @@ impl Core {
         let Ok(bytes) = wire::encode(content) else {
             return;
         };
-        if let Some(packet) = self.seal.seal(&bytes) {
+        if let Some(packet) = self.seal.encrypt(&bytes) {
             self.effects.send.push((to, packet));
         }
     }
 
-    /// Takes what foca wants done.
+    /// Processes foca's pending packets, timers and notifications.
     fn drain(&mut self) {
         while let Some((to, message)) = self.foca_out.to_send() {
             let content = Content::Member {
@@ -295,22 +302,22 @@ impl Core {
             self.timers.insert((due, self.timer_count), timer);
         }
         while let Some(notification) = self.foca_out.to_notify() {
-            self.noticed(&notification);
+            self.handle_notification(&notification);
         }
     }
 
-    fn noticed(&mut self, notification: &OwnedNotification<Identity>) {
+    fn handle_notification(&mut self, notification: &OwnedNotification<Identity>) {
         let notice = match notification {
             OwnedNotification::MemberUp(id) => {
                 self.screen.appeared(id.node, self.now);
-                (Noticed::Up, id.node)
+                (MembershipEvent::Up, id.node)
             },
-            OwnedNotification::MemberDown(id) => (Noticed::Down, id.node),
-            OwnedNotification::Rename(_, id) => (Noticed::Again, id.node),
+            OwnedNotification::MemberDown(id) => (MembershipEvent::Down, id.node),
+            OwnedNotification::Rename(_, id) => (MembershipEvent::Again, id.node),
             OwnedNotification::Rejoin(id) => {
-                // Whoever took this node for dead waits for its new name.
+                // Peers that declared this node dead need its new identity.
                 self.greet_at = self.now;
-                (Noticed::Renewed, id.node)
+                (MembershipEvent::Renewed, id.node)
             },
             OwnedNotification::Active | OwnedNotification::Idle | OwnedNotification::Defunct => {
                 return;

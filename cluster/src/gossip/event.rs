@@ -1,23 +1,19 @@
-//! What gossip noticed.
+//! Membership events.
 
-/// What changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub(super) enum Noticed {
-    /// A member is there.
+pub(super) enum MembershipEvent {
     Up,
-    /// A member is gone.
     Down,
-    /// A member has a new life, or came back.
+    /// A member restarted or rejoined.
     Again,
-    /// This node was taken for dead and said that it is not.
+    /// This node was declared dead and refuted it.
     Renewed,
-    /// Somebody just back called others dead.
+    /// Down reports from a peer that had just rejoined were ignored.
     Doubted,
 }
 
-impl Noticed {
-    /// Every kind.
+impl MembershipEvent {
     pub(super) const ALL: [Self; 5] = [
         Self::Up,
         Self::Down,
@@ -26,7 +22,7 @@ impl Noticed {
         Self::Doubted,
     ];
 
-    /// Its name in metrics.
+    /// The metric label.
     pub(super) fn name(self) -> &'static str {
         self.into()
     }

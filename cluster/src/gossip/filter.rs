@@ -1,8 +1,9 @@
-//! What foca is shown of a packet.
+//! Filters incoming messages before foca sees them.
 //!
-//! A node that was cut off comes back with the belief that all others are dead, and gossips it: measured, one node cut
-//! off for twenty seconds made all five renew, with fifteen false notices. So for a while after a node appeared it is
-//! not believed about others' deaths. That it takes *this* node for dead is told by a message of its own, and answered.
+//! A node that returns from a partition gossips that all others are dead. In a measurement,
+//! isolating one of five nodes for 20 seconds made all five renew and caused 15 false events. Down
+//! reports from a node that appeared recently are therefore dropped. If it considers *this* node
+//! dead, it sends a separate message, which is still handled.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,26 +12,25 @@ use foca::{Codec, Message, State};
 use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
 
-use super::{encryption::Rubbish, identity::Identity, wire::Wire};
+use super::{encryption::PacketError, identity::Identity, wire::Wire};
 
-/// Most members held. Only who has the key can add any; this is against a defect.
+/// Maximum number of members. Only key holders can add members, so this guards against bugs.
 pub(super) const MEMBERS_MAX: usize = 1024;
 
-/// When each node appeared.
-pub(super) struct Screen {
+/// Tracks when each node appeared, to filter its down reports.
+pub(super) struct UpdateFilter {
     settle: Duration,
     appeared: BTreeMap<NodeId, Duration>,
 }
 
-/// A message as foca may have it.
-pub(super) struct Screened {
-    /// Its bytes.
+/// A filtered message.
+pub(super) struct FilteredMessage {
     pub(super) message: Vec<u8>,
-    /// Whether news of deaths were left out.
+    /// Down reports were removed.
     pub(super) doubted: bool,
 }
 
-impl Screen {
+impl UpdateFilter {
     pub(super) fn new(settle: Duration) -> Self {
         Self {
             settle,
@@ -38,32 +38,32 @@ impl Screen {
         }
     }
 
-    /// A member is there, that was not.
+    /// Records that a member came up.
     pub(super) fn appeared(&mut self, node: NodeId, now: Duration) {
         let settle = self.settle;
         self.appeared.retain(|_, at| now < *at + settle);
         self.appeared.insert(node, now);
     }
 
-    /// The message without what is not to be believed.
-    pub(super) fn pass<'m>(
+    /// Removes untrusted updates from a message.
+    pub(super) fn filter<'m>(
         &self,
         message: &[u8],
         sender: (NodeId, Boot),
         view: impl Iterator<Item = &'m foca::Member<Identity>>,
         now: Duration,
-    ) -> Result<Screened, Rubbish> {
-        let content = |_error| Rubbish::Content;
+    ) -> Result<FilteredMessage, PacketError> {
+        let content = |_error| PacketError::Content;
         let mut rest = message;
         let header = Wire.decode_header(&mut rest).map_err(content)?;
         if (header.src.node, header.src.boot) != sender || header.message == Message::Broadcast {
-            return Err(Rubbish::Content);
+            return Err(PacketError::Content);
         }
         let head = message
             .get(..message.len() - rest.len())
-            .ok_or(Rubbish::Content)?;
+            .ok_or(PacketError::Content)?;
         if rest.is_empty() {
-            return Ok(Screened {
+            return Ok(FilteredMessage {
                 message: head.to_vec(),
                 doubted: false,
             });
@@ -77,7 +77,7 @@ impl Screen {
         let (mut kept, mut doubted) = (Vec::new(), false);
         let mut count = 0_u16;
         if rest.len() < 2 {
-            return Err(Rubbish::Content);
+            return Err(PacketError::Content);
         }
         for _ in 0..rest.get_u16() {
             let update = Wire.decode_member(&mut rest).map_err(content)?;
@@ -91,11 +91,11 @@ impl Screen {
             }
         }
         if !rest.is_empty() {
-            return Err(Rubbish::Content);
+            return Err(PacketError::Content);
         }
         let mut message = head.to_vec();
         message.put_u16(count);
         message.append(&mut kept);
-        Ok(Screened { message, doubted })
+        Ok(FilteredMessage { message, doubted })
     }
 }

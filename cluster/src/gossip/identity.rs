@@ -1,4 +1,4 @@
-//! Who a member says it is.
+//! Gossip identity of a member.
 
 use std::net::SocketAddr;
 
@@ -6,32 +6,29 @@ use serde::{Deserialize, Serialize};
 use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
 
-/// Most bytes of a zone's name that are told: identities travel several to a packet.
+/// Maximum length of a zone name. A packet carries several identities.
 pub const ZONE_BYTES_MAX: usize = 64;
 
-/// What a node tells about itself. Small, because every packet carries two.
+/// The data that a node advertises about itself. Kept small because every packet carries two.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Which node.
     pub node: NodeId,
-    /// Which life of its process.
     pub boot: Boot,
-    /// How often this life was taken for dead and came back.
+    /// Number of times this process has rejoined after being declared dead.
     pub renewals: u32,
-    /// Where its links listen.
+    /// Address of the link listener.
     pub link: SocketAddr,
-    /// Where its gossip listens.
+    /// Address of the gossip socket.
     pub gossip: SocketAddr,
-    /// What it does, one bit for each role; gossip only carries it.
+    /// Bitmask of roles, opaque to gossip.
     pub roles: u8,
     /// Its failure domain.
     pub zone: String,
-    /// Its release.
     pub version: [u16; 3],
 }
 
 impl Identity {
-    /// What decides between two identities of one node: the later life, then the later return.
+    /// Orders two identities of one node: the later boot wins, then the later renewal.
     fn rank(&self) -> (Boot, u32) {
         (self.boot, self.renewals)
     }

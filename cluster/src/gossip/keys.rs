@@ -1,18 +1,16 @@
-//! The cluster's secrets for gossip, and how one is replaced by the next.
+//! Gossip encryption keys and their rotation.
 
 use std::fmt;
 
 /// Bytes of a secret.
 pub const SECRET_BYTES: usize = 32;
-/// Keys accepted at a time: a rotation needs two; more would only be forgotten ones.
+/// Maximum number of accepted keys. A rotation needs two.
 const KEYS_MAX: usize = 4;
 
 /// One secret and the number by which packets name it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
-    /// Its number.
     pub id: u32,
-    /// The secret.
     pub secret: [u8; SECRET_BYTES],
 }
 
@@ -22,10 +20,10 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The key to seal with, and all keys to open with.
+/// The current encryption key and all accepted decryption keys.
 ///
-/// Rotation in three steps, each after all nodes have taken the one before: accept the new key too, seal with the new
-/// key, forget the old one.
+/// Rotation has three steps, each completed on all nodes before the next: accept the new key,
+/// encrypt with it, and remove the old key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
     current: Key,
@@ -33,7 +31,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Seals with `current`, opens with it and with `also`, of which the first three count.
+    /// Encrypts with `current`. Decrypts with `current` and the first three of `also`.
     pub fn new(current: Key, mut also: Vec<Key>) -> Self {
         also.truncate(KEYS_MAX - 1);
         Self { current, also }

@@ -2,19 +2,19 @@
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 
-use super::{encryption::Rubbish, event::Noticed};
+use super::{encryption::PacketError, event::MembershipEvent};
 
-/// Packets, by `direction`: in (opened), out.
+/// Packets, by `direction`: in (accepted), out.
 pub const PACKETS: &str = "umbel_gossip_packets_total";
-/// Packets that changed nothing, by `reason`.
+/// Rejected packets, by `reason`.
 pub const REFUSED: &str = "umbel_gossip_refused_total";
 /// Members of the cluster as gossip sees them, this node not counted, by `state`: alive, down.
 pub const MEMBERS: &str = "umbel_gossip_members";
-/// Changes of members, by `kind`: up, down, again (a new life or a return), renewed (this node was taken for dead),
-/// doubted (somebody who had just returned called others dead and was not believed).
+/// Membership events, by `kind`: up, down, again (a peer restarted or rejoined), renewed (this node
+/// was declared dead), doubted (down reports from a peer that had just rejoined were ignored).
 pub const NOTICES: &str = "umbel_gossip_notices_total";
 
-/// Says what each metric means.
+/// Registers the metric descriptions.
 pub fn describe() {
     describe_counter!(PACKETS, "Gossip packets, by direction");
     describe_counter!(REFUSED, "Gossip packets rejected, by reason");
@@ -22,12 +22,12 @@ pub fn describe() {
     describe_counter!(NOTICES, "Membership changes detected by gossip, by kind");
 }
 
-/// The handles.
+/// Pre-registered metric handles.
 pub(super) struct Meters {
     packets_in: Counter,
     packets_out: Counter,
-    refused: [(Rubbish, Counter); Rubbish::ALL.len()],
-    notices: [(Noticed, Counter); Noticed::ALL.len()],
+    refused: [(PacketError, Counter); PacketError::ALL.len()],
+    notices: [(MembershipEvent, Counter); MembershipEvent::ALL.len()],
     alive: Gauge,
     down: Gauge,
 }
@@ -37,14 +37,15 @@ impl Meters {
         Self {
             packets_in: counter!(PACKETS, "direction" => "in"),
             packets_out: counter!(PACKETS, "direction" => "out"),
-            refused: Rubbish::ALL.map(|why| (why, counter!(REFUSED, "reason" => why.name()))),
-            notices: Noticed::ALL.map(|what| (what, counter!(NOTICES, "kind" => what.name()))),
+            refused: PacketError::ALL.map(|why| (why, counter!(REFUSED, "reason" => why.name()))),
+            notices: MembershipEvent::ALL
+                .map(|what| (what, counter!(NOTICES, "kind" => what.name()))),
             alive: gauge!(MEMBERS, "state" => "alive"),
             down: gauge!(MEMBERS, "state" => "down"),
         }
     }
 
-    pub(super) fn received(&self, outcome: Result<(), Rubbish>) {
+    pub(super) fn received(&self, outcome: Result<(), PacketError>) {
         match outcome {
             Ok(()) => self.packets_in.increment(1),
             Err(why) => {
@@ -59,7 +60,7 @@ impl Meters {
         self.packets_out.increment(1);
     }
 
-    pub(super) fn noticed(&self, what: Noticed) {
+    pub(super) fn noticed(&self, what: MembershipEvent) {
         for (_, counter) in self.notices.iter().filter(|(kind, _)| *kind == what) {
             counter.increment(1);
         }

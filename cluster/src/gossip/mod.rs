@@ -1,10 +1,10 @@
-//! Who is there, by gossip: foca (SWIM) over one UDP socket, in sealed packets.
+//! Gossip membership: foca (SWIM) over one UDP socket, with encrypted packets.
 //!
-//! Everything here is a hint. Links see a broken connection first; gossip confirms that a node is gone, tells where a
-//! node that moved is to be found, and finds the others at the start. A one-way partition is invisible to it. Nobody
-//! changes ownership because of it.
+//! Gossip provides only hints and never changes ownership. Links detect a broken connection first.
+//! Gossip confirms that a node is gone, spreads address changes and discovers peers at startup. It
+//! cannot detect a one-way partition.
 //!
-//! [`core`] is the whole of it without sockets and clocks; [`task`] is the shell around it.
+//! [`core`] is the sans-I/O state machine, and [`task`] drives it.
 
 mod core;
 mod encryption;
@@ -32,52 +32,47 @@ use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
 
 pub use self::{
-    encryption::NoRandomness,
+    encryption::RngError,
     identity::{Identity, ZONE_BYTES_MAX},
     keys::{Key, Keys, SECRET_BYTES},
     settings::Settings,
 };
 
-/// Orders that may wait for the task; each is rare.
-const ORDERS_MAX: usize = 16;
-/// How long the end may take: it only sends a few packets.
-const FAREWELL_WITHIN: Duration = Duration::from_secs(2);
+/// Capacity of the task's command channel. Commands are rare.
+const COMMANDS_MAX: usize = 16;
+/// Shutdown timeout. Leaving sends only a few packets.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What gossip needs to start.
+/// Gossip configuration.
 #[derive(Debug)]
 pub struct GossipConfig {
     /// This node. A gossip address with port 0 is given the port that was bound.
     pub me: Identity,
-    /// Where to listen.
     pub bind: SocketAddr,
-    /// Where others may be found, as `host:port` of their links; names are resolved again and again.
+    /// Link addresses (`host:port`) of seed nodes. Names are resolved periodically.
     pub seeds: Vec<String>,
     /// Secrets of the cluster.
     pub keys: Keys,
     /// Id of the cluster: packets of another are refused, even under the same key.
     pub cluster_id: String,
-    /// How membership is watched.
     pub settings: Settings,
 }
 
 /// Another node, as gossip sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Which.
     pub node: NodeId,
-    /// Which life of its process.
     pub boot: Boot,
-    /// Where its links listen.
+    /// Address of the link listener.
     pub link: SocketAddr,
-    /// Where its gossip listens.
+    /// Address of the gossip socket.
     pub gossip: SocketAddr,
-    /// What it does, one bit for each role.
+    /// Bitmask of roles.
     pub roles: u8,
     /// Its failure domain.
     pub zone: String,
-    /// Its release.
     pub version: [u16; 3],
-    /// Whether it is taken for alive. A life that ended stays in the list for a day.
+    /// `false` if the node is considered down. Down members stay listed for a day.
     pub alive: bool,
 }
 
@@ -97,29 +92,24 @@ impl Member {
     }
 }
 
-/// Why gossip did not start.
+/// A failure to start gossip.
 #[derive(Debug, Error)]
 pub enum GossipError {
-    /// The socket.
     #[error("gossip cannot listen on {bind}")]
     Bind {
-        /// Where.
         bind: SocketAddr,
-        /// Why.
         source: std::io::Error,
     },
-    /// Chance.
     #[error(transparent)]
-    Random(#[from] NoRandomness),
-    /// The zone.
+    Random(#[from] RngError),
     #[error("the zone name is longer than {ZONE_BYTES_MAX} bytes")]
     Zone,
 }
 
-/// What the task is told.
-enum Order {
+/// A command for the gossip task.
+enum GossipCommand {
     Keys(Keys),
-    Places(BTreeSet<SocketAddr>),
+    Contacts(BTreeSet<SocketAddr>),
     Moved {
         link: SocketAddr,
         gossip: SocketAddr,
@@ -127,16 +117,16 @@ enum Order {
     Leave,
 }
 
-/// Gossip of this node. When it is dropped, the task ends without farewell.
+/// Handle to the gossip task. Dropping it stops the task without a leave announcement.
 pub struct Gossip {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<GossipCommand>,
     members: watch::Receiver<Vec<Member>>,
     local: SocketAddr,
     task: JoinHandle<()>,
 }
 
 impl Gossip {
-    /// Binds the socket and begins.
+    /// Binds the socket and starts the task.
     pub async fn start(config: GossipConfig) -> Result<Self, GossipError> {
         let bind = config.bind;
         let bound = |source| GossipError::Bind { bind, source };
@@ -156,9 +146,9 @@ impl Gossip {
             config.settings,
             rand::random(),
         )?;
-        let (orders, ordered) = mpsc::channel(ORDERS_MAX);
+        let (orders, ordered) = mpsc::channel(COMMANDS_MAX);
         let (shown, members) = watch::channel(Vec::new());
-        let task = tokio::spawn(task::run(task::Shell::new(
+        let task = tokio::spawn(task::run(task::GossipDriver::new(
             socket,
             core,
             config.seeds,
@@ -173,42 +163,42 @@ impl Gossip {
         })
     }
 
-    /// Where it listens.
     pub fn local_addr(&self) -> SocketAddr {
         self.local
     }
 
-    /// Every other node heard of, in the order of ids; changes when one comes, goes or moves.
+    /// Watches all known peers, ordered by ID. Updates when one joins, leaves or changes address.
     pub fn members(&self) -> watch::Receiver<Vec<Member>> {
         self.members.clone()
     }
 
-    /// Seals and opens with these keys from now on.
+    /// Replaces the encryption keys.
     pub async fn set_keys(&self, keys: Keys) {
-        self.order(Order::Keys(keys)).await;
+        self.send_command(GossipCommand::Keys(keys)).await;
     }
 
-    /// More places where members may be found, beside the seeds: the addresses of the map.
-    pub async fn set_places(&self, places: impl IntoIterator<Item = SocketAddr>) {
-        self.order(Order::Places(places.into_iter().collect()))
+    /// Sets the addresses from the cluster map, which are contacted in addition to the seeds.
+    pub async fn set_contacts(&self, places: impl IntoIterator<Item = SocketAddr>) {
+        self.send_command(GossipCommand::Contacts(places.into_iter().collect()))
             .await;
     }
 
-    /// This node is reached elsewhere from now on.
+    /// Changes this node's advertised addresses.
     pub async fn set_addresses(&self, link: SocketAddr, gossip: SocketAddr) {
-        self.order(Order::Moved { link, gossip }).await;
+        self.send_command(GossipCommand::Moved { link, gossip })
+            .await;
     }
 
-    /// Says farewell and ends: the others take this node for gone at once.
+    /// Announces that this node is leaving and stops. Peers mark it as down immediately.
     pub async fn shutdown(mut self) {
-        self.order(Order::Leave).await;
-        if timeout(FAREWELL_WITHIN, &mut self.task).await.is_err() {
+        self.send_command(GossipCommand::Leave).await;
+        if timeout(LEAVE_TIMEOUT, &mut self.task).await.is_err() {
             self.task.abort();
         }
     }
 
-    async fn order(&self, order: Order) {
-        // The task ends only with this handle; an order after that has nobody to change.
+    async fn send_command(&self, order: GossipCommand) {
+        // The task stops only with this handle, so a send error can be ignored.
         drop(self.orders.send(order).await);
     }
 }

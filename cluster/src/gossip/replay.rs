@@ -1,18 +1,18 @@
-//! Which numbers of a sender were seen already.
+//! Anti-replay window over a sender's sequence numbers.
 
-/// How far a packet may be overtaken by later ones and still be taken. Far more than a network reorders, and 128 bytes.
+/// Window size in packets. It far exceeds real reordering and takes 128 bytes.
 const SPAN: u64 = 1024;
 const WORDS: usize = 16;
 
 /// The numbers one sender has used: everything up to `highest - SPAN`, and those marked above it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Window {
+pub(super) struct ReplayWindow {
     highest: u64,
     seen: [u64; WORDS],
 }
 
-impl Window {
-    /// Whether the number was never taken before, as far as can be known: what is too old to remember counts as seen.
+impl ReplayWindow {
+    /// Returns `true` if the number is unseen. Numbers older than the window count as seen.
     pub(super) fn is_fresh(&self, number: u64) -> bool {
         if number > self.highest {
             return true;
@@ -21,7 +21,7 @@ impl Window {
     }
 
     /// Remembers a number.
-    pub(super) fn take(&mut self, number: u64) {
+    pub(super) fn accept(&mut self, number: u64) {
         if number > self.highest {
             // The bits between are of numbers a whole span ago, or never used.
             let passed = (number - self.highest).min(SPAN);
@@ -65,12 +65,12 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// No number is taken twice, and one that is new and not a span behind is always taken.
+        /// No number is accepted twice, and a new number inside the window is always accepted.
         #[test]
-        fn every_number_is_taken_once_and_late_ones_while_they_are_remembered(
+        fn each_number_inside_the_window_is_accepted_exactly_once(
             steps in prop::collection::vec((0_u64..40, any::<bool>(), 0_u64..3000), 1..400)
         ) {
-            let mut window = Window::default();
+            let mut window = ReplayWindow::default();
             let mut taken = BTreeSet::new();
             let mut front = 0_u64;
             for (forward, late, back) in steps {
@@ -88,7 +88,7 @@ mod tests {
                     prop_assert!(fresh, "{number} is refused after {highest}");
                 }
                 if fresh {
-                    window.take(number);
+                    window.accept(number);
                     taken.insert(number);
                 }
             }
@@ -97,9 +97,9 @@ mod tests {
 
     #[test]
     fn a_jump_to_the_end_of_numbers_forgets_what_was_before() {
-        let mut window = Window::default();
-        window.take(5);
-        window.take(u64::MAX);
+        let mut window = ReplayWindow::default();
+        window.accept(5);
+        window.accept(u64::MAX);
         assert!(!window.is_fresh(u64::MAX));
         assert!(window.is_fresh(u64::MAX - 1));
         assert!(!window.is_fresh(6));

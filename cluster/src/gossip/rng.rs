@@ -1,12 +1,12 @@
-//! Chance for choosing whom to probe: seeded, so that a simulation repeats.
+//! Seeded RNG for choosing probe targets, so that simulations are reproducible.
 
 use std::convert::Infallible;
 
-/// `SplitMix64`. Nothing secret hangs on it.
+/// `SplitMix64`. Not for cryptographic use.
 #[derive(Debug)]
-pub(super) struct Chance(u64);
+pub(super) struct SplitMix64(u64);
 
-impl Chance {
+impl SplitMix64 {
     pub(super) fn from_seed(seed: u64) -> Self {
         Self(seed)
     }
@@ -20,7 +20,7 @@ impl Chance {
     }
 }
 
-impl rand_core::TryRng for Chance {
+impl rand_core::TryRng for SplitMix64 {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {

@@ -1,4 +1,4 @@
-//! How membership is watched, and why so.
+//! Failure detector settings.
 
 use std::{
     num::{NonZeroU8, NonZeroUsize},
@@ -7,18 +7,19 @@ use std::{
 
 use super::wire::MESSAGE_BYTES_MAX;
 
-/// How membership is watched.
+/// SWIM timing parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// One member is probed so often.
+    /// Interval between probes.
     pub probe: Duration,
-    /// A direct answer takes no longer; then others are asked to probe it, too.
+    /// Timeout of a direct probe, after which indirect probes are sent.
     pub probe_answer: Duration,
-    /// A member that answers nobody for so long is down.
+    /// Time until a suspected member is declared down.
     pub suspicion: Duration,
-    /// Members taken for down are asked so often whether they are back.
+    /// Interval of announcements to down members.
     pub announce_to_down: Duration,
-    /// For so long after somebody (re)appeared, it is not believed when it calls others dead: it was the one cut off.
+    /// Time after a node appears during which its down reports are ignored, because it was probably
+    /// the isolated one.
     pub settle: Duration,
 }
 
@@ -35,8 +36,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The same, as foca wants it.
-    pub(super) fn of_foca(self) -> foca::Config {
+    pub(super) fn to_foca_config(self) -> foca::Config {
         let count = |n| NonZeroUsize::new(n).unwrap_or(NonZeroUsize::MIN);
         let every = |frequency, members| {
             Some(foca::PeriodicParams {

@@ -1,4 +1,4 @@
-//! The shell: one socket, one clock, one task around [`Core`].
+//! I/O driver that runs [`Core`] with a socket and a clock.
 
 use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 
@@ -9,26 +9,26 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-use super::{Member, Order, core::Core, event::Noticed, metrics::Meters};
-use crate::{LocalHealth, clock::Moment, local_health::STALL};
+use super::{GossipCommand, Member, core::Core, event::MembershipEvent, metrics::Meters};
+use crate::{LocalHealth, clock::BootInstant, local_health::STALL};
 
-/// Larger than any packet of ours; what is longer is cut, and refused.
+/// Receive buffer size. Longer packets are invalid, and are truncated and rejected.
 const RECEIVED_MAX: usize = 2048;
-/// The clock is looked at at least so often: from longer gaps the core concludes that the process was asleep.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Names of seeds may get other addresses while we run.
-const RESOLVE_EVERY: Duration = Duration::from_secs(10);
-/// How long one name may take.
-const RESOLVE_WITHIN: Duration = Duration::from_secs(5);
-/// A socket that fails does so for a reason that lasts a moment.
+/// Maximum tick interval. The core interprets long gaps as a process pause.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between DNS lookups of the seeds, whose addresses can change.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
+/// Timeout of one DNS lookup.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause after a socket error, whose cause usually persists briefly.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// Everything the task owns.
-pub(super) struct Shell {
+pub(super) struct GossipDriver {
     socket: UdpSocket,
     core: Core,
     seeds: Vec<String>,
-    orders: mpsc::Receiver<Order>,
+    orders: mpsc::Receiver<GossipCommand>,
     shown: watch::Sender<Vec<Member>>,
     meters: Meters,
     began: Instant,
@@ -36,12 +36,12 @@ pub(super) struct Shell {
     places: BTreeSet<SocketAddr>,
 }
 
-impl Shell {
+impl GossipDriver {
     pub(super) fn new(
         socket: UdpSocket,
         core: Core,
         seeds: Vec<String>,
-        orders: mpsc::Receiver<Order>,
+        orders: mpsc::Receiver<GossipCommand>,
         shown: watch::Sender<Vec<Member>>,
     ) -> Self {
         Self {
@@ -60,8 +60,8 @@ impl Shell {
         self.began.elapsed()
     }
 
-    /// Does what the core wants done.
-    async fn settle(&mut self) {
+    /// Executes the core's pending effects.
+    async fn apply_effects(&mut self) {
         let effects = self.core.effects();
         for (to, packet) in effects.send {
             match self.socket.send_to(&packet, to).await {
@@ -76,12 +76,12 @@ impl Shell {
         for (what, node) in effects.noticed {
             self.meters.noticed(what);
             match what {
-                Noticed::Up => info!(node = node.0, "gossip: node is up"),
-                Noticed::Down => warn!(node = node.0, "gossip: node is down"),
-                Noticed::Renewed => {
+                MembershipEvent::Up => info!(node = node.0, "gossip: node is up"),
+                MembershipEvent::Down => warn!(node = node.0, "gossip: node is down"),
+                MembershipEvent::Renewed => {
                     warn!("gossip: other nodes declared this node down; announcing that it is up");
                 },
-                Noticed::Again | Noticed::Doubted => {
+                MembershipEvent::Again | MembershipEvent::Doubted => {
                     debug!(node = node.0, what = what.name(), "gossip");
                 },
             }
@@ -107,41 +107,43 @@ impl Shell {
         };
         let now = self.now();
         let packet = buffer.get_mut(..length).unwrap_or_default();
-        let outcome = self.core.packet(from, packet, now);
+        let outcome = self.core.handle_packet(from, packet, now);
         if let Err(why) = outcome {
             debug!(%from, reason = why.name(), "gossip packet refused");
         }
         self.meters.received(outcome);
     }
 
-    /// A seed names where a node's links listen. Its gossip may have a port of its own, which then is the same on all nodes
-    /// as a rule: both are greeted.
+    /// Updates the contact addresses. A seed is a link address. Gossip may use another port,
+    /// usually the same on all nodes, so both ports are contacted.
     fn resolved(&mut self, seeds: &BTreeSet<SocketAddr>) {
         let port = self.core.gossip_port();
         let beside = seeds.iter().map(|seed| SocketAddr::new(seed.ip(), port));
         let mut places: BTreeSet<SocketAddr> = seeds.union(&self.places).copied().collect();
         places.extend(beside);
-        self.core.set_places(places);
+        self.core.set_contacts(places);
     }
 }
 
-/// Runs until told to leave, or until the handle is gone.
-pub(super) async fn run(mut shell: Shell) {
+/// Runs until a leave command arrives or the handle is dropped.
+pub(super) async fn run(mut shell: GossipDriver) {
     let (found, mut seeds) = watch::channel(BTreeSet::new());
     let resolving = tokio::spawn(resolve(std::mem::take(&mut shell.seeds), found));
     let mut buffer = vec![0; RECEIVED_MAX];
-    // Its own, for gossip stands without the link.
+    // A separate instance, because gossip does not depend on the link.
     let health = LocalHealth::default();
     let mut due = Duration::ZERO;
     loop {
         let now = shell.now();
         if now > due + STALL {
-            health.stalled(Moment::now());
+            health.stalled(BootInstant::now());
         }
-        shell.core.set_multiplier(health.multiplier(Moment::now()));
+        shell
+            .core
+            .set_multiplier(health.multiplier(BootInstant::now()));
         shell.core.advance(now);
-        shell.settle().await;
-        due = shell.core.due().min(now + LOOK_EVERY);
+        shell.apply_effects().await;
+        due = shell.core.due().min(now + TICK_INTERVAL);
         let wake = shell.began + due;
         tokio::select! {
             packet = shell.socket.recv_from(&mut buffer) => shell.received(packet, &mut buffer).await,
@@ -151,16 +153,16 @@ pub(super) async fn run(mut shell: Shell) {
                 shell.resolved(&seeds);
             },
             order = shell.orders.recv() => match order {
-                Some(Order::Keys(keys)) => shell.core.set_keys(keys),
-                Some(Order::Places(places)) => {
+                Some(GossipCommand::Keys(keys)) => shell.core.set_keys(keys),
+                Some(GossipCommand::Contacts(places)) => {
                     shell.places = places;
                     let seeds = seeds.borrow().clone();
                     shell.resolved(&seeds);
                 },
-                Some(Order::Moved { link, gossip }) => shell.core.moved(link, gossip),
-                Some(Order::Leave) => {
+                Some(GossipCommand::Moved { link, gossip }) => shell.core.moved(link, gossip),
+                Some(GossipCommand::Leave) => {
                     shell.core.leave();
-                    shell.settle().await;
+                    shell.apply_effects().await;
                     break;
                 },
                 None => break,
@@ -176,7 +178,7 @@ async fn resolve(seeds: Vec<String>, found: watch::Sender<BTreeSet<SocketAddr>>)
     let mut failing = vec![false; seeds.len()];
     loop {
         for ((seed, known), failing) in seeds.iter().zip(&mut known).zip(&mut failing) {
-            let looked_up = timeout(RESOLVE_WITHIN, lookup_host(seed.as_str())).await;
+            let looked_up = timeout(RESOLVE_TIMEOUT, lookup_host(seed.as_str())).await;
             match looked_up {
                 Ok(Ok(addresses)) => {
                     *known = addresses.collect();
@@ -200,6 +202,6 @@ async fn resolve(seeds: Vec<String>, found: watch::Sender<BTreeSet<SocketAddr>>)
             *shown = all;
             changed
         });
-        sleep(RESOLVE_EVERY).await;
+        sleep(RESOLVE_INTERVAL).await;
     }
 }

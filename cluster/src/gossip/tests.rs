@@ -1,4 +1,4 @@
-//! Five members in one process, with a clock and a network of ours: seeded, so that a failure repeats.
+//! Deterministic simulation of five members with a virtual clock and network.
 
 mod net;
 mod process;
@@ -7,13 +7,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use net::{Net, address};
 
-use super::{encryption::Rubbish, event::Noticed};
+use super::{encryption::PacketError, event::MembershipEvent};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SEEDS: std::ops::Range<u64> = 0..8;
 
 #[test]
-fn from_one_seed_everybody_finds_everybody() {
+fn all_nodes_discover_each_other_from_one_seed() {
     for seed in SEEDS {
         let mut net = Net::new(5, seed);
         net.until(SECOND * 10, "all see all", Net::all_see_all);
@@ -44,7 +44,7 @@ fn a_crashed_node_is_noticed_by_all() {
 }
 
 #[test]
-fn members_that_are_late_themselves_take_longer_to_call_another_dead() {
+fn overloaded_members_take_longer_to_declare_a_peer_dead() {
     for seed in SEEDS {
         let mut net = Net::formed(5, seed);
         net.set_multiplier(6);
@@ -59,7 +59,7 @@ fn members_that_are_late_themselves_take_longer_to_call_another_dead() {
 }
 
 #[test]
-fn a_node_that_was_started_again_is_back_with_its_new_life() {
+fn a_restarted_node_rejoins_with_its_new_boot() {
     for seed in SEEDS {
         let mut net = Net::formed(5, seed);
         net.crash(2);
@@ -77,10 +77,10 @@ fn a_node_that_was_started_again_is_back_with_its_new_life() {
     }
 }
 
-/// F9, G12, reliability 0.6: one node cut off for 20 s; then all are back within a bound, and nobody is taken for dead
-/// because the one that was cut off says so.
+/// F9, G12, reliability 0.6: after one node is isolated for 20 s, the cluster heals in bounded time
+/// and ignores that node's down reports.
 #[test]
-fn a_partition_heals_within_a_bound_and_without_false_news() {
+fn a_partition_heals_in_bounded_time_without_false_down_events() {
     for seed in SEEDS {
         let mut net = Net::formed(5, seed);
         let alone = BTreeSet::from([4]);
@@ -95,7 +95,7 @@ fn a_partition_heals_within_a_bound_and_without_false_news() {
         let false_news = net
             .notices
             .iter()
-            .filter(|(by, what, whom)| *by < 4 && *what == Noticed::Down && whom.0 != 5);
+            .filter(|(by, what, whom)| *by < 4 && *what == MembershipEvent::Down && whom.0 != 5);
         assert_eq!(false_news.count(), 0, "seed {seed}: {:?}", net.notices);
     }
 }
@@ -111,9 +111,9 @@ fn halves_of_a_cluster_find_each_other_again() {
     }
 }
 
-/// G12: foca alone leaves a node that lost everybody alone for ever.
+/// G12: foca alone never reconnects a fully isolated node.
 #[test]
-fn after_total_silence_everybody_finds_everybody_again() {
+fn the_cluster_recovers_from_total_packet_loss() {
     for seed in SEEDS {
         let mut net = Net::formed(5, seed);
         net.loss = 1.0;
@@ -123,9 +123,9 @@ fn after_total_silence_everybody_finds_everybody_again() {
     }
 }
 
-/// Reliability 0.5: loss is no death, and where it was taken for one, everybody is back in the end.
+/// Reliability 0.5: packet loss rarely causes false positives, and the cluster recovers from them.
 #[test]
-fn one_packet_in_twenty_lost_kills_nobody_for_long() {
+fn five_percent_packet_loss_causes_no_lasting_failures() {
     let mut news = 0;
     for seed in SEEDS {
         let mut net = Net::formed(5, seed);
@@ -135,7 +135,7 @@ fn one_packet_in_twenty_lost_kills_nobody_for_long() {
         news += net
             .notices
             .iter()
-            .filter(|(_, what, _)| *what == Noticed::Down)
+            .filter(|(_, what, _)| *what == MembershipEvent::Down)
             .count();
         net.loss = 0.0;
         net.until(SECOND * 15, "all are back", Net::all_see_all);
@@ -146,7 +146,7 @@ fn one_packet_in_twenty_lost_kills_nobody_for_long() {
 
 /// F8: a paused process finds its timers overdue when it wakes, and must not take the others for dead because of it.
 #[test]
-fn a_node_that_slept_accuses_nobody() {
+fn a_paused_node_declares_no_peer_dead() {
     for seed in SEEDS {
         let mut net = Net::formed(5, seed);
         net.pause(1);
@@ -157,7 +157,7 @@ fn a_node_that_slept_accuses_nobody() {
         let accused = net
             .notices
             .iter()
-            .filter(|(_, what, whom)| *what == Noticed::Down && whom.0 != 2);
+            .filter(|(_, what, whom)| *what == MembershipEvent::Down && whom.0 != 2);
         assert_eq!(accused.count(), 0, "seed {seed}: {:?}", net.notices);
         net.until(SECOND * 10, "it is back", Net::all_see_all);
     }
@@ -165,7 +165,7 @@ fn a_node_that_slept_accuses_nobody() {
 
 /// F29, T32: forged, replayed, cut, foreign packets change nothing.
 #[test]
-fn what_is_forged_replayed_cut_or_foreign_changes_nothing() {
+fn forged_replayed_truncated_and_foreign_packets_are_ignored() {
     let mut net = Net::formed(5, 1);
     net.record = true;
     net.run(SECOND * 5);
@@ -194,9 +194,9 @@ fn what_is_forged_replayed_cut_or_foreign_changes_nothing() {
     assert_eq!(net.notices, []);
 }
 
-/// T32: what was said to an earlier life, or was said by one, does not count after a restart of either.
+/// T32: packets to or from an earlier boot are rejected after a restart.
 #[test]
-fn packets_of_earlier_lives_change_nothing() {
+fn packets_of_earlier_boots_are_rejected() {
     let mut net = Net::formed(5, 2);
     net.record = true;
     net.run(SECOND * 5);
@@ -209,7 +209,7 @@ fn packets_of_earlier_lives_change_nothing() {
     for node in 0..5 {
         net.boot(node, 2);
     }
-    // At once, before anybody was heard: only what names the receiver's present life is taken.
+    // Even before any peer is known, only packets addressed to the current boot are accepted.
     for (to, packet) in &recorded {
         let outcome = net.inject(*to, packet);
         assert!(outcome.is_err(), "an old packet was taken by {to}");
@@ -221,17 +221,17 @@ fn packets_of_earlier_lives_change_nothing() {
 }
 
 #[test]
-fn a_hundred_thousand_packets_of_rubbish_do_no_harm() {
+fn random_packets_do_not_affect_membership() {
     let mut net = Net::formed(3, 3);
     let before = net.members(0);
     for n in 0..100_000_u64 {
-        let packet = net.rubbish(n);
+        let packet = net.random_packet(n);
         assert!(net.inject(0, &packet).is_err());
     }
     let mut refused = 0;
-    // The worst sort: well sealed by a member, and nonsense within.
+    // Worst case: authentic packets with random content.
     for n in 0..20_000_u64 {
-        let packet = net.sealed_rubbish(n);
+        let packet = net.encrypted_random_packet(n);
         refused += u32::from(net.inject(0, &packet).is_err());
     }
     assert!(refused > 10_000, "nonsense is not refused");
@@ -241,7 +241,7 @@ fn a_hundred_thousand_packets_of_rubbish_do_no_harm() {
 }
 
 #[test]
-fn a_farewell_is_noticed_at_once() {
+fn a_leave_is_detected_immediately() {
     let mut net = Net::formed(5, 4);
     net.leave(2);
     net.run(SECOND);
@@ -249,11 +249,11 @@ fn a_farewell_is_noticed_at_once() {
 }
 
 #[test]
-fn a_foreign_packet_is_told_apart() {
+fn a_packet_of_another_cluster_has_its_own_reject_reason() {
     let mut net = Net::formed(2, 5);
-    let mut foreign = Net::stranger();
-    let packet = foreign.seal(b"x").unwrap();
-    assert_eq!(net.inject(0, &packet), Err(Rubbish::Cluster));
+    let mut foreign = Net::foreign_cipher();
+    let packet = foreign.encrypt(b"x").unwrap();
+    assert_eq!(net.inject(0, &packet), Err(PacketError::Cluster));
     let address = address(0);
     assert_eq!(address.port(), 7000);
 }

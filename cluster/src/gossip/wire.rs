@@ -1,4 +1,4 @@
-//! How members are written: foca's types through mirrors of ours, bincode, and a bound.
+//! Gossip wire format: size-limited bincode over mirrors of foca's types.
 
 use bytes::{Buf, BufMut};
 use foca::{Header, Member, Message, ProbeNumber, State};
@@ -7,7 +7,8 @@ use thiserror::Error;
 
 use super::identity::{Identity, ZONE_BYTES_MAX};
 
-/// Most bytes of what foca says at once. With the seal and our own head it stays below 1,400, hence unfragmented.
+/// Maximum size of a foca message. With header and encryption, a packet stays below 1,400 bytes and
+/// is not fragmented.
 pub(super) const MESSAGE_BYTES_MAX: usize = 1300;
 
 type Bounded = bincode::config::Configuration<
@@ -18,32 +19,26 @@ type Bounded = bincode::config::Configuration<
 
 const CONFIG: Bounded = bincode::config::standard().with_limit();
 
-/// What cannot be written or read.
+/// An encoding or decoding failure.
 #[derive(Debug, Error)]
 pub(super) enum WireError {
     /// It does not fit into what is left of the packet.
     #[error("the packet is full")]
     Room,
-    /// Not what this release writes.
     #[error("cannot be decoded")]
     Content,
 }
 
-/// What one packet holds.
+/// The payload of a packet.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Content {
-    /// One of foca's, for the life `boot` of the receiver: said to an earlier life it is not for this one.
-    Member {
-        /// The receiver's life.
-        boot: u64,
-        /// Its bytes.
-        message: Vec<u8>,
-    },
-    /// "Here I am, who are you?": to an address of which no more is known, or that was silent.
+    /// A foca message, valid only for the given boot of the receiver.
+    Member { boot: u64, message: Vec<u8> },
+    /// Identity exchange with an unknown or silent address.
     Hello {
-        /// Who asks or answers.
+        /// The sender.
         me: Identity,
-        /// Whether an answer is wanted.
+        /// Requests a hello in response.
         answer: bool,
     },
 }
@@ -85,12 +80,11 @@ enum StateRow {
     Down,
 }
 
-/// Bytes of one value.
 pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>, WireError> {
     bincode::serde::encode_to_vec(value, CONFIG).map_err(|_error| WireError::Content)
 }
 
-/// One value that fills the bytes.
+/// Decodes one value. Trailing bytes are an error.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     let (value, read) =
         bincode::serde::decode_from_slice(bytes, CONFIG).map_err(|_error| WireError::Content)?;
@@ -153,7 +147,7 @@ impl foca::Codec<Identity> for Wire {
     }
 }
 
-/// Whole or not at all: foca goes on with the buffer when something did not fit.
+/// Writes all or nothing, because foca keeps using the buffer after an overflow.
 fn put(row: &impl Serialize, mut buf: impl BufMut) -> Result<(), WireError> {
     let bytes = encode(row)?;
     if bytes.len() > buf.remaining_mut() {
@@ -170,7 +164,7 @@ fn take<T: DeserializeOwned>(mut buf: impl Buf) -> Result<T, WireError> {
     Ok(row)
 }
 
-/// What serde does not know about identities.
+/// Validates the constraints that serde does not check.
 pub(super) fn check(identity: &Identity) -> Result<(), WireError> {
     if identity.zone.len() > ZONE_BYTES_MAX {
         return Err(WireError::Content);

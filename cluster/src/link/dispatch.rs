@@ -1,4 +1,4 @@
-//! Where requests of peers meet the handlers of this node.
+//! Dispatches peer requests to the local handlers.
 
 use std::{
     future::poll_fn,
@@ -12,18 +12,17 @@ use bytes::Bytes;
 use tracing::error;
 use umbel_core::ids::NodeId;
 
-use super::{BoxFuture, Handler, Service, limits::place};
+use super::{BoxFuture, Handler, Service, limits::service_index};
 
-/// What becomes of a request.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The answer.
     Done(Bytes),
-    /// Nothing was done, and why.
+    /// Rejected without being executed.
     Refused(String),
-    /// Nothing was done: too much is under way.
+    /// Not executed because too many requests are in flight.
     Busy,
-    /// The handler came to no end.
+    /// The handler did not finish.
     Unknown,
 }
 
@@ -33,15 +32,15 @@ impl From<Result<Bytes, String>> for Outcome {
     }
 }
 
-/// A request that was given to its handler.
-pub(super) enum Begun {
-    /// Answered at once.
+/// A request after its first poll.
+pub(super) enum FirstPoll {
+    /// Completed immediately.
     Ended(Outcome),
-    /// Has taken its place in the order; to be run beside others.
+    /// Still pending. It can now run concurrently with others.
     Running(BoxFuture<'static, Result<Bytes, String>>),
 }
 
-/// Tells the outcome exactly once; one that is dropped tells that nobody knows it.
+/// Sends the outcome exactly once. Dropping it reports an unknown outcome.
 pub(super) struct Reply<F: FnOnce(Outcome)>(Option<F>);
 
 impl<F: FnOnce(Outcome)> Reply<F> {
@@ -73,16 +72,16 @@ pub(super) struct Dispatch {
 impl Dispatch {
     /// Gives a service its handler, once.
     pub(super) fn serve(&self, service: Service, handler: Arc<dyn Handler>) {
-        if let Some(cell) = self.handlers.get(place(service)) {
+        if let Some(cell) = self.handlers.get(service_index(service)) {
             cell.get_or_init(|| handler);
         }
     }
 
     fn handler(&self, service: Service) -> Option<&Arc<dyn Handler>> {
-        self.handlers.get(place(service))?.get()
+        self.handlers.get(service_index(service))?.get()
     }
 
-    /// Hands a notice to its handler. `false`: there is none, or it panicked.
+    /// Passes a notification to its handler. Returns `false` if there is none or it panicked.
     pub(super) fn notice(&self, from: NodeId, service: Service, body: Bytes) -> bool {
         let Some(handler) = self.handler(service) else {
             return false;
@@ -94,17 +93,17 @@ impl Dispatch {
         told.is_ok()
     }
 
-    /// Hands a request to its handler and polls it once, so that it takes its place in the order before the next one
-    /// comes. Never waits.
-    pub(super) async fn request(&self, from: NodeId, service: Service, body: Bytes) -> Begun {
+    /// Passes a request to its handler and polls it once to preserve ordering. Never waits.
+    pub(super) async fn request(&self, from: NodeId, service: Service, body: Bytes) -> FirstPoll {
         let Some(handler) = self.handler(service) else {
-            return Begun::Ended(Outcome::Refused(format!("{service} is not available yet")));
+            return FirstPoll::Ended(Outcome::Refused(format!("{service} is not available yet")));
         };
         let started = catch_unwind(AssertUnwindSafe(|| handler.request(from, body)));
         let Ok(mut future) = started else {
             return failed(from, service);
         };
-        // Unconstrained: the reader's budget, when it is used up, would make the first poll idle and mix up the order.
+        // Unconstrained, because an exhausted coop budget would skip the first poll and break the
+        // ordering.
         let first = poll_fn(|context| {
             let mut once = pin!(tokio::task::unconstrained(&mut future));
             let polled = catch_unwind(AssertUnwindSafe(|| once.as_mut().poll(context)));
@@ -112,14 +111,14 @@ impl Dispatch {
         })
         .await;
         match first {
-            Ok(Poll::Ready(result)) => Begun::Ended(result.into()),
-            Ok(Poll::Pending) => Begun::Running(future),
+            Ok(Poll::Ready(result)) => FirstPoll::Ended(result.into()),
+            Ok(Poll::Pending) => FirstPoll::Running(future),
             Err(_) => failed(from, service),
         }
     }
 }
 
-fn failed(from: NodeId, service: Service) -> Begun {
+fn failed(from: NodeId, service: Service) -> FirstPoll {
     error!(%from, %service, "a handler panicked on a request from another node");
-    Begun::Ended(Outcome::Unknown)
+    FirstPoll::Ended(Outcome::Unknown)
 }

@@ -1,8 +1,8 @@
-//! The way in for who is not a node yet: one question and one answer, on the link's own port.
+//! Join protocol: one request and one response on the link port.
 //!
-//! The asker has no certificate and knows nothing of the cluster but the SHA-256 of its authority's certificate (it is part
-//! of the token an operator hands over). With that it makes sure that it speaks to a node of that cluster before it says
-//! anything. What is asked and granted is decided above.
+//! The joining node has no certificate. It knows only the SHA-256 of the cluster's CA certificate,
+//! from the join token, and uses it to authenticate the server before sending anything. A higher
+//! layer defines the payloads.
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -34,48 +34,38 @@ use super::{
     tls::{self, ALPN_JOIN, provider},
 };
 
-/// A token and a certificate request.
+/// Enough for a token and a CSR.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Certificates and the address book of a cluster.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// A node that joins makes one request; it may have to wait for a commit.
-const SERVE: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// Timeout for serving a join request, which may wait for a commit.
+const SERVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answers who wants to become a node. What it is asked was said by a stranger.
-pub type Joins =
+/// Handles join requests. The input is unauthenticated.
+pub type JoinCallback =
     Arc<dyn Fn(SocketAddr, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
 
-/// Why there is no answer.
+/// A failed join request.
 #[derive(Debug, ThisError)]
 pub enum JoinError {
-    /// Nobody is there, or it was not in time.
+    /// The connection failed or timed out.
     #[error("{address} cannot be reached: {why}")]
-    Unreachable {
-        /// Where.
-        address: String,
-        /// In words.
-        why: String,
-    },
-    /// Somebody is there, and is not a node of that cluster. Nothing was said to it.
+    Unreachable { address: String, why: String },
+    /// The server is not a node of the expected cluster. The request was not sent.
     #[error("{address} is not a node of the cluster that issued this token: {why}")]
-    Mistrusted {
-        /// Where.
-        address: String,
-        /// In words.
-        why: String,
-    },
-    /// It said no.
+    Mistrusted { address: String, why: String },
+    /// The cluster rejected the request.
     #[error("refused: {0}")]
     Refused(String),
 }
 
-/// Answers one question.
+/// Serves one join request.
 pub(super) async fn serve(
-    joins: &Joins,
+    joins: &JoinCallback,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     address: SocketAddr,
 ) {
-    let served = timeout(SERVE, async {
+    let served = timeout(SERVE_TIMEOUT, async {
         let question = read(&mut stream, REQUEST_BYTES_MAX).await?;
         let (granted, body) = match joins(address, question).await {
             Ok(body) => (1, body),
@@ -92,14 +82,14 @@ pub(super) async fn serve(
     }
 }
 
-/// Asks a node at `host:port` of the cluster whose authority's certificate (DER) has this SHA-256.
+/// Sends a join request to `host:port`, pinning the SHA-256 of the CA certificate (DER).
 pub async fn request(
     address: &str,
     ca_sha256: [u8; 32],
     body: Bytes,
     within: Duration,
 ) -> Result<Bytes, JoinError> {
-    let asked = timeout(within, Box::pin(ask(address, ca_sha256, body))).await;
+    let asked = timeout(within, Box::pin(send_request(address, ca_sha256, body))).await;
     asked.unwrap_or_else(|_| {
         Err(JoinError::Unreachable {
             address: address.to_owned(),
@@ -108,7 +98,7 @@ pub async fn request(
     })
 }
 
-async fn ask(address: &str, ca_sha256: [u8; 32], body: Bytes) -> Result<Bytes, JoinError> {
+async fn send_request(address: &str, ca_sha256: [u8; 32], body: Bytes) -> Result<Bytes, JoinError> {
     let unreachable = |why: &dyn fmt::Display| JoinError::Unreachable {
         address: address.to_owned(),
         why: why.to_string(),
@@ -121,7 +111,7 @@ async fn ask(address: &str, ca_sha256: [u8; 32], body: Bytes) -> Result<Bytes, J
     let stream = TcpStream::connect(address)
         .await
         .map_err(|error| unreachable(&error))?;
-    // Which of the nodes answers does not matter, so any name does.
+    // Any node may respond, so any name is acceptable.
     let name = ServerName::try_from("join.umbel.internal").map_err(|error| unreachable(&error))?;
     let connected = TlsConnector::from(Arc::new(config))
         .connect(name, stream)
@@ -133,7 +123,7 @@ async fn ask(address: &str, ca_sha256: [u8; 32], body: Bytes) -> Result<Bytes, J
     let answered = async {
         write(&mut stream, &body).await?;
         let granted = stream.read_u8().await?;
-        let body = read(&mut stream, ANSWER_BYTES_MAX).await?;
+        let body = read(&mut stream, RESPONSE_BYTES_MAX).await?;
         Ok::<_, std::io::Error>((granted, body))
     };
     match answered.await.map_err(|error| unreachable(&error))? {
@@ -151,7 +141,7 @@ async fn read(from: &mut (impl AsyncRead + Unpin), max: usize) -> std::io::Resul
         let long = format!("a message of {length} bytes is too long");
         return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, long));
     }
-    // Grows with what comes, not with what is claimed.
+    // Allocate for the bytes received, not for the claimed length.
     let mut bytes = Vec::new();
     let read = from.take(length.into()).read_to_end(&mut bytes).await?;
     if u32::try_from(read) != Ok(length) {
@@ -169,7 +159,7 @@ async fn write(into: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> std::io::Re
 
 fn pinned(ca_sha256: [u8; 32]) -> Result<ClientConfig, Error> {
     let provider = provider();
-    let verifier = Pinned {
+    let verifier = PinnedCaVerifier {
         ca_sha256,
         provider: Arc::clone(&provider),
     };
@@ -183,14 +173,14 @@ fn pinned(ca_sha256: [u8; 32]) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-/// Trusts the one authority whose certificate has this fingerprint and is shown in the chain; under it, nodes only.
+/// Accepts only node certificates whose chain contains the pinned CA.
 #[derive(Debug)]
-struct Pinned {
+struct PinnedCaVerifier {
     ca_sha256: [u8; 32],
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -1,25 +1,25 @@
-//! Bounds and times of the link. Every bound has its reason beside it.
+//! Limits and timeouts of the link.
 
 use std::time::Duration;
 
 use super::Service;
 
-/// What may wait and what may be under way, for each peer and service.
+/// Queue and concurrency limits per peer and service.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Messages that may wait to be sent. Beyond, the answer is "busy" at once: a longer queue would only make every
-    /// answer late.
+    /// Maximum queued messages. Further sends fail as busy, because a longer queue only adds
+    /// latency.
     pub queue_messages_max: usize,
     /// Bytes that may wait to be sent.
     pub queue_bytes_max: usize,
-    /// Requests that one peer may have under way in one service: what its handlers hold at the same time.
+    /// Maximum in-flight requests from one peer to one service.
     pub requests_max: usize,
     /// Bytes of the bodies of those requests.
     pub request_bytes_max: usize,
     /// One body. As much as [`crate::wire`] reads, and its format byte.
     pub body_bytes_max: usize,
-    /// How long a handler may go on after its asker has given up. Beyond, its future is dropped: a handler that is stuck
-    /// must not hold its place for ever.
+    /// Time that a handler may run after its caller timed out. The future is then dropped, so that
+    /// a stuck handler releases its slot.
     pub overtime: Duration,
 }
 
@@ -36,14 +36,14 @@ impl Default for Limits {
     }
 }
 
-/// When a link is taken for broken, and a peer for gone.
+/// Failure detection timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// A peer that says nothing for so long is unreachable.
+    /// Silence after which a peer is unreachable.
     pub silence: Duration,
-    /// A link that is down for so long makes its peer gone.
+    /// Link downtime after which a peer is gone.
     pub gone_after: Duration,
-    /// So long, if the link was reset and the peer's machine refuses each new connection: nobody is there any more.
+    /// Shorter `gone_after` for when the link was reset and new connections are refused.
     pub gone_after_refused: Duration,
 }
 
@@ -57,7 +57,7 @@ impl Default for Timing {
     }
 }
 
-/// The place of a service in an array of all.
-pub(super) const fn place(service: Service) -> usize {
+/// Index of a service in per-service arrays.
+pub(super) const fn service_index(service: Service) -> usize {
     service as usize - 1
 }

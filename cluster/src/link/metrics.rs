@@ -1,12 +1,12 @@
-//! What the link counts.
+//! Link metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 
-use super::{Service, limits::place};
+use super::{Service, limits::service_index};
 
-/// Peers this node can speak to.
+/// Connected peers.
 pub const CONNECTED: &str = "umbel_link_connected_peers";
 /// Bytes between nodes, by `direction`: in, out; before encryption.
 pub const BYTES: &str = "umbel_link_bytes_total";
@@ -16,7 +16,7 @@ pub const FRAMES: &str = "umbel_link_frames_total";
 pub const WRITES: &str = "umbel_link_writes_total";
 /// Messages that wait to be sent.
 pub const QUEUED: &str = "umbel_link_queued_messages";
-/// Messages refused because too many wait or are under way, by `service`.
+/// Messages rejected because of queue or concurrency limits, by `service`.
 pub const BUSY: &str = "umbel_link_busy_total";
 /// Links that came up.
 pub const UPS: &str = "umbel_link_ups_total";
@@ -26,7 +26,7 @@ pub const DOWNS: &str = "umbel_link_downs_total";
 /// `turned_away` (by the other side), regressed.
 pub const REFUSED: &str = "umbel_link_refused_total";
 
-/// Says what each metric means.
+/// Registers the metric descriptions.
 pub fn describe() {
     describe_gauge!(CONNECTED, "Peer nodes connected to this node");
     describe_counter!(
@@ -42,7 +42,7 @@ pub fn describe() {
     );
     describe_counter!(UPS, "Links to other nodes that were established");
     describe_counter!(DOWNS, "Links to other nodes that were lost, by reason");
-    // What appears with its first break has not risen for those who ask by how much it has.
+    // Export the series at 0, so that rate queries see the first failure.
     for reason in ["closed", "reset", "silent", "protocol", "cut"] {
         counter!(DOWNS, "reason" => reason).increment(0);
     }
@@ -52,34 +52,34 @@ pub fn describe() {
     );
 }
 
-/// Why a connection did not come to be.
+/// The reason why a connection was not established.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum Refusal {
-    /// Too many are half open.
+pub enum RejectReason {
+    /// Too many handshakes are pending.
     Limit,
-    /// TLS failed: another authority, no certificate, or no TLS at all.
+    /// TLS failed: wrong CA, no certificate, or not TLS.
     Tls,
-    /// TLS held, and what followed was not the link.
+    /// TLS succeeded, but the peer does not speak the link protocol.
     Rubbish,
-    /// It took too long.
+    /// The handshake timed out.
     Timeout,
-    /// It is not the node it should be.
+    /// The peer is not the expected node.
     Identity,
-    /// It belongs to another cluster.
+    /// The peer belongs to another cluster.
     Cluster,
     /// No common version.
     Version,
-    /// It was removed from the cluster.
+    /// The peer was removed from the cluster.
     Removed,
-    /// The other side refused us, and said why.
+    /// The peer rejected this node.
     #[strum(serialize = "turned_away")]
     Turned,
-    /// Its disk, or ours, has gone back in time. Not refused any more; the series stays for who asks for it.
+    /// A disk rollback. No longer a reason to reject, but the series remains for existing queries.
     Regressed,
 }
 
-impl Refusal {
+impl RejectReason {
     const ALL: [Self; 10] = [
         Self::Limit,
         Self::Tls,
@@ -98,7 +98,7 @@ impl Refusal {
     }
 }
 
-/// The handles, registered once for each transport: what is counted for every frame must not be looked up.
+/// Metric handles, registered once per transport to avoid a lookup per frame.
 pub(super) struct Meters {
     pub(super) bytes_in: Counter,
     pub(super) bytes_out: Counter,
@@ -109,7 +109,7 @@ pub(super) struct Meters {
     pub(super) connected: Gauge,
     pub(super) ups: Counter,
     busy: [Counter; Service::ALL.len()],
-    refused: [(Counter, AtomicU64); Refusal::ALL.len()],
+    refused: [(Counter, AtomicU64); RejectReason::ALL.len()],
 }
 
 impl Meters {
@@ -125,7 +125,7 @@ impl Meters {
             connected: gauge!(CONNECTED),
             ups: counter!(UPS),
             busy: Service::ALL.map(|service| counter!(BUSY, "service" => service.to_string())),
-            refused: Refusal::ALL.map(|reason| {
+            refused: RejectReason::ALL.map(|reason| {
                 let counter = counter!(REFUSED, "reason" => reason.name());
                 (counter, AtomicU64::new(0))
             }),
@@ -138,7 +138,7 @@ impl Meters {
         self.writes.1.fetch_add(writes, Ordering::Relaxed);
     }
 
-    /// How many writes there were.
+    /// Number of socket writes.
     #[cfg(test)]
     pub(super) fn written(&self) -> u64 {
         self.writes.1.load(Ordering::Relaxed)
@@ -146,21 +146,21 @@ impl Meters {
 
     /// Counts a message refused for load.
     pub(super) fn busy(&self, service: Service) {
-        if let Some(counter) = self.busy.get(place(service)) {
+        if let Some(counter) = self.busy.get(service_index(service)) {
             counter.increment(1);
         }
     }
 
-    /// Counts a connection that did not come to be.
-    pub(super) fn refused(&self, reason: Refusal) {
+    /// Counts a failed connection.
+    pub(super) fn refused(&self, reason: RejectReason) {
         if let Some((counter, count)) = self.refused.get(reason as usize) {
             counter.increment(1);
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// How many did not come to be.
-    pub(super) fn refusals(&self, reason: Refusal) -> u64 {
+    /// Number of connections that failed for `reason`.
+    pub(super) fn refusals(&self, reason: RejectReason) -> u64 {
         let count = self.refused.get(reason as usize);
         count.map_or(0, |(_, count)| count.load(Ordering::Relaxed))
     }

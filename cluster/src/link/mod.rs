@@ -1,7 +1,7 @@
-//! The way between nodes: requests with an answer and a deadline, and notices without one.
+//! Inter-node transport: RPCs with a timeout, and one-way notifications.
 //!
-//! [`Transport`] has two twins that pass one suite: TCP with mutual TLS, and memory. Both keep the order: what one node
-//! sends another through one service arrives in the order it was sent, while the link holds.
+//! [`Transport`] has two implementations that share a test suite: TCP with mutual TLS, and
+//! in-memory. While a link is up, messages between two nodes arrive in order per service.
 
 mod dispatch;
 pub mod join;
@@ -25,17 +25,18 @@ pub use limits::{Limits, Timing};
 
 use crate::LocalHealth;
 
-/// The election timeout of nodes that do not say theirs: the default of every release.
+/// Election timeout assumed for peers that do not advertise one. It is the default in every
+/// release.
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// A future without a name.
+/// A boxed, sendable future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Who is spoken to on the other node. The number is part of the wire format and is never reused.
+/// The target service on the peer. The discriminant is part of the wire format and is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Service {
-    /// Raft of all groups. Goes before everything else.
+    /// Raft traffic of all groups. Has the highest priority.
     Raft = 1,
     /// Membership, shard map, ownership notices.
     Control = 2,
@@ -45,12 +46,11 @@ pub enum Service {
     Broker = 4,
     /// Snapshots and backups: many bytes, on a connection of their own.
     Bulk = 5,
-    /// What operators ask of every node.
+    /// Operator requests to all nodes.
     Operator = 6,
 }
 
 impl Service {
-    /// Every service.
     pub const ALL: [Self; 6] = [
         Self::Raft,
         Self::Control,
@@ -74,25 +74,26 @@ impl fmt::Display for Service {
     }
 }
 
-/// Answers what other nodes ask of one service.
+/// Handles the messages that peers send to one service.
 ///
-/// Both calls are made in the order in which the peer sent, one at a time for each peer and service, and must not block:
-/// what takes its place in an order has to take it before `request` returns its future, or at the future's first poll,
-/// which follows at once. The futures then run side by side.
+/// Calls are made in send order, one at a time per peer and service, and must not block.
+/// Order-sensitive work must happen before `request` returns or in the future's first poll, which
+/// follows immediately. The futures then run concurrently.
 pub trait Handler: Send + Sync + 'static {
-    /// A request; an error is told to the asker as [`PeerError::Refused`].
+    /// Handles a request. The caller receives an error as [`PeerError::Refused`].
     fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
-    /// A notice that wants no answer.
+    /// Handles a one-way notification.
     fn notice(&self, from: NodeId, body: Bytes);
 }
 
-/// Speaks to other nodes.
+/// Sends messages to other nodes.
 pub trait Transport: Send + Sync + 'static {
     /// This node.
     fn me(&self) -> NodeId;
-    /// Gives a service its handler; before that, its requests are refused. Only the first call counts.
+    /// Registers a service's handler. Earlier requests are rejected. Only the first call has an
+    /// effect.
     fn serve(&self, service: Service, handler: Arc<dyn Handler>);
-    /// Asks another node. Queued before this returns, in the order of the calls.
+    /// Sends an RPC. The request is queued in call order before this returns.
     fn request(
         &self,
         to: NodeId,
@@ -100,26 +101,27 @@ pub trait Transport: Send + Sync + 'static {
         body: Bytes,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
-    /// Tells another node. `Ok` means queued: it is lost if the link breaks.
+    /// Sends a notification. `Ok` means queued. The message is lost if the link breaks.
     fn notify(&self, to: NodeId, service: Service, body: Bytes) -> Result<(), PeerError>;
-    /// Every other node of the address book and whether it can be spoken to; changes when that does. A node whose process
-    /// was started again is seen as not connected in between, or at least with another boot.
+    /// Watches the reachability of all peers in the address book. A restart shows as a disconnect,
+    /// or at least as a new boot.
     fn peers(&self) -> watch::Receiver<Vec<Peer>>;
-    /// For how long another node elects nobody else after a leader's word. It says so before its first answer.
+    /// The time for which a peer withholds its vote after hearing from a leader. The peer
+    /// advertises it before its first response.
     fn election_timeout(&self, of: NodeId) -> Duration;
-    /// How far this node can be trusted to judge the silence of others.
+    /// This node's local health, which scales silence timeouts.
     fn local_health(&self) -> &LocalHealth;
-    /// How often another node has opened its link to this one.
-    fn calls(&self, _from: NodeId) -> u64 {
+    /// Number of times the peer has connected to this node.
+    fn inbound_connects(&self, _from: NodeId) -> u64 {
         0
     }
-    /// Whether this node has to know at once which peers are silent. If not, only those are watched closely that it asks
-    /// something, and the others are found dead some seconds later.
-    fn watch_closely(&self, _is_needed: bool) {}
+    /// Enables fast failure detection for all peers. Otherwise it applies only to peers that this
+    /// node sends requests to, and other failures are detected a few seconds later.
+    fn set_fast_failure_detection(&self, _is_needed: bool) {}
 }
 
-/// Whether a body may be sent at all.
-fn fits(limits: &Limits, to: NodeId, body: &Bytes) -> Result<(), PeerError> {
+/// Checks the body against the size limit.
+fn check_body_size(limits: &Limits, to: NodeId, body: &Bytes) -> Result<(), PeerError> {
     if body.len() <= limits.body_bytes_max {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! What every twin of the link has to keep. Each test runs over TCP and over memory.
+//! Transport conformance suite. Each test runs over TCP and in memory.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use tokio::{
 use umbel_core::ids::NodeId;
 use umbel_storage::{
     PeerError,
-    nodes::{Boot, Peer, Reach},
+    nodes::{Boot, Peer, Reachability},
 };
 
 use super::{BoxFuture, Handler, Limits, Service, Timing, Transport, memory::MemoryNet};
@@ -27,27 +27,26 @@ pub(super) const A: NodeId = NodeId(1);
 pub(super) const B: NodeId = NodeId(2);
 const C: NodeId = NodeId(3);
 
-/// Longer than anything here takes; only a failure waits so long.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Generous timeout that only failing tests reach.
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A few nodes that know each other.
-pub(super) trait World: Sized {
+pub(super) trait TestNetwork: Sized {
     type Node: Transport;
 
     async fn new(limits: Limits, timing: Timing) -> Self;
-    /// Starts a node (again), known to all.
+    /// Starts or restarts a node and adds it to all address books.
     async fn node(&mut self, node: NodeId, boot: Boot) -> Arc<Self::Node>;
-    /// Kills it.
+    /// Kills a node.
     async fn stop(&mut self, node: NodeId);
-    /// Nothing gets from one to the other any more.
+    /// Blocks traffic in one direction.
     fn cut(&mut self, from: NodeId, to: NodeId);
     fn heal(&mut self);
 }
 
-/// The twin in memory.
 pub(super) struct InMemory(MemoryNet);
 
-impl World for InMemory {
+impl TestNetwork for InMemory {
     type Node = super::memory::MemoryTransport;
 
     async fn new(limits: Limits, timing: Timing) -> Self {
@@ -71,17 +70,17 @@ impl World for InMemory {
     }
 }
 
-/// Writes down what it is told; answers when it is let.
-pub(super) struct Diary {
+/// Records messages and can hold back responses.
+pub(super) struct Recorder {
     entries: Mutex<Vec<Bytes>>,
     written: Notify,
-    /// Requests wait while it is closed.
+    /// Requests block while this is `false`.
     open: watch::Sender<bool>,
     running: AtomicUsize,
     most: AtomicUsize,
 }
 
-impl Diary {
+impl Recorder {
     pub(super) fn new(open: bool) -> Arc<Self> {
         Arc::new(Self {
             entries: Mutex::default(),
@@ -97,11 +96,11 @@ impl Diary {
         self.written.notify_waiters();
     }
 
-    pub(super) fn let_go(&self) {
+    pub(super) fn release(&self) {
         self.open.send_replace(true);
     }
 
-    pub(super) async fn holds(&self, count: usize) -> Vec<Bytes> {
+    pub(super) async fn wait_for_entries(&self, count: usize) -> Vec<Bytes> {
         let reached = async {
             loop {
                 let written = self.written.notified();
@@ -112,14 +111,17 @@ impl Diary {
                 written.await;
             }
         };
-        timeout(PATIENCE, reached).await.expect("entries in time")
+        timeout(TEST_TIMEOUT, reached)
+            .await
+            .expect("entries in time")
     }
 }
 
-/// A diary as a handler: `!` is refused with its own words, `panic` panics, all else comes back.
-pub(super) struct Writes(pub(super) Arc<Diary>);
+/// A recording echo handler. A body starting with `!` is rejected with the remaining text, and
+/// `panic` panics.
+pub(super) struct RecordingHandler(pub(super) Arc<Recorder>);
 
-impl Handler for Writes {
+impl Handler for RecordingHandler {
     fn request(&self, _: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let diary = Arc::clone(&self.0);
         diary.write(body.clone());
@@ -127,7 +129,7 @@ impl Handler for Writes {
             if let Some(why) = body.strip_prefix(b"!") {
                 return Err(String::from_utf8_lossy(why).into_owned());
             }
-            assert!(&body[..] != b"panic", "as asked");
+            assert!(&body[..] != b"panic", "deliberate panic");
             let running = diary.running.fetch_add(1, Ordering::SeqCst) + 1;
             diary.most.fetch_max(running, Ordering::SeqCst);
             drop(diary.open.subscribe().wait_for(|open| *open).await);
@@ -149,56 +151,60 @@ pub(super) fn quick() -> Timing {
     }
 }
 
-/// Waits until a node sees a peer like this.
-pub(super) async fn sees(
+/// Waits until the node's view of `peer` satisfies `like`.
+pub(super) async fn wait_for_peer(
     node: &impl Transport,
     peer: NodeId,
     like: impl Fn(&Peer) -> bool,
 ) -> Peer {
     let mut peers = node.peers();
     let find = |peers: &Vec<Peer>| peers.iter().find(|p| p.node == peer && like(p)).copied();
-    let seen = timeout(PATIENCE, peers.wait_for(|peers| find(peers).is_some())).await;
+    let seen = timeout(TEST_TIMEOUT, peers.wait_for(|peers| find(peers).is_some())).await;
     let Ok(seen) = seen else {
         panic!("{peer} stays {:?}", node.peers().borrow());
     };
     find(&seen.unwrap()).unwrap()
 }
 
-pub(super) async fn reach(node: &impl Transport, peer: NodeId, reach: Reach) -> Peer {
-    sees(node, peer, |p| p.reach == reach).await
+pub(super) async fn wait_for_reach(
+    node: &impl Transport,
+    peer: NodeId,
+    reach: Reachability,
+) -> Peer {
+    wait_for_peer(node, peer, |p| p.reach == reach).await
 }
 
 fn text(words: &str) -> Bytes {
     Bytes::copy_from_slice(words.as_bytes())
 }
 
-async fn ask(
+async fn send_request(
     node: &impl Transport,
     to: NodeId,
     service: Service,
     words: &str,
 ) -> Result<Bytes, PeerError> {
-    node.request(to, service, text(words), PATIENCE).await
+    node.request(to, service, text(words), TEST_TIMEOUT).await
 }
 
-/// Two nodes that see each other; the second has a diary for every service.
-pub(super) async fn pair<W: World>(
+/// Starts two connected nodes. The second records the messages of every service.
+pub(super) async fn pair<W: TestNetwork>(
     limits: Limits,
-    diary: &Arc<Diary>,
+    diary: &Arc<Recorder>,
 ) -> (W, Arc<W::Node>, Arc<W::Node>) {
     let mut world = W::new(limits, quick()).await;
     let a = world.node(A, Boot(1)).await;
     let b = world.node(B, Boot(1)).await;
     for service in Service::ALL {
-        b.serve(service, Arc::new(Writes(Arc::clone(diary))));
+        b.serve(service, Arc::new(RecordingHandler(Arc::clone(diary))));
     }
-    reach(&*a, B, Reach::Connected).await;
-    reach(&*b, A, Reach::Connected).await;
+    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reach(&*b, A, Reachability::Connected).await;
     (world, a, b)
 }
 
-async fn what_is_sent_through_one_service_arrives_in_order<W: World>() {
-    let diary = Diary::new(true);
+async fn what_is_sent_through_one_service_arrives_in_order<W: TestNetwork>() {
+    let diary = Recorder::new(true);
     let (_world, a, _b) = pair::<W>(Limits::default(), &diary).await;
     for service in Service::ALL {
         let sent: Vec<Bytes> = (0..500).map(|i| text(&format!("{service} {i}"))).collect();
@@ -207,10 +213,10 @@ async fn what_is_sent_through_one_service_arrives_in_order<W: World>() {
             if i % 3 == 0 {
                 a.notify(B, service, body.clone()).unwrap();
             } else {
-                answers.push(a.request(B, service, body.clone(), PATIENCE));
+                answers.push(a.request(B, service, body.clone(), TEST_TIMEOUT));
             }
         }
-        assert_eq!(diary.holds(500).await, sent, "{service}");
+        assert_eq!(diary.wait_for_entries(500).await, sent, "{service}");
         for answer in answers {
             answer.await.unwrap();
         }
@@ -218,70 +224,73 @@ async fn what_is_sent_through_one_service_arrives_in_order<W: World>() {
     }
 }
 
-async fn answers_overtake_each_other<W: World>() {
-    let (_world, a, _b) = pair::<W>(Limits::default(), &Diary::new(false)).await;
-    let waits = a.request(B, Service::Fleet, text("held"), PATIENCE);
+async fn answers_overtake_each_other<W: TestNetwork>() {
+    let (_world, a, _b) = pair::<W>(Limits::default(), &Recorder::new(false)).await;
+    let waits = a.request(B, Service::Fleet, text("held"), TEST_TIMEOUT);
     assert!(matches!(
-        ask(&*a, B, Service::Fleet, "!no").await,
+        send_request(&*a, B, Service::Fleet, "!no").await,
         Err(PeerError::Refused { .. })
     ));
     drop(waits);
 }
 
-async fn a_refusal_brings_the_handlers_words<W: World>() {
-    let (_world, a, _b) = pair::<W>(Limits::default(), &Diary::new(true)).await;
-    let refused = ask(&*a, B, Service::Broker, "!not on a Sunday").await;
+async fn a_refusal_brings_the_handlers_words<W: TestNetwork>() {
+    let (_world, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let refused = send_request(&*a, B, Service::Broker, "!not on a Sunday").await;
     let why = "not on a Sunday".to_owned();
     assert_eq!(refused, Err(PeerError::Refused { node: B, why }));
 }
 
-async fn a_service_nobody_serves_refuses<W: World>() {
-    let (_world, _a, b) = pair::<W>(Limits::default(), &Diary::new(true)).await;
-    let refused = ask(&*b, A, Service::Fleet, "hello").await;
+async fn a_service_nobody_serves_refuses<W: TestNetwork>() {
+    let (_world, _a, b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let refused = send_request(&*b, A, Service::Fleet, "hello").await;
     assert!(matches!(refused, Err(PeerError::Refused { node: A, .. })));
 }
 
-async fn a_handler_that_panics_leaves_the_outcome_unknown_and_the_link_alive<W: World>() {
-    let (_world, a, _b) = pair::<W>(Limits::default(), &Diary::new(true)).await;
-    let outcome = ask(&*a, B, Service::Fleet, "panic").await;
+async fn a_handler_that_panics_leaves_the_outcome_unknown_and_the_link_alive<W: TestNetwork>() {
+    let (_world, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
+    let outcome = send_request(&*a, B, Service::Fleet, "panic").await;
     assert_eq!(outcome, Err(PeerError::Unknown(B)));
-    assert_eq!(ask(&*a, B, Service::Fleet, "still").await.unwrap(), "still");
+    assert_eq!(
+        send_request(&*a, B, Service::Fleet, "still").await.unwrap(),
+        "still"
+    );
 }
 
-async fn a_deadline_that_passes_leaves_the_outcome_unknown<W: World>() {
-    let diary = Diary::new(false);
+async fn a_deadline_that_passes_leaves_the_outcome_unknown<W: TestNetwork>() {
+    let diary = Recorder::new(false);
     let (_world, a, _b) = pair::<W>(Limits::default(), &diary).await;
     let within = Duration::from_millis(100);
     let asked = a.request(B, Service::Fleet, text("late"), within);
     assert_eq!(asked.await, Err(PeerError::Unknown(B)));
-    diary.holds(1).await;
+    diary.wait_for_entries(1).await;
 }
 
-async fn nothing_is_sent_to_who_is_not_connected<W: World>() {
-    let diary = Diary::new(true);
+async fn nothing_is_sent_to_who_is_not_connected<W: TestNetwork>() {
+    let diary = Recorder::new(true);
     let (mut world, a, _b) = pair::<W>(Limits::default(), &diary).await;
-    let nobody = ask(&*a, NodeId(77), Service::Fleet, "hello").await;
+    let nobody = send_request(&*a, NodeId(77), Service::Fleet, "hello").await;
     assert_eq!(nobody, Err(PeerError::NotConnected(NodeId(77))));
     world.stop(B).await;
-    reach(&*a, B, Reach::Gone).await;
-    let dead = ask(&*a, B, Service::Fleet, "hello").await;
+    wait_for_reach(&*a, B, Reachability::Gone).await;
+    let dead = send_request(&*a, B, Service::Fleet, "hello").await;
     assert_eq!(dead, Err(PeerError::NotConnected(B)));
     let told = a.notify(B, Service::Fleet, text("hello"));
     assert_eq!(told, Err(PeerError::NotConnected(B)));
 }
 
-async fn a_full_queue_is_busy_at_once_and_other_services_are_not<W: World>() {
+async fn a_full_queue_is_busy_at_once_and_other_services_are_not<W: TestNetwork>() {
     let limits = Limits {
         queue_messages_max: 8,
         requests_max: 2,
         ..Limits::default()
     };
-    let diary = Diary::new(false);
+    let diary = Recorder::new(false);
     let (_world, a, _b) = pair::<W>(limits, &diary).await;
     let mut waiting = Vec::new();
     let mut busy = 0;
     for i in 0..100 {
-        let mut asked = a.request(B, Service::Fleet, text(&i.to_string()), PATIENCE);
+        let mut asked = a.request(B, Service::Fleet, text(&i.to_string()), TEST_TIMEOUT);
         match timeout(Duration::ZERO, &mut asked).await {
             Ok(answer) => {
                 assert_eq!(answer, Err(PeerError::Busy(B)));
@@ -292,27 +301,27 @@ async fn a_full_queue_is_busy_at_once_and_other_services_are_not<W: World>() {
     }
     assert!((85..=92).contains(&busy), "{busy} of 100 are refused");
     assert!(matches!(
-        ask(&*a, B, Service::Raft, "!heard").await,
+        send_request(&*a, B, Service::Raft, "!heard").await,
         Err(PeerError::Refused { .. })
     ));
-    diary.let_go();
+    diary.release();
     for asked in waiting {
         asked.await.unwrap();
     }
     assert!(diary.most.load(Ordering::SeqCst) <= 2, "two at a time");
 }
 
-async fn waiting_bytes_are_bounded<W: World>() {
+async fn waiting_bytes_are_bounded<W: TestNetwork>() {
     let limits = Limits {
         queue_bytes_max: 1 << 20,
         requests_max: 1,
         ..Limits::default()
     };
-    let (_world, a, _b) = pair::<W>(limits, &Diary::new(false)).await;
+    let (_world, a, _b) = pair::<W>(limits, &Recorder::new(false)).await;
     let body = Bytes::from(vec![7; 400 << 10]);
     let mut asked = Vec::new();
     for _ in 0..10 {
-        asked.push(a.request(B, Service::Fleet, body.clone(), PATIENCE));
+        asked.push(a.request(B, Service::Fleet, body.clone(), TEST_TIMEOUT));
     }
     let mut busy = 0;
     for mut asked in asked {
@@ -322,102 +331,123 @@ async fn waiting_bytes_are_bounded<W: World>() {
     assert!(busy >= 6, "only {busy} of 10 are refused");
 }
 
-async fn a_body_above_the_limit_is_refused_before_it_is_sent<W: World>() {
-    let diary = Diary::new(true);
+async fn a_body_above_the_limit_is_refused_before_it_is_sent<W: TestNetwork>() {
+    let diary = Recorder::new(true);
     let (_world, a, _b) = pair::<W>(Limits::default(), &diary).await;
     let body = Bytes::from(vec![0; Limits::default().body_bytes_max + 1]);
-    let refused = a.request(B, Service::Bulk, body.clone(), PATIENCE).await;
+    let refused = a
+        .request(B, Service::Bulk, body.clone(), TEST_TIMEOUT)
+        .await;
     assert!(matches!(refused, Err(PeerError::Refused { node: B, .. })));
     let largest = body.slice(1..);
     assert_eq!(
-        a.request(B, Service::Bulk, largest.clone(), PATIENCE).await,
+        a.request(B, Service::Bulk, largest.clone(), TEST_TIMEOUT)
+            .await,
         Ok(largest)
     );
     assert_eq!(diary.entries.lock().len(), 1);
 }
 
-async fn a_crash_leaves_what_is_under_way_unknown_and_ends_in_gone<W: World>() {
-    let diary = Diary::new(false);
+async fn a_crash_leaves_what_is_under_way_unknown_and_ends_in_gone<W: TestNetwork>() {
+    let diary = Recorder::new(false);
     let (mut world, a, _b) = pair::<W>(Limits::default(), &diary).await;
-    let asked = a.request(B, Service::Fleet, text("held"), PATIENCE);
-    diary.holds(1).await;
+    let asked = a.request(B, Service::Fleet, text("held"), TEST_TIMEOUT);
+    diary.wait_for_entries(1).await;
     world.stop(B).await;
     assert_eq!(asked.await, Err(PeerError::Unknown(B)));
-    let peer = reach(&*a, B, Reach::Gone).await;
-    assert_eq!(peer.boot, Some(Boot(1)), "whose sessions are lost");
+    let peer = wait_for_reach(&*a, B, Reachability::Gone).await;
+    assert_eq!(
+        peer.boot,
+        Some(Boot(1)),
+        "the boot of the dead process is kept"
+    );
 }
 
-async fn a_restarted_peer_is_seen_with_its_new_boot<W: World>() {
-    let (mut world, a, _b) = pair::<W>(Limits::default(), &Diary::new(true)).await;
+async fn a_restarted_peer_is_seen_with_its_new_boot<W: TestNetwork>() {
+    let (mut world, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
     world.stop(B).await;
-    sees(&*a, B, |peer| peer.reach != Reach::Connected).await;
+    wait_for_peer(&*a, B, |peer| peer.reach != Reachability::Connected).await;
     let b = world.node(B, Boot(2)).await;
-    let diary = Diary::new(true);
-    b.serve(Service::Fleet, Arc::new(Writes(Arc::clone(&diary))));
-    let peer = reach(&*a, B, Reach::Connected).await;
+    let diary = Recorder::new(true);
+    b.serve(
+        Service::Fleet,
+        Arc::new(RecordingHandler(Arc::clone(&diary))),
+    );
+    let peer = wait_for_reach(&*a, B, Reachability::Connected).await;
     assert_eq!(peer.boot, Some(Boot(2)));
-    assert_eq!(ask(&*a, B, Service::Fleet, "again").await.unwrap(), "again");
-    assert_eq!(reach(&*b, A, Reach::Connected).await.boot, Some(Boot(1)));
+    assert_eq!(
+        send_request(&*a, B, Service::Fleet, "again").await.unwrap(),
+        "again"
+    );
+    assert_eq!(
+        wait_for_reach(&*b, A, Reachability::Connected).await.boot,
+        Some(Boot(1))
+    );
 }
 
-async fn a_one_way_cut_takes_both_directions_down_and_heals<W: World>() {
-    let diary = Diary::new(true);
+async fn a_one_way_cut_takes_both_directions_down_and_heals<W: TestNetwork>() {
+    let diary = Recorder::new(true);
     let (mut world, a, b) = pair::<W>(Limits::default(), &diary).await;
     world.cut(A, B);
-    let lost = a.request(B, Service::Fleet, text("lost"), PATIENCE);
+    let lost = a.request(B, Service::Fleet, text("lost"), TEST_TIMEOUT);
     for (node, peer) in [(&a, B), (&b, A)] {
-        sees(&**node, peer, |peer| peer.reach != Reach::Connected).await;
-        reach(&**node, peer, Reach::Gone).await;
+        wait_for_peer(&**node, peer, |peer| peer.reach != Reachability::Connected).await;
+        wait_for_reach(&**node, peer, Reachability::Gone).await;
     }
     assert_eq!(lost.await, Err(PeerError::Unknown(B)));
     assert!(diary.entries.lock().is_empty());
     world.heal();
     for (node, peer) in [(&a, B), (&b, A)] {
-        let peer = reach(&**node, peer, Reach::Connected).await;
+        let peer = wait_for_reach(&**node, peer, Reachability::Connected).await;
         assert_eq!(peer.boot, Some(Boot(1)));
     }
-    assert_eq!(ask(&*a, B, Service::Fleet, "back").await.unwrap(), "back");
+    assert_eq!(
+        send_request(&*a, B, Service::Fleet, "back").await.unwrap(),
+        "back"
+    );
 }
 
-async fn a_short_stall_loses_nothing<W: World>() {
-    let diary = Diary::new(true);
+async fn a_short_stall_loses_nothing<W: TestNetwork>() {
+    let diary = Recorder::new(true);
     let (mut world, a, _b) = pair::<W>(Limits::default(), &diary).await;
     world.cut(B, A);
-    let asked = a.request(B, Service::Fleet, text("slow"), PATIENCE);
-    diary.holds(1).await;
+    let asked = a.request(B, Service::Fleet, text("slow"), TEST_TIMEOUT);
+    diary.wait_for_entries(1).await;
     // The stall itself.
     sleep(Duration::from_millis(50)).await;
     world.heal();
     assert_eq!(asked.await.unwrap(), "slow");
 }
 
-async fn a_partition_between_two_leaves_the_third_alone<W: World>() {
-    let (mut world, a, b) = pair::<W>(Limits::default(), &Diary::new(true)).await;
+async fn a_partition_between_two_leaves_the_third_alone<W: TestNetwork>() {
+    let (mut world, a, b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
     let c = world.node(C, Boot(5)).await;
     for node in [&a, &b] {
         assert_eq!(
-            reach(&**node, C, Reach::Connected).await.boot,
+            wait_for_reach(&**node, C, Reachability::Connected)
+                .await
+                .boot,
             Some(Boot(5))
         );
     }
     world.cut(A, B);
     world.cut(B, A);
-    reach(&*a, B, Reach::Gone).await;
-    let seen: BTreeMap<NodeId, Reach> = c
+    wait_for_reach(&*a, B, Reachability::Gone).await;
+    let seen: BTreeMap<NodeId, Reachability> = c
         .peers()
         .borrow()
         .iter()
         .map(|peer| (peer.node, peer.reach))
         .collect();
-    let both = [(A, Reach::Connected), (B, Reach::Connected)];
+    let both = [(A, Reachability::Connected), (B, Reachability::Connected)];
     assert_eq!(seen, both.into_iter().collect());
 }
 
-async fn large_bodies_do_not_delay_raft<W: World>() {
-    let (_world, a, _b) = pair::<W>(Limits::default(), &Diary::new(true)).await;
+async fn large_bodies_do_not_delay_raft<W: TestNetwork>() {
+    let (_world, a, _b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
     let body = Bytes::from(vec![1; 8 << 20]);
     let bulk: Vec<_> = (0..3)
-        .map(|_| a.request(B, Service::Bulk, body.clone(), PATIENCE * 6))
+        .map(|_| a.request(B, Service::Bulk, body.clone(), TEST_TIMEOUT * 6))
         .collect();
     let bulk = tokio::spawn(async move {
         for asked in bulk {
@@ -428,7 +458,7 @@ async fn large_bodies_do_not_delay_raft<W: World>() {
     let mut beats = 0;
     while !bulk.is_finished() || beats == 0 {
         let sent = tokio::time::Instant::now();
-        ask(&*a, B, Service::Raft, "beat").await.unwrap();
+        send_request(&*a, B, Service::Raft, "beat").await.unwrap();
         slowest = slowest.max(sent.elapsed());
         beats += 1;
         sleep(Duration::from_millis(1)).await;
@@ -440,7 +470,7 @@ async fn large_bodies_do_not_delay_raft<W: World>() {
     );
 }
 
-/// Every behaviour, over one twin.
+/// Generates one test per behavior for a transport.
 macro_rules! suite {
     ($name:ident, $world:ty, $($behaviour:ident),* $(,)?) => {
         mod $name {

@@ -1,9 +1,9 @@
-//! Who may speak between nodes: mutual TLS 1.3 under the cluster's own authority.
+//! Node authentication: mutual TLS 1.3 under the cluster CA.
 //!
-//! A node's certificate carries two DNS names: its own ([`node_name`]) and its role ([`role_name`]). A dialler wants the
-//! name of the node it looks for; the other side reads from the certificate who it is that speaks. A device's
-//! certificate has neither name and is refused, whoever signed it. No session is ever resumed: each connection shows its
-//! certificate.
+//! A node certificate has two DNS names: the node's ([`node_name`]) and its role ([`role_name`]).
+//! The dialer verifies the name of the target node, and the acceptor reads the peer's ID from the
+//! certificate. A device certificate has neither name and is rejected regardless of its issuer.
+//! Session resumption is disabled, so every connection presents a certificate.
 
 use std::sync::Arc;
 
@@ -22,18 +22,19 @@ use thiserror::Error;
 use umbel_core::ids::NodeId;
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
-/// What nodes speak on the link's port.
+/// ALPN ID of the link protocol.
 pub(super) const ALPN_LINK: &[u8] = b"umbel-link/1";
-/// What speaks there who wants to become a node.
+/// ALPN ID of the join protocol, on the same port.
 pub(super) const ALPN_JOIN: &[u8] = b"umbel-join/1";
 
 const SUFFIX: &str = "umbel.internal";
 
-/// What links speak, by name: the order of a library's defaults changes between releases, and a server takes P-384 if it
-/// has it, at eight times the processor time. The last group and ciphers are for nodes of other releases.
+/// Pins the key exchange groups and cipher suites. Library defaults change between releases, and a
+/// server picks P-384 if available, at eight times the CPU cost. The last group and ciphers are for
+/// nodes of other releases.
 #[expect(
     deprecated,
-    reason = "ring has no post-quantum key exchange; the manual says so"
+    reason = "ring has no post-quantum key exchange, as documented in the manual"
 )]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
@@ -57,76 +58,70 @@ pub fn role_name(cluster_id: &str) -> String {
     format!("role-node.{cluster_id}.{SUFFIX}")
 }
 
-/// What a node shows and whom it trusts.
+/// A node's certificate, key and trusted CAs.
 pub struct Credentials {
-    /// The cluster's own authority; two while it is replaced.
+    /// The cluster CA. There are two during a rotation.
     pub ca: Vec<CertificateDer<'static>>,
-    /// This node's certificate, and what leads from it to the authority.
+    /// This node's certificate and its intermediates.
     pub chain: Vec<CertificateDer<'static>>,
-    /// Its key.
     pub key: PrivateKeyDer<'static>,
 }
 
-/// Why certificates cannot be used.
+/// Invalid link credentials.
 #[derive(Debug, Error)]
 pub enum CredentialsError {
     /// A cluster id is part of a DNS name.
     #[error("the cluster ID {0:?} is not a DNS label of lowercase letters, digits and dashes")]
     ClusterId(String),
-    /// The authority or the certificate is not usable.
+    /// The CA or the certificate is unusable.
     #[error("the certificates of the cluster link: {0}")]
     Tls(#[from] rustls::Error),
-    /// The authority cannot be used to check others.
+    /// The CA cannot be used to verify clients.
     #[error("the CA of the cluster link: {0}")]
-    Authority(#[from] rustls::server::VerifierBuilderError),
-    /// This node's certificate is another's.
+    Ca(#[from] rustls::server::VerifierBuilderError),
+    /// The certificate does not identify this node.
     #[error("this node's own certificate: {0}")]
-    Own(#[from] BearerError),
+    Own(#[from] NodeCertificateError),
 }
 
-/// Why a certificate is not that of a node.
+/// A certificate that does not identify the expected node.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum BearerError {
-    /// There is none, or it is damaged.
+pub enum NodeCertificateError {
+    /// The certificate is missing or malformed.
     #[error("there is no readable certificate")]
     Unreadable,
-    /// A device, a server or a user, perhaps.
+    /// The node role is missing, as in a device, server or user certificate.
     #[error("the certificate does not have the node role of cluster {0}")]
     Role(String),
-    /// It has the role and no name, or several.
+    /// The certificate has no node name, or several.
     #[error("the certificate does not name exactly one node of cluster {0}")]
     Name(String),
-    /// It is a node's, but not this one's.
+    /// The certificate belongs to another node.
     #[error("the certificate is for node {found}, not for node {wanted}")]
-    Other {
-        /// Whose it is.
-        found: NodeId,
-        /// Whose it should be.
-        wanted: NodeId,
-    },
+    Other { found: NodeId, wanted: NodeId },
 }
 
-/// Both sides' settings.
-pub(super) struct Sides {
+/// Client and server TLS configurations.
+pub(super) struct TlsConfigs {
     pub(super) client: Arc<ClientConfig>,
-    /// For asking an address which node is there: nothing is shown, and nothing is said.
+    /// For identifying the node at an address. Presents no certificate and sends no data.
     pub(super) seek: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
-    /// For those who have no certificate yet: nothing is asked of them, and nothing is believed.
+    /// For joining nodes, which are unauthenticated and untrusted.
     pub(super) join: Arc<ServerConfig>,
 }
 
-impl Sides {
-    /// Checks that the certificate is this node's, and makes settings of it.
+impl TlsConfigs {
+    /// Checks that the certificate belongs to this node and builds the configurations.
     pub(super) fn new(
         credentials: &Credentials,
         cluster_id: &str,
         me: NodeId,
     ) -> Result<Self, CredentialsError> {
         check_cluster_id(cluster_id)?;
-        let found = bearer(&credentials.chain, cluster_id)?;
+        let found = extract_node_id(&credentials.chain, cluster_id)?;
         if found != me {
-            return Err(BearerError::Other { found, wanted: me }.into());
+            return Err(NodeCertificateError::Other { found, wanted: me }.into());
         }
         let provider = provider();
         let mut roots = RootCertStore::empty();
@@ -157,13 +152,13 @@ impl Sides {
             client: Arc::new(client),
             seek: Arc::new(seek),
             server: Arc::new(no_tickets(server, ALPN_LINK)),
-            join: Arc::new(join_side(provider, credentials)?),
+            join: Arc::new(join_server_config(provider, credentials)?),
         })
     }
 }
 
-/// Who joins knows nothing but the authority's fingerprint: it gets the authority in the chain.
-fn join_side(
+/// Includes the CA in the chain, because a joining node knows only its fingerprint.
+fn join_server_config(
     provider: Arc<CryptoProvider>,
     credentials: &Credentials,
 ) -> Result<ServerConfig, rustls::Error> {
@@ -186,25 +181,25 @@ fn no_tickets(mut config: ServerConfig, protocol: &[u8]) -> ServerConfig {
     config
 }
 
-/// What a dialler wants to be shown.
-pub(super) fn wanted(cluster_id: &str, node: NodeId) -> Option<ServerName<'static>> {
+/// The server name that identifies `node`.
+pub(super) fn node_server_name(cluster_id: &str, node: NodeId) -> Option<ServerName<'static>> {
     ServerName::try_from(node_name(cluster_id, node)).ok()
 }
 
-/// What who asks for any node of a cluster wants to be shown.
-pub(super) fn any_node(cluster_id: &str) -> Option<ServerName<'static>> {
+/// The server name that matches any node of the cluster.
+pub(super) fn role_server_name(cluster_id: &str) -> Option<ServerName<'static>> {
     ServerName::try_from(role_name(cluster_id)).ok()
 }
 
-/// Whose certificate it is, once its signatures are checked.
-pub(super) fn bearer(
+/// Extracts the node ID from an already verified chain.
+pub(super) fn extract_node_id(
     chain: &[CertificateDer<'_>],
     cluster_id: &str,
-) -> Result<NodeId, BearerError> {
-    let names = names(chain.first().ok_or(BearerError::Unreadable)?)?;
+) -> Result<NodeId, NodeCertificateError> {
+    let names = names(chain.first().ok_or(NodeCertificateError::Unreadable)?)?;
     let role = role_name(cluster_id);
     if !names.contains(&role) {
-        return Err(BearerError::Role(cluster_id.to_owned()));
+        return Err(NodeCertificateError::Role(cluster_id.to_owned()));
     }
     let mut nodes = names.iter().filter_map(|name| {
         let number = name.strip_prefix("node-")?.split('.').next()?;
@@ -213,21 +208,21 @@ pub(super) fn bearer(
     });
     match (nodes.next(), nodes.next()) {
         (Some(node), None) => Ok(node),
-        _ => Err(BearerError::Name(cluster_id.to_owned())),
+        _ => Err(NodeCertificateError::Name(cluster_id.to_owned())),
     }
 }
 
-/// Whether a certificate is that of some node of some cluster.
+/// Returns `true` for a node certificate of any cluster.
 pub(super) fn is_node(certificate: &CertificateDer<'_>) -> bool {
     names(certificate).is_ok_and(|names| names.iter().any(|name| name.starts_with("role-node.")))
 }
 
-fn names(certificate: &CertificateDer<'_>) -> Result<Vec<String>, BearerError> {
+fn names(certificate: &CertificateDer<'_>) -> Result<Vec<String>, NodeCertificateError> {
     let Ok((_, parsed)) = parse_x509_certificate(certificate) else {
-        return Err(BearerError::Unreadable);
+        return Err(NodeCertificateError::Unreadable);
     };
     let Ok(names) = parsed.subject_alternative_name() else {
-        return Err(BearerError::Unreadable);
+        return Err(NodeCertificateError::Unreadable);
     };
     let names = names.map_or(&[][..], |extension| &extension.value.general_names);
     let texts = names.iter().filter_map(|name| {
@@ -240,7 +235,7 @@ fn names(certificate: &CertificateDer<'_>) -> Result<Vec<String>, BearerError> {
     Ok(texts.collect())
 }
 
-/// Whether a cluster id fits into a name.
+/// Checks that the cluster ID is a valid DNS label.
 fn check_cluster_id(cluster_id: &str) -> Result<(), CredentialsError> {
     let fits = (1..=63).contains(&cluster_id.len())
         && cluster_id

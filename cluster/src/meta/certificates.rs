@@ -1,6 +1,7 @@
-//! Certificates of nodes, and the authority that signs them.
+//! Node certificates and the cluster CA.
 //!
-//! The authority's key is a row of the meta group: every node may let another one in, as long as the group agrees.
+//! The CA key is stored in the meta group, so any node can admit a new one once the group has
+//! committed the join.
 
 use std::time::Duration;
 
@@ -15,37 +16,37 @@ use thiserror::Error;
 use time::OffsetDateTime;
 use umbel_core::{
     certificates,
-    cluster::{Authority, ClusterId, Secret},
+    cluster::{ClusterCa, ClusterId, Secret},
     ids::NodeId,
     time::Timestamp,
 };
 use x509_parser::parse_x509_certificate;
 
-/// Clocks of nodes differ: a fresh certificate must not look as if from the future.
+/// Allowance for clock skew, so that a new certificate is valid immediately.
 const BACKDATE: Duration = Duration::from_hours(1);
 const DAY: Duration = Duration::from_hours(24);
-/// As long as a machine does: what ends it is removal. A node renews it when two thirds are over, so one that was off for three
-/// years comes back.
-const NODE_LIVES: Duration = DAY.saturating_mul(3650);
-/// The authority outlives what it signs.
-const AUTHORITY_LIVES: Duration = DAY.saturating_mul(7300);
+/// Covers a machine's lifetime, since removal is what revokes access. Nodes renew after two thirds,
+/// so a node can be off for three years.
+const NODE_VALIDITY: Duration = DAY.saturating_mul(3650);
+/// The CA outlives the certificates that it signs.
+const CA_VALIDITY: Duration = DAY.saturating_mul(7300);
 
-/// Why a certificate was not made.
+/// A failure to create a certificate.
 #[derive(Debug, Error)]
 #[error("certificate: {0}")]
 pub struct CertificateError(#[from] rcgen::Error);
 
-/// A private key and what others may know of it.
+/// A key pair.
 #[derive(Debug)]
 pub(super) struct Key {
     /// PKCS #8, DER.
     pub(super) secret: Secret,
-    /// The public key, as a certificate shows it (DER).
+    /// `SubjectPublicKeyInfo`, DER.
     pub(super) public: Vec<u8>,
 }
 
-/// A new key (P-256).
-pub(super) fn key() -> Result<Key, CertificateError> {
+/// Generates a P-256 key pair.
+pub(super) fn generate_key() -> Result<Key, CertificateError> {
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     Ok(Key {
         public: pair.subject_public_key_info(),
@@ -53,30 +54,33 @@ pub(super) fn key() -> Result<Key, CertificateError> {
     })
 }
 
-/// The public half of a key that was kept.
-pub(super) fn public(secret: &Secret) -> Result<Vec<u8>, CertificateError> {
+/// Derives the public key of a stored private key.
+pub(super) fn derive_public_key(secret: &Secret) -> Result<Vec<u8>, CertificateError> {
     let pair = KeyPair::try_from(secret.expose())?;
     Ok(pair.subject_public_key_info())
 }
 
-/// A new authority.
-pub(super) fn authority(cluster: ClusterId, now: Timestamp) -> Result<Authority, CertificateError> {
+/// Generates a self-signed cluster CA.
+pub(super) fn generate_ca(
+    cluster: ClusterId,
+    now: Timestamp,
+) -> Result<ClusterCa, CertificateError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(&format!("umbel cluster {cluster}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    bound(&mut params, now, AUTHORITY_LIVES);
+    set_validity_and_serial(&mut params, now, CA_VALIDITY);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.self_signed(&key)?;
-    Ok(Authority {
+    Ok(ClusterCa {
         certificate: certificate.der().to_vec(),
         key: Secret::new(key.serialize_der()),
     })
 }
 
-/// The certificate of a node, for the public key it showed. Nothing else of what it says is signed.
+/// Issues a node certificate. The public key is the only input taken from the node.
 pub(super) fn issue(
-    authority: &Authority,
+    authority: &ClusterCa,
     cluster: ClusterId,
     node: NodeId,
     public: &[u8],
@@ -99,12 +103,12 @@ pub(super) fn issue(
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
     params.use_authority_key_identifier_extension = true;
-    bound(&mut params, now, NODE_LIVES);
+    set_validity_and_serial(&mut params, now, NODE_VALIDITY);
     let signed = params.signed_by(&public, &issuer)?;
     Ok(signed.der().to_vec())
 }
 
-/// From when on a certificate is to be renewed.
+/// The time at which a certificate is due for renewal.
 pub(super) fn renewal_due(certificate: &[u8]) -> Result<Timestamp, CertificateError> {
     let parsed = parse_x509_certificate(certificate);
     let (_, parsed) = parsed.map_err(|_damaged| rcgen::Error::CouldNotParseCertificate)?;
@@ -120,7 +124,7 @@ pub(super) fn renewal_due(certificate: &[u8]) -> Result<Timestamp, CertificateEr
     ))
 }
 
-/// What a link checks a node's certificate for: its place in the cluster, and that it is a node at all.
+/// The DNS names that the link verifies: node identity and node role.
 fn names(cluster: ClusterId, node: NodeId) -> [String; 2] {
     [
         format!("node-{node}.{cluster}.umbel.internal"),
@@ -136,7 +140,7 @@ fn subject(name: &str) -> DistinguishedName {
 
 /// Validity and a random serial number (RFC 5280, 4.1.2.2: positive, at most 20 octets); rcgen's defaults are valid from
 /// 1975 to 4096.
-fn bound(params: &mut CertificateParams, now: Timestamp, lives: Duration) {
+fn set_validity_and_serial(params: &mut CertificateParams, now: Timestamp, lives: Duration) {
     let start = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(now.seconds());
     params.not_before = start - BACKDATE;
     params.not_after = start + lives;

@@ -1,4 +1,4 @@
-//! A command's way to the leader, and what the leader does with it.
+//! Forwards commands to the meta leader and executes them there.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,79 +8,83 @@ use umbel_core::{
     cluster::{Command, Outcome, Request, RequestId, decide},
     ids::{NodeId, ShardId},
 };
-use umbel_storage::{PeerError, nodes::Reach};
+use umbel_storage::{PeerError, nodes::Reachability};
 
 use super::{
-    messages::{Answer, Ask},
+    messages::{MetaRequest, MetaResponse},
     rows,
     service::{Inner, MetaError},
 };
 
-/// How long a command is tried: longer than an election with a node that died.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How long one node may take for its answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// Before the next node is asked.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Total retry time for a command. Longer than an election after a node failure.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of one attempt.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay between attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// What one attempt came to.
+/// The result of one attempt.
 enum Attempt {
-    /// By whoever leads.
-    Answered(Answer),
-    /// Nothing was changed; this one may lead.
-    Elsewhere(Option<NodeId>),
-    /// Maybe something was changed; asking again under the same name is safe.
+    /// The leader responded.
+    Answered(MetaResponse),
+    /// Nothing was changed. Carries a leader hint.
+    Redirect(Option<NodeId>),
+    /// The command may have been applied. A retry with the same request ID is safe.
     Unknown,
 }
 
-/// A command with a name of its own.
-pub(super) fn named(command: Command) -> Request {
+/// Assigns a random request ID to a command.
+pub(super) fn with_request_id(command: Command) -> Request {
     let id = RequestId(rand::rng().random());
     Request { id, command }
 }
 
 impl Inner {
-    /// Has a command decided by whoever leads.
+    /// Submits a command to the meta leader.
     pub(super) async fn submit(self: &Arc<Self>, command: Command) -> Result<Outcome, MetaError> {
-        self.submit_named(named(command)).await
+        self.submit_request(with_request_id(command)).await
     }
 
-    /// The same for one that has its name.
-    pub(super) async fn submit_named(
+    /// Submits a command that already has a request ID.
+    pub(super) async fn submit_request(
         self: &Arc<Self>,
         request: Request,
     ) -> Result<Outcome, MetaError> {
-        let ask = Ask::Command(request);
-        let Answer::Decided(decided) = self.ask_leader(&ask).await? else {
-            // An answer to another question.
+        let ask = MetaRequest::Command(request);
+        let MetaResponse::Decided(decided) = self.call_leader(&ask).await? else {
+            // Unexpected response type.
             return Err(MetaError::Unknown);
         };
         decided.map_err(MetaError::Rejected)
     }
 
-    /// Asks whoever leads, again and again for a few seconds. What is asked has to bear being asked twice.
-    pub(super) async fn ask_leader(self: &Arc<Self>, ask: &Ask) -> Result<Answer, MetaError> {
-        let until = Instant::now() + PATIENCE;
+    /// Sends a request to the meta leader, retrying for a few seconds. The request must be
+    /// idempotent.
+    pub(super) async fn call_leader(
+        self: &Arc<Self>,
+        ask: &MetaRequest,
+    ) -> Result<MetaResponse, MetaError> {
+        let until = Instant::now() + COMMAND_TIMEOUT;
         let mut hint = None;
         let mut unknown = false;
         for turn in 0.. {
-            let Some(target) = self.whom_to_ask(hint.take(), turn) else {
-                tokio::time::sleep(PAUSE).await;
+            let Some(target) = self.pick_target(hint.take(), turn) else {
+                tokio::time::sleep(RETRY_DELAY).await;
                 if Instant::now() >= until {
                     break;
                 }
                 continue;
             };
             match self.attempt(target, ask).await {
-                Attempt::Answered(Answer::Failed(why)) => return Err(MetaError::Failed(why)),
+                Attempt::Answered(MetaResponse::Failed(why)) => return Err(MetaError::Failed(why)),
                 Attempt::Answered(answer) => return Ok(answer),
-                Attempt::Elsewhere(leader) => hint = leader.filter(|leader| *leader != target),
+                Attempt::Redirect(leader) => hint = leader.filter(|leader| *leader != target),
                 Attempt::Unknown => unknown = true,
             }
             if Instant::now() >= until {
                 break;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Err(if unknown {
             MetaError::Unknown
@@ -89,8 +93,8 @@ impl Inner {
         })
     }
 
-    /// This node if it leads, then whoever is said to lead, then everybody in turn.
-    fn whom_to_ask(&self, hint: Option<NodeId>, turn: usize) -> Option<NodeId> {
+    /// Picks this node if it leads, else the presumed leader, else the peers round-robin.
+    fn pick_target(&self, hint: Option<NodeId>, turn: usize) -> Option<NodeId> {
         if self.leads() {
             return Some(self.me);
         }
@@ -98,7 +102,7 @@ impl Inner {
             let owner = self.nodes.owner(ShardId::META).map(|owner| owner.node);
             owner.or_else(|| self.groups.leader(ShardId::META))
         };
-        // What is known may be old: every other turn somebody else is asked.
+        // The known leader may be stale, so every second attempt tries another peer.
         let known = if turn.is_multiple_of(2) {
             known()
         } else {
@@ -107,7 +111,7 @@ impl Inner {
         let peers = self.transport.peers().borrow().clone();
         let up: Vec<NodeId> = peers
             .iter()
-            .filter(|peer| peer.reach == Reach::Connected)
+            .filter(|peer| peer.reach == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
         hint.or(known)
@@ -115,69 +119,75 @@ impl Inner {
             .or_else(|| up.get(turn / 2 % up.len().max(1)).copied())
     }
 
-    async fn attempt(self: &Arc<Self>, target: NodeId, ask: &Ask) -> Attempt {
+    async fn attempt(self: &Arc<Self>, target: NodeId, ask: &MetaRequest) -> Attempt {
         let answer = if target == self.me {
             self.decide(ask).await
         } else {
-            match self.ask(target, ask, ANSWER_WITHIN).await {
+            match self.call(target, ask, ATTEMPT_TIMEOUT).await {
                 Ok(answer) => answer,
                 Err(PeerError::Unknown(_)) => return Attempt::Unknown,
                 Err(error) => {
                     tracing::debug!(%error, "command rejected");
-                    return Attempt::Elsewhere(None);
+                    return Attempt::Redirect(None);
                 },
             }
         };
         match answer {
-            Answer::Decided(_)
-            | Answer::Catalog(_)
-            | Answer::CatalogRevision(_)
-            | Answer::Done
-            | Answer::Revoked(_)
-            | Answer::Failed(_) => Attempt::Answered(answer),
-            Answer::NotLeader(leader) => Attempt::Elsewhere(leader),
-            Answer::Unknown | Answer::Observed(_) => Attempt::Unknown,
+            MetaResponse::Decided(_)
+            | MetaResponse::Catalog(_)
+            | MetaResponse::CatalogRevision(_)
+            | MetaResponse::Done
+            | MetaResponse::Revoked(_)
+            | MetaResponse::Failed(_) => Attempt::Answered(answer),
+            MetaResponse::NotLeader(leader) => Attempt::Redirect(leader),
+            MetaResponse::Unknown | MetaResponse::Observed(_) => Attempt::Unknown,
         }
     }
 
-    /// Decides what only the leader can, if this node leads.
-    async fn decide(self: &Arc<Self>, ask: &Ask) -> Answer {
+    /// Handles a leader-only request locally.
+    async fn decide(self: &Arc<Self>, ask: &MetaRequest) -> MetaResponse {
         match ask {
-            Ask::Command(request) => self.command(request).await,
-            Ask::Catalog(_) | Ask::CatalogRevision | Ask::Uses(_) | Ask::Seal => {
-                self.catalog.answer(ask).await
+            MetaRequest::Command(request) => self.command(request).await,
+            MetaRequest::Catalog(_)
+            | MetaRequest::CatalogRevision
+            | MetaRequest::Uses(_)
+            | MetaRequest::Seal => self.catalog.handle_request(ask).await,
+            MetaRequest::Revoke(orders) => self.revocations.decide(orders.clone()).await,
+            MetaRequest::Observe | MetaRequest::Order { .. } => {
+                MetaResponse::Failed("no decision".to_owned())
             },
-            Ask::Revoke(orders) => self.revocations.decide(orders.clone()).await,
-            Ask::Observe | Ask::Order { .. } => Answer::Failed("no decision".to_owned()),
         }
     }
 
     /// Decides a command, if this node leads.
-    pub(super) async fn command(self: &Arc<Self>, request: &Request) -> Answer {
-        let decided = self.command_in_turn(request).await;
+    pub(super) async fn command(self: &Arc<Self>, request: &Request) -> MetaResponse {
+        let decided = self.command_with_lock(request).await;
         decided.unwrap_or_else(|refused| refused)
     }
 
-    async fn command_in_turn(self: &Arc<Self>, request: &Request) -> Result<Answer, Answer> {
-        let mut turn = self.desk.turn(self.groups.as_ref()).await?;
-        let failed = |error: rows::RowError| Answer::Failed(error.to_string());
+    async fn command_with_lock(
+        self: &Arc<Self>,
+        request: &Request,
+    ) -> Result<MetaResponse, MetaResponse> {
+        let mut turn = self.desk.acquire(self.groups.as_ref()).await?;
+        let failed = |error: rows::RowError| MetaResponse::Failed(error.to_string());
         let map = rows::read(self.groups.as_ref()).map_err(failed)?;
         let decision = match decide(&map, request, (self.config.clock)()) {
             Ok(decision) => decision,
-            Err(rejected) => return Ok(turn.still(Answer::Decided(Err(rejected)))),
+            Err(rejected) => return Ok(turn.if_still_leader(MetaResponse::Decided(Err(rejected)))),
         };
         if decision.rows.is_empty() {
-            return Ok(turn.still(Answer::Decided(Ok(decision.outcome))));
+            return Ok(turn.if_still_leader(MetaResponse::Decided(Ok(decision.outcome))));
         }
         if let Command::Remove { node, .. } = request.command
-            && let Some(refused) = self.needed(&map, &decision, node).await
+            && let Some(refused) = self.check_removal(&map, &decision, node).await
         {
-            return Ok(turn.still(refused));
+            return Ok(turn.if_still_leader(refused));
         }
         let writes: Result<Vec<_>, _> = decision.rows.iter().map(rows::write).collect();
         let writes = writes.map_err(failed)?;
         turn.propose(writes).await?;
         self.refresh();
-        Ok(Answer::Decided(Ok(decision.outcome)))
+        Ok(MetaResponse::Decided(Ok(decision.outcome)))
     }
 }

@@ -1,9 +1,10 @@
-//! The driver: on the node that leads the meta group, brings the groups to where the map says, and the map to say where
-//! they should be.
+//! Placement reconciler on the meta leader. It updates the map's target placement and moves the
+//! groups toward it.
 //!
-//! It looks, lets [`placement`](umbel_core::placement) say what to do now, has that done, and looks again. It remembers
-//! nothing that matters: how long something has been as it is only decides when comfort is worth a move. Orders carry the
-//! leader's term and the row's epoch, so that what an older leader wanted is refused.
+//! Each round observes the nodes, asks [`placement`](umbel_core::placement) for the next steps and
+//! executes them. Its only state is how long things have been stable, which times optional
+//! rebalancing. Orders are fenced by the leader's term and the row's epoch, so nodes reject those
+//! of an older leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,44 +20,46 @@ use tokio::{
 use umbel_core::{
     cluster::{ClusterMap, Command},
     ids::{NodeId, ShardId, Term},
-    placement::{GroupSeen, Limits, NodeSeen, Observed, Step, moving, next_steps, target},
+    placement::{Limits, Observed, ObservedGroup, ObservedNode, Step, moving, next_steps, target},
 };
-use umbel_storage::nodes::Reach;
+use umbel_storage::nodes::Reachability;
 
 use super::{
-    messages::{Answer, Ask, Fence, Holding, Led, Order},
+    messages::{Fence, LeaderReport, MetaRequest, MetaResponse, NodeReport, Order},
     service::Inner,
 };
 use crate::metrics::{MOVING, NODES, ORDERS};
 
-/// How often the driver looks. A failover does not wait for it; a newcomer and a drain do.
-const LOOK_EVERY: Duration = Duration::from_millis(400);
-/// How long a node may take to say what it holds: it looks into its memory.
-const OBSERVE_WITHIN: Duration = Duration::from_secs(1);
-/// How long an order may take. A change of members waits for a copy; what is not done then is ordered again.
-const ORDER_WITHIN: Duration = Duration::from_secs(30);
-/// Orders under way at once: each is a little work for one node, and a shard has one at a time.
+/// Interval between rounds. It delays joins and drains, but not failovers.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(400);
+/// Timeout for a node's report, which is served from memory.
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of an order. A membership change waits for a replica to catch up. Unfinished orders are
+/// reissued.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum concurrent orders. Each is a small task for one node, which gets one at a time per
+/// shard.
 const ORDERS_MAX: usize = 16;
 
 /// A slow disk has to be slower than the others' by this factor for its shards to leave.
-const MUCH_SLOWER: u64 = 3;
+const SLOW_DISK_FACTOR: u64 = 3;
 
-/// How long something has been as it is.
+/// Tracks how long each node and group has been unchanged.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct StabilityTracker {
     nodes: BTreeMap<NodeId, (bool, Instant)>,
-    groups: BTreeMap<ShardId, (Shape, Instant)>,
+    groups: BTreeMap<ShardId, (GroupShape, Instant)>,
 }
 
-/// What of a group has to stay for it to be called stable.
+/// The properties that must be unchanged for a group to count as stable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Shape {
+struct GroupShape {
     leader: NodeId,
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
 }
 
-impl Memory {
+impl StabilityTracker {
     fn node(&mut self, node: NodeId, up: bool, now: Instant) -> Duration {
         let known = self.nodes.entry(node).or_insert((up, now));
         if known.0 != up {
@@ -65,7 +68,7 @@ impl Memory {
         now.duration_since(known.1)
     }
 
-    fn group(&mut self, shard: ShardId, shape: Shape, now: Instant) -> Duration {
+    fn group(&mut self, shard: ShardId, shape: GroupShape, now: Instant) -> Duration {
         let known = self
             .groups
             .entry(shard)
@@ -77,17 +80,17 @@ impl Memory {
     }
 }
 
-/// Drives while this node leads.
+/// Runs the reconciler whenever this node is the meta leader.
 pub(super) async fn drive(inner: Arc<Inner>) {
-    let mut ticks = interval(LOOK_EVERY);
+    let mut ticks = interval(RECONCILE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut memory = Memory::default();
+    let mut memory = StabilityTracker::default();
     let mut orders = Orders::default();
     loop {
         ticks.tick().await;
         orders.reap();
         let Some(term) = inner.groups.term(ShardId::META) else {
-            memory = Memory::default();
+            memory = StabilityTracker::default();
             record(0, 0, 0);
             continue;
         };
@@ -106,15 +109,15 @@ pub(super) async fn drive(inner: Arc<Inner>) {
         let up = observed.nodes.values().filter(|seen| seen.up).count();
         record(moving(&map, &observed), up, observed.nodes.len() - up);
         for step in steps {
-            take(&inner, &map, term, &mut orders, step).await;
+            execute_step(&inner, &map, term, &mut orders, step).await;
         }
-        if map.has_spent_key((inner.config.clock)()) {
+        if map.has_retired_key((inner.config.clock)()) {
             decide(&inner, Command::ForgetGossipKeys).await;
         }
     }
 }
 
-/// Orders under way, by their group and node.
+/// In-flight orders, by shard and node.
 #[derive(Default)]
 struct Orders {
     tasks: JoinSet<(ShardId, NodeId)>,
@@ -134,34 +137,41 @@ impl Orders {
         }
     }
 
-    fn give(&mut self, inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence, order: Order) {
+    fn dispatch(
+        &mut self,
+        inner: &Arc<Inner>,
+        to: NodeId,
+        shard: ShardId,
+        fence: Fence,
+        order: Order,
+    ) {
         if self.tasks.len() >= ORDERS_MAX || !self.busy.insert((shard, to)) {
             return;
         }
         let inner = Arc::clone(inner);
         self.tasks.spawn(async move {
-            carry_out(&inner, to, shard, fence, order).await;
+            send_order(&inner, to, shard, fence, order).await;
             (shard, to)
         });
     }
 }
 
-async fn carry_out(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence, order: Order) {
+async fn send_order(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence, order: Order) {
     let kind = order.kind();
     tracing::debug!(%shard, node = to.0, kind, "sending an order");
     let answer = if to == inner.me {
-        Ok(inner.obey(fence, shard, order).await)
+        Ok(inner.execute_order(fence, shard, order).await)
     } else {
-        let ask = Ask::Order {
+        let ask = MetaRequest::Order {
             fence,
             shard,
             order,
         };
-        inner.ask(to, &ask, ORDER_WITHIN).await
+        inner.call(to, &ask, ORDER_TIMEOUT).await
     };
     let outcome = match answer {
-        Ok(Answer::Done) => "done",
-        Ok(Answer::Failed(why)) => {
+        Ok(MetaResponse::Done) => "done",
+        Ok(MetaResponse::Failed(why)) => {
             tracing::debug!(%shard, node = to.0, kind, %why, "an order failed");
             "failed"
         },
@@ -174,8 +184,14 @@ async fn carry_out(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence,
     counter!(ORDERS, "order" => kind, "outcome" => outcome).increment(1);
 }
 
-/// Has one step done, or begun.
-async fn take(inner: &Arc<Inner>, map: &ClusterMap, term: Term, orders: &mut Orders, step: Step) {
+/// Executes or starts one placement step.
+async fn execute_step(
+    inner: &Arc<Inner>,
+    map: &ClusterMap,
+    term: Term,
+    orders: &mut Orders,
+    step: Step,
+) {
     let fence = |shard: &ShardId| Fence {
         term,
         epoch: map.shards.get(shard).map_or(0, |row| row.epoch),
@@ -197,10 +213,10 @@ async fn take(inner: &Arc<Inner>, map: &ClusterMap, term: Term, orders: &mut Ord
         },
         Step::Drained { node } => decide(inner, Command::Drained { node }).await,
         Step::Host { node, shard } => {
-            orders.give(inner, node, shard, fence(&shard), Order::Host);
+            orders.dispatch(inner, node, shard, fence(&shard), Order::Host);
         },
         Step::Retire { node, shard } => {
-            orders.give(inner, node, shard, fence(&shard), Order::Retire);
+            orders.dispatch(inner, node, shard, fence(&shard), Order::Retire);
         },
         Step::Change {
             leader,
@@ -209,29 +225,33 @@ async fn take(inner: &Arc<Inner>, map: &ClusterMap, term: Term, orders: &mut Ord
             learners,
         } => {
             let order = Order::Change { voters, learners };
-            orders.give(inner, leader, shard, fence(&shard), order);
+            orders.dispatch(inner, leader, shard, fence(&shard), order);
         },
         Step::Transfer { leader, shard, to } => {
-            orders.give(inner, leader, shard, fence(&shard), Order::Transfer { to });
+            orders.dispatch(inner, leader, shard, fence(&shard), Order::Transfer { to });
         },
     }
 }
 
 async fn decide(inner: &Arc<Inner>, command: Command) {
-    // A row that changed meanwhile is looked at again in the next round.
+    // A row that changed meanwhile is handled in the next round.
     if let Err(error) = inner.submit(command).await {
         tracing::debug!(%error, "cannot commit a placement step");
     }
 }
 
-/// Asks everybody what they hold.
-pub(super) async fn observe(inner: &Arc<Inner>, map: &ClusterMap, memory: &mut Memory) -> Observed {
+/// Collects the reports of all connected nodes.
+pub(super) async fn observe(
+    inner: &Arc<Inner>,
+    map: &ClusterMap,
+    memory: &mut StabilityTracker,
+) -> Observed {
     let peers = inner.transport.peers().borrow().clone();
     let up = |node: NodeId| {
         node == inner.me
             || peers
                 .iter()
-                .any(|peer| peer.node == node && peer.reach == Reach::Connected)
+                .any(|peer| peer.node == node && peer.reach == Reachability::Connected)
     };
     let members: Vec<NodeId> = map.members().map(|(id, _)| id).collect();
     let mut asking = JoinSet::new();
@@ -239,10 +259,13 @@ pub(super) async fn observe(inner: &Arc<Inner>, map: &ClusterMap, memory: &mut M
         let inner = Arc::clone(inner);
         asking.spawn(async move {
             if node == inner.me {
-                return (node, Some(inner.holding()));
+                return (node, Some(inner.node_report()));
             }
-            match inner.ask(node, &Ask::Observe, OBSERVE_WITHIN).await {
-                Ok(Answer::Observed(holding)) => (node, Some(holding)),
+            match inner
+                .call(node, &MetaRequest::Observe, OBSERVE_TIMEOUT)
+                .await
+            {
+                Ok(MetaResponse::Observed(holding)) => (node, Some(holding)),
                 Ok(_) | Err(_) => (node, None),
             }
         });
@@ -258,7 +281,7 @@ pub(super) async fn observe(inner: &Arc<Inner>, map: &ClusterMap, memory: &mut M
     let mut observed = Observed::default();
     for node in members {
         let (up, holding) = (up(node), held.get(&node));
-        let seen = NodeSeen {
+        let seen = ObservedNode {
             up,
             since: memory.node(node, up, now),
             hosted: holding.map(|holding| holding.hosted.clone()),
@@ -267,12 +290,12 @@ pub(super) async fn observe(inner: &Arc<Inner>, map: &ClusterMap, memory: &mut M
         observed.nodes.insert(node, seen);
     }
     for (shard, (leader, led)) in leaders(&held) {
-        let shape = Shape {
+        let shape = GroupShape {
             leader,
             voters: led.voters.clone(),
             learners: led.learners.clone(),
         };
-        let seen = GroupSeen {
+        let seen = ObservedGroup {
             leader,
             voters: led.voters.clone(),
             learners: led.learners.clone(),
@@ -285,9 +308,9 @@ pub(super) async fn observe(inner: &Arc<Inner>, map: &ClusterMap, memory: &mut M
     observed
 }
 
-/// Who leads each group: of several who say so, the one with the highest term.
-fn leaders(held: &BTreeMap<NodeId, Holding>) -> BTreeMap<ShardId, (NodeId, &Led)> {
-    let mut leaders: BTreeMap<ShardId, (NodeId, &Led)> = BTreeMap::new();
+/// Determines each group's leader. Among conflicting claims, the highest term wins.
+fn leaders(held: &BTreeMap<NodeId, NodeReport>) -> BTreeMap<ShardId, (NodeId, &LeaderReport)> {
+    let mut leaders: BTreeMap<ShardId, (NodeId, &LeaderReport)> = BTreeMap::new();
     for (node, holding) in held {
         for led in &holding.led {
             let known = leaders.entry(led.shard).or_insert((*node, led));
@@ -299,15 +322,15 @@ fn leaders(held: &BTreeMap<NodeId, Holding>) -> BTreeMap<ShardId, (NodeId, &Led)
     leaders
 }
 
-/// Who had better own nothing: whose disk is full, or slow and much slower than the others'. Where all are on one slow
-/// disk, or all have much to do, moving helps nobody.
-fn unfit(held: &BTreeMap<NodeId, Holding>) -> BTreeSet<NodeId> {
-    let is_unfit = |node: &NodeId, holding: &Holding| {
+/// Returns the nodes that should own no shards: their disk is full, or slow and much slower than
+/// the others. Moving shards does not help if all disks are slow.
+fn unfit(held: &BTreeMap<NodeId, NodeReport>) -> BTreeSet<NodeId> {
+    let is_unfit = |node: &NodeId, holding: &NodeReport| {
         let others = held.iter().filter(|(other, _)| *other != node);
         let mut others: Vec<u64> = others.map(|(_, other)| other.sync_ms).collect();
         others.sort_unstable();
         let middle = others.get(others.len() / 2).copied().unwrap_or_default();
-        holding.full || (holding.slow && holding.sync_ms >= middle.saturating_mul(MUCH_SLOWER))
+        holding.full || (holding.slow && holding.sync_ms >= middle.saturating_mul(SLOW_DISK_FACTOR))
     };
     let unfit = held
         .iter()
@@ -315,7 +338,7 @@ fn unfit(held: &BTreeMap<NodeId, Holding>) -> BTreeSet<NodeId> {
     unfit.map(|(node, _)| *node).collect()
 }
 
-/// What a node that leads sees. All others say 0, so that the highest value of all nodes is right.
+/// Sets the placement gauges. Non-leaders report 0, so the maximum over all nodes is correct.
 fn record(moving: usize, up: usize, down: usize) {
     #[expect(
         clippy::cast_precision_loss,
@@ -339,13 +362,13 @@ impl Order {
 }
 
 impl Inner {
-    /// What this node holds.
-    pub(super) fn holding(&self) -> Holding {
+    /// Builds this node's report of replicas and disk health.
+    pub(super) fn node_report(&self) -> NodeReport {
         let hosted: BTreeSet<ShardId> = self.groups.hosted().into_iter().collect();
         let led = hosted.iter().filter_map(|shard| {
             let term = self.groups.term(*shard)?;
             let members = self.groups.members(*shard)?;
-            Some(Led {
+            Some(LeaderReport {
                 shard: *shard,
                 term,
                 voters: members.voters,
@@ -355,7 +378,7 @@ impl Inner {
             })
         });
         let health = self.groups.health();
-        Holding {
+        NodeReport {
             led: led.collect(),
             hosted,
             full: health.full,
@@ -364,21 +387,26 @@ impl Inner {
         }
     }
 
-    /// Does what the driver wants, unless a newer one has spoken.
-    pub(super) async fn obey(&self, fence: Fence, shard: ShardId, order: Order) -> Answer {
+    /// Executes an order unless a newer one has fenced it.
+    pub(super) async fn execute_order(
+        &self,
+        fence: Fence,
+        shard: ShardId,
+        order: Order,
+    ) -> MetaResponse {
         {
             let mut fences = self.fences.lock();
             let newest = fences.entry(shard).or_insert(fence);
             if fence < *newest {
-                return Answer::Failed("a newer order replaced this one".to_owned());
+                return MetaResponse::Failed("a newer order replaced this one".to_owned());
             }
             *newest = fence;
         }
-        // A replica is the one thing that cannot be had back: also the map of this node has a word.
+        // Erasing a replica is irreversible, so also check the epoch in the local map.
         self.refresh();
         let row = self.view.map().shards.get(&shard).map(|row| row.epoch);
         if order == Order::Retire && row.is_some_and(|epoch| epoch > fence.epoch) {
-            return Answer::Failed("the row has changed since".to_owned());
+            return MetaResponse::Failed("the row has changed since".to_owned());
         }
         let groups = &self.groups;
         let done = match order {
@@ -390,8 +418,8 @@ impl Inner {
             Order::Transfer { to } => groups.transfer(shard, to).await,
         };
         match done {
-            Ok(()) => Answer::Done,
-            Err(why) => Answer::Failed(why),
+            Ok(()) => MetaResponse::Done,
+            Err(why) => MetaResponse::Failed(why),
         }
     }
 }
@@ -400,8 +428,8 @@ impl Inner {
 mod tests {
     use super::*;
 
-    fn led(shard: u16, term: u64) -> Led {
-        Led {
+    fn led(shard: u16, term: u64) -> LeaderReport {
+        LeaderReport {
             shard: ShardId(shard),
             term: Term(term),
             voters: BTreeSet::new(),
@@ -412,10 +440,10 @@ mod tests {
     }
 
     #[test]
-    fn of_two_leaders_the_later_one_is_believed() {
-        let holding = |led: Vec<Led>| Holding {
+    fn the_leader_with_the_higher_term_wins() {
+        let holding = |led: Vec<LeaderReport>| NodeReport {
             led,
-            ..Holding::default()
+            ..NodeReport::default()
         };
         let held = BTreeMap::from([
             (NodeId(1), holding(vec![led(0, 5), led(1, 2)])),
@@ -427,13 +455,13 @@ mod tests {
     }
 
     #[test]
-    fn f17_unfit_is_who_is_full_or_slow_and_much_slower_than_the_others() {
-        let disk = |slow, sync_ms| Holding {
+    fn f17_a_node_with_a_full_or_much_slower_disk_is_unfit() {
+        let disk = |slow, sync_ms| NodeReport {
             sync_ms,
             slow,
-            ..Holding::default()
+            ..NodeReport::default()
         };
-        let among = |disks: [Holding; 3]| {
+        let among = |disks: [NodeReport; 3]| {
             let held = (1..).map(NodeId).zip(disks).collect();
             let unfit = unfit(&held).into_iter().map(|node| node.0);
             unfit.collect::<Vec<u64>>()
@@ -455,22 +483,22 @@ mod tests {
             among([disk(false, 300), disk(false, 8), disk(false, 8)]),
             nobody
         );
-        let full = Holding {
+        let full = NodeReport {
             full: true,
-            ..Holding::default()
+            ..NodeReport::default()
         };
         assert_eq!(among([disk(false, 5), full, disk(false, 5)]), [2]);
     }
 
     #[test]
-    fn what_stays_as_it_is_grows_old_and_what_changes_does_not() {
-        let mut memory = Memory::default();
+    fn stability_time_resets_on_a_change() {
+        let mut memory = StabilityTracker::default();
         let start = Instant::now();
         let later = start + Duration::from_secs(3);
         assert_eq!(memory.node(NodeId(1), true, start), Duration::ZERO);
         assert_eq!(memory.node(NodeId(1), true, later), Duration::from_secs(3));
         assert_eq!(memory.node(NodeId(1), false, later), Duration::ZERO);
-        let shape = |leader| Shape {
+        let shape = |leader| GroupShape {
             leader: NodeId(leader),
             voters: BTreeSet::new(),
             learners: BTreeSet::new(),

@@ -27,14 +27,14 @@ use umbel_core::{
     cluster::Release,
     ids::{NodeId, ShardId},
 };
-use umbel_storage::Reach;
+use umbel_storage::Reachability;
 
 use super::{
     CatalogStore, RevocationStore,
     service::{Inner, Meta},
 };
 use crate::{
-    clock::Moment,
+    clock::BootInstant,
     control::{Control, Kind},
     link::{BoxFuture, Handler, Service},
     metrics::CATALOG_STALE,
@@ -43,12 +43,14 @@ use crate::{
 
 /// The longest time for which a node ignores an acknowledged change.
 const LEASE: Duration = Duration::from_secs(1);
-const RENEW_EVERY: Duration = Duration::from_millis(250);
-/// How long the node waits for the presumed leader before it asks all nodes, and for more answers after the first usable one.
+const RENEW_INTERVAL: Duration = Duration::from_millis(250);
+/// Time to wait for the presumed leader before polling all nodes, and for more responses after the
+/// first usable one.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long the node waits for a usable answer after an unusable one, and for adopting what the answers report.
+/// Time to wait for a usable response after an unusable one, and for adopting the reported
+/// revisions.
 const LONG_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long requests wait after the lease has expired. Later requests fail at once.
+/// Time that requests wait after the lease has expired. Later requests fail immediately.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The revisions that a node has applied. Part of the wire format.
@@ -61,13 +63,16 @@ struct Progress {
 }
 
 impl Progress {
-    fn of(inner: &Arc<Inner>) -> Self {
+    fn local(inner: &Arc<Inner>) -> Self {
         let term = inner.groups.term(ShardId::META);
         if term.is_some() {
             // The copies of a new leader may lag behind its rows.
             inner.refresh();
         }
-        let (catalog, revocations) = (CatalogStore::of(inner), RevocationStore::of(inner));
+        let (catalog, revocations) = (
+            CatalogStore::for_cluster(inner),
+            RevocationStore::for_cluster(inner),
+        );
         let (catalog, revocations) = (*catalog.watch().borrow(), *revocations.watch().borrow());
         let leads = |shard: &ShardId| inner.groups.term(*shard).is_some();
         Self {
@@ -97,17 +102,18 @@ pub enum Source {
     Revocations,
 }
 
-/// See the module.
+/// The lease on this node's catalog and revocation list.
 #[derive(Debug, Default)]
 pub struct Freshness {
     /// False for a node without a cluster, whose copy is always current.
     is_needed: bool,
     /// The end of the lease.
-    until: RwLock<Moment>,
+    until: RwLock<BootInstant>,
     renewed: Notify,
-    /// Whether a renewal has failed, and none has succeeded since.
+    /// A renewal has failed, and none has succeeded since.
     is_failing: AtomicBool,
-    /// When requests stop waiting for the next renewal. Set by the first that finds the lease expired.
+    /// Deadline for requests that wait for a renewal. Set by the first that finds the lease
+    /// expired.
     deadline: Mutex<Option<Instant>>,
     /// The revisions that the caches have adopted.
     caches: Mutex<Vec<(Source, watch::Receiver<u64>)>>,
@@ -115,7 +121,7 @@ pub struct Freshness {
 
 impl Freshness {
     /// For a node without a cluster.
-    pub fn alone() -> Arc<Self> {
+    pub fn standalone() -> Arc<Self> {
         Arc::default()
     }
 
@@ -145,9 +151,9 @@ impl Freshness {
         sender
     }
 
-    /// Whether the node may authorize from its copy now.
+    /// Returns `true` if the node may authorize from its copy now.
     pub fn is_current(&self) -> bool {
-        !self.is_needed || Moment::now() < *self.until.read()
+        !self.is_needed || BootInstant::now() < *self.until.read()
     }
 
     /// Waits briefly until the node may authorize from its copy. False if it is still stale.
@@ -155,7 +161,7 @@ impl Freshness {
         if self.is_current() {
             return true;
         }
-        let asked = Moment::now();
+        let asked = BootInstant::now();
         loop {
             let renewed = self.renewed.notified();
             if asked < *self.until.read() {
@@ -172,9 +178,9 @@ impl Freshness {
     }
 
     async fn run(self: Arc<Self>, inner: Arc<Inner>, leaderless_max: Duration) {
-        let mut led_at = Moment::now();
+        let mut led_at = BootInstant::now();
         loop {
-            let (next, asked) = (Instant::now() + RENEW_EVERY, Moment::now());
+            let (next, asked) = (Instant::now() + RENEW_INTERVAL, BootInstant::now());
             let progress = survey(&inner).await.filter(|found| {
                 found.leads_meta || found.leads_shard && asked.since(led_at) < leaderless_max
             });
@@ -221,7 +227,7 @@ impl Freshness {
 
 /// The progress of the meta leader, or else of all reachable nodes together. `None` before this node knows the cluster.
 async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
-    let (map, mut all) = (inner.view.map(), Progress::of(inner));
+    let (map, mut all) = (inner.view.map(), Progress::local(inner));
     if map.nodes.is_empty() {
         return None;
     }
@@ -229,7 +235,7 @@ async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
     all.leads_meta |= map.oldest_release() < Release::V0_3;
     let leader = inner.groups.leader(ShardId::META);
     if let Some(leader) = leader.filter(|leader| !all.leads_meta && *leader != inner.me)
-        && let Some(answer) = ask(inner, leader, SHORT_TIMEOUT).await
+        && let Some(answer) = fetch_progress(inner, leader, SHORT_TIMEOUT).await
     {
         all = all.merge(answer);
     }
@@ -237,9 +243,11 @@ async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
         return Some(all);
     }
     let peers = inner.nodes.peers().into_iter();
-    let peers = peers.filter(|peer| peer.reach == Reach::Connected);
+    let peers = peers.filter(|peer| peer.reach == Reachability::Connected);
     // A late answer still releases the requests that waited for it, so an overloaded node waits as long as they do.
-    let mut answers: FuturesUnordered<_> = peers.map(|peer| ask(inner, peer.node, GRACE)).collect();
+    let mut answers: FuturesUnordered<_> = peers
+        .map(|peer| fetch_progress(inner, peer.node, GRACE))
+        .collect();
     let mut deadline = Instant::now() + GRACE;
     while !all.leads_meta
         && let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await
@@ -257,7 +265,7 @@ async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
     Some(all)
 }
 
-async fn ask(inner: &Inner, node: NodeId, within: Duration) -> Option<Progress> {
+async fn fetch_progress(inner: &Inner, node: NodeId, within: Duration) -> Option<Progress> {
     let frame = Control::frame(Kind::Freshness, &[]);
     let answer = inner
         .transport
@@ -272,7 +280,7 @@ impl Handler for Responder {
         let inner = self.0.upgrade();
         Box::pin(async move {
             let inner = inner.ok_or_else(|| "the node is stopping".to_owned())?;
-            Ok(wire::encode(&Progress::of(&inner)))
+            Ok(wire::encode(&Progress::local(&inner)))
         })
     }
 

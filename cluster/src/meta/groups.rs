@@ -1,4 +1,4 @@
-//! What the meta room needs of the groups of a node.
+//! The meta service's interface to the local Raft groups.
 
 use std::collections::BTreeSet;
 
@@ -8,42 +8,41 @@ use umbel_storage::Ledger;
 
 use crate::{link::BoxFuture, status::Health};
 
-/// Who belongs to a group, as one of its replicas knows.
+/// A group's membership, as seen by one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Who votes. During a change, the votes of both sides.
+    /// During joint consensus, includes the old and the new voters.
     pub voters: BTreeSet<NodeId>,
-    /// Who gets the log without a vote.
     pub learners: BTreeSet<NodeId>,
-    /// A change of voters is on its way.
+    /// The group is in joint consensus.
     pub joint: bool,
-    /// Whose log is near the end of the leader's. Only the leader knows; empty elsewhere.
+    /// Replicas with little lag. Empty on non-leaders.
     pub caught_up: BTreeSet<NodeId>,
 }
 
-/// The groups of a node. An error is a sentence for an operator; whoever asked tries again.
+/// The Raft groups of a node. Errors are messages for an operator, and the caller retries.
 pub trait Groups: Ledger {
     /// The groups that have a replica here, the meta group included.
     fn hosted(&self) -> Vec<ShardId>;
-    /// Begins a replica without content that waits for a leader; nothing if there is one.
+    /// Starts an empty replica that waits for a leader. Idempotent.
     fn host(&self, shard: ShardId) -> BoxFuture<'static, Result<(), String>>;
     /// Stops the replica and erases it.
     fn retire(&self, shard: ShardId) -> BoxFuture<'static, Result<(), String>>;
-    /// On the leader: makes these the members, or comes nearer to it.
+    /// Moves the membership toward these voters and learners. Leader only.
     fn change_members(
         &self,
         shard: ShardId,
         voters: BTreeSet<NodeId>,
         learners: BTreeSet<NodeId>,
     ) -> BoxFuture<'static, Result<(), String>>;
-    /// On the leader: lets another voter lead.
+    /// Transfers leadership to another voter. Leader only.
     fn transfer(&self, shard: ShardId, to: NodeId) -> BoxFuture<'static, Result<(), String>>;
-    /// Who belongs to the group of a replica.
+    /// The membership as seen by the local replica.
     fn members(&self, shard: ShardId) -> Option<Members>;
-    /// Who leads the group of a replica, as far as that knows.
+    /// The leader as seen by the local replica.
     fn leader(&self, shard: ShardId) -> Option<NodeId>;
-    /// How the disk is that the groups are on.
+    /// Health of the local disk.
     fn health(&self) -> Health;
-    /// Changes when something was applied; `None` without a replica.
+    /// Watches the applied index. `None` without a local replica.
     fn applied(&self, shard: ShardId) -> Option<watch::Receiver<u64>>;
 }

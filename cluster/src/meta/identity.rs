@@ -1,7 +1,7 @@
-//! Who a node is in its cluster: one file in its data directory, written once by `init` or `join`.
+//! A node's cluster identity, stored in one file that `init` or `join` creates.
 //!
-//! It holds what a node needs before it can speak to anybody: its certificate and key, the authority, the gossip keys it
-//! knew last. All in one file, so that there is all of it or nothing; readable by its owner only.
+//! It holds all that is needed to contact peers: the node's certificate and key, the CA and the
+//! last known gossip keys. A single file makes updates atomic. Only its owner can read it.
 
 use std::{
     fs::{self, OpenOptions},
@@ -16,7 +16,7 @@ use rand::Rng;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use umbel_core::{
-    cluster::{Authority, ClusterId, ClusterMap, Init, Profile, Secret},
+    cluster::{ClusterCa, ClusterId, ClusterMap, Init, Profile, Secret},
     ids::NodeId,
     time::Timestamp,
 };
@@ -25,56 +25,40 @@ use super::certificates::{self, CertificateError};
 
 /// Folder below the data directory.
 const FOLDER: &str = "cluster";
-/// The file in it.
 const FILE: &str = "identity.json";
-/// The key of a node that asked to be let in and has no answer yet.
-const DRAFT: &str = "joining.key";
+/// File with the private key of a node whose join is pending.
+const PENDING_KEY_FILE: &str = "joining.key";
 /// Format of the file.
 const FORMAT: u8 = 1;
 
-/// Why there is no identity.
+/// A failure to load or create the identity.
 #[derive(Debug, Error)]
 pub enum IdentityError {
     /// The file could not be read or written.
     #[error("{path}")]
-    File {
-        /// Which file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The file is not one of ours, or of a newer release.
+    File { path: PathBuf, source: io::Error },
+    /// The file is malformed or from a newer release.
     #[error("{path}: {detail}")]
-    Content {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong with it.
-        detail: String,
-    },
+    Content { path: PathBuf, detail: String },
     /// The node belongs to a cluster already; that is never overwritten.
     #[error(
         "{path} exists: this node belongs to a cluster already, so start it instead. If it was removed from \
          its cluster, use an empty data directory"
     )]
-    Exists {
-        /// The file.
-        path: PathBuf,
-    },
-    /// A key or certificate was not made.
+    Exists { path: PathBuf },
+    /// Key or certificate generation failed.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
 }
 
-/// Who a node is in its cluster. `Debug` shows no key.
+/// A node's identity and credentials in its cluster. `Debug` redacts the keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterIdentity {
-    /// Which cluster.
     pub cluster: ClusterId,
     /// This node.
     pub node: NodeId,
-    /// How many shards the cluster has.
     pub shards: u16,
-    /// The certificate of the cluster's authority (DER).
+    /// The cluster CA certificate (DER).
     pub authority: Vec<u8>,
     /// This node's certificate (DER).
     pub certificate: Vec<u8>,
@@ -82,25 +66,25 @@ pub struct ClusterIdentity {
     pub key: Secret,
     /// The gossip keys, by number; 32 bytes each.
     pub gossip_keys: Vec<(u32, Secret)>,
-    /// Which gossip key to speak with.
+    /// ID of the gossip key used for sending.
     pub spoken_key: u32,
-    /// The other nodes when this was last written: where to begin.
+    /// The last known peer addresses, used at startup.
     pub peers: Vec<(NodeId, SocketAddr)>,
-    /// What makes the cluster, until it is made: then [`ClusterIdentity::renew`] forgets it.
-    pub founding: Option<Founding>,
+    /// Bootstrap data. [`ClusterIdentity::renew`] clears it once the cluster exists.
+    pub founding: Option<BootstrapData>,
 }
 
-/// What only the first node has, and only until the meta group has it.
+/// Data that only the first node holds, until it is stored in the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founding {
-    /// The private key of the authority (PKCS #8 DER).
+pub struct BootstrapData {
+    /// The CA's private key (PKCS #8 DER).
     pub authority_key: Secret,
-    /// When the cluster was made.
     pub created_at: Timestamp,
 }
 
 impl ClusterIdentity {
-    /// Makes a cluster whose first node is this one. `node` is 1, or what the node was called while it was alone.
+    /// Creates the identity of a new cluster's first node. `node` is 1, or the node's ID in
+    /// standalone mode.
     pub fn init(
         data: &Path,
         node: NodeId,
@@ -113,8 +97,8 @@ impl ClusterIdentity {
         }
         let mut chance = rand::rng();
         let cluster = ClusterId(chance.random());
-        let authority = certificates::authority(cluster, now)?;
-        let key = certificates::key()?;
+        let authority = certificates::generate_ca(cluster, now)?;
+        let key = certificates::generate_key()?;
         let certificate = certificates::issue(&authority, cluster, node, &key.public, now)?;
         let gossip_key: [u8; 32] = chance.random();
         let identity = Self {
@@ -127,7 +111,7 @@ impl ClusterIdentity {
             gossip_keys: vec![(1, Secret::new(gossip_key.to_vec()))],
             spoken_key: 1,
             peers: Vec::new(),
-            founding: Some(Founding {
+            founding: Some(BootstrapData {
                 authority_key: authority.key,
                 created_at: now,
             }),
@@ -148,7 +132,7 @@ impl ClusterIdentity {
         Ok(Some(identity))
     }
 
-    /// Writes the identity, so that a crash leaves the old one or this one.
+    /// Saves the identity atomically.
     pub fn save(&self, data: &Path) -> Result<(), IdentityError> {
         let path = path(data);
         let content = Stored::from(self);
@@ -159,7 +143,7 @@ impl ClusterIdentity {
         replace(&path, &text).map_err(|source| IdentityError::File { path, source })
     }
 
-    /// Deletes an identity that never made its cluster.
+    /// Deletes an identity whose cluster was never initialized.
     pub fn withdraw(&self, data: &Path) -> Result<(), IdentityError> {
         if self.founding.is_none() {
             return Err(IdentityError::exists(data));
@@ -168,14 +152,14 @@ impl ClusterIdentity {
         fs::remove_file(&path).map_err(|source| IdentityError::File { path, source })
     }
 
-    /// The command that makes the cluster, while it is not made.
+    /// Returns the command that initializes the cluster, if that is still pending.
     pub fn init_command(&self, profile: &Profile) -> Option<Init> {
         let founding = self.founding.as_ref()?;
         let (_, gossip_key) = self.gossip_keys.first()?;
         Some(Init {
             cluster: self.cluster,
             shards: self.shards,
-            authority: Authority {
+            authority: ClusterCa {
                 certificate: self.authority.clone(),
                 key: founding.authority_key.clone(),
             },
@@ -186,8 +170,9 @@ impl ClusterIdentity {
         })
     }
 
-    /// Takes over from the map what the next start needs, and forgets how to make the cluster once it is made: a first
-    /// node that lost its disk must not make it a second time. True if something changed and is to be saved.
+    /// Copies the gossip keys and peers from the map. Also clears the bootstrap data, so that a
+    /// first node that lost its disk cannot initialize the cluster twice. Returns `true` if the
+    /// identity must be saved.
     pub fn renew(&mut self, map: &ClusterMap, now: Timestamp) -> bool {
         if map.identity.map(|identity| identity.cluster) != Some(self.cluster) {
             return false;
@@ -196,7 +181,7 @@ impl ClusterIdentity {
         self.founding = None;
         let keys = map.gossip_keys.iter();
         self.gossip_keys = keys.map(|(id, key)| (*id, key.key.clone())).collect();
-        self.spoken_key = map.spoken_key(now).unwrap_or(self.spoken_key);
+        self.spoken_key = map.active_gossip_key(now).unwrap_or(self.spoken_key);
         let others = map.members().filter(|(id, _)| *id != self.node);
         self.peers = others
             .map(|(id, node)| (id, node.profile.addresses.link))
@@ -204,8 +189,8 @@ impl ClusterIdentity {
         *self != before
     }
 
-    /// Another certificate for this node's key, when two thirds of the life of the one before are over. Every node can sign its
-    /// own, because the map has the authority's key. True if there is one, which is to be saved.
+    /// Renews the node certificate after two thirds of its validity. Each node signs its own,
+    /// because the map holds the CA key. Returns `true` if the identity must be saved.
     pub fn renew_certificate(
         &mut self,
         map: &ClusterMap,
@@ -218,7 +203,7 @@ impl ClusterIdentity {
         if now < certificates::renewal_due(&self.certificate)? {
             return Ok(false);
         }
-        let public = certificates::public(&self.key)?;
+        let public = certificates::derive_public_key(&self.key)?;
         let fresh = certificates::issue(authority, self.cluster, self.node, &public, now)?;
         self.certificate = fresh;
         Ok(true)
@@ -231,9 +216,9 @@ impl IdentityError {
     }
 }
 
-/// The key of a node that asks to be let in with this token: the one it asked with before, or a new one.
-pub(super) fn draft_key(data: &Path, token: &[u8; 32]) -> Result<Secret, IdentityError> {
-    let path = data.join(FOLDER).join(DRAFT);
+/// Returns the key of an earlier join attempt with this token, or generates and stores a new one.
+pub(super) fn pending_join_key(data: &Path, token: &[u8; 32]) -> Result<Secret, IdentityError> {
+    let path = data.join(FOLDER).join(PENDING_KEY_FILE);
     let failed = |source| IdentityError::File {
         path: path.clone(),
         source,
@@ -248,15 +233,15 @@ pub(super) fn draft_key(data: &Path, token: &[u8; 32]) -> Result<Secret, Identit
     {
         return Ok(Secret::new(key.to_vec()));
     }
-    let key = certificates::key()?.secret;
+    let key = certificates::generate_key()?.secret;
     let content = [token.as_slice(), key.expose()].concat();
     replace(&path, &content).map_err(failed)?;
     Ok(key)
 }
 
-/// The node was let in: its key is in its identity.
-pub(super) fn forget_draft(data: &Path) -> Result<(), IdentityError> {
-    let path = data.join(FOLDER).join(DRAFT);
+/// Deletes the pending key once it is part of the identity.
+pub(super) fn remove_pending_join_key(data: &Path) -> Result<(), IdentityError> {
+    let path = data.join(FOLDER).join(PENDING_KEY_FILE);
     fs::remove_file(&path).map_err(|source| IdentityError::File { path, source })
 }
 
@@ -272,7 +257,7 @@ fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
         fs::File::open(above)?.sync_all()?;
     }
     let draft = path.with_extension("draft");
-    // A draft of a crashed run may have other rights.
+    // A temporary file left by a crash may have other permissions.
     match fs::remove_file(&draft) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {},
@@ -374,7 +359,7 @@ fn parse(bytes: &[u8]) -> Result<ClusterIdentity, String> {
         gossip_keys.push((key.id, Secret::new(bytes("gossip key", &key.key)?)));
     }
     let founding = match &stored.founding {
-        Some(founding) => Some(Founding {
+        Some(founding) => Some(BootstrapData {
             authority_key: Secret::new(bytes("CA key", &founding.authority_key)?),
             created_at: Timestamp::from_millis(founding.created_at_ms),
         }),

@@ -1,8 +1,8 @@
-//! How a node that knows a token becomes a node of the cluster.
+//! Joining a cluster with a token.
 //!
-//! The token carries what the newcomer needs to know whom it speaks to (the fingerprint of the cluster's authority), and
-//! what the cluster needs to know that it was invited (a secret, of which the cluster keeps the hash). The secret is sent
-//! only after the fingerprint was checked.
+//! The token holds the fingerprint of the cluster CA, which authenticates the cluster, and a
+//! secret, which authenticates the new node. The cluster stores only the secret's hash. The secret
+//! is sent only after the fingerprint is verified.
 
 use std::{fmt, future::Future, net::SocketAddr, path::Path, str::FromStr, time::Duration};
 
@@ -24,17 +24,16 @@ use super::{
 };
 use crate::wire;
 
-/// What every token begins with: a scanner for leaked secrets can look for it.
+/// Token prefix, which secret scanners can match.
 const PREFIX: &str = "umbel-join";
-/// How long one seed may take for its answer; it may have to wait for an election.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// Timeout per seed. The seed may have to wait for an election.
+const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An invitation for one node. Shown once, when it is made; `Debug` does not show it.
+/// A token that admits one node. It is displayed once, at creation. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// Into which cluster.
     pub cluster: ClusterId,
-    /// SHA-256 of the authority's certificate.
+    /// SHA-256 of the CA certificate.
     pub authority: [u8; 32],
     secret: [u8; 32],
 }
@@ -45,7 +44,7 @@ pub struct JoinToken {
 pub struct JoinTokenError;
 
 impl JoinToken {
-    /// A new secret for a cluster.
+    /// Generates a token with a random secret.
     pub(super) fn new(cluster: ClusterId, authority: &[u8]) -> Self {
         Self {
             cluster,
@@ -54,7 +53,7 @@ impl JoinToken {
         }
     }
 
-    /// What the cluster keeps of it.
+    /// The hash that the cluster stores.
     pub(super) fn hash(&self) -> [u8; 32] {
         sha256(&self.secret)
     }
@@ -97,18 +96,16 @@ impl FromStr for JoinToken {
     }
 }
 
-/// What a newcomer asks with.
 #[derive(Serialize, Deserialize)]
 pub(super) struct JoinRequest {
-    /// The secret of its token.
+    /// The token's secret.
     pub(super) secret: [u8; 32],
-    /// Its public key (DER).
+    /// The node's public key (DER).
     pub(super) public: Vec<u8>,
-    /// What it says of itself.
     pub(super) profile: Profile,
 }
 
-/// What it is given.
+/// The response to a successful join.
 #[derive(Serialize, Deserialize)]
 pub(super) struct JoinGrant {
     pub(super) node: NodeId,
@@ -121,27 +118,26 @@ pub(super) struct JoinGrant {
     pub(super) peers: Vec<(NodeId, SocketAddr)>,
 }
 
-/// Why a node did not join. Nothing was written into its data directory.
+/// A failed join. No identity was written to the data directory.
 #[derive(Debug, Error)]
 pub enum JoinError {
-    /// The node's own files.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// A key was not made.
+    /// Key generation failed.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// No seed let it in. One that answered knows why, however many others are off.
+    /// No seed admitted the node. Holds every seed's error, so that unreachable seeds do not hide a
+    /// rejection.
     #[error("{}", .0.join("; "))]
     Refused(Vec<String>),
-    /// There is nobody to ask.
     #[error("no seed was given")]
     NoSeed,
 }
 
-/// Asks seeds to let this node in, and writes who it is from then on.
+/// Joins through one of the seeds and saves the new identity.
 ///
-/// `ask` sends bytes to a seed whose certificate fits the fingerprint. The key is kept before anything is asked: if the
-/// answer is lost, or this process dies, asking again with the same token gets the same node id.
+/// `ask` sends bytes to a seed whose certificate matches the fingerprint. The key is stored first,
+/// so a retry with the same token gets the same node ID after a lost response or a crash.
 pub async fn join<F, A>(
     data: &Path,
     token: &JoinToken,
@@ -156,25 +152,25 @@ where
     if ClusterIdentity::load(data)?.is_some() {
         return Err(IdentityError::exists(data).into());
     }
-    let key = super::identity::draft_key(data, &token.hash())?;
+    let key = super::identity::pending_join_key(data, &token.hash())?;
     let request = JoinRequest {
         secret: token.secret,
-        public: certificates::public(&key)?,
+        public: certificates::derive_public_key(&key)?,
         profile,
     };
     let body = wire::encode(&request);
     let mut refusals = Vec::new();
     for seed in seeds {
-        let asked = ask(seed.clone(), token.authority, body.clone(), ANSWER_WITHIN).await;
-        let granted = asked.and_then(|answer| granted(token, &answer));
+        let asked = ask(seed.clone(), token.authority, body.clone(), SEED_TIMEOUT).await;
+        let granted = asked.and_then(|answer| verify_grant(token, &answer));
         match granted {
             Ok(grant) => {
                 let identity = identity(grant, key);
                 identity.save(data)?;
-                super::identity::forget_draft(data)?;
+                super::identity::remove_pending_join_key(data)?;
                 return Ok(identity);
             },
-            // The link names whom it did not reach.
+            // Link errors already include the address.
             Err(why) if why.starts_with(seed.as_str()) => refusals.push(why),
             Err(why) => refusals.push(format!("{seed}: {why}")),
         }
@@ -185,7 +181,7 @@ where
     Err(JoinError::Refused(refusals))
 }
 
-fn granted(token: &JoinToken, answer: &[u8]) -> Result<JoinGrant, String> {
+fn verify_grant(token: &JoinToken, answer: &[u8]) -> Result<JoinGrant, String> {
     let grant: JoinGrant = wire::decode(answer).map_err(|error| error.to_string())?;
     if grant.cluster != token.cluster || sha256(&grant.authority) != token.authority {
         return Err("the response comes from a different cluster than the token".to_owned());
@@ -208,8 +204,8 @@ fn identity(grant: JoinGrant, key: Secret) -> ClusterIdentity {
     }
 }
 
-/// What a node that was let in is given, from the map of the node that it asked. `None` while that map is older than the
-/// admission.
+/// Builds the grant for an admitted node. Returns `None` if the local map does not include the node
+/// yet.
 pub(super) fn grant(
     map: &ClusterMap,
     node: NodeId,
@@ -230,7 +226,7 @@ pub(super) fn grant(
         authority: authority.certificate.clone(),
         certificate,
         gossip_keys: keys.map(|(id, key)| (*id, key.key.clone())).collect(),
-        spoken_key: map.spoken_key(now).unwrap_or_default(),
+        spoken_key: map.active_gossip_key(now).unwrap_or_default(),
         peers: others
             .map(|(id, node)| (id, node.profile.addresses.link))
             .collect(),

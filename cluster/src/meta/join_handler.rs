@@ -1,4 +1,4 @@
-//! Where newcomers ask: on any node, before they have a certificate.
+//! Join endpoint. Every node serves it to nodes that have no certificate yet.
 
 use std::{
     net::SocketAddr,
@@ -11,7 +11,7 @@ use metrics::counter;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use umbel_core::{
-    cluster::{Command, Outcome, Rejected},
+    cluster::{ClusterCommandError, Command, Outcome},
     ids::NodeId,
     token_bucket::TokenBucket,
 };
@@ -22,25 +22,27 @@ use super::{
 };
 use crate::{link::BoxFuture, metrics::JOINS, wire};
 
-/// Newcomers answered at once; each costs the meta leader a decision, and there is no certificate to blame.
+/// Burst size of the rate limit. Join requests are unauthenticated, and each costs the meta leader
+/// a decision.
 const BURST: u32 = 10;
 /// Interval between join requests after a burst.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long this node waits to see in its own map whom the leader let in.
-const SEEN_WITHIN: Duration = Duration::from_secs(5);
+/// Time to wait for the local map to include an admitted node.
+const MAP_UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Answers a newcomer: bytes for bytes, or a sentence for its operator.
-pub type JoinDesk =
+/// Handles an encoded join request. An error is a message for the operator.
+pub type JoinHandler =
     Arc<dyn Fn(SocketAddr, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
 
 impl Meta {
-    /// Makes an invitation for one node. The cluster keeps only its hash: whoever loses it makes another.
+    /// Creates a join token for one node. The cluster stores only its hash, so a lost token cannot
+    /// be recovered.
     pub async fn create_token(&self, lives: Duration) -> Result<JoinToken, MetaError> {
-        // A node that was just started learns within a moment that it belongs to a cluster.
-        drop(tokio::time::timeout(SEEN_WITHIN, self.ready()).await);
+        // A node that just started needs a moment to load its map.
+        drop(tokio::time::timeout(MAP_UPDATE_TIMEOUT, self.ready()).await);
         let map = self.map();
         let (Some(identity), Some(authority)) = (map.identity, &map.authority) else {
-            return Err(MetaError::Rejected(Rejected::NotInitialised));
+            return Err(MetaError::Rejected(ClusterCommandError::NotInitialised));
         };
         let token = JoinToken::new(identity.cluster, &authority.certificate);
         let hash = token.hash();
@@ -49,8 +51,8 @@ impl Meta {
         Ok(token)
     }
 
-    /// Where newcomers ask this node.
-    pub fn join_desk(&self) -> JoinDesk {
+    /// Returns this node's rate-limited join handler.
+    pub fn join_handler(&self) -> JoinHandler {
         let inner = Arc::downgrade(&self.inner);
         let budget = Arc::new(Mutex::new(TokenBucket::full(Instant::now())));
         Arc::new(move |from, body| {
@@ -82,7 +84,7 @@ impl Inner {
             profile: request.profile,
         };
         let outcome = match self.submit(command).await {
-            Ok(Outcome::Admitted(node)) => self.granted(node, &request.public).await,
+            Ok(Outcome::Admitted(node)) => self.issue_grant(node, &request.public).await,
             Ok(Outcome::Done) => Err("the cluster did not assign a node ID".to_owned()),
             Err(error) => Err(error.to_string()),
         };
@@ -100,10 +102,10 @@ impl Inner {
         }
     }
 
-    async fn granted(&self, node: NodeId, public: &[u8]) -> Result<(NodeId, Bytes), String> {
+    async fn issue_grant(&self, node: NodeId, public: &[u8]) -> Result<(NodeId, Bytes), String> {
         let mut map = self.view.watch();
         let seen = map.wait_for(|map| map.nodes.contains_key(&node));
-        let map = match tokio::time::timeout(SEEN_WITHIN, seen).await {
+        let map = match tokio::time::timeout(MAP_UPDATE_TIMEOUT, seen).await {
             Ok(Ok(map)) => Arc::clone(&map),
             _ => return Err("this node's cluster map is out of date: try again".to_owned()),
         };

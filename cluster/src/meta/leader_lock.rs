@@ -1,78 +1,85 @@
-//! Decisions of the meta group's leader, one after the other.
+//! Serializes read-modify-write decisions on the meta leader.
 
 use tokio::sync::{Mutex, MutexGuard};
 use umbel_core::ids::{ShardId, Term};
-use umbel_storage::{Refusal, Write, crash};
+use umbel_storage::{ProposeError, Write, crash};
 
-use super::{groups::Groups, messages::Answer, rows};
+use super::{groups::Groups, messages::MetaResponse, rows};
 
-/// Where one kind of decisions is made.
+/// Lock that serializes one kind of decisions.
 #[derive(Default)]
-pub(super) struct Desk(Mutex<Doubt>);
+pub(super) struct DecisionLock(Mutex<InDoubt>);
 
-/// Whether the last decision may still be on its way: nobody waited for its outcome, or nobody knows it. The term goes on
-/// over that if no majority answered for a moment only.
+/// Set while the last proposal may still be in flight, because it was canceled or its outcome is
+/// unknown. The term can survive a brief quorum loss.
 #[derive(Default)]
-struct Doubt(bool);
+struct InDoubt(bool);
 
-/// The right to decide. Whatever was committed before is applied here.
-pub(super) struct Turn<'a> {
+/// Exclusive access for one decision. All earlier commits are applied locally.
+pub(super) struct DecisionGuard<'a> {
     groups: &'a dyn Groups,
     term: Term,
-    doubt: MutexGuard<'a, Doubt>,
+    doubt: MutexGuard<'a, InDoubt>,
 }
 
-impl Desk {
-    /// Waits for its turn, if this node leads; else the answer says who might.
+impl DecisionLock {
+    /// Acquires the lock if this node leads. Otherwise returns a leader hint.
     ///
-    /// All that was committed before this node's term is applied here while it has a term, and whatever is decided is
-    /// decided in this turn: what is read is what is changed. The term fences what a successor did.
-    pub(super) async fn turn<'a>(&'a self, groups: &'a dyn Groups) -> Result<Turn<'a>, Answer> {
+    /// All earlier commits are applied and no other decision runs, so the state that is read is the
+    /// state that is changed. The term fences against a successor.
+    pub(super) async fn acquire<'a>(
+        &'a self,
+        groups: &'a dyn Groups,
+    ) -> Result<DecisionGuard<'a>, MetaResponse> {
         let doubt = self.0.lock().await;
         let Some(term) = groups.term(ShardId::META) else {
-            return Err(Answer::NotLeader(groups.leader(ShardId::META)));
+            return Err(MetaResponse::NotLeader(groups.leader(ShardId::META)));
         };
-        let mut turn = Turn {
+        let mut turn = DecisionGuard {
             groups,
             term,
             doubt,
         };
         if turn.doubt.0 {
-            // Behind it comes what was on its way: only then is the state the one that is changed.
+            // Flush any in-doubt proposal with a barrier before reading the state.
             turn.propose(vec![rows::barrier()]).await?;
         }
         Ok(turn)
     }
 }
 
-impl Turn<'_> {
-    /// Writes in this turn. Doubted until the outcome is known, so also if this future is dropped before.
-    pub(super) async fn propose(&mut self, writes: Vec<Write>) -> Result<(), Answer> {
+impl DecisionGuard<'_> {
+    /// Proposes writes. They are in doubt until the outcome is known, including when this future is
+    /// dropped.
+    pub(super) async fn propose(&mut self, writes: Vec<Write>) -> Result<(), MetaResponse> {
         self.doubt.0 = true;
         crash::point("meta.before");
         let outcome = self.groups.propose(ShardId::META, self.term, writes).await;
         crash::point("meta.after");
-        self.doubt.0 = outcome == Err(Refusal::Unknown);
+        self.doubt.0 = outcome == Err(ProposeError::Unknown);
         outcome.map_err(|refusal| match refusal {
-            Refusal::NotOwner => Answer::NotLeader(self.groups.leader(ShardId::META)),
-            Refusal::Unknown => Answer::Unknown,
-            Refusal::Busy | Refusal::StorageFull | Refusal::TooLarge | Refusal::Quarantined => {
-                Answer::Failed(refusal.to_string())
-            },
+            ProposeError::NotOwner => MetaResponse::NotLeader(self.groups.leader(ShardId::META)),
+            ProposeError::Unknown => MetaResponse::Unknown,
+            ProposeError::Busy
+            | ProposeError::StorageFull
+            | ProposeError::TooLarge
+            | ProposeError::Quarantined => MetaResponse::Failed(refusal.to_string()),
         })
     }
 
-    /// An answer that rests on what was read holds only if this node still leads after it was made.
-    pub(super) fn still(&self, answer: Answer) -> Answer {
-        self.holds().map_or_else(|refused| refused, |()| answer)
+    /// Returns `answer` only if this node still leads in the same term, which validates the reads
+    /// behind it.
+    pub(super) fn if_still_leader(&self, answer: MetaResponse) -> MetaResponse {
+        self.ensure_term()
+            .map_or_else(|refused| refused, |()| answer)
     }
 
-    /// The same for several answers.
-    pub(super) fn holds(&self) -> Result<(), Answer> {
+    /// Checks that this node still leads in the same term.
+    pub(super) fn ensure_term(&self) -> Result<(), MetaResponse> {
         if self.groups.term(ShardId::META) == Some(self.term) {
             Ok(())
         } else {
-            Err(Answer::NotLeader(None))
+            Err(MetaResponse::NotLeader(None))
         }
     }
 }

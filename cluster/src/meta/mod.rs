@@ -1,11 +1,12 @@
-//! What the cluster knows about itself: kept in the meta group, readable on every node, changed by its leader.
+//! Cluster metadata, replicated by the meta group.
 //!
-//! [`Meta`] is the face. Every node holds a copy of the meta group (five of them vote) and reads the
-//! [`ClusterMap`](umbel_core::cluster::ClusterMap) from it. A command's way: [`Meta::command`] → the node that leads the
-//! group → [`decide`](umbel_core::cluster::decide), one command after the other → rows through the group's log → the map
-//! of every node. The leader also drives: it compares the map with what the nodes say they hold, and orders what is missing.
+//! [`Meta`] is the entry point. Every node has a replica of the meta group (up to five vote) and
+//! reads the [`ClusterMap`](umbel_core::cluster::ClusterMap) from it. The write path is
+//! [`Meta::command`] → meta leader → [`decide`](umbel_core::cluster::decide), one command at a time
+//! → Raft log → every node's map. The leader also reconciles the replicas that nodes report with
+//! the map.
 //!
-//! Deliberately absent: how groups work (they are reached through [`Groups`]), and every rule (they are in `core`).
+//! Raft groups are accessed through [`Groups`], and all decision rules are in `core`.
 
 mod catalog;
 mod certificates;
@@ -26,13 +27,13 @@ mod service;
 mod shard_groups;
 mod view;
 
-pub use catalog::{CatalogError, CatalogStore, restore_sealing_key, sealing_key};
+pub use catalog::{CatalogError, CatalogStore, read_encryption_key, restore_encryption_key};
 pub use certificates::CertificateError;
 pub use freshness::{Freshness, Source};
 pub use groups::{Groups, Members};
-pub use identity::{ClusterIdentity, Founding, IdentityError};
+pub use identity::{BootstrapData, ClusterIdentity, IdentityError};
 pub use join::{JoinError, JoinToken, JoinTokenError, join};
-pub use join_handler::JoinDesk;
+pub use join_handler::JoinHandler;
 pub use recovery::{RefoundError, refound, skip_revisions};
 pub use revocations::{RevocationError, RevocationStore};
 pub use rows::RowError;

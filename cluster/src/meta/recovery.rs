@@ -1,13 +1,13 @@
-//! The map and the identity of a new cluster, made of what one node of a lost one holds.
+//! Disaster recovery: creates a new cluster from one surviving node's data.
 
 use rand::Rng;
 use thiserror::Error;
 use umbel_core::{
-    cluster::{ClusterId, Refounding, Rejected, Secret, refound as rows_of},
+    cluster::{ClusterCommandError, ClusterId, RecoveryParams, Secret, recover_cluster as rows_of},
     ids::{NodeId, ShardId},
     time::Timestamp,
 };
-use umbel_storage::{Ledger, Refusal};
+use umbel_storage::{Ledger, ProposeError};
 
 use super::{
     catalog,
@@ -16,25 +16,24 @@ use super::{
     rows::{self, RowError},
 };
 
-/// Why there is no new cluster. The old map is still there.
+/// A failed recovery. The old map is unchanged.
 #[derive(Debug, Error)]
 pub enum RefoundError {
-    /// This node's copy of the map.
+    /// The local map cannot be read.
     #[error(transparent)]
     Map(#[from] RowError),
-    /// It has none, or it is of another node.
+    /// The map is missing or does not include this node.
     #[error("the map of the lost cluster: {0}")]
-    Rejected(#[from] Rejected),
-    /// Keys and certificates.
+    Rejected(#[from] ClusterCommandError),
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     /// The new map was not written.
     #[error("cannot write the map of the new cluster: {0}")]
-    Write(#[from] Refusal),
+    Write(#[from] ProposeError),
 }
 
-/// Writes the map of a new cluster over that of the lost one, all at once, and returns who this node is in it, to be saved
-/// before it starts, and who was in the lost cluster beside it.
+/// Atomically replaces the lost cluster's map with a new one. Returns the new identity, which must
+/// be saved before the node starts, and the other former members.
 pub async fn refound(
     ledger: &dyn Ledger,
     lost: &ClusterIdentity,
@@ -46,11 +45,11 @@ pub async fn refound(
         (chance.random(), chance.random())
     };
     let cluster = ClusterId(cluster);
-    let authority = certificates::authority(cluster, now)?;
-    let key = certificates::key()?;
+    let authority = certificates::generate_ca(cluster, now)?;
+    let key = certificates::generate_key()?;
     let certificate = certificates::issue(&authority, cluster, lost.node, &key.public, now)?;
     let gossip_key = Secret::new(gossip_key.to_vec());
-    let new = Refounding {
+    let new = RecoveryParams {
         node: lost.node,
         cluster,
         authority,
@@ -59,7 +58,7 @@ pub async fn refound(
     };
     let rows = rows_of(&map, &new)?;
     let writes: Result<Vec<_>, _> = rows.iter().map(rows::write).collect();
-    let term = ledger.term(ShardId::META).ok_or(Refusal::NotOwner)?;
+    let term = ledger.term(ShardId::META).ok_or(ProposeError::NotOwner)?;
     ledger.propose(ShardId::META, term, writes?).await?;
     let others = map.members().map(|(id, _)| id);
     let identity = ClusterIdentity {
@@ -76,10 +75,10 @@ pub async fn refound(
     Ok((identity, others.filter(|id| *id != lost.node).collect()))
 }
 
-/// Lets the revisions of the catalog go on `count` later, so that none is given a second time: what is restored does not
-/// know the last ones.
+/// Advances the catalog revision by `count`. Restored data lacks the latest revisions, whose
+/// numbers must not be reused.
 pub async fn skip_revisions(ledger: &dyn Ledger, count: u64) -> Result<(), RefoundError> {
-    let term = ledger.term(ShardId::META).ok_or(Refusal::NotOwner)?;
-    let writes = catalog::skipped(ledger, count)?;
+    let term = ledger.term(ShardId::META).ok_or(ProposeError::NotOwner)?;
+    let writes = catalog::skip_revision_writes(ledger, count)?;
     Ok(ledger.propose(ShardId::META, term, writes).await?)
 }

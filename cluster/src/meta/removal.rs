@@ -1,46 +1,46 @@
-//! Who may be removed at once.
+//! Safety check for immediate node removal.
 
 use std::sync::Arc;
 
 use umbel_core::{
-    cluster::{ClusterMap, Decision, NodeState, Rejected, Release, Row},
+    cluster::{ClusterCommandError, ClusterMap, Decision, NodeState, Release, Row},
     ids::NodeId,
-    placement::needs,
+    placement::groups_needing_node,
 };
 
 use super::{
-    driver::{Memory, observe},
-    messages::Answer,
+    driver::{StabilityTracker, observe},
+    messages::MetaResponse,
     service::Inner,
 };
 
 impl Inner {
-    /// Refuses to remove a node at once that a group cannot do without: a node ends when it learns that it is removed, and
-    /// votes no more, not even to be let go. `None` if it may go.
+    /// Rejects the immediate removal of a node that a group needs for its quorum. A removed node
+    /// exits and cannot vote, even for its own removal. Returns `None` if the removal is safe.
     ///
-    /// While a cluster grows, most groups have two voters for a while.
-    pub(super) async fn needed(
+    /// While a cluster grows, most groups temporarily have two voters.
+    pub(super) async fn check_removal(
         self: &Arc<Self>,
         map: &ClusterMap,
         decision: &Decision,
         node: NodeId,
-    ) -> Option<Answer> {
+    ) -> Option<MetaResponse> {
         let goes = decision.rows.iter().any(
             |row| matches!(row, Row::Node(id, row) if *id == node && row.state == NodeState::Removed),
         );
         if !goes {
             return None;
         }
-        let observed = observe(self, map, &mut Memory::default()).await;
-        let groups = needs(map, &observed, node).len();
+        let observed = observe(self, map, &mut StabilityTracker::default()).await;
+        let groups = groups_needing_node(map, &observed, node).len();
         if groups == 0 {
             return None;
         }
-        let refused = Rejected::Needed { node, groups };
+        let refused = ClusterCommandError::Needed { node, groups };
         Some(if map.oldest_release() >= Release::V0_2 {
-            Answer::Decided(Err(refused))
+            MetaResponse::Decided(Err(refused))
         } else {
-            Answer::Failed(refused.to_string())
+            MetaResponse::Failed(refused.to_string())
         })
     }
 }

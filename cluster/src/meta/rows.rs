@@ -1,6 +1,8 @@
-//! Rows of the map as bytes: the key is a byte for the kind and a name, the value a format byte and a record.
+//! Row encoding of the cluster map. A key is a kind byte and a name. A value is a format byte and a
+//! record.
 //!
-//! A kind or a format that this release does not know stops the node by name: a map read with holes would be believed.
+//! An unknown kind or format is a fatal error, because the node would otherwise trust an incomplete
+//! map.
 
 use serde::{Serialize, de::DeserializeOwned};
 use thiserror::Error;
@@ -20,7 +22,7 @@ const PAGE: usize = 256;
 
 /// The first byte of a key. Never reused.
 mod kind {
-    /// Names no row: see [`super::barrier`].
+    /// Never stored. See [`super::barrier`].
     pub(super) const NOTHING: u8 = 0;
     pub(super) const IDENTITY: u8 = 1;
     pub(super) const COUNTERS: u8 = 2;
@@ -31,49 +33,33 @@ mod kind {
     pub(super) const TOKEN: u8 = 7;
     pub(super) const GOSSIP_KEY: u8 = 8;
     pub(super) const REQUEST: u8 = 9;
-    /// No part of the map: the catalog's secrets are sealed with it. Written from release 0.2.0 on.
-    pub(super) const SEALING_KEY: u8 = 10;
+    /// Encryption key for catalog secrets. Not part of the map. Since 0.2.0.
+    pub(super) const ENCRYPTION_KEY: u8 = 10;
 }
 
-/// Why the rows of the meta group are not a map.
+/// A failure to read or decode rows of the meta group.
 #[derive(Debug, Error)]
 pub enum RowError {
-    /// They cannot be read.
     #[error("read the cluster map")]
     Read(#[source] ReadError),
     /// A row of a kind this release does not know.
     #[error("the cluster map has a row of kind {0}, which this release does not know")]
     Kind(u8),
-    /// A key that names nothing.
+    /// A malformed key.
     #[error("the cluster map has a row of kind {0} without a name")]
     Name(u8),
-    /// A value that is not understood.
+    /// A malformed value in the cluster map.
     #[error("a row of kind {kind} of the cluster map: {source}")]
-    Value {
-        /// Kind of the row.
-        kind: u8,
-        /// What is wrong with it.
-        source: CodecError,
-    },
+    Value { kind: u8, source: CodecError },
     /// A resource of a kind this release does not know.
     #[error("the catalog has a resource of kind {0}, which this release does not know")]
     CatalogKind(u8),
-    /// A value of the list of refused certificates that is not understood.
+    /// A malformed value in the revocation list.
     #[error("a row of kind {kind} of the revocation list: {source}")]
-    Revocation {
-        /// Kind of the row.
-        kind: u8,
-        /// What is wrong with it.
-        source: CodecError,
-    },
-    /// A value of the catalog that is not understood.
+    Revocation { kind: u8, source: CodecError },
+    /// A malformed value in the catalog.
     #[error("a row of kind {kind} of the catalog: {source}")]
-    Catalog {
-        /// Kind of the row.
-        kind: u8,
-        /// What is wrong with it.
-        source: CodecError,
-    },
+    Catalog { kind: u8, source: CodecError },
 }
 
 /// The write that stores a row.
@@ -91,14 +77,14 @@ pub(super) fn write(row: &Row) -> Result<Write, RowError> {
     }
 }
 
-/// The write that stores the key which seals secrets of the catalog.
-pub(super) fn put_sealing_key(key: &Secret) -> Result<Write, RowError> {
-    put(kind::SEALING_KEY, &[], Some(key))
+/// Builds the write that stores the encryption key for catalog secrets.
+pub(super) fn put_encryption_key(key: &Secret) -> Result<Write, RowError> {
+    put(kind::ENCRYPTION_KEY, &[], Some(key))
 }
 
-/// The key that seals secrets of the catalog, if it was made.
-pub(super) fn sealing_key(ledger: &dyn Ledger) -> Result<Option<Secret>, RowError> {
-    let kind = kind::SEALING_KEY;
+/// Reads the encryption key for catalog secrets, if it exists.
+pub(super) fn read_encryption_key(ledger: &dyn Ledger) -> Result<Option<Secret>, RowError> {
+    let kind = kind::ENCRYPTION_KEY;
     let found = ledger.get(ShardId::META, Table::Cluster, &[kind]);
     let found = found.map_err(RowError::Read)?;
     found.map(|value| decode(kind, &value)).transpose()
@@ -120,7 +106,7 @@ fn put<T: Serialize>(kind: u8, name: &[u8], value: Option<&T>) -> Result<Write, 
     Ok(Write::put(Table::Cluster, key, value))
 }
 
-/// The row of a key and a value.
+/// Decodes a row.
 fn row(key: &[u8], value: &[u8]) -> Result<Row, RowError> {
     let (kind, name) = key.split_first().ok_or(RowError::Name(0))?;
     let kind = *kind;
@@ -157,7 +143,7 @@ fn fixed<const N: usize>(kind: u8, name: &[u8]) -> Result<[u8; N], RowError> {
 
 fn decode<T: DeserializeOwned>(kind: u8, value: &[u8]) -> Result<T, RowError> {
     let (format, body) =
-        codec::format_of(value).map_err(|source| RowError::Value { kind, source })?;
+        codec::split_format(value).map_err(|source| RowError::Value { kind, source })?;
     let value = match format {
         FORMAT => codec::decode_body(body),
         other => Err(CodecError::Format(other)),
@@ -165,10 +151,10 @@ fn decode<T: DeserializeOwned>(kind: u8, value: &[u8]) -> Result<T, RowError> {
     value.map_err(|source| RowError::Value { kind, source })
 }
 
-/// The map of the rows applied here so far.
+/// Reads the map from the locally applied rows.
 ///
-/// Rows of one decision are applied together, pages are not read together: a map that was read while rows changed may mix
-/// two decisions: [`read_settled`] is for readers beside whom decisions are made.
+/// Pages are not read atomically, so the result can mix two decisions. Use [`read_consistent`] if
+/// writes can be concurrent.
 pub(super) fn read(ledger: &dyn Ledger) -> Result<ClusterMap, RowError> {
     let mut map = ClusterMap::default();
     let mut after: Option<Vec<u8>> = None;
@@ -177,7 +163,7 @@ pub(super) fn read(ledger: &dyn Ledger) -> Result<ClusterMap, RowError> {
             .scan(ShardId::META, Table::Cluster, &[], after.as_deref(), PAGE)
             .map_err(RowError::Read)?;
         let full = page.len() == PAGE;
-        let is_of_map = |(key, _): &&(Vec<u8>, _)| key.first() != Some(&kind::SEALING_KEY);
+        let is_of_map = |(key, _): &&(Vec<u8>, _)| key.first() != Some(&kind::ENCRYPTION_KEY);
         for (key, value) in page.iter().filter(is_of_map) {
             map.apply(row(key, value)?);
         }
@@ -188,7 +174,7 @@ pub(super) fn read(ledger: &dyn Ledger) -> Result<ClusterMap, RowError> {
     }
 }
 
-/// The counters alone: their revision says whether a map is still that of the rows.
+/// Reads only the map's revision, as a cheap staleness check.
 pub(super) fn revision(ledger: &dyn Ledger) -> Result<u64, RowError> {
     let key = [kind::COUNTERS];
     let found = ledger
@@ -199,8 +185,8 @@ pub(super) fn revision(ledger: &dyn Ledger) -> Result<u64, RowError> {
     Ok(counters.revision)
 }
 
-/// A map of one moment: read again while rows changed meanwhile, a few times.
-pub(super) fn read_settled(ledger: &dyn Ledger) -> Result<ClusterMap, RowError> {
+/// Reads a consistent map, retrying a few times if the rows change meanwhile.
+pub(super) fn read_consistent(ledger: &dyn Ledger) -> Result<ClusterMap, RowError> {
     let mut map = read(ledger)?;
     for _ in 0..8 {
         let unchanged = revision(ledger)? == map.counters.revision;

@@ -1,4 +1,4 @@
-//! The meta room of one node.
+//! The meta service of one node.
 
 use std::{
     collections::BTreeMap,
@@ -13,8 +13,8 @@ use thiserror::Error;
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 use umbel_core::{
     cluster::{
-        Addresses, ClusterMap, Command, Init, Node, NodeState, Outcome, Profile, Rejected, Request,
-        decide,
+        Addresses, ClusterCommandError, ClusterMap, Command, Init, Node, NodeState, Outcome,
+        Profile, Request, decide,
     },
     ids::{NodeId, ShardId},
     time::Timestamp,
@@ -22,15 +22,15 @@ use umbel_core::{
 use umbel_storage::{Nodes, PeerError, ReadError};
 
 use super::{
-    catalog::{CatalogStore, Keeper},
-    command::named,
+    catalog::{CatalogService, CatalogStore},
+    command::with_request_id,
     driver,
     groups::Groups,
-    leader_lock::Desk,
-    messages::{self, Answer, Ask, Fence},
+    leader_lock::DecisionLock,
+    messages::{self, Fence, MetaRequest, MetaResponse},
     revocations::{self, RevocationStore},
     rows::RowError,
-    view::{self, View},
+    view::{self, MapCache},
 };
 use crate::{
     critical_task::critical_task,
@@ -41,28 +41,29 @@ use crate::{
 /// Wall time, as the node reads it.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
-/// How long a decision may take to be known here. It holds all the same.
-pub(super) const KNOWN_WITHIN: Duration = Duration::from_secs(1);
-/// How long a node waits before it says again where it is.
-const REPORT_AGAIN: Duration = Duration::from_millis(500);
-/// The same after the cluster said no: an operator has to do something about it.
-const REFUSED_AGAIN: Duration = Duration::from_secs(5);
-/// How long the leader may take for what a node without a way to it has to say.
-const PASS_ON_WITHIN: Duration = Duration::from_secs(1);
+/// Time to wait for a committed change to become visible locally. A timeout does not fail the
+/// change.
+pub(super) const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Retry interval for reporting this node's address.
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Retry interval after a rejected report, which needs operator action.
+const REJECTED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for a report that is forwarded to the leader.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Settings of [`Meta`].
 #[derive(Clone)]
 pub struct MetaConfig {
     /// This node, as it describes itself.
     pub profile: Profile,
-    /// What makes the cluster, on its first node until that was done.
+    /// The command that initializes the cluster. Set on the first node until it has run.
     pub init: Option<Init>,
     /// Shards whose replicas may move at the same time, while this node drives.
     pub moving_max: usize,
     /// Wall time.
     pub clock: Clock,
-    /// Called when this node must not go on: its map is from a newer release. A node that was removed finds that in the
-    /// map, see [`Meta::watch`], and may end in good order.
+    /// Called if the map is from a newer release. Removal is not fatal: the node sees it through
+    /// [`Meta::watch`] and can shut down gracefully.
     pub fatal: Arc<dyn Fn(String) + Send + Sync>,
 }
 
@@ -74,24 +75,24 @@ impl fmt::Debug for MetaConfig {
     }
 }
 
-/// Why a command was not carried out, or is not known to be.
+/// A command that failed or has an unknown outcome.
 #[derive(Debug, Error)]
 pub enum MetaError {
     /// A rule forbids it: nothing was changed.
     #[error(transparent)]
-    Rejected(#[from] Rejected),
-    /// Nobody leads the meta group, or nobody who does can be reached: nothing was changed.
+    Rejected(#[from] ClusterCommandError),
+    /// The meta group has no reachable leader. Nothing was changed.
     #[error("the meta group has no reachable leader")]
     NoQuorum,
-    /// The leader did not answer in time: it may or may not have been done.
+    /// The request timed out and may have been applied.
     #[error("the outcome is unknown")]
     Unknown,
-    /// The leader could not: nothing was changed.
+    /// The leader failed to execute the command. Nothing was changed.
     #[error("{0}")]
     Failed(String),
 }
 
-/// What this node knows of the cluster, and how it changes that.
+/// Reads and changes the cluster metadata.
 pub struct Meta {
     pub(super) inner: Arc<Inner>,
     tasks: Mutex<JoinSet<()>>,
@@ -102,21 +103,21 @@ pub(super) struct Inner {
     pub(super) groups: Arc<dyn Groups>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) nodes: Arc<dyn Nodes>,
-    pub(super) view: View,
-    pub(super) desk: Desk,
-    pub(super) catalog: Arc<Keeper>,
-    pub(super) revocations: Arc<revocations::Keeper>,
+    pub(super) view: MapCache,
+    pub(super) desk: DecisionLock,
+    pub(super) catalog: Arc<CatalogService>,
+    pub(super) revocations: Arc<revocations::RevocationService>,
     pub(super) config: MetaConfig,
-    /// Where this node is reached.
+    /// This node's advertised addresses.
     addresses: watch::Sender<Addresses>,
     /// The newest order for each group.
     pub(super) fences: Mutex<BTreeMap<ShardId, Fence>>,
 }
 
 impl Meta {
-    /// Begins to follow the meta group. Returns at once: the map may be empty until this node has heard of one.
+    /// Starts following the meta group. Returns immediately, so the map may still be empty.
     ///
-    /// [`Meta::handler`] has to be made the answer to this module's messages.
+    /// The caller must register [`Meta::handler`] with the control service.
     pub fn start(
         groups: Arc<dyn Groups>,
         transport: Arc<dyn Transport>,
@@ -124,30 +125,30 @@ impl Meta {
         config: MetaConfig,
     ) -> Result<Arc<Self>, RowError> {
         let has_replica = groups.hosted().contains(&ShardId::META);
-        let view = match View::read(groups.as_ref()) {
+        let view = match MapCache::read(groups.as_ref()) {
             Ok(view) => view,
-            // It comes by itself, and a node that joined has none before the leader has heard of it.
+            // A new node gets its replica once the leader has heard from it.
             Err(RowError::Read(_)) if !has_replica => {
                 tracing::info!("this node has not received the cluster map yet");
-                View::empty()
+                MapCache::empty()
             },
-            // One that is being rebuilt.
+            // The replica is being rebuilt.
             Err(RowError::Read(error)) => {
                 tracing::info!(%error, "cannot read the cluster map yet");
-                View::empty()
+                MapCache::empty()
             },
             Err(error) => return Err(error),
         };
-        let catalog = Keeper::start(Arc::clone(&groups), Arc::clone(&config.clock))?;
+        let catalog = CatalogService::start(Arc::clone(&groups), Arc::clone(&config.clock))?;
         let clock = Arc::clone(&config.clock);
-        let revocations = revocations::Keeper::start(Arc::clone(&groups), clock)?;
+        let revocations = revocations::RevocationService::start(Arc::clone(&groups), clock)?;
         let inner = Arc::new(Inner {
             me: nodes.me(),
             groups,
             transport,
             nodes,
             view,
-            desk: Desk::default(),
+            desk: DecisionLock::default(),
             catalog: Arc::new(catalog),
             revocations: Arc::new(revocations),
             addresses: watch::Sender::new(config.profile.addresses.clone()),
@@ -165,7 +166,7 @@ impl Meta {
             fatal(),
             following,
         ));
-        tasks.spawn(introduce(Arc::clone(&inner)));
+        tasks.spawn(register_node(Arc::clone(&inner)));
         tasks.spawn(critical_task("the driver", fatal(), driving));
         Ok(Arc::new(Self {
             inner,
@@ -173,12 +174,12 @@ impl Meta {
         }))
     }
 
-    /// What this node knows of the cluster now.
+    /// The current local copy of the cluster map.
     pub fn map(&self) -> Arc<ClusterMap> {
         self.inner.view.map()
     }
 
-    /// What this node knows of the cluster, and word of changes.
+    /// Watches the cluster map.
     pub fn watch(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.inner.view.watch()
     }
@@ -192,32 +193,32 @@ impl Meta {
         drop(known.await);
     }
 
-    /// What people defined, and the way to change it.
+    /// Returns a handle to the catalog.
     pub fn catalog(&self) -> CatalogStore {
-        CatalogStore::of(&self.inner)
+        CatalogStore::for_cluster(&self.inner)
     }
 
-    /// Who is refused although the certificate is valid, and the way to change it.
+    /// Returns a handle to the revocation list.
     pub fn revocations(&self) -> RevocationStore {
-        RevocationStore::of(&self.inner)
+        RevocationStore::for_cluster(&self.inner)
     }
 
-    /// Has a command decided, on whichever node leads. Asks again by itself for a few seconds; a command that was decided
-    /// and whose answer was lost is not decided twice. When it returns, this node knows what was decided, or is very busy:
-    /// who asks next how the cluster is gets no answer from before.
+    /// Submits a command to the meta leader. Retries for a few seconds, and the retries are
+    /// idempotent. Then waits briefly for the local map to reflect the result, which gives
+    /// read-your-writes unless the node is overloaded.
     pub async fn command(&self, command: Command) -> Result<Outcome, MetaError> {
-        let request = named(command);
-        let outcome = self.inner.submit_named(request.clone()).await?;
-        // What was decided is remembered under its name, and what was so before changes nothing.
+        let request = with_request_id(command);
+        let outcome = self.inner.submit_request(request.clone()).await?;
+        // The map reflects the command once deciding it again changes no rows.
         let now = (self.inner.config.clock)();
         let is_known = |map: &Arc<ClusterMap>| {
             decide(map, &request, now).is_ok_and(|decision| decision.rows.is_empty())
         };
-        drop(timeout(KNOWN_WITHIN, self.watch().wait_for(is_known)).await);
+        drop(timeout(LOCAL_APPLY_TIMEOUT, self.watch().wait_for(is_known)).await);
         Ok(outcome)
     }
 
-    /// This node is reached elsewhere from now on. The cluster is told, until it knows.
+    /// Changes this node's addresses and reports them until the map has them.
     pub fn set_addresses(&self, addresses: Addresses) {
         self.inner.addresses.send_if_modified(|known| {
             let changed = *known != addresses;
@@ -226,9 +227,9 @@ impl Meta {
         });
     }
 
-    /// Answers this module's messages: to be registered with the control service.
+    /// Returns the handler to register with the control service.
     pub fn handler(&self) -> Arc<dyn Handler> {
-        Arc::new(Answers(Arc::downgrade(&self.inner)))
+        Arc::new(MetaHandler(Arc::downgrade(&self.inner)))
     }
 
     /// Runs a task until [`Self::shutdown`].
@@ -243,15 +244,15 @@ impl Meta {
     }
 }
 
-struct Answers(Weak<Inner>);
+struct MetaHandler(Weak<Inner>);
 
-impl Handler for Answers {
+impl Handler for MetaHandler {
     fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let inner = self.0.upgrade();
         Box::pin(async move {
             let inner = inner.ok_or_else(|| "the node is stopping".to_owned())?;
             let ask = wire::decode(&body).map_err(|error| error.to_string())?;
-            let answer = inner.answer(from, ask).await;
+            let answer = inner.handle_request(from, ask).await;
             Ok(wire::encode(&answer))
         })
     }
@@ -260,69 +261,70 @@ impl Handler for Answers {
 }
 
 impl Inner {
-    async fn answer(self: &Arc<Self>, from: NodeId, ask: Ask) -> Answer {
+    async fn handle_request(self: &Arc<Self>, from: NodeId, ask: MetaRequest) -> MetaResponse {
         match ask {
-            Ask::Command(request) => {
+            MetaRequest::Command(request) => {
                 let answer = self.command(&request).await;
-                if let Answer::NotLeader(Some(leader)) = answer {
-                    return self.pass_on(from, leader, request).await;
+                if let MetaResponse::NotLeader(Some(leader)) = answer {
+                    return self.forward_report(from, leader, request).await;
                 }
                 answer
             },
-            Ask::Observe => Answer::Observed(self.holding()),
-            Ask::Order {
+            MetaRequest::Observe => MetaResponse::Observed(self.node_report()),
+            MetaRequest::Order {
                 fence,
                 shard,
                 order,
-            } => self.obey(fence, shard, order).await,
-            Ask::Catalog(_) | Ask::CatalogRevision | Ask::Seal | Ask::Uses(_) => {
-                self.catalog.answer(&ask).await
-            },
-            Ask::Revoke(orders) => self.revocations.decide(orders).await,
+            } => self.execute_order(fence, shard, order).await,
+            MetaRequest::Catalog(_)
+            | MetaRequest::CatalogRevision
+            | MetaRequest::Seal
+            | MetaRequest::Uses(_) => self.catalog.handle_request(&ask).await,
+            MetaRequest::Revoke(orders) => self.revocations.decide(orders).await,
         }
     }
 
-    /// A node that moved may find this one, and neither find the leader nor be found by it before its new address is known:
-    /// so its report is passed on. Only its own, hence never twice.
-    async fn pass_on(&self, from: NodeId, leader: NodeId, request: Request) -> Answer {
+    /// Forwards a node's address report to the leader, which a moved node may be unable to reach.
+    /// Only a sender's own report is forwarded, so there is at most one hop.
+    async fn forward_report(&self, from: NodeId, leader: NodeId, request: Request) -> MetaResponse {
         let is_own = matches!(&request.command, Command::Report { node, .. } if *node == from);
         if !is_own || leader == from || leader == self.me {
-            return Answer::NotLeader(Some(leader));
+            return MetaResponse::NotLeader(Some(leader));
         }
         match self
-            .ask(leader, &Ask::Command(request), PASS_ON_WITHIN)
+            .call(leader, &MetaRequest::Command(request), FORWARD_TIMEOUT)
             .await
         {
             Ok(answer) => answer,
-            Err(PeerError::Unknown(_)) => Answer::Unknown,
-            Err(_not_sent) => Answer::NotLeader(Some(leader)),
+            Err(PeerError::Unknown(_)) => MetaResponse::Unknown,
+            Err(_not_sent) => MetaResponse::NotLeader(Some(leader)),
         }
     }
 
-    /// Whether this node leads the meta group.
     pub(super) fn leads(&self) -> bool {
         self.groups.term(ShardId::META).is_some()
     }
 
-    /// Asks another node.
-    pub(super) async fn ask(
+    /// Sends a request to another node.
+    pub(super) async fn call(
         &self,
         node: NodeId,
-        ask: &Ask,
+        ask: &MetaRequest,
         within: Duration,
-    ) -> Result<Answer, PeerError> {
-        let frame = messages::frame(ask);
+    ) -> Result<MetaResponse, PeerError> {
+        let frame = messages::encode_request(ask);
         let answer = self
             .transport
             .request(node, crate::link::Service::Control, frame, within)
             .await?;
-        messages::answer(&answer).map_err(|error| PeerError::Refused {
+        messages::decode_response(&answer).map_err(|error| PeerError::Refused {
             node,
             why: error.to_string(),
         })
     }
 
-    /// Takes newer rows into the view, the catalog and the list of who is refused. Damage is repaired by the group; a newer release's rows cannot be.
+    /// Reloads the map, the catalog and the revocation list. The group repairs corruption, but rows
+    /// of a newer release are fatal.
     pub(super) fn refresh(&self) {
         match self.view.refresh(self.groups.as_ref()) {
             Ok(()) | Err(RowError::Read(ReadError::Damaged { .. })) => {},
@@ -344,14 +346,15 @@ async fn follow(inner: Arc<Inner>) {
     }
 }
 
-/// Makes the cluster if that is this node's to do, and tells it where this node is, now and whenever that changes.
-async fn introduce(inner: Arc<Inner>) {
+/// Initializes the cluster on the first node, and reports this node's addresses whenever they
+/// change.
+async fn register_node(inner: Arc<Inner>) {
     let mut addresses = inner.addresses.subscribe();
     let mut refused = None;
     loop {
         let map = inner.view.map();
         let mine = addresses.borrow_and_update().clone();
-        if said(&map, &inner, &mine) {
+        if is_registered(&map, &inner, &mine) {
             if addresses.changed().await.is_err() {
                 return;
             }
@@ -359,7 +362,7 @@ async fn introduce(inner: Arc<Inner>) {
         }
         let command = match &inner.config.init {
             Some(init) if map.identity.is_none() => Command::Init(Box::new(init.clone())),
-            // Also without a map: a node that was let in gets its copy once it has said where it is.
+            // Report even without a map, because a new node gets its replica only after reporting.
             _ => Command::Report {
                 node: inner.me,
                 addresses: mine,
@@ -375,15 +378,15 @@ async fn introduce(inner: Arc<Inner>) {
                     tracing::warn!(%error, "the cluster rejected this node's address");
                     refused = Some(why);
                 }
-                tokio::time::sleep(REFUSED_AGAIN).await;
+                tokio::time::sleep(REJECTED_RETRY_INTERVAL).await;
                 continue;
             },
         }
-        tokio::time::sleep(REPORT_AGAIN).await;
+        tokio::time::sleep(REPORT_RETRY_INTERVAL).await;
     }
 }
 
-fn said(map: &ClusterMap, inner: &Inner, mine: &Addresses) -> bool {
+fn is_registered(map: &ClusterMap, inner: &Inner, mine: &Addresses) -> bool {
     map.nodes.get(&inner.me).is_some_and(|node| {
         node.state != NodeState::Joining
             && node.profile.addresses == *mine

@@ -1,4 +1,4 @@
-//! The groups of a node, as its shards keep them.
+//! Adapter that exposes a node's shards to the meta service.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -7,46 +7,44 @@ use umbel_core::{cluster::ClusterMap, ids::ShardId};
 
 use super::{groups::Groups, rows};
 
-/// Rows also change without a word: a snapshot was taken over, or the replica began after this did.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Fallback poll interval. Rows can change without a notification after a snapshot install or a
+/// late replica start.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The copy.
-pub(super) struct View {
+pub(super) struct MapCache {
     map: watch::Sender<Arc<ClusterMap>>,
 }
 
-impl View {
-    /// The map as of now.
+impl MapCache {
+    /// Loads the current map.
     pub(super) fn read(groups: &dyn Groups) -> Result<Self, rows::RowError> {
-        let map = rows::read_settled(groups)?;
+        let map = rows::read_consistent(groups)?;
         Ok(Self {
             map: watch::Sender::new(Arc::new(map)),
         })
     }
 
-    /// A map of nothing, until the replica is there.
+    /// Creates an empty map for a node without a replica.
     pub(super) fn empty() -> Self {
         Self {
             map: watch::Sender::new(Arc::default()),
         }
     }
 
-    /// The map.
     pub(super) fn map(&self) -> Arc<ClusterMap> {
         Arc::clone(&self.map.borrow())
     }
 
-    /// The map, and word of its changes.
     pub(super) fn watch(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.map.subscribe()
     }
 
-    /// Looks whether there are newer rows.
+    /// Reloads the map if its revision has increased.
     pub(super) fn refresh(&self, groups: &dyn Groups) -> Result<(), rows::RowError> {
         if rows::revision(groups)? <= self.map.borrow().counters.revision {
             return Ok(());
         }
-        let newer = rows::read_settled(groups)?;
+        let newer = rows::read_consistent(groups)?;
         self.map.send_if_modified(|map| {
             let rises = newer.counters.revision > map.counters.revision;
             if rises {
@@ -58,15 +56,15 @@ impl View {
     }
 }
 
-/// Resolves when it is time to look again.
+/// Waits for an applied entry or the poll interval.
 pub(super) async fn changed(groups: &dyn Groups) {
     let Some(mut applied) = groups.applied(ShardId::META) else {
-        return tokio::time::sleep(LOOK_EVERY).await;
+        return tokio::time::sleep(POLL_INTERVAL).await;
     };
     applied.mark_unchanged();
-    let closed = tokio::time::timeout(LOOK_EVERY, applied.changed()).await;
+    let closed = tokio::time::timeout(POLL_INTERVAL, applied.changed()).await;
     if matches!(closed, Ok(Err(_))) {
-        // The group stopped: its watch would be ready for ever.
-        tokio::time::sleep(LOOK_EVERY).await;
+        // The group stopped. Sleep, because its closed watch is always ready.
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -33,7 +33,7 @@ fn names(batch: &[Proposal]) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_batch_holds_what_waits_in_order_up_to_its_bounds() {
+async fn batches_are_ordered_and_bounded() {
     let queue = Queue::new(limits());
     for name in ["a", "b", "c", "d"] {
         queue.push(proposal(name, 1, 10)).expect("room");
@@ -63,27 +63,27 @@ async fn a_command_above_the_size_of_a_batch_goes_alone() {
 }
 
 #[tokio::test]
-async fn a_full_queue_answers_at_once_and_recovers() {
+async fn a_full_queue_rejects_immediately_and_recovers() {
     let queue = Queue::new(limits());
     for name in ["a", "b", "c", "d"] {
         queue.push(proposal(name, 1, 10)).expect("room");
     }
-    assert_eq!(queue.push(proposal("e", 1, 10)), Err(Refusal::Busy));
+    assert_eq!(queue.push(proposal("e", 1, 10)), Err(ProposeError::Busy));
     drop(queue.take().await);
     queue.push(proposal("big", 1, 980)).expect("room");
     assert_eq!(
         queue.push(proposal("f", 1, 20)),
-        Err(Refusal::Busy),
+        Err(ProposeError::Busy),
         "bytes are bounded too"
     );
 }
 
 #[tokio::test]
-async fn a_closed_queue_serves_what_waits_and_takes_no_more() {
+async fn a_closed_queue_drains_and_rejects_new_proposals() {
     let queue = Queue::new(limits());
     queue.push(proposal("a", 1, 10)).expect("room");
     queue.close();
-    assert_eq!(queue.push(proposal("b", 1, 10)), Err(Refusal::Unknown));
+    assert_eq!(queue.push(proposal("b", 1, 10)), Err(ProposeError::Unknown));
     assert!(queue.take().await.is_some());
     assert!(queue.take().await.is_none());
 }

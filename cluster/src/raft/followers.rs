@@ -1,11 +1,11 @@
-//! What an owner knows of its followers beside openraft, so that it can say less to them.
+//! Tracks followers outside openraft to reduce heartbeat and commit traffic.
 //!
-//! openraft tells each follower of every commit in a message of its own, and sends each heartbeat of each group through four of its
-//! tasks. To a follower that has taken everything both say the same: the leader is there, and so much is committed. So that is said
-//! here, past openraft, to all groups of a peer in one frame. News of a commit waits for the next entries or heartbeat, whichever is
-//! first: nobody waits for what a follower has applied.
+//! openraft sends a separate message for each commit and routes each heartbeat through four tasks.
+//! For a caught-up follower, both carry only liveness and the commit index. These are sent directly
+//! instead, in one frame per peer for all groups. Commit notifications wait for the next append or
+//! heartbeat, because nothing waits for a follower to apply.
 //!
-//! A follower that does not answer as it should is openraft's again, until openraft has made it take something.
+//! A follower that fails to acknowledge is left to openraft until an append succeeds.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +14,17 @@ use parking_lot::Mutex;
 
 use crate::raft::types::{Id, Types};
 
-/// Every so many heartbeats openraft sends one itself: its core may do nothing any more, here or there, and then the lease has to end.
-const BEATS: u32 = 8;
-/// Every so many go to learners, too: they vote for nobody, and in a large cluster they are most of its nodes.
-const BEATS_OF_LEARNERS: u32 = 4;
+/// Every Nth heartbeat goes through openraft, so that the lease expires if its core hangs on either
+/// side.
+const OPENRAFT_HEARTBEAT_PERIOD: u32 = 8;
+/// Only every Nth heartbeat goes to learners. They do not vote, and they are most of a large
+/// cluster.
+const LEARNER_HEARTBEAT_PERIOD: u32 = 4;
 
 /// The followers of one group, as its owner sees them.
 #[derive(Debug)]
 pub(crate) struct Followers {
-    /// Whether followers may hear of a commit a little later.
+    /// Commit notifications may be deferred.
     is_patient: bool,
     inner: Mutex<Inner>,
 }
@@ -33,31 +35,30 @@ struct Inner {
     beats: u32,
 }
 
-/// A follower, since it took something of this leader.
+/// A follower that has acknowledged an append of this leader.
 #[derive(Clone, Copy, Debug)]
 struct Follower {
     leader: LeaderId<u64>,
-    /// It has the log up to here.
+    /// The last log ID known to be replicated.
     matched: Option<Id>,
-    /// What it is to be told is committed.
+    /// The commit ID to send with the next heartbeat.
     committed: Option<Id>,
-    /// A heartbeat is on its way to it.
+    /// A heartbeat is in flight.
     is_asked: bool,
 }
 
-/// What a heartbeat says.
+/// The contents of a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Beat {
-    /// A place that the follower's log has.
+pub(crate) struct Heartbeat {
+    /// A log ID that the follower has.
     pub(crate) matched: Option<Id>,
-    /// What is committed.
     pub(crate) committed: Option<Id>,
 }
 
 impl Followers {
-    /// Of a group; `first` is any number that differs from group to group, so that they do not all turn to openraft at once.
+    /// `first` staggers the groups, so that their openraft heartbeats do not coincide.
     pub(crate) fn new(is_patient: bool, first: u64) -> Self {
-        let beats = u32::try_from(first % u64::from(BEATS)).unwrap_or_default();
+        let beats = u32::try_from(first % u64::from(OPENRAFT_HEARTBEAT_PERIOD)).unwrap_or_default();
         Self {
             is_patient,
             inner: Mutex::new(Inner {
@@ -67,8 +68,9 @@ impl Followers {
         }
     }
 
-    /// openraft is about to send something. `true`: it need not, the next heartbeat says it.
-    pub(crate) fn saves(&self, node: u64, request: &AppendEntriesRequest<Types>) -> bool {
+    /// Returns `true` if the request can be skipped because the next heartbeat carries its commit
+    /// ID.
+    pub(crate) fn try_defer(&self, node: u64, request: &AppendEntriesRequest<Types>) -> bool {
         let mut inner = self.inner.lock();
         let (leader, committed) = (request.vote.leader_id, request.leader_commit);
         let known = inner.known.get_mut(&node);
@@ -85,9 +87,9 @@ impl Followers {
         false
     }
 
-    /// A follower took something, and so has the log up to there.
-    pub(crate) fn took(&self, node: u64, leader: LeaderId<u64>, beat: Beat) {
-        let Beat { matched, committed } = beat;
+    /// Records a successful append.
+    pub(crate) fn record_append(&self, node: u64, leader: LeaderId<u64>, beat: Heartbeat) {
+        let Heartbeat { matched, committed } = beat;
         let follower = Follower {
             leader,
             matched,
@@ -97,10 +99,11 @@ impl Followers {
         self.inner.lock().known.insert(node, follower);
     }
 
-    /// Whether openraft has to send the next heartbeat to everybody. It has to if it was busy all the time.
+    /// Advances the heartbeat counter. Returns `true` if openraft must send this heartbeat, which
+    /// it always must while busy.
     pub(crate) fn is_for_openraft(&self, is_busy: bool) -> bool {
         let mut inner = self.inner.lock();
-        inner.beats = (inner.beats + 1) % BEATS;
+        inner.beats = (inner.beats + 1) % OPENRAFT_HEARTBEAT_PERIOD;
         let is_due = is_busy || inner.beats == 0;
         if is_due {
             inner.known.clear();
@@ -108,13 +111,16 @@ impl Followers {
         is_due
     }
 
-    /// Whether this heartbeat goes to learners, too.
+    /// Returns `true` if this heartbeat also goes to learners.
     pub(crate) fn is_for_learners(&self) -> bool {
-        self.inner.lock().beats.is_multiple_of(BEATS_OF_LEARNERS)
+        self.inner
+            .lock()
+            .beats
+            .is_multiple_of(LEARNER_HEARTBEAT_PERIOD)
     }
 
-    /// What to say to a follower. Nothing: it is for openraft to speak to it.
-    pub(crate) fn beat(&self, node: u64, leader: LeaderId<u64>) -> Option<Beat> {
+    /// Builds a direct heartbeat. Returns `None` if openraft must contact the follower.
+    pub(crate) fn next_heartbeat(&self, node: u64, leader: LeaderId<u64>) -> Option<Heartbeat> {
         let mut inner = self.inner.lock();
         let follower = inner.known.get_mut(&node)?;
         if follower.leader != leader || follower.is_asked {
@@ -122,14 +128,14 @@ impl Followers {
             return None;
         }
         follower.is_asked = true;
-        Some(Beat {
+        Some(Heartbeat {
             matched: follower.matched,
             committed: follower.committed,
         })
     }
 
-    /// A follower took a heartbeat.
-    pub(crate) fn answered(&self, node: u64, leader: LeaderId<u64>) {
+    /// Records a heartbeat acknowledgment.
+    pub(crate) fn record_ack(&self, node: u64, leader: LeaderId<u64>) {
         let mut inner = self.inner.lock();
         let known = inner.known.get_mut(&node);
         if let Some(follower) = known.filter(|follower| follower.leader == leader) {
@@ -162,56 +168,73 @@ mod tests {
         }
     }
 
-    fn beat(matched: u64, committed: u64) -> Beat {
-        Beat {
+    fn beat(matched: u64, committed: u64) -> Heartbeat {
+        Heartbeat {
             matched: Some(id(matched)),
             committed: Some(id(committed)),
         }
     }
 
     #[test]
-    fn a_commit_is_told_with_the_next_heartbeat() {
+    fn a_commit_is_sent_with_the_next_heartbeat() {
         let followers = Followers::new(true, 0);
-        assert!(!followers.saves(2, &notice(5, 4)), "nobody knows it yet");
-        followers.took(2, LEADER, beat(5, 4));
-        assert!(followers.saves(2, &notice(5, 5)));
-        assert_eq!(followers.beat(2, LEADER), Some(beat(5, 5)));
+        assert!(
+            !followers.try_defer(2, &notice(5, 4)),
+            "the follower is not tracked yet"
+        );
+        followers.record_append(2, LEADER, beat(5, 4));
+        assert!(followers.try_defer(2, &notice(5, 5)));
+        assert_eq!(followers.next_heartbeat(2, LEADER), Some(beat(5, 5)));
 
         let prompt = Followers::new(false, 0);
-        prompt.took(2, LEADER, beat(5, 4));
-        assert!(!prompt.saves(2, &notice(5, 5)), "this group does not wait");
+        prompt.record_append(2, LEADER, beat(5, 4));
+        assert!(
+            !prompt.try_defer(2, &notice(5, 5)),
+            "this group does not wait"
+        );
     }
 
     #[test]
-    fn who_does_not_answer_is_for_openraft_until_it_took_something() {
+    fn an_unresponsive_follower_falls_back_to_openraft() {
         let followers = Followers::new(true, 0);
-        followers.took(2, LEADER, beat(5, 5));
-        assert!(followers.beat(2, LEADER).is_some());
-        followers.answered(2, LEADER);
-        assert!(followers.beat(2, LEADER).is_some());
-        assert_eq!(followers.beat(2, LEADER), None, "the last has no answer");
-        followers.answered(2, LEADER);
-        assert_eq!(followers.beat(2, LEADER), None, "it came too late");
-        assert!(!followers.saves(2, &notice(5, 5)));
-        followers.took(2, LEADER, beat(5, 5));
-        assert!(followers.beat(2, LEADER).is_some());
+        followers.record_append(2, LEADER, beat(5, 5));
+        assert!(followers.next_heartbeat(2, LEADER).is_some());
+        followers.record_ack(2, LEADER);
+        assert!(followers.next_heartbeat(2, LEADER).is_some());
+        assert_eq!(
+            followers.next_heartbeat(2, LEADER),
+            None,
+            "the last heartbeat is unacknowledged"
+        );
+        followers.record_ack(2, LEADER);
+        assert_eq!(
+            followers.next_heartbeat(2, LEADER),
+            None,
+            "it came too late"
+        );
+        assert!(!followers.try_defer(2, &notice(5, 5)));
+        followers.record_append(2, LEADER, beat(5, 5));
+        assert!(followers.next_heartbeat(2, LEADER).is_some());
     }
 
     #[test]
     fn another_leadership_begins_with_openraft() {
         let followers = Followers::new(true, 0);
-        followers.took(2, LEADER, beat(5, 5));
+        followers.record_append(2, LEADER, beat(5, 5));
         let next = LeaderId { term: 4, ..LEADER };
-        assert_eq!(followers.beat(2, next), None);
+        assert_eq!(followers.next_heartbeat(2, next), None);
     }
 
     #[test]
-    fn openraft_speaks_now_and_then_and_whenever_it_is_busy() {
+    fn openraft_sends_heartbeats_periodically_and_while_busy() {
         let followers = Followers::new(true, 0);
-        let turns = (0..BEATS * 2).filter(|_| followers.is_for_openraft(false));
+        let turns = (0..OPENRAFT_HEARTBEAT_PERIOD * 2).filter(|_| followers.is_for_openraft(false));
         assert_eq!(turns.count(), 2);
-        followers.took(2, LEADER, beat(5, 5));
+        followers.record_append(2, LEADER, beat(5, 5));
         assert!(followers.is_for_openraft(true));
-        assert!(!followers.saves(2, &notice(5, 5)), "so it is heard");
+        assert!(
+            !followers.try_defer(2, &notice(5, 5)),
+            "openraft's heartbeat must be sent"
+        );
     }
 }

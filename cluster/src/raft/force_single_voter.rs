@@ -1,8 +1,8 @@
-//! Making one node the only voter of its groups, offline: what is left of a cluster whose majority is lost for good.
+//! Offline recovery after a permanent quorum loss: makes one node the only voter of its groups.
 //!
-//! The log gets one more entry, as if a leader of a later term had changed the members. At the next start the node finds
-//! itself alone, takes every entry of its log for committed, and owns the group. That is unsafe as long as any other member
-//! may run: it is for a new cluster only, which none of them can speak to.
+//! A membership entry with a later term is appended to each log. At the next start, the node
+//! commits its whole log and owns the group. This is unsafe if an old member can take part, so it
+//! is used only for a new cluster that they cannot contact.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,33 +19,32 @@ use super::{
     Damage,
     group::probation,
     log_store::LogStore,
-    recover::{Received, finish_install, recover},
+    recover::{InstallStatus, finish_install, recover},
     types::{self, Entry},
 };
 use crate::{codec, error::StartError, identity};
 
-/// What a node had of the shards of its cluster.
+/// The shards that could not be fully recovered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Claimed {
-    /// Shards without a copy: they begin empty.
+pub struct RecoveryReport {
+    /// Shards without a local replica. They start empty.
     pub missing: Vec<ShardId>,
-    /// Shards whose copy had not caught up with its owner since it was begun.
+    /// Shards whose replica had not yet caught up with its owner.
     pub behind: Vec<ShardId>,
-    /// Shards whose copy cannot be read, and why. They are as they were, and nobody serves them.
+    /// Unreadable replicas and their errors. They are left unchanged and are not served.
     pub damaged: Vec<(ShardId, String)>,
 }
 
-/// Why a group is not claimed.
-enum Failed {
-    /// Its copy cannot be read.
+enum ClaimError {
+    /// The replica is unreadable.
     Damaged(String),
-    /// The log takes nothing, so no other group can be claimed either.
+    /// The log rejects writes, so no other group can be claimed either.
     Log(String),
 }
 
-impl From<Damage> for Failed {
+impl From<Damage> for ClaimError {
     fn from(damage: Damage) -> Self {
-        if damage.wants_room() {
+        if damage.is_disk_full() {
             Self::Log(damage.to_string())
         } else {
             Self::Damaged(damage.to_string())
@@ -53,15 +52,15 @@ impl From<Damage> for Failed {
     }
 }
 
-/// Looks whether this node has a sound copy of the cluster's map, without which the shards are of no use. Changes no more than
-/// a start does.
+/// Checks that this node has an intact replica of the cluster map, which recovery requires. Changes
+/// no more than a normal start.
 pub fn find_map(log: &Arc<dyn GroupLog>, state: &dyn State, node: NodeId) -> Result<(), String> {
     let shard = ShardId::META;
     let group = GroupId(u64::from(shard.0));
     let open = || LogStore::open(group, node.0, Arc::clone(log), Arc::new(drop));
     let found = || {
         let mut store = open()?;
-        if let Received::Installed = finish_install(shard, state, log.as_ref(), &store)? {
+        if let InstallStatus::Installed = finish_install(shard, state, log.as_ref(), &store)? {
             store = open()?;
         }
         if store.last().is_none() {
@@ -74,39 +73,40 @@ pub fn find_map(log: &Arc<dyn GroupLog>, state: &dyn State, node: NodeId) -> Res
         .map_err(|damage| format!("this node has no intact replica of the cluster map: {damage}"))
 }
 
-/// Makes this node the only voter of every group it has a copy of. Again on the same data it changes nothing. The log must
-/// not be in use otherwise, and [`find_map`] has to have found the map.
-pub async fn claim_alone(
+/// Makes this node the only voter of every local group. Safe to repeat. Requires exclusive use of
+/// the log and a successful [`find_map`].
+pub async fn force_sole_voter(
     log: &Arc<dyn GroupLog>,
     state: &dyn State,
     node: NodeId,
     shards: u16,
-) -> Result<Claimed, StartError> {
-    let mut claimed = Claimed::default();
-    // The map comes first: without it nothing is to be changed.
+) -> Result<RecoveryReport, StartError> {
+    let mut claimed = RecoveryReport::default();
+    // Claim the meta group first, so that its failure changes nothing.
     for shard in std::iter::once(ShardId::META).chain((0..shards).map(ShardId)) {
         let failed = |why| StartError::Task(format!("shard {shard}: {why}"));
         match claim(log, state, node, shard).await {
-            Ok(Copy::None) => claimed.missing.push(shard),
-            Ok(Copy::Behind) => claimed.behind.push(shard),
-            Ok(Copy::Whole) => {},
-            Err(Failed::Damaged(why)) if shard != ShardId::META => {
+            Ok(ReplicaCondition::None) => claimed.missing.push(shard),
+            Ok(ReplicaCondition::Behind) => claimed.behind.push(shard),
+            Ok(ReplicaCondition::Whole) => {},
+            Err(ClaimError::Damaged(why)) if shard != ShardId::META => {
                 claimed.damaged.push((shard, why));
             },
-            Err(Failed::Damaged(why) | Failed::Log(why)) => return Err(failed(why)),
+            Err(ClaimError::Damaged(why) | ClaimError::Log(why)) => return Err(failed(why)),
         }
     }
-    // The numbers of the lost nodes are never given again, and none of them is to be waited for.
-    let forgotten = identity::set_met(log.as_ref(), &std::collections::BTreeMap::new()).await;
+    // Drop the boots of the lost nodes. Their IDs are never reused.
+    let forgotten =
+        identity::store_peer_boots(log.as_ref(), &std::collections::BTreeMap::new()).await;
     forgotten.map_err(StartError::IdentityUnknown)?;
     Ok(claimed)
 }
 
-fn failed(error: &dyn std::fmt::Display) -> Failed {
-    Failed::Log(error.to_string())
+fn failed(error: &dyn std::fmt::Display) -> ClaimError {
+    ClaimError::Log(error.to_string())
 }
 
-enum Copy {
+enum ReplicaCondition {
     None,
     Behind,
     Whole,
@@ -117,27 +117,27 @@ async fn claim(
     state: &dyn State,
     node: NodeId,
     shard: ShardId,
-) -> Result<Copy, Failed> {
+) -> Result<ReplicaCondition, ClaimError> {
     let group = GroupId(u64::from(shard.0));
     let open = || LogStore::open(group, node.0, Arc::clone(log), Arc::new(drop));
     let mut store = open()?;
-    // A snapshot that was being installed is the newest this node has; the next start would put it over what is written from
-    // here on.
+    // Finish an interrupted snapshot install now. Otherwise the next start would overwrite the
+    // entry written below.
     let received = finish_install(shard, state, log.as_ref(), &store);
-    if matches!(received?, Received::Installed) {
+    if matches!(received?, InstallStatus::Installed) {
         store = open()?;
     }
     let on_probation = match log.meta(group, Meta::Probation) {
         Some(bytes) => {
             let read = codec::decode_meta("probation", &bytes);
-            read.map_err(|error| Failed::Damaged(error.to_string()))?
+            read.map_err(|error| ClaimError::Damaged(error.to_string()))?
         },
         None => false,
     };
     let Some(last) = store.last() else {
-        let remembered = probation::remember(log.as_ref(), shard, false).await;
-        remembered.map_err(Failed::Log)?;
-        return Ok(Copy::None);
+        let remembered = probation::store_probation(log.as_ref(), shard, false).await;
+        remembered.map_err(ClaimError::Log)?;
+        return Ok(ReplicaCondition::None);
     };
     let vote = store.stored_vote()?;
     let vote = vote.map_or(0, |vote| vote.leader_id.term);
@@ -145,7 +145,7 @@ async fn claim(
     let voted = types::encode_vote(&Vote::new(term, node.0)).map_err(|error| failed(&error))?;
     // A vote is never behind the log.
     let voted = identity::set(log.as_ref(), group, Meta::Vote, voted).await;
-    voted.map_err(Failed::Log)?;
+    voted.map_err(ClaimError::Log)?;
     let alone = Membership::new(vec![BTreeSet::from([node.0])], ());
     let entry = Entry {
         log_id: LogId::new(CommittedLeaderId::new(term, node.0), last.index + 1),
@@ -153,13 +153,13 @@ async fn claim(
     };
     let bytes = types::encode_entry(&entry).map_err(|error| failed(&error))?;
     let appended = append(log.as_ref(), group, last.index + 1, bytes.into()).await;
-    appended.map_err(Failed::Log)?;
+    appended.map_err(ClaimError::Log)?;
     if on_probation {
-        let remembered = probation::remember(log.as_ref(), shard, false).await;
-        remembered.map_err(Failed::Log)?;
-        return Ok(Copy::Behind);
+        let remembered = probation::store_probation(log.as_ref(), shard, false).await;
+        remembered.map_err(ClaimError::Log)?;
+        return Ok(ReplicaCondition::Behind);
     }
-    Ok(Copy::Whole)
+    Ok(ReplicaCondition::Whole)
 }
 
 async fn append(

@@ -30,11 +30,11 @@ use umbel_storage::{
     state::State,
 };
 
-pub(crate) use self::elect::Act;
+pub(crate) use self::elect::TickAction;
 pub use self::members::{ChangeError, Changed, Members};
 use self::startup::{Opened, Opening};
 use crate::{
-    clock::Moment,
+    clock::BootInstant,
     config::Config,
     link::BoxFuture,
     raft::{
@@ -51,24 +51,23 @@ use crate::{
     status::Role,
 };
 
-/// What a group is made of.
+/// Dependencies shared by all groups.
 #[derive(Clone)]
-pub(crate) struct Parts {
+pub(crate) struct GroupDeps {
     /// The log of all groups of this node.
     pub(crate) log: Arc<dyn GroupLog>,
     /// The rows of all shards of this node.
     pub(crate) state: Arc<dyn State>,
     /// Ends the process.
     pub(crate) fatal: Fatal,
-    /// Settings.
     pub(crate) config: Arc<Config>,
-    /// The way to other members, unless this node is alone.
+    /// The RPC multiplexer. `None` on a standalone node.
     pub(crate) mux: Option<Arc<Mux>>,
 }
 
-impl Parts {
-    /// Erases everything of a shard: rows first, so that what a crash leaves is a log without its rows, which is not
-    /// served and erased again.
+impl GroupDeps {
+    /// Erases a shard. Rows go first: a crash then leaves a log without rows, which is not served
+    /// and is erased again.
     pub(crate) async fn erase(&self, shard: ShardId) -> Result<(), String> {
         let state = Arc::clone(&self.state);
         tokio::task::spawn_blocking(move || state.erase(shard))
@@ -86,18 +85,18 @@ impl Parts {
     }
 }
 
-/// How a group begins of which nothing is on disk.
+/// Start mode of a group without data on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Begin {
+pub(crate) enum StartMode {
     /// With this node as its only voter.
     Alone,
-    /// With nothing: a leader elsewhere will send what there is.
+    /// Empty, to be populated by a remote leader.
     Waiting,
 }
 
-impl Begin {
-    /// How a group begins again that was here before: where there are peers, what is missing is with them.
-    pub(crate) fn again(parts: &Parts) -> Self {
+impl StartMode {
+    /// The mode for a restart. In a cluster, missing data comes from peers.
+    pub(crate) fn for_restart(parts: &GroupDeps) -> Self {
         if parts.mux.is_some() {
             Self::Waiting
         } else {
@@ -114,7 +113,7 @@ pub(crate) struct Group {
     pub(super) machine: Arc<Machine>,
     server: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>,
     log: Arc<dyn GroupLog>,
-    /// Whether this node needs nobody's vote.
+    /// This node is the only voter.
     alone: bool,
     common: Arc<Common>,
     config: Arc<Config>,
@@ -124,32 +123,32 @@ pub(crate) struct Group {
     timers: Mutex<timers::Timers>,
     campaigning: AtomicBool,
     stepping_down: AtomicBool,
-    /// What openraft is asked by others, at a time; see [`rpc_handler`].
+    /// Limits concurrent incoming RPCs. See [`rpc_handler`].
     appending: Semaphore,
     voting: Semaphore,
-    /// Takes no proposals: ownership is being handed over.
+    /// Proposals are rejected during a leadership transfer.
     fenced: AtomicBool,
     /// Neither votes nor campaigns; see [`probation`].
     probation: AtomicBool,
-    /// Held while a batch is in openraft's hands.
+    /// Held while a batch is in flight.
     writing: AsyncMutex<()>,
-    /// A batch that was given up and may still be committed.
+    /// A batch that timed out but may still commit.
     overdue: Mutex<Option<commit::Overdue>>,
     /// One change of members or transfer at a time.
     changing: AsyncMutex<()>,
-    /// Held while something is done with a snapshot that comes in.
+    /// Held while an incoming snapshot is processed.
     pub(super) receiving: AsyncMutex<()>,
 }
 
 impl Group {
-    /// Checks what is on disk, replays what is committed, and starts the group. A new group begins as `begin` says; an
-    /// old one goes on with the members it has.
+    /// Verifies the stored data, replays committed entries and starts the group. `begin` applies
+    /// only to a new group.
     ///
-    /// Boxed, so that the tasks it spawns are compiled once, in this crate.
+    /// The future is boxed so that the spawned tasks are compiled once, in this crate.
     pub(crate) fn start(
         shard: ShardId,
-        parts: Parts,
-        begin: Begin,
+        parts: GroupDeps,
+        begin: StartMode,
         told: watch::Sender<u64>,
     ) -> BoxFuture<'static, Result<Self, Damage>> {
         Box::pin(async move {
@@ -177,7 +176,8 @@ impl Group {
             let machine = Arc::new(machine);
             let common = store.common();
             let lease = Arc::new(Lease::new(node, config.lease()));
-            // Whoever changes the map of the cluster waits until others know it.
+            // Do not defer commits of the meta group, because writers wait for other nodes to apply
+            // them.
             let followers = Arc::new(Followers::new(shard != ShardId::META, id.0));
             let network = Network::new(id, mux.as_ref(), &lease, &followers);
             let settings = Arc::new(settings(shard, &config, mux.is_some()));
@@ -193,7 +193,7 @@ impl Group {
             let server = raft.server_metrics();
             watch_leadership(mux.as_ref(), server.clone());
             let restrained = had_leader && !sole_voter;
-            let promised = restrained.then(|| Moment::now().plus(config.election_max));
+            let promised = restrained.then(|| BootInstant::now().plus(config.election_max));
             let mut group = Self {
                 node,
                 id,
@@ -219,22 +219,23 @@ impl Group {
                 changing: AsyncMutex::new(()),
                 receiving: AsyncMutex::new(()),
             };
-            group.rise(begin).await?;
+            group.bootstrap(begin).await?;
             Ok(group)
         })
     }
 
-    /// Makes a new group, or lets an only voter take office without waiting for a timer.
-    async fn rise(&mut self, begin: Begin) -> Result<(), Damage> {
+    /// Initializes a new group, or elects a sole voter immediately.
+    async fn bootstrap(&mut self, begin: StartMode) -> Result<(), Damage> {
         let initialized = self
             .raft
             .is_initialized()
             .await
             .map_err(|error| stopped(&self.machine, &error))?;
-        let risen = if !initialized && begin == Begin::Waiting {
+        let risen = if !initialized && begin == StartMode::Waiting {
             self.begin_probation().await.map_err(Damage::new)
         } else if !initialized {
-            // A crash on the way is harmless: entry 0 says who votes, and the next start goes on from there.
+            // A crash here is harmless: entry 0 holds the membership, and the next start continues
+            // from it.
             self.alone = true;
             let members = BTreeSet::from([self.node]);
             self.raft
@@ -256,18 +257,18 @@ impl Group {
         risen
     }
 
-    /// The term in which this node owns the shard, once the first entry of that term is applied, and with it
-    /// all that was committed before, and while nobody else can own it.
+    /// The term in which this node owns the shard. Requires a valid lease and that the term's first
+    /// entry, and thus all earlier commits, are applied.
     pub(crate) fn term(&self) -> Option<Term> {
         if self.fenced.load(Ordering::Acquire) || self.machine.is_quarantined() {
             return None;
         }
-        let leader = self.speaks_as()?;
+        let leader = self.leased_leader()?;
         let term = types::owner_term(leader);
         (term == self.machine.applied_term()).then_some(Term(term))
     }
 
-    /// Whether this node leads, with or without a lease, and has given nothing away.
+    /// Returns `true` if this node is the leader and has not yielded, regardless of the lease.
     pub(crate) fn leads(&self) -> bool {
         let server = self.server.borrow();
         server.state == ServerState::Leader
@@ -275,20 +276,21 @@ impl Group {
             && !self.machine.is_quarantined()
     }
 
-    /// The leadership in which this node may speak for the group now.
-    fn speaks_as(&self) -> Option<LeaderId<u64>> {
+    /// The current leader ID, if this node leads with a valid lease.
+    fn leased_leader(&self) -> Option<LeaderId<u64>> {
         let server = self.server.borrow();
         if server.state != ServerState::Leader || !server.vote.committed {
             return None;
         }
         let leader = server.vote.leader_id;
         let members = server.membership_config.membership();
-        let speaks = !self.leads_in_doubt(leader, members)
-            && self.lease.holds(leader, members, Moment::now());
+        let speaks = !self.leads_on_probation(leader, members)
+            && self.lease.holds(leader, members, BootInstant::now());
         speaks.then_some(leader)
     }
 
-    /// Resolves when this node owns the shard, if that is for this node alone to decide, or when the group stopped.
+    /// Waits until a sole voter owns the shard or the group stops. Returns immediately if there are
+    /// other voters.
     pub(crate) async fn settled(&self) {
         if !self.alone {
             return;
@@ -302,12 +304,12 @@ impl Group {
         );
     }
 
-    /// Quarantines the shard when openraft ended the group over something it could not read or write, or panicked.
-    pub(crate) fn notice_end(&self) {
+    /// Quarantines the shard if openraft stopped with a storage error or panicked.
+    pub(crate) fn quarantine_if_stopped(&self) {
         let metrics = self.raft.metrics();
         let running = metrics.borrow().running_state.clone();
         match running {
-            // The core holds the other end; one that panicked says nothing more.
+            // A panicked core drops the sender without reporting an error.
             Ok(()) | Err(openraft::error::Fatal::Stopped)
                 if metrics.has_changed().is_err()
                     && !self.common.stopping.load(Ordering::Acquire) =>
@@ -320,7 +322,6 @@ impl Group {
         }
     }
 
-    /// What this node is in the group.
     pub(crate) fn role(&self) -> Role {
         let state = self.server.borrow().state;
         match state {
@@ -332,7 +333,6 @@ impl Group {
         }
     }
 
-    /// How far the state is.
     pub(crate) fn progress(&self) -> Progress {
         self.machine.progress()
     }
@@ -342,17 +342,18 @@ impl Group {
         self.log.range(self.id).end.checked_sub(1)
     }
 
-    /// Why the shard serves nothing, if so.
+    /// The quarantine reason, if any.
     pub(crate) fn quarantined(&self) -> Option<String> {
         self.machine.quarantined()
     }
 
-    /// Whether the shard serves nothing. Cheaper than asking why.
+    /// Cheaper than fetching the reason.
     pub(crate) fn is_quarantined(&self) -> bool {
         self.machine.is_quarantined()
     }
 
-    /// Stops the group. What is in flight is answered [`Refusal::Unknown`](umbel_storage::Refusal::Unknown).
+    /// Stops the group. In-flight proposals resolve to
+    /// [`Refusal::Unknown`](umbel_storage::Refusal::Unknown).
     pub(crate) async fn shutdown(&self) {
         self.common.stopping.store(true, Ordering::Release);
         if let Err(error) = self.raft.shutdown().await {
@@ -362,16 +363,16 @@ impl Group {
     }
 }
 
-/// Where there are peers, elections and heartbeats are ours ([`elect`]): openraft 0.9 draws its election timeout once for
-/// a process, so that two members can get into each other's way again and again, knows no pre-vote, and beats each group
-/// at a time of its own, which nothing could gather into common frames.
+/// Builds the openraft configuration. In a cluster, [`elect`] drives elections and heartbeats
+/// instead. openraft 0.9 draws its election timeout once per process, which can cause repeated
+/// split votes. It also lacks pre-vote, and its per-group heartbeats cannot be coalesced.
 fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Config {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     openraft::Config {
         cluster_name: format!("shard-{shard}"),
-        // With peers: how long an append is waited for before it is sent again. Its answer may come through two disks and
-        // two busy processors; what is sent again meanwhile only makes both busier. The lease takes late answers, too, so
-        // on a way that takes longer than this nothing is ever replicated by an owner who keeps its lease.
+        // In a cluster, this is the append timeout. A response may wait for two disks and two busy
+        // CPUs, and resending adds load. The lease also counts late responses, so with a longer
+        // round trip the owner keeps its lease but replicates nothing.
         heartbeat_interval: millis(if with_peers {
             (config.heartbeat * 3).min(config.election_min.saturating_sub(Duration::from_millis(1)))
         } else {
@@ -379,7 +380,7 @@ fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Conf
         }),
         election_timeout_min: millis(config.election_min),
         election_timeout_max: millis(config.election_max),
-        // The keeper decides when, and takes the snapshot outside of openraft, where a failure is not the end.
+        // The maintenance task takes snapshots outside openraft, where a failure is not fatal.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: if with_peers {
             config.snapshots.peer_tail_entries
@@ -392,16 +393,16 @@ fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Conf
     }
 }
 
-/// Has all groups looked at more often whenever vote, role or members of this one change. Ends with the group.
+/// Switches to fast polling whenever this group's vote, role or membership changes.
 fn watch_leadership(
     mux: Option<&Arc<Mux>>,
     mut server: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>,
 ) {
     if let Some(mux) = mux {
-        let attention = Arc::clone(mux.attention());
+        let attention = Arc::clone(mux.poll_rate());
         tokio::spawn(async move {
             while server.changed().await.is_ok() {
-                attention.raise();
+                attention.boost();
             }
         });
     }

@@ -1,13 +1,14 @@
-//! How long an owner may speak for its shard without asking.
+//! Leader lease: the time for which an owner may serve without contacting a quorum.
 //!
-//! A follower that took an append or a heartbeat refuses its vote to others for a whole lease from then on: its
-//! [`crate::Config::election_max`], which it says when it connects. Whoever *sent* to a majority less than that ago, and was
-//! answered, is the only owner there can be. The margin covers clocks that go at different speeds; the time of sending is
-//! always before the time of the follower's taking, so the owner's lease ends first.
+//! After accepting an append or heartbeat, a follower withholds its vote for
+//! [`crate::Config::election_max`], which it advertises on connect. A leader whose quorum
+//! acknowledged a request *sent* less than that ago is thus the only possible owner. Sending
+//! precedes receipt, so the owner's lease ends first. A margin covers clock drift.
 //!
-//! The owner's own word counts as given now, and so must not be given to anybody else: a vote asked of an owner whose
-//! lease holds is refused, and while one is being decided the lease is suspended ([`Lease::deciding`]). What an owner
-//! gave away by itself (a transfer, a step down) is over for good in that term ([`Lease::yielded`]).
+//! The owner counts itself toward the quorum, so it must not vote for another node. It rejects vote
+//! requests while its lease holds, and suspends the lease while it processes one
+//! ([`Lease::suspend`]). A transfer or step-down ends the lease for the rest of the term
+//! ([`Lease::relinquish`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,9 +19,9 @@ use std::{
 use openraft::{EmptyNode, LeaderId, Membership};
 use parking_lot::Mutex;
 
-use crate::clock::Moment;
+use crate::clock::BootInstant;
 
-/// The lease of a group's owner; kept on every member, of use on the owner.
+/// A group's leader lease. Every replica has one, but only the leader uses it.
 #[derive(Debug)]
 pub(crate) struct Lease {
     node: u64,
@@ -31,18 +32,18 @@ pub(crate) struct Lease {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Whose answers these are.
+    /// The leadership that the acknowledgments belong to.
     leader: LeaderId<u64>,
-    /// When the last append that was answered was sent to each node.
-    sent: BTreeMap<u64, Moment>,
-    /// Holds until then; worked out from the above when it was last asked.
-    until: Moment,
-    /// Leaderships up to this one are over, whatever openraft says.
+    /// Send time of each node's last acknowledged append.
+    sent: BTreeMap<u64, BootInstant>,
+    /// Cached lease expiry.
+    until: BootInstant,
+    /// Leaderships up to this one have ended, regardless of openraft's state.
     yielded: Option<LeaderId<u64>>,
 }
 
 impl Lease {
-    /// Nobody has answered yet. `length` is the followers' promise without the margin.
+    /// `length` is the followers' election timeout minus the drift margin.
     pub(crate) fn new(node: u64, length: Duration) -> Self {
         Self {
             node,
@@ -52,8 +53,8 @@ impl Lease {
         }
     }
 
-    /// A node took what the leader sent at that moment.
-    pub(crate) fn answered(&self, leader: LeaderId<u64>, node: u64, sent: Moment) {
+    /// Records that `node` acknowledged a request sent at `sent`.
+    pub(crate) fn record_ack(&self, leader: LeaderId<u64>, node: u64, sent: BootInstant) {
         let mut inner = self.inner.lock();
         if leader < inner.leader {
             return;
@@ -63,12 +64,12 @@ impl Lease {
         *last = sent.max(*last);
     }
 
-    /// Whether this node, leader as `leader`, may speak for the group.
+    /// Returns `true` if the lease of `leader` is valid at `now`.
     pub(crate) fn holds(
         &self,
         leader: LeaderId<u64>,
         members: &Membership<u64, EmptyNode>,
-        now: Moment,
+        now: BootInstant,
     ) -> bool {
         if self.deciding.load(Ordering::SeqCst) > 0 {
             return false;
@@ -81,7 +82,8 @@ impl Lease {
         if now >= inner.until {
             let sent = self.quorum_sent(&inner.sent, members, now);
             if sent == Some(now) {
-                // A majority by itself. Not remembered: the next voter may promise less than this node does.
+                // This node alone is a quorum. Do not cache that, because a new voter may have a
+                // shorter timeout.
                 return inner.leader == leader;
             }
             inner.until = sent.map(|sent| sent.plus(self.length)).unwrap_or_default();
@@ -89,13 +91,13 @@ impl Lease {
         inner.leader == leader && now < inner.until
     }
 
-    /// When a majority was last heard of, of every set of voters.
+    /// The latest send time that a quorum of every voter set has acknowledged.
     pub(crate) fn last_quorum(
         &self,
         leader: LeaderId<u64>,
         members: &Membership<u64, EmptyNode>,
-        now: Moment,
-    ) -> Option<Moment> {
+        now: BootInstant,
+    ) -> Option<BootInstant> {
         let inner = self.inner.lock();
         if inner.leader != leader {
             return None;
@@ -105,12 +107,12 @@ impl Lease {
 
     fn quorum_sent(
         &self,
-        sent: &BTreeMap<u64, Moment>,
+        sent: &BTreeMap<u64, BootInstant>,
         members: &Membership<u64, EmptyNode>,
-        now: Moment,
-    ) -> Option<Moment> {
+        now: BootInstant,
+    ) -> Option<BootInstant> {
         let of_set = |voters: &BTreeSet<u64>| {
-            let mut moments: Vec<Moment> = voters
+            let mut moments: Vec<BootInstant> = voters
                 .iter()
                 .filter_map(|voter| {
                     if *voter == self.node {
@@ -132,20 +134,20 @@ impl Lease {
             .try_fold(now, |least, set| set.map(|set| set.min(least)))
     }
 
-    /// Until the guard is dropped the lease does not hold: a vote for another may be given meanwhile.
-    pub(crate) fn deciding(&self) -> Deciding<'_> {
+    /// Suspends the lease until the guard is dropped, so that this node may grant a vote.
+    pub(crate) fn suspend(&self) -> SuspendGuard<'_> {
         self.deciding.fetch_add(1, Ordering::SeqCst);
-        Deciding(self)
+        SuspendGuard(self)
     }
 
-    /// That leadership is over and does not come back.
-    pub(crate) fn yielded(&self, leader: LeaderId<u64>) {
+    /// Ends the lease of this leadership permanently.
+    pub(crate) fn relinquish(&self, leader: LeaderId<u64>) {
         let mut inner = self.inner.lock();
         inner.yielded = inner.yielded.max(Some(leader));
-        inner.until = Moment::default();
+        inner.until = BootInstant::default();
     }
 
-    /// Whether that leadership is over, though openraft may go on with it.
+    /// Returns `true` if this leadership was given up, even if openraft still reports it.
     pub(crate) fn is_yielded(&self, leader: LeaderId<u64>) -> bool {
         let yielded = self.inner.lock().yielded;
         yielded.is_some_and(|yielded| leader <= yielded)
@@ -157,15 +159,15 @@ impl Inner {
         if self.leader < leader {
             self.leader = leader;
             self.sent.clear();
-            self.until = Moment::default();
+            self.until = BootInstant::default();
         }
     }
 }
 
-/// A vote is being decided.
-pub(crate) struct Deciding<'a>(&'a Lease);
+/// Suspends the lease while a vote request is processed.
+pub(crate) struct SuspendGuard<'a>(&'a Lease);
 
-impl Drop for Deciding<'_> {
+impl Drop for SuspendGuard<'_> {
     fn drop(&mut self) {
         self.0.deciding.fetch_sub(1, Ordering::SeqCst);
     }
@@ -185,8 +187,8 @@ mod tests {
         Membership::new(sets, None)
     }
 
-    fn at(millis: u64) -> Moment {
-        Moment::from_nanos(millis * 1_000_000)
+    fn at(millis: u64) -> BootInstant {
+        BootInstant::from_nanos(millis * 1_000_000)
     }
 
     const ME: LeaderId<u64> = LeaderId {
@@ -195,46 +197,49 @@ mod tests {
     };
 
     #[test]
-    fn g2_a_lease_lasts_from_the_sending_of_what_a_majority_answered() {
+    fn g2_a_lease_runs_from_the_send_time_of_a_quorum_ack() {
         let lease = Lease::new(1, LENGTH);
         let three = members(&[&[1, 2, 3]]);
-        assert!(!lease.holds(ME, &three, at(1000)), "nobody has answered");
-        lease.answered(ME, 2, at(1000));
+        assert!(
+            !lease.holds(ME, &three, at(1000)),
+            "no follower has acknowledged"
+        );
+        lease.record_ack(ME, 2, at(1000));
         assert!(lease.holds(ME, &three, at(1799)));
         assert!(!lease.holds(ME, &three, at(1800)));
-        lease.answered(ME, 3, at(1500));
+        lease.record_ack(ME, 3, at(1500));
         assert!(lease.holds(ME, &three, at(2299)));
         assert!(!lease.holds(ME, &members(&[&[1, 2, 3, 4, 5]]), at(2300)));
     }
 
     #[test]
-    fn g2_both_sets_of_voters_have_to_have_answered() {
+    fn g2_joint_consensus_needs_acks_from_both_voter_sets() {
         let lease = Lease::new(1, LENGTH);
         let joint = members(&[&[1, 2, 3], &[4, 5, 6]]);
-        lease.answered(ME, 2, at(1000));
-        lease.answered(ME, 4, at(1000));
+        lease.record_ack(ME, 2, at(1000));
+        lease.record_ack(ME, 4, at(1000));
         assert!(!lease.holds(ME, &joint, at(1001)));
-        lease.answered(ME, 6, at(1000));
+        lease.record_ack(ME, 6, at(1000));
         assert!(lease.holds(ME, &joint, at(1001)));
     }
 
     #[test]
-    fn g2_who_was_a_majority_alone_needs_the_others_as_soon_as_they_vote() {
+    fn g2_a_sole_voter_needs_acks_once_voters_are_added() {
         let lease = Lease::new(1, LENGTH);
         assert!(lease.holds(ME, &members(&[&[1]]), at(1000)));
         assert!(!lease.holds(ME, &members(&[&[1, 2, 3]]), at(1001)));
     }
 
     #[test]
-    fn g2_what_was_yielded_or_is_being_decided_does_not_hold() {
+    fn g2_a_relinquished_or_suspended_lease_is_invalid() {
         let lease = Lease::new(1, LENGTH);
         let alone = members(&[&[1]]);
         assert!(lease.holds(ME, &alone, at(5)), "alone is a majority");
-        let deciding = lease.deciding();
+        let deciding = lease.suspend();
         assert!(!lease.holds(ME, &alone, at(6)));
         drop(deciding);
         assert!(lease.holds(ME, &alone, at(7)));
-        lease.yielded(ME);
+        lease.relinquish(ME);
         assert!(!lease.holds(ME, &alone, at(8)));
         let next = LeaderId { term: 4, ..ME };
         assert!(

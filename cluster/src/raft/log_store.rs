@@ -1,8 +1,8 @@
-//! openraft's log over [`GroupLog`].
+//! openraft's log storage on [`GroupLog`].
 //!
-//! Everything is durable before openraft hears of it. A full disk is not an error here: openraft would end the
-//! group for it. Nothing was written then, so the request waits and is made again until there is room; new
-//! proposals are refused by name meanwhile (see [`crate::batcher`]). A failed log ends the node.
+//! Every write is durable before it is acknowledged to openraft. openraft stops a group on any
+//! storage error, so writes are retried while the disk is full. [`crate::batcher`] rejects new
+//! proposals meanwhile. A failed log stops the node.
 
 use std::{
     fmt::Debug,
@@ -19,7 +19,7 @@ use openraft::{
 use tokio::sync::oneshot;
 use umbel_storage::{
     crash,
-    log::{Done, GroupId, GroupLog, LogError, Meta},
+    log::{GroupId, GroupLog, LogError, Meta, WriteCallback},
 };
 
 use crate::raft::{
@@ -28,10 +28,10 @@ use crate::raft::{
     types::{self, Entry, Id, StorageError, Types},
 };
 
-/// How long a request waits for room on a full disk before it is made again.
+/// Retry interval while the disk is full.
 const FULL_RETRY: Duration = Duration::from_millis(250);
-/// Most bytes read from the log in one go. More than any entry; openraft asks again for the rest only where it
-/// may, so this bounds what goes to a peer, not what is replayed.
+/// Maximum bytes per read. It bounds a message to a peer, but not a replay, for which openraft
+/// needs the whole range.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 /// The log of one group.
@@ -61,7 +61,7 @@ impl LogStore {
             .as_ref()
             .map(|bytes| types::decode_id(bytes))
             .transpose()
-            .map_err(|error| Damage::of_record("purge mark", &error))?;
+            .map_err(|error| Damage::from_codec_error("purge mark", &error))?;
         let mut store = Self {
             group,
             node,
@@ -101,18 +101,18 @@ impl LogStore {
         Ok(store)
     }
 
-    /// What the group and its state machine share with the log.
+    /// State shared with the group and its state machine.
     pub(crate) fn common(&self) -> Arc<Common> {
         Arc::clone(&self.common)
     }
 
-    /// Says that every entry now in the log is committed, so that openraft applies them in small portions before
-    /// the group starts, and not all at once after its first election.
+    /// Marks the whole log as committed, so that openraft applies it in small batches at startup
+    /// instead of all at once after the first election.
     pub(crate) fn trust_whole_log(&mut self) {
         self.committed = self.last;
     }
 
-    /// Says that the entries up to this one are committed: a snapshot of their effect exists.
+    /// Marks the entries up to `id` as committed, because a snapshot covers them.
     pub(crate) fn trust_upto(&mut self, id: Id) {
         self.committed = self.committed.max(Some(id));
     }
@@ -127,7 +127,7 @@ impl LogStore {
         self.last
     }
 
-    /// One entry that has to be there.
+    /// Reads an entry that must exist.
     pub(crate) fn entry(&self, index: u64) -> Result<Entry, Damage> {
         let found = self
             .log
@@ -137,7 +137,7 @@ impl LogStore {
             .first()
             .ok_or_else(|| Damage::new(format!("log entry {index} is missing")))?;
         types::decode_entry(bytes)
-            .map_err(|error| Damage::of_record(&format!("log entry {index}"), &error))
+            .map_err(|error| Damage::from_codec_error(&format!("log entry {index}"), &error))
     }
 
     /// The vote that is stored, as it was written.
@@ -146,7 +146,7 @@ impl LogStore {
             .meta(self.group, Meta::Vote)
             .map(|bytes| types::decode_vote(&bytes))
             .transpose()
-            .map_err(|error| Damage::of_record("vote", &error))
+            .map_err(|error| Damage::from_codec_error("vote", &error))
     }
 
     fn read(&self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
@@ -178,14 +178,17 @@ impl LogStore {
         Ok(entries)
     }
 
-    /// Makes a request until it is durable. `request` is called again while the disk is full.
-    async fn durably(&self, request: impl Fn(&dyn GroupLog, Done)) -> Result<(), LogError> {
+    /// Waits until a request is durable, retrying while the disk is full.
+    async fn durably(
+        &self,
+        request: impl Fn(&dyn GroupLog, WriteCallback),
+    ) -> Result<(), LogError> {
         loop {
             let (sender, receiver) = oneshot::channel();
             request(
                 self.log.as_ref(),
                 Box::new(move |outcome| {
-                    // Nobody waits when the group was stopped meanwhile.
+                    // The receiver is gone if the group has stopped.
                     drop(sender.send(outcome));
                 }),
             );
@@ -290,8 +293,8 @@ impl RaftLogStorage<Types> for LogStore {
         saved.map_err(|error| failed(&error))
     }
 
-    /// The stored vote, but a leadership of our own does not outlive its process: openraft would take it up again
-    /// in the same term, and a term would then mean two owners, one before and one after the crash.
+    /// Reads the vote, clearing `committed` on a vote for this node. Otherwise openraft would
+    /// resume leading in the same term after a crash, and one term would have two owners.
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError> {
         let vote = self
             .stored_vote()

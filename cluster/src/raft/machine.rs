@@ -1,4 +1,4 @@
-//! What a shard's group has applied, and the only way its rows change.
+//! The applied state of a shard. All row changes go through this module.
 
 use std::{
     sync::{
@@ -15,7 +15,7 @@ use umbel_core::ids::ShardId;
 use umbel_storage::{
     Operation, Write,
     snapshot::Snapshot,
-    state::{Mark, State, StateError},
+    state::{AppliedMark, State, StateError},
 };
 
 use crate::{
@@ -27,19 +27,20 @@ use crate::{
     },
 };
 
-/// Up to this many writes are applied in the task that asks: about what a task switch costs …
+/// Maximum writes applied inline instead of on a blocking thread. They cost about one task switch.
 const INLINE_WRITES_MAX: usize = 8;
-/// … unless they are large: a large page is synced at once.
+/// Size limit for inline writes, because large pages are synced immediately.
 const INLINE_WEIGHT_MAX: usize = 32 << 10;
-/// How long an apply waits for room on a full disk before it is made again.
+/// Retry interval while the disk is full.
 const FULL_RETRY: Duration = Duration::from_millis(250);
-/// How long a snapshot waits for an apply that is under way.
-const APPLIED_WITHIN: Duration = Duration::from_secs(5);
+/// Time that a snapshot waits for a running apply.
+const APPLY_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A snapshot and what openraft knows it by.
+/// A snapshot and its openraft metadata.
 pub(super) type StoredSnapshot = (SnapshotMeta<u64, openraft::EmptyNode>, Snapshot);
 
-/// What a shard's group has applied, shared by openraft's worker, the snapshot keeper and readers of status.
+/// The applied state of a shard, shared by openraft's worker, the maintenance task and status
+/// readers.
 pub(crate) struct Machine {
     pub(super) shard: ShardId,
     pub(super) state: Arc<dyn State>,
@@ -51,7 +52,7 @@ pub(crate) struct Machine {
     /// [`types::owner_term`] of the last applied entry.
     applied_term: AtomicU64,
     applied_index: AtomicU64,
-    /// Told how far the state is; outlives the group.
+    /// Publishes the applied index. Outlives the group.
     told: watch::Sender<u64>,
     /// Bytes of batches applied since the last snapshot.
     pub(super) fresh_bytes: AtomicU64,
@@ -63,7 +64,7 @@ pub(crate) struct Machine {
     pub(super) closed: AtomicBool,
 }
 
-/// How far a machine is.
+/// Apply and snapshot progress of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
     /// Index of the last applied entry.
@@ -75,7 +76,7 @@ pub(crate) struct Progress {
 }
 
 impl Machine {
-    /// A machine that stands where recovery found the state.
+    /// Creates a machine at the recovered position.
     pub(crate) fn new(
         shard: ShardId,
         state: Arc<dyn State>,
@@ -119,7 +120,6 @@ impl Machine {
         self.applied_index.load(Ordering::Acquire)
     }
 
-    /// How far this shard is.
     pub(crate) fn progress(&self) -> Progress {
         let snapshot = self.snapshot.lock();
         Progress {
@@ -132,17 +132,16 @@ impl Machine {
         }
     }
 
-    /// Why the shard serves nothing, if so.
+    /// The quarantine reason, if any.
     pub(crate) fn quarantined(&self) -> Option<String> {
         self.quarantined.get().cloned()
     }
 
-    /// Whether the shard serves nothing.
     pub(crate) fn is_quarantined(&self) -> bool {
         self.quarantined.get().is_some()
     }
 
-    /// From now on the shard serves nothing. The first reason stays.
+    /// Quarantines the shard. The first reason is kept.
     pub(crate) fn quarantine(&self, detail: String) {
         if self.quarantined.get().is_none() {
             tracing::error!(shard = %self.shard, %detail, "shard quarantined");
@@ -150,8 +149,8 @@ impl Machine {
         self.quarantined.get_or_init(|| detail);
     }
 
-    /// Waits for an apply that is under way and allows no other: openraft's worker may outlive its group for a
-    /// moment, and whoever stops a group is about to change the rows.
+    /// Waits for a running apply and blocks further ones. openraft's worker can briefly outlive its
+    /// group, and the caller is about to change the rows.
     pub(crate) async fn close(&self) {
         let _snapshotting = self.snapshotting.lock().await;
         let applied = self.applied.lock().await;
@@ -162,13 +161,14 @@ impl Machine {
     /// Makes the state durable and writes a snapshot of it. Applies wait only until the state has pinned its rows.
     ///
     /// Returns the mark that a restart may expect to find at least.
-    pub(crate) async fn take_snapshot(&self) -> Result<Mark, StateError> {
+    pub(crate) async fn take_snapshot(&self) -> Result<AppliedMark, StateError> {
         let shard = self.shard;
         // Without the lock: this syncs the rows of all shards and may take long.
         let mark = self.blocking(move |state| state.checkpoint(shard)).await?;
-        // An apply that met a full disk holds the lock until there is room, which the caller may be the one to find.
+        // An apply on a full disk holds the lock until space is free, and the caller may be the
+        // task that recovers from that.
         let locks = async { (self.snapshotting.lock().await, self.applied.lock().await) };
-        let locks = tokio::time::timeout(APPLIED_WITHIN, locks).await;
+        let locks = tokio::time::timeout(APPLY_LOCK_TIMEOUT, locks).await;
         let (_snapshotting, applied) = locks.map_err(|_elapsed| StateError::Full)?;
         let covered = self.fresh_bytes.load(Ordering::Relaxed);
         let (pinned, is_pinned) = oneshot::channel::<()>();
@@ -188,20 +188,20 @@ impl Machine {
         Ok(mark)
     }
 
-    /// Makes a received snapshot the latest and its rows the shard's; waits while the disk is full. A crash in between is
-    /// made good by [`super::recover`].
+    /// Adopts and restores a received snapshot, retrying while the disk is full. [`super::recover`]
+    /// completes this after a crash.
     pub(super) async fn install(&self, received: Snapshot) -> Result<Snapshot, StateError> {
         let stored = self
-            .when_there_is_room(move |state| state.adopt(&received))
+            .retry_while_full(move |state| state.adopt(&received))
             .await?;
         let snapshot = stored.clone();
-        self.when_there_is_room(move |state| state.restore(&snapshot))
+        self.retry_while_full(move |state| state.restore(&snapshot))
             .await?;
         Ok(stored)
     }
 
-    /// Makes a received snapshot the shard's latest on disk, without its rows, if it is ahead of everything here. openraft
-    /// clears the log before it has a snapshot installed: whoever dies in between needs the snapshot to go on from.
+    /// Stores a received snapshot as the latest if it is newer, without restoring it. openraft
+    /// purges the log before the install, so recovery needs the snapshot after a crash in between.
     pub(super) async fn adopt(&self, received: Snapshot) -> Result<Snapshot, StateError> {
         let _snapshotting = self.snapshotting.lock().await;
         let applied = self.applied.lock().await;
@@ -213,8 +213,8 @@ impl Machine {
         self.blocking(move |state| state.adopt(&received)).await
     }
 
-    /// Does something as often as the disk is full, until the group is stopped.
-    async fn when_there_is_room<T: Send + 'static>(
+    /// Retries `work` while the disk is full, until the group stops.
+    async fn retry_while_full<T: Send + 'static>(
         &self,
         work: impl Fn(&dyn State) -> Result<T, StateError> + Send + Sync + 'static,
     ) -> Result<T, StateError> {
@@ -230,13 +230,13 @@ impl Machine {
         }
     }
 
-    /// Whether the group is being stopped: what fails now says nothing about the shard.
+    /// Returns `true` during shutdown, when failures do not indicate damage.
     pub(super) fn is_stopping(&self) -> bool {
         self.common.stopping.load(Ordering::Acquire)
     }
 
     /// [`Machine::take_snapshot`], which waits while the disk is full or a leader's snapshot is being installed.
-    pub(super) async fn take_snapshot_when_there_is_room(&self) -> Result<Mark, StateError> {
+    pub(super) async fn take_snapshot_with_retry(&self) -> Result<AppliedMark, StateError> {
         loop {
             match self.take_snapshot().await {
                 Err(StateError::Full | StateError::Snapshot { .. }) if !self.is_stopping() => {
@@ -253,7 +253,7 @@ impl Machine {
         latest.as_ref().map(|(_, snapshot)| snapshot.clone())
     }
 
-    /// The next snapshot openraft asks for is the latest one.
+    /// Makes openraft's next snapshot request reuse the latest snapshot.
     pub(crate) fn prepare(&self) {
         self.prepared.store(true, Ordering::Release);
     }
@@ -268,7 +268,6 @@ impl Machine {
         }
     }
 
-    /// The shard.
     pub(crate) fn shard(&self) -> ShardId {
         self.shard
     }
@@ -283,7 +282,7 @@ impl Machine {
             .unwrap_or_else(|error| Err(StateError::Io(format!("state task ended: {error}"))))
     }
 
-    /// Applies writes and remembers how far; waits while the disk is full.
+    /// Applies writes and stores the applied position, retrying while the disk is full.
     pub(super) async fn write(
         &self,
         applied: &Applied,
@@ -318,8 +317,10 @@ impl Machine {
     }
 }
 
-/// What openraft knows a snapshot by.
-pub(super) fn snapshot_meta(mark: &Mark) -> Result<SnapshotMeta<u64, openraft::EmptyNode>, Damage> {
+/// Builds openraft's snapshot metadata.
+pub(super) fn snapshot_meta(
+    mark: &AppliedMark,
+) -> Result<SnapshotMeta<u64, openraft::EmptyNode>, Damage> {
     let applied = Applied::decode(&mark.meta)
         .map_err(|error| Damage::new(format!("snapshot at index {}: {error}", mark.index)))?;
     let snapshot_id = applied.id.map(|id| id.to_string()).unwrap_or_default();

@@ -1,17 +1,17 @@
-//! openraft, kept in one room: outside of this folder nobody names its types.
+//! The openraft integration. No other module uses openraft's types.
 //!
-//! * [`types`]: the type configuration, and the way between openraft's types and bytes.
-//! * [`log_store`]: openraft's log over [`umbel_storage::log::GroupLog`].
-//! * [`machine`]: how far a shard is applied, and the only way its rows change; snapshots.
-//! * [`state_machine`]: openraft's state machine over it; the fence.
-//! * [`recent`]: what log, state machine and group have in common; the last entries.
-//! * [`recover`]: what has to fit together before a group may run, and the rebuilding of a damaged state.
-//! * [`force_single_voter`]: one node alone, offline, after the others are lost.
-//! * [`group`]: one running group: serving, electing, changing members, transferring.
-//! * [`lease`]: how long an owner may speak without asking.
-//! * [`followers`]: what an owner says to them past openraft.
-//! * [`rpc`], [`mux`], [`network`]: what members say to each other, how it travels, and how openraft says it.
-//! * [`snapshot_transfer`]: snapshots on their way.
+//! * [`types`]: type configuration and encoding.
+//! * [`log_store`]: openraft's log on [`umbel_storage::log::GroupLog`].
+//! * [`machine`]: the applied state of a shard, all row changes, and snapshots.
+//! * [`state_machine`]: openraft's state machine and term fencing.
+//! * [`recent`]: state shared by log, state machine and group, including recent entries.
+//! * [`recover`]: startup consistency checks and state rebuilds.
+//! * [`force_single_voter`]: offline recovery from a single surviving node.
+//! * [`group`]: a running group: writes, elections, membership changes and transfers.
+//! * [`lease`]: the leader lease.
+//! * [`followers`]: heartbeats that bypass openraft.
+//! * [`rpc`], [`mux`], [`network`]: messages, multiplexing and openraft's network adapter.
+//! * [`snapshot_transfer`]: snapshot transfer.
 
 #![expect(
     clippy::result_large_err,
@@ -42,80 +42,79 @@ use umbel_storage::{log::LogError, state::StateError};
 
 use crate::codec::CodecError;
 
-/// Ends the process with a message: what was to be durable may not be.
+/// Exits the process with a message when durability is no longer guaranteed.
 pub(crate) type Fatal = Arc<dyn Fn(String) + Send + Sync>;
 
-/// Why a shard may not serve: something on disk is missing, damaged, or from a newer release.
+/// The reason why a shard cannot serve: its data is missing, corrupt or from a newer release, or
+/// the disk is full.
 #[derive(Clone, Debug, Error)]
 #[error("{detail}")]
 pub(crate) struct Damage {
     detail: String,
-    nature: Nature,
+    nature: DamageKind,
 }
 
-/// What is to be done about it.
+/// Determines how the shard can recover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Nature {
-    /// It is lost here.
+enum DamageKind {
+    /// The local data is lost.
     Lost,
-    /// Not damaged, but of a release that is newer than this one.
+    /// The data is intact but from a newer release.
     Newer,
-    /// Not damaged: there was no room for something that had to be written.
-    NoRoom,
+    /// The data is intact but the disk is full.
+    DiskFull,
 }
 
-impl Nature {
-    fn of(is_full: bool) -> Self {
-        if is_full { Self::NoRoom } else { Self::Lost }
+impl DamageKind {
+    fn full_or_lost(is_full: bool) -> Self {
+        if is_full { Self::DiskFull } else { Self::Lost }
     }
 }
 
 impl Damage {
-    /// In words, for the operator.
+    /// Reports data loss with a message for the operator.
     pub(crate) fn new(detail: String) -> Self {
         Self {
             detail,
-            nature: Nature::Lost,
+            nature: DamageKind::Lost,
         }
     }
 
-    /// Of the state, which may only want room.
-    pub(crate) fn of_state(what: &str, error: &StateError) -> Self {
-        let nature = Nature::of(matches!(error, StateError::Full));
+    pub(crate) fn from_state_error(what: &str, error: &StateError) -> Self {
+        let nature = DamageKind::full_or_lost(matches!(error, StateError::Full));
         Self {
             detail: format!("{what}: {error}"),
             nature,
         }
     }
 
-    /// Of the log, which may only want room.
-    pub(crate) fn of_log(what: &str, error: &LogError) -> Self {
-        let nature = Nature::of(matches!(error, LogError::Full));
+    pub(crate) fn from_log_error(what: &str, error: &LogError) -> Self {
+        let nature = DamageKind::full_or_lost(matches!(error, LogError::Full));
         Self {
             detail: format!("{what}: {error}"),
             nature,
         }
     }
 
-    /// Of a record that does not decode.
-    pub(crate) fn of_record(what: &str, error: &CodecError) -> Self {
+    pub(crate) fn from_codec_error(what: &str, error: &CodecError) -> Self {
         Self {
             detail: format!("{what}: {error}"),
             nature: if matches!(error, CodecError::Format { .. }) {
-                Nature::Newer
+                DamageKind::Newer
             } else {
-                Nature::Lost
+                DamageKind::Lost
             },
         }
     }
 
-    /// Whether others may replace what was found. Not what is whole: this release may be too old for it, or the disk full.
+    /// Returns `true` if the data may be replaced from other replicas. Intact data is never
+    /// replaced.
     pub(crate) fn is_loss(&self) -> bool {
-        self.nature == Nature::Lost
+        self.nature == DamageKind::Lost
     }
 
-    /// Whether everything is well again once there is room.
-    pub(crate) fn wants_room(&self) -> bool {
-        self.nature == Nature::NoRoom
+    /// Returns `true` if freeing disk space is enough to recover.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.nature == DamageKind::DiskFull
     }
 }

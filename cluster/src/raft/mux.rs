@@ -1,9 +1,10 @@
-//! All groups' messages between two nodes, in common frames.
+//! Multiplexes the Raft messages of all groups into shared frames per peer.
 //!
-//! A message waits for nothing but its lane's turn: whatever other groups said meanwhile goes into the same frame. So a
-//! beat of all heartbeats is a frame or two for each peer, and under load frames grow by themselves.
+//! Messages queued at the same time share a frame, without a timer. A heartbeat round is one or two
+//! frames per peer, and frames grow with load.
 //!
-//! What was asked stays known for a while after its asker has given up: a late answer still counts for the lease.
+//! A request stays pending for a while after its timeout, because a late response still extends the
+//! lease.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -23,86 +24,88 @@ use tokio::{
     time::Instant,
 };
 use umbel_core::ids::NodeId;
-use umbel_storage::{PeerError, Reach};
+use umbel_storage::{PeerError, Reachability};
 
 use crate::{
-    clock::Moment,
+    clock::BootInstant,
     link::{Service, Transport},
     raft::{
         followers::Followers,
         lease::Lease,
-        rpc::{self, Answer, Append, Appended, Ask, Envelope},
+        rpc::{self, Append, AppendResult, Envelope, RaftRequest, RaftResponse},
     },
-    tick_rate::Attention,
-    verified_voters::Vouched,
+    tick_rate::PollRate,
+    verified_voters::VerifiedPeers,
     wire,
 };
 
 /// Bytes of a frame, unless one message is larger: what follows on the connection should not wait for long.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Bytes that may wait for one peer. Each group has one large message under way at most.
+/// Maximum bytes queued for one peer. Each group has at most one large message in flight.
 const LANE_BYTES_MAX: usize = 64 << 20;
-/// What an envelope costs beside its body.
+/// Overhead per envelope.
 const ENVELOPE_BYTES: usize = 32;
-/// How long a late answer is still of use.
+/// Time for which a late response is still accepted.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-/// Why there is no answer.
+/// A failed Raft RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Lost {
+pub(crate) enum CallError {
     /// There is no link to the node.
     #[error("the node is not connected")]
     NotConnected,
     /// Too much waits for the node.
     #[error("the send queue for the node is full")]
     Busy,
-    /// It has no such group.
     #[error("the node has no such group")]
     NoGroup,
-    /// It said something else, or does not understand.
+    /// The response was unexpected, or the peer could not decode the request.
     #[error("the node sent an unexpected response")]
-    Misfit,
-    /// It did not answer in time.
+    UnexpectedResponse,
     #[error("the node did not answer in time")]
-    Late,
+    Timeout,
 }
 
-/// Whose lease an answer is good for.
-pub(crate) struct Credit {
-    /// The lease.
+/// The lease that an acknowledgment extends.
+pub(crate) struct LeaseCredit {
     pub(crate) lease: Arc<Lease>,
     /// The leadership in which it was sent.
     pub(crate) leader: LeaderId<u64>,
 }
 
-/// Who wants to know the answer.
-enum Asker {
-    /// Somebody who waits for it.
-    Waits(oneshot::Sender<Result<Answer, Lost>>),
-    /// The owner of a group that beat its heart, and only looks whether all are well when it does so again.
-    Beats(Arc<Followers>),
+/// The recipient of a response.
+enum ResponseSink {
+    /// A caller that awaits the response.
+    Caller(oneshot::Sender<Result<RaftResponse, CallError>>),
+    /// A direct heartbeat. The leader checks for the acknowledgment at its next heartbeat.
+    Heartbeat(Arc<Followers>),
 }
 
-impl Asker {
-    fn tell(self, from: NodeId, leader: Option<LeaderId<u64>>, answer: Result<Answer, Lost>) {
+impl ResponseSink {
+    fn deliver(
+        self,
+        from: NodeId,
+        leader: Option<LeaderId<u64>>,
+        answer: Result<RaftResponse, CallError>,
+    ) {
         match self {
-            // Nobody waits when the asker has given up.
-            Self::Waits(answered) => drop(answered.send(answer)),
-            Self::Beats(followers) => {
-                let is_well = matches!(answer, Ok(Answer::Append(Appended::All)));
+            // The receiver is gone if the caller timed out.
+            Self::Caller(answered) => drop(answered.send(answer)),
+            Self::Heartbeat(followers) => {
+                let is_well = matches!(answer, Ok(RaftResponse::Append(AppendResult::All)));
                 if let Some(leader) = leader.filter(|_| is_well) {
-                    followers.answered(from.0, leader);
+                    followers.record_ack(from.0, leader);
                 }
             },
         }
     }
 }
 
-struct Waiting {
+struct PendingCall {
     from: NodeId,
-    asker: Asker,
-    credit: Option<Credit>,
-    sent: Moment,
+    asker: ResponseSink,
+    credit: Option<LeaseCredit>,
+    sent: BootInstant,
     since: Instant,
 }
 
@@ -122,25 +125,24 @@ struct Outgoing {
 pub(crate) struct Mux {
     transport: Arc<dyn Transport>,
     lanes: Mutex<BTreeMap<NodeId, Arc<Lane>>>,
-    waiting: Mutex<HashMap<u64, Waiting>>,
+    waiting: Mutex<HashMap<u64, PendingCall>>,
     next: AtomicU64,
     tasks: Mutex<JoinSet<()>>,
-    /// Lanes run where the groups do, whoever says the first word to a peer.
+    /// The groups' runtime. Lanes run here regardless of which task creates them.
     home: Handle,
-    vouched: Arc<Vouched>,
+    vouched: Arc<VerifiedPeers>,
     /// Nodes whose disks were full when a group last asked.
     full: Mutex<BTreeSet<NodeId>>,
-    /// What this node promises as a follower; as an owner it measures its lease by it.
+    /// This node's election timeout, on which its lease is based.
     election_max: Duration,
-    /// How closely the groups are watched.
-    attention: Arc<Attention>,
+    attention: Arc<PollRate>,
     me: Weak<Self>,
 }
 
 impl Mux {
     /// Lanes over a transport, for a node with this election timeout.
     pub(crate) fn new(transport: Arc<dyn Transport>, election_max: Duration) -> Arc<Self> {
-        let vouched = Arc::new(Vouched::new(transport.peers()));
+        let vouched = Arc::new(VerifiedPeers::new(transport.peers()));
         let mux = Arc::new_cyclic(|me| Self {
             transport,
             lanes: Mutex::default(),
@@ -151,7 +153,7 @@ impl Mux {
             vouched,
             full: Mutex::default(),
             election_max,
-            attention: Arc::new(Attention::new()),
+            attention: Arc::new(PollRate::new()),
             me: Weak::clone(me),
         });
         let watching = watch_links(Arc::clone(&mux.transport), Arc::downgrade(&mux));
@@ -159,23 +161,21 @@ impl Mux {
         mux
     }
 
-    /// The way to other nodes.
     pub(crate) fn transport(&self) -> &Arc<dyn Transport> {
         &self.transport
     }
 
-    /// How closely the groups are watched.
-    pub(crate) fn attention(&self) -> &Arc<Attention> {
+    pub(crate) fn poll_rate(&self) -> &Arc<PollRate> {
         &self.attention
     }
 
-    /// Whose votes count.
-    pub(crate) fn vouched(&self) -> &Arc<Vouched> {
+    /// The peers whose votes count.
+    pub(crate) fn verified_peers(&self) -> &Arc<VerifiedPeers> {
         &self.vouched
     }
 
-    /// A node said whether it has room.
-    pub(crate) fn told_room(&self, node: NodeId, has_room: bool) {
+    /// Records whether a peer has free disk space.
+    pub(crate) fn record_disk_space(&self, node: NodeId, has_room: bool) {
         let mut full = self.full.lock();
         if has_room {
             full.remove(&node);
@@ -184,55 +184,54 @@ impl Mux {
         }
     }
 
-    /// Whether any node had no room when a group last asked.
-    pub(crate) fn knows_full(&self) -> bool {
+    /// Returns `true` if any peer last reported a full disk.
+    pub(crate) fn any_peer_full(&self) -> bool {
         !self.full.lock().is_empty()
     }
 
-    /// Whether a node had no room when a group last asked.
+    /// Returns `true` if the peer last reported a full disk.
     pub(crate) fn was_full(&self, node: NodeId) -> bool {
         self.full.lock().contains(&node)
     }
 
-    /// Whether there is a link to a node.
-    pub(crate) fn reaches(&self, to: NodeId) -> bool {
+    pub(crate) fn is_connected(&self, to: NodeId) -> bool {
         let peers = self.transport.peers();
         let peers = peers.borrow();
         peers
             .iter()
-            .any(|peer| peer.node == to && peer.reach == Reach::Connected)
+            .any(|peer| peer.node == to && peer.reach == Reachability::Connected)
     }
 
-    /// Asks and waits.
-    pub(crate) async fn ask(
+    /// Sends an RPC and waits for the response.
+    pub(crate) async fn call(
         &self,
         to: NodeId,
         group: u64,
-        ask: &Ask,
-        credit: Option<Credit>,
+        ask: &RaftRequest,
+        credit: Option<LeaseCredit>,
         within: Duration,
-    ) -> Result<Answer, Lost> {
+    ) -> Result<RaftResponse, CallError> {
         let (answer, receiver) = oneshot::channel();
-        self.send(to, group, ask, credit, Asker::Waits(answer))?;
+        self.send(to, group, ask, credit, ResponseSink::Caller(answer))?;
         match tokio::time::timeout(within, receiver).await {
-            Ok(Ok(Ok(Answer::NoGroup))) => Err(Lost::NoGroup),
-            Ok(Ok(Ok(Answer::NotUnderstood))) => Err(Lost::Misfit),
+            Ok(Ok(Ok(RaftResponse::NoGroup))) => Err(CallError::NoGroup),
+            Ok(Ok(Ok(RaftResponse::NotUnderstood))) => Err(CallError::UnexpectedResponse),
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) | Err(_) => Err(Lost::Late),
+            Ok(Err(_)) | Err(_) => Err(CallError::Timeout),
         }
     }
 
-    /// Sends a heartbeat. Nobody waits for the answer: it counts for the lease, and `followers` know that it came.
-    pub(crate) fn beat(
+    /// Sends a heartbeat without waiting. The acknowledgment updates the lease and `followers`.
+    pub(crate) fn send_heartbeat(
         &self,
         to: NodeId,
         group: u64,
         beat: Append,
-        credit: Credit,
+        credit: LeaseCredit,
         followers: &Arc<Followers>,
     ) {
-        let asker = Asker::Beats(Arc::clone(followers));
-        if let Err(lost) = self.send(to, group, &Ask::Append(beat), Some(credit), asker) {
+        let asker = ResponseSink::Heartbeat(Arc::clone(followers));
+        if let Err(lost) = self.send(to, group, &RaftRequest::Append(beat), Some(credit), asker) {
             tracing::trace!(node = to.0, group, %lost, "a heartbeat is not sent");
         }
     }
@@ -241,14 +240,14 @@ impl Mux {
         &self,
         to: NodeId,
         group: u64,
-        ask: &Ask,
-        credit: Option<Credit>,
-        asker: Asker,
-    ) -> Result<(), Lost> {
+        ask: &RaftRequest,
+        credit: Option<LeaseCredit>,
+        asker: ResponseSink,
+    ) -> Result<(), CallError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
-        // Before it is queued: the lease must not last longer than the follower's promise.
-        let sent = Moment::now();
-        let waiting = Waiting {
+        // Take the time before queuing, so that the lease ends before the follower's timeout.
+        let sent = BootInstant::now();
+        let waiting = PendingCall {
             from: to,
             asker,
             credit,
@@ -272,8 +271,8 @@ impl Mux {
         Ok(())
     }
 
-    /// Answers what a peer asked.
-    pub(crate) fn reply(&self, to: NodeId, id: u64, answer: &Answer) {
+    /// Sends a response.
+    pub(crate) fn reply(&self, to: NodeId, id: u64, answer: &RaftResponse) {
         let envelope = Envelope {
             id,
             group: 0,
@@ -285,12 +284,12 @@ impl Mux {
         }
     }
 
-    fn push(&self, to: NodeId, envelope: Envelope) -> Result<(), Lost> {
+    fn push(&self, to: NodeId, envelope: Envelope) -> Result<(), CallError> {
         let lane = self.lane(to);
         let mut waiting = lane.waiting.lock();
         let bytes = envelope.body.len() + ENVELOPE_BYTES;
         if waiting.bytes > 0 && waiting.bytes + bytes > LANE_BYTES_MAX {
-            return Err(Lost::Busy);
+            return Err(CallError::Busy);
         }
         waiting.bytes += bytes;
         waiting.envelopes.push_back(envelope);
@@ -316,8 +315,8 @@ impl Mux {
         lane
     }
 
-    /// A peer answered.
-    pub(crate) fn answered(&self, from: NodeId, id: u64, body: &[u8]) {
+    /// Completes the pending request `id`.
+    pub(crate) fn handle_response(&self, from: NodeId, id: u64, body: &[u8]) {
         let mut all = self.waiting.lock();
         if all.get(&id).is_none_or(|waiting| waiting.from != from) {
             return;
@@ -326,24 +325,25 @@ impl Mux {
             return;
         };
         drop(all);
-        let answer = wire::decode::<Answer>(body).map_err(|_unknown| Lost::Misfit);
+        let answer =
+            wire::decode::<RaftResponse>(body).map_err(|_unknown| CallError::UnexpectedResponse);
         let taken = matches!(
             answer,
-            Ok(Answer::Append(
-                Appended::All | Appended::UpTo(_) | Appended::Conflict
+            Ok(RaftResponse::Append(
+                AppendResult::All | AppendResult::UpTo(_) | AppendResult::Conflict
             ))
         );
         if let (true, Some(credit)) = (taken, &waiting.credit) {
-            // Who promises less than this node does is believed as if it had been asked earlier.
+            // If the peer's election timeout is shorter, backdate the send time by the difference.
             let theirs = self.transport.election_timeout(from);
             let sent = waiting.sent.minus(self.election_max.saturating_sub(theirs));
-            credit.lease.answered(credit.leader, from.0, sent);
+            credit.lease.record_ack(credit.leader, from.0, sent);
         }
         let leader = waiting.credit.map(|credit| credit.leader);
-        waiting.asker.tell(from, leader, answer);
+        waiting.asker.deliver(from, leader, answer);
     }
 
-    fn lose(&self, lost: Lost, which: impl Fn(u64, &Waiting) -> bool) {
+    fn fail_pending(&self, lost: CallError, which: impl Fn(u64, &PendingCall) -> bool) {
         let mut all = self.waiting.lock();
         let gone: Vec<u64> = all
             .iter()
@@ -352,14 +352,16 @@ impl Mux {
             .collect();
         for id in gone {
             if let Some(waiting) = all.remove(&id) {
-                waiting.asker.tell(waiting.from, None, Err(lost));
+                waiting.asker.deliver(waiting.from, None, Err(lost));
             }
         }
     }
 
-    /// Forgets what nobody will answer any more.
+    /// Drops expired requests.
     pub(crate) fn sweep(&self) {
-        self.lose(Lost::Late, |_, waiting| waiting.since.elapsed() > LATE_MAX);
+        self.fail_pending(CallError::Timeout, |_, waiting| {
+            waiting.since.elapsed() > LATE_MAX
+        });
     }
 }
 
@@ -380,11 +382,11 @@ impl Lane {
     }
 }
 
-/// Sends what waits in a lane, for ever.
+/// Send loop of one lane.
 async fn send_all(to: NodeId, lane: Arc<Lane>, transport: Arc<dyn Transport>, mux: Weak<Mux>) {
     loop {
         lane.arrived.notified().await;
-        // Whoever is about to speak speaks first.
+        // Yield so that other groups can join this frame.
         tokio::task::yield_now().await;
         loop {
             let envelopes = lane.take();
@@ -396,9 +398,9 @@ async fn send_all(to: NodeId, lane: Arc<Lane>, transport: Arc<dyn Transport>, mu
                 continue;
             };
             let lost = match error {
-                PeerError::Busy(_) => Lost::Busy,
+                PeerError::Busy(_) => CallError::Busy,
                 PeerError::NotConnected(_) | PeerError::Refused { .. } | PeerError::Unknown(_) => {
-                    Lost::NotConnected
+                    CallError::NotConnected
                 },
             };
             let Some(mux) = mux.upgrade() else { return };
@@ -407,12 +409,12 @@ async fn send_all(to: NodeId, lane: Arc<Lane>, transport: Arc<dyn Transport>, mu
                 .filter(|envelope| !envelope.answer)
                 .map(|envelope| envelope.id)
                 .collect();
-            mux.lose(lost, |id, _| asks.contains(&id));
+            mux.fail_pending(lost, |id, _| asks.contains(&id));
         }
     }
 }
 
-/// Whoever waits for a peer is told when the link to it breaks.
+/// Fails a peer's pending requests when its link breaks.
 async fn watch_links(transport: Arc<dyn Transport>, mux: Weak<Mux>) {
     let mut peers = transport.peers();
     drop(transport);
@@ -420,13 +422,13 @@ async fn watch_links(transport: Arc<dyn Transport>, mux: Weak<Mux>) {
         let down: Vec<NodeId> = peers
             .borrow_and_update()
             .iter()
-            .filter(|peer| peer.reach != Reach::Connected)
+            .filter(|peer| peer.reach != Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
         let Some(mux) = mux.upgrade() else { return };
-        mux.attention.raise();
+        mux.attention.boost();
         if !down.is_empty() {
-            mux.lose(Lost::NotConnected, |_, waiting| {
+            mux.fail_pending(CallError::NotConnected, |_, waiting| {
                 down.contains(&waiting.from)
             });
         }

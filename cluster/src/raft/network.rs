@@ -1,6 +1,6 @@
-//! openraft's way to peers: each call becomes an [`Ask`] on the peer's lane.
+//! openraft's network adapter. Each call becomes an [`RaftRequest`] on the peer's lane.
 //!
-//! A node that is alone has no lanes: every target is unreachable, and says so.
+//! On a standalone node, every target is unreachable.
 
 use std::{error::Error, fmt, future::Future, sync::Arc, time::Duration};
 
@@ -22,15 +22,15 @@ use super::snapshot_transfer;
 use crate::{
     metrics as names,
     raft::{
-        followers::{Beat, Followers},
+        followers::{Followers, Heartbeat},
         lease::Lease,
-        mux::{Credit, Lost, Mux},
-        rpc::{Answer, Append, Appended, Ask, Place},
+        mux::{CallError, LeaseCredit, Mux},
+        rpc::{Append, AppendResult, RaftRequest, RaftResponse, WireLogId},
         types::{Id, Types},
     },
 };
 
-/// How soon an unreachable peer is tried again: at first soon, for a link that only hiccuped.
+/// Retry delays for an unreachable peer. The first is short, for brief link failures.
 const BACKOFF: [Duration; 4] = [
     Duration::from_millis(50),
     Duration::from_millis(100),
@@ -38,20 +38,19 @@ const BACKOFF: [Duration; 4] = [
     Duration::from_millis(200),
 ];
 
-/// Makes the ways of one group.
+/// Creates the peer clients of one group.
 #[derive(Clone)]
 pub(crate) struct Network {
     group: u64,
-    /// The lanes, unless this node is alone.
+    /// `None` on a standalone node.
     mux: Option<Arc<Mux>>,
-    /// Whose answers count for it.
+    /// Extended by acknowledgments.
     lease: Arc<Lease>,
-    /// To whom less has to be said.
+    /// Used to skip redundant messages.
     followers: Arc<Followers>,
 }
 
 impl Network {
-    /// The ways of a group.
     pub(crate) fn new(
         group: GroupId,
         mux: Option<&Arc<Mux>>,
@@ -87,26 +86,27 @@ impl Error for NoLink {}
 
 type RpcResult<T> = Result<T, RPCError<u64, EmptyNode, RaftError<u64>>>;
 
-fn failed<E: Error>(lost: Lost) -> RPCError<u64, EmptyNode, E> {
+fn failed<E: Error>(lost: CallError) -> RPCError<u64, EmptyNode, E> {
     match lost {
-        Lost::NotConnected | Lost::NoGroup | Lost::Misfit | Lost::Busy => {
-            Unreachable::new(&lost).into()
-        },
-        Lost::Late => NetworkError::new(&lost).into(),
+        CallError::NotConnected
+        | CallError::NoGroup
+        | CallError::UnexpectedResponse
+        | CallError::Busy => Unreachable::new(&lost).into(),
+        CallError::Timeout => NetworkError::new(&lost).into(),
     }
 }
 
 impl Peer {
-    async fn ask(
+    async fn call(
         &self,
-        ask: &Ask,
-        credit: Option<Credit>,
+        ask: &RaftRequest,
+        credit: Option<LeaseCredit>,
         option: &RPCOption,
-    ) -> RpcResult<Answer> {
+    ) -> RpcResult<RaftResponse> {
         let Some(mux) = &self.network.mux else {
             return Err(Unreachable::new(&NoLink(self.to)).into());
         };
-        mux.ask(self.to, self.network.group, ask, credit, option.hard_ttl())
+        mux.call(self.to, self.network.group, ask, credit, option.hard_ttl())
             .await
             .map_err(failed)
     }
@@ -130,26 +130,26 @@ impl RaftNetwork<Types> for Peer {
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<u64>> {
         let (followers, leader) = (&self.network.followers, request.vote.leader_id);
-        if followers.saves(self.to.0, &request) {
+        if followers.try_defer(self.to.0, &request) {
             return Ok(AppendEntriesResponse::Success);
         }
-        let credit = request.vote.committed.then(|| Credit {
+        let credit = request.vote.committed.then(|| LeaseCredit {
             lease: Arc::clone(&self.network.lease),
             leader,
         });
         let last = request.entries.last().map(|entry| entry.log_id);
-        let told = Beat {
+        let told = Heartbeat {
             matched: last.or(request.prev_log_id),
             committed: request.leader_commit,
         };
-        let ask = Append::of(&request)
-            .map(Ask::Append)
+        let ask = Append::from_request(&request)
+            .map(RaftRequest::Append)
             .map_err(|error| NetworkError::new(&fmt_error(error)))?;
-        let Answer::Append(appended) = self.ask(&ask, credit, &option).await? else {
-            return Err(failed(Lost::Misfit));
+        let RaftResponse::Append(appended) = self.call(&ask, credit, &option).await? else {
+            return Err(failed(CallError::UnexpectedResponse));
         };
-        if matches!(appended, Appended::All) {
-            followers.took(self.to.0, leader, told);
+        if matches!(appended, AppendResult::All) {
+            followers.record_append(self.to.0, leader, told);
         }
         Ok(appended.into())
     }
@@ -159,22 +159,22 @@ impl RaftNetwork<Types> for Peer {
         request: VoteRequest<u64>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<u64>> {
-        let ask = Ask::Vote {
+        let ask = RaftRequest::Vote {
             vote: request.vote.into(),
-            last: request.last_log_id.map(Place::from),
+            last: request.last_log_id.map(WireLogId::from),
         };
-        // A vote of who may have forgotten what it promised is no vote.
-        let vouched = |mux: &Arc<Mux>| mux.vouched().has(self.to);
+        // Votes count only from peers that passed the rollback check.
+        let vouched = |mux: &Arc<Mux>| mux.verified_peers().has(self.to);
         if !self.network.mux.as_ref().is_some_and(vouched) {
             return Err(Unreachable::new(&NoLink(self.to)).into());
         }
-        let Answer::Vote {
+        let RaftResponse::Vote {
             vote,
             granted,
             last,
-        } = self.ask(&ask, None, &option).await?
+        } = self.call(&ask, None, &option).await?
         else {
-            return Err(failed(Lost::Misfit));
+            return Err(failed(CallError::UnexpectedResponse));
         };
         Ok(VoteResponse::new(
             Vote::from(vote),
@@ -212,7 +212,7 @@ impl RaftNetwork<Types> for Peer {
     }
 }
 
-/// Counts what becomes of a snapshot.
+/// Counts the result of a snapshot transfer.
 async fn counted<T>(sending: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let sent = sending.await;
     let result = if sent.is_ok() { "done" } else { "failed" };

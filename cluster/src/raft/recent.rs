@@ -1,4 +1,4 @@
-//! What a group's log shares with its state machine and its owner.
+//! State shared by a group, its log and its state machine.
 
 use std::{
     collections::VecDeque,
@@ -15,9 +15,9 @@ use crate::raft::types::{Entry, Payload};
 pub(crate) struct Common {
     /// Entries from their append until a little after they were applied.
     pub(crate) recent: Mutex<Recent>,
-    /// How often entries were removed because another leader's took their place.
+    /// Number of truncations caused by another leader's entries.
     pub(crate) truncations: AtomicU64,
-    /// The group is being stopped: whoever waits for room on a full disk gives up.
+    /// The group is stopping, so retries on a full disk must end.
     pub(crate) stopping: AtomicBool,
 }
 
@@ -29,8 +29,7 @@ const RECENT_BYTES_MAX: usize = 16 << 20;
 /// Most bytes of entries kept although they are applied: 64 groups may hold 4 MiB.
 const APPLIED_BYTES_MAX: usize = 64 << 10;
 
-/// The last entries: what is applied next was written a moment ago, and so was what the second follower has not got yet
-/// when the first has it and the entry is applied. Neither need be read back from disk.
+/// Cache of recent entries. It avoids disk reads for applying and for the slower follower.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     entries: VecDeque<Entry>,
@@ -60,7 +59,6 @@ impl Recent {
         }
     }
 
-    /// Forgets everything.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
         self.bytes = 0;
@@ -81,14 +79,14 @@ impl Recent {
         (found.len() == count).then_some(found)
     }
 
-    /// Forgets what has been applied, but a little.
+    /// Evicts applied entries down to the size limit.
     pub(crate) fn applied(&mut self, index: u64) {
         while self.bytes > APPLIED_BYTES_MAX && self.begins_upto(index) {
             self.pop_front();
         }
     }
 
-    /// Forgets what the log has forgotten.
+    /// Evicts purged entries.
     pub(crate) fn purged(&mut self, index: u64) {
         while self.begins_upto(index) {
             self.pop_front();
@@ -122,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_applied_stays_for_a_late_follower_but_not_much_of_it() {
+    fn applied_entries_are_cached_up_to_a_size_limit() {
         let mut recent = Recent::default();
         for index in 1..=4 {
             recent.push(entry(index, 1000));

@@ -1,15 +1,15 @@
-//! What has to fit together before a group may run: vote, log, state and snapshot.
+//! Startup consistency checks of vote, log, state and snapshot.
 //!
-//! The log is believed. The state can be rebuilt, from a snapshot and the log behind it; where the log has been
-//! purged beyond what is left to rebuild from, the shard does not serve, and says what is missing.
+//! The log is the source of truth. The state can be rebuilt from a snapshot and the following
+//! entries. If required entries were purged, the shard does not serve and reports what is missing.
 
 use bincode::error::EncodeError;
 use openraft::{EntryPayload, Vote};
 use umbel_core::ids::ShardId;
 use umbel_storage::{
-    log::{Done, GroupId, GroupLog, Meta},
+    log::{GroupId, GroupLog, Meta, WriteCallback},
     snapshot::Snapshot,
-    state::{Digest, Health, Mark, State},
+    state::{AppliedMark, Digest, Health, State},
 };
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// What the state made durable, as remembered in the log: a state that comes back as less lost rows without a word.
+/// The state's last durable position, stored in the log to detect silent row loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
     index: u64,
@@ -29,15 +29,13 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Of a mark that the state just made durable.
-    pub(crate) fn of(mark: &Mark) -> Self {
+    pub(crate) fn from_mark(mark: &AppliedMark) -> Self {
         Self {
             index: mark.index,
             digest: mark.digest,
         }
     }
 
-    /// The bytes for the log.
     pub(crate) fn encode(self) -> Result<Vec<u8>, EncodeError> {
         codec::encode_meta((self.index, self.digest.0))
     }
@@ -51,9 +49,8 @@ impl Checkpoint {
     }
 }
 
-/// Where a group goes on from.
+/// The position from which a group resumes.
 pub(crate) struct Recovered {
-    /// What the state holds.
     pub(crate) applied: Applied,
     /// The shard's latest snapshot.
     pub(crate) snapshot: Option<Snapshot>,
@@ -74,8 +71,8 @@ pub(crate) fn recover(
         .map_err(|error| Damage::new(format!("find the latest snapshot: {error}")));
     let found = inspect(shard, state, log, store)?;
     let applied = match found {
-        Found::Sound(applied) => applied,
-        Found::Rebuild(why) => {
+        StateCheck::Consistent(applied) => applied,
+        StateCheck::Rebuild(why) => {
             tracing::warn!(%shard, %why, "rebuilding the shard's state from its snapshot and Raft log");
             rebuild(
                 shard,
@@ -93,82 +90,81 @@ pub(crate) fn recover(
     })
 }
 
-/// What became of a leader's snapshot before the node stopped.
-pub(crate) enum Received {
-    /// Nothing is open.
+/// Status of a received snapshot at startup.
+pub(crate) enum InstallStatus {
+    /// No installation is pending.
     Settled,
-    /// What it holds was committed, and the log has it too.
+    /// The log contains the snapshot's last entry, which is therefore committed.
     Committed(Id),
-    /// It was adopted, and is installed now: the log has been cleared up to it and has to be looked at again.
+    /// The installation was completed and the log purged. The log must be reopened.
     Installed,
 }
 
-/// Finishes the installing of a leader's snapshot that a crash interrupted: adopted, but the rows not or not all
-/// replaced, or the log not cleared. Only for a member of a group of several: a node that is alone is sent nothing, and a
-/// log that ends before its snapshot has lost entries.
+/// Completes a snapshot installation that a crash interrupted. Only for clustered groups: a
+/// standalone node receives no snapshots, so a log that ends before its snapshot has lost entries.
 pub(crate) fn finish_install(
     shard: ShardId,
     state: &dyn State,
     log: &dyn GroupLog,
     store: &LogStore,
-) -> Result<Received, Damage> {
+) -> Result<InstallStatus, Damage> {
     let Ok(Some(snapshot)) = state.latest_snapshot(shard) else {
-        return Ok(Received::Settled);
+        return Ok(InstallStatus::Settled);
     };
     let applied = Applied::decode(&snapshot.mark.meta)
-        .map_err(|error| Damage::of_record("snapshot", &error))?;
+        .map_err(|error| Damage::from_codec_error("snapshot", &error))?;
     let Some(id) = applied.id else {
-        return Ok(Received::Settled);
+        return Ok(InstallStatus::Settled);
     };
     if store
         .purged()
         .is_some_and(|purged| purged.index >= id.index)
     {
-        return Ok(Received::Settled);
+        return Ok(InstallStatus::Settled);
     }
     let reaches = store.last().is_some_and(|last| last.index >= id.index);
     if reaches && store.entry(id.index)?.log_id == id {
-        return Ok(Received::Committed(id));
+        return Ok(InstallStatus::Committed(id));
     }
     tracing::warn!(%shard, %id, "completing an interrupted snapshot installation");
     let behind = match state.health(shard) {
         Health::Damaged(_) => true,
-        Health::Sound => state
+        Health::Intact => state
             .applied(shard)
             .map_or(true, |mark| mark.index < id.index),
     };
     if behind {
         state
             .restore(&snapshot)
-            .map_err(|error| Damage::of_state("finish a snapshot", &error))?;
+            .map_err(|error| Damage::from_state_error("finish a snapshot", &error))?;
     }
     clear(shard, log, id)?;
-    Ok(Received::Installed)
+    Ok(InstallStatus::Installed)
 }
 
-/// The log goes on behind this entry.
+/// Purges the log so that it continues after `id`.
 fn clear(shard: ShardId, log: &dyn GroupLog, id: Id) -> Result<(), Damage> {
     let group = GroupId(u64::from(shard.0));
     let upto = log.range(group).end.saturating_sub(1).max(id.index);
     let mark = types::encode_id(&id).map_err(|error| Damage::new(error.to_string()))?;
-    written("clear the log", |done| {
+    write_blocking("clear the log", |done| {
         log.purge(group, upto, mark.into(), done);
     })
 }
 
-fn written(what: &'static str, write: impl FnOnce(Done)) -> Result<(), Damage> {
+fn write_blocking(what: &'static str, write: impl FnOnce(WriteCallback)) -> Result<(), Damage> {
     let (sender, receiver) = std::sync::mpsc::channel();
-    // Nobody waits if this thread has ended.
+    // The receiver is gone if this thread has exited.
     write(Box::new(move |outcome| drop(sender.send(outcome))));
     match receiver.recv() {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(Damage::of_log(what, &error)),
+        Ok(Err(error)) => Err(Damage::from_log_error(what, &error)),
         Err(error) => Err(Damage::new(format!("{what}: {error}"))),
     }
 }
 
-/// The operator accepted that the end of the log is lost. A node that alone decides then goes on from its state, which holds
-/// what was applied; where there are others, they have the rest. True if the log has to be looked at again.
+/// Resumes a sole voter from its applied state after the operator accepted the loss of the log's
+/// tail. Other groups recover from their peers. Returns `true` if the log must be reopened.
 pub(crate) fn accept_loss(
     node: u64,
     shard: ShardId,
@@ -176,7 +172,7 @@ pub(crate) fn accept_loss(
     log: &dyn GroupLog,
     store: &LogStore,
 ) -> Result<bool, Damage> {
-    if !log.is_loss_accepted() || state.health(shard) != Health::Sound {
+    if !log.is_loss_accepted() || state.health(shard) != Health::Intact {
         return Ok(false);
     }
     let mark = state.applied(shard).ok();
@@ -196,24 +192,24 @@ pub(crate) fn accept_loss(
     if vote.is_none_or(|vote| vote < id.leader_id) {
         let vote = types::encode_vote(&Vote::new(id.leader_id.term, node))
             .map_err(|error| Damage::new(error.to_string()))?;
-        written("write the vote", |done| {
+        write_blocking("write the vote", |done| {
             log.set_meta(group, Meta::Vote, vote.into(), done);
         })?;
     }
     // The log may begin only where a snapshot ends: rows that are damaged are rebuilt from there, and other nodes begin there.
     let snapshot = state.snapshot(shard);
-    let snapshot = snapshot.map_err(|error| Damage::of_state("take a snapshot", &error))?;
-    let checkpoint = Checkpoint::of(&snapshot.mark).encode();
+    let snapshot = snapshot.map_err(|error| Damage::from_state_error("take a snapshot", &error))?;
+    let checkpoint = Checkpoint::from_mark(&snapshot.mark).encode();
     let checkpoint = checkpoint.map_err(|error| Damage::new(error.to_string()))?;
-    written("write the checkpoint mark", |done| {
+    write_blocking("write the checkpoint mark", |done| {
         log.set_meta(group, Meta::Checkpoint, checkpoint.into(), done);
     })?;
     clear(shard, log, id)?;
     Ok(true)
 }
 
-enum Found {
-    Sound(Applied),
+enum StateCheck {
+    Consistent(Applied),
     Rebuild(String),
 }
 
@@ -239,46 +235,47 @@ fn inspect(
     state: &dyn State,
     log: &dyn GroupLog,
     store: &LogStore,
-) -> Result<Found, Damage> {
+) -> Result<StateCheck, Damage> {
     if let Health::Damaged(detail) = state.health(shard) {
-        return Ok(Found::Rebuild(detail));
+        return Ok(StateCheck::Rebuild(detail));
     }
     let mark = match state.applied(shard) {
         Ok(mark) => mark,
-        Err(error) => return Ok(Found::Rebuild(error.to_string())),
+        Err(error) => return Ok(StateCheck::Rebuild(error.to_string())),
     };
     let applied = match Applied::decode(&mark.meta) {
         Ok(applied) => applied,
-        Err(error) => return Ok(Found::Rebuild(error.to_string())),
+        Err(error) => return Ok(StateCheck::Rebuild(error.to_string())),
     };
     let checkpoint = log
         .meta(GroupId(u64::from(shard.0)), Meta::Checkpoint)
         .map(|bytes| Checkpoint::decode(&bytes))
         .transpose()
-        .map_err(|error| Damage::of_record("checkpoint mark", &error))?;
-    // Only the index: behind it, part of a later batch may be in the rows, which the state itself accounts for.
+        .map_err(|error| Damage::from_codec_error("checkpoint mark", &error))?;
+    // Compare only the index. The rows may include part of a later batch, which the state store
+    // verifies itself.
     if let Some(checkpoint) = checkpoint.filter(|checkpoint| mark.index < checkpoint.index) {
-        return Ok(Found::Rebuild(format!(
+        return Ok(StateCheck::Rebuild(format!(
             "the state is at {} with digest {}, though {} with digest {} was made durable",
             mark.index, mark.digest, checkpoint.index, checkpoint.digest
         )));
     }
-    fits(&applied, store)
+    check_continuity(&applied, store)
 }
 
-/// Whether the log goes on where the state ends.
-fn fits(applied: &Applied, store: &LogStore) -> Result<Found, Damage> {
+/// Checks that the log continues where the state ends.
+fn check_continuity(applied: &Applied, store: &LogStore) -> Result<StateCheck, Damage> {
     let (purged, last) = (store.purged(), store.last());
     let next = applied.next_index();
     if purged.is_some_and(|purged| next <= purged.index) {
-        return Ok(Found::Rebuild(format!(
+        return Ok(StateCheck::Rebuild(format!(
             "the state ends at {}, and the log has been purged up to {}",
             index_of(applied.id),
             index_of(purged)
         )));
     }
     let Some(id) = applied.id else {
-        return Ok(Found::Sound(applied.clone()));
+        return Ok(StateCheck::Consistent(applied.clone()));
     };
     if last.is_none_or(|last| last.index < id.index) {
         // Applied means durable in the log first. If the log ends before, it lost what was acknowledged.
@@ -294,11 +291,11 @@ fn fits(applied: &Applied, store: &LogStore) -> Result<Found, Damage> {
         store.entry(id.index)?.log_id
     };
     if in_log != id {
-        return Ok(Found::Rebuild(format!(
+        return Ok(StateCheck::Rebuild(format!(
             "the state holds {id}, the log {in_log}"
         )));
     }
-    Ok(Found::Sound(applied.clone()))
+    Ok(StateCheck::Consistent(applied.clone()))
 }
 
 fn rebuild(
@@ -312,7 +309,7 @@ fn rebuild(
     let failure = match restore(state, store, snapshot) {
         Ok(Some(applied)) => return Ok(applied),
         Ok(None) => "there is no snapshot".to_owned(),
-        Err(damage) if damage.wants_room() => return Err(damage),
+        Err(damage) if damage.is_disk_full() => return Err(damage),
         Err(damage) => damage.to_string(),
     };
     let Some(purged) = purged else {
@@ -320,7 +317,7 @@ fn rebuild(
         tracing::warn!(%shard, %failure, "rebuilding the shard's state from the Raft log, without a snapshot");
         state
             .drop_shard(shard)
-            .map_err(|error| Damage::of_state("drop the damaged state", &error))?;
+            .map_err(|error| Damage::from_state_error("drop the damaged state", &error))?;
         return Ok(Applied::default());
     };
     Err(Damage::new(format!(
@@ -329,7 +326,7 @@ fn rebuild(
     )))
 }
 
-/// Restores the snapshot, if there is one and the log goes on from it.
+/// Restores the snapshot if it exists and the log continues from it.
 fn restore(
     state: &dyn State,
     store: &LogStore,
@@ -339,22 +336,24 @@ fn restore(
         return Ok(None);
     };
     let applied = Applied::decode(&snapshot.mark.meta)
-        .map_err(|error| Damage::of_record("snapshot", &error))?;
-    match fits(&applied, store)? {
-        Found::Sound(_) => {},
-        Found::Rebuild(why) => return Err(Damage::new(format!("the snapshot is too old: {why}"))),
+        .map_err(|error| Damage::from_codec_error("snapshot", &error))?;
+    match check_continuity(&applied, store)? {
+        StateCheck::Consistent(_) => {},
+        StateCheck::Rebuild(why) => {
+            return Err(Damage::new(format!("the snapshot is too old: {why}")));
+        },
     }
     state
         .restore(snapshot)
-        .map_err(|error| Damage::of_state("restore a snapshot", &error))?;
+        .map_err(|error| Damage::from_state_error("restore a snapshot", &error))?;
     Ok(Some(applied))
 }
 
-/// Whether this node alone decides what the group's log is: it is the only voter of the last membership. Then
-/// every entry in its log is committed, because no other node could ever overwrite one.
+/// Returns `true` if this node is the only voter in the last membership. Its whole log is then
+/// committed, because no other node can overwrite an entry.
 ///
-/// A node that is alone and not even a member has somebody else's data. Where there are peers, it may have been removed,
-/// or not have heard yet that it was added.
+/// A standalone node that is not a member has another node's data. In a cluster, it may have been
+/// removed or not yet know that it was added.
 pub(crate) fn sole_voter(
     node: u64,
     applied: &Applied,

@@ -1,8 +1,8 @@
-//! What members of groups say to each other, and the way between that and openraft's types.
+//! Raft RPC messages and their conversion to openraft's types.
 //!
-//! Types of the wire are the plain ones below, not openraft's: its next release must not change what an older node of
-//! ours reads. Entries travel in the bytes they have in the log. Each message is encoded by itself inside the frame
-//! ([`super::mux`]), so that one of a newer release is refused alone.
+//! The wire types are separate so that an openraft upgrade cannot change the format. Entries use
+//! their log encoding. Each message in a frame ([`super::mux`]) is encoded separately, so an
+//! unknown message does not affect the others.
 
 use bytes::Bytes;
 use openraft::{
@@ -16,102 +16,103 @@ use crate::{
     wire::{self, WireError},
 };
 
-/// What is asked of a node and not of one of its groups.
+/// Group ID of requests that address the node itself.
 pub(crate) const NO_GROUP: u64 = u64::MAX;
 
 /// One message of a frame.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Envelope {
-    /// Chosen by who asks, repeated in the answer.
+    /// Correlation ID, echoed in the response.
     pub(crate) id: u64,
-    /// The group that is asked; in an answer of no meaning.
+    /// The target group. Unused in responses.
     pub(crate) group: u64,
-    /// Whether `body` is an [`Answer`].
+    /// `true` if `body` is an [`RaftResponse`].
     pub(crate) answer: bool,
-    /// An encoded [`Ask`] or [`Answer`].
+    /// An encoded [`RaftRequest`] or [`RaftResponse`].
     pub(crate) body: Bytes,
 }
 
-/// Asked of a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Ask {
-    /// A leader's entries, or none: its heartbeat.
+pub(crate) enum RaftRequest {
+    /// `AppendEntries`. Without entries, a heartbeat.
     Append(Append),
-    /// A candidate asks for a vote.
-    Vote { vote: VoteSeen, last: Option<Place> },
-    /// Would a vote be given? Changes nothing.
-    WouldVote { last: Option<Place> },
-    /// The leader of that vote gives up its leases: whoever is asked next may have a vote at once.
-    Release { vote: VoteSeen },
-    /// The leader of that vote has given up, and wants the asked to follow it: campaign at once.
-    TakeOver { vote: VoteSeen },
-    /// Does the asked own the shard, acknowledged by a majority?
+    /// `RequestVote`.
+    Vote {
+        vote: WireVote,
+        last: Option<WireLogId>,
+    },
+    /// Pre-vote. Changes no state.
+    WouldVote { last: Option<WireLogId> },
+    /// The leader gave up its lease, so the receiver may vote immediately.
+    Release { vote: WireVote },
+    /// Leadership transfer: the receiver should campaign immediately.
+    TakeOver { vote: WireVote },
+    /// Checks that the receiver owns the shard with a valid lease.
     Speaks,
-    /// May the asked vote, as soon as it is a voter?
+    /// Checks that the receiver could vote once it is promoted.
     Ready,
-    /// To a node, not to a group ([`NO_GROUP`]): the newest of its lives that was met, and the one that is spoken to.
+    /// Boot check, sent to [`NO_GROUP`]: the receiver's latest recorded boot, and the boot being
+    /// addressed.
     Met { met: Option<u64>, yours: u64 },
-    /// Does the asked take new commands? Its disk may be full.
+    /// Checks that the receiver has disk space for new commands.
     HasRoom,
 }
 
 /// A leader's entries.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Append {
-    pub(crate) vote: VoteSeen,
-    pub(crate) prev: Option<Place>,
-    pub(crate) commit: Option<Place>,
-    /// As they are in the log.
+    pub(crate) vote: WireVote,
+    pub(crate) prev: Option<WireLogId>,
+    pub(crate) commit: Option<WireLogId>,
+    /// In their log encoding.
     pub(crate) entries: Vec<Bytes>,
 }
 
-/// What a member says to an [`Ask`].
+/// The response to an [`RaftRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
-    /// To [`Ask::Append`].
-    Append(Appended),
-    /// To [`Ask::Vote`].
+pub(crate) enum RaftResponse {
+    /// Response to [`RaftRequest::Append`].
+    Append(AppendResult),
+    /// Response to [`RaftRequest::Vote`].
     Vote {
-        vote: VoteSeen,
+        vote: WireVote,
         granted: bool,
-        last: Option<Place>,
+        last: Option<WireLogId>,
     },
-    /// To [`Ask::WouldVote`]; if not, it may be worth asking again after so many milliseconds.
+    /// Response to [`RaftRequest::WouldVote`]. After a denial, `after_millis` suggests when to
+    /// retry.
     WouldVote { yes: bool, after_millis: u32 },
-    /// To the other two: done, or no.
+    /// Response to all other requests.
     Done(bool),
     /// The node has no such group, or it does not run.
     NoGroup,
-    /// The ask is not understood.
+    /// The request could not be decoded.
     NotUnderstood,
 }
 
-/// What became of entries.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Appended {
+pub(crate) enum AppendResult {
     All,
-    UpTo(Option<Place>),
+    UpTo(Option<WireLogId>),
     Conflict,
-    HigherVote(VoteSeen),
+    HigherVote(WireVote),
 }
 
-/// A vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct VoteSeen {
+pub(crate) struct WireVote {
     term: u64,
     node: u64,
     committed: bool,
 }
 
-/// A place in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct WireLogId {
     term: u64,
     node: u64,
     index: u64,
 }
 
-impl From<Vote<u64>> for VoteSeen {
+impl From<Vote<u64>> for WireVote {
     fn from(vote: Vote<u64>) -> Self {
         Self {
             term: vote.leader_id.term,
@@ -121,8 +122,8 @@ impl From<Vote<u64>> for VoteSeen {
     }
 }
 
-impl From<VoteSeen> for Vote<u64> {
-    fn from(seen: VoteSeen) -> Self {
+impl From<WireVote> for Vote<u64> {
+    fn from(seen: WireVote) -> Self {
         if seen.committed {
             Self::new_committed(seen.term, seen.node)
         } else {
@@ -131,7 +132,7 @@ impl From<VoteSeen> for Vote<u64> {
     }
 }
 
-impl From<Id> for Place {
+impl From<Id> for WireLogId {
     fn from(id: Id) -> Self {
         Self {
             term: id.leader_id.term,
@@ -141,25 +142,24 @@ impl From<Id> for Place {
     }
 }
 
-impl From<Place> for Id {
-    fn from(place: Place) -> Self {
+impl From<WireLogId> for Id {
+    fn from(place: WireLogId) -> Self {
         LogId::new(CommittedLeaderId::new(place.term, place.node), place.index)
     }
 }
 
 impl Append {
-    /// A leader's heartbeat: it is there, and so much is committed.
-    pub(crate) fn beat(vote: Vote<u64>, matched: Option<Id>, committed: Option<Id>) -> Self {
+    /// Builds a heartbeat with the commit ID.
+    pub(crate) fn heartbeat(vote: Vote<u64>, matched: Option<Id>, committed: Option<Id>) -> Self {
         Self {
             vote: vote.into(),
-            prev: matched.map(Place::from),
-            commit: committed.map(Place::from),
+            prev: matched.map(WireLogId::from),
+            commit: committed.map(WireLogId::from),
             entries: Vec::new(),
         }
     }
 
-    /// What openraft wants to send.
-    pub(crate) fn of(request: &AppendEntriesRequest<Types>) -> Result<Self, String> {
+    pub(crate) fn from_request(request: &AppendEntriesRequest<Types>) -> Result<Self, String> {
         let entries = request.entries.iter().map(|entry| {
             types::encode_entry(entry)
                 .map(Bytes::from)
@@ -167,14 +167,15 @@ impl Append {
         });
         Ok(Self {
             vote: request.vote.into(),
-            prev: request.prev_log_id.map(Place::from),
-            commit: request.leader_commit.map(Place::from),
+            prev: request.prev_log_id.map(WireLogId::from),
+            commit: request.leader_commit.map(WireLogId::from),
             entries: entries.collect::<Result<_, _>>()?,
         })
     }
 
-    /// What openraft takes. An entry of a newer release is an error: it must not be skipped.
-    pub(crate) fn request(self) -> Result<AppendEntriesRequest<Types>, String> {
+    /// Converts to openraft's request. An entry of a newer release is an error and must not be
+    /// skipped.
+    pub(crate) fn into_request(self) -> Result<AppendEntriesRequest<Types>, String> {
         let entries = self
             .entries
             .iter()
@@ -188,39 +189,37 @@ impl Append {
     }
 }
 
-impl From<AppendEntriesResponse<u64>> for Appended {
+impl From<AppendEntriesResponse<u64>> for AppendResult {
     fn from(response: AppendEntriesResponse<u64>) -> Self {
         match response {
             AppendEntriesResponse::Success => Self::All,
-            AppendEntriesResponse::PartialSuccess(upto) => Self::UpTo(upto.map(Place::from)),
+            AppendEntriesResponse::PartialSuccess(upto) => Self::UpTo(upto.map(WireLogId::from)),
             AppendEntriesResponse::Conflict => Self::Conflict,
             AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<Appended> for AppendEntriesResponse<u64> {
-    fn from(appended: Appended) -> Self {
+impl From<AppendResult> for AppendEntriesResponse<u64> {
+    fn from(appended: AppendResult) -> Self {
         match appended {
-            Appended::All => Self::Success,
-            Appended::UpTo(upto) => Self::PartialSuccess(upto.map(Id::from)),
-            Appended::Conflict => Self::Conflict,
-            Appended::HigherVote(vote) => Self::HigherVote(vote.into()),
+            AppendResult::All => Self::Success,
+            AppendResult::UpTo(upto) => Self::PartialSuccess(upto.map(Id::from)),
+            AppendResult::Conflict => Self::Conflict,
+            AppendResult::HigherVote(vote) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-/// A candidate's request, for openraft.
-pub(crate) fn vote_request(vote: VoteSeen, last: Option<Place>) -> VoteRequest<u64> {
+pub(crate) fn vote_request(vote: WireVote, last: Option<WireLogId>) -> VoteRequest<u64> {
     VoteRequest::new(vote.into(), last.map(Id::from))
 }
 
-/// openraft's answer to a candidate.
-pub(crate) fn vote_answer(response: &VoteResponse<u64>) -> Answer {
-    Answer::Vote {
+pub(crate) fn to_vote_response(response: &VoteResponse<u64>) -> RaftResponse {
+    RaftResponse::Vote {
         vote: response.vote.into(),
         granted: response.vote_granted,
-        last: response.last_log_id.map(Place::from),
+        last: response.last_log_id.map(WireLogId::from),
     }
 }
 

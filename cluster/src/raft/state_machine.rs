@@ -1,8 +1,7 @@
-//! openraft's state machine over [`Machine`]: fence, apply, snapshot.
+//! openraft's state machine on [`Machine`]: term fencing, apply and snapshots.
 //!
-//! `apply` is total. An entry of another owner's term is refused, on every replica alike; an entry that is not
-//! understood stops the shard by name, and is never skipped: the replicas that do understand it would go on with
-//! other rows.
+//! Every replica deterministically rejects a batch from another owner's term. An entry that cannot
+//! be decoded quarantines the shard. Skipping it would make the replicas diverge.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -26,7 +25,7 @@ use crate::{
 /// Writes of several entries are applied together up to this weight: bounds memory while a log is replayed.
 const APPLY_WEIGHT_MAX: usize = 4 << 20;
 
-/// The part of a run of entries that is understood and not yet written.
+/// Decoded writes that are not yet applied.
 #[derive(Default)]
 struct Pending {
     writes: Vec<Write>,
@@ -48,7 +47,7 @@ impl StateMachine {
         let mut pending = Pending::default();
         let mut stopped = None;
         for entry in entries {
-            match understand(&entry) {
+            match decode_writes(&entry) {
                 Ok(None) => verdicts.push(Verdict::Fenced),
                 Ok(Some(mut writes)) => {
                     pending.weight += codec::weight(&writes);
@@ -76,7 +75,7 @@ impl StateMachine {
                 self.flush(applied, std::mem::take(&mut pending)).await?;
             }
         }
-        // Also without a write: the state has to know how far it is.
+        // Flush even without writes, to store the applied position.
         if !verdicts.is_empty() {
             self.flush(applied, pending).await?;
         }
@@ -86,8 +85,8 @@ impl StateMachine {
     async fn flush(&self, applied: &Applied, pending: Pending) -> Result<(), Damage> {
         if let Err(error) = self.0.write(applied, pending.writes).await {
             let damage = Damage::new(format!("apply: {error}"));
-            // The log is whole, so this can be mended: the keeper rebuilds shards that the state calls damaged. A
-            // full disk is no damage; it ends the waiting only when the group is being stopped.
+            // The log is intact, so the maintenance task can rebuild the shard. A full disk is not
+            // damage, and is returned only during shutdown.
             if !matches!(error, StateError::Full) {
                 self.0.state.quarantine(self.0.shard, &damage.to_string());
             }
@@ -97,7 +96,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Ends the group. The shard is in doubt, unless the group was being stopped anyway.
+    /// Builds the error that stops the group. Quarantines the shard unless it was already stopping.
     fn stop(&self, damage: &Damage) -> StorageError {
         if !self.0.is_stopping() {
             self.0.quarantine(damage.to_string());
@@ -107,7 +106,7 @@ impl StateMachine {
 }
 
 /// The writes of an entry: none for Raft's own entries, `None` for a batch of another term.
-fn understand(entry: &Entry) -> Result<Option<Vec<Write>>, Damage> {
+fn decode_writes(entry: &Entry) -> Result<Option<Vec<Write>>, Damage> {
     let EntryPayload::Normal(Payload(bytes)) = &entry.payload else {
         return Ok(Some(Vec::new()));
     };
@@ -179,13 +178,13 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<openraft::Snapshot<Types>>, StorageError> {
-        Ok(self.0.snapshot.lock().clone().map(offered))
+        Ok(self.0.snapshot.lock().clone().map(to_raft_snapshot))
     }
 }
 
 impl RaftSnapshotBuilder<Types> for StateMachine {
-    /// Hands out the latest snapshot when it is as new as the state, which is how the keeper does it: it takes the
-    /// snapshot first, where a failure is only counted, and then lets openraft know. An error here ends the group.
+    /// Returns the snapshot that the maintenance task prepared, or takes a new one. That task
+    /// snapshots outside openraft because an error here stops the group.
     async fn build_snapshot(&mut self) -> Result<openraft::Snapshot<Types>, StorageError> {
         let failed = |detail: &str| {
             let error = Damage::new(detail.to_owned());
@@ -193,18 +192,18 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
         };
         if !self.0.prepared.swap(false, Ordering::AcqRel) {
             self.0
-                .take_snapshot_when_there_is_room()
+                .take_snapshot_with_retry()
                 .await
                 .map_err(|error| failed(&error.to_string()))?;
         }
         let latest = self.0.snapshot.lock().clone();
         latest
-            .map(offered)
+            .map(to_raft_snapshot)
             .ok_or_else(|| failed("the snapshot is gone"))
     }
 }
 
-fn offered((meta, snapshot): StoredSnapshot) -> openraft::Snapshot<Types> {
+fn to_raft_snapshot((meta, snapshot): StoredSnapshot) -> openraft::Snapshot<Types> {
     openraft::Snapshot {
         meta,
         snapshot: Box::new(SnapshotBody(Some(snapshot))),

@@ -1,4 +1,4 @@
-//! openraft's own test suite for storage, run on ours: over the twins in memory and over the real stores.
+//! Runs openraft's storage test suite on the in-memory and the on-disk stores.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Names for openraft's generic types, and the way between them and what is on disk.
+//! openraft type configuration and its on-disk encoding.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ impl openraft::RaftTypeConfig for Types {
     type D = Payload;
     type R = Verdict;
     type NodeId = u64;
-    // Where a node is reached is not the group's business: gossip and the meta group know.
+    // Addresses come from gossip and the meta group.
     type Node = EmptyNode;
     type Entry = openraft::Entry<Types>;
     type SnapshotData = SnapshotBody;
@@ -40,7 +40,7 @@ pub(crate) type StorageError = openraft::StorageError<u64>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Payload(pub(crate) Bytes);
 
-/// Where a snapshot's bytes are; `None` while one is expected from a peer.
+/// A snapshot's data. `None` while it is expected from a peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SnapshotBody(pub(crate) Option<Snapshot>);
 
@@ -57,7 +57,7 @@ pub(crate) fn owner_term(leader: LeaderId<u64>) -> u64 {
     leader.term.saturating_mul(NODE_MAX + 1) | (leader.node_id & NODE_MAX)
 }
 
-/// What became of an entry when it was applied. The same on every replica.
+/// The result of applying an entry. Identical on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Verdict {
     /// Its writes are in the state.
@@ -66,7 +66,7 @@ pub(crate) enum Verdict {
     Fenced,
 }
 
-/// What the state keeps beside its rows: the last applied entry, and the membership then.
+/// Metadata stored with the rows: the last applied entry and the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
     /// The last applied entry, `None` before the first.
@@ -85,7 +85,7 @@ impl Applied {
         ))
     }
 
-    /// Reads them back; no bytes at all mean a state that was never touched.
+    /// Empty input decodes as an unused state.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         type Disk = (Option<StoredLogId>, Option<StoredLogId>, StoredMembers);
         if bytes.is_empty() {
@@ -104,7 +104,6 @@ impl Applied {
     }
 }
 
-/// The bytes of an entry in the log.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, EncodeError> {
     let body = match &entry.payload {
         EntryPayload::Blank => StoredBody::Blank,
@@ -118,7 +117,6 @@ pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, EncodeError> {
     .encode()
 }
 
-/// Reads an entry of the log back.
 pub(crate) fn decode_entry(bytes: &[u8]) -> Result<Entry, CodecError> {
     let StoredEntry { id, body } = StoredEntry::decode(bytes)?;
     let payload = match body {
@@ -132,22 +130,18 @@ pub(crate) fn decode_entry(bytes: &[u8]) -> Result<Entry, CodecError> {
     })
 }
 
-/// The bytes of a log id.
 pub(crate) fn encode_id(id: &Id) -> Result<Vec<u8>, EncodeError> {
     codec::encode_meta(stored_id(id))
 }
 
-/// Reads a log id back.
 pub(crate) fn decode_id(bytes: &[u8]) -> Result<Id, CodecError> {
     codec::decode_meta("log id", bytes).map(id_of)
 }
 
-/// The bytes of a vote.
 pub(crate) fn encode_vote(vote: &Vote<u64>) -> Result<Vec<u8>, EncodeError> {
     codec::encode_meta((vote.leader_id.term, vote.leader_id.node_id, vote.committed))
 }
 
-/// Reads a vote back.
 pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote<u64>, CodecError> {
     let (term, node, committed) = codec::decode_meta("vote", bytes)?;
     Ok(if committed {
@@ -204,7 +198,7 @@ mod tests {
 
     /// Written on 2026-11-20, and in the frames of appends as well.
     #[test]
-    fn entries_of_the_log_keep_their_bytes() {
+    fn log_entry_format_is_stable() {
         for (payload, golden) in [
             (EntryPayload::Blank, "010402fb2c0100"),
             (
@@ -227,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_beside_the_log_keeps_its_bytes() {
+    fn log_metadata_format_is_stable() {
         assert_eq!(hex::encode(encode_id(&id(9)).expect("encodes")), "01040209");
         for (vote, golden) in [
             (Vote::new(4, 2), "01040200"),

@@ -1,4 +1,4 @@
-//! Which replicas this node has, who else has them, and changing that.
+//! Adds and removes local replicas, and changes group membership.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -16,19 +16,19 @@ use crate::{
     batcher,
     critical_task::critical_task,
     error::StartError,
-    raft::group::{Begin, Group},
+    raft::group::{Group, StartMode},
     shard::Shard,
     status::Health,
 };
 
 impl Shards {
-    /// What to start with: all shards where there are no peers, and otherwise what is on disk.
-    pub(super) fn found_on_disk(&self) -> Vec<(ShardId, Begin)> {
+    /// The groups to start: all shards on a standalone node, otherwise those on disk.
+    pub(super) fn found_on_disk(&self) -> Vec<(ShardId, StartMode)> {
         let all = (0..self.config.shards).map(ShardId);
-        let begin = Begin::again(&self.parts);
+        let begin = StartMode::for_restart(&self.parts);
         all.chain([ShardId::META])
             .filter(|shard| {
-                let everywhere = begin == Begin::Alone && *shard != ShardId::META;
+                let everywhere = begin == StartMode::Alone && *shard != ShardId::META;
                 everywhere || self.is_on_disk(*shard)
             })
             .map(|shard| (shard, begin))
@@ -41,8 +41,8 @@ impl Shards {
             || Meta::iter().any(|key| self.log.meta(group, key).is_some())
     }
 
-    /// Takes a started replica in.
-    pub(super) fn begin(&self, shard: Arc<Shard>) {
+    /// Registers a started replica and spawns its batcher.
+    pub(super) fn register_replica(&self, shard: Arc<Shard>) {
         self.hosted.add(&shard);
         let (log, meters) = (Arc::clone(&self.log), Arc::clone(&self.meters));
         let batcher = batcher::run(shard, log, meters);
@@ -52,19 +52,19 @@ impl Shards {
             .spawn(critical_task("a batcher", fatal, batcher));
     }
 
-    /// Begins a cluster: the meta group and every shard that is not here yet, with this node as only voter. To be called
-    /// on one node of a cluster only, ever; again on that node it changes nothing.
-    pub async fn found(&self) -> Result<(), StartError> {
+    /// Bootstraps a cluster: creates the meta group and all missing shards with this node as sole
+    /// voter. Must only ever run on one node. Idempotent.
+    pub async fn bootstrap(&self) -> Result<(), StartError> {
         let _only = self.hosting.lock().await;
         let hosted = self.hosted.all();
         let missing = (0..self.config.shards)
             .map(ShardId)
             .chain([ShardId::META])
             .filter(|shard| !hosted.contains_key(shard))
-            .map(|shard| (shard, Begin::Alone))
+            .map(|shard| (shard, StartMode::Alone))
             .collect();
         for shard in start_all(&self.parts, missing).await? {
-            self.begin(shard);
+            self.register_replica(shard);
         }
         Ok(())
     }
@@ -74,13 +74,13 @@ impl Shards {
         self.hosted.all().keys().copied().collect()
     }
 
-    /// Whether this node may come to own a shard.
+    /// Returns `true` if this node hosts a data shard and can thus become an owner.
     pub(crate) fn has_replicas(&self) -> bool {
         let hosted = self.hosted.all();
         hosted.keys().any(|shard| *shard != ShardId::META)
     }
 
-    /// Begins a replica that has nothing and waits for what the shard's owner sends. Nothing happens if there is one.
+    /// Starts an empty replica that the owner will populate. Idempotent.
     pub async fn host(&self, shard: ShardId) -> Result<(), ChangeError> {
         let _only = self.hosting.lock().await;
         if self.hosted.get(shard).is_some() {
@@ -95,13 +95,13 @@ impl Shards {
         }
         let (limits, parts) = (self.config.limits, self.parts.clone());
         crash::point("replica.begin");
-        let shard = Shard::start(shard, limits, parts, Begin::Waiting).await;
-        self.begin(Arc::new(shard));
+        let shard = Shard::start(shard, limits, parts, StartMode::Waiting).await;
+        self.register_replica(Arc::new(shard));
         Ok(())
     }
 
-    /// Stops a replica and erases it: log, votes, rows and snapshot. Only for one that is no member of its shard any more:
-    /// a voter that forgets its votes could let two owners be.
+    /// Stops a replica and erases its log, vote, rows and snapshot. It must no longer be a member,
+    /// because a voter that loses its vote could elect two owners.
     pub async fn retire(&self, shard: ShardId) -> Result<(), ChangeError> {
         let _only = self.hosting.lock().await;
         let Some(replica) = self.hosted.remove(shard) else {
@@ -117,8 +117,8 @@ impl Shards {
         erased.map_err(ChangeError::Replica)
     }
 
-    /// On the owner: brings the shard's members to what is asked for, as far as is possible and safe. Idempotent; an
-    /// interrupted change is finished by asking again, here or at a later owner.
+    /// Changes the shard's membership in safe steps. Owner only. Idempotent: a retry, also on a
+    /// later owner, completes an interrupted change.
     pub async fn change_members(
         &self,
         shard: ShardId,
@@ -135,44 +135,47 @@ impl Shards {
         self.group(shard)?.transfer(to).await
     }
 
-    /// Who belongs to a shard, as far as the replica here knows.
+    /// The shard's membership as seen by the local replica.
     pub fn members(&self, shard: ShardId) -> Option<Members> {
         self.group(shard).ok()?.members()
     }
 
-    /// Who owns a shard, as far as the replica here has heard lately.
+    /// The shard's owner, if the local replica heard from it recently.
     pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
         self.owner(shard).map(|owner| owner.node)
     }
 
-    /// Who owns a shard and in which term, as far as the replica here has heard lately.
+    /// The shard's owner and term, if the local replica heard from it recently.
     pub fn owner(&self, shard: ShardId) -> Option<Owner> {
         self.group(shard).ok()?.owner()
     }
 
-    /// How the disk of this node is.
+    /// Health of the local disk.
     pub fn health(&self) -> Health {
         Health {
             full: matches!(self.log.admit(), Err(LogError::Full)),
-            pace: self.log.pace(),
+            pace: self.log.sync_stats(),
         }
     }
 
-    /// Index of the last entry applied here, as it grows; `None` if this node has no replica.
+    /// Watches the local applied index. `None` without a replica.
     pub fn applied(&self, shard: ShardId) -> Option<watch::Receiver<u64>> {
         self.hosted.with(shard, |shard| shard.applied())
     }
 
-    /// A fresh, durable copy of a shard's rows, for a backup; only on its owner. It has everything that was acknowledged
-    /// before it was asked for.
-    pub async fn cut(&self, shard: ShardId) -> Result<Snapshot, String> {
+    /// Takes a durable snapshot for a backup. Owner only. It includes every write acknowledged
+    /// before the call.
+    pub async fn export_snapshot(&self, shard: ShardId) -> Result<Snapshot, String> {
         let group = self.group(shard).map_err(|error| error.to_string())?;
-        // All that was committed before is applied where there is a term. It need not last until the end: what is in the
-        // copy stays true.
+        // Having a term means that all earlier commits are applied. The snapshot stays valid if the
+        // term ends meanwhile.
         if group.term().is_none() {
             return Err(format!("this node does not own shard {shard}"));
         }
-        group.cut().await.map_err(|error| error.to_string())
+        group
+            .export_snapshot()
+            .await
+            .map_err(|error| error.to_string())
     }
 
     fn group(&self, shard: ShardId) -> Result<Arc<Group>, ChangeError> {

@@ -19,7 +19,8 @@ use tokio::{
 };
 use umbel_core::ids::{ShardId, Term};
 use umbel_storage::{
-    Boot, Ledger, Pairs, ReadError, Receipt, Refusal, Table, Write, log::GroupLog, state::State,
+    Boot, Ledger, Pairs, ProposeError, ReadError, Receipt, Table, Write, log::GroupLog,
+    state::State,
 };
 
 pub use crate::raft::group::{ChangeError, Changed, Members};
@@ -31,54 +32,56 @@ use crate::{
     group_handler::GroupHandler,
     identity,
     link::{Service, Transport},
-    maintenance::Keeper,
-    metrics::Meters,
+    maintenance::MaintenanceTask,
+    metrics::ShardMetrics,
     queue::Proposal,
     raft::{
         Fatal,
-        group::{Begin, Parts},
+        group::{GroupDeps, StartMode},
         mux::Mux,
         snapshot_transfer::receiver::Receiver,
     },
-    replicas::Hosted,
-    rollback_guard::{self, Lives},
+    replicas::LocalReplicas,
+    rollback_guard::{self, RollbackGuard},
     shard::Shard,
     status::ShardStatus,
-    tick_rate::Attention,
+    tick_rate::PollRate,
     ticker,
 };
 
 /// Shards that start at the same time. Each may replay its log in portions of up to 64 entries: this bounds the
 /// memory of a start.
 const STARTING_MAX: usize = 8;
-/// How long a stop waits for what is in flight.
-const DRAIN_MAX: Duration = Duration::from_secs(10);
+/// Time that shutdown waits for in-flight work.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The shards of this node: durable, ordered writes through Raft, and local reads.
 ///
-/// A node without a transport has all shards and is their only voter. One with a transport has the replicas that are on
-/// its disk, and those it is told to [`Shards::host`].
+/// A node without a transport has all shards and is their only voter. A node with a transport has
+/// the replicas on its disk and those added with [`Shards::host`].
 ///
-/// Dropping it without [`Shards::shutdown`] is a crash: nothing acknowledged is lost.
+/// Dropping it without [`Shards::shutdown`] is equivalent to a crash: no acknowledged write is
+/// lost.
 pub struct Shards {
     config: Arc<Config>,
     boot: Boot,
-    hosted: Arc<Hosted>,
-    parts: Parts,
+    hosted: Arc<LocalReplicas>,
+    parts: GroupDeps,
     log: Arc<dyn GroupLog>,
     state: Arc<dyn State>,
-    meters: Arc<Meters>,
+    meters: Arc<ShardMetrics>,
     stopping: AtomicBool,
     batchers: Mutex<JoinSet<()>>,
-    /// Keeper and ticker.
+    /// The maintenance task, the rollback guard and the ticker.
     tasks: Mutex<Vec<JoinHandle<()>>>,
-    /// One replica is begun or ended at a time.
+    /// Serializes adding and removing replicas.
     hosting: tokio::sync::Mutex<()>,
 }
 
 impl Shards {
-    /// Starts the groups of this node. Returns when all run or are quarantined, not when this node owns them:
-    /// see [`Shards::settled`]. `fatal` is called when what was to be durable may not be; it has to end the process.
+    /// Starts this node's groups. Returns when all are running or quarantined. Use
+    /// [`Shards::settled`] to wait for ownership. `fatal` is called when durability is no longer
+    /// guaranteed and must exit the process.
     pub async fn start(
         config: Config,
         log: Arc<dyn GroupLog>,
@@ -90,10 +93,10 @@ impl Shards {
         identity::check(config.identity(), log.as_ref()).await?;
         let boot = match config.boot {
             Some(boot) => boot,
-            None => identity::begin_life(log.as_ref()).await?,
+            None => identity::begin_boot(log.as_ref()).await?,
         };
         let config = Arc::new(config);
-        let parts = Parts {
+        let parts = GroupDeps {
             log: Arc::clone(&log),
             state: Arc::clone(&state),
             fatal,
@@ -107,22 +110,22 @@ impl Shards {
             parts,
             log,
             state,
-            meters: Arc::new(Meters::new()),
+            meters: Arc::new(ShardMetrics::new()),
             stopping: AtomicBool::new(false),
             batchers: Mutex::default(),
             tasks: Mutex::default(),
             hosting: tokio::sync::Mutex::default(),
         });
         for shard in start_all(&shards.parts, shards.found_on_disk()).await? {
-            shards.begin(shard);
+            shards.register_replica(shard);
         }
-        shards.look_after()?;
+        shards.start_background_tasks()?;
         Ok(shards)
     }
 
-    /// Starts the tasks that look after all groups, and opens the door to other members.
-    fn look_after(&self) -> Result<(), StartError> {
-        let keeper = Keeper {
+    /// Starts the background tasks and registers the RPC handlers.
+    fn start_background_tasks(&self) -> Result<(), StartError> {
+        let keeper = MaintenanceTask {
             hosted: Arc::clone(&self.hosted),
             parts: self.parts.clone(),
             meters: Arc::clone(&self.meters),
@@ -138,7 +141,7 @@ impl Shards {
             keeper.run(),
         )));
         if let Some(mux) = &self.parts.mux {
-            let lives = Lives::new(
+            let lives = RollbackGuard::new(
                 self.boot,
                 Arc::clone(&self.log),
                 Arc::clone(&self.hosted),
@@ -163,18 +166,18 @@ impl Shards {
         Ok(())
     }
 
-    /// How closely the groups are watched, where there are peers.
-    pub(crate) fn attention(&self) -> Option<Arc<Attention>> {
+    /// `None` on a standalone node.
+    pub(crate) fn poll_rate(&self) -> Option<Arc<PollRate>> {
         let mux = self.parts.mux.as_ref()?;
-        Some(Arc::clone(mux.attention()))
+        Some(Arc::clone(mux.poll_rate()))
     }
 
-    /// This life of this node.
+    /// This node's current incarnation.
     pub fn boot(&self) -> Boot {
         self.boot
     }
 
-    /// Resolves when every shard that can be owned by this node alone is.
+    /// Waits until this node owns every shard of which it is the sole voter.
     pub async fn settled(&self) {
         for shard in self.hosted.all().values() {
             if let Some(group) = shard.group() {
@@ -183,7 +186,8 @@ impl Shards {
         }
     }
 
-    /// How many shards this node owns, and of how many of them most copies store nothing, so that writes are refused.
+    /// Returns the number of owned shards, and how many of them reject writes because no quorum
+    /// stores them.
     pub fn refusing(&self) -> (usize, usize) {
         let hosted = self.hosted.all();
         let groups = hosted.values().filter_map(|shard| shard.group());
@@ -192,13 +196,13 @@ impl Shards {
         (owned.len(), refusing.count())
     }
 
-    /// Every shard this node has a replica of, for an operator.
+    /// The status of every local replica.
     pub fn status(&self) -> Vec<ShardStatus> {
         let hosted = self.hosted.all();
         hosted.values().map(|shard| shard.status()).collect()
     }
 
-    /// Takes no more proposals, answers those that wait, and stops the groups.
+    /// Rejects new proposals, drains the queues and stops the groups.
     pub async fn shutdown(&self) {
         if self.stopping.swap(true, Ordering::AcqRel) {
             return;
@@ -208,7 +212,7 @@ impl Shards {
             shard.queue.close();
         }
         let mut batchers = std::mem::take(&mut *self.batchers.lock());
-        let drained = tokio::time::timeout(DRAIN_MAX, async {
+        let drained = tokio::time::timeout(DRAIN_TIMEOUT, async {
             while batchers.join_next().await.is_some() {}
         });
         if drained.await.is_err() {
@@ -220,13 +224,13 @@ impl Shards {
         for group in hosted.values().filter_map(|shard| shard.group()) {
             stopping.spawn(async move { group.shutdown().await });
         }
-        let stopped = tokio::time::timeout(DRAIN_MAX, async {
+        let stopped = tokio::time::timeout(DRAIN_TIMEOUT, async {
             while stopping.join_next().await.is_some() {}
         });
         if stopped.await.is_err() {
             tracing::warn!("timed out stopping Raft groups: the disk does not respond");
         }
-        self.keep_state().await;
+        self.final_checkpoint().await;
     }
 
     fn end_tasks(&self) {
@@ -236,7 +240,7 @@ impl Shards {
     }
 
     /// Makes the state durable, so that the next start has nothing to replay. Only a convenience: the log has it.
-    async fn keep_state(&self) {
+    async fn final_checkpoint(&self) {
         // One call makes the rows of all shards durable; a damaged shard is not a shard to call it with.
         let hosted = self.hosted.all();
         let Some(shard) = hosted.values().find(|shard| !shard.is_quarantined()) else {
@@ -251,23 +255,28 @@ impl Shards {
         }
     }
 
-    fn admit(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Result<Receipt, Refusal> {
+    fn admit(
+        &self,
+        shard: ShardId,
+        term: Term,
+        writes: Vec<Write>,
+    ) -> Result<Receipt, ProposeError> {
         let weight = codec::weight(&writes);
-        let shard = self.hosted.get(shard).ok_or(Refusal::NotOwner)?;
+        let shard = self.hosted.get(shard).ok_or(ProposeError::NotOwner)?;
         if self.stopping.load(Ordering::Acquire) {
-            return Err(Refusal::Unknown);
+            return Err(ProposeError::Unknown);
         }
         if weight > self.config.limits.command_bytes_max {
-            return Err(Refusal::TooLarge);
+            return Err(ProposeError::TooLarge);
         }
         if shard.is_quarantined() {
-            return Err(Refusal::Quarantined);
+            return Err(ProposeError::Quarantined);
         }
         if shard.term() != Some(term) {
-            return Err(Refusal::NotOwner);
+            return Err(ProposeError::NotOwner);
         }
         if self.log.admit().is_err() {
-            return Err(Refusal::StorageFull);
+            return Err(ProposeError::StorageFull);
         }
         let (answer, receipt) = Receipt::pending();
         shard.queue.push(Proposal {
@@ -280,7 +289,7 @@ impl Shards {
         Ok(receipt)
     }
 
-    /// Rows of a shard that serves nothing are not shown.
+    /// Fails for a quarantined or missing shard.
     fn readable(&self, shard: ShardId, table: Table) -> Result<(), ReadError> {
         let found = self.hosted.with(shard, |found| {
             found
@@ -307,8 +316,8 @@ impl Drop for Shards {
 
 /// Starts the groups of several shards, a few at a time.
 async fn start_all(
-    parts: &Parts,
-    which: Vec<(ShardId, Begin)>,
+    parts: &GroupDeps,
+    which: Vec<(ShardId, StartMode)>,
 ) -> Result<Vec<Arc<Shard>>, StartError> {
     let starting = Arc::new(Semaphore::new(STARTING_MAX));
     let mut tasks = JoinSet::new();

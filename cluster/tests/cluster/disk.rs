@@ -3,7 +3,7 @@
 #![expect(
     clippy::panic,
     clippy::indexing_slicing,
-    reason = "what a test finds wrong has to end it; clippy sees only the test functions themselves as tests"
+    reason = "test helpers may panic, but clippy exempts only test functions"
 )]
 
 use std::{
@@ -24,12 +24,12 @@ use tokio::{
 use umbel_cluster::{Config, Shards};
 use umbel_core::ids::{NodeId, ShardId, Term};
 use umbel_storage::{
-    Ledger, Refusal, Table, Write,
+    Ledger, ProposeError, Table, Write,
     log::{Log, LogOptions},
     store::{StateOptions, StateStore},
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread()
@@ -64,7 +64,7 @@ async fn start_with(log: &LogOptions, dir: &Path, config: Config) -> Arc<Shards>
     let shards = Shards::start(config, log, state, None, fatal)
         .await
         .expect("shards start");
-    timeout(PATIENCE, shards.settled())
+    timeout(TEST_TIMEOUT, shards.settled())
         .await
         .expect("every shard has an owner");
     shards
@@ -74,7 +74,7 @@ fn owned(shards: &Shards, shard: ShardId) -> Term {
     shards.term(shard).expect("owned")
 }
 
-async fn put(shards: &Shards, shard: ShardId, key: &str, value: &str) -> Result<(), Refusal> {
+async fn put(shards: &Shards, shard: ShardId, key: &str, value: &str) -> Result<(), ProposeError> {
     let term = owned(shards, shard);
     shards
         .propose(
@@ -127,7 +127,7 @@ fn a_restart_keeps_everything_acknowledged_and_never_reuses_an_index() {
             assert!(last >= end + 40, "index {last} after {end}");
             end = last;
             terms.push(owned(&shards, ShardId(3)));
-            // What is in flight when it dies may be there or not, and disturbs nothing.
+            // In-flight writes may or may not survive the crash, and must do no harm.
             for number in 0..20 {
                 let term = owned(&shards, ShardId(3));
                 let write = Write::put(Table::Device, format!("late-{life}-{number}"), vec![1]);
@@ -141,15 +141,15 @@ fn a_restart_keeps_everything_acknowledged_and_never_reuses_an_index() {
     );
 }
 
-/// How fast is for the benchmark to say, on a machine that does nothing else.
+/// Checks only that no timer is involved. The benchmark measures the speed.
 #[test]
 fn sixty_four_shards_find_their_owners_without_waiting_for_a_timer() {
     let dir = tempfile::tempdir().expect("a directory");
     for _ in ["new", "old"] {
         let mut config = config(64);
-        config.heartbeat = PATIENCE;
-        config.election_min = 2 * PATIENCE;
-        config.election_max = 3 * PATIENCE;
+        config.heartbeat = TEST_TIMEOUT;
+        config.election_min = 2 * TEST_TIMEOUT;
+        config.election_max = 3 * TEST_TIMEOUT;
         runtime().block_on(async {
             let shards = start(dir.path(), config).await;
             assert!(shards.status().iter().all(|status| status.term.is_some()));
@@ -163,7 +163,7 @@ fn fill(dir: &Path) {
     let mut config = config(2);
     config.snapshots.entries = 20;
     until_killed(dir, config, async |shards| {
-        timeout(PATIENCE, async {
+        timeout(TEST_TIMEOUT, async {
             let mut number = 0;
             while shards.status()[1].snapshot.is_none_or(|index| index < 60) {
                 put(&shards, ShardId(1), &format!("k{number}"), "v")
@@ -204,7 +204,7 @@ fn a_damaged_state_is_rebuilt_from_snapshots_and_log() {
         }
         put(&shards, ShardId(1), "k0", "w")
             .await
-            .expect("and goes on");
+            .expect("the shard accepts writes");
     });
 }
 
@@ -226,7 +226,7 @@ fn a_state_that_is_gone_is_rebuilt_from_snapshots_and_log() {
 
 /// F15: state and snapshot gone, log purged. No silent empty shard; the other one serves.
 #[test]
-fn a_shard_that_cannot_be_rebuilt_is_named_and_the_others_serve() {
+fn an_unrecoverable_shard_is_reported_and_the_others_serve() {
     let dir = tempfile::tempdir().expect("a directory");
     fill(dir.path());
     let state = dir.path().join("state");
@@ -238,15 +238,15 @@ fn a_shard_that_cannot_be_rebuilt_is_named_and_the_others_serve() {
         assert!(why.contains("there is no snapshot"), "{why}");
         assert!(shards.get(ShardId(1), Table::Device, b"after").is_err());
         let refused = shards.propose(ShardId(1), Term(1), vec![]).await;
-        assert_eq!(refused, Err(Refusal::Quarantined));
+        assert_eq!(refused, Err(ProposeError::Quarantined));
         assert_eq!(status[0].quarantined, None);
         assert_eq!(get(&shards, ShardId(0), "k0").as_deref(), Some("v"));
     });
 }
 
-/// The log's last entry is gone, and its operator says that this is to be so.
+/// The log's last entry is lost, and the operator accepts that.
 #[test]
-fn who_accepts_a_loss_goes_on_with_what_was_applied() {
+fn an_accepted_log_loss_resumes_from_the_applied_state() {
     let dir = tempfile::tempdir().expect("a directory");
     // with a snapshot that is older than the end of the log
     fill(dir.path());
@@ -282,13 +282,13 @@ fn who_accepts_a_loss_goes_on_with_what_was_applied() {
             }
             put(&shards, ShardId(1), "more", "v")
                 .await
-                .expect("it goes on");
+                .expect("the shard accepts writes");
             shards.shutdown().await;
         });
     }
 }
 
-/// A snapshot with a flipped bit is as good as none, and is named.
+/// A snapshot with a flipped bit is rejected and named in the error.
 #[test]
 fn a_damaged_snapshot_is_not_restored() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -307,9 +307,9 @@ fn a_damaged_snapshot_is_not_restored() {
     });
 }
 
-/// F12, with the free space as the log is told it.
+/// F12, with a simulated free space probe.
 #[test]
-fn a_full_disk_refuses_by_name_and_recovers_without_a_restart() {
+fn a_full_disk_rejects_writes_and_recovers_without_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let full = Arc::new(AtomicBool::new(false));
     let probed = Arc::clone(&full);
@@ -328,16 +328,16 @@ fn a_full_disk_refuses_by_name_and_recovers_without_a_restart() {
         full.store(true, Ordering::Relaxed);
         assert_eq!(
             put(&shards, ShardId(0), "a", "2").await,
-            Err(Refusal::StorageFull)
+            Err(ProposeError::StorageFull)
         );
         assert_eq!(
             get(&shards, ShardId(0), "a").as_deref(),
             Some("1"),
-            "reads go on"
+            "reads still work"
         );
         full.store(false, Ordering::Relaxed);
         put(&shards, ShardId(0), "a", "3")
             .await
-            .expect("there is room again");
+            .expect("space is free again");
     });
 }

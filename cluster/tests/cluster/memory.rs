@@ -1,4 +1,4 @@
-//! Shards over the twins in memory: order, fence, refusals, restarts.
+//! Shards on the in-memory stores: ordering, fencing, rejections and restarts.
 
 use std::{
     sync::{Arc, Mutex},
@@ -6,16 +6,16 @@ use std::{
 };
 
 use tokio::time::timeout;
-use umbel_cluster::{Config, Role, Shards, StartError, claim_alone, find_map};
+use umbel_cluster::{Config, Role, Shards, StartError, find_map, force_sole_voter};
 use umbel_core::ids::{NodeId, ShardId, Term};
 use umbel_storage::{
-    Ledger, Refusal, Table, Write,
+    Ledger, ProposeError, Table, Write,
     log::{GroupId, GroupLog},
     memory::{MemoryLog, MemoryState},
     state::State,
 };
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Default)]
 struct Disk {
@@ -42,7 +42,7 @@ impl Disk {
 
     async fn start(&self, config: Config) -> Arc<Shards> {
         let shards = self.try_start(config).await.expect("shards start");
-        timeout(PATIENCE, shards.settled())
+        timeout(TEST_TIMEOUT, shards.settled())
             .await
             .expect("every shard has an owner");
         shards
@@ -100,15 +100,15 @@ async fn writes_of_one_task_are_applied_in_their_order() {
     assert_eq!(get(&shards, shard, "k").as_deref(), Some("2999"));
 }
 
-/// How fast is for the benchmark to say: here every timer is longer than the patience.
+/// Every timer exceeds the test timeout. The benchmark measures the speed.
 #[tokio::test(flavor = "multi_thread")]
 async fn sixty_four_shards_find_their_owners_without_waiting_for_a_timer() {
     let disk = Disk::new();
     for _ in ["new", "old"] {
         let mut config = config(64);
-        config.heartbeat = PATIENCE;
-        config.election_min = 2 * PATIENCE;
-        config.election_max = 3 * PATIENCE;
+        config.heartbeat = TEST_TIMEOUT;
+        config.election_min = 2 * TEST_TIMEOUT;
+        config.election_max = 3 * TEST_TIMEOUT;
         let shards = disk.start(config).await;
         assert!(shards.status().iter().all(|status| status.term.is_some()));
         shards.shutdown().await;
@@ -123,7 +123,7 @@ async fn a_full_queue_answers_busy_at_once_and_recovers() {
     let shards = disk.start(config).await;
     let term = owned(&shards, ShardId(0));
     disk.log.hold();
-    // One entry gets under way, and then the queue fills.
+    // One entry goes in flight, and then the queue fills.
     let mut receipts = Vec::new();
     let refused = loop {
         let mut receipt = shards.propose(ShardId(0), term, put("k", "v"));
@@ -133,7 +133,7 @@ async fn a_full_queue_answers_busy_at_once_and_recovers() {
         }
         tokio::task::yield_now().await;
     };
-    assert_eq!(refused, Err(Refusal::Busy));
+    assert_eq!(refused, Err(ProposeError::Busy));
     assert!(receipts.len() <= 16, "bounded: {}", receipts.len());
     disk.log.release();
     for receipt in receipts {
@@ -142,11 +142,11 @@ async fn a_full_queue_answers_busy_at_once_and_recovers() {
     shards
         .propose(ShardId(0), term, put("k", "v"))
         .await
-        .expect("there is room again");
+        .expect("the queue has space again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_refuses_by_name_keeps_reads_and_recovers() {
+async fn a_full_disk_rejects_writes_serves_reads_and_recovers() {
     let disk = Disk::new();
     let shards = disk.start(config(1)).await;
     let term = owned(&shards, ShardId(0));
@@ -156,7 +156,7 @@ async fn a_full_disk_refuses_by_name_keeps_reads_and_recovers() {
         .expect("committed");
     disk.log.set_full(true);
     let refused = shards.propose(ShardId(0), term, put("a", "2")).await;
-    assert_eq!(refused, Err(Refusal::StorageFull));
+    assert_eq!(refused, Err(ProposeError::StorageFull));
     assert_eq!(get(&shards, ShardId(0), "a").as_deref(), Some("1"));
     disk.log.set_full(false);
     shards
@@ -167,28 +167,28 @@ async fn a_full_disk_refuses_by_name_keeps_reads_and_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_written_is_refused_with_its_reason() {
+async fn invalid_proposals_are_rejected_with_a_reason() {
     let shards = Disk::new().start(config(1)).await;
     let shard = ShardId(0);
     let term = owned(&shards, shard);
     let large = vec![Write::put(Table::Device, "k", vec![0; 4 << 20])];
     assert_eq!(
         shards.propose(shard, term, large).await,
-        Err(Refusal::TooLarge)
+        Err(ProposeError::TooLarge)
     );
     assert_eq!(
         shards.propose(shard, Term(term.0 - 1), put("k", "")).await,
-        Err(Refusal::NotOwner)
+        Err(ProposeError::NotOwner)
     );
     assert_eq!(
         shards.propose(ShardId(1), term, put("k", "")).await,
-        Err(Refusal::NotOwner)
+        Err(ProposeError::NotOwner)
     );
     assert!(shards.get(ShardId(1), Table::Device, b"k").is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_answers_what_waits_and_takes_no_more() {
+async fn shutdown_drains_the_queue_and_rejects_new_proposals() {
     let disk = Disk::new();
     let shards = disk.start(config(2)).await;
     let term = owned(&shards, ShardId(1));
@@ -200,7 +200,7 @@ async fn a_stop_answers_what_waits_and_takes_no_more() {
         receipt.await.expect("served before the stop");
     }
     let late = shards.propose(ShardId(1), term, put("late", "v")).await;
-    assert_eq!(late, Err(Refusal::Unknown));
+    assert_eq!(late, Err(ProposeError::Unknown));
     shards.shutdown().await;
 
     let shards = disk.start(config(2)).await;
@@ -231,7 +231,7 @@ async fn rows_found_damaged_while_running_are_rebuilt() {
         .expect("committed");
     assert_eq!(
         shards.propose(broken, term, put("a", "3")).await,
-        Err(Refusal::NotOwner)
+        Err(ProposeError::NotOwner)
     );
     assert!(shards.term(sound).is_some());
 }
@@ -249,7 +249,7 @@ async fn a_shard_that_cannot_start_is_named_and_the_others_serve() {
     assert!(why.contains("format 9"), "{why}");
     assert_eq!(status[1].role, Role::Stopped);
     let refused = shards.propose(ShardId(1), Term(1), put("k", "v")).await;
-    assert_eq!(refused, Err(Refusal::Quarantined));
+    assert_eq!(refused, Err(ProposeError::Quarantined));
     assert!(
         shards.get(ShardId(1), Table::Device, b"k").is_err(),
         "never served"
@@ -292,7 +292,7 @@ async fn eventually<T>(mut condition: impl FnMut() -> Option<T>) -> T {
 }
 
 async fn eventually_async<T, F: Future<Output = Option<T>>>(mut condition: impl FnMut() -> F) -> T {
-    timeout(PATIENCE, async {
+    timeout(TEST_TIMEOUT, async {
         loop {
             if let Some(found) = condition().await {
                 return found;
@@ -333,12 +333,12 @@ async fn data_of_another_node_or_another_number_of_shards_is_refused() {
     disk.start(config(2)).await;
 }
 
-/// What is left of a lost cluster has one damaged shard: the others are saved all the same.
+/// Disaster recovery saves the other shards when one is damaged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_shard_does_not_keep_a_node_from_claiming_the_others() {
     let disk = Disk::new();
     let shards = disk.start(config(3)).await;
-    shards.found().await.expect("with the map");
+    shards.bootstrap().await.expect("with the map");
     shards.settled().await;
     shards.shutdown().await;
     let (damaged, whole) = (GroupId(1), [GroupId(0), GroupId(2)]);
@@ -348,7 +348,7 @@ async fn a_damaged_shard_does_not_keep_a_node_from_claiming_the_others() {
         .append(damaged, vec![(end(damaged), bytes)], Box::new(|_| {}));
     let before = whole.map(end);
     let log: Arc<dyn GroupLog> = Arc::clone(&disk.log) as _;
-    let claimed = claim_alone(&log, disk.state.as_ref(), NodeId(1), 3)
+    let claimed = force_sole_voter(&log, disk.state.as_ref(), NodeId(1), 3)
         .await
         .expect("claimed");
     let found: Vec<ShardId> = claimed.damaged.iter().map(|(shard, _)| *shard).collect();
@@ -358,14 +358,14 @@ async fn a_damaged_shard_does_not_keep_a_node_from_claiming_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_map_of_a_cluster_is_found_only_where_a_sound_copy_is() {
+async fn find_map_requires_an_intact_replica() {
     let disk = Disk::new();
     let log: Arc<dyn GroupLog> = Arc::clone(&disk.log) as _;
     let find = || find_map(&log, disk.state.as_ref(), NodeId(1));
     let none = find().expect_err("nothing is there");
     assert!(none.contains("there is none"), "{none}");
     let shards = disk.start(config(1)).await;
-    shards.found().await.expect("with the map");
+    shards.bootstrap().await.expect("with the map");
     shards.settled().await;
     shards.shutdown().await;
     assert_eq!(find(), Ok(()));

@@ -1,34 +1,31 @@
-//! What a right is about, and what it allows. The words stand in roles.
+//! The resource areas and verbs of permissions, as written in roles.
 
 use crate::resource::Kind;
 
-/// What somebody wants to get at.
+/// The class of resources that a permission covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Area {
-    /// Records of devices.
+    /// Device records.
     Devices,
-    /// Their shadows.
     Shadows,
     /// MQTT clients: their connections, sessions and messages.
     Clients,
     /// Certificates of devices.
     Certificates,
-    /// The lists that the devices of a site hold.
+    /// The enrollment lists that the devices of a site store.
     Enrollments,
-    /// What devices saw and heard: their events, with pictures and recordings.
+    /// Device events and their attachments.
     Events,
     /// Nodes and shards.
     Cluster,
-    /// Who changed what.
     Audit,
-    /// Alerts, and who was told of them.
+    /// Alerts and their notifications.
     Alerts,
     /// Resources of a kind.
     Catalog(Kind),
 }
 
 impl Area {
-    /// Every area.
     pub fn all() -> impl Iterator<Item = Self> {
         let own = [
             Self::Devices,
@@ -44,8 +41,8 @@ impl Area {
         own.into_iter().chain(Kind::ALL.map(Self::Catalog))
     }
 
-    /// The word for it in a role.
-    pub const fn word(self) -> &'static str {
+    /// Returns the name used in roles.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Devices => "devices",
             Self::Shadows => "shadows",
@@ -61,19 +58,19 @@ impl Area {
     }
 }
 
-/// Who may look at something, before any role says more.
+/// The callers that can read an area by default. Roles can grant more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Audience {
-    /// Whoever is on the machine of a node, without saying who they are.
+    /// Unauthenticated callers on a node's machine.
     Local,
-    /// Whoever logged in, or has a token.
-    Known,
-    /// Administrators: who is let in, and who did what.
+    /// Callers with a login session or an API token.
+    Authenticated,
+    /// Administrators only. Applies to credentials and the audit log.
     Administrators,
 }
 
 impl Area {
-    /// Who may look at it.
+    /// Returns the callers that can read the area by default.
     pub const fn audience(self) -> Audience {
         match self {
             Self::Devices
@@ -99,7 +96,7 @@ impl Area {
                 | Kind::Command
                 | Kind::Rollout,
             ) => Audience::Local,
-            Self::Catalog(Kind::Role | Kind::Setting | Kind::Template) => Audience::Known,
+            Self::Catalog(Kind::Role | Kind::Setting | Kind::Template) => Audience::Authenticated,
             Self::Audit
             | Self::Catalog(Kind::User | Kind::Token | Kind::Session | Kind::Authority) => {
                 Audience::Administrators
@@ -108,23 +105,20 @@ impl Area {
     }
 }
 
-/// What somebody wants to do there.
+/// The action that a permission allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Verb {
-    /// Look.
     Read,
-    /// Make and change.
+    /// Create and update.
     Write,
-    /// Delete.
     Delete,
 }
 
 impl Verb {
-    /// Every verb.
     pub const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Delete];
 
-    /// The word for it in a role.
-    pub const fn word(self) -> &'static str {
+    /// Returns the name used in roles.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Read => "read",
             Self::Write => "write",

@@ -1,8 +1,8 @@
-//! Role-based access control: roles give [`Rights`], and rights say how far somebody reaches.
+//! Role-based access control: roles grant [`Permissions`].
 //!
-//! A right is for an [`Area`] and a [`Verb`], and may be for some devices only: those that a [`Selector`] wants. What no right
-//! gives is refused. [`Rights`] are made when somebody is let in, and asked for each request; asking costs a look into a small
-//! table.
+//! A permission combines an [`Area`] and a [`Verb`], and may be limited to the devices that match a
+//! [`Selector`]. Everything else is denied. [`Permissions`] are computed at authentication and
+//! checked on each request, with one lookup in a small table.
 
 mod area;
 mod permissions;
@@ -12,6 +12,6 @@ mod scope;
 mod tests;
 
 pub use area::{Area, Audience, Verb};
-pub use permissions::{ROLES_MAX, Rights};
+pub use permissions::{Permissions, ROLES_MAX};
 pub use role::policy_of_role;
-pub use scope::{Reach, Selector};
+pub use scope::{AccessScope, Selector};

@@ -1,20 +1,21 @@
-//! What somebody may do.
+//! The effective permissions of a caller.
 
 use std::collections::BTreeMap;
 
-use super::{Area, Audience, Reach, Selector, Verb};
+use super::{AccessScope, Area, Audience, Selector, Verb};
 use crate::{
     device::ShadowFields,
     ids::Name,
-    json::{Json, Members},
+    json::{Json, JsonObject},
     resource::{Catalog, Kind},
 };
 
-/// Roles of one person or program that count. Their queries travel with each question to another node.
+/// Maximum number of roles applied to one caller. Their queries are sent with each RPC to another
+/// node.
 pub const ROLES_MAX: usize = 50;
 
-/// What operators change.
-const FOR_OPERATORS: [&str; 14] = [
+/// The areas that the built-in `operator` role can modify.
+const OPERATOR_WRITABLE_AREAS: [&str; 14] = [
     "alerts",
     "alert-rules",
     "silences",
@@ -31,143 +32,153 @@ const FOR_OPERATORS: [&str; 14] = [
     "rollouts",
 ];
 
-/// The rights of somebody. What is not in it is refused.
+/// A set of permissions. Everything else is denied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rights(BTreeMap<(Area, Verb), Reach>);
+pub struct Permissions(BTreeMap<(Area, Verb), AccessScope>);
 
-impl Rights {
+impl Permissions {
     /// All permissions on the devices, shadows and clients of the whole fleet. No policy can grant more.
-    pub(crate) fn of_fleet() -> Self {
-        Self::that(|area, _| matches!(area, Area::Devices | Area::Shadows | Area::Clients))
+    pub(crate) fn fleet_wide() -> Self {
+        Self::from_predicate(|area, _| {
+            matches!(area, Area::Devices | Area::Shadows | Area::Clients)
+        })
     }
 
-    /// No right at all.
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// Every right.
-    pub fn everything() -> Self {
-        Self::that(|_, _| true)
+    pub fn all() -> Self {
+        Self::from_predicate(|_, _| true)
     }
 
-    /// Every right that nobody has to prove who they are for, on the machine of a node.
-    pub fn of_strangers() -> Self {
-        Self::that(|area, _| area.audience() == Audience::Local)
+    /// Returns the permissions of unauthenticated callers on a node's machine.
+    pub fn local_anonymous() -> Self {
+        Self::from_predicate(|area, _| area.audience() == Audience::Local)
     }
 
-    /// What a role gives that is there without a resource: `viewer`, `operator` or `admin`.
+    /// Returns the permissions of a built-in role: `viewer`, `operator` or `admin`.
     pub fn built_in(name: &str) -> Option<Self> {
-        // Enrolment lists hold biometric data, and events pictures of people.
+        // Enrollment lists contain biometric data, and events contain pictures of persons.
         let is_seen = |area: Area| {
             area.audience() < Audience::Administrators
                 && !matches!(area, Area::Enrollments | Area::Events)
         };
         match name {
-            "viewer" => Some(Self::that(|area, verb| verb == Verb::Read && is_seen(area))),
-            "operator" => Some(Self::that(|area, verb| {
-                verb == Verb::Read && is_seen(area) || FOR_OPERATORS.contains(&area.word())
+            "viewer" => Some(Self::from_predicate(|area, verb| {
+                verb == Verb::Read && is_seen(area)
             })),
-            "admin" => Some(Self::everything()),
+            "operator" => Some(Self::from_predicate(|area, verb| {
+                verb == Verb::Read && is_seen(area)
+                    || OPERATOR_WRITABLE_AREAS.contains(&area.as_str())
+            })),
+            "admin" => Some(Self::all()),
             _ => None,
         }
     }
 
-    /// What roles give together. One that is not there gives nothing.
-    pub fn of_roles(catalog: &Catalog, roles: &[Name]) -> Self {
+    /// Returns the union of the roles' permissions. An unknown role grants nothing.
+    pub fn from_roles(catalog: &Catalog, roles: &[Name]) -> Self {
         let roles = roles.iter().take(ROLES_MAX);
         roles.fold(Self::none(), |rights, role| {
-            rights.and(Self::of_role(catalog, role))
+            rights.union(Self::from_role(catalog, role))
         })
     }
 
-    fn of_role(catalog: &Catalog, name: &Name) -> Self {
+    fn from_role(catalog: &Catalog, name: &Name) -> Self {
         if let Some(rights) = Self::built_in(name.as_str()) {
             return rights;
         }
         let Some(role) = catalog.get(Kind::Role, name) else {
             return Self::none();
         };
-        Self::of_spec(catalog, &role.members())
+        Self::from_role_spec(catalog, &role.fields())
     }
 
-    /// What the spec of a role says.
-    pub(crate) fn of_spec(catalog: &Catalog, role: &Members) -> Self {
+    pub(crate) fn from_role_spec(catalog: &Catalog, role: &JsonObject) -> Self {
         let rights = role.get("rights").map_or(&[][..], Json::one_or_more);
-        let names = |right: &Members, member: &str, word: &str| {
+        let names = |right: &JsonObject, member: &str, word: &str| {
             let words = right.get(member).map_or(&[][..], Json::one_or_more);
-            let mut words = words.iter().filter_map(Json::text);
+            let mut words = words.iter().filter_map(Json::as_str);
             words.any(|named| named == word || named == "*")
         };
-        let given = Self::that(|area, verb| {
-            let mut rights = rights.iter().filter_map(Json::members);
+        let given = Self::from_predicate(|area, verb| {
+            let mut rights = rights.iter().filter_map(Json::as_object);
             rights.any(|right| {
-                names(right, "kinds", area.word()) && names(right, "verbs", verb.word())
+                names(right, "kinds", area.as_str()) && names(right, "verbs", verb.as_str())
             })
         });
-        match role.get("devices").map(|devices| devices.text()) {
+        match role.get("devices").map(|devices| devices.as_str()) {
             None => given,
-            // A query that cannot be read any more must not open what it closed.
+            // Fail closed if the query no longer parses.
             Some(text) => match text.map(|text| catalog.selector(text)) {
-                // Nor must a field of shadows, which one node may index and the next one not.
-                Some(Ok(devices)) if devices.indexed(&ShadowFields::default()).is_ok() => {
-                    given.among(&devices)
+                // Also fail closed on shadow fields, because nodes may index different ones.
+                Some(Ok(devices)) if devices.check_indexed(&ShadowFields::default()).is_ok() => {
+                    given.scoped_to(&devices)
                 },
                 Some(_) | None => Self::none(),
             },
         }
     }
 
-    pub(crate) fn that(has: impl Fn(Area, Verb) -> bool) -> Self {
+    pub(crate) fn from_predicate(has: impl Fn(Area, Verb) -> bool) -> Self {
         let all = Area::all().flat_map(|area| Verb::ALL.map(|verb| (area, verb)));
         let given = all.filter(|(area, verb)| has(*area, *verb));
-        Self(given.map(|right| (right, Reach::Everything)).collect())
+        Self(
+            given
+                .map(|right| (right, AccessScope::Everything))
+                .collect(),
+        )
     }
 
-    /// Everything that either gives.
     #[must_use]
-    pub fn and(mut self, other: Self) -> Self {
+    pub fn union(mut self, other: Self) -> Self {
         for (right, more) in other.0 {
-            let reach = self.0.entry(right).or_insert(Reach::Nothing);
-            *reach = reach.or(&more);
+            let reach = self.0.entry(right).or_insert(AccessScope::Nothing);
+            *reach = reach.union(&more);
         }
         self
     }
 
-    /// Only what both give: a token never has more than its owner.
+    /// Keeps only the permissions in both sets. A token never has more permissions than its owner.
     #[must_use]
-    pub fn only(self, mut scope: Self) -> Self {
+    pub fn intersection(self, mut scope: Self) -> Self {
         let both = self.0.into_iter().filter_map(|(right, reach)| {
-            let both = reach.and(&scope.0.remove(&right)?);
-            (both != Reach::Nothing).then_some((right, both))
+            let both = reach.intersection(&scope.0.remove(&right)?);
+            (both != AccessScope::Nothing).then_some((right, both))
         });
         Self(both.collect())
     }
 
-    /// Only for these devices. Of what belongs to no device, reading is left.
+    /// Applies a device scope. Resources that belong to no device become read-only.
     #[must_use]
-    pub fn among(self, devices: &Selector) -> Self {
-        self.map(|area, verb, reach| reach.and(&Reach::of_devices(area, verb, devices)))
+    pub fn scoped_to(self, devices: &Selector) -> Self {
+        self.map(|area, verb, reach| {
+            reach.intersection(&AccessScope::for_device_scope(area, verb, devices))
+        })
     }
 
-    fn map(self, next: impl Fn(Area, Verb, &Reach) -> Reach) -> Self {
+    fn map(self, next: impl Fn(Area, Verb, &AccessScope) -> AccessScope) -> Self {
         let reaches = self.0.into_iter();
         let next = reaches.map(|((area, verb), reach)| ((area, verb), next(area, verb, &reach)));
-        Self(next.filter(|(_, reach)| *reach != Reach::Nothing).collect())
+        Self(
+            next.filter(|(_, reach)| *reach != AccessScope::Nothing)
+                .collect(),
+        )
     }
 
-    /// Whether these are all that others are, and maybe more. Queries are compared as they are written: one that means less
-    /// in other words is taken for another.
-    pub fn cover(&self, others: &Self) -> bool {
-        self.missing(others).is_none()
+    /// Returns whether this set includes `others`. Queries are compared literally, so a narrower
+    /// query does not count as covered.
+    pub fn covers(&self, others: &Self) -> bool {
+        self.first_missing(others).is_none()
     }
 
     /// The first permission of `others` that these do not cover.
-    pub(crate) fn missing(&self, others: &Self) -> Option<(Area, Verb)> {
-        let is_covered = |(area, verb), reach: &Reach| match (self.reach(area, verb), reach) {
-            (Reach::Everything, _) | (_, Reach::Nothing) => true,
-            (Reach::Devices(mine), Reach::Devices(others)) => mine == *others,
-            (Reach::Nothing | Reach::Devices(_), _) => false,
+    pub(crate) fn first_missing(&self, others: &Self) -> Option<(Area, Verb)> {
+        let is_covered = |(area, verb), reach: &AccessScope| match (self.scope(area, verb), reach) {
+            (AccessScope::Everything, _) | (_, AccessScope::Nothing) => true,
+            (AccessScope::Devices(mine), AccessScope::Devices(others)) => mine == *others,
+            (AccessScope::Nothing | AccessScope::Devices(_), _) => false,
         };
         let mut others = others.0.iter();
         let (permission, _) =
@@ -178,8 +189,8 @@ impl Rights {
     /// The permissions that have a device scope.
     pub(crate) fn scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
         self.0.iter().filter_map(|(permission, reach)| match reach {
-            Reach::Devices(scope) => Some((*permission, scope)),
-            Reach::Nothing | Reach::Everything => None,
+            AccessScope::Devices(scope) => Some((*permission, scope)),
+            AccessScope::Nothing | AccessScope::Everything => None,
         })
     }
 
@@ -190,13 +201,15 @@ impl Rights {
 
     /// Whether no write of a device's record can be refused, so that the record need not be read first.
     pub fn manages_all_devices(&self) -> bool {
-        let certificates = self.reach(Area::Certificates, Verb::Write);
-        certificates == Reach::Everything && !self.is_scoped() && self.cover(&Self::of_fleet())
+        let certificates = self.scope(Area::Certificates, Verb::Write);
+        certificates == AccessScope::Everything
+            && !self.is_scoped()
+            && self.covers(&Self::fleet_wide())
     }
 
-    /// How far they reach with one verb in one area.
-    pub fn reach(&self, area: Area, verb: Verb) -> Reach {
+    /// Returns the scope of the permission for `verb` in `area`.
+    pub fn scope(&self, area: Area, verb: Verb) -> AccessScope {
         let reach = self.0.get(&(area, verb));
-        reach.cloned().unwrap_or(Reach::Nothing)
+        reach.cloned().unwrap_or(AccessScope::Nothing)
     }
 }

@@ -1,36 +1,38 @@
-//! A role: what somebody may do, with which devices, and the policy of their MQTT clients.
+//! Role resources: API permissions, a device scope and an MQTT policy.
 
 use std::iter;
 
 use super::{
     area::{Area, Verb},
-    permissions::Rights,
+    permissions::Permissions,
 };
 use crate::{
     groups::spec::query,
     ids::Name,
-    resource::{Fault, Kind, Resource, Spec, Use},
+    resource::{InvalidField, Kind, Resource, ResourceRef, Spec},
 };
 
-/// Rights of a role: each names several kinds.
-const RIGHTS_MAX: usize = 50;
-pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
-    if Rights::built_in(name.as_str()).is_some() {
+/// Maximum entries in `rights`. Each can list several kinds.
+const PERMISSIONS_MAX: usize = 50;
+pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
+    if Permissions::built_in(name.as_str()).is_some() {
         let detail = format!("the role `{name}` is built in; choose another name");
-        return Err(Fault::new("/name", detail));
+        return Err(InvalidField::new("/name", detail));
     }
-    spec.only(&["description", "rights", "devices", "policy"])?;
+    spec.deny_unknown_fields(&["description", "rights", "devices", "policy"])?;
     spec.text("description")?;
     check_devices(spec)?;
-    let kinds: Vec<_> = iter::once("*").chain(Area::all().map(Area::word)).collect();
-    let verbs: Vec<_> = iter::once("*").chain(Verb::ALL.map(Verb::word)).collect();
-    for right in spec.objects("rights", RIGHTS_MAX)? {
-        right.only(&["kinds", "verbs"])?;
-        right.words("kinds", &kinds)?;
-        right.words("verbs", &verbs)?;
+    let kinds: Vec<_> = iter::once("*")
+        .chain(Area::all().map(Area::as_str))
+        .collect();
+    let verbs: Vec<_> = iter::once("*").chain(Verb::ALL.map(Verb::as_str)).collect();
+    for right in spec.objects("rights", PERMISSIONS_MAX)? {
+        right.deny_unknown_fields(&["kinds", "verbs"])?;
+        right.check_keywords("kinds", &kinds)?;
+        right.check_keywords("verbs", &verbs)?;
     }
     let policy = spec.name("policy")?;
-    let used = policy.map(|name| Use {
+    let used = policy.map(|name| ResourceRef {
         kind: Kind::Policy,
         name,
         pointer: spec.pointer("policy"),
@@ -38,32 +40,32 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
     Ok(used.into_iter().collect())
 }
 
-/// Refuses a query for devices that a right cannot be bound to.
-pub(crate) fn check_devices(spec: &Spec<'_>) -> Result<(), Fault> {
+/// Rejects a query that cannot serve as a device scope.
+pub(crate) fn check_devices(spec: &Spec<'_>) -> Result<(), InvalidField> {
     let Some(devices) = query(spec, "devices")? else {
         return Ok(());
     };
     if devices
-        .indexed(&crate::device::ShadowFields::default())
+        .check_indexed(&crate::device::ShadowFields::default())
         .is_err()
     {
-        return Err(spec.fault("devices", "permissions cannot depend on shadow fields"));
+        return Err(spec.error("devices", "permissions cannot depend on shadow fields"));
     }
-    let answerable = devices.answerable();
-    answerable.map_err(|error| spec.fault("devices", error.to_string()))
+    let answerable = devices.check_supported();
+    answerable.map_err(|error| spec.error("devices", error.to_string()))
 }
 
 /// The policy that a role gives MQTT clients.
 pub fn policy_of_role(role: &Resource) -> Option<Name> {
-    let role = role.members();
-    Name::parse(role.get("policy")?.text()?).ok()
+    let role = role.fields();
+    Name::parse(role.get("policy")?.as_str()?).ok()
 }
 
-/// The roles that somebody has by a list of names, as far as they are not built in.
-pub(crate) fn uses(spec: &Spec<'_>, member: &str, roles: &[Name]) -> Vec<Use> {
+/// Returns the dependencies on those of `roles` that are not built in.
+pub(crate) fn dependencies(spec: &Spec<'_>, member: &str, roles: &[Name]) -> Vec<ResourceRef> {
     let roles = roles.iter().enumerate();
-    let own = roles.filter(|(_, role)| Rights::built_in(role.as_str()).is_none());
-    let used = own.map(|(at, role)| Use {
+    let own = roles.filter(|(_, role)| Permissions::built_in(role.as_str()).is_none());
+    let used = own.map(|(at, role)| ResourceRef {
         kind: Kind::Role,
         name: role.clone(),
         pointer: format!("{}/{at}", spec.pointer(member)),

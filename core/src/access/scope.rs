@@ -1,28 +1,25 @@
-//! How far a right reaches.
+//! The scope of a permission.
 
 use super::{Area, Verb};
 use crate::{
-    query::{Facts, Field, Query, Value},
+    query::{Field, FieldValues, Query, Value},
     resource::Kind,
 };
 
-/// The devices that a right is for: those of one role's query or another's.
+/// The devices that a permission covers: the union of the roles' queries.
 pub type Selector = Query;
 
-/// How far somebody reaches with one verb in one area.
+/// The scope of a caller's permission for one verb in one area.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reach {
-    /// Not at all.
+pub enum AccessScope {
     Nothing,
-    /// To what belongs to these devices. What belongs to others is hidden, as if it were not there.
+    /// Only the data of matching devices. Other devices appear not to exist.
     Devices(Selector),
-    /// To all there is.
     Everything,
 }
 
-impl Reach {
-    /// What either gives.
-    pub(crate) fn or(&self, other: &Self) -> Self {
+impl AccessScope {
+    pub(crate) fn union(&self, other: &Self) -> Self {
         match (self, other) {
             (Self::Everything, _) | (_, Self::Everything) => Self::Everything,
             (Self::Nothing, reach) | (reach, Self::Nothing) => reach.clone(),
@@ -30,8 +27,7 @@ impl Reach {
         }
     }
 
-    /// What both give.
-    pub(crate) fn and(&self, other: &Self) -> Self {
+    pub(crate) fn intersection(&self, other: &Self) -> Self {
         match (self, other) {
             (Self::Nothing, _) | (_, Self::Nothing) => Self::Nothing,
             (Self::Everything, reach) | (reach, Self::Everything) => reach.clone(),
@@ -40,7 +36,7 @@ impl Reach {
     }
 
     /// Applies a device scope to a permission. Fleet-wide resources become read-only, and the audit log is hidden.
-    pub(crate) fn of_devices(area: Area, verb: Verb, devices: &Selector) -> Self {
+    pub(crate) fn for_device_scope(area: Area, verb: Verb, devices: &Selector) -> Self {
         match area {
             Area::Devices
             | Area::Shadows
@@ -62,22 +58,24 @@ impl Reach {
         }
     }
 
-    /// Whether it reaches to a site: `site:hq` reaches to the site `hq`. To look at a site it is enough that one of the devices
-    /// may be there; to change it, all that could be there must be meant.
-    pub fn has_site(&self, verb: Verb, site: &str) -> bool {
+    /// Returns whether the scope covers a site, as `site:hq` covers `hq`. Reading requires that
+    /// some device of the site could match. Changing requires that all of them match.
+    pub fn covers_site(&self, verb: Verb, site: &str) -> bool {
         match self {
             Self::Nothing => false,
             Self::Everything => true,
-            Self::Devices(devices) if verb == Verb::Read => !devices.excludes(&Site(site)),
-            Self::Devices(devices) => devices.matches(&Site(site)),
+            Self::Devices(devices) if verb == Verb::Read => {
+                !devices.excludes(&AnyDeviceAtSite(site))
+            },
+            Self::Devices(devices) => devices.matches(&AnyDeviceAtSite(site)),
         }
     }
 }
 
-/// Any device of a site: nothing else is known of it.
-struct Site<'a>(&'a str);
+/// A hypothetical device of which only the site is known.
+struct AnyDeviceAtSite<'a>(&'a str);
 
-impl Facts for Site<'_> {
+impl FieldValues for AnyDeviceAtSite<'_> {
     fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
         (*field == Field::Site).then(|| passes(Value::Text(self.0)))
     }

@@ -5,15 +5,15 @@ use crate::{
     catalog::{Change, Conditions, Verb as ChangeVerb},
     device::{self, DeviceRecord},
     ids::Name,
-    query::{Facts, Field, Known, Value},
+    query::{Field, FieldValues, QueryableDevice, Value},
     resource::{Catalog, Kind, Resource},
     time::Timestamp,
 };
 
-/// A device of which the site and the type are known.
+/// A test device: site and type.
 struct Device(&'static str, &'static str);
 
-impl Facts for Device {
+impl FieldValues for Device {
     fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
         let known = [(Field::Site, self.0), (Field::Type, self.1)];
         let value = known.into_iter().find(|(known, _)| known == field);
@@ -47,23 +47,24 @@ fn catalog(roles: &[(&str, &str)]) -> Catalog {
     catalog
 }
 
-/// Which of the devices a right reaches.
-fn reached(rights: &Rights, area: Area, verb: Verb) -> [bool; 4] {
-    let reach = rights.reach(area, verb);
+/// Returns which of `DEVICES` a permission covers.
+fn covered_devices(rights: &Permissions, area: Area, verb: Verb) -> [bool; 4] {
+    let reach = rights.scope(area, verb);
     DEVICES.map(|device| match &reach {
-        Reach::Nothing => false,
-        Reach::Devices(devices) => devices.matches(&device),
-        Reach::Everything => true,
+        AccessScope::Nothing => false,
+        AccessScope::Devices(devices) => devices.matches(&device),
+        AccessScope::Everything => true,
     })
 }
 
 #[test]
-fn built_in_roles_rise_from_looking_to_everything() {
-    let roles = ["viewer", "operator", "admin"].map(|name| Rights::built_in(name).expect(name));
+fn built_in_roles_range_from_read_only_to_full_access() {
+    let roles =
+        ["viewer", "operator", "admin"].map(|name| Permissions::built_in(name).expect(name));
     let has = |area, verb| {
         roles
             .each_ref()
-            .map(|role| role.reach(area, verb) == Reach::Everything)
+            .map(|role| role.scope(area, verb) == AccessScope::Everything)
     };
     assert_eq!(has(Area::Devices, Verb::Read), [true; 3]);
     assert_eq!(has(Area::Shadows, Verb::Write), [false, true, true]);
@@ -78,10 +79,11 @@ fn built_in_roles_rise_from_looking_to_everything() {
     );
     assert_eq!(has(Area::Cluster, Verb::Write), [false, false, true]);
     assert_eq!(has(Area::Audit, Verb::Read), [false, false, true]);
-    assert_eq!(Rights::built_in("root"), None);
-    let strangers = Rights::of_strangers();
-    let closed = Area::all().filter(|area| strangers.reach(*area, Verb::Read) == Reach::Nothing);
-    let closed: Vec<_> = closed.map(Area::word).collect();
+    assert_eq!(Permissions::built_in("root"), None);
+    let strangers = Permissions::local_anonymous();
+    let closed =
+        Area::all().filter(|area| strangers.scope(*area, Verb::Read) == AccessScope::Nothing);
+    let closed: Vec<_> = closed.map(Area::as_str).collect();
     assert_eq!(
         closed,
         [
@@ -98,47 +100,58 @@ fn built_in_roles_rise_from_looking_to_everything() {
 }
 
 #[test]
-fn a_role_reaches_the_devices_of_its_query_and_the_site_they_are_at() {
+fn a_scoped_role_covers_matching_devices_and_their_site() {
     let role = r#"{"devices":"site:hq","rights":[{"kinds":["devices","sites","cluster","audit"],"verbs":["*"]},
         {"kinds":["policies"],"verbs":["read","write"]}]}"#;
-    let rights = Rights::of_roles(&catalog(&[("hq", role)]), &names(&["hq", "nobody"]));
+    let rights = Permissions::from_roles(&catalog(&[("hq", role)]), &names(&["hq", "nobody"]));
     let at_hq = [true, true, false, false];
-    assert_eq!(reached(&rights, Area::Devices, Verb::Delete), at_hq);
-    assert_eq!(reached(&rights, Area::Shadows, Verb::Read), [false; 4]);
+    assert_eq!(covered_devices(&rights, Area::Devices, Verb::Delete), at_hq);
+    assert_eq!(
+        covered_devices(&rights, Area::Shadows, Verb::Read),
+        [false; 4]
+    );
     for (area, verb, reach) in [
         (
             Area::Cluster,
             Verb::Read,
-            rights.reach(Area::Devices, Verb::Read),
+            rights.scope(Area::Devices, Verb::Read),
         ),
-        (Area::Cluster, Verb::Write, Reach::Nothing),
-        (Area::Catalog(Kind::Policy), Verb::Read, Reach::Everything),
-        (Area::Catalog(Kind::Policy), Verb::Write, Reach::Nothing),
-        (Area::Audit, Verb::Read, Reach::Nothing),
+        (Area::Cluster, Verb::Write, AccessScope::Nothing),
+        (
+            Area::Catalog(Kind::Policy),
+            Verb::Read,
+            AccessScope::Everything,
+        ),
+        (
+            Area::Catalog(Kind::Policy),
+            Verb::Write,
+            AccessScope::Nothing,
+        ),
+        (Area::Audit, Verb::Read, AccessScope::Nothing),
     ] {
-        assert_eq!(rights.reach(area, verb), reach, "{area:?} {verb:?}");
+        assert_eq!(rights.scope(area, verb), reach, "{area:?} {verb:?}");
     }
-    let sites = rights.reach(Area::Catalog(Kind::Site), Verb::Write);
-    let has = |verb| ["hq", "plant"].map(|site| sites.has_site(verb, site));
+    let sites = rights.scope(Area::Catalog(Kind::Site), Verb::Write);
+    let has = |verb| ["hq", "plant"].map(|site| sites.covers_site(verb, site));
     assert_eq!([has(Verb::Read), has(Verb::Write)], [[true, false]; 2]);
 }
 
 #[test]
-fn who_sees_some_devices_of_a_site_sees_the_site_and_cannot_change_it() {
+fn a_partial_site_scope_can_read_but_not_change_the_site() {
     let cameras = Selector::parse("type:camera site:(hq OR p*)").expect("a query");
-    let rights = Rights::everything().among(&cameras);
-    let sites = rights.reach(Area::Catalog(Kind::Site), Verb::Write);
-    let has = |verb| ["hq", "plant", "quay"].map(|site| sites.has_site(verb, site));
+    let rights = Permissions::all().scoped_to(&cameras);
+    let sites = rights.scope(Area::Catalog(Kind::Site), Verb::Write);
+    let has = |verb| ["hq", "plant", "quay"].map(|site| sites.covers_site(verb, site));
     assert_eq!(has(Verb::Read), [true, true, false]);
     assert_eq!(has(Verb::Write), [false; 3]);
 }
 
 #[test]
-fn a_query_that_cannot_be_answered_opens_nothing() {
+fn an_invalid_scope_query_grants_nothing() {
     let open = |query: &str| {
         let role = format!(r#"{{"devices":"{query}","rights":[{{"kinds":["*"],"verbs":["*"]}}]}}"#);
-        let rights = Rights::of_roles(&catalog(&[("role", &role)]), &names(&["role"]));
-        reached(&rights, Area::Devices, Verb::Read)
+        let rights = Permissions::from_roles(&catalog(&[("role", &role)]), &names(&["role"]));
+        covered_devices(&rights, Area::Devices, Verb::Read)
     };
     assert_eq!(open("site:hq"), [true, true, false, false]);
     assert_eq!(open("NOT thingId:secret"), [false; 4]);
@@ -146,21 +159,21 @@ fn a_query_that_cannot_be_answered_opens_nothing() {
 }
 
 #[test]
-fn asking_allocates_nothing() {
-    let rights = Rights::built_in("operator").expect("a role");
+fn a_permission_check_does_not_allocate() {
+    let rights = Permissions::built_in("operator").expect("a role");
     let mine = Selector::parse("site:hq AND type:cam* AND NOT region:(eu OR us)").expect("a query");
-    let rights = rights.among(&mine);
+    let rights = rights.scoped_to(&mine);
     let mut record = DeviceRecord::new(device::Kind::Device, Timestamp::from_millis(1));
     record.attributes.device_type = Some("Camera".to_owned());
     record.attributes.site = Some("HQ".to_owned());
-    let device = Known {
+    let device = QueryableDevice {
         id: "cam-7",
         record: &record,
         flapping: false,
     };
     let mut is_mine = false;
     let used = allocation_counter::measure(|| {
-        if let Reach::Devices(devices) = rights.reach(Area::Devices, Verb::Write) {
+        if let AccessScope::Devices(devices) = rights.scope(Area::Devices, Verb::Write) {
             is_mine = devices.matches(&device);
         }
     });
@@ -168,26 +181,29 @@ fn asking_allocates_nothing() {
     assert_eq!(used.count_total, 0);
 }
 
-fn rights() -> impl Strategy<Value = Rights> {
+fn rights() -> impl Strategy<Value = Permissions> {
     let role = prop::sample::select(vec!["viewer", "operator", "admin"]);
     let devices =
         prop::sample::select(vec!["*", "site:hq", "NOT site:hq", "type:door", "groups:a"]);
     let role = (role, devices).prop_map(|(role, devices)| {
         let devices = Selector::parse(devices).expect(devices);
-        Rights::built_in(role).expect(role).among(&devices)
+        Permissions::built_in(role).expect(role).scoped_to(&devices)
     });
-    prop::collection::vec(role, 0..3)
-        .prop_map(|roles| roles.into_iter().fold(Rights::none(), Rights::and))
+    prop::collection::vec(role, 0..3).prop_map(|roles| {
+        roles
+            .into_iter()
+            .fold(Permissions::none(), Permissions::union)
+    })
 }
 
 proptest! {
     #[test]
-    fn only_gives_what_both_sides_give_and_and_what_either_does(one in rights(), other in rights()) {
-        let both = one.clone().only(other.clone());
-        let either = one.clone().and(other.clone());
+    fn intersection_and_union_behave_like_set_operations(one in rights(), other in rights()) {
+        let both = one.clone().intersection(other.clone());
+        let either = one.clone().union(other.clone());
         for area in Area::all() {
             for verb in Verb::ALL {
-                let of = |rights| reached(rights, area, verb);
+                let of = |rights| covered_devices(rights, area, verb);
                 let sides = of(&one).into_iter().zip(of(&other));
                 let (all, any): (Vec<_>, Vec<_>) = sides.map(|(a, b)| (a && b, a || b)).unzip();
                 prop_assert_eq!(of(&both).to_vec(), all, "{:?} {:?}", area, verb);
@@ -197,8 +213,7 @@ proptest! {
     }
 }
 
-/// A change of the catalog that makes a resource.
-fn makes(kind: Kind, name: &str, spec: &str) -> Change {
+fn replace_change(kind: Kind, name: &str, spec: &str) -> Change {
     Change {
         kind,
         name: Name::parse(name).expect(name),
@@ -209,7 +224,7 @@ fn makes(kind: Kind, name: &str, spec: &str) -> Change {
 }
 
 #[test]
-fn nobody_gives_rights_that_they_do_not_have() {
+fn a_caller_cannot_grant_permissions_that_it_lacks() {
     let people = r#"{"rights": [{"kinds": ["users", "tokens"], "verbs": ["*"]}]}"#;
     let mut catalog = catalog(&[
         ("people", people),
@@ -226,36 +241,48 @@ fn nobody_gives_rights_that_they_do_not_have() {
     };
     let name = Name::parse("root").expect("a name");
     catalog.put(Kind::User, &name, Some(root));
-    let rights = Rights::of_roles(&catalog, &names(&["people"]));
-    let may = |change: &Change| rights.cover(&Rights::granted_by(&catalog, change));
-    assert!(may(&makes(
+    let rights = Permissions::from_roles(&catalog, &names(&["people"]));
+    let may = |change: &Change| rights.covers(&Permissions::granted_by(&catalog, change));
+    assert!(may(&replace_change(
         Kind::User,
         "ben",
         r#"{"roles": ["people"], "password": "long enough"}"#
     )));
-    assert!(may(&makes(Kind::User, "ben", r#"{"roles": "eyes"}"#)));
-    assert!(!may(&makes(Kind::User, "ben", r#"{"roles": ["admin"]}"#)));
-    assert!(!may(&makes(
+    assert!(may(&replace_change(
+        Kind::User,
+        "ben",
+        r#"{"roles": "eyes"}"#
+    )));
+    assert!(!may(&replace_change(
+        Kind::User,
+        "ben",
+        r#"{"roles": ["admin"]}"#
+    )));
+    assert!(!may(&replace_change(
         Kind::User,
         "root",
         r#"{"roles": [], "password": "mine from now on"}"#
     )));
     let deletes = |name: &str| Change {
         verb: crate::catalog::Verb::Delete,
-        ..makes(Kind::User, name, "{}")
+        ..replace_change(Kind::User, name, "{}")
     };
     assert!(
         !may(&deletes("root")),
-        "an administrator is not theirs to take away"
+        "the caller must not be able to delete an administrator"
     );
     assert!(may(&deletes("ben")));
-    assert!(!may(&makes(Kind::Token, "deploy", r#"{"user": "root"}"#)));
-    assert!(may(&makes(
+    assert!(!may(&replace_change(
+        Kind::Token,
+        "deploy",
+        r#"{"user": "root"}"#
+    )));
+    assert!(may(&replace_change(
         Kind::Token,
         "deploy",
         r#"{"user": "root", "roles": ["eyes"]}"#
     )));
-    assert!(!may(&makes(
+    assert!(!may(&replace_change(
         Kind::Role,
         "people",
         r#"{"rights": [{"kinds": "*", "verbs": "*"}]}"#

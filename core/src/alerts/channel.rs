@@ -1,44 +1,39 @@
-//! Where notifications go, and how often. `catalog/channel.rs` reads it from a spec.
+//! Notification channels. `catalog/channel.rs` parses them from specs.
 //!
-//! Nothing here has `Debug`: it holds secrets.
+//! Types that contain secrets do not implement `Debug`.
 
 use std::time::Duration;
 
 use super::{Rule, Severity};
-use crate::{cameras::Occasion, ids::Name};
+use crate::{cameras::CameraEventKind, ids::Name};
 
-/// A channel as the catalog has it now. Its secrets are sealed unless the resource was opened first.
+/// A notification channel. Its secrets are encrypted unless the resource was decrypted first.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Channel {
-    /// Its name.
     pub name: Name,
-    /// Of its resource.
+    /// The revision of the catalog resource.
     pub revision: u64,
-    /// Where its notifications go.
     pub destination: Destination,
-    /// The address of the console that links in messages begin with, without a slash at its end.
+    /// Base URL for console links in messages, without a trailing slash.
     pub console_url: Option<String>,
-    /// It takes no alerts that are less urgent.
     pub min_severity: Severity,
-    /// It takes only the alerts of rules that name it.
+    /// Restricts the channel to rules that name it.
     pub is_only_named: bool,
-    /// How long a notification waits for others that can go into the same message.
+    /// Time to wait for more notifications to batch into one message.
     pub group_wait: Duration,
-    /// After this it is reminded of an alert that nobody acknowledged.
+    /// Reminder interval for unacknowledged alerts.
     pub repeat: Option<Duration>,
-    /// Messages in an hour; what comes faster waits, and is sent together.
+    /// Message rate limit. Excess notifications are delayed and batched.
     pub max_per_hour: u32,
-    /// Whether it is told when an alert resolves.
     pub sends_resolved: bool,
-    /// What it is told of cameras.
-    pub cameras: Vec<Occasion>,
-    /// It gets nothing.
+    /// The camera events that the channel subscribes to.
+    pub cameras: Vec<CameraEventKind>,
     pub is_disabled: bool,
 }
 
 impl Channel {
-    /// Whether it is to be told of the alerts of a rule.
-    pub(super) fn takes(&self, rule: &Rule) -> bool {
+    /// Returns whether the channel receives the alerts of `rule`.
+    pub(super) fn accepts_rule(&self, rule: &Rule) -> bool {
         let is_meant = if rule.channels.is_empty() {
             !self.is_only_named
         } else {
@@ -48,27 +43,26 @@ impl Channel {
     }
 }
 
-/// What is at the other end of a channel.
+/// The destination of a channel's notifications.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Destination {
-    /// A server that takes our JSON.
+    /// A server that accepts Umbel's JSON format.
     Webhook {
-        /// Where.
         endpoint: Endpoint,
-        /// What requests are signed with.
+        /// The key that signs requests.
         secret: Option<String>,
         /// The value of the header `Authorization`.
         authorization: Option<String>,
     },
-    /// An incoming webhook of Slack, or of a server that speaks like it.
+    /// A Slack-compatible incoming webhook.
     Slack(Endpoint),
-    /// A chat that a bot of Telegram writes to.
+    /// A Telegram chat that a bot posts to.
     Telegram {
         /// The Bot API.
         endpoint: Endpoint,
         /// The bot's token.
         token: String,
-        /// The number of the chat, or `@name`.
+        /// The chat ID, or `@name`.
         chat: String,
     },
     /// A mail server.
@@ -77,43 +71,36 @@ pub enum Destination {
     Mqtt(String),
 }
 
-/// A server that speaks HTTP.
+/// An HTTP endpoint.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Its address.
     pub url: String,
-    /// The authorities that it is trusted by, as PEM; the system's, if it is absent.
+    /// Trusted CAs in PEM format. Default: the system's trust store.
     pub ca: Option<String>,
-    /// Whether it may be spoken to without TLS although it is on another machine.
+    /// Allows plain HTTP to a remote host.
     pub allows_http: bool,
 }
 
 /// A mail server, and the envelope.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Smtp {
-    /// Its name or address.
     pub host: String,
-    /// Its port.
     pub port: u16,
-    /// How the connection is protected.
     pub tls: SmtpTls,
-    /// An authority that it is trusted by beside the system's, as PEM.
+    /// A CA in PEM format, trusted in addition to the system's trust store.
     pub ca: Option<String>,
     /// User name and password.
     pub login: Option<(String, String)>,
-    /// The sender.
     pub from: String,
-    /// The recipients.
     pub to: Vec<String>,
 }
 
-/// How a connection to a mail server is protected.
+/// The TLS mode of an SMTP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SmtpTls {
-    /// It begins in plain text, and has to change to TLS (RFC 3207).
+    /// Mandatory STARTTLS (RFC 3207).
     StartTls,
-    /// By TLS from the first byte (RFC 8314).
+    /// TLS from the first byte (RFC 8314).
     Implicit,
-    /// Not at all.
     None,
 }

@@ -1,4 +1,4 @@
-//! A channel as a resource. A fault never quotes a secret.
+//! Channel resources. Validation errors never quote a secret.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -8,29 +8,28 @@ use super::{
     rule_spec::severity,
 };
 use crate::{
-    cameras::Occasion,
+    cameras::CameraEventKind,
     ids::Name,
     json::Json,
-    resource::{Catalog, Fault, Kind, Resource, Spec, is_plain},
+    resource::{Catalog, InvalidField, Kind, Resource, Spec, is_plaintext},
     topic::{Limits, check_name},
 };
 
-/// Most channels: an alert remembers what each has been told.
-pub(crate) const ALL_MAX: usize = 50;
+/// Bounds the size of an alert, which stores a notification state per channel.
+pub(crate) const CHANNELS_MAX: usize = 50;
 const RECIPIENTS_MAX: usize = 50;
 const PEM_BYTES_MAX: usize = 16 << 10;
-const TELEGRAM: &str = "https://api.telegram.org";
+const TELEGRAM_API_URL: &str = "https://api.telegram.org";
 
-/// The members that are secret.
-pub(crate) const SECRETS: &[&str] = &[
+pub(crate) const SECRET_FIELDS: &[&str] = &[
     "secret",
     "authorization",
     "webhook_url",
     "token",
     "password",
 ];
-/// Those that say where the secrets go.
-pub(crate) const DESTINATION: &[&str] = &[
+/// The fields that determine where the secrets are sent.
+pub(crate) const DESTINATION_FIELDS: &[&str] = &[
     "type",
     "url",
     "webhook_url",
@@ -41,7 +40,7 @@ pub(crate) const DESTINATION: &[&str] = &[
     "ca",
 ];
 
-const OF_ALL: [&str; 10] = [
+const COMMON_FIELDS: [&str; 10] = [
     "type",
     "description",
     "console_url",
@@ -54,11 +53,11 @@ const OF_ALL: [&str; 10] = [
     "disabled",
 ];
 
-type Read = fn(&Spec<'_>) -> Result<Destination, Fault>;
-/// The members of a type, and what reads them.
-type Type = (&'static [&'static str], Read);
+type DestinationParser = fn(&Spec<'_>) -> Result<Destination, InvalidField>;
+/// The fields of a channel type, and its parser.
+type ChannelType = (&'static [&'static str], DestinationParser);
 
-const TYPES: [(&str, Type); 5] = [
+const TYPES: [(&str, ChannelType); 5] = [
     (
         "webhook",
         (
@@ -101,26 +100,25 @@ const TYPES: [(&str, Type); 5] = [
 ];
 
 impl Catalog {
-    /// The channels that are switched on, with their secrets sealed.
+    /// Returns the enabled channels, with their secrets still encrypted.
     pub fn channels(&self) -> BTreeMap<Name, Channel> {
         let all = self.list(Kind::Channel, None);
-        let read = all.filter_map(|(name, resource)| Channel::of(name, resource).ok());
+        let read = all.filter_map(|(name, resource)| Channel::from_resource(name, resource).ok());
         let on = read.filter(|channel| !channel.is_disabled);
         on.map(|channel| (channel.name.clone(), channel)).collect()
     }
 }
 
 impl Channel {
-    /// The channel that a resource is.
-    pub fn of(name: &Name, resource: &Resource) -> Result<Self, Fault> {
+    pub fn from_resource(name: &Name, resource: &Resource) -> Result<Self, InvalidField> {
         Ok(Self {
             revision: resource.revision,
-            ..read(name, &Spec::new(&resource.members()))?
+            ..read(name, &Spec::new(&resource.fields()))?
         })
     }
 }
 
-pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, Fault> {
+pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, InvalidField> {
     let mut known: Vec<_> = TYPES
         .iter()
         .flat_map(|(_, (members, _))| *members)
@@ -128,17 +126,18 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, Fault> {
         .collect();
     known.sort_unstable();
     known.dedup();
-    spec.only(&[&OF_ALL, known.as_slice()].concat())?;
-    let (members, destination) = spec.needed("type", |spec, member| spec.choice(member, &TYPES))?;
-    spec.only_of_type(&OF_ALL, members)?;
+    spec.deny_unknown_fields(&[&COMMON_FIELDS, known.as_slice()].concat())?;
+    let (members, destination) =
+        spec.required("type", |spec, member| spec.choice(member, &TYPES))?;
+    spec.deny_fields_of_other_types(&COMMON_FIELDS, members)?;
     spec.text("description")?;
     let console_url = spec.text("console_url")?;
     console_url
         .map(|url| host_of(spec, "console_url", url))
         .transpose()?;
-    let repeat = match spec.members().get("repeat").and_then(Json::text) {
+    let repeat = match spec.fields().get("repeat").and_then(Json::as_str) {
         Some("never") => None,
-        Some(_) | None => Some(spec.span("repeat")?.unwrap_or(Duration::from_hours(4))),
+        Some(_) | None => Some(spec.duration("repeat")?.unwrap_or(Duration::from_hours(4))),
     };
     let destination = destination(spec)?;
     Ok(Channel {
@@ -150,45 +149,50 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, Fault> {
         min_severity: severity(spec, "min_severity")?.unwrap_or(Severity::Info),
         is_only_named: spec.flag("only_named")?,
         group_wait: spec
-            .span_or_zero("group_wait")?
+            .duration_or_zero("group_wait")?
             .unwrap_or(Duration::from_secs(1)),
         repeat,
-        max_per_hour: spec.whole("max_per_hour", 1..=3_600)?.unwrap_or(30),
-        sends_resolved: spec.members().get("send_resolved").is_none()
+        max_per_hour: spec.integer("max_per_hour", 1..=3_600)?.unwrap_or(30),
+        sends_resolved: spec.fields().get("send_resolved").is_none()
             || spec.flag("send_resolved")?,
         is_disabled: spec.flag("disabled")?,
     })
 }
 
-/// What a chat is told of cameras. One that takes only what names it has to ask for them.
-fn cameras(spec: &Spec<'_>, destination: &Destination) -> Result<Vec<Occasion>, Fault> {
-    let usual = Occasion::ALL.into_iter().filter(|one| one.is_usual());
-    let switches = match spec.members().get("cameras") {
+/// Parses the camera events that a chat receives. An `only_named` channel must opt in.
+fn cameras(
+    spec: &Spec<'_>,
+    destination: &Destination,
+) -> Result<Vec<CameraEventKind>, InvalidField> {
+    let usual = CameraEventKind::ALL
+        .into_iter()
+        .filter(|one| one.is_enabled_by_default());
+    let switches = match spec.fields().get("cameras") {
         _ if !matches!(destination, Destination::Telegram { .. }) => return Ok(Vec::new()),
         None if spec.flag("only_named")? => return Ok(Vec::new()),
         Some(Json::Bool(false)) => return Ok(Vec::new()),
         None | Some(Json::Bool(true)) => return Ok(usual.collect()),
-        Some(_) => spec.needed("cameras", Spec::object)?,
+        Some(_) => spec.required("cameras", Spec::object)?,
     };
-    switches.only(&Occasion::ALL.map(Occasion::word))?;
+    switches.deny_unknown_fields(&CameraEventKind::ALL.map(CameraEventKind::as_str))?;
     let mut wanted = Vec::new();
-    for occasion in Occasion::ALL {
-        let is_said = switches.members().get(occasion.word()).is_some();
-        if switches.flag(occasion.word())? || (!is_said && occasion.is_usual()) {
+    for occasion in CameraEventKind::ALL {
+        let is_said = switches.fields().get(occasion.as_str()).is_some();
+        if switches.flag(occasion.as_str())? || (!is_said && occasion.is_enabled_by_default()) {
             wanted.push(occasion);
         }
     }
     Ok(wanted)
 }
 
-fn webhook(spec: &Spec<'_>) -> Result<Destination, Fault> {
+fn webhook(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
     let authorization = secret(spec, "authorization")?;
     let is_header = |text: &String| {
         text.bytes()
             .all(|byte| byte == b' ' || byte.is_ascii_graphic())
     };
     if !authorization.as_ref().is_none_or(is_header) {
-        return Err(spec.fault(
+        return Err(spec.error(
             "authorization",
             "must be one line of ASCII, like `Bearer …`",
         ));
@@ -197,13 +201,13 @@ fn webhook(spec: &Spec<'_>) -> Result<Destination, Fault> {
         (Some(url), None) => endpoint(spec, "url", url)?,
         (None, Some(url)) => endpoint(spec, "webhook_url", url)?,
         (None, None) => {
-            return Err(spec.fault(
+            return Err(spec.error(
                 "url",
                 "is required; use `webhook_url` instead if the URL is a secret",
             ));
         },
         (Some(_), Some(_)) => {
-            return Err(spec.fault(
+            return Err(spec.error(
                 "url",
                 "cannot be combined with `webhook_url`; set that field to `null` to remove it",
             ));
@@ -216,25 +220,25 @@ fn webhook(spec: &Spec<'_>) -> Result<Destination, Fault> {
     })
 }
 
-fn slack(spec: &Spec<'_>) -> Result<Destination, Fault> {
-    let url = spec.needed("webhook_url", secret)?;
+fn slack(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
+    let url = spec.required("webhook_url", secret)?;
     endpoint(spec, "webhook_url", url).map(Destination::Slack)
 }
 
-fn telegram(spec: &Spec<'_>) -> Result<Destination, Fault> {
-    let token = spec.needed("token", secret)?;
+fn telegram(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
+    let token = spec.required("token", secret)?;
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b":_-".contains(&byte);
-    if is_plain(&token) && !(token.bytes().all(fits) && token.contains(':')) {
-        return Err(spec.fault(
+    if is_plaintext(&token) && !(token.bytes().all(fits) && token.contains(':')) {
+        return Err(spec.error(
             "token",
             "must be a bot token from @BotFather, like `123456:ABC-def`",
         ));
     }
-    let chat = match spec.members().get("chat_id") {
+    let chat = match spec.fields().get("chat_id") {
         Some(number @ Json::Number(_)) => number.to_text(),
-        Some(_) | None => spec.needed("chat_id", text)?,
+        Some(_) | None => spec.required("chat_id", text)?,
     };
-    let base = spec.text("base_url")?.unwrap_or(TELEGRAM);
+    let base = spec.text("base_url")?.unwrap_or(TELEGRAM_API_URL);
     Ok(Destination::Telegram {
         endpoint: endpoint(
             spec,
@@ -246,7 +250,7 @@ fn telegram(spec: &Spec<'_>) -> Result<Destination, Fault> {
     })
 }
 
-fn email(spec: &Spec<'_>) -> Result<Destination, Fault> {
+fn email(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
     let ways = [
         ("starttls", (SmtpTls::StartTls, 587)),
         ("implicit", (SmtpTls::Implicit, 465)),
@@ -255,58 +259,58 @@ fn email(spec: &Spec<'_>) -> Result<Destination, Fault> {
     let (tls, port) = spec
         .choice("tls", &ways)?
         .unwrap_or((SmtpTls::StartTls, 587));
-    let host = spec.needed("host", text)?;
+    let host = spec.required("host", text)?;
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if !host.bytes().all(fits) && host.parse::<IpAddr>().is_err() {
-        return Err(spec.fault(
+        return Err(spec.error(
             "host",
             "must be a host name or an IP address; put the port in `port`",
         ));
     }
     let login = match (text(spec, "username")?, spec.secret("password")?) {
-        (Some(_), Some(_)) if tls == SmtpTls::None && !is_here(&host) => {
-            return Err(spec.fault("tls", "is required: the password would be sent unencrypted"));
+        (Some(_), Some(_)) if tls == SmtpTls::None && !is_loopback_host(&host) => {
+            return Err(spec.error("tls", "is required: the password would be sent unencrypted"));
         },
         (Some(user), Some(password)) => Some((user, password.to_owned())),
         (None, None) => None,
-        (Some(_), None) => return Err(spec.fault("password", "is required with `username`")),
-        (None, Some(_)) => return Err(spec.fault("username", "is required with `password`")),
+        (Some(_), None) => return Err(spec.error("password", "is required with `username`")),
+        (None, Some(_)) => return Err(spec.error("username", "is required with `password`")),
     };
-    let to = spec.members().get("to").map_or(&[][..], Json::one_or_more);
+    let to = spec.fields().get("to").map_or(&[][..], Json::one_or_more);
     if !(1..=RECIPIENTS_MAX).contains(&to.len()) {
-        return Err(spec.fault("to", format!("must be 1 to {RECIPIENTS_MAX} addresses")));
+        return Err(spec.error("to", format!("must be 1 to {RECIPIENTS_MAX} addresses")));
     }
     let to = to
         .iter()
-        .map(|one| mailbox(spec, "to", one.text().unwrap_or_default()));
+        .map(|one| mailbox(spec, "to", one.as_str().unwrap_or_default()));
     Ok(Destination::Email(Smtp {
         host,
-        port: spec.whole("port", 1..=u16::MAX)?.unwrap_or(port),
+        port: spec.integer("port", 1..=u16::MAX)?.unwrap_or(port),
         tls,
         ca: ca(spec)?,
         login,
-        from: mailbox(spec, "from", &spec.needed("from", text)?)?,
+        from: mailbox(spec, "from", &spec.required("from", text)?)?,
         to: to.collect::<Result<_, _>>()?,
     }))
 }
 
-fn mqtt(spec: &Spec<'_>) -> Result<Destination, Fault> {
-    let topic = spec.needed("topic", text)?;
-    check_name(&topic, &Limits::default()).map_err(|why| spec.fault("topic", why.to_string()))?;
+fn mqtt(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
+    let topic = spec.required("topic", text)?;
+    check_name(&topic, &Limits::default()).map_err(|why| spec.error("topic", why.to_string()))?;
     if topic.starts_with('$') || topic.starts_with("umbel/devices/") {
-        return Err(spec.fault("topic", "is reserved: choose one like `alerts/ops`"));
+        return Err(spec.error("topic", "is reserved: choose one like `alerts/ops`"));
     }
     Ok(Destination::Mqtt(topic))
 }
 
-fn endpoint(spec: &Spec<'_>, member: &str, url: String) -> Result<Endpoint, Fault> {
+fn endpoint(spec: &Spec<'_>, member: &str, url: String) -> Result<Endpoint, InvalidField> {
     let allows_http = spec.flag("allow_http")?;
-    // Only a secret is ever sealed.
-    if is_plain(&url) || !SECRETS.contains(&member) {
+    // An encrypted URL cannot be validated. Only secret fields can be encrypted.
+    if is_plaintext(&url) || !SECRET_FIELDS.contains(&member) {
         let host = host_of(spec, member, &url)?;
-        if url.starts_with("http://") && !allows_http && !is_here(host) {
+        if url.starts_with("http://") && !allows_http && !is_loopback_host(host) {
             let detail = "is not encrypted: use `https://`, or set `allow_http: true`";
-            return Err(spec.fault(member, detail));
+            return Err(spec.error(member, detail));
         }
     }
     Ok(Endpoint {
@@ -316,37 +320,37 @@ fn endpoint(spec: &Spec<'_>, member: &str, url: String) -> Result<Endpoint, Faul
     })
 }
 
-/// The host of an address of the web.
-fn host_of<'a>(spec: &Spec<'_>, member: &str, url: &'a str) -> Result<&'a str, Fault> {
+/// Validates an HTTP URL and returns its host.
+fn host_of<'a>(spec: &Spec<'_>, member: &str, url: &'a str) -> Result<&'a str, InvalidField> {
     let rest = url
         .strip_prefix("https://")
         .or_else(|| url.strip_prefix("http://"));
     let authority = rest.and_then(|rest| rest.split(['/', '?', '#']).next());
     let fits = |byte: u8| byte.is_ascii_graphic() && !b"<>\"|\\".contains(&byte);
     let Some(authority) = authority.filter(|one| !one.is_empty() && url.bytes().all(fits)) else {
-        return Err(spec.fault(
+        return Err(spec.error(
             member,
             "must be a URL like `https://example.com/path`, in ASCII",
         ));
     };
     if authority.contains('@') {
-        return Err(spec.fault(member, "must contain no user name and no password"));
+        return Err(spec.error(member, "must contain no user name and no password"));
     }
     let host = match authority.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => port.parse::<u16>().ok().map(|_| host),
         Some(_) | None => Some(authority),
     };
     let host =
-        host.ok_or_else(|| spec.fault(member, "must have a port number of at most 65535"))?;
+        host.ok_or_else(|| spec.error(member, "must have a port number of at most 65535"))?;
     Ok(host.trim_matches(['[', ']']))
 }
 
-fn is_here(host: &str) -> bool {
+fn is_loopback_host(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// `anna@example.com`, or `Anna <anna@example.com>`.
-fn mailbox(spec: &Spec<'_>, member: &str, said: &str) -> Result<String, Fault> {
+fn mailbox(spec: &Spec<'_>, member: &str, said: &str) -> Result<String, InvalidField> {
     let said = said.trim();
     let named = said
         .strip_suffix('>')
@@ -360,14 +364,14 @@ fn mailbox(spec: &Spec<'_>, member: &str, said: &str) -> Result<String, Fault> {
         || !parts.is_some_and(|(user, host)| is_part(user) && is_part(host))
     {
         let detail = "must be like `ops@example.com` or `Ops <ops@example.com>`; use a list for several addresses";
-        return Err(spec.fault(member, detail));
+        return Err(spec.error(member, detail));
     }
     Ok(said.to_owned())
 }
 
-fn ca(spec: &Spec<'_>) -> Result<Option<String>, Fault> {
+fn ca(spec: &Spec<'_>) -> Result<Option<String>, InvalidField> {
     match spec.text_up_to("ca", PEM_BYTES_MAX)? {
-        Some(pem) if !pem.contains("-----BEGIN CERTIFICATE-----") => Err(spec.fault(
+        Some(pem) if !pem.contains("-----BEGIN CERTIFICATE-----") => Err(spec.error(
             "ca",
             "must be the text of a certificate (PEM), not a file name",
         )),
@@ -375,11 +379,11 @@ fn ca(spec: &Spec<'_>) -> Result<Option<String>, Fault> {
     }
 }
 
-/// Without the line end that a file or a block of YAML leaves.
-fn text(spec: &Spec<'_>, member: &str) -> Result<Option<String>, Fault> {
+/// Reads a string and trims it, because files and YAML blocks leave a trailing newline.
+fn text(spec: &Spec<'_>, member: &str) -> Result<Option<String>, InvalidField> {
     Ok(spec.text(member)?.map(|text| text.trim().to_owned()))
 }
 
-fn secret(spec: &Spec<'_>, member: &str) -> Result<Option<String>, Fault> {
+fn secret(spec: &Spec<'_>, member: &str) -> Result<Option<String>, InvalidField> {
     Ok(spec.secret(member)?.map(|text| text.trim().to_owned()))
 }

@@ -1,6 +1,7 @@
-//! One message on its way through a channel, and what became of it.
+//! The delivery of one message through a channel.
 //!
-//! Made for storage formats without names: fields and variants are only ever added at the end, with a new format.
+//! The storage format is positional: only append fields and variants, and add a new format version
+//! when you do.
 
 use std::time::Duration;
 
@@ -13,30 +14,27 @@ use crate::{
     time::Timestamp,
 };
 
-/// Between the attempts of a delivery.
-const RETRIES: Backoff = Backoff {
+const RETRY_BACKOFF: Backoff = Backoff {
     first: Duration::from_secs(1),
     max: Duration::from_mins(5),
     jitter: Jitter::None,
 };
-/// A server that asks for a longer pause is asked again after this.
+/// Upper bound on the retry delay that a server can request.
 const RETRY_AFTER_MAX: Duration = Duration::from_hours(1);
-/// A message that could not be sent for so long is given up.
-const GIVE_UP_AFTER: Duration = Duration::from_hours(24);
+/// Time after which an undelivered message fails permanently.
+const DELIVERY_TIMEOUT: Duration = Duration::from_hours(24);
 
-/// What a channel is told of an alert.
+/// The kind of an alert notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Event {
-    /// It fires.
     Firing,
-    /// It still does, and nobody has acknowledged it.
+    /// The alert is still firing and unacknowledged.
     Reminder,
-    /// It is over.
     Resolved,
 }
 
 impl Event {
-    /// The word in messages.
+    /// Returns the name used in messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Firing => "firing",
@@ -46,30 +44,28 @@ impl Event {
     }
 }
 
-/// What stands between an alert and a channel.
+/// The notification state of one alert on one channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Notice {
-    /// It has to be told this, since then.
+pub(super) enum NotificationState {
+    /// A notification has been due since this time.
     Due(Event, Timestamp),
-    /// A delivery was made then.
+    /// A delivery was created at this time.
     Told(Timestamp),
-    /// That failed for good, then and with this revision of the channel.
+    /// The delivery failed permanently at this time, with this channel revision.
     Failed(Timestamp, u64),
 }
 
-/// How far a delivery is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeliveryStatus {
-    /// It is being sent, or will be again.
+    /// In flight, or waiting for a retry.
     Sending,
-    /// The other side has taken it.
     Delivered,
-    /// It was refused, or given up.
+    /// Rejected, or timed out.
     Failed,
 }
 
 impl DeliveryStatus {
-    /// The word of the API.
+    /// Returns the name used in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Sending => "sending",
@@ -79,19 +75,19 @@ impl DeliveryStatus {
     }
 }
 
-/// Why an attempt did not deliver.
+/// The error of a delivery attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// For people. Never a secret.
+pub struct DeliveryError {
+    /// Shown to users. Never contains a secret.
     pub detail: String,
-    /// Whether the same again would fail again.
+    /// A retry would fail again.
     pub is_permanent: bool,
-    /// The pause that the server asked for.
+    /// The retry delay that the server requested.
     pub retry_after: Option<Duration>,
 }
 
-impl Failure {
-    /// It may work later.
+impl DeliveryError {
+    /// Creates a retryable error.
     pub fn transient(detail: impl Into<String>) -> Self {
         Self {
             detail: detail.into(),
@@ -100,7 +96,7 @@ impl Failure {
         }
     }
 
-    /// It will not work until somebody changes something.
+    /// Creates an error that retrying cannot fix.
     pub fn permanent(detail: impl Into<String>) -> Self {
         Self {
             is_permanent: true,
@@ -109,35 +105,30 @@ impl Failure {
     }
 }
 
-/// An entry of the log of deliveries.
+/// An entry in the delivery log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
-    /// Its number, never used again.
+    /// Never reused.
     pub id: u64,
-    /// Through which channel.
     pub channel: Name,
     /// The revision of the channel at the last attempt.
     pub revision: u64,
-    /// What it tells of which alerts; nothing if it is a test.
+    /// Alert IDs and their events. Empty for a test message.
     pub events: Vec<(u64, Event)>,
-    /// The first line of its message.
+    /// The first line of the message.
     pub title: String,
-    /// When it was made.
     pub created_at: Timestamp,
-    /// How far it is.
     pub status: DeliveryStatus,
-    /// How often it was tried.
     pub attempts: u32,
-    /// When that ended last.
+    /// The time at which the last attempt ended.
     pub last_attempt_at: Option<Timestamp>,
-    /// When it is tried again.
     pub next_attempt_at: Option<Timestamp>,
-    /// Why the last attempt failed that did.
+    /// The error of the last failed attempt.
     pub error: Option<String>,
 }
 
 impl Delivery {
-    /// One that was not tried yet, and has no number.
+    /// Creates a delivery without an ID or any attempts.
     pub fn new(channel: Name, title: &str, now: Timestamp) -> Self {
         Self {
             id: 0,
@@ -154,9 +145,9 @@ impl Delivery {
         }
     }
 
-    /// Notes how an attempt ended, and when the next is due.
-    pub fn attempted(&mut self, outcome: Result<(), Failure>, now: Timestamp) {
-        let pause = RETRIES.delay(self.attempts, 0);
+    /// Records the result of an attempt and schedules the next one.
+    pub fn record_attempt(&mut self, outcome: Result<(), DeliveryError>, now: Timestamp) {
+        let pause = RETRY_BACKOFF.delay(self.attempts, 0);
         self.attempts += 1;
         self.last_attempt_at = Some(now);
         self.next_attempt_at = None;
@@ -165,7 +156,7 @@ impl Delivery {
             return;
         };
         self.error = Some(one_line(&failure.detail));
-        if failure.is_permanent || now.since(self.created_at) >= GIVE_UP_AFTER {
+        if failure.is_permanent || now.since(self.created_at) >= DELIVERY_TIMEOUT {
             self.status = DeliveryStatus::Failed;
         } else {
             let asked = failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
@@ -174,25 +165,26 @@ impl Delivery {
     }
 }
 
-/// What a delivery has to say.
+/// The content of a delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notification {
-    /// Its entry in the log.
     pub delivery: Delivery,
-    /// The alerts as they are now, the most urgent first.
+    /// The current state of the alerts, most severe first.
     pub alerts: Vec<(Event, Alert)>,
 }
 
 impl Notification {
-    /// The same for every attempt of a delivery, and for no other: receivers can tell a repetition by it.
-    pub fn key(&self) -> String {
+    /// Returns a key that is unique to the delivery and stable across retries, so that receivers
+    /// can deduplicate.
+    pub fn idempotency_key(&self) -> String {
         let Delivery { id, created_at, .. } = &self.delivery;
         format!("umbel-{}-{id}", created_at.millis())
     }
 }
 
 impl Alert {
-    /// The line that tells an event. That it fires is told as it was then, if it is over by now.
+    /// Returns a one-line description of an event. If the alert has resolved since, a firing event
+    /// uses the summary from when it fired.
     pub fn headline(&self, event: Event) -> String {
         let fired = self.timeline.get(1).and_then(|step| step.detail.as_deref());
         let ended = self.timeline.last().and_then(|step| step.detail.as_deref());

@@ -1,26 +1,28 @@
-//! From the owners' counts to findings: thresholds, hysteresis, and whose fault it is.
+//! Turns the shard owners' counts into findings: thresholds, hysteresis and cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Cause, Concern, DeviceRule, EXAMPLES_MAX, Evaluation, Finding, GROUPS_MAX, GroupCount, Groups,
-    Level, MEMBERS_MAX, Probe, Silence, Standing, Threshold,
-    finding::{query_of_ids, quoted, span},
+    AlertDeviceState, Cause, DeviceCondition, DeviceRule, EXAMPLES_MAX, Evaluation, Finding,
+    GROUPS_MAX, GroupCount, GroupCounts, Level, MEMBERS_MAX, Probe, Silence, Threshold,
+    finding::{format_duration, query_of_ids, quote_query_value},
 };
 use crate::{
     device::ShadowFields,
     ids::Name,
     query::{Query, QueryError},
-    resource::{Catalog, Fault},
+    resource::{Catalog, InvalidField},
     time::Timestamp,
 };
 
-/// How many devices each group had when all owners last answered. It bounds what missing shards can hide.
+/// The size of each group at the last complete evaluation. It bounds what unavailable shards can
+/// hide.
 #[derive(Debug, Default)]
-pub struct Populations(BTreeMap<String, u64>);
+pub struct GroupSizes(BTreeMap<String, u64>);
 
 impl DeviceRule {
-    /// What owners are asked now. Devices that a silence names are in maintenance while it lasts.
+    /// Builds the request for the shard owners. Devices under an active silence count as in
+    /// maintenance.
     pub fn probe(
         &self,
         name: &Name,
@@ -29,7 +31,7 @@ impl DeviceRule {
         now: Timestamp,
     ) -> Result<Probe, QueryError> {
         let mut among = self.devices.clone();
-        let windows = silences.iter().filter(|one| one.is_for(name, now));
+        let windows = silences.iter().filter(|one| one.is_active_for(name, now));
         let excluded = windows.filter_map(|one| Some(format!("NOT ({})", one.devices.as_ref()?)));
         let excluded: Vec<_> = excluded.collect();
         if !excluded.is_empty() {
@@ -37,33 +39,37 @@ impl DeviceRule {
             among = Some(among.map_or_else(|| others.clone(), |among| among.and(&others)));
         }
         let concern = match &self.concern {
-            Concern::Matches(query) => Concern::Matches(catalog.asked(query)?),
-            other @ (Concern::Offline | Concern::Metric { .. } | Concern::Absent { .. }) => {
-                other.clone()
+            DeviceCondition::Matches(query) => {
+                DeviceCondition::Matches(catalog.expand_query(query)?)
             },
+            other @ (DeviceCondition::Offline
+            | DeviceCondition::Metric { .. }
+            | DeviceCondition::Absent { .. }) => other.clone(),
         };
         Ok(Probe {
-            among: among.map(|among| catalog.asked(&among)).transpose()?,
+            among: among
+                .map(|among| catalog.expand_query(&among))
+                .transpose()?,
             by: self.by.clone(),
             concern,
         })
     }
 
-    /// Refuses fields of shadows that are not among these: no device would have them.
-    pub fn indexed(&self, fields: &ShadowFields) -> Result<(), Fault> {
-        let fault = |member: &str, detail| Fault {
+    /// Rejects shadow fields that are not indexed, because no device would match them.
+    pub fn check_indexed(&self, fields: &ShadowFields) -> Result<(), InvalidField> {
+        let fault = |member: &str, detail| InvalidField {
             pointer: format!("/spec/{member}"),
             detail,
         };
         let check = |member, query: &Query| {
             query
-                .indexed(fields)
+                .check_indexed(fields)
                 .map_err(|error| fault(member, error.to_string()))
         };
         if let Some(by) = &self.by {
             fields.check(by).map_err(|detail| fault("by", detail))?;
         }
-        if let Concern::Matches(query) = &self.concern {
+        if let DeviceCondition::Matches(query) = &self.concern {
             check("match", query)?;
         }
         self.devices
@@ -71,13 +77,13 @@ impl DeviceRule {
             .map_or(Ok(()), |devices| check("devices", devices))
     }
 
-    /// Judges the counts of all owners but those of `missing` shards. Groups that are clear have a finding only if they are
-    /// `open`.
-    pub fn judge(
+    /// Evaluates the merged counts. `missing` is the number of unavailable shards. A clear group
+    /// gets a finding only if it is in `open`.
+    pub fn evaluate(
         &self,
-        mut groups: Groups,
+        mut groups: GroupCounts,
         missing: usize,
-        populations: &mut Populations,
+        populations: &mut GroupSizes,
         open: &BTreeSet<String>,
     ) -> Evaluation {
         if groups.is_cut {
@@ -94,7 +100,8 @@ impl DeviceRule {
         let mut findings = Vec::new();
         for (group, mut count) in groups.counts {
             let known = populations.0.get(&group);
-            // Those that nobody can count are taken for well: what fires then would fire anyway.
+            // Assume that uncounted devices are healthy, so that an alert fires only if it would
+            // fire anyway.
             count.population = count.population.max(known.copied().unwrap_or_default());
             let level = match (known, self.above) {
                 (None, Threshold::Millionths(_)) => Level::Between,
@@ -129,7 +136,7 @@ impl DeviceRule {
             unsure,
             ..
         } = *count;
-        // A group that shrinks below the minimum is not well for that.
+        // Shrinking below the minimum size does not clear a group.
         if population >= self.min_devices && self.above.is_exceeded(affected, population) {
             Level::Breached
         } else if self.clear.is_exceeded(affected + unsure, population) {
@@ -144,15 +151,15 @@ impl DeviceRule {
         group: &str,
         level: Level,
         mut count: GroupCount,
-        named: &BTreeMap<String, Standing>,
+        named: &BTreeMap<String, AlertDeviceState>,
     ) -> Finding {
         let (affected, population) = (count.affected, count.population);
         let place = self.by.as_ref().map(|by| format!(" in {by} {group}"));
         let silent = named
             .iter()
-            .filter(|(_, standing)| **standing == Standing::NoData);
+            .filter(|(_, standing)| **standing == AlertDeviceState::NoData);
         let silent: Vec<_> = silent.map(|(device, _)| device.clone()).collect();
-        // Or it would read as if nothing kept the alert from resolving.
+        // Explain what keeps the alert from resolving.
         let recovering = match (level, count.unsure.saturating_sub(silent.len() as u64)) {
             (Level::Between, unsure @ 1..) => format!("; {unsure} more not yet recovered"),
             _ => String::new(),
@@ -167,7 +174,7 @@ impl DeviceRule {
         };
         let summary = format!(
             "{affected} of {population} devices ({}){} {}{doubt}",
-            percent(affected, population),
+            format_percent(affected, population),
             place.unwrap_or_default(),
             self.concern.predicate(affected == 1),
         );
@@ -177,26 +184,30 @@ impl DeviceRule {
         let mut finding = Finding::new(group, level, &summary);
         let evidence = &mut finding.evidence;
         (evidence.count, evidence.population) = (Some(affected), Some(population));
-        evidence.cause = (self.concern == Concern::Offline && affected > 0).then(|| cause(&count));
+        evidence.cause = (self.concern == DeviceCondition::Offline && affected > 0)
+            .then(|| outage_cause(&count));
         evidence.query = self.query(group).or_else(|| query_of_ids(&count.examples));
         evidence.examples = count.examples;
         finding
     }
 
-    /// The query for the devices of a group that are concerned; none if queries cannot ask for the concern.
+    /// Returns a query for a group's affected devices, or `None` if no query can express the
+    /// condition.
     pub fn query(&self, group: &str) -> Option<String> {
         let concerned = match &self.concern {
-            Concern::Offline => "state:offline".to_owned(),
-            Concern::Matches(query) => format!("({query}) AND NOT state:never"),
-            Concern::Metric { name, bound, .. } => {
+            DeviceCondition::Offline => "state:offline".to_owned(),
+            DeviceCondition::Matches(query) => format!("({query}) AND NOT state:never"),
+            DeviceCondition::Metric { name, bound, .. } => {
                 let sign = if bound.is_upper { '>' } else { '<' };
-                format!("metrics.{}:{sign}{}", escaped(name), bound.limit)
+                format!("metrics.{}:{sign}{}", escape_query_word(name), bound.limit)
             },
-            Concern::Absent { .. } => return None,
+            DeviceCondition::Absent { .. } => return None,
         };
         let parts = [
             self.devices.as_ref().map(|devices| format!("({devices})")),
-            self.by.as_ref().map(|by| format!("{by}:{}", quoted(group))),
+            self.by
+                .as_ref()
+                .map(|by| format!("{by}:{}", quote_query_value(group))),
             Some("maintenance:false".to_owned()),
             Some(concerned),
         ];
@@ -215,7 +226,7 @@ impl Evaluation {
     pub fn mention_maintenance(&mut self, rule: &Name, silences: &[Silence], now: Timestamp) {
         let window = silences
             .iter()
-            .find(|one| one.devices.is_some() && one.is_for(rule, now));
+            .find(|one| one.devices.is_some() && one.is_active_for(rule, now));
         let Some(window) = window.map(|window| &window.name) else {
             return;
         };
@@ -230,7 +241,7 @@ impl Evaluation {
     }
 }
 
-impl Concern {
+impl DeviceCondition {
     fn predicate(&self, is_one: bool) -> String {
         let verb = |one, many| if is_one { one } else { many };
         match self {
@@ -244,7 +255,7 @@ impl Concern {
                 format!(
                     "{} sent no {name} for {}",
                     verb("has", "have"),
-                    span(*silent_for)
+                    format_duration(*silent_for)
                 )
             },
         }
@@ -252,13 +263,15 @@ impl Concern {
 }
 
 /// Whether many tracked devices lack data. They are a sample of a larger alert, so its untracked devices may lack data too.
-fn hides_silent_devices(named: &BTreeMap<String, Standing>) -> bool {
-    let silent = named.values().filter(|one| **one == Standing::NoData);
+fn hides_silent_devices(named: &BTreeMap<String, AlertDeviceState>) -> bool {
+    let silent = named
+        .values()
+        .filter(|one| **one == AlertDeviceState::NoData);
     silent.count() >= MEMBERS_MAX / 2
 }
 
-/// A word of a query that means nothing but itself.
-fn escaped(word: &str) -> String {
+/// Escapes a word so that a query treats it literally.
+fn escape_query_word(word: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "._".contains(c);
     let marked = word
         .chars()
@@ -266,8 +279,9 @@ fn escaped(word: &str) -> String {
     marked.flatten().flatten().collect()
 }
 
-/// Ours if the cluster lost the connections of half of them.
-fn cause(count: &GroupCount) -> (Cause, String) {
+/// Attributes an outage to the cluster if it lost the connections of at least half of the affected
+/// devices.
+fn outage_cause(count: &GroupCount) -> (Cause, String) {
     let (by_us, affected) = (count.by_us, count.affected);
     if by_us == 0 {
         let detail = "the devices disconnected or stopped sending heartbeats; no gateway failure was involved";
@@ -283,8 +297,8 @@ fn cause(count: &GroupCount) -> (Cause, String) {
     }
 }
 
-/// To a tenth, rounded up: what is more than 10 % never reads as 10 %.
-fn percent(part: u64, all: u64) -> String {
+/// Formats a percentage, rounded up to a tenth so that a value above 10% never shows as 10%.
+fn format_percent(part: u64, all: u64) -> String {
     let tenths = (part * 1000).div_ceil(all.max(1));
     match tenths % 10 {
         0 => format!("{}%", tenths / 10),

@@ -1,26 +1,26 @@
-//! Who has to be told what, and when: grouping, reminders, the rate cap and retries.
+//! Notification scheduling: batching, reminders, rate limiting and retries.
 //!
-//! A channel has one delivery under way at a time. What becomes due meanwhile is noted in its alert and goes into the next, so
-//! that nothing queues up and nothing is lost.
+//! A channel has at most one delivery in flight. Notifications that become due meanwhile are
+//! recorded in their alerts and join the next delivery, so there is no queue and no loss.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use super::{
-    Alert, Alerts, Channel, Delivery, DeliveryStatus, Event, Failure, Key, Listing, Notification,
-    Rule, State, delivery::Notice, state::KEPT_FOR,
+    Alert, AlertListQuery, Alerts, Channel, Delivery, DeliveryError, DeliveryStatus, Event, Key,
+    Notification, Rule, State, delivery::NotificationState, state::HISTORY_RETENTION,
 };
 use crate::{ids::Name, time::Timestamp};
 
-/// Messages that a channel may send one after the other before its rate holds it back.
+/// Burst size of a channel's rate limit.
 const BURST_MAX: u32 = 10;
-/// Alerts in one delivery.
+/// Maximum number of alerts in one delivery.
 const EVENTS_MAX: usize = 250;
-/// Entries of the log of deliveries.
+/// Capacity of the delivery log.
 const DELIVERIES_MAX: usize = 2_000;
 
 impl Alerts {
-    /// Makes the deliveries that are due, and returns those that are to be tried now. `channels` are those that are switched on,
-    /// and `is_busy` knows the deliveries that are being tried.
+    /// Creates the deliveries that are due, and returns those to attempt now. `channels` are the
+    /// enabled channels. `is_busy` identifies deliveries with an attempt in flight.
     pub fn dispatch(
         &mut self,
         (rules, channels): (&BTreeMap<Name, Rule>, &BTreeMap<Name, Channel>),
@@ -28,20 +28,21 @@ impl Alerts {
         now: Timestamp,
     ) -> Vec<Notification> {
         for alert in self.by_id.values_mut() {
-            if alert.review(rules.get(&alert.rule), channels, now) {
+            if alert.update_notifications(rules.get(&alert.rule), channels, now) {
                 self.changed.insert(Key::Alert(alert.id));
             }
         }
-        let mut under_way = self.tidy(channels, now);
+        let mut under_way = self.prune_deliveries(channels, now);
         let mut due = Vec::new();
         for channel in channels.values() {
             let id = under_way
                 .remove(&channel.name)
-                .or_else(|| self.group(channel, now));
+                .or_else(|| self.batch_due(channel, now));
             let Some(delivery) = id.and_then(|id| self.deliveries.get_mut(&id)) else {
                 continue;
             };
-            // Whoever has changed a channel wants to see whether it works now.
+            // Retry immediately after a channel was edited, so that the user sees whether the fix
+            // works.
             let is_due = delivery.next_attempt_at.is_none_or(|at| at <= now)
                 || delivery.revision != channel.revision;
             if is_due && !is_busy(delivery.id) {
@@ -58,15 +59,15 @@ impl Alerts {
         due
     }
 
-    /// Whether a channel has still to be told something.
+    /// Returns whether any notification is still undelivered.
     pub fn has_work(&self) -> bool {
         let mut notices = self.by_id.values().flat_map(|alert| alert.notices.values());
         let mut deliveries = self.deliveries.values();
-        notices.any(|notice| matches!(notice, Notice::Due(..)))
+        notices.any(|notice| matches!(notice, NotificationState::Due(..)))
             || deliveries.any(|one| one.status == DeliveryStatus::Sending)
     }
 
-    /// How many channels there are whose last delivery has failed, or its last attempt.
+    /// Counts the channels whose last attempt failed.
     pub fn failing_channels(&self) -> usize {
         let told = self.deliveries.values().filter(|one| one.attempts > 0);
         let last: BTreeMap<_, _> = told.map(|one| (&one.channel, one.status)).collect();
@@ -78,23 +79,23 @@ impl Alerts {
             .count()
     }
 
-    /// Notes how an attempt ended, unless its delivery has ended meanwhile.
-    pub fn attempted(
+    /// Records the result of an attempt, unless the delivery has already ended.
+    pub fn record_attempt(
         &mut self,
         id: u64,
-        outcome: Result<(), Failure>,
+        outcome: Result<(), DeliveryError>,
         now: Timestamp,
     ) -> Option<&Delivery> {
         let delivery = self.deliveries.get_mut(&id);
         let delivery = delivery.filter(|one| one.status == DeliveryStatus::Sending)?;
-        delivery.attempted(outcome, now);
+        delivery.record_attempt(outcome, now);
         self.changed.insert(Key::Delivery(id));
         if delivery.status == DeliveryStatus::Failed {
             for (alert, _) in &delivery.events {
                 let notices = self.by_id.get_mut(alert).map(|alert| &mut alert.notices);
                 let notice = notices.and_then(|notices| notices.get_mut(&delivery.channel));
-                if let Some(notice @ Notice::Told(_)) = notice {
-                    *notice = Notice::Failed(now, delivery.revision);
+                if let Some(notice @ NotificationState::Told(_)) = notice {
+                    *notice = NotificationState::Failed(now, delivery.revision);
                     self.changed.insert(Key::Alert(*alert));
                 }
             }
@@ -102,17 +103,17 @@ impl Alerts {
         Some(delivery)
     }
 
-    /// Enters a delivery into the log, and gives it its number.
-    pub fn record(&mut self, mut delivery: Delivery) -> &Delivery {
+    /// Assigns an ID to a delivery and appends it to the log.
+    pub fn log_delivery(&mut self, mut delivery: Delivery) -> &Delivery {
         self.head.last_delivery += 1;
         delivery.id = self.head.last_delivery;
         self.changed.extend([Key::Head, Key::Delivery(delivery.id)]);
         self.deliveries.entry(delivery.id).or_insert(delivery)
     }
 
-    /// Some deliveries, the newest first.
-    pub fn deliveries(&self, listing: &Listing) -> Vec<Delivery> {
-        let reach = listing.reach();
+    /// Returns a page of deliveries, newest first.
+    pub fn deliveries(&self, listing: &AlertListQuery) -> Vec<Delivery> {
+        let reach = listing.scope();
         let is_seen = |(id, _): &(u64, Event)| {
             let alert = self.by_id.get(id);
             alert.is_some_and(|alert| alert.is_within(&reach, false))
@@ -130,13 +131,18 @@ impl Alerts {
         wanted.take(listing.limit as usize).cloned().collect()
     }
 
-    /// Ends the deliveries of channels that are gone and forgets old ones; returns those that are under way.
-    fn tidy(&mut self, channels: &BTreeMap<Name, Channel>, now: Timestamp) -> BTreeMap<Name, u64> {
+    /// Fails the deliveries of removed channels and prunes the log. Returns the deliveries in
+    /// progress.
+    fn prune_deliveries(
+        &mut self,
+        channels: &BTreeMap<Name, Channel>,
+        now: Timestamp,
+    ) -> BTreeMap<Name, u64> {
         let mut excess = self.deliveries.len().saturating_sub(DELIVERIES_MAX);
         let mut under_way = BTreeMap::new();
         self.deliveries.retain(|id, delivery| {
             if delivery.status != DeliveryStatus::Sending {
-                let is_kept = excess == 0 && now.since(delivery.created_at) <= KEPT_FOR;
+                let is_kept = excess == 0 && now.since(delivery.created_at) <= HISTORY_RETENTION;
                 excess = excess.saturating_sub(1);
                 self.changed
                     .extend((!is_kept).then_some(Key::Delivery(*id)));
@@ -157,20 +163,21 @@ impl Alerts {
         under_way
     }
 
-    /// Makes one delivery of all that is due for a channel, if its wait is over and its rate allows.
-    fn group(&mut self, channel: &Channel, now: Timestamp) -> Option<u64> {
+    /// Batches a channel's due notifications into one delivery, if its `group_wait` and rate limit
+    /// allow.
+    fn batch_due(&mut self, channel: &Channel, now: Timestamp) -> Option<u64> {
         let due =
             self.by_id
                 .values()
                 .filter_map(|alert| match alert.notices.get(&channel.name)? {
-                    Notice::Due(event, since) => {
+                    NotificationState::Due(event, since) => {
                         Some((*event, Reverse(alert.severity), alert.id, *since))
                     },
-                    Notice::Told(_) | Notice::Failed(..) => None,
+                    NotificationState::Told(_) | NotificationState::Failed(..) => None,
                 });
         let mut due: Vec<_> = due.collect();
         let oldest = due.iter().map(|(.., since)| *since).min()?;
-        if now.since(oldest) < channel.group_wait || !self.pace(channel, now) {
+        if now.since(oldest) < channel.group_wait || !self.try_acquire_send(channel, now) {
             return None;
         }
         due.sort_unstable();
@@ -186,22 +193,22 @@ impl Alerts {
             let notices = &mut self.by_id.get_mut(&id)?.notices;
             match event {
                 Event::Firing | Event::Reminder => {
-                    notices.insert(channel.name.clone(), Notice::Told(now))
+                    notices.insert(channel.name.clone(), NotificationState::Told(now))
                 },
                 Event::Resolved => notices.remove(&channel.name),
             };
             self.changed.insert(Key::Alert(id));
             delivery.events.push((id, event));
         }
-        Some(self.record(delivery).id)
+        Some(self.log_delivery(delivery).id)
     }
 
-    /// Takes one message out of a channel's allowance, if there is one left.
-    fn pace(&mut self, channel: &Channel, now: Timestamp) -> bool {
+    /// Takes one message from a channel's rate limit, if available.
+    fn try_acquire_send(&mut self, channel: &Channel, now: Timestamp) -> bool {
         let interval = Duration::from_hours(1) / channel.max_per_hour.max(1);
         let burst = channel.max_per_hour.clamp(1, BURST_MAX);
         let steady = self.head.paced.entry(channel.name.clone()).or_default();
-        // What it used at a lower rate does not hold it back once that is raised.
+        // Cap the debt, so that raising the limit takes effect immediately.
         *steady = (now + interval * burst).min(*steady);
         let is_allowed = steady.since(now) <= interval * (burst - 1);
         if is_allowed {
@@ -212,8 +219,8 @@ impl Alerts {
 }
 
 impl Alert {
-    /// Brings what each channel has to be told up to its state; tells whether that changed.
-    fn review(
+    /// Updates the notification state for each channel. Returns whether it changed.
+    fn update_notifications(
         &mut self,
         rule: Option<&Rule>,
         channels: &BTreeMap<Name, Channel>,
@@ -224,7 +231,7 @@ impl Alert {
             return false;
         }
         let next = channels.values().filter_map(|channel| {
-            let is_taken = rule.is_some_and(|rule| channel.takes(rule));
+            let is_taken = rule.is_some_and(|rule| channel.accepts_rule(rule));
             let notice = self.notices.get(&channel.name).copied();
             let next = next_notice(notice, (state, is_taken), channel, now)?;
             Some((channel.name.clone(), next))
@@ -236,13 +243,14 @@ impl Alert {
     }
 }
 
-/// What stands between an alert in a state and a channel, which takes its rule or does not.
+/// Computes the next notification state. `is_taken` means that the channel accepts the alert's
+/// rule.
 fn next_notice(
-    notice: Option<Notice>,
+    notice: Option<NotificationState>,
     (state, is_taken): (State, bool),
     channel: &Channel,
     now: Timestamp,
-) -> Option<Notice> {
+) -> Option<NotificationState> {
     let is_loud = state == State::Firing && is_taken;
     let is_late = |told| {
         channel
@@ -250,29 +258,33 @@ fn next_notice(
             .is_some_and(|repeat| now.since(told) >= repeat)
     };
     let Some(notice) = notice else {
-        return is_loud.then_some(Notice::Due(Event::Firing, now));
+        return is_loud.then_some(NotificationState::Due(Event::Firing, now));
     };
     match (notice, state) {
-        (Notice::Due(Event::Resolved, _), _) => Some(notice),
-        // It came and went while the channel was held up: that is still told.
-        (Notice::Due(Event::Firing, since), State::Resolved) => {
+        (NotificationState::Due(Event::Resolved, _), _) => Some(notice),
+        // The alert fired and resolved before the channel could send. Notify anyway.
+        (NotificationState::Due(Event::Firing, since), State::Resolved) => {
             let event = if channel.sends_resolved {
                 Event::Resolved
             } else {
                 Event::Firing
             };
-            Some(Notice::Due(event, since))
+            Some(NotificationState::Due(event, since))
         },
         (_, State::Resolved) => channel
             .sends_resolved
-            .then_some(Notice::Due(Event::Resolved, now)),
-        (Notice::Due(Event::Firing, _), State::Silenced) => None,
-        (Notice::Due(Event::Reminder, since), _) if !is_loud => Some(Notice::Told(since)),
-        (Notice::Told(at), _) if is_loud && is_late(at) => Some(Notice::Due(Event::Reminder, now)),
-        (Notice::Failed(at, revision), _)
+            .then_some(NotificationState::Due(Event::Resolved, now)),
+        (NotificationState::Due(Event::Firing, _), State::Silenced) => None,
+        (NotificationState::Due(Event::Reminder, since), _) if !is_loud => {
+            Some(NotificationState::Told(since))
+        },
+        (NotificationState::Told(at), _) if is_loud && is_late(at) => {
+            Some(NotificationState::Due(Event::Reminder, now))
+        },
+        (NotificationState::Failed(at, revision), _)
             if is_loud && (revision != channel.revision || is_late(at)) =>
         {
-            Some(Notice::Due(Event::Firing, now))
+            Some(NotificationState::Due(Event::Firing, now))
         },
         _ => Some(notice),
     }

@@ -1,70 +1,69 @@
-//! What an evaluation of a rule found, and the words for it.
+//! The results of a rule evaluation, and their summaries.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{EXAMPLES_MAX, Standing};
+use super::{AlertDeviceState, EXAMPLES_MAX};
 use crate::{
     certificates::{Certificate, Status},
     query::Query,
     rollouts::{Rollout, State},
     sinks,
-    sites::{Backlog, End, Link},
-    time::{SPANS, Timestamp},
+    sites::{Backlog, Link, SyncSide},
+    time::{DURATION_UNITS, Timestamp},
 };
 
-/// An aborted rollout stays aborted: after this it is no news.
-const ABORT_IS_NEWS_FOR: Duration = Duration::from_hours(24);
-/// Likewise a record that a sink has lost.
-const DROP_IS_NEWS_FOR: Duration = Duration::from_mins(10);
-/// Characters of a summary, which may quote what others wrote.
+/// Time for which an aborted rollout alerts. The state is final, so the alert would otherwise never
+/// resolve.
+const ABORT_ALERT_WINDOW: Duration = Duration::from_hours(24);
+/// Time for which a sink alerts after it dropped a record.
+const DROP_ALERT_WINDOW: Duration = Duration::from_mins(10);
+/// Maximum characters in a summary, which may quote external text.
 const SUMMARY_MAX: usize = 400;
 
-/// One look at a rule's condition. A group without a finding is clear.
+/// One evaluation of a rule. A group without a finding is clear.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Evaluation {
-    /// What was found, the gravest first.
+    /// Sorted with the most severe first.
     pub findings: Vec<Finding>,
-    /// Why something may be missing.
+    /// The reason why findings may be missing.
     pub incomplete: Option<String>,
 }
 
-/// How one group is.
+/// The result for one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Which; empty if the rule has one only.
+    /// Empty if the rule has only one group.
     pub group: String,
-    /// How bad it is.
     pub level: Level,
-    /// What people are told.
     pub evidence: Evidence,
     /// The devices that the owners named. `None` if the rule tracks no devices.
-    pub named: Option<BTreeMap<String, Standing>>,
+    pub named: Option<BTreeMap<String, AlertDeviceState>>,
 }
 
-/// Where a group stands between the two thresholds.
+/// The position of a group relative to the fire and clear thresholds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
     /// An alert resolves.
     Clear,
-    /// None fires, and none resolves.
+    /// An alert neither fires nor resolves.
     Between,
-    /// An alert fires, once it has been so for the rule's hold.
+    /// An alert fires after the rule's hold time.
     Breached,
 }
 
-/// Whose fault it is. The order is part of the format on disk.
+/// The cause of an outage. The variant order is part of the storage format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
-    /// The cluster's.
+    /// The cluster.
     Ours,
-    /// That of the devices, their power or their networks.
+    /// The devices, their power or their networks.
     Theirs,
 }
 
 impl Cause {
-    /// The word of the API.
+    /// Returns the name used in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Ours => "ours",
@@ -73,25 +72,25 @@ impl Cause {
     }
 }
 
-/// What people are told of a finding.
+/// The user-visible details of a finding.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
-    /// In one line.
+    /// A single line.
     pub summary: String,
-    /// How many are concerned.
+    /// The number of affected items.
     pub count: Option<u64>,
-    /// Of how many.
+    /// The total number of items.
     pub population: Option<u64>,
-    /// Whose fault it is, and how that is known.
+    /// The cause and its explanation.
     pub cause: Option<(Cause, String)>,
-    /// A few devices that are concerned.
+    /// A sample of the affected devices.
     pub examples: Vec<String>,
-    /// A query that lists those concerned.
+    /// A query that lists the affected devices.
     pub query: Option<String>,
 }
 
 impl Evaluation {
-    /// Nothing could be found out.
+    /// Creates an incomplete evaluation without findings.
     pub fn failed(why: impl Into<String>) -> Self {
         Self {
             findings: Vec::new(),
@@ -110,7 +109,7 @@ impl FromIterator<Finding> for Evaluation {
 }
 
 impl Finding {
-    /// With words and no numbers.
+    /// Creates a finding with only a summary.
     pub fn new(group: &str, level: Level, summary: &str) -> Self {
         Self {
             group: group.to_owned(),
@@ -123,8 +122,9 @@ impl Finding {
         }
     }
 
-    /// Of a rollout that `driver` paused or aborted. What people stopped, they know of.
-    pub fn of_rollout(rollout: &Rollout, driver: &str, now: Timestamp) -> Self {
+    /// Evaluates a rollout. Only a pause or abort by `driver` alerts, because users know about
+    /// their own actions.
+    pub fn for_rollout(rollout: &Rollout, driver: &str, now: Timestamp) -> Self {
         let (name, state) = (&rollout.name, rollout.status.state);
         let halted = match state {
             State::Paused => Some(State::Paused),
@@ -141,7 +141,7 @@ impl Finding {
             .find(|step| Some(step.state) == halted)
             .filter(|step| {
                 step.by == driver
-                    && (state == State::Paused || now.since(step.at) < ABORT_IS_NEWS_FOR)
+                    && (state == State::Paused || now.since(step.at) < ABORT_ALERT_WINDOW)
             });
         let (level, why) = match stopped {
             Some(step) => (Level::Breached, step.reason.as_deref()),
@@ -155,9 +155,9 @@ impl Finding {
         )
     }
 
-    /// Of a stream whose last message came at `last`. Nodes forget that when they restart, so without one only the time counts
-    /// that it has been `watched`.
-    pub fn of_stream(
+    /// Evaluates a stream whose last message arrived at `last`. Nodes lose that time on restart.
+    /// Without it, only the `watched` time counts as silence.
+    pub fn for_stream(
         (name, silent_for): (&str, Duration),
         last: Option<Timestamp>,
         watched: Duration,
@@ -173,18 +173,18 @@ impl Finding {
             Level::Between | Level::Breached => {
                 format!(
                     "stream {name} has received no messages for {}",
-                    span(silent_for)
+                    format_duration(silent_for)
                 )
             },
         };
         Self::new(name, level, &summary)
     }
 
-    /// Of a sink that may be `max_lag` behind.
-    pub fn of_sink(name: &str, status: &sinks::Status, max_lag: Duration, now: Timestamp) -> Self {
+    /// Evaluates a sink, which may lag by up to `max_lag`.
+    pub fn for_sink(name: &str, status: &sinks::Status, max_lag: Duration, now: Timestamp) -> Self {
         let has_dropped = status
             .last_drop_at
-            .is_some_and(|at| now.since(at) < DROP_IS_NEWS_FOR);
+            .is_some_and(|at| now.since(at) < DROP_ALERT_WINDOW);
         let (waiting, error) = (status.waiting, status.last_error.as_ref());
         let why = error
             .map(|error| format!(": {}", error.detail))
@@ -206,7 +206,7 @@ impl Finding {
                 Level::Breached,
                 format!(
                     "is more than {} behind, and {waiting} records are queued",
-                    span(max_lag)
+                    format_duration(max_lag)
                 ),
             ),
             sinks::State::Starting => (
@@ -218,17 +218,18 @@ impl Finding {
         Self::new(name, level, &format!("sink {name} {how}"))
     }
 
-    /// Of the link of a site, whose changes may wait for `max_lag` or an interval, whichever is longer.
-    pub fn of_site(
+    /// Evaluates a site link. Changes may be pending for `max_lag` or two sync intervals, whichever
+    /// is longer.
+    pub fn for_site(
         name: &str,
         (link, backlog): (&Link, Backlog),
         max_lag: Duration,
         now: Timestamp,
     ) -> Self {
         let (waiting, max_lag) = (backlog.count, max_lag.max(link.pace.interval() * 2));
-        let other = match link.end() {
-            End::Cloud => format!("site {name}"),
-            End::Site => "the cloud".to_owned(),
+        let other = match link.side() {
+            SyncSide::Cloud => format!("site {name}"),
+            SyncSide::Site => "the cloud".to_owned(),
         };
         let error = link.last_error.as_ref().filter(|_| link.is_failing);
         let why = error.map_or_else(String::new, |error| format!(": {}", error.message));
@@ -239,7 +240,7 @@ impl Finding {
             );
             (Level::Breached, said)
         } else if backlog.oldest.is_some_and(|at| now.since(at) > max_lag) {
-            let lag = span(max_lag);
+            let lag = format_duration(max_lag);
             let said = format!(
                 "{other} is more than {lag} behind, and {waiting} changes are pending{why}"
             );
@@ -250,8 +251,8 @@ impl Finding {
         Self::new(name, level, &summary)
     }
 
-    /// Of `count` certificates that end soon, of which these are some.
-    pub fn of_certificates(count: u64, devices: Vec<String>, within: Duration) -> Self {
+    /// Reports `count` expiring certificates. `devices` is a sample.
+    pub fn for_certificates(count: u64, devices: Vec<String>, within: Duration) -> Self {
         let (level, what) = match count {
             0 => (Level::Clear, "no device certificate expires".to_owned()),
             1 => (Level::Breached, "1 device certificate expires".to_owned()),
@@ -260,15 +261,19 @@ impl Finding {
                 format!("{count} device certificates expire"),
             ),
         };
-        let mut finding = Self::new("", level, &format!("{what} within {}", span(within)));
+        let mut finding = Self::new(
+            "",
+            level,
+            &format!("{what} within {}", format_duration(within)),
+        );
         finding.evidence.count = Some(count);
         finding.evidence.query = query_of_ids(&devices);
         finding.evidence.examples = devices;
         finding
     }
 
-    /// Of the nodes that are not well, each in a few words, and of the shards that nobody serves.
-    pub fn of_nodes(troubles: &[String], nodes: usize, orphans: usize) -> Self {
+    /// Reports unhealthy nodes, each described in `troubles`, and shards without an owner.
+    pub fn for_nodes(troubles: &[String], nodes: usize, orphans: usize) -> Self {
         let mut parts: Vec<_> = match orphans {
             0 => Vec::new(),
             1 => vec!["1 shard has no owner".to_owned()],
@@ -293,8 +298,8 @@ impl Finding {
 }
 
 impl Certificate {
-    /// Whether it locks its device out within this time. A device renews it when two thirds of its life are over: until then
-    /// nothing is wrong.
+    /// Returns whether expiry locks the device out `within` this time. Devices renew after two
+    /// thirds of the lifetime, so a certificate is never overdue before that.
     pub fn is_overdue(&self, within: Duration, now: Timestamp) -> bool {
         let lets_in = self.status == Status::Active && self.device.is_some();
         let last_third = self.not_after.since(self.not_before) / 3;
@@ -302,23 +307,23 @@ impl Certificate {
     }
 }
 
-/// A value as a query has to write it to mean nothing else.
-pub(super) fn quoted(value: &str) -> String {
+/// Quotes a value so that a query treats it literally.
+pub(super) fn quote_query_value(value: &str) -> String {
     format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// A query for as many of these devices as one may name.
+/// Builds a query for as many of the devices as fit.
 pub(super) fn query_of_ids(devices: &[String]) -> Option<String> {
-    let ids: Vec<_> = devices.iter().map(|id| quoted(id)).collect();
+    let ids: Vec<_> = devices.iter().map(|id| quote_query_value(id)).collect();
     let mut queries = (1..=ids.len())
         .rev()
         .filter_map(|some| Some(format!("id:({})", ids.get(..some)?.join(" OR "))));
     queries.find(|query| query.len() <= Query::BYTES_MAX)
 }
 
-/// A span as people write it.
-pub(super) fn span(span: Duration) -> String {
-    let mut units = SPANS
+/// Formats a duration in the largest unit that divides it.
+pub(super) fn format_duration(span: Duration) -> String {
+    let mut units = DURATION_UNITS
         .iter()
         .rev()
         .map(|(unit, millis)| (unit, u128::from(*millis)));
@@ -327,7 +332,7 @@ pub(super) fn span(span: Duration) -> String {
     written.unwrap_or_default()
 }
 
-/// A text that fits into a line of a log, a table or a header.
+/// Truncates text and replaces control characters, for use in a log line, table or header.
 pub(super) fn one_line(text: &str) -> String {
     let plain = text.chars().map(|c| if c.is_control() { ' ' } else { c });
     let mut line: String = plain.take(SUMMARY_MAX).collect();

@@ -1,6 +1,6 @@
 //! The devices that an alert is about. Each has its own recovery threshold, and a device that joins causes a notification.
 //!
-//! [`Members`] is stored and [`Named`] travels between nodes, both since release 0.3.
+//! [`TrackedDevices`] is stored and [`ReportedDevices`] travels between nodes, both since release 0.3.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,65 +9,65 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{EXAMPLES_MAX, Verdict};
+use super::{DeviceVerdict, EXAMPLES_MAX};
 use crate::{
     backoff::{Backoff, Jitter},
     time::Timestamp,
 };
 
-/// The most devices that one alert tracks. Beyond, only their number counts.
+/// Maximum devices that one alert tracks. Further devices are only counted.
 pub const MEMBERS_MAX: usize = 200;
-/// The most devices that one rule tracks: their IDs travel to every owner with each evaluation.
+/// Maximum devices that one rule tracks. Each evaluation sends their IDs to every shard owner.
 pub const TRACKED_MAX: usize = 5_000;
 /// The pause between notifications about devices that join one alert.
-const JOIN_PAUSE: Backoff = Backoff {
+const JOIN_NOTIFICATION_BACKOFF: Backoff = Backoff {
     first: Duration::from_secs(1),
     max: Duration::from_mins(5),
     jitter: Jitter::None,
 };
 
-/// Why a device belongs to an alert. The order is part of the format between nodes.
+/// The reason why a device belongs to an alert. The variant order is part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
-    /// It meets the condition.
+pub enum AlertDeviceState {
+    /// The device meets the condition.
     Affected,
-    /// It met the condition, and has not recovered yet.
+    /// The device met the condition and has not recovered yet.
     Recovering,
-    /// It met the condition, and has sent no recent value.
+    /// The device met the condition and has sent no recent value.
     NoData,
 }
 
-impl Standing {
-    pub(crate) const fn of(verdict: Verdict) -> Option<Self> {
+impl AlertDeviceState {
+    pub(crate) const fn from_verdict(verdict: DeviceVerdict) -> Option<Self> {
         match verdict {
-            Verdict::Affected | Verdict::AffectedByUs => Some(Self::Affected),
-            Verdict::Unsure => Some(Self::Recovering),
-            Verdict::NoData => Some(Self::NoData),
-            Verdict::Fine | Verdict::Uncounted => None,
+            DeviceVerdict::Affected | DeviceVerdict::AffectedByCluster => Some(Self::Affected),
+            DeviceVerdict::Uncertain => Some(Self::Recovering),
+            DeviceVerdict::NoData => Some(Self::NoData),
+            DeviceVerdict::Healthy | DeviceVerdict::Uncounted => None,
         }
     }
 }
 
-/// The devices that a survey names, by group.
+/// The devices that the shard owners report for a probe, by group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Named {
-    pub(super) groups: BTreeMap<String, BTreeMap<String, Standing>>,
-    /// The named devices that no alert tracks yet.
+pub struct ReportedDevices {
+    pub(super) groups: BTreeMap<String, BTreeMap<String, AlertDeviceState>>,
+    /// The number of reported devices that no alert tracks yet.
     newcomers: usize,
 }
 
-impl Named {
-    /// Names a device. A tracked one is always named, and a newcomer only if it is affected. Returns whether the group has room
-    /// for more newcomers.
+impl ReportedDevices {
+    /// Adds a device if it is tracked, or if it is affected and the limits allow. Returns whether
+    /// the group can take more untracked devices.
     pub(crate) fn add(
         &mut self,
         group: &str,
-        (device, standing): (&str, Standing),
+        (device, standing): (&str, AlertDeviceState),
         is_tracked: bool,
     ) -> bool {
         let named = self.groups.get(group).map_or(0, BTreeMap::len);
         let has_room = named < MEMBERS_MAX && self.newcomers < TRACKED_MAX;
-        if is_tracked || has_room && standing == Standing::Affected {
+        if is_tracked || has_room && standing == AlertDeviceState::Affected {
             self.newcomers += usize::from(!is_tracked);
             let devices = self.groups.entry(group.to_owned()).or_default();
             devices.insert(device.to_owned(), standing);
@@ -75,7 +75,7 @@ impl Named {
         has_room
     }
 
-    /// Adds the answer of another owner.
+    /// Merges the response of another shard owner.
     pub fn merge(&mut self, other: Self) {
         for (group, devices) in other.groups {
             self.groups.entry(group).or_default().extend(devices);
@@ -85,8 +85,8 @@ impl Named {
 
 /// The tracked devices of an open alert.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Members {
-    /// Each with the time at which it joined, until a notification has announced it.
+pub struct TrackedDevices {
+    /// Maps each device to its join time, or to `None` once a notification has announced it.
     devices: BTreeMap<String, Option<Timestamp>>,
     /// The devices of the last announcement. They lead the examples.
     newest: Vec<String>,
@@ -97,19 +97,19 @@ pub struct Members {
 }
 
 /// The result of one evaluation for the devices of an alert.
-pub(super) struct Sighting<'a> {
-    pub(super) named: &'a BTreeMap<String, Standing>,
+pub(super) struct DeviceObservation<'a> {
+    pub(super) named: &'a BTreeMap<String, AlertDeviceState>,
     pub(super) affected: u64,
     /// Whether all shards answered. Otherwise a device that is not named may still be affected.
     pub(super) is_complete: bool,
-    /// How long a newcomer must stay affected. `None` before the alert's first notification, and
-    /// [`Duration::MAX`] while nothing may be announced.
+    /// Time for which a new device must stay affected. `None` before the alert's first
+    /// notification, and [`Duration::MAX`] while nothing may be announced.
     pub(super) hold: Option<Duration>,
 }
 
-impl Members {
+impl TrackedDevices {
     /// The initial members of an alert. A new alert has no examples yet, and an alert of release 0.2 knows only its examples.
-    pub(super) fn of_examples(examples: &[String]) -> Self {
+    pub(super) fn from_examples(examples: &[String]) -> Self {
         Self {
             devices: examples.iter().map(|id| (id.clone(), None)).collect(),
             ..Self::default()
@@ -120,11 +120,11 @@ impl Members {
         self.devices.keys()
     }
 
-    /// Follows an evaluation. Returns whether a notification about further devices is due.
-    pub(super) fn follow(&mut self, seen: &Sighting<'_>, now: Timestamp) -> bool {
+    /// Applies an evaluation. Returns whether a notification about further devices is due.
+    pub(super) fn update(&mut self, seen: &DeviceObservation<'_>, now: Timestamp) -> bool {
         self.devices
             .retain(|device, joined| match seen.named.get(device) {
-                Some(standing) => joined.is_none() || *standing == Standing::Affected,
+                Some(standing) => joined.is_none() || *standing == AlertDeviceState::Affected,
                 None => !seen.is_complete,
             });
         // After an overflow, a device that takes a free place may have been affected all along.
@@ -135,7 +135,7 @@ impl Members {
         let affected = || {
             seen.named
                 .iter()
-                .filter(|(_, standing)| **standing == Standing::Affected)
+                .filter(|(_, standing)| **standing == AlertDeviceState::Affected)
         };
         for (device, _) in affected() {
             if self.devices.len() < MEMBERS_MAX && !self.devices.contains_key(device) {
@@ -177,13 +177,13 @@ impl Members {
         }
         newest.truncate(EXAMPLES_MAX);
         self.newest = newest;
-        self.quiet_until = now + JOIN_PAUSE.delay(self.announcements, 0);
+        self.quiet_until = now + JOIN_NOTIFICATION_BACKOFF.delay(self.announcements, 0);
         self.announcements = self.announcements.saturating_add(1);
         true
     }
 
     /// Puts the newest devices first in a list of examples.
-    pub(super) fn lead(&self, examples: &mut Vec<String>) {
+    pub(super) fn prepend_newest(&self, examples: &mut Vec<String>) {
         let newest: BTreeSet<_> = self.newest.iter().collect();
         examples.retain(|device| !newest.contains(device));
         examples.splice(..0, self.newest.iter().cloned());

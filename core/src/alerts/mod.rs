@@ -1,17 +1,18 @@
-//! Alerts: what rules find, how that becomes an alert, and who is notified when.
+//! Alert evaluation, state and notification.
 //!
 //! ```text
-//! Rule ─▶ Probe ─▶ owners count: Groups ─▶ Evaluation ─▶ Alerts: pending → firing → resolved ─▶ Delivery to a Channel
+//! rule ─▶ probe ─▶ counts from shard owners ─▶ evaluation ─▶ alert: pending → firing → resolved ─▶ delivery to a channel
 //! ```
 //!
-//! [`Alerts`] is everything that the evaluating node remembers. It says which of its rows changed, so that they are stored
-//! before anything is sent.
+//! [`Alerts`] is the whole state of the evaluating node. It tracks its changed rows, so that the
+//! node persists them before it sends anything.
 //!
-//! # Laws
-//! * A rule has at most one open alert for each group.
-//! * An evaluation that is incomplete resolves nothing, and fires only what would fire whatever is missing.
-//! * Each channel gets one notification when an alert fires, and at most one when it resolves. Between them it gets
-//!   reminders, and a notification when further devices join.
+//! # Invariants
+//! * A rule has at most one open alert per group.
+//! * An incomplete evaluation resolves nothing, and fires only alerts that would fire regardless of
+//!   the missing data.
+//! * Each channel gets one notification when an alert fires, and at most one when it resolves. In
+//!   between, it gets reminders, and a notification when further devices join.
 //! * Missing data neither fires nor resolves a metric alert.
 
 mod channel;
@@ -32,12 +33,15 @@ mod state;
 mod tests;
 
 pub use channel::{Channel, Destination, Endpoint, Smtp, SmtpTls};
-pub use delivery::{Delivery, DeliveryStatus, Event, Failure, Notification};
-pub use devices::Populations;
+pub use delivery::{Delivery, DeliveryError, DeliveryStatus, Event, Notification};
+pub use devices::GroupSizes;
 pub use finding::{Cause, Evaluation, Evidence, Finding, Level};
-pub use members::{MEMBERS_MAX, Members, Named, Standing, TRACKED_MAX};
-pub use probe::{Concern, EXAMPLES_MAX, GROUPS_MAX, GroupCount, Groups, History, Probe, Verdict};
+pub use members::{AlertDeviceState, MEMBERS_MAX, ReportedDevices, TRACKED_MAX, TrackedDevices};
+pub use probe::{
+    DeviceCondition, DeviceVerdict, EXAMPLES_MAX, GROUPS_MAX, GroupCount, GroupCounts,
+    MetricContext, Probe,
+};
 pub use record::{Alert, State, Transition};
 pub use rule::{Bound, Condition, DeviceRule, Rule, Severity, Threshold};
 pub use silence::Silence;
-pub use state::{Alerts, Head, Key, Listing, NotAcknowledged, Row};
+pub use state::{AcknowledgeError, AlertCounters, AlertListQuery, Alerts, Key, Row};

@@ -1,4 +1,4 @@
-//! What owners are asked about their devices for a rule, and the counts that they answer with.
+//! The request that shard owners evaluate for a device rule, and the counts that they return.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,82 +9,75 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Bound, Named, Standing};
+use super::{AlertDeviceState, Bound, ReportedDevices};
 use crate::{
-    device::{Condition, DisconnectReason, Presence, Reason},
-    query::{Facts, Field, Known, Query, Value},
+    device::{DisconnectReason, Presence, Reason, StatusFlags},
+    query::{Field, FieldValues, Query, QueryableDevice, Value},
     streams::Latest,
     time::Timestamp,
 };
 
-/// Devices of a group that are named. A query can name as many.
+/// Maximum example devices per group. This many IDs fit in a query.
 pub const EXAMPLES_MAX: usize = 10;
-/// Groups that one answer holds.
+/// Maximum groups in one response.
 pub const GROUPS_MAX: usize = 10_000;
-/// A device that comes and goes too often counts as offline only after so long at a stretch.
+/// Time for which a flapping device must stay offline to count as offline.
 const FLAPPING_GRACE: Duration = Duration::from_mins(1);
 
-/// A question for the owners of devices. Devices in maintenance are not counted. A device that was never online counts
-/// only if it has a value of the metric.
+/// A request to shard owners to count devices. Devices in maintenance are not counted. A device
+/// that was never online counts only if it has a value of the metric.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Probe {
-    /// Which devices.
+    /// The devices to count.
     pub among: Option<Query>,
-    /// The name of the field whose values make the groups.
+    /// The field to group by.
     pub by: Option<String>,
-    /// What is wrong with a device.
-    pub concern: Concern,
+    /// The condition that makes a device affected.
+    pub concern: DeviceCondition,
 }
 
-// Bounds are checked to be numbers when a rule is read.
+// Rule parsing rejects bounds that are NaN.
 impl Eq for Probe {}
 
-/// What can be wrong with a device. The order is part of the format between nodes.
+/// The per-device condition of a rule. The variant order is part of the wire format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Concern {
-    /// It is offline.
+pub enum DeviceCondition {
     Offline,
-    /// A query wants it.
+    /// The device matches a query.
     Matches(Query),
     /// The latest value of a metric is beyond a bound.
     Metric {
-        /// Which.
         name: String,
-        /// Which values are wrong.
         bound: Bound,
-        /// An older value says nothing.
+        /// Older values are ignored.
         max_age: Duration,
     },
-    /// It has not reported a metric for some time.
+    /// The device has not reported a metric for `silent_for`.
     Absent {
-        /// Which.
         name: String,
-        /// For how long.
         silent_for: Duration,
     },
 }
 
-/// What one device counts for.
+/// The result of evaluating one device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Nothing is wrong.
-    Fine,
-    /// It makes no alert fire, and lets none resolve.
-    Unsure,
-    /// It is concerned.
+pub enum DeviceVerdict {
+    Healthy,
+    /// The device neither fires an alert nor lets one resolve.
+    Uncertain,
     Affected,
-    /// It is concerned, because the cluster lost or ended its connection.
-    AffectedByUs,
-    /// It belongs to an open alert and has no recent value, so that alert cannot resolve.
+    /// Affected because the cluster lost or closed the connection.
+    AffectedByCluster,
+    /// The device belongs to an open alert and has no recent value, so the alert cannot resolve.
     NoData,
-    /// It does not send the metric, and is not part of the total.
+    /// The device does not send the metric and is excluded from the total.
     Uncounted,
 }
 
 /// The state of a device, apart from its latest value.
 #[derive(Clone, Copy, Debug)]
-pub struct History {
-    /// How long the owner has received values. It knows no older ones.
+pub struct MetricContext {
+    /// Time since the shard owner started to receive values. It has no older ones.
     pub listened: Duration,
     /// Whether the device belongs to an open alert of the rule.
     pub is_tracked: bool,
@@ -92,9 +85,13 @@ pub struct History {
     pub was_online: bool,
 }
 
-impl Verdict {
-    /// Of a device's presence. `flapping_for` is the time since the last change of one that comes and goes too often.
-    pub fn of_presence(presence: Presence, reason: Reason, flapping_for: Option<Duration>) -> Self {
+impl DeviceVerdict {
+    /// Evaluates presence. `flapping_for` is the time since a flapping device's last change.
+    pub fn from_presence(
+        presence: Presence,
+        reason: Reason,
+        flapping_for: Option<Duration>,
+    ) -> Self {
         let is_ours = matches!(
             reason,
             Reason::GatewayLost
@@ -103,20 +100,19 @@ impl Verdict {
                 )
         );
         match presence {
-            Presence::Never | Presence::Online => Self::Fine,
-            // Its gateway is gone, and it has its grace to come back through another.
-            Presence::Stale => Self::Unsure,
+            Presence::Never | Presence::Online => Self::Healthy,
+            // The gateway failed, and the device can reconnect to another within the grace period.
+            Presence::Stale => Self::Uncertain,
             Presence::Offline if flapping_for.is_some_and(|time| time < FLAPPING_GRACE) => {
-                Self::Fine
+                Self::Healthy
             },
-            Presence::Offline if is_ours => Self::AffectedByUs,
+            Presence::Offline if is_ours => Self::AffectedByCluster,
             Presence::Offline => Self::Affected,
         }
     }
 }
 
-impl Concern {
-    /// The metric that it is about.
+impl DeviceCondition {
     pub fn metric(&self) -> Option<&str> {
         match self {
             Self::Metric { name, .. } | Self::Absent { name, .. } => Some(name),
@@ -124,7 +120,7 @@ impl Concern {
         }
     }
 
-    /// How long a value of the metric stays recent.
+    /// Returns the time for which a metric value counts as recent.
     pub const fn window(&self) -> Duration {
         match self {
             Self::Metric { max_age, .. } => *max_age,
@@ -134,37 +130,39 @@ impl Concern {
     }
 
     /// Evaluates a device's latest value and its arrival time.
-    pub fn judge_latest(
+    pub fn evaluate_latest(
         &self,
         latest: Option<Latest>,
-        history: History,
+        history: MetricContext,
         now: Timestamp,
-    ) -> Verdict {
+    ) -> DeviceVerdict {
         let window = self.window();
         let bound = match self {
             Self::Metric { bound, .. } => Some(bound),
             Self::Absent { .. } => None,
-            Self::Offline | Self::Matches(_) => return Verdict::Fine,
+            Self::Offline | Self::Matches(_) => return DeviceVerdict::Healthy,
         };
         let is_old = latest.map_or(history.listened >= window, |latest| {
             now.since(latest.at) >= window
         });
         let is_expected = latest.is_some() || history.is_tracked || history.was_online;
         match (latest, bound) {
-            _ if !is_expected => Verdict::Uncounted,
-            (_, None) if is_old => Verdict::Affected,
-            (Some(_), None) => Verdict::Fine,
-            (Some(latest), Some(bound)) if !is_old => bound.judge(latest.value, history.is_tracked),
-            _ if history.is_tracked => Verdict::NoData,
-            (None, Some(_)) if is_old => Verdict::Uncounted,
-            _ => Verdict::Fine,
+            _ if !is_expected => DeviceVerdict::Uncounted,
+            (_, None) if is_old => DeviceVerdict::Affected,
+            (Some(_), None) => DeviceVerdict::Healthy,
+            (Some(latest), Some(bound)) if !is_old => {
+                bound.evaluate(latest.value, history.is_tracked)
+            },
+            _ if history.is_tracked => DeviceVerdict::NoData,
+            (None, Some(_)) if is_old => DeviceVerdict::Uncounted,
+            _ => DeviceVerdict::Healthy,
         }
     }
 }
 
 impl Bound {
     /// The clear threshold applies only to a device that has crossed the limit.
-    fn judge(self, value: f64, has_crossed: bool) -> Verdict {
+    fn evaluate(self, value: f64, has_crossed: bool) -> DeviceVerdict {
         let is_beyond = |limit| {
             if self.is_upper {
                 value > limit
@@ -173,9 +171,9 @@ impl Bound {
             }
         };
         match (is_beyond(self.limit), has_crossed && is_beyond(self.clear)) {
-            (true, _) => Verdict::Affected,
-            (false, true) => Verdict::Unsure,
-            (false, false) => Verdict::Fine,
+            (true, _) => DeviceVerdict::Affected,
+            (false, true) => DeviceVerdict::Uncertain,
+            (false, false) => DeviceVerdict::Healthy,
         }
     }
 }
@@ -185,10 +183,10 @@ impl Probe {
     /// online.
     pub fn count(
         &self,
-        device: &Known<'_>,
+        device: &QueryableDevice<'_>,
         (by, now): (Option<&Field>, Timestamp),
-        by_value: impl FnOnce(bool) -> Verdict,
-        groups: &mut Groups,
+        by_value: impl FnOnce(bool) -> DeviceVerdict,
+        groups: &mut GroupCounts,
     ) {
         let record = device.record;
         let is_among = self
@@ -201,23 +199,23 @@ impl Probe {
             return;
         }
         let verdict = match &self.concern {
-            Concern::Offline => {
+            DeviceCondition::Offline => {
                 let changed = record.connection_changed().filter(|_| device.flapping);
                 let flapping_for = changed.map(|at| now.since(at));
-                Verdict::of_presence(record.presence, record.reason, flapping_for)
+                DeviceVerdict::from_presence(record.presence, record.reason, flapping_for)
             },
-            Concern::Matches(query) if query.matches(device) => Verdict::Affected,
-            Concern::Matches(_) => Verdict::Fine,
-            Concern::Metric { .. } | Concern::Absent { .. } => {
-                by_value(Condition::of(record, device.flapping).was_online_here())
+            DeviceCondition::Matches(query) if query.matches(device) => DeviceVerdict::Affected,
+            DeviceCondition::Matches(_) => DeviceVerdict::Healthy,
+            DeviceCondition::Metric { .. } | DeviceCondition::Absent { .. } => {
+                by_value(StatusFlags::from_record(record, device.flapping).was_online_here())
             },
         };
-        if verdict == Verdict::Uncounted {
+        if verdict == DeviceVerdict::Uncounted {
             return;
         }
         let mut add = |value: Value<'_>| {
-            groups.add(value, GroupCount::of_one(device.id, verdict));
-            groups.name(value, device.id, verdict);
+            groups.add(value, GroupCount::for_device(device.id, verdict));
+            groups.report_device(value, device.id, verdict);
             false
         };
         match by {
@@ -227,29 +225,31 @@ impl Probe {
     }
 }
 
-/// The devices of one group.
+/// The device counts of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupCount {
-    /// All that count.
+    /// All counted devices.
     pub population: u64,
-    /// Those that are concerned.
     pub affected: u64,
-    /// Those among these whose connection the cluster lost or ended.
+    /// Affected devices whose connection the cluster lost or closed.
     pub by_us: u64,
-    /// Those that may be concerned.
+    /// Devices that may be affected.
     pub unsure: u64,
-    /// A few that are concerned.
+    /// A sample of the affected devices.
     pub examples: Vec<String>,
 }
 
 impl GroupCount {
-    fn of_one(device: &str, verdict: Verdict) -> Self {
-        let is_affected = matches!(verdict, Verdict::Affected | Verdict::AffectedByUs);
+    fn for_device(device: &str, verdict: DeviceVerdict) -> Self {
+        let is_affected = matches!(
+            verdict,
+            DeviceVerdict::Affected | DeviceVerdict::AffectedByCluster
+        );
         Self {
             population: 1,
             affected: is_affected.into(),
-            by_us: (verdict == Verdict::AffectedByUs).into(),
-            unsure: matches!(verdict, Verdict::Unsure | Verdict::NoData).into(),
+            by_us: (verdict == DeviceVerdict::AffectedByCluster).into(),
+            unsure: matches!(verdict, DeviceVerdict::Uncertain | DeviceVerdict::NoData).into(),
             examples: Vec::from_iter(is_affected.then(|| device.to_owned())),
         }
     }
@@ -266,22 +266,21 @@ impl AddAssign for GroupCount {
     }
 }
 
-/// Counts by the value that makes a group; the empty one if devices are not grouped.
+/// Device counts by group value. The key is empty if the rule does not group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Groups {
-    /// The groups.
+pub struct GroupCounts {
     pub counts: BTreeMap<String, GroupCount>,
-    /// There were more than [`GROUPS_MAX`], so that no count can be trusted.
+    /// There were more than [`GROUPS_MAX`] groups, so the counts are unreliable.
     pub is_cut: bool,
     /// The devices of the rule's open alerts. `None` if devices are not to be named: release 0.2 only counts.
     #[serde(skip)]
     pub tracked: Option<Arc<BTreeSet<String>>>,
     /// The tracked devices that have not recovered, and other affected devices. They travel beside the counts.
     #[serde(skip)]
-    pub named: Named,
+    pub named: ReportedDevices,
 }
 
-impl Groups {
+impl GroupCounts {
     /// Empty counts that also name devices.
     pub fn tracking(tracked: Arc<BTreeSet<String>>) -> Self {
         Self {
@@ -291,8 +290,15 @@ impl Groups {
     }
 
     /// Names a device in the group of a value. Returns whether that group has room for more.
-    pub(crate) fn name(&mut self, value: Value<'_>, device: &str, verdict: Verdict) -> bool {
-        let (Some(tracked), Some(standing)) = (&self.tracked, Standing::of(verdict)) else {
+    pub(crate) fn report_device(
+        &mut self,
+        value: Value<'_>,
+        device: &str,
+        verdict: DeviceVerdict,
+    ) -> bool {
+        let (Some(tracked), Some(standing)) =
+            (&self.tracked, AlertDeviceState::from_verdict(verdict))
+        else {
             return false;
         };
         let (named, is_tracked) = ((device, standing), tracked.contains(device));
@@ -312,7 +318,7 @@ impl Groups {
         }
     }
 
-    /// Whether the group of a value names as many devices as it can.
+    /// Returns whether the group already has the maximum number of examples.
     pub fn has_examples(&self, value: Value<'_>) -> bool {
         let Value::Text(text) = value else {
             return false;
@@ -332,7 +338,7 @@ impl Groups {
     }
 }
 
-impl AddAssign for Groups {
+impl AddAssign for GroupCounts {
     fn add_assign(&mut self, other: Self) {
         self.is_cut = self.is_cut.max(other.is_cut);
         self.named.merge(other.named);

@@ -1,41 +1,40 @@
-//! One alert, from the first breach to its end.
+//! The record of one alert, from the first breach to its resolution.
 //!
-//! Made for storage formats without names: fields and variants are only ever added at the end, with a new format.
+//! The storage format is positional: only append fields and variants, and add a new format version
+//! when you do.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Condition, Event, Evidence, Rule, Severity, Silence, delivery::Notice, finding::one_line,
+    Condition, Event, Evidence, Rule, Severity, Silence, delivery::NotificationState,
+    finding::one_line,
 };
 use crate::{
-    access::Reach,
+    access::AccessScope,
     ids::Name,
-    query::{Facts, Field, Query, Value},
+    query::{Field, FieldValues, Query, Value},
     time::Timestamp,
 };
 
-/// Transitions of an alert that are remembered: the first two, and the latest.
+/// Maximum timeline length. The first two transitions and the latest ones are kept.
 const TIMELINE_MAX: usize = 20;
 
-/// Where an alert stands.
+/// The state of an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
-    /// The condition holds, and has not for long enough.
+    /// The condition holds, but the hold time has not elapsed.
     Pending,
-    /// Somebody has to see to it.
     Firing,
-    /// Somebody does: nobody is reminded.
+    /// A user is handling the alert. No reminders are sent.
     Acknowledged,
-    /// A silence keeps it quiet.
+    /// A silence suppresses notifications.
     Silenced,
-    /// It is over.
     Resolved,
 }
 
 impl State {
-    /// Every state.
     pub const ALL: [Self; 5] = [
         Self::Pending,
         Self::Firing,
@@ -44,7 +43,7 @@ impl State {
         Self::Resolved,
     ];
 
-    /// The word of the API.
+    /// Returns the name used in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending",
@@ -56,66 +55,60 @@ impl State {
     }
 }
 
-/// One step of an alert.
+/// A timeline entry of an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transition {
-    /// When.
     pub at: Timestamp,
-    /// The state that it led to.
+    /// The new state.
     pub state: State,
-    /// Who did it, if somebody did.
+    /// The user who caused the transition, if any.
     pub by: Option<String>,
-    /// What was found, or said.
+    /// The finding's summary or the user's comment.
     pub detail: Option<String>,
 }
 
-/// What an alert is about, as far as rights ask.
+/// The subject of an alert, for authorization.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Subject {
     /// Nodes, rollouts, streams or sinks.
     Cluster,
-    /// The devices of a query as it was written; all without one.
+    /// The devices that match this query text, or all devices.
     Devices(Option<String>),
 }
 
-/// One cause that somebody should know of.
+/// An alert of one rule for one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
-    /// Its number, never used again.
+    /// Never reused.
     pub id: u64,
-    /// Its rule.
     pub rule: Name,
-    /// What its groups are values of: a field of devices, `rollout`, `stream` or `sink`.
+    /// The grouping key: a device field, `rollout`, `stream`, `sink` or `site`.
     pub by: Option<String>,
-    /// Its group; empty if the rule has one only.
+    /// Empty if the rule has only one group.
     pub group: String,
     subject: Subject,
-    /// How urgent it is.
     pub severity: Severity,
-    /// What its rule says of it.
+    /// Copied from the rule.
     pub description: Option<String>,
-    /// What was found last.
+    /// The latest finding.
     pub evidence: Evidence,
-    /// The last evaluation could not see everything.
+    /// The last evaluation had incomplete data.
     pub is_incomplete: bool,
-    /// Since when the condition holds.
+    /// The time of the first breach.
     pub since: Timestamp,
-    /// When it fired.
     pub fired_at: Option<Timestamp>,
-    /// When it resolved.
     pub resolved_at: Option<Timestamp>,
-    /// Who sees to it.
     pub acknowledged_by: Option<String>,
-    /// The silence that keeps it quiet.
+    /// The name of the active silence.
     pub silenced_by: Option<Name>,
-    /// What happened, the oldest first.
+    /// Oldest first.
     pub timeline: Vec<Transition>,
-    /// What each channel has been told of it, or has to be.
-    pub(super) notices: BTreeMap<Name, Notice>,
+    /// The notification state per channel.
+    pub(super) notices: BTreeMap<Name, NotificationState>,
 }
 
 impl Alert {
-    /// A pending one.
+    /// Creates a pending alert.
     pub(super) fn new(id: u64, rule: &Rule, group: String, now: Timestamp) -> Self {
         let (by, subject) = rule.condition.grouping();
         let mut alert = Self {
@@ -136,11 +129,10 @@ impl Alert {
             timeline: Vec::new(),
             notices: BTreeMap::new(),
         };
-        alert.note(State::Pending, None, None, now);
+        alert.record_transition(State::Pending, None, None, now);
         alert
     }
 
-    /// Where it stands.
     pub const fn state(&self) -> State {
         if self.resolved_at.is_some() {
             State::Resolved
@@ -155,19 +147,19 @@ impl Alert {
         }
     }
 
-    /// Whether it is not over.
+    /// Returns whether the alert is unresolved.
     pub const fn is_open(&self) -> bool {
         self.resolved_at.is_none()
     }
 
-    /// Whether a right reaches to all the devices that it counts. Who is there for some devices may look at alerts of the
-    /// cluster, as at the cluster itself, and change none.
-    pub fn is_within(&self, reach: &Reach, is_change: bool) -> bool {
+    /// Returns whether a scope covers all devices that the alert counts. A caller with a device
+    /// scope can read cluster alerts, as it can read the cluster status, but cannot change them.
+    pub fn is_within(&self, reach: &AccessScope, is_change: bool) -> bool {
         match (reach, &self.subject) {
-            (Reach::Nothing, _) => false,
-            (Reach::Everything, _) => true,
-            (Reach::Devices(_), Subject::Cluster) => !is_change,
-            (Reach::Devices(theirs), Subject::Devices(counted)) => {
+            (AccessScope::Nothing, _) => false,
+            (AccessScope::Everything, _) => true,
+            (AccessScope::Devices(_), Subject::Cluster) => !is_change,
+            (AccessScope::Devices(theirs), Subject::Devices(counted)) => {
                 counted.as_deref() == Some(theirs.as_str()) || self.is_group_of(theirs)
             },
         }
@@ -175,17 +167,17 @@ impl Alert {
 
     fn is_group_of(&self, theirs: &Query) -> bool {
         let field = self.by.as_deref().and_then(|by| Field::parse(by).ok());
-        field.is_some_and(|field| theirs.matches(&Member(field, &self.group)))
+        field.is_some_and(|field| theirs.matches(&AnyDeviceInGroup(field, &self.group)))
     }
 
-    /// Whether the rule still counts what it counted when this began.
-    pub(super) fn fits(&self, rule: &Rule) -> bool {
+    /// Returns whether the rule still has the subject and grouping that the alert started with.
+    pub(super) fn matches_rule(&self, rule: &Rule) -> bool {
         let (by, subject) = rule.condition.grouping();
         self.by == by && self.subject == subject
     }
 
     /// Adds a step to the timeline.
-    pub(super) fn note(
+    pub(super) fn record_transition(
         &mut self,
         state: State,
         by: Option<&str>,
@@ -209,17 +201,19 @@ impl Alert {
     pub(super) fn fire_again(&mut self, now: Timestamp) {
         self.acknowledged_by = None;
         let detail = format!("more devices are affected: {}", self.evidence.summary);
-        self.note(self.state(), None, Some(&detail), now);
+        self.record_transition(self.state(), None, Some(&detail), now);
         if self.state() == State::Firing {
             let told = self.notices.values_mut();
-            for notice in told.filter(|notice| !matches!(notice, Notice::Due(Event::Firing, _))) {
-                *notice = Notice::Due(Event::Firing, now);
+            for notice in
+                told.filter(|notice| !matches!(notice, NotificationState::Due(Event::Firing, _)))
+            {
+                *notice = NotificationState::Due(Event::Firing, now);
             }
         }
     }
 
     /// Applies the longest matching silence. Returns whether the silence changed.
-    pub(super) fn follow(&mut self, silences: &[Silence], now: Timestamp) -> bool {
+    pub(super) fn apply_silences(&mut self, silences: &[Silence], now: Timestamp) -> bool {
         let muting = silences.iter().filter(|silence| silence.mutes(self, now));
         let silence = muting.max_by_key(|silence| silence.ends_at);
         if self.silenced_by.as_ref() == silence.map(|silence| &silence.name) {
@@ -241,14 +235,14 @@ impl Alert {
             },
         );
         let by = silence.map(|silence| silence.by.as_str());
-        self.note(self.state(), by, Some(&detail), now);
+        self.record_transition(self.state(), by, Some(&detail), now);
         if self.state() == State::Firing {
-            // Whoever silenced it for two hours expects to hear of it then.
+            // Send a reminder when the silence ends.
             let told = self
                 .notices
                 .values_mut()
-                .filter(|notice| matches!(notice, Notice::Told(_)));
-            told.for_each(|notice| *notice = Notice::Due(Event::Reminder, now));
+                .filter(|notice| matches!(notice, NotificationState::Told(_)));
+            told.for_each(|notice| *notice = NotificationState::Due(Event::Reminder, now));
         }
         true
     }
@@ -272,15 +266,15 @@ impl Condition {
     }
 }
 
-/// Any device of a group: nothing else is known of it.
-struct Member<'a>(Field, &'a str);
+/// A hypothetical device of which only the group value is known.
+struct AnyDeviceInGroup<'a>(Field, &'a str);
 
-impl Facts for Member<'_> {
+impl FieldValues for AnyDeviceInGroup<'_> {
     fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
         if *field != self.0 {
             return None;
         }
-        // A device may have other values of such a field beside this one.
+        // These fields are multi-valued, so another value could still match.
         let has_many = matches!(field, Field::Group | Field::Fact(_));
         let holds = passes(Value::Text(self.1));
         (holds || !has_many).then_some(holds)

@@ -1,49 +1,45 @@
-//! What people want to be told of. `catalog/alert_rule.rs` reads it from a spec.
+//! Alert rules. `catalog/alert_rule.rs` parses them from specs.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Concern;
+use super::DeviceCondition;
 use crate::{ids::Name, query::Query};
 
-/// An alert rule as the catalog has it now.
+/// A parsed alert rule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rule {
-    /// Its name.
     pub name: Name,
-    /// For whoever is notified: what it means, and what to do.
+    /// Explains to the recipient what the alert means and what to do.
     pub description: Option<String>,
-    /// What is looked at.
     pub condition: Condition,
-    /// How long the condition has to hold before an alert fires.
+    /// Time for which the condition must hold before an alert fires.
     pub hold: Duration,
-    /// Between two evaluations.
+    /// Evaluation interval.
     pub every: Duration,
-    /// How urgent its alerts are.
     pub severity: Severity,
-    /// Who is notified; if none is named, every channel that takes all rules.
+    /// The channels to notify. If empty, all channels that accept every rule.
     pub channels: Vec<Name>,
-    /// It is not evaluated.
     pub is_disabled: bool,
 }
 
-/// How urgent an alert is. The order is part of the format on disk.
+/// The severity of an alert. The variant order is part of the storage format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Severity {
-    /// Good to know.
+    /// Needs no action.
     Info,
-    /// Somebody should look today.
+    /// Needs attention today.
     Warning,
-    /// Somebody has to look now.
+    /// Needs attention immediately.
     Critical,
 }
 
 impl Severity {
-    /// Every one, the least first.
+    /// In ascending order.
     pub const ALL: [Self; 3] = [Self::Info, Self::Warning, Self::Critical];
 
-    /// The word of the API.
+    /// Returns the name used in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Info => "info",
@@ -53,48 +49,47 @@ impl Severity {
     }
 }
 
-/// What a rule looks at.
+/// The condition that a rule monitors.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Condition {
-    /// Too many devices of a group are in some way.
+    /// Too many devices of a group are affected.
     Devices(Box<DeviceRule>),
-    /// A stream has had no message for so long.
+    /// A stream has received no message for this duration.
     Stream(Name, Duration),
-    /// A rollout stopped by itself.
+    /// A rollout was paused or aborted automatically.
     Rollout,
-    /// Certificates of devices end within this time.
+    /// Device certificates expire within this duration.
     Certificate(Duration),
-    /// Nodes are not well, or shards have no owner.
+    /// Nodes are unhealthy, or shards have no owner.
     Node,
-    /// A sink fails, drops, or is further behind than this.
+    /// A sink fails, drops records, or lags by more than this duration.
     Sink(Duration),
-    /// The link of a site is silent, or further behind than this.
+    /// A site link is silent, or lags by more than this duration.
     Site(Duration),
 }
 
-/// A condition on a number or a share of devices.
+/// A condition on the number or fraction of affected devices.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DeviceRule {
-    /// Which devices are counted; all, if it is absent.
+    /// The devices to count. Default: all.
     pub devices: Option<Query>,
-    /// The field whose values make the groups; one group, if it is absent.
+    /// The field to group by. Default: a single group.
     pub by: Option<String>,
-    /// What is wrong with a device.
-    pub concern: Concern,
-    /// It fires with more than this.
+    /// The condition that makes a device affected.
+    pub concern: DeviceCondition,
+    /// The alert fires above this threshold.
     pub above: Threshold,
-    /// It resolves with this, or less.
+    /// The alert resolves at or below this threshold.
     pub clear: Threshold,
     /// No alert begins in a group with fewer devices.
     pub min_devices: u64,
 }
 
-/// A number or a share of devices.
+/// A number or fraction of devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Threshold {
-    /// So many.
     Devices(u64),
-    /// So many in a million. Whole numbers, so that 10 of 100 is 10 % and not a hair more.
+    /// Parts per million. An integer, so that 10 of 100 is exactly 10%.
     Millionths(u64),
 }
 
@@ -110,13 +105,13 @@ impl Threshold {
     }
 }
 
-/// The values of a metric that are wrong, and those that are right again.
+/// A metric threshold with hysteresis.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Bound {
-    /// Whether values above the limit are wrong; otherwise those below it.
+    /// `true` if values above the limit breach it, `false` if values below do.
     pub is_upper: bool,
-    /// The last value that is not wrong.
+    /// The last value that does not breach.
     pub limit: f64,
-    /// The first value that is right again.
+    /// The value at which a device recovers.
     pub clear: f64,
 }

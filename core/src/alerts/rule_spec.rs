@@ -1,26 +1,26 @@
-//! An alert rule as a resource, and the rules that are there without one.
+//! Alert rule resources and the built-in rules.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    probe::Concern,
+    probe::DeviceCondition,
     rule::{Bound, Condition, DeviceRule, Rule, Severity, Threshold},
 };
 use crate::{
     ids::Name,
-    json::{Json, Members},
+    json::{Json, JsonObject},
     query::{Field, Query, spec::query},
-    resource::{Catalog, Fault, Kind, Resource, Spec, Use},
+    resource::{Catalog, InvalidField, Kind, Resource, ResourceRef, Spec},
     time::parse_span,
 };
 
-/// Most rules: each asks all owners every few seconds.
-pub(crate) const ALL_MAX: usize = 200;
+/// Bounds the load: each rule queries all shard owners every few seconds.
+pub(crate) const RULES_MAX: usize = 200;
 const CHANNELS_MAX: usize = 20;
-/// Longest name of a metric, as reports have them.
+/// Maximum length of a metric name, as in reports.
 const METRIC_BYTES_MAX: usize = 128;
 
-const OF_ALL: [&str; 7] = [
+const COMMON_FIELDS: [&str; 7] = [
     "type",
     "description",
     "for",
@@ -29,8 +29,8 @@ const OF_ALL: [&str; 7] = [
     "channels",
     "disabled",
 ];
-const OF_DEVICES: [&str; 5] = ["devices", "by", "above", "clear", "min_devices"];
-const OF_SOME: [&str; 10] = [
+const DEVICE_RULE_FIELDS: [&str; 5] = ["devices", "by", "above", "clear", "min_devices"];
+const TYPE_SPECIFIC_FIELDS: [&str; 10] = [
     "match",
     "metric",
     "value_above",
@@ -44,7 +44,7 @@ const OF_SOME: [&str; 10] = [
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Type {
+enum RuleType {
     Offline,
     Query,
     Metric,
@@ -57,8 +57,8 @@ enum Type {
     Site,
 }
 
-impl Type {
-    const WORDS: [(&str, Self); 10] = [
+impl RuleType {
+    const NAMES: [(&str, Self); 10] = [
         ("offline", Self::Offline),
         ("query", Self::Query),
         ("metric", Self::Metric),
@@ -71,9 +71,9 @@ impl Type {
         ("site", Self::Site),
     ];
 
-    /// Its members beside those of all rules.
-    fn members(self) -> Vec<&'static str> {
-        let of_devices = |own: &[&'static str]| [&OF_DEVICES, own].concat();
+    /// Returns the fields specific to this type.
+    fn fields(self) -> Vec<&'static str> {
+        let of_devices = |own: &[&'static str]| [&DEVICE_RULE_FIELDS, own].concat();
         match self {
             Self::Offline => of_devices(&[]),
             Self::Query => of_devices(&["match"]),
@@ -92,8 +92,8 @@ impl Type {
         }
     }
 
-    /// The more an evaluation costs, the rarer it is.
-    const fn every(self) -> Duration {
+    /// Returns the default evaluation interval, which is longer for expensive rules.
+    const fn default_interval(self) -> Duration {
         Duration::from_secs(match self {
             Self::Offline | Self::Query | Self::Rollout => 2,
             Self::Metric | Self::Absent | Self::Stream | Self::Node | Self::Sink | Self::Site => 15,
@@ -103,25 +103,24 @@ impl Type {
 }
 
 impl Catalog {
-    /// The alert rules that are switched on.
+    /// Returns the enabled alert rules.
     pub fn alert_rules(&self) -> BTreeMap<Name, Rule> {
         let all = self.list(Kind::AlertRule, None);
-        let read = all.filter_map(|(name, resource)| Rule::of(name, resource));
+        let read = all.filter_map(|(name, resource)| Rule::from_resource(name, resource));
         let on = read.filter(|rule| !rule.is_disabled);
         on.map(|rule| (rule.name.clone(), rule)).collect()
     }
 }
 
 impl Rule {
-    /// The rule that a resource is.
-    pub fn of(name: &Name, resource: &Resource) -> Option<Self> {
-        read(name, &Spec::new(&resource.members())).ok()
+    pub fn from_resource(name: &Name, resource: &Resource) -> Option<Self> {
+        read(name, &Spec::new(&resource.fields())).ok()
     }
 }
 
-pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
+pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
     let channels = read(name, spec)?.channels.into_iter().enumerate();
-    let uses = channels.map(|(at, name)| Use {
+    let uses = channels.map(|(at, name)| ResourceRef {
         kind: Kind::Channel,
         name,
         pointer: format!("{}/{at}", spec.pointer("channels")),
@@ -130,11 +129,15 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
 }
 
 /// Rejects a silence or a rollout that names a missing rule.
-pub(crate) fn check_named(catalog: &Catalog, kind: Kind, wanted: &Members) -> Result<(), Fault> {
+pub(crate) fn check_rule_references(
+    catalog: &Catalog,
+    kind: Kind,
+    wanted: &JsonObject,
+) -> Result<(), InvalidField> {
     let spec = Spec::new(wanted);
     let check = |spec: &Spec<'_>, member, name: Name| match catalog.get(Kind::AlertRule, &name) {
         Some(_) => Ok(()),
-        None => Err(spec.fault(member, format!("there is no alert-rule `{name}`"))),
+        None => Err(spec.error(member, format!("there is no alert-rule `{name}`"))),
     };
     if kind == Kind::Silence {
         return spec
@@ -152,19 +155,28 @@ pub(crate) fn check_named(catalog: &Catalog, kind: Kind, wanted: &Members) -> Re
     Ok(())
 }
 
-fn read(name: &Name, spec: &Spec<'_>) -> Result<Rule, Fault> {
-    spec.only(&[&OF_ALL[..], &OF_DEVICES, &OF_SOME].concat())?;
-    let kind = spec.needed("type", |spec, member| spec.choice(member, &Type::WORDS))?;
-    spec.only_of_type(&OF_ALL, &kind.members())?;
-    let every = spec.span("every")?.unwrap_or_else(|| kind.every());
+fn read(name: &Name, spec: &Spec<'_>) -> Result<Rule, InvalidField> {
+    spec.deny_unknown_fields(
+        &[
+            &COMMON_FIELDS[..],
+            &DEVICE_RULE_FIELDS,
+            &TYPE_SPECIFIC_FIELDS,
+        ]
+        .concat(),
+    )?;
+    let kind = spec.required("type", |spec, member| spec.choice(member, &RuleType::NAMES))?;
+    spec.deny_fields_of_other_types(&COMMON_FIELDS, &kind.fields())?;
+    let every = spec
+        .duration("every")?
+        .unwrap_or_else(|| kind.default_interval());
     if every < Duration::from_secs(1) {
-        return Err(spec.fault("every", "must be `1s` or more"));
+        return Err(spec.error("every", "must be `1s` or more"));
     }
     Ok(Rule {
         name: name.clone(),
         description: spec.text("description")?.map(str::to_owned),
         condition: condition(kind, spec)?,
-        hold: spec.span_or_zero("for")?.unwrap_or_default(),
+        hold: spec.duration_or_zero("for")?.unwrap_or_default(),
         every,
         severity: severity(spec, "severity")?.unwrap_or(Severity::Warning),
         channels: spec.names("channels", CHANNELS_MAX)?,
@@ -172,45 +184,45 @@ fn read(name: &Name, spec: &Spec<'_>) -> Result<Rule, Fault> {
     })
 }
 
-fn condition(kind: Type, spec: &Spec<'_>) -> Result<Condition, Fault> {
-    let span = |member, usual| Ok::<_, Fault>(spec.span(member)?.unwrap_or(usual));
+fn condition(kind: RuleType, spec: &Spec<'_>) -> Result<Condition, InvalidField> {
+    let span = |member, usual| Ok::<_, InvalidField>(spec.duration(member)?.unwrap_or(usual));
     let metric = || {
         let name = spec
             .text_up_to("metric", METRIC_BYTES_MAX)?
             .map(str::to_owned);
-        name.ok_or_else(|| spec.fault("metric", "is required"))
+        name.ok_or_else(|| spec.error("metric", "is required"))
     };
     let concern = match kind {
-        Type::Offline => Concern::Offline,
-        Type::Query => Concern::Matches(spec.needed("match", query)?),
-        Type::Metric => Concern::Metric {
+        RuleType::Offline => DeviceCondition::Offline,
+        RuleType::Query => DeviceCondition::Matches(spec.required("match", query)?),
+        RuleType::Metric => DeviceCondition::Metric {
             name: metric()?,
             bound: bound(spec)?,
             max_age: span("max_age", Duration::from_hours(1))?,
         },
-        Type::Absent => Concern::Absent {
+        RuleType::Absent => DeviceCondition::Absent {
             name: metric()?,
-            silent_for: spec.needed("silent_for", Spec::span)?,
+            silent_for: spec.required("silent_for", Spec::duration)?,
         },
-        Type::Stream => {
-            let stream = spec.needed("stream", Spec::name)?;
+        RuleType::Stream => {
+            let stream = spec.required("stream", Spec::name)?;
             return Ok(Condition::Stream(
                 stream,
-                spec.needed("silent_for", Spec::span)?,
+                spec.required("silent_for", Spec::duration)?,
             ));
         },
-        Type::Rollout => return Ok(Condition::Rollout),
-        Type::Certificate => {
+        RuleType::Rollout => return Ok(Condition::Rollout),
+        RuleType::Certificate => {
             return span("within", Duration::from_hours(14 * 24)).map(Condition::Certificate);
         },
-        Type::Node => return Ok(Condition::Node),
-        Type::Sink => return span("max_lag", Duration::from_mins(10)).map(Condition::Sink),
-        Type::Site => return span("max_lag", Duration::from_hours(1)).map(Condition::Site),
+        RuleType::Node => return Ok(Condition::Node),
+        RuleType::Sink => return span("max_lag", Duration::from_mins(10)).map(Condition::Sink),
+        RuleType::Site => return span("max_lag", Duration::from_hours(1)).map(Condition::Site),
     };
     Ok(Condition::Devices(Box::new(device_rule(concern, spec)?)))
 }
 
-fn device_rule(concern: Concern, spec: &Spec<'_>) -> Result<DeviceRule, Fault> {
+fn device_rule(concern: DeviceCondition, spec: &Spec<'_>) -> Result<DeviceRule, InvalidField> {
     let above = threshold(spec, "above")?.unwrap_or(Threshold::Devices(0));
     let clear = threshold(spec, "clear")?.unwrap_or(above);
     match (above, clear) {
@@ -218,7 +230,7 @@ fn device_rule(concern: Concern, spec: &Spec<'_>) -> Result<DeviceRule, Fault> {
         | (Threshold::Millionths(above), Threshold::Millionths(clear))
             if clear <= above => {},
         _ => {
-            return Err(spec.fault(
+            return Err(spec.error(
                 "clear",
                 "must have the same unit as `above`, and must not exceed it",
             ));
@@ -226,13 +238,16 @@ fn device_rule(concern: Concern, spec: &Spec<'_>) -> Result<DeviceRule, Fault> {
     }
     let rule = DeviceRule {
         devices: query(spec, "devices")?,
-        by: by(spec)?,
+        by: parse_group_by(spec)?,
         concern,
         above,
         clear,
-        min_devices: spec.whole("min_devices", 1..=u32::MAX)?.unwrap_or(1).into(),
+        min_devices: spec
+            .integer("min_devices", 1..=u32::MAX)?
+            .unwrap_or(1)
+            .into(),
     };
-    if let Some(Err(error)) = rule.query("group").map(|query| Query::stored(&query)) {
+    if let Some(Err(error)) = rule.query("group").map(|query| Query::parse_stored(&query)) {
         let detail = format!(
             "is too long, because an alert adds terms to the query ({}); use a group with this query",
             error.cause
@@ -242,16 +257,16 @@ fn device_rule(concern: Concern, spec: &Spec<'_>) -> Result<DeviceRule, Fault> {
         } else {
             "match"
         };
-        return Err(spec.fault(member, detail));
+        return Err(spec.error(member, detail));
     }
     Ok(rule)
 }
 
-fn by(spec: &Spec<'_>) -> Result<Option<String>, Fault> {
+fn parse_group_by(spec: &Spec<'_>) -> Result<Option<String>, InvalidField> {
     let Some(name) = spec.text("by")? else {
         return Ok(None);
     };
-    let field = Field::parse_grouping(name).map_err(|why| spec.fault("by", why))?;
+    let field = Field::parse_grouping(name).map_err(|why| spec.error("by", why))?;
     let stays = matches!(
         field,
         Field::Type
@@ -265,7 +280,7 @@ fn by(spec: &Spec<'_>) -> Result<Option<String>, Fault> {
     );
     if !stays {
         let detail = "must be a stable field that devices share, like `region`, `site`, `type` or `firmware`";
-        return Err(spec.fault("by", detail));
+        return Err(spec.error("by", detail));
     }
     Ok(Some(name.to_owned()))
 }
@@ -275,33 +290,35 @@ fn by(spec: &Spec<'_>) -> Result<Option<String>, Fault> {
     clippy::cast_sign_loss,
     reason = "a percentage is between 0 and 100"
 )]
-fn threshold(spec: &Spec<'_>, member: &str) -> Result<Option<Threshold>, Fault> {
-    let read = spec.members().get(member).map(|value| {
+fn threshold(spec: &Spec<'_>, member: &str) -> Result<Option<Threshold>, InvalidField> {
+    let read = spec.fields().get(member).map(|value| {
         let threshold = if let Json::Number(number) = value {
             number.as_u64().map(Threshold::Devices)
         } else {
-            let number = value.text().and_then(|text| text.trim().strip_suffix('%'));
+            let number = value
+                .as_str()
+                .and_then(|text| text.trim().strip_suffix('%'));
             let percent = number.and_then(|number| number.trim().replace(',', ".").parse().ok());
             let percent = percent.filter(|percent: &f64| (0.0..100.0).contains(percent));
             percent.map(|percent| Threshold::Millionths((percent * 1e4).round() as u64))
         };
         let detail = "must be a whole number of devices, or a percentage below `100%`, like `10%`";
-        threshold.ok_or_else(|| spec.fault(member, detail))
+        threshold.ok_or_else(|| spec.error(member, detail))
     });
     read.transpose()
 }
 
-fn bound(spec: &Spec<'_>) -> Result<Bound, Fault> {
-    let number = |member| match spec.members().get(member) {
+fn bound(spec: &Spec<'_>) -> Result<Bound, InvalidField> {
+    let number = |member| match spec.fields().get(member) {
         None => Ok(None),
         Some(Json::Number(number)) if number.as_f64().is_finite() => Ok(Some(number.as_f64())),
-        Some(_) => Err(spec.fault(member, "must be a number")),
+        Some(_) => Err(spec.error(member, "must be a number")),
     };
     let (is_upper, limit) = match (number("value_above")?, number("value_below")?) {
         (Some(limit), None) => (true, limit),
         (None, Some(limit)) => (false, limit),
         _ => {
-            return Err(spec.fault(
+            return Err(spec.error(
                 "value_above",
                 "exactly one of `value_above` and `value_below` is required",
             ));
@@ -309,7 +326,7 @@ fn bound(spec: &Spec<'_>) -> Result<Bound, Fault> {
     };
     let clear = number("value_clear")?.unwrap_or(limit);
     if (is_upper && clear > limit) || (!is_upper && clear < limit) {
-        return Err(spec.fault(
+        return Err(spec.error(
             "value_clear",
             "must be a value at which the alert does not fire",
         ));
@@ -321,27 +338,31 @@ fn bound(spec: &Spec<'_>) -> Result<Bound, Fault> {
     })
 }
 
-pub(crate) fn severity(spec: &Spec<'_>, member: &str) -> Result<Option<Severity>, Fault> {
+pub(crate) fn severity(spec: &Spec<'_>, member: &str) -> Result<Option<Severity>, InvalidField> {
     spec.choice(member, &Severity::ALL.map(|one| (one.as_str(), one)))
 }
 
 impl Spec<'_> {
-    /// Refuses members that belong to another `type`.
-    pub(crate) fn only_of_type(&self, of_all: &[&str], own: &[&str]) -> Result<(), Fault> {
-        let mut names = self.members().iter().map(|(name, _)| name.as_ref());
+    /// Rejects fields that belong to another `type`.
+    pub(crate) fn deny_fields_of_other_types(
+        &self,
+        of_all: &[&str],
+        own: &[&str],
+    ) -> Result<(), InvalidField> {
+        let mut names = self.fields().iter().map(|(name, _)| name.as_ref());
         let Some(foreign) = names.find(|name| !of_all.contains(name) && !own.contains(name)) else {
             return Ok(());
         };
         let kind = self.text("type")?.unwrap_or_default();
-        Err(self.fault(foreign, format!("does not apply to the type `{kind}`")))
+        Err(self.error(foreign, format!("does not apply to the type `{kind}`")))
     }
 
-    /// A span of time that may be zero, if it is there.
-    pub(crate) fn span_or_zero(&self, member: &str) -> Result<Option<Duration>, Fault> {
-        let said = self.members().get(member).and_then(Json::text);
+    /// Reads an optional duration that may be zero.
+    pub(crate) fn duration_or_zero(&self, member: &str) -> Result<Option<Duration>, InvalidField> {
+        let said = self.fields().get(member).and_then(Json::as_str);
         match said.and_then(parse_span) {
             Some(span) => Ok(Some(span)),
-            None => self.span(member),
+            None => self.duration(member),
         }
     }
 }

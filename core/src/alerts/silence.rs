@@ -1,42 +1,39 @@
-//! A time in which nobody is to be notified. `catalog/silence.rs` reads it from a spec.
+//! Silences, which suppress notifications for a period. `catalog/silence.rs` parses them from
+//! specs.
 
 use super::Alert;
 use crate::{ids::Name, query::Query, time::Timestamp};
 
-/// A silence, or a window of maintenance.
+/// A silence or a maintenance window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Silence {
-    /// Its name.
     pub name: Name,
-    /// For the alerts of this rule; of all, if it is absent.
+    /// `None` matches all rules.
     pub rule: Option<Name>,
-    /// For the alerts of this group; of all, if it is absent.
+    /// `None` matches all groups.
     pub group: Option<String>,
-    /// With it no alert is silenced: these devices are not counted.
+    /// If set, these devices are excluded from the counts and no alert is silenced.
     pub devices: Option<Query>,
-    /// When it begins; at once, if it is absent.
+    /// `None` starts immediately.
     pub starts_at: Option<Timestamp>,
-    /// When it is over.
     pub ends_at: Timestamp,
-    /// Why.
     pub comment: Option<String>,
-    /// Who made it so.
+    /// The author of the silence.
     pub by: String,
 }
 
 impl Silence {
-    /// Whether it has begun, is not over, and means this rule.
-    pub(super) fn is_for(&self, rule: &Name, now: Timestamp) -> bool {
+    /// Returns whether the silence is active and applies to `rule`.
+    pub(super) fn is_active_for(&self, rule: &Name, now: Timestamp) -> bool {
         self.starts_at.is_none_or(|start| start <= now)
             && now < self.ends_at
             && self.rule.as_ref().is_none_or(|meant| meant == rule)
     }
 
-    /// Whether it keeps an alert quiet now.
     pub(super) fn mutes(&self, alert: &Alert, now: Timestamp) -> bool {
         let is_group = |group: &String| group.to_lowercase() == alert.group.to_lowercase();
         self.devices.is_none()
-            && self.is_for(&alert.rule, now)
+            && self.is_active_for(&alert.rule, now)
             && self.group.as_ref().is_none_or(is_group)
     }
 }

@@ -4,25 +4,24 @@ use super::silence::Silence;
 use crate::{
     ids::Name,
     query::spec::query,
-    resource::{Catalog, Fault, Kind, Resource, Spec},
+    resource::{Catalog, InvalidField, Kind, Resource, Spec},
 };
 
-/// Most silences: every open alert is compared with each.
-pub(crate) const ALL_MAX: usize = 1_000;
+/// Bounds the cost of matching every open alert against every silence.
+pub(crate) const SILENCES_MAX: usize = 1_000;
 
 impl Catalog {
-    /// All silences, those that are over included.
+    /// Returns all silences, including expired ones.
     pub fn silences(&self) -> Vec<Silence> {
         let all = self.list(Kind::Silence, None);
-        all.filter_map(|(name, resource)| Silence::of(name, resource))
+        all.filter_map(|(name, resource)| Silence::from_resource(name, resource))
             .collect()
     }
 }
 
 impl Silence {
-    /// The silence that a resource is.
-    pub fn of(name: &Name, resource: &Resource) -> Option<Self> {
-        let silence = read(name, &Spec::new(&resource.members())).ok()?;
+    pub fn from_resource(name: &Name, resource: &Resource) -> Option<Self> {
+        let silence = read(name, &Spec::new(&resource.fields())).ok()?;
         Some(Self {
             by: resource.changed_by.clone(),
             ..silence
@@ -30,8 +29,8 @@ impl Silence {
     }
 }
 
-pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Silence, Fault> {
-    spec.only(&[
+pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Silence, InvalidField> {
+    spec.deny_unknown_fields(&[
         "rule",
         "group",
         "devices",
@@ -44,16 +43,16 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Silence, Fault> {
         rule: spec.name("rule")?,
         group: spec.text("group")?.map(str::to_owned),
         devices: query(spec, "devices")?,
-        starts_at: spec.moment("starts_at")?,
-        ends_at: spec.needed("ends_at", Spec::moment)?,
+        starts_at: spec.timestamp("starts_at")?,
+        ends_at: spec.required("ends_at", Spec::timestamp)?,
         comment: spec.text("comment")?.map(str::to_owned),
         by: String::new(),
     };
     if silence.starts_at >= Some(silence.ends_at) {
-        return Err(spec.fault("ends_at", "must be after `starts_at`"));
+        return Err(spec.error("ends_at", "must be after `starts_at`"));
     }
     if silence.devices.is_some() && silence.group.is_some() {
-        return Err(spec.fault(
+        return Err(spec.error(
             "group",
             "cannot be combined with `devices`: add the group to that query",
         ));

@@ -1,4 +1,4 @@
-//! All alerts and deliveries, and the state machine that evaluations, silences and people drive.
+//! The state machine of all alerts and deliveries, driven by evaluations, silences and users.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,113 +9,106 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    Alert, Delivery, Evaluation, Event, Finding, Level, Members, Rule, Silence, Standing, State,
-    TRACKED_MAX, members::Sighting,
+    Alert, AlertDeviceState, Delivery, Evaluation, Event, Finding, Level, Rule, Silence, State,
+    TRACKED_MAX, TrackedDevices, members::DeviceObservation,
 };
-use crate::{access::Reach, ids::Name, query::Query, time::Timestamp};
+use crate::{access::AccessScope, ids::Name, query::Query, time::Timestamp};
 
-/// Open alerts of one rule. More groups than this have one cause, which a coarser rule tells.
-const OPEN_OF_RULE_MAX: usize = 200;
-/// Open alerts of all rules. A rule that has none gets its first all the same.
+/// Maximum open alerts per rule. More affected groups have a common cause, which a coarser rule
+/// should report.
+const OPEN_PER_RULE_MAX: usize = 200;
+/// Maximum open alerts in total. A rule can always open its first alert.
 const OPEN_MAX: usize = 1_000;
-/// After a time in which nobody could see a pending alert, it has to hold for this, or for all of a shorter hold. A long hold
-/// that began anew with each restart might never end.
+/// Time for which a pending alert must hold after a gap in evaluation, unless its hold time is
+/// shorter. A long hold that started over at each restart might never complete.
 const HOLD_AFTER_GAP: Duration = Duration::from_mins(1);
-/// An evaluation that is later than this has left such a time.
-const LATE_BY: Duration = Duration::from_secs(5);
-/// Resolved alerts that are kept, and for how long.
+/// An evaluation that is late by more than this counts as a gap.
+const GAP_THRESHOLD: Duration = Duration::from_secs(5);
+/// Maximum number of resolved alerts to retain.
 const RESOLVED_MAX: usize = 1_000;
-pub(super) const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
+pub(super) const HISTORY_RETENTION: Duration = Duration::from_hours(30 * 24);
 
-/// What belongs to no alert and no delivery.
+/// ID counters and rate limiter state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct AlertCounters {
     pub(super) last_alert: u64,
     pub(super) last_delivery: u64,
-    /// When each channel would have sent what it has sent, at its steady rate (the theoretical arrival time of GCRA).
+    /// The GCRA theoretical arrival time of each channel.
     pub(super) paced: BTreeMap<Name, Timestamp>,
 }
 
-/// Where a row is stored. In this order they are written: a crash in between repeats a message, and loses none.
+/// The key of a stored row. Rows are written in this order, so a crash in between can repeat a
+/// message but not lose one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
-    /// The head.
     Head,
-    /// A delivery.
     Delivery(u64),
-    /// An alert.
     Alert(u64),
     /// The devices of an open alert.
     Members(u64),
 }
 
-/// What is stored. The order is part of the format on disk.
+/// A stored row. The variant order is part of the storage format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Row {
-    /// The head.
-    Head(Head),
-    /// A delivery.
+    Head(AlertCounters),
     Delivery(Delivery),
-    /// An alert.
     Alert(Box<Alert>),
-    /// The devices of the open alert with this number. Since release 0.3.
-    Members(u64, Members),
+    /// The devices of the open alert with this ID. Since release 0.3.
+    Members(u64, TrackedDevices),
 }
 
-/// Which alerts or deliveries somebody wants to see. All that is named has to hold.
+/// Filter and pagination for alerts or deliveries. All given conditions must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listing {
-    /// This alert, or the deliveries that tell of it.
+pub struct AlertListQuery {
+    /// This alert, or the deliveries that include it.
     pub alert: Option<u64>,
-    /// Alerts in one of these states; in any, if there are none.
+    /// An empty list matches all states.
     pub states: Vec<State>,
     /// Alerts of this rule, or deliveries of this channel.
     pub name: Option<Name>,
-    /// What somebody may see whose rights are for these devices.
+    /// The caller's device scope.
     pub within: Option<Query>,
-    /// After this one: whether it is open, and its number.
+    /// Pagination cursor: whether the last item was open, and its ID.
     pub after: Option<(bool, u64)>,
-    /// At most so many.
     pub limit: u32,
 }
 
-impl Listing {
-    pub(super) fn reach(&self) -> Reach {
+impl AlertListQuery {
+    pub(super) fn scope(&self) -> AccessScope {
         self.within
             .clone()
-            .map_or(Reach::Everything, Reach::Devices)
+            .map_or(AccessScope::Everything, AccessScope::Devices)
     }
 }
 
-/// Why an alert was not acknowledged. The order is part of the format between nodes.
+/// The variant order is part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum NotAcknowledged {
-    /// There is no such alert.
+pub enum AcknowledgeError {
     #[error("the alert does not exist")]
     NotFound,
-    /// It is pending.
     #[error("cannot acknowledge a pending alert: wait until it fires")]
     Pending,
-    /// It is resolved.
     #[error("cannot acknowledge the alert: it is already resolved")]
     Resolved,
 }
 
-/// Everything that the evaluating node remembers.
+/// The state of the evaluating node.
 #[derive(Debug, Default)]
 pub struct Alerts {
-    pub(super) head: Head,
+    pub(super) head: AlertCounters,
     pub(super) by_id: BTreeMap<u64, Alert>,
     pub(super) deliveries: BTreeMap<u64, Delivery>,
     /// The devices of open alerts.
-    members: BTreeMap<u64, Members>,
-    /// Rows that differ from what is stored. Counts that only move are not worth a commit: the next evaluation has them again.
+    members: BTreeMap<u64, TrackedDevices>,
+    /// Dirty rows. A change of the counts alone is not persisted, because the next evaluation
+    /// recomputes them.
     pub(super) changed: BTreeSet<Key>,
-    /// Since when this node has found each pending alert breached at every look.
+    /// The time since which this node has continuously seen each pending alert breached.
     watched: BTreeMap<u64, Timestamp>,
-    /// Alerts that fired or resolved, for the log of the node.
+    /// Alerts that fired or resolved, to be logged.
     news: Vec<(u64, String)>,
-    /// Of each rule that this node has evaluated: when, and what was missing.
+    /// The time of each rule's last evaluation on this node, and why it was incomplete.
     evaluated: BTreeMap<Name, (Timestamp, Option<String>)>,
 }
 
@@ -131,7 +124,8 @@ impl FromIterator<Row> for Alerts {
             }
         }
         // A crash can fall between the last row of an alert and the deletion of its members.
-        let is_over = |id: &u64, _: &mut Members| !all.by_id.get(id).is_some_and(Alert::is_open);
+        let is_over =
+            |id: &u64, _: &mut TrackedDevices| !all.by_id.get(id).is_some_and(Alert::is_open);
         let over = all.members.extract_if(.., is_over);
         all.changed.extend(over.map(|(id, _)| Key::Members(id)));
         all
@@ -139,7 +133,7 @@ impl FromIterator<Row> for Alerts {
 }
 
 impl Alerts {
-    /// The rows that changed since this was last asked; none for those that are gone.
+    /// Takes the dirty rows. `None` marks a deleted row.
     pub fn take_changes(&mut self) -> Vec<(Key, Option<Row>)> {
         let changed = std::mem::take(&mut self.changed);
         let row = |key| match key {
@@ -154,12 +148,12 @@ impl Alerts {
         changed.into_iter().map(|key| (key, row(key))).collect()
     }
 
-    /// Number and headline of the alerts that fired or resolved since this was last asked.
-    pub fn take_news(&mut self) -> Vec<(u64, String)> {
+    /// Takes the IDs and headlines of the alerts that fired or resolved since the last call.
+    pub fn take_log_events(&mut self) -> Vec<(u64, String)> {
         std::mem::take(&mut self.news)
     }
 
-    /// The alerts that are not over.
+    /// Returns the unresolved alerts.
     pub fn open(&self) -> impl Iterator<Item = &Alert> {
         self.by_id.values().filter(|alert| alert.is_open())
     }
@@ -178,15 +172,15 @@ impl Alerts {
                     .filter(move |_| members.is_none());
                 members
                     .into_iter()
-                    .flat_map(Members::devices)
+                    .flat_map(TrackedDevices::devices)
                     .chain(examples)
             });
         devices.take(TRACKED_MAX).cloned().collect()
     }
 
-    /// Some alerts: the open ones and then the resolved ones, the newest first.
-    pub fn list(&self, listing: &Listing) -> Vec<Alert> {
-        let reach = listing.reach();
+    /// Returns a page of alerts: open before resolved, then newest first.
+    pub fn list(&self, listing: &AlertListQuery) -> Vec<Alert> {
+        let reach = listing.scope();
         let place = |alert: &Alert| (alert.is_open(), alert.id);
         let wanted = self.by_id.values().filter(|alert| {
             listing.alert.is_none_or(|id| id == alert.id)
@@ -201,29 +195,29 @@ impl Alerts {
         page.cloned().collect()
     }
 
-    /// When a rule was last evaluated: this one, or any.
+    /// Returns the time of the last evaluation of `rule`, or of any rule.
     pub fn evaluated_at(&self, rule: Option<&Name>) -> Option<Timestamp> {
         let all = self.evaluated.iter();
         let meant = all.filter(|(name, _)| rule.is_none_or(|rule| rule == *name));
         meant.map(|(_, (at, _))| *at).max()
     }
 
-    /// The rules whose last evaluation could not see everything, and why.
+    /// Returns the rules whose last evaluation was incomplete, with the reason.
     pub fn problems(&self) -> impl Iterator<Item = (&Name, &str)> {
         let all = self.evaluated.iter();
         all.filter_map(|(rule, (_, problem))| Some((rule, problem.as_deref()?)))
     }
 
-    /// Takes in what an evaluation of a rule found.
+    /// Applies the result of a rule evaluation.
     pub fn evaluate(&mut self, rule: &Rule, evaluation: Evaluation, now: Timestamp) {
         let is_complete = evaluation.incomplete.is_none();
         let of_rule = self.open().filter(|alert| alert.rule == rule.name);
         let mut open: BTreeMap<_, _> = of_rule.map(|one| (one.group.clone(), one.id)).collect();
         let room = OPEN_MAX.saturating_sub(self.open().count());
-        let mut room = room.min(OPEN_OF_RULE_MAX.saturating_sub(open.len()));
+        let mut room = room.min(OPEN_PER_RULE_MAX.saturating_sub(open.len()));
         room = room.max(open.is_empty().into());
         let last = self.evaluated_at(Some(&rule.name));
-        if last.is_some_and(|last| now.since(last) > rule.every + LATE_BY) {
+        if last.is_some_and(|last| now.since(last) > rule.every + GAP_THRESHOLD) {
             self.watched
                 .retain(|id, _| !open.values().any(|its| its == id));
         }
@@ -238,13 +232,13 @@ impl Alerts {
                 },
                 None => {
                     room -= 1;
-                    self.begin(rule, finding.group.clone(), now)
+                    self.open_alert(rule, finding.group.clone(), now)
                 },
             };
-            self.step(id, rule, Some(finding), is_complete, now);
+            self.apply_finding(id, rule, Some(finding), is_complete, now);
         }
         for id in open.into_values() {
-            self.step(id, rule, None, is_complete, now);
+            self.apply_finding(id, rule, None, is_complete, now);
         }
         let crowded = (left_out > 0).then(|| {
             format!("{left_out} more groups are affected, but the limit of open alerts is reached")
@@ -253,7 +247,7 @@ impl Alerts {
         self.evaluated.insert(rule.name.clone(), (now, problem));
     }
 
-    fn begin(&mut self, rule: &Rule, group: String, now: Timestamp) -> u64 {
+    fn open_alert(&mut self, rule: &Rule, group: String, now: Timestamp) -> u64 {
         self.head.last_alert += 1;
         let id = self.head.last_alert;
         self.by_id.insert(id, Alert::new(id, rule, group, now));
@@ -261,7 +255,7 @@ impl Alerts {
         id
     }
 
-    fn step(
+    fn apply_finding(
         &mut self,
         id: u64,
         rule: &Rule,
@@ -269,9 +263,9 @@ impl Alerts {
         is_complete: bool,
         now: Timestamp,
     ) {
-        let has_grown = finding
-            .as_mut()
-            .is_some_and(|finding| self.follow_members(id, rule, finding, is_complete, now));
+        let has_grown = finding.as_mut().is_some_and(|finding| {
+            self.update_tracked_devices(id, rule, finding, is_complete, now)
+        });
         let Some(alert) = self.by_id.get_mut(&id) else {
             return;
         };
@@ -282,7 +276,7 @@ impl Alerts {
         alert.severity = rule.severity;
         alert.description.clone_from(&rule.description);
         let is_found = finding.is_some();
-        // Numbers of a part would read as if things were better.
+        // Partial counts would look like an improvement.
         if let Some(finding) = finding.filter(|_| is_complete || level == Level::Breached) {
             alert.evidence = finding.evidence;
         }
@@ -292,7 +286,7 @@ impl Alerts {
             self.changed.insert(Key::Alert(id));
         } else if lacks_data && !was_incomplete && alert.fired_at.is_some() {
             let summary = alert.evidence.summary.clone();
-            alert.note(alert.state(), None, Some(&summary), now);
+            alert.record_transition(alert.state(), None, Some(&summary), now);
             self.changed.insert(Key::Alert(id));
         }
         let is_held = if (alert.fired_at, level) == (None, Level::Breached) {
@@ -306,7 +300,7 @@ impl Alerts {
             (None, Level::Breached) if is_held => {
                 alert.fired_at = Some(now);
                 let summary = alert.evidence.summary.clone();
-                alert.note(State::Firing, None, Some(&summary), now);
+                alert.record_transition(State::Firing, None, Some(&summary), now);
                 self.news.push((id, alert.headline(Event::Firing)));
                 self.changed.insert(Key::Alert(id));
             },
@@ -316,14 +310,14 @@ impl Alerts {
                 } else {
                     format!("no longer applies: {}", alert.evidence.summary)
                 };
-                self.end(id, &detail, now);
+                self.close_alert(id, &detail, now);
             },
             _ => {},
         }
     }
 
     /// Updates the devices of an alert. Returns whether further devices have to be announced.
-    fn follow_members(
+    fn update_tracked_devices(
         &mut self,
         id: u64,
         rule: &Rule,
@@ -344,13 +338,13 @@ impl Alerts {
         };
         let before = self.members.get(&id).cloned();
         let is_announced = alert.fired_at.is_some() && before.is_some();
-        // Below the threshold, a newcomer waits until the alert is breached again.
+        // Below the threshold, a new device is not announced until the alert is breached again.
         let hold = if finding.level == Level::Breached {
             rule.hold
         } else {
             Duration::MAX
         };
-        let seen = Sighting {
+        let seen = DeviceObservation {
             named,
             affected: finding.evidence.count.unwrap_or_default(),
             is_complete,
@@ -359,17 +353,17 @@ impl Alerts {
         let members = self
             .members
             .entry(id)
-            .or_insert_with(|| Members::of_examples(&alert.evidence.examples));
-        let has_grown = members.follow(&seen, now);
-        members.lead(&mut finding.evidence.examples);
+            .or_insert_with(|| TrackedDevices::from_examples(&alert.evidence.examples));
+        let has_grown = members.update(&seen, now);
+        members.prepend_newest(&mut finding.evidence.examples);
         if before.as_ref() != Some(members) {
             self.changed.insert(Key::Members(id));
         }
         has_grown
     }
 
-    /// One that never fired leaves no trace.
-    fn end(&mut self, id: u64, detail: &str, now: Timestamp) {
+    /// Resolves an alert, or deletes it if it never fired.
+    fn close_alert(&mut self, id: u64, detail: &str, now: Timestamp) {
         self.changed.insert(Key::Alert(id));
         self.watched.remove(&id);
         self.changed
@@ -377,14 +371,14 @@ impl Alerts {
         match self.by_id.get_mut(&id) {
             Some(alert) if alert.fired_at.is_some() => {
                 alert.resolved_at = Some(now);
-                alert.note(State::Resolved, None, Some(detail), now);
+                alert.record_transition(State::Resolved, None, Some(detail), now);
                 self.news.push((id, alert.headline(Event::Resolved)));
             },
             Some(_) | None => drop(self.by_id.remove(&id)),
         }
     }
 
-    /// Follows the rules that are in force and the silences, and forgets what is old.
+    /// Applies the current rules and silences, and prunes old alerts.
     pub fn reconcile(
         &mut self,
         rules: &BTreeMap<Name, Rule>,
@@ -394,18 +388,18 @@ impl Alerts {
         self.evaluated.retain(|rule, _| rules.contains_key(rule));
         let orphans = self.open().filter_map(|alert| {
             let why = match rules.get(&alert.rule) {
-                Some(rule) if alert.fits(rule) => return None,
+                Some(rule) if alert.matches_rule(rule) => return None,
                 Some(_) => "the rule's type, `devices` or `by` changed",
                 None => "the rule was disabled or deleted",
             };
             Some((alert.id, format!("{why}: {}", alert.evidence.summary)))
         });
         for (id, why) in orphans.collect::<Vec<_>>() {
-            self.end(id, &why, now);
+            self.close_alert(id, &why, now);
         }
         let fired = self.by_id.values_mut();
         for alert in fired.filter(|alert| alert.is_open() && alert.fired_at.is_some()) {
-            if alert.follow(silences, now) {
+            if alert.apply_silences(silences, now) {
                 self.changed.insert(Key::Alert(alert.id));
             }
         }
@@ -415,29 +409,29 @@ impl Alerts {
         resolved.sort_unstable();
         let excess = resolved.len().saturating_sub(RESOLVED_MAX);
         for (place, (at, id)) in resolved.into_iter().enumerate() {
-            if place < excess || now.since(at) > KEPT_FOR {
+            if place < excess || now.since(at) > HISTORY_RETENTION {
                 self.by_id.remove(&id);
                 self.changed.insert(Key::Alert(id));
             }
         }
     }
 
-    /// Somebody sees to an alert. The first who says so counts.
+    /// Acknowledges an alert. The first acknowledgment wins.
     pub fn acknowledge(
         &mut self,
         id: u64,
         (by, comment): (&str, Option<&str>),
         now: Timestamp,
-    ) -> Result<&Alert, NotAcknowledged> {
-        let alert = self.by_id.get_mut(&id).ok_or(NotAcknowledged::NotFound)?;
+    ) -> Result<&Alert, AcknowledgeError> {
+        let alert = self.by_id.get_mut(&id).ok_or(AcknowledgeError::NotFound)?;
         match alert.state() {
-            State::Pending => return Err(NotAcknowledged::Pending),
-            State::Resolved => return Err(NotAcknowledged::Resolved),
+            State::Pending => return Err(AcknowledgeError::Pending),
+            State::Resolved => return Err(AcknowledgeError::Resolved),
             State::Firing | State::Acknowledged | State::Silenced => {},
         }
         if alert.acknowledged_by.is_none() {
             alert.acknowledged_by = Some(by.to_owned());
-            alert.note(State::Acknowledged, Some(by), comment, now);
+            alert.record_transition(State::Acknowledged, Some(by), comment, now);
             self.changed.insert(Key::Alert(id));
         }
         Ok(alert)
@@ -446,5 +440,5 @@ impl Alerts {
 
 fn names_silent_device(finding: &Finding) -> bool {
     let mut named = finding.named.iter().flatten();
-    named.any(|(_, standing)| *standing == Standing::NoData)
+    named.any(|(_, standing)| *standing == AlertDeviceState::NoData)
 }

@@ -1,4 +1,4 @@
-//! Rules as people write them, over a real index, with a clock that the test moves.
+//! Tests of rule specs against a real index, with a manual clock.
 
 mod members;
 mod notifications;
@@ -13,28 +13,28 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    access::Reach,
+    access::AccessScope,
     catalog::{Change, Conditions, Decision, Verb, decide},
     device::{self, DeviceRecord, DisconnectReason, Presence, Reason},
     ids::{DeviceId, Name},
     index::Index,
     query::Field,
-    query::{Known, Query},
-    resource::{Catalog, Kind, Rejected},
+    query::{Query, QueryableDevice},
+    resource::{Catalog, ChangeError, Kind},
     streams::Latest,
     time::Timestamp,
 };
 
 const START: Timestamp = Timestamp::from_millis(1_800_000_000_000);
-const BROKEN: Reason = Reason::Disconnected(DisconnectReason::ConnectionLost);
+const CONNECTION_LOST: Reason = Reason::Disconnected(DisconnectReason::ConnectionLost);
 
 fn name(text: &str) -> Name {
     Name::parse(text).expect("a name")
 }
 
-/// Two shards, a catalog, and an evaluator whose channels answer as the test says.
+/// Two shards, a catalog, and an evaluator with mock channels.
 #[derive(Default)]
-struct World {
+struct Fixture {
     catalog: Catalog,
     revision: u64,
     seconds: u64,
@@ -43,15 +43,15 @@ struct World {
     latest: BTreeMap<String, Latest>,
     alerts: Alerts,
     stored: BTreeMap<Key, Row>,
-    populations: BTreeMap<Name, Populations>,
-    failure: Option<Failure>,
+    populations: BTreeMap<Name, GroupSizes>,
+    failure: Option<DeliveryError>,
     /// Second and title of each attempt.
     sent: Vec<(u64, String)>,
 }
 
-impl World {
-    /// With a channel, and so many devices online in `eu-north`.
-    fn of(devices: usize) -> Self {
+impl Fixture {
+    /// Creates one channel and `devices` online devices in `eu-north`.
+    fn with_devices(devices: usize) -> Self {
         let mut world = Self::default();
         world.define(Kind::Channel, "ops", r#"{"type":"mqtt","topic":"ops"}"#);
         for rule in ["fleet-offline", "site-offline"] {
@@ -69,7 +69,7 @@ impl World {
         START + Duration::from_secs(self.seconds)
     }
 
-    fn change(&mut self, kind: Kind, called: &str, verb: Verb) -> Result<(), Rejected> {
+    fn change(&mut self, kind: Kind, called: &str, verb: Verb) -> Result<(), ChangeError> {
         let change = Change {
             kind,
             name: name(called),
@@ -102,7 +102,7 @@ impl World {
         record.attributes.region = Some("eu-north".to_owned());
         edit(&mut record);
         let id = DeviceId::parse(&format!("d{number:04}")).expect("an id");
-        let known = Known {
+        let known = QueryableDevice {
             id: id.as_str(),
             record: &record,
             flapping,
@@ -129,31 +129,31 @@ impl World {
             .map(|by| Field::parse_grouping(by).expect("a field"));
         let tracked = std::sync::Arc::new(self.alerts.tracked(&rule.name));
         let by_value = |id: &DeviceId, was_online| {
-            let history = History {
+            let history = MetricContext {
                 listened: Duration::from_secs(self.seconds),
                 is_tracked: tracked.contains(id.as_str()),
                 was_online,
             };
             probe
                 .concern
-                .judge_latest(self.latest.get(id.as_str()).copied(), history, now)
+                .evaluate_latest(self.latest.get(id.as_str()).copied(), history, now)
         };
-        let mut groups = Groups::tracking(std::sync::Arc::clone(&tracked));
+        let mut groups = GroupCounts::tracking(std::sync::Arc::clone(&tracked));
         let missing = usize::from(self.is_second_shard_missing);
         for shard in &self.shards[..2 - missing] {
             assert_eq!(
-                shard.survey(&probe, (by.as_ref(), now), &by_value, &mut groups),
+                shard.evaluate_probe(&probe, (by.as_ref(), now), &by_value, &mut groups),
                 []
             );
         }
         let open = self.alerts.open().filter(|alert| alert.rule == rule.name);
         let open: BTreeSet<_> = open.map(|alert| alert.group.clone()).collect();
         let populations = self.populations.entry(rule.name.clone()).or_default();
-        let evaluation = devices.judge(groups, missing, populations, &open);
+        let evaluation = devices.evaluate(groups, missing, populations, &open);
         self.alerts.evaluate(rule, evaluation, now);
     }
 
-    /// A turn of the evaluator each second.
+    /// Runs the evaluator once per simulated second.
     fn run(&mut self, seconds: u64) {
         let (rules, channels) = (self.catalog.alert_rules(), self.catalog.channels());
         for _ in 0..seconds {
@@ -167,7 +167,7 @@ impl World {
             for due in self.alerts.dispatch((&rules, &channels), |_| false, now) {
                 self.sent.push((self.seconds, due.delivery.title));
                 let outcome = self.failure.clone().map_or(Ok(()), Err);
-                self.alerts.attempted(due.delivery.id, outcome, now);
+                self.alerts.record_attempt(due.delivery.id, outcome, now);
             }
             for (key, row) in self.alerts.take_changes() {
                 match row {
@@ -179,16 +179,16 @@ impl World {
         }
     }
 
-    /// Another node goes on with what was stored.
+    /// Rebuilds the state from the stored rows, as a new evaluating node would.
     fn fail_over(&mut self) {
         self.alerts = self.stored.values().cloned().collect();
         self.populations.clear();
     }
 
     fn all(&self) -> Vec<Alert> {
-        self.alerts.list(&Listing {
+        self.alerts.list(&AlertListQuery {
             limit: u32::MAX,
-            ..Listing::default()
+            ..AlertListQuery::default()
         })
     }
 
@@ -203,12 +203,12 @@ impl World {
 
 #[test]
 fn a_region_fires_above_ten_percent_after_a_minute_and_resolves_at_eight() {
-    let mut world = World::of(100);
-    world.set(0..10, Presence::Offline, BROKEN);
+    let mut world = Fixture::with_devices(100);
+    world.set(0..10, Presence::Offline, CONNECTION_LOST);
     world.run(100);
     assert_eq!(world.states(), []);
 
-    world.set(10..11, Presence::Offline, BROKEN);
+    world.set(10..11, Presence::Offline, CONNECTION_LOST);
     world.run(60);
     assert_eq!(world.states(), [State::Pending]);
     world.run(1);
@@ -239,9 +239,9 @@ fn a_region_fires_above_ten_percent_after_a_minute_and_resolves_at_eight() {
 
 #[test]
 fn a_breach_shorter_than_the_hold_leaves_no_trace() {
-    let mut world = World::of(100);
+    let mut world = Fixture::with_devices(100);
     for _ in 0..3 {
-        world.set(0..50, Presence::Offline, BROKEN);
+        world.set(0..50, Presence::Offline, CONNECTION_LOST);
         world.run(59);
         world.set(0..41, Presence::Online, Reason::Connected);
         world.run(1);
@@ -250,8 +250,8 @@ fn a_breach_shorter_than_the_hold_leaves_no_trace() {
 }
 
 #[test]
-fn time_that_nobody_watched_fires_nothing_and_does_not_begin_a_long_hold_anew() {
-    let gaps: [fn(&mut World); 3] = [
+fn an_evaluation_gap_neither_fires_nor_restarts_a_long_hold() {
+    let gaps: [fn(&mut Fixture); 3] = [
         |world| world.seconds += 600,
         |world| {
             world.seconds += 600;
@@ -264,13 +264,13 @@ fn time_that_nobody_watched_fires_nothing_and_does_not_begin_a_long_hold_anew() 
         },
     ];
     for gap in gaps {
-        let mut world = World::of(20);
+        let mut world = Fixture::with_devices(20);
         world.define(
             Kind::AlertRule,
             "region-offline",
             r#"{"type":"offline","for":"5m"}"#,
         );
-        world.set(1..2, Presence::Offline, BROKEN);
+        world.set(1..2, Presence::Offline, CONNECTION_LOST);
         world.run(2);
         gap(&mut world);
         world.run(60);
@@ -282,8 +282,8 @@ fn time_that_nobody_watched_fires_nothing_and_does_not_begin_a_long_hold_anew() 
 
 #[test]
 fn a_region_that_shrinks_below_the_minimum_resolves_only_when_its_devices_are_back() {
-    let mut world = World::of(25);
-    world.set(0..25, Presence::Offline, BROKEN);
+    let mut world = Fixture::with_devices(25);
+    world.set(0..25, Presence::Offline, CONNECTION_LOST);
     world.run(61);
     world.silence(r#""devices":"id:d000*""#, 100);
     world.run(10);
@@ -295,8 +295,8 @@ fn a_region_that_shrinks_below_the_minimum_resolves_only_when_its_devices_are_ba
 
 #[test]
 fn small_regions_new_devices_and_maintenance_do_not_count() {
-    let mut world = World::of(19);
-    world.set(0..19, Presence::Offline, BROKEN);
+    let mut world = Fixture::with_devices(19);
+    world.set(0..19, Presence::Offline, CONNECTION_LOST);
     world.set(19..40, Presence::Never, Reason::NeverConnected);
     for (number, presence) in [(40, Presence::Online), (41, Presence::Offline)] {
         world.put(number, false, |one| {
@@ -312,8 +312,8 @@ fn small_regions_new_devices_and_maintenance_do_not_count() {
 }
 
 #[test]
-fn a_flapping_device_counts_only_after_a_minute_at_a_stretch() {
-    let mut world = World::of(100);
+fn a_flapping_device_counts_only_after_a_full_minute_offline() {
+    let mut world = Fixture::with_devices(100);
     for _ in 0..5 {
         (0..60).for_each(|number| world.put(number, true, |one| one.presence = Presence::Offline));
         world.run(60);
@@ -324,8 +324,8 @@ fn a_flapping_device_counts_only_after_a_minute_at_a_stretch() {
 }
 
 #[test]
-fn devices_of_a_lost_gateway_decide_nothing_in_their_grace_and_are_ours_after_it() {
-    let mut world = World::of(100);
+fn a_lost_gateway_is_blamed_on_the_cluster_after_the_grace_period() {
+    let mut world = Fixture::with_devices(100);
     world.set(0..30, Presence::Stale, Reason::GatewayLost);
     world.run(100);
     assert_eq!(world.states(), []);
@@ -341,14 +341,15 @@ fn devices_of_a_lost_gateway_decide_nothing_in_their_grace_and_are_ours_after_it
 }
 
 #[test]
-fn counts_of_a_part_fire_only_what_is_certain_and_resolve_nothing() {
-    let mut world = World::of(100);
-    let offline = |world: &mut World, count: usize| {
-        (0..count).for_each(|half| world.set(2 * half..2 * half + 1, Presence::Offline, BROKEN));
+fn partial_counts_fire_only_when_certain_and_never_resolve() {
+    let mut world = Fixture::with_devices(100);
+    let offline = |world: &mut Fixture, count: usize| {
+        (0..count)
+            .for_each(|half| world.set(2 * half..2 * half + 1, Presence::Offline, CONNECTION_LOST));
     };
     world.run(1);
     world.is_second_shard_missing = true;
-    // A fifth of what can be seen, and a tenth of the region.
+    // 20% of the visible devices, but only 10% of the region.
     offline(&mut world, 10);
     world.run(100);
     assert_eq!(world.states(), []);
@@ -367,11 +368,11 @@ fn counts_of_a_part_fire_only_what_is_certain_and_resolve_nothing() {
 }
 
 #[test]
-fn a_metric_has_hysteresis_and_an_owner_that_has_heard_nothing_yet_decides_nothing() {
-    let mut world = World::of(2);
+fn a_metric_has_hysteresis_and_missing_data_does_not_resolve() {
+    let mut world = Fixture::with_devices(2);
     let hot = r#"{"type":"metric","metric":"t","value_above":80,"value_clear":75,"max_age":"10s"}"#;
     world.define(Kind::AlertRule, "hot", hot);
-    let report = |world: &mut World, value| {
+    let report = |world: &mut Fixture, value| {
         let at = world.now();
         world
             .latest
@@ -399,7 +400,7 @@ fn a_metric_has_hysteresis_and_an_owner_that_has_heard_nothing_yet_decides_nothi
 
 #[test]
 fn absence_is_one_alert_for_all_devices_that_are_silent() {
-    let mut world = World::of(30);
+    let mut world = Fixture::with_devices(30);
     world.define(
         Kind::AlertRule,
         "mute",
@@ -419,10 +420,10 @@ fn absence_is_one_alert_for_all_devices_that_are_silent() {
 }
 
 #[test]
-fn a_window_of_maintenance_takes_its_devices_out_of_the_count() {
-    let mut world = World::of(100);
+fn a_maintenance_window_excludes_its_devices() {
+    let mut world = Fixture::with_devices(100);
     world.silence(r#""devices":"id:d000* OR id:d001*""#, 100);
-    world.set(0..20, Presence::Offline, BROKEN);
+    world.set(0..20, Presence::Offline, CONNECTION_LOST);
     world.run(100);
     assert_eq!(world.states(), []);
     world.run(1);
@@ -430,9 +431,9 @@ fn a_window_of_maintenance_takes_its_devices_out_of_the_count() {
 }
 
 #[test]
-fn a_rule_that_is_switched_off_resolves_its_alerts_and_comes_back_when_that_is_deleted() {
-    let mut world = World::of(20);
-    world.set(0..20, Presence::Offline, BROKEN);
+fn disabling_a_built_in_rule_resolves_alerts_and_deleting_restores_it() {
+    let mut world = Fixture::with_devices(20);
+    world.set(0..20, Presence::Offline, CONNECTION_LOST);
     world.run(65);
     let off = Verb::Merge(r#"{"disabled":true}"#.to_owned());
     world
@@ -446,12 +447,12 @@ fn a_rule_that_is_switched_off_resolves_its_alerts_and_comes_back_when_that_is_d
     world.run(1);
     assert_eq!(world.states(), [State::Pending, State::Resolved]);
     let again = world.change(Kind::AlertRule, "region-offline", Verb::Delete);
-    assert!(matches!(again, Err(Rejected::State(why)) if why.contains("disabled")));
+    assert!(matches!(again, Err(ChangeError::State(why)) if why.contains("disabled")));
 }
 
 #[test]
-fn more_groups_than_alerts_may_be_open_are_a_problem_of_the_rule() {
-    let mut world = World::of(0);
+fn exceeding_the_open_alert_limit_is_reported() {
+    let mut world = Fixture::with_devices(0);
     world.define(
         Kind::AlertRule,
         "sites",
@@ -474,8 +475,8 @@ fn more_groups_than_alerts_may_be_open_are_a_problem_of_the_rule() {
 }
 
 #[test]
-fn a_right_for_some_devices_reaches_to_alerts_that_count_no_others() {
-    let mut world = World::of(20);
+fn a_device_scope_covers_only_alerts_entirely_within_it() {
+    let mut world = Fixture::with_devices(20);
     world.put(0, false, |one| {
         one.presence = Presence::Offline;
         one.attributes.site = Some("hq".to_owned());
@@ -502,7 +503,7 @@ fn a_right_for_some_devices_reaches_to_alerts_that_count_no_others() {
         ("group:a", &["by-group"]),
         ("NOT group:b", &[]),
     ] {
-        let reach = Reach::Devices(Query::parse(theirs).expect(theirs));
+        let reach = AccessScope::Devices(Query::parse(theirs).expect(theirs));
         let within = world
             .all()
             .into_iter()
@@ -521,14 +522,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn each_alert_is_told_once_and_its_end_once_whenever_the_evaluator_dies(
+    fn firing_and_resolution_are_notified_once_despite_failovers(
         steps in prop::collection::vec((0..8_usize, 3..8_u64, any::<bool>()), 1..20),
     ) {
-        let mut world = World::of(20);
+        let mut world = Fixture::with_devices(20);
         world.define(Kind::Channel, "ops", r#"{"type":"mqtt","topic":"ops","group_wait":"0s","max_per_hour":3600}"#);
         world.define(Kind::AlertRule, "region-offline", r#"{"type":"offline","above":4,"clear":2,"for":"4s"}"#);
         for (offline, seconds, dies) in steps.into_iter().chain([(0, 3, true)]) {
-            world.set(0..offline, Presence::Offline, BROKEN);
+            world.set(0..offline, Presence::Offline, CONNECTION_LOST);
             world.set(offline..20, Presence::Online, Reason::Connected);
             world.run(seconds);
             if dies {
@@ -545,35 +546,35 @@ proptest! {
     }
 
     #[test]
-    fn the_index_counts_as_the_records_do(
+    fn index_counts_match_record_counts(
         devices in prop::collection::vec((0..4_usize, 0..4_usize, any::<[bool; 4]>()), 0..60),
         is_by_query: bool,
     ) {
         let probe = Probe {
             among: Some(Query::parse("NOT id:d*7").expect("a query")),
             by: None,
-            concern: if is_by_query { Concern::Matches(Query::parse("flapping:true").expect("a query")) } else { Concern::Offline },
+            concern: if is_by_query { DeviceCondition::Matches(Query::parse("flapping:true").expect("a query")) } else { DeviceCondition::Offline },
         };
         let (by, now) = (Field::parse_grouping("site").expect("a field"), START + Duration::from_secs(90));
-        let (mut index, mut expected, mut found) = (Index::default(), Groups::default(), Groups::default());
+        let (mut index, mut expected, mut found) = (Index::default(), GroupCounts::default(), GroupCounts::default());
         let mut all = BTreeMap::new();
         for (number, (presence, site, [flapping, maintenance, is_ours, is_recent])) in devices.into_iter().enumerate() {
             let mut record = DeviceRecord::new(device::Kind::Device, if is_recent { now } else { START });
             (record.presence, record.attributes.maintenance) = (Presence::ALL[presence], maintenance);
-            record.reason = if is_ours { Reason::GatewayLost } else { BROKEN };
+            record.reason = if is_ours { Reason::GatewayLost } else { CONNECTION_LOST };
             record.attributes.site = [None, Some("a".to_owned()), Some("b".to_owned()), Some("c".repeat(500))][site].clone();
             all.insert(DeviceId::parse(&format!("d{number}")).expect("an id"), (record, flapping));
         }
         let known = |id: &DeviceId| {
             let (id, (record, flapping)) = all.get_key_value(id).expect("a device");
-            Known { id: id.as_str(), record, flapping: *flapping }
+            QueryableDevice { id: id.as_str(), record, flapping: *flapping }
         };
         for id in all.keys() {
             index.put(id, &known(id));
-            probe.count(&known(id), (Some(&by), now), |_| Verdict::Fine, &mut expected);
+            probe.count(&known(id), (Some(&by), now), |_| DeviceVerdict::Healthy, &mut expected);
         }
-        for id in index.survey(&probe, (Some(&by), now), &|_, _| Verdict::Fine, &mut found) {
-            probe.count(&known(&id), (Some(&by), now), |_| Verdict::Fine, &mut found);
+        for id in index.evaluate_probe(&probe, (Some(&by), now), &|_, _| DeviceVerdict::Healthy, &mut found) {
+            probe.count(&known(&id), (Some(&by), now), |_| DeviceVerdict::Healthy, &mut found);
         }
         for count in expected.counts.values_mut().chain(found.counts.values_mut()) {
             prop_assert_eq!(std::mem::take(&mut count.examples).len() as u64, count.affected.min(10));

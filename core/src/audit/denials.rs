@@ -1,4 +1,4 @@
-//! Refused tries, summed: whoever is refused may ask again a thousand times a second, and must not fill the log.
+//! Aggregates denied requests, so that a caller that retries rapidly cannot flood the log.
 
 use std::{
     collections::{BTreeMap, btree_map},
@@ -6,28 +6,28 @@ use std::{
     time::Duration,
 };
 
-use super::entry::{Entry, Proof};
+use super::entry::{AuditCredential, Entry};
 use crate::time::Timestamp;
 
-/// Tries within this time after the first are told by one entry.
-pub const PERIOD: Duration = Duration::from_mins(1);
-/// Most pairs of somebody and an address that are told apart in that time. The others are told as one, without a name.
-pub const SUMS_MAX: usize = 256;
+/// Denials within this time of the first one share an entry.
+pub const AGGREGATION_WINDOW: Duration = Duration::from_mins(1);
+/// Maximum distinct callers and addresses per window. The rest share one anonymous entry.
+pub const AGGREGATES_MAX: usize = 256;
 
-/// Tries of the last moment, by who, from where, and by cause if the entry names one.
+/// Recent denials, by caller, address and cause (if any).
 #[derive(Debug, Default)]
-pub struct Refusals(BTreeMap<(String, Option<IpAddr>, Option<String>), Entry>);
+pub struct DenialAggregator(BTreeMap<(String, Option<IpAddr>, Option<String>), Entry>);
 
-impl Refusals {
-    /// Counts a try. The first of its kind is given back, to be written at once.
+impl DenialAggregator {
+    /// Counts a denial. Returns the first entry for each key, which the caller writes immediately.
     pub fn add(&mut self, entry: Entry) -> Option<Entry> {
         let mut entry = entry;
         let mut who = (entry.by.clone(), entry.address, entry.after.clone());
-        if self.0.len() >= SUMS_MAX && !self.0.contains_key(&who) {
+        if self.0.len() >= AGGREGATES_MAX && !self.0.contains_key(&who) {
             who = (String::new(), None, None);
             entry = Entry {
                 by: String::new(),
-                proof: Proof::Nothing,
+                proof: AuditCredential::Nothing,
                 address: None,
                 name: None,
                 device: None,
@@ -44,18 +44,18 @@ impl Refusals {
         }
     }
 
-    /// Takes out the sums whose time is over, or all of them; those of more than one try are to be written again, under the
-    /// same stamp.
+    /// Removes the expired aggregates, or all of them for `None`. Returns those with several
+    /// denials, which the caller rewrites under the same ID.
     pub fn take(&mut self, now: Option<Timestamp>) -> Vec<Entry> {
-        let is_over =
-            |_: &_, sum: &mut Entry| now.is_none_or(|now| now.since(sum.stamp.at) >= PERIOD);
+        let is_over = |_: &_, sum: &mut Entry| {
+            now.is_none_or(|now| now.since(sum.stamp.at) >= AGGREGATION_WINDOW)
+        };
         let over = self.0.extract_if(.., is_over);
         over.map(|(_, sum)| sum)
             .filter(|sum| sum.count > 1)
             .collect()
     }
 
-    /// Whether there is nothing to take.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -68,9 +68,11 @@ mod tests {
     const MINUTE: u64 = 60_000;
 
     #[test]
-    fn tries_of_one_minute_are_one_entry_that_counts_them() {
-        let mut refusals = Refusals::default();
-        let first = refusals.add(entry(0, "eve")).expect("written at once");
+    fn denials_within_a_minute_are_aggregated() {
+        let mut refusals = DenialAggregator::default();
+        let first = refusals
+            .add(entry(0, "eve"))
+            .expect("the first denial is written immediately");
         assert_eq!(first.count, 1);
         for at in 1..5 {
             assert_eq!(refusals.add(entry(at, "eve")), None);
@@ -85,10 +87,10 @@ mod tests {
     }
 
     #[test]
-    fn strangers_without_number_share_one_entry() {
-        let mut refusals = Refusals::default();
+    fn callers_beyond_the_limit_share_one_entry() {
+        let mut refusals = DenialAggregator::default();
         let written = (0..10_000).filter_map(|n: u64| refusals.add(entry(n, &format!("u{n}"))));
-        assert_eq!(written.count(), SUMS_MAX + 1);
+        assert_eq!(written.count(), AGGREGATES_MAX + 1);
         let sums = refusals.take(None);
         let [others] = sums.as_slice() else {
             panic!("{sums:?}")

@@ -1,43 +1,43 @@
-//! What a change changed: the members of two JSON objects that differ, small enough to be kept.
+//! Size-limited diffs of JSON objects.
 
 use std::sync::Arc;
 
-use super::entry::PART_BYTES_MAX;
-use crate::json::{Json, Members, write_value};
+use super::entry::DIFF_BYTES_MAX;
+use crate::json::{Json, JsonObject, write_value};
 
-/// Stands where something was left out.
-const CUT: &str = "…";
-/// Characters of a text that is shortened.
-const TEXT_SHOWN: usize = 64;
-/// How deep a difference is shown that is too long as it is, one try after the other.
+/// Marks omitted content.
+const ELLIPSIS: &str = "…";
+/// Characters kept of a truncated string.
+const STRING_CHARS_MAX: usize = 64;
+/// Depth limits, tried in order until an oversized diff fits.
 const DEPTHS: [usize; 4] = [8, 4, 2, 1];
 
-/// Members that differ, as they were and as they are. A member that is in one of them only was added or removed.
+/// The old and new values of changed fields. A field on only one side was added or removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Difference {
-    /// JSON of at most [`PART_BYTES_MAX`] bytes; none if nothing of it was there.
+    /// Old values as JSON of at most [`DIFF_BYTES_MAX`] bytes, or `None` if there are none.
     pub before: Option<String>,
-    /// The same of what is there now.
+    /// New values, in the same format.
     pub after: Option<String>,
 }
 
-/// Compares two objects. What is too long is shown in outline.
-pub fn difference(before: &Members, after: &Members) -> Difference {
-    let (before, after) = differing(before, after);
+/// Compares two objects. An oversized result is truncated.
+pub fn difference(before: &JsonObject, after: &JsonObject) -> Difference {
+    let (before, after) = changed_fields(before, after);
     Difference {
-        before: shown(before),
-        after: shown(after),
+        before: serialize_bounded(before),
+        after: serialize_bounded(after),
     }
 }
 
-fn differing(before: &Members, after: &Members) -> (Members, Members) {
+fn changed_fields(before: &JsonObject, after: &JsonObject) -> (JsonObject, JsonObject) {
     let (mut was, mut is) = (Vec::new(), Vec::new());
     for (name, old) in before.iter() {
         match (old, after.get(name)) {
             (old, Some(new)) if old == new => {},
             (Json::Object(old), Some(Json::Object(new))) => {
-                let (old, new) = differing(old, new);
-                let kept = |members: Members| (!members.is_empty()).then_some(members);
+                let (old, new) = changed_fields(old, new);
+                let kept = |members: JsonObject| (!members.is_empty()).then_some(members);
                 was.extend(kept(old).map(|old| (Arc::clone(name), Json::Object(old))));
                 is.extend(kept(new).map(|new| (Arc::clone(name), Json::Object(new))));
             },
@@ -52,50 +52,58 @@ fn differing(before: &Members, after: &Members) -> (Members, Members) {
     (was.into_iter().collect(), is.into_iter().collect())
 }
 
-/// The text of an object, in outline if it is too long; none if it is empty.
-fn shown(members: Members) -> Option<String> {
+/// Serializes an object, truncated if necessary. Returns `None` if it is empty.
+fn serialize_bounded(members: JsonObject) -> Option<String> {
     if members.is_empty() {
         return None;
     }
     let whole = Json::Object(members);
-    let text = written(&whole);
-    if text.len() <= PART_BYTES_MAX {
+    let text = to_json_text(&whole);
+    if text.len() <= DIFF_BYTES_MAX {
         return Some(text);
     }
-    let outlines = DEPTHS.into_iter().map(|depth| outline(&whole, depth));
-    let mut texts = outlines.map(|outline| written(&outline));
-    let fits = texts.find(|text| text.len() <= PART_BYTES_MAX);
-    // Hundreds of members: that is all there is to say.
-    fits.or_else(|| Some(written(&Json::Object(remark()))))
+    let outlines = DEPTHS
+        .into_iter()
+        .map(|depth| truncate_value(&whole, depth));
+    let mut texts = outlines.map(|outline| to_json_text(&outline));
+    let fits = texts.find(|text| text.len() <= DIFF_BYTES_MAX);
+    // Too many fields to fit at any depth.
+    fits.or_else(|| Some(to_json_text(&Json::Object(too_large_placeholder()))))
 }
 
-fn written(value: &Json) -> String {
+fn to_json_text(value: &Json) -> String {
     let mut text = String::new();
     write_value(&mut text, value);
     text
 }
 
-fn remark() -> Members {
-    Members::from_iter([(Arc::from(CUT), Json::Text(Arc::from("too large to show")))])
+fn too_large_placeholder() -> JsonObject {
+    JsonObject::from_iter([(
+        Arc::from(ELLIPSIS),
+        Json::Text(Arc::from("too large to show")),
+    )])
 }
 
-/// A value without what lies deeper, and with the beginnings of long texts.
-fn outline(value: &Json, depth: usize) -> Json {
+/// Removes the content below `depth` and shortens long strings.
+fn truncate_value(value: &Json, depth: usize) -> Json {
     match value {
-        Json::Array(_) | Json::Object(_) if depth == 0 => Json::Text(Arc::from(CUT)),
-        Json::Array(items) => {
-            Json::Array(items.iter().map(|item| outline(item, depth - 1)).collect())
-        },
+        Json::Array(_) | Json::Object(_) if depth == 0 => Json::Text(Arc::from(ELLIPSIS)),
+        Json::Array(items) => Json::Array(
+            items
+                .iter()
+                .map(|item| truncate_value(item, depth - 1))
+                .collect(),
+        ),
         Json::Object(members) => {
             let members = members.iter();
             let members =
-                members.map(|(name, value)| (Arc::clone(name), outline(value, depth - 1)));
+                members.map(|(name, value)| (Arc::clone(name), truncate_value(value, depth - 1)));
             Json::Object(members.collect())
         },
-        Json::Text(text) => match text.char_indices().nth(TEXT_SHOWN) {
+        Json::Text(text) => match text.char_indices().nth(STRING_CHARS_MAX) {
             Some((end, _)) => {
                 let begin = text.get(..end).unwrap_or_default();
-                Json::Text(Arc::from(format!("{begin}{CUT}")))
+                Json::Text(Arc::from(format!("{begin}{ELLIPSIS}")))
             },
             None => value.clone(),
         },
@@ -110,21 +118,21 @@ mod tests {
     use super::*;
     use crate::json::{JsonLimits, read};
 
-    fn members(text: &str) -> Members {
+    fn members(text: &str) -> JsonObject {
         match read(text.as_bytes(), &JsonLimits::default()) {
             Ok(Json::Object(members)) => members,
             other => panic!("{text}: {other:?}"),
         }
     }
 
-    fn between(before: &str, after: &str) -> (String, String) {
+    fn diff_texts(before: &str, after: &str) -> (String, String) {
         let found = difference(&members(before), &members(after));
         let text = |part: Option<String>| part.unwrap_or_default();
         (text(found.before), text(found.after))
     }
 
     #[test]
-    fn only_members_that_changed_are_shown() {
+    fn only_changed_fields_are_shown() {
         for (before, after, was, is) in [
             ("{}", "{}", "", ""),
             (
@@ -148,14 +156,14 @@ mod tests {
                 r#"{"t":5}"#,
             ),
         ] {
-            assert_eq!(between(before, after), (was.to_owned(), is.to_owned()));
+            assert_eq!(diff_texts(before, after), (was.to_owned(), is.to_owned()));
         }
     }
 
     #[test]
-    fn what_is_too_long_is_shown_in_outline() {
+    fn an_oversized_diff_is_truncated() {
         let deep = |n: usize| format!(r#"{{"q":{{"w":{{"e":"{}"}},"r":[{{}}]}}}}"#, "x".repeat(n));
-        let (_, text) = between("{}", &deep(PART_BYTES_MAX));
+        let (_, text) = diff_texts("{}", &deep(DIFF_BYTES_MAX));
         assert_eq!(
             text,
             format!(
@@ -169,9 +177,9 @@ mod tests {
                 .collect();
             format!("{{{}}}", all.join(","))
         };
-        let (_, text) = between("{}", &many(200));
+        let (_, text) = diff_texts("{}", &many(200));
         assert!(text.starts_with(r#"{"m0":"…","m1":"…""#), "{text}");
-        let (_, text) = between("{}", &many(2_000));
+        let (_, text) = diff_texts("{}", &many(2_000));
         assert_eq!(text, r#"{"…":"too large to show"}"#);
     }
 
@@ -199,14 +207,14 @@ mod tests {
     }
 
     proptest! {
-        /// Nothing differs exactly if both are the same, apart from objects that lost or got nothing.
+        /// The diff is empty exactly if the objects are equal.
         #[test]
         fn an_object_differs_from_every_other_one_and_not_from_itself(one in json(), other in json()) {
             let (one, other) = (format!(r#"{{"m":{one}}}"#), format!(r#"{{"m":{other}}}"#));
             let is_same = members(&one) == members(&other);
             let is_nothing = |(one, other): (String, String)| one.is_empty() && other.is_empty();
-            prop_assert!(is_nothing(between(&one, &one)));
-            prop_assert_eq!(is_nothing(between(&one, &other)), is_same);
+            prop_assert!(is_nothing(diff_texts(&one, &one)));
+            prop_assert_eq!(is_nothing(diff_texts(&one, &other)), is_same);
         }
     }
 }

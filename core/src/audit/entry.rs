@@ -1,4 +1,4 @@
-//! One entry, its bounds, and its place in the order of all.
+//! Audit entries, their size limits and their order.
 
 use std::net::IpAddr;
 
@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
-/// Longest JSON of what was, and of what is.
-pub const PART_BYTES_MAX: usize = 4 << 10;
-/// Longest of all other texts: what is longer is cut.
+/// Maximum size of each of `before` and `after`.
+pub const DIFF_BYTES_MAX: usize = 4 << 10;
+/// Maximum size of the other strings. Longer ones are truncated.
 pub const TEXT_BYTES_MAX: usize = 256;
 
-/// The name of an entry: no two have the same, and their order is that of time.
+/// The unique, time-ordered ID of an entry.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct Stamp {
-    /// When the change was made.
+pub struct AuditId {
+    /// The time of the change.
     pub at: Timestamp,
-    /// Who numbered it: a random number of one run of one server.
+    /// A random number that identifies the server process.
     pub origin: u64,
-    /// Its number there.
+    /// The sequence number within `origin`.
     pub number: u64,
 }
 
-impl Stamp {
-    /// The key of its row. Keys are in the order of time, the latest first, so that a page is a range of rows.
+impl AuditId {
+    /// Returns the storage key. Keys sort newest first, so that a page is a range scan.
     pub fn key(self) -> [u8; 24] {
         let mut key = [0; 24];
         let numbers = [self.at.millis(), self.origin, self.number];
@@ -35,12 +35,12 @@ impl Stamp {
         key
     }
 
-    /// The text that [`Self::parse`] reads.
+    /// Formats the ID for [`Self::parse`].
     pub fn text(self) -> String {
         format!("{:x}-{:x}-{:x}", self.at.millis(), self.origin, self.number)
     }
 
-    /// Reads what [`Self::text`] wrote.
+    /// Parses the output of [`Self::text`].
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
         let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
@@ -53,54 +53,52 @@ impl Stamp {
     }
 }
 
-/// How somebody proved who they are.
+/// The way in which a caller authenticated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Proof {
-    /// Not at all.
+pub enum AuditCredential {
+    /// Unauthenticated.
     Nothing,
-    /// By being on this machine.
+    /// The caller is on the node's machine.
     Local,
-    /// With a session; its public id.
+    /// A login session, by public ID.
     Session(String),
-    /// With a token; its name.
+    /// An API token, by name.
     Token(String),
-    /// With the certificate of a device.
+    /// A device certificate.
     Certificate(String),
 }
 
-/// What one request changed, or tried to. Its form is part of what is stored and of what nodes say to each other.
+/// A change or attempted change by one request. Part of the storage and wire formats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Its name and time.
-    pub stamp: Stamp,
-    /// Who: a person, `token:deploy`, `local`; empty if nobody knows.
+    pub stamp: AuditId,
+    /// The caller: a user name, `token:deploy` or `local`. Empty if unknown.
     pub by: String,
-    /// How they proved it.
-    pub proof: Proof,
-    /// Where the request came from.
+    pub proof: AuditCredential,
+    /// The caller's address.
     pub address: Option<IpAddr>,
-    /// Its id, as in the answer and in the server's log.
+    /// The request ID, as in the response and the server log.
     pub request: String,
-    /// What was done: `create`, `change`, `delete`, `drain` …
+    /// The action: `create`, `change`, `delete`, `drain` …
     pub verb: String,
-    /// To what kind of thing: `device`, `shadow`, `site` …
+    /// The kind of resource: `device`, `shadow`, `site` …
     pub kind: String,
-    /// Its name.
+    /// The name of the resource.
     pub name: Option<String>,
-    /// The device it is, or belongs to.
+    /// The device that the resource is, or belongs to.
     pub device: Option<String>,
-    /// The status of the answer.
+    /// The status code of the response.
     pub status: u16,
-    /// What changed, as it was: a JSON object.
+    /// The old values of the changed fields, as a JSON object.
     pub before: Option<String>,
-    /// What changed, as it is now: a JSON object.
+    /// The new values of the changed fields, as a JSON object.
     pub after: Option<String>,
-    /// How many requests it stands for. Only refusals are summed.
+    /// The number of requests. Only denied requests are aggregated.
     pub count: u32,
 }
 
 impl Entry {
-    /// Cuts texts that came from outside. What was and what is have their bound from [`super::difference()`].
+    /// Truncates untrusted strings. [`super::difference()`] already bounds `before` and `after`.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         let texts = [
@@ -109,20 +107,22 @@ impl Entry {
             &mut self.verb,
             &mut self.kind,
         ];
-        texts.into_iter().for_each(cut);
-        self.name.as_mut().into_iter().for_each(cut);
-        self.device.as_mut().into_iter().for_each(cut);
+        texts.into_iter().for_each(truncate_text);
+        self.name.as_mut().into_iter().for_each(truncate_text);
+        self.device.as_mut().into_iter().for_each(truncate_text);
         match &mut self.proof {
-            Proof::Session(id) | Proof::Token(id) | Proof::Certificate(id) => cut(id),
-            Proof::Nothing | Proof::Local => {},
+            AuditCredential::Session(id)
+            | AuditCredential::Token(id)
+            | AuditCredential::Certificate(id) => truncate_text(id),
+            AuditCredential::Nothing | AuditCredential::Local => {},
         }
-        self.before = self.before.filter(|part| part.len() <= PART_BYTES_MAX);
-        self.after = self.after.filter(|part| part.len() <= PART_BYTES_MAX);
+        self.before = self.before.filter(|part| part.len() <= DIFF_BYTES_MAX);
+        self.after = self.after.filter(|part| part.len() <= DIFF_BYTES_MAX);
         self
     }
 
-    /// About how many bytes it has.
-    pub fn weight(&self) -> usize {
+    /// Estimates the size in bytes.
+    pub fn estimated_bytes(&self) -> usize {
         let part = |part: &Option<String>| part.as_ref().map_or(0, String::len);
         let texts = self.by.len() + self.request.len() + self.verb.len() + self.kind.len();
         let names = part(&self.name) + part(&self.device);
@@ -130,8 +130,8 @@ impl Entry {
     }
 }
 
-/// Cuts a text at [`TEXT_BYTES_MAX`], between two characters.
-fn cut(text: &mut String) {
+/// Truncates a string to [`TEXT_BYTES_MAX`] at a character boundary.
+fn truncate_text(text: &mut String) {
     const MARK: char = '…';
     if text.len() > TEXT_BYTES_MAX {
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX - MARK.len_utf8()));
@@ -143,8 +143,8 @@ fn cut(text: &mut String) {
 pub(super) mod tests {
     use super::*;
 
-    pub(in super::super) fn stamp(at: u64, number: u64) -> Stamp {
-        Stamp {
+    pub(in super::super) fn stamp(at: u64, number: u64) -> AuditId {
+        AuditId {
             at: Timestamp::from_millis(at),
             origin: 7,
             number,
@@ -155,7 +155,7 @@ pub(super) mod tests {
         Entry {
             stamp: stamp(at, 0),
             by: by.to_owned(),
-            proof: Proof::Session("s1".to_owned()),
+            proof: AuditCredential::Session("s1".to_owned()),
             address: Some([192, 0, 2, 7].into()),
             request: "r1".to_owned(),
             verb: "change".to_owned(),
@@ -178,20 +178,20 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_text_of_a_stamp_names_it() {
+    fn an_id_round_trips_through_text() {
         let stamp = stamp(1_795_194_873_042, 3);
-        assert_eq!(Stamp::parse(&stamp.text()), Some(stamp));
+        assert_eq!(AuditId::parse(&stamp.text()), Some(stamp));
         for foreign in ["", "1-2", "1-2-3-4", "x-1-1", "1-2-3 "] {
-            assert_eq!(Stamp::parse(foreign), None, "{foreign}");
+            assert_eq!(AuditId::parse(foreign), None, "{foreign}");
         }
     }
 
     #[test]
-    fn texts_from_outside_are_cut_between_characters() {
+    fn untrusted_strings_are_truncated_at_a_character_boundary() {
         let long = Entry {
             name: Some("ü".repeat(200)),
             by: "a".repeat(TEXT_BYTES_MAX),
-            before: Some(" ".repeat(PART_BYTES_MAX + 1)),
+            before: Some(" ".repeat(DIFF_BYTES_MAX + 1)),
             ..entry(1, "")
         };
         let cut = long.clone().bounded();

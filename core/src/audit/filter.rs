@@ -1,31 +1,28 @@
-//! Which entries somebody wants to see.
+//! Filtering of audit entries.
 
 use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
 use crate::time::Timestamp;
 
-/// All of these have to hold; none means every entry.
+/// All given conditions must match. The default matches every entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
-    /// By this one.
+    /// The caller.
     pub by: Option<String>,
-    /// Of this kind.
     pub kind: Option<String>,
-    /// Of something with this name.
     pub name: Option<String>,
-    /// Of this device, or of what belongs to it.
+    /// Matches the device and its resources.
     pub device: Option<String>,
-    /// Not before this time.
+    /// Inclusive.
     pub since: Option<Timestamp>,
-    /// Before this time.
+    /// Exclusive.
     pub until: Option<Timestamp>,
-    /// One of these was done; an empty list means anything.
+    /// An empty list matches all verbs.
     pub verbs: Vec<String>,
 }
 
 impl Filter {
-    /// Whether an entry is wanted.
     pub fn matches(&self, entry: &Entry) -> bool {
         let fits = |wanted: &Option<String>, is: Option<&String>| {
             wanted.is_none() || wanted.as_ref() == is

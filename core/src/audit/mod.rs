@@ -1,14 +1,15 @@
-//! The audit log: who changed what, and who was refused.
+//! The audit log of changes and denied requests.
 //!
-//! An [`Entry`] says what one request changed. [`Stamp`] names it and gives it its place in time, [`difference()`] finds what a
-//! change changed, [`Filter`] picks entries, and [`Refusals`] sums what somebody tries again and again.
+//! An [`Entry`] records one request, and its [`AuditId`] identifies and orders it. [`difference()`]
+//! computes what changed, [`Filter`] selects entries, and [`DenialAggregator`] aggregates repeated
+//! denials.
 
 mod denials;
 mod difference;
 mod entry;
 mod filter;
 
-pub use denials::{PERIOD, Refusals, SUMS_MAX};
+pub use denials::{AGGREGATES_MAX, AGGREGATION_WINDOW, DenialAggregator};
 pub use difference::{Difference, difference};
-pub use entry::{Entry, PART_BYTES_MAX, Proof, Stamp, TEXT_BYTES_MAX};
+pub use entry::{AuditCredential, AuditId, DIFF_BYTES_MAX, Entry, TEXT_BYTES_MAX};
 pub use filter::Filter;

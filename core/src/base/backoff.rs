@@ -1,50 +1,49 @@
-//! How long to wait before trying again.
+//! Exponential backoff with jitter.
 
 use std::time::Duration;
 
-/// When to try again after the first, second, … failure: `first`, doubled each time, up to `max`, and then part of
-/// that by chance, so that those who failed together do not come back together.
+/// Exponential backoff: the delay starts at `first` and doubles up to `max`. Jitter keeps clients
+/// that failed together from retrying together.
 ///
-/// # Laws
-/// * A delay is never more than `max`, and never less than `first` or `max` without jitter.
-/// * The same attempt and draw give the same delay.
+/// # Invariants
+/// * A delay never exceeds `max`. Without jitter, it is at least the smaller of `first` and `max`.
+/// * The same attempt and random value give the same delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     /// Delay after the first failure.
     pub first: Duration,
     /// Longest delay.
     pub max: Duration,
-    /// How much of a delay chance decides.
     pub jitter: Jitter,
 }
 
-/// How much of a delay chance decides.
+/// The randomized part of a delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Jitter {
-    /// Nothing.
     None,
-    /// The upper half: never comes back at once.
+    /// The upper half, so a retry is never immediate.
     #[default]
     Half,
-    /// All of it: spreads a crowd best.
+    /// The whole delay, which spreads retries best.
     Full,
 }
 
 impl Backoff {
-    /// The delay before the try after `attempt` earlier failures (0 for the first), by a random draw.
+    /// Returns the delay after `attempt` earlier failures (0 for the first). `draw` is a random
+    /// value.
     pub fn delay(&self, attempt: u32, draw: u64) -> Duration {
         let factor = 1_u32.checked_shl(attempt).unwrap_or(u32::MAX);
         let whole = self.first.saturating_mul(factor).min(self.max);
         match self.jitter {
             Jitter::None => whole,
-            Jitter::Half => whole / 2 + part(whole / 2, draw),
-            Jitter::Full => part(whole, draw),
+            Jitter::Half => whole / 2 + scale_duration(whole / 2, draw),
+            Jitter::Full => scale_duration(whole, draw),
         }
     }
 }
 
-/// The draw's share of a span: nothing for 0, all but a trifle for the greatest draw.
-fn part(span: Duration, draw: u64) -> Duration {
+/// Scales `span` by `draw / 2^64`.
+fn scale_duration(span: Duration, draw: u64) -> Duration {
     let nanos = (span.as_nanos() >> 32).saturating_mul(u128::from(draw >> 32))
         + (((span.as_nanos() & 0xffff_ffff) * u128::from(draw >> 32)) >> 32);
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).min(span)
@@ -82,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn chance_reaches_both_ends_of_its_share() {
+    fn jitter_covers_its_whole_range() {
         assert_eq!(backoff(Jitter::Full).delay(1, 0), Duration::ZERO);
         assert_eq!(
             backoff(Jitter::Half).delay(1, 0),

@@ -1,13 +1,13 @@
-//! Positions on the earth (WGS 84), and the areas in which devices are looked for.
+//! Geographic positions (WGS 84) and geofences.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
 /// The mean radius. Distances on this sphere are within 0.6 % of those on the ellipsoid.
-const EARTH_KM: f64 = 6_371.008_8;
-/// Parts of a degree: one is about a centimetre.
-const PARTS: f64 = 1e7;
+const EARTH_RADIUS_KM: f64 = 6_371.008_8;
+/// Fixed-point units per degree. One unit is about a centimeter.
+const UNITS_PER_DEGREE: f64 = 1e7;
 
 /// Latitude and longitude; `{"lat": 52.52, "lng": 13.405}` in JSON, `52.52,13.405` as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,12 +25,12 @@ struct Degrees {
 }
 
 impl Position {
-    /// From degrees, north and east positive.
+    /// Creates a position from degrees. North and east are positive.
     pub fn new(lat: f64, lng: f64) -> Result<Self, String> {
         #[expect(clippy::cast_possible_truncation, reason = "180 degrees fit")]
         let parts = |what: &str, degrees: f64, max: f64| {
             if degrees.abs() <= max {
-                Ok((degrees * PARTS).round() as i32)
+                Ok((degrees * UNITS_PER_DEGREE).round() as i32)
             } else {
                 Err(format!(
                     "a {what} must be from -{max} to {max}, not {degrees}"
@@ -48,18 +48,18 @@ impl Position {
         (self.lat, self.lng)
     }
 
-    /// Whether the great-circle distance (haversine) is at most so long.
+    /// Checks that the great-circle distance (haversine) is at most `km`.
     fn is_within(self, km: f64, of: Self) -> bool {
         let (one, other) = (Degrees::from(self), Degrees::from(of));
         let north = (one.lat - other.lat).to_radians();
         // Most of a fleet is ruled out without trigonometry.
-        if north.abs() * EARTH_KM > km {
+        if north.abs() * EARTH_RADIUS_KM > km {
             return false;
         }
         let haversine = |angle: f64| (angle / 2.0).sin().powi(2);
         let narrowing = one.lat.to_radians().cos() * other.lat.to_radians().cos();
         let sum = haversine(north) + narrowing * haversine((one.lng - other.lng).to_radians());
-        2.0 * EARTH_KM * sum.sqrt().min(1.0).asin() <= km
+        2.0 * EARTH_RADIUS_KM * sum.sqrt().min(1.0).asin() <= km
     }
 }
 
@@ -74,8 +74,8 @@ impl TryFrom<Degrees> for Position {
 impl From<Position> for Degrees {
     fn from(Position { lat, lng }: Position) -> Self {
         Self {
-            lat: f64::from(lat) / PARTS,
-            lng: f64::from(lng) / PARTS,
+            lat: f64::from(lat) / UNITS_PER_DEGREE,
+            lng: f64::from(lng) / UNITS_PER_DEGREE,
         }
     }
 }
@@ -96,10 +96,10 @@ impl FromStr for Position {
     }
 }
 
-/// A part of the earth, with its border.
+/// A geographic area, including its border.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Geofence {
-    /// A centre, and a radius in kilometres.
+    /// A center, and a radius in kilometers.
     Circle(Position, f64),
     /// The south-west and the north-east corner. West may be greater than east: then it crosses the antimeridian.
     BoundingBox(Position, Position),
@@ -122,7 +122,7 @@ impl Geofence {
             .map(|(south_west, north_east)| Self::BoundingBox(south_west, north_east))
     }
 
-    /// The south-west and the north-east corner of such a box.
+    /// Parses a bounding box into its south-west and north-east corners.
     pub fn corners(text: &str) -> Result<(Position, Position), String> {
         let form = "`bbox` must be WEST,SOUTH,EAST,NORTH, like 13.0,52.3,13.8,52.7";
         let [west, south, east, north] = numbers(text).ok_or(form)?;
@@ -132,7 +132,6 @@ impl Geofence {
         Ok((Position::new(south, west)?, Position::new(north, east)?))
     }
 
-    /// Whether a position lies in it.
     pub fn contains(self, at: Position) -> bool {
         match self {
             Self::Circle(centre, km) => at.is_within(km, centre),
@@ -151,10 +150,10 @@ impl Geofence {
 pub struct Polygon(Box<[Position]>);
 
 impl Polygon {
-    /// Each device is compared with each edge.
+    /// Bounds the cost of a query, which compares each device with each edge.
     const CORNERS_MAX: usize = 64;
 
-    /// Whether a position lies in it or on its border, by the even-odd rule.
+    /// Tests a position with the even-odd rule. The border counts as inside.
     pub fn contains(&self, at: Position) -> bool {
         let mut is_inside = false;
         for (from, to) in self.0.iter().zip(self.0.iter().cycle().skip(1)) {
@@ -214,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_polygon_holds_its_inside_and_its_border_whichever_way_it_is_drawn() {
+    fn a_polygon_contains_its_interior_and_border_in_either_winding_order() {
         // A square with a notch from the north.
         for corners in ["0,0,4,0,4,4,2,2,0,4", "0,4,2,2,4,4,4,0,0,0,0,4"] {
             let polygon: Polygon = corners.parse().unwrap();

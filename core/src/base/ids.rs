@@ -1,4 +1,4 @@
-//! Names that parse. A value of one of these types is valid; nothing downstream checks again.
+//! Validated identifiers. Downstream code does not need to check them again.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
@@ -6,29 +6,16 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Why a text is not an identifier.
+/// An invalid identifier. `kind` names the type of identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum IdError {
-    /// The text has no characters.
     #[error("{kind} is empty")]
-    Empty {
-        /// Which identifier.
-        kind: &'static str,
-    },
-    /// The text is longer than allowed.
+    Empty { kind: &'static str },
     #[error("{kind} is longer than {max} bytes")]
-    TooLong {
-        /// Which identifier.
-        kind: &'static str,
-        /// Most bytes allowed.
-        max: usize,
-    },
+    TooLong { kind: &'static str, max: usize },
     /// The text holds a character outside the allowed set.
     #[error("{kind} contains a character that is not allowed")]
-    Character {
-        /// Which identifier.
-        kind: &'static str,
-    },
+    Character { kind: &'static str },
 }
 
 fn check(
@@ -49,7 +36,7 @@ fn check(
     Ok(())
 }
 
-fn thing_character(c: char) -> bool {
+fn is_thing_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, ':' | '_' | '-')
 }
 
@@ -61,16 +48,15 @@ macro_rules! text_id {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// Most bytes a value may have.
+            /// Maximum length in bytes.
             pub const MAX_BYTES: usize = $max;
 
-            /// Checks and wraps a text.
+            /// Validates and wraps a string.
             pub fn parse(text: &str) -> Result<Self, IdError> {
                 check($kind, text, $max, $allowed)?;
                 Ok(Self(Arc::from(text)))
             }
 
-            /// The text itself.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -120,22 +106,22 @@ macro_rules! text_id {
 
 text_id!(
     /// A device, in AWS terms a thing name: 1–128 of `[a-zA-Z0-9:_-]`.
-    DeviceId, "device id", 128, thing_character
+    DeviceId, "device id", 128, is_thing_name_char
 );
 
 text_id!(
-    /// An MQTT client: 1–128 bytes of UTF-8 without control characters. Each connection acts for one client;
-    /// a client whose id is a [`DeviceId`] may speak for that device.
+    /// An MQTT client ID: 1–128 bytes of UTF-8 without control characters. Each connection acts for
+    /// one client. A client whose ID is a [`DeviceId`] may act for that device.
     ClientId, "client id", 128, |c| !c.is_control()
 );
 
 text_id!(
     /// The name of a named shadow: 1–64 of `[a-zA-Z0-9:_$-]`.
-    ShadowName, "shadow name", 64, |c| thing_character(c) || c == '$'
+    ShadowName, "shadow name", 64, |c| is_thing_name_char(c) || c == '$'
 );
 
 text_id!(
-    /// An event, as its device calls it: 1–128 bytes of UTF-8 without control characters. Nothing is read into it.
+    /// An opaque event ID chosen by the device: 1–128 bytes of UTF-8 without control characters.
     EventId, "event id", 128, |c| !c.is_control()
 );
 
@@ -145,11 +131,16 @@ text_id!(
 );
 
 impl ClientId {
-    /// The device of the same name, if the id is one.
+    /// Converts the ID if it is also a valid device ID.
     pub fn as_device(&self) -> Option<DeviceId> {
-        check("device id", &self.0, DeviceId::MAX_BYTES, thing_character)
-            .is_ok()
-            .then(|| DeviceId(Arc::clone(&self.0)))
+        check(
+            "device id",
+            &self.0,
+            DeviceId::MAX_BYTES,
+            is_thing_name_char,
+        )
+        .is_ok()
+        .then(|| DeviceId(Arc::clone(&self.0)))
     }
 }
 
@@ -167,12 +158,12 @@ impl From<DeviceId> for ClientId {
 pub struct ShardId(pub u16);
 
 impl ShardId {
-    /// The group that holds what the cluster knows about itself. No key hashes to it.
+    /// The meta group, which stores the cluster metadata. No key hashes to it.
     pub const META: Self = Self(u16::MAX);
 
     /// The shard of a key (device id, client id or topic) in a cluster of `shards` shards: XXH3-64, seed 0,
     /// modulo `shards`. Published and stable: clients and other languages may compute it.
-    pub fn of(key: &str, shards: u16) -> Self {
+    pub fn for_key(key: &str, shards: u16) -> Self {
         let bucket = xxh3_64(key.as_bytes()) % u64::from(shards.max(1));
         Self(u16::try_from(bucket).unwrap_or_default())
     }
@@ -213,7 +204,7 @@ pub struct Term(pub u64);
 pub struct SessionEpoch(pub u64);
 
 impl SessionEpoch {
-    /// The epoch of the connection after this one.
+    /// Returns the epoch of the next connection.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
@@ -225,7 +216,7 @@ impl SessionEpoch {
 #[serde(try_from = "String", into = "String")]
 pub struct Name(Arc<str>);
 
-/// Why a text is not a name.
+/// An invalid resource name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
     "a name must have 1 to {} characters of a-z A-Z 0-9 _ . : @ + = , - and begin with a letter, a digit or _",
@@ -234,10 +225,9 @@ pub struct Name(Arc<str>);
 pub struct NameError;
 
 impl Name {
-    /// Longest name.
     pub const BYTES_MAX: usize = 128;
 
-    /// Checks and wraps a text.
+    /// Validates and wraps a string.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         let begins = text.bytes().next().is_some_and(is_word);
@@ -251,7 +241,6 @@ impl Name {
         }
     }
 
-    /// The text itself.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -306,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_id_may_hold_what_a_device_id_may_not() {
+    fn client_ids_allow_more_characters_than_device_ids() {
         let client = ClientId::parse("app/1 ü").expect("valid client id");
         assert_eq!(client.as_device(), None);
         assert!(ClientId::parse("a\nb").is_err());
@@ -316,8 +305,8 @@ mod tests {
     fn shard_hash_is_published_and_stable() {
         assert_eq!(
             xxh3_64(b"device-1") % 64,
-            u64::from(ShardId::of("device-1", 64).0)
+            u64::from(ShardId::for_key("device-1", 64).0)
         );
-        assert_eq!(ShardId::of("anything", 0), ShardId(0));
+        assert_eq!(ShardId::for_key("anything", 0), ShardId(0));
     }
 }

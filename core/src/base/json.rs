@@ -1,9 +1,9 @@
-//! JSON from strangers: bounded before it is built, and written back without whitespace.
+//! Bounded parsing of untrusted JSON, and compact serialization.
 //!
-//! [`parse`] first runs over the text once and counts (bytes, nesting, nodes, key lengths, digits); only a text
-//! within its [`JsonLimits`] is built. Numbers keep all their digits, whatever their size. What is refused that other
-//! parsers accept: keys that occur twice in one object, because two readers would see two documents. From a device, whose
-//! text nobody reads after us, the last one counts, as it does for AWS.
+//! [`parse`] first scans the text and counts bytes, nesting, nodes, key lengths and digits. It
+//! builds a value only if the text is within its [`JsonLimits`]. Numbers keep all their digits.
+//! Unlike other parsers, it rejects duplicate keys, because two readers could see two different
+//! documents. For input from devices, which nothing parses again, the last value wins, as in AWS.
 
 mod build;
 mod measure;
@@ -16,35 +16,35 @@ use serde::de::DeserializeSeed as _;
 use serde_json::Value;
 use thiserror::Error;
 
-use build::Build;
-use measure::Measured;
+use build::JsonSeed;
+use measure::Prescan;
 
-pub use build::{Json, Members};
-pub use merge_patch::{difference, merged};
+pub use build::{Json, JsonObject};
+pub use merge_patch::{apply_merge_patch, difference};
 pub use number::Number;
 pub use write::{write_number, write_string, write_value};
 
 pub use pointer::escape_token;
 pub(crate) use pointer::unescape_token;
-pub(crate) use write::{write_display, write_list, write_members, write_u64};
+pub(crate) use write::{write_display, write_fields, write_list, write_u64};
 
 /// Deepest nesting any caller can allow: the builder recurses once per level.
 pub const DEPTH_MAX: usize = 120;
 
-/// What a text may cost.
+/// Limits on a JSON text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JsonLimits {
-    /// Most bytes of text.
+    /// Maximum size of the text.
     pub bytes: usize,
-    /// Most nested objects and arrays, the outermost included; never more than [`DEPTH_MAX`].
+    /// Maximum nesting, including the outermost value. Capped at [`DEPTH_MAX`].
     pub depth: usize,
-    /// Most values, the outermost included.
+    /// Maximum number of values, including the outermost.
     pub nodes: usize,
-    /// Most bytes of a key, as written.
+    /// Maximum size of a key before unescaping.
     pub key_bytes: usize,
-    /// Whether integers may have more than 64 bits, and other numbers be beyond the range of doubles.
+    /// Allows integers beyond 64 bits, and other numbers beyond the range of `f64`.
     pub wide_numbers: bool,
-    /// Whether a key may occur twice in one object: the last value counts.
+    /// Allows duplicate keys in an object. The last value wins.
     pub repeated_keys: bool,
 }
 
@@ -63,72 +63,54 @@ impl Default for JsonLimits {
     }
 }
 
-/// Why a text is not acceptable JSON. Nothing was built.
+/// The input is invalid JSON or exceeds a limit.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum JsonError {
-    /// The bytes are not UTF-8.
     #[error("not UTF-8")]
     Utf8,
-    /// The text has too many bytes.
     #[error("longer than {max} bytes")]
-    TooLarge {
-        /// Most bytes allowed.
-        max: usize,
-    },
-    /// Objects and arrays are nested too deep.
+    TooLarge { max: usize },
     #[error("more than {max} levels of nesting")]
-    TooDeep {
-        /// Most levels allowed.
-        max: usize,
-    },
-    /// The text holds too many values.
+    TooDeep { max: usize },
     #[error("more than {max} values")]
-    TooManyNodes {
-        /// Most values allowed.
-        max: usize,
-    },
-    /// A key is too long.
+    TooManyNodes { max: usize },
     #[error("a key is longer than {max} bytes")]
-    KeyTooLong {
-        /// Most bytes allowed.
-        max: usize,
-    },
+    KeyTooLong { max: usize },
     /// An integer does not fit 64 bits, or a number is beyond the range of doubles.
     #[error("the number {0} is out of range")]
     Number(String),
     /// A key occurs twice in one object.
     #[error("the key `{0}` occurs twice in one object")]
     DuplicateKey(String),
-    /// The text is not JSON.
     #[error("{0}")]
     Syntax(String),
 }
 
-/// Builds a value of `serde_json`'s from bytes, if they are JSON within the limits.
+/// Parses JSON into a `serde_json` value, enforcing the limits.
 pub fn parse(bytes: &[u8], limits: &JsonLimits) -> Result<Value, JsonError> {
     read(bytes, limits).map(Value::from)
 }
 
-/// Builds a value from bytes, if they are JSON within the limits. A byte-order mark before it is skipped.
+/// Parses JSON, enforcing the limits. Skips a leading byte order mark.
 pub fn read(bytes: &[u8], limits: &JsonLimits) -> Result<Json, JsonError> {
     if bytes.len() > limits.bytes {
         return Err(JsonError::TooLarge { max: limits.bytes });
     }
     let text = str::from_utf8(bytes).map_err(|_utf8| JsonError::Utf8)?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let Measured { notes, readable } = Measured::of(text, limits)?;
+    let Prescan { notes, readable } = Prescan::scan(text, limits)?;
     let text = readable.as_deref().unwrap_or(text);
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    Build(&notes)
+    JsonSeed(&notes)
         .deserialize(&mut deserializer)
         .and_then(|value| deserializer.end().map(|()| value))
         .map_err(|error| match notes.twice.take() {
-            Some(key) => JsonError::DuplicateKey(shown(&key)),
+            Some(key) => JsonError::DuplicateKey(truncate_for_display(&key)),
             None => JsonError::Syntax(describe(text, &error)),
         })
 }
 
-/// What the parser says, and the cause where people are known to stumble: JSON as editors and other languages write it.
+/// Formats a syntax error, with a hint for common mistakes such as comments and curly quotes.
 fn describe(text: &str, error: &serde_json::Error) -> String {
     let line = text.lines().nth(error.line().saturating_sub(1));
     let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..));
@@ -143,8 +125,8 @@ fn describe(text: &str, error: &serde_json::Error) -> String {
     format!("{error}{hint}")
 }
 
-/// The beginning of a text that may be long.
-pub fn shown(text: &str) -> String {
+/// Truncates a string for use in an error message.
+pub fn truncate_for_display(text: &str) -> String {
     const CHARACTERS_MAX: usize = 64;
     match text.char_indices().nth(CHARACTERS_MAX) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
@@ -152,8 +134,8 @@ pub fn shown(text: &str) -> String {
     }
 }
 
-/// The members of a spec. Its length is for whoever stores it to bound.
-pub fn members(spec: &str) -> Result<Members, JsonError> {
+/// Parses a spec. The code that stores the spec must limit its size.
+pub fn members(spec: &str) -> Result<JsonObject, JsonError> {
     let limits = JsonLimits {
         bytes: usize::MAX,
         nodes: usize::MAX,
@@ -183,17 +165,26 @@ mod tests {
         repeated_keys: false,
     };
 
-    fn refused(text: &str) -> JsonError {
+    fn parse_error(text: &str) -> JsonError {
         parse(text.as_bytes(), &LIMITS).expect_err(text)
     }
 
     #[test]
     fn limits_hold_before_anything_is_built() {
-        assert_eq!(refused(&" ".repeat(101)), JsonError::TooLarge { max: 100 });
-        assert_eq!(refused("[[[[1]]]]"), JsonError::TooDeep { max: 3 });
-        assert_eq!(refused(&"[".repeat(90)), JsonError::TooDeep { max: 3 });
-        assert_eq!(refused("[1,2,3,4,5,6]"), JsonError::TooManyNodes { max: 6 });
-        assert_eq!(refused(r#"{"abcde":1}"#), JsonError::KeyTooLong { max: 4 });
+        assert_eq!(
+            parse_error(&" ".repeat(101)),
+            JsonError::TooLarge { max: 100 }
+        );
+        assert_eq!(parse_error("[[[[1]]]]"), JsonError::TooDeep { max: 3 });
+        assert_eq!(parse_error(&"[".repeat(90)), JsonError::TooDeep { max: 3 });
+        assert_eq!(
+            parse_error("[1,2,3,4,5,6]"),
+            JsonError::TooManyNodes { max: 6 }
+        );
+        assert_eq!(
+            parse_error(r#"{"abcde":1}"#),
+            JsonError::KeyTooLong { max: 4 }
+        );
         for good in [
             "[[[1]]]",
             "[1,2,3,4,5]",
@@ -219,14 +210,14 @@ mod tests {
     #[test]
     fn a_key_that_occurs_twice_is_refused() {
         let twice = JsonError::DuplicateKey("a".to_owned());
-        assert_eq!(refused(r#"{"a":1,"a":1}"#), twice);
+        assert_eq!(parse_error(r#"{"a":1,"a":1}"#), twice);
         let escaped = parse(br#"{"a":1,"\u0061":1}"#, &JsonLimits::default());
         assert_eq!(escaped, Err(twice));
         assert!(parse(br#"{"a":{"b":1},"b":1}"#, &LIMITS).is_ok());
     }
 
-    /// What is written again of a text that a device may send.
-    fn rewritten(text: &str) -> String {
+    /// Parses a text with the limits for devices and serializes it again.
+    fn round_trip(text: &str) -> String {
         let limits = JsonLimits {
             wide_numbers: true,
             repeated_keys: true,
@@ -240,7 +231,7 @@ mod tests {
     #[test]
     fn the_last_value_of_a_repeated_key_counts_where_that_is_allowed() {
         assert_eq!(
-            rewritten(r#"{"b":1,"a":1,"b":2,"a":2,"b":3,"c":0}"#),
+            round_trip(r#"{"b":1,"a":1,"b":2,"a":2,"b":3,"c":0}"#),
             r#"{"a":2,"b":3,"c":0}"#
         );
     }
@@ -252,7 +243,7 @@ mod tests {
             "[1,1E400,2,-123456789012345678901234567890,3,0.1,1734537600.123456789]",
             r#"[{"1":"99999999999999999999"},99999999999999999999]"#,
         ] {
-            assert_eq!(rewritten(same), same);
+            assert_eq!(round_trip(same), same);
         }
         let wide = JsonLimits {
             wide_numbers: true,
@@ -263,8 +254,8 @@ mod tests {
     }
 
     #[test]
-    fn what_editors_add_is_skipped_or_named() {
-        assert_eq!(rewritten("\u{feff}{\"a\":1}\r\n"), r#"{"a":1}"#);
+    fn editor_artifacts_are_skipped_or_explained() {
+        assert_eq!(round_trip("\u{feff}{\"a\":1}\r\n"), r#"{"a":1}"#);
         for (text, cause) in [
             ("{\r\n  // the lamp\r\n  \"a\":1}", "no comments"),
             ("{\"a\":1, # the lamp\n}", "no comments"),
@@ -295,12 +286,12 @@ mod tests {
             "1e999",
             "-1e999",
         ] {
-            assert_eq!(refused(bad), JsonError::Number(bad.to_owned()), "{bad}");
+            assert_eq!(parse_error(bad), JsonError::Number(bad.to_owned()), "{bad}");
         }
     }
 
     #[test]
-    fn what_is_not_json_is_a_syntax_error() {
+    fn invalid_json_is_a_syntax_error() {
         for text in [
             "",
             "{",
@@ -313,13 +304,13 @@ mod tests {
             "'a'",
             "01",
         ] {
-            assert!(matches!(refused(text), JsonError::Syntax(_)), "{text}");
+            assert!(matches!(parse_error(text), JsonError::Syntax(_)), "{text}");
         }
         assert_eq!(parse(b"\"\xc3\x28\"", &LIMITS), Err(JsonError::Utf8));
     }
 
     #[test]
-    fn strings_are_escaped_as_json_wants() {
+    fn strings_are_escaped() {
         let mut out = String::new();
         write_string(&mut out, "a\"\\\n\r\t\u{1}\u{1f}/ü\u{2028}");
         assert_eq!(out, "\"a\\\"\\\\\\n\\r\\t\\u0001\\u001f/ü\u{2028}\"");

@@ -17,25 +17,20 @@ use crate::{
 #[repr(u8)]
 #[expect(clippy::enum_variant_names, reason = "the names of the specification")]
 pub enum Qos {
-    /// At most once.
     #[default]
     AtMostOnce = 0,
-    /// At least once.
     AtLeastOnce = 1,
-    /// Exactly once.
     ExactlyOnce = 2,
 }
 
-/// What a publisher attached to a message and a subscriber gets with it (MQTT 5.0, 3.3.2.3). Empty for 3.1.1.
+/// Properties forwarded from the publisher to subscribers (MQTT 5.0, 3.3.2.3). Empty for MQTT
+/// 3.1.1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Properties {
-    /// The payload is UTF-8 text.
     pub payload_is_utf8: Option<bool>,
-    /// Kind of content, in the publisher's words.
     pub content_type: Option<String>,
-    /// Where an answer is awaited.
     pub response_topic: Option<String>,
-    /// Identifies the request an answer belongs to.
+    /// Correlates a response with its request.
     pub correlation_data: Option<Bytes>,
     /// Name and value pairs, order kept.
     pub user: Vec<(String, String)>,
@@ -46,27 +41,24 @@ pub struct Properties {
 pub struct Message {
     /// Topic name; no wildcards, no alias.
     pub topic: String,
-    /// What was published.
     pub payload: Bytes,
     /// The publisher's quality of service.
     pub qos: Qos,
-    /// Whether the publisher asked to retain it.
     pub retain: bool,
-    /// Who published; `None` for the cluster itself.
+    /// `None` if the cluster published the message.
     pub publisher: Option<ClientId>,
-    /// When the cluster received it.
+    /// The time at which the cluster received the message.
     pub received_at: Timestamp,
-    /// When it stops being worth delivering.
     pub expires_at: Option<Timestamp>,
     /// MQTT 5 properties; boxed because most messages have none.
     pub properties: Option<Box<Properties>>,
-    /// See [`Self::came_through`]; zero for none. Neither stored nor sent as a part of the message.
+    /// See [`Self::publisher_epoch`]; zero for none. Neither stored nor sent as a part of the message.
     #[serde(skip)]
     pub epoch: SessionEpoch,
 }
 
 impl Message {
-    /// A message of the cluster itself.
+    /// Creates a message that the cluster itself publishes.
     pub fn from_cluster(topic: String, payload: Bytes, qos: Qos, now: Timestamp) -> Self {
         Self {
             topic,
@@ -81,30 +73,29 @@ impl Message {
         }
     }
 
-    /// The connection of its publisher that it came through, if every member can tell old connections from new: what comes
-    /// late through an older one replaces nothing.
-    pub fn came_through(&self) -> Option<SessionEpoch> {
+    /// Returns the epoch of the publisher's connection, if all cluster members support epochs. A
+    /// late message from an older connection must not overwrite newer data.
+    pub fn publisher_epoch(&self) -> Option<SessionEpoch> {
         (self.epoch != SessionEpoch::default()).then_some(self.epoch)
     }
 }
 
-/// How long a command to one device is kept after it finished, and its id with it.
+/// Time for which a finished direct command and its ID are kept.
 pub const COMMAND_RETENTION: Duration = Duration::from_hours(7 * 24);
 
-/// What a device is told to do.
+/// A command for a device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// For people, and for the topics of events.
+    /// Displayed to users, and used in event topics.
     pub name: Name,
-    /// What the device gets.
     pub payload: Bytes,
-    /// Its media type, which chooses the topic.
+    /// The media type, which determines the topic.
     pub content_type: String,
-    /// It is sent only when the device's earlier commands have finished.
+    /// Send only after the device's earlier commands have finished.
     pub is_serial: bool,
 }
 
 impl Command {
-    /// Longest payload (AWS: the same).
+    /// Maximum payload size, as in AWS.
     pub const BYTES_MAX: usize = 32 << 10;
 }

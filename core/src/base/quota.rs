@@ -28,7 +28,6 @@ pub enum Quota {
 }
 
 impl Quota {
-    /// Every quota.
     pub const ALL: [Self; 11] = [
         Self::Requests,
         Self::Streams,
@@ -77,5 +76,5 @@ impl Quota {
     }
 }
 
-/// Sinks of a cluster: each has a spool and connections on every node.
+/// Maximum number of sinks per cluster. Each has a spool and connections on every node.
 pub const SINKS_MAX: usize = 32;

@@ -28,17 +28,14 @@ impl<K, V> Default for SharedMap<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
-    /// The number of entries.
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether the map has no entries.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The value of a key.
     pub fn get(&self, key: &K) -> Option<&V> {
         self.chunks.get(self.position(key))?.get(key)
     }

@@ -1,13 +1,13 @@
 //! "Did you mean": the nearest known word for a mistyped one.
 
-/// Edits we still take for a slip of the finger.
+/// Maximum edit distance that counts as a typo.
 const EDITS_MAX: usize = 3;
-/// Letters from which on one word is taken for the start of another.
-const START_MIN: usize = 4;
+/// Minimum length of a prefix match.
+const PREFIX_LEN_MIN: usize = 4;
 
 /// The known word nearest to `word`, if it is near enough to be what was meant.
 pub fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let is_start = |a: &str, b: &str| a.len() >= START_MIN && b.starts_with(a);
+    let is_start = |a: &str, b: &str| a.len() >= PREFIX_LEN_MIN && b.starts_with(a);
     known
         .map(|candidate| (distance(word, candidate), candidate))
         .filter(|(edits, candidate)| {
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_finds_its_key_and_rubbish_finds_none() {
+    fn only_near_matches_are_suggested() {
         let known = ["data_dir", "id", "drain"];
         assert_eq!(nearest("datadir", known.into_iter()), Some("data_dir"));
         assert_eq!(nearest("drian", known.into_iter()), Some("drain"));

@@ -5,10 +5,11 @@ use std::borrow::Cow;
 /// The most columns in a row. Excel has the same limit, and can pad its rows up to it.
 pub const COLUMNS_MAX: usize = 16_384;
 
-/// The most lines without any delimiter that are skipped to find it.
+/// Maximum number of leading lines skipped to detect the delimiter.
 const TITLE_LINES_MAX: usize = 10;
 
-/// Where a spreadsheet with another list separator starts a new cell. It ignores the quotes around the field there.
+/// Characters at which a spreadsheet with another list separator starts a new cell, even inside a
+/// quoted field.
 const CELL_BREAKS: [char; 4] = [';', '\t', '\r', '\n'];
 
 /// A CSV file. The delimiter is the most frequent of `,`, `;`, tab and `|` in the first line that has any.
@@ -119,7 +120,7 @@ fn check_columns(text: &str, delimiter: u8) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a cell starts like a formula, behind any apostrophes that [`unguarded`] would otherwise remove.
+/// Whether a cell starts like a formula, behind any apostrophes that [`unescape_formulas`] would otherwise remove.
 fn is_formula(cell: &str) -> bool {
     let is_skipped = |c: char| c.is_whitespace() || matches!(c, '"' | '\'');
     cell.trim_start_matches(is_skipped)
@@ -127,7 +128,7 @@ fn is_formula(cell: &str) -> bool {
 }
 
 /// Puts an apostrophe before everything in a field that a spreadsheet could run as a formula.
-pub fn guarded(field: &str) -> Cow<'_, str> {
+pub fn escape_formulas(field: &str) -> Cow<'_, str> {
     let cells = || field.split_inclusive(CELL_BREAKS);
     if !cells().any(is_formula) {
         return field.into();
@@ -136,8 +137,8 @@ pub fn guarded(field: &str) -> Cow<'_, str> {
     Cow::Owned(parts.collect())
 }
 
-/// Reverses [`guarded`].
-pub fn unguarded(field: &str) -> String {
+/// Reverses [`escape_formulas`].
+pub fn unescape_formulas(field: &str) -> String {
     let cells = field.split_inclusive(CELL_BREAKS);
     cells
         .map(|cell| {
@@ -162,8 +163,8 @@ mod tests {
             ("a;=SUM(1); \"@x", "a;'=SUM(1);' \"@x"),
             ("a\t-1\r\n+2", "a\t'-1\r\n'+2"),
         ] {
-            assert_eq!(guarded(text), written);
-            assert_eq!(unguarded(written), text);
+            assert_eq!(escape_formulas(text), written);
+            assert_eq!(unescape_formulas(written), text);
         }
     }
 

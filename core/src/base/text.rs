@@ -1,39 +1,39 @@
-//! Text files as editors save them: with a byte order mark, in UTF-16, or in a code page that names itself nowhere.
+//! Decoding of text files: byte order marks, UTF-16 and undeclared code pages.
 
 use std::borrow::Cow;
 
 use thiserror::Error;
 
-/// Why bytes are not text that can be read without guessing.
+/// The bytes cannot be decoded without guessing their encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum NotText {
+pub enum TextEncodingError {
     /// A code page, or not text at all.
     #[error("line {line} is not UTF-8: save the file as UTF-8")]
     Encoding {
-        /// The first line with such a byte, from 1.
+        /// The first line with an invalid byte, starting at 1.
         line: usize,
     },
-    /// It says that it is UTF-16 and is not.
+    /// The file starts like UTF-16 but is invalid.
     #[error("the file begins as UTF-16 but is not valid UTF-16: save it as UTF-8")]
-    Broken,
+    InvalidUtf16,
 }
 
-/// The text of a file: UTF-8, or UTF-16 as Windows saves it; without its byte order mark.
-pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+/// Decodes UTF-8 or UTF-16 and strips the byte order mark.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextEncodingError> {
     let wide = |bytes: &[u8], number: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks::<2>();
         let units = pairs.iter().copied().map(number);
         let text: Result<String, _> = char::decode_utf16(units).collect();
-        // A NUL is in no text: UTF-32 looks like UTF-16 full of them.
+        // Reject NUL characters, because UTF-32 looks like UTF-16 with many of them.
         let text = text
             .ok()
             .filter(|text| rest.is_empty() && !text.contains('\0'));
-        text.map(Cow::Owned).ok_or(NotText::Broken)
+        text.map(Cow::Owned).ok_or(TextEncodingError::InvalidUtf16)
     };
     match bytes {
         [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes),
         [0xFE, 0xFF, rest @ ..] => wide(rest, u16::from_be_bytes),
-        // Whatever is read here begins with a character of ASCII.
+        // No byte order mark. All supported file formats start with an ASCII character.
         [1..=0x7F, 0, ..] => wide(bytes, u16::from_le_bytes),
         [0, 1..=0x7F, ..] => wide(bytes, u16::from_be_bytes),
         _ => {
@@ -41,29 +41,29 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
             str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
                 let before = bytes.get(..error.valid_up_to()).unwrap_or_default();
                 let line = before.split(|byte| *byte == b'\n').count();
-                NotText::Encoding { line }
+                TextEncodingError::Encoding { line }
             })
         },
     }
 }
 
-/// The text of a file as Excel saves it in western countries. That is a guess, of which people have to be told. `None` for what
-/// is no text, or says that it is UTF-8.
+/// Decodes Windows-1252, which Excel uses in western locales. This is a guess, so the caller must
+/// warn the user. Returns `None` for binary data and for files with a UTF-8 byte order mark.
 pub fn windows_1252(bytes: &[u8]) -> Option<String> {
-    /// From 0x80. All other bytes are those of Latin-1.
-    const OWN: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+    /// The characters from 0x80 on. All other bytes match Latin-1.
+    const HIGH_CHARS: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
     let character = |byte: u8| {
         let own = byte
             .checked_sub(0x80)
-            .and_then(|at| OWN.chars().nth(at.into()));
+            .and_then(|at| HIGH_CHARS.chars().nth(at.into()));
         own.unwrap_or_else(|| char::from(byte))
     };
     let is_other = bytes.contains(&0) || bytes.starts_with(b"\xEF\xBB\xBF");
     (!is_other).then(|| bytes.iter().copied().map(character).collect())
 }
 
-/// Splits a text into its number and the factor of its unit, and multiplies.
-pub fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+/// Parses a number with a unit and multiplies it by the unit's factor.
+pub fn parse_quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let text = text.trim();
     let digits = text
         .find(|c: char| !c.is_ascii_digit())
@@ -73,8 +73,8 @@ pub fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
-/// Formats a value in the largest unit that divides it. The inverse of [`quantity`].
-pub fn quantity_text(value: u64, units: &[(&str, u64)]) -> String {
+/// Formats a value in the largest unit that divides it. The inverse of [`parse_quantity`].
+pub fn format_quantity(value: u64, units: &[(&str, u64)]) -> String {
     let best = units
         .iter()
         .filter(|(_, factor)| value >= *factor && value.is_multiple_of(*factor))
@@ -83,9 +83,9 @@ pub fn quantity_text(value: u64, units: &[(&str, u64)]) -> String {
     format!("{}{unit}", value / factor)
 }
 
-/// Whether a terminal shows a character in its place and does nothing else: no control character, none that turns the
-/// direction of the line, ends it or is not seen. The joiners that scripts of people need stay.
-pub fn is_plain(character: char) -> bool {
+/// Returns false for control, bidirectional, line separator and invisible characters. Joiners are
+/// allowed, because some scripts need them.
+pub fn is_terminal_safe(character: char) -> bool {
     !character.is_control()
         && !matches!(
             character,
@@ -102,14 +102,14 @@ pub fn is_plain(character: char) -> bool {
         )
 }
 
-/// A text with escapes, such as `\\u{202e}`, for what does more than be seen.
-pub fn plain(text: &str) -> Cow<'_, str> {
-    if text.chars().all(is_plain) {
+/// Escapes the characters that are unsafe on a terminal, as in `\u{202e}`.
+pub fn escape_text(text: &str) -> Cow<'_, str> {
+    if text.chars().all(is_terminal_safe) {
         return Cow::Borrowed(text);
     }
     let mut out = String::with_capacity(text.len() + 16);
     for character in text.chars() {
-        if is_plain(character) {
+        if is_terminal_safe(character) {
             out.push(character);
         } else {
             out.extend(character.escape_default());
@@ -145,18 +145,22 @@ mod tests {
     }
 
     #[test]
-    fn the_code_page_of_excel_is_latin_1_with_more() {
+    fn windows_1252_extends_latin_1() {
         assert_eq!(windows_1252(b"a\x80\x96\x9F\xB0").as_deref(), Some("a€–Ÿ°"));
         assert_eq!(windows_1252(b"PK\x03\x04\0\xB0"), None);
     }
 
     #[test]
-    fn what_would_have_to_be_guessed_is_refused_by_line() {
+    fn unknown_encodings_are_rejected_with_the_line_number() {
         let latin_1 = decode(b"[node]\n# f\xFCr\n");
-        assert_eq!(latin_1, Err(NotText::Encoding { line: 2 }));
-        assert_eq!(decode(b"\xFF\xFEa"), Err(NotText::Broken), "half a unit");
+        assert_eq!(latin_1, Err(TextEncodingError::Encoding { line: 2 }));
+        assert_eq!(
+            decode(b"\xFF\xFEa"),
+            Err(TextEncodingError::InvalidUtf16),
+            "incomplete code unit"
+        );
         let utf_32 = decode(b"\xFF\xFE\0\0a\0\0\0");
-        assert_eq!(utf_32, Err(NotText::Broken));
+        assert_eq!(utf_32, Err(TextEncodingError::InvalidUtf16));
         assert!(decode(b"\x30\x82\x01\x0a\xFF").is_err(), "DER");
     }
 }

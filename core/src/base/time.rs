@@ -1,7 +1,7 @@
-//! Points in time, given from outside.
+//! Time types. The caller always supplies the current time.
 //!
-//! Two scales that must not be mixed: [`Timestamp`] is wall time, for people and documents, and may jump.
-//! [`Tick`] is monotonic time of one process, for deadlines. There is no way to ask either for "now".
+//! [`Timestamp`] is wall-clock time, for users and documents, and may jump. [`Tick`] is the
+//! monotonic time of one process, for deadlines. The two must not be mixed.
 
 use std::{
     fmt,
@@ -44,7 +44,8 @@ impl Timestamp {
         Some(Self(u64::try_from(rfc3339_millis(text)?).unwrap_or(0)))
     }
 
-    /// The same with what people and `strftime` leave out or write otherwise. Without a zone it is UTC.
+    /// Parses RFC 3339 and the common variants that users and `strftime` produce. The default zone
+    /// is UTC.
     pub fn parse_lenient(text: &str) -> Option<Self> {
         let (date, rest) = text.split_at_checked("2026-11-20".len())?;
         let rest = match rest {
@@ -81,7 +82,7 @@ impl Timestamp {
         clock.all(|byte| byte.is_ascii_digit() || b":.,".contains(&byte))
     }
 
-    /// The same as RFC 3339 has it, in UTC, to the millisecond.
+    /// Formats the time as RFC 3339 in UTC, with millisecond precision.
     pub fn rfc3339(self) -> String {
         let fixed = self.rfc3339_fixed().to_string();
         let trimmed = fixed.trim_end_matches(['Z', '0']).trim_end_matches('.');
@@ -91,13 +92,13 @@ impl Timestamp {
     /// Formats like [`Self::rfc3339`], but always with three fraction digits: `2026-11-20T17:14:33.000Z`.
     pub fn rfc3339_fixed(self) -> impl fmt::Display {
         let nanos = i128::from(self.0) * 1_000_000;
-        // No clock says a time after the year 9999.
+        // Clamp times after the year 9999, which no real clock reports.
         let at = UtcDateTime::from_unix_timestamp_nanos(nanos).unwrap_or(UtcDateTime::MAX);
         let (date, (hour, minute, second, milli)) = (at.date(), at.as_hms_milli());
         fmt::from_fn(move |f| write!(f, "{date}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z"))
     }
 
-    /// How long after `earlier` this is; zero when it is not after.
+    /// Returns the time elapsed since `earlier`, saturating at zero.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -144,8 +145,8 @@ impl Sub for Tick {
     }
 }
 
-/// The units in which people write spans of time, with their milliseconds.
-pub const SPANS: [(&str, u64); 5] = [
+/// Duration units and their lengths in milliseconds.
+pub const DURATION_UNITS: [(&str, u64); 5] = [
     ("ms", 1),
     ("s", 1000),
     ("m", 60_000),
@@ -155,12 +156,12 @@ pub const SPANS: [(&str, u64); 5] = [
 
 /// Reads `250ms`, `30s`, `10m`, `1h` or `7d`.
 pub fn parse_span(text: &str) -> Option<Duration> {
-    crate::text::quantity(text, &SPANS).map(Duration::from_millis)
+    crate::text::parse_quantity(text, &DURATION_UNITS).map(Duration::from_millis)
 }
 
 /// Formats a duration in the largest unit that divides it, such as `90s` or `2h`.
 pub fn span_text(span: Duration) -> String {
-    crate::text::quantity_text(millis_of(span), &SPANS)
+    crate::text::format_quantity(millis_of(span), &DURATION_UNITS)
 }
 
 fn rfc3339_millis(text: &str) -> Option<i128> {
@@ -177,7 +178,7 @@ mod tests {
     use super::Timestamp;
 
     #[test]
-    fn a_moment_is_read_in_any_zone_and_written_in_utc() {
+    fn timestamps_parse_in_any_zone_and_format_in_utc() {
         for (text, written) in [
             ("2027-01-31T12:00:00Z", "2027-01-31T12:00:00Z"),
             ("2027-01-31T13:30:00.25+01:30", "2027-01-31T12:00:00.25Z"),

@@ -1,19 +1,20 @@
-//! Deadlines of many keys, looked at only when they may be due.
+//! A lazy hierarchical timer wheel.
 //!
-//! The wheel is lazy. It remembers under which slot a key was filed and nothing else; the true deadline stays
-//! with the key's owner, as a number that a heartbeat moves without touching the wheel. When the slot comes
-//! round, the wheel asks for the number: due keys expire, others are filed again.
+//! The wheel stores only the slot of a key. The key's owner stores the real deadline, so a
+//! heartbeat can move it without touching the wheel. When a slot fires, the wheel asks for the real
+//! deadlines, expires the keys that are due and reinserts the others.
 //!
-//! So moving a deadline *later* is free. Moving it *earlier* takes a new entry under a new [`Generation`], and the
-//! old entry is stale: the owner disowns it when asked, or it names a generation the owner no longer has.
-//! [`Armed`] does this bookkeeping and never files an entry that an earlier one makes needless, which bounds the
-//! entries of a key by the number of times its deadline moved towards the present.
+//! Moving a deadline *later* is therefore free. Moving it *earlier* needs a new entry with a new
+//! [`Generation`], which makes the old entry stale. [`TimerEntry`] does this bookkeeping and
+//! inserts no entry if an earlier one suffices. The entries of a key are thus bounded by the number
+//! of times that its deadline moved earlier.
 //!
-//! # Laws
-//! * A key expires never before its deadline, and on the first [`Wheel::advance`] that is [`GRANULARITY`] or more
-//!   past it. With an advance every half second that is within a second.
-//! * An entry is a key and four bytes. It is looked at once for each wheel on its way (at most [`WHEELS`] times),
-//!   and once for each time its deadline was moved.
+//! # Invariants
+//! * A key never expires before its deadline. It expires by the first [`TimerWheel::advance`] that
+//!   is at least [`GRANULARITY`] past it, which is within a second if the wheel advances every half
+//!   second.
+//! * An entry is a key plus four bytes. It is visited once per level (at most [`LEVELS`] times),
+//!   and once each time its deadline has moved.
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use crate::time::Tick;
 
-/// How precise the wheel is.
+/// Resolution of the wheel.
 pub const GRANULARITY: Duration = Duration::from_millis(GRANULARITY_MS);
 
 const GRANULARITY_MS: u64 = 500;
@@ -31,35 +32,34 @@ const GRANULARITY_MS: u64 = 500;
 const SLOT_BITS: u32 = 6;
 const SLOTS: u64 = 1 << SLOT_BITS;
 
-/// Wheels, each as slow as a full turn of the one before: half seconds, 32 s, 34 min, 36 h. What lies further off
-/// than the 97 days of a turn of the last waits there and is filed again.
-pub const WHEELS: usize = 4;
+/// Number of levels. A slot spans a full rotation of the level below: 0.5 s, 32 s, 34 min, 36 h.
+/// Deadlines beyond the top level's 97 days wait there and are reinserted.
+pub const LEVELS: usize = 4;
 
-/// Tells entries of one key apart; see [`Armed`].
+/// Distinguishes the entries of one key; see [`TimerEntry`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u32);
 
-/// Keys filed by deadline.
+/// A timer wheel of keys.
 #[derive(Clone, Debug)]
-pub struct Wheel<K> {
-    /// Steps of [`GRANULARITY`] that are done. Every entry is filed for a later one.
+pub struct TimerWheel<K> {
+    /// Elapsed steps of [`GRANULARITY`]. Every entry is scheduled for a later step.
     done: u64,
-    wheels: [Turn<K>; WHEELS],
+    wheels: [Level<K>; LEVELS],
     len: usize,
 }
 
-type Turn<K> = [Vec<(K, Generation)>; 1 << SLOT_BITS];
+type Level<K> = [Vec<(K, Generation)>; 1 << SLOT_BITS];
 
-/// What an owner keeps about the entry of one key.
+/// The timer state that the owner of a key stores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Armed {
+pub struct TimerEntry {
     generation: Generation,
-    /// When the entry's slot comes round; `None` without an entry.
+    /// The deadline of the current entry, or `None` without an entry.
     at: Option<Tick>,
 }
 
-impl<K> Wheel<K> {
-    /// An empty wheel that starts to turn at `start`.
+impl<K> TimerWheel<K> {
     pub fn new(start: Tick) -> Self {
         Self {
             done: steps(start),
@@ -68,21 +68,20 @@ impl<K> Wheel<K> {
         }
     }
 
-    /// Entries there are, stale ones included.
+    /// Returns the number of entries, including stale ones.
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Files a key. A deadline that has passed expires on the next advance that completes a step.
+    /// Schedules a key. A past deadline expires on the next advance that completes a step.
     pub fn insert(&mut self, key: K, generation: Generation, deadline: Tick) {
-        // the step that is complete only once the deadline has been reached
+        // The first step that completes after the deadline.
         let step = steps(deadline).saturating_add(1).max(self.done + 1);
-        let (wheel, slot) = self.place(step);
+        let (wheel, slot) = self.locate(step);
         if let Some(entries) = self
             .wheels
             .get_mut(wheel)
@@ -93,8 +92,8 @@ impl<K> Wheel<K> {
         }
     }
 
-    /// Turns the wheel to `now`. For each entry whose slot comes round, `deadline` gives the true deadline of the
-    /// key, or `None` when the entry is stale; keys that are due go to `expired`.
+    /// Advances the wheel to `now`. For each entry whose slot fires, `deadline` returns the key's
+    /// real deadline, or `None` if the entry is stale. Due keys are passed to `expired`.
     pub fn advance(
         &mut self,
         now: Tick,
@@ -103,23 +102,24 @@ impl<K> Wheel<K> {
     ) {
         let target = steps(now);
         if target.saturating_sub(self.done) > SLOTS {
-            self.leap(now, target, &mut deadline, &mut expired);
+            self.catch_up(now, target, &mut deadline, &mut expired);
             return;
         }
         while self.done < target {
             self.done += 1;
-            for wheel in (0..WHEELS).rev() {
+            for wheel in (0..LEVELS).rev() {
                 let Some(slot) = due_slot(wheel, self.done) else {
                     continue;
                 };
                 let entries = self.take(wheel, slot);
-                self.sort_out(entries, now, &mut deadline, &mut expired);
+                self.expire_or_reinsert(entries, now, &mut deadline, &mut expired);
             }
         }
     }
 
-    /// After a long pause, such as a suspended machine: looks at every entry once instead of at every step.
-    fn leap(
+    /// Catches up after a long pause, such as a suspend, by visiting each entry once instead of
+    /// each step.
+    fn catch_up(
         &mut self,
         now: Tick,
         target: u64,
@@ -136,7 +136,7 @@ impl<K> Wheel<K> {
         self.len = 0;
         for entries in all {
             self.len += entries.len();
-            self.sort_out(entries, now, deadline, expired);
+            self.expire_or_reinsert(entries, now, deadline, expired);
         }
     }
 
@@ -148,7 +148,7 @@ impl<K> Wheel<K> {
         slot.map(std::mem::take).unwrap_or_default()
     }
 
-    fn sort_out(
+    fn expire_or_reinsert(
         &mut self,
         entries: Vec<(K, Generation)>,
         now: Tick,
@@ -165,22 +165,26 @@ impl<K> Wheel<K> {
         }
     }
 
-    /// Wheel and slot of a step that is not done: the fastest wheel whose turn reaches that far.
-    fn place(&self, step: u64) -> (usize, usize) {
-        for wheel in 0..WHEELS {
-            let (mine, theirs) = (turned(wheel, self.done), turned(wheel, step));
+    /// Returns the level and slot for a future step, using the lowest level that reaches it.
+    fn locate(&self, step: u64) -> (usize, usize) {
+        for wheel in 0..LEVELS {
+            let (mine, theirs) = (step_at_level(wheel, self.done), step_at_level(wheel, step));
             if theirs - mine < SLOTS {
                 return (wheel, slot(theirs));
             }
         }
-        // beyond the last turn: its furthest slot
-        (WHEELS - 1, slot(turned(WHEELS - 1, self.done) + SLOTS - 1))
+        // Out of range: use the last slot of the top level.
+        (
+            LEVELS - 1,
+            slot(step_at_level(LEVELS - 1, self.done) + SLOTS - 1),
+        )
     }
 }
 
-impl Armed {
-    /// Sees to it that the key is looked at by its deadline: files an entry unless an earlier one does the job.
-    pub fn arm<K>(&mut self, wheel: &mut Wheel<K>, key: K, deadline: Tick) {
+impl TimerEntry {
+    /// Ensures that the key is visited by its deadline. Inserts an entry unless an earlier one
+    /// exists.
+    pub fn arm<K>(&mut self, wheel: &mut TimerWheel<K>, key: K, deadline: Tick) {
         if self.at.is_some_and(|at| at <= deadline) {
             return;
         }
@@ -189,8 +193,9 @@ impl Armed {
         wheel.insert(key, self.generation, deadline);
     }
 
-    /// The answer to the wheel's question: `deadline` is the key's true one, `None` when it has none any more.
-    pub fn answer(
+    /// Implements the wheel's deadline callback. `deadline` is the key's real deadline, or `None`
+    /// if it no longer has one.
+    pub fn resolve_deadline(
         &mut self,
         generation: Generation,
         deadline: Option<Tick>,
@@ -199,7 +204,7 @@ impl Armed {
         if generation != self.generation {
             return None;
         }
-        // the entry is filed again only if it is not due
+        // The wheel reinserts the entry only if it is not due.
         self.at = deadline.filter(|deadline| *deadline > now);
         deadline
     }
@@ -209,8 +214,8 @@ const fn steps(tick: Tick) -> u64 {
     tick.millis() / GRANULARITY_MS
 }
 
-/// The turn of a wheel that a step belongs to.
-fn turned(wheel: usize, step: u64) -> u64 {
+/// Converts a step to the resolution of a level.
+fn step_at_level(wheel: usize, step: u64) -> u64 {
     u32::try_from(wheel)
         .ok()
         .and_then(|wheel| step.checked_shr(wheel * SLOT_BITS))
@@ -221,8 +226,8 @@ fn slot(turn: u64) -> usize {
     usize::try_from(turn % SLOTS).unwrap_or_default()
 }
 
-/// The slot of a wheel that comes round at a step, if one does.
+/// Returns the slot of a level that fires at `step`, if any.
 fn due_slot(wheel: usize, step: u64) -> Option<usize> {
-    let turn = turned(wheel, step);
-    (turned(wheel, step.saturating_sub(1)) != turn).then(|| slot(turn))
+    let turn = step_at_level(wheel, step);
+    (step_at_level(wheel, step.saturating_sub(1)) != turn).then(|| slot(turn))
 }

@@ -13,7 +13,6 @@ const DAY: u64 = 86_400_000;
 pub struct Zone(Option<Arc<TimeZone>>);
 
 impl Zone {
-    /// UTC.
     pub const UTC: Self = Self(None);
 
     /// Looks up a name such as `Europe/Berlin`. The error suggests a similar name.

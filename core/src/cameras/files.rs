@@ -1,14 +1,15 @@
-//! Names of uploads and of what is in them. None of them ever becomes a path: they only say what a file is.
+//! Parses the names of uploads and ZIP entries. Names only classify files and are never used as
+//! paths.
 
-/// The attachment that is the key of a recording.
+/// The attachment name of a recording's encryption key.
 pub const KEY: &str = "aes.key";
-/// The attachment that is the picture of an event.
+/// The attachment name of an event's picture.
 pub const THUMBNAIL: &str = "thumbnail";
 
-/// Longest name of an upload, as file systems have it.
+/// Maximum length of an upload's name, as in common file systems.
 const FILE_NAME_BYTES_MAX: usize = 255;
 
-/// What a camera says that an upload is.
+/// The upload category that a camera declares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Category {
     /// A recording.
@@ -18,15 +19,15 @@ pub enum Category {
 }
 
 impl Category {
-    /// In any case.
+    /// Case-insensitive.
     pub fn parse(word: &str) -> Option<Self> {
         let all = [Self::Activity, Self::Thumbnail];
         all.into_iter()
-            .find(|one| one.word().eq_ignore_ascii_case(word.trim()))
+            .find(|one| one.as_str().eq_ignore_ascii_case(word.trim()))
     }
 
-    /// As paths have it.
-    pub const fn word(self) -> &'static str {
+    /// Returns the name used in paths.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Activity => "activity",
             Self::Thumbnail => "thumbnail",
@@ -34,32 +35,33 @@ impl Category {
     }
 }
 
-/// Why a name spoils its upload.
+/// A file name that invalidates its upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BadName {
-    /// It would lead out of a folder, if anybody made a path of it, or it has control characters.
+pub enum FileNameError {
+    /// The name contains a path traversal or control characters.
     Unsafe,
-    /// It is video, and does not say where it belongs. A camera deletes what it was answered 200 for.
+    /// A video segment has no number. Ignoring it would lose data, because a camera deletes a file
+    /// after a 200 response.
     Unnumbered,
 }
 
-/// The folders and the file of a name, whichever slash is between them.
-fn parts(name: &str) -> Result<Vec<&str>, BadName> {
+/// Splits a name at slashes and backslashes.
+fn split_path(name: &str) -> Result<Vec<&str>, FileNameError> {
     let parts = name.split(['/', '\\']);
     let parts: Vec<_> = parts.filter(|part| !["", "."].contains(part)).collect();
     if parts.contains(&"..") {
-        return Err(BadName::Unsafe);
+        return Err(FileNameError::Unsafe);
     }
     Ok(parts)
 }
 
 /// The name of an upload without its folders; `None` if it is unsafe, empty or too long.
 pub fn file_name(said: &str) -> Option<&str> {
-    let last = parts(said).ok()?.pop()?;
+    let last = split_path(said).ok()?.pop()?;
     (last.len() <= FILE_NAME_BYTES_MAX && !said.contains(char::is_control)).then_some(last)
 }
 
-/// The event of a file that is called `{event}-{sequence}-{part}.zip`.
+/// Extracts the event ID from a name such as `{event}-{sequence}-{part}.zip`.
 pub fn event_of_file(name: &str) -> Option<&str> {
     let (stem, _ending) = name.rsplit_once('.')?;
     let is_uuid = |text: &str| text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
@@ -77,16 +79,16 @@ fn number(digits: &str) -> Option<u64> {
     digits.parse().ok().filter(|_| is_plain)
 }
 
-/// What an entry of a ZIP is.
+/// The kind of a ZIP entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Entry {
-    /// The key of the segments.
+    /// The encryption key of the segments.
     Key,
     /// About three seconds of a recording.
     Segment {
-        /// Its resolution: 1080 for `1080p`, and 0 if its folder names none.
+        /// The resolution: 1080 for `1080p`, or 0 if the folder does not name one.
         lines: u64,
-        /// Its place in the recording.
+        /// The sequence number in the recording.
         number: u64,
     },
     /// A JPEG or PNG.
@@ -94,10 +96,10 @@ pub enum Entry {
 }
 
 impl Entry {
-    /// By its name; `None` for what means nothing here.
-    pub fn of(name: &str) -> Result<Option<Self>, BadName> {
+    /// Classifies an entry by name. Returns `None` for irrelevant files.
+    pub fn from_name(name: &str) -> Result<Option<Self>, FileNameError> {
         let name = name.to_ascii_lowercase();
-        let mut parts = parts(&name)?;
+        let mut parts = split_path(&name)?;
         // macOS packs a `._name` beside each file.
         let Some(file) = parts.pop().filter(|file| !file.starts_with("._")) else {
             return Ok(None);
@@ -110,21 +112,21 @@ impl Entry {
             Some(_) | None => None,
         };
         if entry.is_some() && name.contains(char::is_control) {
-            return Err(BadName::Unsafe);
+            return Err(FileNameError::Unsafe);
         }
         Ok(entry)
     }
 
-    fn segment(folder: Option<&str>, stem: &str) -> Result<Self, BadName> {
+    fn segment(folder: Option<&str>, stem: &str) -> Result<Self, FileNameError> {
         let lines = folder.and_then(|folder| number(folder.strip_suffix('p')?));
         let digits = stem.rsplit(|c: char| !c.is_ascii_digit()).next();
         Ok(Self::Segment {
             lines: lines.unwrap_or_default(),
-            number: digits.and_then(number).ok_or(BadName::Unnumbered)?,
+            number: digits.and_then(number).ok_or(FileNameError::Unnumbered)?,
         })
     }
 
-    /// Its name among the attachments of its event.
+    /// Returns the attachment name for this entry.
     pub fn attachment(self) -> String {
         match self {
             Self::Key => KEY.to_owned(),
@@ -135,9 +137,9 @@ impl Entry {
     }
 }
 
-/// The segments of the best resolution among some attachments, with their numbers, in the order of playing.
+/// Returns the numbers and names of the highest-resolution segments, in playback order.
 pub fn segments<'a>(names: impl Iterator<Item = &'a str>) -> Vec<(u64, &'a str)> {
-    let segment = |name| match Entry::of(name) {
+    let segment = |name| match Entry::from_name(name) {
         Ok(Some(Entry::Segment { lines, number })) => Some((lines, number, name)),
         Ok(Some(Entry::Key | Entry::Picture) | None) | Err(_) => None,
     };
@@ -164,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_known_by_its_name_however_that_is_written() {
+    fn entries_are_classified_regardless_of_case_and_separator() {
         let segment = Some(Entry::Segment {
             lines: 720,
             number: 7,
@@ -182,12 +184,15 @@ mod tests {
             ("720p/seg7.ts", segment),
             ("/", None),
         ] {
-            assert_eq!(Entry::of(name), Ok(meant), "{name}");
+            assert_eq!(Entry::from_name(name), Ok(meant), "{name}");
         }
         for name in ["../x", "/720p/../../7.ts", "..\\x.jpg", "a\0.jpg", ".."] {
-            assert_eq!(Entry::of(name), Err(BadName::Unsafe), "{name}");
+            assert_eq!(Entry::from_name(name), Err(FileNameError::Unsafe), "{name}");
         }
-        assert_eq!(Entry::of("720p/clip.ts"), Err(BadName::Unnumbered));
+        assert_eq!(
+            Entry::from_name("720p/clip.ts"),
+            Err(FileNameError::Unnumbered)
+        );
     }
 
     #[test]
@@ -207,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_resolution_is_played_in_the_order_of_numbers() {
+    fn the_highest_resolution_segments_are_in_numeric_order() {
         let names = ["720p/3.ts", "1080p/10.ts", KEY, "1080p/2.ts", THUMBNAIL];
         let best = segments(names.into_iter());
         assert_eq!(best, [(2, "1080p/2.ts"), (10, "1080p/10.ts")]);

@@ -1,5 +1,5 @@
-//! What the profile `hive-cam` cannot say as data: the files that its cameras upload, how they are played, and what chats are
-//! told.
+//! Camera logic that the `hive-cam` profile cannot express as data: uploads, playback and chat
+//! notifications.
 
 mod files;
 mod notification;
@@ -7,21 +7,21 @@ mod notification;
 use crate::{device::Attributes, ids::DeviceId};
 
 pub use files::{
-    BadName, Category, Entry, KEY, THUMBNAIL, event_of_file, file_name, playlist, segments,
+    Category, Entry, FileNameError, KEY, THUMBNAIL, event_of_file, file_name, playlist, segments,
 };
-pub use notification::{Occasion, activity_text, connection_text};
+pub use notification::{CameraEventKind, activity_text, connection_text};
 
-/// The name of their profile, and their type.
+/// The cameras' profile name and device type.
 pub const PROFILE: &str = "hive-cam";
 
-/// The query that finds all of them.
+/// The query that matches all cameras.
 pub const QUERY: &str = "type:hive-cam OR attributes.profile:hive-cam";
 
-/// The member of an event's data that names the event whose recording it continues.
+/// The event data field that names the event whose recording this one continues.
 pub const CONTINUES: &str = "continues";
 
-/// The id of a camera, which the registry has in upper case.
-pub fn id(said: &str) -> Option<DeviceId> {
+/// Parses a camera ID, which is upper case in the registry.
+pub fn parse_camera_id(said: &str) -> Option<DeviceId> {
     DeviceId::parse(&said.trim().to_ascii_uppercase()).ok()
 }
 
@@ -31,8 +31,8 @@ pub fn is_camera(attributes: &Attributes) -> bool {
     attributes.device_type.as_deref() == Some(PROFILE) || profile.is_some_and(|one| one == PROFILE)
 }
 
-/// What people call a camera: its attribute `name`, which no message changes, or else its id.
-pub fn name<'a>(id: &'a str, attributes: &'a Attributes) -> &'a str {
+/// Returns the `name` attribute, which camera messages never change, or else the ID.
+pub fn display_name<'a>(id: &'a str, attributes: &'a Attributes) -> &'a str {
     let given = attributes.free.get("name").map(|name| name.trim());
     given.filter(|name| !name.is_empty()).unwrap_or(id)
 }

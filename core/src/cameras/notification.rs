@@ -1,26 +1,22 @@
-//! What chats are told of cameras, in Telegram's `Markdown`.
+//! Chat notifications about cameras, in Telegram's `Markdown`.
 
 use crate::time::Timestamp;
 
-/// Something that a chat can be told of.
+/// A camera event that a chat can subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occasion {
-    /// Something moved.
+pub enum CameraEventKind {
     Motion,
-    /// Somebody did.
     Person,
-    /// Something was heard.
     Sound,
-    /// A camera came or went.
+    /// A camera went online or offline.
     Connection,
 }
 
-impl Occasion {
-    /// Every one.
+impl CameraEventKind {
     pub const ALL: [Self; 4] = [Self::Motion, Self::Person, Self::Sound, Self::Connection];
 
-    /// What a camera means by a type of activity.
-    pub fn of_activity(kind: &str) -> Option<Self> {
+    /// Maps a camera's activity type.
+    pub fn from_activity(kind: &str) -> Option<Self> {
         match kind.to_ascii_uppercase().as_str() {
             "MOTION_SMART" | "PERSON" => Some(Self::Person),
             kind if kind.starts_with("MOTION") => Some(Self::Motion),
@@ -29,8 +25,8 @@ impl Occasion {
         }
     }
 
-    /// Its switch in a channel.
-    pub const fn word(self) -> &'static str {
+    /// Returns the name of the flag in a channel spec.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Motion => "motion",
             Self::Person => "person",
@@ -39,8 +35,7 @@ impl Occasion {
         }
     }
 
-    /// Whether its switch is on if nobody said.
-    pub const fn is_usual(self) -> bool {
+    pub const fn is_enabled_by_default(self) -> bool {
         !matches!(self, Self::Sound)
     }
 
@@ -55,29 +50,35 @@ impl Occasion {
 }
 
 /// The message about an event, and the caption of its picture.
-pub fn activity_text(occasion: Occasion, camera: &str, at: Timestamp, event: &str) -> String {
-    let head = text(occasion.headline(), camera, at);
-    format!("{head}\n📝 Event ID: {}", escaped(event))
+pub fn activity_text(
+    occasion: CameraEventKind,
+    camera: &str,
+    at: Timestamp,
+    event: &str,
+) -> String {
+    let head = format_message(occasion.headline(), camera, at);
+    format!("{head}\n📝 Event ID: {}", escape_markdown(event))
 }
 
-/// The message about a camera that came or went.
+/// Formats the message for a camera that went online or offline.
 pub fn connection_text(is_online: bool, camera: &str, at: Timestamp) -> String {
     let headline = if is_online {
         "🟢 *Camera Online*"
     } else {
         "🔴 *Camera Offline*"
     };
-    text(headline, camera, at)
+    format_message(headline, camera, at)
 }
 
-fn text(headline: &str, camera: &str, at: Timestamp) -> String {
+fn format_message(headline: &str, camera: &str, at: Timestamp) -> String {
     let time = at.rfc3339().replace('T', " ");
     let time = time.get(.."2027-01-31 12:00:00".len()).unwrap_or_default();
-    format!("{headline} - {}\n⏰ {time} UTC", escaped(camera))
+    format!("{headline} - {}\n⏰ {time} UTC", escape_markdown(camera))
 }
 
-/// This Markdown knows escapes only outside of bold text and links, so what people wrote never stands inside.
-fn escaped(text: &str) -> String {
+/// Escapes user text. This Markdown dialect has no escapes inside bold text or links, so user text
+/// must stay outside them.
+fn escape_markdown(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         out.extend("_*`[".contains(c).then_some('\\'));
@@ -92,30 +93,30 @@ mod tests {
     use crate::{alerts::Channel, ids::Name, resource::Resource};
 
     #[test]
-    fn every_type_of_activity_has_its_switch() {
+    fn activity_types_map_to_event_kinds() {
         for (kind, meant) in [
-            ("MOTION", Some(Occasion::Motion)),
-            ("motion_all", Some(Occasion::Motion)),
-            ("MOTION_SMART", Some(Occasion::Person)),
-            ("person", Some(Occasion::Person)),
-            ("AUDIO_ALL", Some(Occasion::Sound)),
-            ("SOUND", Some(Occasion::Sound)),
+            ("MOTION", Some(CameraEventKind::Motion)),
+            ("motion_all", Some(CameraEventKind::Motion)),
+            ("MOTION_SMART", Some(CameraEventKind::Person)),
+            ("person", Some(CameraEventKind::Person)),
+            ("AUDIO_ALL", Some(CameraEventKind::Sound)),
+            ("SOUND", Some(CameraEventKind::Sound)),
             ("door", None),
         ] {
-            assert_eq!(Occasion::of_activity(kind), meant, "{kind}");
+            assert_eq!(CameraEventKind::from_activity(kind), meant, "{kind}");
         }
     }
 
     #[test]
-    fn names_stay_text() {
+    fn names_are_escaped() {
         let at = Timestamp::from_millis(1_796_467_900_120);
-        let text = activity_text(Occasion::Motion, "*a_[b](c)`", at, "evt_1");
+        let text = activity_text(CameraEventKind::Motion, "*a_[b](c)`", at, "evt_1");
         let meant = "🎥 *Motion Detected* - \\*a\\_\\[b](c)\\`\n⏰ 2026-12-05 10:51:40 UTC\n📝 Event ID: evt\\_1";
         assert_eq!(text, meant);
     }
 
     #[test]
-    fn a_chat_is_told_what_its_switches_say() {
+    fn channel_flags_select_camera_events() {
         let told = |more: &str| {
             let resource = Resource {
                 spec: format!(r#"{{"type":"telegram","token":"1:a","chat_id":1{more}}}"#),
@@ -123,8 +124,8 @@ mod tests {
                 changed_at: Timestamp::default(),
                 changed_by: String::new(),
             };
-            let channel = Channel::of(&Name::parse("c").unwrap(), &resource).ok()?;
-            let words: Vec<_> = channel.cameras.iter().map(|one| one.word()).collect();
+            let channel = Channel::from_resource(&Name::parse("c").unwrap(), &resource).ok()?;
+            let words: Vec<_> = channel.cameras.iter().map(|one| one.as_str()).collect();
             Some(words.join(" "))
         };
         for (more, meant) in [

@@ -1,10 +1,10 @@
-//! Keeps the last administrator.
+//! Prevents the removal of the last administrator.
 
 use super::change::{Change, Decision};
 use crate::{
-    access::Rights,
+    access::Permissions,
     ids::Name,
-    resource::{Catalog, Kind, Rejected},
+    resource::{Catalog, ChangeError, Kind},
     users::User,
 };
 
@@ -13,7 +13,7 @@ pub(super) fn check(
     catalog: &Catalog,
     change: &Change,
     decision: &Decision,
-) -> Result<(), Rejected> {
+) -> Result<(), ChangeError> {
     let (kind, name) = (change.kind, &change.name);
     if !matches!(kind, Kind::User | Kind::Role) || catalog.get(kind, name).is_none() {
         return Ok(());
@@ -23,13 +23,15 @@ pub(super) fn check(
         Decision::Put(resource) => Some(resource),
         Decision::Delete => None,
     };
-    let user = resource.filter(|_| kind == Kind::User).map(User::of);
+    let user = resource
+        .filter(|_| kind == Kind::User)
+        .map(User::from_resource);
     // The identity provider decides the roles of its users, and must be able to withdraw them.
     if user.is_some_and(|user| user.identity.is_some() && !user.is_disabled) {
         return Ok(());
     }
     let holders = catalog
-        .users(kind, name)
+        .required_by(kind, name)
         .filter(|(kind, _)| *kind == Kind::User);
     let own = (kind == Kind::User).then_some(name);
     let mut affected = holders.map(|(_, name)| name).chain(own);
@@ -45,15 +47,18 @@ pub(super) fn check(
     {
         return Ok(());
     }
-    Err(Rejected::State(format!(
+    Err(ChangeError::State(format!(
         "user `{last}` is the last administrator, and cannot be deleted, disabled or lose permissions: give another user \
          the role `admin` first"
     )))
 }
 
 fn is_administrator(catalog: &Catalog, name: &Name) -> bool {
-    let user = catalog.get(Kind::User, name).map(|user| User::of(user));
+    let user = catalog
+        .get(Kind::User, name)
+        .map(|user| User::from_resource(user));
     user.is_some_and(|user| {
-        !user.is_disabled && Rights::of_roles(catalog, &user.roles).cover(&Rights::everything())
+        !user.is_disabled
+            && Permissions::from_roles(catalog, &user.roles).covers(&Permissions::all())
     })
 }

@@ -1,4 +1,4 @@
-//! What goes together with a change of the catalog.
+//! Cascading deletions.
 
 use super::change::{Change, Decision};
 use crate::{
@@ -8,11 +8,12 @@ use crate::{
     users::{Session, User, session, user},
 };
 
-/// The resources that are taken away together with a change that was decided:
+/// Returns the resources to delete along with an accepted change:
 ///
-/// * a user's tokens and sessions go with the user, and the sessions also with the password;
-/// * a new session ends the oldest one if the user has too many, and those that are over.
-pub fn gone_with(
+/// * Deleting a user deletes their tokens and sessions. Changing the password deletes their
+///   sessions.
+/// * Creating a session deletes expired sessions, and the oldest one if the user has too many.
+pub fn cascading_deletes(
     catalog: &Catalog,
     change: &Change,
     decision: &Decision,
@@ -20,24 +21,26 @@ pub fn gone_with(
 ) -> Vec<(Kind, Name)> {
     let (kind, name) = (change.kind, &change.name);
     let theirs = |which: &dyn Fn(Kind) -> bool| {
-        let theirs = catalog.users(Kind::User, name);
+        let theirs = catalog.required_by(Kind::User, name);
         let theirs = theirs.filter(|(kind, _)| which(*kind));
         theirs.map(|(kind, name)| (kind, name.clone())).collect()
     };
     match (kind, decision) {
-        (Kind::User, Decision::Delete) => theirs(&user::belongs),
+        (Kind::User, Decision::Delete) => theirs(&user::is_owned_kind),
         (Kind::User, Decision::Put(made)) => {
-            let before = catalog.get(kind, name).map(|before| User::of(before));
+            let before = catalog
+                .get(kind, name)
+                .map(|before| User::from_resource(before));
             let password = before.and_then(|before| before.password);
-            if password.is_some() && password != User::of(made).password {
+            if password.is_some() && password != User::from_resource(made).password {
                 theirs(&|kind| kind == Kind::Session)
             } else {
                 Vec::new()
             }
         },
         (Kind::Session, Decision::Put(made)) if catalog.get(kind, name).is_none() => {
-            let user = Session::of(made).map(|session| session.user);
-            let ended = user.map(|user| session::ended(catalog, &user, now));
+            let user = Session::from_resource(made).map(|session| session.user);
+            let ended = user.map(|user| session::sessions_to_evict(catalog, &user, now));
             let ended = ended.into_iter().flatten();
             ended.map(|name| (Kind::Session, name)).collect()
         },

@@ -1,6 +1,7 @@
-//! From a wish to the resource that it makes.
+//! Validates catalog changes and computes their results.
 //!
-//! Laws: a refused change changes nothing; the same change again is no change; what another resource needs stays.
+//! Invariants: a rejected change has no effect, repeating a change is a no-op, and a resource in
+//! use is protected from deletion.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,11 +9,11 @@ use super::{administrators, dependents, limits, secret, status};
 use crate::{
     alerts, configurations, groups,
     ids::Name,
-    json::{self, Json, Members, members, merged},
-    policy::{self, Revise, Subject, versions},
-    provisioning::{Authority, template_versions},
-    resource::{self, Catalog, Fault, Kind, Rejected, Resource, Use, built_in},
-    rollouts::{self, Steer},
+    json::{self, Json, JsonObject, apply_merge_patch, members},
+    policy::{self, PolicyOperation, Subject, versions},
+    provisioning::{CaSpec, template_versions},
+    resource::{self, Catalog, ChangeError, InvalidField, Kind, Resource, ResourceRef, built_in},
+    rollouts::{self, RolloutControl},
     time::Timestamp,
 };
 
@@ -20,38 +21,37 @@ use crate::{
 /// but it ignores a condition that always holds.
 const FORCED: u64 = u64::MAX;
 
-/// What is to become of a resource. The order is part of the format between nodes.
+/// The operation of a change. The variant order is part of the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verb {
-    /// Make it with this spec, if there is none.
+    /// Creates the resource. Fails if it exists.
     Create(String),
-    /// Give it this spec, whether there is one or not.
+    /// Creates or replaces the resource.
     Replace(String),
-    /// Merge this patch into its spec (RFC 7396).
+    /// Applies a JSON merge patch to the spec (RFC 7396).
     Merge(String),
-    /// Take it away.
     Delete,
-    /// Make it with this spec, if there is none of its kind that does the same.
+    /// Creates the first resource of its kind. Fails if one already serves the same purpose.
     Found(String),
-    /// Do this to a policy and its versions.
-    Revise(Revise),
-    /// Do this to a rollout.
-    Steer(Steer),
-    /// Store this as another cluster does, with its status. What it needs may be missing here.
+    /// Changes the versions of a policy.
+    Revise(PolicyOperation),
+    /// Controls a rollout.
+    Steer(RolloutControl),
+    /// Stores a resource from another cluster, with its status. Its dependencies may be missing
+    /// here.
     Mirror(String),
 }
 
-/// Revisions that a condition names.
+/// The revisions that a precondition refers to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Tags {
-    /// Whatever there is.
+pub enum RevisionMatch {
+    /// Any existing revision.
     Any,
-    /// One of these.
     OneOf(Vec<u64>),
 }
 
-impl Tags {
-    fn names(&self, revision: Option<u64>) -> bool {
+impl RevisionMatch {
+    fn includes(&self, revision: Option<u64>) -> bool {
         match self {
             Self::Any => revision.is_some(),
             Self::OneOf(revisions) => revision.is_some_and(|one| revisions.contains(&one)),
@@ -59,60 +59,55 @@ impl Tags {
     }
 }
 
-/// When a change is wanted at all.
+/// The preconditions of a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conditions {
-    /// Only if the resource has such a revision.
-    pub matches: Option<Tags>,
-    /// Only if it has none of them.
-    pub differs: Option<Tags>,
+    /// The resource must have one of these revisions.
+    pub matches: Option<RevisionMatch>,
+    /// The resource must have none of these revisions.
+    pub differs: Option<RevisionMatch>,
 }
 
 impl Conditions {
     /// The same conditions for a deletion that ignores dependents.
     #[must_use]
     pub fn forced(mut self) -> Self {
-        if let Tags::OneOf(revisions) = self.differs.get_or_insert(Tags::OneOf(Vec::new())) {
+        if let RevisionMatch::OneOf(revisions) =
+            self.differs.get_or_insert(RevisionMatch::OneOf(Vec::new()))
+        {
             revisions.push(FORCED);
         }
         self
     }
 
     pub(super) fn is_forced(&self) -> bool {
-        matches!(&self.differs, Some(Tags::OneOf(revisions)) if revisions.contains(&FORCED))
+        matches!(&self.differs, Some(RevisionMatch::OneOf(revisions)) if revisions.contains(&FORCED))
     }
 }
 
-/// A change that is asked for.
+/// A request to change one resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Of what.
     pub kind: Kind,
-    /// Of which one.
     pub name: Name,
-    /// What is to become of it.
     pub verb: Verb,
-    /// When.
     pub conditions: Conditions,
-    /// Who asks.
+    /// The caller.
     pub by: String,
 }
 
-/// What a change did.
+/// The result of a change, with the catalog revision that contains it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// There is one now, of this revision.
     Created(u64),
-    /// It is another one now, of this revision.
     Changed(u64),
-    /// It was so already, since this revision.
+    /// The resource has been in the requested state since this revision.
     Unchanged(u64),
-    /// There is none any more, since this revision of the catalog.
     Deleted(u64),
 }
 
 impl Outcome {
-    /// The revision that has it.
+    /// Returns the revision that contains the change.
     pub const fn revision(self) -> u64 {
         match self {
             Self::Created(revision)
@@ -123,24 +118,23 @@ impl Outcome {
     }
 }
 
-/// What a change comes to.
+/// The storage operation that a change requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Nothing is to be stored: it is so already, since this revision.
+    /// Nothing to store: the resource has been in the requested state since this revision.
     Keep(u64),
-    /// To be stored in the place of what there is.
     Put(Resource),
-    /// To be removed.
     Delete,
 }
 
-/// Decides a change on all resources as of now. What is stored gets `revision` and `now`.
+/// Validates a change against the current catalog. A resource to be stored gets `revision` and
+/// `now`.
 pub fn decide(
     catalog: &Catalog,
     change: &Change,
     revision: u64,
     now: Timestamp,
-) -> Result<Decision, Rejected> {
+) -> Result<Decision, ChangeError> {
     let decision = propose(catalog, change, revision, now)?;
     administrators::check(catalog, change, &decision)?;
     Ok(decision)
@@ -151,61 +145,66 @@ fn propose(
     change: &Change,
     revision: u64,
     now: Timestamp,
-) -> Result<Decision, Rejected> {
+) -> Result<Decision, ChangeError> {
     let (kind, name) = (change.kind, &change.name);
     let current = catalog.get(kind, name);
-    let not_found = || Rejected::NotFound(kind, name.clone());
-    if is_in_the_way(catalog, change) {
-        return Err(Rejected::Exists(kind, name.clone()));
+    let not_found = || ChangeError::NotFound(kind, name.clone());
+    if conflicts_with_existing(catalog, change) {
+        return Err(ChangeError::Exists(kind, name.clone()));
     }
     let is_gone = current.is_none() && change.conditions.matches.is_none();
     if is_gone && matches!(change.verb, Verb::Merge(_) | Verb::Delete | Verb::Revise(_)) {
         return Err(not_found());
     }
     check_conditions(&change.conditions, current.map(|one| one.revision))?;
-    let before = current.map(|current| said_of(kind, current));
+    let before = current.map(|current| user_spec_of(kind, current));
     let (mut wanted, said) = match &change.verb {
         Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => {
             let said = read(spec)?;
-            (merged(&Members::default(), &said), said)
+            (apply_merge_patch(&JsonObject::default(), &said), said)
         },
         Verb::Merge(patch) => {
             let said = read(patch)?;
-            let wanted = merged(before.as_ref().ok_or_else(not_found)?, &said);
+            let wanted = apply_merge_patch(before.as_ref().ok_or_else(not_found)?, &said);
             (wanted, said)
         },
         Verb::Delete => return check_deletion(catalog, change, now).map(|()| Decision::Delete),
         Verb::Steer(steer) => {
-            let wanted = rollouts::spec::steered(catalog, (kind, name), &change.by, steer, now)?;
-            return stored(catalog, change, wanted, (revision, now));
+            let wanted =
+                rollouts::spec::apply_control(catalog, (kind, name), &change.by, steer, now)?;
+            return decide_store(catalog, change, wanted, (revision, now));
         },
         Verb::Mirror(spec) => {
-            return stored(catalog, change, mirrored(change, spec)?, (revision, now));
+            return decide_store(
+                catalog,
+                change,
+                parse_mirrored(change, spec)?,
+                (revision, now),
+            );
         },
         Verb::Revise(how) => {
             let current = current.ok_or_else(not_found)?;
-            let wanted = revised(catalog, change, current, (how, now))?;
-            return stored(catalog, change, wanted, (revision, now));
+            let wanted = revise_policy(catalog, change, current, (how, now))?;
+            return decide_store(catalog, change, wanted, (revision, now));
         },
     };
-    secret::keep(kind, before.as_ref(), &said, &mut wanted);
-    configurations::spec::keep(kind, before.as_ref(), &said, &mut wanted)?;
-    template_versions::keep(kind, before.as_ref(), &said, &mut wanted);
-    rollouts::spec::keep(kind, &said, &mut wanted);
+    secret::preserve(kind, before.as_ref(), &said, &mut wanted);
+    configurations::spec::preserve_versions(kind, before.as_ref(), &said, &mut wanted)?;
+    template_versions::preserve(kind, before.as_ref(), &said, &mut wanted);
+    rollouts::spec::preserve_action(kind, &said, &mut wanted);
     check(catalog, kind, name, &wanted)?;
     if kind == Kind::Policy {
-        wanted = versions::replaced(current.map(AsRef::as_ref), wanted, now);
+        wanted = versions::replace_default(current.map(AsRef::as_ref), wanted, now);
     }
     status::attach(catalog, change, &mut wanted, (revision, now))?;
-    stored(catalog, change, wanted, (revision, now))
+    decide_store(catalog, change, wanted, (revision, now))
 }
 
-/// Whether a change makes what is there already.
-fn is_in_the_way(catalog: &Catalog, change: &Change) -> bool {
+fn conflicts_with_existing(catalog: &Catalog, change: &Change) -> bool {
     let (kind, name) = (change.kind, &change.name);
     match &change.verb {
-        Verb::Create(_) => catalog.made(kind, name).is_some(),
-        Verb::Found(_) => catalog.get(kind, name).is_some() || is_founded(catalog, kind),
+        Verb::Create(_) => catalog.get_stored(kind, name).is_some(),
+        Verb::Found(_) => catalog.get(kind, name).is_some() || has_initial_resource(catalog, kind),
         Verb::Replace(_)
         | Verb::Merge(_)
         | Verb::Delete
@@ -215,32 +214,38 @@ fn is_in_the_way(catalog: &Catalog, change: &Change) -> bool {
     }
 }
 
-/// Checks a spec by itself, and beside the other resources.
-fn check(catalog: &Catalog, kind: Kind, name: &Name, wanted: &Members) -> Result<(), Rejected> {
-    let uses = kind.check(name, wanted).map_err(Rejected::Invalid)?;
+/// Validates a spec, both on its own and against the other resources.
+fn check(
+    catalog: &Catalog,
+    kind: Kind,
+    name: &Name,
+    wanted: &JsonObject,
+) -> Result<(), ChangeError> {
+    let uses = kind.check(name, wanted).map_err(ChangeError::Invalid)?;
     let stored = catalog.get(kind, name).map(AsRef::as_ref);
-    dependents::check_queries(kind, stored, wanted).map_err(Rejected::Invalid)?;
-    check_uses(catalog, kind, &uses)?;
-    check_users(catalog, kind, name, wanted)?;
-    alerts::rule_spec::check_named(catalog, kind, wanted).map_err(Rejected::Invalid)?;
+    dependents::check_queries(kind, stored, wanted).map_err(ChangeError::Invalid)?;
+    check_dependencies(catalog, kind, &uses)?;
+    check_dependents(catalog, kind, name, wanted)?;
+    alerts::rule_spec::check_rule_references(catalog, kind, wanted)
+        .map_err(ChangeError::Invalid)?;
     if kind == Kind::Group {
-        groups::spec::check_place(catalog, name, wanted).map_err(Rejected::Invalid)?;
+        groups::spec::check_parent(catalog, name, wanted).map_err(ChangeError::Invalid)?;
     }
     Ok(())
 }
 
-/// A spec of another cluster, if this release can read it.
-fn mirrored(change: &Change, spec: &str) -> Result<Members, Rejected> {
+/// Parses a spec from another cluster and checks that this release supports it.
+fn parse_mirrored(change: &Change, spec: &str) -> Result<JsonObject, ChangeError> {
     let wanted = read(spec)?;
     let mut said = wanted.clone();
-    said.remove(resource::STATUS);
+    said.remove(resource::STATUS_FIELD);
     let checked = change.kind.check(&change.name, &said);
-    checked.map(|_uses| wanted).map_err(Rejected::Invalid)
+    checked.map(|_uses| wanted).map_err(ChangeError::Invalid)
 }
 
-/// What people said of a resource, without what is counted beside it.
-fn said_of(kind: Kind, resource: &Resource) -> Members {
-    let stored = resource.said();
+/// Returns the user-written part of a spec, without status or version history.
+fn user_spec_of(kind: Kind, resource: &Resource) -> JsonObject {
+    let stored = resource.user_spec();
     if kind == Kind::Policy {
         versions::document(&stored)
     } else {
@@ -248,30 +253,30 @@ fn said_of(kind: Kind, resource: &Resource) -> Members {
     }
 }
 
-/// What becomes of a policy and its versions.
-fn revised(
+/// Applies a version operation to a policy.
+fn revise_policy(
     catalog: &Catalog,
     change: &Change,
     current: &Resource,
-    (how, now): (&Revise, Timestamp),
-) -> Result<Members, Rejected> {
+    (how, now): (&PolicyOperation, Timestamp),
+) -> Result<JsonObject, ChangeError> {
     let (kind, name) = (change.kind, &change.name);
     if kind != Kind::Policy {
         let detail = format!("a {kind} has no versions");
-        return Err(Rejected::Invalid(Fault::new("/spec", detail)));
+        return Err(ChangeError::Invalid(InvalidField::new("/spec", detail)));
     }
-    let wanted = versions::revised(name, current, how, now)?;
-    check_users(catalog, kind, name, &versions::document(&wanted))?;
+    let wanted = versions::apply_operation(name, current, how, now)?;
+    check_dependents(catalog, kind, name, &versions::document(&wanted))?;
     Ok(wanted)
 }
 
-/// What it comes to that a resource is to be so.
-fn stored(
+/// Decides to store `wanted`, unless it is unchanged or exceeds a limit.
+fn decide_store(
     catalog: &Catalog,
     change: &Change,
-    wanted: Members,
+    wanted: JsonObject,
     (revision, now): (u64, Timestamp),
-) -> Result<Decision, Rejected> {
+) -> Result<Decision, ChangeError> {
     let (kind, name) = (change.kind, &change.name);
     let mut spec = String::new();
     json::write_value(&mut spec, &Json::Object(wanted));
@@ -286,84 +291,94 @@ fn stored(
         changed_at: now,
         changed_by: change.by.clone(),
     };
-    // A status has a bound of its own, and a full catalog must not keep anybody from stopping a rollout.
+    // The status has its own size limit, and stopping a rollout must work in a full catalog.
     if !matches!(change.verb, Verb::Steer(_)) {
         limits::check(catalog, kind, name, &resource)?;
     }
     Ok(Decision::Put(resource))
 }
 
-/// Whether there is one that does what the first of its kind is for. Authorities of others may be there before a cluster has
-/// its own.
-fn is_founded(catalog: &Catalog, kind: Kind) -> bool {
-    let signs = |one: &Resource| Authority::of(one).is_some_and(|one| one.signs_for_all());
+/// Returns whether the kind already has its initial resource. External CAs do not count, because
+/// they can be added before the cluster creates its own.
+fn has_initial_resource(catalog: &Catalog, kind: Kind) -> bool {
+    let signs = |one: &Resource| CaSpec::from_resource(one).is_some_and(|one| one.signs_for_all());
     let mut all = catalog.list(kind, None);
     all.any(|(_, one)| kind != Kind::Authority || signs(one))
 }
 
-fn check_conditions(conditions: &Conditions, current: Option<u64>) -> Result<(), Rejected> {
+fn check_conditions(conditions: &Conditions, current: Option<u64>) -> Result<(), ChangeError> {
     let Conditions { matches, differs } = conditions;
-    let holds = matches.as_ref().is_none_or(|tags| tags.names(current))
-        && !differs.as_ref().is_some_and(|tags| tags.names(current));
+    let holds = matches.as_ref().is_none_or(|tags| tags.includes(current))
+        && !differs.as_ref().is_some_and(|tags| tags.includes(current));
     if holds {
         Ok(())
     } else {
-        Err(Rejected::Condition { current })
+        Err(ChangeError::Condition { current })
     }
 }
 
-fn read(spec: &str) -> Result<Members, Rejected> {
-    members(spec).map_err(|error| Rejected::Invalid(Fault::new("/spec", error.to_string())))
+fn read(spec: &str) -> Result<JsonObject, ChangeError> {
+    members(spec)
+        .map_err(|error| ChangeError::Invalid(InvalidField::new("/spec", error.to_string())))
 }
 
 /// A built-in resource returns when the resource that replaced it is deleted, so no dependent loses it.
-fn check_deletion(catalog: &Catalog, change: &Change, now: Timestamp) -> Result<(), Rejected> {
+fn check_deletion(catalog: &Catalog, change: &Change, now: Timestamp) -> Result<(), ChangeError> {
     let (kind, name) = (change.kind, &change.name);
-    if built_in::of(kind).is_some_and(|all| all.contains_key(name)) {
+    if built_in::for_kind(kind).is_some_and(|all| all.contains_key(name)) {
         let why = "the resource is built in and cannot be deleted: set `disabled: true` in its spec to disable it";
-        let made = catalog.made(kind, name);
+        let made = catalog.get_stored(kind, name);
         return made
             .map(drop)
-            .ok_or_else(|| Rejected::State(why.to_owned()));
+            .ok_or_else(|| ChangeError::State(why.to_owned()));
     }
     dependents::check(catalog, change, now)
 }
 
-/// Whether what a resource needs is there and fits. Apps get the policy of a role, and devices all others.
-fn check_uses(catalog: &Catalog, kind: Kind, uses: &[Use]) -> Result<(), Rejected> {
+/// Checks that the dependencies exist and are suitable. A role's policy applies to apps, and all
+/// other policies to devices.
+fn check_dependencies(
+    catalog: &Catalog,
+    kind: Kind,
+    uses: &[ResourceRef],
+) -> Result<(), ChangeError> {
     for used in uses {
-        let invalid = |detail| Rejected::Invalid(Fault::new(used.pointer.clone(), detail));
+        let invalid =
+            |detail| ChangeError::Invalid(InvalidField::new(used.pointer.clone(), detail));
         let Some(found) = catalog.get(used.kind, &used.name) else {
             let detail = format!("there is no {} `{}`", used.kind, used.name);
             return Err(invalid(detail));
         };
         if used.kind == Kind::Policy && kind == Kind::Role {
-            policy::spec::check_for(Subject::App, &said_of(used.kind, found)).map_err(|fault| {
-                let detail = format!(
-                    "the policy `{}` is not valid for apps: {}",
-                    used.name, fault.detail
-                );
-                invalid(detail)
-            })?;
+            policy::spec::check_for(Subject::App, &user_spec_of(used.kind, found)).map_err(
+                |fault| {
+                    let detail = format!(
+                        "the policy `{}` is not valid for apps: {}",
+                        used.name, fault.detail
+                    );
+                    invalid(detail)
+                },
+            )?;
         }
     }
     Ok(())
 }
 
-/// Whether a changed resource still fits those that need it: the policy of a role is for apps.
-fn check_users(
+/// Checks that a changed resource still suits its dependents: a role's policy must be valid for
+/// apps.
+fn check_dependents(
     catalog: &Catalog,
     kind: Kind,
     name: &Name,
-    wanted: &Members,
-) -> Result<(), Rejected> {
+    wanted: &JsonObject,
+) -> Result<(), ChangeError> {
     let mut users = catalog
-        .users(kind, name)
+        .required_by(kind, name)
         .take_while(|_| kind == Kind::Policy);
     match users.find(|(kind, _)| *kind == Kind::Role) {
         Some((user, whose)) => policy::spec::check_for(Subject::App, wanted).map_err(|fault| {
             let detail = format!("{}; the {user} `{whose}` uses it for apps", fault.detail);
-            Rejected::Invalid(Fault::new(fault.pointer, detail))
+            ChangeError::Invalid(InvalidField::new(fault.pointer, detail))
         }),
         None => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! Which resources refer to another one, and what protects a resource from deletion.
+//! References between resources, and protection from deletion.
 
 use std::collections::BTreeSet;
 
@@ -6,14 +6,14 @@ use super::{change::Change, mirror};
 use crate::{
     alerts::Silence,
     ids::Name,
-    json::{Json, Members, members},
+    json::{Json, JsonObject, members},
     query::{Field, Query},
-    resource::{Catalog, Fault, Kind, Rejected, Resource},
+    resource::{Catalog, ChangeError, InvalidField, Kind, Resource},
     time::Timestamp,
     users::user,
 };
 
-/// The most dependents that a refusal lists.
+/// Maximum number of dependents listed in an error.
 pub const DEPENDENTS_MAX: usize = 100;
 
 /// The target of a reference in a spec.
@@ -28,7 +28,7 @@ enum Target {
 }
 
 /// The references that may name a missing resource: the kind of the spec, the path in it, and the target. A path passes through
-/// lists, and `*` stands for every field. All other references are in [`Catalog::users`].
+/// lists, and `*` stands for every field. All other references are in [`Catalog::required_by`].
 const REFERENCES: [(Kind, &str, Target); 24] = [
     (Kind::Group, "parent", Target::Named(Kind::Group)),
     (Kind::Group, "query", Target::Query),
@@ -89,16 +89,16 @@ impl Target {
         }
     }
 
-    fn is(self, text: &str, kind: Kind, name: &Name) -> bool {
+    fn refers_to(self, text: &str, kind: Kind, name: &Name) -> bool {
         match self {
             Self::Stream if kind == Kind::Profile => {
                 text.strip_prefix("profile:") == Some(name.as_str())
             },
             Self::Named(_) | Self::Stream => text == name.as_str(),
             Self::Query => {
-                let query = Query::stored(text).ok();
+                let query = Query::parse_stored(text).ok();
                 let asked = query.zip(query_field(kind));
-                asked.is_some_and(|(query, field)| query.names(&field, name.as_str()))
+                asked.is_some_and(|(query, field)| query.selects_value(&field, name.as_str()))
             },
         }
     }
@@ -136,8 +136,8 @@ impl Catalog {
     /// The resources that refer to this one, by name or inside a query. Finished rollouts and expired silences do not count. Nor
     /// do the tokens and sessions of a user, which are deleted with the user.
     pub fn dependents(&self, kind: Kind, name: &Name, now: Timestamp) -> BTreeSet<(Kind, Name)> {
-        let users = self.users(kind, name);
-        let users = users.filter(|(other, _)| kind != Kind::User || !user::belongs(*other));
+        let users = self.required_by(kind, name);
+        let users = users.filter(|(other, _)| kind != Kind::User || !user::is_owned_kind(*other));
         let mut found: BTreeSet<_> = users.map(|(kind, name)| (kind, name.clone())).collect();
         for (of, path, target) in REFERENCES {
             if !target.can_be(kind) {
@@ -150,10 +150,10 @@ impl Catalog {
             };
             let referring = self.list(of, None).filter(|(other, resource)| {
                 resource.spec.contains(hint)
-                    && any_text(&Json::Object(resource.members()), path, &mut |text| {
-                        target.is(text, kind, name)
+                    && any_text(&Json::Object(resource.fields()), path, &mut |text| {
+                        target.refers_to(text, kind, name)
                     })
-                    && !self.is_over(of, other, resource, now)
+                    && !self.has_ended(of, other, resource, now)
             });
             found.extend(referring.map(|(other, _)| (of, other.clone())));
         }
@@ -161,9 +161,10 @@ impl Catalog {
         found
     }
 
-    fn is_over(&self, kind: Kind, name: &Name, resource: &Resource, now: Timestamp) -> bool {
+    fn has_ended(&self, kind: Kind, name: &Name, resource: &Resource, now: Timestamp) -> bool {
         if kind == Kind::Silence {
-            return Silence::of(name, resource).is_some_and(|silence| silence.ends_at <= now);
+            return Silence::from_resource(name, resource)
+                .is_some_and(|silence| silence.ends_at <= now);
         }
         kind == Kind::Rollout
             && self
@@ -176,17 +177,15 @@ impl Catalog {
 pub(super) fn check_queries(
     kind: Kind,
     stored: Option<&Resource>,
-    wanted: &Members,
-) -> Result<(), Fault> {
+    wanted: &JsonObject,
+) -> Result<(), InvalidField> {
     for (_, path, _) in REFERENCES
         .iter()
         .filter(|(of, _, target)| *of == kind && matches!(target, Target::Query))
     {
         let is_stored = |text: &str| {
             stored.is_some_and(|stored| {
-                any_text(&Json::Object(stored.members()), path, &mut |old| {
-                    old == text
-                })
+                any_text(&Json::Object(stored.fields()), path, &mut |old| old == text)
             })
         };
         let mut error = None;
@@ -195,7 +194,7 @@ pub(super) fn check_queries(
             error.is_some()
         });
         if let Some(error) = error {
-            return Err(Fault::new(
+            return Err(InvalidField::new(
                 format!("/spec/{}", path.replace('.', "/")),
                 error.to_string(),
             ));
@@ -205,22 +204,22 @@ pub(super) fn check_queries(
 }
 
 /// Rejects the deletion of a resource that has dependents, unless the deletion is forced.
-pub(super) fn check(catalog: &Catalog, change: &Change, now: Timestamp) -> Result<(), Rejected> {
+pub(super) fn check(catalog: &Catalog, change: &Change, now: Timestamp) -> Result<(), ChangeError> {
     if change.conditions.is_forced() {
         return Ok(());
     }
     let mut dependents = catalog.dependents(change.kind, &change.name, now);
-    if change.by == mirror::BY {
+    if change.by == mirror::CLOUD_AUTHOR {
         // The cloud has already checked its own resources.
         dependents.retain(|(kind, name)| {
             catalog
                 .get(*kind, name)
-                .is_some_and(|one| one.changed_by != mirror::BY)
+                .is_some_and(|one| one.changed_by != mirror::CLOUD_AUTHOR)
         });
     }
     match dependents.len() {
         0 => Ok(()),
-        all => Err(Rejected::InUse {
+        all => Err(ChangeError::InUse {
             by: dependents.into_iter().take(DEPENDENTS_MAX).collect(),
             all,
         }),

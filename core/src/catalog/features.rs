@@ -3,8 +3,8 @@
 use super::{Change, Verb};
 use crate::{
     cluster::Release,
-    policy::Revise,
-    resource::{Kind, Rejected},
+    policy::PolicyOperation,
+    resource::{ChangeError, Kind},
 };
 
 /// The kind, and a word that only the new part contains. Policies and templates may also be embedded in other kinds, as text.
@@ -17,9 +17,9 @@ const SINCE_0_3: [(Option<Kind>, &str); 4] = [
 
 impl Change {
     /// Rejects a change that the oldest release in the cluster could not read.
-    pub fn check_release(&self, oldest: Release) -> Result<(), Rejected> {
+    pub fn check_release(&self, oldest: Release) -> Result<(), ChangeError> {
         match self.needs_0_3() {
-            Some(feature) if oldest < Release::V0_3 => Err(Rejected::State(format!(
+            Some(feature) if oldest < Release::V0_3 => Err(ChangeError::State(format!(
                 "`{feature}` needs release 0.3 on every node; `umbel ctl nodes` shows which to upgrade"
             ))),
             Some(_) | None => Ok(()),
@@ -34,7 +34,7 @@ impl Change {
             | Verb::Merge(text)
             | Verb::Found(text)
             | Verb::Mirror(text)
-            | Verb::Revise(Revise::Add { document: text, .. }) => text,
+            | Verb::Revise(PolicyOperation::Add { document: text, .. }) => text,
             Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => return None,
         };
         let applies = |kind: Option<Kind>| kind.is_none_or(|kind| kind == self.kind);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn what_release_0_2_can_read_is_accepted_during_an_upgrade() {
+    fn specs_that_release_0_2_can_read_are_accepted_during_an_upgrade() {
         for (kind, spec) in [
             (Kind::Site, r#"{"time_zone":"Europe/Berlin"}"#),
             (Kind::Stream, r#"{"time_pointer":"/at"}"#),

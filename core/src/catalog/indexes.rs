@@ -6,13 +6,14 @@ use crate::{
     configurations,
     groups::Group,
     ids::Name,
-    policy::{Versions, versions::MEMBER},
+    policy::{Versions, versions::VERSIONS_FIELD},
     provisioning::TemplateSpec as Template,
-    resource::{Catalog, Key, Kind, Resource, weight},
+    resource::{Catalog, Key, Kind, Resource, resource_bytes},
 };
 
-/// Whether certificates may have policies at all: one was attached, or a template or group names some. Otherwise, nobody has to
-/// ask what a certificate has. A policy stays marked until it is deleted, which nobody can while a certificate has it.
+/// Returns whether any certificate may have policies, by attachment or through a template or group.
+/// If not, nodes can skip the lookup. A policy stays marked until it is deleted, which is
+/// impossible while it is attached.
 pub fn may_attach(catalog: &Catalog) -> bool {
     catalog.attaching > 0 || catalog.has_group_policies()
 }
@@ -20,24 +21,27 @@ pub fn may_attach(catalog: &Catalog) -> bool {
 /// Whether a resource is a policy that a certificate may have, or a template that gives policies to certificates.
 pub(super) fn attaches(kind: Kind, resource: &Resource) -> bool {
     if kind == Kind::Template {
-        return Template::of(resource).is_some_and(|template| template.has_policies());
+        return Template::from_resource(resource).is_some_and(|template| template.has_policies());
     }
-    kind == Kind::Policy && resource.spec.contains(MEMBER) && Versions::of(resource).is_attached
+    kind == Kind::Policy
+        && resource.spec.contains(VERSIONS_FIELD)
+        && Versions::from_resource(resource).is_attached
 }
 
-/// What a resource needs. What an earlier release let in may not fit the rules of today, and then protects nothing.
-fn uses(kind: Kind, name: &Name, resource: &Resource) -> Vec<Key> {
-    if kind.needs().is_empty() {
+/// Returns a resource's dependencies. A spec from an earlier release that is no longer valid has
+/// none.
+fn dependencies_of(kind: Kind, name: &Name, resource: &Resource) -> Vec<Key> {
+    if kind.dependency_kinds().is_empty() {
         return Vec::new();
     }
-    let uses = kind.check(name, &resource.members()).unwrap_or_default();
+    let uses = kind.check(name, &resource.fields()).unwrap_or_default();
     uses.into_iter()
         .map(|used| (used.kind, used.name))
         .collect()
 }
 
 impl Catalog {
-    /// Takes a resource as it is from now on; `None` if there is none any more.
+    /// Sets a resource, or removes it for `None`.
     pub fn put(&mut self, kind: Kind, name: &Name, resource: Option<Resource>) {
         let resource = resource.map(Arc::new);
         let entries = self.kinds.entry(kind).or_default();
@@ -59,14 +63,14 @@ impl Catalog {
             };
         };
         count(&mut self.resources, 1);
-        count(&mut self.bytes, weight(name, resource));
+        count(&mut self.bytes, resource_bytes(name, resource));
         count(&mut self.attaching, attaches(kind, resource).into());
-        for used in uses(kind, name, resource) {
+        for used in dependencies_of(kind, name, resource) {
             let pair = (used, Some((kind, name.clone())));
             self.needed_by.set(&pair, is_added.then_some(()));
         }
         if kind == Kind::Group {
-            let group = Group::of(resource);
+            let group = Group::from_resource(resource);
             let has_policies = !group.policies.is_empty();
             count(&mut self.groups_with_policies, has_policies.into());
             if let Some(parent) = &group.parent {
@@ -77,7 +81,7 @@ impl Catalog {
             self.dynamic_groups
                 .set(name, is_dynamic.then(|| Arc::clone(resource)));
         } else if kind == Kind::Configuration {
-            let reach = is_added.then(|| configurations::spec::reach(&resource.members()));
+            let reach = is_added.then(|| configurations::spec::scope_of(&resource.fields()));
             self.reaches.set(name, reach);
         }
     }

@@ -5,29 +5,34 @@ use crate::{
     alerts, configurations,
     groups::{self, device_type},
     ids::Name,
-    json::Members,
+    json::JsonObject,
     policy, profiles, provisioning,
-    resource::{Fault, Kind, Spec, Use, setting},
+    resource::{InvalidField, Kind, ResourceRef, Spec, setting},
     rollouts, sinks, sites, streams,
     users::{session, token, user},
 };
 
 impl Kind {
-    /// How many of it there may be, where that is fewer than the catalog holds.
-    pub(super) fn most(self) -> Option<usize> {
-        const MOST: [(Kind, usize); 5] = [
-            (Kind::Profile, profiles::spec::ALL_MAX),
-            (Kind::Authority, provisioning::ca_spec::ALL_MAX),
-            (Kind::AlertRule, alerts::rule_spec::ALL_MAX),
-            (Kind::Channel, alerts::channel_spec::ALL_MAX),
-            (Kind::Silence, alerts::silence_spec::ALL_MAX),
+    /// Returns the limit on resources of this kind, if it has its own.
+    pub(super) fn max_count(self) -> Option<usize> {
+        const LIMITS: [(Kind, usize); 5] = [
+            (Kind::Profile, profiles::spec::PROFILES_MAX),
+            (Kind::Authority, provisioning::ca_spec::CAS_MAX),
+            (Kind::AlertRule, alerts::rule_spec::RULES_MAX),
+            (Kind::Channel, alerts::channel_spec::CHANNELS_MAX),
+            (Kind::Silence, alerts::silence_spec::SILENCES_MAX),
         ];
-        MOST.into_iter()
+        LIMITS
+            .into_iter()
             .find_map(|(kind, most)| (kind == self).then_some(most))
     }
 
-    /// Checks a spec by itself, and tells which other resources it needs.
-    pub(super) fn check(self, name: &Name, spec: &Members) -> Result<Vec<Use>, Fault> {
+    /// Validates a spec on its own and returns its dependencies.
+    pub(super) fn check(
+        self,
+        name: &Name,
+        spec: &JsonObject,
+    ) -> Result<Vec<ResourceRef>, InvalidField> {
         let spec = Spec::new(spec);
         match self {
             Self::Site => sites::spec::check(&spec).map(|()| Vec::new()),
@@ -36,7 +41,7 @@ impl Kind {
             Self::Channel => alerts::channel_spec::read(name, &spec).map(|_| Vec::new()),
             Self::Silence => alerts::silence_spec::read(name, &spec).map(|_| Vec::new()),
             Self::Group => groups::spec::check(&spec),
-            Self::Policy => policy::spec::check(name, spec.members()).map(|()| Vec::new()),
+            Self::Policy => policy::spec::check(name, spec.fields()).map(|()| Vec::new()),
             Self::Role => role::check(name, &spec),
             Self::User => user::check(name, &spec),
             Self::Token => token::check(&spec),

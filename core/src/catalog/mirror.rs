@@ -1,4 +1,4 @@
-//! Which resources of the cloud a site gets, and in which form.
+//! Selects and converts the cloud resources that are mirrored to a site.
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -7,13 +7,13 @@ use crate::{
     configurations::Configuration,
     ids::Name,
     json::Json,
-    resource::{Catalog, Kind, Resource, STATUS},
+    resource::{Catalog, Kind, Resource, STATUS_FIELD},
 };
 
-/// Who is said to have changed a resource that came from the cloud. No user can be called so.
-pub const BY: &str = "$cloud";
+/// The `changed_by` of a mirrored resource. It is not a valid user name.
+pub const CLOUD_AUTHOR: &str = "$cloud";
 
-/// The kinds that go down, as documents call them. None has a secret.
+/// The kinds that are mirrored to sites. None has a secret.
 const KINDS: [&str; 8] = [
     "site",
     "policy",
@@ -25,14 +25,15 @@ const KINDS: [&str; 8] = [
     "profile",
 ];
 
-/// The kinds that go down.
+/// Returns the kinds that are mirrored to sites.
 pub fn kinds() -> impl Iterator<Item = Kind> {
     let kinds = KINDS.into_iter().filter_map(Kind::parse);
-    kinds.filter(|kind| kind.secrets().is_empty())
+    kinds.filter(|kind| kind.secret_fields().is_empty())
 }
 
-/// Changes whenever something does that a site may get. Sessions of people, which come and go, leave it as it is.
-pub fn edition(catalog: &Catalog) -> u64 {
+/// Returns a hash that changes with any resource that a site may receive. Login sessions do not
+/// affect it.
+pub fn catalog_digest(catalog: &Catalog) -> u64 {
     let mut digest = Xxh3::new();
     for kind in kinds().chain([Kind::Authority]) {
         for (_, resource) in catalog.list(kind, None) {
@@ -44,39 +45,41 @@ pub fn edition(catalog: &Catalog) -> u64 {
 }
 
 /// Whether a resource of the cloud is for a site.
-pub fn is_for(site: &str, (kind, name): (Kind, &Name), resource: &Resource) -> bool {
+pub fn applies_to_site(site: &str, (kind, name): (Kind, &Name), resource: &Resource) -> bool {
     if kind == Kind::Site {
         name.as_str() == site
     } else if kind == Kind::Configuration {
-        Configuration::of(resource).is_some_and(|one| one.site.is_none_or(|only| only == site))
+        Configuration::from_resource(resource)
+            .is_some_and(|one| one.site.is_none_or(|only| only == site))
     } else {
-        // What is built in has no revision, and is at the site as well.
+        // Built-in resources have revision 0 and already exist at the site.
         resource.revision > 0 && kinds().any(|one| one == kind)
     }
 }
 
-/// What both ends have the same of a resource. Versions of policies and the sinks of streams are each cluster's own.
+/// Returns the mirrored part of a spec. Policy versions and the sinks of streams are local to each
+/// cluster.
 pub fn spec(kind: Kind, resource: &Resource) -> String {
     if kind == Kind::Policy {
-        return kind.shown(&resource.spec).into_owned();
+        return kind.redact(&resource.spec).into_owned();
     }
     if kind != Kind::Stream {
         return resource.spec.clone();
     }
-    let mut members = resource.members();
+    let mut members = resource.fields();
     members.remove("sinks");
     Json::Object(members).to_text()
 }
 
-/// Tells whether two ends have the same of a resource.
+/// Hashes the mirrored part of a spec, so that both sides can compare it.
 pub fn fingerprint(kind: Kind, resource: &Resource) -> u64 {
     xxh3_64(spec(kind, resource).as_bytes())
 }
 
-/// The change that gives a site a resource of the cloud, in the place of the one that it has.
+/// Builds the change that replaces a site's resource with the cloud's.
 pub fn change((kind, name): (Kind, Name), spec: String, current: Option<&Resource>) -> Change {
     let sinks = current.filter(|_| kind == Kind::Stream);
-    let sinks = sinks.and_then(|current| current.members().remove("sinks"));
+    let sinks = sinks.and_then(|current| current.fields().remove("sinks"));
     let verb = match (sinks, crate::json::members(&spec)) {
         _ if kind == Kind::Policy => Verb::Replace(spec),
         (Some(sinks), Ok(mut members)) => {
@@ -90,13 +93,12 @@ pub fn change((kind, name): (Kind, Name), spec: String, current: Option<&Resourc
         name,
         verb,
         conditions: Conditions::default(),
-        by: BY.to_owned(),
+        by: CLOUD_AUTHOR.to_owned(),
     }
 }
 
-/// A spec as people would write it.
-pub fn said(spec: &str) -> String {
+pub fn strip_status(spec: &str) -> String {
     let mut members = crate::json::members(spec).unwrap_or_default();
-    members.remove(STATUS);
+    members.remove(STATUS_FIELD);
     Json::Object(members).to_text()
 }

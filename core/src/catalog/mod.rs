@@ -2,7 +2,7 @@
 //!
 //! A resource has a [`Kind`], a name and a *spec*, a JSON object that the kind's feature validates.
 //! [`Catalog`] holds all resources in memory. [`decide()`] applies or rejects a [`Change`], and
-//! [`gone_with()`] lists the cascading deletions. Ordering, storage and replication are not done here.
+//! [`cascading_deletes()`] lists the cascading deletions. Ordering, storage and replication are not done here.
 //!
 //! To add a kind, add it to [`Kind`], write its spec reader in the feature's folder, and call the
 //! reader in [`kinds`].
@@ -23,10 +23,10 @@ mod status;
 mod tests;
 
 pub use crate::resource::{
-    BYTES_MAX, Catalog, EVENTS_SETTING, EventType, Fault, Kind, RESOURCES_MAX, Rejected, Resource,
-    Resources, SHOWN, SPEC_BYTES_MAX, document,
+    BYTES_MAX, Catalog, ChangeError, EVENTS_SETTING, EventType, InvalidField, Kind,
+    REDACTED_SECRET, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX, document,
 };
-pub use cascade::gone_with;
-pub use change::{Change, Conditions, Decision, Outcome, Tags, Verb, decide};
+pub use cascade::cascading_deletes;
+pub use change::{Change, Conditions, Decision, Outcome, RevisionMatch, Verb, decide};
 pub use dependents::DEPENDENTS_MAX;
 pub use indexes::may_attach;

@@ -1,82 +1,90 @@
-//! Secrets that a node presents to another server, and so has to read again: which texts of a change are to be sealed, and
-//! for what. The cipher is not known here.
+//! Encryption of secrets that a node must decrypt to present them to another server. The caller
+//! supplies the cipher.
 //!
-//! Law: whoever cannot read a secret cannot have it sent elsewhere. A change of the destination is refused unless the secrets
-//! are given again, and a secret is sealed for its destination, so that two changes at once cannot move it either.
+//! Invariant: a caller who cannot read a secret cannot redirect it. Changing the destination
+//! requires supplying the secrets again. Each ciphertext is also bound to its destination, so
+//! concurrent changes cannot redirect it either.
 
 use super::change::{Change, Verb};
 use crate::{
     ids::Name,
-    json::{Json, Members, members, merged},
-    resource::{Fault, Kind, Rejected, Resource, SHOWN},
+    json::{Json, JsonObject, apply_merge_patch, members},
+    resource::{ChangeError, InvalidField, Kind, REDACTED_SECRET, Resource},
 };
 
-pub use crate::resource::is_plain;
+pub use crate::resource::is_plaintext;
 
-/// Seals texts for a context, and opens them in no other.
+/// Encrypts strings so that they decrypt only with the same context.
 pub trait Cipher {
-    /// The sealed text.
-    fn seal(&self, context: &str, plain: &str) -> Option<String>;
-    /// The plain text; `None` with another key or context.
-    fn open(&self, context: &str, sealed: &str) -> Option<String>;
+    fn encrypt(&self, context: &str, plain: &str) -> Option<String>;
+    /// Returns `None` if the key or the context differs.
+    fn decrypt(&self, context: &str, sealed: &str) -> Option<String>;
 }
 
 impl Kind {
-    /// The members of a spec that say where its secrets go, and who is trusted there. The secrets of a kind that has any are
-    /// sealed by [`seal`].
-    pub fn destination(self) -> &'static [&'static str] {
+    /// Returns the spec fields that determine where secrets are sent and which servers are trusted.
+    /// [`seal`] encrypts the secrets of kinds that have such fields.
+    pub fn destination_fields(self) -> &'static [&'static str] {
         const KINDS: &[(Kind, &[&str])] = &[
             (Kind::Sink, &["type", "url", "brokers", "tls", "ca", "sasl"]),
-            (Kind::Channel, crate::alerts::channel_spec::DESTINATION),
+            (
+                Kind::Channel,
+                crate::alerts::channel_spec::DESTINATION_FIELDS,
+            ),
         ];
         let found = KINDS.iter().find(|(kind, _)| *kind == self);
         found.map_or(&[], |(_, members)| members)
     }
 }
 
-/// The change with its secrets sealed. A secret that is given as it is stored stays, so that the same change again is none.
-pub fn seal(
+/// Encrypts the secrets in a change. An unchanged secret keeps its ciphertext, so the change is
+/// idempotent.
+pub fn encrypt_secrets(
     mut change: Change,
     current: Option<&Resource>,
     cipher: &dyn Cipher,
-) -> Result<Change, Rejected> {
+) -> Result<Change, ChangeError> {
     let (kind, name) = (change.kind, &change.name);
-    let before = current.map(Resource::members).unwrap_or_default();
+    let before = current.map(Resource::fields).unwrap_or_default();
     let (spec, base) = match &mut change.verb {
-        Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => (spec, &Members::default()),
+        Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => {
+            (spec, &JsonObject::default())
+        },
         Verb::Merge(spec) => (spec, &before),
         Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(change),
     };
-    // What is no object is refused by whoever decides.
+    // Later validation rejects a spec that is not an object.
     let Ok(mut said) = members(spec) else {
         return Ok(change);
     };
-    let wanted = merged(base, &said);
+    let wanted = apply_merge_patch(base, &said);
     let stored = |member: &str| {
-        let sealed = before.get(member)?.text()?;
-        cipher.open(&context(kind, name, member, &before), sealed)
+        let sealed = before.get(member)?.as_str()?;
+        cipher.decrypt(&context(kind, name, member, &before), sealed)
     };
-    let moved = kind.destination().iter().find(|member| {
-        if kind.secrets().contains(member) {
+    let moved = kind.destination_fields().iter().find(|member| {
+        if kind.secret_fields().contains(member) {
             let is_another = |plain| stored(member).as_deref() != Some(plain);
             let goes = said.get(member) == Some(&Json::Null) && before.get(member).is_some();
-            goes || given(&said, member).is_some_and(is_another)
+            goes || supplied_secret(&said, member).is_some_and(is_another)
         } else {
             before.get(member) != wanted.get(member)
         }
     });
-    for member in kind.secrets() {
+    for member in kind.secret_fields() {
         let is_taken_away = said.get(member) == Some(&Json::Null);
-        let next = match (given(&said, member), moved) {
-            (Some(text), _) if !is_plain(text) => {
+        let next = match (supplied_secret(&said, member), moved) {
+            (Some(text), _) if !is_plaintext(text) => {
                 return Err(invalid(
                     member,
                     "must be the plaintext secret, not an encrypted one",
                 ));
             },
-            (Some(plain), None) if stored(member).as_deref() == Some(plain) => SHOWN.to_owned(),
+            (Some(plain), None) if stored(member).as_deref() == Some(plain) => {
+                REDACTED_SECRET.to_owned()
+            },
             (Some(plain), _) => cipher
-                .seal(&context(kind, name, member, &wanted), plain)
+                .encrypt(&context(kind, name, member, &wanted), plain)
                 .ok_or_else(|| invalid(member, "cannot be encrypted"))?,
             (None, Some(moved)) if before.get(member).is_some() && !is_taken_away => {
                 let detail = format!(
@@ -92,18 +100,18 @@ pub fn seal(
     Ok(change)
 }
 
-/// The resource with plain secrets, or the member that does not open.
-pub fn open(
+/// Decrypts a resource's secrets. The error names the field that failed.
+pub fn decrypt_secrets(
     (kind, name): (Kind, &Name),
     resource: &Resource,
     cipher: &dyn Cipher,
 ) -> Result<Resource, &'static str> {
-    let mut spec = resource.members();
-    for member in kind.secrets() {
-        let Some(sealed) = spec.get(member).and_then(Json::text) else {
+    let mut spec = resource.fields();
+    for member in kind.secret_fields() {
+        let Some(sealed) = spec.get(member).and_then(Json::as_str) else {
             continue;
         };
-        let plain = cipher.open(&context(kind, name, member, &spec), sealed);
+        let plain = cipher.decrypt(&context(kind, name, member, &spec), sealed);
         spec.insert(member, Json::Text(plain.ok_or(*member)?.into()));
     }
     Ok(Resource {
@@ -112,16 +120,19 @@ pub fn open(
     })
 }
 
-/// The secret that a change brings.
-fn given<'a>(said: &'a Members, member: &str) -> Option<&'a str> {
-    said.get(member)?.text().filter(|text| *text != SHOWN)
+/// Returns the secret that a change supplies, if any.
+fn supplied_secret<'a>(said: &'a JsonObject, member: &str) -> Option<&'a str> {
+    said.get(member)?
+        .as_str()
+        .filter(|text| *text != REDACTED_SECRET)
 }
 
-/// What a secret is sealed for. Part of what is stored: members that a later release adds count only where they are said.
-fn context(kind: Kind, name: &Name, member: &str, spec: &Members) -> String {
-    let mut destination = Members::default();
-    let open = kind.destination().iter();
-    for member in open.filter(|member| !kind.secrets().contains(member)) {
+/// Builds the context that a ciphertext is bound to. It is part of the storage format, so only
+/// fields that are set count, which lets later releases add fields.
+fn context(kind: Kind, name: &Name, member: &str, spec: &JsonObject) -> String {
+    let mut destination = JsonObject::default();
+    let open = kind.destination_fields().iter();
+    for member in open.filter(|member| !kind.secret_fields().contains(member)) {
         if let Some(value) = spec.get(member) {
             destination.insert(member, value.clone());
         }
@@ -130,6 +141,6 @@ fn context(kind: Kind, name: &Name, member: &str, spec: &Members) -> String {
     format!("{kind}/{name}/{member} {destination}")
 }
 
-fn invalid(member: &str, detail: impl Into<String>) -> Rejected {
-    Rejected::Invalid(Fault::new(format!("/spec/{member}"), detail))
+fn invalid(member: &str, detail: impl Into<String>) -> ChangeError {
+    ChangeError::Invalid(InvalidField::new(format!("/spec/{member}"), detail))
 }

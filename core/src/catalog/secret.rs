@@ -1,22 +1,21 @@
-//! Members that nobody is shown: they are stored as hashes, or sealed, and read as `set`.
+//! Secret fields. They are stored hashed or encrypted, and displayed as `set`.
 
 use std::borrow::Cow;
 
 use crate::{
-    json::{Json, Members, members, write_value},
+    json::{Json, JsonObject, members, write_value},
     policy::versions,
-    resource::{Kind, SHOWN, STATUS},
+    resource::{Kind, REDACTED_SECRET, STATUS_FIELD},
 };
 
 impl Kind {
-    /// The members of a spec that are secret.
-    pub const fn secrets(self) -> &'static [&'static str] {
+    pub const fn secret_fields(self) -> &'static [&'static str] {
         match self {
             Self::User => &["password"],
             Self::Token => &["secret", "signing_key"],
             Self::Session => &["csrf", "previous", "secret"],
             Self::Authority => &["key"],
-            Self::Channel => crate::alerts::channel_spec::SECRETS,
+            Self::Channel => crate::alerts::channel_spec::SECRET_FIELDS,
             Self::Sink => &["password", "key", "secret", "authorization"],
             Self::Site
             | Self::AlertRule
@@ -35,23 +34,23 @@ impl Kind {
         }
     }
 
-    /// A spec as it may be shown.
-    pub fn shown(self, spec: &str) -> Cow<'_, str> {
+    /// Returns the spec for display, with secrets redacted and without status or version history.
+    pub fn redact(self, spec: &str) -> Cow<'_, str> {
         if self == Self::Policy {
-            return versions::shown(spec);
+            return versions::document_json(spec);
         }
-        if self.secrets().is_empty() && !self.has_status() {
+        if self.secret_fields().is_empty() && !self.has_status() {
             return spec.into();
         }
-        // What cannot be read is not shown.
+        // An unparsable spec is displayed as empty.
         let mut members = members(spec).unwrap_or_default();
-        members.remove(STATUS);
-        for secret in self.secrets() {
+        members.remove(STATUS_FIELD);
+        for secret in self.secret_fields() {
             if members
                 .get(secret)
                 .is_some_and(|value| *value != Json::Null)
             {
-                members.insert(secret, Json::Text(SHOWN.into()));
+                members.insert(secret, Json::Text(REDACTED_SECRET.into()));
             }
         }
         let mut text = String::new();
@@ -60,12 +59,17 @@ impl Kind {
     }
 }
 
-/// Keeps the secrets that a change does not name, or names as they are shown. Only `null` takes one away.
-pub(super) fn keep(kind: Kind, current: Option<&Members>, said: &Members, wanted: &mut Members) {
-    for secret in kind.secrets() {
+/// Keeps the secrets that a change omits or sets to the placeholder. Only `null` removes one.
+pub(super) fn preserve(
+    kind: Kind,
+    current: Option<&JsonObject>,
+    said: &JsonObject,
+    wanted: &mut JsonObject,
+) {
+    for secret in kind.secret_fields() {
         let is_kept = match said.get(secret) {
             None => true,
-            Some(value) => value.text() == Some(SHOWN),
+            Some(value) => value.as_str() == Some(REDACTED_SECRET),
         };
         if !is_kept {
             continue;

@@ -1,10 +1,11 @@
-//! What the cluster keeps in a resource beside what people said. It is neither shown nor applied as a part of the spec.
+//! The status that the cluster stores inside a resource. It is neither displayed nor accepted as
+//! part of the spec.
 
 use super::change::Change;
 use crate::{
     configurations,
-    json::Members,
-    resource::{Catalog, Kind, Rejected, STATUS},
+    json::JsonObject,
+    resource::{Catalog, ChangeError, Kind, STATUS_FIELD},
     rollouts,
     sinks::Sink,
     time::Timestamp,
@@ -20,23 +21,23 @@ impl Kind {
 pub(super) fn attach(
     catalog: &Catalog,
     change: &Change,
-    wanted: &mut Members,
+    wanted: &mut JsonObject,
     (revision, now): (u64, Timestamp),
-) -> Result<(), Rejected> {
+) -> Result<(), ChangeError> {
     if change.kind == Kind::Rollout {
         let status =
             rollouts::spec::status(catalog, (&change.name, &change.by), wanted, (revision, now))?;
-        wanted.insert(STATUS, status);
+        wanted.insert(STATUS_FIELD, status);
     } else if change.kind == Kind::Sink {
         let current = catalog.get(change.kind, &change.name);
-        let created = current.map_or(revision, |current| Sink::created(current));
-        wanted.insert(STATUS, created.into());
+        let created = current.map_or(revision, |current| Sink::creation_revision(current));
+        wanted.insert(STATUS_FIELD, created.into());
     } else if change.kind == Kind::Configuration {
         let current = catalog.get(change.kind, &change.name);
         if let Some(status) =
             configurations::spec::status(current.map(AsRef::as_ref), wanted, revision)
         {
-            wanted.insert(STATUS, status);
+            wanted.insert(STATUS_FIELD, status);
         }
     }
     Ok(())

@@ -13,7 +13,7 @@ use crate::{
 };
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
-const OPEN: &str =
+const ALLOW_ALL_POLICY: &str =
     r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
 
 fn name(text: &str) -> Name {
@@ -30,15 +30,15 @@ fn change(kind: Kind, of: &str, verb: Verb) -> Change {
     }
 }
 
-/// A catalog that changes as a cluster's does.
+/// A catalog that applies changes as a cluster does.
 #[derive(Default)]
-struct World {
+struct Fixture {
     catalog: Catalog,
     revision: u64,
 }
 
-impl World {
-    fn decide(&mut self, change: &Change) -> Result<Decision, Rejected> {
+impl Fixture {
+    fn decide(&mut self, change: &Change) -> Result<Decision, ChangeError> {
         let decision = decide(&self.catalog, change, self.revision + 1, NOW)?;
         let (kind, name) = (change.kind, &change.name);
         match &decision {
@@ -50,7 +50,7 @@ impl World {
         Ok(decision)
     }
 
-    fn put(&mut self, kind: Kind, of: &str, spec: &str) -> Result<Decision, Rejected> {
+    fn put(&mut self, kind: Kind, of: &str, spec: &str) -> Result<Decision, ChangeError> {
         self.decide(&change(kind, of, Verb::Replace(spec.to_owned())))
     }
 
@@ -59,70 +59,71 @@ impl World {
     }
 }
 
-fn fault(result: Result<Decision, Rejected>) -> (String, String) {
+fn fault(result: Result<Decision, ChangeError>) -> (String, String) {
     match result {
-        Err(Rejected::Invalid(fault)) => (fault.pointer, fault.detail),
+        Err(ChangeError::Invalid(fault)) => (fault.pointer, fault.detail),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn a_resource_is_made_changed_merged_and_removed() {
-    let mut world = World::default();
+fn a_resource_is_created_replaced_merged_and_deleted() {
+    let mut world = Fixture::default();
     let made = world.put(Kind::Site, "hq", r#"{"zones": [], "address": "1 Main St"}"#);
     assert!(matches!(made, Ok(Decision::Put(made)) if made.revision == 1));
     let again = world.put(Kind::Site, "hq", r#"{"address":"1 Main St","zones":[]}"#);
-    assert_eq!(again, Ok(Decision::Keep(1)), "the same in other words");
+    assert_eq!(again, Ok(Decision::Keep(1)), "equivalent JSON is a no-op");
     let patch = Verb::Merge(r#"{"address":null,"time_zone":"Asia/Tokyo"}"#.to_owned());
     world.decide(&change(Kind::Site, "hq", patch)).unwrap();
     let spec = r#"{"time_zone":"Asia/Tokyo","zones":[]}"#;
     assert_eq!(world.spec(Kind::Site, "hq"), spec);
     let twice = world.decide(&change(Kind::Site, "hq", Verb::Create("{}".to_owned())));
-    assert_eq!(twice, Err(Rejected::Exists(Kind::Site, name("hq"))));
+    assert_eq!(twice, Err(ChangeError::Exists(Kind::Site, name("hq"))));
     let delete = change(Kind::Site, "hq", Verb::Delete);
     assert_eq!(world.decide(&delete), Ok(Decision::Delete));
-    let gone = Err(Rejected::NotFound(Kind::Site, name("hq")));
+    let gone = Err(ChangeError::NotFound(Kind::Site, name("hq")));
     assert_eq!(world.decide(&delete), gone);
     assert_eq!((world.catalog.len(), world.catalog.bytes()), (0, 0));
 }
 
 #[test]
-fn a_condition_holds_for_the_revision_it_names() {
-    let mut world = World::default();
+fn preconditions_check_the_revision() {
+    let mut world = Fixture::default();
     let mut wish = change(Kind::Group, "doors", Verb::Replace("{}".to_owned()));
-    wish.conditions.matches = Some(Tags::Any);
-    let absent = Err(Rejected::Condition { current: None });
+    wish.conditions.matches = Some(RevisionMatch::Any);
+    let absent = Err(ChangeError::Condition { current: None });
     assert_eq!(world.decide(&wish), absent);
     wish.verb = Verb::Delete;
     assert_eq!(world.decide(&wish), absent, "not merely \"not found\"");
     world.put(Kind::Group, "doors", "{}").unwrap();
     wish.verb = Verb::Replace(r#"{"description":"all"}"#.to_owned());
-    wish.conditions.matches = Some(Tags::OneOf(vec![7, 1]));
+    wish.conditions.matches = Some(RevisionMatch::OneOf(vec![7, 1]));
     world.decide(&wish).unwrap();
-    let late = Err(Rejected::Condition { current: Some(2) });
+    let late = Err(ChangeError::Condition { current: Some(2) });
     assert_eq!(world.decide(&wish), late);
     wish.conditions = Conditions {
         matches: None,
-        differs: Some(Tags::Any),
+        differs: Some(RevisionMatch::Any),
     };
     assert_eq!(world.decide(&wish), late);
 }
 
 #[test]
-fn what_others_need_stays_and_stays_fit() {
-    let mut world = World::default();
+fn a_dependency_cannot_be_deleted_or_made_unsuitable() {
+    let mut world = Fixture::default();
     let role = r#"{"policy":"shop"}"#;
     let (pointer, detail) = fault(world.put(Kind::Role, "till", role));
     assert_eq!(
         (pointer.as_str(), detail.as_str()),
         ("/spec/policy", "there is no policy `shop`")
     );
-    world.put(Kind::Policy, "shop", OPEN).unwrap();
+    world.put(Kind::Policy, "shop", ALLOW_ALL_POLICY).unwrap();
     world.put(Kind::Role, "till", role).unwrap();
     let delete = change(Kind::Policy, "shop", Verb::Delete);
     let refused = world.decide(&delete).unwrap_err();
     assert_eq!(refused.to_string(), "the resource is used by role `till`");
-    let of_things = OPEN.replace("\"*\"", "\"topic/${iot:Connection.Thing.ThingName}\"");
+    let of_things =
+        ALLOW_ALL_POLICY.replace("\"*\"", "\"topic/${iot:Connection.Thing.ThingName}\"");
     let (pointer, detail) = fault(world.put(Kind::Policy, "shop", &of_things));
     assert_eq!(pointer, "/spec/Statement/0/Resource");
     assert!(
@@ -140,9 +141,9 @@ fn what_others_need_stays_and_stays_fit() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a list")]
-fn each_kind_names_what_is_wrong_with_a_spec() {
-    let mut world = World::default();
+#[expect(clippy::too_many_lines, reason = "a table of test cases")]
+fn each_kind_reports_invalid_fields() {
+    let mut world = Fixture::default();
     for (kind, spec, pointer, detail) in [
         (Kind::Site, "[]", "/spec", "must be an object"),
         (
@@ -250,7 +251,7 @@ fn each_kind_names_what_is_wrong_with_a_spec() {
             Kind::Group,
             r#"{"description":"Cameras","query":"type:cam* AND site:hq"}"#,
         ),
-        (Kind::Policy, OPEN),
+        (Kind::Policy, ALLOW_ALL_POLICY),
         (
             Kind::Role,
             r#"{"rights":[{"kinds":["*"],"verbs":["read"]}],"devices":"site:hq","policy":"y"}"#,
@@ -262,10 +263,10 @@ fn each_kind_names_what_is_wrong_with_a_spec() {
 
 #[test]
 fn the_catalog_has_bounds() {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     let long = |bytes: usize| format!(r#"{{"query":"*","zones":"{}"}}"#, "x".repeat(bytes));
     let refused = world.put(Kind::Group, "x", &long(10));
-    assert!(matches!(refused, Err(Rejected::Invalid(_))));
+    assert!(matches!(refused, Err(ChangeError::Invalid(_))));
     let zones: Vec<_> = (0..100)
         .map(|n| format!(r#"{{"name":"{n}{}"}}"#, "x".repeat(700)))
         .collect();
@@ -273,7 +274,7 @@ fn the_catalog_has_bounds() {
     let refused = world.put(Kind::Site, "x", &spec).unwrap_err();
     assert!(matches!(
         refused,
-        Rejected::TooLarge {
+        ChangeError::TooLarge {
             max: SPEC_BYTES_MAX,
             ..
         }
@@ -296,8 +297,8 @@ fn the_catalog_has_bounds() {
 }
 
 #[test]
-fn bytes_of_all_resources_are_bounded_and_less_is_always_let_in() {
-    let mut world = World::default();
+fn total_size_is_limited_and_shrinking_is_always_allowed() {
+    let mut world = Fixture::default();
     let large = Resource {
         spec: format!(r#"{{"x":"{}"}}"#, "x".repeat(SPEC_BYTES_MAX - 8)),
         revision: 1,
@@ -316,7 +317,7 @@ fn bytes_of_all_resources_are_bounded_and_less_is_always_let_in() {
     });
     assert!(matches!(
         refused,
-        Some(Rejected::Full { max: BYTES_MAX, .. })
+        Some(ChangeError::Full { max: BYTES_MAX, .. })
     ));
     assert!(world.catalog.bytes() > BYTES_MAX - 2000);
     world.put(Kind::Group, "0", "{}").unwrap();
@@ -324,8 +325,8 @@ fn bytes_of_all_resources_are_bounded_and_less_is_always_let_in() {
 }
 
 #[test]
-fn a_list_goes_on_after_a_name() {
-    let mut world = World::default();
+fn a_listing_resumes_after_a_name() {
+    let mut world = Fixture::default();
     for site in ["c", "a", "b"] {
         world.put(Kind::Site, site, "{}").unwrap();
     }
@@ -339,7 +340,7 @@ fn a_list_goes_on_after_a_name() {
 }
 
 #[test]
-fn names_can_stand_in_a_path() {
+fn names_are_safe_in_url_paths() {
     for good in [
         "hq",
         "Camera_7",
@@ -357,7 +358,7 @@ fn names_can_stand_in_a_path() {
         assert_eq!(Kind::parse(kind.singular()), Some(kind));
         assert_eq!(Kind::parse(kind.plural()), Some(kind));
         assert_eq!(Kind::from_number(kind.number()), Some(kind));
-        for needed in kind.needs() {
+        for needed in kind.dependency_kinds() {
             assert!(needed.dependency_order() < kind.dependency_order());
         }
     }
@@ -400,7 +401,7 @@ fn utf16(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_file_says_the_same_in_each_language_however_it_was_saved() {
+fn all_formats_and_encodings_parse_to_the_same_resources() {
     let wanted = [
         (
             Kind::Site,
@@ -421,7 +422,7 @@ fn a_file_says_the_same_in_each_language_however_it_was_saved() {
             [b"\xEF\xBB\xBF", windows.as_bytes()].concat(),
             utf16(&windows),
         ] {
-            assert_eq!(Format::of("-", &saved), format);
+            assert_eq!(Format::detect("-", &saved), format);
             let found = read(&saved, format).unwrap();
             let found: Vec<_> = found
                 .iter()
@@ -439,12 +440,12 @@ fn a_file_says_the_same_in_each_language_however_it_was_saved() {
         ("b.json", Format::Json),
         ("c.toml", Format::Toml),
     ] {
-        assert_eq!(Format::of(name, b"?"), format);
+        assert_eq!(Format::detect(name, b"?"), format);
     }
 }
 
 #[test]
-fn a_file_that_holds_no_resource_says_where_and_why() {
+fn an_invalid_file_reports_location_and_cause() {
     let refused = |text: &str, format| read(text.as_bytes(), format).expect_err(text).to_string();
     for (text, cause) in [
         ("kind: site\nname: hq\n", "document 1, /spec: is required"),
@@ -487,7 +488,7 @@ fn a_file_that_holds_no_resource_says_where_and_why() {
 }
 
 #[test]
-fn a_file_that_grows_when_it_is_read_is_refused() {
+fn a_yaml_alias_bomb_is_rejected() {
     let levels = (1..10).map(|level| {
         let items = vec![format!("*a{}", level - 1); 10].join(", ");
         format!("a{level}: &a{level} [{items}]\n")

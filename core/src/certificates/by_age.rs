@@ -1,23 +1,21 @@
-//! Certificates in the order in which they went on record.
+//! Pagination of certificates by registration time.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Certificate, CertificateId};
 use crate::time::Timestamp;
 
-/// Which page of that order. Its form is part of what nodes say to each other.
+/// A page request. Part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ByAge {
-    /// The oldest first, or else the newest.
+pub struct AgePageRequest {
     pub is_ascending: bool,
-    /// The last one of the page before.
+    /// The last item of the previous page.
     pub after: Option<(Timestamp, CertificateId)>,
-    /// At most so many.
     pub limit: u16,
 }
 
-impl ByAge {
-    /// Takes into a page those of some more that belong there, and drops those that they push out.
+impl AgePageRequest {
+    /// Merges more certificates into a page, keeping it sorted and within the limit.
     pub fn merge(&self, page: &mut Vec<Certificate>, more: impl IntoIterator<Item = Certificate>) {
         type Key = (Timestamp, CertificateId);
         let key = |one: &Certificate| (one.made_at, one.id);

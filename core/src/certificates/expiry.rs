@@ -1,4 +1,4 @@
-//! What is due before a certificate ends, and long after.
+//! Expiry warnings, and retention of expired certificates.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_hours(24);
-/// So long after its end a certificate is still known, whatever it was worth.
-pub const KEPT_AFTER_END: Duration = DAY.saturating_mul(90);
+/// Time for which a record is kept after expiry, regardless of status.
+pub const EXPIRED_RETENTION: Duration = DAY.saturating_mul(90);
 
-/// How soon a certificate ends. The order is part of the format on disk.
+/// An expiry warning level. The variant order is part of the storage format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Within {
-    /// A device that renews by itself would have done it.
+pub enum ExpiryWindow {
+    /// A device with automatic renewal should have renewed by now.
     Month,
-    /// Somebody has to see to it now.
+    /// An operator must act now.
     Week,
 }
 
-impl Within {
-    /// All of them, the longest first.
+impl ExpiryWindow {
+    /// Longest first.
     pub const ALL: [Self; 2] = [Self::Month, Self::Week];
 
     const fn days(self) -> u32 {
@@ -36,7 +36,7 @@ impl Within {
         }
     }
 
-    /// As metrics name it.
+    /// Returns the metric label.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Month => "30d",
@@ -46,33 +46,34 @@ impl Within {
 }
 
 impl Certificate {
-    /// Whether nobody has to know it any more.
-    pub fn is_over(&self, now: Timestamp) -> bool {
-        self.not_after + KEPT_AFTER_END <= now || self.has_waited_in_vain(now)
+    /// Returns whether the record can be deleted.
+    pub fn is_purgeable(&self, now: Timestamp) -> bool {
+        self.not_after + EXPIRED_RETENTION <= now || self.has_activation_timed_out(now)
     }
 
-    /// How soon its device is locked out, if that is soon. One that lives for weeks only ends soon in its last third: its device
-    /// renews it when two thirds are over.
-    pub fn ends_within(&self, now: Timestamp) -> Option<Within> {
+    /// Returns the warning level if expiry will soon lock the device out. Applies only in the last
+    /// third of the lifetime, because devices renew after two thirds.
+    pub fn expiry_window(&self, now: Timestamp) -> Option<ExpiryWindow> {
         let lets_in = self.status == Status::Active && self.device.is_some();
         if !lets_in || self.not_after <= now {
             return None;
         }
         let left = self.not_after.since(now);
         let is_late = left <= self.not_after.since(self.not_before) / 3;
-        let mut all = Within::ALL.into_iter().rev();
+        let mut all = ExpiryWindow::ALL.into_iter().rev();
         all.find(|within| is_late && left <= DAY * within.days())
     }
 
-    /// What somebody is to be told now, who was not told before.
-    pub fn warning(&self, now: Timestamp) -> Option<Within> {
-        let within = self.ends_within(now);
+    /// Returns the warning to send, unless it was already sent.
+    pub fn warning(&self, now: Timestamp) -> Option<ExpiryWindow> {
+        let within = self.expiry_window(now);
         within.filter(|_| within > self.warned)
     }
 }
 
-/// What watchers are told of a certificate that ends soon. Its topic stands beside those of presence.
-pub fn expiring(
+/// Builds the event for an expiring certificate. Like presence events, it is published under
+/// `$aws/events`.
+pub fn expiring_event(
     device: &DeviceId,
     id: &CertificateId,
     ends_at: Timestamp,

@@ -1,4 +1,4 @@
-//! Which certificates somebody wants to see, and when they end.
+//! Certificate filters and expiry months.
 
 use std::fmt;
 
@@ -10,25 +10,22 @@ use crate::{
     time::Timestamp,
 };
 
-/// All of these have to hold; none means every certificate.
+/// All given conditions must match. The default matches every certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
-    /// Only these; an empty list means all.
+    /// An empty list matches all statuses.
     pub statuses: Vec<Status>,
-    /// Signed by this one.
     pub issuer: Option<CertificateId>,
-    /// Of this device.
     pub device: Option<DeviceId>,
-    /// Ends at this time or later.
+    /// Expires at or after this time.
     pub ends_from: Option<Timestamp>,
-    /// Ends before this time.
+    /// Expires before this time.
     pub ends_before: Option<Timestamp>,
     /// Has this policy.
     pub policy: Option<Name>,
 }
 
 impl Filter {
-    /// Whether a certificate is wanted.
     pub fn matches(&self, certificate: &Certificate) -> bool {
         let end = certificate.not_after;
         (self.statuses.is_empty() || self.statuses.contains(&certificate.status))
@@ -48,10 +45,9 @@ pub struct Month {
 }
 
 impl Month {
-    /// In which a time lies.
-    pub fn of(at: Timestamp) -> Self {
+    pub fn containing(at: Timestamp) -> Self {
         let seconds = i64::try_from(at.seconds()).unwrap_or(i64::MAX);
-        // No certificate ends after the year 9999.
+        // No certificate expires after the year 9999.
         let day = time::OffsetDateTime::from_unix_timestamp(seconds).ok();
         day.map_or(
             Self {

@@ -1,26 +1,24 @@
-//! The name of a certificate.
+//! Certificate IDs.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// SHA-256 of a certificate's DER. No two have the same, whoever issued them; AWS calls it the certificate id, too.
+/// The SHA-256 of a certificate's DER, as in AWS. It is unique across issuers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CertificateId([u8; 32]);
 
-/// The text names no certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("a certificate ID must have 64 hexadecimal digits: the SHA-256 of the certificate's DER")]
 pub struct CertificateIdError;
 
 impl CertificateId {
-    /// Of a digest.
     pub const fn new(digest: [u8; 32]) -> Self {
         Self(digest)
     }
 
-    /// The digest: the key of its row.
+    /// Returns the digest, which is also the storage key.
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }

@@ -1,9 +1,10 @@
-//! Certificates of devices as things with a life, and who is refused although the certificate is valid.
+//! Device certificate lifecycle and revocation.
 //!
-//! A [`Certificate`] is what is known of one: a row in the shard of its [`CertificateId`]. [`Status`] says whether it lets its
-//! device in, and [`keep()`] what may become of it. A certificate of a trusted authority that names its device needs no row, so good
-//! ones are asked for only where it matters, and bad ones are known everywhere: [`Revocations`] is a copy of all that are refused,
-//! changed by [`Order`]s.
+//! A [`Certificate`] is a row in the shard of its [`CertificateId`]. Its [`Status`] determines
+//! whether it authenticates the device, and [`decide_update()`] validates updates. A certificate
+//! from a trusted CA that names its device needs no row, so nodes look up valid certificates only
+//! when necessary. Every node knows the revoked ones: [`Revocations`] is a full copy of the list,
+//! changed by [`RevocationUpdate`]s.
 
 mod by_age;
 mod expiry;
@@ -18,15 +19,18 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use by_age::ByAge;
-pub use expiry::{KEPT_AFTER_END, Within, expiring};
+pub use by_age::AgePageRequest;
+pub use expiry::{EXPIRED_RETENTION, ExpiryWindow, expiring_event};
 pub use filter::{Filter, Month};
 pub use id::{CertificateId, CertificateIdError};
 pub use key_kind::{KeyKind, KeyKindError};
-pub use pending::{BY_CLAIM, BY_FIRST_CONNECT, registered};
+pub use pending::{ORIGIN_CLAIM, ORIGIN_FIRST_CONNECT, registered_event};
 pub use record::{
-    Certificate, Conflict, Expect, Kept, PEM_BYTES_MAX, POLICIES_MAX, UNKNOWN_END, hour, keep,
+    Certificate, CertificateConflict, CertificatePrecondition, CertificateUpdate, PEM_BYTES_MAX,
+    POLICIES_MAX, UNKNOWN_EXPIRY, decide_update, floor_to_hour,
 };
 pub use renewal::renewal_due;
-pub use revocations::{ORDERS_MAX, Order, Refusal, Revocations, Shown};
+pub use revocations::{
+    PresentedCertificate, REVOCATION_UPDATES_MAX, RevocationReason, RevocationUpdate, Revocations,
+};
 pub use status::{Status, StatusError};

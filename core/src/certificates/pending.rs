@@ -1,4 +1,4 @@
-//! Certificates that wait for somebody to say that they are good: for how long, and who hears of it.
+//! Certificates pending activation: retention and the registration event.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -9,31 +9,31 @@ use crate::{
     time::Timestamp,
 };
 
-/// How a device got a certificate that waits for its name: [`Certificate::origin`].
-pub const BY_CLAIM: &str = "claim";
-/// How a certificate came that nobody knew: its device connected with it.
-pub const BY_FIRST_CONNECT: &str = "first-connect";
+/// The [`Certificate::origin`] for provisioning by claim.
+pub const ORIGIN_CLAIM: &str = "claim";
+/// The origin for just-in-time registration.
+pub const ORIGIN_FIRST_CONNECT: &str = "first-connect";
 
-/// Its token is good for an hour: nobody can use such a certificate any more.
-const CLAIM_WAITS: Duration = Duration::from_hours(2);
-/// People look at newcomers, and may be on holiday.
-const NEWCOMER_WAITS: Duration = Duration::from_hours(24 * 30);
+/// The ownership token is valid for an hour, so the certificate is unusable after this.
+const CLAIM_ACTIVATION_TIMEOUT: Duration = Duration::from_hours(2);
+/// Long enough for a manual review by an operator who is on vacation.
+const JIT_ACTIVATION_TIMEOUT: Duration = Duration::from_hours(24 * 30);
 
 impl Certificate {
-    /// Whether it waits since so long ago that nobody is going to activate it. What somebody registered by hand waits until its
-    /// end.
-    pub fn has_waited_in_vain(&self, now: Timestamp) -> bool {
+    /// Returns whether a pending certificate has waited too long for activation. Manually
+    /// registered ones wait until they expire.
+    pub fn has_activation_timed_out(&self, now: Timestamp) -> bool {
         let most = match self.origin.as_str() {
-            BY_CLAIM => CLAIM_WAITS,
-            BY_FIRST_CONNECT => NEWCOMER_WAITS,
+            ORIGIN_CLAIM => CLAIM_ACTIVATION_TIMEOUT,
+            ORIGIN_FIRST_CONNECT => JIT_ACTIVATION_TIMEOUT,
             _ => return false,
         };
         self.status == Status::PendingActivation && self.made_at + most <= now
     }
 }
 
-/// What watchers are told of a certificate that waits for them, as AWS says it.
-pub fn registered(
+/// Builds the AWS-compatible event for a newly registered certificate.
+pub fn registered_event(
     certificate: &Certificate,
     authority: CertificateId,
     address: IpAddr,
@@ -47,8 +47,8 @@ pub fn registered(
     body.push_str(r#","timestamp":"#);
     write_display(&mut body, now.millis());
     body.push_str(r#","certificateStatus":"#);
-    write_string(&mut body, &certificate.status.word().to_uppercase());
-    // There are no accounts here, and listeners expect twelve digits.
+    write_string(&mut body, &certificate.status.as_str().to_uppercase());
+    // Umbel has no accounts, but subscribers expect twelve digits.
     body.push_str(r#","awsAccountId":"000000000000","certificateRegistrationTimestamp":"#);
     write_string(&mut body, &certificate.made_at.millis().to_string());
     body.push_str(r#","sourceIp":"#);
@@ -64,41 +64,44 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
-    fn waits(origin: &str, status: Status) -> Certificate {
+    fn certificate_with(origin: &str, status: Status) -> Certificate {
         Certificate {
             origin: origin.to_owned(),
             made_at: NOW,
-            ..Certificate::unseen(CertificateId::new([7; 32]), status)
+            ..Certificate::from_id(CertificateId::new([7; 32]), status)
         }
     }
 
     #[test]
-    fn a_newcomer_waits_for_people_longer_than_a_claim_for_its_device() {
+    fn the_activation_timeout_depends_on_the_origin() {
         let hour = Duration::from_hours(1);
         let is_over = |origin: &str, status, hours: u32| {
-            let certificate = waits(origin, status);
+            let certificate = certificate_with(origin, status);
             assert_eq!(
-                certificate.is_over(NOW + hour * hours),
-                certificate.has_waited_in_vain(NOW + hour * hours)
+                certificate.is_purgeable(NOW + hour * hours),
+                certificate.has_activation_timed_out(NOW + hour * hours)
             );
-            certificate.is_over(NOW + hour * hours)
+            certificate.is_purgeable(NOW + hour * hours)
         };
         let pending = Status::PendingActivation;
-        assert!(!is_over(BY_CLAIM, pending, 1) && is_over(BY_CLAIM, pending, 2));
+        assert!(!is_over(ORIGIN_CLAIM, pending, 1) && is_over(ORIGIN_CLAIM, pending, 2));
         let month = 30 * 24;
-        assert!(!is_over(BY_FIRST_CONNECT, pending, month - 1));
-        assert!(is_over(BY_FIRST_CONNECT, pending, month));
-        assert!(!is_over("api", pending, month * 12), "somebody wants it");
+        assert!(!is_over(ORIGIN_FIRST_CONNECT, pending, month - 1));
+        assert!(is_over(ORIGIN_FIRST_CONNECT, pending, month));
+        assert!(
+            !is_over("api", pending, month * 12),
+            "a manually registered certificate is kept"
+        );
         for status in [Status::Active, Status::Inactive, Status::Revoked] {
-            assert!(!is_over(BY_FIRST_CONNECT, status, month * 12));
+            assert!(!is_over(ORIGIN_FIRST_CONNECT, status, month * 12));
         }
     }
 
     #[test]
-    fn listeners_hear_of_a_newcomer_what_aws_tells_them() {
-        let certificate = waits(BY_FIRST_CONNECT, Status::PendingActivation);
+    fn the_registered_event_matches_the_aws_format() {
+        let certificate = certificate_with(ORIGIN_FIRST_CONNECT, Status::PendingActivation);
         let address = "::ffff:10.0.0.7".parse().unwrap();
-        let event = registered(&certificate, CertificateId::new([8; 32]), address, NOW);
+        let event = registered_event(&certificate, CertificateId::new([8; 32]), address, NOW);
         let authority = "08".repeat(32);
         let topic = format!("$aws/events/certificates/registered/{authority}");
         assert_eq!(event.topic, topic);

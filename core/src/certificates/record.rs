@@ -1,9 +1,9 @@
-//! What is known of a certificate, and how that changes.
+//! Certificate records and their updates.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{CertificateId, Status, Within};
+use super::{CertificateId, ExpiryWindow, Status};
 use crate::{
     ids::{DeviceId, Name},
     time::Timestamp,
@@ -11,112 +11,97 @@ use crate::{
 
 /// Longest certificate, as PEM.
 pub const PEM_BYTES_MAX: usize = 4 << 10;
-/// Most policies that are attached to one.
+/// Maximum policies attached to one certificate.
 pub const POLICIES_MAX: usize = 10;
-/// Longest of the other texts.
+/// Maximum length of the other strings.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// The beginning of the hour in which a time lies: so exactly is it noted when a certificate was used.
-pub const fn hour(at: Timestamp) -> Timestamp {
+/// Rounds down to the hour, which is the precision of `last_used`.
+pub const fn floor_to_hour(at: Timestamp) -> Timestamp {
     const HOUR: u64 = 3_600_000;
     Timestamp::from_millis(at.millis() - at.millis() % HOUR)
 }
 
-/// What is known of one certificate. Its form is part of what is stored and of what nodes say to each other.
+/// The record of a certificate. Part of the storage and wire formats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// Which.
     pub id: CertificateId,
-    /// What it is worth.
     pub status: Status,
-    /// The certificate of the authority that signed it, if that is known.
+    /// The ID of the issuing CA's certificate, if known.
     pub issuer: Option<CertificateId>,
-    /// Its serial number in hex; empty if nobody has shown it.
+    /// In hex. Empty if only the ID is known.
     pub serial: String,
-    /// The common name of its subject; empty if nobody has shown it.
+    /// Empty if only the ID is known.
     pub common_name: String,
-    /// Not good before this.
     pub not_before: Timestamp,
-    /// Not good after this.
     pub not_after: Timestamp,
-    /// The device that it speaks for.
+    /// The device that the certificate authenticates.
     pub device: Option<DeviceId>,
-    /// Policies that are attached to it.
     pub policies: Vec<Name>,
-    /// Through which door it came: `ca`, `api`, `claim` …
+    /// The provisioning method: `ca`, `api`, `claim` …
     pub origin: String,
-    /// Since when it is known.
+    /// The registration time.
     pub made_at: Timestamp,
-    /// When anything of this was said last.
     pub changed_at: Timestamp,
-    /// The hour in which its device came with it last: connected, or asked something.
+    /// The hour of the last connection or request with this certificate.
     pub last_used: Option<Timestamp>,
-    /// Rises with each change.
+    /// Increases with each change.
     pub revision: u64,
-    /// Itself, as PEM; empty if nobody has shown it.
+    /// Empty if only the ID is known.
     pub pem: String,
-    /// What was told already of its end.
-    pub warned: Option<Within>,
-    /// The one that it takes the place of: that is over once its device came with this one.
+    /// The last expiry warning that was sent.
+    pub warned: Option<ExpiryWindow>,
+    /// The predecessor, which is retired once the device uses this certificate.
     pub replaces: Option<CertificateId>,
 }
 
-/// What has to be there for a change to be made.
+/// The precondition of an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Expect {
-    /// Whatever it is.
+pub enum CertificatePrecondition {
+    /// Unconditional.
     Anything,
-    /// Nothing: the certificate is new.
+    /// The certificate must not be registered yet.
     Nothing,
-    /// This revision.
     Revision(u64),
 }
 
-/// Why what is known of a certificate did not change. The order is part of the format between nodes.
+/// The reason why an update is rejected. The variant order is part of the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum Conflict {
-    /// It is not what was expected.
+pub enum CertificateConflict {
+    /// The precondition failed.
     #[error("{}", match .revision {
         Some(revision) => format!("the certificate is already registered, with revision {revision}"),
         None => "the certificate is not registered".to_owned(),
     })]
     Revision {
-        /// The one it has, if it is known.
+        /// The current revision, if the certificate is registered.
         revision: Option<u64>,
     },
-    /// There is no way between the two.
+    /// The status transition is not allowed.
     #[error("a certificate that is {from} cannot become {to}")]
-    Status {
-        /// What it is.
-        from: Status,
-        /// What it was to be.
-        to: Status,
-    },
-    /// More than there may be.
+    Status { from: Status, to: Status },
     #[error("the certificate is too large: {0}")]
     TooLarge(std::borrow::Cow<'static, str>),
-    /// It lets its device in: one has to say first that it is not to.
     #[error("the certificate is active: make it inactive or revoke it before you delete it")]
     Active,
 }
 
-/// What a change comes to.
+/// The result of an update.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kept {
-    /// It is so already.
-    As(Box<Certificate>),
-    /// This is to be stored.
-    New(Box<Certificate>),
+pub enum CertificateUpdate {
+    Unchanged(Box<Certificate>),
+    /// The record to store.
+    Changed(Box<Certificate>),
 }
 
-/// Decides what is to be known of a certificate. The same again is no change, so whoever does not know whether it was made may
-/// ask again.
-pub fn keep(
+/// Validates an update and computes the new record. Idempotent, so a caller can retry after a lost
+/// response.
+pub fn decide_update(
     current: Option<&Certificate>,
     wanted: Certificate,
-    expect: Expect,
+    expect: CertificatePrecondition,
     now: Timestamp,
-) -> Result<Kept, Conflict> {
+) -> Result<CertificateUpdate, CertificateConflict> {
     wanted.check()?;
     let wanted = Certificate {
         revision: current.map_or(1, |current| current.revision + 1),
@@ -133,43 +118,43 @@ pub fn keep(
             ..wanted.clone()
         };
         if same == *current {
-            return Ok(Kept::As(Box::new(same)));
+            return Ok(CertificateUpdate::Unchanged(Box::new(same)));
         }
     }
     let revision = current.map(|current| current.revision);
     let is_expected = match expect {
-        Expect::Anything => true,
-        Expect::Nothing => revision.is_none(),
-        Expect::Revision(expected) => revision == Some(expected),
+        CertificatePrecondition::Anything => true,
+        CertificatePrecondition::Nothing => revision.is_none(),
+        CertificatePrecondition::Revision(expected) => revision == Some(expected),
     };
     if !is_expected {
-        return Err(Conflict::Revision { revision });
+        return Err(CertificateConflict::Revision { revision });
     }
     if let Some(from) = current.map(|current| current.status)
         && !from.may_become(wanted.status)
     {
         let to = wanted.status;
-        return Err(Conflict::Status { from, to });
+        return Err(CertificateConflict::Status { from, to });
     }
-    Ok(Kept::New(Box::new(wanted)))
+    Ok(CertificateUpdate::Changed(Box::new(wanted)))
 }
 
 /// The last second that the revocation list can hold.
-pub const UNKNOWN_END: Timestamp = Timestamp::from_millis(u32::MAX as u64 * 1000);
+pub const UNKNOWN_EXPIRY: Timestamp = Timestamp::from_millis(u32::MAX as u64 * 1000);
 
 impl Certificate {
-    /// What is to be known once its device came with it; nothing new if it came in the same hour before. That is no change
-    /// that anybody has to be told.
-    pub fn used(&self, at: Timestamp) -> Option<Self> {
-        let hour = Some(hour(at));
+    /// Returns the record with `last_used` updated, or `None` if it is current. This update needs
+    /// no change notification.
+    pub fn with_last_used(&self, at: Timestamp) -> Option<Self> {
+        let hour = Some(floor_to_hour(at));
         (self.last_used < hour).then(|| Self {
             last_used: hour,
             ..self.clone()
         })
     }
 
-    /// One of which only the name is known.
-    pub fn unseen(id: CertificateId, status: Status) -> Self {
+    /// Creates a record for a certificate of which only the ID is known.
+    pub fn from_id(id: CertificateId, status: Status) -> Self {
         Self {
             id,
             status,
@@ -177,8 +162,8 @@ impl Certificate {
             serial: String::new(),
             common_name: String::new(),
             not_before: Timestamp::default(),
-            // Whoever does not know its end must not let it in too early.
-            not_after: UNKNOWN_END,
+            // The expiry is unknown, so a revocation must not lapse early.
+            not_after: UNKNOWN_EXPIRY,
             device: None,
             policies: Vec::new(),
             origin: String::new(),
@@ -192,13 +177,12 @@ impl Certificate {
         }
     }
 
-    /// Whether anybody has seen when it ends.
-    pub fn has_known_end(&self) -> bool {
-        self.not_after < UNKNOWN_END
+    pub fn has_known_expiry(&self) -> bool {
+        self.not_after < UNKNOWN_EXPIRY
     }
 
-    fn check(&self) -> Result<(), Conflict> {
-        let too_large = |what: &'static str| Err(Conflict::TooLarge(what.into()));
+    fn check(&self) -> Result<(), CertificateConflict> {
+        let too_large = |what: &'static str| Err(CertificateConflict::TooLarge(what.into()));
         if self.pem.len() > PEM_BYTES_MAX {
             return too_large("its PEM text can have at most 4 KiB");
         }

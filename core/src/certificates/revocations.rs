@@ -1,4 +1,4 @@
-//! The revocation list: who is refused although the certificate is valid. Every node holds all of it, so it is small: 36 bytes for each certificate.
+//! The revocation list. Every node holds all of it, so an entry takes only 36 bytes.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -7,88 +7,81 @@ use serde::{Deserialize, Serialize};
 use super::CertificateId;
 use crate::{ids::DeviceId, time::Timestamp};
 
-/// Most orders that are kept: each stays until what it is about has ended.
-pub const ORDERS_MAX: u64 = 500_000;
+/// Maximum stored updates. Each is kept until it expires.
+pub const REVOCATION_UPDATES_MAX: u64 = 500_000;
 
-/// Clocks of nodes differ: so long after its end a certificate is still known to be refused.
-const KEPT_LONGER: Duration = Duration::from_hours(24);
-/// Authorities date certificates back by up to so long, for devices whose clock is behind.
-const BACKDATED: Duration = Duration::from_hours(1);
+/// Time for which an entry outlives its expiry, to allow for clock skew.
+const CLOCK_SKEW_MARGIN: Duration = Duration::from_hours(24);
+/// CAs backdate certificates by up to this much, for devices with slow clocks.
+const BACKDATE_MAX: Duration = Duration::from_hours(1);
 
-/// Who is to be refused, or is not any more. Absolute, so that obeying it twice is obeying it once; its form is part of what is
-/// stored and of what nodes say to each other.
+/// An idempotent update of the revocation list. Part of the storage and wire formats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
-    /// Refuse this certificate.
+pub enum RevocationUpdate {
+    /// Rejects a certificate.
     Refuse {
-        /// Which.
         id: CertificateId,
-        /// Its end: nobody has to remember it for longer.
+        /// The certificate's expiry, after which the entry can be dropped.
         until: Timestamp,
     },
-    /// Let it in again.
+    /// Accepts a certificate again.
     Admit {
-        /// Which.
         id: CertificateId,
-        /// Its end; whoever asks need not know it.
+        /// The certificate's expiry. The requester does not need to supply it.
         until: Timestamp,
     },
-    /// Refuse a device whatever certificate it shows, if that was made before.
+    /// Rejects all certificates of a device that were issued before a cutoff.
     RefuseDevice {
-        /// Which.
         device: DeviceId,
-        /// Those made since are good.
+        /// Certificates issued from this time on are accepted.
         made_before: Timestamp,
-        /// Not for longer than this.
+        /// The end of the ban.
         until: Timestamp,
     },
-    /// Let a device in again with the certificates it has.
+    /// Lifts the ban on a device's certificates.
     AdmitDevice {
-        /// Which.
         device: DeviceId,
-        /// Until when it would have been refused; whoever asks need not know it.
+        /// The original end of the ban. The requester does not need to supply it.
         until: Timestamp,
     },
 }
 
-impl Order {
-    /// The `made_before` that takes in all that was made until now. Certificates know whole seconds, so it is the next one; what
-    /// is made is good once that has begun.
-    pub fn all_made_until(now: Timestamp) -> Timestamp {
+impl RevocationUpdate {
+    /// Returns the `made_before` that covers all certificates issued so far. Certificate times are
+    /// whole seconds, so this is the start of the next second.
+    pub fn issuance_cutoff(now: Timestamp) -> Timestamp {
         Timestamp::from_millis(now.seconds().saturating_add(1).saturating_mul(1000))
     }
 
-    /// Whether nobody has to know it any more.
-    pub fn is_over(&self, now: Timestamp) -> bool {
+    /// Returns whether the update has expired and can be dropped.
+    pub fn is_expired(&self, now: Timestamp) -> bool {
         let (Self::Refuse { until, .. }
         | Self::Admit { until, .. }
         | Self::RefuseDevice { until, .. }
         | Self::AdmitDevice { until, .. }) = self;
-        is_over(*until, now)
+        has_expired(*until, now)
     }
 }
 
-/// A certificate that somebody shows.
+/// A certificate that a client presents.
 #[derive(Clone, Copy, Debug)]
-pub struct Shown<'a> {
-    /// Which.
+pub struct PresentedCertificate<'a> {
     pub id: CertificateId,
-    /// Since when it is good.
     pub not_before: Timestamp,
-    /// The device it is, by its common name or by what a client with a shared certificate calls itself.
+    /// Taken from the common name, or from the client ID for a shared certificate.
     pub device: &'a DeviceId,
 }
 
-/// Why a certificate is refused that is valid.
+/// The reason why an otherwise valid certificate is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// It is revoked, or inactive.
+pub enum RevocationReason {
+    /// The certificate is revoked or inactive.
     Certificate,
-    /// All certificates of its device that were made before this are.
+    /// All certificates of the device issued before this time are revoked.
     Device(Timestamp),
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for RevocationReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Certificate => f.write_str("the certificate is revoked or inactive"),
@@ -107,53 +100,56 @@ struct Ban {
     until: Timestamp,
 }
 
-/// All that are refused.
+/// The revoked certificates and banned devices.
 #[derive(Clone, Debug, Default)]
 pub struct Revocations {
-    /// With the second in which they end.
+    /// The expiry of each certificate, in Unix seconds.
     certificates: BTreeMap<CertificateId, u32>,
     devices: BTreeMap<DeviceId, Ban>,
-    /// Counts orders about devices.
+    /// Counts updates to device bans.
     bans: u64,
 }
 
 impl Revocations {
-    /// Whether both refuse the same.
     #[cfg(test)]
-    pub(super) fn same(&self, other: &Self) -> bool {
+    pub(super) fn has_same_entries(&self, other: &Self) -> bool {
         self.certificates == other.certificates && self.devices == other.devices
     }
 
-    /// How many certificates are refused by name.
+    /// Returns the number of individually revoked certificates.
     pub fn certificates(&self) -> usize {
         self.certificates.len()
     }
 
-    /// How many devices are refused with all that they had.
+    /// Returns the number of banned devices.
     pub fn devices(&self) -> usize {
         self.devices.len()
     }
 
-    /// What has to be kept of an order: nothing if it is so already. Orders are forgotten when they are over, the first ones
-    /// first, and what is left must still come to the same: so what lets somebody in is kept as long as what did not.
-    pub fn settled(&self, order: Order) -> Vec<Order> {
+    /// Returns the updates to store for `order`, or none if it changes nothing. Expired updates are
+    /// pruned oldest first, and replaying the rest must give the same state. A reinstatement
+    /// therefore lives as long as the revocation that it undoes.
+    pub fn updates_to_store(&self, order: RevocationUpdate) -> Vec<RevocationUpdate> {
         match order {
-            Order::Refuse { id, until } => {
+            RevocationUpdate::Refuse { id, until } => {
                 let known = self.certificates.get(&id);
-                let is_known = known.is_some_and(|known| *known >= second(until));
+                let is_known = known.is_some_and(|known| *known >= ceil_seconds(until));
                 if is_known { Vec::new() } else { vec![order] }
             },
-            Order::Admit { id, .. } => {
-                let until = self.certificates.get(&id).map(|until| time(*until));
-                let admitted = until.map(|until| Order::Admit { id, until });
+            RevocationUpdate::Admit { id, .. } => {
+                let until = self
+                    .certificates
+                    .get(&id)
+                    .map(|until| timestamp_from_seconds(*until));
+                let admitted = until.map(|until| RevocationUpdate::Admit { id, until });
                 admitted.into_iter().collect()
             },
-            Order::AdmitDevice { device, .. } => {
+            RevocationUpdate::AdmitDevice { device, .. } => {
                 let until = self.devices.get(&device).map(|ban| ban.until);
-                let admitted = until.map(|until| Order::AdmitDevice { device, until });
+                let admitted = until.map(|until| RevocationUpdate::AdmitDevice { device, until });
                 admitted.into_iter().collect()
             },
-            Order::RefuseDevice {
+            RevocationUpdate::RefuseDevice {
                 ref device,
                 made_before,
                 until,
@@ -163,7 +159,7 @@ impl Revocations {
                     Some(known) if *known == ban => Vec::new(),
                     Some(known) => {
                         let (device, until) = (device.clone(), known.until);
-                        vec![Order::AdmitDevice { device, until }, order]
+                        vec![RevocationUpdate::AdmitDevice { device, until }, order]
                     },
                     None => vec![order],
                 }
@@ -171,15 +167,14 @@ impl Revocations {
         }
     }
 
-    /// Obeys an order.
-    pub fn obey(&mut self, order: Order) {
+    pub fn apply(&mut self, order: RevocationUpdate) {
         match order {
-            Order::Refuse { id, until } => {
+            RevocationUpdate::Refuse { id, until } => {
                 let known = self.certificates.entry(id).or_default();
-                *known = (*known).max(second(until));
+                *known = (*known).max(ceil_seconds(until));
             },
-            Order::Admit { id, .. } => drop(self.certificates.remove(&id)),
-            Order::RefuseDevice {
+            RevocationUpdate::Admit { id, .. } => drop(self.certificates.remove(&id)),
+            RevocationUpdate::RefuseDevice {
                 device,
                 made_before,
                 until,
@@ -187,63 +182,66 @@ impl Revocations {
                 self.bans += 1;
                 self.devices.insert(device, Ban { made_before, until });
             },
-            Order::AdmitDevice { device, .. } => {
+            RevocationUpdate::AdmitDevice { device, .. } => {
                 self.bans += 1;
                 self.devices.remove(&device);
             },
         }
     }
 
-    /// Rises whenever devices are refused, or let in again.
-    pub fn bans(&self) -> u64 {
+    /// Returns a counter that increases whenever a device ban is set or lifted.
+    pub fn ban_revision(&self) -> u64 {
         self.bans
     }
 
-    /// If a device is refused with all that it had: those made before when, and until when.
+    /// Returns the issuance cutoff and the end of a device's ban.
     pub fn ban(&self, device: &DeviceId) -> Option<(Timestamp, Timestamp)> {
         let ban = self.devices.get(device)?;
         Some((ban.made_before, ban.until))
     }
 
-    /// Whether a certificate is refused by its name.
-    pub fn has(&self, id: &CertificateId) -> bool {
+    /// Returns whether a certificate is individually revoked.
+    pub fn contains(&self, id: &CertificateId) -> bool {
         self.certificates.contains_key(id)
     }
 
-    /// Whether a device is refused with all certificates that it had.
-    pub fn has_device(&self, device: &DeviceId, now: Timestamp) -> bool {
+    pub fn is_device_banned(&self, device: &DeviceId, now: Timestamp) -> bool {
         self.devices.get(device).is_some_and(|ban| now < ban.until)
     }
 
-    /// Why a certificate lets nobody in, if it does not.
-    pub fn refusal(&self, shown: Shown<'_>, now: Timestamp) -> Option<Refusal> {
-        if self.has(&shown.id) {
-            return Some(Refusal::Certificate);
+    /// Returns the reason to reject a certificate, if any.
+    pub fn rejection_reason(
+        &self,
+        shown: PresentedCertificate<'_>,
+        now: Timestamp,
+    ) -> Option<RevocationReason> {
+        if self.contains(&shown.id) {
+            return Some(RevocationReason::Certificate);
         }
         let ban = self.devices.get(shown.device)?;
-        // One that was dated back was made later than it says, and certificates know whole seconds.
-        let made_at = shown.not_before + BACKDATED;
+        // Undo the backdating to get the issuance time, and compare whole seconds.
+        let made_at = shown.not_before + BACKDATE_MAX;
         let is_old = made_at.seconds() < ban.made_before.seconds();
-        (is_old && now < ban.until).then_some(Refusal::Device(ban.made_before))
+        (is_old && now < ban.until).then_some(RevocationReason::Device(ban.made_before))
     }
 
-    /// Forgets what has ended.
-    pub fn forget(&mut self, now: Timestamp) {
+    /// Removes expired entries.
+    pub fn prune(&mut self, now: Timestamp) {
         self.certificates
-            .retain(|_, until| !is_over(time(*until), now));
-        self.devices.retain(|_, ban| !is_over(ban.until, now));
+            .retain(|_, until| !has_expired(timestamp_from_seconds(*until), now));
+        self.devices.retain(|_, ban| !has_expired(ban.until, now));
     }
 }
 
-fn is_over(until: Timestamp, now: Timestamp) -> bool {
-    until + KEPT_LONGER <= now
+fn has_expired(until: Timestamp, now: Timestamp) -> bool {
+    until + CLOCK_SKEW_MARGIN <= now
 }
 
-/// The first second that is not before a time; the last there is stands for all later ones.
-fn second(at: Timestamp) -> u32 {
+/// Rounds up to Unix seconds, saturating at `u32::MAX`.
+fn ceil_seconds(at: Timestamp) -> u32 {
     u32::try_from(at.millis().div_ceil(1000)).unwrap_or(u32::MAX)
 }
 
-fn time(second: u32) -> Timestamp {
+fn timestamp_from_seconds(second: u32) -> Timestamp {
     Timestamp::from_millis(u64::from(second) * 1000)
 }

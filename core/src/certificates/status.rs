@@ -1,31 +1,28 @@
-//! What a certificate is worth.
+//! Certificate status.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// The states of AWS IoT that a certificate can be in here: it does not travel between accounts. The order is part of the format
-/// on disk and between nodes.
+/// The AWS IoT certificate states, except those for transfers between accounts. The variant order
+/// is part of the storage and wire formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Status {
-    /// Issued or seen, and nobody has said yet that it is good.
+    /// Issued or seen, but not activated yet.
     PendingActivation,
-    /// Lets its device in.
     Active,
-    /// Does not, until somebody says otherwise.
+    /// Rejected until it is reactivated.
     Inactive,
-    /// Never will again.
+    /// Rejected permanently.
     Revoked,
 }
 
-/// The word is no status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the certificate status must be `active`, `inactive`, `revoked` or `pending_activation`")]
 pub struct StatusError;
 
 impl Status {
-    /// Every status.
     pub const ALL: [Self; 4] = [
         Self::PendingActivation,
         Self::Active,
@@ -33,8 +30,8 @@ impl Status {
         Self::Revoked,
     ];
 
-    /// The word for it. AWS writes it in capitals.
-    pub const fn word(self) -> &'static str {
+    /// Returns the name used in the API. AWS uses upper case.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::PendingActivation => "pending_activation",
             Self::Active => "active",
@@ -43,13 +40,14 @@ impl Status {
         }
     }
 
-    /// Whether somebody may say that it is this from now on. What is revoked stays so, and nothing waits for its activation a
-    /// second time.
+    /// Returns whether the transition is allowed. Revocation is final, and a certificate never
+    /// returns to pending activation.
     pub fn may_become(self, next: Self) -> bool {
         self == next || (self != Self::Revoked && next != Self::PendingActivation)
     }
 
-    /// Whether every node has to know that it is refused, because it might let its device in without a row.
+    /// Returns whether the certificate belongs on the revocation list, because nodes may accept it
+    /// without reading its record.
     pub const fn is_refused(self) -> bool {
         matches!(self, Self::Inactive | Self::Revoked)
     }
@@ -59,18 +57,18 @@ impl FromStr for Status {
     type Err = StatusError;
 
     fn from_str(text: &str) -> Result<Self, StatusError> {
-        // What AWS's first clients said for it.
+        // The name that early AWS clients use.
         if text.eq_ignore_ascii_case("register_inactive") {
             return Ok(Self::Inactive);
         }
         let mut all = Self::ALL.into_iter();
-        let same = all.find(|status| status.word().eq_ignore_ascii_case(text));
+        let same = all.find(|status| status.as_str().eq_ignore_ascii_case(text));
         same.ok_or(StatusError)
     }
 }
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }

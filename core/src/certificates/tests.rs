@@ -1,4 +1,4 @@
-//! Laws of what becomes of certificates, and of who is refused.
+//! Tests of the certificate lifecycle and the revocation list.
 
 use std::time::Duration;
 
@@ -27,12 +27,12 @@ fn certificate(status: Status) -> Certificate {
         not_before: NOW,
         not_after: NOW + 365 * DAY,
         device: Some(device(1)),
-        ..Certificate::unseen(id(1), status)
+        ..Certificate::from_id(id(1), status)
     }
 }
 
 #[test]
-fn an_id_is_read_as_it_is_written_and_in_capitals() {
+fn ids_round_trip_case_insensitively() {
     let id = CertificateId::new(std::array::from_fn(|place| {
         u8::try_from(place * 8).unwrap()
     }));
@@ -53,7 +53,7 @@ fn an_id_is_read_as_it_is_written_and_in_capitals() {
 }
 
 #[test]
-fn what_is_revoked_stays_so_and_nothing_waits_for_its_activation_twice() {
+fn revocation_is_final_and_pending_cannot_recur() {
     let ways = Status::ALL.map(|from| Status::ALL.map(|to| from.may_become(to)));
     assert_eq!(
         ways,
@@ -65,71 +65,80 @@ fn what_is_revoked_stays_so_and_nothing_waits_for_its_activation_twice() {
         ]
     );
     for status in Status::ALL {
-        assert_eq!(status.word().to_uppercase().parse(), Ok(status));
+        assert_eq!(status.as_str().to_uppercase().parse(), Ok(status));
     }
     assert_eq!("REGISTER_INACTIVE".parse(), Ok(Status::Inactive));
     assert_eq!("".parse::<Status>(), Err(StatusError));
 }
 
 #[test]
-fn the_same_again_is_no_change_also_if_the_first_answer_was_lost() {
+fn updates_are_idempotent() {
     let wanted = certificate(Status::Active);
-    let Ok(Kept::New(first)) = keep(None, wanted.clone(), Expect::Nothing, NOW) else {
-        panic!("not kept");
+    let Ok(CertificateUpdate::Changed(first)) =
+        decide_update(None, wanted.clone(), CertificatePrecondition::Nothing, NOW)
+    else {
+        panic!("expected a changed record");
     };
     assert_eq!((first.revision, first.made_at), (1, NOW));
     let later = NOW + DAY;
-    let again = keep(Some(&first), wanted, Expect::Nothing, later);
-    assert_eq!(again, Ok(Kept::As(first.clone())));
+    let again = decide_update(
+        Some(&first),
+        wanted,
+        CertificatePrecondition::Nothing,
+        later,
+    );
+    assert_eq!(again, Ok(CertificateUpdate::Unchanged(first.clone())));
     let revoked = Certificate {
         status: Status::Revoked,
         ..first.as_ref().clone()
     };
-    let expected = Expect::Revision(1);
-    let Ok(Kept::New(second)) = keep(Some(&first), revoked.clone(), expected, later) else {
-        panic!("not kept");
+    let expected = CertificatePrecondition::Revision(1);
+    let Ok(CertificateUpdate::Changed(second)) =
+        decide_update(Some(&first), revoked.clone(), expected, later)
+    else {
+        panic!("expected a changed record");
     };
     assert_eq!(
         (second.revision, second.made_at, second.changed_at),
         (2, NOW, later)
     );
-    let again = keep(Some(&second), revoked, expected, later + DAY);
-    assert_eq!(again, Ok(Kept::As(second)));
+    let again = decide_update(Some(&second), revoked, expected, later + DAY);
+    assert_eq!(again, Ok(CertificateUpdate::Unchanged(second)));
 }
 
 #[test]
-fn a_change_that_does_not_fit_says_why() {
+fn a_rejected_update_explains_the_conflict() {
     let active = certificate(Status::Active);
     let revoked = certificate(Status::Revoked);
     let kept = |current: Option<&Certificate>, wanted: &Certificate, expect| {
-        keep(current, wanted.clone(), expect, NOW)
+        decide_update(current, wanted.clone(), expect, NOW)
             .unwrap_err()
             .to_string()
     };
-    let known = kept(Some(&active), &revoked, Expect::Nothing);
+    let known = kept(Some(&active), &revoked, CertificatePrecondition::Nothing);
     assert_eq!(
         known,
         "the certificate is already registered, with revision 0"
     );
-    let unknown = kept(None, &active, Expect::Revision(3));
+    let unknown = kept(None, &active, CertificatePrecondition::Revision(3));
     assert_eq!(unknown, "the certificate is not registered");
-    let over = kept(Some(&revoked), &active, Expect::Anything);
+    let over = kept(Some(&revoked), &active, CertificatePrecondition::Anything);
     assert_eq!(over, "a certificate that is revoked cannot become active");
     let long = Certificate {
         pem: " ".repeat(PEM_BYTES_MAX + 1),
         ..active
     };
-    assert!(kept(None, &long, Expect::Anything).contains("4 KiB"));
+    assert!(kept(None, &long, CertificatePrecondition::Anything).contains("4 KiB"));
 }
 
 #[test]
-fn the_last_use_is_known_to_the_hour_and_never_goes_back() {
+fn last_used_is_hourly_and_monotonic() {
     let minute = Duration::from_mins(1);
-    let hour = hour(NOW);
+    let hour = floor_to_hour(NOW);
     let mut known = certificate(Status::Active);
     let mut noted = Vec::new();
     for minutes in [0, 1, 59, 60, 61, 30, 200] {
-        if let Some(next) = known.used(hour + minutes * minute) {
+        if let Some(next) = known.with_last_used(hour + minutes * minute) {
             noted.push(minutes);
             known = next;
         }
@@ -141,17 +150,19 @@ fn the_last_use_is_known_to_the_hour_and_never_goes_back() {
         status: Status::Inactive,
         ..known.clone()
     };
-    let Ok(Kept::New(kept)) = keep(Some(&known), said, Expect::Anything, NOW) else {
-        panic!("not kept");
+    let Ok(CertificateUpdate::Changed(kept)) =
+        decide_update(Some(&known), said, CertificatePrecondition::Anything, NOW)
+    else {
+        panic!("expected a changed record");
     };
     assert_eq!(
         kept.last_used, known.last_used,
-        "whoever changes it does not know"
+        "an update preserves `last_used`"
     );
 }
 
 #[test]
-fn a_certificate_that_ends_soon_is_told_of_at_thirty_days_and_at_seven() {
+fn expiry_warnings_are_sent_at_thirty_and_seven_days() {
     let told = |known: &Certificate| {
         let mut known = known.clone();
         let (mut told, begin) = (Vec::new(), known.not_before);
@@ -164,13 +175,19 @@ fn a_certificate_that_ends_soon_is_told_of_at_thirty_days_and_at_seven() {
         told
     };
     let year = certificate(Status::Active);
-    assert_eq!(told(&year), [(335, Within::Month), (358, Within::Week)]);
-    // Its device has no reason to renew it before two thirds of its life are over.
+    assert_eq!(
+        told(&year),
+        [(335, ExpiryWindow::Month), (358, ExpiryWindow::Week)]
+    );
+    // A device does not renew before two thirds of the lifetime.
     let short = Certificate {
         not_after: year.not_before + 60 * DAY,
         ..year.clone()
     };
-    assert_eq!(told(&short), [(40, Within::Month), (53, Within::Week)]);
+    assert_eq!(
+        told(&short),
+        [(40, ExpiryWindow::Month), (53, ExpiryWindow::Week)]
+    );
     for silent in [
         certificate(Status::Inactive),
         Certificate {
@@ -180,8 +197,12 @@ fn a_certificate_that_ends_soon_is_told_of_at_thirty_days_and_at_seven() {
     ] {
         assert_eq!(told(&silent), []);
     }
-    assert_eq!(year.ends_within(year.not_after), None, "it has ended");
-    let event = expiring(&device(1), &id(1), NOW, NOW);
+    assert_eq!(
+        year.expiry_window(year.not_after),
+        None,
+        "the certificate has expired"
+    );
+    let event = expiring_event(&device(1), &id(1), NOW, NOW);
     assert_eq!(event.topic, "$aws/events/certificates/expiring/cam-1");
     let body: serde_json::Value = serde_json::from_slice(&event.payload).unwrap();
     assert_eq!(
@@ -235,83 +256,90 @@ fn every_condition_of_a_filter_has_to_hold() {
     ] {
         assert!(!other.matches(&certificate), "{other:?}");
     }
-    assert_eq!(Month::of(NOW).to_string(), "2026-09");
+    assert_eq!(Month::containing(NOW).to_string(), "2026-09");
     assert_eq!(
-        Month::of(Timestamp::from_millis(u64::MAX)).to_string(),
+        Month::containing(Timestamp::from_millis(u64::MAX)).to_string(),
         "9999-12"
     );
 }
 
 #[test]
-fn a_device_is_refused_with_all_it_had_and_let_in_with_what_it_gets() {
+fn a_device_ban_rejects_old_certificates_and_accepts_new_ones() {
     let stolen = device(1);
     let mut refused = Revocations::default();
-    refused.obey(Order::RefuseDevice {
+    refused.apply(RevocationUpdate::RefuseDevice {
         device: stolen.clone(),
         made_before: NOW,
         until: NOW + DAY,
     });
     let why = |device: &DeviceId, made: Timestamp, now| {
-        // Dated back by an hour, as authorities do.
+        // Backdated by an hour, as CAs do.
         let not_before = Timestamp::from_millis(made.millis() - 3_600_000);
-        let shown = Shown {
+        let shown = PresentedCertificate {
             id: id(3),
             not_before,
             device,
         };
-        refused.refusal(shown, now)
+        refused.rejection_reason(shown, now)
     };
     let second = Duration::from_secs(1);
     let before = Timestamp::from_millis(NOW.millis() - 1000);
-    assert_eq!(why(&stolen, before, NOW), Some(Refusal::Device(NOW)));
-    assert_eq!(why(&stolen, NOW, NOW), None, "what it gets at once is good");
+    assert_eq!(
+        why(&stolen, before, NOW),
+        Some(RevocationReason::Device(NOW))
+    );
+    assert_eq!(
+        why(&stolen, NOW, NOW),
+        None,
+        "a certificate issued at the cutoff is valid"
+    );
     assert_eq!(why(&stolen, NOW + second, NOW + second), None);
     assert_eq!(why(&stolen, before, NOW + DAY), None);
     assert_eq!(why(&device(2), NOW, NOW), None);
 }
 
 #[test]
-fn a_certificate_of_the_very_second_of_the_order_is_refused_too() {
+fn a_ban_covers_certificates_issued_in_the_same_second() {
     let (stolen, ordered) = (device(1), NOW + Duration::from_millis(900));
-    let made_before = Order::all_made_until(ordered);
+    let made_before = RevocationUpdate::issuance_cutoff(ordered);
     let mut refused = Revocations::default();
-    refused.obey(Order::RefuseDevice {
+    refused.apply(RevocationUpdate::RefuseDevice {
         device: stolen.clone(),
         made_before,
         until: NOW + DAY,
     });
     let is_refused = |made: Timestamp| {
-        let shown = Shown {
+        let shown = PresentedCertificate {
             id: id(3),
             not_before: Timestamp::from_millis((made.seconds() - 3600) * 1000),
             device: &stolen,
         };
-        refused.refusal(shown, made_before).is_some()
+        refused.rejection_reason(shown, made_before).is_some()
     };
     assert!(is_refused(ordered));
     assert!(!is_refused(made_before));
     assert!(made_before.since(ordered) <= Duration::from_secs(1));
 }
 
-fn order() -> impl Strategy<Value = Order> {
+fn order() -> impl Strategy<Value = RevocationUpdate> {
     let days = |days: u64| NOW + Duration::from_hours(24 * days);
     prop_oneof![
-        (0..4_u8, 0..9_u64).prop_map(move |(number, until)| Order::Refuse {
+        (0..4_u8, 0..9_u64).prop_map(move |(number, until)| RevocationUpdate::Refuse {
             id: id(number),
             until: days(until)
         }),
-        (0..4_u8).prop_map(move |number| Order::Admit {
+        (0..4_u8).prop_map(move |number| RevocationUpdate::Admit {
             id: id(number),
             until: NOW
         }),
         (0..2_u8, 0..3_u64, 0..9_u64).prop_map(move |(number, before, until)| {
-            Order::RefuseDevice {
+            RevocationUpdate::RefuseDevice {
                 device: device(number),
                 made_before: days(before),
                 until: days(until),
             }
         }),
-        (0..2_u8).prop_map(move |number| Order::AdmitDevice {
+        (0..2_u8).prop_map(move |number| RevocationUpdate::AdmitDevice {
             device: device(number),
             until: NOW
         }),
@@ -319,43 +347,44 @@ fn order() -> impl Strategy<Value = Order> {
 }
 
 proptest! {
-    /// Whoever begins late, with the orders that are not over, knows the same as whoever heard all.
+    /// A node that replays only the unexpired updates reaches the same state as one that saw them
+    /// all.
     #[test]
-    fn what_is_left_of_the_orders_comes_to_the_same(
+    fn replaying_unexpired_updates_gives_the_same_state(
         orders in prop::collection::vec((order(), 0..2_u64), 0..40),
     ) {
         let (mut known, mut kept, mut now) = (Revocations::default(), Vec::new(), NOW);
         for (order, days) in orders {
-            for order in known.settled(order) {
+            for order in known.updates_to_store(order) {
                 prop_assert!(kept.last() != Some(&order), "nothing is kept twice");
-                known.obey(order.clone());
+                known.apply(order.clone());
                 kept.push(order);
             }
             now = now + Duration::from_hours(24 * days);
-            kept.retain(|order| !order.is_over(now));
-            known.forget(now);
+            kept.retain(|order| !order.is_expired(now));
+            known.prune(now);
             let mut late = Revocations::default();
-            kept.iter().cloned().for_each(|order| late.obey(order));
-            prop_assert!(late.same(&known), "{late:?} {known:?}");
+            kept.iter().cloned().for_each(|order| late.apply(order));
+            prop_assert!(late.has_same_entries(&known), "{late:?} {known:?}");
         }
     }
 
     #[test]
-    fn an_order_that_was_obeyed_is_settled(orders in prop::collection::vec(order(), 1..20)) {
+    fn an_applied_update_is_not_stored_again(orders in prop::collection::vec(order(), 1..20)) {
         let mut known = Revocations::default();
         for order in orders {
-            for one in known.settled(order.clone()) {
-                known.obey(one);
+            for one in known.updates_to_store(order.clone()) {
+                known.apply(one);
             }
-            prop_assert_eq!(known.settled(order), []);
+            prop_assert_eq!(known.updates_to_store(order), []);
         }
     }
 }
 
-/// What a node pays for those that are refused, and a connect for being compared with them.
+/// Measures the memory cost of the revocation list.
 #[test]
 fn a_hundred_thousand_revoked_certificates_take_ten_megabytes_at_most() {
-    // Like digests: in no order.
+    // Pseudorandom, like real digests.
     let id = |number: u32| {
         let mut digest = [0; 32];
         for (place, byte) in digest.iter_mut().enumerate() {
@@ -369,7 +398,7 @@ fn a_hundred_thousand_revoked_certificates_take_ten_megabytes_at_most() {
     let used = allocation_counter::measure(|| {
         for number in 0..100_000 {
             let until = NOW + DAY;
-            refused.obey(Order::Refuse {
+            refused.apply(RevocationUpdate::Refuse {
                 id: id(number),
                 until,
             });
@@ -381,16 +410,16 @@ fn a_hundred_thousand_revoked_certificates_take_ten_megabytes_at_most() {
 }
 
 #[test]
-fn what_renews_by_itself_does_so_when_two_thirds_of_its_life_are_over() {
+fn renewal_is_due_at_two_thirds_of_the_lifetime() {
     assert_eq!(renewal_due(NOW, NOW + 90 * DAY), NOW + 60 * DAY);
     assert_eq!(renewal_due(NOW, NOW), NOW);
 }
 
 #[test]
-fn a_kind_of_key_is_read_as_it_is_written() {
+fn key_kinds_round_trip() {
     for kind in KeyKind::ALL {
         assert_eq!(kind.to_string().parse(), Ok(kind));
-        assert_eq!(kind.word().to_uppercase().parse(), Ok(kind));
+        assert_eq!(kind.as_str().to_uppercase().parse(), Ok(kind));
     }
     assert_eq!("rsa".parse::<KeyKind>(), Err(KeyKindError));
 }

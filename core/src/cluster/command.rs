@@ -1,4 +1,4 @@
-//! What may be asked of the meta group, and what it answers.
+//! Requests to the meta group, and its responses.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    map::{Authority, ClusterId, Row, Settings, TokenHash},
+    map::{ClusterCa, ClusterId, Row, Settings, TokenHash},
     node::{Addresses, NodeState, Profile, Roles},
     secret::Secret,
 };
@@ -15,235 +15,183 @@ use crate::{
     time::Timestamp,
 };
 
-/// Names one command of one asker, so that asking again is not doing it again. Random.
+/// A random idempotency key for a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId(pub u128);
 
-/// A command with its name.
+/// A command and its idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Its name.
     pub id: RequestId,
-    /// What is asked.
     pub command: Command,
 }
 
-/// What makes a cluster.
+/// The parameters of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Init {
-    /// Its id.
     pub cluster: ClusterId,
-    /// How many shards it has.
     pub shards: u16,
-    /// What makes certificates of nodes.
-    pub authority: Authority,
-    /// The first key that seals gossip.
+    /// The CA that issues node certificates.
+    pub authority: ClusterCa,
+    /// The first gossip encryption key.
     pub gossip_key: Secret,
-    /// The first node's id: 1, or what a node that was alone before calls itself.
+    /// The ID of the first node: 1, or the existing ID of a formerly standalone node.
     pub node: NodeId,
     /// The first node.
     pub profile: Profile,
-    /// When.
     pub created_at: Timestamp,
 }
 
-/// A change that is asked for. The order is part of the format between nodes.
+/// A change to the cluster map. The variant order is part of the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Makes the cluster.
+    /// Creates the cluster.
     Init(Box<Init>),
-    /// Lets one node join with the secret of this hash.
+    /// Creates a single-use join token.
     CreateToken {
         /// SHA-256 of the secret.
         hash: TokenHash,
-        /// For how long.
+        /// The lifetime of the token.
         lives: Duration,
     },
-    /// Lets a node in. Uses up the token.
+    /// Admits a node and consumes its join token.
     Admit {
-        /// SHA-256 of the secret it knows.
+        /// SHA-256 of the token's secret.
         token: TokenHash,
-        /// SHA-256 of its public key.
+        /// SHA-256 of the node's public key.
         key: [u8; 32],
-        /// What it says of itself.
         profile: Profile,
     },
-    /// A node started: where it is now, and with what.
+    /// Records a node's addresses and release at startup.
     Report {
-        /// Which node.
         node: NodeId,
-        /// Where it is reached.
         addresses: Addresses,
-        /// Its release.
         version: String,
     },
-    /// Changes what a node is for.
     SetRoles {
-        /// Which node.
         node: NodeId,
-        /// What it is for from now on.
         roles: Roles,
     },
     /// Moves a node to another failure domain.
     SetZone {
-        /// Which node.
         node: NodeId,
-        /// Its zone from now on.
         zone: String,
     },
-    /// Takes shards and clients from a node.
+    /// Moves shards and clients off a node.
     Drain {
-        /// Which node.
         node: NodeId,
     },
-    /// Gives a node work again.
+    /// Returns a node to service.
     Undrain {
-        /// Which node.
         node: NodeId,
     },
-    /// A draining node owns nothing any more, or a leaving one holds nothing (asked by the driver).
+    /// Sent by the driver once a draining node owns no shards, or a leaving node holds no replicas.
     Drained {
-        /// Which node.
         node: NodeId,
     },
-    /// Shuts a node out for good; one that keeps copies gives them away first.
+    /// Removes a node permanently. Its replicas are moved first.
     Remove {
-        /// Which node.
         node: NodeId,
-        /// Also while it holds something: it is lost, or does not count.
+        /// Removes the node even if it holds replicas, for example because it is lost.
         force: bool,
     },
-    /// Changes who is to hold a shard (asked by the driver).
+    /// Changes the replicas of a shard. Sent by the driver.
     Assign {
-        /// Which shard.
         shard: ShardId,
-        /// Who votes, the preferred owner first.
+        /// The voters, with the preferred owner first.
         replicas: Vec<NodeId>,
-        /// Who holds a copy without a vote.
+        /// Non-voting replicas.
         learners: Vec<NodeId>,
-        /// The epoch of the row this was decided on.
+        /// The assignment epoch that this command is based on.
         epoch: u64,
     },
-    /// Chooses the preferred owner of a shard among its replicas, or leaves it to the balance.
+    /// Pins the preferred owner of a shard to one of its replicas.
     Prefer {
-        /// Which shard.
         shard: ShardId,
-        /// Who; `None` leaves it to the balance.
+        /// `None` leaves the choice to the balancer.
         node: Option<NodeId>,
     },
-    /// Adds a gossip key that takes the place of the one in use. Asked from release 0.2.0 on.
+    /// Adds a gossip key that will replace the current one. Since release 0.2.0.
     RotateGossipKey {
         /// 32 bytes.
         key: Secret,
     },
-    /// Changes what operators may change. Asked from release 0.2.0 on.
+    /// Replaces the cluster settings. Since release 0.2.0.
     Set {
-        /// From now on.
         settings: Settings,
     },
-    /// Forgets gossip keys that nobody seals with any more (asked by the driver, from release 0.2.0 on).
+    /// Deletes gossip keys that are no longer used for encryption. Sent by the driver since release
+    /// 0.2.0.
     ForgetGossipKeys,
 }
 
-/// What a command did.
+/// The result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// What was asked.
     Done,
-    /// A node was let in, under this id.
+    /// A node was admitted with this ID.
     Admitted(NodeId),
 }
 
-/// Rows to store together, and the answer once they are.
+/// The rows to store atomically, and the response to send afterward.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// What changes. Empty if all is as asked already.
+    /// Empty if the command is a no-op.
     pub rows: Vec<Row>,
-    /// What to answer.
     pub outcome: Outcome,
 }
 
-/// Why a command changes nothing.
+/// The reason why a command is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum Rejected {
-    /// The cluster was not made yet.
+pub enum ClusterCommandError {
     #[error("the cluster is not initialised")]
     NotInitialised,
-    /// It was, and under another id.
+    /// A cluster with another ID or shard count already exists.
     #[error("the cluster is already initialised")]
     AlreadyInitialised,
-    /// There is no such node.
     #[error("there is no node {0}")]
     UnknownNode(NodeId),
-    /// The node is in no state for this.
+    /// The node's state does not allow the command.
     #[error("node {node} is {state}")]
-    NodeState {
-        /// Which node.
-        node: NodeId,
-        /// What it is.
-        state: NodeState,
-    },
-    /// A newcomer has the link address of a member.
+    NodeState { node: NodeId, state: NodeState },
+    /// A joining node has the link address of a member.
     #[error(
         "node {0} has this address: give this node another address, or remove node {0} first if it is lost"
     )]
     AddressTaken(NodeId),
-    /// Nobody would be left.
+    /// No other active node has this role.
     #[error("node {node} is the last one with role {role}")]
     LastNode {
-        /// Which node.
         node: NodeId,
-        /// What for.
         role: Cow<'static, str>,
     },
-    /// The token was never made, was used, or is too old. Which of them is nobody's business.
+    /// The token is unknown, used or expired. The error deliberately does not reveal which.
     #[error("the join token is not valid")]
     Token,
-    /// There is no such shard.
     #[error("there is no shard {0}")]
     UnknownShard(ShardId),
-    /// The row changed since.
+    /// The assignment has changed since the command was planned.
     #[error("shard {shard} is already at epoch {epoch}")]
-    Stale {
-        /// Which shard.
-        shard: ShardId,
-        /// Its epoch.
-        epoch: u64,
-    },
-    /// A bound.
+    Stale { shard: ShardId, epoch: u64 },
     #[error("the limit of {max} {what} is reached")]
-    TooMany {
-        /// Of what.
-        what: Cow<'static, str>,
-        /// How many there may be.
-        max: usize,
-    },
-    /// A value that cannot be.
+    TooMany { what: Cow<'static, str>, max: usize },
     #[error("{what} is not valid")]
-    Invalid {
-        /// Which value.
-        what: Cow<'static, str>,
-    },
-    /// The cluster may have written what this release cannot read. Said from release 0.2.0 on.
+    Invalid { what: Cow<'static, str> },
+    /// The cluster may hold data that this release cannot read. Since release 0.2.0.
     #[error(
         "release {release} is too old: every node of this cluster runs {oldest} or later, and older releases \
          may be unable to read its data; install {oldest} or later on this node"
     )]
     TooOld {
-        /// The release that was refused.
         release: Cow<'static, str>,
-        /// The oldest one that can take part.
+        /// The oldest release that can join.
         oldest: Cow<'static, str>,
     },
-    /// Groups would have no majority without the node, and could never get one. Said once every member runs release 0.2.0.
+    /// Raft groups would lose quorum permanently. Returned only once every member runs release
+    /// 0.2.0.
     #[error(
         "without node {node}, {groups} of the cluster's Raft groups would lose quorum permanently: fewer than \
          half of their other voters are available"
     )]
-    Needed {
-        /// Which node.
-        node: NodeId,
-        /// How many groups.
-        groups: usize,
-    },
+    Needed { node: NodeId, groups: usize },
 }

@@ -1,23 +1,27 @@
-//! From a command to the rows it changes.
+//! Turns a command into row changes.
 //!
-//! Laws: a refused command changes nothing; a command asked again under its name gets its first answer and changes
-//! nothing; a node id is given once; a token lets one key in.
+//! Invariants: a rejected command has no effect. A retry with the same request ID returns the first
+//! result and has no effect. Node IDs are never reused. A join token admits one key.
 
 use super::{
-    command::{Command, Decision, Outcome, Rejected, Request},
+    command::{ClusterCommandError, Command, Decision, Outcome, Request},
     gossip_keys, join,
-    map::{ClusterMap, Counters, Remembered, Row},
+    map::{ClusterMap, CompletedRequest, Counters, Row},
     node::{Addresses, Node, NodeState, Roles, check_text},
     shards,
 };
 use crate::{ids::NodeId, time::Timestamp};
 
-/// Commands that are remembered. A retry comes within seconds, and commands are rare.
-const REMEMBERED_MAX: u64 = 256;
+/// Results kept for deduplication. Retries arrive within seconds, and commands are rare.
+const RECENT_REQUESTS_MAX: u64 = 256;
 
-/// Decides a command on the map as of now.
-pub fn decide(map: &ClusterMap, request: &Request, now: Timestamp) -> Result<Decision, Rejected> {
-    if let Some(outcome) = map.remembered(request.id) {
+/// Evaluates a command against the current map.
+pub fn decide(
+    map: &ClusterMap,
+    request: &Request,
+    now: Timestamp,
+) -> Result<Decision, ClusterCommandError> {
+    if let Some(outcome) = map.recorded_outcome(request.id) {
         return Ok(Decision {
             rows: Vec::new(),
             outcome: *outcome,
@@ -25,12 +29,13 @@ pub fn decide(map: &ClusterMap, request: &Request, now: Timestamp) -> Result<Dec
     }
     let made = map.identity.is_some();
     if !made && !matches!(request.command, Command::Init(_)) {
-        return Err(Rejected::NotInitialised);
+        return Err(ClusterCommandError::NotInitialised);
     }
     let mut counters = map.counters;
-    let (mut rows, outcome) = match counted(map, &request.command, now, &mut counters)? {
+    let (mut rows, outcome) = match decide_with_counters(map, &request.command, now, &mut counters)?
+    {
         Some(decided) => decided,
-        None => (plain(map, &request.command)?, Outcome::Done),
+        None => (decide_simple(map, &request.command)?, Outcome::Done),
     };
     if rows.is_empty() {
         return Ok(Decision { rows, outcome });
@@ -38,7 +43,7 @@ pub fn decide(map: &ClusterMap, request: &Request, now: Timestamp) -> Result<Dec
     let place = counters.next_request;
     counters.next_request += 1;
     counters.revision += 1;
-    let remembered = Remembered {
+    let remembered = CompletedRequest {
         id: request.id,
         outcome,
     };
@@ -46,19 +51,19 @@ pub fn decide(map: &ClusterMap, request: &Request, now: Timestamp) -> Result<Dec
     let forgotten = map
         .requests
         .keys()
-        .filter(|old| **old + REMEMBERED_MAX <= place);
+        .filter(|old| **old + RECENT_REQUESTS_MAX <= place);
     rows.extend(forgotten.map(|old| Row::Request(*old, None)));
     rows.push(Row::Counters(counters));
     Ok(Decision { rows, outcome })
 }
 
-/// Commands that move a counter of their own or ask for the time; `None` for all others.
-fn counted(
+/// Handles the commands that need a counter or the time. Returns `None` for all others.
+fn decide_with_counters(
     map: &ClusterMap,
     command: &Command,
     now: Timestamp,
     counters: &mut Counters,
-) -> Result<Option<(Vec<Row>, Outcome)>, Rejected> {
+) -> Result<Option<(Vec<Row>, Outcome)>, ClusterCommandError> {
     Ok(Some(match command {
         Command::Init(init) => join::init(map, init, counters)?,
         Command::Admit {
@@ -75,7 +80,7 @@ fn counted(
             counters.next_key += 1;
             (rows, Outcome::Done)
         },
-        Command::ForgetGossipKeys => (gossip_keys::forget(map, now), Outcome::Done),
+        Command::ForgetGossipKeys => (gossip_keys::remove_retired(map, now), Outcome::Done),
         Command::Report { .. }
         | Command::SetRoles { .. }
         | Command::SetZone { .. }
@@ -90,7 +95,7 @@ fn counted(
 }
 
 /// All other commands.
-fn plain(map: &ClusterMap, command: &Command) -> Result<Vec<Row>, Rejected> {
+fn decide_simple(map: &ClusterMap, command: &Command) -> Result<Vec<Row>, ClusterCommandError> {
     match command {
         Command::Report {
             node,
@@ -100,19 +105,21 @@ fn plain(map: &ClusterMap, command: &Command) -> Result<Vec<Row>, Rejected> {
         Command::SetRoles { node, roles } => set_roles(map, *node, *roles),
         Command::SetZone { node, zone } => {
             check_text("zone", zone)?;
-            change(map, *node, |node| node.profile.zone.clone_from(zone))
+            update_node(map, *node, |node| node.profile.zone.clone_from(zone))
         },
         Command::Drain { node } => drain(map, *node),
-        Command::Undrain { node } => step(
+        Command::Undrain { node } => transition_node(
             map,
             *node,
             &[NodeState::Draining, NodeState::Drained, NodeState::Leaving],
             NodeState::Active,
         ),
         Command::Drained { node } if member(map, *node)?.state == NodeState::Leaving => {
-            removed(map, *node)
+            mark_removed(map, *node)
         },
-        Command::Drained { node } => step(map, *node, &[NodeState::Draining], NodeState::Drained),
+        Command::Drained { node } => {
+            transition_node(map, *node, &[NodeState::Draining], NodeState::Drained)
+        },
         Command::Remove { node, force } => remove(map, *node, *force),
         Command::Assign {
             shard,
@@ -126,39 +133,42 @@ fn plain(map: &ClusterMap, command: &Command) -> Result<Vec<Row>, Rejected> {
         } else {
             vec![Row::Settings(*settings)]
         }),
-        // Decided above.
+        // Handled by `counted`.
         Command::Init(_)
         | Command::CreateToken { .. }
         | Command::Admit { .. }
         | Command::RotateGossipKey { .. }
-        | Command::ForgetGossipKeys => Err(Rejected::Invalid {
+        | Command::ForgetGossipKeys => Err(ClusterCommandError::Invalid {
             what: "command".into(),
         }),
     }
 }
 
-fn member(map: &ClusterMap, id: NodeId) -> Result<&Node, Rejected> {
-    let node = map.nodes.get(&id).ok_or(Rejected::UnknownNode(id))?;
+fn member(map: &ClusterMap, id: NodeId) -> Result<&Node, ClusterCommandError> {
+    let node = map
+        .nodes
+        .get(&id)
+        .ok_or(ClusterCommandError::UnknownNode(id))?;
     if node.is_member() {
         Ok(node)
     } else {
-        Err(in_state(id, node))
+        Err(state_error(id, node))
     }
 }
 
-fn in_state(id: NodeId, node: &Node) -> Rejected {
-    Rejected::NodeState {
+fn state_error(id: NodeId, node: &Node) -> ClusterCommandError {
+    ClusterCommandError::NodeState {
         node: id,
         state: node.state,
     }
 }
 
-/// The row of a changed node; none if it is so already.
-fn change(
+/// Edits a node and returns its row, or no row if nothing changed.
+fn update_node(
     map: &ClusterMap,
     id: NodeId,
     edit: impl FnOnce(&mut Node),
-) -> Result<Vec<Row>, Rejected> {
+) -> Result<Vec<Row>, ClusterCommandError> {
     let before = member(map, id)?;
     let mut after = before.clone();
     edit(&mut after);
@@ -169,36 +179,36 @@ fn change(
     })
 }
 
-/// Takes a node from one of some states to another.
-fn step(
+/// Moves a node to state `to` if it is in one of the `from` states.
+fn transition_node(
     map: &ClusterMap,
     id: NodeId,
     from: &[NodeState],
     to: NodeState,
-) -> Result<Vec<Row>, Rejected> {
+) -> Result<Vec<Row>, ClusterCommandError> {
     let node = member(map, id)?;
     if node.state == to {
         return Ok(Vec::new());
     }
     if !from.contains(&node.state) {
-        return Err(in_state(id, node));
+        return Err(state_error(id, node));
     }
-    change(map, id, |node| node.state = to)
+    update_node(map, id, |node| node.state = to)
 }
 
-/// A node says where it is and what it runs.
+/// Updates a node's addresses and release.
 fn report(
     map: &ClusterMap,
     id: NodeId,
     addresses: &Addresses,
     version: &str,
-) -> Result<Vec<Row>, Rejected> {
+) -> Result<Vec<Row>, ClusterCommandError> {
     addresses.check()?;
     check_text("version", version)?;
     join::check_release(map, version)?;
-    // Also where the map has another node: addresses that are handed out in the order of starting change places, and the
-    // first one to say so comes before the other has left. Who answers there shows its certificate.
-    change(map, id, |node| {
+    // Accept an address that the map lists for another node. Addresses assigned in startup order
+    // can swap, and one node must report first. Peers are identified by their certificates.
+    update_node(map, id, |node| {
         node.profile.addresses.clone_from(addresses);
         version.clone_into(&mut node.profile.version);
         if node.state == NodeState::Joining {
@@ -207,80 +217,84 @@ fn report(
     })
 }
 
-fn set_roles(map: &ClusterMap, id: NodeId, roles: Roles) -> Result<Vec<Row>, Rejected> {
+fn set_roles(map: &ClusterMap, id: NodeId, roles: Roles) -> Result<Vec<Row>, ClusterCommandError> {
     if member(map, id)?.is_active() {
         if !roles.voter {
-            others(map, id, "voter", |roles| roles.voter)?;
+            require_other_with_role(map, id, "voter", |roles| roles.voter)?;
         }
         if !roles.shards {
-            others(map, id, "shards", |roles| roles.shards)?;
+            require_other_with_role(map, id, "shards", |roles| roles.shards)?;
         }
     }
-    change(map, id, |node| node.profile.roles = roles)
+    update_node(map, id, |node| node.profile.roles = roles)
 }
 
-fn drain(map: &ClusterMap, id: NodeId) -> Result<Vec<Row>, Rejected> {
+fn drain(map: &ClusterMap, id: NodeId) -> Result<Vec<Row>, ClusterCommandError> {
     let node = member(map, id)?;
     if node.state == NodeState::Drained {
         return Ok(Vec::new());
     }
     if node.is_active() {
-        leave(map, id, node)?;
+        check_can_leave(map, id, node)?;
     }
-    step(map, id, &[NodeState::Active], NodeState::Draining)
+    transition_node(map, id, &[NodeState::Active], NodeState::Draining)
 }
 
-fn remove(map: &ClusterMap, id: NodeId, force: bool) -> Result<Vec<Row>, Rejected> {
-    let node = map.nodes.get(&id).ok_or(Rejected::UnknownNode(id))?;
+fn remove(map: &ClusterMap, id: NodeId, force: bool) -> Result<Vec<Row>, ClusterCommandError> {
+    let node = map
+        .nodes
+        .get(&id)
+        .ok_or(ClusterCommandError::UnknownNode(id))?;
     match node.state {
         NodeState::Removed => return Ok(Vec::new()),
         NodeState::Leaving if !force => return Ok(Vec::new()),
-        NodeState::Drained if !force && map.drains_in_place() && keeps_copies(map, id) => {
-            return step(map, id, &[NodeState::Drained], NodeState::Leaving);
+        NodeState::Drained if !force && map.drains_in_place() && holds_replicas(map, id) => {
+            return transition_node(map, id, &[NodeState::Drained], NodeState::Leaving);
         },
         NodeState::Joining | NodeState::Drained | NodeState::Leaving => {},
-        NodeState::Active | NodeState::Draining if force => leave(map, id, node)?,
-        NodeState::Active | NodeState::Draining => return Err(in_state(id, node)),
+        NodeState::Active | NodeState::Draining if force => check_can_leave(map, id, node)?,
+        NodeState::Active | NodeState::Draining => return Err(state_error(id, node)),
     }
-    removed(map, id)
+    mark_removed(map, id)
 }
 
-/// Whether a group counts on a node: more than its copy of the map, which every node has.
-fn keeps_copies(map: &ClusterMap, id: NodeId) -> bool {
+/// Returns whether a node votes in any group. The copy of the map that every node has does not
+/// count.
+fn holds_replicas(map: &ClusterMap, id: NodeId) -> bool {
     map.shards.values().any(|row| row.replicas.contains(&id))
 }
 
-fn removed(map: &ClusterMap, id: NodeId) -> Result<Vec<Row>, Rejected> {
-    let mut rows = change(map, id, |node| node.state = NodeState::Removed)?;
-    // A node that was let in and never came must not come with its old token either.
+fn mark_removed(map: &ClusterMap, id: NodeId) -> Result<Vec<Row>, ClusterCommandError> {
+    let mut rows = update_node(map, id, |node| node.state = NodeState::Removed)?;
+    // An admitted node that never started must not rejoin with its old token.
     let tokens = map.tokens.iter();
     let spent = tokens.filter(|(_, token)| token.used.is_some_and(|used| used.node == id));
     rows.extend(spent.map(|(hash, _)| Row::Token(*hash, None)));
     Ok(rows)
 }
 
-/// Refuses to leave a duty without anybody who could do it.
-fn leave(map: &ClusterMap, id: NodeId, node: &Node) -> Result<(), Rejected> {
+/// Checks that each of the node's roles has another active node.
+fn check_can_leave(map: &ClusterMap, id: NodeId, node: &Node) -> Result<(), ClusterCommandError> {
     if node.profile.roles.voter {
-        others(map, id, "voter", |roles| roles.voter)?;
+        require_other_with_role(map, id, "voter", |roles| roles.voter)?;
     }
     if node.profile.roles.shards {
-        others(map, id, "shards", |roles| roles.shards)?;
+        require_other_with_role(map, id, "shards", |roles| roles.shards)?;
     }
     Ok(())
 }
 
-fn others(
+fn require_other_with_role(
     map: &ClusterMap,
     id: NodeId,
     role: &'static str,
     has: fn(&Roles) -> bool,
-) -> Result<(), Rejected> {
+) -> Result<(), ClusterCommandError> {
     let mut rest = map.nodes.iter().filter(|(other, _)| **other != id);
     if rest.any(|(_, node)| node.is_active() && has(&node.profile.roles)) {
         Ok(())
     } else {
-        Err(Rejected::LastNode {
+        Err(ClusterCommandError::LastNode {
             node: id,
             role: role.into(),
         })

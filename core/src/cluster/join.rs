@@ -1,9 +1,9 @@
-//! How a cluster begins, and how nodes come in.
+//! Cluster initialization and node admission.
 
 use std::time::Duration;
 
 use super::{
-    command::{Init, Outcome, Rejected},
+    command::{ClusterCommandError, Init, Outcome},
     gossip_keys::KEY_BYTES,
     map::{Assignment, ClusterMap, Counters, GossipKey, Identity, Row, Token, TokenHash, TokenUse},
     node::{Addresses, Node, NodeState, Profile},
@@ -14,28 +14,29 @@ use crate::{
     time::Timestamp,
 };
 
-/// Tokens that are good at the same time.
+/// Maximum number of unexpired join tokens.
 const TOKENS_MAX: usize = 64;
-/// Nodes there may ever be, removed ones included: each is a row that every node holds.
+/// Includes removed nodes, because every node stores a row for each.
 const NODES_MAX: usize = 4096;
-/// The largest node id: it is a part of every owner's term.
+/// Bounded because a node ID is encoded in the shard owner's term.
 const NODE_ID_MAX: u64 = (1 << 24) - 1;
-/// A token is for a machine that is being set up now.
-const TOKEN_LIVES_MAX: Duration = Duration::from_hours(24 * 7);
-/// Most shards of a cluster. The number above the last is the meta group's.
+/// A token is meant for a machine that is being set up now.
+const TOKEN_LIFETIME_MAX: Duration = Duration::from_hours(24 * 7);
+/// Maximum number of shards. The meta group has an ID above this range.
 const SHARDS_MAX: u16 = 4096;
 
 pub(super) fn init(
     map: &ClusterMap,
     init: &Init,
     counters: &mut Counters,
-) -> Result<(Vec<Row>, Outcome), Rejected> {
+) -> Result<(Vec<Row>, Outcome), ClusterCommandError> {
     if let Some(identity) = map.identity {
-        // Asked again after a restart, under another name: the cluster is the one that was asked for.
+        // A retry after a restart has a new request ID. It succeeds if it describes the same
+        // cluster.
         return if identity.cluster == init.cluster && identity.shards == init.shards {
             Ok((Vec::new(), Outcome::Done))
         } else {
-            Err(Rejected::AlreadyInitialised)
+            Err(ClusterCommandError::AlreadyInitialised)
         };
     }
     check_init(init)?;
@@ -72,9 +73,9 @@ pub(super) fn init(
     Ok((rows, Outcome::Done))
 }
 
-fn check_init(init: &Init) -> Result<(), Rejected> {
+fn check_init(init: &Init) -> Result<(), ClusterCommandError> {
     init.profile.check()?;
-    let invalid = |what: &'static str| Err(Rejected::Invalid { what: what.into() });
+    let invalid = |what: &'static str| Err(ClusterCommandError::Invalid { what: what.into() });
     if init.shards == 0 || init.shards > SHARDS_MAX {
         return invalid("shards");
     }
@@ -92,16 +93,16 @@ pub(super) fn create_token(
     hash: TokenHash,
     lives: Duration,
     now: Timestamp,
-) -> Result<Vec<Row>, Rejected> {
-    if lives.is_zero() || lives > TOKEN_LIVES_MAX || map.tokens.contains_key(&hash) {
-        return Err(Rejected::Invalid {
+) -> Result<Vec<Row>, ClusterCommandError> {
+    if lives.is_zero() || lives > TOKEN_LIFETIME_MAX || map.tokens.contains_key(&hash) {
+        return Err(ClusterCommandError::Invalid {
             what: "token".into(),
         });
     }
     let stale = |token: &Token| token.expires <= now;
     let good = map.tokens.values().filter(|token| !stale(token)).count();
     if good >= TOKENS_MAX {
-        return Err(Rejected::TooMany {
+        return Err(ClusterCommandError::TooMany {
             what: "join tokens".into(),
             max: TOKENS_MAX,
         });
@@ -116,32 +117,33 @@ pub(super) fn create_token(
     Ok(rows)
 }
 
-/// Lets a node in, once for each token; `proof` is the hash of the token's secret and that of the node's public key.
+/// Admits one node per token. `proof` holds the hashes of the token's secret and of the node's
+/// public key.
 pub(super) fn admit(
     map: &ClusterMap,
     proof: (TokenHash, [u8; 32]),
     profile: &Profile,
     now: Timestamp,
     counters: &mut Counters,
-) -> Result<(Vec<Row>, Outcome), Rejected> {
+) -> Result<(Vec<Row>, Outcome), ClusterCommandError> {
     let (hash, key) = proof;
-    let token = map.tokens.get(&hash).ok_or(Rejected::Token)?;
+    let token = map.tokens.get(&hash).ok_or(ClusterCommandError::Token)?;
     if token.expires <= now {
-        return Err(Rejected::Token);
+        return Err(ClusterCommandError::Token);
     }
     if let Some(used) = token.used {
-        // The answer to the same node was lost: it gets the same id, and nobody else gets any.
+        // A retry with the same key gets the same ID. Any other key is rejected.
         return if used.key == key && !map.is_removed(used.node) {
             Ok((Vec::new(), Outcome::Admitted(used.node)))
         } else {
-            Err(Rejected::Token)
+            Err(ClusterCommandError::Token)
         };
     }
     profile.check()?;
     check_release(map, &profile.version)?;
-    free_address(map, &profile.addresses)?;
+    check_address_unused(map, &profile.addresses)?;
     if map.nodes.len() >= NODES_MAX || counters.next_node > NODE_ID_MAX {
-        return Err(Rejected::TooMany {
+        return Err(ClusterCommandError::TooMany {
             what: "nodes".into(),
             max: NODES_MAX,
         });
@@ -161,23 +163,27 @@ pub(super) fn admit(
     Ok((rows, Outcome::Admitted(id)))
 }
 
-/// Refuses a release that could not read what the cluster wrote.
-pub(super) fn check_release(map: &ClusterMap, version: &str) -> Result<(), Rejected> {
+/// Rejects a release that could not read the cluster's data.
+pub(super) fn check_release(map: &ClusterMap, version: &str) -> Result<(), ClusterCommandError> {
     let release = Release::parse(version).unwrap_or(Release::FIRST);
-    if map.admits(release) {
+    if map.accepts_release(release) {
         return Ok(());
     }
-    Err(Rejected::TooOld {
+    Err(ClusterCommandError::TooOld {
         release: version.to_owned().into(),
         oldest: map.oldest_release().to_string().into(),
     })
 }
 
-/// A newcomer with a member's address has that node's configuration, or its machine: both are for an operator to sort out.
-fn free_address(map: &ClusterMap, addresses: &Addresses) -> Result<(), Rejected> {
+/// Rejects a joining node with a member's address. It has that member's configuration or machine,
+/// which an operator must resolve.
+fn check_address_unused(
+    map: &ClusterMap,
+    addresses: &Addresses,
+) -> Result<(), ClusterCommandError> {
     let mut others = map.members();
     match others.find(|(_, node)| node.profile.addresses.link == addresses.link) {
-        Some((id, _)) => Err(Rejected::AddressTaken(id)),
+        Some((id, _)) => Err(ClusterCommandError::AddressTaken(id)),
         None => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! The content of the meta group.
+//! The replicated state of the meta group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// Which cluster. Random, made once; nodes of another cluster are refused by it.
+/// A random ID generated when the cluster is created. Nodes reject peers with another ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u64);
 
@@ -47,50 +47,46 @@ impl FromStr for ClusterId {
     }
 }
 
-/// What never changes.
+/// The immutable properties of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Which cluster.
     pub cluster: ClusterId,
-    /// How many shards it has.
     pub shards: u16,
-    /// When it was made.
     pub created_at: Timestamp,
 }
 
-/// What operators may change.
+/// Cluster settings that operators can change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// After how long a silent node's copies are made anew elsewhere; `None` leaves that to an operator, who knows whether
-    /// the machine will come back.
+    /// Time after which an unreachable node's replicas are rebuilt elsewhere. `None` leaves this to
+    /// an operator, who knows whether the machine will return.
     pub replace_after: Option<Duration>,
 }
 
-/// Who is to hold a shard, or to take part in the meta group.
+/// The desired membership of a shard or of the meta group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
-    /// Who is to hold a copy and vote. The first is to own the shard while it can.
+    /// The voters. The first is the preferred owner.
     pub replicas: Vec<NodeId>,
-    /// Who is to hold a copy without a vote.
+    /// Non-voting replicas.
     pub learners: Vec<NodeId>,
-    /// The first replica was chosen by an operator and not by the balance.
+    /// An operator chose the first replica, not the balancer.
     pub pinned: bool,
-    /// Rises with each change of the row: what was ordered for an older one is refused.
+    /// Increases with each change. Commands based on an older epoch are rejected.
     pub epoch: u64,
 }
 
 impl Assignment {
-    /// Who is to own the shard while it can.
+    /// Returns the preferred owner.
     pub fn preferred(&self) -> Option<NodeId> {
         self.replicas.first().copied()
     }
 
-    /// Who votes.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.replicas.iter().copied().collect()
     }
 
-    /// Whether a node is to hold a copy.
+    /// Returns whether a node is a voter or a learner.
     pub fn includes(&self, node: NodeId) -> bool {
         self.replicas.contains(&node) || self.learners.contains(&node)
     }
@@ -102,58 +98,53 @@ pub type TokenHash = [u8; 32];
 /// A join token, without its secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// Until when it is good.
     pub expires: Timestamp,
-    /// Who used it.
     pub used: Option<TokenUse>,
 }
 
-/// Who used a token. The same key may ask again: its first answer may have been lost.
+/// The node that used a token. The same key can retry, because the first response may have been
+/// lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenUse {
-    /// SHA-256 of its public key.
+    /// SHA-256 of the node's public key.
     pub key: [u8; 32],
-    /// The id it got.
     pub node: NodeId,
 }
 
-/// A key that seals gossip.
+/// A gossip encryption key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GossipKey {
     /// 32 bytes.
     pub key: Secret,
-    /// When it was made.
     pub created_at: Timestamp,
 }
 
-/// What makes certificates of nodes.
+/// The CA that issues node certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Authority {
-    /// Its certificate, DER.
+pub struct ClusterCa {
+    /// In DER format.
     pub certificate: Vec<u8>,
-    /// Its private key, PKCS #8 DER.
+    /// In PKCS #8 DER format.
     pub key: Secret,
 }
 
-/// A command that was decided, kept for as long as it may be sent again.
+/// The result of a command, kept to deduplicate retries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remembered {
-    /// Which command.
+pub struct CompletedRequest {
     pub id: RequestId,
-    /// Its answer.
     pub outcome: Outcome,
 }
 
-/// What only rises.
+/// Monotonic counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// The id of the next node.
     pub next_node: u64,
     /// The id of the next gossip key.
     pub next_key: u32,
-    /// The place of the next remembered command.
+    /// The sequence number of the next recorded request.
     pub next_request: u64,
-    /// Rises with every decision: of two copies of the map, the higher one is newer.
+    /// Increases with every change, so the higher of two revisions is the newer map.
     pub revision: u64,
 }
 
@@ -168,54 +159,43 @@ impl Default for Counters {
     }
 }
 
-/// One change of the map: the new value, or its absence. Absolute, so that applying a row twice is applying it once.
+/// One change of the map: a new value or a deletion. Applying a row is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Row {
-    /// What never changes.
     Identity(Identity),
-    /// What only rises.
     Counters(Counters),
-    /// What operators may change.
     Settings(Settings),
-    /// The authority of the cluster.
-    Authority(Authority),
+    Authority(ClusterCa),
     /// A node. Never deleted.
     Node(NodeId, Node),
-    /// Who is to hold a shard.
     Shard(ShardId, Assignment),
     /// A join token.
     Token(TokenHash, Option<Token>),
-    /// A key that seals gossip.
     GossipKey(u32, Option<GossipKey>),
-    /// A command that was decided.
-    Request(u64, Option<Remembered>),
+    Request(u64, Option<CompletedRequest>),
 }
 
-/// What the cluster knows about itself. A copy may be a moment old.
+/// The cluster metadata. A node's copy may be slightly stale.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterMap {
-    /// What never changes; `None` before the cluster was made.
+    /// `None` until the cluster is initialized.
     pub identity: Option<Identity>,
-    /// What only rises.
     pub counters: Counters,
-    /// What operators may change.
     pub settings: Settings,
-    /// What makes certificates of nodes.
-    pub authority: Option<Authority>,
-    /// Every node there ever was.
+    /// The CA that issues node certificates.
+    pub authority: Option<ClusterCa>,
+    /// Includes removed nodes.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Who is to hold which shard; the meta group is among them.
+    /// Includes the meta group.
     pub shards: BTreeMap<ShardId, Assignment>,
-    /// Join tokens that are good, or were lately.
+    /// Valid and recently expired join tokens.
     pub tokens: BTreeMap<TokenHash, Token>,
-    /// Keys that seal gossip.
     pub gossip_keys: BTreeMap<u32, GossipKey>,
-    /// The last commands, by age.
-    pub requests: BTreeMap<u64, Remembered>,
+    /// The results of recent commands, oldest first.
+    pub requests: BTreeMap<u64, CompletedRequest>,
 }
 
 impl ClusterMap {
-    /// Takes one row.
     pub fn apply(&mut self, row: Row) {
         match row {
             Row::Identity(identity) => self.identity = Some(identity),
@@ -230,7 +210,7 @@ impl ClusterMap {
         }
     }
 
-    /// The rows that make this map out of nothing.
+    /// Returns the rows that rebuild this map.
     pub fn rows(&self) -> Vec<Row> {
         let mut rows = vec![Row::Counters(self.counters), Row::Settings(self.settings)];
         rows.extend(self.identity.map(Row::Identity));
@@ -251,7 +231,7 @@ impl ClusterMap {
         rows
     }
 
-    /// The number of shards; zero before the cluster was made.
+    /// Returns zero before the cluster is initialized.
     pub fn shard_count(&self) -> u16 {
         self.identity.map_or(0, |identity| identity.shards)
     }
@@ -262,14 +242,13 @@ impl ClusterMap {
         nodes.filter(|(_, node)| node.is_member())
     }
 
-    /// Whether a node was removed.
     pub fn is_removed(&self, node: NodeId) -> bool {
         let node = self.nodes.get(&node);
         node.is_some_and(|node| node.state == NodeState::Removed)
     }
 
-    /// The answer of a command that was decided before.
-    pub fn remembered(&self, id: RequestId) -> Option<&Outcome> {
+    /// Returns the recorded result of an earlier command.
+    pub fn recorded_outcome(&self, id: RequestId) -> Option<&Outcome> {
         let mut newest_first = self.requests.values().rev();
         newest_first
             .find(|request| request.id == id)

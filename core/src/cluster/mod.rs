@@ -1,8 +1,8 @@
-//! What the cluster knows about itself, and every rule for changing it.
+//! Cluster metadata and the rules for changing it.
 //!
-//! [`ClusterMap`] is the content of the meta group: who belongs to the cluster, who holds which shard, who may join. A
-//! change is a [`Command`]; [`decide()`] turns it into [`Row`]s, or says why not. Who orders commands, stores rows and
-//! carries them to other nodes is not known here; neither is who is alive.
+//! [`ClusterMap`] is the state of the meta group: members, shard assignments and join tokens.
+//! [`decide()`] turns a [`Command`] into [`Row`]s or rejects it. Ordering, storage, replication and
+//! failure detection happen outside this module.
 
 mod command;
 mod decide;
@@ -17,13 +17,13 @@ mod shards;
 #[cfg(test)]
 mod tests;
 
-pub use command::{Command, Decision, Init, Outcome, Rejected, Request, RequestId};
+pub use command::{ClusterCommandError, Command, Decision, Init, Outcome, Request, RequestId};
 pub use decide::decide;
 pub use map::{
-    Assignment, Authority, ClusterId, ClusterIdError, ClusterMap, Counters, GossipKey, Identity,
-    Remembered, Row, Settings, Token, TokenHash, TokenUse,
+    Assignment, ClusterCa, ClusterId, ClusterIdError, ClusterMap, CompletedRequest, Counters,
+    GossipKey, Identity, Row, Settings, Token, TokenHash, TokenUse,
 };
 pub use node::{Addresses, Node, NodeState, Profile, Roles};
-pub use recovery::{Refounding, refound};
+pub use recovery::{RecoveryParams, recover_cluster};
 pub use release::Release;
 pub use secret::Secret;

@@ -1,28 +1,27 @@
-//! A node as the cluster knows it.
+//! Node records in the cluster map.
 
 use std::{fmt, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::command::Rejected;
+use super::command::ClusterCommandError;
 use crate::time::Timestamp;
 
-/// Most bytes of a zone label, a version and a client address.
+/// Maximum length of a zone label, a version or a client address.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// What a node is for.
+/// The roles of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roles {
-    /// It may vote in the meta group.
+    /// May vote in the meta group.
     pub voter: bool,
-    /// It may hold shards.
+    /// May hold shard replicas.
     pub shards: bool,
-    /// It takes connections of clients.
+    /// Accepts client connections.
     pub gateway: bool,
 }
 
 impl Default for Roles {
-    /// Everything.
     fn default() -> Self {
         Self {
             voter: true,
@@ -48,25 +47,23 @@ impl fmt::Display for Roles {
     }
 }
 
-/// Where a node is in its life. The number is part of the format on disk.
+/// The lifecycle state of a node. The variant order is part of the storage format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum NodeState {
-    /// It has an id and a certificate, and has not been heard of since.
+    /// Has an ID and a certificate, but has not reported yet.
     Joining,
-    /// It takes part.
     Active,
-    /// It gives away what it owns and its clients, and keeps its copies.
+    /// Is handing over its shards and clients. Keeps its replicas.
     Draining,
-    /// It owns nothing any more and may be stopped, removed or taken back.
+    /// Owns no shards, and can be stopped, removed or undrained.
     Drained,
-    /// It is gone for good; its id is never used again.
+    /// Permanently removed. The ID is never reused.
     Removed,
-    /// Its copies go to others, and then it is removed. Written from release 0.2.0 on.
+    /// Is moving its replicas to other nodes before removal. Since release 0.2.0.
     Leaving,
 }
 
 impl NodeState {
-    /// The state in one word.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Joining => "joining",
@@ -85,33 +82,30 @@ impl fmt::Display for NodeState {
     }
 }
 
-/// Where a node is reached.
+/// The network addresses of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addresses {
-    /// By other nodes, over TCP.
+    /// The TCP address for other nodes.
     pub link: SocketAddr,
-    /// By gossip, over UDP.
+    /// The UDP address for gossip.
     pub gossip: SocketAddr,
-    /// By clients, as told to one that has to go elsewhere (MQTT 5 server reference).
+    /// The address that redirected clients receive (MQTT 5 server reference).
     pub client: Option<String>,
 }
 
-/// What a node says of itself when it joins.
+/// The properties that a node declares when it joins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
-    /// Where it is reached.
     pub addresses: Addresses,
-    /// Its failure domain; nodes of one zone may fail together.
+    /// The failure domain. Nodes in one zone may fail together.
     pub zone: String,
-    /// What it is for.
     pub roles: Roles,
-    /// Its release.
     pub version: String,
 }
 
 impl Profile {
-    /// Refuses what does not fit into a row or a line of a terminal.
-    pub(super) fn check(&self) -> Result<(), Rejected> {
+    /// Rejects values that are too long to store or unsafe to print.
+    pub(super) fn check(&self) -> Result<(), ClusterCommandError> {
         check_text("zone", &self.zone)?;
         check_text("version", &self.version)?;
         self.addresses.check()
@@ -119,14 +113,14 @@ impl Profile {
 }
 
 impl Addresses {
-    pub(super) fn check(&self) -> Result<(), Rejected> {
+    pub(super) fn check(&self) -> Result<(), ClusterCommandError> {
         if self.link.port() == 0 || self.gossip.port() == 0 {
-            return Err(Rejected::Invalid {
+            return Err(ClusterCommandError::Invalid {
                 what: "address".into(),
             });
         }
         if self.link.ip().is_unspecified() || self.gossip.ip().is_unspecified() {
-            return Err(Rejected::Invalid {
+            return Err(ClusterCommandError::Invalid {
                 what: "address".into(),
             });
         }
@@ -134,9 +128,9 @@ impl Addresses {
     }
 }
 
-pub(super) fn check_text(what: &'static str, text: &str) -> Result<(), Rejected> {
+pub(super) fn check_text(what: &'static str, text: &str) -> Result<(), ClusterCommandError> {
     if text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control) {
-        return Err(Rejected::Invalid { what: what.into() });
+        return Err(ClusterCommandError::Invalid { what: what.into() });
     }
     Ok(())
 }
@@ -144,26 +138,24 @@ pub(super) fn check_text(what: &'static str, text: &str) -> Result<(), Rejected>
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// What it said of itself, and what operators changed since.
+    /// Declared by the node. Operators can change it.
     pub profile: Profile,
-    /// Where it is in its life.
     pub state: NodeState,
-    /// When it was let in.
     pub admitted_at: Timestamp,
 }
 
 impl Node {
-    /// Whether it may be given shards or a vote.
+    /// Returns whether the node can be assigned shards or a vote.
     pub fn is_active(&self) -> bool {
         self.state == NodeState::Active
     }
 
-    /// Whether an operator took its work from it.
+    /// Returns whether the node is draining or drained.
     pub fn is_drained(&self) -> bool {
         matches!(self.state, NodeState::Draining | NodeState::Drained)
     }
 
-    /// Whether it belongs to the cluster.
+    /// Returns `true` unless the node was removed.
     pub fn is_member(&self) -> bool {
         self.state != NodeState::Removed
     }

@@ -1,38 +1,39 @@
-//! A new cluster out of what one node of a lost one holds.
+//! Disaster recovery: creates a new cluster from one surviving node.
 
 use super::{
-    command::Rejected,
+    command::ClusterCommandError,
     gossip_keys::KEY_BYTES,
-    map::{Assignment, Authority, ClusterId, ClusterMap, Counters, GossipKey, Identity, Row},
+    map::{Assignment, ClusterCa, ClusterId, ClusterMap, Counters, GossipKey, Identity, Row},
     node::{Node, NodeState, Roles},
     secret::Secret,
 };
 use crate::{ids::NodeId, time::Timestamp};
 
-/// What makes the new cluster.
+/// The parameters of the recovered cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refounding {
-    /// The node that is left.
+pub struct RecoveryParams {
+    /// The surviving node.
     pub node: NodeId,
-    /// The id of the new cluster: nodes of the lost one are strangers to it.
+    /// A new ID, so that the nodes of the lost cluster are rejected.
     pub cluster: ClusterId,
-    /// What makes certificates of nodes from now on.
-    pub authority: Authority,
-    /// What seals gossip from now on.
+    /// The new CA for node certificates.
+    pub authority: ClusterCa,
     pub gossip_key: Secret,
-    /// When.
     pub now: Timestamp,
 }
 
-/// The rows that turn the map of a lost cluster into that of a new one with a single node. The others count as removed, so
-/// that their numbers are never given again; settings stay.
-pub fn refound(map: &ClusterMap, new: &Refounding) -> Result<Vec<Row>, Rejected> {
-    let lost = map.identity.ok_or(Rejected::NotInitialised)?;
+/// Returns the rows that turn a lost cluster's map into a new single-node cluster. Other nodes are
+/// marked removed, so that their IDs are never reused. Settings are kept.
+pub fn recover_cluster(
+    map: &ClusterMap,
+    new: &RecoveryParams,
+) -> Result<Vec<Row>, ClusterCommandError> {
+    let lost = map.identity.ok_or(ClusterCommandError::NotInitialised)?;
     if !map.nodes.contains_key(&new.node) {
-        return Err(Rejected::UnknownNode(new.node));
+        return Err(ClusterCommandError::UnknownNode(new.node));
     }
     if new.gossip_key.expose().len() != KEY_BYTES || new.cluster == lost.cluster {
-        return Err(Rejected::Invalid {
+        return Err(ClusterCommandError::Invalid {
             what: "new cluster".into(),
         });
     }

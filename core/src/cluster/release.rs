@@ -1,22 +1,24 @@
-//! Rolling updates: what the oldest release among the members understands.
+//! Release compatibility for rolling upgrades.
 //!
-//! Nodes are updated one by one. A new kind of row, stored format or message between nodes is written only once every
-//! member reported a release that knows it, also those that are down: they will read it when they return.
+//! A node writes a new row type, storage format or message only after every member has reported a
+//! release that supports it. This includes members that are down, because they read the data when
+//! they return.
 
 use std::fmt;
 
 use super::{map::ClusterMap, node::NodeState};
 
-/// A release of the program, by semantic version without its suffix. The order is that of releases.
+/// A semantic version without its suffix, ordered by release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Release(pub u16, pub u16, pub u16);
 
 impl Release {
-    /// The first whose data and messages later releases read.
+    /// The first release whose data and messages later releases can read.
     pub const FIRST: Self = Self(0, 1, 0);
-    /// The second: knows nodes that leave, see [`NodeState::Leaving`].
+    /// Adds [`NodeState::Leaving`].
     pub const V0_2: Self = Self(0, 2, 0);
-    /// The third. Write its new rows and messages only when it is the [oldest release](ClusterMap::oldest_release).
+    /// Write this release's new rows and messages only when it is the [oldest
+    /// release](ClusterMap::oldest_release).
     pub const V0_3: Self = Self(0, 3, 0);
     /// The release of this build.
     pub const THIS: Self = Self::V0_3;
@@ -37,7 +39,8 @@ impl fmt::Display for Release {
 }
 
 impl ClusterMap {
-    /// The oldest release among the members; the first one as long as a member's is unknown, or there are no members.
+    /// Returns the oldest release among the members. Falls back to the first release if a version
+    /// is unknown or there are no members.
     pub fn oldest_release(&self) -> Release {
         let members = self
             .nodes
@@ -49,14 +52,14 @@ impl ClusterMap {
             .unwrap_or(Release::FIRST)
     }
 
-    /// Whether a release may take part. The oldest one among the members may have been written by all of them, so it never
-    /// falls: a node that comes with an older one could not read what it is sent.
-    pub fn admits(&self, release: Release) -> bool {
+    /// Returns whether a release can join. The cluster may already use the formats of its oldest
+    /// member's release, which an older node could not read.
+    pub fn accepts_release(&self, release: Release) -> bool {
         release >= self.oldest_release()
     }
 
-    /// Whether a drained node keeps its copies, and gives them away only when it is removed. Until every member knows that,
-    /// a drain empties the node.
+    /// Returns whether a drained node keeps its replicas until removal. Until all members support
+    /// that, draining also moves the replicas.
     pub fn drains_in_place(&self) -> bool {
         self.oldest_release() >= Release::V0_2
     }

@@ -1,20 +1,19 @@
-//! Bytes that are never shown.
+//! Secret bytes that are redacted in `Debug` output.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Key material. Comparing it is not constant in time: where an attacker chooses one side, compare hashes.
+/// Key material. Comparison is not constant-time, so compare hashes if an attacker controls one
+/// side.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(Vec<u8>);
 
 impl Secret {
-    /// Wraps bytes that are to stay unseen.
     pub const fn new(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
 
-    /// The bytes, for whoever has to use them.
     pub fn expose(&self) -> &[u8] {
         &self.0
     }

@@ -1,50 +1,55 @@
-//! Changes of who is to hold a shard.
+//! Changes to shard assignments.
 
 use std::collections::BTreeSet;
 
 use super::{
-    command::Rejected,
+    command::ClusterCommandError,
     map::{Assignment, ClusterMap, Row},
 };
 use crate::ids::{NodeId, ShardId};
 
-/// Most voters of a group. More only make every write wait for more disks. And a member that lost its disk comes back with
-/// an empty log, which openraft allows by `loosen-follower-log-revert`: what it had acknowledged still counts until it is
-/// missed, and that this loses nothing is shown for groups of this size. A group that is stored with more goes on as it is
-/// until it is assigned anew.
+/// Maximum voters per group. More would only make each write wait for more disks.
+///
+/// Also, a member that lost its disk returns with an empty log, which openraft allows with
+/// `loosen-follower-log-revert`. Its earlier acknowledgments count until the loss is detected, and
+/// this has been shown to be safe for groups of this size. A stored group with more voters keeps
+/// them until it is reassigned.
 const REPLICAS_MAX: usize = 5;
 
-/// Changes a row, if it is still the one this was decided on; `lists` are the replicas and the learners.
+/// Updates an assignment if it is still at `epoch`. `lists` holds the replicas and the learners.
 pub(super) fn assign(
     map: &ClusterMap,
     shard: ShardId,
     lists: (&[NodeId], &[NodeId]),
     epoch: u64,
-) -> Result<Vec<Row>, Rejected> {
+) -> Result<Vec<Row>, ClusterCommandError> {
     let (replicas, learners) = lists;
     let row = row(map, shard)?;
     if row.epoch != epoch {
-        return Err(Rejected::Stale {
+        return Err(ClusterCommandError::Stale {
             shard,
             epoch: row.epoch,
         });
     }
     if replicas.is_empty() || replicas.len() > REPLICAS_MAX {
-        return Err(Rejected::Invalid {
+        return Err(ClusterCommandError::Invalid {
             what: "replicas".into(),
         });
     }
     let mut seen = BTreeSet::new();
     for node in replicas.iter().chain(learners) {
-        let known = map.nodes.get(node).ok_or(Rejected::UnknownNode(*node))?;
+        let known = map
+            .nodes
+            .get(node)
+            .ok_or(ClusterCommandError::UnknownNode(*node))?;
         if !known.is_member() || !seen.insert(*node) {
-            return Err(Rejected::Invalid {
+            return Err(ClusterCommandError::Invalid {
                 what: "replicas".into(),
             });
         }
     }
     let pinned = row.pinned && row.preferred() == replicas.first().copied();
-    Ok(changed(
+    Ok(updated_rows(
         shard,
         row,
         (replicas.to_vec(), learners.to_vec()),
@@ -52,31 +57,38 @@ pub(super) fn assign(
     ))
 }
 
-/// Puts a replica first, or leaves the order to the balance.
+/// Pins a replica as the preferred owner, or unpins for `None`.
 pub(super) fn prefer(
     map: &ClusterMap,
     shard: ShardId,
     node: Option<NodeId>,
-) -> Result<Vec<Row>, Rejected> {
+) -> Result<Vec<Row>, ClusterCommandError> {
     let row = row(map, shard)?;
     let mut replicas = row.replicas.clone();
     if let Some(node) = node {
         let place = replicas.iter().position(|replica| *replica == node);
-        let place = place.ok_or_else(|| Rejected::Invalid {
+        let place = place.ok_or_else(|| ClusterCommandError::Invalid {
             what: "preferred owner (it holds no replica)".into(),
         })?;
         let first = replicas.remove(place);
         replicas.insert(0, first);
     }
     let learners = row.learners.clone();
-    Ok(changed(shard, row, (replicas, learners), node.is_some()))
+    Ok(updated_rows(
+        shard,
+        row,
+        (replicas, learners),
+        node.is_some(),
+    ))
 }
 
-fn row(map: &ClusterMap, shard: ShardId) -> Result<&Assignment, Rejected> {
-    map.shards.get(&shard).ok_or(Rejected::UnknownShard(shard))
+fn row(map: &ClusterMap, shard: ShardId) -> Result<&Assignment, ClusterCommandError> {
+    map.shards
+        .get(&shard)
+        .ok_or(ClusterCommandError::UnknownShard(shard))
 }
 
-fn changed(
+fn updated_rows(
     shard: ShardId,
     row: &Assignment,
     lists: (Vec<NodeId>, Vec<NodeId>),

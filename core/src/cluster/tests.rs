@@ -28,11 +28,11 @@ fn profile(port: u16) -> Profile {
     }
 }
 
-fn founding(node: u64) -> Command {
+fn init_command(node: u64) -> Command {
     Command::Init(Box::new(Init {
         cluster: ClusterId(0xabc),
         shards: 4,
-        authority: Authority {
+        authority: ClusterCa {
             certificate: vec![1],
             key: Secret::new(b"the key".to_vec()),
         },
@@ -47,23 +47,31 @@ fn founding(node: u64) -> Command {
 struct Cluster(ClusterMap, u128);
 
 impl Cluster {
-    fn made() -> Self {
+    fn initialized() -> Self {
         let mut cluster = Self(ClusterMap::default(), 0);
-        cluster.give(founding(1)).expect("made");
+        cluster.submit(init_command(1)).expect("made");
         cluster
     }
 
-    fn give(&mut self, command: Command) -> Result<Outcome, Rejected> {
-        self.give_at(command, NOW)
+    fn submit(&mut self, command: Command) -> Result<Outcome, ClusterCommandError> {
+        self.submit_at(command, NOW)
     }
 
-    fn give_at(&mut self, command: Command, now: Timestamp) -> Result<Outcome, Rejected> {
+    fn submit_at(
+        &mut self,
+        command: Command,
+        now: Timestamp,
+    ) -> Result<Outcome, ClusterCommandError> {
         self.1 += 1;
         let id = RequestId(self.1);
-        self.repeat(&Request { id, command }, now)
+        self.submit_request(&Request { id, command }, now)
     }
 
-    fn repeat(&mut self, request: &Request, now: Timestamp) -> Result<Outcome, Rejected> {
+    fn submit_request(
+        &mut self,
+        request: &Request,
+        now: Timestamp,
+    ) -> Result<Outcome, ClusterCommandError> {
         let decision = decide(&self.0, request, now)?;
         for row in decision.rows {
             self.0.apply(row);
@@ -76,12 +84,12 @@ impl Cluster {
             hash: [hash; 32],
             lives: HOUR,
         };
-        self.give(command).expect("a token");
+        self.submit(command).expect("a token");
     }
 
     fn join(&mut self, number: u8) -> NodeId {
         self.token(number);
-        let Ok(Outcome::Admitted(node)) = self.give(admit(number, number)) else {
+        let Ok(Outcome::Admitted(node)) = self.submit(admit(number, number)) else {
             panic!("not admitted");
         };
         let report = Command::Report {
@@ -89,7 +97,7 @@ impl Cluster {
             addresses: profile(7000 + u16::from(number)).addresses,
             version: "0.1.0".to_owned(),
         };
-        self.give(report).expect("reported");
+        self.submit(report).expect("reported");
         node
     }
 }
@@ -104,7 +112,7 @@ fn admit(token: u8, key: u8) -> Command {
 
 #[test]
 fn a_cluster_is_made_once_with_all_shards_on_its_first_node() {
-    let mut cluster = Cluster::made();
+    let mut cluster = Cluster::initialized();
     assert_eq!(cluster.0.shards.len(), 5);
     assert!(
         cluster
@@ -114,60 +122,69 @@ fn a_cluster_is_made_once_with_all_shards_on_its_first_node() {
             .all(|row| row.replicas == [NodeId(1)])
     );
     let before = cluster.0.clone();
-    assert_eq!(cluster.give(founding(1)), Ok(Outcome::Done));
+    assert_eq!(cluster.submit(init_command(1)), Ok(Outcome::Done));
     assert_eq!(cluster.0, before);
-    let mut other = founding(1);
+    let mut other = init_command(1);
     if let Command::Init(init) = &mut other {
         init.cluster = ClusterId(1);
     }
-    assert_eq!(cluster.give(other), Err(Rejected::AlreadyInitialised));
+    assert_eq!(
+        cluster.submit(other),
+        Err(ClusterCommandError::AlreadyInitialised)
+    );
     let mut empty = Cluster(ClusterMap::default(), 0);
     assert_eq!(
-        empty.give(Command::Drain { node: NodeId(1) }),
-        Err(Rejected::NotInitialised)
+        empty.submit(Command::Drain { node: NodeId(1) }),
+        Err(ClusterCommandError::NotInitialised)
     );
 }
 
 #[test]
 fn an_existing_node_keeps_its_id_and_the_next_one_gets_another() {
     let mut cluster = Cluster(ClusterMap::default(), 0);
-    cluster.give(founding(12)).expect("made");
+    cluster.submit(init_command(12)).expect("made");
     assert_eq!(cluster.join(1), NodeId(13));
 }
 
 #[test]
-fn a_token_lets_one_key_in_and_that_key_again() {
-    let mut cluster = Cluster::made();
+fn a_token_admits_one_key_and_its_retries() {
+    let mut cluster = Cluster::initialized();
     cluster.token(1);
-    assert_eq!(cluster.give(admit(1, 5)), Ok(Outcome::Admitted(NodeId(2))));
-    assert_eq!(cluster.give(admit(1, 5)), Ok(Outcome::Admitted(NodeId(2))));
-    assert_eq!(cluster.0.counters.next_node, 3);
-    // Used, unknown and too old sound the same.
-    assert_eq!(cluster.give(admit(1, 6)), Err(Rejected::Token));
-    assert_eq!(cluster.give(admit(2, 6)), Err(Rejected::Token));
-    cluster.token(3);
     assert_eq!(
-        cluster.give_at(admit(3, 6), NOW + HOUR),
-        Err(Rejected::Token)
+        cluster.submit(admit(1, 5)),
+        Ok(Outcome::Admitted(NodeId(2)))
     );
     assert_eq!(
-        cluster.give_at(admit(1, 5), NOW + HOUR),
-        Err(Rejected::Token)
+        cluster.submit(admit(1, 5)),
+        Ok(Outcome::Admitted(NodeId(2)))
+    );
+    assert_eq!(cluster.0.counters.next_node, 3);
+    // Used, unknown and expired tokens give the same error.
+    assert_eq!(cluster.submit(admit(1, 6)), Err(ClusterCommandError::Token));
+    assert_eq!(cluster.submit(admit(2, 6)), Err(ClusterCommandError::Token));
+    cluster.token(3);
+    assert_eq!(
+        cluster.submit_at(admit(3, 6), NOW + HOUR),
+        Err(ClusterCommandError::Token)
+    );
+    assert_eq!(
+        cluster.submit_at(admit(1, 5), NOW + HOUR),
+        Err(ClusterCommandError::Token)
     );
 }
 
 #[test]
-fn a_removed_node_does_not_come_back_with_its_token_and_its_id_is_not_given_again() {
-    let mut cluster = Cluster::made();
+fn a_removed_node_cannot_rejoin_and_its_id_is_not_reused() {
+    let mut cluster = Cluster::initialized();
     cluster.token(1);
-    cluster.give(admit(1, 5)).expect("admitted");
+    cluster.submit(admit(1, 5)).expect("admitted");
     let remove = Command::Remove {
         node: NodeId(2),
         force: false,
     };
-    cluster.give(remove).expect("it never came");
+    cluster.submit(remove).expect("the node never started");
     assert!(cluster.0.is_removed(NodeId(2)));
-    assert_eq!(cluster.give(admit(1, 5)), Err(Rejected::Token));
+    assert_eq!(cluster.submit(admit(1, 5)), Err(ClusterCommandError::Token));
     assert_eq!(cluster.join(9), NodeId(3));
     let report = Command::Report {
         node: NodeId(2),
@@ -175,27 +192,29 @@ fn a_removed_node_does_not_come_back_with_its_token_and_its_id_is_not_given_agai
         version: String::new(),
     };
     assert!(matches!(
-        cluster.give(report),
-        Err(Rejected::NodeState { .. })
+        cluster.submit(report),
+        Err(ClusterCommandError::NodeState { .. })
     ));
 }
 
 #[test]
-fn a_newcomer_cannot_have_the_address_of_a_member() {
-    let mut cluster = Cluster::made();
+fn a_joining_node_cannot_use_a_members_address() {
+    let mut cluster = Cluster::initialized();
     cluster.token(1);
     assert_eq!(
-        cluster.give(admit(1, 0)),
-        Err(Rejected::AddressTaken(NodeId(1)))
+        cluster.submit(admit(1, 0)),
+        Err(ClusterCommandError::AddressTaken(NodeId(1)))
     );
     let lost = cluster.join(2);
     let force = Command::Remove {
         node: lost,
         force: true,
     };
-    cluster.give(force).expect("it is lost");
+    cluster
+        .submit(force)
+        .expect("a lost node can be force-removed");
     cluster.token(3);
-    let heir = cluster.give(admit(3, 2));
+    let heir = cluster.submit(admit(3, 2));
     assert_eq!(
         heir,
         Ok(Outcome::Admitted(NodeId(3))),
@@ -205,7 +224,7 @@ fn a_newcomer_cannot_have_the_address_of_a_member() {
 
 #[test]
 fn nodes_that_exchanged_their_addresses_are_known_by_the_new_ones() {
-    let mut cluster = Cluster::made();
+    let mut cluster = Cluster::initialized();
     let nodes = [NodeId(1), cluster.join(1), cluster.join(2)];
     for (turn, node) in nodes.iter().enumerate() {
         let port = 7000 + u16::try_from((turn + 1) % 3).unwrap();
@@ -214,20 +233,22 @@ fn nodes_that_exchanged_their_addresses_are_known_by_the_new_ones() {
             addresses: profile(port).addresses,
             version: "0.1.0".to_owned(),
         };
-        assert_eq!(cluster.give(report), Ok(Outcome::Done));
+        assert_eq!(cluster.submit(report), Ok(Outcome::Done));
         assert_eq!(cluster.0.nodes[node].profile.addresses.link.port(), port);
     }
 }
 
 #[test]
-fn the_last_node_of_a_duty_stays() {
-    let mut cluster = Cluster::made();
+fn the_last_node_with_a_role_cannot_leave() {
+    let mut cluster = Cluster::initialized();
     let drain = |node| Command::Drain { node };
-    let last = cluster.give(drain(NodeId(1)));
-    assert!(matches!(last, Err(Rejected::LastNode { .. })));
+    let last = cluster.submit(drain(NodeId(1)));
+    assert!(matches!(last, Err(ClusterCommandError::LastNode { .. })));
     let second = cluster.join(1);
-    cluster.give(drain(NodeId(1))).expect("another is there");
-    assert!(cluster.give(drain(second)).is_err());
+    cluster
+        .submit(drain(NodeId(1)))
+        .expect("another node is active");
+    assert!(cluster.submit(drain(second)).is_err());
     let roles = Roles {
         shards: false,
         ..Roles::default()
@@ -236,38 +257,40 @@ fn the_last_node_of_a_duty_stays() {
         node: second,
         roles,
     };
-    assert!(cluster.give(set).is_err());
+    assert!(cluster.submit(set).is_err());
     cluster
-        .give(Command::Undrain { node: NodeId(1) })
-        .expect("taken back");
-    cluster.give(drain(second)).expect("the first is back");
+        .submit(Command::Undrain { node: NodeId(1) })
+        .expect("undrained");
+    cluster.submit(drain(second)).expect("the first is back");
 }
 
 #[test]
-fn only_who_holds_nothing_is_removed_without_force() {
-    let mut cluster = Cluster::made();
+fn removing_an_undrained_node_requires_force() {
+    let mut cluster = Cluster::initialized();
     let node = cluster.join(1);
     let remove = |force| Command::Remove { node, force };
     assert!(matches!(
-        cluster.give(remove(false)),
-        Err(Rejected::NodeState { .. })
+        cluster.submit(remove(false)),
+        Err(ClusterCommandError::NodeState { .. })
     ));
-    assert!(cluster.give(Command::Drained { node }).is_err());
-    cluster.give(Command::Drain { node }).expect("drains");
-    assert!(cluster.give(remove(false)).is_err());
-    cluster.give(Command::Drained { node }).expect("drained");
-    cluster.give(remove(false)).expect("removed");
+    assert!(cluster.submit(Command::Drained { node }).is_err());
+    cluster.submit(Command::Drain { node }).expect("drains");
+    assert!(cluster.submit(remove(false)).is_err());
+    cluster.submit(Command::Drained { node }).expect("drained");
+    cluster.submit(remove(false)).expect("removed");
     let lost = cluster.join(2);
     let force = Command::Remove {
         node: lost,
         force: true,
     };
-    cluster.give(force).expect("it is lost");
+    cluster
+        .submit(force)
+        .expect("a lost node can be force-removed");
 }
 
 #[test]
-fn an_assignment_is_decided_on_the_row_it_was_made_from() {
-    let mut cluster = Cluster::made();
+fn an_assignment_requires_the_current_epoch() {
+    let mut cluster = Cluster::initialized();
     let node = cluster.join(1);
     let assign = |replicas: Vec<NodeId>, epoch| Command::Assign {
         shard: ShardId(0),
@@ -276,26 +299,29 @@ fn an_assignment_is_decided_on_the_row_it_was_made_from() {
         epoch,
     };
     cluster
-        .give(assign(vec![NodeId(1), node], 1))
+        .submit(assign(vec![NodeId(1), node], 1))
         .expect("current");
-    let stale = cluster.give(assign(vec![node], 1));
-    assert!(matches!(stale, Err(Rejected::Stale { epoch: 2, .. })));
-    assert!(cluster.give(assign(vec![node, node], 2)).is_err());
-    assert!(cluster.give(assign(vec![NodeId(77)], 2)).is_err());
-    assert!(cluster.give(assign(Vec::new(), 2)).is_err());
+    let stale = cluster.submit(assign(vec![node], 1));
+    assert!(matches!(
+        stale,
+        Err(ClusterCommandError::Stale { epoch: 2, .. })
+    ));
+    assert!(cluster.submit(assign(vec![node, node], 2)).is_err());
+    assert!(cluster.submit(assign(vec![NodeId(77)], 2)).is_err());
+    assert!(cluster.submit(assign(Vec::new(), 2)).is_err());
     let prefer = Command::Prefer {
         shard: ShardId(0),
         node: Some(node),
     };
-    cluster.give(prefer).expect("a replica");
+    cluster.submit(prefer).expect("a replica");
     let row = &cluster.0.shards[&ShardId(0)];
     assert!(row.pinned && row.preferred() == Some(node) && row.epoch == 3);
 }
 
 #[test]
 fn secrets_are_not_shown() {
-    let cluster = Cluster::made();
-    let shown = format!("{:?} {:?}", cluster.0, founding(1));
+    let cluster = Cluster::initialized();
+    let shown = format!("{:?} {:?}", cluster.0, init_command(1));
     assert!(
         !shown.contains("116, 104, 101") && !shown.contains("9, 9"),
         "{shown}"
@@ -336,20 +362,20 @@ fn commands() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn a_command_asked_again_changes_nothing_and_node_ids_are_given_once(
+    fn retries_are_idempotent_and_node_ids_are_unique(
         commands in prop::collection::vec(commands(), 1..60),
     ) {
-        let mut cluster = Cluster::made();
+        let mut cluster = Cluster::initialized();
         let mut given = BTreeSet::from([NodeId(1)]);
         for (place, command) in commands.into_iter().enumerate() {
             let before = cluster.0.clone();
             let request = Request { id: RequestId(1000 + place as u128), command };
-            let first = cluster.repeat(&request, NOW);
+            let first = cluster.submit_request(&request, NOW);
             let after = cluster.0.clone();
             if first.is_err() {
                 prop_assert_eq!(&before, &after);
             } else {
-                let again = cluster.repeat(&request, NOW);
+                let again = cluster.submit_request(&request, NOW);
                 prop_assert_eq!(&first, &again);
                 prop_assert_eq!(&cluster.0, &after);
                 prop_assert!(after == before || after.counters.revision > before.counters.revision);
@@ -359,7 +385,7 @@ proptest! {
             }
             prop_assert!(before.nodes.keys().all(|id| after.nodes.contains_key(id)));
             prop_assert!(after.requests.len() <= 256);
-            // The rows of a map make the map.
+            // Applying a map's rows rebuilds the map.
             let mut copy = ClusterMap::default();
             for row in after.rows() {
                 copy.apply(row);

@@ -1,46 +1,46 @@
-//! What a device is told: from the shadow as it is to the one that is wanted.
+//! Computes the shadow update that delivers a configuration.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Wanted;
+use super::EffectiveConfig;
 use crate::{
-    device::{Held, Label, VERSION, config_shadow::mark},
-    json::{self, Json, Members, difference},
+    device::{ConfigShadow, Label, VERSION, config_shadow::content_hash},
+    json::{self, Json, JsonObject, difference},
 };
 
-/// What has to be done for a device.
+/// The action that brings a configuration shadow up to date.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
-    /// Nothing: it is told so already.
-    Nothing,
-    /// This update of the shadow, which makes it say this.
-    Tell(Label, Bytes),
-    /// Nothing: somebody else uses the shadow.
-    LeaveAlone,
+pub enum ConfigAction {
+    UpToDate,
+    /// Apply this shadow update, which sets this label.
+    Update(Label, Bytes),
+    /// Another application uses the shadow, so leave it unchanged.
+    Unmanaged,
 }
 
-/// Decides what a device has to be told. A shadow whose `desired` has no version of ours is somebody else's.
+/// Computes the update for a configuration shadow. A nonempty `desired` section without an Umbel
+/// label belongs to another application.
 ///
-/// Laws: *what was told is not told again*, *another content never has the label of the one before*.
-pub fn step(held: &Held, wanted: &Wanted) -> Step {
+/// Invariants: an update is never repeated, and changed content always gets a different label.
+pub fn plan_shadow_update(held: &ConfigShadow, wanted: &EffectiveConfig) -> ConfigAction {
     let told = held.label();
     if told.is_none() && !held.desired.is_empty() {
-        return Step::LeaveAlone;
+        return ConfigAction::Unmanaged;
     }
     let is_told = told.is_some_and(|told| told.version == wanted.version);
     if is_told && held.body() == wanted.body {
-        return Step::Nothing;
+        return ConfigAction::UpToDate;
     }
     let label = Label {
         version: wanted.version,
-        mark: is_ambiguous(held, wanted).then(|| mark(&wanted.body)),
+        mark: is_ambiguous(held, wanted).then(|| content_hash(&wanted.body)),
     };
     let mut desired = wanted.body.clone();
     desired.insert(VERSION, Json::Text(label.to_string().into()));
     let patch = Json::Object(difference(&held.desired, &desired));
-    let state = Members::from_iter([(Arc::from("desired"), patch)]);
+    let state = JsonObject::from_iter([(Arc::from("desired"), patch)]);
     let mut request = String::from("{\"state\":");
     json::write_value(&mut request, &Json::Object(state));
     if let Some(version) = held.version {
@@ -48,19 +48,19 @@ pub fn step(held: &Held, wanted: &Wanted) -> Step {
         request.push_str(&version.to_string());
     }
     request.push('}');
-    Step::Tell(label, request.into())
+    ConfigAction::Update(label, request.into())
 }
 
-/// Whether the device may know something else by the same version. What a single configuration says never changes, but it may
-/// be another one's turn, or another layer's.
-fn is_ambiguous(held: &Held, wanted: &Wanted) -> bool {
+/// Returns whether the device may know different content under the same version. Versions are
+/// immutable, but another configuration may apply now, or another layer may have changed.
+fn is_ambiguous(held: &ConfigShadow, wanted: &EffectiveConfig) -> bool {
     let plain = Some(Label {
         version: wanted.version,
         mark: None,
     });
     let is_same = |label: Option<Label>| label.is_some_and(|one| one.version == wanted.version);
     match wanted.issued {
-        Some(content) => content != mark(&wanted.body) || held.label() == plain,
-        None => is_same(held.label()) || is_same(held.running()),
+        Some(content) => content != content_hash(&wanted.body) || held.label() == plain,
+        None => is_same(held.label()) || is_same(held.reported_label()),
     }
 }

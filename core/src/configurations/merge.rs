@@ -1,14 +1,14 @@
-//! Layers into one body: the same merge as everywhere (RFC 7396), which also remembers who said what.
+//! Merges configuration layers (RFC 7396) and tracks the origin of each value.
 
 use std::{collections::BTreeMap, fmt};
 
 use crate::{
     device::Version,
     ids::Name,
-    json::{Json, Members, escape_token},
+    json::{Json, JsonObject, escape_token},
 };
 
-/// Who says something.
+/// The source of a layer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     /// A version of a configuration.
@@ -26,38 +26,37 @@ impl fmt::Display for Origin {
     }
 }
 
-/// What one origin says. Null takes away what the layers below say.
+/// The content from one origin. Null removes a field of the lower layers.
 #[derive(Clone, Copy, Debug)]
 pub struct Layer<'a> {
-    /// Who.
     pub origin: &'a Origin,
-    /// What.
-    pub body: &'a Members,
+    pub body: &'a JsonObject,
 }
 
-/// Several layers as one.
+/// The result of merging layers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Merged {
-    /// What they come to, without nulls.
-    pub members: Members,
-    /// Who said each value, by its JSON pointer. Objects with members have none: their members do.
+    /// The merged fields, without nulls.
+    pub members: JsonObject,
+    /// The origin of each leaf value, by JSON pointer. Nonempty objects have no entry.
     pub origins: BTreeMap<String, Origin>,
 }
 
-/// Lays one layer over the other, the last on top.
+/// Merges layers. Later layers win.
 ///
-/// Laws: *the members are those of the merges one after the other*, *each value has one origin, whose layer says it*.
+/// Invariants: the result equals applying the layers as merge patches in order, and each value has
+/// one origin, whose layer contains it.
 pub fn merge<'a>(layers: impl IntoIterator<Item = Layer<'a>>) -> Merged {
     let mut merged = Merged::default();
     for layer in layers {
         let Merged { members, origins } = &mut merged;
-        lay(members, origins, layer, "");
+        apply_layer(members, origins, layer, "");
     }
     merged
 }
 
-fn lay(
-    members: &mut Members,
+fn apply_layer(
+    members: &mut JsonObject,
     origins: &mut BTreeMap<String, Origin>,
     layer: Layer<'_>,
     place: &str,
@@ -66,7 +65,7 @@ fn lay(
         let place = format!("{place}/{}", escape_token(name));
         let before = members.remove(name);
         let Json::Object(body) = value else {
-            forget(origins, &place);
+            remove_origins(origins, &place);
             if *value != Json::Null {
                 members.insert(name, value.clone());
                 origins.insert(place, layer.origin.clone());
@@ -76,10 +75,10 @@ fn lay(
         let mut inner = if let Some(Json::Object(inner)) = before {
             inner
         } else {
-            forget(origins, &place);
-            Members::default()
+            remove_origins(origins, &place);
+            JsonObject::default()
         };
-        lay(&mut inner, origins, Layer { body, ..layer }, &place);
+        apply_layer(&mut inner, origins, Layer { body, ..layer }, &place);
         if inner.is_empty() {
             origins.insert(place, layer.origin.clone());
         } else {
@@ -89,8 +88,8 @@ fn lay(
     }
 }
 
-/// Nobody says what stands at a place any more, or below it.
-fn forget(origins: &mut BTreeMap<String, Origin>, place: &str) {
+/// Removes the origins at and below a pointer.
+fn remove_origins(origins: &mut BTreeMap<String, Origin>, place: &str) {
     origins.remove(place);
     let below = format!("{place}/");
     let after = origins.range(below.clone()..);

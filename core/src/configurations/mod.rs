@@ -1,10 +1,12 @@
-//! What devices should run: which configurations are for one, what they come to, and what its shadow has to say.
+//! Resolves the effective configuration of a device, and the shadow update that delivers it.
 //!
-//! People define configurations in the catalog ([`crate::configurations::Configuration`]). A [`Plan`] has all of them and tells what
-//! is [`Wanted`] of a device by its type, its site and the attributes with reserved names ([`OWN`], [`PIN`], [`LEFT_OUT`]).
-//! [`merge()`] lays them over each other: `*/*`, `type/*`, `*/site`, `type/site`, the device itself; of those for the same
-//! devices the later name wins. [`step()`] compares with the named shadow that carries it. Who reads and writes shadows is not
-//! known here.
+//! Users define configurations in the catalog ([`crate::configurations::Configuration`]). A
+//! [`ConfigPlan`] indexes them and computes a device's [`EffectiveConfig`] from its type, its site
+//! and the reserved attributes ([`PATCH_ATTRIBUTE`], [`PIN_ATTRIBUTE`], [`EXCLUDE_ATTRIBUTE`]).
+//!
+//! [`merge()`] applies the layers in this order: `*/*`, `type/*`, `*/site`, `type/site`, the
+//! device's own patch. Within one scope, the later name wins. [`plan_shadow_update()`] compares the
+//! result with the configuration shadow. Shadow I/O happens outside this module.
 
 mod desired;
 mod merge;
@@ -19,15 +21,16 @@ pub(crate) mod staged;
 mod tests;
 
 pub use crate::device::{
-    Held, Issued, Label, NoVersion, REMINDER, Terms, VERSION, Version, issued, running,
+    ConfigDelivery, ConfigShadow, IssuedHashes, Label, ParseVersionError, REPUBLISH_DELTA, VERSION,
+    Version, record_issued, reported_version,
 };
-pub use desired::{Step, step};
+pub use desired::{ConfigAction, plan_shadow_update};
 pub use merge::{Layer, Merged, Origin, merge};
-pub use overrides::{LEFT_OUT, OWN, PIN, is_ordinary};
-pub use plan::{Misfit, Plan, Wanted, resources};
+pub use overrides::{EXCLUDE_ATTRIBUTE, PATCH_ATTRIBUTE, PIN_ATTRIBUTE, has_no_overrides};
+pub use plan::{ConfigPlan, EffectiveConfig, EffectiveConfigError, resources};
 pub use spec::Configuration;
 
-/// Members of a body that the answers to devices need for themselves.
+/// Field names that a configuration cannot use, because responses to devices contain them.
 pub const RESERVED: [&str; 5] = [
     "version",
     "config_version",

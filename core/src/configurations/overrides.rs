@@ -1,57 +1,65 @@
-//! What is said of one device alone: attributes of its record with reserved names.
+//! Per-device overrides, stored in reserved attributes.
 
-use super::{Misfit, Origin, RESERVED, spec::Configuration, staged::STAGED};
+use super::{
+    EffectiveConfigError, Origin, RESERVED, spec::Configuration, staged::STAGED_ATTRIBUTE,
+};
 use crate::{
     device::{Attributes, Version},
     ids::Name,
-    json::{self, Members},
+    json::{self, JsonObject},
 };
 
-/// The attribute with what one device has otherwise: a JSON object, merged last.
-pub const OWN: &str = "config-patch";
-/// The attribute that keeps a device at versions: `v2.3`, or `cameras/v2.3 doors/v1.0`.
-pub const PIN: &str = "config-pin";
-/// The attribute that leaves a device out: `*`, or names of configurations.
-pub const LEFT_OUT: &str = "config-exclude";
+/// The attribute with a device's own patch: a JSON object, merged last.
+pub const PATCH_ATTRIBUTE: &str = "config-patch";
+/// The attribute that pins versions: `v2.3`, or `cameras/v2.3 doors/v1.0`.
+pub const PIN_ATTRIBUTE: &str = "config-pin";
+/// The attribute that excludes a device: `*`, or configuration names.
+pub const EXCLUDE_ATTRIBUTE: &str = "config-exclude";
 
-/// Whether nothing is said of a device alone: others of its type and site have the same.
-pub fn is_ordinary(said: &Attributes) -> bool {
-    [OWN, PIN, LEFT_OUT, STAGED]
-        .iter()
-        .all(|name| !said.free.contains_key(*name))
+/// Returns whether the device's configuration depends only on its type and site.
+pub fn has_no_overrides(said: &Attributes) -> bool {
+    [
+        PATCH_ATTRIBUTE,
+        PIN_ATTRIBUTE,
+        EXCLUDE_ATTRIBUTE,
+        STAGED_ATTRIBUTE,
+    ]
+    .iter()
+    .all(|name| !said.free.contains_key(*name))
 }
 
-/// Names stand between blanks or commas.
+/// Splits at spaces and commas.
 fn words(text: &str) -> impl Iterator<Item = &str> {
     let words = text.split([' ', ',']);
     words.filter(|word| !word.is_empty())
 }
 
-/// Whether a configuration is not for this device although it looks so.
-pub(super) fn is_left_out(said: &Attributes, name: &Name) -> bool {
-    let left_out = said.free.get(LEFT_OUT).map(String::as_str);
+pub(super) fn is_excluded(said: &Attributes, name: &Name) -> bool {
+    let left_out = said.free.get(EXCLUDE_ATTRIBUTE).map(String::as_str);
     let mut left_out = words(left_out.unwrap_or_default());
     left_out.any(|word| word == "*" || word == name.as_str())
 }
 
-/// What the device has otherwise.
-pub(super) fn own(said: &Attributes) -> Result<Option<Members>, Misfit> {
-    let Some(text) = said.free.get(OWN) else {
+pub(super) fn device_patch(said: &Attributes) -> Result<Option<JsonObject>, EffectiveConfigError> {
+    let Some(text) = said.free.get(PATCH_ATTRIBUTE) else {
         return Ok(None);
     };
-    let own = json::members(text).map_err(|error| Misfit::Own(error.to_string()))?;
+    let own = json::members(text)
+        .map_err(|error| EffectiveConfigError::InvalidPatch(error.to_string()))?;
     match RESERVED.iter().find(|name| own.get(name).is_some()) {
-        Some(name) => Err(Misfit::Own(format!("`{name}` is reserved by Umbel"))),
+        Some(name) => Err(EffectiveConfigError::InvalidPatch(format!(
+            "`{name}` is reserved by Umbel"
+        ))),
         None => Ok(Some(own)),
     }
 }
 
-/// The versions at which a device stays.
+/// The versions that a device is pinned to.
 pub(super) struct Pins<'a>(Vec<(Option<&'a str>, Version)>);
 
 impl<'a> Pins<'a> {
-    pub(super) fn of(said: &'a Attributes) -> Result<Self, Misfit> {
-        let pins = said.free.get(PIN).map(String::as_str);
+    pub(super) fn from_attributes(said: &'a Attributes) -> Result<Self, EffectiveConfigError> {
+        let pins = said.free.get(PIN_ATTRIBUTE).map(String::as_str);
         let pins = words(pins.unwrap_or_default()).map(|word| {
             let (name, version) = match word.rsplit_once('/') {
                 Some((name, version)) => (Some(name), version),
@@ -60,12 +68,13 @@ impl<'a> Pins<'a> {
             let version = version.parse::<Version>();
             version
                 .map(|version| (name, version))
-                .map_err(|_no_version| Misfit::Pin(word.to_owned()))
+                .map_err(|_no_version| EffectiveConfigError::InvalidPin(word.to_owned()))
         });
         Ok(Self(pins.collect::<Result<_, _>>()?))
     }
 
-    /// The version of a configuration at which the device stays: a version without a name is meant where it is there.
+    /// Returns the pinned version of a configuration. A pin without a name applies to every
+    /// configuration that has the version.
     pub(super) fn version(&self, name: &Name, one: &Configuration) -> Option<Version> {
         let named = self.0.iter().find(|(of, _)| *of == Some(name.as_str()));
         let any = || {
@@ -75,11 +84,11 @@ impl<'a> Pins<'a> {
         named.or_else(any).map(|(_, pin)| *pin)
     }
 
-    /// Whether each pin holds something.
-    pub(super) fn are_met<'o>(
+    /// Checks that every pin matches a layer.
+    pub(super) fn check_matched<'o>(
         &self,
         layers: &(impl Iterator<Item = &'o Origin> + Clone),
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), EffectiveConfigError> {
         for (of, pin) in &self.0 {
             let mut held = layers.clone();
             let is_met = held.any(|layer| match layer {
@@ -90,7 +99,7 @@ impl<'a> Pins<'a> {
             });
             if !is_met {
                 let of = of.map(|of| format!("{of}/")).unwrap_or_default();
-                return Err(Misfit::NotThere(format!("{of}{pin}")));
+                return Err(EffectiveConfigError::UnknownPin(format!("{of}{pin}")));
             }
         }
         Ok(())

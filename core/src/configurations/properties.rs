@@ -1,11 +1,11 @@
-//! Properties that bear the names of the laws.
+//! Property tests for the module's invariants.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
     ids,
-    json::{self, Json, Members, Number},
+    json::{self, Json, JsonObject, Number},
     json::{difference, escape_token},
     shadow::{self, Object, Patch},
 };
@@ -21,14 +21,14 @@ fn scalar() -> impl Strategy<Value = Json> {
     ]
 }
 
-fn object(leaf: impl Strategy<Value = Json> + 'static) -> impl Strategy<Value = Members> {
+fn object(leaf: impl Strategy<Value = Json> + 'static) -> impl Strategy<Value = JsonObject> {
     let members = |value: BoxedStrategy<Json>| {
         prop::collection::btree_map(prop::sample::select(&KEYS[..]), value, 0..4).prop_map(
             |members| {
                 let members = members.into_iter();
                 members
                     .map(|(key, value)| (key.into(), value))
-                    .collect::<Members>()
+                    .collect::<JsonObject>()
             },
         )
     };
@@ -36,8 +36,8 @@ fn object(leaf: impl Strategy<Value = Json> + 'static) -> impl Strategy<Value = 
     members(tree.boxed())
 }
 
-/// What a layer says: nulls take away.
-fn body() -> impl Strategy<Value = Members> {
+/// Generates a layer. Nulls remove fields.
+fn body() -> impl Strategy<Value = JsonObject> {
     object(prop_oneof![4 => scalar(), 1 => Just(Json::Null)])
 }
 
@@ -49,8 +49,8 @@ fn origins(count: usize) -> Vec<Origin> {
         .collect()
 }
 
-/// The places of values without members, as pointers.
-fn leaves(members: &Members, at: &str, found: &mut Vec<(String, Json)>) {
+/// Collects the leaf values with their JSON pointers.
+fn leaves(members: &JsonObject, at: &str, found: &mut Vec<(String, Json)>) {
     for (name, value) in members.iter() {
         let at = format!("{at}/{}", escape_token(name));
         if let Json::Object(inner) = value
@@ -63,18 +63,18 @@ fn leaves(members: &Members, at: &str, found: &mut Vec<(String, Json)>) {
     }
 }
 
-fn section(members: &Members) -> Object {
+fn section(members: &JsonObject) -> Object {
     shadow::merge(None, Patch::check(members, 20).expect("a patch"), 1)
 }
 
-fn state(section: &Object) -> Members {
+fn state(section: &Object) -> JsonObject {
     let mut text = String::new();
     section.write_state(&mut text);
     json::members(&text).expect("an object")
 }
 
-fn wanted(body: Members, minor: u64) -> Wanted {
-    Wanted {
+fn wanted(body: JsonObject, minor: u64) -> EffectiveConfig {
+    EffectiveConfig {
         version: Version::from_number(1_000_000 + minor).expect("a version"),
         body,
         origins: std::collections::BTreeMap::new(),
@@ -82,16 +82,19 @@ fn wanted(body: Members, minor: u64) -> Wanted {
     }
 }
 
-/// The shadow after what a device is told, and the label it was given.
-fn told(held: &Held, wanted: &Wanted) -> Option<(Held, Label)> {
-    let Step::Tell(label, request) = step(held, wanted) else {
+/// Applies the planned update, and returns the new shadow and its label.
+fn apply_update(held: &ConfigShadow, wanted: &EffectiveConfig) -> Option<(ConfigShadow, Label)> {
+    let ConfigAction::Update(label, request) = plan_shadow_update(held, wanted) else {
         return None;
     };
     let request = json::members(std::str::from_utf8(&request).expect("text")).expect("JSON");
-    let state_patch = request.get("state").and_then(Json::members).expect("state");
-    let patch = state_patch.get("desired").and_then(Json::members);
+    let state_patch = request
+        .get("state")
+        .and_then(Json::as_object)
+        .expect("state");
+    let patch = state_patch.get("desired").and_then(Json::as_object);
     let patch = Patch::check(patch.expect("desired"), 20).expect("a patch");
-    let next = Held {
+    let next = ConfigShadow {
         desired: state(&shadow::merge(Some(&section(&held.desired)), patch, 2)),
         version: Some(held.version.unwrap_or_default() + 1),
         ..held.clone()
@@ -101,7 +104,7 @@ fn told(held: &Held, wanted: &Wanted) -> Option<(Held, Label)> {
 
 proptest! {
     #[test]
-    fn the_members_are_those_of_the_merges_one_after_the_other(
+    fn merging_equals_applying_the_patches_in_order(
         bodies in prop::collection::vec(body(), 0..5),
     ) {
         let origins = origins(bodies.len());
@@ -109,12 +112,12 @@ proptest! {
         let merged = merge(layers);
         let one_by_one = bodies
             .iter()
-            .fold(Members::default(), |all, body| json::merged(&all, body));
+            .fold(JsonObject::default(), |all, body| json::apply_merge_patch(&all, body));
         prop_assert_eq!(merged.members, one_by_one);
     }
 
     #[test]
-    fn each_value_has_one_origin_whose_layer_says_it(
+    fn each_value_comes_from_its_recorded_origin(
         bodies in prop::collection::vec(body(), 0..5),
     ) {
         let all = origins(bodies.len());
@@ -127,7 +130,7 @@ proptest! {
         prop_assert_eq!(places, origins.keys().cloned().collect::<Vec<_>>());
         for (place, value) in values {
             if matches!(value, Json::Object(_)) {
-                // It may be what another layer left of it.
+                // An empty object may result from another layer's removals.
                 continue;
             }
             let origin = origins.get(&place).expect("an origin");
@@ -139,35 +142,35 @@ proptest! {
     }
 
     #[test]
-    fn the_patch_makes_it_so(old in object(scalar()), new in object(scalar())) {
+    fn applying_the_diff_yields_the_new_object(old in object(scalar()), new in object(scalar())) {
         let patch = difference(&old, &new);
-        prop_assert_eq!(&json::merged(&old, &patch), &new);
+        prop_assert_eq!(&json::apply_merge_patch(&old, &patch), &new);
         let patch = Patch::check(&patch, 20).expect("a patch");
         prop_assert_eq!(state(&shadow::merge(Some(&section(&old)), patch, 2)), new);
     }
 
     #[test]
-    fn what_was_told_is_not_told_again(
+    fn an_update_is_never_repeated(
         old in object(scalar()),
         new in object(scalar()),
         minor in 0_u64..3,
     ) {
-        let before = told(&Held::default(), &wanted(old, 1)).expect("a first time").0;
+        let before = apply_update(&ConfigShadow::default(), &wanted(old, 1)).expect("a first time").0;
         let wanted = wanted(new, minor);
-        let after = told(&before, &wanted).map_or(before, |(after, _)| after);
-        prop_assert_eq!(step(&after, &wanted), Step::Nothing);
+        let after = apply_update(&before, &wanted).map_or(before, |(after, _)| after);
+        prop_assert_eq!(plan_shadow_update(&after, &wanted), ConfigAction::UpToDate);
         prop_assert_eq!(after.label().map(|label| label.version), Some(wanted.version));
         prop_assert_eq!(after.body(), wanted.body);
     }
 
     #[test]
-    fn another_content_never_has_the_label_of_the_one_before(
+    fn changed_content_gets_a_different_label(
         bodies in prop::collection::vec((object(scalar()), 0_u64..2), 1..6),
     ) {
-        let mut held = Held::default();
+        let mut held = ConfigShadow::default();
         for (body, minor) in bodies {
             let before = held.clone();
-            if let Some((after, label)) = told(&held, &wanted(body, minor)) {
+            if let Some((after, label)) = apply_update(&held, &wanted(body, minor)) {
                 prop_assert_ne!(before.label(), Some(label));
                 held = after;
             }

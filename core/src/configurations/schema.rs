@@ -1,13 +1,13 @@
-//! The part of JSON Schema that configurations are checked with. A keyword that would not be obeyed is refused, so that nobody
-//! relies on it.
+//! The subset of JSON Schema that validates configurations. Unsupported keywords are rejected, so
+//! that users do not rely on them.
 
 use crate::{
-    json::{self, Json, Members, Number, escape_token},
+    json::{self, Json, JsonObject, Number, escape_token},
     spelling::nearest,
 };
 
-/// Keywords that say something to people only.
-const NOTES: [&str; 10] = [
+/// Annotation keywords, which do not affect validation.
+const ANNOTATIONS: [&str; 10] = [
     "$comment",
     "$id",
     "$schema",
@@ -44,28 +44,27 @@ const TYPES: [&str; 7] = [
     "null", "boolean", "object", "array", "number", "string", "integer",
 ];
 
-/// Something wrong at a place.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Mistake {
+pub(crate) struct SchemaError {
     /// A JSON pointer.
     pub(crate) pointer: String,
     pub(crate) detail: String,
 }
 
-fn wrong<T>(pointer: &str, detail: impl Into<String>) -> Result<T, Mistake> {
-    Err(Mistake {
+fn fail<T>(pointer: &str, detail: impl Into<String>) -> Result<T, SchemaError> {
+    Err(SchemaError {
         pointer: pointer.to_owned(),
         detail: detail.into(),
     })
 }
 
-/// Whether everything in a schema is obeyed.
-pub(crate) fn check(schema: &Json, at: &str) -> Result<(), Mistake> {
+/// Checks that a schema is valid and uses only supported keywords.
+pub(crate) fn check(schema: &Json, at: &str) -> Result<(), SchemaError> {
     let members = match schema {
         Json::Bool(_) => return Ok(()),
         Json::Object(members) => members,
         Json::Null | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
-            return wrong(at, "a schema must be an object, `true` or `false`");
+            return fail(at, "a schema must be an object, `true` or `false`");
         },
     };
     for (keyword, value) in members.iter() {
@@ -75,8 +74,8 @@ pub(crate) fn check(schema: &Json, at: &str) -> Result<(), Mistake> {
     Ok(())
 }
 
-fn check_keyword(keyword: &str, value: &Json, at: &str) -> Result<(), Mistake> {
-    let is_text = |value: &Json| value.text().is_some();
+fn check_keyword(keyword: &str, value: &Json, at: &str) -> Result<(), SchemaError> {
+    let is_text = |value: &Json| value.as_str().is_some();
     match (keyword, value) {
         ("items" | "additionalProperties", schema) => check(schema, at),
         ("properties", Json::Object(properties)) => {
@@ -85,13 +84,13 @@ fn check_keyword(keyword: &str, value: &Json, at: &str) -> Result<(), Mistake> {
                 .try_for_each(|(name, one)| check(one, &format!("{at}/{}", escape_token(name))))
         },
         ("type", types) if types.one_or_more().iter().all(is_type) => Ok(()),
-        ("type", _) => wrong(at, format!("must be one of {}", TYPES.join(", "))),
+        ("type", _) => fail(at, format!("must be one of {}", TYPES.join(", "))),
         ("required", Json::Array(names)) if names.iter().all(is_text) => Ok(()),
         ("enum", Json::Array(_)) | ("const", _) => Ok(()),
         (bound, Json::Number(_)) if BOUNDS.contains(&bound) => Ok(()),
-        (note, _) if NOTES.contains(&note) => Ok(()),
+        (note, _) if ANNOTATIONS.contains(&note) => Ok(()),
         (known, _) if RULES.contains(&known) || BOUNDS.contains(&known) => {
-            wrong(at, format!("is not a valid value for `{known}`"))
+            fail(at, format!("is not a valid value for `{known}`"))
         },
         (foreign, _) => {
             let known = || RULES.into_iter().chain(BOUNDS);
@@ -99,8 +98,8 @@ fn check_keyword(keyword: &str, value: &Json, at: &str) -> Result<(), Mistake> {
                 Some(word) => format!("did you mean `{word}`?"),
                 None => format!("expected one of {}", known().collect::<Vec<_>>().join(", ")),
             };
-            let shown = json::shown(foreign);
-            wrong(
+            let shown = json::truncate_for_display(foreign);
+            fail(
                 at,
                 format!("the keyword `{shown}` is not supported; {meant}"),
             )
@@ -109,79 +108,88 @@ fn check_keyword(keyword: &str, value: &Json, at: &str) -> Result<(), Mistake> {
 }
 
 fn is_type(word: &Json) -> bool {
-    word.text().is_some_and(|word| TYPES.contains(&word))
+    word.as_str().is_some_and(|word| TYPES.contains(&word))
 }
 
-/// Whether a value is as a schema wants it. What is null in an object is to be taken away, and counts as absent.
-pub(crate) fn judge(schema: &Json, value: &Json, at: &str) -> Result<(), Mistake> {
+/// Validates a value against a schema. A null field is a removal and counts as missing.
+pub(crate) fn validate(schema: &Json, value: &Json, at: &str) -> Result<(), SchemaError> {
     let schema = match schema {
-        Json::Bool(false) => return wrong(at, "the schema allows no value here"),
+        Json::Bool(false) => return fail(at, "the schema allows no value here"),
         Json::Object(schema) => schema,
         Json::Null | Json::Bool(true) | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
             return Ok(());
         },
     };
     if let Some(types) = schema.get("type") {
-        let types: Vec<_> = types.one_or_more().iter().filter_map(Json::text).collect();
-        if !types.iter().any(|word| is_of(word, value)) {
-            return wrong(at, format!("must be of type {}", types.join(" or ")));
+        let types: Vec<_> = types
+            .one_or_more()
+            .iter()
+            .filter_map(Json::as_str)
+            .collect();
+        if !types.iter().any(|word| has_type(word, value)) {
+            return fail(at, format!("must be of type {}", types.join(" or ")));
         }
     }
     if let Some(Json::Array(allowed)) = schema.get("enum")
         && !allowed.iter().any(|one| is_same(one, value))
     {
-        let allowed = written(&Json::Array(allowed.clone()));
-        return wrong(at, format!("must be one of {allowed}"));
+        let allowed = display_value(&Json::Array(allowed.clone()));
+        return fail(at, format!("must be one of {allowed}"));
     }
     if let Some(only) = schema.get("const")
         && !is_same(only, value)
     {
-        return wrong(at, format!("must be {}", written(only)));
+        return fail(at, format!("must be {}", display_value(only)));
     }
     match value {
-        Json::Object(members) => judge_members(schema, members, at),
-        Json::Array(items) => judge_items(schema, items, at),
-        Json::Text(text) => judge_length(schema, ["minLength", "maxLength"], text.chars().count())
-            .or_else(|detail| wrong(at, format!("{detail} characters"))),
-        Json::Number(number) => judge_number(schema, number, at),
+        Json::Object(members) => validate_fields(schema, members, at),
+        Json::Array(items) => validate_items(schema, items, at),
+        Json::Text(text) => {
+            validate_length(schema, ["minLength", "maxLength"], text.chars().count())
+                .or_else(|detail| fail(at, format!("{detail} characters")))
+        },
+        Json::Number(number) => validate_number(schema, number, at),
         Json::Null | Json::Bool(_) => Ok(()),
     }
 }
 
-fn judge_members(schema: &Members, members: &Members, at: &str) -> Result<(), Mistake> {
+fn validate_fields(schema: &JsonObject, members: &JsonObject, at: &str) -> Result<(), SchemaError> {
     let required = schema.get("required").map_or(&[][..], Json::one_or_more);
     let is_there = |name: &str| !matches!(members.get(name), None | Some(Json::Null));
-    let mut required = required.iter().filter_map(Json::text);
+    let mut required = required.iter().filter_map(Json::as_str);
     if let Some(missing) = required.find(|name| !is_there(name)) {
-        return wrong(at, format!("`{}` is missing", json::shown(missing)));
+        return fail(
+            at,
+            format!("`{}` is missing", json::truncate_for_display(missing)),
+        );
     }
-    let described = schema.get("properties").and_then(Json::members);
+    let described = schema.get("properties").and_then(Json::as_object);
     for (name, value) in members.iter().filter(|(_, value)| **value != Json::Null) {
         let at = format!("{at}/{}", escape_token(name));
         let own = described.and_then(|described| described.get(name));
         match own.or_else(|| schema.get("additionalProperties")) {
             Some(Json::Bool(false)) if own.is_none() => {
-                return wrong(&at, "the schema does not allow this field");
+                return fail(&at, "the schema does not allow this field");
             },
-            Some(schema) => judge(schema, value, &at)?,
+            Some(schema) => validate(schema, value, &at)?,
             None => {},
         }
     }
     Ok(())
 }
 
-fn judge_items(schema: &Members, items: &[Json], at: &str) -> Result<(), Mistake> {
-    judge_length(schema, ["minItems", "maxItems"], items.len())
-        .or_else(|detail| wrong(at, format!("{detail} items")))?;
+fn validate_items(schema: &JsonObject, items: &[Json], at: &str) -> Result<(), SchemaError> {
+    validate_length(schema, ["minItems", "maxItems"], items.len())
+        .or_else(|detail| fail(at, format!("{detail} items")))?;
     let Some(schema) = schema.get("items") else {
         return Ok(());
     };
     let mut items = items.iter().enumerate();
-    items.try_for_each(|(index, item)| judge(schema, item, &format!("{at}/{index}")))
+    items.try_for_each(|(index, item)| validate(schema, item, &format!("{at}/{index}")))
 }
 
-/// Says how many there must be.
-fn judge_length(schema: &Members, [min, max]: [&str; 2], count: usize) -> Result<(), String> {
+/// The caller appends the unit to the error message.
+fn validate_length(schema: &JsonObject, [min, max]: [&str; 2], count: usize) -> Result<(), String> {
     let bound = |name: &str| match schema.get(name) {
         Some(Json::Number(number)) => number.as_u64(),
         _ => None,
@@ -196,9 +204,9 @@ fn judge_length(schema: &Members, [min, max]: [&str; 2], count: usize) -> Result
     Ok(())
 }
 
-fn judge_number(schema: &Members, number: &Number, at: &str) -> Result<(), Mistake> {
-    type Holds = fn(&f64, &f64) -> bool;
-    let rules: [(&str, &str, Holds); 4] = [
+fn validate_number(schema: &JsonObject, number: &Number, at: &str) -> Result<(), SchemaError> {
+    type Comparison = fn(&f64, &f64) -> bool;
+    let rules: [(&str, &str, Comparison); 4] = [
         ("minimum", "at least", f64::ge),
         ("maximum", "at most", f64::le),
         ("exclusiveMinimum", "more than", f64::gt),
@@ -208,13 +216,13 @@ fn judge_number(schema: &Members, number: &Number, at: &str) -> Result<(), Mista
         if let Some(bound @ Json::Number(limit)) = schema.get(keyword)
             && !holds(&number.as_f64(), &limit.as_f64())
         {
-            return wrong(at, format!("must be {words} {}", written(bound)));
+            return fail(at, format!("must be {words} {}", display_value(bound)));
         }
     }
     Ok(())
 }
 
-fn is_of(word: &str, value: &Json) -> bool {
+fn has_type(word: &str, value: &Json) -> bool {
     match value {
         Json::Null => word == "null",
         Json::Bool(_) => word == "boolean",
@@ -234,8 +242,8 @@ fn is_same(one: &Json, other: &Json) -> bool {
     }
 }
 
-fn written(value: &Json) -> String {
+fn display_value(value: &Json) -> String {
     let mut text = String::new();
     json::write_value(&mut text, value);
-    json::shown(&text)
+    json::truncate_for_display(&text)
 }

@@ -1,7 +1,7 @@
-//! The versions that rollouts gave one device, ahead of the active ones.
+//! Versions that rollouts assign to a device ahead of the active version.
 //!
-//! They stand in an attribute, as `cameras/v1.1@17`. The number says for which activation of the configuration that holds, so
-//! the next one is for all devices again, without a write for any of them.
+//! They are stored in an attribute, as `cameras/v1.1@17`. The number is the activation that the
+//! entry is valid for, so the next activation overrides all entries without writing to any device.
 
 use super::spec::Configuration;
 use crate::{
@@ -9,16 +9,15 @@ use crate::{
     ids::Name,
 };
 
-/// The attribute.
-pub(crate) const STAGED: &str = "config-rollout";
+pub(crate) const STAGED_ATTRIBUTE: &str = "config-rollout";
 
 fn entries(said: &Attributes) -> impl Iterator<Item = (&str, &str)> {
-    let words = said.free.get(STAGED).into_iter();
+    let words = said.free.get(STAGED_ATTRIBUTE).into_iter();
     let words = words.flat_map(|text| text.split(' '));
     words.filter_map(|word| word.split_once('/'))
 }
 
-/// The version of a configuration that is for a device, unless it is pinned.
+/// Returns the version that an unpinned device should run.
 pub(crate) fn version(said: &Attributes, name: &Name, one: &Configuration) -> Version {
     let staged = entries(said).find(|(of, _)| *of == name.as_str());
     let staged = staged.and_then(|(_, entry)| {
@@ -29,8 +28,8 @@ pub(crate) fn version(said: &Attributes, name: &Name, one: &Configuration) -> Ve
     staged.unwrap_or(one.active)
 }
 
-/// The attribute with which a device has this version; `None` if it needs none.
-pub(crate) fn with(
+/// Returns the attribute value that stages this version, or `None` if no attribute is required.
+pub(crate) fn attribute_with(
     said: &Attributes,
     name: &Name,
     one: &Configuration,

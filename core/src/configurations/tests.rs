@@ -3,7 +3,7 @@ use crate::{
     catalog,
     device::Attributes,
     ids::Name,
-    json::{self, Json, Members},
+    json::{self, Json, JsonObject},
     resource::{Catalog, Kind, Resource},
     time::Timestamp,
 };
@@ -12,7 +12,7 @@ fn name(text: &str) -> Name {
     Name::parse(text).expect(text)
 }
 
-fn plan(configurations: &[(&str, &str)]) -> Plan {
+fn plan(configurations: &[(&str, &str)]) -> ConfigPlan {
     let mut catalog = Catalog::default();
     for (revision, (of, spec)) in (1..).zip(configurations) {
         let resource = Resource {
@@ -23,11 +23,11 @@ fn plan(configurations: &[(&str, &str)]) -> Plan {
         };
         catalog.put(Kind::Configuration, &name(of), Some(resource));
     }
-    let next = Plan::new(Terms::default()).next(&resources(&catalog));
+    let next = ConfigPlan::new(ConfigDelivery::default()).updated(&resources(&catalog));
     next.expect("a change")
 }
 
-fn said(device_type: &str, site: &str, free: &[(&str, &str)]) -> Attributes {
+fn device_attributes(device_type: &str, site: &str, free: &[(&str, &str)]) -> Attributes {
     let fact = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let free = free.iter();
     Attributes {
@@ -40,15 +40,15 @@ fn said(device_type: &str, site: &str, free: &[(&str, &str)]) -> Attributes {
     }
 }
 
-fn text(members: &Members) -> String {
+fn text(members: &JsonObject) -> String {
     let mut text = String::new();
     json::write_value(&mut text, &Json::Object(members.clone()));
     text
 }
 
-/// What a device has: its version and its content.
-fn has(plan: &Plan, said: &Attributes) -> Option<(String, String)> {
-    let wanted = plan.wanted(said).expect("it fits")?;
+/// Returns a device's effective version and content.
+fn effective(plan: &ConfigPlan, said: &Attributes) -> Option<(String, String)> {
+    let wanted = plan.resolve(said).expect("it fits")?;
     Some((wanted.version.to_string(), text(&wanted.body)))
 }
 
@@ -73,7 +73,7 @@ const LAYERS: [(&str, &str); 5] = [
 ];
 
 #[test]
-fn the_more_special_configuration_wins() {
+fn the_most_specific_configuration_wins() {
     let plan = plan(&LAYERS);
     for (device_type, site, version, body) in [
         ("", "", "v1.0", r#"{"a":1,"from":"all","gone":true}"#),
@@ -86,10 +86,13 @@ fn the_more_special_configuration_wins() {
         ("lamp", "hq", "v3.0", r#"{"a":1,"from":"hq"}"#),
         ("camera", "hq", "v0.1", r#"{"a":1,"b":2,"from":"both"}"#),
     ] {
-        let wanted = has(&plan, &said(device_type, site, &[]));
+        let wanted = effective(&plan, &device_attributes(device_type, site, &[]));
         assert_eq!(wanted, Some((version.to_owned(), body.to_owned())));
     }
-    let wanted = plan.wanted(&said("camera", "hq", &[])).unwrap().unwrap();
+    let wanted = plan
+        .resolve(&device_attributes("camera", "hq", &[]))
+        .unwrap()
+        .unwrap();
     let origins = wanted.origins.iter();
     let origins: Vec<_> = origins
         .map(|(place, origin)| format!("{place} {origin}"))
@@ -99,29 +102,37 @@ fn the_more_special_configuration_wins() {
 }
 
 #[test]
-fn a_device_can_be_pinned_left_out_and_have_something_of_its_own() {
+fn a_device_can_be_pinned_excluded_and_patched() {
     let plan = plan(&LAYERS);
     let body = |free: &[(&str, &str)]| {
-        let wanted = plan.wanted(&said("camera", "", free));
+        let wanted = plan.resolve(&device_attributes("camera", "", free));
         wanted.map(|wanted| wanted.map(|wanted| text(&wanted.body)))
     };
     let pinned = r#"{"a":1,"from":"all","gone":true,"new":1}"#.to_owned();
     for pin in ["v2.10", "cameras/v2.10", "all/v1.0, cameras/v2.10"] {
-        assert_eq!(body(&[(PIN, pin)]), Ok(Some(pinned.clone())), "{pin}");
+        assert_eq!(
+            body(&[(PIN_ATTRIBUTE, pin)]),
+            Ok(Some(pinned.clone())),
+            "{pin}"
+        );
     }
-    let own = body(&[(OWN, r#"{"a":null,"b":3}"#)]);
+    let own = body(&[(PATCH_ATTRIBUTE, r#"{"a":null,"b":3}"#)]);
     let expected = r#"{"b":3,"from":"camera","gone":true}"#;
     assert_eq!(own, Ok(Some(expected.to_owned())));
-    let out = body(&[(LEFT_OUT, "all")]);
+    let out = body(&[(EXCLUDE_ATTRIBUTE, "all")]);
     assert_eq!(out, Ok(Some(r#"{"b":2,"from":"camera"}"#.to_owned())));
-    assert_eq!(body(&[(LEFT_OUT, "*")]), Ok(None));
+    assert_eq!(body(&[(EXCLUDE_ATTRIBUTE, "*")]), Ok(None));
     for (attribute, value, cause) in [
-        (PIN, "2.10", "must be like"),
-        (PIN, "v9.0", "names v9.0, which does not exist"),
-        (PIN, "doors/v1.0", "names doors/v1.0"),
-        (PIN, "cameras/v9.0", "names cameras/v9.0"),
-        (OWN, "[]", "must be a JSON object"),
-        (OWN, r#"{"version":1}"#, "`version` is reserved by Umbel"),
+        (PIN_ATTRIBUTE, "2.10", "must be like"),
+        (PIN_ATTRIBUTE, "v9.0", "names v9.0, which does not exist"),
+        (PIN_ATTRIBUTE, "doors/v1.0", "names doors/v1.0"),
+        (PIN_ATTRIBUTE, "cameras/v9.0", "names cameras/v9.0"),
+        (PATCH_ATTRIBUTE, "[]", "must be a JSON object"),
+        (
+            PATCH_ATTRIBUTE,
+            r#"{"version":1}"#,
+            "`version` is reserved by Umbel",
+        ),
     ] {
         let misfit = body(&[(attribute, value)]).expect_err(value).to_string();
         assert!(misfit.contains(cause), "{misfit}");
@@ -129,7 +140,7 @@ fn a_device_can_be_pinned_left_out_and_have_something_of_its_own() {
 }
 
 #[test]
-fn more_than_half_a_shadow_is_refused_for_whomever_it_would_reach() {
+fn a_merged_configuration_over_half_a_shadow_is_rejected() {
     let large = |member: &str| {
         let value = "x".repeat(2_500);
         format!(r#"{{"{member}":"{value}"}}"#)
@@ -143,9 +154,12 @@ fn more_than_half_a_shadow_is_refused_for_whomever_it_would_reach() {
     for of in ["all", "cameras"] {
         let (whom, misfit) = plan.check(&name(of)).expect_err("too large together");
         assert_eq!(whom, "type camera, site *");
-        assert!(matches!(misfit, Misfit::TooLarge { max: 4_096, .. }));
+        assert!(matches!(
+            misfit,
+            EffectiveConfigError::TooLarge { max: 4_096, .. }
+        ));
     }
-    assert!(has(&plan, &said("door", "", &[])).is_some());
+    assert!(effective(&plan, &device_attributes("door", "", &[])).is_some());
 }
 
 #[test]
@@ -165,15 +179,16 @@ fn a_plan_follows_the_catalog_and_only_its_configurations() {
         put(&mut catalog, Kind::Configuration, of, revision, spec);
     }
     put(&mut catalog, Kind::Site, "hq", 9, "{}");
-    assert!(before.next(&resources(&catalog)).is_none());
+    assert!(before.updated(&resources(&catalog)).is_none());
     let active = LAYERS[2].1.replace("\"v2.9\",\"type", "\"v2.10\",\"type");
     put(&mut catalog, Kind::Configuration, "cameras", 10, &active);
-    let after = before.next(&resources(&catalog)).expect("a change");
-    assert!(after.number() > before.number());
-    let version = has(&after, &said("camera", "", &[])).map(|(version, _)| version);
+    let after = before.updated(&resources(&catalog)).expect("a change");
+    assert!(after.generation() > before.generation());
+    let version =
+        effective(&after, &device_attributes("camera", "", &[])).map(|(version, _)| version);
     assert_eq!(version.as_deref(), Some("v2.10"));
     let none = after
-        .next(&resources(&Catalog::default()))
+        .updated(&resources(&Catalog::default()))
         .expect("a change");
     assert!(none.is_empty());
 }
@@ -181,26 +196,36 @@ fn a_plan_follows_the_catalog_and_only_its_configurations() {
 #[test]
 fn a_shadow_that_umbel_did_not_make_is_left_alone() {
     let plan = plan(&LAYERS);
-    let wanted = plan.wanted(&said("door", "", &[])).unwrap().unwrap();
-    let held = |answer: &str| Held::read(answer).expect(answer);
+    let wanted = plan
+        .resolve(&device_attributes("door", "", &[]))
+        .unwrap()
+        .unwrap();
+    let held = |answer: &str| ConfigShadow::from_response(answer).expect(answer);
     for theirs in [
         r#"{"state":{"desired":{"interval":5}},"version":3}"#,
         r#"{"state":{"desired":{"version":"1.0"}},"version":3}"#,
     ] {
-        assert_eq!(step(&held(theirs), &wanted), Step::LeaveAlone, "{theirs}");
+        assert_eq!(
+            plan_shadow_update(&held(theirs), &wanted),
+            ConfigAction::Unmanaged,
+            "{theirs}"
+        );
     }
-    // A device that said first what it has is told all the same.
+    // A device that reported first still gets the update.
     let reported = held(r#"{"state":{"reported":{"version":"v1.0"}},"version":3}"#);
-    let Step::Tell(label, request) = step(&reported, &wanted) else {
-        panic!("nothing is told")
+    let ConfigAction::Update(label, request) = plan_shadow_update(&reported, &wanted) else {
+        panic!("expected an update")
     };
     assert_eq!(label.version, wanted.version);
-    assert!(label.mark.is_some(), "nobody knows what it means by that");
+    assert!(
+        label.mark.is_some(),
+        "the content of the reported version is unknown"
+    );
     let request = std::str::from_utf8(&request).expect("text");
     assert!(request.ends_with(r#","version":3}"#), "{request}");
 }
 
-/// The labels that one device is told for these versions and contents, one after the other. It never reports.
+/// Returns the labels sent for a sequence of versions and contents to a device that never reports.
 fn labels(turns: &[(&str, u8)]) -> Vec<String> {
     use crate::{
         shadow::{self, Origin, Request, Shadow},
@@ -210,9 +235,11 @@ fn labels(turns: &[(&str, u8)]) -> Vec<String> {
     let (mut said, mut current) = (Attributes::default(), Shadow::default());
     let labels = turns.iter().map(|(version, content)| {
         let spec = format!(r#"{{"versions":{{"{version}":{{"a":{content}}}}}}}"#);
-        let wanted = plan(&[("all", &spec)]).wanted(&said).unwrap().unwrap();
-        let Step::Tell(label, payload) = step(&Held::of(&current), &wanted) else {
-            panic!("there is something to tell");
+        let wanted = plan(&[("all", &spec)]).resolve(&said).unwrap().unwrap();
+        let ConfigAction::Update(label, payload) =
+            plan_shadow_update(&ConfigShadow::from_shadow(&current), &wanted)
+        else {
+            panic!("expected an update");
         };
         let request = Request {
             shadow: ShadowKind::Classic,
@@ -224,7 +251,7 @@ fn labels(turns: &[(&str, u8)]) -> Vec<String> {
         current = shadow::handle(&device, &current, &request, now, &limits)
             .next
             .unwrap();
-        if let Some(more) = issued(&said.derived.issued, &current) {
+        if let Some(more) = record_issued(&said.derived.issued, &current) {
             said.derived.issued = more;
         }
         label.to_string()
@@ -233,7 +260,7 @@ fn labels(turns: &[(&str, u8)]) -> Vec<String> {
 }
 
 #[test]
-fn a_label_means_one_content_whatever_came_between() {
+fn a_label_always_identifies_the_same_content() {
     let told = labels(&[
         ("v1.0", 1),
         ("v1.1", 2),
@@ -247,8 +274,8 @@ fn a_label_means_one_content_whatever_came_between() {
     assert_eq!(told, ["v1.0", "v1.1", other, "v1.1", other, "v1.0"]);
 }
 
-fn changed(specs: &[&str]) -> Result<String, (String, String)> {
-    use catalog::{Change, Conditions, Decision, Rejected, Verb};
+fn apply_specs(specs: &[&str]) -> Result<String, (String, String)> {
+    use catalog::{Change, ChangeError, Conditions, Decision, Verb};
     let mut catalog = Catalog::default();
     let mut last = String::new();
     for (revision, spec) in (1..).zip(specs) {
@@ -266,11 +293,11 @@ fn changed(specs: &[&str]) -> Result<String, (String, String)> {
         };
         match catalog::decide(&catalog, &change, revision, Timestamp::from_millis(1)) {
             Ok(Decision::Put(made)) => {
-                last = Kind::Configuration.shown(&made.spec).into_owned();
+                last = Kind::Configuration.redact(&made.spec).into_owned();
                 catalog.put(Kind::Configuration, &name("c"), Some(made));
             },
             Ok(_) => {},
-            Err(Rejected::Invalid(fault)) => return Err((fault.pointer, fault.detail)),
+            Err(ChangeError::Invalid(fault)) => return Err((fault.pointer, fault.detail)),
             Err(other) => panic!("{other}"),
         }
     }
@@ -280,26 +307,26 @@ fn changed(specs: &[&str]) -> Result<String, (String, String)> {
 #[test]
 fn a_version_never_changes_and_the_active_one_does() {
     let first = r#"{"versions":{"v1.0":{"a":1,"b":null}}}"#;
-    assert_eq!(changed(&[first]), Ok(first.to_owned()), "nulls stay");
+    assert_eq!(apply_specs(&[first]), Ok(first.to_owned()), "nulls stay");
     let next = r#"patch {"versions":{"v1.1":{"a":2}}}"#;
     let both = r#"{"versions":{"v1.0":{"a":1,"b":null},"v1.1":{"a":2}}}"#;
-    assert_eq!(changed(&[first, next]), Ok(both.to_owned()));
-    let back = changed(&[first, next, r#"patch {"active":"v1.0"}"#]);
+    assert_eq!(apply_specs(&[first, next]), Ok(both.to_owned()));
+    let back = apply_specs(&[first, next, r#"patch {"active":"v1.0"}"#]);
     assert_eq!(back, Ok(both.replacen('{', r#"{"active":"v1.0","#, 1)));
     for other in [
         r#"{"versions":{"v1.0":{"a":2}}}"#,
         r#"patch {"versions":{"v1.0":{"a":1}}}"#,
     ] {
-        let (pointer, detail) = changed(&[first, other]).expect_err(other);
+        let (pointer, detail) = apply_specs(&[first, other]).expect_err(other);
         assert_eq!(pointer, "/spec/versions/v1.0");
         assert!(detail.contains("cannot be changed"), "{detail}");
     }
-    let gone = changed(&[first, next, r#"patch {"versions":{"v1.0":null}}"#]);
+    let gone = apply_specs(&[first, next, r#"patch {"versions":{"v1.0":null}}"#]);
     assert_eq!(gone, Ok(r#"{"versions":{"v1.1":{"a":2}}}"#.to_owned()));
 }
 
 #[test]
-fn what_is_wrong_with_a_configuration_is_named_by_its_place() {
+fn an_invalid_configuration_is_rejected_with_its_pointer() {
     for (spec, pointer, cause) in [
         ("{}", "/spec/versions", "one version"),
         (r#"{"versions":{}}"#, "/spec/versions", "one version"),
@@ -339,14 +366,14 @@ fn what_is_wrong_with_a_configuration_is_named_by_its_place() {
             "at most 5",
         ),
     ] {
-        let (at, detail) = changed(&[spec]).expect_err(spec);
+        let (at, detail) = apply_specs(&[spec]).expect_err(spec);
         assert_eq!(at, pointer, "{detail}");
         assert!(detail.contains(cause), "{detail}");
     }
 }
 
 #[test]
-fn a_schema_says_what_a_version_may_hold() {
+fn versions_are_validated_against_the_schema() {
     let schema = r#"{
         "type":"object","required":["name"],"additionalProperties":false,"title":"for people",
         "properties":{
@@ -359,7 +386,7 @@ fn a_schema_says_what_a_version_may_hold() {
     schema::check(&schema, "").expect("a schema");
     let judge = |value: &str| {
         let value = Json::Object(json::members(value).expect(value));
-        let judged = schema::judge(&schema, &value, "");
+        let judged = schema::validate(&schema, &value, "");
         judged.map_err(|mistake| format!("{} {}", mistake.pointer, mistake.detail))
     };
     for good in [
@@ -400,7 +427,7 @@ fn a_schema_says_what_a_version_may_hold() {
 }
 
 #[test]
-fn a_shadow_says_the_same_whoever_reads_it() {
+fn a_stored_shadow_and_its_get_response_parse_equally() {
     use crate::{
         ids::DeviceId,
         shadow::{self, Origin, Reply, Request, Shadow},
@@ -423,16 +450,20 @@ fn a_shadow_says_the_same_whoever_reads_it() {
     let Reply::Accepted(answer) = ask(&made, Verb::Get, "").reply else {
         panic!("refused")
     };
-    let held = Held::read(std::str::from_utf8(&answer).expect("text")).expect("JSON");
-    assert_eq!(held, Held::of(&made));
+    let held =
+        ConfigShadow::from_response(std::str::from_utf8(&answer).expect("text")).expect("JSON");
+    assert_eq!(held, ConfigShadow::from_shadow(&made));
     assert_eq!(held.told_at, Some(Timestamp::from_millis(7_000)));
-    assert_eq!(running(&made), held.running().map(|label| label.version));
+    assert_eq!(
+        reported_version(&made),
+        held.reported_label().map(|label| label.version)
+    );
     assert_eq!(text(&held.body()), r#"{"a":{"b":[1.5]}}"#);
 }
 
 #[test]
-fn a_plan_that_follows_changes_equals_one_that_is_read_at_once() {
-    let (mut catalog, mut followed) = (Catalog::default(), Plan::default());
+fn an_incrementally_updated_plan_equals_a_fresh_one() {
+    let (mut catalog, mut followed) = (Catalog::default(), ConfigPlan::default());
     let moved = r#"{"type":"door","versions":{"v1.0":{"moved":true}}}"#;
     let changes = LAYERS.map(|(of, spec)| (of, Some(spec))).into_iter();
     for (revision, (of, spec)) in
@@ -445,10 +476,15 @@ fn a_plan_that_follows_changes_equals_one_that_is_read_at_once() {
             changed_by: "test".to_owned(),
         });
         catalog.put(Kind::Configuration, &name(of), resource);
-        followed = followed.next(&resources(&catalog)).expect("a change");
-        let fresh = Plan::default().next(&resources(&catalog)).expect("a plan");
-        for device in [said("camera", "hq", &[]), said("door", "", &[])] {
-            assert_eq!(followed.wanted(&device), fresh.wanted(&device), "{of}");
+        followed = followed.updated(&resources(&catalog)).expect("a change");
+        let fresh = ConfigPlan::default()
+            .updated(&resources(&catalog))
+            .expect("a plan");
+        for device in [
+            device_attributes("camera", "hq", &[]),
+            device_attributes("door", "", &[]),
+        ] {
+            assert_eq!(followed.resolve(&device), fresh.resolve(&device), "{of}");
         }
     }
 }

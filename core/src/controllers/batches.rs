@@ -1,20 +1,21 @@
-//! A large import as many small ones, each of which can be checked by itself.
+//! Splits a large import into batches that can be validated independently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::{Fault, Id, Import, Row, Table, import::ROW_NUMBER};
+use super::{Id, Import, ImportError, Row, Table, import::ROW_NUMBER};
 
 type RowKey = (Table, Id);
 
 impl Import {
-    /// Most rows of one request.
+    /// Maximum rows per request.
     pub const ROWS_MAX: usize = 20_000;
 
-    /// JSON documents of about so many rows. A controller is never split, and each has the rows of this import that its own
-    /// refer to. What no single one of them would show is in the error.
-    pub fn batches(&self, rows: usize) -> Result<impl Iterator<Item = Value>, Fault> {
+    /// Returns JSON documents of about `rows` rows each. A controller is never split, and each
+    /// batch includes the rows of this import that it references. Fails on errors that no single
+    /// batch would reveal.
+    pub fn batches(&self, rows: usize) -> Result<impl Iterator<Item = Value>, ImportError> {
         self.check_addresses()?;
         let mut batches = vec![BTreeSet::new()];
         for unit in self.units() {
@@ -31,15 +32,15 @@ impl Import {
         let mut wirings = BTreeMap::<RowKey, BTreeSet<RowKey>>::new();
         for (key, (_, row)) in &self.rows {
             let connector = row
-                .whole("connectorid")
+                .integer("connectorid")
                 .and_then(|id| self.row(Table::Connectors, id));
-            let controller = connector.and_then(|connector| connector.whole("controllerid"));
-            let unit = match (controller, row.whole("connectorid")) {
+            let controller = connector.and_then(|connector| connector.integer("controllerid"));
+            let unit = match (controller, row.integer("connectorid")) {
                 (Some(id), _) => (Table::Devices, id),
                 (None, Some(id)) => (Table::Connectors, id),
                 (None, None) => continue,
             };
-            let devices = controller.into_iter().chain(row.whole("deviceid"));
+            let devices = controller.into_iter().chain(row.integer("deviceid"));
             let devices = devices.map(|id| (Table::Devices, id));
             wirings
                 .entry(unit)
@@ -54,11 +55,11 @@ impl Import {
             .collect()
     }
 
-    fn check_addresses(&self) -> Result<(), Fault> {
+    fn check_addresses(&self) -> Result<(), ImportError> {
         let mut seen = BTreeMap::new();
         for (number, row) in self.rows.values() {
             if let Some(other) = row.mac().and_then(|mac| seen.insert(mac, row.id())) {
-                return Err(taken_address(*number, row, other));
+                return Err(duplicate_mac_error(*number, row, other));
             }
         }
         Ok(())
@@ -71,7 +72,7 @@ impl Import {
             let rows = keys
                 .filter_map(|key| self.rows.get(key))
                 .map(|(number, row)| {
-                    let mut members = row.members();
+                    let mut members = row.to_json_object();
                     members.insert(ROW_NUMBER.to_owned(), (*number).into());
                     Value::Object(members)
                 });
@@ -81,7 +82,7 @@ impl Import {
     }
 }
 
-pub(super) fn taken_address(number: usize, row: &Row, other: Id) -> Fault {
+pub(super) fn duplicate_mac_error(number: usize, row: &Row, other: Id) -> ImportError {
     let detail = format!("the device {other} has the same address");
-    Fault::at(row.table, number, "macaddress", detail)
+    ImportError::at(row.table, number, "macaddress", detail)
 }

@@ -1,9 +1,9 @@
-//! From a controller's message to the values of the sensor at its pin.
+//! Decodes a controller's message into sensor readings.
 
 use serde_json::Value;
 use thiserror::Error;
 
-use super::{Datapoint, Id, Mac, Missing, Row, Snapshot, Table, sensor_device};
+use super::{Datapoint, Id, Mac, MissingKey, Row, Snapshot, Table, sensor_device};
 use crate::{
     message::Message,
     streams::{
@@ -12,10 +12,10 @@ use crate::{
     time::Timestamp,
 };
 
-/// A frame has some dozen bytes.
+/// Generous: a frame has only a few dozen bytes.
 const PAYLOAD_BYTES_MAX: usize = 64 << 10;
-/// Where a payload without a frame has its value, in the order in which they count.
-const PLAIN: [&str; 4] = ["value", "voltage", "temperature", "current"];
+/// The fields that can hold the value in a payload without a frame, in order of precedence.
+const PLAIN_VALUE_FIELDS: [&str; 4] = ["value", "voltage", "temperature", "current"];
 
 /// `{tele,stat}/f2-{mac}/sensor-mode/J{connector}/sensor-{position}`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct SensorTopic {
 }
 
 impl SensorTopic {
-    /// A topic that is none mostly costs two short comparisons.
+    /// Parses a topic. Most other topics are rejected after two short comparisons.
     pub fn parse(topic: &str) -> Option<Self> {
         let rest = topic.strip_prefix("tele/f2-");
         let rest = rest.or_else(|| topic.strip_prefix("stat/f2-"))?;
@@ -34,7 +34,7 @@ impl SensorTopic {
         let (connector, position) = rest.strip_prefix("sensor-mode/")?.split_once("/sensor-")?;
         let connector = connector.strip_prefix(['J', 'j']).unwrap_or(connector);
         Some(Self {
-            // No spelling beyond those that policies speak of.
+            // Accept only the spellings that policies cover.
             mac: Mac::with_colons(mac).or_else(|| Mac::parse(mac).filter(|_| mac.len() == 12))?,
             connector: connector.parse().ok()?,
             position: position.parse().ok()?,
@@ -42,25 +42,21 @@ impl SensorTopic {
     }
 }
 
-/// What the metadata does not say.
+/// The metadata needed to decode a message is missing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Unknown {
-    /// Whose address it is.
+pub enum MissingMetadata {
     #[error("no row of `devices` has the MAC address {0}")]
     Mac(Mac),
-    /// What is at the pin.
     #[error("no device is at position {} of connector J{} of {}", .0.position, .0.connector, .0.mac)]
     Pin(SensorTopic),
-    /// How to read its frames.
     #[error("the device {0} has no template with data points")]
     Datapoints(Id),
 }
 
-impl Unknown {
+impl MissingMetadata {
     /// Every [label](Self::label).
     pub const LABELS: [&str; 3] = ["mac", "pin", "datapoints"];
 
-    /// As a metric label.
     pub const fn label(&self) -> &'static str {
         match self {
             Self::Mac(_) => "mac",
@@ -70,17 +66,17 @@ impl Unknown {
     }
 }
 
-/// What a message came to.
+/// The result of decoding a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frame {
     /// One report at most.
     pub decoded: Decoded,
-    /// What the pipeline's consumers call its device and readings.
+    /// The numeric device and data point IDs that pipeline consumers use.
     pub ids: Option<RowIds>,
 }
 
-impl From<Unknown> for Frame {
-    fn from(unknown: Unknown) -> Self {
+impl From<MissingMetadata> for Frame {
+    fn from(unknown: MissingMetadata) -> Self {
         let mut frame = Self::default();
         frame.decoded.error = Some(DecodeError::Metadata {
             label: unknown.label(),
@@ -90,29 +86,29 @@ impl From<Unknown> for Frame {
     }
 }
 
-/// Decodes a message. Its time is that of arrival: a controller's own has no zone.
+/// Decodes a message. Uses the arrival time, because a controller's timestamp has no time zone.
 pub fn decode(
     snapshot: &Snapshot,
     stream: &Stream,
     topic: SensorTopic,
     message: &Message,
-) -> Result<Frame, Missing> {
+) -> Result<Frame, MissingKey> {
     let Some(controller) = snapshot.controller(topic.mac)? else {
-        return Ok(Unknown::Mac(topic.mac).into());
+        return Ok(MissingMetadata::Mac(topic.mac).into());
     };
-    let is_at = |row: &Row, column, number: u8| row.whole(column) == Some(number.into());
+    let is_at = |row: &Row, column, number: u8| row.integer(column) == Some(number.into());
     let wired = controller
         .rows(Table::Connectors)
         .filter(|connector| is_at(connector, "connectornumber", topic.connector))
         .flat_map(|connector| controller.pins(connector.id()))
         .find(|pin| is_at(pin, "position", topic.position))
-        .and_then(|pin| pin.whole("deviceid"));
+        .and_then(|pin| pin.integer("deviceid"));
     let Some(sensor) = wired.map_or(Ok(None), |id| snapshot.row(Table::Devices, id))? else {
-        return Ok(Unknown::Pin(topic).into());
+        return Ok(MissingMetadata::Pin(topic).into());
     };
     let datapoints = snapshot.template(sensor)?.map(super::Group::datapoints);
     let Some(datapoints) = datapoints.filter(|all| !all.is_empty()) else {
-        return Ok(Unknown::Datapoints(sensor.id()).into());
+        return Ok(MissingMetadata::Datapoints(sensor.id()).into());
     };
     let (readings, error) = read(&datapoints, &message.payload, message.received_at);
     let found = datapoints
@@ -163,14 +159,15 @@ fn format(datapoints: &[Datapoint<'_>], payload: &[u8]) -> Result<(Format, Strin
     }
     let text = str::from_utf8(payload).map_err(|cause| malformed(&cause))?;
     let text = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\0' | '\u{feff}'));
-    // A value that is decoded already: for the data point that is called as its member, or else the first.
+    // An already decoded value belongs to the data point with the field's name, or else to the
+    // first.
     let plain = |member: &str| {
         let mut all = datapoints.iter();
         let called = all.find(|one| one.metric.eq_ignore_ascii_case(member));
         let metric = called
             .or_else(|| datapoints.first())
             .map(|one| one.metric.clone());
-        Format::Number(metric.unwrap_or_default(), Scale::ONE)
+        Format::Number(metric.unwrap_or_default(), Scale::IDENTITY)
     };
     if !text.starts_with('{') {
         return Ok((plain(""), text.to_owned()));
@@ -182,7 +179,7 @@ fn format(datapoints: &[Datapoint<'_>], payload: &[u8]) -> Result<(Format, Strin
             .as_str()
             .ok_or_else(|| malformed(&"`data` is not a string"))?;
         let fields = datapoints.iter().map(Datapoint::field).collect();
-        // Blanks mean nothing, also within a byte; before `0x` they are needed.
+        // Spaces are insignificant, even within a byte, except as separators before `0x`.
         let data = if data.contains(['x', 'X']) {
             data.to_owned()
         } else {
@@ -190,7 +187,7 @@ fn format(datapoints: &[Datapoint<'_>], payload: &[u8]) -> Result<(Format, Strin
         };
         return Ok((Format::Frame(Some(Encoding::Hex), fields), data));
     }
-    let mut found = PLAIN
+    let mut found = PLAIN_VALUE_FIELDS
         .into_iter()
         .filter_map(|name| Some((plain(name), member(name)?.to_string())));
     found.next().ok_or(DecodeError::Empty)

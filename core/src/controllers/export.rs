@@ -1,15 +1,14 @@
-//! Rows as CSV, which an import reads back as they were.
+//! CSV export that round-trips through an import.
 
 use super::{Row, Table, schema::Cell};
 use crate::spreadsheet;
 
-/// The first line of a table's file. With the byte-order mark, spreadsheets show `°C` as it is.
+/// Returns the header line. The byte order mark makes spreadsheets display `°C` correctly.
 pub fn csv_header(table: Table) -> String {
     let names = table.columns().iter().map(|column| column.name.to_owned());
     format!("\u{feff}{}", line(names))
 }
 
-/// The line of a row.
 pub fn csv_line(row: &Row) -> String {
     // Spreadsheets take 020050100001 for a number, and 02005e100001 too.
     let mac = row.table.position("macaddress");
@@ -19,22 +18,22 @@ pub fn csv_line(row: &Row) -> String {
             pairs.collect::<Vec<_>>().join(":")
         },
         Some(Cell::Text(text)) if looks_null(text) => format!("'{text}"),
-        Some(Cell::Text(text)) => spreadsheet::guarded(text).into_owned(),
+        Some(Cell::Text(text)) => spreadsheet::escape_formulas(text).into_owned(),
         cell => cell.as_ref().map(Cell::to_string).unwrap_or_default(),
     };
     line(row.cells.iter().enumerate().map(text))
 }
 
-/// What a field of a CSV file says: nothing if it is a database's null.
-pub(super) fn unguarded(field: &str) -> String {
+/// Unescapes a CSV field. A database null becomes the empty string.
+pub(super) fn unescape_field(field: &str) -> String {
     match field.strip_prefix('\'') {
         Some(text) if looks_null(text) => text.to_owned(),
         _ if is_null(field) => String::new(),
-        _ => spreadsheet::unguarded(field),
+        _ => spreadsheet::unescape_formulas(field),
     }
 }
 
-/// Whether an import would take a text for a null, or for a guarded one.
+/// Returns whether an import would read the text as a null or an escaped null.
 fn looks_null(text: &str) -> bool {
     is_null(text.trim_start_matches('\''))
 }

@@ -10,31 +10,28 @@ use serde_json::{Map, Value};
 
 use super::{
     Id, Row, Table,
-    export::unguarded,
+    export::unescape_field,
     schema::{Cell, normalized},
     wiring::encoding,
 };
-use crate::{json::shown, spelling::distance, spreadsheet::Sheet, text};
+use crate::{json::truncate_for_display, spelling::distance, spreadsheet::Sheet, text};
 
-/// Who has more than these mends a whole column, and needs no list.
-pub(super) const FAULTS_MAX: usize = 50;
-/// In the rows of a batch: where they stood in their file.
+/// More errors than this indicate a wrong column, so a longer list would not help.
+pub(super) const ERRORS_MAX: usize = 50;
+/// The field of a batch row that holds its position in the source file.
 pub(super) const ROW_NUMBER: &str = "_row";
 
-/// Something wrong at one place.
+/// An error and its location.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Fault {
-    /// In which table.
+pub struct ImportError {
     pub table: Option<Table>,
-    /// The line of a CSV file, or the item of a JSON list; from 1.
+    /// The CSV line or JSON list item, starting at 1.
     pub row: Option<usize>,
-    /// In which column.
     pub column: Option<&'static str>,
-    /// What is wrong, for people.
     pub detail: String,
 }
 
-impl Fault {
+impl ImportError {
     pub(super) fn at(table: Table, row: usize, column: &'static str, detail: String) -> Self {
         Self {
             table: Some(table),
@@ -45,7 +42,7 @@ impl Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for ImportError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let place = [
             self.table.map(|table| format!("table {table}")),
@@ -58,25 +55,25 @@ impl fmt::Display for Fault {
     }
 }
 
-/// The rows of some files.
+/// The rows parsed from a set of files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Import {
-    /// Each with its number in its file.
+    /// Each row with its position in its file.
     pub(super) rows: BTreeMap<(Table, Id), (usize, Row)>,
-    /// The first things that are wrong. With any, the rows are not to be used.
-    pub faults: Vec<Fault>,
-    /// What was left out, or may not be meant so.
+    /// The first errors. If there are any, the rows must not be used.
+    pub faults: Vec<ImportError>,
+    /// Ignored or suspicious input.
     pub warnings: BTreeSet<String>,
     /// Whether the file that is being read holds none of the tables.
     is_foreign: bool,
 }
 
-/// Of each field of a row: which column it is.
+/// Maps each input field to a column index.
 type Positions = Vec<Option<usize>>;
 
 impl Import {
     /// Reads several files. A CSV file of an unknown table is ignored with a warning, unless no file has a known table.
-    pub fn of_files<'a>(files: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
+    pub fn from_files<'a>(files: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
         let (mut import, mut foreign) = (Self::default(), Vec::new());
         for (name, bytes) in files {
             let earlier = import.faults.len();
@@ -87,7 +84,7 @@ impl Import {
         }
         for fault in foreign {
             if import.is_empty() {
-                import.fault(fault);
+                import.add_error(fault);
             } else {
                 import.warn(format!("{fault}; the file is ignored"));
             }
@@ -98,58 +95,55 @@ impl Import {
     /// Adds a file: JSON with a list for each table, or one table as CSV or as a JSON list. Which table that is follows from
     /// the name, or else from the columns.
     pub fn add_file(&mut self, name: &str, bytes: &[u8]) {
-        let read = self.decoded(name, bytes);
+        let read = self.decode_text(name, bytes);
         let read = read.and_then(|text| match text.trim_start().chars().next() {
             None => Err("it is empty".to_owned()),
             Some('{' | '[') => self.add_json(name, &text),
             Some(_) => self.add_csv(name, &text),
         });
         if let Err(why) = read {
-            let detail = format!("{}: {why}", shown(name));
-            self.fault(Fault {
+            let detail = format!("{}: {why}", truncate_for_display(name));
+            self.add_error(ImportError {
                 detail,
-                ..Fault::default()
+                ..ImportError::default()
             });
         }
     }
 
-    /// Adds one row that has this id, whether it says so or not.
+    /// Adds one row with this ID. The row may omit its key.
     pub fn add_row(&mut self, table: Table, id: Id, mut members: Map<String, Value>) {
         let is_key = |name: &String| table.position(&normalized(name)) == Some(0);
         if !members.keys().any(is_key) {
             members.insert(table.key().to_owned(), id.into());
         }
         self.add_object(table, 1, &members);
-        // Unlike an export of a database, it has no columns that are meant for others.
+        // Unlike a database export, a single row has no reason to contain unknown columns.
         if let Some(foreign) = members.keys().find(|name| table.column(name).is_none()) {
-            let detail = format!("{table} has no column `{}`", shown(foreign));
-            self.fault(Fault {
+            let detail = format!("{table} has no column `{}`", truncate_for_display(foreign));
+            self.add_error(ImportError {
                 detail,
-                ..Fault::default()
+                ..ImportError::default()
             });
         }
         if self.faults.is_empty() && self.row(table, id).is_none() {
             let detail = format!("must be {id}, or be omitted");
-            self.fault(Fault::at(table, 1, table.key(), detail));
+            self.add_error(ImportError::at(table, 1, table.key(), detail));
         }
     }
 
-    /// One of its rows.
     pub fn row(&self, table: Table, id: Id) -> Option<&Row> {
         self.rows.get(&(table, id)).map(|(_, row)| row)
     }
 
-    /// How many rows there are.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    fn decoded<'a>(&mut self, name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, String> {
+    fn decode_text<'a>(&mut self, name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, String> {
         let why = match text::decode(bytes) {
             Ok(read) => return Ok(read),
             Err(why) => why,
@@ -157,12 +151,13 @@ impl Import {
         // JSON has no code pages.
         let guessed = text::windows_1252(bytes)
             .filter(|read| {
-                why != text::NotText::Broken && !read.trim_start().starts_with(['{', '['])
+                why != text::TextEncodingError::InvalidUtf16
+                    && !read.trim_start().starts_with(['{', '['])
             })
             .ok_or_else(|| why.to_string())?;
         self.warn(format!(
             "{}: it is not UTF-8, and is read as Windows-1252",
-            shown(name)
+            truncate_for_display(name)
         ));
         Ok(Cow::Owned(guessed))
     }
@@ -190,8 +185,11 @@ impl Import {
         }
         for (name, rows) in &tables {
             match (Table::parse(name), rows) {
-                (None, _) => self.warn(format!("the table `{}` is ignored", shown(name))),
-                // As Postgres aggregates a table without rows.
+                (None, _) => self.warn(format!(
+                    "the table `{}` is ignored",
+                    truncate_for_display(name)
+                )),
+                // Postgres aggregates an empty table to null.
                 (Some(_), Value::Null) => {},
                 (Some(table), Value::Array(rows)) => {
                     for (number, row) in (1..).zip(rows) {
@@ -240,13 +238,13 @@ impl Import {
                     "row {number} of {table} has {has} fields, but the header has {wanted}"
                 ));
             }
-            let fields = fields.iter().map(|field| Ok(unguarded(field)));
+            let fields = fields.iter().map(|field| Ok(unescape_field(field)));
             self.add(*table, number, positions, fields);
         }
         Ok(())
     }
 
-    /// What is wrong with it quotes it: it may be a title, or the first row of a file that has no header.
+    /// Parses the header. Errors quote it, because it may be a title or the first data row.
     fn header(
         &mut self,
         name: &str,
@@ -257,7 +255,7 @@ impl Import {
         let between = delimiter.to_string();
         let quoted = format!(
             " (the header is `{}`)",
-            shown(&fields.join(between.as_str()))
+            truncate_for_display(&fields.join(between.as_str()))
         );
         let table = table_of(name, fields);
         self.is_foreign = table.is_err();
@@ -270,7 +268,7 @@ impl Import {
         Ok(positions.map(|positions| (table, positions)))
     }
 
-    /// `None` if the names are at fault.
+    /// Returns `None` and records an error if the column names are invalid.
     fn positions(&mut self, table: Table, number: usize, names: &[&str]) -> Option<Positions> {
         let positions: Positions = names
             .iter()
@@ -287,18 +285,20 @@ impl Import {
                 column.name.len() > 4 && distance(&normalized(name), column.name) == 1
             };
             let detail = match (has(at), foreign.iter().find(is_slip)) {
-                (0, Some(slip)) => format!("is missing; is `{}` misspelt?", shown(slip)),
+                (0, Some(slip)) => {
+                    format!("is missing; is `{}` misspelt?", truncate_for_display(slip))
+                },
                 (0, None) if column.is_required => "is missing".to_owned(),
                 (0 | 1, _) => continue,
                 _ => "appears twice".to_owned(),
             };
-            self.fault(Fault::at(table, number, column.name, detail));
+            self.add_error(ImportError::at(table, number, column.name, detail));
             return None;
         }
         for name in foreign.into_iter().filter(|name| !name.trim().is_empty()) {
             self.warn(format!(
                 "table {table}: the column `{}` is ignored",
-                shown(name)
+                truncate_for_display(name)
             ));
         }
         Some(positions)
@@ -318,7 +318,7 @@ impl Import {
             let Some((column, cell)) = place else {
                 continue;
             };
-            let read = field.and_then(|text| match column.cell(&text)? {
+            let read = field.and_then(|text| match column.parse_cell(&text)? {
                 None if column.is_required => Err("must not be empty".to_owned()),
                 read => Ok(read),
             });
@@ -326,16 +326,16 @@ impl Import {
                 Ok(read) => *cell = read,
                 Err(detail) => {
                     is_whole = false;
-                    self.fault(Fault::at(table, number, column.name, detail));
+                    self.add_error(ImportError::at(table, number, column.name, detail));
                 },
             }
         }
         if is_whole {
-            self.keep(number, Row { table, cells });
+            self.insert_row(number, Row { table, cells });
         }
     }
 
-    fn keep(&mut self, number: usize, row: Row) {
+    fn insert_row(&mut self, number: usize, row: Row) {
         let (table, id) = (row.table, row.id());
         if let Some(word) = row
             .text("dataencoding")
@@ -348,28 +348,28 @@ impl Import {
         match self.rows.get(&(table, id)) {
             Some((earlier, other)) if *other != row => {
                 let detail = format!("row {earlier} already has the id {id}");
-                self.fault(Fault::at(table, number, table.key(), detail));
+                self.add_error(ImportError::at(table, number, table.key(), detail));
             },
             Some(_) => {},
             None => drop(self.rows.insert((table, id), (number, row))),
         }
     }
 
-    fn fault(&mut self, fault: Fault) {
-        if self.faults.len() < FAULTS_MAX {
+    fn add_error(&mut self, fault: ImportError) {
+        if self.faults.len() < ERRORS_MAX {
             self.faults.push(fault);
         }
     }
 
     fn warn(&mut self, warning: String) {
-        if self.warnings.len() < FAULTS_MAX {
+        if self.warnings.len() < ERRORS_MAX {
             self.warnings.insert(warning);
         }
     }
 }
 
-/// The table of a file such as `export/Device_20261205.csv`; or else the last whose primary key is among the columns, since
-/// the others stand there as references.
+/// Identifies the table from a file name such as `export/Device_20261205.csv`. Otherwise picks the
+/// last table whose primary key is a column, because the earlier keys are foreign keys.
 fn table_of(name: &str, columns: &[&str]) -> Result<Table, String> {
     let file = name.rsplit(['/', '\\']).next().unwrap_or_default();
     let stem = file.rsplit_once('.').map_or(file, |(stem, _)| stem);

@@ -6,37 +6,38 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::DeviceId;
 
-/// Shown as twelve small hexadecimal digits.
+/// A MAC address, displayed as twelve lowercase hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Mac([u8; 6]);
 
 impl Mac {
-    /// As people and programs write one: in any case, bare, with colons, dashes, dots or blanks, behind `f2-` or `0x`.
+    /// Parses any common notation: either case, bare or with colons, dashes, dots or spaces, and an
+    /// optional `f2-` or `0x` prefix.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim().to_ascii_lowercase();
-        let behind = |prefix| Self::spelled(text.strip_prefix(prefix)?);
-        // `f2-00-5e-10-00-a1` is whole as it stands.
-        Self::spelled(&text)
+        let behind = |prefix| Self::parse_separated(text.strip_prefix(prefix)?);
+        // Try the whole text first: `f2-00-5e-10-00-a1` is a complete address.
+        Self::parse_separated(&text)
             .or_else(|| behind("f2-"))
             .or_else(|| behind("0x"))
     }
 
-    /// Only as `02:00:5e:10:00:a1`, in any case.
+    /// Parses only the form `02:00:5e:10:00:a1`, in either case.
     pub fn with_colons(text: &str) -> Option<Self> {
         let is_so = text.len() == 17 && text.split(':').all(|pair| pair.len() == 2);
-        is_so.then(|| Self::of_groups(text.split(':')))?
+        is_so.then(|| Self::from_groups(text.split(':')))?
     }
 
     /// The controller's name in the registry.
     pub fn device(self) -> DeviceId {
-        DeviceId::parse(&self.to_string()).expect("letters and digits are a name")
+        DeviceId::parse(&self.to_string()).expect("hex digits are a valid device ID")
     }
 
-    fn spelled(text: &str) -> Option<Self> {
-        Self::of_groups(text.split([':', '-', '.', ' ']))
+    fn parse_separated(text: &str) -> Option<Self> {
+        Self::from_groups(text.split([':', '-', '.', ' ']))
     }
 
-    fn of_groups<'a>(groups: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
+    fn from_groups<'a>(groups: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
         let count = groups.clone().count();
         let width = [1, 2, 3, 6].contains(&count).then(|| 12 / count)?;
         let mut number = 0_u64;

@@ -1,8 +1,10 @@
-//! F2 controllers: which sensor is at which pin, and what its frames mean.
+//! F2 controllers: sensor wiring and frame decoding.
 //!
-//! People keep that in six [`Table`]s. Files become an [`Import`]; [`plan()`] says which stored [`Record`]s it changes; [`decode()`]
-//! follows a [`SensorTopic`] through them. Both look at a [`Snapshot`] and name the keys that it lacks, so whoever reads rows
-//! needs to know nothing of what they mean. MQTT rights, presence and commands are the profile's.
+//! Users maintain the metadata in six [`Table`]s. Files are parsed into an [`Import`], [`plan()`]
+//! computes the stored [`Record`]s that it changes, and [`decode()`] resolves a [`SensorTopic`]
+//! through them. Both functions work on a [`Snapshot`] and report the keys that it lacks, so the
+//! code that loads rows need not interpret them. The profile handles MQTT permissions, presence and
+//! commands.
 
 mod batches;
 mod decode;
@@ -16,11 +18,11 @@ mod schema;
 mod tests;
 mod wiring;
 
-pub use decode::{Frame, SensorTopic, Unknown, decode};
+pub use decode::{Frame, MissingMetadata, SensorTopic, decode};
 pub use export::{csv_header, csv_line};
-pub use import::{Fault, Import};
+pub use import::{Import, ImportError};
 pub use mac::Mac;
-pub use plan::{Counts, Edit, Plan, Planned, Registration, plan};
-pub use record::{Change, Group, IssuedCertificate, Key, Missing, Record, Snapshot};
+pub use plan::{Counts, Edit, Plan, PlanResult, Registration, plan};
+pub use record::{Change, Group, IssuedCertificate, Key, MissingKey, Record, Snapshot};
 pub use schema::{Column, Id, Row, Table};
 pub use wiring::{CONTROLLER_TYPE, Datapoint, SENSOR_TYPE, sensor_device};

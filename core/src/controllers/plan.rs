@@ -1,4 +1,4 @@
-//! What an import or a deletion changes, or why it must not be.
+//! Validates an import or deletion and plans its changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,53 +6,50 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::{
-    CONTROLLER_TYPE, Change, Fault, Group, Id, Import, Key, Missing, Record, Row, SENSOR_TYPE,
-    Snapshot, Table, batches::taken_address, import::FAULTS_MAX, sensor_device,
+    CONTROLLER_TYPE, Change, Group, Id, Import, ImportError, Key, MissingKey, Record, Row,
+    SENSOR_TYPE, Snapshot, Table, batches::duplicate_mac_error, import::ERRORS_MAX, sensor_device,
 };
 use crate::{device::DeviceRecord, ids::DeviceId, streams::READINGS_MAX};
 
-/// Rows of a table in one group, which is read for each frame.
+/// Maximum rows per table in one group, because the group is read for each frame.
 const ROWS_MAX: [(Table, usize); 3] = [
     (Table::Datapoints, READINGS_MAX),
     (Table::Connectors, 64),
     (Table::Pins, 256),
 ];
-/// Controllers that have one device at a pin.
-const SHARERS_MAX: usize = 64;
+/// Maximum controllers that one device can be wired to.
+const CONTROLLERS_PER_SENSOR_MAX: usize = 64;
 
-/// What is wanted.
+/// A requested change to the tables.
 #[derive(Clone, Copy, Debug)]
 pub enum Edit<'a> {
-    /// Each row takes the place of the one with its id. Others stay.
+    /// Inserts or replaces rows by ID. Other rows are unchanged.
     Import(&'a Import),
-    /// A row goes, and what belongs to it: data points, connectors, pins. Pins that a device was at become empty.
+    /// Deletes a row with its data points, connectors and pins. Pins wired to a deleted device
+    /// become empty.
     Delete(Table, Id),
 }
 
-/// What became of the rows of one table.
+/// The import statistics of one table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// They are new.
     pub created: u64,
-    /// They were different.
     pub updated: u64,
-    /// They were so already.
     pub unchanged: u64,
 }
 
-/// What the registry has to say of a device.
+/// The registry attributes that the metadata implies for a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registration {
-    /// Which.
     pub device: DeviceId,
-    /// The `type` of one that has none.
+    /// The default `type`.
     pub device_type: &'static str,
-    /// Free attributes; `None` for those that it must not have.
+    /// Free attributes. `None` removes one.
     pub attributes: BTreeMap<&'static str, Option<String>>,
 }
 
 impl Registration {
-    /// Without a row, the metadata no longer speaks of it.
+    /// Without a row, all metadata attributes are removed.
     fn new(device: DeviceId, device_type: &'static str, row: Option<&Row>) -> Self {
         let text = |column| Some(row?.text(column)?.to_owned());
         let attributes = BTreeMap::from([
@@ -90,33 +87,31 @@ impl Registration {
     }
 }
 
-/// What has to be done.
+/// The changes that carry out an edit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Each stage is durable before the next begins. Wherever that ends, no row is lost and the same edit finishes it: indexes
-    /// are widened, groups gain rows, groups lose rows, indexes are narrowed.
+    /// The stages are: widen indexes, add rows to groups, remove rows from groups, narrow indexes.
+    /// Each is durable before the next starts. An interruption loses no row, and repeating the edit
+    /// completes it.
     pub stages: [Vec<Change>; 4],
-    /// By table.
     pub counts: BTreeMap<Table, Counts>,
-    /// Of every device that the edit speaks of, changed or not.
+    /// Covers every device that the edit mentions, changed or not.
     pub registrations: Vec<Registration>,
-    /// Of the first rows that lose values.
+    /// Warnings for the first rows that lose values.
     pub warnings: Vec<String>,
 }
 
-/// What looking at a snapshot came to.
+/// The result of planning against a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Planned {
-    /// Read these, and ask again.
+pub enum PlanResult {
+    /// The caller must load these keys and retry.
     Missing(BTreeSet<Key>),
-    /// Nothing is to be changed.
-    Invalid(Vec<Fault>),
-    /// It can be done.
+    Invalid(Vec<ImportError>),
     Ready(Box<Plan>),
 }
 
-/// Works an edit out.
-pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> Planned {
+/// Plans an edit.
+pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> PlanResult {
     let mut draft = Draft {
         snapshot,
         missing: BTreeSet::new(),
@@ -130,24 +125,25 @@ pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> Planned {
         Edit::Delete(table, id) => draft.delete(table, id),
     }
     draft.stage();
-    draft.faults.truncate(FAULTS_MAX);
+    draft.faults.truncate(ERRORS_MAX);
     if !draft.missing.is_empty() {
-        Planned::Missing(draft.missing)
+        PlanResult::Missing(draft.missing)
     } else if !draft.faults.is_empty() {
-        Planned::Invalid(draft.faults)
+        PlanResult::Invalid(draft.faults)
     } else {
-        Planned::Ready(Box::new(draft.plan))
+        PlanResult::Ready(Box::new(draft.plan))
     }
 }
 
-/// The groups as they will be. What was not read yet counts as empty, and is noted.
+/// The groups after the edit. A record that is not loaded counts as empty and is added to
+/// `missing`.
 struct Draft<'a> {
     snapshot: &'a Snapshot,
     missing: BTreeSet<Key>,
     groups: BTreeMap<(Table, Id), Group>,
-    /// What this edit has put where, beside the stored indexes.
+    /// The index entries that this edit adds.
     added: BTreeMap<Key, BTreeSet<Id>>,
-    faults: Vec<Fault>,
+    faults: Vec<ImportError>,
     plan: Plan,
 }
 
@@ -159,22 +155,22 @@ impl Draft<'_> {
                 Ok(group) => placed.push((*number, row, group)),
                 Err((column, detail)) => self
                     .faults
-                    .push(Fault::at(row.table, *number, column, detail)),
+                    .push(ImportError::at(row.table, *number, column, detail)),
             }
         }
-        // Only now: two rows may swap what must be unique.
+        // Validate after placing all rows, because two rows may swap unique values.
         let mut devices = BTreeSet::new();
         for (number, row, group) in placed {
             let fault = self.check(number, row, group);
             self.faults.extend(fault);
-            devices.extend(row.whole("deviceid"));
+            devices.extend(row.integer("deviceid"));
         }
         for device in devices {
             self.register(device);
         }
     }
 
-    /// Tells the group that the row is in from now on.
+    /// Places a row and returns its group.
     fn put(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
         let (table, id) = (row.table, row.id());
         let group = self.place(row)?;
@@ -185,15 +181,15 @@ impl Draft<'_> {
             Some(before) if before == row => counts.unchanged += 1,
             Some(before) => {
                 counts.updated += 1;
-                if self.plan.warnings.len() < FAULTS_MAX {
-                    self.plan.warnings.extend(loss(before, row));
+                if self.plan.warnings.len() < ERRORS_MAX {
+                    self.plan.warnings.extend(lost_values_warning(before, row));
                 }
             },
         }
-        // A connector takes its pins along.
+        // A connector's pins move with it.
         let pins = taken.into_iter().filter(|one| one.table != table);
         for row in pins.chain([row.clone()]) {
-            let sensor = row.whole("deviceid").filter(|_| row.table == Table::Pins);
+            let sensor = row.integer("deviceid").filter(|_| row.table == Table::Pins);
             let keys = [
                 Some(Key::Row(row.table, row.id())),
                 row.mac().map(Key::Mac),
@@ -212,18 +208,18 @@ impl Draft<'_> {
     fn place(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
         let (column, parent) = match row.table {
             Table::DeviceTypes | Table::DeviceTemplates | Table::Devices => return Ok(row.id()),
-            Table::Datapoints => return Ok(row.whole("devicetemplateid").unwrap_or_default()),
+            Table::Datapoints => return Ok(row.integer("devicetemplateid").unwrap_or_default()),
             Table::Connectors => ("controllerid", Table::Devices),
             Table::Pins => ("connectorid", Table::Connectors),
         };
-        let id = row.whole(column).unwrap_or_default();
-        self.holder(parent, id)
+        let id = row.integer(column).unwrap_or_default();
+        self.containing_group(parent, id)
             .ok_or_else(|| (column, no_row(parent, id)))
     }
 
-    fn check(&mut self, number: usize, row: &Row, group: Id) -> Option<Fault> {
+    fn check(&mut self, number: usize, row: &Row, group: Id) -> Option<ImportError> {
         let (table, id) = (row.table, row.id());
-        let fault = |column, detail| Some(Fault::at(table, number, column, detail));
+        let fault = |column, detail| Some(ImportError::at(table, number, column, detail));
         if let Some(mac) = row.mac() {
             let mut others = self
                 .index(Key::Mac(mac))
@@ -231,16 +227,18 @@ impl Draft<'_> {
                 .filter(|other| *other != id);
             let other = others
                 .find(|other| self.group(table, *other).device().and_then(Row::mac) == Some(mac));
-            return other.map(|other| taken_address(number, row, other));
+            return other.map(|other| duplicate_mac_error(number, row, other));
         }
-        if let Some(sensor) = row.whole("deviceid").filter(|_| table == Table::Pins) {
-            if self.holder(Table::Devices, sensor).is_none() {
+        if let Some(sensor) = row.integer("deviceid").filter(|_| table == Table::Pins) {
+            if self.containing_group(Table::Devices, sensor).is_none() {
                 return fault("deviceid", no_row(Table::Devices, sensor));
             }
-            if self.index(Key::Sensor(sensor)).len() > SHARERS_MAX {
+            if self.index(Key::Sensor(sensor)).len() > CONTROLLERS_PER_SENSOR_MAX {
                 return fault(
                     "deviceid",
-                    format!("a device can be wired to at most {SHARERS_MAX} controllers"),
+                    format!(
+                        "a device can be wired to at most {CONTROLLERS_PER_SENSOR_MAX} controllers"
+                    ),
                 );
             }
         }
@@ -259,7 +257,7 @@ impl Draft<'_> {
                 return None;
             },
         };
-        let place = |row: &Row| (row.whole(parent), row.whole(column));
+        let place = |row: &Row| (row.integer(parent), row.integer(column));
         let other = group
             .rows(table)
             .find(|other| other.id() != id && place(other) == place(row))?;
@@ -305,21 +303,21 @@ impl Draft<'_> {
         for controller in self.index(Key::Sensor(id)) {
             let rows = self.group(table, controller).rows.values_mut();
             for pin in
-                rows.filter(|row| row.table == Table::Pins && row.whole("deviceid") == Some(id))
+                rows.filter(|row| row.table == Table::Pins && row.integer("deviceid") == Some(id))
             {
                 pin.clear("deviceid");
             }
         }
     }
 
-    /// Takes a row out of wherever it is: itself first, then the pins of a connector.
+    /// Removes a row from its group. Returns the row, followed by a connector's pins.
     fn take(&mut self, table: Table, id: Id) -> Vec<Row> {
         let mut taken = Vec::new();
         for group in self.candidates(table, id) {
             let rows = &mut self.group(table, group).rows;
             taken.extend(rows.remove(&(table, id)));
             if table == Table::Connectors {
-                let pins = rows.extract_if(.., |_, row| row.whole("connectorid") == Some(id));
+                let pins = rows.extract_if(.., |_, row| row.integer("connectorid") == Some(id));
                 taken.extend(pins.map(|(_, pin)| pin));
             }
         }
@@ -327,7 +325,7 @@ impl Draft<'_> {
     }
 
     /// The group that has a row.
-    fn holder(&mut self, table: Table, id: Id) -> Option<Id> {
+    fn containing_group(&mut self, table: Table, id: Id) -> Option<Id> {
         let mut groups = self.candidates(table, id).into_iter();
         groups.find(|group| self.group(table, *group).get(table, id).is_some())
     }
@@ -353,8 +351,8 @@ impl Draft<'_> {
         entry.or_insert_with(|| stored.cloned().unwrap_or(Group { id, rows }))
     }
 
-    fn read<T: Default>(&mut self, read: Result<T, Missing>) -> T {
-        read.unwrap_or_else(|Missing(key)| {
+    fn read<T: Default>(&mut self, read: Result<T, MissingKey>) -> T {
+        read.unwrap_or_else(|MissingKey(key)| {
             self.missing.insert(key);
             T::default()
         })
@@ -363,7 +361,7 @@ impl Draft<'_> {
     /// Turns the groups into changes.
     fn stage(&mut self) {
         let [mut widen, mut gain, mut lose, mut narrow] = <[Vec<Change>; 4]>::default();
-        // Of each index: who belongs in it, and who does not any more.
+        // For each index: the IDs to keep and the IDs to remove.
         let mut indexes = BTreeMap::<Key, [BTreeSet<Id>; 2]>::new();
         for ((table, id), group) in std::mem::take(&mut self.groups) {
             let before = self.read(self.snapshot.group(table, id));
@@ -417,9 +415,9 @@ fn index_change(key: Key, before: &BTreeSet<Id>, after: &BTreeSet<Id>) -> Option
     })
 }
 
-/// A file that has only some of the columns empties the others, which is seldom meant.
-fn loss(before: &Row, after: &Row) -> Option<String> {
-    let (had, has) = (before.members(), after.members());
+/// Warns if a replaced row loses values, which is rarely intended when a file omits columns.
+fn lost_values_warning(before: &Row, after: &Row) -> Option<String> {
+    let (had, has) = (before.to_json_object(), after.to_json_object());
     let names = after.table.columns().iter().map(|column| column.name);
     let lost: Vec<_> = names
         .filter(|name| had.contains_key(*name) && !has.contains_key(*name))

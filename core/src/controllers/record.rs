@@ -1,5 +1,5 @@
-//! How the tables are stored: in small records that lie in all shards. They also travel between nodes, so a variant or field is
-//! only ever added at the end.
+//! Storage of the tables as small records spread over all shards. Records are also sent between
+//! nodes, so only append variants and fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,21 +7,22 @@ use serde::{Deserialize, Serialize};
 
 use super::{Id, Mac, Row, Table};
 
-/// Names a record.
+/// The key of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Key {
-    /// Of a table that is its own [root](Table::root) the group of a row; of another, the index of the groups that may hold it.
+    /// For a [root](Table::root) table, the row's group. For other tables, the index of the groups
+    /// that may hold the row.
     Row(Table, Id),
     /// The index of the devices that may have an address.
     Mac(Mac),
     /// The index of the controllers that may have a device at a pin.
     Sensor(Id),
-    /// What the certificate service gave to an address.
+    /// The certificate that the certificate service issued for a MAC address.
     Certificate(Mac),
 }
 
 impl Key {
-    /// The key on disk, which also chooses the shard. Those of a table are in the order of their ids.
+    /// Returns the storage key, which also determines the shard. The keys of a table sort by ID.
     pub fn text(self) -> String {
         match self {
             Self::Row(table, id) => format!("{}{id:010}", Self::prefix(table)),
@@ -31,18 +32,19 @@ impl Key {
         }
     }
 
-    /// What the keys of a table begin with.
+    /// Returns the key prefix of a table.
     pub fn prefix(table: Table) -> String {
         format!("r{}", table as u8)
     }
 }
 
-/// What is stored under a key.
+/// The value stored under a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
     /// Rows that change together.
     Group(Group),
-    /// Where to look. It is widened before groups change and narrowed after, so it may name too many, and never too few.
+    /// Group IDs. An index is widened before groups change and narrowed afterward, so it may list
+    /// too many groups but never too few.
     Index(BTreeSet<Id>),
     /// See [`Key::Certificate`].
     Certificate(IssuedCertificate),
@@ -57,7 +59,6 @@ pub struct Group {
 }
 
 impl Group {
-    /// One row.
     pub fn get(&self, table: Table, id: Id) -> Option<&Row> {
         self.rows.get(&(table, id))
     }
@@ -68,7 +69,7 @@ impl Group {
         rows.map(|(_, row)| row)
     }
 
-    /// The device that it is about.
+    /// Returns the group's root device row.
     pub fn device(&self) -> Option<&Row> {
         self.get(Table::Devices, self.id)
     }
@@ -76,15 +77,15 @@ impl Group {
     /// The pins of one of its connectors.
     pub fn pins(&self, connector: Id) -> impl Iterator<Item = &Row> {
         let pins = self.rows(Table::Pins);
-        pins.filter(move |pin| pin.whole("connectorid") == Some(connector))
+        pins.filter(move |pin| pin.integer("connectorid") == Some(connector))
     }
 
-    /// The indexes that have to lead to it.
+    /// Returns the keys of the indexes that must list this group.
     pub(super) fn index_keys(&self) -> BTreeSet<Key> {
         let children = self.rows.keys().filter(|(table, _)| table.root() != *table);
         let sensors = self
             .rows(Table::Pins)
-            .filter_map(|pin| pin.whole("deviceid"));
+            .filter_map(|pin| pin.integer("deviceid"));
         children
             .map(|(table, id)| Key::Row(*table, *id))
             .chain(sensors.map(Key::Sensor))
@@ -93,25 +94,23 @@ impl Group {
     }
 }
 
-/// A certificate that is told again, with its key.
+/// A certificate and its key, stored so that they can be returned again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuedCertificate {
     /// In PEM.
     pub certificate: String,
-    /// Sealed with the key of the cluster.
+    /// Encrypted with the cluster key.
     pub sealed_key: String,
-    /// Who signed it, in DER.
+    /// The issuer's certificate in DER format.
     pub issuer: Vec<u8>,
 }
 
-/// A record is replaced, unless somebody else was quicker.
+/// A compare-and-swap of one record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Which.
     pub key: Key,
-    /// What has to be there.
+    /// The expected current value.
     pub before: Option<Record>,
-    /// What is there then.
     pub after: Option<Record>,
 }
 
@@ -121,11 +120,11 @@ pub struct Snapshot(pub BTreeMap<Key, Option<Record>>);
 
 /// A key that has to be read first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Missing(pub Key);
+pub struct MissingKey(pub Key);
 
 impl Snapshot {
     /// The group of a root row.
-    pub fn group(&self, table: Table, id: Id) -> Result<Option<&Group>, Missing> {
+    pub fn group(&self, table: Table, id: Id) -> Result<Option<&Group>, MissingKey> {
         Ok(match self.record(Key::Row(table, id))? {
             Some(Record::Group(group)) => Some(group),
             Some(Record::Index(_) | Record::Certificate(_)) | None => None,
@@ -133,7 +132,7 @@ impl Snapshot {
     }
 
     /// One row of any table.
-    pub fn row(&self, table: Table, id: Id) -> Result<Option<&Row>, Missing> {
+    pub fn row(&self, table: Table, id: Id) -> Result<Option<&Row>, MissingKey> {
         let groups = if table.root() == table {
             [id].into()
         } else {
@@ -149,7 +148,7 @@ impl Snapshot {
     }
 
     /// The device that has an address, with its wiring.
-    pub fn controller(&self, mac: Mac) -> Result<Option<&Group>, Missing> {
+    pub fn controller(&self, mac: Mac) -> Result<Option<&Group>, MissingKey> {
         for id in self.index(Key::Mac(mac))? {
             let group = self.group(Table::Devices, id)?;
             if group.and_then(Group::device).and_then(Row::mac) == Some(mac) {
@@ -160,19 +159,19 @@ impl Snapshot {
     }
 
     /// The template of a device, with its data points.
-    pub fn template(&self, device: &Row) -> Result<Option<&Group>, Missing> {
-        let id = device.whole("devicetemplateid");
+    pub fn template(&self, device: &Row) -> Result<Option<&Group>, MissingKey> {
+        let id = device.integer("devicetemplateid");
         id.map_or(Ok(None), |id| self.group(Table::DeviceTemplates, id))
     }
 
-    pub(super) fn index(&self, key: Key) -> Result<BTreeSet<Id>, Missing> {
+    pub(super) fn index(&self, key: Key) -> Result<BTreeSet<Id>, MissingKey> {
         Ok(match self.record(key)? {
             Some(Record::Index(ids)) => ids.clone(),
             Some(Record::Group(_) | Record::Certificate(_)) | None => BTreeSet::new(),
         })
     }
 
-    fn record(&self, key: Key) -> Result<Option<&Record>, Missing> {
-        self.0.get(&key).map(Option::as_ref).ok_or(Missing(key))
+    fn record(&self, key: Key) -> Result<Option<&Record>, MissingKey> {
+        self.0.get(&key).map(Option::as_ref).ok_or(MissingKey(key))
     }
 }

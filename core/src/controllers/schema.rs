@@ -1,4 +1,4 @@
-//! The six tables, their columns, and what a cell may hold.
+//! The schema of the six tables.
 
 use std::fmt;
 
@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::Mac;
-use crate::json::shown;
+use crate::json::truncate_for_display;
 
 /// The primary key of a row. Consumers keep it in an `INTEGER`.
 pub type Id = i32;
 
-/// In the order in which rows need each other. The order is part of the format on disk.
+/// Variants are in dependency order, which is part of the storage format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Table {
     /// Kinds of devices.
@@ -24,14 +24,14 @@ pub enum Table {
     Devices,
     /// `J1` to `J4` of a controller.
     Connectors,
-    /// The places of a connector.
+    /// The positions of a connector.
     Pins,
 }
 
 /// A column of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Column {
-    /// As the later generation of the tables has it.
+    /// The name in the newer generation of the schema.
     pub name: &'static str,
     pub(super) is_required: bool,
     kind: Kind,
@@ -39,19 +39,19 @@ pub struct Column {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// From, to.
-    Whole(i32, i32),
+    /// An integer in this inclusive range.
+    Integer(i32, i32),
     /// `1` or `J1`.
     Connector,
-    /// Of so many bytes at most.
+    /// Text of at most this many bytes.
     Text(usize),
-    /// Text whose blanks count, as in ` °C`.
+    /// Text in which spaces are significant, as in ` °C`.
     Affix,
     Flag,
     Mac,
 }
 
-const ID: Kind = Kind::Whole(0, i32::MAX);
+const ID: Kind = Kind::Integer(0, i32::MAX);
 const TEXT: Kind = Kind::Text(255);
 const AFFIX_BYTES_MAX: usize = 64;
 
@@ -87,12 +87,12 @@ const DEVICE_TEMPLATES: &[Column] = &[
 const DATAPOINTS: &[Column] = &[
     required("datapointid", ID),
     required("devicetemplateid", ID),
-    // The name of a metric, with room for an id behind it.
+    // The metric name. The limit leaves room for an ID suffix.
     required("label", Kind::Text(100)),
     optional("dataencoding", Kind::Text(64)),
-    optional("offset", Kind::Whole(0, 65_535)),
-    optional("length", Kind::Whole(1, 8)),
-    optional("decimals", Kind::Whole(0, 12)),
+    optional("offset", Kind::Integer(0, 65_535)),
+    optional("length", Kind::Integer(1, 8)),
+    optional("decimals", Kind::Integer(0, 12)),
     optional("prepend", Kind::Affix),
     optional("append", Kind::Affix),
     optional("realtimechart", Kind::Text(64)),
@@ -118,12 +118,11 @@ const CONNECTORS: &[Column] = &[
 const PINS: &[Column] = &[
     required("pinid", ID),
     required("connectorid", ID),
-    required("position", Kind::Whole(0, 255)),
+    required("position", Kind::Integer(0, 255)),
     optional("deviceid", ID),
 ];
 
 impl Table {
-    /// Every table.
     pub const ALL: [Self; 6] = [
         Self::DeviceTypes,
         Self::DeviceTemplates,
@@ -133,7 +132,7 @@ impl Table {
         Self::Pins,
     ];
 
-    /// As the later generation has it.
+    /// Returns the name in the newer generation of the schema.
     pub const fn name(self) -> &'static str {
         match self {
             Self::DeviceTypes => "devicetypes",
@@ -145,7 +144,7 @@ impl Table {
         }
     }
 
-    /// The table of a name of either generation, such as `devices` or `"VtDevice"."Device"`.
+    /// Parses a name from either schema generation, such as `devices` or `"VtDevice"."Device"`.
     pub fn parse(name: &str) -> Option<Self> {
         let name = normalized(name);
         let name = name.strip_suffix('s').unwrap_or(&name);
@@ -153,7 +152,7 @@ impl Table {
         Self::ALL.into_iter().find(is_it)
     }
 
-    /// Its columns, the primary key first.
+    /// Returns the columns, primary key first.
     pub const fn columns(self) -> &'static [Column] {
         match self {
             Self::DeviceTypes => DEVICE_TYPES,
@@ -165,12 +164,12 @@ impl Table {
         }
     }
 
-    /// The name of its primary key.
+    /// Returns the name of the primary key.
     pub fn key(self) -> &'static str {
         self.columns().first().map_or("id", |column| column.name)
     }
 
-    /// The table with whose rows its own are stored.
+    /// Returns the table whose groups store this table's rows.
     #[must_use]
     pub const fn root(self) -> Self {
         match self {
@@ -180,12 +179,12 @@ impl Table {
         }
     }
 
-    /// The column of a name of either generation.
+    /// Finds a column by its name in either schema generation.
     pub fn column(self, name: &str) -> Option<&'static Column> {
         self.columns().get(self.position(&normalized(name))?)
     }
 
-    /// Where the column of a [`normalized`] name stands.
+    /// Returns the column index for a [`normalized`] name.
     pub(super) fn position(self, name: &str) -> Option<usize> {
         let name = if name == "id" { self.key() } else { name };
         self.columns().iter().position(|column| column.name == name)
@@ -198,14 +197,15 @@ impl fmt::Display for Table {
     }
 }
 
-/// A name without what tells the generations and tools apart: case, quotes, underscores, and a schema or table before it.
+/// Removes the differences between schema generations and tools: case, quotes, underscores and
+/// qualifiers.
 pub(super) fn normalized(name: &str) -> String {
     let last = name.rsplit('.').next().unwrap_or_default();
     let kept = last.chars().filter(|c| c.is_alphanumeric());
     kept.map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// A value that is not null. The order is part of the format on disk.
+/// A non-null value. The variant order is part of the storage format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Cell {
     Whole(i32),
@@ -224,8 +224,8 @@ impl fmt::Display for Cell {
 }
 
 impl Column {
-    /// What a text means in this column.
-    pub(super) fn cell(self, said: &str) -> Result<Option<Cell>, String> {
+    /// Parses a value of this column.
+    pub(super) fn parse_cell(self, said: &str) -> Result<Option<Cell>, String> {
         let text = if self.kind == Kind::Affix {
             said
         } else {
@@ -235,10 +235,10 @@ impl Column {
             return Ok(None);
         }
         let cell = match self.kind {
-            Kind::Whole(min, max) => whole(text, min, max),
-            Kind::Connector => whole(text.strip_prefix(['J', 'j']).unwrap_or(text), 0, 255),
-            Kind::Text(max) => return bounded(text, max).map(Some),
-            Kind::Affix => return bounded(text, AFFIX_BYTES_MAX).map(Some),
+            Kind::Integer(min, max) => parse_integer(text, min, max),
+            Kind::Connector => parse_integer(text.strip_prefix(['J', 'j']).unwrap_or(text), 0, 255),
+            Kind::Text(max) => return parse_text(text, max).map(Some),
+            Kind::Affix => return parse_text(text, AFFIX_BYTES_MAX).map(Some),
             Kind::Flag => match text.to_ascii_lowercase().as_str() {
                 "true" | "t" | "yes" | "y" | "1" => Ok(Cell::Flag(true)),
                 "false" | "f" | "no" | "n" | "0" => Ok(Cell::Flag(false)),
@@ -248,12 +248,12 @@ impl Column {
                 .map(|mac| Cell::Text(mac.to_string()))
                 .ok_or_else(|| "a MAC address like 02:00:5e:10:00:a1".to_owned()),
         };
-        let wrong = |wanted| format!("`{}` is not {wanted}", shown(text));
+        let wrong = |wanted| format!("`{}` is not {wanted}", truncate_for_display(text));
         cell.map(Some).map_err(wrong)
     }
 }
 
-fn whole(text: &str, min: i32, max: i32) -> Result<Cell, String> {
+fn parse_integer(text: &str, min: i32, max: i32) -> Result<Cell, String> {
     // Data frames write 5.0 in a column that has gaps.
     let parts = text.split_once(['.', ',']);
     let parts = parts.filter(|(_, rest)| matches!(*rest, "0" | "00"));
@@ -263,7 +263,7 @@ fn whole(text: &str, min: i32, max: i32) -> Result<Cell, String> {
     number.map(Cell::Whole).ok_or_else(wanted)
 }
 
-fn bounded(text: &str, max: usize) -> Result<Cell, String> {
+fn parse_text(text: &str, max: usize) -> Result<Cell, String> {
     if text.len() > max || text.contains(char::is_control) {
         return Err(format!(
             "can have at most {max} bytes, and no line breaks or other control characters"
@@ -272,29 +272,25 @@ fn bounded(text: &str, max: usize) -> Result<Cell, String> {
     Ok(Cell::Text(text.to_owned()))
 }
 
-/// A row whose cells fit their columns.
+/// A validated row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// Whose it is.
     pub table: Table,
     pub(super) cells: Vec<Option<Cell>>,
 }
 
 impl Row {
-    /// Its primary key.
     pub fn id(&self) -> Id {
-        self.whole(self.table.key()).unwrap_or_default()
+        self.integer(self.table.key()).unwrap_or_default()
     }
 
-    /// The number in a column.
-    pub fn whole(&self, column: &str) -> Option<i32> {
+    pub fn integer(&self, column: &str) -> Option<i32> {
         match self.cell(column)? {
             Cell::Whole(number) => Some(*number),
             Cell::Text(_) | Cell::Flag(_) => None,
         }
     }
 
-    /// The text in a column.
     pub fn text(&self, column: &str) -> Option<&str> {
         match self.cell(column)? {
             Cell::Text(text) => Some(text),
@@ -302,13 +298,13 @@ impl Row {
         }
     }
 
-    /// The address of a device.
+    /// Returns the MAC address of a device row.
     pub fn mac(&self) -> Option<Mac> {
         Mac::parse(self.text("macaddress")?)
     }
 
-    /// As a JSON object, without nulls.
-    pub fn members(&self) -> Map<String, Value> {
+    /// Converts the row to a JSON object without nulls.
+    pub fn to_json_object(&self) -> Map<String, Value> {
         let cells = self.table.columns().iter().zip(&self.cells);
         let member = |(column, cell): (&Column, &Option<Cell>)| {
             let value = match cell.as_ref()? {

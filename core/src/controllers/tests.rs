@@ -15,7 +15,7 @@ use crate::{
 const TOPIC: &str = "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1";
 const FRAME: &str = "01 03 06 09 92 11 9E 02 A8 FC 3D";
 
-/// All records, as the shards have them together.
+/// The records of all shards.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Store(BTreeMap<Key, Record>);
 
@@ -34,13 +34,15 @@ impl Store {
 
     fn plan(&self, edit: Edit<'_>) -> Result<Plan, Vec<String>> {
         self.read(|snapshot| match plan(snapshot, edit) {
-            Planned::Missing(keys) => Err(keys.into_iter().collect()),
-            Planned::Invalid(faults) => Ok(Err(faults.iter().map(Fault::to_string).collect())),
-            Planned::Ready(plan) => Ok(Ok(*plan)),
+            PlanResult::Missing(keys) => Err(keys.into_iter().collect()),
+            PlanResult::Invalid(faults) => {
+                Ok(Err(faults.iter().map(ImportError::to_string).collect()))
+            },
+            PlanResult::Ready(plan) => Ok(Ok(*plan)),
         })
     }
 
-    /// Makes the first so many changes.
+    /// Applies only the first `changes` changes.
     fn apply(&mut self, edit: Edit<'_>, changes: usize) {
         let stages = self.plan(edit).unwrap().stages;
         for Change { key, before, after } in stages.into_iter().flatten().take(changes) {
@@ -109,7 +111,7 @@ fn import(tables: &Value) -> Import {
     import
 }
 
-fn hall() -> Value {
+fn sample_tables() -> Value {
     json!({
         "devices": [
             {"deviceid": 1, "devicetemplateid": 1, "macaddress": "02005e1000a1"},
@@ -188,7 +190,7 @@ fn frames_give_what_the_pipeline_computes() {
         ("0x01 0x02", "Uint16", 0, 2, 0, Some(258.0)),
         ("zz", "Uint8", 0, 1, 0, None),
     ] {
-        let mut tables = hall();
+        let mut tables = sample_tables();
         tables["datapoints"] = json!([{
             "datapointid": 7, "devicetemplateid": 2, "label": "v", "dataencoding": encoding,
             "offset": offset, "length": length, "decimals": decimals,
@@ -206,7 +208,7 @@ fn frames_give_what_the_pipeline_computes() {
 
 #[test]
 fn a_payload_gives_the_values_that_it_holds() {
-    let store = Store::default().with(&hall());
+    let store = Store::default().with(&sample_tables());
     assert_eq!(
         store.values(&json!({ "data": FRAME }).to_string()),
         [(1, 24.5), (4, 680.0)]
@@ -239,8 +241,8 @@ fn a_payload_gives_the_values_that_it_holds() {
 }
 
 #[test]
-fn what_the_metadata_lacks_is_named() {
-    let mut store = Store::default().with(&hall());
+fn missing_metadata_is_reported() {
+    let mut store = Store::default().with(&sample_tables());
     let why =
         |store: &Store, topic: &str| store.decode(topic, "1").decoded.error.unwrap().to_string();
     assert!(why(&store, &TOPIC.replace("a1", "ff")).contains("MAC address 02005e1000ff"));
@@ -291,7 +293,7 @@ fn plain_csv_of_excel_is_read_with_a_warning() {
 
 #[test]
 fn a_row_that_loses_values_is_warned_of() {
-    let store = Store::default().with(&hall());
+    let store = Store::default().with(&sample_tables());
     let names = file("body", "deviceid,devicename\n1,Hall\n9,New\n");
     let warnings = store.plan(Edit::Import(&names)).unwrap().warnings;
     assert_eq!(warnings.len(), 1, "{warnings:?}");
@@ -299,7 +301,7 @@ fn a_row_that_loses_values_is_warned_of() {
 }
 
 #[test]
-fn a_fault_names_table_row_and_column() {
+fn an_error_names_table_row_and_column() {
     for (text, told) in [
         (
             "pinid,connectorid,position\r\n1,1,1\r\n\r\n2,1,x\r\n",
@@ -334,8 +336,8 @@ fn a_fault_names_table_row_and_column() {
 }
 
 #[test]
-fn a_row_that_does_not_fit_the_others_is_named() {
-    let store = Store::default().with(&hall());
+fn a_conflicting_row_is_reported() {
+    let store = Store::default().with(&sample_tables());
     for (tables, told) in [
         (
             json!({"pins": [{"pinid": 2, "connectorid": 9, "position": 1}]}),
@@ -361,8 +363,8 @@ fn a_row_that_does_not_fit_the_others_is_named() {
 
 #[test]
 fn the_same_import_again_changes_nothing() {
-    let store = Store::default().with(&hall());
-    let again = store.plan(Edit::Import(&import(&hall()))).unwrap();
+    let store = Store::default().with(&sample_tables());
+    let again = store.plan(Edit::Import(&import(&sample_tables()))).unwrap();
     assert_eq!(again.stages.concat(), []);
     assert_eq!(again.counts[&Table::Devices].unchanged, 3);
     let types: Vec<_> = again
@@ -374,12 +376,12 @@ fn the_same_import_again_changes_nothing() {
 }
 
 #[test]
-fn an_import_that_broke_off_anywhere_is_finished_by_the_next() {
+fn an_interrupted_import_is_completed_by_a_retry() {
     let moved = json!({
         "devices": [{"deviceid": 1, "macaddress": "02005e1000a3"}, {"deviceid": 2, "macaddress": "02005e1000a1"}],
         "connectors": [{"connectorid": 1, "controllerid": 2, "connectornumber": "J1"}],
     });
-    let first = Store::default().with(&hall());
+    let first = Store::default().with(&sample_tables());
     let whole = first.clone().with(&moved);
     assert_eq!(whole.decode(TOPIC, "1").ids.unwrap().controller, 2);
     for changes in 0..12 {
@@ -392,15 +394,15 @@ fn an_import_that_broke_off_anywhere_is_finished_by_the_next() {
 }
 
 #[test]
-fn each_batch_can_be_checked_alone_and_all_make_the_whole() {
-    let (all, mut store) = (import(&hall()), Store::default());
+fn batches_validate_alone_and_add_up_to_the_import() {
+    let (all, mut store) = (import(&sample_tables()), Store::default());
     let batches: Vec<_> = all.batches(1).unwrap().collect();
     assert_eq!(batches.len(), 4);
     for batch in &batches {
         Store::default().plan(Edit::Import(&import(batch))).unwrap();
         store = store.with(batch);
     }
-    assert_eq!(store, Store::default().with(&hall()));
+    assert_eq!(store, Store::default().with(&sample_tables()));
 }
 
 proptest! {
@@ -420,12 +422,12 @@ proptest! {
 fn a_file_of_an_unknown_table_is_ignored_beside_a_known_one() {
     let icons = ("icons.csv", b"id,label\n1,drop\n".as_slice());
     let devices = ("devices.csv", b"deviceid,devicename\n1,Hall\n".as_slice());
-    let both = Import::of_files([icons, devices]);
+    let both = Import::from_files([icons, devices]);
     assert_eq!((both.len(), both.faults.len()), (1, 0));
     assert!(
         both.warnings
             .iter()
             .any(|warning| warning.starts_with("icons.csv"))
     );
-    assert_eq!(Import::of_files([icons]).faults.len(), 1);
+    assert_eq!(Import::from_files([icons]).faults.len(), 1);
 }

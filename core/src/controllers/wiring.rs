@@ -1,4 +1,4 @@
-//! What rows mean for the rest of the program: devices of the registry, and metrics.
+//! Maps rows to registry devices and metrics.
 
 use super::{Group, Id, Row, Table};
 use crate::{
@@ -8,10 +8,11 @@ use crate::{
 
 /// The `type` of controllers in the registry.
 pub const CONTROLLER_TYPE: &str = "f2";
-/// The `type` of what is at their pins.
+/// The `type` of sensors in the registry.
 pub const SENSOR_TYPE: &str = "f2-sensor";
 
-/// The words of `dataencoding` that the pipeline knows, with their bytes. It reads any other as unsigned.
+/// The `dataencoding` values that the pipeline supports, with their sizes in bytes. Others are read
+/// as unsigned.
 const ENCODINGS: [(&str, NumberType, usize); 4] = [
     ("Int8", NumberType::Signed, 1),
     ("Int16", NumberType::Signed, 2),
@@ -19,17 +20,18 @@ const ENCODINGS: [(&str, NumberType, usize); 4] = [
     ("Uint16", NumberType::Unsigned, 2),
 ];
 
-/// The name in the registry of the sensor with this `deviceid`. It stays when the sensor is renamed or moves to another pin.
+/// Returns the registry ID of the sensor with this `deviceid`. It is stable when the sensor is
+/// renamed or rewired.
 pub fn sensor_device(id: Id) -> DeviceId {
-    DeviceId::parse(&format!("f2-sensor-{id}")).expect("letters, digits and dashes are a name")
+    DeviceId::parse(&format!("f2-sensor-{id}"))
+        .expect("letters, digits and dashes are a valid device ID")
 }
 
 /// A value in the frames of a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datapoint<'a> {
-    /// The name of its metric: its label, and its id too if an earlier one has that label.
+    /// The label, with the ID appended if an earlier data point has the same label.
     pub metric: String,
-    /// What people said of it.
     pub row: &'a Row,
 }
 
@@ -50,16 +52,16 @@ impl Group {
 
 impl Datapoint<'_> {
     pub(super) fn field(&self) -> FrameField {
-        let size = |column| usize::try_from(self.row.whole(column)?).ok();
+        let size = |column| usize::try_from(self.row.integer(column)?).ok();
         let said = self.row.text("dataencoding").and_then(encoding);
         let (number, width) = said.unwrap_or((NumberType::Unsigned, 2));
         let length = size("length").unwrap_or(width);
-        let decimals = self.row.whole("decimals").unwrap_or_default();
+        let decimals = self.row.integer("decimals").unwrap_or_default();
         FrameField {
             name: self.metric.clone(),
             offset: size("offset").unwrap_or_default(),
             length,
-            // One byte has not the sign bit of an `Int16`.
+            // A single byte does not include the sign bit of an `Int16`.
             number: if length < width {
                 NumberType::Unsigned
             } else {

@@ -1,30 +1,33 @@
-//! Devices that say in words whether they are there, as a profile reads them.
+//! Explicit presence messages from devices, as decoded by a profile.
 //!
-//! This is the one exception to "an open connection alone says whether its client is there": who says goodbye and keeps the
-//! connection is offline until the next word or connection. Law: *a word through a connection that is over changes nothing*, so a
-//! will that comes late does not undo a reconnect.
+//! This is the only exception to the rule that an open connection determines presence. A connected
+//! device that announces it is offline stays offline until its next announcement or connection.
+//! Announcements from a closed connection are ignored, so a late will cannot undo a reconnect.
 
 use serde::{Deserialize, Serialize};
 
 use super::{
     Change, DisconnectReason, Evidence, Kind, Presence, Reason, Reply,
-    machine::{Scene, answer},
+    machine::{InputContext, reply_only},
 };
 use crate::ids::SessionEpoch;
 
-/// A word about the presence of a device. It travels between nodes.
+/// An explicit presence message. Part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
-    /// What it says.
     pub is_online: bool,
-    /// The device's own connection, unless somebody else passed it on.
+    /// The epoch of the device's connection, or `None` if another client relayed the message.
     pub through: Option<SessionEpoch>,
 }
 
-/// A device without a connection comes online by a heartbeat, which also says how long that holds.
-pub(super) fn heard(scene: Scene<'_>, said: Announcement) -> Change {
-    let Some(mut turn) = scene.turn().filter(|turn| turn.record.kind == Kind::Device) else {
-        return answer(Reply::NotFound);
+/// Applies an announcement. A device without a connection comes online only by a heartbeat, which
+/// carries a timeout.
+pub(super) fn on_announcement(scene: InputContext<'_>, said: Announcement) -> Change {
+    let Some(mut turn) = scene
+        .begin()
+        .filter(|turn| turn.record.kind == Kind::Device)
+    else {
+        return reply_only(Reply::NotFound);
     };
     let record = &turn.record;
     let is_connected = record.is_connected();
@@ -32,26 +35,26 @@ pub(super) fn heard(scene: Scene<'_>, said: Announcement) -> Change {
         .through
         .is_some_and(|epoch| epoch != record.epoch || !is_connected)
     {
-        return answer(Reply::Done);
+        return reply_only(Reply::Done);
     }
     match (record.presence, said.is_online) {
         (Presence::Offline, true) if is_connected => {
-            turn.presence(Presence::Online, Reason::HeardAgain, Evidence::Traffic);
+            turn.set_presence(Presence::Online, Reason::HeardAgain, Evidence::Traffic);
         },
         (Presence::Online, false) => {
             let reason = DisconnectReason::ClientInitiated;
             if !is_connected {
-                turn.leave(reason);
+                turn.publish_heartbeat_end(reason);
             }
-            turn.presence(
+            turn.set_presence(
                 Presence::Offline,
                 Reason::Disconnected(reason),
                 Evidence::Farewell,
             );
         },
-        _ => return answer(Reply::Done),
+        _ => return reply_only(Reply::Done),
     }
     turn.record.last_seen = Some(turn.now);
-    turn.keep();
+    turn.mark_durable();
     turn.finish(Some(Reply::Done))
 }

@@ -1,4 +1,5 @@
-//! What people say of a device: a few named facts, groups, tags, and free attributes; changed by JSON merge patch.
+//! The user-managed attributes of a device: named fields, groups, tags and free attributes. Updates
+//! are JSON merge patches.
 
 mod location;
 mod stored;
@@ -10,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-use super::{Derived, ENROLMENT};
+use super::{Derived, ENROLLMENT_ATTRIBUTE};
 use crate::{
     ids::{Name, NameError},
     json::{self, JsonError, JsonLimits},
@@ -18,17 +19,17 @@ use crate::{
 
 pub use location::Location;
 
-/// Most bytes of type, site and region.
+/// Maximum length of the type, site and region.
 pub const FACT_BYTES_MAX: usize = 128;
-/// Most groups that a device is in (AWS: the same).
+/// Maximum groups per device, as in AWS.
 pub const GROUPS_MAX: usize = 10;
-/// Most tags, and most free attributes (AWS: 50 each).
+/// Maximum number of tags, and of free attributes, as in AWS.
 pub const ENTRIES_MAX: usize = 50;
-/// Most bytes of a tag's or attribute's name.
+/// Maximum length of a tag or attribute name.
 pub const NAME_BYTES_MAX: usize = 128;
-/// Most bytes of a tag's value.
+/// Maximum length of a tag value.
 pub const TAG_BYTES_MAX: usize = 256;
-/// Most bytes of a free attribute's value.
+/// Maximum length of a free attribute's value.
 pub const ATTRIBUTE_BYTES_MAX: usize = 800;
 
 /// A patch has at most three levels: the record, its location, a position. Bytes and values leave room for a patch
@@ -42,117 +43,94 @@ const PATCH_LIMITS: JsonLimits = JsonLimits {
     repeated_keys: false,
 };
 
-/// What people say of a device.
+/// The user-managed attributes of a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "stored::Stored")]
 pub struct Attributes {
-    /// What it is: camera, controller, …
     pub device_type: Option<String>,
-    /// Where it is.
     pub site: Option<String>,
-    /// Where the site is.
     pub region: Option<String>,
-    /// The groups that somebody put it into. They need not be in the catalog.
+    /// Static groups. They need not exist in the catalog.
     pub groups: BTreeSet<Name>,
-    /// Short facts by which devices are chosen.
+    /// Short labels for selecting devices.
     pub tags: BTreeMap<String, String>,
-    /// Anything else; `attributes` in a patch.
+    /// Free-form attributes, called `attributes` in a patch.
     pub free: BTreeMap<String, String>,
-    /// Where in its site it is.
+    /// The location within the site.
     pub location: Location,
-    /// Somebody works on it, or has taken it out of service.
+    /// The device is under maintenance or out of service.
     pub maintenance: bool,
-    /// What follows from its shadows. No patch changes it; it stands here because it is stored among the tags.
+    /// Values derived from the shadows. Patches cannot change them. They live here because they are
+    /// stored among the tags.
     pub derived: Derived,
-    /// Revisions that AWS would not count in the version of a thing: those of groups, tags and what only Umbel knows.
+    /// The number of revisions that do not count toward the AWS thing version: changes to groups,
+    /// tags and Umbel-only fields.
     pub unversioned: u64,
 }
 
-/// Why attributes are not acceptable. Nothing was changed.
+/// An invalid attribute patch.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AttributesError {
-    /// The patch is not acceptable JSON.
     #[error("invalid JSON: {0}")]
     Json(#[from] JsonError),
     /// The patch, or a map in it, is not an object.
     #[error("{field} must be an object")]
-    NotAnObject {
-        /// Which part.
-        field: &'static str,
-    },
-    /// There is no such fact.
+    NotAnObject { field: &'static str },
     #[error("unknown field '{0}'")]
     Unknown(String),
-    /// A value is not text.
     #[error("{field} must contain strings")]
-    NotText {
-        /// Which part.
-        field: &'static str,
-    },
+    NotText { field: &'static str },
     /// A text is too long or holds control characters.
     #[error("{field} must be at most {max} bytes without control characters")]
-    Text {
-        /// Which part.
-        field: &'static str,
-        /// Most bytes allowed.
-        max: usize,
-    },
+    Text { field: &'static str, max: usize },
     /// A name is empty, too long or holds a character that names cannot hold.
     #[error(
         "{field}: '{name}' is not a valid name: use 1 to 128 of a-z, A-Z, 0-9 and _.,@/:#-; tags can also contain spaces, = + and letters of any script"
     )]
     Name {
-        /// Which part.
         field: &'static str,
-        /// The name, cut.
+        /// Truncated.
         name: String,
     },
-    /// A position cannot be read.
     #[error("location.gps: {0}")]
     Position(String),
-    /// The maintenance state is no boolean.
     #[error("maintenance must be true or false")]
     Maintenance,
-    /// Groups are not a list.
     #[error("groups must be a list of names, which replaces the current list")]
     NotAList,
-    /// A name that no group can have.
     #[error("groups: '{name}' is not a valid name: {why}")]
     Group {
-        /// The name, cut.
+        /// Truncated.
         name: String,
-        /// What names are like.
         why: NameError,
     },
-    /// Not every node would understand it.
+    /// A node's release does not support the field.
     #[error(
         "a node of the cluster runs release 0.1, which does not support groups, locations or maintenance of devices: upgrade it first; `umbel ctl nodes` shows which"
     )]
     GroupsTooEarly,
-    /// A site gives no device away.
+    /// An edge site cannot move a device to another site.
     #[error(
         "site: this cluster is the site `{0}`, so its devices belong to that site: move them in the cloud"
     )]
     OtherSite(String),
-    /// There would be too many entries.
     #[error("{field} can have at most {max} entries")]
-    TooMany {
-        /// Which part.
-        field: &'static str,
-        /// Most entries allowed.
-        max: usize,
-    },
+    TooMany { field: &'static str, max: usize },
 }
 
 impl Attributes {
-    /// The attributes of a thing of AWS: without the mark of enrolment, which scripts that replace all must not take away.
-    pub fn of_thing(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.free.iter().filter(|(name, _)| *name != ENROLMENT)
+    /// Returns the AWS thing attributes. Hides the enrollment marker, so that a script that
+    /// replaces all attributes does not remove it.
+    pub fn thing_attributes(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.free
+            .iter()
+            .filter(|(name, _)| *name != ENROLLMENT_ATTRIBUTE)
     }
 
     /// Whether both have the same type and attributes, which is all that AWS keeps in a thing.
     pub fn is_same_thing(&self, other: &Self) -> bool {
-        self.device_type == other.device_type && self.of_thing().eq(other.of_thing())
+        self.device_type == other.device_type
+            && self.thing_attributes().eq(other.thing_attributes())
     }
 
     /// The attributes after a JSON merge patch: null removes, maps are merged, everything else is replaced, groups as a whole.
@@ -166,9 +144,9 @@ impl Attributes {
         };
         for (key, value) in members {
             match key.as_str() {
-                "type" => next.device_type = fact("type", value)?,
-                "site" => next.site = fact("site", value)?,
-                "region" => next.region = fact("region", value)?,
+                "type" => next.device_type = optional_text("type", value)?,
+                "site" => next.site = optional_text("site", value)?,
+                "region" => next.region = optional_text("region", value)?,
                 "groups" => next.groups = groups(value)?,
                 "location" => next.location = next.location.patched(value)?,
                 "maintenance" if value.is_null() => next.maintenance = false,
@@ -179,20 +157,21 @@ impl Attributes {
                 "attributes" => {
                     merge("attributes", &mut next.free, value, ATTRIBUTE_BYTES_MAX)?;
                 },
-                _ => return Err(AttributesError::Unknown(cut(&key))),
+                _ => return Err(AttributesError::Unknown(truncate_name(&key))),
             }
         }
         Ok(next)
     }
 
-    /// Whether they differ in what release 0.1 does not know.
+    /// Returns whether a field changed that release 0.1 does not support.
     pub(super) fn needs_0_2(&self, before: &Self) -> bool {
         self.groups != before.groups
             || self.location != before.location
             || self.maintenance != before.maintenance
     }
 
-    /// Whether people have said nothing. The cluster of a site says by itself where a device is.
+    /// Returns whether no user has set an attribute. Ignores `site`, which an edge cluster sets
+    /// automatically.
     pub(super) fn is_blank(&self) -> bool {
         *self
             == Self {
@@ -203,7 +182,7 @@ impl Attributes {
     }
 }
 
-fn fact(field: &'static str, value: Value) -> Result<Option<String>, AttributesError> {
+fn optional_text(field: &'static str, value: Value) -> Result<Option<String>, AttributesError> {
     if value.is_null() {
         Ok(None)
     } else {
@@ -211,7 +190,7 @@ fn fact(field: &'static str, value: Value) -> Result<Option<String>, AttributesE
     }
 }
 
-/// The groups of a patch, which take the place of all.
+/// Parses a group list, which replaces the current one.
 fn groups(value: Value) -> Result<BTreeSet<Name>, AttributesError> {
     let names = match value {
         Value::Null => return Ok(BTreeSet::new()),
@@ -225,7 +204,7 @@ fn groups(value: Value) -> Result<BTreeSet<Name>, AttributesError> {
             return Err(AttributesError::NotText { field: "groups" });
         };
         Name::parse(&name).map_err(|why| AttributesError::Group {
-            name: cut(&name),
+            name: truncate_name(&name),
             why,
         })
     });
@@ -263,7 +242,7 @@ fn merge(
         if !is_name(&name, field == "tags") {
             return Err(AttributesError::Name {
                 field,
-                name: cut(&name),
+                name: truncate_name(&name),
             });
         }
         entries.insert(name, text(field, value, value_bytes_max)?);
@@ -294,7 +273,7 @@ fn is_name(name: &str, is_tag: bool) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(allowed)
 }
 
-/// A stranger's text, short enough to be shown.
-fn cut(text: &str) -> String {
+/// Truncates untrusted text for an error message.
+fn truncate_name(text: &str) -> String {
     text.chars().take(40).collect()
 }

@@ -1,11 +1,11 @@
-//! How a device is: the states and flags that every device has.
+//! The status flags that every device has.
 
 use super::{DeviceRecord, Evidence, Presence, Reason};
 
-/// How a device is. A fleet has few different ones.
+/// The presence and status flags of a device. A fleet has few distinct combinations.
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Condition {
+pub struct StatusFlags {
     pub(crate) presence: Presence,
     pub(crate) reason: Reason,
     pub(crate) is_connected: bool,
@@ -15,9 +15,9 @@ pub struct Condition {
     pub(crate) is_at_site: bool,
 }
 
-impl Condition {
-    /// Of this record. Whether the device comes and goes too often depends on the time, too.
-    pub fn of(record: &DeviceRecord, is_flapping: bool) -> Self {
+impl StatusFlags {
+    /// The caller supplies `is_flapping`, because it depends on the current time.
+    pub fn from_record(record: &DeviceRecord, is_flapping: bool) -> Self {
         Self {
             presence: record.presence,
             reason: record.reason,
@@ -25,11 +25,10 @@ impl Condition {
             is_listed: record.listed,
             is_flapping,
             is_in_maintenance: record.attributes.maintenance,
-            is_at_site: record.evidence == Evidence::Site && !record.is_here(),
+            is_at_site: record.evidence == Evidence::Site && !record.is_local(),
         }
     }
 
-    /// Whether the device is there.
     pub const fn presence(self) -> Presence {
         self.presence
     }
@@ -47,7 +46,7 @@ impl Condition {
         self.is_in_maintenance
     }
 
-    /// Whether the device came and went too often. That passes by itself; it only begins with a change.
+    /// Flapping starts only with a record change, but ends by the passage of time.
     pub const fn is_flapping(self) -> bool {
         self.is_flapping
     }

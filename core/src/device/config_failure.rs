@@ -1,11 +1,13 @@
-//! A device says that it cannot run a version: `reported.config_error` is `{"version": …, "reason": …}`.
+//! Configuration errors that a device reports in `reported.config_error`, as
+//! `{"version": …, "reason": …}`.
 
 use super::config_shadow::VERSION;
 use crate::shadow::{Node, Scalar, Shadow};
 
 const CONFIG_ERROR: &str = "config_error";
 
-/// Why a device cannot run what it was told. What it said before it was told is of an earlier try.
+/// Returns the reason why the device cannot run the desired version. An error older than the
+/// desired version belongs to an earlier attempt.
 pub(crate) fn reason(shadow: &Shadow) -> Option<&str> {
     let Node::Object(error) = shadow
         .document()?
@@ -16,22 +18,23 @@ pub(crate) fn reason(shadow: &Shadow) -> Option<&str> {
     else {
         return None;
     };
-    let ((told, told_at), (failed, failed_at)) = (told(shadow)?, text(error.get(VERSION))?);
+    let ((told, told_at), (failed, failed_at)) =
+        (desired_version(shadow)?, text(error.get(VERSION))?);
     let reason = text(error.get("reason")).map_or("the device gave no reason", |(text, _)| text);
     (told == failed && failed_at >= told_at).then_some(reason)
 }
 
-/// Whether the delta of an update would ask for what the device has given up. It would report its error again, which makes the
-/// next delta, without end.
-pub(crate) fn is_given_up(before: &Shadow, after: &Shadow) -> bool {
-    reason(after).is_some() && told(before) == told(after)
+/// Returns whether an update's delta would request a version that has already failed. The device
+/// would report the error again and cause an endless loop of deltas.
+pub(crate) fn repeats_failed_version(before: &Shadow, after: &Shadow) -> bool {
+    reason(after).is_some() && desired_version(before) == desired_version(after)
 }
 
-fn told(shadow: &Shadow) -> Option<(&str, u64)> {
+fn desired_version(shadow: &Shadow) -> Option<(&str, u64)> {
     text(shadow.document()?.desired.as_ref()?.tree().get(VERSION))
 }
 
-/// A text, and the second in which it was written.
+/// Returns a string value and its write time in seconds.
 fn text(node: Option<&Node>) -> Option<(&str, u64)> {
     match node {
         Some(Node::Leaf(Scalar::Text(text), at)) => Some((text, *at)),

@@ -7,33 +7,31 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::config_version::{Label, Version};
 use crate::{
     ids::ShadowName,
-    json::{self, Json, JsonError, Members},
+    json::{self, Json, JsonError, JsonObject},
     shadow::{self, Node, Scalar, Shadow},
     time::Timestamp,
     topic::ShadowKind,
 };
 
-/// The member of both sections that says which version it is.
+/// The version field in both `desired` and `reported`.
 pub const VERSION: &str = "version";
-/// Versions whose content a record remembers. The one that the device runs is told apart even beyond.
+/// Maximum content hashes in a device record. The running version is disambiguated even beyond this
+/// limit.
 const ISSUED_MAX: usize = 8;
 
-/// What stands in the shadow that carries a device's configuration.
+/// The content of a device's configuration shadow.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Held {
-    /// What the device should have.
-    pub desired: Members,
-    /// What it says it has.
-    pub reported: Members,
-    /// Of the shadow; `None` if there is none.
+pub struct ConfigShadow {
+    pub desired: JsonObject,
+    pub reported: JsonObject,
+    /// The shadow's version, or `None` if the shadow does not exist.
     pub version: Option<u64>,
-    /// When the device was told something else last.
+    /// The time at which the desired version was last written.
     pub told_at: Option<Timestamp>,
 }
 
-impl Held {
-    /// What a shadow says.
-    pub fn of(shadow: &Shadow) -> Self {
+impl ConfigShadow {
+    pub fn from_shadow(shadow: &Shadow) -> Self {
         let Some(document) = shadow.document() else {
             return Self::default();
         };
@@ -46,7 +44,7 @@ impl Held {
                 Node::Leaf(_, at) => *at,
                 Node::Array(_) | Node::Object(_) => return None,
             };
-            Some(of_seconds(stamp))
+            Some(timestamp_from_seconds(stamp))
         });
         Self {
             desired: section(&document.desired),
@@ -56,62 +54,62 @@ impl Held {
         }
     }
 
-    /// What the accepted answer to a GET of the shadow says.
-    pub fn read(answer: &str) -> Result<Self, JsonError> {
+    /// Parses the accepted response to a shadow GET.
+    pub fn from_response(answer: &str) -> Result<Self, JsonError> {
         let answer = json::members(answer)?;
         let within = |part: &str, section: &str| {
-            let part = answer.get(part).and_then(Json::members)?;
-            part.get(section)?.members().cloned()
+            let part = answer.get(part).and_then(Json::as_object)?;
+            part.get(section)?.as_object().cloned()
         };
-        let number = |members: &Members, name: &str| match members.get(name) {
+        let number = |members: &JsonObject, name: &str| match members.get(name) {
             Some(Json::Number(number)) => number.as_u64(),
             _ => None,
         };
         let stamps = within("metadata", "desired").unwrap_or_default();
-        let stamp = stamps.get(VERSION).and_then(Json::members);
+        let stamp = stamps.get(VERSION).and_then(Json::as_object);
         Ok(Self {
             desired: within("state", "desired").unwrap_or_default(),
             reported: within("state", "reported").unwrap_or_default(),
             version: number(&answer, "version"),
             told_at: stamp
                 .and_then(|stamp| number(stamp, "timestamp"))
-                .map(of_seconds),
+                .map(timestamp_from_seconds),
         })
     }
 
-    /// What the device is told that it should have, if this shadow is ours.
+    /// Returns the desired label, if Umbel manages this shadow.
     pub fn label(&self) -> Option<Label> {
         label(&self.desired)
     }
 
-    /// What the device says that it has.
-    pub fn running(&self) -> Option<Label> {
+    /// Returns the label that the device reports.
+    pub fn reported_label(&self) -> Option<Label> {
         label(&self.reported)
     }
 
-    /// What the device should have, without its version.
-    pub fn body(&self) -> Members {
+    /// Returns the desired configuration without its version field.
+    pub fn body(&self) -> JsonObject {
         let mut body = self.desired.clone();
         body.remove(VERSION);
         body
     }
 }
 
-/// What was stored was once accepted.
-fn members(text: &str) -> Members {
+/// Parses stored JSON, which was validated when it was written.
+fn members(text: &str) -> JsonObject {
     json::members(text).unwrap_or_default()
 }
 
-fn of_seconds(seconds: u64) -> Timestamp {
+fn timestamp_from_seconds(seconds: u64) -> Timestamp {
     Timestamp::from_millis(seconds.saturating_mul(1000))
 }
 
-pub(crate) fn label(section: &Members) -> Option<Label> {
-    section.get(VERSION)?.text()?.parse().ok()
+pub(crate) fn label(section: &JsonObject) -> Option<Label> {
+    section.get(VERSION)?.as_str()?.parse().ok()
 }
 
-/// The version that a device says it has, in the shadow that carries its configuration.
-pub fn running(shadow: &Shadow) -> Option<Version> {
+/// Returns the version that a device reports in its configuration shadow.
+pub fn reported_version(shadow: &Shadow) -> Option<Version> {
     Some(label_in(shadow.document()?.reported.as_ref()?)?.version)
 }
 
@@ -123,13 +121,13 @@ fn label_in(section: &shadow::Section) -> Option<Label> {
 }
 
 /// An update that changes nothing, so that the shadow publishes its delta again, in order with all other updates.
-pub const REMINDER: &str = r#"{"state":{"desired":{}}}"#;
+pub const REPUBLISH_DELTA: &str = r#"{"state":{"desired":{}}}"#;
 
-/// What each version meant when a device was first told of it: the mark of that content.
-pub type Issued = BTreeMap<Version, u32>;
+/// The content hash that each version had when it was first sent to a device.
+pub type IssuedHashes = BTreeMap<Version, u32>;
 
-/// What was issued to a device, if its shadow adds something to it.
-pub fn issued(before: &Issued, shadow: &Shadow) -> Option<Issued> {
+/// Returns the updated hashes if the shadow has a version that is not recorded yet.
+pub fn record_issued(before: &IssuedHashes, shadow: &Shadow) -> Option<IssuedHashes> {
     let told = label_in(shadow.document()?.desired.as_ref()?)?;
     if told.mark.is_some() || before.contains_key(&told.version) {
         return None;
@@ -138,29 +136,32 @@ pub fn issued(before: &Issued, shadow: &Shadow) -> Option<Issued> {
     if issued.len() >= ISSUED_MAX {
         issued.pop_first();
     }
-    issued.insert(told.version, mark(&Held::of(shadow).body()));
+    issued.insert(
+        told.version,
+        content_hash(&ConfigShadow::from_shadow(shadow).body()),
+    );
     Some(issued)
 }
 
-pub(crate) fn mark(body: &Members) -> u32 {
+pub(crate) fn content_hash(body: &JsonObject) -> u32 {
     let mut text = String::new();
     json::write_value(&mut text, &Json::Object(body.clone()));
     let [a, b, c, d, ..] = xxh3_64(text.as_bytes()).to_be_bytes();
     u32::from_be_bytes([a, b, c, d])
 }
 
-/// How configurations reach devices.
+/// Settings for delivering configurations to devices.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Terms {
-    /// The named shadow that carries them; `None` if they are not to reach any.
+pub struct ConfigDelivery {
+    /// The named shadow that carries configurations. `None` disables delivery.
     pub shadow: Option<ShadowName>,
-    /// Most bytes of what a device should have: what it reports needs as many.
+    /// Maximum size of an effective configuration. The reported state needs the same space again.
     pub bytes_max: usize,
-    /// Most nested objects and arrays in it.
+    /// Maximum nesting of objects and arrays.
     pub depth_max: usize,
 }
 
-impl Default for Terms {
+impl Default for ConfigDelivery {
     /// The shadow `config`, and half of a document of 8 KiB.
     fn default() -> Self {
         Self {
@@ -171,9 +172,8 @@ impl Default for Terms {
     }
 }
 
-impl Terms {
-    /// Whether a shadow is the one that carries configurations.
-    pub fn is_carrier(&self, shadow: &ShadowKind) -> bool {
+impl ConfigDelivery {
+    pub fn is_config_shadow(&self, shadow: &ShadowKind) -> bool {
         match shadow {
             ShadowKind::Classic => false,
             ShadowKind::Named(name) => self.shadow.as_ref() == Some(name),

@@ -1,4 +1,4 @@
-//! Versions of configurations, and what devices are told of them.
+//! Configuration versions, and the labels that devices see.
 
 use std::{fmt, str::FromStr};
 
@@ -6,8 +6,8 @@ use thiserror::Error;
 
 /// The largest number in a version.
 const PART_MAX: u32 = 999_999;
-/// How far apart two major versions are as one number.
-const MAJOR: u64 = 1_000_000;
+/// The factor of the major version in the numeric form.
+const MAJOR_FACTOR: u64 = 1_000_000;
 
 /// `v{major}.{minor}`. Versions compare as numbers: `v2.10` is after `v2.9`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -16,50 +16,53 @@ pub struct Version {
     minor: u32,
 }
 
-/// Why a text is no version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("a version must be like `v2.3`: two numbers up to {PART_MAX}, not both 0")]
-pub struct NoVersion;
+pub struct ParseVersionError;
 
 impl Version {
     /// Both numbers as one, for records and queries: `v2.3` is 2000003.
     pub fn number(self) -> u64 {
-        u64::from(self.major) * MAJOR + u64::from(self.minor)
+        u64::from(self.major) * MAJOR_FACTOR + u64::from(self.minor)
     }
 
-    /// The same, to be compared with what queries ask for.
+    /// Returns the numeric form for comparison in queries.
     pub(crate) fn as_f64(self) -> f64 {
         f64::from(self.major) * 1e6 + f64::from(self.minor)
     }
 
-    /// The version of a number; there is none for 0.
+    /// Converts from the numeric form. Returns `None` for 0.
     pub fn from_number(number: u64) -> Option<Self> {
-        let major = u32::try_from(number / MAJOR).ok()?;
-        let minor = u32::try_from(number % MAJOR).ok()?;
+        let major = u32::try_from(number / MAJOR_FACTOR).ok()?;
+        let minor = u32::try_from(number % MAJOR_FACTOR).ok()?;
         (number > 0 && major <= PART_MAX).then_some(Self { major, minor })
     }
 }
 
 impl FromStr for Version {
-    type Err = NoVersion;
+    type Err = ParseVersionError;
 
-    fn from_str(text: &str) -> Result<Self, NoVersion> {
+    fn from_str(text: &str) -> Result<Self, ParseVersionError> {
         let numbers = text.strip_prefix('v').and_then(|text| text.split_once('.'));
-        let (major, minor) = numbers.ok_or(NoVersion)?;
+        let (major, minor) = numbers.ok_or(ParseVersionError)?;
         let version = Self {
             major: part(major)?,
             minor: part(minor)?,
         };
-        (version.number() > 0).then_some(version).ok_or(NoVersion)
+        (version.number() > 0)
+            .then_some(version)
+            .ok_or(ParseVersionError)
     }
 }
 
-/// Each number is written in one way, so that a version is one text.
-fn part(text: &str) -> Result<u32, NoVersion> {
+/// Accepts only canonical digits, so that each version has one spelling.
+fn part(text: &str) -> Result<u32, ParseVersionError> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
     let is_short = text == "0" || !text.starts_with('0');
     let number = text.parse().ok().filter(|_| is_plain && is_short);
-    number.filter(|number| *number <= PART_MAX).ok_or(NoVersion)
+    number
+        .filter(|number| *number <= PART_MAX)
+        .ok_or(ParseVersionError)
 }
 
 impl fmt::Display for Version {
@@ -68,20 +71,19 @@ impl fmt::Display for Version {
     }
 }
 
-/// What a device is told that it should have: a version, and a mark where the device may know something else by the same
-/// version: `v2.3+5f1c2a01`. It says so itself once it has that.
+/// The version string sent to a device, which reports it back once applied. It includes a content
+/// hash if the version alone is ambiguous: `v2.3+5f1c2a01`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Label {
-    /// The version.
     pub version: Version,
-    /// Tells one content from another.
+    /// The content hash.
     pub mark: Option<u32>,
 }
 
 impl FromStr for Label {
-    type Err = NoVersion;
+    type Err = ParseVersionError;
 
-    fn from_str(text: &str) -> Result<Self, NoVersion> {
+    fn from_str(text: &str) -> Result<Self, ParseVersionError> {
         let Some((version, mark)) = text.split_once('+') else {
             let version = text.parse()?;
             return Ok(Self {
@@ -94,7 +96,7 @@ impl FromStr for Label {
         let mark = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
         Ok(Self {
             version: version.parse()?,
-            mark: Some(mark.ok_or(NoVersion)?),
+            mark: Some(mark.ok_or(ParseVersionError)?),
         })
     }
 }
@@ -148,13 +150,13 @@ mod tests {
             "v2.1000000",
             "V2.3",
         ] {
-            assert_eq!(text.parse::<Version>(), Err(NoVersion), "{text}");
+            assert_eq!(text.parse::<Version>(), Err(ParseVersionError), "{text}");
         }
         for text in ["v2.3", "v2.3+005f1c2a"] {
             assert_eq!(text.parse::<Label>().expect(text).to_string(), text);
         }
         for text in ["v2.3+", "v2.3+5F1C2A01", "v2.3+5f1c2a0", "+5f1c2a01"] {
-            assert_eq!(text.parse::<Label>(), Err(NoVersion), "{text}");
+            assert_eq!(text.parse::<Label>(), Err(ParseVersionError), "{text}");
         }
     }
 }

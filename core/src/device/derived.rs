@@ -1,11 +1,11 @@
-//! What a record repeats of its device's shadows, so that queries can ask for it without reading one. It is written with the
-//! same commit as the shadow, and only when it changes.
+//! Shadow values copied into the device record, so that queries need not read shadows. They are
+//! written in the same commit as the shadow, and only when they change.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     DeviceRecord, Kind, Rules,
-    config_shadow::{self, Issued},
+    config_shadow::{self, IssuedHashes},
     config_version::Version,
 };
 use crate::{
@@ -14,10 +14,10 @@ use crate::{
     topic::ShadowKind,
 };
 
-/// The shadow in which a device reports what it is.
+/// The shadow in which a device describes itself.
 pub const REGISTRATION: &str = "registration";
-/// Fields of queries, and where in that shadow they stand.
-const REGISTERED: [(&str, &str); 7] = [
+/// Query fields and their paths in the registration shadow.
+const REGISTRATION_FIELDS: [(&str, &str); 7] = [
     ("firmware", "firmware_version"),
     ("zone", "location.zone"),
     ("floor", "location.floor"),
@@ -26,18 +26,18 @@ const REGISTERED: [(&str, &str); 7] = [
     ("network", "network"),
     ("capability", "capabilities"),
 ];
-/// Values of one shadow that are repeated: a device must not make its record and the index large.
+/// Maximum values copied from one shadow, so that a device cannot bloat its record and the index.
 const VALUES_MAX: usize = 64;
 /// Longer names and values are left out.
 const BYTES_MAX: usize = 256;
 
-/// What follows from the shadows of a device.
+/// Values derived from a device's shadows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Derived {
     /// Values by the name of their field in queries.
     pub fields: BTreeMap<String, Vec<String>>,
-    /// What the versions of its configurations meant.
-    pub issued: Issued,
+    /// The content hashes of the configuration versions sent to the device.
+    pub issued: IssuedHashes,
 }
 
 impl Derived {
@@ -47,15 +47,15 @@ impl Derived {
     }
 }
 
-/// The fields of shadows that queries may ask for, each with all that lies below it.
+/// The indexed shadow fields. Each includes its nested fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShadowFields(Arc<[String]>);
 
 impl ShadowFields {
-    /// Most that may be named.
+    /// Maximum number of indexed fields.
     const MAX: usize = 32;
 
-    /// From their names in queries.
+    /// Parses the field names as they appear in queries.
     pub fn parse(names: &[String]) -> Result<Self, String> {
         if names.len() > Self::MAX {
             return Err(format!(
@@ -77,12 +77,11 @@ impl ShadowFields {
         Ok(Self(names.into()))
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Refuses a field of shadows that is not among them.
+    /// Rejects a shadow field that is not indexed.
     pub fn check(&self, field: &str) -> Result<(), String> {
         let mut rests = self
             .0
@@ -98,25 +97,25 @@ impl ShadowFields {
         ))
     }
 
-    /// Whether a record repeats fields of this shadow.
-    pub fn reads(&self, kind: &ShadowKind) -> bool {
-        kind.name() == Some(REGISTRATION) || self.0.iter().any(|name| is_of(name, kind))
+    /// Returns whether any field of this shadow is indexed.
+    pub fn indexes_shadow(&self, kind: &ShadowKind) -> bool {
+        kind.name() == Some(REGISTRATION) || self.0.iter().any(|name| belongs_to_shadow(name, kind))
     }
 
-    /// The values that a record is to have of a shadow.
+    /// Extracts the indexed values from a shadow.
     fn values(&self, kind: &ShadowKind, shadow: &Shadow) -> BTreeMap<String, Vec<String>> {
-        let mut found = Found::default();
+        let mut found = ValueCollector::default();
         let Some(document) = shadow.document() else {
             return found.values;
         };
         let [desired, reported] =
             [&document.desired, &document.reported].map(|one| one.as_ref().map(Section::tree));
         if kind.name() == Some(REGISTRATION) {
-            for (field, path) in REGISTERED {
+            for (field, path) in REGISTRATION_FIELDS {
                 found.add_at(field, reported, path);
             }
         }
-        for field in self.0.iter().filter(|name| is_of(name, kind)) {
+        for field in self.0.iter().filter(|name| belongs_to_shadow(name, kind)) {
             let (_, path) = split(field).unwrap_or_default();
             match path.split_once('.').unwrap_or((path, "")) {
                 ("desired", path) => found.add_at(field, desired, path),
@@ -129,7 +128,7 @@ impl ShadowFields {
     }
 }
 
-/// The name of the shadow that a field is about, unless it is the classic one, and the path in it.
+/// Splits a field into the shadow name (`None` for the classic shadow) and the path.
 fn split(field: &str) -> Option<(Option<&str>, &str)> {
     let path = field.strip_prefix("shadow.")?;
     match path.strip_prefix("name.") {
@@ -138,24 +137,24 @@ fn split(field: &str) -> Option<(Option<&str>, &str)> {
     }
 }
 
-fn is_of(field: &str, kind: &ShadowKind) -> bool {
+fn belongs_to_shadow(field: &str, kind: &ShadowKind) -> bool {
     split(field).map_or(Some(REGISTRATION), |(name, _)| name) == kind.name()
 }
 
 #[derive(Default)]
-struct Found {
+struct ValueCollector {
     values: BTreeMap<String, Vec<String>>,
     count: usize,
 }
 
-impl Found {
+impl ValueCollector {
     fn add_at(&mut self, field: &str, section: Option<&Object>, path: &str) {
         if let Some(section) = section {
             self.add(field, &Node::Object(section.clone()), path);
         }
     }
 
-    /// Adds what lies at and below a path. An array has the values of all its items.
+    /// Adds the values at and below a path. An array contributes the values of all its items.
     fn add(&mut self, field: &str, node: &Node, path: &str) {
         match node {
             Node::Array(items) => items.iter().for_each(|item| self.add(field, item, path)),
@@ -176,7 +175,7 @@ impl Found {
             Node::Leaf(Scalar::Number(number), _) => {
                 let mut text = String::new();
                 json::write_number(&mut text, number);
-                // 21.0 is asked for as 21.
+                // Queries write 21.0 as 21.
                 self.add_text(field, text.trim_end_matches(".0").to_owned());
             },
         }
@@ -195,19 +194,25 @@ impl Found {
 }
 
 impl DeviceRecord {
-    /// The record that agrees with a shadow of its device, unless this one does.
-    pub fn following(&self, kind: &ShadowKind, shadow: &Shadow, rules: &Rules) -> Option<Self> {
+    /// Returns the record with its derived values updated from a shadow, or `None` if they are
+    /// current.
+    pub fn updated_from_shadow(
+        &self,
+        kind: &ShadowKind,
+        shadow: &Shadow,
+        rules: &Rules,
+    ) -> Option<Self> {
         if self.kind != Kind::Device {
             return None;
         }
         let (now, mut next) = (&self.attributes.derived, None);
-        if rules.configuration.is_carrier(kind) {
-            let version = config_shadow::running(shadow).map_or(0, Version::number);
+        if rules.configuration.is_config_shadow(kind) {
+            let version = config_shadow::reported_version(shadow).map_or(0, Version::number);
             if version != self.config_version {
                 next.get_or_insert_with(|| self.clone()).config_version = version;
             }
             if let Some(issued) =
-                config_shadow::issued(&now.issued, shadow).filter(|_| rules.groups)
+                config_shadow::record_issued(&now.issued, shadow).filter(|_| rules.groups)
             {
                 next.get_or_insert_with(|| self.clone())
                     .attributes
@@ -220,7 +225,7 @@ impl DeviceRecord {
             && now
                 .fields
                 .iter()
-                .filter(|(name, _)| is_of(name, kind))
+                .filter(|(name, _)| belongs_to_shadow(name, kind))
                 .ne(&values)
         {
             let fields = &mut next
@@ -228,7 +233,7 @@ impl DeviceRecord {
                 .attributes
                 .derived
                 .fields;
-            fields.retain(|name, _| !is_of(name, kind));
+            fields.retain(|name, _| !belongs_to_shadow(name, kind));
             fields.extend(values);
         }
         next

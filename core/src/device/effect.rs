@@ -1,4 +1,4 @@
-//! Everything a device can ask its shell to do, in the order in which it must happen.
+//! The outputs of the device state machine, which the caller executes in order.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,79 +12,69 @@ use crate::{
     topic::ShadowKind,
 };
 
-/// The decision about one input.
+/// The result of one input.
 #[derive(Clone, Debug, Default)]
 pub struct Change {
-    /// The record to adopt, once the effects' `Persist` is committed; at once if there is none.
+    /// The record to adopt after the `Persist` effect is committed, or immediately if there is
+    /// none.
     pub record: RecordChange,
-    /// The shadow to adopt, likewise.
+    /// The shadow to adopt at the same time.
     pub shadow: Option<(ShadowKind, Shadow)>,
-    /// What to do, one after the other. If a `Persist` fails nothing after it happens and nothing is adopted.
+    /// Executed in order. If a `Persist` fails, later effects are skipped and nothing is adopted.
     pub effects: Vec<Effect>,
 }
 
-/// What becomes of a record.
+/// The change to the in-memory record.
 #[derive(Clone, Debug, Default)]
 pub enum RecordChange {
-    /// It stays as it is.
     #[default]
     Keep,
-    /// This is the record now.
     Put(Arc<DeviceRecord>),
-    /// There is no record any more.
     Remove,
 }
 
-/// Something to do.
+/// An action for the caller to execute.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Make these writes durable, all or none.
+    /// Persist these writes atomically.
     Persist(Vec<RecordWrite>),
-    /// Answer whoever gave the input.
+    /// Reply to the sender of the input.
     Reply(Reply),
     /// Publish a message of the cluster.
     Publish(Message),
-    /// Publish a will, then tell the machine with `Input::WillPublished` before any other input.
+    /// Publish a will, then pass `Input::WillPublished` to the machine before any other input.
     PublishWill {
-        /// Whose will.
         epoch: SessionEpoch,
-        /// What to publish.
         message: Message,
     },
-    /// The session is over: forget its subscriptions and queues in memory. If it had rows in storage, the `Persist`
-    /// before has removed them.
+    /// Drop the session's in-memory subscriptions and queues. The preceding `Persist` has removed
+    /// any stored rows.
     EndSession {
         /// The session's last connection.
         epoch: SessionEpoch,
     },
-    /// End the connection of this epoch, if it is still there.
+    /// Close the connection of this epoch, if it is still open.
     Evict {
-        /// Which connection; older ones go with it.
+        /// Connections of older epochs are closed too.
         epoch: SessionEpoch,
-        /// The node that holds it.
         gateway: NodeId,
-        /// What the client is told.
+        /// The reason sent to the client.
         reason: EvictReason,
     },
-    /// Give the timer back as an input after this time.
-    Schedule {
-        /// How long to wait.
-        after: Duration,
-        /// What to give back.
-        what: Timer,
-    },
+    /// Pass the timer back as an input after a delay.
+    Schedule { after: Duration, what: Timer },
 }
 
-/// Why a connection is ended.
+/// The reason for closing a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EvictReason {
     /// A newer connection took over.
     TakenOver,
-    /// An operator wants it.
+    /// An operator requested it.
     Administrative,
 }
 
-/// A change to what is stored of a client. Absolute: done twice is done once.
+/// An idempotent write to a client's stored state.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RecordWrite {
     /// Store the record.
@@ -93,55 +83,44 @@ pub enum RecordWrite {
     RemoveRecord,
     /// Store a shadow.
     Shadow {
-        /// Which.
         kind: ShadowKind,
-        /// What.
         stored: StoredShadow,
     },
-    /// Remove a shadow's row: its tombstone is forgotten.
-    RemoveShadow {
-        /// Which.
-        kind: ShadowKind,
-    },
+    /// Remove a shadow's row, including its tombstone.
+    RemoveShadow { kind: ShadowKind },
     /// Remove the session's subscriptions, queued messages and received packet ids.
     DropSessionRows,
 }
 
-/// The answer to an input.
+/// The response to an input.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// The session is open.
     Opened(Opened),
-    /// The device is not on the list, and only listed ones may connect; or the name is a device's, or in use by
-    /// another user, and the client is an app.
+    /// The device is unregistered and only registered devices may connect. For an app: the ID
+    /// belongs to a device or to another user.
     NotListed,
-    /// It was done, or there was nothing to do.
+    /// Success, including a no-op.
     Done,
-    /// What came of a shadow request.
     Shadow(shadow::Reply),
-    /// The record as it is now.
     Record(Arc<DeviceRecord>),
-    /// There is such a device already.
     Exists,
-    /// There is no such device.
     NotFound,
-    /// The record is not the one the caller has seen.
+    /// The record's revision differs from the expected one.
     PreconditionFailed {
-        /// The revision it has.
+        /// The current revision.
         revision: u64,
     },
-    /// The attributes are not acceptable.
     Invalid(AttributesError),
-    /// A newer connection of the client took over the one that asks. Nothing was done.
+    /// A newer connection took over from the requesting one. The input had no effect.
     Superseded,
 }
 
-/// A session is open.
+/// The result of opening a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opened {
-    /// Of this connection.
+    /// The epoch of the new connection.
     pub epoch: SessionEpoch,
-    /// Whether an older session goes on.
+    /// An existing session was resumed.
     pub session_present: bool,
     /// The open connection that was taken over.
     pub taken_over: Option<SessionEpoch>,

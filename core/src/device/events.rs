@@ -1,7 +1,7 @@
-//! AWS lifecycle events: what watchers are told of clients.
+//! AWS lifecycle events.
 //!
-//! A client whose id holds `#` or `+` gets none. Delivery is at least once, without order; consumers that care
-//! compare `versionNumber`.
+//! Clients with `#` or `+` in their ID have no events. Delivery is at least once and unordered.
+//! Consumers can order events by `versionNumber`.
 
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -17,22 +17,19 @@ use crate::{
     topic::aws::LifecycleEvent,
 };
 
-/// Whom an event is about.
+/// The client that an event describes.
 #[derive(Clone, Copy, Debug)]
 pub struct Subject<'a> {
-    /// The client.
     pub client: &'a ClientId,
-    /// Whether it speaks for the device of the same name.
     pub kind: Kind,
-    /// The connection; for a client that was refused, whatever tells its attempts apart.
+    /// The connection's epoch. For a rejected client, any value that distinguishes its attempts.
     pub epoch: SessionEpoch,
-    /// Who it proved to be.
+    /// The authenticated identity.
     pub principal: &'a str,
 }
 
 impl<'a> Subject<'a> {
-    /// The client of a session.
-    pub(super) fn of(client: &'a ClientId, session: &'a Session) -> Self {
+    pub(super) fn from_session(client: &'a ClientId, session: &'a Session) -> Self {
         let Session {
             kind,
             epoch,
@@ -48,7 +45,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// The name of a session for watchers: opaque, and the same in all events of one connection.
+/// Returns an opaque ID that is the same in all events of one connection.
 pub fn session_identifier(client: &ClientId, epoch: SessionEpoch) -> String {
     let hash = xxh3_128(format!("{client}\u{0}{}", epoch.0).as_bytes());
     let hex = format!("{hash:032x}");
@@ -65,18 +62,18 @@ pub fn session_identifier(client: &ClientId, epoch: SessionEpoch) -> String {
 
 /// A client connected.
 pub fn connected(client: &ClientId, session: &Session, now: Timestamp) -> Option<Message> {
-    let subject = Subject::of(client, session);
-    came(subject, &session.ip, session.version_number, now)
+    let subject = Subject::from_session(client, session);
+    online_event(subject, &session.ip, session.version_number, now)
 }
 
-/// A client is there, with a connection or without.
-pub(super) fn came(
+/// Builds the `connected` event for a connection or a heartbeat.
+pub(super) fn online_event(
     subject: Subject<'_>,
     ip: &str,
     version_number: u64,
     now: Timestamp,
 ) -> Option<Message> {
-    let event = Event::new(LifecycleEvent::Connected, subject, now)?
+    let event = EventBuilder::new(LifecycleEvent::Connected, subject, now)?
         .text("ipAddress", ip)
         .raw("versionNumber", version_number);
     Some(event.finish())
@@ -90,16 +87,16 @@ pub fn disconnected(
     now: Timestamp,
 ) -> Option<Message> {
     let by_client = reason == DisconnectReason::ClientInitiated;
-    let event = Event::new(LifecycleEvent::Disconnected, subject, now)?
+    let event = EventBuilder::new(LifecycleEvent::Disconnected, subject, now)?
         .raw("clientInitiatedDisconnect", by_client)
         .text("disconnectReason", reason.as_str())
         .raw("versionNumber", version_number);
     Some(event.finish())
 }
 
-/// A client was refused.
+/// Builds the event for a rejected connection.
 pub fn connect_failed(subject: Subject<'_>, ip: &str, now: Timestamp) -> Option<Message> {
-    let event = Event::new(LifecycleEvent::ConnectFailed, subject, now)?
+    let event = EventBuilder::new(LifecycleEvent::ConnectFailed, subject, now)?
         .text("connectFailureReason", "AUTHORIZATION_FAILED")
         .text("ipAddress", ip);
     Some(event.finish())
@@ -107,26 +104,25 @@ pub fn connect_failed(subject: Subject<'_>, ip: &str, now: Timestamp) -> Option<
 
 /// A client subscribed to these filters.
 pub fn subscribed(subject: Subject<'_>, topics: &[&str], now: Timestamp) -> Option<Message> {
-    let event = Event::new(LifecycleEvent::Subscribed, subject, now)?;
+    let event = EventBuilder::new(LifecycleEvent::Subscribed, subject, now)?;
     let event = event.topics(topics);
     Some(event.finish())
 }
 
 /// A client unsubscribed from these filters.
 pub fn unsubscribed(subject: Subject<'_>, topics: &[&str], now: Timestamp) -> Option<Message> {
-    let event = Event::new(LifecycleEvent::Unsubscribed, subject, now)?;
+    let event = EventBuilder::new(LifecycleEvent::Unsubscribed, subject, now)?;
     let event = event.topics(topics);
     Some(event.finish())
 }
 
-/// An event on its way to being written.
-struct Event {
+struct EventBuilder {
     topic: String,
     body: String,
     now: Timestamp,
 }
 
-impl Event {
+impl EventBuilder {
     fn new(event: LifecycleEvent, subject: Subject<'_>, now: Timestamp) -> Option<Self> {
         let topic = event.topic(subject.client)?;
         let event_body = Self {

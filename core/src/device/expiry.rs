@@ -1,15 +1,18 @@
-//! Expiry: the owner of a shard looks through it now and then, and removes what nobody needs any more.
+//! Garbage collection of device records and shadow tombstones, run periodically by the shard owner.
 //!
-//! A listener that asks for no proof of identity makes a device record for each client id that connects, and some clients
-//! draw a new one each time. Such records go after a while. A device that proved itself once, by a certificate or otherwise,
-//! keeps its record: that it has not been seen for long is what its operator wants to know.
+//! A listener without authentication creates a record for each client ID, and some clients generate
+//! a new ID each time. Such records expire. A device that has ever authenticated keeps its record,
+//! because operators want to see that it has been absent.
 
-use super::{Change, DeviceRecord, Effect, Kind, RecordChange, RecordWrite, Rules, machine::Scene};
+use super::{
+    Change, DeviceRecord, Effect, Kind, RecordChange, RecordWrite, Rules, machine::InputContext,
+};
 use crate::{shadow::Shadow, time::Timestamp, topic::ShadowKind};
 
 impl DeviceRecord {
-    /// Whether the record can go, if its device has no shadows: its device never proved who it is and was last seen long
-    /// ago, nobody described it, and no session, will or recent failure is left.
+    /// Returns whether the record can be deleted, provided that it has no shadows. The device must
+    /// never have authenticated, be long absent, and have no attributes, session, will or recent
+    /// error.
     pub fn is_abandoned(&self, now: Timestamp, rules: &Rules) -> bool {
         let is_old = |at: Timestamp| now.since(at) >= rules.forget_unproven;
         !rules.forget_unproven.is_zero()
@@ -19,7 +22,7 @@ impl DeviceRecord {
             && self.revision == 1
             && self.attributes.is_blank()
             && self.session.is_none()
-            && !self.is_heard_only()
+            && !self.is_online_by_heartbeat()
             && self.pending_wills.is_empty()
             && is_old(self.since)
             && is_old(self.last_seen.unwrap_or(self.created_at))
@@ -30,9 +33,9 @@ impl DeviceRecord {
     }
 }
 
-/// Removes a record that nobody needs.
-pub(super) fn expire(scene: Scene<'_>, has_shadows: bool) -> Change {
-    match scene.turn() {
+/// Removes an abandoned record.
+pub(super) fn expire(scene: InputContext<'_>, has_shadows: bool) -> Change {
+    match scene.begin() {
         Some(turn) if !has_shadows && turn.record.is_abandoned(scene.now, scene.rules) => {
             turn.finish_removed(None)
         },
@@ -40,15 +43,16 @@ pub(super) fn expire(scene: Scene<'_>, has_shadows: bool) -> Change {
     }
 }
 
-/// Removes the marker of a deleted shadow whose time is over, or else what the record says of a shadow and is outdated.
-pub(super) fn expire_shadow(scene: Scene<'_>, kind: ShadowKind, current: &Shadow) -> Change {
-    if !current.is_forgotten(scene.now) {
+/// Removes an expired shadow tombstone. Otherwise refreshes the record's values derived from the
+/// shadow.
+pub(super) fn expire_shadow(scene: InputContext<'_>, kind: ShadowKind, current: &Shadow) -> Change {
+    if !current.is_expired_tombstone(scene.now) {
         let record = scene
             .record
-            .and_then(|record| record.following(&kind, current, scene.rules));
+            .and_then(|record| record.updated_from_shadow(&kind, current, scene.rules));
         return record.map_or_else(Change::default, |record| {
-            let mut turn = scene.with(record);
-            turn.keep();
+            let mut turn = scene.begin_with(record);
+            turn.mark_durable();
             turn.finish(None)
         });
     }

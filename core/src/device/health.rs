@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// How a device describes its own health.
+/// The health that a device reports.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Health {
@@ -14,11 +14,11 @@ pub struct Health {
 impl Health {
     /// The health in a heartbeat's body, if it differs from that in the previous body.
     pub fn change(previous: Option<&str>, body: &str) -> Option<Self> {
-        let health = Self::of(body);
-        (health != previous.map(Self::of).unwrap_or_default()).then_some(health)
+        let health = Self::from_body(body);
+        (health != previous.map(Self::from_body).unwrap_or_default()).then_some(health)
     }
 
-    fn of(body: &str) -> Self {
+    fn from_body(body: &str) -> Self {
         let mut health: Self = serde_json::from_str(body).unwrap_or_default();
         if health.errors.as_array().is_some_and(Vec::is_empty) {
             health.errors = Value::Null;

@@ -1,9 +1,11 @@
-//! Heartbeats: how a device is online that holds no connection.
+//! Presence by heartbeats, for devices without a connection.
 //!
-//! It says now and then that it is there, over HTTP as a rule. Only the first word and the silence after the last one change
-//! its record; whoever owns the record notes what comes between, and looks when nothing came for
-//! [`Rules::silence_max`]. Laws, each with a test: *as long as a connection is open, or may be, it alone decides*, *a
-//! silence is told once*.
+//! Heartbeats usually arrive over HTTP. Only the first heartbeat and the timeout change the record.
+//! The shard owner tracks the heartbeats in between and detects a silence of
+//! [`Rules::heartbeat_timeout`].
+//!
+//! Invariants, each with a test: a connection that is or may be open alone determines presence, and
+//! a timeout is published once.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,42 +14,41 @@ use serde::{Deserialize, Serialize};
 use super::{
     Change, DeviceRecord, DisconnectReason, Evidence, Kind, Link, Presence, Reason, Reply, Rules,
     events::{self, Subject},
-    machine::{Scene, Turn, answer},
+    machine::{InputContext, RecordUpdate, reply_only},
 };
 use crate::{ids::SessionEpoch, time::Timestamp};
 
-/// A device that misses so many heartbeats is offline.
+/// Missed heartbeats after which a device is offline.
 pub const MISSED_HEARTBEATS: u32 = 3;
 
-/// A word of a device that it is there.
+/// A liveness signal for a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Who says it, for watchers.
+    /// The sender's identity, for lifecycle events.
     pub principal: String,
-    /// From where.
     pub ip: String,
-    /// What they are to the device.
-    pub speaker: Speaker,
+    /// The sender's relation to the device.
+    pub speaker: HeartbeatSender,
 }
 
-/// Who says that a device is there.
+/// The sender of a heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Speaker {
-    /// Somebody who may speak for devices, if they are known.
+pub enum HeartbeatSender {
+    /// A caller that may send heartbeats for existing devices.
     #[default]
     Other,
-    /// Somebody who says that they are the device, where nobody asks for a proof.
+    /// An unauthenticated caller that claims to be the device.
     Claim,
     /// The device itself, by a certificate that names it.
     Itself,
 }
 
-/// How often devices without a connection say that they are there.
+/// The expected heartbeat intervals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatRule {
-    /// Time between two heartbeats.
+    /// The default interval.
     pub every: Duration,
-    /// The same for devices of some types.
+    /// Overrides by device type.
     pub by_type: Arc<BTreeMap<String, Duration>>,
 }
 
@@ -62,13 +63,13 @@ impl Default for HeartbeatRule {
 
 impl DeviceRecord {
     /// Whether the device is online by its heartbeats alone.
-    pub fn is_heard_only(&self) -> bool {
+    pub fn is_online_by_heartbeat(&self) -> bool {
         self.presence == Presence::Online
             && self.evidence != Evidence::Site
             && !self.may_be_connected()
     }
 
-    /// Whether a connection of it is open, or was lost with its gateway and may come back.
+    /// Returns whether a connection is open, or was lost with its gateway and may return.
     pub(super) fn may_be_connected(&self) -> bool {
         let link = self.session.as_ref().map(|session| session.link);
         matches!(link, Some(Link::Up | Link::Lost { .. }))
@@ -76,9 +77,9 @@ impl DeviceRecord {
 }
 
 impl Rules {
-    /// How long a device may be silent that is online by its heartbeats; `None` if a connection tells, or it is not online.
-    pub fn silence_max(&self, record: &DeviceRecord) -> Option<Duration> {
-        if !record.is_heard_only() {
+    /// Returns the heartbeat timeout, or `None` unless the device is online by heartbeats alone.
+    pub fn heartbeat_timeout(&self, record: &DeviceRecord) -> Option<Duration> {
+        if !record.is_online_by_heartbeat() {
             return None;
         }
         let rule = &self.heartbeats;
@@ -88,81 +89,81 @@ impl Rules {
     }
 }
 
-/// A device is heard outside of any connection.
-pub(super) fn heard(scene: Scene<'_>, heartbeat: &Heartbeat) -> Change {
+/// Handles a heartbeat.
+pub(super) fn on_heartbeat(scene: InputContext<'_>, heartbeat: &Heartbeat) -> Change {
     let speaker = heartbeat.speaker;
-    let may_be_new = speaker != Speaker::Other && scene.client.as_device().is_some();
-    let mut turn = match scene.turn() {
+    let may_be_new = speaker != HeartbeatSender::Other && scene.client.as_device().is_some();
+    let mut turn = match scene.begin() {
         Some(turn) => turn,
-        None if may_be_new => scene.fresh(Kind::Device),
-        None => return answer(Reply::NotFound),
+        None if may_be_new => scene.begin_new(Kind::Device),
+        None => return reply_only(Reply::NotFound),
     };
     if turn.record.kind == Kind::App {
-        if speaker != Speaker::Itself {
-            return answer(Reply::NotFound);
+        if speaker != HeartbeatSender::Itself {
+            return reply_only(Reply::NotFound);
         }
-        // The name is an app's as long as a session of it is left.
+        // The ID belongs to the app while its session exists.
         if turn.record.session.is_some() {
-            return answer(Reply::NotListed);
+            return reply_only(Reply::NotListed);
         }
         turn.record.kind = Kind::Device;
     }
     if !turn.rules.admission.admits(&turn.record) {
-        return answer(Reply::NotListed);
+        return reply_only(Reply::NotListed);
     }
     if turn.record.may_be_connected() || turn.record.presence == Presence::Online {
-        return answer(Reply::Done);
+        return reply_only(Reply::Done);
     }
-    turn.come(heartbeat);
+    turn.go_online(heartbeat);
     turn.finish(Some(Reply::Done))
 }
 
-impl<'a> Turn<'a> {
-    fn come(&mut self, heartbeat: &Heartbeat) {
+impl<'a> RecordUpdate<'a> {
+    fn go_online(&mut self, heartbeat: &Heartbeat) {
         let reason = if self.record.reason == Reason::HeartbeatLate {
             Reason::HeardAgain
         } else {
             Reason::Connected
         };
-        self.presence(Presence::Online, reason, Evidence::Traffic);
-        self.record.unproven &= heartbeat.speaker != Speaker::Itself;
+        self.set_presence(Presence::Online, reason, Evidence::Traffic);
+        self.record.unproven &= heartbeat.speaker != HeartbeatSender::Itself;
         self.record.last_seen = Some(self.now);
         let version_number = self.next_version_number();
-        self.keep();
+        self.mark_durable();
         let subject = Subject {
             principal: &heartbeat.principal,
-            ..self.stay()
+            ..self.heartbeat_subject()
         };
-        let event = events::came(subject, &heartbeat.ip, version_number, self.now);
-        self.announce(event);
+        let event = events::online_event(subject, &heartbeat.ip, version_number, self.now);
+        self.publish_event(event);
     }
 
-    /// Nothing was heard of a device for as long as it may be silent. `seen` is when it was last heard.
-    pub(super) fn fall_silent(&mut self, seen: Option<Timestamp>) {
-        if !self.record.is_heard_only() {
+    /// Handles a heartbeat timeout. `seen` is the time of the last heartbeat.
+    pub(super) fn on_heartbeat_timeout(&mut self, seen: Option<Timestamp>) {
+        if !self.record.is_online_by_heartbeat() {
             return;
         }
-        self.leave(DisconnectReason::KeepAliveTimeout);
+        self.publish_heartbeat_end(DisconnectReason::KeepAliveTimeout);
         self.record.last_seen = self.record.last_seen.max(seen);
         self.record.flaps.count(self.now, &self.rules.flapping);
-        self.presence(Presence::Offline, Reason::HeartbeatLate, Evidence::Silence);
-        self.keep();
+        self.set_presence(Presence::Offline, Reason::HeartbeatLate, Evidence::Silence);
+        self.mark_durable();
     }
 
-    /// Tells watchers that a device is gone which was there by its heartbeats. AWS has no other word for silence than that of
-    /// a connection.
-    pub(super) fn leave(&mut self, reason: DisconnectReason) {
+    /// Publishes `disconnected` for a device that was online by heartbeats. AWS defines reasons
+    /// only for connections, so those are reused.
+    pub(super) fn publish_heartbeat_end(&mut self, reason: DisconnectReason) {
         let until = self.now + self.rules.remember;
         let number = self.record.version_number.get_or_insert_default();
         number.until = Some(until);
         let number = number.value;
-        let event = events::disconnected(self.stay(), number, reason, self.now);
-        self.announce(event);
+        let event = events::disconnected(self.heartbeat_subject(), number, reason, self.now);
+        self.publish_event(event);
     }
 
-    /// The time in which a device is there by its heartbeats, as watchers know it: epochs are for connections, so its
-    /// beginning names it.
-    fn stay(&self) -> Subject<'a> {
+    /// Returns the event subject for a period of heartbeats. Only connections have epochs, so the
+    /// period's start time serves as one.
+    fn heartbeat_subject(&self) -> Subject<'a> {
         Subject {
             client: self.client,
             kind: Kind::Device,

@@ -1,4 +1,4 @@
-//! Everything that can happen to a device or app, and the rules by which it is judged.
+//! The inputs and settings of the device state machine.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Announcement, ShadowFields,
-    config_shadow::Terms,
+    config_shadow::ConfigDelivery,
     heartbeat::{Heartbeat, HeartbeatRule},
     mirror::Mirror,
-    ownership::Proofs,
+    ownership::ListenerProofs,
     record::{DeviceRecord, Kind, Will},
 };
 use crate::{
@@ -20,7 +20,8 @@ use crate::{
     topic::ShadowKind,
 };
 
-/// Something that happened. Epochs name the connection it happened to; an epoch that is over is ignored.
+/// An input to the state machine. An epoch identifies a connection, and input for a closed epoch is
+/// ignored.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A client asks for a session.
@@ -29,48 +30,42 @@ pub enum Input {
     Disconnect(Disconnect),
     /// The gateway that holds the connection is gone.
     GatewayLost {
-        /// Which connection.
         epoch: SessionEpoch,
     },
-    /// The owner starts with this record: timers are lost, and maybe connections.
+    /// A shard owner loaded the record. Its timers are lost, and its connection may be.
     Recover {
-        /// What became of the node that holds the connection.
-        gateway: Gateway,
+        gateway: GatewayStatus,
     },
     /// A timer fired.
     Timer(Timer),
-    /// A will was published. The shell says so right after it ran `Effect::PublishWill`, before any other input.
+    /// A will was published. Must follow `Effect::PublishWill` before any other input.
     WillPublished {
-        /// Whose will.
         epoch: SessionEpoch,
     },
-    /// A device is heard outside of any connection.
     Heartbeat(Heartbeat),
-    /// A message says whether a device is there.
+    /// An explicit presence message arrived.
     Announced(Announcement),
-    /// A device that is online by its heartbeats was silent for as long as it may be.
+    /// The heartbeat timeout elapsed.
     HeartbeatLate {
-        /// When it was last heard, if that is known.
+        /// The time of the last heartbeat, if known.
         seen: Option<Timestamp>,
     },
-    /// A client that was called stale is heard through its connection.
+    /// Traffic arrived on a stale client's connection.
     Heard {
-        /// Which connection.
         epoch: SessionEpoch,
     },
     /// A request to one of the device's shadows.
     Shadow {
-        /// The shadow it names; a default one if none is stored.
+        /// The stored shadow, or the default if there is none.
         current: Shadow,
-        /// What is asked.
         request: shadow::Request,
     },
-    /// An operator lists a device.
+    /// An operator registers a device.
     Create {
-        /// Attributes, as a merge patch of none.
+        /// The initial attributes, as a merge patch.
         patch: Bytes,
     },
-    /// An operator changes what is said of a device.
+    /// An operator changes a device's attributes.
     SetAttributes {
         /// JSON merge patch (RFC 7396).
         patch: Bytes,
@@ -82,111 +77,100 @@ pub enum Input {
         /// The revision the record must have.
         if_match: Option<u64>,
     },
-    /// The owner found the record unused for long. It goes if nobody needs it.
+    /// Deletes a long-unused record if it is abandoned.
     Expire {
-        /// Whether the device has shadows, markers of deleted ones included.
+        /// Includes tombstones.
         has_shadows: bool,
     },
-    /// The owner found the marker of a deleted shadow. It goes if its time is over.
+    /// Deletes a shadow tombstone if it has expired.
     ExpireShadow {
-        /// Which shadow.
         kind: ShadowKind,
-        /// The shadow as it is now.
         current: Shadow,
     },
-    /// Something went wrong that people should see with the device.
+    /// Records an error to display with the device.
     Failed {
-        /// What.
         message: String,
     },
-    /// The other end of a site's link has it otherwise.
+    /// Applies state from the other end of a site link.
     Mirror(Box<Mirror>),
 }
 
-/// What an owner that starts with a record knows of the node that holds the record's connection.
+/// The state of a connection's gateway when a shard owner recovers the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Gateway {
-    /// It is gone, and the connection with it.
+pub enum GatewayStatus {
+    /// The gateway and its connections are gone.
     Gone {
-        /// Since when its clients could have come back through another one.
+        /// The time from which its clients could have reconnected elsewhere.
         since: Timestamp,
     },
-    /// It is there and will say whether it still holds the connection. Until then the record is believed, except that a
-    /// connection that another owner took for lost is in doubt only, and gets its whole grace anew if it is lost.
-    Asked,
-    /// It holds the connection.
-    Here,
+    /// The gateway is alive and will report whether it still holds the connection. Until then the
+    /// record is trusted, but a connection that a previous owner marked as lost is only in doubt.
+    /// It gets a full new grace period if it is really lost.
+    Unconfirmed,
+    /// The gateway holds the connection.
+    Confirmed,
 }
 
-/// A client asks for a session. It is authenticated, and allowed to connect.
+/// A session request from an authenticated and authorized client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connect {
-    /// What it connects as.
     pub kind: Kind,
     /// MQTT protocol level: 3, 4 or 5.
     pub protocol: u8,
-    /// Whether an older session is to be thrown away.
+    /// Discards any existing session.
     pub clean_start: bool,
-    /// Seconds the session outlives its connection; `u32::MAX` for ever. A 3.1.1 client that does not start clean gets
-    /// what the broker is configured to give.
+    /// The session expiry in seconds, or `u32::MAX` for never. Persistent MQTT 3.1.1 sessions get
+    /// the configured value.
     pub expiry: u32,
     /// Seconds; 0 for none.
     pub keep_alive: u16,
-    /// What to publish if it goes without a farewell.
     pub will: Option<Will>,
-    /// Who it proved to be.
+    /// The authenticated identity.
     pub principal: String,
-    /// Where it connects from.
     pub ip: String,
-    /// The listener it came through.
     pub listener: String,
-    /// The node it is connected to.
     pub gateway: NodeId,
-    /// The life of that node's process. Connections end with it.
+    /// Identifies the run of the gateway process. Connections end with it.
     pub gateway_boot: u64,
 }
 
 /// A connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disconnect {
-    /// Which connection.
     pub epoch: SessionEpoch,
-    /// Why.
     pub reason: DisconnectReason,
-    /// The session expiry its DISCONNECT asked for (MQTT 5.0, 3.14.2.2.2).
+    /// The session expiry requested in DISCONNECT (MQTT 5.0, 3.14.2.2.2).
     pub expiry: Option<u32>,
-    /// Its DISCONNECT asked for the will nevertheless (reason code 0x04).
+    /// The DISCONNECT requested the will (reason code 0x04).
     pub with_will: bool,
 }
 
-/// Why a connection ended, in AWS's words.
+/// The disconnect reasons of AWS IoT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum DisconnectReason {
-    /// The client said farewell.
+    /// The client sent DISCONNECT.
     ClientInitiated,
-    /// Its credentials are no longer good.
+    /// The client's credentials are no longer valid.
     AuthError,
-    /// It did what it may not.
+    /// The client attempted an unauthorized operation.
     ForbiddenAccess,
-    /// It broke the protocol.
+    /// The client violated the protocol.
     ClientError,
-    /// The connection broke.
     ConnectionLost,
     /// A newer connection of the same client took over.
     DuplicateClientId,
-    /// It was silent for one and a half keep-alives.
+    /// The client was silent for 1.5 keep-alive intervals.
     KeepAliveTimeout,
-    /// A fault of ours.
     ServerError,
-    /// We ended it, to stop or to move it.
+    /// The server closed the connection to shut down or to move the client.
     ServerInitiated,
-    /// It sent too much.
+    /// The client exceeded a rate limit.
     Throttled,
-    /// A WebSocket was open for as long as it may.
+    /// The WebSocket reached its maximum lifetime.
     WebsocketTtlExpired,
-    /// Its authorisation was good for a limited time.
+    /// The client's authorization expired.
     CustomAuthTtlExpired,
-    /// An operator ended it.
+    /// An operator closed the connection.
     ApiInitiated {
         /// The operator asked for no will.
         prevent_will: bool,
@@ -194,7 +178,7 @@ pub enum DisconnectReason {
 }
 
 impl DisconnectReason {
-    /// AWS's word.
+    /// Returns the AWS name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::ClientInitiated => "CLIENT_INITIATED_DISCONNECT",
@@ -232,8 +216,8 @@ impl DisconnectReason {
         }
     }
 
-    /// Whether a connection that ends like this broke: an end that nobody wanted.
-    pub(super) const fn is_break(self) -> bool {
+    /// Returns whether the disconnect was unintended, which counts toward flapping.
+    pub(super) const fn is_unintended(self) -> bool {
         match self {
             Self::ClientInitiated
             | Self::ServerInitiated
@@ -252,50 +236,41 @@ impl DisconnectReason {
     }
 }
 
-/// A deadline that has passed, by a clock that does not jump. The machine believes it without looking at wall time:
-/// each variant names what it was set for, so one that is doubled, or outlived by what happened since, does no harm.
+/// An expired deadline on the monotonic clock. The machine trusts it without checking wall time.
+/// Each variant identifies the state that it was set for, so duplicate and outdated timers are
+/// harmless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// The grace of a stale client is over.
-    GraceOver {
-        /// Which connection.
+    /// The grace period of a stale client has ended.
+    GraceExpired {
         epoch: SessionEpoch,
-        /// Since when it was lost.
+        /// The time at which the connection was lost.
         since: Timestamp,
     },
-    /// A session that waited is over.
+    /// A disconnected session has expired.
     SessionExpiry {
-        /// Its last connection.
         epoch: SessionEpoch,
-        /// Since when it waited.
+        /// The time of the disconnect.
         since: Timestamp,
     },
     /// A delayed will is due.
-    WillDue {
-        /// Whose will.
-        epoch: SessionEpoch,
-        /// When it was to be due.
-        due: Timestamp,
-    },
-    /// The record of an app that went can be forgotten.
-    Forget {
-        /// Its last connection.
-        epoch: SessionEpoch,
-    },
+    WillDue { epoch: SessionEpoch, due: Timestamp },
+    /// The record of a disconnected app can be deleted.
+    Forget { epoch: SessionEpoch },
 }
 
-/// Which devices may connect.
+/// Determines which devices may connect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Admission {
-    /// Each that proves who it is; its record is made on the way.
+    /// Any authenticated device. Its record is created on demand.
     #[default]
     Open,
-    /// Only those an operator listed.
+    /// Only registered devices.
     Listed,
 }
 
 impl Admission {
-    /// Whether a device with this record may come in, by whichever door.
+    /// Returns whether the device is accepted, on any listener or endpoint.
     pub fn admits(self, record: &DeviceRecord) -> bool {
         match self {
             Self::Open => true,
@@ -304,42 +279,36 @@ impl Admission {
     }
 }
 
-/// When connections break so often that presence says little.
+/// The threshold for flapping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlappingRule {
-    /// So many breaks make a device flapping; 0 for never.
+    /// Unintended disconnects at which a device is flapping. 0 disables detection.
     pub breaks: u32,
-    /// One break is forgotten after each of these.
+    /// The count decays by one per interval.
     pub forget_one_after: Duration,
 }
 
-/// The rules by which inputs are judged; the same on each node.
+/// The settings of the state machine. They must be the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// How long a client whose gateway is gone is stale before it is offline.
+    /// Time for which the client of a failed gateway is stale before it is offline.
     pub grace: Duration,
-    /// How often devices without a connection say that they are there.
     pub heartbeats: HeartbeatRule,
-    /// Which devices may connect.
     pub admission: Admission,
-    /// What clients prove about their names.
-    pub proofs: Proofs,
-    /// Whether only devices with a record have shadows. AWS does not care.
+    /// The authentication level of each listener.
+    pub proofs: ListenerProofs,
+    /// Allows shadows only for devices with a record. AWS does not require one.
     pub things_must_exist: bool,
-    /// Whether records may hold groups, and what else is stored as hidden tags: every node has to know them.
+    /// Allows groups and other hidden tags in records. Requires support on every node.
     pub groups: bool,
-    /// The fields of shadows that records repeat for queries.
+    /// The shadow fields that are copied into records for queries.
     pub shadow_fields: ShadowFields,
-    /// What shadows may hold.
     pub shadow: shadow::Limits,
-    /// How configurations reach devices.
-    pub configuration: Terms,
-    /// When a device is called flapping.
+    pub configuration: ConfigDelivery,
     pub flapping: FlappingRule,
-    /// How long AWS's connection counter, and the record of an app, are remembered after the client went.
+    /// Retention of the AWS connection counter and of app records after a disconnect.
     pub remember: Duration,
-    /// How long the record of a device is kept that never proved who it is and of which nothing else is left; zero for
-    /// ever.
+    /// Retention of abandoned records of devices that never authenticated. Zero keeps them forever.
     pub forget_unproven: Duration,
 }
 
@@ -349,12 +318,12 @@ impl Default for Rules {
             grace: Duration::from_secs(30),
             heartbeats: HeartbeatRule::default(),
             admission: Admission::Open,
-            proofs: Proofs::default(),
+            proofs: ListenerProofs::default(),
             things_must_exist: false,
             groups: true,
             shadow_fields: ShadowFields::default(),
             shadow: shadow::Limits::default(),
-            configuration: Terms::default(),
+            configuration: ConfigDelivery::default(),
             flapping: FlappingRule {
                 breaks: 5,
                 forget_one_after: Duration::from_mins(2),

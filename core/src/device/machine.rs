@@ -1,4 +1,4 @@
-//! The machine's door: one input in, one change out.
+//! The entry point of the state machine.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
     topic::{ShadowKind, Verb},
 };
 
-/// Decides what an input means for a client. `record` is what is known of it, if anything.
+/// Applies an input to a client. `record` is the client's current record, if any.
 pub fn handle(
     client: &ClientId,
     record: Option<&DeviceRecord>,
@@ -22,27 +22,29 @@ pub fn handle(
     now: Timestamp,
     rules: &Rules,
 ) -> Change {
-    let scene = Scene {
+    let scene = InputContext {
         client,
         record,
         now,
         rules,
     };
     match input {
-        Input::Connect(connect) => match scene.turn() {
+        Input::Connect(connect) => match scene.begin() {
             Some(turn) => turn.connect(*connect),
-            None => scene.fresh(connect.kind).connect(*connect),
+            None => scene.begin_new(connect.kind).connect(*connect),
         },
         Input::Disconnect(disconnect) => scene.disconnect(disconnect),
-        Input::GatewayLost { epoch } => scene.known(|turn| turn.gateway_lost(epoch)),
-        Input::Recover { gateway } => scene.known(|turn| turn.recover(gateway)),
+        Input::GatewayLost { epoch } => scene.update_existing(|turn| turn.gateway_lost(epoch)),
+        Input::Recover { gateway } => scene.update_existing(|turn| turn.recover(gateway)),
         Input::Timer(timer) => scene.timer(timer),
-        Input::WillPublished { epoch } => scene.known(|turn| turn.will_published(epoch)),
-        Input::Heartbeat(heartbeat) => heartbeat::heard(scene, &heartbeat),
-        Input::Announced(said) => announcement::heard(scene, said),
-        Input::HeartbeatLate { seen } => scene.known(|turn| turn.fall_silent(seen)),
-        Input::Heard { epoch } => scene.known(|turn| turn.heard(epoch)),
-        Input::Shadow { current, request } => scene.derive(scene.shadow(&current, &request)),
+        Input::WillPublished { epoch } => scene.update_existing(|turn| turn.will_published(epoch)),
+        Input::Heartbeat(heartbeat) => heartbeat::on_heartbeat(scene, &heartbeat),
+        Input::Announced(said) => announcement::on_announcement(scene, said),
+        Input::HeartbeatLate { seen } => {
+            scene.update_existing(|turn| turn.on_heartbeat_timeout(seen))
+        },
+        Input::Heard { epoch } => scene.update_existing(|turn| turn.on_traffic(epoch)),
+        Input::Shadow { current, request } => scene.sync_derived(scene.shadow(&current, &request)),
         Input::Create { patch } => registry::create(scene, &patch),
         Input::SetAttributes { patch, if_match } => {
             registry::set_attributes(scene, &patch, if_match)
@@ -50,51 +52,51 @@ pub fn handle(
         Input::Delete { if_match } => registry::delete(scene, if_match),
         Input::Expire { has_shadows } => expiry::expire(scene, has_shadows),
         Input::ExpireShadow { kind, current } => expiry::expire_shadow(scene, kind, &current),
-        Input::Failed { message } => scene.known(|turn| turn.failed(&message)),
+        Input::Failed { message } => scene.update_existing(|turn| turn.record_error(&message)),
         Input::Mirror(wanted) => mirror::mirror(scene, *wanted),
     }
 }
 
-/// What an input meets.
+/// The context in which an input is handled.
 #[derive(Clone, Copy)]
-pub(super) struct Scene<'a> {
+pub(super) struct InputContext<'a> {
     pub(super) client: &'a ClientId,
     pub(super) record: Option<&'a DeviceRecord>,
     pub(super) now: Timestamp,
     pub(super) rules: &'a Rules,
 }
 
-impl<'a> Scene<'a> {
-    /// Begins to change the record.
-    pub(super) fn turn(self) -> Option<Turn<'a>> {
-        self.record.map(|record| self.with(record.clone()))
+impl<'a> InputContext<'a> {
+    /// Starts an update of the existing record.
+    pub(super) fn begin(self) -> Option<RecordUpdate<'a>> {
+        self.record.map(|record| self.begin_with(record.clone()))
     }
 
-    /// Begins with a new record.
-    pub(super) fn fresh(self, kind: Kind) -> Turn<'a> {
-        self.with(DeviceRecord::new(kind, self.now))
+    /// Starts an update with a new record.
+    pub(super) fn begin_new(self, kind: Kind) -> RecordUpdate<'a> {
+        self.begin_with(DeviceRecord::new(kind, self.now))
     }
 
-    /// Begins with this record in the place of the known one.
-    pub(super) fn with(self, record: DeviceRecord) -> Turn<'a> {
+    /// Starts an update with the given record.
+    pub(super) fn begin_with(self, record: DeviceRecord) -> RecordUpdate<'a> {
         let Self {
             client, now, rules, ..
         } = self;
-        Turn {
+        RecordUpdate {
             client,
             now,
             rules,
             record,
-            touched: Touched::Nothing,
+            touched: DirtyState::Clean,
             writes: Vec::new(),
             before: Vec::new(),
             after: Vec::new(),
         }
     }
 
-    /// Runs one step on a record that exists; nothing happens to a client that is not known.
-    fn known(self, step: impl FnOnce(&mut Turn<'a>)) -> Change {
-        let Some(mut turn) = self.turn() else {
+    /// Runs `step` on the existing record. Does nothing for an unknown client.
+    fn update_existing(self, step: impl FnOnce(&mut RecordUpdate<'a>)) -> Change {
+        let Some(mut turn) = self.begin() else {
             return Change::default();
         };
         step(&mut turn);
@@ -102,8 +104,8 @@ impl<'a> Scene<'a> {
     }
 
     fn disconnect(self, disconnect: Disconnect) -> Change {
-        let Some(mut turn) = self.turn() else {
-            return answer(Reply::Done);
+        let Some(mut turn) = self.begin() else {
+            return reply_only(Reply::Done);
         };
         turn.disconnect(disconnect);
         turn.finish(Some(Reply::Done))
@@ -111,28 +113,31 @@ impl<'a> Scene<'a> {
 
     fn timer(self, timer: Timer) -> Change {
         match timer {
-            Timer::GraceOver { epoch, since } => self.known(|turn| turn.grace_over(epoch, since)),
-            Timer::SessionExpiry { epoch, since } => {
-                self.known(|turn| turn.session_expiry(epoch, since))
+            Timer::GraceExpired { epoch, since } => {
+                self.update_existing(|turn| turn.on_grace_expired(epoch, since))
             },
-            Timer::WillDue { epoch, due } => self.known(|turn| turn.will_due(epoch, due)),
+            Timer::SessionExpiry { epoch, since } => {
+                self.update_existing(|turn| turn.on_session_expiry(epoch, since))
+            },
+            Timer::WillDue { epoch, due } => self.update_existing(|turn| turn.will_due(epoch, due)),
             Timer::Forget { epoch } => self.forget(epoch),
         }
     }
 
     fn forget(self, epoch: SessionEpoch) -> Change {
-        let Some(mut turn) = self.turn() else {
+        let Some(mut turn) = self.begin() else {
             return Change::default();
         };
-        if turn.is_forgettable(epoch) {
+        if turn.check_removable(epoch) {
             turn.finish_removed(None)
         } else {
             turn.finish(None)
         }
     }
 
-    /// Whether a change to a client's own shadow comes through a connection that a newer one took over. Its gateway stood
-    /// still or was cut off, and the client has said something newer since.
+    /// Returns whether a client's write to its own shadow arrived on a connection that was taken
+    /// over. The old gateway was paused or partitioned, and the client may have sent newer state
+    /// since.
     fn is_superseded(&self, request: &shadow::Request) -> bool {
         let Origin::Connection { client, epoch } = &request.origin else {
             return false;
@@ -141,10 +146,10 @@ impl<'a> Scene<'a> {
         request.verb != Verb::Get && client == self.client && self.record.is_some_and(is_newer)
     }
 
-    /// Some of what a shadow says stands in the record, too: there it can be asked for.
-    pub(super) fn derive(self, mut change: Change) -> Change {
+    /// Copies the indexed shadow values into the record, in the same commit.
+    pub(super) fn sync_derived(self, mut change: Change) -> Change {
         if let (Some((kind, next)), Some(record)) = (&change.shadow, self.record)
-            && let Some(record) = record.following(kind, next, self.rules)
+            && let Some(record) = record.updated_from_shadow(kind, next, self.rules)
             && let Some(Effect::Persist(writes)) = change.effects.first_mut()
         {
             let record = Arc::new(record);
@@ -156,10 +161,10 @@ impl<'a> Scene<'a> {
 
     fn shadow(self, current: &Shadow, request: &shadow::Request) -> Change {
         let Some(device) = self.client.as_device() else {
-            return answer(Reply::NotFound);
+            return reply_only(Reply::NotFound);
         };
         if self.is_superseded(request) {
-            return answer(Reply::Superseded);
+            return reply_only(Reply::Superseded);
         }
         let is_thing = self
             .record
@@ -176,11 +181,11 @@ impl<'a> Scene<'a> {
             };
         }
         let outcome = shadow::handle(&device, current, request, self.now, limits);
-        self.stored(request.shadow.clone(), current, outcome)
+        self.shadow_change(request.shadow.clone(), current, outcome)
     }
 
-    /// Stores what became of a shadow, then tells of it.
-    pub(super) fn stored(
+    /// Builds the effects that persist a shadow, reply and publish its messages.
+    pub(super) fn shadow_change(
         self,
         kind: ShadowKind,
         current: &Shadow,
@@ -189,8 +194,8 @@ impl<'a> Scene<'a> {
         let mut effects = Vec::with_capacity(2 + outcome.messages.len());
         let mut adopt = None;
         if let Some(next) = outcome.next {
-            if self.rules.configuration.is_carrier(&kind)
-                && config_failure::is_given_up(current, &next)
+            if self.rules.configuration.is_config_shadow(&kind)
+                && config_failure::repeats_failed_version(current, &next)
             {
                 outcome
                     .messages
@@ -202,7 +207,7 @@ impl<'a> Scene<'a> {
             };
             effects.push(Effect::Persist(vec![write]));
             adopt = Some((kind, next));
-        } else if current.is_forgotten(self.now) {
+        } else if current.is_expired_tombstone(self.now) {
             effects.push(Effect::Persist(vec![RecordWrite::RemoveShadow {
                 kind: kind.clone(),
             }]));
@@ -218,74 +223,73 @@ impl<'a> Scene<'a> {
     }
 }
 
-/// A change that only answers.
-pub(super) fn answer(reply: Reply) -> Change {
+/// Returns a change that only replies.
+pub(super) fn reply_only(reply: Reply) -> Change {
     Change {
         effects: vec![Effect::Reply(reply)],
         ..Change::default()
     }
 }
 
-/// How much of a change there is so far.
+/// The durability that an update needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Touched {
-    /// None.
-    Nothing,
-    /// Something the owner may forget: it concludes it again.
+enum DirtyState {
+    Clean,
+    /// In memory only, because a new owner derives the change again.
     Memory,
-    /// Something that must survive the owner.
+    /// Must be persisted.
     Durable,
 }
 
-/// A record on its way to the next, and what has to be done for it.
-pub(super) struct Turn<'a> {
+/// An update of a record in progress, with its pending effects.
+pub(super) struct RecordUpdate<'a> {
     pub(super) client: &'a ClientId,
     pub(super) now: Timestamp,
     pub(super) rules: &'a Rules,
     pub(super) record: DeviceRecord,
-    touched: Touched,
+    touched: DirtyState,
     writes: Vec<RecordWrite>,
     before: Vec<Effect>,
     after: Vec<Effect>,
 }
 
-impl Turn<'_> {
-    /// The record changed, and that must survive the owner.
-    pub(super) fn keep(&mut self) {
-        self.touched = Touched::Durable;
+impl RecordUpdate<'_> {
+    /// Marks the record for persistence.
+    pub(super) fn mark_durable(&mut self) {
+        self.touched = DirtyState::Durable;
     }
 
-    /// The record changed, in a way that a new owner concludes again.
-    pub(super) fn keep_in_memory(&mut self) {
-        self.touched = self.touched.max(Touched::Memory);
+    /// Marks a change that a new owner would derive again.
+    pub(super) fn mark_in_memory(&mut self) {
+        self.touched = self.touched.max(DirtyState::Memory);
     }
 
-    /// Something else to make durable with the record.
+    /// Adds a write to the record's commit.
     pub(super) fn write(&mut self, write: RecordWrite) {
         self.writes.push(write);
-        self.keep();
+        self.mark_durable();
     }
 
-    /// Something that must have happened before anyone is answered.
+    /// Adds an effect that runs before the reply.
     pub(super) fn before_reply(&mut self, effect: Effect) {
         self.before.push(effect);
     }
 
-    /// Something to tell.
-    pub(super) fn tell(&mut self, effect: Effect) {
+    /// Adds an effect that runs after the reply.
+    pub(super) fn after_reply(&mut self, effect: Effect) {
         self.after.push(effect);
     }
 
-    /// Something for watchers to know.
-    pub(super) fn announce(&mut self, event: Option<Message>) {
+    /// Publishes a lifecycle event after the reply.
+    pub(super) fn publish_event(&mut self, event: Option<Message>) {
         self.after.extend(event.map(Effect::Publish));
     }
 
-    /// Persist, end what is over, answer, tell.
+    /// Orders the effects: persist, close old connections and sessions, reply, publish.
     pub(super) fn finish(self, reply: Option<Reply>) -> Change {
         let record = Arc::new(self.record);
         let mut effects = Vec::with_capacity(2 + self.before.len() + self.after.len());
-        if self.touched == Touched::Durable {
+        if self.touched == DirtyState::Durable {
             let mut writes = self.writes;
             writes.push(RecordWrite::Record(Arc::clone(&record)));
             effects.push(Effect::Persist(writes));
@@ -294,8 +298,8 @@ impl Turn<'_> {
         effects.extend(reply.map(Effect::Reply));
         effects.extend(self.after);
         let record = match self.touched {
-            Touched::Nothing => RecordChange::Keep,
-            Touched::Memory | Touched::Durable => RecordChange::Put(record),
+            DirtyState::Clean => RecordChange::Keep,
+            DirtyState::Memory | DirtyState::Durable => RecordChange::Put(record),
         };
         Change {
             record,
@@ -304,7 +308,7 @@ impl Turn<'_> {
         }
     }
 
-    /// As [`Turn::finish`], but nothing of the record is left.
+    /// Like [`RecordUpdate::finish`], but deletes the record.
     pub(super) fn finish_removed(self, reply: Option<Reply>) -> Change {
         let mut writes = self.writes;
         writes.push(RecordWrite::RemoveRecord);

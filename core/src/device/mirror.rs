@@ -1,4 +1,5 @@
-//! What the other end of a site's link has of a device is made so here. Who wins was decided before: see [`crate::sites`].
+//! Applies device state from the other end of a site link. [`crate::sites`] has already resolved
+//! conflicts.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Attributes, AttributesError, Change, DeviceRecord, Effect, Evidence, Kind, Presence, Reason,
     RecordChange, RecordWrite, Reply,
-    machine::{Scene, Turn, answer},
+    machine::{InputContext, RecordUpdate, reply_only},
 };
 use crate::{
     shadow::{self, Shadow},
@@ -15,77 +16,75 @@ use crate::{
     topic::ShadowKind,
 };
 
-/// What a site says of whether a device is there. Its form is part of what is stored and sent.
+/// A device's presence as reported by its site. Part of the storage and wire formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
-    /// Whether it is.
+pub struct SitePresence {
     pub presence: Presence,
-    /// Why.
     pub reason: Reason,
-    /// Since when.
     pub since: Timestamp,
-    /// When it was last seen, as far as the site wrote that down.
+    /// The last-seen time that the site has persisted.
     pub last_at: Option<Timestamp>,
 }
 
-/// Something that is to be as the other end has it.
+/// State to copy from the other end.
 #[derive(Clone, Debug)]
 pub enum Mirror {
-    /// What people say of a device, and whether it is listed.
+    /// The attributes, and whether the device is registered.
     Record(Attributes, bool),
-    /// A shadow that is there.
+    /// An existing shadow.
     Shadow {
-        /// Which.
         kind: ShadowKind,
-        /// As it is.
         current: Shadow,
-        /// As it is to be.
         next: Shadow,
     },
-    /// Whether a device is at its site; `None` if the site speaks for it no more.
+    /// The presence at the site.
     Presence {
-        /// What the site said last.
-        seen: Option<Seen>,
-        /// Whether that is too long ago to be believed.
+        /// The site's last report, or `None` if the site no longer reports on the device.
+        seen: Option<SitePresence>,
+        /// The report is too old to trust.
         is_silent: bool,
     },
 }
 
-pub(super) fn mirror(scene: Scene<'_>, mirror: Mirror) -> Change {
+pub(super) fn mirror(scene: InputContext<'_>, mirror: Mirror) -> Change {
     match mirror {
-        Mirror::Record(said, listed) => describe(scene, said, listed),
+        Mirror::Record(said, listed) => mirror_record(scene, said, listed),
         Mirror::Shadow {
             kind,
             current,
             next,
         } => {
             let Some(device) = scene.client.as_device() else {
-                return answer(Reply::NotFound);
+                return reply_only(Reply::NotFound);
             };
             let shadows = (&current, next);
-            let outcome = shadow::adopt(&device, &kind, shadows, scene.now, &scene.rules.shadow);
-            scene.derive(scene.stored(kind, &current, outcome))
+            let outcome =
+                shadow::replace_shadow(&device, &kind, shadows, scene.now, &scene.rules.shadow);
+            scene.sync_derived(scene.shadow_change(kind, &current, outcome))
         },
         Mirror::Presence { seen, is_silent } => {
-            let is_free =
-                |turn: &Turn<'_>| turn.record.kind == Kind::Device && !turn.record.is_here();
-            let Some(mut turn) = scene.turn().filter(is_free) else {
+            let is_free = |turn: &RecordUpdate<'_>| {
+                turn.record.kind == Kind::Device && !turn.record.is_local()
+            };
+            let Some(mut turn) = scene.begin().filter(is_free) else {
                 return Change::default();
             };
             match seen {
-                Some(seen) => turn.believe(seen, is_silent),
+                Some(seen) => turn.apply_site_presence(seen, is_silent),
                 None => turn.leave_site(),
             }
             if scene.record != Some(&turn.record) {
-                turn.keep();
+                turn.mark_durable();
             }
             turn.finish(None)
         },
     }
 }
 
-fn describe(scene: Scene<'_>, said: Attributes, listed: bool) -> Change {
-    let mut turn = scene.turn().unwrap_or_else(|| scene.fresh(Kind::Device));
+fn mirror_record(scene: InputContext<'_>, said: Attributes, listed: bool) -> Change {
+    let mut turn = scene
+        .begin()
+        .unwrap_or_else(|| scene.begin_new(Kind::Device));
     let record = &mut turn.record;
     let is_new = scene.record.is_none();
     let is_unversioned = !is_new && said.is_same_thing(&record.attributes);
@@ -95,28 +94,30 @@ fn describe(scene: Scene<'_>, said: Attributes, listed: bool) -> Change {
         ..said
     };
     record.revision = record.revision.saturating_add(u64::from(!is_new));
-    // The end at which it came about knows whether it proved itself, and forgets it for both.
+    // Only the end that created the record knows whether the device authenticated, and it expires
+    // the record for both.
     record.unproven &= !is_new;
     (record.kind, record.listed) = (Kind::Device, listed);
-    turn.keep();
+    turn.mark_durable();
     turn.finish(None)
 }
 
 impl DeviceRecord {
-    /// Whether the device speaks to this cluster itself: then its site's word does not count.
-    pub fn is_here(&self) -> bool {
-        self.may_be_connected() || self.is_heard_only()
+    /// Returns whether the device talks to this cluster directly, which overrides its site's
+    /// reports.
+    pub fn is_local(&self) -> bool {
+        self.may_be_connected() || self.is_online_by_heartbeat()
     }
 
     /// In the cloud: the edge site that the device connects to.
     pub fn remote_site(&self) -> Option<&str> {
         let site = self.attributes.site.as_deref();
-        site.filter(|_| self.evidence == Evidence::Site && !self.is_here())
+        site.filter(|_| self.evidence == Evidence::Site && !self.is_local())
     }
 }
 
-impl Turn<'_> {
-    fn believe(&mut self, seen: Seen, is_silent: bool) {
+impl RecordUpdate<'_> {
+    fn apply_site_presence(&mut self, seen: SitePresence, is_silent: bool) {
         let is_there = matches!(seen.presence, Presence::Online | Presence::Stale);
         let record = &mut self.record;
         let saw_it_later = !matches!(record.evidence, Evidence::None | Evidence::Site)
@@ -124,30 +125,31 @@ impl Turn<'_> {
         if saw_it_later && (is_silent || !is_there) {
             return;
         }
-        // Nobody else is to enrol under its name.
+        // Marks the ID as used, so that no other device can enroll with it.
         record.version_number.get_or_insert_default();
         // The clock of a site may be ahead.
         let last_seen = seen.last_at.map(|at| at.min(self.now));
         record.last_seen = record.last_seen.max(last_seen);
         if is_there && is_silent {
-            self.presence(Presence::Stale, Reason::SiteAway, Evidence::Site);
+            self.set_presence(Presence::Stale, Reason::SiteAway, Evidence::Site);
         } else {
-            self.presence(seen.presence, seen.reason, Evidence::Site);
+            self.set_presence(seen.presence, seen.reason, Evidence::Site);
             self.record.since = seen.since.min(self.now);
         }
     }
 
-    /// Nobody speaks for a device any more that its site called online.
+    /// Marks a device offline when the site that reported it online stops reporting on it.
     pub(super) fn leave_site(&mut self) {
         let is_there = matches!(self.record.presence, Presence::Online | Presence::Stale);
         if is_there && self.record.evidence == Evidence::Site {
-            self.presence(Presence::Offline, Reason::SiteAway, Evidence::Site);
+            self.set_presence(Presence::Offline, Reason::SiteAway, Evidence::Site);
         }
     }
 }
 
 impl Change {
-    /// The same change in the cluster of a site, where a device is at this site unless it named another before the join.
+    /// Adapts a change for an edge cluster, where every device belongs to `site` unless it had
+    /// another site before the cluster joined.
     #[must_use]
     pub fn at_site(mut self, before: Option<&DeviceRecord>, site: &str) -> Self {
         let RecordChange::Put(next) = &self.record else {
@@ -158,7 +160,9 @@ impl Change {
         match next.attributes.site.as_deref() {
             _ if next.kind != Kind::Device || !is_stored => return self,
             Some(is) if is == site || Some(is) == was => return self,
-            Some(_) => return answer(Reply::Invalid(AttributesError::OtherSite(site.to_owned()))),
+            Some(_) => {
+                return reply_only(Reply::Invalid(AttributesError::OtherSite(site.to_owned())));
+            },
             None => {},
         }
         let mut placed = next.as_ref().clone();

@@ -1,10 +1,16 @@
-//! Devices and apps: presence, sessions, wills, and what people say of them, as one pure machine.
+//! The pure state machine of devices and apps: presence, sessions, wills and attributes.
 //!
-//! [`handle`] takes a record and one [`Input`] and returns a [`Change`]: the next record and an ordered list of
-//! [`Effect`]s. Nothing is mutated; the shell adopts the next record after its writes are committed. Laws, each with
-//! a test: *epochs never repeat*, *at most one will per epoch*, *an epoch that is over changes nothing*,
-//! *a timer that is late, early or doubled does no harm*, *an open connection alone says whether its client is there*, unless
-//! the device says otherwise in so many words ([`Announcement`]).
+//! [`handle`] takes a record and one [`Input`], and returns a [`Change`]: the next record and an
+//! ordered list of [`Effect`]s. The caller adopts the new record after its writes are committed.
+//!
+//! # Invariants
+//! Each has a test.
+//!
+//! * Epochs never repeat.
+//! * An epoch publishes at most one will.
+//! * Input from a closed epoch has no effect.
+//! * Late, early and duplicate timers are harmless.
+//! * An open connection alone determines presence, unless the device sends an [`Announcement`].
 
 mod announcement;
 mod attributes;
@@ -38,23 +44,28 @@ pub use attributes::{
     ATTRIBUTE_BYTES_MAX, Attributes, AttributesError, ENTRIES_MAX, FACT_BYTES_MAX, GROUPS_MAX,
     Location, NAME_BYTES_MAX, TAG_BYTES_MAX,
 };
-pub use condition::Condition;
-pub use config_shadow::{Held, Issued, REMINDER, Terms, VERSION, issued, running};
-pub use config_version::{Label, NoVersion, Version};
+pub use condition::StatusFlags;
+pub use config_shadow::{
+    ConfigDelivery, ConfigShadow, IssuedHashes, REPUBLISH_DELTA, VERSION, record_issued,
+    reported_version,
+};
+pub use config_version::{Label, ParseVersionError, Version};
 pub use derived::{Derived, REGISTRATION, ShadowFields};
 pub use effect::{Change, Effect, EvictReason, Opened, RecordChange, RecordWrite, Reply};
 pub use enrolment::{
-    ENROLMENT, ENROLMENT_ALLOWED, NotEnrolled, enrolled_with, enrolment_note, may_enrol,
+    ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError, check_enrollment,
+    enrolled_with, enrollment_marker,
 };
 pub use health::Health;
-pub use heartbeat::{Heartbeat, HeartbeatRule, MISSED_HEARTBEATS, Speaker};
+pub use heartbeat::{Heartbeat, HeartbeatRule, HeartbeatSender, MISSED_HEARTBEATS};
 pub use input::{
-    Admission, Connect, Disconnect, DisconnectReason, FlappingRule, Gateway, Input, Rules, Timer,
+    Admission, Connect, Disconnect, DisconnectReason, FlappingRule, GatewayStatus, Input, Rules,
+    Timer,
 };
 pub use machine::handle;
-pub use mirror::{Mirror, Seen};
-pub use ownership::{ATTRIBUTE as PROFILE_ATTRIBUTE, Proof, Proofs, SHARED_MARK};
+pub use mirror::{Mirror, SitePresence};
+pub use ownership::{ClientIdProof, ListenerProofs, PROFILE_ATTRIBUTE, PROFILE_SEPARATOR};
 pub use record::{
-    DeviceRecord, Evidence, Flaps, Kind, LastError, Link, NEVER_EXPIRES, PendingWill, Presence,
-    Reason, Session, VersionNumber, Will,
+    DeviceRecord, Evidence, FlapCounter, Kind, LastError, Link, NEVER_EXPIRES, PendingWill,
+    Presence, Reason, Session, VersionNumber, Will,
 };

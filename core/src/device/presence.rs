@@ -1,54 +1,59 @@
-//! Presence: what is believed of a client that cannot be seen, and what a new owner makes of a record.
+//! Presence after gateway failures, and recovery of records by a new shard owner.
 
 use super::{
-    DisconnectReason, Evidence, Gateway, Kind, LastError, Link, Presence, Reason, Timer,
-    machine::Turn,
+    DisconnectReason, Evidence, GatewayStatus, Kind, LastError, Link, Presence, Reason, Timer,
+    machine::RecordUpdate,
 };
 use crate::{ids::SessionEpoch, time::Timestamp};
 
-/// Most bytes of the text of a failure.
+/// Maximum length of a stored error message.
 const ERROR_BYTES_MAX: usize = 256;
 
-impl Turn<'_> {
-    /// The gateway is gone: stale until the grace is over. Not made durable, because a new owner finds it out itself.
+impl RecordUpdate<'_> {
+    /// Marks the client stale for the grace period. Not persisted, because a new owner detects the
+    /// failure itself.
     pub(super) fn gateway_lost(&mut self, epoch: SessionEpoch) {
-        self.lose(epoch, Evidence::GatewayGone, self.now);
+        self.mark_lost(epoch, Evidence::GatewayGone, self.now);
     }
 
-    fn lose(&mut self, epoch: SessionEpoch, evidence: Evidence, since: Timestamp) {
-        let Some(session) = self.current(epoch) else {
+    fn mark_lost(&mut self, epoch: SessionEpoch, evidence: Evidence, since: Timestamp) {
+        let Some(session) = self.session_for_epoch(epoch) else {
             return;
         };
         if session.link != Link::Up {
             return;
         }
         session.link = Link::Lost { since };
-        self.presence(Presence::Stale, Reason::GatewayLost, evidence);
+        self.set_presence(Presence::Stale, Reason::GatewayLost, evidence);
         self.record.since = self.record.since.min(since);
-        self.keep_in_memory();
-        self.await_grace_end(epoch, since);
+        self.mark_in_memory();
+        self.schedule_grace_expiry(epoch, since);
     }
 
-    /// The grace is over: a client that is still lost is offline.
-    pub(super) fn grace_over(&mut self, epoch: SessionEpoch, began: Timestamp) {
+    /// Marks a client offline if it is still lost when the grace period ends.
+    pub(super) fn on_grace_expired(&mut self, epoch: SessionEpoch, began: Timestamp) {
         let lost = Link::Lost { since: began };
         if self
-            .current(epoch)
+            .session_for_epoch(epoch)
             .is_some_and(|session| session.link == lost)
         {
             let evidence = self.record.evidence;
-            self.presence(Presence::Offline, Reason::GatewayLost, evidence);
+            self.set_presence(Presence::Offline, Reason::GatewayLost, evidence);
             self.end_connection(DisconnectReason::ConnectionLost, began, true);
         }
     }
 
-    fn await_grace_end(&mut self, epoch: SessionEpoch, since: Timestamp) {
-        self.schedule(since, self.rules.grace, Timer::GraceOver { epoch, since });
+    fn schedule_grace_expiry(&mut self, epoch: SessionEpoch, since: Timestamp) {
+        self.schedule(
+            since,
+            self.rules.grace,
+            Timer::GraceExpired { epoch, since },
+        );
     }
 
-    /// A stale client is heard through its connection.
-    pub(super) fn heard(&mut self, epoch: SessionEpoch) {
-        let Some(session) = self.current(epoch) else {
+    /// Handles traffic on a stale client's connection.
+    pub(super) fn on_traffic(&mut self, epoch: SessionEpoch) {
+        let Some(session) = self.session_for_epoch(epoch) else {
             return;
         };
         if matches!(session.link, Link::Down { .. }) {
@@ -57,50 +62,54 @@ impl Turn<'_> {
         session.link = Link::Up;
         self.record.last_seen = Some(self.now);
         match self.record.presence {
-            // When it was last heard is the owner's to remember.
+            // The shard owner tracks the last-seen time in memory.
             Presence::Online => {},
             Presence::Stale => {
-                self.keep_in_memory();
-                self.presence(Presence::Online, Reason::HeardAgain, Evidence::Traffic);
+                self.mark_in_memory();
+                self.set_presence(Presence::Online, Reason::HeardAgain, Evidence::Traffic);
             },
             Presence::Offline | Presence::Never => {
-                self.keep();
-                self.presence(Presence::Online, Reason::HeardAgain, Evidence::Traffic);
+                self.mark_durable();
+                self.set_presence(Presence::Online, Reason::HeardAgain, Evidence::Traffic);
             },
         }
     }
 
-    /// An owner starts with what was stored: it schedules what is due and doubts what it cannot see. Nothing of
-    /// this is made durable; an owner that dies on the way leaves the same work to the next.
-    pub(super) fn recover(&mut self, gateway: Gateway) {
+    /// Reschedules timers and reassesses the connection of a stored record. Persists nothing, so
+    /// the next owner repeats the work after a crash.
+    pub(super) fn recover(&mut self, gateway: GatewayStatus) {
         self.recover_wills();
         let Some(session) = &self.record.session else {
-            self.await_forgetting();
+            self.schedule_app_removal();
             return;
         };
         let epoch = session.epoch;
         match session.link {
             Link::Up => match gateway {
-                Gateway::Gone { since } => self.lose(epoch, Evidence::OwnerRestarted, since),
-                Gateway::Asked | Gateway::Here => {},
+                GatewayStatus::Gone { since } => {
+                    self.mark_lost(epoch, Evidence::OwnerRestarted, since)
+                },
+                GatewayStatus::Unconfirmed | GatewayStatus::Confirmed => {},
             },
-            Link::Lost { .. } if gateway == Gateway::Asked => self.doubt(epoch),
-            Link::Lost { since } => self.await_grace_end(epoch, since),
-            Link::Down { .. } => self.await_session_end(),
+            Link::Lost { .. } if gateway == GatewayStatus::Unconfirmed => {
+                self.reset_lost_link(epoch)
+            },
+            Link::Lost { since } => self.schedule_grace_expiry(epoch, since),
+            Link::Down { .. } => self.schedule_session_expiry(),
         }
     }
 
-    /// A connection that was taken for lost may be there nevertheless: its gateway is. What was stored may be old, so
-    /// that its grace seems over while the client is online.
-    fn doubt(&mut self, epoch: SessionEpoch) {
-        if let Some(session) = self.current(epoch) {
+    /// Resets a lost connection whose gateway is alive. The stored state may be so old that the
+    /// grace period seems over although the client is online.
+    fn reset_lost_link(&mut self, epoch: SessionEpoch) {
+        if let Some(session) = self.session_for_epoch(epoch) {
             session.link = Link::Up;
-            self.keep_in_memory();
+            self.mark_in_memory();
         }
     }
 
-    /// Apps come and go under ever new names: their records must not stay for ever.
-    pub(super) fn await_forgetting(&mut self) {
+    /// Schedules the deletion of an app's record, because apps keep using new client IDs.
+    pub(super) fn schedule_app_removal(&mut self) {
         if self.record.kind == Kind::App && !self.record.listed {
             let what = Timer::Forget {
                 epoch: self.record.epoch,
@@ -109,8 +118,9 @@ impl Turn<'_> {
         }
     }
 
-    /// Whether the record of an app that went can be removed now; comes back later if not.
-    pub(super) fn is_forgettable(&mut self, epoch: SessionEpoch) -> bool {
+    /// Returns whether a disconnected app's record can be deleted. Reschedules the timer if a will
+    /// is pending.
+    pub(super) fn check_removable(&mut self, epoch: SessionEpoch) -> bool {
         let record = &self.record;
         let gone = record.kind == Kind::App && !record.listed && record.session.is_none();
         if !gone || record.epoch != epoch {
@@ -119,23 +129,22 @@ impl Turn<'_> {
         if record.pending_wills.is_empty() {
             return true;
         }
-        // A will that the shell has not confirmed holds the record.
+        // Keep the record until the will's publication is confirmed.
         self.schedule(self.now, self.rules.remember, Timer::Forget { epoch });
         false
     }
 
-    /// Something went wrong.
-    pub(super) fn failed(&mut self, message: &str) {
+    pub(super) fn record_error(&mut self, message: &str) {
         let end = message.floor_char_boundary(ERROR_BYTES_MAX);
         let message = message.get(..end).unwrap_or_default().to_owned();
         self.record.last_error = Some(LastError {
             at: self.now,
             message,
         });
-        self.keep();
+        self.mark_durable();
     }
 
-    pub(super) fn presence(&mut self, presence: Presence, reason: Reason, evidence: Evidence) {
+    pub(super) fn set_presence(&mut self, presence: Presence, reason: Reason, evidence: Evidence) {
         if self.record.presence != presence {
             self.record.since = self.now;
         }

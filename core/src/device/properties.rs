@@ -1,4 +1,4 @@
-//! Properties of the machine, under a shell that is faithful and may crash.
+//! Property tests of the state machine, with a model shard owner that can crash.
 
 mod inputs;
 
@@ -16,10 +16,10 @@ use crate::{
     message::{Message, Qos},
     time::Timestamp,
 };
-use inputs::{Happening, happening, seconds};
+use inputs::{TestEvent, seconds, test_event};
 
-/// A shell that does what it is told, and remembers what the laws are about.
-struct World {
+/// Executes effects and records what the invariants need.
+struct ModelOwner {
     client: ClientId,
     rules: Rules,
     now: Timestamp,
@@ -29,9 +29,9 @@ struct World {
     epochs: Vec<SessionEpoch>,
     wills: BTreeMap<SessionEpoch, usize>,
     forbidden: BTreeSet<SessionEpoch>,
-    /// The last word on heartbeats was one.
+    /// The last heartbeat input was a heartbeat, not a timeout.
     may_be_heard: bool,
-    /// Events that watchers had of it coming and going.
+    /// The published lifecycle events.
     told: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ fn link(record: Option<&DeviceRecord>) -> Option<Link> {
     Some(record?.session.as_ref()?.link)
 }
 
-impl World {
+impl ModelOwner {
     fn new() -> Self {
         Self {
             client: ClientId::parse("d").unwrap(),
@@ -65,7 +65,7 @@ impl World {
             .unwrap_or(SessionEpoch(1))
     }
 
-    fn is_over(&self, epoch: SessionEpoch) -> bool {
+    fn is_closed(&self, epoch: SessionEpoch) -> bool {
         let session = self
             .memory
             .as_ref()
@@ -73,31 +73,32 @@ impl World {
         session.is_none_or(|session| session.epoch != epoch)
     }
 
-    #[expect(clippy::too_many_lines, reason = "a list of what can happen")]
-    fn happen(&mut self, happening: &Happening) {
+    #[expect(clippy::too_many_lines, reason = "one match arm per event")]
+    fn apply(&mut self, happening: &TestEvent) {
         self.now = self.now + Duration::from_millis(1);
         match *happening {
-            Happening::Connect {
+            TestEvent::Connect {
                 kind,
                 clean_start,
                 expiry,
                 delay,
             } => {
-                self.give(Input::Connect(Box::new(connect(
+                self.feed(Input::Connect(Box::new(connect(
                     kind,
                     clean_start,
                     expiry,
                     delay,
                 ))));
             },
-            Happening::Disconnect {
+            TestEvent::Disconnect {
                 ago,
                 reason,
                 expiry,
                 with_will,
             } => {
                 let epoch = self.epoch(ago);
-                let current = !self.is_over(epoch) && self.memory.as_ref().unwrap().is_connected();
+                let current =
+                    !self.is_closed(epoch) && self.memory.as_ref().unwrap().is_connected();
                 if current && !with_will && !reason.sends_will() {
                     self.forbidden.insert(epoch);
                 }
@@ -107,54 +108,54 @@ impl World {
                     expiry,
                     with_will,
                 };
-                self.give_about(epoch, Input::Disconnect(end));
+                self.feed_for_epoch(epoch, Input::Disconnect(end));
             },
-            Happening::GatewayLost { ago } => {
+            TestEvent::GatewayLost { ago } => {
                 let epoch = self.epoch(ago);
-                self.give_about(epoch, Input::GatewayLost { epoch });
+                self.feed_for_epoch(epoch, Input::GatewayLost { epoch });
             },
-            Happening::Heartbeat(speaker) => {
+            TestEvent::Heartbeat(speaker) => {
                 let heartbeat = Heartbeat {
                     speaker,
                     ..Heartbeat::default()
                 };
-                self.give_beside(Input::Heartbeat(heartbeat));
+                self.feed_heartbeat(Input::Heartbeat(heartbeat));
             },
-            Happening::Silence => self.give_beside(Input::HeartbeatLate { seen: None }),
-            Happening::Heard { ago } => {
+            TestEvent::Silence => self.feed_heartbeat(Input::HeartbeatLate { seen: None }),
+            TestEvent::Heard { ago } => {
                 let epoch = self.epoch(ago);
-                self.give_about(epoch, Input::Heard { epoch });
+                self.feed_for_epoch(epoch, Input::Heard { epoch });
             },
-            Happening::Timer(index) => {
+            TestEvent::Timer(index) => {
                 if let Some(&(_, timer)) = self.timers.get(index) {
-                    self.give(Input::Timer(timer));
+                    self.feed(Input::Timer(timer));
                 }
             },
-            Happening::Wait(seconds) => self.now = self.now + Duration::from_secs(seconds),
-            Happening::Crash => {
+            TestEvent::Wait(seconds) => self.now = self.now + Duration::from_secs(seconds),
+            TestEvent::Crash => {
                 self.memory = self.durable.clone();
                 self.timers.clear();
-                self.give(Input::Recover {
-                    gateway: Gateway::Gone { since: self.now },
+                self.feed(Input::Recover {
+                    gateway: GatewayStatus::Gone { since: self.now },
                 });
             },
-            Happening::Create => self.give(Input::Create {
+            TestEvent::Create => self.feed(Input::Create {
                 patch: Bytes::new(),
             }),
-            Happening::Patch => {
+            TestEvent::Patch => {
                 let patch = Bytes::from_static(br#"{"site":"s"}"#);
-                self.give(Input::SetAttributes {
+                self.feed(Input::SetAttributes {
                     patch,
                     if_match: None,
                 });
             },
-            Happening::Delete => self.give(Input::Delete { if_match: None }),
+            TestEvent::Delete => self.feed(Input::Delete { if_match: None }),
         }
     }
 
-    /// Law: an epoch that is over changes nothing.
-    fn give_about(&mut self, epoch: SessionEpoch, input: Input) {
-        if self.is_over(epoch) {
+    /// Checks that input for a closed epoch has no effect.
+    fn feed_for_epoch(&mut self, epoch: SessionEpoch, input: Input) {
+        if self.is_closed(epoch) {
             let change = handle(
                 &self.client,
                 self.memory.as_ref(),
@@ -163,31 +164,31 @@ impl World {
                 &self.rules,
             );
             assert!(matches!(change.record, RecordChange::Keep));
-            // an end that is told again is announced again
+            // A repeated disconnect is published again.
             let is_word =
                 |effect| matches!(effect, &Effect::Reply(Reply::Done) | &Effect::Publish(_));
             assert!(change.effects.iter().all(is_word));
         } else {
-            self.give(input);
+            self.feed(input);
         }
     }
 
-    /// Law: as long as a connection is open, or may be, it alone decides.
-    fn give_beside(&mut self, input: Input) {
+    /// Checks that heartbeat input has no effect while a connection is or may be open.
+    fn feed_heartbeat(&mut self, input: Input) {
         if matches!(
             link(self.memory.as_ref()),
             Some(Link::Up | Link::Lost { .. })
         ) {
             let (before, told) = (self.memory.clone(), self.told.len());
-            self.give(input);
+            self.feed(input);
             assert_eq!((&self.memory, self.told.len()), (&before, told));
         } else {
             self.may_be_heard = matches!(input, Input::Heartbeat(_));
-            self.give(input);
+            self.feed(input);
         }
     }
 
-    fn give(&mut self, input: Input) {
+    fn feed(&mut self, input: Input) {
         let change = handle(
             &self.client,
             self.memory.as_ref(),
@@ -211,7 +212,7 @@ impl World {
         if matches!(change.effects.first(), Some(Effect::Persist(_))) {
             assert_eq!(
                 self.memory, self.durable,
-                "what is adopted is what was written"
+                "the adopted record equals the persisted one"
             );
         }
         for effect in &change.effects {
@@ -239,7 +240,7 @@ impl World {
             },
             Effect::PublishWill { epoch, .. } => {
                 *self.wills.entry(epoch).or_default() += 1;
-                self.give(Input::WillPublished { epoch });
+                self.feed(Input::WillPublished { epoch });
             },
             Effect::Schedule { after, what } => self.timers.push((self.now + after, what)),
             Effect::Publish(ref message) => {
@@ -262,7 +263,7 @@ impl World {
             self.wills
                 .keys()
                 .all(|epoch| !self.forbidden.contains(epoch)),
-            "no will after a farewell"
+            "no will after a clean disconnect"
         );
         let Some(record) = &self.memory else { return };
         match link(Some(record)) {
@@ -283,7 +284,7 @@ impl World {
     }
 
     /// Fires every timer when it is due, until none is left.
-    fn settle(&mut self) {
+    fn run_timers(&mut self) {
         for _ in 0..1000 {
             let Some(index) = (0..self.timers.len()).min_by_key(|&index| self.timers[index].0)
             else {
@@ -291,7 +292,7 @@ impl World {
             };
             let (at, timer) = self.timers.swap_remove(index);
             self.now = self.now.max(at);
-            self.give(Input::Timer(timer));
+            self.feed(Input::Timer(timer));
         }
         panic!("timers never end");
     }
@@ -324,34 +325,34 @@ proptest! {
 
     #[test]
     fn epochs_never_repeat_and_wills_go_out_at_most_once(
-        happenings in prop::collection::vec(happening(), 1..60),
+        happenings in prop::collection::vec(test_event(), 1..60),
     ) {
-        let mut world = World::new();
+        let mut world = ModelOwner::new();
         for happening in happenings {
-            world.happen(&happening);
+            world.apply(&happening);
         }
-        world.settle();
+        world.run_timers();
     }
 
     #[test]
     fn a_client_that_is_lost_has_its_will_published_exactly_once(
-        happenings in prop::collection::vec(happening(), 0..30),
+        happenings in prop::collection::vec(test_event(), 0..30),
         expiry in seconds(),
         delay in 0_u32..40,
         crash in any::<bool>(),
     ) {
-        let mut world = World::new();
+        let mut world = ModelOwner::new();
         for happening in happenings {
-            world.happen(&happening);
+            world.apply(&happening);
         }
-        world.happen(&Happening::Connect { kind: Kind::Device, clean_start: false, expiry, delay: Some(delay) });
+        world.apply(&TestEvent::Connect { kind: Kind::Device, clean_start: false, expiry, delay: Some(delay) });
         let epoch = world.epoch(0);
         if crash {
-            world.happen(&Happening::Crash);
+            world.apply(&TestEvent::Crash);
         } else {
-            world.happen(&Happening::GatewayLost { ago: 0 });
+            world.apply(&TestEvent::GatewayLost { ago: 0 });
         }
-        world.settle();
+        world.run_timers();
         prop_assert_eq!(world.wills.get(&epoch), Some(&1));
         let record = world.memory.as_ref().unwrap();
         prop_assert_eq!(record.presence, Presence::Offline);
@@ -359,34 +360,34 @@ proptest! {
     }
 
     #[test]
-    fn a_device_whose_heartbeats_stop_is_offline_and_that_is_told_once(
-        happenings in prop::collection::vec(happening(), 0..30),
+    fn a_heartbeat_timeout_is_published_once(
+        happenings in prop::collection::vec(test_event(), 0..30),
         heartbeats in 1_usize..4,
         silences in 1_usize..4,
         crash in any::<bool>(),
     ) {
-        let mut world = World::new();
+        let mut world = ModelOwner::new();
         for happening in happenings {
-            world.happen(&happening);
+            world.apply(&happening);
         }
-        // A device that is there, and nothing of a connection.
-        world.happen(&Happening::Delete);
+        // Start with a device that is online without any connection.
+        world.apply(&TestEvent::Delete);
         world.memory = None;
         world.durable = None;
-        world.happen(&Happening::Heartbeat(Speaker::Itself));
+        world.apply(&TestEvent::Heartbeat(HeartbeatSender::Itself));
         let came = world.memory.clone().unwrap();
         prop_assert_eq!((came.presence, came.unproven), (Presence::Online, false));
         world.told.clear();
         for _ in 1..heartbeats {
-            world.happen(&Happening::Heartbeat(Speaker::Other));
+            world.apply(&TestEvent::Heartbeat(HeartbeatSender::Other));
         }
         prop_assert_eq!(world.memory.as_ref(), Some(&came), "only the first changes anything");
         if crash {
-            world.happen(&Happening::Crash);
+            world.apply(&TestEvent::Crash);
             prop_assert_eq!(world.memory.as_ref(), Some(&came), "the next owner knows it");
         }
         for _ in 0..silences {
-            world.happen(&Happening::Silence);
+            world.apply(&TestEvent::Silence);
         }
         let record = world.memory.as_ref().unwrap();
         prop_assert_eq!((record.presence, record.reason), (Presence::Offline, Reason::HeartbeatLate));
@@ -395,34 +396,34 @@ proptest! {
 
     #[test]
     fn a_timer_that_is_late_or_doubled_does_no_harm(
-        happenings in prop::collection::vec(happening(), 1..30),
+        happenings in prop::collection::vec(test_event(), 1..30),
         late in 0_u64..4000,
     ) {
-        let mut world = World::new();
+        let mut world = ModelOwner::new();
         for happening in happenings {
-            world.happen(&happening);
+            world.apply(&happening);
         }
         let old = world.timers.clone();
         world.now = world.now + Duration::from_secs(late);
-        world.settle();
+        world.run_timers();
         let settled = world.memory.clone();
         for (_, timer) in old {
-            world.give(Input::Timer(timer));
+            world.feed(Input::Timer(timer));
         }
         world.timers.clear();
         prop_assert_eq!(world.memory, settled);
     }
 
     #[test]
-    fn the_record_survives_serialisation(happenings in prop::collection::vec(happening(), 1..30)) {
-        let mut world = World::new();
+    fn the_record_survives_serialisation(happenings in prop::collection::vec(test_event(), 1..30)) {
+        let mut world = ModelOwner::new();
         for happening in happenings {
-            world.happen(&happening);
+            world.apply(&happening);
         }
         let mut memory = world.memory;
         let text = serde_json::to_string(&memory).unwrap();
         if let Some(record) = &mut memory {
-            // Told by the format of the row.
+            // This flag is encoded in the row's format version.
             record.unproven = false;
         }
         prop_assert_eq!(serde_json::from_str::<Option<DeviceRecord>>(&text).unwrap(), memory);
@@ -430,8 +431,8 @@ proptest! {
 
     #[test]
     fn handle_never_panics_on_arbitrary_attributes(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
-        let mut world = World::new();
-        world.happen(&Happening::Create);
-        world.give(Input::SetAttributes { patch: bytes.into(), if_match: None });
+        let mut world = ModelOwner::new();
+        world.apply(&TestEvent::Create);
+        world.feed(Input::SetAttributes { patch: bytes.into(), if_match: None });
     }
 }

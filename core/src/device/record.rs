@@ -1,6 +1,6 @@
-//! What the cluster remembers of a device or app: one record per client id.
+//! The stored record of a device or app, one per client ID.
 //!
-//! Made for storage formats without names: no untagged enums, no skipped fields, no free JSON.
+//! The storage format is positional: no untagged enums, no skipped fields, no free-form JSON.
 
 use std::time::Duration;
 
@@ -13,39 +13,37 @@ use crate::{
     time::Timestamp,
 };
 
-/// What a client is.
+/// The kind of a client.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub enum Kind {
-    /// It speaks for the device of the same name; the record stays when it goes.
+    /// Acts for the device with the same ID. The record outlives the connection.
     Device,
-    /// Anything else; the record is forgotten some time after it went.
+    /// Any other client. The record is deleted some time after it disconnects.
     #[default]
     App,
 }
 
-/// Whether a client is there, as far as its owner knows.
+/// The presence of a client, as its shard owner sees it.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub enum Presence {
-    /// It has never been seen.
+    /// Never seen.
     #[default]
     Never,
-    /// It is connected, or heard of without a connection.
+    /// Connected, or sending heartbeats.
     Online,
-    /// Its gateway is gone, and the grace is not over.
+    /// The gateway failed, and the grace period is running.
     Stale,
-    /// It is not connected, and not heard of.
     Offline,
 }
 
 impl Presence {
-    /// Every one.
     pub const ALL: [Self; 4] = [Self::Never, Self::Online, Self::Stale, Self::Offline];
 
-    /// The word for people and interfaces.
+    /// Returns the name used in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Never => "never",
@@ -56,23 +54,21 @@ impl Presence {
     }
 }
 
-/// Why the presence is what it is.
+/// The reason for the current presence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reason {
-    /// It was created and has not connected yet.
     #[default]
     NeverConnected,
-    /// It connected, or was heard without a connection.
+    /// The client connected or sent a heartbeat.
     Connected,
-    /// It was silent and is heard again.
+    /// The client is active again after a silence.
     HeardAgain,
     /// The gateway that held its connection is gone.
     GatewayLost,
-    /// It was there by its heartbeats, and they stopped.
+    /// The heartbeats stopped.
     HeartbeatLate,
-    /// Its connection ended.
     Disconnected(DisconnectReason),
-    /// Its site called it online, and is silent or speaks for it no more. Since 0.2.
+    /// The site that reported the device online is silent, or no longer reports on it. Since 0.2.
     SiteAway,
 }
 
@@ -102,7 +98,7 @@ impl Reason {
         }),
     ];
 
-    /// The word for people and interfaces; ends of connections in AWS's words.
+    /// Returns the name used in the API. Disconnect reasons have their AWS names.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::NeverConnected => "NEVER_CONNECTED",
@@ -116,34 +112,32 @@ impl Reason {
     }
 }
 
-/// What the presence was concluded from.
+/// The observation that the presence is based on.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub enum Evidence {
-    /// Nothing yet.
     #[default]
     None,
     /// An accepted connection.
     Connection,
-    /// Something it sent.
+    /// Traffic from the client.
     Traffic,
-    /// Its own farewell.
+    /// The client disconnected cleanly or announced that it is offline.
     Farewell,
     /// Its gateway reported the end of the connection.
     ConnectionClosed,
-    /// Nothing was heard for too long.
+    /// A keep-alive or heartbeat timeout.
     Silence,
-    /// Its gateway is gone.
     GatewayGone,
-    /// Its owner started anew and does not find its connection.
+    /// A restarted shard owner did not find the connection.
     OwnerRestarted,
-    /// The word of its site, which has a cluster of its own. Since 0.2.
+    /// A report from the device's edge site. Since 0.2.
     Site,
 }
 
 impl Evidence {
-    /// The word for people and interfaces.
+    /// Returns the name used in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -159,28 +153,26 @@ impl Evidence {
     }
 }
 
-/// What a client asked to have published when it goes without a farewell.
+/// An MQTT will, published after an unclean disconnect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Will {
-    /// What to publish; its times are set when it is published.
+    /// The timestamps are set at publication.
     pub message: Message,
     /// Seconds to wait first (MQTT 5 will delay interval).
     pub delay: u32,
-    /// Seconds after which the published message is worthless (MQTT 5 message expiry interval).
+    /// The MQTT 5 message expiry interval, in seconds.
     pub expiry: Option<u32>,
 }
 
-/// A will that is to be published, from the moment its connection is over until it has been published.
+/// A will whose connection has ended and whose publication is not confirmed yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingWill {
-    /// The connection it belongs to; law: at most one will per epoch.
+    /// Each epoch has at most one will.
     pub epoch: SessionEpoch,
-    /// What to publish.
     pub will: Will,
-    /// When.
     pub due: Timestamp,
-    /// It was handed to the shell. If the record is found like this after a crash, nobody knows whether it went
-    /// out, and it is handed over again: at least once across a crash, exactly once otherwise.
+    /// The publish effect was emitted. After a crash it is emitted again, so a will is published at
+    /// least once across a crash and exactly once otherwise.
     pub sent: bool,
 }
 
@@ -190,59 +182,47 @@ pub enum Link {
     /// Connected.
     Up,
     /// The gateway is gone; the client may come back through another one.
-    Lost {
-        /// Since when.
-        since: Timestamp,
-    },
+    Lost { since: Timestamp },
     /// Not connected; the session waits.
-    Down {
-        /// Since when.
-        since: Timestamp,
-    },
+    Down { since: Timestamp },
 }
 
-/// Session expiry that never comes (MQTT 5.0, 3.1.2.11.2).
+/// The expiry interval of a session that never expires (MQTT 5.0, 3.1.2.11.2).
 pub const NEVER_EXPIRES: u32 = u32::MAX;
 
-/// An MQTT session: of a connected client, or of one that may come back for it.
+/// An MQTT session, connected or waiting to be resumed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// Of its last connection.
+    /// The epoch of the last connection.
     pub epoch: SessionEpoch,
-    /// What the client connected as.
     pub kind: Kind,
     /// MQTT protocol level: 3, 4 or 5.
     pub protocol: u8,
     /// Whether the client asked to start clean.
     pub clean: bool,
-    /// Seconds it outlives its connection; [`NEVER_EXPIRES`] for ever.
+    /// The session expiry in seconds, or [`NEVER_EXPIRES`].
     pub expiry: u32,
-    /// Whether it may have rows in storage: it, or the one it continues, was opened with an expiry above zero.
+    /// The session may have stored rows, because it or the session it resumed had a nonzero expiry.
     pub durable: bool,
-    /// To be published if the connection ends without a farewell.
     pub will: Option<Will>,
     /// Seconds; 0 for none.
     pub keep_alive: u16,
-    /// Who the client proved to be; the certificate id under mutual TLS.
+    /// The authenticated identity. With mutual TLS, the certificate ID.
     pub principal: String,
-    /// Where it connects from.
     pub ip: String,
-    /// The listener it came through.
     pub listener: String,
-    /// When its last connection was accepted.
     pub connected_at: Timestamp,
-    /// AWS's counter of connections, of its last connection.
+    /// The AWS connection counter of the last connection.
     pub version_number: u64,
-    /// Whether it is connected.
     pub link: Link,
     /// The node of its last connection; 0 if that is not known.
     pub gateway: NodeId,
-    /// The life of that node's process.
+    /// Identifies the run of the gateway process.
     pub gateway_boot: u64,
 }
 
 impl Session {
-    /// When it is over, if it is not connected and ends at all.
+    /// Returns the expiry time, or `None` if the session is connected or never expires.
     pub fn expires_at(&self) -> Option<Timestamp> {
         let (Link::Lost { since } | Link::Down { since }) = self.link else {
             return None;
@@ -251,20 +231,20 @@ impl Session {
         (self.expiry != NEVER_EXPIRES).then(|| since + expiry)
     }
 
-    /// Whether the client finds it when it connects now without starting clean.
+    /// Returns whether a connection without clean start would resume the session.
     pub(super) fn can_resume(&self, now: Timestamp) -> bool {
         self.expiry > 0 && self.expires_at().is_none_or(|at| now < at)
     }
 }
 
-/// Counts connections that broke, and forgets them with time.
+/// A leaky counter of unintended disconnects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Flaps {
+pub struct FlapCounter {
     points: u32,
     at: Timestamp,
 }
 
-impl Flaps {
+impl FlapCounter {
     fn level(self, now: Timestamp, rule: &FlappingRule) -> u32 {
         let leak_ms = rule.forget_one_after.as_millis().max(1);
         let leaked = now.since(self.at).as_millis() / leak_ms;
@@ -273,7 +253,7 @@ impl Flaps {
     }
 
     pub(super) fn count(&mut self, now: Timestamp, rule: &FlappingRule) {
-        // Capped, so that a device that calmed down is not called flapping for the rest of the day.
+        // Cap the count, so that a device stops flapping soon after it stabilizes.
         let points = self
             .level(now, rule)
             .saturating_add(1)
@@ -282,53 +262,46 @@ impl Flaps {
     }
 }
 
-/// Something that went wrong with a client, for people.
+/// A client error to display to users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastError {
-    /// When.
     pub at: Timestamp,
-    /// What.
     pub message: String,
 }
 
-/// Everything the cluster remembers of a client.
+/// The stored state of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceRecord {
-    /// Device or app.
     pub kind: Kind,
-    /// An operator put it on the list of devices.
+    /// An operator registered the device.
     pub listed: bool,
-    /// Whether it is there.
     pub presence: Presence,
-    /// Why the presence is what it is.
+    /// The reason for `presence`.
     pub reason: Reason,
-    /// Since when the presence is what it is.
+    /// The time of the last presence change.
     pub since: Timestamp,
-    /// What the presence was concluded from.
+    /// The observation that `presence` is based on.
     pub evidence: Evidence,
-    /// How often its connections broke lately.
-    pub flaps: Flaps,
-    /// Of the last accepted connection. Law: never repeats.
+    /// Recent unintended disconnects.
+    pub flaps: FlapCounter,
+    /// The epoch of the last accepted connection. Epochs never repeat.
     pub epoch: SessionEpoch,
-    /// AWS's counter of connections, and when it will start anew; `None` before the first connection.
+    /// The AWS connection counter. `None` before the first connection.
     pub version_number: Option<VersionNumber>,
     /// The session, connected or waiting.
     pub session: Option<Session>,
-    /// Wills on their way.
     pub pending_wills: Vec<PendingWill>,
-    /// What people say of it.
     pub attributes: Attributes,
-    /// Counts changes of what people say; the entity tag.
+    /// Counts attribute changes. Used as the entity tag.
     pub revision: u64,
-    /// When the record was made.
     pub created_at: Timestamp,
-    /// When it was last seen, by this record; the owner's memory knows better.
+    /// May lag behind the value in the shard owner's memory.
     pub last_seen: Option<Timestamp>,
-    /// The last thing that went wrong.
     pub last_error: Option<LastError>,
-    /// The version of the configuration it has.
+    /// The configuration version that the device reports.
     pub config_version: u64,
-    /// No connection of it ever proved who it is. Stored as a format of its own, and not sent to other nodes.
+    /// The client has never authenticated. Encoded in the storage format version, and not sent to
+    /// other nodes.
     #[serde(skip)]
     pub unproven: bool,
 }
@@ -336,18 +309,17 @@ pub struct DeviceRecord {
 /// AWS's counter of a client's connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionNumber {
-    /// Of the last connection.
     pub value: u64,
-    /// When the count starts anew; `None` while connected.
+    /// The time at which the counter resets. `None` while connected.
     pub until: Option<Timestamp>,
 }
 
 impl DeviceRecord {
-    /// A client that was never seen before.
+    /// Creates the record of a new client.
     ///
-    /// Its epochs start at the time and not at 1: a record may be forgotten or deleted, and the next one of the same
-    /// name must not repeat an epoch. This holds while a client connects less than once per millisecond on average and the
-    /// clock is not set back by more than the time a record was gone.
+    /// Epochs start at the current time, not at 1, so that a deleted and recreated record does not
+    /// repeat an epoch. This holds if a client connects less than once per millisecond on average,
+    /// and the clock is not set back by more than the time for which the record was absent.
     pub fn new(kind: Kind, now: Timestamp) -> Self {
         Self {
             kind,
@@ -356,7 +328,7 @@ impl DeviceRecord {
             reason: Reason::NeverConnected,
             since: now,
             evidence: Evidence::None,
-            flaps: Flaps::default(),
+            flaps: FlapCounter::default(),
             epoch: SessionEpoch(now.millis()),
             version_number: None,
             session: None,
@@ -371,17 +343,16 @@ impl DeviceRecord {
         }
     }
 
-    /// Its version as a thing of AWS, where only type and attributes count.
+    /// Returns the AWS thing version, which counts only changes to the type and attributes.
     pub const fn thing_version(&self) -> u64 {
         self.revision.saturating_sub(self.attributes.unversioned)
     }
 
-    /// Whether its connections break so often that its presence says little.
+    /// Returns whether the client loses its connection too often for presence to be meaningful.
     pub fn is_flapping(&self, now: Timestamp, rule: &FlappingRule) -> bool {
         rule.breaks > 0 && self.flaps.level(now, rule) >= rule.breaks
     }
 
-    /// Whether a connection of it is open.
     pub fn is_connected(&self) -> bool {
         self.session
             .as_ref()

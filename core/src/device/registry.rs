@@ -1,4 +1,4 @@
-//! What operators do: list, describe and delete devices.
+//! Registry operations: create, update and delete devices.
 
 use std::sync::Arc;
 
@@ -7,51 +7,54 @@ use bytes::Bytes;
 use super::{
     AttributesError, Change, DeviceRecord, DisconnectReason, Effect, EvictReason, Kind, Link,
     Reply, events,
-    machine::{Scene, Turn, answer},
+    machine::{InputContext, RecordUpdate, reply_only},
 };
 
-/// Lists a device, whether it was seen before or not.
-pub(super) fn create(scene: Scene<'_>, patch: &Bytes) -> Change {
+/// Registers a device, which may have connected before.
+pub(super) fn create(scene: InputContext<'_>, patch: &Bytes) -> Change {
     if scene.client.as_device().is_none() {
-        return answer(Reply::NotFound);
+        return reply_only(Reply::NotFound);
     }
     if scene
         .record
         .is_some_and(|record| record.kind == Kind::Device && record.listed)
     {
-        return answer(Reply::Exists);
+        return reply_only(Reply::Exists);
     }
-    let mut turn = match scene.turn() {
+    let mut turn = match scene.begin() {
         Some(mut turn) => {
             turn.record.revision = turn.record.revision.saturating_add(1);
             turn
         },
-        None => scene.fresh(Kind::Device),
+        None => scene.begin_new(Kind::Device),
     };
     turn.record.kind = Kind::Device;
     turn.record.listed = true;
-    describe(turn, patch)
+    apply_patch(turn, patch)
 }
 
-/// Changes what is said of a device.
-pub(super) fn set_attributes(scene: Scene<'_>, patch: &Bytes, if_match: Option<u64>) -> Change {
-    match expected(scene, if_match) {
-        Err(refusal) => answer(refusal),
+pub(super) fn set_attributes(
+    scene: InputContext<'_>,
+    patch: &Bytes,
+    if_match: Option<u64>,
+) -> Change {
+    match begin_if_match(scene, if_match) {
+        Err(refusal) => reply_only(refusal),
         Ok(mut turn) => {
             turn.record.revision = turn.record.revision.saturating_add(1);
-            describe(turn, patch)
+            apply_patch(turn, patch)
         },
     }
 }
 
 /// Deletes a device's record and session. Its shadows stay, as on AWS.
-pub(super) fn delete(scene: Scene<'_>, if_match: Option<u64>) -> Change {
-    let mut turn = match expected(scene, if_match) {
-        Err(refusal) => return answer(refusal),
+pub(super) fn delete(scene: InputContext<'_>, if_match: Option<u64>) -> Change {
+    let mut turn = match begin_if_match(scene, if_match) {
+        Err(refusal) => return reply_only(refusal),
         Ok(turn) => turn,
     };
-    // Wills go out without being noted first: there is no record left to note them in. A crash right after the
-    // commit loses them.
+    // Publish wills without persisting them first, because the record is being deleted. A crash
+    // right after the commit loses them.
     let waiting: Vec<_> = turn
         .record
         .pending_wills
@@ -64,8 +67,8 @@ pub(super) fn delete(scene: Scene<'_>, if_match: Option<u64>) -> Change {
     let reason = DisconnectReason::ApiInitiated {
         prevent_will: false,
     };
-    if turn.record.is_heard_only() {
-        turn.leave(reason);
+    if turn.record.is_online_by_heartbeat() {
+        turn.publish_heartbeat_end(reason);
     }
     if let Some(session) = turn.record.session.take() {
         if !matches!(session.link, Link::Down { .. }) {
@@ -75,8 +78,8 @@ pub(super) fn delete(scene: Scene<'_>, if_match: Option<u64>) -> Change {
                 reason: EvictReason::Administrative,
             };
             turn.before_reply(evict);
-            turn.announce(events::disconnected(
-                events::Subject::of(turn.client, &session),
+            turn.publish_event(events::disconnected(
+                events::Subject::from_session(turn.client, &session),
                 session.version_number,
                 reason,
                 turn.now,
@@ -88,8 +91,11 @@ pub(super) fn delete(scene: Scene<'_>, if_match: Option<u64>) -> Change {
     turn.finish_removed(Some(Reply::Done))
 }
 
-/// The record to change, if it is the one the caller has seen.
-fn expected(scene: Scene<'_>, if_match: Option<u64>) -> Result<Turn<'_>, Reply> {
+/// Starts an update if the device exists and has the expected revision.
+fn begin_if_match(
+    scene: InputContext<'_>,
+    if_match: Option<u64>,
+) -> Result<RecordUpdate<'_>, Reply> {
     let is_device = |record: &&DeviceRecord| record.kind == Kind::Device;
     let Some(revision) = scene.record.filter(is_device).map(|record| record.revision) else {
         return Err(Reply::NotFound);
@@ -97,15 +103,15 @@ fn expected(scene: Scene<'_>, if_match: Option<u64>) -> Result<Turn<'_>, Reply> 
     if if_match.is_some_and(|expected| expected != revision) {
         return Err(Reply::PreconditionFailed { revision });
     }
-    scene.turn().ok_or(Reply::NotFound)
+    scene.begin().ok_or(Reply::NotFound)
 }
 
-fn describe(mut turn: Turn<'_>, patch: &Bytes) -> Change {
+fn apply_patch(mut turn: RecordUpdate<'_>, patch: &Bytes) -> Change {
     let now = &turn.record.attributes;
     match now.patched(patch) {
-        Err(error) => answer(Reply::Invalid(error)),
+        Err(error) => reply_only(Reply::Invalid(error)),
         Ok(next) if next.needs_0_2(now) && !turn.rules.groups => {
-            answer(Reply::Invalid(AttributesError::GroupsTooEarly))
+            reply_only(Reply::Invalid(AttributesError::GroupsTooEarly))
         },
         Ok(mut attributes) => {
             let is_unversioned = attributes != *now && attributes.is_same_thing(now);
@@ -117,7 +123,7 @@ fn describe(mut turn: Turn<'_>, patch: &Bytes) -> Change {
                 turn.leave_site();
             }
             turn.record.attributes = attributes;
-            turn.keep();
+            turn.mark_durable();
             let record = Arc::new(turn.record.clone());
             turn.finish(Some(Reply::Record(record)))
         },

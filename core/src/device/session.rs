@@ -1,41 +1,41 @@
-//! Sessions: who opens one, who takes it over, and when it ends.
+//! Session lifecycle: open, takeover and expiry.
 
 use std::time::Duration;
 
 use super::{
-    Change, Connect, Disconnect, DisconnectReason, Effect, EvictReason, Evidence, Kind, Link,
-    Opened, Presence, Proof, Reason, RecordWrite, Reply, Session, Timer, VersionNumber, events,
-    machine::Turn,
+    Change, ClientIdProof, Connect, Disconnect, DisconnectReason, Effect, EvictReason, Evidence,
+    Kind, Link, Opened, Presence, Reason, RecordWrite, Reply, Session, Timer, VersionNumber,
+    events, machine::RecordUpdate,
 };
 use crate::{ids::SessionEpoch, time::Timestamp};
 
-impl Turn<'_> {
-    /// Opens a session: the next epoch, taking over what is there.
+impl RecordUpdate<'_> {
+    /// Opens a session with the next epoch, taking over any existing one.
     pub(super) fn connect(mut self, connect: Connect) -> Change {
         let is_admitted = connect.kind == Kind::App || self.rules.admission.admits(&self.record);
-        if !is_admitted || !self.may_have_name(&connect) {
-            return super::machine::answer(Reply::NotListed);
+        if !is_admitted || !self.may_use_client_id(&connect) {
+            return super::machine::reply_only(Reply::NotListed);
         }
         let previous = self.record.session.take();
         let resumed = !connect.clean_start
             && previous.as_ref().is_some_and(|session| {
-                session.can_resume(self.now) && Self::may_go_on(session, &connect)
+                session.can_resume(self.now) && Self::may_resume(session, &connect)
             });
         self.settle_delayed_wills(resumed);
-        // Rows of a session that goes on must go with it, also if it is not to outlive this connection.
+        // A resumed session's rows must be deleted at its end, even if its new expiry is zero.
         let has_rows = resumed && previous.as_ref().is_some_and(|session| session.durable);
-        let taken_over = previous.and_then(|session| self.replace(session, resumed));
+        let taken_over = previous.and_then(|session| self.take_over(session, resumed));
 
         let epoch = self.record.epoch.next();
         let version_number = self.next_version_number();
         self.record.epoch = epoch;
         self.record.last_seen = Some(self.now);
         let proof = self.rules.proof(&connect.listener, connect.kind);
-        self.record.unproven &= proof == Proof::Claim;
+        self.record.unproven &= proof == ClientIdProof::Claim;
         if connect.kind == Kind::Device {
             self.record.kind = Kind::Device;
         }
-        self.note_profile(&connect.listener);
+        self.record_profile(&connect.listener);
         let session = Session {
             epoch,
             kind: connect.kind,
@@ -54,10 +54,10 @@ impl Turn<'_> {
             gateway: connect.gateway,
             gateway_boot: connect.gateway_boot,
         };
-        self.announce(events::connected(self.client, &session, self.now));
+        self.publish_event(events::connected(self.client, &session, self.now));
         self.record.session = Some(session);
-        self.presence(Presence::Online, Reason::Connected, Evidence::Connection);
-        self.keep();
+        self.set_presence(Presence::Online, Reason::Connected, Evidence::Connection);
+        self.mark_durable();
         self.finish(Some(Reply::Opened(Opened {
             epoch,
             session_present: resumed,
@@ -65,8 +65,9 @@ impl Turn<'_> {
         })))
     }
 
-    /// The previous session makes room. Returns the connection that was taken over.
-    fn replace(&mut self, mut session: Session, resumed: bool) -> Option<SessionEpoch> {
+    /// Closes the previous connection, and drops its session unless it is resumed. Returns the
+    /// epoch that was taken over.
+    fn take_over(&mut self, mut session: Session, resumed: bool) -> Option<SessionEpoch> {
         let epoch = session.epoch;
         let was_up = session.link == Link::Up;
         if session.link == Link::Up || matches!(session.link, Link::Lost { .. }) {
@@ -80,19 +81,19 @@ impl Turn<'_> {
         if was_up {
             let reason = DisconnectReason::DuplicateClientId;
             self.record.flaps.count(self.now, &self.rules.flapping);
-            self.announce(events::disconnected(
-                events::Subject::of(self.client, &session),
+            self.publish_event(events::disconnected(
+                events::Subject::from_session(self.client, &session),
                 session.version_number,
                 reason,
                 self.now,
             ));
-            // MQTT 5.0, 3.1.4: the will goes out unless it is delayed and the session goes on.
+            // MQTT 5.0, 3.1.4: publish the will unless it is delayed and the session is resumed.
             let will = session
                 .will
                 .take()
                 .filter(|will| !resumed || will.delay == 0);
             if let Some(will) = will {
-                self.release(epoch, will, self.now, 0);
+                self.schedule_will(epoch, will, self.now, 0);
             }
         }
         if !resumed {
@@ -112,7 +113,7 @@ impl Turn<'_> {
         value
     }
 
-    /// A connection ended. Only the current one matters.
+    /// Handles a disconnect. Only the current connection changes the record.
     pub(super) fn disconnect(&mut self, disconnect: Disconnect) {
         let Disconnect {
             epoch,
@@ -121,10 +122,10 @@ impl Turn<'_> {
             with_will,
         } = disconnect;
         let Some(session) = self
-            .current(epoch)
+            .session_for_epoch(epoch)
             .filter(|session| !matches!(session.link, Link::Down { .. }))
         else {
-            return self.disconnected_before(epoch, reason);
+            return self.on_repeated_disconnect(epoch, reason);
         };
         // An expiry that was zero cannot be raised (MQTT 5.0, 3.14.2.2.2).
         if let Some(expiry) = expiry.filter(|_| session.expiry > 0) {
@@ -146,13 +147,14 @@ impl Turn<'_> {
             | DisconnectReason::ApiInitiated { .. } => Evidence::ConnectionClosed,
         };
         self.record.last_seen = Some(self.now);
-        self.presence(Presence::Offline, Reason::Disconnected(reason), evidence);
+        self.set_presence(Presence::Offline, Reason::Disconnected(reason), evidence);
         self.end_connection(reason, self.now, with_will || reason.sends_will());
     }
 
-    /// A gateway tells of an end again when nobody answered it: the owner before may have died between the record and the
-    /// event, so watchers are told, perhaps twice. Of a session that is over it is not known who the client proved to be.
-    fn disconnected_before(&mut self, epoch: SessionEpoch, reason: DisconnectReason) {
+    /// Handles a disconnect that a gateway retries. The previous owner may have crashed between the
+    /// commit and the event, so the event is published again. The principal is unknown if the
+    /// session has ended.
+    fn on_repeated_disconnect(&mut self, epoch: SessionEpoch, reason: DisconnectReason) {
         let record = &self.record;
         if record.epoch != epoch || record.reason != Reason::Disconnected(reason) {
             return;
@@ -168,10 +170,11 @@ impl Turn<'_> {
         };
         let version_number = record.version_number.unwrap_or_default().value;
         let event = events::disconnected(subject, version_number, reason, self.now);
-        self.announce(event);
+        self.publish_event(event);
     }
 
-    /// What follows from the end of a connection at `closed`: event, will, and the wait for the session's end.
+    /// Ends a connection at `closed`: publishes the event and the will, and schedules session
+    /// expiry.
     pub(super) fn end_connection(
         &mut self,
         reason: DisconnectReason,
@@ -181,36 +184,35 @@ impl Turn<'_> {
         let Some(mut session) = self.record.session.take() else {
             return;
         };
-        self.keep();
+        self.mark_durable();
         session.link = Link::Down { since: closed };
-        if reason.is_break() {
+        if reason.is_unintended() {
             self.record.flaps.count(self.now, &self.rules.flapping);
         }
         let expiry = Duration::from_secs(session.expiry.into());
         if let Some(number) = &mut self.record.version_number {
             number.until = Some(closed + self.rules.remember.max(expiry));
         }
-        self.announce(events::disconnected(
-            events::Subject::of(self.client, &session),
+        self.publish_event(events::disconnected(
+            events::Subject::from_session(self.client, &session),
             session.version_number,
             reason,
             self.now,
         ));
         if let Some(will) = session.will.take().filter(|_| sends_will) {
             let wait = will.delay.min(session.expiry);
-            self.release(session.epoch, will, closed, wait);
+            self.schedule_will(session.epoch, will, closed, wait);
         }
         let is_over = session.expires_at().is_some_and(|at| at <= self.now);
         self.record.session = Some(session);
         if is_over {
             self.end_session();
         } else {
-            self.await_session_end();
+            self.schedule_session_expiry();
         }
     }
 
-    /// Waits for the end of a session that is not connected.
-    pub(super) fn await_session_end(&mut self) {
+    pub(super) fn schedule_session_expiry(&mut self) {
         let Some(session) = &self.record.session else {
             return;
         };
@@ -228,14 +230,14 @@ impl Turn<'_> {
         let Some(session) = self.record.session.take() else {
             return;
         };
-        self.keep();
+        self.mark_durable();
         // The end of the session does not wait for the will's delay (MQTT-3.1.2-8).
         self.send_will(session.epoch);
         self.drop_session(&session);
-        self.await_forgetting();
+        self.schedule_app_removal();
     }
 
-    /// The session's rows and subscriptions go.
+    /// Deletes the session's rows and subscriptions.
     pub(super) fn drop_session(&mut self, session: &Session) {
         if session.durable {
             self.write(RecordWrite::DropSessionRows);
@@ -245,28 +247,27 @@ impl Turn<'_> {
         });
     }
 
-    /// A session that waited is over.
-    pub(super) fn session_expiry(&mut self, epoch: SessionEpoch, since: Timestamp) {
+    pub(super) fn on_session_expiry(&mut self, epoch: SessionEpoch, since: Timestamp) {
         let waits = Link::Down { since };
         if self
-            .current(epoch)
+            .session_for_epoch(epoch)
             .is_some_and(|session| session.link == waits)
         {
             self.end_session();
         }
     }
 
-    pub(super) fn current(&mut self, epoch: SessionEpoch) -> Option<&mut Session> {
+    pub(super) fn session_for_epoch(&mut self, epoch: SessionEpoch) -> Option<&mut Session> {
         self.record
             .session
             .as_mut()
             .filter(|session| session.epoch == epoch)
     }
 
-    /// Asks for a timer that is due `wait` after `began`. Never later than `wait` from now: wall time may have been
-    /// set back, and the cluster may have slept through the wait.
+    /// Schedules a timer for `wait` after `began`, but at most `wait` from now. The wall clock may
+    /// have been set back, or the cluster may have been down during the wait.
     pub(super) fn schedule(&mut self, began: Timestamp, wait: Duration, what: Timer) {
         let after = (began + wait).since(self.now).min(wait);
-        self.tell(Effect::Schedule { after, what });
+        self.after_reply(Effect::Schedule { after, what });
     }
 }

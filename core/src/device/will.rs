@@ -1,18 +1,18 @@
-//! Wills: published once for a connection that ended without a farewell, or not at all.
+//! Wills: published once after an unclean disconnect, or not at all.
 //!
-//! A will leaves its session when the connection ends and stands among the record's pending wills until the shell
-//! says that it went out. Both steps are made durable before anything is published.
+//! When the connection ends, the will moves from the session to the record's pending wills until
+//! the caller confirms its publication. The record is persisted before anything is published.
 
 use std::time::Duration;
 
-use super::{Effect, PendingWill, Session, Timer, Will, machine::Turn};
+use super::{Effect, PendingWill, Session, Timer, Will, machine::RecordUpdate};
 use crate::{ids::SessionEpoch, time::Timestamp};
 
-/// Wills on their way that a record holds at most. Each waits only for the shell to say that it went out, so
-/// more than one is rare; beyond this many the oldest is believed to have gone out.
+/// Maximum pending wills per record. More than one is rare, because each waits only for a
+/// confirmation. Beyond the limit, the oldest is assumed to be published.
 const PENDING_WILLS_MAX: usize = 8;
 
-impl Turn<'_> {
+impl RecordUpdate<'_> {
     /// A reconnect cancels a delayed will, unless the will was due or its session is over (MQTT-3.1.3-9).
     pub(super) fn settle_delayed_wills(&mut self, resumed: bool) {
         let now = self.now;
@@ -28,7 +28,6 @@ impl Turn<'_> {
         }
     }
 
-    /// A delayed will is due.
     pub(super) fn will_due(&mut self, epoch: SessionEpoch, due: Timestamp) {
         let wills = &self.record.pending_wills;
         if wills
@@ -40,7 +39,7 @@ impl Turn<'_> {
     }
 
     /// Sends the will of a connection that ended at `closed`, or waits until it is due.
-    pub(super) fn release(
+    pub(super) fn schedule_will(
         &mut self,
         epoch: SessionEpoch,
         will: Will,
@@ -48,7 +47,7 @@ impl Turn<'_> {
         wait: u32,
     ) {
         let due = closed + Duration::from_secs(wait.into());
-        self.pend(PendingWill {
+        self.push_pending_will(PendingWill {
             epoch,
             will,
             due,
@@ -61,16 +60,16 @@ impl Turn<'_> {
         }
     }
 
-    /// A new owner waits anew, and sends again what may not have gone out.
+    /// Reschedules delayed wills and republishes unconfirmed ones after an owner change.
     pub(super) fn recover_wills(&mut self) {
         for pending in self.record.pending_wills.clone() {
             if pending.sent {
-                self.tell(publish(&pending, self.now));
+                self.after_reply(publish_effect(&pending, self.now));
             } else {
                 let PendingWill { epoch, due, .. } = pending;
                 let longest = Duration::from_secs(pending.will.delay.into());
                 let after = due.since(self.now).min(longest);
-                self.tell(Effect::Schedule {
+                self.after_reply(Effect::Schedule {
                     after,
                     what: Timer::WillDue { epoch, due },
                 });
@@ -78,16 +77,16 @@ impl Turn<'_> {
         }
     }
 
-    fn pend(&mut self, pending: PendingWill) {
+    fn push_pending_will(&mut self, pending: PendingWill) {
         let wills = &mut self.record.pending_wills;
         if wills.len() >= PENDING_WILLS_MAX {
             wills.remove(0);
         }
         wills.push(pending);
-        self.keep();
+        self.mark_durable();
     }
 
-    /// Hands a will to the shell, once.
+    /// Emits the publish effect for a will, once.
     pub(super) fn send_will(&mut self, epoch: SessionEpoch) {
         let now = self.now;
         let wills = &mut self.record.pending_wills;
@@ -98,31 +97,29 @@ impl Turn<'_> {
             return;
         };
         pending.sent = true;
-        let effect = publish(pending, now);
-        self.keep();
-        self.tell(effect);
+        let effect = publish_effect(pending, now);
+        self.mark_durable();
+        self.after_reply(effect);
     }
 
-    /// Publishes the will of a connection whose record goes with it.
+    /// Publishes the will of a connection whose record is being deleted.
     pub(super) fn send_last_will(&mut self, session: &Session) {
         if let Some(will) = session.will.clone() {
-            self.release(session.epoch, will, self.now, 0);
+            self.schedule_will(session.epoch, will, self.now, 0);
         }
     }
 
-    /// A will went out.
     pub(super) fn will_published(&mut self, epoch: SessionEpoch) {
         let wills = &mut self.record.pending_wills;
         let before = wills.len();
         wills.retain(|pending| pending.epoch != epoch || !pending.sent);
         if wills.len() != before {
-            self.keep();
+            self.mark_durable();
         }
     }
 }
 
-/// A will as it is published now.
-fn publish(pending: &PendingWill, now: Timestamp) -> Effect {
+fn publish_effect(pending: &PendingWill, now: Timestamp) -> Effect {
     let mut message = pending.will.message.clone();
     message.received_at = now;
     message.expires_at = pending

@@ -4,4 +4,4 @@ mod catalog_changes;
 mod grant;
 mod policies;
 
-pub use grant::{Escalation, Grant};
+pub use grant::{EscalationError, Grant};

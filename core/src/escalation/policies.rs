@@ -3,22 +3,22 @@
 use crate::{
     access::{
         Area::{self, Clients, Devices, Shadows},
-        Rights,
+        Permissions,
         Verb::{self, Delete, Read, Write},
     },
     ids::Name,
-    policy::{Action, Holder, OF_DEVICES, Policy},
+    policy::{Action, DEFAULT_DEVICE_POLICY, Holder, Policy},
     resource::{Catalog, Kind},
 };
 
-impl Rights {
+impl Permissions {
     /// The permissions that a policy document grants beyond the holder's own device. An invalid document grants none.
-    pub(super) fn of_document(document: &str, holder: Holder<'_>) -> Self {
+    pub(super) fn for_policy_document(document: &str, holder: Holder<'_>) -> Self {
         let overreach = Policy::parse(document).map(|policy| policy.overreach(holder));
         let mut needed = Vec::new();
         for one in overreach.unwrap_or_default() {
             let is_request = one.action == Action::Publish && one.includes_aws;
-            needed.extend(equivalent(one.action));
+            needed.extend(equivalent_permission(one.action));
             if one.includes_aws && matches!(one.action, Action::Receive | Action::Subscribe) {
                 needed.extend([(Shadows, Read), (Devices, Read)]);
             }
@@ -29,39 +29,39 @@ impl Rights {
                 needed.push((Shadows, Delete));
             }
         }
-        Self::that(|area, verb| needed.contains(&(area, verb)))
+        Self::from_predicate(|area, verb| needed.contains(&(area, verb)))
     }
 
     /// The permissions needed to grant a named policy.
-    pub(super) fn of_policy(catalog: &Catalog, name: &Name, holder: Holder<'_>) -> Self {
+    pub(super) fn for_policy(catalog: &Catalog, name: &Name, holder: Holder<'_>) -> Self {
         // Every device has this policy by default.
-        if name.as_str() == OF_DEVICES && holder != Holder::Any {
+        if name.as_str() == DEFAULT_DEVICE_POLICY && holder != Holder::Any {
             return Self::none();
         }
         // A policy that this node does not know yet could allow anything.
         catalog
             .get(Kind::Policy, name)
-            .map_or_else(Self::of_fleet, |policy| {
-                Self::of_document(&Kind::Policy.shown(&policy.spec), holder)
+            .map_or_else(Self::fleet_wide, |policy| {
+                Self::for_policy_document(&Kind::Policy.redact(&policy.spec), holder)
             })
     }
 
     /// The permissions needed to grant all of these policies.
-    pub(super) fn of_policies(catalog: &Catalog, names: &[Name], holder: Holder<'_>) -> Self {
+    pub(super) fn for_policies(catalog: &Catalog, names: &[Name], holder: Holder<'_>) -> Self {
         let each = names
             .iter()
-            .map(|name| Self::of_policy(catalog, name, holder));
-        each.fold(Self::none(), Self::and)
+            .map(|name| Self::for_policy(catalog, name, holder));
+        each.fold(Self::none(), Self::union)
     }
 
     /// The permissions needed to take policies away: without a `Deny`, the remaining policies allow more.
-    pub(super) fn of_removed(catalog: &Catalog, names: &[Name]) -> Self {
+    pub(super) fn for_removing_policies(catalog: &Catalog, names: &[Name]) -> Self {
         let mut policies = names.iter().filter_map(|name| {
             let policy = catalog.get(Kind::Policy, name)?;
-            Policy::parse(&Kind::Policy.shown(&policy.spec)).ok()
+            Policy::parse(&Kind::Policy.redact(&policy.spec)).ok()
         });
         if policies.any(|policy| policy.denies()) {
-            Self::of_fleet()
+            Self::fleet_wide()
         } else {
             Self::none()
         }
@@ -69,7 +69,7 @@ impl Rights {
 }
 
 /// The permission that the API asks for the same action.
-const fn equivalent(action: Action) -> Option<(Area, Verb)> {
+const fn equivalent_permission(action: Action) -> Option<(Area, Verb)> {
     Some(match action {
         // The listener decides which client ID a credential may use.
         Action::Connect => return None,

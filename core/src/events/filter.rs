@@ -1,4 +1,4 @@
-//! Which events a list has, and in which order.
+//! Filtering and ordering of events.
 
 use std::{fmt, str::FromStr};
 
@@ -11,27 +11,23 @@ use crate::{
     time::Timestamp,
 };
 
-/// What is asked for; all of it has to hold.
+/// All given conditions must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
-    /// Of this device.
     pub device: Option<DeviceId>,
-    /// With this id.
     pub id: Option<EventId>,
-    /// About this person.
     pub person: Option<PersonId>,
-    /// Of this kind.
     pub kind: Option<String>,
-    /// At this time or later.
+    /// Inclusive.
     pub since: Option<Timestamp>,
-    /// Before this time.
+    /// Exclusive.
     pub until: Option<Timestamp>,
-    /// Of devices that this finds. Their owners judge that: [`Self::matches`] does not.
+    /// Evaluated by the shard owners, not by [`Self::matches`].
     pub devices: Option<Query>,
 }
 
 impl Filter {
-    /// Whether an event is as wanted, by what it says itself.
+    /// Checks every condition except `devices`.
     pub fn matches(&self, event: &Event) -> bool {
         let (known, time) = (&event.known, event.time());
         self.device.as_ref().is_none_or(|one| *one == event.device)
@@ -43,20 +39,18 @@ impl Filter {
     }
 }
 
-/// The place of an event among those of the whole cluster: a later one is greater.
+/// The cluster-wide sort key of an event. Later events are greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// When it happened.
     pub time: Timestamp,
-    /// Its number in its shard.
+    /// The sequence number within the shard.
     pub number: u64,
-    /// A hash of its device: two shards may give the same number.
+    /// A hash of the device ID. It breaks ties between shards.
     device: u32,
 }
 
 impl Position {
-    /// That of an event.
-    pub fn of(event: &Event) -> Self {
+    pub fn from_event(event: &Event) -> Self {
         Self {
             time: event.time(),
             number: event.number,
@@ -64,7 +58,7 @@ impl Position {
         }
     }
 
-    /// Before all events of this time, and after all earlier ones.
+    /// Returns the position before all events at `time` and after all earlier ones.
     pub fn start_of(time: Timestamp) -> Self {
         Self {
             time,
@@ -72,7 +66,7 @@ impl Position {
         }
     }
 
-    /// As a key: the latest first.
+    /// Returns a storage key that sorts newest first.
     pub fn key(self) -> Vec<u8> {
         let (time, number) = (!self.time.millis(), !self.number);
         let mut key = [time.to_be_bytes(), number.to_be_bytes()].concat();
@@ -80,7 +74,7 @@ impl Position {
         key
     }
 
-    /// Reads what [`Self::key`] gives.
+    /// Decodes the output of [`Self::key`].
     pub fn from_key(key: &[u8]) -> Option<Self> {
         let (time, rest) = key.split_first_chunk()?;
         let (number, device) = rest.split_first_chunk()?;

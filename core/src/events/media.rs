@@ -1,4 +1,4 @@
-//! How an event names its pictures and recordings.
+//! References from events to media files.
 
 use std::fmt;
 
@@ -6,22 +6,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ids::NodeId, time::Timestamp};
 
-/// The name of a media file. It says when the file came, and nothing that a device chose.
+/// The ID of a media file. It contains nothing that a device controls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FileId {
-    /// When it came.
+    /// The upload time.
     pub at: Timestamp,
-    /// Chance.
+    /// A random value.
     pub nonce: u64,
 }
 
 impl FileId {
-    /// As a key: the oldest first.
+    /// Returns a storage key that sorts oldest first.
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.at.millis()) << 64 | u128::from(self.nonce)).to_be_bytes()
     }
 
-    /// Reads what [`Self::to_bytes`] gives.
+    /// Decodes the output of [`Self::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (at, nonce) = bytes.split_first_chunk()?;
         Some(Self {
@@ -30,7 +30,7 @@ impl FileId {
         })
     }
 
-    /// Reads what is displayed.
+    /// Parses the `Display` form.
     pub fn parse(text: &str) -> Option<Self> {
         let number = u128::from_str_radix(text, 16).ok()?;
         Self::from_bytes(&number.to_be_bytes()).filter(|_| text.len() == 32)
@@ -43,10 +43,10 @@ impl fmt::Display for FileId {
     }
 }
 
-/// Where a media file lies.
+/// The storage location of a media file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Place {
-    /// On the disk of the node that took it.
+pub enum MediaLocation {
+    /// On the disk of the node that received it.
     Node(NodeId),
     /// In the S3-compatible store.
     Bucket,
@@ -55,21 +55,17 @@ pub enum Place {
 /// A file with one or many attachments of one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MediaFile {
-    /// Its name.
     pub id: FileId,
-    /// Where it lies.
-    pub place: Place,
+    pub place: MediaLocation,
 }
 
-/// A picture, a recording or a segment of one: some bytes of a file.
+/// A picture, recording or segment, stored as a byte range of a media file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
-    /// In which file.
     pub file: MediaFile,
-    /// Where it begins there.
     pub offset: u64,
-    /// Its bytes.
+    /// In bytes.
     pub size: u64,
-    /// What its sender says that it is.
+    /// As declared by the sender.
     pub content_type: String,
 }

@@ -1,9 +1,9 @@
-//! Events of devices: what a camera saw, whom a box recognised, which door was opened.
+//! Device events, such as detected motion, a recognized person or an opened door.
 //!
-//! An event may come in parts, in any order and more than once. The first part that says something about a field wins, so a
-//! repetition changes nothing, and no part clears what another one brought.
+//! An event can arrive in parts, in any order and repeatedly. The first part that sets a field
+//! wins, so merging is idempotent and never clears a value.
 //!
-//! These values lie on disk and travel between nodes: a variant or field is only ever added at the end.
+//! These types are part of the storage and wire formats: only append variants and fields.
 
 mod filter;
 mod media;
@@ -20,40 +20,41 @@ use crate::{ids::DeviceId, time::Timestamp};
 
 pub use crate::ids::{EventId, PersonId};
 pub use filter::{Filter, Position};
-pub use media::{Attachment, FileId, MediaFile, Place};
-pub use part::{ATTACHMENTS_MAX, Confidence, DATA_BYTES_MAX, Data, Invalid, NAME_BYTES_MAX, Part};
+pub use media::{Attachment, FileId, MediaFile, MediaLocation};
+pub use part::{
+    ATTACHMENTS_MAX, Confidence, DATA_BYTES_MAX, Data, EventError, EventPart, NAME_BYTES_MAX,
+};
 pub use usage::Usage;
 
-/// The name under which sinks get events, as if a stream had reported them.
+/// The stream name under which sinks receive events.
 pub const STREAM: &str = "device-events";
 
-/// An event as it is stored.
+/// A stored event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Whose it is.
     pub device: DeviceId,
-    /// Rises in the order of arrival at the device's shard, with gaps.
+    /// Increases in the order of arrival at the device's shard, with gaps.
     pub number: u64,
-    /// From the same sequence: when a part last added something.
+    /// The sequence number of the last change, from the same counter as `number`.
     pub revision: u64,
-    /// When its first part came.
+    /// The arrival time of the first part.
     pub received_at: Timestamp,
-    /// All its parts as one.
-    pub known: Part,
+    /// The merge of all parts.
+    pub known: EventPart,
 }
 
 impl Event {
-    /// When it happened: by the device's clock if a part said so, else when it came.
+    /// Returns the device's timestamp, or else the arrival time.
     pub fn time(&self) -> Timestamp {
         self.known.at.unwrap_or(self.received_at)
     }
 
-    /// The files in which its attachments lie.
+    /// Returns the files that store the attachments.
     pub fn files(&self) -> BTreeSet<MediaFile> {
         self.known.files()
     }
 
-    /// The same without what lies in a file. It outlives its files.
+    /// Removes the attachments stored in a file. An event outlives its files.
     #[must_use]
     pub fn without_file(mut self, file: FileId) -> Self {
         let attachments = &mut self.known.attachments;
@@ -61,43 +62,43 @@ impl Event {
         self
     }
 
-    /// What may go where no deletion reaches, as JSON: the id, and the data unless they are about a person.
-    pub fn impersonal(&self) -> String {
+    /// Returns JSON that is safe for destinations where it cannot be erased: the ID, plus the data
+    /// unless the event is about a person.
+    pub fn anonymized_json(&self) -> String {
         let known = &self.known;
-        let data = known.person.is_none().then(|| known.data.members());
+        let data = known.person.is_none().then(|| known.data.fields());
         let confidence = known.confidence.map(Confidence::get);
         serde_json::json!({ "event_id": known.id, "confidence": confidence, "data": data })
             .to_string()
     }
 
-    /// Its kind, if this is the change that brought it: others are told of an event once, when it is known what happened.
-    pub fn newly_named(&self, before: Option<&Self>) -> Option<&str> {
+    /// Returns the kind if this change set it. An event is announced once, when its kind becomes
+    /// known.
+    pub fn newly_set_kind(&self, before: Option<&Self>) -> Option<&str> {
         let was_unnamed = before.is_none_or(|before| before.known.kind.is_none());
         self.known.kind.as_deref().filter(|_| was_unnamed)
     }
 }
 
-/// What became of a part.
+/// The result of ingesting a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It is the first of its event.
     Created,
-    /// It added something to its event.
+    /// The part added data to an existing event.
     Merged,
-    /// Its event knew all that.
+    /// The part added nothing new.
     Unchanged,
-    /// Nothing of it was kept.
-    Rejected(Invalid),
+    Rejected(EventError),
 }
 
-/// How many events are kept.
+/// Limits on stored events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Of one device.
+    /// Maximum events per device.
     pub per_device: u64,
-    /// Of the devices of one shard together.
+    /// Maximum events per shard.
     pub per_shard: u64,
-    /// Size of the events of one device, by [`Part::variable_bytes`].
+    /// Size of the events of one device, by [`EventPart::variable_bytes`].
     pub bytes_per_device: u64,
     /// Size of the attachments of one device.
     pub media_bytes_per_device: u64,
@@ -116,32 +117,32 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Whether one more event fits to those that a device and its shard have.
-    pub const fn admit(self, of_device: u64, of_shard: u64) -> Result<(), Invalid> {
+    /// Checks that another event fits, given the current counts of the device and the shard.
+    pub const fn check_capacity(self, of_device: u64, of_shard: u64) -> Result<(), EventError> {
         if of_device >= self.per_device {
-            Err(Invalid::DeviceFull(self.per_device))
+            Err(EventError::DeviceFull(self.per_device))
         } else if of_shard >= self.per_shard {
-            Err(Invalid::ShardFull(self.per_shard))
+            Err(EventError::ShardFull(self.per_shard))
         } else {
             Ok(())
         }
     }
 }
 
-/// The number after the last one that a shard gave. It is never below the time in microseconds, so a cluster that was restored
-/// from a backup gives none twice.
+/// Returns a shard's next sequence number. It is at least the time in microseconds, so a cluster
+/// restored from a backup does not reuse numbers.
 pub fn next_number(last: u64, now: Timestamp) -> u64 {
     let by_time = now.millis().saturating_mul(1_000);
     by_time.max(last.saturating_add(1))
 }
 
-/// The event after a part came, as the change of this number; `None` if the part adds nothing.
+/// Merges a part into an event as change `number`. Returns `None` if the part adds nothing.
 pub fn merge(
     before: Option<&Event>,
-    part: Part,
+    part: EventPart,
     device: &DeviceId,
     (number, now): (u64, Timestamp),
-) -> Result<Option<Event>, Invalid> {
+) -> Result<Option<Event>, EventError> {
     part.check()?;
     let Some(before) = before else {
         return Ok(Some(Event {
@@ -152,7 +153,7 @@ pub fn merge(
             known: part,
         }));
     };
-    let known = before.known.clone().and(part)?;
+    let known = before.known.clone().merge(part)?;
     Ok((known != before.known).then(|| Event {
         device: device.clone(),
         revision: number,

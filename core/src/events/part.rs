@@ -1,4 +1,4 @@
-//! What one message knows of an event, and how two of them become one.
+//! Partial events and their merging.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,16 +13,16 @@ use crate::{
     time::Timestamp,
 };
 
-/// Most bytes of a kind, of the name of an attachment, and of its content type.
+/// Maximum length of a kind, an attachment name or a content type.
 pub const NAME_BYTES_MAX: usize = 128;
-/// Most bytes of the data of an event, as JSON without blanks.
+/// Maximum size of an event's data as compact JSON.
 pub const DATA_BYTES_MAX: usize = 8 << 10;
-/// Most attachments of an event: a recording of 25 minutes in segments of three seconds.
+/// Fits a 25-minute recording in three-second segments.
 pub const ATTACHMENTS_MAX: usize = 512;
 
-/// Why a part is not taken.
+/// The reason why a part is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum Invalid {
+pub enum EventError {
     /// See [`NAME_BYTES_MAX`].
     #[error("the kind of an event must have 1 to {NAME_BYTES_MAX} bytes and no control characters")]
     Kind,
@@ -37,13 +37,11 @@ pub enum Invalid {
     /// See [`ATTACHMENTS_MAX`].
     #[error("an event can have at most {ATTACHMENTS_MAX} attachments")]
     Attachments,
-    /// The device has as many events as it may.
     #[error("the device has {0} events, the most that `events.max_per_device` allows")]
     DeviceFull(u64),
-    /// Its shard has.
     #[error("the device's shard has {0} events, the most that `events.max_per_shard` allows")]
     ShardFull(u64),
-    /// Clients fold them out of a path, so nobody could ask for it.
+    /// Clients normalize these names out of URL paths, so they could not be requested.
     #[error("an event or an attachment cannot be named `.` or `..`")]
     Dots,
     /// The events of the device exceed this quota. Since release 0.3.
@@ -54,8 +52,8 @@ pub enum Invalid {
     MediaQuota(u64),
 }
 
-impl Invalid {
-    /// Whether the same part will be taken once there is room.
+impl EventError {
+    /// Returns whether a retry can succeed after space is freed.
     pub const fn is_full(self) -> bool {
         matches!(self, Self::DeviceFull(_) | Self::ShardFull(_)) || self.quota().is_some()
     }
@@ -76,7 +74,7 @@ impl Invalid {
     }
 }
 
-/// How sure a device is, from 0 to 1.
+/// A confidence score from 0 to 1.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Confidence(f64);
 
@@ -89,73 +87,66 @@ impl Confidence {
         (0.0..=1.0).contains(&value).then_some(Self(value))
     }
 
-    /// The number.
     pub const fn get(self) -> f64 {
         self.0
     }
 }
 
-/// Whatever else a device says: a JSON object of bounded size.
+/// Free-form event data: a JSON object of bounded size.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Data(String);
 
 impl Data {
-    /// Keeps these members.
-    pub fn of(members: &Map<String, Value>) -> Result<Self, Invalid> {
+    pub fn from_fields(members: &Map<String, Value>) -> Result<Self, EventError> {
         if members.is_empty() {
             return Ok(Self::default());
         }
         let text = serde_json::to_string(members).ok();
         let text = text.filter(|text| text.len() <= DATA_BYTES_MAX);
-        text.map(Self).ok_or(Invalid::Data)
+        text.map(Self).ok_or(EventError::Data)
     }
 
-    /// Its members.
-    pub fn members(&self) -> Map<String, Value> {
+    pub fn fields(&self) -> Map<String, Value> {
         serde_json::from_str(&self.0).unwrap_or_default()
     }
 
-    /// With those members of another that it lacks. One that is null says nothing yet.
-    fn and(self, other: &Self) -> Result<Self, Invalid> {
-        let mut members = self.members();
+    /// Adds the fields of `other` that are missing. A null field counts as missing.
+    fn merge(self, other: &Self) -> Result<Self, EventError> {
+        let mut members = self.fields();
         let mut has_grown = false;
-        for (name, value) in other.members() {
+        for (name, value) in other.fields() {
             if !value.is_null() && members.get(&name).is_none_or(Value::is_null) {
                 members.insert(name, value);
                 has_grown = true;
             }
         }
         if has_grown {
-            Self::of(&members)
+            Self::from_fields(&members)
         } else {
             Ok(self)
         }
     }
 }
 
-/// What a message says of an event. What it does not know is empty.
+/// The event fields that one message carries. Unknown fields are empty.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
-    /// As its device calls it; another device may use the same.
+pub struct EventPart {
+    /// Chosen by the device, and unique only within it.
     pub id: EventId,
-    /// What happened, in the words of the device.
+    /// The device-defined event type.
     pub kind: Option<String>,
-    /// When, by the device's clock.
+    /// The start time, by the device's clock.
     pub at: Option<Timestamp>,
-    /// When it was over.
     pub ended_at: Option<Timestamp>,
-    /// Whom it is about.
     pub person: Option<PersonId>,
-    /// How sure the device is.
     pub confidence: Option<Confidence>,
-    /// The rest.
     pub data: Data,
-    /// Pictures and recordings, by name. A name is no path.
+    /// Pictures and recordings by name. Names are never used as paths.
     pub attachments: BTreeMap<String, Attachment>,
 }
 
-impl Part {
-    /// One that knows only the id.
+impl EventPart {
+    /// Creates a part with only an ID.
     pub fn new(id: EventId) -> Self {
         Self {
             id,
@@ -169,8 +160,8 @@ impl Part {
         }
     }
 
-    /// Whether it is within the bounds.
-    pub fn check(&self) -> Result<(), Invalid> {
+    /// Validates the names and limits.
+    pub fn check(&self) -> Result<(), EventError> {
         let is_name = |text: &str| {
             (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control)
         };
@@ -178,25 +169,25 @@ impl Part {
         let is_called =
             |dots: &str| self.id.as_str() == dots || self.attachments.contains_key(dots);
         if is_called(".") || is_called("..") {
-            Err(Invalid::Dots)
+            Err(EventError::Dots)
         } else if !self.kind.as_deref().is_none_or(is_name) {
-            Err(Invalid::Kind)
+            Err(EventError::Kind)
         } else if attachments.len() > ATTACHMENTS_MAX {
-            Err(Invalid::Attachments)
+            Err(EventError::Attachments)
         } else if attachments.all(|(name, one)| is_name(name) && is_name(&one.content_type)) {
             Ok(())
         } else {
-            Err(Invalid::AttachmentName)
+            Err(EventError::AttachmentName)
         }
     }
 
-    /// The files in which its attachments lie.
+    /// Returns the files that store the attachments.
     pub fn files(&self) -> BTreeSet<MediaFile> {
         self.attachments.values().map(|one| one.file).collect()
     }
 
-    /// What it takes in a message, at most.
-    pub fn weight(&self) -> usize {
+    /// Returns an upper bound on the encoded size.
+    pub fn encoded_size_bound(&self) -> usize {
         5 * NAME_BYTES_MAX + self.variable_bytes()
     }
 
@@ -207,8 +198,9 @@ impl Part {
         self.data.0.len() + attachments.sum::<usize>()
     }
 
-    /// Whether a later part is about somebody else, and only has the same id: nobody's face may come under another's name.
-    fn is_at_odds_with(&self, later: &Self) -> bool {
+    /// Returns whether a later part reuses the ID for a different person. A face must never be
+    /// stored under another person's name.
+    fn conflicts_with(&self, later: &Self) -> bool {
         let kinds = self.kind.as_ref().zip(later.kind.as_ref());
         match (&self.person, &later.person) {
             (Some(one), Some(other)) => one != other,
@@ -217,9 +209,9 @@ impl Part {
         }
     }
 
-    /// With what a later part adds.
-    pub(super) fn and(self, later: Self) -> Result<Self, Invalid> {
-        if self.is_at_odds_with(&later) {
+    /// Merges a later part.
+    pub(super) fn merge(self, later: Self) -> Result<Self, EventError> {
+        if self.conflicts_with(&later) {
             return Ok(self);
         }
         let mut attachments = later.attachments;
@@ -231,7 +223,7 @@ impl Part {
             ended_at: self.ended_at.or(later.ended_at),
             person: self.person.or(later.person),
             confidence: self.confidence.or(later.confidence),
-            data: self.data.and(&later.data)?,
+            data: self.data.merge(&later.data)?,
             attachments,
         };
         both.check().map(|()| both)

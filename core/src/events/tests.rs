@@ -5,18 +5,18 @@ use super::*;
 
 const NOW: Timestamp = Timestamp::from_millis(1_796_457_600_000);
 
-fn part() -> Part {
-    Part::new(EventId::parse("e-1").expect("an id"))
+fn part() -> EventPart {
+    EventPart::new(EventId::parse("e-1").expect("an id"))
 }
 
 fn data(members: &Value) -> Data {
-    Data::of(members.as_object().expect("an object")).expect("small data")
+    Data::from_fields(members.as_object().expect("an object")).expect("small data")
 }
 
-fn with_file(name: &str, nonce: u64) -> Part {
+fn with_file(name: &str, nonce: u64) -> EventPart {
     let file = MediaFile {
         id: FileId { at: NOW, nonce },
-        place: Place::Bucket,
+        place: MediaLocation::Bucket,
     };
     let attachment = Attachment {
         file,
@@ -24,32 +24,33 @@ fn with_file(name: &str, nonce: u64) -> Part {
         size: 1,
         content_type: "image/jpeg".to_owned(),
     };
-    Part {
+    EventPart {
         attachments: [(name.to_owned(), attachment)].into(),
         ..part()
     }
 }
 
-fn take(before: Option<&Event>, part: Part) -> Result<Option<Event>, Invalid> {
+fn ingest(before: Option<&Event>, part: EventPart) -> Result<Option<Event>, EventError> {
     let device = DeviceId::parse("cam").expect("an id");
     let number = next_number(before.map_or(0, |event| event.revision), NOW);
     merge(before, part, &device, (number, NOW))
 }
 
-fn all(parts: Vec<Part>) -> Event {
-    let next = |before: Option<Event>, part| take(before.as_ref(), part).expect("taken").or(before);
+fn merge_all(parts: Vec<EventPart>) -> Event {
+    let next =
+        |before: Option<Event>, part| ingest(before.as_ref(), part).expect("taken").or(before);
     parts.into_iter().fold(None, next).expect("an event")
 }
 
-fn story() -> Vec<Part> {
-    let start = Part {
+fn sample_parts() -> Vec<EventPart> {
+    let start = EventPart {
         kind: Some("MOTION".to_owned()),
         at: Some(Timestamp::from_millis(5)),
         confidence: Confidence::new(0.9),
         data: data(&json!({ "region": "door", "length": null })),
         ..part()
     };
-    let stop = Part {
+    let stop = EventPart {
         ended_at: Some(Timestamp::from_millis(9)),
         data: data(&json!({ "length": 4 })),
         ..part()
@@ -60,10 +61,10 @@ fn story() -> Vec<Part> {
 proptest! {
     #[test]
     fn parts_in_any_order_and_twice_make_the_same_event(
-        parts in Just([story(), story()].concat()).prop_shuffle(),
+        parts in Just([sample_parts(), sample_parts()].concat()).prop_shuffle(),
     ) {
-        let (mut shuffled, mut told) = (all(parts).known, all(story()).known);
-        prop_assert_eq!(shuffled.data.members(), told.data.members());
+        let (mut shuffled, mut told) = (merge_all(parts).known, merge_all(sample_parts()).known);
+        prop_assert_eq!(shuffled.data.fields(), told.data.fields());
         (shuffled.data, told.data) = Default::default();
         prop_assert_eq!(shuffled, told);
     }
@@ -71,9 +72,9 @@ proptest! {
     #[test]
     fn keys_of_positions_have_the_latest_first(one: (u64, u64), other: (u64, u64)) {
         let position = |(time, number)| {
-            let mut event = all(story());
+            let mut event = merge_all(sample_parts());
             (event.known.at, event.number) = (Some(Timestamp::from_millis(time)), number);
-            Position::of(&event)
+            Position::from_event(&event)
         };
         let (one, other) = (position(one), position(other));
         prop_assert_eq!(one.cmp(&other), other.key().cmp(&one.key()));
@@ -84,38 +85,38 @@ proptest! {
 
 #[test]
 fn a_later_part_overwrites_nothing() {
-    let event = all(story());
-    let other = Part {
+    let event = merge_all(sample_parts());
+    let other = EventPart {
         kind: Some("SOUND".to_owned()),
         at: Some(NOW),
         data: data(&json!({ "region": "yard" })),
         ..with_file("thumbnail", 7)
     };
-    assert_eq!(take(Some(&event), other), Ok(None));
-    assert_eq!(take(Some(&event), part()), Ok(None));
+    assert_eq!(ingest(Some(&event), other), Ok(None));
+    assert_eq!(ingest(Some(&event), part()), Ok(None));
 }
 
 #[test]
 fn parts_together_stay_within_the_bounds_of_one() {
-    let half = |name: &str| Part {
+    let half = |name: &str| EventPart {
         data: data(&json!({ name: "x".repeat(DATA_BYTES_MAX / 2) })),
         ..part()
     };
-    let event = all(vec![half("a")]);
-    assert_eq!(take(Some(&event), half("b")), Err(Invalid::Data));
+    let event = merge_all(vec![half("a")]);
+    assert_eq!(ingest(Some(&event), half("b")), Err(EventError::Data));
     let many = (0..ATTACHMENTS_MAX).map(|number| with_file(&number.to_string(), 1));
-    let event = all(many.collect());
-    let more = take(Some(&event), with_file("more", 2));
-    assert_eq!(more, Err(Invalid::Attachments));
-    let odd = take(None, with_file("a\0b", 1));
-    assert_eq!(odd, Err(Invalid::AttachmentName));
+    let event = merge_all(many.collect());
+    let more = ingest(Some(&event), with_file("more", 2));
+    assert_eq!(more, Err(EventError::Attachments));
+    let odd = ingest(None, with_file("a\0b", 1));
+    assert_eq!(odd, Err(EventError::AttachmentName));
 }
 
 #[test]
-fn others_are_told_once_when_the_kind_is_known() {
-    let upload = all(vec![with_file("thumbnail", 1)]);
-    let whole = all(story());
-    assert_eq!(upload.newly_named(None), None);
-    assert_eq!(whole.newly_named(Some(&upload)), Some("MOTION"));
-    assert_eq!(whole.newly_named(Some(&whole)), None);
+fn an_event_is_announced_once_its_kind_is_known() {
+    let upload = merge_all(vec![with_file("thumbnail", 1)]);
+    let whole = merge_all(sample_parts());
+    assert_eq!(upload.newly_set_kind(None), None);
+    assert_eq!(whole.newly_set_kind(Some(&upload)), Some("MOTION"));
+    assert_eq!(whole.newly_set_kind(Some(&whole)), None);
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Event, Invalid, Limits};
+use super::{Event, EventError, Limits};
 
 /// Bytes that count towards the quotas of one device. Stored since release 0.3.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,17 +36,17 @@ impl Usage {
 
     /// Rejects a change that grows the usage beyond a quota. A device whose media quota is full can still send events without
     /// attachments.
-    pub fn admit(
+    pub fn check_quotas(
         self,
         before: Option<&Event>,
         after: &Event,
         limits: Limits,
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), EventError> {
         let next = self.replacing(before, Some(after));
         if next.event_bytes > self.event_bytes.max(limits.bytes_per_device) {
-            Err(Invalid::EventQuota(limits.bytes_per_device))
+            Err(EventError::EventQuota(limits.bytes_per_device))
         } else if next.media_bytes > self.media_bytes.max(limits.media_bytes_per_device) {
-            Err(Invalid::MediaQuota(limits.media_bytes_per_device))
+            Err(EventError::MediaQuota(limits.media_bytes_per_device))
         } else {
             Ok(())
         }
@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        events::{Data, Part},
+        events::{Data, EventPart},
         ids::{DeviceId, EventId},
         time::Timestamp,
     };
@@ -80,9 +80,9 @@ mod tests {
             number: revision,
             revision,
             received_at: Timestamp::default(),
-            known: Part {
-                data: Data::of(&members).unwrap(),
-                ..Part::new(EventId::parse("e").unwrap())
+            known: EventPart {
+                data: Data::from_fields(&members).unwrap(),
+                ..EventPart::new(EventId::parse("e").unwrap())
             },
         }
     }
@@ -94,12 +94,12 @@ mod tests {
             ..Limits::default()
         };
         let (older, first, second) = (event(5), event(10), event(11));
-        assert_eq!(Usage::since(10).admit(None, &first, limits), Ok(()));
+        assert_eq!(Usage::since(10).check_quotas(None, &first, limits), Ok(()));
         let usage = Usage::since(10).replacing(None, Some(&first));
         let usage = usage.replacing(Some(&older), None);
-        let full = Err(Invalid::EventQuota(150));
-        assert_eq!(usage.admit(None, &second, limits), full);
+        let full = Err(EventError::EventQuota(150));
+        assert_eq!(usage.check_quotas(None, &second, limits), full);
         let usage = usage.replacing(Some(&first), None);
-        assert_eq!(usage.admit(None, &second, limits), Ok(()));
+        assert_eq!(usage.check_quotas(None, &second, limits), Ok(()));
     }
 }

@@ -1,32 +1,31 @@
-//! A type: what is known of devices whose `type` is its name. Devices may have types that are nowhere defined.
+//! Device type resources. A device may also have a type that is not defined here.
 
-use super::spec::describe;
-use crate::resource::{Fault, Resource, Spec};
+use super::spec::check_description_and_tags;
+use crate::resource::{InvalidField, Resource, Spec};
 
-/// Attributes by which devices of a type are looked for (AWS: the same).
+/// Maximum number of searchable attributes, as in AWS.
 const SEARCHABLE_MAX: usize = 3;
 
-/// What is known of a type.
+/// The parsed spec of a device type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeviceType {
-    /// Whether no more devices are to have it.
+    /// The type must not be assigned to more devices.
     pub is_deprecated: bool,
 }
 
 impl DeviceType {
-    /// What a stored resource says.
-    pub fn of(resource: &Resource) -> Self {
-        read(&Spec::new(&resource.members())).unwrap_or_default()
+    pub fn from_resource(resource: &Resource) -> Self {
+        read(&Spec::new(&resource.fields())).unwrap_or_default()
     }
 }
 
-pub(crate) fn check(spec: &Spec<'_>) -> Result<(), Fault> {
+pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
     read(spec).map(drop)
 }
 
-fn read(spec: &Spec<'_>) -> Result<DeviceType, Fault> {
-    spec.only(&["description", "searchable", "deprecated", "tags"])?;
-    describe(spec)?;
+fn read(spec: &Spec<'_>) -> Result<DeviceType, InvalidField> {
+    spec.deny_unknown_fields(&["description", "searchable", "deprecated", "tags"])?;
+    check_description_and_tags(spec)?;
     spec.names("searchable", SEARCHABLE_MAX)?;
     Ok(DeviceType {
         is_deprecated: spec.flag("deprecated")?,

@@ -1,4 +1,4 @@
-//! What the catalog says of devices: which groups they are in by a query, and what they must not become.
+//! Applies the catalog to devices: dynamic group membership, and restrictions on record changes.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use crate::{
     device::Attributes,
     geo::Position,
     ids::Name,
-    query::{Facts, Query, QueryError},
-    resource::{Catalog, Fault, Kind, Resource, Resources},
+    query::{FieldValues, Query, QueryError},
+    resource::{Catalog, InvalidField, Kind, Resource, Resources},
     sites,
 };
 
@@ -23,20 +23,21 @@ impl Catalog {
         &self.dynamic_groups
     }
 
-    /// A query as devices can be asked: they know those groups that they were put into, and not where their site is.
-    pub fn asked(&self, query: &Query) -> Result<Query, QueryError> {
-        let query = query.with_groups(|| {
+    /// Expands dynamic groups and site positions in a query, because device records contain
+    /// neither.
+    pub fn expand_query(&self, query: &Query) -> Result<Query, QueryError> {
+        let query = query.expand_groups(|| {
             let groups = self.groups_with_query();
             let queries = groups.filter_map(|(name, group)| {
-                let query = Group::of(group).query?;
+                let query = Group::from_resource(group).query?;
                 Some((name.clone(), query))
             });
             queries.collect()
         })?;
-        query.with_sites(|| self.site_positions())
+        query.expand_sites(|| self.site_positions())
     }
 
-    /// The sites that say where they are.
+    /// Returns the sites that have a position.
     pub fn site_positions(&self) -> Vec<(Name, Position)> {
         let sites = self.list(Kind::Site, None);
         let placed =
@@ -44,44 +45,49 @@ impl Catalog {
         placed.collect()
     }
 
-    /// The devices that a right is for, from its text.
+    /// Parses and expands a device scope.
     pub fn selector(&self, text: &str) -> Result<Query, QueryError> {
-        self.asked(&Query::stored(text)?)
+        self.expand_query(&Query::parse_stored(text)?)
     }
 
     /// The groups that a device is in because it matches their query.
-    pub fn matched_groups(&self, device: &dyn Facts) -> Vec<Name> {
+    pub fn matched_groups(&self, device: &dyn FieldValues) -> Vec<Name> {
         let groups = self.groups_with_query();
         let matched = groups.filter(|(_, group)| {
-            let query = Group::of(group).query;
-            let query = query.and_then(|query| query.with_sites(|| self.site_positions()).ok());
+            let query = Group::from_resource(group).query;
+            let query = query.and_then(|query| query.expand_sites(|| self.site_positions()).ok());
             query.is_some_and(|query| query.matches(device))
         });
         matched.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Whether a device may become what is said of it next. What it is already it stays.
-    pub fn admits(&self, now: &Attributes, next: &Attributes) -> Result<(), Fault> {
+    /// Validates a change of a device's attributes. Values that the device already has are always
+    /// allowed.
+    pub fn check_attribute_change(
+        &self,
+        now: &Attributes,
+        next: &Attributes,
+    ) -> Result<(), InvalidField> {
         if let Some(word) = &next.device_type
             && now.device_type != next.device_type
             && let Ok(name) = Name::parse(word)
             && let Some(known) = self.get(Kind::Type, &name)
-            && DeviceType::of(known).is_deprecated
+            && DeviceType::from_resource(known).is_deprecated
         {
             let detail = format!("the type `{name}` is deprecated and accepts no new devices");
-            return Err(Fault::new("/type", detail));
+            return Err(InvalidField::new("/type", detail));
         }
         let mut new = next.groups.difference(&now.groups);
         let has_query = |name: &&Name| {
             let group = self.get(Kind::Group, name);
-            group.is_some_and(|group| Group::of(group).query.is_some())
+            group.is_some_and(|group| Group::from_resource(group).query.is_some())
         };
         match new.find(has_query) {
             Some(name) => {
                 let detail = format!(
                     "the group `{name}` has a query that selects its devices: you cannot add devices to it"
                 );
-                Err(Fault::new("/groups", detail))
+                Err(InvalidField::new("/groups", detail))
             },
             None => Ok(()),
         }

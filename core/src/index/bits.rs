@@ -1,15 +1,14 @@
-//! A set of numbers: a bit for each.
+//! A growable bit set.
 
-/// A set of numbers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Bits(Vec<u64>);
+pub(super) struct BitSet(Vec<u64>);
 
-impl Bits {
+impl BitSet {
     pub(super) fn insert(&mut self, number: u32) {
-        let (word, bit) = place(number);
+        let (word, bit) = word_and_mask(number);
         if word >= self.0.len() {
             let missing = word + 1 - self.0.len();
-            // A little more than is needed: devices come one after the other, and there are many sets.
+            // Grow by only a little, because devices arrive one at a time and there are many sets.
             if word >= self.0.capacity() {
                 self.0.reserve_exact(missing + self.0.len() / 8);
             }
@@ -21,20 +20,20 @@ impl Bits {
     }
 
     pub(super) fn remove(&mut self, number: u32) {
-        let (word, bit) = place(number);
+        let (word, bit) = word_and_mask(number);
         if let Some(word) = self.0.get_mut(word) {
             *word &= !bit;
         }
     }
 
     pub(super) fn contains(&self, number: u32) -> bool {
-        let (word, bit) = place(number);
+        let (word, bit) = word_and_mask(number);
         self.0.get(word).is_some_and(|word| word & bit != 0)
     }
 
-    /// Whether it would have to grow for this number.
+    /// Returns whether inserting this number would grow the set.
     pub(super) fn ends_before(&self, number: u32) -> bool {
-        place(number).0 >= self.0.len()
+        word_and_mask(number).0 >= self.0.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -45,23 +44,20 @@ impl Bits {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// How many are in both.
-    pub(super) fn shared(&self, other: &Self) -> usize {
+    pub(super) fn intersection_len(&self, other: &Self) -> usize {
         let both = self.0.iter().zip(&other.0);
         both.map(|(one, other)| (one & other).count_ones() as usize)
             .sum()
     }
 
-    /// Keeps what is in both.
-    pub(super) fn keep(&mut self, other: &Self) {
+    pub(super) fn intersect_with(&mut self, other: &Self) {
         self.0.truncate(other.0.len());
         for (word, other) in self.0.iter_mut().zip(&other.0) {
             *word &= other;
         }
     }
 
-    /// Takes in what the other has.
-    pub(super) fn add(&mut self, other: &Self) {
+    pub(super) fn union_with(&mut self, other: &Self) {
         if self.0.len() < other.0.len() {
             self.0.resize(other.0.len(), 0);
         }
@@ -70,14 +66,13 @@ impl Bits {
         }
     }
 
-    /// Leaves out what the other has.
-    pub(super) fn leave_out(&mut self, other: &Self) {
+    pub(super) fn difference_with(&mut self, other: &Self) {
         for (word, other) in self.0.iter_mut().zip(&other.0) {
             *word &= !other;
         }
     }
 
-    /// The numbers in order.
+    /// Iterates in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = u32> {
         let words = self.0.iter().zip((0..).step_by(64));
         words.flat_map(|(word, first): (_, u32)| {
@@ -90,13 +85,12 @@ impl Bits {
         })
     }
 
-    /// What it costs beside itself.
-    pub(super) fn heap(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         self.0.capacity() * size_of::<u64>()
     }
 }
 
-impl FromIterator<u32> for Bits {
+impl FromIterator<u32> for BitSet {
     fn from_iter<I: IntoIterator<Item = u32>>(numbers: I) -> Self {
         let mut bits = Self::default();
         for number in numbers {
@@ -106,7 +100,7 @@ impl FromIterator<u32> for Bits {
     }
 }
 
-/// The word and the bit of a number.
-const fn place(number: u32) -> (usize, u64) {
+/// Returns the word index and the mask of a number.
+const fn word_and_mask(number: u32) -> (usize, u64) {
     ((number / 64) as usize, 1 << (number % 64))
 }

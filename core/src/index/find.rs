@@ -1,45 +1,44 @@
-//! From a query to the devices that it wants.
+//! Query evaluation on the index.
 
-use super::{DeviceMap, Index, MapView, SortField, SortKey, Tally, bits::Bits};
+use super::{DeviceMap, Index, MapView, SortField, SortKey, Tally, bits::BitSet};
 use crate::{
     ids::DeviceId,
-    query::{Facts, Field, Node, Query, Test, Value, lower},
+    query::{Field, FieldValues, Node, Predicate, Query, Value, lower},
 };
 
-/// What a value has to be.
-pub(super) struct Ask<'a> {
+/// A predicate on a value.
+pub(super) struct ValueFilter<'a> {
     pub(super) passes: &'a dyn Fn(Value<'_>) -> bool,
-    /// What each text begins with that passes, in lower case.
+    /// A lowercase prefix of every matching string.
     pub(super) beginning: String,
 }
 
-/// Tells the latest value of a device's metric.
+/// Looks up the latest value of a device's metric.
 pub type Metrics<'a> = &'a dyn Fn(&DeviceId, &str) -> Option<f64>;
 
-/// Devices for which something holds, and such that only their records can tell. None is both.
+/// Two disjoint sets: definite matches (`sure`), and devices whose records must be checked
+/// (`open`).
 #[derive(Clone, Debug, Default)]
-pub(super) struct Answer {
-    pub(super) sure: Bits,
-    pub(super) open: Bits,
+pub(super) struct MatchSets {
+    pub(super) sure: BitSet,
+    pub(super) open: BitSet,
 }
 
-impl Answer {
-    /// What holds for both.
-    fn keep(&mut self, mut other: Self) {
+impl MatchSets {
+    fn intersect_with(&mut self, mut other: Self) {
         if !self.open.is_empty() || !other.open.is_empty() {
-            self.open.add(&self.sure);
-            other.open.add(&other.sure);
-            self.open.keep(&other.open);
+            self.open.union_with(&self.sure);
+            other.open.union_with(&other.sure);
+            self.open.intersect_with(&other.open);
         }
-        self.sure.keep(&other.sure);
-        self.open.leave_out(&self.sure);
+        self.sure.intersect_with(&other.sure);
+        self.open.difference_with(&self.sure);
     }
 
-    /// What holds for either.
-    fn add(&mut self, other: &Self) {
-        self.sure.add(&other.sure);
-        self.open.add(&other.open);
-        self.open.leave_out(&self.sure);
+    fn union_with(&mut self, other: &Self) {
+        self.sure.union_with(&other.sure);
+        self.open.union_with(&other.open);
+        self.open.difference_with(&self.sure);
     }
 
     fn is_empty(&self) -> bool {
@@ -47,52 +46,53 @@ impl Answer {
     }
 }
 
-/// Devices that were found.
+/// The result of an index search.
 #[derive(Clone, Debug)]
-pub struct Found<'a> {
+pub struct IndexMatches<'a> {
     index: &'a Index,
-    answer: Answer,
+    answer: MatchSets,
 }
 
 impl Index {
     /// All devices.
-    pub fn all(&self) -> Found<'_> {
-        Found {
+    pub fn all(&self) -> IndexMatches<'_> {
+        IndexMatches {
             index: self,
-            answer: self.everybody(),
+            answer: self.match_all(),
         }
     }
 
-    /// The devices that a query wants, of which none has metrics.
-    pub fn find(&self, query: &Query) -> Found<'_> {
+    /// Evaluates a query as if no device had metrics.
+    pub fn find(&self, query: &Query) -> IndexMatches<'_> {
         self.find_with(query, &|_, _| None)
     }
 
-    /// The devices that a query wants. Metrics change too often to be indexed: a term about one looks at every device.
-    pub fn find_with(&self, query: &Query, metrics: Metrics<'_>) -> Found<'_> {
-        Found {
+    /// Evaluates a query. Metrics change too often to index, so a metric term scans every device.
+    pub fn find_with(&self, query: &Query, metrics: Metrics<'_>) -> IndexMatches<'_> {
+        IndexMatches {
             index: self,
-            answer: self.verdict(query.tree(), true, metrics),
+            answer: self.evaluate(query.tree(), true, metrics),
         }
     }
 
-    /// How many devices are at the site of exactly this name.
-    pub fn at_site(&self, name: &str) -> usize {
+    /// Counts the devices at the site with exactly this name.
+    pub fn count_at_site(&self, name: &str) -> usize {
         let beginning: String = lower(name).collect();
-        let mut sites = self.values.of(&Field::Site, &beginning);
+        let mut sites = self.values.with_prefix(&Field::Site, &beginning);
         let site = sites.find(|(site, _)| *site == Some(Value::Text(name)));
         site.map_or(0, |(_, holders)| holders.len())
     }
 
-    pub(super) fn everybody(&self) -> Answer {
-        Answer {
+    pub(super) fn match_all(&self) -> MatchSets {
+        MatchSets {
             sure: self.there.clone(),
-            open: Bits::default(),
+            open: BitSet::default(),
         }
     }
 
-    /// The devices for which the verdict of a part is `holds`. One that cannot say is in neither answer.
-    pub(super) fn verdict(&self, part: &Node, holds: bool, metrics: Metrics<'_>) -> Answer {
+    /// Returns the devices for which a subquery evaluates to `holds`. An unknown result matches
+    /// neither `true` nor `false`.
+    pub(super) fn evaluate(&self, part: &Node, holds: bool, metrics: Metrics<'_>) -> MatchSets {
         // One pass over the devices, instead of one for each ID.
         if let Some(ids) = part.id_list() {
             let mut id = String::new();
@@ -101,27 +101,27 @@ impl Index {
                 id.make_ascii_lowercase();
                 ids.contains(id.as_str()) == holds
             });
-            return Answer {
+            return MatchSets {
                 sure: sure.collect(),
-                open: Bits::default(),
+                open: BitSet::default(),
             };
         }
         match (part, holds) {
-            (Node::Not(part), _) => self.verdict(part, !holds, metrics),
+            (Node::Not(part), _) => self.evaluate(part, !holds, metrics),
             (Node::All(parts), true) | (Node::Any(parts), false) => {
-                let mut all = self.everybody();
+                let mut all = self.match_all();
                 for part in parts.iter() {
                     if all.is_empty() {
                         break;
                     }
-                    all.keep(self.verdict(part, holds, metrics));
+                    all.intersect_with(self.evaluate(part, holds, metrics));
                 }
                 all
             },
             (Node::Any(parts), true) | (Node::All(parts), false) => {
-                let mut any = Answer::default();
+                let mut any = MatchSets::default();
                 for part in parts.iter() {
-                    any.add(&self.verdict(part, holds, metrics));
+                    any.union_with(&self.evaluate(part, holds, metrics));
                 }
                 any
             },
@@ -132,50 +132,56 @@ impl Index {
         }
     }
 
-    fn term(&self, field: &Field, test: &Test, holds: bool, metrics: Metrics<'_>) -> Answer {
-        if matches!(field, Field::NotKept(_)) {
-            return Answer::default();
+    fn term(
+        &self,
+        field: &Field,
+        test: &Predicate,
+        holds: bool,
+        metrics: Metrics<'_>,
+    ) -> MatchSets {
+        if matches!(field, Field::Unsupported(_)) {
+            return MatchSets::default();
         }
-        let passes = |value: Value<'_>| test.passes(value);
-        let ask = Ask {
+        let passes = |value: Value<'_>| test.matches(value);
+        let ask = ValueFilter {
             passes: &passes,
-            beginning: test.beginning(),
+            beginning: test.prefix(),
         };
-        let mut found = self.passed(field, &ask);
+        let mut found = self.match_field(field, &ask);
         if let Field::Metric(name) = field {
-            found.sure = self.those(&ask, |at| {
+            found.sure = self.scan(&ask, |at| {
                 metrics(self.device(at)?, name).map(Value::Number)
             });
         }
         if holds {
             return found;
         }
-        let mut others = self.everybody();
-        others.sure.leave_out(&found.sure);
-        others.sure.leave_out(&found.open);
+        let mut others = self.match_all();
+        others.sure.difference_with(&found.sure);
+        others.sure.difference_with(&found.open);
         others.open = found.open;
         others
     }
 
-    /// The devices with a value of a field that passes.
-    fn passed(&self, field: &Field, ask: &Ask<'_>) -> Answer {
-        let mut found = Answer::default();
+    /// Returns the devices with a matching value of a field.
+    fn match_field(&self, field: &Field, ask: &ValueFilter<'_>) -> MatchSets {
+        let mut found = MatchSets::default();
         match field {
             Field::Any => {
-                for field in anywhere() {
-                    found.add(&self.passed(&field, ask));
+                for field in default_search_fields() {
+                    found.union_with(&self.match_field(&field, ask));
                 }
             },
-            Field::Id => found.sure = self.those(ask, |at| Some(Value::Text(self.id(at)))),
-            Field::Position => found.sure = self.those(ask, |at| self.position(at)),
+            Field::Id => found.sure = self.scan(ask, |at| Some(Value::Text(self.id(at)))),
+            Field::Position => found.sure = self.scan(ask, |at| self.position(at)),
             Field::State
             | Field::Reason
             | Field::Flapping
             | Field::Listed
             | Field::Maintenance
             | Field::Connected
-            | Field::DisconnectReason => found = self.standing(field, ask),
-            Field::ConnectionChanged => found.sure = self.those(ask, |at| self.changed_at(at)),
+            | Field::DisconnectReason => found = self.match_status(field, ask),
+            Field::ConnectionChanged => found.sure = self.scan(ask, |at| self.changed_at(at)),
             // It changes with every packet, so the index does not keep it.
             Field::LastSeen => found.open = self.there.clone(),
             Field::Tag(name) | Field::Attribute(name) | Field::Fact(name) if name.is_empty() => {
@@ -183,12 +189,13 @@ impl Index {
                     std::mem::discriminant(*other) == std::mem::discriminant(field)
                 };
                 for field in self.values.fields().filter(is_same) {
-                    self.values.ask(field, ask, &mut found);
+                    self.values.collect_matches(field, ask, &mut found);
                 }
             },
             Field::Tag(_) | Field::Attribute(_) => {
-                self.values.ask(field, ask, &mut found);
-                self.values.ask(&unnamed(field), ask, &mut found);
+                self.values.collect_matches(field, ask, &mut found);
+                self.values
+                    .collect_matches(&overflow_field(field), ask, &mut found);
             },
             Field::Type
             | Field::Site
@@ -196,15 +203,15 @@ impl Index {
             | Field::Group
             | Field::ConfigVersion
             | Field::Revision
-            | Field::Fact(_) => self.values.ask(field, ask, &mut found),
-            Field::Metric(_) | Field::NotKept(_) => {},
+            | Field::Fact(_) => self.values.collect_matches(field, ask, &mut found),
+            Field::Metric(_) | Field::Unsupported(_) => {},
         }
-        found.open.leave_out(&found.sure);
+        found.open.difference_with(&found.sure);
         found
     }
 
-    /// The devices whose own value passes.
-    fn those<'a>(&self, ask: &Ask<'_>, value: impl Fn(u32) -> Option<Value<'a>>) -> Bits {
+    /// Scans all devices for a matching per-device value.
+    fn scan<'a>(&self, ask: &ValueFilter<'_>, value: impl Fn(u32) -> Option<Value<'a>>) -> BitSet {
         self.there
             .iter()
             .filter(|number| value(*number).is_some_and(ask.passes))
@@ -220,42 +227,43 @@ impl Index {
         (!at.is_nan()).then_some(Value::Number(at))
     }
 
-    /// Likewise, of a field that changes with connections.
-    fn standing(&self, field: &Field, ask: &Ask<'_>) -> Answer {
+    /// Matches a field of the status flags.
+    fn match_status(&self, field: &Field, ask: &ValueFilter<'_>) -> MatchSets {
         let passes = |text: &str| (ask.passes)(Value::Text(text));
         let is_told_apart = *field == Field::Flapping && passes("true") != passes("false");
-        let mut found = Answer::default();
+        let mut found = MatchSets::default();
         for (condition, devices) in &self.conditions {
-            // That it comes and goes too often passes with time, and nobody tells.
+            // Flapping ends over time without an index update, so the record must decide.
             if is_told_apart && condition.is_flapping() {
-                found.open.add(devices);
+                found.open.union_with(devices);
             } else if condition.any(field, &mut |value| (ask.passes)(value)) == Some(true) {
-                found.sure.add(devices);
+                found.sure.union_with(devices);
             }
         }
         found
     }
 }
 
-impl Found<'_> {
-    /// Those of them with a value of a field that passes.
+impl IndexMatches<'_> {
+    /// Keeps the devices with a matching value of a field.
     #[must_use]
-    pub fn with(mut self, field: &Field, passes: &dyn Fn(Value<'_>) -> bool) -> Self {
-        let ask = Ask {
+    pub fn filter_field(mut self, field: &Field, passes: &dyn Fn(Value<'_>) -> bool) -> Self {
+        let ask = ValueFilter {
             passes,
             beginning: String::new(),
         };
-        self.answer.keep(self.index.passed(field, &ask));
+        self.answer
+            .intersect_with(self.index.match_field(field, &ask));
         self
     }
 
-    /// The first of them after an id, in the order of ids, with those in doubt.
+    /// Returns a page of IDs after `after`, in ID order, including undecided devices.
     pub fn page(&self, after: Option<&str>, limit: usize) -> Vec<DeviceId> {
         let order = &self.index.order;
         let from = after.map_or(0, |after| {
             order.partition_point(|number| self.index.id(*number) <= after)
         });
-        let Answer { sure, open } = &self.answer;
+        let MatchSets { sure, open } = &self.answer;
         let rest = order.get(from..).unwrap_or_default().iter();
         rest.filter(|number| sure.contains(**number) || open.contains(**number))
             .take(limit)
@@ -263,13 +271,14 @@ impl Found<'_> {
             .collect()
     }
 
-    /// The unsorted keys of the devices, including those in doubt. For `last_seen`, a key has the time in the record.
+    /// Returns the unsorted keys, including undecided devices. For `last_seen`, a key has the time
+    /// in the record.
     pub fn sort_keys(mut self, field: SortField) -> Vec<SortKey> {
-        self.answer.sure.add(&self.answer.open);
+        self.answer.sure.union_with(&self.answer.open);
         self.index.sort_keys(&self.answer.sure, field)
     }
 
-    /// Adds them to a map, but for those in doubt, which are given back.
+    /// Adds the matches to a map, and returns the undecided devices.
     pub fn draw(&self, view: &MapView, map: &mut DeviceMap) -> Vec<DeviceId> {
         self.index.draw(&self.answer.sure, view, map);
         let open = self.answer.open.iter();
@@ -277,21 +286,22 @@ impl Found<'_> {
             .collect()
     }
 
-    /// How many they are, and how many have each value of a field; and those in doubt, which are not counted.
+    /// Counts the matches, in total and per value of a field. Undecided devices are returned
+    /// instead of counted.
     pub fn tally(&self, by: Option<&Field>) -> (Tally, Vec<DeviceId>) {
-        let Answer { mut sure, mut open } = self.answer.clone();
+        let MatchSets { mut sure, mut open } = self.answer.clone();
         if let Some(field) = by {
-            let mut unkept = self.index.unkept(field);
-            unkept.keep(&sure);
-            open.add(&unkept);
-            sure.leave_out(&unkept);
+            let mut unkept = self.index.unindexed(field);
+            unkept.intersect_with(&sure);
+            open.union_with(&unkept);
+            sure.difference_with(&unkept);
         }
         let mut tally = Tally {
             count: sure.len() as u64,
             ..Tally::default()
         };
         if let Some(field) = by {
-            let with = self.index.share(field, &sure, &mut tally);
+            let with = self.index.count_by_value(field, &sure, &mut tally);
             tally.without = tally.count - with;
         }
         let open = open.iter();
@@ -301,26 +311,28 @@ impl Found<'_> {
 }
 
 impl Index {
-    /// Devices whose value of a field only their record tells.
-    pub(super) fn unkept(&self, field: &Field) -> Bits {
+    /// Returns the devices whose value of a field is not indexed.
+    pub(super) fn unindexed(&self, field: &Field) -> BitSet {
         let nothing = |_: Value<'_>| false;
-        let ask = Ask {
+        let ask = ValueFilter {
             passes: &nothing,
             beginning: String::new(),
         };
         if *field == Field::Flapping {
             let is_flapping = |value: Value<'_>| value == Value::Text("true");
             let passes = &is_flapping;
-            return self.standing(field, &Ask { passes, ..ask }).open;
+            return self
+                .match_status(field, &ValueFilter { passes, ..ask })
+                .open;
         }
-        self.passed(field, &ask).open
+        self.match_field(field, &ask).open
     }
 
-    /// Counts some devices by the values of a field; gives back how many have one.
-    fn share(&self, field: &Field, among: &Bits, tally: &mut Tally) -> u64 {
+    /// Counts devices by the values of a field. Returns how many have a value.
+    fn count_by_value(&self, field: &Field, among: &BitSet, tally: &mut Tally) -> u64 {
         let is_everybody = among.len() == self.order.len();
-        // Who may have several values is still one device.
-        let mut with = matches!(field, Field::Group | Field::Fact(_)).then(Bits::default);
+        // A device with several values counts once in the total.
+        let mut with = matches!(field, Field::Group | Field::Fact(_)).then(BitSet::default);
         let mut sum = 0;
         let mut count = |value: Value<'_>, devices: usize| {
             if devices > 0 {
@@ -328,14 +340,14 @@ impl Index {
                 sum += devices;
             }
         };
-        for (value, holders) in self.values.of(field, "") {
+        for (value, holders) in self.values.with_prefix(field, "") {
             let Some(value) = value else { continue };
             count(
                 value,
                 if is_everybody {
                     holders.len()
                 } else {
-                    holders.shared(among)
+                    holders.intersection_len(among)
                 },
             );
             if let Some(with) = &mut with {
@@ -344,16 +356,16 @@ impl Index {
         }
         for (condition, devices) in &self.conditions {
             condition.any(field, &mut |value| {
-                count(value, devices.shared(among));
+                count(value, devices.intersection_len(among));
                 false
             });
         }
-        with.map_or(sum, |with| with.shared(among)) as u64
+        with.map_or(sum, |with| with.intersection_len(among)) as u64
     }
 }
 
-/// Where a word is looked for that stands without a field.
-fn anywhere() -> [Field; 9] {
+/// Returns the fields searched by a term without a field name.
+fn default_search_fields() -> [Field; 9] {
     [
         Field::Fact(Box::default()),
         Field::Id,
@@ -367,8 +379,8 @@ fn anywhere() -> [Field; 9] {
     ]
 }
 
-/// Stands for further tags, or attributes, that are not kept by name.
-fn unnamed(field: &Field) -> Field {
+/// Returns the placeholder field for tags or attributes beyond the indexing limit.
+fn overflow_field(field: &Field) -> Field {
     if matches!(field, Field::Tag(_)) {
         Field::Tag(Box::default())
     } else {

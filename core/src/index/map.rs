@@ -9,21 +9,22 @@ use crate::{
     device::Presence,
     geo::{Geofence, Position},
     ids::DeviceId,
-    query::{Field, Known, Value},
+    query::{Field, QueryableDevice, Value},
 };
 
-/// Parts of a degree, as positions have them, around the earth.
-const AROUND: i64 = 3_600_000_000;
+/// 360 degrees in the fixed-point units of positions.
+const FULL_CIRCLE: i64 = 3_600_000_000;
 
-/// What a map is to show.
+/// The parameters of a map query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapView {
     /// The south-west and the north-east corner.
     corners: (Position, Position),
     level: u8,
-    /// Where a device without a position stands.
+    /// Site positions, used for devices without their own.
     pub sites: BTreeMap<String, Position>,
-    /// States that count in place of those of now: for a look at an earlier time. `None`: it was not there yet.
+    /// Overrides the current states, to show an earlier time. `None` means that the device did not
+    /// exist yet.
     pub earlier: BTreeMap<DeviceId, Option<Presence>>,
 }
 
@@ -32,38 +33,44 @@ pub struct MapView {
 pub struct Cluster {
     /// In the order of [`Presence::ALL`].
     pub counts: [u32; 4],
-    /// Of latitudes and longitudes, in parts of a degree.
+    /// Sums of the latitudes and longitudes, in ten-millionths of a degree.
     sums: [i64; 2],
-    /// The least latitude and longitude, and the greatest.
+    /// South, west, north and east.
     bounds: [i32; 4],
-    /// Who it is, if it is only one.
+    /// Set if the cluster has exactly one device.
     pub device: Option<DeviceId>,
 }
 
-/// What a map shows.
+/// The result of a map query.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceMap {
     /// By row and column of the grid.
     pub clusters: BTreeMap<(u32, u32), Cluster>,
-    /// Devices that are nowhere: neither they nor their site have a position.
+    /// Devices for which neither the device nor its site has a position.
     pub unplaced: u32,
 }
 
 impl MapView {
-    /// The finest grid: its squares are about two metres high.
+    /// The finest grid. Its squares are about two meters high.
     pub const LEVEL_MAX: u8 = 24;
-    /// Most squares in a view. It bounds an answer, however many devices there are.
+    /// Maximum squares per view. It bounds the response size for any fleet.
     pub const SQUARES_MAX: i64 = 16_384;
 
-    /// A box, and a grid whose squares are 360° / 2^`level` wide, or as much wider as [`Self::SQUARES_MAX`] needs.
+    /// Creates a view whose grid squares are 360° / 2^`level` wide, or wider if
+    /// [`Self::SQUARES_MAX`] requires it.
     pub fn new(south_west: Position, north_east: Position, level: u8) -> Self {
         let ((south, west), (north, east)) = (south_west.parts(), north_east.parts());
         let height = (i64::from(north) - i64::from(south)).abs();
         let width = i64::from(east) - i64::from(west);
-        let width = if width < 0 { width + AROUND } else { width };
-        // A box begins and ends within a square, twice if it crosses the antimeridian.
-        let squares =
-            |level: u8| ((height << level) / AROUND + 2) * ((width << level) / AROUND + 3);
+        let width = if width < 0 {
+            width + FULL_CIRCLE
+        } else {
+            width
+        };
+        // Allow for partial squares at the edges and at the antimeridian.
+        let squares = |level: u8| {
+            ((height << level) / FULL_CIRCLE + 2) * ((width << level) / FULL_CIRCLE + 3)
+        };
         let mut levels = (0..=level.min(Self::LEVEL_MAX)).rev();
         let level = levels.find(|level| squares(*level) <= Self::SQUARES_MAX);
         Self {
@@ -74,7 +81,7 @@ impl MapView {
         }
     }
 
-    /// How fine its grid is.
+    /// Returns the effective grid level.
     pub const fn level(&self) -> u8 {
         self.level
     }
@@ -86,7 +93,8 @@ impl MapView {
         }
         let level = self.level.min(Self::LEVEL_MAX);
         let step = |parts: i32| {
-            u32::try_from(((i64::from(parts) + AROUND / 2) << level) / AROUND).unwrap_or_default()
+            u32::try_from(((i64::from(parts) + FULL_CIRCLE / 2) << level) / FULL_CIRCLE)
+                .unwrap_or_default()
         };
         let (lat, lng) = at.parts();
         Some((step(lat), step(lng)))
@@ -94,7 +102,7 @@ impl MapView {
 }
 
 impl Cluster {
-    fn of(at: Position, presence: Presence, device: Option<DeviceId>) -> Self {
+    fn single(at: Position, presence: Presence, device: Option<DeviceId>) -> Self {
         let (lat, lng) = at.parts();
         Self {
             counts: Presence::ALL.map(|one| u32::from(one == presence)),
@@ -105,13 +113,13 @@ impl Cluster {
     }
 
     /// The mean of its latitudes and longitudes, in ten-millionths of a degree.
-    pub fn centre(&self) -> [i32; 2] {
+    pub fn center(&self) -> [i32; 2] {
         let count = i64::from(self.counts.iter().sum::<u32>()).max(1);
         self.sums
             .map(|sum| i32::try_from(sum / count).unwrap_or_default())
     }
 
-    /// South, west, north and east of its devices, likewise.
+    /// Returns the south, west, north and east bounds, in ten-millionths of a degree.
     pub const fn bounds(&self) -> [i32; 4] {
         self.bounds
     }
@@ -131,7 +139,7 @@ impl Cluster {
 
 impl DeviceMap {
     /// Adds a device by its record.
-    pub fn add(&mut self, view: &MapView, device: &DeviceId, known: &Known<'_>) {
+    pub fn add(&mut self, view: &MapView, device: &DeviceId, known: &QueryableDevice<'_>) {
         let said = &known.record.attributes;
         let at_site = || view.sites.get(said.site.as_deref()?).copied();
         self.place(
@@ -155,8 +163,8 @@ impl DeviceMap {
         };
         self.clusters
             .entry(square)
-            .and_modify(|cluster| cluster.merge(&Cluster::of(at, presence, None)))
-            .or_insert_with(|| Cluster::of(at, presence, Some(device.clone())));
+            .and_modify(|cluster| cluster.merge(&Cluster::single(at, presence, None)))
+            .or_insert_with(|| Cluster::single(at, presence, Some(device.clone())));
     }
 }
 
@@ -174,10 +182,10 @@ impl AddAssign for DeviceMap {
 
 impl Index {
     /// Adds some devices to a map.
-    pub(super) fn draw(&self, among: &super::Bits, view: &MapView, map: &mut DeviceMap) {
+    pub(super) fn draw(&self, among: &super::BitSet, view: &MapView, map: &mut DeviceMap) {
         let mut positions = self.positions.clone();
         positions.resize(self.devices.len(), None);
-        for (site, holders) in self.values.of(&Field::Site, "") {
+        for (site, holders) in self.values.with_prefix(&Field::Site, "") {
             let Some(Value::Text(site)) = site else {
                 continue;
             };
@@ -232,12 +240,12 @@ mod tests {
         made.into()
     }
 
-    /// By the index, which has to say the same as the records.
-    fn drawn(view: &MapView, query: &str) -> DeviceMap {
+    /// Builds the map from the index, and checks it against the records.
+    fn checked_map(view: &MapView, query: &str) -> DeviceMap {
         let query = Query::parse(query).unwrap();
         let (mut index, mut by_records) = (Index::default(), DeviceMap::default());
         for (id, record) in &fleet() {
-            let known = Known {
+            let known = QueryableDevice {
                 id: id.as_str(),
                 record,
                 flapping: false,
@@ -262,8 +270,8 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_one_cluster_from_afar_and_devices_from_near() {
-        let world = drawn(&view("-90,-180", "90,180", 5), "*");
+    fn nearby_devices_cluster_only_when_zoomed_out() {
+        let world = checked_map(&view("-90,-180", "90,180", 5), "*");
         let clusters: Vec<_> = world.clusters.values().collect();
         assert_eq!((clusters.len(), world.unplaced), (2, 1));
         assert_eq!(clusters[0].device.as_ref().unwrap().as_str(), "e");
@@ -271,9 +279,9 @@ mod tests {
             (clusters[1].counts, &clusters[1].device),
             ([0, 1, 0, 2], &None)
         );
-        assert_eq!(clusters[1].centre(), [526_000_000, 135_000_000]);
+        assert_eq!(clusters[1].center(), [526_000_000, 135_000_000]);
 
-        let town = drawn(&view("52,13", "53,14", 14), "state:offline");
+        let town = checked_map(&view("52,13", "53,14", 14), "state:offline");
         let ids = town.clusters.values().filter_map(|one| one.device.as_ref());
         assert_eq!(ids.map(DeviceId::as_str).collect::<Vec<_>>(), ["c", "b"]);
     }
@@ -283,7 +291,7 @@ mod tests {
         let mut view = view("-20,170", "0,-170", 8);
         let isle = DeviceId::parse("e").unwrap();
         view.earlier.insert(isle, Some(Presence::Online));
-        let counts = drawn(&view, "*").clusters.into_values();
+        let counts = checked_map(&view, "*").clusters.into_values();
         assert_eq!(
             counts.map(|one| one.counts).collect::<Vec<_>>(),
             [[0, 1, 0, 0]]

@@ -1,12 +1,14 @@
-//! What the devices of a shard can be asked for, kept where their owner finds it at once.
+//! An in-memory inverted index of the devices of one shard.
 //!
-//! To read the record of each device answers any question, and is too slow for a fleet. So every value that devices have
-//! stands here once, with the numbers of those who have it: a question becomes a few sets of numbers and what they have in
-//! common. The rule of the language is one, [`Query::matches`](crate::query::Query::matches): a [`Found`] has exactly the
-//! devices for which it holds, but for some which it calls [in doubt](Found::tally). These are to be looked at: they hold a
-//! text that is too long to be kept, or more attributes than are kept, or came and went too often when they last changed.
+//! Reading every record is too slow for a fleet. The index maps each distinct value to the numbers
+//! of the devices that have it, so a query becomes a few set operations.
 //!
-//! A device with five attributes costs about 150 bytes, and at most some kilobytes.
+//! [`Query::matches`](crate::query::Query::matches) defines the semantics. A [`IndexMatches`]
+//! contains exactly the matching devices, except for some [undecided](IndexMatches::tally) ones
+//! whose records the caller must check. A device is undecided if a value is too long to index, if
+//! it has too many attributes, or if it was flapping at its last change.
+//!
+//! A device with five attributes costs about 150 bytes, and no device more than a few kilobytes.
 
 mod bits;
 mod find;
@@ -22,24 +24,24 @@ mod values;
 use std::num::NonZeroU64;
 
 use crate::{
-    device::Condition,
+    device::StatusFlags,
     geo::Position,
     ids::DeviceId,
-    query::{Facts, Field, Known, Value},
+    query::{Field, FieldValues, QueryableDevice, Value},
     time::Timestamp,
 };
-use bits::Bits;
-use find::{Answer, Ask};
+use bits::BitSet;
+use find::{MatchSets, ValueFilter};
 use values::Values;
 
-pub use find::{Found, Metrics};
+pub use find::{IndexMatches, Metrics};
 pub use map::{Cluster, DeviceMap, MapView};
 pub use sort::{Sort, SortField, SortKey, SortValue};
 pub use tally::Tally;
 
-/// Tags and free attributes of a device that are kept.
+/// Maximum indexed tags and free attributes per device.
 const ENTRIES_MAX: usize = 32;
-/// Fields with few values for each device, beside its tags and free attributes.
+/// Indexed fields with few values per device, besides tags and free attributes.
 const FIELDS: [Field; 6] = [
     Field::Type,
     Field::Site,
@@ -49,52 +51,55 @@ const FIELDS: [Field; 6] = [
     Field::Revision,
 ];
 
-/// What is known of the devices of a shard. Each has a number as long as it is there.
+/// The device index of a shard. Each device keeps its number until it is removed.
 #[derive(Debug, Default)]
 pub struct Index {
     devices: Vec<Option<Entry>>,
-    /// When each connected or its connection ended; no number if it never did.
+    /// The time of each device's last connect or disconnect, or NaN.
     changed: Vec<f64>,
-    /// Where each is. It ends with the last one that has a position: many fleets have none.
+    /// Ends at the last device with a position, because many fleets have none.
     positions: Vec<Option<Position>>,
-    /// Numbers that nobody has.
+    /// Unused device numbers.
     free: Vec<u32>,
-    /// Numbers in the order of ids.
+    /// Device numbers sorted by device ID.
     order: Vec<u32>,
-    there: Bits,
-    /// Each with the devices that are in it. A fleet has a few dozen.
-    conditions: Vec<(Condition, Bits)>,
+    there: BitSet,
+    /// The devices for each combination of status flags. A fleet has a few dozen.
+    conditions: Vec<(StatusFlags, BitSet)>,
     values: Values,
-    /// Bytes of what stands behind the entries.
+    /// Heap bytes owned by the entries.
     heap: usize,
 }
 
 #[derive(Debug)]
 struct Entry {
     id: DeviceId,
-    /// Numbers of its values, in order.
+    /// Sorted value numbers.
     values: Box<[u32]>,
-    /// When its state began.
+    /// The time of the last presence change.
     since: Timestamp,
     /// The `last_seen` of its record in milliseconds, which takes half the space of an `Option<Timestamp>`.
     last_seen: Option<NonZeroU64>,
 }
 
 impl Index {
-    /// Takes over what is known of a device from now on.
-    pub fn put(&mut self, device: &DeviceId, known: &Known<'_>) {
-        let number = match self.place(device.as_str()) {
+    /// Inserts or updates a device.
+    pub fn put(&mut self, device: &DeviceId, known: &QueryableDevice<'_>) {
+        let number = match self.search_order(device.as_str()) {
             Ok(at) => self.order.get(at).copied().unwrap_or_default(),
-            Err(at) => self.admit(at, device),
+            Err(at) => self.allocate(at, device),
         };
-        self.set_condition(number, Some(Condition::of(known.record, known.flapping)));
+        self.set_condition(
+            number,
+            Some(StatusFlags::from_record(known.record, known.flapping)),
+        );
         if let Some(changed) = self.changed.get_mut(number as usize) {
             *changed = connection_changed(known);
         }
-        self.locate(number as usize, known.record.attributes.position());
+        self.set_position(number as usize, known.record.attributes.position());
         let mut values = Vec::with_capacity(2 * FIELDS.len());
         each_value(known, &mut |field, value| {
-            values.push(self.values.number(field, value));
+            values.push(self.values.intern(field, value));
         });
         values.sort_unstable();
         values.dedup();
@@ -118,7 +123,7 @@ impl Index {
         self.values.sweep();
     }
 
-    fn locate(&mut self, number: usize, position: Option<Position>) {
+    fn set_position(&mut self, number: usize, position: Option<Position>) {
         while position.is_some() && self.positions.len() <= number {
             push(&mut self.positions, None);
         }
@@ -127,9 +132,10 @@ impl Index {
         }
     }
 
-    /// Forgets a device.
     pub fn remove(&mut self, device: &str) {
-        let Ok(at) = self.place(device) else { return };
+        let Ok(at) = self.search_order(device) else {
+            return;
+        };
         let number = self.order.remove(at);
         let entry = self.devices.get_mut(number as usize);
         let Some(gone) = entry.and_then(Option::take) else {
@@ -145,26 +151,26 @@ impl Index {
         self.values.sweep();
     }
 
-    /// What it costs, about, without the names of devices: others hold them, too.
+    /// Estimates the memory use, excluding the device IDs, which are shared.
     pub fn bytes(&self) -> usize {
         let of_each = size_of::<Option<Entry>>() + size_of::<f64>();
         let numbers = (self.order.capacity() + self.free.capacity()) * size_of::<u32>();
         self.devices.capacity() * of_each
             + numbers
             + self.positions.capacity() * size_of::<Option<Position>>()
-            + self.there.heap()
+            + self.there.heap_bytes()
             + self
                 .conditions
                 .iter()
-                .map(|(_, devices)| devices.heap())
+                .map(|(_, devices)| devices.heap_bytes())
                 .sum::<usize>()
             + self.heap
-            + self.values.heap()
+            + self.values.heap_bytes()
     }
 
-    /// Where a device stands in the order of ids, or would.
-    fn place(&self, device: &str) -> Result<usize, usize> {
-        // Rows are read in this order.
+    /// Binary-searches `order` for a device ID.
+    fn search_order(&self, device: &str) -> Result<usize, usize> {
+        // Fast path: rows are loaded in ID order.
         if self.order.last().is_none_or(|last| self.id(*last) < device) {
             return Err(self.order.len());
         }
@@ -172,8 +178,8 @@ impl Index {
             .binary_search_by(|number| self.id(*number).cmp(device))
     }
 
-    /// Gives a number to a new device.
-    fn admit(&mut self, at: usize, device: &DeviceId) -> u32 {
+    /// Assigns a number to a new device.
+    fn allocate(&mut self, at: usize, device: &DeviceId) -> u32 {
         let entry = Some(Entry {
             id: device.clone(),
             values: Box::default(),
@@ -192,14 +198,14 @@ impl Index {
             number
         };
         if self.order.len() == self.order.capacity() {
-            self.order.reserve_exact(room(self.order.len()));
+            self.order.reserve_exact(growth_step(self.order.len()));
         }
         self.order.insert(at, number);
         self.there.insert(number);
         number
     }
 
-    fn set_condition(&mut self, number: u32, mut next: Option<Condition>) {
+    fn set_condition(&mut self, number: u32, mut next: Option<StatusFlags>) {
         for (condition, devices) in &mut self.conditions {
             if next.take_if(|next| next == condition).is_some() {
                 devices.insert(number);
@@ -208,7 +214,7 @@ impl Index {
             }
         }
         self.conditions
-            .extend(next.map(|new| (new, Bits::from_iter([number]))));
+            .extend(next.map(|new| (new, BitSet::from_iter([number]))));
     }
 
     fn id(&self, number: u32) -> &str {
@@ -221,8 +227,8 @@ impl Index {
     }
 }
 
-/// Tells the values by which a device is found, field by field; `None` for one that is not kept.
-fn each_value(known: &Known<'_>, tell: &mut dyn FnMut(Field, Option<Value<'_>>)) {
+/// Visits the indexed values of a device. `None` marks a value that is not indexed.
+fn each_value(known: &QueryableDevice<'_>, tell: &mut dyn FnMut(Field, Option<Value<'_>>)) {
     for field in FIELDS {
         known.any(&field, &mut |value| {
             tell(field.clone(), Some(value));
@@ -248,7 +254,7 @@ fn each_value(known: &Known<'_>, tell: &mut dyn FnMut(Field, Option<Value<'_>>))
     }
 }
 
-fn connection_changed(known: &Known<'_>) -> f64 {
+fn connection_changed(known: &QueryableDevice<'_>) -> f64 {
     let mut changed = f64::NAN;
     known.any(&Field::ConnectionChanged, &mut |value| {
         if let Value::Number(at) = value {
@@ -263,14 +269,14 @@ fn has(values: &[u32], value: u32) -> bool {
     values.binary_search(&value).is_ok()
 }
 
-/// Adds to a list that grows by little: of a million devices the half must not be empty.
+/// Pushes with a small growth factor. Doubling could waste half the space for a million devices.
 fn push<T>(list: &mut Vec<T>, value: T) {
     if list.len() == list.capacity() {
-        list.reserve_exact(room(list.len()));
+        list.reserve_exact(growth_step(list.len()));
     }
     list.push(value);
 }
 
-const fn room(length: usize) -> usize {
+const fn growth_step(length: usize) -> usize {
     16 + length / 8
 }

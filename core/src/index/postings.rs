@@ -1,30 +1,30 @@
-//! Who has a value: one, few as a list, many as bits.
+//! Posting lists, stored as a single number, a sorted list or a bit set.
 
-use super::bits::Bits;
+use super::bits::BitSet;
 
-/// Fewer are always a list.
+/// Shorter lists are never converted to bit sets.
 const LIST_MIN: usize = 16;
-/// Bits that cost as much as one number of a list.
-const BITS_A_NUMBER: usize = 32;
+/// The size of one list item in bits.
+const BITS_PER_ITEM: usize = 32;
 
-/// The numbers of the devices that have a value. Small where it is one, like the owner of a serial number.
+/// The numbers of the devices that have a value. Compact for unique values such as serial numbers.
 #[derive(Debug, Default)]
-pub(super) enum Holders {
+pub(super) enum PostingList {
     #[default]
-    Nobody,
+    Empty,
     One(u32),
     Few(Box<List>),
-    Many(Box<Bits>),
+    Many(Box<BitSet>),
 }
 
-/// Numbers in order.
+/// Sorted device numbers.
 #[derive(Debug)]
 pub(super) struct List(Vec<u32>);
 
-impl Holders {
+impl PostingList {
     pub(super) fn insert(&mut self, number: u32) {
         match self {
-            Self::Nobody => *self = Self::One(number),
+            Self::Empty => *self = Self::One(number),
             Self::One(one) if *one == number => {},
             Self::One(one) => {
                 let list = vec![number.min(*one), number.max(*one)];
@@ -35,9 +35,9 @@ impl Holders {
                     *self = Self::Many(Box::new(list.0.iter().copied().collect()));
                 }
             },
-            // Those who come later rarely have it: twice as rare as would make bits of a list, so that it does not go to and fro.
+            // Convert a sparse set back to a list. The factor of two adds hysteresis.
             Self::Many(bits)
-                if bits.ends_before(number) && bits.len() * 2 * BITS_A_NUMBER < number as usize =>
+                if bits.ends_before(number) && bits.len() * 2 * BITS_PER_ITEM < number as usize =>
             {
                 let mut list = Vec::with_capacity(bits.len() + 1);
                 list.extend(bits.iter());
@@ -50,8 +50,8 @@ impl Holders {
 
     pub(super) fn remove(&mut self, number: u32) {
         match self {
-            Self::One(one) if *one == number => *self = Self::Nobody,
-            Self::Nobody | Self::One(_) => {},
+            Self::One(one) if *one == number => *self = Self::Empty,
+            Self::Empty | Self::One(_) => {},
             Self::Few(list) => {
                 if let Ok(at) = list.0.binary_search(&number) {
                     list.0.remove(at);
@@ -63,7 +63,7 @@ impl Holders {
 
     pub(super) fn is_empty(&self) -> bool {
         match self {
-            Self::Nobody => true,
+            Self::Empty => true,
             Self::One(_) => false,
             Self::Few(list) => list.0.is_empty(),
             Self::Many(bits) => bits.is_empty(),
@@ -72,57 +72,54 @@ impl Holders {
 
     pub(super) fn len(&self) -> usize {
         match self {
-            Self::Nobody => 0,
+            Self::Empty => 0,
             Self::One(_) => 1,
             Self::Few(list) => list.0.len(),
             Self::Many(bits) => bits.len(),
         }
     }
 
-    /// How many of them are in a set.
-    pub(super) fn shared(&self, set: &Bits) -> usize {
+    pub(super) fn intersection_len(&self, set: &BitSet) -> usize {
         match self {
-            Self::Nobody => 0,
+            Self::Empty => 0,
             Self::One(one) => usize::from(set.contains(*one)),
             Self::Few(list) => {
                 let both = list.0.iter().filter(|number| set.contains(**number));
                 both.count()
             },
-            Self::Many(bits) => bits.shared(set),
+            Self::Many(bits) => bits.intersection_len(set),
         }
     }
 
-    /// Adds them to a set.
-    pub(super) fn add_to(&self, set: &mut Bits) {
+    pub(super) fn add_to(&self, set: &mut BitSet) {
         match self {
-            Self::Nobody => {},
+            Self::Empty => {},
             Self::One(one) => set.insert(*one),
             Self::Few(list) => list.0.iter().for_each(|number| set.insert(*number)),
-            Self::Many(bits) => set.add(bits),
+            Self::Many(bits) => set.union_with(bits),
         }
     }
 
     pub(super) fn for_each(&self, mut visit: impl FnMut(u32)) {
         match self {
-            Self::Nobody => {},
+            Self::Empty => {},
             Self::One(one) => visit(*one),
             Self::Few(list) => list.0.iter().copied().for_each(visit),
             Self::Many(bits) => bits.iter().for_each(visit),
         }
     }
 
-    /// What it costs beside itself.
-    pub(super) fn heap(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         match self {
-            Self::Nobody | Self::One(_) => 0,
+            Self::Empty | Self::One(_) => 0,
             Self::Few(list) => size_of::<List>() + list.0.capacity() * size_of::<u32>(),
-            Self::Many(bits) => size_of::<Bits>() + bits.heap(),
+            Self::Many(bits) => size_of::<BitSet>() + bits.heap_bytes(),
         }
     }
 }
 
 impl List {
-    /// Whether it would cost less as bits from now on.
+    /// Inserts a number. Returns whether a bit set would now be smaller.
     fn insert(&mut self, number: u32) -> bool {
         let Self(list) = self;
         let Err(at) = list.binary_search(&number) else {
@@ -133,6 +130,6 @@ impl List {
         }
         list.insert(at, number);
         let highest = list.last().copied().unwrap_or_default();
-        list.len() >= LIST_MIN && list.len() * BITS_A_NUMBER > highest as usize
+        list.len() >= LIST_MIN && list.len() * BITS_PER_ITEM > highest as usize
     }
 }

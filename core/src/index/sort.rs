@@ -7,11 +7,11 @@ use std::{cmp::Ordering, fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Index, bits::Bits};
+use super::{Index, bits::BitSet};
 use crate::{
     ids::DeviceId,
-    json::shown,
-    query::{Facts, Field, Value, lower},
+    json::truncate_for_display,
+    query::{Field, FieldValues, Value, lower},
     time::Timestamp,
 };
 
@@ -25,7 +25,6 @@ pub enum SortField {
     Since,
     /// The last sign of life.
     LastSeen,
-    /// The site.
     Site,
     /// The device type.
     Type,
@@ -140,7 +139,7 @@ impl FromStr for Sort {
         let field = fields.find(|field| field.as_str() == name).ok_or_else(|| {
             format!(
                 "cannot sort by `{}`: use one of {}, with a leading `-` for descending order",
-                shown(text),
+                truncate_for_display(text),
                 SortField::ALL.map(SortField::as_str).join(", ")
             )
         })?;
@@ -152,7 +151,7 @@ impl FromStr for Sort {
 }
 
 impl Index {
-    pub(super) fn sort_keys(&self, devices: &Bits, field: SortField) -> Vec<SortKey> {
+    pub(super) fn sort_keys(&self, devices: &BitSet, field: SortField) -> Vec<SortKey> {
         let mut texts = match field {
             SortField::Id | SortField::Since | SortField::LastSeen => Vec::new(),
             SortField::Site => self.texts(&Field::Site),
@@ -185,7 +184,7 @@ impl Index {
                 *slot = Some(text.clone());
             }
         };
-        for (value, holders) in self.values.of(field, "") {
+        for (value, holders) in self.values.with_prefix(field, "") {
             if let Some(text) = value.and_then(lowercase) {
                 holders.for_each(|number| set(number, &text));
             }

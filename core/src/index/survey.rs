@@ -1,9 +1,9 @@
-//! Counts for alert rules: the devices of each group, and those of them that are concerned. Presence and queries are answered
-//! from sets; only what is judged by a value is asked for device by device.
+//! Per-group device counts for alert rules. Presence and query conditions use set operations. Only
+//! metric conditions are evaluated per device.
 
-use super::{Index, bits::Bits, find::Answer, postings::Holders};
+use super::{Index, bits::BitSet, find::MatchSets, postings::PostingList};
 use crate::{
-    alerts::{Concern, EXAMPLES_MAX, GroupCount, Groups, Probe, Verdict},
+    alerts::{DeviceCondition, DeviceVerdict, EXAMPLES_MAX, GroupCount, GroupCounts, Probe},
     device::Presence,
     ids::DeviceId,
     query::{Field, Value},
@@ -12,30 +12,30 @@ use crate::{
 
 /// The devices of a shard by their verdict.
 #[derive(Default)]
-struct Sorted {
-    population: Bits,
-    affected: Bits,
-    by_us: Bits,
-    unsure: Bits,
-    /// A part of the unsure devices.
-    no_data: Bits,
-    uncounted: Bits,
+struct VerdictSets {
+    population: BitSet,
+    affected: BitSet,
+    by_us: BitSet,
+    unsure: BitSet,
+    /// A subset of `unsure`.
+    no_data: BitSet,
+    uncounted: BitSet,
     /// The affected and unsure devices that belong to an open alert.
-    tracked: Bits,
+    tracked: BitSet,
 }
 
-impl Sorted {
-    fn add(&mut self, verdict: Verdict, add: impl Fn(&mut Bits)) {
+impl VerdictSets {
+    fn add(&mut self, verdict: DeviceVerdict, add: impl Fn(&mut BitSet)) {
         match verdict {
-            Verdict::Fine => {},
-            Verdict::Unsure => add(&mut self.unsure),
-            Verdict::Uncounted => add(&mut self.uncounted),
-            Verdict::NoData => {
+            DeviceVerdict::Healthy => {},
+            DeviceVerdict::Uncertain => add(&mut self.unsure),
+            DeviceVerdict::Uncounted => add(&mut self.uncounted),
+            DeviceVerdict::NoData => {
                 add(&mut self.unsure);
                 add(&mut self.no_data);
             },
-            Verdict::Affected => add(&mut self.affected),
-            Verdict::AffectedByUs => {
+            DeviceVerdict::Affected => add(&mut self.affected),
+            DeviceVerdict::AffectedByCluster => {
                 add(&mut self.affected);
                 add(&mut self.by_us);
             },
@@ -44,55 +44,56 @@ impl Sorted {
 }
 
 impl Index {
-    /// Adds its devices to `groups`, and returns those that only their records can tell of: see [`Probe::count`]. `by_value`
-    /// evaluates the latest value of a device, given whether it was ever online in this cluster.
-    pub fn survey(
+    /// Counts the devices into `groups`, and returns those that need their record; see
+    /// [`Probe::count`]. `by_value` evaluates a device's latest value, given whether it was ever
+    /// online in this cluster.
+    pub fn evaluate_probe(
         &self,
         probe: &Probe,
         (by, now): (Option<&Field>, Timestamp),
-        by_value: &dyn Fn(&DeviceId, bool) -> Verdict,
-        groups: &mut Groups,
+        by_value: &dyn Fn(&DeviceId, bool) -> DeviceVerdict,
+        groups: &mut GroupCounts,
     ) -> Vec<DeviceId> {
-        let Answer { mut sure, mut open } = self.counted(probe, by);
-        let mut sorted = Sorted::default();
+        let MatchSets { mut sure, mut open } = self.probe_population(probe, by);
+        let mut sorted = VerdictSets::default();
         match &probe.concern {
-            Concern::Offline => self.sort_by_presence(&sure, now, &mut sorted),
-            Concern::Matches(query) => {
-                let mut matched = self.verdict(query.tree(), true, &|_, _| None);
-                matched.open.keep(&sure);
-                sure.leave_out(&matched.open);
-                open.add(&matched.open);
-                matched.sure.keep(&sure);
+            DeviceCondition::Offline => self.classify_by_presence(&sure, now, &mut sorted),
+            DeviceCondition::Matches(query) => {
+                let mut matched = self.evaluate(query.tree(), true, &|_, _| None);
+                matched.open.intersect_with(&sure);
+                sure.difference_with(&matched.open);
+                open.union_with(&matched.open);
+                matched.sure.intersect_with(&sure);
                 sorted.affected = matched.sure;
             },
-            Concern::Metric { .. } | Concern::Absent { .. } => {
-                let mut never = Bits::default();
+            DeviceCondition::Metric { .. } | DeviceCondition::Absent { .. } => {
+                let mut never = BitSet::default();
                 let conditions = self.conditions.iter();
                 for (_, devices) in conditions.filter(|(one, _)| !one.was_online_here()) {
-                    never.add(devices);
+                    never.union_with(devices);
                 }
                 for (number, device) in sure.iter().filter_map(|at| Some((at, self.device(at)?))) {
                     sorted.add(by_value(device, !never.contains(number)), |set| {
                         set.insert(number);
                     });
                 }
-                sure.leave_out(&sorted.uncounted);
+                sure.difference_with(&sorted.uncounted);
             },
         }
         sorted.population = sure;
         let tracked = groups.tracked.iter().flat_map(|tracked| tracked.iter());
-        let tracked = tracked.filter_map(|id| self.order.get(self.place(id).ok()?).copied());
+        let tracked = tracked.filter_map(|id| self.order.get(self.search_order(id).ok()?).copied());
         sorted.tracked = tracked
             .filter(|at| sorted.affected.contains(*at) || sorted.unsure.contains(*at))
             .collect();
         if let Some(field) = by {
-            for (value, holders) in self.values.of(field, "") {
+            for (value, holders) in self.values.with_prefix(field, "") {
                 if let Some(value) = value {
                     self.add_group(value, holders, &sorted, groups);
                 }
             }
         } else {
-            let all = Holders::Many(Box::new(sorted.population.clone()));
+            let all = PostingList::Many(Box::new(sorted.population.clone()));
             self.add_group(Value::Text(""), &all, &sorted, groups);
         }
         open.iter()
@@ -100,55 +101,61 @@ impl Index {
             .collect()
     }
 
-    /// The devices that count at all.
-    fn counted(&self, probe: &Probe, by: Option<&Field>) -> Answer {
+    /// Returns the devices that the probe covers.
+    fn probe_population(&self, probe: &Probe, by: Option<&Field>) -> MatchSets {
         let mut counted = match &probe.among {
-            Some(among) => self.verdict(among.tree(), true, &|_, _| None),
-            None => self.everybody(),
+            Some(among) => self.evaluate(among.tree(), true, &|_, _| None),
+            None => self.match_all(),
         };
         for (condition, devices) in &self.conditions {
             let is_new =
                 condition.presence() == Presence::Never && probe.concern.metric().is_none();
             if is_new || condition.is_in_maintenance() {
-                counted.sure.leave_out(devices);
-                counted.open.leave_out(devices);
+                counted.sure.difference_with(devices);
+                counted.open.difference_with(devices);
             }
         }
         if let Some(field) = by {
-            let mut unkept = self.unkept(field);
-            unkept.keep(&counted.sure);
-            counted.sure.leave_out(&unkept);
-            counted.open.add(&unkept);
+            let mut unkept = self.unindexed(field);
+            unkept.intersect_with(&counted.sure);
+            counted.sure.difference_with(&unkept);
+            counted.open.union_with(&unkept);
         }
         counted
     }
 
-    fn sort_by_presence(&self, among: &Bits, now: Timestamp, sorted: &mut Sorted) {
+    fn classify_by_presence(&self, among: &BitSet, now: Timestamp, sorted: &mut VerdictSets) {
         for (condition, devices) in &self.conditions {
             let (presence, reason) = (condition.presence(), condition.reason());
-            let at_worst = Verdict::of_presence(presence, reason, None);
-            if at_worst == Verdict::Fine {
+            let at_worst = DeviceVerdict::from_presence(presence, reason, None);
+            if at_worst == DeviceVerdict::Healthy {
                 continue;
             }
             let mut devices = devices.clone();
-            devices.keep(among);
+            devices.intersect_with(among);
             if !condition.is_flapping() {
-                sorted.add(at_worst, |set| set.add(&devices));
+                sorted.add(at_worst, |set| set.union_with(&devices));
                 continue;
             }
             for number in devices.iter() {
                 let away = self
                     .changed
                     .get(number as usize)
-                    .map(|at| now.since(moment(*at)));
-                let verdict = Verdict::of_presence(presence, reason, away);
+                    .map(|at| now.since(to_timestamp(*at)));
+                let verdict = DeviceVerdict::from_presence(presence, reason, away);
                 sorted.add(verdict, |set| set.insert(number));
             }
         }
     }
 
-    fn add_group(&self, value: Value<'_>, holders: &Holders, sorted: &Sorted, groups: &mut Groups) {
-        let among = |set: &Bits| holders.shared(set) as u64;
+    fn add_group(
+        &self,
+        value: Value<'_>,
+        holders: &PostingList,
+        sorted: &VerdictSets,
+        groups: &mut GroupCounts,
+    ) {
+        let among = |set: &BitSet| holders.intersection_len(set) as u64;
         let mut count = GroupCount {
             population: among(&sorted.population),
             ..GroupCount::default()
@@ -161,43 +168,43 @@ impl Index {
             count.by_us = among(&sorted.by_us);
         }
         if count.affected > 0 && !groups.has_examples(value) {
-            let mut affected = Bits::default();
+            let mut affected = BitSet::default();
             holders.add_to(&mut affected);
-            affected.keep(&sorted.affected);
+            affected.intersect_with(&sorted.affected);
             let some = affected.iter().take(EXAMPLES_MAX);
             count.examples = some.map(|number| self.id(number).to_owned()).collect();
         }
         if groups.tracked.is_some() && count.affected + count.unsure > 0 {
-            self.name_devices(value, holders, sorted, groups);
+            self.report_devices(value, holders, sorted, groups);
         }
         groups.add(value, count);
     }
 
     /// Names the tracked devices of a group, and as many other affected ones as fit.
-    fn name_devices(
+    fn report_devices(
         &self,
         value: Value<'_>,
-        holders: &Holders,
-        sorted: &Sorted,
-        groups: &mut Groups,
+        holders: &PostingList,
+        sorted: &VerdictSets,
+        groups: &mut GroupCounts,
     ) {
-        let mut devices = Bits::default();
+        let mut devices = BitSet::default();
         holders.add_to(&mut devices);
         for number in sorted.tracked.iter().filter(|at| devices.contains(*at)) {
             let verdict = match (
                 sorted.affected.contains(number),
                 sorted.no_data.contains(number),
             ) {
-                (true, _) => Verdict::Affected,
-                (false, true) => Verdict::NoData,
-                (false, false) => Verdict::Unsure,
+                (true, _) => DeviceVerdict::Affected,
+                (false, true) => DeviceVerdict::NoData,
+                (false, false) => DeviceVerdict::Uncertain,
             };
-            groups.name(value, self.id(number), verdict);
+            groups.report_device(value, self.id(number), verdict);
         }
-        devices.keep(&sorted.affected);
-        devices.leave_out(&sorted.tracked);
+        devices.intersect_with(&sorted.affected);
+        devices.difference_with(&sorted.tracked);
         for number in devices.iter() {
-            if !groups.name(value, self.id(number), Verdict::Affected) {
+            if !groups.report_device(value, self.id(number), DeviceVerdict::Affected) {
                 break;
             }
         }
@@ -207,8 +214,8 @@ impl Index {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "it was made of whole milliseconds"
+    reason = "the value was converted from whole milliseconds"
 )]
-fn moment(millis: f64) -> Timestamp {
+fn to_timestamp(millis: f64) -> Timestamp {
     Timestamp::from_millis(millis as u64)
 }

@@ -1,32 +1,32 @@
-//! Numbers of devices.
+//! Device counts, optionally grouped by a field.
 
 use std::{cmp::Reverse, collections::BTreeMap, ops::AddAssign};
 
 use serde::{Deserialize, Serialize};
 
-use crate::query::{Facts, Field, Value};
+use crate::query::{Field, FieldValues, Value};
 
-/// How many devices there are, and how many have each value of a field if they are counted by one.
+/// A device count, with a breakdown by field value if requested.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
-    /// All of them.
+    /// The total.
     pub count: u64,
-    /// Those without a value of the field.
+    /// Devices without a value for the field.
     pub without: u64,
-    /// Those with each value.
+    /// Devices per value.
     pub values: BTreeMap<String, u64>,
-    /// Those with a value that is not among these: it has too many.
+    /// Devices whose value was truncated from `values`.
     pub others: u64,
 }
 
 impl Tally {
-    /// Most values that are told.
+    /// Maximum values in a response.
     pub const VALUES_MAX: usize = 10_000;
-    /// Most bytes of them: a message between nodes has to hold them.
+    /// Maximum total size of the values, so that they fit in one message between nodes.
     const BYTES_MAX: usize = 2 << 20;
 
     /// Counts one more device.
-    pub fn add(&mut self, device: &dyn Facts, by: Option<&Field>) {
+    pub fn add(&mut self, device: &dyn FieldValues, by: Option<&Field>) {
         self.count += 1;
         let Some(field) = by else { return };
         let mut is_there = false;
@@ -47,7 +47,7 @@ impl Tally {
         *self.values.entry(value).or_default() += devices;
     }
 
-    /// The values, those first that most devices have.
+    /// Returns the values, most frequent first.
     pub fn ranked(&self) -> Vec<(&str, u64)> {
         let values = self.values.iter();
         let mut ranked: Vec<_> = values
@@ -57,8 +57,8 @@ impl Tally {
         ranked
     }
 
-    /// Keeps so many values that most devices have.
-    pub fn shorten(&mut self, most: usize) {
+    /// Keeps only the `most` most frequent values.
+    pub fn truncate(&mut self, most: usize) {
         let mut bytes = 0;
         let ranked = self.ranked().into_iter().enumerate();
         let beyond = ranked.skip_while(|(place, (value, _))| {

@@ -10,11 +10,11 @@ use crate::{
     time::Timestamp,
 };
 
-/// A device as a test knows it: its record, and whether it came and went too often when it changed, and does now.
+/// A record, whether it was flapping when indexed, and whether it is flapping now.
 type Device = (DeviceRecord, bool, bool);
 
 fn id(number: u8) -> DeviceId {
-    // The order of ids is neither that of their numbers nor that of their letters whatever the case.
+    // Make the ID order differ from both the numeric and the case-insensitive order.
     let name = if number.is_multiple_of(3) {
         "Cam"
     } else {
@@ -23,8 +23,8 @@ fn id(number: u8) -> DeviceId {
     DeviceId::parse(&format!("{name}-{}", number.reverse_bits())).expect("an id")
 }
 
-fn known<'a>(id: &'a DeviceId, (record, _, flapping): &'a Device) -> Known<'a> {
-    Known {
+fn known<'a>(id: &'a DeviceId, (record, _, flapping): &'a Device) -> QueryableDevice<'a> {
+    QueryableDevice {
         id: id.as_str(),
         record,
         flapping: *flapping,
@@ -62,7 +62,7 @@ fn attributes() -> impl Strategy<Value = Attributes> {
     let entries = || prop::collection::btree_map(name().prop_map(str::to_owned), text(), 0..4);
     let fact = || prop::option::of(text());
     let facts = (fact(), fact(), fact());
-    // Now and then more than are kept.
+    // Sometimes exceed the indexing limit.
     let many = prop::bool::weighted(0.1);
     (facts, entries(), entries(), many).prop_map(
         |((device_type, site, region), tags, mut free, many)| {
@@ -107,7 +107,7 @@ fn device() -> impl Strategy<Value = Device> {
         prop::sample::select(reasons),
         any::<bool>(),
     );
-    // One that was flapping may have calmed down; the other way round it would have changed.
+    // Flapping can end without an index update, but cannot start without one.
     let flapping = prop::sample::select(vec![(false, false), (true, false), (true, true)]);
     let numbers = (0..4_u64, 1..4_u64, 0..50_u64);
     (attributes(), how, flapping, numbers).prop_map(
@@ -195,7 +195,7 @@ fn query() -> impl Strategy<Value = String> {
     })
 }
 
-/// Devices that come, change and go.
+/// Generates inserts, updates and removals.
 fn fleet() -> impl Strategy<Value = Vec<(u8, Option<Device>)>> {
     let change = (0..40_u8, prop::option::weighted(0.8, device()));
     prop::collection::vec(change, 0..120)
@@ -206,7 +206,7 @@ fn indexed(changes: Vec<(u8, Option<Device>)>) -> (Index, BTreeMap<DeviceId, Dev
     for (number, device) in changes {
         let id = id(number);
         if let Some(device) = device {
-            let now = Known {
+            let now = QueryableDevice {
                 flapping: device.1,
                 ..known(&id, &device)
             };
@@ -222,7 +222,7 @@ fn indexed(changes: Vec<(u8, Option<Device>)>) -> (Index, BTreeMap<DeviceId, Dev
 
 proptest! {
     #[test]
-    fn the_index_finds_exactly_what_a_query_wants(changes in fleet(), text in query()) {
+    fn the_index_agrees_with_query_matching(changes in fleet(), text in query()) {
         let (index, fleet) = indexed(changes);
         let query = Query::try_from(text).expect("a query");
         let wanted = |id: &DeviceId| query.matches(&known(id, &fleet[id]));
@@ -231,7 +231,7 @@ proptest! {
         let (tally, doubt) = found.tally(None);
         let sure = expected.iter().filter(|id| !doubt.contains(id));
         prop_assert_eq!(tally.count, sure.count() as u64, "{}", &query);
-        // Whoever is in doubt has a reason.
+        // Every undecided device must have a documented cause.
         for id in &doubt {
             let (record, was_flapping, _) = &fleet[id];
             let said = &record.attributes;
@@ -259,7 +259,7 @@ proptest! {
     }
 
     #[test]
-    fn devices_are_counted_as_one_by_one(
+    fn index_counts_equal_per_device_counts(
         changes in fleet(),
         text in query(),
         by in prop::sample::select(vec![
@@ -288,7 +288,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_is_left_of_devices_that_went(changes in fleet()) {
+    fn removed_devices_leave_no_entries(changes in fleet()) {
         let (mut index, fleet) = indexed(changes);
         let ids: BTreeSet<_> = fleet.into_keys().collect();
         for id in &ids {
@@ -311,13 +311,13 @@ fn a_site_is_counted_by_its_exact_name() {
         index.put(&id, &known(&id, &(record, false, false)));
     }
     assert_eq!(
-        ["hq", "HQ", "Hq", "hq-"].map(|site| index.at_site(site)),
+        ["hq", "HQ", "Hq", "hq-"].map(|site| index.count_at_site(site)),
         [2, 1, 0, 0]
     );
 }
 
 #[test]
-fn too_many_values_are_told_by_those_that_most_have() {
+fn truncation_keeps_the_most_frequent_values() {
     let values = [("a", 1), ("b", 5), ("c", 1), ("d", 2)];
     let mut tally = Tally {
         count: 9,
@@ -326,13 +326,13 @@ fn too_many_values_are_told_by_those_that_most_have() {
             .into(),
         ..Tally::default()
     };
-    tally.shorten(2);
+    tally.truncate(2);
     assert_eq!(tally.ranked(), [("b", 5), ("d", 2)]);
     assert_eq!((tally.count, tally.others), (9, 2));
 }
 
 #[test]
-fn a_field_that_tells_no_groups_is_refused() {
+fn an_unsuitable_grouping_field_is_rejected() {
     for (name, cause) in [
         ("id", "has a different value"),
         ("tags", "specify a key"),

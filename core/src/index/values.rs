@@ -1,32 +1,31 @@
-//! The values that devices have, each once, with those who have it.
+//! Interned field values and their posting lists.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
-use super::{Answer, Ask, postings::Holders};
+use super::{MatchSets, ValueFilter, postings::PostingList};
 use crate::query::{Field, Value, lower};
 
-/// Longer texts are not kept.
+/// Longer strings are not indexed.
 const TEXT_BYTES_MAX: usize = 128;
-/// Values that nobody has any more are swept together.
-const SWEPT_MIN: usize = 64;
-/// What a node of the map costs for each field, about.
+/// Minimum number of unused values before a sweep.
+const SWEEP_THRESHOLD: usize = 64;
+/// Approximate map overhead per field.
 const FIELD_BYTES: usize = 96;
 
-/// A value as it is kept.
 #[derive(Debug, Default)]
-enum Kept {
+enum IndexedValue {
     Number(f64),
     Text(Box<str>),
-    /// One that only the record knows.
+    /// The value is available only in the record.
     #[default]
-    Unkept,
+    Unindexed,
 }
 
-/// A value, and who has it.
+/// A value and its posting list.
 #[derive(Debug, Default)]
 struct Entry {
-    value: Kept,
-    holders: Holders,
+    value: IndexedValue,
+    holders: PostingList,
 }
 
 /// All values by number.
@@ -34,22 +33,24 @@ struct Entry {
 pub(super) struct Values {
     entries: Vec<Entry>,
     free: Vec<u32>,
-    /// Of each field: numbers, texts by their letters whatever the case, and at last what is not kept.
+    /// The value numbers of each field, sorted: numbers, then strings case-insensitively, then the
+    /// unindexed marker.
     fields: BTreeMap<Field, Vec<u32>>,
-    /// How many lost their last device since they were swept.
+    /// Values that lost their last device since the last sweep.
     left: usize,
-    /// Bytes of texts and holders.
+    /// Heap bytes of strings and posting lists.
     heap: usize,
 }
 
 impl Values {
-    /// The number of a value, which is new if nobody had it before. `None` stands for one that is not kept.
-    pub(super) fn number(&mut self, field: Field, value: Option<Value<'_>>) -> u32 {
+    /// Interns a value and returns its number. `None` is the unindexed marker.
+    pub(super) fn intern(&mut self, field: Field, value: Option<Value<'_>>) -> u32 {
         let value = value
             .filter(|value| !matches!(value, Value::Text(text) if text.len() > TEXT_BYTES_MAX));
         let entries = &self.entries;
         let known = self.fields.entry(field).or_default();
-        let found = known.binary_search_by(|number| order(value_of(entries, *number), value));
+        let found =
+            known.binary_search_by(|number| compare_values(value_of(entries, *number), value));
         let at = match found {
             Ok(at) => return known.get(at).copied().unwrap_or_default(),
             Err(at) => at,
@@ -61,40 +62,40 @@ impl Values {
         known.insert(at, number);
         if let Some(entry) = self.entries.get_mut(number as usize) {
             entry.value = match value {
-                Some(Value::Number(number)) => Kept::Number(number),
+                Some(Value::Number(number)) => IndexedValue::Number(number),
                 Some(Value::Text(text)) => {
                     self.heap += text.len();
-                    Kept::Text(text.into())
+                    IndexedValue::Text(text.into())
                 },
-                Some(Value::Position(_)) | None => Kept::Unkept,
+                Some(Value::Position(_)) | None => IndexedValue::Unindexed,
             };
         }
         number
     }
 
-    /// A device has a value.
+    /// Adds a device to a value's posting list.
     pub(super) fn insert(&mut self, value: u32, device: u32) {
         self.change(value, |holders| holders.insert(device));
     }
 
-    /// A device has a value no more.
+    /// Removes a device from a value's posting list.
     pub(super) fn remove(&mut self, value: u32, device: u32) {
         self.change(value, |holders| holders.remove(device));
         let entry = self.entries.get(value as usize);
         self.left += usize::from(entry.is_some_and(|entry| entry.holders.is_empty()));
     }
 
-    fn change(&mut self, value: u32, change: impl FnOnce(&mut Holders)) {
+    fn change(&mut self, value: u32, change: impl FnOnce(&mut PostingList)) {
         if let Some(Entry { holders, .. }) = self.entries.get_mut(value as usize) {
-            self.heap -= holders.heap();
+            self.heap -= holders.heap_bytes();
             change(holders);
-            self.heap += holders.heap();
+            self.heap += holders.heap_bytes();
         }
     }
 
-    /// Forgets values that nobody has, once they are many. No number that a device holds may be one of them.
+    /// Frees unused values once enough have accumulated. No device may still refer to one of them.
     pub(super) fn sweep(&mut self) {
-        if self.left < SWEPT_MIN || self.left * 4 < self.entries.len() {
+        if self.left < SWEEP_THRESHOLD || self.left * 4 < self.entries.len() {
             return;
         }
         self.left = 0;
@@ -114,8 +115,8 @@ impl Values {
                     return true;
                 }
                 let gone = std::mem::take(entry);
-                *heap -= gone.holders.heap();
-                if let Kept::Text(text) = gone.value {
+                *heap -= gone.holders.heap_bytes();
+                if let IndexedValue::Text(text) = gone.value {
                     *heap -= text.len();
                 }
                 free.push(*number);
@@ -125,9 +126,14 @@ impl Values {
         });
     }
 
-    /// Adds who has a value of a field that passes.
-    pub(super) fn ask(&self, field: &Field, ask: &Ask<'_>, found: &mut Answer) {
-        for (value, holders) in self.of(field, &ask.beginning) {
+    /// Adds the devices with a matching value to `found`.
+    pub(super) fn collect_matches(
+        &self,
+        field: &Field,
+        ask: &ValueFilter<'_>,
+        found: &mut MatchSets,
+    ) {
+        for (value, holders) in self.with_prefix(field, &ask.beginning) {
             match value {
                 Some(value) if (ask.passes)(value) => holders.add_to(&mut found.sure),
                 Some(_) => {},
@@ -136,12 +142,13 @@ impl Values {
         }
     }
 
-    /// The values of a field that begin like this, whatever the case, and who has them; `None` is what is not kept.
-    pub(super) fn of<'a>(
+    /// Iterates over a field's values with a case-insensitive prefix, and their posting lists.
+    /// `None` is the unindexed marker.
+    pub(super) fn with_prefix<'a>(
         &'a self,
         field: &Field,
         beginning: &'a str,
-    ) -> impl Iterator<Item = (Option<Value<'a>>, &'a Holders)> + use<'a> {
+    ) -> impl Iterator<Item = (Option<Value<'a>>, &'a PostingList)> + use<'a> {
         let numbers = self.fields.get(field).map_or(&[][..], Vec::as_slice);
         let length = beginning.chars().count();
         let side = |number: &u32| match value_of(&self.entries, *number) {
@@ -166,19 +173,19 @@ impl Values {
         self.fields.keys()
     }
 
-    /// What it costs, about.
-    pub(super) fn heap(&self) -> usize {
+    /// Estimates the heap size.
+    pub(super) fn heap_bytes(&self) -> usize {
         let entry = size_of::<Entry>() + size_of::<u32>();
         self.heap + self.entries.capacity() * entry + self.fields.len() * FIELD_BYTES
     }
 }
 
-impl Kept {
+impl IndexedValue {
     fn get(&self) -> Option<Value<'_>> {
         match self {
             Self::Number(number) => Some(Value::Number(*number)),
             Self::Text(text) => Some(Value::Text(text)),
-            Self::Unkept => None,
+            Self::Unindexed => None,
         }
     }
 }
@@ -187,7 +194,7 @@ fn value_of(entries: &[Entry], number: u32) -> Option<Value<'_>> {
     entries.get(number as usize)?.value.get()
 }
 
-fn order(one: Option<Value<'_>>, other: Option<Value<'_>>) -> Ordering {
+fn compare_values(one: Option<Value<'_>>, other: Option<Value<'_>>) -> Ordering {
     let rank = |value: Option<Value<'_>>| match value {
         Some(Value::Number(_)) => 0,
         Some(Value::Text(_)) => 1,
@@ -196,14 +203,13 @@ fn order(one: Option<Value<'_>>, other: Option<Value<'_>>) -> Ordering {
     match (one, other) {
         (Some(Value::Number(one)), Some(Value::Number(other))) => one.total_cmp(&other),
         (Some(Value::Text(one)), Some(Value::Text(other))) => {
-            by_letters(one, other).then_with(|| one.cmp(other))
+            cmp_ignore_case(one, other).then_with(|| one.cmp(other))
         },
         _ => rank(one).cmp(&rank(other)),
     }
 }
 
-/// The order of two texts whatever their case.
-fn by_letters(one: &str, other: &str) -> Ordering {
+fn cmp_ignore_case(one: &str, other: &str) -> Ordering {
     if one.is_ascii() && other.is_ascii() {
         let one = one.bytes().map(|byte| byte.to_ascii_lowercase());
         return one.cmp(other.bytes().map(|byte| byte.to_ascii_lowercase()));

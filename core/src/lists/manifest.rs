@@ -1,26 +1,27 @@
-//! What a list consists of, and what changed since a version.
+//! The manifest of a list, and diffs since a version.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{ENTRIES_MAX, is_for};
+use super::{ENTRIES_MAX, matches_model};
 use crate::time::Timestamp;
 
 /// The counters of a list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// Of its last change.
+    /// The version of the last change.
     pub version: u64,
-    /// Who has an older version may have missed removals that are forgotten.
+    /// A device with an older version may have missed removals whose tombstones are pruned.
     pub horizon: u64,
-    /// Versions that were left out because the cluster was restored.
+    /// Versions skipped because the cluster was restored.
     pub skipped: u64,
 }
 
 impl Head {
-    /// In a cluster that has left out so many versions in all. Devices may hold what the backup lacks, so all begin anew.
+    /// Applies the cluster's total of skipped versions. Devices may hold changes that the backup
+    /// lacks, so all need a full sync.
     #[must_use]
     pub fn restored(self, skipped: u64) -> Self {
         if skipped <= self.skipped {
@@ -35,63 +36,62 @@ impl Head {
     }
 }
 
-/// What has to be known of an entry without reading it.
+/// The metadata of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
-    /// It is only for devices that ask for this model, or for none.
+    /// Limits the entry to devices that request this model, or no model.
     pub model: Option<String>,
-    /// SHA-256 of what the checksum covers.
+    /// SHA-256 of the data that the checksum covers.
     pub digest: [u8; 32],
 }
 
 /// The last change of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
-    /// Of the list.
+    /// The list version of the change.
     pub version: u64,
-    /// When.
     pub at: Timestamp,
     /// `None` makes it a tombstone.
     pub content: Option<Content>,
 }
 
 impl Revision {
-    /// Its content, if that is for devices with this model.
+    /// Returns the content if it applies to this model.
     pub fn content_for(&self, model: Option<&str>) -> Option<&Content> {
         self.content
             .as_ref()
-            .filter(|content| is_for(content.model.as_deref(), model))
+            .filter(|content| matches_model(content.model.as_deref(), model))
     }
 }
 
-/// What a device has to do.
+/// The changes that a device must apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diff {
-    /// The version that it has then.
+    /// The resulting version.
     pub version: u64,
-    /// It drops all that it has first.
+    /// The device must clear its list first.
     pub is_full: bool,
-    /// Ids of the entries to take, oldest change first.
+    /// IDs to add, oldest change first.
     pub additions: Vec<String>,
-    /// Ids of those to drop.
+    /// IDs to remove.
     pub removals: Vec<String>,
 }
 
-/// A change that is decided, to be stored and then adopted.
+/// A validated change, to be persisted and then applied.
 #[derive(Debug, Default)]
 pub struct Edit {
-    /// The counters after it.
+    /// The counters after the change.
     pub head: Head,
     /// The entries that change.
     pub revisions: Vec<(String, Revision)>,
-    /// Tombstones that go.
+    /// Pruned tombstones.
     pub forgotten: Vec<String>,
 }
 
 /// A change would make a list too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("a list can have at most {ENTRIES_MAX} entries")]
-pub struct ListFull;
+pub struct ListFullError;
 
 /// The entries and tombstones of a list.
 #[derive(Debug, Default)]
@@ -103,17 +103,17 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Of the last change.
+    /// Returns the version of the last change.
     pub const fn version(&self) -> u64 {
         self.head.version
     }
 
-    /// Entries and tombstones.
+    /// Counts entries and tombstones.
     pub fn rows(&self) -> usize {
         self.by_id.len()
     }
 
-    /// How many entries there are.
+    /// Counts entries without tombstones.
     pub fn entries(&self) -> usize {
         self.entries.len()
     }
@@ -123,7 +123,6 @@ impl Manifest {
         self.by_id.get(id)
     }
 
-    /// An entry, if it is there.
     pub fn get(&self, id: &str) -> Option<&Content> {
         self.by_id.get(id)?.content.as_ref()
     }
@@ -137,12 +136,12 @@ impl Manifest {
             .range::<str, _>((Bound::Excluded(id), Bound::Unbounded))
     }
 
-    /// Decides a change: new contents by id, `None` to remove.
+    /// Plans a change from new contents by ID. `None` removes an entry.
     pub fn edit(
         &self,
         changes: &BTreeMap<String, Option<Content>>,
         at: Timestamp,
-    ) -> Result<Edit, ListFull> {
+    ) -> Result<Edit, ListFullError> {
         let mut edit = Edit {
             head: self.head,
             ..Edit::default()
@@ -163,7 +162,7 @@ impl Manifest {
             }
         }
         if entries > ENTRIES_MAX {
-            return Err(ListFull);
+            return Err(ListFullError);
         }
         let oldest = self
             .tombstones
@@ -176,8 +175,8 @@ impl Manifest {
         Ok(edit)
     }
 
-    /// Takes over what is stored.
-    pub fn adopt(&mut self, edit: Edit) {
+    /// Applies a persisted edit.
+    pub fn apply(&mut self, edit: Edit) {
         self.head = edit.head;
         for id in edit
             .forgotten
@@ -200,7 +199,8 @@ impl Manifest {
         }
     }
 
-    /// What a device lacks that has a version; `None` has it begin anew. Who has version 0 holds nothing.
+    /// Returns the changes since a version. `None` forces a full sync. Version 0 means an empty
+    /// list.
     pub fn diff(&self, since: Option<u64>, model: Option<&str>) -> Diff {
         let Head {
             version, horizon, ..
@@ -224,7 +224,7 @@ impl Manifest {
             {
                 diff.additions.push(id.clone());
             } else if since > 0 {
-                // Also one of another model: it may have been of this one before.
+                // Also remove entries of other models, because their model may have changed.
                 diff.removals.push(id.clone());
             }
         }

@@ -1,9 +1,13 @@
-//! Enrolment sync: lists that all devices of a site hold a copy of, such as faces, badges or number plates.
+//! Enrollment sync: lists such as faces, badges or license plates that every device of a site
+//! replicates.
 //!
-//! A list has one counter, which rises with each change. Its [`Manifest`] knows of each entry the version of its last change and
-//! a digest, and keeps tombstones of removed ones: that is enough to say what a device lacks ([`Manifest::diff`]). What entries
-//! hold is not known here. [`Status`] is what is remembered of one device. Law, with a test: *whatever answers are lost or
-//! repeated, a device that applies one holds the list*.
+//! A list has a version that increases with each change. Its [`Manifest`] stores each entry's last
+//! version and digest, plus tombstones, which is enough to compute what a device lacks
+//! ([`Manifest::diff`]). Entry contents are stored elsewhere. [`Status`] is the sync state of one
+//! device.
+//!
+//! Invariant, with a test: regardless of lost or repeated responses, a device that applies a
+//! response holds the current list.
 
 mod manifest;
 mod status;
@@ -12,30 +16,28 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
-pub use manifest::{Content, Diff, Edit, Head, ListFull, Manifest, Revision};
+pub use manifest::{Content, Diff, Edit, Head, ListFullError, Manifest, Revision};
 pub use status::{Delivery, Source, Status};
 
-/// Entries of a list, and tombstones beside them. Their ids fit one message between nodes.
+/// Maximum entries per list, and separately tombstones. Their IDs fit in one message between nodes.
 pub const ENTRIES_MAX: usize = 20_000;
-/// Bytes of an entry as JSON: an embedding of 2,048 numbers has 11,000.
+/// Maximum JSON size of an entry. An embedding of 2,048 numbers takes 11,000 bytes.
 pub const ENTRY_BYTES_MAX: usize = 16 << 10;
-/// Bytes of the id of an entry, and of the name of a site or model.
+/// Maximum length of an entry ID, or of a site or model name.
 const ID_BYTES_MAX: usize = 128;
-/// Bytes of the name of a list, which is part of the name of a shadow.
+/// Maximum length of a list name, which is part of a shadow name.
 const NAME_BYTES_MAX: usize = 32;
-/// The list that is meant where none is named.
+/// The default list.
 pub const FACES: &str = "faces";
 
 /// One list of one site.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ListId {
-    /// Whose devices hold it.
     pub site: String,
-    /// Which of its lists.
     pub name: String,
 }
 
-/// Refuses what cannot name an entry, a site or a model.
+/// Validates an entry ID, or a site or model name.
 pub fn check_id(id: &str) -> Result<(), String> {
     if (1..=ID_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control) {
         return Ok(());
@@ -45,7 +47,7 @@ pub fn check_id(id: &str) -> Result<(), String> {
     ))
 }
 
-/// Refuses what cannot name a list.
+/// Validates a list name.
 pub fn check_name(name: &str) -> Result<(), String> {
     let fits = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-');
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(fits) {
@@ -56,8 +58,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
     ))
 }
 
-/// Whether an entry of a model is for a device that asks for one.
-pub fn is_for(model: Option<&str>, wanted: Option<&str>) -> bool {
+/// Returns whether an entry's model matches the requested one. `None` matches any.
+pub fn matches_model(model: Option<&str>, wanted: Option<&str>) -> bool {
     model
         .zip(wanted)
         .is_none_or(|(model, wanted)| model.eq_ignore_ascii_case(wanted))

@@ -1,25 +1,24 @@
-//! How far one device is with one list. It stands as JSON in a shadow of the device.
+//! The sync state of one device for one list, stored as JSON in a shadow.
 
 use serde::{Deserialize, Serialize};
 
 use super::Diff;
 use crate::time::Timestamp;
 
-/// Deliveries that are remembered.
+/// Maximum deliveries in the history.
 const HISTORY_MAX: usize = 10;
 
-/// What a device's copy is a copy of. A version means nothing for another source.
+/// The source of a device's list. Versions of different sources are not comparable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
-    /// Its site.
     pub site: String,
-    /// The model that it asks for.
+    /// The model that the device requests.
     pub model: Option<String>,
-    /// Whether it is told the names of people.
+    /// The device receives the names of persons.
     pub dev_mode: bool,
 }
 
-/// An answer that brought something new.
+/// A response that contained changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
     version: u64,
@@ -29,22 +28,21 @@ pub struct Delivery {
     full: bool,
 }
 
-/// What a device was told last.
+/// The state after the last sync response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Of which list.
     pub source: Source,
-    /// The version of the last answer.
+    /// The version in the last response.
     pub sync_version: u64,
-    /// The version that the device asked with.
+    /// The version in the last request.
     pub since_version: u64,
-    /// When.
     pub last_sync_at: String,
-    /// Whether that version was worthless. Who asks with it again has lost the answer.
+    /// The requested version was unusable. Requesting it again means that the response was lost.
     pub reset: bool,
-    /// The latest first.
+    /// Newest first.
     pub sync_history: Vec<Delivery>,
-    /// The cluster that assigned these versions. The status is synchronized between a site and its cloud, and each counts alone.
+    /// The cluster that assigned these versions. A site and its cloud share the status but count
+    /// versions independently.
     #[serde(default)]
     pub issuer: Option<String>,
     /// The checksum of the list in the last answer, which another cluster can compare with its own.
@@ -86,7 +84,7 @@ impl Status {
         since == 0 || (self.source == *source && is_known)
     }
 
-    /// After an answer to a device that asked with a version.
+    /// Returns the status after responding to a request for the changes `since` a version.
     #[must_use]
     pub fn after(&self, source: Source, since: u64, diff: &Diff, now: Timestamp) -> Self {
         let mut sync_history = self.sync_history.clone();

@@ -12,7 +12,7 @@ fn change(
     list: &mut Manifest,
     ids: std::ops::Range<usize>,
     content: Option<u8>,
-) -> Result<(), ListFull> {
+) -> Result<(), ListFullError> {
     let content = content.map(|byte| Content {
         model: Some(format!("m{}", byte % 2)),
         digest: [byte; 32],
@@ -21,14 +21,15 @@ fn change(
         &ids.map(|id| (id.to_string(), content.clone())).collect(),
         NOW,
     )?;
-    list.adopt(edit);
+    list.apply(edit);
     Ok(())
 }
 
 proptest! {
-    /// The device goes by the highest version among its rows, as the real ones do, and is moved between two sites.
+    /// Like real devices, the model uses the highest version among its rows. It also moves between
+    /// two sites.
     #[test]
-    fn whatever_answers_are_lost_or_repeated_a_device_that_applies_one_holds_the_list(
+    fn a_device_converges_despite_lost_or_repeated_responses(
         turns in prop::collection::vec(
             (0..2_usize, 0..5_usize, prop::option::of(0..6_u8), prop::bool::weighted(0.15), any::<bool>()),
             1..60,
@@ -58,10 +59,10 @@ proptest! {
 }
 
 #[test]
-fn a_list_is_bounded_and_who_missed_forgotten_removals_begins_anew() {
+fn a_list_is_bounded_and_pruned_tombstones_force_a_full_sync() {
     let (mut list, max) = (Manifest::default(), ENTRIES_MAX);
     change(&mut list, 0..max, Some(0)).unwrap();
-    assert_eq!(change(&mut list, max..max + 1, Some(0)), Err(ListFull));
+    assert_eq!(change(&mut list, max..max + 1, Some(0)), Err(ListFullError));
     let had = list.version();
     change(&mut list, 0..max, None).unwrap();
     change(&mut list, max..max + 2, Some(0)).unwrap();

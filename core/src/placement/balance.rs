@@ -1,9 +1,8 @@
-//! Which nodes hold which shard.
+//! Assigns shard replicas to nodes.
 //!
-//! What is in place is kept as far as zones allow. Gaps are filled by rendezvous hashing (each shard ranks all nodes by a
-//! hash) among the least used nodes. Then replicas move from nodes that have at least two more than another to that
-//! other, as long as zones allow: each move makes the loads more even, so this ends, and what it ends with is its own
-//! target.
+//! Existing replicas stay if the zone limits allow. Gaps are filled by rendezvous hashing among the
+//! least loaded nodes. Then, within the zone limits, replicas move from any node that has at least
+//! two more than another. Each move evens the loads, so the process terminates at a fixed point.
 
 use std::{
     cmp::Reverse,
@@ -17,13 +16,13 @@ use crate::ids::{NodeId, ShardId};
 /// Nodes and their zones.
 pub(super) type Zones<'a> = BTreeMap<NodeId, &'a str>;
 
-/// How many replicas each node has.
+/// The number of replicas per node.
 type Loads = BTreeMap<NodeId, usize>;
 
-/// A shard's sets.
-type Sets = BTreeMap<ShardId, BTreeSet<NodeId>>;
+/// The replica set of each shard.
+type ReplicaSets = BTreeMap<ShardId, BTreeSet<NodeId>>;
 
-/// The place of a node in a shard's ranking: the higher, the better.
+/// Returns the rendezvous hash of a node for a shard. Higher is better.
 fn rank(shard: ShardId, node: NodeId) -> u64 {
     let mut key = [0; 10];
     let (left, right) = key.split_at_mut(2);
@@ -32,18 +31,23 @@ fn rank(shard: ShardId, node: NodeId) -> u64 {
     xxh3_64(&key)
 }
 
-/// Up to `count` nodes for each shard.
+/// Chooses up to `count` nodes for each shard.
 pub(super) fn balance(
-    current: &Sets,
+    current: &ReplicaSets,
     zones: &Zones<'_>,
     down: &BTreeSet<NodeId>,
     count: usize,
-) -> Sets {
+) -> ReplicaSets {
     let count = count.min(zones.len());
     let zone_max = zone_max(zones, count);
-    let mut sets: Sets = current
+    let mut sets: ReplicaSets = current
         .iter()
-        .map(|(shard, set)| (*shard, kept(*shard, set, zones, (count, zone_max))))
+        .map(|(shard, set)| {
+            (
+                *shard,
+                retain_replicas(*shard, set, zones, (count, zone_max)),
+            )
+        })
         .collect();
     let mut loads: Loads = zones.keys().map(|node| (*node, 0)).collect();
     for node in sets.values().flatten() {
@@ -52,14 +56,14 @@ pub(super) fn balance(
     let fair = (current.len() * count).div_ceil(zones.len().max(1));
     for (shard, set) in &mut sets {
         while set.len() < count {
-            let Some(node) = newcomer(*shard, set, zones, down, &loads, (zone_max, fair)) else {
+            let Some(node) = pick_node(*shard, set, zones, down, &loads, (zone_max, fair)) else {
                 break;
             };
             set.insert(node);
             *loads.entry(node).or_default() += 1;
         }
     }
-    while let Some((shard, from, to)) = improvement(&sets, &loads, zones, down, zone_max) {
+    while let Some((shard, from, to)) = find_move(&sets, &loads, zones, down, zone_max) {
         if let Some(set) = sets.get_mut(&shard) {
             set.remove(&from);
             set.insert(to);
@@ -70,7 +74,7 @@ pub(super) fn balance(
     sets
 }
 
-/// Most replicas of one shard in one zone, if they are spread as evenly as the zones allow.
+/// Returns the maximum replicas of one shard per zone, for the most even spread possible.
 fn zone_max(zones: &Zones<'_>, count: usize) -> usize {
     let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
     for zone in zones.values() {
@@ -85,8 +89,8 @@ fn in_zone(set: &BTreeSet<NodeId>, zones: &Zones<'_>, zone: &str) -> usize {
     set.iter().filter(same).count()
 }
 
-/// What may stay of a shard's set: the best ranked, within the bounds of its size and of each zone.
-fn kept(
+/// Keeps the best-ranked replicas that fit the size and zone limits.
+fn retain_replicas(
     shard: ShardId,
     set: &BTreeSet<NodeId>,
     zones: &Zones<'_>,
@@ -106,8 +110,9 @@ fn kept(
     kept
 }
 
-/// Who fills a gap: somebody with less than a fair share if possible, then the best ranked; else the least used.
-fn newcomer(
+/// Picks a node for a missing replica: the best-ranked one below its fair share, or else the least
+/// loaded.
+fn pick_node(
     shard: ShardId,
     set: &BTreeSet<NodeId>,
     zones: &Zones<'_>,
@@ -127,9 +132,9 @@ fn newcomer(
         })
 }
 
-/// A replica that moves from a node to one that has at least two less.
-fn improvement(
-    sets: &Sets,
+/// Finds a replica to move to a node that has at least two fewer.
+fn find_move(
+    sets: &ReplicaSets,
     loads: &Loads,
     zones: &Zones<'_>,
     down: &BTreeSet<NodeId>,
@@ -144,7 +149,7 @@ fn improvement(
     for (high, from) in order.iter().rev() {
         for (low, to) in order.iter().take_while(|(low, _)| low + 2 <= *high) {
             debug_assert!(low < high, "loads are in order");
-            let found = movable(sets, zones, zone_max, (*from, *to));
+            let found = pick_movable_shard(sets, zones, zone_max, (*from, *to));
             if let Some(shard) = found {
                 return Some((shard, *from, *to));
             }
@@ -153,9 +158,9 @@ fn improvement(
     None
 }
 
-/// Of the shards that may move between two nodes, the one that likes its place least.
-fn movable(
-    sets: &Sets,
+/// Picks the movable shard that ranks its current node lowest.
+fn pick_movable_shard(
+    sets: &ReplicaSets,
     zones: &Zones<'_>,
     zone_max: usize,
     (from, to): (NodeId, NodeId),

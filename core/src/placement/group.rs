@@ -1,13 +1,18 @@
-//! The steps of one group.
+//! Plans the steps for one Raft group.
 //!
-//! The order of a move: the row names the newcomer → the newcomer begins an empty replica → it becomes a learner → its copy
-//! is complete → one change of voters lets it in and the leaver out, led by somebody who stays → the leaver erases its
-//! replica. At any point somebody else may go on from what is seen.
+//! A replica moves in this order:
+//!
+//! 1. The assignment names the new node.
+//! 2. The node creates an empty replica, becomes a learner and catches up.
+//! 3. A leader that stays in the group swaps the voters in one membership change.
+//! 4. The old node deletes its replica.
+//!
+//! A new driver can resume at any point from the observed state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    steps::{GroupSeen, Limits, Observed, Step},
+    steps::{Limits, Observed, ObservedGroup, Step},
     target::Target,
 };
 use crate::{
@@ -16,20 +21,20 @@ use crate::{
 };
 
 /// One pass over all groups.
-pub(super) struct Round<'a> {
+pub(super) struct PlanningPass<'a> {
     map: &'a ClusterMap,
     observed: &'a Observed,
     limits: &'a Limits,
-    /// Shards whose replicas move.
+    /// The number of shards with a replica move in progress.
     pub(super) moving: usize,
     transfers: usize,
     rescues: usize,
-    /// Groups that each node leads, or will when it has what was given to it in this pass.
+    /// The number of groups that each node leads, including transfers planned in this pass.
     leads: BTreeMap<NodeId, usize>,
     pub(super) steps: Vec<Step>,
 }
 
-impl<'a> Round<'a> {
+impl<'a> PlanningPass<'a> {
     pub(super) fn new(map: &'a ClusterMap, observed: &'a Observed, limits: &'a Limits) -> Self {
         let mut round = Self {
             map,
@@ -44,7 +49,7 @@ impl<'a> Round<'a> {
         let shards = map.shards.iter();
         let moving = shards.filter(|(shard, row)| {
             let seen = observed.groups.get(*shard);
-            **shard != ShardId::META && seen.is_some_and(|seen| round.moves(row, seen))
+            **shard != ShardId::META && seen.is_some_and(|seen| round.is_moving(row, seen))
         });
         round.moving = moving.count();
         for seen in observed.groups.values() {
@@ -53,9 +58,9 @@ impl<'a> Round<'a> {
         round
     }
 
-    /// Whether replicas are on their way that somebody can do something about: who waits for a node that is down would
-    /// hold up all others.
-    fn moves(&self, row: &Assignment, seen: &GroupSeen) -> bool {
+    /// Returns whether a move is in progress and can advance. A move that waits for a down node
+    /// must not block the others.
+    fn is_moving(&self, row: &Assignment, seen: &ObservedGroup) -> bool {
         let wanted = row.voters();
         let mut missing = wanted.difference(&seen.voters);
         let comes = missing.any(|node| self.observed.is_up(*node));
@@ -63,39 +68,39 @@ impl<'a> Round<'a> {
         seen.joint || goes || comes
     }
 
-    /// What to do about one group.
-    pub(super) fn group(&mut self, shard: ShardId, row: &Assignment, target: Option<&Target>) {
+    pub(super) fn plan_group(&mut self, shard: ShardId, row: &Assignment, target: Option<&Target>) {
         let seen = self.observed.groups.get(&shard);
         if let (Some(target), Some(seen)) = (target, seen)
             && self.assign(shard, row, target, seen)
         {
             return;
         }
-        self.host(shard, row, seen);
+        self.create_replicas(shard, row, seen);
         let Some(seen) = seen else { return };
-        self.retire(shard, row, seen);
-        if self.rescue(shard, row, seen)
-            || self.relieve(shard, row, seen)
-            || self.members(shard, row, seen)
+        self.delete_stale_replicas(shard, row, seen);
+        if self.replace_unhealthy_leader(shard, row, seen)
+            || self.replace_draining_leader(shard, row, seen)
+            || self.reconcile_members(shard, row, seen)
         {
             return;
         }
-        self.prefer(shard, row, seen);
+        self.restore_preferred_leader(shard, row, seen);
     }
 
-    /// Makes the row say what it should; true if it does not yet.
+    /// Updates the assignment to match the target. Returns whether it added a step.
     fn assign(
         &mut self,
         shard: ShardId,
         row: &Assignment,
         target: &Target,
-        seen: &GroupSeen,
+        seen: &ObservedGroup,
     ) -> bool {
         if row.replicas == target.replicas && row.learners == target.learners {
             return false;
         }
         let replicas: BTreeSet<NodeId> = target.replicas.iter().copied().collect();
-        let starts = shard != ShardId::META && replicas != row.voters() && !self.moves(row, seen);
+        let starts =
+            shard != ShardId::META && replicas != row.voters() && !self.is_moving(row, seen);
         if starts {
             if self.moving >= self.limits.moving_max {
                 return false;
@@ -111,9 +116,9 @@ impl<'a> Round<'a> {
         true
     }
 
-    /// Begins replicas. Not where the group still counts on one: that node lost its disk, and an empty replica that is
-    /// believed to know what it once said could vote twice. It is taken out of the group first.
-    fn host(&mut self, shard: ShardId, row: &Assignment, seen: Option<&GroupSeen>) {
+    /// Creates missing replicas, except on nodes that are still group members. Such a node lost its
+    /// disk, and its empty replica could vote twice, so it must leave the group first.
+    fn create_replicas(&mut self, shard: ShardId, row: &Assignment, seen: Option<&ObservedGroup>) {
         let Some(seen) = seen else { return };
         for node in row.replicas.iter().chain(&row.learners) {
             if self.observed.hosts(*node, shard) == Some(false) && !seen.includes(*node) {
@@ -122,8 +127,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Erases replicas that belong to nothing.
-    fn retire(&mut self, shard: ShardId, row: &Assignment, seen: &GroupSeen) {
+    /// Deletes replicas that are neither assigned nor group members.
+    fn delete_stale_replicas(&mut self, shard: ShardId, row: &Assignment, seen: &ObservedGroup) {
         if seen.joint {
             return;
         }
@@ -135,15 +140,24 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Takes the lead from a node that is unfit for it, if somebody is fit; true if that is to be done first.
-    fn rescue(&mut self, shard: ShardId, row: &Assignment, seen: &GroupSeen) -> bool {
-        if !self.observed.is_unfit(seen.leader) || seen.joint || !self.observed.is_fit(seen) {
+    /// Moves leadership from an unhealthy node to a healthy one. Returns whether that takes
+    /// precedence.
+    fn replace_unhealthy_leader(
+        &mut self,
+        shard: ShardId,
+        row: &Assignment,
+        seen: &ObservedGroup,
+    ) -> bool {
+        if !self.observed.is_unhealthy(seen.leader)
+            || seen.joint
+            || !self.observed.has_healthy_quorum(seen)
+        {
             return false;
         }
         let load = |node: &NodeId| self.leads.get(node).copied().unwrap_or_default();
         let fit = self
-            .heirs(row, seen)
-            .filter(|node| !self.observed.is_unfit(*node));
+            .leader_candidates(row, seen)
+            .filter(|node| !self.observed.is_unhealthy(*node));
         let Some(to) = fit.min_by_key(load) else {
             return false;
         };
@@ -159,8 +173,13 @@ impl<'a> Round<'a> {
         true
     }
 
-    /// Takes the lead from a node that is being drained; true if that is to be done first.
-    fn relieve(&mut self, shard: ShardId, row: &Assignment, seen: &GroupSeen) -> bool {
+    /// Moves leadership off a draining node. Returns whether that takes precedence.
+    fn replace_draining_leader(
+        &mut self,
+        shard: ShardId,
+        row: &Assignment,
+        seen: &ObservedGroup,
+    ) -> bool {
         let leader = self.map.nodes.get(&seen.leader);
         if leader.is_none_or(|leader| leader.state == NodeState::Active) || seen.joint {
             return false;
@@ -172,20 +191,21 @@ impl<'a> Round<'a> {
         true
     }
 
-    /// Who could lead instead: of those who are fit, the preferred owner, or whoever leads least.
-    fn successor(&self, row: &Assignment, seen: &GroupSeen) -> Option<NodeId> {
+    /// Picks the next leader: healthy nodes first, then the preferred owner, then the node that
+    /// leads the fewest groups.
+    fn successor(&self, row: &Assignment, seen: &ObservedGroup) -> Option<NodeId> {
         let leads = |node: &NodeId| self.leads.get(node).copied().unwrap_or_default();
-        self.heirs(row, seen).min_by_key(|node| {
+        self.leader_candidates(row, seen).min_by_key(|node| {
             let is_other = row.preferred() != Some(*node);
-            (self.observed.is_unfit(*node), is_other, leads(node))
+            (self.observed.is_unhealthy(*node), is_other, leads(node))
         })
     }
 
-    /// Who could lead instead, in the order of the row.
-    fn heirs<'s>(
+    /// Returns the eligible new leaders, in assignment order.
+    fn leader_candidates<'s>(
         &'s self,
         row: &'s Assignment,
-        seen: &'s GroupSeen,
+        seen: &'s ObservedGroup,
     ) -> impl Iterator<Item = NodeId> + use<'s, 'a> {
         let others = row.replicas.iter().chain(&seen.voters).copied();
         others.filter(move |node| {
@@ -198,7 +218,7 @@ impl<'a> Round<'a> {
         })
     }
 
-    fn transfer(&mut self, shard: ShardId, seen: &GroupSeen, to: NodeId) {
+    fn transfer(&mut self, shard: ShardId, seen: &ObservedGroup, to: NodeId) {
         if self.transfers < self.limits.transfers_max {
             self.transfers += 1;
             *self.leads.entry(to).or_default() += 1;
@@ -210,10 +230,15 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Brings the members nearer to the row; true if they are not there yet.
-    fn members(&mut self, shard: ShardId, row: &Assignment, seen: &GroupSeen) -> bool {
+    /// Moves the membership toward the assignment. Returns `true` until they match.
+    fn reconcile_members(
+        &mut self,
+        shard: ShardId,
+        row: &Assignment,
+        seen: &ObservedGroup,
+    ) -> bool {
         let hosts = |node: &NodeId| self.observed.hosts(*node, shard);
-        // Without its replica a member is worse than none. Who is down did not say, and stays.
+        // Drop a member that has lost its replica. A down node has not reported, so it stays.
         let keeps = |node: &NodeId| hosts(node) != Some(false);
         let wanted = row.voters();
         let ready = |node: &NodeId| {
@@ -223,7 +248,7 @@ impl<'a> Round<'a> {
         };
         let ready: BTreeSet<NodeId> = wanted.iter().copied().filter(ready).collect();
         let present: BTreeSet<NodeId> = seen.voters.iter().copied().filter(keeps).collect();
-        // Adding comes before removing: while somebody is missing, nobody goes.
+        // Add before removing: no voter leaves while a desired one is missing.
         let complete = ready == wanted;
         let voters: BTreeSet<NodeId> = if complete {
             wanted
@@ -234,19 +259,19 @@ impl<'a> Round<'a> {
         if voters == seen.voters && learners == seen.learners && !seen.joint {
             return !complete;
         }
-        if !self.has_majority(&voters) {
+        if !self.has_quorum(&voters) {
             return true;
         }
-        self.change(shard, row, seen, (voters, learners));
+        self.change_membership(shard, row, seen, (voters, learners));
         true
     }
 
-    /// Who should get the log without a vote: who is to, and who is on its way to a vote.
+    /// Returns the desired learners: those assigned, and future voters that are catching up.
     fn learners(
         &self,
         shard: ShardId,
         row: &Assignment,
-        seen: &GroupSeen,
+        seen: &ObservedGroup,
         voters: &BTreeSet<NodeId>,
     ) -> BTreeSet<NodeId> {
         let named = row.learners.iter().chain(&row.replicas).copied();
@@ -259,17 +284,18 @@ impl<'a> Round<'a> {
             .collect()
     }
 
-    fn has_majority(&self, voters: &BTreeSet<NodeId>) -> bool {
+    fn has_quorum(&self, voters: &BTreeSet<NodeId>) -> bool {
         let up = voters.iter().filter(|node| self.observed.is_up(**node));
         up.count() * 2 > voters.len()
     }
 
-    /// A change that its leader survives: whoever leads hands the lead on before it leaves.
-    fn change(
+    /// Plans a membership change that keeps the leader. A leaving leader transfers leadership
+    /// first.
+    fn change_membership(
         &mut self,
         shard: ShardId,
         row: &Assignment,
-        seen: &GroupSeen,
+        seen: &ObservedGroup,
         (mut voters, learners): (BTreeSet<NodeId>, BTreeSet<NodeId>),
     ) {
         let leader = seen.leader;
@@ -284,9 +310,9 @@ impl<'a> Round<'a> {
                 return;
             }
         }
-        // One after the other: newcomers first learn.
+        // New nodes join as learners first.
         let known = voters.iter().all(|node| seen.includes(*node));
-        debug_assert!(known, "only who learned gets a vote");
+        debug_assert!(known, "a node must be a learner before it votes");
         self.steps.push(Step::Change {
             leader,
             shard,
@@ -295,8 +321,8 @@ impl<'a> Round<'a> {
         });
     }
 
-    /// Gives a shard back to its preferred owner, when all is quiet.
-    fn prefer(&mut self, shard: ShardId, row: &Assignment, seen: &GroupSeen) {
+    /// Returns leadership to the preferred owner once the group is stable.
+    fn restore_preferred_leader(&mut self, shard: ShardId, row: &Assignment, seen: &ObservedGroup) {
         let Some(to) = row.preferred().filter(|to| *to != seen.leader) else {
             return;
         };
@@ -306,7 +332,8 @@ impl<'a> Round<'a> {
         };
         let active = self.map.nodes.get(&to).is_some_and(Node::is_active);
         let knows = seen.voters.contains(&to) && seen.caught_up.contains(&to);
-        let fit = knows && !self.observed.is_unfit(to) && self.observed.is_fit(seen);
+        let fit =
+            knows && !self.observed.is_unhealthy(to) && self.observed.has_healthy_quorum(seen);
         if active && fit && quiet(to) && seen.stable >= self.limits.stable_for {
             self.transfer(shard, seen, to);
         }

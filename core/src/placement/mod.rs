@@ -1,13 +1,16 @@
-//! Where shards are to be, and the next steps to get them there.
+//! Shard placement, and the steps that converge on it.
 //!
-//! [`target()`] says who should hold what, from the map alone; [`next_steps`] compares the map with what was observed and
-//! names a few things to do now. Both are total and have no memory: whoever becomes the driver goes on from what it sees,
-//! so that an interrupted change is finished by the next one.
+//! [`target()`] computes the desired assignments from the map alone. [`next_steps`] compares the
+//! map with the observed state and returns a few actions. Both are total and stateless, so a new
+//! driver can finish an interrupted change.
 //!
-//! Laws: every shard has as many replicas as it can (up to three); replicas are spread over zones as evenly as the zones
-//! allow; nodes of one zone differ by at most one replica; what is in place stays unless that makes another law hold; a
-//! target is its own target. A step never leaves a group with fewer voters than before because somebody is missing, and
-//! nobody is given a vote before its copy is complete.
+//! # Invariants
+//! * Every shard has as many replicas as possible, up to three.
+//! * Replicas are spread as evenly over zones as possible.
+//! * Nodes in one zone differ by at most one replica.
+//! * A replica moves only to satisfy another invariant, and a target is a fixed point.
+//! * A step never reduces a group's voters because a node is unavailable.
+//! * A replica becomes a voter only after it has caught up.
 
 mod balance;
 mod group;
@@ -18,6 +21,6 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-pub use quorum::needs;
-pub use steps::{GroupSeen, Limits, NodeSeen, Observed, Step, moving, next_steps};
+pub use quorum::groups_needing_node;
+pub use steps::{Limits, Observed, ObservedGroup, ObservedNode, Step, moving, next_steps};
 pub use target::{REPLICAS, Target, VOTERS_MAX, target};

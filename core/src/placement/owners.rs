@@ -1,4 +1,4 @@
-//! Who of a shard's replicas is to own it: evenly, and as it was if that is even enough.
+//! Chooses preferred owners evenly, keeping the current ones where possible.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,16 +8,16 @@ use crate::{
 };
 
 type Sets = BTreeMap<ShardId, BTreeSet<NodeId>>;
-type Firsts = BTreeMap<ShardId, NodeId>;
+type PreferredOwners = BTreeMap<ShardId, NodeId>;
 type Loads = BTreeMap<NodeId, usize>;
 
-/// Each set as a list, its preferred owner first.
+/// Orders each replica set with its preferred owner first.
 pub(super) fn order(
     rows: &BTreeMap<ShardId, &Assignment>,
     sets: &Sets,
 ) -> BTreeMap<ShardId, Vec<NodeId>> {
     let mut loads: Loads = sets.values().flatten().map(|node| (*node, 0)).collect();
-    let mut firsts = Firsts::new();
+    let mut firsts = PreferredOwners::new();
     for (shard, set) in sets {
         let before = rows.get(shard).and_then(|row| row.preferred());
         if let Some(first) = before.filter(|first| set.contains(first)) {
@@ -35,7 +35,7 @@ pub(super) fn order(
         }
     }
     let pinned = |shard: &ShardId| rows.get(shard).is_some_and(|row| row.pinned);
-    while let Some(path) = uneven(sets, &firsts, &loads, pinned) {
+    while let Some(path) = find_rebalancing_chain(sets, &firsts, &loads, pinned) {
         for (shard, to) in path {
             if let Some(from) = firsts.insert(shard, to) {
                 *loads.entry(from).or_default() -= 1;
@@ -51,11 +51,11 @@ pub(super) fn order(
     listed.collect()
 }
 
-/// Shards to hand on, each from its first replica to another, so that in the end a node that owns many owns one less and
-/// one that owns at least two less owns one more. Shortest first, so that few shards change hands.
-fn uneven(
+/// Finds a chain of ownership transfers that moves one shard from a loaded node to a node that owns
+/// at least two fewer. The shortest chain minimizes transfers.
+fn find_rebalancing_chain(
     sets: &Sets,
-    firsts: &Firsts,
+    firsts: &PreferredOwners,
     loads: &Loads,
     pinned: impl Fn(&ShardId) -> bool,
 ) -> Option<Vec<(ShardId, NodeId)>> {
@@ -76,11 +76,11 @@ fn uneven(
     most_first.sort_unstable_by(|one, two| two.cmp(one));
     most_first
         .into_iter()
-        .find_map(|(load, node)| relief(node, load, &edges, loads))
+        .find_map(|(load, node)| shortest_chain(node, load, &edges, loads))
 }
 
-/// The shortest way from a node to one that owns at least two less.
-fn relief(
+/// Breadth-first search for a node that owns at least two fewer shards.
+fn shortest_chain(
     start: NodeId,
     most: usize,
     edges: &BTreeMap<NodeId, BTreeMap<NodeId, ShardId>>,

@@ -1,19 +1,19 @@
-//! Which groups a node cannot leave at once.
+//! The quorum check before a node is removed.
 
-use super::steps::{GroupSeen, Observed};
+use super::steps::{Observed, ObservedGroup};
 use crate::{
     cluster::ClusterMap,
     ids::{NodeId, ShardId},
 };
 
-/// Groups that would be without a majority for good if this node left now: of their other voters, not more than half can be
-/// spoken to, and without a majority a group takes in nobody else.
+/// Returns the groups that would lose quorum permanently if this node left now. A group without a
+/// quorum cannot add members.
 ///
-/// A group whose leader was not heard counts if the map gives the node a copy of it. Who votes there is not known, and within
-/// seconds somebody leads it, unless its majority is lost already.
-pub fn needs(map: &ClusterMap, observed: &Observed, node: NodeId) -> Vec<ShardId> {
+/// A group without an observed leader counts if the map assigns it to the node. Its voters are
+/// unknown, and it elects a leader within seconds unless quorum is already lost.
+pub fn groups_needing_node(map: &ClusterMap, observed: &Observed, node: NodeId) -> Vec<ShardId> {
     let is_needed = |shard: &ShardId| match observed.groups.get(shard) {
-        Some(group) => group.voters.contains(&node) && !outlives(group, observed, node),
+        Some(group) => group.voters.contains(&node) && !has_quorum_without(group, observed, node),
         None => map
             .shards
             .get(shard)
@@ -22,9 +22,9 @@ pub fn needs(map: &ClusterMap, observed: &Observed, node: NodeId) -> Vec<ShardId
     map.shards.keys().copied().filter(is_needed).collect()
 }
 
-/// Whether the other voters are a majority. During a change they have to be one on both sides of it, and only the union of
-/// these is known.
-fn outlives(group: &GroupSeen, observed: &Observed, node: NodeId) -> bool {
+/// Returns whether the other voters form a quorum. Always `false` during joint consensus, which
+/// needs a quorum in both configurations, because only their union is known.
+fn has_quorum_without(group: &ObservedGroup, observed: &Observed, node: NodeId) -> bool {
     let others = group.voters.iter().filter(|voter| **voter != node);
     let up = others.filter(|voter| observed.is_up(**voter)).count();
     !group.joint && up * 2 > group.voters.len()

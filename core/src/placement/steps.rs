@@ -1,26 +1,26 @@
-//! What to do now, so that shards come to be where the map says, and the map to say where they should be.
+//! Plans the steps that converge the groups on the map, and the map on the target placement.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use super::{group::Round, target::Target};
+use super::{group::PlanningPass, target::Target};
 use crate::{
     cluster::{ClusterMap, NodeState},
     ids::{NodeId, ShardId},
 };
 
-/// How much is done at a time.
+/// Concurrency limits for placement changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Shards whose replicas move at the same time: each copies its whole content.
+    /// Maximum shards that move at once. Each move copies the whole shard.
     pub moving_max: usize,
-    /// Shards that change their owner in one round for the sake of balance or of a drain.
+    /// Maximum leadership transfers per round for balancing or draining.
     pub transfers_max: usize,
-    /// Shards that leave an unfit owner in one round: each of their requests waits for it.
+    /// Maximum transfers per round away from unhealthy owners, which delay all their requests.
     pub rescues_max: usize,
-    /// A preferred owner gets its shard back when nothing changed for so long.
+    /// Time without changes before leadership returns to the preferred owner.
     pub stable_for: Duration,
 }
 
@@ -35,84 +35,82 @@ impl Default for Limits {
     }
 }
 
-/// What is known of a node.
+/// The observed state of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeSeen {
-    /// It can be spoken to.
+pub struct ObservedNode {
+    /// The node is reachable.
     pub up: bool,
-    /// For how long that has been so.
+    /// Time since `up` last changed.
     pub since: Duration,
-    /// The groups it has a replica of; `None` if it did not say.
+    /// The groups that the node has a replica of. `None` if it has not reported.
     pub hosted: Option<BTreeSet<ShardId>>,
-    /// It had better own nothing: its disk is slow or full.
+    /// The node should own no shards, because its disk is slow or full.
     pub unfit: bool,
 }
 
-/// What the leader of a group said of it.
+/// The state of a group, as its leader reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupSeen {
-    /// The leader.
+pub struct ObservedGroup {
     pub leader: NodeId,
-    /// Who votes; during a change, on either side of it.
+    /// During joint consensus, the union of both configurations.
     pub voters: BTreeSet<NodeId>,
-    /// Who gets the log without a vote.
     pub learners: BTreeSet<NodeId>,
-    /// A change of voters is on its way.
+    /// The group is in joint consensus.
     pub joint: bool,
-    /// Whose copy is complete.
+    /// The members whose replica has caught up.
     pub caught_up: BTreeSet<NodeId>,
-    /// For how long it has had this leader and these members.
+    /// Time since the leader or the membership last changed.
     pub stable: Duration,
 }
 
-impl GroupSeen {
+impl ObservedGroup {
     /// Whether a node belongs to the group.
     pub fn includes(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
 }
 
-/// What is known of nodes and groups. What is not known is not there.
+/// The observed state of the cluster. Unobserved nodes and groups have no entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
-    /// Nodes.
-    pub nodes: BTreeMap<NodeId, NodeSeen>,
-    /// Groups that have a leader which was heard.
-    pub groups: BTreeMap<ShardId, GroupSeen>,
+    pub nodes: BTreeMap<NodeId, ObservedNode>,
+    /// The groups whose leader has reported.
+    pub groups: BTreeMap<ShardId, ObservedGroup>,
 }
 
 impl Observed {
-    /// Whether a node can be spoken to.
+    /// Returns whether a node is reachable.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|seen| seen.up)
     }
 
-    /// Whether most of a group's voters are well. Elsewhere no owner is better than another: whoever it is waits for one that
-    /// is not, and where disks are full a new one could not even begin.
-    pub fn is_fit(&self, group: &GroupSeen) -> bool {
+    /// Returns whether a quorum of the voters is healthy. Otherwise a transfer does not help: any
+    /// owner would wait for an unhealthy node, and with full disks a new owner could not even
+    /// start.
+    pub fn has_healthy_quorum(&self, group: &ObservedGroup) -> bool {
         let voters = group.voters.iter();
-        let fit = voters.filter(|node| self.is_up(**node) && !self.is_unfit(**node));
+        let fit = voters.filter(|node| self.is_up(**node) && !self.is_unhealthy(**node));
         fit.count() * 2 > group.voters.len()
     }
 
-    /// Whether a node had better own nothing.
-    pub fn is_unfit(&self, node: NodeId) -> bool {
+    /// Returns whether a node should own no shards.
+    pub fn is_unhealthy(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|seen| seen.unfit)
     }
 
-    /// Whether a node has a replica of a group; `None` if it did not say.
+    /// Returns whether a node has a replica of a group, or `None` if it has not reported.
     pub fn hosts(&self, node: NodeId, shard: ShardId) -> Option<bool> {
         let seen = self.nodes.get(&node).filter(|seen| seen.up)?;
         seen.hosted.as_ref().map(|hosted| hosted.contains(&shard))
     }
 
-    /// Nodes that cannot be spoken to.
+    /// Returns the unreachable members.
     pub fn down(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
         let members = map.members().map(|(id, _)| id);
         members.filter(|id| !self.is_up(*id)).collect()
     }
 
-    /// Nodes that could not be spoken to for so long that the settings take them for gone.
+    /// Returns the nodes that have been unreachable for at least `replace_after`.
     pub fn lost(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
         let Some(after) = map.settings.replace_after else {
             return BTreeSet::new();
@@ -123,78 +121,56 @@ impl Observed {
     }
 }
 
-/// One thing to do.
+/// An action for the placement driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Change the row of a group.
+    /// Update a group's assignment.
     Assign {
-        /// Which group.
         shard: ShardId,
-        /// Who is to vote, the preferred owner first.
+        /// The voters, with the preferred owner first.
         replicas: Vec<NodeId>,
-        /// Who is to have a copy without a vote.
         learners: Vec<NodeId>,
-        /// The epoch of the row this was seen in.
+        /// The assignment epoch that this step is based on.
         epoch: u64,
     },
-    /// Begin a replica.
-    Host {
-        /// Where.
-        node: NodeId,
-        /// Of which group.
-        shard: ShardId,
-    },
-    /// Erase a replica that belongs to the group no more.
-    Retire {
-        /// Where.
-        node: NodeId,
-        /// Of which group.
-        shard: ShardId,
-    },
+    /// Create a replica.
+    Host { node: NodeId, shard: ShardId },
+    /// Delete a replica that has left its group.
+    Retire { node: NodeId, shard: ShardId },
     /// Change the members of a group.
     Change {
-        /// Its leader.
         leader: NodeId,
-        /// Which group.
         shard: ShardId,
-        /// Who is to vote.
         voters: BTreeSet<NodeId>,
-        /// Who is to get the log without a vote.
         learners: BTreeSet<NodeId>,
     },
-    /// Let another voter lead.
+    /// Transfer leadership to another voter.
     Transfer {
-        /// Its leader.
         leader: NodeId,
-        /// Which group.
         shard: ShardId,
-        /// Who.
         to: NodeId,
     },
-    /// Write down that a node has given away what it had to.
-    Drained {
-        /// Which node.
-        node: NodeId,
-    },
+    /// Record that a node has finished draining.
+    Drained { node: NodeId },
 }
 
-/// What to do now. Nothing when all is as it should be, or nothing can be done until somebody comes back.
+/// Returns the next steps. Empty if the cluster has converged, or must wait for a node to return.
 pub fn next_steps(
     map: &ClusterMap,
     targets: &BTreeMap<ShardId, Target>,
     observed: &Observed,
     limits: &Limits,
 ) -> Vec<Step> {
-    let mut round = Round::new(map, observed, limits);
+    let mut round = PlanningPass::new(map, observed, limits);
     for (shard, row) in &map.shards {
-        round.group(*shard, row, targets.get(shard));
+        round.plan_group(*shard, row, targets.get(shard));
     }
     let mut steps = round.steps;
     let kept = map.drains_in_place();
     for (node, entry) in &map.nodes {
         let is_done = match entry.state {
             NodeState::Draining if kept => owns_nothing(map, observed, *node),
-            NodeState::Draining | NodeState::Leaving => has_nothing(map, observed, *node),
+            NodeState::Draining | NodeState::Leaving => holds_no_replicas(map, observed, *node),
             NodeState::Joining | NodeState::Active | NodeState::Drained | NodeState::Removed => {
                 false
             },
@@ -206,18 +182,18 @@ pub fn next_steps(
     steps
 }
 
-/// Shards whose replicas are on their way, as far as anybody can do something about it.
+/// Counts the shards with a replica move that can make progress.
 pub fn moving(map: &ClusterMap, observed: &Observed) -> usize {
     let limits = Limits::default();
-    let round = Round::new(map, observed, &limits);
+    let round = PlanningPass::new(map, observed, &limits);
     round.moving
 }
 
-/// Whether every group has a leader that was heard, and none counts on this node in a way.
-fn no_group(
+/// Returns whether every group has an observed leader and none satisfies `counts_on`.
+fn no_group_matches(
     map: &ClusterMap,
     observed: &Observed,
-    counts_on: impl Fn(&ShardId, &GroupSeen) -> bool,
+    counts_on: impl Fn(&ShardId, &ObservedGroup) -> bool,
 ) -> bool {
     map.shards.keys().all(|shard| {
         let seen = observed.groups.get(shard);
@@ -225,20 +201,22 @@ fn no_group(
     })
 }
 
-/// Whether a node leads nothing. One that cannot be asked leads nothing when others lead everything: it may be off.
+/// Returns whether a node leads no group. For an unreachable node, which may be powered off, every
+/// group must have another leader.
 fn owns_nothing(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
     let seen = observed.nodes.get(&node);
     if seen.is_some_and(|seen| seen.up) {
         return seen.is_some_and(|seen| seen.hosted.is_some())
             && observed.groups.values().all(|group| group.leader != node);
     }
-    no_group(map, observed, |_, group| group.leader == node)
+    no_group_matches(map, observed, |_, group| group.leader == node)
 }
 
-/// Whether a node holds nothing but its copy of the map. Of one that cannot be asked, that no group counts on it: it was
-/// switched off after it was drained, and what is left on its disk is nobody's.
-fn has_nothing(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
-    let votes = |shard: &ShardId, group: &GroupSeen| {
+/// Returns whether a node holds no replica except its copy of the map. For an unreachable node, it
+/// suffices that no group depends on it: it was powered off after the drain, and its disk no longer
+/// matters.
+fn holds_no_replicas(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
+    let votes = |shard: &ShardId, group: &ObservedGroup| {
         let learns = *shard != ShardId::META && group.learners.contains(&node);
         group.joint || group.voters.contains(&node) || learns
     };
@@ -247,7 +225,7 @@ fn has_nothing(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
     }
     let seen = observed.nodes.get(&node);
     if !seen.is_some_and(|seen| seen.up) {
-        return no_group(map, observed, votes);
+        return no_group_matches(map, observed, votes);
     }
     let meta = observed.groups.get(&ShardId::META);
     let hosted = seen.and_then(|seen| seen.hosted.as_ref());

@@ -1,4 +1,4 @@
-//! Who should hold what.
+//! Computes the desired placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,25 +11,25 @@ use crate::{
     ids::{NodeId, ShardId},
 };
 
-/// Replicas of a shard, if there are as many nodes.
+/// Replicas per shard, given enough nodes.
 pub const REPLICAS: usize = 3;
-/// Most voters of the meta group.
+/// Maximum voters of the meta group.
 pub const VOTERS_MAX: usize = 5;
 
-/// Who should hold a group.
+/// The desired members of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Who should vote, the preferred owner first.
+    /// The voters, with the preferred owner first.
     pub replicas: Vec<NodeId>,
-    /// Who should have a copy without a vote.
+    /// Non-voting replicas.
     pub learners: Vec<NodeId>,
 }
 
-/// Who should hold each group of the map.
+/// Computes the desired members of each group.
 ///
-/// `down` nodes keep what they have and are given nothing: they may come back, and nobody should wait for them. `lost`
-/// nodes are down as well, and lose each copy that another node can take. Drained ones are soon back, like those that are
-/// down; see [`ClusterMap::drains_in_place`].
+/// `down` nodes keep their replicas but get no new ones, because they may return and no move should
+/// wait for them. `lost` nodes are also down, and give up every replica that another node can take.
+/// Drained nodes are treated like down ones; see [`ClusterMap::drains_in_place`].
 pub fn target(
     map: &ClusterMap,
     down: &BTreeSet<NodeId>,
@@ -62,9 +62,9 @@ pub fn target(
     targets
 }
 
-/// An odd number of voters where there is a choice: the even one more would make every decision wait for one more node
-/// and let no more nodes fail. Two are better than one only in that both have the data.
-fn voters(nodes: usize) -> usize {
+/// Prefers an odd number of voters, because an even one enlarges the quorum without tolerating more
+/// failures. Two voters only add a second copy of the data.
+fn meta_voter_count(nodes: usize) -> usize {
     match nodes {
         0..=3 => nodes,
         4 => 3,
@@ -80,12 +80,12 @@ fn meta(
 ) -> Target {
     let holders = zones(map, |node| node.profile.roles.voter);
     let there = holders.keys().filter(|node| !lost.contains(node)).count();
-    // Fewer voters where enough are there, so that a lost one is not waited for.
-    let count = voters(there.max(REPLICAS).min(holders.len()));
+    // Use fewer voters if enough nodes remain, to avoid waiting for a lost one.
+    let count = meta_voter_count(there.max(REPLICAS).min(holders.len()));
     let shards = BTreeMap::from([(ShardId::META, row)]);
     let placed = place(&shards, &holders, (down, lost), count);
     let replicas = placed.into_values().next().unwrap_or_default();
-    // Whoever takes part reads its copy of the map, also while it has no other duty left.
+    // Every participating node needs a copy of the map, even without another role.
     let takes_part = |node: &Node| {
         matches!(
             node.state,
@@ -101,7 +101,7 @@ fn meta(
     Target { replicas, learners }
 }
 
-/// The nodes that may hold something, with their zones.
+/// Returns the nodes that may hold replicas, with their zones.
 fn zones(map: &ClusterMap, has_role: impl Fn(&Node) -> bool) -> Zones<'_> {
     let kept = map.drains_in_place();
     let may_hold = |node: &Node| node.is_active() || (kept && node.is_drained());
@@ -126,12 +126,13 @@ fn place(
     there.retain(|node, _| !lost.contains(node));
     let mut sets = balance(&current, &there, down, count);
     for (shard, set) in &mut sets {
-        // A copy that nobody makes anew stays: without it the node would come back without a vote, and nobody have gained one.
+        // Keep a lost node's replica if it has no replacement. Dropping it would only cost the node
+        // its vote when it returns.
         let had = current.get(shard).into_iter().flatten();
         let lost = had.filter(|node| lost.contains(node) && holders.contains_key(node));
         let lacks = count.min(holders.len()).saturating_sub(set.len());
         set.extend(lost.take(lacks));
-        // Nobody can take it: it stays where it is.
+        // No node can take the shard, so keep its assignment.
         if set.is_empty()
             && let Some(row) = rows.get(shard)
         {

@@ -1,4 +1,4 @@
-//! The laws of placement, on random clusters and in a small simulated world.
+//! Property tests of placement, on random clusters and in a small simulation.
 
 mod properties;
 mod world;
@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::{
     cluster::{
-        Addresses, Assignment, Authority, ClusterId, ClusterMap, Command, Init, Node, NodeState,
+        Addresses, Assignment, ClusterCa, ClusterId, ClusterMap, Command, Init, Node, NodeState,
         Profile, Request, RequestId, Roles, Secret, decide,
     },
     ids::{NodeId, ShardId},
@@ -33,12 +33,12 @@ fn profile(node: u64, zone: &str) -> Profile {
     }
 }
 
-/// A cluster of one node, as its creation leaves it.
-fn made(shards: u16) -> ClusterMap {
+/// Returns a newly initialized single-node cluster.
+fn initial_map(shards: u16) -> ClusterMap {
     let init = Init {
         cluster: ClusterId(7),
         shards,
-        authority: Authority {
+        authority: ClusterCa {
             certificate: vec![1],
             key: Secret::new(vec![2]),
         },
@@ -48,11 +48,11 @@ fn made(shards: u16) -> ClusterMap {
         created_at: NOW,
     };
     let mut map = ClusterMap::default();
-    order(&mut map, Command::Init(Box::new(init)));
+    apply_command(&mut map, Command::Init(Box::new(init)));
     map
 }
 
-fn order(map: &mut ClusterMap, command: Command) {
+fn apply_command(map: &mut ClusterMap, command: Command) {
     let id = RequestId(u128::from(map.counters.revision) + 1);
     let decision = decide(map, &Request { id, command }, NOW).expect("allowed");
     for row in decision.rows {
@@ -60,8 +60,8 @@ fn order(map: &mut ClusterMap, command: Command) {
     }
 }
 
-/// Another node, there at once.
-fn add(map: &mut ClusterMap, zone: &str) -> NodeId {
+/// Adds an active node directly.
+fn add_node(map: &mut ClusterMap, zone: &str) -> NodeId {
     let id = NodeId(map.counters.next_node);
     map.counters.next_node += 1;
     let node = Node {
@@ -73,15 +73,15 @@ fn add(map: &mut ClusterMap, zone: &str) -> NodeId {
     id
 }
 
-/// A cluster of nodes in zones, with rows that name some of them.
+/// Generates nodes in zones, with random assignments.
 fn clusters() -> impl Strategy<Value = ClusterMap> {
     let zones = prop::collection::vec(0_usize..4, 1..9);
     let rows = prop::collection::vec(prop::collection::btree_set(1_u64..10, 1..5), 1..40);
     (zones, rows).prop_map(|(zones, rows)| {
         let count = u16::try_from(rows.len()).expect("few rows");
-        let mut map = made(count);
+        let mut map = initial_map(count);
         for zone in &zones {
-            add(&mut map, ["a", "b", "c", "d"][*zone]);
+            add_node(&mut map, ["a", "b", "c", "d"][*zone]);
         }
         for (shard, nodes) in (0..count).map(ShardId).zip(rows) {
             let known = |id: &NodeId| map.nodes.contains_key(id);

@@ -1,12 +1,12 @@
-//! What a policy can grant.
+//! Policy actions and resource kinds.
 
 use super::resource::matches;
 use crate::spelling;
 
-/// Edits between a name and one of ours that are taken for a slip. The nearest two actions of AWS differ by more.
+/// Maximum edit distance that counts as a typo. Any two AWS actions differ by more.
 const EDITS_MAX: usize = 2;
 
-/// An action a client asks for; each is judged against one kind of resource.
+/// An action that a client requests. Each applies to one kind of resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Action {
     /// Open a connection; resource: the client id.
@@ -15,11 +15,11 @@ pub enum Action {
     Publish,
     /// Ask for a publication to be retained; resource: the topic.
     RetainPublish,
-    /// Be delivered a message; resource: the topic.
+    /// Receive a message; resource: the topic.
     Receive,
     /// Subscribe; resource: the text of the filter, without `$share/{group}/`.
     Subscribe,
-    /// Read a shadow over HTTP; resource: the thing, and behind it the name of a named shadow.
+    /// Read a shadow over HTTP; resource: the thing, followed by the name of a named shadow.
     GetThingShadow,
     /// Write a shadow over HTTP; resource: as for reading.
     UpdateThingShadow,
@@ -37,7 +37,7 @@ pub enum Action {
     UpdateJobExecution,
     /// Read a retained message over HTTP; resource: the topic.
     GetRetainedMessage,
-    /// List retained messages over HTTP; no resource: only `*` grants it, the text to ask with is empty.
+    /// List retained messages over HTTP. Only `*` grants it, and callers pass an empty resource.
     ListRetainedMessages,
     /// See how a client is connected, over HTTP; resource: the client id.
     GetConnection,
@@ -45,11 +45,11 @@ pub enum Action {
     DeleteConnection,
     /// See what a client subscribed to, over HTTP; resource: the client id.
     ListSubscriptions,
-    /// Send to one client over HTTP, whatever it subscribed to; resource: the client id.
+    /// Send to one client over HTTP, regardless of its subscriptions; resource: the client ID.
     SendDirectMessage,
 }
 
-/// Kinds of resource, as the text before the name: `topic/` in `arn:aws:iot:eu-west-1:1:topic/a/b`.
+/// A resource kind: the prefix such as `topic/` in `arn:aws:iot:eu-west-1:1:topic/a/b`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Client,
@@ -130,7 +130,7 @@ impl Action {
         }
     }
 
-    /// Where the rules of an action are.
+    /// Returns the index of the action's rules.
     pub(super) const fn index(self) -> usize {
         self as usize
     }
@@ -151,7 +151,7 @@ impl Kind {
     }
 
     /// Whether a name of this kind can hold a character. A named shadow is `thing/{thing}/{shadow}`.
-    pub(super) fn may_hold(self, character: char) -> bool {
+    pub(super) fn allows_char(self, character: char) -> bool {
         match self {
             Self::Client | Self::TopicFilter => !character.is_control(),
             Self::Topic => !character.is_control() && !matches!(character, '+' | '#'),
@@ -164,16 +164,16 @@ impl Kind {
     }
 }
 
-/// What an `Action` of a statement names.
+/// The actions that one `Action` entry matches.
 #[derive(Debug)]
-pub(super) struct Named {
-    /// The actions of this server; none if only AWS has it.
+pub(super) struct MatchedActions {
+    /// Empty if the entry matches only actions that Umbel does not have.
     pub(super) here: Vec<Action>,
 }
 
-impl Named {
-    /// The kinds of resource its actions are judged on, for who wrote another one.
-    pub(super) fn wanted(&self) -> String {
+impl MatchedActions {
+    /// Describes the resource kinds that these actions need, for an error message.
+    pub(super) fn resource_hint(&self) -> String {
         let mut kinds: Vec<_> = self
             .here
             .iter()
@@ -193,9 +193,9 @@ impl Named {
     }
 }
 
-/// The actions a name with wildcards means; names compare without case. The error says what to write instead. An action
-/// of another service is no mistake, and neither is one that only AWS has.
-pub(super) fn named(text: &str) -> Result<Named, String> {
+/// Resolves an action name with wildcards, ignoring case. The error suggests a correction. Actions
+/// of other services and AWS-only actions are accepted.
+pub(super) fn resolve_actions(text: &str) -> Result<MatchedActions, String> {
     let name = text.to_ascii_lowercase();
     if name.contains("${") {
         return Err("an action cannot contain variables".to_owned());
@@ -204,7 +204,7 @@ pub(super) fn named(text: &str) -> Result<Named, String> {
     if !is_wild && !name.contains(':') {
         return Err("an action must be SERVICE:NAME, such as iot:Publish".to_owned());
     }
-    // AWS names the actions of jobs by a service of their own, too.
+    // AWS also has a separate service prefix for job actions.
     let name = match name.strip_prefix("iotjobsdata:") {
         Some(rest) => format!("iot:{rest}"),
         None => name,
@@ -222,7 +222,7 @@ pub(super) fn named(text: &str) -> Result<Named, String> {
             return Err(format!("there is no such action; did you mean {known}?"));
         }
     }
-    Ok(Named { here })
+    Ok(MatchedActions { here })
 }
 
 #[cfg(test)]

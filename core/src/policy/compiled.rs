@@ -12,7 +12,7 @@ use super::{
     action::{Action, Kind},
     built_in,
     document::{PolicyError, Statement, Subject, parse},
-    pattern::{Pattern, Patterns, Values, behind_prefix, tokens},
+    pattern::{Pattern, Patterns, Values, residuals_after, tokens},
     reserved::client_may_publish,
 };
 use crate::{
@@ -33,32 +33,32 @@ static CLAIM: LazyLock<Policy> = LazyLock::new(|| built_in(built_in::CLAIM));
 pub struct Policy {
     statements: Arc<[Statement]>,
     rules: Arc<RuleSet>,
-    /// The one binding there is when no rule depends on the client.
+    /// A shared binding, if no rule depends on the client.
     constant: Option<Arc<Compiled>>,
 }
 
-/// What is known of a client when it connects.
+/// The values of the policy variables for a connecting client.
 #[derive(Clone, Debug)]
 pub struct Context {
     /// `${iot:ClientId}`.
     pub client: ClientId,
-    /// `${iot:Connection.Thing.ThingName}`: the device the client has proved to be.
+    /// `${iot:Connection.Thing.ThingName}`: the authenticated device.
     pub thing: Option<DeviceId>,
     /// Values of other variables by name, such as `iot:Certificate.Subject.CommonName`.
     pub variables: BTreeMap<String, String>,
 }
 
-/// A policy bound to one client: answers in a walk over the patterns of one action.
+/// A policy bound to one client. A check scans the patterns of one action.
 ///
-/// The patterns are shared by all clients of the policy; what a client holds for itself is a value for each
-/// variable, mostly one, and nothing when the policy has no variables.
+/// All clients of a policy share its patterns. Each client stores only a value per variable,
+/// typically one.
 #[derive(Debug)]
 pub struct Compiled {
     rules: Arc<RuleSet>,
     values: Box<[Value]>,
 }
 
-/// Patterns by action, and the variables in them by rank.
+/// The patterns by action, and their variables by index.
 #[derive(Debug)]
 struct RuleSet {
     actions: Box<[Rules]>,
@@ -78,23 +78,23 @@ enum Value {
     Client(ClientId),
     Device(DeviceId),
     Text(Arc<str>),
-    /// One with wildcard characters.
+    /// A value that contains wildcard characters.
     Wild(Arc<str>),
 }
 
-/// The values as seen by patterns that allow on one kind of resource.
-struct Allowing<'a> {
+/// Variable lookup for `Allow` patterns on one resource kind.
+struct AllowValues<'a> {
     values: &'a [Value],
     kind: Kind,
 }
 
-/// The values as seen by patterns that deny. A client chooses its id: no character in it makes a `Deny` void.
-struct Denying<'a> {
+/// Variable lookup for `Deny` patterns. No character in a client-chosen ID may disable a `Deny`.
+struct DenyValues<'a> {
     values: &'a [Value],
 }
 
 impl Context {
-    /// Of a client of which nothing else is known.
+    /// Creates a context with only a client ID.
     pub const fn new(client: ClientId) -> Self {
         Self {
             client,
@@ -105,15 +105,15 @@ impl Context {
 
     fn value(&self, variable: &str) -> Value {
         match variable {
-            "iot:ClientId" => Value::of_client(&self.client),
+            "iot:ClientId" => Value::from_client(&self.client),
             "iot:Connection.Thing.ThingName" => {
-                // the characters of a device id leave nothing to check
+                // A device ID cannot contain wildcards or slashes.
                 self.thing.clone().map_or(Value::Absent, Value::Device)
             },
             _ => self
                 .variables
                 .get(variable)
-                .map_or(Value::Absent, |value| Value::of_text(value)),
+                .map_or(Value::Absent, |value| Value::from_text(value)),
         }
     }
 }
@@ -129,7 +129,7 @@ impl Policy {
         Ok(Self::from_statements(parse(json, subject)?.into()))
     }
 
-    /// All statements of several policies as one: a principal may have more than one.
+    /// Combines the statements of a principal's policies.
     pub fn merge(policies: impl IntoIterator<Item = Self>) -> Self {
         let statements: Vec<_> = policies
             .into_iter()
@@ -138,7 +138,8 @@ impl Policy {
         Self::from_statements(statements.into())
     }
 
-    /// Allows each action on the pattern beside it, which has no `topic/` or the like before it.
+    /// Creates a policy that allows each action on its pattern. Patterns have no prefix such as
+    /// `topic/`.
     pub fn granting(grants: Vec<(Action, String)>) -> Self {
         let statements = grants.into_iter().map(|(action, pattern)| Statement {
             allow: true,
@@ -153,7 +154,7 @@ impl Policy {
     }
 
     /// Whether one is a clone of the other.
-    pub fn is(&self, other: &Self) -> bool {
+    pub fn ptr_eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.rules, &other.rules)
     }
 
@@ -162,22 +163,23 @@ impl Policy {
         Self::merge([])
     }
 
-    /// What a device may do when nobody said otherwise: speak for itself. See `device.json` beside this file.
+    /// Returns the default device policy, which allows only a device's own topics. See
+    /// `device.json`.
     pub fn device_default() -> Self {
         DEVICE_DEFAULT.clone()
     }
 
-    /// What an application may do when nobody said otherwise: everything a client may do at all.
+    /// Returns the default app policy, which allows everything that clients can do.
     pub fn app_default() -> Self {
         APP_DEFAULT.clone()
     }
 
-    /// Everything a client may do at all, for listeners without authentication.
+    /// Returns the allow-all policy for listeners without authentication.
     pub fn open() -> Self {
         OPEN.clone()
     }
 
-    /// What a client may do that shows no more than a certificate for bootstrap: ask for an identity, and nothing else.
+    /// Returns the policy for bootstrap certificates, which allows only provisioning.
     pub fn claim() -> Self {
         CLAIM.clone()
     }
@@ -224,8 +226,8 @@ impl Compiled {
         };
         let values = &*self.values;
         let kind = action.kind();
-        !rules.deny.match_any(name, &Denying { values })
-            && rules.allow.match_any(name, &Allowing { values, kind })
+        !rules.deny.match_any(name, &DenyValues { values })
+            && rules.allow.match_any(name, &AllowValues { values, kind })
     }
 
     /// Whether an action on a shadow is granted. A named shadow is a resource of its own, `thing/{thing}/{shadow}`.
@@ -253,7 +255,7 @@ impl Compiled {
             && (!retain || self.allows(Action::RetainPublish, topic))
     }
 
-    /// Whether a subscription is granted; a shared one is judged as the filter behind the group.
+    /// Authorizes a subscription. For a shared one, checks the filter without the group prefix.
     pub fn may_subscribe(&self, filter: &Filter) -> bool {
         self.allows(Action::Subscribe, filter.pattern())
     }
@@ -274,14 +276,15 @@ impl RuleSet {
                 .filter(|one| one.actions.contains(&action));
             for statement in concerned {
                 for resource in &statement.resources {
-                    // cannot fail: the document was refused otherwise
+                    // Cannot fail, because parsing validated the document.
                     let tokens = tokens(resource).unwrap_or_default();
-                    for rest in behind_prefix(&tokens, action.kind().prefix()) {
-                        let pattern = Pattern::new(rest, |name| rank(&mut variables, name));
+                    for rest in residuals_after(&tokens, action.kind().prefix()) {
+                        let pattern =
+                            Pattern::new(rest, |name| variable_index(&mut variables, name));
                         if statement.allow {
                             rules.allow.push(pattern);
                         } else {
-                            rules.deny.push_alone(pattern);
+                            rules.deny.push_unshared(pattern);
                         }
                     }
                 }
@@ -294,8 +297,8 @@ impl RuleSet {
 }
 
 impl Value {
-    /// A client id mostly needs no text of its own.
-    fn of_client(client: &ClientId) -> Self {
+    /// Shares the client ID's string unless it contains wildcards.
+    fn from_client(client: &ClientId) -> Self {
         if is_usable(client.as_str()) {
             Self::Client(client.clone())
         } else {
@@ -303,7 +306,7 @@ impl Value {
         }
     }
 
-    fn of_text(value: &str) -> Self {
+    fn from_text(value: &str) -> Self {
         if value.is_empty() {
             Self::Absent
         } else if is_usable(value) {
@@ -314,7 +317,7 @@ impl Value {
     }
 }
 
-impl Values for Denying<'_> {
+impl Values for DenyValues<'_> {
     fn value(&self, variable: u16) -> Option<&str> {
         match self.values.get(usize::from(variable))? {
             Value::Absent => None,
@@ -329,7 +332,7 @@ impl Values for Denying<'_> {
     }
 }
 
-impl Values for Allowing<'_> {
+impl Values for AllowValues<'_> {
     fn value(&self, variable: u16) -> Option<&str> {
         let text = match self.values.get(usize::from(variable))? {
             Value::Absent | Value::Wild(_) => return None,
@@ -337,7 +340,8 @@ impl Values for Allowing<'_> {
             Value::Client(client) => client.as_str(),
             Value::Text(text) => text,
         };
-        // good for comparing client ids, but among topics it would reach into another client's levels
+        // A slash is harmless in a client resource, but in a topic it could reach another client's
+        // levels.
         (self.kind == Kind::Client || !text.contains('/')).then_some(text)
     }
 }
@@ -346,9 +350,9 @@ fn is_usable(value: &str) -> bool {
     !value.contains(WILDCARDS)
 }
 
-/// The rank of a variable, which it gets if it has none. There are fewer patterns than ranks in one document; were
-/// they to run out in a merge, the last rank has no value and so matches nothing.
-fn rank(variables: &mut Vec<Arc<str>>, name: &Arc<str>) -> u16 {
+/// Returns the index of a variable, assigning one if necessary. One document cannot exhaust the
+/// indexes. If a merge did, the last index has no value and matches nothing.
+fn variable_index(variables: &mut Vec<Arc<str>>, name: &Arc<str>) -> u16 {
     let at = variables
         .iter()
         .position(|other| other == name)
@@ -360,5 +364,5 @@ fn rank(variables: &mut Vec<Arc<str>>, name: &Arc<str>) -> u16 {
 }
 
 fn built_in(json: &str) -> Policy {
-    Policy::parse(json).expect("the policies that come with the server are tested")
+    Policy::parse(json).expect("built-in policies are valid")
 }

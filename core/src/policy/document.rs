@@ -1,7 +1,7 @@
-//! The text of a policy.
+//! Parses policy documents.
 //!
-//! What cannot mean what its author thought is refused with its place: a `Deny` that denies nothing is a hole that
-//! nobody sees.
+//! A statement that cannot have its intended effect is rejected with its location, because a `Deny`
+//! that matches nothing is an invisible security hole.
 
 #[cfg(test)]
 mod tests;
@@ -11,15 +11,15 @@ use std::fmt;
 use thiserror::Error;
 
 use super::{
-    action::{self, Action, Named},
+    action::{self, Action, MatchedActions},
     resource::{self, Resource},
 };
-use crate::json::{self, Json, JsonError, JsonLimits, Members};
+use crate::json::{self, Json, JsonError, JsonLimits, JsonObject};
 
-/// Longest policy document. AWS allows 2,048 characters without blanks.
+/// Maximum size of a policy document. AWS allows 2,048 characters excluding whitespace.
 pub const POLICY_BYTES_MAX: usize = 16 * 1024;
 
-/// Most patterns of a document, counted once for each action they are granted for: bounds the cost of a question.
+/// Maximum pairs of action and resource in a document. Bounds the cost of a check.
 pub const PATTERNS_MAX: usize = 2_000;
 
 /// The one version of the language that has variables.
@@ -28,11 +28,11 @@ const VERSION: &str = "2012-10-17";
 /// The one condition key that is supported.
 const IS_ATTACHED: &str = "iot:Connection.Thing.IsAttached";
 
-/// Elements of a statement, and those of other policies of AWS that are no part of this one's language.
+/// The supported statement elements. The next list has elements of other AWS policy types.
 const ELEMENTS: [&str; 5] = ["Sid", "Effect", "Action", "Resource", "Condition"];
 const UNSUPPORTED: [&str; 4] = ["NotAction", "NotResource", "Principal", "NotPrincipal"];
 
-/// Why a text is not a policy. Nothing was changed; who wrote the policy should act.
+/// An invalid policy document.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub enum PolicyError {
     /// Longer than [`POLICY_BYTES_MAX`].
@@ -44,56 +44,46 @@ pub enum PolicyError {
     /// Not JSON.
     #[error("the policy is not JSON: {0}")]
     Json(JsonError),
-    /// An element that has to be there is not.
     #[error("{place}: {element} is missing")]
     Missing {
-        /// Where.
-        place: Place,
-        /// The element's name.
+        place: PolicyLocation,
         element: &'static str,
     },
-    /// An element that the language does not have, perhaps misspelt.
+    /// An unknown, possibly misspelled element.
     #[error("{place}: unknown element {element}; expected one of {known}")]
     UnknownElement {
-        /// Where.
-        place: Place,
-        /// The element's name.
+        place: PolicyLocation,
         element: String,
-        /// Those there are.
+        /// The valid element names.
         known: String,
     },
     /// An element of the language that this server does not support.
     #[error("{place}: {element} is not supported")]
     Unsupported {
-        /// Where.
-        place: Place,
-        /// The element's name.
+        place: PolicyLocation,
         element: &'static str,
     },
     /// A value that cannot be used, or that could never match anything.
     #[error("{place}: {element} {value}: {cause}")]
     Value {
-        /// Where.
-        place: Place,
-        /// The element's name.
+        place: PolicyLocation,
         element: &'static str,
         /// The value as written.
         value: String,
-        /// What is wrong with it.
         cause: String,
     },
 }
 
-/// A part of a document.
+/// The location of an error in a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum PolicyLocation {
     /// The document itself.
     Document,
     /// A statement, counted from 1.
     Statement(usize),
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for PolicyLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Document => f.write_str("the policy"),
@@ -102,7 +92,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// Whose rights a policy describes: which variables get a value depends on it.
+/// The kind of client that a policy applies to. It determines the available variables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// Devices, known by certificate or id.
@@ -125,12 +115,12 @@ impl Subject {
     }
 }
 
-/// One statement, understood.
+/// A parsed statement.
 #[derive(Clone, Debug)]
 pub(super) struct Statement {
     pub(super) allow: bool,
     pub(super) actions: Vec<Action>,
-    /// Patterns over `kind/name`, as text that is sure to have tokens.
+    /// Patterns of the form `kind/name`, already validated.
     pub(super) resources: Vec<Box<str>>,
 }
 
@@ -140,11 +130,11 @@ pub(super) fn parse(text: &str, subject: Subject) -> Result<Vec<Statement>, Poli
         return Err(PolicyError::TooLong);
     }
     let json = json::read(text.as_bytes(), &JsonLimits::default()).map_err(PolicyError::Json)?;
-    let place = Place::Document;
+    let place = PolicyLocation::Document;
     let members = object(&json, place, "the document")?;
-    known(members, place, &["Version", "Id", "Statement"])?;
+    check_known_elements(members, place, &["Version", "Id", "Statement"])?;
     let version = required(members, place, "Version")?;
-    if version.text() != Some(VERSION) {
+    if version.as_str() != Some(VERSION) {
         let cause = format!("write \"{VERSION}\", the version that supports variables");
         return Err(value(place, "Version", version, cause));
     }
@@ -152,7 +142,7 @@ pub(super) fn parse(text: &str, subject: Subject) -> Result<Vec<Statement>, Poli
     let statements = statements
         .iter()
         .enumerate()
-        .map(|(index, json)| statement(json, Place::Statement(index + 1), subject))
+        .map(|(index, json)| statement(json, PolicyLocation::Statement(index + 1), subject))
         .collect::<Result<Vec<_>, _>>()?;
     let patterns: usize = statements
         .iter()
@@ -164,21 +154,25 @@ pub(super) fn parse(text: &str, subject: Subject) -> Result<Vec<Statement>, Poli
     Ok(statements)
 }
 
-/// A statement's values, as written and as understood.
+/// A statement's actions and resources, each with its source text.
 struct Parts<'a> {
-    place: Place,
+    place: PolicyLocation,
     allow: bool,
-    actions: Vec<(&'a str, Named)>,
+    actions: Vec<(&'a str, MatchedActions)>,
     resources: Vec<(&'a str, Resource)>,
 }
 
-fn statement(json: &Json, place: Place, subject: Subject) -> Result<Statement, PolicyError> {
+fn statement(
+    json: &Json,
+    place: PolicyLocation,
+    subject: Subject,
+) -> Result<Statement, PolicyError> {
     let members = object(json, place, "the statement")?;
     let is_there = |name: &&str| members.get(name).is_some();
     if let Some(element) = UNSUPPORTED.into_iter().find(is_there) {
         return Err(PolicyError::Unsupported { place, element });
     }
-    known(members, place, &ELEMENTS)?;
+    check_known_elements(members, place, &ELEMENTS)?;
     if let Some(condition) = members.get("Condition")
         && (subject != Subject::Device || !is_attached(condition))
     {
@@ -194,17 +188,26 @@ fn statement(json: &Json, place: Place, subject: Subject) -> Result<Statement, P
         resources: Vec::new(),
     };
     for text in texts(members, place, "Action")? {
-        let named = action::named(text).map_err(|cause| parts.wrong("Action", text, cause))?;
+        let named = action::resolve_actions(text)
+            .map_err(|cause| parts.value_error("Action", text, cause))?;
         if named.here.is_empty() && !parts.allow {
-            return Err(parts.wrong("Action", text, "this server has no such action to deny"));
+            return Err(parts.value_error(
+                "Action",
+                text,
+                "this server has no such action to deny",
+            ));
         }
         parts.actions.push((text, named));
     }
     for text in texts(members, place, "Resource")? {
         let read = resource::read(text, subject);
-        let read = read.map_err(|cause| parts.wrong("Resource", text, cause))?;
-        if read == Resource::Elsewhere && !parts.allow {
-            return Err(parts.wrong("Resource", text, "this server has no such resource to deny"));
+        let read = read.map_err(|cause| parts.value_error("Resource", text, cause))?;
+        if read == Resource::Foreign && !parts.allow {
+            return Err(parts.value_error(
+                "Resource",
+                text,
+                "this server has no such resource to deny",
+            ));
         }
         parts.resources.push((text, read));
     }
@@ -222,13 +225,13 @@ fn is_attached(condition: &Json) -> bool {
     }
     let wanted = only(condition, "Bool").and_then(|keys| only(keys, IS_ATTACHED));
     match wanted.map(Json::one_or_more) {
-        Some([value]) => *value == Json::Bool(true) || value.text() == Some("true"),
+        Some([value]) => *value == Json::Bool(true) || value.as_str() == Some("true"),
         Some(_) | None => false,
     }
 }
 
-fn allows(effect: &Json, place: Place) -> Result<bool, PolicyError> {
-    match effect.text() {
+fn allows(effect: &Json, place: PolicyLocation) -> Result<bool, PolicyError> {
+    match effect.as_str() {
         Some("Allow") => Ok(true),
         Some("Deny") => Ok(false),
         _ => {
@@ -239,37 +242,37 @@ fn allows(effect: &Json, place: Place) -> Result<bool, PolicyError> {
 }
 
 impl Parts<'_> {
-    /// Every part of a `Deny` has to deny something. An `Allow` may list actions and resources that do not belong
-    /// together, as policies of AWS do, as long as something is allowed or the rest is for services that are not here.
+    /// Every action and resource of a `Deny` must have an effect. An `Allow` may contain mismatched
+    /// ones, as AWS policies do, if it allows something or the rest applies to other services.
     fn check(&self) -> Result<(), PolicyError> {
         let idle_actions: Vec<_> = self
             .actions
             .iter()
-            .filter(|(_, named)| !self.resources.iter().any(|(_, to)| meet(named, to)))
+            .filter(|(_, named)| !self.resources.iter().any(|(_, to)| can_apply(named, to)))
             .collect();
         let idle_resources: Vec<_> = self
             .resources
             .iter()
-            .filter(|(_, to)| !self.actions.iter().any(|(_, named)| meet(named, to)))
+            .filter(|(_, to)| !self.actions.iter().any(|(_, named)| can_apply(named, to)))
             .collect();
         let is_wrong = |idle: usize, all: usize| if self.allow { idle == all } else { idle > 0 };
-        // What is wrong by its looks is the cause, whatever else does not fit.
+        // Prefer to report a resource that is visibly malformed.
         for (text, _) in &idle_resources {
-            if let Some(cause) = resource::why_idle(text)
+            if let Some(cause) = resource::unmatched_hint(text)
                 && is_wrong(idle_resources.len(), self.resources.len())
             {
-                return Err(self.wrong("Resource", text, cause));
+                return Err(self.value_error("Resource", text, cause));
             }
         }
         if is_wrong(idle_actions.len(), self.actions.len())
             && let Some((text, named)) = idle_actions.first()
         {
-            return Err(self.wrong("Action", text, named.wanted()));
+            return Err(self.value_error("Action", text, named.resource_hint()));
         }
         if is_wrong(idle_resources.len(), self.resources.len())
             && let Some((text, _)) = idle_resources.first()
         {
-            return Err(self.wrong(
+            return Err(self.value_error(
                 "Resource",
                 text,
                 "no Action of this statement applies to this resource",
@@ -290,11 +293,18 @@ impl Parts<'_> {
         Statement {
             allow: self.allow,
             actions,
-            resources: resources.filter_map(|(_, read)| read.here()).collect(),
+            resources: resources
+                .filter_map(|(_, read)| read.into_local())
+                .collect(),
         }
     }
 
-    fn wrong(&self, element: &'static str, text: &str, cause: impl Into<String>) -> PolicyError {
+    fn value_error(
+        &self,
+        element: &'static str,
+        text: &str,
+        cause: impl Into<String>,
+    ) -> PolicyError {
         PolicyError::Value {
             place: self.place,
             element,
@@ -304,39 +314,39 @@ impl Parts<'_> {
     }
 }
 
-/// Whether an action could be judged on a resource, here or, for all we know, elsewhere.
-fn meet(named: &Named, resource: &Resource) -> bool {
+/// Returns whether an action could apply to a resource, in Umbel or possibly in another service.
+fn can_apply(named: &MatchedActions, resource: &Resource) -> bool {
     match resource {
-        Resource::Here(pattern) => {
+        Resource::Local(pattern) => {
             let can_match = |action: &Action| resource::can_match(pattern, action.kind());
             named.here.iter().any(can_match) || named.here.is_empty()
         },
-        Resource::Elsewhere => true,
+        Resource::Foreign => true,
     }
 }
 
 fn object<'a>(
     json: &'a Json,
-    place: Place,
+    place: PolicyLocation,
     what: &'static str,
-) -> Result<&'a Members, PolicyError> {
-    json.members()
+) -> Result<&'a JsonObject, PolicyError> {
+    json.as_object()
         .ok_or_else(|| value(place, what, json, "must be an object".to_owned()))
 }
 
 fn required<'a>(
-    members: &'a Members,
-    place: Place,
+    members: &'a JsonObject,
+    place: PolicyLocation,
     element: &'static str,
 ) -> Result<&'a Json, PolicyError> {
     let found = members.get(element);
     found.ok_or(PolicyError::Missing { place, element })
 }
 
-/// One text or a list of texts.
+/// Reads a string or a nonempty list of strings.
 fn texts<'a>(
-    members: &'a Members,
-    place: Place,
+    members: &'a JsonObject,
+    place: PolicyLocation,
     element: &'static str,
 ) -> Result<Vec<&'a str>, PolicyError> {
     let json = required(members, place, element)?;
@@ -347,12 +357,16 @@ fn texts<'a>(
     }
     let text = |json: &'a Json| {
         let wrong = || value(place, element, json, "must be a string".to_owned());
-        json.text().ok_or_else(wrong)
+        json.as_str().ok_or_else(wrong)
     };
     list.iter().map(text).collect()
 }
 
-fn known(members: &Members, place: Place, elements: &[&str]) -> Result<(), PolicyError> {
+fn check_known_elements(
+    members: &JsonObject,
+    place: PolicyLocation,
+    elements: &[&str],
+) -> Result<(), PolicyError> {
     let foreign = members
         .iter()
         .find(|(name, _)| !elements.contains(&name.as_ref()));
@@ -366,13 +380,13 @@ fn known(members: &Members, place: Place, elements: &[&str]) -> Result<(), Polic
     }
 }
 
-fn value(place: Place, element: &'static str, json: &Json, cause: String) -> PolicyError {
+fn value(place: PolicyLocation, element: &'static str, json: &Json, cause: String) -> PolicyError {
     let mut value = String::new();
     json::write_value(&mut value, json);
     PolicyError::Value {
         place,
         element,
-        value: json::shown(&value),
+        value: json::truncate_for_display(&value),
         cause,
     }
 }

@@ -4,7 +4,7 @@ use super::{
     action::{Action, Kind},
     compiled::Policy,
     document::Subject,
-    pattern::{behind_prefix, tokens},
+    pattern::{residuals_after, tokens},
     resource::can_match,
 };
 
@@ -42,7 +42,7 @@ impl Policy {
         for statement in self.statements().iter().filter(|one| one.allow) {
             for resource in &statement.resources {
                 let tokens = tokens(resource).unwrap_or_default();
-                let can_start_with = |prefix: &str| !behind_prefix(&tokens, prefix).is_empty();
+                let can_start_with = |prefix: &str| !residuals_after(&tokens, prefix).is_empty();
                 for &action in &statement.actions {
                     let kind = action.kind();
                     if can_match(resource, kind) && !is_own(resource, kind, holder) {

@@ -1,17 +1,18 @@
-//! Who may do what: policy documents in the language of AWS IoT Core, compiled for one client.
+//! Authorization with AWS IoT Core policy documents, compiled per client.
 //!
-//! The default is no; a matching `Deny` beats every `Allow`. Resources are compared as text: `*` and `?` are the
-//! policy's wildcards, `+` and `#` stand for themselves, so a grant on `topicfilter/a/*` covers the filters `a/+`
-//! and `a/#`. A subscription is judged on its filter and every delivery on its topic ([`Action::Receive`]), so a
-//! filter that is wider than a grant still delivers nothing that is not granted.
+//! The default is to deny, and a matching `Deny` overrides every `Allow`. Resources are compared as
+//! text: `*` and `?` are wildcards, while `+` and `#` are literal, so `topicfilter/a/*` covers the
+//! filters `a/+` and `a/#`. A subscription is authorized by its filter and each delivery by its
+//! topic ([`Action::Receive`]), so a wide filter still delivers only permitted topics.
 //!
-//! A policy is parsed once, bound to a client by [`Policy::compile`], and asked for every packet: asking walks
-//! the patterns of one action and allocates nothing. Some topics belong to the server whatever a policy says:
-//! see [`client_may_publish`].
+//! A policy is parsed once, bound to a client by [`Policy::compile`], and checked for every packet.
+//! A check scans the patterns of one action and does not allocate. Some topics are reserved for the
+//! server regardless of policy; see [`client_may_publish`].
 //!
-//! Refused, with an error that names statement, element and value: most conditions, `NotAction`, `NotResource`, `Principal`,
-//! variables that never get a value, and what can match nothing. A policy that is half understood would be a hole.
-//! A client chooses its id, so a variable without a usable value grants nothing and evades no `Deny`.
+//! A partly understood policy would be a security hole. The parser therefore rejects most
+//! conditions, `NotAction`, `NotResource`, `Principal`, variables that never have a value, and
+//! patterns that cannot match. The error names the statement, element and value. Because clients
+//! choose their IDs, a variable without a usable value grants nothing and evades no `Deny`.
 
 mod action;
 pub mod built_in;
@@ -26,12 +27,12 @@ pub(crate) mod versions;
 
 pub use action::Action;
 pub use compiled::{Compiled, Context, Policy};
-pub use document::{PATTERNS_MAX, POLICY_BYTES_MAX, Place, PolicyError, Subject};
+pub use document::{PATTERNS_MAX, POLICY_BYTES_MAX, PolicyError, PolicyLocation, Subject};
 pub use extent::Holder;
 pub use reserved::client_may_publish;
-pub use versions::{Revise, VERSIONS_MAX, Version, Versions};
+pub use versions::{PolicyOperation, VERSIONS_MAX, Version, Versions};
 
 pub(crate) use pattern::LEVEL;
 
-/// What the policy of the catalog is called that holds for all devices whose certificates have no others.
-pub const OF_DEVICES: &str = "device";
+/// The name of the catalog policy for devices whose certificates have no other policies.
+pub const DEFAULT_DEVICE_POLICY: &str = "device";

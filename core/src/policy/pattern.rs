@@ -5,14 +5,14 @@ mod tests;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-/// In place of a variable: one level of a topic. Only policies that profiles make have it.
+/// A pseudo-variable that matches one topic level. Only policies generated from profiles use it.
 pub(crate) const LEVEL: &str = "+";
 
 /// One element of a pattern as written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token {
     Character(char),
-    /// `*`: any text, also none, also across levels.
+    /// `*`: any text, including the empty string and slashes.
     Any,
     /// `?`: one character.
     One,
@@ -20,11 +20,10 @@ pub(super) enum Token {
     Variable(Arc<str>),
 }
 
-/// Why a text is not a pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum TokenError {
     Unclosed,
-    /// A name that no variable has.
+    /// An invalid variable name.
     Variable(String),
 }
 
@@ -34,16 +33,16 @@ pub(super) struct Pattern {
     parts: Box<[Part]>,
 }
 
-/// Patterns of which one has to match. Patterns over a client's own topics begin alike, with a literal and a
-/// variable; that beginning is compared once for all of them.
+/// A set of alternative patterns. Patterns for a client's own topics share a prefix of a literal
+/// and a variable, which is compared only once.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Patterns {
-    bundles: Vec<Bundle>,
+    bundles: Vec<PrefixGroup>,
 }
 
 #[derive(Clone, Debug)]
-struct Bundle {
-    /// Literals and variables only, so it matches in one way or not at all.
+struct PrefixGroup {
+    /// Only literals and variables, so matching needs no backtracking.
     head: Box<[Part]>,
     tails: Vec<Pattern>,
 }
@@ -55,7 +54,7 @@ enum Part {
     One,
     /// Everything up to the next `/`.
     Level,
-    /// Rank among the variables of the policy.
+    /// An index into the policy's variables.
     Variable(u16),
 }
 
@@ -91,7 +90,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token>, TokenError> {
         }
         rest = rest.get(character.len_utf8()..).unwrap_or_default();
         match character {
-            // two stars match what one does
+            // Collapse consecutive stars.
             '*' if tokens.last() == Some(&Token::Any) => {},
             '*' => tokens.push(Token::Any),
             '?' => tokens.push(Token::One),
@@ -114,16 +113,16 @@ fn variable(name: &str) -> Result<Token, TokenError> {
     Ok(Token::Variable(Arc::from(name)))
 }
 
-/// What is left of a pattern once it has matched `prefix`: the patterns such that one of them matches a name
-/// exactly when the whole pattern matches `prefix` followed by the name. A variable never matches into the prefix.
-pub(super) fn behind_prefix<'t>(tokens: &'t [Token], prefix: &str) -> Vec<&'t [Token]> {
+/// Returns the residual patterns after `prefix`. One of them matches a name exactly if the whole
+/// pattern matches `prefix` followed by that name. A variable never matches inside the prefix.
+pub(super) fn residuals_after<'t>(tokens: &'t [Token], prefix: &str) -> Vec<&'t [Token]> {
     let mut places = BTreeSet::from([0]);
     for character in prefix.chars() {
         let mut next = BTreeSet::new();
         for mut place in places {
             if tokens.get(place) == Some(&Token::Any) {
                 next.insert(place);
-                // a star may also have ended: stars never follow one another
+                // The star may also end here. The next token is never a star.
                 place += 1;
             }
             let passes = match tokens.get(place) {
@@ -144,7 +143,7 @@ pub(super) fn behind_prefix<'t>(tokens: &'t [Token], prefix: &str) -> Vec<&'t [T
 }
 
 impl Pattern {
-    /// `rank` gives each variable its place among the policy's variables.
+    /// `rank` returns the index of a variable in the policy.
     pub(super) fn new(tokens: &[Token], mut rank: impl FnMut(&Arc<str>) -> u16) -> Self {
         let mut parts = Vec::new();
         let mut literal = String::new();
@@ -172,11 +171,11 @@ impl Pattern {
         }
     }
 
-    /// Whether the whole text matches. No allocation.
+    /// Matches the whole text without allocating.
     ///
-    /// Each star first takes as little as it can; only the last star passed is ever widened, because what an
-    /// earlier one could give back the later one can take. Behind the last star the end of the text decides at
-    /// once, so that a long text and a hostile pattern cost O(text × pattern) at the very worst.
+    /// Stars match lazily. Only the most recent star backtracks, because it can absorb anything
+    /// that an earlier one could. After the last star, the match is anchored at the end of the
+    /// text. Even a hostile pattern costs at most O(text × pattern).
     pub(super) fn matches(&self, text: &str, values: &impl Values) -> bool {
         let mut parts = &*self.parts;
         let mut rest = text;
@@ -200,7 +199,7 @@ impl Pattern {
             let Some((behind, from)) = star else {
                 return false;
             };
-            let Some(wider) = widen(behind, from, values) else {
+            let Some(wider) = next_star_position(behind, from, values) else {
                 return false;
             };
             star = Some((behind, wider));
@@ -210,9 +209,9 @@ impl Pattern {
 }
 
 impl Patterns {
-    /// Adds a pattern whose variables may stand for any text: it can begin in more than one way.
-    pub(super) fn push_alone(&mut self, pattern: Pattern) {
-        self.bundles.push(Bundle {
+    /// Adds a pattern without prefix sharing, because its variables may match any text.
+    pub(super) fn push_unshared(&mut self, pattern: Pattern) {
+        self.bundles.push(PrefixGroup {
             head: Box::default(),
             tails: vec![pattern],
         });
@@ -228,7 +227,7 @@ impl Patterns {
         let tail = Pattern { parts };
         match self.bundles.iter_mut().find(|bundle| *bundle.head == *head) {
             Some(bundle) => bundle.tails.push(tail),
-            None => self.bundles.push(Bundle {
+            None => self.bundles.push(PrefixGroup {
                 head: head.into(),
                 tails: vec![tail],
             }),
@@ -259,7 +258,7 @@ impl Part {
         }
     }
 
-    /// What is behind this part at the front of `text`.
+    /// Matches this part at the start of `text` and returns the rest.
     #[inline]
     fn strip<'t>(&self, text: &'t str, values: &impl Values) -> Option<&'t str> {
         match self {
@@ -271,7 +270,7 @@ impl Part {
         }
     }
 
-    /// Bytes this part takes, if that is certain.
+    /// Returns the length in bytes, if it is fixed.
     fn len(&self, values: &impl Values) -> Option<usize> {
         match self {
             Self::Literal(literal) => Some(literal.len()),
@@ -281,14 +280,14 @@ impl Part {
     }
 }
 
-/// The next place further on at which what follows a star could begin.
-fn widen<'t>(behind: &[Part], from: &'t str, values: &impl Values) -> Option<&'t str> {
+/// Returns the next position at which the parts after a star could match.
+fn next_star_position<'t>(behind: &[Part], from: &'t str, values: &impl Values) -> Option<&'t str> {
     let next = skip_one(from)?;
     let certain = behind
         .iter()
         .try_fold(0, |sum: usize, part| Some(sum + part.len(values)?));
     if let Some(len) = certain {
-        // nothing but literal text up to the end: there is one place for it
+        // The rest has a fixed length, so only one position is possible.
         return next.get(next.len().checked_sub(len)?..);
     }
     match behind.first() {

@@ -1,14 +1,15 @@
 //! Topics that belong to the server.
 
-/// Whether any client may publish to a topic, whatever its policy grants. Not `$SYS`, not `$aws/events`, not the
-/// answers and notices of the `$aws` services: a client that could forge them could speak for the server.
+/// Returns whether clients may publish to a topic under any policy. Excludes `$SYS`, `$aws/events`,
+/// and the responses and notifications of `$aws` services, so that a client cannot impersonate the
+/// server.
 pub fn client_may_publish(topic: &str) -> bool {
     let Some(rest) = topic.strip_prefix('$') else {
         return true;
     };
     let (service, rest) = rest.split_once('/').unwrap_or((rest, ""));
     match service {
-        // a topic named like a shared subscription could reach no one but by mistake
+        // Publishing to a shared-subscription name can only be a mistake.
         "SYS" | "share" => false,
         "aws" => may_publish_to_aws(rest),
         _ => true,
@@ -19,21 +20,21 @@ fn may_publish_to_aws(rest: &str) -> bool {
     let (service, rest) = rest.split_once('/').unwrap_or((rest, ""));
     match service {
         "" | "events" => false,
-        // Basic ingest: what follows the rule is the client's own topic.
+        // Basic ingest: the levels after the rule name are the client's own topic.
         "rules" => true,
         "commands" => is_command_response(rest),
-        _ => !is_answer(last_level(rest)),
+        _ => !is_server_level(last_level(rest)),
     }
 }
 
-/// Of `$aws/commands/{things|clients}/{id}/executions/{execution}/` a client writes `response`, with or without
-/// the payload's format behind it, and reads the rest.
+/// Under `$aws/commands/{things|clients}/{id}/executions/{execution}/`, clients may publish only to
+/// `response`, optionally followed by the payload format.
 fn is_command_response(rest: &str) -> bool {
     let mut levels = rest.split('/').skip(4);
-    levels.next() == Some("response") && levels.all(|level| !is_answer(level))
+    levels.next() == Some("response") && levels.all(|level| !is_server_level(level))
 }
 
-fn is_answer(level: &str) -> bool {
+fn is_server_level(level: &str) -> bool {
     matches!(
         level,
         "accepted" | "rejected" | "delta" | "documents" | "notify" | "notify-next"
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_write_requests_and_never_answers() {
+    fn clients_can_publish_requests_but_not_responses() {
         for open in [
             "a/accepted",
             "umbel/devices/d/delta",

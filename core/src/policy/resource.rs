@@ -1,14 +1,15 @@
-//! What a statement's `Resource` means here: ARNs with any region and account, or `kind/name` alone.
+//! Parses the `Resource` of a statement: an ARN with any region and account, or just `kind/name`.
 
 use super::{
     action::Kind,
     document::Subject,
-    pattern::{NoValues, Pattern, Token, TokenError, behind_prefix, tokens},
+    pattern::{NoValues, Pattern, Token, TokenError, residuals_after, tokens},
 };
 use crate::spelling;
 
-/// Kinds of resource that AWS `IoT` has and this server has not. They are as good as none here; a misspelt kind is not.
-const KINDS_ELSEWHERE: [&str; 27] = [
+/// Resource kinds that only AWS `IoT` has. They match nothing, whereas a misspelled kind is an
+/// error.
+const AWS_ONLY_KINDS: [&str; 27] = [
     "authorizer/",
     "billinggroup/",
     "cacert/",
@@ -38,55 +39,54 @@ const KINDS_ELSEWHERE: [&str; 27] = [
     "tunnel/",
 ];
 
-const FORMS: &str = "write `arn:aws:iot:REGION:ACCOUNT:kind/name`, or `kind/name`";
+const FORMAT_HINT: &str = "write `arn:aws:iot:REGION:ACCOUNT:kind/name`, or `kind/name`";
 
-/// A resource, understood.
+/// A parsed resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
-    /// A pattern over `kind/name`, as text that is sure to have tokens.
-    Here(Box<str>),
-    /// Of another service of AWS, or a kind that this server does not have.
-    Elsewhere,
+    /// A validated pattern of the form `kind/name`.
+    Local(Box<str>),
+    /// A resource of another AWS service, or of a kind that Umbel does not have.
+    Foreign,
 }
 
 impl Resource {
-    /// The pattern, if it is of this server.
-    pub(super) fn here(self) -> Option<Box<str>> {
+    pub(super) fn into_local(self) -> Option<Box<str>> {
         match self {
-            Self::Here(pattern) => Some(pattern),
-            Self::Elsewhere => None,
+            Self::Local(pattern) => Some(pattern),
+            Self::Foreign => None,
         }
     }
 }
 
-/// Reads a resource; the error says what to write instead.
+/// Parses a resource. The error suggests a correction.
 pub(super) fn read(text: &str, subject: Subject) -> Result<Resource, String> {
     let local = match text.strip_prefix("arn:") {
-        Some(arn) => match local_of(arn)? {
+        Some(arn) => match arn_resource(arn)? {
             Some(local) => local,
-            None => return Ok(Resource::Elsewhere),
+            None => return Ok(Resource::Foreign),
         },
         None if text.contains(['/', '*']) => text,
-        None => return Err(FORMS.to_owned()),
+        None => return Err(FORMAT_HINT.to_owned()),
     };
     let tokens = match tokens(local) {
         Ok(tokens) => tokens,
         Err(TokenError::Unclosed) => return Err("a `${` is not closed".to_owned()),
-        Err(TokenError::Variable(name)) => return Err(valueless(&name, subject)),
+        Err(TokenError::Variable(name)) => return Err(unknown_variable_error(&name, subject)),
     };
     for token in &tokens {
         if let Token::Variable(name) = token
             && !subject.variables().contains(&name.as_ref())
         {
-            return Err(valueless(name, subject));
+            return Err(unknown_variable_error(name, subject));
         }
     }
-    let begins = |kind: &str| !behind_prefix(&tokens, kind).is_empty();
+    let begins = |kind: &str| !residuals_after(&tokens, kind).is_empty();
     if Kind::ALL.iter().any(|kind| begins(kind.prefix())) {
-        return Ok(Resource::Here(Box::from(local)));
+        return Ok(Resource::Local(Box::from(local)));
     }
-    if KINDS_ELSEWHERE.into_iter().any(begins) {
-        return Ok(Resource::Elsewhere);
+    if AWS_ONLY_KINDS.into_iter().any(begins) {
+        return Ok(Resource::Foreign);
     }
     let kinds: Vec<_> = Kind::ALL.iter().map(|kind| kind.prefix()).collect();
     Err(format!(
@@ -95,7 +95,7 @@ pub(super) fn read(text: &str, subject: Subject) -> Result<Resource, String> {
     ))
 }
 
-fn valueless(name: &str, subject: Subject) -> String {
+fn unknown_variable_error(name: &str, subject: Subject) -> String {
     let known: Vec<_> = subject
         .variables()
         .iter()
@@ -107,9 +107,9 @@ fn valueless(name: &str, subject: Subject) -> String {
     )
 }
 
-/// What an ARN (without `arn:`) names; `None` if it is of another service. Region and account may be any: a cluster has
-/// neither. An ARN that ends early in a star means everything, as the star reaches over the rest.
-fn local_of(arn: &str) -> Result<Option<&str>, String> {
+/// Returns the resource part of an ARN (given without `arn:`), or `None` for another service.
+/// Region and account are ignored. A short ARN that ends in a star matches everything.
+fn arn_resource(arn: &str) -> Result<Option<&str>, String> {
     let mut fields = arn.splitn(5, ':');
     let head: [Option<&str>; 4] = std::array::from_fn(|_| fields.next());
     if head
@@ -117,7 +117,7 @@ fn local_of(arn: &str) -> Result<Option<&str>, String> {
         .flatten()
         .any(|field| field.contains(['/', '$']))
     {
-        return Err(FORMS.to_owned());
+        return Err(FORMAT_HINT.to_owned());
     }
     let is_wild = |field: &str| field.contains(['*', '?']);
     let [partition, service, ..] = head;
@@ -143,7 +143,7 @@ fn local_of(arn: &str) -> Result<Option<&str>, String> {
     match fields.next() {
         Some(local) => Ok(Some(local)),
         None if arn.ends_with('*') => Ok(Some("*")),
-        None => Err(FORMS.to_owned()),
+        None => Err(FORMAT_HINT.to_owned()),
     }
 }
 
@@ -156,7 +156,7 @@ pub(super) fn matches(pattern: &str, text: &str) -> bool {
 /// Whether any name of a kind could match a pattern over `kind/name`.
 pub(super) fn can_match(pattern: &str, kind: Kind) -> bool {
     let tokens = tokens(pattern).unwrap_or_default();
-    behind_prefix(&tokens, kind.prefix())
+    residuals_after(&tokens, kind.prefix())
         .into_iter()
         .any(|name| match kind {
             Kind::None => name.iter().all(|token| *token == Token::Any),
@@ -164,21 +164,22 @@ pub(super) fn can_match(pattern: &str, kind: Kind) -> bool {
                 !name.is_empty()
                     && !is_shared(name)
                     && name.iter().all(|token| match token {
-                        Token::Character(character) => kind.may_hold(*character),
+                        Token::Character(character) => kind.allows_char(*character),
                         Token::Any | Token::One | Token::Variable(_) => true,
                     })
             },
         })
 }
 
-/// Whether a name begins like a shared subscription, which is judged by the filter behind its group.
+/// Returns whether a name starts like a shared subscription, which is authorized without its group
+/// prefix.
 fn is_shared(name: &[Token]) -> bool {
     let begin = "$share/".chars().map(Token::Character);
     name.len() > "$share/".len() && begin.zip(name).all(|(wanted, token)| wanted == *token)
 }
 
-/// What is wrong with a resource that no action is judged on, where it can be told by its looks.
-pub(super) fn why_idle(text: &str) -> Option<&'static str> {
+/// Explains common mistakes in a resource that no action applies to.
+pub(super) fn unmatched_hint(text: &str) -> Option<&'static str> {
     if text.contains("topicfilter/$share/") {
         Some(
             "a shared subscription is authorized by the filter after its group; remove `$share/GROUP/`",

@@ -1,20 +1,20 @@
-//! A policy: what MQTT clients may do, in the language of [`crate::policy`].
+//! Policy resources: MQTT permissions in the language of [`crate::policy`].
 
 use super::{
     compiled::Policy,
-    document::{Place, PolicyError, Subject},
+    document::{PolicyError, PolicyLocation, Subject},
 };
 use crate::{
     ids::Name,
-    json::{self, Json, Members, escape_token},
-    resource::Fault,
+    json::{self, Json, JsonObject, escape_token},
+    resource::InvalidField,
 };
 
-/// The policy of apps without one of their own. All others may be given to devices.
-const OF_APPS: &str = "app";
+/// The default policy of apps. All other policies can be attached to devices.
+const DEFAULT_APP_POLICY: &str = "app";
 
-pub(crate) fn check(name: &Name, spec: &Members) -> Result<(), Fault> {
-    let subject = if name.as_str() == OF_APPS {
+pub(crate) fn check(name: &Name, spec: &JsonObject) -> Result<(), InvalidField> {
+    let subject = if name.as_str() == DEFAULT_APP_POLICY {
         Subject::App
     } else {
         Subject::Device
@@ -22,18 +22,18 @@ pub(crate) fn check(name: &Name, spec: &Members) -> Result<(), Fault> {
     check_for(subject, spec)
 }
 
-/// Refuses a policy that cannot mean what it says for such clients.
-pub(crate) fn check_for(subject: Subject, spec: &Members) -> Result<(), Fault> {
+/// Validates a policy for one kind of client.
+pub(crate) fn check_for(subject: Subject, spec: &JsonObject) -> Result<(), InvalidField> {
     let mut text = String::new();
     json::write_value(&mut text, &Json::Object(spec.clone()));
     match Policy::parse_for(&text, subject) {
         Ok(_) => Ok(()),
-        Err(error) => Err(Fault::new(pointer(spec, &error), error.to_string())),
+        Err(error) => Err(InvalidField::new(pointer(spec, &error), error.to_string())),
     }
 }
 
-/// The place of a mistake in the document.
-fn pointer(spec: &Members, error: &PolicyError) -> String {
+/// Returns the JSON pointer for a policy error.
+fn pointer(spec: &JsonObject, error: &PolicyError) -> String {
     let (place, element) = match error {
         PolicyError::TooLong | PolicyError::TooManyPatterns | PolicyError::Json(_) => {
             return "/spec".to_owned();
@@ -45,13 +45,13 @@ fn pointer(spec: &Members, error: &PolicyError) -> String {
         },
     };
     let parent = match (place, spec.get("Statement")) {
-        (Place::Document, _) => "/spec".to_owned(),
-        (Place::Statement(number), Some(Json::Array(_))) => {
+        (PolicyLocation::Document, _) => "/spec".to_owned(),
+        (PolicyLocation::Statement(number), Some(Json::Array(_))) => {
             format!("/spec/Statement/{}", number - 1)
         },
-        (Place::Statement(_), _) => "/spec/Statement".to_owned(),
+        (PolicyLocation::Statement(_), _) => "/spec/Statement".to_owned(),
     };
-    // The whole document or statement may be what is wrong.
+    // The error may refer to the whole document or statement.
     match element.filter(|element| !element.contains(' ')) {
         Some(element) => {
             let element = escape_token(element);

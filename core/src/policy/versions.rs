@@ -1,8 +1,9 @@
-//! Versions of a policy, numbered as AWS does it, and whether certificates may have the policy.
+//! AWS-style policy versions, and the flag that a policy may be attached to certificates.
 //!
-//! They stand in the spec of the policy, so that they change together with it: in a member that no policy document can have and
-//! that nobody is shown. What people change as a resource takes the place of the version that held, under the next number: so a
-//! number always means the same text, and only who asks for versions gets more than one.
+//! Both are stored in a hidden field of the policy's spec, so that they change atomically with it.
+//! A policy document cannot contain that field. Updating the policy as a resource replaces the
+//! default version under the next number. A number thus always identifies the same document, and a
+//! policy has several versions only on explicit request.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -11,82 +12,77 @@ use serde::{Deserialize, Serialize};
 use super::spec;
 use crate::{
     ids::Name,
-    json::{Json, Members, members, write_value},
-    resource::{Fault, Kind, Rejected, Resource},
+    json::{Json, JsonObject, members, write_value},
+    resource::{ChangeError, InvalidField, Kind, Resource},
     time::Timestamp,
 };
 
-/// Most versions of a policy (AWS: the same).
+/// Same limit as in AWS.
 pub const VERSIONS_MAX: usize = 5;
-/// The member that holds them.
-pub(crate) const MEMBER: &str = "versions";
+/// The spec field that stores the versions.
+pub(crate) const VERSIONS_FIELD: &str = "versions";
 
-/// What is to become of a policy as a whole. The order is part of the format between nodes.
+/// An operation on a policy's versions or attachment state. The variant order is part of the wire
+/// format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Revise {
-    /// It has one more version.
-    Add {
-        /// What that says.
-        document: String,
-        /// Whether that holds from now on.
-        is_default: bool,
-    },
-    /// This version holds from now on.
+pub enum PolicyOperation {
+    /// Adds a version.
+    Add { document: String, is_default: bool },
+    /// Makes this version the default.
     Choose(u64),
-    /// It has this version no more.
+    /// Deletes this version.
     Remove(u64),
-    /// It may be attached to certificates. Said before it is, so that every node asks which have it.
+    /// Marks the policy as attached. Must precede the attachment, so that every node looks up the
+    /// policies of certificates.
     Attach,
-    /// Somebody looks whether a certificate has it, to delete it. Whoever attaches it meanwhile makes another resource of it.
+    /// Starts the check for attachments before a deletion. A concurrent attachment then changes the
+    /// resource's revision.
     Close,
 }
 
-/// One text of a policy.
+/// One version of a policy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Version {
-    /// The document.
-    pub document: Members,
-    /// When it was written.
+    pub document: JsonObject,
     pub made_at: Timestamp,
 }
 
-/// See the module.
+/// The versions and attachment state of a policy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Versions {
-    /// All of them by number.
+    /// By version number.
     pub all: BTreeMap<u64, Version>,
-    /// The one that holds.
+    /// The number of the active version.
     pub default: u64,
-    /// When the policy was made.
     pub created_at: Timestamp,
-    /// Whether certificates may have it.
+    /// The policy may be attached to certificates.
     pub is_attached: bool,
     is_closing: bool,
-    /// The highest number that was ever given.
+    /// The highest version number ever assigned.
     last: u64,
 }
 
 impl Versions {
-    /// Whether a certificate may get it without more ado: every node asks, and nobody is about to delete it.
-    pub const fn is_ready(&self) -> bool {
+    /// Returns whether the policy can be attached without a catalog change: it is already marked,
+    /// and no deletion is pending.
+    pub const fn is_attachable(&self) -> bool {
         self.is_attached && !self.is_closing
     }
 
-    /// Those of a policy.
-    pub fn of(policy: &Resource) -> Self {
-        let mut document = policy.members();
-        let kept = document.remove(MEMBER);
-        let kept = kept.as_ref().and_then(Json::members);
+    pub fn from_resource(policy: &Resource) -> Self {
+        let mut document = policy.fields();
+        let kept = document.remove(VERSIONS_FIELD);
+        let kept = kept.as_ref().and_then(Json::as_object);
         let number = |name: &str| number(kept?, name);
         let time = |name| number(name).map_or(policy.changed_at, Timestamp::from_millis);
         let flag = |name: &str| kept.is_some_and(|kept| kept.get(name) == Some(&Json::Bool(true)));
         let default = number("default").unwrap_or(1);
-        let others = kept.and_then(|kept| kept.get("others")?.members());
-        let others = others.into_iter().flat_map(Members::iter);
+        let others = kept.and_then(|kept| kept.get("others")?.as_object());
+        let others = others.into_iter().flat_map(JsonObject::iter);
         let mut all: BTreeMap<_, _> = others
             .filter_map(|(name, version)| {
-                let version = version.members()?;
-                let document = version.get("document")?.members()?.clone();
+                let version = version.as_object()?;
+                let document = version.get("document")?.as_object()?.clone();
                 let made_at = Timestamp::from_millis(self::number(version, "made_at")?);
                 Some((name.parse().ok()?, Version { document, made_at }))
             })
@@ -104,16 +100,16 @@ impl Versions {
     }
 
     /// The spec that is stored.
-    fn into_spec(mut self) -> Members {
+    fn into_spec(mut self) -> JsonObject {
         let Some(holds) = self.all.remove(&self.default) else {
-            return Members::default();
+            return JsonObject::default();
         };
         let others = self.all.into_iter().map(|(number, version)| {
             let members = [
                 ("document".into(), Json::Object(version.document)),
                 ("made_at".into(), version.made_at.millis().into()),
             ];
-            let version = Json::Object(Members::from_iter(members));
+            let version = Json::Object(JsonObject::from_iter(members));
             (number.to_string().into(), version)
         });
         let kept = [
@@ -126,11 +122,11 @@ impl Versions {
             ("others".into(), Json::Object(others.collect())),
         ];
         let mut spec = holds.document;
-        spec.insert(MEMBER, Json::Object(Members::from_iter(kept)));
+        spec.insert(VERSIONS_FIELD, Json::Object(JsonObject::from_iter(kept)));
         spec
     }
 
-    fn add(&mut self, document: Members, now: Timestamp) -> u64 {
+    fn add(&mut self, document: JsonObject, now: Timestamp) -> u64 {
         self.last += 1;
         let version = Version {
             document,
@@ -140,34 +136,34 @@ impl Versions {
         self.last
     }
 
-    /// Refuses a number that no version has.
-    fn check(&self, number: u64) -> Result<(), Rejected> {
+    /// Rejects an unknown version number.
+    fn check(&self, number: u64) -> Result<(), ChangeError> {
         if self.all.contains_key(&number) {
             return Ok(());
         }
         let detail = format!("the policy has no version {number}");
-        Err(Rejected::Invalid(Fault::new("/spec", detail)))
+        Err(ChangeError::Invalid(InvalidField::new("/spec", detail)))
     }
 }
 
-fn number(members: &Members, name: &str) -> Option<u64> {
+fn number(members: &JsonObject, name: &str) -> Option<u64> {
     match members.get(name)? {
         Json::Number(number) => number.as_u64(),
         Json::Null | Json::Bool(_) | Json::Text(_) | Json::Array(_) | Json::Object(_) => None,
     }
 }
 
-/// The document alone, of what is stored.
-pub(crate) fn document(spec: &Members) -> Members {
+/// Extracts the policy document from a stored spec.
+pub(crate) fn document(spec: &JsonObject) -> JsonObject {
     let mut document = spec.clone();
-    document.remove(MEMBER);
+    document.remove(VERSIONS_FIELD);
     document
 }
 
-/// The same as text.
-pub(crate) fn shown(spec: &str) -> Cow<'_, str> {
-    // No other text can have this member, but one may speak of the word.
-    if !spec.contains(MEMBER) {
+/// Extracts the policy document from a stored spec, as text.
+pub(crate) fn document_json(spec: &str) -> Cow<'_, str> {
+    // Fast path: a spec without this substring cannot have the field.
+    if !spec.contains(VERSIONS_FIELD) {
         return spec.into();
     }
     let document = document(&members(spec).unwrap_or_default());
@@ -176,67 +172,72 @@ pub(crate) fn shown(spec: &str) -> Cow<'_, str> {
     text.into()
 }
 
-/// What is stored of a policy that people changed as a resource.
-pub(crate) fn replaced(current: Option<&Resource>, wanted: Members, now: Timestamp) -> Members {
+/// Returns the spec to store when a policy is updated as a resource.
+pub(crate) fn replace_default(
+    current: Option<&Resource>,
+    wanted: JsonObject,
+    now: Timestamp,
+) -> JsonObject {
     let Some(current) = current else {
         return wanted;
     };
-    let mut versions = Versions::of(current);
+    let mut versions = Versions::from_resource(current);
     let holds = versions.all.get(&versions.default);
     if holds.is_some_and(|holds| holds.document == wanted) {
-        return current.members();
+        return current.fields();
     }
     versions.all.remove(&versions.default);
     versions.default = versions.add(wanted, now);
     versions.into_spec()
 }
 
-/// What is stored of a policy after this.
-pub(crate) fn revised(
+/// Applies an operation and returns the spec to store.
+pub(crate) fn apply_operation(
     name: &Name,
     current: &Resource,
-    how: &Revise,
+    how: &PolicyOperation,
     now: Timestamp,
-) -> Result<Members, Rejected> {
-    let mut versions = Versions::of(current);
+) -> Result<JsonObject, ChangeError> {
+    let mut versions = Versions::from_resource(current);
     match how {
-        Revise::Add {
+        PolicyOperation::Add {
             document,
             is_default,
         } => {
-            let document = members(document)
-                .map_err(|error| Rejected::Invalid(Fault::new("/spec", error.to_string())))?;
-            spec::check(name, &document).map_err(Rejected::Invalid)?;
+            let document = members(document).map_err(|error| {
+                ChangeError::Invalid(InvalidField::new("/spec", error.to_string()))
+            })?;
+            spec::check(name, &document).map_err(ChangeError::Invalid)?;
             if versions.all.len() >= VERSIONS_MAX {
                 let (what, max) = ("versions of a policy".into(), VERSIONS_MAX);
-                return Err(Rejected::Full { what, max });
+                return Err(ChangeError::Full { what, max });
             }
             let number = versions.add(document, now);
             if *is_default {
                 versions.default = number;
             }
         },
-        Revise::Choose(number) => {
+        PolicyOperation::Choose(number) => {
             versions.check(*number)?;
             versions.default = *number;
         },
-        Revise::Remove(number) => {
+        PolicyOperation::Remove(number) => {
             versions.check(*number)?;
             if *number == versions.default {
                 let by = vec![(Kind::Policy, name.clone())];
-                return Err(Rejected::InUse { by, all: 1 });
+                return Err(ChangeError::InUse { by, all: 1 });
             }
             versions.all.remove(number);
         },
-        Revise::Attach => {
+        PolicyOperation::Attach => {
             versions.is_attached = true;
             versions.is_closing = false;
         },
-        Revise::Close => versions.is_closing = true,
+        PolicyOperation::Close => versions.is_closing = true,
     }
-    // What changes nothing is stored as it was.
-    if versions == Versions::of(current) {
-        return Ok(current.members());
+    // Keep the stored form if nothing changed.
+    if versions == Versions::from_resource(current) {
+        return Ok(current.fields());
     }
     Ok(versions.into_spec())
 }

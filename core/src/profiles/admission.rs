@@ -1,4 +1,4 @@
-//! Who a client is by a profile's rule for certificates, and which topics it may use.
+//! Client identification and topic permissions for a profile's certificates.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use crate::{
     policy::{Action, Context, LEVEL, Policy},
 };
 
-/// Between a device and the id of a further client. No device id holds it.
-const FURTHER: char = '.';
+/// Separates the device ID from the ID of a secondary client. Device IDs cannot contain it.
+const SECONDARY_SEPARATOR: char = '.';
 
-/// Which certificates are those of a profile's devices, and which client ids go with them.
+/// The certificates and client IDs that a profile's devices use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateRule {
     /// Common names of certificates that all devices share; none if each has its own.
@@ -22,62 +22,68 @@ pub(crate) struct CertificateRule {
     pub(crate) has_other_clients: bool,
 }
 
-/// What a client is that shows the certificate of one device.
+/// The role of a client that presents a device's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The device.
     Device,
-    /// Another program on it, which goes by this name and leaves its presence and session alone.
-    Further(ClientId),
-    /// Nothing: the device connects with one of these ids.
+    /// Another program on the device. It uses this client ID, and does not affect the device's
+    /// presence or session.
+    Secondary(ClientId),
+    /// Rejected. Contains the client IDs that the device may use.
     Refused(String),
 }
 
-/// Whether a client is [another program](Role::Further) on this device.
-pub fn is_further_client(client: &ClientId, device: &DeviceId) -> bool {
+/// Whether a client is [another program](Role::Secondary) on this device.
+pub fn is_secondary_client(client: &ClientId, device: &DeviceId) -> bool {
     let rest = client.as_str().strip_prefix(device.as_str());
-    rest.is_some_and(|rest| rest.starts_with(FURTHER))
+    rest.is_some_and(|rest| rest.starts_with(SECONDARY_SEPARATOR))
 }
 
 impl Profiles {
     /// The profile whose devices share the certificate of this common name.
-    pub fn sharing(&self, common_name: &str) -> Option<&Arc<Profile>> {
+    pub fn by_shared_name(&self, common_name: &str) -> Option<&Arc<Profile>> {
         self.iter()
             .find(|profile| profile.shared_names().any(|name| name == common_name))
     }
 
-    /// The profile whose devices have certificates of their own, with names like this one.
-    pub fn naming(&self, device: &DeviceId) -> Option<&Arc<Profile>> {
+    /// Returns the profile whose per-device certificates have names like this one.
+    pub fn by_device_name(&self, device: &DeviceId) -> Option<&Arc<Profile>> {
         self.iter().find(|profile| {
             let rule = profile.certificate.as_ref();
-            rule.is_some_and(|rule| rule.shared.is_empty()) && profile.naming.makes(device)
+            rule.is_some_and(|rule| rule.shared.is_empty()) && profile.naming.is_canonical(device)
         })
     }
 }
 
 impl Profile {
-    /// The device that a client says it is, which shows a shared certificate.
-    pub fn claimed(&self, client: &str) -> Result<DeviceId, String> {
-        let named = self.client_ids().find_map(|form| form.part(client));
+    /// Returns the device that a client with a shared certificate claims to be.
+    pub fn claimed_device(&self, client: &str) -> Result<DeviceId, String> {
+        let named = self.client_ids().find_map(|form| form.capture(client));
         let wrong = || format!("the client ID must be like {}", self.forms("{device}"));
         self.naming.device(named.ok_or_else(wrong)?)
     }
 
-    /// What a client is that shows the certificate of `device`. `is_assigned`: it left its id to the server.
+    /// Classifies a client that presents the certificate of `device`. `is_assigned` means that the
+    /// server chose its client ID.
     pub fn role(&self, device: &DeviceId, client: &ClientId, is_assigned: bool) -> Role {
         let mut named = self
             .client_ids()
-            .filter_map(|form| form.part(client.as_str()));
+            .filter_map(|form| form.capture(client.as_str()));
         if client.as_str() == device.as_str()
             || named.any(|name| self.naming.device(name).as_ref() == Ok(device))
         {
             return Role::Device;
         }
         if self.has_other_clients() {
-            let hashed = || format!("{device}{FURTHER}{:x}", xxh3_64(client.as_str().as_bytes()));
-            let name = ClientId::parse(&format!("{device}{FURTHER}{client}"));
+            let hashed = || {
+                format!(
+                    "{device}{SECONDARY_SEPARATOR}{:x}",
+                    xxh3_64(client.as_str().as_bytes())
+                )
+            };
+            let name = ClientId::parse(&format!("{device}{SECONDARY_SEPARATOR}{client}"));
             if let Ok(name) = name.or_else(|_too_long| ClientId::parse(&hashed())) {
-                return Role::Further(name);
+                return Role::Secondary(name);
             }
         } else if is_assigned {
             return Role::Device;
@@ -92,7 +98,7 @@ impl Profile {
             .is_some_and(|rule| !rule.shared.is_empty())
     }
 
-    /// Whether [further programs](Role::Further) are let in.
+    /// Returns whether [secondary clients](Role::Secondary) are accepted.
     pub fn has_other_clients(&self) -> bool {
         self.certificate
             .as_ref()
@@ -117,13 +123,14 @@ impl Profile {
         forms.collect::<Vec<_>>().join(" or ")
     }
 
-    /// What its devices may do with its topics. It is compiled with [their names](Self::name_in).
+    /// Returns the policy for the profile's topics. Compile it with the [device's
+    /// name](Self::bind_device_name).
     pub const fn policy(&self) -> &Policy {
         &self.policy
     }
 
-    /// Gives its policy the name of a device.
-    pub fn name_in(&self, context: &mut Context, device: &DeviceId) {
+    /// Sets the policy variables for a device's name.
+    pub fn bind_device_name(&self, context: &mut Context, device: &DeviceId) {
         let spellings = self.naming.spellings(self.naming.name(device));
         let numbered = spellings.into_iter().enumerate();
         let variables = numbered.map(|(number, spelling)| (variable(number), spelling));
@@ -135,7 +142,8 @@ fn variable(spelling: usize) -> String {
     format!("profile:device.{spelling}")
 }
 
-/// The policy that allows these topics. Who may connect under which name is decided by the rule for certificates.
+/// Builds the policy that allows these topics. The certificate rule, not the policy, restricts
+/// client IDs.
 pub(crate) fn policy_of(
     naming: &Naming,
     publish: &[TopicPattern],
@@ -157,7 +165,8 @@ pub(crate) fn policy_of(
                     .into_iter()
                     .map(|topic| (Action::Receive, topic)),
             );
-            // Any filter below the device's own level is granted: what it delivers is judged by its topic.
+            // Allow any filter under the device's own level, because each delivery is authorized by
+            // its topic.
             if let Some(own) = pattern.levels().position(|(_, named)| named.is_some()) {
                 levels.truncate(own + 1);
                 levels.push("#".to_owned());
@@ -172,7 +181,7 @@ pub(crate) fn policy_of(
     Policy::granting(grants)
 }
 
-/// The levels of a pattern in the language of policies, but for `#`.
+/// Translates the levels of a pattern to policy syntax, except for `#`.
 fn levels(pattern: &TopicPattern, spelling: usize) -> Vec<String> {
     let escaped = |text: &str| {
         let characters = text.chars().map(|c| match c {

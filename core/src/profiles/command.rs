@@ -1,4 +1,4 @@
-//! From a command and its parameters to a topic and a payload.
+//! Renders a command and its parameters into a topic and a payload.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,26 +6,26 @@ use super::{Parameter, Profile, Template, TextTemplate, template::Scope};
 use crate::{
     device::Attributes,
     ids::DeviceId,
-    json::{Json, Members, merged, shown},
+    json::{Json, JsonObject, apply_merge_patch, truncate_for_display},
     message::{Command, Qos},
     spelling::nearest,
     time::Timestamp,
     topic::{Limits, check_name},
 };
 
-/// How the execution id and the request id begin of a command that sends desired state again.
-pub const RESTORE: &str = "restore_";
+/// The prefix of the execution ID and request ID of a command that resends desired state.
+pub const RESTORE_ID_PREFIX: &str = "restore_";
 
-/// What a device gets.
+/// The payload template of a command.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Body {
     Empty,
     Text(TextTemplate),
-    /// With the members that all commands of the profile have.
+    /// A JSON template, and the envelope that all commands of the profile share.
     Json(Template, Option<Arc<Template>>),
 }
 
-/// Where in `desired` of the classic shadow the parameters of a command are kept.
+/// The location of a command's parameters in the classic shadow's `desired` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Desired {
     Top,
@@ -35,40 +35,37 @@ pub(crate) enum Desired {
 /// One command of a profile.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CommandRule {
-    /// What it does, for people.
     pub description: Option<String>,
     pub(crate) topic: TextTemplate,
     pub(crate) body: Body,
     pub(crate) parameters: Vec<Parameter>,
     pub(crate) desired: Option<Desired>,
     pub(crate) answer: Option<TextTemplate>,
-    /// How long it is worth delivering, and its answer is waited for.
+    /// Both the message expiry and the response timeout.
     pub(crate) timeout: Duration,
     pub(crate) qos: Qos,
-    /// Whether it waits for a device that is offline.
+    /// The command waits for an offline device.
     pub(crate) is_queued: bool,
 }
 
-/// A command as its device gets it.
+/// A rendered command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Published {
-    /// Where.
     pub topic: String,
-    /// What.
     pub payload: String,
-    /// The [key](super::Answer::keys) of its answer, if there will be one.
+    /// The [key](super::Answer::keys) of the expected response, if any.
     pub answer: Option<String>,
 }
 
 impl CommandRule {
-    /// Its parameters, each with what it has to be and with its default.
+    /// Returns each parameter's name, expected values and default.
     pub fn parameters(&self) -> impl Iterator<Item = (&str, String, Option<&Json>)> {
         let all = self.parameters.iter();
         all.map(|one| (one.name.as_str(), one.expected(), one.default.as_ref()))
     }
 
-    /// Parameters as the device knows them.
-    pub fn check(&self, given: &Members) -> Result<Members, String> {
+    /// Validates parameters and converts them to the device's representation.
+    pub fn check(&self, given: &JsonObject) -> Result<JsonObject, String> {
         let given = given.iter().filter(|(_, value)| **value != Json::Null);
         let checked = given.map(|(name, value)| {
             let known = self.parameters.iter().find(|one| *one.name == **name);
@@ -89,7 +86,10 @@ impl CommandRule {
             None if names.is_empty() => "it has no parameters".to_owned(),
             None => format!("expected one of {}", names.join(", ")),
         };
-        format!("the command has no parameter `{}`; {meant}", shown(name))
+        format!(
+            "the command has no parameter `{}`; {meant}",
+            truncate_for_display(name)
+        )
     }
 
     /// Whether its parameters are kept as desired state.
@@ -97,12 +97,13 @@ impl CommandRule {
         self.desired.is_some()
     }
 
-    /// What was ordered before, out of `desired` of the classic shadow. Anybody may write there: what does not fit is left out.
-    pub fn stored(&self, desired: &Members) -> Members {
+    /// Returns the parameters stored in the classic shadow's `desired` section. Skips invalid
+    /// values, because other clients can write there.
+    pub fn stored(&self, desired: &JsonObject) -> JsonObject {
         let place = match &self.desired {
             None => None,
             Some(Desired::Top) => Some(desired),
-            Some(Desired::Below(member)) => desired.get(member).and_then(Json::members),
+            Some(Desired::Below(member)) => desired.get(member).and_then(Json::as_object),
         };
         let stored = self.parameters.iter().filter_map(|one| {
             let value = one.check(place?.get(&one.name)?).ok()?;
@@ -111,16 +112,17 @@ impl CommandRule {
         stored.collect()
     }
 
-    /// The same, with defaults for what was never ordered.
-    pub fn effective(&self, desired: &Members) -> Members {
+    /// Returns the stored parameters merged over the defaults.
+    pub fn effective(&self, desired: &JsonObject) -> JsonObject {
         let defaults = self.parameters.iter();
         let defaults =
             defaults.filter_map(|one| Some((Arc::from(one.name.as_str()), one.default.clone()?)));
-        merged(&defaults.collect(), &self.stored(desired))
+        apply_merge_patch(&defaults.collect(), &self.stored(desired))
     }
 
-    /// The merge patch of `desired` that keeps these parameters, if the command keeps any.
-    pub(crate) fn patch(&self, checked: &Members) -> Option<Members> {
+    /// Returns the merge patch that stores these parameters in `desired`, if the command stores
+    /// any.
+    pub(crate) fn patch(&self, checked: &JsonObject) -> Option<JsonObject> {
         let place = self.desired.as_ref().filter(|_| !checked.is_empty())?;
         Some(match place {
             Desired::Top => checked.clone(),
@@ -132,10 +134,14 @@ impl CommandRule {
     }
 
     /// All parameters: the [checked](Self::check) ones over the [effective](Self::effective) ones.
-    pub fn complete(&self, checked: &Members, desired: &Members) -> Result<Members, String> {
-        let all = merged(&self.effective(desired), checked);
+    pub fn complete(
+        &self,
+        checked: &JsonObject,
+        desired: &JsonObject,
+    ) -> Result<JsonObject, String> {
+        let all = apply_merge_patch(&self.effective(desired), checked);
         let mut parameters = self.parameters.iter();
-        match parameters.find(|one| all.get(&one.name).is_none() && one.is_needed(&all)) {
+        match parameters.find(|one| all.get(&one.name).is_none() && one.is_required(&all)) {
             Some(one) => Err(format!("`{}` is required: {}", one.name, one.expected())),
             None => Ok(all),
         }
@@ -143,24 +149,24 @@ impl CommandRule {
 }
 
 impl Profile {
-    /// The command of this name, or why there is none.
+    /// Finds a command. The error lists the available ones.
     pub fn find_command(&self, name: &str) -> Result<&CommandRule, String> {
         self.command(name).ok_or_else(|| {
             let names: Vec<_> = self.commands().map(|(name, _)| name.as_str()).collect();
             let (profile, names) = (&self.name, names.join(", "));
             format!(
                 "the profile `{profile}` has no command `{}`; expected one of {names}",
-                shown(name)
+                truncate_for_display(name)
             )
         })
     }
 
-    /// What is published for a command with [all its parameters](CommandRule::complete).
+    /// Renders a command with [all its parameters](CommandRule::complete).
     pub fn render(
         &self,
         rule: &CommandRule,
         (device, said): (&DeviceId, &Attributes),
-        parameters: &Members,
+        parameters: &JsonObject,
         request_id: &str,
         now: Timestamp,
     ) -> Result<Published, String> {
@@ -206,9 +212,12 @@ impl Body {
             Self::Json(body, envelope) => {
                 let mut body = body
                     .value(scope)
-                    .unwrap_or_else(|| Json::Object(Members::default()));
+                    .unwrap_or_else(|| Json::Object(JsonObject::default()));
                 if let Json::Object(own) = &mut body {
-                    *own = merged(&Template::members(envelope.as_deref(), scope), own);
+                    *own = apply_merge_patch(
+                        &Template::render_object(envelope.as_deref(), scope),
+                        own,
+                    );
                 }
                 body.to_text()
             },

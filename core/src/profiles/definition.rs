@@ -1,4 +1,4 @@
-//! A profile as it is run, and all of them together.
+//! Parsed profiles.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -7,92 +7,89 @@ use serde_json::json;
 
 use super::{CertificateRule, CommandRule, MessageRule, Naming, TopicPattern};
 use crate::{
-    device::{
-        Attributes, DeviceRecord, MISSED_HEARTBEATS, PROFILE_ATTRIBUTE as ATTRIBUTE, Presence,
-    },
+    device::{Attributes, DeviceRecord, MISSED_HEARTBEATS, PROFILE_ATTRIBUTE, Presence},
     ids::{DeviceId, Name},
-    json::Members,
+    json::JsonObject,
     policy::Policy,
     streams::Stream,
 };
 
-/// The reported member of the classic shadow that holds what a device said last of its presence.
+/// The reported field of the classic shadow that stores the device's last announced presence.
 pub const CONNECTED: &str = "connected";
 
-/// What one kind of device says and is told.
+/// The protocol mapping for one kind of device.
 #[derive(Clone, Debug)]
 pub struct Profile {
-    /// Its name.
     pub name: Name,
-    /// The type that its devices get if they have none.
+    /// The default type of the profile's devices.
     pub device_type: String,
-    /// How often its devices say something. It matters for those without a connection of their own.
+    /// The expected message interval. Applies to devices without their own connection.
     pub heartbeat: Option<Duration>,
-    /// What counts its messages and carries its metrics. It has no topics of its own.
+    /// The stream that counts the profile's messages and carries its metrics. It has no topics.
     pub stream: Stream,
     pub(crate) naming: Naming,
     pub(crate) certificate: Option<CertificateRule>,
     pub(crate) policy: Policy,
-    /// Where its devices may subscribe.
+    /// The topics that devices may subscribe to.
     pub(crate) subscribe: Vec<TopicPattern>,
-    /// By the name of a part of topics: other words for its values.
-    pub(crate) aliases: Members,
+    /// Value aliases for each named topic capture.
+    pub(crate) aliases: JsonObject,
     pub(crate) messages: Vec<MessageRule>,
     pub(crate) commands: BTreeMap<Name, CommandRule>,
 }
 
 impl Profile {
-    /// The device that is called so in a topic, a payload or a client id.
+    /// Converts a name from a topic, payload or client ID to a device ID.
     pub fn device_id(&self, spelled: &str) -> Result<DeviceId, String> {
         self.naming.device(spelled)
     }
 
-    /// One of its commands.
     pub fn command(&self, name: &str) -> Option<&CommandRule> {
         self.commands.get(&Name::parse(name).ok()?)
     }
 
-    /// All of them, in the order of their names.
+    /// Returns the commands in name order.
     pub fn commands(&self) -> impl Iterator<Item = (&Name, &CommandRule)> {
         self.commands.iter()
     }
 
-    /// Whether its devices say in words that they are there.
-    pub fn tells_presence(&self) -> bool {
+    /// Returns whether the devices send explicit presence messages.
+    pub fn announces_presence(&self) -> bool {
         self.messages.iter().any(|rule| rule.presence.is_some())
     }
 
-    /// Whether people or another profile have said that a device is something else.
+    /// Returns whether a device has another profile or type.
     pub fn is_foreign(&self, said: &Attributes) -> bool {
-        match (said.free.get(ATTRIBUTE), &said.device_type) {
+        match (said.free.get(PROFILE_ATTRIBUTE), &said.device_type) {
             (Some(profile), _) => profile != self.name.as_str(),
             (None, Some(device_type)) => *device_type != self.device_type,
             (None, None) => false,
         }
     }
 
-    /// Whether a certificate that all its devices share may stand for this one: it is said to be one of them, or nothing is known
-    /// of it.
+    /// Returns whether the shared certificate may act as this device. The device must belong to
+    /// this profile, or be untyped and never seen.
     pub fn may_claim(&self, record: &DeviceRecord) -> bool {
         let said = &record.attributes;
-        let is_described = said.device_type.is_some() || said.free.contains_key(ATTRIBUTE);
+        let is_described = said.device_type.is_some() || said.free.contains_key(PROFILE_ATTRIBUTE);
         !self.is_foreign(said) && (is_described || record.presence == Presence::Never)
     }
 
-    /// The merge patch that makes a device one of this profile; `None` if it is, or is one of another.
-    pub fn mark(&self, said: &Attributes) -> Option<Bytes> {
-        if said.free.contains_key(ATTRIBUTE)
+    /// Returns the merge patch that assigns a device to this profile, or `None` if it is already
+    /// assigned to one.
+    pub fn assignment_patch(&self, said: &Attributes) -> Option<Bytes> {
+        if said.free.contains_key(PROFILE_ATTRIBUTE)
             && (said.device_type.is_some() || self.is_foreign(said))
         {
             return None;
         }
         let device_type = said.device_type.as_ref().unwrap_or(&self.device_type);
-        let patch = json!({ "type": device_type, "attributes": { ATTRIBUTE: self.name } });
+        let patch = json!({ "type": device_type, "attributes": { PROFILE_ATTRIBUTE: self.name } });
         Some(patch.to_string().into())
     }
 }
 
-/// The profiles of a cluster, in the order of their names. Of two that would both take something the first does.
+/// The profiles of a cluster, in name order. The first match wins.
 #[derive(Clone, Debug, Default)]
 pub struct Profiles(Vec<Arc<Profile>>);
 
@@ -103,24 +100,22 @@ impl FromIterator<Profile> for Profiles {
 }
 
 impl Profiles {
-    /// Each of them.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Profile>> {
         self.0.iter()
     }
 
-    /// The one of this name.
     pub fn get(&self, name: &str) -> Option<&Arc<Profile>> {
         self.iter().find(|profile| profile.name.as_str() == name)
     }
 
-    /// How long a device may be silent that is online by its heartbeats alone, if its profile says so.
-    pub fn silence_max(&self, said: &Attributes) -> Option<Duration> {
-        Some(self.of(said)?.heartbeat? * MISSED_HEARTBEATS)
+    /// Returns the heartbeat timeout from a device's profile, if it sets one.
+    pub fn heartbeat_timeout(&self, said: &Attributes) -> Option<Duration> {
+        Some(self.for_device(said)?.heartbeat? * MISSED_HEARTBEATS)
     }
 
-    /// That of a device: the one that its attribute names, or else the one of its type.
-    pub fn of(&self, said: &Attributes) -> Option<&Arc<Profile>> {
-        if let Some(name) = said.free.get(ATTRIBUTE) {
+    /// Returns the profile named by a device's attribute, or else the profile for its type.
+    pub fn for_device(&self, said: &Attributes) -> Option<&Arc<Profile>> {
+        if let Some(name) = said.free.get(PROFILE_ATTRIBUTE) {
             return self.get(name);
         }
         let device_type = said.device_type.as_ref()?;

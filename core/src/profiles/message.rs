@@ -1,4 +1,4 @@
-//! What a message of a device means.
+//! Decodes device messages with a profile's rules.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,9 +11,9 @@ use super::{
     template::{Scope, number},
 };
 use crate::{
-    events::{Confidence, Data, Part},
+    events::{Confidence, Data, EventPart},
     ids::{DeviceId, EventId, Name},
-    json::{self, Json, JsonLimits, Members, shown},
+    json::{self, Json, JsonLimits, JsonObject, truncate_for_display},
     message::Message,
     streams::{self, Author, DecodeError, Decoded, Decoder, Readings, Report, Sample},
     time::Timestamp,
@@ -23,23 +23,23 @@ use crate::{
 const SECONDS_MAX: f64 = 1e11;
 /// The end of the year 9999.
 const MILLIS_MAX: f64 = 253_402_300_799_999.0;
-/// The beginning of 2020. A clock that says less was never set.
+/// The start of 2020. An earlier time means that the clock was never set.
 const EARLIEST: Timestamp = Timestamp::from_millis(1_577_836_800_000);
 /// No two time zones are further apart.
 const AHEAD_MAX: Duration = Duration::from_hours(26);
-/// Characters of an answer that are kept with its command.
-const ANSWER_MAX: usize = 1024;
+/// Maximum characters of a response that are stored with its command.
+const RESPONSE_CHARS_MAX: usize = 1024;
 
-/// What payloads are, for templates.
+/// The payload formats that a rule accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PayloadKind {
     /// An object or a list; anything else is a failure.
     Json,
-    /// JSON if it is, else one text.
+    /// JSON if it parses, otherwise a string.
     Any,
 }
 
-/// Holds if a template has a value, and that is one of the words if there are any.
+/// True if the template has a value that is in `words`. An empty list accepts any value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Condition {
     pub(crate) value: TextTemplate,
@@ -51,16 +51,18 @@ pub(crate) struct PresenceRule {
     pub(crate) value: Option<TextTemplate>,
     pub(crate) online: Vec<String>,
     pub(crate) offline: Vec<String>,
-    /// Whether the device is online if it says none of these.
+    /// The presence if the value is in neither list.
     pub(crate) otherwise: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct EventRule {
-    /// The first that has a value. With none at all each message is an event of its own.
+    /// The first template with a value wins. If the list is empty, each message is a separate
+    /// event.
     pub(crate) id: Vec<TextTemplate>,
     pub(crate) kind: Vec<TextTemplate>,
-    /// With a value here no two events have the same message, so the same message again is a repetition.
+    /// If this has a value, distinct events have distinct messages, so an identical message is a
+    /// duplicate.
     pub(crate) unique: Option<TextTemplate>,
     pub(crate) is_stop: bool,
     pub(crate) confidence: Option<TextTemplate>,
@@ -73,7 +75,7 @@ pub(crate) struct MessageRule {
     pub(crate) topics: Vec<TopicPattern>,
     pub(crate) payload: PayloadKind,
     pub(crate) when: Option<Condition>,
-    /// Names the device where no topic does.
+    /// Identifies the device if the topic does not.
     pub(crate) device: Option<TextTemplate>,
     pub(crate) time: Option<TextTemplate>,
     pub(crate) presence: Option<PresenceRule>,
@@ -87,38 +89,37 @@ pub(crate) struct MessageRule {
     pub(crate) restore: Vec<Name>,
 }
 
-/// What a device says to a command. It travels between nodes.
+/// A device's response to a command. Part of the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
-    /// Which command: the oldest that waits for one of these.
+pub struct CommandResponse {
+    /// The response goes to the oldest command that awaits one of these keys.
     pub keys: Vec<String>,
-    /// Why it failed, if it did.
+    /// The failure reason, if any.
     pub failure: Option<String>,
     /// The beginning of the payload.
     pub payload: String,
 }
 
-/// What a profile makes of a message.
+/// The result of decoding a message with a profile.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Interpretation {
-    /// Its device, its metrics, and the first thing that was wrong. Without a device all else is empty.
+    /// The device, the metrics and the first error. Without a device, all other fields are empty.
     pub decoded: Decoded,
-    /// Whether it says that the device is online, or that it is not.
+    /// An explicit online or offline announcement.
     pub presence: Option<bool>,
-    /// What is reported in the classic shadow.
-    pub shadow: Members,
-    /// What is reported in the shadow `registration`, which the registry repeats.
-    pub registration: Members,
-    /// What happened.
-    pub event: Option<Part>,
-    /// What it says to a command.
-    pub answer: Option<Answer>,
+    /// Reported state for the classic shadow.
+    pub shadow: JsonObject,
+    /// Reported state for the `registration` shadow, which is copied to the registry.
+    pub registration: JsonObject,
+    pub event: Option<EventPart>,
+    /// A response to a command.
+    pub answer: Option<CommandResponse>,
     /// The commands whose desired state is sent again.
     pub restore: Vec<Name>,
 }
 
 impl Interpretation {
-    /// Whether anything of it is committed.
+    /// Returns whether the result requires a commit.
     pub fn is_durable(&self) -> bool {
         self.presence.is_some()
             || self.event.is_some()
@@ -126,20 +127,20 @@ impl Interpretation {
             || !(self.shadow.is_empty() && self.registration.is_empty() && self.restore.is_empty())
     }
 
-    fn note(&mut self, error: impl FnOnce() -> String) {
+    fn record_error(&mut self, error: impl FnOnce() -> String) {
         let error = || DecodeError::Mapping(error());
         self.decoded.error.get_or_insert_with(error);
     }
 }
 
 impl Profiles {
-    /// The profile that takes a message, and what it makes of it. What the cluster itself says is no device's word.
+    /// Decodes a message with the first matching profile. Ignores the cluster's own messages.
     pub fn interpret(
         &self,
         message: &Message,
         author: Author<'_>,
     ) -> Option<(&Arc<Profile>, Interpretation)> {
-        if message.publisher.is_none() && matches!(author, Author::Unproven) {
+        if message.publisher.is_none() && matches!(author, Author::Unverified) {
             return None;
         }
         self.iter()
@@ -148,12 +149,12 @@ impl Profiles {
 }
 
 impl Profile {
-    /// What a message means by the first rule that takes it; `None` if there is none.
+    /// Decodes a message with the first matching rule, if any.
     pub fn interpret(&self, message: &Message, author: Author<'_>) -> Option<Interpretation> {
         let mut read = None;
         for rule in &self.messages {
             let mut topics = rule.topics.iter();
-            let Some(parts) = topics.find_map(|pattern| pattern.parts(&message.topic)) else {
+            let Some(parts) = topics.find_map(|pattern| pattern.captures(&message.topic)) else {
                 continue;
             };
             let (payload, flaw) = read.get_or_insert_with(|| payload_of(&message.payload));
@@ -180,10 +181,10 @@ impl Profile {
         None
     }
 
-    /// The named parts of a topic, each by its usual word.
-    fn names(&self, parts: &[(&str, &str)]) -> Members {
+    /// Returns the topic captures with aliases resolved.
+    fn names(&self, parts: &[(&str, &str)]) -> JsonObject {
         let named = parts.iter().map(|(name, part)| {
-            let aliases = self.aliases.get(name).and_then(Json::members);
+            let aliases = self.aliases.get(name).and_then(Json::as_object);
             let usual = aliases.and_then(|aliases| aliases.get(part)).cloned();
             (Arc::from(*name), usual.unwrap_or_else(|| text(part)))
         });
@@ -195,7 +196,7 @@ fn text(text: &str) -> Json {
     Json::Text(text.into())
 }
 
-/// A payload as templates see it, and why it is no JSON document if it is none.
+/// Parses a payload for templates. Also returns an error if it is not a JSON object or array.
 fn payload_of(bytes: &[u8]) -> (Json, Option<String>) {
     let said = match streams::payload_text(bytes) {
         Ok(said) => said,
@@ -206,7 +207,7 @@ fn payload_of(bytes: &[u8]) -> (Json, Option<String>) {
         repeated_keys: true,
         ..JsonLimits::default()
     };
-    let said = streams::trimmed(&said);
+    let said = streams::trim_payload(&said);
     let read = json::read(said.as_bytes(), &limits).or_else(|error| {
         let repaired = streams::repair_json(said).ok_or(error)?;
         json::read(repaired.as_bytes(), &limits)
@@ -227,7 +228,7 @@ fn is_among(words: &[String], said: &str) -> bool {
         .any(|word| word.eq_ignore_ascii_case(said.trim()))
 }
 
-/// Many devices say that all went well with an error of 0 or `false`.
+/// Many devices report success as an error of 0 or `false`.
 fn is_failure(said: &str) -> bool {
     said != "false" && !said.parse::<f64>().is_ok_and(|code| code == 0.0)
 }
@@ -243,7 +244,7 @@ impl Condition {
 }
 
 impl PresenceRule {
-    fn judge(&self, scope: Scope<'_>) -> Option<bool> {
+    fn evaluate(&self, scope: Scope<'_>) -> Option<bool> {
         match self.value.as_ref().and_then(|value| value.text(scope)) {
             Some(said) if is_among(&self.online, &said) => Some(true),
             Some(said) if is_among(&self.offline, &said) => Some(false),
@@ -252,13 +253,13 @@ impl PresenceRule {
     }
 }
 
-/// One rule at work on one message.
+/// The state of applying one rule to one message.
 struct Mapping<'a> {
     profile: &'a Profile,
     rule: &'a MessageRule,
     message: &'a Message,
     payload: &'a Json,
-    names: Members,
+    names: JsonObject,
     meant: Interpretation,
 }
 
@@ -277,15 +278,15 @@ impl Mapping<'_> {
     fn run(&mut self, author: Author<'_>, flaw: Option<&str>) {
         let device = match self.device(author) {
             Ok(device) => device,
-            Err(why) => return self.meant.note(|| flaw.map_or(why, str::to_owned)),
+            Err(why) => return self.meant.record_error(|| flaw.map_or(why, str::to_owned)),
         };
         self.meant.decoded.device = Some(device.clone());
         if let Some(flaw) = flaw {
-            return self.meant.note(|| flaw.to_owned());
+            return self.meant.record_error(|| flaw.to_owned());
         }
-        // A will was written when its device connected.
+        // A will's payload dates from the connect, so use the arrival time.
         let at = match author {
-            Author::Unproven => self.message.received_at,
+            Author::Unverified => self.message.received_at,
             Author::Client(_) | Author::Device(..) | Author::Trusted => self.time(),
         };
         self.names
@@ -296,38 +297,45 @@ impl Mapping<'_> {
         self.meant.presence = rule
             .presence
             .as_ref()
-            .and_then(|one| one.judge(self.scope()));
-        self.meant.shadow = Template::members(rule.shadow.as_ref(), self.scope());
-        self.meant.registration = Template::members(rule.registration.as_ref(), self.scope());
-        self.meant.answer = self.answer();
-        if self.meant.presence != Some(false) && !matches!(author, Author::Unproven) {
+            .and_then(|one| one.evaluate(self.scope()));
+        self.meant.shadow = Template::render_object(rule.shadow.as_ref(), self.scope());
+        self.meant.registration = Template::render_object(rule.registration.as_ref(), self.scope());
+        self.meant.answer = self.command_response();
+        if self.meant.presence != Some(false) && !matches!(author, Author::Unverified) {
             self.meant.restore.clone_from(&rule.restore);
         }
         if let Some(event) = &rule.event {
             match self.event(event, at) {
                 Ok(event) => self.meant.event = Some(event),
-                Err(why) => self.meant.note(|| format!("the event is ignored: {why}")),
+                Err(why) => self
+                    .meant
+                    .record_error(|| format!("the event is ignored: {why}")),
             }
         }
         if let Some(decoder) = &rule.metrics {
-            self.measure(decoder, &device, at);
+            self.decode_metrics(decoder, &device, at);
         }
     }
 
-    /// A topic was judged by the publisher's policy; a payload can name anybody.
+    /// Identifies the device. The publisher's policy has authorized the topic, but a payload can
+    /// name any device.
     fn device(&self, author: Author<'_>) -> Result<DeviceId, String> {
         let publisher = self.message.publisher.as_ref();
-        if let Some(spelled) = self.names.get("device").and_then(Json::text) {
+        if let Some(spelled) = self.names.get("device").and_then(Json::as_str) {
             return self.profile.naming.device(spelled);
         }
         let device = match &self.rule.device {
-            None => streams::sender(None, publisher, author),
+            None => streams::resolve_sender(None, publisher, author),
             Some(named) => {
                 let spelled = named.text(self.scope());
                 let device = spelled
                     .map(|name| self.profile.naming.device(&name))
                     .transpose()?;
-                streams::named(device.as_ref().map(DeviceId::as_str), publisher, author)
+                streams::resolve_payload_device(
+                    device.as_ref().map(DeviceId::as_str),
+                    publisher,
+                    author,
+                )
             },
         };
         device.map_err(|error| error.to_string())
@@ -339,10 +347,10 @@ impl Mapping<'_> {
             return arrival;
         };
         let at = time_of(said.trim()).unwrap_or_else(|| {
-            self.meant.note(|| {
+            self.meant.record_error(|| {
                 format!(
                     "`{}` is not a time in seconds, milliseconds or ISO 8601: the time of arrival is used",
-                    shown(&said)
+                    truncate_for_display(&said)
                 )
             });
             arrival
@@ -354,8 +362,8 @@ impl Mapping<'_> {
         }
     }
 
-    fn answer(&self) -> Option<Answer> {
-        let cut = |text: &str| text.chars().take(ANSWER_MAX).collect::<String>();
+    fn command_response(&self) -> Option<CommandResponse> {
+        let cut = |text: &str| text.chars().take(RESPONSE_CHARS_MAX).collect::<String>();
         let failure = self.text(self.rule.failure.as_ref());
         let keys = self
             .rule
@@ -363,48 +371,49 @@ impl Mapping<'_> {
             .iter()
             .filter_map(|key| key.text(self.scope()));
         let keys: Vec<_> = keys.map(|key| cut(&key)).collect();
-        (!keys.is_empty()).then(|| Answer {
+        (!keys.is_empty()).then(|| CommandResponse {
             keys,
             failure: failure.filter(|said| is_failure(said)).as_deref().map(cut),
             payload: cut(&String::from_utf8_lossy(&self.message.payload)),
         })
     }
 
-    fn event(&self, rule: &EventRule, at: Timestamp) -> Result<Part, String> {
+    fn event(&self, rule: &EventRule, at: Timestamp) -> Result<EventPart, String> {
         let first = |all: &[TextTemplate]| all.iter().find_map(|one| one.text(self.scope()));
-        if self.rule.payload == PayloadKind::Json && self.payload.members().is_none() {
+        if self.rule.payload == PayloadKind::Json && self.payload.as_object().is_none() {
             return Err("the payload is not a JSON object".to_owned());
         }
         let id = if rule.id.is_empty() {
-            self.own_id(rule)
+            self.generated_id(rule)
         } else {
             first(&rule.id).ok_or("the message has no event ID")?
         };
         let confidence = self.text(rule.confidence.as_ref());
         let confidence = confidence.and_then(|said| said.trim().parse::<f64>().ok());
-        let data = Value::from(Json::Object(Template::members(
+        let data = Value::from(Json::Object(Template::render_object(
             rule.data.as_ref(),
             self.scope(),
         )));
-        let part = Part {
+        let part = EventPart {
             kind: first(&rule.kind),
             at: (!rule.is_stop).then_some(at),
             ended_at: rule.is_stop.then_some(at),
             confidence: confidence.and_then(Confidence::new),
-            // That something happened is worth more than its details.
+            // Keep the event even if its data is invalid.
             data: data
                 .as_object()
-                .and_then(|data| Data::of(data).ok())
+                .and_then(|data| Data::from_fields(data).ok())
                 .unwrap_or_default(),
-            ..Part::new(EventId::parse(&id).map_err(|error| error.to_string())?)
+            ..EventPart::new(EventId::parse(&id).map_err(|error| error.to_string())?)
         };
         part.check()
             .map(|()| part)
             .map_err(|error| error.to_string())
     }
 
-    /// For an event that its device does not name. It is the same when the broker tries this message again.
-    fn own_id(&self, rule: &EventRule) -> String {
+    /// Generates an ID for an event that has none. It is stable when the broker retries the
+    /// message.
+    fn generated_id(&self, rule: &EventRule) -> String {
         let Message { topic, payload, .. } = self.message;
         let hash = xxh3_64_with_seed(payload, xxh3_64(topic.as_bytes()));
         match self.text(rule.unique.as_ref()) {
@@ -417,12 +426,12 @@ impl Mapping<'_> {
         }
     }
 
-    fn measure(&mut self, decoder: &Decoder, device: &DeviceId, at: Timestamp) {
+    fn decode_metrics(&mut self, decoder: &Decoder, device: &DeviceId, at: Timestamp) {
         let (payload, now) = (&self.message.payload, self.message.received_at);
         // A value from a clock that is far off would stay the latest, or never become it.
         let at = streams::plausible(at, now).unwrap_or(now);
         let prefix = self.text(self.rule.metric_prefix.as_ref());
-        let metric = self.names.get("metric").and_then(Json::text);
+        let metric = self.names.get("metric").and_then(Json::as_str);
         let (mut reports, mut flaw) = (Vec::new(), None);
         let mut take = |sample: Sample<'_>| match prefixed(sample.readings, prefix.as_deref()) {
             Ok(readings) if readings.is_empty() => {},

@@ -1,8 +1,9 @@
-//! Profiles: data that maps the topics and payloads of somebody else's devices to the registry, presence, shadows, metrics, events
-//! and commands.
+//! Profiles: declarative adapters that map the topics and payloads of third-party devices to the
+//! registry, presence, shadows, metrics, events and commands.
 //!
-//! [`Profile::interpret`] says what a message means, [`CommandRule`] what is published for a command, and [`Profile::role`] who a
-//! client is. The spec that people write is read in `catalog/profile`. Commits, queues and other nodes are not known here.
+//! [`Profile::interpret`] decodes a message, [`CommandRule`] renders a command, and
+//! [`Profile::role`] identifies a client. `catalog/profile` parses the spec. Commits, queues and
+//! routing happen outside this module.
 
 mod admission;
 mod command;
@@ -19,13 +20,13 @@ mod template;
 mod tests;
 mod trial;
 
-pub use admission::{Role, is_further_client};
-pub use command::{CommandRule, Published, RESTORE};
+pub use admission::{Role, is_secondary_client};
+pub use command::{CommandRule, Published, RESTORE_ID_PREFIX};
 pub use definition::{CONNECTED, Profile, Profiles};
-pub use message::{Answer, Interpretation};
+pub use message::{CommandResponse, Interpretation};
 pub use shipped::{SHIPPED, shipped};
 pub use spelling::Spelling;
-pub use trial::Trial;
+pub use trial::DryRun;
 
 pub(crate) use admission::CertificateRule;
 pub(crate) use message::MessageRule;

@@ -1,8 +1,9 @@
-//! From a name as devices spell it to the id in the registry, and back.
+//! Converts between the names that devices use and registry IDs.
 //!
-//! Law: every [spelling](Naming::spellings) of a device leads back to that device, so rights on all of them reach no other.
+//! Invariant: every [spelling](Naming::spellings) of a device maps back to it, so permissions on
+//! all spellings cover no other device.
 
-use crate::{ids::DeviceId, json::shown};
+use crate::{ids::DeviceId, json::truncate_for_display};
 
 /// The letter case of ids in the registry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,19 +14,19 @@ pub(crate) enum Case {
     Lower,
 }
 
-/// What the names of a profile's devices look like.
+/// The naming scheme of a profile's devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Naming {
-    /// Stands before the name in the registry, and not in topics.
+    /// Prepended in the registry, but not in topics.
     pub(crate) prefix: String,
     pub(crate) case: Case,
     pub(crate) hex_digits: Option<usize>,
-    /// May stand between pairs of digits.
+    /// An optional separator between pairs of digits.
     pub(crate) separator: Option<char>,
 }
 
 impl Naming {
-    /// The device that is called so in a topic, a payload or a client id.
+    /// Converts a name from a topic, payload or client ID to a device ID.
     pub(crate) fn device(&self, spelled: &str) -> Result<DeviceId, String> {
         let mut name = spelled.to_owned();
         name.retain(|c| Some(c) != self.separator);
@@ -37,7 +38,7 @@ impl Naming {
         let wrong = |what: &str| {
             format!(
                 "`{}` is not a valid device ID, which must have {what}",
-                shown(spelled)
+                truncate_for_display(spelled)
             )
         };
         if let Some(digits) = self.hex_digits
@@ -50,20 +51,20 @@ impl Naming {
         device.ok_or_else(|| wrong("1 to 128 characters of a-z A-Z 0-9 : _ -"))
     }
 
-    /// What a device is called in topics.
+    /// Returns the name of a device in topics.
     pub(crate) fn name<'a>(&self, device: &'a DeviceId) -> &'a str {
         let id = device.as_str();
         id.strip_prefix(&self.prefix).unwrap_or(id)
     }
 
-    /// Whether this id is one that [`Self::device`] makes.
-    pub(crate) fn makes(&self, device: &DeviceId) -> bool {
+    /// Returns whether [`Self::device`] can produce this ID.
+    pub(crate) fn is_canonical(&self, device: &DeviceId) -> bool {
         let name = device.as_str().strip_prefix(&self.prefix);
         let name = name.filter(|name| self.hex_digits.is_none_or(|digits| name.len() == digits));
         name.is_some_and(|name| self.device(name).as_ref() == Ok(device))
     }
 
-    /// The ways in which a device may write its name; as many for each device.
+    /// Returns the accepted spellings of a name. Their number is the same for every device.
     pub(crate) fn spellings(&self, name: &str) -> Vec<String> {
         let mut all = vec![name.to_owned()];
         match self.case {

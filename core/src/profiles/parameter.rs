@@ -1,12 +1,10 @@
-//! Parameters of commands: values as people type them become what the device knows, or are refused by name.
+//! Validates command parameters and converts user input to the device's representation.
 
 use super::template::{number, scalar};
-use crate::json::{self, Json, JsonLimits, Members, shown};
+use crate::json::{self, Json, JsonLimits, JsonObject, truncate_for_display};
 
-/// Longest text.
 const TEXT_BYTES_MAX: usize = 8 << 10;
 
-/// What a value is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ValueType {
     Text,
@@ -21,22 +19,23 @@ pub(crate) enum ValueType {
 pub(crate) struct Parameter {
     pub(crate) name: String,
     pub(crate) of_type: ValueType,
-    /// All that it may be; anything if there are none.
+    /// The allowed values. An empty list allows any.
     pub(crate) values: Vec<Json>,
-    /// Other words for values.
-    pub(crate) aliases: Members,
+    /// Alternative names for values.
+    pub(crate) aliases: JsonObject,
     pub(crate) min: Option<f64>,
     pub(crate) max: Option<f64>,
     pub(crate) default: Option<Json>,
-    /// It is needed when the other parameters have these values, which is always if there are none; `None` for never.
-    pub(crate) needed_if: Option<Members>,
+    /// The parameter is required if the others have these values. Empty means always, and `None`
+    /// never.
+    pub(crate) needed_if: Option<JsonObject>,
 }
 
 impl Parameter {
-    /// A value as the device gets it.
+    /// Validates and converts a value.
     pub(crate) fn check(&self, given: &Json) -> Result<Json, String> {
         self.read(given).ok_or_else(|| {
-            let (name, given) = (&self.name, shown(&given.to_text()));
+            let (name, given) = (&self.name, truncate_for_display(&given.to_text()));
             format!("`{name}` must be {}, not {given}", self.expected())
         })
     }
@@ -65,7 +64,7 @@ impl Parameter {
             .cloned()
     }
 
-    /// What it has to be, for people.
+    /// Describes the valid values for users.
     pub(super) fn expected(&self) -> String {
         if !self.values.is_empty() {
             let words = self.values.iter().filter_map(scalar);
@@ -87,9 +86,9 @@ impl Parameter {
         }
     }
 
-    /// Whether it must have a value beside these.
-    pub(super) fn is_needed(&self, others: &Members) -> bool {
-        let holds = |when: &Members| {
+    /// Returns whether the parameter is required, given the other values.
+    pub(super) fn is_required(&self, others: &JsonObject) -> bool {
+        let holds = |when: &JsonObject| {
             when.iter()
                 .all(|(name, value)| others.get(name) == Some(value))
         };
@@ -98,7 +97,7 @@ impl Parameter {
 }
 
 impl ValueType {
-    /// Command lines and forms have only texts.
+    /// Also parses strings, because command lines and forms supply nothing else.
     fn read(self, given: &Json) -> Option<Json> {
         let said = scalar(given);
         let structured = || match &said {
@@ -122,7 +121,7 @@ impl ValueType {
                 _ => None,
             },
             Self::List => structured().filter(|value| matches!(value, Json::Array(_))),
-            Self::Object => structured().filter(|value| value.members().is_some()),
+            Self::Object => structured().filter(|value| value.as_object().is_some()),
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Topic filters in which levels, or parts of them, have names: `stat/f2-{device}/+/{connector}/strike-{number}`.
+//! Topic filters with named captures, such as `stat/f2-{device}/+/{connector}/strike-{number}`.
 
 use crate::{
-    json::shown,
+    json::truncate_for_display,
     topic::{Filter, Limits, matches},
 };
 
-/// A text with one named part: `f2-{device}`.
+/// A pattern with one capture, such as `f2-{device}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Affixes {
     pub(crate) before: String,
@@ -14,7 +14,7 @@ pub(crate) struct Affixes {
 }
 
 impl Affixes {
-    /// `None` if no part has a name.
+    /// Returns `None` if the text has no capture.
     pub(crate) fn parse(text: &str) -> Result<Option<Self>, String> {
         if !text.contains(['{', '}']) {
             return Ok(None);
@@ -34,13 +34,13 @@ impl Affixes {
             },
             Some(_) | None => Err(format!(
                 "`{}` can contain only one name in braces, like `plug-{{device}}`",
-                shown(text)
+                truncate_for_display(text)
             )),
         }
     }
 
-    /// The named part of a text that fits.
-    pub(crate) fn part<'a>(&self, text: &'a str) -> Option<&'a str> {
+    /// Returns the captured part of a matching text.
+    pub(crate) fn capture<'a>(&self, text: &'a str) -> Option<&'a str> {
         let part = text.strip_prefix(&self.before)?.strip_suffix(&self.after)?;
         (!part.is_empty()).then_some(part)
     }
@@ -54,13 +54,13 @@ fn is_name(text: &str) -> bool {
 /// A topic filter of a profile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TopicPattern {
-    /// As it was written.
+    /// The source text.
     pub(crate) text: String,
     /// With `+` in place of the levels that hold a name.
     filter: String,
-    /// What all its topics begin with: most others are turned away by one comparison.
+    /// The literal prefix, which rejects most other topics with one comparison.
     prefix: String,
-    /// By the number of their level.
+    /// The captures by level index.
     named: Vec<(usize, Affixes)>,
 }
 
@@ -97,7 +97,7 @@ impl TopicPattern {
         self.named.iter().map(|(_, affixes)| affixes.name.as_str())
     }
 
-    /// Its levels, each with its named part if it has one.
+    /// Returns the levels with their captures.
     pub(super) fn levels(&self) -> impl Iterator<Item = (&str, Option<&Affixes>)> {
         self.text.split('/').enumerate().map(|(at, level)| {
             let named = self.named.iter().find(|(place, _)| *place == at);
@@ -105,22 +105,22 @@ impl TopicPattern {
         })
     }
 
-    /// What stands in the place of its first name in a filter that begins as it does.
-    pub(super) fn first_part<'a>(&self, filter: &'a str) -> Option<&'a str> {
+    /// Extracts the first capture from a filter with the same prefix.
+    pub(super) fn first_capture<'a>(&self, filter: &'a str) -> Option<&'a str> {
         let (at, affixes) = self
             .named
             .first()
             .filter(|_| filter.starts_with(&self.prefix))?;
-        affixes.part(filter.split('/').nth(*at)?)
+        affixes.capture(filter.split('/').nth(*at)?)
     }
 
-    /// Names and what stands in their places, if a topic matches.
-    pub(super) fn parts<'a>(&'a self, topic: &'a str) -> Option<Vec<(&'a str, &'a str)>> {
+    /// Returns the names and values of the captures if the topic matches.
+    pub(super) fn captures<'a>(&'a self, topic: &'a str) -> Option<Vec<(&'a str, &'a str)>> {
         if !topic.starts_with(&self.prefix) || !matches(&self.filter, topic) {
             return None;
         }
         let named = self.named.iter().map(|(at, affixes)| {
-            let part = affixes.part(topic.split('/').nth(*at)?)?;
+            let part = affixes.capture(topic.split('/').nth(*at)?)?;
             Some((affixes.name.as_str(), part))
         });
         named.collect()

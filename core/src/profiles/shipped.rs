@@ -6,23 +6,23 @@ use crate::{
     resource::document::{Format, read},
 };
 
-/// Their names and files.
+/// The names and YAML sources of the bundled profiles.
 pub const SHIPPED: [(&str, &str); 3] = [
     ("f2", include_str!("shipped/f2.yaml")),
     ("faces", include_str!("shipped/faces.yaml")),
     ("hive-cam", include_str!("shipped/hive-cam.yaml")),
 ];
 
-/// The file of one of them.
+/// Returns the YAML source of a bundled profile.
 pub fn shipped(name: &str) -> Option<&'static str> {
     let found = SHIPPED.into_iter().find(|(known, _)| *known == name);
     found.map(|(_, file)| file)
 }
 
 impl Profile {
-    /// One of them, as it is run.
+    /// Parses a bundled profile.
     pub fn shipped(name: &str) -> Option<Self> {
         let document = read(shipped(name)?.as_bytes(), Format::Yaml).ok()?.pop()?;
-        Self::of(&document.name, &members(&document.spec).ok()?).ok()
+        Self::from_spec(&document.name, &members(&document.spec).ok()?).ok()
     }
 }

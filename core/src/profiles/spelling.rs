@@ -6,15 +6,15 @@ use serde_json::json;
 use super::{Profile, Profiles};
 use crate::{device::Attributes, ids::DeviceId, topic::Filter};
 
-/// The attribute that holds it, unless it is the usual one.
+/// The attribute that stores a non-canonical spelling.
 const TOPIC_NAME: &str = "topic_name";
 
-/// How a device spells its name in its subscriptions; `None` is the usual way.
+/// The spelling of a device's name in its subscriptions. `None` is the canonical one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spelling(Option<String>);
 
 impl Spelling {
-    /// The merge patch that has a record say so; `None` if it does.
+    /// Returns the merge patch that stores the spelling, or `None` if it is already stored.
     pub fn patch(&self, said: &Attributes) -> Option<Bytes> {
         let patch = || {
             json!({ "attributes": { TOPIC_NAME: self.0 } })
@@ -26,15 +26,15 @@ impl Spelling {
 }
 
 impl Profiles {
-    /// How a device spells its name in these filters, if one of them is for its commands.
+    /// Returns the spelling used in these filters, if one of them covers the device's commands.
     pub fn spelling(&self, device: &DeviceId, filters: &[Filter]) -> Option<Spelling> {
         self.iter().find_map(|profile| {
             let parts = profile.subscribe.iter().flat_map(|pattern| {
                 filters
                     .iter()
-                    .filter_map(|filter| pattern.first_part(filter.pattern()))
+                    .filter_map(|filter| pattern.first_capture(filter.pattern()))
             });
-            let own = parts.filter(|part| profile.spells(part, device));
+            let own = parts.filter(|part| profile.is_spelling_of(part, device));
             let usual = profile.naming.name(device);
             own.map(|part| (part != usual).then(|| part.to_owned()))
                 .min()
@@ -44,14 +44,15 @@ impl Profiles {
 }
 
 impl Profile {
-    fn spells(&self, spelled: &str, device: &DeviceId) -> bool {
+    fn is_spelling_of(&self, spelled: &str, device: &DeviceId) -> bool {
         self.naming.device(spelled).as_ref() == Ok(device)
     }
 
-    /// What a device is called in the topics of its commands. People may write attributes, too.
+    /// Returns the device's name for command topics. Validates the attribute, because users can
+    /// edit it.
     pub(super) fn topic_name<'a>(&self, device: &'a DeviceId, said: &'a Attributes) -> &'a str {
         let noted = said.free.get(TOPIC_NAME).map(String::as_str);
-        let noted = noted.filter(|spelled| self.spells(spelled, device));
+        let noted = noted.filter(|spelled| self.is_spelling_of(spelled, device));
         noted.unwrap_or_else(|| self.naming.name(device))
     }
 }

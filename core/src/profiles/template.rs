@@ -1,13 +1,16 @@
-//! Templates: JSON in whose texts `{…}` stands for a value, as in `{/status or payload | upper}`.
+//! Templates: JSON with `{…}` placeholders in strings, such as `{/status or payload | upper}`.
 //!
-//! Values are put into a tree and never into JSON text, so nothing that a device or a user says can change the shape of a result.
+//! Values are inserted into a tree, never into JSON text, so input from devices or users cannot
+//! change the structure of the result.
 
 use std::sync::Arc;
 
 use crate::{
-    json::{self, Json, JsonLimits, Members, escape_token, shown, unescape_token},
+    json::{
+        self, Json, JsonLimits, JsonObject, escape_token, truncate_for_display, unescape_token,
+    },
     spelling::nearest,
-    streams::spelled,
+    streams::parse_number_or_bool,
 };
 
 /// The name of the whole payload.
@@ -22,23 +25,23 @@ const FILTERS: [(&str, Filter); 6] = [
     ("python_bytes", Filter::PythonBytes),
 ];
 
-/// What templates in one place may refer to.
+/// The placeholders available to a template.
 #[derive(Clone, Debug)]
-pub(crate) struct Vocabulary {
+pub(crate) struct Placeholders {
     pub(crate) names: Vec<String>,
     pub(crate) has_payload: bool,
 }
 
-/// The values of these.
+/// The values of the placeholders.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
-    pub(super) names: &'a Members,
+    pub(super) names: &'a JsonObject,
     pub(super) payload: &'a Json,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Source {
-    /// Keys down from the payload.
+    /// A path into the payload.
     Pointer(Vec<String>),
     Name(String),
     Literal(Arc<str>),
@@ -57,11 +60,11 @@ enum Filter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
     Literal(String),
-    /// The first source that has a value, through all filters.
+    /// The first source that has a value, passed through all filters.
     Placeholder(Vec<Source>, Vec<Filter>),
 }
 
-/// One text with placeholders.
+/// A string with placeholders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TextTemplate(Vec<Piece>);
 
@@ -75,8 +78,8 @@ pub(crate) enum Template {
 }
 
 impl TextTemplate {
-    /// `{{` and `}}` are the braces themselves.
-    pub(crate) fn parse(text: &str, known: &Vocabulary) -> Result<Self, String> {
+    /// `{{` and `}}` are literal braces.
+    pub(crate) fn parse(text: &str, known: &Placeholders) -> Result<Self, String> {
         let (mut pieces, mut rest) = (Vec::new(), text);
         while let Some(at) = rest.find(['{', '}']) {
             let (literal, braced) = rest.split_at(at);
@@ -100,7 +103,8 @@ impl TextTemplate {
         Ok(Self(pieces))
     }
 
-    /// A placeholder that stands alone keeps the type of its value. `None` if any has no value.
+    /// Renders the template. A lone placeholder keeps its value's type. Returns `None` if any
+    /// placeholder has no value.
     pub(super) fn value(&self, scope: Scope<'_>) -> Option<Json> {
         if let [only] = self.0.as_slice() {
             return only.value(scope);
@@ -109,12 +113,12 @@ impl TextTemplate {
         Some(Json::Text(texts.collect::<Option<String>>()?.into()))
     }
 
-    /// `None` also for the empty text, an object and a list.
+    /// Renders a string. Returns `None` for an empty string, an object or an array.
     pub(super) fn text(&self, scope: Scope<'_>) -> Option<String> {
         scalar(&self.value(scope)?).filter(|text| !text.is_empty())
     }
 
-    /// A topic in which no value is more than a part of one level.
+    /// Renders a topic. No value may extend beyond its level.
     pub(super) fn topic(&self, scope: Scope<'_>) -> Result<String, String> {
         let texts = self.0.iter().map(|piece| {
             let text = piece.value(scope).as_ref().and_then(scalar);
@@ -124,7 +128,7 @@ impl TextTemplate {
             {
                 return Err(format!(
                     "`{}` cannot be used in a topic: it is empty, or contains one of / + # $",
-                    shown(&text)
+                    truncate_for_display(&text)
                 ));
             }
             Ok(text)
@@ -133,7 +137,7 @@ impl TextTemplate {
     }
 }
 
-fn placeholder(inner: &str, known: &Vocabulary) -> Result<Piece, String> {
+fn placeholder(inner: &str, known: &Placeholders) -> Result<Piece, String> {
     let mut parts = inner.split('|').map(str::trim);
     let sources = parts.next().unwrap_or_default().split(" or ");
     let sources = sources.map(|text| source(text.trim(), known));
@@ -141,7 +145,10 @@ fn placeholder(inner: &str, known: &Vocabulary) -> Result<Piece, String> {
         let found = FILTERS.iter().find(|(name, _)| *name == word);
         found.map(|(_, filter)| *filter).ok_or_else(|| {
             let all = FILTERS.map(|(name, _)| name).join(", ");
-            format!("unknown filter `{}`; expected one of {all}", shown(word))
+            format!(
+                "unknown filter `{}`; expected one of {all}",
+                truncate_for_display(word)
+            )
         })
     });
     Ok(Piece::Placeholder(
@@ -150,7 +157,7 @@ fn placeholder(inner: &str, known: &Vocabulary) -> Result<Piece, String> {
     ))
 }
 
-fn source(text: &str, known: &Vocabulary) -> Result<Source, String> {
+fn source(text: &str, known: &Placeholders) -> Result<Source, String> {
     if let Some(literal) = text
         .strip_prefix('\'')
         .and_then(|rest| rest.strip_suffix('\''))
@@ -175,7 +182,7 @@ fn source(text: &str, known: &Vocabulary) -> Result<Source, String> {
     };
     Err(format!(
         "`{{{}}}` is not a valid placeholder here; {meant}",
-        shown(text)
+        truncate_for_display(text)
     ))
 }
 
@@ -186,7 +193,7 @@ impl Piece {
             Self::Placeholder(sources, filters) => (sources, filters),
         };
         let values = || sources.iter().filter_map(|source| source.value(scope));
-        let value = values().find(|value| value.text() != Some(""));
+        let value = values().find(|value| value.as_str() != Some(""));
         let value = value.or_else(|| values().next())?;
         filters
             .iter()
@@ -203,7 +210,7 @@ impl Source {
                 if let Json::Array(items) = value {
                     return items.get(key.parse::<usize>().ok()?);
                 }
-                value.members()?.get(key)
+                value.as_object()?.get(key)
             }),
         };
         found.filter(|value| **value != Json::Null).cloned()
@@ -219,19 +226,21 @@ impl Filter {
             Self::Text => text,
             Self::PythonBytes => python_bytes(&text).unwrap_or(text),
             Self::Number => return number(&text),
-            Self::Boolean => return spelled(&text).map(|number| Json::Bool(number != 0.0)),
+            Self::Boolean => {
+                return parse_number_or_bool(&text).map(|number| Json::Bool(number != 0.0));
+            },
         };
         Some(Json::Text(text.into()))
     }
 }
 
-/// The number that a text spells.
+/// Parses a JSON number.
 pub(super) fn number(text: &str) -> Option<Json> {
     let read = json::read(text.trim().as_bytes(), &JsonLimits::default()).ok();
     read.filter(|value| matches!(value, Json::Number(_)))
 }
 
-/// A text, a number or a switch, spelled out.
+/// Converts a string, number or boolean to text.
 pub(crate) fn scalar(value: &Json) -> Option<String> {
     match value {
         Json::Text(text) => Some(text.as_ref().to_owned()),
@@ -240,7 +249,7 @@ pub(crate) fn scalar(value: &Json) -> Option<String> {
     }
 }
 
-/// The text of bytes that Python printed: `b'K\xc3\xb6ln'`.
+/// Decodes a Python bytes literal such as `b'K\xc3\xb6ln'`.
 fn python_bytes(printed: &str) -> Option<String> {
     let quoted = printed.strip_prefix('b')?;
     let inner = |quote: char| quoted.strip_prefix(quote)?.strip_suffix(quote);
@@ -261,13 +270,13 @@ fn python_bytes(printed: &str) -> Option<String> {
             other => other,
         });
     }
-    // The id of a card may be any bytes, which are best read as they were printed.
+    // A card ID can be arbitrary bytes, which are more readable in their escaped form.
     String::from_utf8(bytes).ok()
 }
 
 impl Template {
-    /// A mistake comes with the pointer to its place.
-    pub(crate) fn parse(value: &Json, known: &Vocabulary) -> Result<Self, (String, String)> {
+    /// Parses a template. The error is a JSON pointer and a message.
+    pub(crate) fn parse(value: &Json, known: &Placeholders) -> Result<Self, (String, String)> {
         let below = |key: &str| {
             let key = escape_token(key);
             move |(place, why): (String, String)| (format!("/{key}{place}"), why)
@@ -295,7 +304,7 @@ impl Template {
         })
     }
 
-    /// What has no value is left out, and so is an object of which nothing is left.
+    /// Renders the template, omitting missing values and objects that become empty.
     pub(super) fn value(&self, scope: Scope<'_>) -> Option<Json> {
         match self {
             Self::Constant(value) => Some(value.clone()),
@@ -308,17 +317,17 @@ impl Template {
                 let members = members.iter().filter_map(|(key, value)| {
                     Some((Arc::from(key.text(scope)?), value.value(scope)?))
                 });
-                let members: Members = members.collect();
+                let members: JsonObject = members.collect();
                 (!members.is_empty()).then_some(Json::Object(members))
             },
         }
     }
 
-    /// None unless it gives an object.
-    pub(super) fn members(template: Option<&Self>, scope: Scope<'_>) -> Members {
+    /// Renders an object. Any other result becomes an empty object.
+    pub(super) fn render_object(template: Option<&Self>, scope: Scope<'_>) -> JsonObject {
         match template.and_then(|template| template.value(scope)) {
             Some(Json::Object(members)) => members,
-            Some(_) | None => Members::default(),
+            Some(_) | None => JsonObject::default(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The shipped profiles on what their devices send, and specs with mistakes.
+//! Tests of the bundled profiles with real device messages, and of invalid specs.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     ids::{ClientId, DeviceId, Name},
-    json::{Members, members},
+    json::{JsonObject, members},
     message::{Message, Qos},
     policy::{Compiled, Context},
     streams::Author,
@@ -25,12 +25,12 @@ fn f2() -> Profile {
     Profile::shipped("f2").unwrap()
 }
 
-fn of(spec: &Value) -> Result<Profile, String> {
-    let read = Profile::of(&Name::parse("p").unwrap(), &object(spec));
+fn parse_profile(spec: &Value) -> Result<Profile, String> {
+    let read = Profile::from_spec(&Name::parse("p").unwrap(), &object(spec));
     read.map_err(|fault| format!("{}: {}", fault.pointer, fault.detail))
 }
 
-fn object(value: &Value) -> Members {
+fn object(value: &Value) -> JsonObject {
     members(&value.to_string()).unwrap()
 }
 
@@ -38,11 +38,11 @@ fn device(id: &str) -> DeviceId {
     DeviceId::parse(id).unwrap()
 }
 
-fn tried(profile: &Profile, topic: &str, payload: &str) -> Value {
-    json!(profile.trial(topic, payload.to_owned().into(), None, NOW))
+fn dry_run(profile: &Profile, topic: &str, payload: &str) -> Value {
+    json!(profile.dry_run(topic, payload.to_owned().into(), None, NOW))
 }
 
-fn said_by(client: &str, topic: &str, payload: &str) -> Message {
+fn message_from(client: &str, topic: &str, payload: &str) -> Message {
     Message {
         publisher: Some(ClientId::parse(client).unwrap()),
         ..Message::from_cluster(
@@ -54,13 +54,13 @@ fn said_by(client: &str, topic: &str, payload: &str) -> Message {
     }
 }
 
-fn rights(profile: &Profile, id: &str) -> std::sync::Arc<Compiled> {
+fn compiled_policy(profile: &Profile, id: &str) -> std::sync::Arc<Compiled> {
     let mut context = Context::new(device(id).into());
-    profile.name_in(&mut context, &device(id));
+    profile.bind_device_name(&mut context, &device(id));
     profile.policy().compile(&context)
 }
 
-fn sent(
+fn rendered(
     profile: &Profile,
     name: &str,
     given: &Value,
@@ -78,7 +78,7 @@ fn sent(
 }
 
 #[test]
-fn each_shipped_profile_is_one_of_its_name() {
+fn bundled_profiles_parse_and_match_their_names() {
     for (name, file) in SHIPPED {
         let document = &crate::resource::document::read(
             file.as_bytes(),
@@ -86,7 +86,7 @@ fn each_shipped_profile_is_one_of_its_name() {
         )
         .unwrap()[0];
         assert_eq!(document.name.as_str(), name);
-        Profile::of(&document.name, &members(&document.spec).unwrap()).unwrap();
+        Profile::from_spec(&document.name, &members(&document.spec).unwrap()).unwrap();
     }
 }
 
@@ -94,7 +94,7 @@ fn each_shipped_profile_is_one_of_its_name() {
 fn only_connected_is_online_whatever_form_a_will_has() {
     let (cam, topic) = (cam(), "prod/device/connection/hive-cam/cam1");
     for online in [r#"{"status":"Connected"}"#, "connected\0"] {
-        let meant = tried(&cam, topic, online);
+        let meant = dry_run(&cam, topic, online);
         assert_eq!(
             (&meant["device"], &meant["presence"]),
             (&json!("CAM1"), &json!("online"))
@@ -109,7 +109,7 @@ fn only_connected_is_online_whatever_form_a_will_has() {
         "{",
         "[]",
     ] {
-        let meant = tried(&cam, topic, will);
+        let meant = dry_run(&cam, topic, will);
         assert_eq!(meant["presence"], "offline", "{will}");
         assert_eq!(
             (&meant["error"], &meant["restore"]),
@@ -122,7 +122,7 @@ fn only_connected_is_online_whatever_form_a_will_has() {
 fn a_status_gives_metrics_and_never_a_mode() {
     let cam = cam();
     let status = r#"{"mode":"privacy","uptime":7,"battery":{"level":80,"chargingStatus":"FULL"},"ethernet":{"ipAddress":"192.0.2.7"}}"#;
-    let meant = tried(&cam, "prod/device/status/hive-cam/C", status);
+    let meant = dry_run(&cam, "prod/device/status/hive-cam/C", status);
     assert_eq!(
         meant["metrics"],
         json!({"uptime": 7.0, "battery.level": 80.0})
@@ -138,11 +138,11 @@ fn a_status_gives_metrics_and_never_a_mode() {
     assert_eq!(meant["presence"], "online");
     let state = "prod/device/message/hive-cam/C/camera/state";
     assert_eq!(
-        tried(&cam, state, status)["shadow"],
+        dry_run(&cam, state, status)["shadow"],
         json!({"reported": {"mode": "PRIVACY"}})
     );
     assert_eq!(
-        tried(&cam, state, r#"{"uptime":8}"#)["metrics"],
+        dry_run(&cam, state, r#"{"uptime":8}"#)["metrics"],
         json!({"uptime": 8.0})
     );
 }
@@ -157,11 +157,11 @@ fn an_event_has_the_time_of_its_device_in_any_form_and_a_will_that_of_the_server
         r#""timestamp":"2023-11-15T00:13:20+02:00""#,
         r#""timestamp":null,"creationTimestamp":"2023-11-14 22:13:20""#,
     ] {
-        let event = &tried(&cam, start, &format!("{{{time}}}"))["event"];
+        let event = &dry_run(&cam, start, &format!("{{{time}}}"))["event"];
         assert_eq!(event["at"], "2023-11-14T22:13:20Z", "{time}");
         assert_eq!(event["id"], "activity_C_1700000000");
     }
-    let odd = tried(
+    let odd = dry_run(
         &cam,
         start,
         r#"{"eventId":7,"timestamp":"noon","confidence":3}"#,
@@ -176,21 +176,21 @@ fn an_event_has_the_time_of_its_device_in_any_form_and_a_will_that_of_the_server
             .unwrap()
             .contains("`noon` is not a time")
     );
-    let will = said_by("C", start, r#"{"timestamp":1700000000}"#);
+    let will = message_from("C", start, r#"{"timestamp":1700000000}"#);
     let event = cam
-        .interpret(&will, Author::Unproven)
+        .interpret(&will, Author::Unverified)
         .unwrap()
         .event
         .unwrap();
     assert_eq!(event.at, Some(NOW));
     let stop = "prod/device/message/hive-cam/C/activity/end";
-    let event = &tried(&cam, stop, r#"{"eventId":"e"}"#)["event"];
+    let event = &dry_run(&cam, stop, r#"{"eventId":"e"}"#)["event"];
     assert_eq!(
         (&event["at"], &event["ended_at"]),
         (&Value::Null, &json!(NOW.rfc3339()))
     );
     for rubbish in ["{}", "[1]", "7", "\u{0}", "{\"eventId\":"] {
-        let meant = tried(&cam, stop, rubbish);
+        let meant = dry_run(&cam, stop, rubbish);
         assert!(
             meant["event"].is_null() && meant["error"].is_string(),
             "{meant}"
@@ -199,7 +199,7 @@ fn an_event_has_the_time_of_its_device_in_any_form_and_a_will_that_of_the_server
 }
 
 #[test]
-fn a_clock_that_was_never_set_is_not_believed_and_one_in_another_zone_is() {
+fn an_unset_clock_is_ignored_and_a_zone_offset_is_accepted() {
     let (cam, start) = (cam(), "prod/device/message/hive-cam/C/activity/start");
     let (now, ahead) = (NOW.seconds(), NOW.seconds() + 26 * 3600);
     for (said, meant) in [
@@ -208,13 +208,13 @@ fn a_clock_that_was_never_set_is_not_believed_and_one_in_another_zone_is() {
         (ahead, ahead),
         (ahead + 1, now),
     ] {
-        let event = &tried(&cam, start, &json!({"timestamp": said}).to_string())["event"];
+        let event = &dry_run(&cam, start, &json!({"timestamp": said}).to_string())["event"];
         assert_eq!(event["at"], Timestamp::from_millis(meant * 1000).rfc3339());
     }
 }
 
 #[test]
-fn only_a_status_that_says_so_makes_a_camera_offline() {
+fn only_an_explicit_status_makes_a_camera_offline() {
     let cam = cam();
     for (status, meant) in [
         ("connected", Some("online")),
@@ -222,7 +222,7 @@ fn only_a_status_that_says_so_makes_a_camera_offline() {
         ("ARMED", None),
     ] {
         let payload = json!({"status": status}).to_string();
-        let trial = tried(&cam, "prod/device/status/hive-cam/C", &payload);
+        let trial = dry_run(&cam, "prod/device/status/hive-cam/C", &payload);
         assert_eq!(trial["presence"].as_str(), meant, "{status}");
     }
 }
@@ -230,9 +230,9 @@ fn only_a_status_that_says_so_makes_a_camera_offline() {
 #[test]
 fn an_error_of_zero_is_no_failure() {
     let rule = json!({"topics": "{device}", "answers": "a", "failure": "{/error}"});
-    let profile = of(&json!({"messages": [rule]})).unwrap();
+    let profile = parse_profile(&json!({"messages": [rule]})).unwrap();
     let failure = |error: &str| {
-        let message = said_by("d", "d", &format!(r#"{{"error":{error}}}"#));
+        let message = message_from("d", "d", &format!(r#"{{"error":{error}}}"#));
         let meant = profile.interpret(&message, Author::Trusted).unwrap();
         meant.answer.unwrap().failure
     };
@@ -243,9 +243,9 @@ fn an_error_of_zero_is_no_failure() {
 }
 
 #[test]
-fn a_topic_that_the_policy_shuts_is_a_mistake() {
+fn a_topic_that_the_policy_denies_is_rejected() {
     let read = |topics: &[&str], order: &str| {
-        of(&json!({
+        parse_profile(&json!({
             "certificate": {"shared": "all"},
             "policy": {"publish": "up/{device}/#", "subscribe": "down/x-{device}/+"},
             "messages": [{"topics": topics}],
@@ -270,7 +270,7 @@ fn a_topic_that_the_policy_shuts_is_a_mistake() {
 #[test]
 fn a_controller_is_one_device_however_its_address_is_spelled() {
     let f2 = f2();
-    let meant = tried(
+    let meant = dry_run(
         &f2,
         "stat/f2-0A:1B:2C:3D:4E:5F/access-control-mode/2/strike-1",
         r#"{"status":true}"#,
@@ -284,7 +284,7 @@ fn a_controller_is_one_device_however_its_address_is_spelled() {
         json!({"reported": {"J2": {"strike-1": true}}})
     );
     assert_eq!(meant["metrics"], json!({"J2.strike-1.status": 1.0}));
-    let odd = tried(&f2, "stat/f2-0a1b/network", "{}");
+    let odd = dry_run(&f2, "stat/f2-0a1b/network", "{}");
     assert!(
         odd["error"]
             .as_str()
@@ -297,7 +297,7 @@ fn a_controller_is_one_device_however_its_address_is_spelled() {
         (r"b'\xff'", r"b'\xff'"),
         ("plain", "plain"),
     ] {
-        let data = &tried(&f2, &reader, &json!({"data": printed}).to_string())["event"]["data"];
+        let data = &dry_run(&f2, &reader, &json!({"data": printed}).to_string())["event"]["data"];
         assert_eq!(
             (&data["text"], &data["raw"]),
             (&json!(text), &json!(printed))
@@ -306,31 +306,33 @@ fn a_controller_is_one_device_however_its_address_is_spelled() {
 }
 
 #[test]
-fn a_client_id_makes_the_device_or_a_further_client_of_the_same_certificate() {
+fn the_client_id_selects_the_device_or_a_secondary_client() {
     let f2 = f2();
     let role = |id: &str| f2.role(&device(MAC), &ClientId::parse(id).unwrap(), false);
     for own in [MAC, "f2-0a1b2c3d4e5f", "f2-0A:1b:2c:3d:4e:5f"] {
         assert_eq!(role(own), Role::Device, "{own}");
     }
     for other in ["f2-ffffffffffff", "a/#", &"x".repeat(128)] {
-        let Role::Further(name) = role(other) else {
+        let Role::Secondary(name) = role(other) else {
             panic!("{other}")
         };
-        assert!(is_further_client(&name, &device(MAC)) && name.as_device().is_none());
+        assert!(is_secondary_client(&name, &device(MAC)) && name.as_device().is_none());
     }
     let all: Profiles = [f2.clone(), cam()].into_iter().collect();
-    assert!(all.naming(&device(MAC)).is_some() && all.sharing("camera_client").is_some());
+    assert!(
+        all.by_device_name(&device(MAC)).is_some() && all.by_shared_name("camera_client").is_some()
+    );
     for foreign in ["0A1B2C3D4E5F", "0a:1b:2c:3d:4e:5f", "lamp"] {
-        assert!(all.naming(&device(foreign)).is_none(), "{foreign}");
+        assert!(all.by_device_name(&device(foreign)).is_none(), "{foreign}");
     }
     for wild in ["+", "#", "A/B", "A*", "${iot:ClientId}"] {
-        assert!(cam().claimed(wild).is_err(), "{wild}");
+        assert!(cam().claimed_device(wild).is_err(), "{wild}");
     }
 }
 
 #[test]
-fn a_policy_opens_the_levels_that_it_names_and_no_others() {
-    let may = rights(&f2(), MAC);
+fn a_policy_allows_only_the_listed_levels() {
+    let may = compiled_policy(&f2(), MAC);
     for (topic, is_open) in [
         ("stat/f2-0a1b2c3d4e5f/a/b/c", true),
         ("tele/f2-0A:1B:2C:3D:4E:5F/a/b/c", true),
@@ -350,29 +352,30 @@ fn a_policy_opens_the_levels_that_it_names_and_no_others() {
 }
 
 #[test]
-fn a_payload_names_another_device_only_for_who_may_speak_for_it() {
-    let profile =
-        of(&json!({"messages": [{"topics": "up", "device": "{/id}", "shadow": "{/state}"}]}))
-            .unwrap();
+fn a_payload_can_name_another_device_only_with_permission() {
+    let profile = parse_profile(
+        &json!({"messages": [{"topics": "up", "device": "{/id}", "shadow": "{/state}"}]}),
+    )
+    .unwrap();
     let nothing = crate::policy::Policy::deny_all().compile(&Context::new(device("a").into()));
     let meant = |client, author| {
-        let message = said_by(client, "up", r#"{"id":"a","state":{"on":1}}"#);
+        let message = message_from(client, "up", r#"{"id":"a","state":{"on":1}}"#);
         profile.interpret(&message, author).unwrap()
     };
     assert!(meant("a", Author::Client(&nothing)).is_durable());
     assert!(meant("b", Author::Trusted).is_durable());
     for forged in [
         meant("b", Author::Client(&nothing)),
-        meant("b", Author::Unproven),
+        meant("b", Author::Unverified),
     ] {
         assert!(!forged.is_durable() && forged.decoded.device.is_none());
     }
 }
 
 #[test]
-fn settings_are_merged_over_what_was_ordered_before() {
+fn settings_are_merged_over_the_stored_desired_state() {
     let desired = json!({"settings": {"volume": "HIGH", "wdr": true, "nightVision": "rubbish"}});
-    let published = sent(
+    let published = rendered(
         &cam(),
         "settings",
         &json!({"resolution": "1080P", "wdr": "off"}),
@@ -391,9 +394,9 @@ fn settings_are_merged_over_what_was_ordered_before() {
 #[test]
 fn payloads_are_json_bare_or_empty_and_parameters_are_checked() {
     let (f2, none) = (f2(), json!({}));
-    let payload = |name, given: Value| sent(&f2, name, &given, &none).map(|one| one.payload);
+    let payload = |name, given: Value| rendered(&f2, name, &given, &none).map(|one| one.payload);
     let strike = json!({"connector": 2, "power-flag": "2", "period": 3.0});
-    let published = sent(&f2, "strike", &strike, &none).unwrap();
+    let published = rendered(&f2, "strike", &strike, &none).unwrap();
     assert_eq!(
         published.topic,
         format!("cmnd/f2-{MAC}/access-control-mode/J2/strike-1")
@@ -431,13 +434,20 @@ fn payloads_are_json_bare_or_empty_and_parameters_are_checked() {
         assert!(refused.contains(why), "{refused}");
     }
     let free = json!({"commands": {"say": {"topic": "d/{device}/{to}", "parameters": {"to": {}}, "payload": {"to": "<{to}>"}}}});
-    let say = |to| sent(&of(&free).unwrap(), "say", &json!({"to": to}), &none);
+    let say = |to| {
+        rendered(
+            &parse_profile(&free).unwrap(),
+            "say",
+            &json!({"to": to}),
+            &none,
+        )
+    };
     assert_eq!(say("\",\"a").unwrap().payload, r#"{"to":"<\",\"a>"}"#);
     assert!(["../b", "#", ""].into_iter().all(|to| say(to).is_err()));
 }
 
 #[test]
-fn a_mistake_is_named_with_its_place() {
+fn an_invalid_spec_is_rejected_with_its_pointer() {
     let rule = |mut rule: Value| {
         rule["topics"] = json!(["a/{device}"]);
         json!({"messages": [rule]})
@@ -485,17 +495,17 @@ fn a_mistake_is_named_with_its_place() {
             "n/default",
         ),
     ] {
-        let refused = of(&spec).unwrap_err();
+        let refused = parse_profile(&spec).unwrap_err();
         assert!(refused.contains(why), "{refused}");
     }
 }
 
 proptest! {
     #[test]
-    fn a_camera_reaches_only_topics_that_are_about_itself(own in "[aAbB:-]{1,3}", other in "[aAbB:/-]{1,5}") {
+    fn a_camera_can_use_only_its_own_topics(own in "[aAbB:-]{1,3}", other in "[aAbB:/-]{1,5}") {
         static CAM: std::sync::LazyLock<Profile> = std::sync::LazyLock::new(cam);
-        let id = CAM.claimed(&own).unwrap();
-        let may = rights(&CAM, id.as_str());
+        let id = CAM.claimed_device(&own).unwrap();
+        let may = compiled_policy(&CAM, id.as_str());
         let topic = format!("prod/device/status/hive-cam/{other}");
         let about = CAM.device_id(other.split('/').next().unwrap()).ok();
         if may.may_publish(&topic, false) || may.may_receive(&format!("prod/honeycomb/{other}")) {

@@ -1,4 +1,4 @@
-//! Trying a profile on one message, for whoever writes it. Nothing is published or kept.
+//! Dry runs of a profile on one message. Nothing is published or stored.
 
 use std::collections::BTreeMap;
 
@@ -8,57 +8,54 @@ use serde_json::{Value, json};
 
 use super::{Interpretation, Profile};
 use crate::{
-    events::{Confidence, Part},
+    events::{Confidence, EventPart},
     ids::{ClientId, DeviceId, Name},
-    json::{Json, Members},
+    json::{Json, JsonObject},
     message::{Message, Qos},
     streams::Author,
     time::Timestamp,
 };
 
-/// What a profile makes of a message, as people are shown it.
+/// The result of a dry run, as shown to users.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Trial {
-    /// Whose message it is.
+pub struct DryRun {
     pub device: Option<DeviceId>,
-    /// The numbers, by name.
     pub metrics: BTreeMap<String, f64>,
-    /// What happened.
     pub event: Option<Value>,
     /// `online` or `offline`.
     pub presence: Option<&'static str>,
     /// The update of the classic shadow's state.
     pub shadow: Option<Value>,
-    /// What the registry learns.
+    /// The update of the registration shadow.
     pub registration: Option<Value>,
-    /// It answers a command that waits for one of these.
+    /// The keys of the commands that this message responds to.
     pub answers: Vec<String>,
     /// The commands whose desired state is sent again.
     pub restore: Vec<Name>,
-    /// The first thing that was wrong. The rest may have been taken.
+    /// The first error. The rest of the message may still have been decoded.
     pub error: Option<String>,
 }
 
 impl Profile {
-    /// What it makes of a message of this client. No policy is asked.
-    pub fn trial(
+    /// Decodes a message from `client` without authorizing it.
+    pub fn dry_run(
         &self,
         topic: &str,
         payload: Bytes,
         client: Option<ClientId>,
         now: Timestamp,
-    ) -> Trial {
+    ) -> DryRun {
         let message = Message {
             publisher: client,
             ..Message::from_cluster(topic.to_owned(), payload, Qos::AtLeastOnce, now)
         };
         let meant = self.interpret(&message, Author::Trusted);
-        meant.map_or_else(|| Trial::failed(self.why_not(topic)), Trial::from)
+        meant.map_or_else(|| DryRun::failed(self.no_match_reason(topic)), DryRun::from)
     }
 
-    fn why_not(&self, topic: &str) -> String {
+    fn no_match_reason(&self, topic: &str) -> String {
         let patterns = || self.messages.iter().flat_map(|rule| &rule.topics);
-        if patterns().any(|pattern| pattern.parts(topic).is_some()) {
+        if patterns().any(|pattern| pattern.captures(topic).is_some()) {
             return "the topic matches the profile, but the payload matches no `when` of its rules"
                 .to_owned();
         }
@@ -73,8 +70,8 @@ impl Profile {
     }
 }
 
-impl Trial {
-    /// Of a message that could not be tried.
+impl DryRun {
+    /// Creates a result with only an error.
     pub fn failed(why: String) -> Self {
         Self {
             error: Some(why),
@@ -83,10 +80,10 @@ impl Trial {
     }
 }
 
-impl From<Interpretation> for Trial {
+impl From<Interpretation> for DryRun {
     fn from(meant: Interpretation) -> Self {
         let object =
-            |members: Members| (!members.is_empty()).then(|| Value::from(Json::Object(members)));
+            |members: JsonObject| (!members.is_empty()).then(|| Value::from(Json::Object(members)));
         let readings = meant
             .decoded
             .reports
@@ -110,13 +107,13 @@ impl From<Interpretation> for Trial {
     }
 }
 
-fn event(part: &Part) -> Value {
+fn event(part: &EventPart) -> Value {
     json!({
         "id": part.id,
         "kind": part.kind,
         "at": part.at.map(Timestamp::rfc3339),
         "ended_at": part.ended_at.map(Timestamp::rfc3339),
         "confidence": part.confidence.map(Confidence::get),
-        "data": part.data.members(),
+        "data": part.data.fields(),
     })
 }

@@ -1,61 +1,62 @@
-//! An authority: who signs certificates of devices. Whether its certificate is one, and whether its key fits, is known to
-//! those who can read them.
+//! The `authority` resource: a CA that signs device certificates. This module does not parse the
+//! certificate or check that the key matches it.
 
-use super::first_connect::{self, FirstConnect};
+use super::first_connect::{self, JitSettings};
 use crate::{
     certificates::{KeyKind, KeyKindError},
     ids::Name,
-    resource::{Fault, Kind, Resource, SEALED, SHOWN, Spec, Use},
+    resource::{
+        ENCRYPTED_PREFIX, InvalidField, Kind, REDACTED_SECRET, Resource, ResourceRef, Spec,
+    },
 };
 
-/// Longest certificate, as PEM: a chain is none.
+/// Maximum size of the PEM certificate. Chains are not allowed.
 const CERTIFICATE_BYTES_MAX: usize = 16 << 10;
-/// Longest key: one of RSA with 8,192 bits, sealed.
+/// Fits an encrypted 8,192-bit RSA key.
 const KEY_BYTES_MAX: usize = 12 << 10;
 
-/// Authorities of a cluster: each handshake with a device names them all.
-pub(crate) const ALL_MAX: usize = 100;
+/// Maximum CAs per cluster. Each TLS handshake with a device lists them all.
+pub(crate) const CAS_MAX: usize = 100;
 
-/// What is known of an authority.
+/// The parsed spec of a CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Authority {
-    /// Its certificate, in PEM.
+pub struct CaSpec {
+    /// In PEM format.
     pub certificate: String,
-    /// Its private key, sealed; without it others sign.
+    /// The encrypted private key. `None` for a CA that signs outside Umbel.
     pub key: Option<String>,
-    /// The site whose devices it signs; without one it signs those that no other does.
+    /// The site that this CA signs for. A CA without a site signs for all remaining devices.
     pub site: Option<Name>,
-    /// Whether its certificates are good only for devices that are known to be at that site.
+    /// Its certificates are valid only for devices registered at `site`.
     pub only_site: bool,
-    /// Whether its certificates open nothing but enrolment, as those that a maker puts into new devices.
+    /// Its certificates allow only provisioning, like those that a manufacturer installs.
     pub is_bootstrap: bool,
-    /// Whether `tls.ca` says who trusts it, and not the catalog.
+    /// Trust in this CA comes from `tls.ca`, not from the catalog.
     pub signs_only: bool,
-    /// The keys that are made for devices that ask it for a certificate and have none.
+    /// The key type to generate for devices that request a certificate without a key.
     pub device_keys: KeyKind,
-    /// What becomes of devices whose certificates nobody has on record.
-    pub first_connect: FirstConnect,
+    /// The handling of unregistered certificates.
+    pub first_connect: JitSettings,
 }
 
-impl Authority {
-    /// How a sealed key begins.
-    pub const SEALED: &str = SEALED;
+impl CaSpec {
+    /// The prefix of an encrypted key.
+    pub const ENCRYPTED_PREFIX: &str = ENCRYPTED_PREFIX;
 
-    /// What a stored resource says.
-    pub fn of(resource: &Resource) -> Option<Self> {
-        read(&Spec::new(&resource.members())).ok()
+    pub fn from_resource(resource: &Resource) -> Option<Self> {
+        read(&Spec::new(&resource.fields())).ok()
     }
 
-    /// Whether it signs for devices that are at no site in particular: a cluster needs one that does.
+    /// Returns whether the CA can sign for devices regardless of site. A cluster needs one such CA.
     pub fn signs_for_all(&self) -> bool {
         self.key.is_some() && self.site.is_none() && !self.is_bootstrap
     }
 }
 
-pub(crate) fn check(spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
+pub(crate) fn check(spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
     let authority = read(spec)?;
-    let mut uses = first_connect::uses(spec, &authority.first_connect);
-    uses.extend(authority.site.map(|name| Use {
+    let mut uses = first_connect::dependencies(spec, &authority.first_connect);
+    uses.extend(authority.site.map(|name| ResourceRef {
         kind: Kind::Site,
         name,
         pointer: spec.pointer("site"),
@@ -63,17 +64,17 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
     Ok(uses)
 }
 
-fn read(spec: &Spec<'_>) -> Result<Authority, Fault> {
+fn read(spec: &Spec<'_>) -> Result<CaSpec, InvalidField> {
     let known = ["description", "certificate", "key", "site"];
     let flags = ["bootstrap", "signs_only", "only_site", "device_keys"];
-    spec.only(&[&known[..], &flags, &first_connect::MEMBERS].concat())?;
+    spec.deny_unknown_fields(&[&known[..], &flags, &first_connect::FIELDS].concat())?;
     spec.text("description")?;
     let key = spec.text_up_to("key", KEY_BYTES_MAX)?;
-    if key.is_some_and(|key| key != SHOWN && !key.starts_with(Authority::SEALED)) {
-        return Err(spec.fault("key", "must already be encrypted"));
+    if key.is_some_and(|key| key != REDACTED_SECRET && !key.starts_with(CaSpec::ENCRYPTED_PREFIX)) {
+        return Err(spec.error("key", "must already be encrypted"));
     }
     let device_keys = device_keys(spec)?;
-    let authority = Authority {
+    let authority = CaSpec {
         certificate: certificate(spec)?.to_owned(),
         key: key.map(str::to_owned),
         site: spec.name("site")?,
@@ -83,47 +84,47 @@ fn read(spec: &Spec<'_>) -> Result<Authority, Fault> {
         device_keys,
         first_connect: first_connect::read(spec)?,
     };
-    if authority.is_bootstrap && authority.first_connect.needs_record() {
+    if authority.is_bootstrap && authority.first_connect.requires_registration() {
         let detail = "does not apply to a bootstrap CA: its devices request their own certificates";
-        return Err(spec.fault("newcomers", detail));
+        return Err(spec.error("newcomers", detail));
     }
     if authority.is_bootstrap && authority.site.is_some() {
         let detail = "a bootstrap CA cannot belong to a site";
-        return Err(spec.fault("site", detail));
+        return Err(spec.error("site", detail));
     }
     if authority.only_site && authority.site.is_none() {
-        return Err(spec.fault("only_site", "requires `site`"));
+        return Err(spec.error("only_site", "requires `site`"));
     }
     if authority.is_bootstrap && authority.signs_only {
         let detail = "cannot be combined with `bootstrap`: `tls.ca` does not trust bootstrap CAs";
-        return Err(spec.fault("signs_only", detail));
+        return Err(spec.error("signs_only", detail));
     }
     Ok(authority)
 }
 
-fn device_keys(spec: &Spec<'_>) -> Result<KeyKind, Fault> {
+fn device_keys(spec: &Spec<'_>) -> Result<KeyKind, InvalidField> {
     let said = spec.text("device_keys")?.map(str::parse).transpose();
-    let said = said.map_err(|error: KeyKindError| spec.fault("device_keys", error.to_string()))?;
+    let said = said.map_err(|error: KeyKindError| spec.error("device_keys", error.to_string()))?;
     Ok(said.unwrap_or_default())
 }
 
-fn certificate<'a>(spec: &Spec<'a>) -> Result<&'a str, Fault> {
+fn certificate<'a>(spec: &Spec<'a>) -> Result<&'a str, InvalidField> {
     let certificate = spec.text_up_to("certificate", CERTIFICATE_BYTES_MAX)?;
     let certificate = certificate.ok_or_else(|| {
         let detail = "is required: the CA certificate as PEM text";
-        spec.fault("certificate", detail)
+        spec.error("certificate", detail)
     })?;
     if certificate.contains("PRIVATE KEY") {
         let detail = "must not contain a private key; put the key in `key`";
-        return Err(spec.fault("certificate", detail));
+        return Err(spec.error("certificate", detail));
     }
     match certificate.matches("-----BEGIN CERTIFICATE-----").count() {
         1 => Ok(certificate),
-        0 => Err(spec.fault(
+        0 => Err(spec.error(
             "certificate",
             "must begin with `-----BEGIN CERTIFICATE-----`",
         )),
-        _ => Err(spec.fault(
+        _ => Err(spec.error(
             "certificate",
             "must be one certificate; create a separate authority for each",
         )),

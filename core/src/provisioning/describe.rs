@@ -1,9 +1,9 @@
-//! What a template says of one device.
+//! Evaluates a template for one device.
 
 use std::collections::BTreeMap;
 
 use super::{
-    expression::{Expression, Unresolved, With, plain},
+    expression::{EvalContext, Expression, TemplateEvalError, scalar_text},
     template::{Overrides, PolicyPart, SourcePart, Template, document_text},
 };
 use crate::{
@@ -13,97 +13,93 @@ use crate::{
     policy::Policy,
 };
 
-/// What a template says of one device.
+/// The result of evaluating a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Described {
-    /// The device.
+pub struct ResolvedTemplate {
     pub thing: Thing,
-    /// Its certificate.
+    /// The source of the certificate.
     pub source: Source,
-    /// What the certificate is worth from now on.
+    /// The new status of the certificate.
     pub status: Status,
-    /// What is attached to the certificate.
-    pub policies: Vec<Rights>,
-    /// What the device is told.
+    /// The policies to attach to the certificate.
+    pub policies: Vec<TemplatePolicy>,
+    /// The device configuration returned to the device.
     pub configuration: BTreeMap<String, String>,
 }
 
-/// A device, as a template says it.
+/// The thing resource of an evaluated template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Thing {
-    /// Its name.
     pub name: DeviceId,
-    /// What it is.
     pub r#type: Option<String>,
-    /// Anything else.
     pub attributes: BTreeMap<String, String>,
-    /// Groups that it is in.
     pub groups: Vec<String>,
-    /// Who pays for it, on AWS.
+    /// The AWS billing group.
     pub billing_group: Option<String>,
-    /// What happens if it is there already.
+    /// The handling of an existing device.
     pub overrides: Overrides,
 }
 
-/// Where the certificate comes from.
+/// The source of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// It is known: its id.
+    /// The ID of an existing certificate.
     Id(String),
-    /// It is to be signed: a signing request.
-    Request(String),
-    /// It was signed elsewhere: PEM.
+    /// A CSR to sign.
+    Csr(String),
+    /// An externally signed certificate in PEM format.
     Pem(String),
 }
 
-/// What a device may do.
+/// A policy to attach.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rights {
-    /// By a policy that is there.
+pub enum TemplatePolicy {
+    /// An existing policy.
     Named(Name),
-    /// By this document.
+    /// An inline policy document.
     Document(String),
 }
 
 impl Template {
-    /// What it says of the device that sends these parameters. The server adds those that begin with `AWS::IoT::Certificate::`;
-    /// what the template does not name counts for nothing.
-    pub fn describe(&self, values: &BTreeMap<String, String>) -> Result<Described, Unresolved> {
-        let with = With {
+    /// Evaluates the template with a device's parameters. The server supplies those that start with
+    /// `AWS::IoT::Certificate::`. Unreferenced parameters are ignored.
+    pub fn evaluate(
+        &self,
+        values: &BTreeMap<String, String>,
+    ) -> Result<ResolvedTemplate, TemplateEvalError> {
+        let with = EvalContext {
             names: &self.parameters,
             values,
             mappings: &self.mappings,
         };
         let source = match &self.source {
             SourcePart::Id(id) => Source::Id(with.text("CertificateId", id)?),
-            SourcePart::Request(csr) => {
-                Source::Request(with.text("CertificateSigningRequest", csr)?)
-            },
+            SourcePart::Request(csr) => Source::Csr(with.text("CertificateSigningRequest", csr)?),
             SourcePart::Pem(pem) => Source::Pem(with.text("CertificatePem", pem)?),
         };
         let status = match &self.status {
             Some(status) => {
                 let word = with.text("Status", status)?;
                 let read = word.parse::<Status>();
-                read.map_err(|error| bad("Status", &word, &error))?
+                read.map_err(|error| invalid_value("Status", &word, &error))?
             },
             None => Status::Active,
         };
-        let policies = self.policies.iter().map(|policy| with.rights(policy));
+        let policies = self.policies.iter().map(|policy| with.policy(policy));
         let configuration = self.configuration.iter().map(|(name, value)| {
             let value = with.text("DeviceConfiguration", value)?;
             Ok((name.as_ref().to_owned(), value))
         });
-        Ok(Described {
+        Ok(ResolvedTemplate {
             thing: self.thing(&with)?,
             source,
             status,
-            policies: policies.collect::<Result<_, Unresolved>>()?,
-            configuration: configuration.collect::<Result<_, Unresolved>>()?,
+            policies: policies.collect::<Result<_, TemplateEvalError>>()?,
+            configuration: configuration.collect::<Result<_, TemplateEvalError>>()?,
         })
     }
 
-    fn thing(&self, with: &With<'_>) -> Result<Thing, Unresolved> {
+    fn thing(&self, with: &EvalContext<'_>) -> Result<Thing, TemplateEvalError> {
         let maybe = |what: &str, one: &Option<Expression>| {
             let text = one.as_ref().map(|one| with.text(what, one));
             text.transpose()
@@ -112,7 +108,7 @@ impl Template {
         let name = with.text("ThingName", &thing.name)?;
         let read = DeviceId::parse(&name);
         Ok(Thing {
-            name: read.map_err(|error| bad("ThingName", &name, &error))?,
+            name: read.map_err(|error| invalid_value("ThingName", &name, &error))?,
             r#type: maybe("ThingTypeName", &thing.r#type)?,
             attributes: attributes(thing.attributes.as_ref(), with)?,
             groups: groups(thing.groups.as_ref(), with)?,
@@ -122,65 +118,74 @@ impl Template {
     }
 }
 
-impl With<'_> {
-    fn text(&self, what: &str, one: &Expression) -> Result<String, Unresolved> {
+impl EvalContext<'_> {
+    fn text(&self, what: &str, one: &Expression) -> Result<String, TemplateEvalError> {
         let value = one.resolve(self)?;
-        Ok(plain(&format!("`{what}`"), &value)?.into_owned())
+        Ok(scalar_text(&format!("`{what}`"), &value)?.into_owned())
     }
 
-    fn rights(&self, policy: &PolicyPart) -> Result<Rights, Unresolved> {
+    fn policy(&self, policy: &PolicyPart) -> Result<TemplatePolicy, TemplateEvalError> {
         match policy {
             PolicyPart::Named(name) => {
                 let name = self.text("PolicyName", name)?;
                 let read = Name::parse(&name);
-                let read = read.map_err(|error| bad("PolicyName", &name, &error))?;
-                Ok(Rights::Named(read))
+                let read = read.map_err(|error| invalid_value("PolicyName", &name, &error))?;
+                Ok(TemplatePolicy::Named(read))
             },
             PolicyPart::Document(document) => {
                 let document = document_text(&document.resolve(self)?);
                 match Policy::parse(&document) {
-                    Ok(_) => Ok(Rights::Document(document)),
-                    Err(error) => Err(bad("PolicyDocument", &document, &error)),
+                    Ok(_) => Ok(TemplatePolicy::Document(document)),
+                    Err(error) => Err(invalid_value("PolicyDocument", &document, &error)),
                 }
             },
         }
     }
 }
 
-fn bad(what: &str, value: &str, why: &impl ToString) -> Unresolved {
-    Unresolved::Value {
+fn invalid_value(what: &str, value: &str, why: &impl ToString) -> TemplateEvalError {
+    TemplateEvalError::Value {
         what: format!("`{what}`"),
-        value: json::shown(value),
+        value: json::truncate_for_display(value),
         why: why.to_string(),
     }
 }
 
 fn attributes(
     payload: Option<&Expression>,
-    with: &With<'_>,
-) -> Result<BTreeMap<String, String>, Unresolved> {
+    with: &EvalContext<'_>,
+) -> Result<BTreeMap<String, String>, TemplateEvalError> {
     let Some(payload) = payload.map(|payload| payload.resolve(with)).transpose()? else {
         return Ok(BTreeMap::new());
     };
     let Json::Object(members) = payload else {
         let what = "`AttributePayload`".to_owned();
-        return Err(Unresolved::Kind(what, "an object"));
+        return Err(TemplateEvalError::Kind(what, "an object"));
     };
     let members = members.iter().map(|(name, value)| {
         let what = format!("the attribute `{name}`");
-        Ok((name.as_ref().to_owned(), plain(&what, value)?.into_owned()))
+        Ok((
+            name.as_ref().to_owned(),
+            scalar_text(&what, value)?.into_owned(),
+        ))
     });
     members.collect()
 }
 
-fn groups(groups: Option<&Expression>, with: &With<'_>) -> Result<Vec<String>, Unresolved> {
+fn groups(
+    groups: Option<&Expression>,
+    with: &EvalContext<'_>,
+) -> Result<Vec<String>, TemplateEvalError> {
     let Some(groups) = groups.map(|groups| groups.resolve(with)).transpose()? else {
         return Ok(Vec::new());
     };
     let Json::Array(groups) = groups else {
-        return Err(Unresolved::Kind("`ThingGroups`".to_owned(), "a list"));
+        return Err(TemplateEvalError::Kind(
+            "`ThingGroups`".to_owned(),
+            "a list",
+        ));
     };
     let groups = groups.iter();
-    let groups = groups.map(|group| Ok(plain("a thing group", group)?.into_owned()));
+    let groups = groups.map(|group| Ok(scalar_text("a thing group", group)?.into_owned()));
     groups.collect()
 }

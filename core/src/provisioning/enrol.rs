@@ -1,4 +1,4 @@
-//! Whether somebody gets a certificate for a device, and what is said of the device from then on.
+//! Authorizes an enrollment and computes the changes to the device record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,81 +11,82 @@ use super::{
     template::{Override, Overrides},
 };
 use crate::{
-    device::{Admission, Attributes, DeviceRecord, ENROLMENT, NotEnrolled, may_enrol},
+    device::{
+        Admission, Attributes, DeviceRecord, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError,
+        check_enrollment,
+    },
     ids::{DeviceId, Name},
 };
 
-/// What somebody has shown who wants a certificate for a device.
+/// The credential with which a caller requests a device certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Proof<'a> {
-    /// A device's own certificate: it is renewed.
+pub enum EnrollmentCredential<'a> {
+    /// The device's own certificate, for a renewal.
     Own(&'a DeviceId),
-    /// One that opens nothing but this, as makers put into new devices.
+    /// A bootstrap certificate.
     Claim,
-    /// They may change this device anyway.
+    /// A user with permission to change the device.
     Operator,
 }
 
-/// What is said of a device when it enrols: by itself, or by its template.
+/// The attributes that a device or its template supplies at enrollment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Said {
-    /// What it is.
+pub struct EnrollmentAttributes {
     pub r#type: Option<String>,
-    /// Where it is.
     pub site: Option<String>,
-    /// The groups that it is in.
     pub groups: Vec<String>,
-    /// Anything else.
     pub attributes: BTreeMap<String, String>,
-    /// What counts if somebody has said something before.
+    /// The handling of existing values.
     pub overrides: Overrides,
 }
 
-/// What is known when it asks.
+/// The state at the time of an enrollment request.
 #[derive(Clone, Copy, Debug)]
-pub struct Facts<'a> {
-    /// The device, if it is there.
+pub struct EnrollmentContext<'a> {
     pub record: Option<&'a DeviceRecord>,
-    /// Which devices are admitted.
     pub admission: Admission,
-    /// It got a certificate a moment ago, which is not written down yet.
+    /// A certificate was just issued for the device and is not recorded yet.
     pub is_fresh: bool,
-    /// The certificate is its already: this is the same request once more.
+    /// The certificate already belongs to the device, so this request is a retry.
     pub is_its_own: bool,
 }
 
-/// Why a device gets nothing. The text says what to do.
+/// The reason why an enrollment is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Refusal {
-    /// It comes with the certificate of another device.
+pub enum ProvisioningDeniedError {
+    /// The caller presented another device's certificate.
     #[error("the client certificate belongs to {0}, and cannot provision another device")]
     Foreign(DeviceId),
-    /// The name is not to be had.
+    /// The device ID is not available.
     #[error(transparent)]
-    Name(#[from] NotEnrolled),
-    /// The template is not to change it.
+    Name(#[from] EnrollmentDeniedError),
+    /// The template forbids changing an existing value.
     #[error(
         "the device exists with a different {0}, and the template specifies FAIL for that: change the device, or `OverrideSettings`"
     )]
     Different(&'static str),
 }
 
-/// Decides whether a device gets a certificate; with it comes what is to be said of the device, as a merge patch.
-pub fn enrol(
-    proof: Proof<'_>,
+/// Authorizes an enrollment. Returns the merge patch for the device record.
+pub fn authorize_enrollment(
+    proof: EnrollmentCredential<'_>,
     device: &DeviceId,
-    said: &Said,
-    facts: Facts<'_>,
-) -> Result<Bytes, Refusal> {
+    said: &EnrollmentAttributes,
+    facts: EnrollmentContext<'_>,
+) -> Result<Bytes, ProvisioningDeniedError> {
     match proof {
-        Proof::Own(own) if own != device => return Err(Refusal::Foreign(own.clone())),
-        Proof::Claim if !facts.is_its_own => {
-            may_enrol(facts.record, facts.admission)?;
+        EnrollmentCredential::Own(own) if own != device => {
+            return Err(ProvisioningDeniedError::Foreign(own.clone()));
+        },
+        EnrollmentCredential::Claim if !facts.is_its_own => {
+            check_enrollment(facts.record, facts.admission)?;
             if facts.is_fresh {
-                return Err(NotEnrolled::Taken.into());
+                return Err(EnrollmentDeniedError::Taken.into());
             }
         },
-        Proof::Own(_) | Proof::Claim | Proof::Operator => {},
+        EnrollmentCredential::Own(_)
+        | EnrollmentCredential::Claim
+        | EnrollmentCredential::Operator => {},
     }
     let nothing = Attributes::default();
     let now = facts.record.map_or(&nothing, |record| &record.attributes);
@@ -100,7 +101,7 @@ pub fn enrol(
             Override::Fill => now.is_none(),
             Override::Keep => false,
             Override::Replace | Override::Merge => true,
-            Override::Fail => return Err(Refusal::Different("type")),
+            Override::Fail => return Err(ProvisioningDeniedError::Different("type")),
         };
         if replaces {
             patch.insert(member.to_owned(), Value::from(new.as_str()));
@@ -125,8 +126,12 @@ pub fn enrol(
     Ok(Value::Object(patch).to_string().into())
 }
 
-/// The groups it is to be in, if these are others than now.
-fn groups(now: &BTreeSet<Name>, said: &Said, is_there: bool) -> Result<Option<Value>, Refusal> {
+/// Returns the new groups, if they change.
+fn groups(
+    now: &BTreeSet<Name>,
+    said: &EnrollmentAttributes,
+    is_there: bool,
+) -> Result<Option<Value>, ProvisioningDeniedError> {
     let now: BTreeSet<_> = now.iter().map(Name::as_str).collect();
     let new: BTreeSet<_> = said.groups.iter().map(String::as_str).collect();
     let next = match said.overrides.groups {
@@ -134,24 +139,26 @@ fn groups(now: &BTreeSet<Name>, said: &Said, is_there: bool) -> Result<Option<Va
         Override::Fill if now.is_empty() => new,
         Override::Replace => new,
         Override::Merge => now.union(&new).copied().collect(),
-        Override::Fail if !new.is_subset(&now) => return Err(Refusal::Different("group")),
+        Override::Fail if !new.is_subset(&now) => {
+            return Err(ProvisioningDeniedError::Different("group"));
+        },
         Override::Fill | Override::Keep | Override::Fail => return Ok(None),
     };
     Ok((next != now).then(|| next.into_iter().collect()))
 }
 
-/// What is to change in the attributes.
+/// Returns the patch for the free attributes.
 fn attributes(
     now: &BTreeMap<String, String>,
-    said: &Said,
+    said: &EnrollmentAttributes,
     is_there: bool,
-) -> Result<Map<String, Value>, Refusal> {
+) -> Result<Map<String, Value>, ProvisioningDeniedError> {
     let how = said.overrides.attributes;
-    // When it enrolled is for nobody to say but us.
+    // Only the server sets the enrollment marker.
     let new = said
         .attributes
         .iter()
-        .filter(|(name, _)| *name != ENROLMENT);
+        .filter(|(name, _)| *name != ENROLLMENT_ATTRIBUTE);
     let mut patch = Map::new();
     if is_there && how == Override::Keep {
         return Ok(patch);
@@ -162,7 +169,7 @@ fn attributes(
             continue;
         }
         if is_there && how == Override::Fail {
-            return Err(Refusal::Different("attributes"));
+            return Err(ProvisioningDeniedError::Different("attributes"));
         }
         if old.is_none() || how != Override::Fill {
             patch.insert(name.clone(), Value::from(value.as_str()));
@@ -170,13 +177,14 @@ fn attributes(
     }
     if how == Override::Replace {
         let gone = now.keys();
-        let gone = gone.filter(|name| *name != ENROLMENT && !said.attributes.contains_key(*name));
+        let gone = gone
+            .filter(|name| *name != ENROLLMENT_ATTRIBUTE && !said.attributes.contains_key(*name));
         patch.extend(gone.map(|name| (name.clone(), Value::Null)));
     }
     Ok(patch)
 }
 
-impl From<&Thing> for Said {
+impl From<&Thing> for EnrollmentAttributes {
     fn from(thing: &Thing) -> Self {
         Self {
             r#type: thing.r#type.clone(),

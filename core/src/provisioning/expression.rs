@@ -1,22 +1,22 @@
-//! Values of a document that are computed from what a device sends: `Ref` and the functions that AWS IoT has.
+//! Template expressions: `Ref` and the intrinsic functions of AWS IoT.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use thiserror::Error;
 
-use super::reader::{At, Mistake};
-use crate::json::{Json, Members};
+use super::reader::{JsonCursor, TemplateParseError};
+use crate::json::{Json, JsonObject};
 
-/// Longest text that a function makes.
+/// Maximum length of a string that a function produces.
 const TEXT_BYTES_MAX: usize = 10 << 10;
 /// The most bytes that one property may expand to, including intermediate values.
 const EXPANSION_BYTES_MAX: usize = 1 << 20;
 /// The memory of a list item, without its text.
 const ITEM_BYTES: usize = 64;
-/// How parameters begin that the server fills from the certificate.
-const OF_CERTIFICATE: &str = "AWS::IoT::Certificate::";
-/// What comes behind it.
-const CERTIFICATE_FACTS: [&str; 8] = [
+/// The prefix of parameters that the server fills from the certificate.
+const CERTIFICATE_PREFIX: &str = "AWS::IoT::Certificate::";
+/// The valid suffixes of those parameters.
+const CERTIFICATE_FIELDS: [&str; 8] = [
     "Country",
     "Organization",
     "OrganizationalUnit",
@@ -35,11 +35,11 @@ const FUNCTIONS: [&str; 6] = [
     "Fn::FindInMap",
 ];
 
-/// A value that is computed.
+/// A template expression.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Expression {
-    /// It stands there.
-    Plain(Json),
+    /// A literal.
+    Literal(Json),
     List(Vec<Self>),
     Object(Vec<(Arc<str>, Self)>),
     /// The value of a parameter.
@@ -47,41 +47,34 @@ pub(super) enum Expression {
     Join(Arc<str>, Box<Self>),
     Select(Box<Self>, Box<Self>),
     Split(Arc<str>, Box<Self>),
-    /// Texts and parts that are filled in.
+    /// Literal and substituted parts, concatenated.
     Sub(Vec<Self>),
     FindInMap(Box<[Self; 3]>),
 }
 
-/// What expressions may name.
+/// The parameters and mappings that expressions may reference.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Names<'a> {
+pub(super) struct Declarations<'a> {
     pub(super) parameters: &'a BTreeMap<Arc<str>, Option<Arc<str>>>,
-    pub(super) mappings: &'a Members,
+    pub(super) mappings: &'a JsonObject,
 }
 
-/// Why a document says nothing for a device.
+/// An error while evaluating a template for a device.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Unresolved {
-    /// A parameter that it needs was not sent.
+pub enum TemplateEvalError {
     #[error("the parameter `{0}` is missing: the template requires it, and has no default for it")]
     Missing(String),
-    /// Something was looked up that is not there.
     #[error("the template's mapping `{map}` has no entry {first:?}, {second:?}")]
     NoEntry {
-        /// The mapping.
         map: String,
-        /// The first key.
         first: String,
-        /// The second.
         second: String,
     },
-    /// A list is too short.
     #[error("the template selects item {0} of a list that has only {1}")]
     NoItem(String, usize),
-    /// A value came out as something else.
+    /// A value has the wrong type.
     #[error("{0} did not evaluate to {1}")]
     Kind(String, &'static str),
-    /// A text came out too long.
     #[error("a string of the template evaluated to a value longer than {TEXT_BYTES_MAX} bytes")]
     TooLong,
     /// The references of a property expand to too much data.
@@ -89,33 +82,33 @@ pub enum Unresolved {
         "a property of the template expands to more than {EXPANSION_BYTES_MAX} bytes: send shorter parameters"
     )]
     TooLarge,
-    /// It is for another certificate than the device's.
     #[error(
         "the template does not use the certificate of the device: its `CertificateId` must be {{\"Ref\": \
          \"AWS::IoT::Certificate::Id\"}}"
     )]
     OtherCertificate,
-    /// A value cannot be what it is for.
+    /// A value is invalid for its property.
     #[error("{what} evaluated to {value:?}: {why}")]
     Value {
-        /// What it is for.
+        /// The property.
         what: String,
-        /// What came out.
         value: String,
-        /// What is wrong with it.
         why: String,
     },
 }
 
 /// Whether the server fills a parameter.
-pub(super) fn is_of_certificate(name: &str) -> bool {
-    let fact = name.strip_prefix(OF_CERTIFICATE);
-    fact.is_some_and(|fact| CERTIFICATE_FACTS.contains(&fact))
+pub(super) fn is_certificate_parameter(name: &str) -> bool {
+    let fact = name.strip_prefix(CERTIFICATE_PREFIX);
+    fact.is_some_and(|fact| CERTIFICATE_FIELDS.contains(&fact))
 }
 
 impl Expression {
-    /// Reads a value; whatever it names has to be there.
-    pub(super) fn read(at: &At<'_>, names: Names<'_>) -> Result<Self, Mistake> {
+    /// Parses an expression and checks its references.
+    pub(super) fn read(
+        at: &JsonCursor<'_>,
+        names: Declarations<'_>,
+    ) -> Result<Self, TemplateParseError> {
         match at.json {
             Json::Array(_) => {
                 let items = at.items()?;
@@ -129,24 +122,28 @@ impl Expression {
                     if members.len() > 1 {
                         let detail =
                             format!("the function `{name}` must be the only field of its object");
-                        return Err(at.mistake(detail));
+                        return Err(at.error(detail));
                     }
-                    return Self::function(name, &at.below(name, argument), names);
+                    return Self::function(name, &at.child(name, argument), names);
                 }
                 let mut read = Vec::with_capacity(members.len());
-                for (name, member) in at.each()? {
+                for (name, member) in at.fields()? {
                     read.push((Arc::from(name), Self::read(&member, names)?));
                 }
                 Ok(Self::Object(read))
             },
             Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => {
-                Ok(Self::Plain(at.json.clone()))
+                Ok(Self::Literal(at.json.clone()))
             },
         }
     }
 
-    fn function(name: &str, argument: &At<'_>, names: Names<'_>) -> Result<Self, Mistake> {
-        let read = |at: &At<'_>| Self::read(at, names);
+    fn function(
+        name: &str,
+        argument: &JsonCursor<'_>,
+        names: Declarations<'_>,
+    ) -> Result<Self, TemplateParseError> {
+        let read = |at: &JsonCursor<'_>| Self::read(at, names);
         match name {
             "Ref" => {
                 let text = argument.text()?;
@@ -166,7 +163,7 @@ impl Expression {
                 let [at, text] = arguments(argument, "a delimiter and a string")?;
                 let delimiter = at.text()?;
                 if delimiter.is_empty() {
-                    return Err(at.mistake("must not be empty"));
+                    return Err(at.error("must not be empty"));
                 }
                 Ok(Self::Split(Arc::from(delimiter), Box::new(read(&text)?)))
             },
@@ -174,10 +171,10 @@ impl Expression {
             "Fn::FindInMap" => {
                 let what = "the name of a mapping and two keys";
                 let [map, first, second] = arguments(argument, what)?;
-                if let Some(name) = map.json.text()
+                if let Some(name) = map.json.as_str()
                     && names.mappings.get(name).is_none()
                 {
-                    return Err(map.mistake(format!("there is no mapping `{name}`")));
+                    return Err(map.error(format!("there is no mapping `{name}`")));
                 }
                 let all = [read(&map)?, read(&first)?, read(&second)?];
                 Ok(Self::FindInMap(Box::new(all)))
@@ -187,14 +184,14 @@ impl Expression {
                     "unknown function `{other}`; expected one of {}",
                     FUNCTIONS.join(", ")
                 );
-                Err(argument.mistake(detail))
+                Err(argument.error(detail))
             },
         }
     }
 
-    /// A text with `${NAME}` in it, alone or with values for some of the names.
-    fn sub(argument: &At<'_>, names: Names<'_>) -> Result<Self, Mistake> {
-        let (at, own) = if argument.json.text().is_some() {
+    /// Parses `Fn::Sub`: a string with `${NAME}` placeholders, and optionally their values.
+    fn sub(argument: &JsonCursor<'_>, names: Declarations<'_>) -> Result<Self, TemplateParseError> {
+        let (at, own) = if argument.json.as_str().is_some() {
             (argument.clone(), None)
         } else {
             let [text, values] = arguments(argument, "a string and its variables")?;
@@ -202,11 +199,11 @@ impl Expression {
         };
         let mut parts = Vec::new();
         let mut rest = at.text()?;
-        let plain = |text: &str| Self::Plain(Json::Text(Arc::from(text)));
+        let plain = |text: &str| Self::Literal(Json::Text(Arc::from(text)));
         while let Some((before, behind)) = rest.split_once("${") {
             parts.push(plain(before));
             let Some((name, behind)) = behind.split_once('}') else {
-                return Err(at.mistake("`${` has no `}`"));
+                return Err(at.error("`${` has no `}`"));
             };
             rest = behind;
             if let Some(literal) = name.strip_prefix('!') {
@@ -221,7 +218,7 @@ impl Expression {
                     let detail = format!(
                         "write `${{!{name}}}` for a policy variable, so that it is not substituted"
                     );
-                    return Err(at.mistake(detail));
+                    return Err(at.error(detail));
                 },
                 None => {
                     names.check(name, &at)?;
@@ -233,10 +230,10 @@ impl Expression {
         Ok(Self::Sub(parts))
     }
 
-    /// Whether it is the same for every device.
+    /// Returns whether the expression is independent of the parameters.
     pub(super) fn is_constant(&self) -> bool {
         match self {
-            Self::Plain(_) => true,
+            Self::Literal(_) => true,
             Self::Ref(_) => false,
             Self::List(items) | Self::Sub(items) => items.iter().all(Self::is_constant),
             Self::Object(members) => members.iter().all(|(_, member)| member.is_constant()),
@@ -246,14 +243,18 @@ impl Expression {
         }
     }
 
-    /// What it comes to with these parameters.
-    pub(super) fn resolve(&self, with: &With<'_>) -> Result<Json, Unresolved> {
+    /// Evaluates the expression.
+    pub(super) fn resolve(&self, with: &EvalContext<'_>) -> Result<Json, TemplateEvalError> {
         self.expand(with, &mut Budget(EXPANSION_BYTES_MAX))
     }
 
-    fn expand(&self, with: &With<'_>, budget: &mut Budget) -> Result<Json, Unresolved> {
+    fn expand(
+        &self,
+        with: &EvalContext<'_>,
+        budget: &mut Budget,
+    ) -> Result<Json, TemplateEvalError> {
         match self {
-            Self::Plain(json) => Ok(json.clone()),
+            Self::Literal(json) => Ok(json.clone()),
             Self::List(items) => {
                 let items = items.iter().map(|item| item.expand(with, budget));
                 Ok(Json::Array(items.collect::<Result<_, _>>()?))
@@ -262,7 +263,9 @@ impl Expression {
                 let members = members.iter();
                 let members = members
                     .map(|(name, member)| Ok((Arc::clone(name), member.expand(with, budget)?)));
-                Ok(Json::Object(members.collect::<Result<_, Unresolved>>()?))
+                Ok(Json::Object(
+                    members.collect::<Result<_, TemplateEvalError>>()?,
+                ))
             },
             Self::Ref(name) => with.value(name, budget).map(Json::Text),
             Self::Join(between, parts) => {
@@ -277,7 +280,7 @@ impl Expression {
             },
             Self::Split(at, whole) => {
                 let whole = whole.expand(with, budget)?;
-                let whole = plain("the string of Fn::Split", &whole)?;
+                let whole = scalar_text("the string of Fn::Split", &whole)?;
                 budget.spend(whole.len() + whole.matches(at.as_ref()).count() * ITEM_BYTES)?;
                 let parts = whole.split(at.as_ref());
                 let parts = parts.map(|part| Json::Text(Arc::from(part)));
@@ -285,11 +288,11 @@ impl Expression {
             },
             Self::Select(at, items) => {
                 let at = at.expand(with, budget)?;
-                let at = plain("the number of Fn::Select", &at)?;
+                let at = scalar_text("the number of Fn::Select", &at)?;
                 let items = list("the list of Fn::Select", items.expand(with, budget)?)?;
                 let item = at.parse().ok().and_then(|at: usize| items.get(at));
                 let item = item.cloned();
-                item.ok_or_else(|| Unresolved::NoItem(at.into_owned(), items.len()))
+                item.ok_or_else(|| TemplateEvalError::NoItem(at.into_owned(), items.len()))
             },
             Self::FindInMap(all) => with.find(all, budget),
         }
@@ -300,97 +303,103 @@ impl Expression {
 struct Budget(usize);
 
 impl Budget {
-    fn spend(&mut self, bytes: usize) -> Result<(), Unresolved> {
-        self.0 = self.0.checked_sub(bytes).ok_or(Unresolved::TooLarge)?;
+    fn spend(&mut self, bytes: usize) -> Result<(), TemplateEvalError> {
+        self.0 = self
+            .0
+            .checked_sub(bytes)
+            .ok_or(TemplateEvalError::TooLarge)?;
         Ok(())
     }
 
-    /// Copies a text.
-    fn text(&mut self, text: &str) -> Result<Arc<str>, Unresolved> {
+    /// Copies a string and charges its length.
+    fn text(&mut self, text: &str) -> Result<Arc<str>, TemplateEvalError> {
         self.spend(text.len()).map(|()| Arc::from(text))
     }
 }
 
 fn joined(
     what: &str,
-    parts: impl Iterator<Item = Result<Json, Unresolved>>,
+    parts: impl Iterator<Item = Result<Json, TemplateEvalError>>,
     between: &str,
-) -> Result<String, Unresolved> {
+) -> Result<String, TemplateEvalError> {
     let mut whole = String::new();
     for (at, part) in parts.enumerate() {
         let (between, part) = (if at > 0 { between } else { "" }, part?);
-        let part = plain(what, &part)?;
+        let part = scalar_text(what, &part)?;
         if whole.len() + between.len() + part.len() > TEXT_BYTES_MAX {
-            return Err(Unresolved::TooLong);
+            return Err(TemplateEvalError::TooLong);
         }
         whole.extend([between, &part]);
     }
     Ok(whole)
 }
 
-/// What expressions are computed with.
+/// The inputs for evaluating expressions.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct With<'a> {
+pub(super) struct EvalContext<'a> {
     pub(super) names: &'a BTreeMap<Arc<str>, Option<Arc<str>>>,
     pub(super) values: &'a BTreeMap<String, String>,
-    pub(super) mappings: &'a Members,
+    pub(super) mappings: &'a JsonObject,
 }
 
-impl With<'_> {
-    fn value(&self, name: &str, budget: &mut Budget) -> Result<Arc<str>, Unresolved> {
+impl EvalContext<'_> {
+    fn value(&self, name: &str, budget: &mut Budget) -> Result<Arc<str>, TemplateEvalError> {
         let given = self.values.get(name).map(String::as_str);
         let value = given.or_else(|| self.names.get(name)?.as_deref());
-        budget.text(value.ok_or_else(|| Unresolved::Missing(name.to_owned()))?)
+        budget.text(value.ok_or_else(|| TemplateEvalError::Missing(name.to_owned()))?)
     }
 
     fn find(
         &self,
         [map, first, second]: &[Expression; 3],
         budget: &mut Budget,
-    ) -> Result<Json, Unresolved> {
-        let mut key = |one: &Expression| -> Result<String, Unresolved> {
+    ) -> Result<Json, TemplateEvalError> {
+        let mut key = |one: &Expression| -> Result<String, TemplateEvalError> {
             let key = one.expand(self, budget)?;
-            Ok(plain("a key of Fn::FindInMap", &key)?.into_owned())
+            Ok(scalar_text("a key of Fn::FindInMap", &key)?.into_owned())
         };
         let (map, first, second) = (key(map)?, key(first)?, key(second)?);
-        let found = self.mappings.get(&map).and_then(Json::members);
-        let found = found.and_then(|map| map.get(&first)?.members()?.get(&second));
-        let found = found.ok_or(Unresolved::NoEntry { map, first, second })?;
+        let found = self.mappings.get(&map).and_then(Json::as_object);
+        let found = found.and_then(|map| map.get(&first)?.as_object()?.get(&second));
+        let found = found.ok_or(TemplateEvalError::NoEntry { map, first, second })?;
         budget.spend(found.to_text().len())?;
         Ok(found.clone())
     }
 }
 
-impl Names<'_> {
-    fn check(&self, name: &str, at: &At<'_>) -> Result<(), Mistake> {
-        if self.parameters.contains_key(name) || is_of_certificate(name) {
+impl Declarations<'_> {
+    fn check(&self, name: &str, at: &JsonCursor<'_>) -> Result<(), TemplateParseError> {
+        if self.parameters.contains_key(name) || is_certificate_parameter(name) {
             return Ok(());
         }
         let detail = format!("there is no parameter `{name}`: declare it in `Parameters`");
-        Err(at.mistake(detail))
+        Err(at.error(detail))
     }
 }
 
-fn arguments<'a, const N: usize>(argument: &At<'a>, what: &str) -> Result<[At<'a>; N], Mistake> {
-    let wrong = || argument.mistake(format!("takes a list of {what}"));
+fn arguments<'a, const N: usize>(
+    argument: &JsonCursor<'a>,
+    what: &str,
+) -> Result<[JsonCursor<'a>; N], TemplateParseError> {
+    let wrong = || argument.error(format!("takes a list of {what}"));
     let items = argument.items().map_err(|_mistake| wrong())?;
-    <[At<'a>; N]>::try_from(items).map_err(|_items| wrong())
+    <[JsonCursor<'a>; N]>::try_from(items).map_err(|_items| wrong())
 }
 
-fn list(what: &str, json: Json) -> Result<Vec<Json>, Unresolved> {
+fn list(what: &str, json: Json) -> Result<Vec<Json>, TemplateEvalError> {
     match json {
         Json::Array(items) => Ok(items),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) | Json::Object(_) => {
-            Err(Unresolved::Kind(what.to_owned(), "a list"))
+            Err(TemplateEvalError::Kind(what.to_owned(), "a list"))
         },
     }
 }
 
-/// A text; numbers and flags are written as people write them.
-pub(super) fn plain<'a>(
+/// Converts a string, number or boolean to text.
+pub(super) fn scalar_text<'a>(
     what: &str,
     json: &'a Json,
-) -> Result<std::borrow::Cow<'a, str>, Unresolved> {
+) -> Result<std::borrow::Cow<'a, str>, TemplateEvalError> {
     match json {
         Json::Text(text) => Ok(text.as_ref().into()),
         Json::Number(_) | Json::Bool(_) => {
@@ -399,7 +408,7 @@ pub(super) fn plain<'a>(
             Ok(text.into())
         },
         Json::Null | Json::Array(_) | Json::Object(_) => {
-            Err(Unresolved::Kind(what.to_owned(), "a string"))
+            Err(TemplateEvalError::Kind(what.to_owned(), "a string"))
         },
     }
 }
@@ -411,10 +420,10 @@ mod tests {
     #[test]
     fn an_expansion_stops_at_its_budget() {
         let values = BTreeMap::from([("S".to_owned(), "x,".repeat(4_000))]);
-        let with = With {
+        let with = EvalContext {
             names: &BTreeMap::new(),
             values: &values,
-            mappings: &Members::default(),
+            mappings: &JsonObject::default(),
         };
         let one = Expression::Ref("S".into());
         let split = Expression::Split(",".into(), Box::new(one.clone()));
@@ -425,9 +434,9 @@ mod tests {
             )
         };
         assert!(join(1).resolve(&with).is_ok() && split.resolve(&with).is_ok());
-        assert_eq!(join(2).resolve(&with), Err(Unresolved::TooLong));
+        assert_eq!(join(2).resolve(&with), Err(TemplateEvalError::TooLong));
         for large in [join(700), Expression::List(vec![split; 10])] {
-            assert_eq!(large.resolve(&with), Err(Unresolved::TooLarge));
+            assert_eq!(large.resolve(&with), Err(TemplateEvalError::TooLarge));
         }
     }
 }

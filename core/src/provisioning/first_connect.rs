@@ -1,22 +1,22 @@
-//! Newcomers: devices with a certificate of an authority that nobody has on record.
+//! Just-in-time registration: how a CA treats devices whose certificates are not registered.
 
 use super::template;
 use crate::{
     ids::Name,
     json::{self, Json},
-    resource::{Fault, Kind, Spec, Use},
+    resource::{InvalidField, Kind, ResourceRef, Spec},
 };
 
-/// Newcomers of an authority that are taken in in a minute, if nobody says otherwise.
-const PER_MINUTE: u64 = 600;
-/// The most that somebody may say.
+/// Default registrations per minute and CA.
+const DEFAULT_PER_MINUTE: u64 = 600;
+/// Highest configurable registration rate per minute.
 const PER_MINUTE_MAX: u64 = 60_000;
 
-/// Longest name of a role of AWS.
+/// Maximum length of an AWS role ARN.
 const ROLE_BYTES_MAX: usize = 2048;
 
-/// The members of an authority that are read here.
-pub(crate) const MEMBERS: [&str; 6] = [
+/// The fields of a CA spec that this module parses.
+pub(crate) const FIELDS: [&str; 6] = [
     "newcomers",
     "template",
     "per_minute",
@@ -25,122 +25,123 @@ pub(crate) const MEMBERS: [&str; 6] = [
     "role_arn",
 ];
 
-/// What becomes of a certificate that nobody has on record.
+/// The handling of an unregistered certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Newcomers {
-    /// It lets the device in that it names.
+pub enum UnregisteredPolicy {
+    /// Accept the device that the certificate names.
     #[default]
     Admit,
-    /// It goes on record when its device connects first.
+    /// Register the certificate on its first connection.
     Register,
-    /// It lets nobody in until somebody has put it on record.
+    /// Reject the certificate until it is registered explicitly.
     Refuse,
 }
 
-/// What a newcomer becomes.
+/// The template for just-in-time provisioning.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Recipe {
-    /// What this template says.
+pub enum JitTemplate {
+    /// A template in the catalog.
     Named(Name),
-    /// What this document says: a template that is for one authority alone.
+    /// An inline template, used only by this CA.
     Document(String),
 }
 
-/// What an authority says of newcomers.
+/// The just-in-time registration settings of a CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FirstConnect {
-    /// What becomes of their certificates.
-    pub newcomers: Newcomers,
-    /// What they become themselves; without it somebody has to activate each.
-    pub recipe: Option<Recipe>,
-    /// Newcomers that each node takes in in a minute.
+pub struct JitSettings {
+    /// The handling of unregistered certificates.
+    pub newcomers: UnregisteredPolicy,
+    /// The provisioning template. Without one, each certificate must be activated explicitly.
+    pub recipe: Option<JitTemplate>,
+    /// Maximum registrations per minute on each node.
     pub per_minute: u64,
-    /// Nobody new is taken in; whoever is on record goes on.
+    /// Disables new registrations. Registered devices are unaffected.
     pub is_inactive: bool,
 }
 
-impl Default for FirstConnect {
+impl Default for JitSettings {
     fn default() -> Self {
         Self {
-            newcomers: Newcomers::default(),
+            newcomers: UnregisteredPolicy::default(),
             recipe: None,
-            per_minute: PER_MINUTE,
+            per_minute: DEFAULT_PER_MINUTE,
             is_inactive: false,
         }
     }
 }
 
-impl FirstConnect {
-    /// Whether a certificate has to be on record to be good.
-    pub fn needs_record(&self) -> bool {
-        self.newcomers != Newcomers::Admit
+impl JitSettings {
+    /// Returns whether a certificate must be registered to be valid.
+    pub fn requires_registration(&self) -> bool {
+        self.newcomers != UnregisteredPolicy::Admit
     }
 
-    /// Whether a first connect puts a certificate on record.
+    /// Returns whether the first connection registers a certificate.
     pub fn registers(&self) -> bool {
-        self.newcomers == Newcomers::Register && !self.is_inactive
+        self.newcomers == UnregisteredPolicy::Register && !self.is_inactive
     }
 }
 
-pub(crate) fn read(spec: &Spec<'_>) -> Result<FirstConnect, Fault> {
+pub(crate) fn read(spec: &Spec<'_>) -> Result<JitSettings, InvalidField> {
     let newcomers = match spec.text("newcomers")? {
-        None | Some("admit") => Newcomers::Admit,
-        Some("register") => Newcomers::Register,
-        Some("refuse") => Newcomers::Refuse,
+        None | Some("admit") => UnregisteredPolicy::Admit,
+        Some("register") => UnregisteredPolicy::Register,
+        Some("refuse") => UnregisteredPolicy::Refuse,
         Some(_) => {
             let detail = "must be `admit`, `register` or `refuse`";
-            return Err(spec.fault("newcomers", detail));
+            return Err(spec.error("newcomers", detail));
         },
     };
-    let read = FirstConnect {
+    let read = JitSettings {
         newcomers,
-        recipe: recipe(spec)?,
+        recipe: parse_template(spec)?,
         per_minute: per_minute(spec)?,
         is_inactive: spec.flag("inactive")?,
     };
-    // What AWS's tools want to find again.
+    // Stored only so that AWS tools can read them back.
     spec.flag("sni_only")?;
     spec.text_up_to("role_arn", ROLE_BYTES_MAX)?;
-    if !read.needs_record() {
+    if !read.requires_registration() {
         let detail = "requires `newcomers: register`";
         for (member, is_said) in [
             ("template", read.recipe.is_some()),
             ("inactive", read.is_inactive),
         ] {
             if is_said {
-                return Err(spec.fault(member, detail));
+                return Err(spec.error(member, detail));
             }
         }
     }
     Ok(read)
 }
 
-/// The template that is named, or the policies that the document gives to each device.
-pub(crate) fn uses(spec: &Spec<'_>, first: &FirstConnect) -> Vec<Use> {
-    let used = |kind, name| Use {
+/// Returns the named template, or the policies that the inline template attaches.
+pub(crate) fn dependencies(spec: &Spec<'_>, first: &JitSettings) -> Vec<ResourceRef> {
+    let used = |kind, name| ResourceRef {
         kind,
         name,
         pointer: spec.pointer("template"),
     };
     let text = match &first.recipe {
         None => return Vec::new(),
-        Some(Recipe::Named(name)) => return vec![used(Kind::Template, name.clone())],
-        Some(Recipe::Document(text)) => text,
+        Some(JitTemplate::Named(name)) => return vec![used(Kind::Template, name.clone())],
+        Some(JitTemplate::Document(text)) => text,
     };
     let Ok(document) = template::Template::parse(text) else {
         return Vec::new();
     };
-    // The policy of all devices holds whether it is defined or not.
+    // The default device policy exists even without a resource.
     let named = document.policies().filter(|name| name.as_str() != "device");
     named.map(|name| used(Kind::Policy, name)).collect()
 }
 
-/// A name, or a document as an object or as the text that AWS's tools send.
-fn recipe(spec: &Spec<'_>) -> Result<Option<Recipe>, Fault> {
-    let text = match spec.members().get("template") {
+/// Parses a template name, or an inline document as an object or as the JSON string that AWS tools
+/// send.
+fn parse_template(spec: &Spec<'_>) -> Result<Option<JitTemplate>, InvalidField> {
+    let text = match spec.fields().get("template") {
         None => return Ok(None),
         Some(Json::Text(text)) if !text.trim_start().starts_with('{') => {
-            return Ok(spec.name("template")?.map(Recipe::Named));
+            return Ok(spec.name("template")?.map(JitTemplate::Named));
         },
         Some(Json::Text(text)) => text.as_ref().to_owned(),
         Some(document @ Json::Object(_)) => {
@@ -150,26 +151,26 @@ fn recipe(spec: &Spec<'_>) -> Result<Option<Recipe>, Fault> {
         },
         Some(Json::Null | Json::Bool(_) | Json::Number(_) | Json::Array(_)) => {
             let detail = "must be a template name or a template document";
-            return Err(spec.fault("template", detail));
+            return Err(spec.error("template", detail));
         },
     };
     let read = template::Template::parse(&text);
     read.map_err(|mistake| {
         let pointer = format!("{}{}", spec.pointer("template"), mistake.pointer);
-        Fault::new(pointer, mistake.detail)
+        InvalidField::new(pointer, mistake.detail)
     })?;
-    Ok(Some(Recipe::Document(text)))
+    Ok(Some(JitTemplate::Document(text)))
 }
 
-fn per_minute(spec: &Spec<'_>) -> Result<u64, Fault> {
-    match spec.members().get("per_minute") {
-        None => Ok(PER_MINUTE),
+fn per_minute(spec: &Spec<'_>) -> Result<u64, InvalidField> {
+    match spec.fields().get("per_minute") {
+        None => Ok(DEFAULT_PER_MINUTE),
         Some(Json::Number(number)) => {
             let number = number.as_u64().filter(|n| (1..=PER_MINUTE_MAX).contains(n));
             let detail = format!("must be 1 to {PER_MINUTE_MAX}");
-            number.ok_or_else(|| spec.fault("per_minute", detail))
+            number.ok_or_else(|| spec.error("per_minute", detail))
         },
-        Some(_) => Err(spec.fault("per_minute", "must be a number")),
+        Some(_) => Err(spec.error("per_minute", "must be a number")),
     }
 }
 
@@ -184,48 +185,49 @@ mod tests {
         "c":{"Type":"AWS::IoT::Certificate","Properties":{"CertificateId":{"Ref":"AWS::IoT::Certificate::Id"}}},
         "p":{"Type":"AWS::IoT::Policy","Properties":{"PolicyName":"lamps"}}}}"#;
 
-    fn said(spec: &str) -> Result<FirstConnect, Fault> {
+    fn parse_settings(spec: &str) -> Result<JitSettings, InvalidField> {
         let members = json::members(spec).unwrap();
         read(&Spec::new(&members))
     }
 
     #[test]
-    fn an_authority_that_says_nothing_admits_whom_its_certificates_name() {
-        let nothing = said("{}").unwrap();
-        assert_eq!(nothing, FirstConnect::default());
-        assert!(!nothing.needs_record() && !nothing.registers());
-        let registers = said(r#"{"newcomers":"register","template":"lamps","per_minute":5}"#);
+    fn a_ca_accepts_unregistered_certificates_by_default() {
+        let nothing = parse_settings("{}").unwrap();
+        assert_eq!(nothing, JitSettings::default());
+        assert!(!nothing.requires_registration() && !nothing.registers());
+        let registers =
+            parse_settings(r#"{"newcomers":"register","template":"lamps","per_minute":5}"#);
         let registers = registers.unwrap();
-        assert!(registers.needs_record() && registers.registers());
+        assert!(registers.requires_registration() && registers.registers());
         assert_eq!(registers.per_minute, 5);
         let lamps = Name::parse("lamps").unwrap();
-        assert_eq!(registers.recipe, Some(Recipe::Named(lamps)));
+        assert_eq!(registers.recipe, Some(JitTemplate::Named(lamps)));
         for nobody in [
             r#"{"newcomers":"refuse"}"#,
             r#"{"newcomers":"register","inactive":true}"#,
         ] {
-            let nobody = said(nobody).unwrap();
-            assert!(nobody.needs_record() && !nobody.registers());
+            let nobody = parse_settings(nobody).unwrap();
+            assert!(nobody.requires_registration() && !nobody.registers());
         }
     }
 
     #[test]
-    fn a_document_of_its_own_is_an_object_or_its_text() {
+    fn an_inline_template_is_an_object_or_a_string() {
         let object = format!(r#"{{"newcomers":"register","template":{DOCUMENT}}}"#);
         let text = serde_json::json!({ "newcomers": "register", "template": DOCUMENT });
         for spec in [object, text.to_string()] {
             let members = json::members(&spec).unwrap();
             let spec = Spec::new(&members);
             let first = read(&spec).unwrap();
-            assert!(matches!(&first.recipe, Some(Recipe::Document(_))));
-            let uses = uses(&spec, &first);
+            assert!(matches!(&first.recipe, Some(JitTemplate::Document(_))));
+            let uses = dependencies(&spec, &first);
             let names: Vec<_> = uses.iter().map(|one| one.name.as_str()).collect();
             assert_eq!(names, ["lamps"]);
         }
     }
 
     #[test]
-    fn what_nobody_would_obey_is_refused_at_its_place() {
+    fn invalid_settings_are_rejected_with_their_pointer() {
         for (spec, pointer) in [
             (r#"{"newcomers":"ask"}"#, "/spec/newcomers"),
             (r#"{"template":"lamps"}"#, "/spec/template"),
@@ -238,13 +240,13 @@ mod tests {
             (r#"{"per_minute":0}"#, "/spec/per_minute"),
             (r#"{"sni_only":1}"#, "/spec/sni_only"),
         ] {
-            assert_eq!(said(spec).unwrap_err().pointer, pointer, "{spec}");
+            assert_eq!(parse_settings(spec).unwrap_err().pointer, pointer, "{spec}");
         }
     }
 
-    /// The authority of a new cluster, in whose catalog others were written down first.
+    /// A new cluster creates its CA even if external CAs were added first.
     #[test]
-    fn a_cluster_founds_its_own_authority_beside_those_that_sign_nothing_for_it() {
+    fn a_cluster_creates_its_ca_unless_a_signing_ca_exists() {
         const PEM: &str = "-----BEGIN CERTIFICATE-----";
         let founded = |others: &[&str]| {
             let mut catalog = Catalog::default();
@@ -281,7 +283,7 @@ mod tests {
         ]));
         assert!(
             !founded(&[r#","key":"sealed:1""#]),
-            "there is one that signs"
+            "a signing CA already exists"
         );
     }
 }

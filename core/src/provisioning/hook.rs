@@ -1,29 +1,27 @@
-//! What somebody else says of a device before it gets its identity: AWS's hook before provisioning.
+//! Responses of AWS-style pre-provisioning hooks.
 
 use std::collections::BTreeMap;
 
 use thiserror::Error;
 
 use super::template::{PARAMETER_BYTES_MAX, PARAMETERS_MAX};
-use crate::json::{self, Json, JsonLimits, Members};
+use crate::json::{self, Json, JsonLimits, JsonObject};
 
-/// Longest answer of a hook.
-pub const HOOK_ANSWER_BYTES_MAX: usize = 64 << 10;
-/// Which of its members, between colons, is the name in the ARN of a function: `arn:aws:lambda:REGION:ACCOUNT:function:NAME`.
+pub const HOOK_RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// The index of the name among the colon-separated fields of
+/// `arn:aws:lambda:REGION:ACCOUNT:function:NAME`.
 const NAME_IN_ARN: usize = 6;
 
-/// Why a hook lets a device have nothing.
+/// The hook did not allow provisioning.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum NotAllowed {
-    /// It does not want it.
+pub enum HookResponseError {
     #[error("the device is not allowed")]
     Denied,
-    /// It says something that means nothing.
     #[error("{0}")]
-    Odd(String),
+    Malformed(String),
 }
 
-/// The name of a hook, which may stand there as the ARN of a function.
+/// Extracts a hook's name, which may be given as a function ARN.
 pub fn hook_name(hook: &str) -> &str {
     if hook.starts_with("arn:") {
         hook.split(':').nth(NAME_IN_ARN).unwrap_or_default()
@@ -32,54 +30,55 @@ pub fn hook_name(hook: &str) -> &str {
     }
 }
 
-/// What a device said of itself, with what the answer of a hook puts in its place. Anything but a clear yes is a no.
-pub fn allowed(
+/// Applies a hook's overrides to the device's parameters. Anything but an explicit `true` denies
+/// provisioning.
+pub fn apply_hook_response(
     answer: &[u8],
     mut parameters: BTreeMap<String, String>,
-) -> Result<BTreeMap<String, String>, NotAllowed> {
-    let answer = members(answer)?;
+) -> Result<BTreeMap<String, String>, HookResponseError> {
+    let answer = parse_response(answer)?;
     match answer.get("allowProvisioning") {
         Some(Json::Bool(true)) => {},
-        Some(Json::Bool(false)) => return Err(NotAllowed::Denied),
-        Some(_) | None => return Err(odd("`allowProvisioning` is neither true nor false")),
+        Some(Json::Bool(false)) => return Err(HookResponseError::Denied),
+        Some(_) | None => return Err(malformed("`allowProvisioning` is neither true nor false")),
     }
     let overrides = match answer.get("parameterOverrides") {
         None | Some(Json::Null) => return Ok(parameters),
-        Some(overrides) => overrides.members(),
+        Some(overrides) => overrides.as_object(),
     };
-    let overrides = overrides.ok_or_else(|| odd("`parameterOverrides` is not an object"))?;
+    let overrides = overrides.ok_or_else(|| malformed("`parameterOverrides` is not an object"))?;
     for (name, value) in overrides.iter() {
-        let value = value.text();
+        let value = value.as_str();
         let value = value.filter(|value| value.len() <= PARAMETER_BYTES_MAX);
         let value = value.ok_or_else(|| {
-            let name = json::shown(name);
-            odd(format!(
+            let name = json::truncate_for_display(name);
+            malformed(format!(
                 "`{name}` in `parameterOverrides` is not a string of at most {PARAMETER_BYTES_MAX} bytes"
             ))
         })?;
         parameters.insert(name.as_ref().to_owned(), value.to_owned());
     }
     if parameters.len() > PARAMETERS_MAX {
-        return Err(odd(format!(
+        return Err(malformed(format!(
             "with `parameterOverrides` there are more than {PARAMETERS_MAX} parameters"
         )));
     }
     Ok(parameters)
 }
 
-fn members(answer: &[u8]) -> Result<Members, NotAllowed> {
+fn parse_response(answer: &[u8]) -> Result<JsonObject, HookResponseError> {
     let limits = JsonLimits {
-        bytes: HOOK_ANSWER_BYTES_MAX,
+        bytes: HOOK_RESPONSE_BYTES_MAX,
         ..JsonLimits::default()
     };
     let read = json::read(answer, &limits);
-    let read = read.map_err(|error| odd(format!("its response is not JSON: {error}")))?;
-    let members = read.members().cloned();
-    members.ok_or_else(|| odd("its response is not an object"))
+    let read = read.map_err(|error| malformed(format!("its response is not JSON: {error}")))?;
+    let members = read.as_object().cloned();
+    members.ok_or_else(|| malformed("its response is not an object"))
 }
 
-fn odd(why: impl Into<String>) -> NotAllowed {
-    NotAllowed::Odd(why.into())
+fn malformed(why: impl Into<String>) -> HookResponseError {
+    HookResponseError::Malformed(why.into())
 }
 
 #[cfg(test)]
@@ -90,15 +89,18 @@ mod tests {
         BTreeMap::from([("Serial".to_owned(), "1".to_owned())])
     }
 
-    fn judged(answer: &str) -> Result<BTreeMap<String, String>, NotAllowed> {
-        allowed(answer.as_bytes(), parameters())
+    fn apply_response(answer: &str) -> Result<BTreeMap<String, String>, HookResponseError> {
+        apply_hook_response(answer.as_bytes(), parameters())
     }
 
     #[test]
-    fn only_a_clear_yes_is_one() {
-        assert_eq!(judged(r#"{"allowProvisioning":true}"#), Ok(parameters()));
-        let no = judged(r#"{"allowProvisioning":false,"parameterOverrides":{}}"#);
-        assert_eq!(no, Err(NotAllowed::Denied));
+    fn only_an_explicit_true_allows_provisioning() {
+        assert_eq!(
+            apply_response(r#"{"allowProvisioning":true}"#),
+            Ok(parameters())
+        );
+        let no = apply_response(r#"{"allowProvisioning":false,"parameterOverrides":{}}"#);
+        assert_eq!(no, Err(HookResponseError::Denied));
         for odd in [
             "",
             "true",
@@ -109,20 +111,26 @@ mod tests {
             r#"{"allowProvisioning":true,"parameterOverrides":[]}"#,
             r#"{"allowProvisioning":true,"parameterOverrides":{"Serial":1}}"#,
         ] {
-            assert!(matches!(judged(odd), Err(NotAllowed::Odd(_))), "{odd}");
+            assert!(
+                matches!(apply_response(odd), Err(HookResponseError::Malformed(_))),
+                "{odd}"
+            );
         }
     }
 
     #[test]
-    fn what_a_hook_says_of_a_device_takes_the_place_of_what_the_device_said() {
+    fn hook_overrides_replace_device_parameters() {
         let overrides = r#"{"Serial":"2","Site":"hq"}"#;
         let answer = format!(r#"{{"allowProvisioning":true,"parameterOverrides":{overrides}}}"#);
-        let said = judged(&answer).unwrap();
+        let said = apply_response(&answer).unwrap();
         let said: Vec<_> = said.values().map(String::as_str).collect();
         assert_eq!(said, ["2", "hq"]);
         let long = "x".repeat(PARAMETER_BYTES_MAX + 1);
         let long = answer.replace("hq", &long);
-        assert!(matches!(judged(&long), Err(NotAllowed::Odd(_))));
+        assert!(matches!(
+            apply_response(&long),
+            Err(HookResponseError::Malformed(_))
+        ));
     }
 
     #[test]

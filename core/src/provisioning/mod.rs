@@ -1,8 +1,10 @@
-//! Devices that get their identity by a template.
+//! Template-based device provisioning.
 //!
-//! A [`Template`] is a document as AWS IoT has them: which thing, certificate status, policies and configuration follow from the
-//! parameters that a device sends. [`Template::describe`] computes that for one device, and [`enrol()`] decides whether the device
-//! gets it, and what is to be written down. All doors ask it, those without a template as well.
+//! A [`Template`] is an AWS IoT provisioning document. It derives a thing, a certificate status,
+//! policies and a device configuration from the parameters that a device sends.
+//! [`Template::evaluate`] evaluates it for one device. [`authorize_enrollment()`] authorizes the
+//! enrollment and computes the record changes. Every provisioning method calls it, with or without
+//! a template.
 
 pub(crate) mod ca_spec;
 mod describe;
@@ -17,13 +19,16 @@ pub(crate) mod template_versions;
 #[cfg(test)]
 mod tests;
 
-pub use ca_spec::Authority;
-pub use describe::{Described, Rights, Source, Thing};
-pub use enrol::{Facts, Proof, Refusal, Said, enrol};
-pub use expression::Unresolved;
-pub use first_connect::{FirstConnect, Newcomers, Recipe};
-pub use hook::{HOOK_ANSWER_BYTES_MAX, NotAllowed, allowed, hook_name};
-pub use reader::Mistake;
+pub use ca_spec::CaSpec;
+pub use describe::{ResolvedTemplate, Source, TemplatePolicy, Thing};
+pub use enrol::{
+    EnrollmentAttributes, EnrollmentContext, EnrollmentCredential, ProvisioningDeniedError,
+    authorize_enrollment,
+};
+pub use expression::TemplateEvalError;
+pub use first_connect::{JitSettings, JitTemplate, UnregisteredPolicy};
+pub use hook::{HOOK_RESPONSE_BYTES_MAX, HookResponseError, apply_hook_response, hook_name};
+pub use reader::TemplateParseError;
 pub use template::{
     DOCUMENT_BYTES_MAX, Labels, Override, Overrides, PARAMETER_BYTES_MAX, PARAMETERS_MAX, Template,
 };

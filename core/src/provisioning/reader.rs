@@ -1,106 +1,103 @@
-//! Reading a document member by member: what is wrong is named by its place.
+//! Typed access to a template document. Errors carry a JSON pointer.
 
 use thiserror::Error;
 
 use crate::{
-    json::{self, Json, Members, escape_token},
+    json::{self, Json, JsonObject, escape_token},
     spelling::nearest,
 };
 
-/// Something wrong at one place of a document.
+/// An error at one location in a document.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{detail} (at {})", if .pointer.is_empty() { "the top level" } else { .pointer })]
-pub struct Mistake {
-    /// Where: a JSON pointer (RFC 6901) into the document.
+pub struct TemplateParseError {
+    /// A JSON pointer (RFC 6901) into the document.
     pub pointer: String,
-    /// What is wrong, for people.
     pub detail: String,
 }
 
-/// A value, and where it stands.
+/// A value and its JSON pointer.
 #[derive(Clone, Debug)]
-pub(super) struct At<'a> {
+pub(super) struct JsonCursor<'a> {
     pub(super) json: &'a Json,
     pointer: String,
 }
 
-impl<'a> At<'a> {
-    /// The whole document.
-    pub(super) const fn top(json: &'a Json) -> Self {
+impl<'a> JsonCursor<'a> {
+    pub(super) const fn root(json: &'a Json) -> Self {
         Self {
             json,
             pointer: String::new(),
         }
     }
 
-    /// What is wrong here.
-    pub(super) fn mistake(&self, detail: impl Into<String>) -> Mistake {
-        Mistake {
+    /// Creates an error at this location.
+    pub(super) fn error(&self, detail: impl Into<String>) -> TemplateParseError {
+        TemplateParseError {
             pointer: self.pointer.clone(),
             detail: detail.into(),
         }
     }
 
-    /// Something below this.
-    pub(super) fn below(&self, key: &str, json: &'a Json) -> Self {
+    pub(super) fn child(&self, key: &str, json: &'a Json) -> Self {
         let key = escape_token(key);
         let pointer = format!("{}/{key}", self.pointer);
         Self { json, pointer }
     }
 
-    /// The members of an object.
-    pub(super) fn members(&self) -> Result<&'a Members, Mistake> {
-        let members = self.json.members();
-        members.ok_or_else(|| self.mistake("must be an object"))
+    pub(super) fn object(&self) -> Result<&'a JsonObject, TemplateParseError> {
+        let members = self.json.as_object();
+        members.ok_or_else(|| self.error("must be an object"))
     }
 
-    /// Each member of an object, with its name.
-    pub(super) fn each(&self) -> Result<impl Iterator<Item = (&'a str, Self)>, Mistake> {
-        let members = self.members()?.iter();
+    /// Iterates over the fields of an object.
+    pub(super) fn fields(
+        &self,
+    ) -> Result<impl Iterator<Item = (&'a str, Self)>, TemplateParseError> {
+        let members = self.object()?.iter();
         let this = self.clone();
-        Ok(members.map(move |(key, json)| (key.as_ref(), this.below(key, json))))
+        Ok(members.map(move |(key, json)| (key.as_ref(), this.child(key, json))))
     }
 
-    /// Each item of a list.
-    pub(super) fn items(&self) -> Result<Vec<Self>, Mistake> {
+    pub(super) fn items(&self) -> Result<Vec<Self>, TemplateParseError> {
         let Json::Array(items) = self.json else {
-            return Err(self.mistake("must be a list"));
+            return Err(self.error("must be a list"));
         };
         let items = items.iter().enumerate();
         Ok(items
-            .map(|(at, item)| self.below(&at.to_string(), item))
+            .map(|(at, item)| self.child(&at.to_string(), item))
             .collect())
     }
 
-    /// A member, if it is there and not null.
-    pub(super) fn get(&self, key: &str) -> Result<Option<Self>, Mistake> {
-        let value = self.members()?.get(key);
+    /// Returns an optional field. Null counts as missing.
+    pub(super) fn get(&self, key: &str) -> Result<Option<Self>, TemplateParseError> {
+        let value = self.object()?.get(key);
         let value = value.filter(|value| **value != Json::Null);
-        Ok(value.map(|value| self.below(key, value)))
+        Ok(value.map(|value| self.child(key, value)))
     }
 
-    /// A member that has to be there.
-    pub(super) fn need(&self, key: &str) -> Result<Self, Mistake> {
+    /// Returns a required field.
+    pub(super) fn required(&self, key: &str) -> Result<Self, TemplateParseError> {
         let there = self.get(key)?;
-        there.ok_or_else(|| self.mistake(format!("`{key}` is missing")))
+        there.ok_or_else(|| self.error(format!("`{key}` is missing")))
     }
 
-    /// A text without functions.
-    pub(super) fn text(&self) -> Result<&'a str, Mistake> {
-        let text = self.json.text();
-        text.ok_or_else(|| self.mistake("must be a string, without functions"))
+    /// Returns a literal string.
+    pub(super) fn text(&self) -> Result<&'a str, TemplateParseError> {
+        let text = self.json.as_str();
+        text.ok_or_else(|| self.error("must be a string, without functions"))
     }
 
-    /// Refuses members that nobody would read: they may be misspelt.
-    pub(super) fn only(&self, known: &[&str]) -> Result<(), Mistake> {
-        for (name, member) in self.each()? {
+    /// Rejects unknown fields, which may be typos.
+    pub(super) fn deny_unknown_fields(&self, known: &[&str]) -> Result<(), TemplateParseError> {
+        for (name, member) in self.fields()? {
             if !known.contains(&name) {
                 let meant = match nearest(name, known.iter().copied()) {
                     Some(word) => format!("did you mean `{word}`?"),
                     None => format!("expected one of {}", known.join(", ")),
                 };
-                let shown = json::shown(name);
-                return Err(member.mistake(format!("unknown field `{shown}`; {meant}")));
+                let shown = json::truncate_for_display(name);
+                return Err(member.error(format!("unknown field `{shown}`; {meant}")));
             }
         }
         Ok(())

@@ -1,32 +1,32 @@
-//! Template documents as AWS IoT has them.
+//! Parses AWS IoT provisioning templates.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    expression::{Expression, Names, With},
-    reader::{At, Mistake},
+    expression::{Declarations, EvalContext, Expression},
+    reader::{JsonCursor, TemplateParseError},
 };
 use crate::{
     certificates::Status,
     ids::Name,
-    json::{self, Json, JsonLimits, Members},
-    policy::{OF_DEVICES, Policy},
+    json::{self, Json, JsonLimits, JsonObject},
+    policy::{DEFAULT_DEVICE_POLICY, Policy},
 };
 
-/// Longest document (AWS: the same).
+/// Same limit as in AWS.
 pub const DOCUMENT_BYTES_MAX: usize = 10_240;
-/// Most parameters that a device may send.
+/// Maximum parameters that a device may send.
 pub const PARAMETERS_MAX: usize = 100;
-/// Longest value of one: a signing request has to fit.
+/// Must fit a CSR.
 pub const PARAMETER_BYTES_MAX: usize = 4096;
-/// Most policies of one template.
+/// Maximum policies per template.
 const POLICIES_MAX: usize = crate::certificates::POLICIES_MAX;
 
-/// What a device gets that is provisioned by it. It was checked as a whole: what can still go wrong depends on the parameters.
+/// A validated provisioning template. Any remaining errors depend on the parameters.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Template {
     pub(super) parameters: BTreeMap<Arc<str>, Option<Arc<str>>>,
-    pub(super) mappings: Members,
+    pub(super) mappings: JsonObject,
     pub(super) thing: ThingPart,
     pub(super) source: SourcePart,
     pub(super) status: Option<Expression>,
@@ -35,12 +35,10 @@ pub struct Template {
     labels: Labels,
 }
 
-/// What the resources of a document are called in it.
+/// The logical names of a document's resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Labels {
-    /// The thing.
     pub thing: Arc<str>,
-    /// The certificate.
     pub certificate: Arc<str>,
     /// The policies, in the order of [`Described::policies`](super::Described::policies).
     pub policies: Vec<Arc<str>>,
@@ -69,23 +67,23 @@ pub(super) enum PolicyPart {
     Document(Expression),
 }
 
-/// What happens to a thing that is there already.
+/// The handling of a property of an existing thing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Override {
-    /// What nobody has said yet is filled in.
+    /// Set only values that are unset.
     #[default]
     Fill,
-    /// It stays as it is.
+    /// Keep the existing value.
     Keep,
-    /// The template's takes its place.
+    /// Use the template's value.
     Replace,
-    /// The template's is added, and wins.
+    /// Merge both. The template wins on conflicts.
     Merge,
-    /// If it is another, nothing is made.
+    /// Fail if the values differ.
     Fail,
 }
 
-/// The same for each part of a thing.
+/// The override setting for each property of a thing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Overrides {
     /// `AttributePayload`.
@@ -98,12 +96,12 @@ pub struct Overrides {
 
 impl Template {
     /// Reads the text of a document.
-    pub fn parse(text: &str) -> Result<Self, Mistake> {
+    pub fn parse(text: &str) -> Result<Self, TemplateParseError> {
         let limits = JsonLimits {
             bytes: DOCUMENT_BYTES_MAX,
             ..JsonLimits::default()
         };
-        let top = |detail: String| Mistake {
+        let top = |detail: String| TemplateParseError {
             pointer: String::new(),
             detail,
         };
@@ -114,31 +112,31 @@ impl Template {
     }
 
     /// Reads a document.
-    pub fn read(document: &Json) -> Result<Self, Mistake> {
-        let top = At::top(document);
-        top.only(&["Parameters", "Mappings", "Resources", "DeviceConfiguration"])?;
+    pub fn read(document: &Json) -> Result<Self, TemplateParseError> {
+        let top = JsonCursor::root(document);
+        top.deny_unknown_fields(&["Parameters", "Mappings", "Resources", "DeviceConfiguration"])?;
         let parameters = parameters(&top)?;
         let mappings = mappings(&top)?;
-        let names = Names {
+        let names = Declarations {
             parameters: &parameters,
             mappings: &mappings,
         };
-        let resources = top.need("Resources")?;
+        let resources = top.required("Resources")?;
         let mut found = Resources::default();
-        for (label, resource) in resources.each()? {
+        for (label, resource) in resources.fields()? {
             found.add(label, &resource, names)?;
         }
         let missing =
-            |what: &str| resources.mistake(format!("a resource of type {what} is required"));
+            |what: &str| resources.error(format!("a resource of type {what} is required"));
         let certificate = found.certificate;
         let (source, status) = certificate.ok_or_else(|| missing("AWS::IoT::Certificate"))?;
         let thing = found.thing.ok_or_else(|| missing("AWS::IoT::Thing"))?;
         let configuration = match top.get("DeviceConfiguration")? {
             Some(configuration) => {
-                let each = configuration.each()?;
+                let each = configuration.fields()?;
                 let each = each
                     .map(|(name, value)| Ok((Arc::from(name), text_expression(&value, names)?)));
-                each.collect::<Result<_, Mistake>>()?
+                each.collect::<Result<_, TemplateParseError>>()?
             },
             None => Vec::new(),
         };
@@ -158,15 +156,17 @@ impl Template {
     pub fn policies(&self) -> impl Iterator<Item = Name> {
         let policies = self.policies.iter();
         policies.filter_map(|policy| match policy {
-            PolicyPart::Named(Expression::Plain(name)) => Name::parse(name.text()?).ok(),
+            PolicyPart::Named(Expression::Literal(name)) => Name::parse(name.as_str()?).ok(),
             PolicyPart::Named(_) | PolicyPart::Document(_) => None,
         })
     }
 
-    /// Whether devices get any policy but the one of all devices.
+    /// Returns whether the template attaches any policy other than the default device policy.
     pub fn has_policies(&self) -> bool {
         let is_of_all = |policy: &PolicyPart| match policy {
-            PolicyPart::Named(Expression::Plain(name)) => name.text() == Some(OF_DEVICES),
+            PolicyPart::Named(Expression::Literal(name)) => {
+                name.as_str() == Some(DEFAULT_DEVICE_POLICY)
+            },
             PolicyPart::Named(_) | PolicyPart::Document(_) => false,
         };
         !self.policies.iter().all(is_of_all)
@@ -182,19 +182,18 @@ impl Template {
         self.thing.groups.is_some()
     }
 
-    /// What its resources are called in it.
     pub const fn labels(&self) -> &Labels {
         &self.labels
     }
 
-    /// Parameters that a device has to send: those without a default that the server does not know either.
-    pub fn wanted(&self) -> impl Iterator<Item = &str> {
+    /// Returns the parameters that have no default and that the server does not supply.
+    pub fn required_parameters(&self) -> impl Iterator<Item = &str> {
         let missing = self
             .parameters
             .iter()
             .filter(|(_, default)| default.is_none());
         let names = missing.map(|(name, _)| name.as_ref());
-        names.filter(|name| !super::expression::is_of_certificate(name))
+        names.filter(|name| !super::expression::is_certificate_parameter(name))
     }
 }
 
@@ -208,11 +207,16 @@ struct Resources {
 }
 
 impl Resources {
-    fn add(&mut self, label: &str, resource: &At<'_>, names: Names<'_>) -> Result<(), Mistake> {
-        resource.only(&["Type", "Properties", "OverrideSettings"])?;
-        let properties = resource.need("Properties")?;
+    fn add(
+        &mut self,
+        label: &str,
+        resource: &JsonCursor<'_>,
+        names: Declarations<'_>,
+    ) -> Result<(), TemplateParseError> {
+        resource.deny_unknown_fields(&["Type", "Properties", "OverrideSettings"])?;
+        let properties = resource.required("Properties")?;
         let overrides = resource.get("OverrideSettings")?;
-        let kind = resource.need("Type")?;
+        let kind = resource.required("Type")?;
         let another = match kind.text()? {
             "AWS::IoT::Thing" => {
                 let read = read_thing(&properties, overrides.as_ref(), names)?;
@@ -226,84 +230,86 @@ impl Resources {
             },
             "AWS::IoT::Policy" => {
                 if let Some(overrides) = overrides {
-                    return Err(overrides.mistake("policies do not support override settings"));
+                    return Err(overrides.error("policies do not support override settings"));
                 }
                 self.policies.push(read_policy(&properties, names)?);
                 self.labels.policies.push(Arc::from(label));
                 if self.policies.len() > POLICIES_MAX {
                     let detail = format!("at most {POLICIES_MAX} policies are allowed");
-                    return Err(resource.mistake(detail));
+                    return Err(resource.error(detail));
                 }
                 false
             },
             _ => {
                 let detail = "must be AWS::IoT::Thing, AWS::IoT::Certificate or AWS::IoT::Policy";
-                return Err(kind.mistake(detail));
+                return Err(kind.error(detail));
             },
         };
         if another {
-            return Err(resource.mistake("only one resource of this type is allowed"));
+            return Err(resource.error("only one resource of this type is allowed"));
         }
         Ok(())
     }
 }
 
-fn parameters(top: &At<'_>) -> Result<BTreeMap<Arc<str>, Option<Arc<str>>>, Mistake> {
+fn parameters(
+    top: &JsonCursor<'_>,
+) -> Result<BTreeMap<Arc<str>, Option<Arc<str>>>, TemplateParseError> {
     let mut parameters = BTreeMap::new();
     let Some(all) = top.get("Parameters")? else {
         return Ok(parameters);
     };
-    for (name, parameter) in all.each()? {
-        parameter.only(&["Type", "Default", "Description"])?;
-        let kind = parameter.need("Type")?;
+    for (name, parameter) in all.fields()? {
+        parameter.deny_unknown_fields(&["Type", "Default", "Description"])?;
+        let kind = parameter.required("Type")?;
         if kind.text()? != "String" {
-            return Err(kind.mistake("must be `String`"));
+            return Err(kind.error("must be `String`"));
         }
         let default = parameter.get("Default")?;
         let default = default.map(|default| default.text()).transpose()?;
         parameters.insert(Arc::from(name), default.map(Arc::from));
     }
     if parameters.len() > PARAMETERS_MAX {
-        return Err(all.mistake(format!("at most {PARAMETERS_MAX} parameters are allowed")));
+        return Err(all.error(format!("at most {PARAMETERS_MAX} parameters are allowed")));
     }
     Ok(parameters)
 }
 
 /// Two levels of keys, and values without functions.
-fn mappings(top: &At<'_>) -> Result<Members, Mistake> {
+fn mappings(top: &JsonCursor<'_>) -> Result<JsonObject, TemplateParseError> {
     let Some(all) = top.get("Mappings")? else {
-        return Ok(Members::default());
+        return Ok(JsonObject::default());
     };
-    for (_, mapping) in all.each()? {
-        for (_, entry) in mapping.each()? {
-            for (name, value) in entry.each()? {
+    for (_, mapping) in all.fields()? {
+        for (_, entry) in mapping.fields()? {
+            for (name, value) in entry.fields()? {
                 if name == "Ref" || name.starts_with("Fn::") {
-                    return Err(value.mistake("mappings cannot contain functions"));
+                    return Err(value.error("mappings cannot contain functions"));
                 }
                 for item in value.json.one_or_more() {
-                    if item.text().is_none() {
-                        return Err(value.mistake("must be a string or a list of strings"));
+                    if item.as_str().is_none() {
+                        return Err(value.error("must be a string or a list of strings"));
                     }
                 }
             }
         }
     }
-    all.members().cloned()
+    all.object().cloned()
 }
 
 fn read_thing(
-    properties: &At<'_>,
-    overrides: Option<&At<'_>>,
-    names: Names<'_>,
-) -> Result<ThingPart, Mistake> {
+    properties: &JsonCursor<'_>,
+    overrides: Option<&JsonCursor<'_>>,
+    names: Declarations<'_>,
+) -> Result<ThingPart, TemplateParseError> {
     let known = [
         "ThingName",
         "ThingTypeName",
         "AttributePayload",
         "ThingGroups",
     ];
-    properties.only(&[&known[..], &["BillingGroup"]].concat())?;
-    let name = properties.need("ThingName")?;
+    properties.deny_unknown_fields(&[&known[..], &["BillingGroup"]].concat())?;
+    let name = properties.required("ThingName")?;
     let text = |member: &str| {
         let value = properties.get(member)?;
         value
@@ -318,7 +324,7 @@ fn read_thing(
     };
     let mut said = Overrides::default();
     if let Some(overrides) = overrides {
-        overrides.only(&["AttributePayload", "ThingTypeName", "ThingGroups"])?;
+        overrides.deny_unknown_fields(&["AttributePayload", "ThingTypeName", "ThingGroups"])?;
         let word = |member: &str, merges| match overrides.get(member)? {
             Some(word) => read_override(&word, merges),
             None => Ok(Override::default()),
@@ -339,39 +345,39 @@ fn read_thing(
     })
 }
 
-fn read_override(word: &At<'_>, merges: bool) -> Result<Override, Mistake> {
+fn read_override(word: &JsonCursor<'_>, merges: bool) -> Result<Override, TemplateParseError> {
     match word.text()? {
         "DO_NOTHING" => Ok(Override::Keep),
         "REPLACE" => Ok(Override::Replace),
         "FAIL" => Ok(Override::Fail),
         "MERGE" if merges => Ok(Override::Merge),
-        _ if merges => Err(word.mistake("must be DO_NOTHING, REPLACE, FAIL or MERGE")),
-        _ => Err(word.mistake("must be DO_NOTHING, REPLACE or FAIL")),
+        _ if merges => Err(word.error("must be DO_NOTHING, REPLACE, FAIL or MERGE")),
+        _ => Err(word.error("must be DO_NOTHING, REPLACE or FAIL")),
     }
 }
 
 fn read_certificate(
-    properties: &At<'_>,
-    overrides: Option<&At<'_>>,
-    names: Names<'_>,
-) -> Result<(SourcePart, Option<Expression>), Mistake> {
+    properties: &JsonCursor<'_>,
+    overrides: Option<&JsonCursor<'_>>,
+    names: Declarations<'_>,
+) -> Result<(SourcePart, Option<Expression>), TemplateParseError> {
     let sources = [
         "CertificateId",
         "CertificateSigningRequest",
         "CertificatePem",
     ];
     let others = ["CACertificatePem", "Status", "ThingPrincipalType"];
-    properties.only(&[sources, others].concat())?;
+    properties.deny_unknown_fields(&[sources, others].concat())?;
     if let Some(kind) = properties.get("ThingPrincipalType")?
         && !matches!(
-            kind.json.text(),
+            kind.json.as_str(),
             Some("EXCLUSIVE_THING" | "NON_EXCLUSIVE_THING")
         )
     {
-        return Err(kind.mistake("must be EXCLUSIVE_THING or NON_EXCLUSIVE_THING".to_owned()));
+        return Err(kind.error("must be EXCLUSIVE_THING or NON_EXCLUSIVE_THING".to_owned()));
     }
     if let Some(overrides) = overrides {
-        overrides.only(&["Status"])?;
+        overrides.deny_unknown_fields(&["Status"])?;
         let word = overrides.get("Status")?;
         word.map(|word| read_override(&word, false)).transpose()?;
     }
@@ -387,17 +393,17 @@ fn read_certificate(
             _ => SourcePart::Pem(read),
         };
         if source.replace(read).is_some() {
-            return Err(value.mistake(format!("only one of {} is allowed", sources.join(", "))));
+            return Err(value.error(format!("only one of {} is allowed", sources.join(", "))));
         }
     }
     let source = source
-        .ok_or_else(|| properties.mistake(format!("one of {} is missing", sources.join(", "))))?;
+        .ok_or_else(|| properties.error(format!("one of {} is missing", sources.join(", "))))?;
     let status = properties.get("Status")?;
     if let Some(status) = &status
-        && let Some(word) = status.json.text()
+        && let Some(word) = status.json.as_str()
         && let Err(error) = word.parse::<Status>()
     {
-        return Err(status.mistake(error.to_string()));
+        return Err(status.error(error.to_string()));
     }
     let status = status
         .map(|status| text_expression(&status, names))
@@ -405,51 +411,57 @@ fn read_certificate(
     Ok((source, status))
 }
 
-fn read_policy(properties: &At<'_>, names: Names<'_>) -> Result<PolicyPart, Mistake> {
-    properties.only(&["PolicyName", "PolicyDocument"])?;
+fn read_policy(
+    properties: &JsonCursor<'_>,
+    names: Declarations<'_>,
+) -> Result<PolicyPart, TemplateParseError> {
+    properties.deny_unknown_fields(&["PolicyName", "PolicyDocument"])?;
     let (name, document) = (
         properties.get("PolicyName")?,
         properties.get("PolicyDocument")?,
     );
     match (name, document) {
         (Some(name), None) => {
-            if let Some(text) = name.json.text()
+            if let Some(text) = name.json.as_str()
                 && let Err(error) = Name::parse(text)
             {
-                return Err(name.mistake(error.to_string()));
+                return Err(name.error(error.to_string()));
             }
             Ok(PolicyPart::Named(text_expression(&name, names)?))
         },
         (None, Some(document)) => {
             let read = Expression::read(&document, names)?;
             if read.is_constant() {
-                let constant = read.resolve(&With {
+                let constant = read.resolve(&EvalContext {
                     names: names.parameters,
                     values: &BTreeMap::new(),
                     mappings: names.mappings,
                 });
-                let constant = constant.map_err(|error| document.mistake(error.to_string()))?;
+                let constant = constant.map_err(|error| document.error(error.to_string()))?;
                 let checked = Policy::parse(&document_text(&constant));
-                checked.map_err(|error| document.mistake(error.to_string()))?;
+                checked.map_err(|error| document.error(error.to_string()))?;
             }
             Ok(PolicyPart::Document(read))
         },
         (Some(name), Some(_)) => {
             let detail = "a policy cannot have both `PolicyName` and `PolicyDocument`";
-            Err(name.mistake(detail))
+            Err(name.error(detail))
         },
         (None, None) => {
             let detail = "`PolicyName` or `PolicyDocument` is missing";
-            Err(properties.mistake(detail))
+            Err(properties.error(detail))
         },
     }
 }
 
-/// A value that may be a function, and comes to a text.
-fn text_expression(at: &At<'_>, names: Names<'_>) -> Result<Expression, Mistake> {
+/// Parses an expression that evaluates to a string.
+fn text_expression(
+    at: &JsonCursor<'_>,
+    names: Declarations<'_>,
+) -> Result<Expression, TemplateParseError> {
     let read = Expression::read(at, names)?;
     let is_text = match &read {
-        Expression::Plain(json) => json.text().is_some(),
+        Expression::Literal(json) => json.as_str().is_some(),
         Expression::List(_) | Expression::Object(_) | Expression::Split(..) => false,
         Expression::Ref(_)
         | Expression::Join(..)
@@ -460,13 +472,13 @@ fn text_expression(at: &At<'_>, names: Names<'_>) -> Result<Expression, Mistake>
     if is_text {
         Ok(read)
     } else {
-        Err(at.mistake("must be a string, or a function that returns one"))
+        Err(at.error("must be a string, or a function that returns one"))
     }
 }
 
-/// A policy may stand there as an object, or as a text.
+/// Returns the text of a document given as an object or a string.
 pub(crate) fn document_text(json: &Json) -> String {
-    if let Some(text) = json.text() {
+    if let Some(text) = json.as_str() {
         return text.to_owned();
     }
     let mut text = String::new();

@@ -1,10 +1,10 @@
-//! A template: what a new device gets that comes with a certificate for bootstrap and asks as AWS's clients do.
+//! Template resources for AWS-compatible provisioning with a bootstrap certificate.
 
 use std::collections::BTreeMap;
 
 use super::{
-    describe::{Described, Rights, Source},
-    expression::Unresolved,
+    describe::{ResolvedTemplate, Source, TemplatePolicy},
+    expression::TemplateEvalError,
     hook::hook_name,
     template,
 };
@@ -12,105 +12,103 @@ use crate::{
     certificates::POLICIES_MAX,
     ids::Name,
     json::Json,
-    policy::OF_DEVICES,
-    resource::{Fault, Kind, Resource, Spec, Use},
+    policy::DEFAULT_DEVICE_POLICY,
+    resource::{InvalidField, Kind, Resource, ResourceRef, Spec},
 };
 
 use super::template_versions::{VERSIONS_MAX, Versions};
 
 /// The parameter that names the certificate of the device.
 const CERTIFICATE_ID: &str = "AWS::IoT::Certificate::Id";
-/// Longest name of a hook, and of a role (AWS: the same).
+/// Maximum length of a hook or role ARN, as in AWS.
 const ARN_BYTES_MAX: usize = 2048;
-/// Longest name (AWS: the same).
+/// Same limit as in AWS.
 const NAME_BYTES_MAX: usize = 36;
-/// Devices that one certificate for bootstrap may bring in a minute, if nobody says otherwise.
-const PER_MINUTE: u64 = 600;
-/// The most that somebody may say.
+/// Default provisioning rate per bootstrap certificate.
+const DEFAULT_PER_MINUTE: u64 = 600;
+/// Highest configurable provisioning rate per minute.
 const PER_MINUTE_MAX: u64 = 60_000;
 
-/// What is known of a template.
+/// The parsed spec of a template.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Template {
-    /// What a device gets.
     pub document: template::Template,
-    /// Whether devices may ask for it now.
     pub is_enabled: bool,
-    /// Policies that every device gets beside those of the document.
+    /// Extra policies for every device, besides those in the document.
     pub policies: Vec<Name>,
-    /// Devices that one certificate for bootstrap may bring in a minute, on each node.
+    /// Maximum devices provisioned per minute, for each bootstrap certificate and node.
     pub per_minute: u64,
-    /// Who is asked before a device gets its identity: a name of the configuration, or an ARN that ends with one.
+    /// The pre-provisioning hook: a name from the node configuration, or an ARN that ends with one.
     pub hook: Option<String>,
-    /// Whether it is for devices that connect with a certificate of their own for the first time, and no others.
+    /// Restricts the template to just-in-time provisioning.
     pub is_for_first_connect: bool,
 }
 
 impl Template {
-    /// What a stored resource says.
-    pub fn of(resource: &Resource) -> Option<Self> {
-        read(&Spec::new(&resource.members())).ok()
+    pub fn from_resource(resource: &Resource) -> Option<Self> {
+        read(&Spec::new(&resource.fields())).ok()
     }
 
-    /// A document that stands in an authority, for its devices alone.
+    /// Wraps the inline template of a CA.
     pub const fn inline(document: template::Template) -> Self {
         Self {
             document,
             is_enabled: true,
             policies: Vec::new(),
-            per_minute: PER_MINUTE,
+            per_minute: DEFAULT_PER_MINUTE,
             hook: None,
             is_for_first_connect: true,
         }
     }
 
-    /// Whether devices get any policy by it but the one of all devices.
+    /// Returns whether the template attaches any policy other than the default device policy.
     pub fn has_policies(&self) -> bool {
         let mut beside = self.policies.iter();
-        beside.any(|name| name.as_str() != OF_DEVICES) || self.document.has_policies()
+        beside.any(|name| name.as_str() != DEFAULT_DEVICE_POLICY) || self.document.has_policies()
     }
 
-    /// Whether devices get their identity by it that ask with a certificate for bootstrap.
+    /// Returns whether devices with a bootstrap certificate can use the template.
     pub const fn is_for_claims(&self) -> bool {
         self.is_enabled && !self.is_for_first_connect
     }
 
-    /// What the device becomes that has this certificate and sends these parameters, with all policies of its certificate.
-    pub fn claimed(
+    /// Evaluates the template for a device's certificate and parameters. The result includes all
+    /// policies for the certificate.
+    pub fn resolve_claim(
         &self,
         certificate: &str,
         mut parameters: BTreeMap<String, String>,
-    ) -> Result<Described, Unresolved> {
+    ) -> Result<ResolvedTemplate, TemplateEvalError> {
         parameters.insert(CERTIFICATE_ID.to_owned(), certificate.to_owned());
-        let mut described = self.document.describe(&parameters)?;
+        let mut described = self.document.evaluate(&parameters)?;
         if described.source != Source::Id(certificate.to_owned()) {
-            return Err(Unresolved::OtherCertificate);
+            return Err(TemplateEvalError::OtherCertificate);
         }
-        let beside = self.policies.iter().cloned().map(Rights::Named);
+        let beside = self.policies.iter().cloned().map(TemplatePolicy::Named);
         described.policies.extend(beside);
         Ok(described)
     }
 }
 
-pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
+pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
     let name = name.as_str();
     if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_plain) {
-        // It is a level of topics, and AWS's tools take no other.
+        // The name is a topic level, and AWS tools accept no other names.
         let detail = format!(
             "a template name must have 1 to {NAME_BYTES_MAX} characters of a-z A-Z 0-9 _ -"
         );
-        return Err(Fault::new("/name", detail));
+        return Err(InvalidField::new("/name", detail));
     }
     let template = read(spec)?;
-    // One that waits may hold tomorrow.
+    // Validate inactive versions too, because they can become the default.
     for version in spec.objects("versions", VERSIONS_MAX)? {
-        if version.members().get("document").is_some() {
+        if version.fields().get("document").is_some() {
             document(&version)?;
         }
     }
     Versions::read(spec)?;
-    let of = |pointer: &str, name| Use {
+    let of = |pointer: &str, name| ResourceRef {
         kind: Kind::Policy,
         name,
         pointer: spec.pointer(pointer),
@@ -118,14 +116,14 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
     let beside = template.policies.into_iter();
     let beside = beside.map(|name| of("policies", name));
     let named = template.document.policies();
-    // The policy of all devices holds whether it is defined or not.
-    let named = named.filter(|name| name.as_str() != OF_DEVICES);
+    // The default device policy exists even without a resource.
+    let named = named.filter(|name| name.as_str() != DEFAULT_DEVICE_POLICY);
     Ok(beside
         .chain(named.map(|name| of("document", name)))
         .collect())
 }
 
-fn read(spec: &Spec<'_>) -> Result<Template, Fault> {
+fn read(spec: &Spec<'_>) -> Result<Template, InvalidField> {
     let known = [
         "description",
         "document",
@@ -138,17 +136,17 @@ fn read(spec: &Spec<'_>) -> Result<Template, Fault> {
         "role_arn",
         "versions",
     ];
-    spec.only(&known)?;
+    spec.deny_unknown_fields(&known)?;
     spec.text("description")?;
     spec.text_up_to("role_arn", ARN_BYTES_MAX)?;
-    let per_minute = match spec.members().get("per_minute") {
-        None => PER_MINUTE,
+    let per_minute = match spec.fields().get("per_minute") {
+        None => DEFAULT_PER_MINUTE,
         Some(Json::Number(number)) => {
             let number = number.as_u64().filter(|n| (1..=PER_MINUTE_MAX).contains(n));
             let detail = format!("must be 1 to {PER_MINUTE_MAX}");
-            number.ok_or_else(|| spec.fault("per_minute", detail))?
+            number.ok_or_else(|| spec.error("per_minute", detail))?
         },
-        Some(_) => return Err(spec.fault("per_minute", "must be a number")),
+        Some(_) => return Err(spec.error("per_minute", "must be a number")),
     };
     let is_for_first_connect = spec.flag("first_connect")?;
     Ok(Template {
@@ -161,32 +159,32 @@ fn read(spec: &Spec<'_>) -> Result<Template, Fault> {
     })
 }
 
-fn hook(spec: &Spec<'_>, is_for_first_connect: bool) -> Result<Option<String>, Fault> {
+fn hook(spec: &Spec<'_>, is_for_first_connect: bool) -> Result<Option<String>, InvalidField> {
     let Some(hook) = spec.text_up_to("hook", ARN_BYTES_MAX)? else {
         return Ok(None);
     };
     if is_for_first_connect {
         let detail = "hooks are not supported for just-in-time provisioning, as in AWS";
-        return Err(spec.fault("hook", detail));
+        return Err(spec.error("hook", detail));
     }
     if Name::parse(hook_name(hook)).is_err() {
         let detail = "must be the name of a hook in the configuration, or the ARN of a function of that name";
-        return Err(spec.fault("hook", detail));
+        return Err(spec.error("hook", detail));
     }
     Ok(Some(hook.to_owned()))
 }
 
-/// The document stands there as an object, or as the text that AWS's tools send.
-fn document(spec: &Spec<'_>) -> Result<template::Template, Fault> {
-    let Some(document) = spec.members().get("document") else {
+/// Parses the document, which is an object or the JSON string that AWS tools send.
+fn document(spec: &Spec<'_>) -> Result<template::Template, InvalidField> {
+    let Some(document) = spec.fields().get("document") else {
         let detail = "is required: the template document, which AWS calls `templateBody`";
-        return Err(spec.fault("document", detail));
+        return Err(spec.error("document", detail));
     };
     let read = match document {
         Json::Text(text) => template::Template::parse(text),
         Json::Object(_) => template::Template::read(document),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Array(_) => {
-            return Err(spec.fault(
+            return Err(spec.error(
                 "document",
                 "must be an object, or a string that contains one",
             ));
@@ -194,7 +192,7 @@ fn document(spec: &Spec<'_>) -> Result<template::Template, Fault> {
     };
     read.map_err(|mistake| {
         let pointer = format!("{}{}", spec.pointer("document"), mistake.pointer);
-        Fault::new(pointer, mistake.detail)
+        InvalidField::new(pointer, mistake.detail)
     })
 }
 
@@ -207,7 +205,7 @@ mod tests {
         "c":{"Type":"AWS::IoT::Certificate","Properties":{"CertificateId":{"Ref":"AWS::IoT::Certificate::Id"}}},
         "p":{"Type":"AWS::IoT::Policy","Properties":{"PolicyName":"lamps"}}}}"#;
 
-    fn checked(name: &str, spec: &str) -> Result<Vec<String>, Fault> {
+    fn checked(name: &str, spec: &str) -> Result<Vec<String>, InvalidField> {
         let members = crate::json::members(spec).unwrap();
         let uses = check(&Name::parse(name).unwrap(), &Spec::new(&members))?;
         Ok(uses.into_iter().map(|one| one.name.to_string()).collect())
@@ -222,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_of_a_document_is_named_by_its_place_in_the_resource() {
+    fn a_document_error_has_a_pointer_into_the_resource() {
         let spoilt = DOCUMENT.replace(r#"{"Ref":"S"}"#, r#"{"Ref":"T"}"#);
         let fault = checked("lamps", &format!(r#"{{"document":{spoilt}}}"#)).unwrap_err();
         assert_eq!(
@@ -244,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_waits_is_checked_like_the_one_that_holds() {
+    fn inactive_versions_are_validated() {
         let spoilt = DOCUMENT.replace(r#"{"Ref":"S"}"#, r#"{"Ref":"T"}"#);
         let spec = |other: &str| {
             format!(
@@ -265,17 +263,17 @@ mod tests {
         let members = crate::json::members(&text).unwrap();
         let template = read(&Spec::new(&members)).unwrap();
         let parameters = BTreeMap::from([("S".to_owned(), "lamp-1".to_owned())]);
-        let lamp = template.claimed("abc", parameters).unwrap();
+        let lamp = template.resolve_claim("abc", parameters).unwrap();
         assert_eq!(lamp.thing.name.as_str(), "lamp-1");
-        let named = |name| Rights::Named(Name::parse(name).unwrap());
+        let named = |name| TemplatePolicy::Named(Name::parse(name).unwrap());
         assert_eq!(lamp.policies, ["lamps", "all", "lamps"].map(named));
-        let missing = template.claimed("abc", BTreeMap::new()).unwrap_err();
-        assert_eq!(missing, Unresolved::Missing("S".to_owned()));
+        let missing = template.resolve_claim("abc", BTreeMap::new()).unwrap_err();
+        assert_eq!(missing, TemplateEvalError::Missing("S".to_owned()));
         let other = text.replace(r#"{"Ref":"AWS::IoT::Certificate::Id"}"#, r#""x""#);
         let members = crate::json::members(&other).unwrap();
         let template = read(&Spec::new(&members)).unwrap();
         let parameters = BTreeMap::from([("S".to_owned(), "lamp-1".to_owned())]);
-        let other = template.claimed("abc", parameters).unwrap_err();
-        assert_eq!(other, Unresolved::OtherCertificate);
+        let other = template.resolve_claim("abc", parameters).unwrap_err();
+        assert_eq!(other, TemplateEvalError::OtherCertificate);
     }
 }

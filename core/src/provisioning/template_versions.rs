@@ -1,33 +1,35 @@
-//! Versions of a template, as AWS's tools make them: the document that holds, and others that wait or are over.
+//! AWS-style template versions.
 //!
-//! They stand in the template's spec, so that copies, backups and files have them. `document` is that of the version that holds;
-//! `versions` has an entry for each, with the documents of the others. A template without `versions` has one. Laws: exactly one
-//! version holds, and no number is given twice.
+//! Versions are stored in the template's spec, so that replicas, backups and files include them.
+//! `document` holds the default version. `versions` has an entry for each version, with the
+//! documents of the others. A template without `versions` has one version.
+//!
+//! Invariants: exactly one version is the default, and numbers are never reused.
 
 use thiserror::Error;
 
 use super::template::document_text;
 use crate::{
-    json::{Json, Members},
-    resource::{Fault, Kind, Resource, Spec},
+    json::{Json, JsonObject},
+    resource::{InvalidField, Kind, Resource, Spec},
     time::Timestamp,
 };
 
-/// Most versions of one template (AWS: the same).
+/// Same limit as in AWS.
 pub const VERSIONS_MAX: usize = 5;
 
 /// A version of a template.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Version {
-    /// Its number, from 1.
+    /// Starts at 1.
     pub number: u64,
-    /// When it was made, if that was noted.
+    /// The creation time, if recorded.
     pub made_at: Option<Timestamp>,
     document: Json,
 }
 
 impl Version {
-    /// The text of its document.
+    /// Returns the document as text.
     pub fn text(&self) -> String {
         document_text(&self.document)
     }
@@ -41,22 +43,18 @@ pub struct Versions {
     next: u64,
 }
 
-/// Why versions stay as they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum VersionError {
-    /// There are too many.
     #[error("a template can have at most {VERSIONS_MAX} versions: delete one first")]
     Full,
-    /// There is none of this number.
     #[error("the template has no version {0}")]
     Unknown(u64),
-    /// Devices get their identity by it.
     #[error("version {0} is the default: make another one the default before you delete it")]
-    Holds(u64),
+    IsDefault(u64),
 }
 
 impl Versions {
-    /// Those of a new template.
+    /// Creates the initial version of a new template.
     pub fn first(document: &str, now: Timestamp) -> Self {
         Self {
             all: vec![Version {
@@ -69,13 +67,12 @@ impl Versions {
         }
     }
 
-    /// Those of a stored template.
-    pub fn of(resource: &Resource) -> Option<Self> {
-        Self::read(&Spec::new(&resource.members())).ok()
+    pub fn from_resource(resource: &Resource) -> Option<Self> {
+        Self::read(&Spec::new(&resource.fields())).ok()
     }
 
-    pub(crate) fn read(spec: &Spec<'_>) -> Result<Self, Fault> {
-        let own = spec.members().get("document").cloned();
+    pub(crate) fn read(spec: &Spec<'_>) -> Result<Self, InvalidField> {
+        let own = spec.fields().get("document").cloned();
         let own = own.unwrap_or(Json::Null);
         let next = number(spec, "next_version")?;
         let entries = spec.objects("versions", VERSIONS_MAX)?;
@@ -94,55 +91,54 @@ impl Versions {
         }
         let (mut all, mut holding) = (Vec::<Version>::new(), None);
         for entry in &entries {
-            entry.only(&["number", "made_at", "document"])?;
+            entry.deny_unknown_fields(&["number", "made_at", "document"])?;
             let number = number(entry, "number")?
-                .ok_or_else(|| entry.fault("number", "is required: the version number"))?;
+                .ok_or_else(|| entry.error("number", "is required: the version number"))?;
             if all.iter().any(|one| one.number == number) {
-                return Err(entry.fault("number", "is already used by another version"));
+                return Err(entry.error("number", "is already used by another version"));
             }
-            let document = entry.members().get("document").cloned();
+            let document = entry.fields().get("document").cloned();
             if document.is_none() && holding.replace(number).is_some() {
                 let detail = "is required: only one version can use the template's own document";
-                return Err(entry.fault("document", detail));
+                return Err(entry.error("document", detail));
             }
             all.push(Version {
                 number,
-                made_at: entry.moment("made_at")?,
+                made_at: entry.timestamp("made_at")?,
                 document: document.unwrap_or_else(|| own.clone()),
             });
         }
         let holding = holding.ok_or_else(|| {
             let detail =
                 "one version must have no `document`, so that it uses the template's own document";
-            spec.fault("versions", detail)
+            spec.error("versions", detail)
         })?;
         all.sort_by_key(|one| one.number);
         let last = all.last().map_or(0, |last| last.number);
         let next = next.unwrap_or_else(|| last.saturating_add(1));
         if next <= last {
             let detail = "must be greater than all version numbers";
-            return Err(spec.fault("next_version", detail));
+            return Err(spec.error("next_version", detail));
         }
         Ok(Self { all, holding, next })
     }
 
-    /// All of them in the order of their numbers.
+    /// Returns the versions in ascending order.
     pub fn all(&self) -> &[Version] {
         &self.all
     }
 
-    /// The number of the one by which devices get their identity.
-    pub const fn holding(&self) -> u64 {
+    /// Returns the number of the version used for provisioning.
+    pub const fn default_number(&self) -> u64 {
         self.holding
     }
 
-    /// One of them.
     pub fn get(&self, number: u64) -> Result<&Version, VersionError> {
         let found = self.all.iter().find(|one| one.number == number);
         found.ok_or(VersionError::Unknown(number))
     }
 
-    /// Adds one, which does not hold yet; its number.
+    /// Adds an inactive version and returns its number.
     pub fn add(&mut self, document: &str, now: Timestamp) -> Result<u64, VersionError> {
         if self.all.len() >= VERSIONS_MAX {
             return Err(VersionError::Full);
@@ -157,26 +153,24 @@ impl Versions {
         Ok(number)
     }
 
-    /// Has devices get their identity by this one from now on.
-    pub fn hold(&mut self, number: u64) -> Result<(), VersionError> {
+    pub fn set_default(&mut self, number: u64) -> Result<(), VersionError> {
         self.holding = self.get(number)?.number;
         Ok(())
     }
 
-    /// Takes one away.
     pub fn remove(&mut self, number: u64) -> Result<(), VersionError> {
         self.get(number)?;
         if number == self.holding {
-            return Err(VersionError::Holds(number));
+            return Err(VersionError::IsDefault(number));
         }
         self.all.retain(|one| one.number != number);
         Ok(())
     }
 
-    /// Has a spec say so.
-    pub fn write(&self, spec: &mut Members) {
+    /// Writes the versions into a spec.
+    pub fn write(&self, spec: &mut JsonObject) {
         let entry = |one: &Version| {
-            let mut entry = Members::default();
+            let mut entry = JsonObject::default();
             entry.insert("number", one.number.into());
             if let Some(at) = one.made_at {
                 entry.insert("made_at", Json::Text(at.rfc3339().into()));
@@ -197,8 +191,8 @@ impl Versions {
     }
 }
 
-fn number(spec: &Spec<'_>, member: &str) -> Result<Option<u64>, Fault> {
-    let Some(value) = spec.members().get(member) else {
+fn number(spec: &Spec<'_>, member: &str) -> Result<Option<u64>, InvalidField> {
+    let Some(value) = spec.fields().get(member) else {
         return Ok(None);
     };
     let number = if let Json::Number(number) = value {
@@ -207,12 +201,18 @@ fn number(spec: &Spec<'_>, member: &str) -> Result<Option<u64>, Fault> {
         None
     };
     let number =
-        number.ok_or_else(|| spec.fault(member, "must be a whole number of at least 1"))?;
+        number.ok_or_else(|| spec.error(member, "must be a whole number of at least 1"))?;
     Ok(Some(number))
 }
 
-/// Whoever replaces a template and says nothing of its versions keeps them: files that people write have one document.
-pub(crate) fn keep(kind: Kind, before: Option<&Members>, said: &Members, wanted: &mut Members) {
+/// Keeps the versions if a replacement spec omits them, because user-written files have only one
+/// document.
+pub(crate) fn preserve(
+    kind: Kind,
+    before: Option<&JsonObject>,
+    said: &JsonObject,
+    wanted: &mut JsonObject,
+) {
     let members = ["versions", "next_version"];
     for member in members.iter().filter(|_| kind == Kind::Template) {
         let kept = before.and_then(|before| before.get(member));
@@ -229,7 +229,7 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
-    fn read(spec: &str) -> Result<Versions, Fault> {
+    fn read(spec: &str) -> Result<Versions, InvalidField> {
         Versions::read(&Spec::new(&members(spec).unwrap()))
     }
 
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_never_given_twice_and_the_default_stays() {
+    fn numbers_are_never_reused_and_the_default_cannot_be_deleted() {
         let mut versions = Versions::first("1", NOW);
         for number in 2..=5 {
             assert_eq!(versions.add("x", NOW), Ok(number));
@@ -246,36 +246,39 @@ mod tests {
         assert_eq!(versions.add("x", NOW), Err(VersionError::Full));
         versions.remove(5).unwrap();
         assert_eq!(versions.add("6", NOW), Ok(6));
-        assert_eq!(versions.remove(1), Err(VersionError::Holds(1)));
-        versions.hold(6).unwrap();
+        assert_eq!(versions.remove(1), Err(VersionError::IsDefault(1)));
+        versions.set_default(6).unwrap();
         versions.remove(1).unwrap();
         assert_eq!(versions.remove(1), Err(VersionError::Unknown(1)));
-        assert_eq!(versions.hold(9), Err(VersionError::Unknown(9)));
+        assert_eq!(versions.set_default(9), Err(VersionError::Unknown(9)));
         assert_eq!(numbers(&versions), [2, 3, 4, 6]);
     }
 
     #[test]
-    fn what_a_spec_says_is_read_again() {
+    fn versions_round_trip_through_a_spec() {
         let mut versions = Versions::first("{}", NOW);
         versions.add("[]", NOW).unwrap();
-        versions.hold(2).unwrap();
+        versions.set_default(2).unwrap();
         let mut spec = members(r#"{"enabled":true}"#).unwrap();
         versions.write(&mut spec);
-        assert_eq!(spec.get("document").and_then(Json::text), Some("[]"));
+        assert_eq!(spec.get("document").and_then(Json::as_str), Some("[]"));
         assert_eq!(Versions::read(&Spec::new(&spec)), Ok(versions));
     }
 
     #[test]
     fn a_template_without_versions_has_one() {
         let versions = read(r#"{"document":{"a":1}}"#).unwrap();
-        assert_eq!((numbers(&versions), versions.holding()), (vec![1], 1));
+        assert_eq!(
+            (numbers(&versions), versions.default_number()),
+            (vec![1], 1)
+        );
         assert_eq!(versions.get(1).unwrap().text(), r#"{"a":1}"#);
-        // Its versions were taken out of the file that made it.
-        assert_eq!(read(r#"{"next_version":7}"#).unwrap().holding(), 6);
+        // The versions were removed from the source file.
+        assert_eq!(read(r#"{"next_version":7}"#).unwrap().default_number(), 6);
     }
 
     #[test]
-    fn versions_that_cannot_be_are_named_by_their_place() {
+    fn invalid_versions_are_rejected_with_their_pointer() {
         for (versions, pointer) in [
             (r#"[{"number":0}]"#, "/spec/versions/0/number"),
             ("[{}]", "/spec/versions/0/number"),
@@ -297,16 +300,16 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_says_nothing_of_versions_keeps_them() {
+    fn a_spec_that_omits_versions_keeps_them() {
         let before = members(r#"{"document":"a","next_version":3,"versions":[]}"#).unwrap();
         let said = members(r#"{"document":"b"}"#).unwrap();
         let mut wanted = said.clone();
-        keep(Kind::Template, Some(&before), &said, &mut wanted);
+        preserve(Kind::Template, Some(&before), &said, &mut wanted);
         let kept = r#"{"document":"b","next_version":3,"versions":[]}"#;
         assert_eq!(wanted, members(kept).unwrap());
         let said = members(r#"{"document":"b","next_version":null,"versions":null}"#).unwrap();
         let mut wanted = members(r#"{"document":"b"}"#).unwrap();
-        keep(Kind::Template, Some(&before), &said, &mut wanted);
+        preserve(Kind::Template, Some(&before), &said, &mut wanted);
         assert_eq!(wanted.len(), 1);
     }
 }

@@ -1,11 +1,13 @@
-//! Documents that stand in AWS's guide and in its SDKs' own tests.
+//! Tests with documents from the AWS guide and the AWS SDK tests.
 
 use std::collections::BTreeMap;
 
 use super::*;
 use crate::{
     certificates::Status,
-    device::{Admission, DeviceRecord, ENROLMENT, Kind, NotEnrolled, VersionNumber},
+    device::{
+        Admission, DeviceRecord, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError, Kind, VersionNumber,
+    },
     ids::{DeviceId, Name},
     time::Timestamp,
 };
@@ -67,7 +69,7 @@ const FIRST_CONNECT: &str = r#"{
   }
 }"#;
 
-/// What the test of the AWS SDKs for this needs.
+/// The template that the AWS SDK tests use.
 const SDK_TEST: &str = r#"{"Parameters":{"SerialNumber":{"Type":"String"},"AWS::IoT::Certificate::Id":{"Type":"String"}},"Resources":{"device":{"Type":"AWS::IoT::Thing","Properties":{"ThingName":{"Fn::Join":["",["dev-",{"Ref":"SerialNumber"}]]},"AttributePayload":{}},"OverrideSettings":{"AttributePayload":"MERGE"}},"cert":{"Type":"AWS::IoT::Certificate","Properties":{"CertificateId":{"Ref":"AWS::IoT::Certificate::Id"},"Status":"Active"}},"rights":{"Type":"AWS::IoT::Policy","Properties":{"PolicyName":"device"}}}}"#;
 
 fn values(values: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -77,9 +79,9 @@ fn values(values: &[(&str, &str)]) -> BTreeMap<String, String> {
         .collect()
 }
 
-fn described(document: &str, with: &[(&str, &str)]) -> Described {
+fn evaluated(document: &str, with: &[(&str, &str)]) -> ResolvedTemplate {
     let template = Template::parse(document).expect(document);
-    template.describe(&values(with)).expect(document)
+    template.evaluate(&values(with)).expect(document)
 }
 
 #[test]
@@ -92,7 +94,7 @@ fn a_template_may_name_the_principal_type_of_its_certificate() {
 }
 
 #[test]
-fn the_guides_example_for_fleets_says_what_it_says() {
+fn the_aws_fleet_provisioning_example_evaluates() {
     let with = [
         ("ThingName", "lamp-1"),
         ("SerialNumber", "7"),
@@ -100,7 +102,7 @@ fn the_guides_example_for_fleets_says_what_it_says() {
         ("AWS::IoT::Certificate::Id", "abc"),
         ("Unheard", "of"),
     ];
-    let lamp = described(FLEET, &with);
+    let lamp = evaluated(FLEET, &with);
     assert_eq!(lamp.thing.name.as_str(), "lamp-1");
     assert_eq!(lamp.thing.r#type.as_deref(), Some("ThingPrefix_7"));
     assert_eq!(lamp.thing.groups, ["v1-lightbulbs", "WA"]);
@@ -111,33 +113,41 @@ fn the_guides_example_for_fleets_says_what_it_says() {
         (Status::Active, Source::Id("abc".to_owned()))
     );
     assert!(
-        matches!(&lamp.policies[..], [Rights::Document(text)] if text.contains("topic/foo/bar"))
+        matches!(&lamp.policies[..], [TemplatePolicy::Document(text)] if text.contains("topic/foo/bar"))
     );
     let location = lamp.configuration.get("LocationUrl");
     assert_eq!(location.unwrap(), "https://example.aws");
     let template = Template::parse(FLEET).unwrap();
-    let wanted: Vec<_> = template.wanted().collect();
+    let wanted: Vec<_> = template.required_parameters().collect();
     assert_eq!(wanted, ["DeviceLocation", "SerialNumber", "ThingName"]);
 }
 
 #[test]
-fn the_guides_example_for_first_connects_takes_facts_of_the_certificate() {
+fn the_aws_jit_example_uses_certificate_fields() {
     let with = [
         ("AWS::IoT::Certificate::Country", "US"),
         ("AWS::IoT::Certificate::Id", "abc"),
     ];
-    let device = described(FIRST_CONNECT, &with);
+    let device = evaluated(FIRST_CONNECT, &with);
     assert_eq!(device.thing.name.as_str(), "abc");
     assert_eq!(device.thing.attributes.get("country").unwrap(), "US");
-    assert_eq!(Template::parse(FIRST_CONNECT).unwrap().wanted().count(), 0);
+    assert_eq!(
+        Template::parse(FIRST_CONNECT)
+            .unwrap()
+            .required_parameters()
+            .count(),
+        0
+    );
 }
 
 #[test]
 fn the_template_of_the_sdks_test_names_a_policy() {
     let with = [("SerialNumber", "1"), ("AWS::IoT::Certificate::Id", "abc")];
-    let device = described(SDK_TEST, &with);
+    let device = evaluated(SDK_TEST, &with);
     assert_eq!(device.thing.name.as_str(), "dev-1");
-    assert!(matches!(&device.policies[..], [Rights::Named(name)] if name.as_str() == "device"));
+    assert!(
+        matches!(&device.policies[..], [TemplatePolicy::Named(name)] if name.as_str() == "device")
+    );
     let template = Template::parse(SDK_TEST).unwrap();
     assert_eq!(template.policies().count(), 1);
 }
@@ -164,7 +174,7 @@ fn both_principal_types_are_accepted_and_need_release_0_3() {
     };
     for kind in [r#""EXCLUSIVE_THING""#, r#""NON_EXCLUSIVE_THING""#] {
         let document = with_principal_type(kind);
-        let device = described(&document, &with);
+        let device = evaluated(&document, &with);
         assert_eq!(device.thing.name.as_str(), "dev-1");
         assert_eq!(device.source, Source::Id("abc".to_owned()));
         assert_eq!(needs(&document), Some("ThingPrincipalType"));
@@ -182,8 +192,8 @@ fn an_unknown_principal_type_is_rejected_with_its_place() {
     }
 }
 
-/// A document whose device is called what an expression says.
-fn called(name: &str) -> String {
+/// Builds a document with the given `ThingName` expression.
+fn with_thing_name(name: &str) -> String {
     format!(
         r#"{{"Parameters": {{"A": {{"Type": "String"}}, "B": {{"Type": "String", "Default": "b"}}}},
             "Mappings": {{"M": {{"x": {{"y": "found", "list": ["p", "q"]}}}}}},
@@ -194,7 +204,7 @@ fn called(name: &str) -> String {
 }
 
 #[test]
-fn each_function_computes_what_awss_does() {
+fn intrinsic_functions_match_aws() {
     for (name, comes_to) in [
         (r#"{"Ref": "A"}"#, "one-two"),
         (r#"{"Ref": "B"}"#, "b"),
@@ -222,16 +232,16 @@ fn each_function_computes_what_awss_does() {
             "onetwo",
         ),
     ] {
-        let device = described(&called(name), &[("A", "one-two")]);
+        let device = evaluated(&with_thing_name(name), &[("A", "one-two")]);
         assert_eq!(device.thing.name.as_str(), comes_to, "{name}");
     }
 }
 
 #[test]
-fn what_a_device_did_not_send_is_named() {
+fn evaluation_errors_name_their_cause() {
     let refused = |name: &str, with: &[(&str, &str)]| {
-        let template = Template::parse(&called(name)).unwrap();
-        template.describe(&values(with)).unwrap_err().to_string()
+        let template = Template::parse(&with_thing_name(name)).unwrap();
+        template.evaluate(&values(with)).unwrap_err().to_string()
     };
     let missing = refused(r#"{"Ref": "A"}"#, &[]);
     assert!(
@@ -258,8 +268,8 @@ fn what_a_device_did_not_send_is_named() {
     assert!(joined.contains("longer than"), "{joined}");
 }
 
-/// What is put in place of what in the guide's example, where that is wrong, and what is said of it.
-const SPOILT: [[&str; 4]; 10] = [
+/// Edits to the guide's example: old text, new text, error pointer and error substring.
+const INVALID_EDITS: [[&str; 4]; 10] = [
     [
         "Fn::Join",
         "Fn::Joined",
@@ -323,8 +333,8 @@ const SPOILT: [[&str; 4]; 10] = [
 ];
 
 #[test]
-fn a_mistake_is_named_by_its_place() {
-    for [spoil, by, place, says] in SPOILT {
+fn parse_errors_have_a_pointer() {
+    for [spoil, by, place, says] in INVALID_EDITS {
         assert!(FLEET.contains(spoil), "{spoil}");
         let mistake = Template::parse(&FLEET.replace(spoil, by)).expect_err(by);
         assert_eq!(mistake.pointer, place, "{mistake}");
@@ -344,15 +354,15 @@ fn a_mistake_is_named_by_its_place() {
 }
 
 #[test]
-fn a_variable_of_policies_stays_only_if_it_is_marked() {
-    let kept = called(r#"{"Fn::Select": ["0", ["a"]]}"#).replace(
+fn policy_variables_must_be_escaped() {
+    let kept = with_thing_name(r#"{"Fn::Select": ["0", ["a"]]}"#).replace(
         r#""c": "#,
         r#""p": {"Type": "AWS::IoT::Policy", "Properties": {"PolicyDocument": {"Version": "2012-10-17", "Statement":
             {"Effect": "Allow", "Action": "iot:Publish", "Resource": {"Fn::Sub": "topic/${A}/${!iot:ClientId}"}}}}}, "c": "#,
     );
-    let device = described(&kept, &[("A", "hq")]);
+    let device = evaluated(&kept, &[("A", "hq")]);
     assert!(
-        matches!(&device.policies[..], [Rights::Document(text)] if text.contains("topic/hq/${iot:ClientId}"))
+        matches!(&device.policies[..], [TemplatePolicy::Document(text)] if text.contains("topic/hq/${iot:ClientId}"))
     );
     let bare = Template::parse(&kept.replace("${!", "${")).unwrap_err();
     assert!(bare.detail.contains("`${!iot:ClientId}`"), "{bare}");
@@ -362,8 +372,8 @@ fn device(id: &str) -> DeviceId {
     DeviceId::parse(id).unwrap()
 }
 
-fn said(attributes: &[(&str, &str)], how: Override) -> Said {
-    Said {
+fn lamp_attributes(attributes: &[(&str, &str)], how: Override) -> EnrollmentAttributes {
+    EnrollmentAttributes {
         r#type: Some("lamp".to_owned()),
         attributes: values(attributes),
         overrides: Overrides {
@@ -371,12 +381,12 @@ fn said(attributes: &[(&str, &str)], how: Override) -> Said {
             r#type: how,
             groups: how,
         },
-        ..Said::default()
+        ..EnrollmentAttributes::default()
     }
 }
 
-fn facts(record: Option<&DeviceRecord>) -> Facts<'_> {
-    Facts {
+fn facts(record: Option<&DeviceRecord>) -> EnrollmentContext<'_> {
+    EnrollmentContext {
         record,
         admission: Admission::Open,
         is_fresh: false,
@@ -385,47 +395,76 @@ fn facts(record: Option<&DeviceRecord>) -> Facts<'_> {
 }
 
 #[test]
-fn a_claim_gives_a_name_once_and_repeats_what_it_gave() {
-    fn claim(facts: Facts<'_>) -> Result<bytes::Bytes, Refusal> {
-        let said = said(&[("a", "1")], Override::Fill);
-        enrol(Proof::Claim, &device("lamp-1"), &said, facts)
+fn a_claim_enrolls_an_id_once_and_can_be_retried() {
+    fn claim(facts: EnrollmentContext<'_>) -> Result<bytes::Bytes, ProvisioningDeniedError> {
+        let said = lamp_attributes(&[("a", "1")], Override::Fill);
+        authorize_enrollment(EnrollmentCredential::Claim, &device("lamp-1"), &said, facts)
     }
-    let (lamp, said) = (device("lamp-1"), Said::default());
+    let (lamp, said) = (device("lamp-1"), EnrollmentAttributes::default());
     let made = claim(facts(None)).unwrap();
     assert_eq!(made, r#"{"attributes":{"a":"1"},"type":"lamp"}"#);
     let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
-    // It was made by an enrolment that did not come to its end.
+    // An interrupted enrollment left this record.
     assert!(claim(facts(Some(&record))).is_ok());
     record.version_number = Some(VersionNumber::default());
-    let taken = Err(Refusal::Name(NotEnrolled::Taken));
+    let taken = Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken));
     assert_eq!(claim(facts(Some(&record))), taken);
-    let again = Facts {
+    let again = EnrollmentContext {
         is_its_own: true,
         is_fresh: true,
         ..facts(Some(&record))
     };
     assert!(claim(again).is_ok());
-    let fresh = Facts {
+    let fresh = EnrollmentContext {
         is_fresh: true,
         ..facts(None)
     };
     assert_eq!(claim(fresh), taken);
     let other = device("lamp-2");
-    let foreign = enrol(Proof::Own(&other), &lamp, &said, facts(None));
-    assert_eq!(foreign, Err(Refusal::Foreign(other)));
-    assert!(enrol(Proof::Own(&lamp), &lamp, &said, facts(Some(&record))).is_ok());
-    assert!(enrol(Proof::Operator, &lamp, &said, facts(Some(&record))).is_ok());
+    let foreign =
+        authorize_enrollment(EnrollmentCredential::Own(&other), &lamp, &said, facts(None));
+    assert_eq!(foreign, Err(ProvisioningDeniedError::Foreign(other)));
+    assert!(
+        authorize_enrollment(
+            EnrollmentCredential::Own(&lamp),
+            &lamp,
+            &said,
+            facts(Some(&record))
+        )
+        .is_ok()
+    );
+    assert!(
+        authorize_enrollment(
+            EnrollmentCredential::Operator,
+            &lamp,
+            &said,
+            facts(Some(&record))
+        )
+        .is_ok()
+    );
 }
 
 #[test]
-fn a_device_that_is_there_changes_as_the_template_says() {
+fn an_existing_device_follows_the_override_settings() {
     let lamp = device("lamp-1");
     let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
-    record.attributes.free = values(&[("a", "old"), ("b", "old"), (ENROLMENT, "allowed")]);
+    record.attributes.free = values(&[
+        ("a", "old"),
+        ("b", "old"),
+        (ENROLLMENT_ATTRIBUTE, "allowed"),
+    ]);
     record.attributes.device_type = Some("bulb".to_owned());
     let patch = |how| {
-        let said = said(&[("a", "new"), ("c", "new"), (ENROLMENT, "never")], how);
-        enrol(Proof::Claim, &lamp, &said, facts(Some(&record)))
+        let said = lamp_attributes(
+            &[("a", "new"), ("c", "new"), (ENROLLMENT_ATTRIBUTE, "never")],
+            how,
+        );
+        authorize_enrollment(
+            EnrollmentCredential::Claim,
+            &lamp,
+            &said,
+            facts(Some(&record)),
+        )
     };
     assert_eq!(
         patch(Override::Fill).unwrap(),
@@ -440,25 +479,33 @@ fn a_device_that_is_there_changes_as_the_template_says() {
         patch(Override::Replace).unwrap(),
         r#"{"attributes":{"a":"new","b":null,"c":"new"},"type":"lamp"}"#
     );
-    assert_eq!(patch(Override::Fail), Err(Refusal::Different("type")));
+    assert_eq!(
+        patch(Override::Fail),
+        Err(ProvisioningDeniedError::Different("type"))
+    );
 }
 
 #[test]
-fn a_device_comes_into_the_groups_of_its_template() {
+fn a_device_joins_the_groups_of_its_template() {
     let lamp = device("lamp-1");
     let patch = |now: &[&str], how| {
-        let said = Said {
+        let said = EnrollmentAttributes {
             groups: vec!["new".to_owned(), "hall".to_owned()],
             overrides: Overrides {
                 groups: how,
                 ..Overrides::default()
             },
-            ..Said::default()
+            ..EnrollmentAttributes::default()
         };
         let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
         let now = now.iter().map(|name| Name::parse(name).unwrap());
         record.attributes.groups = now.collect();
-        enrol(Proof::Operator, &lamp, &said, facts(Some(&record)))
+        authorize_enrollment(
+            EnrollmentCredential::Operator,
+            &lamp,
+            &said,
+            facts(Some(&record)),
+        )
     };
     let both = r#"{"groups":["hall","new"]}"#;
     let cases: [(&[&str], _, _); 6] = [
@@ -477,5 +524,5 @@ fn a_device_comes_into_the_groups_of_its_template() {
         assert_eq!(patch(now, how).unwrap(), wanted, "{now:?} {how:?}");
     }
     let refused = patch(&["hall"], Override::Fail);
-    assert_eq!(refused, Err(Refusal::Different("group")));
+    assert_eq!(refused, Err(ProvisioningDeniedError::Different("group")));
 }

@@ -1,9 +1,9 @@
-//! Checks the values of a typed query against the types of their fields.
+//! Checks the values in a user's query against the types of their fields.
 
-use super::{Field, token::plain, value::number};
+use super::{Field, token::unescape, value::number};
 use crate::{
     device::{Reason, Version},
-    json::shown,
+    json::truncate_for_display,
     spelling::nearest,
     time::{Timestamp, parse_span},
 };
@@ -19,7 +19,7 @@ pub(super) enum Type {
 }
 
 impl Type {
-    pub(super) const fn of(field: &Field) -> Self {
+    pub(super) const fn of_field(field: &Field) -> Self {
         match field {
             Field::ConnectionChanged | Field::LastSeen => Self::Time,
             Field::Metric(_) | Field::Revision | Field::ConfigVersion => Self::Number,
@@ -40,7 +40,7 @@ impl Type {
             | Field::Tag(_)
             | Field::Attribute(_)
             | Field::Fact(_)
-            | Field::NotKept(_) => Self::Text,
+            | Field::Unsupported(_) => Self::Text,
         }
     }
 }
@@ -52,15 +52,15 @@ pub(super) fn has_decimal_comma(word: &str) -> bool {
 }
 
 pub(super) fn check_value(field: &Field, item: &str) -> Result<(), String> {
-    let value = shown(item);
+    let value = truncate_for_display(item);
     if item.starts_with(['!', '=']) {
         return Err(format!(
             "`{value}` starts with an operator: write `field:value` or `NOT field:value`, or put the value in quotes"
         ));
     }
     check_signs(item)?;
-    let text = plain(item.trim_matches('"'));
-    match Type::of(field) {
+    let text = unescape(item.trim_matches('"'));
+    match Type::of_field(field) {
         _ if item.contains(['*', '?']) => Ok(()),
         Type::Number => check_number(field, &text),
         Type::Choice if matches!(field, Field::Reason | Field::DisconnectReason) => {
@@ -84,7 +84,7 @@ fn check_signs(written: &str) -> Result<(), String> {
     }
     Err(format!(
         "`{}` has a typographic sign: write `-`, `<=`, `>=` or `NOT`, or put the value in quotes",
-        shown(written)
+        truncate_for_display(written)
     ))
 }
 
@@ -98,7 +98,10 @@ fn check_reason(text: &str) -> Result<(), String> {
         Some(word) => format!("did you mean `{word}`?"),
         None => format!("expected one of {}", known.join(", ")),
     };
-    Err(format!("unknown reason `{}`; {meant}", shown(text)))
+    Err(format!(
+        "unknown reason `{}`; {meant}",
+        truncate_for_display(text)
+    ))
 }
 
 /// Whether a text is a date like `31/01/2027`, which does not sort by time.
@@ -123,16 +126,16 @@ fn check_number(field: &Field, text: &str) -> Result<(), String> {
     };
     Err(format!(
         "this field cannot be compared with `{}`: write {wanted}",
-        shown(text)
+        truncate_for_display(text)
     ))
 }
 
 pub(super) fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<(), String> {
-    let value = shown(text);
+    let value = truncate_for_display(text);
     let digits = text.trim_end_matches(|c: char| c.is_alphabetic() || "%°/".contains(c));
     let has_unit = number(text).is_none() && number(digits).is_some() || has_decimal_comma(digits);
     let is_relative = text == "now" || text.starts_with("now-") || text.starts_with("now+");
-    match Type::of(field) {
+    match Type::of_field(field) {
         _ if text == "*" => Ok(()),
         Type::Number => check_number(field, text),
         Type::Choice => {
@@ -152,12 +155,13 @@ pub(super) fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<
     }
 }
 
-/// The instant that a date or a relative time stands for. `None` if the text needs no conversion.
+/// Converts a date or a relative time to an instant. Returns `None` if the text needs no
+/// conversion.
 pub(super) fn instant(text: &str, now: Option<Timestamp>) -> Result<Option<Timestamp>, String> {
     let wrong = || {
         format!(
             "`{}` is not a time: write `2027-01-31`, `2027-01-31T12:00Z`, `now-2h`, or milliseconds since 1970",
-            shown(text)
+            truncate_for_display(text)
         )
     };
     if let Some(millis) = number(text) {

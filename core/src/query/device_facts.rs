@@ -1,32 +1,30 @@
-//! A device as queries see it.
+//! Exposes device fields to queries.
 
-use super::{Facts, field::Field, value::Value};
+use super::{FieldValues, field::Field, value::Value};
 use crate::{
-    device::{Attributes, Condition, DeviceRecord, Link, Presence, Reason},
+    device::{Attributes, DeviceRecord, Link, Presence, Reason, StatusFlags},
     geo::Position,
     time::Timestamp,
 };
 
-/// What can be asked of a device.
+/// The view of a device that queries evaluate.
 #[derive(Clone, Copy, Debug)]
-pub struct Known<'a> {
-    /// Its name.
+pub struct QueryableDevice<'a> {
     pub id: &'a str,
-    /// Its record.
     pub record: &'a DeviceRecord,
-    /// Whether it comes and goes too often, which depends on the time.
+    /// Computed by the caller, because it depends on the current time.
     pub flapping: bool,
 }
 
-type Test<'a> = &'a mut dyn FnMut(Value<'_>) -> bool;
+type ValuePredicate<'a> = &'a mut dyn FnMut(Value<'_>) -> bool;
 
-impl Facts for Known<'_> {
-    fn any(&self, field: &Field, passes: Test<'_>) -> Option<bool> {
+impl FieldValues for QueryableDevice<'_> {
+    fn any(&self, field: &Field, passes: ValuePredicate<'_>) -> Option<bool> {
         let record = self.record;
         let said = &record.attributes;
         let mut text = |text: Option<&str>| text.is_some_and(|text| passes(Value::Text(text)));
         Some(match field {
-            Field::Any => self.anywhere(text),
+            Field::Any => self.any_field(text),
             Field::Id => text(Some(self.id)),
             Field::State
             | Field::Reason
@@ -35,7 +33,7 @@ impl Facts for Known<'_> {
             | Field::Maintenance
             | Field::Connected
             | Field::DisconnectReason => {
-                return Condition::of(record, self.flapping).any(field, passes);
+                return StatusFlags::from_record(record, self.flapping).any(field, passes);
             },
             Field::Type => text(said.device_type.as_deref()),
             Field::Site => text(said.site.as_deref()),
@@ -59,14 +57,14 @@ impl Facts for Known<'_> {
                 changed.is_some_and(|at| passes(number(at.millis())))
             },
             Field::LastSeen => record.last_seen.is_some_and(|at| passes(at.into())),
-            Field::Metric(_) | Field::NotKept(_) => return None,
+            Field::Metric(_) | Field::Unsupported(_) => return None,
         })
     }
 }
 
-impl Known<'_> {
-    /// Looks for a word that stands without a field.
-    fn anywhere(&self, mut text: impl FnMut(Option<&str>) -> bool) -> bool {
+impl QueryableDevice<'_> {
+    /// Searches all fields, for a query term without a field name.
+    fn any_field(&self, mut text: impl FnMut(Option<&str>) -> bool) -> bool {
         let said = &self.record.attributes;
         let named = [Some(self.id), Some(self.record.presence.as_str())];
         let facts = [&said.device_type, &said.site, &said.region];
@@ -80,9 +78,10 @@ impl Known<'_> {
 }
 
 impl Attributes {
-    /// The values of each [`Field::Fact`]. Where people say where a device is, its own word does not count.
+    /// Returns the values of each [`Field::Fact`]. A location set by a user overrides the one that
+    /// the device reports.
     pub fn facts(&self) -> impl Iterator<Item = (&str, &str)> {
-        // A device that registers leaves its zone as an attribute.
+        // Self-registration stores the zone as a free attribute.
         let zone = self
             .location
             .zone
@@ -115,7 +114,7 @@ impl Attributes {
             .any(|(name, value)| (wanted.is_empty() || name == wanted) && text(Some(value)))
     }
 
-    /// Where people say that it is, or else it itself.
+    /// Returns the position set by a user, or else the one that the device reports.
     pub fn position(&self) -> Option<Position> {
         let degrees = |name| self.derived.first(name)?.parse().ok();
         self.location
@@ -150,7 +149,7 @@ impl From<Timestamp> for Value<'_> {
 }
 
 impl DeviceRecord {
-    /// When it connected, or when its connection ended.
+    /// Returns the time of the last connect or disconnect.
     pub fn connection_changed(&self) -> Option<Timestamp> {
         match &self.session {
             Some(session) => Some(match session.link {
@@ -162,15 +161,15 @@ impl DeviceRecord {
     }
 }
 
-impl Facts for Condition {
+impl FieldValues for StatusFlags {
     fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
         let text = match field {
             Field::State => self.presence.as_str(),
             Field::Reason => self.reason.as_str(),
-            Field::Flapping => word(self.is_flapping),
-            Field::Listed => word(self.is_listed),
-            Field::Maintenance => word(self.is_in_maintenance),
-            Field::Connected => word(self.is_connected),
+            Field::Flapping => bool_text(self.is_flapping),
+            Field::Listed => bool_text(self.is_listed),
+            Field::Maintenance => bool_text(self.is_in_maintenance),
+            Field::Connected => bool_text(self.is_connected),
             Field::DisconnectReason => match self.reason {
                 Reason::Disconnected(reason) => reason.as_str(),
                 Reason::NeverConnected
@@ -195,12 +194,12 @@ impl Facts for Condition {
             | Field::ConnectionChanged
             | Field::LastSeen
             | Field::Metric(_)
-            | Field::NotKept(_) => return None,
+            | Field::Unsupported(_) => return None,
         };
         Some(passes(Value::Text(text)))
     }
 }
 
-const fn word(is_so: bool) -> &'static str {
+const fn bool_text(is_so: bool) -> &'static str {
     if is_so { "true" } else { "false" }
 }

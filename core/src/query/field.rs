@@ -1,60 +1,51 @@
-//! What can be asked for.
+//! The queryable fields.
 
-use crate::{json::shown, spelling::nearest};
+use crate::{json::truncate_for_display, spelling::nearest};
 
-/// A fact of a record.
+/// A queryable field of a device.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Field {
-    /// Any of them: a value without a field.
+    /// A term without a field name.
     Any,
-    /// The device's name.
     Id,
     /// `never`, `online`, `stale` or `offline`.
     State,
-    /// Why the state is what it is.
+    /// The reason for the state.
     Reason,
-    /// Whether it comes and goes too often.
     Flapping,
-    /// Whether somebody put it on the list of devices.
+    /// Whether an operator registered the device.
     Listed,
-    /// What it is.
     Type,
-    /// Where it is.
     Site,
-    /// Where the site is.
     Region,
-    /// A group that somebody put it into.
+    /// A static group.
     Group,
-    /// A tag of this name; any tag if there is none.
+    /// The tag with this name. An empty name matches any tag.
     Tag(Box<str>),
-    /// A free attribute of this name; any if there is none.
+    /// The free attribute with this name. An empty name matches any.
     Attribute(Box<str>),
-    /// The version of its configuration.
     ConfigVersion,
-    /// Counts changes of what people say of it.
+    /// The AWS thing version.
     Revision,
-    /// Whether it is connected.
     Connected,
-    /// When it connected, or when its connection ended.
+    /// The time of the last connect or disconnect.
     ConnectionChanged,
-    /// The last sign of life. Only the memory of the owner has the current value.
+    /// Only the shard owner's memory has the current value.
     LastSeen,
-    /// Why its last connection ended.
     DisconnectReason,
-    /// Whether somebody has taken it out of service.
     Maintenance,
-    /// Where on the earth it is.
     Position,
-    /// Its zone, its floor, or something that a shadow says, by its name in queries; any of these if there is none.
+    /// The zone, the floor or a value derived from a shadow, by query name. An empty name matches
+    /// any of these.
     Fact(Box<str>),
-    /// The latest value of a metric. No record has it, only the memory of the device's owner.
+    /// The latest value of a metric. It exists only in the shard owner's memory.
     Metric(Box<str>),
-    /// What no record has yet.
-    NotKept(Box<str>),
+    /// A field that records do not have yet.
+    Unsupported(Box<str>),
 }
 
-/// What people write, for "did you mean". A dot is followed by a name.
-const WORDS: [&str; 32] = [
+/// Field names for "did you mean" hints. A trailing dot is followed by a key.
+const FIELD_NAMES: [&str; 32] = [
     "id",
     "state",
     "reason",
@@ -105,7 +96,7 @@ impl Field {
             | Self::Metric(_) => Err(format!(
                 "devices cannot be counted by `{name}`: almost every device has a different value"
             )),
-            Self::NotKept(name) => Err(format!("devices cannot be queried by `{name}` yet")),
+            Self::Unsupported(name) => Err(format!("devices cannot be queried by `{name}` yet")),
             Self::State
             | Self::Reason
             | Self::Flapping
@@ -125,7 +116,7 @@ impl Field {
         }
     }
 
-    /// Whether its values are versions: 2.10 is after 2.9.
+    /// Returns whether the values compare as versions, so that 2.10 is after 2.9.
     pub(super) fn holds_versions(&self) -> bool {
         matches!(self, Self::Fact(name) if &**name == "firmware" || name.starts_with("models."))
     }
@@ -139,7 +130,7 @@ impl Field {
         name.ends_with("version") || name.ends_with("firmware")
     }
 
-    /// The field of this name, or what was meant.
+    /// Parses a field name. The error suggests a correction.
     pub fn parse(name: &str) -> Result<Self, String> {
         Ok(match name {
             "id" | "thingName" => Self::Id,
@@ -164,7 +155,7 @@ impl Field {
             "firmware" | "firmware_version" => Self::Fact("firmware".into()),
             "capability" | "capabilities" => Self::Fact("capability".into()),
             "zone" | "floor" => Self::Fact(name.into()),
-            "thingId" => Self::NotKept(name.into()),
+            "thingId" => Self::Unsupported(name.into()),
             _ => match name.split_once('.') {
                 Some(("tags", tag)) if !tag.is_empty() => Self::Tag(tag.into()),
                 Some(("attributes", one)) if !one.is_empty() => Self::Attribute(one.into()),
@@ -172,17 +163,17 @@ impl Field {
                 Some(("shadow" | "models" | "network", path)) if !path.is_empty() => {
                     Self::Fact(name.into())
                 },
-                Some(_) | None => return Err(meant(name)),
+                Some(_) | None => return Err(unknown_field_error(name)),
             },
         })
     }
 }
 
-fn meant(name: &str) -> String {
-    let shown = shown(name);
-    let meant = match nearest(&shown, WORDS.into_iter()) {
+fn unknown_field_error(name: &str) -> String {
+    let shown = truncate_for_display(name);
+    let meant = match nearest(&shown, FIELD_NAMES.into_iter()) {
         Some(word) => format!("did you mean `{word}`?"),
-        None => format!("expected one of {}", WORDS.join(", ")),
+        None => format!("expected one of {}", FIELD_NAMES.join(", ")),
     };
     format!("unknown field `{shown}`; {meant}")
 }

@@ -1,32 +1,32 @@
-//! Groups that choose their devices by a query of their own. A record knows only those that somebody put its device into, so
-//! the queries of the others stand in the place of their names before a record is asked.
+//! Expands dynamic groups in a query. A record lists only its static groups, so each dynamic
+//! group's query is substituted before evaluation.
 
 use super::{
-    COMPOSED, Query, QueryError,
+    COMPOSED_LIMITS, Query, QueryError,
     field::Field,
-    token::{Token, plain, tokens},
-    value::{Test, Value, Word},
+    token::{Token, tokens, unescape},
+    value::{Literal, Predicate, Value},
 };
 use crate::ids::Name;
 
 impl Query {
-    /// The same question, where groups that have a query are asked for with it. `groups` are these, and are only looked for
-    /// if the question is about groups. What their queries say of groups is about those that devices were put into.
-    pub fn with_groups(
+    /// Expands the dynamic groups in this query. Calls `groups` only if the query has a group term.
+    /// Group terms inside the expanded queries match only static groups.
+    pub fn expand_groups(
         &self,
         groups: impl FnOnce() -> Vec<(Name, Self)>,
     ) -> Result<Self, QueryError> {
         let tokens = tokens(&self.text)?;
         let tokens: Vec<_> = tokens.into_iter().map(|(_, token)| token).collect();
-        if !(0..tokens.len()).any(|at| is_about_groups(&tokens, at)) {
+        if !(0..tokens.len()).any(|at| is_group_term(&tokens, at)) {
             return Ok(self.clone());
         }
         let groups = groups();
-        let mut parts = Parts::default();
+        let mut parts = GroupExpander::default();
         let mut rest = 0;
         while let Some(token) = tokens.get(rest) {
-            if parts.values == Values::OfOthers && is_about_groups(&tokens, rest) {
-                parts.values = Values::Next;
+            if parts.values == ScanState::Outside && is_group_term(&tokens, rest) {
+                parts.values = ScanState::Next;
                 rest += 2;
             } else {
                 parts.add(*token, &groups);
@@ -34,78 +34,80 @@ impl Query {
             }
         }
         if parts.has_changed {
-            Self::read(&parts.texts.join(" "), &COMPOSED)
+            Self::read(&parts.texts.join(" "), &COMPOSED_LIMITS)
         } else {
             Ok(self.clone())
         }
     }
 }
 
-/// Whether the field of groups stands there.
-fn is_about_groups(tokens: &[Token<'_>], at: usize) -> bool {
+/// Returns whether a group term starts at this token.
+fn is_group_term(tokens: &[Token<'_>], at: usize) -> bool {
     let Some(Token::Word(name)) = tokens.get(at) else {
         return false;
     };
-    tokens.get(at + 1) == Some(&Token::Sign(":")) && Field::parse(&plain(name)) == Ok(Field::Group)
+    tokens.get(at + 1) == Some(&Token::Sign(":"))
+        && Field::parse(&unescape(name)) == Ok(Field::Group)
 }
 
-/// Whose values the words are that come.
+/// Tracks whether the next tokens are values of the group field.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Values {
-    /// Those of other fields, or of none.
+enum ScanState {
+    /// Outside a group term.
     #[default]
-    OfOthers,
-    /// What comes next is that of the field of groups.
+    Outside,
+    /// The next token starts the value of a group term.
     Next,
-    /// Those up to the end of so many parentheses are.
+    /// Inside a group term's parentheses, at this depth.
     Within(usize),
 }
 
-/// A query that is written anew.
+/// The rewritten query under construction.
 #[derive(Default)]
-struct Parts {
+struct GroupExpander {
     texts: Vec<String>,
-    values: Values,
+    values: ScanState,
     has_changed: bool,
 }
 
-impl Parts {
+impl GroupExpander {
     fn add(&mut self, token: Token<'_>, groups: &[(Name, Query)]) {
         let next = match (self.values, token) {
-            (Values::Next, Token::Sign("(")) => Values::Within(1),
-            (Values::Within(depth), Token::Sign("(")) => Values::Within(depth + 1),
-            (Values::Within(depth), Token::Sign(")")) if depth > 1 => Values::Within(depth - 1),
-            (Values::Within(_), Token::Sign(")")) | (Values::Next | Values::OfOthers, _) => {
-                Values::OfOthers
+            (ScanState::Next, Token::Sign("(")) => ScanState::Within(1),
+            (ScanState::Within(depth), Token::Sign("(")) => ScanState::Within(depth + 1),
+            (ScanState::Within(depth), Token::Sign(")")) if depth > 1 => {
+                ScanState::Within(depth - 1)
             },
-            (Values::Within(_), _) => self.values,
+            (ScanState::Within(_), Token::Sign(")"))
+            | (ScanState::Next | ScanState::Outside, _) => ScanState::Outside,
+            (ScanState::Within(_), _) => self.values,
         };
         let is_value = !matches!(token, Token::Sign(_) | Token::Word("AND" | "OR" | "NOT"));
-        let text = if self.values == Values::OfOthers {
-            written(token)
+        let text = if self.values == ScanState::Outside {
+            token_text(token)
         } else if is_value {
             self.value(token, groups)
-        } else if (self.values, next) == (Values::Next, Values::OfOthers) {
-            // A range is about names that were given by hand.
-            format!("group:{}", written(token))
+        } else if (self.values, next) == (ScanState::Next, ScanState::Outside) {
+            // A range matches only static groups.
+            format!("group:{}", token_text(token))
         } else {
-            written(token)
+            token_text(token)
         };
         self.texts.push(text);
         self.values = next;
     }
 
-    /// A value of the field of groups, with the queries of all groups that it names.
+    /// Expands a group value with the queries of all dynamic groups that it matches.
     fn value(&mut self, token: Token<'_>, groups: &[(Name, Query)]) -> String {
         let test = match token {
-            Token::Phrase(text) => Test::Same(Word::new(text)),
-            Token::Word(text) | Token::Sign(text) => Test::of_word(text),
+            Token::Phrase(text) => Predicate::Equals(Literal::new(text)),
+            Token::Word(text) | Token::Sign(text) => Predicate::from_word(text),
         };
         let named = groups
             .iter()
-            .filter(|(name, _)| test.passes(Value::Text(name.as_str())));
+            .filter(|(name, _)| test.matches(Value::Text(name.as_str())));
         let queries: Vec<_> = named.map(|(_, query)| format!(" OR ({query})")).collect();
-        let value = format!("group:{}", written(token));
+        let value = format!("group:{}", token_text(token));
         if queries.is_empty() {
             return value;
         }
@@ -114,7 +116,7 @@ impl Parts {
     }
 }
 
-pub(super) fn written(token: Token<'_>) -> String {
+pub(super) fn token_text(token: Token<'_>) -> String {
     match token {
         Token::Sign(text) | Token::Word(text) => text.to_owned(),
         Token::Phrase(text) => format!("\"{text}\""),
@@ -126,7 +128,7 @@ mod tests {
     use super::*;
     use crate::{
         device::{DeviceRecord, Kind},
-        query::Known,
+        query::QueryableDevice,
         time::Timestamp,
     };
 
@@ -152,15 +154,15 @@ mod tests {
     }
 
     #[test]
-    fn a_group_with_a_query_holds_whoever_matches_it() {
+    fn a_dynamic_group_contains_the_matching_devices() {
         let camera = device("camera", "0", "hall");
         let lamp = device("lamp", "2", "floor-2");
         let matches = |query: &str, record: &DeviceRecord| {
             let query = Query::parse(query).expect(query);
-            let query = query.with_groups(groups).expect("short enough");
-            // As another node reads it.
+            let query = query.expand_groups(groups).expect("short enough");
+            // Round-trip through the wire format.
             let query = Query::try_from(String::from(query)).expect("readable");
-            query.matches(&Known {
+            query.matches(&QueryableDevice {
                 id: "x",
                 record,
                 flapping: false,
@@ -193,11 +195,11 @@ mod tests {
     fn a_query_that_names_no_such_group_stays_as_it_is() {
         for text in ["site:hq  OR x", "group:hall", "group:(a OR b)"] {
             let query = Query::parse(text).expect(text);
-            let same = query.with_groups(groups).expect(text);
+            let same = query.expand_groups(groups).expect(text);
             assert_eq!(same.as_str(), text);
         }
         let query = Query::parse("site:hq").expect("a query");
-        let same = query.with_groups(|| panic!("nobody asks for groups"));
+        let same = query.expand_groups(|| panic!("groups must not be loaded"));
         assert_eq!(same.expect("the same"), query);
     }
 }

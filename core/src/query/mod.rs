@@ -1,5 +1,5 @@
-//! The language in which devices are asked for, that of AWS fleet indexing: `state:offline AND site:hq AND
-//! attributes.model:x2*`.
+//! The device query language, compatible with AWS fleet indexing:
+//! `state:offline AND site:hq AND attributes.model:x2*`.
 //!
 //! ```text
 //! query = part { [AND | OR] part }        part = [NOT | -] ( "(" query ")" | term )
@@ -7,8 +7,8 @@
 //! range = ("[" | "{") word TO word ("]" | "}")           comparison = (< | > | <= | >=) word
 //! ```
 //!
-//! Two parts without a word between them must both hold; `AND` binds closer than `OR`. [`Query::parse`] reads a text,
-//! [`Query::matches`] compares it with one record, of which it knows only what [`Facts`] tell.
+//! Adjacent parts imply `AND`, which binds tighter than `OR`. [`Query::parse`] parses a query, and
+//! [`Query::matches`] evaluates it on one record through [`FieldValues`].
 
 mod check;
 mod device_facts;
@@ -34,105 +34,104 @@ use thiserror::Error;
 use crate::{device::ShadowFields, time::Timestamp};
 use token::Token;
 
-pub use device_facts::Known;
+pub use device_facts::QueryableDevice;
 pub use field::Field;
 pub use value::Value;
 
 pub(crate) use tree::Node;
-pub(crate) use value::{Test, lower};
+pub(crate) use value::{Predicate, lower};
 
-/// What is known of one record.
-pub trait Facts {
-    /// Whether one of the values of a field passes the test. `None` if this record cannot say: a device is not known to be
-    /// in no group as long as nobody keeps its groups.
+/// Access to the field values of one record.
+pub trait FieldValues {
+    /// Returns whether any value of a field passes the test, or `None` if the field is unknown.
+    /// Unknown differs from empty: a record without group data is not known to be in no group.
     fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool>;
 }
 
-/// Why a text is no query.
+/// An invalid query.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("column {column}: {cause}")]
 pub struct QueryError {
-    /// Where, in characters from 1.
+    /// In characters, starting at 1.
     pub column: usize,
-    /// What is wrong there.
     pub cause: String,
 }
 
-/// What a query may cost: each term is compared with every record that the others leave.
+/// Bounds the cost of a query. Each term is evaluated on every record that the others have not
+/// excluded.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     bytes: usize,
     terms: usize,
-    /// Parentheses in each other.
+    /// Maximum nesting of parentheses.
     depth: usize,
-    /// Whether a field may be one that only a later release knows. No record has it yet.
+    /// Allows fields that only a later release knows. No record has them yet.
     later_fields: bool,
 }
 
-/// Of a query that somebody wrote.
-const WRITTEN: Limits = Limits {
+/// The limits for a query that a user writes.
+const USER_LIMITS: Limits = Limits {
     bytes: Query::BYTES_MAX,
     terms: 12,
     depth: 8,
     later_fields: false,
 };
 
-/// Of what [`Query::or`] and [`Query::and`] made of many, and another node reads.
-const COMPOSED: Limits = Limits {
+/// The limits for a query built with [`Query::or`] and [`Query::and`] and sent to another node.
+const COMPOSED_LIMITS: Limits = Limits {
     bytes: 512 << 10,
     terms: 10_000,
     depth: 32,
     later_fields: true,
 };
 
-/// A question that can be put to any record. Cheap to clone.
+/// A parsed device query. Cheap to clone.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Query {
     text: Arc<str>,
     tree: Node,
-    /// The first field that no record has yet.
+    /// The error for the first unsupported field.
     not_kept: Option<Arc<QueryError>>,
-    /// The word that joined it from others. More are joined beside them, not around them.
-    joined: Option<Joint>,
+    /// The operator that built this query. Further operands are appended without nesting.
+    joined: Option<BoolOperator>,
 }
 
-/// What stands between two queries that are one.
+/// The operator that combines two queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Joint {
+enum BoolOperator {
     And,
     Or,
 }
 
 impl Query {
-    /// Longest text.
     pub const BYTES_MAX: usize = 1024;
 
     /// Reads a query that a user typed. It cannot contain a relative time.
     pub fn parse(text: &str) -> Result<Self, QueryError> {
-        Self::typed(text, None)
+        Self::parse_user_input(text, None)
     }
 
-    /// Reads a query that is answered once, and can therefore contain times relative to `now`.
+    /// Parses a query that is evaluated once, and may therefore contain times relative to `now`.
     pub fn parse_at(text: &str, now: Timestamp) -> Result<Self, QueryError> {
-        Self::typed(text, Some(now))
+        Self::parse_user_input(text, Some(now))
     }
 
     /// Reads a query of the catalog. One that only an earlier release accepted keeps the meaning that it had there.
-    pub fn stored(text: &str) -> Result<Self, QueryError> {
-        Self::parse(text).or_else(|error| Self::read(text, &WRITTEN).map_err(|_same| error))
+    pub fn parse_stored(text: &str) -> Result<Self, QueryError> {
+        Self::parse(text).or_else(|error| Self::read(text, &USER_LIMITS).map_err(|_same| error))
     }
 
-    fn typed(text: &str, now: Option<Timestamp>) -> Result<Self, QueryError> {
-        if text.len() > WRITTEN.bytes {
-            return Self::read(text, &WRITTEN);
+    fn parse_user_input(text: &str, now: Option<Timestamp>) -> Result<Self, QueryError> {
+        if text.len() > USER_LIMITS.bytes {
+            return Self::read(text, &USER_LIMITS);
         }
         let rewritten = rewrite::rewrite(text, now)?;
         let limits = Limits {
-            bytes: COMPOSED.bytes,
-            terms: WRITTEN.terms + rewritten.added_terms,
-            depth: WRITTEN.depth + usize::from(rewritten.text != text),
-            ..WRITTEN
+            bytes: COMPOSED_LIMITS.bytes,
+            terms: USER_LIMITS.terms + rewritten.added_terms,
+            depth: USER_LIMITS.depth + usize::from(rewritten.text != text),
+            ..USER_LIMITS
         };
         Self::read(&rewritten.text, &limits).map_err(|error| QueryError {
             column: rewritten
@@ -159,30 +158,30 @@ impl Query {
         &self.text
     }
 
-    /// Refuses a query for something that no record has yet. Such a query matches nothing.
-    pub fn answerable(&self) -> Result<(), &QueryError> {
+    /// Rejects a query with an unsupported field, which would match nothing.
+    pub fn check_supported(&self) -> Result<(), &QueryError> {
         self.not_kept.as_deref().map_or(Ok(()), Err)
     }
 
-    /// Refuses a query for a field of shadows that is not among these: no record would have it.
-    pub fn indexed(&self, fields: &ShadowFields) -> Result<(), QueryError> {
+    /// Rejects a query on a shadow field that is not indexed.
+    pub fn check_indexed(&self, fields: &ShadowFields) -> Result<(), QueryError> {
         for pair in token::tokens(&self.text)?.windows(2) {
             if let [(column, Token::Word(name)), (_, Token::Sign(":"))] = *pair {
                 fields
-                    .check(&token::plain(name))
+                    .check(&token::unescape(name))
                     .map_err(|cause| QueryError { column, cause })?;
             }
         }
         Ok(())
     }
 
-    /// Refuses a query for a metric or for `last_seen`. These values are in one node's memory, and change with nobody being told: they answer a
-    /// question, but cannot say who is in a group or what somebody may do.
-    pub fn without_metrics(&self) -> Result<(), QueryError> {
+    /// Rejects a query on a metric or `last_seen`. These values live in one node's memory and
+    /// change without notification, so they cannot define groups or permissions.
+    pub fn check_no_volatile_fields(&self) -> Result<(), QueryError> {
         for pair in token::tokens(&self.text)?.windows(2) {
             if let [(column, Token::Word(name)), (_, Token::Sign(_))] = *pair
                 && matches!(
-                    Field::parse(&token::plain(name)),
+                    Field::parse(&token::unescape(name)),
                     Ok(Field::Metric(_) | Field::LastSeen)
                 )
             {
@@ -195,49 +194,49 @@ impl Query {
     }
 
     /// Whether a term selects this value of a field. A pattern counts only for groups, where it expands to their queries.
-    pub(crate) fn names(&self, field: &Field, value: &str) -> bool {
+    pub(crate) fn selects_value(&self, field: &Field, value: &str) -> bool {
         self.tree.has_term(&|own, test| {
             own == field
-                && (*field == Field::Group || matches!(test, Test::Same(_)))
-                && test.passes(Value::Text(value))
+                && (*field == Field::Group || matches!(test, Predicate::Equals(_)))
+                && test.matches(Value::Text(value))
         })
     }
 
-    /// The query as it is evaluated.
     pub(crate) const fn tree(&self) -> &Node {
         &self.tree
     }
 
-    /// Whether a record is wanted. What it cannot say is never taken for a yes, nor, after `NOT`, for a no.
-    pub fn matches(&self, facts: &dyn Facts) -> bool {
-        self.tree.verdict(facts) == Some(true)
+    /// Returns whether a record definitely matches. Uses three-valued logic: an unknown term stays
+    /// unknown under `NOT`.
+    pub fn matches(&self, facts: &dyn FieldValues) -> bool {
+        self.tree.evaluate(facts) == Some(true)
     }
 
-    /// Whether a record is not wanted, whatever it does not say. For a first look at a part of it.
-    pub fn excludes(&self, facts: &dyn Facts) -> bool {
-        self.tree.verdict(facts) == Some(false)
+    /// Returns whether a record definitely does not match. Useful to prefilter on partial data.
+    pub fn excludes(&self, facts: &dyn FieldValues) -> bool {
+        self.tree.evaluate(facts) == Some(false)
     }
 
-    /// What this query wants or the other.
+    /// Combines two queries with `OR`.
     #[must_use]
     pub fn or(&self, other: &Self) -> Self {
-        self.with(other, Joint::Or)
+        self.combine(other, BoolOperator::Or)
     }
 
-    /// What both queries want.
+    /// Combines two queries with `AND`.
     #[must_use]
     pub fn and(&self, other: &Self) -> Self {
-        self.with(other, Joint::And)
+        self.combine(other, BoolOperator::And)
     }
 
-    fn with(&self, other: &Self, joint: Joint) -> Self {
+    fn combine(&self, other: &Self, joint: BoolOperator) -> Self {
         if self == other {
             return self.clone();
         }
         let parts = vec![self.tree.clone(), other.tree.clone()];
         let (word, tree) = match joint {
-            Joint::And => ("AND", Node::all(parts)),
-            Joint::Or => ("OR", Node::any(parts)),
+            BoolOperator::And => ("AND", Node::all(parts)),
+            BoolOperator::Or => ("OR", Node::any(parts)),
         };
         let side = |query: &Self| {
             if query.joined == Some(joint) {
@@ -284,8 +283,8 @@ impl From<Query> for String {
 impl TryFrom<String> for Query {
     type Error = QueryError;
 
-    /// Takes what [`Query::or`] and [`Query::and`] make, too, which may be longer than what people write.
+    /// Uses the larger limits for queries built with [`Query::or`] and [`Query::and`].
     fn try_from(text: String) -> Result<Self, QueryError> {
-        Self::read(&text, &COMPOSED)
+        Self::read(&text, &COMPOSED_LIMITS)
     }
 }

@@ -1,17 +1,17 @@
-//! Reading a query. Each token is looked at once.
+//! A single-pass query parser.
 
 use std::ops::Bound;
 
 use super::{
     Limits, QueryError,
     field::Field,
-    token::{Token, plain, tokens},
+    token::{Token, tokens, unescape},
     tree::Node,
-    value::{Test, Word},
+    value::{Literal, Predicate},
 };
-use crate::{device::Presence, geo::Geofence, json::shown, spelling::nearest};
+use crate::{device::Presence, geo::Geofence, json::truncate_for_display, spelling::nearest};
 
-/// The tree of a text, and the first field in it that no record has.
+/// Parses a query. Also returns an error for its first unsupported field, if any.
 pub(super) fn parse(text: &str, limits: &Limits) -> Result<(Node, Option<QueryError>), QueryError> {
     if text.len() > limits.bytes {
         return Err(QueryError {
@@ -19,7 +19,7 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<(Node, Option<QueryEr
             cause: format!("a query can have at most {} bytes", limits.bytes),
         });
     }
-    let mut reader = Reader {
+    let mut reader = QueryParser {
         tokens: tokens(text)?,
         at: 0,
         terms: 0,
@@ -30,11 +30,11 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<(Node, Option<QueryEr
     let tree = reader.query(0, None)?;
     match reader.peek() {
         None => Ok((tree, reader.not_kept)),
-        Some(_) => Err(reader.wrong("this parenthesis was never opened")),
+        Some(_) => Err(reader.error("this parenthesis was never opened")),
     }
 }
 
-struct Reader<'a> {
+struct QueryParser<'a> {
     tokens: Vec<(usize, Token<'a>)>,
     at: usize,
     terms: usize,
@@ -43,12 +43,12 @@ struct Reader<'a> {
     not_kept: Option<QueryError>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> QueryParser<'a> {
     fn peek(&self) -> Option<Token<'a>> {
         self.tokens.get(self.at).map(|(_, token)| *token)
     }
 
-    fn wrong(&self, cause: impl Into<String>) -> QueryError {
+    fn error(&self, cause: impl Into<String>) -> QueryError {
         let column = self.tokens.get(self.at);
         QueryError {
             column: column.map_or(self.end, |(column, _)| *column),
@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn takes_sign(&mut self, signs: &[&str]) -> Option<&'static str> {
+    fn eat_sign(&mut self, signs: &[&str]) -> Option<&'static str> {
         match self.peek() {
             Some(Token::Sign(sign)) if signs.contains(&sign) => {
                 self.at += 1;
@@ -66,28 +66,28 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn takes_word(&mut self, word: &str) -> bool {
+    fn eat_word(&mut self, word: &str) -> bool {
         let is_it = self.peek() == Some(Token::Word(word));
         self.at += usize::from(is_it);
         is_it
     }
 
-    /// Parts up to the end or a closing parenthesis. Behind a field only values may stand.
+    /// Parses up to the end or a closing parenthesis. Within the field `of`, only values are
+    /// allowed.
     fn query(&mut self, depth: usize, of: Option<&Field>) -> Result<Node, QueryError> {
         if depth > self.limits.depth {
             let cause = format!(
                 "parentheses are nested more than {} levels deep",
                 self.limits.depth
             );
-            return Err(self.wrong(cause));
+            return Err(self.error(cause));
         }
         let (mut any, mut all) = (Vec::new(), Vec::new());
         loop {
             all.push(self.part(depth, of)?);
-            if self.takes_word("OR") {
+            if self.eat_word("OR") {
                 any.push(Node::all(std::mem::take(&mut all)));
-            } else if !self.takes_word("AND")
-                && matches!(self.peek(), None | Some(Token::Sign(")")))
+            } else if !self.eat_word("AND") && matches!(self.peek(), None | Some(Token::Sign(")")))
             {
                 any.push(Node::all(all));
                 return Ok(Node::any(any));
@@ -97,10 +97,10 @@ impl<'a> Reader<'a> {
 
     fn part(&mut self, depth: usize, of: Option<&Field>) -> Result<Node, QueryError> {
         let mut is_negated = false;
-        while self.takes_word("NOT") || self.takes_sign(&["-"]).is_some() {
+        while self.eat_word("NOT") || self.eat_sign(&["-"]).is_some() {
             is_negated = !is_negated;
         }
-        let part = if self.takes_sign(&["("]).is_some() {
+        let part = if self.eat_sign(&["("]).is_some() {
             self.rest_of_parentheses(depth, of)?
         } else {
             self.term(depth, of)?
@@ -114,9 +114,9 @@ impl<'a> Reader<'a> {
         of: Option<&Field>,
     ) -> Result<Node, QueryError> {
         let inner = self.query(depth + 1, of)?;
-        match self.takes_sign(&[")"]) {
+        match self.eat_sign(&[")"]) {
             Some(_) => Ok(inner),
-            None => Err(self.wrong("a parenthesis is never closed")),
+            None => Err(self.error("a parenthesis is never closed")),
         }
     }
 
@@ -129,46 +129,46 @@ impl<'a> Reader<'a> {
             self.check_versions(&field, from)?;
             self.check_state(&field, &test)?;
             return Ok(match (field, test) {
-                (Field::Any, Test::There) => Node::all(Vec::new()),
+                (Field::Any, Predicate::Exists) => Node::all(Vec::new()),
                 (field, test) => Node::Term((field, test).into()),
             });
         }
         if of.is_some() {
-            return Err(self.wrong("a field cannot appear inside the values of another field"));
+            return Err(self.error("a field cannot appear inside the values of another field"));
         }
         let field = self.field()?;
         if field == Field::Position {
             return Ok(Node::Term((field, self.geofence()?).into()));
         }
         self.at += 2;
-        if self.takes_sign(&["("]).is_some() {
+        if self.eat_sign(&["("]).is_some() {
             return self.rest_of_parentheses(depth, Some(&field));
         }
         let from = self.at;
-        let test = match self.takes_sign(&["[", "{", "<=", ">=", "<", ">"]) {
+        let test = match self.eat_sign(&["[", "{", "<=", ">=", "<", ">"]) {
             Some(sign @ ("[" | "{")) => self.rest_of_range(sign, &field)?,
             Some(sign) => {
-                let word = Word::bound(self.word()?, &field);
-                self.counted()?;
+                let word = Literal::bound(self.word()?, &field);
+                self.count_term()?;
                 match sign {
-                    "<=" => Test::Within(Bound::Unbounded, Bound::Included(word)),
-                    "<" => Test::Within(Bound::Unbounded, Bound::Excluded(word)),
-                    ">=" => Test::Within(Bound::Included(word), Bound::Unbounded),
-                    _ => Test::Within(Bound::Excluded(word), Bound::Unbounded),
+                    "<=" => Predicate::Within(Bound::Unbounded, Bound::Included(word)),
+                    "<" => Predicate::Within(Bound::Unbounded, Bound::Excluded(word)),
+                    ">=" => Predicate::Within(Bound::Included(word), Bound::Unbounded),
+                    _ => Predicate::Within(Bound::Excluded(word), Bound::Unbounded),
                 }
             },
             None => self.value()?,
         };
         if self.peek() == Some(Token::Sign(":")) {
-            return Err(self.wrong("a value with a colon needs quotes, like id:\"a:1\""));
+            return Err(self.error("a value with a colon needs quotes, like id:\"a:1\""));
         }
         self.check_versions(&field, from)?;
         self.check_state(&field, &test)?;
         Ok(Node::Term((field, test).into()))
     }
 
-    /// A version among the tokens since `from` that is written in another way would be compared as a number or a text, and
-    /// choose other devices than were meant.
+    /// Rejects a misspelled version in the tokens since `from`. It would be compared as a number or
+    /// a string and select the wrong devices.
     fn check_versions(&self, field: &Field, from: usize) -> Result<(), QueryError> {
         for (column, token) in self.tokens.get(from..self.at).unwrap_or_default() {
             let (Token::Word(word) | Token::Phrase(word)) = token else {
@@ -187,7 +187,7 @@ impl<'a> Reader<'a> {
                 continue;
             };
             if !meant.eq_ignore_ascii_case(word) {
-                let (meant, word) = (shown(&meant), shown(word));
+                let (meant, word) = (truncate_for_display(&meant), truncate_for_display(word));
                 return Err(QueryError {
                     column: *column,
                     cause: format!("write `{meant}` in place of `{word}`"),
@@ -197,25 +197,25 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// `near:…`, `bbox:…` or `polygon:…`, from the name of the field on.
-    fn geofence(&mut self) -> Result<Test, QueryError> {
+    /// Parses `near:…`, `bbox:…` or `polygon:…`, starting at the field name.
+    fn geofence(&mut self) -> Result<Predicate, QueryError> {
         let is_circle = self.peek() == Some(Token::Word("near"));
         let is_polygon = self.peek() == Some(Token::Word("polygon"));
         self.at += 2;
         let test = match self.word()? {
-            "*" => Ok(Test::There),
-            text if is_circle => Geofence::circle(text).map(Test::Inside),
-            text if is_polygon => text.parse().map(Test::InPolygon),
-            text => Geofence::bounding_box(text).map(Test::Inside),
+            "*" => Ok(Predicate::Exists),
+            text if is_circle => Geofence::circle(text).map(Predicate::Inside),
+            text if is_polygon => text.parse().map(Predicate::InPolygon),
+            text => Geofence::bounding_box(text).map(Predicate::Inside),
         };
-        self.counted()?;
+        self.count_term()?;
         test.map_err(|cause| {
             self.at -= 1;
-            self.wrong(cause)
+            self.error(cause)
         })
     }
 
-    /// The operators of other languages would be values that no device has: nobody is to take "none" for an answer.
+    /// Rejects the operators of other query languages, which would silently match nothing.
     fn check_operator(&self, of: Option<&Field>) -> Result<(), QueryError> {
         let Some(Token::Word(word)) = self.peek() else {
             return Ok(());
@@ -235,20 +235,20 @@ impl<'a> Reader<'a> {
         if meant == word {
             return Ok(());
         }
-        let word = shown(word);
-        Err(self.wrong(format!(
+        let word = truncate_for_display(word);
+        Err(self.error(format!(
             "write `{meant}` in place of `{word}`, or \"{word}\" in quotes to look for that text"
         )))
     }
 
-    /// A state that no device can have is a slip of the fingers: nobody is to take "none" for an answer.
-    fn check_state(&mut self, field: &Field, test: &Test) -> Result<(), QueryError> {
+    /// Rejects an impossible state, which is a typo and would silently match nothing.
+    fn check_state(&mut self, field: &Field, test: &Predicate) -> Result<(), QueryError> {
         let states = Presence::ALL.map(Presence::as_str);
         let (wanted, states) = match (field, test) {
-            (Field::State, Test::Same(word)) => (word.text(), &states[..]),
+            (Field::State, Predicate::Equals(word)) => (word.text(), &states[..]),
             (
                 Field::Flapping | Field::Listed | Field::Connected | Field::Maintenance,
-                Test::Same(word),
+                Predicate::Equals(word),
             ) => (word.text(), &["true", "false"][..]),
             _ => return Ok(()),
         };
@@ -260,26 +260,29 @@ impl<'a> Reader<'a> {
             Some(word) => format!("did you mean `{word}`?"),
             None => format!("expected one of {}", states.join(", ")),
         };
-        Err(self.wrong(format!("unknown state `{}`; {meant}", shown(wanted))))
+        Err(self.error(format!(
+            "unknown state `{}`; {meant}",
+            truncate_for_display(wanted)
+        )))
     }
 
     /// `1 TO 5]`, after its first bracket. `*` leaves an end open.
-    fn rest_of_range(&mut self, opening: &str, field: &Field) -> Result<Test, QueryError> {
+    fn rest_of_range(&mut self, opening: &str, field: &Field) -> Result<Predicate, QueryError> {
         let from = self.word()?;
-        if !self.takes_word("TO") {
-            return Err(self.wrong("a range must be like [1 TO 5]"));
+        if !self.eat_word("TO") {
+            return Err(self.error("a range must be like [1 TO 5]"));
         }
         let to = self.word()?;
-        let Some(closing) = self.takes_sign(&["]", "}"]) else {
-            return Err(self.wrong("a range must end with ] or }"));
+        let Some(closing) = self.eat_sign(&["]", "}"]) else {
+            return Err(self.error("a range must end with ] or }"));
         };
-        self.counted()?;
+        self.count_term()?;
         let bound = |written: &str, is_included| match written {
             "*" => Bound::Unbounded,
-            _ if is_included => Bound::Included(Word::bound(written, field)),
-            _ => Bound::Excluded(Word::bound(written, field)),
+            _ if is_included => Bound::Included(Literal::bound(written, field)),
+            _ => Bound::Excluded(Literal::bound(written, field)),
         };
-        Ok(Test::Within(
+        Ok(Predicate::Within(
             bound(from, opening == "["),
             bound(to, closing == "]"),
         ))
@@ -287,30 +290,30 @@ impl<'a> Reader<'a> {
 
     fn field(&mut self) -> Result<Field, QueryError> {
         let Some(Token::Word(name)) = self.peek() else {
-            return Err(self.wrong("a field name must be a word without quotes"));
+            return Err(self.error("a field name must be a word without quotes"));
         };
-        let name = plain(name);
+        let name = unescape(name);
         let field = match Field::parse(&name) {
-            Err(_) if self.limits.later_fields => Field::NotKept(name.into()),
-            parsed => parsed.map_err(|cause| self.wrong(cause))?,
+            Err(_) if self.limits.later_fields => Field::Unsupported(name.into()),
+            parsed => parsed.map_err(|cause| self.error(cause))?,
         };
-        if let Field::NotKept(name) = &field
+        if let Field::Unsupported(name) = &field
             && self.not_kept.is_none()
         {
             let cause = format!("devices cannot be queried by `{name}` yet");
-            self.not_kept = Some(self.wrong(cause));
+            self.not_kept = Some(self.error(cause));
         }
         Ok(field)
     }
 
-    fn value(&mut self) -> Result<Test, QueryError> {
+    fn value(&mut self) -> Result<Predicate, QueryError> {
         let is_phrase = matches!(self.peek(), Some(Token::Phrase(_)));
         let written = self.word()?;
-        self.counted()?;
+        self.count_term()?;
         Ok(if is_phrase {
-            Test::Same(Word::new(written))
+            Predicate::Equals(Literal::new(written))
         } else {
-            Test::of_word(written)
+            Predicate::from_word(written)
         })
     }
 
@@ -326,16 +329,16 @@ impl<'a> Reader<'a> {
                 Ok(word)
             },
             Some(Token::Word(_) | Token::Sign(_)) | None => {
-                Err(self.wrong("a value is missing here"))
+                Err(self.error("a value is missing here"))
             },
         }
     }
 
-    fn counted(&mut self) -> Result<(), QueryError> {
+    fn count_term(&mut self) -> Result<(), QueryError> {
         self.terms += 1;
         if self.terms > self.limits.terms {
             self.at -= 1;
-            return Err(self.wrong(format!(
+            return Err(self.error(format!(
                 "a query can have at most {} terms",
                 self.limits.terms
             )));

@@ -1,12 +1,12 @@
-//! Rewrites the shorthands of a typed query, and passes its values to the type checks.
+//! Expands the shorthands in a user's query, and type-checks its values.
 //!
-//! Lists, dates and comparisons without a colon become the basic syntax, which every release reads. A relative time becomes a
-//! number, so that all nodes compare with the same instant.
+//! Lists, dates and comparisons without a colon become the basic syntax, which every release reads.
+//! A relative time becomes a number, so that all nodes compare with the same instant.
 
 use super::{
     Field, QueryError,
     check::{Type, check_bound, check_value, has_decimal_comma, instant},
-    token::{Token, characters, plain, tokens},
+    token::{Token, characters, tokens, unescape},
     value::number,
 };
 use crate::time::{Timestamp, parse_span};
@@ -142,7 +142,7 @@ impl<'a> Writer<'a> {
                 cause,
             });
         }
-        let field = Field::parse(&plain(name)).map_err(|cause| QueryError { column, cause })?;
+        let field = Field::parse(&unescape(name)).map_err(|cause| QueryError { column, cause })?;
         self.at += 1;
         if sign == ":" {
             self.at += 1;
@@ -184,7 +184,7 @@ impl<'a> Writer<'a> {
         while let Some(token) = self.token(0).filter(|_| depth > 0) {
             if is_value(token) || self.is_negative_number() {
                 self.values(field)?;
-                self.check_neighbour(field, token)?;
+                self.check_adjacent_value(field, token)?;
                 continue;
             }
             depth += i32::from(token == Token::Sign("(")) - i32::from(token == Token::Sign(")"));
@@ -194,7 +194,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Rejects `site:(hq plant)`: it asks for both values, and a device has one.
-    fn check_neighbour(&self, field: &Field, previous: Token<'_>) -> Result<(), QueryError> {
+    fn check_adjacent_value(&self, field: &Field, previous: Token<'_>) -> Result<(), QueryError> {
         let is_exact = |token: Token<'_>| match token {
             Token::Word(word) => {
                 let is_operator = ["and", "or", "not"]
@@ -239,14 +239,14 @@ impl<'a> Writer<'a> {
         let is_operator = only.is_some_and(|word| word.chars().all(|c| ",|!=".contains(c)));
         let is_decimal = only.is_some_and(has_decimal_comma);
         let is_version = field.holds_versions() || *field == Field::ConfigVersion;
-        if Type::of(field) == Type::Area
+        if Type::of_field(field) == Type::Area
             || is_operator && *field == Field::Any
             || is_decimal && is_version
         {
             self.at += 1;
             return Ok(());
         }
-        if is_decimal && Type::of(field) == Type::Number {
+        if is_decimal && Type::of_field(field) == Type::Number {
             return Err(wrong(
                 "write a decimal number with a point, or a list with `OR`".to_owned(),
             ));
@@ -261,7 +261,7 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
         // Text can contain the separator itself.
-        let whole = only.filter(|_| self.at == first + 1 && Type::of(field) == Type::Text);
+        let whole = only.filter(|_| self.at == first + 1 && Type::of_field(field) == Type::Text);
         items.extend(whole.map(escape_separators));
         self.out.added_terms += items.len() - 1;
         if self.out.added_terms > LISTED_MAX {
@@ -318,14 +318,14 @@ impl<'a> Writer<'a> {
     /// The value of a comparison, or one end of a range. Returns it if it is a whole number or a time.
     fn bound(&mut self, field: &Field) -> Result<Option<i128>, QueryError> {
         let (mut text, is_quoted) = match self.token(0) {
-            Some(token @ Token::Word(word)) if is_value(token) => (plain(word), false),
-            Some(Token::Phrase(text)) => (plain(text), true),
+            Some(token @ Token::Word(word)) if is_value(token) => (unescape(word), false),
+            Some(Token::Phrase(text)) => (unescape(text), true),
             Some(Token::Word(_) | Token::Sign(_)) | None => return Ok(None),
         };
         let column = self.span(self.at).0;
         self.at += 1;
         let wrong = |cause| QueryError { column, cause };
-        if Type::of(field) != Type::Time {
+        if Type::of_field(field) != Type::Time {
             check_bound(field, &text, is_quoted).map_err(wrong)?;
             return Ok(text.parse().ok());
         }

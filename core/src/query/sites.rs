@@ -1,9 +1,11 @@
-//! A polygon that is drawn on a map means what the map shows in it, and there a device without a position stands at its site.
-//! Records know nothing of where sites are, so their names join the term before a record is asked.
+//! Expands polygon terms with site names.
+//!
+//! The map shows a device without a position at its site, so a polygon must match it there. Records
+//! do not contain site positions.
 
 use super::{
-    COMPOSED, Query, QueryError,
-    groups::written,
+    COMPOSED_LIMITS, Query, QueryError,
+    groups::token_text,
     token::{Token, tokens},
 };
 use crate::{
@@ -12,9 +14,9 @@ use crate::{
 };
 
 impl Query {
-    /// The same question, where each `polygon:` also wants the devices without a position whose site lies in it. `sites` are
-    /// only looked for if there is such a term.
-    pub fn with_sites(
+    /// Extends each `polygon:` term to devices without a position whose site is inside it. Calls
+    /// `sites` only if the query has such a term.
+    pub fn expand_sites(
         &self,
         sites: impl FnOnce() -> Vec<(Name, Position)>,
     ) -> Result<Self, QueryError> {
@@ -27,7 +29,7 @@ impl Query {
         let (mut texts, mut rest) = (Vec::new(), tokens.as_slice());
         while let Some((first, others)) = rest.split_first() {
             let Some((corners, polygon)) = polygon(rest) else {
-                texts.push(written(*first));
+                texts.push(token_text(*first));
                 rest = others;
                 continue;
             };
@@ -41,7 +43,7 @@ impl Query {
             });
             rest = rest.get(3..).unwrap_or_default();
         }
-        Self::read(&texts.join(" "), &COMPOSED)
+        Self::read(&texts.join(" "), &COMPOSED_LIMITS)
     }
 }
 
@@ -65,7 +67,7 @@ mod tests {
     use super::*;
     use crate::{
         device::{DeviceRecord, Kind},
-        query::Known,
+        query::QueryableDevice,
         time::Timestamp,
     };
 
@@ -84,12 +86,12 @@ mod tests {
             let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
             record.attributes.site = Some(site.to_owned());
             record.attributes.location.gps = gps.map(|gps: &str| gps.parse().unwrap());
-            let known = Known {
+            let known = QueryableDevice {
                 id: "x",
                 record: &record,
                 flapping: false,
             };
-            let asked = Query::parse(query).unwrap().with_sites(sites).unwrap();
+            let asked = Query::parse(query).unwrap().expand_sites(sites).unwrap();
             assert_eq!(asked.matches(&known), is_wanted, "{asked} {site} {gps:?}");
         }
     }

@@ -1,6 +1,6 @@
 use proptest::prelude::*;
 
-use super::{device_facts::Known, *};
+use super::{device_facts::QueryableDevice, *};
 use crate::{
     device::{Attributes, DeviceRecord, Kind, Presence},
     ids::Name,
@@ -43,7 +43,7 @@ fn camera() -> DeviceRecord {
 
 fn matches(query: &str, record: &DeviceRecord) -> bool {
     let (id, flapping) = ("cam:7", false);
-    parse(query).matches(&Known {
+    parse(query).matches(&QueryableDevice {
         id,
         record,
         flapping,
@@ -51,7 +51,7 @@ fn matches(query: &str, record: &DeviceRecord) -> bool {
 }
 
 #[test]
-fn what_fleet_indexing_takes_is_a_query() {
+fn fleet_indexing_syntax_is_accepted() {
     for good in [
         "*",
         "hq",
@@ -69,7 +69,7 @@ fn what_fleet_indexing_takes_is_a_query() {
 }
 
 #[test]
-fn a_mistake_is_named_by_its_column() {
+fn errors_report_their_column() {
     for (bad, column, cause) in [
         ("", 1, "a value is missing"),
         ("site:", 6, "a value is missing"),
@@ -100,11 +100,14 @@ fn a_mistake_is_named_by_its_column() {
 #[test]
 fn a_query_has_bounds() {
     let terms = |count| vec!["site:hq"; count].join(" ");
-    parse(&terms(WRITTEN.terms));
-    assert!(Query::parse(&terms(WRITTEN.terms + 1)).is_err());
+    parse(&terms(USER_LIMITS.terms));
+    assert!(Query::parse(&terms(USER_LIMITS.terms + 1)).is_err());
     let deep = format!("{}a{}", "(".repeat(400), ")".repeat(400));
     assert!(Query::parse(&deep).is_err());
-    assert!(Query::try_from(deep).is_err(), "nor from another node");
+    assert!(
+        Query::try_from(deep).is_err(),
+        "the limit also applies to queries from other nodes"
+    );
     assert!(Query::parse(&"a".repeat(Query::BYTES_MAX + 1)).is_err());
 }
 
@@ -159,28 +162,28 @@ fn a_record_is_compared_as_fleet_indexing_does() {
 }
 
 #[test]
-fn what_no_record_has_is_neither_there_nor_absent() {
+fn an_unsupported_field_evaluates_to_unknown() {
     let record = camera();
     let query = parse("site:north* NOT thingId:1.2");
-    let error = query.answerable().expect_err("nobody keeps it");
+    let error = query.check_supported().expect_err("nobody keeps it");
     assert_eq!(error.column, 17);
     assert!(error.cause.contains("`thingId`"), "{error}");
     assert!(!matches(query.as_str(), &record));
     assert!(
         matches("thingId:1.2 OR type:camera", &record),
-        "sure enough"
+        "the known operand decides"
     );
 }
 
 #[test]
-fn many_queries_make_one_that_another_node_reads() {
+fn a_composed_query_round_trips() {
     let record = camera();
     let sites = (0..50).map(|site| parse(&format!("site:s{site} OR site:x")));
     let any = sites.reduce(|all, site| all.or(&site)).expect("fifty");
     let scope = any.or(&parse("type:cam*")).and(&parse("state:offline"));
     let read = Query::try_from(String::from(scope.clone())).expect("readable");
     assert_eq!(read.tree, scope.tree, "{read}");
-    let device = Known {
+    let device = QueryableDevice {
         id: "a",
         record: &record,
         flapping: false,
@@ -189,11 +192,11 @@ fn many_queries_make_one_that_another_node_reads() {
 }
 
 #[test]
-fn a_field_of_a_later_release_is_one_that_no_record_has() {
+fn a_field_of_a_later_release_is_unknown() {
     let later = Query::try_from("type:camera NOT colour:red".to_owned()).expect("readable");
-    assert!(later.answerable().is_err());
+    assert!(later.check_supported().is_err());
     let record = camera();
-    let device = Known {
+    let device = QueryableDevice {
         id: "a",
         record: &record,
         flapping: false,
@@ -283,7 +286,7 @@ fn a_value_of_the_wrong_type_is_rejected_at_its_column_unless_it_is_stored() {
             error.column == column && error.cause.contains(cause),
             "{text}: {error}"
         );
-        assert_eq!(Query::stored(text).expect(text).as_str(), text);
+        assert_eq!(Query::parse_stored(text).expect(text).as_str(), text);
     }
     assert_eq!(
         Query::parse("site:a,b state:ofline").unwrap_err().column,
@@ -377,7 +380,7 @@ proptest! {
     }
 
     #[test]
-    fn twice_not_is_nothing(text in query()) {
+    fn double_negation_cancels(text in query()) {
         let plain = parse(&text);
         let twice = parse(&format!("NOT NOT {text}"));
         prop_assert_eq!(&twice.tree, &plain.tree);
@@ -385,9 +388,9 @@ proptest! {
     }
 
     #[test]
-    fn a_record_is_wanted_or_not_or_cannot_say(text in query()) {
+    fn negation_follows_three_valued_logic(text in query()) {
         let record = camera();
-        let facts = Known { id: "a", record: &record, flapping: false };
+        let facts = QueryableDevice { id: "a", record: &record, flapping: false };
         let (plain, opposite) = (parse(&text), parse(&format!("NOT {text}")));
         prop_assert_eq!(plain.matches(&facts), opposite.excludes(&facts));
         prop_assert!(!(plain.matches(&facts) && opposite.matches(&facts)));
@@ -395,7 +398,7 @@ proptest! {
 }
 
 #[test]
-fn a_state_that_no_device_can_have_is_refused_with_what_was_meant() {
+fn an_unknown_state_is_rejected_with_a_suggestion() {
     for (text, column, word) in [
         ("state:offlin", 7, "did you mean `offline`?"),
         (
@@ -417,7 +420,7 @@ fn a_state_that_no_device_can_have_is_refused_with_what_was_meant() {
 }
 
 #[test]
-fn what_would_silently_find_nothing_is_refused() {
+fn queries_that_would_silently_match_nothing_are_rejected() {
     for (text, column, cause) in [
         ("site:hq and type:x", 9, "`AND`"),
         ("site:(a Or b)", 9, "`OR`"),

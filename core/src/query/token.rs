@@ -1,20 +1,21 @@
-//! The words and signs of a query.
+//! The query tokenizer.
 
 use super::QueryError;
 
 /// Longer ones first, so that `<=` is not read as `<`.
 const SIGNS: [&str; 11] = ["<=", ">=", "<", ">", "(", ")", "[", "]", "{", "}", ":"];
 
-/// Those of shells and word processors. As part of a value they would match no device, and after `NOT` every one.
+/// Quotes from shells and word processors. Inside a value they would match no device, or every
+/// device after `NOT`.
 const OTHER_QUOTES: &str = "'`‘’‚“”„«»";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Token<'a> {
     /// `(`, `)`, `[`, `]`, `{`, `}`, `:`, `-`, `<`, `>`, `<=` or `>=`.
     Sign(&'static str),
-    /// A word, with `\` before what would mean something else; also `AND`, `OR`, `NOT` and `TO`.
+    /// A word with backslash escapes, or one of `AND`, `OR`, `NOT` and `TO`.
     Word(&'a str),
-    /// What stands in quotes.
+    /// A quoted string.
     Phrase(&'a str),
 }
 
@@ -64,7 +65,7 @@ fn is_value_next(tokens: &[(usize, Token<'_>)]) -> bool {
     }
 }
 
-/// Bytes before the first character that ends something and has no `\` before it.
+/// Returns the byte offset of the first unescaped terminator.
 fn end_of(text: &str, ends: impl Fn(char) -> bool) -> usize {
     let mut is_escaped = false;
     let end = text.char_indices().find(|(_, c)| {
@@ -79,13 +80,13 @@ fn end_of(text: &str, ends: impl Fn(char) -> bool) -> usize {
 pub(super) fn characters(written: &str) -> impl Iterator<Item = (char, bool)> {
     let mut rest = written.chars();
     std::iter::from_fn(move || match rest.next()? {
-        // A backslash at the very end stands for itself.
+        // A trailing backslash is literal.
         '\\' => Some(rest.next().map_or(('\\', true), |c| (c, true))),
         c => Some((c, false)),
     })
 }
 
-/// A word without its backslashes.
-pub(super) fn plain(written: &str) -> String {
+/// Removes backslash escapes.
+pub(super) fn unescape(written: &str) -> String {
     characters(written).map(|(c, _)| c).collect()
 }

@@ -1,42 +1,40 @@
-//! A query as it is evaluated.
+//! The query syntax tree and its evaluation.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Facts, field::Field, value::Test};
+use super::{FieldValues, field::Field, value::Predicate};
 
 /// A part of a query. Cheap to clone.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Node {
-    /// Every part must hold; always, if there are none.
+    /// A conjunction. True if empty.
     All(Arc<[Node]>),
-    /// One part must hold.
+    /// A disjunction.
     Any(Arc<[Node]>),
-    /// The part must not hold.
     Not(Arc<Node>),
-    /// A value of the field must pass.
-    Term(Arc<(Field, Test)>),
+    /// True if any value of the field passes the test.
+    Term(Arc<(Field, Predicate)>),
 }
 
 impl Node {
-    /// All of these. One alone is itself.
+    /// Builds a flattened conjunction.
     pub(super) fn all(parts: Vec<Self>) -> Self {
         let inner = |part: &Self| match part {
             Self::All(inner) => Some(Arc::clone(inner)),
             Self::Any(_) | Self::Not(_) | Self::Term(_) => None,
         };
-        one(parts, inner, Self::All)
+        join_flat(parts, inner, Self::All)
     }
 
-    /// Any of these. One alone is itself.
+    /// Builds a flattened disjunction.
     pub(super) fn any(parts: Vec<Self>) -> Self {
         let inner = |part: &Self| match part {
             Self::Any(inner) => Some(Arc::clone(inner)),
             Self::All(_) | Self::Not(_) | Self::Term(_) => None,
         };
-        one(parts, inner, Self::Any)
+        join_flat(parts, inner, Self::Any)
     }
 
-    /// The opposite.
     pub(super) fn negated(self) -> Self {
         match self {
             Self::Not(part) => part.as_ref().clone(),
@@ -49,7 +47,7 @@ impl Node {
         let Self::Any(parts) = self else { return None };
         let ids = parts.iter().map(|part| {
             if let Self::Term(term) = part
-                && let (Field::Id, Test::Same(word)) = term.as_ref()
+                && let (Field::Id, Predicate::Equals(word)) = term.as_ref()
             {
                 return Some(word.text());
             }
@@ -59,7 +57,7 @@ impl Node {
     }
 
     /// Whether any term passes a check.
-    pub(super) fn has_term(&self, check: &dyn Fn(&Field, &Test) -> bool) -> bool {
+    pub(super) fn has_term(&self, check: &dyn Fn(&Field, &Predicate) -> bool) -> bool {
         match self {
             Self::All(parts) | Self::Any(parts) => parts.iter().any(|part| part.has_term(check)),
             Self::Not(part) => part.has_term(check),
@@ -67,22 +65,22 @@ impl Node {
         }
     }
 
-    /// Whether it holds, if the record can say.
-    pub(super) fn verdict(&self, facts: &dyn Facts) -> Option<bool> {
+    /// Evaluates with three-valued logic. `None` means unknown.
+    pub(super) fn evaluate(&self, facts: &dyn FieldValues) -> Option<bool> {
         match self {
-            Self::All(parts) => first(parts, facts, false),
-            Self::Any(parts) => first(parts, facts, true),
-            Self::Not(part) => part.verdict(facts).map(|holds| !holds),
+            Self::All(parts) => short_circuit(parts, facts, false),
+            Self::Any(parts) => short_circuit(parts, facts, true),
+            Self::Not(part) => part.evaluate(facts).map(|holds| !holds),
             Self::Term(term) => {
                 let (field, test) = term.as_ref();
-                facts.any(field, &mut |value| test.passes(value))
+                facts.any(field, &mut |value| test.matches(value))
             },
         }
     }
 }
 
-/// Joins parts. Those that are joined in the same way already lend what they are made of.
-fn one(
+/// Joins operands, flattening those that use the same operator.
+fn join_flat(
     mut parts: Vec<Node>,
     inner: impl Fn(&Node) -> Option<Arc<[Node]>>,
     join: fn(Arc<[Node]>) -> Node,
@@ -102,11 +100,12 @@ fn one(
     join(flat.into())
 }
 
-/// `decisive` as soon as one part says so, its opposite if all parts do.
-fn first(parts: &[Node], facts: &dyn Facts, decisive: bool) -> Option<bool> {
+/// Returns `decisive` if any operand has that value, its negation if all have the negation, and
+/// otherwise `None`.
+fn short_circuit(parts: &[Node], facts: &dyn FieldValues, decisive: bool) -> Option<bool> {
     let mut verdict = Some(!decisive);
     for part in parts {
-        match part.verdict(facts) {
+        match part.evaluate(facts) {
             Some(holds) if holds == decisive => return Some(decisive),
             Some(_) => {},
             None => verdict = None,

@@ -1,11 +1,10 @@
-//! Comparing one value of a record with what a term wants. Nothing is allocated, except for a number that is compared with a
-//! pattern.
+//! Matches one value against a term. Allocates only to match a number against a pattern.
 
 use std::{cmp::Ordering, ops::Bound};
 
 use super::{
     Field,
-    token::{characters, plain},
+    token::{characters, unescape},
     version_order,
 };
 use crate::{
@@ -16,34 +15,29 @@ use crate::{
 /// A value of a record.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value<'a> {
-    /// Text. Its case says nothing.
+    /// Compared case-insensitively.
     Text(&'a str),
-    /// A number.
     Number(f64),
-    /// A place on the earth.
     Position(Position),
 }
 
-/// What a term wants of a value.
+/// The predicate of a term.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Test {
-    /// That there is one.
-    There,
-    /// That it is this.
-    Same(Word),
-    /// That it looks like this.
+pub(crate) enum Predicate {
+    Exists,
+    Equals(Literal),
+    /// Matches a wildcard pattern.
     Like(Box<[Piece]>),
-    /// That it lies between these.
-    Within(Bound<Word>, Bound<Word>),
-    /// That it is a position in this area.
+    /// The value is within a range.
+    Within(Bound<Literal>, Bound<Literal>),
+    /// Is a position in a circle or box.
     Inside(Geofence),
-    /// Likewise.
     InPolygon(Polygon),
 }
 
-/// A value that somebody wrote.
+/// A literal in a query.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Word {
+pub(crate) struct Literal {
     /// In lower case.
     text: Box<str>,
     number: Option<f64>,
@@ -58,37 +52,37 @@ pub(crate) enum Piece {
     /// `?`: any character.
     One,
     /// This character, in lower case.
-    Same(char),
+    Char(char),
 }
 
-impl Test {
-    /// Of a word as it was written: `*` and `?` mean something unless they are escaped.
-    pub(super) fn of_word(written: &str) -> Self {
+impl Predicate {
+    /// Parses a word. Unescaped `*` and `?` are wildcards.
+    pub(super) fn from_word(written: &str) -> Self {
         if written.bytes().all(|byte| byte == b'*') {
-            return Self::There;
+            return Self::Exists;
         }
         if !characters(written).any(|(c, is_escaped)| !is_escaped && (c == '*' || c == '?')) {
-            return Self::Same(Word::new(written));
+            return Self::Equals(Literal::new(written));
         }
         let mut pieces = Vec::new();
         for (c, is_escaped) in characters(written) {
             match c {
                 '*' if !is_escaped => pieces.push(Piece::Many),
                 '?' if !is_escaped => pieces.push(Piece::One),
-                _ => pieces.extend(c.to_lowercase().map(Piece::Same)),
+                _ => pieces.extend(c.to_lowercase().map(Piece::Char)),
             }
         }
         Self::Like(pieces.into())
     }
 
-    /// What every text begins with that passes, in lower case.
-    pub(crate) fn beginning(&self) -> String {
+    /// Returns a lowercase prefix of every matching string.
+    pub(crate) fn prefix(&self) -> String {
         match self {
-            Self::There | Self::Within(..) | Self::Inside(_) | Self::InPolygon(_) => String::new(),
-            Self::Same(word) => word.text.as_ref().to_owned(),
+            Self::Exists | Self::Within(..) | Self::Inside(_) | Self::InPolygon(_) => String::new(),
+            Self::Equals(word) => word.text.as_ref().to_owned(),
             Self::Like(pieces) => {
                 let plain = pieces.iter().map_while(|piece| match piece {
-                    Piece::Same(c) => Some(*c),
+                    Piece::Char(c) => Some(*c),
                     Piece::Many | Piece::One => None,
                 });
                 plain.collect()
@@ -96,22 +90,22 @@ impl Test {
         }
     }
 
-    pub(crate) fn passes(&self, value: Value<'_>) -> bool {
+    pub(crate) fn matches(&self, value: Value<'_>) -> bool {
         match (self, value) {
-            (Self::There, _) => true,
+            (Self::Exists, _) => true,
             (Self::Inside(fence), Value::Position(at)) => fence.contains(at),
             (Self::InPolygon(polygon), Value::Position(at)) => polygon.contains(at),
             (Self::Inside(_) | Self::InPolygon(_), _) | (_, Value::Position(_)) => false,
-            (Self::Same(word), Value::Text(text)) => word.is(text),
-            (Self::Same(word), Value::Number(_)) => word.order_of(value) == Some(Ordering::Equal),
+            (Self::Equals(word), Value::Text(text)) => word.eq_ignore_case(text),
+            (Self::Equals(word), Value::Number(_)) => word.compare(value) == Some(Ordering::Equal),
             (Self::Like(pieces), Value::Text(text)) => is_like(pieces, text),
             (Self::Like(pieces), Value::Number(number)) => is_like(pieces, &number.to_string()),
             (Self::Within(from, to), _) => {
-                let fits = |bound: &Bound<Word>, wanted: Ordering| match bound {
+                let fits = |bound: &Bound<Literal>, wanted: Ordering| match bound {
                     Bound::Unbounded => true,
-                    Bound::Excluded(word) => word.order_of(value) == Some(wanted),
+                    Bound::Excluded(word) => word.compare(value) == Some(wanted),
                     Bound::Included(word) => {
-                        let order = word.order_of(value);
+                        let order = word.compare(value);
                         order.is_some_and(|order| order == wanted || order == Ordering::Equal)
                     },
                 };
@@ -121,9 +115,9 @@ impl Test {
     }
 }
 
-impl Word {
+impl Literal {
     pub(super) fn new(written: &str) -> Self {
-        let text: String = lower(&plain(written)).collect();
+        let text: String = lower(&unescape(written)).collect();
         Self {
             number: number(&text),
             text: text.into(),
@@ -131,7 +125,7 @@ impl Word {
         }
     }
 
-    /// The end of a range of a field's values.
+    /// Parses a range bound for a field.
     pub(super) fn bound(written: &str, field: &Field) -> Self {
         let digits = written.trim_start_matches(['v', 'V']);
         let is_dotted = digits.starts_with(|c: char| c.is_ascii_digit()) && digits.contains('.');
@@ -144,12 +138,12 @@ impl Word {
         }
     }
 
-    /// As it is compared.
+    /// Returns the lowercase text.
     pub(super) fn text(&self) -> &str {
         &self.text
     }
 
-    fn is(&self, text: &str) -> bool {
+    fn eq_ignore_case(&self, text: &str) -> bool {
         if text.is_ascii() {
             self.text.eq_ignore_ascii_case(text)
         } else {
@@ -157,9 +151,10 @@ impl Word {
         }
     }
 
-    /// Where a value lies, seen from this word. Numbers are compared with numbers, also those that a record has as text; other
-    /// texts by their characters; and a number with no other text but a version.
-    fn order_of(&self, value: Value<'_>) -> Option<Ordering> {
+    /// Compares a value with this literal. Numbers compare numerically, even if the record stores
+    /// them as text. Other strings compare by character. A numeric value compares with a
+    /// non-numeric literal only if that is a version.
+    fn compare(&self, value: Value<'_>) -> Option<Ordering> {
         match (self.number, value) {
             (_, Value::Position(_)) => None,
             (_, Value::Text(text)) if self.is_version => {
@@ -167,7 +162,7 @@ impl Word {
             },
             (Some(number), Value::Number(value)) => value.partial_cmp(&number),
             (Some(number), Value::Text(text)) => self::number(text)?.partial_cmp(&number),
-            // Records have versions of configurations as numbers, and people write them as `v2.3`.
+            // Records store configuration versions as numbers, and users write them as `v2.3`.
             (None, Value::Number(value)) => {
                 let version = self.text.parse::<Version>().ok()?;
                 value.partial_cmp(&version.as_f64())
@@ -177,12 +172,12 @@ impl Word {
     }
 }
 
-/// `nan` and `infinity` are words.
+/// Parses a finite number. `nan` and `infinity` are plain words.
 pub(super) fn number(text: &str) -> Option<f64> {
     text.parse().ok().filter(|number: &f64| number.is_finite())
 }
 
-/// A text as it is compared.
+/// Lowercases text for comparison.
 pub(crate) fn lower(text: &str) -> impl Iterator<Item = char> + Clone {
     text.chars().flat_map(char::to_lowercase)
 }
@@ -211,13 +206,13 @@ fn matches_pattern(pieces: &[Piece], mut rest: impl Iterator<Item = char> + Clon
             },
             (None, None) => return true,
             (Some(Piece::One), Some(_)) => at += 1,
-            (Some(Piece::Same(wanted)), Some(c)) if *wanted == c => at += 1,
+            (Some(Piece::Char(wanted)), Some(c)) if *wanted == c => at += 1,
             (Some(_), None) => return false,
             (Some(_) | None, Some(_)) => {
                 let Some((after, from)) = &mut last_many else {
                     return false;
                 };
-                // The `*` takes one character more.
+                // Let the `*` consume one more character.
                 from.next();
                 at = *after;
                 rest = from.clone();

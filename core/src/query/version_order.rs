@@ -1,4 +1,4 @@
-//! The order of versions of firmware and models, however their makers write them.
+//! Ordering of free-form firmware and model versions.
 
 use std::cmp::Ordering;
 
@@ -8,7 +8,7 @@ pub(super) fn compare(one: &str, other: &str) -> Ordering {
     loop {
         let order = match (one.next(), other.next()) {
             (None, None) => return Ordering::Equal,
-            (one, other) => of_parts(one.unwrap_or(b"0"), other.unwrap_or(b"0")),
+            (one, other) => compare_parts(one.unwrap_or(b"0"), other.unwrap_or(b"0")),
         };
         if order.is_ne() {
             return order;
@@ -28,7 +28,7 @@ fn parts(version: &str) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-fn of_parts(one: &[u8], other: &[u8]) -> Ordering {
+fn compare_parts(one: &[u8], other: &[u8]) -> Ordering {
     let number = |part: &[u8]| str::from_utf8(part).ok()?.parse::<u128>().ok();
     match (number(one), number(other)) {
         (None, None) => one

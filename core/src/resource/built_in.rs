@@ -1,5 +1,5 @@
-//! Resources that are there although nobody made them. They have revision 0, take no room, and come back when the resource
-//! that replaced one is deleted.
+//! Built-in resources. They have revision 0, do not count toward the limits, and reappear when an
+//! override is deleted.
 
 use std::{
     collections::BTreeMap,
@@ -19,18 +19,20 @@ static ALERT_RULES: LazyLock<Resources> = LazyLock::new(|| {
             changed_at: Timestamp::default(),
             changed_by: "$umbel".to_owned(),
         };
-        (Name::parse(name).expect("we chose it"), Arc::new(resource))
+        (
+            Name::parse(name).expect("built-in names are valid"),
+            Arc::new(resource),
+        )
     });
     all.into()
 });
 
-/// Those of a kind.
-pub(crate) fn of(kind: Kind) -> Option<&'static Resources> {
+pub(crate) fn for_kind(kind: Kind) -> Option<&'static Resources> {
     (kind == Kind::AlertRule).then(|| &*ALERT_RULES)
 }
 
-/// Two lists in the order of names as one; of the same name, that of the first.
-pub(crate) fn overlaid<'a, T>(
+/// Merges two lists sorted by name. The first list wins on equal names.
+pub(crate) fn merge_by_name<'a, T>(
     made: impl Iterator<Item = (&'a Name, T)>,
     built_in: impl Iterator<Item = (&'a Name, T)>,
 ) -> impl Iterator<Item = (&'a Name, T)> {
@@ -43,7 +45,8 @@ pub(crate) fn overlaid<'a, T>(
     })
 }
 
-/// The rules that hold until a resource of the same name says otherwise: names and specs, each in the order of the alphabet.
+/// Names and specs of the built-in rules. A resource with the same name overrides one. Names and
+/// spec fields are sorted.
 pub(crate) const BUILT_IN: [(&str, &str); 7] = [
     (
         "fleet-offline",

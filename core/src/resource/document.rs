@@ -1,8 +1,8 @@
-//! Resources in files, as people save them: YAML, JSON or TOML, with comments, a byte-order mark, CRLF or UTF-16, one or
-//! many in a file.
+//! Reads one or more resources from a YAML, JSON or TOML file. Accepts comments, a byte order mark,
+//! CRLF and UTF-16.
 //!
-//! A document has `kind`, `name` and `spec`; one with `items` holds more of them, as lists of the API do. What the API adds
-//! to a resource may stay where it is and says nothing.
+//! A document has `kind`, `name` and `spec`, or a list of documents in `items`, like an API list
+//! response. Fields that the API adds to a resource are ignored.
 
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -13,16 +13,16 @@ use serde_saphyr::{
 };
 use thiserror::Error;
 
-use super::{kind::Kind, spec::Fault, store::RESOURCES_MAX};
+use super::{kind::Kind, spec::InvalidField, store::RESOURCES_MAX};
 use crate::{
     ids::Name,
-    json::{self, DEPTH_MAX, Json, JsonLimits, Members},
+    json::{self, DEPTH_MAX, Json, JsonLimits, JsonObject},
     spelling::nearest,
-    text::{self, NotText},
+    text::{self, TextEncodingError},
 };
 
-/// What the API adds to a resource.
-const ADDED: [&str; 7] = [
+/// The fields that the API adds to a resource.
+const READ_ONLY_FIELDS: [&str; 7] = [
     "revision",
     "changed_at",
     "changed_by",
@@ -31,53 +31,48 @@ const ADDED: [&str; 7] = [
     "hidden_by",
     "last_used_at",
 ];
-/// Lists in lists are a mistake.
-const LISTS_MAX: usize = 4;
+/// Maximum nesting of document lists.
+const LIST_DEPTH_MAX: usize = 4;
 
-/// A resource as somebody wrote it.
+/// A resource read from a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Document {
-    /// What it is.
     pub kind: Kind,
-    /// Its name.
     pub name: Name,
-    /// Its spec as JSON, not checked yet.
+    /// The spec as JSON, not yet validated.
     pub spec: String,
-    /// Which document of the file it is, from 1.
+    /// The position of the document in the file, starting at 1.
     pub number: usize,
 }
 
-/// The language of a file.
+/// A file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// With `---` between documents.
     Yaml,
-    /// One value after the other.
+    /// Concatenated values.
     Json,
-    /// Several stand in `[[items]]`.
+    /// Multiple resources go in `[[items]]`.
     Toml,
 }
 
-/// Why a file holds no resources.
+/// An error while reading resources from a file.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DocumentError {
-    /// Its bytes are no text.
     #[error(transparent)]
-    Text(#[from] NotText),
-    /// It does not follow the rules of its language.
+    Text(#[from] TextEncodingError),
     #[error("{0}")]
     Syntax(String),
-    /// One of its documents is no resource.
-    #[error("document {number}{}: {}", place(.fault), .fault.detail)]
+    /// A document is not a valid resource.
+    #[error("document {number}{}: {}", pointer_suffix(.fault), .fault.detail)]
     Resource {
-        /// Which one, from 1.
+        /// Starts at 1.
         number: usize,
-        /// What is wrong with it.
-        fault: Fault,
+        fault: InvalidField,
     },
 }
 
-fn place(fault: &Fault) -> String {
+fn pointer_suffix(fault: &InvalidField) -> String {
     if fault.pointer.is_empty() {
         String::new()
     } else {
@@ -86,18 +81,20 @@ fn place(fault: &Fault) -> String {
 }
 
 impl Format {
-    /// The language of a file by the end of its name, or else by its looks.
-    pub fn of(name: &str, bytes: &[u8]) -> Self {
+    /// Detects the format from the file extension, or else from the content.
+    pub fn detect(name: &str, bytes: &[u8]) -> Self {
         let ending = name.rsplit_once('.').map(|(_, ending)| ending);
         match ending.map(str::to_ascii_lowercase).as_deref() {
             Some("yaml" | "yml") => Self::Yaml,
             Some("json") => Self::Json,
             Some("toml") => Self::Toml,
-            Some(_) | None => text::decode(bytes).map_or(Self::Yaml, |text| Self::by_looks(&text)),
+            Some(_) | None => {
+                text::decode(bytes).map_or(Self::Yaml, |text| Self::from_content(&text))
+            },
         }
     }
 
-    fn by_looks(text: &str) -> Self {
+    fn from_content(text: &str) -> Self {
         let lines = text.lines().map(str::trim);
         let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
         let first = lines.next().unwrap_or_default();
@@ -153,7 +150,7 @@ pub fn respelled_numbers(bytes: &[u8], format: Format) -> Vec<String> {
 }
 
 fn yaml(text: &str) -> Result<Vec<Json>, DocumentError> {
-    // `no` and `0012` are texts, as in JSON, and whoever needs a catalog's worth of documents may have them.
+    // Read `no` and `0012` as strings. The budget fits an entire catalog.
     let options = options! {
         strict_booleans: true,
         leading_zero_numbers_as_strings: true,
@@ -176,14 +173,15 @@ fn yaml(text: &str) -> Result<Vec<Json>, DocumentError> {
     let values: Vec<Value> =
         serde_saphyr::from_multiple_with_options(text, options).map_err(|error| {
             let line = error.location().map_or(0, |at| at.line());
-            let hint = invisible(text, usize::try_from(line).unwrap_or_default());
+            let hint = invisible_char_hint(text, usize::try_from(line).unwrap_or_default());
             DocumentError::Syntax(format!("{error}{}", hint.unwrap_or_default()))
         })?;
-    values.iter().map(of_value).collect()
+    values.iter().map(convert_value).collect()
 }
 
-/// Names a character that only looks like a space, in the line of an error or the one before it: there YAML reads on.
-fn invisible(text: &str, line: usize) -> Option<String> {
+/// Finds a space-like character on the error's line or on the previous one, since YAML may fail a
+/// line late.
+fn invisible_char_hint(text: &str, line: usize) -> Option<String> {
     let lines = text
         .lines()
         .enumerate()
@@ -192,17 +190,20 @@ fn invisible(text: &str, line: usize) -> Option<String> {
     let found =
         lines.filter_map(|(at, line)| Some((at + 1, line.chars().find(|c| is_invisible(*c))?)));
     let (line, odd) = found.last()?;
-    Some(format!("; line {line} has {}", no_space(odd)))
+    Some(format!(
+        "; line {line} has {}",
+        describe_invisible_char(odd)
+    ))
 }
 
-fn no_space(odd: char) -> String {
+fn describe_invisible_char(odd: char) -> String {
     let code = u32::from(odd);
     format!(
         "a no-break space or a similar character (U+{code:04X}): replace it with a normal space"
     )
 }
 
-/// What word processors and web pages make of spaces.
+/// Matches the special spaces that word processors and web pages insert.
 fn is_invisible(c: char) -> bool {
     matches!(
         c,
@@ -216,20 +217,22 @@ fn toml(text: &str) -> Result<Vec<Json>, DocumentError> {
     if value.is_empty() {
         return Ok(Vec::new());
     }
-    let value = serde_json::to_value(plain(toml::Value::Table(value)));
+    let value = serde_json::to_value(stringify_dates(toml::Value::Table(value)));
     let value = value.map_err(|error| DocumentError::Syntax(error.to_string()))?;
-    Ok(vec![of_value(&value)?])
+    Ok(vec![convert_value(&value)?])
 }
 
-/// Dates are texts in JSON.
-fn plain(value: toml::Value) -> toml::Value {
+/// Converts dates to strings, because JSON has no date type.
+fn stringify_dates(value: toml::Value) -> toml::Value {
     match value {
         toml::Value::Datetime(date) => toml::Value::String(date.to_string()),
-        toml::Value::Array(items) => toml::Value::Array(items.into_iter().map(plain).collect()),
+        toml::Value::Array(items) => {
+            toml::Value::Array(items.into_iter().map(stringify_dates).collect())
+        },
         toml::Value::Table(members) => {
             let members = members
                 .into_iter()
-                .map(|(name, value)| (name, plain(value)));
+                .map(|(name, value)| (name, stringify_dates(value)));
             toml::Value::Table(members.collect())
         },
         toml::Value::String(_)
@@ -239,12 +242,12 @@ fn plain(value: toml::Value) -> toml::Value {
     }
 }
 
-/// A value of another parser as one of ours.
-fn of_value(value: &Value) -> Result<Json, DocumentError> {
+/// Converts a `serde_json` value.
+fn convert_value(value: &Value) -> Result<Json, DocumentError> {
     json_value(&value.to_string())
 }
 
-/// Values one after the other, with or without line ends between them.
+/// Parses concatenated JSON values, with or without newlines between them.
 fn json_values(text: &str) -> Result<Vec<Json>, DocumentError> {
     let mut values = Vec::new();
     let mut rest = text;
@@ -283,13 +286,13 @@ fn json_value(text: &str) -> Result<Json, DocumentError> {
     json::read(text.as_bytes(), &limits).map_err(|error| DocumentError::Syntax(error.to_string()))
 }
 
-/// Adds the resources of a value: itself, or those in it.
+/// Collects the resources from a document or a list of documents.
 fn collect(
     value: Json,
     number: usize,
     depth: usize,
     found: &mut Vec<Document>,
-) -> Result<(), Fault> {
+) -> Result<(), InvalidField> {
     let items = match value {
         // An empty document, as between two `---`.
         Json::Null => return Ok(()),
@@ -297,7 +300,7 @@ fn collect(
         Json::Object(mut members) => match members.remove("items") {
             Some(Json::Array(items)) if members.get("kind").is_none() => items,
             Some(_) => {
-                return Err(Fault::new(
+                return Err(InvalidField::new(
                     "/items",
                     "must be a list, and cannot be combined with `kind`",
                 ));
@@ -308,52 +311,56 @@ fn collect(
             },
         },
         Json::Bool(_) | Json::Number(_) | Json::Text(_) => {
-            return Err(Fault::new(
+            return Err(InvalidField::new(
                 "",
                 "a resource must have `kind`, `name` and `spec`",
             ));
         },
     };
-    if depth == LISTS_MAX {
-        return Err(Fault::new("", "lists are nested too deeply"));
+    if depth == LIST_DEPTH_MAX {
+        return Err(InvalidField::new("", "lists are nested too deeply"));
     }
     let mut items = items.into_iter();
     items.try_for_each(|item| collect(item, number, depth + 1, found))
 }
 
-fn resource(members: &Members, number: usize) -> Result<Document, Fault> {
-    let known = || ["kind", "name", "spec"].into_iter().chain(ADDED);
+fn resource(members: &JsonObject, number: usize) -> Result<Document, InvalidField> {
+    let known = || ["kind", "name", "spec"].into_iter().chain(READ_ONLY_FIELDS);
     let mut names = members.iter().map(|(name, _)| name.as_ref());
     if let Some(foreign) = names.find(|name| known().all(|one| one != *name)) {
         let odd = foreign.chars().find(|c| is_invisible(*c));
         let hint = match (odd, nearest(foreign, known())) {
-            (Some(odd), _) => format!("its name contains {}", no_space(odd)),
+            (Some(odd), _) => format!("its name contains {}", describe_invisible_char(odd)),
             (None, Some(word)) => format!("did you mean `{word}`?"),
             (None, None) => "the settings of a resource belong in `spec`".to_owned(),
         };
-        let detail = format!("unknown field `{}`; {hint}", json::shown(foreign));
-        return Err(Fault::new("", detail));
+        let detail = format!(
+            "unknown field `{}`; {hint}",
+            json::truncate_for_display(foreign)
+        );
+        return Err(InvalidField::new("", detail));
     }
     let text = |member: &str| {
-        let wrong = || Fault::new(format!("/{member}"), "is required and must be a string");
-        members.get(member).and_then(Json::text).ok_or_else(wrong)
+        let wrong = || InvalidField::new(format!("/{member}"), "is required and must be a string");
+        members.get(member).and_then(Json::as_str).ok_or_else(wrong)
     };
     let kind = text("kind")?;
-    let kind = Kind::parse(kind).filter(|kind| kind.is_written());
+    let kind = Kind::parse(kind).filter(|kind| kind.is_user_writable());
     let kind = kind.ok_or_else(|| {
-        let written = Kind::ALL.into_iter().filter(|kind| kind.is_written());
+        let written = Kind::ALL.into_iter().filter(|kind| kind.is_user_writable());
         let words: Vec<_> = written.map(Kind::singular).collect();
-        let shown = json::shown(text("kind").unwrap_or_default());
+        let shown = json::truncate_for_display(text("kind").unwrap_or_default());
         let known = words.join(", ");
-        Fault::new(
+        InvalidField::new(
             "/kind",
             format!("unknown kind `{shown}`; expected one of {known}"),
         )
     })?;
     let name = text("name")?;
-    let name = Name::parse(name).map_err(|error| Fault::new("/name", error.to_string()))?;
-    let spec = members.get("spec").and_then(Json::members);
-    let spec = spec.ok_or_else(|| Fault::new("/spec", "is required and must be an object"))?;
+    let name = Name::parse(name).map_err(|error| InvalidField::new("/name", error.to_string()))?;
+    let spec = members.get("spec").and_then(Json::as_object);
+    let spec =
+        spec.ok_or_else(|| InvalidField::new("/spec", "is required and must be an object"))?;
     let mut text = String::new();
     json::write_value(&mut text, &Json::Object(spec.clone()));
     Ok(Document {

@@ -4,53 +4,50 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What a resource is. The order is part of the format between nodes and on disk.
+/// The kind of a resource. The variant order is part of the wire and storage formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Kind {
     /// A place with devices.
     Site,
-    /// Devices that belong together.
+    /// A set of devices.
     Group,
-    /// What MQTT clients may do.
+    /// MQTT permissions.
     Policy,
-    /// What somebody may do.
+    /// API permissions.
     Role,
-    /// A person.
     User,
-    /// What a program shows to act for a user.
+    /// An API token.
     Token,
-    /// Somebody who logged in.
+    /// A login session.
     Session,
-    /// Who signs certificates.
+    /// A CA.
     Authority,
-    /// What new devices get.
+    /// A provisioning template.
     Template,
-    /// What a device can be.
+    /// A device type.
     Type,
-    /// What devices should run.
+    /// Versioned settings for devices.
     Configuration,
-    /// What devices can be told to do.
+    /// A stored device command.
     Command,
     /// One action for many devices.
     Rollout,
-    /// Switches that hold for the whole cluster.
+    /// Cluster-wide settings.
     Setting,
-    /// Where reports and messages go outside the cluster.
+    /// An external destination for reports and messages.
     Sink,
-    /// What devices send, and how it is decoded.
+    /// A rule that decodes device messages.
     Stream,
-    /// Where notifications go.
+    /// A destination for notifications.
     Channel,
-    /// What somebody wants to be told of.
     AlertRule,
-    /// A time in which nobody is notified.
+    /// A period in which notifications are suppressed.
     Silence,
-    /// How devices of somebody else speak, and are spoken to.
+    /// An adapter for third-party devices.
     Profile,
 }
 
 impl Kind {
-    /// Every kind.
     pub const ALL: [Self; 20] = [
         Self::Site,
         Self::Group,
@@ -74,12 +71,13 @@ impl Kind {
         Self::Profile,
     ];
 
-    /// Whether people write it down. The others are made by nodes; people look at them and take them away.
-    pub const fn is_written(self) -> bool {
+    /// Returns whether users can write this kind. Nodes create the others, which users can only
+    /// read and delete.
+    pub const fn is_user_writable(self) -> bool {
         !matches!(self, Self::Session)
     }
 
-    /// One resource of it, as documents call it.
+    /// Returns the name used in documents.
     pub const fn singular(self) -> &'static str {
         match self {
             Self::Site => "site",
@@ -105,7 +103,7 @@ impl Kind {
         }
     }
 
-    /// All of them, as paths call them.
+    /// Returns the name used in URL paths.
     pub const fn plural(self) -> &'static str {
         match self {
             Self::Site => "sites",
@@ -131,13 +129,13 @@ impl Kind {
         }
     }
 
-    /// The kind of a word, be it for one or for many.
+    /// Parses a singular or plural name.
     pub fn parse(word: &str) -> Option<Self> {
         let is_word = |kind: &Self| [kind.singular(), kind.plural()].contains(&word);
         Self::ALL.into_iter().find(is_word)
     }
 
-    /// Its number in the keys of rows, never used again for another.
+    /// Returns the number used in storage keys. Numbers are never reused.
     pub const fn number(self) -> u8 {
         match self {
             Self::Site => 1,
@@ -163,13 +161,12 @@ impl Kind {
         }
     }
 
-    /// The kind of a number.
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.number() == number)
     }
 
-    /// The kinds that a resource of it may need, and those that these may need.
-    pub const fn needs(self) -> &'static [Self] {
+    /// Returns the kinds that this kind can depend on, directly or indirectly.
+    pub const fn dependency_kinds(self) -> &'static [Self] {
         match self {
             Self::Site
             | Self::Sink
@@ -197,9 +194,13 @@ impl Kind {
         }
     }
 
-    /// A sort key: resources that are made in this order find what they need.
+    /// Returns a sort key that puts dependencies first.
     pub fn dependency_order(self) -> (Self, bool) {
-        let later = self.needs().iter().copied().filter(|needed| *needed > self);
+        let later = self
+            .dependency_kinds()
+            .iter()
+            .copied()
+            .filter(|needed| *needed > self);
         later.max().map_or((self, false), |needed| (needed, true))
     }
 }

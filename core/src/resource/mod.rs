@@ -13,12 +13,12 @@ mod spec;
 mod store;
 
 pub use kind::Kind;
-pub use rejected::Rejected;
-pub use secret::{SHOWN, is_plain};
+pub use rejected::ChangeError;
+pub use secret::{REDACTED_SECRET, is_plaintext};
 pub use setting::{EVENTS_SETTING, EventType};
-pub use spec::Fault;
+pub use spec::InvalidField;
 pub use store::{BYTES_MAX, Catalog, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX};
 
-pub(crate) use secret::{SEALED, check_hash};
-pub(crate) use spec::{Spec, Use};
-pub(crate) use store::{Key, Reach, STATUS, weight};
+pub(crate) use secret::{ENCRYPTED_PREFIX, check_hash};
+pub(crate) use spec::{ResourceRef, Spec};
+pub(crate) use store::{ConfigurationScope, Key, STATUS_FIELD, resource_bytes};

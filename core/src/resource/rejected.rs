@@ -3,65 +3,51 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{kind::Kind, spec::Fault};
+use super::{kind::Kind, spec::InvalidField};
 use crate::ids::Name;
 
-/// Why a change must not be. The order is part of the format between nodes.
+/// The reason why a change is rejected. The variant order is part of the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum Rejected {
-    /// There is no such resource.
+pub enum ChangeError {
     #[error("there is no {0} `{1}`")]
     NotFound(Kind, Name),
-    /// It was to be made, and there is one.
     #[error("the {0} `{1}` already exists")]
     Exists(Kind, Name),
-    /// The condition does not hold for the resource there is, if there is one.
     #[error("the precondition failed")]
     Condition {
-        /// Its revision.
+        /// The current revision, if the resource exists.
         current: Option<u64>,
     },
-    /// The resource cannot be so.
+    /// The spec is invalid.
     #[error("{}", .0.detail)]
-    Invalid(Fault),
-    /// Others need it.
-    #[error("{}", in_use(.by, *.all))]
+    Invalid(InvalidField),
+    /// Other resources depend on this one.
+    #[error("{}", in_use_message(.by, *.all))]
     InUse {
-        /// A few of them.
+        /// A sample of the dependents.
         by: Vec<(Kind, Name)>,
-        /// How many there are.
+        /// The total number of dependents.
         all: usize,
     },
-    /// A bound of one resource.
     #[error("a resource can have at most {max} bytes, and this one would have {bytes}")]
-    TooLarge {
-        /// What it would have.
-        bytes: usize,
-        /// Most bytes.
-        max: usize,
-    },
-    /// A bound of the whole catalog.
+    TooLarge { bytes: usize, max: usize },
     #[error("the catalog is full: it holds at most {max} {what}")]
     Full {
-        /// Of what.
+        /// The quantity that reached its limit.
         what: std::borrow::Cow<'static, str>,
-        /// How many.
         max: usize,
     },
-    /// Not every node would understand it.
+    /// A node runs a release without catalog support.
     #[error(
         "a node of the cluster runs release {oldest}, which has no catalog: upgrade it first; `umbel ctl nodes` shows which"
     )]
-    TooOld {
-        /// The oldest release.
-        oldest: String,
-    },
-    /// The resource is in no state for it.
+    TooOld { oldest: String },
+    /// The resource's state does not allow the change.
     #[error("{0}")]
     State(String),
 }
 
-fn in_use(by: &[(Kind, Name)], all: usize) -> String {
+fn in_use_message(by: &[(Kind, Name)], all: usize) -> String {
     let shown: Vec<String> = by
         .iter()
         .take(5)

@@ -1,13 +1,14 @@
-//! Settings of the whole cluster that change while it runs. There is one, `events`: which of AWS's optional events are published.
+//! Cluster-wide runtime settings. The only one, `events`, selects the optional AWS events to
+//! publish.
 
 use super::{
     kind::Kind,
-    spec::{Fault, Spec},
+    spec::{InvalidField, Spec},
     store::Catalog,
 };
 use crate::ids::Name;
 
-/// The name of the setting that has a switch for each [`EventType`].
+/// The name of the setting with a flag for each [`EventType`].
 pub const EVENTS_SETTING: &str = "events";
 
 /// A family of events below `$aws/events` that is published only on request.
@@ -15,9 +16,9 @@ pub const EVENTS_SETTING: &str = "events";
 pub enum EventType {
     /// A device was registered, changed or deleted.
     Thing,
-    /// A group was made, changed or deleted.
+    /// A group was created, changed or deleted.
     ThingGroup,
-    /// A type was made, changed or deleted.
+    /// A type was created, changed or deleted.
     ThingType,
     /// A device joined or left a group.
     ThingGroupMembership,
@@ -32,7 +33,6 @@ pub enum EventType {
 }
 
 impl EventType {
-    /// Every one.
     pub const ALL: [Self; 8] = [
         Self::Thing,
         Self::ThingGroup,
@@ -44,8 +44,8 @@ impl EventType {
         Self::JobExecution,
     ];
 
-    /// Its member in the setting. AWS writes the same in capitals.
-    pub const fn word(self) -> &'static str {
+    /// Returns the field name in the setting. AWS uses the same name in upper case.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Thing => "thing",
             Self::ThingGroup => "thing_group",
@@ -60,21 +60,21 @@ impl EventType {
 }
 
 impl Catalog {
-    /// Whether events of a type are switched on.
+    /// Returns whether events of a type are enabled.
     pub fn publishes(&self, events: EventType) -> bool {
         self.list(Kind::Setting, None).any(|(name, setting)| {
             name.as_str() == EVENTS_SETTING
-                && Spec::new(&setting.members()).flag(events.word()) == Ok(true)
+                && Spec::new(&setting.fields()).flag(events.as_str()) == Ok(true)
         })
     }
 }
 
-pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<(), Fault> {
-    let words = EventType::ALL.map(EventType::word);
-    spec.only(&words)?;
+pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<(), InvalidField> {
+    let words = EventType::ALL.map(EventType::as_str);
+    spec.deny_unknown_fields(&words)?;
     if name.as_str() != EVENTS_SETTING {
         let detail = format!("the only setting is `{EVENTS_SETTING}`");
-        return Err(Fault::new("/name", detail));
+        return Err(InvalidField::new("/name", detail));
     }
     words.iter().try_for_each(|word| spec.flag(word).map(drop))
 }

@@ -1,4 +1,4 @@
-//! Reading a spec member by member: what is wrong is named by its place.
+//! Typed access to the fields of a spec. Errors carry a JSON pointer.
 
 use std::{fmt::Display, ops::RangeInclusive, time::Duration};
 
@@ -7,25 +7,25 @@ use serde::{Deserialize, Serialize};
 use super::kind::Kind;
 use crate::{
     ids::Name,
-    json::{self, Json, Members, escape_token},
+    json::{self, Json, JsonObject, escape_token},
     spelling::nearest,
     time::{Timestamp, parse_span},
     zone::Zone,
 };
 
-/// Longest text without a limit of its own.
+/// Default maximum length of a string.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// Something wrong at one place of a resource.
+/// A validation error at one location in a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fault {
-    /// Where: a JSON pointer (RFC 6901) into the resource, such as `/spec/zones/0/name`.
+pub struct InvalidField {
+    /// A JSON pointer (RFC 6901) into the resource, such as `/spec/zones/0/name`.
     pub pointer: String,
-    /// What is wrong, for people.
+    /// The message for users.
     pub detail: String,
 }
 
-impl Fault {
+impl InvalidField {
     pub(crate) fn new(pointer: impl Into<String>, detail: impl Into<String>) -> Self {
         Self {
             pointer: pointer.into(),
@@ -34,58 +34,55 @@ impl Fault {
     }
 }
 
-/// Another resource that has to be there as long as this one is.
+/// A reference to a resource that must exist as long as the referring one does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Use {
-    /// What it is.
+pub(crate) struct ResourceRef {
     pub(crate) kind: Kind,
-    /// Its name.
     pub(crate) name: Name,
-    /// Where it is named.
+    /// The location of the reference.
     pub(crate) pointer: String,
 }
 
-/// An object in a resource, and where it stands.
+/// An object within a spec, and its JSON pointer.
 pub(crate) struct Spec<'a> {
-    members: &'a Members,
+    members: &'a JsonObject,
     pointer: String,
 }
 
 impl<'a> Spec<'a> {
-    /// The whole spec.
-    pub(crate) fn new(members: &'a Members) -> Self {
+    /// Starts at the root of a spec.
+    pub(crate) fn new(members: &'a JsonObject) -> Self {
         Self {
             members,
             pointer: "/spec".to_owned(),
         }
     }
 
-    /// Other members in the same place.
-    pub(crate) fn with<'b>(&self, members: &'b Members) -> Spec<'b> {
+    /// Reads other fields at the same pointer.
+    pub(crate) fn with<'b>(&self, members: &'b JsonObject) -> Spec<'b> {
         Spec {
             members,
             pointer: self.pointer.clone(),
         }
     }
 
-    /// The members themselves.
-    pub(crate) fn members(&self) -> &'a Members {
+    pub(crate) fn fields(&self) -> &'a JsonObject {
         self.members
     }
 
-    /// The place of a member.
+    /// Returns the JSON pointer of a field.
     pub(crate) fn pointer(&self, member: &str) -> String {
         let member = escape_token(member);
         format!("{}/{member}", self.pointer)
     }
 
-    /// What is wrong with a member.
-    pub(crate) fn fault(&self, member: &str, detail: impl Into<String>) -> Fault {
-        Fault::new(self.pointer(member), detail)
+    /// Creates an error for a field.
+    pub(crate) fn error(&self, member: &str, detail: impl Into<String>) -> InvalidField {
+        InvalidField::new(self.pointer(member), detail)
     }
 
-    /// Refuses members that nobody would read: they may be misspelt.
-    pub(crate) fn only(&self, known: &[&str]) -> Result<(), Fault> {
+    /// Rejects unknown fields, which may be typos.
+    pub(crate) fn deny_unknown_fields(&self, known: &[&str]) -> Result<(), InvalidField> {
         let mut names = self.members.iter().map(|(name, _)| name.as_ref());
         let Some(foreign) = names.find(|name| !known.contains(name)) else {
             return Ok(());
@@ -94,86 +91,90 @@ impl<'a> Spec<'a> {
             Some(word) => format!("did you mean `{word}`?"),
             None => format!("expected one of {}", known.join(", ")),
         };
-        let shown = json::shown(foreign);
-        Err(self.fault(foreign, format!("unknown field `{shown}`; {meant}")))
+        let shown = json::truncate_for_display(foreign);
+        Err(self.error(foreign, format!("unknown field `{shown}`; {meant}")))
     }
 
-    /// A text, if it is there.
-    pub(crate) fn text(&self, member: &str) -> Result<Option<&'a str>, Fault> {
+    /// Reads an optional string.
+    pub(crate) fn text(&self, member: &str) -> Result<Option<&'a str>, InvalidField> {
         self.text_up_to(member, TEXT_BYTES_MAX)
     }
 
-    /// A text with a limit of its own, if it is there.
-    pub(crate) fn text_up_to(&self, member: &str, max: usize) -> Result<Option<&'a str>, Fault> {
+    /// Reads an optional string of at most `max` bytes.
+    pub(crate) fn text_up_to(
+        &self,
+        member: &str,
+        max: usize,
+    ) -> Result<Option<&'a str>, InvalidField> {
         let Some(value) = self.members.get(member) else {
             return Ok(None);
         };
         let text = value
-            .text()
-            .ok_or_else(|| self.fault(member, "must be a string"))?;
+            .as_str()
+            .ok_or_else(|| self.error(member, "must be a string"))?;
         if text.trim().is_empty() || text.len() > max {
             let detail = format!("must have 1 to {max} bytes, and must not be blank");
-            return Err(self.fault(member, detail));
+            return Err(self.error(member, detail));
         }
         let is_odd = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
         if text.chars().any(is_odd) {
-            return Err(self.fault(member, "must not contain control characters"));
+            return Err(self.error(member, "must not contain control characters"));
         }
         Ok(Some(text))
     }
 
-    /// Yes or no; no if it is not there.
-    pub(crate) fn flag(&self, member: &str) -> Result<bool, Fault> {
+    /// Reads a boolean. Default: `false`.
+    pub(crate) fn flag(&self, member: &str) -> Result<bool, InvalidField> {
         match self.members.get(member) {
             None => Ok(false),
             Some(Json::Bool(flag)) => Ok(*flag),
-            Some(_) => Err(self.fault(member, "must be true or false")),
+            Some(_) => Err(self.error(member, "must be true or false")),
         }
     }
 
-    /// The member `time_zone`; UTC without it.
-    pub(crate) fn time_zone(&self) -> Result<Zone, Fault> {
+    /// Reads the `time_zone` field. Default: UTC.
+    pub(crate) fn time_zone(&self) -> Result<Zone, InvalidField> {
         let zone = self.text("time_zone")?.map_or(Ok(Zone::UTC), Zone::parse);
-        zone.map_err(|why| self.fault("time_zone", why))
+        zone.map_err(|why| self.error("time_zone", why))
     }
 
-    /// A point in time, if it is there.
-    pub(crate) fn moment(&self, member: &str) -> Result<Option<Timestamp>, Fault> {
+    /// Reads an optional RFC 3339 timestamp.
+    pub(crate) fn timestamp(&self, member: &str) -> Result<Option<Timestamp>, InvalidField> {
         let Some(text) = self.text(member)? else {
             return Ok(None);
         };
         let read = Timestamp::parse(text);
-        let read = read.ok_or_else(|| self.fault(member, "must be like `2027-01-31T12:00:00Z`"))?;
+        let read = read.ok_or_else(|| self.error(member, "must be like `2027-01-31T12:00:00Z`"))?;
         Ok(Some(read))
     }
 
-    /// What `read` finds of a member that has to be there.
-    pub(crate) fn needed<T>(
+    /// Reads a required field with `read`.
+    pub(crate) fn required<T>(
         &self,
         member: &str,
-        read: impl FnOnce(&Self, &str) -> Result<Option<T>, Fault>,
-    ) -> Result<T, Fault> {
-        read(self, member)?.ok_or_else(|| self.fault(member, "is required"))
+        read: impl FnOnce(&Self, &str) -> Result<Option<T>, InvalidField>,
+    ) -> Result<T, InvalidField> {
+        read(self, member)?.ok_or_else(|| self.error(member, "is required"))
     }
 
-    /// An object, if it is there.
-    pub(crate) fn object(&self, member: &str) -> Result<Option<Self>, Fault> {
+    /// Reads an optional object.
+    pub(crate) fn object(&self, member: &str) -> Result<Option<Self>, InvalidField> {
         match self.members.get(member) {
             None => Ok(None),
             Some(Json::Object(members)) => Ok(Some(Self {
                 members,
                 pointer: self.pointer(member),
             })),
-            Some(_) => Err(self.fault(member, "must be an object")),
+            Some(_) => Err(self.error(member, "must be an object")),
         }
     }
 
-    /// A whole number in a range, if it is there.
-    pub(crate) fn whole<T: TryFrom<u64> + PartialOrd + Display>(
+    /// Reads an optional integer within `range`.
+    pub(crate) fn integer<T: TryFrom<u64> + PartialOrd + Display>(
         &self,
         member: &str,
         range: RangeInclusive<T>,
-    ) -> Result<Option<T>, Fault> {
+    ) -> Result<Option<T>, InvalidField> {
         let number = match self.members.get(member) {
             None => return Ok(None),
             Some(Json::Number(number)) => number.as_u64().and_then(|number| number.try_into().ok()),
@@ -182,7 +183,7 @@ impl<'a> Spec<'a> {
         let number = number.filter(|number| range.contains(number));
         let (min, max) = range.into_inner();
         let wrong = || {
-            self.fault(
+            self.error(
                 member,
                 format!("must be a whole number from {min} to {max}"),
             )
@@ -190,46 +191,47 @@ impl<'a> Spec<'a> {
         number.map(Some).ok_or_else(wrong)
     }
 
-    /// A span of time that is not zero, if it is there.
-    pub(crate) fn span(&self, member: &str) -> Result<Option<Duration>, Fault> {
+    /// Reads an optional nonzero duration.
+    pub(crate) fn duration(&self, member: &str) -> Result<Option<Duration>, InvalidField> {
         let read = self.members.get(member).map(|value| {
             let span = value
-                .text()
+                .as_str()
                 .and_then(parse_span)
                 .filter(|span| !span.is_zero());
-            span.ok_or_else(|| self.fault(member, "must be like `30s`, `10m`, `2h` or `7d`"))
+            span.ok_or_else(|| self.error(member, "must be like `30s`, `10m`, `2h` or `7d`"))
         });
         read.transpose()
     }
 
-    /// What one of some words stands for, if it is there.
+    /// Reads an optional keyword and returns its value in `known`.
     pub(crate) fn choice<T: Copy>(
         &self,
         member: &str,
         known: &[(&str, T)],
-    ) -> Result<Option<T>, Fault> {
+    ) -> Result<Option<T>, InvalidField> {
         let read = self.members.get(member).map(|value| {
-            let found = known.iter().find(|(word, _)| value.text() == Some(*word));
+            let found = known.iter().find(|(word, _)| value.as_str() == Some(*word));
             found.map(|(_, meant)| *meant).ok_or_else(|| {
                 let words: Vec<_> = known.iter().map(|(word, _)| *word).collect();
-                self.fault(member, format!("must be one of {}", words.join(", ")))
+                self.error(member, format!("must be one of {}", words.join(", ")))
             })
         });
         read.transpose()
     }
 
-    /// The name of another resource, if it is there.
-    pub(crate) fn name(&self, member: &str) -> Result<Option<Name>, Fault> {
+    /// Reads an optional resource name.
+    pub(crate) fn name(&self, member: &str) -> Result<Option<Name>, InvalidField> {
         let name = self.text(member)?.map(Name::parse).transpose();
-        name.map_err(|error| self.fault(member, error.to_string()))
+        name.map_err(|error| self.error(member, error.to_string()))
     }
 
-    /// Names of other resources, none twice.
-    pub(crate) fn names(&self, member: &str, max: usize) -> Result<Vec<Name>, Fault> {
+    /// Reads a list of distinct resource names.
+    pub(crate) fn names(&self, member: &str, max: usize) -> Result<Vec<Name>, InvalidField> {
         let mut names = Vec::new();
         for (at, item) in self.list(member, max)?.iter().enumerate() {
-            let wrong = |detail| Fault::new(format!("{}/{at}", self.pointer(member)), detail);
-            let name = Name::parse(item.text().unwrap_or_default());
+            let wrong =
+                |detail| InvalidField::new(format!("{}/{at}", self.pointer(member)), detail);
+            let name = Name::parse(item.as_str().unwrap_or_default());
             let name = name.map_err(|error| wrong(error.to_string()))?;
             if names.contains(&name) {
                 return Err(wrong(format!("`{name}` is listed twice")));
@@ -239,48 +241,49 @@ impl<'a> Spec<'a> {
         Ok(names)
     }
 
-    /// A list, empty if it is not there.
-    pub(crate) fn list(&self, member: &str, max: usize) -> Result<&'a [Json], Fault> {
+    /// Reads a list. Default: empty.
+    pub(crate) fn list(&self, member: &str, max: usize) -> Result<&'a [Json], InvalidField> {
         match self.members.get(member) {
             None => Ok(&[]),
             Some(Json::Array(items)) if items.len() <= max => Ok(items),
-            Some(Json::Array(_)) => Err(self.fault(member, format!("has more than {max} items"))),
-            Some(_) => Err(self.fault(member, "must be a list")),
+            Some(Json::Array(_)) => Err(self.error(member, format!("has more than {max} items"))),
+            Some(_) => Err(self.error(member, "must be a list")),
         }
     }
 
-    /// A list of objects, empty if it is not there.
-    pub(crate) fn objects(&self, member: &str, max: usize) -> Result<Vec<Self>, Fault> {
+    /// Reads a list of objects. Default: empty.
+    pub(crate) fn objects(&self, member: &str, max: usize) -> Result<Vec<Self>, InvalidField> {
         let items = (0_usize..).zip(self.list(member, max)?);
         items
             .map(|(at, item)| {
                 let pointer = format!("{}/{at}", self.pointer(member));
-                match item.members() {
+                match item.as_object() {
                     Some(members) => Ok(Self { members, pointer }),
-                    None => Err(Fault::new(pointer, "must be an object")),
+                    None => Err(InvalidField::new(pointer, "must be an object")),
                 }
             })
             .collect()
     }
 
-    /// The words of a list, each one of those that are known, and none twice.
-    pub(crate) fn words(&self, member: &str, known: &[&str]) -> Result<(), Fault> {
+    /// Validates a nonempty list of distinct keywords from `known`.
+    pub(crate) fn check_keywords(&self, member: &str, known: &[&str]) -> Result<(), InvalidField> {
         let items = self.list(member, known.len())?;
         if items.is_empty() {
-            return Err(self.fault(
+            return Err(self.error(
                 member,
                 format!("must list at least one of {}", known.join(", ")),
             ));
         }
         for (at, item) in items.iter().enumerate() {
-            let wrong = |detail| Fault::new(format!("{}/{at}", self.pointer(member)), detail);
-            let Some(word) = item.text().filter(|word| known.contains(word)) else {
+            let wrong =
+                |detail| InvalidField::new(format!("{}/{at}", self.pointer(member)), detail);
+            let Some(word) = item.as_str().filter(|word| known.contains(word)) else {
                 return Err(wrong(format!("must be one of {}", known.join(", "))));
             };
             if items
                 .iter()
                 .take(at)
-                .any(|other| other.text() == Some(word))
+                .any(|other| other.as_str() == Some(word))
             {
                 return Err(wrong(format!("`{word}` is listed twice")));
             }

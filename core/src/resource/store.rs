@@ -1,4 +1,4 @@
-//! All resources, as a node holds them in memory.
+//! A node's in-memory copy of the catalog.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,34 +11,32 @@ use serde::{Deserialize, Serialize};
 use super::{built_in, kind::Kind};
 use crate::{
     ids::Name,
-    json::{Members, members},
+    json::{JsonObject, members},
     shared_map::SharedMap,
     time::Timestamp,
 };
 
-/// Longest spec, as JSON without blanks.
+/// Maximum size of a spec as compact JSON.
 pub const SPEC_BYTES_MAX: usize = 64 << 10;
-/// Most resources of all kinds together: every node holds them.
+/// Maximum number of resources of all kinds. Every node keeps them in memory.
 pub const RESOURCES_MAX: usize = 20_000;
-/// Most bytes of all names and specs together.
+/// Maximum total size of all names and specs.
 pub const BYTES_MAX: usize = 64 << 20;
 
-/// What is stored under a kind and a name.
+/// The value stored under a kind and a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resource {
-    /// A JSON object without blanks, its members sorted.
+    /// A compact JSON object with sorted fields.
     pub spec: String,
-    /// The number of the change that made it. Numbers rise over the whole catalog, so that none is ever used again.
+    /// The revision of the last change. Revisions increase across the whole catalog and are never
+    /// reused.
     pub revision: u64,
-    /// When that was.
     pub changed_at: Timestamp,
-    /// Who did it.
     pub changed_by: String,
 }
 
 impl Resource {
-    /// The spec, to be read.
-    pub(crate) fn members(&self) -> Members {
+    pub(crate) fn fields(&self) -> JsonObject {
         members(&self.spec).unwrap_or_default()
     }
 }
@@ -59,7 +57,7 @@ pub struct Catalog {
     /// Pairs of a parent group, which may be missing, and its child. `None` is never stored: it is where a lookup starts.
     pub(crate) children: SharedMap<(Name, Option<Name>), ()>,
     /// The type and the site of each configuration.
-    pub(crate) reaches: SharedMap<Name, Reach>,
+    pub(crate) reaches: SharedMap<Name, ConfigurationScope>,
     pub(crate) resources: usize,
     /// Counted, because every change of a device asks whether there are any.
     pub(crate) groups_with_policies: usize,
@@ -69,18 +67,18 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// One resource, be it built in.
+    /// Returns a stored or built-in resource.
     pub fn get(&self, kind: Kind, name: &Name) -> Option<&Arc<Resource>> {
-        self.made(kind, name)
-            .or_else(|| built_in::of(kind)?.get(name))
+        self.get_stored(kind, name)
+            .or_else(|| built_in::for_kind(kind)?.get(name))
     }
 
-    /// One resource that somebody made.
-    pub(crate) fn made(&self, kind: Kind, name: &Name) -> Option<&Arc<Resource>> {
+    /// Returns a stored resource, ignoring built-in ones.
+    pub(crate) fn get_stored(&self, kind: Kind, name: &Name) -> Option<&Arc<Resource>> {
         self.kinds.get(&kind)?.get(name)
     }
 
-    /// The resources of a kind in the order of their names, after one of them.
+    /// Lists the resources of a kind in name order, starting after `after`.
     pub fn list(
         &self,
         kind: Kind,
@@ -89,9 +87,9 @@ impl Catalog {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let made = self.kinds.get(&kind).map(|made| made.after(after));
         let made = made.into_iter().flatten();
-        let built_in = built_in::of(kind).into_iter();
+        let built_in = built_in::for_kind(kind).into_iter();
         let built_in = built_in.flat_map(move |all| all.range::<Name, _>((from, Bound::Unbounded)));
-        built_in::overlaid(made, built_in)
+        built_in::merge_by_name(made, built_in)
     }
 
     /// A snapshot of the resources of a kind, without those that are built in.
@@ -104,12 +102,10 @@ impl Catalog {
         self.snapshot(kind).changed_since(&earlier.snapshot(kind))
     }
 
-    /// How many resources there are.
     pub fn len(&self) -> usize {
         self.resources
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.resources == 0
     }
@@ -128,7 +124,7 @@ impl Catalog {
     }
 
     /// The resources that are invalid without this one.
-    pub fn users(&self, kind: Kind, name: &Name) -> impl Iterator<Item = (Kind, &Name)> {
+    pub fn required_by(&self, kind: Kind, name: &Name) -> impl Iterator<Item = (Kind, &Name)> {
         let start = ((kind, name.clone()), None);
         let pairs = self.needed_by.after(Some(&start));
         let pairs = pairs.take_while(move |((used, _), ())| *used == start.0);
@@ -136,22 +132,22 @@ impl Catalog {
     }
 }
 
-/// What a resource counts for in [`BYTES_MAX`].
-pub(crate) fn weight(name: &Name, resource: &Resource) -> usize {
+/// Returns the size that counts toward [`BYTES_MAX`].
+pub(crate) fn resource_bytes(name: &Name, resource: &Resource) -> usize {
     name.as_str().len() + resource.spec.len()
 }
 
 /// The type and the site of the devices that a configuration is for. `None` stands for any.
-pub(crate) type Reach = [Option<Arc<str>>; 2];
+pub(crate) type ConfigurationScope = [Option<Arc<str>>; 2];
 
-/// Its member in what is stored. No kind accepts it from people.
-pub(crate) const STATUS: &str = "$status";
+/// The field that holds the status. Users cannot set it.
+pub(crate) const STATUS_FIELD: &str = "$status";
 
 impl Resource {
     /// The spec without the status.
-    pub(crate) fn said(&self) -> Members {
-        let mut said = self.members();
-        said.remove(STATUS);
+    pub(crate) fn user_spec(&self) -> JsonObject {
+        let mut said = self.fields();
+        said.remove(STATUS_FIELD);
         said
     }
 }

@@ -1,4 +1,4 @@
-//! Many decisions for one commit, and the steps that all of them share: queue, start, finish.
+//! Batches operations into one commit, and implements their shared steps: queue, start, finish.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use super::{
     tracker::{Activity, Progress, Tracker},
 };
 use crate::{
-    configurations::Plan,
+    configurations::ConfigPlan,
     device::DeviceRecord,
     ids::{ClientId, Name},
     message::{Command, Message},
@@ -24,31 +24,28 @@ use crate::{
     topic::ShadowKind,
 };
 
-/// What a batch may weigh before it takes nothing more: a quarter of the largest entry of a log.
+/// Size at which a batch is full: a quarter of the largest log entry.
 const BYTES_MAX: usize = 1 << 20;
 
-/// A row could not be read: the batch is void.
+/// A row could not be read. The batch must be discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unreadable;
+pub struct RowReadError;
 
-pub(super) type Read<T = ()> = Result<T, Unreadable>;
+pub(super) type ReadResult<T = ()> = Result<T, RowReadError>;
 
-/// What is committed in one shard.
+/// Read access to the committed state of one shard.
 pub trait Store {
-    /// One execution.
-    fn execution(&self, key: &Key) -> Result<Option<Execution>, Unreadable>;
+    fn execution(&self, key: &Key) -> Result<Option<Execution>, RowReadError>;
     /// The devices that have an execution of a rollout.
-    fn devices_of(&self, rollout: u64) -> Result<Vec<ClientId>, Unreadable>;
-    /// Whether a device of this name would be in this shard.
+    fn devices_of(&self, rollout: u64) -> Result<Vec<ClientId>, RowReadError>;
+    /// Returns whether the device ID maps to this shard.
     fn owns(&self, device: &ClientId) -> bool;
-    /// The devices that a query may want.
+    /// Returns the devices that may match a query.
     fn candidates(&self, query: &Query) -> Vec<ClientId>;
-    /// Whether it wants this one.
-    fn matches(&self, query: &Query, device: &ClientId) -> Result<bool, Unreadable>;
-    /// The record of a device; `None` for an application, too.
-    fn record(&self, device: &ClientId) -> Result<Option<Arc<DeviceRecord>>, Unreadable>;
-    /// One of its shadows.
-    fn shadow(&self, device: &ClientId, kind: &ShadowKind) -> Result<Shadow, Unreadable>;
+    fn matches(&self, query: &Query, device: &ClientId) -> Result<bool, RowReadError>;
+    /// Returns a device's record. An app has none.
+    fn record(&self, device: &ClientId) -> Result<Option<Arc<DeviceRecord>>, RowReadError>;
+    fn shadow(&self, device: &ClientId, kind: &ShadowKind) -> Result<Shadow, RowReadError>;
     /// The profile of a device.
     fn profile(&self, _record: &DeviceRecord) -> Option<Arc<Profile>> {
         None
@@ -59,46 +56,43 @@ pub trait Store {
         _device: &ClientId,
         _record: &DeviceRecord,
         _shadow: Option<&ShadowKind>,
-    ) -> Result<bool, Unreadable> {
+    ) -> Result<bool, RowReadError> {
         Ok(false)
     }
-    /// The ids of its certificates.
-    fn certificates(&self, device: &ClientId) -> Result<Vec<String>, Unreadable>;
+    /// Returns the IDs of a device's certificates.
+    fn certificates(&self, device: &ClientId) -> Result<Vec<String>, RowReadError>;
 }
 
-/// What a batch goes by.
+/// The inputs of a batch.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
-    /// The rows.
     pub store: &'a dyn Store,
-    /// The rollouts.
     pub rollouts: &'a Rollouts,
     /// The configurations, no older than the rollouts.
-    pub plan: &'a Plan,
-    /// The time.
+    pub plan: &'a ConfigPlan,
     pub now: Timestamp,
 }
 
-/// What a batch comes to. Messages, events and effects follow the commit of the rest.
+/// The result of a batch. Messages, events and effects are emitted after the commit.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Executions to store, or to remove.
     pub executions: BTreeMap<Key, Option<Execution>>,
-    /// Rollouts of which all executions are removed, after that.
+    /// Rollouts whose executions are all deleted, after `executions` is applied.
     pub purged: Vec<u64>,
     /// Progress to store, or to remove.
     pub progress: BTreeMap<u64, Option<Progress>>,
     /// Queued messages to drop before the commit, so that no device receives them after its execution has ended.
     pub obsolete: Vec<Obsolete>,
-    /// For devices and subscribers, in this order.
+    /// Published in this order.
     pub messages: Vec<Message>,
-    /// Executions that got another status.
+    /// Executions whose status changed.
     pub events: Vec<Execution>,
-    /// For the actors of devices; [`Batch::applied`] is told what came of each.
+    /// Effects for device actors. Report each result to [`Batch::record_effect_outcome`].
     pub effects: Vec<(Key, Effect)>,
 }
 
-/// See the module.
+/// Accumulates execution changes for one commit.
 pub struct Batch<'a> {
     pub(super) tracker: &'a mut Tracker,
     pub(super) context: Context<'a>,
@@ -107,25 +101,24 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// Begins with what changed of rollouts since the last batch.
-    pub fn begin(tracker: &'a mut Tracker, context: Context<'a>) -> Result<Self, Unreadable> {
+    /// Starts a batch by processing the rollouts that changed since the last one.
+    pub fn begin(tracker: &'a mut Tracker, context: Context<'a>) -> Result<Self, RowReadError> {
         let mut batch = Self {
             tracker,
             context,
             changes: Changes::default(),
             bytes: 0,
         };
-        batch.follow_rollouts()?;
+        batch.sync_rollouts()?;
         Ok(batch)
     }
 
-    /// Whether the next decision belongs in the next batch.
+    /// Returns whether further operations belong in the next batch.
     pub const fn is_full(&self) -> bool {
         self.bytes >= BYTES_MAX
     }
 
-    /// What has to be committed, and what follows.
-    pub fn end(self) -> Changes {
+    pub fn into_changes(self) -> Changes {
         self.changes
     }
 
@@ -147,8 +140,8 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// An execution as this batch has left it.
-    pub(super) fn get(&self, key: &Key) -> Read<Option<Execution>> {
+    /// Returns an execution, including this batch's changes.
+    pub(super) fn get(&self, key: &Key) -> ReadResult<Option<Execution>> {
         if let Some(open) = self.tracker.open.get(key) {
             return Ok(Some(open.clone()));
         }
@@ -158,13 +151,13 @@ impl<'a> Batch<'a> {
         }
     }
 
-    pub(super) fn progress(&mut self, rollout: u64, change: impl FnOnce(&mut Progress)) {
+    pub(super) fn update_progress(&mut self, rollout: u64, change: impl FnOnce(&mut Progress)) {
         let progress = self.tracker.progress.entry(rollout).or_default();
         change(progress);
         self.changes.progress.insert(rollout, Some(*progress));
     }
 
-    /// Stores an execution that had none before it.
+    /// Stores a new execution.
     pub(super) fn insert(&mut self, execution: &Execution) {
         self.write(execution, None, true);
     }
@@ -173,14 +166,15 @@ impl<'a> Batch<'a> {
         self.write(execution, Some(execution.status), false);
     }
 
-    /// Stores an execution with this status. Every change goes through here, so counts and notices cannot be forgotten.
-    pub(super) fn set(&mut self, execution: &mut Execution, status: Status) {
-        let before = self.stamp(execution, status);
+    /// Stores an execution with a new status. All updates go through here, which keeps counts and
+    /// notifications consistent.
+    pub(super) fn set_status(&mut self, execution: &mut Execution, status: Status) {
+        let before = self.transition(execution, status);
         self.write(execution, Some(before), true);
     }
 
-    /// Gives back the status that it had.
-    fn stamp(&mut self, execution: &mut Execution, status: Status) -> Status {
+    /// Sets the status and version, and emits events. Returns the previous status.
+    fn transition(&mut self, execution: &mut Execution, status: Status) -> Status {
         let before = std::mem::replace(&mut execution.status, status);
         execution.version += 1;
         execution.updated_at = self.context.now;
@@ -198,33 +192,33 @@ impl<'a> Batch<'a> {
 
     fn write(&mut self, execution: &Execution, before: Option<Status>, is_kept: bool) {
         let key = &execution.key;
-        let pending = self.pending_beside(execution);
-        self.tracker.forget(key);
+        let pending = self.pending_in_namespace(execution);
+        self.tracker.untrack(key);
         if is_kept {
-            self.tracker.remember(execution);
+            self.tracker.track(execution);
         }
         if let Some(rollout) = key.rollout() {
-            self.progress(rollout, |progress| {
+            self.update_progress(rollout, |progress| {
                 if let Some(before) = before {
                     progress.counts.add(before, -1);
                 }
                 progress.counts.add(execution.status, is_kept.into());
             });
         }
-        self.bytes += execution.weight();
+        self.bytes += execution.estimated_bytes();
         let stored = is_kept.then(|| execution.clone());
         self.changes.executions.insert(key.clone(), stored);
         if let Task::Job(namespace) = &execution.task {
             self.notify(&key.device, namespace.as_ref(), &pending);
         } else if execution.is_command() && before.is_some_and(Status::is_open) {
-            // The next of its commands may have waited for this one.
+            // The device's next command may have waited for this one.
             self.tracker
-                .notice(&key.device, Activity::Shadow, self.context.now);
+                .on_activity(&key.device, Activity::Shadow, self.context.now);
         }
     }
 
-    /// The open jobs that stand in one list with this execution.
-    fn pending_beside(&self, execution: &Execution) -> Vec<Attempt> {
+    /// Returns the device's open jobs in the namespace of this execution.
+    fn pending_in_namespace(&self, execution: &Execution) -> Vec<Attempt> {
         let Task::Job(namespace) = &execution.task else {
             return Vec::new();
         };
@@ -235,7 +229,7 @@ impl<'a> Batch<'a> {
         )
     }
 
-    /// Tells a device if its open jobs are others than `before`, and if its next one is.
+    /// Notifies a device if its open jobs or its next job differ from `before`.
     pub(super) fn notify(
         &mut self,
         device: &ClientId,
@@ -256,7 +250,7 @@ impl<'a> Batch<'a> {
             {
                 None => None,
                 Some((next, Some(document))) => Some((next, document)),
-                // Its rollout is deleted, too: the device is told when it goes.
+                // The next job's rollout is deleted too. Removing that job notifies the device.
                 Some((_, None)) => return,
             };
             self.changes
@@ -265,7 +259,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Makes the next attempt of an execution.
+    /// Queues the next attempt of an execution.
     pub(super) fn queue(&mut self, execution: &mut Execution) {
         let now = self.context.now;
         let last = self
@@ -283,10 +277,10 @@ impl<'a> Batch<'a> {
         (execution.version, execution.started_at) = (0, None);
         (execution.reason, execution.code, execution.result) = (None, None, None);
         execution.details.clear();
-        self.set(execution, Status::Queued);
+        self.set_status(execution, Status::Queued);
     }
 
-    /// How long the device may take after it has started.
+    /// Returns the time allowed after the device has started.
     pub(super) fn timeout(&self, execution: &Execution) -> Option<Duration> {
         match self.rollout(&execution.key) {
             Some(rollout) => rollout.definition.timeout,
@@ -294,7 +288,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Notes that the device has begun, unless it had; gives back when its time is up at the latest.
+    /// Records the start time if it is unset. Returns the overall deadline.
     pub(super) fn start(&self, execution: &mut Execution) -> Option<Timestamp> {
         let timeout = self.timeout(execution);
         let is_new = execution.started_at.is_none();
@@ -306,7 +300,7 @@ impl<'a> Batch<'a> {
         limit
     }
 
-    /// Ends an attempt with a reason of ours.
+    /// Ends an attempt with a server-generated reason.
     pub(super) fn end_with(
         &mut self,
         execution: &mut Execution,
@@ -317,7 +311,8 @@ impl<'a> Batch<'a> {
         self.finish(execution, status);
     }
 
-    /// Ends an attempt, which `execution` then shows, and queues the next one if its rollout says so.
+    /// Ends an attempt and queues a retry if the rollout allows one. `execution` keeps the ended
+    /// attempt.
     pub(super) fn finish(&mut self, execution: &mut Execution, status: Status) {
         let live = self
             .rollout(&execution.key)
@@ -329,7 +324,7 @@ impl<'a> Batch<'a> {
             && failed <= allowed.failed
             && timed_out <= allowed.timed_out
             && failed + timed_out <= allowed.total;
-        self.set(execution, status);
+        self.set_status(execution, status);
         if is_retried {
             let mut next = execution.clone();
             next.retries = (failed, timed_out);
@@ -339,7 +334,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// A rollout and the number of its execution.
+/// A rollout ID and an attempt number.
 pub(super) type Attempt = (Option<u64>, u64);
 
 fn attempts(pending: &[&Execution]) -> Vec<Attempt> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Action, Rollout, execution_status::Counts, spread};
+use super::{Action, Rollout, distribute_releases, execution_status::Counts};
 use crate::ids::ShardId;
 
 /// The driver's in-memory state for the current stage. A new driver rebuilds it.
@@ -47,7 +47,7 @@ impl Canaries {
         let others = shards
             .iter()
             .filter(|(shard, _)| !self.exhausted.contains(shard));
-        spread(&others.copied().collect::<Vec<_>>(), more)
+        distribute_releases(&others.copied().collect::<Vec<_>>(), more)
     }
 
     /// Notes that the owners have released what they could of these quotas.

@@ -1,4 +1,4 @@
-//! A command that is kept under a name, so that whoever sends it need not know its bytes.
+//! Stored commands, which callers can send by name without knowing the payload.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -7,13 +7,13 @@ use crate::{
     ids::Name,
     json::Json,
     message::Command,
-    resource::{Catalog, Fault, Kind, SPEC_BYTES_MAX, Spec},
+    resource::{Catalog, InvalidField, Kind, SPEC_BYTES_MAX, Spec},
 };
 
 const JSON: &str = "application/json";
 
-pub(crate) fn check(spec: &Spec<'_>) -> Result<(), Fault> {
-    spec.only(&[
+pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
+    spec.deny_unknown_fields(&[
         "description",
         "payload",
         "payload_base64",
@@ -27,35 +27,36 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<(), Fault> {
     payload(spec).map(drop)
 }
 
-/// The bytes that a spec names, and their type.
-pub(crate) fn payload(spec: &Spec<'_>) -> Result<Option<(Bytes, String)>, Fault> {
+/// Returns the payload of a spec and its content type.
+pub(crate) fn payload(spec: &Spec<'_>) -> Result<Option<(Bytes, String)>, InvalidField> {
     let encoded = spec.text_up_to("payload_base64", SPEC_BYTES_MAX)?;
     let content_type = spec.text_up_to("content_type", 128)?;
-    let (member, bytes, usual) = match (spec.members().get("payload"), encoded) {
+    let (member, bytes, usual) = match (spec.fields().get("payload"), encoded) {
         (None, None) => return Ok(None),
         (Some(json), None) => ("payload", json.to_text().into_bytes(), JSON),
         (None, Some(encoded)) => {
             let wrong =
-                |error| spec.fault("payload_base64", format!("is not valid base64: {error}"));
+                |error| spec.error("payload_base64", format!("is not valid base64: {error}"));
             let bytes = STANDARD.decode(encoded).map_err(wrong)?;
             ("payload_base64", bytes, "application/octet-stream")
         },
         (Some(_), Some(_)) => {
-            return Err(spec.fault("payload_base64", "cannot be combined with `payload`"));
+            return Err(spec.error("payload_base64", "cannot be combined with `payload`"));
         },
     };
     if bytes.len() > Command::BYTES_MAX {
         let detail = format!("can have at most {} bytes", Command::BYTES_MAX);
-        return Err(spec.fault(member, detail));
+        return Err(spec.error(member, detail));
     }
     Ok(Some((bytes.into(), content_type.unwrap_or(usual).into())))
 }
 
 impl Catalog {
-    /// What is sent for a command: the payload that is given, or that of the resource of this name, or `{"command": NAME}`.
+    /// Builds a command. The payload is `given`, else that of the stored command, else
+    /// `{"command": NAME}`.
     pub fn command(&self, name: &Name, given: Option<&Json>) -> Command {
         let stored = || {
-            let stored = self.get(Kind::Command, name)?.members();
+            let stored = self.get(Kind::Command, name)?.fields();
             payload(&Spec::new(&stored)).ok()?
         };
         let given = given.map(|json| (json.to_text().into(), JSON.to_owned()));
@@ -69,9 +70,8 @@ impl Catalog {
         }
     }
 
-    /// Whether people said that a command is not to be sent any more.
     pub fn is_deprecated(&self, command: &Name) -> bool {
         let stored = self.get(Kind::Command, command);
-        stored.is_some_and(|stored| stored.members().get("deprecated") == Some(&Json::Bool(true)))
+        stored.is_some_and(|stored| stored.fields().get("deprecated") == Some(&Json::Bool(true)))
     }
 }

@@ -1,4 +1,5 @@
-//! The device plane of AWS's commands, below `$aws/commands/{things|clients}/{id}/executions/{execution}`.
+//! The device protocol of AWS IoT commands, under
+//! `$aws/commands/{things|clients}/{id}/executions/{execution}`.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -19,20 +20,20 @@ use crate::{
     topic::aws::Format,
 };
 
-/// The reason code of a command that the cluster gave up. No device can say it.
+/// The reason code for a command that the cluster timed out. Devices cannot send it.
 pub(super) const NO_RESPONSE: &str = "$NO_RESPONSE_FROM_DEVICE";
-/// How the execution ids of rollouts begin.
-const OF_ROLLOUT: &str = "rollout-";
-/// Bounds of an execution id, a reason code and its description (AWS: the same).
-const WORD_MAX: usize = 64;
+/// The prefix of the execution IDs of rollouts.
+const ROLLOUT_ID_PREFIX: &str = "rollout-";
+/// Maximum length of an execution ID or a reason code. This limit and the next are the same as in
+/// AWS.
+const IDENTIFIER_MAX: usize = 64;
 const REASON_MAX: usize = 1_024;
 
-/// A topic on which a device answers.
+/// A topic on which a device responds to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResponseTopic {
-    /// Who answers.
     pub device: ClientId,
-    /// All of it up to `response`.
+    /// The topic up to and including `response`.
     base: String,
     id: String,
     format: Option<Format>,
@@ -65,14 +66,14 @@ impl ResponseTopic {
         })
     }
 
-    /// Reads what the device says there.
+    /// Parses the device's response.
     pub fn read(&self, payload: &Bytes) -> Result<Request, Rejection> {
         let (Some(format), Ok(id)) = (self.format, Name::parse(&self.id)) else {
             let why = "publish the response to {executionId}/response/json or {executionId}/response/cbor";
-            return Err(Code::InvalidTopic.because(why));
+            return Err(Code::InvalidTopic.with_message(why));
         };
         let mut body =
-            payload::read(format, payload).map_err(|why| Code::InvalidJson.because(why))?;
+            payload::read(format, payload).map_err(|why| Code::InvalidJson.with_message(why))?;
         body.retain(|_, value| !value.is_null());
         let (code, reason) = body.get("statusReason").map(reason).transpose()?.unzip();
         Ok(Request::Respond(Response {
@@ -84,7 +85,7 @@ impl ResponseTopic {
         }))
     }
 
-    /// Tells the device whether its response was taken.
+    /// Builds the `accepted` or `rejected` message for a response.
     pub fn acknowledgement(&self, rejection: Option<&Rejection>, now: Timestamp) -> Message {
         let (word, body) = match rejection {
             None => ("accepted", json!({ "executionId": self.id })),
@@ -106,25 +107,26 @@ impl ResponseTopic {
 }
 
 /// The device whose commands a subscription is for.
-pub fn listener(filter: &str) -> Option<ClientId> {
+pub fn subscribed_device(filter: &str) -> Option<ClientId> {
     let (device, rest) = filter
         .strip_prefix("$aws/commands/things/")?
         .split_once('/')?;
-    // SDKs subscribe to the acknowledgement of each response: that is no sign of having missed the request.
+    // SDKs subscribe to the acknowledgment of each response. That does not indicate a missed
+    // request.
     let device = ClientId::parse(device)
         .ok()
         .filter(|_| !rest.contains("/response"))?;
     device.as_device().map(|_| device)
 }
 
-fn is_word(text: &str) -> bool {
+fn is_identifier(text: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
-    (1..=WORD_MAX).contains(&text.len()) && text.bytes().all(fits)
+    (1..=IDENTIFIER_MAX).contains(&text.len()) && text.bytes().all(fits)
 }
 
 fn reason(value: &Value) -> Result<(String, Option<String>), Rejection> {
     let text = |name| value.get(name).and_then(Value::as_str);
-    let code = text("reasonCode").filter(|code| is_word(code));
+    let code = text("reasonCode").filter(|code| is_identifier(code));
     let code = code.ok_or_else(|| {
         invalid(
             "statusReason.reasonCode",
@@ -166,7 +168,7 @@ fn result(value: &Value) -> Result<String, Rejection> {
         })
 }
 
-/// The SDK for Java writes bytes as numbers with a sign.
+/// The Java SDK encodes bytes as signed numbers.
 fn byte(number: &Value) -> Option<u8> {
     let number = number.as_i64()?;
     u8::try_from(number)
@@ -174,13 +176,13 @@ fn byte(number: &Value) -> Option<u8> {
         .ok()
 }
 
-/// Whether a command can be sent at all.
+/// Validates a command's IDs and size.
 pub(super) fn check(
     device: &ClientId,
     id: &Name,
     invocation: &Invocation,
 ) -> Result<(), Rejection> {
-    if !is_word(id.as_str()) || id.as_str().starts_with(OF_ROLLOUT) {
+    if !is_identifier(id.as_str()) || id.as_str().starts_with(ROLLOUT_ID_PREFIX) {
         return Err(invalid(
             "the id",
             "1 to 64 characters of a-z A-Z 0-9 _ -, and must not begin with `rollout-`",
@@ -201,20 +203,24 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Each attempt has an id of its own, so that a device can tell a repetition from a retry.
+/// Returns the execution ID. Each attempt has its own, so that a device can distinguish a
+/// redelivery from a retry.
 pub(super) fn id(execution: &Execution) -> String {
     match &execution.key.source {
-        Source::Rollout(rollout) => format!("{OF_ROLLOUT}{rollout}-{}", execution.number),
+        Source::Rollout(rollout) => format!("{ROLLOUT_ID_PREFIX}{rollout}-{}", execution.number),
         Source::Command(id) => id.to_string(),
     }
 }
 
-/// What an execution id is of, and the number of the attempt.
+/// Parses an execution ID into its source and attempt number.
 pub(super) fn source_of(id: &Name) -> (Source, u64) {
-    let of_rollout = id.as_str().strip_prefix(OF_ROLLOUT).and_then(|numbers| {
-        let (rollout, number) = numbers.split_once('-')?;
-        Some((Source::Rollout(rollout.parse().ok()?), number.parse().ok()?))
-    });
+    let of_rollout = id
+        .as_str()
+        .strip_prefix(ROLLOUT_ID_PREFIX)
+        .and_then(|numbers| {
+            let (rollout, number) = numbers.split_once('-')?;
+            Some((Source::Rollout(rollout.parse().ok()?), number.parse().ok()?))
+        });
     of_rollout.unwrap_or_else(|| (Source::Command(id.clone()), 1))
 }
 
@@ -225,7 +231,7 @@ fn target(execution: &Execution) -> &'static str {
     }
 }
 
-/// The command, as the device gets it.
+/// Builds the request message for the device.
 pub(super) fn request(execution: &Execution, command: &Command, now: Timestamp) -> Message {
     let format = match command.content_type.split(';').next() {
         Some("application/json") => "/json",
@@ -245,9 +251,9 @@ pub(super) fn request(execution: &Execution, command: &Command, now: Timestamp) 
     }
 }
 
-/// The event of a command that has another status, if AWS has a word of its own for that.
+/// Builds the status event of a command, if AWS has a distinct status for it.
 pub(super) fn event(execution: &Execution, command: &Command) -> Option<Message> {
-    let (name, status) = (command.name.as_str(), execution.status.of_command());
+    let (name, status) = (command.name.as_str(), execution.status.aws_command_status());
     if matches!(execution.status, Status::Waiting | Status::Sent)
         || execution.number == 0
         || name.contains('+')

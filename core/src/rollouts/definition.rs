@@ -1,4 +1,4 @@
-//! What people say of a rollout. `catalog/rollout` reads it from a spec.
+//! Rollout definitions. `catalog/rollout` parses them from specs.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -9,84 +9,79 @@ use super::{
 use crate::{
     device::Version,
     ids::{ClientId, Name},
-    json::Members,
+    json::JsonObject,
     message::Command,
     query::Query,
     resource::Catalog,
     topic::ShadowKind,
 };
 
-/// The document of the job that has a device renew its certificate.
+/// The job document for a certificate renewal.
 const RENEW_CERTIFICATE: &str = r#"{"operation":"renew-certificate"}"#;
 
-/// Who gets what, and how carefully.
+/// The targets, action and pacing of a rollout.
 #[derive(Clone, Debug)]
 pub struct Definition {
-    /// Who.
     pub targets: Targets,
-    /// What.
     pub action: Action,
     /// At least one; the last reaches all targets.
     pub stages: Vec<Stage>,
-    /// How fast devices are released; `None` for as fast as the cluster can.
+    /// The release rate. `None` is unlimited.
     pub rate: Option<Rate>,
-    /// Any of these aborts it.
+    /// Any matching rule aborts the rollout.
     pub abort: Vec<AbortRule>,
-    /// How long a device may take once it has begun.
+    /// Time allowed for a device after it has started.
     pub timeout: Option<Duration>,
-    /// How long a device may take to begin.
+    /// Time allowed for a device to start.
     pub expires: Option<Duration>,
-    /// How often a device is asked again.
     pub retries: Retries,
-    /// When devices are released.
     pub schedule: Schedule,
-    /// It waits for somebody to start it.
+    /// The rollout waits for a manual start.
     pub is_draft: bool,
 }
 
-/// The devices of a rollout: all that any member names.
+/// The target devices: the union of the query and the list.
 #[derive(Clone, Debug, Default)]
 pub struct Targets {
-    /// Those of a query, and of groups.
+    /// Includes the target groups.
     pub query: Option<Query>,
-    /// These.
     pub devices: BTreeSet<ClientId>,
-    /// Devices that come to match later are reached, too.
+    /// Also targets devices that match later.
     pub is_continuous: bool,
 }
 
 impl Targets {
-    /// The query with those of its groups in it. One that grew too large reaches nobody rather than the wrong ones.
+    /// Expands the query. If the result is too large, it matches no device rather than the wrong
+    /// ones.
     pub fn selector(&self, catalog: &Catalog) -> Option<Query> {
-        catalog.asked(self.query.as_ref()?).ok()
+        catalog.expand_query(self.query.as_ref()?).ok()
     }
 }
 
-/// What is done to each device.
+/// The action applied to each device.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// It runs this version of a configuration in place of the active one.
+    /// Run this configuration version instead of the active one.
     Configuration(Name, Version),
-    /// It gets a job of AWS `IoT` Jobs.
+    /// Queue an AWS `IoT` job.
     Job {
-        /// A JSON object without blanks and null members.
+        /// A compact JSON object without null fields.
         document: Arc<str>,
-        /// Jobs with one have topics of their own.
+        /// A namespace has its own topics.
         namespace: Option<Name>,
     },
-    /// It gets a command.
     Command(Command),
-    /// This is merged into `desired` of a shadow, and it reports the same.
-    Shadow(ShadowKind, Members),
-    /// It gets a job that succeeds only with a new certificate.
+    /// Merge a patch into a shadow's `desired` section, and wait until the device reports it.
+    Shadow(ShadowKind, JsonObject),
+    /// Queue a job that succeeds only if the device gets a new certificate.
     RenewCertificate,
-    /// This is merged into its record.
-    Edit(Members),
+    /// Merge a patch into the device record.
+    Edit(JsonObject),
 }
 
 impl Action {
-    /// Its member in a spec.
-    pub const fn word(&self) -> &'static str {
+    /// Returns the field name in a spec.
+    pub const fn field_name(&self) -> &'static str {
         match self {
             Self::Configuration(..) => "configuration",
             Self::Job { .. } => "job",
@@ -97,7 +92,7 @@ impl Action {
         }
     }
 
-    /// The job document, if devices get it as a job.
+    /// Returns the job document, if the action is delivered as a job.
     pub fn document(&self) -> Option<&str> {
         match self {
             Self::Job { document, .. } => Some(document),
@@ -106,7 +101,7 @@ impl Action {
         }
     }
 
-    /// Whether it changes what the cluster keeps, and so can be undone.
+    /// Returns whether the action changes stored state and can be rolled back.
     pub const fn is_reversible(&self) -> bool {
         matches!(
             self,
@@ -118,47 +113,44 @@ impl Action {
 /// One step of a rollout.
 #[derive(Clone, Debug, Default)]
 pub struct Stage {
-    /// How many devices are reached at its end, those of earlier stages included.
+    /// The cumulative size, including earlier stages.
     pub size: Size,
-    /// What has to hold before it begins.
+    /// The conditions for starting the stage.
     pub gate: Gate,
 }
 
 /// A part of the targets.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Size {
-    /// So many.
     Devices(u64),
-    /// So many in a hundred, rounded up.
+    /// Rounded up.
     Percent(f64),
-    /// All.
     #[default]
     All,
 }
 
-/// What has to hold before a stage begins. Shares are percent of the devices released so far.
+/// The conditions for starting a stage. Percentages refer to the devices released so far.
 #[derive(Clone, Debug)]
 pub struct Gate {
-    /// So many have succeeded.
+    /// In percent.
     pub min_succeeded: f64,
-    /// No more have failed.
+    /// In percent.
     pub max_failed: f64,
-    /// The two have held for so long.
+    /// The soak time after both thresholds are met.
     pub wait: Option<Duration>,
-    /// This time has come.
     pub not_before: Option<crate::time::Timestamp>,
-    /// Not too many devices are offline.
+    /// A limit on offline devices.
     pub offline: Option<OfflineLimit>,
-    /// None of these rules has an open alert.
+    /// Rules that must have no open alert.
     pub alerts: Vec<Name>,
-    /// This address answers a POST with 2xx.
+    /// A URL that must respond to a POST with 2xx.
     pub webhook: Option<String>,
-    /// A person advances the rollout.
+    /// Requires manual approval.
     pub approval: bool,
 }
 
 impl Default for Gate {
-    /// Every device so far has succeeded.
+    /// Requires that every released device has succeeded.
     fn default() -> Self {
         Self {
             min_succeeded: 100.0,
@@ -173,38 +165,36 @@ impl Default for Gate {
     }
 }
 
-/// How many of some devices may be offline.
+/// A limit on the offline fraction of a set of devices.
 #[derive(Clone, Debug)]
 pub struct OfflineLimit {
-    /// Of which: a region, say.
+    /// The devices to check, such as a region.
     pub query: Query,
     /// Percent.
     pub max: f64,
 }
 
-/// When a rollout gives up by itself.
+/// A condition that aborts a rollout automatically.
 #[derive(Clone, Copy, Debug)]
 pub struct AbortRule {
-    /// What counts.
+    /// The failures to count.
     pub failure: Failure,
-    /// From this percentage of the finished executions.
+    /// The percentage of finished executions at which the rule triggers.
     pub threshold: f64,
-    /// Once so many have finished.
+    /// The rule applies only after this many executions have finished.
     pub min_finished: u64,
 }
 
 /// A kind of failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// This status.
     Only(Status),
-    /// Any.
     Any,
 }
 
 impl Failure {
-    /// How many executions ended so.
-    pub fn of(self, counts: &Counts) -> u64 {
+    /// Counts the matching failures.
+    pub fn count(self, counts: &Counts) -> u64 {
         match self {
             Self::Only(status) => counts.get(status),
             Self::Any => counts.failures(),
@@ -212,13 +202,10 @@ impl Failure {
     }
 }
 
-/// How often an execution is queued again. One that the device rejected never is.
+/// Retry limits. A rejected execution is never retried.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retries {
-    /// After it failed.
     pub failed: u8,
-    /// After it timed out.
     pub timed_out: u8,
-    /// Both together.
     pub total: u8,
 }

@@ -1,4 +1,4 @@
-//! What is stored of an execution. Its form is part of the format on disk and between nodes.
+//! The stored record of an execution. Part of the storage and wire formats.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::{
 /// The [`Execution::code`] of an execution that waits for a device which is offline or has never connected.
 pub const ABSENT: &str = "DEVICE_ABSENT";
 
-/// Why a device cannot take an action now. A stale device is expected back within seconds.
+/// Returns why a device cannot run an action now. A stale device is expected back within seconds.
 pub(super) const fn absence(record: &DeviceRecord) -> Option<&'static str> {
     match record.presence {
         Presence::Never => Some("the device has never connected"),
@@ -24,30 +24,27 @@ pub(super) const fn absence(record: &DeviceRecord) -> Option<&'static str> {
     }
 }
 
-/// What a device says of a job beside its status.
+/// The status details that a device reports for a job.
 pub type Details = BTreeMap<String, String>;
 
-/// What an execution is of.
+/// The origin of an execution.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Source {
     /// The rollout with this id.
     Rollout(u64),
-    /// A command to this device alone, with this execution id.
+    /// A direct command with this execution ID.
     Command(Name),
 }
 
-/// Names one execution.
+/// Identifies an execution.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Key {
-    /// Whose.
     pub device: ClientId,
-    /// Of what.
     pub source: Source,
 }
 
 impl Key {
-    /// Of a rollout on a device.
-    pub const fn of(rollout: u64, device: ClientId) -> Self {
+    pub const fn for_rollout(rollout: u64, device: ClientId) -> Self {
         let source = Source::Rollout(rollout);
         Self { device, source }
     }
@@ -61,91 +58,85 @@ impl Key {
     }
 }
 
-/// How a command reaches its device.
+/// The delivery mode of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Delivery {
-    /// When the device is connected, and again with each connection until it answers.
+    /// Sent when the device is connected, and again on each connection until it responds.
     UntilAnswered,
-    /// As on AWS: published once, at once, below `things`; `expires` is for all of it.
+    /// Published once and immediately under `things`, as in AWS. `expires` covers the whole
+    /// execution.
     OnceToThing,
-    /// The same below `clients`.
+    /// Like `OnceToThing`, but under `clients`.
     OnceToClient,
 }
 
 /// A command to one device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invocation {
-    /// What.
     pub command: Command,
-    /// How it gets there.
     pub delivery: Delivery,
-    /// How long the device may take to begin.
+    /// Time allowed for the device to start.
     pub expires: Duration,
-    /// How long it may take from then on.
+    /// Time allowed after the start.
     pub timeout: Option<Duration>,
-    /// Who sent it.
+    /// The sender.
     pub by: String,
-    /// What its sender wants back as it is: JSON, or empty.
+    /// Opaque JSON that is returned to the sender. May be empty.
     pub annotations: String,
 }
 
-/// How an execution reaches its device.
+/// The mechanism that delivers an execution.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Task {
-    /// As a change of its record or shadow.
+    /// A change of the record or a shadow.
     Change,
-    /// As a job, maybe in a namespace.
+    /// A job, optionally in a namespace.
     Job(Option<Name>),
-    /// As the command of its rollout.
+    /// The rollout's command.
     Command,
-    /// As a command of its own.
+    /// A direct command.
     Direct(Box<Invocation>),
 }
 
-/// One rollout or command on one device. Of several attempts it is the last.
+/// The latest attempt of one rollout or command on one device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Execution {
-    /// Which.
     pub key: Key,
-    /// The name of its rollout, or its execution id.
+    /// The rollout's name, or the execution ID of a direct command.
     pub name: Name,
-    /// How it reaches the device.
     pub task: Task,
-    /// How far it is.
     pub status: Status,
-    /// Rises each time it is queued.
+    /// The attempt number. Increases each time the execution is queued.
     pub number: u64,
-    /// 1 when it is queued; rises with each change.
+    /// 1 when queued. Increases with each change.
     pub version: u64,
-    /// How often it was queued again after it failed, and after it timed out.
+    /// The retries after failures, and after timeouts.
     pub retries: (u8, u8),
-    /// When it was released; later than every other open one of its device.
+    /// The release time. Later than that of the device's other open executions.
     pub queued_at: Timestamp,
-    /// When the device began.
     pub started_at: Option<Timestamp>,
-    /// When it changed last.
     pub updated_at: Timestamp,
-    /// When it expires or times out.
+    /// The time at which the execution expires or times out.
     pub deadline: Option<Timestamp>,
-    /// Why it has this status, for people.
+    /// Explains the status to users.
     pub reason: Option<String>,
-    /// The same for programs: `reasonCode` of a command.
+    /// The machine-readable reason: `reasonCode` of a command.
     pub code: Option<String>,
     /// `statusDetails` of a job.
     pub details: Details,
     /// `result` of a command: a JSON object, with bytes in base64.
     pub result: Option<String>,
-    /// What the device had when this was released: a version, the patch that leads back, or ids of certificates. Of a
-    /// command through a profile: the payload that it got.
+    /// The state at release: a version, an undo patch or certificate IDs. For a profile command,
+    /// the published payload.
     pub before: Option<String>,
-    /// A rollback has written that back; a command through a profile has written its desired state.
+    /// A rollback has written `before` back, or a profile command has written its desired state.
     pub is_restored: bool,
-    /// The request that changed it last: a gateway sends it again if the answer is lost.
+    /// The last request that changed the execution. Deduplicates a gateway's retries.
     pub request: Option<RequestId>,
 }
 
 impl Execution {
-    /// One that is not released.
+    /// Creates an execution that is not released yet.
     pub fn new(key: Key, name: Name, task: Task, now: Timestamp) -> Self {
         Self {
             key,
@@ -169,18 +160,18 @@ impl Execution {
         }
     }
 
-    pub(super) fn of(rollout: &Rollout, device: &ClientId, now: Timestamp) -> Self {
+    pub(super) fn for_rollout(rollout: &Rollout, device: &ClientId, now: Timestamp) -> Self {
         let task = match &rollout.definition.action {
             Action::Configuration(..) | Action::Shadow(..) | Action::Edit(_) => Task::Change,
             Action::Job { namespace, .. } => Task::Job(namespace.clone()),
             Action::RenewCertificate => Task::Job(None),
             Action::Command(_) => Task::Command,
         };
-        let key = Key::of(rollout.id(), device.clone());
+        let key = Key::for_rollout(rollout.id(), device.clone());
         Self::new(key, rollout.name.clone(), task, now)
     }
 
-    /// Its command, if it is one to this device alone.
+    /// Returns the invocation of a direct command.
     pub fn invocation(&self) -> Option<&Invocation> {
         match &self.task {
             Task::Direct(invocation) => Some(invocation),
@@ -188,17 +179,16 @@ impl Execution {
         }
     }
 
-    /// Whether its device gets it as a command.
     pub const fn is_command(&self) -> bool {
         matches!(self.task, Task::Command | Task::Direct(_))
     }
 
-    /// Whether it was released to an earlier device with the same ID as this one.
-    pub(super) fn is_of_earlier(&self, record: &DeviceRecord, now: Timestamp) -> bool {
+    /// Returns whether the execution was released to an earlier device with the same ID.
+    pub(super) fn predates_device(&self, record: &DeviceRecord, now: Timestamp) -> bool {
         self.number > 0 && self.queued_at < record.created_at && record.created_at <= now
     }
 
-    /// Whether it waits for its device to take the action.
+    /// Returns whether the execution waits for its device to act.
     pub const fn awaits_device(&self) -> bool {
         matches!(
             self.status,
@@ -229,8 +219,8 @@ impl Execution {
         matches!(&self.task, Task::Job(own) if own.as_ref() == namespace)
     }
 
-    /// About what it takes in memory, or in a message.
-    pub fn weight(&self) -> usize {
+    /// Estimates the size in memory or in a message.
+    pub fn estimated_bytes(&self) -> usize {
         let texts = [&self.reason, &self.result, &self.before]
             .into_iter()
             .flatten();

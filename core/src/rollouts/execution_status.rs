@@ -1,42 +1,37 @@
-//! How far an execution is, and how many are how far.
+//! Execution statuses and their counts.
 
 use std::{fmt, ops::AddAssign};
 
 use serde::{Deserialize, Serialize};
 
-/// How far an execution is. The order is part of the format on disk and between nodes.
+/// The status of an execution. The variant order is part of the storage and wire formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Status {
-    /// The device is a target, and its stage has not come.
+    /// The device is a target, but is not released yet.
     Waiting,
-    /// It is released, and the device has not got it.
+    /// Released, but not delivered yet.
     Queued,
-    /// The command was published, or the change is there for the device to find.
+    /// The command was published, or the change is stored for the device.
     Sent,
-    /// The device works on it.
     InProgress,
-    /// It is done.
     Succeeded,
-    /// The device tried in vain.
     Failed,
-    /// The device does not want to.
+    /// The device declined the action.
     Rejected,
-    /// The device began, and did not finish in time.
+    /// The device started but did not finish in time.
     TimedOut,
-    /// The device did not begin in time.
+    /// The device did not start in time.
     Expired,
-    /// Somebody called it off.
     Canceled,
-    /// It is not for this device after all.
+    /// The action does not apply to the device.
     Skipped,
-    /// The device is getting back what it had.
+    /// The previous state is being restored.
     Reverting,
-    /// It has it.
+    /// The previous state was restored.
     Reverted,
 }
 
 impl Status {
-    /// Every status.
     pub const ALL: [Self; 13] = [
         Self::Waiting,
         Self::Queued,
@@ -52,16 +47,16 @@ impl Status {
         Self::Reverting,
         Self::Reverted,
     ];
-    /// Those that count against a gate.
+    /// The statuses that a gate counts as failures.
     pub const FAILURES: [Self; 4] = [Self::Failed, Self::Rejected, Self::TimedOut, Self::Expired];
     const OPEN: [Self; 4] = [Self::Queued, Self::Sent, Self::InProgress, Self::Reverting];
 
-    /// Whether it is released and not finished.
+    /// Returns whether the execution is released and unfinished.
     pub fn is_open(self) -> bool {
         Self::OPEN.contains(&self)
     }
 
-    /// The word of our API.
+    /// Returns the name used in the Umbel API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
@@ -80,14 +75,14 @@ impl Status {
         }
     }
 
-    /// The status of a word, in any case.
+    /// Case-insensitive.
     pub fn parse(word: &str) -> Option<Self> {
         let mut all = Self::ALL.into_iter();
         all.find(|status| status.as_str().eq_ignore_ascii_case(word))
     }
 
-    /// The word of AWS `IoT` Jobs.
-    pub const fn of_job(self) -> &'static str {
+    /// Returns the AWS `IoT` Jobs status.
+    pub const fn aws_job_status(self) -> &'static str {
         match self {
             Self::Waiting | Self::Queued | Self::Sent => "QUEUED",
             Self::InProgress | Self::Reverting => "IN_PROGRESS",
@@ -100,9 +95,9 @@ impl Status {
         }
     }
 
-    /// The word of AWS's commands, which have none for what is called off.
-    pub fn of_command(self) -> &'static str {
-        match self.of_job() {
+    /// Returns the AWS commands status. AWS has none for a canceled command.
+    pub fn aws_command_status(self) -> &'static str {
+        match self.aws_job_status() {
             "QUEUED" => "CREATED",
             "CANCELED" | "REMOVED" => "FAILED",
             same => same,
@@ -116,32 +111,29 @@ impl fmt::Display for Status {
     }
 }
 
-/// How many executions have each status.
+/// The number of executions per status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts([u64; Status::ALL.len()]);
 
 impl Counts {
-    /// Those of one status.
     pub fn get(&self, status: Status) -> u64 {
         self.0.get(status as usize).copied().unwrap_or_default()
     }
 
-    /// All.
     pub fn total(&self) -> u64 {
         self.0.iter().sum()
     }
 
-    /// Those that are released and not finished.
+    /// Counts the released, unfinished executions.
     pub fn open(&self) -> u64 {
         self.sum(&Status::OPEN)
     }
 
-    /// Those that went wrong in any way.
     pub fn failures(&self) -> u64 {
         self.sum(&Status::FAILURES)
     }
 
-    /// Those that fill a stage: one that is called off leaves its place to another device.
+    /// Counts the executions that fill a stage. A canceled or skipped one frees its slot.
     pub fn released(&self) -> u64 {
         self.total() - self.sum(&[Status::Waiting, Status::Skipped, Status::Canceled])
     }

@@ -6,14 +6,14 @@
 use std::time::Duration;
 
 use super::{
-    batch::{Batch, Read},
+    batch::{Batch, ReadResult},
     execution_record::{Delivery, Execution, Invocation, Task},
     execution_status::Status,
     site::SiteReport,
 };
 use crate::{device::DeviceRecord, ids::ClientId};
 
-/// Keys in [`Execution::details`]: the site's name, how far the command is, and two flags.
+/// Keys in [`Execution::details`]: the site's name, the forwarding state, and two flags.
 const SITE: &str = "site";
 const FORWARDING: &str = "forwarding";
 pub(super) const CANCEL: &str = "cancel_requested";
@@ -22,9 +22,9 @@ pub(super) const DESIRED_STATE: &str = "desired_state";
 const FETCHED: &str = "fetched";
 const CONFIRMED: &str = "confirmed";
 
-/// How long the cloud waits for the site's report after the command's own limits have passed.
+/// Time that the cloud waits for the site's report after the command's own deadlines.
 const REPORT_GRACE: Duration = Duration::from_hours(24);
-/// Stands for a rollout without `expires`, because an invocation needs one.
+/// Substitute for a rollout without `expires`, because an invocation requires a value.
 const UNLIMITED: Duration = Duration::from_hours(10 * 365 * 24);
 
 impl Execution {
@@ -57,7 +57,7 @@ impl Batch<'_> {
         &mut self,
         execution: &mut Execution,
         record: Option<&DeviceRecord>,
-    ) -> Read<bool> {
+    ) -> ReadResult<bool> {
         if execution.is_fetched() {
             return Ok(true);
         }
@@ -77,7 +77,7 @@ impl Batch<'_> {
             }
             execution.details.insert(SITE.to_owned(), site.to_owned());
         }
-        self.set(execution, Status::Queued);
+        self.set_status(execution, Status::Queued);
         Ok(site.is_some())
     }
 
@@ -96,7 +96,7 @@ impl Batch<'_> {
                 let fetched = FETCHED.to_owned();
                 execution.details.insert(FORWARDING.to_owned(), fetched);
                 execution.deadline = execution.deadline.map(|at| at + extension);
-                self.set(execution, Status::Queued);
+                self.set_status(execution, Status::Queued);
             }
             let left = execution.deadline.map(|at| at.since(self.context.now));
             let expires = left.map_or(UNLIMITED, |left| left.saturating_sub(extension));
@@ -148,7 +148,7 @@ impl Batch<'_> {
             execution
                 .details
                 .insert(CANCEL.to_owned(), "true".to_owned());
-            self.set(execution, execution.status);
+            self.set_status(execution, execution.status);
         }
     }
 }

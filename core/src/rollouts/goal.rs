@@ -1,5 +1,7 @@
-//! Actions that change a record or a shadow: what leads back is committed first, then the device's actor makes the change, and
-//! the rows tell how far it is. So it does not matter between which two of these an owner dies.
+//! Actions that change a record or a shadow.
+//!
+//! The undo data is committed first. The device's actor then makes the change, and progress is
+//! derived from the stored rows. An owner can therefore crash between any two steps.
 
 use std::time::Duration;
 
@@ -7,26 +9,26 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::{
-    batch::{Batch, Read, Unreadable},
+    batch::{Batch, ReadResult, RowReadError},
     definition::Action,
     execution_record::{Execution, Key},
     execution_status::Status,
-    patch::{effective, holds, kept_field, partial_undo},
+    patch::{effective, is_patch_applied, kept_field, partial_undo},
 };
 use crate::{
-    configurations::{Step, staged, step},
-    device::{Attributes, DeviceRecord, Held, Presence, Version, config_failure},
+    configurations::{ConfigAction, plan_shadow_update, staged},
+    device::{Attributes, ConfigShadow, DeviceRecord, Presence, Version, config_failure},
     ids::{ClientId, Name},
-    json::{Json, Members, difference, members, merged},
+    json::{Json, JsonObject, apply_merge_patch, difference, members},
     topic::ShadowKind,
 };
 
-/// Characters of a device's reason that are kept.
+/// Maximum characters kept of a device's failure reason.
 const REASON_MAX: usize = 1_024;
-/// Before a device's actor that was busy is asked again.
+/// Delay before retrying a busy device actor.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// What the actor of a device has to do.
+/// A change for a device's actor to apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Merge this into the record, if that still has this revision.
@@ -35,28 +37,28 @@ pub enum Effect {
     Shadow(ShadowKind, Bytes),
 }
 
-/// What came of an [`Effect`].
+/// The result of an [`Effect`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Applied {
-    /// It is committed.
+pub enum EffectOutcome {
+    /// The change is committed.
     Done,
-    /// It may work later, or has worked.
+    /// The change may have been applied, and can be retried.
     Unknown,
-    /// It never will, for this reason.
+    /// The change failed permanently.
     Refused(String),
 }
 
-/// How a device stands to an action.
-struct Standing {
-    /// What is still to be written.
+/// The progress of an action on one device.
+struct ActionProgress {
+    /// The write that is still outstanding.
     missing: Option<Effect>,
-    /// Whether the device has said that it follows, or why it never will.
+    /// `Ok(true)` once the device has confirmed the change, or the reason why it never will.
     confirmed: Result<bool, String>,
     /// Whether the record is written, but the shadow that carries the configuration is not yet.
     is_shadow_behind: bool,
 }
 
-impl Standing {
+impl ActionProgress {
     fn failed(why: impl Into<String>) -> Self {
         Self {
             missing: None,
@@ -67,8 +69,12 @@ impl Standing {
 }
 
 impl Batch<'_> {
-    /// Why an action is not for a device, if it is not.
-    pub(super) fn obstacle(&self, action: &Action, device: &ClientId) -> Read<Option<String>> {
+    /// Returns the reason why an action does not apply to a device, if any.
+    pub(super) fn skip_reason(
+        &self,
+        action: &Action,
+        device: &ClientId,
+    ) -> ReadResult<Option<String>> {
         Ok(match (self.context.store.record(device)?, action) {
             (None, _) => Some("there is no such device".to_owned()),
             (Some(record), Action::Configuration(name, _)) => {
@@ -78,18 +84,20 @@ impl Batch<'_> {
         })
     }
 
-    /// [`Execution::before`] of a device that is released now, or why it is not.
-    pub(super) fn snapshot(
+    /// Captures [`Execution::before`] when a device is released, or returns the reason to skip the
+    /// device.
+    pub(super) fn capture_undo(
         &self,
         action: &Action,
         device: &ClientId,
-    ) -> Read<Result<Option<String>, String>> {
+    ) -> ReadResult<Result<Option<String>, String>> {
         let store = self.context.store;
         let Some(record) = store.record(device)? else {
             return Ok(Err("the device was deleted".to_owned()));
         };
         let said = &record.attributes;
-        let back = |after: &Members, now: &Members| Json::Object(difference(after, now)).to_text();
+        let back =
+            |after: &JsonObject, now: &JsonObject| Json::Object(difference(after, now)).to_text();
         Ok(match action {
             Action::Job { .. } | Action::Command(_) => Ok(None),
             Action::RenewCertificate => Ok(Some(store.certificates(device)?.join(" "))),
@@ -98,13 +106,13 @@ impl Batch<'_> {
                 one.map(|one| Some(staged::version(said, name, one).to_string()))
             },
             Action::Shadow(kind, patch) => {
-                let current = effective(&Held::of(&store.shadow(device, kind)?));
-                Ok(Some(back(&merged(&current, patch), &current)))
+                let current = effective(&ConfigShadow::from_shadow(&store.shadow(device, kind)?));
+                Ok(Some(back(&apply_merge_patch(&current, patch), &current)))
             },
             Action::Edit(patch) => {
                 let after = said.patched(&bytes(patch)).ok();
                 Ok(after.map(|mut after| {
-                    // A position is replaced as a whole, so the way back names all of it.
+                    // A position is replaced as a whole, so the undo patch must contain all of it.
                     after
                         .location
                         .gps
@@ -115,8 +123,12 @@ impl Batch<'_> {
         })
     }
 
-    /// Turns an execution round, unless somebody else has changed the same thing since.
-    pub(super) fn begin_rollback(&mut self, action: &Action, execution: &mut Execution) -> Read {
+    /// Starts to revert an execution, unless the same value was changed again since.
+    pub(super) fn begin_rollback(
+        &mut self,
+        action: &Action,
+        execution: &mut Execution,
+    ) -> ReadResult {
         let undo = undo(action, execution).filter(|_| execution.status != Status::Reverting);
         let device = &execution.key.device;
         let Some(undo) = undo else {
@@ -127,10 +139,10 @@ impl Batch<'_> {
             self.end_with(execution, Status::Skipped, "the device was deleted");
             return Ok(());
         };
-        let is_replaced = execution.is_of_earlier(&record, self.context.now);
+        let is_replaced = execution.predates_device(&record, self.context.now);
         if is_replaced
-            || !self.has(action, device, &record)?
-                && !self.has(&undo, device, &record)?
+            || !self.is_in_effect(action, device, &record)?
+                && !self.is_in_effect(&undo, device, &record)?
                 && !self.narrow_rollback(execution, (action, &undo))?
         {
             execution.before = None;
@@ -141,7 +153,7 @@ impl Batch<'_> {
             );
         } else {
             (execution.deadline, execution.is_restored) = (None, false);
-            self.set(execution, Status::Reverting);
+            self.set_status(execution, Status::Reverting);
         }
         Ok(())
     }
@@ -151,11 +163,12 @@ impl Batch<'_> {
         &self,
         execution: &mut Execution,
         actions: (&Action, &Action),
-    ) -> Read<bool> {
+    ) -> ReadResult<bool> {
         let (Action::Shadow(kind, patch), Action::Shadow(_, back)) = actions else {
             return Ok(false);
         };
-        let held = Held::of(&self.context.store.shadow(&execution.key.device, kind)?);
+        let held =
+            ConfigShadow::from_shadow(&self.context.store.shadow(&execution.key.device, kind)?);
         let back = partial_undo(&effective(&held), patch, Some(back));
         if back.is_empty() {
             return Ok(false);
@@ -167,7 +180,7 @@ impl Batch<'_> {
     }
 
     /// Whether the change of an execution is stored, or is being stored.
-    pub(super) fn needs_undo(&self, execution: &Execution) -> Read<bool> {
+    pub(super) fn needs_undo(&self, execution: &Execution) -> ReadResult<bool> {
         let key = &execution.key;
         let (Some(rollout), Some(record)) =
             (self.rollout(key), self.context.store.record(&key.device)?)
@@ -177,20 +190,31 @@ impl Batch<'_> {
         let action = &rollout.definition.action;
         Ok(undo(action, execution).is_some()
             && (self.tracker.applying.contains_key(key)
-                || self.has(action, &key.device, &record)?))
+                || self.is_in_effect(action, &key.device, &record)?))
     }
 
-    /// Whether the values of an action are in force. A device may have cleared `desired` after it applied them.
-    fn has(&self, action: &Action, device: &ClientId, record: &DeviceRecord) -> Read<bool> {
+    /// Returns whether an action's values are in effect. A device may have cleared `desired` after
+    /// applying them.
+    fn is_in_effect(
+        &self,
+        action: &Action,
+        device: &ClientId,
+        record: &DeviceRecord,
+    ) -> ReadResult<bool> {
         if let Action::Shadow(kind, patch) = action
-            && holds(
-                &effective(&Held::of(&self.context.store.shadow(device, kind)?)),
+            && is_patch_applied(
+                &effective(&ConfigShadow::from_shadow(
+                    &self.context.store.shadow(device, kind)?,
+                )),
                 patch,
             )
         {
             return Ok(true);
         }
-        Ok(self.standing(action, device, record)?.missing.is_none())
+        Ok(self
+            .action_progress(action, device, record)?
+            .missing
+            .is_none())
     }
 
     /// Ends a rollback that the device has confirmed. A delta omits deleted fields, so the device keeps their values.
@@ -199,13 +223,14 @@ impl Batch<'_> {
         execution: &mut Execution,
         record: &DeviceRecord,
         (action, undo): (&Action, &Action),
-    ) -> Read {
+    ) -> ReadResult {
         if !self.stop_delivery(execution, record)? {
             return Ok(());
         }
         if let (Action::Shadow(kind, patch), Action::Shadow(_, back)) = (action, undo) {
             let reported =
-                Held::of(&self.context.store.shadow(&execution.key.device, kind)?).reported;
+                ConfigShadow::from_shadow(&self.context.store.shadow(&execution.key.device, kind)?)
+                    .reported;
             if let Some(field) = kept_field(&reported, patch, back) {
                 self.fail(
                     execution,
@@ -217,12 +242,16 @@ impl Batch<'_> {
             }
         }
         execution.before = None;
-        self.set(execution, Status::Reverted);
+        self.set_status(execution, Status::Reverted);
         Ok(())
     }
 
-    /// Has the change written, and looks whether the device follows.
-    pub(super) fn pursue(&mut self, execution: &mut Execution, record: &DeviceRecord) -> Read {
+    /// Requests the write if it is outstanding, and checks for the device's confirmation.
+    pub(super) fn drive_change(
+        &mut self,
+        execution: &mut Execution,
+        record: &DeviceRecord,
+    ) -> ReadResult {
         let key = execution.key.clone();
         let rollout = self
             .rollout(&key)
@@ -233,15 +262,16 @@ impl Batch<'_> {
         let is_reverting = execution.status == Status::Reverting;
         let undo = is_reverting.then(|| undo(forward, execution)).flatten();
         let action = undo.as_ref().unwrap_or(forward);
-        let mut standing = self.standing(action, &key.device, record)?;
+        let mut standing = self.action_progress(action, &key.device, record)?;
         let is_unwritten =
             execution.status == Status::Queued || (is_reverting && !execution.is_restored);
         if let Action::Shadow(kind, patch) = action
             && is_unwritten
             && standing.confirmed == Ok(false)
         {
-            // Also if it is there: an owner may have died between the update and its delta.
-            standing.missing = Some(desire(kind, patch));
+            // Rewrite even a stored value: an owner may have crashed between the update and its
+            // delta.
+            standing.missing = Some(desired_update(kind, patch));
         }
         match (standing.missing, standing.confirmed) {
             (Some(effect), _) if is_unwritten => {
@@ -256,7 +286,7 @@ impl Batch<'_> {
             (_, Ok(true)) if is_reverting => {
                 self.end_rollback(execution, record, (forward, action))?;
             },
-            (_, Ok(true)) => self.set(execution, Status::Succeeded),
+            (_, Ok(true)) => self.set_status(execution, Status::Succeeded),
             (_, Err(why)) => self.fail(execution, why),
             (Some(_), Ok(false)) => {
                 self.fail(
@@ -265,51 +295,55 @@ impl Batch<'_> {
                 );
             },
             (None, Ok(false)) if is_reverting || execution.status == Status::InProgress => {},
-            // The time of a device that sleeps does not run.
+            // The timeout does not start while the device is offline.
             (None, Ok(false)) if record.presence == Presence::Online => {
                 self.start(execution);
-                self.set(execution, Status::InProgress);
+                self.set_status(execution, Status::InProgress);
             },
-            (None, Ok(false)) if is_unwritten => self.set(execution, Status::Sent),
+            (None, Ok(false)) if is_unwritten => self.set_status(execution, Status::Sent),
             (None, Ok(false)) => {},
         }
         Ok(())
     }
 
-    /// Hears what came of an effect.
-    pub fn applied(&mut self, key: &Key, outcome: Applied) -> Result<(), Unreadable> {
+    /// Records the result of an effect.
+    pub fn record_effect_outcome(
+        &mut self,
+        key: &Key,
+        outcome: EffectOutcome,
+    ) -> Result<(), RowReadError> {
         let asked_in = self.tracker.applying.remove(key);
         let open = self.tracker.open.get(key);
-        // What came of the way there says nothing of the way back.
+        // Ignore the result of a forward change once the rollback has started.
         let Some(mut execution) = open.filter(|one| Some(one.status) == asked_in).cloned() else {
-            return self.review(key);
+            return self.reconcile(key);
         };
         match outcome {
-            Applied::Done if execution.is_command() => {
+            EffectOutcome::Done if execution.is_command() => {
                 execution.is_restored = true;
-                self.set(&mut execution, Status::Queued);
+                self.set_status(&mut execution, Status::Queued);
             },
-            Applied::Done if execution.status == Status::Queued => {
-                self.set(&mut execution, Status::Sent);
+            EffectOutcome::Done if execution.status == Status::Queued => {
+                self.set_status(&mut execution, Status::Sent);
             },
-            Applied::Done => {
+            EffectOutcome::Done => {
                 execution.is_restored = true;
-                self.set(&mut execution, Status::Reverting);
+                self.set_status(&mut execution, Status::Reverting);
             },
             // The shadow of a deleted device was deleted too, or was changed again.
-            Applied::Refused(_) if execution.withdrawal() == Some(Status::Skipped) => {
+            EffectOutcome::Refused(_) if execution.withdrawal() == Some(Status::Skipped) => {
                 execution.end_withdrawal();
-                self.set(&mut execution, Status::Skipped);
+                self.set_status(&mut execution, Status::Skipped);
             },
-            Applied::Refused(why) => self.fail(&mut execution, why),
-            Applied::Unknown => {
+            EffectOutcome::Refused(why) => self.fail(&mut execution, why),
+            EffectOutcome::Unknown => {
                 self.tracker
                     .timers
                     .insert((self.context.now + RETRY_AFTER, key.clone()));
                 return Ok(());
             },
         }
-        self.review(key)
+        self.reconcile(key)
     }
 
     pub(super) fn fail(&mut self, execution: &mut Execution, mut why: String) {
@@ -321,29 +355,30 @@ impl Batch<'_> {
         self.end_with(execution, Status::Failed, why);
     }
 
-    fn standing(
+    fn action_progress(
         &self,
         action: &Action,
         device: &ClientId,
         record: &DeviceRecord,
-    ) -> Read<Standing> {
+    ) -> ReadResult<ActionProgress> {
         Ok(match action {
             Action::Configuration(name, version) => {
-                self.configured(name, *version, device, record)?
+                self.configuration_progress(name, *version, device, record)?
             },
             Action::Shadow(kind, patch) => {
-                let held = Held::of(&self.context.store.shadow(device, kind)?);
-                // No delta tells a device what is gone, so it need not report that.
-                let values = merged(&Members::default(), patch);
-                Standing {
-                    missing: (!holds(&held.desired, patch)).then(|| desire(kind, patch)),
-                    confirmed: Ok(holds(&held.reported, &values)),
+                let held = ConfigShadow::from_shadow(&self.context.store.shadow(device, kind)?);
+                // Deltas omit deleted fields, so the device does not have to confirm them.
+                let values = apply_merge_patch(&JsonObject::default(), patch);
+                ActionProgress {
+                    missing: (!is_patch_applied(&held.desired, patch))
+                        .then(|| desired_update(kind, patch)),
+                    confirmed: Ok(is_patch_applied(&held.reported, &values)),
                     is_shadow_behind: false,
                 }
             },
             Action::Edit(patch) => match record.attributes.patched(&bytes(patch)) {
-                Err(error) => Standing::failed(error.to_string()),
-                Ok(after) => Standing {
+                Err(error) => ActionProgress::failed(error.to_string()),
+                Ok(after) => ActionProgress {
                     missing: (after != record.attributes)
                         .then(|| Effect::Edit(bytes(patch), record.revision)),
                     confirmed: Ok(true),
@@ -351,57 +386,56 @@ impl Batch<'_> {
                 },
             },
             Action::Job { .. } | Action::Command(_) | Action::RenewCertificate => {
-                Standing::failed("the action changes no stored state")
+                ActionProgress::failed("the action changes no stored state")
             },
         })
     }
 
-    /// The rollout only chooses the version. The shadow is written by whoever delivers all configurations.
-    fn configured(
+    /// A rollout only selects the version. The regular configuration delivery writes the shadow.
+    fn configuration_progress(
         &self,
         name: &Name,
         version: Version,
         device: &ClientId,
         record: &DeviceRecord,
-    ) -> Read<Standing> {
+    ) -> ReadResult<ActionProgress> {
         let (plan, said) = (self.context.plan, &record.attributes);
         let one = match plan.stageable(said, name) {
             Ok(one) if one.versions.contains_key(&version) => one,
             Ok(_) => {
-                return Ok(Standing::failed(format!(
+                return Ok(ActionProgress::failed(format!(
                     "`{name}` has no version {version} any more"
                 )));
             },
-            Err(why) => return Ok(Standing::failed(why)),
+            Err(why) => return Ok(ActionProgress::failed(why)),
         };
         if staged::version(said, name, one) != version {
-            let patch =
-                json!({ "attributes": { staged::STAGED: staged::with(said, name, one, version) } });
-            return Ok(Standing {
+            let patch = json!({ "attributes": { staged::STAGED_ATTRIBUTE: staged::attribute_with(said, name, one, version) } });
+            return Ok(ActionProgress {
                 missing: Some(Effect::Edit(patch.to_string().into(), record.revision)),
                 confirmed: Ok(false),
                 is_shadow_behind: false,
             });
         }
-        let (wanted, carrier) = match (plan.wanted(said), &plan.terms().shadow) {
+        let (wanted, carrier) = match (plan.resolve(said), &plan.delivery().shadow) {
             (Ok(Some(wanted)), Some(carrier)) => (wanted, ShadowKind::Named(carrier.clone())),
-            (Err(misfit), _) => return Ok(Standing::failed(misfit.to_string())),
-            (Ok(_), _) => return Ok(Standing::failed("`configurations.shadow` is off")),
+            (Err(misfit), _) => return Ok(ActionProgress::failed(misfit.to_string())),
+            (Ok(_), _) => return Ok(ActionProgress::failed("`configurations.shadow` is off")),
         };
         let shadow = self.context.store.shadow(device, &carrier)?;
-        let held = Held::of(&shadow);
-        let step = step(&held, &wanted);
-        let is_shadow_behind = matches!(step, Step::Tell(..));
+        let held = ConfigShadow::from_shadow(&shadow);
+        let step = plan_shadow_update(&held, &wanted);
+        let is_shadow_behind = matches!(step, ConfigAction::Update(..));
         let confirmed = match step {
-            Step::Nothing if held.running() == held.label() => Ok(true),
-            Step::Nothing => config_failure::reason(&shadow)
+            ConfigAction::UpToDate if held.reported_label() == held.label() => Ok(true),
+            ConfigAction::UpToDate => config_failure::reason(&shadow)
                 .map_or(Ok(false), |why| Err(why.chars().take(REASON_MAX).collect())),
-            Step::Tell(..) => Ok(false),
-            Step::LeaveAlone => {
+            ConfigAction::Update(..) => Ok(false),
+            ConfigAction::Unmanaged => {
                 Err("another client created the device's configuration shadow".into())
             },
         };
-        Ok(Standing {
+        Ok(ActionProgress {
             missing: None,
             confirmed,
             is_shadow_behind,
@@ -409,7 +443,7 @@ impl Batch<'_> {
     }
 }
 
-/// The action that leads back.
+/// Returns the inverse action.
 fn undo(action: &Action, execution: &Execution) -> Option<Action> {
     let before = execution.before.as_deref()?;
     match action {
@@ -422,7 +456,7 @@ fn undo(action: &Action, execution: &Execution) -> Option<Action> {
     }
 }
 
-pub(super) fn desire(shadow: &ShadowKind, patch: &Members) -> Effect {
+pub(super) fn desired_update(shadow: &ShadowKind, patch: &JsonObject) -> Effect {
     let desired = Json::Object(patch.clone()).to_text();
     Effect::Shadow(
         shadow.clone(),
@@ -430,12 +464,12 @@ pub(super) fn desire(shadow: &ShadowKind, patch: &Members) -> Effect {
     )
 }
 
-fn bytes(patch: &Members) -> Bytes {
+fn bytes(patch: &JsonObject) -> Bytes {
     Json::Object(patch.clone()).to_text().into()
 }
 
-/// The patch that makes these attributes of none.
-fn as_patch(said: &Attributes) -> Members {
+/// Returns the merge patch that creates these attributes.
+fn as_patch(said: &Attributes) -> JsonObject {
     let Attributes {
         device_type,
         site,

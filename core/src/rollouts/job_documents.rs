@@ -1,4 +1,4 @@
-//! What devices and subscribers are told of jobs. Times are whole seconds.
+//! Job responses, notifications and events. Times in device messages are whole seconds.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     Rollout,
-    jobs::{Asked, Shape},
+    jobs::{ResponseOptions, ResponseShape},
     status::State,
 };
 use crate::{
@@ -16,24 +16,24 @@ use crate::{
     time::Timestamp,
 };
 
-/// Most jobs in a notice (AWS: the same).
+/// Maximum jobs in a notification, as in AWS.
 const NOTIFIED_MAX: usize = 10;
 
-/// Over what an answer goes.
+/// The transport of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum JobTransport {
     /// The job document is an object.
     Mqtt,
-    /// It is a text.
+    /// The job document is a string.
     Http,
 }
 
-/// A JSON object that is written member by member, so that a job document goes in as it is: it is long, and its numbers may
-/// be wider than any type.
+/// Builds a JSON object field by field, so that a job document is embedded verbatim. The document
+/// is long, and its numbers may not fit any type.
 #[derive(Default)]
-struct Object(String);
+struct ObjectWriter(String);
 
-impl Object {
+impl ObjectWriter {
     fn raw(mut self, name: &str, json: Option<&str>) -> Self {
         if let Some(json) = json {
             let comma = if self.0.is_empty() { "" } else { "," };
@@ -42,7 +42,7 @@ impl Object {
         self
     }
 
-    /// Leaves out what is null.
+    /// Adds a field unless it is null.
     fn with(self, name: &str, value: impl Serialize) -> Self {
         let json = serde_json::to_string(&value).ok();
         self.raw(name, json.as_deref().filter(|json| *json != "null"))
@@ -52,16 +52,16 @@ impl Object {
         self.raw(name, child.map(Self::end).as_deref())
     }
 
-    fn document(self, document: Option<&str>, form: Form) -> Self {
+    fn document(self, document: Option<&str>, form: JobTransport) -> Self {
         match form {
-            Form::Mqtt => self.raw("jobDocument", document),
-            Form::Http => self.with("jobDocument", document),
+            JobTransport::Mqtt => self.raw("jobDocument", document),
+            JobTransport::Http => self.with("jobDocument", document),
         }
     }
 
     fn status(self, execution: &Execution) -> Self {
         let details = Some(&execution.details).filter(|details| !details.is_empty());
-        self.with("status", execution.status.of_job())
+        self.with("status", execution.status.aws_job_status())
             .with("statusDetails", details)
     }
 
@@ -74,8 +74,8 @@ impl Object {
     }
 }
 
-fn summary(execution: &Execution) -> Object {
-    Object::default()
+fn summary(execution: &Execution) -> ObjectWriter {
+    ObjectWriter::default()
         .with("jobId", &execution.name)
         .with("queuedAt", execution.queued_at.seconds())
         .with("startedAt", execution.started_at.map(Timestamp::seconds))
@@ -90,7 +90,7 @@ fn summaries<'a>(executions: impl Iterator<Item = &'a Execution>, status: Status
     format!("[{}]", those.join(","))
 }
 
-fn described(execution: &Execution, now: Timestamp) -> Object {
+fn described(execution: &Execution, now: Timestamp) -> ObjectWriter {
     let deadline = execution
         .deadline
         .filter(|_| execution.status == Status::InProgress);
@@ -100,26 +100,26 @@ fn described(execution: &Execution, now: Timestamp) -> Object {
         .with("approximateSecondsBeforeTimedOut", left)
 }
 
-fn state(execution: &Execution) -> Object {
-    Object::default()
+fn state(execution: &Execution) -> ObjectWriter {
+    ObjectWriter::default()
         .status(execution)
         .with("versionNumber", execution.version)
 }
 
-impl Asked {
-    /// The body of the answer to a request that was done.
-    pub fn accepted(&self, reply: &Reply, form: Form, now: Timestamp) -> Bytes {
-        let answer = Object::at(now).with("clientToken", &self.token);
+impl ResponseOptions {
+    /// Builds the body of a successful response.
+    pub fn accepted(&self, reply: &Reply, form: JobTransport, now: Timestamp) -> Bytes {
+        let answer = ObjectWriter::at(now).with("clientToken", &self.token);
         let document = reply.document.as_deref().filter(|_| self.with_document);
         let (all, first) = (|| reply.executions.iter(), reply.executions.first());
         let answer = match self.shape {
-            Shape::Lists => answer
+            ResponseShape::Lists => answer
                 .raw(
                     "inProgressJobs",
                     Some(&summaries(all(), Status::InProgress)),
                 )
                 .raw("queuedJobs", Some(&summaries(all(), Status::Queued))),
-            Shape::Execution => {
+            ResponseShape::Execution => {
                 let execution =
                     first.map(|one| described(one, now).with("thingName", one.key.device.as_str()));
                 answer.child(
@@ -127,16 +127,16 @@ impl Asked {
                     execution.map(|one| one.document(document, form)),
                 )
             },
-            Shape::Updated { with_state } => answer
+            ResponseShape::Updated { with_state } => answer
                 .child("executionState", first.filter(|_| with_state).map(state))
                 .document(document, form),
         };
         answer.end().into()
     }
 
-    /// The body of the answer over MQTT to one that was not.
+    /// Builds the body of an MQTT error response.
     pub fn rejected(&self, rejection: &Rejection, now: Timestamp) -> Bytes {
-        let answer = Object::at(now)
+        let answer = ObjectWriter::at(now)
             .with("clientToken", &self.token)
             .with("code", rejection.code)
             .with("message", &rejection.message)
@@ -145,22 +145,22 @@ impl Asked {
     }
 }
 
-fn message(topic: String, body: Object, now: Timestamp) -> Message {
+fn message(topic: String, body: ObjectWriter, now: Timestamp) -> Message {
     Message::from_cluster(topic, body.end().into(), Qos::AtLeastOnce, now)
 }
 
-/// The open jobs of a device are others.
+/// Builds the notification that a device's open jobs changed.
 pub(super) fn notify(
     device: &ClientId,
     namespace: Option<&Name>,
     pending: &[&Execution],
     now: Timestamp,
 ) -> Message {
-    let mut jobs = Object::default();
+    let mut jobs = ObjectWriter::default();
     for status in [Status::InProgress, Status::Queued] {
         let list = summaries(pending.iter().copied().take(NOTIFIED_MAX), status);
         jobs = jobs.raw(
-            status.of_job(),
+            status.aws_job_status(),
             Some(list.as_str()).filter(|list| *list != "[]"),
         );
     }
@@ -168,22 +168,22 @@ pub(super) fn notify(
         None => format!("$aws/things/{device}/jobs/notify"),
         Some(namespace) => format!("$aws/things/{device}/jobs/notify-namespace-{namespace}"),
     };
-    message(topic, Object::at(now).child("jobs", Some(jobs)), now)
+    message(topic, ObjectWriter::at(now).child("jobs", Some(jobs)), now)
 }
 
-/// Its next job is another, or none.
+/// Builds the notification that a device's next job changed.
 pub(super) fn notify_next(
     device: &ClientId,
     next: Option<(&Execution, &str)>,
     now: Timestamp,
 ) -> Message {
-    let next =
-        next.map(|(next, document)| described(next, now).document(Some(document), Form::Mqtt));
+    let next = next
+        .map(|(next, document)| described(next, now).document(Some(document), JobTransport::Mqtt));
     let topic = format!("$aws/things/{device}/jobs/notify-next");
-    message(topic, Object::at(now).child("execution", next), now)
+    message(topic, ObjectWriter::at(now).child("execution", next), now)
 }
 
-/// An event answers no request that could name a region.
+/// Uses a fixed region, because an event has no request to take one from.
 pub(super) fn arn(kind: &str, name: &str) -> String {
     format!("arn:aws:iot:us-east-1:000000000000:{kind}/{name}")
 }
@@ -201,8 +201,8 @@ pub fn event(execution: &Execution) -> Option<Message> {
     if !has_ended || !matches!(execution.task, Task::Job(_)) {
         return None;
     }
-    let operation = status.of_job().to_lowercase();
-    let body = Object::at(execution.updated_at)
+    let operation = status.aws_job_status().to_lowercase();
+    let body = ObjectWriter::at(execution.updated_at)
         .with("eventType", "JOB_EXECUTION")
         .with(
             "eventId",
@@ -216,13 +216,13 @@ pub fn event(execution: &Execution) -> Option<Message> {
     Some(message(topic, body, execution.updated_at))
 }
 
-/// The event of a job that ends now; `rollout` is as it was before.
+/// Builds the event for a job that ends now. `rollout` is the state before the end.
 pub fn job_event(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Option<Message> {
     rollout.definition.action.document()?;
     let is_aborted = rollout.status.state == State::Aborting;
     let operation = if is_aborted { "canceled" } else { "completed" };
     let is_continuous = rollout.definition.targets.is_continuous;
-    let body = Object::at(now)
+    let body = ObjectWriter::at(now)
         .with("eventType", "JOB")
         .with("eventId", format!("{}-{}", rollout.id(), rollout.revision))
         .with("operation", operation)
@@ -248,7 +248,7 @@ pub fn job_event(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Option<M
 }
 
 impl Counts {
-    /// As AWS has them, where a device that is not released has no execution yet.
+    /// Returns the counts in the AWS format, which omits devices that are not released.
     pub fn job_process_details(&self) -> Value {
         json!({
             "numberOfQueuedThings": self.get(Status::Queued),

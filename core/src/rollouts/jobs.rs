@@ -1,4 +1,4 @@
-//! The device plane of AWS `IoT` Jobs: its topics, and what devices say there. HTTP has the same bodies.
+//! The device protocol of AWS `IoT` Jobs: topics and request parsing. HTTP uses the same bodies.
 
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ use crate::{
     topic::aws::Format,
 };
 
-pub use super::job_documents::{Form, event, job_event};
+pub use super::job_documents::{JobTransport, event, job_event};
 
-/// In place of a job's id: the next one.
+/// The job ID that selects the next job.
 pub const NEXT: &str = "$next";
-/// Bounds of `statusDetails` and of a step timer (AWS: the same).
+/// Limits on `statusDetails` and the step timer, as in AWS.
 const DETAILS_MAX: usize = 10;
 const DETAIL_NAME_MAX: usize = 128;
 const DETAIL_CHARS_MAX: usize = 1_024;
 const MINUTES_MAX: u64 = 10_080;
 
-/// What a device asks for.
+/// A jobs operation that a device requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation<'a> {
     /// `GetPendingJobExecutions`
@@ -39,16 +39,16 @@ pub enum Operation<'a> {
     Update(&'a str),
 }
 
-/// What the answer to a request has to hold.
+/// The content that the response to a request must have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
-    pub(super) shape: Shape,
+pub struct ResponseOptions {
+    pub(super) shape: ResponseShape,
     pub(super) token: Option<String>,
     pub(super) with_document: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum ResponseShape {
     #[default]
     Lists,
     Execution,
@@ -57,8 +57,8 @@ pub(crate) enum Shape {
     },
 }
 
-/// A request as it was read, and how to answer it: also one that is wrong gets its token back.
-pub type Parsed = (Asked, Result<Request, Rejection>);
+/// A parsed request and its response options. An invalid request still gets its client token back.
+pub type Parsed = (ResponseOptions, Result<Request, Rejection>);
 
 /// Reads a message below `$aws/things/{id}/jobs/`; `None` for any other topic.
 pub fn from_mqtt(topic: &str, payload: &Bytes) -> Option<(DeviceId, Parsed)> {
@@ -80,25 +80,30 @@ pub fn from_mqtt(topic: &str, payload: &Bytes) -> Option<(DeviceId, Parsed)> {
         _ => {
             let (asked, _) = parse(Operation::Pending, None, payload);
             let why = "the job topics are get, start-next, {jobId}/get and {jobId}/update";
-            return Some((device, (asked, Err(Code::InvalidTopic.because(why)))));
+            return Some((device, (asked, Err(Code::InvalidTopic.with_message(why)))));
         },
     };
     Some((device, parse(operation, namespace, payload)))
 }
 
-/// Reads the body of a request. It may be empty, and have members that mean nothing.
+/// Parses a request body. It may be empty, and unknown fields are ignored.
 pub fn parse(operation: Operation<'_>, namespace: Option<Name>, payload: &Bytes) -> Parsed {
     let mut body = match payload::read(Format::Json, payload) {
         Ok(body) => body,
-        Err(why) => return (Asked::default(), Err(Code::InvalidJson.because(why))),
+        Err(why) => {
+            return (
+                ResponseOptions::default(),
+                Err(Code::InvalidJson.with_message(why)),
+            );
+        },
     };
     body.retain(|_, value| !value.is_null());
     let flag = |name| body.get(name).map(|flag| *flag == true || *flag == "true");
-    let asked = Asked {
+    let asked = ResponseOptions {
         shape: match operation {
-            Operation::Pending => Shape::Lists,
-            Operation::StartNext | Operation::Describe(_) => Shape::Execution,
-            Operation::Update(_) => Shape::Updated {
+            Operation::Pending => ResponseShape::Lists,
+            Operation::StartNext | Operation::Describe(_) => ResponseShape::Execution,
+            Operation::Update(_) => ResponseShape::Updated {
                 with_state: flag("includeJobExecutionState").unwrap_or(false),
             },
         },
@@ -149,10 +154,10 @@ fn request(
 }
 
 pub(super) fn invalid(member: &str, must_be: &str) -> Rejection {
-    Code::InvalidRequest.because(format!("{member} must be {must_be}"))
+    Code::InvalidRequest.with_message(format!("{member} must be {must_be}"))
 }
 
-/// One of the statuses that any device may report, or of `more`.
+/// Parses a status that devices may report. `more` allows additional ones.
 pub(super) fn status(body: &Body, more: &[Status]) -> Result<Status, Rejection> {
     let usual = [
         Status::InProgress,
@@ -163,15 +168,15 @@ pub(super) fn status(body: &Body, more: &[Status]) -> Result<Status, Rejection> 
     let allowed = || usual.iter().chain(more).copied();
     let word = body.get("status").and_then(Value::as_str);
     allowed()
-        .find(|status| Some(status.of_job()) == word)
+        .find(|status| Some(status.aws_job_status()) == word)
         .ok_or_else(|| {
-            let words: Vec<_> = allowed().map(Status::of_job).collect();
+            let words: Vec<_> = allowed().map(Status::aws_job_status).collect();
             let code = word.map_or(Code::InvalidRequest, |_| Code::InvalidStateTransition);
-            code.because(format!("status must be one of {}", words.join(", ")))
+            code.with_message(format!("status must be one of {}", words.join(", ")))
         })
 }
 
-/// AWS's library for embedded C writes numbers as texts.
+/// Also accepts strings, which the AWS embedded C library sends for numbers.
 fn number(body: &Body, member: &str) -> Result<Option<u64>, Rejection> {
     let read = body.get(member).map(|value| {
         let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
@@ -181,21 +186,22 @@ fn number(body: &Body, member: &str) -> Result<Option<u64>, Rejection> {
 }
 
 fn step(body: &Body) -> Result<StepTimer, Rejection> {
-    const MEMBER: &str = "stepTimeoutInMinutes";
+    const FIELD: &str = "stepTimeoutInMinutes";
     if body
-        .get(MEMBER)
+        .get(FIELD)
         .is_some_and(|value| *value == -1 || *value == "-1")
     {
         return Ok(StepTimer::Clear);
     }
-    match number(body, MEMBER) {
+    match number(body, FIELD) {
         Ok(None) => Ok(StepTimer::Keep),
         Ok(Some(minutes @ 1..=MINUTES_MAX)) => Ok(StepTimer::Set(Duration::from_mins(minutes))),
-        Ok(Some(_)) | Err(_) => Err(invalid(MEMBER, "from 1 to 10080, or -1")),
+        Ok(Some(_)) | Err(_) => Err(invalid(FIELD, "from 1 to 10080, or -1")),
     }
 }
 
-/// Reads `statusDetails`. Values may have line breaks: AWS's own agent sends the output of programs.
+/// Parses `statusDetails`. Values may contain line breaks, because the AWS agent sends program
+/// output.
 pub fn details(value: &Value) -> Result<Details, Rejection> {
     let pair = |(name, value): (&String, &Value)| {
         let value = value.as_str()?;

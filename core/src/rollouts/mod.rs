@@ -1,8 +1,9 @@
-//! Rollouts: one action for many devices, in stages, with gates between them.
+//! Rollouts: one action for many devices, in stages separated by gates.
 //!
-//! People write a [`Definition`] into the catalog. The [`Status`] lies in the same resource and changes only by an [`Order`],
-//! of a person or of the driver, so the meta group puts all of them in one order. [`next_step()`] tells the driver what follows
-//! from the counts and the time. What happens to each device is in [`crate::rollouts::execution`].
+//! Users write a [`Definition`] to the catalog. The [`Status`] is stored in the same resource and
+//! changes only through an [`RolloutOperation`] from a user or the driver, so the meta group
+//! serializes all changes. [`next_step()`] derives the driver's next action from the counts and the
+//! time. [`crate::rollouts::execution`] handles the individual devices.
 
 mod action_spec;
 mod batch;
@@ -53,26 +54,25 @@ pub use definition::{
     AbortRule, Action, Definition, Failure, Gate, OfflineLimit, Retries, Size, Stage, Targets,
 };
 pub use outcome::Outcome;
-pub use plan::{Observed, Step, next_step, spread};
+pub use plan::{Observed, Step, distribute_releases, next_step};
 pub use rate::{Growth, Rate, ReleaseLimiter};
 pub use schedule::{DAYS, Schedule, Window};
-pub use status::{Cancel, Order, State, Status, Steer, Transition};
+pub use status::{Cancel, RolloutControl, RolloutOperation, State, Status, Transition};
 
-/// How long executions are kept after their rollout ended (AWS: the same). Its counts stay as long as it does.
+/// Time for which executions are kept after their rollout ends, as in AWS. The counts are kept as
+/// long as the rollout.
 pub const RETENTION: Duration = Duration::from_hours(90 * 24);
 
-/// A rollout as the catalog has it now.
+/// A parsed rollout.
 #[derive(Clone, Debug)]
 pub struct Rollout {
-    /// Its name, and the id of its job.
+    /// Also the job ID.
     pub name: Name,
-    /// Of its resource.
+    /// The revision of the catalog resource.
     pub revision: u64,
-    /// What people said.
     pub definition: Definition,
-    /// How far it is.
     pub status: Status,
-    /// The query and the groups of its targets, as devices can be asked for them.
+    /// The target query, with groups and sites expanded.
     pub selector: Option<Query>,
 }
 
@@ -85,12 +85,12 @@ impl PartialEq for Rollout {
 }
 
 impl Rollout {
-    /// Tells it from every other rollout that has or had its name.
+    /// Returns an ID that distinguishes this rollout from earlier ones with the same name.
     pub const fn id(&self) -> u64 {
         self.status.id
     }
 
-    /// Whether devices join and leave it now.
+    /// Returns whether devices can currently join and leave.
     pub fn is_continuous(&self) -> bool {
         self.definition.targets.is_continuous && self.status.state.is_live()
     }
@@ -101,7 +101,7 @@ impl Rollout {
         next.map(|stage| &stage.gate)
     }
 
-    /// Whether its executions are not kept any more.
+    /// Returns whether the retention of the executions has ended.
     pub fn is_expired(&self, now: Timestamp) -> bool {
         self.status.is_expired(now)
     }
@@ -120,10 +120,10 @@ pub struct Rollouts {
 }
 
 impl Rollouts {
-    /// Those of a catalog that has at least `revision`. One that has ended is read again only if it changed; the others depend
-    /// on groups, too.
+    /// Returns the rollouts of a catalog that has at least `revision`. Parses only those that
+    /// changed, and unfinished ones whose groups or sites changed.
     #[must_use]
-    pub fn next(&self, catalog: &Catalog, revision: u64) -> Self {
+    pub fn updated(&self, catalog: &Catalog, revision: u64) -> Self {
         let mut next = Self {
             revision: revision.max(self.revision),
             source: catalog.clone(),
@@ -153,7 +153,7 @@ impl Rollouts {
         next
     }
 
-    /// No change of the catalog up to this one is missing.
+    /// Returns the revision up to which all catalog changes are included.
     pub const fn revision(&self) -> u64 {
         self.revision
     }
@@ -163,7 +163,7 @@ impl Rollouts {
         self.publishes_jobs
     }
 
-    /// Whether those of their executions are.
+    /// Returns whether AWS job execution events are published.
     pub const fn publishes_executions(&self) -> bool {
         self.publishes_executions
     }
@@ -173,17 +173,15 @@ impl Rollouts {
         self.by_id.changed_since(&earlier.by_id)
     }
 
-    /// The one with this id.
     pub fn get(&self, id: u64) -> Option<&Arc<Rollout>> {
         self.by_id.get(&id)
     }
 
-    /// The one with this name.
     pub fn named(&self, name: &Name) -> Option<&Arc<Rollout>> {
         self.get(*self.ids.get(name)?)
     }
 
-    /// All of them, the oldest first.
+    /// Iterates from the oldest to the newest.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Rollout>> {
         self.by_id.iter().map(|(_, rollout)| rollout)
     }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{
-    batch::{Batch, Read},
+    batch::{Batch, ReadResult},
     commands,
     execution_record::{Execution, Task},
 };
@@ -76,7 +76,7 @@ impl Obsolete {
 
 impl Batch<'_> {
     /// Marks the messages that carry the action of an execution as obsolete. A change must be withdrawn from its shadow first.
-    pub(super) fn mark_obsolete(&mut self, execution: &Execution) -> Read {
+    pub(super) fn mark_obsolete(&mut self, execution: &Execution) -> ReadResult {
         let device = execution.key.device.clone();
         let found = match &execution.task {
             Task::Change => match self.shadow_of(execution) {
@@ -108,7 +108,7 @@ impl Batch<'_> {
         &self,
         device: &ClientId,
         shadow: ShadowKind,
-    ) -> Read<Option<(String, ObsoleteKind)>> {
+    ) -> ReadResult<Option<(String, ObsoleteKind)>> {
         let version = self.context.store.shadow(device, &shadow)?.version();
         Ok(device.as_device().map(|device| {
             let Obsolete { topic, kind, .. } = Obsolete::deltas_before(&device, shadow, version);

@@ -1,7 +1,7 @@
-//! The result of a finished rollout. The state `done` only says that no execution is left.
+//! The result of a finished rollout. The state `done` only means that no execution is left.
 
 use super::{
-    Order, Rollout, State, Steer,
+    Rollout, RolloutControl, RolloutOperation, State,
     execution_status::{Counts, Status},
 };
 
@@ -32,7 +32,7 @@ impl Outcome {
         }
     }
 
-    fn of(counts: &Counts) -> Self {
+    fn from_counts(counts: &Counts) -> Self {
         if counts.failures() > 0 {
             Self::Failed
         } else if counts.get(Status::Succeeded) == 0 {
@@ -53,21 +53,21 @@ impl Rollout {
         }
         let code = self.status.cause().and_then(|cause| cause.code.as_deref());
         let recorded = (code == Some(NO_DEVICES)).then_some(Outcome::NoDevices);
-        counts.as_ref().map(Outcome::of).or(recorded)
+        counts.as_ref().map(Outcome::from_counts).or(recorded)
     }
 }
 
-/// The order that ends a rollout whose executions have all finished.
-pub(super) fn finish(counts: &Counts) -> Steer {
-    if Outcome::of(counts) != Outcome::NoDevices {
-        return Order::Finish.into();
+/// Builds the command that ends a rollout whose executions have all finished.
+pub(super) fn finish(counts: &Counts) -> RolloutControl {
+    if Outcome::from_counts(counts) != Outcome::NoDevices {
+        return RolloutOperation::Finish.into();
     }
     let why = match counts.total() {
         0 => "no device matched the targets",
         _ => "the rollout reached no device: all executions were skipped or canceled",
     };
-    Steer {
+    RolloutControl {
         code: Some(NO_DEVICES.to_owned()),
-        ..Order::Finish.because(why)
+        ..RolloutOperation::Finish.with_reason(why)
     }
 }

@@ -1,4 +1,4 @@
-//! Reads how carefully a rollout goes: stages and gates, rate, abort rules, retries and schedule.
+//! Parses the pacing of a rollout: stages and gates, rate, abort rules, retries and schedule.
 
 use std::time::Duration;
 
@@ -12,28 +12,28 @@ use super::{
 use crate::{
     json::Json,
     query::spec::query,
-    resource::{Fault, Spec},
+    resource::{InvalidField, Spec},
 };
 
 const STAGES_MAX: usize = 20;
 const RULES_MAX: usize = 10;
 const WINDOWS_MAX: usize = 50;
-/// AWS: the same.
+/// Same limit as in AWS.
 const RETRIES_MAX: u8 = 10;
 
-pub(crate) fn stages(spec: &Spec<'_>) -> Result<Vec<Stage>, Fault> {
+pub(crate) fn stages(spec: &Spec<'_>) -> Result<Vec<Stage>, InvalidField> {
     let said = spec.objects("stages", STAGES_MAX)?;
     let mut stages: Vec<Stage> = Vec::new();
     for (number, stage) in (1..).zip(&said) {
-        stage.only(&["size", "gate"])?;
+        stage.deny_unknown_fields(&["size", "gate"])?;
         let size = size(stage)?;
         if (size == Size::All) != (number == said.len()) {
             let detail = "the last stage, and only the last stage, must have the size `100%`";
-            return Err(stage.fault("size", detail));
+            return Err(stage.error("size", detail));
         }
         if stages.iter().any(|before| covers(before.size, size)) {
             let detail = "must be larger, because it includes the devices of earlier stages";
-            return Err(stage.fault("size", detail));
+            return Err(stage.error("size", detail));
         }
         let gate = stage.object("gate")?.as_ref().map(gate).transpose()?;
         let gate = gate.unwrap_or_default();
@@ -53,11 +53,11 @@ fn covers(before: Size, size: Size) -> bool {
     }
 }
 
-fn size(stage: &Spec<'_>) -> Result<Size, Fault> {
-    if let Some(Json::Number(_)) = stage.members().get("size") {
-        return Ok(Size::Devices(stage.needed("size", count)?.into()));
+fn size(stage: &Spec<'_>) -> Result<Size, InvalidField> {
+    if let Some(Json::Number(_)) = stage.fields().get("size") {
+        return Ok(Size::Devices(stage.required("size", count)?.into()));
     }
-    let percent = stage.needed("size", positive_percent)?;
+    let percent = stage.required("size", positive_percent)?;
     Ok(if percent < 100.0 {
         Size::Percent(percent)
     } else {
@@ -65,8 +65,8 @@ fn size(stage: &Spec<'_>) -> Result<Size, Fault> {
     })
 }
 
-fn gate(spec: &Spec<'_>) -> Result<Gate, Fault> {
-    spec.only(&[
+fn gate(spec: &Spec<'_>) -> Result<Gate, InvalidField> {
+    spec.deny_unknown_fields(&[
         "min_succeeded",
         "max_failed",
         "wait",
@@ -79,21 +79,21 @@ fn gate(spec: &Spec<'_>) -> Result<Gate, Fault> {
     let max_failed = percent(spec, "max_failed")?;
     let the_others = 100.0 - max_failed.unwrap_or(0.0);
     let offline = spec.object("offline")?.map(|offline| {
-        offline.only(&["query", "max"])?;
+        offline.deny_unknown_fields(&["query", "max"])?;
         Ok(OfflineLimit {
-            query: offline.needed("query", query)?,
-            max: offline.needed("max", percent)?,
+            query: offline.required("query", query)?,
+            max: offline.required("max", percent)?,
         })
     });
     let webhook = spec.text("webhook")?;
     if webhook.is_some_and(|url| !url.starts_with("https://") && !url.starts_with("http://")) {
-        return Err(spec.fault("webhook", "must begin with `https://`"));
+        return Err(spec.error("webhook", "must begin with `https://`"));
     }
     Ok(Gate {
         min_succeeded: percent(spec, "min_succeeded")?.unwrap_or(the_others),
         max_failed: max_failed.unwrap_or(100.0),
-        wait: spec.span("wait")?,
-        not_before: spec.moment("not_before")?,
+        wait: spec.duration("wait")?,
+        not_before: spec.timestamp("not_before")?,
         offline: offline.transpose()?,
         alerts: spec.names("alerts", RULES_MAX)?,
         webhook: webhook.map(str::to_owned),
@@ -101,54 +101,54 @@ fn gate(spec: &Spec<'_>) -> Result<Gate, Fault> {
     })
 }
 
-pub(crate) fn rate(spec: &Spec<'_>) -> Result<Option<Rate>, Fault> {
-    let rate = match spec.members().get("rate") {
+pub(crate) fn rate(spec: &Spec<'_>) -> Result<Option<Rate>, InvalidField> {
+    let rate = match spec.fields().get("rate") {
         None => return Ok(Some(Rate::default())),
-        Some(Json::Object(_)) => spec.needed("rate", Spec::object)?,
-        Some(word) if word.text() == Some("unlimited") => return Ok(None),
+        Some(Json::Object(_)) => spec.required("rate", Spec::object)?,
+        Some(word) if word.as_str() == Some("unlimited") => return Ok(None),
         Some(_) => {
-            return Err(spec.fault("rate", "must be like `{per_minute: 600}`, or `unlimited`"));
+            return Err(spec.error("rate", "must be like `{per_minute: 600}`, or `unlimited`"));
         },
     };
-    rate.only(&["per_minute", "exponential"])?;
+    rate.deny_unknown_fields(&["per_minute", "exponential"])?;
     let growth = rate.object("exponential")?.map(|growth| {
-        growth.only(&["start", "factor", "every", "of"])?;
-        let factor = match growth.members().get("factor") {
+        growth.deny_unknown_fields(&["start", "factor", "every", "of"])?;
+        let factor = match growth.fields().get("factor") {
             Some(Json::Number(factor)) if (1.1..=5.0).contains(&factor.as_f64()) => factor.as_f64(),
-            _ => return Err(growth.fault("factor", "must be a number from 1.1 to 5")),
+            _ => return Err(growth.error("factor", "must be a number from 1.1 to 5")),
         };
         let of = growth.choice("of", &[("released", false), ("succeeded", true)])?;
         Ok(Growth {
-            start: growth.needed("start", count)?,
+            start: growth.required("start", count)?,
             factor,
-            every: growth.needed("every", count)?.into(),
+            every: growth.required("every", count)?.into(),
             by_success: of.unwrap_or(true),
         })
     });
     Ok(Some(Rate {
-        per_minute: rate.needed("per_minute", count)?,
+        per_minute: rate.required("per_minute", count)?,
         growth: growth.transpose()?,
     }))
 }
 
-pub(crate) fn abort(spec: &Spec<'_>) -> Result<Vec<AbortRule>, Fault> {
+pub(crate) fn abort(spec: &Spec<'_>) -> Result<Vec<AbortRule>, InvalidField> {
     let only = Status::FAILURES.map(|status| (status.as_str(), Failure::Only(status)));
     let failures = [&[("any", Failure::Any)], &only[..]].concat();
     let rules = spec.objects("abort", RULES_MAX)?;
     let rules = rules.iter().map(|rule| {
-        rule.only(&["failure", "threshold", "min_finished"])?;
+        rule.deny_unknown_fields(&["failure", "threshold", "min_finished"])?;
         Ok(AbortRule {
             failure: rule.choice("failure", &failures)?.unwrap_or(Failure::Any),
-            threshold: rule.needed("threshold", positive_percent)?,
-            min_finished: rule.needed("min_finished", count)?.into(),
+            threshold: rule.required("threshold", positive_percent)?,
+            min_finished: rule.required("min_finished", count)?.into(),
         })
     });
     rules.collect()
 }
 
-pub(crate) fn retries(spec: &Spec<'_>) -> Result<Retries, Fault> {
+pub(crate) fn retries(spec: &Spec<'_>) -> Result<Retries, InvalidField> {
     let times = |spec: &Spec<'_>, member| {
-        let times = spec.whole(member, 0..=RETRIES_MAX);
+        let times = spec.integer(member, 0..=RETRIES_MAX);
         times.map(Option::unwrap_or_default)
     };
     let Ok(Some(each)) = spec.object("retries") else {
@@ -159,11 +159,11 @@ pub(crate) fn retries(spec: &Spec<'_>) -> Result<Retries, Fault> {
             total,
         });
     };
-    each.only(&["failed", "timed_out"])?;
+    each.deny_unknown_fields(&["failed", "timed_out"])?;
     let (failed, timed_out) = (times(&each, "failed")?, times(&each, "timed_out")?);
     let total = failed + timed_out;
     if total > RETRIES_MAX {
-        return Err(spec.fault("retries", format!("must total at most {RETRIES_MAX}")));
+        return Err(spec.error("retries", format!("must total at most {RETRIES_MAX}")));
     }
     Ok(Retries {
         failed,
@@ -172,14 +172,14 @@ pub(crate) fn retries(spec: &Spec<'_>) -> Result<Retries, Fault> {
     })
 }
 
-pub(crate) fn schedule(spec: &Spec<'_>) -> Result<Schedule, Fault> {
+pub(crate) fn schedule(spec: &Spec<'_>) -> Result<Schedule, InvalidField> {
     let Some(spec) = spec.object("schedule")? else {
         return Ok(Schedule::default());
     };
-    spec.only(&["start", "end", "at_end", "windows", "time_zone"])?;
-    let (start, end) = (spec.moment("start")?, spec.moment("end")?);
+    spec.deny_unknown_fields(&["start", "end", "at_end", "windows", "time_zone"])?;
+    let (start, end) = (spec.timestamp("start")?, spec.timestamp("end")?);
     if end.is_some() && end <= start {
-        return Err(spec.fault("end", "must be after `start`"));
+        return Err(spec.error("end", "must be after `start`"));
     }
     let ends = [
         ("stop", Cancel::Waiting),
@@ -196,44 +196,46 @@ pub(crate) fn schedule(spec: &Spec<'_>) -> Result<Schedule, Fault> {
     })
 }
 
-fn window(spec: &Spec<'_>) -> Result<Window, Fault> {
-    spec.only(&["days", "start", "duration"])?;
-    if spec.members().get("days").is_some() {
-        spec.words("days", &DAYS)?;
+fn window(spec: &Spec<'_>) -> Result<Window, InvalidField> {
+    spec.deny_unknown_fields(&["days", "start", "duration"])?;
+    if spec.fields().get("days").is_some() {
+        spec.check_keywords("days", &DAYS)?;
     }
     let named = spec.list("days", DAYS.len())?;
-    let is_named = |day| named.is_empty() || named.iter().any(|one| one.text() == Some(day));
+    let is_named = |day| named.is_empty() || named.iter().any(|one| one.as_str() == Some(day));
     let days = (0..).zip(DAYS).filter(|(_, day)| is_named(*day));
-    let start = spec.members().get("start").and_then(|start| {
-        let (hour, minute) = start.text()?.split_once(':')?;
+    let start = spec.fields().get("start").and_then(|start| {
+        let (hour, minute) = start.as_str()?.split_once(':')?;
         let (hour, minute): (u64, u64) = (hour.parse().ok()?, minute.parse().ok()?);
         (hour < 24 && minute < 60).then(|| Duration::from_mins(hour * 60 + minute))
     });
     Ok(Window {
         days: days.map(|(number, _)| number).collect(),
-        start: start.ok_or_else(|| spec.fault("start", "must be a time of day, like `22:30`"))?,
-        duration: spec.needed("duration", Spec::span)?,
+        start: start.ok_or_else(|| spec.error("start", "must be a time of day, like `22:30`"))?,
+        duration: spec.required("duration", Spec::duration)?,
     })
 }
 
-fn count(spec: &Spec<'_>, member: &str) -> Result<Option<u32>, Fault> {
-    spec.whole(member, 1..=u32::MAX)
+fn count(spec: &Spec<'_>, member: &str) -> Result<Option<u32>, InvalidField> {
+    spec.integer(member, 1..=u32::MAX)
 }
 
-/// With its sign, so that nobody has to guess whether `0.5` is a half.
-fn percent(spec: &Spec<'_>, member: &str) -> Result<Option<f64>, Fault> {
-    let read = spec.members().get(member).map(|value| {
-        let number = value.text().and_then(|text| text.trim().strip_suffix('%'));
+/// Requires the percent sign, because `0.5` alone is ambiguous.
+fn percent(spec: &Spec<'_>, member: &str) -> Result<Option<f64>, InvalidField> {
+    let read = spec.fields().get(member).map(|value| {
+        let number = value
+            .as_str()
+            .and_then(|text| text.trim().strip_suffix('%'));
         let number = number.and_then(|number| number.trim().parse().ok());
         let number = number.filter(|number| (0.0..=100.0).contains(number));
-        number.ok_or_else(|| spec.fault(member, "must be a percentage from `0%` to `100%`"))
+        number.ok_or_else(|| spec.error(member, "must be a percentage from `0%` to `100%`"))
     });
     read.transpose()
 }
 
-fn positive_percent(spec: &Spec<'_>, member: &str) -> Result<Option<f64>, Fault> {
+fn positive_percent(spec: &Spec<'_>, member: &str) -> Result<Option<f64>, InvalidField> {
     match percent(spec, member)? {
-        Some(percent) if percent <= 0.0 => Err(spec.fault(member, "must be more than `0%`")),
+        Some(percent) if percent <= 0.0 => Err(spec.error(member, "must be more than `0%`")),
         percent => Ok(percent),
     }
 }

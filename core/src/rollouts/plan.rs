@@ -1,36 +1,38 @@
-//! What the driver does next: counts and time in, one step out. It remembers nothing, so any node can take over.
+//! Computes the driver's next step from the counts and the time. It is stateless, so any node can
+//! take over.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use super::{
-    AbortRule, Cancel, Failure, Gate, Order, Rollout, Size, State, Steer,
+    AbortRule, Cancel, Failure, Gate, Rollout, RolloutControl, RolloutOperation, Size, State,
     execution_status::{Counts, Status},
     outcome,
 };
 use crate::{ids::ShardId, time::Timestamp};
 
-/// What is known of a rollout's devices.
+/// The observed progress of a rollout.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Observed {
-    /// Executions of all shards.
+    /// Summed over all shards.
     pub counts: Counts,
-    /// Every shard has done what the rollout's revision asks of it.
+    /// Every shard has fully applied the rollout's revision.
     pub is_settled: bool,
 }
 
-/// What follows.
+/// The driver's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing, until a person says something.
+    /// Nothing to do until a user acts.
     Idle,
-    /// Nothing yet: it waits for this.
+    /// Wait for the described condition.
     Wait(String),
-    /// Up to so many more devices are released, as the rate allows.
+    /// Release up to this many devices, subject to the rate.
     Release(u64),
-    /// Its status changes.
-    Steer(Steer),
-    /// Counts and time satisfy the next gate. Others have to be asked for the rest of it: [`Gate::verdict`].
-    Check,
+    /// Change the rollout's status.
+    Control(RolloutControl),
+    /// The counts and the time satisfy the next gate. Run its external checks, then call
+    /// [`Gate::conclude`].
+    CheckGate,
 }
 
 /// Decides the next step of a rollout.
@@ -40,10 +42,14 @@ pub fn next_step(rollout: &Rollout, observed: &Observed, now: Timestamp) -> Step
         State::Draft | State::Aborted | State::RolledBack | State::Done => Step::Idle,
         State::Scheduled => match schedule.start.filter(|start| *start > now) {
             Some(start) => Step::Wait(format!("the start time {}", start.rfc3339())),
-            None => Step::Steer(Order::Start.because("the start time was reached")),
+            None => {
+                Step::Control(RolloutOperation::Start.with_reason("the start time was reached"))
+            },
         },
         State::Running | State::Paused if schedule.end.is_some_and(|end| end <= now) => {
-            Step::Steer(Order::Abort(schedule.at_end).because("the schedule has ended"))
+            Step::Control(
+                RolloutOperation::Abort(schedule.at_end).with_reason("the schedule has ended"),
+            )
         },
         State::Running | State::Paused | State::Aborting | State::RollingBack
             if !observed.is_settled =>
@@ -51,21 +57,25 @@ pub fn next_step(rollout: &Rollout, observed: &Observed, now: Timestamp) -> Step
             Step::Wait("all shard owners to apply the last change".to_owned())
         },
         State::RollingBack if counts.open() > 0 => {
-            Step::Wait(format!("{} to roll back", devices(counts.open())))
+            Step::Wait(format!("{} to roll back", format_devices(counts.open())))
         },
-        State::Aborting | State::RollingBack => Step::Steer(Order::Finish.into()),
+        State::Aborting | State::RollingBack => Step::Control(RolloutOperation::Finish.into()),
         State::Running | State::Paused => live_step(rollout, counts, now),
     }
 }
 
 fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
     let definition = &rollout.definition;
-    if let Some(why) = definition.abort.iter().find_map(|rule| rule.broken(counts)) {
-        return Step::Steer(Order::Abort(Cancel::Queued).because(why));
+    if let Some(why) = definition
+        .abort
+        .iter()
+        .find_map(|rule| rule.violation(counts))
+    {
+        return Step::Control(RolloutOperation::Abort(Cancel::Queued).with_reason(why));
     }
     let waiting = counts.get(Status::Waiting);
     if waiting + counts.open() == 0 && !rollout.is_continuous() {
-        return Step::Steer(outcome::finish(counts));
+        return Step::Control(outcome::finish(counts));
     }
     if rollout.status.state == State::Paused {
         return Step::Idle;
@@ -73,12 +83,15 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
     if waiting == 0 {
         return Step::Wait(match counts.open() {
             0 => "more devices to match the targets".to_owned(),
-            open => format!("{} to finish", devices(open)),
+            open => format!("{} to finish", format_devices(open)),
         });
     }
     let targets = waiting + counts.released();
     let begun = definition.stages.iter().take(rollout.status.stage);
-    let allowed = begun.map(|stage| stage.size.of(targets)).max().unwrap_or(0);
+    let allowed = begun
+        .map(|stage| stage.size.device_count(targets))
+        .max()
+        .unwrap_or(0);
     match rollout.next_gate().filter(|_| allowed <= counts.released()) {
         Some(gate) => gate.step(rollout, counts, now),
         None if definition.schedule.is_open(now) => {
@@ -91,12 +104,12 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
 impl Gate {
     fn step(&self, rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
         let (released, failed) = (counts.released(), counts.failures());
-        let needed = Size::Percent(self.min_succeeded).of(released);
+        let needed = Size::Percent(self.min_succeeded).device_count(released);
         if percent(failed, released) > self.max_failed || released - failed < needed {
             let allowed = self.max_failed.min(100.0 - self.min_succeeded);
-            let share = share(failed, released);
+            let share = format_share(failed, released);
             let why = format!("{share} failed, and the limit is {}%", rounded(allowed));
-            return Step::Steer(closed(rollout, &why));
+            return Step::Control(pause_at_gate(rollout, &why));
         }
         let missing = needed.saturating_sub(counts.get(Status::Succeeded));
         if missing > 0 {
@@ -104,68 +117,72 @@ impl Gate {
             return Step::Wait(format!("{missing} more {noun} to succeed"));
         }
         let soaked = match (self.wait, rollout.status.soaking_since) {
-            (Some(_), None) => return Step::Steer(Order::Soak.into()),
+            (Some(_), None) => return Step::Control(RolloutOperation::Soak.into()),
             (Some(wait), Some(since)) => Some(since + wait),
             (None, _) => None,
         };
         match soaked.max(self.not_before).filter(|until| *until > now) {
             Some(until) => Step::Wait(format!("the gate to open at {}", until.rfc3339())),
-            None => Step::Check,
+            None => Step::CheckGate,
         }
     }
 
-    /// Why the gate stays closed with so many of the devices that it asks for offline.
+    /// Returns the reason why the offline limit blocks the gate, if it does.
     pub fn too_many_offline(&self, offline: u64, all: u64) -> Option<String> {
         let limit = self.offline.as_ref()?;
         let (query, max) = (&limit.query, limit.max);
         if all == 0 {
-            // A misspelt region must not open the gate.
+            // A misspelled region must not open the gate.
             return Some(format!("no device matches `{query}`"));
         }
-        let share = share(offline, all);
+        let share = format_share(offline, all);
         (percent(offline, all) > max)
             .then(|| format!("{share} with `{query}` are offline, and the limit is {max}%"))
     }
 
-    /// What follows [`Step::Check`], given what others have against the next stage.
-    pub fn verdict(&self, rollout: &Rollout, objection: Option<&str>) -> Steer {
+    /// Completes [`Step::CheckGate`]. `objection` is the failure of an external check, if any.
+    pub fn conclude(&self, rollout: &Rollout, objection: Option<&str>) -> RolloutControl {
         match objection {
-            Some(why) => closed(rollout, why),
-            None if self.approval => closed(rollout, "waiting for manual approval"),
-            None => Order::Advance.into(),
+            Some(why) => pause_at_gate(rollout, why),
+            None if self.approval => pause_at_gate(rollout, "waiting for manual approval"),
+            None => RolloutOperation::Advance.into(),
         }
     }
 }
 
-fn closed(rollout: &Rollout, why: &str) -> Steer {
+fn pause_at_gate(rollout: &Rollout, why: &str) -> RolloutControl {
     let stage = rollout.status.stage + 1;
-    Order::Pause.because(format!("the gate of stage {stage}: {why}"))
+    RolloutOperation::Pause.with_reason(format!("the gate of stage {stage}: {why}"))
 }
 
 impl AbortRule {
-    fn broken(&self, counts: &Counts) -> Option<String> {
+    fn violation(&self, counts: &Counts) -> Option<String> {
         let finished = counts.failures() + counts.get(Status::Succeeded);
-        let failed = self.failure.of(counts);
+        let failed = self.failure.count(counts);
         let how = match self.failure {
             Failure::Only(status) => status,
             Failure::Any => Status::Failed,
         };
-        (finished >= self.min_finished && percent(failed, finished) >= self.threshold)
-            .then(|| format!("an abort rule matched: {} {how}", share(failed, finished)))
+        (finished >= self.min_finished && percent(failed, finished) >= self.threshold).then(|| {
+            format!(
+                "an abort rule matched: {} {how}",
+                format_share(failed, finished)
+            )
+        })
     }
 }
 
 impl Size {
-    /// How many of so many targets.
+    /// Converts the size to a number of devices.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "a percentage is between 0 and 100"
     )]
-    pub fn of(self, targets: u64) -> u64 {
+    pub fn device_count(self, targets: u64) -> u64 {
         match self {
             Self::Devices(devices) => devices.min(targets),
-            // In whole millionths: 7% of 100 is 7, and not a hair more.
+            // Use integer millionths, so that 7% of 100 is exactly 7.
             Self::Percent(percent) => {
                 (targets * (percent * 1e4).round() as u64).div_ceil(1_000_000)
             },
@@ -183,23 +200,23 @@ fn rounded(percent: f64) -> f64 {
     (percent * 100.0).round() / 100.0
 }
 
-fn share(part: u64, all: u64) -> String {
+fn format_share(part: u64, all: u64) -> String {
     let percent = rounded(percent(part, all));
-    format!("{part} of {} ({percent}%)", devices(all))
+    format!("{part} of {} ({percent}%)", format_devices(all))
 }
 
-fn devices(count: u64) -> String {
+fn format_devices(count: u64) -> String {
     match count {
         1 => "1 device".to_owned(),
         _ => format!("{count} devices"),
     }
 }
 
-/// Spreads `more` releases over the shards, and tells how many each has released then.
+/// Distributes `more` releases over the shards, and returns their new totals.
 ///
-/// The next device always comes from the shard that has released fewest, so every driver goes through the same sequence: what
-/// arrives twice, or late from a driver that is dead, never releases more than a stage allows.
-pub fn spread(shards: &[(ShardId, Counts)], more: u32) -> Vec<(ShardId, u64)> {
+/// Each release goes to the shard with the fewest, so every driver follows the same sequence. A
+/// duplicate request, or a late one from a dead driver, never exceeds the stage.
+pub fn distribute_releases(shards: &[(ShardId, Counts)], more: u32) -> Vec<(ShardId, u64)> {
     let (mut next, mut exhausted) = (BinaryHeap::new(), Vec::new());
     for (shard, counts) in shards {
         let waiting = counts.get(Status::Waiting);

@@ -1,4 +1,4 @@
-//! Specs, orders and the plan, through the catalog as people reach them.
+//! Tests of rollout specs, control commands and planning, driven through the catalog.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -9,15 +9,15 @@ use super::{
 };
 use crate::{
     catalog::{Change, Conditions, Decision, Verb, decide},
-    configurations::{Plan, resources, staged},
-    device::{Attributes, Terms},
+    configurations::{ConfigPlan, resources, staged},
+    device::{Attributes, ConfigDelivery},
     ids::ShardId,
-    resource::Rejected,
+    resource::ChangeError,
     time::Tick,
 };
 
-/// A catalog, and a clock that is moved.
-pub(crate) struct Defined {
+/// A catalog with a manual clock.
+pub(crate) struct CatalogFixture {
     pub(crate) catalog: Catalog,
     pub(crate) revision: u64,
     pub(crate) now: Timestamp,
@@ -31,7 +31,7 @@ fn at(text: &str) -> Timestamp {
     Timestamp::parse(text).unwrap()
 }
 
-impl Default for Defined {
+impl Default for CatalogFixture {
     fn default() -> Self {
         Self {
             catalog: Catalog::default(),
@@ -41,14 +41,14 @@ impl Default for Defined {
     }
 }
 
-impl Defined {
+impl CatalogFixture {
     fn with(more: &Value) -> Self {
         let mut defined = Self::default();
         defined.put("r", more).unwrap();
         defined
     }
 
-    pub(crate) fn change(&mut self, kind: Kind, of: &str, verb: Verb) -> Result<(), Rejected> {
+    pub(crate) fn change(&mut self, kind: Kind, of: &str, verb: Verb) -> Result<(), ChangeError> {
         let change = Change {
             kind,
             name: name(of),
@@ -65,8 +65,8 @@ impl Defined {
         Ok(())
     }
 
-    /// A job for the device `d`, unless `more` says otherwise.
-    pub(crate) fn put(&mut self, of: &str, more: &Value) -> Result<(), Rejected> {
+    /// Stores a rollout of a job to device `d`. Fields in `more` override these defaults.
+    pub(crate) fn put(&mut self, of: &str, more: &Value) -> Result<(), ChangeError> {
         let mut spec = json!({"targets": {"devices": ["d"]}, "action": {"job": {"document": {"do": of, "not": null}}}});
         spec.as_object_mut()
             .unwrap()
@@ -74,7 +74,7 @@ impl Defined {
         self.change(Kind::Rollout, of, Verb::Replace(spec.to_string()))
     }
 
-    pub(crate) fn order(&mut self, order: Order) -> Result<(), Rejected> {
+    pub(crate) fn control(&mut self, order: RolloutOperation) -> Result<(), ChangeError> {
         self.change(Kind::Rollout, "r", Verb::Steer(order.into()))
     }
 
@@ -82,7 +82,7 @@ impl Defined {
         self.catalog.rollout(&name("r")).unwrap()
     }
 
-    /// Gives the orders that a driver would, and tells where they lead.
+    /// Applies the commands that the driver would issue and describes the result.
     fn drive(&mut self, with: &[(Is, i64)]) -> String {
         let observed = Observed {
             counts: counts(with),
@@ -91,8 +91,8 @@ impl Defined {
         loop {
             let rollout = self.rollout();
             let steer = match next_step(&rollout, &observed, self.now) {
-                Step::Steer(steer) => steer,
-                Step::Check => rollout.next_gate().unwrap().verdict(&rollout, None),
+                Step::Control(steer) => steer,
+                Step::CheckGate => rollout.next_gate().unwrap().conclude(&rollout, None),
                 Step::Release(more) => return format!("release {more}"),
                 Step::Wait(what) => return format!("wait for {what}"),
                 Step::Idle => {
@@ -114,8 +114,8 @@ fn counts(with: &[(Is, i64)]) -> Counts {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a list")]
-fn what_is_wrong_with_a_spec_is_named_by_its_place() {
+#[expect(clippy::too_many_lines, reason = "table of test cases")]
+fn spec_errors_point_to_the_invalid_field() {
     let gate = |gate: Value| json!({"stages": [{"size": "100%", "gate": gate}]});
     for (more, place) in [
         (json!({"$status": {"state": "done"}}), "$status"),
@@ -163,19 +163,19 @@ fn what_is_wrong_with_a_spec_is_named_by_its_place() {
             "schedule/windows/0/start",
         ),
     ] {
-        let Err(Rejected::Invalid(fault)) = Defined::default().put("r", &more) else {
-            panic!("{more} is taken");
+        let Err(ChangeError::Invalid(fault)) = CatalogFixture::default().put("r", &more) else {
+            panic!("{more} was accepted");
         };
         assert_eq!(fault.pointer, format!("/spec/{place}"), "{fault:?}");
     }
 }
 
 #[test]
-fn the_same_file_again_keeps_the_status_and_only_the_pace_may_change() {
-    let mut defined = Defined::with(&json!({"draft": true}));
-    assert!(defined.order(Order::Advance).is_err());
+fn reapplying_a_spec_keeps_the_status_and_may_only_change_pacing() {
+    let mut defined = CatalogFixture::with(&json!({"draft": true}));
+    assert!(defined.control(RolloutOperation::Advance).is_err());
     defined.put("r", &json!({})).unwrap();
-    defined.order(Order::Pause).unwrap();
+    defined.control(RolloutOperation::Pause).unwrap();
     let paused = defined.rollout();
     defined.put("r", &json!({})).unwrap();
     assert_eq!(defined.rollout().revision, paused.revision);
@@ -194,21 +194,21 @@ fn the_same_file_again_keeps_the_status_and_only_the_pace_may_change() {
 }
 
 #[test]
-fn the_stored_status_keeps_its_form_and_is_not_shown() {
-    let defined = Defined::with(&json!({}));
+fn the_stored_status_is_stable_and_hidden() {
+    let defined = CatalogFixture::with(&json!({}));
     let stored = &defined.catalog.get(Kind::Rollout, &name("r")).unwrap().spec;
     let golden = concat!(
         r#"{"$status":{"cancel":null,"created_at":1798761600000,"ended_at":null,"history":[{"at":1798761600000,"by":"anna","#,
         r#""code":null,"reason":null,"stage":0,"state":"running"}],"id":1,"soaking_since":null,"stage":0,"state":"running"},"#
     );
     assert!(stored.starts_with(golden), "{stored}");
-    assert!(!Kind::Rollout.shown(stored).contains("status"));
+    assert!(!Kind::Rollout.redact(stored).contains("status"));
 }
 
 #[test]
 fn a_gate_waits_for_successes_then_for_its_time_and_pauses_for_failures() {
     let stages = json!([{"size": "7%"}, {"size": 20, "gate": {"wait": "1h"}}, {"size": "100%", "gate": {"max_failed": "5%"}}]);
-    let mut defined = Defined::with(&json!({"stages": stages}));
+    let mut defined = CatalogFixture::with(&json!({"stages": stages}));
     assert_eq!(
         defined.drive(&[(Is::Waiting, 100), (Is::Skipped, 50)]),
         "release 7"
@@ -230,12 +230,12 @@ fn a_gate_waits_for_successes_then_for_its_time_and_pauses_for_failures() {
         (Is::Failed, 1),
         (Is::Expired, 1),
     ];
-    for order in [Order::Resume, Order::Advance] {
+    for order in [RolloutOperation::Resume, RolloutOperation::Advance] {
         assert_eq!(
             defined.drive(&second),
             "paused: the gate of stage 3: 2 of 20 devices (10%) failed, and the limit is 5%"
         );
-        defined.order(order).unwrap();
+        defined.control(order).unwrap();
     }
     assert_eq!(defined.drive(&second), "release 80");
     assert_eq!(
@@ -246,7 +246,7 @@ fn a_gate_waits_for_successes_then_for_its_time_and_pauses_for_failures() {
 
 #[test]
 fn an_abort_rule_counts_its_kind_of_failure_once_enough_have_finished() {
-    let mut defined = Defined::with(
+    let mut defined = CatalogFixture::with(
         &json!({"abort": [{"failure": "timed_out", "threshold": "50%", "min_finished": 4}]}),
     );
     assert_eq!(defined.drive(&[(Is::Waiting, 9)]), "release 9");
@@ -267,7 +267,7 @@ fn an_abort_rule_counts_its_kind_of_failure_once_enough_have_finished() {
 
 #[test]
 fn devices_are_released_between_start_and_end_in_windows_of_local_time() {
-    let mut defined = Defined::with(&json!({"schedule": {
+    let mut defined = CatalogFixture::with(&json!({"schedule": {
         "start": "2027-01-02T00:00:00Z", "end": "2027-08-01T00:00:00Z", "time_zone": "Europe/Berlin",
         "windows": [{"days": ["sun"], "start": "23:00", "duration": "2h"}],
     }}));
@@ -294,7 +294,7 @@ fn devices_are_released_between_start_and_end_in_windows_of_local_time() {
 #[test]
 fn a_rate_rises_with_successes_and_is_kept_over_ten_minutes() {
     let rate = json!({"per_minute": 600, "exponential": {"start": 10, "factor": 2, "every": 100}});
-    let rate = Defined::with(&json!({"rate": rate}))
+    let rate = CatalogFixture::with(&json!({"rate": rate}))
         .rollout()
         .definition
         .rate
@@ -310,25 +310,26 @@ fn a_rate_rises_with_successes_and_is_kept_over_ten_minutes() {
 }
 
 #[test]
-fn a_version_that_a_rollout_gave_holds_until_another_is_activated() {
-    let mut defined = Defined::default();
+fn a_rolled_out_version_applies_until_another_is_activated() {
+    let mut defined = CatalogFixture::default();
     let mut plan = |active: &str, description: &str| {
         let spec = json!({"active": active, "description": description, "versions": {"v1.0": {"a": 0}, "v1.1": {"a": 1}}});
         defined
             .change(Kind::Configuration, "c", Verb::Replace(spec.to_string()))
             .unwrap();
-        Plan::new(Terms::default())
-            .next(&resources(&defined.catalog))
+        ConfigPlan::new(ConfigDelivery::default())
+            .updated(&resources(&defined.catalog))
             .unwrap()
     };
     let (mut said, first) = (Attributes::default(), plan("v1.0", "a"));
     let one = first.stageable(&said, &name("c")).unwrap();
-    let entry = staged::with(&said, &name("c"), one, "v1.1".parse().unwrap());
-    said.free.insert(staged::STAGED.to_owned(), entry.unwrap());
+    let entry = staged::attribute_with(&said, &name("c"), one, "v1.1".parse().unwrap());
+    said.free
+        .insert(staged::STAGED_ATTRIBUTE.to_owned(), entry.unwrap());
     for (active, runs) in [("v1.0", "v1.1"), ("v1.1", "v1.1"), ("v1.0", "v1.0")] {
         assert_eq!(
             plan(active, "b")
-                .wanted(&said)
+                .resolve(&said)
                 .unwrap()
                 .unwrap()
                 .version
@@ -356,7 +357,7 @@ proptest! {
                 (ShardId(shard), counts(&[(Is::Waiting, all - released), (Is::Queued, *released)]))
             });
             let more = rate.min(stage - released.iter().sum::<i64>());
-            for (ShardId(shard), up_to) in spread(&shards.collect::<Vec<_>>(), more.try_into().unwrap()) {
+            for (ShardId(shard), up_to) in distribute_releases(&shards.collect::<Vec<_>>(), more.try_into().unwrap()) {
                 let (shard, up_to) = (usize::from(shard), up_to.cast_signed());
                 late[shard] = late[shard].max(up_to);
                 if arrives >> shard & 1 == 1 {
@@ -369,7 +370,7 @@ proptest! {
 }
 
 #[test]
-fn the_outcome_tells_success_from_reaching_no_device() {
+fn the_outcome_distinguishes_success_from_no_devices() {
     for (with, outcome) in [
         (&[][..], Outcome::NoDevices),
         (
@@ -386,7 +387,7 @@ fn the_outcome_tells_success_from_reaching_no_device() {
         ),
         (&[(Is::Succeeded, 1), (Is::Expired, 1)][..], Outcome::Failed),
     ] {
-        let mut defined = Defined::with(&json!({}));
+        let mut defined = CatalogFixture::with(&json!({}));
         assert_eq!(defined.rollout().outcome(Some(counts(with))), None);
         let end = defined.drive(with);
         assert_eq!(end.contains("no device matched"), with.is_empty(), "{end}");

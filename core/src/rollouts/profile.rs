@@ -1,8 +1,9 @@
-//! Commands to devices that have a profile: they go to the device's own topics.
+//! Commands to devices with a profile, sent on the device's own topics.
 //!
-//! Such a device cannot tell a repetition from a new command, and a door must not open twice, or an hour late. So a command is
-//! published once, and at once unless its profile says `queue`. Parameters that are desired state are committed to the shadow
-//! first, so that they are not lost with the message.
+//! Such a device cannot detect duplicates, and a command such as "unlock" must not run twice or an
+//! hour late. A command is therefore published once, and immediately unless the profile sets
+//! `queue`. Parameters that are desired state are committed to the shadow first, so that they
+//! survive a lost message.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,39 +11,39 @@ use serde_json::json;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    batch::{Batch, Read},
+    batch::{Batch, ReadResult},
     commands,
     execution_record::Execution,
     execution_status::Status,
     forward::DESIRED_STATE,
-    goal::desire,
+    goal::desired_update,
     request::RequestId,
 };
 use crate::{
-    device::{DeviceRecord, Held, Presence, Reason},
+    device::{ConfigShadow, DeviceRecord, Presence, Reason},
     ids::ClientId,
-    json::{Json, Members, members},
+    json::{Json, JsonObject, members},
     message::{Command, Message},
-    profiles::{Answer, CommandRule, Profile, Published, RESTORE},
+    profiles::{CommandResponse, CommandRule, Profile, Published, RESTORE_ID_PREFIX},
     topic::ShadowKind,
 };
 
-/// In the details of an execution: where it was published, and which answer it waits for.
+/// Keys in the execution's details: the topic used, and the response awaited.
 const TOPIC: &str = "topic";
 pub(super) const AWAITS: &str = "awaits";
 /// The longest that a command which is not queued waits for its site: two default sync intervals.
 const SITE_WAIT_MAX: Duration = Duration::from_mins(10);
 
-/// A command that its profile takes.
-struct Order<'a> {
+/// A command validated and rendered by its profile.
+struct RenderedCommand<'a> {
     rule: &'a CommandRule,
-    /// What it changes of the desired state.
-    patch: Option<Members>,
+    /// The change to the desired state.
+    patch: Option<JsonObject>,
     published: Published,
 }
 
 impl Execution {
-    /// What its device got, if it went through a profile.
+    /// Returns the published message, if the command used a profile.
     pub fn published(&self) -> Option<Published> {
         Some(Published {
             topic: self.details.get(TOPIC)?.clone(),
@@ -53,7 +54,8 @@ impl Execution {
 }
 
 impl Batch<'_> {
-    /// The profile that says how a command reaches its device. Those of AWS's API keep to AWS's topics.
+    /// Returns the profile that delivers a command. Commands from the AWS API always use the AWS
+    /// topics.
     pub(super) fn profile_for(
         &self,
         execution: &Execution,
@@ -65,25 +67,29 @@ impl Batch<'_> {
         has_commands.then_some(profile)
     }
 
-    /// Why the profile of its device does not take a command, if it does not.
-    pub(super) fn objection(&self, execution: &Execution) -> Read<Option<String>> {
+    /// Returns the reason why the device's profile rejects a command, if any.
+    pub(super) fn profile_rejection(&self, execution: &Execution) -> ReadResult<Option<String>> {
         let record = self.context.store.record(&execution.key.device)?;
         let profile = self.profile_for(execution, record.as_deref());
         match profile.zip(self.command(execution)) {
-            Some((profile, command)) => Ok(self.order(&profile, execution, &command)?.err()),
+            Some((profile, command)) => {
+                Ok(self.render_command(&profile, execution, &command)?.err())
+            },
             None => Ok(None),
         }
     }
 
-    fn order<'p>(
+    fn render_command<'p>(
         &self,
         profile: &'p Profile,
         execution: &Execution,
         command: &Command,
-    ) -> Read<Result<Order<'p>, String>> {
+    ) -> ReadResult<Result<RenderedCommand<'p>, String>> {
         let client = &execution.key.device;
         let record = self.context.store.record(client)?;
-        let desired = Held::of(&self.context.store.shadow(client, &ShadowKind::Classic)?).desired;
+        let desired =
+            ConfigShadow::from_shadow(&self.context.store.shadow(client, &ShadowKind::Classic)?)
+                .desired;
         let order = profile
             .find_command(command.name.as_str())
             .and_then(|rule| {
@@ -91,7 +97,7 @@ impl Batch<'_> {
                 let given = rule.check(&parameters(command)?)?;
                 let all = rule.complete(&given, &desired)?;
                 let (id, now) = (request_id(execution), self.context.now);
-                Ok(Order {
+                Ok(RenderedCommand {
                     rule,
                     patch: rule.patch(&given),
                     published: profile.render(
@@ -111,14 +117,14 @@ impl Batch<'_> {
         &self,
         execution: &mut Execution,
         record: Option<&DeviceRecord>,
-    ) -> Read<Result<(), String>> {
+    ) -> ReadResult<Result<(), String>> {
         let profile = self.profile_for(execution, record);
         let Some((profile, command)) = profile.zip(self.command(execution)) else {
             return Ok(Ok(()));
         };
-        let order = self.order(&profile, execution, &command)?;
+        let order = self.render_command(&profile, execution, &command)?;
         Ok(order.map(
-            |Order {
+            |RenderedCommand {
                  rule, published, ..
              }| {
                 execution.details.insert(TOPIC.to_owned(), published.topic);
@@ -135,13 +141,13 @@ impl Batch<'_> {
         ))
     }
 
-    /// Takes a command as far as it can go.
-    pub(super) fn send_through(
+    /// Advances a command that is sent through a profile.
+    pub(super) fn send_via_profile(
         &mut self,
         profile: &Profile,
         execution: &mut Execution,
         record: Option<&DeviceRecord>,
-    ) -> Read {
+    ) -> ReadResult {
         let is_online = is_online(record);
         let key = execution.key.clone();
         let is_due =
@@ -152,20 +158,23 @@ impl Batch<'_> {
         if self.must_wait(execution, &command) {
             return Ok(());
         }
-        match self.order(profile, execution, &command)? {
+        match self.render_command(profile, execution, &command)? {
             Err(why) => self.end_with(execution, Status::Failed, why),
-            Ok(Order {
+            Ok(RenderedCommand {
                 patch: Some(patch), ..
             }) if !execution.is_restored => {
                 self.tracker.applying.insert(key.clone(), Status::Queued);
-                let effect = desire(&ShadowKind::Classic, &patch);
+                let effect = desired_update(&ShadowKind::Classic, &patch);
                 self.changes.effects.push((key, effect));
             },
             Ok(order) if order.rule.is_queued && !is_online => {},
-            // What the device says unasked when it is back would pass for the answer.
-            Ok(Order {
+            // An unsolicited message after a reconnect would be mistaken for the response.
+            Ok(RenderedCommand {
                 rule, published, ..
-            }) if published.answer.is_some() && rule.desired.is_none() && has_left(record) => {
+            }) if published.answer.is_some()
+                && rule.desired.is_none()
+                && is_known_offline(record) =>
+            {
                 self.end_with(
                     execution,
                     Status::Failed,
@@ -177,7 +186,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Of two commands of one name the later has to arrive last, and with what the earlier has stored.
+    /// Commands with the same name must arrive in order, and the later one must include the state
+    /// that the earlier one stored.
     fn must_wait(&self, execution: &Execution, command: &Command) -> bool {
         self.tracker.open_of(&execution.key.device).any(|other| {
             let is_alike = || {
@@ -190,7 +200,7 @@ impl Batch<'_> {
         })
     }
 
-    fn publish(&mut self, execution: &mut Execution, order: Order<'_>, is_online: bool) {
+    fn publish(&mut self, execution: &mut Execution, order: RenderedCommand<'_>, is_online: bool) {
         let Published {
             topic,
             payload,
@@ -209,7 +219,7 @@ impl Batch<'_> {
             self.end_with(execution, Status::Succeeded, why);
         } else if let Some(key) = answer {
             execution.details.insert(AWAITS.to_owned(), key);
-            self.set(execution, Status::Sent);
+            self.set_status(execution, Status::Sent);
         } else if is_online {
             self.end_with(
                 execution,
@@ -225,12 +235,13 @@ impl Batch<'_> {
         }
     }
 
-    /// Finishes the oldest command that waits for this answer. Devices also say such things unasked.
-    pub(super) fn answered(
+    /// Finishes the oldest command that awaits this response. Devices also send such messages
+    /// unsolicited.
+    pub(super) fn on_profile_response(
         &mut self,
         device: &ClientId,
         id: RequestId,
-        answer: Answer,
+        answer: CommandResponse,
     ) -> Option<Execution> {
         let waiting = self.tracker.open_of(device);
         let waiting = waiting.filter(|one| {
@@ -250,13 +261,14 @@ impl Batch<'_> {
     }
 }
 
-/// Whether a command has somebody to hear it.
+/// Returns whether the device can receive a command.
 fn is_online(record: Option<&DeviceRecord>) -> bool {
     record.is_some_and(|record| record.presence == Presence::Online || record.is_connected())
 }
 
-/// Whether it is known to be gone. One that speaks through a bridge may listen although it was not heard of lately, or ever.
-fn has_left(record: Option<&DeviceRecord>) -> bool {
+/// Returns whether the device is definitely offline. A device behind a bridge may be listening
+/// although it has been silent.
+fn is_known_offline(record: Option<&DeviceRecord>) -> bool {
     record.is_some_and(|record| {
         record.presence == Presence::Offline
             && record.reason != Reason::HeartbeatLate
@@ -264,20 +276,21 @@ fn has_left(record: Option<&DeviceRecord>) -> bool {
     })
 }
 
-/// The payload of a command is its parameters. One that was given none has `{"command": NAME}`.
-fn parameters(command: &Command) -> Result<Members, String> {
+/// Parses the payload as parameters. A command without parameters has the payload
+/// `{"command": NAME}`.
+fn parameters(command: &Command) -> Result<JsonObject, String> {
     let read = str::from_utf8(&command.payload)
         .ok()
         .filter(|text| text.starts_with('{'));
     let read = read.and_then(|text| members(text).ok());
     let mut given = read.ok_or("the payload has to be a JSON object of parameters")?;
-    if given.get("command").and_then(Json::text) == Some(command.name.as_str()) {
+    if given.get("command").and_then(Json::as_str) == Some(command.name.as_str()) {
         given.remove("command");
     }
     Ok(given)
 }
 
-/// A UUID that is the same whoever makes it for this attempt.
+/// Returns a deterministic UUID for this attempt.
 fn request_id(execution: &Execution) -> String {
     let id = commands::id(execution);
     let named = format!(
@@ -286,7 +299,11 @@ fn request_id(execution: &Execution) -> String {
         execution.queued_at.millis()
     );
     let bits = xxh3_128(named.as_bytes());
-    let prefix = if id.starts_with(RESTORE) { RESTORE } else { "" };
+    let prefix = if id.starts_with(RESTORE_ID_PREFIX) {
+        RESTORE_ID_PREFIX
+    } else {
+        ""
+    };
     format!(
         "{prefix}{:08x}-{:04x}-4{:03x}-{:04x}-{:012x}",
         bits >> 96,

@@ -1,34 +1,34 @@
-//! How fast devices are released.
+//! Rate limiting of device releases.
 
 use std::time::Duration;
 
 use super::execution_status::{Counts, Status};
 use crate::{time::Tick, token_bucket::TokenBucket};
 
-/// Devices in a minute.
+/// A release rate in devices per minute.
 #[derive(Clone, Copy, Debug)]
 pub struct Rate {
-    /// At most so many.
+    /// The maximum rate.
     pub per_minute: u32,
-    /// How it rises to that.
+    /// An optional ramp-up to the maximum.
     pub growth: Option<Growth>,
 }
 
 /// A rate that rises exponentially.
 #[derive(Clone, Copy, Debug)]
 pub struct Growth {
-    /// At first.
+    /// The initial rate.
     pub start: u32,
-    /// It is multiplied by this …
+    /// The multiplier per step.
     pub factor: f64,
-    /// … each time that so many more devices were released.
+    /// The number of devices per step.
     pub every: u64,
-    /// Only those count that have succeeded.
+    /// Count succeeded devices instead of released ones.
     pub by_success: bool,
 }
 
 impl Default for Rate {
-    /// A hundred in a second: about a hundredth of what a small cluster can write.
+    /// 100 per second, about 1% of a small cluster's write capacity.
     fn default() -> Self {
         Self {
             per_minute: 6_000,
@@ -38,7 +38,7 @@ impl Default for Rate {
 }
 
 impl Rate {
-    /// Devices in a minute, with executions as far as they are.
+    /// Returns the current rate in devices per minute.
     pub fn at(&self, counts: &Counts) -> f64 {
         let max = f64::from(self.per_minute);
         let Some(growth) = self.growth else {

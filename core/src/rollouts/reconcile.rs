@@ -1,10 +1,10 @@
-//! What nobody asks for: each execution is compared with its rollout, its device and the time. Doing so twice changes nothing.
+//! Idempotent reconciliation of each execution with its rollout, its device and the time.
 
 use std::{sync::Arc, time::Duration};
 
 use super::{
     Rollout,
-    batch::{Batch, Read, Unreadable},
+    batch::{Batch, ReadResult, RowReadError},
     commands::{self, NO_RESPONSE},
     execution_record::{Execution, Key, Task, absence},
     execution_status::Status,
@@ -14,14 +14,14 @@ use super::{
 };
 use crate::ids::ClientId;
 
-/// Devices that one batch reviews for each cause: a few milliseconds of work.
-const REVIEWS_MAX: usize = 256;
+/// Devices that one batch reconciles from each queue. Takes a few milliseconds.
+const RECONCILE_BATCH_SIZE: usize = 256;
 /// Interval of the check for rollouts whose retention has ended.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 
 impl Batch<'_> {
-    /// Makes the backlog of each rollout that changed, and removes what is left of those that are gone.
-    pub(super) fn follow_rollouts(&mut self) -> Read {
+    /// Builds the backlog of each changed rollout, and purges deleted and expired rollouts.
+    pub(super) fn sync_rollouts(&mut self) -> ReadResult {
         let (rollouts, now) = (self.context.rollouts, self.context.now);
         let mut changed = rollouts.changed_since(&self.tracker.followed);
         if !changed.is_empty() {
@@ -53,7 +53,7 @@ impl Batch<'_> {
                 let backlog = self.backlog(rollout)?;
                 self.tracker.backlog.insert(id, backlog);
                 self.tracker.obeyed.insert(id, Arc::clone(rollout));
-                self.progress(id, |progress| progress.seen = rollout.revision);
+                self.update_progress(id, |progress| progress.seen = rollout.revision);
                 self.tracker.revision = self.tracker.revision.max(rollout.revision);
             }
         }
@@ -65,24 +65,24 @@ impl Batch<'_> {
         self.tracker.backlog.remove(&id);
         self.tracker.obeyed.remove(&id);
         for device in self.tracker.unfinished(id) {
-            let key = Key::of(id, device);
+            let key = Key::for_rollout(id, device);
             if let Some(open) = self.tracker.open.get(&key).cloned() {
                 self.remove(&open);
-                // One write takes them all.
+                // The purge deletes all rows with one write.
                 self.changes.executions.remove(&key);
             }
         }
         self.changes.purged.push(id);
         if self.context.rollouts.get(id).is_some() {
-            self.progress(id, |progress| progress.is_purged = true);
+            self.update_progress(id, |progress| progress.is_purged = true);
         } else {
             self.tracker.progress.remove(&id);
             self.changes.progress.insert(id, None);
         }
     }
 
-    /// The devices for which the state of a rollout may mean something new.
-    fn backlog(&self, rollout: &Rollout) -> Read<Vec<ClientId>> {
+    /// Returns the devices that the rollout's state may affect.
+    fn backlog(&self, rollout: &Rollout) -> ReadResult<Vec<ClientId>> {
         let (store, state) = (self.context.store, rollout.status.state);
         if state == State::RollingBack {
             return store.devices_of(rollout.id());
@@ -91,7 +91,7 @@ impl Batch<'_> {
         if state == State::Aborting || rollout.is_continuous() {
             devices = self.tracker.unfinished(rollout.id());
         }
-        if self.takes_targets(rollout) {
+        if self.accepts_targets(rollout) {
             let named = rollout.definition.targets.devices.iter();
             devices.extend(named.filter(|device| store.owns(device)).cloned());
             devices.extend(
@@ -104,14 +104,15 @@ impl Batch<'_> {
         Ok(devices)
     }
 
-    fn takes_targets(&self, rollout: &Rollout) -> bool {
+    fn accepts_targets(&self, rollout: &Rollout) -> bool {
         let progress = self.tracker.progress.get(&rollout.id());
         let is_new = progress.is_none_or(|progress| progress.settled == 0);
         rollout.is_continuous() || (is_new && rollout.status.state.is_live())
     }
 
-    /// Reviews a bounded part of what is due; [`super::Tracker::idle_for`] tells whether there is more.
-    pub fn work(&mut self) -> Result<(), Unreadable> {
+    /// Reconciles a bounded amount of due work. [`super::Tracker::idle_for`] reports whether more
+    /// remains.
+    pub fn reconcile_due(&mut self) -> Result<(), RowReadError> {
         while self
             .tracker
             .timers
@@ -121,43 +122,43 @@ impl Batch<'_> {
         {
             self.tracker.mark_due(&key.device, Activity::Shadow);
         }
-        for _ in 0..REVIEWS_MAX {
+        for _ in 0..RECONCILE_BATCH_SIZE {
             if self.is_full() {
                 break;
             }
             if let Some((device, activity)) = self.tracker.due.pop_first() {
-                self.review_device(&device, activity)?;
+                self.reconcile_device(&device, activity)?;
             }
             self.work_on_backlog()?;
         }
         Ok(())
     }
 
-    fn work_on_backlog(&mut self) -> Read {
+    fn work_on_backlog(&mut self) -> ReadResult {
         let Some(mut first) = self.tracker.backlog.first_entry() else {
             return Ok(());
         };
         let id = *first.key();
         if let Some(device) = first.get_mut().pop() {
-            return self.review(&Key::of(id, device));
+            return self.reconcile(&Key::for_rollout(id, device));
         }
         first.remove();
-        self.progress(id, |progress| progress.settled = progress.seen);
+        self.update_progress(id, |progress| progress.settled = progress.seen);
         Ok(())
     }
 
-    /// Releases waiting devices until so many of this shard are, or the batch has its share.
-    pub fn release(&mut self, id: u64, up_to: u64) -> Result<(), Unreadable> {
+    /// Releases waiting devices until this shard has released `up_to`, or the batch is full.
+    pub fn release(&mut self, id: u64, up_to: u64) -> Result<(), RowReadError> {
         self.release_some(id, up_to, false)
     }
 
-    /// The same without absent devices. They move to the end of the line.
-    pub fn release_present(&mut self, id: u64, up_to: u64) -> Result<(), Unreadable> {
+    /// Like `release`, but moves absent devices to the end of the queue.
+    pub fn release_present(&mut self, id: u64, up_to: u64) -> Result<(), RowReadError> {
         self.release_some(id, up_to, true)
     }
 
-    /// Takes the next waiting device out of the line.
-    fn next_waiting(&mut self, id: u64, is_only_present: bool) -> Read<Option<ClientId>> {
+    /// Dequeues the next waiting device.
+    fn next_waiting(&mut self, id: u64, is_only_present: bool) -> ReadResult<Option<ClientId>> {
         let Some(waiting) = self.tracker.waiting.get_mut(&id) else {
             return Ok(None);
         };
@@ -177,7 +178,7 @@ impl Batch<'_> {
         Ok(None)
     }
 
-    fn release_some(&mut self, id: u64, up_to: u64, is_only_present: bool) -> Read {
+    fn release_some(&mut self, id: u64, up_to: u64, is_only_present: bool) -> ReadResult {
         let rollout = self.context.rollouts.get(id);
         let Some(rollout) = rollout.filter(|one| one.status.state == State::Running) else {
             return Ok(());
@@ -190,13 +191,15 @@ impl Batch<'_> {
                 .is_some_and(|one| one.counts.released() < up_to)
             && let Some(device) = self.next_waiting(id, is_only_present)?
         {
-            let mut execution = self.get(&Key::of(id, device))?.ok_or(Unreadable)?;
+            let mut execution = self
+                .get(&Key::for_rollout(id, device))?
+                .ok_or(RowReadError)?;
             if self.is_replaced_by_other(rollout, &execution)? {
                 let why = "the device was replaced by one that is not a target";
                 self.end_with(&mut execution, Status::Skipped, why);
                 continue;
             }
-            match self.snapshot(&rollout.definition.action, &execution.key.device)? {
+            match self.capture_undo(&rollout.definition.action, &execution.key.device)? {
                 Err(why) => self.end_with(&mut execution, Status::Skipped, why),
                 Ok(before) => {
                     execution.before = before;
@@ -208,7 +211,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    pub(super) fn review_device(&mut self, device: &ClientId, activity: Activity) -> Read {
+    pub(super) fn reconcile_device(&mut self, device: &ClientId, activity: Activity) -> ReadResult {
         let mut open: Vec<_> = self.tracker.open_of(device).collect();
         open.sort_by_key(|one| one.queued_at);
         let mut keys: Vec<_> = open.iter().map(|one| one.key.clone()).collect();
@@ -218,19 +221,19 @@ impl Batch<'_> {
                 .obeyed
                 .values()
                 .filter(|one| one.is_continuous());
-            keys.extend(continuous.map(|rollout| Key::of(rollout.id(), device.clone())));
+            keys.extend(continuous.map(|rollout| Key::for_rollout(rollout.id(), device.clone())));
         }
-        keys.iter().try_for_each(|key| self.review(key))
+        keys.iter().try_for_each(|key| self.reconcile(key))
     }
 
-    pub(super) fn review(&mut self, key: &Key) -> Read {
+    pub(super) fn reconcile(&mut self, key: &Key) -> ReadResult {
         let mut found = self.get(key)?;
         if let Some(rollout) = self.rollout(key) {
-            if self.takes_targets(rollout) {
-                found = self.review_membership(rollout, &key.device, found)?;
+            if self.accepts_targets(rollout) {
+                found = self.reconcile_membership(rollout, &key.device, found)?;
             }
             if let Some(execution) = &mut found {
-                self.obey(rollout, execution)?;
+                self.apply_rollout_state(rollout, execution)?;
             }
         }
         match found.filter(|execution| execution.status.is_open()) {
@@ -239,7 +242,7 @@ impl Batch<'_> {
         }
     }
 
-    fn is_target(&self, rollout: &Rollout, device: &ClientId) -> Read<bool> {
+    fn is_target(&self, rollout: &Rollout, device: &ClientId) -> ReadResult<bool> {
         if rollout.definition.targets.devices.contains(device) {
             return Ok(true);
         }
@@ -250,28 +253,28 @@ impl Batch<'_> {
     }
 
     /// Whether the ID of a waiting execution now belongs to a new device that the rollout does not target.
-    fn is_replaced_by_other(&self, rollout: &Rollout, waiting: &Execution) -> Read<bool> {
+    fn is_replaced_by_other(&self, rollout: &Rollout, waiting: &Execution) -> ReadResult<bool> {
         let device = &waiting.key.device;
         let record = self.context.store.record(device)?;
         let is_new = record.is_some_and(|record| record.created_at > waiting.updated_at);
         Ok(is_new && !self.is_target(rollout, device)?)
     }
 
-    /// Has a device join a rollout, or leave it before it has got anything.
-    fn review_membership(
+    /// Adds a device to a rollout, or removes one that has not received anything yet.
+    fn reconcile_membership(
         &mut self,
         rollout: &Rollout,
         device: &ClientId,
         found: Option<Execution>,
-    ) -> Read<Option<Execution>> {
+    ) -> ReadResult<Option<Execution>> {
         let is_target = self.is_target(rollout, device)?;
         let action = &rollout.definition.action;
         let Some(mut execution) = found else {
             if !is_target {
                 return Ok(None);
             }
-            let mut execution = Execution::of(rollout, device, self.context.now);
-            if let Some(why) = self.obstacle(action, device)? {
+            let mut execution = Execution::for_rollout(rollout, device, self.context.now);
+            if let Some(why) = self.skip_reason(action, device)? {
                 (execution.status, execution.reason) = (Status::Skipped, Some(why));
             }
             self.insert(&execution);
@@ -279,25 +282,25 @@ impl Batch<'_> {
         };
         let record = self.context.store.record(device)?;
         let is_replaced = execution.status != Status::Waiting
-            && record.is_some_and(|record| execution.is_of_earlier(&record, self.context.now));
-        if is_target && is_replaced && self.obstacle(action, device)?.is_none() {
+            && record.is_some_and(|record| execution.predates_device(&record, self.context.now));
+        if is_target && is_replaced && self.skip_reason(action, device)?.is_none() {
             (execution.reason, execution.before, execution.retries) = (None, None, (0, 0));
             execution.details.clear();
-            self.set(&mut execution, Status::Waiting);
+            self.set_status(&mut execution, Status::Waiting);
         } else if !is_target && is_untouched(&execution) {
             self.end_with(&mut execution, Status::Skipped, "no longer a target");
         } else if is_target
             && execution.status == Status::Skipped
-            && self.obstacle(action, device)?.is_none()
+            && self.skip_reason(action, device)?.is_none()
         {
             (execution.reason, execution.retries) = (None, (0, 0));
-            self.set(&mut execution, Status::Waiting);
+            self.set_status(&mut execution, Status::Waiting);
         }
         Ok(Some(execution))
     }
 
-    /// What an abort or a rollback means for one execution.
-    fn obey(&mut self, rollout: &Rollout, execution: &mut Execution) -> Read {
+    /// Applies an abort or a rollback to one execution.
+    fn apply_rollout_state(&mut self, rollout: &Rollout, execution: &mut Execution) -> ReadResult {
         if rollout.status.state == State::RollingBack {
             if execution.status == Status::Waiting {
                 self.end_with(execution, Status::Canceled, "the rollout was rolled back");
@@ -309,13 +312,13 @@ impl Batch<'_> {
             .cancel
             .is_some_and(|cancel| is_canceled_by(cancel, execution))
         {
-            self.call_off(execution, Status::Canceled, Some("the rollout was aborted"))?;
+            self.withdraw(execution, Status::Canceled, Some("the rollout was aborted"))?;
         }
         Ok(())
     }
 
-    /// Takes an open execution as far as it can go without its device.
-    pub(super) fn advance(&mut self, execution: &mut Execution) -> Read {
+    /// Advances an open execution as far as possible without input from its device.
+    pub(super) fn advance(&mut self, execution: &mut Execution) -> ReadResult {
         let (key, now) = (execution.key.clone(), self.context.now);
         let record = self.context.store.record(&key.device)?;
         if record.is_none() && execution.is_fetched() {
@@ -325,7 +328,7 @@ impl Batch<'_> {
             return self.skip_deleted(execution);
         }
         if let (Task::Change, Some(record)) = (&execution.task, &record) {
-            self.pursue(execution, record)?;
+            self.drive_change(execution, record)?;
         }
         if execution.deadline.is_some_and(|deadline| deadline <= now) {
             return self.time_out(execution);
@@ -336,7 +339,7 @@ impl Batch<'_> {
         let is_reminded = self.tracker.reminders.remove(&key).is_some();
         if let (Task::Job(namespace), true) = (&execution.task, is_reminded) {
             let pending = self.tracker.pending(&key.device, namespace.as_ref());
-            // A device that works on another job would take the notice for a new one.
+            // A device that is running another job would mistake the notification for a new job.
             if pending.first().is_some_and(|next| next.key == key) {
                 self.notify(&key.device, namespace.as_ref(), &[]);
             }
@@ -345,7 +348,7 @@ impl Batch<'_> {
             return Ok(());
         }
         if let Some(profile) = self.profile_for(execution, record.as_deref()) {
-            return self.send_through(&profile, execution, record.as_deref());
+            return self.send_via_profile(&profile, execution, record.as_deref());
         }
         if execution.is_sent_once() || record.is_some_and(|record| record.is_connected()) {
             self.send(execution, is_reminded);
@@ -353,7 +356,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    fn time_out(&mut self, execution: &mut Execution) -> Read {
+    fn time_out(&mut self, execution: &mut Execution) -> ReadResult {
         let (status, why) = if execution.is_fetched() {
             (Status::TimedOut, "the site did not report the result")
         } else if execution.is_sent_once() {
@@ -371,13 +374,13 @@ impl Batch<'_> {
             (Status::Expired, "the device did not start in time")
         };
         if status == Status::Expired {
-            return self.call_off(execution, status, Some(why));
+            return self.withdraw(execution, status, Some(why));
         }
         self.end_with(execution, status, why);
         Ok(())
     }
 
-    /// Publishes a command whose turn it is, or one that the device may have missed.
+    /// Publishes a command that is due, or that the device may have missed.
     fn send(&mut self, execution: &mut Execution, is_reminded: bool) {
         let Some(command) = self.command(execution) else {
             return;
@@ -388,7 +391,7 @@ impl Batch<'_> {
             if command.is_serial && self.tracker.open_of(&execution.key.device).any(is_earlier) {
                 return;
             }
-            self.set(execution, Status::Sent);
+            self.set_status(execution, Status::Sent);
         } else {
             let cancel = self
                 .rollout(&execution.key)

@@ -1,4 +1,4 @@
-//! What devices and people ask about the executions of one device, and the answers. All of it travels between nodes.
+//! Requests about the executions of one device, and their responses. Part of the wire format.
 
 use std::time::Duration;
 
@@ -9,64 +9,55 @@ use super::{
     execution_status::Status,
     site::SiteReport,
 };
-use crate::{ids::Name, profiles::Answer};
+use crate::{ids::Name, profiles::CommandResponse};
 
-/// Names one request, however often it is sent: a node, its life, and a number.
+/// Identifies a request across retries: node ID, boot ID and sequence number.
 pub type RequestId = [u64; 3];
 
 /// A request about one device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Of the device: its open jobs in a namespace, the next one first.
+    /// From the device: lists its open jobs in a namespace, the next one first.
     Pending(Option<Name>),
-    /// Of the device: one of its open jobs.
+    /// From the device: describes an open job.
     Describe {
-        /// Where to look.
         namespace: Option<Name>,
-        /// Which; `None` for the next one, if there is any.
+        /// `None` selects the next job.
         job: Option<Name>,
-        /// The execution that is meant.
+        /// The attempt number.
         number: Option<u64>,
     },
-    /// Of the device: it begins its next job, if there is any.
+    /// From the device: starts its next job, if any.
     StartNext {
-        /// Where to look.
         namespace: Option<Name>,
-        /// What it says.
         details: Option<Details>,
-        /// Its own time limit.
         step: StepTimer,
     },
-    /// Of the device: how a job goes.
+    /// From the device: updates a job's status.
     Update(Update),
-    /// Of the device: how a command goes.
+    /// From the device: updates a command's status.
     Respond(Response),
-    /// Of its gateway: the device has subscribed to its commands.
+    /// From the gateway: the device has subscribed to its commands.
     Listening,
-    /// Send a command. The same id again gets the first one's execution.
+    /// Sends a command. Idempotent: a repeated ID returns the first execution.
     Invoke(Name, Box<Invocation>),
-    /// One execution, whatever its status.
+    /// Returns an execution in any status.
     Get(Source),
-    /// Call one off.
     Cancel {
-        /// Which.
         source: Source,
-        /// Also if the device works on it.
+        /// Cancels even an execution in progress.
         force: bool,
-        /// The version that it must have.
         expected_version: Option<u64>,
-        /// Takes the place of what the device said.
+        /// Replaces the device's status details.
         details: Option<Details>,
     },
-    /// Forget one.
     Delete {
-        /// Which.
         source: Source,
-        /// Also if it has not finished.
+        /// Deletes even an unfinished execution.
         force: bool,
     },
-    /// Of the device, through its profile: something that a command may wait for.
-    Answer(Answer),
+    /// From the device's profile: a message that may be the response to a command.
+    Answer(CommandResponse),
     /// Get the open commands that this site has to send, and record that it may have them. Since release 0.3.
     FetchForSite(String),
     /// Adopt the status that this site reports. Since release 0.3.
@@ -74,8 +65,9 @@ pub enum Request {
 }
 
 impl Request {
-    /// Whether its asker has to be told that its outcome is unknown.
-    pub const fn is_change(&self) -> bool {
+    /// Returns whether the request mutates state, so that the caller must learn of an unknown
+    /// outcome.
+    pub const fn is_mutation(&self) -> bool {
         !matches!(
             self,
             Self::Pending(_) | Self::Describe { .. } | Self::Get(_) | Self::Listening
@@ -83,43 +75,35 @@ impl Request {
     }
 }
 
-/// A device's own time limit for its next step.
+/// The timeout that a device sets for its next step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StepTimer {
-    /// As it is.
     #[default]
     Keep,
-    /// None any more.
     Clear,
-    /// So long from now.
+    /// Relative to now.
     Set(Duration),
 }
 
-/// What a device says of a job.
+/// A device's status update for a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Update {
-    /// Where the job is.
     pub namespace: Option<Name>,
-    /// Which.
     pub job: Name,
-    /// The execution that is meant.
+    /// The attempt number.
     pub number: Option<u64>,
-    /// The version that it must have.
     pub expected_version: Option<u64>,
-    /// How it goes.
     pub status: Status,
-    /// Takes the place of what it said before.
+    /// Replaces the previous details.
     pub details: Option<Details>,
-    /// Its own time limit.
     pub step: StepTimer,
 }
 
-/// What a device says of a command.
+/// A device's response to a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
-    /// The execution id of its topic.
+    /// The execution ID from the topic.
     pub id: Name,
-    /// How it goes.
     pub status: Status,
     /// See [`Execution::code`].
     pub code: Option<String>,
@@ -129,25 +113,22 @@ pub struct Response {
     pub result: Option<String>,
 }
 
-/// A request was done.
+/// The response to a successful request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
-    /// What it was about, as it is now: one at most, but for [`Request::Pending`].
+    /// The current state of the executions. At most one, except for [`Request::Pending`].
     pub executions: Vec<Execution>,
-    /// The job document of that one.
+    /// The job document of a single execution.
     pub document: Option<String>,
 }
 
-/// Why a request was not done. The variants have the names that AWS's devices know.
+/// Error codes, named as in AWS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Code {
-    /// The topic names nothing that can be asked.
     InvalidTopic,
-    /// The body cannot be read.
     InvalidJson,
-    /// A member is wrong.
+    /// A field is invalid.
     InvalidRequest,
-    /// There is no way to this status.
     InvalidStateTransition,
     /// There is no such execution or device.
     ResourceNotFound,
@@ -155,17 +136,16 @@ pub enum Code {
     VersionMismatch,
     /// The execution has finished.
     TerminalStateReached,
-    /// The id is that of another command.
+    /// The ID belongs to another command.
     DataConflict,
-    /// Too much is asked: later.
+    /// Too many requests. Retry later.
     RequestThrottled,
-    /// Nobody can do it now: later.
+    /// Temporarily unavailable. Retry later.
     InternalError,
 }
 
 impl Code {
-    /// A rejection with this code.
-    pub fn because(self, message: impl Into<String>) -> Rejection {
+    pub fn with_message(self, message: impl Into<String>) -> Rejection {
         Rejection {
             code: self,
             message: message.into(),
@@ -174,12 +154,10 @@ impl Code {
     }
 }
 
-/// A request was not done, and changed nothing.
+/// A rejected request, which had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejection {
-    /// For programs.
     pub code: Code,
-    /// For people.
     pub message: String,
     /// The execution, if its state is the reason.
     pub execution: Option<Box<Execution>>,

@@ -1,46 +1,46 @@
-//! When devices may be released: a start, an end, and maintenance windows that come back each week.
+//! Rollout schedules: a start time, an end time and weekly maintenance windows.
 
 use std::time::Duration;
 
 use super::Cancel;
 use crate::{time::Timestamp, zone::Zone};
 
-/// The days of the week, as a spec names them.
+/// Weekday names as used in a spec.
 pub const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
 const DAY: u64 = 86_400;
 const WEEK: u64 = 7 * DAY;
-/// The epoch began on a Thursday.
+/// The Unix epoch is a Thursday.
 const EPOCH_AFTER_MONDAY: u64 = 3 * DAY;
 
-/// The times of a rollout.
+/// Restricts when a rollout releases devices.
 #[derive(Clone, Debug, Default)]
 pub struct Schedule {
-    /// Not before this.
+    /// Earliest start time.
     pub start: Option<Timestamp>,
-    /// Then it is aborted.
+    /// Time at which the rollout is aborted.
     pub end: Option<Timestamp>,
-    /// What is canceled then.
+    /// The executions to cancel at `end`.
     pub at_end: Cancel,
-    /// Devices are released only in these; always if there are none.
+    /// Devices are released only during these windows. Empty means no restriction.
     pub windows: Vec<Window>,
-    /// Whose clocks the windows go by; UTC without one.
+    /// Time zone of the windows. Defaults to UTC.
     pub(crate) zone: Zone,
 }
 
 /// A maintenance window.
 #[derive(Clone, Debug)]
 pub struct Window {
-    /// The days on which it opens, Monday being 0.
+    /// Weekdays on which the window opens. Monday is 0.
     pub days: Vec<u64>,
-    /// When it opens, after midnight.
+    /// Opening time, as an offset from midnight.
     pub start: Duration,
-    /// How long it stays open, by the clock on the wall.
+    /// Length in local wall-clock time.
     pub duration: Duration,
 }
 
 impl Schedule {
-    /// Whether devices may be released now, as far as windows say.
+    /// Whether the maintenance windows allow releasing devices at `now`.
     pub fn is_open(&self, now: Timestamp) -> bool {
         let local = self.zone.local(now).seconds() + EPOCH_AFTER_MONDAY;
         let is_open = |window: &Window| {

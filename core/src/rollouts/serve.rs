@@ -1,7 +1,7 @@
-//! Decides the requests of devices and people.
+//! Handles execution requests from devices and users.
 
 use super::{
-    batch::{Batch, Unreadable},
+    batch::{Batch, RowReadError},
     commands::{self, NO_RESPONSE},
     definition::Action,
     execution_record::{Delivery, Details, Execution, Invocation, Key, Source, Task},
@@ -11,46 +11,47 @@ use super::{
 };
 use crate::ids::{ClientId, Name};
 
-/// Most open commands of one device.
+/// Maximum open commands per device.
 const COMMANDS_MAX: usize = 32;
-/// What the open commands to single devices of one shard may weigh.
+/// Maximum total size of the open direct commands in one shard.
 const COMMAND_BYTES_MAX: usize = 8 << 20;
-/// Most jobs in the list of a device's open ones.
+/// Maximum jobs in a pending-jobs response.
 const PENDING_MAX: usize = 100;
 
-enum Stop {
+enum ServeError {
     Rejected(Rejection),
     Unreadable,
 }
 
-impl From<Rejection> for Stop {
+impl From<Rejection> for ServeError {
     fn from(rejection: Rejection) -> Self {
         Self::Rejected(rejection)
     }
 }
 
-impl From<Unreadable> for Stop {
-    fn from(_: Unreadable) -> Self {
+impl From<RowReadError> for ServeError {
+    fn from(_: RowReadError) -> Self {
         Self::Unreadable
     }
 }
 
-type Served = Result<Execution, Stop>;
+type ServeResult = Result<Execution, ServeError>;
 
 impl Batch<'_> {
-    /// Decides a request. The answer holds once the batch is committed.
+    /// Handles a request. The response is valid once the batch is committed.
     pub fn serve(
         &mut self,
         device: &ClientId,
         id: RequestId,
         request: Request,
-    ) -> Result<Result<Reply, Rejection>, Unreadable> {
-        // An abort or a deadline holds from its moment on, however long the backlog is.
-        self.review_device(device, Activity::Shadow)?;
+    ) -> Result<Result<Reply, Rejection>, RowReadError> {
+        // Reconcile first, so that an abort or a deadline applies immediately regardless of the
+        // backlog.
+        self.reconcile_device(device, Activity::Shadow)?;
         match self.decide(device, id, request) {
             Ok(reply) => Ok(Ok(reply)),
-            Err(Stop::Rejected(rejection)) => Ok(Err(rejection)),
-            Err(Stop::Unreadable) => Err(Unreadable),
+            Err(ServeError::Rejected(rejection)) => Ok(Err(rejection)),
+            Err(ServeError::Unreadable) => Err(RowReadError),
         }
     }
 
@@ -60,7 +61,7 @@ impl Batch<'_> {
         device: &ClientId,
         id: RequestId,
         request: Request,
-    ) -> Result<Reply, Stop> {
+    ) -> Result<Reply, ServeError> {
         let execution = match request {
             Request::Pending(namespace) => {
                 let pending = self.tracker.pending(device, namespace.as_ref());
@@ -95,7 +96,7 @@ impl Batch<'_> {
             },
             Request::Update(update) => Some(self.update(device, id, update)?),
             Request::Respond(response) => Some(self.respond(device, id, response)?),
-            Request::Answer(answer) => self.answered(device, id, answer),
+            Request::Answer(answer) => self.on_profile_response(device, id, answer),
             Request::FetchForSite(site) => {
                 return Ok(Reply {
                     executions: self.fetch_for_site(device, &site),
@@ -108,7 +109,7 @@ impl Batch<'_> {
             },
             Request::Listening => {
                 self.tracker
-                    .notice(device, Activity::Connected, self.context.now);
+                    .on_activity(device, Activity::Connected, self.context.now);
                 None
             },
             Request::Invoke(name, invocation) => Some(self.invoke(device, name, invocation)?),
@@ -136,7 +137,7 @@ impl Batch<'_> {
         })
     }
 
-    fn find(&self, device: &ClientId, source: Source) -> Served {
+    fn find(&self, device: &ClientId, source: Source) -> ServeResult {
         let device = device.clone();
         let key = Key { device, source };
         // The rows of a deleted rollout are there until this batch is committed.
@@ -152,14 +153,14 @@ impl Batch<'_> {
             .cloned()
     }
 
-    /// A job as its device may know it.
+    /// Finds a job that is visible to its device.
     fn job(
         &self,
         device: &ClientId,
         namespace: Option<&Name>,
         job: &Name,
         number: Option<u64>,
-    ) -> Served {
+    ) -> ServeResult {
         let rollout = self.context.rollouts.named(job).ok_or_else(not_found)?;
         let execution = self.find(device, Source::Rollout(rollout.id()))?;
         let is_meant = execution.is_job_in(namespace)
@@ -168,7 +169,7 @@ impl Batch<'_> {
         is_meant.then_some(execution).ok_or_else(not_found)
     }
 
-    fn update(&mut self, device: &ClientId, id: RequestId, update: Update) -> Served {
+    fn update(&mut self, device: &ClientId, id: RequestId, update: Update) -> ServeResult {
         let mut execution = self.job(device, update.namespace.as_ref(), &update.job, None)?;
         if execution.request == Some(id) {
             return Ok(execution);
@@ -192,7 +193,7 @@ impl Batch<'_> {
         Ok(execution)
     }
 
-    fn lacks_certificate(&self, execution: &Execution) -> Result<bool, Unreadable> {
+    fn lacks_certificate(&self, execution: &Execution) -> Result<bool, RowReadError> {
         let action = self
             .rollout(&execution.key)
             .map(|one| &one.definition.action);
@@ -203,7 +204,7 @@ impl Batch<'_> {
         Ok(now.iter().all(|id| before.contains(id)))
     }
 
-    /// Takes a device's word for how it goes.
+    /// Applies a device's status report.
     fn report(
         &mut self,
         execution: &mut Execution,
@@ -221,16 +222,16 @@ impl Batch<'_> {
             execution.details = details;
         }
         if status == Status::InProgress {
-            self.set(execution, status);
+            self.set_status(execution, status);
         } else {
-            // Where AWS's own agent says it.
+            // The AWS device agent reports the reason in this field.
             let said = || execution.details.get("reason").cloned();
             execution.reason = execution.reason.take().or_else(said);
             self.finish(execution, status);
         }
     }
 
-    fn respond(&mut self, device: &ClientId, id: RequestId, response: Response) -> Served {
+    fn respond(&mut self, device: &ClientId, id: RequestId, response: Response) -> ServeResult {
         let (source, number) = commands::source_of(&response.id);
         let mut execution = self.find(device, source)?;
         if execution.request == Some(id) {
@@ -239,7 +240,7 @@ impl Batch<'_> {
         if !execution.is_command() || execution.number != number {
             return Err(not_found());
         }
-        // As on AWS, a device that is late has the last word.
+        // As in AWS, a late final response overrides the timeout.
         if execution.code.as_deref() != Some(NO_RESPONSE) {
             check_open(&execution, Code::TerminalStateReached)?;
         } else if response.status == Status::InProgress {
@@ -252,7 +253,7 @@ impl Batch<'_> {
         Ok(execution)
     }
 
-    fn invoke(&mut self, device: &ClientId, id: Name, invocation: Box<Invocation>) -> Served {
+    fn invoke(&mut self, device: &ClientId, id: Name, invocation: Box<Invocation>) -> ServeResult {
         commands::check(device, &id, &invocation)?;
         let key = Key {
             device: device.clone(),
@@ -266,14 +267,14 @@ impl Batch<'_> {
                 return Ok(first);
             }
             return Err(Code::DataConflict
-                .because(format!("`{id}` is already the ID of another command"))
+                .with_message(format!("`{id}` is already the ID of another command"))
                 .into());
         }
         if invocation.delivery != Delivery::OnceToClient
             && self.context.store.record(device)?.is_none()
         {
             return Err(Code::ResourceNotFound
-                .because(format!("there is no device `{device}`"))
+                .with_message(format!("there is no device `{device}`"))
                 .into());
         }
         if self
@@ -284,15 +285,15 @@ impl Batch<'_> {
             >= COMMANDS_MAX
         {
             let why = format!("the device has {COMMANDS_MAX} commands that have not finished");
-            return Err(Code::RequestThrottled.because(why).into());
+            return Err(Code::RequestThrottled.with_message(why).into());
         }
         if self.tracker.command_bytes >= COMMAND_BYTES_MAX {
             let why = "too many unfinished commands in this device's shard: retry later";
-            return Err(Code::RequestThrottled.because(why).into());
+            return Err(Code::RequestThrottled.with_message(why).into());
         }
         let mut execution = Execution::new(key, id, Task::Direct(invocation), self.context.now);
-        if let Some(why) = self.objection(&execution)? {
-            return Err(Code::InvalidRequest.because(why).into());
+        if let Some(why) = self.profile_rejection(&execution)? {
+            return Err(Code::InvalidRequest.with_message(why).into());
         }
         self.queue(&mut execution);
         self.advance(&mut execution)?;
@@ -304,62 +305,74 @@ impl Batch<'_> {
         execution: &mut Execution,
         force: bool,
         details: Option<Details>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), ServeError> {
         if execution.status != Status::Waiting {
             check_open(execution, Code::InvalidStateTransition)?;
         }
         if execution.status == Status::InProgress && !force {
             let why = "the execution is in progress: use force to cancel it";
-            return Err(about(execution, Code::InvalidStateTransition, why.into()));
+            return Err(rejection_with_execution(
+                execution,
+                Code::InvalidStateTransition,
+                why.into(),
+            ));
         }
         let is_final = execution.withdrawal().is_none() && !execution.is_fetched();
         if let Some(details) = details.filter(|_| is_final) {
             execution.details = details;
         }
-        Ok(self.call_off(execution, Status::Canceled, None)?)
+        Ok(self.withdraw(execution, Status::Canceled, None)?)
     }
 
-    fn delete(&mut self, device: &ClientId, source: Source, force: bool) -> Served {
+    fn delete(&mut self, device: &ClientId, source: Source, force: bool) -> ServeResult {
         let execution = self.find(device, source)?;
         if !force && (execution.status.is_open() || execution.status == Status::Waiting) {
             let why = format!(
                 "the execution is {}: use force to delete it",
                 execution.status
             );
-            return Err(about(&execution, Code::InvalidStateTransition, why));
+            return Err(rejection_with_execution(
+                &execution,
+                Code::InvalidStateTransition,
+                why,
+            ));
         }
         self.remove(&execution);
         Ok(execution)
     }
 }
 
-fn not_found() -> Stop {
+fn not_found() -> ServeError {
     Code::ResourceNotFound
-        .because("the device has no such execution")
+        .with_message("the device has no such execution")
         .into()
 }
 
-fn about(execution: &Execution, code: Code, message: String) -> Stop {
+fn rejection_with_execution(execution: &Execution, code: Code, message: String) -> ServeError {
     let execution = Some(Box::new(execution.clone()));
-    Stop::Rejected(Rejection {
+    ServeError::Rejected(Rejection {
         code,
         message,
         execution,
     })
 }
 
-fn check_open(execution: &Execution, code: Code) -> Result<(), Stop> {
+fn check_open(execution: &Execution, code: Code) -> Result<(), ServeError> {
     if execution.status.is_open() {
         return Ok(());
     }
     let why = format!("the execution has ended: {}", execution.status);
-    Err(about(execution, code, why))
+    Err(rejection_with_execution(execution, code, why))
 }
 
-fn check_version(execution: &Execution, expected: Option<u64>) -> Result<(), Stop> {
+fn check_version(execution: &Execution, expected: Option<u64>) -> Result<(), ServeError> {
     if expected.is_none_or(|expected| expected == execution.version) {
         return Ok(());
     }
     let why = format!("the execution has version {}", execution.version);
-    Err(about(execution, Code::VersionMismatch, why))
+    Err(rejection_with_execution(
+        execution,
+        Code::VersionMismatch,
+        why,
+    ))
 }

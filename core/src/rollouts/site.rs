@@ -13,13 +13,13 @@ use super::{
     forward::{CANCEL, DESIRED_STATE},
     request::{Rejection, Request},
 };
-use crate::{ids::Name, message::Command, profiles::RESTORE, time::Timestamp};
+use crate::{ids::Name, message::Command, profiles::RESTORE_ID_PREFIX, time::Timestamp};
 
-/// Prefix of the IDs of a site's executions that the cloud ordered.
-const FROM_CLOUD: &str = "cloud-";
+/// The ID prefix of site executions that the cloud requested.
+const CLOUD_ID_PREFIX: &str = "cloud-";
 /// Hexadecimal digits of the time in such an ID, until the year 2527.
 const TIME_DIGITS: usize = 11;
-/// Bytes of a reason or a code.
+/// Maximum bytes of a reason or a code.
 const TEXT_MAX: usize = 8 << 10;
 
 /// An open command of the cloud.
@@ -36,7 +36,7 @@ pub struct SiteCommand {
     /// Absent once the site must not start the command: it is confirmed, canceled or expired.
     invocation: Option<Box<Invocation>>,
     is_canceled: bool,
-    /// How long ago it was ordered, if it sets desired state.
+    /// Time since the command was queued. Set only if it changes desired state.
     age: Option<Duration>,
 }
 
@@ -65,7 +65,7 @@ impl SiteCommand {
         Some(Self {
             key: execution.key.clone(),
             queued_at: execution.queued_at,
-            id: Name::parse(&format!("{FROM_CLOUD}{id:.40}-{millis:x}")).ok()?,
+            id: Name::parse(&format!("{CLOUD_ID_PREFIX}{id:.40}-{millis:x}")).ok()?,
             confirmed: execution.is_confirmed().then_some(execution.status),
             invocation: invocation.cloned().map(Box::new),
             is_canceled,
@@ -74,7 +74,7 @@ impl SiteCommand {
     }
 
     /// Approximate size in a message.
-    pub fn weight(&self) -> usize {
+    pub fn estimated_bytes(&self) -> usize {
         let own = |one: &Invocation| one.command.payload.len() + one.annotations.len();
         size_of::<Self>() + self.invocation.as_deref().map_or(0, own)
     }
@@ -93,7 +93,7 @@ impl SiteCommand {
         let parts = local
             .name
             .as_str()
-            .strip_prefix(FROM_CLOUD)?
+            .strip_prefix(CLOUD_ID_PREFIX)?
             .rsplit_once('-')?;
         let has_time = parts.1.len() == TIME_DIGITS && u64::from_str_radix(parts.1, 16).is_ok();
         (has_time && !open.contains(&local.key)).then(|| Request::Cancel {
@@ -136,7 +136,7 @@ impl SiteCommand {
         let age = self.age?;
         let is_later = |one: &Execution| {
             let id = one.name.as_str();
-            !(id.starts_with(FROM_CLOUD) || id.starts_with(RESTORE))
+            !(id.starts_with(CLOUD_ID_PREFIX) || id.starts_with(RESTORE_ID_PREFIX))
                 && asked_at.since(one.queued_at) <= age
         };
         let has_started = same_name.iter().any(|one| one.name == self.id);
@@ -165,8 +165,8 @@ impl SiteCommand {
             key: self.key.clone(),
             queued_at: self.queued_at,
             status: local.status,
-            code: local.code.map(shortened),
-            reason: local.reason.map(shortened),
+            code: local.code.map(truncate_text),
+            reason: local.reason.map(truncate_text),
             result: local
                 .result
                 .filter(|text| text.len() <= 2 * Command::BYTES_MAX),
@@ -179,20 +179,20 @@ impl SiteCommand {
             queued_at: self.queued_at,
             status,
             code: None,
-            reason: Some(shortened(reason.to_owned())),
+            reason: Some(truncate_text(reason.to_owned())),
             result: None,
         }
     }
 }
 
-fn shortened(mut text: String) -> String {
+fn truncate_text(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(TEXT_MAX));
     text
 }
 
 impl SiteReport {
     /// Approximate size in a message.
-    pub fn weight(&self) -> usize {
+    pub fn estimated_bytes(&self) -> usize {
         let texts = [&self.code, &self.reason, &self.result]
             .into_iter()
             .flatten();
@@ -207,6 +207,6 @@ impl SiteReport {
     /// Whether a command can have this status, and the texts are within their limits.
     pub(super) fn is_valid(&self) -> bool {
         let impossible = [Status::Waiting, Status::Reverting, Status::Reverted];
-        !impossible.contains(&self.status) && self.weight() <= 3 * Command::BYTES_MAX
+        !impossible.contains(&self.status) && self.estimated_bytes() <= 3 * Command::BYTES_MAX
     }
 }

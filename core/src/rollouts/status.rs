@@ -1,4 +1,4 @@
-//! The states of a rollout, and the orders that lead from one to the next.
+//! The rollout state machine and its control commands.
 
 use std::fmt;
 
@@ -7,37 +7,35 @@ use serde::{Deserialize, Serialize};
 use super::{Definition, RETENTION};
 use crate::time::Timestamp;
 
-/// Transitions that are remembered.
+/// Maximum number of transitions in the history.
 const HISTORY_MAX: usize = 24;
-/// Characters of a reason that are kept.
+/// Reasons are truncated to this many characters.
 const REASON_MAX: usize = 256;
 
-/// Where a rollout stands.
+/// Lifecycle state of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// It waits for somebody to start it.
+    /// Waiting to be started manually.
     Draft,
-    /// It waits for its time.
+    /// Waiting for the start time.
     Scheduled,
-    /// Devices are released.
+    /// Releasing devices.
     Running,
-    /// No more devices are released; those that were go on.
+    /// No more devices are released. Released devices continue.
     Paused,
     /// Executions are being canceled.
     Aborting,
-    /// It was given up.
     Aborted,
-    /// Devices get back what they had.
+    /// The previous values of the devices are being restored.
     RollingBack,
-    /// They have it.
+    /// The rollback has finished.
     RolledBack,
-    /// Every execution has finished, well or not.
+    /// All executions have finished, successfully or not.
     Done,
 }
 
 impl State {
-    /// Every state.
     pub const ALL: [Self; 9] = [
         Self::Draft,
         Self::Scheduled,
@@ -50,7 +48,7 @@ impl State {
         Self::Done,
     ];
 
-    /// The word of the API.
+    /// The name used in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Draft => "draft",
@@ -65,12 +63,12 @@ impl State {
         }
     }
 
-    /// Whether devices may have been reached.
+    /// Whether devices may have been released.
     pub const fn has_started(self) -> bool {
         !matches!(self, Self::Draft | Self::Scheduled)
     }
 
-    /// Whether it has started, and more devices may be reached.
+    /// Whether the rollout has started and may release more devices.
     pub const fn is_live(self) -> bool {
         matches!(self, Self::Running | Self::Paused)
     }
@@ -87,63 +85,61 @@ impl fmt::Display for State {
     }
 }
 
-/// Which executions an abort cancels; each includes those before it.
+/// Selects the executions that an abort cancels. Each variant includes the preceding ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cancel {
-    /// Those that were not released.
+    /// Executions that have not been released.
     #[default]
     Waiting,
-    /// Those that the device has not got.
+    /// Executions that the device has not received.
     Queued,
-    /// Also those in progress.
+    /// Executions in progress too.
     All,
 }
 
-/// What is to become of a rollout. The order is part of the format between nodes.
+/// A control command for a rollout. The variant order is part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
-    /// A draft is scheduled or runs; a scheduled one runs now.
+pub enum RolloutOperation {
+    /// Schedules or runs a draft. Runs a scheduled rollout immediately.
     Start,
-    /// Release no more devices.
+    /// Stops releasing devices.
     Pause,
-    /// Go on; a gate is judged again.
+    /// Resumes the rollout and re-evaluates the gate.
     Resume,
-    /// Begin the next stage, whatever its gate says.
+    /// Starts the next stage regardless of its gate.
     Advance,
-    /// Give up.
     Abort(Cancel),
-    /// Give devices back what they had.
+    /// Restores the previous values of the devices.
     RollBack,
-    /// Of the driver: the shares of the next gate hold, and its `wait` begins.
+    /// Issued by the driver: the thresholds of the next gate are met, so its `wait` period starts.
     Soak,
-    /// Of the driver: nothing is left to do.
+    /// Issued by the driver when no work is left.
     Finish,
 }
 
-/// An order, and why it is given.
+/// A control command with an optional reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Steer {
-    /// What.
-    pub order: Order,
-    /// For people.
+pub struct RolloutControl {
+    pub order: RolloutOperation,
+    /// Human-readable reason.
     pub reason: Option<String>,
-    /// For programs: AWS's `reasonCode`.
+    /// Machine-readable reason (AWS `reasonCode`).
     pub code: Option<String>,
 }
 
-impl Order {
-    /// The order with a reason.
-    pub fn because(self, reason: impl Into<String>) -> Steer {
-        Steer {
+impl RolloutOperation {
+    /// Attaches a reason to the command.
+    pub fn with_reason(self, reason: impl Into<String>) -> RolloutControl {
+        RolloutControl {
             reason: Some(reason.into()),
             ..self.into()
         }
     }
 }
 
-impl From<Order> for Steer {
-    fn from(order: Order) -> Self {
+impl From<RolloutOperation> for RolloutControl {
+    fn from(order: RolloutOperation) -> Self {
         Self {
             order,
             reason: None,
@@ -155,50 +151,44 @@ impl From<Order> for Steer {
 /// One change of state or stage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transition {
-    /// When.
     pub at: Timestamp,
-    /// Who ordered it.
+    /// The principal that issued the command.
     pub by: String,
-    /// The state after it.
+    /// The new state.
     pub state: State,
-    /// The stage after it.
+    /// The new stage.
     pub stage: usize,
-    /// Why.
     pub reason: Option<String>,
-    /// See [`Steer::code`].
+    /// See [`RolloutControl::code`].
     pub code: Option<String>,
 }
 
-/// How far a rollout is. It is stored as JSON, so names are part of the format.
+/// Progress of a rollout. Stored as JSON, so the field names are part of the storage format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// The revision of the catalog that made it.
+    /// The catalog revision that created the rollout.
     pub id: u64,
-    /// Where it stands.
     pub state: State,
-    /// How many stages have begun.
+    /// Number of stages started.
     pub stage: usize,
-    /// When it was made.
     pub created_at: Timestamp,
-    /// When it ended.
     pub ended_at: Option<Timestamp>,
-    /// Since when the shares of the next gate hold.
+    /// Time since which the thresholds of the next gate have been met.
     pub soaking_since: Option<Timestamp>,
-    /// What is canceled, if it was aborted.
+    /// The executions to cancel, if the rollout was aborted.
     pub cancel: Option<Cancel>,
-    /// The last transitions, the oldest first.
+    /// The most recent transitions, oldest first.
     pub history: Vec<Transition>,
 }
 
 impl Status {
-    /// Of a rollout that is made now.
     pub(crate) fn new(definition: &Definition, id: u64, by: &str, now: Timestamp) -> Self {
         let mut status = Self {
             id,
             state: if definition.is_draft {
                 State::Draft
             } else {
-                started(definition, now)
+                state_on_start(definition, now)
             },
             stage: 0,
             created_at: now,
@@ -207,11 +197,12 @@ impl Status {
             cancel: None,
             history: Vec::new(),
         };
-        status.note(&Order::Start.into(), by, now);
+        status.record_transition(&RolloutOperation::Start.into(), by, now);
         status
     }
 
-    /// The transition that explains the state: of an abort or a rollback its order, not its end.
+    /// The transition that explains the current state. For an abort or rollback, this is the one
+    /// that started it.
     pub fn cause(&self) -> Option<&Transition> {
         let is_end = matches!(self.state, State::Aborted | State::RolledBack);
         let order = self
@@ -227,26 +218,30 @@ impl Status {
         self.ended_at.is_some_and(|at| now.since(at) >= RETENTION)
     }
 
-    /// The status after an order, or why it cannot be obeyed. An order that is fulfilled already changes nothing.
-    pub(crate) fn steered(
+    /// Returns the status after a command, or the reason the command is invalid. A command that is
+    /// already in effect is a no-op.
+    pub(crate) fn apply_control(
         &self,
         definition: &Definition,
-        steer: &Steer,
+        steer: &RolloutControl,
         by: &str,
         now: Timestamp,
     ) -> Result<Self, String> {
         let mut next = self.clone();
         next.state = self.state_after(definition, steer.order, now)?;
         match steer.order {
-            Order::Advance => (next.stage, next.soaking_since) = (self.stage + 1, None),
-            Order::Soak => next.soaking_since = Some(now),
-            Order::Abort(cancel) => next.cancel = self.cancel.max(Some(cancel)),
-            Order::RollBack => next.cancel = None,
-            Order::Start | Order::Pause | Order::Resume | Order::Finish => {},
+            RolloutOperation::Advance => (next.stage, next.soaking_since) = (self.stage + 1, None),
+            RolloutOperation::Soak => next.soaking_since = Some(now),
+            RolloutOperation::Abort(cancel) => next.cancel = self.cancel.max(Some(cancel)),
+            RolloutOperation::RollBack => next.cancel = None,
+            RolloutOperation::Start
+            | RolloutOperation::Pause
+            | RolloutOperation::Resume
+            | RolloutOperation::Finish => {},
         }
         if (next.state, next.stage, next.cancel) != (self.state, self.stage, self.cancel) {
             next.ended_at = next.state.has_ended().then_some(now);
-            next.note(steer, by, now);
+            next.record_transition(steer, by, now);
         }
         Ok(next)
     }
@@ -254,35 +249,42 @@ impl Status {
     fn state_after(
         &self,
         definition: &Definition,
-        order: Order,
+        order: RolloutOperation,
         now: Timestamp,
     ) -> Result<State, String> {
         use State::{
             Aborted, Aborting, Done, Draft, Paused, RolledBack, RollingBack, Running, Scheduled,
         };
         Ok(match (order, self.state) {
-            (Order::Start, Draft) => started(definition, now),
-            (Order::Advance, Running | Paused) if self.stage >= definition.stages.len() => {
+            (RolloutOperation::Start, Draft) => state_on_start(definition, now),
+            (RolloutOperation::Advance, Running | Paused)
+                if self.stage >= definition.stages.len() =>
+            {
                 return Err("cannot advance: the rollout is in its last stage".to_owned());
             },
-            (Order::Start, Scheduled | Running)
-            | (Order::Resume | Order::Advance, Running | Paused)
-            | (Order::Soak, Running) => Running,
-            (Order::Pause, Running | Paused) => Paused,
-            (Order::Abort(cancel), Aborted) if Some(cancel) <= self.cancel => Aborted,
-            (Order::Abort(_), Draft | Scheduled) | (Order::Finish, Aborting) => Aborted,
-            (Order::Abort(_), Running | Paused | Aborting | Aborted | RollingBack) => Aborting,
-            (Order::RollBack, _) if !definition.action.is_reversible() => {
+            (RolloutOperation::Start, Scheduled | Running)
+            | (RolloutOperation::Resume | RolloutOperation::Advance, Running | Paused)
+            | (RolloutOperation::Soak, Running) => Running,
+            (RolloutOperation::Pause, Running | Paused) => Paused,
+            (RolloutOperation::Abort(cancel), Aborted) if Some(cancel) <= self.cancel => Aborted,
+            (RolloutOperation::Abort(_), Draft | Scheduled)
+            | (RolloutOperation::Finish, Aborting) => Aborted,
+            (RolloutOperation::Abort(_), Running | Paused | Aborting | Aborted | RollingBack) => {
+                Aborting
+            },
+            (RolloutOperation::RollBack, _) if !definition.action.is_reversible() => {
                 return Err(
                     "a job or a command cannot be undone: abort the rollout instead".to_owned(),
                 );
             },
-            (Order::RollBack, RolledBack) | (Order::Finish, RollingBack) => RolledBack,
-            (Order::RollBack, _) if self.is_expired(now) => {
+            (RolloutOperation::RollBack, RolledBack) | (RolloutOperation::Finish, RollingBack) => {
+                RolledBack
+            },
+            (RolloutOperation::RollBack, _) if self.is_expired(now) => {
                 return Err("cannot roll back: the rollout ended too long ago, and the previous values are deleted".to_owned());
             },
-            (Order::RollBack, state) if state.has_started() => RollingBack,
-            (Order::Finish, Running | Paused) => Done,
+            (RolloutOperation::RollBack, state) if state.has_started() => RollingBack,
+            (RolloutOperation::Finish, Running | Paused) => Done,
             (_, Draft) => return Err("the rollout is a draft: start it first".to_owned()),
             (_, state) => {
                 return Err(format!(
@@ -292,7 +294,7 @@ impl Status {
         })
     }
 
-    fn note(&mut self, steer: &Steer, by: &str, now: Timestamp) {
+    fn record_transition(&mut self, steer: &RolloutControl, by: &str, now: Timestamp) {
         let cut = |text: &String| text.chars().take(REASON_MAX).collect();
         if self.history.len() == HISTORY_MAX {
             self.history.remove(0);
@@ -308,7 +310,7 @@ impl Status {
     }
 }
 
-fn started(definition: &Definition, now: Timestamp) -> State {
+fn state_on_start(definition: &Definition, now: Timestamp) -> State {
     if definition.schedule.start.is_some_and(|start| start > now) {
         State::Scheduled
     } else {

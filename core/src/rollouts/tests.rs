@@ -1,4 +1,4 @@
-//! One device `d` in a shard of maps: what it is told, and what it may say.
+//! Execution tests with one device `d` in an in-memory shard.
 
 mod deleted;
 mod profiles;
@@ -13,17 +13,17 @@ use super::{
     Rollouts,
     commands::ResponseTopic,
     execution::*,
-    job_documents::Form,
+    job_documents::JobTransport,
     jobs,
-    plan_tests::{Defined, name},
-    status::{Cancel, Order},
+    plan_tests::{CatalogFixture, name},
+    status::{Cancel, RolloutOperation},
 };
 use crate::{
     catalog::Verb,
-    configurations::Plan,
+    configurations::ConfigPlan,
     device::{self, Connect, DeviceRecord, Input, Kind, RecordChange, Rules},
     ids::{ClientId, NodeId},
-    query::{Known, Query},
+    query::{Query, QueryableDevice},
     resource::{self, Catalog},
     shadow::Shadow,
     time::Timestamp,
@@ -48,11 +48,11 @@ struct Rows {
 }
 
 impl Store for Rows {
-    fn execution(&self, key: &Key) -> Result<Option<Execution>, Unreadable> {
+    fn execution(&self, key: &Key) -> Result<Option<Execution>, RowReadError> {
         Ok(self.executions.get(key).cloned())
     }
 
-    fn devices_of(&self, _: u64) -> Result<Vec<ClientId>, Unreadable> {
+    fn devices_of(&self, _: u64) -> Result<Vec<ClientId>, RowReadError> {
         Ok(vec![d()])
     }
 
@@ -64,9 +64,9 @@ impl Store for Rows {
         vec![d()]
     }
 
-    fn matches(&self, query: &Query, _: &ClientId) -> Result<bool, Unreadable> {
+    fn matches(&self, query: &Query, _: &ClientId) -> Result<bool, RowReadError> {
         Ok(self.record.as_ref().is_some_and(|record| {
-            query.matches(&Known {
+            query.matches(&QueryableDevice {
                 id: "d",
                 record,
                 flapping: false,
@@ -74,11 +74,11 @@ impl Store for Rows {
         }))
     }
 
-    fn record(&self, _: &ClientId) -> Result<Option<Arc<DeviceRecord>>, Unreadable> {
+    fn record(&self, _: &ClientId) -> Result<Option<Arc<DeviceRecord>>, RowReadError> {
         Ok(self.record.clone().map(Arc::new))
     }
 
-    fn shadow(&self, _: &ClientId, _: &ShadowKind) -> Result<Shadow, Unreadable> {
+    fn shadow(&self, _: &ClientId, _: &ShadowKind) -> Result<Shadow, RowReadError> {
         Ok(self.shadow.clone())
     }
 
@@ -87,7 +87,7 @@ impl Store for Rows {
         _: &ClientId,
         _: &DeviceRecord,
         _: Option<&ShadowKind>,
-    ) -> Result<bool, Unreadable> {
+    ) -> Result<bool, RowReadError> {
         Ok(self.is_unsynced)
     }
 
@@ -95,26 +95,26 @@ impl Store for Rows {
         self.profile.clone()
     }
 
-    fn certificates(&self, _: &ClientId) -> Result<Vec<String>, Unreadable> {
+    fn certificates(&self, _: &ClientId) -> Result<Vec<String>, RowReadError> {
         Ok(self.certificates.clone())
     }
 }
 
 #[derive(Default)]
-struct World {
-    defined: Defined,
+struct Fixture {
+    defined: CatalogFixture,
     rollouts: Rollouts,
     rows: Rows,
     tracker: Tracker,
     told: Vec<(String, Value)>,
     effects: Vec<(Key, Effect)>,
-    /// What a persistent session would hold.
+    /// The messages that a persistent session would queue.
     queued: Vec<crate::message::Message>,
     requests: u64,
 }
 
-impl World {
-    /// With the device connected.
+impl Fixture {
+    /// Starts with the device connected.
     fn new() -> Self {
         let mut world = Self::default();
         let connect = Connect {
@@ -144,7 +144,7 @@ impl World {
         world
     }
 
-    fn with(more: &Value) -> Self {
+    fn with_rollout(more: &Value) -> Self {
         let mut world = Self::new();
         world.start("r", more);
         world
@@ -156,26 +156,26 @@ impl World {
     }
 
     fn release(&mut self, job: &str) {
-        self.pass(Duration::ZERO);
+        self.advance(Duration::ZERO);
         let id = self.rollouts.named(&name(job)).unwrap().id();
         self.commit(|batch| batch.release(id, 1).unwrap());
     }
 
-    /// One batch. Whatever it does, the counts are those of the rows.
+    /// Runs one batch, and checks that the counts match the rows.
     fn commit<T>(&mut self, decide: impl FnOnce(&mut Batch<'_>) -> T) -> T {
         self.rollouts = self
             .rollouts
-            .next(&self.defined.catalog, self.defined.revision);
+            .updated(&self.defined.catalog, self.defined.revision);
         let context = Context {
             store: &self.rows,
             rollouts: &self.rollouts,
-            plan: &Plan::default(),
+            plan: &ConfigPlan::default(),
             now: self.defined.now,
         };
         let mut batch = Batch::begin(&mut self.tracker, context).unwrap();
         let decided = decide(&mut batch);
-        batch.work().unwrap();
-        let changes = batch.end();
+        batch.reconcile_due().unwrap();
+        let changes = batch.into_changes();
         store(&mut self.rows.executions, changes.executions);
         store(&mut self.rows.progress, changes.progress);
         self.rows
@@ -183,7 +183,7 @@ impl World {
             .retain(|key, _| key.rollout().is_none_or(|id| !changes.purged.contains(&id)));
         for (id, progress) in self.rows.progress.iter().filter(|(_, one)| !one.is_purged) {
             let mut counts = Counts::default();
-            if let Some(row) = self.rows.executions.get(&Key::of(*id, d())) {
+            if let Some(row) = self.rows.executions.get(&Key::for_rollout(*id, d())) {
                 counts.add(row.status, 1);
             }
             assert_eq!(progress.counts, counts);
@@ -203,7 +203,7 @@ impl World {
         decided
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         self.defined.now = self.defined.now + time;
         self.commit(|_| ());
     }
@@ -213,21 +213,21 @@ impl World {
         for execution in self.rows.executions.values() {
             self.tracker.recover(execution, self.defined.now);
         }
-        self.pass(Duration::from_secs(5));
+        self.advance(Duration::from_secs(5));
     }
 
-    fn ask(&mut self, request: Request) -> Result<Reply, Rejection> {
+    fn request(&mut self, request: Request) -> Result<Reply, Rejection> {
         self.requests += 1;
         let id = [0, 0, self.requests];
         self.commit(|batch| batch.serve(&d(), id, request).unwrap())
     }
 
-    /// The answer to a message below `jobs/`.
+    /// Sends a request under `jobs/` and returns the response.
     fn job(&mut self, topic: &str, body: &'static str) -> Value {
         let (_, (asked, request)) =
             jobs::from_mqtt(&format!("$aws/things/d/jobs/{topic}"), &body.into()).unwrap();
-        let answer = match request.and_then(|request| self.ask(request)) {
-            Ok(reply) => asked.accepted(&reply, Form::Mqtt, self.defined.now),
+        let answer = match request.and_then(|request| self.request(request)) {
+            Ok(reply) => asked.accepted(&reply, JobTransport::Mqtt, self.defined.now),
             Err(rejection) => asked.rejected(&rejection, self.defined.now),
         };
         serde_json::from_slice(&answer).unwrap()
@@ -246,7 +246,7 @@ impl World {
             by: String::new(),
             annotations: String::new(),
         };
-        self.ask(Request::Invoke(name(id), Box::new(invocation)))
+        self.request(Request::Invoke(name(id), Box::new(invocation)))
     }
 
     fn respond(&mut self, id: &str, status: &str) -> Result<Status, Code> {
@@ -256,7 +256,7 @@ impl World {
         let request = topic
             .unwrap()
             .read(&json!({"status": status}).to_string().into());
-        let reply = request.and_then(|request| self.ask(request));
+        let reply = request.and_then(|request| self.request(request));
         reply
             .map(|reply| reply.executions[0].status)
             .map_err(|why| why.code)
@@ -282,8 +282,8 @@ fn store<K: Ord, V>(rows: &mut BTreeMap<K, V>, changes: BTreeMap<K, Option<V>>) 
 }
 
 #[test]
-fn a_device_is_told_when_its_list_changes_and_when_its_next_job_does() {
-    let mut world = World::with(&json!({}));
+fn a_device_is_notified_when_its_job_list_or_next_job_changes() {
+    let mut world = Fixture::with_rollout(&json!({}));
     let now = world.defined.now.seconds();
     let execution = json!({
         "jobId": "r", "status": "QUEUED", "queuedAt": now, "lastUpdatedAt": now, "executionNumber": 1, "versionNumber": 1,
@@ -327,8 +327,8 @@ fn a_device_is_told_when_its_list_changes_and_when_its_next_job_does() {
 }
 
 #[test]
-fn a_wrong_request_about_jobs_gets_the_code_that_aws_gives() {
-    let mut world = World::with(&json!({}));
+fn invalid_job_requests_get_the_aws_error_codes() {
+    let mut world = Fixture::with_rollout(&json!({}));
     for (topic, body, code) in [
         ("r/stop", "", "InvalidTopic"),
         ("get", "{", "InvalidJson"),
@@ -378,7 +378,8 @@ fn a_wrong_request_about_jobs_gets_the_code_that_aws_gives() {
 
 #[test]
 fn a_job_in_a_namespace_stays_out_of_the_plain_topics() {
-    let mut world = World::with(&json!({"action": {"job": {"document": "{}", "namespace": "gg"}}}));
+    let mut world =
+        Fixture::with_rollout(&json!({"action": {"job": {"document": "{}", "namespace": "gg"}}}));
     assert_eq!(world.topics(), "notify-namespace-gg");
     assert_eq!(world.job("get", "")["queuedJobs"], json!([]));
     assert_eq!(
@@ -388,9 +389,9 @@ fn a_job_in_a_namespace_stays_out_of_the_plain_topics() {
 }
 
 #[test]
-fn timers_survive_an_owner_and_each_kind_of_failure_has_its_retries() {
+fn timers_survive_a_failover_and_retries_are_counted_per_failure_kind() {
     let mut world =
-        World::with(&json!({"timeout": "10m", "retries": {"failed": 2, "timed_out": 1}}));
+        Fixture::with_rollout(&json!({"timeout": "10m", "retries": {"failed": 2, "timed_out": 1}}));
     let started = world.job("start-next", r#"{"stepTimeoutInMinutes":60}"#);
     assert_eq!(
         started["execution"]["approximateSecondsBeforeTimedOut"],
@@ -401,7 +402,7 @@ fn timers_survive_an_owner_and_each_kind_of_failure_has_its_retries() {
         r#"{"status":"IN_PROGRESS","stepTimeoutInMinutes":1}"#,
     );
     world.fail_over();
-    world.pass(MINUTE);
+    world.advance(MINUTE);
     assert_eq!(world.first(), (Status::Queued, 2));
     for _ in 0..2 {
         // The gateway sends the same request again.
@@ -417,15 +418,16 @@ fn timers_survive_an_owner_and_each_kind_of_failure_has_its_retries() {
         "r/update",
         r#"{"status":"IN_PROGRESS","stepTimeoutInMinutes":-1}"#,
     );
-    world.pass(9 * MINUTE);
+    world.advance(9 * MINUTE);
     assert_eq!(world.first(), (Status::InProgress, 3));
-    world.pass(MINUTE);
+    world.advance(MINUTE);
     assert_eq!(world.first(), (Status::TimedOut, 3));
 }
 
 #[test]
 fn a_device_joins_and_leaves_a_continuous_rollout_and_not_a_snapshot() {
-    let mut world = World::with(&json!({"targets": {"groups": ["g"], "continuous": true}}));
+    let mut world =
+        Fixture::with_rollout(&json!({"targets": {"groups": ["g"], "continuous": true}}));
     world.start("snapshot", &json!({"targets": {"groups": ["g"]}}));
     for (group, then) in [
         ("g", (Status::Queued, 1)),
@@ -435,7 +437,7 @@ fn a_device_joins_and_leaves_a_continuous_rollout_and_not_a_snapshot() {
         world.rows.record.as_mut().unwrap().attributes.groups = [name(group)].into();
         world
             .tracker
-            .notice(&d(), Activity::Record, world.defined.now);
+            .on_activity(&d(), Activity::Record, world.defined.now);
         world.release("r");
         assert_eq!(
             (world.first(), world.topics().as_str()),
@@ -448,31 +450,34 @@ fn a_device_joins_and_leaves_a_continuous_rollout_and_not_a_snapshot() {
 
 #[test]
 fn an_abort_spares_what_is_in_progress_unless_it_is_forced() {
-    let mut world = World::with(&json!({}));
+    let mut world = Fixture::with_rollout(&json!({}));
     world.job("start-next", "");
     for (cancel, status) in [
         (Cancel::Queued, Status::InProgress),
         (Cancel::All, Status::Canceled),
     ] {
-        world.defined.order(Order::Abort(cancel)).unwrap();
-        world.pass(MINUTE);
-        world.defined.order(Order::Finish).unwrap();
+        world
+            .defined
+            .control(RolloutOperation::Abort(cancel))
+            .unwrap();
+        world.advance(MINUTE);
+        world.defined.control(RolloutOperation::Finish).unwrap();
         assert_eq!(world.first().0, status);
     }
-    world.pass(crate::rollouts::RETENTION);
+    world.advance(crate::rollouts::RETENTION);
     assert!(world.rows.executions.is_empty());
     assert_eq!(world.rows.progress[&1].counts.get(Status::Canceled), 1);
 }
 
 #[test]
-fn a_deleted_rollout_leaves_no_row_and_its_device_is_told() {
-    let mut world = World::with(&json!({}));
+fn deleting_a_rollout_removes_its_rows_and_notifies_the_device() {
+    let mut world = Fixture::with_rollout(&json!({}));
     world.topics();
     world
         .defined
         .change(resource::Kind::Rollout, "r", Verb::Delete)
         .unwrap();
-    world.pass(Duration::ZERO);
+    world.advance(Duration::ZERO);
     assert_eq!(world.topics(), "notify notify-next");
     assert!(
         world.rows.executions.is_empty()
@@ -483,7 +488,7 @@ fn a_deleted_rollout_leaves_no_row_and_its_device_is_told() {
 
 #[test]
 fn a_new_owner_repeats_only_what_the_device_has_not_answered() {
-    let mut world = World::with(&json!({}));
+    let mut world = Fixture::with_rollout(&json!({}));
     world.start("c", &json!({"action": {"command": {"name": "reboot"}}}));
     let told = world.topics();
     assert_eq!(told, "notify notify-next rollout-2-1/request/json");
@@ -495,14 +500,14 @@ fn a_new_owner_repeats_only_what_the_device_has_not_answered() {
         Ok(Status::InProgress)
     );
     world.fail_over();
-    world.ask(Request::Listening).unwrap();
-    world.pass(MINUTE);
+    world.request(Request::Listening).unwrap();
+    world.advance(MINUTE);
     assert_eq!(world.topics(), "");
 }
 
 #[test]
 fn a_renewal_succeeds_only_with_a_new_certificate() {
-    let mut world = World::new();
+    let mut world = Fixture::new();
     world.rows.certificates.push("old".into());
     world.start(
         "r",
@@ -517,9 +522,9 @@ fn a_renewal_succeeds_only_with_a_new_certificate() {
 
 #[test]
 fn a_rollback_that_overtakes_its_change_undoes_it_afterwards() {
-    let mut world = World::with(&json!({"action": {"edit": {"site": "hq"}}}));
-    world.defined.order(Order::RollBack).unwrap();
-    world.pass(MINUTE);
+    let mut world = Fixture::with_rollout(&json!({"action": {"edit": {"site": "hq"}}}));
+    world.defined.control(RolloutOperation::RollBack).unwrap();
+    world.advance(MINUTE);
     for site in [Some("hq"), None] {
         assert_eq!(
             (world.first().0, world.effects.len()),
@@ -531,14 +536,18 @@ fn a_rollback_that_overtakes_its_change_undoes_it_afterwards() {
         let said = &mut world.rows.record.as_mut().unwrap().attributes;
         *said = said.patched(&patch).unwrap();
         assert_eq!(said.site.as_deref(), site);
-        world.commit(|batch| batch.applied(&key, Applied::Done).unwrap());
+        world.commit(|batch| {
+            batch
+                .record_effect_outcome(&key, EffectOutcome::Done)
+                .unwrap()
+        });
     }
     assert_eq!(world.first().0, Status::Reverted);
 }
 
 #[test]
-fn serial_commands_go_one_at_a_time_and_a_device_has_a_bound() {
-    let mut world = World::new();
+fn serial_commands_run_one_at_a_time_and_are_limited_per_device() {
+    let mut world = Fixture::new();
     for n in (0..32).rev() {
         world
             .invoke(&format!("c{n}"), Delivery::UntilAnswered)
@@ -555,7 +564,7 @@ fn serial_commands_go_one_at_a_time_and_a_device_has_a_bound() {
     world.respond("c31", "SUCCEEDED").unwrap();
     world.respond("c30", "IN_PROGRESS").unwrap();
     assert_eq!(world.topics(), "c30/request/json");
-    world.pass(MINUTE);
+    world.advance(MINUTE);
     assert_eq!(world.topics(), "c29/request/json");
     assert_eq!(
         world.respond("c30", "SUCCEEDED"),
@@ -564,11 +573,11 @@ fn serial_commands_go_one_at_a_time_and_a_device_has_a_bound() {
 }
 
 #[test]
-fn a_command_of_aws_is_published_once_and_a_late_device_has_the_last_word() {
-    let mut world = World::default();
+fn an_aws_command_is_published_once_and_accepts_a_late_result() {
+    let mut world = Fixture::default();
     world.invoke("c", Delivery::OnceToClient).unwrap();
     world.fail_over();
-    world.pass(10 * MINUTE);
+    world.advance(10 * MINUTE);
     assert_eq!(
         (world.first().0, world.topics().as_str()),
         (Status::TimedOut, "c/request/json")

@@ -1,4 +1,4 @@
-//! What the owner of a shard holds in memory: the executions that have not finished, and what is still to be looked at.
+//! A shard owner's in-memory state: unfinished executions and pending work.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,68 +19,69 @@ use crate::{
     time::Timestamp,
 };
 
-/// Between a sign that a device listens and its commands: a connect and a subscription are one sign, and a device that has a
-/// command already can say so first.
+/// Delay before commands are resent to a device that appears. It merges a connect and a subscribe
+/// into one trigger, and lets a device that already has a command respond first.
 const WAKE_DELAY: Duration = Duration::from_millis(500);
-/// Before a new owner repeats what its predecessor may not have published: answers are on their way to it.
+/// Delay before a new owner resends what its predecessor may not have published, so that responses
+/// in flight can arrive.
 const REPEAT_DELAY: Duration = Duration::from_secs(3);
 
-/// How far one shard is with one rollout. It is committed with the executions that it counts, so it is exact.
+/// The progress of one rollout in one shard. It is committed with the executions, so it is exact.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Its executions.
     pub counts: Counts,
-    /// The revision of the rollout that it has begun to obey.
+    /// The rollout revision that the shard has started to apply.
     pub seen: u64,
-    /// The one of which it has done everything; 0 until it has found its targets.
+    /// The revision that is fully applied. 0 until the targets are determined.
     pub settled: u64,
-    /// Its executions are not kept any more.
+    /// The executions have been deleted.
     pub is_purged: bool,
 }
 
-/// What happened to a device; each includes those before it.
+/// A device change that triggers reconciliation. Each variant implies the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Activity {
-    /// Something that its open executions may wait for.
+    /// State changed that open executions may wait for.
     Shadow,
-    /// Its record changed, so it may be a target now, or none any more.
+    /// The record changed, which may change whether the device is a target.
     Record,
-    /// It can hear commands that it has missed.
+    /// The device can receive commands that it missed.
     Connected,
-    /// Its gateway was out of reach, and it does not know that it may have missed notices of jobs.
+    /// The gateway is reachable again. The device may have missed job notifications without knowing
+    /// it.
     Reachable,
 }
 
-/// See the module. After a commit that failed it is thrown away, and made anew from the rows.
+/// The in-memory execution state of a shard. It is rebuilt from the rows after a failed commit.
 #[derive(Debug, Default)]
 pub struct Tracker {
     pub(super) progress: BTreeMap<u64, Progress>,
     pub(super) open: BTreeMap<Key, Execution>,
-    /// By rollout, in the order in which they are released.
+    /// The waiting devices of each rollout, in release order.
     pub(super) waiting: BTreeMap<u64, BTreeSet<Rank>>,
-    /// Each rollout that has not ended, as it was when its backlog was made.
+    /// Each active rollout, as of when its backlog was built.
     pub(super) obeyed: BTreeMap<u64, Arc<Rollout>>,
     /// The rollouts of the last batch, so that the next one visits only those that changed.
     pub(super) followed: Rollouts,
-    /// When all rollouts were last checked for the end of their retention.
+    /// The time of the last retention check of all rollouts.
     pub(super) swept_at: Option<Timestamp>,
     /// The highest [`Progress::seen`].
     pub(super) revision: u64,
-    /// Devices to review because their rollout changed.
+    /// Devices to reconcile because their rollout changed.
     pub(super) backlog: BTreeMap<u64, Vec<ClientId>>,
-    /// Devices to review because something happened to them.
+    /// Devices to reconcile because of their own activity.
     pub(super) due: BTreeMap<ClientId, Activity>,
     pub(super) timers: BTreeSet<(Timestamp, Key)>,
-    /// When a device is told (again) of an execution.
+    /// The time at which to notify the device of an execution.
     pub(super) reminders: BTreeMap<Key, Timestamp>,
-    /// Executions whose effect is under way, with the status that asked for it.
+    /// Executions with an effect in flight, and the status that requested it.
     pub(super) applying: BTreeMap<Key, Status>,
-    /// Weight of the open commands to single devices.
+    /// The total size of the open direct commands.
     pub(super) command_bytes: usize,
 }
 
 impl Tracker {
-    /// Of a shard with these rows of progress.
+    /// Creates a tracker from a shard's stored progress.
     pub fn new(progress: BTreeMap<u64, Progress>) -> Self {
         let seen = progress.values().map(|progress| progress.seen);
         Self {
@@ -90,18 +91,19 @@ impl Tracker {
         }
     }
 
-    /// Takes up a stored execution.
+    /// Loads a stored execution.
     pub fn recover(&mut self, execution: &Execution, now: Timestamp) {
-        self.remember(execution);
+        self.track(execution);
         if execution.status.is_open() {
             self.mark_due(&execution.key.device, Activity::Shadow);
             if execution.status != Status::InProgress && execution.task != Task::Change {
-                self.remind(&execution.key, now + REPEAT_DELAY);
+                self.schedule_notification(&execution.key, now + REPEAT_DELAY);
             }
         }
     }
 
-    /// The revision of the catalog without which rows would be judged by rollouts older than themselves.
+    /// Returns the minimum catalog revision required. An older catalog has rollouts that are older
+    /// than the rows.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -111,7 +113,7 @@ impl Tracker {
         self.open.values()
     }
 
-    /// Whether it matters what happens to devices.
+    /// Returns whether the tracker needs to be notified of device activity.
     pub fn is_watching(&self) -> bool {
         !self.open.is_empty() || self.has_continuous()
     }
@@ -120,8 +122,7 @@ impl Tracker {
         self.obeyed.values().any(|rollout| rollout.is_continuous())
     }
 
-    /// Something happened to a device.
-    pub fn notice(&mut self, device: &ClientId, activity: Activity, now: Timestamp) {
+    pub fn on_activity(&mut self, device: &ClientId, activity: Activity, now: Timestamp) {
         if activity >= Activity::Connected {
             for (rollout, waiting) in self.waiting.iter_mut().filter(|(_, line)| !line.is_empty()) {
                 if waiting.remove(&rank(*rollout, device, true)) {
@@ -133,7 +134,7 @@ impl Tracker {
                     || (activity == Activity::Reachable && one.status == Status::Queued)
             });
             for key in missed.map(|one| one.key.clone()).collect::<Vec<_>>() {
-                self.remind(&key, now + WAKE_DELAY);
+                self.schedule_notification(&key, now + WAKE_DELAY);
             }
         }
         let may_join = activity >= Activity::Record && self.has_continuous();
@@ -142,7 +143,7 @@ impl Tracker {
         }
     }
 
-    /// How long there is nothing to review; `None` until something happens.
+    /// Returns the time until the next work is due, or `None` if nothing is scheduled.
     pub fn idle_for(&self, now: Timestamp) -> Option<Duration> {
         if self.due.is_empty() && self.backlog.is_empty() {
             self.timers.first().map(|(at, _)| at.since(now))
@@ -156,14 +157,14 @@ impl Tracker {
         *due = activity.max(*due);
     }
 
-    fn remind(&mut self, key: &Key, at: Timestamp) {
+    fn schedule_notification(&mut self, key: &Key, at: Timestamp) {
         self.reminders.insert(key.clone(), at);
         self.timers.insert((at, key.clone()));
     }
 
     pub(super) fn open_of(&self, device: &ClientId) -> impl Iterator<Item = &Execution> + use<'_> {
         let device = device.clone();
-        let from = self.open.range(Key::of(0, device.clone())..);
+        let from = self.open.range(Key::for_rollout(0, device.clone())..);
         let from = from.map(|(_, execution)| execution);
         from.take_while(move |execution| execution.key.device == device)
     }
@@ -190,7 +191,7 @@ impl Tracker {
             .collect()
     }
 
-    pub(super) fn remember(&mut self, execution: &Execution) {
+    pub(super) fn track(&mut self, execution: &Execution) {
         let key = &execution.key;
         if let (Status::Waiting, Some(rollout)) = (execution.status, key.rollout()) {
             let waiting = self.waiting.entry(rollout).or_default();
@@ -204,7 +205,7 @@ impl Tracker {
         }
     }
 
-    pub(super) fn forget(&mut self, key: &Key) {
+    pub(super) fn untrack(&mut self, key: &Key) {
         if let Some(rollout) = key.rollout()
             && let Some(waiting) = self.waiting.get_mut(&rollout)
         {
@@ -225,12 +226,15 @@ impl Tracker {
 /// Whether a waiting device was found absent, a hash, and its ID.
 type Rank = (bool, u64, ClientId);
 
-/// By a hash, so that a first stage is a sample of the fleet, and another one with each rollout.
+/// Orders by a seeded hash, so that the first stage is a sample of the fleet that differs for each
+/// rollout.
 fn rank(rollout: u64, device: &ClientId, is_absent: bool) -> Rank {
     let hash = xxh3_64_with_seed(device.as_str().as_bytes(), rollout);
     (is_absent, hash, device.clone())
 }
 
 fn command_bytes(execution: &Execution) -> usize {
-    execution.invocation().map_or(0, |_| execution.weight())
+    execution
+        .invocation()
+        .map_or(0, |_| execution.estimated_bytes())
 }

@@ -1,25 +1,26 @@
-//! Takes back a change that was stored for a device, so that `canceled` and `expired` mean that the device will not get it.
+//! Withdraws a change that was stored for a device, so that `canceled` and `expired` guarantee that
+//! the device will not get it.
 //!
-//! A withdrawal is a rollback that does not wait for the device: the execution is `reverting` until the old value is stored,
-//! also at the device's linked site.
+//! A withdrawal is a rollback that does not wait for the device. The execution is `reverting` until
+//! the old value is stored, including at the device's linked site.
 
 use std::time::Duration;
 
 use super::{
-    batch::{Batch, Read},
+    batch::{Batch, ReadResult},
     definition::Action,
     execution_record::{Execution, Task},
     execution_status::Status,
     goal::Effect,
-    patch::holds,
+    patch::is_patch_applied,
 };
 use crate::{
-    device::{DeviceRecord, Held},
+    device::{ConfigShadow, DeviceRecord},
     time::Timestamp,
     topic::ShadowKind,
 };
 
-/// How long a withdrawal or a rollback waits for the device's site.
+/// Time that a withdrawal or a rollback waits for the device's site.
 const SITE_TIMEOUT: Duration = Duration::from_hours(24);
 /// Poll interval of that wait, in milliseconds.
 const SITE_POLL_MILLIS: u64 = 2_000;
@@ -48,12 +49,12 @@ impl Execution {
 
 impl Batch<'_> {
     /// Ends an execution as `canceled` or `expired`, after withdrawing its change if that may be stored already.
-    pub(super) fn call_off(
+    pub(super) fn withdraw(
         &mut self,
         execution: &mut Execution,
         status: Status,
         why: Option<&str>,
-    ) -> Read {
+    ) -> ReadResult {
         if execution.withdrawal().is_some() {
             return Ok(());
         }
@@ -72,7 +73,7 @@ impl Batch<'_> {
                 .details
                 .insert(ENDS_AS.to_owned(), status.as_str().to_owned());
             (execution.deadline, execution.is_restored) = (None, false);
-            self.set(execution, Status::Reverting);
+            self.set_status(execution, Status::Reverting);
             self.tracker
                 .mark_due(&execution.key.device, super::tracker::Activity::Shadow);
         } else {
@@ -90,7 +91,7 @@ impl Batch<'_> {
         match &self.rollout(&execution.key)?.definition.action {
             Action::Shadow(kind, _) => Some(kind.clone()),
             Action::Configuration(..) => {
-                let carrier = self.context.plan.terms().shadow.clone();
+                let carrier = self.context.plan.delivery().shadow.clone();
                 carrier.map(ShadowKind::Named)
             },
             Action::Edit(_)
@@ -105,12 +106,12 @@ impl Batch<'_> {
         &mut self,
         execution: &mut Execution,
         record: &DeviceRecord,
-    ) -> Read {
+    ) -> ReadResult {
         if self.stop_delivery(execution, record)?
             && let Some(status) = execution.end_withdrawal()
         {
             execution.before = None;
-            self.set(execution, status);
+            self.set_status(execution, status);
         }
         Ok(())
     }
@@ -120,14 +121,14 @@ impl Batch<'_> {
         &mut self,
         execution: &mut Execution,
         record: &DeviceRecord,
-    ) -> Read<bool> {
+    ) -> ReadResult<bool> {
         let (store, now) = (self.context.store, self.context.now);
         let shadow = self.shadow_of(execution);
-        let awaits_site = !record.is_here()
+        let awaits_site = !record.is_local()
             && store.is_unsynced(&execution.key.device, record, shadow.as_ref())?;
         if awaits_site && !execution.is_restored {
             execution.is_restored = true;
-            self.set(execution, Status::Reverting);
+            self.set_status(execution, Status::Reverting);
         }
         if awaits_site && now.since(execution.updated_at) < SITE_TIMEOUT {
             // Rounded, so that repeated reviews share one timer.
@@ -146,7 +147,7 @@ impl Batch<'_> {
 
     /// Skips the execution of a deleted device. Its shadows outlive it, so a pending shadow update is withdrawn first:
     /// a new device with the same ID would get it.
-    pub(super) fn skip_deleted(&mut self, execution: &mut Execution) -> Read {
+    pub(super) fn skip_deleted(&mut self, execution: &mut Execution) -> ReadResult {
         let key = execution.key.clone();
         if execution.task == Task::Change {
             if self.tracker.applying.contains_key(&key) {
@@ -158,7 +159,7 @@ impl Batch<'_> {
                     execution.details.insert(ENDS_AS.to_owned(), skipped);
                     execution.reason = Some(DELETED.to_owned());
                     (execution.deadline, execution.is_restored) = (None, false);
-                    self.set(execution, Status::Reverting);
+                    self.set_status(execution, Status::Reverting);
                 }
                 self.tracker.applying.insert(key.clone(), Status::Reverting);
                 self.changes.effects.push((key, effect));
@@ -171,16 +172,17 @@ impl Batch<'_> {
     }
 
     /// The update that takes the change of a `shadow` action out of `desired`, if it is still there.
-    fn undo_in_shadow(&self, execution: &Execution) -> Read<Option<Effect>> {
+    fn undo_in_shadow(&self, execution: &Execution) -> ReadResult<Option<Effect>> {
         let action = self
             .rollout(&execution.key)
             .map(|one| &one.definition.action);
         let (Some(Action::Shadow(kind, patch)), Some(before)) = (action, &execution.before) else {
             return Ok(None);
         };
-        let held = Held::of(&self.context.store.shadow(&execution.key.device, kind)?);
+        let held =
+            ConfigShadow::from_shadow(&self.context.store.shadow(&execution.key.device, kind)?);
         let is_undone = execution.status == Status::Reverting && execution.is_restored;
-        let is_pending = !is_undone && holds(&held.desired, patch);
+        let is_pending = !is_undone && is_patch_applied(&held.desired, patch);
         // The version keeps the update from recreating a shadow that is being deleted with its device.
         Ok(held.version.filter(|_| is_pending).map(|version| {
             let update = format!(r#"{{"state":{{"desired":{before}}},"version":{version}}}"#);

@@ -1,14 +1,14 @@
-//! What the device still has to do: desired − reported.
+//! The shadow delta: desired − reported.
 //!
-//! Law: *the delta is empty exactly when desired is a subset of reported*. Values in a delta keep the times at
-//! which they were desired.
+//! Invariant: the delta is empty if and only if desired is a subset of reported. Values in the
+//! delta keep their timestamps from desired.
 
 use std::sync::Arc;
 
 use super::tree::{Member, Node, Object};
 
-/// The part of desired that reported lacks or holds differently; `None` when there is no difference.
-/// The walk goes down only where both sides are objects; everything else is compared, and sent, whole.
+/// Returns the part of desired that is missing or different in reported, or `None` if there is
+/// none. Recurses only where both sides are objects. Other values are compared and returned whole.
 pub fn delta(desired: &Object, reported: Option<&Object>) -> Option<Object> {
     let Some(reported) = reported else {
         return (!desired.is_empty()).then(|| desired.clone());
@@ -17,7 +17,7 @@ pub fn delta(desired: &Object, reported: Option<&Object>) -> Option<Object> {
         .iter()
         .filter_map(|(key, want)| Some((Arc::clone(key), difference(want, reported.get(key))?)))
         .collect();
-    (!members.is_empty()).then(|| Object::sorted(members))
+    (!members.is_empty()).then(|| Object::from_sorted(members))
 }
 
 fn difference(want: &Node, have: Option<&Node>) -> Option<Node> {

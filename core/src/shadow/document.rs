@@ -1,4 +1,4 @@
-//! The shadow of a device: document, version, and what is left of it after deletion.
+//! The shadow document, its version and its tombstone.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,10 +17,12 @@ use crate::{
     time::Timestamp,
 };
 
-/// How long a deleted shadow's version is remembered, so that a shadow made anew counts on.
+/// Retention of a deleted shadow's version. A shadow recreated within this time continues from that
+/// version.
 pub const TOMBSTONE_TTL: Duration = Duration::from_hours(48);
 
-/// Desired or reported, with its JSON kept: it is sent, measured and stored more often than it changes.
+/// The desired or reported section. Caches its JSON, which is sent, measured and stored more often
+/// than it changes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Section {
     tree: Object,
@@ -28,7 +30,7 @@ pub struct Section {
 }
 
 impl Section {
-    /// Wraps a section; an empty one does not exist.
+    /// Returns `None` if `tree` is empty.
     fn new(tree: Object) -> Option<Self> {
         if tree.is_empty() {
             return None;
@@ -41,7 +43,7 @@ impl Section {
         })
     }
 
-    /// The values and their times.
+    /// The values with their timestamps.
     pub fn tree(&self) -> &Object {
         &self.tree
     }
@@ -52,17 +54,15 @@ impl Section {
     }
 }
 
-/// The two sections of a shadow. A section without members does not exist.
+/// The two sections of a shadow. An empty section is `None`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Document {
-    /// What the device shall become.
     pub desired: Option<Section>,
-    /// What the device says it is.
     pub reported: Option<Section>,
 }
 
 impl Document {
-    /// The bytes that count towards the size limit: both sections' values without whitespace.
+    /// The size that counts toward the limit: the JSON of both sections without whitespace.
     pub fn bytes(&self) -> usize {
         [&self.desired, &self.reported]
             .into_iter()
@@ -71,7 +71,7 @@ impl Document {
             .sum()
     }
 
-    /// What reported lacks of desired.
+    /// The part of desired that differs from reported.
     pub fn delta(&self) -> Option<Object> {
         let reported = self.reported.as_ref().map(Section::tree);
         super::delta(self.desired.as_ref()?.tree(), reported)
@@ -95,21 +95,24 @@ impl Document {
     }
 }
 
-/// A shadow in any state: never made (`default`), living, or deleted with its version remembered.
+/// A shadow that was never created (`default`), exists, or is a tombstone.
 ///
-/// Cheap to clone. Law: *each accepted update adds one to the version*, also when it changes nothing.
+/// Cheap to clone. Invariant: every accepted update increments the version, even if it changes
+/// nothing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Shadow {
     version: u64,
     updated_at: Timestamp,
     document: Option<Document>,
-    /// Versions up to this one may have been given to another document: the first update gets a later one.
+    /// Versions up to this one may have been used by an earlier document. The first update gets a
+    /// higher one.
     counts_from: u64,
 }
 
 impl Shadow {
-    /// A shadow that was never made, as far as is known: after a restore devices may remember one, with such versions.
-    pub fn unmade(counts_from: u64) -> Self {
+    /// A nonexistent shadow whose first version will exceed `counts_from`. After a restore, devices
+    /// may have seen versions up to that one.
+    pub fn with_version_floor(counts_from: u64) -> Self {
         Self {
             counts_from,
             ..Self::default()
@@ -126,7 +129,7 @@ impl Shadow {
         self.document.is_some()
     }
 
-    /// The version: of the document, of the tombstone, or 0.
+    /// The version of the document or tombstone, or 0 if there is neither.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -136,24 +139,25 @@ impl Shadow {
         self.updated_at
     }
 
-    /// Whether only a tombstone is left that nobody has to remember any more.
-    pub fn is_forgotten(&self, now: Timestamp) -> bool {
+    /// Whether this is a tombstone older than `TOMBSTONE_TTL`.
+    pub fn is_expired_tombstone(&self, now: Timestamp) -> bool {
         self.version > 0 && !self.exists() && now.since(self.updated_at) >= TOMBSTONE_TTL
     }
 
-    /// The shadow after an update, if the update is allowed.
+    /// Validates an update and returns the resulting shadow.
     pub(super) fn updated(
         &self,
         update: &Update,
         now: Timestamp,
         limits: &Limits,
     ) -> Result<Self, ShadowError> {
-        let counted = if self.is_forgotten(now) {
+        let counted = if self.is_expired_tombstone(now) {
             0
         } else {
             self.version
         };
-        // The patch is judged before the version: a malformed request is malformed whatever the version is.
+        // Validate the patch first, so that a malformed request is reported as such regardless of
+        // its version.
         let empty = Document::default();
         let document =
             self.document
@@ -175,13 +179,14 @@ impl Shadow {
         })
     }
 
-    /// The shadow after this one, with a document from elsewhere. Its version is no lower than that one's there.
-    pub fn succeeded_by(
+    /// Returns the next shadow, holding an external document. Its version is at least `version`,
+    /// the version at the source.
+    pub fn replaced_with(
         &self,
         document: StoredDocument,
         version: u64,
         now: Timestamp,
-    ) -> Result<Self, StoredError> {
+    ) -> Result<Self, StoredShadowError> {
         let next = self.version.max(self.counts_from).saturating_add(1);
         Self::from_stored(&StoredShadow {
             version: next.max(version),
@@ -190,7 +195,7 @@ impl Shadow {
         })
     }
 
-    /// The tombstone that deletion leaves; deletion counts as a version of its own.
+    /// Returns the tombstone. Deletion increments the version.
     pub(super) fn deleted(&self, now: Timestamp) -> Self {
         Self {
             version: self.version.saturating_add(1),
@@ -200,11 +205,10 @@ impl Shadow {
         }
     }
 
-    /// The form in which the shadow is kept.
     pub fn to_stored(&self) -> StoredShadow {
         let section = |section: &Section| {
             let mut stamps = Vec::new();
-            section.tree.stamps(&mut stamps);
+            section.tree.collect_timestamps(&mut stamps);
             StoredSection {
                 state: section.json.as_ref().to_owned(),
                 stamps,
@@ -220,8 +224,7 @@ impl Shadow {
         }
     }
 
-    /// The shadow that was kept.
-    pub fn from_stored(stored: &StoredShadow) -> Result<Self, StoredError> {
+    pub fn from_stored(stored: &StoredShadow) -> Result<Self, StoredShadowError> {
         let section = |stored: &Option<StoredSection>| {
             stored
                 .as_ref()
@@ -245,38 +248,37 @@ impl Shadow {
     }
 }
 
-/// A shadow as it is kept: texts and numbers only, so that any format can hold it.
+/// Storage representation of a shadow. Uses only strings and numbers, so any serialization format
+/// works.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredShadow {
     /// Version of the document or the tombstone.
     pub version: u64,
-    /// When it was updated or deleted.
+    /// Time of the last update or the deletion.
     pub updated_at: Timestamp,
     /// `None` is a tombstone.
     pub document: Option<StoredDocument>,
 }
 
-/// A document as it is kept.
+/// Storage representation of a document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredDocument {
-    /// What the device shall become.
     pub desired: Option<StoredSection>,
-    /// What the device says it is.
     pub reported: Option<StoredSection>,
 }
 
-/// A section as it is kept.
+/// Storage representation of a section.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredSection {
     /// The values, as JSON with sorted keys.
     pub state: String,
-    /// When each scalar was set (seconds), in the order in which the scalars stand in `state`.
+    /// Timestamp of each scalar in seconds, in order of appearance in `state`.
     pub stamps: Vec<u64>,
 }
 
 impl StoredSection {
-    fn restore(&self) -> Result<Option<Section>, StoredError> {
-        // What was accepted was bounded, and limits may have been lowered since: only syntax is checked here.
+    fn restore(&self) -> Result<Option<Section>, StoredShadowError> {
+        // Check only the syntax. The limits were enforced on write and may have been lowered since.
         let limits = json::JsonLimits {
             bytes: usize::MAX,
             depth: json::DEPTH_MAX,
@@ -286,30 +288,30 @@ impl StoredSection {
             repeated_keys: false,
         };
         let Json::Object(members) = json::read(self.state.as_bytes(), &limits)? else {
-            return Err(StoredError::NotAnObject);
+            return Err(StoredShadowError::NotAnObject);
         };
         let mut stamps = self.stamps.iter().copied();
         let tree = Object::restore(&members, &mut stamps)?;
         if stamps.next().is_some() {
-            return Err(StoredError::Stamps);
+            return Err(StoredShadowError::Stamps);
         }
         Ok(Section::new(tree))
     }
 }
 
-/// Why a stored shadow cannot be read: it is damaged, since everything stored was once accepted.
+/// A stored shadow is corrupt. Only valid shadows are ever written.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum StoredError {
+pub enum StoredShadowError {
     /// The state is not JSON.
     #[error("stored section: {0}")]
     Json(#[from] json::JsonError),
     /// The state is JSON, but not an object.
     #[error("stored section is not an object")]
     NotAnObject,
-    /// The state holds a null.
+    /// The state contains a null.
     #[error("stored section holds a null")]
     Null,
-    /// There are more or fewer times than values.
+    /// The number of timestamps differs from the number of values.
     #[error("stored section has a different number of values and times")]
     Stamps,
 }

@@ -1,4 +1,4 @@
-//! Why a shadow request was refused, in the words AWS clients know.
+//! Shadow errors with AWS-compatible codes and messages.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use thiserror::Error;
 
 use crate::{json::JsonError, quota::Quota};
 
-/// A refusal of the shadow service: a code as in HTTP, and the text clients are shown. The shadow is unchanged.
+/// The error of a rejected shadow request. The shadow is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 #[error("{code}: {message}")]
 pub struct ShadowError {
-    /// As in HTTP.
+    /// HTTP status code.
     pub code: u16,
-    /// What the client is told.
+    /// Message sent to the client.
     pub message: String,
 }
 
@@ -40,12 +40,12 @@ impl ShadowError {
         Self::new(400, format!("{node} node must be an object"))
     }
 
-    /// `state` holds something else than `desired` and `reported`.
+    /// `state` has a key other than `desired` and `reported`.
     pub fn invalid_node(key: &str) -> Self {
         Self::new(400, format!("State contains an invalid node: '{key}'"))
     }
 
-    /// `version` is not a whole number ≥ 0.
+    /// `version` is not a non-negative integer.
     pub fn invalid_version() -> Self {
         Self::new(400, "Invalid version")
     }
@@ -63,17 +63,17 @@ impl ShadowError {
         )
     }
 
-    /// An array holds null, which has no meaning there.
+    /// An array contains a null.
     pub fn null_in_array() -> Self {
         Self::new(400, "State contains a null value inside an array")
     }
 
-    /// The caller is not known.
+    /// The caller is not authenticated.
     pub fn unauthorized() -> Self {
         Self::new(401, "Unauthorized")
     }
 
-    /// The caller may not do this.
+    /// The caller lacks permission.
     pub fn forbidden() -> Self {
         Self::new(403, "Forbidden")
     }
@@ -83,22 +83,23 @@ impl ShadowError {
         Self::new(403, Quota::NamedShadows.message("The device", limit as u64))
     }
 
-    /// There is no such shadow. `name` is the shadow's, or the thing's for a classic shadow.
+    /// The shadow does not exist. `name` is the shadow name, or the thing name for a classic
+    /// shadow.
     pub fn not_found(name: &str) -> Self {
         Self::new(404, format!("No shadow exists with name: '{name}'"))
     }
 
-    /// The registry has no such thing, and the cluster is set to care.
+    /// The thing is not in the registry, and the cluster requires registration.
     pub fn thing_not_found() -> Self {
         Self::new(404, "Thing not found")
     }
 
-    /// The shadow has another version than the request expects.
+    /// The shadow's version differs from the one in the request.
     pub fn version_conflict() -> Self {
         Self::new(409, "Version conflict")
     }
 
-    /// The payload, or the document it would make, is too big.
+    /// The payload or the resulting document is too large.
     pub fn too_large() -> Self {
         Self::new(413, "The payload exceeds the maximum size allowed")
     }
@@ -111,17 +112,16 @@ impl ShadowError {
         )
     }
 
-    /// Too many requests of this thing are in flight.
+    /// Too many requests for this thing are in flight.
     pub fn too_many_requests() -> Self {
         Self::new(429, "Too many requests")
     }
 
-    /// A fault of ours.
     pub fn internal() -> Self {
         Self::new(500, "Internal service failure")
     }
 
-    /// Nobody can serve the thing now, and nothing was done: worth a retry.
+    /// No node can currently serve the thing. The request had no effect and can be retried.
     pub fn unavailable() -> Self {
         Self::new(503, "Service unavailable")
     }

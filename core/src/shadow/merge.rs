@@ -1,9 +1,11 @@
-//! Patch + section → next section.
+//! Merges a patch into a shadow section.
 //!
-//! Laws, each with a property test of its name:
-//! *merge is idempotent* (but for times), *null removes*, *arrays are replaced whole*, *metadata mirrors state*,
-//! *untouched values keep their time*. Two cases that AWS documents nowhere are fixed here: an object that loses
-//! its last member stays as `{}`, and a new object made only of nulls is not added (`{}` itself is).
+//! Invariants, each with a property test of the same name: *merge is idempotent* (except for
+//! timestamps), *null removes*, *arrays are replaced whole*, *metadata mirrors state*, *untouched
+//! values keep their time*.
+//!
+//! AWS leaves two cases undocumented. Here, an object whose last field is removed remains as `{}`,
+//! and a new object that contains only nulls is not added (a literal `{}` is).
 
 use std::sync::Arc;
 
@@ -11,15 +13,16 @@ use super::{
     error::ShadowError,
     tree::{Member, Node, Object, Scalar},
 };
-use crate::json::{Json, Members};
+use crate::json::{Json, JsonObject};
 
-/// A patch of one section, checked: an object, not nested too deep, no null inside an array.
+/// A validated section patch: an object within the depth limit, with no null inside an array.
 #[derive(Clone, Copy, Debug)]
-pub struct Patch<'a>(&'a Members);
+pub struct Patch<'a>(&'a JsonObject);
 
 impl<'a> Patch<'a> {
-    /// Checks a patch: at most `depth` objects and arrays below the section's root.
-    pub fn check(members: &'a Members, depth: usize) -> Result<Self, ShadowError> {
+    /// Validates a patch. Allows at most `depth` levels of objects and arrays below the section
+    /// root.
+    pub fn check(members: &'a JsonObject, depth: usize) -> Result<Self, ShadowError> {
         for (_, value) in members.iter() {
             check(value, depth, depth, false)?;
         }
@@ -27,7 +30,7 @@ impl<'a> Patch<'a> {
     }
 
     /// The patch as it was sent.
-    pub fn members(self) -> &'a Members {
+    pub fn members(self) -> &'a JsonObject {
         self.0
     }
 }
@@ -46,13 +49,13 @@ fn check(value: &Json, left: usize, depth: usize, in_array: bool) -> Result<(), 
     }
 }
 
-/// The section after the patch, its touched values set at second `at`.
+/// Returns the patched section. Values in the patch get the timestamp `at`, in seconds.
 pub fn merge(section: Option<&Object>, patch: Patch<'_>, at: u64) -> Object {
     merge_members(section, patch.0, at)
 }
 
-/// Joins two sorted lists of members.
-fn merge_members(object: Option<&Object>, patch: &Members, at: u64) -> Object {
+/// Merges two sorted field lists.
+fn merge_members(object: Option<&Object>, patch: &JsonObject, at: u64) -> Object {
     let mut kept = object.map(Object::iter).into_iter().flatten().peekable();
     let mut members: Vec<Member> = Vec::with_capacity(patch.len());
     for (key, value) in patch.iter() {
@@ -66,28 +69,31 @@ fn merge_members(object: Option<&Object>, patch: &Members, at: u64) -> Object {
         }
     }
     members.extend(kept.map(|(name, node)| (Arc::clone(name), node.clone())));
-    Object::sorted(members)
+    Object::from_sorted(members)
 }
 
-/// What a key holds after the patch; `None` when it holds nothing.
+/// Returns the patched value of a key, or `None` if the key ends up absent.
 fn merge_value(old: Option<&Node>, value: &Json, at: u64) -> Option<Node> {
     match (old, value) {
         (Some(Node::Object(object)), Json::Object(patch)) => {
             Some(Node::Object(merge_members(Some(object), patch, at)))
         },
-        (_, value) => fresh(value, at),
+        (_, value) => build_node(value, at),
     }
 }
 
-fn fresh(value: &Json, at: u64) -> Option<Node> {
+fn build_node(value: &Json, at: u64) -> Option<Node> {
     Some(match value {
         Json::Null => return None,
         Json::Bool(flag) => Node::Leaf(Scalar::Bool(*flag), at),
         Json::Number(number) => Node::Leaf(Scalar::Number(number.clone()), at),
         Json::Text(text) => Node::Leaf(Scalar::Text(Arc::clone(text)), at),
-        Json::Array(items) => {
-            Node::Array(items.iter().filter_map(|item| fresh(item, at)).collect())
-        },
+        Json::Array(items) => Node::Array(
+            items
+                .iter()
+                .filter_map(|item| build_node(item, at))
+                .collect(),
+        ),
         Json::Object(patch) => {
             let object = merge_members(None, patch, at);
             if object.is_empty() && !patch.is_empty() {

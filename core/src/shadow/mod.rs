@@ -1,8 +1,8 @@
-//! Device shadows, as AWS IoT clients know them.
+//! AWS IoT-compatible device shadows.
 //!
-//! [`handle`] decides one request against one [`Shadow`]; the parts it is made of ([`merge()`], [`delta()`], the
-//! trees that hold values and their times) are public for those who show shadows in another way. What is absent:
-//! who may ask, how many may ask at once, and where a shadow is kept.
+//! [`handle`] applies one request to one [`Shadow`]. Its building blocks ([`merge()`], [`delta()`]
+//! and the trees of timestamped values) are public for code that presents shadows differently.
+//! Authorization, concurrency limits and storage are handled elsewhere.
 
 mod delta;
 mod document;
@@ -23,7 +23,7 @@ use crate::json::JsonLimits;
 pub use crate::topic::{ShadowKind, Verb};
 pub use delta::delta;
 pub use document::{
-    Document, Section, Shadow, StoredDocument, StoredError, StoredSection, StoredShadow,
+    Document, Section, Shadow, StoredDocument, StoredSection, StoredShadow, StoredShadowError,
     TOMBSTONE_TTL,
 };
 pub use error::ShadowError;
@@ -31,25 +31,25 @@ pub use merge::{Patch, merge};
 pub use pending::pending_delta;
 pub use reply::{Rejection, Reply};
 pub use request::{Origin, Request, TOKEN_BYTES_MAX};
-pub use service::{Outcome, again, handle, reject};
+pub use service::{Outcome, handle, handle_retry, reject};
 pub use tree::{Node, Object, Scalar};
 
-pub(crate) use service::adopt;
+pub(crate) use service::replace_shadow;
 
-/// What a shadow may hold.
+/// Size limits of a shadow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Most bytes of desired and reported together, without whitespace, after the merge.
+    /// Maximum combined size of desired and reported after the merge, excluding whitespace.
     pub document_bytes: usize,
-    /// Most nested objects and arrays below the root of a section.
+    /// Maximum nesting of objects and arrays below the root of a section.
     pub depth: usize,
-    /// What a request's body may cost to read.
+    /// Limits for parsing a request body.
     pub json: JsonLimits,
 }
 
 impl Default for Limits {
-    /// The quotas of AWS: 8 KiB, 8 levels. What a device sends is kept if it can be: modems send numbers of twenty digits,
-    /// and a text put together by hand has a key twice.
+    /// The AWS quotas: 8 KiB and 8 levels. Parsing is lenient because modems send 20-digit numbers
+    /// and hand-built JSON can have duplicate keys.
     fn default() -> Self {
         Self {
             document_bytes: 8 * 1024,

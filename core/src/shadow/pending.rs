@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::json::{self, Json, JsonLimits, Members, write_value};
+use crate::json::{self, Json, JsonLimits, JsonObject, write_value};
 
 /// Builds the payload of `update/delta` from the response to a get. `None` if the shadow has no delta.
 pub fn pending_delta(got: &[u8]) -> Option<Bytes> {
@@ -15,14 +15,14 @@ pub fn pending_delta(got: &[u8]) -> Option<Bytes> {
         ..JsonLimits::default()
     };
     let got = json::read(got, &limits).ok()?;
-    let got = got.members()?;
-    let delta = got.get("state")?.members()?.get("delta")?;
-    let times = got.get("metadata")?.members()?.get("desired")?;
-    let payload = Members::from_iter([
+    let got = got.as_object()?;
+    let delta = got.get("state")?.as_object()?.get("delta")?;
+    let times = got.get("metadata")?.as_object()?.get("desired")?;
+    let payload = JsonObject::from_iter([
         ("version".into(), got.get("version")?.clone()),
         ("timestamp".into(), got.get("timestamp")?.clone()),
         ("state".into(), delta.clone()),
-        ("metadata".into(), restricted(times, delta)),
+        ("metadata".into(), filter_metadata(times, delta)),
     ]);
     let mut text = String::new();
     write_value(&mut text, &Json::Object(payload));
@@ -30,17 +30,17 @@ pub fn pending_delta(got: &[u8]) -> Option<Bytes> {
 }
 
 /// The metadata of only those fields that `delta` has.
-fn restricted(times: &Json, delta: &Json) -> Json {
+fn filter_metadata(times: &Json, delta: &Json) -> Json {
     let (Some(times), Some(fields)) = (
-        times.members(),
-        delta.members().filter(|all| !all.is_empty()),
+        times.as_object(),
+        delta.as_object().filter(|all| !all.is_empty()),
     ) else {
         return times.clone();
     };
     let kept = fields.iter().filter_map(|(name, value)| {
         Some((
             std::sync::Arc::clone(name),
-            restricted(times.get(name)?, value),
+            filter_metadata(times.get(name)?, value),
         ))
     });
     Json::Object(kept.collect())

@@ -1,4 +1,4 @@
-//! Properties that bear the names of the laws.
+//! Property tests for the shadow invariants.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -57,7 +57,7 @@ fn without_null() -> BoxedStrategy<Value> {
         .boxed()
 }
 
-/// A patch of a section; nulls anywhere but in arrays.
+/// Generates a section patch with nulls anywhere except in arrays.
 fn patch() -> impl Strategy<Value = Map<String, Value>> {
     let leaf = prop_oneof![4 => scalar(), 1 => Just(Value::Null)].boxed();
     prop::collection::btree_map(prop::sample::select(&KEYS[..]), tree(leaf), 0..5).prop_map(
@@ -120,7 +120,7 @@ fn mirrors(state: &Value, metadata: &Value) -> bool {
     }
 }
 
-/// Merging as AWS documents it, on plain values.
+/// Reference implementation of the merge that AWS documents, without timestamps.
 fn reference_merge(target: &mut Map<String, Value>, patch: &Map<String, Value>) {
     for (key, value) in patch {
         match (target.get_mut(key), value) {
@@ -190,7 +190,7 @@ fn request(verb: Verb, payload: impl Into<Bytes>) -> Request {
     }
 }
 
-fn ask(current: &Shadow, request: &Request, seconds: u64) -> Outcome {
+fn handle_request(current: &Shadow, request: &Request, seconds: u64) -> Outcome {
     let device = DeviceId::parse("t").unwrap();
     handle(
         &device,
@@ -285,7 +285,7 @@ proptest! {
     ) {
         let mut shadow = Shadow::default();
         for (desired, reported) in updates {
-            let outcome = ask(&shadow, &update(&desired, &reported), 1);
+            let outcome = handle_request(&shadow, &update(&desired, &reported), 1);
             match outcome.next {
                 Some(next) => {
                     prop_assert_eq!(next.version(), shadow.version() + 1);
@@ -300,19 +300,19 @@ proptest! {
     fn a_stored_shadow_is_read_back(updates in prop::collection::vec((patch(), patch()), 1..4)) {
         let mut shadow = Shadow::default();
         for (second, (desired, reported)) in (1..).zip(updates) {
-            shadow = ask(&shadow, &update(&desired, &reported), second).next.unwrap();
+            shadow = handle_request(&shadow, &update(&desired, &reported), second).next.unwrap();
         }
         prop_assert_eq!(&Shadow::from_stored(&shadow.to_stored()).unwrap(), &shadow);
-        let tombstone = ask(&shadow, &request(Verb::Delete, ""), 9).next.unwrap();
+        let tombstone = handle_request(&shadow, &request(Verb::Delete, ""), 9).next.unwrap();
         prop_assert_eq!(Shadow::from_stored(&tombstone.to_stored()).unwrap(), tombstone);
     }
 
     #[test]
     fn every_body_is_json_and_carries_the_token(desired in patch(), reported in patch()) {
-        let mut shadow = ask(&Shadow::default(), &update(&desired, &reported), 1).next.unwrap();
+        let mut shadow = handle_request(&Shadow::default(), &update(&desired, &reported), 1).next.unwrap();
         let body = json!({"state": {"reported": desired}, "clientToken": "t\"1"}).to_string();
         for verb in [Verb::Get, Verb::Update, Verb::Delete, Verb::Get] {
-            let outcome = ask(&shadow, &request(verb, body.clone()), 2);
+            let outcome = handle_request(&shadow, &request(verb, body.clone()), 2);
             for message in &outcome.messages {
                 let value: Value = serde_json::from_slice(&message.payload).unwrap();
                 prop_assert_eq!(&value["clientToken"], "t\"1", "{}", message.topic);
@@ -326,14 +326,14 @@ proptest! {
         payload in prop::collection::vec(any::<u8>(), 0..200),
         verb in prop::sample::select(vec![Verb::Get, Verb::Update, Verb::Delete]),
     ) {
-        ask(&Shadow::default(), &request(verb, payload), 1);
+        handle_request(&Shadow::default(), &request(verb, payload), 1);
     }
 
     #[test]
     fn handle_never_panics_on_arbitrary_json(
         text in r#"(\{|\}|\[|\]|:|,|"state"|"desired"|"version"|"clientToken"|null|-?[0-9]{1,22}|[0-9]e[0-9]{1,3}|"\\u[0-9a-f]{4}"| ){0,30}"#,
     ) {
-        ask(&Shadow::default(), &request(Verb::Update, text.into_bytes()), 1);
+        handle_request(&Shadow::default(), &request(Verb::Update, text.into_bytes()), 1);
     }
 
     #[test]
@@ -347,12 +347,15 @@ proptest! {
     }
 }
 
-/// After a restore: nobody here knows the shadow, and devices may have seen it up to that version.
+/// After a restore, the cluster may lack a shadow of which devices have seen versions up to the
+/// floor.
 #[test]
-fn a_shadow_that_devices_may_remember_begins_later() {
-    let unmade = Shadow::unmade(1_000);
+fn a_new_shadow_starts_above_the_version_floor() {
+    let unmade = Shadow::with_version_floor(1_000);
     assert!(!unmade.exists() && unmade.version() == 0);
     let body = json!({"state": {"reported": {"on": true}}, "version": 0}).to_string();
-    let first = ask(&unmade, &request(Verb::Update, body), 1).next.unwrap();
+    let first = handle_request(&unmade, &request(Verb::Update, body), 1)
+        .next
+        .unwrap();
     assert_eq!(first.version(), 1_001);
 }

@@ -1,4 +1,4 @@
-//! Bodies of answers and events, written straight to bytes.
+//! Serializes shadow responses and events directly to bytes.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -7,44 +7,43 @@ use super::{
     document::{Document, Section, Shadow},
     error::ShadowError,
     request::Update,
-    tree::{Object, write_stamp},
+    tree::{Object, write_timestamp},
 };
 use crate::{
-    json::{Json, Members, write_list, write_members, write_string, write_u64, write_value},
+    json::{Json, JsonObject, write_fields, write_list, write_string, write_u64, write_value},
     time::Timestamp,
 };
 
-/// What a shadow request came to.
+/// The response to a shadow request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It was done; the body to send.
+    /// The request succeeded. Holds the response body.
     Accepted(Bytes),
-    /// It was refused and changed nothing.
+    /// The request was rejected and had no effect.
     Rejected(Rejection),
 }
 
-/// A refusal, with the body that MQTT clients get.
+/// An error with the body sent to MQTT clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejection {
-    /// Code and message.
     pub error: ShadowError,
-    /// The refusal as JSON.
+    /// The error as JSON.
     pub body: Bytes,
 }
 
-/// Writes one JSON object, member by member.
-struct Body {
+/// Writes a JSON object field by field.
+struct BodyWriter {
     text: String,
 }
 
-impl Body {
+impl BodyWriter {
     fn with_capacity(bytes: usize) -> Self {
         let mut text = String::with_capacity(bytes);
         text.push('{');
         Self { text }
     }
 
-    /// Appends a key whose name needs no escaping, ready for its value.
+    /// Appends a key and returns the buffer for writing its value. `name` must not need escaping.
     fn key(&mut self, name: &str) -> &mut String {
         if !self.text.ends_with('{') {
             self.text.push(',');
@@ -108,18 +107,18 @@ fn sections(document: &Document) -> impl Iterator<Item = (&'static str, &Section
     )
 }
 
-/// A rough guess that spares most bodies a second allocation.
-fn estimate(document: &Document) -> usize {
+/// Estimates the body size, which avoids reallocation in most cases.
+fn estimate_size(document: &Document) -> usize {
     256 + document.bytes() * 4
 }
 
-pub(super) fn got(
+pub(super) fn encode_get_accepted(
     shadow: &Shadow,
     document: &Document,
     now: Timestamp,
     token: Option<&str>,
 ) -> Bytes {
-    let mut body = Body::with_capacity(estimate(document));
+    let mut body = BodyWriter::with_capacity(estimate_size(document));
     body.state(document, document.delta().as_ref());
     body.metadata(document);
     body.number("version", shadow.version());
@@ -127,17 +126,22 @@ pub(super) fn got(
     body.finish(token)
 }
 
-/// The echo of what was sent, nulls included, and the times it now has.
-pub(super) fn updated(update: &Update, version: u64, now: Timestamp, token: Option<&str>) -> Bytes {
-    let mut body = Body::with_capacity(1024);
+/// Encodes `update/accepted`: the state from the request, including nulls, with its new timestamps.
+pub(super) fn encode_update_accepted(
+    update: &Update,
+    version: u64,
+    now: Timestamp,
+    token: Option<&str>,
+) -> Bytes {
+    let mut body = BodyWriter::with_capacity(1024);
     let at = now.seconds();
     match update.state() {
         None => {
             body.key("state").push_str("null");
-            write_stamp(body.key("metadata"), at);
+            write_timestamp(body.key("metadata"), at);
         },
         Some(state) => {
-            write_members(body.key("state"), state.iter(), write_value);
+            write_fields(body.key("state"), state.iter(), write_value);
             write_patch_metadata(body.key("metadata"), state, at);
         },
     }
@@ -146,15 +150,15 @@ pub(super) fn updated(update: &Update, version: u64, now: Timestamp, token: Opti
     body.finish(token)
 }
 
-fn write_patch_metadata(out: &mut String, members: &Members, at: u64) {
-    write_members(out, members.iter(), |out, value| {
+fn write_patch_metadata(out: &mut String, members: &JsonObject, at: u64) {
+    write_fields(out, members.iter(), |out, value| {
         write_value_metadata(out, value, at);
     });
 }
 
 fn write_value_metadata(out: &mut String, value: &Json, at: u64) {
     match value {
-        Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => write_stamp(out, at),
+        Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => write_timestamp(out, at),
         Json::Array(items) => {
             write_list(out, items.iter(), |out, item| {
                 write_value_metadata(out, item, at);
@@ -164,8 +168,13 @@ fn write_value_metadata(out: &mut String, value: &Json, at: u64) {
     }
 }
 
-pub(super) fn delta(delta: &Object, version: u64, now: Timestamp, token: Option<&str>) -> Bytes {
-    let mut body = Body::with_capacity(1024);
+pub(super) fn encode_delta(
+    delta: &Object,
+    version: u64,
+    now: Timestamp,
+    token: Option<&str>,
+) -> Bytes {
+    let mut body = BodyWriter::with_capacity(1024);
     body.number("version", version);
     body.number("timestamp", now.seconds());
     delta.write_state(body.key("state"));
@@ -173,8 +182,8 @@ pub(super) fn delta(delta: &Object, version: u64, now: Timestamp, token: Option<
     body.finish(token)
 }
 
-/// Before and after. There is no "before" of the first version, nor of one that follows a deletion.
-pub(super) fn documents(
+/// Encodes `update/documents`. `previous` is null for the first version and after a deletion.
+pub(super) fn encode_documents(
     previous: &Shadow,
     current: &Shadow,
     now: Timestamp,
@@ -183,9 +192,9 @@ pub(super) fn documents(
     let bytes = [previous, current]
         .into_iter()
         .filter_map(Shadow::document)
-        .map(estimate)
+        .map(estimate_size)
         .sum();
-    let mut body = Body::with_capacity(bytes);
+    let mut body = BodyWriter::with_capacity(bytes);
     for (name, shadow) in [("previous", previous), ("current", current)] {
         let Some(document) = shadow.document() else {
             body.key(name).push_str("null");
@@ -201,18 +210,22 @@ pub(super) fn documents(
     body.finish(token)
 }
 
-pub(super) fn deleted(version: u64, now: Timestamp, token: Option<&str>) -> Bytes {
-    let mut body = Body::with_capacity(128);
+pub(super) fn encode_delete_accepted(version: u64, now: Timestamp, token: Option<&str>) -> Bytes {
+    let mut body = BodyWriter::with_capacity(128);
     body.number("version", version);
     body.number("timestamp", now.seconds());
     body.finish(token)
 }
 
-pub(super) fn rejected(error: ShadowError, now: Timestamp, token: Option<&str>) -> Rejection {
-    let mut body = Body::with_capacity(192);
+pub(super) fn encode_rejection(
+    error: ShadowError,
+    now: Timestamp,
+    token: Option<&str>,
+) -> Rejection {
+    let mut body = BodyWriter::with_capacity(192);
     body.number("code", error.code.into());
     write_string(body.key("message"), &error.message);
-    // AWS sends a missing shadow's refusal without a time.
+    // AWS omits the timestamp when the shadow does not exist.
     if error.code != 404 {
         body.number("timestamp", now.seconds());
     }

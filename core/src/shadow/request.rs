@@ -1,4 +1,4 @@
-//! What is asked of a shadow: bytes → a checked request.
+//! Parsing and validation of shadow requests.
 
 use std::sync::Arc;
 
@@ -8,34 +8,31 @@ use serde::{Deserialize, Serialize};
 use super::{Limits, error::ShadowError};
 use crate::{
     ids::{ClientId, SessionEpoch},
-    json::{self, Json, Members},
+    json::{self, Json, JsonObject},
     topic::{ShadowKind, Verb},
 };
 
-/// Most bytes of a client token.
+/// Maximum length of a client token.
 pub const TOKEN_BYTES_MAX: usize = 64;
 
-/// How a request came in. Only MQTT requests are refused by message.
+/// The source of a request. Rejections are published only for MQTT requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Origin {
     /// Published by a client.
-    Mqtt {
-        /// Who published.
-        client: ClientId,
-    },
+    Mqtt { client: ClientId },
     /// Sent over HTTP.
     Http,
-    /// Published by a client, through this connection. Since 0.2.
+    /// Published by a client on a specific connection. Since 0.2.
     Connection {
-        /// Who published.
         client: ClientId,
-        /// The connection. Once a newer one has taken over, it changes nothing of the client's own shadows.
+        /// Identifies the connection. After a session takeover, the old connection can no longer
+        /// change the client's own shadows.
         epoch: SessionEpoch,
     },
 }
 
 impl Origin {
-    /// Whether a client published the request, and is told by message what came of it.
+    /// Whether the request arrived over MQTT, so the response must be published.
     pub const fn is_mqtt(&self) -> bool {
         match self {
             Self::Mqtt { .. } | Self::Connection { .. } => true,
@@ -44,54 +41,50 @@ impl Origin {
     }
 }
 
-/// A request to a shadow, its payload not yet looked at.
+/// A shadow request with an unparsed payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Which shadow.
     pub shadow: ShadowKind,
-    /// What to do.
     pub verb: Verb,
-    /// The request's body.
     pub payload: Bytes,
-    /// How it came.
     pub origin: Origin,
 }
 
-/// What a patch does to a section.
+/// The effect of an update on one section.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SectionPatch<'a> {
-    /// The section was not mentioned.
+    /// The section is absent from the update.
     Keep,
     /// The section is null.
     Drop,
     /// The section is an object.
-    Merge(&'a Members),
+    Merge(&'a JsonObject),
 }
 
-/// A checked update: shape, version and token are valid; depth and size are judged with the document.
+/// An update with a valid structure, version and token. Depth and size are checked when it is
+/// applied.
 #[derive(Clone, Debug)]
 pub(super) struct Update {
     version: Option<u64>,
     /// `None` is `"state":null`.
-    state: Option<Members>,
+    state: Option<JsonObject>,
 }
 
 impl Update {
-    /// One that nobody sent.
-    pub(super) const fn of(state: Members) -> Self {
+    /// Creates a synthetic update with no expected version.
+    pub(super) const fn from_state(state: JsonObject) -> Self {
         Self {
             version: None,
             state: Some(state),
         }
     }
 
-    /// The version the shadow must have.
+    /// The expected shadow version.
     pub(super) fn version(&self) -> Option<u64> {
         self.version
     }
 
-    /// What was sent as `state`.
-    pub(super) fn state(&self) -> Option<&Members> {
+    pub(super) fn state(&self) -> Option<&JsonObject> {
         self.state.as_ref()
     }
 
@@ -112,8 +105,8 @@ impl Update {
     }
 }
 
-/// The token and the checked body of an update. The token comes back even when the body is refused, as long as
-/// it can be read: a client that waits for its token must not wait for nothing.
+/// Parses an update into its client token and validated body. The token is returned even for an
+/// invalid body if it can be read, because the client is waiting for a response with that token.
 pub(super) fn parse_update(
     payload: &[u8],
     limits: &Limits,
@@ -140,7 +133,7 @@ pub(super) fn parse_update(
     }
 }
 
-fn check_update(mut root: Members) -> Result<Update, ShadowError> {
+fn check_update(mut root: JsonObject) -> Result<Update, ShadowError> {
     let version = root.get("version").map(check_version).transpose()?;
     let state = match root.remove("state") {
         None => return Err(ShadowError::missing_state()),
@@ -148,7 +141,7 @@ fn check_update(mut root: Members) -> Result<Update, ShadowError> {
         Some(Json::Object(state)) => Some(state),
         Some(_) => return Err(ShadowError::not_an_object("State")),
     };
-    for (key, value) in state.iter().flat_map(Members::iter) {
+    for (key, value) in state.iter().flat_map(JsonObject::iter) {
         let node = match key.as_ref() {
             "desired" => "Desired",
             "reported" => "Reported",
@@ -168,7 +161,7 @@ fn check_version(value: &Json) -> Result<u64, ShadowError> {
     if let Some(version) = number.as_u64() {
         return Ok(version);
     }
-    // 3.0 is the number 3; a client that counts in floats is not punished for it.
+    // Accept integral floats such as 3.0.
     Some(number.as_f64())
         .filter(|float| *float >= 0.0 && float.fract() == 0.0)
         .and_then(|float| format!("{float:.0}").parse().ok())
@@ -187,8 +180,8 @@ pub(super) fn parse_token(
     }
 }
 
-/// The version that a shadow must have to be deleted. Only our own API asks for one: AWS sends no body over HTTP, and of
-/// what MQTT clients send everything but the token is ignored.
+/// The expected version of a conditional delete. Only the native API sends one: the AWS HTTP
+/// request has no body, and everything except the token is ignored over MQTT.
 pub(super) fn version_to_delete(request: &Request, limits: &Limits) -> Option<u64> {
     match (&request.origin, json::read(&request.payload, &limits.json)) {
         (Origin::Http, Ok(Json::Object(root))) => check_version(root.get("version")?).ok(),
@@ -196,7 +189,7 @@ pub(super) fn version_to_delete(request: &Request, limits: &Limits) -> Option<u6
     }
 }
 
-fn take_token(root: &mut Members) -> Result<Option<Arc<str>>, ShadowError> {
+fn take_token(root: &mut JsonObject) -> Result<Option<Arc<str>>, ShadowError> {
     match root.remove("clientToken") {
         None => Ok(None),
         Some(Json::Text(token)) if token.len() <= TOKEN_BYTES_MAX => Ok(Some(token)),
@@ -204,7 +197,7 @@ fn take_token(root: &mut Members) -> Result<Option<Arc<str>>, ShadowError> {
     }
 }
 
-/// The token of a body that is JSON, but beyond our limits. Reads without building anything else.
+/// Extracts the token from valid JSON that exceeds the limits, skipping all other values.
 pub(super) fn salvage_token(payload: &[u8]) -> Option<Arc<str>> {
     #[derive(Deserialize)]
     struct TokenOnly {

@@ -1,4 +1,4 @@
-//! The shadow service: one request against one shadow.
+//! The shadow service, which applies one request to one shadow.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     ids::DeviceId,
-    json::{Json, Members, difference, members},
+    json::{Json, JsonObject, difference, members},
     message::{Message, Qos},
     time::Timestamp,
     topic::{
@@ -22,20 +22,21 @@ use crate::{
     },
 };
 
-/// What a request comes to.
+/// The result of a shadow request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outcome {
-    /// The shadow to store and then adopt; `None` when nothing changed.
+    /// The new shadow, which takes effect after it is stored. `None` if nothing changed.
     pub next: Option<Shadow>,
-    /// The answer, valid once `next` is stored.
+    /// The response. Valid once `next` is stored.
     pub reply: Reply,
-    /// What to publish once `next` is stored, in this order.
+    /// Messages to publish, in order, once `next` is stored.
     ///
-    /// Delta comes before accepted: old clients drop a delta whose version they have seen in an accepted.
+    /// `delta` precedes `accepted` because old clients drop a delta whose version they have already
+    /// seen in `accepted`.
     pub messages: Vec<Message>,
 }
 
-/// Decides a request. `current` is the shadow it names; a default one if there is none.
+/// Handles a request. `current` is the target shadow, or the default value if it does not exist.
 pub fn handle(
     device: &DeviceId,
     current: &Shadow,
@@ -43,7 +44,7 @@ pub fn handle(
     now: Timestamp,
     limits: &Limits,
 ) -> Outcome {
-    let call = Call {
+    let call = RequestContext {
         device,
         current,
         request,
@@ -57,17 +58,20 @@ pub fn handle(
     }
 }
 
-/// The answer to a request that was applied before, as `version` at `at`, and is asked again because the answer was
-/// lost. What was to be published then may be lost, too: the answer is published again, after delta and documents as they
-/// are now. What was before the update is not known any more, so `previous` is null. `current` is the shadow as it is now.
-pub fn again(
+/// Handles the retry of a request that was already applied as `version` at `at` but whose response
+/// was lost.
+///
+/// The original messages may have been lost too, so this republishes `delta` and `documents` for
+/// the `current` shadow, followed by the response. `previous` is null because the state before the
+/// update is no longer known.
+pub fn handle_retry(
     device: &DeviceId,
     current: &Shadow,
     request: &Request,
     (version, at): (u64, Timestamp),
     limits: &Limits,
 ) -> Outcome {
-    let call = Call {
+    let call = RequestContext {
         device,
         current,
         request,
@@ -76,20 +80,20 @@ pub fn again(
     };
     match request.verb {
         Verb::Get => call.get(),
-        Verb::Update => call.updated_before(version),
-        Verb::Delete => call.deleted_before(version),
+        Verb::Update => call.replay_update(version),
+        Verb::Delete => call.replay_delete(version),
     }
 }
 
-/// A shadow becomes another, and everybody is told as of the update that would have made it so.
-pub(crate) fn adopt(
+/// Replaces `current` with `next` and produces the messages of the equivalent update.
+pub(crate) fn replace_shadow(
     device: &DeviceId,
     kind: &ShadowKind,
     (current, next): (&Shadow, Shadow),
     now: Timestamp,
     limits: &Limits,
 ) -> Outcome {
-    let state = |shadow: &Shadow| -> Members {
+    let state = |shadow: &Shadow| -> JsonObject {
         let sections = shadow.document().into_iter();
         let sections =
             sections.flat_map(|one| [("desired", &one.desired), ("reported", &one.reported)]);
@@ -99,14 +103,14 @@ pub(crate) fn adopt(
         });
         read.collect()
     };
-    let update = Update::of(difference(&state(current), &state(&next)));
+    let update = Update::from_state(difference(&state(current), &state(&next)));
     let request = &Request {
         shadow: kind.clone(),
         verb: Verb::Update,
         payload: Bytes::new(),
         origin: Origin::Http,
     };
-    let call = Call {
+    let call = RequestContext {
         device,
         current,
         request,
@@ -116,20 +120,20 @@ pub(crate) fn adopt(
     call.updated(&update, next, None)
 }
 
-/// The refusal of a request that is decided elsewhere (too many in flight, not allowed, a fault of ours), and the
-/// message that tells an MQTT client. A refused HTTP request is silent on MQTT.
+/// Builds the response for a request rejected outside this module (throttling, authorization,
+/// internal error). The message to publish is `None` for an HTTP request.
 pub fn reject(
     device: &DeviceId,
     request: &Request,
     error: ShadowError,
     now: Timestamp,
 ) -> (Reply, Option<Message>) {
-    // Refusing must stay cheap: nothing is built but the token.
+    // Parse only the token to keep rejections cheap.
     let token = salvage_token(&request.payload);
-    let rejection = reply::rejected(error, now, token.as_deref());
+    let rejection = reply::encode_rejection(error, now, token.as_deref());
     let message = match request.origin {
         Origin::Http => None,
-        Origin::Mqtt { .. } | Origin::Connection { .. } => Some(answer(
+        Origin::Mqtt { .. } | Origin::Connection { .. } => Some(build_message(
             device,
             request,
             Operation::rejected(request.verb),
@@ -140,8 +144,9 @@ pub fn reject(
     (Reply::Rejected(rejection), message)
 }
 
-/// A message of the service. At least once, because a device that is away must find its delta when it is back.
-fn answer(
+/// Builds a message from the service. Delivery is at least once, so that an offline device receives
+/// its delta when it reconnects.
+fn build_message(
     device: &DeviceId,
     request: &Request,
     operation: Operation,
@@ -157,7 +162,7 @@ fn answer(
 }
 
 #[derive(Clone, Copy)]
-struct Call<'a> {
+struct RequestContext<'a> {
     device: &'a DeviceId,
     current: &'a Shadow,
     request: &'a Request,
@@ -165,7 +170,7 @@ struct Call<'a> {
     limits: &'a Limits,
 }
 
-impl Call<'_> {
+impl RequestContext<'_> {
     fn get(self) -> Outcome {
         let token = match parse_token(&self.request.payload, self.limits) {
             Ok(token) => token,
@@ -174,9 +179,9 @@ impl Call<'_> {
         let Some(document) = self.current.document() else {
             return self.not_found(token.as_deref());
         };
-        let body = reply::got(self.current, document, self.now, token.as_deref());
+        let body = reply::encode_get_accepted(self.current, document, self.now, token.as_deref());
         let messages = match self.request.origin {
-            // Nobody on MQTT asked.
+            // The response to an HTTP get is not published.
             Origin::Http => Vec::new(),
             Origin::Mqtt { .. } | Origin::Connection { .. } => {
                 vec![self.message(Operation::GetAccepted, &body)]
@@ -204,11 +209,11 @@ impl Call<'_> {
 
     fn updated(self, update: &Update, next: Shadow, token: Option<&str>) -> Outcome {
         let version = next.version();
-        let accepted = reply::updated(update, version, self.now, token);
-        let documents = reply::documents(self.current, &next, self.now, token);
+        let accepted = reply::encode_update_accepted(update, version, self.now, token);
+        let documents = reply::encode_documents(self.current, &next, self.now, token);
         let mut messages = Vec::with_capacity(3);
         if let Some(delta) = next.document().and_then(super::Document::delta) {
-            let body = reply::delta(&delta, version, self.now, token);
+            let body = reply::encode_delta(&delta, version, self.now, token);
             messages.push(self.message(Operation::UpdateDelta, &body));
         }
         messages.push(self.message(Operation::UpdateDocuments, &documents));
@@ -232,7 +237,8 @@ impl Call<'_> {
         if version.is_some_and(|version| version != self.current.version()) {
             return self.rejected(ShadowError::version_conflict(), token.as_deref());
         }
-        let body = reply::deleted(self.current.version(), self.now, token.as_deref());
+        let body =
+            reply::encode_delete_accepted(self.current.version(), self.now, token.as_deref());
         Outcome {
             next: Some(self.current.deleted(self.now)),
             messages: vec![self.message(Operation::DeleteAccepted, &body)],
@@ -240,21 +246,22 @@ impl Call<'_> {
         }
     }
 
-    fn updated_before(self, version: u64) -> Outcome {
+    fn replay_update(self, version: u64) -> Outcome {
         let (token, update) = parse_update(&self.request.payload, self.limits);
         let token = token.as_deref();
         let update = match update {
             Ok(update) => update,
             Err(error) => return self.rejected(error, token),
         };
-        let accepted = reply::updated(&update, version, self.now, token);
+        let accepted = reply::encode_update_accepted(&update, version, self.now, token);
         let mut messages = Vec::with_capacity(3);
         if let Some(document) = self.current.document() {
             if let Some(delta) = document.delta() {
-                let body = reply::delta(&delta, self.current.version(), self.now, token);
+                let body = reply::encode_delta(&delta, self.current.version(), self.now, token);
                 messages.push(self.message(Operation::UpdateDelta, &body));
             }
-            let documents = reply::documents(&Shadow::default(), self.current, self.now, token);
+            let documents =
+                reply::encode_documents(&Shadow::default(), self.current, self.now, token);
             messages.push(self.message(Operation::UpdateDocuments, &documents));
         }
         messages.push(self.message(Operation::UpdateAccepted, &accepted));
@@ -265,9 +272,9 @@ impl Call<'_> {
         }
     }
 
-    fn deleted_before(self, version: u64) -> Outcome {
+    fn replay_delete(self, version: u64) -> Outcome {
         let token = parse_token(&self.request.payload, self.limits).unwrap_or_default();
-        let body = reply::deleted(version, self.now, token.as_deref());
+        let body = reply::encode_delete_accepted(version, self.now, token.as_deref());
         Outcome {
             next: None,
             messages: vec![self.message(Operation::DeleteAccepted, &body)],
@@ -281,7 +288,7 @@ impl Call<'_> {
     }
 
     fn rejected(self, error: ShadowError, token: Option<&str>) -> Outcome {
-        let rejection = reply::rejected(error, self.now, token);
+        let rejection = reply::encode_rejection(error, self.now, token);
         let messages = match self.request.origin {
             Origin::Http => Vec::new(),
             Origin::Mqtt { .. } | Origin::Connection { .. } => {
@@ -296,6 +303,6 @@ impl Call<'_> {
     }
 
     fn message(self, operation: Operation, body: &Bytes) -> Message {
-        answer(self.device, self.request, operation, body, self.now)
+        build_message(self.device, self.request, operation, body, self.now)
     }
 }

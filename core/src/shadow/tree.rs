@@ -1,49 +1,46 @@
-//! A section's state and the times of its values, as one tree.
+//! A tree that stores a section's values together with their timestamps.
 //!
-//! Metadata mirrors state by construction: there is no way to hold a value without its time, a time without a
-//! value, or a null. Subtrees are shared, so the next state costs only what a patch touches.
+//! Metadata mirrors state by construction: the types cannot represent a value without a timestamp,
+//! a timestamp without a value, or a null. Subtrees are shared, so an update copies only the paths
+//! it changes.
 
 use std::sync::Arc;
 
-use super::StoredError;
-use crate::json::{self, Json, Members, Number};
+use super::StoredShadowError;
+use crate::json::{self, Json, JsonObject, Number};
 
-/// Members of an object, sorted by key.
+/// The fields of an object, sorted by key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Object(Arc<[Member]>);
 
 pub(super) type Member = (Arc<str>, Node);
 
-/// A value and when it was set.
+/// A timestamped value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Node {
-    /// A scalar, set at this second.
+    /// A scalar and its timestamp in seconds.
     Leaf(Scalar, u64),
     /// An array; always replaced whole.
     Array(Arc<[Node]>),
-    /// Members with their own times.
+    /// An object whose fields have individual timestamps.
     Object(Object),
 }
 
-/// A value without parts. There is no null: null removes.
+/// A JSON scalar. Null is not stored because it removes a field.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Scalar {
-    /// `true` or `false`.
     Bool(bool),
-    /// Any JSON number.
     Number(Number),
-    /// Text.
     Text(Arc<str>),
 }
 
 impl Object {
-    /// Wraps members that are sorted and have different keys.
-    pub(super) fn sorted(members: Vec<Member>) -> Self {
+    /// `members` must be sorted by key and have no duplicates.
+    pub(super) fn from_sorted(members: Vec<Member>) -> Self {
         debug_assert!(members.is_sorted_by(|(left, _), (right, _)| left < right));
         Self(members.into())
     }
 
-    /// The value of a key.
     pub fn get(&self, key: &str) -> Option<&Node> {
         let at = self
             .0
@@ -52,37 +49,37 @@ impl Object {
         self.0.get(at).map(|(_, node)| node)
     }
 
-    /// The members in key order.
+    /// Iterates over the fields in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Node)> {
         self.0.iter().map(|(key, node)| (key, node))
     }
 
-    /// Whether there are no members.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Appends the state as JSON.
     pub fn write_state(&self, out: &mut String) {
-        json::write_members(out, self.iter(), |out, node| node.write_state(out));
+        json::write_fields(out, self.iter(), |out, node| node.write_state(out));
     }
 
     /// Appends the metadata as JSON: the same tree with `{"timestamp":s}` for every scalar.
     pub fn write_metadata(&self, out: &mut String) {
-        json::write_members(out, self.iter(), |out, node| node.write_metadata(out));
+        json::write_fields(out, self.iter(), |out, node| node.write_metadata(out));
     }
 
-    /// Every time, in the order in which the values stand in the state's JSON.
-    pub(super) fn stamps(&self, out: &mut Vec<u64>) {
-        self.iter().for_each(|(_, node)| node.stamps(out));
+    /// Appends all timestamps in the order their values appear in the state JSON.
+    pub(super) fn collect_timestamps(&self, out: &mut Vec<u64>) {
+        self.iter()
+            .for_each(|(_, node)| node.collect_timestamps(out));
     }
 
-    /// Puts a stored state and its times together again.
+    /// Rebuilds the tree from a stored state and its timestamps.
     pub(super) fn restore(
-        members: &Members,
+        members: &JsonObject,
         stamps: &mut impl Iterator<Item = u64>,
-    ) -> Result<Self, StoredError> {
-        let members: Result<_, StoredError> = members
+    ) -> Result<Self, StoredShadowError> {
+        let members: Result<_, StoredShadowError> = members
             .iter()
             .map(|(key, value)| Ok((Arc::clone(key), Node::restore(value, stamps)?)))
             .collect();
@@ -105,7 +102,7 @@ impl Node {
 
     fn write_metadata(&self, out: &mut String) {
         match self {
-            Self::Leaf(_, at) => write_stamp(out, *at),
+            Self::Leaf(_, at) => write_timestamp(out, *at),
             Self::Array(items) => {
                 json::write_list(out, items.iter(), |out, item| item.write_metadata(out));
             },
@@ -113,20 +110,25 @@ impl Node {
         }
     }
 
-    pub(crate) fn stamps(&self, out: &mut Vec<u64>) {
+    pub(crate) fn collect_timestamps(&self, out: &mut Vec<u64>) {
         match self {
             Self::Leaf(_, at) => out.push(*at),
-            Self::Array(items) => items.iter().for_each(|item| item.stamps(out)),
-            Self::Object(object) => object.stamps(out),
+            Self::Array(items) => items.iter().for_each(|item| item.collect_timestamps(out)),
+            Self::Object(object) => object.collect_timestamps(out),
         }
     }
 
-    fn restore(value: &Json, stamps: &mut impl Iterator<Item = u64>) -> Result<Self, StoredError> {
+    fn restore(
+        value: &Json,
+        stamps: &mut impl Iterator<Item = u64>,
+    ) -> Result<Self, StoredShadowError> {
         Ok(match value {
-            Json::Null => return Err(StoredError::Null),
-            Json::Bool(flag) => Self::Leaf(Scalar::Bool(*flag), stamp(stamps)?),
-            Json::Number(number) => Self::Leaf(Scalar::Number(number.clone()), stamp(stamps)?),
-            Json::Text(text) => Self::Leaf(Scalar::Text(Arc::clone(text)), stamp(stamps)?),
+            Json::Null => return Err(StoredShadowError::Null),
+            Json::Bool(flag) => Self::Leaf(Scalar::Bool(*flag), next_timestamp(stamps)?),
+            Json::Number(number) => {
+                Self::Leaf(Scalar::Number(number.clone()), next_timestamp(stamps)?)
+            },
+            Json::Text(text) => Self::Leaf(Scalar::Text(Arc::clone(text)), next_timestamp(stamps)?),
             Json::Array(items) => {
                 let items: Result<Vec<_>, _> = items
                     .iter()
@@ -138,7 +140,7 @@ impl Node {
         })
     }
 
-    /// Whether both are the same value, whenever they were set. Numbers are compared as numbers: 1 equals 1.0.
+    /// Compares values, ignoring timestamps. Numbers are compared numerically, so 1 equals 1.0.
     pub fn same_value(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Leaf(left, _), Self::Leaf(right, _)) => left.same_value(right),
@@ -173,12 +175,12 @@ impl Scalar {
 }
 
 /// Appends the metadata of one value.
-pub(super) fn write_stamp(out: &mut String, at: u64) {
+pub(super) fn write_timestamp(out: &mut String, at: u64) {
     out.push_str("{\"timestamp\":");
     json::write_u64(out, at);
     out.push('}');
 }
 
-fn stamp(stamps: &mut impl Iterator<Item = u64>) -> Result<u64, StoredError> {
-    stamps.next().ok_or(StoredError::Stamps)
+fn next_timestamp(stamps: &mut impl Iterator<Item = u64>) -> Result<u64, StoredShadowError> {
+    stamps.next().ok_or(StoredShadowError::Stamps)
 }

@@ -1,16 +1,16 @@
-//! Random histories of groups: whatever happens, a message that was acknowledged is acknowledged by a member or held by
-//! somebody.
+//! Property tests for shared subscriptions. In any history, a message acknowledged to the publisher
+//! is either acknowledged by a member or still queued.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proptest::prelude::*;
 
 use super::{
-    Standing::{Away, Free},
+    MemberReadiness::{Free, Offline},
     *,
 };
 
-const PLACES: u8 = 3;
+const LOCATIONS: u8 = 3;
 const WINDOW: usize = 2;
 const QUEUE: usize = 4;
 
@@ -23,20 +23,20 @@ enum Event {
         durable: bool,
     },
     Disconnect(u8),
-    /// A durable session's time is over, or it is ended by its client or an operator.
+    /// A durable session expires, or is ended by its client or an operator.
     Expire(u8),
-    /// The shard of a durable member has another owner; what it held moves with it.
+    /// The shard of a durable member changes owner. The member's queue moves with it.
     Move {
         member: u8,
         place: u8,
     },
-    /// A place does not answer, or does again.
-    Cut(u8),
-    /// A place does what it is asked, and its answer is lost.
-    Mute(u8),
+    /// Toggles whether a location is reachable.
+    TogglePartition(u8),
+    /// Toggles whether a location's responses are lost. It still processes requests.
+    ToggleResponseLoss(u8),
     Acknowledge(u8),
-    /// What was left by ended members is tried again.
-    PassOn,
+    /// Redelivers a message left by a member whose session ended.
+    Redeliver,
 }
 
 #[derive(Clone, Debug)]
@@ -48,15 +48,15 @@ struct Member {
 }
 
 impl Member {
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> MemberReadiness {
         match (self.connected, self.held.len() < WINDOW) {
             (true, true) => Free,
-            (true, false) => Standing::Busy,
-            (false, _) => Away,
+            (true, false) => MemberReadiness::Busy,
+            (false, _) => Offline,
         }
     }
 
-    /// What fits into the window is on its way to the client.
+    /// Marks the messages within the in-flight window as sent.
     fn send(&mut self) {
         if self.connected {
             for held in self.held.iter_mut().take(WINDOW) {
@@ -74,28 +74,29 @@ struct Cluster {
     mute: BTreeSet<u8>,
     acknowledged: BTreeMap<u32, Qos>,
     done: BTreeSet<u32>,
-    /// In the hands of a client whose session ended: nobody else may get these.
+    /// Messages in flight to a client whose session ended. They must not be redelivered to another
+    /// member.
     given_up: BTreeSet<u32>,
     next: u32,
     turn: u64,
 }
 
 impl Cluster {
-    fn places(&self) -> Vec<Place<u8>> {
+    fn places(&self) -> Vec<MemberPlacement<u8>> {
         let count = |place| {
             let there = self.members.values().filter(|member| member.place == place);
             let connected = there.clone().filter(|member| member.connected).count();
-            (there.count() > 0).then_some(Place {
+            (there.count() > 0).then_some(MemberPlacement {
                 at: place,
                 connected: u32::try_from(connected).unwrap_or(u32::MAX),
             })
         };
-        (0..PLACES).filter_map(count).collect()
+        (0..LOCATIONS).filter_map(count).collect()
     }
 
-    fn ask(&mut self, message: (u32, Qos), place: u8, worst: Standing) -> Answer {
+    fn offer(&mut self, message: (u32, Qos), place: u8, worst: MemberReadiness) -> OfferResult {
         if self.cut.contains(&place) {
-            return Answer::NotNow;
+            return OfferResult::Unavailable;
         }
         let there = self.members.values_mut();
         let mut there: Vec<_> = there.filter(|member| member.place == place).collect();
@@ -103,53 +104,53 @@ impl Cluster {
             .iter()
             .any(|member| member.held.iter().any(|held| held.0 == message.0))
         {
-            return Answer::Taken; // asked again, it is not taken twice
+            return OfferResult::Taken; // retries are deduplicated
         }
         there.retain(|member| member.standing() <= worst);
         there.sort_by_key(|member| member.standing());
         let is_empty = there.is_empty();
         let Some(member) = there.into_iter().find(|member| member.held.len() < QUEUE) else {
             return if is_empty {
-                Answer::Nobody
+                OfferResult::NoMember
             } else {
-                Answer::Full
+                OfferResult::Full
             };
         };
         member.held.push_back((message.0, message.1, false));
         member.send();
         if self.mute.contains(&place) {
-            Answer::Unknown
+            OfferResult::Unknown
         } else {
-            Answer::Taken
+            OfferResult::Taken
         }
     }
 
-    fn find(&mut self, message: (u32, Qos)) -> Verdict {
-        let mut search = Search::new(message.1);
-        let (mut verdict, mut asked) = (Verdict::Undecided, 0);
+    fn deliver(&mut self, message: (u32, Qos)) -> SearchOutcome {
+        let mut search = MemberSearch::new(message.1);
+        let (mut verdict, mut asked) = (SearchOutcome::Undecided, 0);
         for _ in 0..3 {
             self.turn += 1;
             search.begin(&self.places(), self.turn);
             while let Some(step) = search.next_step() {
                 asked += 1;
                 assert!(asked < 50, "a search ends");
-                let answer = self.ask(message, step.0, step.1);
-                search.hear(step, answer);
+                let answer = self.offer(message, step.0, step.1);
+                search.record_result(step, answer);
             }
-            verdict = search.verdict();
-            if matches!(verdict, Verdict::Taken | Verdict::NoMember) {
+            verdict = search.outcome();
+            if matches!(verdict, SearchOutcome::Taken | SearchOutcome::NoMember) {
                 break;
             }
         }
         verdict
     }
 
-    fn end(&mut self, member: u8) {
+    fn end_session(&mut self, member: u8) {
         let Some(ended) = self.members.remove(&member) else {
             return;
         };
         for (message, qos, was_sent) in ended.held {
-            if goes_on(qos, was_sent) {
+            if should_reassign(qos, was_sent) {
                 self.left.push_back((message, qos));
             } else {
                 self.given_up.insert(message);
@@ -160,13 +161,13 @@ impl Cluster {
     fn publish(&mut self, qos: Qos) {
         self.next += 1;
         let message = (self.next, qos);
-        let verdict = self.find(message);
+        let verdict = self.deliver(message);
         assert_eq!(
-            verdict == Verdict::NoMember,
+            verdict == SearchOutcome::NoMember,
             self.members.is_empty(),
-            "no matching subscriber means no member"
+            "no matching subscriber must be reported only for an empty group"
         );
-        if verdict == Verdict::Taken {
+        if verdict == SearchOutcome::Taken {
             self.acknowledged.insert(message.0, qos);
         }
     }
@@ -177,7 +178,7 @@ impl Cluster {
             known.send();
             return;
         }
-        self.end(member); // a take-over
+        self.end_session(member); // session takeover
         let new = Member {
             place,
             durable,
@@ -187,7 +188,7 @@ impl Cluster {
         self.members.insert(member, new);
     }
 
-    fn happen(&mut self, event: Event) {
+    fn apply(&mut self, event: Event) {
         match event {
             Event::Publish(qos) => self.publish(qos),
             Event::Connect {
@@ -197,16 +198,16 @@ impl Cluster {
             } => self.connect(member, place, durable),
             Event::Disconnect(member) => match self.members.get_mut(&member) {
                 Some(known) if known.durable => known.connected = false,
-                _ => self.end(member),
+                _ => self.end_session(member),
             },
-            Event::Expire(member) => self.end(member),
+            Event::Expire(member) => self.end_session(member),
             Event::Move { member, place } => {
                 if let Some(known) = self.members.get_mut(&member).filter(|known| known.durable) {
                     known.place = place;
                 }
             },
-            Event::Cut(place) => toggle(&mut self.cut, place),
-            Event::Mute(place) => toggle(&mut self.mute, place),
+            Event::TogglePartition(place) => toggle(&mut self.cut, place),
+            Event::ToggleResponseLoss(place) => toggle(&mut self.mute, place),
             Event::Acknowledge(member) => {
                 let known = self
                     .members
@@ -219,9 +220,9 @@ impl Cluster {
                     known.send();
                 }
             },
-            Event::PassOn => {
+            Event::Redeliver => {
                 if let Some(message) = self.left.pop_front()
-                    && self.find(message) != Verdict::Taken
+                    && self.deliver(message) != SearchOutcome::Taken
                 {
                     self.left.push_back(message);
                 }
@@ -252,7 +253,7 @@ fn toggle(places: &mut BTreeSet<u8>, place: u8) {
 
 fn event() -> impl Strategy<Value = Event> {
     let member = 0..5_u8;
-    let place = 0..PLACES;
+    let place = 0..LOCATIONS;
     let qos = prop_oneof![Just(Qos::AtLeastOnce), Just(Qos::ExactlyOnce)];
     prop_oneof![
         8 => qos.prop_map(Event::Publish),
@@ -262,45 +263,45 @@ fn event() -> impl Strategy<Value = Event> {
         1 => member.clone().prop_map(Event::Expire),
         1 => (member.clone(), place.clone())
             .prop_map(|(member, place)| Event::Move { member, place }),
-        1 => place.clone().prop_map(Event::Cut),
-        1 => place.prop_map(Event::Mute),
+        1 => place.clone().prop_map(Event::TogglePartition),
+        1 => place.prop_map(Event::ToggleResponseLoss),
         6 => member.prop_map(Event::Acknowledge),
-        3 => Just(Event::PassOn),
+        3 => Just(Event::Redeliver),
     ]
 }
 
 proptest! {
     #[test]
-    fn what_was_acknowledged_is_acknowledged_by_a_member_or_held_by_somebody(
+    fn acknowledged_messages_are_delivered_or_still_queued(
         events in prop::collection::vec(event(), 1..120),
     ) {
         let mut cluster = Cluster::default();
         for event in events {
-            cluster.happen(event);
+            cluster.apply(event);
             cluster.check();
         }
     }
 }
 
 #[test]
-fn every_connected_member_gets_its_turn_wherever_it_is() {
+fn messages_are_spread_evenly_over_connected_members() {
     let places = [
-        Place {
+        MemberPlacement {
             at: 'a',
             connected: 1,
         },
-        Place {
+        MemberPlacement {
             at: 'b',
             connected: 3,
         },
-        Place {
+        MemberPlacement {
             at: 'c',
             connected: 0,
         },
     ];
     let mut first = BTreeMap::new();
     for draw in 0..4_000 {
-        let mut search = Search::new(Qos::AtLeastOnce);
+        let mut search = MemberSearch::new(Qos::AtLeastOnce);
         search.begin(&places, draw);
         let (place, worst) = search.next_step().expect("somebody");
         assert_eq!(worst, Free);
@@ -311,29 +312,29 @@ fn every_connected_member_gets_its_turn_wherever_it_is() {
 }
 
 #[test]
-fn a_member_whose_window_is_full_waits_until_nobody_else_has_room() {
+fn a_member_with_a_full_window_is_tried_last() {
     let places = [
-        Place {
+        MemberPlacement {
             at: 'a',
             connected: 1,
         },
-        Place {
+        MemberPlacement {
             at: 'b',
             connected: 1,
         },
     ];
-    let mut search = Search::new(Qos::AtLeastOnce);
+    let mut search = MemberSearch::new(Qos::AtLeastOnce);
     search.begin(&places, 0);
     let mut asked = Vec::new();
     while let Some(step) = search.next_step() {
         asked.push(step.1);
         let answer = if step.1 == Free {
-            Answer::Nobody
+            OfferResult::NoMember
         } else {
-            Answer::Full
+            OfferResult::Full
         };
-        search.hear(step, answer);
+        search.record_result(step, answer);
     }
-    assert_eq!(asked, [Free, Free, Away, Away]);
-    assert_eq!(search.verdict(), Verdict::Full);
+    assert_eq!(asked, [Free, Free, Offline, Offline]);
+    assert_eq!(search.outcome(), SearchOutcome::Full);
 }

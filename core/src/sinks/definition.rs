@@ -1,30 +1,28 @@
-//! What people say of a sink, once it is checked.
+//! Validated sink definitions.
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, time::Duration};
 
 use super::Mapping;
 use crate::topic::Filter;
 
-/// A sink.
+/// An external destination for reports and messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sink {
-    /// The streams whose reports it gets; `*` stands for all.
+    /// Streams whose reports are delivered. `*` matches all streams.
     pub streams: Vec<String>,
-    /// The messages that it gets as they were published.
+    /// Topic filters for messages that are delivered unmodified.
     pub topics: Vec<Filter>,
-    /// Whether it only fills its spool.
+    /// A paused sink spools records without delivering them.
     pub is_paused: bool,
-    /// Its spool on each node.
+    /// Limits of the spool on each node.
     pub spool: SpoolLimits,
-    /// Where it delivers.
     pub target: Target,
-    /// How the connection is protected, if it is.
     pub tls: Option<Tls>,
 }
 
 impl Sink {
-    /// Whether it gets the reports of a stream, which may name it or be named by it.
-    pub fn takes_stream(&self, stream: &str, is_named_by_it: bool) -> bool {
+    /// Whether the sink receives a stream's reports. Either one can reference the other.
+    pub fn accepts_stream(&self, stream: &str, is_named_by_it: bool) -> bool {
         let takes_reports = match &self.target {
             Target::Kafka(kafka) => kafka.format != Format::F2Raw,
             Target::Postgres(_) | Target::Webhook(_) => true,
@@ -41,54 +39,46 @@ impl Sink {
         takes_reports && (is_named_by_it || is_usual || self.streams.iter().any(names))
     }
 
-    /// Whether it gets the messages of a topic.
-    pub fn takes_topic(&self, topic: &str) -> bool {
+    /// Whether the sink receives messages published to `topic`.
+    pub fn accepts_topic(&self, topic: &str) -> bool {
         self.topics.iter().any(|filter| filter.matches(topic))
     }
 }
 
-/// The bound of a spool.
+/// Size limit and overflow policy of a spool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpoolLimits {
-    /// Most bytes on disk.
+    /// Maximum size on disk.
     pub bytes_max: u64,
-    /// What goes when there would be more.
-    pub when_full: WhenFull,
+    pub when_full: OverflowPolicy,
 }
 
-/// What a full spool loses.
+/// Selects the records that a full spool drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WhenFull {
-    /// What has waited longest.
+pub enum OverflowPolicy {
     DropOldest,
-    /// What comes.
     DropNewest,
 }
 
-/// The server of a sink.
+/// The destination of a sink.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// A topic of Kafka.
     Kafka(Kafka),
-    /// Tables of Postgres.
     Postgres(Postgres),
-    /// An HTTP endpoint.
     Webhook(Webhook),
     /// Another MQTT broker.
     Mqtt(Bridge),
 }
 
-/// A secret, plain or sealed. It is not printed.
+/// A plaintext or encrypted secret. Redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretText(String);
 
 impl SecretText {
-    /// Wraps a text.
     pub fn new(text: &str) -> Self {
         Self(text.to_owned())
     }
 
-    /// The text.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -100,26 +90,24 @@ impl fmt::Debug for SecretText {
     }
 }
 
-/// TLS towards a server. Its certificate and name are always verified.
+/// TLS client settings. The server's certificate and hostname are always verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// Who signed its certificate, as PEM; without it the system's authorities.
+    /// CA certificate in PEM. Defaults to the system trust store.
     pub ca: Option<String>,
-    /// Our certificate and its key, as PEM.
+    /// Client certificate and key in PEM.
     pub identity: Option<(String, SecretText)>,
 }
 
 /// A host and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// A name or an IP address, without brackets.
+    /// A hostname or IP address, without brackets.
     pub host: String,
-    /// The port.
     pub port: u16,
 }
 
 impl Address {
-    /// Whether it is this machine.
     pub fn is_loopback(&self) -> bool {
         let address = self.host.parse::<IpAddr>();
         self.host == "localhost" || address.is_ok_and(|address| address.is_loopback())
@@ -137,20 +125,20 @@ impl fmt::Display for Address {
     }
 }
 
-/// What records look like.
+/// The record format of a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Ours, with a version.
+    /// Umbel's versioned native format.
     Umbel,
     /// `CloudEvents` 1.0, structured.
     CloudEvents,
-    /// `raw-iot-data` of the pipeline of F2 controllers.
+    /// The `raw-iot-data` format of the F2 controller pipeline.
     F2Raw,
-    /// Its `processed-iot-data`, and its table `decoded_data`.
+    /// The `processed-iot-data` format and `decoded_data` table of the F2 controller pipeline.
     F2Processed,
 }
 
-/// The numbers that the pipeline of F2 controllers has for devices and data points.
+/// Numeric device and data point IDs used by the F2 controller pipeline.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NumericIds {
     /// By device, or by `device/connector/component`.
@@ -159,83 +147,70 @@ pub struct NumericIds {
     pub datapoints: BTreeMap<String, i32>,
 }
 
-/// A topic of Kafka.
+/// Settings of a Kafka sink.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kafka {
-    /// Where to ask for the cluster.
+    /// Bootstrap brokers.
     pub brokers: Vec<Address>,
-    /// The topic.
     pub topic: String,
-    /// Partitions of a topic that we make.
+    /// Partition count, if the sink creates the topic.
     pub partitions: u16,
-    /// Its copies; without a number the broker chooses.
+    /// Replication factor. `None` uses the broker's default.
     pub replicas: Option<u16>,
-    /// What records look like.
     pub format: Format,
     /// For [`Format::F2Processed`].
     pub ids: NumericIds,
-    /// How we log in.
     pub sasl: Option<Sasl>,
 }
 
-/// A login at Kafka.
+/// SASL credentials for Kafka.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sasl {
-    /// As Kafka calls it.
+    /// Kafka's name for the mechanism.
     pub mechanism: &'static str,
-    /// Who.
     pub username: String,
-    /// The proof.
     pub password: SecretText,
 }
 
-/// Tables of Postgres.
+/// Settings of a Postgres sink.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Postgres {
-    /// The server.
     pub address: Address,
-    /// The database.
     pub database: String,
-    /// Who logs in.
     pub username: String,
-    /// The proof.
     pub password: Option<SecretText>,
-    /// Where the tables are: small letters, digits and `_`.
+    /// Schema of the tables. Consists of lowercase letters, digits and `_`.
     pub schema: String,
-    /// With them the table is that of the pipeline of F2 controllers.
+    /// If set, the sink writes the table of the F2 controller pipeline.
     pub ids: Option<NumericIds>,
-    /// How long rows stay; without it for ever.
+    /// Row retention. `None` keeps rows forever.
     pub retention: Option<Duration>,
-    /// When `TimescaleDB` compresses them.
+    /// Age at which `TimescaleDB` compresses rows.
     pub compress_after: Duration,
 }
 
 /// An HTTP endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Webhook {
-    /// Where to post.
     pub url: String,
-    /// What signs requests.
+    /// Key for signing requests.
     pub secret: Option<SecretText>,
-    /// The value of the header `Authorization`.
+    /// Value of the `Authorization` header.
     pub authorization: Option<SecretText>,
-    /// How often a record is tried that the server fails on, before it is a dead letter.
+    /// Delivery attempts for a record that the server fails on, before it becomes a dead letter.
     pub attempts: u32,
 }
 
-/// Another MQTT broker.
+/// Settings of a bridge to another MQTT broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bridge {
-    /// Where it is.
     pub address: Address,
-    /// How the ids of our connections begin.
+    /// Prefix of the bridge's client IDs.
     pub client_id: Option<String>,
-    /// Who logs in.
     pub username: Option<String>,
-    /// The proof.
     pub password: Option<SecretText>,
-    /// From here to there.
+    /// Topics forwarded to the remote broker.
     pub outbound: Vec<Mapping>,
-    /// From there to here.
+    /// Topics received from the remote broker.
     pub inbound: Vec<Mapping>,
 }

@@ -1,23 +1,24 @@
-//! How a bridge renames topics.
+//! Topic mapping for MQTT bridges.
 
 use crate::topic::{Filter, Limits, check_name};
 
-/// Topics of one broker, and what they are called at the other.
+/// Maps topics of the source broker to topics of the destination broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mapping {
-    /// Which topics, as their own broker calls them.
+    /// Selects topics on the source broker.
     pub filter: Filter,
-    /// Taken off their beginning. The filter begins with it.
+    /// Prefix to remove. The filter starts with it.
     pub strip: String,
-    /// Put in its place.
+    /// Prefix to add.
     pub prefix: String,
 }
 
 impl Mapping {
-    /// What the first mapping that matches makes of a topic; `None` if none does, or if that is no topic.
+    /// Applies the first matching mapping. Returns `None` if none matches or the result is not a
+    /// valid topic.
     ///
-    /// A topic that begins with `$` comes out only where the mapping itself spells that: what a wildcard matched must not
-    /// become a request to a shadow.
+    /// The result may start with `$` only if the mapping contains that `$` literally, so that a
+    /// wildcard match cannot become a shadow request.
     pub fn apply(mappings: &[Self], topic: &str) -> Option<String> {
         let mapping = mappings.iter().find(|one| one.filter.matches(topic))?;
         let mapped = mapping.rename(topic)?;
@@ -49,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn a_beginning_is_exchanged() {
+    fn the_prefix_is_replaced() {
         let renamed = |topic| mapped("a/#", ("a/", "site/"), topic);
         assert_eq!(renamed("a/b/c").as_deref(), Some("site/b/c"));
         assert_eq!(renamed("b/c"), None);
@@ -58,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_makes_no_reserved_topic() {
+    fn a_wildcard_cannot_produce_a_reserved_topic() {
         let update = "$aws/things/d/shadow/update";
         let from = format!("hub/{update}");
         assert_eq!(mapped("hub/#", ("hub/", ""), &from), None);

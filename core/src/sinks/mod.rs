@@ -1,5 +1,6 @@
-//! Sinks: where reports and messages go outside the cluster. What people define ([`Sink`]; it is read in `catalog::sink`), how
-//! a bridge renames topics ([`Mapping`]), and how a sink is doing ([`Status`]).
+//! Sinks deliver reports and messages to external systems. This module has the definition
+//! ([`Sink`], parsed in `catalog::sink`), topic mapping for bridges ([`Mapping`]) and delivery
+//! status ([`Status`]).
 
 mod definition;
 mod mapping;
@@ -7,8 +8,8 @@ pub(crate) mod spec;
 mod status;
 
 pub use definition::{
-    Address, Bridge, Format, Kafka, NumericIds, Postgres, Sasl, SecretText, Sink, SpoolLimits,
-    Target, Tls, Webhook, WhenFull,
+    Address, Bridge, Format, Kafka, NumericIds, OverflowPolicy, Postgres, Sasl, SecretText, Sink,
+    SpoolLimits, Target, Tls, Webhook,
 };
 pub use mapping::Mapping;
 pub use status::{DeadLetter, LastError, State, Status};

@@ -1,4 +1,4 @@
-//! How a sink is doing, on one node or on all. These values travel between nodes.
+//! Sink status, per node or aggregated. These types are sent between nodes.
 
 use std::time::Duration;
 
@@ -6,66 +6,63 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ids::NodeId, time::Timestamp};
 
-/// Whether a sink delivers. Of several nodes the last in this order counts.
+/// Delivery state of a sink. Aggregation across nodes takes the last variant in declaration order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum State {
-    /// Its server took what was sent last.
+    /// The server accepted the last delivery.
     #[default]
     Ok,
-    /// Its server has not answered yet.
+    /// The server has not responded yet.
     Starting,
-    /// People told it to wait.
+    /// Paused by a user.
     Paused,
-    /// The last try failed.
+    /// The last attempt failed.
     Failing,
 }
 
-/// What went wrong last.
+/// The most recent error of a sink.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastError {
-    /// When.
     pub at: Timestamp,
-    /// Where.
     pub node: NodeId,
-    /// What, for people.
+    /// Human-readable description.
     pub detail: String,
 }
 
-/// How a sink is doing. Counts of what happened begin at the start of each node.
+/// State and counters of a sink. A node's counters reset when it restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Whether it delivers.
     pub state: State,
     /// Records in the spool.
     pub waiting: u64,
-    /// Their bytes.
+    /// Size of the spooled records.
     pub waiting_bytes: u64,
-    /// What the spool may hold.
+    /// Spool capacity.
     pub spool_bytes_max: u64,
-    /// How long the oldest of them has waited.
+    /// Age of the oldest spooled record.
     pub lag: Duration,
-    /// Records that the server took.
+    /// Records accepted by the server.
     pub delivered: u64,
-    /// Messages that came in over a bridge.
+    /// Messages received over a bridge.
     pub received: u64,
-    /// Tries that failed.
+    /// Failed attempts.
     pub retries: u64,
-    /// Records that were lost: no room, or damage.
+    /// Records lost to a full spool or corruption.
     pub dropped: u64,
-    /// Records that were left out by rule: expired, or nothing in the sink's format.
+    /// Records skipped because they expired or have no representation in the sink's format.
     pub skipped: u64,
-    /// Records that the server refused, and that are kept.
+    /// Stored records that the server rejected.
     pub dead_letters: u64,
-    /// When a record was lost last.
+    /// Time of the most recent drop.
     pub last_drop_at: Option<Timestamp>,
-    /// What went wrong last, even if it is over.
+    /// The most recent error, even if the sink has recovered.
     pub last_error: Option<LastError>,
 }
 
 impl Status {
-    /// Adds that of another node.
+    /// Merges the status of another node.
     pub fn add(&mut self, other: Self) {
-        // Who looks at a failing sink wants to know why it fails.
+        // Prefer the error of a failing node, since it explains the aggregated state.
         let rank = |one: &Self| {
             let at = one.last_error.as_ref().map(|error| error.at);
             (one.state == State::Failing, at)
@@ -88,23 +85,20 @@ impl Status {
     }
 }
 
-/// A record that the server of a sink did not take.
+/// A record that the sink's server did not accept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetter {
-    /// The id that it has in every delivery.
+    /// Record ID, the same in every delivery attempt.
     pub id: String,
-    /// The node that keeps it.
+    /// The node that stores the record.
     pub node: NodeId,
-    /// When it was given up.
+    /// Time at which delivery was abandoned.
     pub at: Timestamp,
-    /// Why.
     pub reason: String,
-    /// Whom it is about.
     pub device: Option<String>,
-    /// Where it was published.
     pub topic: String,
-    /// The stream of a report.
+    /// Set if the record is a report.
     pub stream: Option<String>,
-    /// The beginning of the record, in our format.
+    /// The start of the record in the native format.
     pub payload: String,
 }

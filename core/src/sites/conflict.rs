@@ -1,37 +1,37 @@
-//! The conflict log: a write that was acknowledged and did not stay, beside the one that did.
+//! The conflict log. Each entry pairs a discarded acknowledged write with the write that won.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{End, Item, content::FINAL};
+use super::{SyncItem, SyncSide, content::FINAL_TIMESTAMP};
 use crate::{json::write_string, time::Timestamp};
 
-/// Bytes of a value in the log: a whole shadow of the usual size, with the pointers of its members.
+/// Maximum size of a logged value. Fits a typical shadow including the JSON pointers of its fields.
 const VALUE_BYTES_MAX: usize = 32 << 10;
 
-/// Why a write did not stay. The order is part of the format.
+/// The reason a write was discarded. The variant order is part of the serialized format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Why {
-    /// Neither had seen the other, and the other was later.
+pub enum ConflictReason {
+    /// The writes were concurrent and the other one was later.
     Later,
-    /// One made a value of what the other made an object.
+    /// One side wrote a leaf value where the other wrote an object.
     Shape,
-    /// Together they would be more than may be.
+    /// The merged result would exceed a limit.
     TooLarge,
-    /// The other end does not take it.
+    /// The peer rejected the write.
     Refused,
-    /// The device was given to another site meanwhile.
+    /// The device had been moved to another site.
     Moved,
-    /// The cloud has a device of this name that is not of this site.
+    /// The cloud has a device with this name outside this site.
     NameTaken,
-    /// The other revoked a certificate.
+    /// The peer revoked the certificate.
     Revoked,
-    /// It changed a resource that comes from the cloud.
+    /// The write changed a resource that the cloud owns.
     CloudOwns,
 }
 
-impl Why {
-    /// The word of the API.
+impl ConflictReason {
+    /// The name used in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Later => "later",
@@ -46,56 +46,53 @@ impl Why {
     }
 }
 
-/// One of two writes.
+/// One of two conflicting writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Side {
-    /// Where it was made.
-    pub end: End,
-    /// When, by the clock there.
+pub struct ConflictingWrite {
+    /// The side that made the write.
+    pub end: SyncSide,
+    /// Time of the write on that side's clock.
     pub at: Timestamp,
-    /// What it wrote, as JSON; `None` if it removed.
+    /// The value as JSON, or `None` for a removal.
     pub value: Option<String>,
 }
 
-/// Two writes to one member of an item.
+/// Two conflicting writes to one field of an item.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Clash {
+pub struct FieldConflict {
     /// A JSON pointer; empty for the whole item.
     pub member: String,
-    /// What decided.
-    pub why: Why,
-    /// The one that stayed.
-    pub kept: Side,
-    /// The one that did not.
-    pub lost: Side,
+    pub why: ConflictReason,
+    /// The winning write.
+    pub kept: ConflictingWrite,
+    /// The discarded write.
+    pub lost: ConflictingWrite,
 }
 
-/// An entry of the log. Its form is part of what is stored and sent.
+/// A conflict log entry. Its layout is part of the storage and wire formats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conflict {
-    /// When it was found.
+    /// Time of detection.
     pub at: Timestamp,
-    /// In what.
-    pub item: Item,
-    /// What was found.
-    pub clash: Clash,
+    pub item: SyncItem,
+    pub clash: FieldConflict,
 }
 
 impl Conflict {
-    /// Entries of lists are biometric data: of them the log keeps a fingerprint only.
-    pub fn new(item: &Item, mut clash: Clash, now: Timestamp) -> Self {
-        if clash.kept.at >= FINAL && clash.why == Why::Later {
-            clash.why = Why::Revoked;
+    /// Creates a log entry. List entries are biometric data, so only their fingerprint is logged.
+    pub fn new(item: &SyncItem, mut clash: FieldConflict, now: Timestamp) -> Self {
+        if clash.kept.at >= FINAL_TIMESTAMP && clash.why == ConflictReason::Later {
+            clash.why = ConflictReason::Revoked;
         }
         for side in [&mut clash.kept, &mut clash.lost] {
-            if side.at >= FINAL {
+            if side.at >= FINAL_TIMESTAMP {
                 side.at = now;
             }
             side.value = side.value.take().map(|value| {
-                if matches!(item, Item::Entry(..)) {
+                if matches!(item, SyncItem::Entry(..)) {
                     format!(r#"{{"fingerprint":"{:016x}"}}"#, xxh3_64(value.as_bytes()))
                 } else {
-                    shortened(value)
+                    truncate_value(value)
                 }
             });
         }
@@ -106,64 +103,64 @@ impl Conflict {
         }
     }
 
-    /// Its place in the log, the latest first. Both ends give it the same.
+    /// Sort key in the log, newest first. Identical on both sides.
     pub fn position(&self) -> String {
         let name = serde_json::to_vec(&(&self.item, &self.clash)).unwrap_or_default();
-        format!("{}{:016x}", Self::position_of(self.at), xxh3_64(&name))
+        format!("{}{:016x}", Self::position_at(self.at), xxh3_64(&name))
     }
 
-    /// Where those begin that were found at this time or before.
-    pub fn position_of(at: Timestamp) -> String {
+    /// The first position of the conflicts detected at or before `at`.
+    pub fn position_at(at: Timestamp) -> String {
         format!("{:016x}", !at.millis())
     }
 
-    /// About as many bytes as it has on its way.
-    pub fn weight(&self) -> usize {
-        let Clash {
+    /// Approximate serialized size in bytes.
+    pub fn estimated_size(&self) -> usize {
+        let FieldConflict {
             member, kept, lost, ..
         } = &self.clash;
         let values = kept.value.iter().chain(&lost.value);
         64 + member.len() + values.map(String::len).sum::<usize>()
     }
 
-    /// Which won and why, for people.
+    /// Describes for users which write won and why.
     pub fn explanation(&self) -> String {
-        let Clash { kept, lost, .. } = &self.clash;
+        let FieldConflict { kept, lost, .. } = &self.clash;
         let (winner, loser) = (kept.end.as_str(), lost.end.as_str());
         let lead = kept.at.since(lost.at).as_secs_f64();
         match self.clash.why {
-            Why::Later if lead < 0.1 => format!(
+            ConflictReason::Later if lead < 0.1 => format!(
                 "neither end had seen the other's change, both were made at about the same time, and the {winner}'s counts as later"
             ),
-            Why::Later => format!(
+            ConflictReason::Later => format!(
                 "neither end had seen the other's change, and the {winner}'s was {lead:.1} s later"
             ),
-            Why::Shape => format!(
+            ConflictReason::Shape => format!(
                 "one end wrote a value where the other wrote an object, and the {winner}'s change was {lead:.1} s later"
             ),
-            Why::TooLarge => format!(
+            ConflictReason::TooLarge => format!(
                 "the combined changes of both ends exceed the {winner}'s limits"
             ),
-            Why::Refused => format!(
+            ConflictReason::Refused => format!(
                 "the {winner} rejects this change from the {loser}: it is not valid, a list is full, it is a group with policies, or these are events of a device outside the site"
             ),
-            Why::Moved if matches!(self.item, Item::Certificate(..) | Item::Ban(_)) => {
+            ConflictReason::Moved if matches!(self.item, SyncItem::Certificate(..) | SyncItem::Ban(_)) => {
                 "the cloud had removed the device from this site, so this change applies only at the site: if it is a \
                  revocation, revoke in the cloud, too"
                     .to_owned()
             },
-            Why::Moved => "the cloud had removed the device from this site, and the site did not know yet".to_owned(),
-            Why::NameTaken => "the cloud has a device or shadows with this name outside this site, so the site does not sync its own; to merge the two, \
+            ConflictReason::Moved => "the cloud had removed the device from this site, and the site did not know yet".to_owned(),
+            ConflictReason::NameTaken => "the cloud has a device or shadows with this name outside this site, so the site does not sync its own; to merge the two, \
                                PUT the device in the cloud with this `site`; if the cloud has only shadows, you can delete them"
                 .to_owned(),
-            Why::Revoked => format!("the {winner} revoked the certificate, which is final"),
-            Why::CloudOwns => "the resource comes from the cloud, and only changes made in the cloud persist".to_owned(),
+            ConflictReason::Revoked => format!("the {winner} revoked the certificate, which is final"),
+            ConflictReason::CloudOwns => "the resource comes from the cloud, and only changes made in the cloud persist".to_owned(),
         }
     }
 }
 
-/// A value that is too long becomes a text of its beginning.
-fn shortened(value: String) -> String {
+/// Truncates an oversized value and encodes the prefix as a JSON string.
+fn truncate_value(value: String) -> String {
     if value.len() <= VALUE_BYTES_MAX {
         return value;
     }

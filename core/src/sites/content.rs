@@ -1,22 +1,22 @@
-//! The members of each kind of item, and the item that members make.
+//! Converts each kind of item to and from sync fields.
 
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Content, Field};
 use crate::{
     certificates::{Certificate, Status},
-    device::{DeviceRecord, Presence, Seen},
+    device::{DeviceRecord, Presence, SitePresence},
     time::Timestamp,
 };
 
 pub use super::{
-    record_content::{group_member, is_of_record, of_record, record},
-    shadow_content::{document, is_of_shadow, of_shadow, shadow_bytes},
+    record_content::{decode_record, encode_record, group_path, is_valid_record_field},
+    shadow_content::{decode_document, encode_shadow, is_valid_shadow_field, shadow_bytes},
 };
 
-/// The time of a write that none overtakes: the year 9000.
-pub(super) const FINAL: Timestamp = Timestamp::from_millis(221_845_392_000_000);
-/// The member of an item that is not merged in parts.
+/// A timestamp that wins against any other write: the year 9000.
+pub(super) const FINAL_TIMESTAMP: Timestamp = Timestamp::from_millis(221_845_392_000_000);
+/// The only field of an item that is merged as a single value.
 const WHOLE: &str = "/value";
 const STATUS: &str = "/status";
 const PEM: &str = "/pem";
@@ -30,8 +30,8 @@ fn read<T: DeserializeOwned>(content: &Content, member: &str) -> Option<T> {
     serde_json::from_str(&content.get(member)?.text).ok()
 }
 
-/// Whether two have the same members and values, whenever those were written.
-pub fn is_same(one: Option<&Content>, other: Option<&Content>) -> bool {
+/// Compares fields and values, ignoring timestamps.
+pub fn has_same_values(one: Option<&Content>, other: Option<&Content>) -> bool {
     let (Some(one), Some(other)) = (one, other) else {
         return one == other;
     };
@@ -40,51 +40,52 @@ pub fn is_same(one: Option<&Content>, other: Option<&Content>) -> bool {
         && pairs.all(|(one, other)| (one.0, &one.1.text) == (other.0, &other.1.text))
 }
 
-/// Whether these are the members of a certificate that is revoked.
+/// Whether `content` describes a revoked certificate.
 pub fn is_revoked(content: &Content) -> bool {
-    read::<String>(content, STATUS).is_some_and(|word| word == Status::Revoked.word())
+    read::<String>(content, STATUS).is_some_and(|word| word == Status::Revoked.as_str())
 }
 
-/// An item that is one value.
-pub fn of_whole(value: &impl Serialize, at: Option<Timestamp>) -> Content {
+/// Encodes an item that is a single value.
+pub fn encode_value(value: &impl Serialize, at: Option<Timestamp>) -> Content {
     Content::from([(WHOLE.to_owned(), field(value, at))])
 }
 
-/// That value, if it is of this type.
-pub fn whole<T: DeserializeOwned>(content: &Content) -> Option<T> {
+/// Decodes a single-value item. Returns `None` if the value is not a `T`.
+pub fn decode_value<T: DeserializeOwned>(content: &Content) -> Option<T> {
     read(content, WHOLE)
 }
 
-/// What a site says of whether a device is there; nothing of one that it never saw.
-pub fn of_presence(record: &DeviceRecord) -> Option<Content> {
-    let seen = Seen {
+/// Encodes a device's presence. Returns `None` if the site has never seen the device.
+pub fn encode_presence(record: &DeviceRecord) -> Option<Content> {
+    let seen = SitePresence {
         presence: record.presence,
         reason: record.reason,
         since: record.since,
         last_at: record.last_seen,
     };
-    (record.presence != Presence::Never).then(|| of_whole(&seen, None))
+    (record.presence != Presence::Never).then(|| encode_value(&seen, None))
 }
 
-/// What is known of a certificate. The rest can be read from it, or holds at one end only.
-pub fn of_certificate(certificate: &Certificate) -> Content {
+/// Encodes a certificate's status and PEM. The other fields are derived from the PEM or local to
+/// one side.
+pub fn encode_certificate(certificate: &Certificate) -> Content {
     let at = if certificate.status == Status::Revoked {
-        FINAL
+        FINAL_TIMESTAMP
     } else {
         certificate.changed_at
     };
-    let status = field(&certificate.status.word(), Some(at));
+    let status = field(&certificate.status.as_str(), Some(at));
     let mut content = Content::from([(STATUS.to_owned(), status)]);
     if !certificate.pem.is_empty() {
-        // People bring it with any line ends.
+        // Normalize the line endings of user-supplied PEM.
         let lines: Vec<_> = certificate.pem.lines().map(str::trim).collect();
         content.insert(PEM.to_owned(), field(&lines.join("\n").trim(), None));
     }
     content
 }
 
-/// What a certificate is worth, and the certificate itself if anybody has shown it.
-pub fn certificate(content: &Content) -> Option<(Status, Option<String>)> {
+/// Decodes a certificate's status and, if known, its PEM.
+pub fn decode_certificate(content: &Content) -> Option<(Status, Option<String>)> {
     let status = read::<String>(content, STATUS)?.parse().ok()?;
     Some((status, read(content, PEM)))
 }

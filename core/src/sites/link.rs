@@ -1,31 +1,32 @@
-//! What each end remembers of the other: who it is, how far they came, and how it went.
+//! The state that each side keeps about its peer: identity, sync progress and health.
 
 use std::{ops::AddAssign, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::End;
+use super::SyncSide;
 use crate::{device::LastError, time::Timestamp};
 
-/// A site that misses so many exchanges is silent, and so much later: an exchange takes its time.
-const MISSED: u32 = 3;
+/// A site is silent after this many missed exchanges plus `GRACE`, which allows for the duration of
+/// an exchange.
+const MISSED_EXCHANGES_MAX: u32 = 3;
 const GRACE: Duration = Duration::from_secs(5);
-/// Bytes of the text of a failure.
+/// Maximum length of a stored error message.
 const ERROR_BYTES_MAX: usize = 512;
 
 /// SHA-256 of a secret.
 pub type Digest = [u8; 32];
 
-/// How often a site dials.
+/// The sync schedule of a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pace {
-    /// Between two exchanges.
+pub struct SyncSchedule {
+    /// Interval between exchanges.
     pub every: Duration,
-    /// Whether each change begins one at once, too.
+    /// Whether every change also triggers an immediate exchange.
     pub is_live: bool,
 }
 
-impl Default for Pace {
+impl Default for SyncSchedule {
     fn default() -> Self {
         Self {
             every: Duration::from_mins(5),
@@ -34,84 +35,83 @@ impl Default for Pace {
     }
 }
 
-impl Pace {
-    /// Longest that may be asked for.
-    pub const EVERY_MAX: Duration = Duration::from_hours(24);
-    /// How long the cloud keeps a live site waiting for news: less than proxies let a request be silent.
-    pub const WAIT: Duration = Duration::from_secs(20);
+impl SyncSchedule {
+    /// Maximum configurable interval.
+    pub const INTERVAL_MAX: Duration = Duration::from_hours(24);
+    /// Long-poll timeout for a live site. Shorter than the idle timeout of proxies.
+    pub const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
     /// The longest time between two exchanges.
     pub fn interval(self) -> Duration {
         let longest = if self.is_live {
-            Self::WAIT
+            Self::LONG_POLL_TIMEOUT
         } else {
-            Self::EVERY_MAX
+            Self::INTERVAL_MAX
         };
         self.every.min(longest)
     }
 
-    fn patience(self) -> Duration {
-        self.interval() * MISSED + GRACE
+    fn silence_timeout(self) -> Duration {
+        self.interval() * MISSED_EXCHANGES_MAX + GRACE
     }
 }
 
-/// A token that was given out.
+/// An issued join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
-    /// Of its secret.
+    /// Digest of the token's secret.
     pub digest: Digest,
-    /// When it is of no use any more.
     pub expires_at: Timestamp,
 }
 
-/// How a site reaches the cloud.
+/// A site's settings for connecting to the cloud.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cloud {
-    /// Addresses of its API, to be tried in turn.
+pub struct CloudEndpoint {
+    /// API URLs, tried in order.
     pub urls: Vec<String>,
-    /// The only authority that is trusted there, in PEM; without one, those of the system.
+    /// The only trusted CA, in PEM. Defaults to the system trust store.
     pub ca: Option<String>,
-    /// What the site shows, sealed. It has no end.
+    /// The site's credential, encrypted. It does not expire.
     pub secret: String,
 }
 
-/// Which end this is, and what it needs for that. The order is part of the format.
+/// The local side of a link, with its credentials. The variant order is part of the serialized
+/// format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// It answers a site.
+    /// Accepts connections from a site.
     Cloud {
-        /// Who may join. It holds until the first exchange, so that a join whose answer was lost can be repeated.
+        /// The join token. Stays valid until the first exchange, so that a join can be retried if
+        /// its response was lost.
         invitation: Option<Invitation>,
-        /// Of the secret of the site that did.
+        /// Digest of the joined site's secret.
         credential: Option<Digest>,
     },
-    /// It dials.
-    Site(Cloud),
+    /// Connects to the cloud.
+    Site(CloudEndpoint),
 }
 
-/// What a site says of itself with each batch.
+/// The status that a site sends with each batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Greeting {
-    /// The number of the last answer that it took in.
+pub struct BatchHeader {
+    /// Sequence number of the last response that the site applied.
     pub number: u64,
-    /// Changes when it is restored from a backup.
+    /// Changes when the site is restored from a backup.
     pub restores: u64,
-    /// How often it dials.
-    pub pace: Pace,
-    /// Its time.
+    pub pace: SyncSchedule,
+    /// Current time on the site's clock.
     pub now: Timestamp,
-    /// Changes that wait behind this batch.
+    /// Number of changes queued after this batch.
     pub waiting: u64,
-    /// What went wrong last.
     pub last_error: Option<LastError>,
 }
 
-/// What is still to be sent.
+/// Changes waiting to be sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
-    /// Items.
+    /// Number of items.
     pub count: u64,
-    /// The last change of the one that has waited longest.
+    /// Time of the last change to the item that has waited longest.
     pub oldest: Option<Timestamp>,
 }
 
@@ -122,23 +122,23 @@ impl AddAssign for Backlog {
     }
 }
 
-/// How a link is.
+/// Health of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// There is a token, and nobody has joined.
+    /// A token was issued, but no site has joined.
     Invited,
-    /// Exchanges come as they should.
+    /// Exchanges occur on schedule.
     Connected,
-    /// They do, and something has waited for longer than three of them.
+    /// Exchanges occur on schedule, but a change has been queued for more than three intervals.
     Behind,
-    /// The last one failed.
+    /// The last exchange failed.
     Failing,
-    /// Three of them did not come.
+    /// Three exchanges were missed.
     Silent,
 }
 
 impl State {
-    /// The word of the API.
+    /// The name used in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Invited => "invited",
@@ -150,58 +150,54 @@ impl State {
     }
 }
 
-/// One end of the link of a site. Its form is part of what is stored.
+/// One side's state of a site link. Its layout is part of the storage format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Which.
     pub role: Role,
-    /// How often the site dials.
-    pub pace: Pace,
-    /// When it joined.
+    pub pace: SyncSchedule,
     pub joined_at: Timestamp,
-    /// Changes when the ends cannot know what the other has: everything is sent then.
+    /// Changes when the sides no longer know each other's state, which triggers a full resync.
     pub generation: u64,
-    /// The generation for which everything was queued.
+    /// The generation whose full resync has been queued.
     pub filled: u64,
-    /// Counts the cloud's answers.
+    /// Sequence number of the cloud's responses.
     pub number: u64,
-    /// In the cloud: what the site and the cloud said last of their restores.
+    /// Cloud only: the last known restore markers of the site and the cloud.
     pub restores: (u64, u64),
-    /// When the site last had sent all that it had.
+    /// The last time the site emptied its backlog.
     pub last_exchange: Option<Timestamp>,
-    /// What went wrong last.
     pub last_error: Option<LastError>,
-    /// Whether that was the last exchange.
+    /// Whether the last exchange failed.
     pub is_failing: bool,
-    /// Changes that waited at the other end when it said so last.
+    /// The peer's last reported backlog.
     pub to_receive: u64,
-    /// How far the other end's clock is ahead, the time on the way included.
+    /// Offset of the peer's clock, including network delay. Positive if the peer is ahead.
     pub clock_offset_ms: i64,
-    /// Changes that were sent.
+    /// Number of changes sent.
     pub sent: u64,
-    /// Changes that came.
+    /// Number of changes received.
     pub received: u64,
-    /// At the site: counts the exchanges that people asked for.
+    /// Site only: number of manually requested exchanges.
     pub requested: u64,
-    /// The last of them that is over.
+    /// The last requested exchange that has finished.
     pub served: u64,
-    /// At the site: for each shard, the last event that the cloud has.
+    /// Site only: the last event that the cloud has received, per shard.
     pub events: Vec<u64>,
-    /// In the cloud: whether the devices are shown as those of a silent site; `None` while that changes.
+    /// Cloud only: whether the devices are marked as belonging to a silent site. `None` during the
+    /// transition.
     pub shown_silent: Option<bool>,
-    /// It was ended, and its rows are being removed.
+    /// Set when the link has been ended and its rows are being deleted.
     pub left_at: Option<Timestamp>,
 }
 
 impl Link {
-    /// Clocks that differ by more are wrong: less may be the time on the way.
+    /// A larger offset indicates a wrong clock. A smaller one may be network delay.
     pub const CLOCK_OFFSET_MS_MAX: u64 = 60_000;
 
-    /// One over which nothing has gone yet.
     pub fn new(role: Role, now: Timestamp) -> Self {
         Self {
             role,
-            pace: Pace::default(),
+            pace: SyncSchedule::default(),
             joined_at: now,
             generation: 0,
             filled: 0,
@@ -222,15 +218,14 @@ impl Link {
         }
     }
 
-    /// Which end this is.
-    pub const fn end(&self) -> End {
+    pub const fn side(&self) -> SyncSide {
         match self.role {
-            Role::Cloud { .. } => End::Cloud,
-            Role::Site(_) => End::Site,
+            Role::Cloud { .. } => SyncSide::Cloud,
+            Role::Site(_) => SyncSide::Site,
         }
     }
 
-    /// Whether there are two ends.
+    /// Whether a site has joined and has not left.
     pub const fn is_joined(&self) -> bool {
         let is_waiting = matches!(
             self.role,
@@ -242,16 +237,16 @@ impl Link {
         !is_waiting && self.left_at.is_none()
     }
 
-    /// Whether this is the secret of the site.
-    pub fn knows(&self, shown: &Digest) -> bool {
+    /// Whether `shown` is the digest of the joined site's secret.
+    pub fn verify_secret(&self, shown: &Digest) -> bool {
         let Role::Cloud { credential, .. } = &self.role else {
             return false;
         };
         self.is_joined() && credential.as_ref() == Some(shown)
     }
 
-    /// Lets in who has the token, in the place of whoever joined before; whether it was good.
-    pub fn admit(&mut self, token: &Digest, secret: Digest, now: Timestamp) -> bool {
+    /// Accepts a join, replacing any site that joined before. Returns whether the token was valid.
+    pub fn accept_join(&mut self, token: &Digest, secret: Digest, now: Timestamp) -> bool {
         let Role::Cloud {
             invitation: Some(invitation),
             credential,
@@ -264,72 +259,74 @@ impl Link {
         }
         *credential = Some(secret);
         (self.joined_at, self.number, self.last_exchange) = (now, 0, None);
-        self.begin_anew(now);
+        self.start_full_resync(now);
         true
     }
 
-    /// The cloud has taken in a batch. An end that knows less than it once said was restored, or its folder was put back.
-    pub fn answer(&mut self, greeting: &Greeting, restores: u64, now: Timestamp) {
+    /// Records that the cloud has applied a batch. Starts a full resync if either side has
+    /// regressed, as happens when it is restored from a backup or its data directory is rolled
+    /// back.
+    pub fn record_batch(&mut self, greeting: &BatchHeader, restores: u64, now: Timestamp) {
         let restores = (greeting.restores, restores);
-        // One less: the last answer was lost.
+        // The site is one behind if the last response was lost.
         let is_in_step = (self.number.saturating_sub(1)..=self.number).contains(&greeting.number);
         if !is_in_step || (self.number > 0 && restores != self.restores) {
-            self.begin_anew(now);
+            self.start_full_resync(now);
         }
         if let (0, Role::Cloud { invitation, .. }) = (self.number, &mut self.role) {
             *invitation = None;
         }
         self.number = greeting.number.saturating_add(1);
         (self.restores, self.pace) = (restores, greeting.pace);
-        self.heard(greeting.waiting, greeting.now, now);
+        self.record_peer_status(greeting.waiting, greeting.now, now);
         if let Some(error) = &greeting.last_error {
-            self.note(&error.message, error.at);
+            self.record_error(&error.message, error.at);
         }
         if greeting.waiting == 0 {
             self.last_exchange = Some(now);
         }
     }
 
-    /// The other end said what it has still to send, and its time.
-    pub fn heard(&mut self, waiting: u64, their_time: Timestamp, now: Timestamp) {
+    /// Records the peer's backlog and clock offset.
+    pub fn record_peer_status(&mut self, waiting: u64, their_time: Timestamp, now: Timestamp) {
         let offset = i128::from(their_time.millis()) - i128::from(now.millis());
         self.clock_offset_ms = i64::try_from(offset).unwrap_or(i64::MAX);
         self.to_receive = waiting;
     }
 
-    /// At the site: an exchange is over, which began when people had asked for so many.
-    pub fn exchanged(&mut self, failure: Option<&str>, requested: u64, now: Timestamp) {
+    /// Site only: records a finished exchange. `requested` is the request count at its start.
+    pub fn record_exchange(&mut self, failure: Option<&str>, requested: u64, now: Timestamp) {
         (self.served, self.is_failing) = (requested, failure.is_some());
         match failure {
-            Some(message) => self.note(message, now),
+            Some(message) => self.record_error(message, now),
             None => self.last_exchange = Some(now),
         }
     }
 
-    fn note(&mut self, message: &str, at: Timestamp) {
+    fn record_error(&mut self, message: &str, at: Timestamp) {
         let message = message.get(..message.floor_char_boundary(ERROR_BYTES_MAX));
         let message = message.unwrap_or_default().replace(char::is_control, " ");
         self.last_error = Some(LastError { at, message });
     }
 
-    /// No generation comes twice, also after a restore.
-    fn begin_anew(&mut self, now: Timestamp) {
+    /// Starts a new generation. Generations are never reused, even after a restore.
+    fn start_full_resync(&mut self, now: Timestamp) {
         self.generation = self.generation.saturating_add(1).max(now.millis());
     }
 
-    /// How long ago the last exchange was, or the join.
+    /// Time since the last exchange, or since the join if there was none.
     pub fn silence(&self, now: Timestamp) -> Duration {
         now.since(self.last_exchange.unwrap_or(self.joined_at))
     }
 
-    /// Whether nobody can say any more how the devices of the site are.
+    /// Whether the site has been silent for so long that the state of its devices is unknown.
     pub fn is_silent(&self, now: Timestamp) -> bool {
-        self.silence(now) > self.pace.patience()
+        self.silence(now) > self.pace.silence_timeout()
     }
 
-    /// How it is, with this much to send.
+    /// The health of the link, given the local backlog.
     pub fn state(&self, backlog: Backlog, now: Timestamp) -> State {
-        let is_late = |oldest| now.since(oldest) > self.pace.patience();
+        let is_late = |oldest| now.since(oldest) > self.pace.silence_timeout();
         if !self.is_joined() {
             State::Invited
         } else if self.is_failing {

@@ -1,48 +1,51 @@
-//! Two replicas of an item become one.
+//! Merges two replicas of an item.
 //!
-//! The merge itself is the same on both ends. What comes of it may be more than an end can hold, or no document at all: that end
-//! then mends it with a write of its own, which travels like any other.
+//! The merge is identical on both sides. If the result exceeds one side's limits or is not a valid
+//! document, that side repairs it with a local write, which syncs like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Clash, Content, End, Replica, Side, Why,
-    replica::{Member, Stamp},
+    ConflictReason, ConflictingWrite, Content, FieldConflict, Replica, SyncSide,
+    replica::{Stamp, StampedValue},
 };
 use crate::{json::write_string, time::Timestamp};
 
-/// What an end can hold.
-pub struct Terms<'a> {
-    /// Which end.
-    pub end: End,
-    /// Its time.
+/// The local side's constraints on a merge result.
+pub struct MergeConstraints<'a> {
+    /// The local side.
+    pub end: SyncSide,
     pub now: Timestamp,
-    /// Whether the other end may give a member this value; without one, whether it may remove it.
+    /// Whether the peer may set a field to this value, or remove it if the value is `None`.
     pub admits: &'a dyn Fn(&str, Option<&str>) -> bool,
-    /// Whether these members can stand together.
+    /// Whether the combined fields are valid and within the limits.
     pub fits: &'a dyn Fn(&Content) -> bool,
 }
 
-/// What came of a replica of the other end.
+/// The result of merging the peer's replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reconciled {
-    /// This end's from now on. Unless it equals the one that came, the other end has to get it.
+pub struct ReconcileResult {
+    /// The new local replica. Must be sent to the peer unless it equals the received one.
     pub replica: Replica,
-    /// What was lost.
-    pub clashes: Vec<Clash>,
+    /// Conflicts that discarded a write.
+    pub clashes: Vec<FieldConflict>,
 }
 
-/// Takes in what the other end has of an item.
-pub fn reconcile(mine: &Replica, theirs: &Replica, terms: &Terms<'_>) -> Reconciled {
+/// Merges the peer's replica of an item into the local one.
+pub fn reconcile(
+    mine: &Replica,
+    theirs: &Replica,
+    terms: &MergeConstraints<'_>,
+) -> ReconcileResult {
     let mut merged = if mine.exists && theirs.exists {
-        by_member(mine, theirs)
+        merge_fields(mine, theirs)
     } else {
-        as_a_whole(mine, theirs)
+        merge_whole(mine, theirs)
     };
     if let Some(mut content) = merged.replica.content() {
         let before = mine.content().unwrap_or_default();
-        merged.untangle(&mut content);
-        let refused = news(&before, &content).into_iter();
+        merged.resolve_shape_conflicts(&mut content);
+        let refused = changed_fields(&before, &content).into_iter();
         let refused = refused.map(|(path, text)| (path, Some(text)));
         let removed = before.keys().filter(|path| !content.contains_key(*path));
         let refused: Vec<_> = refused
@@ -50,42 +53,54 @@ pub fn reconcile(mine: &Replica, theirs: &Replica, terms: &Terms<'_>) -> Reconci
             .filter(|(path, text)| !(terms.admits)(path, text.as_deref()))
             .map(|(path, _)| path)
             .collect();
-        merged.revert(&mut content, &before, refused, (terms, Why::Refused));
-        let excess = excess(&before, &content, terms.fits).into_iter();
+        merged.revert(
+            &mut content,
+            &before,
+            refused,
+            (terms, ConflictReason::Refused),
+        );
+        let excess = excess_fields(&before, &content, terms.fits).into_iter();
         let excess = excess.map(|(path, _)| path);
-        merged.revert(&mut content, &before, excess, (terms, Why::TooLarge));
+        merged.revert(
+            &mut content,
+            &before,
+            excess,
+            (terms, ConflictReason::TooLarge),
+        );
         let content = Some(&content).filter(|content| (terms.fits)(content));
         merged.replica.observe(content, terms.end, terms.now);
     }
     merged
 }
 
-/// The cloud's answer to what a site wrote while the device was given to another: it stays deleted there.
-pub fn retract(mine: &Replica, theirs: &Replica, now: Timestamp) -> Reconciled {
-    let mut replica = as_a_whole(mine, theirs).replica;
+/// Handles, in the cloud, a site's write to a device that has moved to another site. The item stays
+/// deleted for the old site.
+pub fn reconcile_moved(mine: &Replica, theirs: &Replica, now: Timestamp) -> ReconcileResult {
+    let mut replica = merge_whole(mine, theirs).replica;
     if replica.exists {
-        replica.delete(End::Cloud, now);
+        replica.delete(SyncSide::Cloud, now);
     }
-    let is_lost = theirs.exists && !mine.seen.has_all(theirs.seen);
-    let clashes = whole_clash(&replica, theirs, Why::Moved).filter(|_| is_lost);
+    let is_lost = theirs.exists && !mine.seen.dominates(theirs.seen);
+    let clashes = whole_item_conflict(&replica, theirs, ConflictReason::Moved).filter(|_| is_lost);
     let clashes = clashes.into_iter().collect();
-    Reconciled { replica, clashes }
+    ReconcileResult { replica, clashes }
 }
 
-/// One of them is deleted: the later of the deletion and the other's last write decides for all of it.
-fn as_a_whole(mine: &Replica, theirs: &Replica) -> Reconciled {
+/// Merges replicas of which one is deleted. The later of the deletion and the other's last write
+/// wins for the whole item.
+fn merge_whole(mine: &Replica, theirs: &Replica) -> ReconcileResult {
     let (winner, loser) = if (theirs.head, theirs.exists) > (mine.head, mine.exists) {
         (theirs, mine)
     } else {
         (mine, theirs)
     };
     let is_known = if loser.exists {
-        winner.seen.has_all(loser.seen)
+        winner.seen.dominates(loser.seen)
     } else {
         !winner.exists || winner.has_seen(loser)
     };
-    let clashes = whole_clash(winner, loser, Why::Later).filter(|_| !is_known);
-    Reconciled {
+    let clashes = whole_item_conflict(winner, loser, ConflictReason::Later).filter(|_| !is_known);
+    ReconcileResult {
         replica: Replica {
             seen: mine.seen.join(theirs.seen),
             ..winner.clone()
@@ -94,16 +109,20 @@ fn as_a_whole(mine: &Replica, theirs: &Replica) -> Reconciled {
     }
 }
 
-fn whole_clash(winner: &Replica, loser: &Replica, why: Why) -> Option<Clash> {
-    Some(Clash {
+fn whole_item_conflict(
+    winner: &Replica,
+    loser: &Replica,
+    why: ConflictReason,
+) -> Option<FieldConflict> {
+    Some(FieldConflict {
         member: String::new(),
         why,
-        kept: winner.side()?,
-        lost: loser.side()?,
+        kept: winner.to_write()?,
+        lost: loser.to_write()?,
     })
 }
 
-fn by_member(mine: &Replica, theirs: &Replica) -> Reconciled {
+fn merge_fields(mine: &Replica, theirs: &Replica) -> ReconcileResult {
     let paths: BTreeSet<_> = mine.members.keys().chain(theirs.members.keys()).collect();
     let (mut members, mut clashes) = (BTreeMap::new(), Vec::new());
     for path in paths {
@@ -114,8 +133,13 @@ fn by_member(mine: &Replica, theirs: &Replica) -> Reconciled {
                 } else {
                     (one, mine, other)
                 };
-                if kept.value != lost.value && !of.seen.has(lost.stamp) {
-                    clashes.push(clash(path, Why::Later, kept.side(), lost));
+                if kept.value != lost.value && !of.seen.contains(lost.stamp) {
+                    clashes.push(field_conflict(
+                        path,
+                        ConflictReason::Later,
+                        kept.to_write(),
+                        lost,
+                    ));
                 }
                 Some(kept)
             },
@@ -132,20 +156,25 @@ fn by_member(mine: &Replica, theirs: &Replica) -> Reconciled {
         members,
     };
     replica.prune();
-    Reconciled { replica, clashes }
+    ReconcileResult { replica, clashes }
 }
 
-fn clash(path: &str, why: Why, kept: Side, lost: &Member) -> Clash {
-    Clash {
+fn field_conflict(
+    path: &str,
+    why: ConflictReason,
+    kept: ConflictingWrite,
+    lost: &StampedValue,
+) -> FieldConflict {
+    FieldConflict {
         member: path.to_owned(),
         why,
         kept,
-        lost: lost.side(),
+        lost: lost.to_write(),
     }
 }
 
-/// The members that got another value, the oldest first.
-fn news(before: &Content, content: &Content) -> Vec<(String, String)> {
+/// Returns the changed fields, oldest first.
+fn changed_fields(before: &Content, content: &Content) -> Vec<(String, String)> {
     let all = content.iter();
     let mut news: Vec<_> = all
         .filter(|(path, field)| before.get(*path).is_none_or(|was| was.text != field.text))
@@ -157,8 +186,8 @@ fn news(before: &Content, content: &Content) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The oldest of the new values, as many as have to go for the rest to fit.
-fn excess(
+/// Returns the oldest changed fields that must be reverted for the rest to fit.
+fn excess_fields(
     before: &Content,
     content: &Content,
     fits: &dyn Fn(&Content) -> bool,
@@ -166,13 +195,13 @@ fn excess(
     if fits(content) {
         return Vec::new();
     }
-    let mut news = news(before, content);
+    let mut news = changed_fields(before, content);
     let (mut too_few, mut enough) = (0, news.len());
     while too_few + 1 < enough {
         let tried = too_few.midpoint(enough);
         let mut rest = content.clone();
         for (path, _) in news.iter().take(tried) {
-            put_back(&mut rest, before, path);
+            restore_field(&mut rest, before, path);
         }
         if fits(&rest) {
             enough = tried;
@@ -184,16 +213,17 @@ fn excess(
     news
 }
 
-fn put_back(content: &mut Content, before: &Content, path: &str) {
+fn restore_field(content: &mut Content, before: &Content, path: &str) {
     match before.get(path) {
         Some(was) => content.insert(path.to_owned(), was.clone()),
         None => content.remove(path),
     };
 }
 
-impl Reconciled {
-    /// Where one end made a value of what the other made an object, the later of them stays.
-    fn untangle(&mut self, content: &mut Content) {
+impl ReconcileResult {
+    /// Resolves paths where one side wrote a leaf value and the other an object. The later write
+    /// wins.
+    fn resolve_shape_conflicts(&mut self, content: &mut Content) {
         let members = &self.replica.members;
         for (path, parent) in members {
             let prefix = format!("{path}/");
@@ -210,37 +240,38 @@ impl Reconciled {
                 content.remove(path);
             } else if latest.stamp > parent.stamp {
                 content.remove(path);
-                let lost = clash(path, Why::Shape, latest.side(), parent);
+                let lost = field_conflict(path, ConflictReason::Shape, latest.to_write(), parent);
                 self.clashes.push(lost);
             } else {
                 for (path, child) in below {
                     content.remove(path);
-                    let lost = clash(path, Why::Shape, parent.side(), child);
+                    let lost =
+                        field_conflict(path, ConflictReason::Shape, parent.to_write(), child);
                     self.clashes.push(lost);
                 }
             }
         }
     }
 
-    /// Gives members the values that they had at this end.
+    /// Restores fields to their previous local values.
     fn revert(
         &mut self,
         content: &mut Content,
         before: &Content,
         members: impl IntoIterator<Item = String>,
-        (terms, why): (&Terms<'_>, Why),
+        (terms, why): (&MergeConstraints<'_>, ConflictReason),
     ) {
         for path in members {
-            put_back(content, before, &path);
-            let kept = Side {
+            restore_field(content, before, &path);
+            let kept = ConflictingWrite {
                 end: terms.end,
                 at: terms.now,
                 value: before.get(&path).map(|was| was.text.clone()),
             };
-            // It was not lost after all.
+            // The local value is restored, so it no longer counts as lost.
             self.clashes.retain(|clash| clash.member != path);
-            // A removal behind the horizon has left no member.
-            let removal = Member {
+            // A removal older than the horizon has no tombstone.
+            let removal = StampedValue {
                 value: None,
                 stamp: Stamp {
                     at: self.replica.horizon,
@@ -249,14 +280,14 @@ impl Reconciled {
                 },
             };
             let lost = self.replica.members.get(&path).unwrap_or(&removal);
-            self.clashes.push(clash(&path, why, kept, lost));
+            self.clashes.push(field_conflict(&path, why, kept, lost));
         }
     }
 }
 
-impl Member {
-    fn side(&self) -> Side {
-        Side {
+impl StampedValue {
+    fn to_write(&self) -> ConflictingWrite {
+        ConflictingWrite {
             end: self.stamp.end,
             at: self.stamp.at,
             value: self.value.clone(),
@@ -265,13 +296,14 @@ impl Member {
 }
 
 impl Replica {
-    /// Whether it lacks a member because that was removed, and not because it never came.
+    /// Whether a missing field was removed, as opposed to never received.
     fn has_removed(&self, stamp: Stamp) -> bool {
-        self.seen.has(stamp) && stamp.at <= self.horizon
+        self.seen.contains(stamp) && stamp.at <= self.horizon
     }
 
-    /// All of it as one value, an object of its members by their pointers; `None` if it never was.
-    pub fn side(&self) -> Option<Side> {
+    /// The whole item as one write, whose value is an object keyed by JSON pointer. `None` if the
+    /// item never existed.
+    pub fn to_write(&self) -> Option<ConflictingWrite> {
         let value = self.content().map(|content| {
             let mut text = String::from("{");
             for (number, (path, field)) in content.iter().enumerate() {
@@ -283,6 +315,6 @@ impl Replica {
             text + "}"
         });
         let Stamp { at, end, .. } = self.head?;
-        Some(Side { end, at, value })
+        Some(ConflictingWrite { end, at, value })
     }
 }

@@ -1,13 +1,15 @@
-//! Sites that run a cluster of their own and keep it in step with the cloud's.
+//! Synchronization between a site's cluster and the cloud cluster.
 //!
-//! Of each [`Item`] that both ends may change, each end keeps a [`Replica`]: its members, each with the stamp of its last write,
-//! and a version vector. An end [observes](Replica::observe) its own changes and [reconciles](reconcile()) what the other sends;
-//! what loses against a write that had not seen it becomes a [`Conflict`]. [`content`] turns records, shadows and the rest into
-//! members and back, and a [`Link`] is what an end remembers of the other. Rows, transport and who may write what are not known
-//! here.
+//! For every [`SyncItem`] that both sides can change, each side keeps a [`Replica`]: the item's
+//! fields, each stamped with its last write, and a version vector. A side
+//! [observes](Replica::observe) local changes and [reconciles](reconcile()) the replicas it
+//! receives. A write that loses to a concurrent write becomes a [`Conflict`]. [`content`] converts
+//! records, shadows and other items to and from fields. A [`Link`] is the state one side keeps
+//! about its peer. Storage, transport and authorization are handled elsewhere.
 //!
-//! Laws, each with a test: *whatever is lost or repeated, both ends come to hold the same*, *what was written is there, was
-//! overwritten knowingly, or stands in a conflict*, *what was received is not sent back*.
+//! Tested invariants: Both sides converge despite lost or duplicated messages. Every write is
+//! present, was overwritten by a causally later write, or is in the conflict log. Received changes
+//! are not echoed back.
 
 mod conflict;
 pub mod content;
@@ -26,22 +28,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::{certificates::CertificateId, ids::DeviceId, topic::ShadowKind};
 
-pub use conflict::{Clash, Conflict, Side, Why};
-pub use link::{Backlog, Cloud, Digest, Greeting, Invitation, Link, Pace, Role, State};
-pub use merge::{Reconciled, Terms, reconcile, retract};
+pub use conflict::{Conflict, ConflictReason, ConflictingWrite, FieldConflict};
+pub use link::{
+    Backlog, BatchHeader, CloudEndpoint, Digest, Invitation, Link, Role, State, SyncSchedule,
+};
+pub use merge::{MergeConstraints, ReconcileResult, reconcile, reconcile_moved};
 pub use replica::{Content, Field, Replica};
 
-/// One of the two clusters. Of two writes in the same millisecond, that of the later variant wins.
+/// One side of a sync link. If two writes have the same millisecond timestamp, the later variant
+/// wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum End {
-    /// It dials.
+pub enum SyncSide {
+    /// Initiates connections.
     Site,
-    /// It answers.
+    /// Accepts connections.
     Cloud,
 }
 
-impl End {
-    /// The word of the API.
+impl SyncSide {
+    /// The name used in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Site => "site",
@@ -49,7 +54,6 @@ impl End {
         }
     }
 
-    /// The opposite one.
     #[must_use]
     pub const fn other(self) -> Self {
         match self {
@@ -59,31 +63,30 @@ impl End {
     }
 }
 
-/// Something of a site that is sent as a whole. The order is part of the format.
+/// The unit of synchronization. The variant order is part of the serialized format.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Item {
-    /// What people say of a device.
+pub enum SyncItem {
+    /// The user-defined attributes of a device.
     Device(DeviceId),
-    /// One of its shadows.
     Shadow(DeviceId, ShadowKind),
-    /// Whether it is there; only the site writes it.
+    /// The presence of a device. Written only by the site.
     Presence(DeviceId),
-    /// What a certificate is worth. Of one that is no device's only the cloud speaks.
+    /// The status of a certificate. Written only by the cloud if the certificate has no device.
     Certificate(Option<DeviceId>, CertificateId),
-    /// That a device is refused with all certificates that it had.
+    /// A ban of a device and all certificates it had.
     Ban(DeviceId),
-    /// An entry of a list of the site: the list, and its id.
+    /// A site list entry, by list name and entry ID.
     Entry(String, String),
-    /// A resource of the catalog, by kind and name. It has no replica, and stands in conflicts only.
+    /// A catalog resource, by kind and name. It has no replica and appears only in conflicts.
     Resource(String, String),
 }
 
-impl Item {
-    /// Whether this end may change it.
-    pub fn is_written_at(&self, end: End) -> bool {
+impl SyncItem {
+    /// Whether `end` may change the item.
+    pub fn is_writable_by(&self, end: SyncSide) -> bool {
         match self {
-            Self::Presence(_) => end == End::Site,
-            Self::Certificate(None, _) => end == End::Cloud,
+            Self::Presence(_) => end == SyncSide::Site,
+            Self::Certificate(None, _) => end == SyncSide::Cloud,
             Self::Resource(..) => false,
             Self::Device(_)
             | Self::Shadow(..)
@@ -93,7 +96,7 @@ impl Item {
         }
     }
 
-    /// The device in whose shard it lies; the others lie in the shard of the site's name.
+    /// The device whose shard stores the item. Items without a device are sharded by site name.
     pub const fn device(&self) -> Option<&DeviceId> {
         match self {
             Self::Device(device)

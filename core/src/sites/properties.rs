@@ -1,10 +1,13 @@
-//! Two ends with a real shadow each, edited at random, with clocks that jump and a line that loses and repeats.
+//! Property tests for site sync. Both sides edit a real shadow at random, with clock jumps and lost
+//! or duplicated messages.
 
 use std::collections::BTreeSet;
 
 use proptest::{collection::vec, prelude::*};
 
-use super::{Clash, Content, End, Replica, Terms, reconcile, shadow_content};
+use super::{
+    Content, FieldConflict, MergeConstraints, Replica, SyncSide, reconcile, shadow_content,
+};
 use crate::{
     ids::DeviceId,
     shadow::{self, Limits, Origin, Request, Shadow},
@@ -12,9 +15,9 @@ use crate::{
     topic::{ShadowKind, Verb},
 };
 
-/// Few enough that the changes of two ends are often too many together.
+/// Small enough that the merged changes often exceed it.
 const BYTES_MAX: usize = 72;
-const PLACES: [&[&str]; 7] = [
+const PATHS: [&[&str]; 7] = [
     &["desired", "a"],
     &["desired", "a", "x"],
     &["desired", "a", "y/~"],
@@ -26,19 +29,19 @@ const PLACES: [&[&str]; 7] = [
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A value that nobody else writes, or null.
+    /// Writes a unique value or null.
     Write(usize, bool),
     Delete,
-    /// What the end has goes on its way, where it stays for ever.
+    /// Sends the current replica. The message stays deliverable forever.
     Send,
-    /// Any of what the other end ever sent arrives.
+    /// Delivers any message the peer has ever sent.
     Receive(prop::sample::Index),
     SetClock(u64),
 }
 
 fn histories() -> impl Strategy<Value = Vec<(bool, Step)>> {
     let step = prop_oneof![
-        8 => (0..PLACES.len(), prop::bool::weighted(0.8)).prop_map(|(at, is_value)| Step::Write(at, is_value)),
+        8 => (0..PATHS.len(), prop::bool::weighted(0.8)).prop_map(|(at, is_value)| Step::Write(at, is_value)),
         1 => Just(Step::Delete),
         3 => Just(Step::Send),
         3 => any::<prop::sample::Index>().prop_map(Step::Receive),
@@ -48,24 +51,24 @@ fn histories() -> impl Strategy<Value = Vec<(bool, Step)>> {
 }
 
 pub(super) struct Cluster {
-    end: End,
+    end: SyncSide,
     pub(super) now: u64,
     pub(super) shadow: Shadow,
     pub(super) replica: Replica,
     is_queued: bool,
     sent: Vec<Replica>,
-    pub(super) log: Vec<Clash>,
-    /// Values that somebody here replaced or deleted while they were to be seen.
+    pub(super) log: Vec<FieldConflict>,
+    /// Values that were visible on this side when a local write replaced or deleted them.
     overwritten: BTreeSet<String>,
 }
 
 fn values(shadow: &Shadow) -> BTreeSet<String> {
-    let content = shadow_content::of_shadow(shadow).unwrap_or_default();
+    let content = shadow_content::encode_shadow(shadow).unwrap_or_default();
     content.into_values().map(|field| field.text).collect()
 }
 
 impl Cluster {
-    pub(super) fn new(end: End) -> Self {
+    pub(super) fn new(end: SyncSide) -> Self {
         Self {
             end,
             now: 50_000,
@@ -83,8 +86,8 @@ impl Cluster {
         Timestamp::from_millis(self.now)
     }
 
-    /// Whether it was acknowledged.
-    pub(super) fn ask(&mut self, verb: Verb, state: &str) -> bool {
+    /// Applies a shadow request. Returns whether it was accepted.
+    pub(super) fn request(&mut self, verb: Verb, state: &str) -> bool {
         let request = Request {
             shadow: ShadowKind::Classic,
             verb,
@@ -102,19 +105,21 @@ impl Cluster {
         self.overwritten
             .extend(&values(&self.shadow) - &values(&next));
         self.shadow = next;
-        let content = shadow_content::of_shadow(&self.shadow);
+        let content = shadow_content::encode_shadow(&self.shadow);
         self.is_queued |= self.replica.observe(content.as_ref(), self.end, now);
         true
     }
 
     fn receive(&mut self, theirs: &Replica) {
-        let (now, held) = (self.tick(), shadow_content::of_shadow(&self.shadow));
+        let (now, held) = (self.tick(), shadow_content::encode_shadow(&self.shadow));
         let is_stale = self.replica.observe(held.as_ref(), self.end, now);
-        assert!(!is_stale, "the replica says what the shadow does");
-        let terms = Terms {
+        assert!(!is_stale, "the replica must match the shadow");
+        let terms = MergeConstraints {
             end: self.end,
             now,
-            admits: &|path, text| text.is_none_or(|text| shadow_content::is_of_shadow(path, text)),
+            admits: &|path, text| {
+                text.is_none_or(|text| shadow_content::is_valid_shadow_field(path, text))
+            },
             fits: &|all: &Content| {
                 shadow_content::shadow_bytes(all).is_some_and(|size| size <= BYTES_MAX)
             },
@@ -124,8 +129,9 @@ impl Cluster {
         self.is_queued = self.replica != *theirs;
         self.log.extend(reconciled.clashes);
         self.shadow = self.replica.content().map_or_else(Shadow::default, |all| {
-            let document = shadow_content::document(&all, &held.unwrap_or_default()).unwrap();
-            self.shadow.succeeded_by(document, 0, now).unwrap()
+            let document =
+                shadow_content::decode_document(&all, &held.unwrap_or_default()).unwrap();
+            self.shadow.replaced_with(document, 0, now).unwrap()
         });
     }
 
@@ -135,8 +141,8 @@ impl Cluster {
     }
 }
 
-/// Sends what is queued until nothing is; how often something was.
-pub(super) fn settle(site: &mut Cluster, cloud: &mut Cluster) -> usize {
+/// Syncs until nothing is queued. Returns the number of messages sent.
+pub(super) fn converge(site: &mut Cluster, cloud: &mut Cluster) -> usize {
     let mut sent = 0;
     while site.is_queued || cloud.is_queued {
         let (from, to) = if site.is_queued {
@@ -152,9 +158,9 @@ pub(super) fn settle(site: &mut Cluster, cloud: &mut Cluster) -> usize {
     sent
 }
 
-/// Both ends after a history and the exchanges that follow it, and the values that were acknowledged.
-fn play(history: Vec<(bool, Step)>) -> (Cluster, Cluster, Vec<String>) {
-    let (mut site, mut cloud) = (Cluster::new(End::Site), Cluster::new(End::Cloud));
+/// Runs a history and syncs to convergence. Returns both sides and the acknowledged values.
+fn run_history(history: Vec<(bool, Step)>) -> (Cluster, Cluster, Vec<String>) {
+    let (mut site, mut cloud) = (Cluster::new(SyncSide::Site), Cluster::new(SyncSide::Cloud));
     let mut acknowledged = Vec::new();
     for (number, (is_site, step)) in history.into_iter().enumerate() {
         let (one, other) = if is_site {
@@ -165,21 +171,21 @@ fn play(history: Vec<(bool, Step)>) -> (Cluster, Cluster, Vec<String>) {
         match step {
             Step::Write(place, is_value) => {
                 let value = format!(r#""v{number}""#);
-                let keys = PLACES[place].iter().rev();
+                let keys = PATHS[place].iter().rev();
                 let inner = if is_value { &value } else { "null" }.to_owned();
                 let state = keys.fold(inner, |inner, key| format!(r#"{{"{key}":{inner}}}"#));
-                if one.ask(Verb::Update, &state) && is_value {
+                if one.request(Verb::Update, &state) && is_value {
                     acknowledged.push(value);
                 }
             },
-            Step::Delete => drop(one.ask(Verb::Delete, "null")),
+            Step::Delete => drop(one.request(Verb::Delete, "null")),
             Step::Send => one.sent.push(one.replica.clone()),
             Step::Receive(_) if other.sent.is_empty() => {},
             Step::Receive(which) => one.receive(which.get(&other.sent)),
             Step::SetClock(now) => one.now = now,
         }
     }
-    settle(&mut site, &mut cloud);
+    converge(&mut site, &mut cloud);
     (site, cloud, acknowledged)
 }
 
@@ -187,8 +193,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn both_ends_come_to_hold_the_same_and_lose_nothing_without_a_trace(history in histories()) {
-        let (site, cloud, acknowledged) = play(history);
+    fn both_sides_converge_and_log_every_lost_write(history in histories()) {
+        let (site, cloud, acknowledged) = run_history(history);
         prop_assert_eq!(site.state(), cloud.state());
         prop_assert_eq!(&site.replica, &cloud.replica);
         let log = site.log.iter().chain(&cloud.log);
@@ -201,12 +207,12 @@ proptest! {
     }
 
     #[test]
-    fn what_was_received_is_not_sent_back_and_is_no_conflict(history in histories(), clock in 1_000..100_000_u64) {
-        let (mut site, mut cloud, _) = play(history);
+    fn received_changes_are_not_echoed_and_do_not_conflict(history in histories(), clock in 1_000..100_000_u64) {
+        let (mut site, mut cloud, _) = run_history(history);
         let logged = site.log.len() + cloud.log.len();
         site.now = clock;
-        site.ask(Verb::Update, r#"{"reported":null,"desired":{"a":1,"b":null,"c":null}}"#);
-        prop_assert!(settle(&mut site, &mut cloud) <= 1);
+        site.request(Verb::Update, r#"{"reported":null,"desired":{"a":1,"b":null,"c":null}}"#);
+        prop_assert!(converge(&mut site, &mut cloud) <= 1);
         prop_assert_eq!(cloud.state(), Some([Some(r#"{"a":1}"#), None]));
         prop_assert_eq!(site.log.len() + cloud.log.len(), logged);
     }

@@ -1,4 +1,5 @@
-//! What people say of a device: each fact, tag, attribute and group is a member. Its site is none, for the link says it.
+//! Sync fields of a device record. Each property, tag, attribute and group is one field. The site
+//! is omitted because the link implies it.
 
 use serde_json::{Map, Value};
 
@@ -13,13 +14,13 @@ use crate::{
 
 const LISTED: &str = "/listed";
 
-/// The member that says that a device is in a group.
-pub fn group_member(group: &Name) -> String {
+/// The path of the field that marks membership in `group`.
+pub fn group_path(group: &Name) -> String {
     format!("/groups/{group}")
 }
 
-/// The members of a record.
-pub fn of_record(record: &DeviceRecord) -> Content {
+/// Encodes a device record as fields.
+pub fn encode_record(record: &DeviceRecord) -> Content {
     let (said, at) = (&record.attributes, &record.attributes.location);
     let facts = [
         ("/type", &said.device_type),
@@ -42,15 +43,16 @@ pub fn of_record(record: &DeviceRecord) -> Content {
     let flags = [(LISTED, record.listed), ("/maintenance", said.maintenance)];
     let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
     let flags = flags.map(|(path, _)| path.to_owned());
-    let flags = flags.chain(said.groups.iter().map(group_member));
+    let flags = flags.chain(said.groups.iter().map(group_path));
     content.extend(flags.map(|path| (path, field(&true, None))));
     let gps = at.gps.map(|gps| field(&gps, None));
     content.extend(gps.map(|gps| ("/location/gps".to_owned(), gps)));
     content
 }
 
-/// What members say of a device, and whether it is listed; `None` if no record can be so.
-pub fn record(content: &Content) -> Option<(Attributes, bool)> {
+/// Decodes a device's attributes and its `listed` flag. Returns `None` if the fields are not a
+/// valid record.
+pub fn decode_record(content: &Content) -> Option<(Attributes, bool)> {
     let (mut said, mut groups) = (Map::new(), Vec::new());
     for (path, field) in content.iter().filter(|(path, _)| *path != LISTED) {
         let value: Value = serde_json::from_str(&field.text).ok()?;
@@ -74,8 +76,8 @@ pub fn record(content: &Content) -> Option<(Attributes, bool)> {
     Some((said, content.contains_key(LISTED)))
 }
 
-/// Whether a record can have a member with this value.
-pub fn is_of_record(path: &str, text: &str) -> bool {
+/// Whether the path and value are valid in a device record.
+pub fn is_valid_record_field(path: &str, text: &str) -> bool {
     let (text, at) = (text.to_owned(), None);
-    record(&Content::from([(path.to_owned(), Field { text, at })])).is_some()
+    decode_record(&Content::from([(path.to_owned(), Field { text, at })])).is_some()
 }

@@ -1,39 +1,43 @@
-//! What an end knows of an item: its members, who wrote each of them when, and which writes it has seen.
+//! One side's replica of an item: its fields, the origin and time of each write, and a version
+//! vector.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::End;
+use super::SyncSide;
 use crate::time::Timestamp;
 
-/// Removed members of an item that are remembered, and the bytes of their names. Older ones fall behind the horizon.
+/// Limits on the number of field tombstones per item and the total size of their paths. Older
+/// tombstones are pruned by advancing the horizon.
 const TOMBSTONES_MAX: usize = 128;
 const TOMBSTONE_BYTES_MAX: usize = 16 << 10;
-/// Below this member, writing the same value again is a write: somebody insists on it. A device that repeats itself is not.
-const INSISTED: &str = "/desired";
+/// Under this path, rewriting the same value counts as a write because it expresses intent. A
+/// repeated device report does not.
+const DESIRED_PREFIX: &str = "/desired";
 
-/// The members of an item, by JSON pointer.
+/// The fields of an item, by JSON pointer.
 pub type Content = BTreeMap<String, Field>;
 
-/// One member.
+/// One field of an item.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Field {
-    /// Its value, as JSON.
+    /// The value as JSON.
     pub text: String,
-    /// When it was written, if that is known.
+    /// Time of the write, if known.
     pub at: Option<Timestamp>,
 }
 
-/// A write. Stamps are ordered by time, and a write is dated after the one that it replaces, whatever the clock says.
+/// Identifies a write. Ordered by time. A write is always stamped later than the one it replaces,
+/// regardless of the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Stamp {
     pub(super) at: Timestamp,
-    pub(super) end: End,
+    pub(super) end: SyncSide,
     pub(super) counter: u64,
 }
 
-/// The last write of each end that was seen.
+/// The counter of the last write seen from each side.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VersionVector {
     site: u64,
@@ -41,15 +45,15 @@ pub(super) struct VersionVector {
 }
 
 impl VersionVector {
-    pub(super) const fn has(self, stamp: Stamp) -> bool {
+    pub(super) const fn contains(self, stamp: Stamp) -> bool {
         stamp.counter
             <= match stamp.end {
-                End::Site => self.site,
-                End::Cloud => self.cloud,
+                SyncSide::Site => self.site,
+                SyncSide::Cloud => self.cloud,
             }
     }
 
-    pub(super) fn has_all(self, other: Self) -> bool {
+    pub(super) fn dominates(self, other: Self) -> bool {
         self.join(other) == self
     }
 
@@ -60,11 +64,12 @@ impl VersionVector {
         }
     }
 
-    /// Counts a write. Counters follow the clock, so that an end which was restored gives none a second time.
-    fn count(&mut self, end: End, now: Timestamp) -> u64 {
+    /// Allocates the counter for a write. Counters track the clock, so a restored side does not
+    /// reuse one.
+    fn increment(&mut self, end: SyncSide, now: Timestamp) -> u64 {
         let counter = match end {
-            End::Site => &mut self.site,
-            End::Cloud => &mut self.cloud,
+            SyncSide::Site => &mut self.site,
+            SyncSide::Cloud => &mut self.cloud,
         };
         *counter = counter.saturating_add(1).max(now.millis());
         *counter
@@ -72,46 +77,46 @@ impl VersionVector {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Member {
-    /// `None`: it was removed.
+pub(super) struct StampedValue {
+    /// `None` is a tombstone.
     pub(super) value: Option<String>,
     pub(super) stamp: Stamp,
 }
 
-/// An item as one end has it. The default is one that never was. Its form is part of what is stored and sent.
+/// One side's copy of an item. The default is an item that never existed. Its layout is part of the
+/// storage and wire formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
     pub(super) seen: VersionVector,
-    /// The last write to any of it, or its deletion.
+    /// The last write to any field, or the item's deletion.
     pub(super) head: Option<Stamp>,
     pub(super) exists: bool,
-    /// A member of this age or older that was seen and is not here was removed.
+    /// A missing field whose write was seen and is not newer than this was removed.
     pub(super) horizon: Timestamp,
-    pub(super) members: BTreeMap<String, Member>,
+    pub(super) members: BTreeMap<String, StampedValue>,
 }
 
-/// The first moment after one.
-fn after(at: Timestamp) -> Timestamp {
+fn next_millisecond(at: Timestamp) -> Timestamp {
     at + Duration::from_millis(1)
 }
 
 impl Replica {
-    /// Whether the item is there.
     pub const fn exists(&self) -> bool {
         self.exists
     }
 
-    /// Whether this has seen the last write of another.
+    /// Whether this replica has seen the last write of `other`.
     pub fn has_seen(&self, other: &Self) -> bool {
-        other.head.is_some_and(|head| self.seen.has(head))
+        other.head.is_some_and(|head| self.seen.contains(head))
     }
 
-    /// Whether this is still there in spite of the other's deletion. One that was made anew after it has its horizon.
-    pub fn has_outlived(&self, other: &Self) -> bool {
+    /// Whether this replica survived the deletion in `other`. False for an item recreated after the
+    /// deletion, which inherits its horizon.
+    pub fn survived_deletion(&self, other: &Self) -> bool {
         self.exists && !other.exists && self.horizon < other.horizon
     }
 
-    /// The members that are there; `None` if the item is not.
+    /// The live fields, or `None` if the item does not exist.
     pub fn content(&self) -> Option<Content> {
         let fields = self.members.iter().filter_map(|(path, member)| {
             let (text, at) = (member.value.clone()?, Some(member.stamp.at));
@@ -120,16 +125,17 @@ impl Replica {
         self.exists.then(|| fields.collect())
     }
 
-    /// About as many bytes as it has on its way.
-    pub fn weight(&self) -> usize {
+    /// Approximate serialized size in bytes.
+    pub fn estimated_size(&self) -> usize {
         let members = self.members.iter();
         let weights =
             members.map(|(path, one)| 28 + path.len() + one.value.as_ref().map_or(0, String::len));
         64 + weights.sum::<usize>()
     }
 
-    /// Takes what differs from the item as this end holds it for writes of this end; whether there were any.
-    pub fn observe(&mut self, content: Option<&Content>, end: End, now: Timestamp) -> bool {
+    /// Records the differences between `content` and the replica as local writes. Returns whether
+    /// there were any.
+    pub fn observe(&mut self, content: Option<&Content>, end: SyncSide, now: Timestamp) -> bool {
         let Some(content) = content else {
             let existed = self.exists;
             if existed {
@@ -137,38 +143,39 @@ impl Replica {
             }
             return existed;
         };
-        let writes = self.writes(content, now);
+        let writes = self.diff(content, now);
         if self.exists && writes.is_empty() {
             return false;
         }
-        let counter = self.seen.count(end, now);
+        let counter = self.seen.increment(end, now);
         let latest = writes.iter().map(|(.., at)| *at).max().unwrap_or(now);
-        let at = self.head.map_or(latest, |head| latest.max(after(head.at)));
+        let at = self
+            .head
+            .map_or(latest, |head| latest.max(next_millisecond(head.at)));
         (self.head, self.exists) = (Some(Stamp { at, end, counter }), true);
         for (path, value, at) in writes {
             let stamp = Stamp { at, end, counter };
-            self.members.insert(path, Member { value, stamp });
+            self.members.insert(path, StampedValue { value, stamp });
         }
         self.prune();
         true
     }
 
-    /// What makes these members of those that it has, each with its time.
-    fn writes(
-        &self,
-        content: &Content,
-        now: Timestamp,
-    ) -> Vec<(String, Option<String>, Timestamp)> {
+    /// The timestamped writes that turn the replica's fields into `content`.
+    fn diff(&self, content: &Content, now: Timestamp) -> Vec<(String, Option<String>, Timestamp)> {
         let dated = |path: &str, at: Timestamp| {
             let replaced = self.members.get(path).map(|member| member.stamp.at);
-            at.max(after(replaced.unwrap_or_default().max(self.horizon)))
+            at.max(next_millisecond(
+                replaced.unwrap_or_default().max(self.horizon),
+            ))
         };
         let written = content.iter().filter_map(|(path, field)| {
-            // Shadows know whole seconds.
+            // Shadow timestamps have a resolution of one second.
             let at = field.at.filter(|at| at.seconds() != now.seconds());
             let is_known = self.members.get(path).is_some_and(|known| {
                 let is_newer = |at: Timestamp| at.seconds() > known.stamp.at.seconds();
-                let is_insisted = path.starts_with(INSISTED) && field.at.is_some_and(is_newer);
+                let is_insisted =
+                    path.starts_with(DESIRED_PREFIX) && field.at.is_some_and(is_newer);
                 known.value.as_ref() == Some(&field.text) && !is_insisted
             });
             let at = dated(path, at.unwrap_or(now));
@@ -180,16 +187,18 @@ impl Replica {
         written.chain(gone).collect()
     }
 
-    /// Nothing of what it held stays.
-    pub(super) fn delete(&mut self, end: End, now: Timestamp) {
-        let at = self.head.map_or(now, |head| now.max(after(head.at)));
-        let counter = self.seen.count(end, now);
+    /// Marks the item as deleted and drops all fields.
+    pub(super) fn delete(&mut self, end: SyncSide, now: Timestamp) {
+        let at = self
+            .head
+            .map_or(now, |head| now.max(next_millisecond(head.at)));
+        let counter = self.seen.increment(end, now);
         (self.head, self.horizon) = (Some(Stamp { at, end, counter }), at);
         self.exists = false;
         self.members.clear();
     }
 
-    /// Forgets the oldest tombstones if there are too many.
+    /// Drops the oldest tombstones that exceed the limits.
     pub(super) fn prune(&mut self) {
         let removed = self.members.iter().filter(|(_, one)| one.value.is_none());
         let mut removed: Vec<_> = removed.map(|(path, one)| (one.stamp, path)).collect();

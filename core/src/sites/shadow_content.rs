@@ -1,4 +1,5 @@
-//! A shadow: each value that has no members of its own is one. Arrays are replaced as a whole, as in an update.
+//! Sync fields of a shadow. Each leaf value is one field. Arrays are replaced whole, as in an
+//! update.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,15 +10,16 @@ use crate::{
     time::Timestamp,
 };
 
-/// Members of a section, and the bytes of their pointers. Beyond, the section is one member: a long key with many values below it
-/// would stand in each of their pointers.
-const MEMBERS_MAX: usize = 1_024;
+/// Limits on the number of fields per section and the total size of their pointers. A larger
+/// section syncs as a single field, because a long key would be repeated in the pointer of every
+/// value below it.
+const FIELDS_MAX: usize = 1_024;
 const POINTER_BYTES_MAX: usize = 32 << 10;
-/// Levels of a pointer, and of the value there: together they can be stored.
+/// Maximum depth of a pointer and of its value, so that their combined depth can be stored.
 const LEVELS_MAX: usize = DEPTH_MAX / 2;
 
-/// The members of a shadow; `None` if there is none.
-pub fn of_shadow(shadow: &Shadow) -> Option<Content> {
+/// Encodes a shadow as fields. Returns `None` if the shadow does not exist.
+pub fn encode_shadow(shadow: &Shadow) -> Option<Content> {
     let (document, mut content) = (shadow.document()?, Content::new());
     for (path, section) in [
         ("/desired", &document.desired),
@@ -35,7 +37,7 @@ pub fn of_shadow(shadow: &Shadow) -> Option<Content> {
     Some(content)
 }
 
-/// Whether all members found room.
+/// Collects the leaf fields of `object`. Returns `false` if they exceed the limits.
 fn flatten(path: &str, object: &Object, all: &mut Vec<(String, Field)>, bytes: &mut usize) -> bool {
     object.iter().all(|(key, node)| {
         let path = format!("{path}/{}", escape_token(key));
@@ -44,7 +46,7 @@ fn flatten(path: &str, object: &Object, all: &mut Vec<(String, Field)>, bytes: &
             Node::Object(_) | Node::Array(_) | Node::Leaf(..) => {
                 *bytes += path.len();
                 all.push((path, field(node)));
-                all.len() <= MEMBERS_MAX && *bytes <= POINTER_BYTES_MAX
+                all.len() <= FIELDS_MAX && *bytes <= POINTER_BYTES_MAX
             },
         }
     })
@@ -53,14 +55,14 @@ fn flatten(path: &str, object: &Object, all: &mut Vec<(String, Field)>, bytes: &
 fn field(node: &Node) -> Field {
     let (mut text, mut seconds) = (String::new(), Vec::new());
     node.write_state(&mut text);
-    node.stamps(&mut seconds);
+    node.collect_timestamps(&mut seconds);
     let latest = seconds.into_iter().max();
     let at = latest.map(|second| Timestamp::from_millis(second.saturating_mul(1000)));
     Field { text, at }
 }
 
-/// The keys of a pointer, its section first, and the value there.
-fn read(path: &str, text: &str) -> Option<(Vec<Arc<str>>, Json)> {
+/// Parses a field into its pointer segments, section first, and its value.
+fn parse_field(path: &str, text: &str) -> Option<(Vec<Arc<str>>, Json)> {
     let limits = JsonLimits {
         bytes: usize::MAX,
         depth: LEVELS_MAX,
@@ -74,19 +76,19 @@ fn read(path: &str, text: &str) -> Option<(Vec<Arc<str>>, Json)> {
     let keys: Vec<Arc<str>> = keys.collect();
     let value = json::read(text.as_bytes(), &limits).ok()?;
     let is_section = ["desired", "reported"].contains(&keys.first()?.as_ref());
-    let is_placed = keys.len() > 1 || value.members().is_some();
-    // No null may stand in an array, nor below one.
+    let is_placed = keys.len() > 1 || value.as_object().is_some();
+    // Patch validation rejects nulls at any depth inside an array, so wrap the value in one.
     let wrapped = [(Arc::from(""), Json::Array(vec![value.clone()]))];
     let has_no_null = Patch::check(&wrapped.into_iter().collect(), DEPTH_MAX).is_ok();
     (is_section && is_placed && has_no_null && keys.len() <= LEVELS_MAX).then_some((keys, value))
 }
 
-/// Whether a shadow can have a member with this value.
-pub fn is_of_shadow(path: &str, text: &str) -> bool {
-    read(path, text).is_some()
+/// Whether the path and value are valid in a shadow.
+pub fn is_valid_shadow_field(path: &str, text: &str) -> bool {
+    parse_field(path, text).is_some()
 }
 
-/// A document while it is put together.
+/// A document under construction.
 enum Branch {
     Value(Json, u64),
     Object(BTreeMap<Arc<str>, Self>),
@@ -108,11 +110,11 @@ impl Branch {
         member.insert(below, value)
     }
 
-    /// Its value; the second of each scalar in it is added to the others.
+    /// Returns the value and appends each scalar's timestamp, in seconds, to `stamps`.
     fn finish(self, stamps: &mut Vec<u64>) -> Json {
         match self {
             Self::Value(value, second) => {
-                stamps.resize(stamps.len() + scalars(&value), second);
+                stamps.resize(stamps.len() + count_scalars(&value), second);
                 value
             },
             Self::Object(members) => {
@@ -133,19 +135,20 @@ impl Branch {
     }
 }
 
-fn scalars(value: &Json) -> usize {
+fn count_scalars(value: &Json) -> usize {
     match value {
-        Json::Array(items) => items.iter().map(scalars).sum(),
-        Json::Object(members) => members.iter().map(|(_, one)| scalars(one)).sum(),
+        Json::Array(items) => items.iter().map(count_scalars).sum(),
+        Json::Object(members) => members.iter().map(|(_, one)| count_scalars(one)).sum(),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => 1,
     }
 }
 
-/// The document that members make; `None` if they make none. A value that the shadow has `now` keeps its time, if that is later.
-pub fn document(content: &Content, now: &Content) -> Option<StoredDocument> {
+/// Builds a document from fields, or returns `None` if they are invalid. A value that equals the
+/// one in the current content `now` keeps the later timestamp.
+pub fn decode_document(content: &Content, now: &Content) -> Option<StoredDocument> {
     let mut root = Branch::Object(BTreeMap::new());
     for (path, field) in content {
-        let (keys, value) = read(path, &field.text)?;
+        let (keys, value) = parse_field(path, &field.text)?;
         let same = now.get(path).filter(|same| same.text == field.text);
         let at = field.at.max(same.and_then(|same| same.at));
         root.insert(
@@ -162,9 +165,9 @@ pub fn document(content: &Content, now: &Content) -> Option<StoredDocument> {
     })
 }
 
-/// The size of that document, as its limit counts.
+/// The size of the document built from `content`, as counted for the size limit.
 pub fn shadow_bytes(content: &Content) -> Option<usize> {
-    let StoredDocument { desired, reported } = document(content, &Content::new())?;
+    let StoredDocument { desired, reported } = decode_document(content, &Content::new())?;
     Some(
         desired
             .iter()

@@ -5,19 +5,19 @@ use std::collections::BTreeSet;
 use crate::{
     geo::Position,
     json::{Json, Number},
-    resource::{Fault, Resource, Spec},
+    resource::{InvalidField, Resource, Spec},
     zone::Zone,
 };
 
-/// Rooms, halls and yards of a site; each is shown in lists.
+/// Maximum zones (rooms, halls, yards) per site. Listings include them all.
 const ZONES_MAX: usize = 500;
-/// Floors of a zone.
+/// Maximum floors per zone.
 const FLOORS_MAX: usize = 200;
-/// How the address of a broker may begin.
+/// Allowed schemes of a broker URL.
 const SCHEMES: [&str; 4] = ["mqtt://", "mqtts://", "ws://", "wss://"];
 
-pub(crate) fn check(spec: &Spec<'_>) -> Result<(), Fault> {
-    spec.only(&[
+pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
+    spec.deny_unknown_fields(&[
         "description",
         "address",
         "time_zone",
@@ -29,47 +29,46 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<(), Fault> {
     spec.text("description")?;
     spec.text("address")?;
     if let Some(name) = spec.text("time_zone")? {
-        Zone::parse(name).map_err(|detail| spec.fault("time_zone", detail))?;
+        Zone::parse(name).map_err(|detail| spec.error("time_zone", detail))?;
     }
     if let Some(address) = spec.text("broker")? {
-        check_broker(address).map_err(|detail| spec.fault("broker", detail))?;
+        check_broker(address).map_err(|detail| spec.error("broker", detail))?;
     }
     let mut names = BTreeSet::new();
     for zone in spec.objects("zones", ZONES_MAX)? {
-        zone.only(&["name", "floors"])?;
+        zone.deny_unknown_fields(&["name", "floors"])?;
         let name = zone.text("name")?;
-        let name = name.ok_or_else(|| zone.fault("name", "a zone needs a name"))?;
+        let name = name.ok_or_else(|| zone.error("name", "a zone needs a name"))?;
         if !names.insert(name) {
-            return Err(zone.fault("name", format!("two zones have the name `{name}`")));
+            return Err(zone.error("name", format!("two zones have the name `{name}`")));
         }
         let floors = zone.list("floors", FLOORS_MAX)?;
         if !floors.iter().all(is_floor) {
             let detail = "a floor must be a whole number or a string of 1 to 16 characters";
-            return Err(zone.fault("floors", detail));
+            return Err(zone.error("floors", detail));
         }
     }
     Ok(())
 }
 
-/// Where a site is, if it says so.
 pub(crate) fn position(site: &Resource) -> Option<Position> {
-    gps(&Spec::new(&site.members())).ok().flatten()
+    gps(&Spec::new(&site.fields())).ok().flatten()
 }
 
-fn gps(spec: &Spec<'_>) -> Result<Option<Position>, Fault> {
+fn gps(spec: &Spec<'_>) -> Result<Option<Position>, InvalidField> {
     let Some(gps) = spec.object("gps")? else {
         return Ok(None);
     };
-    gps.only(&["lat", "lng"])?;
-    let degrees = |name: &str| match gps.members().get(name) {
+    gps.deny_unknown_fields(&["lat", "lng"])?;
+    let degrees = |name: &str| match gps.fields().get(name) {
         Some(Json::Number(degrees)) => Ok(degrees.as_f64()),
-        Some(_) | None => Err(gps.fault(name, "must be a number of degrees, like 52.52")),
+        Some(_) | None => Err(gps.error(name, "must be a number of degrees, like 52.52")),
     };
     let position = Position::new(degrees("lat")?, degrees("lng")?);
-    position.map(Some).map_err(|cause| spec.fault("gps", cause))
+    position.map(Some).map_err(|cause| spec.error("gps", cause))
 }
 
-/// `-1`, `G` and `2.5` are floors somewhere.
+/// Accepts integers such as `-1` and labels such as `G` or `2.5`.
 fn is_floor(floor: &Json) -> bool {
     match floor {
         Json::Text(text) => {
@@ -84,7 +83,8 @@ fn is_floor(floor: &Json) -> bool {
     }
 }
 
-/// A scheme, a host and a port, without a password: everybody who may read the site would know it.
+/// Validates a broker URL. It must not contain a password, which every reader of the site would
+/// see.
 fn check_broker(address: &str) -> Result<(), String> {
     let mut schemes = SCHEMES.into_iter();
     let rest = schemes.find_map(|scheme| address.strip_prefix(scheme));

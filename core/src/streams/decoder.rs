@@ -1,35 +1,35 @@
-//! From a payload to samples. Topics, clients and rights are not known here.
+//! Decodes payloads into samples, independently of topics, clients and permissions.
 
 use std::borrow::Cow;
 
 use super::{
-    BaseName, Capture, DecodeError, Encoding, Event, EventKind, FrameField, Readings, Scale,
-    Selection,
-    error::Flaw,
+    BaseName, Capture, DecodeError, Encoding, Event, EventKind, FrameField, PointerTree, Readings,
+    Scale,
+    error::FirstError,
     frame, json,
     repair::{repair_json, text},
-    scale::spelled,
+    scale::parse_number_or_bool,
     senml, time,
 };
-use crate::{json::shown, time::Timestamp, zone::Zone};
+use crate::{json::truncate_for_display, time::Timestamp, zone::Zone};
 
-/// Most reports of one message: a day's values of one a minute.
+/// Maximum reports per message. Covers a day at one value per minute.
 pub const REPORTS_MAX: usize = 1500;
 
-/// Reads payloads of one format.
+/// Decodes payloads of one format.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoder(pub(crate) Format);
 
-/// What payloads are.
+/// A payload format.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Format {
-    /// One number, with the name that it has unless the topic says one.
+    /// A single number, with the metric name to use if the topic has none.
     Number(String, Scale),
-    /// Packed numbers, as they are or as text.
+    /// A binary frame of packed numbers, raw or text-encoded.
     Frame(Option<Encoding>, Vec<FrameField>),
-    /// JSON, in which one member may be a frame.
+    /// JSON in which one field may contain a frame.
     Json {
-        selection: Selection,
+        selection: PointerTree,
         frame: Option<(Encoding, Vec<FrameField>)>,
         event: Option<EventKind>,
         /// The zone of timestamps without an offset.
@@ -39,25 +39,23 @@ pub(crate) enum Format {
     SenmlCbor(BaseName),
 }
 
-/// What a payload says of one time. It may be empty.
+/// The data in a payload for one point in time. May be empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sample<'a> {
     /// The device, if the payload names one.
     pub device: Option<Cow<'a, str>>,
-    /// When it was measured, if the payload says so.
+    /// Measurement time, if the payload has one.
     pub at: Option<Timestamp>,
-    /// The numbers.
     pub readings: Readings,
-    /// What happened.
     pub event: Option<Box<Event>>,
 }
 
-/// Takes the samples of a payload.
-pub(super) type Take<'f> = &'f mut dyn FnMut(Sample<'_>);
+/// Callback that receives the samples of a payload.
+pub(super) type OnSample<'f> = &'f mut dyn FnMut(Sample<'_>);
 
 impl Decoder {
-    /// Tells the samples of a payload that came `now`, and the first thing that was wrong with it. `metric` is the name for a
-    /// plain number.
+    /// Decodes a payload received at `now`, passes each sample to `take` and returns the first
+    /// error. `metric` is the name for a plain number.
     pub fn decode(
         &self,
         payload: &[u8],
@@ -65,7 +63,7 @@ impl Decoder {
         now: Timestamp,
         take: &mut dyn FnMut(Sample<'_>),
     ) -> Option<DecodeError> {
-        let mut flaw = Flaw::default();
+        let mut flaw = FirstError::default();
         let read = self.read(payload, metric, now, take, &mut flaw);
         read.err().or(flaw.0)
     }
@@ -75,19 +73,19 @@ impl Decoder {
         payload: &[u8],
         metric: Option<&str>,
         now: Timestamp,
-        take: Take<'_>,
-        flaw: &mut Flaw,
+        take: OnSample<'_>,
+        flaw: &mut FirstError,
     ) -> Result<(), DecodeError> {
         let mut sample = Sample::default();
         match &self.0 {
             Format::Number(name, scale) => {
                 let name = metric.unwrap_or(name);
-                let value = scale.apply(number(&text(payload)?)?);
+                let value = scale.apply(parse_plain_number(&text(payload)?)?);
                 flaw.check(name, sample.readings.push(name, value));
             },
             Format::Frame(None, fields) => frame::read(fields, payload, &mut sample.readings, flaw),
             Format::Frame(Some(encoding), fields) => {
-                let bytes = encoding.bytes(trimmed(&text(payload)?))?;
+                let bytes = encoding.decode(trim_payload(&text(payload)?))?;
                 frame::read(fields, &bytes, &mut sample.readings, flaw);
             },
             Format::Json {
@@ -96,7 +94,7 @@ impl Decoder {
                 event,
                 zone,
             } => {
-                let document = Document {
+                let document = JsonDecoder {
                     selection,
                     frame: frame.as_ref(),
                     event: event.as_ref(),
@@ -109,27 +107,28 @@ impl Decoder {
             },
             Format::SenmlJson(base) => {
                 return read_json(payload, take, flaw, &mut |text, take, flaw| {
-                    senml::of_json(text, *base, now, take, flaw)
+                    senml::decode_json(text, *base, now, take, flaw)
                 });
             },
-            Format::SenmlCbor(base) => return senml::of_cbor(payload, *base, now, take, flaw),
+            Format::SenmlCbor(base) => return senml::decode_cbor(payload, *base, now, take, flaw),
         }
         take(sample);
         Ok(())
     }
 }
 
-type ReadJson<'f> = &'f mut dyn FnMut(&str, Take<'_>, &mut Flaw) -> Result<(), DecodeError>;
+type ReadJson<'f> =
+    &'f mut dyn FnMut(&str, OnSample<'_>, &mut FirstError) -> Result<(), DecodeError>;
 
-/// Reads the payload as it is, and a second time only if it is malformed and can be repaired.
+/// Decodes the payload, with a second pass only if it is malformed and can be repaired.
 fn read_json(
     payload: &[u8],
-    take: Take<'_>,
-    flaw: &mut Flaw,
+    take: OnSample<'_>,
+    flaw: &mut FirstError,
     read: ReadJson<'_>,
 ) -> Result<(), DecodeError> {
     let text = text(payload)?;
-    let (text, mut taken) = (trimmed(&text), 0_usize);
+    let (text, mut taken) = (trim_payload(&text), 0_usize);
     let mut count = |sample: Sample<'_>| {
         taken += 1;
         take(sample);
@@ -146,25 +145,30 @@ fn read_json(
         None => take(sample),
     };
     read(&repaired, &mut skip_taken, flaw)?;
-    flaw.note(|| DecodeError::Repaired(cause.clone()));
+    flaw.record(|| DecodeError::Repaired(cause.clone()));
     Ok(())
 }
 
-/// How a JSON payload is read.
-struct Document<'a> {
-    selection: &'a Selection,
+/// Settings for decoding a JSON payload.
+struct JsonDecoder<'a> {
+    selection: &'a PointerTree,
     frame: Option<&'a (Encoding, Vec<FrameField>)>,
     event: Option<&'a EventKind>,
     zone: &'a Zone,
     now: Timestamp,
 }
 
-impl Document<'_> {
-    fn read(&self, text: &str, take: Take<'_>, flaw: &mut Flaw) -> Result<(), DecodeError> {
+impl JsonDecoder<'_> {
+    fn read(
+        &self,
+        text: &str,
+        take: OnSample<'_>,
+        flaw: &mut FirstError,
+    ) -> Result<(), DecodeError> {
         let is_batch = text.strip_prefix('[').map(str::trim_start);
         let is_batch = is_batch.is_some_and(|items| items.starts_with('{'));
         if !is_batch || self.selection.indexes_root() {
-            // The walk checks an object or an array as it goes.
+            // Objects and arrays are validated during traversal.
             if !text.starts_with(['{', '[']) {
                 json::check(text)?;
             }
@@ -172,31 +176,31 @@ impl Document<'_> {
             return Ok(());
         }
         let mut count = 0;
-        json::each(text, &mut |_, item| {
+        json::for_each_entry(text, &mut |_, item| {
             count += 1;
             if count > REPORTS_MAX {
                 return Err(DecodeError::TooManyReports);
             }
             match self.sample(item, flaw) {
                 Ok(sample) => take(sample),
-                Err(error) => flaw.note(|| error),
+                Err(error) => flaw.record(|| error),
             }
             Ok(())
         })
     }
 
-    fn sample<'a>(&self, text: &'a str, flaw: &mut Flaw) -> Result<Sample<'a>, DecodeError> {
-        let is_plain = self.event.is_none() && self.selection.takes_timed_values();
+    fn sample<'a>(&self, text: &'a str, flaw: &mut FirstError) -> Result<Sample<'a>, DecodeError> {
+        let is_plain = self.event.is_none() && self.selection.unwraps_timed_values();
         if let Some((time, values)) = is_plain.then(|| json::timed_values(text)).flatten() {
             return Ok(Sample {
-                readings: self.selection.find(values, flaw)?.readings,
+                readings: self.selection.extract(values, flaw)?.readings,
                 at: self.time(&time, flaw),
                 ..Sample::default()
             });
         }
-        let mut found = self.selection.find(text, flaw)?;
+        let mut found = self.selection.extract(text, flaw)?;
         if let Some(((encoding, fields), text)) = self.frame.zip(found.text(Capture::Frame)) {
-            frame::read(fields, &encoding.bytes(&text)?, &mut found.readings, flaw);
+            frame::read(fields, &encoding.decode(&text)?, &mut found.readings, flaw);
         }
         Ok(Sample {
             device: found.text(Capture::Device),
@@ -208,26 +212,26 @@ impl Document<'_> {
         })
     }
 
-    fn time(&self, text: &str, flaw: &mut Flaw) -> Option<Timestamp> {
-        let at = time::of_text(text, self.zone, self.now);
+    fn time(&self, text: &str, flaw: &mut FirstError) -> Option<Timestamp> {
+        let at = time::parse_timestamp(text, self.zone, self.now);
         if at.is_none() {
-            flaw.note(|| DecodeError::Time(shown(text)));
+            flaw.record(|| DecodeError::Time(truncate_for_display(text)));
         }
         at
     }
 }
 
-/// Without a byte-order mark, and without the zero that firmware in C sends along.
-pub(crate) fn trimmed(text: &str) -> &str {
+/// Trims whitespace, byte-order marks and the NUL terminator that C firmware sends.
+pub(crate) fn trim_payload(text: &str) -> &str {
     text.trim_matches([' ', '\t', '\r', '\n', '\0', '\u{feff}'])
 }
 
-fn number(text: &str) -> Result<f64, DecodeError> {
-    let text = json::text(trimmed(text));
-    spelled(&text).ok_or_else(|| {
+fn parse_plain_number(text: &str) -> Result<f64, DecodeError> {
+    let text = json::text(trim_payload(text));
+    parse_number_or_bool(&text).ok_or_else(|| {
         let cause = format!(
             "`{}` is not like `21.5`, `-3e2`, `true` or `off`",
-            shown(&text)
+            truncate_for_display(&text)
         );
         DecodeError::malformed("a number", cause)
     })

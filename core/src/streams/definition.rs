@@ -1,68 +1,74 @@
-//! Which messages a stream takes, and whose they are.
+//! Matches messages to a stream and attributes them to devices.
 
 use std::sync::Arc;
 
-use super::{DecodeError, Decoder, Pattern, Report, Sample, error::Flaw, pattern::Levels};
+use super::{
+    DecodeError, Decoder, Pattern, Report, Sample, error::FirstError, pattern::TopicCaptures,
+};
 use crate::{
     ids::{ClientId, DeviceId},
-    json::shown,
+    json::truncate_for_display,
     message::Message,
     policy::Compiled,
 };
 
-/// The stream that is there without a resource, for `umbel/devices/{id}/telemetry`.
+/// The built-in stream for `umbel/devices/{id}/telemetry`.
 pub const TELEMETRY: &str = "telemetry";
-/// The one for what devices say with their heartbeats over HTTP.
+/// The built-in stream for the payloads of HTTP heartbeats.
 pub const HEARTBEATS: &str = "heartbeats";
-/// The one for frames of the sensors of F2 controllers. It takes no message by itself: `controller::decode` needs stored rows.
+/// The built-in stream for sensor frames of F2 controllers. It matches no message itself, because
+/// `controller::decode` needs stored rows.
 pub const F2_SENSORS: &str = "f2-sensors";
 
-/// A stream as it is run.
+/// The runtime form of a stream.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::struct_excessive_bools, reason = "switches of the spec")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent flags from the spec"
+)]
 pub struct Stream {
-    /// Its name.
     pub name: Arc<str>,
-    /// Whether its reports go to history.
+    /// Whether reports are written to history.
     pub keeps_history: bool,
-    /// Whether it takes no message at all.
+    /// A disabled stream processes no messages.
     pub is_disabled: bool,
-    /// Sinks that get its messages, beside those that ask for them.
+    /// Sinks that receive the stream's messages, in addition to sinks that list the stream.
     pub sinks: Vec<String>,
     pub(crate) topics: Vec<Pattern>,
     pub(crate) takes_heartbeats: bool,
     pub(crate) takes_basic_ingest: bool,
-    /// Whether the payload names the device, and nothing else does.
+    /// Whether the device is identified only by the payload.
     pub(crate) is_device_in_payload: bool,
     pub(crate) decoder: Decoder,
 }
 
-/// Who stands behind a message. It decides for which devices a payload may speak: a topic is judged before it gets here.
+/// The principal behind a message. Determines which devices the payload may report for. The topic
+/// has already been authorized.
 #[derive(Clone, Copy)]
 pub enum Author<'a> {
     /// The message's publisher, with this policy.
     Client(&'a Compiled),
-    /// A device that came over HTTPS, with its policy.
+    /// A device that connected over HTTPS, with its policy.
     Device(&'a DeviceId, &'a Compiled),
-    /// An operator, or a bridge that one set up: it speaks for every device.
+    /// An operator or an operator-configured bridge. May report for any device.
     Trusted,
-    /// A will or a message of the cluster, whose words may be any device's: it speaks for its publisher at most.
-    Unproven,
+    /// A will or a cluster-generated message, whose content may come from any device. May report
+    /// only for its publisher.
+    Unverified,
 }
 
-/// What a stream made of a message.
+/// The result of decoding a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decoded {
-    /// The device that it is about, or the first of them.
+    /// The device that the message is about, or the first of several.
     pub device: Option<DeviceId>,
-    /// What could be read.
     pub reports: Vec<Report>,
-    /// The first thing that was wrong. There may be reports all the same.
+    /// The first error. Decoding may still have produced reports.
     pub error: Option<DecodeError>,
 }
 
-/// The rule of a topic of AWS's basic ingest, `$aws/rules/{rule}/{topic}`, and the topic behind it.
-pub fn basic_ingest(topic: &str) -> Option<(&str, &str)> {
+/// Splits an AWS Basic Ingest topic, `$aws/rules/{rule}/{topic}`, into rule and topic.
+pub fn parse_basic_ingest(topic: &str) -> Option<(&str, &str)> {
     let rest = topic.strip_prefix("$aws/rules/")?;
     Some(rest.split_once('/').unwrap_or((rest, "")))
 }
@@ -73,12 +79,12 @@ impl Stream {
         self.takes_basic_ingest && *self.name == *rule
     }
 
-    /// Whether it decodes what devices say with their heartbeats.
-    pub const fn takes_heartbeats(&self) -> bool {
+    /// Whether the stream decodes heartbeat payloads.
+    pub const fn accepts_heartbeats(&self) -> bool {
         self.takes_heartbeats
     }
 
-    /// A topic for each way in which a device reaches it.
+    /// An example topic for each way a device can publish to the stream.
     pub fn example_topics(&self, device: &str) -> Vec<String> {
         let mut topics: Vec<_> = self.topics.iter().map(|one| one.example(device)).collect();
         if self.takes_basic_ingest {
@@ -92,45 +98,49 @@ impl Stream {
     }
 
     /// Decodes a message; `None` if its topic is not one of this stream's.
-    pub fn take(&self, message: &Message, author: Author<'_>) -> Option<Decoded> {
-        let levels = self.levels(&message.topic)?;
+    pub fn decode_message(&self, message: &Message, author: Author<'_>) -> Option<Decoded> {
+        let levels = self.match_topic(&message.topic)?;
         Some(self.decode(message, levels, author, false))
     }
 
-    /// Decodes what a device said with a heartbeat. One without numbers is a report, too: history counts them.
-    pub fn take_heartbeat(&self, device: &DeviceId, message: &Message) -> Decoded {
-        let levels = Levels {
+    /// Decodes a heartbeat payload. A heartbeat without metrics still produces a report, because
+    /// history counts heartbeats.
+    pub fn decode_heartbeat(&self, device: &DeviceId, message: &Message) -> Decoded {
+        let levels = TopicCaptures {
             device: Some(device.as_str()),
             metric: None,
         };
-        self.decode(message, levels, Author::Unproven, true)
+        self.decode(message, levels, Author::Unverified, true)
     }
 
-    fn levels<'a>(&self, topic: &'a str) -> Option<Levels<'a>> {
-        let topic = match basic_ingest(topic) {
+    fn match_topic<'a>(&self, topic: &'a str) -> Option<TopicCaptures<'a>> {
+        let topic = match parse_basic_ingest(topic) {
             Some((rule, _)) if !self.is_rule(rule) => return None,
-            Some(_) if self.topics.is_empty() => return Some(Levels::default()),
+            Some(_) if self.topics.is_empty() => return Some(TopicCaptures::default()),
             Some((_, topic)) => topic,
             None => topic,
         };
-        self.topics.iter().find_map(|pattern| pattern.levels(topic))
+        self.topics
+            .iter()
+            .find_map(|pattern| pattern.captures(topic))
     }
 
     fn decode(
         &self,
         message: &Message,
-        levels: Levels<'_>,
+        levels: TopicCaptures<'_>,
         author: Author<'_>,
         keeps_empty: bool,
     ) -> Decoded {
         let publisher = message.publisher.as_ref();
-        let sender = (!self.is_device_in_payload).then(|| sender(levels.device, publisher, author));
-        let (mut reports, mut flaw) = (Vec::new(), Flaw::default());
+        let sender =
+            (!self.is_device_in_payload).then(|| resolve_sender(levels.device, publisher, author));
+        let (mut reports, mut flaw) = (Vec::new(), FirstError::default());
         let mut take = |sample: Sample<'_>| {
             if sample.readings.is_empty() && sample.event.is_none() && !keeps_empty {
                 return;
             }
-            let named = || named(sample.device.as_deref(), publisher, author);
+            let named = || resolve_payload_device(sample.device.as_deref(), publisher, author);
             match sender.clone().unwrap_or_else(named) {
                 Ok(device) => reports.push(Report {
                     device,
@@ -140,7 +150,7 @@ impl Stream {
                     readings: sample.readings,
                     event: sample.event,
                 }),
-                Err(error) => flaw.note(|| error),
+                Err(error) => flaw.record(|| error),
             }
         };
         let (payload, now) = (&message.payload, message.received_at);
@@ -155,30 +165,30 @@ impl Stream {
     }
 }
 
-/// The device that the topic names, or else the one that published.
-pub(crate) fn sender(
+/// The device in the topic, falling back to the publisher.
+pub(crate) fn resolve_sender(
     level: Option<&str>,
     publisher: Option<&ClientId>,
     author: Author<'_>,
 ) -> Result<DeviceId, DecodeError> {
     match (level, author, publisher) {
-        (Some(name), ..) => device(name, publisher),
+        (Some(name), ..) => parse_device_id(name, publisher),
         (None, Author::Device(device, _), _) => Ok(device.clone()),
-        (None, _, Some(client)) => device(client.as_str(), publisher),
+        (None, _, Some(client)) => parse_device_id(client.as_str(), publisher),
         (None, _, None) => Err(DecodeError::NoDevice(
             "the stream's topic has no `{device}`, and no client published the message",
         )),
     }
 }
 
-/// The device that a payload names, if the author may speak for it.
-pub(crate) fn named(
+/// The device in the payload, if the author may report for it.
+pub(crate) fn resolve_payload_device(
     name: Option<&str>,
     publisher: Option<&ClientId>,
     author: Author<'_>,
 ) -> Result<DeviceId, DecodeError> {
     let missing = DecodeError::NoDevice("the payload lacks the field that identifies the device");
-    let device = device(name.ok_or(missing)?, publisher)?;
+    let device = parse_device_id(name.ok_or(missing)?, publisher)?;
     let is_publisher = publisher.is_some_and(|client| client.as_str() == device.as_str());
     let allows =
         |policy: &Compiled| policy.may_publish(&format!("umbel/devices/{device}/telemetry"), false);
@@ -186,7 +196,7 @@ pub(crate) fn named(
         Author::Client(policy) => is_publisher || allows(policy),
         Author::Device(itself, policy) => *itself == device || allows(policy),
         Author::Trusted => true,
-        Author::Unproven => is_publisher,
+        Author::Unverified => is_publisher,
     };
     if may {
         Ok(device)
@@ -195,13 +205,13 @@ pub(crate) fn named(
     }
 }
 
-/// Mostly it is the publisher, whose name is allocated already.
-fn device(name: &str, publisher: Option<&ClientId>) -> Result<DeviceId, DecodeError> {
+/// Parses a device ID, reusing the publisher's allocation in the common case that they are equal.
+fn parse_device_id(name: &str, publisher: Option<&ClientId>) -> Result<DeviceId, DecodeError> {
     let device = match publisher.filter(|client| client.as_str() == name) {
         Some(client) => client.as_device(),
         None => DeviceId::parse(name).ok(),
     };
-    device.ok_or_else(|| DecodeError::DeviceId(shown(name)))
+    device.ok_or_else(|| DecodeError::DeviceId(truncate_for_display(name)))
 }
-/// With the name of a profile behind it, this names the stream of its metrics.
+/// The prefix of a profile's stream name.
 pub const STREAM_PREFIX: &str = "profile:";

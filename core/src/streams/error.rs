@@ -1,11 +1,11 @@
-//! Why a message, or a part of it, gives nothing.
+//! Errors from decoding a message or part of one.
 
 use thiserror::Error;
 
 use super::{EVENT_BYTES_MAX, METRIC_BYTES_MAX, REPORTS_MAX, ReadingError, json::DEPTH_MAX};
-use crate::{ids::DeviceId, json::shown};
+use crate::{ids::DeviceId, json::truncate_for_display};
 
-/// What is wrong with a message. What it says besides may have been taken.
+/// A decoding error. The rest of the message may still have been decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
     /// The payload is not what the stream expects.
@@ -13,56 +13,53 @@ pub enum DecodeError {
     Malformed {
         /// Such as `JSON`.
         expected: &'static str,
-        /// What is wrong with it.
         cause: String,
     },
     /// The JSON was invalid, and was read after a repair.
     #[error("the payload has invalid JSON, and only its readable values are kept: {0}")]
     Repaired(String),
-    /// It is well formed, and holds nothing that the stream looks for.
+    /// The payload is valid but contains nothing that the stream selects.
     #[error("the payload contains no metric and no event")]
     Empty,
-    /// One value is left out.
+    /// One value was ignored.
     #[error("metric `{name}` is ignored: {cause}")]
     Reading {
-        /// Its name, or the beginning of it.
+        /// The metric name, possibly truncated.
         name: String,
-        /// Why.
         cause: String,
     },
-    /// A rule of a profile cannot do with the message what it says.
+    /// A profile rule could not be applied to the message.
     #[error("{0}")]
     Mapping(String),
-    /// What lies deeper is left out.
+    /// Values beyond the depth limit were ignored.
     #[error("values below {DEPTH_MAX} levels of nesting are ignored")]
     TooDeep,
-    /// The rest is left out.
+    /// Reports beyond the limit were ignored.
     #[error("a message can produce at most {REPORTS_MAX} reports: the rest is ignored")]
     TooManyReports,
-    /// The time of arrival is taken instead.
+    /// The timestamp is invalid, so the arrival time was used.
     #[error(
         "`{0}` is not a time in the last 400 days or the next five minutes, in RFC 3339 or Unix time: the time of arrival is used"
     )]
     Time(String),
-    /// The event is left out.
+    /// An invalid event was ignored.
     #[error(
         "the event is ignored: its kind must be a string of 1 to {METRIC_BYTES_MAX} bytes, and its data at most {EVENT_BYTES_MAX} bytes"
     )]
     Event,
-    /// Nothing says whose values these are.
+    /// The message does not identify a device.
     #[error("no device is named: {0}")]
     NoDevice(&'static str),
-    /// What names the device cannot be the name of one.
     #[error(
         "`{0}` is not a valid device ID, which must have 1 to 128 characters of a-z A-Z 0-9 : _ -"
     )]
     DeviceId(String),
-    /// The payload names a device that its publisher may not speak for.
+    /// The publisher may not report for the device in the payload.
     #[error(
         "the publisher has no permission to report for `{0}`: its policy must allow publishing to `umbel/devices/{0}/telemetry`"
     )]
     NotAuthorized(DeviceId),
-    /// The metadata of controllers does not say what the message means.
+    /// The controller metadata has no entry for the message.
     #[error("{message}")]
     Metadata {
         /// Metric label for the missing kind of metadata.
@@ -73,32 +70,33 @@ pub enum DecodeError {
 
 impl DecodeError {
     pub(crate) fn malformed(expected: &'static str, cause: impl std::fmt::Display) -> Self {
-        // Parsers quote what they found, which may be as long as the payload.
+        // Parser errors quote their input, which can be as long as the payload.
         let cause = cause.to_string().chars().take(200).collect();
         Self::Malformed { expected, cause }
     }
 
     pub(super) fn reading(name: &str, cause: impl std::fmt::Display) -> Self {
         Self::Reading {
-            name: shown(name),
+            name: truncate_for_display(name),
             cause: cause.to_string(),
         }
     }
 }
 
-/// The first thing that was wrong with a message. The others are not even put into words: there may be thousands.
+/// Keeps the first error of a message. Later errors are never constructed, because there may be
+/// thousands.
 #[derive(Debug, Default)]
-pub(super) struct Flaw(pub(super) Option<DecodeError>);
+pub(super) struct FirstError(pub(super) Option<DecodeError>);
 
-impl Flaw {
-    pub(super) fn note(&mut self, error: impl FnOnce() -> DecodeError) {
+impl FirstError {
+    pub(super) fn record(&mut self, error: impl FnOnce() -> DecodeError) {
         self.0.get_or_insert_with(error);
     }
 
-    /// Notes it if a reading was not taken.
+    /// Records an error if a reading was rejected.
     pub(super) fn check(&mut self, name: &str, pushed: Result<(), ReadingError>) {
         if let Err(cause) = pushed {
-            self.note(|| DecodeError::reading(name, cause));
+            self.record(|| DecodeError::reading(name, cause));
         }
     }
 }

@@ -1,19 +1,19 @@
-//! Numbers that are packed into bytes, as Modbus and radio modules send them.
+//! Binary frames of packed numbers, as sent by Modbus devices and radio modules.
 
 use std::borrow::Cow;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 
-use super::{DecodeError, Readings, Scale, error::Flaw, scale::widened};
+use super::{DecodeError, Readings, Scale, error::FirstError, scale::widen_f32};
 
-/// How the bytes of a frame are written as text.
+/// The text encoding of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     Hex,
     Base64,
 }
 
-/// What the bytes of a number mean.
+/// The binary representation of a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NumberType {
     /// Two's complement.
@@ -23,12 +23,11 @@ pub(crate) enum NumberType {
     Float,
 }
 
-/// In which order they stand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ByteOrder {
     Big,
     Little,
-    /// Big-endian registers of 16 bits, the lowest first: CDAB, as many Modbus devices have it.
+    /// Big-endian 16-bit registers, least significant first (CDAB). Common in Modbus devices.
     WordSwapped,
 }
 
@@ -37,7 +36,7 @@ pub(crate) enum ByteOrder {
 pub(crate) struct FrameField {
     pub(crate) name: String,
     pub(crate) offset: usize,
-    /// 1 to 8.
+    /// Length in bytes, 1 to 8.
     pub(crate) length: usize,
     pub(crate) number: NumberType,
     pub(crate) order: ByteOrder,
@@ -45,10 +44,9 @@ pub(crate) struct FrameField {
 }
 
 impl Encoding {
-    /// The bytes that a text spells.
-    pub(super) fn bytes(self, text: &str) -> Result<Vec<u8>, DecodeError> {
+    pub(super) fn decode(self, text: &str) -> Result<Vec<u8>, DecodeError> {
         match self {
-            Self::Hex => hex(text).map_err(|cause| DecodeError::malformed("hex", cause)),
+            Self::Hex => decode_hex(text).map_err(|cause| DecodeError::malformed("hex", cause)),
             Self::Base64 => {
                 let text = text.trim().trim_end_matches('=');
                 let text = if text.contains(['-', '_']) {
@@ -63,8 +61,8 @@ impl Encoding {
     }
 }
 
-/// Pairs of digits, with or without `0x` and what people put between them.
-fn hex(text: &str) -> Result<Vec<u8>, String> {
+/// Decodes pairs of hex digits, with optional `0x` prefixes and separators.
+fn decode_hex(text: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(text.len() / 2);
     let mut high = None;
     for group in text.split(|c: char| c.is_whitespace() || matches!(c, ':' | '-' | ',')) {
@@ -88,12 +86,17 @@ fn hex(text: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Adds the value of each field that the frame is long enough for.
-pub(super) fn read(fields: &[FrameField], frame: &[u8], readings: &mut Readings, flaw: &mut Flaw) {
+/// Adds a reading for each field that lies within the frame.
+pub(super) fn read(
+    fields: &[FrameField],
+    frame: &[u8],
+    readings: &mut Readings,
+    flaw: &mut FirstError,
+) {
     for field in fields {
         let end = field.offset + field.length;
         let Some(bytes) = frame.get(field.offset..end) else {
-            flaw.note(|| {
+            flaw.record(|| {
                 let cause = format!("it needs {end} bytes, and the frame has {}", frame.len());
                 DecodeError::reading(&field.name, cause)
             });
@@ -107,7 +110,7 @@ pub(super) fn read(fields: &[FrameField], frame: &[u8], readings: &mut Readings,
 impl FrameField {
     #[expect(
         clippy::cast_precision_loss,
-        reason = "a metric is a double, also if it came in 64 bits"
+        reason = "metrics are f64, even for 64-bit integers"
     )]
     fn value(&self, bytes: &[u8]) -> f64 {
         let add = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
@@ -122,7 +125,7 @@ impl FrameField {
                 let unused = 64 - 8 * self.length;
                 ((bits << unused).cast_signed() >> unused) as f64
             },
-            (NumberType::Float, Ok(bits)) if self.length == 4 => widened(f32::from_bits(bits)),
+            (NumberType::Float, Ok(bits)) if self.length == 4 => widen_f32(f32::from_bits(bits)),
             (NumberType::Float, _) => f64::from_bits(bits),
         }
     }

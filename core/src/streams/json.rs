@@ -1,4 +1,5 @@
-//! Numbers in JSON. No tree is built: the text is walked beside the pointers of the stream, and what nobody asks for is skipped.
+//! Extracts metrics from JSON without building a tree. Traverses the text along the stream's
+//! pointers and skips unselected values.
 
 use std::{borrow::Cow, fmt};
 
@@ -10,14 +11,14 @@ use serde_json::value::RawValue;
 
 use super::{
     DecodeError, EVENT_BYTES_MAX, Event, METRIC_BYTES_MAX, ReadingError, Readings, Scale,
-    error::Flaw, is_metric_name, repair::is_not_finite, scale::spelled,
+    error::FirstError, is_metric_name, repair::is_not_finite, scale::parse_number_or_bool,
 };
 use crate::json::unescape_token;
 
-/// Most levels of nesting that are looked into. Each reads its part of the text once more.
+/// Maximum nesting depth to traverse. Each level rescans its part of the text.
 pub(super) const DEPTH_MAX: usize = 8;
 
-/// What a member says, other than a metric.
+/// The role of a field that is not a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Capture {
     Time,
@@ -27,53 +28,58 @@ pub(crate) enum Capture {
     EventData,
 }
 
-/// What the events of a stream are called.
+/// The source of the event kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum EventKind {
-    /// Every message is one of this kind.
+    /// Every message is an event of this kind.
     Fixed(String),
-    /// [`Capture::EventKind`] says it; a message without that member is none.
+    /// The kind comes from [`Capture::EventKind`]. A message without that field has no event.
     Captured,
 }
 
 /// The JSON pointers (RFC 6901) of a stream, as one tree.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Selection {
-    /// The last level of the pointer.
+pub(crate) struct PointerTree {
+    /// The last segment of the pointer.
     key: String,
-    below: Vec<Selection>,
-    /// The name of the number that stands here, or what the names of those below begin with. May be empty.
+    below: Vec<PointerTree>,
+    /// The metric name for the number at this pointer, or the name prefix for the numbers below it.
+    /// May be empty.
     metric: Option<(String, Scale)>,
     captures: Vec<Capture>,
 }
 
-/// What was found in one object.
+/// The readings and captures extracted from one object.
 #[derive(Debug, Default)]
-pub(super) struct Found<'a> {
+pub(super) struct Extracted<'a> {
     pub(super) readings: Readings,
     captured: Vec<(Capture, &'a str)>,
 }
 
-impl Selection {
-    /// Makes a metric of the number at a pointer, or one of each number below it.
+impl PointerTree {
+    /// Selects the number at `pointer`, or every number below it, as a metric.
     pub(crate) fn add_metric(
         &mut self,
         pointer: &str,
         name: &str,
         scale: Scale,
     ) -> Result<(), String> {
-        match self.at(pointer)?.metric.replace((name.to_owned(), scale)) {
+        match self
+            .node_at(pointer)?
+            .metric
+            .replace((name.to_owned(), scale))
+        {
             Some(_) => Err("another metric has this pointer".to_owned()),
             None => Ok(()),
         }
     }
 
     pub(crate) fn add_capture(&mut self, pointer: &str, capture: Capture) -> Result<(), String> {
-        self.at(pointer)?.captures.push(capture);
+        self.node_at(pointer)?.captures.push(capture);
         Ok(())
     }
 
-    fn at(&mut self, pointer: &str) -> Result<&mut Self, String> {
+    fn node_at(&mut self, pointer: &str) -> Result<&mut Self, String> {
         if !pointer.is_empty() && !pointer.starts_with('/') {
             return Err("is not a JSON pointer, like `/sensors/0/temperature`".to_owned());
         }
@@ -94,30 +100,34 @@ impl Selection {
             });
             self.below.len() - 1
         });
-        self.below.get_mut(at).expect("it was found or added")
+        self.below
+            .get_mut(at)
+            .expect("the child was just found or inserted")
     }
 
-    /// Whether a pointer leads into an array that is the whole payload. Else such an array is a batch of reports.
+    /// Whether a pointer indexes into a top-level array. Otherwise such an array is a batch of
+    /// reports.
     pub(super) fn indexes_root(&self) -> bool {
         self.below
             .iter()
             .any(|one| one.key.parse::<usize>().is_ok())
     }
 
-    /// Whether `{ts, values}` is unwrapped: all numbers are wanted, and no pointer gives these members another meaning.
-    pub(super) fn takes_timed_values(&self) -> bool {
+    /// Whether `{ts, values}` is unwrapped. Requires that all numbers are selected and no pointer
+    /// refers to these fields.
+    pub(super) fn unwraps_timed_values(&self) -> bool {
         let is_free = |one: &Self| one.key != "ts" && one.key != "values";
         self.metric.is_some() && self.below.iter().all(is_free)
     }
 
-    /// Walks one value.
-    pub(super) fn find<'a>(
+    /// Extracts readings and captures from one JSON value.
+    pub(super) fn extract<'a>(
         &self,
         text: &'a str,
-        flaw: &mut Flaw,
-    ) -> Result<Found<'a>, DecodeError> {
-        let mut walk = Walk {
-            found: Found {
+        flaw: &mut FirstError,
+    ) -> Result<Extracted<'a>, DecodeError> {
+        let mut walk = Extractor {
+            found: Extracted {
                 readings: Readings::for_text(text.len()),
                 captured: Vec::new(),
             },
@@ -129,27 +139,27 @@ impl Selection {
     }
 }
 
-/// Below a pointer to metrics.
+/// Traversal state below a metric pointer.
 #[derive(Clone, Copy)]
-struct Within {
-    /// Where in the path the name of a metric begins.
+struct MetricScope {
+    /// Offset of the metric name in the path.
     start: usize,
     scale: Scale,
 }
 
-struct Walk<'a, 'f> {
-    found: Found<'a>,
-    /// Keys down to here, with dots between them.
+struct Extractor<'a, 'f> {
+    found: Extracted<'a>,
+    /// The dot-separated keys of the current value.
     path: String,
-    flaw: &'f mut Flaw,
+    flaw: &'f mut FirstError,
 }
 
-impl<'a> Walk<'a, '_> {
+impl<'a> Extractor<'a, '_> {
     fn visit(
         &mut self,
         value: &'a str,
-        selection: Option<&Selection>,
-        mut within: Option<Within>,
+        selection: Option<&PointerTree>,
+        mut within: Option<MetricScope>,
         depth: usize,
     ) -> Result<(), DecodeError> {
         let before = self.path.len();
@@ -165,21 +175,23 @@ impl<'a> Walk<'a, '_> {
             if name.is_empty() && !value.starts_with(['{', '[']) {
                 self.path.push_str(selection.map_or("", |here| &here.key));
             }
-            within = Some(Within {
+            within = Some(MetricScope {
                 start: before,
                 scale: *scale,
             });
         }
         let below = selection.map_or(&[][..], |here| &here.below);
         match (value.as_bytes().first(), within) {
-            // The payload itself is read in any case, so that it is known to be JSON.
+            // The top level is always traversed, which validates the JSON.
             (Some(b'{' | b'['), None) if below.is_empty() && depth > 0 => {},
-            (Some(b'{' | b'['), _) if depth >= DEPTH_MAX => self.flaw.note(|| DecodeError::TooDeep),
-            (Some(b'{' | b'['), _) => each(value, &mut |key, member| {
+            (Some(b'{' | b'['), _) if depth >= DEPTH_MAX => {
+                self.flaw.record(|| DecodeError::TooDeep)
+            },
+            (Some(b'{' | b'['), _) => for_each_entry(value, &mut |key, member| {
                 let selection = below.iter().find(|one| one.key == key);
                 self.descend(key, member, selection, within, depth)
             })?,
-            (_, Some(within)) => self.take(value, within, named.is_some()),
+            (_, Some(within)) => self.add_reading(value, within, named.is_some()),
             (_, None) => {},
         }
         self.path.truncate(before);
@@ -190,8 +202,8 @@ impl<'a> Walk<'a, '_> {
         &mut self,
         key: &str,
         value: &'a str,
-        selection: Option<&Selection>,
-        within: Option<Within>,
+        selection: Option<&PointerTree>,
+        within: Option<MetricScope>,
         depth: usize,
     ) -> Result<(), DecodeError> {
         let before = self.path.len();
@@ -199,7 +211,7 @@ impl<'a> Walk<'a, '_> {
             if before > within.start {
                 self.path.push('.');
             }
-            // One byte too many is enough to be refused.
+            // Keep one byte over the limit, so that an overlong name is still rejected.
             let kept = key.ceil_char_boundary(METRIC_BYTES_MAX + 1);
             self.path.push_str(key.get(..kept).unwrap_or(key));
         }
@@ -208,8 +220,9 @@ impl<'a> Walk<'a, '_> {
         Ok(())
     }
 
-    /// Takes a number, also one in quotes. Where a pointer names this very value, a switch will do, too.
-    fn take(&mut self, value: &str, within: Within, is_named: bool) {
+    /// Adds a number, which may be quoted. Booleans and on/off are accepted only if a pointer
+    /// selects this exact value.
+    fn add_reading(&mut self, value: &str, within: MetricScope, is_named: bool) {
         let name = match self.path.get(within.start..) {
             Some("") | None => "value",
             Some(name) => name,
@@ -221,7 +234,7 @@ impl<'a> Walk<'a, '_> {
                 None => return,
             },
             _ if !is_named || value == "null" => return,
-            _ => spelled(&text(value)),
+            _ => parse_number_or_bool(&text(value)),
         };
         let number = number.map(|number| within.scale.apply(number));
         let pushed = number.ok_or(ReadingError::NotFinite);
@@ -253,7 +266,7 @@ fn quoted_number(value: &str) -> Option<f64> {
     is_number.then(|| text.parse().ok())?
 }
 
-/// The time and the values of `{"ts": …, "values": {…}}`, as devices of `ThingsBoard` send it.
+/// Splits the `ThingsBoard` format `{"ts": …, "values": {…}}` into time and values.
 pub(super) fn timed_values(object: &str) -> Option<(Cow<'_, str>, &str)> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -263,7 +276,7 @@ pub(super) fn timed_values(object: &str) -> Option<(Cow<'_, str>, &str)> {
         #[serde(borrow)]
         values: &'a RawValue,
     }
-    // Looks at the first key only, so that other payloads pay nothing.
+    // Check the first key before parsing, to keep other payloads fast.
     let first = object.strip_prefix('{')?.trim_start();
     if !first.starts_with("\"ts\"") && !first.starts_with("\"values\"") {
         return None;
@@ -273,43 +286,44 @@ pub(super) fn timed_values(object: &str) -> Option<(Cow<'_, str>, &str)> {
     Some((text(ts.get()), values))
 }
 
-impl<'a> Found<'a> {
+impl<'a> Extracted<'a> {
     /// The JSON at the pointer of a capture, unless it is `null`.
     fn raw(&self, capture: Capture) -> Option<&'a str> {
         let (_, value) = self.captured.iter().rfind(|(known, _)| *known == capture)?;
         Some(*value).filter(|value| *value != "null")
     }
 
-    /// The same as a text.
+    /// The captured value as a string.
     pub(super) fn text(&self, capture: Capture) -> Option<Cow<'a, str>> {
         self.raw(capture).map(text)
     }
 
-    /// The event that it tells of.
-    pub(super) fn event(&self, kind: &EventKind, flaw: &mut Flaw) -> Option<Box<Event>> {
+    /// Builds the event, if the message has one.
+    pub(super) fn event(&self, kind: &EventKind, flaw: &mut FirstError) -> Option<Box<Event>> {
         let kind = match kind {
             EventKind::Fixed(kind) => Cow::Borrowed(kind.as_str()),
             EventKind::Captured => self.text(Capture::EventKind)?,
         };
         let data = self.raw(Capture::EventData).unwrap_or("null");
         if !is_metric_name(&kind) || data.len() > EVENT_BYTES_MAX {
-            flaw.note(|| DecodeError::Event);
+            flaw.record(|| DecodeError::Event);
             return None;
         }
         Some(Box::new(Event {
             kind: kind.into_owned(),
-            // Outside of texts only, where they are blanks: one event stays one line for whoever writes it on.
+            // Keep the event on one line for downstream writers. Raw line breaks occur only outside
+            // strings, where they are whitespace.
             data: data.replace(['\n', '\r'], " "),
         }))
     }
 }
 
-/// A text that is borrowed unless it has escapes.
+/// A string that is borrowed unless it has escapes.
 #[derive(Deserialize)]
 #[serde(transparent)]
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// What a JSON text says, or any other value as it is written.
+/// Unescapes a JSON string. Returns any other value verbatim.
 pub(super) fn text(value: &str) -> Cow<'_, str> {
     if !value.starts_with('"') {
         return Cow::Borrowed(value);
@@ -317,13 +331,16 @@ pub(super) fn text(value: &str) -> Cow<'_, str> {
     serde_json::from_str(value).map_or(Cow::Borrowed(value), |Text(text)| text)
 }
 
-type Tell<'a, 'f> = &'f mut dyn FnMut(&str, &'a str) -> Result<(), DecodeError>;
+type OnEntry<'a, 'f> = &'f mut dyn FnMut(&str, &'a str) -> Result<(), DecodeError>;
 
-/// Tells each member of an object, or each item of an array with its index as the key.
-pub(super) fn each<'a>(container: &'a str, tell: Tell<'a, '_>) -> Result<(), DecodeError> {
+/// Visits each field of an object, or each item of an array with its index as the key.
+pub(super) fn for_each_entry<'a>(
+    container: &'a str,
+    tell: OnEntry<'a, '_>,
+) -> Result<(), DecodeError> {
     let mut reader = serde_json::Deserializer::from_str(container);
     let mut stopped = None;
-    let read = reader.deserialize_any(Members {
+    let read = reader.deserialize_any(EntryVisitor {
         tell,
         stopped: &mut stopped,
     });
@@ -331,20 +348,20 @@ pub(super) fn each<'a>(container: &'a str, tell: Tell<'a, '_>) -> Result<(), Dec
     read.map_err(|cause| stopped.unwrap_or_else(|| DecodeError::malformed("JSON", cause)))
 }
 
-/// Refuses what is no JSON.
+/// Validates JSON syntax.
 pub(super) fn check(text: &str) -> Result<(), DecodeError> {
     let read = serde_json::from_str::<&RawValue>(text);
     read.map(drop)
         .map_err(|cause| DecodeError::malformed("JSON", cause))
 }
 
-struct Members<'a, 'f, 's> {
-    tell: Tell<'a, 'f>,
+struct EntryVisitor<'a, 'f, 's> {
+    tell: OnEntry<'a, 'f>,
     stopped: &'s mut Option<DecodeError>,
 }
 
-impl<'a> Members<'a, '_, '_> {
-    fn tell<E: serde::de::Error>(&mut self, key: &str, value: &'a RawValue) -> Result<(), E> {
+impl<'a> EntryVisitor<'a, '_, '_> {
+    fn emit<E: serde::de::Error>(&mut self, key: &str, value: &'a RawValue) -> Result<(), E> {
         (self.tell)(key, value.get()).map_err(|error| {
             *self.stopped = Some(error);
             E::custom("stopped")
@@ -352,7 +369,7 @@ impl<'a> Members<'a, '_, '_> {
     }
 }
 
-impl<'a> Visitor<'a> for Members<'a, '_, '_> {
+impl<'a> Visitor<'a> for EntryVisitor<'a, '_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -361,7 +378,7 @@ impl<'a> Visitor<'a> for Members<'a, '_, '_> {
 
     fn visit_map<A: MapAccess<'a>>(mut self, mut members: A) -> Result<(), A::Error> {
         while let Some((Text(key), value)) = members.next_entry()? {
-            self.tell(&key, value)?;
+            self.emit(&key, value)?;
         }
         Ok(())
     }
@@ -369,7 +386,7 @@ impl<'a> Visitor<'a> for Members<'a, '_, '_> {
     fn visit_seq<A: SeqAccess<'a>>(mut self, mut items: A) -> Result<(), A::Error> {
         let mut index = 0_usize;
         while let Some(value) = items.next_element()? {
-            self.tell(itoa::Buffer::new().format(index), value)?;
+            self.emit(itoa::Buffer::new().format(index), value)?;
             index += 1;
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! The latest value of each metric of one device.
 //!
-//! A fleet has a million of these, and few kinds of devices: the names stand once, in [`Layouts`], and as long as all values
-//! of a device have one time, that is kept once, too. Ten metrics cost 136 bytes.
+//! Optimized for a million devices of few types. Metric names are interned in [`Layouts`], and the
+//! timestamp is stored once if all values share it. Ten metrics take 136 bytes.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -9,32 +9,32 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Readings,
-    report::{END, names, position},
+    report::{NAME_TERMINATOR, names, position},
 };
 use crate::time::Timestamp;
 
-/// Most metrics of a device. Beyond, those go that were not heard of for longest: new firmware may bring other names.
+/// Maximum metrics per device. Beyond this, the least recently updated are evicted, because new
+/// firmware may use different names.
 pub const METRICS_MAX: usize = 256;
 
 /// The latest value of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Latest {
-    /// The value.
     pub value: f64,
-    /// When it was measured.
+    /// Measurement time.
     pub at: Timestamp,
 }
 
-/// Lists of names, shared by the devices that have them.
+/// Interned lists of metric names, shared between devices.
 #[derive(Debug, Default)]
 pub struct Layouts {
     known: BTreeSet<Arc<str>>,
-    /// With so many, those go that no device has any more.
+    /// The size at which unused layouts are removed.
     sweep_at: usize,
 }
 
 impl Layouts {
-    fn shared(&mut self, layout: &str) -> Arc<str> {
+    fn intern(&mut self, layout: &str) -> Arc<str> {
         if let Some(known) = self.known.get(layout) {
             return Arc::clone(known);
         }
@@ -48,28 +48,30 @@ impl Layouts {
     }
 }
 
-/// See the module. Whatever the order in which reports are added, each metric has the value with the latest time.
+/// The latest values of one device. Each metric keeps the value with the latest timestamp,
+/// regardless of arrival order.
 #[derive(Clone, Debug)]
 pub struct LatestValues {
     layout: Arc<str>,
     values: Box<[f64]>,
     newest: Timestamp,
-    /// Of each value; empty if all are of the newest time.
+    /// Per-value timestamps. Empty if all equal `newest`.
     times: Box<[Timestamp]>,
 }
 
 impl LatestValues {
-    /// Those of a device's first report.
+    /// Initializes the values from a device's first report.
     pub fn new(readings: &Readings, at: Timestamp, layouts: &mut Layouts) -> Self {
         Self {
-            layout: layouts.shared(readings.layout()),
+            layout: layouts.intern(readings.layout()),
             values: readings.values().into(),
             newest: at,
             times: Box::default(),
         }
     }
 
-    /// Takes the values that are not older than what is known, and says how many metrics had to go for them.
+    /// Applies the readings that are not older than the stored values. Returns the number of
+    /// evicted metrics.
     pub fn add(&mut self, readings: &Readings, at: Timestamp, layouts: &mut Layouts) -> usize {
         let is_usual = *self.layout == *readings.layout() && self.values.len() == readings.len();
         if is_usual && at >= self.newest {
@@ -88,8 +90,10 @@ impl LatestValues {
                 all.sort_by_key(|(_, latest)| latest.at);
                 all.drain(..gone);
             }
-            let names = all.iter().flat_map(|(name, _)| name.chars().chain([END]));
-            self.layout = layouts.shared(&names.collect::<String>());
+            let names = all
+                .iter()
+                .flat_map(|(name, _)| name.chars().chain([NAME_TERMINATOR]));
+            self.layout = layouts.intern(&names.collect::<String>());
         }
         self.newest = self.newest.max(at);
         self.values = all.iter().map(|(_, latest)| latest.value).collect();
@@ -102,12 +106,10 @@ impl LatestValues {
         gone
     }
 
-    /// One metric.
     pub fn get(&self, metric: &str) -> Option<Latest> {
         self.at(position(&self.layout, metric)?)
     }
 
-    /// All metrics.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Latest)> {
         names(&self.layout).zip(self.latest())
     }
@@ -130,7 +132,7 @@ impl LatestValues {
 }
 
 fn merge<'a>(all: &mut Vec<(&'a str, Latest)>, readings: &'a Readings, at: Timestamp) {
-    // Names mostly come in the order in which they came before.
+    // Names usually arrive in the same order as before.
     let mut next = 0;
     for (name, value) in readings.iter() {
         let is_next = all.get(next).is_some_and(|(known, _)| *known == name);

@@ -1,8 +1,9 @@
-//! Streams: from what a device publishes to named numbers and events.
+//! Streams decode device messages into metrics and events.
 //!
-//! A [`Stream`] says which messages it takes and whose they are ([`Stream::take`]); its [`Decoder`] knows only payloads. What
-//! comes out are [`Report`]s, of which the device's owner keeps the [`LatestValues`]. The spec that people write is read in
-//! `catalog/stream.rs`. Queues, counters and other nodes are not known here.
+//! A [`Stream`] selects messages and attributes them to devices ([`Stream::decode_message`]). Its
+//! [`Decoder`] sees only payloads. The output is [`Report`]s, from which the shard owner maintains
+//! each device's [`LatestValues`]. The spec is parsed in `catalog/stream.rs`. Queues, counters and
+//! forwarding between nodes are handled elsewhere.
 
 mod decoder;
 mod definition;
@@ -26,11 +27,11 @@ mod tolerance_tests;
 
 pub use decoder::{Decoder, REPORTS_MAX, Sample};
 pub use definition::{
-    Author, Decoded, F2_SENSORS, HEARTBEATS, STREAM_PREFIX, Stream, TELEMETRY, basic_ingest,
+    Author, Decoded, F2_SENSORS, HEARTBEATS, STREAM_PREFIX, Stream, TELEMETRY, parse_basic_ingest,
 };
 pub use error::DecodeError;
 pub use latest::{Latest, LatestValues, Layouts, METRICS_MAX};
-pub use ports::{HistoryPort, Offer, RowIds, SinkPort, Spooled};
+pub use ports::{HistoryPort, RowIds, SinkPort, SpoolFuture, StreamOutput};
 pub use repair::repair_payload;
 pub use report::{
     EVENT_BYTES_MAX, Event, METRIC_BYTES_MAX, READINGS_MAX, ReadingError, Readings, Report,
@@ -38,12 +39,12 @@ pub use report::{
 };
 pub use status::{Failure, Status};
 
-pub(crate) use decoder::{Format, trimmed};
-pub(crate) use definition::{named, sender};
+pub(crate) use decoder::{Format, trim_payload};
+pub(crate) use definition::{resolve_payload_device, resolve_sender};
 pub(crate) use frame::{ByteOrder, Encoding, FrameField, NumberType};
-pub(crate) use json::{Capture, EventKind, Selection};
+pub(crate) use json::{Capture, EventKind, PointerTree};
 pub(crate) use pattern::Pattern;
 pub(crate) use repair::{repair_json, text as payload_text};
-pub(crate) use scale::{Scale, spelled};
+pub(crate) use scale::{Scale, parse_number_or_bool};
 pub(crate) use senml::BaseName;
 pub(crate) use time::plausible;

@@ -1,7 +1,7 @@
-//! Topic filters in which a level may have a meaning: `plant/{device}/{metric}`.
+//! Topic filters with placeholders, such as `plant/{device}/{metric}`.
 
 use crate::{
-    json::shown,
+    json::truncate_for_display,
     topic::{Filter, Limits, matches},
 };
 
@@ -11,17 +11,17 @@ const METRIC: &str = "{metric}";
 /// A topic filter of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pattern {
-    /// With `+` in place of the levels that have a meaning.
+    /// The filter with each placeholder replaced by `+`.
     filter: String,
-    /// What all its topics begin with: most others are turned away by one comparison.
+    /// The literal prefix, which rejects most other topics in one comparison.
     prefix: String,
     device: Option<usize>,
     metric: Option<usize>,
 }
 
-/// What the levels of a topic say.
+/// The placeholder values captured from a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Levels<'a> {
+pub(super) struct TopicCaptures<'a> {
     pub(super) device: Option<&'a str>,
     pub(super) metric: Option<&'a str>,
 }
@@ -37,7 +37,7 @@ impl Pattern {
                 _ if level.contains(['{', '}']) => {
                     return Err(format!(
                         "`{}` is not a valid placeholder: a whole level can be `{DEVICE}` or `{METRIC}`",
-                        shown(level)
+                        truncate_for_display(level)
                     ));
                 },
                 _ => {
@@ -65,11 +65,11 @@ impl Pattern {
         })
     }
 
-    pub(crate) const fn names_device(&self) -> bool {
+    pub(crate) const fn captures_device(&self) -> bool {
         self.device.is_some()
     }
 
-    pub(crate) const fn names_metric(&self) -> bool {
+    pub(crate) const fn captures_metric(&self) -> bool {
         self.metric.is_some()
     }
 
@@ -88,10 +88,10 @@ impl Pattern {
         levels.collect::<Vec<_>>().join("/")
     }
 
-    /// What a topic says, if it matches.
-    pub(super) fn levels<'a>(&self, topic: &'a str) -> Option<Levels<'a>> {
+    /// Returns the placeholder values if `topic` matches.
+    pub(super) fn captures<'a>(&self, topic: &'a str) -> Option<TopicCaptures<'a>> {
         let level = |at: Option<usize>| topic.split('/').nth(at?);
-        (topic.starts_with(&self.prefix) && matches(&self.filter, topic)).then(|| Levels {
+        (topic.starts_with(&self.prefix) && matches(&self.filter, topic)).then(|| TopicCaptures {
             device: level(self.device),
             metric: level(self.metric),
         })

@@ -1,56 +1,58 @@
-//! Where reports leave the pipeline: to sinks at the gateway, to history at the device's owner.
+//! Outputs of the stream pipeline: sinks on the gateway, and history on the shard owner.
 
 use std::{future::Future, pin::Pin};
 
 use super::Report;
 use crate::{ids::DeviceId, message::Message};
 
-/// Ready when a message is in the spools of its sinks, or was given up and counted. It cannot fail: a sink never refuses a
-/// device. Dropping it takes nothing back.
-pub type Spooled = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// Resolves when a message has been spooled for its sinks, or dropped and counted. Infallible,
+/// because a sink never rejects a device's message. Dropping the future does not cancel the write.
+pub type SpoolFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A message that a stream took, and what became of it.
+/// A message that matched a stream, with its decoded reports.
 #[derive(Clone, Copy, Debug)]
-pub struct Offer<'a> {
+pub struct StreamOutput<'a> {
     /// The name of the stream.
     pub stream: &'a str,
     /// The names of the sinks that the stream lists. May be empty.
     pub sinks: &'a [String],
-    /// As it was published.
+    /// The original message.
     pub message: &'a Message,
-    /// The device that it is about, if that could be told.
+    /// The device that the message is about, if known.
     pub device: Option<&'a DeviceId>,
-    /// Empty if it did not decode.
+    /// Empty if decoding failed.
     pub reports: &'a [Report],
-    /// Of the one report of an F2 controller's sensor.
+    /// Set for the single report of an F2 controller's sensor.
     pub ids: Option<&'a RowIds>,
 }
 
-/// What the metadata of F2 controllers calls the parts of a report.
+/// The IDs of a report in the F2 controller metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowIds {
     /// The `deviceid` of the controller.
     pub controller: i32,
-    /// That of the sensor.
+    /// The `deviceid` of the sensor.
     pub device: i32,
     /// The `datapointid` of each reading, in their order.
     pub datapoints: Vec<i32>,
 }
 
-/// The sinks of a node. Both calls are made on the publisher's task, in the order of its messages, and must not block.
-/// The acknowledgement of the message waits for what they return; `None` says that there is nothing to wait for.
+/// The interface to a node's sinks. Both methods are called on the publisher's task in message
+/// order and must not block. The message is acknowledged after the returned future resolves. `None`
+/// means there is nothing to wait for.
 pub trait SinkPort: Send + Sync {
-    /// Once for each stream that takes a message.
-    fn offer(&self, offer: Offer<'_>) -> Option<Spooled>;
+    /// Called once for each stream that matches a message.
+    fn offer(&self, offer: StreamOutput<'_>) -> Option<SpoolFuture>;
 
-    /// Once for every message that enters the cluster at this node, also those of the cluster itself, whether a stream
-    /// takes it or not. Has to be next to free for messages that no sink wants.
-    fn tap(&self, message: &Message) -> Option<Spooled>;
+    /// Called once for every message that enters the cluster at this node, including
+    /// cluster-generated messages and those that match no stream. Must be very cheap for messages
+    /// that match no sink.
+    fn tap(&self, message: &Message) -> Option<SpoolFuture>;
 }
 
-/// The history of a node.
+/// The interface to a node's history store.
 pub trait HistoryPort: Send + Sync {
-    /// Reports of devices that this node owns, each device's in the order of their arrival. Must not block: what does not
-    /// fit is dropped and counted. After a shard moved, a report may come a second time.
+    /// Appends reports of devices that this node owns, in arrival order per device. Must not block:
+    /// overflow is dropped and counted. A report may be duplicated after a shard moves.
     fn append(&self, reports: Vec<Report>);
 }

@@ -1,11 +1,11 @@
-//! Repairs what firmware commonly gets wrong in JSON, so that one bad value does not cost the others.
+//! Repairs common firmware mistakes in JSON, so that one bad value does not discard the others.
 
 use std::borrow::Cow;
 
 use serde_json::Value;
 
-use super::{DecodeError, json::check, trimmed};
-use crate::text::NotText;
+use super::{DecodeError, json::check, trim_payload};
+use crate::text::TextEncodingError;
 
 /// UTF-8, or UTF-16 from a file that Windows saved. In JSON, bytes that are not UTF-8 are read as Latin-1.
 pub(crate) fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
@@ -15,7 +15,7 @@ pub(crate) fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
     };
     let is_json = matches!(payload.trim_ascii_start().first(), Some(b'{' | b'['));
     match crate::text::decode(payload) {
-        Err(NotText::Encoding { .. }) if is_json => {
+        Err(TextEncodingError::Encoding { .. }) if is_json => {
             let chunks = payload.utf8_chunks().flat_map(|chunk| {
                 let latin_1 = chunk.invalid().iter().copied().map(char::from);
                 chunk.valid().chars().chain(latin_1)
@@ -37,7 +37,7 @@ pub(super) fn is_not_finite(word: &str) -> bool {
 /// A malformed JSON payload as text, with its encoding and its invalid values repaired. `None` if it is not text.
 pub fn repair_payload(payload: &[u8]) -> Option<String> {
     let text = text(payload).ok()?;
-    let text = trimmed(&text);
+    let text = trim_payload(&text);
     Some(repair_json(text).unwrap_or_else(|| text.to_owned()))
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn repair_json(json: &str) -> Option<String> {
         } else if word.is_empty() && previous != ':' || check(word).is_ok() {
             out.push_str(between);
         } else {
-            out.push_str(&value_of(word).to_string());
+            out.push_str(&parse_bare_word(word).to_string());
         }
         out.push(sign);
         previous = sign;
@@ -72,7 +72,7 @@ pub(crate) fn repair_json(json: &str) -> Option<String> {
     (out != json).then_some(out)
 }
 
-/// The text before the first sign, the sign, and the text after it.
+/// Splits at the first delimiter into the text before it, the delimiter and the text after it.
 fn split(text: &str, is_sign: fn(char) -> bool) -> Option<(&str, char, &str)> {
     let (before, rest) = text.split_at_checked(text.find(is_sign)?)?;
     let mut rest = rest.chars();
@@ -80,7 +80,7 @@ fn split(text: &str, is_sign: fn(char) -> bool) -> Option<(&str, char, &str)> {
 }
 
 /// The meaning of an unquoted word that JSON does not allow, such as `None`, `+5` or `ERR`.
-fn value_of(word: &str) -> Value {
+fn parse_bare_word(word: &str) -> Value {
     match word.to_ascii_lowercase().as_str() {
         "" | "null" | "none" | "nil" | "undefined" => Value::Null,
         "true" => Value::Bool(true),

@@ -1,6 +1,6 @@
-//! What a message of a device says, once it is decoded.
+//! Decoded device messages.
 //!
-//! These values travel between nodes, so a field is only ever added at the end.
+//! These types are sent between nodes, so new fields must be added at the end.
 
 use std::sync::Arc;
 
@@ -9,37 +9,38 @@ use thiserror::Error;
 
 use crate::{ids::DeviceId, time::Timestamp};
 
-/// Most readings of one report.
+/// Maximum readings per report.
 pub const READINGS_MAX: usize = 128;
 
-/// Most bytes of the name of a metric.
+/// Maximum length of a metric name.
 pub const METRIC_BYTES_MAX: usize = 128;
 
-/// Most bytes of the data of an event.
+/// Maximum size of an event's data.
 pub const EVENT_BYTES_MAX: usize = 16 << 10;
 
-/// Ends each name in [`Readings::layout`]. No name holds a control character.
-pub(super) const END: char = '\n';
+/// Terminates each name in [`Readings::layout`]. Names cannot contain control characters.
+pub(super) const NAME_TERMINATOR: char = '\n';
 
-/// What one device measured at one time. A message yields several if it carries several times.
+/// The measurements of one device at one time. A message with several timestamps yields several
+/// reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Whose values these are; not always the client that published them.
+    /// The measuring device, which may differ from the publisher.
     pub device: DeviceId,
     /// The stream that decoded it.
     pub stream: Arc<str>,
-    /// When it was measured: by the device's clock if the message says so, else as `received_at`.
+    /// Measurement time from the message, or `received_at` if it has none.
     pub at: Timestamp,
     /// When the cluster received it.
     pub received_at: Timestamp,
-    /// The numbers. May be empty if there is an event, or if it is a heartbeat.
+    /// May be empty for an event or a heartbeat.
     pub readings: Readings,
-    /// What happened, if the stream makes events.
+    /// Set only if the stream produces events.
     pub event: Option<Box<Event>>,
 }
 
 impl Report {
-    /// What it takes in memory, about.
+    /// Approximate memory usage.
     pub fn bytes(&self) -> usize {
         let Readings { names, values } = &self.readings;
         let event = self.event.as_ref();
@@ -51,16 +52,16 @@ impl Report {
     }
 }
 
-/// Something that happened at a device, such as an opened door.
+/// A device event, such as a door opening.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// What kind of thing, in the words of the stream or the device. Bounded as the name of a metric.
+    /// Defined by the stream or the device. Has the same limits as a metric name.
     pub kind: String,
     /// Valid JSON.
     pub data: String,
 }
 
-/// Why a reading is not taken.
+/// The reason a reading was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ReadingError {
     /// See [`READINGS_MAX`].
@@ -74,7 +75,8 @@ pub enum ReadingError {
     NotFinite,
 }
 
-/// Finite numbers with distinct names, in the order of the message. Two allocations, however many there are.
+/// Finite numbers with distinct names, in message order. Uses two allocations regardless of their
+/// count.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Readings {
     names: String,
@@ -85,7 +87,7 @@ pub struct Readings {
 impl Eq for Readings {}
 
 impl Readings {
-    /// With room for what a JSON text of so many bytes usually holds.
+    /// Preallocates for a typical JSON payload of `bytes` bytes.
     pub(super) fn for_text(bytes: usize) -> Self {
         let bytes = bytes.min(1024);
         Self {
@@ -94,9 +96,10 @@ impl Readings {
         }
     }
 
-    /// Adds a reading. If the name is there already, the later value stays.
+    /// Adds a reading, replacing any earlier one with the same name.
     pub fn push(&mut self, name: &str, value: f64) -> Result<(), ReadingError> {
-        // First, so that the rest of a payload with thousands of numbers costs no search.
+        // Checked first to skip the name lookup for the rest of a payload with thousands of
+        // numbers.
         if self.values.len() >= READINGS_MAX {
             return Err(ReadingError::TooMany);
         }
@@ -111,7 +114,7 @@ impl Readings {
             return Ok(());
         }
         self.names.push_str(name);
-        self.names.push(END);
+        self.names.push(NAME_TERMINATOR);
         self.values.push(value);
         Ok(())
     }
@@ -126,7 +129,8 @@ impl Readings {
         self.values.get(position(&self.names, name)?).copied()
     }
 
-    /// All names as one text. A device mostly sends what it sent before, which one comparison of this tells.
+    /// All names as one string. Devices usually repeat the same metrics, which one comparison
+    /// detects.
     pub fn layout(&self) -> &str {
         &self.names
     }
@@ -136,18 +140,16 @@ impl Readings {
         &self.values
     }
 
-    /// How many there are.
     pub const fn len(&self) -> usize {
         self.values.len()
     }
 
-    /// Whether there are none.
     pub const fn is_empty(&self) -> bool {
         self.values.is_empty()
     }
 }
 
-/// Whether a metric, or a kind of event, may be called so.
+/// Whether `name` is a valid metric name or event kind.
 pub fn is_metric_name(name: &str) -> bool {
     (1..=METRIC_BYTES_MAX).contains(&name.len())
         && !name.bytes().any(|byte| byte.is_ascii_control())
@@ -155,12 +157,12 @@ pub fn is_metric_name(name: &str) -> bool {
 
 /// The names of a [layout](Readings::layout).
 pub(super) fn names(layout: &str) -> impl Iterator<Item = &str> {
-    layout.split_terminator(END)
+    layout.split_terminator(NAME_TERMINATOR)
 }
 
-/// Which name of a layout this is.
+/// The index of `name` in a layout.
 pub(super) fn position(layout: &str, name: &str) -> Option<usize> {
-    // Much quicker than taking it apart, and for a name that is new it is all.
+    // Fast path: a substring search rules out a new name much faster than splitting.
     if !layout.contains(name) {
         return None;
     }

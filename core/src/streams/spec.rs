@@ -1,4 +1,4 @@
-//! The spec of a stream, and the streams that are there without one.
+//! Stream resources and the built-in streams.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::{
     decoder::{Decoder, Format},
     definition::{F2_SENSORS, HEARTBEATS, STREAM_PREFIX, Stream, TELEMETRY},
     frame::{ByteOrder, Encoding, FrameField, NumberType},
-    json::{Capture, EventKind, Selection},
+    json::{Capture, EventKind, PointerTree},
     pattern::Pattern,
     report::{READINGS_MAX, ReadingError, is_metric_name},
     scale::Scale,
@@ -14,16 +14,16 @@ use super::{
 };
 use crate::{
     ids::Name,
-    json::{Json, Members, members, merged},
+    json::{Json, JsonObject, apply_merge_patch, members},
     quota::SINKS_MAX,
-    resource::{Catalog, Fault, Kind, Spec, Use},
+    resource::{Catalog, InvalidField, Kind, ResourceRef, Spec},
 };
 
-/// Most streams: every message is compared with the topics of each.
-pub(crate) const ALL_MAX: usize = 100;
+/// Bounds the cost of matching every message against the topics of every stream.
+pub(crate) const STREAMS_MAX: usize = 100;
 const TOPICS_MAX: usize = 16;
 const UNIT_BYTES_MAX: usize = 16;
-/// No payload is longer (MQTT 5.0, 2.1.4).
+/// The maximum payload size (MQTT 5.0, 2.1.4).
 const OFFSET_MAX: usize = 1 << 28;
 
 /// A resource of the same name is merged into these.
@@ -38,7 +38,7 @@ const BUILT_IN: [(&str, &str); 2] = [
     ),
 ];
 
-const MEMBERS: [&str; 16] = [
+const FIELDS: [&str; 16] = [
     "description",
     "topics",
     "heartbeats",
@@ -57,14 +57,13 @@ const MEMBERS: [&str; 16] = [
     "disabled",
 ];
 
-/// All that can be said of the stream of controllers: their metadata says the rest.
-const SWITCHES: [&str; 5] = ["description", "units", "history", "sinks", "disabled"];
+/// The only configurable fields of the controller stream. Controller metadata defines the rest.
+const CONTROLLER_FIELDS: [&str; 5] = ["description", "units", "history", "sinks", "disabled"];
 
-/// What only JSON has.
-const OF_JSON: [&str; 4] = ["event", "device_pointer", "time_pointer", "time_zone"];
+const JSON_ONLY_FIELDS: [&str; 4] = ["event", "device_pointer", "time_pointer", "time_zone"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Word {
+enum FormatName {
     Json,
     Number,
     Bytes,
@@ -73,14 +72,14 @@ enum Word {
     SenmlCbor,
 }
 
-const FORMATS: [(&str, Word); 7] = [
-    ("json", Word::Json),
-    ("number", Word::Number),
-    ("bytes", Word::Bytes),
-    ("hex", Word::Encoded(Encoding::Hex)),
-    ("base64", Word::Encoded(Encoding::Base64)),
-    ("senml-json", Word::SenmlJson),
-    ("senml-cbor", Word::SenmlCbor),
+const FORMATS: [(&str, FormatName); 7] = [
+    ("json", FormatName::Json),
+    ("number", FormatName::Number),
+    ("bytes", FormatName::Bytes),
+    ("hex", FormatName::Encoded(Encoding::Hex)),
+    ("base64", FormatName::Encoded(Encoding::Base64)),
+    ("senml-json", FormatName::SenmlJson),
+    ("senml-cbor", FormatName::SenmlCbor),
 ];
 
 const TYPES: [(&str, (NumberType, usize)); 10] = [
@@ -109,7 +108,8 @@ const BASE_NAMES: [(&str, BaseName); 3] = [
 ];
 
 impl Catalog {
-    /// All streams in the order of their names, the built-in ones among them; then those of profiles.
+    /// Returns all streams, including built-in ones, in name order, followed by the streams of
+    /// profiles.
     pub fn streams(&self) -> Vec<Stream> {
         let defined = self.list(Kind::Stream, None).map(|(name, _)| name.as_str());
         let mut names: Vec<_> = defined.chain([F2_SENSORS, HEARTBEATS, TELEMETRY]).collect();
@@ -128,7 +128,7 @@ impl Catalog {
     pub fn units(&self) -> BTreeMap<String, Option<String>> {
         let mut all = BTreeMap::new();
         for (_, stream) in self.list(Kind::Stream, None) {
-            for (metric, unit) in units(&Spec::new(&stream.members())).unwrap_or_default() {
+            for (metric, unit) in units(&Spec::new(&stream.fields())).unwrap_or_default() {
                 let known = all.entry(metric).or_insert_with(|| Some(unit.clone()));
                 known.take_if(|known| *known != unit);
             }
@@ -136,15 +136,16 @@ impl Catalog {
         all
     }
 
-    /// One stream. `None` also if a later release wrote what this one cannot read.
+    /// Returns a stream. Also returns `None` for a spec from a later release that this one cannot
+    /// parse.
     pub fn stream(&self, name: &Name) -> Option<Stream> {
         let stored = self.get(Kind::Stream, name);
-        let spec = stored.map(|stored| stored.members()).unwrap_or_default();
-        Stream::of(name, &spec).ok()
+        let spec = stored.map(|stored| stored.fields()).unwrap_or_default();
+        Stream::from_spec(name, &spec).ok()
     }
 }
 
-fn units(spec: &Spec<'_>) -> Result<Vec<(String, String)>, Fault> {
+fn units(spec: &Spec<'_>) -> Result<Vec<(String, String)>, InvalidField> {
     let Some(units) = spec.object("units")? else {
         return Ok(Vec::new());
     };
@@ -155,20 +156,20 @@ fn units(spec: &Spec<'_>) -> Result<Vec<(String, String)>, Fault> {
         Ok((metric.to_owned(), unit.to_owned()))
     };
     units
-        .members()
+        .fields()
         .iter()
         .map(|(metric, _)| read(metric))
         .collect()
 }
 
-pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
+pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
     if name.as_str().starts_with(STREAM_PREFIX) {
         let detail = format!("names that begin with `{STREAM_PREFIX}` are reserved for profiles");
-        return Err(Fault::new("/name", detail));
+        return Err(InvalidField::new("/name", detail));
     }
-    Stream::of(name, spec.members())?;
+    Stream::from_spec(name, spec.fields())?;
     units(spec)?;
-    let used = |name| Use {
+    let used = |name| ResourceRef {
         kind: Kind::Sink,
         name,
         pointer: spec.pointer("sinks"),
@@ -181,30 +182,29 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<Use>, Fault> {
 }
 
 impl Stream {
-    /// What a spec says.
-    pub fn of(name: &Name, spec: &Members) -> Result<Self, Fault> {
+    pub fn from_spec(name: &Name, spec: &JsonObject) -> Result<Self, InvalidField> {
         let built_in = BUILT_IN.iter().find(|(known, _)| *known == name.as_str());
         let mut built_in = built_in
             .and_then(|(_, spec)| members(spec).ok())
             .unwrap_or_default();
         if spec
             .get("format")
-            .is_some_and(|format| format.text() != Some("json"))
+            .is_some_and(|format| format.as_str() != Some("json"))
         {
             drop(built_in.remove("time_pointer"));
         }
-        let spec = merged(&built_in, spec);
+        let spec = apply_merge_patch(&built_in, spec);
         let spec = Spec::new(&spec);
         let is_of_controllers = name.as_str() == F2_SENSORS;
-        spec.only(if is_of_controllers {
-            &SWITCHES
+        spec.deny_unknown_fields(if is_of_controllers {
+            &CONTROLLER_FIELDS
         } else {
-            &MEMBERS
+            &FIELDS
         })?;
         spec.text("description")?;
         let stream = Self {
             name: name.as_str().into(),
-            keeps_history: spec.members().get("history").is_none() || spec.flag("history")?,
+            keeps_history: spec.fields().get("history").is_none() || spec.flag("history")?,
             is_disabled: spec.flag("disabled")?,
             sinks: spec
                 .names("sinks", SINKS_MAX)?
@@ -214,7 +214,7 @@ impl Stream {
             topics: topics(&spec)?,
             takes_heartbeats: spec.flag("heartbeats")?,
             takes_basic_ingest: spec.flag("basic_ingest")?,
-            is_device_in_payload: spec.members().get("device_pointer").is_some()
+            is_device_in_payload: spec.fields().get("device_pointer").is_some()
                 || spec.choice("base_name", &BASE_NAMES)? == Some(BaseName::Device),
             decoder: Decoder(format(&spec)?),
         };
@@ -224,7 +224,7 @@ impl Stream {
         Ok(stream)
     }
 
-    fn check_sources(&self, spec: &Spec<'_>) -> Result<(), Fault> {
+    fn check_sources(&self, spec: &Spec<'_>) -> Result<(), InvalidField> {
         let any = |names: fn(&Pattern) -> bool| self.topics.iter().any(names);
         let is_json = matches!(self.decoder.0, Format::Json { .. });
         let (member, detail) =
@@ -233,12 +233,13 @@ impl Stream {
                     "topics",
                     "is required, unless `heartbeats` or `basic_ingest` is true",
                 )
-            } else if self.is_device_in_payload && any(Pattern::names_device) {
+            } else if self.is_device_in_payload && any(Pattern::captures_device) {
                 (
                     "topics",
                     "the payload names the device: write `+` instead of `{device}`",
                 )
-            } else if any(Pattern::names_metric) && !matches!(self.decoder.0, Format::Number(..)) {
+            } else if any(Pattern::captures_metric) && !matches!(self.decoder.0, Format::Number(..))
+            {
                 ("topics", "`{metric}` requires the format `number`")
             } else if self.takes_heartbeats && (self.is_device_in_payload || !is_json) {
                 (
@@ -248,17 +249,17 @@ impl Stream {
             } else {
                 return Ok(());
             };
-        Err(spec.fault(member, detail))
+        Err(spec.error(member, detail))
     }
 }
 
-fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, Fault> {
+fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, InvalidField> {
     let topics = spec.list("topics", TOPICS_MAX)?.iter().enumerate();
     let read = |(at, topic): (usize, &Json)| {
-        let wrong = |detail| Fault::new(format!("{}/{at}", spec.pointer("topics")), detail);
+        let wrong = |detail| InvalidField::new(format!("{}/{at}", spec.pointer("topics")), detail);
         let no_text =
             || "must be a string; in YAML it needs quotes if it begins with `{`".to_owned();
-        let text = topic.text().ok_or_else(no_text).map_err(wrong)?;
+        let text = topic.as_str().ok_or_else(no_text).map_err(wrong)?;
         if text.starts_with("$aws/rules/") {
             let detail = "give the stream the name of the rule, set `basic_ingest: true`, and write only the topic after the rule name";
             return Err(wrong(detail.to_owned()));
@@ -268,14 +269,14 @@ fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, Fault> {
     topics.map(read).collect()
 }
 
-pub(crate) fn format(spec: &Spec<'_>) -> Result<Format, Fault> {
-    let word = spec.choice("format", &FORMATS)?.unwrap_or(Word::Json);
-    let has = |member: &str| spec.members().get(member).is_some();
+pub(crate) fn format(spec: &Spec<'_>) -> Result<Format, InvalidField> {
+    let word = spec.choice("format", &FORMATS)?.unwrap_or(FormatName::Json);
+    let has = |member: &str| spec.fields().get(member).is_some();
     let refuse = |members: &[&str], detail: &str| match members.iter().find(|one| has(one)) {
-        Some(member) => Err(spec.fault(member, detail)),
+        Some(member) => Err(spec.error(member, detail)),
         None => Ok(()),
     };
-    let is_senml = matches!(word, Word::SenmlJson | Word::SenmlCbor);
+    let is_senml = matches!(word, FormatName::SenmlJson | FormatName::SenmlCbor);
     if is_senml {
         refuse(
             &["metrics"],
@@ -284,54 +285,56 @@ pub(crate) fn format(spec: &Spec<'_>) -> Result<Format, Fault> {
     } else {
         refuse(&["base_name"], "applies only to SenML")?;
     }
-    if !matches!(word, Word::Encoded(_)) {
+    if !matches!(word, FormatName::Encoded(_)) {
         refuse(
             &["frame_pointer"],
             "applies only to the formats `hex` and `base64`",
         )?;
     }
-    if word != Word::Json && !has("frame_pointer") {
-        refuse(&OF_JSON, "applies only to JSON payloads")?;
+    if word != FormatName::Json && !has("frame_pointer") {
+        refuse(&JSON_ONLY_FIELDS, "applies only to JSON payloads")?;
     }
     let base_name = spec
         .choice("base_name", &BASE_NAMES)?
         .unwrap_or(BaseName::Keep);
     Ok(match word {
-        Word::Json => document(spec, selection(spec)?, None)?,
-        Word::Encoded(encoding) if has("frame_pointer") => {
-            document(spec, Selection::default(), Some((encoding, fields(spec)?)))?
-        },
-        Word::Encoded(encoding) => Format::Frame(Some(encoding), fields(spec)?),
-        Word::Bytes => Format::Frame(None, fields(spec)?),
-        Word::Number => number(spec)?,
-        Word::SenmlJson => Format::SenmlJson(base_name),
-        Word::SenmlCbor => Format::SenmlCbor(base_name),
+        FormatName::Json => document(spec, selection(spec)?, None)?,
+        FormatName::Encoded(encoding) if has("frame_pointer") => document(
+            spec,
+            PointerTree::default(),
+            Some((encoding, fields(spec)?)),
+        )?,
+        FormatName::Encoded(encoding) => Format::Frame(Some(encoding), fields(spec)?),
+        FormatName::Bytes => Format::Frame(None, fields(spec)?),
+        FormatName::Number => number(spec)?,
+        FormatName::SenmlJson => Format::SenmlJson(base_name),
+        FormatName::SenmlCbor => Format::SenmlCbor(base_name),
     })
 }
 
 fn document(
     spec: &Spec<'_>,
-    mut selection: Selection,
+    mut selection: PointerTree,
     frame: Option<(Encoding, Vec<FrameField>)>,
-) -> Result<Format, Fault> {
+) -> Result<Format, InvalidField> {
     let mut capture = |spec: &Spec<'_>, member: &str, usual: Option<&str>, capture| {
         let Some(pointer) = pointer(spec, member)?.or(usual) else {
             return Ok(());
         };
         let added = selection.add_capture(pointer, capture);
-        added.map_err(|detail| spec.fault(member, detail))
+        added.map_err(|detail| spec.error(member, detail))
     };
     capture(spec, "time_pointer", None, Capture::Time)?;
     capture(spec, "device_pointer", None, Capture::Device)?;
     capture(spec, "frame_pointer", None, Capture::Frame)?;
     let mut event = None;
     if let Some(said) = spec.object("event")? {
-        said.only(&["kind", "kind_pointer", "data_pointer"])?;
+        said.deny_unknown_fields(&["kind", "kind_pointer", "data_pointer"])?;
         event = Some(
             match (name(&said, "kind")?, pointer(&said, "kind_pointer")?) {
                 (Some(kind), None) => EventKind::Fixed(kind.to_owned()),
                 (None, Some(_)) => EventKind::Captured,
-                _ => return Err(spec.fault("event", "requires either `kind` or `kind_pointer`")),
+                _ => return Err(spec.error("event", "requires either `kind` or `kind_pointer`")),
             },
         );
         capture(&said, "kind_pointer", None, Capture::EventKind)?;
@@ -346,42 +349,42 @@ fn document(
 }
 
 /// The metrics of a JSON payload: all its numbers, unless some are named.
-fn selection(spec: &Spec<'_>) -> Result<Selection, Fault> {
-    let mut selection = Selection::default();
-    if spec.members().get("metrics").is_none() {
-        let all = selection.add_metric("", "", Scale::ONE);
-        all.map_err(|detail| spec.fault("metrics", detail))?;
+fn selection(spec: &Spec<'_>) -> Result<PointerTree, InvalidField> {
+    let mut selection = PointerTree::default();
+    if spec.fields().get("metrics").is_none() {
+        let all = selection.add_metric("", "", Scale::IDENTITY);
+        all.map_err(|detail| spec.error("metrics", detail))?;
     }
     for metric in metrics(spec)? {
-        metric.only(&["name", "pointer", "scale", "add"])?;
-        let at = metric.needed("pointer", pointer)?;
+        metric.deny_unknown_fields(&["name", "pointer", "scale", "add"])?;
+        let at = metric.required("pointer", pointer)?;
         let name = name(&metric, "name")?.unwrap_or_default();
         let added = selection.add_metric(at, name, scale(&metric)?);
-        added.map_err(|detail| metric.fault("pointer", detail))?;
+        added.map_err(|detail| metric.error("pointer", detail))?;
     }
     Ok(selection)
 }
 
-fn number(spec: &Spec<'_>) -> Result<Format, Fault> {
+fn number(spec: &Spec<'_>) -> Result<Format, InvalidField> {
     let Some(metric) = spec.objects("metrics", 1)?.pop() else {
-        return Ok(Format::Number("value".to_owned(), Scale::ONE));
+        return Ok(Format::Number("value".to_owned(), Scale::IDENTITY));
     };
-    metric.only(&["name", "scale", "add"])?;
+    metric.deny_unknown_fields(&["name", "scale", "add"])?;
     let name = name(&metric, "name")?.unwrap_or("value");
     Ok(Format::Number(name.to_owned(), scale(&metric)?))
 }
 
-fn fields(spec: &Spec<'_>) -> Result<Vec<FrameField>, Fault> {
+fn fields(spec: &Spec<'_>) -> Result<Vec<FrameField>, InvalidField> {
     let metrics = metrics(spec)?;
     if metrics.is_empty() {
         let detail = "is required: each metric needs `name`, `offset` and `type`";
-        return Err(spec.fault("metrics", detail));
+        return Err(spec.error("metrics", detail));
     }
     metrics.iter().map(field).collect()
 }
 
-fn field(metric: &Spec<'_>) -> Result<FrameField, Fault> {
-    metric.only(&[
+fn field(metric: &Spec<'_>) -> Result<FrameField, InvalidField> {
+    metric.deny_unknown_fields(&[
         "name",
         "offset",
         "length",
@@ -391,28 +394,30 @@ fn field(metric: &Spec<'_>) -> Result<FrameField, Fault> {
         "add",
     ])?;
     // Data sheets write `Int16` and `UINT16`.
-    let said = metric.needed("type", Spec::text)?;
+    let said = metric.required("type", Spec::text)?;
     let known = TYPES
         .iter()
         .find(|(word, _)| said.eq_ignore_ascii_case(word));
     let known = known.map(|(_, meant)| *meant);
     let (number, usual) = known.map_or_else(
-        || metric.needed("type", |spec, member| spec.choice(member, &TYPES)),
+        || metric.required("type", |spec, member| spec.choice(member, &TYPES)),
         Ok,
     )?;
-    let length = metric.whole("length", 1..=8)?.unwrap_or(usual);
+    let length = metric.integer("length", 1..=8)?.unwrap_or(usual);
     let order = metric
         .choice("endianness", &ORDERS)?
         .unwrap_or(ByteOrder::Big);
     if number == NumberType::Float && length != usual {
-        return Err(metric.fault("length", format!("a `{said}` has {usual} bytes")));
+        return Err(metric.error("length", format!("a `{said}` has {usual} bytes")));
     }
     if order == ByteOrder::WordSwapped && length % 2 == 1 {
-        return Err(metric.fault("endianness", "swapping words requires an even `length`"));
+        return Err(metric.error("endianness", "swapping words requires an even `length`"));
     }
     Ok(FrameField {
-        name: metric.needed("name", name)?.to_owned(),
-        offset: metric.needed("offset", |spec, member| spec.whole(member, 0..=OFFSET_MAX))?,
+        name: metric.required("name", name)?.to_owned(),
+        offset: metric.required("offset", |spec, member| {
+            spec.integer(member, 0..=OFFSET_MAX)
+        })?,
         length,
         number,
         order,
@@ -420,8 +425,8 @@ fn field(metric: &Spec<'_>) -> Result<FrameField, Fault> {
     })
 }
 
-/// The items of `metrics`, of which no two have one name.
-fn metrics<'a>(spec: &Spec<'a>) -> Result<Vec<Spec<'a>>, Fault> {
+/// Reads `metrics` and rejects duplicate names.
+fn metrics<'a>(spec: &Spec<'a>) -> Result<Vec<Spec<'a>>, InvalidField> {
     let metrics = spec.objects("metrics", READINGS_MAX)?;
     let mut names = Vec::new();
     for metric in &metrics {
@@ -429,35 +434,35 @@ fn metrics<'a>(spec: &Spec<'a>) -> Result<Vec<Spec<'a>>, Fault> {
             continue;
         };
         if names.contains(&name) {
-            return Err(metric.fault("name", format!("`{name}` is listed twice")));
+            return Err(metric.error("name", format!("`{name}` is listed twice")));
         }
         names.push(name);
     }
     Ok(metrics)
 }
 
-fn name<'a>(spec: &Spec<'a>, member: &str) -> Result<Option<&'a str>, Fault> {
+fn name<'a>(spec: &Spec<'a>, member: &str) -> Result<Option<&'a str>, InvalidField> {
     match spec.text(member)? {
         Some(name) if !is_metric_name(name) => {
-            Err(spec.fault(member, ReadingError::Name.to_string()))
+            Err(spec.error(member, ReadingError::Name.to_string()))
         },
         name => Ok(name),
     }
 }
 
-/// The empty one is the whole payload.
-fn pointer<'a>(spec: &Spec<'a>, member: &str) -> Result<Option<&'a str>, Fault> {
-    match spec.members().get(member).and_then(Json::text) {
+/// Reads a JSON pointer. The empty pointer means the whole payload.
+fn pointer<'a>(spec: &Spec<'a>, member: &str) -> Result<Option<&'a str>, InvalidField> {
+    match spec.fields().get(member).and_then(Json::as_str) {
         Some("") => Ok(Some("")),
         Some(_) | None => spec.text(member),
     }
 }
 
-fn scale(metric: &Spec<'_>) -> Result<Scale, Fault> {
-    let number = |member: &str, usual: f64| match metric.members().get(member) {
+fn scale(metric: &Spec<'_>) -> Result<Scale, InvalidField> {
+    let number = |member: &str, usual: f64| match metric.fields().get(member) {
         None => Ok(usual),
         Some(Json::Number(number)) if number.as_f64().is_finite() => Ok(number.as_f64()),
-        Some(_) => Err(metric.fault(member, "must be a number, like `0.01`")),
+        Some(_) => Err(metric.error(member, "must be a number, like `0.01`")),
     };
     Ok(Scale::new(number("scale", 1.0)?, number("add", 0.0)?))
 }

@@ -1,50 +1,47 @@
-//! How a stream is doing, on one node or on all.
+//! Stream status, per node or aggregated.
 //!
-//! These values travel between nodes, so a field is only ever added at the end.
+//! These types are sent between nodes, so new fields must be added at the end.
 
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ids::ClientId, json::shown, message::Message, time::Timestamp};
+use crate::{ids::ClientId, json::truncate_for_display, message::Message, time::Timestamp};
 
 /// Bytes of a payload that are kept as a sample.
 const SAMPLE_BYTES: usize = 256;
 
-/// What a stream did since its nodes started.
+/// Counters of a stream since node startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Messages that it took.
+    /// Messages that matched the stream.
     pub messages: u64,
-    /// Reports that came of them.
+    /// Reports decoded from them.
     pub reports: u64,
-    /// Messages that did not decode, or not wholly.
+    /// Messages that failed to decode, fully or partly.
     pub failures: u64,
     /// Reports that reached neither latest values nor history.
     pub dropped: u64,
-    /// When it took a message last.
     pub last_message_at: Option<Timestamp>,
-    /// What went wrong last.
     pub last_failure: Option<Failure>,
 }
 
-/// A sample of what went wrong.
+/// A sample of a failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// When.
     pub at: Timestamp,
-    /// What, for people.
+    /// Human-readable description.
     pub reason: String,
-    /// The topic of the message, if it was still at hand.
+    /// The message's topic, if still available.
     pub topic: Option<String>,
-    /// Its publisher.
+    /// The publisher.
     pub client: Option<ClientId>,
-    /// The beginning of its payload.
+    /// The start of the payload.
     pub payload: Vec<u8>,
 }
 
 impl Failure {
-    /// Of a report that has left its message behind.
+    /// Creates a failure for a report whose message is no longer available.
     pub const fn new(at: Timestamp, reason: String) -> Self {
         Self {
             at,
@@ -55,10 +52,9 @@ impl Failure {
         }
     }
 
-    /// Of a message.
-    pub fn of(message: &Message, reason: String) -> Self {
+    pub fn from_message(message: &Message, reason: String) -> Self {
         let is_long = message.topic.len() > SAMPLE_BYTES;
-        let topic = is_long.then(|| shown(&message.topic));
+        let topic = is_long.then(|| truncate_for_display(&message.topic));
         Self {
             topic: topic.or_else(|| Some(message.topic.clone())),
             client: message.publisher.clone(),

@@ -16,12 +16,12 @@ use crate::{
 /// 2026-12-05T08:00:00Z
 const NOW: Timestamp = Timestamp::from_millis(1_796_457_600_000);
 
-fn defined(name: &str, spec: &Value) -> Result<Stream, String> {
+fn parse_stream(name: &str, spec: &Value) -> Result<Stream, String> {
     let (name, spec) = (
         Name::parse(name).unwrap(),
         members(&spec.to_string()).unwrap(),
     );
-    Stream::of(&name, &spec).map_err(|fault| format!("{}: {}", fault.pointer, fault.detail))
+    Stream::from_spec(&name, &spec).map_err(|fault| format!("{}: {}", fault.pointer, fault.detail))
 }
 
 /// A stream on `t/{device}`, unless its spec has topics.
@@ -29,7 +29,7 @@ pub(super) fn stream(mut spec: Value) -> Stream {
     if spec.get("topics").is_none() {
         spec["topics"] = json!(["t/{device}"]);
     }
-    defined("s", &spec).unwrap()
+    parse_stream("s", &spec).unwrap()
 }
 
 fn built_in(name: &str) -> Stream {
@@ -48,19 +48,19 @@ fn message(topic: &str, payload: impl AsRef<[u8]>) -> Message {
 
 pub(super) fn decode(stream: &Stream, payload: impl AsRef<[u8]>) -> Decoded {
     stream
-        .take(&message("t/d", payload), Author::Trusted)
+        .decode_message(&message("t/d", payload), Author::Trusted)
         .unwrap()
 }
 
 pub(super) fn telemetry(payload: impl AsRef<[u8]>) -> Decoded {
     let message = message("umbel/devices/d/telemetry", payload);
     built_in(TELEMETRY)
-        .take(&message, Author::Unproven)
+        .decode_message(&message, Author::Unverified)
         .unwrap()
 }
 
 /// Each report as `device seconds-from-now name=value…`, and the error.
-pub(super) fn told(decoded: &Decoded) -> String {
+pub(super) fn summarize(decoded: &Decoded) -> String {
     let reports = decoded.reports.iter().map(|report| {
         let seconds = (report.at.millis().cast_signed() - NOW.millis().cast_signed()) / 1000;
         let readings = report.readings.iter();
@@ -77,16 +77,22 @@ pub(super) fn told(decoded: &Decoded) -> String {
 fn every_number_of_telemetry_is_a_metric_with_all_its_digits() {
     let payload = r#"{"t":21.300000000000004,"on":true,"s":"x7","air":{"co\u00b2":4e2,"pm":[1,-2]},"t2":null}"#;
     let expected = "d 0 t=21.300000000000004 air.co²=400 air.pm.0=1 air.pm.1=-2";
-    assert_eq!(told(&telemetry(payload)), expected);
-    assert_eq!(told(&telemetry(r#"{"a":1,"ab":2,"a":3}"#)), "d 0 a=3 ab=2");
-    assert_eq!(told(&telemetry("\u{feff}{\"a\":1}\r\n\0")), "d 0 a=1");
-    assert_eq!(told(&telemetry(b"\xff\xfe7\0")), "d 0 value=7");
+    assert_eq!(summarize(&telemetry(payload)), expected);
+    assert_eq!(
+        summarize(&telemetry(r#"{"a":1,"ab":2,"a":3}"#)),
+        "d 0 a=3 ab=2"
+    );
+    assert_eq!(summarize(&telemetry("\u{feff}{\"a\":1}\r\n\0")), "d 0 a=1");
+    assert_eq!(summarize(&telemetry(b"\xff\xfe7\0")), "d 0 value=7");
     let other = message("umbel/devices/d/telemetry/more", "{}");
-    assert_eq!(built_in(TELEMETRY).take(&other, Author::Trusted), None);
+    assert_eq!(
+        built_in(TELEMETRY).decode_message(&other, Author::Trusted),
+        None
+    );
 }
 
 #[test]
-fn what_does_not_fit_is_named_and_the_rest_is_taken() {
+fn excess_values_are_reported_and_the_rest_is_kept() {
     let many: serde_json::Map<_, _> = (0..200).map(|n| (format!("m{n:03}"), n.into())).collect();
     let deep = format!(r#"{{"a":1,"b":{}1{}}}"#, "[".repeat(5000), "]".repeat(5000));
     for (payload, taken, cause) in [
@@ -116,14 +122,18 @@ fn what_does_not_fit_is_named_and_the_rest_is_taken() {
         let decoded = telemetry(&payload);
         let readings = decoded.reports.iter().map(|report| report.readings.len());
         assert_eq!(readings.sum::<usize>(), taken, "{cause}");
-        assert!(told(&decoded).contains(cause), "{}", told(&decoded));
+        assert!(
+            summarize(&decoded).contains(cause),
+            "{}",
+            summarize(&decoded)
+        );
         assert_eq!(decoded.device, DeviceId::parse("d").ok());
     }
 }
 
 #[test]
-fn the_time_of_a_device_counts_if_it_can_be() {
-    let at = |time: &str| told(&telemetry(format!(r#"{{"timestamp":{time},"a":1}}"#)));
+fn a_plausible_device_timestamp_is_used() {
+    let at = |time: &str| summarize(&telemetry(format!(r#"{{"timestamp":{time},"a":1}}"#)));
     for time in [
         "1796457540",
         "1796457540000",
@@ -149,7 +159,7 @@ fn the_time_of_a_device_counts_if_it_can_be() {
         assert!(at(time).starts_with("d 0 a=1; ! `"), "{}", at(time));
     }
     let batch = r#"[{"timestamp":1796457000,"a":1},{"timestamp":1796457060,"a":2}]"#;
-    assert_eq!(told(&telemetry(batch)), "d -600 a=1; d -540 a=2");
+    assert_eq!(summarize(&telemetry(batch)), "d -600 a=1; d -540 a=2");
     let long = telemetry(Value::from(vec![json!({"a": 1}); REPORTS_MAX + 1]).to_string());
     assert_eq!(long.reports.len(), REPORTS_MAX);
     assert_eq!(long.error, Some(DecodeError::TooManyReports));
@@ -166,20 +176,23 @@ fn pointers_choose_name_and_scale() {
     ]}));
     let payload = r#"{"x":1,"s":[{"k":2942}],"a/b":" 7.5","door":true,"p":{"l1":1,"l2":2}}"#;
     let expected = "d 0 celsius=21.05 a/b=7.5 door=1 power.l1=1 power.l2=2";
-    assert_eq!(told(&decode(&chosen, payload)), expected);
+    assert_eq!(summarize(&decode(&chosen, payload)), expected);
     for (kelvin, celsius) in [(2941.5, "21"), (2731.51, "0.001"), (0.5, "-273.1")] {
         let decoded = decode(&chosen, json!({"s": [{"k": kelvin}]}).to_string());
-        assert_eq!(told(&decoded), format!("d 0 celsius={celsius}"));
+        assert_eq!(summarize(&decoded), format!("d 0 celsius={celsius}"));
     }
     let first = stream(json!({"metrics": [{"pointer": "/0/v"}]}));
-    assert_eq!(told(&decode(&first, r#"[{"v":1},{"v":2}]"#)), "d 0 v=1");
+    assert_eq!(
+        summarize(&decode(&first, r#"[{"v":1},{"v":2}]"#)),
+        "d 0 v=1"
+    );
 }
 
 #[test]
-fn a_heartbeat_is_a_report_also_without_numbers() {
+fn a_heartbeat_without_metrics_produces_a_report() {
     let beat = |said: &str| {
         let device = DeviceId::parse("d").unwrap();
-        told(&built_in(HEARTBEATS).take_heartbeat(&device, &message("h", said)))
+        summarize(&built_in(HEARTBEATS).decode_heartbeat(&device, &message("h", said)))
     };
     let said = r#"{"metrics":{"cpu":45.2},"cv":{"frames":18},"queue":0}"#;
     assert_eq!(beat(said), "d 0 cpu=45.2 cv.frames=18 queue=0");
@@ -254,10 +267,10 @@ fn frames_of_modbus_sensors_give_their_decimal_values() {
     ] {
         let metrics = json!([{"name": "v", "type": kind, "offset": offset, "scale": scale}]);
         let bare = stream(json!({"format": "hex", "metrics": metrics}));
-        assert_eq!(told(&decode(&bare, frame)), expected, "{frame}");
+        assert_eq!(summarize(&decode(&bare, frame)), expected, "{frame}");
         let within = stream(json!({"format": "hex", "frame_pointer": "/data", "metrics": metrics}));
         let payload = json!({"data": frame, "rssi": -70}).to_string();
-        assert_eq!(told(&decode(&within, payload)), expected, "{frame}");
+        assert_eq!(summarize(&decode(&within, payload)), expected, "{frame}");
     }
 }
 
@@ -271,18 +284,21 @@ fn bytes_are_read_in_each_order_and_width() {
     let frame = b"\xfe\xff\xff\x66\x66\x41\xaa\x3f\xf8\0\0\0\0\0\0";
     let expected = "d 0 little=-2 cdab=21.3 wide=1.5";
     let bytes = stream(json!({"format": "bytes", "metrics": metrics}));
-    assert_eq!(told(&decode(&bytes, frame)), expected);
+    assert_eq!(summarize(&decode(&bytes, frame)), expected);
     let base64 = stream(json!({"format": "base64", "metrics": metrics}));
-    assert_eq!(told(&decode(&base64, "/v//ZmZBqj/4AAAAAAAA\n")), expected);
+    assert_eq!(
+        summarize(&decode(&base64, "/v//ZmZBqj/4AAAAAAAA\n")),
+        expected
+    );
 }
 
 #[test]
 fn a_plain_number_is_named_by_its_topic() {
     let plain = stream(json!({"format": "number", "topics": ["home/{device}/{metric}", "t/+"]}));
     let said = |topic, payload| {
-        told(
+        summarize(
             &plain
-                .take(&message(topic, payload), Author::Trusted)
+                .decode_message(&message(topic, payload), Author::Trusted)
                 .unwrap(),
         )
     };
@@ -300,7 +316,7 @@ fn senml_is_resolved_against_its_base_fields() {
         {"n":"amps","t":-5,"v":1,"s":7},{"n":"label","vs":"x"},{"n":"open","vb":true},{"bt":0,"n":"amps","t":-1,"v":2}]"#;
     let read = |base_name: &str, pack: &str| {
         let spec = json!({"format": "senml-json", "base_name": base_name, "topics": ["t/+"]});
-        told(&decode(&stream(spec), pack))
+        summarize(&decode(&stream(spec), pack))
     };
     let expected =
         "sender -105 amps=101 amps.sum=7; sender -100 volt=120.1 open=1; sender -1 amps=102";
@@ -343,16 +359,16 @@ fn senml_in_cbor_has_every_kind_of_number() {
         \xa2\x00\x61c\x02\xfa\x41\xaa\x66\x66\xff";
     let cbor = stream(json!({"format": "senml-cbor"}));
     assert_eq!(
-        told(&decode(&cbor, pack)),
+        summarize(&decode(&cbor, pack)),
         "d -5 s:b=273.15; d 0 s:a=1.5 s:c=21.3"
     );
     for end in 0..pack.len() {
-        assert!(told(&decode(&cbor, &pack[..end])).starts_with("! the payload is not SenML"));
+        assert!(summarize(&decode(&cbor, &pack[..end])).starts_with("! the payload is not SenML"));
     }
 }
 
 #[test]
-fn a_payload_speaks_only_for_devices_that_its_author_may_publish_for() {
+fn a_payload_may_report_only_for_authorized_devices() {
     let gateway = stream(json!({"topics": ["t/+"], "device_pointer": "/id"}));
     let batch = message("t/x", r#"[{"id":"sender","a":1},{"id":7,"a":2}]"#);
     let sender = DeviceId::parse("sender").unwrap();
@@ -362,11 +378,11 @@ fn a_payload_speaks_only_for_devices_that_its_author_may_publish_for() {
         Policy::device_default().compile(&context),
         Policy::open().compile(&context),
     );
-    let said = |author| told(&gateway.take(&batch, author).unwrap());
+    let said = |author| summarize(&gateway.decode_message(&batch, author).unwrap());
     for author in [
         Author::Client(&own),
         Author::Device(&sender, &own),
-        Author::Unproven,
+        Author::Unverified,
     ] {
         assert!(
             said(author)
@@ -376,13 +392,13 @@ fn a_payload_speaks_only_for_devices_that_its_author_may_publish_for() {
     for author in [Author::Client(&open), Author::Trusted] {
         assert_eq!(said(author), "sender 0 a=1; 7 0 a=2");
     }
-    assert!(told(&decode(&gateway, r#"{"a":1}"#)).starts_with("! no device is named"));
+    assert!(summarize(&decode(&gateway, r#"{"a":1}"#)).starts_with("! no device is named"));
 }
 
 #[test]
-fn basic_ingest_reaches_the_stream_of_its_name_if_that_asks_for_it() {
+fn basic_ingest_reaches_the_named_stream_if_enabled() {
     let device = |stream: &Stream, topic: &str| {
-        let decoded = stream.take(&message(topic, "1"), Author::Trusted)?;
+        let decoded = stream.decode_message(&message(topic, "1"), Author::Trusted)?;
         decoded.device.map(String::from)
     };
     let rule = stream(json!({"basic_ingest": true}));
@@ -397,7 +413,7 @@ fn basic_ingest_reaches_the_stream_of_its_name_if_that_asks_for_it() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
-fn a_wrong_spec_is_refused_at_its_place() {
+fn spec_errors_point_to_the_invalid_field() {
     let frame = |metric: Value| json!({"format": "bytes", "metrics": [metric]});
     for (mut spec, fault) in [
         (json!({"topics": []}), "/spec/topics: is required"),
@@ -448,10 +464,10 @@ fn a_wrong_spec_is_refused_at_its_place() {
         if spec.get("topics").is_none() {
             spec["topics"] = json!(["t/{device}"]);
         }
-        let refused = defined("s", &spec).unwrap_err();
+        let refused = parse_stream("s", &spec).unwrap_err();
         assert!(refused.starts_with(fault), "{refused}");
     }
-    let changed = defined(
+    let changed = parse_stream(
         TELEMETRY,
         &json!({"history": false, "format": "senml-cbor"}),
     )
@@ -460,8 +476,13 @@ fn a_wrong_spec_is_refused_at_its_place() {
 }
 
 #[test]
-fn nothing_lasting_depends_on_metrics() {
-    let lasting = |text| Query::parse(text).unwrap().without_metrics().is_ok();
+fn stored_queries_cannot_use_metrics() {
+    let lasting = |text| {
+        Query::parse(text)
+            .unwrap()
+            .check_no_volatile_fields()
+            .is_ok()
+    };
     assert!(lasting("site:hq AND tags.a:metrics.b"));
     assert!(!lasting("site:hq AND metrics.battery:<20"));
     assert!(!lasting("NOT metrics.battery:[1 TO 2]"));
@@ -480,7 +501,7 @@ fn a_usual_report_costs_few_allocations() {
     );
     let other = message("umbel/devices/sender/state", "{}");
     let count = |message| {
-        let decode = || drop(stream.take(message, Author::Unproven));
+        let decode = || drop(stream.decode_message(message, Author::Unverified));
         allocation_counter::measure(decode).count_total
     };
     assert!(count(&wanted) <= 5, "{}", count(&wanted));
@@ -496,7 +517,7 @@ fn readings(names: impl IntoIterator<Item = u16>, value: f64) -> Readings {
 }
 
 #[test]
-fn the_metrics_that_were_silent_for_longest_make_room() {
+fn the_least_recently_updated_metrics_are_evicted() {
     let (layouts, at) = (&mut Layouts::default(), Timestamp::from_millis);
     let mut latest = LatestValues::new(&readings(0..128, 1.0), at(2), layouts);
     assert_eq!(latest.add(&readings(128..256, 2.0), at(1), layouts), 0);
@@ -537,7 +558,7 @@ proptest! {
     }
 
     #[test]
-    fn any_payload_gives_reports_or_a_reason(
+    fn any_payload_produces_reports_or_an_error(
         payload in prop_oneof![
             prop::collection::vec(any::<u8>(), 0..40),
             r#"[\[\]{}:,"nvtb0-9e.\\ -]{0,40}"#.prop_map(String::into_bytes),

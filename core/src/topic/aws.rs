@@ -1,4 +1,4 @@
-//! The grammar of AWS's reserved topics, both directions.
+//! Parsing and formatting of AWS reserved topics.
 
 use std::fmt;
 
@@ -9,51 +9,46 @@ use crate::ids::{ClientId, DeviceId, Name, ShadowName};
 /// First level of every reserved topic.
 const ROOT: &str = "$aws";
 
-/// What a reserved topic is.
+/// A parsed reserved topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AwsTopic {
-    /// Something of a shadow.
     Shadow(ShadowTopic),
-    /// Where a new device asks for its identity.
     Provisioning(ProvisioningTopic),
-    /// An event of the cluster (`$aws/events/…`).
+    /// A cluster event (`$aws/events/…`).
     Event,
-    /// Reserved, and nothing we know: nobody may publish there.
+    /// Reserved but unrecognized. Publishing is not allowed.
     Unknown,
 }
 
-/// A topic of a shadow.
+/// A parsed shadow topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShadowTopic {
-    /// Whose shadow.
     pub device: DeviceId,
-    /// Which of its shadows.
     pub shadow: ShadowKind,
-    /// What happens there.
     pub operation: Operation,
 }
 
-/// A topic where a new device asks for its identity. The answer comes below it, to the connection that asked.
+/// A fleet provisioning request topic. The response is sent on a subtopic to the requesting
+/// connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProvisioningTopic {
-    /// What it asks for.
     pub step: Step,
-    /// How question and answer are written.
+    /// Encoding of the request and the response.
     pub format: Format,
 }
 
-/// What a new device asks for, one after the other.
+/// A step of fleet provisioning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A key and a certificate for it.
+    /// Creates a key and a certificate.
     CreateKeys,
-    /// A certificate for its own key.
+    /// Issues a certificate for the device's CSR.
     SignRequest,
-    /// To be what a template says.
+    /// Registers the device with a provisioning template.
     Register(Name),
 }
 
-/// How a payload is written.
+/// A payload encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// JSON (RFC 8259).
@@ -83,35 +78,26 @@ impl ProvisioningTopic {
     }
 }
 
-/// What a shadow topic is for.
+/// The request, response or event that a shadow topic carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Operation {
-    /// Client asks for the document.
     Get,
-    /// The document.
     GetAccepted,
-    /// Why there is none.
     GetRejected,
-    /// Client makes or merges.
+    /// Creates the shadow or merges into it.
     Update,
-    /// The update was done.
     UpdateAccepted,
-    /// The update was refused.
     UpdateRejected,
-    /// What the device still has to do.
+    /// The difference between desired and reported.
     UpdateDelta,
-    /// The document before and after.
+    /// The document before and after an update.
     UpdateDocuments,
-    /// Client deletes.
     Delete,
-    /// The deletion was done.
     DeleteAccepted,
-    /// The deletion was refused.
     DeleteRejected,
 }
 
 impl Operation {
-    /// Every operation.
     pub const ALL: [Self; 11] = [
         Self::Get,
         Self::GetAccepted,
@@ -126,7 +112,6 @@ impl Operation {
         Self::DeleteRejected,
     ];
 
-    /// The end of the topic.
     pub const fn suffix(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -143,7 +128,7 @@ impl Operation {
         }
     }
 
-    /// Where a request of this kind is refused.
+    /// The `rejected` response for a request.
     pub const fn rejected(verb: Verb) -> Self {
         match verb {
             Verb::Get => Self::GetRejected,
@@ -152,7 +137,7 @@ impl Operation {
         }
     }
 
-    /// What a client asks by publishing here; `None` where only the cluster publishes.
+    /// The request made by publishing to this topic, or `None` if only the cluster publishes to it.
     pub const fn request(self) -> Option<Verb> {
         match self {
             Self::Get => Some(Verb::Get),
@@ -177,7 +162,7 @@ impl Operation {
 }
 
 impl ShadowTopic {
-    /// What a client asks by publishing here; `None` where only the cluster publishes.
+    /// The request made by publishing to this topic, or `None` if only the cluster publishes to it.
     pub const fn request(&self) -> Option<Verb> {
         self.operation.request()
     }
@@ -218,7 +203,7 @@ pub fn is_reserved(topic: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// What a reserved topic is; `None` for a topic that is not reserved.
+/// Parses a reserved topic. Returns `None` if the topic is not reserved.
 pub fn parse(topic: &str) -> Option<AwsTopic> {
     if !is_reserved(topic) {
         return None;
@@ -233,18 +218,14 @@ pub fn parse(topic: &str) -> Option<AwsTopic> {
     Some(shadow.or_else(provisioning).unwrap_or(AwsTopic::Unknown))
 }
 
-/// What happened to a client, as a topic under `$aws/events/`.
+/// A client lifecycle event, published under `$aws/events/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LifecycleEvent {
-    /// It connected.
     Connected,
-    /// Its connection ended.
     Disconnected,
-    /// It was refused.
+    /// The connection was rejected.
     ConnectFailed,
-    /// It subscribed.
     Subscribed,
-    /// It unsubscribed.
     Unsubscribed,
 }
 
@@ -260,8 +241,8 @@ impl LifecycleEvent {
         }
     }
 
-    /// The topic of this event of a client; `None` for a client whose id cannot stand in one topic (it holds `#` or
-    /// `+`): it gets no events. An id with `/` has an event topic of more levels, as on AWS.
+    /// The event topic for a client. Returns `None` if the client ID contains `#` or `+`, so such
+    /// clients produce no events. A `/` in the ID adds topic levels, as on AWS.
     pub fn topic(self, client: &ClientId) -> Option<String> {
         if client.as_str().contains(['#', '+']) {
             return None;
@@ -274,18 +255,17 @@ impl LifecycleEvent {
     }
 }
 
-/// Which shadow of a device.
+/// Identifies one of a device's shadows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ShadowKind {
-    /// The one without a name.
+    /// The unnamed shadow.
     #[default]
     Classic,
-    /// One of any number of named ones.
     Named(ShadowName),
 }
 
 impl ShadowKind {
-    /// The name, if it has one.
+    /// Returns `None` for the classic shadow.
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::Classic => None,
@@ -294,14 +274,12 @@ impl ShadowKind {
     }
 }
 
-/// What to do with a shadow.
+/// A shadow operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Verb {
-    /// Read it.
     Get,
-    /// Make it, or merge into it.
+    /// Creates the shadow or merges into it.
     Update,
-    /// Delete it.
     Delete,
 }
 
@@ -317,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shadow_topic_is_read_as_it_is_written() {
+    fn every_shadow_topic_round_trips() {
         for prefix in [
             "$aws/things/t:1_-/shadow",
             "$aws/things/t/shadow/name/$package",
@@ -360,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_device_asks_in_three_places_and_two_formats() {
+    fn provisioning_topics_have_three_steps_and_two_formats() {
         for (topic, step, format) in [
             ("certificates/create/json", Step::CreateKeys, Format::Json),
             (

@@ -4,27 +4,28 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Above this many the children are a crowd.
+/// Maximum number of children stored in a vector.
 const FEW_MAX: usize = 16;
 
-/// Below this many they are few again; the gap keeps a node at the edge from changing to and fro.
-const FEW_AGAIN: usize = FEW_MAX / 2;
+/// Below this size, the map becomes a vector again. The gap to `FEW_MAX` provides hysteresis.
+const SHRINK_THRESHOLD: usize = FEW_MAX / 2;
 
-/// Children by level: few in an exactly sized sorted vector, as nearly every node has one; a crowd by hash.
+/// Child nodes by level. Small sets use an exactly sized sorted vector, since most nodes have one
+/// child. Large sets are keyed by hash.
 ///
-/// The levels a fleet makes are alike at the front (`device-0001`, `device-0002`), so comparing them as text reads
-/// most of each; comparing hashes is one instruction. The order is nobody's business: children are never listed.
-/// Clients could choose levels with equal hashes, but then only those levels wait for one another, and the number
-/// of filters a session may hold bounds how long.
+/// Levels in a fleet share long prefixes (`device-0001`, `device-0002`), so string comparison is
+/// slow, while comparing hashes takes one instruction. Order does not matter because children are
+/// never listed. Clients could choose colliding levels, but that slows down only those levels and
+/// is bounded by the filter limit per session.
 #[derive(Clone, Debug)]
 pub(super) enum Children<N> {
     Few(Vec<(Box<str>, N)>),
-    /// Boxed for 24 bytes in every node instead of 32.
-    Crowd(Box<Crowd<N>>),
+    /// Boxed to shrink the enum from 32 to 24 bytes.
+    Many(Box<HashedChildren<N>>),
 }
 
-/// By hash, and rank among the levels of equal hash; ranks have no gaps.
-type Crowd<N> = BTreeMap<(u64, u32), (Box<str>, N)>;
+/// Keyed by hash and by rank among colliding levels. Ranks are contiguous.
+type HashedChildren<N> = BTreeMap<(u64, u32), (Box<str>, N)>;
 
 impl<N> Default for Children<N> {
     fn default() -> Self {
@@ -40,14 +41,14 @@ impl<N> Children<N> {
     pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::Few(few) => few.is_empty(),
-            Self::Crowd(crowd) => crowd.is_empty(),
+            Self::Many(crowd) => crowd.is_empty(),
         }
     }
 
     pub(super) fn get(&self, level: &str) -> Option<&N> {
         match self {
             Self::Few(few) => few.get(position(few, level).ok()?).map(|(_, node)| node),
-            Self::Crowd(crowd) => {
+            Self::Many(crowd) => {
                 let hash = xxh3_64(level.as_bytes());
                 ranks()
                     .map_while(|rank| crowd.get(&(hash, rank)))
@@ -62,8 +63,8 @@ impl<N> Children<N> {
                 let at = position(few, level).ok()?;
                 few.get_mut(at).map(|(_, node)| node)
             },
-            Self::Crowd(crowd) => {
-                let key = key_in(crowd, level).ok()?;
+            Self::Many(crowd) => {
+                let key = find_key(crowd, level).ok()?;
                 crowd.get_mut(&key).map(|(_, node)| node)
             },
         }
@@ -74,10 +75,10 @@ impl<N> Children<N> {
             self.insert(Box::from(level), node());
         }
         self.get_mut(level)
-            .expect("it was there or has just been inserted")
+            .expect("the child exists or was just inserted")
     }
 
-    /// Adds a child that is not there.
+    /// Adds a child. `level` must not be present.
     fn insert(&mut self, level: Box<str>, node: N) {
         if let Self::Few(few) = self {
             let at = position(few, &level).unwrap_or_else(|at| at);
@@ -86,13 +87,13 @@ impl<N> Children<N> {
                 few.insert(at, (level, node));
                 return;
             }
-            let mut crowd = Crowd::new();
+            let mut crowd = HashedChildren::new();
             for (level, node) in std::mem::take(few) {
                 insert_in(&mut crowd, level, node);
             }
-            *self = Self::Crowd(Box::new(crowd));
+            *self = Self::Many(Box::new(crowd));
         }
-        if let Self::Crowd(crowd) = self {
+        if let Self::Many(crowd) = self {
             insert_in(crowd, level, node);
         }
     }
@@ -105,14 +106,14 @@ impl<N> Children<N> {
                     few.shrink_to_fit();
                 }
             },
-            Self::Crowd(crowd) => {
+            Self::Many(crowd) => {
                 remove_from(crowd, level);
-                self.settle();
+                self.shrink_if_small();
             },
         }
     }
 
-    /// Keeps only the children for which `keep` says so.
+    /// Keeps only the children for which `keep` returns `true`.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&mut N) -> bool) {
         match self {
             Self::Few(few) => {
@@ -122,9 +123,9 @@ impl<N> Children<N> {
                     few.shrink_to_fit();
                 }
             },
-            Self::Crowd(crowd) => {
+            Self::Many(crowd) => {
                 let before = crowd.len();
-                let mut left = Crowd::new();
+                let mut left = HashedChildren::new();
                 for (level, mut node) in std::mem::take(&mut **crowd).into_values() {
                     if keep(&mut node) {
                         insert_in(&mut left, level, node);
@@ -132,16 +133,16 @@ impl<N> Children<N> {
                 }
                 **crowd = left;
                 if crowd.len() < before {
-                    self.settle();
+                    self.shrink_if_small();
                 }
             },
         }
     }
 
-    /// A crowd that became small is few again.
-    fn settle(&mut self) {
-        if let Self::Crowd(crowd) = self
-            && crowd.len() < FEW_AGAIN
+    /// Converts the map back to a vector if it has become small.
+    fn shrink_if_small(&mut self) {
+        if let Self::Many(crowd) = self
+            && crowd.len() < SHRINK_THRESHOLD
         {
             let mut few: Vec<_> = std::mem::take(&mut **crowd).into_values().collect();
             few.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
@@ -153,7 +154,7 @@ impl<N> Children<N> {
     pub(super) fn take_only(&mut self) -> Option<(Box<str>, N)> {
         match self {
             Self::Few(few) if few.len() == 1 => few.pop(),
-            Self::Few(_) | Self::Crowd(_) => None,
+            Self::Few(_) | Self::Many(_) => None,
         }
     }
 
@@ -161,7 +162,7 @@ impl<N> Children<N> {
     pub(super) fn for_each<'a>(&'a self, mut visit: impl FnMut(&'a str, &'a N)) {
         match self {
             Self::Few(few) => few.iter().for_each(|(level, node)| visit(level, node)),
-            Self::Crowd(crowd) => crowd.values().for_each(|(level, node)| visit(level, node)),
+            Self::Many(crowd) => crowd.values().for_each(|(level, node)| visit(level, node)),
         }
     }
 }
@@ -170,8 +171,8 @@ fn position<N>(few: &[(Box<str>, N)], level: &str) -> Result<usize, usize> {
     few.binary_search_by(|(other, _)| (**other).cmp(level))
 }
 
-/// Where the level is, or the first free key for it.
-fn key_in<N>(crowd: &Crowd<N>, level: &str) -> Result<(u64, u32), (u64, u32)> {
+/// Returns the level's key, or `Err` with the first free key for it.
+fn find_key<N>(crowd: &HashedChildren<N>, level: &str) -> Result<(u64, u32), (u64, u32)> {
     let hash = xxh3_64(level.as_bytes());
     for rank in ranks() {
         match crowd.get(&(hash, rank)) {
@@ -183,17 +184,17 @@ fn key_in<N>(crowd: &Crowd<N>, level: &str) -> Result<(u64, u32), (u64, u32)> {
     Err((hash, u32::MAX))
 }
 
-fn insert_in<N>(crowd: &mut Crowd<N>, level: Box<str>, node: N) {
-    let (Ok(key) | Err(key)) = key_in(crowd, &level);
+fn insert_in<N>(crowd: &mut HashedChildren<N>, level: Box<str>, node: N) {
+    let (Ok(key) | Err(key)) = find_key(crowd, &level);
     crowd.insert(key, (level, node));
 }
 
-fn remove_from<N>(crowd: &mut Crowd<N>, level: &str) {
-    let Ok(key) = key_in(crowd, level) else {
+fn remove_from<N>(crowd: &mut HashedChildren<N>, level: &str) {
+    let Ok(key) = find_key(crowd, level) else {
         return;
     };
     crowd.remove(&key);
-    // the last of equal hash takes its place, so that ranks have no gaps
+    // Move the last colliding entry into the gap to keep ranks contiguous.
     let last = ranks()
         .skip_while(|rank| *rank <= key.1)
         .map_while(|rank| crowd.contains_key(&(key.0, rank)).then_some((key.0, rank)));
@@ -242,19 +243,19 @@ mod tests {
     }
 
     #[test]
-    fn levels_of_equal_hash_are_told_apart() {
-        // a collision cannot be found in a test, so one is made: three levels under the hash of the first
+    fn levels_with_colliding_hashes_are_distinguished() {
+        // Finding a real collision is impractical, so store three levels under one hash.
         let hash = xxh3_64(b"a");
-        let mut crowd = Crowd::new();
+        let mut crowd = HashedChildren::new();
         for (rank, level) in (0..).zip(["x", "y", "a"]) {
             crowd.insert((hash, rank), (Box::from(level), rank));
         }
-        let mut children = Children::Crowd(Box::new(crowd));
+        let mut children = Children::Many(Box::new(crowd));
         assert_eq!(children.get("a"), Some(&2));
-        let Children::Crowd(crowd) = &mut children else {
+        let Children::Many(crowd) = &mut children else {
             return;
         };
-        assert_eq!(key_in(crowd, "a"), Ok((hash, 2)));
+        assert_eq!(find_key(crowd, "a"), Ok((hash, 2)));
         let first = crowd.remove(&(hash, 0));
         assert!(first.is_some());
         crowd.insert((hash, 0), (Box::from("a"), 7));

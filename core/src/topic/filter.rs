@@ -1,4 +1,4 @@
-//! Topic filters: what a client subscribes to.
+//! Topic filters for subscriptions.
 
 use std::{fmt, sync::Arc};
 
@@ -7,20 +7,20 @@ use super::name::{Limits, TopicError, check_text};
 /// First level of a shared subscription, in MQTT 3.1.1 as in 5.0 (MQTT 5.0, 4.8.2).
 const SHARE: &str = "$share";
 
-/// Most characters of a shared group's name (the limit of AWS).
+/// Maximum length of a shared group name, the same as on AWS.
 const GROUP_CHARACTERS_MAX: usize = 128;
 
 /// A valid topic filter, shared or not. Cheap to clone. Order and equality are those of the whole text.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Filter {
     text: Arc<str>,
-    /// Where the pattern begins: 0, or behind `$share/{group}/`.
+    /// Offset of the pattern: 0, or the end of `$share/{group}/`.
     pattern_at: u16,
     wildcards: bool,
 }
 
 impl Filter {
-    /// Checks and wraps a text; the limits hold for the part behind `$share/{group}/`.
+    /// Parses a filter. The limits apply to the part after `$share/{group}/`.
     pub fn parse(text: &str, limits: &Limits) -> Result<Self, TopicError> {
         let pattern_at = pattern_start(text)?;
         let pattern = text.get(usize::from(pattern_at)..).unwrap_or_default();
@@ -40,7 +40,7 @@ impl Filter {
         &self.text
     }
 
-    /// The part that topics are matched against, and that a policy judges.
+    /// The filter without `$share/{group}/`. Used for matching and authorization.
     pub fn pattern(&self) -> &str {
         self.text
             .get(usize::from(self.pattern_at)..)
@@ -94,7 +94,7 @@ pub fn matches(pattern: &str, topic: &str) -> bool {
     let mut levels = topic.split('/');
     for wanted in pattern.split('/') {
         match (wanted, levels.next()) {
-            // also when the topic has ended: `a/#` matches `a`
+            // Also matches if the topic has ended: `a/#` matches `a`.
             ("#", _) => return true,
             ("+", Some(_)) => {},
             (literal, Some(level)) if literal == level => {},
@@ -109,7 +109,7 @@ fn pattern_start(text: &str) -> Result<u16, TopicError> {
         return Ok(0);
     };
     let Some(rest) = rest.strip_prefix('/') else {
-        // `$shared/…` is an ordinary filter, `$share` alone is a mistake
+        // `$shared/…` is an ordinary filter, but a bare `$share` is invalid.
         return if rest.is_empty() {
             Err(TopicError::Group)
         } else {
@@ -128,7 +128,7 @@ fn pattern_start(text: &str) -> Result<u16, TopicError> {
     u16::try_from(SHARE.len() + 1 + group.len() + 1).or(Err(TopicError::Group))
 }
 
-/// Each wildcard has its level for itself, and `#` is last.
+/// Checks that each wildcard occupies a whole level and that `#` is last.
 fn check_wildcards(pattern: &str) -> Result<(), TopicError> {
     let mut levels = pattern.split('/').peekable();
     while let Some(level) = levels.next() {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_stand_alone_and_hash_stands_last() {
+    fn wildcards_occupy_a_whole_level_and_hash_is_last() {
         for good in [
             "#", "+", "/", "/+", "+/#", "a/+/b", "a//#", "$SYS/#", "+/+/+",
         ] {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_do_not_leak_dollar_topics_in_all_pairs_of_forty() {
+    fn leading_wildcards_never_match_dollar_topics() {
         let tails = [
             "", "/", "/a", "/+", "/#", "/+/#", "/a/b", "/a/+", "/+/b", "//",
         ];

@@ -1,8 +1,9 @@
-//! A shared group: several subscribers of one filter, of whom one gets each message (MQTT 5.0, 4.8.2).
+//! Shared subscription groups. Each message is delivered to one member (MQTT 5.0, 4.8.2).
 
-use super::small_map::{insert_tight, position};
+use super::small_map::{insert_exact, position};
 
-/// Random probes before the members are counted: finds a preferred one at once unless most are not.
+/// Random probes before falling back to a full scan. They usually succeed unless few members are
+/// preferred.
 const PROBES: u64 = 4;
 
 /// The members of one shared group on one filter.
@@ -20,17 +21,15 @@ impl<K: Ord, V> Group<K, V> {
         }
     }
 
-    /// The group's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// How many members there are; a group in a trie has at least one.
+    /// The number of members. A group in a trie has at least one.
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Whether nobody is left.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
@@ -40,11 +39,11 @@ impl<K: Ord, V> Group<K, V> {
         self.members.iter().map(|(key, value)| (key, value))
     }
 
-    /// One member, by a random draw: uniform among those that are preferred (say, connected ones), and uniform
-    /// among all when none is. The same draw picks the same member of the same group.
+    /// Picks a member uniformly among the preferred ones (for example, those connected), or among
+    /// all if none is preferred. Deterministic for a given group and random `draw`.
     pub fn pick(&self, draw: u64, mut prefer: impl FnMut(&K, &V) -> bool) -> Option<(&K, &V)> {
         for probe in 0..PROBES {
-            let (key, value) = self.drawn(mix(draw, probe))?;
+            let (key, value) = self.member_for_draw(mix(draw, probe))?;
             if prefer(key, value) {
                 return Some((key, value));
             }
@@ -55,7 +54,7 @@ impl<K: Ord, V> Group<K, V> {
             .count();
         if preferred == 0 {
             return self
-                .drawn(mix(draw, PROBES))
+                .member_for_draw(mix(draw, PROBES))
                 .map(|(key, value)| (key, value));
         }
         let wanted = index(mix(draw, PROBES), preferred);
@@ -81,7 +80,7 @@ impl<K: Ord, V> Group<K, V> {
                 .get_mut(at)
                 .map(|(_, old)| std::mem::replace(old, value)),
             Err(at) => {
-                insert_tight(&mut self.members, at, (key, value));
+                insert_exact(&mut self.members, at, (key, value));
                 None
             },
         }
@@ -96,12 +95,12 @@ impl<K: Ord, V> Group<K, V> {
         self.members.retain_mut(|(key, value)| keep(key, value));
     }
 
-    fn drawn(&self, draw: u64) -> Option<&(K, V)> {
+    fn member_for_draw(&self, draw: u64) -> Option<&(K, V)> {
         self.members.get(index(draw, self.members.len()))
     }
 }
 
-/// Independent draws from one: the finaliser of splitmix64.
+/// Derives independent random values from one, using the splitmix64 finalizer.
 pub fn mix(draw: u64, step: u64) -> u64 {
     let z = draw.wrapping_add(step.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -110,7 +109,7 @@ pub fn mix(draw: u64, step: u64) -> u64 {
 }
 
 fn index(draw: u64, len: usize) -> usize {
-    // both conversions are exact where a `usize` has 64 bits, and harmless where it has 32
+    // Both conversions are exact on 64-bit targets and harmless on 32-bit targets.
     let len = u64::try_from(len).unwrap_or(u64::MAX);
     draw.checked_rem(len)
         .and_then(|rest| usize::try_from(rest).ok())
@@ -138,7 +137,7 @@ mod tests {
             for draw in 0..draws {
                 let (member, ()) = group
                     .pick(draw, |key, ()| *key < preferred)
-                    .expect("a member");
+                    .expect("the group is not empty");
                 hits[usize::try_from(*member).expect("small")] += 1;
             }
             for (member, hits) in hits.iter().enumerate() {
@@ -159,7 +158,9 @@ mod tests {
         let group = group(3);
         let mut hits = [0; 3];
         for draw in 0..3_000 {
-            let (member, ()) = group.pick(draw, |_, ()| false).expect("a member");
+            let (member, ()) = group
+                .pick(draw, |_, ()| false)
+                .expect("the group is not empty");
             hits[usize::try_from(*member).expect("small")] += 1;
         }
         assert!(
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_group_picks_nobody() {
+    fn an_empty_group_picks_no_member() {
         assert_eq!(group(0).pick(7, |_, ()| true), None);
     }
 }

@@ -1,6 +1,6 @@
-//! Cutting topics and filters into levels without copying them.
+//! Zero-copy splitting of topics and filters into levels.
 //!
-//! A *rest* is what is left of a text behind some levels: empty, or with its leading slash.
+//! A `rest` is the remainder after some levels. It is empty or starts with a slash.
 
 use memchr::memchr;
 
@@ -10,16 +10,16 @@ pub(super) fn split_level(text: &str) -> (&str, &str) {
     text.split_at_checked(end).unwrap_or((text, ""))
 }
 
-/// A rest without its leading slash; `None` when there is no further level.
-pub(super) fn behind(rest: &str) -> Option<&str> {
+/// Strips the leading slash. Returns `None` if no levels remain.
+pub(super) fn strip_separator(rest: &str) -> Option<&str> {
     rest.strip_prefix('/')
 }
 
-/// The levels at the front of a rest that are no wildcards, slashes included.
+/// The leading literal levels of `rest`, including slashes.
 pub(super) fn literal_run(rest: &str) -> &str {
     let mut end = 0;
     let mut left = rest;
-    while let Some(text) = behind(left) {
+    while let Some(text) = strip_separator(left) {
         let (level, after) = split_level(text);
         if matches!(level, "+" | "#") {
             break;
@@ -30,8 +30,8 @@ pub(super) fn literal_run(rest: &str) -> &str {
     rest.get(..end).unwrap_or_default()
 }
 
-/// How many bytes two rests have in common, in whole levels.
-pub(super) fn shared_levels(one: &str, other: &str) -> usize {
+/// The length in bytes of the common prefix of two remainders, counting only whole levels.
+pub(super) fn common_prefix_len(one: &str, other: &str) -> usize {
     let same = one
         .bytes()
         .zip(other.bytes())

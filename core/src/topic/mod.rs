@@ -1,10 +1,12 @@
-//! Topics: their grammar, which filter matches which, and the indexes a broker looks them up in.
+//! Topic syntax, filter matching and the broker's topic indexes.
 //!
-//! Matching follows the standard (MQTT 5.0, 4.7): `a/#` matches `a`, and a filter that begins with a wildcard
-//! never matches a topic that begins with `$`. AWS differs in the first of the two; we do not follow it there.
+//! Matching follows MQTT 5.0, 4.7: `a/#` matches `a`, and a filter that starts with a wildcard
+//! never matches a topic that starts with `$`. AWS deviates from the first rule, but Umbel does
+//! not.
 //!
-//! Text from outside enters through [`check_name`], [`TopicName::parse`] and [`Filter::parse`]; behind them a
-//! topic has at most [`LEVELS_MAX`] levels, which is what bounds the recursion of every walk below.
+//! External input is validated by [`check_name`], [`TopicName::parse`] and [`Filter::parse`]. They
+//! limit a topic to [`LEVELS_MAX`] levels, which bounds the recursion depth of every traversal in
+//! this module.
 
 pub mod aws;
 mod children;
@@ -26,5 +28,5 @@ pub use name::{LEVELS_MAX, Limits, TopicError, TopicName, check_name};
 pub use own::device_scope;
 pub use retained::{RetainedIndex, ScanLimit};
 pub use subscribers::Match;
-pub use sys::{bridge_of, is_bridge_state, keeps_retained};
+pub use sys::{allows_retained, bridge_client_id, is_bridge_state};
 pub use trie::Trie;

@@ -1,23 +1,24 @@
-//! Topic names: what a message is published to.
+//! Topic names and their validation.
 
 use std::{fmt, sync::Arc};
 
 use thiserror::Error;
 
-/// Most levels a topic or filter may have, whatever the limits say: walks recurse once a level.
+/// Hard limit on the levels of a topic or filter, regardless of configuration. Traversals recurse
+/// once per level.
 pub const LEVELS_MAX: usize = 128;
 
-/// Bounds on the text of a topic or filter. For a shared subscription they hold for the filter behind the group.
+/// Size limits of a topic or filter. For a shared subscription, they apply to the part after the
+/// group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Most bytes.
     pub bytes_max: usize,
-    /// Most levels; [`LEVELS_MAX`] holds if this is larger.
+    /// Capped at [`LEVELS_MAX`].
     pub levels_max: usize,
 }
 
 impl Default for Limits {
-    /// What the protocol can carry, at [`LEVELS_MAX`] levels.
+    /// The protocol's maximum length and [`LEVELS_MAX`] levels.
     fn default() -> Self {
         Self {
             bytes_max: 65_535,
@@ -26,7 +27,7 @@ impl Default for Limits {
     }
 }
 
-/// Why a text is not a topic name or filter.
+/// The reason a topic name or filter is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TopicError {
     /// No characters (MQTT-4.7.3-1).
@@ -34,21 +35,15 @@ pub enum TopicError {
     Empty,
     /// More bytes than allowed.
     #[error("topic is longer than {max} bytes")]
-    TooLong {
-        /// Most bytes allowed.
-        max: usize,
-    },
+    TooLong { max: usize },
     /// More levels than allowed.
     #[error("topic has more than {max} levels")]
-    TooDeep {
-        /// Most levels allowed.
-        max: usize,
-    },
+    TooDeep { max: usize },
     /// NUL (MQTT-4.7.3-2) or another control character.
     #[error("topic contains a control character")]
     ControlCharacter,
-    /// A wildcard in a name (MQTT-3.3.2-2), or one that shares its level or stands before the end
-    /// (MQTT-4.7.1-1, MQTT-4.7.1-2).
+    /// A wildcard in a topic name (MQTT-3.3.2-2), a wildcard that is not a whole level, or a `#`
+    /// that is not last (MQTT-4.7.1-1, MQTT-4.7.1-2).
     #[error("wildcard where none is allowed")]
     Wildcard,
     /// `$share` without a usable group (MQTT-4.8.2-1, MQTT-4.8.2-2).
@@ -56,7 +51,7 @@ pub enum TopicError {
     Group,
 }
 
-/// Checks a topic name without keeping it.
+/// Validates a topic name without allocating.
 pub fn check_name(text: &str, limits: &Limits) -> Result<(), TopicError> {
     if check_text(text, limits)? {
         return Err(TopicError::Wildcard);
@@ -69,13 +64,11 @@ pub fn check_name(text: &str, limits: &Limits) -> Result<(), TopicError> {
 pub struct TopicName(Arc<str>);
 
 impl TopicName {
-    /// Checks and wraps a text.
     pub fn parse(text: &str, limits: &Limits) -> Result<Self, TopicError> {
         check_name(text, limits)?;
         Ok(Self(Arc::from(text)))
     }
 
-    /// The text itself.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -99,10 +92,10 @@ impl fmt::Debug for TopicName {
     }
 }
 
-/// The rules that names and filters share. Gives whether there are wildcard characters.
+/// Validates the rules common to names and filters. Returns whether the text contains wildcards.
 ///
-/// Every publish comes by here, hence one pass without an early end, which the compiler turns into wide
-/// instructions; characters are decoded only where bytes cannot tell.
+/// This runs for every publish, so it uses a single pass without early exit, which the compiler
+/// vectorizes. Characters are decoded only for non-ASCII text.
 pub(super) fn check_text(text: &str, limits: &Limits) -> Result<bool, TopicError> {
     if text.is_empty() {
         return Err(TopicError::Empty);

@@ -1,31 +1,33 @@
-//! Topics that belong to one device, and the filters with which a device looks at its own.
+//! Device-scoped topics, and filters that match only a device's own topics.
 //!
-//! A fleet of a million devices holds a million filters for its own topics. Nobody but the owner of a device has to know
-//! them: what is published to a topic of a device goes by the owner, which knows where the device is.
+//! A million devices hold a million such filters. Only a device's shard owner needs to know them,
+//! because messages on the device's topics are routed through the owner, which knows where the
+//! device is connected.
 
 use super::filter::Filter;
 use crate::ids::{ClientId, DeviceId};
 
-/// What stands before the device's id in its topics.
+/// Prefixes that precede the device ID in device-scoped topics.
 const ROOTS: [&str; 2] = ["$aws/things/", "umbel/devices/"];
 
-/// The device a topic belongs to: `$aws/things/{id}` and `umbel/devices/{id}`, and what is below them.
+/// The device that a topic belongs to: `$aws/things/{id}`, `umbel/devices/{id}` and their
+/// subtopics.
 pub fn device_scope(topic: &str) -> Option<DeviceId> {
-    DeviceId::parse(scope_of(topic)?).ok()
+    DeviceId::parse(device_level(topic)?).ok()
 }
 
-/// The level at the place of the id.
-fn scope_of(topic: &str) -> Option<&str> {
+/// The topic level in the device ID position.
+fn device_level(topic: &str) -> Option<&str> {
     let rest = ROOTS.iter().find_map(|root| topic.strip_prefix(root))?;
     Some(rest.split_once('/').map_or(rest, |(id, _)| id))
 }
 
 impl Filter {
-    /// Whether every topic that matches belongs to the device of this client. A shared filter never is: members of its
-    /// group may be other clients.
+    /// Whether the filter matches only topics of the client's own device. Always false for a shared
+    /// filter, whose group may include other clients.
     pub fn is_own(&self, client: &ClientId) -> bool {
         self.group().is_none()
-            && scope_of(self.pattern()) == Some(client.as_str())
+            && device_level(self.pattern()) == Some(client.as_str())
             && client.as_device().is_some()
     }
 }
@@ -40,8 +42,8 @@ mod tests {
     }
 
     fn is_own(filter: &str, client: &str) -> bool {
-        let filter = Filter::parse(filter, &Limits::default()).expect("a filter");
-        filter.is_own(&ClientId::parse(client).expect("an id"))
+        let filter = Filter::parse(filter, &Limits::default()).expect("valid filter");
+        filter.is_own(&ClientId::parse(client).expect("valid client ID"))
     }
 
     #[test]
@@ -70,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_is_a_clients_own_if_nothing_of_another_device_can_match() {
+    fn an_own_filter_cannot_match_another_devices_topics() {
         for filter in [
             "$aws/things/d/shadow/update/delta",
             "$aws/things/d/#",
@@ -93,12 +95,12 @@ mod tests {
         }
         assert!(
             !is_own("umbel/devices/a b/x", "a b"),
-            "no device has this id"
+            "not a valid device ID"
         );
     }
 
     #[test]
-    fn what_matches_an_own_filter_is_scoped_to_its_device() {
+    fn topics_matching_an_own_filter_are_scoped_to_its_device() {
         let filters = ["$aws/things/d/#", "umbel/devices/d/+", "umbel/devices/d/#"];
         let topics = [
             "$aws/things/d",
@@ -108,7 +110,7 @@ mod tests {
         ];
         let mut compared = 0;
         for (filter, topic) in filters.iter().flat_map(|f| topics.map(|t| (*f, t))) {
-            let filter = Filter::parse(filter, &Limits::default()).expect("a filter");
+            let filter = Filter::parse(filter, &Limits::default()).expect("valid filter");
             if filter.matches(topic) {
                 compared += 1;
                 assert_eq!(scope(topic).as_deref(), Some("d"), "{filter} {topic}");

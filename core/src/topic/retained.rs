@@ -1,4 +1,4 @@
-//! The topics that hold a retained message, and which of them a new subscription gets.
+//! Index of retained topics, searched by subscription filter.
 
 #[cfg(test)]
 mod tests;
@@ -7,54 +7,52 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use super::filter::{Filter, matches};
 
-/// Topic names with something attached to each, found by filter.
+/// A map from topic names to values that can be searched by filter.
 ///
-/// The topics are one ordered map, and a scan leaps over what cannot match: from a topic that fails at some level
-/// to the first that could pass it. Each leap is O(log topics), so a scan costs about as much as the walk of a
-/// tree, but stores each topic once, and can stop anywhere and resume from the name it stopped at.
+/// Topics are stored in one ordered map. When a topic mismatches at some level, a scan seeks to the
+/// first key that could match. Each seek is O(log topics), so a scan costs about as much as a trie
+/// traversal, but each topic is stored once and a scan can resume from any topic.
 #[derive(Clone, Debug, Default)]
 pub struct RetainedIndex<V> {
     topics: BTreeMap<Box<str>, V>,
 }
 
-/// How much one call of [`RetainedIndex::scan`] may do. Both end it early; neither loses its place.
+/// Work limits for one call of [`RetainedIndex::scan`]. A scan that reaches either limit can be
+/// resumed.
 #[derive(Clone, Copy, Debug)]
 pub struct ScanLimit {
-    /// Most topics visited.
+    /// Maximum number of matches.
     pub matches: usize,
-    /// Most topics looked at, matching or not: `+/+/x` may look at many and find none.
+    /// Maximum number of topics examined. `+/+/x` may examine many without a match.
     pub steps: usize,
 }
 
-/// Where a scan looks on.
-enum Leap {
-    /// Behind the topic.
-    Behind,
-    /// At the key.
-    To,
-    /// Nowhere: nothing further can match.
+/// The position at which a scan continues.
+enum SeekTarget {
+    /// At the next topic.
+    Next,
+    /// At the computed key.
+    Key,
+    /// No later topic can match.
     End,
 }
 
 impl<V> RetainedIndex<V> {
-    /// An empty index.
     pub const fn new() -> Self {
         Self {
             topics: BTreeMap::new(),
         }
     }
 
-    /// How many topics there are.
     pub fn len(&self) -> usize {
         self.topics.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
 
-    /// Adds a topic, or replaces what it holds.
+    /// Inserts a topic and returns its previous value.
     pub fn insert(&mut self, topic: &str, value: V) -> Option<V> {
         if let Some(held) = self.topics.get_mut(topic) {
             return Some(std::mem::replace(held, value));
@@ -62,12 +60,12 @@ impl<V> RetainedIndex<V> {
         self.topics.insert(Box::from(topic), value)
     }
 
-    /// Removes a topic.
     pub fn remove(&mut self, topic: &str) -> Option<V> {
         self.topics.remove(topic)
     }
 
-    /// Removes every topic of which `goes` says so, and gives what they held. Looks at all of them.
+    /// Removes the topics for which `goes` returns `true` and returns their values. Scans all
+    /// topics.
     pub fn remove_if(&mut self, mut goes: impl FnMut(&str, &V) -> bool) -> Vec<V> {
         let all = self
             .topics
@@ -75,22 +73,20 @@ impl<V> RetainedIndex<V> {
         all.map(|(_, value)| value).collect()
     }
 
-    /// What a topic holds.
     pub fn get(&self, topic: &str) -> Option<&V> {
         self.topics.get(topic)
     }
 
-    /// As [`RetainedIndex::get`], to change it in place.
     pub fn get_mut(&mut self, topic: &str) -> Option<&mut V> {
         self.topics.get_mut(topic)
     }
 
-    /// Visits topics that match the filter's pattern, in byte order, beginning behind `after`. Whether shared
-    /// subscriptions get retained messages is not decided here.
+    /// Visits the topics after `after` that match the filter's pattern, in byte order. The caller
+    /// decides whether shared subscriptions receive retained messages.
     ///
-    /// Returns where to resume when a limit ended the scan: the text to pass as `after`, which need not be a
-    /// topic that matches. `None` when there is nothing left. A limit of zero counts as one, so that a scan
-    /// always gets on.
+    /// If a limit was reached, returns the cursor to pass as `after`, which need not match the
+    /// filter. Returns `None` when the scan is complete. A limit of zero is treated as one to
+    /// guarantee progress.
     pub fn scan<'a>(
         &'a self,
         filter: &Filter,
@@ -114,7 +110,7 @@ impl<V> RetainedIndex<V> {
         };
         let mut topics = self.topics.range::<str, _>((from, Bound::Unbounded));
         let mut next = topics.next();
-        // one buffer for all leaps
+        // Reused for all seeks.
         let mut key = String::new();
         let (mut found, mut steps) = (0, 0);
         let mut last = None;
@@ -128,13 +124,13 @@ impl<V> RetainedIndex<V> {
             }
             steps += 1;
             last = Some(&**topic);
-            let leap = leap(pattern, topic, &mut key);
-            if matches!(leap, Leap::End) {
+            let leap = next_seek(pattern, topic, &mut key);
+            if matches!(leap, SeekTarget::End) {
                 return None;
             }
             next = topics.next();
-            // a look at the neighbour is cheaper than a search from the top, and often enough
-            if matches!(leap, Leap::To) && next.is_some_and(|(topic, _)| **topic < *key) {
+            // Checking the next entry is cheaper than a new range search and is often sufficient.
+            if matches!(leap, SeekTarget::Key) && next.is_some_and(|(topic, _)| **topic < *key) {
                 let from = (Bound::Included(&*key), Bound::Unbounded);
                 topics = self.topics.range::<str, _>(from);
                 next = topics.next();
@@ -144,7 +140,7 @@ impl<V> RetainedIndex<V> {
     }
 }
 
-/// The least text a matching topic can begin with.
+/// The lower bound of the topics that can match.
 fn literal_start(pattern: &str) -> &str {
     let (start, wildcard) = pattern.split_at(pattern.find(['+', '#']).unwrap_or(pattern.len()));
     // `a/#` also matches `a`
@@ -155,63 +151,65 @@ fn literal_start(pattern: &str) -> &str {
     }
 }
 
-/// The character behind `/`: the least text behind everything below `a/` is `a0`.
-const BEHIND_SLASH: char = '0';
+/// The character after `/`. `a0` is the smallest string greater than every topic under `a/`.
+const AFTER_SLASH: char = '0';
 
-/// The character behind `$`.
-const BEHIND_DOLLAR: &str = "%";
+/// The character after `$`.
+const AFTER_DOLLAR: &str = "%";
 
-/// Where to look on after `topic`; a place other than behind it becomes `key`. No topic between the two matches: texts that lie between
-/// two with a common beginning share that beginning, and the beginning is chosen so that it settles the matter.
-fn leap(pattern: &str, topic: &str, key: &mut String) -> Leap {
+/// Determines where to continue after `topic`, writing any seek target to `key`. No skipped topic
+/// can match: strings that sort between two strings with a common prefix share that prefix, and the
+/// chosen prefix rules out a match.
+fn next_seek(pattern: &str, topic: &str, key: &mut String) -> SeekTarget {
     key.clear();
     if topic.starts_with('$') && pattern.starts_with(['+', '#']) {
-        key.push_str(BEHIND_DOLLAR);
-        return Leap::To;
+        key.push_str(AFTER_DOLLAR);
+        return SeekTarget::Key;
     }
-    // byte at which the level begins
+    // Byte offset of the current level.
     let mut at = 0;
     let mut levels = topic.split('/');
     for wanted in pattern.split('/') {
         let level = match (wanted, levels.next()) {
             ("#", _) | (_, None) => {
-                return Leap::Behind;
+                return SeekTarget::Next;
             },
             (_, Some(level)) => level,
         };
         if wanted != "+" && wanted != level {
-            return leap_to_level(topic, at, wanted, key);
+            return seek_to_level(topic, at, wanted, key);
         }
         at += level.len() + 1;
     }
     if at > topic.len() {
-        return Leap::Behind;
+        return SeekTarget::Next;
     }
-    leap_over(topic, at, key)
+    seek_past_prefix(topic, at, key)
 }
 
-/// `topic` fails at the level that begins at byte `at`, where `wanted` should be.
-fn leap_to_level(topic: &str, at: usize, wanted: &str, key: &mut String) -> Leap {
+/// Handles a mismatch with `wanted` at the level that starts at byte `at`.
+fn seek_to_level(topic: &str, at: usize, wanted: &str, key: &mut String) -> SeekTarget {
     key.push_str(topic.get(..at).unwrap_or_default());
     key.push_str(wanted);
     if key.as_str() > topic {
-        return Leap::To;
+        return SeekTarget::Key;
     }
-    // `x-y` lies between `x` and `x/z`
+    // `x-y` sorts between `x` and `x/z`.
     key.push('/');
     if key.as_str() > topic {
-        return Leap::To;
+        return SeekTarget::Key;
     }
     key.clear();
-    leap_over(topic, at, key)
+    seek_past_prefix(topic, at, key)
 }
 
-/// Nothing behind `topic` that shares its first `at` bytes matches; they end with a slash.
-fn leap_over(topic: &str, at: usize, key: &mut String) -> Leap {
+/// Skips the remaining topics that share the first `at` bytes of `topic`. That prefix ends with a
+/// slash.
+fn seek_past_prefix(topic: &str, at: usize, key: &mut String) -> SeekTarget {
     let Some(end) = at.checked_sub(1) else {
-        return Leap::End;
+        return SeekTarget::End;
     };
     key.push_str(topic.get(..end).unwrap_or_default());
-    key.push(BEHIND_SLASH);
-    Leap::To
+    key.push(AFTER_SLASH);
+    SeekTarget::Key
 }

@@ -1,16 +1,16 @@
-//! A sorted map for the two sizes there are: a handful, or a crowd.
+//! A sorted map optimized for few entries.
 //!
-//! Nearly every filter has one subscriber, and a fleet has a million such filters; a `BTreeMap` allocates room for
-//! eleven entries at once. So a few entries live in an exactly sized sorted vector, and only a crowd moves into a
-//! tree.
+//! A fleet has a million filters, nearly all with one subscriber, but a `BTreeMap` allocates eleven
+//! entries at once. Small maps therefore use an exactly sized sorted vector, and only large ones
+//! use a tree.
 
 use std::{borrow::Borrow, collections::BTreeMap};
 
-/// Above this many entries the map is a tree: where a shift of the vector starts to cost more than the tree.
+/// Maximum size of the vector. Beyond this, shifting elements costs more than a tree.
 const FEW_MAX: usize = 16;
 
-/// Below this many it is a vector again; the gap keeps a map at the edge from moving to and fro.
-const FEW_AGAIN: usize = FEW_MAX / 2;
+/// Below this size, the tree becomes a vector again. The gap to `FEW_MAX` provides hysteresis.
+const SHRINK_THRESHOLD: usize = FEW_MAX / 2;
 
 #[derive(Clone, Debug)]
 pub(super) enum SmallMap<K, V> {
@@ -75,7 +75,7 @@ impl<K: Ord, V> SmallMap<K, V> {
                         .map(|(_, old)| std::mem::replace(old, value));
                 },
                 Err(at) if entries.len() < FEW_MAX => {
-                    insert_tight(entries, at, (key, value));
+                    insert_exact(entries, at, (key, value));
                     return None;
                 },
                 Err(_) => {
@@ -102,7 +102,7 @@ impl<K: Ord, V> SmallMap<K, V> {
             },
             Self::Many(entries) => {
                 let value = entries.remove(key)?;
-                if entries.len() < FEW_AGAIN {
+                if entries.len() < SHRINK_THRESHOLD {
                     *self = Self::Few(std::mem::take(&mut **entries).into_iter().collect());
                 }
                 Some(value)
@@ -118,7 +118,7 @@ impl<K: Ord, V> SmallMap<K, V> {
             },
             Self::Many(entries) => {
                 entries.retain(keep);
-                if entries.len() < FEW_AGAIN {
+                if entries.len() < SHRINK_THRESHOLD {
                     *self = Self::Few(std::mem::take(&mut **entries).into_iter().collect());
                 }
             },
@@ -133,15 +133,15 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 }
 
-/// Inserts with the smallest allocation that holds the entry, while entries are few.
-pub(super) fn insert_tight<T>(entries: &mut Vec<T>, at: usize, entry: T) {
-    if entries.len() < FEW_AGAIN {
+/// Inserts without allocating spare capacity while the vector is small.
+pub(super) fn insert_exact<T>(entries: &mut Vec<T>, at: usize, entry: T) {
+    if entries.len() < SHRINK_THRESHOLD {
         entries.reserve_exact(1);
     }
     entries.insert(at, entry);
 }
 
-/// Where the key is, or where it belongs.
+/// Returns the key's index, or `Err` with its insertion point.
 pub(super) fn position<K, V, Q>(entries: &[(K, V)], key: &Q) -> Result<usize, usize>
 where
     K: Borrow<Q>,

@@ -1,20 +1,20 @@
-//! The subscribers of one filter, alone and in shared groups.
+//! The direct subscribers and shared groups of one filter.
 
 use super::{
     group::Group,
-    small_map::{SmallMap, insert_tight},
+    small_map::{SmallMap, insert_exact},
 };
 
-/// What a topic hits.
+/// A subscription that matches a topic.
 #[derive(Debug)]
 pub enum Match<'a, K, V> {
-    /// A subscriber of its own.
+    /// A non-shared subscription.
     Direct(&'a K, &'a V),
     /// A shared group: one member gets the message, see [`Group::pick`].
     Shared(&'a Group<K, V>),
 }
 
-/// Boxed because most nodes have neither kind.
+/// Boxed because most nodes have no subscribers.
 pub(super) type Entries<K, V> = Option<Box<Subscribers<K, V>>>;
 
 #[derive(Clone, Debug)]
@@ -71,7 +71,7 @@ impl<K: Ord, V> Subscribers<K, V> {
         };
         let at = self.group_at(name);
         if let Err(at) = at {
-            insert_tight(&mut self.groups, at, Group::new(name));
+            insert_exact(&mut self.groups, at, Group::new(name));
         }
         let old = self
             .groups
@@ -101,7 +101,8 @@ impl<K: Ord, V> Subscribers<K, V> {
     }
 }
 
-/// The value removed, and whether it was the last of its filter and group; empty entries go with it.
+/// Returns the removed value and whether it was the last of its filter and group. Frees `entries`
+/// if it becomes empty.
 pub(super) fn remove_from<K: Ord, V>(
     entries: &mut Entries<K, V>,
     group: Option<&str>,
@@ -115,18 +116,19 @@ pub(super) fn remove_from<K: Ord, V>(
     Some(removed)
 }
 
-/// What a sweep left.
+/// Counts of the filters and subscribers that remain after `retain`.
 #[derive(Debug, Default)]
-pub(super) struct Left {
+pub(super) struct RemainingCounts {
     pub(super) filters: usize,
     pub(super) subscribers: usize,
 }
 
-/// Keeps only the subscriptions for which `keep` says so; empty entries go.
+/// Keeps only the subscriptions for which `keep` returns `true`. Frees `entries` if it becomes
+/// empty.
 pub(super) fn retain_in<K: Ord, V>(
     entries: &mut Entries<K, V>,
     keep: &mut impl FnMut(&K, &mut V) -> bool,
-    left: &mut Left,
+    left: &mut RemainingCounts,
 ) {
     let Some(subscribers) = entries else { return };
     subscribers.direct.retain(&mut *keep);

@@ -1,22 +1,22 @@
-//! `$SYS`: what brokers say of themselves, and bridges of their connections.
+//! `$SYS` topics, which carry broker status and bridge connection state.
 
 const BRIDGES: &str = "$SYS/broker/connection/";
 const STATE: &str = "/state";
 
-/// The client whose bridge says at this topic whether it is connected. mosquitto has a will there, and connects to no
-/// broker that refuses it.
-pub fn bridge_of(topic: &str) -> Option<&str> {
+/// The client ID in a bridge state topic. Mosquitto sets its will on this topic and cannot connect
+/// to a broker that rejects it.
+pub fn bridge_client_id(topic: &str) -> Option<&str> {
     topic.strip_prefix(BRIDGES)?.strip_suffix(STATE)
 }
 
-/// Whether this is the state of a client's own bridge, in mosquitto's words: connected or not.
+/// Whether the message is the state of the client's own bridge in Mosquitto's format, `0` or `1`.
 pub fn is_bridge_state(client: &str, topic: &str, payload: &[u8]) -> bool {
-    bridge_of(topic) == Some(client) && matches!(payload, b"0" | b"1")
+    bridge_client_id(topic) == Some(client) && matches!(payload, b"0" | b"1")
 }
 
-/// Whether a topic keeps retained messages. Reserved ones do not, but for the state of bridges.
-pub fn keeps_retained(topic: &str) -> bool {
-    !topic.starts_with('$') || bridge_of(topic).is_some()
+/// Whether a topic supports retained messages. Reserved topics do not, except for bridge state.
+pub fn allows_retained(topic: &str) -> bool {
+    !topic.starts_with('$') || bridge_client_id(topic).is_some()
 }
 
 #[cfg(test)]
@@ -24,14 +24,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bridge_speaks_of_itself_and_of_nothing_else() {
+    fn a_bridge_may_publish_only_its_own_state() {
         let topic = "$SYS/broker/connection/edge.up/state";
         assert!(is_bridge_state("edge.up", topic, b"1"));
         assert!(!is_bridge_state("edge.up", topic, b"anything"));
         assert!(!is_bridge_state("other", topic, b"1"));
         assert!(!is_bridge_state("edge.up", "$SYS/broker/uptime", b"1"));
-        assert!(keeps_retained(topic) && keeps_retained("a"));
-        assert!(!keeps_retained("$SYS/broker/uptime"));
-        assert!(!keeps_retained("$aws/things/d/shadow/update"));
+        assert!(allows_retained(topic) && allows_retained("a"));
+        assert!(!allows_retained("$SYS/broker/uptime"));
+        assert!(!allows_retained("$aws/things/d/shadow/update"));
     }
 }

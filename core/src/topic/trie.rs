@@ -1,14 +1,16 @@
-//! All subscriptions of a node: which subscribers match a topic.
+//! A node's subscription index, which finds the subscribers that match a topic.
 //!
-//! A tree over levels. Runs of literal levels without a fork share one node (its *tail*), so a device that
-//! subscribes to one long topic costs two small nodes, and a walk hops once where a plain tree hops five times.
+//! This is a path-compressed trie over topic levels. An unbranched run of literal levels is stored
+//! in one node's *tail*, so a subscription to one long topic takes two small nodes, and a lookup
+//! takes one step where a plain trie takes five.
 //!
 //! # Cost
-//! A walk visits only nodes whose path matches the topic so far, at each at most one literal child, `+` and `#`;
-//! it allocates nothing. Hence O(levels × matching branches): the size of the tree does not matter but for the
-//! search among siblings, O(log siblings). Filters that are made of `+` can make every node of a path match; then
-//! the cost is bounded by the nodes those filters created, levels × filters, and the bounds on levels
-//! ([`LEVELS_MAX`](super::LEVELS_MAX)) and on filters per session keep one client's share small.
+//! A lookup does not allocate. It visits only nodes whose path matches a prefix of the topic,
+//! following at most one literal child, `+` and `#` from each. This costs O(levels × matching
+//! branches). The size of the trie affects only the O(log siblings) child search. Filters made of
+//! `+` can make every node on a path match. The cost is then bounded by the nodes those filters
+//! created, levels × filters. The limits on levels ([`LEVELS_MAX`](super::LEVELS_MAX)) and filters
+//! per session bound one client's contribution.
 
 #[cfg(test)]
 mod tests;
@@ -17,11 +19,11 @@ use super::{
     children::Children,
     filter::Filter,
     group::Group,
-    levels::{behind, literal_run, shared_levels, split_level},
-    subscribers::{Entries, Left, Match, Subscribers, remove_from, retain_in},
+    levels::{common_prefix_len, literal_run, split_level, strip_separator},
+    subscribers::{Entries, Match, RemainingCounts, Subscribers, remove_from, retain_in},
 };
 
-/// Subscriptions by filter. `K` names a subscriber, `V` is what it asked for.
+/// Subscriptions by filter. `K` identifies a subscriber and `V` holds its subscription options.
 #[derive(Clone, Debug)]
 pub struct Trie<K, V> {
     root: Node<K, V>,
@@ -31,9 +33,10 @@ pub struct Trie<K, V> {
 
 #[derive(Clone, Debug)]
 struct Node<K, V> {
-    /// Literal levels behind the one the parent knows this node by: empty, or `/b/c` with its leading slash.
+    /// The literal levels after this node's key in its parent. Empty, or with a leading slash as in
+    /// `/b/c`.
     tail: Box<str>,
-    /// By the first level of the way to them; never `+` or `#`.
+    /// Literal children by their first level, which is never `+` or `#`.
     children: Children<Node<K, V>>,
     plus: Option<Box<Node<K, V>>>,
     /// Subscribers of the filter that ends here.
@@ -53,22 +56,20 @@ impl<K: Ord, V> Default for Trie<K, V> {
 }
 
 impl<K: Ord, V> Trie<K, V> {
-    /// An empty trie.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many different filters have subscribers; the groups of a shared filter count one each.
+    /// The number of distinct filters with subscribers. Each shared group counts as one.
     pub const fn filters(&self) -> usize {
         self.filters
     }
 
-    /// How many subscriptions there are.
+    /// The number of subscriptions.
     pub const fn subscribers(&self) -> usize {
         self.subscribers
     }
 
-    /// Whether nobody subscribes.
     pub const fn is_empty(&self) -> bool {
         self.subscribers == 0
     }
@@ -85,7 +86,7 @@ impl<K: Ord, V> Trie<K, V> {
         old
     }
 
-    /// Removes a subscription; nodes nobody needs any more go with it.
+    /// Removes a subscription and prunes unused nodes.
     pub fn remove(&mut self, filter: &Filter, key: &K) -> Option<V> {
         let (value, last) = self
             .root
@@ -95,15 +96,15 @@ impl<K: Ord, V> Trie<K, V> {
         Some(value)
     }
 
-    /// Keeps only the subscriptions for which `keep` says so. Looks at all of them.
+    /// Keeps only the subscriptions for which `keep` returns `true`. Scans the whole trie.
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
-        let mut left = Left::default();
+        let mut left = RemainingCounts::default();
         self.root.retain(&mut keep, &mut left);
         self.filters = left.filters;
         self.subscribers = left.subscribers;
     }
 
-    /// What a subscriber asked for with exactly this filter.
+    /// The subscription of `key` to exactly this filter.
     pub fn get(&self, filter: &Filter, key: &K) -> Option<&V> {
         let subscribers = self.root.entries(Some(filter.pattern()))?;
         subscribers.get(filter.group(), key)
@@ -115,7 +116,7 @@ impl<K: Ord, V> Trie<K, V> {
         subscribers.group(filter.group()?)
     }
 
-    /// As [`Trie::get`], to change it in place.
+    /// Mutable version of [`Trie::get`].
     pub fn get_mut(&mut self, filter: &Filter, key: &K) -> Option<&mut V> {
         let subscribers = self.root.entries_mut(Some(filter.pattern()))?;
         subscribers.get_mut(filter.group(), key)
@@ -147,13 +148,13 @@ impl<K: Ord, V> Node<K, V> {
         self.is_bare() && self.children.is_empty()
     }
 
-    /// Nothing but literal children, if even those.
+    /// Whether the node has no subscribers and no `+` child.
     fn is_bare(&self) -> bool {
         self.here.is_none() && self.below.is_none() && self.plus.is_none()
     }
 
-    /// Where the subscribers of a filter are, creating the way to them. `rest` is what the filter has left
-    /// behind this node; `None` when it ends here.
+    /// Returns the subscribers of a filter, creating nodes as needed. `rest` is the remainder of
+    /// the filter after this node, or `None` if it ends here.
     fn entries_or_new(&mut self, rest: Option<&str>) -> &mut Entries<K, V> {
         let Some(rest) = rest else {
             return &mut self.here;
@@ -164,25 +165,28 @@ impl<K: Ord, V> Node<K, V> {
             "+" => self
                 .plus
                 .get_or_insert_with(|| Box::new(Self::new(Box::default())))
-                .entries_or_new(behind(after)),
+                .entries_or_new(strip_separator(after)),
             _ => {
                 let tail = literal_run(after);
                 let child = self
                     .children
                     .get_or_insert_with(level, || Self::new(Box::from(tail)));
-                let shared = shared_levels(&child.tail, tail);
+                let shared = common_prefix_len(&child.tail, tail);
                 child.split(shared);
-                child.entries_or_new(after.get(shared..).and_then(behind))
+                child.entries_or_new(after.get(shared..).and_then(strip_separator))
             },
         }
     }
 
-    /// Makes this node's tail `at` bytes long; what followed moves into a child. `at` lies between levels.
+    /// Truncates the tail to `at` bytes and moves the remainder into a child. `at` must be a level
+    /// boundary.
     fn split(&mut self, at: usize) {
         let Some((tail, rest)) = self.tail.split_at_checked(at) else {
             return;
         };
-        let Some(rest) = behind(rest) else { return };
+        let Some(rest) = strip_separator(rest) else {
+            return;
+        };
         let (level, lower_tail) = split_level(rest);
         let (tail, level, lower_tail) = (Box::from(tail), Box::from(level), Box::from(lower_tail));
         let lower = std::mem::replace(self, Self::new(tail));
@@ -202,10 +206,10 @@ impl<K: Ord, V> Node<K, V> {
         let (level, after) = split_level(rest);
         match level {
             "#" => self.below.as_deref(),
-            "+" => self.plus.as_ref()?.entries(behind(after)),
+            "+" => self.plus.as_ref()?.entries(strip_separator(after)),
             _ => {
                 let child = self.children.get(level)?;
-                child.entries(child.past_tail(after)?)
+                child.entries(child.strip_tail(after)?)
             },
         }
     }
@@ -217,10 +221,10 @@ impl<K: Ord, V> Node<K, V> {
         let (level, after) = split_level(rest);
         match level {
             "#" => self.below.as_deref_mut(),
-            "+" => self.plus.as_mut()?.entries_mut(behind(after)),
+            "+" => self.plus.as_mut()?.entries_mut(strip_separator(after)),
             _ => {
                 let child = self.children.get_mut(level)?;
-                let rest = child.past_tail(after)?;
+                let rest = child.strip_tail(after)?;
                 child.entries_mut(rest)
             },
         }
@@ -236,7 +240,7 @@ impl<K: Ord, V> Node<K, V> {
             "#" => remove_from(&mut self.below, group, key),
             "+" => {
                 let plus = self.plus.as_mut()?;
-                let removed = plus.remove(behind(after), group, key)?;
+                let removed = plus.remove(strip_separator(after), group, key)?;
                 if plus.is_unused() {
                     self.plus = None;
                 }
@@ -244,20 +248,20 @@ impl<K: Ord, V> Node<K, V> {
             },
             _ => {
                 let child = self.children.get_mut(level)?;
-                let rest = child.past_tail(after)?;
+                let rest = child.strip_tail(after)?;
                 let removed = child.remove(rest, group, key)?;
                 if child.is_unused() {
                     self.children.remove(level);
                 } else {
-                    child.join();
+                    child.merge_only_child();
                 }
                 Some(removed)
             },
         }
     }
 
-    /// Drops subscriptions, and the nodes nobody needs any more.
-    fn retain(&mut self, keep: &mut impl FnMut(&K, &mut V) -> bool, left: &mut Left) {
+    /// Removes subscriptions and prunes unused nodes.
+    fn retain(&mut self, keep: &mut impl FnMut(&K, &mut V) -> bool, left: &mut RemainingCounts) {
         retain_in(&mut self.here, keep, left);
         retain_in(&mut self.below, keep, left);
         if let Some(plus) = &mut self.plus {
@@ -271,13 +275,13 @@ impl<K: Ord, V> Node<K, V> {
             if child.is_unused() {
                 return false;
             }
-            child.join();
+            child.merge_only_child();
             true
         });
     }
 
-    /// Takes over an only child when this node is nothing but the way to it: undoes a split.
-    fn join(&mut self) {
+    /// Merges an otherwise empty node with its only child, undoing a split.
+    fn merge_only_child(&mut self) {
         if !self.is_bare() {
             return;
         }
@@ -290,10 +294,10 @@ impl<K: Ord, V> Node<K, V> {
         *self = Self { tail, ..lower };
     }
 
-    /// `rest` is what the topic has left behind this node; `None` when it ends here.
+    /// `rest` is the remainder of the topic after this node, or `None` if it ends here.
     fn walk<'a>(&'a self, rest: Option<&str>, visit: &mut impl FnMut(Match<'a, K, V>)) {
         if let Some(below) = &self.below {
-            below.visit(visit); // also when the topic ends here: `a/#` matches `a`
+            below.visit(visit); // also matches if the topic ends here: `a/#` matches `a`
         }
         let Some(rest) = rest else {
             if let Some(here) = &self.here {
@@ -303,7 +307,7 @@ impl<K: Ord, V> Node<K, V> {
         };
         self.walk_literal(rest, visit);
         if let Some(plus) = &self.plus {
-            plus.walk(behind(split_level(rest).1), visit);
+            plus.walk(strip_separator(split_level(rest).1), visit);
         }
     }
 
@@ -312,17 +316,17 @@ impl<K: Ord, V> Node<K, V> {
         let Some(child) = self.children.get(level) else {
             return;
         };
-        if let Some(rest) = child.past_tail(after) {
+        if let Some(rest) = child.strip_tail(after) {
             child.walk(rest, visit);
         }
     }
 
     #[expect(
         clippy::option_option,
-        reason = "does the way lead here; and does it end here"
+        reason = "the outer Option is whether the tail matches, the inner whether levels remain"
     )]
-    /// What is left behind this node's tail, or `None` when the text goes another way.
-    fn past_tail<'t>(&self, after: &'t str) -> Option<Option<&'t str>> {
+    /// Returns the remainder after this node's tail, or `None` if the tail does not match.
+    fn strip_tail<'t>(&self, after: &'t str) -> Option<Option<&'t str>> {
         let rest = after.strip_prefix(&*self.tail)?;
         if rest.is_empty() {
             Some(None)

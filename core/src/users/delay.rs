@@ -1,6 +1,7 @@
-//! Delays for wrong passwords: each wrong one makes the next guess for the same account from the same address wait longer.
+//! Login throttling: exponential delays per account and address.
 //!
-//! The address is part of the key, so that nobody locks an account for its owner, who comes from elsewhere.
+//! The address is part of the key, so that an attacker cannot lock out a user who connects from
+//! elsewhere.
 
 use std::{
     collections::BTreeMap,
@@ -12,27 +13,26 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::time::Tick;
 
-/// Wrong passwords that cost nothing: people mistype, and a program is restarted with the old one.
-const FREE: u32 = 3;
-/// The wait after the first wrong password that costs something; it doubles with each …
+/// Failures without a delay, to allow for typos and for programs that restart with an old password.
+const FREE_ATTEMPTS: u32 = 3;
+/// The first delay. It doubles with each further failure.
 const DELAY_MIN: Duration = Duration::from_millis(500);
-/// … up to this. Few clients wait longer for an answer.
+/// Few clients wait longer than this for a response.
 const DELAY_MAX: Duration = Duration::from_secs(8);
-/// Wrong passwords are forgotten after this time without another.
-const FORGET_AFTER: Duration = Duration::from_mins(15);
-/// Accounts and addresses that are remembered, about 2 MB. Each costs a guesser the computation of a hash.
+/// The failure count resets after this time without a failure.
+const FAILURE_RETENTION: Duration = Duration::from_mins(15);
+/// Maximum tracked keys, about 2 MB. Creating each one takes a password hash computation.
 const ENTRIES_MAX: usize = 16_384;
 
-/// An account at an address; of IPv6 the network of one customer.
+/// An account and a client address. IPv6 addresses are grouped by /64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Guesser {
-    /// A name may have 64 KiB, and be nobody's.
+pub struct LoginKey {
+    /// A hash, because the submitted name is arbitrary and may have 64 KiB.
     account: u128,
     address: IpAddr,
 }
 
-impl Guesser {
-    /// Somebody at an address who claims an account.
+impl LoginKey {
     pub fn new(account: &str, address: IpAddr) -> Self {
         let address = match address.to_canonical() {
             IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
@@ -52,28 +52,28 @@ struct Record {
     until: Tick,
 }
 
-/// Who guessed wrong lately.
+/// Recent login failures.
 #[derive(Debug, Default)]
-pub struct Delays(BTreeMap<Guesser, Record>);
+pub struct LoginThrottle(BTreeMap<LoginKey, Record>);
 
-impl Delays {
-    /// How long this one has to wait before a password is looked at; zero: not at all.
-    pub fn left(&self, guesser: &Guesser, now: Tick) -> Duration {
+impl LoginThrottle {
+    /// Returns the time to wait before the next password is checked.
+    pub fn remaining_delay(&self, guesser: &LoginKey, now: Tick) -> Duration {
         let until = self.0.get(guesser).map(|record| record.until);
         until.map_or(Duration::ZERO, |until| until - now)
     }
 
-    /// Notes a wrong password. The answer is to be held back for what this returns.
-    pub fn wrong(&mut self, guesser: Guesser, now: Tick) -> Duration {
+    /// Records a wrong password. Returns the time by which to delay the response.
+    pub fn record_failure(&mut self, guesser: LoginKey, now: Tick) -> Duration {
         if self.0.len() >= ENTRIES_MAX && !self.0.contains_key(&guesser) {
-            self.forget(now);
+            self.evict(now);
         }
         let record = self.0.entry(guesser).or_insert(Record {
             wrong: 0,
             last: now,
             until: now,
         });
-        if now - record.last >= FORGET_AFTER {
+        if now - record.last >= FAILURE_RETENTION {
             record.wrong = 0;
         }
         record.wrong = record.wrong.saturating_add(1);
@@ -83,14 +83,15 @@ impl Delays {
         delay
     }
 
-    /// Forgets what was wrong before a right password.
-    pub fn right(&mut self, guesser: &Guesser) {
+    /// Clears the failures after a correct password.
+    pub fn record_success(&mut self, guesser: &LoginKey) {
         self.0.remove(guesser);
     }
 
-    /// Makes room: those whose time is over, and if there are none, the one that was quiet for longest.
-    fn forget(&mut self, now: Tick) {
-        self.0.retain(|_, record| now - record.last < FORGET_AFTER);
+    /// Evicts expired entries, or else the least recently used one.
+    fn evict(&mut self, now: Tick) {
+        self.0
+            .retain(|_, record| now - record.last < FAILURE_RETENTION);
         if self.0.len() < ENTRIES_MAX {
             return;
         }
@@ -102,7 +103,7 @@ impl Delays {
 }
 
 fn delay(wrong: u32) -> Duration {
-    match wrong.checked_sub(FREE + 1) {
+    match wrong.checked_sub(FREE_ATTEMPTS + 1) {
         None => Duration::ZERO,
         Some(doublings) => DELAY_MIN
             .saturating_mul(2_u32.saturating_pow(doublings))
@@ -118,49 +119,64 @@ mod tests {
 
     const NOW: Tick = Tick::from_millis(1_000);
 
-    fn guesser(account: &str, last: u8) -> Guesser {
-        Guesser::new(account, Ipv4Addr::new(10, 0, 0, last).into())
+    fn login_key(account: &str, last: u8) -> LoginKey {
+        LoginKey::new(account, Ipv4Addr::new(10, 0, 0, last).into())
     }
 
     #[test]
-    fn guesses_wait_longer_and_longer_but_never_for_ever() {
-        let mut delays = Delays::default();
+    fn delays_double_up_to_the_maximum() {
+        let mut delays = LoginThrottle::default();
         let waits: Vec<_> = (0..10)
-            .map(|_| delays.wrong(guesser("app", 1), NOW).as_millis())
+            .map(|_| delays.record_failure(login_key("app", 1), NOW).as_millis())
             .collect();
         let expected = [0, 0, 0, 500, 1000, 2000, 4000, 8000, 8000, 8000];
         assert_eq!(waits, expected);
-        assert_eq!(delays.left(&guesser("app", 1), NOW), DELAY_MAX);
-        assert_eq!(delays.left(&guesser("app", 2), NOW), Duration::ZERO);
-        assert_eq!(delays.left(&guesser("other", 1), NOW), Duration::ZERO);
+        assert_eq!(delays.remaining_delay(&login_key("app", 1), NOW), DELAY_MAX);
+        assert_eq!(
+            delays.remaining_delay(&login_key("app", 2), NOW),
+            Duration::ZERO
+        );
+        assert_eq!(
+            delays.remaining_delay(&login_key("other", 1), NOW),
+            Duration::ZERO
+        );
         let later = NOW + DELAY_MAX;
-        assert_eq!(delays.left(&guesser("app", 1), later), Duration::ZERO);
-        delays.right(&guesser("app", 1));
-        assert_eq!(delays.wrong(guesser("app", 1), later), Duration::ZERO);
+        assert_eq!(
+            delays.remaining_delay(&login_key("app", 1), later),
+            Duration::ZERO
+        );
+        delays.record_success(&login_key("app", 1));
+        assert_eq!(
+            delays.record_failure(login_key("app", 1), later),
+            Duration::ZERO
+        );
     }
 
     #[test]
-    fn wrong_passwords_are_forgotten_and_never_fill_the_memory() {
-        let (mut delays, mut now) = (Delays::default(), NOW);
+    fn failures_expire_and_memory_is_bounded() {
+        let (mut delays, mut now) = (LoginThrottle::default(), NOW);
         for n in 0..=ENTRIES_MAX {
-            for _ in 0..=FREE {
-                delays.wrong(guesser(&n.to_string(), 1), now);
+            for _ in 0..=FREE_ATTEMPTS {
+                delays.record_failure(login_key(&n.to_string(), 1), now);
             }
             now = now + Duration::from_millis(1);
         }
         assert_eq!(delays.0.len(), ENTRIES_MAX);
-        assert!(!delays.0.contains_key(&guesser("0", 1)));
-        now = now + FORGET_AFTER;
-        assert_eq!(delays.wrong(guesser("5", 1), now), Duration::ZERO);
-        delays.wrong(guesser("new", 1), now);
+        assert!(!delays.0.contains_key(&login_key("0", 1)));
+        now = now + FAILURE_RETENTION;
+        assert_eq!(
+            delays.record_failure(login_key("5", 1), now),
+            Duration::ZERO
+        );
+        delays.record_failure(login_key("new", 1), now);
         assert!(delays.0.len() <= 2);
     }
 
     #[test]
-    fn a_network_of_one_customer_is_one_guesser() {
-        let at = |address: &str| Guesser::new("app", address.parse().unwrap());
+    fn an_ipv6_prefix_counts_as_one_address() {
+        let at = |address: &str| LoginKey::new("app", address.parse().unwrap());
         assert_eq!(at("2001:db8::1"), at("2001:db8::ffff:1"));
         assert_ne!(at("2001:db8::1"), at("2001:db8:0:1::1"));
-        assert_eq!(at("::ffff:10.0.0.1"), guesser("app", 1));
+        assert_eq!(at("::ffff:10.0.0.1"), login_key("app", 1));
     }
 }

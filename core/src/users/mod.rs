@@ -1,7 +1,7 @@
-//! Rules about people and what proves who they are.
+//! Rules for user credentials: password strength ([`password`]), the token format ([`secret`]) and
+//! login throttling ([`LoginThrottle`]).
 //!
-//! Whether a password is good enough ([`password`]), what a secret of a program looks like ([`secret`]), and how long somebody
-//! waits who guesses ([`Delays`]). Chance and time are arguments; hashes are computed elsewhere.
+//! Randomness and time are arguments. Hashing happens elsewhere.
 
 mod delay;
 pub mod password;
@@ -10,7 +10,7 @@ pub(crate) mod session;
 pub(crate) mod token;
 pub(crate) mod user;
 
-pub use delay::{Delays, Guesser};
-pub use session::{IDLE_MAX, LIFE_MAX, SIGNED_ON_MAX, Session};
+pub use delay::{LoginKey, LoginThrottle};
+pub use session::{SESSION_IDLE_TIMEOUT, SESSION_LIFETIME_MAX, SSO_SESSION_LIFETIME_MAX, Session};
 pub use token::Token;
 pub use user::User;

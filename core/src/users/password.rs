@@ -1,48 +1,41 @@
-//! Which passwords are good enough. Length is what makes guessing hard; rules about digits and signs make people write
-//! passwords down.
+//! Password policy. It relies on length, because composition rules make users write passwords down.
 
 use thiserror::Error;
 
-/// Fewest characters.
 pub const CHARACTERS_MIN: usize = 12;
-/// Most bytes: a hash takes longer for a longer one.
+/// Bounds the hashing time.
 pub const BYTES_MAX: usize = 1024;
 
-/// Why a password is not good enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Weak {
-    /// Too few characters.
+pub enum WeakPasswordError {
     #[error("a password must have at least {CHARACTERS_MIN} characters")]
     Short,
-    /// Too many bytes.
     #[error("a password can have at most {BYTES_MAX} bytes")]
     Long,
-    /// The same character, again and again.
     #[error("a password must not be one character repeated")]
     Repeated,
-    /// What everybody tries first.
     #[error("a password must not be the user name")]
     Name,
 }
 
-/// Judges a new password of somebody.
-pub fn check(name: &str, password: &str) -> Result<(), Weak> {
+/// Validates a user's new password.
+pub fn check(name: &str, password: &str) -> Result<(), WeakPasswordError> {
     if password.len() > BYTES_MAX {
-        return Err(Weak::Long);
+        return Err(WeakPasswordError::Long);
     }
     if password.chars().count() < CHARACTERS_MIN {
-        return Err(Weak::Short);
+        return Err(WeakPasswordError::Short);
     }
     let mut characters = password.chars();
     let first = characters.next();
     if characters.all(|one| Some(one) == first) {
-        return Err(Weak::Repeated);
+        return Err(WeakPasswordError::Repeated);
     }
     let (password, name) = (password.to_lowercase(), name.to_lowercase());
     // `anna-anna-anna` is no better than `anna`.
     let rest = password.replace(&name, "");
     if !name.is_empty() && !rest.chars().any(char::is_alphanumeric) {
-        return Err(Weak::Name);
+        return Err(WeakPasswordError::Name);
     }
     Ok(())
 }
@@ -56,15 +49,18 @@ mod tests {
         for (name, password, expected) in [
             ("anna", "correct horse", Ok(())),
             ("anna", "пароль-пароль", Ok(())),
-            ("anna", "eleven char", Err(Weak::Short)),
-            ("anna", "aaaaaaaaaaaa", Err(Weak::Repeated)),
-            ("anna.schmidt", "Anna.Schmidt", Err(Weak::Name)),
-            ("anna", "anna-ANNA-anna!", Err(Weak::Name)),
+            ("anna", "eleven char", Err(WeakPasswordError::Short)),
+            ("anna", "aaaaaaaaaaaa", Err(WeakPasswordError::Repeated)),
+            ("anna.schmidt", "Anna.Schmidt", Err(WeakPasswordError::Name)),
+            ("anna", "anna-ANNA-anna!", Err(WeakPasswordError::Name)),
             ("anna", "anna-and-the-king", Ok(())),
         ] {
             assert_eq!(check(name, password), expected, "{password}");
         }
         assert_eq!(check("anna", &"ab".repeat(512)), Ok(()));
-        assert_eq!(check("anna", &"ab".repeat(513)), Err(Weak::Long));
+        assert_eq!(
+            check("anna", &"ab".repeat(513)),
+            Err(WeakPasswordError::Long)
+        );
     }
 }

@@ -1,29 +1,28 @@
-//! What programs show to say who they are: a prefix that says what it is, 32 random characters, and a checksum.
+//! The token format: a type prefix, 32 random characters and a checksum.
 //!
-//! As with GitHub's tokens, the prefix lets scanners find one that was published by mistake, and the checksum tells a secret
-//! from a typing error without looking anywhere.
+//! As with GitHub's tokens, the prefix lets scanners find leaked tokens, and the checksum detects
+//! typos without a lookup.
 
 use std::fmt;
 
 /// Random characters of a secret: 190 bits.
-pub const RANDOM: usize = 32;
+pub const RANDOM_LEN: usize = 32;
 /// Characters of the checksum: CRC-32 in base 62.
-const CHECKSUM: usize = 6;
+const CHECKSUM_LEN: usize = 6;
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// What a secret is for.
+/// The type of a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A program's token.
+    /// An API token.
     Token,
-    /// Somebody's session.
+    /// A login session.
     Session,
-    /// The machine's own key: whoever reads the data folder has it.
+    /// The local admin token, available to anyone who can read the data directory.
     Machine,
 }
 
 impl Purpose {
-    /// How secrets for it begin.
     pub const fn prefix(self) -> &'static str {
         match self {
             Self::Token => "umbel_pat_",
@@ -33,8 +32,8 @@ impl Purpose {
     }
 }
 
-/// A whole secret. `random` are letters and digits that nobody can guess.
-pub fn compose(purpose: Purpose, random: &[u8; RANDOM]) -> String {
+/// Builds a secret. `random` must be unpredictable letters and digits.
+pub fn compose(purpose: Purpose, random: &[u8; RANDOM_LEN]) -> String {
     let random = random.iter().map(|byte| char::from(*byte));
     let mut text: String = purpose.prefix().chars().chain(random).collect();
     let sum = Checksum(crc32fast::hash(text.as_bytes())).to_string();
@@ -42,13 +41,13 @@ pub fn compose(purpose: Purpose, random: &[u8; RANDOM]) -> String {
     text
 }
 
-/// What a text is a secret for, if it is whole. Whether anybody has it is another question.
-pub fn read(text: &str) -> Option<Purpose> {
+/// Returns the type of a well-formed secret. Does not check that it was issued.
+pub fn parse_purpose(text: &str) -> Option<Purpose> {
     let purposes = [Purpose::Token, Purpose::Session, Purpose::Machine];
     let mut purposes = purposes.into_iter();
     let purpose = purposes.find(|purpose| text.starts_with(purpose.prefix()))?;
-    let is_long = text.len() == purpose.prefix().len() + RANDOM + CHECKSUM;
-    let (said, sum) = text.split_at_checked(text.len().checked_sub(CHECKSUM)?)?;
+    let is_long = text.len() == purpose.prefix().len() + RANDOM_LEN + CHECKSUM_LEN;
+    let (said, sum) = text.split_at_checked(text.len().checked_sub(CHECKSUM_LEN)?)?;
     let is_whole = is_long && Checksum(crc32fast::hash(said.as_bytes())).to_string() == sum;
     is_whole.then_some(purpose)
 }
@@ -71,15 +70,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_says_what_it_is_and_a_typing_error_is_none() {
+    fn a_secret_has_a_type_prefix_and_typos_fail_the_checksum() {
         let random = b"0123456789abcdefghijABCDEFGHIJzz";
         for purpose in [Purpose::Token, Purpose::Session, Purpose::Machine] {
             let secret = compose(purpose, random);
             assert_eq!(secret.len(), purpose.prefix().len() + 38);
-            assert_eq!(read(&secret), Some(purpose));
-            assert_eq!(read(&secret.replace('7', "8")), None);
-            assert_eq!(read(&format!("{secret}0")), None);
-            assert_eq!(read(secret.trim_end_matches(|_| true)), None);
+            assert_eq!(parse_purpose(&secret), Some(purpose));
+            assert_eq!(parse_purpose(&secret.replace('7', "8")), None);
+            assert_eq!(parse_purpose(&format!("{secret}0")), None);
+            assert_eq!(parse_purpose(secret.trim_end_matches(|_| true)), None);
         }
         // The format outlives releases: secrets are kept for years.
         let golden = "umbel_pat_0123456789abcdefghijABCDEFGHIJzz";
@@ -87,7 +86,7 @@ mod tests {
         assert!(secret.starts_with(golden), "{secret}");
         assert_eq!(secret.trim_start_matches(golden), "3RfFXd");
         for odd in ["", "umbel_pat_", "umbel_pat_ä", "ghp_0123"] {
-            assert_eq!(read(odd), None, "{odd}");
+            assert_eq!(parse_purpose(odd), None, "{odd}");
         }
     }
 }

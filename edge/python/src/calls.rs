@@ -25,14 +25,14 @@ pub(crate) struct Call {
     json: String,
     #[pyo3(get)]
     payload: Vec<u8>,
-    answers: SyncSender<Answer>,
+    answers: SyncSender<HandlerResult>,
 }
 
 #[pymethods]
 impl Call {
     fn answer(&self, status: String, reason: String, details: Vec<(String, String)>) {
         // Only the first answer counts.
-        drop(self.answers.try_send(Answer {
+        drop(self.answers.try_send(HandlerResult {
             status,
             reason,
             details,
@@ -40,13 +40,13 @@ impl Call {
     }
 }
 
-struct Answer {
+struct HandlerResult {
     status: String,
     reason: String,
     details: Vec<(String, String)>,
 }
 
-impl Answer {
+impl HandlerResult {
     fn result(self) -> Result<(), String> {
         (self.status == "succeeded")
             .then_some(())
@@ -73,11 +73,12 @@ struct Caller {
 }
 
 impl Caller {
-    fn call(&self, json: String, payload: &[u8]) -> Answer {
+    fn call(&self, json: String, payload: &[u8]) -> HandlerResult {
         let (answers, answer) = mpsc::sync_channel(1);
         let (hook, shadow) = self.hook.clone();
         let payload = payload.to_owned();
-        // A call that the end of the interpreter frees has not failed: it was interrupted, which the next start finds out.
+        // Keep the channel open: a call dropped at interpreter exit was interrupted, not failed.
+        // The next start detects that.
         let _unanswered = answers.clone();
         drop(self.calls.send(Some(Call {
             hook,

@@ -18,11 +18,11 @@ use crate::{
     convert::{duration, exception, json, parse, raise},
     provision::Secret,
     queue::{Item, Limits, Queue, inner},
-    wait::{briefly, interruptibly},
+    wait::{run_interruptibly, without_gil},
 };
 
 /// A status as JSON, as a list of problems, and as text.
-type Told = (String, Vec<String>, String);
+type StatusTuple = (String, Vec<String>, String);
 
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
@@ -106,7 +106,7 @@ impl Client {
         for hook in hooks {
             builder = calls::connect(builder, hook, &callers)?;
         }
-        let inner = Arc::new(briefly(py, || builder.start())?);
+        let inner = Arc::new(without_gil(py, || builder.start())?);
         let (keep_running, is_to_stop) = mpsc::sync_channel(0);
         let (has_stopped, stopped) = mpsc::sync_channel(0);
         let client = Arc::clone(&inner);
@@ -151,7 +151,7 @@ impl Client {
 
     fn push(&self, py: Python<'_>, items: Vec<Py<Item>>) -> PyResult<Vec<String>> {
         let items = inner(&items);
-        briefly(py, || match items.as_slice() {
+        without_gil(py, || match items.as_slice() {
             [item] => self.inner.send(item).map(|id| vec![id]),
             several => self.inner.queue().push_all(several),
         })
@@ -159,16 +159,16 @@ impl Client {
 
     fn flush(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
         let patience = duration("timeout", seconds)?;
-        briefly(py, || self.inner.flush(patience))
+        without_gil(py, || self.inner.flush(patience))
     }
 
     fn wait_connected(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
         let patience = duration("timeout", seconds)?;
-        briefly(py, || self.inner.wait_connected(patience))
+        without_gil(py, || self.inner.wait_connected(patience))
     }
 
     fn shadow(&self, py: Python<'_>, name: Option<String>) -> PyResult<String> {
-        json(&self.ask(py, move |client| client.shadow(name.as_deref()))?)
+        json(&self.call_interruptibly(py, move |client| client.shadow(name.as_deref()))?)
     }
 
     fn update_shadow(
@@ -178,21 +178,21 @@ impl Client {
         state: String,
     ) -> PyResult<String> {
         let state = parse(&state)?;
-        json(&self.ask(py, move |client| {
+        json(&self.call_interruptibly(py, move |client| {
             client.update_shadow(name.as_deref(), state)
         })?)
     }
 
     fn delete_shadow(&self, py: Python<'_>, name: Option<String>) -> PyResult<()> {
-        self.ask(py, move |client| client.delete_shadow(name.as_deref()))
+        self.call_interruptibly(py, move |client| client.delete_shadow(name.as_deref()))
     }
 
     fn configuration(&self, py: Python<'_>) -> PyResult<String> {
-        json(&briefly(py, || self.inner.configuration())?)
+        json(&without_gil(py, || self.inner.configuration())?)
     }
 
     fn renew(&self, py: Python<'_>) -> PyResult<String> {
-        json(&self.ask(py, umbel_edge::Client::renew)?)
+        json(&self.call_interruptibly(py, umbel_edge::Client::renew)?)
     }
 
     fn request(
@@ -203,25 +203,25 @@ impl Client {
         body: Option<String>,
     ) -> PyResult<Response> {
         let body = body.as_deref().map(parse).transpose()?;
-        let response = self.ask(py, move |client| {
+        let response = self.call_interruptibly(py, move |client| {
             client.request(&method, &path, body.as_ref())
         });
         response.map(Response)
     }
 
-    fn status(&self, py: Python<'_>) -> PyResult<Told> {
-        told(&briefly(py, || self.inner.status())?)
+    fn status(&self, py: Python<'_>) -> PyResult<StatusTuple> {
+        status_tuple(&without_gil(py, || self.inner.status())?)
     }
 }
 
 impl Client {
-    fn ask<T: Send + 'static>(
+    fn call_interruptibly<T: Send + 'static>(
         &self,
         py: Python<'_>,
         question: impl FnOnce(&umbel_edge::Client) -> umbel_edge::Result<T> + Send + 'static,
     ) -> PyResult<T> {
         let client = Arc::clone(&self.inner);
-        interruptibly(py, move || question(&client))
+        run_interruptibly(py, move || question(&client))
     }
 }
 
@@ -254,10 +254,10 @@ impl Response {
 }
 
 #[pyfunction]
-pub(crate) fn read_status(py: Python<'_>, folder: PathBuf) -> PyResult<Told> {
-    told(&briefly(py, || Status::read(folder))?)
+pub(crate) fn read_status(py: Python<'_>, folder: PathBuf) -> PyResult<StatusTuple> {
+    status_tuple(&without_gil(py, || Status::read(folder))?)
 }
 
-fn told(status: &Status) -> PyResult<Told> {
+fn status_tuple(status: &Status) -> PyResult<StatusTuple> {
     Ok((json(status)?, status.problems(), status.to_string()))
 }

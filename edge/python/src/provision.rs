@@ -7,7 +7,7 @@ use umbel_edge::Provisioning;
 
 use crate::{
     convert::{json, parse},
-    wait::interruptibly,
+    wait::run_interruptibly,
 };
 
 /// A provisioning method with its credentials.
@@ -135,5 +135,5 @@ pub(crate) fn provision(
     if let Some(facts) = options.facts {
         provisioning = provisioning.facts(parse(&facts)?);
     }
-    json(&interruptibly(py, move || provisioning.run())?)
+    json(&run_interruptibly(py, move || provisioning.run())?)
 }

@@ -10,7 +10,7 @@ use umbel_edge::{Kind, Overflow};
 
 use crate::{
     convert::{invalid, json, parse, raise},
-    wait::briefly,
+    wait::without_gil,
 };
 
 #[pyclass(frozen, module = "umbel_edge._native")]
@@ -116,45 +116,45 @@ pub(crate) struct Queue(pub(crate) umbel_edge::Queue);
 impl Queue {
     #[new]
     fn new(py: Python<'_>, file: PathBuf) -> PyResult<Self> {
-        briefly(py, || umbel_edge::Queue::open(file)).map(Self)
+        without_gil(py, || umbel_edge::Queue::open(file)).map(Self)
     }
 
     fn push(&self, py: Python<'_>, items: Vec<Py<Item>>) -> PyResult<Vec<String>> {
         let items = inner(&items);
-        briefly(py, || self.0.push_all(&items))
+        without_gil(py, || self.0.push_all(&items))
     }
 
     fn peek(&self, py: Python<'_>, count: usize, max_bytes: usize) -> PyResult<Vec<Entry>> {
-        let entries = briefly(py, || self.0.peek(count, max_bytes))?;
+        let entries = without_gil(py, || self.0.peek(count, max_bytes))?;
         Ok(entries.into_iter().map(Entry).collect())
     }
 
     fn remove(&self, py: Python<'_>, entries: Vec<Py<Entry>>) -> PyResult<()> {
         let entries: Vec<_> = entries.iter().map(|entry| entry.get().0.clone()).collect();
-        briefly(py, || self.0.remove(&entries))
+        without_gil(py, || self.0.remove(&entries))
     }
 
     fn reject(&self, py: Python<'_>, entry: &Entry, reason: String) -> PyResult<()> {
-        briefly(py, || self.0.reject(&entry.0, &reason))
+        without_gil(py, || self.0.reject(&entry.0, &reason))
     }
 
     fn dead_letters(&self, py: Python<'_>) -> PyResult<Vec<(Entry, String)>> {
-        let letters = briefly(py, || self.0.dead_letters())?.into_iter();
+        let letters = without_gil(py, || self.0.dead_letters())?.into_iter();
         Ok(letters
             .map(|dead| (Entry(dead.entry), dead.reason))
             .collect())
     }
 
     fn retry_dead_letters(&self, py: Python<'_>) -> PyResult<u64> {
-        briefly(py, || self.0.retry_dead_letters())
+        without_gil(py, || self.0.retry_dead_letters())
     }
 
     fn clear_dead_letters(&self, py: Python<'_>) -> PyResult<u64> {
-        briefly(py, || self.0.clear_dead_letters())
+        without_gil(py, || self.0.clear_dead_letters())
     }
 
     fn limits<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        let limits = briefly(py, || self.0.limits())?;
+        let limits = without_gil(py, || self.0.limits())?;
         let refuses = limits.overflow == Overflow::RefuseNew;
         let members = PyDict::new(py);
         members.set_item("max_bytes", limits.max_bytes)?;
@@ -169,11 +169,11 @@ impl Queue {
 
     fn set_limits(&self, py: Python<'_>, limits: Limits) -> PyResult<()> {
         let limits = limits.checked()?;
-        briefly(py, || self.0.set_limits(&limits))
+        without_gil(py, || self.0.set_limits(&limits))
     }
 
     fn stats(&self, py: Python<'_>) -> PyResult<String> {
-        json(&briefly(py, || self.0.stats())?)
+        json(&without_gil(py, || self.0.stats())?)
     }
 }
 

@@ -11,10 +11,10 @@ use pyo3::{exceptions::PyRuntimeError, prelude::*};
 use crate::convert::raise;
 
 /// Interval between checks for Ctrl-C.
-const SLICE: Duration = Duration::from_millis(100);
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs work that waits for the disk, or only for a short time.
-pub(crate) fn briefly<T: Send>(
+pub(crate) fn without_gil<T: Send>(
     py: Python<'_>,
     work: impl FnOnce() -> umbel_edge::Result<T> + Send,
 ) -> PyResult<T> {
@@ -22,16 +22,16 @@ pub(crate) fn briefly<T: Send>(
 }
 
 /// Runs work that waits for the network. After Ctrl-C, the work continues in the background and its result is dropped.
-pub(crate) fn interruptibly<T: Send + 'static>(
+pub(crate) fn run_interruptibly<T: Send + 'static>(
     py: Python<'_>,
     work: impl FnOnce() -> umbel_edge::Result<T> + Send + 'static,
 ) -> PyResult<T> {
     let (done, mut result) = mpsc::sync_channel(1);
     thread::Builder::new().spawn(move || drop(done.send(work())))?;
     loop {
-        // A receiver cannot be shared, but it can be lent.
+        // `Receiver` is not `Sync`, but `&mut Receiver` is `Send`.
         let lent = &mut result;
-        match py.detach(move || lent.recv_timeout(SLICE)) {
+        match py.detach(move || lent.recv_timeout(SIGNAL_POLL_INTERVAL)) {
             Ok(result) => return result.map_err(raise),
             Err(RecvTimeoutError::Timeout) => py.check_signals()?,
             Err(RecvTimeoutError::Disconnected) => {

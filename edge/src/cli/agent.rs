@@ -83,7 +83,7 @@ fn with_hooks(builder: ClientBuilder, folder: &Folder, hooks: &Hooks) -> ClientB
         .healthy_for
         .unwrap_or_else(|| HEALTHY_FOR.min(deadline / 4));
     let mut builder = builder.confirm_within(deadline).healthy_for(healthy_for);
-    // A hook that hangs is killed before the client gives it up, so that it does not run beside the one that goes back.
+    // Kill a hanging hook before the client's timeout, so that it cannot overlap the rollback hook.
     if let Some(hook) = hook(hooks.on_config.as_deref(), deadline / 10 * 9) {
         builder = builder.on_configuration(move |configuration| hook.apply(configuration));
     }
@@ -100,7 +100,7 @@ fn with_hooks(builder: ClientBuilder, folder: &Folder, hooks: &Hooks) -> ClientB
         builder = builder.on_interrupted(move |execution| hook.execute(execution));
     }
     if let Some(hook) = hook(hooks.on_delta.as_deref(), hooks.timeout) {
-        builder = builder.on_delta(None, move |delta| hook.tell(delta));
+        builder = builder.on_delta(None, move |delta| hook.notify_delta(delta));
     }
     builder
 }

@@ -42,7 +42,7 @@ pub(super) enum Command {
     },
     /// Queue an item, and print its ID as soon as it is on disk
     #[command(subcommand)]
-    Send(What),
+    Send(SendCommand),
     /// List the items that the server rejected permanently, as JSON lines
     DeadLetters(DeadLetterArgs),
 }
@@ -52,7 +52,7 @@ pub(super) struct ProvisionArgs {
     /// The device ID. Optional with --template or --own
     pub(super) device: Option<String>,
     #[command(flatten)]
-    pub(super) place: Place,
+    pub(super) place: ServerArgs,
     /// The bootstrap or claim certificate. With --own, the device's own certificate
     #[arg(long, value_name = "FILE", requires = "key")]
     pub(super) cert: Option<PathBuf>,
@@ -95,7 +95,7 @@ pub(super) struct ProvisionArgs {
 }
 
 #[derive(Args)]
-pub(super) struct Place {
+pub(super) struct ServerArgs {
     /// The URL of the server's API, such as `https://fleet.example.com:8444`
     #[arg(long, value_name = "URL", env = "UMBEL_EDGE_SERVER")]
     pub(super) server: Option<String>,
@@ -152,7 +152,7 @@ impl Passphrase {
 #[derive(Args)]
 pub(super) struct RunArgs {
     #[command(flatten)]
-    pub(super) place: Place,
+    pub(super) place: ServerArgs,
     /// Use only HTTPS: deliver events and renew the certificate
     #[arg(long, env = "UMBEL_EDGE_WITHOUT_MQTT", value_parser = clap::builder::BoolishValueParser::new())]
     pub(super) without_mqtt: bool,
@@ -235,7 +235,7 @@ pub(super) enum WhenFull {
 }
 
 #[derive(Subcommand)]
-pub(super) enum What {
+pub(super) enum SendCommand {
     /// Queue events, such as `{"kind": "door_opened", "door": 3}`
     Event {
         /// A JSON object or an array of objects. Default: read any number of these from standard input

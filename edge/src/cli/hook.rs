@@ -26,7 +26,7 @@ const REJECTED: i32 = 64;
 const OUTPUT_BYTES: usize = 1000;
 const POLL_MAX: Duration = Duration::from_millis(100);
 /// How long to wait for output after a hook exits. A daemon that the hook started can keep the pipe open forever.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Hook {
     line: String,
@@ -34,7 +34,7 @@ pub(super) struct Hook {
     timeout: Duration,
 }
 
-struct Ending {
+struct HookResult {
     status: ExitStatus,
     output: String,
     complaint: String,
@@ -82,14 +82,14 @@ impl Hook {
         outcome.with("output", ending.output)
     }
 
-    pub(super) fn tell(&self, delta: &Value) {
+    pub(super) fn notify_delta(&self, delta: &Value) {
         let ending = self.run(&[], format!("{delta}\n").into_bytes());
         if let Err(why) = ending.and_then(|ending| ending.success()) {
             tracing::warn!(why, "the delta hook failed");
         }
     }
 
-    fn run(&self, variables: &[(&str, &str)], input: Vec<u8>) -> Result<Ending, String> {
+    fn run(&self, variables: &[(&str, &str)], input: Vec<u8>) -> Result<HookResult, String> {
         let failed = |error: io::Error| format!("the hook cannot be run: {error}");
         let mut child = Command::new("/bin/sh")
             .args(["-c", &self.line])
@@ -98,7 +98,7 @@ impl Hook {
             .env("UMBEL_CONFIG_FILE", self.folder.file(folder::CONFIGURATION))
             .env_remove(PASSPHRASE)
             .env_remove(TOKEN)
-            // A group of its own, so that what it has started can be killed with it.
+            // Use a separate process group, so that the hook's children are killed with it.
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -106,12 +106,15 @@ impl Hook {
             .spawn()
             .map_err(failed)?;
         if let Some(mut into) = child.stdin.take() {
-            // A hook need not read.
-            beside(move || drop(into.write_all(&input)));
+            // The hook may ignore its input.
+            spawn_io_thread(move || drop(into.write_all(&input)));
         }
-        let (output, complaint) = (Tail::of(child.stdout.take()), Tail::of(child.stderr.take()));
+        let (output, complaint) = (
+            Tail::capture(child.stdout.take()),
+            Tail::capture(child.stderr.take()),
+        );
         let status = self.wait(&mut child).map_err(failed)?;
-        Ok(Ending {
+        Ok(HookResult {
             status: status
                 .ok_or_else(|| format!("the hook was killed after {:?}", self.timeout))?,
             output: output.text(),
@@ -133,7 +136,7 @@ impl Hook {
     }
 }
 
-impl Ending {
+impl HookResult {
     /// On failure, returns the hook's last line of output, or else its exit status.
     fn success(&self) -> Result<(), String> {
         if self.status.success() {
@@ -155,10 +158,10 @@ impl Ending {
 struct Tail(Arc<Monitor<(Vec<u8>, bool)>>);
 
 impl Tail {
-    fn of(pipe: Option<impl Read + Send + 'static>) -> Self {
+    fn capture(pipe: Option<impl Read + Send + 'static>) -> Self {
         let tail = Arc::<Monitor<(Vec<u8>, bool)>>::default();
         let theirs = Arc::clone(&tail);
-        beside(move || {
+        spawn_io_thread(move || {
             let (mut pipe, mut piece) = (pipe, [0; 4096]);
             while let Some(Ok(count @ 1..)) = pipe.as_mut().map(|pipe| pipe.read(&mut piece)) {
                 theirs.with(|(bytes, _)| {
@@ -172,13 +175,14 @@ impl Tail {
     }
 
     fn text(&self) -> String {
-        self.0.wait(LAST_WORDS, |(_, is_all)| is_all.then_some(()));
+        self.0
+            .wait(OUTPUT_DRAIN_TIMEOUT, |(_, is_all)| is_all.then_some(()));
         self.0
             .with(|(bytes, _)| String::from_utf8_lossy(bytes).trim().to_owned())
     }
 }
 
-fn beside(work: impl FnOnce() + Send + 'static) {
+fn spawn_io_thread(work: impl FnOnce() + Send + 'static) {
     if let Err(error) = thread::Builder::new().spawn(work) {
         tracing::error!(%error, "cannot start a thread for a hook's input or output");
     }

@@ -7,38 +7,38 @@ use std::{
 
 use serde_json::Value;
 
-use super::{args::What, queue, say};
+use super::{args::SendCommand, print_line, queue};
 use crate::{Error, Item, Queue, Result, files, queue::ITEM_BYTES_MAX};
 
 /// Input that is available at once is queued in one write, up to this size.
 const BUFFER_BYTES: usize = 64 << 10;
 const READ_MAX: u64 = ITEM_BYTES_MAX as u64 + 1;
 
-pub(super) fn send(dir: &Path, what: &What) -> Result<()> {
+pub(super) fn send(dir: &Path, what: &SendCommand) -> Result<()> {
     let queue = queue(dir)?;
     match what {
-        What::Event { json } => send_json(&queue, json.as_deref(), &Item::event),
-        What::Telemetry { json } => send_json(&queue, json.as_deref(), &Item::telemetry),
-        What::Report { json, shadow } => send_json(&queue, json.as_deref(), &|values| {
+        SendCommand::Event { json } => send_json(&queue, json.as_deref(), &Item::event),
+        SendCommand::Telemetry { json } => send_json(&queue, json.as_deref(), &Item::telemetry),
+        SendCommand::Report { json, shadow } => send_json(&queue, json.as_deref(), &|values| {
             Item::report(shadow.as_deref(), values)
         }),
-        What::Message { topic, payload } => {
+        SendCommand::Message { topic, payload } => {
             let mut bytes = payload.clone().unwrap_or_default().into_bytes();
             if payload.is_none() {
                 let read = io::stdin().take(READ_MAX).read_to_end(&mut bytes);
                 read.map_err(unreadable)?;
             }
-            say(queue.push(&Item::message(topic, bytes)?)?)
+            print_line(queue.push(&Item::message(topic, bytes)?)?)
         },
     }
 }
 
-type Make<'a> = dyn Fn(Value) -> Result<Item> + 'a;
+type ItemFactory<'a> = dyn Fn(Value) -> Result<Item> + 'a;
 
 /// Queues JSON input. Items before an invalid one are still queued, and their IDs are printed.
-fn send_json(queue: &Queue, given: Option<&str>, make: &Make<'_>) -> Result<()> {
+fn send_json(queue: &Queue, given: Option<&str>, make: &ItemFactory<'_>) -> Result<()> {
     let source = match given {
-        // A variable of a script that was never set.
+        // Probably an unset shell variable.
         Some(text) if text.trim().is_empty() => {
             return Err(Error::invalid("the JSON", "it is empty"));
         },
@@ -61,7 +61,7 @@ fn send_json(queue: &Queue, given: Option<&str>, make: &Make<'_>) -> Result<()> 
         let goes_on = matches!(read, Ok(true));
         let is_more_here = goes_on && bytes < BUFFER_BYTES && reader.buffer().contains(&b'\n');
         if !is_more_here && !items.is_empty() {
-            say(queue.push_all(&items)?.join("\n"))?;
+            print_line(queue.push_all(&items)?.join("\n"))?;
             items.clear();
             bytes = 0;
         }
@@ -94,7 +94,7 @@ fn next(
         if text.len() > ITEM_BYTES_MAX {
             return Err(wrong(&"it has more than 32 MiB"));
         }
-        // Within a value that is spread over lines, those that are indented are seldom its end.
+        // In a multi-line value, an indented line is rarely the last one, so postpone parsing.
         let is_inner = begin > 0 && text.get(begin).is_some_and(u8::is_ascii_whitespace);
         if is_inner {
             continue;
@@ -104,14 +104,14 @@ fn next(
             .into_iter()
             .collect::<Result<Vec<Value>, _>>()
         {
-            Ok(values) => return Ok(Some(values.into_iter().flat_map(spread).collect())),
+            Ok(values) => return Ok(Some(values.into_iter().flat_map(flatten_array).collect())),
             Err(error) if error.is_eof() && count > 0 => {},
             Err(error) => return Err(wrong(&format_args!("it is not JSON: {error}"))),
         }
     }
 }
 
-fn spread(value: Value) -> Vec<Value> {
+fn flatten_array(value: Value) -> Vec<Value> {
     if let Value::Array(values) = value {
         values
     } else {

@@ -30,13 +30,13 @@ pub(super) fn to_terminal_and_file(folder: &Folder) {
 fn begin(file: Option<PathBuf>) {
     let wanted = std::env::var_os("UMBEL_EDGE_LOG");
     let level = wanted.and_then(|level| level.to_str()?.parse().ok());
-    // Only ours: libraries log what they send, tokens included.
+    // Log only this crate: libraries log the data that they send, including tokens.
     let ours = Targets::new().with_target("umbel_edge", level.unwrap_or(Level::INFO));
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(false)
         .with_target(false);
     let lines = lines.with_writer(Log(Mutex::new(file)));
-    // A program that calls this one as a function may have a log of its own.
+    // An embedding program may have installed its own subscriber.
     drop(
         tracing_subscriber::registry()
             .with(lines)
@@ -65,7 +65,7 @@ impl Write for &Log {
             && file.write_all(line).is_ok()
             && size > FILE_BYTES_MAX
         {
-            drop(fs::rename(path, files::beside(path, ".1")));
+            drop(fs::rename(path, files::with_suffix(path, ".1")));
         }
         Ok(line.len())
     }

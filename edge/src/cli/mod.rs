@@ -22,13 +22,13 @@ use crate::{
     folder::{self, Folder},
 };
 
-const DONE: u8 = 0;
+const EXIT_SUCCESS: u8 = 0;
 /// A problem with the network, the server or the disk. For `status`: something needs attention.
-const TRY_LATER: u8 = 1;
+const EXIT_RETRY: u8 = 1;
 /// Invalid arguments, or an invalid file or credential in them.
-const WRONG: u8 = 2;
+const EXIT_INVALID: u8 = 2;
 /// The device is not provisioned, and an operator must act.
-const NO_IDENTITY: u8 = 3;
+const EXIT_NOT_PROVISIONED: u8 = 3;
 
 /// Runs the program and returns its exit code. The first argument is the program name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
@@ -36,7 +36,11 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
         Ok(cli) => cli,
         Err(error) => {
             drop(error.print());
-            return if error.use_stderr() { WRONG } else { DONE };
+            return if error.use_stderr() {
+                EXIT_INVALID
+            } else {
+                EXIT_SUCCESS
+            };
         },
     };
     let dir = &cli.dir;
@@ -44,11 +48,11 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
         log::to_terminal();
     }
     let done = match &cli.command {
-        Command::Provision(asked) => provision(dir, asked).map(|()| DONE),
-        Command::Run(asked) => agent::run(dir, asked).map(|()| DONE),
+        Command::Provision(asked) => provision(dir, asked).map(|()| EXIT_SUCCESS),
+        Command::Run(asked) => agent::run(dir, asked).map(|()| EXIT_SUCCESS),
         Command::Status { json } => status(dir, *json),
-        Command::Send(what) => input::send(dir, what).map(|()| DONE),
-        Command::DeadLetters(asked) => dead_letters(dir, asked).map(|()| DONE),
+        Command::Send(what) => input::send(dir, what).map(|()| EXIT_SUCCESS),
+        Command::DeadLetters(asked) => dead_letters(dir, asked).map(|()| EXIT_SUCCESS),
     };
     done.unwrap_or_else(|error| {
         let code = exit_code(&error);
@@ -63,11 +67,11 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
 
 fn exit_code(error: &Error) -> u8 {
     if matches!(error, Error::NotProvisioned { .. }) || error.status() == Some(409) {
-        NO_IDENTITY
+        EXIT_NOT_PROVISIONED
     } else if error.is_transient() {
-        TRY_LATER
+        EXIT_RETRY
     } else {
-        WRONG
+        EXIT_INVALID
     }
 }
 
@@ -81,10 +85,10 @@ fn advice(error: &Error) -> &'static str {
     }
 }
 
-fn say(text: impl Display) -> Result<()> {
+fn print_line(text: impl Display) -> Result<()> {
     let mut out = io::stdout().lock();
     match writeln!(out, "{text}") {
-        // `| head` is no failure.
+        // A closed pipe, as with `| head`, is not an error.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Error::file(Path::new("standard output"), error))
         },
@@ -93,7 +97,7 @@ fn say(text: impl Display) -> Result<()> {
 }
 
 fn provision(dir: &Path, asked: &ProvisionArgs) -> Result<()> {
-    let mut provisioning = Provisioning::new(dir, door(asked)?).again(asked.again);
+    let mut provisioning = Provisioning::new(dir, provisioning_method(asked)?).again(asked.again);
     if let Some(id) = &asked.device {
         provisioning = provisioning.device_id(id);
     }
@@ -110,21 +114,21 @@ fn provision(dir: &Path, asked: &ProvisionArgs) -> Result<()> {
         provisioning = provisioning.secret(secret);
     }
     let (identity, is_new) = provisioning.facts(facts(asked)?).complete()?;
-    let (device, end) = (identity.device_id, clock::shown(identity.not_after));
+    let (device, end) = (identity.device_id, clock::format_time(identity.not_after));
     if !is_new {
-        return say(format_args!(
+        return print_line(format_args!(
             "{device} was provisioned already in {}, with a certificate until {end}; nothing \
              changed: use `--again` to replace its certificate, server or CAs",
             dir.display()
         ));
     }
-    say(format_args!(
+    print_line(format_args!(
         "{device} is provisioned in {}, with a certificate until {end}",
         dir.display()
     ))
 }
 
-fn door(asked: &ProvisionArgs) -> Result<Door> {
+fn provisioning_method(asked: &ProvisionArgs) -> Result<Door> {
     let Some((certificate, key)) = asked.cert.as_ref().zip(asked.key.as_ref()) else {
         let token = asked
             .token
@@ -181,11 +185,15 @@ fn status(dir: &Path, is_json: bool) -> Result<u8> {
         if let Some(members) = all.as_object_mut() {
             members.insert("problems".to_owned(), json!(problems));
         }
-        say(format_args!("{all:#}"))?;
+        print_line(format_args!("{all:#}"))?;
     } else {
-        say(status.to_string().trim_end())?;
+        print_line(status.to_string().trim_end())?;
     }
-    Ok(if problems.is_empty() { DONE } else { TRY_LATER })
+    Ok(if problems.is_empty() {
+        EXIT_SUCCESS
+    } else {
+        EXIT_RETRY
+    })
 }
 
 /// Opens the queue of an existing directory. A mistyped `--dir` must not create a queue that no agent delivers.
@@ -200,21 +208,21 @@ fn queue(dir: &Path) -> Result<Queue> {
 fn dead_letters(dir: &Path, asked: &DeadLetterArgs) -> Result<()> {
     let queue = queue(dir)?;
     if asked.retry {
-        return say(format_args!("{} queued again", queue.retry_dead_letters()?));
+        return print_line(format_args!("{} queued again", queue.retry_dead_letters()?));
     }
     if asked.clear {
-        return say(format_args!("{} deleted", queue.clear_dead_letters()?));
+        return print_line(format_args!("{} deleted", queue.clear_dead_letters()?));
     }
     queue.dead_letters()?.into_iter().try_for_each(|letter| {
         let entry = letter.entry;
         let text = || String::from_utf8_lossy(&entry.payload).into();
         let payload: Value =
             serde_json::from_slice(&entry.payload).unwrap_or_else(|_not_json| text());
-        say(json!({
+        print_line(json!({
             "id": entry.id,
             "kind": entry.kind,
             "topic": entry.topic,
-            "queued_at": clock::shown(entry.queued_at),
+            "queued_at": clock::format_time(entry.queued_at),
             "reason": letter.reason,
             "payload": payload,
         }))

@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 use rustls::ClientConfig;
 use zeroize::Zeroizing;
 
-use super::builder::Wishes;
+use super::builder::Overrides;
 use crate::{
     Error, Result,
     address::{Broker, Server, check_name},
     certificate::{self, Chain},
     clock::Clock,
     files,
-    folder::{self, Folder, Home},
+    folder::{self, ConnectionSettings, Folder},
     http::Http,
     key::Key,
     tls::Trust,
@@ -23,7 +23,7 @@ use crate::{
 
 pub(super) struct Access {
     pub(super) device: String,
-    pub(super) home: Home,
+    pub(super) home: ConnectionSettings,
     pub(super) server: Option<Server>,
     pub(super) broker: Option<Broker>,
     pub(super) clock: Arc<Clock>,
@@ -32,13 +32,13 @@ pub(super) struct Access {
     /// Whether the certificate is the one in the device directory, which the client renews.
     is_own: bool,
     token: Option<Zeroizing<String>>,
-    authorities: Authorities,
+    authorities: CaSource,
     timeout: Duration,
     /// The cached HTTP client and the certificate that it presents.
     http: Mutex<Option<(Option<Chain>, Http)>>,
 }
 
-enum Authorities {
+enum CaSource {
     Any,
     Named(PathBuf),
     /// The CAs in the device directory, if any, and whether to trust the system's CAs too.
@@ -46,12 +46,15 @@ enum Authorities {
 }
 
 impl Access {
-    pub(super) fn new(folder: &Folder, wishes: Wishes, timeout: Duration) -> Result<Self> {
+    pub(super) fn new(folder: &Folder, wishes: Overrides, timeout: Duration) -> Result<Self> {
         let (own, secret) = (folder.file(folder::CERTIFICATE), wishes.secret.as_ref());
         let is_own = wishes.certificate.is_none() && files::exists(&own)?;
         let shown = match wishes.certificate {
             Some((certificate, key)) => Some((certificate, Key::read(&key, secret)?)),
-            None if is_own => Some((own, Key::own(&folder.file(folder::KEY), secret)?)),
+            None if is_own => Some((
+                own,
+                Key::load_device_key(&folder.file(folder::KEY), secret)?,
+            )),
             None if wishes.device.is_some() => None,
             None => return Err(folder.not_provisioned("it has no certificate")),
         };
@@ -60,14 +63,14 @@ impl Access {
             .map(|(path, _)| Chain::read(path))
             .transpose()?;
         if let (Some(chain), Some((path, key))) = (&chain, &shown)
-            && !key.fits(chain)
+            && !key.matches(chain)
         {
             return Err(Error::invalid(
                 path.display(),
                 "the key is not that of this certificate",
             ));
         }
-        let home = folder.home()?;
+        let home = folder.connection_settings()?;
         let device = wishes.device.or_else(|| home.device_id.clone());
         let device = device.or_else(|| chain?.common_name);
         let device = device.ok_or_else(|| folder.not_provisioned("it names no device"))?;
@@ -77,7 +80,7 @@ impl Access {
         let server = server.or(home.server()?);
         let broker = wishes.mqtt.as_deref().map(Broker::parse).transpose()?;
         let broker = broker.or(home.broker()?);
-        let broker = broker.or_else(|| server.as_ref().map(Broker::beside));
+        let broker = broker.or_else(|| server.as_ref().map(Broker::default_for));
         let broker = broker.filter(|_| shown.is_some() && !wishes.is_without_mqtt);
         if server.is_none() && broker.is_none() {
             return Err(folder.not_provisioned("it has no server address"));
@@ -85,9 +88,9 @@ impl Access {
         let has_system = home.broker_ca.as_deref() == Some(folder::SYSTEM);
         let access = Self {
             authorities: match wishes.ca {
-                _ if wishes.is_blind => Authorities::Any,
-                Some(file) => Authorities::Named(file),
-                None => Authorities::Own(folder.file(folder::AUTHORITIES), has_system),
+                _ if wishes.is_blind => CaSource::Any,
+                Some(file) => CaSource::Named(file),
+                None => CaSource::Own(folder.file(folder::CA_CHAIN), has_system),
             },
             clock: Arc::default(),
             token: wishes.token,
@@ -100,7 +103,7 @@ impl Access {
             is_own,
             timeout,
         };
-        // What is wrong with a file or the token is said now, and not in the log.
+        // Fail early on an invalid file or token, instead of logging the error later.
         access.tls(access.chain()?.as_ref())?;
         if access.server.is_some() {
             access.http()?;
@@ -127,16 +130,17 @@ impl Access {
     pub(super) fn tls(&self, chain: Option<&Chain>) -> Result<Arc<ClientConfig>> {
         let mut trust = Trust::default();
         match &self.authorities {
-            Authorities::Any => trust.is_blind = true,
-            Authorities::Own(file, _) if !files::exists(file)? => {
-                // A folder that was provisioned with authorities of its own never falls back on everybody's.
-                trust.has_system = self.home.broker_ca.as_deref() != Some(folder::AUTHORITIES);
+            CaSource::Any => trust.is_blind = true,
+            CaSource::Own(file, _) if !files::exists(file)? => {
+                // A directory that was provisioned with its own CAs never falls back to the
+                // system's.
+                trust.has_system = self.home.broker_ca.as_deref() != Some(folder::CA_CHAIN);
             },
-            Authorities::Own(file, has_system) => {
+            CaSource::Own(file, has_system) => {
                 trust.authorities = certificate::read(file)?;
                 trust.has_system = *has_system;
             },
-            Authorities::Named(file) => trust.authorities = certificate::read(file)?,
+            CaSource::Named(file) => trust.authorities = certificate::read(file)?,
         }
         let key = self.shown.as_ref().map(|(_, key)| key);
         trust.config(&self.clock, chain.zip(key))
@@ -167,7 +171,7 @@ impl Access {
     }
 
     /// Aborts the requests in flight.
-    pub(super) fn hang_up(&self) {
+    pub(super) fn abort_requests(&self) {
         let kept = self.http.lock().take();
         if let Some((_, http)) = kept {
             http.shut_down();

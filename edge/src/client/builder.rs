@@ -52,14 +52,14 @@ const YEAR: Duration = Duration::from_hours(365 * 24);
 pub struct ClientBuilder {
     folder: Folder,
     limits: Option<Limits>,
-    wishes: Wishes,
+    wishes: Overrides,
     settings: Settings,
     handlers: Handlers,
 }
 
 /// Overrides of the settings in the device directory.
 #[derive(Default)]
-pub(super) struct Wishes {
+pub(super) struct Overrides {
     pub(super) device: Option<String>,
     pub(super) server: Option<String>,
     pub(super) mqtt: Option<String>,
@@ -86,7 +86,7 @@ impl ClientBuilder {
         Self {
             folder: Folder::new(dir),
             limits: None,
-            wishes: Wishes::default(),
+            wishes: Overrides::default(),
             settings: Settings {
                 timeout: Duration::from_secs(30),
                 backoff: Backoff::new(Duration::from_secs(1), Duration::from_mins(2)),
@@ -292,7 +292,7 @@ impl ClientBuilder {
         if let Some(limits) = &self.limits {
             queue.set_limits(limits)?;
         }
-        if let Err(error) = folder.keep_copy(&access.home) {
+        if let Err(error) = folder.back_up_settings(&access.home) {
             tracing::warn!(%error, "cannot save a backup copy of the server address");
         }
         if let Ok(Some(floor)) = files::read_json(&folder.file(folder::CLOCK)) {

@@ -9,7 +9,7 @@ use super::{
     execution::{self, Protocol, Record, Step},
     shared::Shared,
 };
-use crate::{Result, folder::Object, mqtt::Link};
+use crate::{Result, folder::Object, mqtt::MqttConnection};
 
 /// Twice the server's limit per device. A command beyond this is delivered again at the next connect.
 const WAITING_MAX: usize = 64;
@@ -51,8 +51,8 @@ pub(super) fn receive(shared: &Shared, topic: &str, payload: &[u8]) -> bool {
 
 pub(super) fn run(shared: &Shared) {
     let mut goes_on = execution::resume::<Commands>(shared);
-    while goes_on && shared.rest_until(Duration::MAX, |state| !state.commands.is_empty()) {
-        // It stays in the list meanwhile, where a second delivery finds it.
+    while goes_on && shared.wait_until(Duration::MAX, |state| !state.commands.is_empty()) {
+        // Keep the command queued while it runs, so that a redelivery is deduplicated.
         if let Some(execution) = shared.state.with(|state| state.commands.front().cloned()) {
             let (number, step) = (None, Step::Received);
             goes_on = execution::complete::<Commands>(
@@ -71,7 +71,12 @@ pub(super) fn run(shared: &Shared) {
 impl Protocol for Commands {
     const KIND: ExecutionKind = ExecutionKind::Command;
 
-    fn tell(shared: &Shared, link: &Link, record: &Record, outcome: &Outcome) -> Result<()> {
+    fn report_status(
+        shared: &Shared,
+        link: &MqttConnection,
+        record: &Record,
+        outcome: &Outcome,
+    ) -> Result<()> {
         let mut body = Object::from_iter([("status".to_owned(), json!(outcome.status))]);
         if let Some(reason) = &outcome.reason {
             let why = json!({ "reasonCode": outcome.status, "reasonDescription": reason });

@@ -13,22 +13,22 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    handlers::call_within,
+    handlers::call_with_timeout,
     shadow,
-    shared::{Due, Shared},
+    shared::{PendingFetch, Shared},
 };
 use crate::{
     ConfigurationStatus, Error, Result,
-    error::line,
+    error::sanitize_line,
     files,
-    folder::{self, Folder, Home, Object},
+    folder::{self, ConnectionSettings, Folder, Object},
 };
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// One power failure can be a coincidence. A configuration that is interrupted twice counts as the cause.
 const ATTEMPTS_MAX: u8 = 2;
-const RETURNS_MAX: u8 = 3;
-/// The field in `reported` that tells a rollout about a failure.
+const ROLLBACKS_MAX: u8 = 3;
+/// The field in `reported` that signals a failure to a rollout.
 const ERROR: &str = "config_error";
 
 /// A configuration for the device's application.
@@ -42,7 +42,7 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    pub(super) fn of(desired: &Object) -> Self {
+    pub(super) fn from_desired(desired: &Object) -> Self {
         let mut body = desired.clone();
         body.remove("version");
         Self {
@@ -75,14 +75,14 @@ struct Candidate {
 
 impl Trials {
     fn read(folder: &Folder) -> Self {
-        // Without them, what the file has is tried like anything new.
+        // Without this state, the file's configuration is tested like a new one.
         let read = files::read_json(&folder.file(folder::TRIALS));
         read.ok().flatten().unwrap_or_default()
     }
 
     fn write(&self, folder: &Folder) -> Result<()> {
         let write = || files::write_json(&folder.file(folder::TRIALS), self);
-        folder.reserve().spend(write)
+        folder.reserve().retry_on_disk_full(write)
     }
 
     fn is_on_trial(&self) -> bool {
@@ -90,12 +90,12 @@ impl Trials {
     }
 
     /// Restores the last good file before the application starts, if a trial was interrupted or the file was modified.
-    pub(super) fn restore(folder: &Folder, home: &Home) -> Result<()> {
+    pub(super) fn restore(folder: &Folder, home: &ConnectionSettings) -> Result<()> {
         let trials = Self::read(folder);
         if trials.is_on_trial() {
             restore_file(folder)?;
         }
-        // The queue is delivered all the same.
+        // Not fatal: the queue must still be delivered.
         if let Err(error) = trials.rewrite(folder, home) {
             tracing::error!(%error, "cannot restore the confirmed configuration file");
         }
@@ -103,22 +103,28 @@ impl Trials {
     }
 
     /// Restores the confirmed version in the file. Leaves the file unchanged until a version is confirmed.
-    fn rewrite(mut self, folder: &Folder, home: &Home) -> Result<()> {
-        let Some(confirmed) = self.confirmed.clone().filter(|one| !folder.holds(one)) else {
+    fn rewrite(mut self, folder: &Folder, home: &ConnectionSettings) -> Result<()> {
+        let Some(confirmed) = self
+            .confirmed
+            .clone()
+            .filter(|one| !folder.has_configuration(one))
+        else {
             return Ok(());
         };
         tracing::warn!(
             version = version(&confirmed),
             "the configuration file is missing or modified: restoring the confirmed version"
         );
-        // Going back from a trial tells the application anyway.
+        // Rolling back a trial notifies the application anyway.
         self.is_rewritten = !self.is_on_trial();
         self.write(folder)?;
         let (path, file) = (
             folder.file(folder::CONFIGURATION),
             home.file_with(&confirmed),
         );
-        folder.reserve().spend(|| files::write_json(&path, &file))
+        folder
+            .reserve()
+            .retry_on_disk_full(|| files::write_json(&path, &file))
     }
 
     pub(crate) fn status(folder: &Folder) -> ConfigurationStatus {
@@ -159,29 +165,29 @@ impl Trials {
 }
 
 /// Why a trial ended without confirmation.
-enum Setback {
+enum RollbackReason {
     Failed(String),
     Interrupted,
 }
 
-struct Keeper<'a> {
+struct ConfigurationSync<'a> {
     shared: &'a Shared,
     trials: Trials,
 }
 
 pub(super) fn run(shared: &Shared) {
     let trials = Trials::read(&shared.folder);
-    let mut keeper = Keeper { shared, trials };
+    let mut keeper = ConfigurationSync { shared, trials };
     let mut backoff = shared.settings.backoff;
     loop {
         let goes_on = match keeper.step() {
             Ok(()) => {
                 backoff.reset();
-                shared.wait_for(&Due::Configuration)
+                shared.wait_for(&PendingFetch::Configuration)
             },
             Err(error) => {
                 tracing::warn!(%error, "cannot sync the configuration");
-                shared.rest_after(&error, backoff.rest(None))
+                shared.sleep_after_error(&error, backoff.next_delay(None))
             },
         };
         if !goes_on {
@@ -190,17 +196,17 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
-impl Keeper<'_> {
+impl ConfigurationSync<'_> {
     /// Reconciles the file and `reported` with the shadow's `desired` section.
     fn step(&mut self) -> Result<()> {
-        // Before anything that needs the network: the trial may be what has taken it away.
+        // Roll back before using the network, because the trial may have broken it.
         if self.trials.is_on_trial() {
-            self.go_back(Setback::Interrupted)?;
+            self.roll_back(RollbackReason::Interrupted)?;
         }
         self.apply_rewritten();
         let (shared, name) = (self.shared, Some(self.shared.settings.shadow.as_str()));
         loop {
-            let Some(document) = shared.persist(|link| shadow::get(shared, link, name)) else {
+            let Some(document) = shared.with_retry(|link| shadow::get(shared, link, name)) else {
                 return Ok(());
             };
             let document = document?.unwrap_or_default();
@@ -210,7 +216,7 @@ impl Keeper<'_> {
                     .and_then(Value::as_object)
                     .cloned()
             };
-            // A shadow without a version is somebody else's.
+            // A shadow without a version is not a managed configuration.
             let Some(desired) = part("/state/desired").filter(|one| version(one).is_some()) else {
                 return Ok(());
             };
@@ -220,7 +226,8 @@ impl Keeper<'_> {
                 continue;
             }
             if is_confirmed && self.trials.candidate.is_some() {
-                // What has failed is not asked for any more, and gets another chance when it is.
+                // The failed configuration is no longer desired. Forget it, so that it is retried
+                // if it is requested again.
                 self.trials.candidate = None;
                 self.save()?;
             }
@@ -229,7 +236,7 @@ impl Keeper<'_> {
                 return Ok(());
             };
             let state = json!({ "reported": patch });
-            let told = shared.persist(|link| shadow::update(shared, link, name, state.clone()));
+            let told = shared.with_retry(|link| shadow::update(shared, link, name, state.clone()));
             return told.transpose().map(drop);
         }
     }
@@ -238,7 +245,7 @@ impl Keeper<'_> {
         if !std::mem::take(&mut self.trials.is_rewritten) {
             return;
         }
-        // First, if there is room: the handler may end this process.
+        // Try to save first, because the handler may terminate this process.
         drop(self.save());
         let confirmed = self.trials.confirmed.clone().unwrap_or_default();
         if let Err(why) = self.apply(&confirmed, self.shared.settings.confirm_within) {
@@ -249,10 +256,11 @@ impl Keeper<'_> {
     fn attempt(&mut self, desired: Object) -> Result<()> {
         let folder = &self.shared.folder;
         let good = self.trials.confirmed.clone();
-        // What came with the provisioning has not proved itself, and is no refuge from itself.
+        // The configuration from provisioning is unconfirmed, and cannot be its own rollback
+        // target.
         let good = good.or_else(|| folder.desired().ok().filter(|had| *had != desired));
         let good = good.unwrap_or_default();
-        // Going back is then a rename, which works on a full disk.
+        // A rollback is then a rename, which works on a full disk.
         self.write(folder::LAST_GOOD, &good)?;
         let before = self
             .trials
@@ -267,13 +275,13 @@ impl Keeper<'_> {
             is_on_trial: true,
             failure: None,
         });
-        self.adopt(begun)?;
+        self.commit(begun)?;
         tracing::info!(version = version(&desired), "testing a new configuration");
-        if let Err(setback) = self.prove(&desired) {
-            return self.go_back(setback);
+        if let Err(setback) = self.run_trial(&desired) {
+            return self.roll_back(setback);
         }
         tracing::info!(version = version(&desired), "configuration confirmed");
-        self.adopt(Trials {
+        self.commit(Trials {
             confirmed: Some(desired),
             ..Trials::default()
         })?;
@@ -281,19 +289,19 @@ impl Keeper<'_> {
     }
 
     /// Applies a configuration, then waits until the application has been healthy for long enough and the server is reachable.
-    fn prove(&self, desired: &Object) -> Result<(), Setback> {
+    fn run_trial(&self, desired: &Object) -> Result<(), RollbackReason> {
         let (shared, settings) = (self.shared, &self.shared.settings);
         let deadline = Instant::now() + settings.confirm_within;
         let left = || deadline.saturating_duration_since(Instant::now());
         let written = self.write(folder::CONFIGURATION, desired);
-        written.map_err(|error| Setback::Failed(error.to_string()))?;
+        written.map_err(|error| RollbackReason::Failed(error.to_string()))?;
         let applied = self.apply(desired, left());
-        applied.map_err(|why| Setback::Failed(format!("it cannot be applied: {why}")))?;
+        applied.map_err(|why| RollbackReason::Failed(format!("it cannot be applied: {why}")))?;
         let (mut well_since, mut trouble) = (None, None);
         while !left().is_zero() {
             let check = shared.handlers.health.as_ref().map(Arc::clone);
-            match check.map_or(Ok(()), |check| call_within(left(), move || check())) {
-                // The deadline has only cut it short: what it said before is the reason.
+            match check.map_or(Ok(()), |check| call_with_timeout(left(), move || check())) {
+                // The deadline interrupted this check, so keep the previous failure as the reason.
                 Err(_) if left().is_zero() && trouble.is_some() => {},
                 Err(why) => {
                     (well_since, trouble) = (None, Some(format!("the health check fails: {why}")));
@@ -301,28 +309,32 @@ impl Keeper<'_> {
                 Ok(())
                     if well_since.get_or_insert_with(Instant::now).elapsed()
                         < settings.healthy_for => {},
-                Ok(()) => match reach(shared, left()) {
+                Ok(()) => match check_connectivity(shared, left()) {
                     Ok(()) => return Ok(()),
                     Err(error) => {
                         trouble = Some(format!("the server is unreachable with it: {error}"));
                     },
                 },
             }
-            if !shared.rest(CHECK_EVERY.min(settings.confirm_within / 10).min(left())) {
-                return Err(Setback::Interrupted);
+            if !shared.sleep(
+                HEALTH_CHECK_INTERVAL
+                    .min(settings.confirm_within / 10)
+                    .min(left()),
+            ) {
+                return Err(RollbackReason::Interrupted);
             }
         }
         let slow = || "it did not stay healthy for long enough before the timeout".to_owned();
-        Err(Setback::Failed(trouble.unwrap_or_else(slow)))
+        Err(RollbackReason::Failed(trouble.unwrap_or_else(slow)))
     }
 
-    fn go_back(&mut self, setback: Setback) -> Result<()> {
+    fn roll_back(&mut self, setback: RollbackReason) -> Result<()> {
         let folder = &self.shared.folder;
         if let Some(candidate) = &mut self.trials.candidate {
             let twice = || "the device stopped or lost power twice while trying it".to_owned();
             let failure = match setback {
-                Setback::Failed(why) => Some(line(&why)),
-                Setback::Interrupted => (candidate.attempts >= ATTEMPTS_MAX).then(twice),
+                RollbackReason::Failed(why) => Some(sanitize_line(&why)),
+                RollbackReason::Interrupted => (candidate.attempts >= ATTEMPTS_MAX).then(twice),
             };
             candidate.returns = candidate.returns.saturating_add(1);
             candidate.failure = candidate.failure.take().or(failure);
@@ -336,12 +348,13 @@ impl Keeper<'_> {
                 "rolling back to the last good configuration"
             );
         }
-        // The reason first, if there is room: the handler may end this process. If it does so each time, it is given up.
+        // Try to save the reason first, because the handler may terminate this process. If it does
+        // so every time, it is eventually skipped.
         drop(self.save());
         restore_file(folder)?;
         let returns = self.trials.candidate.as_ref().map_or(0, |one| one.returns);
         let desired = folder.desired().unwrap_or_default();
-        if returns <= RETURNS_MAX
+        if returns <= ROLLBACKS_MAX
             && let Err(why) = self.apply(&desired, self.shared.settings.confirm_within)
         {
             tracing::error!(
@@ -359,8 +372,8 @@ impl Keeper<'_> {
         let Some(handler) = self.shared.handlers.apply.as_ref().map(Arc::clone) else {
             return Ok(());
         };
-        let configuration = Configuration::of(desired);
-        call_within(within, move || handler(&configuration))
+        let configuration = Configuration::from_desired(desired);
+        call_with_timeout(within, move || handler(&configuration))
     }
 
     fn write(&self, name: &str, desired: &Object) -> Result<()> {
@@ -370,11 +383,11 @@ impl Keeper<'_> {
         );
         folder
             .reserve()
-            .spend(|| files::write_json(&folder.file(name), &file))
+            .retry_on_disk_full(|| files::write_json(&folder.file(name), &file))
     }
 
     /// Saves the new state, and keeps the old one if that fails.
-    fn adopt(&mut self, trials: Trials) -> Result<()> {
+    fn commit(&mut self, trials: Trials) -> Result<()> {
         let before = std::mem::replace(&mut self.trials, trials);
         self.save().inspect_err(|_| self.trials = before)
     }
@@ -385,14 +398,14 @@ impl Keeper<'_> {
 }
 
 /// Checks that the server responds and accepts a new connection. An open connection survives wrong DNS or firewall settings.
-fn reach(shared: &Shared, within: Duration) -> Result<()> {
+fn check_connectivity(shared: &Shared, within: Duration) -> Result<()> {
     let link = shared.link()?;
     let Some(broker) = shared.access.broker.clone() else {
         return Ok(());
     };
     let (server, timeout) = (broker.to_string(), shared.settings.timeout);
     let (topic, body) = shadow::request(shared, (Some(&shared.settings.shadow), "get"), json!({}))?;
-    let reached = call_within(within, move || {
+    let reached = call_with_timeout(within, move || {
         let answer = link.request(&topic, &body);
         shadow::optional(answer).map_err(|error| error.to_string())?;
         let found = (broker.host.as_str(), broker.port).to_socket_addrs();
@@ -439,7 +452,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_takes_away_what_is_gone_and_names_a_failure_while_it_is_asked_for() {
+    fn a_report_removes_deleted_fields_and_includes_the_failure_of_the_desired_version() {
         let trials = json!({
             "confirmed": {"version": "v1.0", "a": {"b": 1, "c": 2}},
             "candidate": {"desired": {"version": "v1.1"}, "attempts": 1, "returns": 1, "is_on_trial": false, "failure": "too slow"},

@@ -7,9 +7,9 @@ use std::{
 
 use super::{
     commands, jobs, renewal, shadow,
-    shared::{Due, Shared, State},
+    shared::{PendingFetch, Shared, State},
 };
-use crate::{Error, Result, address::Broker, certificate::Chain, mqtt::Link};
+use crate::{Error, Result, address::Broker, certificate::Chain, mqtt::MqttConnection};
 
 /// A shorter connection counts as a failure, so that two devices with the same ID back off instead of evicting each other in a
 /// loop.
@@ -32,7 +32,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
             },
             Err(why) => why,
         };
-        if !shared.rest(Duration::ZERO) {
+        if !shared.sleep(Duration::ZERO) {
             return;
         }
         let why = why.to_string();
@@ -43,38 +43,42 @@ pub(super) fn run(shared: &Arc<Shared>) {
         {
             tracing::warn!("{why}");
         }
-        shared.note(|live| live.set_connection(Err(why)));
+        shared.update_status(|live| live.set_connection(Err(why)));
         let is_wanted = |state: &mut State| std::mem::take(&mut state.is_redial_wanted);
-        if !shared.rest_until(backoff.rest(None), is_wanted) {
+        if !shared.wait_until(backoff.next_delay(None), is_wanted) {
             return;
         }
     }
 }
 
 /// Connects, with the renewed certificate if there is one. That certificate replaces the old one as soon as it works.
-fn connect(shared: &Arc<Shared>, broker: &Broker) -> Result<Arc<Link>> {
-    if let Some(next) = renewal::next(shared) {
+fn connect(shared: &Arc<Shared>, broker: &Broker) -> Result<Arc<MqttConnection>> {
+    if let Some(next) = renewal::pending_certificate(shared) {
         match open(shared, broker, Some(&next)) {
             Ok(link) => {
-                // If this fails, the next connect finds the certificate where it is now.
-                if let Err(error) = renewal::adopt(shared, &next) {
+                // If this fails, the next connect still finds the renewed certificate.
+                if let Err(error) = renewal::install_certificate(shared, &next) {
                     tracing::warn!(%error, "cannot install the renewed certificate");
                 }
                 return Ok(link);
             },
             Err(error) => {
                 let why = format!("the new certificate has not worked: {error}");
-                shared.note(|live| live.renewal_error = Some(why));
+                shared.update_status(|live| live.renewal_error = Some(why));
             },
         }
     }
     open(shared, broker, shared.access.chain()?.as_ref())
 }
 
-fn open(shared: &Arc<Shared>, broker: &Broker, chain: Option<&Chain>) -> Result<Arc<Link>> {
+fn open(
+    shared: &Arc<Shared>,
+    broker: &Broker,
+    chain: Option<&Chain>,
+) -> Result<Arc<MqttConnection>> {
     let (access, theirs) = (&shared.access, Arc::clone(shared));
     let inbox = Box::new(move |topic: &str, payload: &[u8]| receive(&theirs, topic, payload));
-    let link = Link::dial(
+    let link = MqttConnection::dial(
         (broker, access.tls(chain)?),
         &access.clock,
         &access.device,
@@ -104,19 +108,21 @@ fn open(shared: &Arc<Shared>, broker: &Broker, chain: Option<&Chain>) -> Result<
 }
 
 /// Shares a connection with the other threads until it closes.
-fn serve(shared: &Shared, link: Arc<Link>) -> Error {
-    // Before anything is sent with its own time.
-    jobs::ask_time(shared, &link);
+fn serve(shared: &Shared, link: Arc<MqttConnection>) -> Error {
+    // Fetch the server's time before sending timestamped items.
+    jobs::fetch_server_time(shared, &link);
     tracing::info!(device = shared.access.device, "connected");
     shared.state.update(|state| {
         state.link = Some(Arc::clone(&link));
         state.connects += 1;
-        state
-            .due
-            .extend([Due::Configuration, Due::Jobs, Due::Deltas]);
+        state.due.extend([
+            PendingFetch::Configuration,
+            PendingFetch::Jobs,
+            PendingFetch::Deltas,
+        ]);
     });
-    shared.note(|live| live.set_connection(Ok(())));
-    let why = link.wait_end();
+    shared.update_status(|live| live.set_connection(Ok(())));
+    let why = link.wait_closed();
     drop((shared.state.update(|state| state.link.take()), link));
     why
 }
@@ -128,7 +134,7 @@ fn receive(shared: &Shared, topic: &str, payload: &[u8]) {
     }
     let mut due = shadow::due(shared, topic);
     if topic.ends_with("/jobs/notify-next") {
-        due.push(Due::Jobs);
+        due.push(PendingFetch::Jobs);
     }
     if !due.is_empty() {
         shared.state.update(|state| state.due.extend(due));

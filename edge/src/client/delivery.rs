@@ -18,7 +18,7 @@ const TELEMETRY: (usize, usize) = (100, 64 << 10);
 
 /// After this many consecutive rejections, the items are unlikely to be the cause. Delivery then slows down, so that an operator
 /// can notice before the oldest dead letters are deleted.
-const REFUSALS_BRAKE: usize = 500;
+const REJECTION_BACKOFF_THRESHOLD: usize = 500;
 
 /// The event store's response.
 #[derive(Deserialize)]
@@ -63,17 +63,17 @@ pub(super) fn run(shared: &Shared, lane: Lane) {
             |state: &mut super::shared::State| (state.pushes, state.flushes, state.connects);
         let before = shared.state.with(signals);
         let done = delivery.step();
-        if !shared.rest(Duration::ZERO) {
+        if !shared.sleep(Duration::ZERO) {
             return;
         }
-        delivery.note(done.as_ref().copied());
+        delivery.update_status(done.as_ref().copied());
         let goes_on = match done {
             Ok(true) => {
                 backoff.reset();
                 true
             },
-            Ok(false) => shared.rest_until(POLL, |state| signals(state) != before),
-            Err(error) => shared.rest_after(&error, backoff.rest(error.retry_after())),
+            Ok(false) => shared.wait_until(POLL, |state| signals(state) != before),
+            Err(error) => shared.sleep_after_error(&error, backoff.next_delay(error.retry_after())),
         };
         if !goes_on {
             return;
@@ -92,7 +92,7 @@ impl Delivery<'_> {
             },
             Lane::Mqtt => TELEMETRY,
         };
-        let is_careful = self.suspects > 0 || self.refusals >= REFUSALS_BRAKE;
+        let is_careful = self.suspects > 0 || self.refusals >= REJECTION_BACKOFF_THRESHOLD;
         let count = if is_careful { 1 } else { count };
         let now = shared.access.clock.now();
         let mut entries = shared.queue.peek_lane(self.lane, (count, bytes), now)?;
@@ -100,11 +100,11 @@ impl Delivery<'_> {
             self.flushes = shared.state.with(|state| state.flushes);
             return Ok(false);
         }
-        if self.lane == Lane::Https && self.lingers(&entries, count) {
+        if self.lane == Lane::Https && self.should_linger(&entries, count) {
             return Ok(false);
         }
         let sent = match self.lane {
-            Lane::Https if !self.has_asked_time => return self.ask_time().map(|()| true),
+            Lane::Https if !self.has_asked_time => return self.fetch_server_time().map(|()| true),
             Lane::Https => self.post(&entries),
             Lane::Mqtt => {
                 let telemetry = entries.iter().take_while(|one| one.kind == Kind::Telemetry);
@@ -123,7 +123,7 @@ impl Delivery<'_> {
         }
         self.suspects = self.suspects.saturating_sub(1);
         self.lingering = None;
-        if self.refusals >= REFUSALS_BRAKE {
+        if self.refusals >= REJECTION_BACKOFF_THRESHOLD {
             return Err(Error::protocol(
                 "it rejects many items in a row; see the dead letters for the reasons",
             ));
@@ -131,7 +131,7 @@ impl Delivery<'_> {
         Ok(true)
     }
 
-    fn lingers(&mut self, entries: &[Entry], count: usize) -> bool {
+    fn should_linger(&mut self, entries: &[Entry], count: usize) -> bool {
         let bytes: usize = entries.iter().map(|one| one.payload.len()).sum();
         let is_full = entries.len() >= count || bytes >= EVENT_BYTES / 2;
         let is_flushed = self.shared.state.with(|state| state.flushes) != self.flushes;
@@ -140,7 +140,7 @@ impl Delivery<'_> {
     }
 
     /// Fetches the server's time, which is required to correct the timestamps of events queued with a wrong clock.
-    fn ask_time(&mut self) -> Result<()> {
+    fn fetch_server_time(&mut self) -> Result<()> {
         let access = &self.shared.access;
         if !access.clock.is_fresh() {
             let path = format!("/api/v1/devices/{}", access.device);
@@ -156,10 +156,12 @@ impl Delivery<'_> {
         let body = list(br#"{"events":["#, entries, b"]}");
         let answer = http.send("POST", &format!("{device}/events"), Some((JSON, &body)))?;
         if answer.status == 404 && access.broker.is_none() {
-            // The registry learns of a device when it connects, and of one that never does by a heartbeat.
+            // The registry learns of a device when it connects, so a device without MQTT sends a
+            // heartbeat.
             http.send("POST", &format!("{device}/heartbeat"), Some((JSON, b"{}")))?;
         }
-        // The store cannot name an event that is nested too deep to be read. Any other 400 is a proxy's, or the line's.
+        // A syntax error means that an event is nested too deeply for the server to identify it.
+        // Any other 400 comes from a proxy or the network.
         let problem = (answer.status == 400).then(|| answer.json().unwrap_or_default());
         if problem.is_some_and(|told| {
             told.pointer("/errors/0/code")
@@ -167,7 +169,7 @@ impl Delivery<'_> {
         }) {
             return answer.success().map(drop).map_err(Error::protocol);
         }
-        // A login page of a hotel says 200, too.
+        // A captive portal also returns 200.
         let receipt = serde_json::from_slice::<Receipt>(&answer.success()?.body).ok();
         let receipt =
             receipt.filter(|told| told.accepted.saturating_add(told.errors.len()) == entries.len());
@@ -218,7 +220,7 @@ impl Delivery<'_> {
         self.shared.queue.reject(entry, reason)
     }
 
-    fn note(&self, done: Result<bool, &Error>) {
+    fn update_status(&self, done: Result<bool, &Error>) {
         let why = done.err().map(ToString::to_string);
         let is_only_line = self.lane == Lane::Https && self.shared.access.broker.is_none();
         let known = |state: &mut super::shared::State| state.live.delivery_error(self.lane).clone();
@@ -227,7 +229,7 @@ impl Delivery<'_> {
             tracing::warn!("queue delivery is delayed: {why}");
         }
         if is_news || matches!(done, Ok(true)) {
-            self.shared.note(|live| {
+            self.shared.update_status(|live| {
                 live.delivery_error(self.lane).clone_from(&why);
                 if is_only_line {
                     live.set_connection(why.map_or(Ok(()), Err));
@@ -240,9 +242,9 @@ impl Delivery<'_> {
 /// Whether the item itself caused the error. An error about the device, or from a proxy, can be fixed, so the item stays queued.
 fn is_final(kind: Kind, error: &Error) -> bool {
     match (kind, error.status()) {
-        // Most events that it refuses, the store names in an answer that is a success.
+        // The server reports most rejected events inside a successful response.
         (Kind::Event, status) => matches!(status, Some(400 | 413)),
-        // Only a message has a topic of its own choice.
+        // Only a message chooses its topic, so for these kinds the denial concerns the device.
         (Kind::Telemetry | Kind::Report, Some(401 | 403)) => false,
         (_, Some(_)) => !error.is_transient(),
         (_, None) => matches!(error, Error::Invalid { .. }),

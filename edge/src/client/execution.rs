@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{handlers::call, shared::Shared};
-use crate::{Result, error::line, files, folder, mqtt::Link};
+use crate::{Result, error::sanitize_line, files, folder, mqtt::MqttConnection};
 
 /// AWS accepts ten details, and the reason uses one of them.
 const DETAILS_MAX: usize = 9;
@@ -51,14 +51,14 @@ pub enum ExecutionKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[must_use]
 pub struct Outcome {
-    pub(super) status: Verdict,
+    pub(super) status: OutcomeStatus,
     pub(super) reason: Option<String>,
     pub(super) details: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub(super) enum Verdict {
+pub(super) enum OutcomeStatus {
     InProgress,
     Succeeded,
     Failed,
@@ -68,17 +68,17 @@ pub(super) enum Verdict {
 impl Outcome {
     /// The execution succeeded.
     pub fn succeeded() -> Self {
-        Self::of(Verdict::Succeeded, "")
+        Self::from_status(OutcomeStatus::Succeeded, "")
     }
 
     /// The execution failed. A rollout can retry it.
     pub fn failed(reason: impl AsRef<str>) -> Self {
-        Self::of(Verdict::Failed, reason.as_ref())
+        Self::from_status(OutcomeStatus::Failed, reason.as_ref())
     }
 
     /// The device does not support or accept the request.
     pub fn rejected(reason: impl AsRef<str>) -> Self {
-        Self::of(Verdict::Rejected, reason.as_ref())
+        Self::from_status(OutcomeStatus::Rejected, reason.as_ref())
     }
 
     /// Adds a detail for the operator. At most nine are kept. The name is limited to 32 bytes of `a-z A-Z 0-9 : _ -`, and the
@@ -91,21 +91,21 @@ impl Outcome {
             .take(NAME_BYTES_MAX)
             .collect();
         if !name.is_empty() && !text.as_ref().is_empty() && self.details.len() < DETAILS_MAX {
-            self.details.insert(name, cut(text.as_ref()));
+            self.details.insert(name, truncate_text(text.as_ref()));
         }
         self
     }
 
-    fn of(status: Verdict, reason: &str) -> Self {
+    fn from_status(status: OutcomeStatus, reason: &str) -> Self {
         Self {
             status,
-            reason: Some(cut(&line(reason))).filter(|reason| !reason.is_empty()),
+            reason: Some(truncate_text(&sanitize_line(reason))).filter(|reason| !reason.is_empty()),
             details: BTreeMap::new(),
         }
     }
 }
 
-fn cut(text: &str) -> String {
+fn truncate_text(text: &str) -> String {
     let end = text.floor_char_boundary(TEXT_BYTES_MAX);
     text.get(..end).unwrap_or_default().to_owned()
 }
@@ -135,7 +135,12 @@ pub(super) trait Protocol {
     const KIND: ExecutionKind;
 
     /// Reports the status to the server.
-    fn tell(shared: &Shared, link: &Link, record: &Record, outcome: &Outcome) -> Result<()>;
+    fn report_status(
+        shared: &Shared,
+        link: &MqttConnection,
+        record: &Record,
+        outcome: &Outcome,
+    ) -> Result<()>;
 
     fn execute(shared: &Shared, execution: &Execution) -> Outcome;
 
@@ -176,7 +181,7 @@ pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool
             if let Err(error) = save(shared, &record) {
                 tracing::warn!(%error, "cannot save the outcome of the execution");
             }
-            shared.persist(|link| P::tell(shared, link, &record, &outcome))
+            shared.with_retry(|link| P::report_status(shared, link, &record, &outcome))
         },
         Err(refusal) => Some(Err(refusal)),
     };
@@ -196,12 +201,14 @@ pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool
 /// Returns the outcome, or the server's reason for rejecting the start. Returns `None` if the client stops.
 fn begin<P: Protocol>(shared: &Shared, record: &mut Record) -> Option<Result<Outcome>> {
     let unsafe_to_run = |error| Ok(Outcome::failed(format!("it was not started: {error}")));
-    // A command that was answered is not sent again, so it is on disk first.
+    // Save first, because the server does not resend a command that has a response.
     if let Err(error) = save(shared, record) {
         return Some(unsafe_to_run(error));
     }
-    let working = Outcome::of(Verdict::InProgress, "");
-    if let Err(refusal) = shared.persist(|link| P::tell(shared, link, record, &working))? {
+    let working = Outcome::from_status(OutcomeStatus::InProgress, "");
+    if let Err(refusal) =
+        shared.with_retry(|link| P::report_status(shared, link, record, &working))?
+    {
         return Some(Err(refusal));
     }
     record.step = Step::Started;
@@ -224,7 +231,7 @@ fn save(shared: &Shared, record: &Record) -> Result<()> {
     shared
         .folder
         .reserve()
-        .spend(|| files::write_json(&path, record))
+        .retry_on_disk_full(|| files::write_json(&path, record))
 }
 
 const fn file(kind: ExecutionKind) -> &'static str {

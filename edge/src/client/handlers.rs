@@ -12,20 +12,21 @@ use serde_json::Value;
 
 use super::{Configuration, Execution, Outcome};
 
-pub(super) type Apply = Arc<dyn Fn(&Configuration) -> Result<(), String> + Send + Sync>;
-pub(super) type Check = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
-pub(super) type Execute = Box<dyn Fn(&Execution) -> Outcome + Send + Sync>;
-pub(super) type Notice = Box<dyn Fn(&Value) + Send + Sync>;
+pub(super) type ConfigurationHandler =
+    Arc<dyn Fn(&Configuration) -> Result<(), String> + Send + Sync>;
+pub(super) type HealthCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+pub(super) type ExecutionHandler = Box<dyn Fn(&Execution) -> Outcome + Send + Sync>;
+pub(super) type DeltaHandler = Box<dyn Fn(&Value) + Send + Sync>;
 
 #[derive(Default)]
 pub(super) struct Handlers {
-    pub(super) apply: Option<Apply>,
-    pub(super) health: Option<Check>,
-    pub(super) command: Option<Execute>,
-    pub(super) job: Option<Execute>,
-    pub(super) interrupted: Option<Execute>,
+    pub(super) apply: Option<ConfigurationHandler>,
+    pub(super) health: Option<HealthCheck>,
+    pub(super) command: Option<ExecutionHandler>,
+    pub(super) job: Option<ExecutionHandler>,
+    pub(super) interrupted: Option<ExecutionHandler>,
     /// Keyed by shadow name.
-    pub(super) deltas: BTreeMap<Option<String>, Notice>,
+    pub(super) deltas: BTreeMap<Option<String>, DeltaHandler>,
 }
 
 /// Calls a handler, and converts a panic to an error.
@@ -34,7 +35,7 @@ pub(super) fn call<T>(handler: impl FnOnce() -> T) -> Result<T, String> {
 }
 
 /// Calls a handler on its own thread, which is abandoned on timeout.
-pub(super) fn call_within(
+pub(super) fn call_with_timeout(
     within: Duration,
     handler: impl FnOnce() -> Result<(), String> + Send + 'static,
 ) -> Result<(), String> {

@@ -7,9 +7,9 @@ use super::{
     execution::{self, Protocol, Record, Step},
     renewal,
     shadow::with_token,
-    shared::{Due, Shared},
+    shared::{PendingFetch, Shared},
 };
-use crate::{Result, mqtt::Link};
+use crate::{Result, mqtt::MqttConnection};
 
 struct Jobs;
 
@@ -24,16 +24,16 @@ pub(super) fn filters(shared: &Shared) -> Vec<String> {
 
 pub(super) fn run(shared: &Shared) {
     let mut goes_on = execution::resume::<Jobs>(shared);
-    while goes_on && shared.wait_for(&Due::Jobs) {
-        goes_on = work_through(shared);
+    while goes_on && shared.wait_for(&PendingFetch::Jobs) {
+        goes_on = run_pending(shared);
     }
 }
 
 /// Runs all pending jobs. Returns false if the client stops.
-fn work_through(shared: &Shared) -> bool {
+fn run_pending(shared: &Shared) -> bool {
     let (mut last, mut backoff) = (None, shared.settings.backoff);
     loop {
-        let record = match shared.persist(|link| next(shared, link)) {
+        let record = match shared.with_retry(|link| next(shared, link)) {
             None => return false,
             Some(Ok(answer)) => answer.get("execution").and_then(record),
             Some(Err(error)) => {
@@ -44,9 +44,9 @@ fn work_through(shared: &Shared) -> bool {
         let Some(record) = record else {
             return true;
         };
-        // If the server takes no word of a job, it stays the next one.
+        // If the server rejects every update of a job, it stays the next job, so back off.
         let this = Some((record.execution.id.clone(), record.number));
-        if this == last && !shared.rest(backoff.rest(None)) {
+        if this == last && !shared.sleep(backoff.next_delay(None)) {
             return false;
         }
         last = this;
@@ -57,13 +57,13 @@ fn work_through(shared: &Shared) -> bool {
 }
 
 /// Fetches the server's time unless it is known. Every job response has a timestamp, even if there are no jobs.
-pub(super) fn ask_time(shared: &Shared, link: &Link) {
+pub(super) fn fetch_server_time(shared: &Shared, link: &MqttConnection) {
     if !shared.access.clock.is_fresh() {
         drop(next(shared, link));
     }
 }
 
-fn next(shared: &Shared, link: &Link) -> Result<Value> {
+fn next(shared: &Shared, link: &MqttConnection) -> Result<Value> {
     link.request(&topic(shared, "$next/get"), &with_token(json!({})))
 }
 
@@ -77,7 +77,8 @@ fn record(told: &Value) -> Option<Record> {
             document,
         },
         number: told.get("executionNumber").and_then(Value::as_u64),
-        // One that is in progress and not on disk was begun by somebody of whom nothing is left.
+        // A job that is in progress without a local record was started by a run whose state is
+        // lost.
         step: if told.get("status")? == "QUEUED" {
             Step::Received
         } else {
@@ -89,7 +90,12 @@ fn record(told: &Value) -> Option<Record> {
 impl Protocol for Jobs {
     const KIND: ExecutionKind = ExecutionKind::Job;
 
-    fn tell(shared: &Shared, link: &Link, record: &Record, outcome: &Outcome) -> Result<()> {
+    fn report_status(
+        shared: &Shared,
+        link: &MqttConnection,
+        record: &Record,
+        outcome: &Outcome,
+    ) -> Result<()> {
         let mut details = outcome.details.clone();
         details.extend(
             outcome
@@ -97,7 +103,7 @@ impl Protocol for Jobs {
                 .clone()
                 .map(|reason| ("reason".to_owned(), reason)),
         );
-        // With the number, a failure that is told twice is not taken for that of the next attempt.
+        // The execution number keeps a repeated failure report from applying to the next attempt.
         let body = json!({ "status": outcome.status, "statusDetails": details, "executionNumber": record.number });
         let topic = topic(shared, &format!("{}/update", record.execution.id));
         link.request(&topic, &with_token(body)).map(drop)

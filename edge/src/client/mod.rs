@@ -114,7 +114,7 @@ impl Client {
         shared.state.update(|state| state.flushes += 1);
         while shared.queue.stats()?.items > 0 {
             let left = within.saturating_sub(began.elapsed());
-            if left.is_zero() || !shared.rest(left.min(FLUSH_POLL)) {
+            if left.is_zero() || !shared.sleep(left.min(FLUSH_POLL)) {
                 return Err(Error::timeout("the queue to be empty"));
             }
         }
@@ -123,7 +123,7 @@ impl Client {
 
     /// Waits until MQTT is connected. On timeout, the error gives the reason.
     pub fn wait_connected(&self, within: Duration) -> Result<()> {
-        self.shared.link_within(within).map(drop)
+        self.shared.wait_for_link(within).map(drop)
     }
 
     /// Reads a named shadow, or the classic shadow for `None`. The document has `state`, `metadata` and `version`.
@@ -140,13 +140,13 @@ impl Client {
     /// Deletes a shadow, if it exists.
     pub fn delete_shadow(&self, name: Option<&str>) -> Result<()> {
         let link = self.shared.link()?;
-        let done = shadow::ask(&self.shared, &link, (name, "delete"), json!({}));
+        let done = shadow::send_request(&self.shared, &link, (name, "delete"), json!({}));
         shadow::optional(done).map(drop)
     }
 
     /// Returns the current configuration. This needs no network.
     pub fn configuration(&self) -> Result<Configuration> {
-        Ok(Configuration::of(&self.shared.folder.desired()?))
+        Ok(Configuration::from_desired(&self.shared.folder.desired()?))
     }
 
     /// Renews the certificate now, and returns after the server has accepted the new one. The client also renews automatically
@@ -171,7 +171,7 @@ impl Client {
         let chain = shared.access.chain()?;
         let identity = chain.map(|chain| chain.identity(self.device_id()));
         let known = (Some(self.device_id().to_owned()), identity);
-        Status::of(
+        Status::from_parts(
             &shared.folder,
             known,
             shared.state.with(live),
@@ -184,14 +184,14 @@ impl Client {
     pub fn stop(&self) {
         self.shared.stop();
         let threads = std::mem::take(&mut *self.threads.lock());
-        // A handler may be the one who stops.
+        // Skip the current thread, because a handler may call `stop`.
         let others = threads.into_iter();
         for other in others.filter(|other| other.thread().id() != thread::current().id()) {
             if other.join().is_err() {
                 tracing::error!("a client thread panicked");
             }
         }
-        self.shared.leave_folder();
+        self.shared.unlock_folder();
     }
 
     fn spawn(&self, name: &str, work: fn(&Arc<Shared>)) -> Result<JoinHandle<()>> {

@@ -12,34 +12,36 @@ use crate::{
     backoff::Backoff,
     certificate::{self, Chain},
     clock,
-    error::line,
+    error::sanitize_line,
     files,
-    folder::{self, RenewalDoor},
+    folder::{self, RenewalMethod},
     key::Key,
     provision::{Grant, claim::Claim, est, register},
 };
 
 /// Interval between certificate checks. Also the minimum time between renewals if each new certificate is due immediately.
-const LOOK_EVERY: Duration = Duration::from_hours(1);
+const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 const RETRY_FIRST: Duration = Duration::from_secs(10);
 
 pub(super) fn run(shared: &Shared) {
-    let mut backoff = Backoff::new(RETRY_FIRST, LOOK_EVERY);
+    let mut backoff = Backoff::new(RETRY_FIRST, CHECK_INTERVAL);
     let mut noted = 0;
     loop {
-        if shared.access.broker.is_some() && shared.link_within(Duration::MAX).is_err() {
+        if shared.access.broker.is_some() && shared.wait_for_link(Duration::MAX).is_err() {
             return;
         }
-        let goes_on = match look(shared, &mut noted) {
+        let goes_on = match renew_if_due(shared, &mut noted) {
             Ok(rest) => {
                 backoff.reset();
-                shared.rest(rest)
+                shared.sleep(rest)
             },
-            Err(_) if !shared.rest(Duration::ZERO) => false,
+            Err(_) if !shared.sleep(Duration::ZERO) => false,
             Err(error) => {
                 tracing::warn!(%error, "cannot renew the certificate");
-                shared.note(|live| live.renewal_error = Some(line(&error.to_string())));
-                shared.rest(backoff.rest(error.retry_after()))
+                shared.update_status(|live| {
+                    live.renewal_error = Some(sanitize_line(&error.to_string()))
+                });
+                shared.sleep(backoff.next_delay(error.retry_after()))
             },
         };
         if !goes_on {
@@ -49,20 +51,22 @@ pub(super) fn run(shared: &Shared) {
 }
 
 /// Renews the certificate if it is due, and returns the delay until the next check.
-fn look(shared: &Shared, noted: &mut i64) -> Result<Duration> {
+fn renew_if_due(shared: &Shared, noted: &mut i64) -> Result<Duration> {
     let access = &shared.access;
     if access.own_key().is_none() {
         return Ok(Duration::MAX);
     }
     if access.broker.is_none() {
-        // A renewal that the application asks for meanwhile adopts its own.
+        // A concurrent renewal by the application installs its own certificate.
         let _alone = shared.renewing.lock();
-        if let Some(next) = next(shared).filter(|next| try_over_https(shared, Some(next)).is_ok()) {
-            adopt(shared, &next)?;
+        if let Some(next) =
+            pending_certificate(shared).filter(|next| try_over_https(shared, Some(next)).is_ok())
+        {
+            install_certificate(shared, &next)?;
         }
     }
     if let Ok(link) = shared.link() {
-        jobs::ask_time(shared, &link);
+        jobs::fetch_server_time(shared, &link);
     }
     if access.server.is_some() && !access.clock.is_fresh() {
         try_over_https(shared, access.chain()?.as_ref())?;
@@ -76,9 +80,9 @@ fn look(shared: &Shared, noted: &mut i64) -> Result<Duration> {
     }
     let due = access.chain()?.map_or(i64::MAX, |chain| chain.renew_at());
     if now < due {
-        return Ok(clock::duration(due - now).min(LOOK_EVERY));
+        return Ok(clock::duration(due - now).min(CHECK_INTERVAL));
     }
-    renew(shared).map(|_| LOOK_EVERY)
+    renew(shared).map(|_| CHECK_INTERVAL)
 }
 
 pub(super) fn renew(shared: &Shared) -> Result<Identity> {
@@ -90,43 +94,48 @@ pub(super) fn renew(shared: &Shared) -> Result<Identity> {
     };
     let key = shared.access.own_key().ok_or_else(foreign)?;
     let _alone = shared.renewing.lock();
-    let grant = ask(shared, key)?;
-    if !shared.rest(Duration::ZERO) {
+    let grant = request_certificate(shared, key)?;
+    if !shared.sleep(Duration::ZERO) {
         return Err(Error::timeout("a renewal before the client stopped"));
     }
-    shared.folder.reserve().spend(|| store(shared, &grant))?;
-    shared.note(|live| live.renewal_error = None);
+    shared
+        .folder
+        .reserve()
+        .retry_on_disk_full(|| store(shared, &grant))?;
+    shared.update_status(|live| live.renewal_error = None);
     if shared.access.broker.is_some() {
         try_over_mqtt(shared, &grant.chain)?;
     } else {
         try_over_https(shared, Some(&grant.chain))?;
-        adopt(shared, &grant.chain)?;
+        install_certificate(shared, &grant.chain)?;
     }
     Ok(grant.chain.identity(&shared.access.device))
 }
 
 /// Returns the renewed certificate that has not been used successfully yet.
-pub(super) fn next(shared: &Shared) -> Option<Chain> {
+pub(super) fn pending_certificate(shared: &Shared) -> Option<Chain> {
     let key = shared.access.own_key()?;
     let chain = Chain::read(&shared.folder.file(folder::NEXT_CERTIFICATE)).ok();
-    chain.filter(|chain| key.fits(chain))
+    chain.filter(|chain| key.matches(chain))
 }
 
 /// Replaces the certificate with the renewed one, after that has worked.
-pub(super) fn adopt(shared: &Shared, chain: &Chain) -> Result<()> {
+pub(super) fn install_certificate(shared: &Shared, chain: &Chain) -> Result<()> {
     let file = |name| shared.folder.file(name);
     files::rename(&file(folder::NEXT_CERTIFICATE), &file(folder::CERTIFICATE))?;
     let until = clock::rfc3339(chain.not_after);
     tracing::info!(until, "certificate renewed");
-    shared.note(|live| live.renewal_error = None);
+    shared.update_status(|live| live.renewal_error = None);
     Ok(())
 }
 
-fn ask(shared: &Shared, key: &Key) -> Result<Grant> {
+fn request_certificate(shared: &Shared, key: &Key) -> Result<Grant> {
     let access = &shared.access;
     match &access.home.broker_door {
-        Some(RenewalDoor::Est) => est::ask(&access.http()?, est::RENEW, &access.device, key),
-        Some(RenewalDoor::Claim {
+        Some(RenewalMethod::Est) => {
+            est::request_certificate(&access.http()?, est::RENEW, &access.device, key)
+        },
+        Some(RenewalMethod::Claim {
             template,
             parameters,
         }) if access.server.is_none() => {
@@ -140,7 +149,7 @@ fn ask(shared: &Shared, key: &Key) -> Result<Grant> {
             }
             .renew()
         },
-        Some(RenewalDoor::Claim { .. }) | None => register::ask(
+        Some(RenewalMethod::Claim { .. }) | None => register::request_certificate(
             &access.http()?,
             &access.device,
             key,
@@ -150,8 +159,9 @@ fn ask(shared: &Shared, key: &Key) -> Result<Grant> {
 }
 
 fn store(shared: &Shared, grant: &Grant) -> Result<()> {
-    // The server's next certificate may be of an authority that is new. Its present one may be of one that it does not name.
-    let file = shared.folder.file(folder::AUTHORITIES);
+    // Merge the CAs: the server's next certificate may come from a new CA, and its current one from
+    // a CA that the response omits.
+    let file = shared.folder.file(folder::CA_CHAIN);
     let known = certificate::read(&file).unwrap_or_default();
     if grant.authorities.iter().any(|one| !known.contains(one)) {
         certificate::write(&file, &[grant.authorities.clone(), known].concat())?;
@@ -172,7 +182,7 @@ fn try_over_mqtt(shared: &Shared, chain: &Chain) -> Result<()> {
         link.close();
     }
     let (began, patience) = (Instant::now(), shared.settings.timeout * 2);
-    shared.rest_until(patience, |state| state.connects > before);
+    shared.wait_until(patience, |state| state.connects > before);
     if shared.access.chain()?.as_ref() == Some(chain) {
         return Ok(());
     }

@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use super::{
     handlers::call,
-    shared::{Due, Shared},
+    shared::{PendingFetch, Shared},
 };
-use crate::{Result, address::check_name, folder::Object, mqtt::Link};
+use crate::{Result, address::check_name, folder::Object, mqtt::MqttConnection};
 
 fn topic(shared: &Shared, name: Option<&str>, rest: &str) -> String {
     let device = &shared.access.device;
@@ -31,25 +31,26 @@ pub(super) fn filters(shared: &Shared) -> Vec<String> {
 }
 
 /// Returns the work that a message on this topic triggers.
-pub(super) fn due(shared: &Shared, topic: &str) -> Vec<Due> {
+pub(super) fn due(shared: &Shared, topic: &str) -> Vec<PendingFetch> {
     let is_of = |name| topic == delta_topic(shared, name);
     let is_heard = shared
         .handlers
         .deltas
         .keys()
         .any(|name| is_of(name.as_deref()));
-    let configuration = is_of(Some(&shared.settings.shadow)).then_some(Due::Configuration);
+    let configuration = is_of(Some(&shared.settings.shadow)).then_some(PendingFetch::Configuration);
     let all = configuration.into_iter();
-    all.chain(is_heard.then_some(Due::Deltas)).collect()
+    all.chain(is_heard.then_some(PendingFetch::Deltas))
+        .collect()
 }
 
 /// Passes deltas to the application. Reads the shadow each time, so that a late notification is never treated as current.
 pub(super) fn run(shared: &Shared) {
     let handlers = &shared.handlers.deltas;
     let mut told = vec![None; handlers.len()];
-    while !handlers.is_empty() && shared.wait_for(&Due::Deltas) {
+    while !handlers.is_empty() && shared.wait_for(&PendingFetch::Deltas) {
         for ((name, handler), told) in handlers.iter().zip(&mut told) {
-            let document = match shared.persist(|link| get(shared, link, name.as_deref())) {
+            let document = match shared.with_retry(|link| get(shared, link, name.as_deref())) {
                 None => return,
                 Some(Ok(document)) => document.unwrap_or_default(),
                 Some(Err(error)) => {
@@ -70,23 +71,27 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
-pub(super) fn get(shared: &Shared, link: &Link, name: Option<&str>) -> Result<Option<Value>> {
-    optional(ask(shared, link, (name, "get"), json!({})))
+pub(super) fn get(
+    shared: &Shared,
+    link: &MqttConnection,
+    name: Option<&str>,
+) -> Result<Option<Value>> {
+    optional(send_request(shared, link, (name, "get"), json!({})))
 }
 
 pub(super) fn update(
     shared: &Shared,
-    link: &Link,
+    link: &MqttConnection,
     name: Option<&str>,
     state: Value,
 ) -> Result<Value> {
     let body = Object::from_iter([("state".to_owned(), state)]);
-    ask(shared, link, (name, "update"), body.into())
+    send_request(shared, link, (name, "update"), body.into())
 }
 
-pub(super) fn ask(
+pub(super) fn send_request(
     shared: &Shared,
-    link: &Link,
+    link: &MqttConnection,
     what: (Option<&str>, &str),
     body: Value,
 ) -> Result<Value> {

@@ -10,10 +10,13 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{Execution, access::Access, builder::Settings, handlers::Handlers};
-use crate::{Error, Queue, Result, folder::Folder, monitor::Monitor, mqtt::Link, status::Live};
+use crate::{
+    Error, Queue, Result, folder::Folder, monitor::Monitor, mqtt::MqttConnection,
+    status::LiveStatus,
+};
 
 /// Interval at which the device polls without a notification, because one can be lost between two nodes.
-const RECHECK: Duration = Duration::from_hours(1);
+const POLL_INTERVAL: Duration = Duration::from_hours(1);
 
 pub(super) struct Shared {
     pub(super) folder: Folder,
@@ -32,23 +35,23 @@ pub(super) struct Shared {
 pub(super) struct State {
     pub(super) is_stopping: bool,
     /// The connection that is open or being opened.
-    pub(super) dialed: Option<Arc<Link>>,
+    pub(super) dialed: Option<Arc<MqttConnection>>,
     /// The same connection, after it has subscribed.
-    pub(super) link: Option<Arc<Link>>,
+    pub(super) link: Option<Arc<MqttConnection>>,
     /// A renewal closed the connection and waits for the next one.
     pub(super) is_redial_wanted: bool,
     /// Counters. A thread waits for one to differ from the value that it last saw.
     pub(super) connects: u64,
     pub(super) pushes: u64,
     pub(super) flushes: u64,
-    /// What to fetch from the server.
-    pub(super) due: BTreeSet<Due>,
+    /// Data to fetch from the server.
+    pub(super) due: BTreeSet<PendingFetch>,
     pub(super) commands: VecDeque<Execution>,
-    pub(super) live: Live,
+    pub(super) live: LiveStatus,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Due {
+pub(super) enum PendingFetch {
     Configuration,
     Jobs,
     Deltas,
@@ -74,16 +77,16 @@ impl Shared {
         };
         let broker = shared.access.broker.as_ref().map(ToString::to_string);
         let server = shared.access.server.as_ref().map(|server| &server.url);
-        shared.note(|live| live.server = broker.or_else(|| server.cloned()));
+        shared.update_status(|live| live.server = broker.or_else(|| server.cloned()));
         shared
     }
 
     /// Returns the open connection.
-    pub(super) fn link(&self) -> Result<Arc<Link>> {
-        self.link_within(Duration::ZERO)
+    pub(super) fn link(&self) -> Result<Arc<MqttConnection>> {
+        self.wait_for_link(Duration::ZERO)
     }
 
-    pub(super) fn link_within(&self, within: Duration) -> Result<Arc<Link>> {
+    pub(super) fn wait_for_link(&self, within: Duration) -> Result<Arc<MqttConnection>> {
         let not = |reason: &str| Error::NotConnected {
             reason: reason.to_owned(),
         };
@@ -103,7 +106,7 @@ impl Shared {
     }
 
     /// Waits until `is_over` returns true or the time runs out. Returns false if the client stops.
-    pub(super) fn rest_until(
+    pub(super) fn wait_until(
         &self,
         within: Duration,
         mut is_over: impl FnMut(&mut State) -> bool,
@@ -114,26 +117,29 @@ impl Shared {
         is_stopping != Some(true)
     }
 
-    pub(super) fn rest(&self, time: Duration) -> bool {
-        self.rest_until(time, |_| false)
+    pub(super) fn sleep(&self, time: Duration) -> bool {
+        self.wait_until(time, |_| false)
     }
 
     /// Waits after a failure. A new connection ends the wait early, unless the server requested the delay.
-    pub(super) fn rest_after(&self, error: &Error, time: Duration) -> bool {
+    pub(super) fn sleep_after_error(&self, error: &Error, time: Duration) -> bool {
         let before = self.state.with(|state| state.connects);
         let is_asked = error.retry_after().is_some();
-        self.rest_until(time, |state| !is_asked && state.connects > before)
+        self.wait_until(time, |state| !is_asked && state.connects > before)
     }
 
     /// Retries an operation on the connection until it succeeds or fails permanently. Returns `None` if the client stops.
-    pub(super) fn persist<T>(&self, mut work: impl FnMut(&Link) -> Result<T>) -> Option<Result<T>> {
+    pub(super) fn with_retry<T>(
+        &self,
+        mut work: impl FnMut(&MqttConnection) -> Result<T>,
+    ) -> Option<Result<T>> {
         let mut backoff = self.settings.backoff;
         loop {
-            let link = self.link_within(Duration::MAX).ok()?;
+            let link = self.wait_for_link(Duration::MAX).ok()?;
             match work(&link) {
                 Err(error) if error.is_transient() || matches!(error, Error::Denied { .. }) => {
                     tracing::debug!(%error, "trying again");
-                    if !self.rest_after(&error, backoff.rest(None)) {
+                    if !self.sleep_after_error(&error, backoff.next_delay(None)) {
                         return None;
                     }
                 },
@@ -143,12 +149,12 @@ impl Shared {
     }
 
     /// Waits until work is due. Returns false if the client stops.
-    pub(super) fn wait_for(&self, due: &Due) -> bool {
-        self.rest_until(RECHECK, |state| state.due.remove(due))
+    pub(super) fn wait_for(&self, due: &PendingFetch) -> bool {
+        self.wait_until(POLL_INTERVAL, |state| state.due.remove(due))
     }
 
     /// Updates the status, which other processes can also read.
-    pub(super) fn note(&self, change: impl FnOnce(&mut Live)) {
+    pub(super) fn update_status(&self, change: impl FnOnce(&mut LiveStatus)) {
         let lock = self.lock.lock();
         let changed = self.state.update(|state| {
             let before = state.live.clone();
@@ -169,10 +175,10 @@ impl Shared {
         if let Some(link) = link {
             link.close();
         }
-        self.access.hang_up();
+        self.access.abort_requests();
     }
 
-    pub(super) fn leave_folder(&self) {
+    pub(super) fn unlock_folder(&self) {
         drop(self.lock.lock().take());
     }
 }

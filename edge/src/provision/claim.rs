@@ -14,7 +14,7 @@ use crate::{
     certificate::{self, Chain},
     files,
     key::Key,
-    mqtt::Link,
+    mqtt::MqttConnection,
 };
 
 const CREATE: &str = "$aws/certificates/create-from-csr/json";
@@ -23,7 +23,7 @@ const TICKETS_MAX: usize = 8;
 
 /// A fleet provisioning request.
 pub(crate) struct Claim<'a> {
-    pub(crate) link: &'a Link,
+    pub(crate) link: &'a MqttConnection,
     pub(crate) template: &'a str,
     pub(crate) parameters: &'a BTreeMap<String, String>,
     /// The expected device ID, if known.
@@ -54,13 +54,13 @@ impl Claim<'_> {
     ) -> Result<Grant> {
         self.subscribe()?;
         let mut tickets: Vec<Ticket> = files::read_json(file).ok().flatten().unwrap_or_default();
-        tickets.retain(|ticket| ticket.chain().is_some_and(|chain| self.key.fits(&chain)));
+        tickets.retain(|ticket| ticket.chain().is_some_and(|chain| self.key.matches(&chain)));
         for ticket in &tickets {
             match self.redeem(ticket) {
                 Err(error) if error.status().is_some() && !error.is_transient() => {},
                 done => return done,
             }
-            // Its token has run out, perhaps after it had done its work.
+            // The token has expired, possibly after a successful registration.
             if let Some(name) = ticket.chain().as_ref().and_then(&name_of) {
                 return self.grant(&name, ticket);
             }
@@ -92,7 +92,7 @@ impl Claim<'_> {
     }
 
     fn create(&self) -> Result<Ticket> {
-        let request = self.key.request_pem(self.device.unwrap_or("device"))?;
+        let request = self.key.csr_pem(self.device.unwrap_or("device"))?;
         let made = self
             .link
             .request(CREATE, &json!({ "certificateSigningRequest": request }))?;
@@ -124,6 +124,6 @@ impl Claim<'_> {
 
 impl Ticket {
     fn chain(&self) -> Option<Chain> {
-        Chain::of(certificate::parse(&self.certificate_pem))
+        Chain::from_certificates(certificate::parse(&self.certificate_pem))
     }
 }

@@ -12,24 +12,24 @@ use crate::{Error, Result, Secret, certificate::Chain, key::Key};
 
 /// A provisioning method with its credentials. Certificates and keys are PEM files.
 #[derive(Clone, Debug)]
-pub struct Door(pub(super) Way);
+pub struct Door(pub(super) ProvisioningMethod);
 
 #[derive(Clone, Debug)]
-pub(super) enum Way {
-    Register(Proof),
-    Est(Proof),
-    Claim(Pair, String, BTreeMap<String, String>),
-    Certificate(Pair),
+pub(super) enum ProvisioningMethod {
+    Register(Credential),
+    Est(Credential),
+    Claim(CertificateFiles, String, BTreeMap<String, String>),
+    Certificate(CertificateFiles),
 }
 
 #[derive(Clone)]
-pub(super) enum Proof {
-    Certificate(Pair),
+pub(super) enum Credential {
+    Certificate(CertificateFiles),
     Token(Zeroizing<String>),
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Pair {
+pub(super) struct CertificateFiles {
     certificate: PathBuf,
     key: PathBuf,
 }
@@ -37,25 +37,30 @@ pub(super) struct Pair {
 impl Door {
     /// Registers at `POST /api/v1/devices/register` with a bootstrap certificate. Requires a device ID and the server URL.
     pub fn bootstrap(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
-        Self(Way::Register(Proof::Certificate(Pair::new(
-            certificate,
-            key,
-        ))))
+        Self(ProvisioningMethod::Register(Credential::Certificate(
+            CertificateFiles::new(certificate, key),
+        )))
     }
 
     /// Registers like `bootstrap`, but with an API token that has permission to change devices.
     pub fn token(token: &str) -> Self {
-        Self(Way::Register(Proof::Token(token.to_owned().into())))
+        Self(ProvisioningMethod::Register(Credential::Token(
+            token.to_owned().into(),
+        )))
     }
 
     /// Uses EST (RFC 7030) with a bootstrap certificate. Requires a device ID and the server URL.
     pub fn est(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
-        Self(Way::Est(Proof::Certificate(Pair::new(certificate, key))))
+        Self(ProvisioningMethod::Est(Credential::Certificate(
+            CertificateFiles::new(certificate, key),
+        )))
     }
 
     /// Uses EST with an API token. Requires a device ID and the server URL.
     pub fn est_token(token: &str) -> Self {
-        Self(Way::Est(Proof::Token(token.to_owned().into())))
+        Self(ProvisioningMethod::Est(Credential::Token(
+            token.to_owned().into(),
+        )))
     }
 
     /// Uses AWS fleet provisioning by claim. The template determines the device ID.
@@ -66,8 +71,8 @@ impl Door {
         parameters: impl IntoIterator<Item = (String, String)>,
     ) -> Self {
         let parameters = parameters.into_iter().collect();
-        Self(Way::Claim(
-            Pair::new(certificate, key),
+        Self(ProvisioningMethod::Claim(
+            CertificateFiles::new(certificate, key),
             template.to_owned(),
             parameters,
         ))
@@ -78,11 +83,14 @@ impl Door {
     /// This copies the files and needs no network. The server learns of the device on its first connect. The device ID defaults
     /// to the certificate's common name.
     pub fn certificate(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
-        Self(Way::Certificate(Pair::new(certificate, key)))
+        Self(ProvisioningMethod::Certificate(CertificateFiles::new(
+            certificate,
+            key,
+        )))
     }
 }
 
-impl Pair {
+impl CertificateFiles {
     fn new(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
         Self {
             certificate: certificate.as_ref().to_owned(),
@@ -95,7 +103,7 @@ impl Pair {
             Chain::read(&self.certificate)?,
             Key::read(&self.key, secret)?,
         );
-        if !key.fits(&chain) {
+        if !key.matches(&chain) {
             let reason = format!("it is not the key of {}", self.certificate.display());
             return Err(Error::invalid(self.key.display(), reason));
         }
@@ -103,7 +111,7 @@ impl Pair {
     }
 }
 
-impl fmt::Debug for Proof {
+impl fmt::Debug for Credential {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Certificate(pair) => pair.fmt(to),

@@ -6,22 +6,29 @@ use yasna::{ASN1Result, Tag};
 use super::Grant;
 use crate::{
     Error, Response, Result,
-    certificate::{Chain, Der, unbase64},
+    certificate::{Chain, Der, decode_base64},
     http::Http,
     key::Key,
 };
 
 pub(crate) const ENROL: &str = "/.well-known/est/simpleenroll";
 pub(crate) const RENEW: &str = "/.well-known/est/simplereenroll";
-const AUTHORITIES: &str = "/.well-known/est/cacerts";
+const CA_CERTS: &str = "/.well-known/est/cacerts";
 
-pub(crate) fn ask(http: &Http, path: &str, device: &str, key: &Key) -> Result<Grant> {
-    let authorities = certificates(http.send("GET", AUTHORITIES, None)?)?;
-    let request = BASE64.encode(key.request(device)?.der());
+pub(crate) fn request_certificate(
+    http: &Http,
+    path: &str,
+    device: &str,
+    key: &Key,
+) -> Result<Grant> {
+    let authorities = certificates(http.send("GET", CA_CERTS, None)?)?;
+    let request = BASE64.encode(key.csr(device)?.der());
     let body = Some(("application/pkcs10", request.as_bytes()));
     let mut chain = certificates(http.send("POST", path, body)?)?;
-    // They come as a set, and TLS wants the device's first.
-    chain.sort_by_key(|one| !Chain::of(vec![one.clone()]).is_some_and(|one| key.fits(&one)));
+    // The certificates are unordered, and TLS needs the device certificate first.
+    chain.sort_by_key(|one| {
+        !Chain::from_certificates(vec![one.clone()]).is_some_and(|one| key.matches(&one))
+    });
     Ok(Grant {
         authorities,
         ..Grant::new(device, key, chain)?
@@ -29,7 +36,7 @@ pub(crate) fn ask(http: &Http, path: &str, device: &str, key: &Key) -> Result<Gr
 }
 
 fn certificates(answer: Response) -> Result<Vec<Der>> {
-    let der = unbase64(&String::from_utf8_lossy(&answer.success()?.body));
+    let der = decode_base64(&String::from_utf8_lossy(&answer.success()?.body));
     let all = der.and_then(|der| signed_data(&der).ok());
     all.ok_or_else(|| Error::protocol("it is not PKCS #7 in base64"))
 }

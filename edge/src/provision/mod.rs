@@ -19,7 +19,7 @@ use serde_json::Value;
 pub use self::door::Door;
 use self::{
     claim::Claim,
-    door::{Proof, Way},
+    door::{Credential, ProvisioningMethod},
 };
 use crate::{
     Error, Identity, Result, Secret,
@@ -28,11 +28,11 @@ use crate::{
     certificate::{self, Chain, Der},
     clock::Clock,
     files,
-    folder::{self, Folder, Home, Object, RenewalDoor},
+    folder::{self, ConnectionSettings, Folder, Object, RenewalMethod},
     http::Http,
     key::Key,
     monitor::sleep,
-    mqtt::Link,
+    mqtt::MqttConnection,
     tls::Trust,
 };
 
@@ -40,7 +40,7 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(35);
 /// Number of attempts while the server is busy, and the longest delay that an installer has to wait between them.
 const TRIES: u32 = 5;
-const REST_MAX: Duration = Duration::from_secs(20);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(20);
 
 /// The result of a provisioning request.
 pub(crate) struct Grant {
@@ -54,7 +54,7 @@ pub(crate) struct Grant {
 impl Grant {
     /// Fails unless the first certificate matches the key.
     fn new(device: &str, key: &Key, certificates: Vec<Der>) -> Result<Self> {
-        let chain = Chain::of(certificates).filter(|chain| key.fits(chain));
+        let chain = Chain::from_certificates(certificates).filter(|chain| key.matches(chain));
         let wrong = || Error::protocol("it has no certificate for this device's key");
         Ok(Self {
             device: device.to_owned(),
@@ -106,9 +106,9 @@ struct Route {
 }
 
 impl Route {
-    fn connect(&self, shown: (&Chain, &Key), client_id: &str) -> Result<Link> {
+    fn connect(&self, shown: (&Chain, &Key), client_id: &str) -> Result<MqttConnection> {
         let tls = self.trust.config(&self.clock, Some(shown))?;
-        let link = Link::dial(
+        let link = MqttConnection::dial(
             (&self.broker, tls),
             &self.clock,
             client_id,
@@ -194,16 +194,16 @@ impl Provisioning {
         let route = self.route()?;
         self.folder.create()?;
         let _alone = self.folder.lock(folder::PROVISIONING_LOCK)?;
-        if let Some(identity) = self.done()?.filter(|_| !self.is_again) {
+        if let Some(identity) = self.existing_identity()?.filter(|_| !self.is_again) {
             return Ok((identity, false));
         }
         let _no_client = self.folder.lock_client()?;
         if self.replaces_key() {
             let key = self.folder.file(folder::KEY);
             tracing::warn!(path = %key.display(), "the private key is damaged; moving it aside");
-            files::rename(&key, &files::beside(&key, ".damaged"))?;
+            files::rename(&key, &files::with_suffix(&key, ".damaged"))?;
         }
-        let grant = self.ask(&route)?;
+        let grant = self.request_certificate(&route)?;
         check_name("the device id", &grant.device)?;
         let identity = grant.chain.identity(&grant.device);
         self.store(&route, grant)?;
@@ -223,7 +223,7 @@ impl Provisioning {
             return Err(Error::invalid("the server", "it must begin with https://"));
         }
         let broker = self.mqtt.as_deref().map(Broker::parse).transpose()?;
-        let broker = broker.or_else(|| server.as_ref().map(Broker::beside));
+        let broker = broker.or_else(|| server.as_ref().map(Broker::default_for));
         let authorities = self.ca.as_deref().map(certificate::read).transpose()?;
         Ok(Route {
             server,
@@ -238,12 +238,12 @@ impl Provisioning {
     }
 
     /// Returns the device's identity if the directory is fully provisioned.
-    fn done(&self) -> Result<Option<Identity>> {
+    fn existing_identity(&self) -> Result<Option<Identity>> {
         let file = |name| self.folder.file(name);
         let Ok(chain) = Chain::read(&file(folder::CERTIFICATE)) else {
             return Ok(None);
         };
-        let Ok(Some(device)) = self.folder.home().map(|home| home.device_id) else {
+        let Ok(Some(device)) = self.folder.connection_settings().map(|home| home.device_id) else {
             return Ok(None);
         };
         if self.device.as_ref().is_some_and(|asked| *asked != device) {
@@ -252,29 +252,29 @@ impl Provisioning {
         }
         let is_whole = files::exists(&file(folder::KEY))?
             && !self.replaces_key()
-            && Key::own(&file(folder::KEY), self.secret.as_ref())?.fits(&chain);
+            && Key::load_device_key(&file(folder::KEY), self.secret.as_ref())?.matches(&chain);
         Ok(is_whole.then(|| chain.identity(&device)))
     }
 
-    fn ask(&self, route: &Route) -> Result<Grant> {
+    fn request_certificate(&self, route: &Route) -> Result<Grant> {
         let (secret, key_file) = (self.secret.as_ref(), self.folder.file(folder::KEY));
         let device = self.device.as_deref();
         let named = || device.ok_or_else(|| missing("the device id"));
         match &self.door.0 {
-            Way::Register(proof) => {
+            ProvisioningMethod::Register(proof) => {
                 let (device, http) = (named()?, self.http(route, proof)?);
-                let key = Key::own_or_new(&key_file, secret)?;
-                patiently(|| register::ask(&http, device, &key, &self.facts))
+                let key = Key::load_or_generate(&key_file, secret)?;
+                retry_while_busy(|| register::request_certificate(&http, device, &key, &self.facts))
             },
-            Way::Est(proof) => {
+            ProvisioningMethod::Est(proof) => {
                 let (device, http) = (named()?, self.http(route, proof)?);
-                let key = Key::own_or_new(&key_file, secret)?;
-                patiently(|| est::ask(&http, est::ENROL, device, &key))
+                let key = Key::load_or_generate(&key_file, secret)?;
+                retry_while_busy(|| est::request_certificate(&http, est::ENROL, device, &key))
             },
-            Way::Claim(pair, template, parameters) => {
+            ProvisioningMethod::Claim(pair, template, parameters) => {
                 check_name("the template", template)?;
                 let (chain, claim_key) = pair.read(secret)?;
-                let key = &Key::own_or_new(&key_file, secret)?;
+                let key = &Key::load_or_generate(&key_file, secret)?;
                 let client_id = format!("claim-{:016x}", rand::random::<u64>());
                 let link = &route.connect((&chain, &claim_key), &client_id)?;
                 let claim = Claim {
@@ -284,11 +284,12 @@ impl Provisioning {
                     device,
                     key,
                 };
-                // A client without an id is given the name of its device.
+                // The server assigns the device ID to a client that connects with an empty client
+                // ID.
                 let name_of = |chain: &Chain| route.connect((chain, key), "").ok()?.assigned_id();
-                patiently(|| claim.enrol(&self.folder.file(folder::CLAIMS), name_of))
+                retry_while_busy(|| claim.enrol(&self.folder.file(folder::CLAIMS), name_of))
             },
-            Way::Certificate(pair) => {
+            ProvisioningMethod::Certificate(pair) => {
                 let (chain, key) = pair.read(secret)?;
                 let device = device.or(chain.common_name.as_deref());
                 let device = device.ok_or_else(|| missing("the device id"))?;
@@ -299,12 +300,14 @@ impl Provisioning {
         }
     }
 
-    fn http(&self, route: &Route, proof: &Proof) -> Result<Http> {
+    fn http(&self, route: &Route, proof: &Credential) -> Result<Http> {
         let server = route.server.as_ref().ok_or_else(|| missing("the server"))?;
         let over = |tls| Http::new(server, tls, &route.clock, TIMEOUT);
         match proof {
-            Proof::Token(token) => over(route.trust.config(&route.clock, None)?).with_token(token),
-            Proof::Certificate(pair) => {
+            Credential::Token(token) => {
+                over(route.trust.config(&route.clock, None)?).with_token(token)
+            },
+            Credential::Certificate(pair) => {
                 let (chain, key) = pair.read(self.secret.as_ref())?;
                 Ok(over(
                     route.trust.config(&route.clock, Some((&chain, &key)))?,
@@ -322,26 +325,28 @@ impl Provisioning {
         let ca = if route.trust.has_system {
             folder::SYSTEM
         } else {
-            folder::AUTHORITIES
+            folder::CA_CHAIN
         };
-        let home = Home {
+        let home = ConnectionSettings {
             device_id: Some(grant.device),
             broker_url: route.server.as_ref().map(|server| server.url.clone()),
             broker_ca: Some(ca.to_owned()),
             broker_endpoints: grant.endpoints,
             broker_door: match &self.door.0 {
-                Way::Est(_) => Some(RenewalDoor::Est),
+                ProvisioningMethod::Est(_) => Some(RenewalMethod::Est),
                 // The built-in policy lets a device renew over HTTPS only.
-                Way::Claim(_, template, parameters) if route.server.is_none() => {
-                    Some(RenewalDoor::Claim {
+                ProvisioningMethod::Claim(_, template, parameters) if route.server.is_none() => {
+                    Some(RenewalMethod::Claim {
                         template: template.clone(),
                         parameters: parameters.clone(),
                     })
                 },
-                Way::Claim(..) | Way::Register(_) | Way::Certificate(_) => None,
+                ProvisioningMethod::Claim(..)
+                | ProvisioningMethod::Register(_)
+                | ProvisioningMethod::Certificate(_) => None,
             },
         };
-        // What a device has confirmed stays: the client tries what is new.
+        // Keep the existing configuration. The client tests new ones.
         let had = self.folder.desired().unwrap_or_default();
         let desired = if had.is_empty() {
             grant.configuration
@@ -350,10 +355,10 @@ impl Provisioning {
         };
         grant.authorities.extend(route.trust.authorities.clone());
         if !grant.authorities.is_empty() {
-            certificate::write(&file(folder::AUTHORITIES), &grant.authorities)?;
+            certificate::write(&file(folder::CA_CHAIN), &grant.authorities)?;
         }
         files::write_json(&file(folder::CONFIGURATION), &home.file_with(&desired))?;
-        self.folder.keep_copy(&home)?;
+        self.folder.back_up_settings(&home)?;
         files::remove(&file(folder::NEXT_CERTIFICATE))?;
         certificate::write(&file(folder::CERTIFICATE), &grant.chain.all)?;
         files::remove(&file(folder::CLAIMS))
@@ -365,16 +370,18 @@ fn missing(what: &str) -> Error {
 }
 
 /// Retries while the server reports that it is busy.
-fn patiently(mut ask: impl FnMut() -> Result<Grant>) -> Result<Grant> {
-    let mut backoff = Backoff::new(Duration::from_secs(1), REST_MAX);
+fn retry_while_busy(mut ask: impl FnMut() -> Result<Grant>) -> Result<Grant> {
+    let mut backoff = Backoff::new(Duration::from_secs(1), RETRY_DELAY_MAX);
     for _ in 1..TRIES {
         match ask() {
             Err(error)
                 if matches!(error.status(), Some(429 | 503))
-                    && error.retry_after().is_none_or(|rest| rest <= REST_MAX) =>
+                    && error
+                        .retry_after()
+                        .is_none_or(|rest| rest <= RETRY_DELAY_MAX) =>
             {
                 tracing::info!(%error, "the server is busy; will retry");
-                sleep(backoff.rest(error.retry_after()));
+                sleep(backoff.next_delay(error.retry_after()));
             },
             done => return done,
         }

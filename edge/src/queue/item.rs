@@ -14,7 +14,7 @@ const ID_BYTES_MAX: usize = 128;
 /// An item must fit in the memory of a small device, regardless of the server's limits.
 pub(crate) const ITEM_BYTES_MAX: usize = 32 << 20;
 /// The top-level fields of an event, other than `data`.
-const EVENT_MEMBERS: [&str; 7] = [
+const EVENT_FIELDS: [&str; 7] = [
     "id",
     "kind",
     "at",
@@ -98,7 +98,7 @@ impl Item {
         };
         let mut event = Object::new();
         for (name, value) in members {
-            if !EVENT_MEMBERS.contains(&name.as_str()) {
+            if !EVENT_FIELDS.contains(&name.as_str()) {
                 if data.get(&name).is_some_and(|inside| *inside != value) {
                     return Err(wrong(&format!("`{name}` is both in `data` and beside it")));
                 }
@@ -155,7 +155,7 @@ impl Item {
 
     fn json(kind: Kind, topic: Option<&str>, members: Object) -> Result<Self> {
         let text = Value::Object(members).to_string();
-        // The queue reads it again, and a parser goes only so deep.
+        // The queue parses the item again later, and the parser limits the nesting depth.
         let again = serde_json::from_str::<Value>(&text);
         again.map_err(|error| Error::invalid("the item", error))?;
         Self::new(kind, topic, text.into_bytes())
@@ -185,7 +185,7 @@ impl Kind {
         }
     }
 
-    pub(super) fn of(code: u8) -> Option<Self> {
+    pub(super) fn from_code(code: u8) -> Option<Self> {
         let all = [Self::Event, Self::Telemetry, Self::Report, Self::Message];
         all.into_iter().find(|kind| kind.code() == code)
     }
@@ -203,7 +203,7 @@ impl Kind {
         if self == Self::Event {
             members.insert("id".to_owned(), id.into());
         }
-        if at >= clock::SET_FROM {
+        if at >= clock::EARLIEST_VALID_TIME {
             let time = || clock::rfc3339(at).into();
             members.entry(name).or_insert_with(time);
         }
@@ -223,7 +223,8 @@ fn broken_rule(name: &str, value: &Value) -> Option<&'static str> {
     let (fits, rule) = match name {
         "kind" | "person" => (value.is_string(), "a string, in quotes"),
         "confidence" => {
-            // As the server has it: one less a distance may be a little outside.
+            // Same tolerance as the server: a confidence computed as 1 - distance can be slightly
+            // out of range.
             let is_near = |number: f64| (-0.01..=1.01).contains(&number);
             (value.as_f64().is_some_and(is_near), "a number from 0 to 1")
         },

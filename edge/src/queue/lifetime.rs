@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::row::Moment;
 
 /// Maximum time per boot that can go uncounted. Each count causes a write.
-const COUNT_EVERY: i64 = 600_000;
+const COUNT_INTERVAL: i64 = 600_000;
 /// Number of steps into which the maximum age is divided. This bounds the number of marks.
 const STEPS: i64 = 32;
 
@@ -25,7 +25,7 @@ impl Lifetime {
     /// Counts the time up to now. The rows `first` to `last` are queued, and expire after `max_age`.
     pub(super) fn count(&mut self, now: Moment, (first, last): (i64, i64), max_age: i64) {
         let step = max_age / STEPS;
-        if self.boot == now.boot && now.uptime - self.uptime < step.clamp(1000, COUNT_EVERY) {
+        if self.boot == now.boot && now.uptime - self.uptime < step.clamp(1000, COUNT_INTERVAL) {
             return;
         }
         let counted = self.until(now);

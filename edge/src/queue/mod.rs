@@ -19,17 +19,17 @@ pub(crate) use self::item::ITEM_BYTES_MAX;
 pub use self::item::{DeadLetter, Entry, Item, Kind};
 pub(crate) use self::row::Lane;
 use self::{
-    row::{DEAD, Ledger, Moment, Row, damage},
-    store::{Fault, Store},
+    row::{DEAD_LETTER_LANE, Ledger, Moment, Row, corruption_error},
+    store::{Store, StoreError},
 };
-use crate::{Error, Result, clock, error::line};
+use crate::{Error, Result, clock, error::sanitize_line};
 
 /// Maximum number of dead letters. Their size is limited to an eighth of the queue size, in addition to the queue.
 const DEAD_LETTERS_MAX: u64 = 1000;
 /// Disk space that a push leaves free for SQLite's write-ahead log.
 const HEADROOM_BYTES: u64 = 64 << 10;
 /// Maximum number of expired items dropped per transaction, because a transaction needs disk space.
-const EXPIRED_AT_ONCE: u64 = 1000;
+const EXPIRY_BATCH_SIZE: u64 = 1000;
 
 /// Selects the oldest queued item. Skips the index: dead letters are few, and using it would require a sort.
 const OLDEST: &str = "NOT INDEXED WHERE reason IS NULL ORDER BY position";
@@ -50,7 +50,7 @@ pub struct Limits {
     pub max_items: Option<u64>,
     /// Age at which an item is dropped, counted in uptime and never by the wall clock. Default: 180 days.
     pub max_age: Option<Duration>,
-    /// What to do when the queue is full.
+    /// Behavior when the queue is full.
     pub overflow: Overflow,
 }
 
@@ -134,7 +134,7 @@ impl Queue {
     pub fn open(file: impl AsRef<Path>) -> Result<Self> {
         let queue = Self(Arc::new(Mutex::new(Store::open(file.as_ref())?)));
         match queue.limits() {
-            // Who delivers may still get on, with the reserve.
+            // Delivery can still make progress with the disk reserve.
             Ok(_) | Err(Error::DiskFull { .. }) => {},
             Err(error) => return Err(error),
         }
@@ -161,9 +161,9 @@ impl Queue {
 
     /// Removes delivered items. Ignores items that were already removed.
     pub fn remove(&self, entries: &[Entry]) -> Result<()> {
-        let removed = self.deliver(|db, ledger| {
+        let removed = self.transact_with_reserve(|db, ledger| {
             for entry in entries {
-                if let Some(row) = Row::of(db, entry)? {
+                if let Some(row) = Row::find(db, entry)? {
                     ledger.delete(db, &row)?;
                     ledger.delivered += 1;
                 }
@@ -171,7 +171,7 @@ impl Queue {
             Ok(())
         });
         if matches!(removed, Err(Error::DiskFull { .. })) && entries.len() > 1 {
-            // Smaller steps need less room, and make some.
+            // Smaller transactions need less space, and each frees some.
             let (front, back) = entries.split_at(entries.len() / 2);
             return self.remove(front).and_then(|()| self.remove(back));
         }
@@ -181,8 +181,8 @@ impl Queue {
     /// Moves an item to the dead letters, so that delivery continues with the next one. The queue keeps the last 1,000 dead
     /// letters, within an eighth of [`Limits::max_bytes`].
     pub fn reject(&self, entry: &Entry, reason: &str) -> Result<()> {
-        self.deliver(|db, ledger| {
-            let Some(mut row) = Row::of(db, entry)? else {
+        self.transact_with_reserve(|db, ledger| {
+            let Some(mut row) = Row::find(db, entry)? else {
                 return Ok(());
             };
             ledger.delete(db, &row)?;
@@ -193,7 +193,7 @@ impl Queue {
             {
                 ledger.delete(db, &oldest)?;
             }
-            row.reason = Some(line(reason));
+            row.reason = Some(sanitize_line(reason));
             Ok(ledger.insert(db, &row)?)
         })
     }
@@ -201,7 +201,8 @@ impl Queue {
     /// Returns the dead letters, oldest first.
     pub fn dead_letters(&self) -> Result<Vec<DeadLetter>> {
         let now = Moment::now(clock::system());
-        let rows = self.transact(|db, _| Ok(lane(db, Some(DEAD), (usize::MAX, usize::MAX))?))?;
+        let rows =
+            self.transact(|db, _| Ok(lane(db, Some(DEAD_LETTER_LANE), (usize::MAX, usize::MAX))?))?;
         let letters = rows.into_iter().map(|mut row| DeadLetter {
             reason: row.reason.take().unwrap_or_default(),
             entry: row.entry(now),
@@ -235,7 +236,7 @@ impl Queue {
                 "they must be greater than 0",
             ));
         }
-        self.deliver(|_, ledger| {
+        self.transact_with_reserve(|_, ledger| {
             ledger.limits = limits.clone();
             Ok(())
         })
@@ -282,7 +283,7 @@ impl Queue {
             pushed,
             Err(Error::QueueFull { .. } | Error::DiskFull { .. })
         ) {
-            // The caller hears of it in any case.
+            // Best effort: the caller gets the error in any case.
             drop(self.transact(|_, ledger| {
                 ledger.refused += items.len() as u64;
                 Ok(())
@@ -315,7 +316,7 @@ impl Queue {
             }
             Ok((ledger.dropped_full, before))
         })?;
-        // At 1, 2, 4, 8 and so on: a full queue must not fill the log, too.
+        // Log only at powers of two, so that a full queue does not flood the log.
         if dropped.checked_ilog2() != before.checked_ilog2() {
             tracing::warn!(dropped, "the queue is full: dropping the oldest items");
         }
@@ -323,13 +324,14 @@ impl Queue {
     }
 
     fn peek_at(&self, of: Option<Lane>, most: (usize, usize), now: Moment) -> Result<Vec<Entry>> {
-        // What is too old may as well be sent, if the disk is too full to drop it.
+        // If the disk is too full to drop expired items, send them instead.
         drop(self.expire(now));
-        let rows = self.deliver(|db, ledger| {
+        let rows = self.transact_with_reserve(|db, ledger| {
             let rows = lane(db, of.map(|lane| lane as u8), most)?;
             if rows.is_empty() && ledger.items > 0 {
                 // A damaged index can hide rows without any error.
-                Row::first(db, &format!("WHERE lane < {DEAD}"))?.ok_or_else(miscounted)?;
+                Row::first(db, &format!("WHERE lane < {DEAD_LETTER_LANE}"))?
+                    .ok_or_else(miscounted)?;
             }
             Ok(rows)
         })?;
@@ -343,7 +345,7 @@ impl Queue {
                     ledger.count_time(&first, now);
                 }
                 let mut dropped = 0;
-                while dropped < EXPIRED_AT_ONCE
+                while dropped < EXPIRY_BATCH_SIZE
                     && let Some(row) = Row::first(db, OLDEST)?.filter(|row| ledger.is_old(row, now))
                 {
                     ledger.delete(db, &row)?;
@@ -355,7 +357,7 @@ impl Queue {
             if dropped > 0 {
                 tracing::warn!(dropped, "dropped queue items that exceeded the maximum age");
             }
-            if dropped < EXPIRED_AT_ONCE {
+            if dropped < EXPIRY_BATCH_SIZE {
                 return Ok(());
             }
         }
@@ -379,20 +381,23 @@ impl Queue {
     /// Whether `bytes` fit on the disk. Data is written to the write-ahead log, then to the file, in pages that can be half
     /// empty.
     fn has_room(&self, bytes: u64) -> bool {
-        self.0.lock().reserve.leaves(bytes * 4 + HEADROOM_BYTES)
+        self.0
+            .lock()
+            .reserve
+            .has_space_for(bytes * 4 + HEADROOM_BYTES)
     }
 
     fn transact<T>(
         &self,
-        work: impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+        work: impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
     ) -> Result<T> {
         self.0.lock().transact(false, work)
     }
 
     /// Runs a transaction that delivery depends on. Only these transactions can use the reserve.
-    fn deliver<T>(
+    fn transact_with_reserve<T>(
         &self,
-        work: impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+        work: impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
     ) -> Result<T> {
         self.0.lock().transact(true, work)
     }
@@ -420,9 +425,12 @@ fn lane(
 }
 
 fn oldest_dead(db: &Connection) -> rusqlite::Result<Option<Row>> {
-    Row::first(db, &format!("WHERE lane = {DEAD} ORDER BY position"))
+    Row::first(
+        db,
+        &format!("WHERE lane = {DEAD_LETTER_LANE} ORDER BY position"),
+    )
 }
 
 fn miscounted() -> rusqlite::Error {
-    damage("the ledger counts items that are not there")
+    corruption_error("the ledger counts items that are not there")
 }

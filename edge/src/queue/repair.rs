@@ -13,11 +13,11 @@ use rusqlite::{Connection, OpenFlags};
 
 use super::{
     row::{FORMAT, Ledger, Row},
-    store::{Fault, connect},
+    store::{StoreError, connect},
 };
 use crate::{
     Error, Result,
-    files::{self, beside},
+    files::{self, with_suffix},
 };
 
 const SALVAGE: &str = ".salvage";
@@ -27,7 +27,7 @@ const PAGE_COUNT: std::ops::Range<usize> = 28..32;
 
 /// Moves a damaged file aside. This store must have closed it.
 pub(super) fn begin(path: &Path) -> Result<()> {
-    let salvage = beside(path, SALVAGE);
+    let salvage = with_suffix(path, SALVAGE);
     if files::exists(&salvage)? {
         return Ok(());
     }
@@ -35,21 +35,21 @@ pub(super) fn begin(path: &Path) -> Result<()> {
 }
 
 pub(super) fn has_begun(path: &Path) -> Result<bool> {
-    files::exists(&beside(path, SALVAGE))
+    files::exists(&with_suffix(path, SALVAGE))
 }
 
 /// Completes a repair, if one was started.
-pub(super) fn finish(path: &Path) -> Result<(), Fault> {
-    let salvage = beside(path, SALVAGE);
+pub(super) fn finish(path: &Path) -> Result<(), StoreError> {
+    let salvage = with_suffix(path, SALVAGE);
     if !files::exists(&salvage)? {
         return Ok(());
     }
-    let log = beside(path, "-wal");
+    let log = with_suffix(path, "-wal");
     if !files::exists(path)? && files::exists(&log)? {
-        files::rename(&log, &beside(&salvage, "-wal"))?;
+        files::rename(&log, &with_suffix(&salvage, "-wal"))?;
     }
     for ending in ["-wal", "-shm", "-journal", ""] {
-        files::remove(&beside(path, ending))?;
+        files::remove(&with_suffix(path, ending))?;
     }
     drop(connect(path)?);
     let old = match open(&salvage) {
@@ -80,11 +80,11 @@ pub(super) fn finish(path: &Path) -> Result<(), Fault> {
     ledger.write(&transaction)?;
     transaction.commit()?;
     for ending in ["-wal", "-shm"] {
-        files::remove_quietly(&beside(path, &format!(".damaged{ending}")));
+        files::remove_quietly(&with_suffix(path, &format!(".damaged{ending}")));
     }
-    files::rename(&salvage, &beside(path, ".damaged"))?;
+    files::rename(&salvage, &with_suffix(path, ".damaged"))?;
     for ending in ["-wal", "-shm"] {
-        files::remove(&beside(&salvage, ending))?;
+        files::remove(&with_suffix(&salvage, ending))?;
     }
     tracing::warn!(saved, lost, "queue file repaired");
     Ok(())
@@ -93,7 +93,7 @@ pub(super) fn finish(path: &Path) -> Result<(), Fault> {
 /// Opens a damaged file, if its schema is readable.
 fn open(path: &Path) -> rusqlite::Result<Connection> {
     let db = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-    // With the first, SQLite reads a file that is shorter than its header says.
+    // `writable_schema` lets SQLite read a file that is shorter than its header declares.
     db.execute_batch("PRAGMA writable_schema = ON; PRAGMA cache_size = -256")?;
     db.prepare("SELECT position, payload FROM queue_items")
         .map(drop)?;

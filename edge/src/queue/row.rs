@@ -4,7 +4,7 @@ use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, Item, Kind, Limits, lifetime::Lifetime};
-use crate::clock::{self, DAY, SET_FROM, TOLERANCE};
+use crate::clock::{self, DAY, EARLIEST_VALID_TIME, TOLERANCE};
 
 pub(super) const SCHEMA: &str = "
     CREATE TABLE queue_ledger (ledger TEXT NOT NULL);
@@ -24,10 +24,10 @@ pub(crate) enum Lane {
 }
 
 /// The lane of dead letters.
-pub(super) const DEAD: u8 = 2;
+pub(super) const DEAD_LETTER_LANE: u8 = 2;
 
 impl Lane {
-    pub(super) fn of(kind: Kind) -> Self {
+    pub(super) fn for_kind(kind: Kind) -> Self {
         if kind == Kind::Event {
             Self::Https
         } else {
@@ -67,7 +67,7 @@ impl Moment {
             return now.uptime - self.uptime;
         }
         let claimed = now.at - self.at;
-        let is_credible = self.at >= SET_FROM && claimed <= credible;
+        let is_credible = self.at >= EARLIEST_VALID_TIME && claimed <= credible;
         now.uptime.max(if is_credible { claimed } else { 0 })
     }
 }
@@ -97,11 +97,11 @@ impl Ledger {
     pub(super) fn read(db: &Connection) -> rusqlite::Result<Self> {
         let mut query = db.prepare_cached("SELECT ledger FROM queue_ledger")?;
         let text: String = query.query_row([], |row| row.get(0))?;
-        serde_json::from_str(&text).map_err(|_odd| damage("the ledger cannot be read"))
+        serde_json::from_str(&text).map_err(|_odd| corruption_error("the ledger cannot be read"))
     }
 
     pub(super) fn write(&self, db: &Connection) -> rusqlite::Result<()> {
-        let text = serde_json::to_string(self).expect("numbers and names are JSON");
+        let text = serde_json::to_string(self).expect("the ledger serializes to JSON");
         let sql = "INSERT OR REPLACE INTO queue_ledger (rowid, ledger) VALUES (1, ?)";
         db.prepare_cached(sql)?.execute([text]).map(drop)
     }
@@ -137,8 +137,12 @@ impl Ledger {
 
     pub(super) fn insert(&mut self, db: &Connection, row: &Row) -> rusqlite::Result<()> {
         let Moment { at, boot, uptime } = row.queued;
-        let lane = Lane::of(row.kind) as u8;
-        let lane = if row.reason.is_some() { DEAD } else { lane };
+        let lane = Lane::for_kind(row.kind) as u8;
+        let lane = if row.reason.is_some() {
+            DEAD_LETTER_LANE
+        } else {
+            lane
+        };
         let sql = "INSERT OR IGNORE INTO queue_items VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
         let added = db.prepare_cached(sql)?.execute(params![
             row.position,
@@ -164,7 +168,7 @@ impl Ledger {
     pub(super) fn delete(&mut self, db: &Connection, row: &Row) -> rusqlite::Result<()> {
         let sql = "DELETE FROM queue_items WHERE position = ?";
         if db.prepare_cached(sql)?.execute([row.position])? == 0 {
-            return Err(damage("a row cannot be found again"));
+            return Err(corruption_error("a row cannot be found again"));
         }
         let (count, bytes) = self.totals(row);
         (*count, *bytes) = (count.saturating_sub(1), bytes.saturating_sub(row.bytes()));
@@ -195,7 +199,8 @@ pub(super) struct Row {
 
 impl Row {
     pub(super) fn new(item: &Item, now: Moment) -> Self {
-        // Chance alone makes it unique, whatever the clock says and whatever was lost; the time only helps people.
+        // The random part makes the ID unique, even with a wrong clock or lost state. The time is
+        // only for readability.
         let made = || format!("{}-{:016x}", now.at, rand::random::<u64>());
         Self {
             position: 0,
@@ -214,7 +219,8 @@ impl Row {
             position: columns.get(0)?,
             reason: columns.get(2)?,
             id: columns.get(3)?,
-            kind: Kind::of(columns.get(4)?).ok_or_else(|| damage("an item has an unknown kind"))?,
+            kind: Kind::from_code(columns.get(4)?)
+                .ok_or_else(|| corruption_error("an item has an unknown kind"))?,
             topic: columns.get(5)?,
             queued: Moment {
                 at: columns.get(6)?,
@@ -224,7 +230,7 @@ impl Row {
             payload: columns.get(10)?,
         };
         if row.crc() != columns.get::<_, u32>(9)? {
-            return Err(damage("an item does not match its checksum"));
+            return Err(corruption_error("an item does not match its checksum"));
         }
         Ok(row)
     }
@@ -236,7 +242,7 @@ impl Row {
     }
 
     /// Returns the row of an entry, if it is still queued. Positions restart after a file is lost, so the ID must also match.
-    pub(super) fn of(db: &Connection, entry: &Entry) -> rusqlite::Result<Option<Self>> {
+    pub(super) fn find(db: &Connection, entry: &Entry) -> rusqlite::Result<Option<Self>> {
         let sql = "SELECT * FROM queue_items WHERE position = ? AND id = ? AND reason IS NULL";
         let mut query = db.prepare_cached(sql)?;
         let mut rows = query.query_map(params![entry.position, entry.id], Self::read)?;
@@ -255,7 +261,7 @@ impl Row {
             id: self.id,
             kind: self.kind,
             topic: self.topic,
-            queued_at: clock::moment(at),
+            queued_at: clock::to_system_time(at),
             position: self.position,
         }
     }
@@ -274,7 +280,7 @@ impl Row {
 }
 
 /// Reports corruption that this crate detected as an SQLite corruption error.
-pub(super) fn damage(what: &str) -> rusqlite::Error {
+pub(super) fn corruption_error(what: &str) -> rusqlite::Error {
     let code = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
     rusqlite::Error::SqliteFailure(code, Some(what.to_owned()))
 }

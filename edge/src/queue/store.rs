@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     Error, Result,
-    files::{self, Reserve},
+    files::{self, DiskReserve},
 };
 
 /// A commit is durable when it returns. The file shrinks with the queue. The write-ahead log is reused after 256 KiB, and the
@@ -32,22 +32,22 @@ pub(super) struct Store {
     lock: File,
     /// The connection and the inode of its file.
     connection: Option<(Connection, u64)>,
-    pub(super) reserve: Reserve,
+    pub(super) reserve: DiskReserve,
 }
 
 /// Why an access failed.
-pub(super) enum Fault {
+pub(super) enum StoreError {
     Sqlite(rusqlite::Error),
     Other(Error),
 }
 
-impl From<rusqlite::Error> for Fault {
+impl From<rusqlite::Error> for StoreError {
     fn from(error: rusqlite::Error) -> Self {
         Self::Sqlite(error)
     }
 }
 
-impl From<Error> for Fault {
+impl From<Error> for StoreError {
     fn from(error: Error) -> Self {
         Self::Other(error)
     }
@@ -64,8 +64,8 @@ impl Store {
         }
         files::create_folder(files::parent(&path))?;
         Ok(Self {
-            lock: files::open(&files::beside(&path, ".lock"))?,
-            reserve: Reserve::of(&path),
+            lock: files::open(&files::with_suffix(&path, ".lock"))?,
+            reserve: DiskReserve::for_queue(&path),
             connection: None,
             path,
         })
@@ -79,39 +79,41 @@ impl Store {
     pub(super) fn transact<T>(
         &mut self,
         may_spend: bool,
-        mut work: impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+        mut work: impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
     ) -> Result<T> {
         self.lock.lock().map_err(|e| Error::file(&self.path, e))?;
         let done = if may_spend {
-            self.reserve.clone().spend(|| self.mending(&mut work))
+            self.reserve
+                .clone()
+                .retry_on_disk_full(|| self.run_with_repair(&mut work))
         } else {
-            self.mending(&mut work)
+            self.run_with_repair(&mut work)
         };
         self.lock.unlock().map_err(|e| Error::file(&self.path, e))?;
         done
     }
 
-    fn mending<T>(
+    fn run_with_repair<T>(
         &mut self,
-        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
+        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
     ) -> Result<T> {
-        let mut done = self.once(work);
-        if let Err(Fault::Sqlite(error)) = &done
+        let mut done = self.run_once(work);
+        if let Err(StoreError::Sqlite(error)) = &done
             && is_damage(error)
         {
             tracing::error!(path = %self.path.display(), %error, "the queue file is damaged; repairing it");
             self.connection = None;
             repair::begin(&self.path)?;
-            done = self.once(work);
+            done = self.run_once(work);
         }
         let done = done.map_err(|fault| match fault {
-            Fault::Other(error) => error,
-            Fault::Sqlite(error) => self.failed(&error),
+            StoreError::Other(error) => error,
+            StoreError::Sqlite(error) => self.failed(&error),
         });
         if matches!(done, Err(Error::DiskFull { .. }))
             && self.connection.is_none()
             && !repair::has_begun(&self.path)?
-            && let Ok(result) = self.alone(work)
+            && let Ok(result) = self.run_exclusive(work)
         {
             return Ok(result);
         }
@@ -119,10 +121,10 @@ impl Store {
     }
 
     /// Runs `work` in exclusive locking mode. SQLite needs disk space to share a file, but not to read it exclusively.
-    fn alone<T>(
+    fn run_exclusive<T>(
         &self,
-        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
+        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let mut db = Connection::open_with_flags(&self.path, flags)?;
         db.execute_batch("PRAGMA locking_mode = EXCLUSIVE")?;
@@ -131,8 +133,9 @@ impl Store {
     }
 
     /// Connects, and first repairs the file if necessary.
-    fn reconnect(&self) -> Result<Connection, Fault> {
-        // The lock has a length once the queue has been whole: a power cut while it is first made is no damage.
+    fn reconnect(&self) -> Result<Connection, StoreError> {
+        // The lock file is non-empty once the queue has been initialized. A power failure during
+        // creation is not corruption.
         let was_whole = self.lock.metadata().is_ok_and(|lock| lock.len() > 0);
         let is_empty = fs::metadata(&self.path).is_ok_and(|file| file.len() == 0);
         let is_lost = is_empty || !files::exists(&self.path)?;
@@ -149,10 +152,10 @@ impl Store {
         Ok(db)
     }
 
-    fn once<T>(
+    fn run_once<T>(
         &mut self,
-        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
+        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         let inode = |path: &Path| fs::metadata(path).map(|file| file.ino());
         let open = self.connection.take();
         let open = open.filter(|(_, was)| inode(&self.path).is_ok_and(|is| is == *was));
@@ -174,7 +177,7 @@ impl Store {
         let code = error.sqlite_error().map(|error| error.extended_code.get());
         if matches!(code, Some(ffi::SQLITE_FULL | ffi::SQLITE_IOERR_SHMSIZE)) {
             if let Some((db, _)) = &self.connection {
-                // If this works, the next change goes where the log has room already.
+                // After a checkpoint, the next write reuses space that the WAL already has.
                 drop(db.execute_batch("PRAGMA wal_checkpoint(RESTART)"));
             }
             return Error::DiskFull { path };
@@ -188,8 +191,8 @@ impl Store {
 fn commit<T>(
     db: &mut Connection,
     path: &Path,
-    work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, Fault>,
-) -> Result<T, Fault> {
+    work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
     let transaction = db.transaction()?;
     let mut ledger = Ledger::read(&transaction)?;
     if ledger.format > FORMAT {
@@ -206,8 +209,9 @@ fn commit<T>(
 }
 
 /// Opens a queue file, or creates an empty one.
-pub(super) fn connect(path: &Path) -> Result<Connection, Fault> {
-    // Only if it is new: closing a file takes the locks that SQLite has on it in this process.
+pub(super) fn connect(path: &Path) -> Result<Connection, StoreError> {
+    // Open the file only if it is new: closing a descriptor releases this process's SQLite locks on
+    // it.
     if !files::exists(path)? {
         files::open(path)?;
         files::sync_folder(path)?;

@@ -9,12 +9,12 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    clock::{DAY, SET_FROM},
-    files::beside,
+    clock::{DAY, EARLIEST_VALID_TIME},
+    files::with_suffix,
 };
 
 const ALL: (usize, usize) = (usize::MAX, usize::MAX);
-const NOON: i64 = SET_FROM + 700 * DAY;
+const NOON: i64 = EARLIEST_VALID_TIME + 700 * DAY;
 
 fn queue() -> (TempDir, PathBuf, Queue) {
     let folder = tempfile::tempdir().unwrap();
@@ -83,7 +83,7 @@ fn a_full_queue_drops_the_oldest_or_refuses_and_counts_both() {
 }
 
 #[test]
-fn old_items_go_but_not_for_a_clock_that_jumps() {
+fn old_items_expire_but_clock_jumps_expire_nothing() {
     let waiting = |pushed, seen| {
         let (_folder, _, queue) = queue();
         queue.push_at(&events(0..2), pushed).unwrap();
@@ -102,7 +102,7 @@ fn old_items_go_but_not_for_a_clock_that_jumps() {
 }
 
 #[test]
-fn a_device_that_starts_each_day_drops_items_by_the_time_that_it_has_run() {
+fn item_age_accumulates_uptime_across_reboots() {
     let (_folder, _, queue) = queue();
     let limits = Limits {
         max_age: Some(clock::duration(10 * DAY)),
@@ -120,7 +120,7 @@ fn a_device_that_starts_each_day_drops_items_by_the_time_that_it_has_run() {
 }
 
 #[test]
-fn looking_at_the_counts_drops_nothing() {
+fn reading_stats_drops_nothing() {
     let (_folder, _, queue) = queue();
     let long_ago = at(NOON, clock::boot(), -200 * DAY);
     queue.push_at(&events(0..2), long_ago).unwrap();
@@ -130,7 +130,7 @@ fn looking_at_the_counts_drops_nothing() {
 }
 
 #[test]
-fn an_event_that_would_lose_a_member_or_never_be_taken_is_refused() {
+fn an_event_with_conflicting_or_invalid_fields_is_rejected() {
     for event in [
         json!({"data": {"a": 1}, "a": 2}),
         json!({"person": 17}),
@@ -144,11 +144,11 @@ fn an_event_that_would_lose_a_member_or_never_be_taken_is_refused() {
 }
 
 #[test]
-fn the_reserve_is_lent_in_slices_and_taken_back() {
+fn the_reserve_is_released_in_slices_and_refilled() {
     let (_folder, path, _queue) = queue();
-    let held = || fs::metadata(beside(&path, ".reserve")).unwrap().len() >> 10;
+    let held = || fs::metadata(with_suffix(&path, ".reserve")).unwrap().len() >> 10;
     let mut seen = Vec::new();
-    let done = crate::files::Reserve::of(&path).spend(|| {
+    let done = crate::files::DiskReserve::for_queue(&path).retry_on_disk_full(|| {
         seen.push(held());
         if seen.len() < 3 {
             return Err(Error::DiskFull { path: path.clone() });
@@ -160,7 +160,7 @@ fn the_reserve_is_lent_in_slices_and_taken_back() {
 }
 
 #[test]
-fn what_was_queued_before_the_clock_was_set_gets_its_true_time_or_none() {
+fn items_queued_before_the_clock_was_set_get_a_corrected_timestamp_or_none() {
     let (_folder, _, queue) = queue();
     let items = [
         Item::event(json!({"id": "a", "kind": "open", "door": 3})).unwrap(),
@@ -181,7 +181,7 @@ fn what_was_queued_before_the_clock_was_set_gets_its_true_time_or_none() {
 }
 
 #[test]
-fn dead_letters_leave_the_way_free_and_can_come_back() {
+fn dead_letters_do_not_block_the_queue_and_can_be_retried() {
     let (_folder, _, queue) = queue();
     queue.push_all(&events(0..3)).unwrap();
     let first = queue.peek(1, ALL.1).unwrap().remove(0);
@@ -207,8 +207,8 @@ fn dead_letters_leave_the_way_free_and_can_come_back() {
     );
 }
 
-/// Spoils the file of a queue with 1,000 items. What is left, and how many it counts as lost.
-fn after(spoil: impl Fn(&Path, &fs::File)) -> (usize, u64) {
+/// Corrupts a queue file with 1,000 items. Returns the numbers of remaining and lost items.
+fn corrupt_and_reopen(spoil: impl Fn(&Path, &fs::File)) -> (usize, u64) {
     let (_folder, path, queue) = queue();
     queue.push_all(&events(0..1000)).unwrap();
     drop(queue);
@@ -220,12 +220,12 @@ fn after(spoil: impl Fn(&Path, &fs::File)) -> (usize, u64) {
     assert!(left.is_sorted() && left.last() == Some(&1000), "{left:?}");
     let stats = queue.stats().unwrap();
     assert_eq!((stats.items, stats.repairs), (left.len() as u64, 1));
-    assert!(beside(&path, ".damaged").exists());
+    assert!(with_suffix(&path, ".damaged").exists());
     (left.len() - 1, stats.dropped_damaged)
 }
 
-/// Where the text of an event stands in the file.
-fn place(path: &Path, number: u32) -> u64 {
+/// Returns the file offset of an event's text.
+fn offset_of_event(path: &Path, number: u32) -> u64 {
     let (bytes, text) = (fs::read(path).unwrap(), format!("\"{number}---"));
     let found = bytes
         .windows(text.len())
@@ -235,32 +235,42 @@ fn place(path: &Path, number: u32) -> u64 {
 
 #[test]
 fn a_damaged_file_loses_only_what_was_damaged() {
-    let flipped = after(|path, file| file.write_all_at(b"x", place(path, 500) + 9).unwrap());
+    let flipped = corrupt_and_reopen(|path, file| {
+        file.write_all_at(b"x", offset_of_event(path, 500) + 9)
+            .unwrap()
+    });
     assert_eq!(flipped, (999, 1));
     assert_eq!(
-        after(|_, file| file.write_all_at(&[7; 4096], 0).unwrap()),
+        corrupt_and_reopen(|_, file| file.write_all_at(&[7; 4096], 0).unwrap()),
         (1000, 0)
     );
 
-    let (left, lost) = after(|path, file| {
-        for page in [300, 700].map(|number| place(path, number) / 4096) {
+    let (left, lost) = corrupt_and_reopen(|path, file| {
+        for page in [300, 700].map(|number| offset_of_event(path, number) / 4096) {
             file.write_all_at(&[0; 4096], page * 4096).unwrap();
         }
     });
     assert!(left > 960 && left as u64 + lost == 1000, "{left} {lost}");
 
-    let (left, lost) = after(|path, file| file.set_len(place(path, 800)).unwrap());
+    let (left, lost) =
+        corrupt_and_reopen(|path, file| file.set_len(offset_of_event(path, 800)).unwrap());
     assert!(left > 750 && left as u64 + lost == 1000, "{left} {lost}");
     assert_eq!(
-        after(|path, _| fs::write(path, vec![9; 50_000]).unwrap()),
+        corrupt_and_reopen(|path, _| fs::write(path, vec![9; 50_000]).unwrap()),
         (0, 0)
     );
 }
 
 #[test]
-fn a_file_that_is_empty_or_gone_counts_as_damaged_unless_it_was_never_whole() {
-    assert_eq!(after(|_, file| file.set_len(0).unwrap()), (0, 0));
-    assert_eq!(after(|path, _| fs::remove_file(path).unwrap()), (0, 0));
+fn an_empty_or_missing_file_is_corrupt_only_after_initialization() {
+    assert_eq!(
+        corrupt_and_reopen(|_, file| file.set_len(0).unwrap()),
+        (0, 0)
+    );
+    assert_eq!(
+        corrupt_and_reopen(|path, _| fs::remove_file(path).unwrap()),
+        (0, 0)
+    );
 
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("queue.db");
@@ -269,7 +279,7 @@ fn a_file_that_is_empty_or_gone_counts_as_damaged_unless_it_was_never_whole() {
 }
 
 #[test]
-fn a_repair_that_was_cut_off_begins_again_and_others_follow_it() {
+fn an_interrupted_repair_restarts_and_other_handles_reopen() {
     let (_folder, path, queue) = queue();
     queue.push_all(&events(0..5)).unwrap();
     repair::begin(&path).unwrap();

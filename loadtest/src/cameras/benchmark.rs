@@ -1,4 +1,5 @@
-//! What uploads cost a node: its memory and its disk while they come, and the latency of other clients without and with them.
+//! Measures the cost of uploads: the node's memory and disk usage, and the latency of other clients
+//! with and without uploads.
 
 use std::{
     fs,
@@ -15,18 +16,19 @@ use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use umbel_testbed::{Process, usage};
 
-use super::{CamerasArgs, Site};
+use super::{CamerasArgs, Endpoints};
 use crate::{
-    client::{Client, PATIENCE, Target},
-    cluster::Folder,
-    programs::beside,
+    client::{Client, RESPONSE_TIMEOUT, Target},
+    cluster::WorkDir,
+    programs::sibling_program,
 };
 
 const DURATION: Duration = Duration::from_mins(3);
-const CONNECTED_WITHIN: Duration = Duration::from_mins(5);
-/// Between two messages of a client that is no camera.
-const PROBE_EVERY: Duration = Duration::from_millis(10);
-/// The run is looked at in so many parts, to see whether memory and disk still grow.
+const CONNECT_TIMEOUT: Duration = Duration::from_mins(5);
+/// Interval between the messages of a latency probe.
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// Number of intervals into which the run is split, to show whether memory and disk usage keep
+/// growing.
 const PARTS: u32 = 3;
 
 #[derive(Serialize)]
@@ -35,7 +37,7 @@ struct Report {
     recordings: usize,
     failures: usize,
     cores: f64,
-    /// The most in each part of the run.
+    /// Peak in each interval.
     resident_mb: Vec<u64>,
     media_mb: Vec<u64>,
     without: Latencies,
@@ -52,23 +54,26 @@ struct Latencies {
 }
 
 pub(super) async fn run(args: &CamerasArgs) -> Result<()> {
-    let folder = Folder::at(None)?;
-    let home = folder.part("cameras")?;
-    let mut command = Command::new(beside("umbel", args.umbel.as_deref())?);
+    let folder = WorkDir::at(None)?;
+    let home = folder.subdir("cameras")?;
+    let mut command = Command::new(sibling_program("umbel", args.umbel.as_deref())?);
     command
         .args(["dev", "--profile", "hive-cam", "--any-port", "--data"])
         .arg(home.join("data"));
     command.env("UMBEL__MEDIA__KEEP", format!("{}s", args.keep.as_secs()));
     let node = Process::start(&home, command)?;
-    let (fleet, mqtt) = (args.fleet(&Site::of(&node.ports()?)?)?, node.at("mqtt")?);
+    let (fleet, mqtt) = (
+        args.fleet(&Endpoints::from_ports(&node.ports()?)?)?,
+        node.at("mqtt")?,
+    );
     fleet.is_active.store(false, Relaxed);
-    let (_playing, began) = (fleet.play(), Instant::now());
+    let (_playing, began) = (fleet.spawn_all(), Instant::now());
     while fleet.connects.load(Relaxed) < fleet.cameras {
         ensure!(
-            began.elapsed() < CONNECTED_WITHIN,
+            began.elapsed() < CONNECT_TIMEOUT,
             "the cameras did not all connect"
         );
-        sleep(PROBE_EVERY).await;
+        sleep(PROBE_INTERVAL).await;
     }
     let duration = args.duration.unwrap_or(DURATION);
     let without = latencies(mqtt, duration / PARTS).await?;
@@ -139,7 +144,7 @@ impl Report {
     }
 }
 
-/// Megabytes of memory and of media: the most in each part of a time.
+/// Returns the peak memory and media size of each interval, in megabytes.
 async fn peaks(pid: u32, media: &Path, duration: Duration) -> Result<Vec<(u64, u64)>> {
     let mut peaks = Vec::new();
     for _ in 0..PARTS {
@@ -148,7 +153,7 @@ async fn peaks(pid: u32, media: &Path, duration: Duration) -> Result<Vec<(u64, u
             sleep(Duration::from_secs(1).min(duration / PARTS)).await;
             peak = (
                 usage(pid)?.resident.max(peak.0),
-                bytes_below(media).max(peak.1),
+                directory_size(media).max(peak.1),
             );
         }
         peaks.push((peak.0 / 1_000_000, peak.1 / 1_000_000));
@@ -156,11 +161,11 @@ async fn peaks(pid: u32, media: &Path, duration: Duration) -> Result<Vec<(u64, u
     Ok(peaks)
 }
 
-/// Files come and go meanwhile.
-fn bytes_below(folder: &Path) -> u64 {
+/// Returns the size of a directory tree. Tolerates concurrent changes.
+fn directory_size(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let sizes = entries.map(|entry| match entry.metadata() {
-        Ok(found) if found.is_dir() => bytes_below(&entry.path()),
+        Ok(found) if found.is_dir() => directory_size(&entry.path()),
         found => found.map_or(0, |found| found.len()),
     });
     sizes.sum()
@@ -184,7 +189,7 @@ async fn latencies(mqtt: SocketAddr, duration: Duration) -> Result<Latencies> {
     })
 }
 
-/// Publishes to one topic, again and again, and waits for what comes of it on another.
+/// Repeatedly publishes to `out` and measures the time until a message arrives on `back`.
 async fn probe(
     address: SocketAddr,
     id: &str,
@@ -195,9 +200,13 @@ async fn probe(
         Target { address, tls: None },
         SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
     );
-    let mut client = Client::connect(&target, any, id, PATIENCE).await?;
+    let mut client = Client::connect(&target, any, id, RESPONSE_TIMEOUT).await?;
     client.subscribe(back).await?;
-    let (end, mut ticks, mut all) = (Instant::now() + duration, interval(PROBE_EVERY), Vec::new());
+    let (end, mut ticks, mut all) = (
+        Instant::now() + duration,
+        interval(PROBE_INTERVAL),
+        Vec::new(),
+    );
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     while ticks.tick().await < end {
         let (began, body) = (
@@ -208,7 +217,7 @@ async fn probe(
             .publish(out, QoS::AtLeastOnce, body.as_bytes())
             .await?;
         let heard = loop {
-            if let Packet::Publish(heard) = timeout(PATIENCE, client.next())
+            if let Packet::Publish(heard) = timeout(RESPONSE_TIMEOUT, client.next())
                 .await
                 .context(back.to_owned())??
             {

@@ -1,4 +1,5 @@
-//! One camera: it fetches configuration and certificate, connects, obeys, and reports what it sees.
+//! A simulated camera. It fetches its configuration and certificate, connects, handles commands and
+//! reports activity.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -28,15 +29,15 @@ use super::{
 use crate::{backoff::Backoff, client::Client};
 
 const KEEP_ALIVE: Duration = Duration::from_mins(2);
-/// Real ones take ten minutes, and nobody who tries this out waits for that. It stands in for pings, too.
-const STATUS_EVERY: Duration = Duration::from_mins(1);
-const REBOOT_TAKES: Duration = Duration::from_secs(3);
-/// Later than a message to Telegram waits.
-const LATE: Duration = Duration::from_secs(6);
+/// Real cameras use ten minutes, which is too long for a demo. Status messages also replace pings.
+const STATUS_INTERVAL: Duration = Duration::from_mins(1);
+const REBOOT_DURATION: Duration = Duration::from_secs(3);
+/// Longer than a Telegram notification waits for its picture.
+const LATE_PICTURE_DELAY: Duration = Duration::from_secs(6);
 /// Cameras that start at the same time.
 const STARTING_MAX: usize = 16;
 
-/// What all cameras share.
+/// State shared by all cameras.
 pub(super) struct Fleet {
     /// `host:port` of the camera port of each node.
     servers: Vec<String>,
@@ -44,10 +45,10 @@ pub(super) struct Fleet {
     footage: Footage,
     pub(super) cameras: usize,
     every: Duration,
-    /// Whether each step is printed.
+    /// Print each step.
     is_told: bool,
     starting: Semaphore,
-    /// Whether anything moves before the cameras.
+    /// The cameras generate activity events.
     pub(super) is_active: AtomicBool,
     pub(super) connects: AtomicUsize,
     pub(super) recordings: AtomicUsize,
@@ -76,17 +77,17 @@ impl Fleet {
         })
     }
 
-    /// Plays all cameras until the set is dropped.
-    pub(super) fn play(self: &Arc<Self>) -> JoinSet<()> {
+    /// Runs all cameras until the set is dropped.
+    pub(super) fn spawn_all(self: &Arc<Self>) -> JoinSet<()> {
         let cameras = (0..self.cameras).map(|number| Camera {
             fleet: Arc::clone(self),
             id: id(number),
             number,
         });
-        cameras.map(|camera| Box::pin(camera.live())).collect()
+        cameras.map(|camera| Box::pin(camera.run())).collect()
     }
 
-    /// The configuration of a camera.
+    /// Fetches a camera's configuration.
     pub(super) async fn configuration(&self, number: usize) -> Result<Value> {
         let server = self
             .servers
@@ -95,7 +96,7 @@ impl Fleet {
             .nth(number)
             .context("no server")?;
         let url = format!("https://{server}/hivecam/{}", id(number));
-        self.https.ask(("GET", &url), &[], b"").await
+        self.https.request(("GET", &url), &[], b"").await
     }
 }
 
@@ -115,15 +116,15 @@ struct Camera {
 struct Session {
     client: Client,
     configuration: Arc<Value>,
-    /// It forgets that when it starts anew, and is told again.
+    /// Reset by a reboot, after which the server sends it again.
     mode: String,
 }
 
-/// Something that a camera saw.
+/// An activity that a camera detected.
 #[derive(Clone)]
 struct Activity {
     id: String,
-    /// Counts on from the number of the camera.
+    /// Sequence number, starting at the camera's number.
     turn: usize,
     ended_at: u64,
 }
@@ -133,7 +134,7 @@ fn now() -> u64 {
 }
 
 impl Camera {
-    async fn live(self) {
+    async fn run(self) {
         let mut backoff = Backoff::new();
         loop {
             let session = Box::pin(self.start()).await;
@@ -145,7 +146,7 @@ impl Camera {
                 Err(error) => Err(error),
             };
             match ended {
-                Ok(()) => sleep(REBOOT_TAKES).await,
+                Ok(()) => sleep(REBOOT_DURATION).await,
                 Err(error) => {
                     self.failed(&error);
                     sleep(backoff.after_failure()).await;
@@ -162,7 +163,7 @@ impl Camera {
             "{}/hivecam/cert/{id}",
             text(&configuration, "/certificateServerUrl")?
         );
-        let credentials = fleet.https.ask(("GET", &url), &[], b"").await?;
+        let credentials = fleet.https.request(("GET", &url), &[], b"").await?;
         let target = https::broker(&configuration, &credentials).await?;
         let gone = json!({ "status": "disconnected", "timestamp": now() }).to_string();
         let will = text(&configuration, "/mqtt/topics/disconnect")?;
@@ -180,13 +181,14 @@ impl Camera {
         let address = format!("192.0.2.{}", 10 + self.number % 240);
         let hello = json!({ "status": "connected", "timestamp": now(), "clientId": id, "ipAddress": address, "device": device });
         session.send("connect", "", &hello).await?;
-        session.tell_state().await?;
+        session.publish_state().await?;
         fleet.connects.fetch_add(1, Relaxed);
-        self.tell("is connected");
+        self.log("is connected");
         Ok(session)
     }
 
-    /// Until it is told to start anew. It hangs up without a word then, so its will is published.
+    /// Runs until a reboot command. The camera then closes the connection without DISCONNECT, so
+    /// its will is published.
     async fn serve(&self, mut session: Session) -> Result<()> {
         let (fleet, began) = (&self.fleet, Instant::now());
         let first = fleet
@@ -195,32 +197,32 @@ impl Camera {
         let mut activities = interval_at(began + first, fleet.every);
         activities.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let (mut status, mut uploads, mut turn) =
-            (interval(STATUS_EVERY), JoinSet::new(), self.number);
+            (interval(STATUS_INTERVAL), JoinSet::new(), self.number);
         loop {
             tokio::select! {
                 packet = session.client.next() => if let Packet::Publish(command) = packet?
-                    && self.obey(&mut session, &command).await?
+                    && self.handle_command(&mut session, &command).await?
                 {
                     return Ok(());
                 },
-                _ = status.tick() => session.tell_status(began.elapsed()).await?,
+                _ = status.tick() => session.publish_status(began.elapsed()).await?,
                 _ = activities.tick() => if session.mode == "ARMED" && fleet.is_active.load(Relaxed) {
                     let activity = Activity::new(turn);
                     turn += 1;
-                    if !activity.is_told_last() {
+                    if !activity.is_reported_after_upload() {
                         self.report(&mut session, &activity).await?;
                     }
                     uploads.spawn(Box::pin(self.clone().upload_all(Arc::clone(&session.configuration), activity)));
                 },
-                Some(Ok(activity)) = uploads.join_next() => if activity.is_told_last() {
+                Some(Ok(activity)) = uploads.join_next() => if activity.is_reported_after_upload() {
                     self.report(&mut session, &activity).await?;
                 },
             }
         }
     }
 
-    /// Returns whether the camera is to start anew.
-    async fn obey(&self, session: &mut Session, command: &Publish) -> Result<bool> {
+    /// Handles a command. Returns whether the camera must reboot.
+    async fn handle_command(&self, session: &mut Session, command: &Publish) -> Result<bool> {
         if command.qos == QoS::AtLeastOnce {
             session.client.acknowledge(command.pkid).await?;
         }
@@ -229,10 +231,10 @@ impl Camera {
         let mode = text(&said, "/mode")
             .ok()
             .filter(|_| name == "system/setmode");
-        self.tell(format!("obeys {name} {}", mode.unwrap_or_default()).trim());
+        self.log(format!("obeys {name} {}", mode.unwrap_or_default()).trim());
         if let Some(mode) = mode {
             mode.clone_into(&mut session.mode);
-            session.tell_state().await?;
+            session.publish_state().await?;
         }
         Ok(name == "system/reboot")
     }
@@ -259,7 +261,7 @@ impl Camera {
         let (kind, thumbnail) = self.thumbnail(&activity);
         let both = async {
             if activity.has_late_picture() {
-                sleep(LATE).await;
+                sleep(LATE_PICTURE_DELAY).await;
             }
             self.upload(&configuration, &activity, ("thumbnail", 1), thumbnail)
                 .await?;
@@ -274,7 +276,7 @@ impl Camera {
         match both.await {
             Ok(()) => {
                 self.fleet.recordings.fetch_add(1, Relaxed);
-                self.tell(&format!("uploaded {kind} {}", activity.id));
+                self.log(&format!("uploaded {kind} {}", activity.id));
             },
             Err(error) => self.failed(&error),
         }
@@ -304,15 +306,15 @@ impl Camera {
         );
         let (https, json) = (&self.fleet.https, [("Content-Type", "application/json")]);
         let given = https
-            .ask(("POST", &url), &json, wish.to_string().as_bytes())
+            .request(("POST", &url), &json, wish.to_string().as_bytes())
             .await?;
         https
-            .ask(("PUT", text(&given, "/url")?), &metadata, file)
+            .request(("PUT", text(&given, "/url")?), &metadata, file)
             .await
             .map(drop)
     }
 
-    fn tell(&self, what: &str) {
+    fn log(&self, what: &str) {
         if self.fleet.is_told {
             println!("camera {} {what}", self.number + 1);
         }
@@ -327,7 +329,7 @@ impl Camera {
 }
 
 impl Session {
-    /// Publishes below a topic of the configuration.
+    /// Publishes to a subtopic of a configured topic.
     async fn send(&mut self, topic: &str, below: &str, message: &Value) -> Result<()> {
         let topic = text(&self.configuration, &format!("/mqtt/topics/{topic}"))?.to_owned() + below;
         let message = message.to_string();
@@ -337,12 +339,12 @@ impl Session {
             .map(drop)
     }
 
-    async fn tell_state(&mut self) -> Result<()> {
+    async fn publish_state(&mut self) -> Result<()> {
         let state = json!({ "status": "online", "mode": self.mode, "timestamp": now() });
         self.send("publish", "/camera/state", &state).await
     }
 
-    async fn tell_status(&mut self, uptime: Duration) -> Result<()> {
+    async fn publish_status(&mut self, uptime: Duration) -> Result<()> {
         let status = json!({
             "status": "online",
             "timestamp": now(),
@@ -365,12 +367,12 @@ impl Activity {
         Self { id, turn, ended_at }
     }
 
-    /// Some files come before the word of their event.
-    const fn is_told_last(&self) -> bool {
+    /// Simulates files that arrive before their event message.
+    const fn is_reported_after_upload(&self) -> bool {
         self.turn % 5 == 3
     }
 
-    /// And some after the message about it.
+    /// Simulates a picture that arrives after the notification.
     const fn has_late_picture(&self) -> bool {
         self.turn % 5 == 4
     }

@@ -1,5 +1,5 @@
-//! What the simulated cameras upload. The files in `footage` were drawn for this program: a yard of rectangles, 320 by 180, and
-//! nine seconds of H.264 in which a figure crosses it.
+//! Media that the simulated cameras upload. The files in `footage` were drawn for this program: a
+//! 320 by 180 yard of rectangles, and nine seconds of H.264 in which a figure crosses it.
 
 use std::io::{Cursor, Write as _};
 
@@ -7,7 +7,7 @@ use aes::cipher::{BlockModeEncrypt as _, KeyIvInit as _, block_padding::Pkcs7};
 use anyhow::Result;
 use zip::{CompressionMethod, ZipWriter, write::SimpleFileOptions};
 
-/// How long the recording is.
+/// Duration of the recording.
 pub(super) const SECONDS: u64 = 9;
 
 const SEGMENTS: [&[u8]; 3] = [
@@ -21,19 +21,20 @@ const PICTURES: [(&str, &[u8]); 3] = [
     ("MOTION_ALL", include_bytes!("footage/motion.jpg")),
     ("AUDIO_ALL", include_bytes!("footage/sound.jpg")),
 ];
-/// How a packet of MPEG-TS begins that every player passes over.
+/// Header of an MPEG-TS null packet, which players ignore.
 const NULL_PACKET: [u8; 4] = [0x47, 0x1f, 0xff, 0x10];
 const PACKET_BYTES: usize = 188;
 
-/// The ZIPs of all cameras, made once: encrypting for each would cost more than what is measured.
+/// ZIP archives shared by all cameras. Encrypting per camera would cost more than the measured
+/// work.
 pub(super) struct Footage {
     pub(super) recording: Vec<u8>,
-    /// With the type of activity that each shows.
+    /// Activity type and its thumbnail archive.
     pub(super) thumbnails: Vec<(&'static str, Vec<u8>)>,
 }
 
 impl Footage {
-    /// With a recording that is filled up to about so many bytes.
+    /// Creates the footage, with the recording padded to about `bytes`.
     pub(super) fn new(bytes: usize) -> Result<Self> {
         let key: [u8; 16] = rand::random();
         let mut entries = vec![("/aes.key".to_owned(), key.to_vec())];

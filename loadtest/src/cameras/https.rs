@@ -1,4 +1,5 @@
-//! HTTPS as a camera speaks it: TLS 1.2, the certificate checked against the address, a connection for each request.
+//! HTTPS client that behaves like a camera: TLS 1.2, server name verification, and one connection
+//! per request.
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
@@ -16,26 +17,26 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
-use umbel_testbed::http::Answer;
+use umbel_testbed::http::HttpResponse;
 
 use crate::{
-    client::{PATIENCE, Target},
+    client::{RESPONSE_TIMEOUT, Target},
     tls::provider,
 };
 
-/// A client that trusts one authority.
+/// A client that trusts one CA.
 pub(super) struct Https(TlsConnector);
 
 impl Https {
-    pub(super) fn trusting(ca: &Path) -> Result<Self> {
+    pub(super) fn with_ca(ca: &Path) -> Result<Self> {
         let pem = std::fs::read(ca).with_context(|| format!("{} (--ca)", ca.display()))?;
         let mut config = builder(&pem)?.with_no_client_auth();
         config.resumption = Resumption::disabled();
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
 
-    /// The answer as JSON; everything but 200 is an error.
-    pub(super) async fn ask(
+    /// Sends a request and parses the JSON response. Any status other than 200 is an error.
+    pub(super) async fn request(
         &self,
         (method, url): (&str, &str),
         headers: &[(&str, &str)],
@@ -67,17 +68,17 @@ impl Https {
             let mut answer = Vec::new();
             stream.read_to_end(&mut answer).await.map(|_| answer)
         };
-        let answer = timeout(PATIENCE, Box::pin(exchange)).await;
+        let answer = timeout(RESPONSE_TIMEOUT, Box::pin(exchange)).await;
         let answer = answer
             .context("no answer in time")?
             .context(server.to_owned())?;
-        let answer = Answer::parse(&answer).context("no HTTP answer")?;
+        let answer = HttpResponse::parse(&answer).context("no HTTP answer")?;
         ensure!(answer.status == 200, "{}: {}", answer.status, answer.text());
         Ok(answer.json())
     }
 }
 
-/// Where and how to connect to MQTT, from the two answers that a camera gets first.
+/// Builds the MQTT target from a camera's configuration and credentials.
 pub(super) async fn broker(configuration: &Value, credentials: &Value) -> Result<Target> {
     let pem = |name: &str| text(credentials, name).map(str::as_bytes);
     let certificate = CertificateDer::from_pem_slice(pem("/certificatePem")?)?;
@@ -90,7 +91,7 @@ pub(super) async fn broker(configuration: &Value, credentials: &Value) -> Result
     Ok(Target { address, tls })
 }
 
-/// A text that an answer has to have.
+/// Returns a required string field of a response.
 pub(super) fn text<'a>(answer: &'a Value, pointer: &str) -> Result<&'a str> {
     let found = answer.pointer(pointer).and_then(Value::as_str);
     found.with_context(|| format!("the answer has no {pointer}"))

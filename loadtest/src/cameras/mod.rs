@@ -1,4 +1,4 @@
-//! `umbel-loadtest cameras`: cameras of the profile `hive-cam`, to look at in the console or to measure a node with.
+//! `umbel-loadtest cameras`: simulates `hive-cam` cameras, as a console demo or as a benchmark.
 
 mod benchmark;
 mod camera;
@@ -16,16 +16,16 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use umbel_core::{text::quantity, time::parse_span};
+use umbel_core::{text::parse_quantity, time::parse_span};
 use umbel_testbed::http;
 
 use self::{camera::Fleet, footage::Footage, https::Https};
 
-/// Where `umbel dev --profile hive-cam` has the camera port, its API and its authority.
+/// Camera port, API address and CA file of `umbel dev --profile hive-cam`.
 const DEV: (&str, &str, &str) = ("127.0.0.1:8480", "127.0.0.1:8080", "umbel-data/ca/ca.pem");
 const NAMES: [&str; 4] = ["Front door", "Garden", "Driveway", "Workshop"];
-/// How many cameras, the time between two events of each, and the bytes of a recording.
-const STORY: (usize, Duration, usize) = (4, Duration::from_secs(20), 0);
+/// Number of cameras, event interval per camera, and recording size in bytes.
+const DEMO: (usize, Duration, usize) = (4, Duration::from_secs(20), 0);
 const BENCHMARK: (usize, Duration, usize) = (1000, Duration::from_mins(1), 2_000_000);
 
 /// `umbel-loadtest cameras`
@@ -82,21 +82,21 @@ fn size(text: &str) -> Result<usize, &'static str> {
         ("MiB", kib << 10),
         ("GiB", kib << 20),
     ];
-    let read = quantity(text, &units).and_then(|bytes| usize::try_from(bytes).ok());
+    let read = parse_quantity(text, &units).and_then(|bytes| usize::try_from(bytes).ok());
     read.ok_or("write it like 500kB or 2MB")
 }
 
-/// Where cameras go.
-struct Site {
+/// Endpoints that the cameras connect to.
+struct Endpoints {
     servers: Vec<String>,
     ca: PathBuf,
-    /// Where they can be given names without a login.
+    /// Unauthenticated API, used to name the cameras.
     api: Option<SocketAddr>,
 }
 
-impl Site {
-    /// Of a node's ports file, or a cluster's.
-    fn of(ports: &Value) -> Result<Self> {
+impl Endpoints {
+    /// Parses the ports file of a node or cluster.
+    fn from_ports(ports: &Value) -> Result<Self> {
         let nodes = ports.get("nodes").and_then(Value::as_array);
         let nodes = nodes.map_or_else(|| std::slice::from_ref(ports), Vec::as_slice);
         let all = |name: &'static str| {
@@ -118,28 +118,28 @@ impl Site {
 
     fn read(file: &Path) -> Result<Self> {
         let bytes = std::fs::read(file).with_context(|| file.display().to_string())?;
-        Self::of(&serde_json::from_slice(&bytes)?)
+        Self::from_ports(&serde_json::from_slice(&bytes)?)
     }
 }
 
 impl CamerasArgs {
-    fn fleet(&self, site: &Site) -> Result<std::sync::Arc<Fleet>> {
-        let (cameras, every, bytes) = if self.benchmark { BENCHMARK } else { STORY };
-        let https = Https::trusting(self.ca.as_ref().unwrap_or(&site.ca))?;
+    fn fleet(&self, site: &Endpoints) -> Result<std::sync::Arc<Fleet>> {
+        let (cameras, every, bytes) = if self.benchmark { BENCHMARK } else { DEMO };
+        let https = Https::with_ca(self.ca.as_ref().unwrap_or(&site.ca))?;
         let footage = Footage::new(self.size.unwrap_or(bytes))?;
         let shape = (self.cameras.unwrap_or(cameras), self.every.unwrap_or(every));
         Ok(Fleet::new(site.servers.clone(), https, footage, shape))
     }
 }
 
-/// Plays until the time is over.
+/// Runs the simulation for the configured duration.
 pub(crate) async fn run(args: CamerasArgs) -> Result<()> {
     if args.benchmark {
         return benchmark::run(&args).await;
     }
     let site = match (&args.ports_file, &args.server) {
-        (Some(file), _) => Site::read(file)?,
-        (None, server) => Site {
+        (Some(file), _) => Endpoints::read(file)?,
+        (None, server) => Endpoints {
             servers: vec![server.as_deref().unwrap_or(DEV.0).to_owned()],
             ca: DEV.2.into(),
             api: DEV.1.parse().ok().filter(|_| server.is_none()),
@@ -152,7 +152,7 @@ pub(crate) async fn run(args: CamerasArgs) -> Result<()> {
         name(api, fleet.cameras).await;
         println!("Look at http://localhost:{}/cameras", api.port());
     }
-    let _playing = fleet.play();
+    let _playing = fleet.spawn_all();
     sleep(args.duration.unwrap_or(Duration::MAX)).await;
     let (recordings, failures) = (fleet.recordings.load(Relaxed), fleet.failures.load(Relaxed));
     println!("{recordings} recordings were uploaded");
@@ -160,13 +160,14 @@ pub(crate) async fn run(args: CamerasArgs) -> Result<()> {
     Ok(())
 }
 
-/// Registers the first cameras with names, as their owner would. One that is there keeps the name that it has.
+/// Registers the first cameras with display names. An existing camera keeps its name.
 async fn name(api: SocketAddr, cameras: usize) {
     for (number, name) in NAMES.iter().enumerate().take(cameras) {
         let path = format!("/api/v1/devices/{}", camera::id(number));
         let headers = [("Content-Type", "application/json"), ("If-None-Match", "*")];
         let body = json!({ "type": "hive-cam", "attributes": { "name": name } }).to_string();
-        if let Err(error) = http::ask(api, "PUT", &path, &headers, body.as_bytes()).await {
+        if let Err(error) = http::request_async(api, "PUT", &path, &headers, body.as_bytes()).await
+        {
             eprintln!("the cameras get no names: {api}: {error}");
             return;
         }

@@ -1,4 +1,5 @@
-//! Requests to the API of a node over one connection that stays open: a million of them would use up the ports otherwise.
+//! API client with one persistent connection, because a million requests would otherwise exhaust
+//! the ephemeral ports.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -7,10 +8,9 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use umbel_testbed::http::KeepAlive;
 
-use crate::client::PATIENCE;
+use crate::client::RESPONSE_TIMEOUT;
 
-/// Before a request that was refused is sent again.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The API of one node.
 pub(crate) struct Api(KeepAlive);
@@ -20,12 +20,13 @@ impl Api {
         Self(KeepAlive::new(server))
     }
 
-    /// The body of the answer to a request below `/api/v1/`. One that fails is sent again for a while, which counts as its time.
+    /// Sends a request under `/api/v1/` and returns the response body. Retries failures until a
+    /// timeout, which counts toward the latency.
     pub(crate) async fn send(&mut self, method: &str, path: &str, body: &str) -> Result<Vec<u8>> {
         self.send_to(method, &format!("/api/v1/{path}"), body).await
     }
 
-    /// The same of any path.
+    /// Like `send`, for an absolute path.
     pub(crate) async fn send_to(
         &mut self,
         method: &str,
@@ -44,15 +45,15 @@ impl Api {
                 );
                 Ok(response.body)
             };
-            let answer = timeout(PATIENCE, attempt).await;
+            let answer = timeout(RESPONSE_TIMEOUT, attempt).await;
             match answer.context("no answer").flatten() {
-                Err(_) if began.elapsed() < PATIENCE => sleep(AGAIN).await,
+                Err(_) if began.elapsed() < RESPONSE_TIMEOUT => sleep(RETRY_DELAY).await,
                 answer => return answer.with_context(|| format!("{method} {path}")),
             }
         }
     }
 
-    /// How many devices a query wants; `+` stands for a blank.
+    /// Counts the devices that match a query. `+` encodes a space.
     pub(super) async fn count(&mut self, query: &str) -> Result<usize> {
         let answer: Value = serde_json::from_slice(
             &self
@@ -66,8 +67,9 @@ impl Api {
             .try_into()?)
     }
 
-    /// Asks so often until a query wants so many devices. Gives up when their number has not changed for two minutes.
-    pub(super) async fn until(
+    /// Polls until the query matches `devices` devices. Fails if the count does not change for two
+    /// minutes.
+    pub(super) async fn wait_for_count(
         &mut self,
         query: &str,
         devices: usize,
@@ -83,7 +85,7 @@ impl Api {
                 (last, since) = (now, Instant::now());
             }
             ensure!(
-                since.elapsed() < 4 * PATIENCE,
+                since.elapsed() < 4 * RESPONSE_TIMEOUT,
                 "{query}: {now} devices, and not {devices}"
             );
             sleep(every).await;

@@ -1,5 +1,5 @@
-//! A new version of a configuration reaches connected devices and comes back reported, without a rate limit. Beside them others
-//! send heartbeats, before and meanwhile.
+//! Measures how fast connected devices receive and report a new configuration version without a
+//! rate limit, and the heartbeat latency of other devices before and during the change.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -18,27 +18,28 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    Common, Folder,
+    CommonArgs, WorkDir,
     api::Api,
-    conclude, load,
+    load_average,
     nodes::{Nodes, Plan},
-    reconnect::{Process, states},
+    reconnect::{DeviceProcess, states},
+    write_report,
 };
 use crate::{
-    client::{Client, PATIENCE},
+    client::{Client, RESPONSE_TIMEOUT},
     limits,
     sample::{Latencies, Summary},
 };
 
 const NODES: usize = 3;
-/// Connections of one process: it may open 20,000 files. More devices get gateways.
-const EACH_MAX: usize = 17_000;
-/// Between the answer to one heartbeat and the next.
-const BEAT_EVERY: Duration = Duration::from_millis(10);
+/// Maximum connections per process, which may open 20,000 files. Larger fleets use gateways.
+const CONNECTIONS_PER_PROCESS_MAX: usize = 17_000;
+/// Delay between a heartbeat's response and the next heartbeat.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 /// An update after which a shadow publishes its delta, if it has one.
 const NO_CHANGE: &[u8] = br#"{"state":{"reported":{}}}"#;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// `umbel-loadtest cluster configure`
 #[derive(Args)]
@@ -62,20 +63,20 @@ pub(crate) struct ConfigureArgs {
     #[arg(long)]
     rollout: bool,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 #[derive(Serialize)]
-struct Configured {
+struct ConfigureReport {
     devices: usize,
     at_rest: Heartbeats,
     /// The first version makes the shadows, the second changes them.
-    versions: Vec<Followed>,
+    versions: Vec<VersionResult>,
     connections_lost: u64,
 }
 
 #[derive(Serialize)]
-struct Followed {
+struct VersionResult {
     seconds: f64,
     a_second: f64,
     meanwhile: Heartbeats,
@@ -89,13 +90,17 @@ struct Heartbeats {
 
 /// Measures and prints.
 pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
-    let (folder, before, devices) = (Folder::new(&args.common)?, load()?, args.devices.get());
-    let processes = devices.div_ceil(EACH_MAX).max(NODES);
+    let (folder, before, devices) = (
+        WorkDir::new(&args.common)?,
+        load_average()?,
+        args.devices.get(),
+    );
+    let processes = devices.div_ceil(CONNECTIONS_PER_PROCESS_MAX).max(NODES);
     limits::check(devices, devices.div_ceil(processes))?;
     let gateways = if processes > NODES { processes } else { 0 };
     let plan = Plan {
         umbel: &args.common.umbel,
-        folder: &folder.part("configure")?,
+        folder: &folder.subdir("configure")?,
         nodes: NODES,
         gateways,
         shards: args.shards,
@@ -112,7 +117,7 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
         sleep(Duration::from_secs(args.rest_seconds)).await;
         Ok(())
     };
-    let at_rest = beside(&nodes, rest).await?.1;
+    let at_rest = time_with_heartbeats(&nodes, rest).await?.1;
     let (mut api, mut versions) = (Api::new(nodes.api(0)?), Vec::new());
     for minor in 0..2 {
         let version = format!("v1.{minor}");
@@ -124,13 +129,13 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
                 return roll_out(&mut api, &body, devices).await;
             }
             api.send("PUT", "configurations/all", &definition).await?;
-            api.until(&format!("config_version:{version}"), devices, LOOK_EVERY)
+            api.wait_for_count(&format!("config_version:{version}"), devices, POLL_INTERVAL)
                 .await
         };
-        let (seconds, meanwhile) = beside(&nodes, followed).await?;
+        let (seconds, meanwhile) = time_with_heartbeats(&nodes, followed).await?;
         let a_second = devices as f64 / seconds;
         println!("  all have reported it after {seconds:.1} s: {a_second:.0} devices/s");
-        versions.push(Followed {
+        versions.push(VersionResult {
             seconds,
             a_second,
             meanwhile,
@@ -142,11 +147,11 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
         .map(|state| state.lost)
         .sum();
     println!("{connections_lost} connections were lost");
-    nodes.end()?;
-    conclude(
+    nodes.kill_all()?;
+    write_report(
         &args.common,
         before,
-        Configured {
+        ConfigureReport {
             devices,
             at_rest,
             versions,
@@ -155,7 +160,7 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
     )
 }
 
-/// Has v1.1 rolled out, until every execution has succeeded.
+/// Rolls out v1.1 and waits until every execution has succeeded.
 async fn roll_out(api: &mut Api, body: &Value, devices: usize) -> Result<()> {
     let patch = json!({"spec": {"active": "v1.0", "versions": {"v1.1": body}}});
     api.send("PATCH", "configurations/all", &patch.to_string())
@@ -173,12 +178,16 @@ async fn roll_out(api: &mut Api, body: &Value, devices: usize) -> Result<()> {
             anyhow::ensure!(*succeeded == devices, "not all succeeded: {status}");
             return Ok(());
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Spreads the devices over the last nodes.
-async fn connect(nodes: &Nodes, processes: usize, args: &ConfigureArgs) -> Result<Vec<Process>> {
+async fn connect(
+    nodes: &Nodes,
+    processes: usize,
+    args: &ConfigureArgs,
+) -> Result<Vec<DeviceProcess>> {
     let (devices, rate) = (args.devices.get(), args.connect_rate.get() as f64);
     let share = |n: usize| (n..devices).step_by(processes).len();
     let arguments = [
@@ -186,55 +195,67 @@ async fn connect(nodes: &Nodes, processes: usize, args: &ConfigureArgs) -> Resul
         "--keep-alive=300".to_owned(),
         "--follow".to_owned(),
     ];
-    let fleets =
-        (0..processes).map(|n| Process::spawn(nodes, nodes.count() - 1 - n, share(n), &arguments));
+    let fleets = (0..processes)
+        .map(|n| DeviceProcess::spawn(nodes, nodes.count() - 1 - n, share(n), &arguments));
     let mut fleets: Vec<_> = fleets.collect::<Result<_>>()?;
-    let patience = Duration::from_secs_f64(devices as f64 / rate) * 4 + PATIENCE;
+    let patience = Duration::from_secs_f64(devices as f64 / rate) * 4 + RESPONSE_TIMEOUT;
     for (n, fleet) in fleets.iter_mut().enumerate() {
-        fleet.until(share(n) as u64, patience).await?;
+        fleet.wait_connected(share(n) as u64, patience).await?;
     }
     Ok(fleets)
 }
 
-/// The seconds that something takes, and the heartbeats of other devices meanwhile.
-async fn beside(
+/// Returns the duration of `work` in seconds, and the heartbeat latencies of other devices during
+/// it.
+async fn time_with_heartbeats(
     nodes: &Nodes,
     work: impl Future<Output = Result<()>>,
 ) -> Result<(f64, Heartbeats)> {
     let last = nodes.count() - 1;
     let source = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let client = Client::connect(&nodes.target(last)?, source, "bystander", 2 * PATIENCE).await?;
+    let client = Client::connect(
+        &nodes.target(last)?,
+        source,
+        "bystander",
+        2 * RESPONSE_TIMEOUT,
+    )
+    .await?;
     let mut api = Api::new(nodes.api(last)?);
-    // The first one is a commit.
+    // The first heartbeat needs a commit, so exclude it.
     api.send("POST", "devices/poller/heartbeat", "{}").await?;
     let (mqtt, http, began) = (Latencies::new(), Latencies::new(), Instant::now());
     tokio::select! {
         done = work => done?,
-        failed = beat((client, &mqtt), (api, &http)) => failed?,
+        failed = send_heartbeats((client, &mqtt), (api, &http)) => failed?,
     }
     let (mqtt, http) = (mqtt.summary(), http.summary());
     println!("  PINGREQ of another device: {mqtt}\n  heartbeat over HTTP: {http}");
     Ok((began.elapsed().as_secs_f64(), Heartbeats { mqtt, http }))
 }
 
-async fn beat(
+async fn send_heartbeats(
     (mut client, mqtt): (Client, &Latencies),
     (mut api, http): (Api, &Latencies),
 ) -> Result<()> {
     loop {
         let began = Instant::now();
         client.ping().await?;
-        while timeout(PATIENCE, client.next()).await?? != Packet::PingResp {}
+        while timeout(RESPONSE_TIMEOUT, client.next()).await?? != Packet::PingResp {}
         mqtt.record(began.elapsed());
         let began = Instant::now();
         api.send("POST", "devices/poller/heartbeat", "{}").await?;
         http.record(began.elapsed());
-        sleep(BEAT_EVERY).await;
+        sleep(HEARTBEAT_INTERVAL).await;
     }
 }
 
-/// Has a device hear of its configuration. One that was away may have missed a delta, or lost its report.
-pub(super) async fn follow(client: &mut Client, id: &str, was_away: bool) -> Result<()> {
+/// Subscribes to configuration changes. A reconnected device may have missed a delta or lost its
+/// report, so it requests the delta.
+pub(super) async fn subscribe_to_configuration(
+    client: &mut Client,
+    id: &str,
+    was_away: bool,
+) -> Result<()> {
     let update = format!("$aws/things/{id}/shadow/name/config/update");
     for answer in ["rejected", "delta"] {
         client.subscribe(&format!("{update}/{answer}")).await?;
@@ -245,7 +266,7 @@ pub(super) async fn follow(client: &mut Client, id: &str, was_away: bool) -> Res
     Ok(())
 }
 
-/// What a device does with a delta: it reports that it is so. After a rejection it asks for the delta again.
+/// Reports a delta as applied. After a rejection, requests the delta again.
 pub(super) async fn report(client: &mut Client, delta: &Publish) -> Result<()> {
     if delta.qos != QoS::AtMostOnce {
         client.acknowledge(delta.pkid).await?;

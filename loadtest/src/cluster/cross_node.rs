@@ -1,4 +1,4 @@
-//! A message whose subscriber is on another node, beside one whose subscriber is on the same.
+//! Compares delivery to a subscriber on another node with delivery on the same node.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -16,11 +16,12 @@ use tokio::{
 };
 
 use super::{
-    Common, Folder, conclude, load,
+    CommonArgs, WorkDir, load_average,
     nodes::{Nodes, Plan},
+    write_report,
 };
 use crate::{
-    client::{Client, PATIENCE},
+    client::{Client, RESPONSE_TIMEOUT},
     limits,
     sample::{Latencies, Summary},
 };
@@ -52,28 +53,28 @@ pub(crate) struct CrossArgs {
     #[arg(long, default_value_t = 512)]
     bytes: usize,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 /// Messages published on the first node, over all rounds.
 #[derive(Serialize)]
-struct Part {
+struct CrossResult {
     subscriber: &'static str,
     offered: Option<u32>,
     messages_per_second: f64,
     latency: Summary,
-    /// All nodes, less what they need when they do nothing.
+    /// Sum over all nodes, minus their idle usage.
     cpu_micros_per_message: f64,
 }
 
 /// Measures and prints the table.
 pub(super) async fn run(args: CrossArgs) -> Result<()> {
-    // Each pair is there twice: its subscriber on the same node, and on another.
+    // Each pair exists twice: with a local and with a remote subscriber.
     limits::check(4 * args.pairs, 4 * args.pairs)?;
-    let (folder, before) = (Folder::new(&args.common)?, load()?);
+    let (folder, before) = (WorkDir::new(&args.common)?, load_average()?);
     let nodes = Nodes::start(&Plan {
         umbel: &args.common.umbel,
-        folder: &folder.part("nodes")?,
+        folder: &folder.subdir("nodes")?,
         nodes: args.nodes,
         gateways: 0,
         shards: args.shards,
@@ -86,7 +87,7 @@ pub(super) async fn run(args: CrossArgs) -> Result<()> {
         let tallies = [None, Some(args.rate)].map(Tally::new);
         sides.push((name, pairs, tallies));
     }
-    // At rest: syncs of the connects are over.
+    // Wait for the disk syncs of the connects before measuring idle usage.
     sleep(Duration::from_secs(3)).await;
     let (cpu, began) = (nodes.cpu()?, Instant::now());
     sleep(Duration::from_secs(args.seconds.max(5))).await;
@@ -96,7 +97,7 @@ pub(super) async fn run(args: CrossArgs) -> Result<()> {
     for _ in 0..args.rounds {
         for (_, pairs, tallies) in &mut sides {
             for tally in tallies {
-                tally.add(&nodes, pairs, &args, &payload).await?;
+                tally.run_round(&nodes, pairs, &args, &payload).await?;
             }
         }
     }
@@ -107,16 +108,16 @@ pub(super) async fn run(args: CrossArgs) -> Result<()> {
     let mut parts = Vec::new();
     for (name, _, tallies) in &sides {
         for tally in tallies {
-            let part = tally.part(name, idle);
+            let part = tally.summarize(name, idle);
             print(&part);
             parts.push(part);
         }
     }
-    nodes.end()?;
-    conclude(&args.common, before, parts)
+    nodes.kill_all()?;
+    write_report(&args.common, before, parts)
 }
 
-fn print(part: &Part) {
+fn print(part: &CrossResult) {
     println!(
         "{:<12} {:>9} {:>11.0} {:>9.2} {:>9.2} {:>9.2} {:>15.1}",
         part.subscriber,
@@ -154,7 +155,7 @@ async fn connect(nodes: &Nodes, args: &CrossArgs, at: usize) -> Result<Vec<Pair>
     Ok(pairs)
 }
 
-/// What the rounds of one kind of measurement add up to.
+/// Totals of one measurement over all rounds.
 struct Tally {
     offered: Option<u32>,
     latencies: Arc<Latencies>,
@@ -172,8 +173,8 @@ impl Tally {
         }
     }
 
-    /// One more round.
-    async fn add(
+    /// Runs one round.
+    async fn run_round(
         &mut self,
         nodes: &Nodes,
         pairs: &mut Vec<Pair>,
@@ -207,11 +208,11 @@ impl Tally {
         Ok(())
     }
 
-    /// `idle`: seconds of CPU that all nodes need in a second of rest.
-    fn part(&self, subscriber: &'static str, idle: f64) -> Part {
+    /// Summarizes the rounds. `idle` is the CPU seconds per second that all nodes use when idle.
+    fn summarize(&self, subscriber: &'static str, idle: f64) -> CrossResult {
         let (latency, took) = (self.latencies.summary(), self.took.as_secs_f64());
         let messages = latency.count.max(1) as f64;
-        Part {
+        CrossResult {
             subscriber,
             offered: self.offered,
             messages_per_second: latency.count as f64 / took,
@@ -222,18 +223,18 @@ impl Tally {
 }
 
 impl Pair {
-    /// Publishes a message; when it arrived.
+    /// Publishes a message and returns its arrival time.
     async fn pass(&mut self, payload: &[u8]) -> Result<Instant> {
         let (acknowledged, arrived) = tokio::join!(
             self.publisher.publish_acknowledged(&self.topic, payload),
-            timeout(PATIENCE, hear(&mut self.subscriber)),
+            timeout(RESPONSE_TIMEOUT, receive_message(&mut self.subscriber)),
         );
         acknowledged?;
         arrived.with_context(|| format!("nothing arrived on {}", self.topic))?
     }
 }
 
-async fn hear(subscriber: &mut Client) -> Result<Instant> {
+async fn receive_message(subscriber: &mut Client) -> Result<Instant> {
     loop {
         if let Packet::Publish(message) = subscriber.next().await? {
             let arrived = Instant::now();

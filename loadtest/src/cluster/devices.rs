@@ -1,8 +1,9 @@
-//! The devices of one node, in a process of their own: a process may have 20,000 open files, a fleet has more.
+//! Simulates one node's devices in a child process, because a process is limited to 20,000 open
+//! files.
 //!
-//! It is asked on its standard input, a line each, and answers on its standard output: `state`, `mark` (now is when
-//! the node dies; the state, too), `report`. It ends, and
-//! all its connections with it, when its input does.
+//! The process reads one command per line from standard input and responds on standard output:
+//! `state`, `mark` (records the time of the kill and returns the state) and `report`. It exits and
+//! closes all connections when its input closes.
 
 use std::{
     collections::BTreeMap,
@@ -28,15 +29,15 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::configure::{follow, report};
+use super::configure::{report, subscribe_to_configuration};
 use crate::{
     backoff::Backoff,
     client::{Client, Target},
 };
 
-/// Different failure texts kept; the rest is counted together.
+/// Maximum distinct failure messages. Further ones are counted together.
 const FAILURES_MAX: usize = 20;
-/// Where wills go: the device's name follows.
+/// Topic prefix of wills, followed by the device ID.
 pub(super) const WILLS: &str = "reconnect/will";
 
 /// `umbel-loadtest cluster devices`
@@ -68,7 +69,7 @@ pub(crate) struct DevicesArgs {
     follow: bool,
 }
 
-/// How it stands.
+/// Current connection counts.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct State {
     /// Connections that are open.
@@ -77,10 +78,10 @@ pub(super) struct State {
     pub(super) lost: u64,
 }
 
-/// What happened.
+/// Reconnect times and failures.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Report {
-    /// When devices that had lost their connection were back, in milliseconds since the mark.
+    /// Reconnect time of each device, in milliseconds since the mark.
     pub(super) back: Vec<u64>,
     /// Failures to connect and losses, by their text.
     pub(super) failures: BTreeMap<String, u64>,
@@ -95,7 +96,7 @@ struct Fleet {
     failures: Mutex<BTreeMap<String, u64>>,
 }
 
-/// Plays them.
+/// Runs the devices.
 pub(super) async fn run(args: DevicesArgs) -> Result<()> {
     let fleet = Arc::new(Fleet {
         args,
@@ -112,20 +113,20 @@ pub(super) async fn run(args: DevicesArgs) -> Result<()> {
         let fleet = Arc::clone(&fleet);
         tasks.spawn(async move {
             sleep_until(due).await;
-            fleet.play(n).await;
+            fleet.run_device(n).await;
         });
     }
-    spawn_blocking(move || fleet.answer()).await?
+    spawn_blocking(move || fleet.serve_commands()).await?
 }
 
 impl Fleet {
-    /// Answers questions until there are no more.
-    fn answer(&self) -> Result<()> {
+    /// Handles commands until standard input closes.
+    fn serve_commands(&self) -> Result<()> {
         let mut answers = io::stdout().lock();
         for question in io::stdin().lock().lines() {
             let question = question?;
             if question == "mark" {
-                *self.mark.lock().expect("no one panics while marking") = Instant::now();
+                *self.mark.lock().expect("the lock is not poisoned") = Instant::now();
             }
             let answer = match question.as_str() {
                 "report" => serde_json::to_string(&self.report())?,
@@ -141,10 +142,10 @@ impl Fleet {
     }
 
     fn report(&self) -> Report {
-        let mark = *self.mark.lock().expect("no one panics while marking");
+        let mark = *self.mark.lock().expect("the lock is not poisoned");
         let since = |at: &Instant| at.saturating_duration_since(mark).as_millis();
-        let back = self.back.lock().expect("no one panics while counting");
-        let failures = self.failures.lock().expect("no one panics while counting");
+        let back = self.back.lock().expect("the lock is not poisoned");
+        let failures = self.failures.lock().expect("the lock is not poisoned");
         Report {
             back: back
                 .iter()
@@ -154,8 +155,8 @@ impl Fleet {
         }
     }
 
-    /// A device's life.
-    async fn play(&self, n: usize) {
+    /// Runs one device, reconnecting after failures.
+    async fn run_device(&self, n: usize) {
         let mut backoff = Backoff::new();
         let (mut server, mut was_lost) = (self.args.server, false);
         loop {
@@ -163,11 +164,11 @@ impl Fleet {
                 Ok(client) => {
                     backoff.succeeded();
                     if was_lost {
-                        let mut back = self.back.lock().expect("no one panics while counting");
+                        let mut back = self.back.lock().expect("the lock is not poisoned");
                         back.push(Instant::now());
                     }
                     self.open.fetch_add(1, Ordering::Relaxed);
-                    let ended = self.beat(client).await;
+                    let ended = self.keep_alive(client).await;
                     self.open.fetch_sub(1, Ordering::Relaxed);
                     self.lost.fetch_add(1, Ordering::Relaxed);
                     was_lost = true;
@@ -189,7 +190,7 @@ impl Fleet {
             address: server,
             tls: None,
         };
-        // As devices have them: each its own. One address for all would meet the bound for one address.
+        // Give each device its own source address, to stay below the per-address limit.
         let [.., high, low] = u32::try_from(n).unwrap_or_default().to_be_bytes();
         let source = SocketAddr::from((Ipv4Addr::new(127, self.args.source, high, low), 0));
         let keep_alive = Duration::from_secs(self.args.keep_alive);
@@ -197,13 +198,13 @@ impl Fleet {
         let mut client =
             Client::connect_with_will(&target, source, &id, keep_alive, Some(will)).await?;
         if self.args.follow {
-            follow(&mut client, &id, was_lost).await?;
+            subscribe_to_configuration(&mut client, &id, was_lost).await?;
         }
         Ok(client)
     }
 
-    /// Until the connection is lost; why it was.
-    async fn beat(&self, mut client: Client) -> anyhow::Error {
+    /// Keeps the connection alive, and returns the error that ends it.
+    async fn keep_alive(&self, mut client: Client) -> anyhow::Error {
         let every = Duration::from_secs(self.args.keep_alive).mul_f64(0.8);
         let mut next = Instant::now() + every.mul_f64(rand::rng().random_range(0.5..1.0));
         loop {
@@ -224,7 +225,7 @@ impl Fleet {
     }
 
     fn fail(&self, error: &anyhow::Error) {
-        let mut failures = self.failures.lock().expect("no one panics while counting");
+        let mut failures = self.failures.lock().expect("the lock is not poisoned");
         let text = error.root_cause().to_string();
         let known = failures.contains_key(&text) || failures.len() < FAILURES_MAX;
         let text = if known { text } else { "other".to_owned() };

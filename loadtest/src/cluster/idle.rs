@@ -1,4 +1,4 @@
-//! Nodes that have nothing to do.
+//! Measures the resource usage of idle nodes.
 
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,9 @@ use tokio::time::sleep;
 use umbel_testbed::proportional_bytes;
 
 use super::{
-    Common, Folder, conclude, load,
+    CommonArgs, WorkDir, load_average,
     nodes::{Nodes, Plan},
+    write_report,
 };
 
 const MIB: f64 = 1_048_576.0;
@@ -34,14 +35,14 @@ pub(crate) struct IdleArgs {
     #[arg(long, default_value_t = 30)]
     seconds: u64,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 #[derive(Serialize)]
 struct Idle {
     shards: u16,
     seconds: f64,
-    /// Of all nodes, with what they share counted once (PSS).
+    /// Proportional set size (PSS) of all nodes.
     proportional_mib: f64,
     nodes: Vec<Node>,
 }
@@ -54,12 +55,12 @@ struct Node {
 
 /// Measures and prints the table.
 pub(super) async fn run(args: IdleArgs) -> Result<()> {
-    let (folder, before) = (Folder::new(&args.common)?, load()?);
+    let (folder, before) = (WorkDir::new(&args.common)?, load_average()?);
     let mut all = Vec::new();
     for shards in args.shards.iter().copied() {
         let nodes = Nodes::start(&Plan {
             umbel: &args.common.umbel,
-            folder: &folder.part(&format!("shards-{shards}"))?,
+            folder: &folder.subdir(&format!("shards-{shards}"))?,
             nodes: args.nodes,
             gateways: args.gateways,
             shards,
@@ -68,11 +69,11 @@ pub(super) async fn run(args: IdleArgs) -> Result<()> {
         .await?;
         sleep(Duration::from_secs(args.rest_seconds)).await;
         let idle = measure(&nodes, shards, Duration::from_secs(args.seconds)).await?;
-        nodes.end()?;
+        nodes.kill_all()?;
         print(&idle);
         all.push(idle);
     }
-    conclude(&args.common, before, all)
+    write_report(&args.common, before, all)
 }
 
 async fn measure(nodes: &Nodes, shards: u16, span: Duration) -> Result<Idle> {

@@ -1,4 +1,4 @@
-//! A registry of many devices on three nodes: what its index costs, how fast it answers, and how long it takes to come back.
+//! Measures a large registry on three nodes: index memory, query latency and restart time.
 
 mod search;
 
@@ -14,17 +14,18 @@ use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::sleep};
 
 use super::{
-    Common, Folder,
+    CommonArgs, WorkDir,
     api::Api,
-    conclude, load,
+    load_average,
     nodes::{Nodes, Plan},
+    write_report,
 };
 use crate::sample::{Latencies, Summary};
 
 const NODES: usize = 3;
-/// Devices that are registered at a time.
-const AT_ONCE: usize = 384;
-/// Values of the attributes. They have no common factor, so that every combination is there.
+/// Number of concurrent registrations.
+const REGISTER_CONCURRENCY: usize = 384;
+/// Attribute cardinalities. They are coprime, so that every combination occurs.
 const SITES: usize = 101;
 const TYPES: usize = 5;
 const PAGE: usize = 100;
@@ -45,13 +46,13 @@ pub(crate) struct IndexArgs {
     #[arg(long, default_value_t = 15)]
     rest_seconds: u64,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 #[derive(Serialize)]
-struct Indexed {
+struct IndexReport {
     devices: usize,
-    /// As the nodes count them: without the ids, which their tables of devices hold anyway.
+    /// As reported by the nodes. Excludes the IDs, which the device tables hold anyway.
     index_bytes_each: f64,
     latencies: BTreeMap<&'static str, Summary>,
     /// From the start of all nodes, after they were killed, until every device is counted again.
@@ -60,10 +61,14 @@ struct Indexed {
 
 /// Measures and prints.
 pub(super) async fn run(args: IndexArgs) -> Result<()> {
-    let (folder, before, devices) = (Folder::new(&args.common)?, load()?, args.devices.get());
+    let (folder, before, devices) = (
+        WorkDir::new(&args.common)?,
+        load_average()?,
+        args.devices.get(),
+    );
     let plan = Plan {
         umbel: &args.common.umbel,
-        folder: &folder.part("index")?,
+        folder: &folder.subdir("index")?,
         nodes: NODES,
         gateways: 0,
         shards: args.shards,
@@ -81,8 +86,8 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
     println!(
         "index: {index_bytes_each:.0} bytes a device, without its id; the nodes have {resident:?} MiB"
     );
-    let mut latencies = ask(&nodes, devices, args.requests).await?;
-    let maps = draw(&nodes, devices, args.requests.div_ceil(10)).await?;
+    let mut latencies = measure_queries(&nodes, devices, args.requests).await?;
+    let maps = measure_map(&nodes, devices, args.requests.div_ceil(10)).await?;
     latencies.insert("map of the earth", maps);
     let api = Api::new(nodes.api(0)?);
     latencies.extend(search::measure(api, devices, args.requests.div_ceil(10)).await?);
@@ -91,17 +96,17 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
     }
     let began = nodes.restart(&plan)?;
     Api::new(nodes.api(0)?)
-        .until("*", devices, Duration::from_millis(100))
+        .wait_for_count("*", devices, Duration::from_millis(100))
         .await?;
     let start_seconds = began.elapsed().as_secs_f64();
     println!(
         "all nodes killed and started at once: every device is found again after {start_seconds:.1} s"
     );
-    nodes.end()?;
-    conclude(
+    nodes.kill_all()?;
+    write_report(
         &args.common,
         before,
-        Indexed {
+        IndexReport {
             devices,
             index_bytes_each,
             latencies,
@@ -123,9 +128,9 @@ fn position(n: usize) -> Value {
     json!({"lat": fraction(std::f64::consts::SQRT_2) * 130.0 - 60.0, "lng": fraction(std::f64::consts::E) * 360.0 - 180.0})
 }
 
-/// Times the first picture of the map, the whole earth in its finest grid, and counts the devices in it.
-async fn draw(nodes: &Nodes, devices: usize, requests: usize) -> Result<Summary> {
-    /// Bytes before the clusters, before the counts of one, and before its id.
+/// Times the initial map query (the whole earth at the finest grid), and verifies its device count.
+async fn measure_map(nodes: &Nodes, devices: usize, requests: usize) -> Result<Summary> {
+    /// Byte offsets in the map response: the first cluster, a cluster's counts, and its ID.
     const HEADER: usize = 8;
     const PLACE: usize = 24;
     const CLUSTER: usize = 41;
@@ -163,11 +168,12 @@ async fn register(nodes: &Nodes, devices: usize) -> Result<()> {
         api.send("PUT", &format!("sites/site-{n}"), &site.to_string())
             .await?;
     }
-    for first in 0..AT_ONCE {
+    for first in 0..REGISTER_CONCURRENCY {
         let mut api = Api::new(nodes.api(first % NODES)?);
         tasks.spawn(async move {
-            for n in (first..devices).step_by(AT_ONCE) {
-                // Every other device has a position, evenly over most of the earth; the others stand at their sites.
+            for n in (first..devices).step_by(REGISTER_CONCURRENCY) {
+                // Half of the devices have a position, spread over most of the earth. The others
+                // use that of their site.
                 let gps = n.is_multiple_of(2).then(|| position(n));
                 let said = json!({
                     "location": {"gps": gps},
@@ -192,7 +198,7 @@ async fn register(nodes: &Nodes, devices: usize) -> Result<()> {
 }
 
 /// Times each kind of request, and compares each answer with what was registered.
-async fn ask(
+async fn measure_queries(
     nodes: &Nodes,
     devices: usize,
     requests: usize,
@@ -239,7 +245,7 @@ async fn ask(
         api.send("PATCH", &path(round % devices), &change.to_string())
             .await?;
         other
-            .until(&format!("tags.round:{round}"), 1, Duration::from_millis(1))
+            .wait_for_count(&format!("tags.round:{round}"), 1, Duration::from_millis(1))
             .await?;
         changes.record(began.elapsed());
     }

@@ -1,6 +1,8 @@
-//! `umbel-loadtest cluster`: starts nodes as processes and measures what being three costs and gives.
+//! `umbel-loadtest cluster`: starts nodes as processes and measures the costs and benefits of a
+//! three-node cluster.
 //!
-//! Everything is seen from outside: ports, `/proc`, `/metrics`. Nodes are started with their defaults.
+//! Nodes run with their defaults, and are observed only through their ports, `/proc` and
+//! `/metrics`.
 
 pub(crate) mod api;
 mod configure;
@@ -24,7 +26,7 @@ use tempfile::TempDir;
 
 /// Cluster benchmarks.
 #[derive(Subcommand)]
-pub(crate) enum Verb {
+pub(crate) enum ClusterCommand {
     /// Measure the CPU and memory usage of idle nodes.
     Idle(idle::IdleArgs),
     /// Measure shadow updates that are durable on every replica, compared with a single node.
@@ -44,7 +46,7 @@ pub(crate) enum Verb {
 
 /// Options shared by all cluster benchmarks.
 #[derive(Args)]
-pub(crate) struct Common {
+pub(crate) struct CommonArgs {
     /// Path of the umbel binary.
     #[arg(long, default_value = "target/release/umbel")]
     umbel: PathBuf,
@@ -56,31 +58,30 @@ pub(crate) struct Common {
     json: Option<PathBuf>,
 }
 
-/// Measures.
-pub(crate) async fn run(verb: Verb) -> Result<()> {
+pub(crate) async fn run(verb: ClusterCommand) -> Result<()> {
     match verb {
-        Verb::Idle(args) => idle::run(args).await,
-        Verb::Write(args) => write::run(args).await,
-        Verb::Cross(args) => cross_node::run(args).await,
-        Verb::Reconnect(args) => reconnect::run(args).await,
-        Verb::Index(args) => index::run(args).await,
-        Verb::Configure(args) => configure::run(args).await,
-        Verb::Devices(args) => devices::run(args).await,
+        ClusterCommand::Idle(args) => idle::run(args).await,
+        ClusterCommand::Write(args) => write::run(args).await,
+        ClusterCommand::Cross(args) => cross_node::run(args).await,
+        ClusterCommand::Reconnect(args) => reconnect::run(args).await,
+        ClusterCommand::Index(args) => index::run(args).await,
+        ClusterCommand::Configure(args) => configure::run(args).await,
+        ClusterCommand::Devices(args) => devices::run(args).await,
     }
 }
 
-/// Where nodes keep their files: removed at the end if nobody named it.
-pub(crate) enum Folder {
+/// Working directory of the nodes. Deleted at the end unless the user specified it.
+pub(crate) enum WorkDir {
     Named(PathBuf),
     Temporary(TempDir),
 }
 
-impl Folder {
-    fn new(common: &Common) -> Result<Self> {
+impl WorkDir {
+    fn new(common: &CommonArgs) -> Result<Self> {
         Self::at(common.folder.as_deref())
     }
 
-    /// The folder of this name, or a temporary one.
+    /// Uses `folder`, or creates a temporary directory.
     pub(crate) fn at(folder: Option<&Path>) -> Result<Self> {
         match folder {
             None => Ok(Self::Temporary(tempfile::tempdir()?)),
@@ -91,8 +92,8 @@ impl Folder {
         }
     }
 
-    /// A new folder in it.
-    pub(crate) fn part(&self, name: &str) -> Result<PathBuf> {
+    /// Creates a subdirectory.
+    pub(crate) fn subdir(&self, name: &str) -> Result<PathBuf> {
         let folder = match self {
             Self::Named(folder) => folder.join(name),
             Self::Temporary(folder) => folder.path().join(name),
@@ -102,7 +103,7 @@ impl Folder {
     }
 }
 
-/// A result, and how busy the machine was.
+/// A result with the machine's load averages.
 #[derive(Serialize)]
 struct Measured<T> {
     load_before: String,
@@ -111,15 +112,15 @@ struct Measured<T> {
 }
 
 /// Load averages of one, five and fifteen minutes.
-fn load() -> Result<String> {
+fn load_average() -> Result<String> {
     let text = fs::read_to_string("/proc/loadavg").context("/proc/loadavg")?;
     let averages: Vec<&str> = text.split(' ').take(3).collect();
     Ok(averages.join(" "))
 }
 
-/// Says how busy the machine was, and writes the JSON.
-fn conclude<T: Serialize>(common: &Common, load_before: String, result: T) -> Result<()> {
-    let load_after = load()?;
+/// Prints the load averages and writes the JSON report.
+fn write_report<T: Serialize>(common: &CommonArgs, load_before: String, result: T) -> Result<()> {
+    let load_after = load_average()?;
     println!("load average {load_before} before, {load_after} after");
     let measured = Measured {
         load_before,

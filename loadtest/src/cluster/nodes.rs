@@ -11,26 +11,28 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use tokio::{task::yield_now, time::sleep};
-use umbel_testbed::{ClusterNode, Launcher, Process, Usage, http, is_whole, link_address, usage};
+use umbel_testbed::{
+    ClusterNode, Launcher, Process, Usage, http, is_cluster_healthy, link_address, usage,
+};
 
 use crate::{client::Target, scheduling};
 
-/// How long a cluster may take to have all its copies.
-const PATIENCE: Duration = Duration::from_mins(3);
-/// How long owners may take to be where they should.
-const BALANCED_WITHIN: Duration = Duration::from_mins(1);
-const JOIN_AGAIN: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Timeout for a cluster to become fully replicated.
+const STARTUP_TIMEOUT: Duration = Duration::from_mins(3);
+/// Timeout for shard ownership to balance.
+const BALANCE_TIMEOUT: Duration = Duration::from_mins(1);
+const JOIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How a cluster is made.
+/// Cluster topology and settings.
 pub(crate) struct Plan<'a> {
     pub(crate) umbel: &'a Path,
     pub(crate) folder: &'a Path,
     pub(crate) nodes: usize,
-    /// Further nodes, which take connections and keep no shards. If there are some, no other takes connections.
+    /// Additional nodes without shards. If there are any, only they accept connections.
     pub(crate) gateways: usize,
     pub(crate) shards: u16,
-    /// Whether a crowd of nodes takes [`scheduling::HUGE_PAGES`].
+    /// Use [`scheduling::HUGE_PAGES`] if the machine is oversubscribed.
     pub(crate) huge_pages: bool,
 }
 
@@ -55,13 +57,13 @@ impl Plan<'_> {
             "roles = [\"gateway\"]\n"
         };
         let launcher = Launcher::new(self.umbel, &folder, &(config.config() + roles + settings))?;
-        if !scheduling::is_one(self.gateways) {
+        if !scheduling::is_oversubscribed(self.gateways) {
             return Ok(launcher);
         }
         let variables = if n < self.nodes {
-            scheduling::OWNER
+            scheduling::OWNER_ENV
         } else {
-            scheduling::GATEWAY
+            scheduling::GATEWAY_ENV
         };
         let variables = variables
             .iter()
@@ -78,12 +80,12 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// Makes a cluster and waits until it serves with all its copies.
+    /// Starts a cluster and waits until it is fully replicated.
     pub(crate) async fn start(plan: &Plan<'_>) -> Result<Self> {
         Self::start_with(plan, "").await
     }
 
-    /// The same, with more tables in the configuration of the nodes that keep shards.
+    /// Like `start`, with additional TOML settings for the nodes that store shards.
     pub(crate) async fn start_with(plan: &Plan<'_>, settings: &str) -> Result<Self> {
         let all = plan.nodes + plan.gateways;
         let links = (0..all).map(|_| link_address(None));
@@ -102,18 +104,18 @@ impl Nodes {
                 },
             }
             this.nodes.push(launcher.start()?);
-            // An interruption is noticed here.
+            // Yield, so that a signal can cancel the startup.
             yield_now().await;
         }
         this.add_gateways(plan, &links).await?;
-        this.whole(plan.nodes)
+        this.wait_healthy(plan.nodes)
             .await
             .with_context(|| format!("logs are in {}", plan.folder.display()))?;
-        this.balanced(plan.nodes).await?;
+        this.wait_balanced(plan.nodes).await?;
         Ok(this)
     }
 
-    /// They start side by side, since there may be dozens.
+    /// Starts the gateways concurrently, because there can be dozens.
     async fn add_gateways(&mut self, plan: &Plan<'_>, links: &[String]) -> Result<()> {
         for n in plan.nodes..plan.nodes + plan.gateways {
             let launcher = plan.launcher(n, links, "")?;
@@ -121,17 +123,17 @@ impl Nodes {
             let seed = links.first().context("no first node")?;
             let began = Instant::now();
             while let Err(error) = launcher.join(seed, &token) {
-                // A cluster lets only so many in at a time.
+                // The cluster limits the rate of joins.
                 let is_limited = error.to_string().contains("try again");
-                ensure!(is_limited && began.elapsed() < PATIENCE, "{error:#}");
-                sleep(JOIN_AGAIN).await;
+                ensure!(is_limited && began.elapsed() < STARTUP_TIMEOUT, "{error:#}");
+                sleep(JOIN_RETRY_DELAY).await;
             }
             self.nodes.push(launcher.spawn()?);
             yield_now().await;
         }
         for gateway in self.nodes.iter_mut().skip(plan.nodes) {
-            ensure!(gateway.listens()?, "a gateway has ended");
-            if scheduling::is_one(plan.gateways) {
+            ensure!(gateway.wait_listening()?, "a gateway has ended");
+            if scheduling::is_oversubscribed(plan.gateways) {
                 scheduling::renice(gateway.id(), scheduling::GATEWAY_NICE)?;
             }
             yield_now().await;
@@ -139,58 +141,59 @@ impl Nodes {
         Ok(())
     }
 
-    /// Waits until every shard is served with all its copies, as every node that keeps some sees it, and all gateways are
-    /// ready.
-    async fn whole(&mut self, owners: usize) -> Result<()> {
+    /// Waits until every node with shards reports full replication, and all gateways are ready.
+    async fn wait_healthy(&mut self, owners: usize) -> Result<()> {
         let began = Instant::now();
         let mut whole = 0;
         while whole < owners {
             for node in &mut self.nodes {
-                if let Some(status) = node.ended()? {
+                if let Some(status) = node.exit_status()? {
                     bail!("a node ended by itself: {status}");
                 }
             }
             let seen = http::get(self.node(whole)?.at("http")?, "/api/v1/cluster").await;
             let seen = seen.map(|answer| answer.json());
-            if seen.as_ref().is_ok_and(is_whole) {
+            if seen.as_ref().is_ok_and(is_cluster_healthy) {
                 whole += 1;
                 continue;
             }
             ensure!(
-                began.elapsed() < PATIENCE,
-                "the cluster is not whole within {PATIENCE:?}: {seen:?}"
+                began.elapsed() < STARTUP_TIMEOUT,
+                "the cluster is not whole within {STARTUP_TIMEOUT:?}: {seen:?}"
             );
-            sleep(self.pause()).await;
+            sleep(self.poll_interval()).await;
         }
         for gateway in self.nodes.iter().skip(owners) {
             while let Err(error) = http::get(gateway.at("http")?, "/readyz").await {
                 ensure!(
-                    began.elapsed() < PATIENCE,
+                    began.elapsed() < STARTUP_TIMEOUT,
                     "a gateway is not ready: {error:#}"
                 );
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    /// Between two questions about the whole cluster: the node that is asked asks all others.
-    fn pause(&self) -> Duration {
-        LOOK_EVERY * u32::try_from(self.nodes.len()).unwrap_or(u32::MAX) / 3
+    /// Returns the poll interval for the cluster status. It grows with the cluster, because each
+    /// query fans out to all nodes.
+    fn poll_interval(&self) -> Duration {
+        POLL_INTERVAL * u32::try_from(self.nodes.len()).unwrap_or(u32::MAX) / 3
     }
 
-    /// Waits until every shard is owned where it should be, so that no move is measured; says so if that does not come.
-    async fn balanced(&self, owners: usize) -> Result<()> {
+    /// Waits until every shard has its preferred owner, so that transfers do not affect the
+    /// measurement. Prints a note on timeout.
+    async fn wait_balanced(&self, owners: usize) -> Result<()> {
         let began = Instant::now();
         loop {
             if is_balanced(&self.shards(0).await?, owners) {
                 return Ok(());
             }
-            if began.elapsed() > BALANCED_WITHIN {
-                println!("note: owners are not balanced after {BALANCED_WITHIN:?}");
+            if began.elapsed() > BALANCE_TIMEOUT {
+                println!("note: owners are not balanced after {BALANCE_TIMEOUT:?}");
                 return Ok(());
             }
-            sleep(self.pause()).await;
+            sleep(self.poll_interval()).await;
         }
     }
 
@@ -205,15 +208,16 @@ impl Nodes {
         shards.context("no list of shards")
     }
 
-    /// The number that a node has in the cluster.
-    pub(crate) async fn number(&self, n: usize) -> Result<u64> {
+    /// Returns the node ID of node `n`.
+    pub(crate) async fn node_id(&self, n: usize) -> Result<u64> {
         let answer = http::get(self.node(n)?.at("http")?, "/api/v1/cluster").await?;
         let number = answer.json().get("me").and_then(Value::as_u64);
         number.context("a node does not say which it is")
     }
 
-    /// Waits until every shard has an owner, and none this one; how long it took, or `None` if it did not come in time.
-    pub(crate) async fn owned_without(
+    /// Waits until every shard has an owner other than `lost`. Returns the elapsed time, or `None`
+    /// on timeout.
+    pub(crate) async fn wait_for_failover(
         &self,
         lost: u64,
         within: Duration,
@@ -227,13 +231,14 @@ impl Nodes {
             if !shards.is_empty() && owners.into_iter().all(is_owned) {
                 return Ok(Some(began.elapsed()));
             }
-            sleep(2 * LOOK_EVERY).await;
+            sleep(2 * POLL_INTERVAL).await;
         }
         Ok(None)
     }
 
-    /// Waits until the first `owners` nodes have read the devices of all shards; false if that did not come in time.
-    pub(crate) async fn serve_all(&self, owners: usize, within: Duration) -> Result<bool> {
+    /// Waits until the first `owners` nodes have loaded the devices of all shards. Returns `false`
+    /// on timeout.
+    pub(crate) async fn wait_all_served(&self, owners: usize, within: Duration) -> Result<bool> {
         let began = Instant::now();
         while began.elapsed() < within {
             let mut served = 0.0;
@@ -243,17 +248,16 @@ impl Nodes {
             if served >= f64::from(self.shards) {
                 return Ok(true);
             }
-            sleep(2 * LOOK_EVERY).await;
+            sleep(2 * POLL_INTERVAL).await;
         }
         Ok(false)
     }
 
-    /// The processes.
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.nodes.iter().map(Process::id).collect()
     }
 
-    /// What a gauge of one node's `/metrics` says.
+    /// Reads a gauge from one node's `/metrics`.
     pub(crate) async fn gauge(&self, n: usize, name: &str) -> Result<f64> {
         let page = http::get(self.node(n)?.at("http")?, "/metrics").await?;
         Ok(http::metric(&page.text(), name, ""))
@@ -263,17 +267,16 @@ impl Nodes {
         self.nodes.get(n).context("no such node")
     }
 
-    /// How many nodes there are.
     pub(crate) const fn count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Where a node has its API.
+    /// Returns a node's API address.
     pub(crate) fn api(&self, n: usize) -> Result<SocketAddr> {
         self.node(n)?.at("http")
     }
 
-    /// Kills all nodes at once and starts them on their data; when they were started.
+    /// Kills all nodes and restarts them with their data. Returns the start time.
     pub(crate) fn restart(&mut self, plan: &Plan<'_>) -> Result<Instant> {
         self.nodes.iter_mut().try_for_each(Process::kill)?;
         let began = Instant::now();
@@ -283,12 +286,12 @@ impl Nodes {
             *node = Launcher::new(plan.umbel, &folder, &config)?.spawn()?;
         }
         for node in &mut self.nodes {
-            ensure!(node.listens()?, "a node has ended");
+            ensure!(node.wait_listening()?, "a node has ended");
         }
         Ok(began)
     }
 
-    /// Where a node takes MQTT connections.
+    /// Returns a node's MQTT target.
     pub(crate) fn target(&self, n: usize) -> Result<Target> {
         Ok(Target {
             address: self.node(n)?.at("mqtt")?,
@@ -296,7 +299,7 @@ impl Nodes {
         })
     }
 
-    /// What each node needed since its start.
+    /// Returns each node's resource usage since its start.
     pub(crate) fn usage(&self) -> Result<Vec<Usage>> {
         self.nodes.iter().map(|node| usage(node.id())).collect()
     }
@@ -306,7 +309,7 @@ impl Nodes {
         Ok(self.usage()?.iter().map(|usage| usage.cpu).sum())
     }
 
-    /// A counter of `/metrics`, all its series and all nodes together.
+    /// Sums a counter from `/metrics` over all series and nodes.
     pub(crate) async fn counter(&self, name: &str) -> Result<f64> {
         let mut sum = 0.0;
         for node in &self.nodes {
@@ -316,19 +319,20 @@ impl Nodes {
         Ok(sum)
     }
 
-    /// Kills a node at once (SIGKILL). It is not one of this cluster's nodes any more.
+    /// Kills a node with SIGKILL and removes it from the list.
     pub(crate) fn kill(&mut self, n: usize) -> Result<()> {
         if n >= self.nodes.len() {
             bail!("no such node");
         }
         let mut node = self.nodes.remove(n);
-        // Closing its sockets is its own work: in a crowd it would take ten seconds to die.
+        // The process needs CPU time to close its sockets. At low priority on an oversubscribed
+        // machine, that takes ten seconds.
         scheduling::renice(node.id(), 0)?;
         node.kill()
     }
 
     /// Kills every node.
-    pub(crate) fn end(mut self) -> Result<()> {
+    pub(crate) fn kill_all(mut self) -> Result<()> {
         self.nodes.iter_mut().try_for_each(Process::kill)
     }
 }

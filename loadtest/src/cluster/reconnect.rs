@@ -1,5 +1,6 @@
-//! A node dies, and its devices come back to the others. Nobody may hear that a device is offline that came back or never
-//! left; a few that stay away show that whoever listens would have heard.
+//! Kills a node and measures how its devices reconnect to the others. No offline event may be
+//! published for a device that reconnects or stays connected. A few devices stay away, to prove
+//! that subscribers would receive such events.
 
 use std::{
     collections::BTreeMap,
@@ -25,13 +26,14 @@ use tokio::{
 };
 
 use super::{
-    Common, Folder, conclude,
+    CommonArgs, WorkDir,
     devices::{Report, State, WILLS},
-    load,
+    load_average,
     nodes::{Nodes, Plan},
+    write_report,
 };
 use crate::{
-    client::{Client, PATIENCE},
+    client::{Client, RESPONSE_TIMEOUT},
     limits,
 };
 
@@ -40,7 +42,7 @@ const PRESENCE: &str = "$aws/events/presence/disconnected";
 const NODES: usize = 3;
 const LEASES_LOST: &str = "umbel_shard_leases_lost_total";
 const ELECTIONS: &str = "umbel_shard_elections_total";
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `umbel-loadtest cluster reconnect`
 #[derive(Args)]
@@ -70,11 +72,11 @@ pub(crate) struct ReconnectArgs {
     #[arg(long, default_value_t = 30)]
     grace: u64,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 #[derive(Serialize)]
-struct Found {
+struct ReconnectReport {
     devices_per_node: usize,
     lost: u64,
     back: usize,
@@ -86,10 +88,10 @@ struct Found {
     lost_elsewhere: u64,
     failures: BTreeMap<String, u64>,
     leavers: usize,
-    /// As each of the two other nodes told it.
-    heard: Vec<Heard>,
-    /// On the other nodes, from the kill until all were back: owners that had to stop speaking for a shard although they
-    /// lived, and elections.
+    /// Events received on each of the two surviving nodes.
+    heard: Vec<OfflineEvents>,
+    /// Shard leases lost on the surviving nodes, from the kill until all devices reconnected.
+    /// `elections` covers the same period.
     leases_lost: f64,
     elections: f64,
     /// CPU of each of the other nodes from the kill until all were back, and memory after it.
@@ -97,27 +99,27 @@ struct Found {
     resident_mib: Vec<f64>,
 }
 
-/// What a listener heard.
+/// Offline events and wills that a subscriber received.
 #[derive(Clone, Debug, Default, Serialize)]
-struct Heard {
+struct OfflineEvents {
     /// Offline events and wills of devices that came back or never left.
     false_offline: u64,
     false_wills: u64,
-    /// Of those that stayed away; what came more than once is counted again.
+    /// Events for devices that stayed away, including duplicates.
     leavers_offline: u64,
     leavers_wills: u64,
-    /// The first few that should not have come.
+    /// The first few unexpected events.
     examples: Vec<String>,
 }
 
 /// Measures and prints.
 pub(super) async fn run(args: ReconnectArgs) -> Result<()> {
-    // The other two take in the devices of the one that dies.
+    // The two surviving nodes take over the devices of the killed node.
     limits::check(NODES * args.devices, args.devices * 3 / 2)?;
-    let (folder, before) = (Folder::new(&args.common)?, load()?);
+    let (folder, before) = (WorkDir::new(&args.common)?, load_average()?);
     let mut nodes = Nodes::start(&Plan {
         umbel: &args.common.umbel,
-        folder: &folder.part("nodes")?,
+        folder: &folder.subdir("nodes")?,
         nodes: NODES,
         gateways: 0,
         shards: args.shards,
@@ -125,24 +127,25 @@ pub(super) async fn run(args: ReconnectArgs) -> Result<()> {
     })
     .await?;
     let found = measure(&mut nodes, &args).await?;
-    nodes.end()?;
+    nodes.kill_all()?;
     print(&found);
-    conclude(&args.common, before, found)
+    write_report(&args.common, before, found)
 }
 
-async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<Found> {
+async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectReport> {
     let mut fleets = Vec::new();
     for n in 0..NODES {
-        fleets.push(Process::start(nodes, args, n)?);
+        fleets.push(DeviceProcess::start(nodes, args, n)?);
     }
-    let patience = Duration::from_secs_f64(args.devices as f64 / args.connect_rate) * 4 + PATIENCE;
+    let patience =
+        Duration::from_secs_f64(args.devices as f64 / args.connect_rate) * 4 + RESPONSE_TIMEOUT;
     for fleet in &mut fleets {
-        fleet.until(args.devices as u64, patience).await?;
+        fleet.wait_connected(args.devices as u64, patience).await?;
     }
     let leavers = leavers(nodes, args.leavers).await?;
     let (mut listeners, mut heard) = (JoinSet::new(), Vec::new());
     for n in 1..NODES {
-        let tally = Arc::<Mutex<Heard>>::default();
+        let tally = Arc::<Mutex<OfflineEvents>>::default();
         heard.push(Arc::clone(&tally));
         listeners.spawn(listen(listener(nodes, n).await?, tally));
     }
@@ -152,14 +155,14 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<Found> {
     let cost = kill(nodes, args, &mut fleets).await?;
     drop(leavers);
     let lost_after = states(&mut fleets).await?;
-    let report: Report = first(&mut fleets)?.ask("report").await?;
+    let report: Report = first(&mut fleets)?.query("report").await?;
     if let Some(ended) = listeners.try_join_next() {
         ended?.context("a listener was cut off")?;
     }
     let resident = nodes.usage()?;
-    // Before the devices end, which is heard, too.
-    let said = |tally: &Arc<Mutex<Heard>>| {
-        let tally = tally.lock().expect("no one panics while counting");
+    // Copy the counts before stopping the devices, which causes more events.
+    let said = |tally: &Arc<Mutex<OfflineEvents>>| {
+        let tally = tally.lock().expect("the lock is not poisoned");
         tally.clone()
     };
     let heard = heard.iter().map(said).collect();
@@ -170,13 +173,13 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<Found> {
     let lost: Vec<u64> = pairs
         .map(|(before, after)| after.lost - before.lost)
         .collect();
-    Ok(Found {
+    Ok(ReconnectReport {
         devices_per_node: args.devices,
         lost: lost.first().copied().unwrap_or_default(),
         back: report.back.len(),
-        back_50_percent_ms: since(&report, args.devices, 0.5),
-        back_99_percent_ms: since(&report, args.devices, 0.99),
-        back_100_percent_ms: since(&report, args.devices, 1.0),
+        back_50_percent_ms: reconnect_percentile(&report, args.devices, 0.5),
+        back_99_percent_ms: reconnect_percentile(&report, args.devices, 0.99),
+        back_100_percent_ms: reconnect_percentile(&report, args.devices, 1.0),
         lost_elsewhere: lost.iter().skip(1).sum(),
         failures: report.failures,
         leavers: args.leavers,
@@ -191,20 +194,24 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<Found> {
     })
 }
 
-fn first(fleets: &mut [Process]) -> Result<&mut Process> {
+fn first(fleets: &mut [DeviceProcess]) -> Result<&mut DeviceProcess> {
     fleets.first_mut().context("no fleet")
 }
 
-/// What it cost the other nodes until all were back.
+/// Cost on the surviving nodes until all devices reconnected.
 struct Cost {
     cpu_seconds: Vec<f64>,
     leases_lost: f64,
     elections: f64,
 }
 
-/// Kills the first node, and waits until all its devices are back and nothing more is to be heard of others.
-async fn kill(nodes: &mut Nodes, args: &ReconnectArgs, fleets: &mut [Process]) -> Result<Cost> {
-    let _: State = first(fleets)?.ask("mark").await?;
+/// Kills the first node, waits for its devices to reconnect, then waits for late offline events.
+async fn kill(
+    nodes: &mut Nodes,
+    args: &ReconnectArgs,
+    fleets: &mut [DeviceProcess],
+) -> Result<Cost> {
+    let _: State = first(fleets)?.query("mark").await?;
     let began = Instant::now();
     nodes.kill(0)?;
     let before = nodes.usage()?;
@@ -214,9 +221,9 @@ async fn kill(nodes: &mut Nodes, args: &ReconnectArgs, fleets: &mut [Process]) -
     );
     println!("killed a node with {} devices", args.devices);
     let within = Duration::from_secs(args.back_within);
-    // Those that are not back then are counted as missing.
+    // Devices that miss this timeout count as missing.
     let all = first(fleets)?
-        .until_back(args.devices as u64, within)
+        .wait_reconnected(args.devices as u64, within)
         .await?;
     let after = nodes.usage()?;
     let leases_lost = nodes.counter(LEASES_LOST).await? - leases;
@@ -236,7 +243,7 @@ async fn kill(nodes: &mut Nodes, args: &ReconnectArgs, fleets: &mut [Process]) -
 }
 
 /// Milliseconds from the kill until this share of all devices was back.
-fn since(report: &Report, devices: usize, share: f64) -> Option<u64> {
+fn reconnect_percentile(report: &Report, devices: usize, share: f64) -> Option<u64> {
     let mut back = report.back.clone();
     back.sort_unstable();
     #[expect(
@@ -248,15 +255,15 @@ fn since(report: &Report, devices: usize, share: f64) -> Option<u64> {
     back.get(due.checked_sub(1)?).copied()
 }
 
-pub(super) async fn states(fleets: &mut [Process]) -> Result<Vec<State>> {
+pub(super) async fn states(fleets: &mut [DeviceProcess]) -> Result<Vec<State>> {
     let mut states = Vec::new();
     for fleet in fleets {
-        states.push(fleet.ask("state").await?);
+        states.push(fleet.query("state").await?);
     }
     Ok(states)
 }
 
-fn print(found: &Found) {
+fn print(found: &ReconnectReport) {
     let seconds = |millis: Option<u64>| {
         millis.map_or_else(
             || "never".to_owned(),
@@ -329,8 +336,8 @@ async fn listener(nodes: &Nodes, n: usize) -> Result<Client> {
     Ok(client)
 }
 
-/// Counts until the connection ends, which it should not.
-async fn listen(mut client: Client, heard: Arc<Mutex<Heard>>) -> Result<()> {
+/// Counts events. Returns only if the connection fails.
+async fn listen(mut client: Client, heard: Arc<Mutex<OfflineEvents>>) -> Result<()> {
     loop {
         let Packet::Publish(message) = client.next().await? else {
             continue;
@@ -340,7 +347,7 @@ async fn listen(mut client: Client, heard: Arc<Mutex<Heard>>) -> Result<()> {
         }
         let is_offline = message.topic.starts_with(PRESENCE);
         let is_leaver = message.topic.contains("/leaver-");
-        let mut heard = heard.lock().expect("no one panics while counting");
+        let mut heard = heard.lock().expect("the lock is not poisoned");
         *match (is_offline, is_leaver) {
             (true, true) => &mut heard.leavers_offline,
             (true, false) => &mut heard.false_offline,
@@ -354,14 +361,14 @@ async fn listen(mut client: Client, heard: Arc<Mutex<Heard>>) -> Result<()> {
     }
 }
 
-/// A process that plays the devices of one node.
-pub(super) struct Process {
+/// A child process that simulates one node's devices.
+pub(super) struct DeviceProcess {
     child: Child,
     questions: ChildStdin,
     answers: Lines<BufReader<ChildStdout>>,
 }
 
-impl Process {
+impl DeviceProcess {
     fn start(nodes: &Nodes, args: &ReconnectArgs, n: usize) -> Result<Self> {
         let others: Vec<String> = (0..NODES)
             .filter(|other| *other != n)
@@ -375,7 +382,7 @@ impl Process {
         Self::spawn(nodes, n, args.devices, &arguments)
     }
 
-    /// Plays so many devices at a node.
+    /// Starts `devices` devices that connect to node `n`.
     pub(super) fn spawn(
         nodes: &Nodes,
         n: usize,
@@ -402,47 +409,47 @@ impl Process {
         })
     }
 
-    async fn ask<T: DeserializeOwned>(&mut self, question: &str) -> Result<T> {
+    async fn query<T: DeserializeOwned>(&mut self, question: &str) -> Result<T> {
         let question = format!("{question}\n");
         self.questions.write_all(question.as_bytes()).await?;
-        let answer = timeout(PATIENCE, self.answers.next_line())
+        let answer = timeout(RESPONSE_TIMEOUT, self.answers.next_line())
             .await
             .context("no answer from a process of devices")??;
         Ok(serde_json::from_str(&answer.context("it has ended")?)?)
     }
 
-    /// Waits until so many are connected.
-    pub(super) async fn until(&mut self, open: u64, within: Duration) -> Result<()> {
+    /// Waits until `open` devices are connected.
+    pub(super) async fn wait_connected(&mut self, open: u64, within: Duration) -> Result<()> {
         let began = Instant::now();
         loop {
-            let state: State = self.ask("state").await?;
+            let state: State = self.query("state").await?;
             if state.open >= open {
                 return Ok(());
             }
             if began.elapsed() > within {
-                let report: Report = self.ask("report").await?;
+                let report: Report = self.query("report").await?;
                 bail!("{state:?} after {within:?}: {:?}", report.failures);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Waits until so many have lost their connection and are connected again; whether they are in time.
-    async fn until_back(&mut self, devices: u64, within: Duration) -> Result<bool> {
+    /// Waits until `devices` devices have disconnected and reconnected. Returns `false` on timeout.
+    async fn wait_reconnected(&mut self, devices: u64, within: Duration) -> Result<bool> {
         let began = Instant::now();
         while began.elapsed() < within {
-            let state: State = self.ask("state").await?;
+            let state: State = self.query("state").await?;
             if state.lost >= devices && state.open >= devices {
                 return Ok(true);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(false)
     }
 
     async fn end(mut self) -> Result<()> {
         drop(self.questions);
-        timeout(PATIENCE, self.child.wait())
+        timeout(RESPONSE_TIMEOUT, self.child.wait())
             .await
             .context("a process of devices does not end")??;
         Ok(())

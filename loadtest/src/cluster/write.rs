@@ -1,4 +1,5 @@
-//! Shadow updates: a cluster beside a cluster of one, as many as go and at a rate.
+//! Compares shadow updates on a cluster and on a single node, at maximum throughput and at a fixed
+//! rate.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -20,16 +21,17 @@ use tokio::{
 };
 
 use super::{
-    Common, Folder, conclude, load,
+    CommonArgs, WorkDir, load_average,
     nodes::{Nodes, Plan},
+    write_report,
 };
 use crate::{
-    client::{Client, PATIENCE},
+    client::{Client, RESPONSE_TIMEOUT},
     limits,
     sample::{Latencies, Summary},
 };
 
-/// Connection attempts under way at once.
+/// Maximum concurrent connection attempts.
 const CONNECTING_MAX: usize = 64;
 const KEEP_ALIVE: Duration = Duration::from_mins(15);
 const FLUSHES: &str = "umbel_log_flushes_total";
@@ -59,11 +61,11 @@ pub(crate) struct WriteArgs {
     #[arg(long, default_value_t = 200)]
     report_bytes: usize,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 #[derive(Serialize)]
-struct Part {
+struct WriteResult {
     nodes: usize,
     offered: Option<u32>,
     updates_per_second: f64,
@@ -76,7 +78,7 @@ struct Part {
 /// Measures and prints the table.
 pub(super) async fn run(args: WriteArgs) -> Result<()> {
     limits::check(args.devices, args.devices)?;
-    let (folder, before) = (Folder::new(&args.common)?, load()?);
+    let (folder, before) = (WorkDir::new(&args.common)?, load_average()?);
     let mut parts = Vec::new();
     println!(
         "{:<6} {:>9} {:>10} {:>9} {:>9} {:>9} {:>14} {:>13} {:>9}",
@@ -93,7 +95,7 @@ pub(super) async fn run(args: WriteArgs) -> Result<()> {
     for count in args.nodes.iter().copied() {
         let nodes = Nodes::start(&Plan {
             umbel: &args.common.umbel,
-            folder: &folder.part(&format!("nodes-{count}"))?,
+            folder: &folder.subdir(&format!("nodes-{count}"))?,
             nodes: count,
             gateways: 0,
             shards: args.shards,
@@ -101,7 +103,7 @@ pub(super) async fn run(args: WriteArgs) -> Result<()> {
         })
         .await?;
         let mut devices = connect(&nodes, args.devices).await?;
-        let warm = Work::new(&args, None, args.warm_seconds);
+        let warm = Workload::new(&args, None, args.warm_seconds);
         devices = warm.run(devices).await?;
         for offered in [None, Some(args.rate)] {
             let part;
@@ -110,12 +112,12 @@ pub(super) async fn run(args: WriteArgs) -> Result<()> {
             parts.push(part);
         }
         drop(devices);
-        nodes.end()?;
+        nodes.kill_all()?;
     }
-    conclude(&args.common, before, parts)
+    write_report(&args.common, before, parts)
 }
 
-fn print(part: &Part) {
+fn print(part: &WriteResult) {
     println!(
         "{:<6} {:>9} {:>10.0} {:>9.1} {:>9.1} {:>9.1} {:>14.0} {:>13.0} {:>9}",
         part.nodes,
@@ -137,7 +139,7 @@ struct Device {
     count: u64,
 }
 
-/// Devices in turn on every node; each hears what becomes of its updates.
+/// Connects devices to the nodes round-robin, and subscribes each to its update responses.
 async fn connect(nodes: &Nodes, count: usize) -> Result<Vec<Device>> {
     let permits = Arc::new(Semaphore::new(CONNECTING_MAX));
     let mut tasks = JoinSet::new();
@@ -170,8 +172,8 @@ async fn measure(
     devices: Vec<Device>,
     args: &WriteArgs,
     offered: Option<u32>,
-) -> Result<(Vec<Device>, Part)> {
-    let work = Work::new(args, offered, args.seconds);
+) -> Result<(Vec<Device>, WriteResult)> {
+    let work = Workload::new(args, offered, args.seconds);
     let (cpu, flushes) = (nodes.cpu()?, nodes.counter(FLUSHES).await?);
     let began = Instant::now();
     let devices = work.run(devices).await?;
@@ -180,7 +182,7 @@ async fn measure(
     let flushes = nodes.counter(FLUSHES).await? - flushes;
     let latency = work.latencies.summary();
     let updates = latency.count.max(1) as f64;
-    let part = Part {
+    let part = WriteResult {
         nodes: nodes.count(),
         offered,
         updates_per_second: latency.count as f64 / took,
@@ -192,17 +194,17 @@ async fn measure(
     Ok((devices, part))
 }
 
-/// One stretch of updates.
-struct Work {
+/// One measurement phase.
+struct Workload {
     span: Duration,
-    /// Pause between two updates of a device; none: as soon as it may.
+    /// Interval between a device's updates. `None` sends them back to back.
     pause: Option<Duration>,
     filling: String,
     latencies: Latencies,
     rejected: AtomicU64,
 }
 
-impl Work {
+impl Workload {
     fn new(args: &WriteArgs, offered: Option<u32>, seconds: u64) -> Arc<Self> {
         let pause = |rate: u32| args.devices as f64 / f64::from(rate.max(1));
         Arc::new(Self {
@@ -214,14 +216,14 @@ impl Work {
         })
     }
 
-    /// Lets all devices update until the time is up, and gives them back.
+    /// Runs updates on all devices for the duration, and returns the devices.
     async fn run(self: &Arc<Self>, devices: Vec<Device>) -> Result<Vec<Device>> {
         let count = devices.len();
         let mut tasks = JoinSet::new();
         for (n, mut device) in devices.into_iter().enumerate() {
             let work = Arc::clone(self);
             tasks.spawn(async move {
-                work.play(&mut device, n as f64 / count.max(1) as f64)
+                work.run_device(&mut device, n as f64 / count.max(1) as f64)
                     .await?;
                 anyhow::Ok(device)
             });
@@ -233,8 +235,9 @@ impl Work {
         Ok(devices)
     }
 
-    /// Latency counts from when an update was due: one that had to wait for the one before it waited, too.
-    async fn play(&self, device: &mut Device, turn: f64) -> Result<()> {
+    /// Measures latency from the scheduled time, so that it includes waiting for the previous
+    /// update.
+    async fn run_device(&self, device: &mut Device, turn: f64) -> Result<()> {
         let end = Instant::now() + self.span;
         let mut due = Instant::now() + self.pause.unwrap_or_default().mul_f64(turn);
         while due < end {
@@ -249,7 +252,7 @@ impl Work {
         Ok(())
     }
 
-    /// Whether the update was accepted.
+    /// Sends an update and returns whether it was accepted.
     async fn update(&self, device: &mut Device) -> Result<bool> {
         device.count += 1;
         let topic = format!("$aws/things/{}/shadow/update", device.id);
@@ -261,7 +264,7 @@ impl Work {
             .publish(&topic, QoS::AtLeastOnce, body.as_bytes())
             .await?;
         loop {
-            let packet = timeout(PATIENCE, client.next())
+            let packet = timeout(RESPONSE_TIMEOUT, client.next())
                 .await
                 .with_context(|| format!("{}: no answer to an update", device.id))??;
             let Packet::Publish(message) = packet else {

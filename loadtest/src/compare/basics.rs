@@ -1,5 +1,5 @@
-//! What every broker is asked for first: memory of idle connections, CPU of connecting and leaving, CPU of QoS 1 publishes without a
-//! subscriber, each sent as soon as the one before is acknowledged.
+//! The default workload: memory of idle connections, CPU of connects and disconnects, and CPU of
+//! closed-loop QoS 1 publishes without a subscriber.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -21,13 +21,13 @@ use super::{brokers::Peer, certificates::Certificates, running::Broker, table::M
 use crate::{
     client::{Client, Target},
     limits,
-    tls::secure,
+    tls::client_configs,
 };
 
-/// Connections of one source address. A port that was used stays taken for a minute after its connection ended, so
-/// each wave of each run has addresses of its own, and none needs more ports than an address has.
+/// A closed connection occupies its port for a minute, so each wave of each run uses its own source
+/// addresses and stays within their port range.
 const CONNECTIONS_PER_ADDRESS: usize = 10_000;
-/// Connection attempts under way at once.
+/// Maximum concurrent connection attempts.
 const CONNECTING_MAX: usize = 128;
 const KEEP_ALIVE: Duration = Duration::from_mins(20);
 const PAYLOAD: usize = 512;
@@ -56,7 +56,7 @@ pub(super) struct Basics {
     pub(super) tls: bool,
 }
 
-/// A wave of connections: what its clients are called, and which source addresses are theirs.
+/// A group of connections with its own client ID prefix and source addresses.
 #[derive(Clone, Copy)]
 pub(super) enum Wave {
     Warm,
@@ -73,7 +73,7 @@ impl Wave {
         }
     }
 
-    /// Where the n-th client of the wave comes from: 127.run.wave.n.
+    /// Returns the source address of client `n`: 127.run.wave.n.
     fn source(self, run: u8, n: usize) -> SocketAddr {
         let nth = u8::try_from(n / CONNECTIONS_PER_ADDRESS).unwrap_or(u8::MAX - 1) + 1;
         SocketAddr::from((Ipv4Addr::new(127, run, self as u8, nth), 0))
@@ -81,7 +81,7 @@ impl Wave {
 }
 
 impl Basics {
-    /// Names the limit of this machine that is in the way.
+    /// Checks the machine's limits.
     pub(super) fn check(&self) -> Result<()> {
         let most = self.connections.max(self.publishers);
         limits::check(most, most)
@@ -106,9 +106,10 @@ impl Basics {
         tls: Option<&Certificates>,
     ) -> Result<Measures> {
         let target = target_of(broker, tls)?;
-        // A first wave warms allocator and caches of all alike.
+        // Warm up each broker's allocator and caches.
         drop(connect_all(&target, Wave::Warm, 200).await?);
-        // What the start needed would else be given back meanwhile, and be taken off what connections cost.
+        // Let the broker release its startup memory, which would otherwise offset the cost of the
+        // connections.
         sleep(Duration::from_secs(self.rest_seconds.max(2))).await;
         let fresh = broker.usage()?;
         let idle = connect_all(&target, Wave::Idle, self.connections).await?;
@@ -147,7 +148,8 @@ impl Basics {
         Ok(measures.into())
     }
 
-    /// A closed loop: each client publishes, waits for its PUBACK, and publishes again, at once or when its turn comes.
+    /// Runs a closed loop: each client waits for its PUBACK, then publishes again immediately or on
+    /// schedule.
     async fn publish_all(
         &self,
         publishers: Vec<Client>,
@@ -164,7 +166,7 @@ impl Basics {
         let mut tasks = JoinSet::new();
         for (n, mut client) in publishers.into_iter().enumerate() {
             let payload = Arc::clone(&payload);
-            // Turns are spread evenly, or a thousand clients would publish at once and then rest.
+            // Stagger the clients to avoid bursts.
             let first = tokio::time::Instant::now() + pause.mul_f64(n as f64 / count as f64);
             tasks.spawn(async move {
                 let topic = format!("bench/{n}/data");
@@ -184,11 +186,12 @@ impl Basics {
     }
 }
 
-/// No session is resumed: the clients share a configuration, and would take each other's tickets.
+/// Builds the target without TLS resumption: the clients share a configuration and would take each
+/// other's tickets.
 fn target_of(broker: &Broker, certificates: Option<&Certificates>) -> Result<Target> {
     let tls = match certificates {
         Some(certificates) => {
-            let (mut configs, name) = secure(&certificates.of_devices(), false, 1)?;
+            let (mut configs, name) = client_configs(&certificates.device_tls(), false, 1)?;
             Some((configs.pop().context("a configuration of TLS")?, name))
         },
         None => None,
@@ -204,7 +207,8 @@ fn spent(before: Usage, after: Usage) -> Duration {
 }
 
 pub(super) async fn connect_all(target: &Target, wave: Wave, count: usize) -> Result<Vec<Client>> {
-    // Not those of the broker before: the kernel would search its resting ports for each connection.
+    // Avoid the previous broker's source addresses, whose `TIME_WAIT` ports would slow down each
+    // connect.
     let run = rand::random();
     let permits = Arc::new(Semaphore::new(CONNECTING_MAX));
     let mut tasks = JoinSet::new();

@@ -1,7 +1,7 @@
-//! The brokers that are compared: where they are, how they are configured, and how they start and end.
+//! Locates and configures the brokers under comparison.
 //!
-//! Nothing is tuned: they run with their defaults, open to everybody on this machine, without a limit on connections that
-//! would be met. Over TLS they take only those who show a certificate of the comparison's authority.
+//! They are not tuned. They run with their defaults, anonymous local access and no effective
+//! connection limit. Over TLS they require a client certificate from the comparison's CA.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tokio::process::Command;
-use umbel_testbed::alone;
+use umbel_testbed::single_node_config;
 
 use super::certificates::{Certificates, FLEET};
 use crate::programs;
@@ -51,21 +51,21 @@ pub(crate) struct Programs {
     rumqttd: Option<PathBuf>,
 }
 
-/// Where Debian has the program behind its wrapper.
+/// The executable behind Debian's wrapper script.
 const RABBITMQ: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
-/// Umbel keeps a device to its own topics unless it is told otherwise; the others let it use all.
+/// By default Umbel restricts a device to its own topics, whereas the other brokers allow all.
 const OPEN_POLICY: &str =
     r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
 
 impl Programs {
-    /// Ours, which also makes the certificates.
+    /// Locates `umbel`, which also creates the certificates.
     pub(super) fn umbel(&self) -> Result<PathBuf> {
-        programs::beside("umbel", self.umbel.as_deref())
+        programs::sibling_program("umbel", self.umbel.as_deref())
     }
 
     /// The program of a broker; `None` if it is not installed.
     pub(super) fn find(&self, peer: Peer) -> Result<Option<PathBuf>> {
-        let named = |path: &Option<PathBuf>, name| programs::installed(name, path.as_deref());
+        let named = |path: &Option<PathBuf>, name| programs::find_installed(name, path.as_deref());
         match peer {
             Peer::Umbel => self.umbel().map(Some),
             Peer::Mosquitto => named(&self.mosquitto, "mosquitto"),
@@ -80,15 +80,15 @@ impl Programs {
     }
 }
 
-/// How to start a broker.
-pub(super) struct Plan {
+/// Commands that start a broker.
+pub(super) struct LaunchPlan {
     pub(super) server: Command,
-    /// What has to run before it.
+    /// A process that must start first.
     pub(super) helper: Option<Command>,
 }
 
 impl Peer {
-    /// All of them, ours first.
+    /// All brokers, Umbel first.
     pub(super) const ALL: [Self; 5] = [
         Self::Umbel,
         Self::Mosquitto,
@@ -97,7 +97,6 @@ impl Peer {
         Self::Rumqttd,
     ];
 
-    /// What people call it.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Umbel => "umbel",
@@ -108,19 +107,19 @@ impl Peer {
         }
     }
 
-    /// Whether it can be compared over TLS: rumqttd is installed without the features that bring it.
+    /// Returns whether the broker supports TLS. rumqttd is installed without its TLS features.
     pub(super) const fn has_tls(self) -> bool {
         !matches!(self, Self::Rumqttd)
     }
 
-    /// Writes its configuration into the folder and says how to start it.
+    /// Writes the broker's configuration to `folder` and returns its commands.
     pub(super) fn plan(
         self,
         program: &Path,
         folder: &Path,
         [address, other, third]: [SocketAddr; 3],
         tls: Option<&Certificates>,
-    ) -> Result<Plan> {
+    ) -> Result<LaunchPlan> {
         let write = |name: &str, text: String| -> Result<PathBuf> {
             let path = folder.join(name);
             fs::write(&path, text).with_context(|| path.display().to_string())?;
@@ -159,7 +158,7 @@ impl Peer {
                 helper = Some(rabbitmq(&mut server, folder, address, ports, tls, write)?);
             },
         }
-        Ok(Plan { server, helper })
+        Ok(LaunchPlan { server, helper })
     }
 }
 
@@ -170,8 +169,8 @@ fn umbel(
     write: impl Fn(&str, String) -> Result<PathBuf>,
 ) -> Result<String> {
     let quiet = "[log]\nlevel = \"warn\"\n";
-    let Some([ca, certificate, key]) = tls.map(Certificates::of_server) else {
-        let config = alone(data);
+    let Some([ca, certificate, key]) = tls.map(Certificates::server_files) else {
+        let config = single_node_config(data);
         // The last listener of the file is the one for MQTT.
         let (before, after) = config
             .rsplit_once("127.0.0.1:0")
@@ -191,8 +190,9 @@ fn umbel(
 }
 
 fn mosquitto(port: u16, tls: Option<&Certificates>) -> String {
-    let secured = match tls.map(Certificates::of_server) {
-        // Started by root it would become another user, who may not read the key. For others `user` has no effect.
+    let secured = match tls.map(Certificates::server_files) {
+        // Started as root, mosquitto would switch to a user that cannot read the key. Otherwise
+        // `user` has no effect.
         Some([ca, certificate, key]) => format!(
             "cafile {ca}\ncertfile {certificate}\nkeyfile {key}\nrequire_certificate true\nuser root\n"
         ),
@@ -202,7 +202,7 @@ fn mosquitto(port: u16, tls: Option<&Certificates>) -> String {
 }
 
 fn nats(data: &Path, port: u16, tls: Option<&Certificates>) -> String {
-    let secured = match tls.map(Certificates::of_server) {
+    let secured = match tls.map(Certificates::server_files) {
         Some([ca, certificate, key]) => format!(
             ", tls {{ ca_file: \"{ca}\", cert_file: \"{certificate}\", key_file: \"{key}\", verify: true }}"
         ),
@@ -215,7 +215,8 @@ fn nats(data: &Path, port: u16, tls: Option<&Certificates>) -> String {
     )
 }
 
-/// This broker finds its own node by a daemon of Erlang's, which would outlive it: it gets one that ends with this program.
+/// Configures `RabbitMQ`, and returns the command for a private `epmd`. The one that it starts
+/// itself would outlive this program.
 fn rabbitmq(
     server: &mut Command,
     folder: &Path,
@@ -224,7 +225,7 @@ fn rabbitmq(
     tls: Option<&Certificates>,
     write: impl Fn(&str, String) -> Result<PathBuf>,
 ) -> Result<Command> {
-    let listener = match tls.map(Certificates::of_server) {
+    let listener = match tls.map(Certificates::server_files) {
         Some([ca, certificate, key]) => format!(
             "mqtt.listeners.tcp = none\nmqtt.listeners.ssl.1 = {address}\n\
              ssl_options.cacertfile = {ca}\nssl_options.certfile = {certificate}\nssl_options.keyfile = {key}\n\

@@ -14,14 +14,14 @@ use crate::assignment::Tls;
 pub(super) const FLEET: &str = "fleet";
 const SERVER_NAME: &str = "localhost";
 
-/// An authority, and what it signed for a server and for the devices. The files go when this is dropped.
+/// A CA with a server and a device certificate. Dropping it deletes the files.
 pub(super) struct Certificates {
     folder: TempDir,
 }
 
 impl Certificates {
-    /// Has the umbel program make them.
-    pub(super) fn make(umbel: &Path) -> Result<Self> {
+    /// Creates the certificates with `umbel ca`.
+    pub(super) fn generate(umbel: &Path) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let at = folder.path().display().to_string();
         let steps: [&[&str]; 3] = [
@@ -42,13 +42,13 @@ impl Certificates {
         Ok(Self { folder })
     }
 
-    /// For the configuration of a broker: the paths of the authority's certificate, of its own, and of its key.
-    pub(super) fn of_server(&self) -> [String; 3] {
+    /// Returns the paths of the CA certificate, the server certificate and the server key.
+    pub(super) fn server_files(&self) -> [String; 3] {
         ["ca.pem", "server.pem", "server.key"].map(|name| self.file(name).display().to_string())
     }
 
-    /// What devices trust and show.
-    pub(super) fn of_devices(&self) -> Tls {
+    /// Returns the TLS settings of the devices.
+    pub(super) fn device_tls(&self) -> Tls {
         let own = self.file(FLEET);
         Tls {
             ca: self.file("ca.pem"),

@@ -1,7 +1,9 @@
-//! `umbel-loadtest ingest`: what a report costs on each stage of its way, beside mosquitto and a bare insert into a table.
+//! `umbel-loadtest ingest`: measures the cost of each ingest stage, against mosquitto plus a plain
+//! table insert.
 //!
-//! One node gets the same reports on three topics: one that no stream takes, one whose stream keeps no history, and that of the
-//! built-in stream. The stages are the differences. Decoding cannot be had alone from outside, so it is timed in this process.
+//! One node receives the same reports on three topics: one without a stream, one whose stream keeps
+//! no history, and that of the built-in stream. The differences give the cost of each stage.
+//! Decoding cannot be isolated from outside, so it is timed in this process.
 
 use std::{
     fmt::Write as _,
@@ -27,7 +29,7 @@ use umbel_core::{
     streams::{Author, TELEMETRY},
     time::Timestamp,
 };
-use umbel_testbed::{Launcher, alone, http, usage};
+use umbel_testbed::{Launcher, http, single_node_config, usage};
 
 use super::{
     basics::{Wave, connect_all},
@@ -42,7 +44,7 @@ use crate::{
 const PAYLOAD_BYTES: usize = 512;
 /// Different payloads that a device sends in turn.
 const VARIANTS: usize = 64;
-/// After the last report, for what queues and history still have to do.
+/// Time for the queues and the history to drain after the last report.
 const SETTLE: Duration = Duration::from_millis(1500);
 /// Last levels of the topics, all of one length.
 const LEVELS: [&str; 3] = ["unclaimed", "no-record", "telemetry"];
@@ -84,7 +86,7 @@ struct Round {
     decode: f64,
     mosquitto: f64,
     insert: f64,
-    /// Reports that Umbel took in a second, with history.
+    /// Reports per second that Umbel ingested, with history.
     rate: f64,
 }
 
@@ -94,13 +96,13 @@ pub(crate) async fn run(args: IngestArgs) -> Result<()> {
     let mut rounds = Vec::new();
     for round in 0..args.rounds {
         eprintln!("round {} of {}", round + 1, args.rounds);
-        let (umbel, rate) = args.of_umbel(round as usize).await?;
+        let (umbel, rate) = args.measure_umbel(round as usize).await?;
         rounds.push(Round {
             umbel,
             rate,
-            mosquitto: args.of_mosquitto().await?,
-            decode: block_in_place(|| args.of_decoding())?,
-            insert: block_in_place(|| args.of_inserting())?,
+            mosquitto: args.measure_mosquitto().await?,
+            decode: block_in_place(|| args.measure_decoding())?,
+            insert: block_in_place(|| args.measure_inserts())?,
         });
     }
     let middle = |of: &dyn Fn(Round) -> f64| {
@@ -143,11 +145,11 @@ impl IngestArgs {
         u64::from(self.devices) * u64::from(self.each)
     }
 
-    fn for_a_million(&self, cpu: Duration) -> f64 {
+    fn seconds_per_million(&self, cpu: Duration) -> f64 {
         cpu.as_secs_f64() / self.reports() as f64 * 1e6
     }
 
-    /// Decimals that drift, and texts.
+    /// Builds payloads of drifting decimals, padded with strings.
     fn payloads(&self) -> Vec<String> {
         let payload = |variant: usize| {
             let mut text = String::from("{");
@@ -155,11 +157,11 @@ impl IngestArgs {
                 let hundredths = 1000 * metric + variant * (metric + 7) % 50;
                 let (whole, rest) = (hundredths / 100, hundredths % 100);
                 write!(text, r#""sensor_{metric:02}":{whole}.{rest:02},"#)
-                    .expect("a string takes all text");
+                    .expect("writing to a String cannot fail");
             }
             while text.len() + 40 < PAYLOAD_BYTES {
                 write!(text, r#""label_{}":"operational","#, text.len())
-                    .expect("a string takes all text");
+                    .expect("writing to a String cannot fail");
             }
             let rest = PAYLOAD_BYTES.saturating_sub(text.len() + 10);
             format!(r#"{text}"note":"{}"}}"#, "x".repeat(rest))
@@ -167,18 +169,18 @@ impl IngestArgs {
         (0..VARIANTS).map(payload).collect()
     }
 
-    /// The cost of each of [`LEVELS`], beginning with another in each round, and the rate with history.
-    async fn of_umbel(&self, round: usize) -> Result<([f64; 3], f64)> {
+    /// Measures the cost of each of [`LEVELS`] in rotating order, and the rate with history.
+    async fn measure_umbel(&self, round: usize) -> Result<([f64; 3], f64)> {
         let folder = tempfile::tempdir()?;
-        let config = alone(&folder.path().join("data")) + "[log]\nlevel = \"warn\"\n";
-        let program = programs::beside("umbel", self.umbel.as_deref())?;
+        let config = single_node_config(&folder.path().join("data")) + "[log]\nlevel = \"warn\"\n";
+        let program = programs::sibling_program("umbel", self.umbel.as_deref())?;
         let node = block_in_place(|| Launcher::new(&program, folder.path(), &config)?.start())?;
         let api = node.at("http")?;
         let spec =
             json!({"spec": {"topics": ["umbel/devices/{device}/no-record"], "history": false}})
                 .to_string();
         let headers = [("content-type", "application/json")];
-        let made = http::ask(
+        let made = http::request_async(
             api,
             "PUT",
             "/api/v1/streams/no-record",
@@ -198,7 +200,7 @@ impl IngestArgs {
         for (level, cost) in stages {
             let before = usage(node.id())?.cpu;
             let took = self.publish(&mut clients, level).await?;
-            *cost = self.for_a_million(usage(node.id())?.cpu.saturating_sub(before));
+            *cost = self.seconds_per_million(usage(node.id())?.cpu.saturating_sub(before));
             if level == TELEMETRY {
                 rate = self.reports() as f64 / took.as_secs_f64();
             }
@@ -207,7 +209,7 @@ impl IngestArgs {
         Ok((costs, rate))
     }
 
-    /// A node that drops reports would look cheap.
+    /// Verifies that no reports were dropped, which would understate the cost.
     async fn check(&self, api: SocketAddr) -> Result<()> {
         let page = http::get(api, "/metrics").await?.text();
         let decoded = http::metric(&page, "umbel_stream_reports_total", "");
@@ -221,9 +223,9 @@ impl IngestArgs {
         Ok(())
     }
 
-    /// Without a subscriber, which whoever stores its messages would have to add.
-    async fn of_mosquitto(&self) -> Result<f64> {
-        let program = programs::installed("mosquitto", self.mosquitto.as_deref())?;
+    /// Measures mosquitto without the subscriber that storing its messages would require.
+    async fn measure_mosquitto(&self) -> Result<f64> {
+        let program = programs::find_installed("mosquitto", self.mosquitto.as_deref())?;
         let program = program.context("mosquitto is not installed: it is the baseline")?;
         let broker = Broker::start(Peer::Mosquitto, &program, None).await?;
         let mut clients = self.connect(broker.address).await?;
@@ -231,7 +233,7 @@ impl IngestArgs {
         self.publish(&mut clients, TELEMETRY).await?;
         let spent = broker.usage()?.cpu.saturating_sub(before);
         broker.stop().await?;
-        Ok(self.for_a_million(spent))
+        Ok(self.seconds_per_million(spent))
     }
 
     async fn connect(&self, address: SocketAddr) -> Result<Vec<Client>> {
@@ -241,7 +243,7 @@ impl IngestArgs {
         Ok(clients)
     }
 
-    /// Has each client publish in its turn, and tells how long that took.
+    /// Publishes from all clients on schedule, and returns the elapsed time.
     async fn publish(&self, clients: &mut Vec<Client>, level: &'static str) -> Result<Duration> {
         let pause = Duration::from_secs_f64(f64::from(self.devices) / f64::from(self.rate));
         let (payloads, each) = (std::sync::Arc::new(self.payloads()), self.each);
@@ -273,7 +275,7 @@ impl IngestArgs {
         Ok(took)
     }
 
-    fn of_decoding(&self) -> Result<f64> {
+    fn measure_decoding(&self) -> Result<f64> {
         let stream = Catalog::default()
             .stream(&Name::parse(TELEMETRY)?)
             .context("the built-in stream")?;
@@ -290,14 +292,16 @@ impl IngestArgs {
         let messages: Vec<_> = self.payloads().into_iter().map(message).collect();
         let before = thread_cpu()?;
         for (_, message) in (0..self.reports()).zip(messages.iter().cycle()) {
-            let decoded = black_box(stream.take(message, Author::Unproven)).context("a report")?;
+            let decoded = black_box(stream.decode_message(message, Author::Unverified))
+                .context("a report")?;
             ensure!(decoded.error.is_none(), "{:?}", decoded.error);
         }
-        Ok(self.for_a_million(thread_cpu()?.saturating_sub(before)))
+        Ok(self.seconds_per_million(thread_cpu()?.saturating_sub(before)))
     }
 
-    /// The least that a store can do: each payload as it is, appended to a table without an index, one commit a second.
-    fn of_inserting(&self) -> Result<f64> {
+    /// Measures a minimal store: raw payloads appended to an unindexed table, with one commit per
+    /// second.
+    fn measure_inserts(&self) -> Result<f64> {
         let folder = tempfile::tempdir()?;
         let store = rusqlite::Connection::open(folder.path().join("reports.db"))?;
         store.execute_batch(
@@ -314,7 +318,7 @@ impl IngestArgs {
             }
         }
         store.execute_batch("COMMIT")?;
-        Ok(self.for_a_million(thread_cpu()?.saturating_sub(before)))
+        Ok(self.seconds_per_million(thread_cpu()?.saturating_sub(before)))
     }
 }
 

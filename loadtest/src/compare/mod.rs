@@ -1,7 +1,7 @@
-//! `umbel-loadtest compare`: the same work for Umbel and for the brokers that people would take instead.
+//! `umbel-loadtest compare`: runs the same workload against Umbel and other brokers.
 //!
-//! Each round gives the work to every broker once, each time in another order, because on a shared machine only ratios
-//! within the same minutes mean anything.
+//! Each round runs every broker once, in rotating order, because on a shared machine only ratios
+//! measured within minutes of each other are meaningful.
 
 mod basics;
 mod brokers;
@@ -51,8 +51,7 @@ pub(crate) struct CompareArgs {
     changes: Changes,
 }
 
-/// What each broker has to do.
-enum Work<'a> {
+enum Workload<'a> {
     Basics(&'a Basics),
     Shape(String, Box<Shape>),
 }
@@ -62,15 +61,15 @@ pub(crate) async fn run(args: CompareArgs) -> Result<ExitCode> {
     let brokers = args.brokers()?;
     ensure!(args.rounds > 0, "--rounds 0: nothing would be measured");
     let all = args.work()?;
-    let certificates = if all.iter().any(Work::needs_tls) {
-        Some(Certificates::make(&args.programs.umbel()?)?)
+    let certificates = if all.iter().any(Workload::needs_tls) {
+        Some(Certificates::generate(&args.programs.umbel()?)?)
     } else {
         None
     };
     let mut comparisons = Vec::new();
     for work in all {
         let tls = certificates.as_ref().filter(|_| work.needs_tls());
-        let brokers = work.able(&brokers);
+        let brokers = work.supported_brokers(&brokers);
         if brokers.is_empty() {
             continue;
         }
@@ -86,9 +85,9 @@ pub(crate) async fn run(args: CompareArgs) -> Result<ExitCode> {
                     round + 1,
                     args.rounds
                 );
-                match work.give(*peer, program, tls).await {
+                match work.run_on(*peer, program, tls).await {
                     Ok(measures) => comparison.add(*peer, measures),
-                    // The others can be compared all the same.
+                    // Continue with the other brokers.
                     Err(error) => eprintln!("{name} could not do it: {error:#}"),
                 }
             }
@@ -104,7 +103,7 @@ pub(crate) async fn run(args: CompareArgs) -> Result<ExitCode> {
 }
 
 impl CompareArgs {
-    /// The brokers that are installed; names those that are not.
+    /// Returns the installed brokers, and reports the missing ones.
     fn brokers(&self) -> Result<Vec<(Peer, PathBuf)>> {
         let mut brokers = Vec::new();
         for peer in Peer::ALL {
@@ -120,22 +119,22 @@ impl CompareArgs {
         Ok(brokers)
     }
 
-    fn work(&self) -> Result<Vec<Work<'_>>> {
+    fn work(&self) -> Result<Vec<Workload<'_>>> {
         if self.shapes.is_empty() {
             self.basics.check()?;
-            return Ok(vec![Work::Basics(&self.basics)]);
+            return Ok(vec![Workload::Basics(&self.basics)]);
         }
         let shapes = self.shapes.iter().map(|name| {
             let mut shape = Shape::find(name)?;
             self.changes.apply(&mut shape)?;
-            let shape = shapes::for_all(shape).with_context(|| name.clone())?;
-            Ok(Work::Shape(name.clone(), Box::new(shape)))
+            let shape = shapes::make_portable(shape).with_context(|| name.clone())?;
+            Ok(Workload::Shape(name.clone(), Box::new(shape)))
         });
         shapes.collect()
     }
 }
 
-impl Work<'_> {
+impl Workload<'_> {
     fn name(&self) -> &str {
         match self {
             Self::Basics(basics) if basics.tls => "basics, mutual TLS",
@@ -151,8 +150,8 @@ impl Work<'_> {
         }
     }
 
-    /// The brokers that can do it; names those that cannot.
-    fn able(&self, brokers: &[(Peer, PathBuf)]) -> Vec<(Peer, PathBuf)> {
+    /// Returns the brokers that support this workload, and reports the others.
+    fn supported_brokers(&self, brokers: &[(Peer, PathBuf)]) -> Vec<(Peer, PathBuf)> {
         let mut able = Vec::new();
         for (peer, program) in brokers {
             if self.needs_tls() && !peer.has_tls() {
@@ -168,7 +167,7 @@ impl Work<'_> {
         able
     }
 
-    async fn give(
+    async fn run_on(
         &self,
         peer: Peer,
         program: &Path,
@@ -176,7 +175,7 @@ impl Work<'_> {
     ) -> Result<Measures> {
         match self {
             Self::Basics(basics) => basics.measure(peer, program, tls).await,
-            Self::Shape(_, shape) => shapes::play(shape, peer, program, tls).await,
+            Self::Shape(_, shape) => shapes::run_shape(shape, peer, program, tls).await,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A broker that runs, with all its processes.
+//! Manages the processes of a running broker.
 
 use std::{
     collections::HashMap,
@@ -21,13 +21,13 @@ use umbel_testbed::{Usage, free_addresses, usage};
 
 use super::{brokers::Peer, certificates::Certificates};
 
-/// How long a broker may take to open its port, on a machine that does other things too, and to end.
-const START_PATIENCE: Duration = Duration::from_mins(2);
-const STOP_PATIENCE: Duration = Duration::from_secs(20);
-/// Bytes of what it said that an error shows.
-const SHOWN: usize = 2000;
+/// Timeouts for a broker to open its port on a busy machine, and to stop.
+const START_TIMEOUT: Duration = Duration::from_mins(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Bytes of the broker's output to include in an error.
+const OUTPUT_TAIL_BYTES: usize = 2000;
 
-/// A broker that runs. Its processes end, and its files go, when this is dropped.
+/// A running broker. Dropping it kills its processes and deletes its files.
 pub(super) struct Broker {
     child: Child,
     group: Pid,
@@ -37,7 +37,7 @@ pub(super) struct Broker {
 }
 
 impl Broker {
-    /// Starts a broker and waits until it takes connections: with certificates, only those over mutual TLS.
+    /// Starts a broker and waits until it accepts connections. With `tls`, it requires mutual TLS.
     pub(super) async fn start(
         peer: Peer,
         program: &Path,
@@ -46,7 +46,7 @@ impl Broker {
         let folder = tempfile::tempdir()?;
         let addresses = free_addresses::<3>()?;
         let [address, ..] = addresses;
-        // It runs in its folder, where it may leave what it likes.
+        // The broker runs in its temporary directory, so the path must be absolute.
         let program = &std::path::absolute(program)?;
         let plan = peer.plan(program, folder.path(), addresses, tls)?;
         let helper = plan.helper.map(|mut helper| {
@@ -61,7 +61,7 @@ impl Broker {
             .current_dir(folder.path())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // It may start processes of its own.
+            // The broker may spawn child processes.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -77,22 +77,26 @@ impl Broker {
         let began = Instant::now();
         while TcpStream::connect(address).await.is_err() {
             if let Some(status) = this.child.try_wait()? {
-                bail!("{} ended: {status}\n{}", program.display(), this.said());
+                bail!(
+                    "{} ended: {status}\n{}",
+                    program.display(),
+                    this.output_tail()
+                );
             }
             ensure!(
-                began.elapsed() < START_PATIENCE,
+                began.elapsed() < START_TIMEOUT,
                 "{} did not open its port\n{}",
                 program.display(),
-                this.said()
+                this.output_tail()
             );
             sleep(Duration::from_millis(50)).await;
         }
         Ok(this)
     }
 
-    fn said(&self) -> String {
+    fn output_tail(&self) -> String {
         let said = fs::read(self.folder.path().join("output")).unwrap_or_default();
-        let from = said.len().saturating_sub(SHOWN);
+        let from = said.len().saturating_sub(OUTPUT_TAIL_BYTES);
         String::from_utf8_lossy(said.get(from..).unwrap_or_default()).into_owned()
     }
 
@@ -101,14 +105,14 @@ impl Broker {
         descendants(self.child.id().context("the broker has ended")?)
     }
 
-    /// What they cost since their start.
+    /// Returns the total resource usage of the broker's processes.
     pub(super) fn usage(&self) -> Result<Usage> {
         let mut all = Usage {
             resident: 0,
             cpu: Duration::ZERO,
         };
         for pid in self.pids()? {
-            // One that ended meanwhile cost next to nothing.
+            // Ignore processes that have exited. Their cost is negligible.
             if let Ok(one) = usage(pid) {
                 all.resident += one.resident;
                 all.cpu += one.cpu;
@@ -117,10 +121,10 @@ impl Broker {
         Ok(all)
     }
 
-    /// Ends it and waits until it is gone.
+    /// Stops the broker and waits for it to exit.
     pub(super) async fn stop(mut self) -> Result<()> {
         kill_process_group(self.group, Signal::TERM)?;
-        if timeout(STOP_PATIENCE, self.child.wait()).await.is_err() {
+        if timeout(STOP_TIMEOUT, self.child.wait()).await.is_err() {
             kill_process_group(self.group, Signal::KILL)?;
             self.child.wait().await?;
         }
@@ -130,7 +134,7 @@ impl Broker {
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        // After `stop` there is nobody left.
+        // Fails after `stop`, because the group is empty.
         let _gone = kill_process_group(self.group, Signal::KILL);
     }
 }
@@ -142,7 +146,7 @@ fn silent(command: &mut Command) -> &mut Command {
         .stderr(Stdio::null())
 }
 
-/// A process and all that it started.
+/// Returns a process and all its descendants.
 fn descendants(first: u32) -> Result<Vec<u32>> {
     let mut children: HashMap<u32, Vec<u32>> = HashMap::new();
     for entry in fs::read_dir("/proc")? {
@@ -150,7 +154,7 @@ fn descendants(first: u32) -> Result<Vec<u32>> {
         let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
         };
-        // A process may end while this looks.
+        // The process may exit during the scan.
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         let behind = stat.rsplit_once(") ").map(|(_, rest)| rest);
         if let Some(parent) = behind.and_then(|rest| rest.split(' ').nth(1)?.parse().ok()) {

@@ -1,4 +1,4 @@
-//! Load shapes played against one broker after the other, and what an operation cost it.
+//! Runs load shapes against each broker and computes the cost per operation.
 
 use std::path::Path;
 
@@ -8,15 +8,16 @@ use super::{brokers::Peer, certificates::Certificates, running::Broker, table::M
 use crate::{
     assignment::Server,
     measure::{Count, Latency},
-    run::{Play, Report, name},
+    run::{LoadTest, Report, name},
     shape::{Shape, Via},
 };
 
-/// With fewer devices, what allocators and collectors take and give back by themselves is as much as the connections need.
+/// With fewer devices, allocator and garbage collector noise is as large as the memory of the
+/// connections.
 const MEMORY_DEVICES_MIN: u32 = 5000;
 
-/// Turns a shape into one that every broker can be given, or says why there is none.
-pub(super) fn for_all(mut shape: Shape) -> Result<Shape> {
+/// Adapts a shape so that every broker supports it, or fails.
+pub(super) fn make_portable(mut shape: Shape) -> Result<Shape> {
     ensure!(
         shape.shadow.is_none() && shape.http.is_none(),
         "shadows and HTTP are not compared: not every broker has them, or they are set up differently"
@@ -28,20 +29,20 @@ pub(super) fn for_all(mut shape: Shape) -> Result<Shape> {
     Ok(shape)
 }
 
-/// Plays a shape against a broker of its own.
-pub(super) async fn play(
+/// Runs a shape against a fresh broker.
+pub(super) async fn run_shape(
     shape: &Shape,
     peer: Peer,
     program: &Path,
     tls: Option<&Certificates>,
 ) -> Result<Measures> {
     let broker = Broker::start(peer, program, tls).await?;
-    let play = Play {
+    let play = LoadTest {
         shape: shape.clone(),
         server: Server {
             addresses: vec![broker.address],
             http: None,
-            tls: tls.map(Certificates::of_devices),
+            tls: tls.map(Certificates::device_tls),
             username: None,
             password: None,
         },
@@ -55,7 +56,7 @@ pub(super) async fn play(
     Ok(measures(&played?.0))
 }
 
-/// What is worth comparing: first what an operation cost, then what its clients saw.
+/// Extracts the values to compare: the cost per operation, then the client-side results.
 fn measures(report: &Report) -> Measures {
     let mut measures = Vec::new();
     let count = |count| report.counts.get(&count).copied().unwrap_or_default() as f64;
@@ -73,7 +74,7 @@ fn measures(report: &Report) -> Measures {
                 all.resident_bytes as f64 / devices,
             ));
         }
-        // What most of the measurement was spent on.
+        // Attribute the CPU time to the dominant operation.
         let operations = [
             ("message delivered", count(Count::Received)),
             ("change followed", count(Count::Followed)),
@@ -86,7 +87,8 @@ fn measures(report: &Report) -> Measures {
             measures.push((format!("CPU a {operation}, µs"), micros(spent, *operations)));
         }
     }
-    // A broker that resumes nothing pays for full handshakes, and its cost alone would not say so.
+    // A broker without resumption pays for full handshakes, which its CPU cost alone would not
+    // reveal.
     if report.shape.tls.required && report.shape.tls.resume {
         measures.push(("sessions resumed".to_owned(), count(Count::Resumed)));
     }

@@ -1,7 +1,7 @@
-//! The figures of all rounds, and how they compare.
+//! The comparison table.
 //!
-//! On a machine that others use, too, only figures of the same minutes can be compared: what counts is the ratio within a
-//! round.
+//! On a shared machine only results from the same few minutes are comparable, so ratios are
+//! computed within a round.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -9,14 +9,14 @@ use serde::Serialize;
 
 use super::brokers::Peer;
 
-/// What was measured: a name with its unit, and a value.
+/// Pairs of a name with its unit, and a value.
 pub(super) type Measures = Vec<(String, f64)>;
 
-/// One kind of work, given to each broker in each round.
+/// Results of one workload for all brokers and rounds.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Comparison {
     pub(super) work: String,
-    /// By measure, in the order in which they came.
+    /// One row per measure, in insertion order.
     rows: Vec<Row>,
 }
 
@@ -35,7 +35,7 @@ impl Comparison {
         }
     }
 
-    /// Adds what a broker needed in a round.
+    /// Adds a broker's results for one round.
     pub(super) fn add(&mut self, peer: Peer, measures: Measures) {
         for (measure, value) in measures {
             let known = self.rows.iter().position(|row| row.measure == measure);
@@ -52,8 +52,8 @@ impl Comparison {
         }
     }
 
-    /// A row for each measure: the middle value of each broker, and beside it how many times the first one's value it is,
-    /// with the lowest and the highest round.
+    /// Renders one row per measure: each broker's median, and its ratio to the first broker with
+    /// the range over all rounds.
     pub(super) fn text(&self, peers: &[Peer]) -> String {
         let mut text = format!("\n{:<34}", self.work);
         for peer in peers {
@@ -75,13 +75,14 @@ impl Comparison {
 }
 
 fn put(text: &mut String, part: std::fmt::Arguments<'_>) {
-    text.write_fmt(part).expect("a string takes everything");
+    text.write_fmt(part)
+        .expect("writing to a String cannot fail");
 }
 
 fn cell(own: &[f64], first: Option<&Vec<f64>>) -> String {
     let middle = spread(own).map_or(0.0, |(_, middle, _)| middle);
     let digits = if middle >= 100.0 { 0 } else { 2 };
-    // Round by round: the machine was the same for both.
+    // Compute ratios per round, in which both brokers saw the same machine load.
     let ratios = first.map(|first| {
         let pairs = own.iter().zip(first).filter(|(_, first)| **first > 0.0);
         pairs.map(|(own, first)| own / first).collect::<Vec<_>>()
@@ -93,7 +94,7 @@ fn cell(own: &[f64], first: Option<&Vec<f64>>) -> String {
     format!("{middle:.digits$}{ratio}")
 }
 
-/// Lowest, middle and highest.
+/// Returns the minimum, median and maximum.
 fn spread(values: &[f64]) -> Option<(f64, f64, f64)> {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);

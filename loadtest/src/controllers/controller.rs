@@ -1,4 +1,4 @@
-//! One controller: it sends frames, has people come through its door, and obeys.
+//! A simulated controller. It sends sensor frames and door events, and handles commands.
 
 use std::{
     collections::BTreeMap,
@@ -21,10 +21,10 @@ use super::{Fleet, metadata::frame};
 use crate::client::{Client, Target};
 
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
-const RECONNECT_AFTER: Duration = Duration::from_secs(2);
+const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 const DOOR: &str = "access-control-mode/J2";
 const ALARM: &str = "alarm-mode/J3";
-/// Controllers write their local time, and name no zone. These stand two hours east of UTC.
+/// Controllers send local time without a time zone. The simulated ones are at UTC+2.
 const ZONE: Duration = Duration::from_hours(2);
 
 pub(super) struct Controller {
@@ -32,7 +32,7 @@ pub(super) struct Controller {
     /// `f2-` and its address without colons.
     name: String,
     fleet: Arc<Fleet>,
-    /// Strikes and sirens that are on, by `mode/connector/component`, and when they go off by themselves.
+    /// Active strikes and sirens by `mode/connector/component`, with their switch-off time.
     on: BTreeMap<String, Option<Instant>>,
     /// In hundredths of a degree.
     temperature: i16,
@@ -52,8 +52,8 @@ impl Controller {
         }
     }
 
-    /// Goes on to the next node whenever its connection ends.
-    pub(super) async fn play(mut self, targets: Vec<Target>) {
+    /// Runs the controller, and reconnects to the next node after each disconnect.
+    pub(super) async fn run(mut self, targets: Vec<Target>) {
         for target in targets
             .iter()
             .cycle()
@@ -65,7 +65,7 @@ impl Controller {
             ) {
                 eprintln!("{}: {error:#}; it connects again", self.name);
             }
-            sleep(RECONNECT_AFTER).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 
@@ -89,7 +89,7 @@ impl Controller {
             .publish(&topic, QoS::AtLeastOnce, network.to_string().as_bytes())
             .await?;
         for switch in [format!("{DOOR}/strike-1"), format!("{ALARM}/siren-1")] {
-            self.answer(&mut client, &switch).await?;
+            self.publish_state(&mut client, &switch).await?;
         }
         let mut steps = interval(self.fleet.every);
         steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -98,7 +98,7 @@ impl Controller {
             let due = self.on.values().flatten().min().copied();
             tokio::select! {
                 packet = client.next() => if let Packet::Publish(command) = packet? {
-                    self.obey(&mut client, &command).await?;
+                    self.handle_command(&mut client, &command).await?;
                 },
                 _ = steps.tick() => self.step(&mut client).await?,
                 _ = pings.tick() => client.ping().await?,
@@ -107,7 +107,7 @@ impl Controller {
         }
     }
 
-    /// Its sensors, and the next moment of somebody's visit.
+    /// Sends sensor readings and the next event of a simulated visit.
     async fn step(&mut self, client: &mut Client) -> Result<()> {
         self.temperature = (self.temperature + random_range(-12..=12)).clamp(-2000, 4000);
         let climate = frame(&[
@@ -116,7 +116,7 @@ impl Controller {
             random_range(600..720),
         ]);
         let power = frame(&[random_range(2280..2330), random_range(900..1600)]);
-        // Both generations: the older one sent its frames below `stat`.
+        // Simulate both generations. The older one publishes frames under `stat`.
         let kind = if self.number.is_multiple_of(2) {
             "tele"
         } else {
@@ -163,7 +163,7 @@ impl Controller {
         self.send(client, kind, &place, payload).await
     }
 
-    async fn obey(&mut self, client: &mut Client, command: &Publish) -> Result<()> {
+    async fn handle_command(&mut self, client: &mut Client, command: &Publish) -> Result<()> {
         if command.qos == QoS::AtLeastOnce {
             client.acknowledge(command.pkid).await?;
         }
@@ -193,22 +193,22 @@ impl Controller {
             // An empty payload asks for the state.
             _ => None,
         };
-        self.answer(client, place).await
+        self.publish_state(client, place).await
     }
 
-    /// Switches off what was on for a period.
+    /// Switches off the outputs whose timer has expired.
     async fn release(&mut self, client: &mut Client) -> Result<()> {
         let now = Instant::now();
         let over = self
             .on
             .extract_if(.., |_, until| until.is_some_and(|until| until <= now));
         for (place, _) in over.collect::<Vec<_>>() {
-            self.answer(client, &place).await?;
+            self.publish_state(client, &place).await?;
         }
         Ok(())
     }
 
-    async fn answer(&self, client: &mut Client, place: &str) -> Result<()> {
+    async fn publish_state(&self, client: &mut Client, place: &str) -> Result<()> {
         self.send(
             client,
             "stat",
@@ -237,7 +237,7 @@ impl Controller {
     }
 }
 
-/// As Python prints one: `2026-12-05 08:00:30.250000`.
+/// Formats the local time like Python: `2026-12-05 08:00:30.250000`.
 #[expect(clippy::disallowed_methods, reason = "a device has a clock of its own")]
 fn local_time() -> String {
     let now = SystemTime::now()

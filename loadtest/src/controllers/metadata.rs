@@ -1,8 +1,8 @@
-//! The rows that say what the simulated controllers have at their connectors, and the frames that fit them.
+//! Wiring metadata of the simulated controllers, and matching sensor frames.
 
 use serde_json::{Value, json};
 
-/// Where its ids begin: far from those that people import beside it.
+/// First ID, far above the IDs that users import.
 const FIRST: u32 = 1_000_000_000;
 const CONTROLLER: u32 = FIRST;
 const CLIMATE: u32 = FIRST + 1;
@@ -38,7 +38,8 @@ pub(super) fn templates() -> Value {
     })
 }
 
-/// Of each controller: a climate sensor at `J1/sensor-1`, a door at `J2`, an alarm at `J3`, a power meter at `J4/sensor-3`.
+/// Builds each controller's wiring: a climate sensor at `J1/sensor-1`, a door at `J2`, an alarm at
+/// `J3`, and a power meter at `J4/sensor-3`.
 pub(super) fn wiring(numbers: &[u32]) -> Value {
     let (mut devices, mut connectors, mut pins) = (Vec::new(), Vec::new(), Vec::new());
     for number in numbers {
@@ -62,7 +63,7 @@ pub(super) fn wiring(numbers: &[u32]) -> Value {
     json!({ "devices": devices, "connectors": connectors, "pins": pins })
 }
 
-/// A Modbus RTU answer with these registers, as a controller writes it.
+/// Encodes registers as a Modbus RTU response, in the controller's hex format.
 pub(super) fn frame(registers: &[i16]) -> String {
     let mut bytes = vec![1, 3, u8::try_from(2 * registers.len()).unwrap_or(u8::MAX)];
     bytes.extend(registers.iter().flat_map(|register| register.to_be_bytes()));
@@ -78,7 +79,7 @@ pub(super) fn frame(registers: &[i16]) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_frame_is_as_a_sensor_sends_it() {
+    fn a_frame_is_encoded_as_modbus_rtu() {
         assert_eq!(
             super::frame(&[2450, 4510, 680]),
             "01 03 06 09 92 11 9E 02 A8 FC 3D"

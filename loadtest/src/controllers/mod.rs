@@ -1,4 +1,5 @@
-//! `umbel-loadtest controllers`: F2 door and sensor controllers, from their certificate to their sirens.
+//! `umbel-loadtest controllers`: simulates F2 door and sensor controllers, from provisioning to
+//! commands.
 
 mod controller;
 mod metadata;
@@ -27,11 +28,12 @@ use umbel_core::time::parse_span;
 use self::controller::Controller;
 use crate::{client::Target, cluster::api::Api, tls};
 
-/// Each has three rows of devices, four of connectors and two of pins: 1,800 rows in a request.
-const IMPORTED_AT_ONCE: usize = 200;
-const TELL_EVERY: Duration = Duration::from_secs(30);
-/// More are not told of one by one.
-const TALKATIVE_MAX: u32 = 16;
+/// Each controller has three device rows, four connector rows and two pin rows: 1,800 rows per
+/// request.
+const IMPORT_BATCH_SIZE: usize = 200;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+/// Largest fleet for which individual events are printed.
+const VERBOSE_FLEET_MAX: u32 = 16;
 
 /// `umbel-loadtest controllers`
 #[derive(Args)]
@@ -58,13 +60,13 @@ fn span(text: &str) -> Result<Duration, &'static str> {
     read.ok_or("write it like 500ms, 30s or 3m")
 }
 
-/// Where a node listens.
+/// A node's listener addresses.
 #[derive(Deserialize)]
 struct Ports {
     http: SocketAddr,
     mqtts: SocketAddr,
     f2_certificates: Option<SocketAddr>,
-    /// Of a cluster: all its nodes.
+    /// All nodes, in the ports file of a cluster.
     #[serde(default)]
     nodes: Vec<Ports>,
 }
@@ -85,15 +87,15 @@ impl Ports {
     }
 }
 
-/// What the certificate service answers.
+/// Response of the certificate service.
 #[derive(Deserialize)]
-struct Issued {
+struct CertificateResponse {
     client_cert: String,
     private_key: String,
     ca_cert: String,
 }
 
-/// What all controllers have in common.
+/// State shared by all controllers.
 struct Fleet {
     every: Duration,
     is_talkative: bool,
@@ -103,20 +105,20 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn tell(&self) {
+    fn print_progress(&self) {
         let [connects, sent, obeyed] =
             [&self.connects, &self.sent, &self.obeyed].map(|count| count.load(Relaxed));
         println!("{connects} connects, {sent} messages sent, {obeyed} commands obeyed");
     }
 }
 
-/// The address of a controller, with colons. The first has the number 0.
+/// Returns the MAC address of a controller, with colons. Numbers start at 0.
 fn mac(number: u32) -> String {
     let [_, _, bytes @ ..] = (0xaabb_ccdd_ee01 + u64::from(number)).to_be_bytes();
     bytes.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-/// Plays until the time is over.
+/// Runs the simulation for the configured duration.
 pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
     let ports = Ports::read(args.ports_file.as_deref())?;
     let hint = "there is no certificate service: start `umbel dev --profile f2` first";
@@ -128,7 +130,7 @@ pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
     }
     let fleet = Arc::new(Fleet {
         every: args.every,
-        is_talkative: args.controllers <= TALKATIVE_MAX,
+        is_talkative: args.controllers <= VERBOSE_FLEET_MAX,
         connects: AtomicU64::new(0),
         sent: AtomicU64::new(0),
         obeyed: AtomicU64::new(0),
@@ -142,15 +144,15 @@ pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
         let answer = service
             .send_to("POST", "/issue", &json!({ "mac": mac(number) }).to_string())
             .await?;
-        let issued: Issued = serde_json::from_slice(&answer)?;
+        let issued: CertificateResponse = serde_json::from_slice(&answer)?;
         let config =
-            tls::client_config_of_pem(&issued.ca_cert, &issued.client_cert, &issued.private_key)?;
+            tls::client_config_from_pem(&issued.ca_cert, &issued.client_cert, &issued.private_key)?;
         let tls = Some((config, "localhost".try_into()?));
         let targets = brokers.iter().map(|address| Target {
             address: *address,
             tls: tls.clone(),
         });
-        playing.spawn(Controller::new(number, Arc::clone(&fleet)).play(targets.collect()));
+        playing.spawn(Controller::new(number, Arc::clone(&fleet)).run(targets.collect()));
     }
     println!(
         "{} controllers have their certificates: see http://{}/controllers",
@@ -158,8 +160,11 @@ pub(crate) async fn run(args: ControllersArgs) -> Result<()> {
     );
     let end = args.duration.map(|duration| Instant::now() + duration);
     while end.is_none_or(|end| Instant::now() < end) {
-        sleep(end.map_or(TELL_EVERY, |end| TELL_EVERY.min(end - Instant::now()))).await;
-        fleet.tell();
+        sleep(end.map_or(PROGRESS_INTERVAL, |end| {
+            PROGRESS_INTERVAL.min(end - Instant::now())
+        }))
+        .await;
+        fleet.print_progress();
     }
     anyhow::ensure!(
         fleet.sent.load(Relaxed) > 0,
@@ -177,7 +182,7 @@ async fn import(api: SocketAddr, controllers: u32) -> Result<()> {
         &metadata::templates().to_string(),
     )
     .await?;
-    for some in numbers.chunks(IMPORTED_AT_ONCE) {
+    for some in numbers.chunks(IMPORT_BATCH_SIZE) {
         api.send(
             "POST",
             "controller-metadata",

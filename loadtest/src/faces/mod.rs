@@ -21,17 +21,17 @@ use tokio::{
     time::{sleep, timeout},
 };
 use umbel_core::time::{Timestamp, parse_span};
-use umbel_testbed::http::{Answer, ask};
+use umbel_testbed::http::{HttpResponse, request_async};
 
 use self::wire::{Generation, PEOPLE};
 use crate::interrupt::until_interrupted;
 
 const SITE: &str = "site-north-01";
-const HEARTBEAT_EVERY: Duration = Duration::from_secs(30);
-const SYNC_EVERY: Duration = Duration::from_mins(1);
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// Seconds before each further try, as boxes have them.
-const PAUSES: [u64; 3] = [0, 1, 2];
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
+const SYNC_INTERVAL: Duration = Duration::from_mins(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Retry delays in seconds, as on real boxes.
+const RETRY_DELAYS: [u64; 3] = [0, 1, 2];
 
 /// `umbel-loadtest faces`
 #[derive(Args)]
@@ -61,7 +61,7 @@ fn span(text: &str) -> Result<Duration, &'static str> {
 }
 
 impl FacesArgs {
-    /// Of a node, or of all nodes of a cluster.
+    /// Returns the HTTP addresses of the node or of all cluster nodes.
     fn servers(&self) -> Result<Vec<SocketAddr>> {
         let Some(file) = &self.ports_file else {
             return Ok(vec![self.server]);
@@ -98,17 +98,22 @@ fn now() -> Timestamp {
 }
 
 impl FaceBox {
-    /// Asks as a box does: again after a pause, as long as the answer says that this may help.
-    async fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Answer> {
+    /// Sends a request and retries transient failures, like a real box.
+    async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<HttpResponse> {
         let headers = [
             ("Content-Type", "application/json"),
             ("X-Device-ID", &self.id),
         ];
         let body = body.map(Value::to_string).unwrap_or_default();
-        let mut pauses = PAUSES.into_iter();
+        let mut pauses = RETRY_DELAYS.into_iter();
         loop {
-            let asked = ask(self.server, method, path, &headers, body.as_bytes());
-            let (why, wanted) = match timeout(ANSWER_WITHIN, asked).await {
+            let asked = request_async(self.server, method, path, &headers, body.as_bytes());
+            let (why, wanted) = match timeout(REQUEST_TIMEOUT, asked).await {
                 Ok(Ok(answer)) if answer.status < 300 => return Ok(answer),
                 Ok(Ok(answer)) => {
                     let why = format!("{} {}", answer.status, answer.text());
@@ -131,23 +136,23 @@ impl FaceBox {
         }
     }
 
-    /// What an operator does for a box.
+    /// Registers the box, as an operator would.
     async fn install(&self) -> Result<()> {
         let record = json!({"type": "face-box", "site": SITE});
         let path = format!("/api/v1/devices/{}", self.id);
-        self.ask("PUT", &path, Some(&record)).await.map(drop)
+        self.request("PUT", &path, Some(&record)).await.map(drop)
     }
 
-    async fn beat(self) {
+    async fn send_heartbeats(self) {
         loop {
             let (path, words) = (
                 self.generation.heartbeat_path(&self.id),
                 wire::heartbeat(now()),
             );
-            if let Err(why) = self.ask("POST", &path, Some(&words)).await {
+            if let Err(why) = self.request("POST", &path, Some(&words)).await {
                 eprintln!("{}: {why}", self.id);
             }
-            sleep(HEARTBEAT_EVERY).await;
+            sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 
@@ -156,21 +161,21 @@ impl FaceBox {
         loop {
             let (path, id) = (self.generation.sync_path(), &self.id);
             let path = format!("{path}?device_id={id}&since_version={version}&model=ArcFace");
-            match self.ask("GET", &path, None).await {
+            match self.request("GET", &path, None).await {
                 Ok(answer) => {
                     let told = answer.json().get("sync_version").and_then(Value::as_u64);
                     version = told.unwrap_or(version);
                 },
                 Err(why) => eprintln!("{id}: {why}"),
             }
-            sleep(SYNC_EVERY).await;
+            sleep(SYNC_INTERVAL).await;
         }
     }
 
-    async fn watch(self, every: Duration, batch: u16) {
+    async fn send_events(self, every: Duration, batch: u16) {
         for round in 1_u64.. {
             let (path, body) = self.generation.events(&self.id, batch, now());
-            let answer = self.ask("POST", path, Some(&body)).await;
+            let answer = self.request("POST", path, Some(&body)).await;
             let answer = answer
                 .inspect_err(|why| eprintln!("{}: {why}", self.id))
                 .ok();
@@ -180,8 +185,8 @@ impl FaceBox {
             self.counts
                 .lost
                 .fetch_add(u64::from(batch).saturating_sub(accepted), Relaxed);
-            // As after an answer that got lost.
-            if round % 10 == 0 && self.ask("POST", path, Some(&body)).await.is_ok() {
+            // Simulate a retry after a lost response.
+            if round % 10 == 0 && self.request("POST", path, Some(&body)).await.is_ok() {
                 self.counts.repeated.fetch_add(batch.into(), Relaxed);
             }
             sleep(every.mul_f64(rand::random_range(0.5..1.5))).await;
@@ -207,7 +212,7 @@ pub(crate) async fn run(args: FacesArgs) -> Result<()> {
     let first = boxes.first().context("the ports file names no `http`")?;
     let people = json!({"additions": PEOPLE.map(wire::enrollment).collect::<Vec<_>>()});
     let enrollments = format!("/api/v1/sites/{SITE}/enrollments");
-    let enrolled = first.ask("POST", &enrollments, Some(&people)).await;
+    let enrolled = first.request("POST", &enrollments, Some(&people)).await;
     enrolled.context("no node takes the enrolments; is `umbel dev` running?")?;
     for one in &boxes {
         one.install().await?;
@@ -219,15 +224,15 @@ pub(crate) async fn run(args: FacesArgs) -> Result<()> {
     );
     let (mut tasks, began) = (JoinSet::new(), Instant::now());
     for one in boxes {
-        tasks.spawn(one.clone().beat());
+        tasks.spawn(one.clone().send_heartbeats());
         tasks.spawn(one.clone().sync());
-        tasks.spawn(one.watch(args.every, args.batch));
+        tasks.spawn(one.send_events(args.every, args.batch));
     }
     let played = async {
         sleep(args.duration.unwrap_or(Duration::MAX)).await;
         Ok(())
     };
-    // An interruption is the usual end.
+    // Ctrl-C is the normal way to stop.
     drop(until_interrupted(played).await);
     tasks.shutdown().await;
     let [accepted, repeated, lost] =

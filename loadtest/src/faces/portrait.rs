@@ -1,11 +1,12 @@
-//! Pictures of nobody: a head and shoulders of 16 by 16 squares, as a baseline JPEG (ITU-T T.81).
+//! Synthetic portraits: a head and shoulders of 16 by 16 squares, as a baseline JPEG (ITU-T T.81).
 //!
-//! Each square is one block of one colour, so it has a DC coefficient and nothing else, and needs no transform.
+//! Each square is one block of a single color, so it has only a DC coefficient and needs no
+//! transform.
 
 /// Squares along a side.
 const SIDE: u8 = 16;
 
-/// Luma and the two chromas, each less 128.
+/// Luma and the two chroma values, each minus 128.
 type Colour = [i16; 3];
 
 /// The picture of the person with this number.
@@ -15,7 +16,7 @@ pub(super) fn jpeg(person: u16) -> Vec<u8> {
         let length = u16::try_from(body.len() + 2).unwrap_or(u16::MAX);
         out.extend([&[0xff, marker][..], &length.to_be_bytes(), body].concat());
     };
-    // With steps of 8 a DC coefficient is the value of its pixels.
+    // With a quantization step of 8, a DC coefficient equals the pixel value.
     segment(0xdb, &[&[0][..], &[8; 64]].concat());
     segment(
         0xc0,

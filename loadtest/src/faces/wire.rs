@@ -1,4 +1,4 @@
-//! What a face-recognition box says, in each of its three generations.
+//! Wire formats of the three generations of face-recognition boxes.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde_json::{Value, json};
@@ -6,10 +6,10 @@ use umbel_core::time::Timestamp;
 
 use super::portrait;
 
-/// The people whom boxes know.
+/// Numbers of the enrolled persons.
 pub(super) const PEOPLE: std::ops::Range<u16> = 20_417..20_425;
 
-/// How a box speaks.
+/// Protocol generation of a box.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Generation {
     A,
@@ -56,7 +56,7 @@ impl Generation {
         }
     }
 
-    /// Path and body of a request with so many new events.
+    /// Returns the path and body of a request with `count` new events.
     pub(super) fn events(self, device: &str, count: u16, now: Timestamp) -> (&'static str, Value) {
         let mut events: Vec<_> = (0..count).map(|_| self.event(device, now)).collect();
         let (path, list) = match self {
@@ -71,7 +71,8 @@ impl Generation {
         )
     }
 
-    /// Mostly somebody is recognised; now and then it is a feeling, a stranger, or a photograph held up to the lens.
+    /// Generates a random event: usually a recognition, sometimes an emotion, an unknown face or a
+    /// failed liveness check.
     fn event(self, device: &str, now: Timestamp) -> Value {
         let person = rand::random_range(PEOPLE);
         let (kind, code, person) = match (rand::random_range(0..10), self) {

@@ -1,4 +1,4 @@
-//! How many connections a server on this machine can hold, as far as the kernel knows: found by who listens on its ports.
+//! Finds the processes that listen on a local server's ports, and reads their open-file limits.
 
 use std::{
     collections::BTreeSet,
@@ -10,11 +10,11 @@ use std::{
 /// State of a listening socket in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 
-/// Files that the processes behind these addresses may still open, all together. `None` if they cannot be seen: they belong
-/// to somebody else, or live in another namespace.
+/// Returns how many more files the listening processes may open in total. Returns `None` if they
+/// belong to another user or namespace.
 pub(super) fn files_left(servers: &[SocketAddr]) -> Option<u64> {
     let sockets = listening(servers);
-    // Names that are no numbers are links to ourselves, or no processes.
+    // Non-numeric entries are links to this process, or not processes.
     let processes = fs::read_dir("/proc").ok()?.flatten().filter(|entry| {
         let name = entry.file_name();
         name.to_str()
@@ -53,7 +53,7 @@ fn left(process: &Path) -> Option<u64> {
     let row = limits
         .lines()
         .find_map(|row| row.strip_prefix("Max open files"))?;
-    // `unlimited` is no number.
+    // `unlimited` does not parse as a number.
     let most = row.split_whitespace().next()?.parse().unwrap_or(u64::MAX);
     let open = fs::read_dir(process.join("fd")).ok()?.count() as u64;
     Some(most.saturating_sub(open))

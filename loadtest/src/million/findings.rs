@@ -1,31 +1,36 @@
-//! What was promised of a million devices, and what came.
+//! Compares the results of the million-device run with its targets.
 
 use std::time::Duration;
 
 use super::{
     plan::{ONE_IN, Plan},
-    scenario::{CHANGE, GATEWAY, HOLD, OWNER, SILENCE, Seen},
+    scenario::{CHANGE, GATEWAY, HOLD, OWNER, Observations, SILENCE},
 };
 use crate::{
     measure::{Count, Latency},
-    run::{Finding, Phase, Report, Second, Spread, Stage},
+    run::{Finding, Percentiles, Phase, Report, SecondStats, Stage},
 };
 
-/// How late a silent device may be declared offline at the 99.9th percentile.
+/// Maximum delay of offline detection at the 99.9th percentile.
 const LATE_MAX_MS: f64 = 1000.0;
-/// How long the shards of an owner that died may be without one.
-const OWNED_WITHIN: Duration = Duration::from_secs(3);
+/// Maximum time for the shards of a failed owner to get a new one.
+const FAILOVER_TIME_MAX: Duration = Duration::from_secs(3);
 const GIB: f64 = 1_073_741_824.0;
 
 struct Figures<'a> {
     report: &'a Report,
-    seconds: &'a [Second],
-    seen: &'a Seen,
+    seconds: &'a [SecondStats],
+    seen: &'a Observations,
     devices: u64,
 }
 
-/// Everything that the run set out to find.
-pub(super) fn all(report: &Report, seconds: &[Second], seen: &Seen, plan: &Plan) -> Vec<Finding> {
+/// Computes all findings.
+pub(super) fn all(
+    report: &Report,
+    seconds: &[SecondStats],
+    seen: &Observations,
+    plan: &Plan,
+) -> Vec<Finding> {
     let figures = Figures {
         report,
         seconds,
@@ -54,7 +59,7 @@ impl Figures<'_> {
         count.copied().unwrap_or_default()
     }
 
-    fn latency(&self, phase: &str, latency: Latency) -> Spread {
+    fn latency(&self, phase: &str, latency: Latency) -> Percentiles {
         let phase = self.phase(phase);
         let spread = phase.and_then(|phase| phase.latencies.get(&latency));
         spread.copied().unwrap_or_default()
@@ -72,19 +77,19 @@ impl Figures<'_> {
         let lost = self.count(HOLD, Count::ConnectionsLost);
         let ping = self.latency(HOLD, Latency::Ping);
         vec![
-            Finding::promise(
+            Finding::with_target(
                 "devices connected",
                 self.devices.to_string(),
                 format!("{connected}, after {ramp:.0} s ({rate:.0} a second)"),
                 connected == self.devices,
             ),
-            Finding::promise(
+            Finding::with_target(
                 format!("connections lost in {held:.0} s"),
                 "0",
                 lost.to_string(),
                 lost == 0,
             ),
-            Finding::figure(
+            Finding::informational(
                 "heartbeats meanwhile",
                 format!(
                     "{:.0} a second, answered after {}",
@@ -104,13 +109,13 @@ impl Figures<'_> {
         let count = |lost: Vec<(&u16, &u64)>| lost.iter().map(|(_, count)| **count).sum::<u64>();
         let (own, others) = (count(own), count(others));
         vec![
-            Finding::promise(
+            Finding::with_target(
                 "devices of a killed gateway back",
                 format!("all {own}"),
                 format!("{} devices after {}", back.count, times(&back)),
                 self.seen.are_back,
             ),
-            Finding::promise(
+            Finding::with_target(
                 "connections of other gateways lost",
                 "0",
                 others.to_string(),
@@ -123,17 +128,17 @@ impl Figures<'_> {
         let lost = self.count(OWNER, Count::ConnectionsLost);
         let after = self.seen.owned_after;
         vec![
-            Finding::promise(
+            Finding::with_target(
                 "shards of a killed owner have another",
-                format!("within {} s", OWNED_WITHIN.as_secs()),
+                format!("within {} s", FAILOVER_TIME_MAX.as_secs()),
                 when(after),
-                after.is_some_and(|after| after <= OWNED_WITHIN),
+                after.is_some_and(|after| after <= FAILOVER_TIME_MAX),
             ),
-            Finding::figure(
+            Finding::informational(
                 "their devices are served again",
                 when(self.seen.served_after),
             ),
-            Finding::promise("connections lost by it", "0", lost.to_string(), lost == 0),
+            Finding::with_target("connections lost by it", "0", lost.to_string(), lost == 0),
         ]
     }
 
@@ -146,25 +151,25 @@ impl Figures<'_> {
         let falsely = falsely.unwrap_or_default() + self.seen.falsely_offline;
         let offline = self.seen.offline;
         vec![
-            Finding::promise(
+            Finding::with_target(
                 "silent devices declared offline",
                 chosen.to_string(),
                 offline.to_string(),
                 offline == chosen,
             ),
-            Finding::promise(
+            Finding::with_target(
                 "their wills published",
                 chosen.to_string(),
                 declared.to_string(),
                 declared == chosen,
             ),
-            Finding::promise(
+            Finding::with_target(
                 "how late, by their keep-alive",
                 format!("{LATE_MAX_MS:.0} ms at 99.9 %"),
                 times(&late),
                 late.count > 0 && late.p999_ms <= LATE_MAX_MS,
             ),
-            Finding::promise(
+            Finding::with_target(
                 "others declared offline",
                 "0",
                 match self.seen.offline_in_storm {
@@ -181,7 +186,7 @@ impl Figures<'_> {
     fn change(&self) -> Vec<Finding> {
         let chosen = self.devices / u64::from(ONE_IN);
         let follow = self.latency(CHANGE, Latency::Follow);
-        vec![Finding::promise(
+        vec![Finding::with_target(
             "devices that follow a changed value",
             chosen.to_string(),
             format!("{} after {}", follow.count, times(&follow)),
@@ -198,14 +203,14 @@ impl Figures<'_> {
         let devices = self.devices as f64;
         let connecting = self.report.server_connecting.unwrap_or_default();
         vec![
-            Finding::figure(
+            Finding::informational(
                 "all nodes while devices connect",
                 format!(
                     "{:.0} µs a device, heartbeats included",
                     connecting.cpu_seconds * 1e6 / devices
                 ),
             ),
-            Finding::figure(
+            Finding::informational(
                 "memory of the whole machine",
                 format!(
                     "{:.2} GiB, {:.2} before devices came: {:.0} bytes a device",
@@ -214,7 +219,7 @@ impl Figures<'_> {
                     after.saturating_sub(before) as f64 / devices
                 ),
             ),
-            Finding::figure(
+            Finding::informational(
                 "all nodes while devices are held",
                 format!(
                     "{:.2} GiB, {:.2} of a core",
@@ -222,7 +227,7 @@ impl Figures<'_> {
                     server.cpu_seconds / seconds.max(1.0)
                 ),
             ),
-            Finding::figure(
+            Finding::informational(
                 "other processes of the machine meanwhile",
                 format!("{:.2} of a core", self.seen.others_cores),
             ),
@@ -237,9 +242,9 @@ fn when(after: Option<Duration>) -> String {
     )
 }
 
-/// Middle, tail and end of a distribution.
-fn times(spread: &Spread) -> String {
-    let Spread {
+/// Formats the percentiles and maximum of a distribution.
+fn times(spread: &Percentiles) -> String {
+    let Percentiles {
         p50_ms,
         p99_ms,
         p999_ms,

@@ -1,4 +1,5 @@
-//! Settings of the kernel that a fleet on one machine outgrows: raised where that is allowed, and put back at the end.
+//! Raises kernel limits that are too low for the fleet, where permitted, and restores them
+//! afterward.
 
 use std::fs;
 
@@ -6,19 +7,19 @@ use anyhow::{Result, bail};
 
 const FOLDER: &str = "/proc/sys";
 
-/// A setting whose last number bounds something.
+/// A sysctl whose last number is a limit.
 struct Setting {
     name: &'static str,
     needed: u64,
-    /// Whether the run fails for certain if the setting stays lower.
+    /// The run cannot succeed with a lower value.
     is_vital: bool,
 }
 
-/// What was changed; put back when this is dropped.
-pub(super) struct Settings(Vec<(&'static str, String)>);
+/// Original values of the changed sysctls. Restored on drop.
+pub(super) struct SysctlGuard(Vec<(&'static str, String)>);
 
-impl Settings {
-    /// Raises what is too low for so many connections with both ends on this machine, and says so.
+impl SysctlGuard {
+    /// Raises the limits for this many local connections, and prints each change.
     pub(super) fn raise(connections: u64) -> Result<Self> {
         let mut this = Self(Vec::new());
         for setting in needed(connections) {
@@ -27,7 +28,7 @@ impl Settings {
         Ok(this)
     }
 
-    /// Network namespaces that are made meanwhile get a hash table of their own for so many TCP sockets.
+    /// Gives new network namespaces their own TCP hash table for `sockets` sockets.
     pub(super) fn for_namespaces(sockets: u64) -> Result<Self> {
         let mut this = Self(Vec::new());
         this.set(&Setting {
@@ -46,7 +47,7 @@ impl Settings {
             is_vital,
         }: &Setting,
     ) -> Result<()> {
-        // What this kernel does not have bounds nothing.
+        // A sysctl that this kernel lacks imposes no limit.
         let Ok(before) = fs::read_to_string(path(name)) else {
             return Ok(());
         };
@@ -70,7 +71,7 @@ impl Settings {
     }
 }
 
-impl Drop for Settings {
+impl Drop for SysctlGuard {
     fn drop(&mut self) {
         for (name, before) in &self.0 {
             if let Err(error) = fs::write(path(name), before) {
@@ -84,7 +85,7 @@ fn path(name: &str) -> String {
     format!("{FOLDER}/{}", name.replace('.', "/"))
 }
 
-/// A setting that is one number.
+/// Reads a sysctl with a single number.
 pub(super) fn number(name: &str) -> Option<i64> {
     fs::read_to_string(path(name)).ok()?.trim().parse().ok()
 }
@@ -103,7 +104,7 @@ fn needed(connections: u64) -> [Setting; 3] {
             needed: tracked + connections * 5 / 4,
             is_vital: tracked > 0,
         },
-        // Pages: one for each end, should all speak at once.
+        // In pages: one per socket, in case all send at the same time.
         Setting {
             name: "net.ipv4.tcp_mem",
             needed: connections * 2,
@@ -123,7 +124,7 @@ fn raised(before: &str, needed: u64) -> Option<String> {
         return None;
     }
     let mut numbers: Vec<String> = others.iter().map(u64::to_string).collect();
-    // The number before it is where the kernel begins to save.
+    // The preceding number is the memory pressure threshold.
     if let Some(before_last) = numbers.last_mut() {
         *before_last = (needed / 4 * 3).to_string();
     }

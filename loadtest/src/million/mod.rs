@@ -1,7 +1,9 @@
-//! `umbel-loadtest million`: a million devices on one machine, and what becomes of them when nodes die.
+//! `umbel-loadtest million`: runs a million devices on one machine and measures the effect of node
+//! failures.
 //!
-//! Three nodes keep the shards; gateways, as many as the limit on open files demands, take the connections. Everything is
-//! seen from outside, each phase ends by itself, and nothing stays behind: processes, files, settings of the kernel.
+//! Three nodes store the shards. Gateways accept the connections, as many as the open-file limit
+//! requires. The cluster is observed from outside, every phase has a timeout, and the run cleans up
+//! its processes, files and kernel settings.
 
 mod findings;
 mod kernel;
@@ -17,20 +19,20 @@ use anyhow::{Result, anyhow};
 use clap::Args;
 
 use self::{
-    kernel::Settings,
+    kernel::SysctlGuard,
     namespace::Namespace,
     plan::Plan,
-    scenario::{Course, Seen},
+    scenario::{Observations, Scenario},
 };
 use crate::{
     assignment::Server,
     cluster::{
-        Folder,
+        WorkDir,
         nodes::{self, Nodes},
     },
     interrupt::until_interrupted,
     limits, programs,
-    run::{Finding, Outputs, Play, direct},
+    run::{Finding, LoadTest, Outputs, control_channel},
     shape::Span,
 };
 
@@ -68,14 +70,14 @@ pub(crate) struct MillionArgs {
 
 /// Measures and reports.
 pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
-    let umbel = programs::beside("umbel", args.umbel.as_deref())?;
+    let umbel = programs::sibling_program("umbel", args.umbel.as_deref())?;
     let plan = Plan::new(args.scale, limits::raise_files()?)?;
     let shape = plan.shape(args.connect_rate, args.hold, args.heartbeat)?;
-    let folder = Folder::at(args.folder.as_deref())?;
-    let place = folder.part("nodes")?;
+    let folder = WorkDir::at(args.folder.as_deref())?;
+    let place = folder.subdir("nodes")?;
     let free = limits::available_memory()?;
     eprintln!("{}", plan.check(free, plan::free_disk(&place)?)?);
-    let _settings = Settings::raise(u64::from(plan.devices))?;
+    let _settings = SysctlGuard::raise(u64::from(plan.devices))?;
     let _namespace = Namespace::enter_for(u64::from(plan.devices));
 
     let cluster = nodes::Plan {
@@ -88,12 +90,12 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     };
     let grace = args.grace.duration().as_millis();
     let settings = format!("[actors]\nreconnect_grace = \"{grace}ms\"\n");
-    // From then on the run takes interruptions itself, and reports what it has.
+    // After startup, the run handles signals itself and reports partial results.
     let nodes = until_interrupted(Nodes::start_with(&cluster, &settings)).await?;
     let gateways = plan::OWNERS..nodes.count();
     let addresses = gateways.map(|n| Ok(nodes.target(n)?.address));
-    let (director, directed) = direct();
-    let fleet = Play {
+    let (director, directed) = control_channel();
+    let fleet = LoadTest {
         server: Server {
             addresses: addresses.collect::<Result<_>>()?,
             http: None,
@@ -103,13 +105,13 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
         },
         prefix: plan::PREFIX.to_owned(),
         pids: nodes.pids(),
-        connect_within: Some(plan.connect_within(args.connect_rate)),
+        connect_within: Some(plan.connect_timeout(args.connect_rate)),
         directed: Some(directed),
         shape,
     };
-    let mut course = Course::new(nodes, free, &plan, args.hold, args.heartbeat);
+    let mut course = Scenario::new(nodes, free, &plan, args.hold, args.heartbeat);
     let mut lines = args.outputs.lines()?;
-    let mut seen = Seen::default();
+    let mut seen = Observations::default();
     let (played, done) = {
         let mut playing = pin!(fleet.run(&mut lines));
         tokio::select! {
@@ -120,14 +122,14 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     let (mut report, seconds) = played?;
     report.findings = findings::all(&report, &seconds, &seen, &plan);
     if let Err(error) = done {
-        // What was measured until then is worth a report all the same.
+        // Report the partial results.
         let came = format!("{error:#}");
-        let broken = Finding::promise("the run", "all phases", came, false);
+        let broken = Finding::with_target("the run", "all phases", came, false);
         report.findings.insert(0, broken);
     }
     let title = format!("{} devices", plan.devices);
-    args.outputs.conclude(&report, &seconds, &title)
+    args.outputs.write_report(&report, &seconds, &title)
 }
 
-/// How long each phase may take at the most; a machine that is too slow gets a report, too.
-const PHASE_MAX: Duration = Duration::from_mins(3);
+/// Timeout of each phase, so that a slow machine still produces a report.
+const PHASE_TIMEOUT: Duration = Duration::from_mins(3);

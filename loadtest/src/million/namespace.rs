@@ -12,18 +12,19 @@ use std::{
 use anyhow::{Context as _, Result};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::kernel::{self, Settings};
+use super::kernel::{self, SysctlGuard};
 
-/// Until this is dropped, this thread and the processes that it starts have a loopback of their own.
+/// Keeps this thread and its child processes in a private network namespace until dropped.
 pub(super) struct Namespace {
     before: File,
 }
 
 impl Namespace {
-    /// Enters one if so many connections gain by it and that is allowed; says so.
+    /// Enters a namespace if the connection count warrants it and it is permitted. Prints the
+    /// outcome.
     pub(super) fn enter_for(connections: u64) -> Option<Self> {
         let sockets = connections * 2;
-        // Below zero where the table is shared with the machine.
+        // Negative if the table is shared with the host.
         let entries = kernel::number("net.ipv4.tcp_ehash_entries")?.unsigned_abs();
         if entries >= sockets {
             return None;
@@ -53,9 +54,9 @@ impl Drop for Namespace {
     }
 }
 
-/// A namespace without a name: it ends with the last who uses it.
+/// Creates an anonymous namespace, which is destroyed with its last user.
 fn create(entries: u64) -> Result<File> {
-    let _settings = Settings::for_namespaces(entries)?;
+    let _settings = SysctlGuard::for_namespaces(entries)?;
     let mut maker = Command::new("unshare")
         .args(["--net", "sh", "-c", "ip link set lo up && echo && cat"])
         .stdin(Stdio::piped())

@@ -1,6 +1,7 @@
-//! What processes take that are no part of the run. A monitor that lists all open files costs little, until there are two million.
+//! CPU usage of processes outside the run. For example, a monitor that lists all open files becomes
+//! expensive with two million of them.
 //!
-//! Threads of the kernel count, too, though a little of their work is the run's.
+//! Kernel threads are included, although some of their work belongs to the run.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +12,7 @@ use std::{
 use anyhow::Result;
 use umbel_testbed::cpu_and_parent;
 
-/// The processor time of all others, at a moment.
+/// A snapshot of the CPU time of all other processes.
 pub(super) struct Bystanders {
     at: Instant,
     cpu: BTreeMap<u32, Duration>,
@@ -22,7 +23,7 @@ impl Bystanders {
         let me = std::process::id();
         let pids = fs::read_dir("/proc")?
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok());
-        // Nodes and workers are children of this process. Whoever cannot be read has just ended.
+        // Nodes and workers are children of this process. An unreadable process has just exited.
         let others = pids.filter_map(|pid| {
             let (cpu, parent) = cpu_and_parent(pid).ok()?;
             (pid != me && parent != me).then_some((pid, cpu))
@@ -33,7 +34,7 @@ impl Bystanders {
         })
     }
 
-    /// How many cores they have taken since, as far as they are still there.
+    /// Returns the average cores used since the snapshot by the processes that still run.
     pub(super) fn cores_since(&self) -> Result<f64> {
         let later = Self::now()?;
         let before = |pid| self.cpu.get(pid).copied().unwrap_or_default();

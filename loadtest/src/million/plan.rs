@@ -1,4 +1,4 @@
-//! What a part of the million comes to: devices, gateways, and what they take of this machine.
+//! Sizes a run: devices, gateways and required resources for a fraction of a million devices.
 
 use std::{path::Path, time::Duration};
 
@@ -13,30 +13,35 @@ use crate::{
 /// Nodes that keep the shards.
 pub(super) const OWNERS: usize = 3;
 const MILLION: f64 = 1_000_000.0;
-/// One device in so many falls silent, and one in so many has to follow a change.
+/// One in this many devices goes silent, and as many must apply a change.
 pub(super) const ONE_IN: u32 = 100;
 /// The keep-alive of a device, in heartbeats: it is offline when three are missing.
 pub(super) const BEATS_PER_KEEP_ALIVE: u32 = 2;
-/// Beginning of every device id.
+/// Prefix of all device IDs.
 pub(super) const PREFIX: &str = "device-";
-/// Connections that a node takes at the most (`mqtt.max_connections`).
+/// Connection limit of a node (`mqtt.max_connections`).
 const PER_GATEWAY: u64 = 18_000;
-/// Files that it keeps for itself, and the part of the rest that each of its two HTTP servers may take, up to a number.
+/// Files that a node reserves for itself. Each of its two HTTP servers may take a share of the
+/// rest, up to a limit.
 const OWN_FILES: u64 = 256;
 const HTTP_SHARE: u64 = 8;
 const HTTP_MAX: u64 = 1024;
-/// Part of a gateway that stays free when another is lost: connections that just ended still have their places.
+/// One in this many connection slots stays free after a gateway fails, because closing connections
+/// still hold theirs.
 const SPARE: u64 = 50;
-/// More would have no addresses of their own.
+/// Limited by the number of distinct node addresses.
 const NODES_MAX: usize = 64;
-/// Connects under way at once: enough to fill the batches of all shards, and few enough that none waits for long.
+/// Concurrent connects: enough to fill the batches of all shards, and few enough to keep the
+/// latency low.
 const CONNECTING_MAX: u32 = 2048;
 
 /// Memory of a node without connections.
 const NODE_BYTES: u64 = 50 << 20;
-/// Memory that a device takes in gateway, owners and this program, besides the kernel's share, which [`limits`] knows.
+/// Memory per device in its gateway, the shard owners and this program. [`limits`] has the kernel's
+/// share.
 const DEVICE_BYTES: u64 = 5000;
-/// Disk of a node at its start, and of a device in the logs and stores of its three owners.
+/// Initial disk usage of a node, and disk usage of a device in the logs and stores of its three
+/// replicas.
 const NODE_DISK: u64 = 20 << 20;
 const DEVICE_DISK: u64 = 6000;
 
@@ -48,7 +53,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// For a part of the million, where a process may open so many files.
+    /// Plans for `scale` of a million devices, with a limit of `files` open files per process.
     pub(super) fn new(scale: f64, files: u64) -> Result<Self> {
         ensure!(
             scale > 0.0 && scale <= 1.0,
@@ -68,7 +73,7 @@ impl Plan {
         let http = (others / HTTP_SHARE).min(HTTP_MAX);
         let each = (others - 2 * http).clamp(1, PER_GATEWAY);
         let each = each - each / SPARE;
-        // One more than they need: it will be killed, and the others take its devices.
+        // Add one gateway to kill. The others take over its devices.
         let gateways = usize::try_from(u64::from(devices).div_ceil(each))? + 1;
         ensure!(
             OWNERS + gateways <= NODES_MAX,
@@ -83,7 +88,7 @@ impl Plan {
         (OWNERS + self.gateways) as u64
     }
 
-    /// Refuses what this machine cannot hold, before anything is started; says what it will take.
+    /// Checks that memory and disk suffice, and describes the expected usage.
     pub(super) fn check(self, memory: u64, disk: u64) -> Result<String> {
         let devices = u64::from(self.devices);
         let needed =
@@ -113,20 +118,20 @@ impl Plan {
         ))
     }
 
-    /// What the devices do. Silence and change wait for their cue.
+    /// Builds the load shape. The silence and the change start only on their cue.
     pub(super) fn shape(self, connect_rate: f64, hold: Span, heartbeat: Span) -> Result<Shape> {
-        let keep_alive = Span::of(heartbeat.duration() * BEATS_PER_KEEP_ALIVE);
+        let keep_alive = Span::from_duration(heartbeat.duration() * BEATS_PER_KEEP_ALIVE);
         let part = 1.0 / f64::from(ONE_IN);
         // Longer than all phases together may take.
-        let duration = hold.duration() + keep_alive.duration() * 3 + super::PHASE_MAX * 5;
-        let never = Span::of(duration * 2);
+        let duration = hold.duration() + keep_alive.duration() * 3 + super::PHASE_TIMEOUT * 5;
+        let never = Span::from_duration(duration * 2);
         let shape = Shape {
             about: "A million devices, or a part of it, while nodes of their cluster die."
                 .to_owned(),
             devices: self.devices,
             connect_rate,
             connecting_max: Some(CONNECTING_MAX),
-            duration: Span::of(duration),
+            duration: Span::from_duration(duration),
             keep_alive,
             heartbeat: Heartbeat {
                 every: heartbeat,
@@ -149,14 +154,15 @@ impl Plan {
         Ok(shape)
     }
 
-    /// Longest time to connect: a cluster may be slower than it is asked to be.
-    pub(super) fn connect_within(self, connect_rate: f64) -> Duration {
+    /// Returns the timeout for connecting all devices. The cluster may not reach the requested
+    /// rate.
+    pub(super) fn connect_timeout(self, connect_rate: f64) -> Duration {
         let slowest = connect_rate.min(300.0);
-        Duration::from_secs_f64(f64::from(self.devices) / slowest) + super::PHASE_MAX
+        Duration::from_secs_f64(f64::from(self.devices) / slowest) + super::PHASE_TIMEOUT
     }
 }
 
-/// Free space where a folder is.
+/// Returns the free space on the file system of `folder`.
 pub(super) fn free_disk(folder: &Path) -> Result<u64> {
     let disk = statvfs(folder).with_context(|| folder.display().to_string())?;
     Ok(disk.f_bavail * disk.f_frsize)
@@ -167,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_are_as_many_gateways_as_open_files_demand_and_one_to_lose() {
+    fn the_gateway_count_follows_the_open_file_limit_plus_one_spare() {
         for (scale, files, devices, gateways) in [
             (1.0, 20_000, 1_000_000, 59),
             (0.1, 20_000, 100_000, 7),
@@ -180,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_the_way_is_named_with_its_figures() {
+    fn errors_name_the_exceeded_limit_and_its_values() {
         let refused = [
             (Plan::new(0.0, 20_000).map(drop), "--scale"),
             (Plan::new(2.0, 20_000).map(drop), "--scale"),

@@ -1,4 +1,4 @@
-//! Hears what the cluster says of devices that are gone.
+//! Counts the cluster's offline events.
 
 use std::{
     collections::HashSet,
@@ -25,11 +25,10 @@ use crate::{
 };
 
 const EVENTS: &str = "$aws/events/presence/disconnected/+";
-/// How long to try to subscribe.
-const PATIENCE: Duration = Duration::from_mins(1);
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_mins(1);
 const KEEP_ALIVE: Duration = Duration::from_mins(2);
 
-/// Devices that were called offline: those that fall silent at some time, and all others.
+/// Offline events for the devices selected to go silent, and for all others.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Offline {
     pub(super) silent: u64,
@@ -37,37 +36,38 @@ pub(super) struct Offline {
 }
 
 #[derive(Default)]
-struct Heard {
+struct OfflineCounters {
     silent: AtomicU64,
     others: AtomicU64,
 }
 
 /// Counts the events until it is dropped.
-pub(super) struct Presence {
-    heard: Arc<Heard>,
+pub(super) struct PresenceMonitor {
+    heard: Arc<OfflineCounters>,
     listener: JoinSet<Result<()>>,
 }
 
-impl Presence {
-    /// Subscribes.
+impl PresenceMonitor {
     pub(super) async fn listen(target: &Target) -> Result<Self> {
         let began = Instant::now();
         let client = loop {
             match subscribe(target).await {
-                // A cluster that devices connect to may be busy for a while.
-                Err(_) if began.elapsed() < PATIENCE => sleep(Duration::from_secs(1)).await,
+                // The cluster may be busy while devices connect.
+                Err(_) if began.elapsed() < SUBSCRIBE_TIMEOUT => {
+                    sleep(Duration::from_secs(1)).await
+                },
                 subscribed => break subscribed.context("who listens for offline devices")?,
             }
         };
-        let heard = Arc::<Heard>::default();
+        let heard = Arc::<OfflineCounters>::default();
         let mut listener = JoinSet::new();
         listener.spawn(count(client, Arc::clone(&heard)));
         Ok(Self { heard, listener })
     }
 
-    /// Who was called offline so far.
+    /// Returns the counts so far.
     pub(super) fn offline(&mut self) -> Result<Offline> {
-        // It ends only with its connection, and then the count says nothing.
+        // The task ends only if its connection fails, which invalidates the counts.
         if let Some(ended) = self.listener.try_join_next() {
             ended??;
         }
@@ -92,10 +92,10 @@ async fn subscribe(target: &Target) -> Result<Client> {
     Ok(client)
 }
 
-async fn count(mut client: Client, heard: Arc<Heard>) -> Result<()> {
+async fn count(mut client: Client, heard: Arc<OfflineCounters>) -> Result<()> {
     let mut beat = interval(KEEP_ALIVE / 2);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // An event comes at least once.
+    // Deduplicate, because events are delivered at least once.
     let mut known = HashSet::new();
     loop {
         let packet = tokio::select! {
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_of_a_hundred_is_known_by_its_name() {
+    fn one_in_a_hundred_device_ids_is_silent() {
         let topic = |id: String| format!("$aws/events/presence/disconnected/{id}");
         let silent = (0..10_000).filter(|nth| is_silent(&topic(format!("{PREFIX}{nth:07}"))));
         assert_eq!(silent.count(), 100);

@@ -1,25 +1,25 @@
-//! What is done to the cluster while its devices are measured, one phase after the other.
+//! The phases of the scenario and the faults that they inject.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
 use super::{
-    PHASE_MAX,
+    PHASE_TIMEOUT,
     other_processes::Bystanders,
     plan::{BEATS_PER_KEEP_ALIVE, ONE_IN, OWNERS, Plan},
-    presence::Presence,
+    presence::PresenceMonitor,
 };
 use crate::{
     assignment::Cue,
     cluster::nodes::Nodes,
     limits,
     measure::{Count, Latency},
-    run::{Director, Second, Stage},
+    run::{RunController, SecondStats, Stage},
     shape::Span,
 };
 
-/// The phases, as reports call them.
+/// Phase names in reports.
 pub(super) const HOLD: &str = "hold";
 pub(super) const GATEWAY: &str = "gateway killed";
 pub(super) const OWNER: &str = "owner killed";
@@ -27,12 +27,12 @@ pub(super) const SILENCE: &str = "silence";
 pub(super) const CHANGE: &str = "change";
 
 const CONNECTIONS: &str = "umbel_mqtt_connections";
-/// Part of the lost connections after which the rest is on its way, too.
-const MOST: f64 = 0.95;
-/// Heartbeats that take longer say that the machine is behind.
-const PROMPT_MS: f64 = 500.0;
+/// Share of a gateway's connections that must be lost before the rest are assumed to follow.
+const LOST_SHARE_MIN: f64 = 0.95;
+/// A higher heartbeat latency means that the machine is overloaded.
+const HEALTHY_PING_MS: f64 = 500.0;
 
-pub(super) struct Course {
+pub(super) struct Scenario {
     nodes: Nodes,
     devices: u64,
     /// Memory that was available before the nodes started.
@@ -41,28 +41,31 @@ pub(super) struct Course {
     heartbeat: Duration,
 }
 
-/// What only this side sees.
+/// Measurements that the workers cannot make.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Seen {
-    /// Memory that everything together had taken from the machine: before devices, and when all were held.
+pub(super) struct Observations {
+    /// Total memory use before devices connect. `held_bytes` is the same with all of them
+    /// connected.
     pub(super) idle_bytes: u64,
     pub(super) held_bytes: u64,
     /// Cores that other processes of the machine took while devices were held.
     pub(super) others_cores: f64,
-    /// Whether all devices of the gateway that was killed were back in time.
+    /// All devices of the killed gateway reconnected in time.
     pub(super) are_back: bool,
-    /// Until no shard belonged to the owner that was killed.
+    /// Time until the killed node owned no shard.
     pub(super) owned_after: Option<Duration>,
-    /// Until their next owners had read their devices, and took requests for them.
+    /// Time until the new owners had loaded their devices and served requests.
     pub(super) served_after: Option<Duration>,
-    /// Silent devices that were called offline by an event, and everybody else who was, at any time.
+    /// Offline events for silent devices. `falsely_offline` counts those for other devices, at any
+    /// time.
     pub(super) offline: u64,
     pub(super) falsely_offline: u64,
-    /// How many of those until the devices of the killed gateway were back: who takes longer than its grace is offline.
+    /// Offline events until the killed gateway's devices had reconnected. A device that exceeds the
+    /// grace period is declared offline.
     pub(super) offline_in_storm: u64,
 }
 
-impl Course {
+impl Scenario {
     pub(super) fn new(nodes: Nodes, free: u64, plan: &Plan, hold: Span, heartbeat: Span) -> Self {
         Self {
             nodes,
@@ -73,41 +76,45 @@ impl Course {
         }
     }
 
-    fn taken(&self) -> Result<u64> {
+    fn used_memory(&self) -> Result<u64> {
         Ok(self.free.saturating_sub(limits::available_memory()?))
     }
 
-    /// Takes the run through all phases; it ends with this.
-    pub(super) async fn run(&mut self, mut director: Director, seen: &mut Seen) -> Result<()> {
-        seen.idle_bytes = self.taken()?;
+    /// Runs all phases. The measurement ends when this returns.
+    pub(super) async fn run(
+        &mut self,
+        mut director: RunController,
+        seen: &mut Observations,
+    ) -> Result<()> {
+        seen.idle_bytes = self.used_memory()?;
         // The run itself bounds how long devices may take to connect.
-        let measures = |second: &Second| second.stage == Stage::Measuring;
-        director.until(Duration::MAX, measures).await?;
+        let measures = |second: &SecondStats| second.stage == Stage::Measuring;
+        director.wait_until(Duration::MAX, measures).await?;
         // The last gateway: the first will be killed.
         let listening = self.nodes.target(self.nodes.count() - 1)?;
-        let mut presence = Presence::listen(&listening).await?;
+        let mut presence = PresenceMonitor::listen(&listening).await?;
 
         director.phase(HOLD).await?;
         let others = Bystanders::now()?;
-        director.until(self.hold, |_| false).await?;
-        seen.held_bytes = self.taken()?;
+        director.wait_until(self.hold, |_| false).await?;
+        seen.held_bytes = self.used_memory()?;
         seen.others_cores = others.cores_since()?;
 
         let calm = presence.offline()?;
-        self.lose_gateway(&mut director, seen).await?;
-        self.settle(&mut director).await?;
+        self.kill_gateway(&mut director, seen).await?;
+        self.wait_for_recovery(&mut director).await?;
         let back = presence.offline()?;
         seen.offline_in_storm = back.silent + back.others - calm.silent - calm.others;
-        self.lose_owner(&director, seen).await?;
-        self.settle(&mut director).await?;
+        self.kill_owner(&director, seen).await?;
+        self.wait_for_recovery(&mut director).await?;
         let before = presence.offline()?;
 
         let chosen = self.devices / u64::from(ONE_IN);
         director.phase(SILENCE).await?;
         director.cue(Cue::Silence).await?;
-        let within = self.heartbeat * BEATS_PER_KEEP_ALIVE * 2 + PHASE_MAX;
+        let within = self.heartbeat * BEATS_PER_KEEP_ALIVE * 2 + PHASE_TIMEOUT;
         director
-            .until(within, |second| {
+            .wait_until(within, |second| {
                 second.count(Count::DeclaredOffline) >= chosen
             })
             .await?;
@@ -116,25 +123,32 @@ impl Course {
         director.phase(CHANGE).await?;
         director.cue(Cue::Change).await?;
         director
-            .until(PHASE_MAX, |second| second.count(Count::Followed) >= chosen)
+            .wait_until(PHASE_TIMEOUT, |second| {
+                second.count(Count::Followed) >= chosen
+            })
             .await?;
-        // Also those of the phases since the silence began, and silent ones that were called offline before they were silent.
+        // Include all phases since the silence began, and silent devices that were declared offline
+        // before they went silent.
         seen.falsely_offline = presence.offline()?.others + before.silent;
         Ok(())
     }
 
-    /// Waits until heartbeats are answered promptly again: what a fault leads to belongs to its own phase.
-    async fn settle(&self, director: &mut Director) -> Result<()> {
+    /// Waits until the heartbeat latency recovers, so that a fault's effects stay within its phase.
+    async fn wait_for_recovery(&self, director: &mut RunController) -> Result<()> {
         let from = director.latest()?.elapsed_seconds + self.heartbeat.as_secs_f64() / 3.0;
-        let is_prompt = |second: &Second| {
+        let is_prompt = |second: &SecondStats| {
             let ping = second.latencies.get(&Latency::Ping);
-            second.elapsed_seconds >= from && ping.is_some_and(|ping| ping.p99_ms < PROMPT_MS)
+            second.elapsed_seconds >= from && ping.is_some_and(|ping| ping.p99_ms < HEALTHY_PING_MS)
         };
-        director.until(self.heartbeat * 4, is_prompt).await?;
+        director.wait_until(self.heartbeat * 4, is_prompt).await?;
         Ok(())
     }
 
-    async fn lose_gateway(&mut self, director: &mut Director, seen: &mut Seen) -> Result<()> {
+    async fn kill_gateway(
+        &mut self,
+        director: &mut RunController,
+        seen: &mut Observations,
+    ) -> Result<()> {
         let before = director.latest()?;
         let connected = before.count(Count::Connected);
         let lost_before = before.count(Count::ConnectionsLost);
@@ -142,22 +156,30 @@ impl Course {
         director.phase(GATEWAY).await?;
         self.nodes.kill(OWNERS)?;
         seen.are_back = director
-            .until(PHASE_MAX, |second| {
+            .wait_until(PHASE_TIMEOUT, |second| {
                 let lost = second.count(Count::ConnectionsLost) - lost_before;
-                lost as f64 >= on_gateway * MOST && second.count(Count::Connected) >= connected
+                lost as f64 >= on_gateway * LOST_SHARE_MIN
+                    && second.count(Count::Connected) >= connected
             })
             .await?;
         Ok(())
     }
 
-    async fn lose_owner(&mut self, director: &Director, seen: &mut Seen) -> Result<()> {
+    async fn kill_owner(
+        &mut self,
+        director: &RunController,
+        seen: &mut Observations,
+    ) -> Result<()> {
         let lost = OWNERS - 1;
-        let number = self.nodes.number(lost).await?;
+        let number = self.nodes.node_id(lost).await?;
         director.phase(OWNER).await?;
         self.nodes.kill(lost)?;
         let killed = Instant::now();
-        seen.owned_after = self.nodes.owned_without(number, PHASE_MAX).await?;
-        let is_served = self.nodes.serve_all(OWNERS - 1, PHASE_MAX).await?;
+        seen.owned_after = self.nodes.wait_for_failover(number, PHASE_TIMEOUT).await?;
+        let is_served = self
+            .nodes
+            .wait_all_served(OWNERS - 1, PHASE_TIMEOUT)
+            .await?;
         seen.served_after = is_served.then(|| killed.elapsed());
         Ok(())
     }

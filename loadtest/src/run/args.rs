@@ -88,7 +88,7 @@ pub(crate) struct Changes {
 }
 
 impl RunArgs {
-    /// The shape with all changes.
+    /// Loads the shape and applies the command-line overrides.
     pub(super) fn shape(&self) -> Result<Shape> {
         let mut shape = match &self.shape {
             Some(name) => Shape::find(name)?,
@@ -107,7 +107,6 @@ impl RunArgs {
         Ok(shape)
     }
 
-    /// Where to connect, and as whom.
     pub(super) fn server(&self) -> Server {
         let target = &self.target;
         let identity = target.certificate.clone().zip(target.key.clone());
@@ -124,14 +123,13 @@ impl RunArgs {
         }
     }
 
-    /// Beginning of every device id.
+    /// Returns the prefix of all device IDs.
     pub(super) fn prefix(&self) -> &str {
         &self.target.prefix
     }
 }
 
 impl Changes {
-    /// Makes them.
     pub(crate) fn apply(self, shape: &mut Shape) -> Result<()> {
         change(&mut shape.devices, self.devices);
         change(&mut shape.connect_rate, self.connect_rate);
@@ -140,7 +138,7 @@ impl Changes {
         change(&mut shape.duration, self.duration);
         match self.updates_per_hour {
             Some(rate) if rate > 0.0 => {
-                let every = Span::of(Duration::try_from_secs_f64(HOUR / rate)?);
+                let every = Span::from_duration(Duration::try_from_secs_f64(HOUR / rate)?);
                 shape
                     .shadow
                     .get_or_insert_with(ShadowUpdates::default)

@@ -8,7 +8,7 @@ const LEFT: f64 = 64.0;
 const RIGHT: f64 = 12.0;
 const TOP: f64 = 12.0;
 const BOTTOM: f64 = 24.0;
-/// Points of a line; longer runs are thinned to their highest values.
+/// Longer series are downsampled to their peaks.
 const POINTS_MAX: usize = 600;
 
 /// A value over time.
@@ -18,24 +18,24 @@ pub(super) struct Line<'a> {
     pub(super) points: Vec<(f64, f64)>,
 }
 
-/// How values are laid out and written.
+/// Scale of the Y axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scale {
     /// From 0 up.
     Linear,
-    /// Each step ten times the last: latencies.
+    /// Base 10, for latencies.
     Logarithmic,
 }
 
-/// Where times and values lie in the picture.
+/// Maps times and values to SVG coordinates.
 struct Plane {
     scale: Scale,
     end: f64,
-    /// Values with a line across; the first and the last are the borders.
+    /// Grid line values. The first and last are the axis limits.
     ticks: Vec<f64>,
 }
 
-/// Draws lines over the time of the run, which went on to its next stage at the times of `stages`.
+/// Draws time series, with a marker at the start of each stage.
 pub(super) fn draw(lines: &[Line<'_>], scale: Scale, end: f64, stages: &[(f64, &str)]) -> String {
     let plane = Plane::around(lines, scale, end);
     let mut svg = format!(r#"<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img">"#);
@@ -56,7 +56,7 @@ pub(super) fn draw(lines: &[Line<'_>], scale: Scale, end: f64, stages: &[(f64, &
         );
     }
     for (nth, line) in lines.iter().enumerate() {
-        let points = thinned(&line.points).into_iter();
+        let points = downsample(&line.points).into_iter();
         let points = points.map(|(at, value)| format!("{:.1},{:.1}", plane.x(at), plane.y(value)));
         let mut points: Vec<_> = points.collect();
         if points.len() == 1 {
@@ -137,11 +137,12 @@ impl Plane {
 }
 
 fn put(svg: &mut String, part: fmt::Arguments<'_>) {
-    svg.write_fmt(part).expect("a string takes everything");
+    svg.write_fmt(part)
+        .expect("writing to a String cannot fail");
 }
 
-/// The highest value of each stretch.
-fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
+/// Downsamples to the maximum of each bucket.
+fn downsample(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let stretches = points.chunks(points.len().div_ceil(POINTS_MAX).max(1));
     let highest = stretches.filter_map(|stretch| stretch.iter().max_by(|a, b| a.1.total_cmp(&b.1)));
     highest.copied().collect()
@@ -225,10 +226,10 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_values_of_a_long_run_stay() {
+    fn downsampling_keeps_peaks() {
         let mut points: Vec<_> = (0..10_000).map(|at| (f64::from(at), 1.0)).collect();
         points[777].1 = 50.0;
-        let thinned = thinned(&points);
+        let thinned = downsample(&points);
         assert!(thinned.len() <= POINTS_MAX);
         assert!(thinned.contains(&(777.0, 50.0)));
     }

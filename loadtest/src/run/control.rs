@@ -1,5 +1,5 @@
-//! A hand on a run that goes on, for those who do something to the server meanwhile: they name the phases of the
-//! measurement, give devices their cue, and see each second.
+//! Controls a running load test for fault injection: starts phases, triggers cues and observes the
+//! per-second statistics.
 
 use std::time::Duration;
 
@@ -9,75 +9,73 @@ use tokio::{
     time::timeout,
 };
 
-use super::report::{Second, Stage};
+use super::report::{SecondStats, Stage};
 use crate::assignment::Cue;
 
-/// What a run is told.
+/// A command to a running load test.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Direction {
-    /// The next phase begins, with figures of its own.
+pub(super) enum RunCommand {
+    /// Start a phase with its own statistics.
     Phase(&'static str),
-    /// What waits for this cue happens now.
+    /// Trigger a cue now.
     Cue(Cue),
 }
 
-/// A direction, and whom to tell that it was followed.
-pub(super) type Directions = (Direction, oneshot::Sender<()>);
+/// A command and its acknowledgment channel.
+pub(super) type ControlMessage = (RunCommand, oneshot::Sender<()>);
 
-/// Directs a run. The measurement ends when this is dropped.
-pub(crate) struct Director {
-    directions: mpsc::Sender<Directions>,
-    seconds: watch::Receiver<Option<Second>>,
+/// Controls a run. Dropping it ends the measurement.
+pub(crate) struct RunController {
+    directions: mpsc::Sender<ControlMessage>,
+    seconds: watch::Receiver<Option<SecondStats>>,
 }
 
-/// The run's end of it.
-pub(crate) struct Directed {
-    directions: mpsc::Receiver<Directions>,
-    seconds: watch::Sender<Option<Second>>,
+/// The run's end of the control channel.
+pub(crate) struct ControlReceiver {
+    directions: mpsc::Receiver<ControlMessage>,
+    seconds: watch::Sender<Option<SecondStats>>,
 }
 
-/// Both ends.
-pub(crate) fn direct() -> (Director, Directed) {
+pub(crate) fn control_channel() -> (RunController, ControlReceiver) {
     let (ordering, directions) = mpsc::channel(1);
     let (showing, seconds) = watch::channel(None);
-    let director = Director {
+    let director = RunController {
         directions: ordering,
         seconds,
     };
-    let directed = Directed {
+    let directed = ControlReceiver {
         directions,
         seconds: showing,
     };
     (director, directed)
 }
 
-impl Director {
+impl RunController {
     /// Begins the next phase. What is done after this belongs to it.
     pub(crate) async fn phase(&self, name: &'static str) -> Result<()> {
-        self.tell(Direction::Phase(name)).await
+        self.send(RunCommand::Phase(name)).await
     }
 
-    /// Lets something happen.
     pub(crate) async fn cue(&self, cue: Cue) -> Result<()> {
-        self.tell(Direction::Cue(cue)).await
+        self.send(RunCommand::Cue(cue)).await
     }
 
-    async fn tell(&self, what: Direction) -> Result<()> {
+    async fn send(&self, what: RunCommand) -> Result<()> {
         let (done, is_done) = oneshot::channel();
         let told = self.directions.send((what, done)).await;
         told.ok().context("the run has ended")?;
         is_done.await.context("the run has ended")
     }
 
-    /// Waits for a second of which something is true; false if none came within this time. An error if somebody ends the
-    /// measurement before.
-    pub(crate) async fn until(
+    /// Waits for statistics that satisfy `is_there`. Returns `false` on timeout, and an error if
+    /// the measurement ends first.
+    pub(crate) async fn wait_until(
         &mut self,
         within: Duration,
-        is_there: impl Fn(&Second) -> bool,
+        is_there: impl Fn(&SecondStats) -> bool,
     ) -> Result<bool> {
-        let is_over = |second: &Second| second.stage == Stage::Finishing;
-        let seen = |second: &Option<Second>| {
+        let is_over = |second: &SecondStats| second.stage == Stage::Finishing;
+        let seen = |second: &Option<SecondStats>| {
             let second = second.as_ref();
             second.is_some_and(|second| is_over(second) || is_there(second))
         };
@@ -91,21 +89,21 @@ impl Director {
         }
     }
 
-    /// The last second.
-    pub(crate) fn latest(&self) -> Result<Second> {
+    /// Returns the statistics of the last second.
+    pub(crate) fn latest(&self) -> Result<SecondStats> {
         let second = self.seconds.borrow().clone();
         second.context("the run has not begun")
     }
 }
 
-impl Directed {
-    /// The next direction; `None` when nobody directs any more.
-    pub(super) async fn next(&mut self) -> Option<Directions> {
+impl ControlReceiver {
+    /// Receives the next command, or `None` once the controller is dropped.
+    pub(super) async fn next(&mut self) -> Option<ControlMessage> {
         self.directions.recv().await
     }
 
-    /// Shows a second.
-    pub(super) fn show(&self, second: &Second) {
+    /// Publishes the statistics of a second.
+    pub(super) fn publish(&self, second: &SecondStats) {
         self.seconds.send_replace(Some(second.clone()));
     }
 }

@@ -1,4 +1,5 @@
-//! Leads the workers through connecting, measuring and finishing, and adds up what they say.
+//! Coordinates the workers through connecting, measuring and finishing, and aggregates their
+//! samples.
 
 use std::{io::Write, time::Duration};
 
@@ -9,52 +10,53 @@ use tokio::{
 };
 
 use super::{
-    control::{Directed, Direction, Directions},
+    control::{ControlMessage, ControlReceiver, RunCommand},
     phases::Phases,
-    report::{Cost, Report, Second, Stage},
+    report::{Report, SecondStats, ServerUsage, Stage},
     server::Processes,
     terminal::Terminal,
     totals::Totals,
     workers::Workers,
 };
 use crate::{
-    assignment::{Assignment, Order, Server},
+    assignment::{Assignment, Server, WorkerCommand},
     limits,
     measure::{Count, Latency},
     shape::{Shape, Span},
     worker::{Micros, now},
 };
 
-/// How long connecting may stand still before the measurement begins without the rest.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
-/// How long it may take in all beyond what the shape says.
+/// Time without new connections after which the measurement starts anyway.
+const CONNECT_STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum connect time beyond the shape's ramp.
 const CONNECT_MAX: Duration = Duration::from_mins(2);
-/// How long the workers may take to finish beyond what the shape says: at least, and for each device that says goodbye.
-const FINISH_PATIENCE: Duration = Duration::from_secs(30);
-const GOODBYE: Duration = Duration::from_micros(300);
-/// From the order to begin until the beginning, so that it reaches all workers in time.
-const NOTICE: Duration = Duration::from_millis(100);
+/// Time for the workers to finish beyond the shape's drain: a fixed part, and a part per
+/// disconnecting device.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
+const DISCONNECT_TIME: Duration = Duration::from_micros(300);
+/// Lead time of a command, so that it reaches all workers before it takes effect.
+const COMMAND_LEAD_TIME: Duration = Duration::from_millis(100);
 
-/// What to play, and against whom.
-pub(crate) struct Play {
+/// A load shape and its target server.
+pub(crate) struct LoadTest {
     pub(crate) shape: Shape,
     pub(crate) server: Server,
-    /// Beginning of every device id.
+    /// Prefix of all device IDs.
     pub(crate) prefix: String,
-    /// Processes of the server, if its cost is wanted.
+    /// Server processes whose resource usage is measured.
     pub(crate) pids: Vec<u32>,
-    /// Longest time for the fleet to connect, if it may take longer than its rate says.
+    /// Overrides the connect timeout that derives from the connect rate.
     pub(crate) connect_within: Option<Duration>,
-    /// Of those who do something to the server meanwhile.
-    pub(crate) directed: Option<Directed>,
+    /// Control channel for fault injection.
+    pub(crate) directed: Option<ControlReceiver>,
 }
 
-/// Where each second is written.
+/// Output for per-second JSON lines.
 pub(crate) type Lines = Box<dyn Write + Send>;
 
-impl Play {
-    /// Plays to the end. The seconds are for charts.
-    pub(crate) async fn run(self, lines: &mut Option<Lines>) -> Result<(Report, Vec<Second>)> {
+impl LoadTest {
+    /// Runs to completion. Returns the report and the per-second statistics for charts.
+    pub(crate) async fn run(self, lines: &mut Option<Lines>) -> Result<(Report, Vec<SecondStats>)> {
         let limits = limits::divide(self.shape.devices, &self.server)?;
         eprintln!("{} devices: {}", self.shape.devices, limits.text);
         let assignment = Assignment {
@@ -64,7 +66,7 @@ impl Play {
             run: rand::random(),
             worker: 0,
             workers: limits.workers,
-            start: now() + Span::of(NOTICE).micros(),
+            start: now() + Span::from_duration(COMMAND_LEAD_TIME).micros(),
         };
         let workers = Workers::start(assignment).await?;
         let mut run = Run::new(self.shape, workers, limits.workers, &self.pids)?;
@@ -72,38 +74,38 @@ impl Play {
         if let Some(within) = self.connect_within {
             run.connect_max = within;
         }
-        run.lead(lines).await?;
+        run.drive(lines).await?;
         let seconds = std::mem::take(&mut run.seconds);
         Ok((run.report(limits.text), seconds))
     }
 }
 
-/// A run under way.
+/// State of a running load test.
 struct Run {
     shape: Shape,
     workers: Workers,
     totals: Totals,
     server: Processes,
-    /// The server before the run.
-    before: Cost,
-    directed: Option<Directed>,
+    /// The server's resource usage before the run.
+    before: ServerUsage,
+    directed: Option<ControlReceiver>,
     phases: Phases,
     started: Instant,
     /// Longest time to connect.
     connect_max: Duration,
     stage: Stage,
-    /// When the stage ends at the latest.
+    /// Deadline of the current stage.
     until: Instant,
-    /// The measurement: its beginning, its length, and what was there at its end.
+    /// Start of the measurement. The following fields hold its length and final state.
     measured_from: Instant,
     ends: Micros,
     measured: Duration,
     connected: u64,
-    cost: Option<Cost>,
-    connecting_cost: Option<Cost>,
+    cost: Option<ServerUsage>,
+    connecting_cost: Option<ServerUsage>,
     terminal: Terminal,
     /// For the charts.
-    seconds: Vec<Second>,
+    seconds: Vec<SecondStats>,
 }
 
 impl Run {
@@ -113,7 +115,7 @@ impl Run {
         Ok(Self {
             before: server.cost().unwrap_or_default(),
             connect_max: shape.ramp().duration() + CONNECT_MAX,
-            until: started + shape.ramp().duration() + CONNECT_PATIENCE,
+            until: started + shape.ramp().duration() + CONNECT_STALL_TIMEOUT,
             terminal: Terminal::new(&shape),
             shape,
             workers,
@@ -134,7 +136,7 @@ impl Run {
     }
 
     /// Takes the run through its stages.
-    async fn lead(&mut self, lines: &mut Option<Lines>) -> Result<()> {
+    async fn drive(&mut self, lines: &mut Option<Lines>) -> Result<()> {
         let mut interrupted = signal(SignalKind::interrupt())?;
         let mut terminated = signal(SignalKind::terminate())?;
         let mut seconds = interval(Duration::from_secs(1));
@@ -147,8 +149,8 @@ impl Run {
                     None => break,
                 },
                 () = sleep_until(self.until) => self.advance().await?,
-                _ = seconds.tick() => self.second(lines)?,
-                direction = next(&mut self.directed) => self.follow(direction).await?,
+                _ = seconds.tick() => self.record_second(lines)?,
+                direction = next(&mut self.directed) => self.handle_command(direction).await?,
                 _ = interrupted.recv() => self.finish_early().await?,
                 _ = terminated.recv() => self.finish_early().await?,
             }
@@ -157,13 +159,13 @@ impl Run {
             }
         }
         self.phases.end(&mut self.totals, self.server.cost());
-        self.second(lines)?;
+        self.record_second(lines)?;
         self.terminal.clear();
         Ok(())
     }
 
-    /// Does what a director says; without one the measurement is over.
-    async fn follow(&mut self, directions: Option<Directions>) -> Result<()> {
+    /// Handles a control command. `None` ends the measurement.
+    async fn handle_command(&mut self, directions: Option<ControlMessage>) -> Result<()> {
         let Some((direction, done)) = directions else {
             self.directed = None;
             if self.stage == Stage::Finishing {
@@ -172,18 +174,18 @@ impl Run {
             return self.finish().await;
         };
         match direction {
-            Direction::Phase(name) => {
+            RunCommand::Phase(name) => {
                 self.terminal.clear();
                 eprintln!("{:>5.0} s  {name}", self.started.elapsed().as_secs_f64());
                 let cost = self.server.cost();
                 self.phases.begin(name, &mut self.totals, cost);
             },
-            Direction::Cue(cue) => {
-                let at = now() + Span::of(NOTICE).micros();
-                self.workers.order(Order::Cue(cue, at)).await?;
+            RunCommand::Cue(cue) => {
+                let at = now() + Span::from_duration(COMMAND_LEAD_TIME).micros();
+                self.workers.broadcast(WorkerCommand::Cue(cue, at)).await?;
             },
         }
-        // Who gave it may not wait for it any more.
+        // The sender may have stopped waiting.
         let _gone = done.send(());
         Ok(())
     }
@@ -193,23 +195,24 @@ impl Run {
             Stage::Connecting => {
                 let connected = self.totals.count(Count::Connected);
                 let is_late = self.started.elapsed() > self.connect_max;
-                // A cluster stands still while its shards change owners; a director has said how long that may take.
+                // Connects stall while shards change owners. A controlled run sets its own timeout
+                // for that.
                 let goes_on =
                     connected > self.connected || self.directed.is_some() && connected > 0;
                 if goes_on && !self.totals.is_ready() && !is_late {
                     self.connected = connected;
-                    self.until += CONNECT_PATIENCE;
+                    self.until += CONNECT_STALL_TIMEOUT;
                     return Ok(());
                 }
                 ensure!(
                     connected > 0,
                     "no device could connect: {}",
-                    self.totals.why()
+                    self.totals.top_failure()
                 );
                 ensure!(
                     self.totals.is_checking(),
                     "nobody could subscribe to what the devices publish: {}",
-                    self.totals.why()
+                    self.totals.top_failure()
                 );
                 self.begin().await
             },
@@ -220,20 +223,23 @@ impl Run {
 
     async fn begin(&mut self) -> Result<()> {
         let duration = self.shape.duration;
-        let from = now() + Span::of(NOTICE).micros();
+        let from = now() + Span::from_duration(COMMAND_LEAD_TIME).micros();
         self.ends = from + duration.micros();
         self.stage = Stage::Measuring;
         self.connecting_cost = self.spent();
-        self.measured_from = Instant::now() + NOTICE;
+        self.measured_from = Instant::now() + COMMAND_LEAD_TIME;
         self.until = self.measured_from + duration.duration();
         self.totals.begin();
-        self.workers.order(Order::Begin(from, self.ends)).await
+        self.workers
+            .broadcast(WorkerCommand::Begin(from, self.ends))
+            .await
     }
 
     /// The first Ctrl-C ends the measurement, the second the program.
     async fn finish_early(&mut self) -> Result<()> {
         ensure!(self.stage != Stage::Finishing, "interrupted");
-        // Servers that were started from this terminal get it, too: their end belongs to no phase.
+        // Servers started from this terminal also get the signal. Exclude their shutdown from the
+        // phase.
         self.phases.end(&mut self.totals, self.server.cost());
         self.finish().await
     }
@@ -243,17 +249,17 @@ impl Run {
             self.measured = self.measured_from.elapsed();
         }
         self.stage = Stage::Finishing;
-        let goodbyes = GOODBYE * self.shape.devices;
-        self.until = Instant::now() + self.shape.drain.duration() + FINISH_PATIENCE + goodbyes;
+        let goodbyes = DISCONNECT_TIME * self.shape.devices;
+        self.until = Instant::now() + self.shape.drain.duration() + FINISH_TIMEOUT + goodbyes;
         self.connected = self.totals.count(Count::Connected);
         self.cost = self.spent();
         self.workers
-            .order(Order::Finish(self.ends.min(now())))
+            .broadcast(WorkerCommand::Finish(self.ends.min(now())))
             .await
     }
 
-    fn second(&mut self, lines: &mut Option<Lines>) -> Result<()> {
-        let second = Second {
+    fn record_second(&mut self, lines: &mut Option<Lines>) -> Result<()> {
+        let second = SecondStats {
             elapsed_seconds: (self.started.elapsed().as_secs_f64() * 10.0).round() / 10.0,
             stage: self.stage,
             phase: self.phases.name(),
@@ -271,16 +277,16 @@ impl Run {
             writeln!(lines)?;
         }
         if let Some(directed) = &self.directed {
-            directed.show(&second);
+            directed.publish(&second);
         }
         self.seconds.push(second);
         Ok(())
     }
 
-    /// What the server cost since the start of the run.
-    fn spent(&mut self) -> Option<Cost> {
+    /// Returns the server's resource usage since the start of the run.
+    fn spent(&mut self) -> Option<ServerUsage> {
         let before = self.before;
-        self.server.cost().map(|now| Cost {
+        self.server.cost().map(|now| ServerUsage {
             resident_bytes: now.resident_bytes.saturating_sub(before.resident_bytes),
             cpu_seconds: now.cpu_seconds - before.cpu_seconds,
         })
@@ -291,7 +297,7 @@ impl Run {
         let spread = |latency| latencies.get(&latency).copied().unwrap_or_default();
         let seconds = self.measured.as_secs_f64();
         let accepted = self.totals.count(Count::UpdatesAccepted);
-        // What the workers said last before the end may be a second old, and that is all there was if it came early.
+        // The count at the finish may be a second old, which matters if the run ended early.
         let connected = self.connected.max(self.totals.count(Count::Connected));
         Report {
             devices: self.shape.devices,
@@ -316,8 +322,8 @@ impl Run {
     }
 }
 
-/// The next direction; never comes where nobody directs.
-async fn next(directed: &mut Option<Directed>) -> Option<Directions> {
+/// Receives the next command. Never resolves without a controller.
+async fn next(directed: &mut Option<ControlReceiver>) -> Option<ControlMessage> {
     match directed {
         Some(directed) => directed.next().await,
         None => std::future::pending().await,

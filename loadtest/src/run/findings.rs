@@ -1,25 +1,25 @@
-//! What was promised, and what came.
+//! Targets and measured results.
 
 use std::fmt::Write as _;
 
 use serde::Serialize;
 
-/// One of the things that a run set out to find.
+/// One result of a run, with its target.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Finding {
-    /// What it is about.
+    /// Label of the result.
     pub(crate) what: String,
-    /// What was promised; empty where nothing was, and the figure is the news.
+    /// The target. Empty for an informational value.
     pub(crate) promised: String,
-    /// What came.
+    /// The measured value.
     pub(crate) came: String,
-    /// Whether it was kept.
+    /// `Some(true)` if the target was met.
     pub(crate) kept: Option<bool>,
 }
 
 impl Finding {
-    /// Something that was promised.
-    pub(crate) fn promise(
+    /// Creates a result with a target.
+    pub(crate) fn with_target(
         what: impl Into<String>,
         promised: impl Into<String>,
         came: impl Into<String>,
@@ -33,8 +33,8 @@ impl Finding {
         }
     }
 
-    /// Something that is good to know.
-    pub(crate) fn figure(what: impl Into<String>, came: impl Into<String>) -> Self {
+    /// Creates an informational result.
+    pub(crate) fn informational(what: impl Into<String>, came: impl Into<String>) -> Self {
         Self {
             what: what.into(),
             promised: String::new(),
@@ -43,7 +43,7 @@ impl Finding {
         }
     }
 
-    /// A mark for people.
+    /// Returns the pass or fail symbol.
     pub(super) const fn mark(&self) -> &'static str {
         match self.kept {
             Some(true) => "✓",
@@ -53,7 +53,7 @@ impl Finding {
     }
 }
 
-/// The table for people.
+/// Renders the findings as a text table.
 pub(super) fn text(findings: &[Finding]) -> String {
     let width = |column: fn(&Finding) -> &str| {
         let widths = findings.iter().map(|one| column(one).chars().count());
@@ -70,7 +70,7 @@ pub(super) fn text(findings: &[Finding]) -> String {
             one.promised,
             one.came
         )
-        .expect("a string takes everything");
+        .expect("writing to a String cannot fail");
     }
     text
 }
@@ -80,10 +80,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_kept_is_marked() {
+    fn a_missed_target_is_marked() {
         let findings = [
-            Finding::promise("devices", "10", "9", false),
-            Finding::figure("memory", "1 GiB"),
+            Finding::with_target("devices", "10", "9", false),
+            Finding::informational("memory", "1 GiB"),
         ];
         let text = text(&findings);
         assert!(text.contains("✗ devices   10        9\n"), "{text}");

@@ -1,18 +1,18 @@
-//! The report as one page that needs nothing else: no script, no font, no picture from elsewhere.
+//! Renders the report as a self-contained HTML page, without scripts or external resources.
 
 use std::fmt::Write as _;
 
 use super::{
     chart::{Line, Scale, draw, short},
-    report::{Report, Second, Stage, name},
-    totals::Spread,
+    report::{Report, SecondStats, Stage, name},
+    totals::Percentiles,
 };
 use crate::measure::{Count, Latency};
 
 const STYLE: &str = include_str!("report.css");
 
 /// Draws the page.
-pub(super) fn page(report: &Report, seconds: &[Second], title: &str) -> String {
+pub(super) fn page(report: &Report, seconds: &[SecondStats], title: &str) -> String {
     let title = escape(title);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
@@ -53,7 +53,7 @@ struct Chart<'a> {
 }
 
 fn verdict(report: &Report) -> String {
-    let (class, text) = match report.complaint() {
+    let (class, text) = match report.failure_reason() {
         Some(complaint) => ("bad", escape(&complaint)),
         None if !report.findings.is_empty() => ("good", "Everything as promised.".to_owned()),
         None if count(report, Count::Received) > 0 => {
@@ -64,7 +64,7 @@ fn verdict(report: &Report) -> String {
     format!("<p class=\"verdict {class}\">{text}</p>")
 }
 
-/// What was promised, and what came.
+/// Renders the targets and results.
 fn findings(report: &Report) -> String {
     if report.findings.is_empty() {
         return String::new();
@@ -81,7 +81,7 @@ fn findings(report: &Report) -> String {
     text + "</table>"
 }
 
-/// The figures that people look for first.
+/// Renders the headline numbers.
 fn tiles(report: &Report) -> String {
     let mut tiles = vec![
         (
@@ -118,8 +118,8 @@ fn tiles(report: &Report) -> String {
     format!("<section class=\"tiles\">{tiles}</section>")
 }
 
-/// When the run went on from one stage to the next.
-fn stages(seconds: &[Second]) -> Vec<(f64, &'static str)> {
+/// Returns the start time of each stage or phase.
+fn stages(seconds: &[SecondStats]) -> Vec<(f64, &'static str)> {
     let begins = |stage, name| {
         let first = seconds.iter().find(|second| second.stage == stage);
         first.map(|second| (second.elapsed_seconds, name))
@@ -137,7 +137,7 @@ fn stages(seconds: &[Second]) -> Vec<(f64, &'static str)> {
     stages.into_iter().flatten().collect()
 }
 
-fn charts(seconds: &[Second]) -> Vec<Chart<'static>> {
+fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
     let mut charts = vec![
         Chart {
             title: "Connected devices",
@@ -164,7 +164,7 @@ fn charts(seconds: &[Second]) -> Vec<Chart<'static>> {
         (Latency::Update, "Latency of shadow updates, ms"),
     ];
     for (latency, title) in kinds {
-        let of = |name, value: fn(&Spread) -> f64| {
+        let of = |name, value: fn(&Percentiles) -> f64| {
             line(name, seconds, |second| {
                 second.latencies.get(&latency).map(value)
             })
@@ -181,7 +181,7 @@ fn charts(seconds: &[Second]) -> Vec<Chart<'static>> {
         });
     }
     charts.extend(server_charts(seconds));
-    // What was not measured has no chart.
+    // Omit empty charts.
     for chart in &mut charts {
         chart
             .lines
@@ -191,8 +191,8 @@ fn charts(seconds: &[Second]) -> Vec<Chart<'static>> {
     charts
 }
 
-/// What the server cost, if its processes were named.
-fn server_charts(seconds: &[Second]) -> [Chart<'static>; 2] {
+/// Charts the server's CPU and memory, if its PIDs were given.
+fn server_charts(seconds: &[SecondStats]) -> [Chart<'static>; 2] {
     let cpu = seconds.windows(2).filter_map(|pair| {
         let [before, after] = pair else { return None };
         let spent = after.server?.cpu_seconds - before.server?.cpu_seconds;
@@ -217,17 +217,21 @@ fn server_charts(seconds: &[Second]) -> [Chart<'static>; 2] {
     [cpu, memory]
 }
 
-/// Seconds between two looks, if they are apart enough for a rate.
-fn span(before: &Second, after: &Second) -> Option<f64> {
+/// Returns the seconds between two samples, if that is long enough to compute a rate.
+fn span(before: &SecondStats, after: &SecondStats) -> Option<f64> {
     let span = after.elapsed_seconds - before.elapsed_seconds;
     (span > 0.5).then_some(span)
 }
 
-fn number(second: &Second, count: Count) -> f64 {
+fn number(second: &SecondStats, count: Count) -> f64 {
     second.counts.get(&count).copied().unwrap_or_default() as f64
 }
 
-fn line<'a>(name: &'a str, seconds: &[Second], value: impl Fn(&Second) -> Option<f64>) -> Line<'a> {
+fn line<'a>(
+    name: &'a str,
+    seconds: &[SecondStats],
+    value: impl Fn(&SecondStats) -> Option<f64>,
+) -> Line<'a> {
     let points = seconds
         .iter()
         .filter_map(|second| Some((second.elapsed_seconds, value(second)?)));
@@ -237,8 +241,8 @@ fn line<'a>(name: &'a str, seconds: &[Second], value: impl Fn(&Second) -> Option
     }
 }
 
-/// How fast a count rose.
-fn rate<'a>(name: &'a str, seconds: &[Second], count: Count) -> Line<'a> {
+/// Computes the per-second rate of a counter.
+fn rate<'a>(name: &'a str, seconds: &[SecondStats], count: Count) -> Line<'a> {
     let points = seconds.windows(2).filter_map(|pair| {
         let [before, after] = pair else { return None };
         let more = number(after, count) - number(before, count);
@@ -302,7 +306,8 @@ fn count(report: &Report, count: Count) -> u64 {
 }
 
 fn put(page: &mut String, part: std::fmt::Arguments<'_>) {
-    page.write_fmt(part).expect("a string takes everything");
+    page.write_fmt(part)
+        .expect("writing to a String cannot fail");
 }
 
 fn escape(text: &str) -> String {

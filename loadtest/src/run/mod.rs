@@ -1,7 +1,7 @@
-//! `umbel-loadtest run`: plays a load shape against a server that is running.
+//! `umbel-loadtest run`: applies a load shape to a running server.
 //!
-//! This process starts the workers that play the devices, leads them through connecting, measuring and finishing, and
-//! adds up what they say. Each stage ends by itself.
+//! This process starts the workers that simulate the devices, coordinates their stages (connecting,
+//! measuring, finishing) and aggregates their samples. Each stage has a timeout.
 
 mod args;
 mod chart;
@@ -23,18 +23,18 @@ use anyhow::Result;
 
 pub(crate) use self::{
     args::{Changes, RunArgs},
-    control::{Director, direct},
-    coordinator::Play,
+    control::{RunController, control_channel},
+    coordinator::LoadTest,
     findings::Finding,
     outputs::Outputs,
     phases::Phase,
-    report::{Report, Second, Stage, name},
-    totals::Spread,
+    report::{Report, SecondStats, Stage, name},
+    totals::Percentiles,
 };
 
-/// Plays, measures and reports.
+/// Runs the load test and writes its report.
 pub(crate) async fn run(args: RunArgs) -> Result<ExitCode> {
-    let play = Play {
+    let play = LoadTest {
         shape: args.shape()?,
         server: args.server(),
         prefix: args.prefix().to_owned(),
@@ -47,5 +47,5 @@ pub(crate) async fn run(args: RunArgs) -> Result<ExitCode> {
     let shape = args.shape.as_deref().map(Path::new);
     let title = shape.and_then(Path::file_stem);
     let title = title.map_or_else(|| "load test".into(), |title| title.to_string_lossy());
-    args.outputs.conclude(&report, &seconds, &title)
+    args.outputs.write_report(&report, &seconds, &title)
 }

@@ -1,4 +1,4 @@
-//! Where the result of a run goes besides the terminal.
+//! Report files of a run.
 
 use std::{
     fs::{self, File},
@@ -13,7 +13,7 @@ use clap::Args;
 use super::{
     coordinator::Lines,
     html,
-    report::{Report, Second},
+    report::{Report, SecondStats},
 };
 
 /// Output files of a run.
@@ -31,7 +31,7 @@ pub(crate) struct Outputs {
 }
 
 impl Outputs {
-    /// Opens what is written while the run goes on.
+    /// Opens the output for per-second JSON lines.
     pub(crate) fn lines(&self) -> Result<Option<Lines>> {
         let Some(path) = &self.lines else {
             return Ok(None);
@@ -43,11 +43,11 @@ impl Outputs {
         Ok(Some(Box::new(LineWriter::new(file))))
     }
 
-    /// Prints and writes the result, and says how the program ends.
-    pub(crate) fn conclude(
+    /// Prints and writes the report, and returns the exit code.
+    pub(crate) fn write_report(
         &self,
         report: &Report,
-        seconds: &[Second],
+        seconds: &[SecondStats],
         title: &str,
     ) -> Result<ExitCode> {
         println!("{}", report.text());
@@ -59,7 +59,7 @@ impl Outputs {
             fs::write(path, serde_json::to_vec_pretty(report)?)
                 .with_context(|| path.display().to_string())?;
         }
-        Ok(match report.complaint() {
+        Ok(match report.failure_reason() {
             None => ExitCode::SUCCESS,
             Some(complaint) => {
                 eprintln!("{complaint}");

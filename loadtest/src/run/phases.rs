@@ -6,55 +6,57 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{
-    report::Cost,
-    totals::{Spread, Totals},
+    report::ServerUsage,
+    totals::{Percentiles, Totals},
 };
 use crate::measure::{Count, Latency};
 
-/// What happened in a phase.
+/// Statistics of one phase.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Phase {
-    /// What it is called.
     pub(crate) name: &'static str,
-    /// How long it took.
     pub(crate) seconds: f64,
-    /// How much each count rose; of connected devices, how many there were at its end.
+    /// Increase of each counter. For connected devices, the number at the end of the phase.
     pub(crate) counts: BTreeMap<Count, u64>,
-    /// Lost connections, those of checkers included, by the place of their server in the list.
+    /// Lost connections by server index, including those of checkers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) lost_from: BTreeMap<u16, u64>,
-    /// What was timed in it.
-    pub(crate) latencies: BTreeMap<Latency, Spread>,
-    /// CPU time of the server's processes in it, and their memory at its end.
+    pub(crate) latencies: BTreeMap<Latency, Percentiles>,
+    /// The server's CPU time during the phase, and its memory at the end.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) server: Option<Cost>,
+    pub(crate) server: Option<ServerUsage>,
 }
 
 /// The phases so far.
 #[derive(Default)]
 pub(super) struct Phases {
     done: Vec<Phase>,
-    current: Option<Begun>,
+    current: Option<ActivePhase>,
 }
 
-struct Begun {
+struct ActivePhase {
     name: &'static str,
     at: Instant,
     counts: BTreeMap<Count, u64>,
     lost_from: BTreeMap<u16, u64>,
-    server: Option<Cost>,
+    server: Option<ServerUsage>,
 }
 
 impl Phases {
-    /// What goes on at the moment.
+    /// Returns the name of the current phase.
     pub(super) fn name(&self) -> Option<&'static str> {
         self.current.as_ref().map(|current| current.name)
     }
 
-    /// Ends the phase that goes on, if there is one, and begins another.
-    pub(super) fn begin(&mut self, name: &'static str, totals: &mut Totals, server: Option<Cost>) {
+    /// Ends the current phase, if any, and begins another.
+    pub(super) fn begin(
+        &mut self,
+        name: &'static str,
+        totals: &mut Totals,
+        server: Option<ServerUsage>,
+    ) {
         self.end(totals, server);
-        self.current = Some(Begun {
+        self.current = Some(ActivePhase {
             name,
             at: Instant::now(),
             counts: totals.counts(),
@@ -63,10 +65,10 @@ impl Phases {
         });
     }
 
-    /// Ends the phase that goes on.
-    pub(super) fn end(&mut self, totals: &mut Totals, server: Option<Cost>) {
+    /// Ends the current phase.
+    pub(super) fn end(&mut self, totals: &mut Totals, server: Option<ServerUsage>) {
         let latencies = totals.phase_latencies();
-        let Some(Begun {
+        let Some(ActivePhase {
             name,
             at,
             counts: before,
@@ -87,7 +89,7 @@ impl Phases {
                 now.saturating_sub(before.copied().unwrap_or_default()),
             )
         });
-        let server = server.zip(cost).map(|(now, before)| Cost {
+        let server = server.zip(cost).map(|(now, before)| ServerUsage {
             resident_bytes: now.resident_bytes,
             cpu_seconds: now.cpu_seconds - before.cpu_seconds,
         });
@@ -101,7 +103,6 @@ impl Phases {
         });
     }
 
-    /// All of them.
     pub(super) fn into_all(self) -> Vec<Phase> {
         self.done
     }

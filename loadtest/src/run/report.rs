@@ -1,4 +1,4 @@
-//! What a run found: a line of JSON each second, and a summary for people and for programs.
+//! Results of a run: one JSON line per second, and a summary as text and JSON.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -7,55 +7,51 @@ use serde::Serialize;
 use super::{
     findings::{self, Finding},
     phases::Phase,
-    totals::Spread,
+    totals::Percentiles,
 };
 use crate::{
     measure::{Count, Latency},
     shape::Shape,
 };
 
-/// What the run is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Stage {
     /// Devices connect.
     Connecting,
-    /// The shape is played.
+    /// The load shape is running.
     Measuring,
-    /// Nothing new is sent; what is under way may arrive.
+    /// Nothing new is sent, and in-flight messages drain.
     Finishing,
 }
 
-/// What the server's processes cost.
+/// Resource usage of the server's processes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub(crate) struct Cost {
-    /// Resident memory.
+pub(crate) struct ServerUsage {
     pub(crate) resident_bytes: u64,
     /// Processor time since the start of the run.
     pub(crate) cpu_seconds: f64,
 }
 
-/// One second of a run.
+/// Statistics of one second.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Second {
+pub(crate) struct SecondStats {
     /// Since the start.
     pub(crate) elapsed_seconds: f64,
-    /// What the run was doing.
     pub(crate) stage: Stage,
-    /// The phase of the measurement, where it has some.
+    /// The current phase, if the run has phases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) phase: Option<&'static str>,
     /// Counts since the start.
     pub(crate) counts: BTreeMap<Count, u64>,
     /// Latencies of this second.
-    pub(crate) latencies: BTreeMap<Latency, Spread>,
-    /// If the server's process was named.
+    pub(crate) latencies: BTreeMap<Latency, Percentiles>,
+    /// Set if the server's PIDs were given.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) server: Option<Cost>,
+    pub(crate) server: Option<ServerUsage>,
 }
 
-impl Second {
-    /// One of its counts.
+impl SecondStats {
     pub(crate) fn count(&self, count: Count) -> u64 {
         self.counts.get(&count).copied().unwrap_or_default()
     }
@@ -64,48 +60,45 @@ impl Second {
 /// The result of a run.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Report {
-    /// Devices asked for.
+    /// Requested number of devices.
     pub(crate) devices: u32,
     /// Devices connected when the measurement ended.
     pub(crate) connected: u64,
     /// Length of the measurement.
     pub(crate) seconds: f64,
     /// Latency of connecting.
-    pub(crate) connect: Spread,
+    pub(crate) connect: Percentiles,
     /// Latency from update to `accepted`.
-    pub(crate) update: Spread,
+    pub(crate) update: Percentiles,
     /// Shadow updates accepted each second.
     pub(crate) updates_per_second: f64,
     /// Shadow updates rejected.
     pub(crate) updates_rejected: u64,
     /// Latency of heartbeats.
-    pub(crate) ping: Spread,
+    pub(crate) ping: Percentiles,
     /// Failures by text.
     pub(crate) failures: BTreeMap<String, u64>,
-    /// Everything that was counted.
     pub(crate) counts: BTreeMap<Count, u64>,
-    /// Everything that was timed.
-    pub(crate) latencies: BTreeMap<Latency, Spread>,
-    /// What the server cost from the start to the end of the measurement.
-    pub(crate) server: Option<Cost>,
-    /// The part of it until all devices were connected.
-    pub(crate) server_connecting: Option<Cost>,
+    pub(crate) latencies: BTreeMap<Latency, Percentiles>,
+    /// Server usage from the start of the run to the end of the measurement.
+    pub(crate) server: Option<ServerUsage>,
+    /// Server usage until all devices were connected.
+    pub(crate) server_connecting: Option<ServerUsage>,
     /// Memory that this program itself took for each device.
     pub(crate) own_bytes_per_device: f64,
-    /// What was played.
     pub(crate) shape: Shape,
-    /// How this machine was used.
+    /// Summary of the machine's limits and their use.
     pub(crate) limits: String,
-    /// The phases of the measurement, where it has some.
+    /// Empty if the run has no phases.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) phases: Vec<Phase>,
-    /// What the run set out to find, where it did.
+    /// Empty if the run has no targets.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) findings: Vec<Finding>,
 }
 
 impl Report {
-    /// The table for people.
+    /// Renders the report as text.
     pub(crate) fn text(&self) -> String {
         let mut text = format!(
             "{} of {} devices connected, {:.0} s measured\n\n{:<12} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9}\n",
@@ -121,7 +114,7 @@ impl Report {
             "max ms",
         );
         for (latency, spread) in &self.latencies {
-            let Spread {
+            let Percentiles {
                 count,
                 p50_ms,
                 p90_ms,
@@ -134,19 +127,19 @@ impl Report {
                 "{:<12} {count:>10} {p50_ms:>9.2} {p90_ms:>9.2} {p99_ms:>9.2} {p999_ms:>9.2} {max_ms:>9.2}",
                 name(latency)
             )
-            .expect("a string takes everything");
+            .expect("writing to a String cannot fail");
         }
         text += "\n";
         for (count, number) in &self.counts {
             if *count != Count::Connected {
                 let name = name(count).replace('_', " ");
-                writeln!(text, "{number:>12}  {name}").expect("a string takes everything");
+                writeln!(text, "{number:>12}  {name}").expect("writing to a String cannot fail");
             }
         }
         for (failure, count) in &self.failures {
-            writeln!(text, "{count:>12} × {failure}").expect("a string takes everything");
+            writeln!(text, "{count:>12} × {failure}").expect("writing to a String cannot fail");
         }
-        // Where nodes die, what the others took has a finding of its own.
+        // Runs that kill nodes report the server usage as a finding.
         if let Some(server) = &self.server
             && self.findings.is_empty()
         {
@@ -156,7 +149,7 @@ impl Report {
                 server.resident_bytes as f64 / f64::from(self.devices.max(1)),
                 server.cpu_seconds
             )
-            .expect("a string takes everything");
+            .expect("writing to a String cannot fail");
         }
         if !self.findings.is_empty() {
             text += "\n";
@@ -165,8 +158,8 @@ impl Report {
         text
     }
 
-    /// What makes the result worthless or the server's promise broken.
-    pub(crate) fn complaint(&self) -> Option<String> {
+    /// Returns why the run failed: the result is invalid, or the server violated a guarantee.
+    pub(crate) fn failure_reason(&self) -> Option<String> {
         if !self.findings.is_empty() {
             let broken = self.findings.iter().filter(|one| one.kept == Some(false));
             let broken: Vec<_> = broken.map(|one| one.what.as_str()).collect();

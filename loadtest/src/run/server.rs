@@ -1,23 +1,23 @@
-//! What the processes of the server cost, if somebody named them.
+//! Resource usage of the server's processes, if their PIDs were given.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use umbel_testbed::usage;
 
-use super::report::Cost;
+use super::report::ServerUsage;
 
 /// The server's processes.
 pub(super) struct Processes(Vec<Process>);
 
 struct Process {
     pid: u32,
-    /// As it was seen last.
+    /// Last observed CPU time.
     cpu: Duration,
 }
 
 impl Processes {
-    /// All have to be there.
+    /// Fails if a process does not exist.
     pub(super) fn new(pids: &[u32]) -> Result<Self> {
         let process = |pid: &u32| {
             let cpu = usage(*pid)?.cpu;
@@ -26,9 +26,10 @@ impl Processes {
         Ok(Self(pids.iter().map(process).collect::<Result<_>>()?))
     }
 
-    /// Their cost since each of them started; `None` if nobody named them. Those that have ended meanwhile have no memory.
-    pub(super) fn cost(&mut self) -> Option<Cost> {
-        let mut all = Cost::default();
+    /// Returns the total usage since the processes started, or `None` without PIDs. Exited
+    /// processes count with zero memory.
+    pub(super) fn cost(&mut self) -> Option<ServerUsage> {
+        let mut all = ServerUsage::default();
         for process in &mut self.0 {
             if let Ok(usage) = usage(process.pid) {
                 process.cpu = usage.cpu;

@@ -1,4 +1,4 @@
-//! What a person sees while a run goes on: drawn again each second, gone at the end.
+//! Live progress view, redrawn every second and cleared at the end.
 
 use std::{
     collections::VecDeque,
@@ -7,17 +7,17 @@ use std::{
     time::Duration,
 };
 
-use super::report::{Second, Stage, name};
+use super::report::{SecondStats, Stage, name};
 use crate::{measure::Count, shape::Shape};
 
-/// Seconds in the little chart.
+/// Seconds shown in the sparkline.
 const RECENT: usize = 40;
-/// Characters of the bar that shows how far the run is.
+/// Width of the progress bar.
 const BAR: usize = 30;
-/// From nothing to the highest of the last seconds.
+/// Sparkline levels, from zero to the recent maximum.
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// What should stay 0.
-const WRONG: [Count; 9] = [
+/// Counters that should stay at 0.
+const ERROR_COUNTS: [Count; 9] = [
     Count::ConnectsFailed,
     Count::ConnectionsLost,
     Count::Unanswered,
@@ -35,7 +35,7 @@ pub(super) struct Terminal {
     duration: Duration,
     /// Lines on the screen.
     drawn: usize,
-    last: Option<Second>,
+    last: Option<SecondStats>,
     /// Messages of each second.
     recent: VecDeque<u64>,
 }
@@ -52,20 +52,20 @@ impl Terminal {
         }
     }
 
-    /// Draws a second; `measured` is how long the measurement has gone on.
-    pub(super) fn show(&mut self, second: &Second, measured: Duration) {
+    /// Redraws the view. `measured` is the elapsed measurement time.
+    pub(super) fn show(&mut self, second: &SecondStats, measured: Duration) {
         if !self.is_watched {
             return;
         }
         let text = self.text(second, measured);
         self.clear();
         self.drawn = text.lines().count();
-        // A terminal that is gone needs no view.
+        // Ignore errors from a closed terminal.
         let _gone = stderr().write_all(text.as_bytes());
         self.last = Some(second.clone());
     }
 
-    /// Takes the view away.
+    /// Erases the view.
     pub(super) fn clear(&mut self) {
         if self.drawn > 0 {
             let _gone = write!(stderr(), "\x1b[{}A\x1b[J", self.drawn);
@@ -73,7 +73,7 @@ impl Terminal {
         }
     }
 
-    fn text(&mut self, second: &Second, measured: Duration) -> String {
+    fn text(&mut self, second: &SecondStats, measured: Duration) -> String {
         let count = |count| second.counts.get(&count).copied().unwrap_or_default();
         let rate = |which| {
             let last = self.last.as_ref();
@@ -123,7 +123,7 @@ impl Terminal {
                 ),
             );
         }
-        for wrong in WRONG.into_iter().filter(|wrong| count(*wrong) > 0) {
+        for wrong in ERROR_COUNTS.into_iter().filter(|wrong| count(*wrong) > 0) {
             let name = name(&wrong).replace('_', " ");
             put(&mut text, format_args!("{:>10} {name}\n", count(wrong)));
         }
@@ -132,7 +132,8 @@ impl Terminal {
 }
 
 fn put(text: &mut String, part: std::fmt::Arguments<'_>) {
-    text.write_fmt(part).expect("a string takes everything");
+    text.write_fmt(part)
+        .expect("writing to a String cannot fail");
 }
 
 fn bar(done: f64) -> String {
@@ -158,9 +159,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_fits_the_screen_and_names_what_went_wrong() {
+    fn the_view_fits_the_screen_and_shows_errors() {
         let mut terminal = Terminal::new(&Shape::default());
-        let mut second = Second {
+        let mut second = SecondStats {
             elapsed_seconds: 1.0,
             stage: Stage::Measuring,
             phase: None,

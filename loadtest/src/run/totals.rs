@@ -1,4 +1,4 @@
-//! Adds up what the workers say.
+//! Aggregates the workers' samples.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::measure::{Count, Latency, Sample};
 /// Latencies above an hour count as an hour.
 const LATENCY_MAX: u64 = 3_600_000_000;
 
-/// What all workers measured so far.
+/// Totals over all workers.
 pub(super) struct Totals {
     workers: Vec<Worker>,
     all: BTreeMap<Latency, Histogram<u64>>,
@@ -31,20 +31,14 @@ struct Worker {
     own_bytes: u64,
 }
 
-/// How latencies are spread, in milliseconds.
+/// Latency percentiles in milliseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub(crate) struct Spread {
-    /// How many were measured.
+pub(crate) struct Percentiles {
     pub(crate) count: u64,
-    /// Median.
     pub(crate) p50_ms: f64,
-    /// One of ten is above.
     pub(crate) p90_ms: f64,
-    /// 99th percentile.
     pub(crate) p99_ms: f64,
-    /// One of a thousand is above.
     pub(crate) p999_ms: f64,
-    /// Largest.
     pub(crate) max_ms: f64,
 }
 
@@ -58,7 +52,7 @@ impl Totals {
         }
     }
 
-    /// Adds what a worker says.
+    /// Adds a worker's sample.
     pub(super) fn add(&mut self, worker: usize, sample: Sample) {
         for (latency, values) in sample.latencies {
             for histograms in [&mut self.all, &mut self.recent, &mut self.phase] {
@@ -85,7 +79,7 @@ impl Totals {
         self.workers.iter().all(|worker| worker.is_ready)
     }
 
-    /// Whether what devices publish is heard.
+    /// Returns whether the verifying subscribers of all workers are ready.
     pub(super) fn is_checking(&self) -> bool {
         self.workers.iter().all(|worker| worker.is_checking)
     }
@@ -107,13 +101,13 @@ impl Totals {
         sum(self.workers.iter().map(|worker| &worker.failures))
     }
 
-    /// Lost connections by the place of their server in the list.
+    /// Returns the lost connections by server index.
     pub(super) fn lost_from(&self) -> BTreeMap<u16, u64> {
         sum(self.workers.iter().map(|worker| &worker.lost_from))
     }
 
     /// The most frequent failure.
-    pub(super) fn why(&self) -> String {
+    pub(super) fn top_failure(&self) -> String {
         let failures = self.failures().into_iter();
         let most = failures.max_by_key(|(_, count)| *count);
         most.map_or_else(|| "no answer".to_owned(), |(text, _)| text)
@@ -130,17 +124,17 @@ impl Totals {
     }
 
     /// Latencies since the beginning.
-    pub(super) fn latencies(&self) -> BTreeMap<Latency, Spread> {
+    pub(super) fn latencies(&self) -> BTreeMap<Latency, Percentiles> {
         spreads(&self.all)
     }
 
-    /// Latencies since this was asked last.
-    pub(super) fn recent_latencies(&mut self) -> BTreeMap<Latency, Spread> {
+    /// Returns and resets the latencies since the last call.
+    pub(super) fn recent_latencies(&mut self) -> BTreeMap<Latency, Percentiles> {
         take(&mut self.recent)
     }
 
     /// Latencies of the phase that ends.
-    pub(super) fn phase_latencies(&mut self) -> BTreeMap<Latency, Spread> {
+    pub(super) fn phase_latencies(&mut self) -> BTreeMap<Latency, Percentiles> {
         take(&mut self.phase)
     }
 }
@@ -155,7 +149,7 @@ fn sum<'a, T: Clone + Ord + 'a>(
     all
 }
 
-fn take(histograms: &mut BTreeMap<Latency, Histogram<u64>>) -> BTreeMap<Latency, Spread> {
+fn take(histograms: &mut BTreeMap<Latency, Histogram<u64>>) -> BTreeMap<Latency, Percentiles> {
     let spreads = spreads(histograms);
     histograms.values_mut().for_each(Histogram::reset);
     spreads
@@ -166,15 +160,15 @@ fn histogram() -> Histogram<u64> {
         .expect("the bounds are constants that hdrhistogram accepts")
 }
 
-fn spreads(histograms: &BTreeMap<Latency, Histogram<u64>>) -> BTreeMap<Latency, Spread> {
+fn spreads(histograms: &BTreeMap<Latency, Histogram<u64>>) -> BTreeMap<Latency, Percentiles> {
     let measured = histograms.iter().filter(|(_, one)| !one.is_empty());
     measured
-        .map(|(latency, one)| (*latency, Spread::of(one)))
+        .map(|(latency, one)| (*latency, Percentiles::from_histogram(one)))
         .collect()
 }
 
-impl Spread {
-    fn of(histogram: &Histogram<u64>) -> Self {
+impl Percentiles {
+    fn from_histogram(histogram: &Histogram<u64>) -> Self {
         let ms = |micros: u64| micros as f64 / 1000.0;
         Self {
             count: histogram.len(),

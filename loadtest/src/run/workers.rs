@@ -1,4 +1,4 @@
-//! Starts the worker processes, tells them what to do, and hears what they measured.
+//! Starts the worker processes, sends them commands and reads their samples.
 
 use std::{env, process::Stdio};
 
@@ -11,11 +11,11 @@ use tokio::{
 };
 
 use crate::{
-    assignment::{Assignment, Order},
+    assignment::{Assignment, WorkerCommand},
     measure::Sample,
 };
 
-/// Samples that wait to be added up.
+/// Capacity of the sample channel.
 const SAMPLES_MAX: usize = 1024;
 
 /// The worker processes of a run. They end when this is dropped.
@@ -28,7 +28,7 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    /// Starts as many as the assignment says and gives each its part.
+    /// Starts the workers and sends each its assignment.
     pub(super) async fn start(mut assignment: Assignment) -> Result<Self> {
         let program = env::current_exe().context("this program's own file")?;
         let (sender, samples) = mpsc::channel(SAMPLES_MAX);
@@ -37,7 +37,8 @@ impl Workers {
         for worker in 0..assignment.workers {
             let mut process = Command::new(&program)
                 .arg("worker")
-                // Each connection that is lost is an error: thousands of backtraces would take the processor.
+                // Every lost connection creates an error, and thousands of backtraces would
+                // saturate the CPU.
                 .env("RUST_LIB_BACKTRACE", "0")
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
@@ -49,9 +50,9 @@ impl Workers {
             let mut input = process.stdin.take().context("input of a worker")?;
             let output = process.stdout.take().context("output of a worker")?;
             assignment.worker = worker;
-            tell(&mut input, &assignment).await?;
+            send_line(&mut input, &assignment).await?;
             let nth = worker as usize;
-            readers.spawn(hear(nth, output, sender.clone()));
+            readers.spawn(read_samples(nth, output, sender.clone()));
             processes.push(process);
             inputs.push(input);
         }
@@ -63,15 +64,15 @@ impl Workers {
         })
     }
 
-    /// Tells all of them.
-    pub(super) async fn order(&mut self, order: Order) -> Result<()> {
+    /// Sends a command to all workers.
+    pub(super) async fn broadcast(&mut self, order: WorkerCommand) -> Result<()> {
         for input in &mut self.inputs {
-            tell(input, &order).await?;
+            send_line(input, &order).await?;
         }
         Ok(())
     }
 
-    /// The next sample and whose it is; `None` when all have ended.
+    /// Returns the next sample with its worker index, or `None` once all workers have exited.
     pub(super) async fn next(&mut self) -> Result<Option<(usize, Sample)>> {
         let sample = self.samples.recv().await;
         if sample.is_none() {
@@ -83,13 +84,13 @@ impl Workers {
     }
 }
 
-async fn tell(input: &mut ChildStdin, what: &impl serde::Serialize) -> Result<()> {
+async fn send_line(input: &mut ChildStdin, what: &impl serde::Serialize) -> Result<()> {
     let mut line = serde_json::to_vec(what)?;
     line.push(b'\n');
     input.write_all(&line).await.context("a worker has ended")
 }
 
-async fn hear(
+async fn read_samples(
     worker: usize,
     output: ChildStdout,
     samples: mpsc::Sender<(usize, Sample)>,

@@ -1,19 +1,18 @@
-//! How devices hold their connections: what they speak, how they stay alive, and how some of them fail to.
+//! Connection behavior of devices: protocol, heartbeats and failure modes.
 
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::Span;
 
-/// How devices show that they are alive.
+/// Heartbeat settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Heartbeat {
-    /// Time between two of them.
+    /// Heartbeat interval.
     pub(crate) every: Span,
-    /// What is sent.
-    pub(crate) by: Beat,
-    /// Time between two PINGREQ until the measurement begins, if it is another.
+    pub(crate) by: HeartbeatKind,
+    /// Overrides the PINGREQ interval until the measurement begins.
     pub(crate) while_connecting: Option<Span>,
 }
 
@@ -35,16 +34,15 @@ impl Default for Heartbeat {
     fn default() -> Self {
         Self {
             every: Span::seconds(30),
-            by: Beat::Ping,
+            by: HeartbeatKind::Ping,
             while_connecting: None,
         }
     }
 }
 
-/// What a heartbeat is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Beat {
+pub(crate) enum HeartbeatKind {
     /// PINGREQ.
     Ping,
     /// A small message with QoS 0.
@@ -55,20 +53,20 @@ pub(crate) enum Beat {
     Http,
 }
 
-/// How devices post their messages.
+/// Settings for publishing over HTTP.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Http {
-    /// What the server is called in requests.
+    /// The `Host` header.
     pub(crate) host: String,
-    /// Where messages are posted; `{topic}` stands for the topic under which subscribers hear them, `{device}` for the device
-    /// where nobody subscribes.
+    /// Request path. `{topic}` is replaced with the subscribers' topic, and `{device}` with the
+    /// device ID for paths without subscribers.
     pub(crate) path: String,
 }
 
 impl Http {
-    /// Whether subscribers hear what is posted.
-    pub(crate) fn is_heard(&self) -> bool {
+    /// Returns whether posted messages reach subscribers.
+    pub(crate) fn has_subscribers(&self) -> bool {
         self.path.contains("{topic}")
     }
 }
@@ -82,13 +80,13 @@ impl Default for Http {
     }
 }
 
-/// How TLS is spoken. Certificates are named on the command line.
+/// TLS settings. Certificates are given on the command line.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Tls {
-    /// Whether the shape makes no sense without TLS.
+    /// The shape must run over TLS.
     pub(crate) required: bool,
-    /// Whether a device that comes back goes on with its earlier session.
+    /// Reconnecting devices resume their TLS session.
     pub(crate) resume: bool,
 }
 
@@ -98,9 +96,9 @@ pub(crate) struct Tls {
 pub(crate) struct Flapping {
     /// Part of the fleet, from 0 to 1.
     pub(crate) share: f64,
-    /// How long they stay connected.
+    /// Time connected.
     pub(crate) every: Span,
-    /// How long they stay away.
+    /// Time disconnected.
     pub(crate) away: Span,
 }
 
@@ -114,11 +112,11 @@ impl Default for Flapping {
     }
 }
 
-/// All connections drop at once; devices come back with the pauses of well-behaved clients.
+/// All connections drop simultaneously, and the devices reconnect with backoff.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Storm {
-    /// When, from the beginning of the measurement.
+    /// Offset from the start of the measurement.
     pub(crate) after: Span,
 }
 
@@ -130,13 +128,13 @@ impl Default for Storm {
     }
 }
 
-/// Devices that take less of what is sent to them than comes, and do nothing else.
+/// Devices that only read, and more slowly than messages arrive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct SlowReaders {
     /// Part of the fleet, from 0 to 1.
     pub(crate) share: f64,
-    /// What each reads in a second.
+    /// Read rate of each device.
     pub(crate) bytes_per_second: u32,
 }
 
@@ -149,16 +147,17 @@ impl Default for SlowReaders {
     }
 }
 
-/// Devices that fall silent, as when their network is gone, and do nothing else before. Each has a will, by which the
-/// server says that it is offline.
+/// Idle devices that go silent, as if their network failed. Each has a will, which shows when the
+/// server declares it offline.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Silence {
     /// Part of the fleet, from 0 to 1.
     pub(crate) share: f64,
-    /// When, from the beginning of the measurement; spread over a heartbeat from there.
+    /// Offset from the start of the measurement. Devices go silent over one heartbeat interval from
+    /// then.
     pub(crate) after: Span,
-    /// Whether their connection breaks, so that the server knows at once.
+    /// Break the connection, so that the server notices immediately.
     pub(crate) cut: bool,
 }
 

@@ -1,11 +1,11 @@
-//! What devices and apps say to each other.
+//! Message traffic between devices and apps.
 
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::Span;
 
-/// Bytes at the beginning of each message that say whose it is, which one, and when it was due.
+/// Size of the payload header with the sender, sequence number and scheduled time.
 pub(crate) const STAMP_BYTES: usize = 24;
 const PAYLOAD_MAX: usize = 256 << 10;
 
@@ -15,13 +15,13 @@ const PAYLOAD_MAX: usize = 256 << 10;
 pub(crate) struct Telemetry {
     /// Time between two messages of a device.
     pub(crate) every: Span,
-    /// Part of that time by which a message may come earlier or later, from 0 to 0.5.
+    /// Random deviation as a fraction of the interval, from 0 to 0.5.
     pub(crate) jitter: f64,
     /// Size of the payload.
     pub(crate) bytes: usize,
     /// 0 or 1.
     pub(crate) qos: u8,
-    /// Where it goes; `{device}` stands for the device's id.
+    /// `{device}` is replaced with the device ID.
     pub(crate) topic: String,
 }
 
@@ -56,15 +56,14 @@ impl Default for ShadowUpdates {
     }
 }
 
-/// A change that an app wants of every device.
+/// A change of the desired state, requested by an app.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Desired {
-    /// Part of the fleet that has to follow, from 0 to 1.
+    /// Fraction of the fleet that must apply the change, from 0 to 1.
     pub(crate) share: f64,
-    /// When, from the beginning of the measurement.
+    /// Offset from the start of the measurement.
     pub(crate) after: Span,
-    /// How it is told.
     pub(crate) via: Via,
 }
 
@@ -78,13 +77,13 @@ impl Default for Desired {
     }
 }
 
-/// How app and devices speak about a change.
+/// Transport of a change and its report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Via {
     /// Device shadows on AWS topics.
     Shadow,
-    /// A topic each way, which every broker has.
+    /// One plain topic per direction. Works with every broker.
     Topics,
 }
 
@@ -98,7 +97,7 @@ pub(crate) struct Broadcast {
     pub(crate) bytes: usize,
     /// 0 or 1.
     pub(crate) qos: u8,
-    /// Where all devices listen.
+    /// The topic that all devices subscribe to.
     pub(crate) topic: String,
 }
 

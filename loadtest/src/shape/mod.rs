@@ -1,7 +1,7 @@
-//! Load shapes as data: what a fleet looks like and what it does, read from TOML.
+//! Load shapes: TOML descriptions of a fleet and its behavior.
 //!
-//! A shape has the fleet's size and pace at the top, and a table for each thing that its devices do. Whatever has no
-//! table does not happen, so shapes are combined by putting their tables into one file.
+//! The top level sets the fleet's size and timing. Each table enables one behavior, so shapes are
+//! combined by merging their tables into one file.
 
 mod connections;
 mod messages;
@@ -14,49 +14,46 @@ use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
-    connections::{Beat, Flapping, Heartbeat, Http, Silence, SlowReaders, Storm, Tls},
+    connections::{Flapping, Heartbeat, HeartbeatKind, Http, Silence, SlowReaders, Storm, Tls},
     messages::{Broadcast, Desired, STAMP_BYTES, ShadowUpdates, Telemetry, Via},
     shipped::SHIPPED,
     span::Span,
 };
 
-/// A fleet and what it does.
+/// A fleet and its behavior.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Shape {
     /// One sentence for `umbel-loadtest shapes`.
     pub(crate) about: String,
-    /// How many devices.
     pub(crate) devices: u32,
     /// Connections opened each second.
     pub(crate) connect_rate: f64,
-    /// Most first connects under way at once, fewer while the server is slow; the others wait for their turn.
+    /// Maximum concurrent initial connects. The effective limit is lower while the server is slow.
     pub(crate) connecting_max: Option<u32>,
-    /// How long to measure once all are connected.
+    /// Measurement time after all devices have connected.
     pub(crate) duration: Span,
-    /// How long to wait afterwards for what is under way.
+    /// Time to wait for in-flight messages afterward.
     pub(crate) drain: Span,
-    /// Keep-alive told to the server.
+    /// MQTT keep-alive interval.
     pub(crate) keep_alive: Span,
-    /// How devices show that they are alive.
     pub(crate) heartbeat: Heartbeat,
     /// Devices post their messages over HTTP instead of speaking MQTT.
     pub(crate) http: Option<Http>,
-    /// How TLS is spoken, if it is.
     pub(crate) tls: Tls,
-    /// Numbered messages that are checked on their way.
+    /// Numbered messages whose delivery is verified.
     pub(crate) telemetry: Option<Telemetry>,
     /// Updates of the device's own shadow (AWS topics).
     pub(crate) shadow: Option<ShadowUpdates>,
-    /// A change that the whole fleet has to follow.
+    /// A change that the fleet must apply.
     pub(crate) desired: Option<Desired>,
     /// Messages to the whole fleet.
     pub(crate) broadcast: Option<Broadcast>,
-    /// Devices that come and go.
+    /// Devices that disconnect repeatedly.
     pub(crate) flapping: Option<Flapping>,
     /// All connections drop at once.
     pub(crate) storm: Option<Storm>,
-    /// Devices that read less than comes.
+    /// Devices that read more slowly than messages arrive.
     pub(crate) slow_readers: Option<SlowReaders>,
     /// Devices that fall silent.
     pub(crate) silence: Option<Silence>,
@@ -87,7 +84,7 @@ impl Default for Shape {
     }
 }
 
-/// Prints one shape, or what there is.
+/// Prints one shape, or lists the built-in shapes.
 pub(crate) fn show(name: Option<&str>) -> Result<()> {
     for (shipped, text) in SHIPPED {
         match name {
@@ -130,7 +127,7 @@ impl Shape {
         Ok(toml::from_str(text)?)
     }
 
-    /// Refuses what cannot be played, before anything is started.
+    /// Validates the shape.
     pub(crate) fn check(&self) -> Result<()> {
         ensure!(self.devices > 0, "devices = 0: nobody would connect");
         ensure!(
@@ -148,7 +145,7 @@ impl Shape {
         ensure!(self.drain <= Span::seconds(600), "drain: at most 10m");
         self.heartbeat.check(self.keep_alive)?;
         ensure!(
-            (self.heartbeat.by == Beat::Http) == self.http.is_some(),
+            (self.heartbeat.by == HeartbeatKind::Http) == self.http.is_some(),
             "heartbeat.by = \"http\" and [http] go together: devices speak HTTP or MQTT"
         );
         ensure!(
@@ -157,7 +154,7 @@ impl Shape {
             "[http]: devices only post; shadow, desired and broadcast need MQTT"
         );
         ensure!(
-            self.telemetry.is_none() || self.http.as_ref().is_none_or(Http::is_heard),
+            self.telemetry.is_none() || self.http.as_ref().is_none_or(Http::has_subscribers),
             "http.path: without {{topic}} nobody hears what [telemetry] sends"
         );
         if let Some(telemetry) = &self.telemetry {
@@ -178,7 +175,7 @@ impl Shape {
         if let Some(silence) = &self.silence {
             silence.check().context("silence")?;
             ensure!(
-                self.heartbeat.by == Beat::Ping && self.keep_alive > Span::default(),
+                self.heartbeat.by == HeartbeatKind::Ping && self.keep_alive > Span::default(),
                 "silence: a server notices it by the keep-alive, and other devices need heartbeats by \"ping\""
             );
         }
@@ -192,9 +189,9 @@ impl Shape {
         Ok(())
     }
 
-    /// When all devices should have been started.
+    /// Returns the time needed to start all devices.
     pub(crate) fn ramp(&self) -> Span {
-        Span::of(std::time::Duration::from_secs_f64(
+        Span::from_duration(std::time::Duration::from_secs_f64(
             f64::from(self.devices) / self.connect_rate,
         ))
     }
@@ -205,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_shipped_shape_can_be_played_and_says_what_it_is() {
+    fn every_built_in_shape_is_valid_and_described() {
         for (name, _) in SHIPPED {
             let shape = Shape::find(name).unwrap();
             shape.check().unwrap();
@@ -250,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named() {
+    fn validation_errors_name_the_invalid_key() {
         let refused = [
             ("devices = 0", "nobody"),
             ("connect_rate = 0", "connect_rate"),

@@ -1,4 +1,4 @@
-//! The shapes that come with the program; their files are the examples for own ones.
+//! The built-in shapes. Their files also serve as examples.
 
 macro_rules! shipped {
     ($($name:literal),* $(,)?) => {

@@ -1,4 +1,4 @@
-//! Spans of time as people write them: `500ms`, `30s`, `5m`, `1h`.
+//! Human-readable durations: `500ms`, `30s`, `5m`, `1h`.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -10,22 +10,19 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Span(u64);
 
 impl Span {
-    /// So many seconds.
     pub(crate) const fn seconds(seconds: u64) -> Self {
         Self(seconds * 1000)
     }
 
-    /// A span as long as this one, down to the millisecond.
-    pub(crate) fn of(duration: Duration) -> Self {
+    /// Truncates a duration to milliseconds.
+    pub(crate) fn from_duration(duration: Duration) -> Self {
         Self(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// In microseconds, as clients count time.
     pub(crate) const fn micros(self) -> u64 {
         self.0.saturating_mul(1000)
     }
 
-    /// For clocks and timers.
     pub(crate) const fn duration(self) -> Duration {
         Duration::from_millis(self.0)
     }
@@ -81,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_are_read_and_written_alike() {
+    fn spans_round_trip() {
         for text in ["0s", "250ms", "30s", "5m"] {
             assert_eq!(text.parse::<Span>().unwrap().to_string(), text);
         }

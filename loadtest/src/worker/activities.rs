@@ -3,7 +3,7 @@
 use super::{
     activity::Activity,
     broadcast::Broadcast,
-    churn::{Reason, Restless},
+    churn::{Churn, ChurnKind},
     desired::Desired,
     heartbeats::Heartbeats,
     shadow::Shadow,
@@ -12,31 +12,31 @@ use super::{
 };
 use crate::{
     assignment::Assignment,
-    shape::{self, Beat},
+    shape::{self, HeartbeatKind},
 };
 
-/// One for each table of the shape.
+/// Creates one activity per table of the shape.
 pub(super) fn activities(assignment: &Assignment) -> Vec<Box<dyn Activity>> {
     let shape = &assignment.shape;
     let mut activities: Vec<Box<dyn Activity>> = Vec::new();
     let beat = shape.heartbeat.by;
-    let is_heard = shape.http.as_ref().is_none_or(shape::Http::is_heard);
+    let is_heard = shape.http.as_ref().is_none_or(shape::Http::has_subscribers);
     if !is_heard {
         let every = shape.heartbeat.every.micros();
         activities.push(Box::new(Heartbeats::new(every, 0, assignment)));
     }
-    let beats = (beat != Beat::Ping && is_heard).then(|| shape::Telemetry {
+    let beats = (beat != HeartbeatKind::Ping && is_heard).then(|| shape::Telemetry {
         every: shape.heartbeat.every,
         jitter: 0.0,
         bytes: shape::STAMP_BYTES,
-        qos: u8::from(beat != Beat::Qos0),
+        qos: u8::from(beat != HeartbeatKind::Qos0),
         topic: "loadtest/{device}/heartbeat".to_owned(),
     });
     for settings in beats.into_iter().chain(shape.telemetry.clone()) {
         let index = activities.len() as u8;
         activities.push(Box::new(Telemetry::new(settings, index, assignment)));
     }
-    // Before shadows, which take every answer for one of theirs.
+    // Must precede the shadow activity, which consumes every shadow response.
     if let Some(settings) = shape.desired.clone() {
         let index = activities.len() as u8;
         activities.push(Box::new(Desired::new(settings, index, assignment)));
@@ -49,10 +49,10 @@ pub(super) fn activities(assignment: &Assignment) -> Vec<Box<dyn Activity>> {
         let index = activities.len() as u8;
         activities.push(Box::new(Silence::new(settings, index, assignment)));
     }
-    let flapping = shape.flapping.clone().map(Reason::Flapping);
-    let storm = shape.storm.clone().map(Reason::Storm);
+    let flapping = shape.flapping.clone().map(ChurnKind::Flapping);
+    let storm = shape.storm.clone().map(ChurnKind::Storm);
     for reason in flapping.into_iter().chain(storm) {
-        activities.push(Box::new(Restless::new(reason, assignment)));
+        activities.push(Box::new(Churn::new(reason, assignment)));
     }
     if let Some(settings) = shape.shadow.clone() {
         let index = activities.len() as u8;

@@ -1,14 +1,15 @@
-//! What the devices of a fleet do once they are connected: one [`Activity`] for each table of a load shape.
+//! Behavior of connected devices: one [`Activity`] per table of a load shape.
 //!
-//! Clients are numbered: the worker's devices from 0, and behind them one more, the checker, which hears what devices
-//! publish and plays the app that speaks to them. An activity keeps what it knows of each device in a flat table of its own.
+//! The worker's devices are numbered from 0. One more client follows them, the checker, which
+//! verifies what the devices publish and acts as the app. Each activity keeps its per-device state
+//! in its own flat table.
 
 use super::{
     clock::Micros,
     http,
     names::Names,
     packet::{self, Message},
-    pending::{Pending, Promise},
+    pending::{Pending, PendingAck},
     stats::Stats,
 };
 use crate::{
@@ -18,53 +19,54 @@ use crate::{
 };
 
 pub(super) trait Activity {
-    /// All devices are connected; what the shape says begins at this time.
+    /// Starts the activity at `at`. All devices are connected.
     fn begin(&mut self, at: Micros, assignment: &Assignment);
 
-    /// Something happens at this time instead of when the shape says.
+    /// Reschedules a cued event to `at`.
     fn cue(&mut self, _cue: Cue, _at: Micros, _assignment: &Assignment) {}
 
-    /// What the server is to say for a client that it gives up.
+    /// Returns the client's will message, if any.
     fn will(&self, _client: u32) -> Option<Will> {
         None
     }
 
-    /// Nothing new comes due from this time on.
+    /// Stops scheduling work from `at` on.
     fn finish(&mut self, at: Micros);
 
-    /// Whether it needs the checker.
+    /// Returns whether the activity needs the checker.
     fn needs_checker(&self) -> bool;
 
-    /// When the client has something to do next.
+    /// Returns the time of the client's next action.
     fn due(&self, client: u32) -> Micros;
 
-    /// Does one thing that is due.
-    fn act(&mut self, turn: &mut Turn<'_>);
+    /// Performs one due action.
+    fn act(&mut self, turn: &mut ClientContext<'_>);
 
-    /// Adds what a client subscribes to.
+    /// Appends the client's topic filters.
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>);
 
-    /// A message came. Whether it was for this activity.
-    fn hear(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> bool;
+    /// Handles a message. Returns whether it belongs to this activity.
+    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool;
 
-    /// One of its messages was acknowledged.
-    fn answered(&mut self) {}
+    /// Called when a message of this activity is acknowledged.
+    fn on_ack(&mut self) {}
 
-    /// A client is connected, for the first time or again.
-    fn connected(&mut self, client: u32);
+    /// Called when a client connects or reconnects.
+    fn on_connect(&mut self, client: u32);
 
-    /// A message will never be acknowledged: its connection is gone, or the run is over.
-    fn give_up(&mut self, client: u32, promise: Promise);
+    /// Called for a message that will never be acknowledged, because its connection or the run
+    /// ended.
+    fn on_unacknowledged(&mut self, client: u32, promise: PendingAck);
 
-    /// Whether everything that was due is done and nothing is under way.
-    fn is_settled(&self) -> bool;
+    /// Returns whether nothing is due or in flight.
+    fn is_drained(&self) -> bool;
 
-    /// Counts what is known only at the end.
-    fn conclude(&mut self, stats: &mut Stats, now: Micros);
+    /// Records the final counts.
+    fn finalize(&mut self, stats: &mut Stats, now: Micros);
 }
 
-/// A connected client that may send.
-pub(super) struct Turn<'a> {
+/// An activity's access to a connected client.
+pub(super) struct ClientContext<'a> {
     pub(super) client: u32,
     pub(super) now: Micros,
     pub(super) names: &'a Names,
@@ -78,19 +80,19 @@ pub(super) struct Turn<'a> {
     pub(super) leave: Option<Leave>,
 }
 
-/// A client goes without a word.
+/// Ways for a client to leave without a DISCONNECT.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Leave {
-    /// It drops its connection and comes back.
-    Back {
-        /// From when its absence counts.
+    /// Drop the connection and reconnect.
+    Reconnect {
+        /// Start of the reconnect latency.
         since: Micros,
-        /// When it connects again.
+        /// Time of the reconnect.
         at: Micros,
     },
-    /// It says and hears nothing any more. Its connection stays open for those who do not notice.
+    /// Stop reading and writing, but keep the connection open.
     Silent,
-    /// Its connection breaks, and it stays away.
+    /// Drop the connection and do not reconnect.
     Cut,
 }
 
@@ -100,9 +102,9 @@ pub(super) struct Will {
     pub(super) payload: [u8; shape::STAMP_BYTES],
 }
 
-impl Turn<'_> {
-    /// Publishes; with QoS 1 the promise is redeemed by the PUBACK.
-    pub(super) fn publish(&mut self, topic: &str, qos: u8, payload: &[u8], promise: Promise) {
+impl ClientContext<'_> {
+    /// Publishes a message. With QoS 1, `promise` is pending until the PUBACK.
+    pub(super) fn publish(&mut self, topic: &str, qos: u8, payload: &[u8], promise: PendingAck) {
         let is_answered = qos > 0 || self.post.is_some();
         let id = is_answered.then(|| take_id(self.next_id));
         if let Some(id) = id {

@@ -1,14 +1,14 @@
-//! One message for the whole fleet (fan-out), and whether each device has it.
+//! Fan-out of one message to the whole fleet.
 //!
-//! The checker of the first worker publishes; every device subscribes and checks the numbers that it hears.
+//! The first worker's checker publishes. Every device subscribes and verifies the sequence numbers.
 
 use super::{
-    activity::{Activity, Turn},
+    activity::{Activity, ClientContext},
     clock::{Micros, NEVER},
     names::Names,
     packet::Message,
-    pending::Promise,
-    sequence::{Order, Sequence},
+    pending::PendingAck,
+    sequence::{Arrival, Sequence},
     stamp::{Stamp, stream},
     stats::Stats,
     wheel::TICK,
@@ -23,9 +23,9 @@ pub(super) struct Broadcast {
     settings: shape::Broadcast,
     index: u8,
     run: u32,
-    /// Client that publishes, if it is here.
+    /// The publishing client, if it belongs to this worker.
     speaker: Option<u32>,
-    heard: Vec<Heard>,
+    heard: Vec<ReceiveState>,
     /// Messages that devices missed before they lost their connection.
     missed: u64,
     /// Highest number that is known to have been published.
@@ -35,13 +35,13 @@ pub(super) struct Broadcast {
     payload: Vec<u8>,
 }
 
-/// What a device heard.
+/// Reception state of a device.
 #[derive(Clone, Copy)]
-enum Heard {
-    /// It reads slowly or comes and goes: what it misses is its own doing.
-    NotJudged,
-    /// Nothing since it came back.
-    Back,
+enum ReceiveState {
+    /// A slow or flapping device, whose losses are not the server's fault.
+    Unchecked,
+    /// No message since the reconnect.
+    Reconnected,
     All(Sequence),
 }
 
@@ -51,7 +51,7 @@ impl Broadcast {
             index,
             run: assignment.run,
             speaker: (assignment.worker == 0).then(|| assignment.devices()),
-            heard: vec![Heard::All(Sequence::default()); assignment.devices() as usize],
+            heard: vec![ReceiveState::All(Sequence::default()); assignment.devices() as usize],
             missed: 0,
             highest: 0,
             due: NEVER,
@@ -61,16 +61,16 @@ impl Broadcast {
         }
     }
 
-    /// All workers publish in one stream: the first one's.
+    /// Returns the stream ID. All workers use that of the first worker.
     const fn stream(&self) -> u32 {
         stream(0, self.index)
     }
 
-    /// Messages that were published and have not come to a device that is there.
+    /// Counts the published messages that connected devices have not received.
     fn missing(&self) -> u64 {
         let missing = self.heard.iter().map(|heard| match heard {
-            Heard::All(sequence) => sequence.missing(self.highest).into(),
-            Heard::Back | Heard::NotJudged => 0,
+            ReceiveState::All(sequence) => sequence.missing(self.highest).into(),
+            ReceiveState::Reconnected | ReceiveState::Unchecked => 0,
         });
         missing.sum()
     }
@@ -80,7 +80,7 @@ impl Activity for Broadcast {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
         for (device, heard) in self.heard.iter_mut().enumerate() {
             if !assignment.is_steady(device as u32) {
-                *heard = Heard::NotJudged;
+                *heard = ReceiveState::Unchecked;
             }
         }
         self.due = (at + self.settings.every.micros()).next_multiple_of(TICK);
@@ -102,7 +102,7 @@ impl Activity for Broadcast {
         }
     }
 
-    fn act(&mut self, turn: &mut Turn<'_>) {
+    fn act(&mut self, turn: &mut ClientContext<'_>) {
         self.highest += 1;
         let stamp = Stamp {
             run: self.run,
@@ -113,7 +113,7 @@ impl Activity for Broadcast {
         };
         stamp.write(&mut self.payload);
         self.due += self.settings.every.micros();
-        let promise = Promise {
+        let promise = PendingAck {
             activity: self.index,
             number: stamp.number,
             due: stamp.due,
@@ -128,7 +128,7 @@ impl Activity for Broadcast {
         }
     }
 
-    fn hear(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
@@ -142,45 +142,45 @@ impl Activity for Broadcast {
             return true;
         }
         self.highest = self.highest.max(stamp.number);
-        if let Heard::Back = heard {
-            *heard = Heard::All(Sequence::joined_after(stamp.number.saturating_sub(1)));
+        if let ReceiveState::Reconnected = heard {
+            *heard = ReceiveState::All(Sequence::joined_after(stamp.number.saturating_sub(1)));
         }
-        let Heard::All(sequence) = heard else {
+        let ReceiveState::All(sequence) = heard else {
             return true;
         };
-        match sequence.see(stamp.number) {
-            Order::Doubled => {
+        match sequence.observe(stamp.number) {
+            Arrival::Duplicate => {
                 turn.stats.count(Count::Doubled);
                 return true;
             },
-            Order::Reordered => turn.stats.count(Count::Reordered),
-            Order::Next => {},
+            Arrival::Reordered => turn.stats.count(Count::Reordered),
+            Arrival::Next => {},
         }
         turn.stats.count(Count::Received);
         turn.stats.time(Latency::Broadcast, stamp.due, turn.now);
         true
     }
 
-    fn connected(&mut self, client: u32) {
+    fn on_connect(&mut self, client: u32) {
         let Some(heard) = self.heard.get_mut(client as usize) else {
             return;
         };
-        // What came while it was away is nobody's fault, what was missing before is.
-        if let Heard::All(before) = heard
+        // Gaps from before the disconnect count as missed. Messages during it do not.
+        if let ReceiveState::All(before) = heard
             && self.due != NEVER
         {
             self.missed += u64::from(before.gaps());
-            *heard = Heard::Back;
+            *heard = ReceiveState::Reconnected;
         }
     }
 
-    fn give_up(&mut self, _client: u32, _promise: Promise) {}
+    fn on_unacknowledged(&mut self, _client: u32, _promise: PendingAck) {}
 
-    fn is_settled(&self) -> bool {
+    fn is_drained(&self) -> bool {
         self.missing() == 0
     }
 
-    fn conclude(&mut self, stats: &mut Stats, _now: Micros) {
+    fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
         let missed = self.missed + self.missing();
         stats.add(Count::missed(self.settings.qos), missed);
         if self.speaker.is_some() {

@@ -1,34 +1,36 @@
-//! Devices that drop their connections: a few again and again (flapping), or the whole fleet at once (a storm).
+//! Connection churn: a few devices disconnect repeatedly (flapping), or the whole fleet disconnects
+//! together (a storm).
 //!
-//! A device goes without a word, as when its network fails, and comes back after a pause.
+//! A device drops its connection without a DISCONNECT, as in a network failure, and reconnects
+//! after a delay.
 
 use rand::Rng;
 
 use super::{
-    activity::{Activity, Leave, Turn},
+    activity::{Activity, ClientContext, Leave},
     clock::{Micros, NEVER},
     names::Names,
     packet::Message,
-    pending::Promise,
+    pending::PendingAck,
     stats::Stats,
     wheel::TICK,
 };
 use crate::{assignment::Assignment, backoff, shape};
 
-pub(super) struct Restless {
-    reason: Reason,
-    /// When each device goes next.
+pub(super) struct Churn {
+    reason: ChurnKind,
+    /// Time of each device's next disconnect.
     due: Vec<Micros>,
     finish: Micros,
 }
 
-pub(super) enum Reason {
+pub(super) enum ChurnKind {
     Flapping(shape::Flapping),
     Storm(shape::Storm),
 }
 
-impl Restless {
-    pub(super) fn new(reason: Reason, assignment: &Assignment) -> Self {
+impl Churn {
+    pub(super) fn new(reason: ChurnKind, assignment: &Assignment) -> Self {
         Self {
             reason,
             due: vec![NEVER; assignment.devices() as usize],
@@ -37,16 +39,16 @@ impl Restless {
     }
 }
 
-impl Activity for Restless {
+impl Activity for Churn {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
         for (device, due) in self.due.iter_mut().enumerate() {
             let is_steady = assignment.is_steady(device as u32);
             *due = match &self.reason {
-                Reason::Flapping(flapping) if assignment.is_flapping(device as u32) => {
+                ChurnKind::Flapping(flapping) if assignment.is_flapping(device as u32) => {
                     at + rand::rng().random_range(0..flapping.every.micros())
                 },
-                Reason::Storm(storm) if is_steady => at + storm.after.micros(),
-                Reason::Flapping(_) | Reason::Storm(_) => NEVER,
+                ChurnKind::Storm(storm) if is_steady => at + storm.after.micros(),
+                ChurnKind::Flapping(_) | ChurnKind::Storm(_) => NEVER,
             };
         }
     }
@@ -64,25 +66,25 @@ impl Activity for Restless {
         due.filter(|due| *due < self.finish).unwrap_or(NEVER)
     }
 
-    fn act(&mut self, turn: &mut Turn<'_>) {
+    fn act(&mut self, turn: &mut ClientContext<'_>) {
         let Some(due) = self.due.get_mut(turn.client as usize) else {
             return;
         };
         let leave = match &self.reason {
-            Reason::Flapping(flapping) => {
+            ChurnKind::Flapping(flapping) => {
                 let back = turn.now + flapping.away.micros();
                 *due = (back + flapping.every.micros()).next_multiple_of(TICK);
-                // That it stays away is its own doing.
-                Leave::Back {
+                // The planned absence does not count as reconnect latency.
+                Leave::Reconnect {
                     since: back,
                     at: back,
                 }
             },
-            Reason::Storm(_) => {
+            ChurnKind::Storm(_) => {
                 let pause = backoff::jittered_delay(0);
                 let since = std::mem::replace(due, NEVER);
                 let at = turn.now + pause.as_micros() as Micros;
-                Leave::Back { since, at }
+                Leave::Reconnect { since, at }
             },
         };
         turn.leave = Some(leave);
@@ -90,17 +92,17 @@ impl Activity for Restless {
 
     fn filters(&self, _client: u32, _names: &Names, _filters: &mut Vec<String>) {}
 
-    fn hear(&mut self, _message: &Message<'_>, _turn: &mut Turn<'_>) -> bool {
+    fn on_message(&mut self, _message: &Message<'_>, _turn: &mut ClientContext<'_>) -> bool {
         false
     }
 
-    fn connected(&mut self, _client: u32) {}
+    fn on_connect(&mut self, _client: u32) {}
 
-    fn give_up(&mut self, _client: u32, _promise: Promise) {}
+    fn on_unacknowledged(&mut self, _client: u32, _promise: PendingAck) {}
 
-    fn is_settled(&self) -> bool {
+    fn is_drained(&self) -> bool {
         true
     }
 
-    fn conclude(&mut self, _stats: &mut Stats, _now: Micros) {}
+    fn finalize(&mut self, _stats: &mut Stats, _now: Micros) {}
 }

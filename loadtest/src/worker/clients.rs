@@ -1,4 +1,4 @@
-//! All clients of a worker: from the first attempt to connect to the last packet.
+//! State and scheduling of a worker's clients.
 
 use std::os::fd::OwnedFd;
 
@@ -10,8 +10,8 @@ use super::{
     activities::activities,
     activity::Activity,
     clock::{Micros, NEVER, SECOND, now},
-    connect::PATIENCE,
-    connect_window::Pace,
+    connect::CONNECT_TIMEOUT,
+    connect_window::ConnectLimiter,
     names::Names,
     packet,
     pending::Pending,
@@ -22,18 +22,18 @@ use super::{
 use crate::{
     assignment::{Assignment, Cue},
     measure::{Count, Latency, Sample},
-    shape::Beat,
+    shape::HeartbeatKind,
     tls,
 };
 
-/// Messages of one client that may wait for their PUBACK; more wait to be sent.
+/// Maximum unacknowledged messages per client.
 const IN_FLIGHT_MAX: usize = 16;
-/// The same for the checker, which speaks to the whole fleet.
+/// The limit for the checker, which publishes to the whole fleet.
 const CHECKER_IN_FLIGHT_MAX: usize = 100;
-/// A worker that is behind catches up by so much, then reads answers. Else it would send more in each turn than it reads.
+/// Maximum backlog that a lagging worker processes before it reads responses. Without a limit, each
+/// iteration would send more than it reads.
 const CATCH_UP_MAX: Micros = SECOND / 2;
-/// How often a slow reader reads.
-const SLOW_EVERY: Micros = SECOND;
+const SLOW_READ_INTERVAL: Micros = SECOND;
 
 pub(super) struct Clients {
     pub(super) assignment: Assignment,
@@ -49,8 +49,8 @@ pub(super) struct Clients {
     pub(super) ping_every: Micros,
     pub(super) is_finishing: bool,
     pub(super) connected: usize,
-    pub(super) pace: Pace,
-    /// Shared by all: packets going out, bytes coming in, clients to look at, filters.
+    pub(super) pace: ConnectLimiter,
+    /// Shared scratch buffers: outgoing packets, incoming bytes and due clients.
     pub(super) out: Vec<u8>,
     pub(super) inbound: Vec<u8>,
     looked_at: Vec<u32>,
@@ -60,39 +60,39 @@ pub(super) struct Client {
     pub(super) socket: Option<OwnedFd>,
     pub(super) phase: Phase,
     pub(super) next_id: u16,
-    /// Which of the servers it is connected to.
+    /// Index of the connected server.
     pub(super) server: u16,
-    /// Attempts to connect since the last success, and all of them.
+    /// Failed connects since the last success.
     pub(super) failures: u32,
     pub(super) attempts: u32,
-    /// Since when it should be connected.
+    /// Start of the connect latency.
     pub(super) since: Micros,
-    /// When to connect, or to give an attempt up.
+    /// Time of the next connect, or deadline of the current attempt.
     pub(super) at: Micros,
     pub(super) ping_due: Micros,
-    /// When a slow reader reads next; `NEVER` for others, which read whatever comes.
+    /// Next read of a slow reader. `NEVER` for clients that read immediately.
     pub(super) read_due: Micros,
-    /// What epoll tells of the socket.
+    /// Registered epoll events.
     pub(super) interest: EventFlags,
     pub(super) was_ready: bool,
-    /// When the PINGREQ without an answer was due.
+    /// Scheduled time of the unanswered PINGREQ.
     pub(super) pinged: Option<Micros>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    Away,
+    Disconnected,
     Dialing,
-    Greeting,
+    Handshaking,
     Subscribing,
     Ready,
-    /// Says and hears nothing any more; its connection is open.
+    /// The connection is open, but the client neither reads nor writes.
     Silent,
 }
 
 impl Phase {
     pub(super) const fn is_connecting(self) -> bool {
-        matches!(self, Self::Dialing | Self::Greeting | Self::Subscribing)
+        matches!(self, Self::Dialing | Self::Handshaking | Self::Subscribing)
     }
 }
 
@@ -104,7 +104,7 @@ impl Clients {
         let count = names.checker() as usize + usize::from(needs_checker);
         let secure = assignment.server.tls.as_ref();
         let secure = secure
-            .map(|tls| tls::secure(tls, assignment.shape.tls.resume, count))
+            .map(|tls| tls::client_configs(tls, assignment.shape.tls.resume, count))
             .transpose()?;
         let mut wheel = Wheel::new(count, now());
         let clients = (0..count as u32).map(|client| {
@@ -112,14 +112,14 @@ impl Clients {
             let nth = if client == names.checker() {
                 0
             } else {
-                names.of_fleet(client)
+                names.fleet_index(client)
             };
             let after = f64::from(nth) / assignment.shape.connect_rate * SECOND as f64;
             let at = (assignment.start + after as Micros).next_multiple_of(TICK);
-            wheel.file(client, at);
+            wheel.schedule(client, at);
             Client {
                 socket: None,
-                phase: Phase::Away,
+                phase: Phase::Disconnected,
                 next_id: 1,
                 server: 0,
                 failures: 0,
@@ -148,7 +148,7 @@ impl Clients {
             ping_every: beat.while_connecting.unwrap_or(beat.every).micros(),
             is_finishing: false,
             connected: 0,
-            pace: Pace::new(connecting_max),
+            pace: ConnectLimiter::new(connecting_max),
             out: Vec::new(),
             inbound: Vec::new(),
             looked_at: Vec::new(),
@@ -161,48 +161,48 @@ impl Clients {
         &self.epoll
     }
 
-    /// When [`Self::turn`] has something to do.
-    pub(super) fn next_turn(&self) -> Micros {
+    /// Returns the next time at which [`Self::run_timers`] has work.
+    pub(super) fn next_deadline(&self) -> Micros {
         self.wheel.next()
     }
 
-    /// Does what has come due; true if more has.
-    pub(super) fn turn(&mut self, now: Micros) -> bool {
+    /// Processes due timers. Returns `true` if a backlog remains.
+    pub(super) fn run_timers(&mut self, now: Micros) -> bool {
         let until = now.min(self.wheel.done() + CATCH_UP_MAX);
         let mut clients = std::mem::take(&mut self.looked_at);
-        self.wheel.turn(until, &mut clients);
+        self.wheel.advance(until, &mut clients);
         for client in clients.drain(..) {
-            self.attend(client);
+            self.advance(client);
         }
         self.looked_at = clients;
         while let Some(client) = self.pace.next() {
-            self.of(client).at = now;
-            self.attend(client);
+            self.client_mut(client).at = now;
+            self.advance(client);
         }
         until < now
     }
 
-    /// A socket has something to say.
-    pub(super) fn happened(&mut self, client: u32, flags: EventFlags) {
-        let done = match self.of(client).phase {
-            Phase::Dialing => self.greet(client),
-            // It fell silent after the event was taken.
+    /// Handles an epoll event.
+    pub(super) fn on_socket_event(&mut self, client: u32, flags: EventFlags) {
+        let done = match self.client_mut(client).phase {
+            Phase::Dialing => self.send_connect(client),
+            // The client went silent after the event was polled.
             Phase::Silent => return,
             _ => self.serve(client, flags),
         };
         if let Err(error) = done {
-            self.lose(client, &error);
+            self.on_connection_error(client, &error);
         }
-        self.attend(client);
+        self.advance(client);
     }
 
-    /// What the shape says begins.
+    /// Starts the activities.
     pub(super) fn begin(&mut self, at: Micros) {
         for activity in &mut self.activities {
             activity.begin(at, &self.assignment);
         }
         let beat = &self.assignment.shape.heartbeat;
-        self.ping_every = if beat.by == Beat::Ping {
+        self.ping_every = if beat.by == HeartbeatKind::Ping {
             beat.every.micros()
         } else {
             NEVER
@@ -213,45 +213,45 @@ impl Clients {
             if hastens && (at..NEVER).contains(due) {
                 *due = at + (*due - at) % self.ping_every;
             }
-            self.file(client);
+            self.schedule(client);
         }
     }
 
-    /// Something happens at this time instead of when the shape says.
+    /// Reschedules a cued event to `at`.
     pub(super) fn cue(&mut self, cue: Cue, at: Micros) {
         for activity in &mut self.activities {
             activity.cue(cue, at, &self.assignment);
         }
         for client in 0..self.table.len() as u32 {
-            self.file(client);
+            self.schedule(client);
         }
     }
 
-    /// How long to wait at the end for what is under way.
+    /// Returns the time to wait for in-flight messages at the end.
     pub(super) const fn drain(&self) -> Micros {
         self.assignment.shape.drain.micros()
     }
 
-    /// Who is not connected now does not try any more.
-    pub(super) fn stay_away(&mut self) {
+    /// Stops all further connection attempts.
+    pub(super) fn stop_connecting(&mut self) {
         self.is_finishing = true;
         self.pace.close();
     }
 
-    /// Nothing comes due from this time on.
+    /// Stops scheduling work from `at` on.
     pub(super) fn finish(&mut self, at: Micros) {
         for activity in &mut self.activities {
             activity.finish(at);
         }
     }
 
-    /// Whether nothing is under way any more.
-    pub(super) fn is_settled(&self) -> bool {
-        self.activities.iter().all(|activity| activity.is_settled())
+    /// Returns whether nothing is in flight.
+    pub(super) fn is_drained(&self) -> bool {
+        self.activities.iter().all(|activity| activity.is_drained())
     }
 
-    /// Says goodbye to the server and counts what is known only now.
-    pub(super) fn conclude(&mut self) {
+    /// Disconnects all clients and records the final counts.
+    pub(super) fn finalize(&mut self) {
         let now = now();
         if !self.is_finishing {
             self.finish(now);
@@ -260,17 +260,17 @@ impl Clients {
             while let Some(promise) = self.pending.take_any(client) {
                 self.stats.count(Count::Unanswered);
                 self.stats.time(Latency::Acknowledge, promise.due, now);
-                self.activities[promise.activity as usize].give_up(client, promise);
+                self.activities[promise.activity as usize].on_unacknowledged(client, promise);
             }
-            if self.of(client).phase == Phase::Ready
-                && let Some(socket) = self.of(client).socket.take()
+            if self.client_mut(client).phase == Phase::Ready
+                && let Some(socket) = self.client_mut(client).socket.take()
             {
-                // A server that is gone needs no goodbye.
+                // Ignore errors, because the server may be gone.
                 let _gone = self.streams.write(client, &socket, &packet::DISCONNECT);
             }
         }
         for activity in &mut self.activities {
-            activity.conclude(&mut self.stats, now);
+            activity.finalize(&mut self.stats, now);
         }
     }
 
@@ -282,68 +282,68 @@ impl Clients {
         sample
     }
 
-    pub(super) fn of(&mut self, client: u32) -> &mut Client {
+    pub(super) fn client_mut(&mut self, client: u32) -> &mut Client {
         &mut self.table[client as usize]
     }
 
-    /// Looks at a client: connects it, lets it beat and do what is due, or gives an attempt up.
-    fn attend(&mut self, client: u32) {
+    /// Advances a client: connects it, runs its due actions, or times out its connection attempt.
+    fn advance(&mut self, client: u32) {
         let now = now();
         let &mut Client {
             phase,
             at,
             was_ready,
             ..
-        } = self.of(client);
+        } = self.client_mut(client);
         let done = match phase {
             Phase::Ready => self.act(client, now),
             Phase::Silent => Ok(()),
             _ if now < at => Ok(()),
-            Phase::Away if !was_ready && !self.pace.is_open() => {
+            Phase::Disconnected if !was_ready && !self.pace.is_open() => {
                 self.pace.queue(client);
-                self.of(client).at = NEVER;
+                self.client_mut(client).at = NEVER;
                 Ok(())
             },
-            Phase::Away => self.dial(client),
-            Phase::Dialing | Phase::Greeting | Phase::Subscribing => {
-                Err(anyhow!("no answer within {} s", PATIENCE / SECOND))
+            Phase::Disconnected => self.dial(client),
+            Phase::Dialing | Phase::Handshaking | Phase::Subscribing => {
+                Err(anyhow!("no answer within {} s", CONNECT_TIMEOUT / SECOND))
             },
         };
         if let Err(error) = done {
-            self.lose(client, &error);
+            self.on_connection_error(client, &error);
         }
-        self.file(client);
+        self.schedule(client);
     }
 
-    /// Puts a client where the wheel finds it when something is due.
-    fn file(&mut self, client: u32) {
+    /// Schedules a client's next wake-up in the timing wheel.
+    fn schedule(&mut self, client: u32) {
         let &mut Client {
             phase,
             at,
             ping_due,
             read_due,
             ..
-        } = self.of(client);
+        } = self.client_mut(client);
         let regular = ping_due.min(read_due);
         let due = match phase {
             Phase::Ready if self.may_send(client) => self.due(client).min(regular),
             Phase::Ready => regular,
             Phase::Silent => NEVER,
-            Phase::Away if self.is_finishing => NEVER,
+            Phase::Disconnected if self.is_finishing => NEVER,
             _ => at,
         };
         if due != NEVER {
-            self.wheel.file(client, due);
+            self.wheel.schedule(client, due);
         }
     }
 
-    /// When the shape has something to do for a client.
+    /// Returns the time of a client's next activity.
     fn due(&self, client: u32) -> Micros {
         let dues = self.activities.iter().map(|activity| activity.due(client));
         dues.min().unwrap_or(NEVER)
     }
 
-    /// Whether a client posts messages instead of speaking MQTT.
+    /// Returns whether a client uses HTTP instead of MQTT.
     pub(super) const fn is_http(&self, client: u32) -> bool {
         self.assignment.shape.http.is_some() && client != self.names.checker()
     }
@@ -359,10 +359,10 @@ impl Clients {
         !self.streams.is_blocked(client) && self.pending.count(client) < max
     }
 
-    /// Beats, and does what the shape has for a client until nothing is due or the client may not send.
+    /// Sends a due heartbeat, then runs activities until none is due or the client cannot send.
     fn act(&mut self, client: u32, now: Micros) -> Result<()> {
         let ping_every = self.ping_every;
-        let this = self.of(client);
+        let this = self.client_mut(client);
         let read_due = this.read_due;
         if now >= this.ping_due {
             let was_pinged = this.pinged.replace(this.ping_due).is_some();
@@ -373,11 +373,11 @@ impl Clients {
             self.out.extend(packet::PINGREQ);
         }
         if now >= read_due {
-            self.of(client).read_due = now + SLOW_EVERY;
+            self.client_mut(client).read_due = now + SLOW_READ_INTERVAL;
             self.serve(client, EventFlags::IN)?;
         }
         while self.may_send(client) && self.due(client) <= now {
-            let leave = self.each(client, now, |activity, turn| {
+            let leave = self.dispatch(client, now, |activity, turn| {
                 let is_due = activity.due(client) <= now;
                 if is_due {
                     activity.act(turn);
@@ -392,7 +392,7 @@ impl Clients {
         self.flush(client)
     }
 
-    /// Sends what was written for a client, and listens for what its socket can do next.
+    /// Sends a client's buffered output and updates its epoll interest.
     pub(super) fn flush(&mut self, client: u32) -> Result<()> {
         let Some(socket) = &self.table[client as usize].socket else {
             self.out.clear();

@@ -1,4 +1,4 @@
-//! How a client comes to be connected, and what happens when it is not any more.
+//! Connection setup, teardown and reconnects.
 
 use anyhow::Result;
 use rand::Rng;
@@ -21,8 +21,7 @@ use crate::{
     measure::{Count, Latency},
 };
 
-/// Longest wait for the answer to an attempt to connect.
-pub(super) const PATIENCE: Micros = 30 * SECOND;
+pub(super) const CONNECT_TIMEOUT: Micros = 30 * SECOND;
 
 impl Clients {
     pub(super) fn dial(&mut self, client: u32) -> Result<()> {
@@ -35,11 +34,11 @@ impl Clients {
         } = self.assignment;
         let (is_slow, is_http) = (self.assignment.is_slow(client), self.is_http(client));
         let this = &mut self.table[client as usize];
-        let nth = self.names.of_fleet(client);
+        let nth = self.names.fleet_index(client);
         let address = match server.http {
             Some(address) if is_http => address,
             _ => {
-                let chosen = choose(nth, this.failures, server.addresses.len());
+                let chosen = choose_server(nth, this.failures, server.addresses.len());
                 this.server = chosen as u16;
                 server.addresses[chosen]
             },
@@ -51,15 +50,15 @@ impl Clients {
         epoll::add(&self.epoll, &socket, data, EventFlags::OUT)?;
         this.interest = EventFlags::OUT;
         this.socket = Some(socket);
-        (this.phase, this.at) = (Phase::Dialing, now + PATIENCE);
+        (this.phase, this.at) = (Phase::Dialing, now + CONNECT_TIMEOUT);
         if !this.was_ready {
             self.pace.began();
         }
         Ok(())
     }
 
-    /// The network has answered: sends CONNECT.
-    pub(super) fn greet(&mut self, client: u32) -> Result<()> {
+    /// Sends CONNECT once the TCP connection is established.
+    pub(super) fn send_connect(&mut self, client: u32) -> Result<()> {
         let Some(socket) = &self.table[client as usize].socket else {
             return Ok(());
         };
@@ -67,9 +66,9 @@ impl Clients {
         self.streams.open(client)?;
         if self.is_http(client) {
             self.streams.write(client, socket, &[])?;
-            self.of(client).phase = Phase::Greeting;
+            self.client_mut(client).phase = Phase::Handshaking;
             if !self.streams.is_handshaking(client) {
-                self.welcome(client, now());
+                self.on_connack(client, now());
             }
             return self.flush(client);
         }
@@ -86,19 +85,19 @@ impl Clients {
             password: self.assignment.server.password.as_deref(),
         };
         connect.write(&mut self.out);
-        self.of(client).phase = Phase::Greeting;
+        self.client_mut(client).phase = Phase::Handshaking;
         self.flush(client)
     }
 
-    /// CONNACK has come: subscribes, if there is something to subscribe to.
-    pub(super) fn welcome(&mut self, client: u32, now: Micros) {
+    /// Handles the CONNACK, and subscribes if the client has filters.
+    pub(super) fn on_connack(&mut self, client: u32, now: Micros) {
         for activity in &mut self.activities {
-            activity.connected(client);
+            activity.on_connect(client);
         }
-        // What was not acknowledged on the last connection never will be.
+        // Messages of the previous connection will never be acknowledged.
         while let Some(promise) = self.pending.take_any(client) {
             self.stats.count(Count::Unanswered);
-            self.activities[promise.activity as usize].give_up(client, promise);
+            self.activities[promise.activity as usize].on_unacknowledged(client, promise);
         }
         let mut filters = Vec::new();
         if !self.is_http(client) {
@@ -111,16 +110,16 @@ impl Clients {
         if filters.is_empty() {
             return self.ready(client, now);
         }
-        let id = take_id(&mut self.of(client).next_id);
+        let id = take_id(&mut self.client_mut(client).next_id);
         packet::write_subscribe(&mut self.out, id, &filters);
-        self.of(client).phase = Phase::Subscribing;
+        self.client_mut(client).phase = Phase::Subscribing;
     }
 
     pub(super) fn ready(&mut self, client: u32, now: Micros) {
         let spread = rand::rng().random_range(0..self.ping_every);
         let is_slow = self.assignment.is_slow(client);
         let is_http = self.is_http(client);
-        let this = self.of(client);
+        let this = self.client_mut(client);
         this.phase = Phase::Ready;
         this.failures = 0;
         this.pinged = None;
@@ -134,11 +133,11 @@ impl Clients {
         if is_http {
             this.ping_due = NEVER;
         }
-        let (since, dialed) = (this.since, this.at - PATIENCE);
+        let (since, dialed) = (this.since, this.at - CONNECT_TIMEOUT);
         if !this.was_ready {
             self.pace.ended(dialed, now, true);
         }
-        let this = self.of(client);
+        let this = self.client_mut(client);
         let latency = if this.was_ready {
             Latency::Reconnect
         } else {
@@ -155,26 +154,26 @@ impl Clients {
         }
     }
 
-    /// Goes without a word.
+    /// Leaves without a DISCONNECT.
     pub(super) fn leave(&mut self, client: u32, leave: Leave) -> Result<()> {
         match leave {
-            Leave::Back { since, at } => {
+            Leave::Reconnect { since, at } => {
                 self.disconnect(client);
                 self.stats.count(Count::Left);
-                let this = self.of(client);
+                let this = self.client_mut(client);
                 (this.since, this.at) = (since, at);
             },
             Leave::Cut => {
                 self.disconnect(client);
-                self.of(client).phase = Phase::Silent;
+                self.client_mut(client).phase = Phase::Silent;
                 self.stats.count(Count::Silenced);
             },
             Leave::Silent => {
-                // Whatever comes stays in the kernel, and nobody hears when the server gives up.
+                // Stop polling, so that incoming data and the server's close go unnoticed.
                 if let Some(socket) = &self.table[client as usize].socket {
                     epoll::delete(&self.epoll, socket)?;
                 }
-                self.of(client).phase = Phase::Silent;
+                self.client_mut(client).phase = Phase::Silent;
                 self.connected -= 1;
                 self.stats.disconnected();
                 self.stats.count(Count::Silenced);
@@ -183,17 +182,17 @@ impl Clients {
         Ok(())
     }
 
-    /// Closes a socket. Whether the client was ready.
+    /// Closes the socket. Returns whether the client was ready.
     fn disconnect(&mut self, client: u32) -> bool {
         self.out.clear();
         self.streams.close(client);
         let is_checker = client == self.names.checker();
-        let this = self.of(client);
+        let this = self.client_mut(client);
         this.socket = None;
         this.read_due = NEVER;
-        let phase = std::mem::replace(&mut this.phase, Phase::Away);
+        let phase = std::mem::replace(&mut this.phase, Phase::Disconnected);
         if phase.is_connecting() && !this.was_ready {
-            let dialed = this.at - PATIENCE;
+            let dialed = this.at - CONNECT_TIMEOUT;
             self.pace.ended(dialed, now(), false);
         }
         let was_ready = phase == Phase::Ready;
@@ -206,11 +205,11 @@ impl Clients {
         was_ready
     }
 
-    /// A connection, or an attempt at one, has failed: tries again after a pause.
-    pub(super) fn lose(&mut self, client: u32, error: &anyhow::Error) {
+    /// Handles a failed connection or attempt, and schedules a retry.
+    pub(super) fn on_connection_error(&mut self, client: u32, error: &anyhow::Error) {
         let now = now();
         let what = if self.disconnect(client) {
-            self.of(client).since = now;
+            self.client_mut(client).since = now;
             self.stats.lost_from(self.table[client as usize].server);
             if client == self.names.checker() {
                 Count::CheckersLost
@@ -222,16 +221,16 @@ impl Clients {
         };
         self.stats.count(what);
         self.stats.fail(error);
-        let this = self.of(client);
+        let this = self.client_mut(client);
         let pause = backoff::jittered_delay(this.failures);
         this.at = now + pause.as_micros() as Micros;
         this.failures += 1;
     }
 }
 
-/// Which of the servers a device of the fleet tries after so many failures. The devices of one that is gone spread over
-/// all others; each tries them one after the other, and its own again after a round.
-fn choose(nth: u32, failures: u32, servers: usize) -> usize {
+/// Selects the server for a device after `failures` failures. The devices of a failed server spread
+/// over all others. Each tries them in turn, then its own again.
+fn choose_server(nth: u32, failures: u32, servers: usize) -> usize {
     let (nth, failures) = (nth as usize, failures as usize);
     if failures.is_multiple_of(servers) {
         return nth % servers;
@@ -240,7 +239,7 @@ fn choose(nth: u32, failures: u32, servers: usize) -> usize {
     (nth + 1 + (nth / servers + failures - 1) % others) % servers
 }
 
-/// What the return code of a CONNACK means.
+/// Describes a CONNACK return code.
 pub(super) const fn refusal(code: u8) -> &'static str {
     match code {
         1 => "unacceptable protocol version",
@@ -259,20 +258,21 @@ mod tests {
     #[test]
     fn devices_of_a_lost_server_spread_over_the_others() {
         let (servers, lost) = (5, 3);
-        let devices = (0..1000).filter(|nth| choose(*nth, 0, servers) == lost);
+        let devices = (0..1000).filter(|nth| choose_server(*nth, 0, servers) == lost);
         let mut others = [0; 5];
         for nth in devices {
-            others[choose(nth, 1, servers)] += 1;
+            others[choose_server(nth, 1, servers)] += 1;
         }
         assert_eq!(others, [50, 50, 50, 0, 50]);
-        assert_eq!(choose(7, 3, 1), 0);
+        assert_eq!(choose_server(7, 3, 1), 0);
     }
 
     #[test]
     fn a_device_tries_every_server_in_a_round() {
         for servers in [2, 6, 18] {
             for nth in 0..100 {
-                let round = (0..servers as u32).map(|failures| choose(nth, failures, servers));
+                let round =
+                    (0..servers as u32).map(|failures| choose_server(nth, failures, servers));
                 let tried: std::collections::BTreeSet<usize> = round.collect();
                 assert_eq!(tried.len(), servers);
             }

@@ -1,58 +1,57 @@
-//! How many devices connect at once for the first time: more while the server is quick, fewer when it is not.
+//! AIMD limit on concurrent initial connects.
 //!
-//! A server that is asked for more than it can do spends its time on clients that have given up. Devices that lost their
-//! connection come back without this: they do not know of each other.
+//! An overloaded server wastes its time on clients that have already timed out. Reconnects bypass
+//! the limit, because real devices do not coordinate.
 
 use std::collections::VecDeque;
 
 use super::clock::{Micros, SECOND};
 
-/// A connect that takes longer says that there are too many.
-const QUICK: Micros = SECOND;
-/// What is left of the number then.
-const CUT: f64 = 0.7;
-/// How many begin.
-const FIRST: f64 = 8.0;
+/// A slower connect indicates overload.
+const TARGET_LATENCY: Micros = SECOND;
+/// Factor applied to the window on overload.
+const DECREASE_FACTOR: f64 = 0.7;
+const INITIAL_WINDOW: f64 = 8.0;
 
-pub(super) struct Pace {
-    /// The most there may be; without it there is no limit at all.
+pub(super) struct ConnectLimiter {
+    /// Upper bound of the window. `None` disables the limiter.
     max: Option<f64>,
-    /// How many there may be at the moment.
+    /// Current concurrency limit.
     window: f64,
     under_way: usize,
-    /// When there were too many; `None` before that happened.
+    /// Time of the last decrease.
     cut: Option<Micros>,
     waiting: VecDeque<u32>,
 }
 
-impl Pace {
+impl ConnectLimiter {
     pub(super) fn new(max: Option<u32>) -> Self {
         let max = max.map(f64::from);
         Self {
             max,
-            window: max.map_or(FIRST, |max| max.min(FIRST)),
+            window: max.map_or(INITIAL_WINDOW, |max| max.min(INITIAL_WINDOW)),
             under_way: 0,
             cut: None,
             waiting: VecDeque::new(),
         }
     }
 
-    /// Whether one more may begin.
+    /// Returns whether another connect may start.
     pub(super) fn is_open(&self) -> bool {
         self.max.is_none() || self.under_way < self.window as usize
     }
 
-    /// Has a client wait for its turn.
+    /// Queues a client until the window has space.
     pub(super) fn queue(&mut self, client: u32) {
         self.waiting.push_back(client);
     }
 
-    /// The next one whose turn it is.
+    /// Dequeues a client if the window has space.
     pub(super) fn next(&mut self) -> Option<u32> {
         self.is_open().then(|| self.waiting.pop_front()).flatten()
     }
 
-    /// Nobody waits any more.
+    /// Drops all queued clients.
     pub(super) fn close(&mut self) {
         self.waiting.clear();
     }
@@ -61,12 +60,13 @@ impl Pace {
         self.under_way += 1;
     }
 
-    /// An attempt that began at `dialed` has ended, well or not.
+    /// Records the result of an attempt that started at `dialed`.
     pub(super) fn ended(&mut self, dialed: Micros, now: Micros, is_connected: bool) {
         self.under_way -= 1;
         let Some(max) = self.max else { return };
-        if is_connected && now.saturating_sub(dialed) < QUICK {
-            // Doubles with each round until the server is found to be slow, then grows by one a round.
+        if is_connected && now.saturating_sub(dialed) < TARGET_LATENCY {
+            // Slow start doubles the window per round until the first decrease. After that it grows
+            // by one per round.
             let more = if self.cut.is_none() {
                 1.0
             } else {
@@ -74,8 +74,8 @@ impl Pace {
             };
             self.window = (self.window + more).min(max);
         } else if self.cut.is_none_or(|cut| dialed > cut) {
-            // Those that began before the last cut say nothing new.
-            self.window = (self.window * CUT).max(1.0);
+            // Attempts from before the last decrease do not decrease it again.
+            self.window = (self.window * DECREASE_FACTOR).max(1.0);
             self.cut = Some(now);
         }
     }
@@ -85,9 +85,10 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Connects through a server that does `capacity` a second and one after the other; how many were under way at the end.
+    /// Simulates a serial server with `capacity` connects per second, and returns the final
+    /// concurrency.
     fn settled(capacity: u64, max: u32) -> usize {
-        let mut pace = Pace::new(Some(max));
+        let mut pace = ConnectLimiter::new(Some(max));
         let (mut now, mut dialed) = (SECOND, VecDeque::new());
         for _ in 0..20_000 {
             while pace.is_open() {
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_connect_at_once_than_the_server_does_in_a_second() {
+    fn concurrency_converges_to_one_second_of_server_capacity() {
         for capacity in [20, 200, 2000] {
             let under_way = settled(capacity, 10_000) as u64;
             let fits = capacity / 2..=capacity + 1;
@@ -111,8 +112,8 @@ mod tests {
     }
 
     #[test]
-    fn without_a_limit_nobody_waits() {
-        let mut pace = Pace::new(None);
+    fn without_a_limit_no_client_waits() {
+        let mut pace = ConnectLimiter::new(None);
         for _ in 0..1000 {
             assert!(pace.is_open());
             pace.began();

@@ -1,17 +1,17 @@
-//! A change for the whole fleet, and the time until each device has reported that it follows.
+//! Measures the time until each device reports a fleet-wide change as applied.
 //!
-//! The checker of each worker plays the app that wants the change. Through shadows (AWS topics) it sets `desired`; a
-//! device hears the delta, reports, and is done when the report is accepted. With other brokers both speak by plain
-//! topics, and a device is done when the app hears its report.
+//! Each worker's checker acts as the app. With shadows (AWS topics), it sets `desired`. A device
+//! receives the delta, reports it, and is done when the report is accepted. With plain topics, a
+//! device is done when the app receives its report.
 
 use std::fmt::Write as _;
 
 use super::{
-    activity::{Activity, Turn},
+    activity::{Activity, ClientContext},
     clock::{Micros, NEVER},
     names::Names,
     packet::Message,
-    pending::Promise,
+    pending::PendingAck,
     stamp::{Stamp, stream},
     stats::Stats,
     wheel::TICK,
@@ -25,7 +25,7 @@ use crate::{
 const SHADOW: &str = "$aws/things/{device}/shadow/update";
 const DESIRED: &str = "loadtest/{device}/desired";
 const REPORTED: &str = "loadtest/{device}/reported";
-/// Mark what the app asked for and what a device answered.
+/// Client token prefixes of the app's request and a device's report.
 const CHANGE: &str = "change-";
 const REPORT: &str = "report-";
 
@@ -35,12 +35,12 @@ pub(super) struct Desired {
     run: u32,
     stream: u32,
     app: u32,
-    /// When all are to change.
+    /// Scheduled time of the change.
     at: Micros,
     finish: Micros,
-    /// Devices that were told to, from the first.
+    /// Number of devices that the app has processed.
     told: u32,
-    /// Who has to follow, and who has.
+    /// Marks the devices that must apply the change. `followed` marks those that have.
     asked: Vec<bool>,
     followed: Vec<bool>,
     topic: String,
@@ -67,27 +67,33 @@ impl Desired {
         }
     }
 
-    const fn promise(&self) -> Promise {
-        Promise {
+    const fn promise(&self) -> PendingAck {
+        PendingAck {
             activity: self.index,
             number: 0,
             due: self.at,
         }
     }
 
-    fn publish_shadow(&mut self, device: u32, part: &str, mark: &str, turn: &mut Turn<'_>) {
+    fn publish_shadow(
+        &mut self,
+        device: u32,
+        part: &str,
+        mark: &str,
+        turn: &mut ClientContext<'_>,
+    ) {
         let run = self.run;
         self.payload.clear();
         write!(
             self.payload,
             r#"{{"state":{{"{part}":{{"setting":{run}}}}},"clientToken":"{mark}{run}"}}"#
         )
-        .expect("a string takes everything");
+        .expect("writing to a String cannot fail");
         turn.names.fill(SHADOW, device, &mut self.topic);
         turn.publish(&self.topic, 1, self.payload.as_bytes(), self.promise());
     }
 
-    fn publish_stamp(&mut self, device: u32, topic: &str, turn: &mut Turn<'_>) {
+    fn publish_stamp(&mut self, device: u32, topic: &str, turn: &mut ClientContext<'_>) {
         let mut payload = [0; STAMP_BYTES];
         let stamp = Stamp {
             run: self.run,
@@ -101,7 +107,7 @@ impl Desired {
         turn.publish(&self.topic, 1, &payload, self.promise());
     }
 
-    fn follow(&mut self, device: u32, turn: &mut Turn<'_>) {
+    fn mark_applied(&mut self, device: u32, turn: &mut ClientContext<'_>) {
         let Some(followed) = self.followed.get_mut(device as usize) else {
             return;
         };
@@ -113,7 +119,7 @@ impl Desired {
         }
     }
 
-    fn hear_shadow(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> bool {
+    fn on_shadow_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
         let payload = std::str::from_utf8(message.payload).unwrap_or_default();
         let run = self.run;
         let is_marked = |mark: &str| payload.contains(&format!("\"{mark}{run}\""));
@@ -125,13 +131,13 @@ impl Desired {
             return true;
         }
         if message.topic.ends_with("/shadow/update/accepted") && is_marked(REPORT) {
-            self.follow(turn.client, turn);
+            self.mark_applied(turn.client, turn);
             return true;
         }
         is_marked(REPORT) || is_marked(CHANGE)
     }
 
-    fn hear_stamp(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> bool {
+    fn on_topic_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
@@ -139,7 +145,7 @@ impl Desired {
             return false;
         }
         if turn.client == self.app {
-            self.follow(stamp.device, turn);
+            self.mark_applied(stamp.device, turn);
         } else {
             self.publish_stamp(turn.client, REPORTED, turn);
         }
@@ -178,7 +184,7 @@ impl Activity for Desired {
         }
     }
 
-    fn act(&mut self, turn: &mut Turn<'_>) {
+    fn act(&mut self, turn: &mut ClientContext<'_>) {
         let device = self.told;
         self.told += 1;
         if self.followed[device as usize] {
@@ -209,22 +215,22 @@ impl Activity for Desired {
         }
     }
 
-    fn hear(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
         match self.settings.via {
-            Via::Shadow => self.hear_shadow(message, turn),
-            Via::Topics => self.hear_stamp(message, turn),
+            Via::Shadow => self.on_shadow_message(message, turn),
+            Via::Topics => self.on_topic_message(message, turn),
         }
     }
 
-    fn connected(&mut self, _client: u32) {}
+    fn on_connect(&mut self, _client: u32) {}
 
-    fn give_up(&mut self, _client: u32, _promise: Promise) {}
+    fn on_unacknowledged(&mut self, _client: u32, _promise: PendingAck) {}
 
-    fn is_settled(&self) -> bool {
+    fn is_drained(&self) -> bool {
         self.at >= self.finish || self.followed.iter().all(|followed| *followed)
     }
 
-    fn conclude(&mut self, stats: &mut Stats, _now: Micros) {
+    fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
         if self.at < self.finish {
             let behind = self.followed.iter().filter(|followed| !**followed);
             stats.add(Count::LeftBehind, behind.count() as u64);

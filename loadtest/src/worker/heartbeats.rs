@@ -1,24 +1,25 @@
-//! Heartbeats that devices post to a route of their own. Nobody else hears them: each is answered, or it failed.
+//! Heartbeats posted to a per-device HTTP route. They have no subscriber, so only the response is
+//! checked.
 
 use super::{
-    activity::{Activity, Turn},
+    activity::{Activity, ClientContext},
     clock::{Micros, NEVER},
     names::Names,
     packet::Message,
-    pending::Promise,
+    pending::PendingAck,
     stats::Stats,
     wheel::first_due,
 };
 use crate::assignment::Assignment;
 
-/// What a device says, as long as most do.
-const WORDS: &[u8] = br#"{"status":"operational","metrics":{"cpu_percent":45.2,"memory_percent":62.1,"temperature_c":52.0}}"#;
+/// A heartbeat body of typical size.
+const HEARTBEAT_BODY: &[u8] = br#"{"status":"operational","metrics":{"cpu_percent":45.2,"memory_percent":62.1,"temperature_c":52.0}}"#;
 
 pub(super) struct Heartbeats {
     every: Micros,
-    /// Which activity of the worker this is.
+    /// Index of this activity in the worker.
     index: u8,
-    /// When each device's next one is due.
+    /// Time of each device's next heartbeat.
     due: Vec<Micros>,
     finish: Micros,
     under_way: u64,
@@ -60,9 +61,9 @@ impl Activity for Heartbeats {
         due.filter(|due| *due < self.finish).unwrap_or(NEVER)
     }
 
-    fn act(&mut self, turn: &mut Turn<'_>) {
+    fn act(&mut self, turn: &mut ClientContext<'_>) {
         let due = &mut self.due[turn.client as usize];
-        let promise = Promise {
+        let promise = PendingAck {
             activity: self.index,
             number: 0,
             due: *due,
@@ -71,28 +72,28 @@ impl Activity for Heartbeats {
         self.under_way += 1;
         self.device.clear();
         turn.names.write(turn.client, &mut self.device);
-        turn.publish(&self.device, 1, WORDS, promise);
+        turn.publish(&self.device, 1, HEARTBEAT_BODY, promise);
     }
 
     fn filters(&self, _client: u32, _names: &Names, _filters: &mut Vec<String>) {}
 
-    fn hear(&mut self, _message: &Message<'_>, _turn: &mut Turn<'_>) -> bool {
+    fn on_message(&mut self, _message: &Message<'_>, _turn: &mut ClientContext<'_>) -> bool {
         false
     }
 
-    fn answered(&mut self) {
+    fn on_ack(&mut self) {
         self.under_way = self.under_way.saturating_sub(1);
     }
 
-    fn connected(&mut self, _client: u32) {}
+    fn on_connect(&mut self, _client: u32) {}
 
-    fn give_up(&mut self, _client: u32, _promise: Promise) {
-        self.answered();
+    fn on_unacknowledged(&mut self, _client: u32, _promise: PendingAck) {
+        self.on_ack();
     }
 
-    fn is_settled(&self) -> bool {
+    fn is_drained(&self) -> bool {
         self.under_way == 0 && self.due.iter().all(|due| *due >= self.finish)
     }
 
-    fn conclude(&mut self, _stats: &mut Stats, _now: Micros) {}
+    fn finalize(&mut self, _stats: &mut Stats, _now: Micros) {}
 }

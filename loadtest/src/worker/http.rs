@@ -5,13 +5,13 @@ use httparse::{EMPTY_HEADER, Response, Status};
 
 use super::names::DEVICE;
 
-/// Headers that an answer may have.
+/// Maximum headers in a response.
 const HEADERS_MAX: usize = 32;
 
-/// Stands for the message's topic in the path of a shape.
+/// Placeholder for the topic in a shape's path.
 const TOPIC: &str = "{topic}";
 
-/// Appends a request that publishes a message to a topic or, where the path names a device, says that the device is there.
+/// Appends a POST that publishes to a topic, or sends a heartbeat if the path names a device.
 pub(super) fn write_post(out: &mut Vec<u8>, host: &str, path: &str, subject: &str, payload: &[u8]) {
     let kind = if path.contains(TOPIC) {
         "application/octet-stream"
@@ -27,7 +27,8 @@ pub(super) fn write_post(out: &mut Vec<u8>, host: &str, path: &str, subject: &st
     out.extend(payload);
 }
 
-/// Reads an answer and says how long it is; `None` if there is less than one. Whatever is no success is an error.
+/// Parses a response and returns its length, or `None` if it is incomplete. A status other than 2xx
+/// is an error.
 pub(crate) fn read(bytes: &[u8]) -> Result<Option<usize>> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut response = Response::new(&mut headers);
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read_to_their_end_and_refusals_are_errors() {
+    fn responses_are_parsed_completely_and_non_2xx_is_an_error() {
         let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}HTTP/1.1";
         assert_eq!(read(answer).unwrap(), Some(answer.len() - 8));
         assert_eq!(read(&answer[..30]).unwrap(), None);

@@ -1,7 +1,9 @@
-//! A worker process: plays up to 20,000 devices in one thread, with less than a kilobyte of memory for each.
+//! A worker process simulates up to 20,000 devices on one thread, with less than a kilobyte of
+//! memory each.
 //!
-//! One loop waits for sockets (epoll) and for the timing wheel. What is known of a client lies in flat tables; buffers
-//! are shared. Input are the lines of [`Order`], output are lines of [`crate::measure::Sample`].
+//! One event loop waits on epoll and the timing wheel. Client state is stored in flat tables, and
+//! buffers are shared. The worker reads [`WorkerCommand`] lines and writes
+//! [`crate::measure::Sample`] lines.
 #![expect(
     clippy::indexing_slicing,
     reason = "clients are numbered, and each table is as long as there are clients"
@@ -61,22 +63,22 @@ pub(crate) use self::{
     tickets::Tickets,
 };
 use crate::{
-    assignment::{Assignment, Order},
+    assignment::{Assignment, WorkerCommand},
     scheduling,
 };
 
-/// Tells the standard input from clients.
+/// The epoll token of standard input.
 const INPUT: u64 = u64::MAX;
-/// Events taken at once.
+/// Maximum events per poll.
 const EVENTS: usize = 1024;
-/// How often to tell what was measured: often enough that each second of the whole run has its share of each worker.
-const SAMPLE_EVERY: Micros = SECOND / 4;
-/// How often to look whether all of it is done.
-const SETTLED_EVERY: Micros = 20_000;
+/// Short enough that every second of the run includes samples from each worker.
+const SAMPLE_INTERVAL: Micros = SECOND / 4;
+/// Poll interval while in-flight messages drain.
+const DRAIN_POLL_INTERVAL: Micros = 20_000;
 
-/// Plays until it is told to finish, or its input closes.
+/// Runs until the finish command, or until standard input closes.
 pub(crate) fn run() -> Result<()> {
-    let mut orders = Orders::default();
+    let mut orders = CommandReader::default();
     let assignment = loop {
         match orders.next()? {
             Some(line) => break serde_json::from_str::<Assignment>(&line)?,
@@ -88,7 +90,7 @@ pub(crate) fn run() -> Result<()> {
     let data = epoll::EventData::new_u64(INPUT);
     epoll::add(&epoll, stdin(), data, epoll::EventFlags::IN)?;
     let resident = resident()?;
-    let is_crowded = scheduling::is_one(assignment.workers as usize);
+    let is_crowded = scheduling::is_oversubscribed(assignment.workers as usize);
     if is_crowded {
         scheduling::renice(std::process::id(), scheduling::WORKER_NICE)?;
     }
@@ -102,15 +104,15 @@ pub(crate) fn run() -> Result<()> {
         resident,
         is_crowded,
     }
-    .play()
+    .run()
 }
 
 struct Worker {
     clients: Clients,
-    orders: Orders,
+    orders: CommandReader,
     events: Vec<epoll::Event>,
     sample_due: Micros,
-    /// Set once the end has begun.
+    /// Drain deadline, set by the finish command.
     drained_by: Option<Micros>,
     /// Memory before there were clients.
     resident: u64,
@@ -120,9 +122,9 @@ struct Worker {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "this thread is no runtime's, and has nothing to do"
+    reason = "not a runtime thread, and it is idle"
 )]
-fn rest(pause: Duration) {
+fn sleep_blocking(pause: Duration) {
     thread::sleep(pause);
 }
 
@@ -131,24 +133,24 @@ fn resident() -> Result<u64> {
 }
 
 impl Worker {
-    fn play(mut self) -> Result<()> {
+    fn run(mut self) -> Result<()> {
         loop {
             let now = now();
-            let is_behind = self.clients.turn(now);
+            let is_behind = self.clients.run_timers(now);
             if now >= self.sample_due {
                 self.sample_due += if self.is_crowded {
                     SECOND
                 } else {
-                    SAMPLE_EVERY
+                    SAMPLE_INTERVAL
                 };
-                self.tell(false)?;
+                self.send_sample(false)?;
             }
             if self.orders.is_closed || self.is_drained(now) {
-                self.clients.conclude();
-                return self.tell(true);
+                self.clients.finalize();
+                return self.send_sample(true);
             }
             self.wait(is_behind)?;
-            self.obey()?;
+            self.handle_commands()?;
         }
     }
 
@@ -157,15 +159,15 @@ impl Worker {
             return self.poll(Duration::ZERO);
         }
         if self.is_crowded {
-            // Those who have just dialled are connected already.
+            // Handle the connects that have already completed.
             self.poll(Duration::ZERO)?;
-            // However soon something is due: of 20,000 devices one always is.
-            rest(scheduling::WORKER);
+            // Ignore timers: with 20,000 devices, one is always due.
+            sleep_blocking(scheduling::WORKER_BATCH_DELAY);
             return self.poll(Duration::ZERO);
         }
-        let mut until = self.clients.next_turn().min(self.sample_due);
+        let mut until = self.clients.next_deadline().min(self.sample_due);
         if self.drained_by.is_some() {
-            until = until.min(now() + SETTLED_EVERY);
+            until = until.min(now() + DRAIN_POLL_INTERVAL);
         }
         self.poll(Duration::from_micros(until.saturating_sub(now())))
     }
@@ -184,23 +186,23 @@ impl Worker {
         for event in &self.events {
             match event.data.u64() {
                 INPUT => self.orders.read()?,
-                client => self.clients.happened(client as u32, event.flags),
+                client => self.clients.on_socket_event(client as u32, event.flags),
             }
         }
         Ok(())
     }
 
-    fn obey(&mut self) -> Result<()> {
+    fn handle_commands(&mut self) -> Result<()> {
         while let Some(line) = self.orders.next()? {
             match serde_json::from_str(&line)? {
-                Order::Begin(from, until) => {
+                WorkerCommand::Begin(from, until) => {
                     self.clients.begin(from);
                     self.clients.finish(until);
                 },
-                Order::Cue(cue, at) => self.clients.cue(cue, at),
-                Order::Finish(at) => {
+                WorkerCommand::Cue(cue, at) => self.clients.cue(cue, at),
+                WorkerCommand::Finish(at) => {
                     self.clients.finish(at);
-                    self.clients.stay_away();
+                    self.clients.stop_connecting();
                     self.drained_by = Some(at + self.clients.drain());
                 },
             }
@@ -210,16 +212,16 @@ impl Worker {
 
     fn is_drained(&self, now: Micros) -> bool {
         self.drained_by
-            .is_some_and(|by| now >= by || self.clients.is_settled())
+            .is_some_and(|by| now >= by || self.clients.is_drained())
     }
 
-    fn tell(&mut self, is_last: bool) -> Result<()> {
+    fn send_sample(&mut self, is_last: bool) -> Result<()> {
         let mut sample = self.clients.sample();
         sample.is_last = is_last;
         sample.own_bytes = resident()?.saturating_sub(self.resident);
         let mut line = serde_json::to_vec(&sample)?;
         line.push(b'\n');
-        // Who started this may be gone, and then nobody needs to know.
+        // Ignore a broken pipe, because the parent may have exited.
         match stdout().write_all(&line) {
             Err(e) if e.kind() != std::io::ErrorKind::BrokenPipe => Err(e.into()),
             _ => Ok(()),
@@ -227,15 +229,15 @@ impl Worker {
     }
 }
 
-/// The lines on standard input.
+/// Line reader for standard input.
 #[derive(Default)]
-struct Orders {
+struct CommandReader {
     bytes: Vec<u8>,
     is_closed: bool,
 }
 
-impl Orders {
-    /// Reads what there is, or waits for it.
+impl CommandReader {
+    /// Reads the available bytes, blocking if there are none.
     fn read(&mut self) -> Result<()> {
         self.bytes.reserve(4096);
         match rustix::io::read(stdin(), spare_capacity(&mut self.bytes)) {
@@ -259,5 +261,4 @@ impl Orders {
     }
 }
 
-/// An epoll instance is a file like any other.
 type Epoll = OwnedFd;

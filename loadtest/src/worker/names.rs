@@ -1,10 +1,10 @@
-//! Ids and topics, made when they are needed: a million of them would be most of a client's memory.
+//! Formats IDs and topics on demand. Storing them would dominate the memory per client.
 
 use std::fmt::Write as _;
 
 use crate::assignment::Assignment;
 
-/// Stands for the device's id in the topics of a shape.
+/// Placeholder for the device ID in a shape's topics.
 pub(super) const DEVICE: &str = "{device}";
 
 pub(super) struct Names {
@@ -30,7 +30,7 @@ impl Names {
     }
 
     /// Number of a device in the whole fleet.
-    pub(super) const fn of_fleet(&self, device: u32) -> u32 {
+    pub(super) const fn fleet_index(&self, device: u32) -> u32 {
         self.worker + device * self.workers
     }
 
@@ -39,9 +39,9 @@ impl Names {
         let written = if client == self.devices {
             write!(to, "{}checker-{}", self.prefix, self.worker)
         } else {
-            write!(to, "{}{:07}", self.prefix, self.of_fleet(client))
+            write!(to, "{}{:07}", self.prefix, self.fleet_index(client))
         };
-        written.expect("a string takes everything");
+        written.expect("writing to a String cannot fail");
     }
 
     /// Writes a device's topic.
@@ -55,7 +55,7 @@ impl Names {
         }
     }
 
-    /// The filter for such topics of all devices.
+    /// Returns the filter that matches this topic for all devices.
     pub(super) fn filter(topic: &str) -> String {
         let levels = topic.split('/');
         let levels = levels.map(|level| if level.contains(DEVICE) { "+" } else { level });

@@ -1,7 +1,7 @@
-//! The packets of MQTT 3.1.1 that a device sends and hears, written into shared buffers and read in place.
+//! Zero-copy MQTT 3.1.1 codec for the packets that a device uses.
 //!
-//! A codec that makes an object of each packet costs a client as much as a good broker spends on it; on one machine
-//! with the broker that would be measured, too.
+//! A codec that allocates an object per packet costs the client as much as a good broker spends,
+//! which would distort measurements on a shared machine.
 
 use std::ops::Range;
 
@@ -19,9 +19,7 @@ pub(super) enum Packet<'a> {
     SubAck(&'a [u8]),
     /// PUBACK with the packet id.
     PubAck(u16),
-    /// PUBLISH.
     Publish(Message<'a>),
-    /// PINGRESP.
     PingResp,
 }
 
@@ -34,7 +32,7 @@ pub(super) struct Message<'a> {
     pub(super) payload: &'a [u8],
 }
 
-/// Reads the first packet and says how long it is; `None` if there is less than a packet.
+/// Parses the first packet and returns it with its length, or `None` if it is incomplete.
 pub(super) fn read(bytes: &[u8]) -> Result<Option<(Packet<'_>, usize)>> {
     let Some((body, kind)) = frame(bytes)? else {
         return Ok(None);
@@ -54,7 +52,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Packet<'_>, usize)>> {
     Ok(Some((packet, end)))
 }
 
-/// Where the body of the first packet lies, and its first byte.
+/// Returns the body range and the first byte of the first packet.
 fn frame(bytes: &[u8]) -> Result<Option<(Range<usize>, u8)>> {
     let Some((kind, rest)) = bytes.split_first() else {
         return Ok(None);
@@ -96,7 +94,7 @@ fn message(kind: u8, body: &[u8]) -> Result<Message<'_>> {
     })
 }
 
-/// What CONNECT says.
+/// Fields of a CONNECT packet.
 pub(super) struct Connect<'a> {
     pub(super) client_id: &'a str,
     pub(super) keep_alive_seconds: u16,
@@ -162,9 +160,7 @@ pub(super) fn write_puback(out: &mut Vec<u8>, id: u16) {
     out.extend(id.to_be_bytes());
 }
 
-/// PINGREQ.
 pub(super) const PINGREQ: [u8; 2] = [0xc0, 0];
-/// DISCONNECT.
 pub(super) const DISCONNECT: [u8; 2] = [0xe0, 0];
 
 fn header(out: &mut Vec<u8>, kind: u8, mut length: usize) {
@@ -196,8 +192,8 @@ mod tests {
 
     use super::*;
 
-    /// What another codec reads from our bytes.
-    fn theirs(bytes: &[u8]) -> v4::Packet {
+    /// Decodes the bytes with rumqttc.
+    fn decode_with_rumqttc(bytes: &[u8]) -> v4::Packet {
         let mut bytes = BytesMut::from(bytes);
         let packet = v4::Packet::read(&mut bytes, PACKET_MAX).unwrap();
         assert!(bytes.is_empty());
@@ -205,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn another_codec_reads_what_is_written() {
+    fn rumqttc_decodes_our_packets() {
         let mut out = Vec::new();
         let connect = Connect {
             client_id: "lamp",
@@ -219,19 +215,19 @@ mod tests {
         expected.keep_alive = 60;
         expected.set_login("user", "secret");
         expected.last_will = Some(v4::LastWill::new("gone", "lamp", QoS::AtLeastOnce, false));
-        assert_eq!(theirs(&out), v4::Packet::Connect(expected));
+        assert_eq!(decode_with_rumqttc(&out), v4::Packet::Connect(expected));
 
         for (id, qos, size) in [(None, QoS::AtMostOnce, 0), (Some(7), QoS::AtLeastOnce, 300)] {
             out.clear();
             write_publish(&mut out, "a/b", id, &vec![1; size]);
             let mut expected = v4::Publish::new("a/b", qos, vec![1; size]);
             expected.pkid = id.unwrap_or(0);
-            assert_eq!(theirs(&out), v4::Packet::Publish(expected));
+            assert_eq!(decode_with_rumqttc(&out), v4::Packet::Publish(expected));
         }
 
         out.clear();
         write_subscribe(&mut out, 3, &["a/+".to_owned(), "b".to_owned()]);
-        let v4::Packet::Subscribe(subscribe) = theirs(&out) else {
+        let v4::Packet::Subscribe(subscribe) = decode_with_rumqttc(&out) else {
             panic!("no SUBSCRIBE");
         };
         let filters: Vec<_> = subscribe.filters.into_iter().map(|one| one.path).collect();
@@ -242,13 +238,16 @@ mod tests {
 
         out.clear();
         write_puback(&mut out, 9);
-        assert_eq!(theirs(&out), v4::Packet::PubAck(v4::PubAck::new(9)));
-        assert_eq!(theirs(&PINGREQ), v4::Packet::PingReq);
-        assert_eq!(theirs(&DISCONNECT), v4::Packet::Disconnect);
+        assert_eq!(
+            decode_with_rumqttc(&out),
+            v4::Packet::PubAck(v4::PubAck::new(9))
+        );
+        assert_eq!(decode_with_rumqttc(&PINGREQ), v4::Packet::PingReq);
+        assert_eq!(decode_with_rumqttc(&DISCONNECT), v4::Packet::Disconnect);
     }
 
     #[test]
-    fn what_another_codec_writes_is_read_however_it_is_cut() {
+    fn rumqttc_packets_decode_at_any_split() {
         let mut bytes = BytesMut::new();
         v4::ConnAck::new(v4::ConnectReturnCode::BadUserNamePassword, false)
             .write(&mut bytes)
@@ -288,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_an_error_and_not_a_wait() {
+    fn malformed_input_is_an_error_and_not_incomplete() {
         let nonsense: [&[u8]; 5] = [
             &[0x30, 0xff, 0xff, 0xff, 0xff],
             &[0x30, 0xff, 0xff, 0xff, 0x7f],

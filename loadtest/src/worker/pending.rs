@@ -1,31 +1,31 @@
-//! Messages that wait for their PUBACK: one table for all clients, in which each client's form a chain.
+//! Unacknowledged messages: one slab for all clients, with a linked list per client.
 
 use super::clock::Micros;
 
 const NONE: u32 = u32::MAX;
 
-/// What an acknowledgement is for.
+/// A message that awaits its acknowledgment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Promise {
-    /// Which activity sent the message.
+pub(super) struct PendingAck {
+    /// Index of the sending activity.
     pub(super) activity: u8,
-    /// Number of the message, as the activity counts.
+    /// Sequence number within the activity.
     pub(super) number: u32,
-    /// When it was due.
+    /// Scheduled send time.
     pub(super) due: Micros,
 }
 
 struct Entry {
     id: u16,
-    promise: Promise,
+    promise: PendingAck,
     next: u32,
 }
 
 pub(super) struct Pending {
     entries: Vec<Entry>,
-    /// First of the chain of unused entries.
+    /// Head of the free list.
     free: u32,
-    /// First of each client's chain.
+    /// Head of each client's list.
     first: Vec<u32>,
 }
 
@@ -38,7 +38,7 @@ impl Pending {
         }
     }
 
-    /// How many messages of a client wait.
+    /// Counts a client's unacknowledged messages.
     pub(super) fn count(&self, client: u32) -> usize {
         let mut at = self.first[client as usize];
         let mut count = 0;
@@ -49,7 +49,7 @@ impl Pending {
         count
     }
 
-    pub(super) fn add(&mut self, client: u32, id: u16, promise: Promise) {
+    pub(super) fn add(&mut self, client: u32, id: u16, promise: PendingAck) {
         let next = self.first[client as usize];
         let entry = Entry { id, promise, next };
         let at = if self.free == NONE {
@@ -64,8 +64,8 @@ impl Pending {
         self.first[client as usize] = at;
     }
 
-    /// Takes what a packet id stands for out of the table.
-    pub(super) fn take(&mut self, client: u32, id: u16) -> Option<Promise> {
+    /// Removes the entry for a packet ID.
+    pub(super) fn take(&mut self, client: u32, id: u16) -> Option<PendingAck> {
         let (mut before, mut at) = (NONE, self.first[client as usize]);
         while at != NONE && self.entries[at as usize].id != id {
             (before, at) = (at, self.entries[at as usize].next);
@@ -73,12 +73,12 @@ impl Pending {
         self.unlink(client, before, at)
     }
 
-    /// Takes any of a client's.
-    pub(super) fn take_any(&mut self, client: u32) -> Option<Promise> {
+    /// Removes any one of a client's entries.
+    pub(super) fn take_any(&mut self, client: u32) -> Option<PendingAck> {
         self.unlink(client, NONE, self.first[client as usize])
     }
 
-    fn unlink(&mut self, client: u32, before: u32, at: u32) -> Option<Promise> {
+    fn unlink(&mut self, client: u32, before: u32, at: u32) -> Option<PendingAck> {
         if at == NONE {
             return None;
         }
@@ -98,8 +98,8 @@ impl Pending {
 mod tests {
     use super::*;
 
-    const fn promise(number: u32) -> Promise {
-        Promise {
+    const fn promise(number: u32) -> PendingAck {
+        PendingAck {
             activity: 0,
             number,
             due: 0,
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(pending.take(1, 1), Some(promise(101)));
         assert_eq!((pending.count(0), pending.count(1)), (2, 0));
         pending.add(1, 9, promise(9));
-        assert_eq!(pending.entries.len(), 4, "places are used again");
+        assert_eq!(pending.entries.len(), 4, "slots are reused");
         assert_eq!(pending.take(0, 1), Some(promise(1)));
         assert_eq!(pending.take_any(0), Some(promise(3)));
         assert_eq!(pending.take_any(0), None);

@@ -1,31 +1,31 @@
-//! What clients hear from the server.
+//! Handling of incoming packets.
 
 use anyhow::{Result, bail};
 use rustix::event::epoll::EventFlags;
 
 use super::{
-    activity::{Activity, Leave, Turn},
+    activity::{Activity, ClientContext, Leave},
     clients::{Clients, Phase},
     clock::{Micros, NEVER, now},
     connect::refusal,
     http,
     packet::{self, Packet},
-    pending::Promise,
+    pending::PendingAck,
     streams::READ_MAX,
 };
 use crate::measure::{Count, Latency};
 
 impl Clients {
-    /// Reads and answers what has come, and sends what could not be sent before.
+    /// Handles incoming data and flushes pending output.
     pub(super) fn serve(&mut self, client: u32, flags: EventFlags) -> Result<()> {
         let mut bytes = std::mem::take(&mut self.inbound);
-        let read = self.hear_all(client, flags, &mut bytes);
+        let read = self.read_packets(client, flags, &mut bytes);
         self.inbound = bytes;
         read?;
         self.flush(client)
     }
 
-    fn hear_all(&mut self, client: u32, flags: EventFlags, bytes: &mut Vec<u8>) -> Result<()> {
+    fn read_packets(&mut self, client: u32, flags: EventFlags, bytes: &mut Vec<u8>) -> Result<()> {
         let Some(socket) = &self.table[client as usize].socket else {
             return Ok(());
         };
@@ -45,8 +45,10 @@ impl Clients {
         let now = now();
         let mut rest = bytes.as_slice();
         if self.is_http(client) {
-            if self.of(client).phase == Phase::Greeting && !self.streams.is_handshaking(client) {
-                self.welcome(client, now);
+            if self.client_mut(client).phase == Phase::Handshaking
+                && !self.streams.is_handshaking(client)
+            {
+                self.on_connack(client, now);
             }
             while !rest.is_empty()
                 && let Some(length) = http::read(rest)?
@@ -58,31 +60,31 @@ impl Clients {
         } else {
             while let Some((packet, length)) = packet::read(rest)? {
                 rest = &rest[length..];
-                self.hear(client, &packet, now)?;
+                self.on_packet(client, &packet, now)?;
             }
         }
         self.streams.hold(client, rest);
         Ok(())
     }
 
-    fn acknowledged(&mut self, promise: Option<Promise>, now: Micros) {
+    fn acknowledged(&mut self, promise: Option<PendingAck>, now: Micros) {
         if let Some(promise) = promise {
             self.stats.count(Count::Acknowledged);
             self.stats.time(Latency::Acknowledge, promise.due, now);
             if let Some(activity) = self.activities.get_mut(usize::from(promise.activity)) {
-                activity.answered();
+                activity.on_ack();
             }
         }
     }
 
-    fn hear(&mut self, client: u32, packet: &Packet<'_>, now: Micros) -> Result<()> {
+    fn on_packet(&mut self, client: u32, packet: &Packet<'_>, now: Micros) -> Result<()> {
         match packet {
-            Packet::ConnAck(0) => self.welcome(client, now),
+            Packet::ConnAck(0) => self.on_connack(client, now),
             Packet::ConnAck(code) => bail!("connection refused: {}", refusal(*code)),
             Packet::SubAck(codes) if codes.contains(&0x80) => bail!("subscription refused"),
             Packet::SubAck(_) => self.ready(client, now),
             Packet::PingResp => {
-                if let Some(due) = self.of(client).pinged.take() {
+                if let Some(due) = self.client_mut(client).pinged.take() {
                     self.stats.time(Latency::Ping, due, now);
                 }
             },
@@ -94,21 +96,23 @@ impl Clients {
                 if let Some(id) = message.id {
                     packet::write_puback(&mut self.out, id);
                 }
-                self.each(client, now, |activity, turn| activity.hear(message, turn));
+                self.dispatch(client, now, |activity, turn| {
+                    activity.on_message(message, turn)
+                });
             },
         }
         Ok(())
     }
 
-    /// Lets each activity have a turn with a client until one says that it was meant.
-    pub(super) fn each(
+    /// Calls `visit` on each activity until one returns `true`.
+    pub(super) fn dispatch(
         &mut self,
         client: u32,
         now: Micros,
-        mut visit: impl FnMut(&mut dyn Activity, &mut Turn<'_>) -> bool,
+        mut visit: impl FnMut(&mut dyn Activity, &mut ClientContext<'_>) -> bool,
     ) -> Option<Leave> {
         let http = self.assignment.shape.http.as_ref();
-        let mut turn = Turn {
+        let mut turn = ClientContext {
             post: http.filter(|_| client != self.names.checker()),
             client,
             now,

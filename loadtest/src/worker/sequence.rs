@@ -1,20 +1,20 @@
-//! Judges the numbers of a stream of messages: which came again, and which came late.
+//! Detects duplicate and reordered messages by their sequence numbers.
 
-/// How far behind the highest number a message can still be told apart.
+/// Size of the duplicate detection window, below the highest number.
 const WINDOW: u32 = 64;
 
-/// What the number of a message says.
+/// Classification of a sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum Arrival {
     /// Higher than all before.
     Next,
     /// New, but a higher one came first.
     Reordered,
     /// Seen before.
-    Doubled,
+    Duplicate,
 }
 
-/// What has arrived of one stream, whose messages are numbered from 1.
+/// Reception state of one stream. Messages are numbered from 1.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sequence {
     highest: u32,
@@ -24,7 +24,7 @@ pub(super) struct Sequence {
 }
 
 impl Sequence {
-    /// A stream that is joined behind this number.
+    /// Starts tracking after `number`.
     pub(super) const fn joined_after(number: u32) -> Self {
         Self {
             highest: number,
@@ -33,14 +33,14 @@ impl Sequence {
         }
     }
 
-    /// Takes note of a message.
-    pub(super) fn see(&mut self, number: u32) -> Order {
+    /// Records and classifies a message.
+    pub(super) fn observe(&mut self, number: u32) -> Arrival {
         if number > self.highest {
             let ahead = number - self.highest;
             self.window = self.window.checked_shl(ahead).unwrap_or(0) | 1;
             self.highest = number;
             self.distinct += 1;
-            return Order::Next;
+            return Arrival::Next;
         }
         let behind = self.highest - number;
         let was_seen = if behind < WINDOW {
@@ -49,14 +49,14 @@ impl Sequence {
             self.window |= bit;
             was_set
         } else {
-            // Too old to know; without a gap it must have been seen.
+            // Outside the window. If there are no gaps, it must be a duplicate.
             self.distinct == self.highest
         };
         if was_seen {
-            return Order::Doubled;
+            return Arrival::Duplicate;
         }
         self.distinct += 1;
-        Order::Reordered
+        Arrival::Reordered
     }
 
     /// Whether a message is known to have arrived.
@@ -66,12 +66,12 @@ impl Sequence {
             && self.window & (1 << (self.highest - number)) != 0
     }
 
-    /// How many are missing that a later one has overtaken.
+    /// Counts the missing messages below the highest number.
     pub(super) const fn gaps(&self) -> u32 {
         self.highest - self.distinct
     }
 
-    /// How many of the messages up to `last` are missing.
+    /// Counts the missing messages up to `last`.
     pub(super) const fn missing(&self, last: u32) -> u32 {
         last.saturating_sub(self.distinct)
     }
@@ -80,17 +80,17 @@ impl Sequence {
 #[cfg(test)]
 mod tests {
     use super::{
-        Order::{Doubled, Next, Reordered},
+        Arrival::{Duplicate, Next, Reordered},
         *,
     };
 
     #[test]
-    fn doubled_reordered_and_missing_messages_are_told_apart() {
+    fn duplicate_reordered_and_missing_messages_are_distinguished() {
         let mut stream = Sequence::default();
-        let seen = [1, 2, 2, 5, 4, 4, 1].map(|number| stream.see(number));
+        let seen = [1, 2, 2, 5, 4, 4, 1].map(|number| stream.observe(number));
         assert_eq!(
             seen,
-            [Next, Next, Doubled, Next, Reordered, Doubled, Doubled]
+            [Next, Next, Duplicate, Next, Reordered, Duplicate, Duplicate]
         );
         assert!(stream.has(4) && !stream.has(3) && !stream.has(6));
         assert_eq!(stream.missing(5), 1);
@@ -98,25 +98,25 @@ mod tests {
     }
 
     #[test]
-    fn numbers_far_behind_are_judged_by_whether_any_is_missing() {
+    fn a_number_outside_the_window_is_a_duplicate_unless_there_are_gaps() {
         let mut whole = Sequence::default();
         let mut torn = Sequence::default();
         for number in 1..=200 {
-            whole.see(number);
+            whole.observe(number);
             if number != 3 {
-                torn.see(number);
+                torn.observe(number);
             }
         }
-        assert_eq!(whole.see(3), Doubled);
-        assert_eq!(torn.see(3), Reordered);
+        assert_eq!(whole.observe(3), Duplicate);
+        assert_eq!(torn.observe(3), Reordered);
         assert_eq!(torn.missing(200), 0);
     }
 
     #[test]
-    fn a_leap_over_the_whole_window_forgets_nothing_that_is_missing() {
+    fn a_jump_beyond_the_window_keeps_the_missing_count() {
         let mut stream = Sequence::joined_after(10);
-        assert_eq!(stream.see(10), Doubled);
-        assert_eq!(stream.see(211), Next);
+        assert_eq!(stream.observe(10), Duplicate);
+        assert_eq!(stream.observe(211), Next);
         assert_eq!(stream.missing(211), 200);
     }
 }

@@ -1,15 +1,16 @@
-//! Devices that report to their shadows (AWS topics) and wait until a report is accepted before they send the next.
+//! Devices update their shadows (AWS topics), with one update in flight each.
 //!
-//! A report that comes due meanwhile waits, and its latency counts from when it was due.
+//! An update that becomes due in the meantime waits, and its latency counts from its scheduled
+//! time.
 
 use std::fmt::Write as _;
 
 use super::{
-    activity::{Activity, Turn},
+    activity::{Activity, ClientContext},
     clock::{Micros, NEVER, SECOND},
     names::Names,
     packet::Message,
-    pending::Promise,
+    pending::PendingAck,
     stats::Stats,
     wheel::first_due,
 };
@@ -20,8 +21,8 @@ use crate::{
 };
 
 const TOPIC: &str = "$aws/things/{device}/shadow/update";
-/// After this time without an answer a device goes on.
-const PATIENCE: Micros = 30 * SECOND;
+/// Time after which a device abandons an unanswered update.
+const RESPONSE_TIMEOUT: Micros = 30 * SECOND;
 
 pub(super) struct Shadow {
     settings: shape::ShadowUpdates,
@@ -35,11 +36,11 @@ pub(super) struct Shadow {
 
 #[derive(Clone, Copy)]
 struct Device {
-    /// When the next update is due.
+    /// Scheduled time of the next update.
     due: Micros,
-    /// When the update under way was due; `NEVER` without one.
+    /// Scheduled time of the in-flight update, or `NEVER`.
     asked: Micros,
-    /// When it was sent.
+    /// Actual send time of the in-flight update.
     sent: Micros,
     number: u32,
 }
@@ -88,7 +89,7 @@ impl Activity for Shadow {
             return NEVER;
         };
         if device.asked != NEVER {
-            return device.sent + PATIENCE;
+            return device.sent + RESPONSE_TIMEOUT;
         }
         if device.due < self.finish {
             device.due
@@ -97,7 +98,7 @@ impl Activity for Shadow {
         }
     }
 
-    fn act(&mut self, turn: &mut Turn<'_>) {
+    fn act(&mut self, turn: &mut ClientContext<'_>) {
         let device = &mut self.devices[turn.client as usize];
         if device.asked != NEVER {
             turn.stats.count(Count::Unanswered);
@@ -114,9 +115,9 @@ impl Activity for Shadow {
             r#"{{"state":{{"reported":{{"count":{number},"filling":"{}"}}}},"clientToken":"{number}"}}"#,
             self.filling
         )
-        .expect("a string takes everything");
+        .expect("writing to a String cannot fail");
         turn.names.fill(TOPIC, turn.client, &mut self.topic);
-        let promise = Promise {
+        let promise = PendingAck {
             activity: self.index,
             number,
             due: asked,
@@ -134,7 +135,7 @@ impl Activity for Shadow {
         }
     }
 
-    fn hear(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
         let is_accepted = message.topic.ends_with("/shadow/update/accepted");
         if !is_accepted && !message.topic.ends_with("/shadow/update/rejected") {
             return false;
@@ -156,21 +157,21 @@ impl Activity for Shadow {
         true
     }
 
-    fn connected(&mut self, _client: u32) {}
+    fn on_connect(&mut self, _client: u32) {}
 
-    fn give_up(&mut self, device: u32, promise: Promise) {
+    fn on_unacknowledged(&mut self, device: u32, promise: PendingAck) {
         let device = &mut self.devices[device as usize];
         if device.number == promise.number {
             device.asked = NEVER;
         }
     }
 
-    fn is_settled(&self) -> bool {
+    fn is_drained(&self) -> bool {
         let mut devices = self.devices.iter();
         devices.all(|device| device.asked == NEVER && device.due >= self.finish)
     }
 
-    fn conclude(&mut self, stats: &mut Stats, now: Micros) {
+    fn finalize(&mut self, stats: &mut Stats, now: Micros) {
         for device in &self.devices {
             if device.asked != NEVER {
                 stats.count(Count::Unanswered);
@@ -185,7 +186,7 @@ impl Activity for Shadow {
     }
 }
 
-/// The number that a device put into its request and the server into the answer.
+/// Extracts the numeric client token from a response.
 fn token(payload: &[u8]) -> Option<u32> {
     let text = std::str::from_utf8(payload).ok()?;
     let (_, behind) = text.split_once(r#""clientToken""#)?;
@@ -199,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_token_is_found_however_the_answer_is_written() {
+    fn the_client_token_is_found_regardless_of_formatting() {
         assert_eq!(token(br#"{"a":1,"clientToken":"17","b":2}"#), Some(17));
         assert_eq!(token(br#"{"clientToken": "8"}"#), Some(8));
         assert_eq!(token(br#"{"clientToken":"x"}"#), None);

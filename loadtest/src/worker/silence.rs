@@ -1,17 +1,18 @@
-//! Devices that fall silent as when their network is gone, and how late the server says that they are offline.
+//! Measures how late the server declares silent devices offline.
 //!
-//! It has to notice after 1.5 times the keep-alive, and says so by publishing the device's will, which the checker hears.
-//! That works with every broker, and the time counts from the device's last word by the clock that all workers share.
+//! The server must notice after 1.5 times the keep-alive and publish the device's will, which the
+//! checker receives. This works with every broker. Time counts from the device's last packet, on
+//! the clock that all workers share.
 
 use anyhow::anyhow;
 use rand::Rng;
 
 use super::{
-    activity::{Activity, Leave, Turn, Will},
+    activity::{Activity, ClientContext, Leave, Will},
     clock::{Micros, NEVER},
     names::Names,
     packet::{self, Message},
-    pending::Promise,
+    pending::PendingAck,
     stamp::{Stamp, stream},
     stats::Stats,
     wheel::TICK,
@@ -26,25 +27,25 @@ pub(super) struct Silence {
     settings: shape::Silence,
     run: u32,
     stream: u32,
-    /// Silence after which a server gives a client up.
+    /// Silence after which the server should disconnect a client.
     patience: Micros,
     devices: Vec<Device>,
     finish: Micros,
     names: Names,
 }
 
-/// Devices that are named if the server says nothing of them.
+/// Maximum number of undetected devices to name in the report.
 const NAMED: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Device {
     /// Does not fall silent.
     Steady,
-    /// Says its last word at this time.
+    /// Sends its last packet at this time.
     Speaks(Micros),
-    /// Said it at this time.
+    /// Sent its last packet at this time.
     Silent(Micros),
-    /// The server has said that it is offline.
+    /// The server has declared the device offline.
     Offline,
 }
 
@@ -73,7 +74,8 @@ impl Silence {
         }
     }
 
-    /// One topic for all of a worker: its checker hears of its own devices only.
+    /// Returns the worker's will topic, so that its checker receives only the wills of its own
+    /// devices.
     fn topic(&self) -> String {
         format!("loadtest/gone/{}", self.stream)
     }
@@ -82,7 +84,7 @@ impl Silence {
         let beat = assignment.shape.heartbeat.every.micros();
         for device in &mut self.devices {
             if let Device::Speaks(due) = device {
-                // As when a network fails: each has its last heartbeat at another time.
+                // As in a real network failure, the last heartbeats are spread over one interval.
                 let spread = rand::rng().random_range(0..beat);
                 *due = (at + spread).next_multiple_of(TICK);
             }
@@ -141,7 +143,7 @@ impl Activity for Silence {
         }
     }
 
-    fn act(&mut self, turn: &mut Turn<'_>) {
+    fn act(&mut self, turn: &mut ClientContext<'_>) {
         let Some(device) = self.devices.get_mut(turn.client as usize) else {
             return;
         };
@@ -160,7 +162,7 @@ impl Activity for Silence {
         }
     }
 
-    fn hear(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
@@ -186,15 +188,15 @@ impl Activity for Silence {
         true
     }
 
-    fn connected(&mut self, _client: u32) {}
+    fn on_connect(&mut self, _client: u32) {}
 
-    fn give_up(&mut self, _client: u32, _promise: Promise) {}
+    fn on_unacknowledged(&mut self, _client: u32, _promise: PendingAck) {}
 
-    fn is_settled(&self) -> bool {
+    fn is_drained(&self) -> bool {
         self.waiting() == 0
     }
 
-    fn conclude(&mut self, stats: &mut Stats, _now: Micros) {
+    fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
         let devices = (0..).zip(&self.devices);
         let waiting = devices.filter(|(_, device)| matches!(device, Device::Silent(_)));
         for (device, _) in waiting.take(NAMED) {

@@ -1,4 +1,4 @@
-//! Sockets that never block, from as many source addresses as the ports demand.
+//! Non-blocking sockets, spread over enough source addresses to avoid port exhaustion.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -13,22 +13,23 @@ use rustix::{
     },
 };
 
-/// Clients that share a source address: few enough that a port is free even while those of ended connections rest.
+/// Low enough to leave free ports while closed connections are in `TIME_WAIT`.
 pub(crate) const CLIENTS_PER_ADDRESS: u32 = 4096;
-/// What the kernel may hold for a slow reader.
+/// Receive buffer size of a slow reader.
 const SLOW_BUFFER: usize = 2048;
 /// Source addresses of one worker.
 const ADDRESSES: u32 = 250;
 
-/// Where a client connects from. All of 127.0.0.0/8 is this machine; to other servers the system chooses.
+/// Returns a client's source address in 127.0.0.0/8. For remote servers, the system chooses the
+/// address instead.
 pub(super) fn source(run: u32, worker: u32, client: u32, attempt: u32) -> Ipv4Addr {
     let nth = (client / CLIENTS_PER_ADDRESS + attempt * 5) % ADDRESSES;
     let byte = |value: u32| u8::try_from(value % 256).unwrap_or_default();
-    // 127.0 is left to those who need 127.0.0.1.
+    // Avoid 127.0.x.x, so that other users of 127.0.0.1 keep their ports.
     Ipv4Addr::new(127, 1 + byte(run) % 255, byte(worker), 1 + byte(nth))
 }
 
-/// Begins to connect; the socket becomes writable when that is decided.
+/// Starts a non-blocking connect. The socket becomes writable on success or failure.
 pub(super) fn dial(server: SocketAddr, source: Ipv4Addr, is_slow: bool) -> Result<OwnedFd, Errno> {
     let family = match server {
         SocketAddr::V4(_) => AddressFamily::INET,
@@ -38,7 +39,7 @@ pub(super) fn dial(server: SocketAddr, source: Ipv4Addr, is_slow: bool) -> Resul
     let socket = socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP))?;
     set_tcp_nodelay(&socket, true)?;
     if is_slow {
-        // Otherwise the kernel would read for it.
+        // Otherwise the kernel's buffer would hide the slow reading.
         set_socket_recv_buffer_size(&socket, SLOW_BUFFER)?;
     }
     if server.is_ipv4() && server.ip().is_loopback() {

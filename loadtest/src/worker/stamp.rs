@@ -1,20 +1,20 @@
-//! The first bytes of each message: whose it is, which one, and when it was due.
+//! The payload header: sender, sequence number and scheduled time.
 
 use super::clock::Micros;
 use crate::shape::STAMP_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
-    /// Tells the messages of this run from those of others.
+    /// Distinguishes this run's messages from those of other runs.
     pub(super) run: u32,
-    /// Which worker and activity counts them.
+    /// Identifies the worker and the activity.
     pub(super) stream: u32,
     pub(super) device: u32,
     pub(super) number: u32,
     pub(super) due: Micros,
 }
 
-/// A number for an activity of a worker that no other has.
+/// Returns the unique stream ID of a worker's activity.
 pub(super) const fn stream(worker: u32, activity: u8) -> u32 {
     worker << 8 | activity as u32
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn a_stamp_round_trips() {
         let stamp = Stamp {
             run: 1,
             stream: stream(2, 3),

@@ -1,4 +1,4 @@
-//! What this worker counted and timed.
+//! Counters and latency histograms of one worker.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::measure::{Count, Latency, Sample};
 
 /// Latencies above an hour count as an hour.
 const LATENCY_MAX: u64 = 3_600_000_000;
-/// Different failure texts kept; the rest is counted together.
+/// Maximum distinct failure messages. Further ones are counted together.
 const FAILURES_MAX: usize = 20;
 
 pub(super) struct Stats {
@@ -40,12 +40,12 @@ impl Stats {
         self.counts[count as usize] += more;
     }
 
-    /// One device fewer is connected.
+    /// Decrements the number of connected devices.
     pub(super) const fn disconnected(&mut self) {
         self.counts[Count::Connected as usize] -= 1;
     }
 
-    /// A connection to this server ended though the client had not closed it.
+    /// Counts an unexpected disconnect from this server.
     pub(super) fn lost_from(&mut self, server: u16) {
         *self.lost_from.entry(server).or_default() += 1;
     }
@@ -63,7 +63,7 @@ impl Stats {
         *self.failures.entry(text).or_default() += 1;
     }
 
-    /// What to tell now; latencies are told once.
+    /// Takes a sample and resets the latencies.
     pub(super) fn sample(&mut self) -> Sample {
         let counts = Count::iter().map(|count| (count, self.counts[count as usize]));
         let latencies = Latency::iter().filter_map(|latency| {

@@ -1,6 +1,6 @@
-//! The bytes of all connections: plain or through TLS, with buffers that are shared.
+//! Plain and TLS I/O for all connections, with shared buffers.
 //!
-//! A connection has memory of its own only while half a packet has come, or while its socket takes no more.
+//! A connection has its own buffer only while it holds a partial packet or its socket is full.
 
 use std::{
     collections::HashMap,
@@ -17,9 +17,9 @@ use rustix::{
 };
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, pki_types::ServerName};
 
-/// Most that is read at once.
+/// Maximum bytes per read.
 pub(super) const READ_MAX: usize = 64 << 10;
-/// Most that may wait for a socket before the connection is given up.
+/// Unsent bytes at which the connection fails.
 const UNSENT_MAX: usize = 4 << 20;
 
 /// TLS configurations by client, and the name in the server's certificate.
@@ -29,11 +29,11 @@ pub(super) struct Streams {
     secure: Option<Secure>,
     /// By client; empty without TLS.
     sessions: Vec<Option<Box<ClientConnection>>>,
-    /// Beginnings of packets.
+    /// Partial packets by client.
     held: HashMap<u32, Box<[u8]>>,
-    /// What a socket did not take yet.
+    /// Bytes that the socket has not accepted yet, by client.
     unsent: HashMap<u32, Vec<u8>>,
-    /// What goes to the socket, or came from it, before or after TLS.
+    /// Scratch buffer for TLS ciphertext.
     sealed: Vec<u8>,
 }
 
@@ -49,7 +49,7 @@ impl Streams {
         }
     }
 
-    /// A connection begins.
+    /// Initializes the state of a new connection.
     pub(super) fn open(&mut self, client: u32) -> Result<()> {
         self.close(client);
         if let Some((configs, name)) = &self.secure {
@@ -60,7 +60,7 @@ impl Streams {
         Ok(())
     }
 
-    /// A connection is over.
+    /// Frees the state of a connection.
     pub(super) fn close(&mut self, client: u32) {
         self.held.remove(&client);
         self.unsent.remove(&client);
@@ -69,13 +69,12 @@ impl Streams {
         }
     }
 
-    /// Whether TLS is not agreed upon yet.
     pub(super) fn is_handshaking(&self, client: u32) -> bool {
         self.session(client)
             .is_some_and(|session| session.is_handshaking())
     }
 
-    /// Whether TLS went on with an earlier session.
+    /// Returns whether the TLS session was resumed.
     pub(super) fn has_resumed(&self, client: u32) -> bool {
         let kind = self
             .session(client)
@@ -87,7 +86,7 @@ impl Streams {
         self.sessions.get(client as usize)?.as_deref()
     }
 
-    /// Whether the socket takes no more at the moment.
+    /// Returns whether the socket's send buffer is full.
     pub(super) fn is_blocked(&self, client: u32) -> bool {
         self.unsent.contains_key(&client)
     }
@@ -105,7 +104,7 @@ impl Streams {
         push(&mut self.unsent, client, socket, &self.sealed)
     }
 
-    /// Reads up to `max` bytes of what has come, behind the beginning of a packet that came before.
+    /// Reads up to `max` bytes and appends them to the client's partial packet.
     pub(super) fn read(
         &mut self,
         client: u32,
@@ -130,11 +129,11 @@ impl Streams {
             into.resize(begin + plain, 0);
             session.reader().read_exact(&mut into[begin..])?;
         }
-        // The handshake, tickets and key updates have answers of their own.
+        // Handshakes, tickets and key updates can produce TLS output.
         self.write(client, socket, &[])
     }
 
-    /// Keeps the beginning of a packet until the rest comes.
+    /// Stores a partial packet until the rest arrives.
     pub(super) fn hold(&mut self, client: u32, rest: &[u8]) {
         if !rest.is_empty() {
             self.held.insert(client, rest.into());
@@ -160,7 +159,7 @@ fn receive(socket: &OwnedFd, into: &mut Vec<u8>, max: usize) -> Result<()> {
     }
 }
 
-/// Sends behind what is still unsent. Empty bytes only try that again.
+/// Sends `bytes` after any unsent data. Empty `bytes` only retries the unsent data.
 fn push(
     unsent: &mut HashMap<u32, Vec<u8>>,
     client: u32,

@@ -1,18 +1,18 @@
-//! Numbered messages of each device, and the check of what arrives of them.
+//! Numbered messages from each device, and verification of their delivery.
 //!
-//! A message has a time at which it is due, whatever became of those before. If the device cannot send then, because its
-//! connection is gone or too many messages wait for their PUBACK, the message goes out later and its latencies still
-//! count from when it was due: a server that stands still is not measured less often for it.
+//! The schedule is fixed. If a device cannot send on time, because it is disconnected or its
+//! in-flight window is full, the latencies still count from the scheduled time. This avoids
+//! coordinated omission when the server stalls.
 
 use rand::Rng;
 
 use super::{
-    activity::{Activity, Turn},
+    activity::{Activity, ClientContext},
     clock::{Micros, NEVER},
     names::Names,
     packet::Message,
-    pending::Promise,
-    sequence::{Order, Sequence},
+    pending::PendingAck,
+    sequence::{Arrival, Sequence},
     stamp::{Stamp, stream},
     stats::Stats,
     wheel::{TICK, first_due},
@@ -25,7 +25,7 @@ use crate::{
 
 pub(super) struct Telemetry {
     settings: shape::Telemetry,
-    /// Which activity of the worker this is.
+    /// Index of this activity in the worker.
     index: u8,
     run: u32,
     stream: u32,
@@ -37,10 +37,10 @@ pub(super) struct Telemetry {
     payload: Vec<u8>,
 }
 
-/// What is known of one device's messages.
+/// Send and receive state of one device.
 #[derive(Clone, Copy)]
 struct Device {
-    /// When the next message is due, and when it would be without jitter.
+    /// Scheduled time of the next message. `turn` is the same without jitter.
     due: Micros,
     turn: Micros,
     /// Number of the last message that was sent.
@@ -72,7 +72,7 @@ impl Telemetry {
         }
     }
 
-    /// When the message of a turn is due: on a tick, up to the jitter off.
+    /// Applies jitter to a scheduled time and aligns it to a tick.
     fn jittered(&self, turn: Micros) -> Micros {
         let every = self.settings.every.micros() as f64;
         let off = every * self.settings.jitter * rand::rng().random_range(-1.0..=1.0);
@@ -107,7 +107,7 @@ impl Activity for Telemetry {
         due.filter(|due| *due < self.finish).unwrap_or(NEVER)
     }
 
-    fn act(&mut self, turn: &mut Turn<'_>) {
+    fn act(&mut self, turn: &mut ClientContext<'_>) {
         let Device { due, turn: at, .. } = self.devices[turn.client as usize];
         let next = at + self.settings.every.micros();
         let next_due = self.jittered(next).max(due);
@@ -125,7 +125,7 @@ impl Activity for Telemetry {
         self.under_way += 1;
         turn.names
             .fill(&self.settings.topic, turn.client, &mut self.topic);
-        let promise = Promise {
+        let promise = PendingAck {
             activity: self.index,
             number: stamp.number,
             due,
@@ -140,7 +140,7 @@ impl Activity for Telemetry {
         }
     }
 
-    fn hear(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> bool {
+    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
         let Some(stamp) = Stamp::read(message.payload) else {
             return false;
         };
@@ -148,18 +148,18 @@ impl Activity for Telemetry {
         let Some(device) = self.devices.get_mut(stamp.device as usize) else {
             return false;
         };
-        // A message that was cut or never sent has not arrived.
+        // Ignore truncated messages, and numbers that were never sent.
         let is_whole = message.payload.len() == self.payload.len() && stamp.number <= device.sent;
         if !is_ours || !is_whole || stamp.number == 0 {
             return is_ours;
         }
-        match device.seen.see(stamp.number) {
-            Order::Doubled => {
+        match device.seen.observe(stamp.number) {
+            Arrival::Duplicate => {
                 turn.stats.count(Count::Doubled);
                 return true;
             },
-            Order::Reordered => turn.stats.count(Count::Reordered),
-            Order::Next => {},
+            Arrival::Reordered => turn.stats.count(Count::Reordered),
+            Arrival::Next => {},
         }
         self.under_way = self.under_way.saturating_sub(1);
         turn.stats.count(Count::Received);
@@ -167,9 +167,9 @@ impl Activity for Telemetry {
         true
     }
 
-    fn connected(&mut self, _client: u32) {}
+    fn on_connect(&mut self, _client: u32) {}
 
-    fn give_up(&mut self, device: u32, promise: Promise) {
+    fn on_unacknowledged(&mut self, device: u32, promise: PendingAck) {
         let device = &mut self.devices[device as usize];
         if !device.seen.has(promise.number) {
             device.given_up += 1;
@@ -177,11 +177,11 @@ impl Activity for Telemetry {
         }
     }
 
-    fn is_settled(&self) -> bool {
+    fn is_drained(&self) -> bool {
         self.under_way == 0 && self.devices.iter().all(|device| device.due >= self.finish)
     }
 
-    fn conclude(&mut self, stats: &mut Stats, _now: Micros) {
+    fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
         let missed = Count::missed(self.settings.qos);
         for device in &self.devices {
             let missing = device.seen.missing(device.sent);

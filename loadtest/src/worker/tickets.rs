@@ -1,5 +1,5 @@
-//! The TLS tickets of one client, so that its connections resume its own earlier session and its first one is a full
-//! handshake. The library's store has room for eight of each server, which is too much for a fleet.
+//! Per-client TLS ticket store, so that a client starts with a full handshake and resumes only its
+//! own sessions. The library's store keeps eight tickets per server, which is too much for a fleet.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -9,7 +9,7 @@ use rustls::{
     pki_types::ServerName,
 };
 
-/// The last one of each version of TLS.
+/// The latest ticket for each TLS version.
 #[derive(Debug, Default)]
 pub(crate) struct Tickets {
     tls13: Mutex<Option<Tls13ClientSessionValue>>,

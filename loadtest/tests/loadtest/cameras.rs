@@ -1,4 +1,4 @@
-//! `umbel-loadtest cameras --benchmark`, a little of it.
+//! Smoke test of `umbel-loadtest cameras --benchmark`.
 
 use std::process::{Command, Stdio};
 

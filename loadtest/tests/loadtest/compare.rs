@@ -27,7 +27,7 @@ fn compare(folder: &Path, arguments: &[&str]) -> (Output, Value) {
     (output, values)
 }
 
-/// What each broker had for a measure of the first work, if there is such a row.
+/// Returns each broker's values for a measure of the first workload.
 fn measured<'a>(values: &'a Value, measure: &str) -> Option<&'a Value> {
     let rows = values.pointer("/0/rows").unwrap().as_array().unwrap();
     let row = rows
@@ -46,7 +46,7 @@ fn processes(text: &str) -> Vec<String> {
 
 #[test]
 #[ignore = "system: needs other brokers"]
-fn every_installed_broker_does_the_work_and_nothing_is_left_of_it() {
+fn every_installed_broker_runs_and_is_cleaned_up() {
     let folder = tempfile::tempdir().unwrap();
     let small = [
         "--rounds=1",
@@ -84,7 +84,7 @@ fn every_installed_broker_does_the_work_and_nothing_is_left_of_it() {
 
 #[test]
 #[ignore = "system: needs other brokers"]
-fn shapes_cost_each_broker_something_an_operation() {
+fn shapes_report_a_cost_per_operation_for_each_broker() {
     let folder = tempfile::tempdir().unwrap();
     let shape = folder.path().join("own.toml");
     fs::write(
@@ -112,7 +112,7 @@ fn shapes_cost_each_broker_something_an_operation() {
 
 #[test]
 #[ignore = "system: needs other brokers"]
-fn a_shape_with_tls_is_played_against_the_brokers_that_have_it() {
+fn a_tls_shape_runs_only_against_brokers_with_tls() {
     let folder = tempfile::tempdir().unwrap();
     let shape = folder.path().join("own.toml");
     fs::write(
@@ -169,7 +169,7 @@ fn the_basics_are_measured_over_mutual_tls() {
 }
 
 #[test]
-fn what_cannot_be_compared_is_refused_by_name() {
+fn an_unsupported_comparison_is_rejected_with_its_reason() {
     let folder = tempfile::tempdir().unwrap();
     for (arguments, named) in [
         (&["shadow-churn"][..], "shadows"),

@@ -1,4 +1,4 @@
-//! `umbel-loadtest enrol`, a little of it.
+//! Smoke test of `umbel-loadtest enrol`.
 
 use std::process::{Command, Stdio};
 

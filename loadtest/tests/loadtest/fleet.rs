@@ -1,4 +1,5 @@
-//! `umbel-loadtest cluster index` and `cluster configure`, a little of each. Both fail by themselves on a wrong count.
+//! Smoke tests of `umbel-loadtest cluster index` and `cluster configure`. Both commands verify
+//! their own counts.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{path::Path, process::Command};

@@ -1,4 +1,4 @@
-//! `umbel-loadtest ingest`, a little of it.
+//! Smoke test of `umbel-loadtest ingest`.
 
 use std::process::{Command, Stdio};
 

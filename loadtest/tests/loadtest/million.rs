@@ -1,4 +1,4 @@
-//! `umbel-loadtest million`, one hundredth of it: a real cluster, ten thousand connections, and nodes that die.
+//! `umbel-loadtest million` at 1% scale: a real cluster, 10,000 connections and node failures.
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -8,9 +8,9 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// Findings that depend on how busy the machine is: times, and connects that are refused as too many and nevertheless take
-/// over the next connection of their device.
-const BUSY: [&str; 3] = [
+/// Findings that depend on the machine's load: timings, and connects that are rejected for overload
+/// but still take over their device's next connection.
+const LOAD_DEPENDENT_FINDINGS: [&str; 3] = [
     "how late, by their keep-alive",
     "shards of a killed owner have another",
     "connections of other gateways lost",
@@ -29,7 +29,8 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
     let output = Command::new(program)
         .args(["million", "--scale", "0.01", "--shards", "8"])
         .args(["--hold", "2s", "--heartbeat", "5s"])
-        // As long as the run waits for them: how soon an unoptimised build has five thousand back says nothing.
+        // Match the phase timeout: the speed at which an unoptimized build reconnects 5,000 devices
+        // is irrelevant.
         .args(["--grace", "3m"])
         .arg("--folder")
         .arg(&data)
@@ -46,7 +47,10 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
     let findings = report["findings"].as_array().unwrap();
     let broken: Vec<_> = findings
         .iter()
-        .filter(|one| one["kept"] == false && !BUSY.contains(&one["what"].as_str().unwrap()))
+        .filter(|one| {
+            one["kept"] == false
+                && !LOAD_DEPENDENT_FINDINGS.contains(&one["what"].as_str().unwrap())
+        })
         .collect();
     let (phases, failures) = (&report["phases"], &report["failures"]);
     assert!(
@@ -66,7 +70,7 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
 }
 
 #[test]
-fn a_run_that_is_interrupted_reports_what_it_has_and_that_it_is_not_whole() {
+fn an_interrupted_run_reports_partial_results_as_incomplete() {
     let folder = tempfile::tempdir().unwrap();
     let report = folder.path().join("report.json");
     let mut program = Command::new(env!("CARGO_BIN_EXE_umbel-loadtest"))

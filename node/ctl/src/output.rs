@@ -13,34 +13,34 @@ use tracing_subscriber::fmt::{
     time::{FormatTime as _, SystemTime},
 };
 
-use crate::terminal::plain_output;
+use crate::terminal::escape_output;
 
-/// Tells the user something. Nobody has to be there to hear it (`umbel config show | head`); but what was sent to a file and
-/// did not get there is an error of the command.
-pub fn say(text: impl Display) -> Result<()> {
+/// Prints a line to standard output. A closed pipe is not an error (`umbel config show | head`),
+/// but any other write failure is.
+pub fn print_line(text: impl Display) -> Result<()> {
     print(&format!("{text}\n"))
 }
 
 /// Writes text that has its own line ends. Escapes the characters that a terminal would interpret.
 pub fn print(text: &str) -> Result<()> {
     let mut out = io::stdout().lock();
-    let text = plain_output(text, out.is_terminal());
+    let text = escape_output(text, out.is_terminal());
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         written => written.context("standard output"),
     }
 }
 
-/// Whether standard error is a log that programs read.
+/// Whether standard error is a JSON log.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
-/// From now on what is wrong is told as a line of the log, in JSON.
-pub fn complain_in_json() {
+/// Switches error output to JSON log lines.
+pub fn enable_json_errors() {
     IS_JSON.store(true, Ordering::Relaxed);
 }
 
-/// Tells the user what is wrong.
-pub fn complain(text: impl Display) {
+/// Prints an error or warning to standard error.
+pub fn print_error(text: impl Display) {
     let line = if IS_JSON.load(Ordering::Relaxed) {
         let mut now = String::new();
         SystemTime
@@ -52,7 +52,7 @@ pub fn complain(text: impl Display) {
     } else {
         format!("umbel: {text}")
     };
-    writeln!(io::stderr(), "{}", plain_output(&line, false)).unwrap_or_default();
+    writeln!(io::stderr(), "{}", escape_output(&line, false)).unwrap_or_default();
 }
 
 /// Joins an error and its causes, and omits a cause that the text already contains.

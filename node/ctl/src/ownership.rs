@@ -37,12 +37,12 @@ pub fn create_folder(folder: &Path) -> io::Result<()> {
 pub(crate) enum Reader {
     /// The owner of the folder.
     Owner,
-    /// The server, too: its user is of the folder's group, as with `/etc/umbel`.
+    /// The server too. Its user belongs to the directory's group, as with `/etc/umbel`.
     Server,
 }
 
 /// Makes a file that root created readable for `reader`. Does nothing for other users.
-pub(crate) fn leave_to(reader: Reader, file: &Path) -> io::Result<()> {
+pub(crate) fn grant_read(reader: Reader, file: &Path) -> io::Result<()> {
     let folder = match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         Some(_) | None => Path::new("."),

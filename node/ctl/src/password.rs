@@ -1,19 +1,19 @@
-//! Passwords that are typed, piped or in a file.
+//! Reads passwords from a terminal or from standard input.
 
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Read as _};
 
 use anyhow::{Context as _, Result, ensure};
 use umbel_core::text;
 
-/// More than a password has.
+/// Input limit, far above the length of any password.
 const BYTES_MAX: u64 = 64 << 10;
 
-/// `umbel user hash`.
-pub fn hash_typed() -> Result<String> {
+/// Reads a password and hashes it, for `umbel user hash`.
+pub fn read_and_hash() -> Result<String> {
     umbel_pki::password::hash(read()?.as_bytes()).map_err(|error| anyhow::anyhow!("{error}"))
 }
 
-/// A password from a terminal that does not show it, or the first line of standard input.
+/// Reads a password from the terminal without echo, or from the first line of standard input.
 pub(crate) fn read() -> Result<String> {
     if io::stdin().is_terminal() {
         let password = rpassword::prompt_password("password: ").context("standard input")?;
@@ -22,14 +22,15 @@ pub(crate) fn read() -> Result<String> {
     }
     let input = io::stdin().lock().take(BYTES_MAX);
     let line = first_line(&mut BufReader::new(input)).context("standard input")?;
-    // It may come from a file that Windows saved: a byte-order mark is no part of a password.
+    // A file saved on Windows may start with a byte-order mark, which is not part of the password.
     let line = text::decode(&line).context("standard input")?;
     let password = line.trim_end_matches(['\r', '\n']);
     ensure!(!password.is_empty(), "no password on standard input");
     Ok(password.to_owned())
 }
 
-/// The bytes of the first line with its end. In UTF-16 the byte of a line feed is half of one, or of another character.
+/// Reads the first line, including its terminator. In UTF-16, the byte `0x0A` is half of a line
+/// feed or of another character.
 fn first_line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     while input.read_until(b'\n', &mut line)? > 0 {
@@ -55,8 +56,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_is_read_whole_however_it_was_saved() {
-        // Two characters with the byte of a line feed in them.
+    fn first_line_is_read_in_every_encoding() {
+        // The last case has two characters whose UTF-16 encoding contains `0x0A`.
         for first in ["s3cret", "s3cret\r\n", "s3cret\n", "aĊ਼b\n"] {
             let rest = if first.ends_with('\n') { "more\n" } else { "" };
             let wide = |to_bytes: fn(u16) -> [u8; 2], mark: &[u8], text: &str| {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::terminal::plain;
+use crate::terminal::escape_text;
 
 /// Time before the first line, and between updates.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -42,7 +42,7 @@ impl Progress {
         drop(write!(
             stderr(),
             "{ERASE_LINE}{:.COLUMNS_MAX$}",
-            plain(&line)
+            escape_text(&line)
         ));
     }
 

@@ -1,4 +1,4 @@
-//! Files that people made, however their editor or spreadsheet saved them.
+//! Reads text files in the encodings that editors and spreadsheets use.
 
 use std::{
     fs::File,
@@ -6,12 +6,12 @@ use std::{
     path::Path,
 };
 
-/// The text of a file.
+/// Reads and decodes a file.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     read_from(File::open(path)?)
 }
 
-/// The same of what is open already.
+/// Reads `source` to its end and decodes it.
 pub fn read_from(mut source: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     source.read_to_end(&mut bytes)?;

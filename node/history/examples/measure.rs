@@ -1,11 +1,11 @@
-//! What the history costs, beside a row for each report in SQLite.
+//! Benchmarks the history store against a SQLite table with one row per report.
 //!
 //! `cargo run --release -p umbel-history --example measure -- [DEVICES] [MINUTES] [FOLDER]`
 //!
-//! Each device reports five drifting decimals once a minute, by a simulated clock; one in a hundred delivers half an hour late. Both
-//! stores sync after 33,000 reports, which is a second of a million devices, and at the end of each minute. One device goes on
-//! alone to fill its day.
-#![expect(clippy::print_stdout, reason = "it reports to whoever runs it")]
+//! Each device reports five drifting decimals once a minute on a simulated clock. One in a hundred
+//! delivers half an hour late. Both stores sync after 33,000 reports (one second of a million
+//! devices) and at the end of each minute. One device continues alone until its day is complete.
+#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
 #![expect(clippy::cast_precision_loss, reason = "figures")]
 
 use std::{
@@ -29,16 +29,16 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
-/// A midnight.
+/// Start of the simulation, at midnight.
 const START: u64 = 20_792 * DAY;
 const REPORTS_PER_SYNC: usize = 33_000;
 const METRICS: [&str; 5] = ["temperature", "humidity", "battery", "rssi", "load"];
-/// Rows get slower as the table grows; this is enough to see it.
+/// Baseline inserts slow down as the table grows. This duration is enough to show that.
 const BASELINE_MINUTES_MAX: u64 = 30;
 
-struct Simulated(AtomicU64);
+struct SimulatedEnvironment(AtomicU64);
 
-impl Environment for Simulated {
+impl Environment for SimulatedEnvironment {
     fn now(&self) -> Timestamp {
         Timestamp::from_millis(self.0.load(Ordering::Relaxed))
     }
@@ -55,7 +55,7 @@ struct Report {
     readings: Readings,
 }
 
-/// Values in hundredths, which wander.
+/// Simulated devices. Values are in hundredths and follow a random walk.
 struct Fleet {
     values: Vec<[i32; 5]>,
     chance: u64,
@@ -117,7 +117,7 @@ fn main() -> Outcome<()> {
 }
 
 fn history(folder: &Path, devices: usize, minutes: u64) -> Outcome<()> {
-    let clock = Arc::new(Simulated(START.into()));
+    let clock = Arc::new(SimulatedEnvironment(START.into()));
     let config = Config {
         folder: folder.to_owned(),
         keep_raw: Duration::from_millis(7 * DAY),
@@ -150,7 +150,7 @@ fn history(folder: &Path, devices: usize, minutes: u64) -> Outcome<()> {
         let what = format!("the last hour of {site} devices, by the minute");
         time(&history, &what, &series(site, (end - HOUR, end), MINUTE))?;
     }
-    // Until every slot has had its turn.
+    // Continue until every slot is flushed.
     writing += (minutes..minutes + 31)
         .map(|minute| play(minute, 1))
         .sum::<Outcome<f64>>()?;
@@ -185,7 +185,7 @@ fn history(folder: &Path, devices: usize, minutes: u64) -> Outcome<()> {
     Ok(())
 }
 
-/// The plainest table that answers the same queries.
+/// Measures the simplest table that supports the same queries.
 fn baseline(folder: &Path, devices: usize, minutes: u64) -> Outcome<()> {
     let folder = folder.join("baseline");
     fs::create_dir(&folder)?;
@@ -246,12 +246,12 @@ fn series(devices: usize, (from, to): (u64, u64), step: u64) -> Query {
     }
 }
 
-/// Tells the median of five.
+/// Runs a query five times and prints the median duration.
 fn time(history: &History, what: &str, query: &Query) -> Outcome<()> {
     let (mut times, mut samples) = ([Duration::ZERO; 5], 0);
     for time in &mut times {
         let began = Instant::now();
-        let answer = history.answer(query).ok_or("no answer")?;
+        let answer = history.query(query).ok_or("no answer")?;
         *time = began.elapsed();
         samples = answer
             .buckets
@@ -264,7 +264,7 @@ fn time(history: &History, what: &str, query: &Query) -> Outcome<()> {
     Ok(())
 }
 
-/// Seconds of all threads of this process.
+/// Returns the CPU time of all threads of this process, in seconds.
 fn cpu() -> f64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9

@@ -1,11 +1,11 @@
-//! Why a file could not be read or written.
+//! Errors of history files.
 
 use std::io;
 
 use rusqlite::ErrorCode;
 use thiserror::Error;
 
-/// Trouble with one file. Whoever logs it says which.
+/// A read or write error of one file. The caller adds the path when it logs the error.
 #[derive(Debug, Error)]
 pub(crate) enum FileError {
     #[error(transparent)]
@@ -19,13 +19,13 @@ pub(crate) enum FileError {
 }
 
 impl FileError {
-    /// Whether trying again is of no use, as it is with a disk that is full.
-    pub(crate) fn is_damage(&self) -> bool {
+    /// Returns whether the file is corrupt. Unlike with a full disk, a retry cannot help.
+    pub(crate) fn is_corruption(&self) -> bool {
         match self {
             Self::Io(_) => false,
             Self::Sqlite(error) => matches!(
                 error.sqlite_error_code(),
-                // Without a code it is a value of another type than ours.
+                // An error without a code means that a stored value has an unexpected type.
                 None | Some(
                     ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase | ErrorCode::Unknown
                 )

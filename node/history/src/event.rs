@@ -1,4 +1,4 @@
-//! What happened to a device, and how it is stored.
+//! Device timeline events and their storage encoding.
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
@@ -6,28 +6,28 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::codec::varint::{Put as _, Reader};
+use crate::codec::varint::{Reader, VarintWrite as _};
 
-/// What an entry of a timeline is about. The numbers are stored.
+/// Category of a timeline entry. The discriminants are persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Kind {
-    /// It came or went.
+    /// The device's presence changed.
     Presence = 0,
-    /// It was told to run another configuration, or says that it does.
+    /// The desired or reported configuration changed.
     Configuration = 1,
-    /// A command, job or rollout got on.
+    /// A command, job or rollout made progress.
     Execution = 2,
-    /// Something went wrong.
+    /// An error occurred.
     Error = 3,
-    /// It was registered, described anew or deleted.
+    /// The device was registered, updated or deleted.
     Registry = 4,
-    /// A stream made an event of one of its messages.
+    /// A stream derived an event from a message of the device.
     Event = 5,
 }
 
 impl Kind {
-    /// Every one.
+    /// All kinds, in discriminant order.
     pub const ALL: [Self; 6] = [
         Self::Presence,
         Self::Configuration,
@@ -37,7 +37,7 @@ impl Kind {
         Self::Event,
     ];
 
-    /// The word for people and interfaces.
+    /// Returns the name used in the API.
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -45,16 +45,15 @@ impl Kind {
 
 /// A device's presence at some time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
-    /// Whether it was there.
+pub struct PresenceSnapshot {
     pub state: Presence,
-    /// Why, in the words of the API.
+    /// Reason for the state, as the API spells it.
     pub reason: String,
-    /// Since when it had this state.
+    /// Time at which the state began.
     pub since: Timestamp,
 }
 
-impl From<&DeviceRecord> for Standing {
+impl From<&DeviceRecord> for PresenceSnapshot {
     fn from(record: &DeviceRecord) -> Self {
         Self {
             state: record.presence,
@@ -64,24 +63,23 @@ impl From<&DeviceRecord> for Standing {
     }
 }
 
-/// Something that happened to a device.
+/// An event in a device's timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    /// Its presence changed. With `before`, the first change after some time tells how it was at that time, however long ago
-    /// that began.
+    /// A presence change. `before` of the first change after a given time is the state at that
+    /// time, however long ago that state began.
     Presence {
-        /// `None`: the device is new.
-        before: Option<Standing>,
-        /// `None`: it was deleted.
-        after: Option<Standing>,
+        /// `None` if the device is new.
+        before: Option<PresenceSnapshot>,
+        /// `None` if the device was deleted.
+        after: Option<PresenceSnapshot>,
     },
-    /// Anything else.
+    /// Any other event.
     Note {
-        /// What it is about.
         kind: Kind,
-        /// One line for people.
+        /// A human-readable line.
         summary: String,
-        /// A JSON object for programs.
+        /// A machine-readable JSON object.
         details: String,
     },
 }
@@ -91,7 +89,7 @@ const PRESENCE: u64 = 0;
 const NOTE: u64 = 1;
 
 impl Event {
-    /// What it is about.
+    /// Returns the timeline category.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Presence {
@@ -106,8 +104,8 @@ impl Event {
         match self {
             Self::Presence { before, after } => {
                 out.put_unsigned(PRESENCE);
-                encode_standing(before.as_ref(), out);
-                encode_standing(after.as_ref(), out);
+                encode_presence(before.as_ref(), out);
+                encode_presence(after.as_ref(), out);
             },
             Self::Note {
                 kind,
@@ -128,7 +126,7 @@ impl Event {
             PRESENCE => {
                 let mut standing = || match reader.size()? {
                     0 => Some(None),
-                    number => Some(Some(Standing {
+                    number => Some(Some(PresenceSnapshot {
                         state: *STATES.get(number - 1)?,
                         reason: reader.text()?.to_owned(),
                         since: Timestamp::from_millis(reader.unsigned()?),
@@ -149,7 +147,7 @@ impl Event {
     }
 }
 
-/// In the order of their stored numbers, from 1.
+/// Presence states in the order of their stored numbers, starting at 1.
 const STATES: [Presence; 4] = [
     Presence::Never,
     Presence::Online,
@@ -157,7 +155,7 @@ const STATES: [Presence; 4] = [
     Presence::Offline,
 ];
 
-fn encode_standing(standing: Option<&Standing>, out: &mut Vec<u8>) {
+fn encode_presence(standing: Option<&PresenceSnapshot>, out: &mut Vec<u8>) {
     let Some(standing) = standing else {
         return out.put_unsigned(0);
     };

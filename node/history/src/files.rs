@@ -1,4 +1,4 @@
-//! The folders of the history and the names of their files.
+//! Directory layout and file names of the history.
 
 use std::{
     collections::BTreeSet,
@@ -14,22 +14,23 @@ use umbel_core::time::Timestamp;
 
 use crate::{key::DAY, metrics::DAMAGED};
 
-const ENDING: &str = ".db";
-/// A file that could not be written to any more. It stays for its time, in case somebody wants to mend it.
-const SET_ASIDE: &str = ".damaged";
-/// What SQLite keeps beside a file.
-const COMPANIONS: [&str; 2] = ["-wal", "-shm"];
+const DB_SUFFIX: &str = ".db";
+/// Suffix of a file that is too corrupt to write to. It stays until its retention ends, to allow
+/// manual repair.
+const DAMAGED_SUFFIX: &str = ".damaged";
+/// Suffixes of SQLite's auxiliary files.
+const SQLITE_AUX_SUFFIXES: [&str; 2] = ["-wal", "-shm"];
 
-/// A folder of the history.
+/// A kind of history data. Each has its own directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// Reports as they came.
+    /// Raw reports.
     Samples,
-    /// Presence, and whatever else the cluster noted of devices.
+    /// Presence changes and other device events that the cluster records.
     Changes,
-    /// Events of streams. Apart from changes, because devices decide how many there are.
+    /// Stream events. Separate from changes, because devices control their volume.
     Events,
-    /// What is left of samples.
+    /// Hourly rollups of samples.
     Hourly,
 }
 
@@ -51,7 +52,7 @@ impl Part {
 pub(crate) struct Period {
     /// Days since 1970.
     pub(crate) first_day: u64,
-    /// The day after its last.
+    /// Exclusive end, in days since 1970.
     pub(crate) end_day: u64,
     pub(crate) path: PathBuf,
     pub(crate) is_set_aside: bool,
@@ -62,7 +63,7 @@ pub(crate) struct Period {
 pub(crate) struct Folder {
     pub(crate) part: Part,
     pub(crate) path: PathBuf,
-    /// Files whose damage is in the log already.
+    /// Files whose corruption is already logged.
     told: Mutex<BTreeSet<PathBuf>>,
 }
 
@@ -75,7 +76,7 @@ impl Folder {
         }
     }
 
-    /// The file that a day belongs to, whether it is there or not.
+    /// Returns the file that covers `day`. It may not exist.
     pub(crate) fn period(&self, day: u64) -> Period {
         let date = Timestamp::from_millis(day.saturating_mul(DAY)).rfc3339();
         let (first_day, end_day, length) = if self.part == Part::Hourly {
@@ -88,17 +89,17 @@ impl Folder {
         Period {
             first_day,
             end_day,
-            path: self.path.join(format!("{name}{ENDING}")),
+            path: self.path.join(format!("{name}{DB_SUFFIX}")),
             is_set_aside: false,
         }
     }
 
-    /// Its files, the oldest first.
+    /// Lists the files, oldest first.
     pub(crate) fn periods(&self) -> io::Result<Vec<Period>> {
         let names = self.names()?.into_iter();
         let periods = names.filter_map(|name| {
-            let aside = name.strip_suffix(SET_ASIDE);
-            let date = aside.unwrap_or(&name).strip_suffix(ENDING)?;
+            let aside = name.strip_suffix(DAMAGED_SUFFIX);
+            let date = aside.unwrap_or(&name).strip_suffix(DB_SUFFIX)?;
             let day = if self.part == Part::Hourly { "-01" } else { "" };
             let start = Timestamp::parse(&format!("{date}{day}T00:00:00Z"))?;
             Some(Period {
@@ -112,7 +113,7 @@ impl Folder {
         Ok(periods)
     }
 
-    /// The names of all that is in it. A folder is made when it is first needed.
+    /// Lists all entry names. The directory is created lazily, so a missing one counts as empty.
     pub(crate) fn names(&self) -> io::Result<Vec<String>> {
         let entries = match fs::read_dir(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -122,14 +123,14 @@ impl Folder {
         names.collect()
     }
 
-    /// The size of all that is in it.
+    /// Returns the total size of the files.
     pub(crate) fn bytes(&self) -> u64 {
         let names = self.names().unwrap_or_default().into_iter();
         let files = names.filter_map(|name| fs::metadata(self.path.join(name)).ok());
         files.map(|file| file.len()).sum()
     }
 
-    /// Creates a file in it that only this user may read, or empties one.
+    /// Creates a file with mode 0600, or truncates an existing one.
     pub(crate) fn create(&self, path: &Path) -> io::Result<File> {
         let mut folder = DirBuilder::new();
         folder.recursive(true).mode(0o700).create(&self.path)?;
@@ -138,13 +139,13 @@ impl Folder {
         options.open(path)
     }
 
-    /// Makes the names of its files durable.
+    /// Syncs the directory, which makes its entries durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
     }
 
-    /// Says once that a file is damaged.
-    pub(crate) fn tell_damage(&self, path: &Path, error: &dyn std::fmt::Display) {
+    /// Logs and counts a corrupt file, once per file.
+    pub(crate) fn report_corruption(&self, path: &Path, error: &dyn std::fmt::Display) {
         if self.told.lock().insert(path.to_owned()) {
             counter!(DAMAGED).increment(1);
             let path = path.display();
@@ -152,18 +153,18 @@ impl Folder {
         }
     }
 
-    /// Makes way for a new file of the same period.
-    pub(crate) fn set_aside(&self, path: &Path, error: &dyn std::fmt::Display) -> io::Result<()> {
-        self.tell_damage(path, error);
-        fs::rename(path, with_ending(path, SET_ASIDE))?;
+    /// Renames a corrupt file, so that a new one can be created for the same period.
+    pub(crate) fn quarantine(&self, path: &Path, error: &dyn std::fmt::Display) -> io::Result<()> {
+        self.report_corruption(path, error);
+        fs::rename(path, with_suffix(path, DAMAGED_SUFFIX))?;
         remove(path)
     }
 }
 
-/// Removes a file with what SQLite keeps beside it, as far as they are there.
+/// Removes a database and its auxiliary files, if they exist.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    for ending in std::iter::once("").chain(COMPANIONS) {
-        match fs::remove_file(with_ending(path, ending)) {
+    for ending in std::iter::once("").chain(SQLITE_AUX_SUFFIXES) {
+        match fs::remove_file(with_suffix(path, ending)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {},
         }
@@ -171,7 +172,7 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) fn with_ending(path: &Path, ending: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(ending);
     name.into()

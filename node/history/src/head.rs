@@ -1,4 +1,4 @@
-//! What is in the journal and in no chunk yet: a buffer for each device, in memory.
+//! Per-device memory buffers for records that are in the journal but not yet in a chunk.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -7,13 +7,13 @@ use std::{
 
 use crate::{
     codec::batch::{self, Record},
-    key::{Key, SLOTS, next_turn},
+    key::{Key, SLOTS, next_flush_time},
 };
 
-/// What a device costs besides its name and its records: its place in a map, and three allocations.
-const BUFFER_BYTES: usize = 160;
-/// How many of a device's latest layouts are looked through before one is noted again.
-const LAYOUTS_LOOK: usize = 32;
+/// Memory per device besides its name and records: a map entry and three allocations.
+const BUFFER_OVERHEAD_BYTES: usize = 160;
+/// Number of a device's recent layouts to search before a layout is added again.
+const LAYOUT_SEARCH_DEPTH: usize = 32;
 
 /// The records of one device.
 #[derive(Clone, Debug, Default)]
@@ -24,14 +24,20 @@ pub(crate) struct Buffer {
 }
 
 impl Buffer {
-    /// Says by how many bytes it grew.
+    /// Appends a record and returns the growth in bytes.
     fn push(&mut self, layout: &Arc<str>, record: Record<'_>) -> usize {
         let mut grown = 0;
-        let mut latest = self.layouts.iter().enumerate().rev().take(LAYOUTS_LOOK);
+        let mut latest = self
+            .layouts
+            .iter()
+            .enumerate()
+            .rev()
+            .take(LAYOUT_SEARCH_DEPTH);
         let known = latest.find(|(_, known)| Arc::ptr_eq(known, layout));
         let number = known.map_or(self.layouts.len(), |(number, _)| number);
         if number == self.layouts.len() {
-            // The first to have a layout pays for it: the set of all and the batch hold it besides.
+            // Charge the layout's size to its first buffer. The other two references are the intern
+            // set and the batch.
             let is_first = Arc::strong_count(layout) <= 2;
             grown += size_of::<Arc<str>>() + if is_first { layout.len() } else { 0 };
             self.layouts.push(Arc::clone(layout));
@@ -57,11 +63,12 @@ impl Buffer {
 pub(crate) struct Slot {
     pub(crate) buffers: HashMap<Box<str>, Buffer>,
     pub(crate) bytes: usize,
-    /// The first journal file that it has records of. Chunks made of this file or a later one hold what is here.
+    /// First journal file with records of this slot. Chunks built from this file or a later one
+    /// contain the buffered records.
     pub(crate) first_journal: Option<u64>,
-    /// When it is to be flushed.
+    /// Time of the next flush.
     pub(crate) due: Option<u64>,
-    /// The last journal file of which its records are in chunks.
+    /// Last journal file whose records of this slot are in chunks.
     pub(crate) flushed: u64,
 }
 
@@ -73,7 +80,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Takes in a batch of a journal file, but for what is in chunks already.
+    /// Applies a journal batch. Skips records that are already in chunks.
     pub(crate) fn apply(&mut self, bytes: &[u8], journal: u64, now: u64) -> Option<()> {
         let Self { slots, layouts } = self;
         let intern = |layout: &str| {
@@ -84,25 +91,26 @@ impl Head {
             })
         };
         batch::read(bytes, intern, |device, layout, record| {
-            let number = Key::of(device).slot();
+            let number = Key::for_device(device).slot();
             let slot = slots.get_mut(number);
             let Some(slot) = slot.filter(|slot| slot.flushed < journal) else {
                 return;
             };
             if slot.first_journal.is_none() {
                 slot.first_journal = Some(journal);
-                slot.due = Some(next_turn(number, record.received.min(now)));
+                slot.due = Some(next_flush_time(number, record.received.min(now)));
             }
             slot.bytes += if let Some(buffer) = slot.buffers.get_mut(device) {
                 buffer.push(layout, record)
             } else {
                 let buffer = slot.buffers.entry(device.into()).or_default();
-                BUFFER_BYTES + device.len() + buffer.push(layout, record)
+                BUFFER_OVERHEAD_BYTES + device.len() + buffer.push(layout, record)
             };
         })
     }
 
-    /// The records of a slot are in chunks, up to those of this journal file. Hands them back, to be freed without a lock.
+    /// Marks a slot as flushed up to `journal`. Returns its buffers, so that the caller can free
+    /// them outside the lock.
     pub(crate) fn clear(&mut self, slot: usize, journal: u64) -> Option<Slot> {
         let empty = Slot {
             flushed: journal,
@@ -111,7 +119,7 @@ impl Head {
         Some(std::mem::replace(self.slots.get_mut(slot)?, empty))
     }
 
-    /// Forgets the layouts that no device has any more.
+    /// Removes the layouts that no buffer references.
     pub(crate) fn forget_unused_layouts(&mut self) {
         self.layouts.retain(|layout| Arc::strong_count(layout) > 1);
     }

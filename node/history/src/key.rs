@@ -1,4 +1,4 @@
-//! Where a row lies. Keys are computed from the device's name and the time, so no file needs an index of devices.
+//! Row IDs. They are computed from the device name and the time, so files need no device index.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -7,14 +7,14 @@ pub(crate) const MINUTE: u64 = 60_000;
 pub(crate) const HOUR: u64 = 60 * MINUTE;
 pub(crate) const DAY: u64 = 24 * HOUR;
 
-/// Groups of devices that are flushed one after the other, a minute apart.
+/// Number of device groups. They are flushed in sequence, one minute apart.
 pub(crate) const SLOTS: usize = 30;
-/// The time in which each slot has its turn once.
+/// Period in which each slot is flushed once.
 pub(crate) const WINDOW: u64 = SLOTS as u64 * MINUTE;
 pub(crate) const WINDOWS_PER_DAY: u64 = DAY / WINDOW;
 
 const KEY_BITS: u32 = 36;
-/// Not that of shards: the devices of one node have to spread over all slots.
+/// Differs from the shard hash seed, so that the devices of one node spread over all slots.
 const SEED: u64 = 0x6869_7374_6f72_7931;
 
 /// Bits of a chunk's id below the key: [`LATE`] and a sequence number.
@@ -22,21 +22,22 @@ const CHUNK_BITS: u32 = 21;
 /// Marks a chunk with times far from its window. It is found through the index of late chunks.
 pub(crate) const LATE: i64 = 1 << (CHUNK_BITS - 1);
 
-/// Bits of an hourly row's id that tell apart devices of the same key.
-const TWIN_BITS: u32 = 6;
-/// Bits for the day file that it was made of.
+/// Bits of an hourly row's ID that distinguish devices with the same key.
+const COLLISION_BITS: u32 = 6;
+/// Bits of an hourly row's ID that identify its source day file.
 const SOURCE_BITS: u32 = 16;
 
-/// A hash of a device's name. Two devices may have the same, so each row also holds the name.
+/// A hash of a device name. Hashes can collide, so each row also stores the name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key(u64);
 
 impl Key {
-    pub(crate) fn of(device: &str) -> Self {
+    pub(crate) fn for_device(device: &str) -> Self {
         Self(xxh3_64_with_seed(device.as_bytes(), SEED) >> (64 - KEY_BITS))
     }
 
-    /// Slots are in the order of keys, so that the rows of a window are written in the order of their ids.
+    /// Returns the flush slot. Slots follow key order, so the rows of a window are written in ID
+    /// order.
     pub(crate) const fn slot(self) -> usize {
         ((self.0 * SLOTS as u64) >> KEY_BITS) as usize
     }
@@ -45,19 +46,20 @@ impl Key {
         self.0.cast_signed()
     }
 
-    /// The first id of its chunks in a window of a day.
+    /// Returns the first chunk ID of this key in a window of a day.
     pub(crate) const fn chunk_id(self, window: u64) -> i64 {
         ((((window % WINDOWS_PER_DAY) << KEY_BITS) | self.0) << CHUNK_BITS).cast_signed()
     }
 
-    /// The id of an hourly row: of which day of the month, from which day file, and of which device with this key.
+    /// Builds an hourly row ID from the day of the month, the source day file and the collision
+    /// index `twin`.
     pub(crate) const fn hourly_id(self, day_of_month: u64, source: u64, twin: u64) -> i64 {
         let place = (day_of_month << KEY_BITS) | self.0;
         let row = (place << SOURCE_BITS) | (source % (1 << SOURCE_BITS));
-        ((row << TWIN_BITS) | (twin % (1 << TWIN_BITS))).cast_signed()
+        ((row << COLLISION_BITS) | (twin % (1 << COLLISION_BITS))).cast_signed()
     }
 
-    /// The first and the last id of its hourly rows of a day.
+    /// Returns the inclusive ID range of this key's hourly rows for a day.
     pub(crate) const fn hourly_ids(self, day_of_month: u64) -> (i64, i64) {
         (
             self.hourly_id(day_of_month, 0, 0),
@@ -66,12 +68,12 @@ impl Key {
     }
 }
 
-/// The window of the day that a chunk lies in.
+/// Returns the window of the day that contains a chunk.
 pub(crate) const fn window_of(chunk_id: i64) -> u64 {
     chunk_id.cast_unsigned() >> (KEY_BITS + CHUNK_BITS)
 }
 
-/// A share of all devices, chosen by the hash of their names.
+/// A subset of devices, selected by a range of name hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
     first: u64,
@@ -85,14 +87,14 @@ impl KeyRange {
         last: (1 << KEY_BITS) - 1,
     };
 
-    pub(crate) const fn only(key: Key) -> Self {
+    pub(crate) const fn single(key: Key) -> Self {
         Self {
             first: key.0,
             last: key.0,
         }
     }
 
-    /// One of `count` equal shares.
+    /// Returns range `index` of `count` equal ranges.
     pub(crate) const fn share(index: u64, count: u64) -> Self {
         Self {
             first: (index << KEY_BITS) / count,
@@ -100,38 +102,38 @@ impl KeyRange {
         }
     }
 
-    /// Its two halves, if it has more than one key.
+    /// Splits the range in half. Returns `None` for a single key.
     pub fn halves(self) -> Option<[Self; 2]> {
         let last = self.first.midpoint(self.last);
         let first = last.checked_add(1).filter(|_| self.first < self.last)?;
         Some([Self { last, ..self }, Self { first, ..self }])
     }
 
-    pub(crate) const fn has(self, key: Key) -> bool {
+    pub(crate) const fn contains(self, key: Key) -> bool {
         self.first <= key.0 && key.0 <= self.last
     }
 
-    /// Its first and last key, as SQLite has them.
-    pub(crate) const fn numbers(self) -> (i64, i64) {
+    /// Returns the first and last key as SQLite integers.
+    pub(crate) const fn sql_bounds(self) -> (i64, i64) {
         (self.first.cast_signed(), self.last.cast_signed())
     }
 
-    /// The first and the last id of its chunks in a window.
+    /// Returns the inclusive range of chunk IDs in a window.
     pub(crate) const fn chunk_ids(self, window: u64) -> (i64, i64) {
         let last = Key(self.last).chunk_id(window) | ((1 << CHUNK_BITS) - 1);
         (Key(self.first).chunk_id(window), last)
     }
 }
 
-/// When a slot has its next turn after `now`.
-pub(crate) const fn next_turn(slot: usize, now: u64) -> u64 {
+/// Returns the next flush time of a slot after `now`.
+pub(crate) const fn next_flush_time(slot: usize, now: u64) -> u64 {
     let turn = now - now % WINDOW + slot as u64 * MINUTE;
     if turn > now { turn } else { turn + WINDOW }
 }
 
-/// The times, the end not included, that a chunk of this window may hold without being late. Its records came in the half hour
-/// before its turn; the rest is room for delays and for clocks that differ a little.
-pub(crate) const fn usual_times(window: u64) -> (u64, u64) {
+/// Returns the half-open time range that a chunk of this window may cover without being late. Its
+/// records arrive in the half hour before its flush. The margin allows for delays and clock skew.
+pub(crate) const fn on_time_range(window: u64) -> (u64, u64) {
     let start = window * WINDOW;
     (
         start.saturating_sub(WINDOW + 10 * MINUTE),

@@ -1,4 +1,4 @@
-//! What devices measured and what happened to them, on the disk of one node. Internal to Umbel.
+//! Node-local storage of device metrics and events. Internal to Umbel.
 //!
 //! ```text
 //! History::record ─▶ batch ─▶ journal (synced each second)
@@ -7,12 +7,14 @@
 //!                                                      └─ when the day is over ─▶ hourly rows in the file of the month
 //! ```
 //!
-//! Devices take turns: each minute a thirtieth of them is flushed, in the order of their keys. So every insert appends, and a
-//! reader computes the rows that it needs. A file needs no other to be read, and retention deletes whole files.
+//! Flushes are staggered: each minute, one thirtieth of the devices is flushed, in key order. Every
+//! insert is therefore an append, and a reader can compute the IDs of the rows that it needs. Each
+//! file is self-contained, and retention deletes whole files.
 //!
-//! Start reading at `store.rs`, then `write/table.rs`; queries are in `query.rs`, and answered in `read`.
+//! Start reading at `store.rs`, then `write/table.rs`. Queries are defined in `query.rs` and
+//! executed in `read`.
 //!
-//! Deliberately absent: other nodes, rights, and any clock of its own.
+//! This crate deliberately has no knowledge of other nodes or permissions, and no clock of its own.
 
 mod codec;
 mod error;
@@ -31,11 +33,11 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use event::{Event, Kind, Standing};
+pub use event::{Event, Kind, PresenceSnapshot};
 pub use key::KeyRange;
 pub use query::{
-    Answer, Bucket, Devices, Entry, Exceeded, FirstChange, Outage, Position, Query, Sample, Target,
-    TimeRange,
+    Bucket, Devices, Entry, FirstChange, LimitExceeded, Outage, Position, Query, QueryResult,
+    Sample, Target, TimeRange,
 };
 pub use store::{Config, Environment, History};
 pub use summary::Summary;

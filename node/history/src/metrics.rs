@@ -4,23 +4,23 @@ use metrics::{Unit, counter, describe_counter, describe_gauge};
 
 /// Reports and events that were written, by `part`.
 pub const WRITTEN: &str = "umbel_history_written_total";
-/// Reports and events that were not kept, by `reason`.
+/// Dropped reports and events, by `reason`.
 pub const DROPPED: &str = "umbel_history_dropped_total";
 /// Bytes on disk, by `part`.
 pub const BYTES: &str = "umbel_history_bytes";
-/// Files that were deleted before their time to make room.
+/// Files deleted before the end of their retention to free space.
 pub const EVICTED: &str = "umbel_history_evicted_files_total";
-/// Files in which damage was found.
+/// Files found to be corrupt.
 pub const DAMAGED: &str = "umbel_history_damaged_files_total";
 
-/// Reason: more came than the disk took in time.
+/// Reason: records arrived faster than they could be written.
 pub(crate) const QUEUE_FULL: &str = "queue_full";
-/// Reason: the history has its greatest size, or the disk has no room for it.
+/// Reason: the history reached its size limit, or disk space is low.
 pub(crate) const NO_ROOM: &str = "no_room";
-/// Reason: the system refused a write.
+/// Reason: a write failed.
 pub(crate) const WRITE_FAILED: &str = "write_failed";
 
-/// Tells the recorder what the names mean. Call once.
+/// Registers the metric descriptions. Call once.
 pub fn describe() {
     describe_counter!(WRITTEN, "Reports and events written to the history");
     describe_counter!(

@@ -24,41 +24,43 @@ const SCHEMA: &str = "
     PRAGMA user_version = 1;
     PRAGMA journal_mode = WAL;";
 
-/// Readers and the one writer wait for each other only while the last to close a file tidies it up.
-const BUSY_MAX: Duration = Duration::from_secs(5);
+/// Readers and the single writer block each other only while the last connection checkpoints the
+/// file on close.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The least and the greatest time in late chunks.
+/// Marks for the earliest and latest time in late chunks.
 const LATE_FIRST: &str = "late_first";
 const LATE_LAST: &str = "late_last";
-/// 1 if all chunks have gone into hourly rows.
+/// Mark that is 1 once all chunks are rolled up into hourly rows.
 const ROLLED_UP: &str = "rolled_up";
 
-/// An open file, within one transaction: a reader sees it as it was when it was opened, and what is written counts from
-/// [`Self::commit`] on.
+/// An open file within one transaction. A reader sees a snapshot from the time of opening. Writes
+/// take effect at [`Self::commit`].
 #[derive(Debug)]
 pub(crate) struct Partition {
     connection: Connection,
     pub(crate) dictionary: Dictionary,
-    /// How many names of the dictionary the file has.
+    /// Number of dictionary names already stored in the file.
     stored_names: usize,
-    /// The times that late chunks lie between.
+    /// Time range of the late chunks.
     late: Option<(u64, u64)>,
 }
 
 impl Partition {
-    /// Opens a file for reading; `None` if it is not there.
+    /// Opens a file for reading. Returns `None` if it does not exist.
     pub(crate) fn read(path: &Path) -> Result<Option<Self>, FileError> {
         match Self::open(path, "BEGIN") {
-            // Retention was faster.
+            // Retention deleted the file in the meantime.
             Err(_) if !path.exists() => Ok(None),
             opened => opened.map(Some),
         }
     }
 
-    /// Opens a file for writing, and makes it if it is not there.
+    /// Opens a file for writing, and creates it if needed.
     pub(crate) fn write(folder: &Folder, path: &Path) -> Result<Self, FileError> {
         if !path.exists() {
-            // Under another name, so that a file without tables is a damaged one.
+            // Create it under a temporary name, so that a file without tables always indicates
+            // corruption.
             let new = folder.path.join("new.tmp");
             files::remove(&new)?;
             let file = folder.create(&new)?;
@@ -96,7 +98,7 @@ impl Partition {
         Ok(partition)
     }
 
-    /// Makes all that was written durable.
+    /// Commits the transaction durably.
     pub(crate) fn commit(self) -> Result<(), FileError> {
         let names = (1_i64..).zip(self.dictionary.names());
         for (number, name) in names.skip(self.stored_names) {
@@ -117,7 +119,7 @@ impl Partition {
         (first, last): (u64, u64),
         row: &[u8],
     ) -> Result<(), FileError> {
-        let usual = key::usual_times(window);
+        let usual = key::on_time_range(window);
         let is_late = first < usual.0 || last >= usual.1;
         let mut id = key.chunk_id(window) | if is_late { LATE } else { 0 };
         let insert = "INSERT OR IGNORE INTO data VALUES (?1, ?2)";
@@ -136,13 +138,13 @@ impl Partition {
         Ok(())
     }
 
-    /// Writes an hourly row. Twice is once.
+    /// Writes an hourly row. Idempotent.
     pub(crate) fn put(&self, id: i64, row: &[u8]) -> Result<(), FileError> {
         let put = "INSERT OR REPLACE INTO data VALUES (?1, ?2)";
         self.execute(put, params![id, row]).map(drop)
     }
 
-    /// Visits the rows from one id to another.
+    /// Visits the rows in an inclusive ID range.
     pub(crate) fn rows(
         &self,
         ids: (i64, i64),
@@ -158,7 +160,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Id, first and last time of the late chunks of some devices that have times in a range, its end not included.
+    /// Returns the ID, first time and last time of each late chunk in `keys` that overlaps the
+    /// half-open time range.
     pub(crate) fn late_chunks(
         &self,
         keys: KeyRange,
@@ -170,7 +173,7 @@ impl Partition {
         }
         let select = "SELECT id, first, last FROM late WHERE key BETWEEN ?1 AND ?2 AND last >= ?3 AND first < ?4";
         let mut select = self.connection.prepare_cached(select)?;
-        let (keys, time) = (keys.numbers(), |time| {
+        let (keys, time) = (keys.sql_bounds(), |time| {
             i64::try_from(time).unwrap_or(i64::MAX)
         });
         let found = select.query_map([keys.0, keys.1, time(from), time(to)], |row| {
@@ -189,7 +192,7 @@ impl Partition {
         Ok(first.map(key::window_of).zip(last.map(key::window_of)))
     }
 
-    /// The last journal file of which this file has the records of a slot.
+    /// Returns the last journal file whose records of `slot` are in this file.
     pub(crate) fn flushed(&self, slot: usize) -> Result<u64, FileError> {
         Ok(self.mark(&format!("flushed_{slot}"))?.unwrap_or(0))
     }
@@ -225,9 +228,9 @@ impl Partition {
 }
 
 fn connect(path: &Path) -> rusqlite::Result<Connection> {
-    // Readers, too: the last connection to a file folds its write-ahead log into it.
+    // Readers need write access too, because the last connection checkpoints the write-ahead log.
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(path, flags)?;
-    connection.busy_timeout(BUSY_MAX)?;
+    connection.busy_timeout(BUSY_TIMEOUT)?;
     Ok(connection)
 }

@@ -1,6 +1,6 @@
-//! What can be asked of a history, and how the answers of several nodes become one.
+//! History queries, and merging of the results of several nodes.
 //!
-//! These values travel between nodes, so a variant or field is only ever added at the end.
+//! These types are sent between nodes, so new variants and fields must be appended.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 use umbel_core::time::Timestamp;
 
 use crate::{
-    event::{Event, Kind, Standing},
+    event::{Event, Kind, PresenceSnapshot},
     key::KeyRange,
     summary::Summary,
 };
 
-/// From one time up to another, which is not included.
+/// A half-open time range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeRange {
-    /// The first moment.
+    /// Inclusive start.
     pub from: Timestamp,
-    /// The moment after the last.
+    /// Exclusive end.
     pub to: Timestamp,
 }
 
@@ -28,145 +28,131 @@ impl TimeRange {
     }
 }
 
-/// A device that is asked for.
+/// A device to query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
-    /// Its name.
     pub device: String,
-    /// What was received earlier is left out: it is of an earlier device of this name.
+    /// Records received earlier are excluded, because they belong to a previous device with this
+    /// name.
     pub since: Timestamp,
 }
 
-/// Whose presence is asked for.
+/// The devices of a presence query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Devices {
-    /// Of these.
+    /// An explicit list.
     Named(Vec<Target>),
-    /// Of a share of all, or of all.
+    /// All devices in a key range.
     Share(KeyRange),
 }
 
-/// A question. No `metrics`, or no `kinds`, means all.
+/// A history query. Empty `metrics` or `kinds` selects all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
-    /// Fills [`Answer::samples`] and [`Answer::cut`].
+    /// Fills [`QueryResult::samples`] and [`QueryResult::cut`].
     Samples {
-        /// Of whom.
         devices: Vec<Target>,
-        /// Which.
         metrics: Vec<String>,
-        /// By their own times.
+        /// Applies to the measurement time, not the arrival time.
         range: TimeRange,
-        /// Where the page before ended.
+        /// End of the previous page.
         after: Option<Position>,
-        /// The page ends with the position of this sample.
+        /// Page size. Further samples at the same position as the last one are included.
         limit: u32,
     },
-    /// Fills [`Answer::buckets`].
+    /// Fills [`QueryResult::buckets`].
     Series {
-        /// Of whom.
         devices: Vec<Target>,
-        /// Which.
         metrics: Vec<String>,
-        /// The first bucket begins with it.
+        /// The first bucket starts at `range.from`.
         range: TimeRange,
-        /// Milliseconds of a bucket.
+        /// Bucket width in milliseconds.
         step: u64,
         /// Whether each device has buckets of its own.
         by_device: bool,
     },
-    /// Fills [`Answer::entries`].
+    /// Fills [`QueryResult::entries`].
     Timeline {
-        /// Of whom.
         device: Target,
-        /// Which.
         kinds: Vec<Kind>,
-        /// By their own times.
+        /// Applies to the event time, not the arrival time.
         range: TimeRange,
-        /// Time and time of arrival of the latest that is wanted.
+        /// Event time and arrival time of the latest entry to return.
         until: Option<(Timestamp, Timestamp)>,
-        /// How many.
         limit: u32,
     },
-    /// Fills [`Answer::first_changes`].
+    /// Fills [`QueryResult::first_changes`].
     FirstChanges {
-        /// Of whom.
         devices: Devices,
-        /// Changes later than this.
+        /// Only changes after this time count.
         after: Timestamp,
     },
-    /// Fills [`Answer::outages`] with the changes after the beginning of a range. Those after its end are in one last bucket.
+    /// Fills [`QueryResult::outages`] with the changes after the beginning of a range. Those after its end are in one last bucket.
     Outages {
-        /// Of whom.
         devices: Devices,
-        /// The first bucket begins with it.
+        /// The first bucket starts at `range.from`.
         range: TimeRange,
-        /// Milliseconds of a bucket.
+        /// Bucket width in milliseconds.
         step: u64,
     },
 }
 
-/// The place of a sample in the order of all. Samples of one report share it.
+/// Sort key of a sample. All samples of one report share it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// Which of the devices of the query.
+    /// Index into the query's devices.
     pub device: u32,
-    /// When it was measured.
+    /// Measurement time.
     pub at: Timestamp,
-    /// When it came.
+    /// Arrival time.
     pub received: Timestamp,
 }
 
-/// One value, as it was sent.
+/// One raw metric value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
-    /// Whose, and of when.
     pub position: Position,
-    /// Of what.
     pub metric: Arc<str>,
-    /// The value.
     pub value: f64,
 }
 
-/// The samples of one metric in one step of time.
+/// Aggregate of one metric over one time step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Bucket {
-    /// Which of the devices of the query; 0 for all together.
+    /// Index into the query's devices, or 0 if all devices are aggregated.
     pub device: u32,
-    /// Its beginning.
+    /// Start of the bucket.
     pub at: Timestamp,
-    /// Of what.
     pub metric: Arc<str>,
-    /// Of at least one sample.
+    /// Covers at least one sample.
     pub summary: Summary,
 }
 
 /// An entry of a timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// When it happened.
+    /// Event time.
     pub at: Timestamp,
-    /// When the cluster learned of it.
+    /// Arrival time at the cluster.
     pub received: Timestamp,
-    /// What.
     pub event: Event,
 }
 
 /// The first change of a device's presence after some time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FirstChange {
-    /// When.
     pub at: Timestamp,
-    /// How it was until then; `None` if the device did not exist.
-    pub before: Option<Standing>,
-    /// Whether this change or a later one deleted it: a device of this name is another one now.
+    /// Presence before the change, or `None` if the device did not exist.
+    pub before: Option<PresenceSnapshot>,
+    /// Whether this or a later change deleted the device. A current device with this name is then a
+    /// different one.
     pub is_deleted: bool,
 }
 
 impl FirstChange {
     pub(crate) fn merge(&mut self, other: Self) {
         let is_deleted = self.is_deleted || other.is_deleted;
-        // Of two in one millisecond the first has the earlier state before it.
+        // Changes in the same millisecond are ordered by the start of their previous state.
         let order = |one: &Self| (one.at, one.before.as_ref().map(|before| before.since));
         if order(&other) < order(self) {
             *self = other;
@@ -175,19 +161,19 @@ impl FirstChange {
     }
 }
 
-/// How the number of devices that are offline changed in one step of time.
+/// Changes to the number of offline devices in one time step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outage {
-    /// Times that a device went offline.
+    /// Number of transitions to offline.
     pub went: u64,
-    /// Times that one came back.
+    /// Number of transitions from offline.
     pub came: u64,
-    /// Those that were deleted while they were offline.
+    /// Number of devices deleted while offline.
     pub deleted: u64,
 }
 
 impl Outage {
-    /// Takes in the changes of other devices.
+    /// Adds the counts of other devices.
     pub const fn merge(&mut self, other: Self) {
         self.went += other.went;
         self.came += other.came;
@@ -195,38 +181,39 @@ impl Outage {
     }
 }
 
-/// Why there is no answer.
+/// The limit that a query exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Exceeded {
-    /// It would be too large for a message: ask for a part.
+pub enum LimitExceeded {
+    /// The result would not fit in one message. Split the query.
     Size,
-    /// It took too long.
+    /// The query timed out.
     Time,
 }
 
-/// An answer. Each query fills its own part.
+/// A query result. Each kind of query fills its own fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Answer {
-    /// In the order of their positions.
+pub struct QueryResult {
+    /// Sorted by position.
     pub samples: Vec<Sample>,
-    /// More samples may follow after this position. Of buckets: this step has too many metrics, and some are left out.
+    /// For samples, more may follow after this position. For buckets, this step has too many
+    /// metrics and some are omitted.
     pub cut: Option<Position>,
-    /// In the order of device, time and metric.
+    /// Sorted by device, time and metric.
     pub buckets: Vec<Bucket>,
-    /// The latest first.
+    /// Newest first.
     pub entries: Vec<Entry>,
-    /// By device.
+    /// Keyed by device name.
     pub first_changes: BTreeMap<String, FirstChange>,
-    /// By the beginning of their bucket.
+    /// Keyed by bucket start.
     pub outages: BTreeMap<Timestamp, Outage>,
-    /// Some of what was asked for may lie in a file that cannot be read.
+    /// Whether some of the requested data may be in an unreadable file.
     pub is_damaged: bool,
-    /// If so, all else is empty or partial.
-    pub exceeded: Option<Exceeded>,
+    /// If set, the other fields are empty or partial.
+    pub exceeded: Option<LimitExceeded>,
 }
 
-impl Answer {
-    /// Takes in the answer of another node to the same query.
+impl QueryResult {
+    /// Merges another node's result for the same query.
     pub fn merge(&mut self, other: Self, query: &Query) {
         self.is_damaged |= other.is_damaged;
         self.exceeded = self.exceeded.max(other.exceeded);

@@ -1,4 +1,4 @@
-//! The history of a node: a handle, a bounded queue, and the thread behind it.
+//! A node's history store: a handle, a bounded queue and the writer thread.
 
 use std::{
     io,
@@ -18,55 +18,57 @@ use crate::{
     files::{Folder, Part},
     head::Head,
     metrics::{DROPPED, QUEUE_FULL},
-    query::{Answer, Query},
+    query::{Query, QueryResult},
     read,
     write::Writer,
 };
 
-/// Most bytes that wait for one table: some twenty seconds of 33,000 reports a second.
+/// Queue limit per table: about twenty seconds at 33,000 reports per second.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// How long the writer lets records gather after a turn. What the end of the process may cost, besides the turn itself.
+/// Batching delay after each write cycle. A process crash can lose this much data, plus the cycle
+/// in progress.
 const LINGER: Duration = Duration::from_millis(20);
-/// How long a query waits for the journal to be read after a start.
-const REPLAY_PATIENCE: Duration = Duration::from_secs(3);
-/// The end of the year 9999, which is as far as times are written.
+/// Maximum time that a query waits for journal replay after startup.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The end of the year 9999. Later times are clamped to it.
 const TIME_MAX: u64 = 253_402_300_799_999;
 
-/// What is kept, where, and for how long.
+/// Location, retention and size limits of the history.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Made when there is something to write.
+    /// Created on the first write.
     pub folder: PathBuf,
-    /// Samples as they came, counted from their arrival.
+    /// Retention of raw samples, counted from their arrival.
     pub keep_raw: Duration,
-    /// Hourly values.
+    /// Retention of hourly rollups.
     pub keep_hourly: Duration,
-    /// Presence and other events.
+    /// Retention of presence changes and other events.
     pub keep_events: Duration,
-    /// Size of all files.
+    /// Maximum total size of the files.
     pub bytes_max: u64,
-    /// The history gives way where the disk has less room.
+    /// The history gives up space when the disk has less than this free.
     pub free_bytes_min: u64,
-    /// Samples that wait in memory for their chunk. With less, chunks are smaller and take more room.
+    /// Memory limit for unflushed samples. A lower limit produces smaller chunks, which use more
+    /// disk space.
     pub memory_bytes_max: usize,
 }
 
-/// What the history asks of its machine. Tests bring their own.
+/// Source of time and free disk space. Tests provide their own.
 pub trait Environment: Send + Sync + 'static {
-    /// Wall time, by the clock that stamps arrivals.
+    /// Returns the wall time of the clock that timestamps arrivals.
     fn now(&self) -> Timestamp;
-    /// Room on the disk of [`Config::folder`].
+    /// Returns the free space on the disk of [`Config::folder`].
     fn free_bytes(&self) -> u64;
 }
 
-/// Records that are found by device and time.
+/// Records keyed by device and time.
 #[derive(Debug)]
 pub(crate) struct Table {
     pub(crate) folder: Folder,
     pub(crate) head: RwLock<Head>,
 }
 
-/// What writer and readers share.
+/// State shared by the writer and the readers.
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) environment: Arc<dyn Environment>,
@@ -75,9 +77,9 @@ pub(crate) struct Shared {
     pub(crate) events: Arc<Table>,
     pub(crate) hourly: Folder,
     queue: Mutex<Queue>,
-    /// There is something for the writer to do.
+    /// Signals new work to the writer.
     work: Condvar,
-    /// The writer has done something that others wait for.
+    /// Signals the writer's progress to waiting threads.
     done: Condvar,
 }
 
@@ -108,32 +110,33 @@ enum State {
 struct Queue {
     /// Samples, changes, events.
     batches: [Batch; 3],
-    /// Where a body is put together.
+    /// Reusable buffer for encoding a record body.
     scratch: Vec<u8>,
     state: State,
-    /// The writer has nothing to do, and has to be woken.
+    /// Whether the writer is idle and must be notified.
     is_waiting: bool,
     is_stopping: bool,
-    /// Thorough turns that were asked for, and done.
+    /// Counters of requested and completed `settle` calls.
     settles_asked: u64,
     settles_done: u64,
 }
 
 impl Queue {
-    /// Somebody waits for the writer.
+    /// Returns whether a caller is blocked on the writer.
     const fn is_urgent(&self) -> bool {
         self.is_stopping || self.settles_asked > self.settles_done
     }
 }
 
-/// The history of one node. It ends when it is dropped.
+/// The history store of one node. Dropping it stops the writer.
 pub struct History {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl History {
-    /// Returns at once; the journal is read by the thread, and what is recorded meanwhile waits.
+    /// Starts the writer thread and returns immediately. Records are queued while the thread
+    /// replays the journal.
     pub fn start(config: Config, environment: Arc<dyn Environment>) -> io::Result<Self> {
         let table = |part| {
             Arc::new(Table {
@@ -152,7 +155,7 @@ impl History {
             work: Condvar::new(),
             done: Condvar::new(),
         });
-        let running = Running(Arc::clone(&shared));
+        let running = WriterThread(Arc::clone(&shared));
         let thread = thread::Builder::new().name("history".to_owned());
         let thread = thread.spawn(move || running.run())?;
         Ok(Self {
@@ -161,20 +164,21 @@ impl History {
         })
     }
 
-    /// Keeps what a device measured `at` some time. Never waits for the disk: what finds no room is dropped and counted.
+    /// Records the readings that a device measured at time `at`. Never waits for the disk: if the
+    /// queue is full, the report is dropped and counted.
     pub fn record(&self, device: &str, at: Timestamp, received: Timestamp, readings: &Readings) {
         if readings.is_empty() {
             return;
         }
         self.push(0, device, (at, received), readings.layout(), |body| {
             for value in readings.values() {
-                Number::of(*value).put(body);
+                Number::from_f64(*value).put(body);
             }
         });
     }
 
-    /// Keeps what happened to a device, in the same way.
-    pub fn note(&self, device: &str, at: Timestamp, received: Timestamp, event: &Event) {
+    /// Records a device event, with the same queueing as `record`.
+    pub fn record_event(&self, device: &str, at: Timestamp, received: Timestamp, event: &Event) {
         let table = if event.kind() == Kind::Event { 2 } else { 1 };
         self.push(table, device, (at, received), "", |body| event.encode(body));
     }
@@ -204,18 +208,19 @@ impl History {
         }
     }
 
-    /// Answers from memory and disk, and blocks meanwhile. `None` while the journal is being read, and after the end.
-    pub fn answer(&self, query: &Query) -> Option<Answer> {
+    /// Runs a blocking query on memory and disk. Returns `None` if journal replay does not finish
+    /// in time, or after shutdown.
+    pub fn query(&self, query: &Query) -> Option<QueryResult> {
         let mut queue = self.shared.queue.lock();
         let is_replaying = |queue: &mut Queue| queue.state == State::Replaying;
         let done = &self.shared.done;
-        done.wait_while_for(&mut queue, is_replaying, REPLAY_PATIENCE);
+        done.wait_while_for(&mut queue, is_replaying, REPLAY_TIMEOUT);
         let is_running = queue.state == State::Running;
         drop(queue);
-        is_running.then(|| read::answer(&self.shared, query))
+        is_running.then(|| read::execute_query(&self.shared, query))
     }
 
-    /// Blocks until all that was recorded is durable, and all that is due by the clock is done.
+    /// Blocks until all records are durable and all due maintenance is done.
     pub fn settle(&self) {
         let mut queue = self.shared.queue.lock();
         queue.settles_asked += 1;
@@ -226,7 +231,7 @@ impl History {
         });
     }
 
-    /// Blocks until what waits is in the journal, and ends the thread.
+    /// Writes the queued records to the journal and stops the thread. Blocks until then.
     pub fn stop(&self) {
         self.shared.queue.lock().is_stopping = true;
         self.shared.work.notify_one();
@@ -243,10 +248,10 @@ impl Drop for History {
     }
 }
 
-/// The thread's side. However it ends, nobody waits for it any longer.
-struct Running(Arc<Shared>);
+/// The writer thread's handle. Dropping it wakes all waiters, even after a panic.
+struct WriterThread(Arc<Shared>);
 
-impl Running {
+impl WriterThread {
     fn run(self) {
         let Shared {
             queue, work, done, ..
@@ -261,12 +266,12 @@ impl Running {
                 queue.is_waiting = is_empty && !queue.is_urgent();
                 queue.is_waiting
             };
-            work.wait_while_for(&mut waiting, is_idle, writer.patience());
+            work.wait_while_for(&mut waiting, is_idle, writer.idle_timeout());
             let batches = std::mem::take(&mut waiting.batches);
             let (asked, is_last) = (waiting.settles_asked, waiting.is_stopping);
             let is_thorough = asked > waiting.settles_done;
             drop(waiting);
-            writer.turn(&batches, is_thorough);
+            writer.run_once(&batches, is_thorough);
             if is_last {
                 return writer.sync();
             }
@@ -278,7 +283,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for WriterThread {
     fn drop(&mut self) {
         self.0.queue.lock().state = State::Stopped;
         self.0.done.notify_all();

@@ -1,17 +1,15 @@
-//! Average, minimum, maximum and count. Law: summaries of parts merge to the summary of the whole.
+//! Average, minimum, maximum and count. Invariant: merging the summaries of parts yields the
+//! summary of the whole.
 
 use serde::{Deserialize, Serialize};
 
-/// What is kept of some samples.
+/// Aggregate of a set of samples.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
-    /// How many there were.
     pub count: u64,
-    /// The least.
     pub min: f64,
-    /// The greatest.
     pub max: f64,
-    /// Their sum. May have overflowed.
+    /// May have overflowed.
     pub sum: f64,
 }
 
@@ -27,8 +25,8 @@ impl Default for Summary {
 }
 
 impl Summary {
-    /// Of one sample.
-    pub const fn of(value: f64) -> Self {
+    /// Creates the summary of a single sample.
+    pub const fn from_sample(value: f64) -> Self {
         Self {
             count: 1,
             min: value,
@@ -37,7 +35,6 @@ impl Summary {
         }
     }
 
-    /// Takes in other samples.
     pub fn merge(&mut self, other: Self) {
         self.count = self.count.saturating_add(other.count);
         self.min = self.min.min(other.min);
@@ -45,8 +42,8 @@ impl Summary {
         self.sum += other.sum;
     }
 
-    /// The average, to 13 digits: those behind them only tell the order in which samples were added up. Always a finite number
-    /// between the least and the greatest.
+    /// Returns the average, rounded to 13 digits: further digits depend only on the order of
+    /// summation. The result is always finite and between `min` and `max`.
     #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
     pub fn average(&self) -> f64 {
         let exact = self.sum / self.count as f64;

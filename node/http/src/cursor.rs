@@ -12,7 +12,7 @@ use ring::{
     rand::{SystemRandom, generate},
 };
 use tokio::time::timeout;
-use umbel_core::access::Rights;
+use umbel_core::access::Permissions;
 use umbel_services::Services;
 
 /// First byte of a plain cursor.
@@ -38,9 +38,9 @@ tokio::task_local! {
 }
 
 /// Runs a request handler, with encrypted cursors if the caller has a device scope.
-pub(crate) async fn protected<T>(
+pub(crate) async fn with_cursor_encryption<T>(
     services: &Services,
-    rights: &Rights,
+    rights: &Permissions,
     handler: impl Future<Output = T>,
 ) -> T {
     if !rights.is_scoped() {
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_gives_back_the_key_it_was_made_of() {
+    fn cursor_round_trips() {
         for key in ["a", "Camera_7:front", "ümlaut/+"] {
             assert_eq!(decode(&encode(key)).as_deref(), Some(key));
         }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_we_never_made_is_refused() {
+    fn malformed_cursor_is_rejected() {
         for cursor in ["", "AQ", "zzz", "&&&", &URL_SAFE_NO_PAD.encode([2, 65])] {
             assert_eq!(decode(cursor), None, "{cursor}");
         }

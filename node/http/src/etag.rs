@@ -5,21 +5,21 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use crate::problem::Problem;
 
 /// The strong entity tag of a version.
-pub(crate) fn of(version: u64) -> HeaderValue {
+pub(crate) fn for_version(version: u64) -> HeaderValue {
     HeaderValue::try_from(format!("\"{version}\"")).expect("digits and quotes are header text")
 }
 
-/// What a header asks of the current version.
+/// The value of an `If-Match` or `If-None-Match` header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
     /// `*`: there is a current version.
     Any,
-    /// One of these versions is the current one. Tags that are none of ours match nothing.
+    /// The current version is one of these. Unrecognized tags match nothing.
     OneOf(Vec<u64>),
 }
 
 impl Condition {
-    /// Whether the current version (`None`: there is none) is among those named.
+    /// Evaluates the condition. `current` is `None` if the resource does not exist.
     pub(crate) fn holds(&self, current: Option<u64>) -> bool {
         match self {
             Self::Any => current.is_some(),
@@ -46,7 +46,7 @@ impl Preconditions {
         })
     }
 
-    /// Whether a write may go on from this version (`None`: there is no such resource).
+    /// Checks both preconditions. `current` is `None` if the resource does not exist.
     pub(crate) fn check(&self, current: Option<u64>) -> Result<(), Problem> {
         if self
             .if_match
@@ -65,7 +65,6 @@ impl Preconditions {
         Ok(())
     }
 
-    /// Whether nothing was asked.
     pub(crate) fn is_empty(&self) -> bool {
         self.if_match.is_none() && self.if_none_match.is_none()
     }
@@ -152,14 +151,14 @@ mod tests {
     }
 
     #[test]
-    fn if_match_star_wants_something_to_be_there() {
+    fn if_match_star_requires_an_existing_resource() {
         let conditions = read(header::IF_MATCH, "*").expect("valid");
         assert!(conditions.check(Some(1)).is_ok());
         assert!(conditions.check(None).is_err());
     }
 
     #[test]
-    fn if_none_match_star_wants_nothing_to_be_there() {
+    fn if_none_match_star_requires_a_missing_resource() {
         let conditions = read(header::IF_NONE_MATCH, "*").expect("valid");
         assert!(conditions.check(None).is_ok());
         assert!(conditions.check(Some(1)).is_err());

@@ -1,5 +1,5 @@
-//! The certificate service of F2 controllers: `POST /issue` and `GET /health`, in the words of the service that it replaces.
-//! Nobody has to say who they are.
+//! The certificate service for F2 controllers: `POST /issue` and `GET /health`. It is
+//! wire-compatible with the service that it replaces, and has no authentication.
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use axum::{
 use bytes::Bytes;
 use serde_json::{Value, json};
 use umbel_core::{controllers::Mac, text};
-use umbel_services::provisioning::{F2Issuer, enrolment::Declined};
+use umbel_services::provisioning::{F2Issuer, enrolment::EnrolmentError};
 
 use crate::{
     limits::Limits,
-    server::{Origin, Role, layers, policy::PolicyTable},
+    server::{ClientAddress, ListenerRole, layers, policy::PolicyTable},
 };
 
-/// A request has one short member.
+/// A request has one short field.
 const BODY_BYTES_MAX: usize = 4 << 10;
-/// Most of them wait for an RSA key, or are told at once that too many do.
+/// Most connections wait for RSA key generation, or are rejected immediately if its queue is full.
 pub const CONNECTIONS_MAX: usize = 256;
 
 /// The service as a router.
@@ -36,34 +36,34 @@ pub fn router(issuer: Arc<F2Issuer>, limits: &Limits) -> Router {
         body_bytes_max: BODY_BYTES_MAX,
         ..limits.clone()
     };
-    layers::around(
+    layers::with_middleware(
         router,
         PolicyTable::default(),
-        Role::F2Certificates,
+        ListenerRole::F2Certificates,
         &limits,
     )
 }
 
 async fn issue(
     State(issuer): State<Arc<F2Issuer>>,
-    origin: Option<Extension<Origin>>,
+    origin: Option<Extension<ClientAddress>>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    // Any page of the Internet can make a browser on this machine post here.
+    // Any web page can make a local browser post here.
     if headers.contains_key(header::ORIGIN) {
-        return refusal(
+        return error_response(
             StatusCode::FORBIDDEN,
             &json!("This service does not answer web pages"),
         );
     }
-    let from = origin.map(|Extension(Origin(address))| address);
-    let said = match said(&body) {
+    let from = origin.map(|Extension(ClientAddress(address))| address);
+    let said = match parse_mac_field(&body) {
         Ok(said) => said,
         Err((kind, why)) => {
             issuer.malformed("the body must be JSON with the string field `mac`", from);
             let detail = json!([{ "type": kind, "loc": ["body", "mac"], "msg": why }]);
-            return refusal(StatusCode::UNPROCESSABLE_ENTITY, &detail);
+            return error_response(StatusCode::UNPROCESSABLE_ENTITY, &detail);
         },
     };
     let Some(mac) = Mac::with_colons(&said) else {
@@ -71,7 +71,7 @@ async fn issue(
             "`mac` must be like 02:00:5e:10:00:a1, with its colons",
             from,
         );
-        return refusal(StatusCode::BAD_REQUEST, &json!("Invalid MAC format"));
+        return error_response(StatusCode::BAD_REQUEST, &json!("Invalid MAC format"));
     };
     match issuer.issue(mac, from).await {
         Ok(given) => {
@@ -85,15 +85,15 @@ async fn issue(
             }))
             .into_response()
         },
-        Err(Declined { status, why }) => {
+        Err(EnrolmentError { status, why }) => {
             let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-            refusal(status, &why.into())
+            error_response(status, &why.into())
         },
     }
 }
 
-/// The member `mac`, or the type and text of a validation error.
-fn said(body: &[u8]) -> Result<String, (&'static str, &'static str)> {
+/// Returns the `mac` field, or the type and message of a validation error.
+fn parse_mac_field(body: &[u8]) -> Result<String, (&'static str, &'static str)> {
     let text = text::decode(body).ok();
     let json = text.and_then(|text| serde_json::from_str::<Value>(&text).ok());
     let json = json.ok_or(("json_invalid", "JSON decode error"))?;
@@ -104,7 +104,7 @@ fn said(body: &[u8]) -> Result<String, (&'static str, &'static str)> {
     Ok(mac.to_owned())
 }
 
-fn refusal(status: StatusCode, detail: &Value) -> Response {
+fn error_response(status: StatusCode, detail: &Value) -> Response {
     let mut response = (status, Json(json!({ "detail": detail }))).into_response();
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use serde::Serialize;
-use umbel_core::json::{self, Json, JsonError, JsonLimits, Members};
+use umbel_core::json::{self, Json, JsonError, JsonLimits, JsonObject};
 
 use crate::problem::{Kind, Problem};
 
-/// JSON within the limits.
+/// Parses JSON within the limits.
 pub(crate) fn read(body: &[u8]) -> Result<Json, Problem> {
-    // The edge has bounded the bytes already.
+    // The middleware has already limited the size.
     let limits = JsonLimits {
         bytes: usize::MAX,
         wide_numbers: true,
@@ -33,17 +33,17 @@ pub(crate) fn read(body: &[u8]) -> Result<Json, Problem> {
     })
 }
 
-/// A value of ours as JSON.
+/// Serializes a value to JSON.
 pub(crate) fn bytes(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value)
-        .expect("our own types are JSON")
+        .expect("API types serialize to JSON")
         .into()
 }
 
-/// The members of a value of ours that is an object.
-pub(crate) fn members(value: &impl Serialize) -> Members {
+/// Serializes a value and returns the fields of the resulting object.
+pub(crate) fn to_fields(value: &impl Serialize) -> JsonObject {
     match read(&bytes(value)) {
         Ok(Json::Object(members)) => members,
-        Ok(_) | Err(_) => Members::default(),
+        Ok(_) | Err(_) => JsonObject::default(),
     }
 }

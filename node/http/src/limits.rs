@@ -1,62 +1,63 @@
-//! The bounds of the HTTP edge, each with its reason.
+//! Limits of the HTTP layer.
 
 use std::time::Duration;
 
-/// Most devices, clients or shadows in one page of our API.
+/// Maximum page size of the API.
 pub const PAGE_MAX: usize = 1000;
-/// How many a page holds when nobody asked.
+/// Default page size.
 pub const PAGE_DEFAULT: usize = 100;
-/// Most bytes of an MQTT message published over HTTP.
+/// Maximum size of an MQTT message published over HTTP.
 pub const PUBLISH_BYTES_MAX: usize = 128 * 1024;
-/// Most bytes that are read of a body that is too large, so that its sender hears why it is refused.
+/// Maximum bytes drained from an oversized body, so that the client receives the error.
 pub const DISCARDED_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Most bytes of a request id we echo. A longer one is replaced: it ends up in logs.
+/// Maximum length of an echoed request ID. A longer one is replaced, because it is logged.
 pub const REQUEST_ID_BYTES_MAX: usize = 128;
-/// Most `tag` filters in one query: each is compared with every device of a page.
+/// Maximum number of `tag` filters per query. Each is compared with every device of a page.
 pub const TAG_FILTERS_MAX: usize = 16;
-/// Most characters of a filter by type, site or region; none of these is longer.
-pub const FACT_FILTER_MAX: usize = 128;
-/// Most characters of a filter by tag: name, `=` and value.
+/// Maximum characters of a type, site or region filter. No such value is longer.
+pub const ATTRIBUTE_FILTER_MAX: usize = 128;
+/// Maximum characters of a tag filter: name, `=` and value.
 pub const TAG_FILTER_MAX: usize = 385;
 
-/// Most values that a device may say with a heartbeat: they lie in the memory of its owner.
+/// Maximum number of values per heartbeat. The shard owner keeps them in memory.
 pub const HEARTBEAT_VALUES_MAX: usize = 64;
-/// Most bytes of them as JSON without blanks.
+/// Maximum size of a heartbeat's values as compact JSON.
 pub const HEARTBEAT_BYTES_MAX: usize = 2 * 1024;
 
-/// Most characters of what a client calls itself that a list of sessions shows.
+/// Maximum characters of a user agent in the session list.
 pub const AGENT_CHARS_MAX: usize = 200;
 
-/// What one server gives to its clients at most.
+/// Limits of one HTTP listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Only requests to an address or to `localhost` are answered, health and metrics apart. A page of the Internet may
-    /// make a browser of this machine ask us under a name of its own: an API that asks nobody who they are must not
-    /// answer to it.
+    /// Accept only an IP address or `localhost` as the host, except for health and metrics. This
+    /// protects an unauthenticated API from DNS rebinding.
     pub local_names_only: bool,
-    /// The path below which the routes of face-recognition boxes answer, too; without a slash at its end.
+    /// Additional path prefix for the routes of face-recognition boxes, without a trailing slash.
     pub faces_prefix: String,
-    /// Bytes of a request body. Larger is 413 before it is read to the end.
+    /// A larger body is rejected with 413 before it is fully read.
     pub body_bytes_max: usize,
-    /// Bytes of a request's header section. Larger is 431.
+    /// A larger header section is rejected with 431.
     pub header_bytes_max: usize,
-    /// Connections at once. One more is closed unanswered: an answer would cost what the bound protects.
+    /// Excess connections are closed without a response, which would consume the resources that
+    /// this limit protects.
     pub connections_max: usize,
-    /// Requests being answered at once. One more is 503 with `Retry-After`.
+    /// Concurrent requests. Excess requests get 503 with `Retry-After`.
     pub requests_max: usize,
-    /// Event streams at once. One more is 503: a stream lives for hours and holds a connection.
+    /// Concurrent event streams, each of which holds a connection for hours. Excess streams
+    /// get 503.
     pub streams_max: usize,
     /// The share of one caller, and the reserves.
     pub quotas: Quotas,
-    /// How long a client may take for TLS, and then for the header section of a request.
+    /// Timeout for the TLS handshake, and then for each request's headers.
     pub header_timeout: Duration,
-    /// How long a client may take for a request body.
+    /// Timeout for reading a request body.
     pub body_timeout: Duration,
-    /// How long we may take for an answer.
+    /// Timeout for the handler.
     pub answer_timeout: Duration,
-    /// How long a client may leave an answer unread before its connection is closed.
+    /// Time for which a client may leave a response unread before its connection is closed.
     pub write_timeout: Duration,
-    /// Silence on an event stream before a comment shows that it lives.
+    /// Idle time after which an event stream sends a keep-alive comment.
     pub heartbeat: Duration,
 }
 

@@ -1,6 +1,6 @@
-//! Errors of our API: RFC 9457 problem details with stable types.
+//! API errors: RFC 9457 problem details with stable types.
 //!
-//! A handler returns a [`Problem`]; the edge renders it once the request id is known.
+//! A handler returns a [`Problem`], and the middleware renders it with the request ID.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use axum::{
 };
 use serde::Serialize;
 use umbel_actors::{EditError, Refused};
-use umbel_core::{escalation::Escalation, provisioning::Refusal};
+use umbel_core::{escalation::EscalationError, provisioning::ProvisioningDeniedError};
 use umbel_media::MediaError;
 use umbel_services::{
-    certificates::Unsigned, error::ServiceError, provisioning::enrolment::Declined,
+    certificates::IssuanceError, error::ServiceError, provisioning::enrolment::EnrolmentError,
 };
 use utoipa::ToSchema;
 
@@ -39,7 +39,7 @@ pub(crate) struct Dependent {
     pub(crate) name: String,
 }
 
-/// An error that the edge will render.
+/// An API error, which the middleware renders.
 #[derive(Clone, Debug)]
 pub(crate) struct Problem {
     pub(crate) kind: Kind,
@@ -47,7 +47,7 @@ pub(crate) struct Problem {
     pub(crate) errors: Vec<FieldError>,
     pub(crate) dependents: Vec<Dependent>,
     pub(crate) current: Option<u64>,
-    /// When to try again, if it is known better than by the kind.
+    /// Overrides the kind's default retry delay.
     retry_after: Option<Duration>,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct ProblemBody {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub(crate) errors: Vec<FieldError>,
-    /// What prevents a deletion: up to 100 dependents that the caller may read.
+    /// Up to 100 dependents that prevent a deletion and that the caller may read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub(crate) dependents: Vec<Dependent>,
@@ -96,14 +96,14 @@ impl Problem {
         self
     }
 
-    /// Not before this time has passed.
+    /// Sets the `Retry-After` delay.
     #[must_use]
     pub(crate) fn retry_after(mut self, wait: Duration) -> Self {
         self.retry_after = Some(wait);
         self
     }
 
-    /// A mistake at one place of the request.
+    /// Creates a validation error for one field or parameter.
     pub(crate) fn invalid(
         pointer: impl Into<String>,
         code: &str,
@@ -135,7 +135,6 @@ impl Problem {
         ServiceError::precondition_failed(header, current).into()
     }
 
-    /// Nothing of this name.
     pub(crate) fn not_found(what: &str, name: &str) -> Self {
         ServiceError::not_found(what, name).into()
     }
@@ -154,7 +153,7 @@ impl Problem {
     }
 }
 
-impl From<Problem> for Declined {
+impl From<Problem> for EnrolmentError {
     fn from(problem: Problem) -> Self {
         let errors = problem.errors.into_iter().map(|error| error.detail);
         let detail = problem.detail.into_iter().chain(errors).next();
@@ -167,10 +166,11 @@ impl From<Problem> for Declined {
 }
 
 impl IntoResponse for Problem {
-    /// Status and headers; the body follows when the edge meets the [`Problem`] in the extensions.
+    /// Sets the status and headers. The middleware renders the body from the [`Problem`] in the
+    /// extensions.
     fn into_response(self) -> Response {
         let mut response = self.kind.status().into_response();
-        // Rounded up: a second too early is a wrong try more.
+        // Round up, because an early retry would fail again.
         let wait = self.retry_after.map(|wait| wait.as_millis().div_ceil(1000));
         let wait = wait.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
         if let Some(seconds) = wait.or_else(|| self.kind.retry_after_seconds()) {
@@ -186,16 +186,16 @@ impl IntoResponse for Problem {
         if let Some(version) = self.current {
             response
                 .headers_mut()
-                .insert(header::ETAG, crate::etag::of(version));
+                .insert(header::ETAG, crate::etag::for_version(version));
         }
         response.extensions_mut().insert(self);
         response
     }
 }
 
-/// Says when to try again after an outcome that is not known, where a second time does no harm. A merge patch (RFC 7396)
-/// is the same done twice; what is posted is not.
-pub(crate) fn retried(mut response: Response, method: &Method) -> Response {
+/// Adds `Retry-After` to an unknown outcome if the method is idempotent. A merge patch (RFC 7396)
+/// is idempotent, but a POST is not.
+pub(crate) fn add_retry_hint(mut response: Response, method: &Method) -> Response {
     let is_unknown = response
         .extensions()
         .get::<Problem>()
@@ -243,7 +243,12 @@ macro_rules! from_service_errors {
 }
 
 from_service_errors!(
-    EditError, Escalation, MediaError, Refusal, Refused, Unsigned
+    EditError,
+    EscalationError,
+    MediaError,
+    ProvisioningDeniedError,
+    Refused,
+    IssuanceError
 );
 
 #[cfg(test)]
@@ -255,13 +260,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_has_a_name_of_its_own() {
+    fn slugs_are_unique() {
         let slugs: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.slug()).collect();
         assert_eq!(slugs.len(), Kind::ALL.len());
     }
 
     #[test]
-    fn what_may_be_done_twice_is_told_when() {
+    fn idempotent_methods_get_retry_after() {
         let answer = || Problem::new(Kind::OutcomeUnknown).into_response();
         for (method, is_told) in [
             (Method::GET, true),
@@ -269,7 +274,7 @@ mod tests {
             (Method::DELETE, true),
             (Method::POST, false),
         ] {
-            let response = retried(answer(), &method);
+            let response = add_retry_hint(answer(), &method);
             assert_eq!(response.status(), StatusCode::GATEWAY_TIMEOUT);
             let told = response.headers().contains_key(header::RETRY_AFTER);
             assert_eq!(told, is_told, "{method}");
@@ -277,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_told_to_wait_is_told_how_long() {
+    fn status_429_and_503_have_retry_after() {
         for kind in Kind::ALL {
             let waits = matches!(kind.status().as_u16(), 429 | 503);
             assert_eq!(kind.retry_after_seconds().is_some(), waits, "{kind:?}");

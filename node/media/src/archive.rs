@@ -1,5 +1,5 @@
-//! Unpacks the ZIPs of cameras into one stored file. No name in an archive becomes a path, nothing is believed that an archive
-//! says of its sizes, and only what can be played or shown is unpacked at all.
+//! Unpacks a camera's ZIP archive into one stored file. Entry names never become paths, declared
+//! sizes are not trusted, and only entries needed for playback or display are unpacked.
 
 use std::{
     cell::Cell,
@@ -8,73 +8,66 @@ use std::{
 };
 
 use thiserror::Error;
-use umbel_core::cameras::{BadName, Entry};
+use umbel_core::cameras::{Entry, FileNameError};
 use zip::ZipArchive;
 
 use crate::{MediaError, Upload};
 
-/// Entries of an archive: 25 minutes of segments, which an event has room for.
+/// Maximum entries per archive: 25 minutes of segments, which fit in one event.
 const ENTRIES_MAX: usize = 500;
-/// What may be read to find the entries. The library keeps all of them in memory before it says how many there are.
+/// Read limit for the central directory. The library loads all entries into memory before it
+/// reports their count.
 const DIRECTORY_BYTES_MAX: u64 = 1 << 20;
-/// Telegram takes no larger photo.
+/// Telegram's size limit for photos.
 const PICTURE_BYTES_MAX: u64 = 10 << 20;
 /// AES-128.
 const KEY_BYTES: u64 = 16;
-/// Characters of a name that an error repeats.
+/// Maximum characters of an entry name in an error message.
 const SHOWN_CHARS_MAX: usize = 80;
 const BUFFER_BYTES: usize = 64 << 10;
 const JPEG: &[u8] = b"\xff\xd8\xff";
 const PNG: &[u8] = b"\x89PNG";
 
-/// Why nothing of an upload is kept.
+/// Error that rejects a whole upload.
 #[derive(Debug, Error)]
 pub enum ArchiveError {
-    /// It cannot be read.
     #[error("not a complete ZIP archive: {0}")]
     Damaged(String),
-    /// One entry spoils it.
+    /// One entry is invalid.
     #[error("the entry {name:?} {why}")]
-    Entry {
-        /// Which.
-        name: String,
-        /// What is wrong with it.
-        why: &'static str,
-    },
-    /// There is too much in it.
+    Entry { name: String, why: &'static str },
     #[error("the archive has more than {ENTRIES_MAX} entries")]
     TooManyEntries,
-    /// It would take too much room.
     #[error("the archive unpacks to more than {0} bytes")]
     TooLarge(u64),
-    /// Nothing in it means anything here.
     #[error("the archive has neither a picture (.jpg, .png) nor segments (1080p/1.ts) nor aes.key")]
     Empty,
-    /// The fault is not the archive's.
+    /// A storage error that the archive did not cause.
     #[error(transparent)]
     Media(#[from] MediaError),
 }
 
-/// Where entries go, one after the other.
-pub trait Attachments: Write {
-    /// What is written from now on is this one.
+/// Destination that receives the unpacked entries in sequence.
+pub trait AttachmentWriter: Write {
+    /// Starts a new attachment, which receives all subsequent writes.
     fn begin(&mut self, name: &str, content_type: &str);
 }
 
-impl Attachments for Upload {
+impl AttachmentWriter for Upload {
     fn begin(&mut self, name: &str, content_type: &str) {
         Self::begin(self, name, content_type);
     }
 }
 
-/// Unpacks key, segments and the first picture, and tells what there was. A bare picture is taken as it is. Blocks.
+/// Unpacks the key, the segments and the first picture, and returns these entries. A bare picture
+/// is stored unchanged. Blocking.
 pub fn unpack(
     mut file: impl Read + Seek,
-    into: &mut impl Attachments,
+    into: &mut impl AttachmentWriter,
     bytes_max: u64,
 ) -> Result<Vec<Entry>, ArchiveError> {
     let size = file.seek(SeekFrom::End(0)).map_err(MediaError::from)?;
-    let head = file.rewind().and_then(|()| head(&mut file));
+    let head = file.rewind().and_then(|()| read_magic(&mut file));
     let head = head.map_err(MediaError::from)?;
     if head.starts_with(JPEG) || head.starts_with(PNG) {
         if size > PICTURE_BYTES_MAX {
@@ -85,13 +78,13 @@ pub fn unpack(
     }
     let left = Cell::new(DIRECTORY_BYTES_MAX);
     let inner = BufReader::new(file);
-    let mut archive = match ZipArchive::new(Metered { inner, left: &left }) {
+    let mut archive = match ZipArchive::new(LimitedReader { inner, left: &left }) {
         Err(_) if left.get() == 0 => return Err(ArchiveError::TooManyEntries),
         opened => opened.map_err(damaged)?,
     };
-    // Entries may share their bytes, and a stream of deflate may be long and give nothing.
+    // Bound the input: entries may overlap, and a long deflate stream may produce no output.
     left.set(size.saturating_mul(2).saturating_add(DIRECTORY_BYTES_MAX));
-    let wanted = survey(&archive, bytes_max)?;
+    let wanted = select_entries(&archive, bytes_max)?;
     for (entry, index) in &wanted {
         let file = archive.by_index(*index).map_err(damaged)?;
         let size = file.size();
@@ -100,8 +93,8 @@ pub fn unpack(
     Ok(wanted.into_keys().collect())
 }
 
-/// The entries to unpack, with their places in the archive. Judges all of them before the first is read.
-fn survey(
+/// Validates all entries before any is read. Returns the entries to unpack, with their indexes.
+fn select_entries(
     archive: &ZipArchive<impl Read + Seek>,
     bytes_max: u64,
 ) -> Result<BTreeMap<Entry, usize>, ArchiveError> {
@@ -119,9 +112,11 @@ fn survey(
             name: name.chars().take(SHOWN_CHARS_MAX).collect(),
             why,
         };
-        let entry = Entry::of(&name).map_err(|bad| match bad {
-            BadName::Unsafe => refused("has `..` or a control character"),
-            BadName::Unnumbered => refused("is a segment whose name does not end in its number"),
+        let entry = Entry::from_name(&name).map_err(|bad| match bad {
+            FileNameError::Unsafe => refused("has `..` or a control character"),
+            FileNameError::Unnumbered => {
+                refused("is a segment whose name does not end in its number")
+            },
         })?;
         bytes = bytes.saturating_add(file.size());
         match entry {
@@ -146,14 +141,15 @@ fn survey(
     Ok(wanted)
 }
 
-/// Copies an entry that has to have exactly `size` bytes. At its end the library compares its checksum.
+/// Copies an entry that must have exactly `size` bytes. The library verifies the checksum at the
+/// end.
 fn copy(
     entry: Entry,
     mut from: impl Read,
     size: u64,
-    into: &mut impl Attachments,
+    into: &mut impl AttachmentWriter,
 ) -> Result<(), ArchiveError> {
-    let head = head(&mut from).map_err(damaged)?;
+    let head = read_magic(&mut from).map_err(damaged)?;
     let content_type = match entry {
         Entry::Key => "application/octet-stream",
         Entry::Segment { .. } => "video/MP2T",
@@ -179,8 +175,8 @@ fn copy(
     }
 }
 
-/// As much as tells what a file is.
-fn head(file: &mut impl Read) -> io::Result<Vec<u8>> {
+/// Reads the magic bytes that identify the file type.
+fn read_magic(file: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
     file.take(PNG.len() as u64).read_to_end(&mut head)?;
     Ok(head)
@@ -191,13 +187,13 @@ fn damaged(why: impl ToString) -> ArchiveError {
     ArchiveError::Damaged(why.to_string())
 }
 
-/// A file of which only so much may be read.
-struct Metered<'a, R> {
+/// Reader with a limit on the total bytes read.
+struct LimitedReader<'a, R> {
     inner: R,
     left: &'a Cell<u64>,
 }
 
-impl<R: Read> Read for Metered<'_, R> {
+impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.left.get() == 0 {
             return Err(io::Error::other("its entries overlap"));
@@ -208,7 +204,7 @@ impl<R: Read> Read for Metered<'_, R> {
     }
 }
 
-impl<R: Seek> Seek for Metered<'_, R> {
+impl<R: Seek> Seek for LimitedReader<'_, R> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         self.inner.seek(to)
     }
@@ -226,9 +222,9 @@ mod tests {
     const KEY: (&str, &[u8]) = ("/aes.key", &[7; 16]);
 
     #[derive(Default)]
-    struct Kept(Vec<(String, Vec<u8>)>);
+    struct MemoryWriter(Vec<(String, Vec<u8>)>);
 
-    impl Write for Kept {
+    impl Write for MemoryWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.last_mut().unwrap().1.write(bytes)
         }
@@ -238,7 +234,7 @@ mod tests {
         }
     }
 
-    impl Attachments for Kept {
+    impl AttachmentWriter for MemoryWriter {
         fn begin(&mut self, name: &str, content_type: &str) {
             self.0.push((format!("{name} {content_type}"), Vec::new()));
         }
@@ -253,7 +249,7 @@ mod tests {
         zip.finish().unwrap().into_inner()
     }
 
-    /// What no library would write.
+    /// Patches an archive into a form that no library would write.
     fn forged(mut zip: Vec<u8>, honest: &[u8], forged: &[u8]) -> Vec<u8> {
         while let Some(at) = zip.windows(honest.len()).position(|one| one == honest) {
             zip[at..at + forged.len()].copy_from_slice(forged);
@@ -262,21 +258,21 @@ mod tests {
     }
 
     fn unpacked(file: &[u8]) -> Vec<(String, Vec<u8>)> {
-        let mut kept = Kept::default();
+        let mut kept = MemoryWriter::default();
         unpack(Cursor::new(file), &mut kept, BYTES_MAX).unwrap();
         kept.0
     }
 
-    /// Why, and how many bytes were written until then.
+    /// Returns the error message and the number of bytes written before the error.
     fn refused(file: &[u8]) -> (String, usize) {
-        let mut kept = Kept::default();
+        let mut kept = MemoryWriter::default();
         let error = unpack(Cursor::new(file), &mut kept, BYTES_MAX).unwrap_err();
         let written = kept.0.iter().map(|(_, bytes)| bytes.len());
         (error.to_string(), written.sum())
     }
 
     #[test]
-    fn key_segments_and_the_first_picture_are_kept_under_names_of_ours() {
+    fn key_segments_and_first_picture_are_stored_under_normalized_names() {
         let file = zip(&[
             ("notes.txt", b"x"),
             ("/1080p/10.ts", b"ten"),
@@ -306,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_archive_is_refused_by_its_cause_before_anything_is_written() {
+    fn a_malicious_archive_is_rejected_before_any_write() {
         let mut link = ZipWriter::new(Cursor::new(Vec::new()));
         let options = SimpleFileOptions::default();
         link.add_symlink("1080p/1.ts", "elsewhere", options)

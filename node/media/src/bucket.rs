@@ -1,4 +1,5 @@
-//! An S3-compatible store: one object for each file, by presigned requests (Signature Version 4).
+//! S3-compatible storage: one object per file, accessed with presigned requests (Signature Version
+//! 4).
 
 use std::{fmt, io, os::unix::fs::FileExt as _, sync::Arc, time::Duration};
 
@@ -14,18 +15,18 @@ use tokio::{
     time::{Instant, sleep},
 };
 use umbel_core::events::FileId;
-use umbel_web::{Answer, Bounds, Web};
+use umbel_web::{ResponseLimits, WebClient, WebResponse};
 
 use crate::{MediaError, folder::hour_of, metrics::BUCKET_FAILURES};
 
-/// How long a signature is good. Clocks may differ by almost as much.
-const SIGNED_FOR: Duration = Duration::from_mins(15);
-/// For a request without a body.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// A file has a second more for each of these.
+/// Lifetime of a signature. Tolerates almost as much clock skew.
+const SIGNATURE_TTL: Duration = Duration::from_mins(15);
+/// Timeout of a request without a body.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum upload rate, used to scale the timeout with the file size.
 const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
-/// Of an answer that says why not.
-const REASON_BYTES_MAX: usize = 4 << 10;
+/// Size limit for the body of an error response.
+const ERROR_BODY_BYTES_MAX: usize = 4 << 10;
 const RETRY_PAUSES: [Duration; 3] = [
     Duration::from_millis(100),
     Duration::from_millis(400),
@@ -35,7 +36,7 @@ const CHUNK_BYTES: usize = 128 << 10;
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// A bucket, and what opens it.
+/// Address and credentials of a bucket.
 #[derive(Clone)]
 pub struct Bucket {
     address: rusty_s3::Bucket,
@@ -52,8 +53,8 @@ impl fmt::Debug for Bucket {
 }
 
 impl Bucket {
-    /// The bucket of a name in a region, at an endpoint such as `https://s3.example.com`; or why there can be none. Its name is part
-    /// of the host if `is_in_host`, else of the path.
+    /// Configures a bucket at an endpoint such as `https://s3.example.com`. Uses virtual-hosted
+    /// URLs if `is_in_host`, otherwise path-style URLs.
     pub fn new(
         endpoint: &str,
         (name, region): (&str, &str),
@@ -77,9 +78,9 @@ impl Bucket {
         })
     }
 
-    /// With keys that begin with this.
+    /// Sets the prefix of all object keys.
     #[must_use]
-    pub fn below(self, prefix: &str) -> Self {
+    pub fn with_prefix(self, prefix: &str) -> Self {
         let prefix = prefix.to_owned();
         Self { prefix, ..self }
     }
@@ -87,12 +88,12 @@ impl Bucket {
 
 pub(crate) struct Client {
     bucket: Bucket,
-    web: Web<Body>,
+    web: WebClient<Body>,
 }
 
 impl Client {
     pub(crate) fn new(bucket: Bucket) -> Self {
-        let web = Web::streaming(bucket.tls.clone());
+        let web = WebClient::streaming(bucket.tls.clone());
         let web = if bucket.allows_http {
             web.allowing_http()
         } else {
@@ -113,13 +114,13 @@ impl Client {
     ) -> Result<(), MediaError> {
         let (bucket, key) = (&self.bucket, self.key(id));
         let action = bucket.address.put_object(Some(&bucket.credentials), &key);
-        let bounds = Bounds {
-            bytes: REASON_BYTES_MAX,
-            time: ANSWER_WITHIN + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN),
+        let bounds = ResponseLimits {
+            bytes: ERROR_BODY_BYTES_MAX,
+            time: REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN),
         };
-        let (url, file) = (action.sign(SIGNED_FOR), Arc::new(file));
+        let (url, file) = (action.sign(SIGNATURE_TTL), Arc::new(file));
         let attempt = || {
-            // S3 takes no body in chunks of unknown number.
+            // S3 requires the content length in advance.
             let request = request(Method::PUT, url.as_str()).header(header::CONTENT_LENGTH, bytes);
             (request, contents(Arc::clone(&file)))
         };
@@ -138,16 +139,16 @@ impl Client {
         let (bucket, key) = (&self.bucket, self.key(id));
         let action = bucket.address.get_object(Some(&bucket.credentials), &key);
         let range = format!("bytes={offset}-{}", offset + bytes as u64 - 1);
-        let url = action.sign(SIGNED_FOR);
+        let url = action.sign(SIGNATURE_TTL);
         let attempt = || {
             (
                 request(Method::GET, url.as_str()).header(header::RANGE, &range),
-                nothing(),
+                empty_body(),
             )
         };
-        let answer = self.call(attempt, small(bytes)).await?;
+        let answer = self.call(attempt, response_bounds(bytes)).await?;
         if answer.is_cut || answer.body.len() != bytes {
-            return Err(failed(
+            return Err(store_error(
                 "the response does not match the requested byte range".to_owned(),
             ));
         }
@@ -159,9 +160,9 @@ impl Client {
         let action = bucket
             .address
             .delete_object(Some(&bucket.credentials), &key);
-        let url = action.sign(SIGNED_FOR);
-        let attempt = || (request(Method::DELETE, url.as_str()), nothing());
-        match self.call(attempt, small(0)).await {
+        let url = action.sign(SIGNATURE_TTL);
+        let attempt = || (request(Method::DELETE, url.as_str()), empty_body());
+        match self.call(attempt, response_bounds(0)).await {
             Ok(_) | Err(MediaError::Gone) => Ok(()),
             Err(why) => Err(why),
         }
@@ -171,12 +172,14 @@ impl Client {
     async fn call(
         &self,
         attempt: impl Fn() -> (Builder, Body),
-        bounds: Bounds,
-    ) -> Result<Answer, MediaError> {
+        bounds: ResponseLimits,
+    ) -> Result<WebResponse, MediaError> {
         let (began, mut pauses) = (Instant::now(), RETRY_PAUSES.into_iter());
         let answer = loop {
             let (request, body) = attempt();
-            let request = request.body(body).map_err(|why| failed(why.to_string()))?;
+            let request = request
+                .body(body)
+                .map_err(|why| store_error(why.to_string()))?;
             let answer = self.web.call(request, bounds).await;
             let is_final = answer.as_ref().is_ok_and(|answer| !is_retryable(answer));
             match pauses.next() {
@@ -184,7 +187,7 @@ impl Client {
                 Some(_) | None => break answer,
             }
         };
-        let answer = answer.map_err(|unanswered| failed(unanswered.detail))?;
+        let answer = answer.map_err(|unanswered| store_error(unanswered.detail))?;
         if answer.status.is_success() {
             return Ok(answer);
         }
@@ -192,7 +195,7 @@ impl Client {
         if answer.status == StatusCode::NOT_FOUND && code == "NoSuchKey" {
             return Err(MediaError::Gone);
         }
-        Err(failed(format!(
+        Err(store_error(format!(
             "it answers {} {code}",
             answer.status.as_u16()
         )))
@@ -200,7 +203,7 @@ impl Client {
 }
 
 /// The `Code` of an S3 error. The rest of the body may repeat the signed request.
-fn error_code(answer: &Answer) -> String {
+fn error_code(answer: &WebResponse) -> String {
     let text = String::from_utf8_lossy(&answer.body);
     let code = text.split_once("<Code>").map_or("", |(_, rest)| rest);
     code.chars()
@@ -209,7 +212,7 @@ fn error_code(answer: &Answer) -> String {
 }
 
 /// S3 reports a stalled upload with status 400, and a concurrent operation with 409.
-fn is_retryable(answer: &Answer) -> bool {
+fn is_retryable(answer: &WebResponse) -> bool {
     answer.is_transient()
         || (answer.status.is_client_error()
             && ["RequestTimeout", "OperationAborted"].contains(&error_code(answer).as_str()))
@@ -234,18 +237,18 @@ fn contents(file: Arc<std::fs::File>) -> Body {
     StreamBody::new(chunks).boxed_unsync()
 }
 
-fn nothing() -> Body {
+fn empty_body() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
 
-fn small(bytes: usize) -> Bounds {
-    Bounds {
-        bytes: bytes.max(REASON_BYTES_MAX),
-        time: ANSWER_WITHIN,
+fn response_bounds(bytes: usize) -> ResponseLimits {
+    ResponseLimits {
+        bytes: bytes.max(ERROR_BODY_BYTES_MAX),
+        time: REQUEST_TIMEOUT,
     }
 }
 
-fn failed(why: String) -> MediaError {
+fn store_error(why: String) -> MediaError {
     counter!(BUCKET_FAILURES).increment(1);
     MediaError::Store(why)
 }

@@ -1,5 +1,6 @@
-//! The folder of media: `incoming/` while a file is written, `files/HOUR/` afterwards, and an empty marker in `pending/` until an
-//! event is known to hold it. All of this blocks.
+//! Layout of the media directory: `incoming/` while a file is written, then `files/HOUR/`. An empty
+//! marker stays in `pending/` until an event is known to reference the file. All I/O here is
+//! blocking.
 
 use std::{
     fs::{self, DirEntry, File},
@@ -9,19 +10,19 @@ use std::{
 };
 
 use umbel_core::{
-    events::{FileId, MediaFile, Place},
+    events::{FileId, MediaFile, MediaLocation},
     ids::{NodeId, ShardId},
     time::Timestamp,
 };
 
-use crate::{MediaError, Pending};
+use crate::{MediaError, PendingFile};
 
 const HOUR_MILLIS: u64 = 3_600_000;
-/// What a file takes at least, on most file systems.
+/// Allocation unit of most file systems.
 const BLOCK_BYTES: u64 = 4_096;
 
-/// What a file of this length takes of the quota.
-pub(crate) const fn cost(bytes: u64) -> u64 {
+/// Returns the quota usage of a file of this length.
+pub(crate) const fn allocated_bytes(bytes: u64) -> u64 {
     bytes.next_multiple_of(BLOCK_BYTES)
 }
 
@@ -44,10 +45,10 @@ impl Folder {
         self.hour(hour_of(id.at)).join(id.to_string())
     }
 
-    fn marker(&self, pending: Pending) -> PathBuf {
+    fn marker(&self, pending: PendingFile) -> PathBuf {
         let place = match pending.file.place {
-            Place::Node(_) => "disk",
-            Place::Bucket => "s3",
+            MediaLocation::Node(_) => "disk",
+            MediaLocation::Bucket => "s3",
         };
         let (id, shard) = (pending.file.id, pending.shard.0);
         self.0.join(format!("pending/{id}.{shard}.{place}"))
@@ -57,16 +58,16 @@ impl Folder {
         create(&self.incoming(id))
     }
 
-    pub(crate) fn mark(&self, pending: Pending) -> io::Result<()> {
+    pub(crate) fn mark(&self, pending: PendingFile) -> io::Result<()> {
         create(&self.marker(pending)).map(drop)
     }
 
-    pub(crate) fn unmark(&self, pending: Pending) -> io::Result<()> {
-        or_absent(fs::remove_file(self.marker(pending)))
+    pub(crate) fn unmark(&self, pending: PendingFile) -> io::Result<()> {
+        ignore_not_found(fs::remove_file(self.marker(pending)))
     }
 
-    /// Gives a file its name, durably.
-    pub(crate) fn keep(&self, id: FileId, file: &File) -> io::Result<()> {
+    /// Syncs a file and durably renames it to its final path.
+    pub(crate) fn persist(&self, id: FileId, file: &File) -> io::Result<()> {
         file.sync_all()?;
         let hour = self.hour(hour_of(id.at));
         if !hour.is_dir() {
@@ -94,17 +95,17 @@ impl Folder {
         }
     }
 
-    /// What it frees.
+    /// Deletes a file and returns the bytes freed.
     pub(crate) fn delete(&self, id: FileId) -> io::Result<u64> {
         let path = self.file(id);
         let deleted = fs::metadata(&path).and_then(|facts| {
             fs::remove_file(&path)?;
-            Ok(cost(facts.len()))
+            Ok(allocated_bytes(facts.len()))
         });
-        or_absent(deleted)
+        ignore_not_found(deleted)
     }
 
-    /// Deletes the files of all hours before this one; what it frees.
+    /// Deletes the files of all earlier hours and returns the bytes freed.
     pub(crate) fn delete_before(&self, hour: u64) -> io::Result<u64> {
         let mut freed = 0;
         for old in self.hours()?.into_iter().filter(|old| *old < hour) {
@@ -120,37 +121,38 @@ impl Folder {
         Ok(hours.collect())
     }
 
-    /// What the files of an hour take that came before a time.
+    /// Returns the quota usage of an hour's files that are older than `before`.
     pub(crate) fn measure(&self, hour: u64, before: Timestamp) -> io::Result<u64> {
         let cost_of = |entry: &DirEntry| {
             let id = FileId::parse(entry.file_name().to_str()?)?;
             let bytes = entry.metadata().ok()?.len();
-            (id.at < before).then(|| cost(bytes))
+            (id.at < before).then(|| allocated_bytes(bytes))
         };
         Ok(entries(&self.hour(hour))?.iter().filter_map(cost_of).sum())
     }
 
-    /// Deletes what was being written when the process ended, and finds what was pending then.
-    pub(crate) fn recover(&self, me: NodeId) -> io::Result<Vec<Pending>> {
-        or_absent(fs::remove_dir_all(self.0.join("incoming")))?;
+    /// Deletes the partial uploads of the previous run and returns its pending files.
+    pub(crate) fn recover(&self, me: NodeId) -> io::Result<Vec<PendingFile>> {
+        ignore_not_found(fs::remove_dir_all(self.0.join("incoming")))?;
         let pending = |entry: &DirEntry| {
             let name = entry.file_name();
             let mut parts = name.to_str()?.split('.');
             let id = FileId::parse(parts.next()?)?;
             let shard = ShardId(parts.next()?.parse().ok()?);
             let place = match parts.next()? {
-                "s3" => Place::Bucket,
-                _ => Place::Node(me),
+                "s3" => MediaLocation::Bucket,
+                _ => MediaLocation::Node(me),
             };
             let file = MediaFile { id, place };
-            Some(Pending { file, shard })
+            Some(PendingFile { file, shard })
         };
         let markers = entries(&self.0.join("pending"))?;
         Ok(markers.iter().filter_map(pending).collect())
     }
 }
 
-/// Its folder is made with the first file: a node without media has none.
+/// Creates a file, and its directory on demand, so that a node without media has no media
+/// directory.
 fn create(path: &Path) -> io::Result<File> {
     File::create(path).or_else(|error| {
         fs::create_dir_all(path.parent().ok_or(error)?)?;
@@ -159,10 +161,10 @@ fn create(path: &Path) -> io::Result<File> {
 }
 
 fn entries(folder: &Path) -> io::Result<Vec<DirEntry>> {
-    or_absent(fs::read_dir(folder).and_then(Iterator::collect))
+    ignore_not_found(fs::read_dir(folder).and_then(Iterator::collect))
 }
 
-fn or_absent<T: Default>(outcome: io::Result<T>) -> io::Result<T> {
+fn ignore_not_found<T: Default>(outcome: io::Result<T>) -> io::Result<T> {
     match outcome {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
         other => other,

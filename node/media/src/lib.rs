@@ -1,10 +1,11 @@
-//! Pictures and recordings, on disk or in an S3-compatible store.
+//! Storage for pictures and recordings, on disk or in an S3-compatible store.
 //!
-//! A file is written under a temporary name, made durable and given its name; only then may an event name it. Until it is known
-//! whether one does, a marker says that it is pending, so that what a kill leaves behind is found without reading all files.
-//! Names are made here, of time and chance: nothing that a sender says becomes a path.
+//! A file is written under a temporary name, synced and renamed. Only then may an event reference
+//! it. A marker flags the file as pending until that outcome is known, so crash recovery finds
+//! orphans without scanning all files. File names consist of a timestamp and a random nonce: client
+//! input never becomes a path.
 //!
-//! Deliberately absent: the cluster, and which event a file belongs to.
+//! This crate knows nothing about the cluster, or about which event a file belongs to.
 
 mod archive;
 mod bucket;
@@ -17,9 +18,9 @@ mod tests;
 mod upload;
 
 pub use self::{
-    archive::{ArchiveError, Attachments, unpack},
+    archive::{ArchiveError, AttachmentWriter, unpack},
     bucket::Bucket,
     error::MediaError,
-    store::{CHUNK_BYTES_MAX, Config, Environment, Media, Pending},
-    upload::{Stored, Upload},
+    store::{CHUNK_BYTES_MAX, Config, Environment, Media, PendingFile},
+    upload::{StoredFile, Upload},
 };

@@ -1,4 +1,4 @@
-//! What is counted of media.
+//! Prometheus metrics of the media store.
 
 use metrics::{counter, describe_counter, describe_gauge};
 
@@ -6,12 +6,12 @@ use metrics::{counter, describe_counter, describe_gauge};
 pub const BYTES: &str = "umbel_media_bytes";
 /// Files that were stored.
 pub const STORED: &str = "umbel_media_stored_total";
-/// Files for which there was no room.
+/// Files rejected for lack of space.
 pub const FULL: &str = "umbel_media_full_total";
-/// Requests that the S3 store failed.
+/// Failed S3 requests.
 pub const BUCKET_FAILURES: &str = "umbel_media_s3_failures_total";
 
-/// Says what they mean.
+/// Registers the metric descriptions.
 pub fn describe() {
     describe_gauge!(
         BYTES,

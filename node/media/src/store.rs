@@ -1,4 +1,4 @@
-//! The media of one node: its quota, and what is pending.
+//! The media store of one node, with its quota and pending files.
 
 use std::{
     fmt, io,
@@ -15,7 +15,7 @@ use metrics::{counter, gauge};
 use parking_lot::Mutex;
 use tokio::{task::spawn_blocking, time::Instant};
 use umbel_core::{
-    events::{FileId, MediaFile, Place},
+    events::{FileId, MediaFile, MediaLocation},
     ids::{DeviceId, NodeId, ShardId},
     time::Timestamp,
 };
@@ -27,47 +27,47 @@ use crate::{
     metrics::{BYTES, FULL},
 };
 
-/// Most bytes of one read: it is held in memory, and may go to another node as one message.
+/// Maximum size of one read. The data is buffered in memory and may be sent to another node as one
+/// message.
 pub const CHUNK_BYTES_MAX: usize = 512 << 10;
 
-/// A write whose asker gave up, or was killed, has reached the owner of its event by then, or never will.
-const SETTLES_WITHIN: Duration = Duration::from_secs(15);
+/// Time after which the write of a canceled or crashed caller has either reached the event's shard
+/// owner or never will.
+const PENDING_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
-/// Where media go, and how much of them.
+/// Location and limits of the media store.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The folder of this node. With a bucket, files lie there only while they come.
+    /// Local directory. With a bucket, it holds only uploads in progress.
     pub folder: PathBuf,
-    /// How long a file is kept.
+    /// Retention period of files.
     pub keep: Duration,
-    /// Most bytes in the folder.
+    /// Size limit of the directory.
     pub bytes_max: u64,
-    /// Most bytes of one file.
     pub file_bytes_max: u64,
-    /// What has to stay free on its disk.
+    /// Disk space that must stay free.
     pub free_bytes_min: u64,
-    /// Where new files go instead.
+    /// If set, new files are stored in this bucket.
     pub bucket: Option<Bucket>,
 }
 
-/// What the store asks of the node.
+/// Clock and disk information that the node provides.
 pub trait Environment: Send + Sync + 'static {
-    /// Wall time, as all nodes have it.
+    /// Returns the cluster's wall-clock time.
     fn now(&self) -> Timestamp;
-    /// What is free on the disk of the folder.
+    /// Returns the free space on the disk of the media directory.
     fn free_bytes(&self) -> u64;
 }
 
-/// A file of which it is not known whether an event holds it.
+/// A file that is not yet known to be referenced by an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pending {
-    /// Which.
+pub struct PendingFile {
     pub file: MediaFile,
-    /// Whose owner knows.
+    /// The shard that stores the event.
     pub shard: ShardId,
 }
 
-/// The media of this node. Cheap to clone.
+/// The media store of this node. Cheap to clone.
 #[derive(Clone)]
 pub struct Media(pub(crate) Arc<Inner>);
 
@@ -79,10 +79,10 @@ pub(crate) struct Inner {
     pub(crate) me: NodeId,
     shards: u16,
     opened_at: Timestamp,
-    /// Below zero while files are deleted that [`Media::measure`] has not met yet.
+    /// Can be negative if files are deleted before [`Media::measure`] has counted them.
     used_bytes: AtomicI64,
-    /// What is pending and in nobody's hands, and since when.
-    pub(crate) abandoned: Mutex<Vec<(Instant, Pending)>>,
+    /// Pending files whose uploader is gone, with the time of abandonment.
+    pub(crate) abandoned: Mutex<Vec<(Instant, PendingFile)>>,
 }
 
 impl fmt::Debug for Media {
@@ -92,7 +92,7 @@ impl fmt::Debug for Media {
 }
 
 impl Media {
-    /// Takes up the folder of a node in a cluster of so many shards. What was being written is deleted.
+    /// Opens the store and deletes partial uploads. `shards` is the cluster's shard count.
     pub fn open(
         config: Config,
         (me, shards): (NodeId, u16),
@@ -113,7 +113,8 @@ impl Media {
         })))
     }
 
-    /// Counts what was there before the start; once. It may take minutes, and until then the quota allows too much.
+    /// Counts the files from before startup against the quota. Call it once. It can take minutes,
+    /// during which the quota allows too much.
     pub async fn measure(&self) -> Result<(), MediaError> {
         for hour in self.blocking(|inner| Ok(inner.folder.hours()?)).await? {
             let measure = move |inner: &Inner| Ok(inner.folder.measure(hour, inner.opened_at)?);
@@ -122,46 +123,45 @@ impl Media {
         Ok(())
     }
 
-    /// What the files in the folder take.
+    /// Returns the disk usage of the local files.
     pub fn used_bytes(&self) -> u64 {
         u64::try_from(self.0.used_bytes.load(Ordering::Relaxed)).unwrap_or_default()
     }
 
-    /// The node whose media these are.
     pub fn node(&self) -> NodeId {
         self.0.me
     }
 
-    /// Where new files go.
-    pub fn place(&self) -> Place {
+    /// Returns the storage location for new files.
+    pub fn place(&self) -> MediaLocation {
         let bucket = self.0.client.as_ref();
-        bucket.map_or(Place::Node(self.0.me), |_| Place::Bucket)
+        bucket.map_or(MediaLocation::Node(self.0.me), |_| MediaLocation::Bucket)
     }
 
-    /// Most bytes of one file.
     pub fn file_bytes_max(&self) -> u64 {
         self.0.config.file_bytes_max
     }
 
-    /// Begins a file for an event of a device. It may have so many bytes, and no more than the configuration allows.
+    /// Starts an upload for an event of `device`. Both `bytes_max` and the configured limit bound
+    /// its size.
     pub async fn upload(&self, device: &DeviceId, bytes_max: u64) -> Result<Upload, MediaError> {
         let id = FileId {
             at: self.0.environment.now(),
             nonce: rand::random(),
         };
-        let pending = Pending {
+        let pending = PendingFile {
             file: MediaFile {
                 id,
                 place: self.place(),
             },
-            shard: ShardId::of(device.as_str(), self.0.shards),
+            shard: ShardId::for_key(device.as_str(), self.0.shards),
         };
         let (media, bytes_max) = (self.clone(), bytes_max.min(self.file_bytes_max()));
         self.blocking(move |_| Upload::create(media, pending, bytes_max))
             .await
     }
 
-    /// At most [`CHUNK_BYTES_MAX`] of a file that lies on this node or in the bucket.
+    /// Reads at most [`CHUNK_BYTES_MAX`] bytes of a file on this node or in the bucket.
     pub async fn read(
         &self,
         file: MediaFile,
@@ -172,18 +172,18 @@ impl Media {
             return Err(MediaError::TooLarge(CHUNK_BYTES_MAX as u64));
         }
         match file.place {
-            Place::Bucket => self.0.client()?.read(file.id, offset, bytes).await,
-            Place::Node(node) if node != self.0.me => Err(MediaError::Away(node)),
-            Place::Node(_) => {
+            MediaLocation::Bucket => self.0.client()?.read(file.id, offset, bytes).await,
+            MediaLocation::Node(node) if node != self.0.me => Err(MediaError::Away(node)),
+            MediaLocation::Node(_) => {
                 let read = move |inner: &Inner| inner.folder.read(file.id, offset, bytes);
                 self.blocking(read).await.map(Bytes::from)
             },
         }
     }
 
-    /// Deletes a file that lies on this node or in the bucket, if it is there.
+    /// Deletes a file from this node or the bucket. Idempotent.
     pub async fn delete(&self, file: MediaFile) -> Result<(), MediaError> {
-        if file.place == Place::Bucket {
+        if file.place == MediaLocation::Bucket {
             return self.0.client()?.delete(file.id).await;
         }
         let delete = move |inner: &Inner| {
@@ -193,8 +193,9 @@ impl Media {
         self.blocking(delete).await
     }
 
-    /// Deletes from the folder, by whole hours, what is over by an hour. Files are deleted one by one before that, when their
-    /// events let them go: this is for those of which no event knows, as after a restore.
+    /// Deletes the hour directories that expired at least an hour ago. Files are normally deleted
+    /// earlier, when their events release them. This sweep catches orphans, for example after a
+    /// restore.
     pub async fn delete_expired(&self) -> Result<(), MediaError> {
         let keep = u64::try_from(self.0.config.keep.as_millis()).unwrap_or(u64::MAX);
         let oldest = self.0.environment.now().millis().saturating_sub(keep);
@@ -206,15 +207,22 @@ impl Media {
         self.blocking(delete).await
     }
 
-    /// Files whose writers never learnt whether an event holds them, long enough ago for its owner to know.
-    pub fn abandoned(&self) -> Vec<Pending> {
+    /// Returns the pending files that were abandoned long enough ago for the shard owner to know
+    /// whether an event references them.
+    pub fn abandoned(&self) -> Vec<PendingFile> {
         let all = self.0.abandoned.lock();
-        let due = all.iter().filter(|(at, _)| at.elapsed() >= SETTLES_WITHIN);
+        let due = all
+            .iter()
+            .filter(|(at, _)| at.elapsed() >= PENDING_GRACE_PERIOD);
         due.map(|(_, pending)| *pending).collect()
     }
 
-    /// Ends the doubt about a file: it stays if an event holds it.
-    pub async fn settle(&self, pending: Pending, is_held: bool) -> Result<(), MediaError> {
+    /// Resolves a pending file: keeps it if an event references it, otherwise deletes it.
+    pub async fn resolve_pending(
+        &self,
+        pending: PendingFile,
+        is_held: bool,
+    ) -> Result<(), MediaError> {
         if !is_held {
             self.delete(pending.file).await?;
         }
@@ -246,7 +254,7 @@ impl Inner {
         self.client.as_ref().ok_or_else(unknown)
     }
 
-    /// Takes bytes of the quota.
+    /// Reserves quota.
     pub(crate) fn reserve(&self, bytes: u64) -> Result<(), MediaError> {
         if self.add(signed(bytes)) <= signed(self.config.bytes_max) {
             return Ok(());
@@ -259,7 +267,7 @@ impl Inner {
         self.add(-signed(bytes));
     }
 
-    /// Whether the disk has room for so many bytes more.
+    /// Checks that the disk has space for `bytes` more.
     pub(crate) fn check_disk(&self, bytes: u64) -> Result<(), MediaError> {
         if self.environment.free_bytes() >= self.config.free_bytes_min.saturating_add(bytes) {
             return Ok(());

@@ -15,16 +15,16 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::{Config, Environment, Media, MediaError, Stored, Upload};
+use crate::{Config, Environment, Media, MediaError, StoredFile, Upload};
 
 const HOUR: u64 = 3_600_000;
 
-struct Machine {
+struct MockEnvironment {
     now: AtomicU64,
     free_bytes: AtomicU64,
 }
 
-impl Environment for Machine {
+impl Environment for MockEnvironment {
     fn now(&self) -> Timestamp {
         Timestamp::from_millis(self.now.fetch_add(1, Ordering::Relaxed))
     }
@@ -34,14 +34,14 @@ impl Environment for Machine {
     }
 }
 
-fn machine() -> Arc<Machine> {
-    Arc::new(Machine {
+fn machine() -> Arc<MockEnvironment> {
+    Arc::new(MockEnvironment {
         now: AtomicU64::new(500_000 * HOUR),
         free_bytes: AtomicU64::new(u64::MAX),
     })
 }
 
-async fn open(folder: &Path, machine: &Arc<Machine>) -> Media {
+async fn open(folder: &Path, machine: &Arc<MockEnvironment>) -> Media {
     let config = Config {
         folder: folder.to_owned(),
         keep: Duration::from_hours(24),
@@ -60,7 +60,7 @@ async fn upload(media: &Media) -> Result<Upload, MediaError> {
     media.upload(&device, u64::MAX).await
 }
 
-async fn store(media: &Media, bytes: usize) -> Result<Stored, MediaError> {
+async fn store(media: &Media, bytes: usize) -> Result<StoredFile, MediaError> {
     let mut upload = upload(media).await?;
     upload.begin("image", "image/jpeg");
     upload.put(vec![7; bytes].into()).await?.finish().await
@@ -75,7 +75,7 @@ fn files(folder: &Path) -> usize {
 }
 
 #[tokio::test]
-async fn attachments_share_a_file_whatever_they_are_called() {
+async fn attachments_share_one_file_regardless_of_name() {
     let folder = tempfile::tempdir().unwrap();
     let media = open(&folder.path().join("media"), &machine()).await;
     let mut upload = upload(&media).await.unwrap();
@@ -88,12 +88,12 @@ async fn attachments_share_a_file_whatever_they_are_called() {
         let read = media.read(one.file, one.offset, one.size.try_into().unwrap());
         assert_eq!(read.await.unwrap(), name.as_bytes());
     }
-    stored.settle(true).await;
+    stored.resolve(true).await;
     assert_eq!(files(folder.path()), 1);
 }
 
 #[tokio::test]
-async fn what_is_too_large_or_ends_early_leaves_nothing() {
+async fn an_oversized_or_incomplete_upload_leaves_no_file() {
     let folder = tempfile::tempdir().unwrap();
     let media = open(folder.path(), &machine()).await;
     let large = store(&media, 13 << 10).await;
@@ -105,10 +105,10 @@ async fn what_is_too_large_or_ends_early_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn the_quota_and_the_reserve_hold_also_after_a_start() {
+async fn quota_and_disk_reserve_apply_after_restart() {
     let (folder, machine) = (tempfile::tempdir().unwrap(), machine());
     let media = open(folder.path(), &machine).await;
-    store(&media, 10 << 10).await.unwrap().settle(true).await;
+    store(&media, 10 << 10).await.unwrap().resolve(true).await;
     let media = open(folder.path(), &machine).await;
     assert!(matches!(
         store(&media, 5 << 10).await,
@@ -119,13 +119,13 @@ async fn the_quota_and_the_reserve_hold_also_after_a_start() {
     assert_eq!(files(folder.path()), 1);
     machine.now.fetch_add(3 * HOUR, Ordering::Relaxed);
     media.delete_expired().await.unwrap();
-    store(&media, 5 << 10).await.unwrap().settle(true).await;
+    store(&media, 5 << 10).await.unwrap().resolve(true).await;
     machine.free_bytes.store(1 << 30, Ordering::Relaxed);
     assert!(matches!(store(&media, 1).await, Err(MediaError::Full(_))));
 }
 
 #[tokio::test]
-async fn what_a_kill_leaves_is_found_and_kept_only_if_an_event_holds_it() {
+async fn crash_recovery_keeps_only_referenced_files() {
     let (folder, machine) = (tempfile::tempdir().unwrap(), machine());
     let killed = open(folder.path(), &machine).await;
     let _half = upload(&killed).await.unwrap();
@@ -136,7 +136,7 @@ async fn what_a_kill_leaves_is_found_and_kept_only_if_an_event_holds_it() {
     assert_eq!(media.abandoned().len(), 2);
     for pending in media.abandoned() {
         let is_held = pending.file.id == held.id();
-        media.settle(pending, is_held).await.unwrap();
+        media.resolve_pending(pending, is_held).await.unwrap();
     }
     assert_eq!((files(folder.path()), media.abandoned()), (1, vec![]));
     assert!(

@@ -1,4 +1,5 @@
-//! A file on its way in: one or many attachments of one event, one after the other, so that all of them cost one sync.
+//! Uploads. The attachments of one event are concatenated into one file, so that they need only one
+//! fsync.
 
 use std::{
     collections::BTreeMap,
@@ -11,47 +12,49 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use metrics::counter;
 use tokio::time::Instant;
-use umbel_core::events::{Attachment, FileId, Place};
+use umbel_core::events::{Attachment, FileId, MediaLocation};
 
-use crate::{Media, MediaError, Pending, folder::cost, metrics::STORED, store::blocking};
+use crate::{
+    Media, MediaError, PendingFile, folder::allocated_bytes, metrics::STORED, store::blocking,
+};
 
-/// What is collected of a stream before it is written.
+/// Write buffer size for streams.
 const BUFFER_BYTES: usize = 128 << 10;
-/// The disk is looked at again after so many bytes.
-const LOOK_EVERY_BYTES: u64 = 1 << 20;
+/// Bytes written between checks of the free disk space.
+const DISK_CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 
-/// A file that is being written. Dropped, it leaves nothing. As a writer it blocks.
+/// A file being written. Dropping it deletes the file. The `Write` implementation blocks.
 #[derive(Debug)]
 pub struct Upload {
     media: Media,
-    pending: Pending,
+    pending: PendingFile,
     file: File,
     bytes: u64,
     bytes_max: u64,
-    /// What it has taken of the quota, and gives back unless it stays.
+    /// Reserved quota. Released on drop unless the file stays on disk.
     reserved_bytes: u64,
     attachments: BTreeMap<String, Attachment>,
     /// The name of the attachment that is being written.
     current: Option<String>,
 }
 
-/// A durable file that no event holds yet. Dropped without [`Stored::settle`], its event is asked later whether it does.
+/// A durable file that no event references yet. If it is dropped without [`StoredFile::resolve`],
+/// the event is checked later for a reference.
 #[derive(Debug)]
-pub struct Stored {
-    /// What is in it, by name.
+pub struct StoredFile {
     pub attachments: BTreeMap<String, Attachment>,
     media: Media,
-    pending: Pending,
+    pending: PendingFile,
     is_settled: bool,
 }
 
 impl Upload {
     pub(crate) fn create(
         media: Media,
-        pending: Pending,
+        pending: PendingFile,
         bytes_max: u64,
     ) -> Result<Self, MediaError> {
-        media.0.check_disk(LOOK_EVERY_BYTES)?;
+        media.0.check_disk(DISK_CHECK_INTERVAL_BYTES)?;
         Ok(Self {
             file: media.0.folder.create(pending.file.id)?,
             media,
@@ -64,7 +67,8 @@ impl Upload {
         })
     }
 
-    /// What is written from now on is this attachment. Of two with one name the later counts.
+    /// Starts a new attachment, which receives all subsequent writes. Replaces an earlier
+    /// attachment with the same name.
     pub fn begin(&mut self, name: &str, content_type: &str) {
         let attachment = Attachment {
             file: self.pending.file,
@@ -76,12 +80,12 @@ impl Upload {
         self.current = Some(name.to_owned());
     }
 
-    /// How much was written.
+    /// Returns the number of bytes written.
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// What was written, from its beginning.
+    /// Opens the written data for reading from the start.
     pub fn reader(&self) -> Result<File, MediaError> {
         let path = self.media.0.folder.incoming(self.pending.file.id);
         Ok(File::open(path)?)
@@ -92,11 +96,11 @@ impl Upload {
         if after > self.bytes_max {
             return Err(MediaError::TooLarge(self.bytes_max));
         }
-        if after / LOOK_EVERY_BYTES > self.bytes / LOOK_EVERY_BYTES {
-            inner.check_disk(LOOK_EVERY_BYTES + bytes.len() as u64)?;
+        if after / DISK_CHECK_INTERVAL_BYTES > self.bytes / DISK_CHECK_INTERVAL_BYTES {
+            inner.check_disk(DISK_CHECK_INTERVAL_BYTES + bytes.len() as u64)?;
         }
-        inner.reserve(cost(after).saturating_sub(self.reserved_bytes))?;
-        self.reserved_bytes = self.reserved_bytes.max(cost(after));
+        inner.reserve(allocated_bytes(after).saturating_sub(self.reserved_bytes))?;
+        self.reserved_bytes = self.reserved_bytes.max(allocated_bytes(after));
         self.file.write_all(bytes)?;
         self.bytes = after;
         let current = self.current.as_ref();
@@ -111,7 +115,7 @@ impl Upload {
         blocking(move || self.append(&bytes).map(|()| self)).await
     }
 
-    /// Writes all that a stream brings, and holds little of it in memory. It waits as long as the stream does.
+    /// Writes a whole stream with bounded memory. Has no timeout of its own.
     pub async fn receive<E>(
         mut self,
         stream: impl Stream<Item = Result<Bytes, E>>,
@@ -126,10 +130,10 @@ impl Upload {
         self.put(buffer.into()).await
     }
 
-    /// Makes it durable, on the disk or in the bucket.
-    pub async fn finish(self) -> Result<Stored, MediaError> {
-        let (upload, stored) = blocking(move || self.keep()).await?;
-        if stored.pending.file.place == Place::Bucket {
+    /// Makes the file durable, on disk or in the bucket.
+    pub async fn finish(self) -> Result<StoredFile, MediaError> {
+        let (upload, stored) = blocking(move || self.persist()).await?;
+        if stored.pending.file.place == MediaLocation::Bucket {
             let (client, file) = (upload.media.0.client()?, upload.reader()?);
             client.put(stored.id(), file, upload.bytes).await?;
         }
@@ -137,17 +141,17 @@ impl Upload {
         Ok(stored)
     }
 
-    fn keep(mut self) -> Result<(Self, Stored), MediaError> {
+    fn persist(mut self) -> Result<(Self, StoredFile), MediaError> {
         let folder = &self.media.0.folder;
         folder.mark(self.pending)?;
-        let stored = Stored {
+        let stored = StoredFile {
             attachments: std::mem::take(&mut self.attachments),
             media: self.media.clone(),
             pending: self.pending,
             is_settled: false,
         };
-        if self.pending.file.place != Place::Bucket {
-            folder.keep(stored.id(), &self.file)?;
+        if self.pending.file.place != MediaLocation::Bucket {
+            folder.persist(stored.id(), &self.file)?;
             self.reserved_bytes = 0;
         }
         Ok((self, stored))
@@ -167,7 +171,8 @@ impl Write for Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        // Not there if it was kept; else the next start deletes what stays.
+        // A persisted file is already gone from here. After any other failure, the next startup
+        // deletes it.
         drop(fs::remove_file(
             self.media.0.folder.incoming(self.pending.file.id),
         ));
@@ -175,19 +180,22 @@ impl Drop for Upload {
     }
 }
 
-impl Stored {
-    /// Its name.
+impl StoredFile {
     pub const fn id(&self) -> FileId {
         self.pending.file.id
     }
 
-    /// Says whether an event holds it now. If none does, it is deleted.
-    pub async fn settle(mut self, is_held: bool) {
-        self.is_settled = self.media.settle(self.pending, is_held).await.is_ok();
+    /// Records whether an event references the file, and deletes the file if none does.
+    pub async fn resolve(mut self, is_held: bool) {
+        self.is_settled = self
+            .media
+            .resolve_pending(self.pending, is_held)
+            .await
+            .is_ok();
     }
 }
 
-impl Drop for Stored {
+impl Drop for StoredFile {
     fn drop(&mut self) {
         if !self.is_settled {
             let since = (Instant::now(), self.pending);

@@ -1,13 +1,13 @@
-//! What the edge alone costs: a server whose sessions acknowledge and do nothing else, and a client to drive it or
-//! any other broker.
+//! Benchmark of the connection layer alone: a server whose sessions only acknowledge, and a load
+//! client for it or any other broker.
 //!
 //! ```text
-//! null_edge serve                              prints its address and its process id, serves until killed
+//! null_edge serve                              prints its address and PID, serves until killed
 //! null_edge publish ADDRESS CLIENTS MESSAGES   QoS 1, 512 bytes, one at a time per client
-//! null_edge idle ADDRESS CLIENTS SECONDS       connects and says nothing
+//! null_edge idle ADDRESS CLIENTS SECONDS       connects and stays idle
 //! null_edge cost PID                           CPU seconds and resident KiB of a process
 //! ```
-#![expect(clippy::print_stdout, reason = "a program for a terminal")]
+#![expect(clippy::print_stdout, reason = "command-line program")]
 
 use std::{
     fs, io,
@@ -27,17 +27,17 @@ use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_core::time::{Tick, Timestamp};
 use umbel_mqtt::{
     close::Close,
-    driver::{Admission, SessionDriver, TurnedAway},
-    edge::Edge,
+    driver::{Admission, ConnectRejection, SessionDriver},
+    edge::ServerContext,
     limits::Limits,
-    listener::{ListenerConfig, Listeners, Wire},
+    listener::{ListenerConfig, Listeners, TransportConfig},
     outgoing::Outgoing,
     packet::{Ack, ConnAck, Connect, Packet},
     peer::{ListenerId, Peer},
     reason::ReasonCode,
 };
 
-/// Keep-alive 300 s: an idle connection has its timer.
+/// Keep-alive is 300 s, so that each idle connection has a timer.
 const CONNECT: &[u8] = b"\x10\x10\0\x04MQTT\x04\x02\x01\x2C\0\x04";
 const PAYLOAD_BYTES: usize = 512;
 
@@ -50,7 +50,7 @@ impl Admission for Null {
         self: Arc<Self>,
         _connect: Box<Connect>,
         _peer: Peer,
-    ) -> BoxFuture<'static, Result<(NullSession, ConnAck), TurnedAway>> {
+    ) -> BoxFuture<'static, Result<(NullSession, ConnAck), ConnectRejection>> {
         Box::pin(std::future::ready(Ok((
             NullSession,
             ConnAck::accepted(false),
@@ -65,7 +65,10 @@ impl SessionDriver for NullSession {
         "nobody"
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else is asked")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the benchmark sends no other packets"
+    )]
     fn handle(&mut self, packet: Packet, _now: Tick, out: &mut Outgoing) -> Result<(), Close> {
         let answer = match packet {
             Packet::Publish(publish) => match publish.packet_id {
@@ -114,11 +117,11 @@ async fn serve() -> io::Result<()> {
         connections_max: 19_000,
         ..Limits::default()
     };
-    let edge = Edge::new(Arc::new(Null), Arc::new(Monotonic(Instant::now())), limits);
+    let edge = ServerContext::new(Arc::new(Null), Arc::new(Monotonic(Instant::now())), limits);
     let config = ListenerConfig {
         id: ListenerId::new("tcp"),
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-        wire: Wire::Tcp,
+        wire: TransportConfig::Tcp,
         proxy_protocol: false,
         tls_record_bytes_max: None,
     };

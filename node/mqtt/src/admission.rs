@@ -1,4 +1,4 @@
-//! The way into the broker: a client is identified, then it gets its session.
+//! Authenticates a client and opens its session in the broker.
 
 use std::{
     fmt,
@@ -10,13 +10,13 @@ use umbel_actors::ports::BoxFuture;
 use umbel_core::{device::Kind, time::Tick};
 
 use crate::{
-    authenticate::{AuthError, Authenticator, Credentials, Known, Standing},
+    authenticate::{AuthError, Authenticator, ConnectedClient, Credentials, Reauthorization},
     broker::{
         Broker,
-        diagnostics::{Seen, TraceEvent},
+        diagnostics::{TraceEvent, TraceInput},
     },
     close::{Close, CloseCause},
-    driver::{Admission, SessionDriver, TurnedAway},
+    driver::{Admission, ConnectRejection, SessionDriver},
     outgoing::Outgoing,
     packet::{ConnAck, Connect, Packet},
     peer::Peer,
@@ -24,17 +24,16 @@ use crate::{
     session::Session,
 };
 
-/// Client ids that begin like this are the server's own.
-const RESERVED: char = '$';
+/// Prefix of the client IDs that are reserved for the server.
+const RESERVED_PREFIX: char = '$';
 
-/// Stands between the listeners and the broker, and asks everyone who they are.
+/// Authenticates each client before it reaches the broker.
 pub struct BrokerAdmission {
     broker: Arc<Broker>,
     authenticator: Arc<dyn Authenticator>,
 }
 
 impl BrokerAdmission {
-    /// In front of `broker`.
     pub fn new(broker: Arc<Broker>, authenticator: Arc<dyn Authenticator>) -> Self {
         Self {
             broker,
@@ -42,37 +41,37 @@ impl BrokerAdmission {
         }
     }
 
-    /// [`Self::admit`], with its beginning and its end in the trace of the client.
+    /// Runs [`Self::admit`] and records the attempt and its result in the client's trace.
     async fn admit_traced(
         &self,
         connect: Connect,
         peer: Peer,
-    ) -> Result<(Session, ConnAck), TurnedAway> {
+    ) -> Result<(Session, ConnAck), ConnectRejection> {
         let (tracer, claimed) = (self.broker.tracer(), connect.client_id.clone());
         let (address, listener) = (peer.address, peer.listener.clone());
-        tracer.note(&claimed, || {
+        tracer.record(&claimed, || {
             let session = if connect.clean_start { "clean" } else { "persistent" };
             let (level, keep_alive) = (connect.version.level(), connect.keep_alive);
             let detail = format!("from {address} at listener {listener}, protocol level {level}, {session} session, keep-alive {keep_alive} s");
-            Seen::new(TraceEvent::Connect, "", detail)
+            TraceInput::new(TraceEvent::Connect, "", detail)
         });
         let answer = self.admit(connect, peer).await;
         match &answer {
-            // Its certificate may have given it another name.
-            Ok((session, ack)) => tracer.note(session.client().as_str(), || {
+            // The certificate may have changed the client ID.
+            Ok((session, ack)) => tracer.record(session.client().as_str(), || {
                 let session = if ack.session_present {
                     "resumed"
                 } else {
                     "new"
                 };
-                Seen::new(TraceEvent::Connected, "", format!("{session} session"))
+                TraceInput::new(TraceEvent::Connected, "", format!("{session} session"))
             }),
-            Err(TurnedAway { ack, .. }) => tracer.note(&claimed, || {
+            Err(ConnectRejection { ack, .. }) => tracer.record(&claimed, || {
                 let words = ack
                     .reason_string
                     .as_ref()
                     .map_or_else(String::new, |words| format!(": {words}"));
-                Seen::new(
+                TraceInput::new(
                     TraceEvent::Refused,
                     "",
                     format!("connect: {}{words}", ack.reason.label()),
@@ -86,14 +85,14 @@ impl BrokerAdmission {
         &self,
         mut connect: Connect,
         peer: Peer,
-    ) -> Result<(Session, ConnAck), TurnedAway> {
+    ) -> Result<(Session, ConnAck), ConnectRejection> {
         let is_assigned = connect.client_id.is_empty();
         if is_assigned {
             connect.client_id = Broker::assign_client_id();
-        } else if connect.client_id.starts_with(RESERVED) {
-            // such a client could pass for the HTTP edge, which publishes as `$http`
+        } else if connect.client_id.starts_with(RESERVED_PREFIX) {
+            // Such a client could impersonate the HTTP API, which publishes as `$http`.
             let words = "client ids that begin with `$` are reserved for the server";
-            return Err(refused(ReasonCode::ClientIdentifierNotValid, words).into());
+            return Err(reject_with(ReasonCode::ClientIdentifierNotValid, words).into());
         }
         let shown = Credentials {
             listener: &peer.listener,
@@ -111,56 +110,58 @@ impl BrokerAdmission {
             self.broker.connect_rejected(&device.into(), &denied.why);
         }
         let identity = identified.map_err(|error| {
-            if let AuthError::Denied(denied) | AuthError::Waiting(denied) = &error {
+            if let AuthError::Denied(denied) | AuthError::Pending(denied) = &error {
                 self.broker.deny(denied, &peer);
             }
-            let is_silent = matches!(error, AuthError::Waiting(_));
-            // The others say no more than their reason code.
+            let is_silent = matches!(error, AuthError::Pending(_));
+            // The other errors add nothing to their reason code.
             let is_told = is_silent
                 || matches!(
                     error,
-                    AuthError::Denied(_) | AuthError::TooSoon(_) | AuthError::ClientId
+                    AuthError::Denied(_) | AuthError::Throttled(_) | AuthError::ClientId
                 );
             let ack = ConnAck {
                 reason_string: is_told.then(|| error.to_string()),
                 ..ConnAck::refused(error.reason())
             };
-            TurnedAway { ack, is_silent }
+            ConnectRejection { ack, is_silent }
         })?;
         let is_renamed = identity.client.as_str() != connect.client_id;
         if is_renamed && identity.kind == Kind::App {
-            // It is called so here only, and not told: clients of MQTT 5 end a connection that gives them another name than
-            // their own. Nobody comes back for a session of such a name.
+            // The new ID is internal, because MQTT 5 clients disconnect if the server assigns an ID
+            // other than their own. Such a session is never resumed.
             connect.clean_start = true;
             connect.session_expiry = None;
         }
-        // A device of a profile has its own spelling of its name, and keeps it.
+        // A profile device keeps its own spelling of its ID.
         if is_assigned || is_renamed && identity.kind == Kind::Device && identity.profile.is_none()
         {
-            // The broker tells the client what it is called when the packet names nobody.
+            // An empty ID makes the broker return the assigned ID in CONNACK.
             connect.client_id = String::new();
         }
         let principal = identity.principal.clone();
         let by_profile = identity.device.clone().zip(identity.profile.clone());
         let opened = self.broker.connect(connect, identity, peer).await?;
-        // Who ends connections looks at those that are open: from here on this one is.
+        // Revocation closes only open connections, so check again now that this one is open.
         if self.authenticator.is_revoked(&principal) {
             let (reason, cause) = (ReasonCode::NotAuthorized, CloseCause::Refused);
-            opened.0.close(Close::because(reason, cause)).await;
+            opened.0.close(Close::with_reason(reason, cause)).await;
             let words = "the client's credentials were revoked while it connected";
-            return Err(refused(reason, words).into());
+            return Err(reject_with(reason, words).into());
         }
-        if self.authenticator.has_new_rules(&principal) {
-            opened.0.summon();
+        if self.authenticator.has_new_policies(&principal) {
+            opened.0.request_reauthorization();
         }
         if let Some((device, profile)) = &by_profile {
-            self.authenticator.opened(device, profile).await;
+            self.authenticator
+                .on_profile_connected(device, profile)
+                .await;
         }
         Ok(opened)
     }
 }
 
-fn refused(reason: ReasonCode, words: &str) -> ConnAck {
+fn reject_with(reason: ReasonCode, words: &str) -> ConnAck {
     ConnAck {
         reason_string: Some(words.to_owned()),
         ..ConnAck::refused(reason)
@@ -180,29 +181,29 @@ impl Admission for BrokerAdmission {
         self: Arc<Self>,
         connect: Box<Connect>,
         peer: Peer,
-    ) -> BoxFuture<'static, Result<(Session, ConnAck), TurnedAway>> {
+    ) -> BoxFuture<'static, Result<(Session, ConnAck), ConnectRejection>> {
         Box::pin(async move { self.admit_traced(*connect, peer).await })
     }
 
-    fn judge_again(&self, peer: &Peer, session: &mut Session) -> bool {
-        // Whoever was taken over ends by itself.
+    fn reauthorize(&self, peer: &Peer, session: &mut Session) -> bool {
+        // A session that was taken over is already closing.
         let Some(principal) = session.principal() else {
             return true;
         };
-        let known = Known {
+        let known = ConnectedClient {
             listener: &peer.listener,
             certificates: peer.certificates.as_deref(),
             client: session.client(),
             principal: &principal,
         };
-        match self.authenticator.judge_again(known) {
-            Standing::AsBefore => true,
-            Standing::Under(policy) => {
+        match self.authenticator.reauthorize(known) {
+            Reauthorization::Unchanged => true,
+            Reauthorization::NewPolicy(policy) => {
                 let may_stay = policy.may_connect(session.client());
-                session.govern(policy);
+                session.set_policy(policy);
                 may_stay
             },
-            Standing::Over => false,
+            Reauthorization::Revoked => false,
         }
     }
 }
@@ -237,8 +238,8 @@ impl SessionDriver for Session {
         Self::authorized_until(self)
     }
 
-    fn is_summoned(&self) -> bool {
-        Self::is_summoned(self)
+    fn take_reauthorization_request(&self) -> bool {
+        Self::take_reauthorization_request(self)
     }
 
     fn server_reference(&self) -> Option<String> {

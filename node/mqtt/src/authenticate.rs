@@ -1,4 +1,4 @@
-//! Who a client is: asked once per connection, answered by the node's configuration.
+//! Client authentication. It runs once per connection and depends on the node's configuration.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -14,29 +14,28 @@ use umbel_core::{
 
 use crate::{peer::ListenerId, reason::ReasonCode};
 
-/// What a client shows.
+/// The credentials that a client presents.
 #[derive(Clone, Copy, Debug)]
 pub struct Credentials<'a> {
-    /// Where it came in; decides which credentials count.
+    /// The listener, which determines the authentication method.
     pub listener: &'a ListenerId,
-    /// Where it comes from, as far as the network or a balancer says.
+    /// Source address, from the socket or a load balancer.
     pub address: IpAddr,
-    /// The certificate chain it proved to own, leaf first. It was verified when its TLS session began, which may be long
-    /// ago: whether it is good now is for the authenticator to find out.
+    /// The client's certificate chain, leaf first. It was verified when the TLS session began,
+    /// possibly long ago, so the authenticator must check that it is still valid.
     pub certificates: Option<&'a [CertificateDer<'static>]>,
-    /// User name of CONNECT.
     pub username: Option<&'a str>,
-    /// Password of CONNECT.
     pub password: Option<&'a [u8]>,
     /// Client identifier of CONNECT, or the one the server assigned.
     pub client_id: &'a str,
-    /// The client left its identifier to the server: a better one than `client_id` may be given to it.
+    /// The server assigned `client_id`, and the authenticator may replace it.
     pub is_assigned: bool,
 }
 
-/// Turns what a client shows into who it is. `node/src` implements it.
+/// Maps credentials to an identity. Implemented in `node/src`.
 pub trait Authenticator: Send + Sync + 'static {
-    /// Judges a client. Expensive checks (argon2) run off the runtime and are bounded by the implementation.
+    /// Authenticates a client. The implementation must bound expensive checks (argon2) and run them
+    /// off the runtime.
     fn identify<'a>(
         &'a self,
         credentials: Credentials<'a>,
@@ -51,28 +50,33 @@ pub trait Authenticator: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
-    /// A device that a profile let in has its session and its record. It is told so when this is done.
-    fn opened<'a>(&'a self, device: &'a DeviceId, profile: &'a ByProfile) -> BoxFuture<'a, ()> {
+    /// Called once a profile device has its session and record. CONNACK is sent after this
+    /// completes.
+    fn on_profile_connected<'a>(
+        &'a self,
+        device: &'a DeviceId,
+        profile: &'a ProfileMatch,
+    ) -> BoxFuture<'a, ()> {
         let _ = (device, profile);
         Box::pin(std::future::ready(()))
     }
 
-    /// What becomes of a client that was let in before. Asked for open connections when the answer may have changed.
-    fn judge_again(&self, known: Known<'_>) -> Standing {
+    /// Reauthorizes an open connection after trust or policies may have changed.
+    fn reauthorize(&self, known: ConnectedClient<'_>) -> Reauthorization {
         let _ = known;
-        Standing::AsBefore
+        Reauthorization::Unchanged
     }
 
-    /// Whether what proved a client counts no more, by [`Identity::principal`]. Asked once more when a connection is open, for
-    /// what was revoked meanwhile.
+    /// Returns whether an [`Identity::principal`] is revoked. Called after the connection opens, to
+    /// catch a concurrent revocation.
     fn is_revoked(&self, principal: &str) -> bool {
         let _ = principal;
         false
     }
 
-    /// Whether other rules may hold for what proved a client than a moment ago. Asked once more when a connection is open, which
-    /// is then judged again: whoever changes rules looks at connections that are open.
-    fn has_new_rules(&self, principal: &str) -> bool {
+    /// Returns whether the principal's policies may just have changed. Called after the connection
+    /// opens, because a policy change reauthorizes only open connections.
+    fn has_new_policies(&self, principal: &str) -> bool {
         let _ = principal;
         false
     }
@@ -80,108 +84,98 @@ pub trait Authenticator: Send + Sync + 'static {
 
 /// A client with an open connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Known<'a> {
-    /// Where it came in.
+pub struct ConnectedClient<'a> {
     pub listener: &'a ListenerId,
-    /// The certificate chain that it proved to own, leaf first.
+    /// The client's certificate chain, leaf first.
     pub certificates: Option<&'a [CertificateDer<'static>]>,
-    /// The client it is.
     pub client: &'a ClientId,
-    /// What proved it: [`Identity::principal`].
+    /// See [`Identity::principal`].
     pub principal: &'a str,
 }
 
-/// What becomes of a client that was let in before.
+/// The result of reauthorizing an open connection.
 #[derive(Clone, Debug)]
-pub enum Standing {
-    /// Nothing new.
-    AsBefore,
-    /// It may do this from now on.
-    Under(Arc<Compiled>),
-    /// It has to go.
-    Over,
+pub enum Reauthorization {
+    Unchanged,
+    /// This policy applies from now on.
+    NewPolicy(Arc<Compiled>),
+    /// The connection must close.
+    Revoked,
 }
 
-/// Who a client is, and what it may do.
+/// An authenticated client and its permissions.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// A device, or anything else.
     pub kind: Kind,
-    /// The device it speaks for.
+    /// The device that the client acts for.
     pub device: Option<DeviceId>,
-    /// What proved it: a certificate id or a user name. Shown to people, and in lifecycle events.
+    /// A certificate ID or a user name. Shown to users and in lifecycle events.
     pub principal: String,
-    /// What it may do.
     pub policy: Arc<Compiled>,
-    /// The client it is.
     pub client: ClientId,
-    /// From when on what it proved is no longer good. Its connection ends then.
+    /// Expiry time of the credentials, at which the connection closes.
     pub until: Option<Timestamp>,
-    /// The profile that let it in, if one did.
-    pub profile: Option<ByProfile>,
+    /// The profile that accepted the client, if any.
+    pub profile: Option<ProfileMatch>,
 }
 
-/// How a profile's rule for certificates let a client in.
+/// The match of a client with the certificate rule of a profile.
 #[derive(Clone, Debug)]
-pub struct ByProfile {
-    /// Which.
+pub struct ProfileMatch {
     pub name: Name,
-    /// The certificate is one that many devices share.
+    /// Many devices share the certificate.
     pub is_shared: bool,
-    /// It is one of the profile's devices, whatever its type says.
+    /// The device belongs to the profile regardless of its type.
     pub is_sure: bool,
 }
 
-/// A client that is known and not let in. Watchers are told who it was.
+/// An identified client that is rejected. Reported in a lifecycle event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denied {
-    /// The name it asked for.
+    /// The requested client ID.
     pub client: ClientId,
-    /// As what it came.
     pub kind: Kind,
-    /// What it proved to be.
     pub principal: String,
-    /// Why not, for the client and for the log.
+    /// The reason, for the client and the log.
     pub why: String,
 }
 
-/// Why a client is not let in.
+/// The reason for rejecting a client.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AuthError {
     /// No such user, or a wrong password.
     #[error("bad user name or password")]
     BadCredentials,
-    /// Not allowed to connect like this.
     #[error("not authorized to connect")]
     NotAuthorized,
-    /// The same, of somebody who is known.
+    /// The client is identified but not authorized.
     #[error("{}", .0.why)]
     Denied(Box<Denied>),
-    /// It is not let in yet. It is not told, because clients that are refused give up, and this one is to come again.
+    /// Provisioning is pending. No CONNACK is sent, because rejected clients give up and this one
+    /// must retry.
     #[error("{}", .0.why)]
-    Waiting(Box<Denied>),
-    /// Not an identifier this server takes.
+    Pending(Box<Denied>),
+    /// The client ID is invalid.
     #[error(
         "a client id can have at most 128 bytes, and a device's id only letters, digits, `:`, `_` and `-`"
     )]
     ClientId,
-    /// Too many checks at once; nothing was decided.
+    /// Too many concurrent checks. The credentials were not checked.
     #[error("too busy to authenticate")]
     Busy,
-    /// Too many wrong passwords before this one, which was not looked at.
+    /// Too many failed attempts. This password was not checked.
     #[error("too many wrong passwords: try again in {} s", .0.as_secs() + 1)]
-    TooSoon(Duration),
+    Throttled(Duration),
 }
 
 impl AuthError {
-    /// What the client is told.
     pub const fn reason(&self) -> ReasonCode {
         match self {
             Self::BadCredentials => ReasonCode::BadUserNameOrPassword,
-            Self::NotAuthorized | Self::Denied(_) | Self::Waiting(_) => ReasonCode::NotAuthorized,
+            Self::NotAuthorized | Self::Denied(_) | Self::Pending(_) => ReasonCode::NotAuthorized,
             Self::ClientId => ReasonCode::ClientIdentifierNotValid,
             Self::Busy => ReasonCode::ServerBusy,
-            Self::TooSoon(_) => ReasonCode::ConnectionRateExceeded,
+            Self::Throttled(_) => ReasonCode::ConnectionRateExceeded,
         }
     }
 }

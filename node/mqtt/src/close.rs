@@ -1,4 +1,4 @@
-//! Why a connection ends, in a closed set: what the counters, the log and the session's owner are told.
+//! The causes for closing a connection, as reported to metrics, logs and the shard owner.
 
 use umbel_core::device::DisconnectReason;
 
@@ -7,17 +7,16 @@ use crate::reason::ReasonCode;
 /// The end of a connection, decided by the driver or by the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Close {
-    /// What a DISCONNECT says, if one is sent.
+    /// The reason code of the DISCONNECT, if one is sent.
     pub reason: ReasonCode,
-    /// Who ended it, and why.
     pub cause: CloseCause,
-    /// Whether an MQTT 5 client is told before the socket goes. Older clients never are.
+    /// Send DISCONNECT before closing the socket. Applies only to MQTT 5.
     pub send_disconnect: bool,
 }
 
 impl Close {
-    /// The server ends the connection and says why.
-    pub const fn because(reason: ReasonCode, cause: CloseCause) -> Self {
+    /// Closes with a DISCONNECT that carries `reason`.
+    pub const fn with_reason(reason: ReasonCode, cause: CloseCause) -> Self {
         Self {
             reason,
             cause,
@@ -25,7 +24,7 @@ impl Close {
         }
     }
 
-    /// The connection ends without a word: the other side is gone, or has said goodbye.
+    /// Closes without a DISCONNECT, because the client is gone or has sent its own.
     pub const fn silent(cause: CloseCause) -> Self {
         Self {
             reason: ReasonCode::Success,
@@ -34,14 +33,14 @@ impl Close {
         }
     }
 
-    /// A packet that parses and must not come, or not now.
+    /// Closes because of a well-formed packet that violates the protocol.
     pub const fn protocol_error() -> Self {
-        Self::because(ReasonCode::ProtocolError, CloseCause::ProtocolError)
+        Self::with_reason(ReasonCode::ProtocolError, CloseCause::ProtocolError)
     }
 }
 
 impl Close {
-    /// Whether something went wrong: other ends belong to the life of every connection.
+    /// Returns whether the cause is an error rather than part of the normal lifecycle.
     pub const fn is_fault(self) -> bool {
         !matches!(
             self.cause,
@@ -59,7 +58,7 @@ impl Close {
         )
     }
 
-    /// What the fleet, and AWS's events, are told.
+    /// Returns the reason for the fleet and for AWS lifecycle events.
     pub const fn disconnect_reason(self) -> DisconnectReason {
         match self.cause {
             CloseCause::ClientDisconnect
@@ -90,7 +89,7 @@ impl Close {
 
 macro_rules! causes {
     ($($(#[$doc:meta])* $name:ident = $label:literal,)+) => {
-        /// Why a connection ended. The label set of `umbel_mqtt_closed_total`.
+        /// The cause for closing a connection, and the label of `umbel_mqtt_closed_total`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
         pub enum CloseCause {
@@ -98,7 +97,6 @@ macro_rules! causes {
         }
 
         impl CloseCause {
-            /// Every cause there is.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
             /// Label of this cause in metrics and logs.
@@ -120,21 +118,18 @@ causes! {
     ConnectionLost = "connection_lost",
     /// The WebSocket was closed by its client without a DISCONNECT: the will is due.
     WebSocketClosed = "websocket_closed",
-    /// Nothing heard for 1.5 times the keep-alive.
+    /// No packet arrived for 1.5 times the keep-alive.
     KeepAliveTimeout = "keep_alive_timeout",
-    /// Bytes that are no packet.
     MalformedPacket = "malformed_packet",
-    /// A packet that must not come, or not now.
+    /// A well-formed packet violated the protocol.
     ProtocolError = "protocol_error",
     /// A packet above the maximum size.
     PacketTooLarge = "packet_too_large",
     /// A topic alias that is zero, unknown or above the maximum.
     TopicAliasInvalid = "topic_alias_invalid",
-    /// The client may not do what it did.
     NotAuthorized = "not_authorized",
-    /// What the client proved when it connected is no longer good: its certificate has ended.
+    /// The client's certificate has expired.
     CredentialsExpired = "credentials_expired",
-    /// Faster than a limit allows.
     RateExceeded = "rate_exceeded",
     /// A quota or queue bound that ends the connection.
     QuotaExceeded = "quota_exceeded",
@@ -144,17 +139,15 @@ causes! {
     TakenOver = "taken_over",
     /// An operator asked for it.
     Administrative = "administrative",
-    /// The connection was opened and could not be served: its client was never told that it was accepted.
+    /// The session was opened but could not be served. The client got no successful CONNACK.
     Refused = "refused",
-    /// The client went before it was told that it was accepted: nobody was ever connected, and no will is due.
+    /// The client left before CONNACK. It never counted as connected, and no will is due.
     Abandoned = "abandoned",
-    /// The node sends its clients to others.
+    /// The node is draining its clients to other nodes.
     Moved = "moved",
-    /// The node stops.
     ServerShutdown = "server_shutdown",
     /// The node cannot serve this connection now.
     ServerBusy = "server_busy",
-    /// A fault of ours.
     ServerError = "server_error",
 }
 

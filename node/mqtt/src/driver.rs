@@ -1,5 +1,5 @@
-//! What the connection driver asks of the broker. The driver owns the socket and the clock, the session owns the
-//! protocol's memory; neither knows how the other does it.
+//! The interface between the connection driver and the broker. The driver owns the socket and the
+//! clock, and the session owns the protocol state.
 
 use std::{
     sync::Arc,
@@ -18,16 +18,17 @@ use crate::{
 
 /// The protocol state of one connection, owned by the connection's task.
 pub trait SessionDriver: Send + Unpin + Sized + 'static {
-    /// Takes a packet of the client; answers go to `out`. Never CONNECT or AUTH: the driver refuses those.
-    /// DISCONNECT has to end in `Err`.
+    /// Handles a client packet and writes responses to `out`. The driver never passes CONNECT or
+    /// AUTH. DISCONNECT must return `Err`.
     fn handle(&mut self, packet: Packet, now: Tick, out: &mut Outgoing) -> Result<(), Close>;
 
-    /// Puts what has to go to the client into `out`.
+    /// Writes pending packets to `out`.
     ///
-    /// The waker is kept first, whatever follows; it is called when there is something to say, when the connection has
-    /// to end, and when [`SessionDriver::wants_input`] turns true. Then, in this order: `Ready(Err)` if the connection
-    /// has to end, `Ready(Ok)` if `out` is full or something was put there (ask again), `Pending` if there is nothing
-    /// to say. A connection whose socket takes nothing is asked with a full `out`, to learn whether it has to end.
+    /// Always registers the waker first. It is woken when there is output, when the connection must
+    /// close, and when [`SessionDriver::wants_input`] becomes true. Returns, in order of priority:
+    /// `Ready(Err)` if the connection must close, `Ready(Ok)` if `out` is full or was written to
+    /// (poll again), and otherwise `Pending`. While the socket is blocked, the driver polls with a
+    /// full `out` to learn whether the connection must close.
     fn poll_output(
         &mut self,
         cx: &mut Context<'_>,
@@ -35,44 +36,43 @@ pub trait SessionDriver: Send + Unpin + Sized + 'static {
         out: &mut Outgoing,
     ) -> Poll<Result<(), Close>>;
 
-    /// False while so much of this client is unfinished that reading on would only fill memory.
+    /// Backpressure: returns false while the client has too much unfinished work.
     fn wants_input(&self) -> bool;
 
     /// Called after each read from the socket, before its packets are handled.
     fn on_read(&mut self) {}
 
-    /// Whose connection it is, for logs.
+    /// Returns the client ID, for logs.
     fn client(&self) -> &str;
 
-    /// When what the client proved ends, for example its certificate: the connection ends with it.
+    /// Returns the expiry time of the client's credentials, at which the connection closes.
     fn authorized_until(&self) -> Option<Tick> {
         None
     }
 
-    /// Whether this connection is to be judged again, and not all of them. Asked in each turn; says so once.
-    fn is_summoned(&self) -> bool {
+    /// Returns and clears a request to reauthorize only this connection. Called on every poll.
+    fn take_reauthorization_request(&self) -> bool {
         false
     }
 
-    /// Where a client that is sent away should go.
+    /// Returns the server that a redirected client should use.
     fn server_reference(&self) -> Option<String> {
         None
     }
 
-    /// The connection is over. Resolves when its end is on record.
+    /// Closes the session. Resolves when the disconnect is recorded.
     fn close(self, close: Close) -> BoxFuture<'static, ()>;
 }
 
-/// A client that is not let in.
+/// The rejection of a CONNECT.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TurnedAway {
-    /// What it is told.
+pub struct ConnectRejection {
     pub ack: ConnAck,
-    /// It is told nothing after all: its connection just ends.
+    /// Close the connection without sending `ack`.
     pub is_silent: bool,
 }
 
-impl From<ConnAck> for TurnedAway {
+impl From<ConnAck> for ConnectRejection {
     fn from(ack: ConnAck) -> Self {
         Self {
             ack,
@@ -81,22 +81,21 @@ impl From<ConnAck> for TurnedAway {
     }
 }
 
-/// Lets clients in.
+/// Accepts or rejects clients.
 pub trait Admission: Send + Sync + 'static {
-    /// What a client that is let in gets.
     type Session: SessionDriver;
 
-    /// Judges a CONNECT. The CONNACK of an error is written as it is, unless nothing is to be said. A CONNACK's server
-    /// keep-alive, for any version, is the one that is kept.
+    /// Handles a CONNECT. The CONNACK of a rejection is sent unchanged, unless the rejection is
+    /// silent. The server keep-alive in the CONNACK is enforced for every protocol version.
     fn open(
         self: Arc<Self>,
         connect: Box<Connect>,
         peer: Peer,
-    ) -> BoxFuture<'static, Result<(Self::Session, ConnAck), TurnedAway>>;
+    ) -> BoxFuture<'static, Result<(Self::Session, ConnAck), ConnectRejection>>;
 
-    /// Judges an open connection once more, because rules or what clients proved may have changed. It goes on under the rules
-    /// of now; `false` if it has to end.
-    fn judge_again(&self, peer: &Peer, session: &mut Self::Session) -> bool {
+    /// Reauthorizes an open connection and applies the current policies. Returns `false` if it must
+    /// close.
+    fn reauthorize(&self, peer: &Peer, session: &mut Self::Session) -> bool {
         let _ = (peer, session);
         true
     }

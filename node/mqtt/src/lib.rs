@@ -1,14 +1,14 @@
-//! The MQTT edge: sockets to packets, packets to the broker, and back.
+//! The MQTT server: listeners, codec, sessions and broker.
 //!
-//! * [`packet`], [`reason`], [`close`]: what is said, independent of version.
-//! * [`codec`]: bytes to packets and back, strictly.
-//! * [`listener`], [`transport`]: sockets to streams of bytes.
-//! * `connection`: one task per connection, driving a [`driver::SessionDriver`] let in by a [`driver::Admission`];
-//!   [`admission`] is the one in front of the broker.
-//! * [`outgoing`]: what one connection is about to write.
-//! * [`authenticate`]: who a client is.
-//! * [`session`]: one connection's half of the protocol.
-//! * [`broker`]: sessions, subscriptions, retained messages, and the way of a message between them.
+//! * [`packet`], [`reason`], [`close`]: version-independent protocol types.
+//! * [`codec`]: strict encoding and decoding of packets.
+//! * [`listener`], [`transport`]: sockets and byte streams.
+//! * `connection`: one task per connection, which drives a [`driver::SessionDriver`].
+//! * [`admission`]: the broker's [`driver::Admission`], which accepts or rejects clients.
+//! * [`outgoing`]: the write buffer of a connection.
+//! * [`authenticate`]: client authentication.
+//! * [`session`]: the protocol state of one connection.
+//! * [`broker`]: sessions, subscriptions, retained messages and routing.
 
 pub mod admission;
 pub mod authenticate;

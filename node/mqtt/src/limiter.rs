@@ -1,4 +1,4 @@
-//! Events that are told for each client, and cannot flood what they are told to.
+//! Rate limiter for per-client events such as log lines.
 
 use std::{
     fmt,
@@ -9,14 +9,15 @@ use std::{
 use parking_lot::Mutex;
 use umbel_core::time::Tick;
 
-/// Subjects that are told apart. Two that share a place cost a line too many, never the line of another.
-const PLACES: usize = 4_096;
+/// Number of hash buckets. A collision allows an extra event but never suppresses one.
+const BUCKET_COUNT: usize = 4_096;
 
-/// Lets one event of a subject through in a while, counts the others, and bounds the events of all subjects together.
+/// Allows one event per subject and interval, counts the suppressed ones, and limits the total
+/// rate.
 ///
-/// A subject is whatever tells one cause of one client from another.
+/// A subject typically identifies a client and a cause.
 pub(crate) struct EventLimiter {
-    places: Box<[Mutex<Place>]>,
+    places: Box<[Mutex<Bucket>]>,
     hasher: RandomState,
     every: Duration,
     most_per_second: u32,
@@ -24,9 +25,9 @@ pub(crate) struct EventLimiter {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Place {
+struct Bucket {
     subject: u64,
-    /// Before then the subject has had its event.
+    /// Events of the subject are suppressed until this time.
     until: Tick,
     held_back: u64,
 }
@@ -38,10 +39,10 @@ struct Budget {
 }
 
 impl EventLimiter {
-    /// One event of a subject in `every`, and `most_per_second` of all.
+    /// Allows one event per subject in `every`, and `most_per_second` in total.
     pub(crate) fn new(every: Duration, most_per_second: u32) -> Self {
         Self {
-            places: (0..PLACES).map(|_| Mutex::default()).collect(),
+            places: (0..BUCKET_COUNT).map(|_| Mutex::default()).collect(),
             hasher: RandomState::new(),
             every,
             most_per_second,
@@ -49,10 +50,11 @@ impl EventLimiter {
         }
     }
 
-    /// How many events of the subject were held back since its last one, if this one may pass.
-    pub(crate) fn pass(&self, subject: impl Hash, now: Tick) -> Option<u64> {
+    /// If the event is allowed, returns how many of the subject's events were suppressed since the
+    /// last one.
+    pub(crate) fn allow(&self, subject: impl Hash, now: Tick) -> Option<u64> {
         let subject = self.hasher.hash_one(subject);
-        let index = usize::try_from(subject % PLACES as u64).unwrap_or_default();
+        let index = usize::try_from(subject % BUCKET_COUNT as u64).unwrap_or_default();
         let mut place = self.places.get(index)?.lock();
         let is_known = place.subject == subject;
         if is_known && now < place.until || !self.has_budget(now) {
@@ -62,7 +64,7 @@ impl EventLimiter {
             return None;
         }
         let held_back = if is_known { place.held_back } else { 0 };
-        *place = Place {
+        *place = Bucket {
             subject,
             until: now + self.every,
             held_back: 0,
@@ -98,21 +100,21 @@ mod tests {
     }
 
     #[test]
-    fn one_client_does_not_hide_what_happens_to_another() {
+    fn one_client_does_not_suppress_events_of_another() {
         let limiter = EventLimiter::new(Duration::from_secs(10), 100);
-        assert_eq!(limiter.pass(("a", "quota"), at(10)), Some(0));
-        assert_eq!(limiter.pass(("a", "quota"), at(11)), None);
-        assert_eq!(limiter.pass(("b", "quota"), at(12)), Some(0));
-        assert_eq!(limiter.pass(("a", "policy"), at(13)), Some(0));
-        assert_eq!(limiter.pass(("a", "quota"), at(9_999)), None);
-        assert_eq!(limiter.pass(("a", "quota"), at(10_010)), Some(2));
+        assert_eq!(limiter.allow(("a", "quota"), at(10)), Some(0));
+        assert_eq!(limiter.allow(("a", "quota"), at(11)), None);
+        assert_eq!(limiter.allow(("b", "quota"), at(12)), Some(0));
+        assert_eq!(limiter.allow(("a", "policy"), at(13)), Some(0));
+        assert_eq!(limiter.allow(("a", "quota"), at(9_999)), None);
+        assert_eq!(limiter.allow(("a", "quota"), at(10_010)), Some(2));
     }
 
     #[test]
-    fn a_crowd_cannot_flood_the_log() {
+    fn many_clients_cannot_flood_the_log() {
         let limiter = EventLimiter::new(Duration::from_secs(10), 20);
         let passed = |from: u64| {
-            let crowd = (0..1_000_u32).filter(|n| limiter.pass((from, n), at(from)).is_some());
+            let crowd = (0..1_000_u32).filter(|n| limiter.allow((from, n), at(from)).is_some());
             crowd.count()
         };
         assert_eq!((passed(5_000), passed(6_000)), (20, 20));

@@ -1,18 +1,18 @@
-//! Every bound of the edge, with its reason. The node's configuration fills them in.
+//! Limits of the connection layer. The node's configuration sets them.
 
 use std::time::Duration;
 
-/// Bounds on connections and on what one of them may hold or delay.
+/// Limits on the number of connections, their memory and their timeouts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Connections of this node, all listeners together. Below the file limit of the process, so that logs, Raft
-    /// and the API always find a file.
+    /// Connections over all listeners. Stays below the process's file descriptor limit, to leave
+    /// descriptors for logs, Raft and the API.
     pub connections_max: usize,
-    /// Connections that have not sent a CONNECT yet, all together: the room a slow-loris can take.
+    /// Connections that have not sent CONNECT yet. Bounds a slowloris attack.
     pub half_open_max: usize,
-    /// The same for one source address.
+    /// Half-open connections per source address.
     pub half_open_per_address_max: usize,
-    /// How long a half-open connection may keep its place when another one needs it.
+    /// Age after which a half-open connection may be evicted for a new one.
     pub half_open_patience: Duration,
     /// Time from accept to a complete CONNECT, PROXY header, TLS and WebSocket handshake not counted.
     pub connect_timeout: Duration,
@@ -20,17 +20,18 @@ pub struct Limits {
     pub connect_bytes_max: u32,
     /// Time for each of PROXY header, TLS handshake and WebSocket handshake.
     pub handshake_timeout: Duration,
-    /// TLS handshakes that compute at the same time: a reconnecting fleet must not starve those who are connected.
+    /// Concurrent TLS handshakes. A reconnect storm must not starve connected clients.
     pub handshakes_max: usize,
-    /// How long one handshake may count against [`Limits::handshakes_max`] while it waits for its client.
+    /// Maximum time that a handshake counts against [`Limits::handshakes_max`] while it waits for
+    /// its client.
     pub handshake_hold: Duration,
-    /// Largest packet taken. Refused at its first bytes, before anything is allocated.
+    /// Maximum packet size. Checked on the fixed header, before any allocation.
     pub packet_bytes_max: u32,
-    /// How long a client may take nothing of what waits for it.
+    /// Timeout for a client that reads none of its pending output.
     pub write_stall: Duration,
-    /// How long a goodbye may take to reach the client after the session is closed.
+    /// Timeout for flushing the last packets after the session closes.
     pub linger: Duration,
-    /// Packets handled for one connection before others have their turn.
+    /// Packets handled before the connection's task yields.
     pub packets_per_turn: usize,
 }
 

@@ -1,4 +1,5 @@
-//! What the edge counts. Handles are looked up once; counting a packet is one addition.
+//! Metrics of the connection layer. Handles are resolved once, so counting a packet is one
+//! addition.
 
 use std::fmt;
 
@@ -26,10 +27,10 @@ pub const PACKETS_OUT: &str = "umbel_mqtt_packets_out_total";
 pub const BYTES_IN: &str = "umbel_mqtt_in_bytes_total";
 /// Bytes sent after CONNACK.
 pub const BYTES_OUT: &str = "umbel_mqtt_out_bytes_total";
-/// Times the accept loop ran out of files.
+/// Times the accept loop ran out of file descriptors.
 pub const ACCEPT_EXHAUSTED: &str = "umbel_mqtt_accept_exhausted_total";
 
-/// Describes every metric of the edge and of the broker.
+/// Describes all connection and broker metrics.
 pub fn describe() {
     crate::broker::metrics::describe();
     describe_gauge!(
@@ -68,7 +69,7 @@ pub fn describe() {
     );
 }
 
-/// Handles of every metric of the edge.
+/// Handles of all connection metrics.
 pub struct Counters {
     opening: [Gauge; 4],
     open: [Gauge; 4],
@@ -78,16 +79,14 @@ pub struct Counters {
     malformed: Vec<Counter>,
     packets_in: [Counter; 15],
     packets_out: [Counter; 15],
-    /// Bytes received.
     pub(crate) bytes_in: Counter,
-    /// Bytes sent.
     pub(crate) bytes_out: Counter,
-    /// Times no file was left.
+    /// Accepts that failed for lack of a file descriptor.
     pub(crate) accept_exhausted: Counter,
 }
 
 impl Counters {
-    /// Looks every handle up in the recorder that is installed now.
+    /// Resolves all handles in the currently installed recorder.
     pub fn new() -> Self {
         let state = |state: &'static str| {
             Transport::ALL

@@ -1,4 +1,4 @@
-//! What one connection is about to write: packets become bytes as they are pushed.
+//! The write buffer of a connection. Packets are encoded when they are pushed.
 
 use std::{
     num::{NonZeroU16, NonZeroU32},
@@ -16,41 +16,39 @@ use crate::{
     reason::{ProtocolVersion, ReasonCode},
 };
 
-/// Bytes after which a session stops pushing and lets the socket take them. One turn of one connection may not hold
-/// more of the node's memory than this and one packet.
+/// Buffer size at which a session stops pushing. One connection buffers at most this plus one
+/// packet per poll.
 const HIGH_WATER_BYTES: usize = 64 * 1024;
 
 /// The write buffer of one connection, as the session sees it.
 ///
-/// It knows what the client speaks and takes, so a session never checks either. Replies of one socket turn gather here
-/// and leave in one write.
+/// It applies the client's protocol version and size limit, so the session checks neither. All
+/// responses of one poll are sent in one write.
 #[derive(Debug)]
 pub struct Outgoing {
     version: ProtocolVersion,
-    /// False: the client does not want words beside reason codes (MQTT-3.1.2-29).
+    /// If false, reason strings and user properties are omitted (MQTT-3.1.2-29).
     problem_information: bool,
     /// The client's maximum packet size.
     limit: u32,
     buffer: BytesMut,
     counters: Option<Arc<Counters>>,
-    /// The socket takes nothing: no more may be pushed, however little waits.
+    /// The socket is blocked, so the buffer counts as full.
     is_held: bool,
 }
 
-/// How one message goes to one client.
+/// Parameters for delivering one message to one client.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Delivery<'a> {
-    /// For QoS 1 and 2, and only then.
+    /// Set only for QoS 1 and 2.
     pub packet_id: Option<NonZeroU16>,
-    /// Quality of service of this delivery.
     pub qos: Qos,
-    /// Sent before.
     pub dup: bool,
     /// Retained, or retain as published.
     pub retain: bool,
-    /// Seconds left of the message's life.
+    /// Remaining message expiry, in seconds.
     pub message_expiry: Option<u32>,
-    /// The alias of the topic, if the client takes one.
+    /// The topic alias, if the client accepts aliases.
     pub topic_alias: Option<NonZeroU16>,
     /// The client knows the alias already: the topic is not sent.
     pub alias_is_known: bool,
@@ -59,7 +57,7 @@ pub struct Delivery<'a> {
 }
 
 impl Outgoing {
-    /// Nothing to write yet, for a client that speaks `version` and takes packets of at most `limit` bytes.
+    /// Creates an empty buffer for a client with a maximum packet size of `limit` bytes.
     pub fn new(
         version: ProtocolVersion,
         limit: Option<NonZeroU32>,
@@ -75,14 +73,13 @@ impl Outgoing {
         }
     }
 
-    /// What the client speaks.
     pub const fn version(&self) -> ProtocolVersion {
         self.version
     }
 
-    /// The same, with what is pushed counted by type.
+    /// Enables packet counters.
     #[must_use]
-    pub(crate) fn counted(self, counters: Arc<Counters>) -> Self {
+    pub(crate) fn with_counters(self, counters: Arc<Counters>) -> Self {
         Self {
             counters: Some(counters),
             ..self
@@ -95,24 +92,25 @@ impl Outgoing {
         }
     }
 
-    /// Appends a packet: all of it, or nothing if the client would not take it.
+    /// Appends a packet. Appends nothing if it exceeds the client's maximum size.
     pub fn push(&mut self, packet: &Packet) -> Result<(), TooLarge> {
         let bare = if self.problem_information {
             None
         } else {
-            without_words(packet)
+            strip_problem_information(packet)
         };
         let packet = bare.as_ref().unwrap_or(packet);
         debug_assert!(
             !self.version.is_v5() || is_legal(packet),
-            "a code that MQTT 5 does not know in this packet: {packet:?}"
+            "MQTT 5 does not allow this reason code in this packet: {packet:?}"
         );
         encode(packet, self.version, self.limit, &mut self.buffer)?;
         self.count(packet.kind());
         Ok(())
     }
 
-    /// Appends a PUBLISH of `message`. On [`TooLarge`] the session goes on as if the client had it (MQTT-3.1.2-25).
+    /// Appends a PUBLISH of `message`. On [`TooLarge`], the session treats it as delivered
+    /// (MQTT-3.1.2-25).
     pub fn deliver(&mut self, message: &Message, delivery: &Delivery<'_>) -> Result<(), TooLarge> {
         let is_named_by_alias = delivery.topic_alias.is_some() && delivery.alias_is_known;
         let parts = PublishParts {
@@ -136,17 +134,16 @@ impl Outgoing {
         Ok(())
     }
 
-    /// Bytes that wait.
+    /// Returns the number of buffered bytes.
     pub fn queued(&self) -> usize {
         self.buffer.len()
     }
 
-    /// Whether nothing waits.
     pub fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
 
-    /// Whether enough waits for one turn: stop pushing deliveries, the socket comes first.
+    /// Returns whether deliveries must pause until the buffer is flushed.
     pub fn is_full(&self) -> bool {
         self.is_held || self.buffer.len() >= HIGH_WATER_BYTES
     }
@@ -156,7 +153,7 @@ impl Outgoing {
         self.is_held = is_held;
     }
 
-    /// The bytes that wait, in order.
+    /// Returns the buffered bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.buffer
     }
@@ -167,10 +164,10 @@ impl Outgoing {
     }
 }
 
-/// Whether every code of a packet is one that a server may say in it.
+/// Returns whether a server may send all of the packet's reason codes in this packet type.
 fn is_legal(packet: &Packet) -> bool {
     let kind = packet.kind();
-    let all = |reasons: &[ReasonCode]| reasons.iter().all(|reason| reason.may_stand_in(kind));
+    let all = |reasons: &[ReasonCode]| reasons.iter().all(|reason| reason.is_allowed_in(kind));
     match packet {
         Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubRel(ack) | Packet::PubComp(ack) => {
             all(&[ack.reason])
@@ -178,7 +175,7 @@ fn is_legal(packet: &Packet) -> bool {
         Packet::SubAck(ack) | Packet::UnsubAck(ack) => all(&ack.reasons),
         Packet::Disconnect(disconnect) => all(&[disconnect.reason]),
         Packet::Auth(auth) => all(&[auth.reason]),
-        // What CONNACK has no code for is told as "server unavailable".
+        // A code that CONNACK does not allow is encoded as "server unavailable".
         Packet::ConnAck(_)
         | Packet::Connect(_)
         | Packet::Publish(_)
@@ -189,9 +186,10 @@ fn is_legal(packet: &Packet) -> bool {
     }
 }
 
-/// The packet without reason string and user properties, if it is one that may not carry them to a client that asked
-/// for no problem information. PUBLISH, CONNACK and DISCONNECT may.
-fn without_words(packet: &Packet) -> Option<Packet> {
+/// Returns a copy without reason string and user properties, for a client that requested no problem
+/// information. Returns `None` if nothing needs removing. PUBLISH, CONNACK and DISCONNECT are
+/// exempt.
+fn strip_problem_information(packet: &Packet) -> Option<Packet> {
     match packet {
         Packet::PubAck(ack) if ack.properties.is_some() => {
             Some(Packet::PubAck(Ack::new(ack.packet_id, ack.reason)))

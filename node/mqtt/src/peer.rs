@@ -1,4 +1,4 @@
-//! Who is at the other end, as far as the network knows.
+//! Network-level information about a client.
 
 use std::{fmt, net::SocketAddr, sync::Arc};
 
@@ -9,12 +9,10 @@ use rustls::pki_types::CertificateDer;
 pub struct ListenerId(Arc<str>);
 
 impl ListenerId {
-    /// Wraps a configured name.
     pub fn new(name: &str) -> Self {
         Self(Arc::from(name))
     }
 
-    /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -32,11 +30,9 @@ impl fmt::Debug for ListenerId {
     }
 }
 
-/// What carries the bytes of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Transport {
-    /// TCP.
     Tcp,
     /// TLS over TCP.
     Tls,
@@ -47,7 +43,6 @@ pub enum Transport {
 }
 
 impl Transport {
-    /// Every transport there is.
     pub const ALL: [Self; 4] = [Self::Tcp, Self::Tls, Self::Ws, Self::Wss];
 
     /// Label of this transport in metrics, and its name in the configuration.
@@ -64,14 +59,13 @@ impl Transport {
 /// The other end of an accepted connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Where it comes from: the client, not a proxy, if the listener trusts PROXY protocol.
+    /// Source address. With PROXY protocol this is the client's address, not the proxy's.
     pub address: SocketAddr,
-    /// Which address it dialled: one of this node, or of the balancer that says so.
+    /// The address that the client connected to: this node's, or the one that the load balancer
+    /// reports.
     pub target: Option<SocketAddr>,
-    /// Where it came in.
     pub listener: ListenerId,
-    /// How.
     pub transport: Transport,
-    /// The certificate chain it proved to own, leaf first.
+    /// The client's certificate chain, leaf first.
     pub certificates: Option<Arc<[CertificateDer<'static>]>>,
 }

@@ -1,10 +1,10 @@
-//! Why something was refused or ended, in MQTT's words (MQTT 5.0, 2.4).
+//! MQTT reason codes (MQTT 5.0, 2.4).
 //!
-//! The broker speaks MQTT 5 inside; what an older client is told is derived here and nowhere else.
+//! The broker uses MQTT 5 codes internally. Only this module maps them to older versions.
 
 use crate::packet::PacketKind;
 
-/// A protocol version a client may speak.
+/// A supported MQTT version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ProtocolVersion {
     /// MQTT 3.1: protocol name `MQIsdp`, level 3.
@@ -53,7 +53,6 @@ macro_rules! reason_codes {
         }
 
         impl ReasonCode {
-            /// Every code there is.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
             /// The code of a byte, if MQTT 5 defines it.
@@ -75,7 +74,7 @@ macro_rules! reason_codes {
 }
 
 reason_codes! {
-    /// Done; granted QoS 0; normal disconnection.
+    /// Success, granted QoS 0, or normal disconnection.
     Success = 0x00, "success";
     /// SUBACK: granted QoS 1.
     GrantedQos1 = 0x01, "granted qos 1";
@@ -83,51 +82,40 @@ reason_codes! {
     GrantedQos2 = 0x02, "granted qos 2";
     /// DISCONNECT of a client that wants its will published.
     DisconnectWithWill = 0x04, "disconnect with will";
-    /// PUBACK, PUBREC: accepted, nobody subscribes.
+    /// PUBACK, PUBREC: accepted, but there is no subscriber.
     NoMatchingSubscribers = 0x10, "no matching subscribers";
     /// UNSUBACK: there was no such subscription.
     NoSubscriptionExisted = 0x11, "no subscription existed";
     /// AUTH: another step follows.
     ContinueAuthentication = 0x18, "continue authentication";
-    /// AUTH: a client starts again.
+    /// AUTH: the client starts re-authentication.
     ReAuthenticate = 0x19, "re-authenticate";
-    /// Refused without a word.
     UnspecifiedError = 0x80, "unspecified error";
-    /// The packet does not parse.
     MalformedPacket = 0x81, "malformed packet";
-    /// The packet parses and must not come, or not now.
+    /// A well-formed packet violates the protocol.
     ProtocolError = 0x82, "protocol error";
     /// Valid, and not accepted by this server.
     ImplementationSpecificError = 0x83, "implementation specific error";
-    /// CONNACK: a version this server does not speak.
     UnsupportedProtocolVersion = 0x84, "unsupported protocol version";
-    /// CONNACK: not an identifier this server takes.
     ClientIdentifierNotValid = 0x85, "client identifier not valid";
     /// CONNACK: wrong user name or password.
     BadUserNameOrPassword = 0x86, "bad user name or password";
-    /// Not allowed.
     NotAuthorized = 0x87, "not authorized";
-    /// CONNACK: not available.
     ServerUnavailable = 0x88, "server unavailable";
     /// Try again later.
     ServerBusy = 0x89, "server busy";
-    /// CONNACK: an operator does not want this client.
     Banned = 0x8A, "banned";
-    /// The server stops.
     ServerShuttingDown = 0x8B, "server shutting down";
-    /// An authentication method this server does not have.
     BadAuthenticationMethod = 0x8C, "bad authentication method";
-    /// Nothing heard for 1.5 times the keep-alive.
+    /// No packet arrived for 1.5 times the keep-alive.
     KeepAliveTimeout = 0x8D, "keep alive timeout";
     /// Another connection of the same client took over.
     SessionTakenOver = 0x8E, "session taken over";
-    /// A filter that is well formed and not accepted.
+    /// The filter is well-formed but not accepted.
     TopicFilterInvalid = 0x8F, "topic filter invalid";
-    /// A topic that is well formed and not accepted.
+    /// The topic is well-formed but not accepted.
     TopicNameInvalid = 0x90, "topic name invalid";
-    /// The packet identifier is taken.
     PacketIdentifierInUse = 0x91, "packet identifier in use";
-    /// The packet identifier is unknown.
     PacketIdentifierNotFound = 0x92, "packet identifier not found";
     /// More unacknowledged publishes than allowed.
     ReceiveMaximumExceeded = 0x93, "receive maximum exceeded";
@@ -135,31 +123,24 @@ reason_codes! {
     TopicAliasInvalid = 0x94, "topic alias invalid";
     /// Larger than the maximum packet size.
     PacketTooLarge = 0x95, "packet too large";
-    /// Too much, too fast.
     MessageRateTooHigh = 0x96, "message rate too high";
-    /// A limit of the account is used up.
     QuotaExceeded = 0x97, "quota exceeded";
-    /// An operator ended it.
     AdministrativeAction = 0x98, "administrative action";
-    /// The payload is not what its indicator says.
+    /// The payload does not match its format indicator.
     PayloadFormatInvalid = 0x99, "payload format invalid";
-    /// No retained messages here.
     RetainNotSupported = 0x9A, "retain not supported";
     /// A quality of service above the maximum.
     QosNotSupported = 0x9B, "qos not supported";
-    /// Go to another server for now.
+    /// Temporary redirect.
     UseAnotherServer = 0x9C, "use another server";
-    /// Go to another server for good.
+    /// Permanent redirect.
     ServerMoved = 0x9D, "server moved";
-    /// No shared subscriptions here.
     SharedSubscriptionsNotSupported = 0x9E, "shared subscriptions not supported";
     /// Too many connections per second.
     ConnectionRateExceeded = 0x9F, "connection rate exceeded";
     /// Connected for longer than allowed.
     MaximumConnectTime = 0xA0, "maximum connect time";
-    /// No subscription identifiers here.
     SubscriptionIdentifiersNotSupported = 0xA1, "subscription identifiers not supported";
-    /// No wildcard subscriptions here.
     WildcardSubscriptionsNotSupported = 0xA2, "wildcard subscriptions not supported";
 }
 
@@ -174,16 +155,15 @@ impl ReasonCode {
         self as u8
     }
 
-    /// Whether this refuses or ends something.
     pub const fn is_error(self) -> bool {
         self.value() >= 0x80
     }
 
-    /// The return code of a CONNACK for MQTT 3.1 and 3.1.1 (3.1.1, table 3.1). What has no code of its own is
-    /// "server unavailable": the one an older client retries on.
+    /// Returns the CONNACK return code for MQTT 3.1 and 3.1.1 (3.1.1, table 3.1). Errors without an
+    /// equivalent become "server unavailable", on which older clients retry.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "what has no code of its own shares one"
+        reason = "all other codes share one value"
     )]
     pub const fn connack_v3(self) -> u8 {
         match self {
@@ -199,7 +179,7 @@ impl ReasonCode {
     /// The return code of one filter of a SUBACK for MQTT 3.1 and 3.1.1: granted QoS or 0x80.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "what has no code of its own shares one"
+        reason = "all other codes share one value"
     )]
     pub const fn suback_v3(self) -> u8 {
         match self {
@@ -210,12 +190,13 @@ impl ReasonCode {
         }
     }
 
-    /// Whether a server may put this code into a packet.
-    pub fn may_stand_in(self, packet: PacketKind) -> bool {
+    /// Returns whether a server may send this code in `packet`.
+    pub fn is_allowed_in(self, packet: PacketKind) -> bool {
         self.packets().contains(&packet)
     }
 
-    /// The packets in which a server may say this (MQTT 5.0, table 2-6, without what only clients say).
+    /// Returns the packets in which a server may send this code (MQTT 5.0, table 2-6, without
+    /// client-only uses).
     const fn packets(self) -> &'static [PacketKind] {
         use PacketKind::{
             Auth, ConnAck, Disconnect, PubAck, PubComp, PubRec, PubRel, SubAck, UnsubAck,
@@ -275,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_survives_the_wire() {
+    fn every_code_round_trips() {
         for &code in ReasonCode::ALL {
             assert_eq!(ReasonCode::from_u8(code.value()), Some(code));
         }
@@ -294,7 +275,7 @@ mod tests {
         assert_eq!(ReasonCode::NotAuthorized.suback_v3(), 0x80);
     }
 
-    /// What the sections of the packets say, against what the table of all codes says (MQTT 5.0, 3.2.2.2, 3.4.2.1,
+    /// Checks the table of all codes against the per-packet sections (MQTT 5.0, 3.2.2.2, 3.4.2.1,
     /// 3.5.2.1, 3.6.2.1, 3.7.2.1, 3.9.3, 3.11.3, 3.14.2.1, 3.15.2.1).
     #[test]
     fn each_packet_takes_the_codes_that_its_section_lists() {
@@ -335,7 +316,7 @@ mod tests {
         for (packet, section) in sections {
             let taken = ReasonCode::ALL
                 .iter()
-                .filter(|code| code.may_stand_in(packet));
+                .filter(|code| code.is_allowed_in(packet));
             let taken: Vec<u8> = taken.map(|code| code.value()).collect();
             assert_eq!(taken, section, "{packet:?}");
         }
@@ -343,24 +324,24 @@ mod tests {
         assert!(
             ReasonCode::ALL
                 .iter()
-                .all(|code| other.iter().all(|kind| !code.may_stand_in(*kind)))
+                .all(|code| other.iter().all(|kind| !code.is_allowed_in(*kind)))
         );
     }
 
     #[test]
-    fn who_is_not_let_in_and_who_is_cut_off_is_told_why_in_words_of_that_packet() {
+    fn rejections_use_reason_codes_that_their_packet_allows() {
         use crate::{authenticate::AuthError, codec::MalformedCause};
         let errors = [
             AuthError::BadCredentials,
             AuthError::NotAuthorized,
             AuthError::ClientId,
             AuthError::Busy,
-            AuthError::TooSoon(std::time::Duration::ZERO),
+            AuthError::Throttled(std::time::Duration::ZERO),
         ];
         for error in errors {
             let code = error.reason();
             assert!(
-                code.may_stand_in(PacketKind::ConnAck),
+                code.is_allowed_in(PacketKind::ConnAck),
                 "{error:?}: {code:?}"
             );
         }
@@ -374,7 +355,7 @@ mod tests {
             } else {
                 PacketKind::Disconnect
             };
-            assert!(cause.reason().may_stand_in(kind), "{cause:?}");
+            assert!(cause.reason().is_allowed_in(kind), "{cause:?}");
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Why a connection never opened, in a closed set.
+//! The causes for rejecting a connection before it is established.
 
 use crate::reason::ReasonCode;
 
 macro_rules! refusals {
     ($($(#[$doc:meta])* $name:ident = $label:literal,)+) => {
-        /// Why a connection was refused. The label set of `umbel_mqtt_refused_total`.
+        /// The cause of a rejected connection, and the label of `umbel_mqtt_refused_total`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
         pub enum Refusal {
@@ -12,7 +12,6 @@ macro_rules! refusals {
         }
 
         impl Refusal {
-            /// Every refusal there is.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
             /// Label of this refusal in metrics and logs.
@@ -26,15 +25,14 @@ macro_rules! refusals {
 }
 
 refusals! {
-    /// The node has as many connections as it takes.
     ConnectionLimit = "connection_limit",
     /// Too many connections without a CONNECT.
     HalfOpenLimit = "half_open_limit",
-    /// Gave its place to a newer connection after it did nothing for too long.
+    /// Idle for too long, and evicted for a newer connection.
     HalfOpenEvicted = "half_open_evicted",
-    /// No file was left.
+    /// No file descriptor was available.
     NoFiles = "no_files",
-    /// No or a bad PROXY header.
+    /// Missing or invalid PROXY header.
     ProxyHeader = "proxy_header",
     /// The TLS handshake failed.
     TlsHandshake = "tls_handshake",
@@ -42,35 +40,32 @@ refusals! {
     WebSocketHandshake = "websocket_handshake",
     /// A handshake or CONNECT took too long.
     Timeout = "timeout",
-    /// The client went away before its CONNECT was complete, or answered.
+    /// The client left before its CONNECT was complete or answered.
     Abandoned = "abandoned",
-    /// The first packet is no acceptable CONNECT.
+    /// The first packet is not a valid CONNECT.
     Malformed = "malformed",
-    /// A protocol version this server does not speak.
+    /// Unsupported protocol version.
     Version = "version",
-    /// Not an identifier this server takes.
+    /// Invalid client ID.
     ClientId = "client_id",
-    /// Wrong user name or password.
     Credentials = "credentials",
-    /// Not allowed to connect.
     NotAuthorized = "not_authorized",
-    /// An authentication method this server does not have.
+    /// Unsupported authentication method.
     AuthenticationMethod = "authentication_method",
-    /// Too much to do; try again later.
+    /// The node is overloaded.
     Busy = "busy",
-    /// The node stops.
     Stopping = "stopping",
-    /// Anything else the broker said.
+    /// Any other reason code from the broker.
     Other = "other",
 }
 
 impl Refusal {
-    /// The refusal behind a CONNACK.
+    /// Maps a CONNACK reason code to its cause.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the rest is told apart by its reason code only"
+        reason = "all other codes share one label"
     )]
-    pub const fn of(reason: ReasonCode) -> Self {
+    pub const fn from_reason(reason: ReasonCode) -> Self {
         match reason {
             ReasonCode::UnsupportedProtocolVersion => Self::Version,
             ReasonCode::ClientIdentifierNotValid => Self::ClientId,

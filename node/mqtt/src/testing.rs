@@ -1,4 +1,4 @@
-//! A broker that remembers what it was asked, for tests of the driver and the listeners.
+//! A scriptable, recording broker for tests of the driver and the listeners.
 
 use std::{
     collections::VecDeque,
@@ -23,8 +23,8 @@ use umbel_core::{
 use crate::{
     close::{Close, CloseCause},
     codec::encode,
-    driver::{Admission, SessionDriver, TurnedAway},
-    edge::Edge,
+    driver::{Admission, ConnectRejection, SessionDriver},
+    edge::ServerContext,
     limits::Limits,
     outgoing::{Delivery, Outgoing},
     packet::{Ack, ConnAck, Connect, Packet, PacketKind, SubAck},
@@ -45,7 +45,6 @@ impl Clock for TestClock {
     }
 }
 
-/// What the broker was asked.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Event {
     Opened(Box<Connect>),
@@ -54,29 +53,26 @@ pub(crate) enum Event {
 }
 
 #[derive(Default)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each is something that a test has happen"
-)]
+#[expect(clippy::struct_excessive_bools, reason = "independent test switches")]
 pub(crate) struct Script {
     pub(crate) events: Vec<Event>,
     pub(crate) peers: Vec<Peer>,
     /// Waiting to be delivered to any session.
     pub(crate) deliveries: VecDeque<Message>,
-    /// Ends the next session that is polled, however full its output.
+    /// Closes the next session that is polled, even if its output is full.
     pub(crate) end: Option<Close>,
     /// Sessions do not want input.
     pub(crate) is_busy: bool,
-    /// The answer to CONNECT, if not an acceptance.
+    /// Rejects CONNECT with this code.
     pub(crate) refusal: Option<ReasonCode>,
-    /// Nobody hears that answer.
+    /// Rejects without a CONNACK.
     pub(crate) is_silent: bool,
     pub(crate) server_keep_alive: Option<u16>,
-    /// When the credentials of sessions end.
+    /// Expiry time of the sessions' credentials.
     pub(crate) authorized_until: Option<Tick>,
-    /// What clients proved counts no more.
+    /// Makes reauthorization fail.
     pub(crate) is_distrusted: bool,
-    /// The next session that is polled is to be judged again.
+    /// Requests reauthorization of the next session that is polled.
     pub(crate) is_summoned: bool,
     wakers: Vec<Waker>,
 }
@@ -123,8 +119,8 @@ impl TestAdmission {
             .count()
     }
 
-    pub(crate) fn edge(&self, limits: Limits) -> Arc<Edge<Self>> {
-        Edge::new(
+    pub(crate) fn edge(&self, limits: Limits) -> Arc<ServerContext<Self>> {
+        ServerContext::new(
             Arc::new(self.clone()),
             Arc::new(TestClock(Instant::now())),
             limits,
@@ -139,7 +135,7 @@ impl Admission for TestAdmission {
         self: Arc<Self>,
         connect: Box<Connect>,
         peer: Peer,
-    ) -> BoxFuture<'static, Result<(TestSession, ConnAck), TurnedAway>> {
+    ) -> BoxFuture<'static, Result<(TestSession, ConnAck), ConnectRejection>> {
         Box::pin(async move {
             let admission = self.as_ref().clone();
             let refusal = self.change(|script| {
@@ -150,7 +146,7 @@ impl Admission for TestAdmission {
             if let Some(reason) = refusal {
                 let is_silent = self.change(|script| script.is_silent);
                 let ack = ConnAck::refused(reason);
-                return Err(TurnedAway { ack, is_silent });
+                return Err(ConnectRejection { ack, is_silent });
             }
             let server_keep_alive = self.change(|script| script.server_keep_alive);
             Ok((
@@ -163,7 +159,7 @@ impl Admission for TestAdmission {
         })
     }
 
-    fn judge_again(&self, _peer: &Peer, _session: &mut TestSession) -> bool {
+    fn reauthorize(&self, _peer: &Peer, _session: &mut TestSession) -> bool {
         !self.0.lock().is_distrusted
     }
 }
@@ -173,7 +169,7 @@ pub(crate) struct TestSession {
 }
 
 impl SessionDriver for TestSession {
-    fn is_summoned(&self) -> bool {
+    fn take_reauthorization_request(&self) -> bool {
         std::mem::take(&mut self.admission.0.lock().is_summoned)
     }
 
@@ -185,7 +181,10 @@ impl SessionDriver for TestSession {
         self.admission.0.lock().authorized_until
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else may come")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "no other packet is expected"
+    )]
     fn handle(&mut self, packet: Packet, _now: Tick, out: &mut Outgoing) -> Result<(), Close> {
         self.admission
             .0
@@ -302,17 +301,17 @@ pub(crate) async fn expect<S: AsyncRead + Unpin>(stream: &mut S, expected: &[u8]
     assert_eq!(bytes, expected);
 }
 
-/// Reads until the end and returns what came.
-pub(crate) async fn rest<S: AsyncRead + Unpin>(stream: &mut S) -> Vec<u8> {
+/// Reads until EOF.
+pub(crate) async fn read_remaining<S: AsyncRead + Unpin>(stream: &mut S) -> Vec<u8> {
     let mut bytes = Vec::new();
     let read = tokio::time::timeout(Duration::from_mins(10), stream.read_to_end(&mut bytes));
-    // A reset is an end, too.
+    // A reset counts as EOF.
     drop(read.await.expect("in time"));
     bytes
 }
 
 /// Opens a connection and reads its CONNACK.
-pub(crate) async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn mqtt_handshake<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     version: ProtocolVersion,
     keep_alive: u16,
@@ -324,7 +323,6 @@ pub(crate) async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
     expect(stream, accepted(version)).await;
 }
 
-/// Waits until a condition holds.
 pub(crate) async fn eventually(why: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_mins(1);
     while !condition() {

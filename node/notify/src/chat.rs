@@ -1,54 +1,53 @@
-//! A chat of Telegram that is sent pictures, and whose messages get theirs later.
+//! Sends pictures to a Telegram chat, and adds pictures to messages that were already sent.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::{Map, Value, json};
-use umbel_core::alerts::{Channel, Destination, Failure};
-use umbel_web::Web;
+use umbel_core::alerts::{Channel, DeliveryError, Destination};
+use umbel_web::WebClient;
 
 use crate::{http, metrics, telegram};
 
-/// A picture may have megabytes.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// Allows for pictures of several megabytes.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One chat, and the connections to its Bot API: cameras write often. There is no `Debug`, because of the token.
+/// Client for one chat. Reuses its Bot API connections, because cameras post often. Has no `Debug`
+/// because it holds the token.
 pub struct Chat {
-    web: Web,
+    web: WebClient,
     url: String,
     token: String,
     id: String,
 }
 
-/// What a message says.
+/// Content of a message.
 #[derive(Clone, Debug)]
 pub struct Post {
     /// In Telegram's `Markdown`.
     pub text: String,
-    /// Label and address of the button below it.
+    /// Label and URL of the button below the message.
     pub button: Option<(&'static str, String)>,
 }
 
 /// A JPEG or PNG.
 #[derive(Clone, Debug)]
 pub struct Picture {
-    /// Its media type.
     pub content_type: String,
-    /// Itself.
     pub bytes: Bytes,
 }
 
 impl Chat {
-    /// The chat of a channel whose secrets are plain.
-    pub async fn open(channel: &Channel) -> Result<Self, Failure> {
+    /// Creates the client for a channel whose secrets are decrypted.
+    pub async fn open(channel: &Channel) -> Result<Self, DeliveryError> {
         let Destination::Telegram {
             endpoint,
             token,
             chat,
         } = &channel.destination
         else {
-            return Err(Failure::permanent("not a Telegram channel"));
+            return Err(DeliveryError::permanent("not a Telegram channel"));
         };
         Ok(Self {
             web: http::client(endpoint).await?,
@@ -58,12 +57,13 @@ impl Chat {
         })
     }
 
-    /// `sendPhoto`, or without a picture `sendMessage`. Returns the number of the message, if the answer has one.
+    /// Calls `sendPhoto`, or `sendMessage` without a picture. Returns the message ID if the
+    /// response has one.
     pub async fn send(
         &self,
         post: &Post,
         picture: Option<&Picture>,
-    ) -> Result<Option<i64>, Failure> {
+    ) -> Result<Option<i64>, DeliveryError> {
         let (method, member) = match picture {
             Some(_) => ("sendPhoto", "caption"),
             None => ("sendMessage", "text"),
@@ -81,21 +81,22 @@ impl Chat {
         message: i64,
         post: &Post,
         picture: &Picture,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), DeliveryError> {
         let media = json!({ "type": "photo", "media": "attach://photo", "caption": post.text, "parse_mode": "Markdown" });
         let members = [("message_id", json!(message)), ("media", media)];
         let edited = self.call_with_button("editMessageMedia", members, post, Some(picture));
         edited.await.map(drop)
     }
 
-    /// Telegram refuses a whole message whose button leads to a host without a dot, such as `localhost`.
+    /// Retries without the button if necessary: Telegram rejects a message whose button links to a
+    /// host without a dot, such as `localhost`.
     async fn call_with_button(
         &self,
         method: &str,
         members: [(&str, Value); 2],
         post: &Post,
         picture: Option<&Picture>,
-    ) -> Result<Option<i64>, Failure> {
+    ) -> Result<Option<i64>, DeliveryError> {
         let members = [("chat_id", json!(self.id))].into_iter().chain(members);
         let mut members: Map<_, _> = members
             .map(|(name, value)| (name.to_owned(), value))
@@ -105,7 +106,8 @@ impl Chat {
             members.insert("reply_markup".to_owned(), keyboard);
         }
         let mut outcome = self.call(method, &members, picture).await;
-        let is_of_button = |failure: &Failure| failure.detail.to_lowercase().contains("button");
+        let is_of_button =
+            |failure: &DeliveryError| failure.detail.to_lowercase().contains("button");
         if outcome.as_ref().is_err_and(is_of_button) && members.remove("reply_markup").is_some() {
             outcome = self.call(method, &members, picture).await;
         }
@@ -118,33 +120,37 @@ impl Chat {
         method: &str,
         members: &Map<String, Value>,
         picture: Option<&Picture>,
-    ) -> Result<Option<i64>, Failure> {
+    ) -> Result<Option<i64>, DeliveryError> {
         let (content_type, body) = match picture {
             Some(picture) => multipart(members, picture)?,
             None => (http::JSON.to_owned(), json!(members).to_string().into()),
         };
         let url = format!("{}/bot{}/{method}", self.url, self.token);
         let request = http::request(&url, &content_type, &[], body)?;
-        // An edit is no new message.
+        // Edits do not count toward the rate limit.
         if method.starts_with("send") {
             crate::rate_limit::wait(&self.url, &self.id).await;
         }
-        let answer = http::send(&self.web, request, ANSWER_WITHIN).await?;
+        let answer = http::send(&self.web, request, REQUEST_TIMEOUT).await?;
         let message = serde_json::from_slice::<Value>(&answer.body).unwrap_or_default();
-        telegram::verdict(answer, &self.token)?;
+        telegram::check_response(answer, &self.token)?;
         Ok(message
             .pointer("/result/message_id")
             .and_then(Value::as_i64))
     }
 }
 
-/// The type and the bytes of a form (RFC 7578) with the picture as its part `photo`.
-fn multipart(members: &Map<String, Value>, picture: &Picture) -> Result<(String, Bytes), Failure> {
-    // Whoever made the picture must not know it.
+/// Returns the content type and body of a multipart form (RFC 7578) with the picture as part
+/// `photo`.
+fn multipart(
+    members: &Map<String, Value>,
+    picture: &Picture,
+) -> Result<(String, Bytes), DeliveryError> {
+    // The boundary must be unpredictable to the sender of the picture.
     let mut chance = [0; 16];
     let drawn = SystemRandom::new().fill(&mut chance);
     drawn.map_err(|_unspecified| {
-        Failure::transient("cannot get random numbers from the operating system")
+        DeliveryError::transient("cannot get random numbers from the operating system")
     })?;
     let boundary = format!("{:032x}", u128::from_be_bytes(chance));
     let begin =

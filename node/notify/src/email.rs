@@ -1,6 +1,7 @@
-//! A mail in plain text, by SMTP.
+//! Plain-text email over SMTP.
 //!
-//! lettre's transport gives a mail up for everybody when one recipient is refused, so its connection is driven here.
+//! This module drives the connection itself, because lettre's transport aborts the whole message if
+//! one recipient is rejected.
 
 use lettre::{
     Address, Message,
@@ -20,24 +21,28 @@ use tokio::{
     task::spawn_blocking,
     time::{Duration, timeout},
 };
-use umbel_core::alerts::{Failure, Smtp, SmtpTls};
+use umbel_core::alerts::{DeliveryError, Smtp, SmtpTls};
 
-use crate::text::Text;
+use crate::text::MessageText;
 
-/// For each address of the server.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// The outcome is known by then, and must not wait for a farewell.
-const QUIT_WITHIN: Duration = Duration::from_secs(1);
+/// Applies to each address of the server.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Short, because the outcome is already known when `QUIT` is sent.
+const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) async fn send(server: &Smtp, key: &str, text: &Text) -> Result<(), Failure> {
-    let from = mailbox(&server.from)?;
-    let to = server.to.iter().map(|to| mailbox(to));
+pub(crate) async fn send(
+    server: &Smtp,
+    key: &str,
+    text: &MessageText,
+) -> Result<(), DeliveryError> {
+    let from = parse_mailbox(&server.from)?;
+    let to = server.to.iter().map(|to| parse_mailbox(to));
     let mut to = to.collect::<Result<Vec<_>, _>>()?;
     let settings = server.clone();
-    // It reads the system's authorities from the disk.
+    // Loads the system's CA certificates from disk.
     let tls = spawn_blocking(move || tls(&settings)).await;
-    let tls = tls.map_err(|error| Failure::transient(error.to_string()))?;
-    let tls = tls.map_err(|error| Failure::permanent(error.to_string()))?;
+    let tls = tls.map_err(|error| DeliveryError::transient(error.to_string()))?;
+    let tls = tls.map_err(|error| DeliveryError::permanent(error.to_string()))?;
     let mut connection = Box::pin(connect(server, tls, &from))
         .await
         .map_err(|error| failure(&error))?;
@@ -48,14 +53,14 @@ pub(crate) async fn send(server: &Smtp, key: &str, text: &Text) -> Result<(), Fa
     let unfit = to.extract_if(.., |to| !has_utf8 && !to.email.user().is_ascii());
     let why = "the server does not support SMTPUTF8, which this address needs";
     let mut refused: Vec<_> = unfit
-        .map(|to| (to.email, Failure::permanent(why)))
+        .map(|to| (to.email, DeliveryError::permanent(why)))
         .collect();
     let rejected = if to.is_empty() {
         Ok(Vec::new())
     } else {
         transfer(&mut connection, &mail(from, to, key, text)?).await
     };
-    drop(timeout(QUIT_WITHIN, connection.abort()).await);
+    drop(timeout(QUIT_TIMEOUT, connection.abort()).await);
     refused.extend(rejected.map_err(|error| failure(&error))?);
     if refused.is_empty() {
         return Ok(());
@@ -67,12 +72,12 @@ pub(crate) async fn send(server: &Smtp, key: &str, text: &Text) -> Result<(), Fa
             .map(|(to, error)| format!("{to}: {}", error.detail)),
     );
     let reached = all.saturating_sub(refused.len());
-    Err(Failure {
+    Err(DeliveryError {
         detail: format!(
             "the message reached {reached} of {all} recipients; {}",
             named.collect::<Vec<_>>().join("; ")
         ),
-        // Those who have it must not get it again.
+        // A retry would send duplicates to the accepted recipients.
         is_permanent: reached > 0 || refused.iter().all(|(_, error)| error.is_permanent),
         retry_after: None,
     })
@@ -88,9 +93,9 @@ async fn connect(
     let at = (server.host.as_str(), server.port);
     let at_once = tls.clone().filter(|_| server.tls == SmtpTls::Implicit);
     let mut connection =
-        AsyncSmtpConnection::connect_tokio1(at, Some(CONNECT_WITHIN), &me, at_once, None).await?;
+        AsyncSmtpConnection::connect_tokio1(at, Some(CONNECT_TIMEOUT), &me, at_once, None).await?;
     if let Some(tls) = tls.filter(|_| server.tls == SmtpTls::StartTls) {
-        // It fails where the server offers none.
+        // Fails if the server does not offer STARTTLS.
         connection.starttls(tls, &me).await?;
     }
     if let Some((user, password)) = server.login.clone() {
@@ -101,11 +106,11 @@ async fn connect(
     Ok(connection)
 }
 
-/// Hands the mail over for the recipients that the server takes, and returns the others.
+/// Sends the message to the accepted recipients and returns the rejected ones.
 async fn transfer(
     connection: &mut AsyncSmtpConnection,
     mail: &Message,
-) -> Result<Vec<(Address, Failure)>, smtp::Error> {
+) -> Result<Vec<(Address, DeliveryError)>, smtp::Error> {
     let (envelope, bytes) = (mail.envelope(), mail.formatted());
     // Text is encoded: only an address can be beyond ASCII (RFC 6531).
     let options = Vec::from_iter((!bytes.is_ascii()).then_some(MailParameter::SmtpUtfEight));
@@ -127,16 +132,21 @@ async fn transfer(
     Ok(refused)
 }
 
-fn failure(error: &smtp::Error) -> Failure {
-    Failure {
+fn failure(error: &smtp::Error) -> DeliveryError {
+    DeliveryError {
         detail: error.to_string(),
         is_permanent: error.is_permanent(),
         retry_after: None,
     }
 }
 
-fn mail(from: Mailbox, to: Vec<Mailbox>, key: &str, text: &Text) -> Result<Message, Failure> {
-    // RFC 3834: nobody's note of absence answers it.
+fn mail(
+    from: Mailbox,
+    to: Vec<Mailbox>,
+    key: &str,
+    text: &MessageText,
+) -> Result<Message, DeliveryError> {
+    // RFC 3834: suppress out-of-office replies.
     let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
     let mut mail = Message::builder()
         .message_id(Some(format!("<{key}@{}>", from.email.domain())))
@@ -149,11 +159,11 @@ fn mail(from: Mailbox, to: Vec<Mailbox>, key: &str, text: &Text) -> Result<Messa
         mail = mail.to(to);
     }
     let mail = mail.body(text.plain() + "\n");
-    mail.map_err(|error| Failure::permanent(error.to_string()))
+    mail.map_err(|error| DeliveryError::permanent(error.to_string()))
 }
 
-/// A name may hold what the grammar of headers would want in quotes.
-fn mailbox(said: &str) -> Result<Mailbox, Failure> {
+/// Parses a mailbox. The display name may contain characters that a header would have to quote.
+fn parse_mailbox(said: &str) -> Result<Mailbox, DeliveryError> {
     let named = said
         .strip_suffix('>')
         .and_then(|rest| rest.rsplit_once('<'));
@@ -163,7 +173,8 @@ fn mailbox(said: &str) -> Result<Mailbox, Failure> {
         .rsplit_once('@')
         .and_then(|(user, domain)| Some(format!("{user}@{}", idna::domain_to_ascii(domain).ok()?)));
     let address = ascii.as_deref().unwrap_or(address).parse::<Address>();
-    let address = address.map_err(|error| Failure::permanent(format!("`{said}`: {error}")))?;
+    let address =
+        address.map_err(|error| DeliveryError::permanent(format!("`{said}`: {error}")))?;
     let name = name.trim().trim_matches('"');
     Ok(Mailbox::new(
         (!name.is_empty()).then(|| name.to_owned()),

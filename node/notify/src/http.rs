@@ -1,4 +1,5 @@
-//! One POST. No failure holds the address or the body of the answer: either may hold a secret.
+//! HTTP POST requests. Errors never include the URL or the response body, which may contain
+//! secrets.
 
 use std::time::Duration;
 
@@ -9,23 +10,23 @@ use hyper::{
     header::{CONTENT_TYPE, USER_AGENT},
 };
 use tokio::task::spawn_blocking;
-use umbel_core::alerts::{Endpoint, Failure};
-use umbel_web::{Answer, Bounds, Web};
+use umbel_core::alerts::{DeliveryError, Endpoint};
+use umbel_web::{ResponseLimits, WebClient, WebResponse};
 
 pub(crate) const JSON: &str = "application/json";
-const ANSWER_BYTES_MAX: usize = 16 << 10;
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Posts JSON to the endpoint's address, with `path` behind it.
+/// Posts JSON to the endpoint's URL with `path` appended.
 pub(crate) async fn post(
     endpoint: &Endpoint,
     path: &str,
     headers: &[(&str, String)],
     body: String,
-) -> Result<Answer, Failure> {
+) -> Result<WebResponse, DeliveryError> {
     let url = format!("{}{path}", endpoint.url);
     let request = request(&url, JSON, headers, body.into())?;
-    send(&client(endpoint).await?, request, ANSWER_WITHIN).await
+    send(&client(endpoint).await?, request, REQUEST_TIMEOUT).await
 }
 
 pub(crate) fn request(
@@ -33,7 +34,7 @@ pub(crate) fn request(
     content_type: &str,
     headers: &[(&str, String)],
     body: Bytes,
-) -> Result<Request<Full<Bytes>>, Failure> {
+) -> Result<Request<Full<Bytes>>, DeliveryError> {
     let mut request = Request::post(url)
         .header(CONTENT_TYPE, content_type)
         .header(USER_AGENT, concat!("umbel/", env!("CARGO_PKG_VERSION")));
@@ -41,16 +42,16 @@ pub(crate) fn request(
         request = request.header(*name, value);
     }
     let request = request.body(Full::from(body));
-    request.map_err(|error| Failure::permanent(error.to_string()))
+    request.map_err(|error| DeliveryError::permanent(error.to_string()))
 }
 
-/// A client that trusts whom the endpoint names.
-pub(crate) async fn client(endpoint: &Endpoint) -> Result<Web, Failure> {
+/// Creates a client that trusts the endpoint's CA.
+pub(crate) async fn client(endpoint: &Endpoint) -> Result<WebClient, DeliveryError> {
     let ca = endpoint.ca.clone();
-    // It reads the system's authorities from the disk.
-    let web = spawn_blocking(move || Web::trusting(ca.as_deref())).await;
-    let web = web.map_err(|error| Failure::transient(error.to_string()))?;
-    let mut web = web.map_err(Failure::permanent)?;
+    // Loads the system's CA certificates from disk.
+    let web = spawn_blocking(move || WebClient::with_ca(ca.as_deref())).await;
+    let web = web.map_err(|error| DeliveryError::transient(error.to_string()))?;
+    let mut web = web.map_err(DeliveryError::permanent)?;
     if endpoint.allows_http {
         web = web.allowing_http();
     }
@@ -58,17 +59,21 @@ pub(crate) async fn client(endpoint: &Endpoint) -> Result<Web, Failure> {
 }
 
 pub(crate) async fn send(
-    web: &Web,
+    web: &WebClient,
     request: Request<Full<Bytes>>,
     time: Duration,
-) -> Result<Answer, Failure> {
-    let bytes = ANSWER_BYTES_MAX;
-    let answer = web.call(request, Bounds { bytes, time }).await;
-    answer.map_err(|unanswered| Failure::transient(unanswered.to_string()))
+) -> Result<WebResponse, DeliveryError> {
+    let bytes = RESPONSE_BYTES_MAX;
+    let answer = web.call(request, ResponseLimits { bytes, time }).await;
+    answer.map_err(|unanswered| DeliveryError::transient(unanswered.to_string()))
 }
 
-/// What an answer means; `explanation` is what of its body may be shown.
-pub(crate) fn verdict(answer: &Answer, explanation: Option<&str>) -> Result<(), Failure> {
+/// Maps a response to a delivery result. `explanation` is the part of the body that is safe to
+/// show.
+pub(crate) fn check_response(
+    answer: &WebResponse,
+    explanation: Option<&str>,
+) -> Result<(), DeliveryError> {
     if answer.status.is_success() {
         return Ok(());
     }
@@ -77,7 +82,7 @@ pub(crate) fn verdict(answer: &Answer, explanation: Option<&str>) -> Result<(), 
         .is_redirection()
         .then_some("redirects are not followed");
     let explanation = explanation.or(moved).map(|words| format!(": {words}"));
-    Err(Failure {
+    Err(DeliveryError {
         detail: format!(
             "it answered {}{}",
             answer.status,

@@ -1,7 +1,9 @@
-//! Notifications on their way to webhooks, Telegram, Slack, e-mail and MQTT topics. Internal to Umbel.
+//! Delivery of notifications to webhooks, Telegram, Slack, email and MQTT topics. Internal to
+//! Umbel.
 //!
-//! [`Notifier::send`] makes one attempt, bounded in time, and says whether another is worth it. Deliberately absent: who is
-//! told what and when, queues and retries. Those are decided by `umbel_core::alerts`, and stored before anything comes here.
+//! [`Notifier::send`] makes one attempt with a timeout, and reports whether a failure is retryable.
+//! Routing, scheduling, queues and retries belong to `umbel_core::alerts`, whose decisions are
+//! stored before this crate is called.
 
 mod chat;
 mod email;

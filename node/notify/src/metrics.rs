@@ -1,11 +1,11 @@
-//! What is counted of notifications.
+//! Prometheus metrics for notifications.
 
 use metrics::{counter, describe_counter};
 
 const ATTEMPTS: &str = "umbel_notification_attempts_total";
 const TYPES: [&str; 5] = ["webhook", "slack", "telegram", "email", "mqtt"];
 
-/// Describes the metrics, and has them begin at zero.
+/// Describes the metrics and initializes them to zero.
 pub fn describe() {
     describe_counter!(
         ATTEMPTS,

@@ -1,43 +1,47 @@
-//! One attempt to send a notification, whatever its channel is.
+//! Dispatches a delivery attempt by channel type.
 
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::time::timeout;
 use umbel_core::{
-    alerts::{Channel, Destination, Failure, Notification},
+    alerts::{Channel, DeliveryError, Destination, Notification},
     message::{Message, Qos},
     time::Timestamp,
 };
 
-use crate::{email, metrics, payload, slack, telegram, text::Text, webhook};
+use crate::{email, metrics, payload, slack, telegram, text::MessageText, webhook};
 
-/// What an attempt may take. A mail is a dozen round trips, and some servers pause before their greeting.
-const ATTEMPT_WITHIN: Duration = Duration::from_secs(20);
+/// An email takes a dozen round trips, and some servers delay their greeting.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Publishes a message in the cluster, and resolves when it is where it belongs.
+/// Publishes a message in the cluster. The future resolves once the message has been routed.
 pub type Publish = Box<dyn Fn(Message) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Sends notifications. It keeps no connection: messages are rare, and one that was kept for hours is dead.
+/// Sends notifications. Connections are not pooled: messages are rare, and a connection does not
+/// survive hours of idleness.
 pub struct Notifier {
     publish: Publish,
 }
 
 impl Notifier {
-    /// With the way to the topics of this cluster.
+    /// Creates a notifier that uses `publish` for MQTT channels.
     pub fn new(publish: Publish) -> Self {
         Self { publish }
     }
 
-    /// Makes one attempt. The secrets of the channel have to be plain.
+    /// Makes one delivery attempt. The channel's secrets must be decrypted.
     pub async fn send(
         &self,
         channel: &Channel,
         notification: &Notification,
         now: Timestamp,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), DeliveryError> {
         let console = channel.console_url.as_deref();
-        let (key, text) = (notification.key(), Text::of(notification, console));
+        let (key, text) = (
+            notification.idempotency_key(),
+            MessageText::from_notification(notification, console),
+        );
         let json = || payload::json(notification, console);
         let (kind, attempt) = match &channel.destination {
             Destination::Webhook {
@@ -67,8 +71,9 @@ impl Notifier {
                 ("mqtt", (self.publish)(message).map(Ok).boxed())
             },
         };
-        let outcome = timeout(ATTEMPT_WITHIN, attempt).await;
-        let outcome = outcome.unwrap_or_else(|_late| Err(Failure::transient("no answer in time")));
+        let outcome = timeout(ATTEMPT_TIMEOUT, attempt).await;
+        let outcome =
+            outcome.unwrap_or_else(|_late| Err(DeliveryError::transient("no answer in time")));
         metrics::count(kind, outcome.is_ok());
         outcome
     }

@@ -1,4 +1,4 @@
-//! A notification as programs read it, from a webhook or a topic. Names are part of the interface.
+//! JSON payload for webhooks and MQTT topics. The field names are public interface.
 
 use serde_json::{Map, Value, json};
 use umbel_core::{
@@ -11,10 +11,10 @@ use crate::text::links;
 pub(crate) fn json(notification: &Notification, console: Option<&str>) -> String {
     let delivery = &notification.delivery;
     let alerts = notification.alerts.iter();
-    let alerts = alerts.map(|(event, alert)| of_alert(*event, alert, console));
+    let alerts = alerts.map(|(event, alert)| alert_to_json(*event, alert, console));
     let body = json!({
         "version": 1,
-        "id": notification.key(),
+        "id": notification.idempotency_key(),
         "channel": delivery.channel,
         "test": delivery.events.is_empty(),
         "title": delivery.title,
@@ -24,8 +24,8 @@ pub(crate) fn json(notification: &Notification, console: Option<&str>) -> String
     body.to_string()
 }
 
-/// With the names that the API has.
-fn of_alert(event: Event, alert: &Alert, console: Option<&str>) -> Value {
+/// Serializes an alert with the field names of the API.
+fn alert_to_json(event: Event, alert: &Alert, console: Option<&str>) -> Value {
     let evidence = &alert.evidence;
     let links = links(alert, console).into_iter();
     let links: Map<_, _> = links

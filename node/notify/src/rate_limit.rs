@@ -14,7 +14,8 @@ const GROUP_INTERVAL: Duration = Duration::from_secs(4);
 /// Telegram allows about one message a second to a private chat.
 const PRIVATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// For each chat, the time at which its burst is whole again. Alerts and camera notifications share it.
+/// For each chat, the time at which its burst allowance is refilled. Alerts and camera
+/// notifications share it.
 static CHATS: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<Instant>>>> =
     parking_lot::Mutex::new(BTreeMap::new());
 

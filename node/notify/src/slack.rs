@@ -1,26 +1,26 @@
-//! An incoming webhook of Slack.
+//! Slack incoming webhooks.
 
 use serde_json::json;
-use umbel_core::alerts::{Endpoint, Failure};
+use umbel_core::alerts::{DeliveryError, Endpoint};
 
 use crate::{
     http,
-    text::{Text, escaped},
+    text::{MessageText, escaped},
 };
 
-/// Slack explains a refusal with a word like `channel_is_archived`.
-const WORD_BYTES_MAX: usize = 64;
+/// Slack reports errors with a code such as `channel_is_archived`.
+const ERROR_CODE_BYTES_MAX: usize = 64;
 
-pub(crate) async fn send(endpoint: &Endpoint, text: &Text) -> Result<(), Failure> {
-    // Slack has no escape for `*`, `_` and `~`, so its markup is switched off; escaped, `<!channel>` calls nobody. It makes links
-    // of addresses by itself.
+pub(crate) async fn send(endpoint: &Endpoint, text: &MessageText) -> Result<(), DeliveryError> {
+    // Slack cannot escape `*`, `_` and `~`, so markup is disabled. Escaping stops `<!channel>` from
+    // notifying the channel. Slack links URLs automatically.
     let body = json!({ "text": escaped(&text.plain()), "mrkdwn": false, "unfurl_links": false });
     let answer = http::post(endpoint, "", &[], body.to_string()).await?;
     let word = str::from_utf8(&answer.body).ok().filter(|word| {
         let is_word = word
             .bytes()
             .all(|byte| byte.is_ascii_lowercase() || byte == b'_');
-        is_word && (1..=WORD_BYTES_MAX).contains(&word.len())
+        is_word && (1..=ERROR_CODE_BYTES_MAX).contains(&word.len())
     });
-    http::verdict(&answer, word)
+    http::check_response(&answer, word)
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
-use umbel_core::alerts::{Endpoint, Failure};
-use umbel_web::Answer;
+use umbel_core::alerts::{DeliveryError, Endpoint};
+use umbel_web::WebResponse;
 
 use crate::{
     http,
-    text::{Text, escaped},
+    text::{MessageText, escaped},
 };
 
 #[derive(Default, Deserialize)]
@@ -24,7 +24,7 @@ struct Reply {
 struct Parameters {
     /// Seconds.
     retry_after: Option<u64>,
-    /// A group that grew has another number.
+    /// New chat ID of a group that became a supergroup.
     migrate_to_chat_id: Option<i64>,
 }
 
@@ -32,8 +32,8 @@ pub(crate) async fn send(
     endpoint: &Endpoint,
     token: &str,
     chat: &str,
-    text: &Text,
-) -> Result<(), Failure> {
+    text: &MessageText,
+) -> Result<(), DeliveryError> {
     let body = json!({
         "chat_id": chat,
         "text": html(text),
@@ -43,14 +43,14 @@ pub(crate) async fn send(
     let path = format!("/bot{token}/sendMessage");
     crate::rate_limit::wait(&endpoint.url, chat).await;
     let answer = http::post(endpoint, &path, &[], body.to_string()).await?;
-    verdict(answer, token)
+    check_response(answer, token)
 }
 
-/// What an answer of the Bot API means.
-pub(crate) fn verdict(mut answer: Answer, token: &str) -> Result<(), Failure> {
+/// Maps a Bot API response to a delivery result.
+pub(crate) fn check_response(mut answer: WebResponse, token: &str) -> Result<(), DeliveryError> {
     let reply: Reply = serde_json::from_slice(&answer.body).unwrap_or_default();
     if answer.status.is_success() && !reply.ok && !answer.is_cut {
-        return Err(Failure::permanent(
+        return Err(DeliveryError::permanent(
             "the server at `base_url` is not Telegram's Bot API",
         ));
     }
@@ -61,14 +61,14 @@ pub(crate) fn verdict(mut answer: Answer, token: &str) -> Result<(), Failure> {
     // A proxy may quote the path.
     let secret = token.rsplit(':').next().unwrap_or(token);
     let explanation = explanation.or_else(|| Some(reply.description?.replace(secret, "…")));
-    http::verdict(&answer, explanation.as_deref())
+    http::check_response(&answer, explanation.as_deref())
 }
 
-fn html(text: &Text) -> String {
+fn html(text: &MessageText) -> String {
     text.joined(|paragraph| {
         let mut lines = vec![format!("<b>{}</b>", escaped(&paragraph.headline))];
         lines.extend(paragraph.lines.iter().map(|line| escaped(line)));
-        // An address of the console has no quotes.
+        // Console URLs contain no quotes.
         let anchors = paragraph.links.iter();
         let anchors =
             anchors.map(|(label, url)| format!("<a href=\"{}\">{label}</a>", escaped(url)));

@@ -1,32 +1,34 @@
-//! A notification as people read it, before any format: all of it is plain text, which each format has to escape.
+//! Human-readable content of a notification. It is plain text, which each output format must
+//! escape.
 
 use umbel_core::alerts::{Alert, Event, Notification};
 
-/// Alerts that a message tells one by one.
+/// Maximum alerts that a message lists individually.
 const ALERTS_MAX: usize = 10;
-/// UTF-16 units of a message, links aside. Telegram takes 4,096, and Slack advises 4,000.
+/// Maximum message length in UTF-16 units, excluding links. Telegram allows 4,096, and Slack
+/// recommends 4,000.
 const LENGTH_MAX: usize = 3_600;
-/// Devices that are named.
+/// Number of example devices listed per alert.
 const EXAMPLES_SHOWN: usize = 5;
 
 /// A whole message.
-pub(crate) struct Text {
-    /// In one line.
+pub(crate) struct MessageText {
+    /// A single line.
     pub(crate) title: String,
     pub(crate) paragraphs: Vec<Paragraph>,
 }
 
-/// What is told of one alert.
+/// The text for one alert.
 #[derive(Default)]
 pub(crate) struct Paragraph {
     pub(crate) headline: String,
     pub(crate) lines: Vec<String>,
-    /// Label and address.
+    /// Label and URL.
     pub(crate) links: Vec<(&'static str, String)>,
 }
 
-/// Where the console shows an alert, and where it offers to act on one. None changes anything by being opened: mail scanners
-/// and chat servers fetch links.
+/// Returns console links to view an alert and act on it. Opening a link has no side effect, because
+/// mail scanners and chat servers fetch links.
 pub(crate) fn links(alert: &Alert, console: Option<&str>) -> Vec<(&'static str, String)> {
     let Some(console) = console else {
         return Vec::new();
@@ -40,12 +42,12 @@ pub(crate) fn links(alert: &Alert, console: Option<&str>) -> Vec<(&'static str, 
     links
 }
 
-impl Text {
-    pub(crate) fn of(notification: &Notification, console: Option<&str>) -> Self {
+impl MessageText {
+    pub(crate) fn from_notification(notification: &Notification, console: Option<&str>) -> Self {
         let title = notification.delivery.title.clone();
         let (mut paragraphs, mut length) = (Vec::new(), 0);
         for (event, alert) in notification.alerts.iter().take(ALERTS_MAX) {
-            let paragraph = Paragraph::of(*event, alert, console);
+            let paragraph = Paragraph::from_alert(*event, alert, console);
             length += paragraph.length();
             if length > LENGTH_MAX && !paragraphs.is_empty() {
                 break;
@@ -65,7 +67,7 @@ impl Text {
         Self { title, paragraphs }
     }
 
-    /// Without any markup.
+    /// Renders the message without markup.
     pub(crate) fn plain(&self) -> String {
         self.joined(|paragraph| {
             let addresses = paragraph
@@ -77,7 +79,7 @@ impl Text {
         })
     }
 
-    /// The lines of all paragraphs, with an empty one between two.
+    /// Renders all paragraphs, separated by blank lines.
     pub(crate) fn joined(&self, lines: impl Fn(&Paragraph) -> Vec<String>) -> String {
         let paragraphs = self.paragraphs.iter().map(|one| lines(one).join("\n"));
         paragraphs.collect::<Vec<_>>().join("\n\n")
@@ -85,7 +87,7 @@ impl Text {
 }
 
 impl Paragraph {
-    fn of(event: Event, alert: &Alert, console: Option<&str>) -> Self {
+    fn from_alert(event: Event, alert: &Alert, console: Option<&str>) -> Self {
         let (id, evidence, mut lines) = (alert.id, &alert.evidence, Vec::new());
         if alert.is_open() {
             let cause = evidence.cause.as_ref();
@@ -99,12 +101,14 @@ impl Paragraph {
             let fired = alert.timeline.get(1).and_then(|step| step.detail.as_ref());
             lines.extend(fired.map(|summary| format!("It fired with: {summary}")));
         }
-        let until = alert.resolved_at.map(|at| format!(" until {}", second(at)));
+        let until = alert
+            .resolved_at
+            .map(|at| format!(" until {}", format_timestamp(at)));
         lines.push(format!(
             "Alert {id}, {}, rule {}, since {}{}",
             alert.severity.as_str(),
             alert.rule,
-            second(alert.since),
+            format_timestamp(alert.since),
             until.unwrap_or_default(),
         ));
         if console.is_none() && alert.is_open() {
@@ -127,11 +131,11 @@ impl Paragraph {
     }
 }
 
-fn second(at: umbel_core::time::Timestamp) -> String {
+fn format_timestamp(at: umbel_core::time::Timestamp) -> String {
     umbel_core::time::Timestamp::from_millis(at.seconds() * 1000).rfc3339()
 }
 
-/// The three characters that mean something to both Slack and Telegram's HTML.
+/// Escapes the three characters that are special in both Slack and Telegram's HTML.
 pub(crate) fn escaped(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")

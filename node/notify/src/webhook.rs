@@ -1,7 +1,7 @@
-//! Our JSON to any server, with the headers of Standard Webhooks.
+//! Posts the JSON payload with Standard Webhooks headers.
 
 use umbel_core::{
-    alerts::{Endpoint, Failure},
+    alerts::{DeliveryError, Endpoint},
     time::Timestamp,
 };
 use umbel_web::webhook::SigningKey;
@@ -13,12 +13,12 @@ pub(crate) async fn send(
     (secret, authorization): (Option<&str>, Option<&str>),
     (id, now): (&str, Timestamp),
     body: String,
-) -> Result<(), Failure> {
+) -> Result<(), DeliveryError> {
     let mut headers = match secret.map(SigningKey::parse) {
         Some(Ok(key)) => key.headers(id, now.seconds(), body.as_bytes()).into(),
-        Some(Err(error)) => return Err(Failure::permanent(format!("its secret: {error}"))),
+        Some(Err(error)) => return Err(DeliveryError::permanent(format!("its secret: {error}"))),
         None => vec![("webhook-id", id.to_owned())],
     };
     headers.extend(authorization.map(|value| ("authorization", value.to_owned())));
-    http::verdict(&http::post(endpoint, "", &headers, body).await?, None)
+    http::check_response(&http::post(endpoint, "", &headers, body).await?, None)
 }

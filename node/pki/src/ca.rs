@@ -1,4 +1,4 @@
-//! An authority in a folder: makes itself, then issues server and device certificates.
+//! A CA stored in a directory. It issues server and device certificates.
 
 use std::{
     io,
@@ -18,64 +18,46 @@ use crate::{
     identity::public_key,
     keys,
     new_key::NewKey,
-    signer::{Signed, Signer, SignerError, TEN_YEARS},
+    signer::{SignedCertificate, Signer, SignerError, TEN_YEARS},
 };
 
-/// Life of a server's certificate: some clients trust none that is good for more than 398 days.
-const SERVER_LIFE: Duration = Duration::from_hours(24 * 397);
+/// Some clients reject server certificates that are valid for more than 398 days.
+const SERVER_VALIDITY: Duration = Duration::from_hours(24 * 397);
 
-/// Why a certificate could not be made or read. Nothing was issued.
+/// Failure to create or read a certificate. Nothing was issued.
 #[derive(Debug, Error)]
 pub enum PkiError {
     /// A file could not be read or written.
     #[error("{path}: {source}")]
-    File {
-        /// Which file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     /// A file holds no usable PEM.
     #[error("{path}: {detail}")]
-    Parse {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong with it.
-        detail: String,
-    },
-    /// The folder has an authority already; it is never overwritten.
+    Parse { path: PathBuf, detail: String },
+    /// The directory already contains a CA, which is never overwritten.
     #[error("{path} exists already")]
-    Exists {
-        /// Its certificate.
-        path: PathBuf,
-    },
+    Exists { path: PathBuf },
     /// A name for a server certificate is neither a DNS name nor an address.
     #[error("`{name}` is neither a DNS name nor an IP address")]
-    Name {
-        /// The name.
-        name: String,
-    },
-    /// Nothing was signed.
+    Name { name: String },
     #[error(transparent)]
     Sign(#[from] SignerError),
 }
 
 /// A certificate and its key, in PEM.
 #[derive(Clone)]
-pub struct Issued {
-    /// The certificate.
+pub struct CertificateWithKey {
     pub certificate: String,
-    /// The private key. There is no `Debug` for it, on purpose.
+    /// The private key. The type has no `Debug`, so that the key cannot be logged.
     pub key: String,
 }
 
-impl Issued {
-    /// Writes `NAME.pem` and `NAME.key` (readable by the owner only) into a folder. What was issued for that name before
-    /// is replaced; an authority never is.
+impl CertificateWithKey {
+    /// Writes `NAME.pem` and `NAME.key` (readable by the owner only) to a directory. Replaces
+    /// existing files, unless they belong to a CA.
     pub fn write(&self, folder: &Path, name: &str) -> Result<(PathBuf, PathBuf), PkiError> {
         let certificate = folder.join(format!("{name}.pem"));
         let key = folder.join(format!("{name}.key"));
-        if files::holds_authority(&certificate) {
+        if files::contains_ca(&certificate) {
             return Err(PkiError::Exists { path: certificate });
         }
         files::write(&key, &self.key, true)?;
@@ -85,42 +67,42 @@ impl Issued {
 }
 
 /// A certificate authority on this machine.
-pub struct Authority {
+pub struct CertificateAuthority {
     signer: Signer,
-    /// What its file says, which may be more than its own certificate.
+    /// Contents of the certificate file, which may include other CAs.
     certificate: String,
 }
 
-impl Authority {
-    /// Makes an authority in a folder that has none.
+impl CertificateAuthority {
+    /// Creates a CA in a directory that has none.
     pub fn create(folder: &Path, name: &str, now: Timestamp) -> Result<Self, PkiError> {
         Self::create_with(folder, name, KeyKind::default(), now)
     }
 
-    /// The same with a key of some kind.
+    /// Creates a CA with the given key type.
     pub fn create_with(
         folder: &Path,
         name: &str,
         kind: KeyKind,
         now: Timestamp,
     ) -> Result<Self, PkiError> {
-        Self::check_free(folder)?;
-        Self::keep(folder, Signer::create_with(name, kind, now)?)
+        Self::ensure_absent(folder)?;
+        Self::save(folder, Signer::create_with(name, kind, now)?)
     }
 
-    /// Makes an authority below this one, in a folder that has none.
+    /// Creates an intermediate CA in a directory that has no CA.
     pub fn intermediate(
         &self,
         folder: &Path,
         name: &str,
         now: Timestamp,
     ) -> Result<Self, PkiError> {
-        Self::check_free(folder)?;
-        Self::keep(folder, self.signer.intermediate(name, now)?)
+        Self::ensure_absent(folder)?;
+        Self::save(folder, self.signer.intermediate(name, now)?)
     }
 
-    // A key without its certificate may be all that is left of an authority.
-    fn check_free(folder: &Path) -> Result<(), PkiError> {
+    // Check both files: the key may be all that is left of a CA.
+    fn ensure_absent(folder: &Path) -> Result<(), PkiError> {
         let files = [folder.join(CERTIFICATE_FILE), folder.join(KEY_FILE)];
         match files.into_iter().find(|path| path.exists()) {
             Some(path) => Err(PkiError::Exists { path }),
@@ -128,7 +110,7 @@ impl Authority {
         }
     }
 
-    fn keep(folder: &Path, signer: Signer) -> Result<Self, PkiError> {
+    fn save(folder: &Path, signer: Signer) -> Result<Self, PkiError> {
         let certificate = signer.certificate().pem.clone();
         files::write(&folder.join(KEY_FILE), &signer.key(), true)?;
         files::write(&folder.join(CERTIFICATE_FILE), &certificate, false)?;
@@ -138,7 +120,7 @@ impl Authority {
         })
     }
 
-    /// Reads the authority of a folder.
+    /// Loads the CA from a directory.
     pub fn load(folder: &Path) -> Result<Self, PkiError> {
         let path = folder.join(CERTIFICATE_FILE);
         let key_path = folder.join(KEY_FILE);
@@ -152,7 +134,7 @@ impl Authority {
         let certificate = text(&path)?;
         let key: KeyPair =
             keys::read_key(&text(&key_path)?).map_err(|e| parse(&key_path, e.to_string()))?;
-        // A file of several authorities, as `tls.ca` may be: the one whose key this is signs.
+        // The file may be a bundle, like `tls.ca`. Use the certificate that matches the key.
         let its_key = key.subject_public_key_info();
         let all = load_certificates(&path)?;
         let own = all.iter().find(|one| public_key(one) == its_key);
@@ -160,7 +142,7 @@ impl Authority {
             let key_path = key_path.display();
             parse(&path, format!("no certificate here belongs to {key_path}"))
         })?;
-        let own = Signed::of(own);
+        let own = SignedCertificate::from_certificate(own);
         let signer = Signer::new(own, key).map_err(|e| parse(&path, e.to_string()))?;
         Ok(Self {
             signer,
@@ -168,7 +150,7 @@ impl Authority {
         })
     }
 
-    /// Reads the authority of a folder, or makes one with a key of some kind.
+    /// Loads the CA from a directory, or creates one with the given key type.
     pub fn open(
         folder: &Path,
         name: &str,
@@ -182,60 +164,68 @@ impl Authority {
         }
     }
 
-    /// The authority's certificate in PEM: what clients need to trust servers.
+    /// Returns the CA certificate in PEM. Clients need it to trust servers.
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
-    /// Its certificate alone, and its key: what signs.
     pub const fn signer(&self) -> &Signer {
         &self.signer
     }
 
-    /// A certificate that speaks for one device. Nobody comes by to renew it.
-    pub fn issue_device(&self, device: &DeviceId, now: Timestamp) -> Result<Issued, PkiError> {
+    /// Issues a device certificate and key. The certificate is long-lived because nothing renews
+    /// it.
+    pub fn issue_device(
+        &self,
+        device: &DeviceId,
+        now: Timestamp,
+    ) -> Result<CertificateWithKey, PkiError> {
         Ok(self.signer.issue_device(device, TEN_YEARS, now)?.into())
     }
 
-    /// The same for a key that the device keeps to itself.
+    /// Issues a long-lived device certificate from a CSR.
     pub fn sign_device(
         &self,
         device: &DeviceId,
         request: &SigningRequest,
         now: Timestamp,
-    ) -> Result<Signed, PkiError> {
+    ) -> Result<SignedCertificate, PkiError> {
         let signed = self.signer.sign_device(device, request, TEN_YEARS, now);
         Ok(signed?)
     }
 
-    /// A certificate for a server that is reached by these DNS names and addresses.
-    pub fn issue_server(&self, names: &[String], now: Timestamp) -> Result<Issued, PkiError> {
+    /// Issues a server certificate for these DNS names and IP addresses.
+    pub fn issue_server(
+        &self,
+        names: &[String],
+        now: Timestamp,
+    ) -> Result<CertificateWithKey, PkiError> {
         self.issue_server_with(names, KeyKind::default(), now)
     }
 
-    /// The same with a key of some kind.
+    /// Issues a server certificate with the given key type.
     pub fn issue_server_with(
         &self,
         names: &[String],
         kind: KeyKind,
         now: Timestamp,
-    ) -> Result<Issued, PkiError> {
+    ) -> Result<CertificateWithKey, PkiError> {
         let common_name = names.first().map_or("umbel", String::as_str);
         let others = names.iter().map(|name| alternative_name(name));
         let others = others.collect::<Result<_, _>>()?;
-        let key = NewKey::make(kind)?;
+        let key = NewKey::generate(kind)?;
         let issued = self
             .signer
-            .issue_server(others, common_name, key, (SERVER_LIFE, now));
+            .issue_server(others, common_name, key, (SERVER_VALIDITY, now));
         Ok(issued?.into())
     }
 }
 
-impl Signed {
-    /// Writes `NAME.pem` into a folder, as [`Issued::write`] does.
+impl SignedCertificate {
+    /// Writes `NAME.pem` into a folder, as [`CertificateWithKey::write`] does.
     pub fn write(&self, folder: &Path, name: &str) -> Result<PathBuf, PkiError> {
         let path = folder.join(format!("{name}.pem"));
-        if files::holds_authority(&path) {
+        if files::contains_ca(&path) {
             return Err(PkiError::Exists { path });
         }
         files::write(&path, &self.pem, false)?;
@@ -243,8 +233,8 @@ impl Signed {
     }
 }
 
-impl From<(Signed, String)> for Issued {
-    fn from((certificate, key): (Signed, String)) -> Self {
+impl From<(SignedCertificate, String)> for CertificateWithKey {
+    fn from((certificate, key): (SignedCertificate, String)) -> Self {
         let certificate = certificate.pem;
         Self { certificate, key }
     }
@@ -254,7 +244,8 @@ fn alternative_name(name: &str) -> Result<SanType, PkiError> {
     if let Ok(address) = name.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(address));
     }
-    // The library takes any text of ASCII, and clients would refuse the certificate: a URL, a port, a list with commas.
+    // The library accepts any ASCII text, such as a URL, a port or a comma-separated list, but
+    // clients would reject the certificate.
     let host = name.strip_prefix("*.").unwrap_or(name);
     let is_host = DnsName::try_from(host).is_ok();
     match name.try_into() {
@@ -275,7 +266,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::Bearer;
+    use crate::CertificateIdentity;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
@@ -286,10 +277,10 @@ mod tests {
     #[test]
     fn a_device_certificate_names_its_device_and_is_valid_from_an_hour_ago() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "test", NOW).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         let issued = authority.issue_device(&device("cam-1"), NOW).unwrap();
         let der = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
-        let bearer = Bearer::of(&der).unwrap();
+        let bearer = CertificateIdentity::from_certificate(&der).unwrap();
         assert_eq!(bearer.common_name, "cam-1");
         assert_eq!(bearer.certificate_id.len(), 64);
         let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
@@ -301,14 +292,14 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_survives_a_restart_and_is_never_overwritten() {
+    fn a_ca_survives_a_restart_and_is_never_overwritten() {
         let folder = tempfile::tempdir().unwrap();
-        let first = Authority::create(folder.path(), "test", NOW).unwrap();
+        let first = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         assert!(matches!(
-            Authority::create(folder.path(), "test", NOW),
+            CertificateAuthority::create(folder.path(), "test", NOW),
             Err(PkiError::Exists { .. })
         ));
-        let again = Authority::load(folder.path()).unwrap();
+        let again = CertificateAuthority::load(folder.path()).unwrap();
         assert_eq!(first.certificate(), again.certificate());
         again
             .issue_server(&["localhost".into(), "127.0.0.1".into()], NOW)
@@ -316,14 +307,14 @@ mod tests {
     }
 
     #[test]
-    fn the_authority_whose_key_is_there_signs_whatever_else_is_trusted() {
+    fn the_ca_that_matches_the_key_is_selected_from_a_bundle() {
         let folder = tempfile::tempdir().unwrap();
         let (old, new) = (folder.path().join("old"), folder.path().join("new"));
-        let ended = Authority::create(&old, "ours", NOW).unwrap();
-        let ours = Authority::create(&new, "ours", NOW).unwrap();
+        let ended = CertificateAuthority::create(&old, "ours", NOW).unwrap();
+        let ours = CertificateAuthority::create(&new, "ours", NOW).unwrap();
         let both = format!("{}{}", ended.certificate(), ours.certificate());
         std::fs::write(new.join(CERTIFICATE_FILE), &both).unwrap();
-        let again = Authority::load(&new).unwrap();
+        let again = CertificateAuthority::load(&new).unwrap();
         let issued = again.issue_device(&device("cam-1"), NOW).unwrap();
         let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let (issued, ours) = (der(&issued.certificate), der(ours.certificate()));
@@ -336,17 +327,17 @@ mod tests {
         };
         let signer = key_id(&issued, OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER).unwrap();
         let own = key_id(&ours, OID_X509_EXT_SUBJECT_KEY_IDENTIFIER).unwrap();
-        // The identifier itself, without the headers around it.
+        // Skip the DER header of the identifier.
         assert!(signer.ends_with(&own[2..]));
         std::fs::write(new.join(CERTIFICATE_FILE), ended.certificate()).unwrap();
-        let refused = Authority::load(&new).err().unwrap().to_string();
+        let refused = CertificateAuthority::load(&new).err().unwrap().to_string();
         assert!(refused.contains("ca.key"), "{refused}");
     }
 
     #[test]
-    fn a_server_is_named_as_clients_name_it() {
+    fn server_names_must_be_dns_names_or_ip_addresses() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "test", NOW).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         let issue = |name: &str| authority.issue_server(&[name.to_owned()], NOW);
         for name in ["mqtt.example.com", "*.example.com", "node_1", "::1"] {
             issue(name).expect(name);
@@ -369,7 +360,7 @@ mod tests {
     #[test]
     fn keys_are_readable_by_their_owner_only() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "test", NOW).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         let issued = authority.issue_device(&device("cam-1"), NOW).unwrap();
         let (_, key) = issued.write(folder.path(), "cam-1").unwrap();
         for path in [key, folder.path().join(KEY_FILE)] {
@@ -379,29 +370,31 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_is_not_overwritten_by_what_is_issued_under_its_name() {
+    fn an_issued_certificate_cannot_overwrite_a_ca() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "test", NOW).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         let issued = authority.issue_device(&device("ca"), NOW).unwrap();
         let refused = issued.write(folder.path(), "ca");
         assert!(matches!(refused, Err(PkiError::Exists { .. })));
-        Authority::load(folder.path()).expect("it is whole");
+        CertificateAuthority::load(folder.path()).expect("the CA is intact");
         let devices = folder.path().join("devices");
         for _ in 0..2 {
-            issued.write(&devices, "ca").expect("it may be renewed");
+            issued
+                .write(&devices, "ca")
+                .expect("a device certificate can be replaced");
         }
         std::fs::remove_file(folder.path().join(CERTIFICATE_FILE)).unwrap();
-        let again = Authority::create(folder.path(), "test", NOW);
+        let again = CertificateAuthority::create(folder.path(), "test", NOW);
         assert!(
             matches!(again, Err(PkiError::Exists { .. })),
-            "its key is left"
+            "the CA key still exists"
         );
     }
 
     #[test]
-    fn keys_are_of_the_type_that_is_cheap_to_verify() {
+    fn keys_default_to_p256() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "test", NOW).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         let issued = authority.issue_device(&device("cam-1"), NOW).unwrap();
         for pem in [authority.certificate(), &issued.certificate] {
             let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
@@ -415,7 +408,7 @@ mod tests {
     #[test]
     fn a_key_is_not_written_into_a_file_that_others_may_read() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "test", NOW).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         std::fs::write(folder.path().join("cam-1.draft"), "left by a crash").unwrap();
         let issued = authority.issue_device(&device("cam-1"), NOW).unwrap();
         let (_, key) = issued.write(folder.path(), "cam-1").unwrap();
@@ -426,11 +419,13 @@ mod tests {
     #[test]
     fn two_certificates_of_one_device_differ_in_serial_and_id() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "test", NOW).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         let bearer = || {
             let issued = authority.issue_device(&device("cam-1"), NOW).unwrap();
-            Bearer::of(&CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap())
-                .unwrap()
+            CertificateIdentity::from_certificate(
+                &CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap(),
+            )
+            .unwrap()
         };
         let (one, two) = (bearer(), bearer());
         assert_ne!(one.serial, two.serial);
@@ -438,12 +433,17 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_is_an_error_that_names_the_file() {
+    fn a_parse_error_names_the_file() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join(CERTIFICATE_FILE), "rubbish").unwrap();
         std::fs::write(folder.path().join(KEY_FILE), "rubbish").unwrap();
-        let error = Authority::load(folder.path()).err().unwrap().to_string();
+        let error = CertificateAuthority::load(folder.path())
+            .err()
+            .unwrap()
+            .to_string();
         assert!(error.contains("ca.key"), "{error}");
-        assert!(Bearer::of(&CertificateDer::from(vec![1, 2, 3])).is_err());
+        assert!(
+            CertificateIdentity::from_certificate(&CertificateDer::from(vec![1, 2, 3])).is_err()
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Certificate revocation lists (RFC 5280) for servers that are not ours: who of an authority's devices is not to be trusted.
+//! Certificate revocation lists (RFC 5280) for third-party servers.
 
 use std::time::Duration;
 
@@ -10,41 +10,42 @@ use time::OffsetDateTime;
 use umbel_core::time::Timestamp;
 use x509_parser::{certificate::X509Certificate, extensions::ParsedExtension, prelude::FromDer};
 
-use crate::signer::{Signer, SignerError, armoured};
+use crate::signer::{Signer, SignerError, encode_pem};
 
-/// Servers refuse everybody once their list is older: so long may nobody fetch it.
-pub const LIST_LIFE: Duration = Duration::from_hours(24 * 7);
+/// Servers reject all clients once their CRL is older than this, so they must fetch it more often.
+pub const CRL_VALIDITY: Duration = Duration::from_hours(24 * 7);
 
-/// A certificate that is on the list.
+/// A revoked certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
-    /// Its serial number in hex.
+pub struct CrlEntry {
+    /// Serial number in hex.
     pub serial: String,
-    /// Since when it is refused.
+    /// Revocation time.
     pub since: Timestamp,
-    /// It may be good again.
+    /// The revocation is reversible (`certificateHold`).
     pub is_on_hold: bool,
 }
 
 impl Signer {
-    /// The list of those that this authority signed and that are refused, as DER. What has no serial number cannot be named.
+    /// Signs a CRL for certificates of this CA and returns it as DER. Skips entries without a
+    /// serial number.
     pub fn revocation_list(
         &self,
-        refused: &[Listed],
+        refused: &[CrlEntry],
         now: Timestamp,
     ) -> Result<Vec<u8>, SignerError> {
         let listed = refused.iter().filter_map(|one| {
             Some(RevokedCertParams {
-                serial_number: SerialNumber::from(bytes(&one.serial)?),
-                revocation_time: moment(one.since),
+                serial_number: SerialNumber::from(decode_hex(&one.serial)?),
+                revocation_time: to_datetime(one.since),
                 reason_code: one.is_on_hold.then_some(RevocationReason::CertificateHold),
                 invalidity_date: None,
             })
         });
         let list = CertificateRevocationListParams {
-            this_update: moment(now),
-            next_update: moment(now + LIST_LIFE),
-            // Any node signs: the time rises without asking the others.
+            this_update: to_datetime(now),
+            next_update: to_datetime(now + CRL_VALIDITY),
+            // Any node can sign a CRL. The time increases without coordination.
             crl_number: SerialNumber::from(now.seconds()),
             issuing_distribution_point: None,
             revoked_certs: listed.collect(),
@@ -55,12 +56,12 @@ impl Signer {
     }
 }
 
-/// A list as it stands in files.
+/// Encodes a CRL as PEM.
 pub fn revocation_list_pem(list: &[u8]) -> String {
-    armoured("X509 CRL", list)
+    encode_pem("X509 CRL", list)
 }
 
-/// The name of the authority's key as its certificate says it: readers compare it.
+/// Uses the key identifier from the CA certificate, because verifiers compare the two.
 fn key_identifier(certificate: &CertificateDer<'_>) -> KeyIdMethod {
     let parsed = X509Certificate::from_der(certificate).ok();
     let said = parsed.and_then(|(_, parsed)| {
@@ -76,11 +77,11 @@ fn key_identifier(certificate: &CertificateDer<'_>) -> KeyIdMethod {
     said.map_or(KeyIdMethod::Sha256, KeyIdMethod::PreSpecified)
 }
 
-fn bytes(hex: &str) -> Option<Vec<u8>> {
+fn decode_hex(hex: &str) -> Option<Vec<u8>> {
     hex::decode(hex).ok().filter(|bytes| !bytes.is_empty())
 }
 
-fn moment(at: Timestamp) -> OffsetDateTime {
+fn to_datetime(at: Timestamp) -> OffsetDateTime {
     OffsetDateTime::UNIX_EPOCH + Duration::from_secs(at.seconds())
 }
 
@@ -90,17 +91,19 @@ mod tests {
     use x509_parser::revocation_list::CertificateRevocationList;
 
     use super::*;
-    use crate::Bearer;
+    use crate::CertificateIdentity;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
     #[test]
-    fn a_list_names_who_is_refused_and_is_signed_by_the_authority() {
+    fn a_crl_lists_revoked_certificates_and_is_signed_by_the_ca() {
         let signer = Signer::create("ours", NOW).unwrap();
         let device = DeviceId::parse("cam-1").unwrap();
-        let (issued, _key) = signer.issue_device(&device, LIST_LIFE, NOW).unwrap();
-        let serial = Bearer::of(&issued.der).unwrap().serial;
-        let listed = |serial: &str, is_on_hold| Listed {
+        let (issued, _key) = signer.issue_device(&device, CRL_VALIDITY, NOW).unwrap();
+        let serial = CertificateIdentity::from_certificate(&issued.der)
+            .unwrap()
+            .serial;
+        let listed = |serial: &str, is_on_hold| CrlEntry {
             serial: serial.to_owned(),
             since: NOW,
             is_on_hold,
@@ -116,7 +119,7 @@ mod tests {
         read.verify_signature(authority.public_key()).unwrap();
         let serials = read.iter_revoked_certificates();
         let serials: Vec<_> = serials.map(|one| one.raw_serial().to_vec()).collect();
-        assert_eq!(serials, [bytes(&serial).unwrap(), vec![0, 0xff]]);
+        assert_eq!(serials, [decode_hex(&serial).unwrap(), vec![0, 0xff]]);
         let none = signer.revocation_list(&[], NOW).unwrap();
         let (_, none) = CertificateRevocationList::from_der(&none).unwrap();
         assert_eq!(none.iter_revoked_certificates().count(), 0);

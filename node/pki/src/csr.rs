@@ -1,7 +1,7 @@
-//! What a client asks to have signed: a key that it has, and a name that it would like.
+//! Certificate signing requests (CSRs).
 //!
-//! Nothing else of a request counts. Extensions are never taken over: a client that asks to be an authority gets the
-//! certificate of a device like all others.
+//! Only the public key and the common name are used. Extensions are never copied, so a client that
+//! requests a CA certificate gets an ordinary device certificate.
 
 use base64::{
     Engine as _, alphabet,
@@ -17,41 +17,40 @@ use x509_parser::{
 
 use crate::identity::{public_key, sha256_hex};
 
-/// Smallest RSA key that our listeners take.
+/// Smallest RSA key that the listeners accept.
 const RSA_BITS_MIN: usize = 2048;
-/// What a request may have at most: one with an RSA key of 4,096 bits has 2 KiB.
+/// Size limit of a CSR. One with a 4,096-bit RSA key takes 2 KiB.
 const BYTES_MAX: usize = 16 << 10;
-/// Base64 as clients write it: with or without `=`.
+/// Base64 with optional padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Why nothing can be signed for a request.
+/// Reason for rejecting a CSR.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum RequestError {
-    /// It cannot be read.
+pub enum CsrError {
     #[error(
         "it is not a certificate signing request (PKCS #10, in PEM, DER or base64): create one with `openssl req -new -key KEY -subj /CN=NAME`"
     )]
     Malformed,
-    /// Whoever made it sent the wrong file.
+    /// The client sent its private key by mistake.
     #[error(
         "it contains a private key, which must never leave the device: generate a new key, and send only its CSR"
     )]
     PrivateKey,
-    /// Whoever sent it does not have the key.
+    /// Proof of possession failed.
     #[error("its signature does not match its key")]
     Signature,
-    /// Nothing here can check how it was signed.
+    /// The signature algorithm is unsupported.
     #[error("its signature cannot be checked: sign it with SHA-256 (`openssl req -sha256`)")]
     Digest,
-    /// Our listeners would refuse the key.
+    /// The listeners would reject the key.
     #[error("its key is {0}; use P-256, P-384, Ed25519 or RSA with at least {RSA_BITS_MIN} bits")]
     Key(String),
 }
 
-/// A key to be signed, whose owner proved that they have it.
+/// A public key to certify, with verified proof of possession.
 #[derive(Clone, Debug)]
 pub struct SigningRequest {
     pub(crate) key: SubjectPublicKeyInfo,
@@ -59,27 +58,27 @@ pub struct SigningRequest {
 }
 
 impl SigningRequest {
-    /// Reads a request as clients send it: PEM, DER, or the base64 of DER in one line or many.
-    pub fn read(bytes: &[u8]) -> Result<Self, RequestError> {
+    /// Parses a CSR in PEM, DER, or base64-encoded DER with or without line breaks.
+    pub fn read(bytes: &[u8]) -> Result<Self, CsrError> {
         if bytes.len() > BYTES_MAX {
-            return Err(RequestError::Malformed);
+            return Err(CsrError::Malformed);
         }
         let der = match bytes {
             [0x30, (0x80..), ..] => bytes.to_vec(),
-            _ => decoded(std::str::from_utf8(bytes).map_err(|_binary| RequestError::Malformed)?)?,
+            _ => decoded(std::str::from_utf8(bytes).map_err(|_binary| CsrError::Malformed)?)?,
         };
         let parsed = X509CertificationRequest::from_der(&der);
-        let (rest, parsed) = parsed.map_err(|_foreign| RequestError::Malformed)?;
+        let (rest, parsed) = parsed.map_err(|_foreign| CsrError::Malformed)?;
         if !rest.is_empty() {
-            return Err(RequestError::Malformed);
+            return Err(CsrError::Malformed);
         }
         let info = &parsed.certification_request_info;
-        let key = fit(&info.subject_pki)?;
+        let key = validate_key(&info.subject_pki)?;
         parsed.verify_signature().map_err(|error| {
             if error == X509Error::SignatureUnsupportedAlgorithm {
-                RequestError::Digest
+                CsrError::Digest
             } else {
-                RequestError::Signature
+                CsrError::Signature
             }
         })?;
         Ok(Self {
@@ -88,37 +87,38 @@ impl SigningRequest {
         })
     }
 
-    /// Asks for the key of a certificate that somebody proved to have, in a handshake.
-    pub fn of_certificate(certificate: &CertificateDer<'_>) -> Result<Self, RequestError> {
+    /// Creates a request for the key of a certificate. The client must have proved possession in a
+    /// TLS handshake.
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Result<Self, CsrError> {
         let parsed = X509Certificate::from_der(certificate);
-        let (_, parsed) = parsed.map_err(|_foreign| RequestError::Malformed)?;
+        let (_, parsed) = parsed.map_err(|_foreign| CsrError::Malformed)?;
         Ok(Self {
-            key: fit(parsed.public_key())?,
+            key: validate_key(parsed.public_key())?,
             common_name: common_name(parsed.subject()),
         })
     }
 
-    /// Asks for a key that was made here.
-    pub(crate) const fn of_key(key: SubjectPublicKeyInfo) -> Self {
+    /// Creates a request for a locally generated key.
+    pub(crate) const fn from_key(key: SubjectPublicKeyInfo) -> Self {
         Self {
             key,
             common_name: None,
         }
     }
 
-    /// Whether a certificate is for the key that this asks for.
+    /// Returns whether the certificate has this request's public key.
     pub fn is_for_key_of(&self, certificate: &CertificateDer<'_>) -> bool {
         public_key(certificate) == self.key.subject_public_key_info()
     }
 
-    /// Half of the SHA-256 of its key, in hex: nobody finds another key with the same.
+    /// Returns half of the key's SHA-256 in hex, which is enough for second-preimage resistance.
     pub fn key_id(&self) -> String {
         let mut id = sha256_hex(&self.key.subject_public_key_info());
         id.truncate(32);
         id
     }
 
-    /// The name that it asks for, if there is exactly one.
+    /// Returns the requested common name, if there is exactly one.
     pub fn common_name(&self) -> Option<&str> {
         self.common_name.as_deref()
     }
@@ -132,10 +132,10 @@ fn common_name(subject: &x509::X509Name<'_>) -> Option<String> {
     name.as_str().ok().map(str::to_owned)
 }
 
-/// What stands between the lines of PEM, or everything.
-fn decoded(text: &str) -> Result<Vec<u8>, RequestError> {
+/// Decodes the base64 between the PEM markers, or the whole text if it has none.
+fn decoded(text: &str) -> Result<Vec<u8>, CsrError> {
     if text.contains("PRIVATE KEY-----") {
-        return Err(RequestError::PrivateKey);
+        return Err(CsrError::PrivateKey);
     }
     let begin = text.split_once("CERTIFICATE REQUEST-----");
     let body = match begin {
@@ -144,15 +144,15 @@ fn decoded(text: &str) -> Result<Vec<u8>, RequestError> {
     };
     let digits: String = body.chars().filter(|c| !c.is_whitespace()).collect();
     let decoded = BASE64.decode(digits);
-    decoded.map_err(|_foreign| RequestError::Malformed)
+    decoded.map_err(|_foreign| CsrError::Malformed)
 }
 
-/// The key, if a client can connect with it.
-fn fit(key: &x509::SubjectPublicKeyInfo<'_>) -> Result<SubjectPublicKeyInfo, RequestError> {
+/// Checks that a client could connect with this key.
+fn validate_key(key: &x509::SubjectPublicKeyInfo<'_>) -> Result<SubjectPublicKeyInfo, CsrError> {
     if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
         let bits = rsa.key_size();
         if bits < RSA_BITS_MIN {
-            return Err(RequestError::Key(format!("RSA of {bits} bits")));
+            return Err(CsrError::Key(format!("RSA of {bits} bits")));
         }
     }
     let known = SubjectPublicKeyInfo::from_der(key.raw);
@@ -160,6 +160,6 @@ fn fit(key: &x509::SubjectPublicKeyInfo<'_>) -> Result<SubjectPublicKeyInfo, Req
         let parameters = key.algorithm.parameters.as_ref();
         let curve = parameters.and_then(|parameters| parameters.as_oid().ok());
         let oid = curve.unwrap_or_else(|| key.algorithm.algorithm.clone());
-        RequestError::Key(format!("of the kind {oid}"))
+        CsrError::Key(format!("of the kind {oid}"))
     })
 }

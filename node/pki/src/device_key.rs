@@ -1,4 +1,4 @@
-//! The key of a device that somebody else signs for.
+//! A device's private key, and the CSR for it.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use umbel_core::{certificates::KeyKind, ids::DeviceId};
 
 use crate::{ca::PkiError, files, identity::public_key, keys, signer::SignerError};
 
-/// A key in a file. There is no `Debug` for it, on purpose.
+/// A private key stored in a file. Has no `Debug`, so that the key cannot be logged.
 pub struct DeviceKey {
     key: KeyPair,
     device: DeviceId,
@@ -16,9 +16,9 @@ pub struct DeviceKey {
 }
 
 impl DeviceKey {
-    /// The key of a device in a file: made and written if there is none, readable by its owner only. One that is there is
-    /// taken, of whatever kind.
-    pub fn keep(path: &Path, device: &DeviceId, kind: KeyKind) -> Result<Self, PkiError> {
+    /// Loads the key at `path`, regardless of its type. If there is none, generates one and writes
+    /// it with owner-only permissions.
+    pub fn load_or_create(path: &Path, device: &DeviceId, kind: KeyKind) -> Result<Self, PkiError> {
         let key = if path.exists() {
             let text = String::from_utf8_lossy(&files::read(path)?).into_owned();
             keys::read_key(&text).map_err(|_foreign| PkiError::Parse {
@@ -26,7 +26,7 @@ impl DeviceKey {
                 detail: SignerError::Key.to_string(),
             })?
         } else {
-            let key = keys::new_key_of(kind).map_err(SignerError::Sign)?;
+            let key = keys::generate_key(kind).map_err(SignerError::Sign)?;
             files::write(path, &key.serialize_pem(), true)?;
             key
         };
@@ -37,18 +37,17 @@ impl DeviceKey {
         })
     }
 
-    /// Where it lies.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether a certificate is for this key.
-    pub fn fits(&self, certificate: &CertificateDer<'_>) -> bool {
+    /// Returns whether the certificate was issued for this key.
+    pub fn matches(&self, certificate: &CertificateDer<'_>) -> bool {
         public_key(certificate) == self.key.subject_public_key_info()
     }
 
-    /// A request for a certificate of the device (PKCS #10, PEM).
-    pub fn request(&self) -> Result<String, PkiError> {
+    /// Creates a CSR for the device (PKCS #10, PEM).
+    pub fn create_csr(&self) -> Result<String, PkiError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params
@@ -60,12 +59,12 @@ impl DeviceKey {
     }
 }
 
-/// Writes a certificate so that a crash leaves a whole one or none.
+/// Writes a certificate atomically.
 pub fn write_certificate(path: &Path, pem: &str) -> Result<(), PkiError> {
     files::write(path, pem, false)
 }
 
-/// The same for a text that is for its owner alone.
+/// Writes a secret atomically, with owner-only permissions.
 pub fn write_secret(path: &Path, text: &str) -> Result<(), PkiError> {
     files::write(path, text, true)
 }
@@ -76,13 +75,13 @@ mod tests {
     use crate::SigningRequest;
 
     #[test]
-    fn a_device_that_asks_again_asks_with_the_same_key() {
+    fn a_repeated_csr_reuses_the_key() {
         let folder = tempfile::tempdir().unwrap();
         let device = DeviceId::parse("cam-1").unwrap();
         let path = folder.path().join("certs/device.key");
         let asked = |kind| {
-            let key = DeviceKey::keep(&path, &device, kind).unwrap();
-            let request = key.request().unwrap();
+            let key = DeviceKey::load_or_create(&path, &device, kind).unwrap();
+            let request = key.create_csr().unwrap();
             let read = SigningRequest::read(request.as_bytes()).unwrap();
             assert_eq!(read.common_name(), Some("cam-1"));
             key.key.serialize_pem()

@@ -1,13 +1,13 @@
-//! What a verified certificate says about its bearer.
+//! Extracts the identity from a verified certificate.
 
 use rustls_pki_types::CertificateDer;
 use thiserror::Error;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
-/// Why a certificate names nobody.
+/// Failure to extract an identity from a certificate.
 #[derive(Debug, Error)]
-pub enum BearerError {
-    /// The bytes are no X.509 certificate.
+pub enum CertificateIdentityError {
+    /// The bytes are not an X.509 certificate.
     #[error("certificate does not parse")]
     Malformed,
     /// The subject has no common name, more than one, or one that is not text.
@@ -15,29 +15,32 @@ pub enum BearerError {
     NoCommonName,
 }
 
-/// Who bears a certificate.
+/// Identity of a certificate's holder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bearer {
-    /// SHA-256 of the certificate in hex: what AWS calls the certificate id, and our principal.
+pub struct CertificateIdentity {
+    /// SHA-256 of the certificate in hex. This is the AWS certificate ID and Umbel's principal.
     pub certificate_id: String,
-    /// The subject's common name: the device the certificate speaks for.
+    /// The subject's common name, which identifies the device.
     pub common_name: String,
     /// Serial number in hex.
     pub serial: String,
 }
 
-impl Bearer {
-    /// Reads a certificate. Two common names are refused, because programs disagree on which one counts.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, BearerError> {
+impl CertificateIdentity {
+    /// Parses a certificate. Rejects multiple common names, because implementations disagree on
+    /// which one applies.
+    pub fn from_certificate(
+        certificate: &CertificateDer<'_>,
+    ) -> Result<Self, CertificateIdentityError> {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
-            return Err(BearerError::Malformed);
+            return Err(CertificateIdentityError::Malformed);
         };
         let mut names = parsed.subject().iter_common_name();
         let (Some(name), None) = (names.next(), names.next()) else {
-            return Err(BearerError::NoCommonName);
+            return Err(CertificateIdentityError::NoCommonName);
         };
         let Ok(common_name) = name.as_str() else {
-            return Err(BearerError::NoCommonName);
+            return Err(CertificateIdentityError::NoCommonName);
         };
         Ok(Self {
             certificate_id: sha256_hex(certificate),
@@ -47,7 +50,7 @@ impl Bearer {
     }
 }
 
-/// The subject of a certificate in one line, for people.
+/// Returns the subject as one human-readable line.
 pub fn subject(certificate: &CertificateDer<'_>) -> String {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
         return String::new();
@@ -57,7 +60,7 @@ pub fn subject(certificate: &CertificateDer<'_>) -> String {
     name.map_or_else(|| parsed.subject().to_string(), str::to_owned)
 }
 
-/// The public key of a certificate: a certificate that was renewed keeps it, another authority of the same name has its own.
+/// Returns the public key. It survives renewal, and distinguishes CAs that have the same name.
 pub fn public_key(certificate: &CertificateDer<'_>) -> Vec<u8> {
     X509Certificate::from_der(certificate).map_or_else(
         |_| Vec::new(),

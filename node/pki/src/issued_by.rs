@@ -1,17 +1,17 @@
-//! What a certificate is called, and who signed it.
+//! Certificate IDs and issuer checks.
 
 use rustls_pki_types::CertificateDer;
 use umbel_core::certificates::CertificateId;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
-/// The name of a certificate: SHA-256 of its DER.
+/// Returns the SHA-256 of the certificate's DER.
 pub fn certificate_id(certificate: &CertificateDer<'_>) -> CertificateId {
     let digest = ring::digest::digest(&ring::digest::SHA256, certificate);
     let digest = digest.as_ref().try_into();
     CertificateId::new(digest.expect("SHA-256 has 32 bytes"))
 }
 
-/// Whether one certificate is that of the authority that signed the other.
+/// Returns whether the CA `authority` signed `certificate`.
 pub fn has_signed(authority: &CertificateDer<'_>, certificate: &CertificateDer<'_>) -> bool {
     let (Ok((_, authority)), Ok((_, certificate))) = (
         X509Certificate::from_der(authority),
@@ -31,15 +31,15 @@ mod tests {
     use umbel_core::{ids::DeviceId, time::Timestamp};
 
     use super::*;
-    use crate::Authority;
+    use crate::CertificateAuthority;
 
     #[test]
-    fn of_two_authorities_with_one_name_the_one_that_signed_is_told() {
+    fn the_signature_distinguishes_cas_with_the_same_name() {
         let now = Timestamp::from_millis(1_790_000_000_000);
         let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let [ours, theirs] = folders
             .each_ref()
-            .map(|folder| Authority::create(folder.path(), "same", now).unwrap());
+            .map(|folder| CertificateAuthority::create(folder.path(), "same", now).unwrap());
         let device = DeviceId::parse("lamp").unwrap();
         let leaf = ours.issue_device(&device, now).unwrap();
         let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();

@@ -1,4 +1,4 @@
-//! Whether a text is the certificate of an authority.
+//! Validation of CA certificates.
 
 use rustls::RootCertStore;
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
@@ -6,44 +6,44 @@ use thiserror::Error;
 use umbel_core::time::Timestamp;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
-use crate::validity::{Moment, Period, shown};
+use crate::validity::{ValidityPeriod, ValidityStatus, format_unix_time};
 
-/// Why a certificate cannot be that of an authority that signs devices.
+/// Reason why a certificate cannot serve as a device CA.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum NoAuthority {
-    /// It cannot be read.
+pub enum InvalidCaError {
     #[error("it is not a certificate in PEM format")]
     Malformed,
-    /// `basicConstraints` does not say that it may sign others.
+    /// `basicConstraints` does not allow signing certificates.
     #[error("it is not a CA certificate: its `basicConstraints` lack `CA:TRUE`")]
     Leaf,
-    /// A handshake could not be checked with it.
+    /// rustls rejects it as a trust anchor.
     #[error("it cannot be used: {0}")]
-    Unfit(String),
-    /// It is not good yet.
+    Unusable(String),
     #[error("it is not valid before {0}")]
-    Early(String),
-    /// It has ended.
+    NotYetValid(String),
     #[error("it expired at {0}")]
-    Late(String),
+    Expired(String),
 }
 
-/// Judges a certificate that is to be an authority's.
-pub fn check_authority(pem: &str, now: Timestamp) -> Result<(), NoAuthority> {
-    let malformed = |_| NoAuthority::Malformed;
+/// Validates a CA certificate.
+pub fn validate_ca_certificate(pem: &str, now: Timestamp) -> Result<(), InvalidCaError> {
+    let malformed = |_| InvalidCaError::Malformed;
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(malformed)?;
     let parsed = X509Certificate::from_der(&der);
-    let (_, parsed) = parsed.map_err(|_foreign| NoAuthority::Malformed)?;
+    let (_, parsed) = parsed.map_err(|_foreign| InvalidCaError::Malformed)?;
     if !parsed.is_ca() {
-        return Err(NoAuthority::Leaf);
+        return Err(InvalidCaError::Leaf);
     }
     let fits = RootCertStore::empty().add(der.clone());
-    fits.map_err(|error| NoAuthority::Unfit(error.to_string()))?;
-    let period = Period::of(&der).map_err(|_foreign| NoAuthority::Malformed)?;
-    match period.at(now) {
-        Moment::Within => Ok(()),
-        Moment::Early => Err(NoAuthority::Early(shown(period.not_before))),
-        Moment::Late => Err(NoAuthority::Late(shown(period.not_after))),
+    fits.map_err(|error| InvalidCaError::Unusable(error.to_string()))?;
+    let period =
+        ValidityPeriod::from_certificate(&der).map_err(|_foreign| InvalidCaError::Malformed)?;
+    match period.status_at(now) {
+        ValidityStatus::Valid => Ok(()),
+        ValidityStatus::NotYetValid => Err(InvalidCaError::NotYetValid(format_unix_time(
+            period.not_before,
+        ))),
+        ValidityStatus::Expired => Err(InvalidCaError::Expired(format_unix_time(period.not_after))),
     }
 }
 
@@ -54,25 +54,28 @@ mod tests {
     use umbel_core::ids::DeviceId;
 
     use super::*;
-    use crate::Authority;
+    use crate::CertificateAuthority;
 
     #[test]
-    fn only_an_authority_that_is_good_now_is_one() {
+    fn only_a_currently_valid_ca_is_accepted() {
         let now = Timestamp::from_millis(1_790_000_000_000);
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "test", now).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", now).unwrap();
         let own = authority.certificate();
-        assert_eq!(check_authority(own, now), Ok(()));
+        assert_eq!(validate_ca_certificate(own, now), Ok(()));
         let device = DeviceId::parse("lamp").unwrap();
         let leaf = authority.issue_device(&device, now).unwrap();
         assert_eq!(
-            check_authority(&leaf.certificate, now),
-            Err(NoAuthority::Leaf)
+            validate_ca_certificate(&leaf.certificate, now),
+            Err(InvalidCaError::Leaf)
         );
-        assert_eq!(check_authority("PEM", now), Err(NoAuthority::Malformed));
-        let late = check_authority(own, now + Duration::from_hours(24 * 365 * 100));
-        assert!(matches!(late, Err(NoAuthority::Late(_))));
-        let early = check_authority(own, Timestamp::from_millis(0));
-        assert!(matches!(early, Err(NoAuthority::Early(_))));
+        assert_eq!(
+            validate_ca_certificate("PEM", now),
+            Err(InvalidCaError::Malformed)
+        );
+        let late = validate_ca_certificate(own, now + Duration::from_hours(24 * 365 * 100));
+        assert!(matches!(late, Err(InvalidCaError::Expired(_))));
+        let early = validate_ca_certificate(own, Timestamp::from_millis(0));
+        assert!(matches!(early, Err(InvalidCaError::NotYetValid(_))));
     }
 }

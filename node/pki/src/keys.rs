@@ -1,4 +1,4 @@
-//! Private keys, in whichever of the usual forms they come.
+//! Generates private keys, and parses them from the common formats.
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384};
 use rustls_pki_types::{PrivateKeyDer, pem::PemObject as _};
@@ -12,13 +12,12 @@ const ELLIPTIC: &[u64] = &[1, 2, 840, 10045, 2, 1];
 /// P-256 and P-384.
 const CURVES: [&[u64]; 2] = [&[1, 2, 840, 10045, 3, 1, 7], &[1, 3, 132, 0, 34]];
 
-/// A new key of the kind that nobody has to ask for.
+/// Generates a key of the default type.
 pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
-    new_key_of(KeyKind::default())
+    generate_key(KeyKind::default())
 }
 
-/// A new key.
-pub(crate) fn new_key_of(kind: KeyKind) -> Result<KeyPair, rcgen::Error> {
+pub(crate) fn generate_key(kind: KeyKind) -> Result<KeyPair, rcgen::Error> {
     match kind {
         KeyKind::P256 => KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256),
         KeyKind::P384 => KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384),
@@ -26,7 +25,7 @@ pub(crate) fn new_key_of(kind: KeyKind) -> Result<KeyPair, rcgen::Error> {
     }
 }
 
-/// A key as it stands in a file: PKCS #8, or what `openssl` writes as `RSA PRIVATE KEY` and `EC PRIVATE KEY`.
+/// Parses a PEM key: PKCS #8, or the `RSA PRIVATE KEY` and `EC PRIVATE KEY` formats of `openssl`.
 pub(crate) fn read_key(pem: &str) -> Result<KeyPair, rcgen::Error> {
     let foreign = |_| rcgen::Error::CouldNotParseKeyPair;
     match PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(foreign)? {
@@ -46,7 +45,7 @@ pub(crate) fn read_key(pem: &str) -> Result<KeyPair, rcgen::Error> {
     }
 }
 
-/// Wraps a key of one kind into the form that is the same for all (RFC 5958).
+/// Wraps an algorithm-specific key in PKCS #8 (RFC 5958).
 fn pkcs8(kind: &[u64], curve: Option<&[u64]>, key: &[u8]) -> Vec<u8> {
     construct_der(|writer| {
         writer.write_sequence(|writer| {

@@ -1,8 +1,10 @@
-//! Credentials: the local CA, certificate parsing, the TLS configuration of listeners, and password hashes.
+//! Credentials: the local CA, certificate parsing, the TLS configuration of listeners, and password
+//! hashes.
 //!
-//! A [`Signer`] is an authority in memory, an [`Authority`] one in a folder: `ca.pem`, `ca.key`, and what it issued. Who is
-//! let in is not decided here: rustls verifies chains, [`Bearer`] and [`Period`] only read certificates that were verified
-//! before.
+//! A [`Signer`] is a CA in memory. An [`CertificateAuthority`] is a CA in a directory: `ca.pem`,
+//! `ca.key` and the issued certificates. This crate does not decide which clients are accepted:
+//! rustls verifies chains, and [`CertificateIdentity`] and [`ValidityPeriod`] only parse
+//! certificates that are already verified.
 
 mod bundle;
 mod ca;
@@ -28,19 +30,19 @@ mod validity;
 mod version1;
 
 pub use bundle::certificates_only;
-pub use ca::{Authority, Issued, PkiError};
+pub use ca::{CertificateAuthority, CertificateWithKey, PkiError};
 pub use credentials::check_credentials;
-pub use crl::{LIST_LIFE, Listed, revocation_list_pem};
-pub use csr::{RequestError, SigningRequest};
+pub use crl::{CRL_VALIDITY, CrlEntry, revocation_list_pem};
+pub use csr::{CsrError, SigningRequest};
 pub use device_key::{DeviceKey, write_certificate, write_secret};
 pub use files::{CERTIFICATE_FILE, KEY_FILE, load_certificates, load_key};
-pub use identity::{Bearer, BearerError, public_key, subject};
+pub use identity::{CertificateIdentity, CertificateIdentityError, public_key, subject};
 pub use issued_by::{certificate_id, has_signed};
-pub use issuer::{NoAuthority, check_authority};
+pub use issuer::{InvalidCaError, validate_ca_certificate};
 pub use new_key::NewKey;
 pub use renewal::server_names;
-pub use signer::{Signed, Signer, SignerError, pem, public_key_pem, template_of_claim};
-pub use site::{is_signed_by_site, site_authority_name};
+pub use signer::{SignedCertificate, Signer, SignerError, pem, public_key_pem, template_of_claim};
+pub use site::{is_signed_by_site, site_ca_name};
 pub use subject::template_parameters;
 pub use tls::{ServerTls, client_verifier, provider, verify_client};
-pub use validity::{CLOCK_SKEW, Issuers, Moment, Period, shown};
+pub use validity::{CLOCK_SKEW, Issuers, ValidityPeriod, ValidityStatus, format_unix_time};

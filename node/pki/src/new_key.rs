@@ -1,17 +1,17 @@
-//! Keys that are made for somebody else: a device that has none, or a server.
+//! Keys generated on behalf of a device or server.
 
 use rcgen::{KeyPair, PublicKeyData as _, SubjectPublicKeyInfo};
 use umbel_core::certificates::KeyKind;
 
 use crate::{csr::SigningRequest, keys, signer::SignerError};
 
-/// A key that was just made. There is no `Debug` for it, on purpose.
+/// A newly generated key. Has no `Debug`, so that the key cannot be logged.
 pub struct NewKey(KeyPair);
 
 impl NewKey {
-    /// Makes one. RSA blocks: it takes a good part of a second, and sometimes several.
-    pub fn make(kind: KeyKind) -> Result<Self, SignerError> {
-        Ok(Self(keys::new_key_of(kind)?))
+    /// Generates a key. RSA blocks for much of a second, and sometimes for several.
+    pub fn generate(kind: KeyKind) -> Result<Self, SignerError> {
+        Ok(Self(keys::generate_key(kind)?))
     }
 
     /// The key (PKCS #8, PEM).
@@ -19,10 +19,10 @@ impl NewKey {
         self.0.serialize_pem()
     }
 
-    /// What has it signed. It names nobody.
-    pub fn request(&self) -> Result<SigningRequest, SignerError> {
+    /// Returns a signing request for this key, without a common name.
+    pub fn signing_request(&self) -> Result<SigningRequest, SignerError> {
         let public = SubjectPublicKeyInfo::from_der(&self.0.subject_public_key_info())?;
-        Ok(SigningRequest::of_key(public))
+        Ok(SigningRequest::from_key(public))
     }
 
     pub(crate) fn into_pair(self) -> KeyPair {
@@ -36,7 +36,7 @@ mod tests {
     use umbel_core::{ids::DeviceId, time::Timestamp};
 
     use super::*;
-    use crate::{Authority, public_key};
+    use crate::{CertificateAuthority, public_key};
 
     #[test]
     fn a_key_of_each_kind_is_signed_and_can_be_used_in_a_handshake() {
@@ -44,10 +44,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let device = DeviceId::parse("cam-1").unwrap();
         for kind in KeyKind::ALL {
-            let own = folder.path().join(kind.word());
-            let authority = Authority::create_with(&own, "test", kind, now).unwrap();
-            let key = NewKey::make(kind).unwrap();
-            let signed = authority.sign_device(&device, &key.request().unwrap(), now);
+            let own = folder.path().join(kind.as_str());
+            let authority = CertificateAuthority::create_with(&own, "test", kind, now).unwrap();
+            let key = NewKey::generate(kind).unwrap();
+            let signed = authority.sign_device(&device, &key.signing_request().unwrap(), now);
             let signed = signed.unwrap();
             let again = keys::read_key(&key.pem()).unwrap();
             assert_eq!(public_key(&signed.der), again.subject_public_key_info());
@@ -59,7 +59,7 @@ mod tests {
             authority
                 .issue_server_with(&["localhost".to_owned()], kind, now)
                 .unwrap();
-            Authority::load(&own).expect("it can be read again");
+            CertificateAuthority::load(&own).expect("the CA can be reloaded");
         }
     }
 }

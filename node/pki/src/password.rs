@@ -32,7 +32,7 @@ pub fn verify(hash: &str, password: &[u8]) -> bool {
 }
 
 /// Checks that a text is an Argon2id hash within the cost limits.
-pub(crate) fn is_fit(hash: &str) -> bool {
+pub(crate) fn is_acceptable_hash(hash: &str) -> bool {
     let Ok(parsed) = PasswordHash::new(hash) else {
         return false;
     };
@@ -49,14 +49,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_hashes_of_one_password_differ_and_name_what_they_cost() {
+    fn hashes_are_salted_and_include_their_cost_parameters() {
         let made = hash(b"secret").unwrap();
         assert_ne!(made, hash(b"secret").unwrap());
         assert!(
             made.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),
             "{made}"
         );
-        assert!(is_fit(&made));
+        assert!(is_acceptable_hash(&made));
         assert!(verify(&made, b"secret") && !verify(&made, b"Secret"));
         let dear = made.replace("m=19456", "m=4194304");
         for unfit in [
@@ -66,7 +66,7 @@ mod tests {
             &dear,
             "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ",
         ] {
-            assert!(!is_fit(unfit), "{unfit}");
+            assert!(!is_acceptable_hash(unfit), "{unfit}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Certificates that are renewed without anybody who asks for it.
+//! Automatic renewal of server certificates.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -9,25 +9,26 @@ use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude
 
 use crate::{
     identity,
-    signer::{BACKDATE, Signed, Signer, SignerError, leaf},
-    validity::Period,
+    signer::{BACKDATE, SignedCertificate, Signer, SignerError, leaf_params},
+    validity::ValidityPeriod,
 };
 
 impl Signer {
-    /// Another certificate for the key and the names of a server's, for as long again. It ends with the authority at the
-    /// latest.
+    /// Reissues a server certificate with the same key, names and lifetime. It expires no later
+    /// than the CA.
     pub fn renew_server(
         &self,
         certificate: &CertificateDer<'_>,
         now: Timestamp,
-    ) -> Result<Signed, SignerError> {
+    ) -> Result<SignedCertificate, SignerError> {
         let parsed = X509Certificate::from_der(certificate);
         let (_, parsed) = parsed.map_err(|_foreign| SignerError::Certificate)?;
         let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?;
         let name = identity::subject(certificate);
-        let mut params = leaf(&name, ExtendedKeyUsagePurpose::ServerAuth);
+        let mut params = leaf_params(&name, ExtendedKeyUsagePurpose::ServerAuth);
         params.subject_alt_names = names(&parsed)?;
-        let period = Period::of(certificate).map_err(|_foreign| SignerError::Certificate)?;
+        let period = ValidityPeriod::from_certificate(certificate)
+            .map_err(|_foreign| SignerError::Certificate)?;
         let life = period.not_after.saturating_sub(period.not_before);
         let life = Duration::from_secs(u64::try_from(life).unwrap_or_default());
         self.sign(params, &key, (life.saturating_sub(BACKDATE), now))
@@ -50,7 +51,7 @@ pub fn server_names(certificate: &CertificateDer<'_>) -> Vec<String> {
         .collect()
 }
 
-/// By which names clients reach a server.
+/// Returns the subject alternative names.
 fn names(certificate: &X509Certificate<'_>) -> Result<Vec<SanType>, SignerError> {
     let names = certificate.subject_alternative_name().ok().flatten();
     let names = names.map_or(&[][..], |names| &names.value.general_names);
@@ -75,20 +76,25 @@ mod tests {
     use rustls_pki_types::pem::PemObject as _;
 
     use super::*;
-    use crate::{Authority, has_signed, public_key};
+    use crate::{CertificateAuthority, has_signed, public_key};
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
     #[test]
     fn a_server_keeps_its_key_and_its_names_when_it_is_renewed() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "test", NOW).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         let names = ["mqtt.example.com", "*.example.com", "10.0.0.1", "::1"].map(str::to_owned);
         let issued = authority.issue_server(&names, NOW).unwrap();
         let old = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
-        let due = Period::of(&old).unwrap().renewal_due();
+        let due = ValidityPeriod::from_certificate(&old)
+            .unwrap()
+            .renewal_due();
         let new = authority.signer().renew_server(&old, due).unwrap().der;
-        assert!(Period::of(&new).unwrap().end() > Period::of(&old).unwrap().end());
+        assert!(
+            ValidityPeriod::from_certificate(&new).unwrap().expires_at()
+                > ValidityPeriod::from_certificate(&old).unwrap().expires_at()
+        );
         assert_eq!(public_key(&new), public_key(&old));
         assert!(has_signed(&authority.signer().certificate().der, &new));
         let said = |certificate: &CertificateDer<'_>| {

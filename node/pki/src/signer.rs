@@ -1,7 +1,7 @@
-//! An authority in memory: its certificate and its key, and what it signs.
+//! An in-memory CA that signs certificates.
 //!
-//! rcgen's defaults (valid 1975 to 4096, no key usage) are overwritten field by field: what is signed is what
-//! this file says, nothing else.
+//! This module overrides rcgen's defaults (valid 1975 to 4096, no key usage) field by field, so
+//! certificates contain only what is set here.
 
 use std::time::Duration;
 
@@ -23,22 +23,24 @@ use crate::{
     keys,
     new_key::NewKey,
     signed_der::with_issuer,
-    validity::{Period, shown},
+    validity::{ValidityPeriod, format_unix_time},
 };
 
-/// Devices on poor links have poor clocks: a fresh certificate must not look as if from the future.
+/// Devices on poor links have inaccurate clocks, and must not see a new certificate as not yet
+/// valid.
 pub(crate) const BACKDATE: Duration = Duration::from_hours(1);
 const DAY: Duration = Duration::from_hours(24);
-/// Life of an authority.
+/// Lifetime of a CA.
 pub(crate) const TEN_YEARS: Duration = DAY.saturating_mul(3650);
 
-/// The common name of a certificate whose device gets its name later. It is no device's, so such a certificate is worth
-/// nothing by itself.
+/// Common name of a certificate whose device is named later. It matches no device, so the
+/// certificate grants nothing on its own.
 const UNNAMED: &str = "Umbel device";
-/// How the common name of a certificate begins that asks for identities by one template only. No device can be called so.
-const CLAIM: &str = "template/";
+/// Common name prefix of a bootstrap certificate that is limited to one template. No device ID can
+/// have this prefix.
+const CLAIM_PREFIX: &str = "template/";
 
-/// Why an authority signs nothing.
+/// Failure to load a CA or to sign with it.
 #[derive(Debug, Error)]
 pub enum SignerError {
     /// The key cannot be read.
@@ -49,63 +51,57 @@ pub enum SignerError {
     /// The certificate cannot be read.
     #[error("it is not a certificate in PEM format")]
     Certificate,
-    /// They are not a pair.
     #[error("the key does not belong to the certificate")]
     Mismatch,
-    /// It may sign devices, and no other authority.
+    /// The CA may sign leaf certificates only.
     #[error(
         "its certificate allows it to sign devices only (`pathlen:0`): CAs created by `umbel ca init` in release 0.2 or later can sign other CAs"
     )]
     NoIntermediates,
-    /// Nothing here made it.
+    /// The certificate has name types that Umbel never issues.
     #[error("it has names other than DNS names and IP addresses, which Umbel cannot issue")]
     ServerNames,
-    /// It is over.
     #[error("its own certificate expired at {0}")]
-    Ended(String),
-    /// The library refused.
+    Expired(String),
     #[error("signing: {0}")]
     Sign(#[from] rcgen::Error),
 }
 
-/// A certificate that was just signed.
+/// A certificate in DER and PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Signed {
-    /// For machines.
+pub struct SignedCertificate {
     pub der: CertificateDer<'static>,
-    /// For files.
     pub pem: String,
 }
 
-impl Signed {
-    /// A certificate that is there already.
-    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Self {
+impl SignedCertificate {
+    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         Self {
-            pem: armoured("CERTIFICATE", certificate),
+            pem: encode_pem("CERTIFICATE", certificate),
             der: certificate.clone().into_owned(),
         }
     }
 }
 
-/// DER as PEM.
-pub(crate) fn armoured(what: &str, der: &[u8]) -> String {
+/// Encodes DER as PEM with the label `what`.
+pub(crate) fn encode_pem(what: &str, der: &[u8]) -> String {
     let digits = STANDARD.encode(der);
     let lines = digits.as_bytes().chunks(64).map(String::from_utf8_lossy);
     let body = lines.fold(String::new(), |body, line| body + &line + "\n");
     format!("-----BEGIN {what}-----\n{body}-----END {what}-----\n")
 }
 
-/// The public key of a certificate as it stands in files.
+/// Returns a certificate's public key as PEM.
 pub fn public_key_pem(certificate: &CertificateDer<'_>) -> String {
-    armoured("PUBLIC KEY", &public_key(certificate))
+    encode_pem("PUBLIC KEY", &public_key(certificate))
 }
 
-/// A certificate as it stands in files.
+/// Encodes a certificate as PEM.
 pub fn pem(certificate: &CertificateDer<'_>) -> String {
-    Signed::of(certificate).pem
+    SignedCertificate::from_certificate(certificate).pem
 }
 
-impl From<rcgen::Certificate> for Signed {
+impl From<rcgen::Certificate> for SignedCertificate {
     fn from(certificate: rcgen::Certificate) -> Self {
         Self {
             pem: certificate.pem(),
@@ -114,13 +110,13 @@ impl From<rcgen::Certificate> for Signed {
     }
 }
 
-/// An authority whose key is here. `Debug` does not show it.
+/// A CA with its private key. `Debug` does not print the key.
 #[derive(Debug)]
 pub struct Signer {
     issuer: Issuer<'static, KeyPair>,
     subject: Vec<u8>,
-    certificate: Signed,
-    period: Period,
+    certificate: SignedCertificate,
+    period: ValidityPeriod,
 }
 
 /// The subject of a certificate, as DER.
@@ -131,34 +127,34 @@ fn subject_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, SignerError> 
 }
 
 impl Signer {
-    /// Makes an authority that signs itself. It may sign intermediate ones, which sign devices.
+    /// Creates a self-signed root CA that may sign one level of intermediate CAs.
     pub fn create(name: &str, now: Timestamp) -> Result<Self, SignerError> {
         Self::create_with(name, KeyKind::default(), now)
     }
 
-    /// The same with a key of some kind.
+    /// Creates a root CA with the given key type.
     pub fn create_with(name: &str, kind: KeyKind, now: Timestamp) -> Result<Self, SignerError> {
-        let key = keys::new_key_of(kind)?;
-        let mut params = authority(name, 1);
-        bound(&mut params, now, TEN_YEARS);
+        let key = keys::generate_key(kind)?;
+        let mut params = ca_params(name, 1);
+        set_validity_and_serial(&mut params, now, TEN_YEARS);
         let certificate = params.self_signed(&key)?;
         Self::new(certificate.into(), key)
     }
 
-    /// An authority from its certificate and its key, in PEM.
+    /// Loads a CA from its certificate and key in PEM.
     pub fn read(certificate: &str, key: &str) -> Result<Self, SignerError> {
         let key = keys::read_key(key).map_err(|_foreign| SignerError::Key)?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|_foreign| SignerError::Certificate)?;
         let pem = certificate.to_owned();
-        Self::new(Signed { der, pem }, key)
+        Self::new(SignedCertificate { der, pem }, key)
     }
 
-    pub(crate) fn new(certificate: Signed, key: KeyPair) -> Result<Self, SignerError> {
+    pub(crate) fn new(certificate: SignedCertificate, key: KeyPair) -> Result<Self, SignerError> {
         if public_key(&certificate.der) != key.subject_public_key_info() {
             return Err(SignerError::Mismatch);
         }
-        let period = Period::of(&certificate.der);
+        let period = ValidityPeriod::from_certificate(&certificate.der);
         Ok(Self {
             subject: subject_of(&certificate.der)?,
             period: period.map_err(|_foreign| SignerError::Certificate)?,
@@ -167,8 +163,8 @@ impl Signer {
         })
     }
 
-    /// Its certificate: what others need to trust whom it signs.
-    pub const fn certificate(&self) -> &Signed {
+    /// Returns the CA certificate.
+    pub const fn certificate(&self) -> &SignedCertificate {
         &self.certificate
     }
 
@@ -176,25 +172,25 @@ impl Signer {
         &self.issuer
     }
 
-    /// Its private key (PKCS #8, PEM).
+    /// Returns the private key (PKCS #8, PEM).
     pub fn key(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// From when until when it is good.
-    pub const fn period(&self) -> Period {
+    pub const fn period(&self) -> ValidityPeriod {
         self.period
     }
 
-    /// Makes an authority below this one, for one site or one purpose: this one's key can then lie in a safe.
+    /// Creates an intermediate CA for one site or purpose, so that this CA's key can be kept
+    /// offline.
     pub fn intermediate(&self, name: &str, now: Timestamp) -> Result<Self, SignerError> {
-        self.may_sign_authorities()?;
+        self.check_can_sign_cas()?;
         let key = keys::new_key()?;
-        let signed = self.sign(authority(name, 0), &key, (TEN_YEARS, now))?;
+        let signed = self.sign(ca_params(name, 0), &key, (TEN_YEARS, now))?;
         Self::new(signed, key)
     }
 
-    pub(crate) fn may_sign_authorities(&self) -> Result<(), SignerError> {
+    pub(crate) fn check_can_sign_cas(&self) -> Result<(), SignerError> {
         let parsed = X509Certificate::from_der(&self.certificate.der);
         let (_, parsed) = parsed.map_err(|_foreign| SignerError::Certificate)?;
         let limits = parsed.basic_constraints().ok().flatten();
@@ -205,77 +201,77 @@ impl Signer {
         Ok(())
     }
 
-    /// A certificate that speaks for one device, with the key that was asked for and no other word of the request. It ends
-    /// with its authority at the latest.
+    /// Issues a device certificate, using only the public key from the CSR. It expires no later
+    /// than the CA.
     pub fn sign_device(
         &self,
         device: &DeviceId,
         request: &SigningRequest,
         life: Duration,
         now: Timestamp,
-    ) -> Result<Signed, SignerError> {
-        self.sign(of_device(device), &request.key, (life, now))
+    ) -> Result<SignedCertificate, SignerError> {
+        self.sign(device_params(device), &request.key, (life, now))
     }
 
-    /// The same for a key that is made here, and is returned with it (PKCS #8, PEM).
+    /// Generates a key and issues a device certificate for it. The key is returned as PKCS #8 PEM.
     pub fn issue_device(
         &self,
         device: &DeviceId,
         life: Duration,
         now: Timestamp,
-    ) -> Result<(Signed, String), SignerError> {
+    ) -> Result<(SignedCertificate, String), SignerError> {
         let key = keys::new_key()?;
-        let signed = self.sign(of_device(device), &key, (life, now))?;
+        let signed = self.sign(device_params(device), &key, (life, now))?;
         Ok((signed, key.serialize_pem()))
     }
 
-    /// A certificate for a device that has no name yet, with the key that was asked for.
+    /// Issues a certificate from a CSR for a device that has no name yet.
     pub fn sign_unnamed(
         &self,
         request: &SigningRequest,
         life: Duration,
         now: Timestamp,
-    ) -> Result<Signed, SignerError> {
-        self.sign(unnamed(), &request.key, (life, now))
+    ) -> Result<SignedCertificate, SignerError> {
+        self.sign(unnamed_params(), &request.key, (life, now))
     }
 
-    /// The same for a key that is made here, and is returned with it (PKCS #8, PEM).
+    /// Generates a key (PKCS #8, PEM) and issues a certificate for a device that has no name yet.
     pub fn issue_unnamed(
         &self,
         life: Duration,
         now: Timestamp,
-    ) -> Result<(Signed, String), SignerError> {
+    ) -> Result<(SignedCertificate, String), SignerError> {
         let key = keys::new_key()?;
-        let signed = self.sign(unnamed(), &key, (life, now))?;
+        let signed = self.sign(unnamed_params(), &key, (life, now))?;
         Ok((signed, key.serialize_pem()))
     }
 
-    /// A certificate that is good for asking for identities by one template, and its key (PKCS #8, PEM).
+    /// Issues a bootstrap certificate that is limited to one template, and its key (PKCS #8, PEM).
     pub fn issue_claim(
         &self,
         template: &str,
         life: Duration,
         now: Timestamp,
-    ) -> Result<(Signed, String), SignerError> {
+    ) -> Result<(SignedCertificate, String), SignerError> {
         let key = keys::new_key()?;
-        let params = leaf(
-            &format!("{CLAIM}{template}"),
+        let params = leaf_params(
+            &format!("{CLAIM_PREFIX}{template}"),
             ExtendedKeyUsagePurpose::ClientAuth,
         );
         let signed = self.sign(params, &key, (life, now))?;
         Ok((signed, key.serialize_pem()))
     }
 
-    /// A certificate for a server that clients reach by these names. With the key comes for how long, and when.
+    /// Issues a server certificate for `names` that is valid for `life` from `now`.
     pub(crate) fn issue_server(
         &self,
         names: Vec<SanType>,
         common_name: &str,
         key: NewKey,
         (life, now): (Duration, Timestamp),
-    ) -> Result<(Signed, String), SignerError> {
+    ) -> Result<(SignedCertificate, String), SignerError> {
         let key = key.into_pair();
-        let mut params = leaf(common_name, ExtendedKeyUsagePurpose::ServerAuth);
+        let mut params = leaf_params(common_name, ExtendedKeyUsagePurpose::ServerAuth);
         params.subject_alt_names = names;
         let signed = self.sign(params, &key, (life, now))?;
         Ok((signed, key.serialize_pem()))
@@ -286,19 +282,23 @@ impl Signer {
         mut params: CertificateParams,
         key: &impl PublicKeyData,
         (life, now): (Duration, Timestamp),
-    ) -> Result<Signed, SignerError> {
+    ) -> Result<SignedCertificate, SignerError> {
         params.use_authority_key_identifier_extension = true;
-        bound(&mut params, now, life);
+        set_validity_and_serial(&mut params, now, life);
         let end = OffsetDateTime::from_unix_timestamp(self.period.not_after);
         if let Ok(end) = end {
             params.not_after = params.not_after.min(end);
         }
         if params.not_after <= at(now) {
-            return Err(SignerError::Ended(shown(self.period.not_after)));
+            return Err(SignerError::Expired(format_unix_time(
+                self.period.not_after,
+            )));
         }
         let signed = params.signed_by(key, &self.issuer)?;
         // The issuer follows the version, the serial number and the algorithm.
-        Ok(Signed::of(&self.as_issuer(signed.der(), 3)?.into()))
+        Ok(SignedCertificate::from_certificate(
+            &self.as_issuer(signed.der(), 3)?.into(),
+        ))
     }
 
     /// Makes field number `index` of a certificate or CRL name this CA exactly.
@@ -307,12 +307,13 @@ impl Signer {
     }
 }
 
-/// The only template that a certificate for bootstrap may ask by, from its common name; none if there are no bounds.
+/// Returns the template to which a bootstrap certificate is limited, or `None` if it is
+/// unrestricted.
 pub fn template_of_claim(common_name: &str) -> Option<&str> {
-    common_name.strip_prefix(CLAIM)
+    common_name.strip_prefix(CLAIM_PREFIX)
 }
 
-pub(crate) fn authority(name: &str, below: u8) -> CertificateParams {
+pub(crate) fn ca_params(name: &str, below: u8) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below));
@@ -320,15 +321,15 @@ pub(crate) fn authority(name: &str, below: u8) -> CertificateParams {
     params
 }
 
-fn of_device(device: &DeviceId) -> CertificateParams {
-    leaf(device.as_str(), ExtendedKeyUsagePurpose::ClientAuth)
+fn device_params(device: &DeviceId) -> CertificateParams {
+    leaf_params(device.as_str(), ExtendedKeyUsagePurpose::ClientAuth)
 }
 
-fn unnamed() -> CertificateParams {
-    leaf(UNNAMED, ExtendedKeyUsagePurpose::ClientAuth)
+fn unnamed_params() -> CertificateParams {
+    leaf_params(UNNAMED, ExtendedKeyUsagePurpose::ClientAuth)
 }
 
-pub(crate) fn leaf(name: &str, purpose: ExtendedKeyUsagePurpose) -> CertificateParams {
+pub(crate) fn leaf_params(name: &str, purpose: ExtendedKeyUsagePurpose) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(name);
     params.is_ca = IsCa::ExplicitNoCa;
@@ -347,9 +348,9 @@ fn at(now: Timestamp) -> OffsetDateTime {
     OffsetDateTime::UNIX_EPOCH + Duration::from_secs(now.seconds())
 }
 
-/// Validity and serial number. Serial numbers are random, so that two authorities of one name never collide
-/// (RFC 5280, 4.1.2.2: positive, at most 20 octets).
-fn bound(params: &mut CertificateParams, now: Timestamp, life: Duration) {
+/// Sets the validity period and the serial number. Serial numbers are random, so that two CAs with
+/// the same name never collide (RFC 5280, 4.1.2.2: positive, at most 20 octets).
+fn set_validity_and_serial(params: &mut CertificateParams, now: Timestamp, life: Duration) {
     params.not_before = at(now) - BACKDATE;
     params.not_after = at(now) + life;
     let mut serial: [u8; 16] = rand::rng().random();

@@ -1,5 +1,6 @@
-//! The authority of a linked site. Its name says whose it is, and stands in all that it signs: so it is known for one even after
-//! the site was thrown out, while the authority above it is trusted as before.
+//! The CA of a linked edge site. Its name identifies the site and appears in every certificate that
+//! it signs. These certificates are therefore recognizable after the site is removed, even though
+//! the parent CA is still trusted.
 
 use std::time::Duration;
 
@@ -10,43 +11,46 @@ use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 use crate::{
     csr::SigningRequest,
-    signer::{Signed, Signer, SignerError, authority},
+    signer::{SignedCertificate, Signer, SignerError, ca_params},
 };
 
-const MARK: &str = "umbel-site/";
-/// It is renewed after two years, so a site may be away for one.
-const LIFE: Duration = Duration::from_hours(3 * 365 * 24);
+const SITE_CA_PREFIX: &str = "umbel-site/";
+/// Renewal is due after two years, so a site can be offline for one year.
+const SITE_CA_VALIDITY: Duration = Duration::from_hours(3 * 365 * 24);
 
-/// The common name of the authority of a site.
-pub fn site_authority_name(site: &str) -> String {
-    format!("{MARK}{site}")
+/// Returns the common name of a site's CA.
+pub fn site_ca_name(site: &str) -> String {
+    format!("{SITE_CA_PREFIX}{site}")
 }
 
-/// Whether a certificate says that the authority of a site signed it.
+/// Returns whether the certificate's issuer name is that of a site CA.
 pub fn is_signed_by_site(certificate: &CertificateDer<'_>) -> bool {
-    // Each connect asks, and searching bytes costs less than reading them.
-    let mut places = certificate.windows(MARK.len());
-    if !places.any(|bytes| bytes == MARK.as_bytes()) {
+    // This runs on every connect, and a byte search is cheaper than parsing.
+    let mut places = certificate.windows(SITE_CA_PREFIX.len());
+    if !places.any(|bytes| bytes == SITE_CA_PREFIX.as_bytes()) {
         return false;
     }
     X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| {
         let mut names = parsed.issuer().iter_common_name();
-        names.any(|name| name.as_str().is_ok_and(|name| name.starts_with(MARK)))
+        names.any(|name| {
+            name.as_str()
+                .is_ok_and(|name| name.starts_with(SITE_CA_PREFIX))
+        })
     })
 }
 
 impl Signer {
-    /// A certificate with which the key of a site signs clients, and neither servers nor authorities.
+    /// Issues a site CA certificate, which can sign clients but neither servers nor CAs.
     pub fn sign_site(
         &self,
         site: &str,
         request: &SigningRequest,
         now: Timestamp,
-    ) -> Result<Signed, SignerError> {
-        self.may_sign_authorities()?;
-        let mut params = authority(&site_authority_name(site), 0);
+    ) -> Result<SignedCertificate, SignerError> {
+        self.check_can_sign_cas()?;
+        let mut params = ca_params(&site_ca_name(site), 0);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(params, &request.key, (LIFE, now))
+        self.sign(params, &request.key, (SITE_CA_VALIDITY, now))
     }
 }
 
@@ -58,13 +62,13 @@ mod tests {
     use crate::verify_client;
 
     #[test]
-    fn what_a_site_signed_before_the_cloud_signed_it_leads_to_the_cloud_and_names_the_site() {
+    fn certificates_issued_before_cross_signing_chain_to_the_cloud_and_name_the_site() {
         let now = Timestamp::from_millis(1_790_000_000_000);
         let cloud = Signer::create("cloud", now).unwrap();
-        let site = Signer::create(&site_authority_name("hq"), now).unwrap();
+        let site = Signer::create(&site_ca_name("hq"), now).unwrap();
         let lamp = DeviceId::parse("lamp").unwrap();
-        let (leaf, _) = site.issue_device(&lamp, LIFE, now).unwrap();
-        let request = SigningRequest::of_certificate(&site.certificate().der).unwrap();
+        let (leaf, _) = site.issue_device(&lamp, SITE_CA_VALIDITY, now).unwrap();
+        let request = SigningRequest::from_certificate(&site.certificate().der).unwrap();
         let signed = cloud.sign_site("hq", &request, now).unwrap();
 
         assert!(is_signed_by_site(&leaf.der));

@@ -1,4 +1,4 @@
-//! What the subject of a certificate says of a device, in the words of AWS's provisioning templates.
+//! Maps a certificate's subject to the parameters of AWS provisioning templates.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,9 @@ use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 use crate::issued_by::certificate_id;
 
-/// How each name begins.
 const PREFIX: &str = "AWS::IoT::Certificate::";
-/// Parts of a subject by their object identifiers (X.520).
-const PARTS: [(&str, &str); 7] = [
+/// Subject attributes by OID (X.520).
+const SUBJECT_ATTRIBUTES: [(&str, &str); 7] = [
     ("2.5.4.6", "Country"),
     ("2.5.4.10", "Organization"),
     ("2.5.4.11", "OrganizationalUnit"),
@@ -20,8 +19,8 @@ const PARTS: [(&str, &str); 7] = [
     ("2.5.4.5", "SerialNumber"),
 ];
 
-/// The parameters that a template knows of a certificate without anybody sending them. Of several parts of one kind the first
-/// counts; what is no text is left out.
+/// Returns the template parameters that derive from a certificate. Uses the first of repeated
+/// attributes, and skips values that are not text.
 pub fn template_parameters(certificate: &CertificateDer<'_>) -> BTreeMap<String, String> {
     let id = certificate_id(certificate).to_string();
     let mut parameters = BTreeMap::from([(format!("{PREFIX}Id"), id)]);
@@ -30,7 +29,7 @@ pub fn template_parameters(certificate: &CertificateDer<'_>) -> BTreeMap<String,
     };
     for part in parsed.subject().iter_attributes() {
         let kind = part.attr_type().to_id_string();
-        let known = PARTS.iter().find(|(known, _)| *known == kind);
+        let known = SUBJECT_ATTRIBUTES.iter().find(|(known, _)| *known == kind);
         if let (Some((_, name)), Ok(value)) = (known, part.as_str()) {
             let parameter = parameters.entry(format!("{PREFIX}{name}"));
             parameter.or_insert_with(|| value.to_owned());
@@ -46,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_template_knows_each_part_of_the_subject_that_aws_names() {
+    fn all_aws_subject_attributes_become_template_parameters() {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         let custom = |last| DnType::CustomDnType(vec![2, 5, 4, last]);
         let parts = [

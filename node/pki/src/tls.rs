@@ -1,5 +1,6 @@
-//! What every TLS listener speaks, chosen by name: the order of a library's defaults changes between releases, and P-384
-//! first costs eight times the processor time of X25519 and P-256 in each handshake.
+//! Algorithms of all TLS listeners. They are listed explicitly because the library's default order
+//! changes between releases, and a P-384 handshake costs eight times the CPU time of X25519 or
+//! P-256.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +22,7 @@ use umbel_core::time::Timestamp;
 
 use crate::{validity::CLOCK_SKEW, version1::Version1};
 
-/// Signatures that a client may prove its key with, cheapest first.
+/// Signature schemes for client authentication, cheapest first.
 const SIGNATURES: [SignatureScheme; 9] = [
     SignatureScheme::ECDSA_NISTP256_SHA256,
     SignatureScheme::ED25519,
@@ -37,7 +38,7 @@ const SIGNATURES: [SignatureScheme; 9] = [
 /// Key exchange and ciphers, in our order of preference. A server takes them from [`ServerTls`].
 #[expect(
     deprecated,
-    reason = "ring has no post-quantum key exchange; the manual says so"
+    reason = "ring has no post-quantum key exchange, as the manual documents"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
@@ -57,8 +58,9 @@ pub fn provider() -> Arc<CryptoProvider> {
     })
 }
 
-/// What a listener offers. A server of rustls takes P-384 from whoever has it, whatever the order of its provider, and spends a
-/// round trip on that. So P-384 is in a configuration of its own, for clients that have nothing else.
+/// TLS configuration of a listener. A rustls server selects P-384 whenever the client offers it,
+/// regardless of the provider's order, at the cost of a round trip. P-384 therefore has a separate
+/// configuration for clients that offer nothing else.
 #[derive(Debug)]
 pub struct ServerTls {
     cheap: Arc<ServerConfig>,
@@ -66,7 +68,7 @@ pub struct ServerTls {
 }
 
 impl ServerTls {
-    /// `build` is called for each of the two.
+    /// Calls `build` once for each of the two configurations.
     pub fn new<E>(
         build: impl Fn(Arc<CryptoProvider>) -> Result<ServerConfig, E>,
     ) -> Result<Arc<Self>, E> {
@@ -82,7 +84,7 @@ impl ServerTls {
         }))
     }
 
-    /// The configuration for this client.
+    /// Selects the configuration for a client.
     pub fn for_client(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
         let offered = hello.named_groups().unwrap_or_default();
         let fits = |config: &ServerConfig| {
@@ -94,8 +96,9 @@ impl ServerTls {
     }
 }
 
-/// Checks that client certificates lead to one of these authorities. Whether a client is let in is decided later, by the
-/// authenticator, which also sees the sessions that resume and are not checked here again.
+/// Creates a verifier that checks that client certificates chain to one of these CAs. The
+/// authenticator decides later whether to accept a client. It also sees resumed sessions, which
+/// bypass this verifier.
 pub fn client_verifier(
     authorities: Arc<RootCertStore>,
     is_optional: bool,
@@ -106,10 +109,10 @@ pub fn client_verifier(
     } else {
         builder
     };
-    Ok(Arc::new(Tolerant(builder.build()?, authorities)))
+    Ok(Arc::new(TolerantVerifier(builder.build()?, authorities)))
 }
 
-/// What a handshake would say of a chain, leaf first, if its bearer had the key.
+/// Verifies a client chain (leaf first) as a handshake would, but without proof of possession.
 pub fn verify_client(
     authorities: &[CertificateDer<'_>],
     chain: &[CertificateDer<'_>],
@@ -124,12 +127,12 @@ pub fn verify_client(
     verifier.verify_client_cert(leaf, above, now).map(drop)
 }
 
-/// Takes certificates that begin within [`CLOCK_SKEW`]: whoever issued them has a clock that is a little ahead of ours. Also takes
-/// X.509 version 1 certificates.
+/// Verifier that also accepts X.509 version 1 certificates, and certificates that become valid
+/// within [`CLOCK_SKEW`] because their issuer's clock is ahead.
 #[derive(Debug)]
-struct Tolerant(Arc<dyn ClientCertVerifier>, Arc<RootCertStore>);
+struct TolerantVerifier(Arc<dyn ClientCertVerifier>, Arc<RootCertStore>);
 
-impl ClientCertVerifier for Tolerant {
+impl ClientCertVerifier for TolerantVerifier {
     fn offer_client_auth(&self) -> bool {
         self.0.offer_client_auth()
     }
@@ -213,9 +216,9 @@ mod tests {
     use umbel_core::ids::DeviceId;
 
     use super::*;
-    use crate::{Authority, Issued};
+    use crate::{CertificateAuthority, CertificateWithKey};
 
-    fn pair(issued: &Issued) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+    fn pair(issued: &CertificateWithKey) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
         let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
         (vec![certificate], key)
@@ -246,10 +249,10 @@ mod tests {
     }
 
     #[test]
-    fn a_handshake_takes_the_cheap_groups_ciphers_and_signatures() {
+    fn a_handshake_prefers_cheap_groups_ciphers_and_signatures() {
         let folder = tempfile::tempdir().unwrap();
         let now = Timestamp::from_millis(UnixTime::now().as_secs() * 1000);
-        let authority = Authority::create(folder.path(), "test", now).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", now).unwrap();
         let server = authority.issue_server(&["localhost".to_owned()], now);
         let device = DeviceId::parse("lamp").unwrap();
         let client = authority.issue_device(&device, now).unwrap();
@@ -289,6 +292,9 @@ mod tests {
         let schemes = client_verifier(roots, false)
             .unwrap()
             .supported_verify_schemes();
-        assert_eq!(schemes, SIGNATURES, "none is lost, the cheap one is first");
+        assert_eq!(
+            schemes, SIGNATURES,
+            "all schemes are offered, cheapest first"
+        );
     }
 }

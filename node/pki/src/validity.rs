@@ -1,7 +1,7 @@
-//! From when until when a chain of certificates is good.
+//! Validity periods of certificate chains.
 //!
-//! rustls looks at this in a full handshake only. A session that resumes brings the chain of its first handshake along,
-//! which may have ended since: whoever lets clients in has to look again.
+//! rustls checks validity only in a full handshake. A resumed session carries the chain of its
+//! first handshake, which may have expired since, so the authenticator must check again.
 
 use std::time::Duration;
 
@@ -13,40 +13,38 @@ use x509_parser::{
     x509::SubjectPublicKeyInfo,
 };
 
-use crate::identity::BearerError;
+use crate::identity::CertificateIdentityError;
 
-/// A certificate may begin so much later than now: the clock of who issued it is ahead of ours. Its end is exact.
+/// Tolerance on `notBefore`, for issuers whose clock is ahead of ours. Expiry has no tolerance.
 pub const CLOCK_SKEW: Duration = Duration::from_mins(5);
 
-/// Longest way from a leaf to its authority that is followed.
+/// Maximum path length from a leaf to its CA.
 const PATH_MAX: usize = 8;
 
-/// A span of wall time, both ends included (RFC 5280, 4.1.2.5).
+/// A validity period. Both bounds are inclusive (RFC 5280, 4.1.2.5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Period {
-    /// The first good second, since the Unix epoch.
+pub struct ValidityPeriod {
+    /// First valid second, in Unix time.
     pub not_before: i64,
-    /// The last good second, since the Unix epoch.
+    /// Last valid second, in Unix time.
     pub not_after: i64,
 }
 
-/// What a period says of a moment.
+/// Validity of a certificate at a point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
-    /// It is not good yet.
-    Early,
-    /// It is good.
-    Within,
-    /// It has ended.
-    Late,
+pub enum ValidityStatus {
+    NotYetValid,
+    Valid,
+    Expired,
 }
 
-impl Period {
-    /// The period of one certificate.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, BearerError> {
+impl ValidityPeriod {
+    pub fn from_certificate(
+        certificate: &CertificateDer<'_>,
+    ) -> Result<Self, CertificateIdentityError> {
         match X509Certificate::from_der(certificate) {
             Ok((_, parsed)) => Ok(Self::read(&parsed)),
-            Err(_) => Err(BearerError::Malformed),
+            Err(_) => Err(CertificateIdentityError::Malformed),
         }
     }
 
@@ -58,46 +56,45 @@ impl Period {
         }
     }
 
-    /// What both allow.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn intersect(self, other: Self) -> Self {
         Self {
             not_before: self.not_before.max(other.not_before),
             not_after: self.not_after.min(other.not_after),
         }
     }
 
-    /// Where a moment lies, tolerant of clocks that are a little off at the beginning.
-    pub fn at(self, now: Timestamp) -> Moment {
+    /// Returns the status at `now`, tolerating clock skew at the start of the period.
+    pub fn status_at(self, now: Timestamp) -> ValidityStatus {
         let now = i64::try_from(now.seconds()).unwrap_or(i64::MAX);
         let skew = i64::try_from(CLOCK_SKEW.as_secs()).unwrap_or_default();
         if now > self.not_after {
-            Moment::Late
+            ValidityStatus::Expired
         } else if now.saturating_add(skew) < self.not_before {
-            Moment::Early
+            ValidityStatus::NotYetValid
         } else {
-            Moment::Within
+            ValidityStatus::Valid
         }
     }
 
-    /// From when on whoever renews by themselves does it.
+    /// Returns the time at which automatic renewal is due.
     pub fn renewal_due(self) -> Timestamp {
         let begin = u64::try_from(self.not_before).unwrap_or_default();
         renewal_due(
             Timestamp::from_millis(begin.saturating_mul(1000)),
-            self.end(),
+            self.expires_at(),
         )
     }
 
-    /// The first moment at which it is no longer good.
-    pub fn end(self) -> Timestamp {
+    /// Returns the first instant after the period.
+    pub fn expires_at(self) -> Timestamp {
         let seconds = u64::try_from(self.not_after.saturating_add(1)).unwrap_or_default();
         Timestamp::from_millis(seconds.saturating_mul(1000))
     }
 }
 
-/// A second since the Unix epoch, for people.
-pub fn shown(second: i64) -> String {
+/// Formats a Unix time in seconds for display.
+pub fn format_unix_time(second: i64) -> String {
     let Ok(at) = OffsetDateTime::from_unix_timestamp(second) else {
         return format!("second {second}");
     };
@@ -105,11 +102,11 @@ pub fn shown(second: i64) -> String {
     format!("{}T{hour:02}:{minute:02}:{second:02}Z", at.date())
 }
 
-/// The authorities whose certificates are trusted, as far as their own ends matter.
+/// The trusted CAs and their validity periods.
 #[derive(Clone, Debug, Default)]
 pub struct Issuers {
     all: Vec<Issuer>,
-    /// See [`Issuers::among_others`].
+    /// See [`Issuers::with_signature_check`].
     is_among_others: bool,
 }
 
@@ -118,7 +115,7 @@ struct Issuer {
     subject: Vec<u8>,
     key_id: Option<Vec<u8>>,
     public_key: Vec<u8>,
-    period: Period,
+    period: ValidityPeriod,
 }
 
 impl Issuer {
@@ -133,7 +130,7 @@ impl Issuer {
             subject: parsed.subject().as_raw().to_vec(),
             key_id,
             public_key: parsed.public_key().raw.to_vec(),
-            period: Period::read(parsed),
+            period: ValidityPeriod::read(parsed),
         }
     }
 
@@ -147,7 +144,7 @@ fn is_signed_with(certificate: &X509Certificate<'_>, key: &SubjectPublicKeyInfo<
     certificate.verify_signature(Some(key)).is_ok()
 }
 
-/// Which key its issuer signed a certificate with, if it says so.
+/// Returns the authority key identifier, if present.
 fn issuer_key_id<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]> {
     certificate.iter_extensions().find_map(|extension| {
         let ParsedExtension::AuthorityKeyIdentifier(issuer) = extension.parsed_extension() else {
@@ -158,11 +155,12 @@ fn issuer_key_id<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]> {
 }
 
 impl Issuers {
-    /// From the certificates of the authorities.
-    pub fn of(certificates: &[CertificateDer<'_>]) -> Result<Self, BearerError> {
+    pub fn from_certificates(
+        certificates: &[CertificateDer<'_>],
+    ) -> Result<Self, CertificateIdentityError> {
         let issuer = |certificate: &CertificateDer<'_>| {
             let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
-                return Err(BearerError::Malformed);
+                return Err(CertificateIdentityError::Malformed);
             };
             Ok(Issuer::read(&parsed))
         };
@@ -173,29 +171,36 @@ impl Issuers {
         })
     }
 
-    /// Chains were verified against other authorities, too, whose certificates open other doors. Names and identifiers of keys
-    /// are what whoever signs wrote: signatures decide then which authority it was.
+    /// Declares that chains were also verified against CAs that grant other kinds of access. A
+    /// signer can forge issuer names and key identifiers, so only signatures then identify the
+    /// issuer.
     #[must_use]
-    pub const fn among_others(mut self, is_among_others: bool) -> Self {
+    pub const fn with_signature_check(mut self, is_among_others: bool) -> Self {
         self.is_among_others = is_among_others;
         self
     }
 
-    /// The period of a chain that was verified once, leaf first: that of the leaf, of what leads from it to an authority,
-    /// and of that authority. One that was renewed with its key counts with its latest end. `None` if the chain leads to none
-    /// of these: its authority is not trusted any more.
-    pub fn period(&self, chain: &[CertificateDer<'_>]) -> Result<Option<Period>, BearerError> {
+    /// Returns the validity period of a previously verified chain (leaf first): the intersection
+    /// for the leaf, the intermediates and the CA. A CA that was renewed with the same key counts
+    /// with its latest expiry. Returns `None` if the chain's CA is no longer trusted.
+    pub fn period(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<Option<ValidityPeriod>, CertificateIdentityError> {
         let parsed = chain
             .iter()
             .map(|certificate| X509Certificate::from_der(certificate).map(|(_, parsed)| parsed))
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|_malformed| BearerError::Malformed)?;
-        let (leaf, above) = parsed.split_first().ok_or(BearerError::Malformed)?;
-        let mut period = Period::read(leaf);
+            .map_err(|_malformed| CertificateIdentityError::Malformed)?;
+        let (leaf, above) = parsed
+            .split_first()
+            .ok_or(CertificateIdentityError::Malformed)?;
+        let mut period = ValidityPeriod::read(leaf);
         let mut signed = leaf;
         for _ in 0..PATH_MAX {
             if let Some(authority) = self.issuer_of(signed) {
-                // That an authority begins later than what it signed is nobody's fault but a clock's.
+                // Ignore the CA's `not_before`: only clock skew makes it later than that of a
+                // certificate it signed.
                 period.not_after = period.not_after.min(authority.not_after);
                 return Ok(Some(period));
             }
@@ -205,15 +210,16 @@ impl Issuers {
                 .filter(|one| !self.is_among_others || is_signed_with(signed, one.public_key()))
                 .max_by_key(|one| one.validity().not_after.timestamp());
             let Some(next) = next else { break };
-            period = period.and(Period::read(next));
+            period = period.intersect(ValidityPeriod::read(next));
             signed = next;
         }
         Ok(None)
     }
 
-    /// The authority that signed a certificate. Authorities of one name are common, a new one beside the old: their keys tell
-    /// them apart. Identifiers of keys are hints; where they do not fit, the signature decides.
-    fn issuer_of(&self, certificate: &X509Certificate<'_>) -> Option<Period> {
+    /// Returns the validity period of the CA that signed a certificate. Old and new CAs often share
+    /// a name, so their keys distinguish them. Key identifiers are only hints: if none matches, the
+    /// signature decides.
+    fn issuer_of(&self, certificate: &X509Certificate<'_>) -> Option<ValidityPeriod> {
         let name = certificate.issuer().as_raw();
         let named = || self.all.iter().filter(|issuer| issuer.subject == name);
         let latest = |issuers: &mut dyn Iterator<Item = &Issuer>| {
@@ -247,7 +253,7 @@ mod tests {
         params
     }
 
-    /// A root, an intermediate and a leaf with these ends.
+    /// Builds a leaf, an intermediate and a root with these expiry times.
     fn chain(root: i64, middle: i64, leaf: i64) -> [CertificateDer<'static>; 3] {
         let authority = |name, to| {
             let mut params = parameters(name, 0, to);
@@ -271,20 +277,20 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_is_good_no_longer_than_any_of_its_issuers() {
+    fn a_chain_expires_with_its_earliest_certificate() {
         for (root, middle, leaf, end) in [
             (9000, 8000, 7000, 7000),
             (9000, 6000, 7000, 6000),
             (5000, 8000, 7000, 5000),
         ] {
             let [leaf, middle, root] = chain(root, middle, leaf);
-            let issuers = Issuers::of(&[root]).unwrap();
+            let issuers = Issuers::from_certificates(&[root]).unwrap();
             let period = issuers.period(&[leaf, middle]).unwrap().unwrap();
             assert_eq!((period.not_before, period.not_after), (1000, end));
         }
     }
 
-    /// An authority that ends then, and a leaf that it signed.
+    /// Returns a leaf and its CA, which expires at `end`.
     fn authority(key: &KeyPair, end: i64, names_key: bool) -> [CertificateDer<'static>; 2] {
         let mut params = parameters("Umbel local authority", 0, end);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -296,36 +302,40 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_that_was_renewed_with_its_key_counts_with_its_latest_end() {
+    fn a_ca_renewed_with_the_same_key_uses_its_latest_expiry() {
         let key = KeyPair::generate().unwrap();
         let [leaf, old] = authority(&key, 5000, true);
         let [_, new] = authority(&key, 9000, true);
-        let issuers = Issuers::of(&[old, new]).unwrap();
+        let issuers = Issuers::from_certificates(&[old, new]).unwrap();
         let period = issuers.period(&[leaf]).unwrap().unwrap();
         assert_eq!(period.not_after, 9000);
     }
 
     #[test]
-    fn authorities_of_one_name_are_told_apart_by_their_keys() {
+    fn cas_with_the_same_name_are_distinguished_by_key() {
         let keys = [(); 2].map(|()| KeyPair::generate().unwrap());
         let [leaf, old] = authority(&keys[0], 5000, true);
         let [_, new] = authority(&keys[1], 9000, true);
-        let both = Issuers::of(&[old, new.clone()]).unwrap();
+        let both = Issuers::from_certificates(&[old, new.clone()]).unwrap();
         let period = both.period(std::slice::from_ref(&leaf)).unwrap().unwrap();
         assert_eq!(period.not_after, 5000);
-        let new_alone = Issuers::of(&[new]).unwrap();
-        assert_eq!(new_alone.period(&[leaf]).unwrap(), None, "taken out");
+        let new_alone = Issuers::from_certificates(&[new]).unwrap();
+        assert_eq!(
+            new_alone.period(&[leaf]).unwrap(),
+            None,
+            "the old CA was removed"
+        );
     }
 
-    /// Somebody with the key of another authority writes names and identifiers as they like.
+    /// The holder of another CA's key can forge names and key identifiers.
     #[test]
-    fn among_others_only_its_key_makes_an_authority_the_issuer() {
+    fn the_signature_check_rejects_a_forged_issuer() {
         let keys = [(); 2].map(|()| KeyPair::generate().unwrap());
         for names_key in [true, false] {
             let [leaf, devices] = authority(&keys[0], 9000, names_key);
             let [other, factory] = authority(&keys[1], 9000, names_key);
-            let issuers = Issuers::of(std::slice::from_ref(&devices)).unwrap();
-            let issuers = issuers.among_others(true);
+            let issuers = Issuers::from_certificates(std::slice::from_ref(&devices)).unwrap();
+            let issuers = issuers.with_signature_check(true);
             assert!(issuers.period(&[leaf]).unwrap().is_some());
             for chain in [
                 vec![other.clone()],
@@ -338,17 +348,17 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_may_be_a_little_off_at_the_beginning_and_the_end_is_exact() {
-        let period = Period {
+    fn clock_skew_is_tolerated_only_at_the_start() {
+        let period = ValidityPeriod {
             not_before: 10_000,
             not_after: 20_000,
         };
-        let at = |second: u64| period.at(Timestamp::from_millis(second * 1000));
-        assert_eq!(at(9_699), Moment::Early);
-        assert_eq!(at(9_700), Moment::Within);
-        assert_eq!(at(20_000), Moment::Within);
-        assert_eq!(at(20_001), Moment::Late);
-        assert_eq!(period.end(), Timestamp::from_millis(20_001_000));
-        assert_eq!(shown(1_790_000_000), "2026-09-21T14:13:20Z");
+        let at = |second: u64| period.status_at(Timestamp::from_millis(second * 1000));
+        assert_eq!(at(9_699), ValidityStatus::NotYetValid);
+        assert_eq!(at(9_700), ValidityStatus::Valid);
+        assert_eq!(at(20_000), ValidityStatus::Valid);
+        assert_eq!(at(20_001), ValidityStatus::Expired);
+        assert_eq!(period.expires_at(), Timestamp::from_millis(20_001_000));
+        assert_eq!(format_unix_time(1_790_000_000), "2026-09-21T14:13:20Z");
     }
 }

@@ -13,7 +13,7 @@ use x509_parser::{certificate::X509Certificate, prelude::FromDer as _, x509::X50
 
 use crate::{
     signed_der::SignedDer,
-    validity::{Moment, Period},
+    validity::{ValidityPeriod, ValidityStatus},
 };
 
 /// A parsed version 1 certificate.
@@ -51,11 +51,12 @@ impl<'a> Version1<'a> {
         if !is_trusted {
             return Err(CertificateError::UnknownIssuer.into());
         }
-        let period = Period::of(self.der).map_err(|_foreign| CertificateError::BadEncoding)?;
-        match period.at(Timestamp::from_millis(now.as_secs().saturating_mul(1000))) {
-            Moment::Within => Ok(()),
-            Moment::Early => Err(CertificateError::NotValidYet.into()),
-            Moment::Late => Err(CertificateError::Expired.into()),
+        let period = ValidityPeriod::from_certificate(self.der)
+            .map_err(|_foreign| CertificateError::BadEncoding)?;
+        match period.status_at(Timestamp::from_millis(now.as_secs().saturating_mul(1000))) {
+            ValidityStatus::Valid => Ok(()),
+            ValidityStatus::NotYetValid => Err(CertificateError::NotValidYet.into()),
+            ValidityStatus::Expired => Err(CertificateError::Expired.into()),
         }
     }
 
@@ -78,7 +79,7 @@ impl<'a> Version1<'a> {
         .ok_or_else(|| CertificateError::BadSignature.into())
     }
 
-    /// The same in TLS 1.3.
+    /// Checks that the client has the private key, in TLS 1.3.
     pub(crate) fn verify_tls13(
         &self,
         message: &[u8],

@@ -1,4 +1,4 @@
-//! Makes entries durable: at once as a rule, and later where nobody can write now.
+//! Writes audit entries, and queues them for retry while the log is unavailable.
 
 use std::{
     collections::VecDeque,
@@ -15,42 +15,41 @@ use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, timeout},
 };
-use umbel_core::audit::{Entry, Refusals, Stamp};
+use umbel_core::audit::{AuditId, DenialAggregator, Entry};
 
 use crate::Services;
 
-/// How long a client waits for the entry of its change. Most failovers take longer, and its change is made.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// How often what waits is tried again.
-const RETRY_EVERY: Duration = Duration::from_secs(1);
-/// Bytes of entries that wait to be written. They are some thousands.
-const WAITING_BYTES_MAX: usize = 4 << 20;
-/// Entries that are written at once.
-const TOGETHER: usize = 64;
+/// Maximum time that a client waits for its entry. Most failovers take longer, and the change is
+/// already applied.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Size limit of the retry queue: a few thousand entries.
+const QUEUE_BYTES_MAX: usize = 4 << 20;
+const WRITE_BATCH_SIZE: usize = 64;
 
 /// Entries of the audit log, by `result`: `written`, `late` (after their request was answered), `log` (only in the log of the
 /// server).
 pub const AUDIT_ENTRIES: &str = "umbel_http_audit_entries_total";
 
-/// Entries on their way.
-pub struct Journal {
+/// Writes audit entries, with a retry queue.
+pub struct AuditWriter {
     services: Arc<Services>,
-    /// With `count` it names entries: no other run of a server has this number.
+    /// Unique per server instance. Together with `count`, it identifies an entry.
     origin: u64,
     count: AtomicU64,
-    waiting: Mutex<Waiting>,
-    refusals: Mutex<Refusals>,
+    waiting: Mutex<RetryQueue>,
+    refusals: Mutex<DenialAggregator>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct RetryQueue {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// Nobody tries again any more.
+    /// Set once the retry task has stopped.
     is_over: bool,
 }
 
-impl Journal {
+impl AuditWriter {
     pub fn start(services: Arc<Services>, stop: watch::Receiver<bool>) -> Arc<Self> {
         let journal = Arc::new(Self {
             services,
@@ -59,7 +58,7 @@ impl Journal {
             waiting: Mutex::default(),
             refusals: Mutex::default(),
         });
-        // Ends by itself when the server stops.
+        // The task exits when the server stops.
         drop(tokio::spawn(Arc::clone(&journal).run(stop)));
         journal
     }
@@ -68,33 +67,36 @@ impl Journal {
         &self.services
     }
 
-    /// The name of an entry that is made now.
-    pub fn stamp(&self) -> Stamp {
-        Stamp {
+    /// Allocates the ID of a new entry.
+    pub fn stamp(&self) -> AuditId {
+        AuditId {
             at: self.services.clock.wall(),
             origin: self.origin,
             number: self.count.fetch_add(1, Ordering::Relaxed),
         }
     }
 
-    /// Returns when the entry is durable, or has to wait.
+    /// Returns when the entry is durable or queued for retry.
     pub async fn write(&self, entry: Entry) {
         if !self.services.fleet.has_audit_log() {
-            return told(
+            return log_unstored(
                 &entry,
                 "audit entry not stored: the audit log requires release 0.2 on all nodes",
             );
         }
-        let written = timeout(PATIENCE, self.services.fleet.note(vec![entry.clone()]));
+        let written = timeout(
+            WRITE_TIMEOUT,
+            self.services.fleet.append_audit(vec![entry.clone()]),
+        );
         match written.await {
             Ok(Ok(())) => count_entries("written", 1),
-            // Whether it was written may not be known: twice is once.
-            Ok(Err(_)) | Err(_) => self.keep(entry),
+            // The outcome may be unknown, but the write is idempotent.
+            Ok(Err(_)) | Err(_) => self.enqueue(entry),
         }
     }
 
-    /// Sums a refusal with others of the same. Whoever is refused waits for nothing.
-    pub fn refused(self: &Arc<Self>, entry: Entry) {
+    /// Aggregates a denial with identical ones, without delaying the response.
+    pub fn record_denial(self: &Arc<Self>, entry: Entry) {
         let first = self.refusals.lock().add(entry);
         if let Some(entry) = first {
             let journal = Arc::clone(self);
@@ -102,21 +104,21 @@ impl Journal {
         }
     }
 
-    fn keep(&self, entry: Entry) {
+    fn enqueue(&self, entry: Entry) {
         let mut waiting = self.waiting.lock();
-        if waiting.is_over || waiting.bytes > WAITING_BYTES_MAX {
+        if waiting.is_over || waiting.bytes > QUEUE_BYTES_MAX {
             drop(waiting);
-            return told(
+            return log_unstored(
                 &entry,
                 "cannot write the audit log: this entry is recorded only here",
             );
         }
-        waiting.bytes += entry.weight();
+        waiting.bytes += entry.estimated_bytes();
         waiting.entries.push_back(entry);
     }
 
     async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
-        let mut ticks = interval(RETRY_EVERY);
+        let mut ticks = interval(RETRY_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let is_over = tokio::select! {
@@ -126,41 +128,53 @@ impl Journal {
             let now = (!is_over).then(|| self.services.clock.wall());
             let sums = self.refusals.lock().take(now);
             for sum in sums {
-                self.keep(sum);
+                self.enqueue(sum);
             }
             if is_over {
-                drop(timeout(PATIENCE, self.catch_up()).await);
-                return self.give_up();
+                drop(timeout(WRITE_TIMEOUT, self.flush()).await);
+                return self.drain_to_log();
             }
-            self.catch_up().await;
+            self.flush().await;
         }
     }
 
-    /// Writes what waits, until it is all written or one try fails.
-    async fn catch_up(&self) {
+    /// Writes queued entries until the queue is empty or a write fails.
+    async fn flush(&self) {
         loop {
             let some: Vec<_> = {
                 let waiting = self.waiting.lock();
-                waiting.entries.iter().take(TOGETHER).cloned().collect()
+                waiting
+                    .entries
+                    .iter()
+                    .take(WRITE_BATCH_SIZE)
+                    .cloned()
+                    .collect()
             };
-            if some.is_empty() || self.services.fleet.note(some.clone()).await.is_err() {
+            if some.is_empty()
+                || self
+                    .services
+                    .fleet
+                    .append_audit(some.clone())
+                    .await
+                    .is_err()
+            {
                 return;
             }
             let mut waiting = self.waiting.lock();
             waiting.entries.drain(..some.len());
-            waiting.bytes -= some.iter().map(Entry::weight).sum::<usize>();
+            waiting.bytes -= some.iter().map(Entry::estimated_bytes).sum::<usize>();
             drop(waiting);
             count_entries("late", some.len());
         }
     }
 
-    fn give_up(&self) {
+    fn drain_to_log(&self) {
         let mut waiting = self.waiting.lock();
         waiting.is_over = true;
         let left = std::mem::take(&mut waiting.entries);
         drop(waiting);
         for entry in left {
-            told(
+            log_unstored(
                 &entry,
                 "the node is stopping: this audit entry is recorded only here",
             );
@@ -168,8 +182,8 @@ impl Journal {
     }
 }
 
-/// Says in the server's log what the audit log does not hold.
-fn told(entry: &Entry, why: &'static str) {
+/// Logs an entry that cannot be stored in the audit log.
+fn log_unstored(entry: &Entry, why: &'static str) {
     count_entries("log", 1);
     let Entry {
         by,
@@ -198,7 +212,7 @@ fn told(entry: &Entry, why: &'static str) {
     );
 }
 
-/// Counts what became of entries of the audit log.
+/// Counts audit log entries by result.
 pub fn count_entries(result: &'static str, count: usize) {
     metrics::counter!(AUDIT_ENTRIES, "result" => result).increment(count as u64);
 }

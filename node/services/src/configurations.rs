@@ -1,4 +1,4 @@
-//! Between the catalog, where people define configurations, and the devices of this node that get them.
+//! Connects the configurations in the catalog to the devices of this node.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    catalog::{Catalog, Change, Decision, Fault, Rejected, decide},
-    configurations::{Plan, Terms, resources},
+    catalog::{Catalog, Change, ChangeError, Decision, InvalidField, decide},
+    configurations::{ConfigDelivery, ConfigPlan, resources},
     time::Timestamp,
 };
 
-/// Has the devices of this node follow the configurations of the catalog, and their records their shadows, as long as the handle is there.
+/// Runs configuration distribution and shadow reindexing until the handle is dropped.
 pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> [TaskHandle; 3] {
     let task = Task::new("configuration_reload").on(catalog.watch());
     let reload = {
@@ -33,28 +33,28 @@ pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> [TaskHandle; 3
     ]
 }
 
-/// Whether devices could have what a change brings them, together with all other configurations.
+/// Checks that a changed configuration is still deliverable when merged with all others.
 pub async fn check(
     catalog: &CatalogStore,
-    terms: &Terms,
+    terms: &ConfigDelivery,
     change: &Change,
     now: Timestamp,
-) -> Result<(), Rejected> {
+) -> Result<(), ChangeError> {
     let catalog = catalog.read(Catalog::clone);
     let decision = decide(&catalog, change, u64::MAX, now);
     let Ok(Decision::Put(made)) = decision else {
-        // Whoever decides it says why not.
+        // The catalog reports this error when it applies the change.
         return Ok(());
     };
     let name = change.name.clone();
     let all = catalog.overlapping_configurations(&name, made);
     let terms = terms.clone();
     let judged = spawn_blocking(move || {
-        let plan = Plan::new(terms).next(&all);
+        let plan = ConfigPlan::new(terms).updated(&all);
         plan.map_or(Ok(()), |plan| plan.check(&name))
     });
     match judged.await {
-        Ok(Err((whom, misfit))) => Err(Rejected::Invalid(Fault {
+        Ok(Err((whom, misfit))) => Err(ChangeError::Invalid(InvalidField {
             pointer: "/spec/versions".to_owned(),
             detail: format!("{whom}: {misfit}"),
         })),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use umbel_actors::{EditError, Refused};
 
-/// The kinds of problem there are. The slug is part of the API and never changes its meaning.
+/// Problem types. The slug is part of the API and never changes its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Kind {
@@ -62,7 +62,6 @@ impl Kind {
         self.into()
     }
 
-    /// The HTTP status.
     pub const fn status(self) -> StatusCode {
         match self {
             Self::InvalidRequest => StatusCode::BAD_REQUEST,
@@ -90,7 +89,6 @@ impl Kind {
         }
     }
 
-    /// The kind in words.
     pub const fn title(self) -> &'static str {
         match self {
             Self::InvalidRequest => "Invalid request",
@@ -117,7 +115,7 @@ impl Kind {
         }
     }
 
-    /// What the caller can do about it.
+    /// Returns advice for the caller.
     pub const fn advice(self) -> &'static str {
         match self {
             Self::InvalidRequest => "Correct the fields listed in `errors` and retry.",
@@ -230,7 +228,7 @@ impl ServiceError {
         self
     }
 
-    /// Not before this time has passed.
+    /// Sets the `Retry-After` delay.
     #[must_use]
     pub fn retry_after(mut self, wait: Duration) -> Self {
         self.retry_after = Some(wait);
@@ -251,7 +249,6 @@ impl ServiceError {
         }
     }
 
-    /// Nothing of this name.
     pub fn not_found(what: &str, name: &str) -> Self {
         Self::new(Kind::NotFound).with_detail(format!("there is no {what} `{name}`"))
     }
@@ -280,7 +277,7 @@ impl From<Refused> for ServiceError {
             ),
             Refused::Quarantined => (Kind::Quarantined, "the device is quarantined"),
             Refused::Stopping => (Kind::Stopping, "the node is stopping"),
-            // As usual when an owner goes.
+            // Expected when a shard owner fails or leaves.
             Refused::Unknown | Refused::Restarting => (
                 Kind::OutcomeUnknown,
                 "the request may or may not have been applied: a node left, failed or timed out",

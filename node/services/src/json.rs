@@ -3,23 +3,23 @@
 use serde_json::Value;
 use umbel_core::{
     catalog::Resource,
-    json::{Members, members},
+    json::{JsonObject, members},
 };
 
-/// The members of two objects.
-pub fn both(mut one: Value, other: Value) -> Value {
+/// Merges the fields of two objects.
+pub fn merge_objects(mut one: Value, other: Value) -> Value {
     if let (Value::Object(one), Value::Object(other)) = (&mut one, other) {
         one.extend(other);
     }
     one
 }
 
-/// What a resource says.
-pub fn said(resource: &Resource) -> Members {
+/// Parses a resource's spec into fields.
+pub fn spec_fields(resource: &Resource) -> JsonObject {
     members(&resource.spec).unwrap_or_default()
 }
 
-/// One member of it; null if it is not there.
-pub fn member(said: &Members, name: &str) -> Value {
+/// Returns one field, or null if it is missing.
+pub fn spec_field(said: &JsonObject, name: &str) -> Value {
     said.get(name).cloned().map_or(Value::Null, Value::from)
 }

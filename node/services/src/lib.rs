@@ -53,7 +53,7 @@ use crate::{
     identity::AccessControl,
     sinks::SinkService,
     sites::{SiteService, SiteSettings},
-    users::PasswordChecks,
+    users::PasswordChecker,
 };
 
 #[derive(Default)]
@@ -70,7 +70,7 @@ pub struct Dependencies {
     pub fleet: FleetRouter,
     pub catalog: Arc<CatalogStore>,
     pub revocations: Arc<RevocationStore>,
-    pub passwords: Arc<PasswordChecks>,
+    pub passwords: Arc<PasswordChecker>,
     pub health: HealthProbes,
 }
 

@@ -1,4 +1,4 @@
-//! Between the catalog, where people define streams and profiles, and the fleet that runs them.
+//! Applies the catalog's streams and profiles to the fleet.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use umbel_actors::{
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::catalog::{Catalog, Kind};
 
-/// Has the fleet run the streams and profiles of the catalog: from before this returns, and as long as the handle is there.
+/// Applies the current streams and profiles before returning, then each change until the handle is
+/// dropped.
 pub fn follow(
     catalog: &Arc<CatalogStore>,
     router: &Arc<FleetRouter>,
@@ -23,7 +24,7 @@ pub fn follow(
     let mut adopt = move || {
         let revision = *heard.borrow();
         catalog.read(|catalog| {
-            // Most changes are about something else, such as somebody who logs in.
+            // Most catalog changes, such as logins, are unrelated.
             let now = Some(revisions(catalog));
             if running != now
                 && let Some(router) = router.upgrade()

@@ -1,4 +1,4 @@
-//! Times as people and programs read them: RFC 3339, UTC, milliseconds.
+//! API timestamps: RFC 3339, UTC, milliseconds.
 
 use std::fmt;
 
@@ -12,12 +12,12 @@ use utoipa::{
     },
 };
 
-/// A point in time that prints and serialises as `2026-11-20T17:14:33.042Z`.
+/// A point in time that is displayed and serialized as `2026-11-20T17:14:33.042Z`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub Timestamp);
 
 impl Moment {
-    /// Reads a time of RFC 3339, with whatever offset. What was before 1970 counts as its beginning.
+    /// Parses an RFC 3339 time with any offset. Times before 1970 are clamped to the epoch.
     pub fn parse(text: &str) -> Option<Self> {
         // Unlike `time`, the API accepts only these separators, and a leap second in any minute.
         if !matches!(text.get(10..11)?, "T" | "t" | " ") {
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_read_as_people_and_programs_write_it() {
+    fn rfc_3339_variants_are_parsed() {
         for same in [
             "2026-11-20T17:14:33.042Z",
             "2026-11-20t17:14:33.0429999z",

@@ -6,7 +6,7 @@ use rumqttc::v5::mqttbytes::v5::PubAckReason as Mqtt;
 
 /// The classification of a delivery error. A batch is split until the error is about one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ErrorClass {
     /// The destination is unavailable. Retry without limit.
     RetryLater,
     /// The record or the destination is at fault. The record becomes a dead letter only if the destination accepts others.
@@ -15,9 +15,9 @@ pub(crate) enum Verdict {
     DeadLetter,
 }
 
-impl Verdict {
-    /// For a status other than 2xx.
-    pub(crate) const fn of_http(status: StatusCode) -> Self {
+impl ErrorClass {
+    /// Classifies an HTTP status other than 2xx.
+    pub(crate) const fn from_http(status: StatusCode) -> Self {
         match status.as_u16() {
             300..=399 | 401 | 407 | 408 | 429 | 503 => Self::RetryLater,
             // A firewall can answer 403 to one body, and a proxy 502 to one that crashes its server.
@@ -26,8 +26,8 @@ impl Verdict {
         }
     }
 
-    /// For an SQLSTATE of Postgres.
-    pub(crate) fn of_postgres(code: &str) -> Self {
+    /// Classifies a Postgres SQLSTATE.
+    pub(crate) fn from_postgres(code: &str) -> Self {
         match (code.get(..2).unwrap_or_default(), code) {
             // A bad value, a constraint, a size limit, or an exception in a trigger.
             ("22" | "23" | "54" | "P0", _) => Self::DeadLetter,
@@ -41,7 +41,7 @@ impl Verdict {
         }
     }
 
-    pub(crate) fn of_kafka(code: Kafka) -> Self {
+    pub(crate) fn from_kafka(code: Kafka) -> Self {
         let of_records = [
             Kafka::MessageSizeTooLarge,
             Kafka::MessageBatchTooLarge,
@@ -55,7 +55,7 @@ impl Verdict {
     }
 
     /// `None` if the broker accepted the message.
-    pub(crate) const fn of_mqtt(reason: Mqtt) -> Option<Self> {
+    pub(crate) const fn from_mqtt(reason: Mqtt) -> Option<Self> {
         match reason {
             Mqtt::Success | Mqtt::NoMatchingSubscribers => None,
             Mqtt::NotAuthorized | Mqtt::TopicNameInvalid | Mqtt::PayloadFormatInvalid => {
@@ -76,27 +76,27 @@ mod tests {
     #[test]
     fn an_outage_or_a_server_limit_is_never_blamed_on_a_record_at_once() {
         for (status, verdict) in [
-            (429, Verdict::RetryLater),
-            (503, Verdict::RetryLater),
-            (502, Verdict::Suspect),
-            (504, Verdict::Suspect),
-            (422, Verdict::DeadLetter),
+            (429, ErrorClass::RetryLater),
+            (503, ErrorClass::RetryLater),
+            (502, ErrorClass::Suspect),
+            (504, ErrorClass::Suspect),
+            (422, ErrorClass::DeadLetter),
         ] {
             assert_eq!(
-                Verdict::of_http(StatusCode::from_u16(status).unwrap()),
+                ErrorClass::from_http(StatusCode::from_u16(status).unwrap()),
                 verdict,
                 "{status}"
             );
         }
         for (code, verdict) in [
-            ("57P01", Verdict::RetryLater),
-            ("53100", Verdict::RetryLater),
-            ("53200", Verdict::Suspect),
-            ("53400", Verdict::Suspect),
-            ("57014", Verdict::Suspect),
-            ("22P05", Verdict::DeadLetter),
+            ("57P01", ErrorClass::RetryLater),
+            ("53100", ErrorClass::RetryLater),
+            ("53200", ErrorClass::Suspect),
+            ("53400", ErrorClass::Suspect),
+            ("57014", ErrorClass::Suspect),
+            ("22P05", ErrorClass::DeadLetter),
         ] {
-            assert_eq!(Verdict::of_postgres(code), verdict, "{code}");
+            assert_eq!(ErrorClass::from_postgres(code), verdict, "{code}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What every type of sink can do: connect, send some records and say what became of each, and notice that its server left.
+//! The interface of all sink types: connect, send a batch with per-record outcomes, and detect a
+//! lost connection.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +8,7 @@ use futures_util::future::BoxFuture;
 use rustls::ClientConfig;
 use tokio::{task::spawn_blocking, time::Instant};
 use umbel_core::{
-    catalog::{Fault, sealed::is_plain},
+    catalog::{InvalidField, sealed::is_plaintext},
     ids::Name,
     sinks::{Sink, Target, Tls},
 };
@@ -15,58 +16,58 @@ use umbel_web::{client_config, webhook::SigningKey};
 
 use crate::{
     bridge,
-    host::{Host, Opened},
+    host::{DecryptedSink, Host},
     kafka, postgres,
     queue::Queue,
-    record::{Id, Record},
+    record::{Record, RecordId},
     webhook,
 };
 
-/// A record on its way.
+/// A record being delivered.
 #[derive(Debug)]
-pub(crate) struct Item {
-    /// In the spool.
+pub(crate) struct InFlightRecord {
+    /// Sequence number in the spool.
     pub(crate) number: u64,
-    /// As it lies there.
+    /// The encoded record, as stored in the spool.
     pub(crate) bytes: Bytes,
     pub(crate) record: Record,
-    /// How often the server failed while it had this record in hand.
+    /// Number of failed attempts with this record.
     pub(crate) failures: u32,
-    /// When its last attempt began.
+    /// Start of the last attempt.
     pub(crate) sent_at: Instant,
     /// Set by the first failure that this record may have caused.
-    pub(crate) suspicion: Option<Suspicion>,
+    pub(crate) suspicion: Option<FailureHistory>,
     /// The destination accepted it as a probe, ahead of earlier records of its device.
     pub(crate) is_ahead: bool,
-    /// Nothing while it is still to be sent.
+    /// `None` while the record still has to be sent.
     pub(crate) outcome: Option<Outcome>,
 }
 
-/// What became of a record.
+/// Final result of delivering a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Delivered,
-    /// Left out by rule.
+    /// Intentionally not sent.
     Skipped,
-    /// A dead letter, and why.
+    /// Becomes a dead letter with this reason.
     Refused(String),
 }
 
 /// The failures that a record may have caused.
 #[derive(Debug)]
-pub(crate) struct Suspicion {
+pub(crate) struct FailureHistory {
     first_failed_at: Instant,
     last_sent_at: Instant,
     /// The error, once the record has used up its attempts.
     exhausted: Option<String>,
 }
 
-impl Item {
+impl InFlightRecord {
     /// Counts a failure that this record may have caused.
-    pub(crate) fn suspect(&mut self, why: &str, attempts: u32) {
+    pub(crate) fn record_failure(&mut self, why: &str, attempts: u32) {
         self.failures = self.failures.saturating_add(1);
         let first_failed_at = self.suspicion.as_ref().map(|known| known.first_failed_at);
-        self.suspicion = Some(Suspicion {
+        self.suspicion = Some(FailureHistory {
             first_failed_at: first_failed_at.unwrap_or_else(Instant::now),
             last_sent_at: self.sent_at,
             exhausted: (self.failures >= attempts)
@@ -74,7 +75,7 @@ impl Item {
         });
     }
 
-    /// Whether it has used up its attempts.
+    /// Returns whether the record has used up its attempts.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.suspicion
             .as_ref()
@@ -82,7 +83,7 @@ impl Item {
     }
 
     /// Makes the record a dead letter if it failed before and after the destination accepted a record sent at `accepted_at`.
-    pub(crate) fn convict(&mut self, accepted_at: Instant) {
+    pub(crate) fn dead_letter_if_at_fault(&mut self, accepted_at: Instant) {
         if let (None, Some(known)) = (&self.outcome, &self.suspicion)
             && (known.first_failed_at..=known.last_sent_at).contains(&accepted_at)
         {
@@ -91,15 +92,15 @@ impl Item {
     }
 }
 
-/// Why some records are still to be sent. The connection is not used again.
+/// An error that left records unsent. The connection is not reused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub(crate) struct SendError {
     pub(crate) detail: String,
-    /// How long the server wants to be left alone.
+    /// Retry delay that the destination requested.
     pub(crate) retry_after: Option<Duration>,
 }
 
-impl From<String> for Failure {
+impl From<String> for SendError {
     fn from(detail: String) -> Self {
         Self {
             detail,
@@ -108,26 +109,30 @@ impl From<String> for Failure {
     }
 }
 
-/// The way to the server of a sink.
+/// A connection to a sink's destination.
 pub(crate) trait Connection: Send {
-    /// Most records that it takes at once.
+    /// Returns the maximum number of records per batch.
     fn batch_max(&self) -> usize;
-    /// How long records gather after a batch that was not full: a server pays for each request, however small.
+    /// Returns how long to accumulate records after a partial batch, to amortize the destination's
+    /// cost per request.
     fn linger(&self) -> Duration {
         Duration::ZERO
     }
-    /// Sends records in order, and gives each an outcome as far as it comes.
-    fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>>;
-    /// Keeps the connection alive while nothing is to be sent. Ends when another is needed; may be dropped at any time.
+    /// Sends records in order, and sets the outcome of each one that completes.
+    fn send<'a>(
+        &'a mut self,
+        items: &'a mut [InFlightRecord],
+    ) -> BoxFuture<'a, Result<(), SendError>>;
+    /// Keeps an idle connection alive. Resolves when a new connection is needed. Cancel-safe.
     fn idle(&mut self) -> BoxFuture<'_, ()>;
 }
 
-/// Connects, and makes what the server lacks.
+/// Connects, and creates missing resources at the destination.
 pub(crate) async fn connect(
     name: &Name,
     queue: &Arc<Queue>,
 ) -> Result<Box<dyn Connection>, String> {
-    let Opened { sink, cluster } = queue.host.open(name.clone()).await?;
+    let DecryptedSink { sink, cluster } = queue.host.open(name.clone()).await?;
     let (host, tls) = (Arc::clone(&queue.host), sink.tls.as_ref());
     Ok(match sink.target {
         Target::Kafka(target) => Box::new(kafka::Producer::connect(target, tls).await?),
@@ -150,8 +155,8 @@ pub(crate) async fn connect(
 }
 
 /// Tests a separate connection, and creates nothing on the server. `id` identifies the test event of a webhook.
-pub(crate) async fn test(name: &Name, host: Arc<dyn Host>, id: Id) -> Result<String, String> {
-    let Opened { sink, cluster } = host.open(name.clone()).await?;
+pub(crate) async fn test(name: &Name, host: Arc<dyn Host>, id: RecordId) -> Result<String, String> {
+    let DecryptedSink { sink, cluster } = host.open(name.clone()).await?;
     let tls = sink.tls.as_ref();
     match sink.target {
         Target::Kafka(target) => kafka::Producer::test(target, tls).await,
@@ -176,7 +181,8 @@ pub(crate) async fn test(name: &Name, host: Arc<dyn Host>, id: Id) -> Result<Str
     }
 }
 
-/// It reads the system's authorities from the disk.
+/// Builds the TLS configuration on a blocking thread, because it loads the system's CA certificates
+/// from disk.
 pub(crate) async fn tls_config(tls: Option<&Tls>) -> Result<Option<ClientConfig>, String> {
     let Some(Tls { ca, identity }) = tls.cloned() else {
         return Ok(None);
@@ -192,15 +198,16 @@ pub(crate) async fn tls_config(tls: Option<&Tls>) -> Result<Option<ClientConfig>
     made.map(Some).map_err(|error| error.to_string())
 }
 
-/// What is wrong with a sink that the catalog's rules cannot see: certificates, plain secrets, and what this program was
-/// built with.
-pub fn check(sink: &Sink) -> Result<(), Fault> {
-    let fault = |member: &str, detail: String| Fault {
+/// Validates what the catalog's rules cannot: certificates, plaintext secrets and build features.
+pub fn check(sink: &Sink) -> Result<(), InvalidField> {
+    let fault = |member: &str, detail: String| InvalidField {
         pointer: format!("/spec/{member}"),
         detail,
     };
     if let Some(Tls { ca, identity }) = &sink.tls {
-        let identity = identity.as_ref().filter(|(_, key)| is_plain(key.expose()));
+        let identity = identity
+            .as_ref()
+            .filter(|(_, key)| is_plaintext(key.expose()));
         let identity = identity.map(|(chain, key)| (chain.as_str(), key.expose()));
         if ca.is_some() || identity.is_some() {
             let config = client_config(ca.as_deref(), identity);

@@ -1,4 +1,4 @@
-//! From the spool to the server: read, send, commit, and try again for as long as it takes.
+//! The delivery loop: reads from the spool, sends and commits, with unlimited retries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,11 +13,11 @@ use umbel_core::{
 
 use crate::{
     bridge,
-    connection::{Connection, Failure, Item, Outcome, connect},
+    connection::{Connection, InFlightRecord, Outcome, SendError, connect},
     queue::Queue,
-    record::{Dead, Record},
+    record::{Record, StoredDeadLetter},
     spool::Position,
-    stats::{Direction, Loss, one_line},
+    stats::{Direction, LossReason, one_line},
 };
 
 pub(crate) const BACKOFF: Backoff = Backoff {
@@ -25,39 +25,40 @@ pub(crate) const BACKOFF: Backoff = Backoff {
     max: Duration::from_secs(5),
     jitter: Jitter::Half,
 };
-/// The longest pause that a server can ask for.
+/// Upper bound on the retry delay that a destination can request.
 const RETRY_AFTER_MAX: Duration = Duration::from_mins(5);
-/// Before a connection is made again that ended while it was idle.
-const RECONNECT_AFTER: Duration = Duration::from_secs(1);
-/// A server that refuses so many records, and takes none, is failing.
+/// Delay before reconnecting after an idle connection closed.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// Number of consecutive rejections after which the sink counts as failing.
 const REFUSALS_MAX: u32 = 10;
-/// How many batches ahead a probe is looked for, while a suspect record blocks the spool.
+/// Number of batches to search for a probe while a suspect record blocks the spool.
 const LOOKAHEAD: u8 = 16;
 const BATCH_BYTES: u64 = 1 << 20;
-/// After so long a device may have come back through another node, whose records do not wait for these.
+/// Age at which a record is marked late: its device may have reconnected to another node, whose
+/// records can overtake it.
 const LATE_AFTER: Duration = Duration::from_mins(1);
 
 /// Delivers the records of one sink.
 pub(crate) struct Delivery {
     name: Name,
     queue: Arc<Queue>,
-    /// Of this start of the node.
+    /// Identifies this run of the node.
     run: u64,
-    /// Stays over failures, so that what was delivered is not repeated.
+    /// Kept across failures, so that delivered records are not resent.
     batch: Option<Batch>,
-    /// Since the server last took a record.
+    /// Failures since the destination last accepted a record.
     failures: u32,
-    /// Dead letters since then.
+    /// Dead letters since the last accepted record.
     refusals: u32,
-    /// Probes since then.
+    /// Probes since the last accepted record.
     probes: usize,
-    /// When the latest record was sent that the server accepted.
+    /// Send time of the latest accepted record.
     accepted_at: Option<Instant>,
 }
 
 struct Batch {
-    items: Vec<Item>,
-    dead: Vec<Dead>,
+    items: Vec<InFlightRecord>,
+    dead: Vec<StoredDeadLetter>,
     end: Position,
     /// The number of the first record after it.
     next: u64,
@@ -77,7 +78,7 @@ impl Delivery {
         }
     }
 
-    /// Does all that a sink does, for ever.
+    /// Runs the sink until the task is aborted.
     pub(crate) async fn run(self, target: Target) {
         let Target::Mqtt(target) = target else {
             return Box::pin(self.deliver()).await;
@@ -101,7 +102,7 @@ impl Delivery {
     async fn deliver(mut self) {
         loop {
             let pause = match self.with_one_connection().await {
-                Ok(()) => RECONNECT_AFTER,
+                Ok(()) => RECONNECT_DELAY,
                 Err(failure) => {
                     self.queue.stats.failed(Direction::Out, &failure.detail);
                     if let Err(failure) = Box::pin(self.probe()).await {
@@ -117,10 +118,11 @@ impl Delivery {
         }
     }
 
-    async fn with_one_connection(&mut self) -> Result<(), Failure> {
+    async fn with_one_connection(&mut self) -> Result<(), SendError> {
         let mut connection = Box::pin(connect(&self.name, &self.queue)).await?;
         if let Some(batch) = &mut self.batch {
-            // What a full spool dropped meanwhile is counted as lost, and so it is.
+            // Discard records that a full spool dropped in the meantime. They are already counted
+            // as lost.
             let first = self.queue.first().await?;
             batch.items.retain(|item| item.number >= first);
         }
@@ -130,13 +132,13 @@ impl Delivery {
             }
             if self.batch.is_some() {
                 self.send(connection.as_mut()).await?;
-                self.tell_state();
+                self.report_state();
                 if self.queue.stats.status().waiting < connection.batch_max() as u64 {
                     sleep(connection.linger()).await;
                 }
                 continue;
             }
-            self.tell_state();
+            self.report_state();
             tokio::select! {
                 () = self.queue.has_records.notified() => {},
                 () = connection.idle() => return Ok(()),
@@ -144,15 +146,15 @@ impl Delivery {
         }
     }
 
-    fn tell_state(&self) {
+    fn report_state(&self) {
         if self.refusals < REFUSALS_MAX {
             self.queue.stats.succeeded(Direction::Out);
         } else {
-            self.queue.stats.is_refused();
+            self.queue.stats.mark_rejecting();
         }
     }
 
-    /// The next records, if there are any.
+    /// Reads the next batch, if any.
     async fn read(&self, records_max: usize, bytes_max: u64) -> Result<Option<Batch>, String> {
         let oldest = self.queue.read(records_max, bytes_max).await?;
         let all = oldest.records.len();
@@ -160,7 +162,7 @@ impl Delivery {
         let known = self.batch.as_ref().map_or(0, |batch| batch.next);
         let next = oldest.first + all as u64;
         let item = |(number, bytes): (u64, bytes::Bytes)| {
-            Some(Item {
+            Some(InFlightRecord {
                 number,
                 record: Record::decode(bytes.clone())?,
                 bytes,
@@ -178,9 +180,9 @@ impl Delivery {
             .collect();
         let stats = &self.queue.stats;
         let new = next.saturating_sub(known.max(oldest.first));
-        stats.lost(Loss::Damaged, new - items.len() as u64);
+        stats.lost(LossReason::Damaged, new - items.len() as u64);
         if self.batch.is_none() {
-            stats.oldest(items.first().map(|first| first.record.received_at()));
+            stats.set_oldest(items.first().map(|first| first.record.received_at()));
         }
         Ok((new > 0).then_some(Batch {
             next,
@@ -190,20 +192,20 @@ impl Delivery {
         }))
     }
 
-    /// Sends what is left of the batch, and commits it when nothing is.
-    async fn send(&mut self, connection: &mut dyn Connection) -> Result<(), Failure> {
+    /// Sends the rest of the batch, and commits it once every record has an outcome.
+    async fn send(&mut self, connection: &mut dyn Connection) -> Result<(), SendError> {
         let Some(batch) = &mut self.batch else {
             return Ok(());
         };
         prepare(&mut batch.items, self.run, self.queue.host.now());
         let sent = connection.send(&mut batch.items).await;
-        self.settle().await?;
+        self.apply_outcomes().await?;
         sent
     }
 
     /// Sends a later record while one has used up its attempts. Its result distinguishes a bad record from an outage.
-    async fn probe(&mut self) -> Result<(), Failure> {
-        let is_blocked = |batch: &Batch| batch.items.iter().any(Item::is_exhausted);
+    async fn probe(&mut self) -> Result<(), SendError> {
+        let is_blocked = |batch: &Batch| batch.items.iter().any(InFlightRecord::is_exhausted);
         if !self.batch.as_ref().is_some_and(is_blocked) {
             return Ok(());
         }
@@ -219,7 +221,7 @@ impl Delivery {
             batch.items.extend(more.items);
             (batch.end, batch.next) = (more.end, more.next);
         }
-        let suspect = batch.items.iter().position(Item::is_exhausted);
+        let suspect = batch.items.iter().position(InFlightRecord::is_exhausted);
         let others = (0..batch.items.len()).filter(|at| Some(*at) != suspect);
         let Some(at) = others.cycle().nth(self.probes % batch.items.len().max(1)) else {
             return Ok(());
@@ -243,12 +245,12 @@ impl Delivery {
                 (probe.outcome, probe.suspicion, probe.failures) = (None, None, 0);
             }
         }
-        self.settle().await?;
+        self.apply_outcomes().await?;
         sent
     }
 
     /// Counts and removes the records that have an outcome, and commits the batch when none is left.
-    async fn settle(&mut self) -> Result<(), String> {
+    async fn apply_outcomes(&mut self) -> Result<(), String> {
         let Some(batch) = &mut self.batch else {
             return Ok(());
         };
@@ -263,19 +265,20 @@ impl Delivery {
             batch
                 .items
                 .iter_mut()
-                .for_each(|item| item.convict(accepted_at));
+                .for_each(|item| item.dead_letter_if_at_fault(accepted_at));
         }
-        settle_probes(&mut batch.items);
+        resolve_probes(&mut batch.items);
         let (mut delivered, mut skipped) = (0, 0);
         for item in batch.items.extract_if(.., |item| item.outcome.is_some()) {
             match item.outcome {
                 Some(Outcome::Delivered) => delivered += 1,
                 Some(Outcome::Refused(why)) => {
                     self.refusals = self.refusals.saturating_add(1);
-                    // What follows the colon may quote the record, and whoever sees a sink need not see devices.
+                    // The text after the colon may quote the record, and permission to view a sink
+                    // does not imply permission to view devices.
                     let cause = why.split(": ").next().unwrap_or_default();
-                    stats.note(&format!("a record became a dead letter: {cause}"));
-                    batch.dead.push(Dead {
+                    stats.record_error(&format!("a record became a dead letter: {cause}"));
+                    batch.dead.push(StoredDeadLetter {
                         at: now,
                         reason: one_line(&why),
                         record: item.bytes,
@@ -296,8 +299,9 @@ impl Delivery {
     }
 }
 
-/// Finishes each accepted probe whose earlier records will never arrive. One that they follow stays to be repeated.
-fn settle_probes(items: &mut [Item]) {
+/// Completes each accepted probe whose earlier records will never be delivered. If an earlier
+/// record is delivered, the probe is resent after it.
+fn resolve_probes(items: &mut [InFlightRecord]) {
     let probes = items.iter().enumerate().filter(|(_, item)| item.is_ahead);
     for at in probes.map(|(at, _)| at).collect::<Vec<_>>() {
         let (earlier, [probe, ..]) = items.split_at_mut(at) else {
@@ -317,7 +321,7 @@ fn settle_probes(items: &mut [Item]) {
     }
 }
 
-fn prepare(items: &mut [Item], run: u64, now: Timestamp) {
+fn prepare(items: &mut [InFlightRecord], run: u64, now: Timestamp) {
     let sent_at = Instant::now();
     for item in items {
         let record = &mut item.record;

@@ -1,4 +1,4 @@
-//! The records of the pipeline of F2 controllers, for consumers that were written for it.
+//! Record formats of the F2 controller pipeline, for its existing consumers.
 
 use std::ops::Bound;
 
@@ -10,15 +10,15 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::format::Object;
+use crate::format::JsonObjectWriter;
 
 /// The levels of `tele/f2-{mac}/{mode}/{connector}/{component}`.
 struct Topic<'a> {
     kind: &'a str,
-    /// In small letters, and without the colons of older controllers.
+    /// Lowercase, without the colons that older controllers send.
     controller: String,
     mode: &'a str,
-    /// `J1`, also where older controllers say `1`.
+    /// Normalized to `J1`. Older controllers send `1`.
     connector: String,
     component: &'a str,
 }
@@ -45,11 +45,11 @@ impl<'a> Topic<'a> {
     }
 }
 
-/// Key and value for `raw-iot-data`; none of another topic, or of a payload that is no text.
+/// Returns the key and value for `raw-iot-data`, or `None` for other topics and non-UTF-8 payloads.
 pub(crate) fn raw(message: &Message) -> Option<(String, String)> {
     let topic = Topic::parse(&message.topic)?;
     let payload = str::from_utf8(&message.payload).ok()?;
-    let mut out = Object::new();
+    let mut out = JsonObjectWriter::new();
     out.text("timestamp", &timestamp(message.received_at))
         .text("topic", &message.topic)
         .text("topic_type", topic.kind)
@@ -66,8 +66,8 @@ pub(crate) fn raw(message: &Message) -> Option<(String, String)> {
     Some((topic.controller, out.end()))
 }
 
-/// Keys and values for `processed-iot-data`: one for each reading that has numbers. Two generations of consumers spell the
-/// ids differently, and both find theirs.
+/// Returns a key and value for `processed-iot-data` for each reading that has numeric IDs. Includes
+/// both spellings of the ID fields, for two generations of consumers.
 pub(crate) fn processed(
     report: &Report,
     topic: &str,
@@ -76,7 +76,7 @@ pub(crate) fn processed(
 ) -> Vec<(String, String)> {
     let levels = Topic::parse(topic);
     let record = |(device, datapoint, value)| {
-        let mut out = Object::new();
+        let mut out = JsonObjectWriter::new();
         out.text("timestamp", &timestamp(report.at))
             .value("device_id", device)
             .value("datapoint_id", datapoint)
@@ -99,8 +99,8 @@ pub(crate) fn processed(
         .collect()
 }
 
-/// Device, data point and value of each reading that has numbers: its own, from the metadata of controllers, or else those of
-/// the sink.
+/// Returns the device ID, data point ID and value of each reading that has numeric IDs. IDs from
+/// the controller's metadata take precedence over the sink's mapping.
 pub(crate) fn points(
     report: &Report,
     topic: &str,
@@ -124,7 +124,8 @@ pub(crate) fn points(
     report.readings.iter().filter_map(point).collect()
 }
 
-/// A value belongs to the sensor at a pin, and never to the controller that has the pins.
+/// Resolves the device ID. A value belongs to the sensor at a pin, never to the controller that has
+/// the pins.
 fn device_id(report: &Report, topic: &str, ids: &NumericIds) -> Option<i32> {
     let at_pin = Topic::parse(topic).and_then(|topic| {
         let pin = format!(
@@ -152,7 +153,7 @@ fn device_id(report: &Report, topic: &str, ids: &NumericIds) -> Option<i32> {
     })
 }
 
-/// As Python's `isoformat` writes a time in UTC.
+/// Formats a UTC time like Python's `isoformat`.
 fn timestamp(at: Timestamp) -> String {
     let seconds = Timestamp::from_millis(at.seconds() * 1000).rfc3339();
     let (seconds, millis) = (seconds.get(..19).unwrap_or_default(), at.millis() % 1000);
@@ -169,7 +170,7 @@ mod tests {
     const TIME: &str = "2026-12-05T08:00:30.311000+00:00";
 
     #[test]
-    fn a_raw_record_has_the_levels_of_its_topic_in_their_later_spelling() {
+    fn a_raw_record_has_normalized_topic_levels() {
         let topic = "stat/f2-0a:0b/sensor-mode/1/sensor-2";
         let (key, value) = raw(&message(topic, br#"{"data":"01 03"}"#)).unwrap();
         let expected = json!({
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_processed_record_is_of_the_sensor_at_the_pin() {
+    fn a_processed_record_belongs_to_the_sensor_at_the_pin() {
         let map = |all: &[(&str, i32)]| all.iter().map(|(a, b)| ((*a).to_owned(), *b)).collect();
         let ids = NumericIds {
             devices: map(&[("f2-0a", 1), ("f2-0a/J1/sensor-1", 5)]),

@@ -1,21 +1,21 @@
-//! Records as JSON: our format, and `CloudEvents` around it. Each is one line.
+//! Encodes records as single-line JSON: the Umbel format, optionally in a `CloudEvents` envelope.
 
 use std::fmt::{Display, Write as _};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use umbel_core::{json::write_string, message::Message, streams::Report, time::Timestamp};
 
-use crate::record::{Body, Id, Record};
+use crate::record::{Body, Record, RecordId};
 
-/// Rises when a member goes or changes its meaning; new members come without it.
+/// Incremented when a field is removed or changes meaning, but not for new fields.
 const VERSION: u32 = 1;
-/// The type of content of [`cloud_event`].
+/// Content type of [`cloud_event`].
 pub(crate) const CLOUD_EVENTS: &str = "application/cloudevents+json";
 
-/// A JSON object that is written member by member, in that order.
-pub(crate) struct Object(String);
+/// Writes a JSON object field by field, preserving order.
+pub(crate) struct JsonObjectWriter(String);
 
-impl Object {
+impl JsonObjectWriter {
     pub(crate) fn new() -> Self {
         Self(String::with_capacity(512))
     }
@@ -25,9 +25,9 @@ impl Object {
         self
     }
 
-    /// A value that displays as JSON.
+    /// Adds a value whose `Display` output is JSON.
     pub(crate) fn value(&mut self, name: &str, json: impl Display) -> &mut Self {
-        write!(self.name(name), "{json}").expect("a text takes everything");
+        write!(self.name(name), "{json}").expect("writing to a String cannot fail");
         self
     }
 
@@ -35,9 +35,10 @@ impl Object {
         self.value(name, serde_json::Value::from(number))
     }
 
-    /// A text as it is if it is JSON, so that no digit changes; and whether it is.
+    /// Adds `text` verbatim if it is valid JSON, so that numbers keep their digits. Returns whether
+    /// it was added.
     pub(crate) fn json(&mut self, name: &str, text: &str) -> bool {
-        // As a value, and not only by its syntax: what is nested too deeply for us is so for consumers.
+        // Parse the value fully: nesting that is too deep for us is also too deep for consumers.
         let is_json = serde_json::from_str::<serde_json::Value>(text).is_ok();
         if is_json {
             self.value(name, text.replace(['\n', '\r'], " "));
@@ -60,9 +61,9 @@ impl Object {
     }
 }
 
-/// Our format.
+/// Encodes a record in the Umbel format.
 pub(crate) fn umbel(record: &Record) -> String {
-    let mut out = Object::new();
+    let mut out = JsonObjectWriter::new();
     out.value("version", VERSION)
         .text("id", &record.id.to_string())
         .text("type", kind(record));
@@ -79,13 +80,13 @@ pub(crate) fn umbel(record: &Record) -> String {
     out.end()
 }
 
-/// A `CloudEvents` 1.0 event in the structured mode, with our format as its data.
+/// Encodes a structured-mode `CloudEvents` 1.0 event, with the Umbel format as its data.
 pub(crate) fn cloud_event(record: &Record) -> String {
     let (source, time) = match &record.body {
         Body::Report(report, _) => (format!("/umbel/streams/{}", report.stream), report.at),
         Body::Message(message) => ("/umbel/mqtt".to_owned(), message.received_at),
     };
-    let mut out = Object::new();
+    let mut out = JsonObjectWriter::new();
     out.text("specversion", "1.0")
         .text("id", &record.id.to_string())
         .text("source", &source)
@@ -98,8 +99,8 @@ pub(crate) fn cloud_event(record: &Record) -> String {
 }
 
 /// The event that a connection test sends. It has no data.
-pub(crate) fn test_event(id: Id, now: Timestamp) -> String {
-    let mut out = Object::new();
+pub(crate) fn test_event(id: RecordId, now: Timestamp) -> String {
+    let mut out = JsonObjectWriter::new();
     out.text("specversion", "1.0")
         .text("id", &id.to_string())
         .text("source", "/umbel/sinks")
@@ -115,8 +116,8 @@ const fn kind(record: &Record) -> &'static str {
     }
 }
 
-fn add_report(out: &mut Object, report: &Report) {
-    let mut metrics = Object::new();
+fn add_report(out: &mut JsonObjectWriter, report: &Report) {
+    let mut metrics = JsonObjectWriter::new();
     for (name, value) in report.readings.iter() {
         metrics.number(name, value);
     }
@@ -124,8 +125,9 @@ fn add_report(out: &mut Object, report: &Report) {
         .text("at", &report.at.rfc3339())
         .value("metrics", metrics.end());
     if let Some(event) = &report.event {
-        let mut inner = Object::new();
-        // Its syntax is JSON's, but half an emoji or a number like 1e999 would stop consumers.
+        let mut inner = JsonObjectWriter::new();
+        // The data is syntactically JSON, but a lone surrogate or a number like 1e999 would break
+        // consumers.
         if !inner.text("kind", &event.kind).json("data", &event.data) {
             inner.text("data_text", &event.data);
         }
@@ -133,7 +135,7 @@ fn add_report(out: &mut Object, report: &Report) {
     }
 }
 
-fn add_message(out: &mut Object, message: &Message) {
+fn add_message(out: &mut JsonObjectWriter, message: &Message) {
     if let Some(client) = &message.publisher {
         out.text("client", client.as_str());
     }
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn data_of_an_event_that_parsers_refuse_goes_as_text() {
+    fn unparsable_event_data_is_sent_as_text() {
         for (data, member) in [
             ("[1]", "data"),
             (r#""\ud83d""#, "data_text"),
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_is_json_or_text_or_base64_and_cannot_add_members() {
+    fn a_payload_is_json_text_or_base64_and_cannot_inject_fields() {
         let deep = "[".repeat(200) + &"]".repeat(200);
         for (payload, member, value) in [
             (&b"{\n\"a\":1}"[..], "payload", json!({"a": 1})),

@@ -1,4 +1,4 @@
-//! What sinks need of the node that runs them.
+//! The interface between sinks and their node.
 
 use futures_util::future::BoxFuture;
 use umbel_core::{
@@ -8,62 +8,63 @@ use umbel_core::{
     time::Timestamp,
 };
 
-/// The node.
+/// Services that the node provides to sinks.
 pub trait Host: Send + Sync + 'static {
-    /// Its number.
     fn node(&self) -> NodeId;
-    /// The time, by the clock that stamps messages.
+    /// Reads the clock that timestamps messages.
     fn now(&self) -> Timestamp;
-    /// How much of its disk is left. May block.
-    fn room(&self) -> Room;
-    /// A sink with its secrets plain, or why that cannot be had now.
-    fn open(&self, sink: Name) -> BoxFuture<'_, Result<Opened, String>>;
-    /// Whether it is the one node that takes messages in from other brokers.
-    fn takes_inbound(&self) -> bool;
-    /// Publishes what came over a bridge. Messages keep the order in which these futures are first polled.
-    fn publish(&self, message: Message) -> BoxFuture<'_, Result<(), NotPublished>>;
+    /// Returns the level of free disk space. May block.
+    fn disk_headroom(&self) -> DiskHeadroom;
+    /// Loads a sink with its secrets decrypted.
+    fn open(&self, sink: Name) -> BoxFuture<'_, Result<DecryptedSink, String>>;
+    /// Returns whether this is the one node that receives messages from other brokers.
+    fn runs_inbound_bridges(&self) -> bool;
+    /// Publishes a message from a bridge. Messages keep the order in which these futures are first
+    /// polled.
+    fn publish(&self, message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>>;
 }
 
-/// What it takes to connect.
+/// The settings needed to connect a sink.
 #[derive(Clone, Debug)]
-pub struct Opened {
-    /// The sink, with its secrets plain.
+pub struct DecryptedSink {
+    /// The sink, with decrypted secrets.
     pub sink: Sink,
-    /// The same on all nodes of this cluster, and on no other.
+    /// Unique ID of this cluster.
     pub cluster: String,
 }
 
-/// Why a message from another broker was not published.
+/// Failure to publish a message from another broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NotPublished {
-    /// It never will be.
+pub enum BridgePublishError {
+    /// Permanent rejection.
     Refused(String),
-    /// A bound was reached, which may pass in a moment.
+    /// A limit was reached. A retry may succeed soon.
     Busy(String),
-    /// It may have been, or may be later.
+    /// The outcome is unknown: the message may have been published, or may be later.
     Unavailable(String),
 }
 
-/// How near the disk is to the reserve below which shadows cannot be written.
+/// Free disk space, relative to the reserve below which shadows cannot be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum DiskHeadroom {
     /// Spools may grow.
     Plenty,
-    /// They stay as large as they are.
+    /// Spools keep their current size.
     Tight,
-    /// They shrink to what a sink needs whose server is there.
+    /// Spools shrink to the minimum that a sink with a reachable destination needs.
     Short,
-    /// They take nothing.
+    /// Spools accept no records.
     None,
 }
 
-impl Room {
-    /// Least distance between two steps, so that a small reserve is not jumped over.
+impl DiskHeadroom {
+    /// Minimum distance between two levels, so that a small reserve is not overshot.
     const STEP_BYTES_MIN: u64 = 16 << 20;
 
-    /// By the free bytes of a disk. Spools give up records only for `reserve_bytes`, and do not grow into `others_bytes`, where
-    /// others would begin to give up theirs. A disk that does not say what is free is no reason to delete anything.
-    pub fn of(free_bytes: Option<u64>, reserve_bytes: u64, others_bytes: u64) -> Self {
+    /// Classifies the free space. Spools drop records only to protect `reserve_bytes`. They stop
+    /// growing before `others_bytes`, where other stores start evicting. Unknown free space never
+    /// causes deletion.
+    pub fn from_free_bytes(free_bytes: Option<u64>, reserve_bytes: u64, others_bytes: u64) -> Self {
         let Some(free) = free_bytes else {
             return Self::Tight;
         };

@@ -1,7 +1,7 @@
-//! Records into a topic of Kafka, through librdkafka.
+//! The Kafka sink, based on librdkafka.
 //!
-//! The producer is idempotent, so its own retries keep the order. After any failure it is replaced: one whose broker has
-//! forgotten it never recovers.
+//! The producer is idempotent, so its own retries preserve order. It is replaced after any failure,
+//! because a producer whose state the broker has lost never recovers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,17 +19,19 @@ use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::sleep};
 use umbel_core::sinks::{Format, Kafka, Tls};
 
 use crate::{
-    classify::Verdict,
-    connection::{Connection, Failure, Item, Outcome},
+    classify::ErrorClass,
+    connection::{Connection, InFlightRecord, Outcome, SendError},
     f2, format,
     record::{Body, Record},
 };
 
-const ASK_WITHIN: Duration = Duration::from_secs(10);
-/// The looks at the metadata. Each blocks a thread, which a node that stops waits for, so the long ones come last.
-const LOOKS_MILLIS: [u64; 5] = [1000, 1000, 2000, 3000, 3000];
-/// "All brokers are down" is also said when one address of a name fails and the next is about to be tried.
-const DOWN_FOR: Duration = Duration::from_secs(2);
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeouts of successive metadata requests. Each blocks a thread that shutdown waits for, so the
+/// long ones come last.
+const METADATA_TIMEOUTS_MILLIS: [u64; 5] = [1000, 1000, 2000, 3000, 3000];
+/// librdkafka also reports "All brokers are down" when one address of a host fails and it is about
+/// to try the next.
+const BROKERS_DOWN_GRACE: Duration = Duration::from_secs(2);
 
 const SETTINGS: [(&str, &str); 13] = [
     ("client.id", "umbel"),
@@ -37,9 +39,10 @@ const SETTINGS: [(&str, &str); 13] = [
     // Otherwise the batches after a rejected one are written, and overtake it.
     ("enable.gapless.guarantee", "true"),
     ("acks", "all"),
-    // That of the Java client, so that others find a device's partition by its key.
+    // The Java client's partitioner, so that other clients can derive a device's partition from its
+    // key.
     ("partitioner", "murmur2_random"),
-    // Batches come from the spool, and each is waited for.
+    // The spool already forms batches, and the sink waits for each one.
     ("linger.ms", "5"),
     ("batch.size", "262144"),
     ("queue.buffering.max.messages", "1000000"),
@@ -47,11 +50,11 @@ const SETTINGS: [(&str, &str); 13] = [
     ("reconnect.backoff.max.ms", "2000"),
     ("socket.keepalive.enable", "true"),
     ("socket.nagle.disable", "true"),
-    // A topic that a broker makes by itself has none of our settings.
+    // An auto-created topic would lack our settings.
     ("allow.auto.create.topics", "false"),
 ];
 
-/// What this program cannot do, and the member that asks for it.
+/// Rejects settings that this build does not support. The error names the field.
 pub(crate) fn check(target: &Kafka, tls: Option<&Tls>) -> Result<(), (&'static str, String)> {
     let has_scram = target
         .sasl
@@ -73,16 +76,16 @@ pub(crate) fn check(target: &Kafka, tls: Option<&Tls>) -> Result<(), (&'static s
     Err((member, detail))
 }
 
-/// Hears what librdkafka has to say about its connections.
+/// Client context that tracks librdkafka's connection errors.
 #[derive(Clone, Default)]
-struct Listener {
-    /// Why a connection failed last.
+struct ConnectionMonitor {
+    /// The last connection error.
     cause: Arc<Mutex<Option<String>>>,
-    /// No broker answers, or the producer is beyond repair.
+    /// All brokers are down, or the producer had a fatal error.
     down: watch::Sender<bool>,
 }
 
-impl ClientContext for Listener {
+impl ClientContext for ConnectionMonitor {
     fn log(&self, _level: RDKafkaLogLevel, facility: &str, message: &str) {
         tracing::debug!(facility, message, "librdkafka");
     }
@@ -99,15 +102,15 @@ impl ClientContext for Listener {
     }
 }
 
-impl Listener {
-    /// A broker has answered.
-    fn is_up(&self) {
+impl ConnectionMonitor {
+    /// Records that a broker responded.
+    fn mark_up(&self) {
         self.down.send_if_modified(std::mem::take);
     }
 
-    async fn gone(&self) {
+    async fn wait_until_down(&self) {
         drop(self.down.subscribe().wait_for(|is_down| *is_down).await);
-        sleep(DOWN_FOR).await;
+        sleep(BROKERS_DOWN_GRACE).await;
     }
 
     fn unreachable(&self) -> String {
@@ -117,16 +120,16 @@ impl Listener {
     }
 }
 
-/// A client of librdkafka, whose end waits for its threads and therefore happens elsewhere.
-struct Detached<T: Send + 'static>(Option<T>);
+/// Drops a librdkafka client on a blocking thread, because its destructor joins threads.
+struct BackgroundDrop<T: Send + 'static>(Option<T>);
 
-impl<T: Send + 'static> Detached<T> {
+impl<T: Send + 'static> BackgroundDrop<T> {
     fn get(&self) -> &T {
-        self.0.as_ref().expect("it is there until the end")
+        self.0.as_ref().expect("only `drop` takes the client")
     }
 }
 
-impl<T: Send + 'static> Drop for Detached<T> {
+impl<T: Send + 'static> Drop for BackgroundDrop<T> {
     fn drop(&mut self) {
         let client = self.0.take();
         if let Ok(runtime) = Handle::try_current() {
@@ -135,16 +138,15 @@ impl<T: Send + 'static> Drop for Detached<T> {
     }
 }
 
-/// A topic, and the producer for it.
+/// The producer for one topic.
 pub(crate) struct Producer {
     target: Kafka,
-    client: Detached<FutureProducer<Listener>>,
-    listener: Listener,
+    client: BackgroundDrop<FutureProducer<ConnectionMonitor>>,
+    listener: ConnectionMonitor,
 }
 
-/// Why a record was not taken.
-enum NotTaken {
-    /// It is at fault itself, or one that was sent with it.
+enum ProduceError {
+    /// Caused by this record or by another one in the same request.
     Refused(String),
     Failed(String),
 }
@@ -152,7 +154,7 @@ enum NotTaken {
 impl Producer {
     async fn new(target: Kafka, tls: Option<&Tls>) -> Result<Self, String> {
         check(&target, tls).map_err(|(_, detail)| detail)?;
-        let listener = Listener::default();
+        let listener = ConnectionMonitor::default();
         let client = create(&config(&target, tls), listener.clone()).await?;
         Ok(Self {
             target,
@@ -175,7 +177,7 @@ impl Producer {
         ))
     }
 
-    /// Connects, and makes the topic if it is not there.
+    /// Connects, and creates the topic if it is missing.
     pub(crate) async fn connect(target: Kafka, tls: Option<&Tls>) -> Result<Self, String> {
         let producer = Self::new(target, tls).await?;
         if !producer.has_topic().await? {
@@ -183,13 +185,13 @@ impl Producer {
                 .create_topic(&config(&producer.target, tls))
                 .await?;
         }
-        producer.listener.is_up();
+        producer.listener.mark_up();
         Ok(producer)
     }
 
     async fn has_topic(&self) -> Result<bool, String> {
         let topic = &self.target.topic;
-        for within in LOOKS_MILLIS.map(Duration::from_millis) {
+        for within in METADATA_TIMEOUTS_MILLIS.map(Duration::from_millis) {
             let was_down = *self.listener.down.borrow();
             let (client, name) = (self.client.get().clone(), topic.clone());
             let looked = spawn_blocking(move || {
@@ -217,7 +219,8 @@ impl Producer {
             format,
             ..
         } = &self.target;
-        let admin: Detached<AdminClient<Listener>> = create(config, Listener::default()).await?;
+        let admin: BackgroundDrop<AdminClient<ConnectionMonitor>> =
+            create(config, ConnectionMonitor::default()).await?;
         let created = {
             let replicas = TopicReplication::Fixed(replicas.map_or(-1, i32::from));
             let mut new = NewTopic::new(topic, i32::from(*partitions), replicas);
@@ -225,8 +228,8 @@ impl Producer {
                 new = new.set("cleanup.policy", "compact");
             }
             let options = AdminOptions::new()
-                .request_timeout(Some(ASK_WITHIN))
-                .operation_timeout(Some(ASK_WITHIN / 2));
+                .request_timeout(Some(ADMIN_TIMEOUT))
+                .operation_timeout(Some(ADMIN_TIMEOUT / 2));
             let topics = [new];
             admin.get().create_topics(&topics, &options).await
         };
@@ -240,7 +243,7 @@ impl Producer {
         ))
     }
 
-    /// The keys and values that a record becomes.
+    /// Encodes a record as Kafka keys and values.
     fn encode(&self, record: &Record) -> Vec<(String, String)> {
         match (self.target.format, &record.body) {
             (Format::Umbel, _) => vec![(record.key(), format::umbel(record))],
@@ -288,8 +291,8 @@ impl Producer {
     async fn confirm(
         &self,
         enqueued: Result<Vec<DeliveryFuture>, KafkaError>,
-    ) -> Result<Outcome, NotTaken> {
-        let deliveries = enqueued.map_err(|error| self.not_taken(&error))?;
+    ) -> Result<Outcome, ProduceError> {
+        let deliveries = enqueued.map_err(|error| self.classify_error(&error))?;
         if deliveries.is_empty() {
             return Ok(Outcome::Skipped);
         }
@@ -297,36 +300,36 @@ impl Producer {
             let report = tokio::select! {
                 biased;
                 report = delivery => report.ok(),
-                () = self.listener.gone() => None,
+                () = self.listener.wait_until_down() => None,
             };
-            let report = report.ok_or_else(|| NotTaken::Failed(self.listener.unreachable()))?;
-            report.map_err(|(error, _)| self.not_taken(&error))?;
+            let report = report.ok_or_else(|| ProduceError::Failed(self.listener.unreachable()))?;
+            report.map_err(|(error, _)| self.classify_error(&error))?;
         }
-        self.listener.is_up();
+        self.listener.mark_up();
         Ok(Outcome::Delivered)
     }
 
-    fn not_taken(&self, error: &KafkaError) -> NotTaken {
+    fn classify_error(&self, error: &KafkaError) -> ProduceError {
         let (code, topic) = (error.rdkafka_error_code(), &self.target.topic);
         let why = code.map_or_else(|| error.to_string(), |code| code.to_string());
         let why = format!("the topic `{topic}` did not accept a record: {why}");
-        if code.map(Verdict::of_kafka) == Some(Verdict::DeadLetter) {
-            NotTaken::Refused(why)
+        if code.map(ErrorClass::from_kafka) == Some(ErrorClass::DeadLetter) {
+            ProduceError::Refused(why)
         } else {
-            NotTaken::Failed(why)
+            ProduceError::Failed(why)
         }
     }
 
-    async fn send_all(&self, items: &mut [Item]) -> Result<(), Failure> {
-        // A broker refuses all that came in one request: those are sent again one by one.
+    async fn send_all(&self, items: &mut [InFlightRecord]) -> Result<(), SendError> {
+        // A broker rejects all records of a request together, so resend those individually.
         let last = items.iter().rposition(|item| item.failures > 0);
         let alone = last.map_or(0, |last| last + 1);
         let (suspects, others) = items.split_at_mut(alone);
         for item in suspects {
             item.outcome = Some(match self.confirm(self.enqueue(&item.record)).await {
                 Ok(outcome) => outcome,
-                Err(NotTaken::Refused(why)) => Outcome::Refused(why),
-                Err(NotTaken::Failed(why)) => return Err(why.into()),
+                Err(ProduceError::Refused(why)) => Outcome::Refused(why),
+                Err(ProduceError::Failed(why)) => return Err(why.into()),
             });
         }
         let enqueued: Vec<_> = others
@@ -340,15 +343,16 @@ impl Producer {
                 // It is sent again, so that it stays behind the rejected ones.
                 Ok(Outcome::Delivered) if refusal.is_some() => {},
                 Ok(outcome) => item.outcome = Some(outcome),
-                Err(NotTaken::Refused(why)) if !has_left => {
+                Err(ProduceError::Refused(why)) if !has_left => {
                     item.outcome = Some(Outcome::Refused(why));
                 },
-                Err(NotTaken::Refused(why)) => {
+                Err(ProduceError::Refused(why)) => {
                     (item.failures, item.record.is_late) = (1, true);
                     refusal = Some(why);
                 },
-                // All behind it come again, too, so that the last of each device is its last.
-                Err(NotTaken::Failed(why)) => return Err(why.into()),
+                // All later records are resent too, so that each device's latest record arrives
+                // last.
+                Err(ProduceError::Failed(why)) => return Err(why.into()),
             }
         }
         refusal.map_or(Ok(()), |why| Err(why.into()))
@@ -364,25 +368,31 @@ impl Connection for Producer {
         Duration::from_millis(20)
     }
 
-    fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>> {
+    fn send<'a>(
+        &'a mut self,
+        items: &'a mut [InFlightRecord],
+    ) -> BoxFuture<'a, Result<(), SendError>> {
         Box::pin(self.send_all(items))
     }
 
     fn idle(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(self.listener.gone())
+        Box::pin(self.listener.wait_until_down())
     }
 }
 
-/// Making a client starts threads and reads certificates.
-async fn create<T>(config: &ClientConfig, listener: Listener) -> Result<Detached<T>, String>
+/// Creates a client on a blocking thread, because that starts threads and reads certificates.
+async fn create<T>(
+    config: &ClientConfig,
+    listener: ConnectionMonitor,
+) -> Result<BackgroundDrop<T>, String>
 where
-    T: rdkafka::config::FromClientConfigAndContext<Listener> + Send + 'static,
+    T: rdkafka::config::FromClientConfigAndContext<ConnectionMonitor> + Send + 'static,
 {
     let config = config.clone();
     let made = spawn_blocking(move || config.create_with_context(listener)).await;
     match made.map_err(|panic| panic.to_string())? {
-        Ok(client) => Ok(Detached(Some(client))),
-        // This error would show the value.
+        Ok(client) => Ok(BackgroundDrop(Some(client))),
+        // The library's message would reveal the value.
         Err(KafkaError::ClientConfig(_, _, key, _)) => {
             Err(format!("librdkafka does not accept `{key}`"))
         },
@@ -445,17 +455,17 @@ mod tests {
     };
 
     use super::*;
-    use crate::record::Id;
+    use crate::record::RecordId;
 
     /// A record that is too large to share a batch.
-    fn item(number: u64) -> Item {
+    fn item(number: u64) -> InFlightRecord {
         let (topic, payload) = ("meter".to_owned(), Bytes::from(vec![b'x'; 200_000]));
         let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, Timestamp::default());
-        Item {
+        InFlightRecord {
             number,
             bytes: Bytes::new(),
             record: Record {
-                id: Id { run: 1, number },
+                id: RecordId { run: 1, number },
                 is_late: false,
                 body: Body::Message(message),
                 ids: None,

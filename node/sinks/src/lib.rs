@@ -1,14 +1,16 @@
-//! Reports and messages on their way to Kafka, Postgres, webhooks and other brokers. Internal to Umbel.
+//! Delivery of reports and messages to Kafka, Postgres, webhooks and other brokers. Internal to
+//! Umbel.
 //!
 //! ```text
 //! publisher ─▶ Sinks ─▶ Queue (memory) ─▶ Spool (disk) ─▶ delivery ─▶ kafka | postgres | webhook | bridge
 //!                                           dead letters ◀─┘
 //! ```
 //!
-//! Every node delivers what was published to it. A record leaves its spool when the server has taken or refused it: at least
-//! once, and in the order of its arrival for each device. A publisher waits for the spool's file and never for a server.
+//! Each node delivers the messages that were published to it. A record leaves the spool once the
+//! destination has accepted or rejected it. Delivery is at least once, in arrival order per device.
+//! A publisher waits for the spool write, never for a destination.
 //!
-//! Deliberately absent: the catalog, the cluster and the clock, which [`Host`] stands for.
+//! [`Host`] abstracts the catalog, the cluster and the clock.
 
 mod bridge;
 mod classify;
@@ -28,5 +30,5 @@ mod stats;
 mod webhook;
 
 pub use connection::check;
-pub use host::{Host, NotPublished, Opened, Room};
-pub use sinks::{Defined, Sinks};
+pub use host::{BridgePublishError, DecryptedSink, DiskHeadroom, Host};
+pub use sinks::{SinkDefinition, Sinks};

@@ -1,32 +1,32 @@
-//! What sinks count, on each node. Every series has the label `sink`, of which there are few.
+//! Per-node Prometheus metrics of sinks. Every series has the low-cardinality label `sink`.
 
 use metrics::{describe_counter, describe_gauge};
 
-/// Records that the server took.
+/// Records that the destination accepted.
 pub const DELIVERED: &str = "umbel_sink_delivered_total";
 /// Messages that came in over a bridge.
 pub const RECEIVED: &str = "umbel_sink_received_total";
-/// Tries that failed.
+/// Failed attempts.
 pub const RETRIES: &str = "umbel_sink_retries_total";
 /// Records that were lost, by `reason`.
 pub const DROPPED: &str = "umbel_sink_dropped_total";
-/// Records that were left out by rule.
+/// Records that were intentionally not sent.
 pub const SKIPPED: &str = "umbel_sink_skipped_total";
-/// Whether the last try failed.
+/// 1 if the last attempt failed.
 pub const FAILING: &str = "umbel_sink_failing";
-/// Whether people told it to wait.
+/// 1 while the sink is paused.
 pub const PAUSED: &str = "umbel_sink_paused";
-/// How long the oldest record has waited.
+/// Age of the oldest spooled record.
 pub const LAG: &str = "umbel_sink_lag_seconds";
 /// Records in the spool.
 pub const WAITING: &str = "umbel_sink_spool_records";
-/// Their bytes.
+/// Size of the spooled records.
 pub const WAITING_BYTES: &str = "umbel_sink_spool_bytes";
-/// What the spool may hold.
+/// Size limit of the spool.
 pub const SPOOL_MAX: &str = "umbel_sink_spool_limit_bytes";
-/// Records that the server refused, and that are kept.
+/// Stored records that the destination rejected.
 pub const DEAD_LETTERS: &str = "umbel_sink_dead_letters";
-/// When something went wrong last.
+/// Time of the last error.
 pub const LAST_ERROR: &str = "umbel_sink_last_error_timestamp_seconds";
 
 /// Registers every name with its description.

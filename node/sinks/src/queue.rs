@@ -1,4 +1,4 @@
-//! The records of one sink on this node: in memory until they are written, then in its spool, or among its dead letters.
+//! The queue of one sink on this node: a write buffer in memory, the spool, and the dead letters.
 
 use std::{
     io,
@@ -13,26 +13,27 @@ use tokio::{
     task::spawn_blocking,
     time::sleep,
 };
-use umbel_core::sinks::{SpoolLimits, WhenFull};
+use umbel_core::sinks::{OverflowPolicy, SpoolLimits};
 
 use crate::{
-    host::{Host, Room},
-    record::{Dead, Record},
-    spool::{Oldest, Position, Spool, frame, segment_bytes},
-    stats::{Loss, Stats},
+    host::{DiskHeadroom, Host},
+    record::{Record, StoredDeadLetter},
+    spool::{Position, Spool, SpoolBatch, frame, segment_bytes},
+    stats::{LossReason, Stats},
 };
 
-/// Records that wait for the disk. Publishers with QoS 0 do not wait for them, so this is what holds them back.
+/// Size limit of the write buffer. QoS 0 publishers do not wait for the disk, so this is their only
+/// bound.
 const PENDING_BYTES_MAX: usize = 16 << 20;
-/// The largest record: it is held in memory several times on its way.
+/// Size limit of a record. Delivery holds several copies in memory.
 const RECORD_BYTES_MAX: usize = 8 << 20;
 const DEAD_BYTES_MAX: u64 = 64 << 20;
-/// Dead letters that are read at once.
+/// Read batch size for dead letters.
 const DEAD_READ_BYTES: u64 = 1 << 20;
-/// How much a power cut may cost.
-const SYNC_EVERY: Duration = Duration::from_secs(1);
-/// The folder of the dead letters, in that of the spool.
-const DEAD: &str = "dead";
+/// Bounds the data that a power failure can lose.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// Subdirectory of the spool for dead letters.
+const DEAD_LETTER_DIR: &str = "dead";
 
 /// The records of one sink.
 pub(crate) struct Queue {
@@ -44,9 +45,9 @@ pub(crate) struct Queue {
     has_pending: Notify,
     /// The last round of pending records that is written, or counted as lost.
     written: watch::Sender<u64>,
-    /// Something came into the spool.
+    /// Signaled when records are appended to the spool.
     pub(crate) has_records: Notify,
-    /// Held by threads that may block only.
+    /// Lock only on threads that may block.
     store: Mutex<Store>,
 }
 
@@ -54,7 +55,7 @@ pub(crate) struct Queue {
 struct Pending {
     frames: Vec<u8>,
     records: u64,
-    /// How often the frames were taken.
+    /// Number of times that the buffer was drained.
     round: u64,
 }
 
@@ -69,7 +70,7 @@ struct Spools {
     dead: Spool,
 }
 
-/// Tells when a record is written.
+/// Handle to wait until a record is written.
 pub(crate) struct Receipt {
     written: watch::Receiver<u64>,
     round: u64,
@@ -77,7 +78,7 @@ pub(crate) struct Receipt {
 
 impl Receipt {
     pub(crate) async fn wait(mut self) {
-        // A sink that was deleted writes nothing any more.
+        // The channel closes if the sink is deleted.
         drop(self.written.wait_for(|round| *round > self.round).await);
     }
 }
@@ -101,20 +102,21 @@ impl Queue {
         *self.limits.lock() = limits;
     }
 
-    /// Takes the record that `write` appends. It does not block; what it cannot take is counted.
+    /// Buffers the record that `write` appends. Never blocks: records over a limit are dropped and
+    /// counted.
     pub(crate) fn push(&self, write: impl FnOnce(&mut Vec<u8>)) -> Option<Receipt> {
         let mut pending = self.pending.lock();
         let before = pending.frames.len();
         if before >= PENDING_BYTES_MAX {
             drop(pending);
-            self.stats.lost(Loss::DiskSlow, 1);
+            self.stats.lost(LossReason::DiskSlow, 1);
             return None;
         }
         frame::put(&mut pending.frames, write);
         if pending.frames.len() - before > RECORD_BYTES_MAX {
             pending.frames.truncate(before);
             drop(pending);
-            self.stats.lost(Loss::TooLarge, 1);
+            self.stats.lost(LossReason::TooLarge, 1);
             return None;
         }
         pending.records += 1;
@@ -127,7 +129,7 @@ impl Queue {
         Some(Receipt { written, round })
     }
 
-    /// Writes what comes, and looks after the files, for ever.
+    /// Runs the flush and maintenance loops until the task is aborted.
     pub(crate) async fn run(self: Arc<Self>) {
         let write = async {
             loop {
@@ -137,18 +139,18 @@ impl Queue {
         };
         let look_after = async {
             loop {
-                self.upkeep().await;
-                sleep(SYNC_EVERY).await;
+                self.maintain().await;
+                sleep(SYNC_INTERVAL).await;
             }
         };
         tokio::join!(write, look_after);
     }
 
-    /// Writes what is pending. All that came during the last write goes with one.
+    /// Writes all pending records. Records that arrived during the previous write share one write.
     pub(crate) async fn flush(self: &Arc<Self>) {
         let this = Arc::clone(self);
         let written = spawn_blocking(move || {
-            // The frames are taken with the store in hand, so that two flushes keep their order.
+            // Take the frames under the store lock, so that concurrent flushes stay in order.
             let mut store = this.store.lock();
             let taken = {
                 let mut pending = this.pending.lock();
@@ -159,7 +161,7 @@ impl Queue {
                 std::mem::replace(&mut *pending, next)
             };
             let mut unwritten = taken.records;
-            let written = this.on(&mut store, |spools, room| {
+            let written = this.with_locked_spools(&mut store, |spools, room| {
                 unwritten = 0;
                 let limits = *this.limits.lock();
                 let limit = limit(&mut spools.waiting, limits.bytes_max, room);
@@ -167,96 +169,111 @@ impl Queue {
                     .waiting
                     .append(&taken.frames, limit, limits.when_full)
             });
-            this.stats.lost(Loss::DiskError, unwritten);
+            this.stats.lost(LossReason::DiskError, unwritten);
             this.written.send_replace(taken.round + 1);
             this.has_records.notify_one();
             written
         });
         if let Err(error) = written.await.unwrap_or_else(|panic| Err(panic.into())) {
-            self.stats.note(&self.trouble(&error));
+            self.stats.record_error(&self.describe_error(&error));
         }
     }
 
-    /// Gives room back if the disk needs it, syncs, and sets the gauges.
-    pub(crate) async fn upkeep(self: &Arc<Self>) {
-        let looked = self.with(|queue, Spools { waiting, dead }, room| {
+    /// Frees space if the disk is low, syncs, and updates the gauges.
+    pub(crate) async fn maintain(self: &Arc<Self>) {
+        let looked = self.with_spools(|queue, Spools { waiting, dead }, room| {
             let limits = *queue.limits.lock();
-            if matches!(room, Room::Short | Room::None) {
+            if matches!(room, DiskHeadroom::Short | DiskHeadroom::None) {
                 for spool in [&mut *waiting, &mut *dead] {
                     let limit = limit(spool, limits.bytes_max, room);
-                    spool.shrink(limit, WhenFull::DropOldest)?;
+                    spool.shrink(limit, OverflowPolicy::DropOldest)?;
                 }
             }
             let first = waiting.read(1, 512)?.records.pop().and_then(Record::decode);
-            queue.stats.oldest(first.map(|first| first.received_at()));
+            queue
+                .stats
+                .set_oldest(first.map(|first| first.received_at()));
             Ok([waiting.take_sync(), dead.take_sync()])
         });
         let synced = match looked.await {
             Ok(syncs) => spawn_blocking(|| syncs.into_iter().try_for_each(|sync| sync()))
                 .await
                 .unwrap_or_else(|panic| Err(panic.into()))
-                .map_err(|error| self.trouble(&error)),
+                .map_err(|error| self.describe_error(&error)),
             Err(why) => Err(why),
         };
         if let Err(why) = synced {
-            self.stats.note(&why);
+            self.stats.record_error(&why);
         }
-        self.stats.record(&self.stats.status());
+        self.stats.update_gauges(&self.stats.status());
     }
 
-    /// The records that have waited longest.
+    /// Reads the oldest records.
     pub(crate) async fn read(
         self: &Arc<Self>,
         records_max: usize,
         bytes_max: u64,
-    ) -> Result<Oldest, String> {
-        self.with(move |_, spools, _| spools.waiting.read(records_max, bytes_max))
+    ) -> Result<SpoolBatch, String> {
+        self.with_spools(move |_, spools, _| spools.waiting.read(records_max, bytes_max))
             .await
     }
 
-    /// The number of the first record that waits.
+    /// Returns the number of the oldest undelivered record.
     pub(crate) async fn first(self: &Arc<Self>) -> Result<u64, String> {
-        self.with(|_, spools, _| Ok(spools.waiting.first())).await
+        self.with_spools(|_, spools, _| Ok(spools.waiting.first()))
+            .await
     }
 
-    /// Keeps the dead letters among some records, and then forgets the records.
+    /// Stores the dead letters, then removes the records up to `end` from the spool.
     pub(crate) async fn commit(
         self: &Arc<Self>,
         end: Position,
-        dead: Vec<Dead>,
+        dead: Vec<StoredDeadLetter>,
     ) -> Result<(), String> {
-        self.with(move |queue, spools, room| {
+        self.with_spools(move |queue, spools, room| {
             let mut frames = Vec::new();
             for letter in dead {
                 frame::put(&mut frames, |out| letter.put(out));
             }
             let bytes_max = DEAD_BYTES_MAX.min(queue.limits.lock().bytes_max);
             let limit = limit(&mut spools.dead, bytes_max, room);
-            let kept = spools.dead.append(&frames, limit, WhenFull::DropOldest);
-            // What could not be kept is counted, and must not come again and again.
+            let kept = spools
+                .dead
+                .append(&frames, limit, OverflowPolicy::DropOldest);
+            // Commit even if the dead letters could not be stored. They count as lost and must not
+            // be retried forever.
             spools.waiting.commit(end).and(kept)
         })
         .await
     }
 
     /// The oldest dead letters.
-    pub(crate) async fn dead_letters(self: &Arc<Self>, limit: usize) -> Result<Vec<Dead>, String> {
-        self.with(move |_, spools, _| {
+    pub(crate) async fn dead_letters(
+        self: &Arc<Self>,
+        limit: usize,
+    ) -> Result<Vec<StoredDeadLetter>, String> {
+        self.with_spools(move |_, spools, _| {
             let letters = spools.dead.peek(limit, 8 * DEAD_READ_BYTES)?;
-            Ok(letters.into_iter().filter_map(Dead::decode).collect())
+            Ok(letters
+                .into_iter()
+                .filter_map(StoredDeadLetter::decode)
+                .collect())
         })
         .await
     }
 
-    /// Moves the dead letters there are now into the spool, as far as it has room, and tells how many.
+    /// Moves the current dead letters back to the spool while it has space. Returns the number
+    /// moved.
     pub(crate) async fn retry_dead_letters(self: &Arc<Self>) -> Result<u64, String> {
         let all = self
-            .with(|_, spools, _| Ok(spools.dead.waiting().0))
+            .with_spools(|_, spools, _| Ok(spools.dead.waiting().0))
             .await?;
         let mut moved = 0;
         while moved < all {
             let left = usize::try_from(all - moved).unwrap_or(usize::MAX);
-            let more = self.with(move |queue, spools, room| queue.revive(spools, room, left));
+            let more = self.with_spools(move |queue, spools, room| {
+                queue.requeue_dead_letters(spools, room, left)
+            });
             match more.await? {
                 0 => break,
                 more => moved += more,
@@ -266,38 +283,50 @@ impl Queue {
         Ok(moved)
     }
 
-    fn revive(&self, spools: &mut Spools, room: Room, records_max: usize) -> io::Result<u64> {
+    fn requeue_dead_letters(
+        &self,
+        spools: &mut Spools,
+        room: DiskHeadroom,
+        records_max: usize,
+    ) -> io::Result<u64> {
         let bytes_max = self.limits.lock().bytes_max;
         let segment = segment_bytes(bytes_max);
         let oldest = spools
             .dead
             .read(records_max, DEAD_READ_BYTES.min(segment))?;
         let (count, mut frames) = (oldest.records.len() as u64, Vec::new());
-        for letter in oldest.records.into_iter().filter_map(Dead::decode) {
-            frame::put(&mut frames, |out| letter.put_revived(out));
+        for letter in oldest
+            .records
+            .into_iter()
+            .filter_map(StoredDeadLetter::decode)
+        {
+            frame::put(&mut frames, |out| letter.put_for_retry(out));
         }
         let limit = limit(&mut spools.waiting, bytes_max, room);
         // With a margin for the headers of segments.
         let others_max = limit.saturating_sub(frames.len() as u64 + 1024);
-        if !spools.waiting.shrink(others_max, WhenFull::DropNewest)? {
+        if !spools
+            .waiting
+            .shrink(others_max, OverflowPolicy::DropNewest)?
+        {
             return Ok(0);
         }
         spools
             .waiting
-            .append(&frames, limit, WhenFull::DropNewest)?;
+            .append(&frames, limit, OverflowPolicy::DropNewest)?;
         spools.dead.commit(oldest.end).map(|()| count)
     }
 
-    /// Deletes all dead letters, and tells how many.
+    /// Deletes all dead letters and returns their count.
     pub(crate) async fn delete_dead_letters(self: &Arc<Self>) -> Result<u64, String> {
-        self.with(|_, spools, _| {
+        self.with_spools(|_, spools, _| {
             let (count, _) = spools.dead.waiting();
             spools.dead.clear().map(|()| count)
         })
         .await
     }
 
-    /// When it returns, nothing touches the files any more.
+    /// Closes the spools. No file access happens after this returns.
     pub(crate) async fn close(self: Arc<Self>) {
         let closed = spawn_blocking(move || {
             *self.store.lock() = Store::Closed;
@@ -308,57 +337,57 @@ impl Queue {
         }
     }
 
-    /// Works on the spools, on a thread that may block.
-    async fn with<T: Send + 'static>(
+    /// Runs `work` on the spools in a blocking thread.
+    async fn with_spools<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce(&Self, &mut Spools, Room) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Self, &mut Spools, DiskHeadroom) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
         let this = Arc::clone(self);
         let done = spawn_blocking(move || {
             let mut store = this.store.lock();
-            this.on(&mut store, |spools, room| work(&this, spools, room))
+            this.with_locked_spools(&mut store, |spools, room| work(&this, spools, room))
         });
         let done = done.await.unwrap_or_else(|panic| Err(panic.into()));
-        done.map_err(|error| self.trouble(&error))
+        done.map_err(|error| self.describe_error(&error))
     }
 
-    /// Opens the spools if that is still to do, works on them, and counts what came of it.
-    fn on<T>(
+    /// Opens the spools if necessary, runs `work`, and updates the statistics.
+    fn with_locked_spools<T>(
         &self,
         store: &mut Store,
-        work: impl FnOnce(&mut Spools, Room) -> io::Result<T>,
+        work: impl FnOnce(&mut Spools, DiskHeadroom) -> io::Result<T>,
     ) -> io::Result<T> {
         if matches!(store, Store::Unopened) {
             *store = Store::Open(Box::new(Spools {
                 waiting: Spool::open(&self.dir)?,
-                dead: Spool::open(&self.dir.join(DEAD))?,
+                dead: Spool::open(&self.dir.join(DEAD_LETTER_DIR))?,
             }));
         }
         let Store::Open(spools) = store else {
             return Err(io::Error::other("the spool is closed"));
         };
-        let room = self.host.room();
+        let room = self.host.disk_headroom();
         let done = work(spools, room);
         for (spool, when_full) in [
-            (&mut spools.waiting, Loss::SpoolFull),
-            (&mut spools.dead, Loss::DeadLettersFull),
+            (&mut spools.waiting, LossReason::SpoolFull),
+            (&mut spools.dead, LossReason::DeadLettersFull),
         ] {
             let losses = spool.take_losses();
-            let for_room = if room == Room::Plenty {
+            let for_room = if room == DiskHeadroom::Plenty {
                 when_full
             } else {
-                Loss::DiskFull
+                LossReason::DiskFull
             };
             self.stats.lost(for_room, losses.for_room);
-            self.stats.lost(Loss::DiskError, losses.unwritten);
-            self.stats.lost(Loss::Damaged, losses.damaged);
+            self.stats.lost(LossReason::DiskError, losses.unwritten);
+            self.stats.lost(LossReason::Damaged, losses.damaged);
         }
         self.stats
             .spooled(spools.waiting.waiting(), spools.dead.waiting().0);
         done
     }
 
-    fn trouble(&self, error: &io::Error) -> String {
+    fn describe_error(&self, error: &io::Error) -> String {
         format!(
             "the spool in {} cannot be used: {error}",
             self.dir.display()
@@ -366,18 +395,18 @@ impl Queue {
     }
 }
 
-/// How large a spool may be now.
-fn limit(spool: &mut Spool, bytes_max: u64, room: Room) -> u64 {
+/// Returns the current size limit of a spool.
+fn limit(spool: &mut Spool, bytes_max: u64, room: DiskHeadroom) -> u64 {
     let least = segment_bytes(bytes_max);
     match room {
-        Room::Plenty => {
-            spool.release();
+        DiskHeadroom::Plenty => {
+            spool.unfreeze_size();
             bytes_max
         },
-        // It drops a segment at a time, and has to get that room again.
-        Room::Tight => spool.hold(2 * least).max(least).min(bytes_max),
-        Room::Short => least,
-        Room::None => 0,
+        // A spool drops whole segments, and must be able to reuse that space.
+        DiskHeadroom::Tight => spool.freeze_size(2 * least).max(least).min(bytes_max),
+        DiskHeadroom::Short => least,
+        DiskHeadroom::None => 0,
     }
 }
 

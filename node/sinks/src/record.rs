@@ -1,4 +1,5 @@
-//! What a spool holds, and its bytes there. Numbers are little-endian; a text or a list follows its length.
+//! Spool records and their encoding. Numbers are little-endian. Strings and lists are
+//! length-prefixed.
 
 use std::fmt;
 
@@ -13,41 +14,40 @@ use umbel_core::{
 
 const REPORT: u8 = 1;
 const MESSAGE: u8 = 2;
-/// A report with [`RowIds`] behind it.
+/// A report followed by [`RowIds`].
 const NUMBERED_REPORT: u8 = 3;
 
-/// Names a record in every delivery of it.
+/// Identifies a record across redeliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Id {
-    /// Chosen by chance at each start of a node.
+pub(crate) struct RecordId {
+    /// Random value, chosen at each node start.
     pub(crate) run: u64,
-    /// Rises within a run.
+    /// Increases within a run.
     pub(crate) number: u64,
 }
 
-impl fmt::Display for Id {
+impl fmt::Display for RecordId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}-{}", self.run, self.number)
     }
 }
 
-/// One thing to deliver.
+/// A report or message to deliver.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Record {
-    pub(crate) id: Id,
-    /// Later ones of its device may have overtaken it.
+    pub(crate) id: RecordId,
+    /// Later records of the same device may have overtaken this one.
     pub(crate) is_late: bool,
     pub(crate) body: Body,
-    /// Of a report of a controller's sensor.
+    /// Set for reports from a controller's sensor.
     pub(crate) ids: Option<RowIds>,
 }
 
-/// What a record says.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Body {
-    /// What a stream made of a message of this topic.
+    /// A report that a stream decoded, and the topic of its source message.
     Report(Report, String),
-    /// As it was published.
+    /// A message as published.
     Message(Message),
 }
 
@@ -66,7 +66,8 @@ impl Record {
         }
     }
 
-    /// Whom it is about: of a message the device that its topic names, or else its publisher.
+    /// Returns the record's device. For a message, that is the device in the topic, or else the
+    /// publisher.
     pub(crate) fn device(&self) -> Option<DeviceId> {
         match &self.body {
             Body::Report(report, _) => Some(report.device.clone()),
@@ -104,7 +105,7 @@ impl Record {
             _ => None,
         };
         Some(Self {
-            id: Id { run, number },
+            id: RecordId { run, number },
             is_late,
             body,
             ids,
@@ -125,7 +126,7 @@ fn client_of_event(topic: &str) -> Option<&str> {
 
 pub(crate) fn put_report(
     out: &mut Vec<u8>,
-    id: Id,
+    id: RecordId,
     topic: &str,
     report: &Report,
     ids: Option<&RowIds>,
@@ -154,7 +155,7 @@ pub(crate) fn put_report(
     }
 }
 
-pub(crate) fn put_message(out: &mut Vec<u8>, id: Id, message: &Message) {
+pub(crate) fn put_message(out: &mut Vec<u8>, id: RecordId, message: &Message) {
     put_head(out, MESSAGE, id, message.received_at, &message.topic);
     put_bytes(out, &message.payload);
     out.extend([message.qos as u8, u8::from(message.retain)]);
@@ -181,16 +182,16 @@ pub(crate) fn put_message(out: &mut Vec<u8>, id: Id, message: &Message) {
     });
 }
 
-/// A record that was given up.
+/// A dead letter as stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Dead {
+pub(crate) struct StoredDeadLetter {
     pub(crate) at: Timestamp,
     pub(crate) reason: String,
-    /// As it lay in the spool.
+    /// The encoded record, as stored in the spool.
     pub(crate) record: Bytes,
 }
 
-impl Dead {
+impl StoredDeadLetter {
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.at.millis());
         put_bytes(out, &self.reason);
@@ -207,13 +208,13 @@ impl Dead {
     }
 
     /// Writes the record again, marked as late.
-    pub(crate) fn put_revived(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put_for_retry(&self, out: &mut Vec<u8>) {
         out.push(u8::from(true));
         out.put_slice(self.record.get(1..).unwrap_or_default());
     }
 }
 
-fn put_head(out: &mut Vec<u8>, kind: u8, id: Id, received_at: Timestamp, topic: &str) {
+fn put_head(out: &mut Vec<u8>, kind: u8, id: RecordId, received_at: Timestamp, topic: &str) {
     out.extend([u8::from(false), kind]);
     out.put_u64_le(id.run);
     out.put_u64_le(id.number);
@@ -222,7 +223,7 @@ fn put_head(out: &mut Vec<u8>, kind: u8, id: Id, received_at: Timestamp, topic: 
 }
 
 fn put_length(out: &mut Vec<u8>, length: usize) {
-    // MQTT has nothing longer.
+    // MQTT lengths always fit.
     out.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
 }
 
@@ -298,7 +299,10 @@ impl Reader {
         })
     }
 
-    #[expect(clippy::option_option, reason = "the outer one is that of every read")]
+    #[expect(
+        clippy::option_option,
+        reason = "the outer `None` is a decoding failure"
+    )]
     fn option<T>(&mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<Option<T>> {
         if self.flag()? {
             read(self).map(Some)
@@ -341,7 +345,7 @@ impl Reader {
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) const ID: Id = Id {
+    pub(crate) const ID: RecordId = RecordId {
         run: 0xab,
         number: 2,
     };
@@ -372,7 +376,7 @@ pub(crate) mod tests {
         )
     }
 
-    fn is_kept(bytes: Vec<u8>, golden: &[&[u8]], body: Body) {
+    fn assert_encoding(bytes: Vec<u8>, golden: &[&[u8]], body: Body) {
         assert_eq!(bytes, golden.concat());
         let bytes = Bytes::from(bytes);
         assert!((0..bytes.len()).all(|end| Record::decode(bytes.slice(..end)).is_none()));
@@ -414,7 +418,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_report_keeps_its_bytes() {
+    fn report_encoding_is_stable() {
         let mut report = report("d", &[("v", 2.0)]);
         let (kind, data) = ("k".to_owned(), "1".to_owned());
         report.event = Some(Box::new(Event { kind, data }));
@@ -423,7 +427,7 @@ pub(crate) mod tests {
         let names = b"\x01\0\0\0t\x01\0\0\0d\x01\0\0\0s";
         let rest = b"\x01\0\0\0\x01\0\0\0v\0\0\0\0\0\0\0\x40\x01\x01\0\0\0k\x01\0\0\x001";
         let golden = [b"\0\x01", NAME, TIME, names, TIME, rest];
-        is_kept(bytes, &golden, Body::Report(report.clone(), "t".to_owned()));
+        assert_encoding(bytes, &golden, Body::Report(report.clone(), "t".to_owned()));
         let ids = RowIds {
             controller: 1,
             device: 5,
@@ -440,7 +444,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_message_and_its_dead_letter_keep_their_bytes() {
+    fn message_and_dead_letter_encodings_are_stable() {
         let properties = Properties {
             payload_is_utf8: Some(true),
             content_type: Some("c".to_owned()),
@@ -458,20 +462,20 @@ pub(crate) mod tests {
         let mut bytes = Vec::new();
         put_message(&mut bytes, ID, &message);
         let (reason, record) = ("r".to_owned(), Bytes::from(bytes.clone()));
-        let dead = Dead {
+        let dead = StoredDeadLetter {
             at: AT,
             reason,
             record,
         };
         let (mut letter, mut revived) = (Vec::new(), Vec::new());
         dead.put(&mut letter);
-        dead.put_revived(&mut revived);
+        dead.put_for_retry(&mut revived);
         assert_eq!(letter, [TIME, b"\x01\0\0\0r", &bytes].concat());
-        assert_eq!(Dead::decode(letter.into()), Some(dead));
+        assert_eq!(StoredDeadLetter::decode(letter.into()), Some(dead));
         assert!(Record::decode(revived.into()).unwrap().is_late);
         let first = b"\x01\0\0\0t\x01\0\0\0p\0\x01\x01\x01\0\0\0d\x01";
         let rest = b"\x01\x01\x01\x01\x01\0\0\0c\0\x01\x01\0\0\0x\x01\0\0\0\x01\0\0\0n\x01\0\0\0v";
-        is_kept(
+        assert_encoding(
             bytes,
             &[b"\0\x02", NAME, TIME, first, TIME, rest],
             Body::Message(message),

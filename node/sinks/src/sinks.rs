@@ -1,4 +1,4 @@
-//! All sinks of a node: they follow their definitions, and take what is published.
+//! Runs a node's sinks according to their definitions, and routes published data to them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,7 @@ use umbel_core::{
     ids::Name,
     message::Message,
     sinks::{DeadLetter, Sink, State, Status, Target},
-    streams::{Offer, SinkPort, Spooled},
+    streams::{SinkPort, SpoolFuture, StreamOutput},
 };
 
 use crate::{
@@ -33,30 +33,31 @@ use crate::{
     format,
     host::Host,
     queue::{Queue, Receipt},
-    record::{Body, Dead, Id, Record, put_message, put_report},
+    record::{Body, Record, RecordId, StoredDeadLetter, put_message, put_report},
     stats::Stats,
 };
 
-/// How long a publisher waits for a disk that hangs. Its record is written all the same.
-const SPOOLED_WITHIN: Duration = Duration::from_secs(2);
-/// How much of a dead letter is shown.
+/// Maximum time that a publisher waits for a stalled disk. The record is still written afterward.
+const SPOOL_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Size limit of a dead letter's payload in listings.
 const SHOWN_BYTES_MAX: usize = 2 << 10;
 /// Each test of a Kafka sink starts several threads.
 const TESTS_MAX: usize = 4;
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Between the name of a sink and the revision that made it, in the name of its folder. No name has it.
+/// Separates the sink name from its creation revision in a directory name. Sink names cannot
+/// contain it.
 const SEPARATOR: char = '~';
 
-/// A sink as the catalog has it.
+/// A sink's definition in the catalog.
 #[derive(Clone, Debug)]
-pub struct Defined {
-    /// The revision that made it.
+pub struct SinkDefinition {
+    /// Revision at creation.
     pub created: u64,
-    /// That of its last change.
+    /// Revision of the last change.
     pub revision: u64,
-    /// None if this release cannot run it: its spool stays as it is.
+    /// `None` if this release cannot run the sink. Its spool is preserved.
     pub sink: Option<Sink>,
 }
 
@@ -66,15 +67,15 @@ pub struct Sinks {
     host: Arc<dyn Host>,
     run: u64,
     numbers: AtomicU64,
-    all: RwLock<BTreeMap<Name, Running>>,
+    all: RwLock<BTreeMap<Name, RunningSink>>,
     /// The folders of all sinks that are defined.
     folders: Mutex<BTreeSet<String>>,
-    /// Whether any wants messages as they were published: every message of the node asks.
+    /// Set if any sink takes raw messages. Checked for every message on the node.
     has_topics: AtomicBool,
     tests: Semaphore,
 }
 
-struct Running {
+struct RunningSink {
     created: u64,
     revision: u64,
     sink: Sink,
@@ -84,12 +85,12 @@ struct Running {
 }
 
 impl Sinks {
-    /// None so far. Each will have its spool in a folder in `dir`.
+    /// Creates an empty set of sinks. Each spool gets a subdirectory of `dir`.
     pub fn new(dir: &Path, host: Arc<dyn Host>) -> Self {
         let run = generate(&SystemRandom::new()).map(|bytes| u64::from_le_bytes(bytes.expose()));
         Self {
             dir: dir.to_owned(),
-            run: run.expect("the system has chance, or there would be no TLS"),
+            run: run.expect("the system RNG works, because TLS needs it too"),
             host,
             numbers: AtomicU64::new(0),
             all: RwLock::default(),
@@ -99,8 +100,9 @@ impl Sinks {
         }
     }
 
-    /// Runs these sinks and no others. Spools stay until [`Self::delete_orphans`]. One call at a time.
-    pub async fn adopt(&self, wanted: BTreeMap<Name, Defined>) {
+    /// Starts and stops sinks to match `wanted`. Spools stay until [`Self::delete_orphans`]. Must
+    /// not run concurrently.
+    pub async fn reconcile(&self, wanted: BTreeMap<Name, SinkDefinition>) {
         let folders = wanted.iter().map(|(name, one)| folder(name, one.created));
         *self.folders.lock() = folders.collect();
         let gone: Vec<_> = {
@@ -112,7 +114,7 @@ impl Sinks {
             let gone = gone.map(|(_, running)| running.queue).collect();
             for (
                 name,
-                Defined {
+                SinkDefinition {
                     created,
                     revision,
                     sink,
@@ -133,16 +135,16 @@ impl Sinks {
         };
         for queue in gone {
             Arc::clone(&queue).close().await;
-            // No alert goes on firing for a sink that is not there.
-            queue.stats.record(&Status::default());
+            // Reset the gauges, so that alerts for a deleted sink stop firing.
+            queue.stats.update_gauges(&Status::default());
         }
     }
 
-    fn start(&self, name: &Name, created: u64, sink: Sink) -> Running {
+    fn start(&self, name: &Name, created: u64, sink: Sink) -> RunningSink {
         let stats = Stats::new(name, Arc::clone(&self.host));
         let dir = self.dir.join(folder(name, created));
         let queue = Arc::new(Queue::new(&dir, Arc::clone(&self.host), stats, sink.spool));
-        Running {
+        RunningSink {
             created,
             revision: 0,
             sink,
@@ -152,8 +154,8 @@ impl Sinks {
         }
     }
 
-    fn restart(&self, name: Name, running: &mut Running) {
-        let Running { sink, queue, .. } = running;
+    fn restart(&self, name: Name, running: &mut RunningSink) {
+        let RunningSink { sink, queue, .. } = running;
         running.delivery = None;
         queue.set_limits(sink.spool);
         let state = if sink.is_paused {
@@ -169,7 +171,7 @@ impl Sinks {
         }
     }
 
-    /// The folders of spools that belong to no sink that is defined.
+    /// Lists the spool directories that belong to no defined sink.
     pub async fn orphans(&self) -> Vec<String> {
         let dir = self.dir.clone();
         let found = spawn_blocking(move || {
@@ -184,7 +186,7 @@ impl Sinks {
         found
     }
 
-    /// Deletes them. The caller has to be sure that it knows every sink.
+    /// Deletes orphaned spools. The caller must be sure that the set of sinks is complete.
     pub async fn delete_orphans(&self) {
         for folder in self.orphans().await {
             let dir = self.dir.join(&folder);
@@ -203,7 +205,7 @@ impl Sinks {
                 "{TESTS_MAX} other tests are running on this node: retry later"
             ));
         };
-        let id = Id {
+        let id = RecordId {
             run: self.run,
             number: self.numbers.fetch_add(1, Ordering::Relaxed),
         };
@@ -212,7 +214,7 @@ impl Sinks {
         result.map_err(|_elapsed| format!("the test timed out after {TEST_TIMEOUT:?}"))?
     }
 
-    /// How each is doing on this node.
+    /// Returns the status of each sink on this node.
     pub fn statuses(&self) -> BTreeMap<Name, Status> {
         let all = self.all.read();
         let statuses = all
@@ -223,7 +225,7 @@ impl Sinks {
 
     /// The oldest dead letters of a sink on this node.
     pub async fn dead_letters(&self, sink: &Name, limit: usize) -> Result<Vec<DeadLetter>, String> {
-        let shown = |dead: Dead| {
+        let shown = |dead: StoredDeadLetter| {
             let record = Record::decode(dead.record)?;
             let mut payload = format::umbel(&record);
             payload.truncate(payload.floor_char_boundary(SHOWN_BYTES_MAX));
@@ -245,17 +247,18 @@ impl Sinks {
         Ok(letters.into_iter().filter_map(shown).collect())
     }
 
-    /// Puts them into the spool again, as far as it has room, and tells how many.
+    /// Moves dead letters back to the spool while it has space. Returns the number moved.
     pub async fn retry_dead_letters(&self, sink: &Name) -> Result<u64, String> {
         self.queue(sink)?.retry_dead_letters().await
     }
 
-    /// Deletes them, and tells how many.
+    /// Deletes a sink's dead letters and returns their count.
     pub async fn delete_dead_letters(&self, sink: &Name) -> Result<u64, String> {
         self.queue(sink)?.delete_dead_letters().await
     }
 
-    /// Writes what is in memory, gives sinks that are well a moment to deliver it, and syncs the rest for the next start.
+    /// Flushes the buffers, lets healthy sinks deliver for up to `patience`, and syncs the rest for
+    /// the next start.
     pub async fn stop(&self, patience: Duration) {
         let queues: Vec<_> = {
             let all = self.all.read();
@@ -265,7 +268,7 @@ impl Sinks {
         let is_busy = |status: Status| status.state == State::Ok && status.waiting > 0;
         let delivered = async {
             while self.statuses().into_values().any(is_busy) {
-                sleep(LOOK_EVERY).await;
+                sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
         if timeout(patience, delivered).await.is_err() {
@@ -274,14 +277,14 @@ impl Sinks {
         let all = std::mem::take(&mut *self.all.write());
         for (
             name,
-            Running {
+            RunningSink {
                 queue, delivery, ..
             },
         ) in all
         {
             drop(delivery);
             queue.flush().await;
-            queue.upkeep().await;
+            queue.maintain().await;
             let records = queue.stats.status().waiting;
             if records > 0 {
                 tracing::warn!(sink = %name, records, "undelivered records stay in the spool until this node starts again");
@@ -295,8 +298,8 @@ impl Sinks {
         found.ok_or_else(|| format!("there is no sink `{sink}` here"))
     }
 
-    fn id(&self) -> Id {
-        Id {
+    fn id(&self) -> RecordId {
+        RecordId {
             run: self.run,
             number: self.numbers.fetch_add(1, Ordering::Relaxed),
         }
@@ -304,12 +307,12 @@ impl Sinks {
 }
 
 impl SinkPort for Sinks {
-    fn offer(&self, offer: Offer<'_>) -> Option<Spooled> {
+    fn offer(&self, offer: StreamOutput<'_>) -> Option<SpoolFuture> {
         let mut receipts = Vec::new();
         let all = self.all.read();
-        for (name, Running { sink, queue, .. }) in all.iter() {
+        for (name, RunningSink { sink, queue, .. }) in all.iter() {
             let is_named = offer.sinks.iter().any(|named| named == name.as_str());
-            if sink.takes_stream(offer.stream, is_named) {
+            if sink.accepts_stream(offer.stream, is_named) {
                 let pushed = offer.reports.iter().filter_map(|report| {
                     queue.push(|out| {
                         put_report(out, self.id(), &offer.message.topic, report, offer.ids);
@@ -321,16 +324,16 @@ impl SinkPort for Sinks {
         spooled(receipts)
     }
 
-    fn tap(&self, message: &Message) -> Option<Spooled> {
+    fn tap(&self, message: &Message) -> Option<SpoolFuture> {
         if !self.has_topics.load(Ordering::Acquire) {
             return None;
         }
         let mut receipts = Vec::new();
         let all = self.all.read();
-        for (name, Running { sink, queue, .. }) in all.iter() {
+        for (name, RunningSink { sink, queue, .. }) in all.iter() {
             let goes_back =
-                || matches!(sink.target, Target::Mqtt(_)) && bridge::came_over(name, message);
-            if sink.takes_topic(&message.topic) && !goes_back() {
+                || matches!(sink.target, Target::Mqtt(_)) && bridge::arrived_via(name, message);
+            if sink.accepts_topic(&message.topic) && !goes_back() {
                 receipts.extend(queue.push(|out| put_message(out, self.id(), message)));
             }
         }
@@ -342,7 +345,7 @@ fn folder(name: &Name, created: u64) -> String {
     format!("{name}{SEPARATOR}{created}")
 }
 
-fn spooled(receipts: Vec<Receipt>) -> Option<Spooled> {
+fn spooled(receipts: Vec<Receipt>) -> Option<SpoolFuture> {
     if receipts.is_empty() {
         return None;
     }
@@ -352,7 +355,7 @@ fn spooled(receipts: Vec<Receipt>) -> Option<Spooled> {
                 receipt.wait().await;
             }
         };
-        if timeout(SPOOLED_WITHIN, written).await.is_err() {
+        if timeout(SPOOL_WRITE_TIMEOUT, written).await.is_err() {
             tracing::debug!("a message is acknowledged before it is in its spool");
         }
     }))

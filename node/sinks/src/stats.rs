@@ -1,4 +1,4 @@
-//! How one sink is doing on this node: for the API, the metrics and the log.
+//! Status of one sink on this node, for the API, the metrics and the log.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,15 +13,14 @@ use umbel_core::{
 
 use crate::{host::Host, metrics as names};
 
-/// How often the log hears of the same trouble.
-const LOG_EVERY: Duration = Duration::from_mins(1);
-/// Longest text of an error, in characters: servers say what they like.
+/// Minimum interval between repeated warnings.
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
+/// Maximum characters of an error message, which may come from the destination.
 const DETAIL_MAX: usize = 500;
 
-/// Why records were lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::EnumIter)]
 #[strum(serialize_all = "snake_case")]
-pub(crate) enum Loss {
+pub(crate) enum LossReason {
     SpoolFull,
     DiskFull,
     DiskSlow,
@@ -32,13 +31,13 @@ pub(crate) enum Loss {
     InboundRefused,
 }
 
-impl Loss {
+impl LossReason {
     fn label(self) -> &'static str {
         self.into()
     }
 }
 
-/// The two ways of a sink, which fail by themselves.
+/// Direction of traffic. The two directions fail independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     Out,
@@ -59,7 +58,7 @@ struct Inner {
     inbound: State,
     oldest: Option<Timestamp>,
     error_logged_at: Timestamp,
-    /// And its end is not.
+    /// An error was logged, and the recovery has not been logged yet.
     is_error_logged: bool,
     loss_logged_at: Timestamp,
 }
@@ -71,7 +70,7 @@ impl Stats {
             host,
             inner: Mutex::default(),
         };
-        // A rate needs a value to rise from.
+        // Initialize the counters, so that `rate()` sees their first increase.
         for name in [
             names::DELIVERED,
             names::RECEIVED,
@@ -80,13 +79,13 @@ impl Stats {
         ] {
             stats.count(name, 0);
         }
-        for loss in Loss::iter() {
+        for loss in LossReason::iter() {
             stats.count_loss(loss, 0);
         }
         stats
     }
 
-    /// The sink begins anew, with another definition.
+    /// Resets the state after the sink's definition changed.
     pub(crate) fn restarted(&self, state: State, spool_bytes_max: u64) {
         let mut inner = self.inner.lock();
         (inner.outbound, inner.inbound) = (state, State::Ok);
@@ -105,16 +104,16 @@ impl Stats {
         self.set(direction, State::Failing);
         self.inner.lock().status.retries += 1;
         self.count(names::RETRIES, 1);
-        self.note(detail);
+        self.record_error(detail);
     }
 
-    /// Its server answers, and takes nothing.
-    pub(crate) fn is_refused(&self) {
+    /// Marks the sink as failing because its destination rejects every record.
+    pub(crate) fn mark_rejecting(&self) {
         self.set(Direction::Out, State::Failing);
     }
 
-    /// Something went wrong that does not stop the sink.
-    pub(crate) fn note(&self, detail: &str) {
+    /// Records an error without changing the sink's state.
+    pub(crate) fn record_error(&self, detail: &str) {
         let (at, node, detail) = (self.host.now(), self.host.node(), one_line(detail));
         let mut inner = self.inner.lock();
         if is_due(&mut inner.error_logged_at, at) {
@@ -139,7 +138,7 @@ impl Stats {
         self.count(names::SKIPPED, count);
     }
 
-    pub(crate) fn lost(&self, loss: Loss, count: u64) {
+    pub(crate) fn lost(&self, loss: LossReason, count: u64) {
         if count == 0 {
             return;
         }
@@ -159,7 +158,7 @@ impl Stats {
         }
     }
 
-    /// What lies on the disk now.
+    /// Updates the spool and dead-letter counts.
     pub(crate) fn spooled(&self, (waiting, bytes): (u64, u64), dead_letters: u64) {
         let mut inner = self.inner.lock();
         (inner.status.waiting, inner.status.waiting_bytes) = (waiting, bytes);
@@ -167,8 +166,8 @@ impl Stats {
         inner.oldest = inner.oldest.filter(|_| waiting > 0);
     }
 
-    /// When the record came that is first in the spool.
-    pub(crate) fn oldest(&self, received_at: Option<Timestamp>) {
+    /// Sets the receive time of the oldest spooled record.
+    pub(crate) fn set_oldest(&self, received_at: Option<Timestamp>) {
         self.inner.lock().oldest = received_at;
     }
 
@@ -184,7 +183,7 @@ impl Stats {
 
     /// Sets the gauges.
     #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
-    pub(crate) fn record(&self, status: &Status) {
+    pub(crate) fn update_gauges(&self, status: &Status) {
         let last_error = status.last_error.as_ref();
         for (name, value) in [
             (names::FAILING, u64::from(status.state == State::Failing)),
@@ -200,7 +199,7 @@ impl Stats {
         gauge!(names::LAG, "sink" => self.name.clone()).set(status.lag.as_secs_f64());
     }
 
-    /// Tells the state before.
+    /// Sets the state and returns the previous one.
     fn set(&self, direction: Direction, state: State) -> State {
         let mut inner = self.inner.lock();
         let known = match direction {
@@ -214,21 +213,21 @@ impl Stats {
         counter!(name, "sink" => self.name.clone()).increment(count);
     }
 
-    fn count_loss(&self, loss: Loss, count: u64) {
+    fn count_loss(&self, loss: LossReason, count: u64) {
         counter!(names::DROPPED, "sink" => self.name.clone(), "reason" => loss.label())
             .increment(count);
     }
 }
 
 fn is_due(logged_at: &mut Timestamp, now: Timestamp) -> bool {
-    let is_due = now.since(*logged_at) >= LOG_EVERY;
+    let is_due = now.since(*logged_at) >= LOG_INTERVAL;
     if is_due {
         *logged_at = now;
     }
     is_due
 }
 
-/// What a server said, fit for a log and a table.
+/// Sanitizes a destination's message for logs and tables.
 pub(crate) fn one_line(text: &str) -> String {
     let characters = text.trim().chars().take(DETAIL_MAX);
     characters

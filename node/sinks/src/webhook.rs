@@ -16,19 +16,19 @@ use hyper::{
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::Instant;
 use umbel_core::sinks::Webhook;
-use umbel_web::{Answer, Bounds, Web, webhook::SigningKey};
+use umbel_web::{ResponseLimits, WebClient, WebResponse, webhook::SigningKey};
 
 use crate::{
-    classify::Verdict,
-    connection::{Connection, Failure, Item, Outcome},
+    classify::ErrorClass,
+    connection::{Connection, InFlightRecord, Outcome, SendError},
     format::{CLOUD_EVENTS, cloud_event, test_event},
     host::Host,
-    record::Id,
+    record::RecordId,
 };
 
-/// Requests at once. Those of one device take their turns.
+/// Number of concurrent requests. The requests for one device are sequential.
 const LANES: u64 = 8;
-const BOUNDS: Bounds = Bounds {
+const BOUNDS: ResponseLimits = ResponseLimits {
     bytes: 200,
     time: Duration::from_secs(15),
 };
@@ -36,7 +36,7 @@ const BOUNDS: Bounds = Bounds {
 /// An HTTP endpoint.
 pub(crate) struct Endpoint {
     target: Webhook,
-    web: Web,
+    web: WebClient,
     key: Option<SigningKey>,
     host: Arc<dyn Host>,
 }
@@ -51,19 +51,19 @@ impl Endpoint {
             .secret
             .as_ref()
             .map(|secret| SigningKey::parse(secret.expose()));
-        let plain = || Web::new(Some(RootCertStore::empty())).allowing_http();
+        let plain = || WebClient::new(Some(RootCertStore::empty())).allowing_http();
         Ok(Self {
             key: key
                 .transpose()
                 .map_err(|error| format!("`secret` {error}"))?,
-            web: tls.map_or_else(plain, Web::with_tls),
+            web: tls.map_or_else(plain, WebClient::with_tls),
             target,
             host,
         })
     }
 
-    /// Stops at the first record that is to be tried again.
-    async fn send_in_order(&self, items: Vec<&mut Item>) -> Result<(), Failure> {
+    /// Sends records in order, and stops at the first one that needs a retry.
+    async fn send_in_order(&self, items: Vec<&mut InFlightRecord>) -> Result<(), SendError> {
         for item in items {
             let request = self.request(item.record.id, cloud_event(&item.record))?;
             item.sent_at = Instant::now();
@@ -73,37 +73,41 @@ impl Endpoint {
                     continue;
                 },
                 Ok(answer) => {
-                    let failure = Failure {
+                    let failure = SendError {
                         detail: format!("the endpoint answered {}", answer.status),
                         retry_after: answer.retry_after,
                     };
-                    (Verdict::of_http(answer.status), failure, self.said(&answer))
+                    (
+                        ErrorClass::from_http(answer.status),
+                        failure,
+                        self.body_excerpt(&answer),
+                    )
                 },
                 Err(silence) => {
                     let failure = format!("the endpoint does not answer: {silence}").into();
                     let verdict = if silence.was_sent {
-                        Verdict::Suspect
+                        ErrorClass::Suspect
                     } else {
-                        Verdict::RetryLater
+                        ErrorClass::RetryLater
                     };
                     (verdict, failure, String::new())
                 },
             };
             let why = || format!("{}{said}", failure.detail);
             match verdict {
-                Verdict::DeadLetter => item.outcome = Some(Outcome::Refused(why())),
-                Verdict::Suspect => {
-                    item.suspect(&why(), self.target.attempts);
+                ErrorClass::DeadLetter => item.outcome = Some(Outcome::Refused(why())),
+                ErrorClass::Suspect => {
+                    item.record_failure(&why(), self.target.attempts);
                     return Err(failure);
                 },
-                Verdict::RetryLater => return Err(failure),
+                ErrorClass::RetryLater => return Err(failure),
             }
         }
         Ok(())
     }
 
     /// Sends one test event, signed like a record.
-    pub(crate) async fn test(&self, id: Id) -> Result<String, String> {
+    pub(crate) async fn test(&self, id: RecordId) -> Result<String, String> {
         let request = self.request(id, test_event(id, self.host.now()))?;
         let answer = self.web.call(request, BOUNDS).await;
         let status = answer
@@ -117,7 +121,7 @@ impl Endpoint {
         }
     }
 
-    fn request(&self, id: Id, body: String) -> Result<Request<Full<bytes::Bytes>>, String> {
+    fn request(&self, id: RecordId, body: String) -> Result<Request<Full<bytes::Bytes>>, String> {
         let mut request = Request::post(&self.target.url)
             .header(CONTENT_TYPE, CLOUD_EVENTS)
             .header(USER_AGENT, concat!("umbel/", env!("CARGO_PKG_VERSION")));
@@ -134,8 +138,9 @@ impl Endpoint {
         request.map_err(|error| format!("cannot build the request: {error}"))
     }
 
-    /// The beginning of the body after a colon, for a dead letter; cut where it seems to quote our login.
-    fn said(&self, answer: &Answer) -> String {
+    /// Returns a colon and the start of the response body, for a dead letter. Truncates the body
+    /// where it appears to echo the credentials.
+    fn body_excerpt(&self, answer: &WebResponse) -> String {
         let mut said = String::from_utf8_lossy(&answer.body).trim().to_owned();
         if let Some(authorization) = &self.target.authorization {
             let token = authorization
@@ -159,7 +164,10 @@ impl Connection for Endpoint {
         256
     }
 
-    fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>> {
+    fn send<'a>(
+        &'a mut self,
+        items: &'a mut [InFlightRecord],
+    ) -> BoxFuture<'a, Result<(), SendError>> {
         let mut lanes = BTreeMap::<u64, Vec<_>>::new();
         for item in items {
             let mut hasher = DefaultHasher::new();

@@ -1,14 +1,16 @@
 //! Backup and restore of a whole cluster.
 //!
-//! A backup is one file: a manifest, then each shard as a snapshot at one index of its log (a *consistent cut per shard*:
-//! what two shards hold need not be of the same moment), then a closing mark. It is read while the cluster works.
+//! A backup is one file: a manifest, a snapshot of each shard at one log index, and an end marker.
+//! It is taken while the cluster is running and is *consistent per shard*: two shards may be
+//! captured at different times.
 //!
-//! A restore makes a *new* cluster of one node, with an id, an authority and node numbers of its own: nodes of the old one
-//! that turn up again are strangers to it, and cannot be mistaken for members that know better. Others then join it. What is
-//! in the backup is devices, shadows, sessions with their subscriptions and waiting messages, and retained messages; what
-//! is not is which nodes there were. A session that was connected when the backup was made counts as one whose gateway was
-//! lost: its client comes back within the grace, or its will is published. Versions of shadows and revisions of the catalog
-//! go on later than anybody can have seen them (`versions.rs`).
+//! A restore creates a *new* single-node cluster with its own ID, CA and node IDs, so returning
+//! nodes of the old cluster cannot be mistaken for members with newer data. Other nodes then join
+//! it. A backup holds devices, shadows, sessions with their subscriptions and queued messages, and
+//! retained messages, but not the membership. A session that was connected during the backup is
+//! treated as if its gateway had failed: its will is published unless the client reconnects within
+//! the grace period. Shadow versions and catalog revisions resume above any value that a client can
+//! have seen (`versions.rs`).
 
 mod command;
 mod restore;

@@ -1,4 +1,5 @@
-//! `umbel restore`: a backup becomes a new cluster of one node, through the log like everything else.
+//! `umbel restore`: creates a single-node cluster from a backup. Rows go through the log like any
+//! other write.
 
 use std::{
     fs::{self, File},
@@ -10,39 +11,38 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::sync::mpsc;
 use umbel_actors::ports::Clock as _;
-use umbel_cluster::meta::restore_sealing_key;
+use umbel_cluster::meta::restore_encryption_key;
 use umbel_core::{cluster::Release, ids::ShardId, time::Timestamp};
 use umbel_services::backup::{
-    Wrapped,
+    WrappedKey,
     format::{Frame, Manifest, Reader, ShardEnd},
-    passphrase_in,
+    read_passphrase,
 };
 use umbel_storage::{Ledger, Write, snapshot};
 
 use super::{
-    command::{Command, commit},
+    command::{RowBatch, commit},
     versions,
 };
 use crate::{cli::RestoreArgs, clock::SystemClock, compose, config::Config, datadir};
 
-/// Commands on their way at the same time.
-const COMMANDS_WAITING: usize = 8;
+/// Maximum number of batches queued between the reader and the writer.
+const BATCH_QUEUE_CAPACITY: usize = 8;
 
-/// What came back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Restored {
+struct RestoreSummary {
     shards: u16,
     rows: u64,
-    /// By how many versions everything goes on later.
+    /// The amount by which versions were raised.
     skipped: u64,
-    /// Whether the keys of authorities can be used.
+    /// Whether the CA keys are usable.
     has_keys: bool,
 }
 
-/// Makes the cluster and returns what to tell the user.
+/// Restores the cluster and returns a summary for the user.
 pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<String> {
     let folder = &config.node.data_dir;
-    datadir::check_whole(folder)?;
+    datadir::check_complete(folder)?;
     ensure!(
         datadir::is_empty(folder).with_context(|| folder.display().to_string())?,
         "{} is not empty; a backup is restored into an empty folder",
@@ -61,19 +61,21 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
         config.cluster.shards,
         manifest.shards
     );
-    // Release 0.1 gave versions again, and what it left behind comes back as it did there, unless somebody asks for more.
+    // Release 0.1 reused versions after a restore. Its backups keep that behavior unless
+    // `--raise-versions` is given.
     let is_old = Release::parse(&manifest.release).is_none_or(|release| release < Release::V0_2);
     let skips = !is_old || args.raise_versions;
-    let passphrase = args.passphrase_file.as_deref().map(passphrase_in);
+    let passphrase = args.passphrase_file.as_deref().map(read_passphrase);
     let passphrase = passphrase.transpose()?;
-    // Half a cluster must not be started, whatever happens to this process.
+    // A partial restore must never be started, even if this process crashes.
     datadir::begin_restore(folder).with_context(|| folder.display().to_string())?;
-    let restored = fill(reader, &manifest, config, skips, passphrase.as_deref()).await;
+    let restored = restore_shards(reader, &manifest, config, skips, passphrase.as_deref()).await;
     let restored = match restored {
         Ok(restored) => restored,
         Err(error) => {
-            // It was empty before.
-            datadir::empty(folder).context("what was restored so far could not be removed")?;
+            // The directory was empty before the restore.
+            datadir::discard_restore(folder)
+                .context("what was restored so far could not be removed")?;
             return Err(error.context(shown()));
         },
     };
@@ -104,25 +106,25 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
     ))
 }
 
-async fn fill(
+async fn restore_shards(
     mut reader: Reader<BufReader<File>>,
     manifest: &Manifest,
     config: &Config,
     skips: bool,
     passphrase: Option<&str>,
-) -> Result<Restored> {
-    let store = compose::Store::found(config).await?;
+) -> Result<RestoreSummary> {
+    let store = compose::OfflineStore::bootstrap(config).await?;
     let ledger = store.ledger();
     let outcome = async {
-        let mut restored = Restored::default();
+        let mut restored = RestoreSummary::default();
         let mut next = 0;
-        let mut wrapped: Option<Wrapped> = None;
+        let mut wrapped: Option<WrappedKey> = None;
         loop {
-            // Between two shards: only a head or the end may come.
+            // Between shards, only a shard header or the end frame is valid.
             match reader.next()? {
                 Frame::Shard(head) => {
                     let shard = ShardId(head.shard);
-                    // The catalog comes behind all shards, if there is one.
+                    // The catalog, if present, follows all shards.
                     let is_catalog = shard == ShardId::META && next == manifest.shards;
                     ensure!(
                         is_catalog || head.shard == next,
@@ -146,14 +148,14 @@ async fn fill(
                     );
                     ensure!(reader.is_at_end()?, "bytes follow the end");
                     if let (Some(wrapped), Some(passphrase)) = (&wrapped, passphrase) {
-                        let key = wrapped.open(passphrase)?;
-                        restore_sealing_key(ledger.as_ref(), &key).await?;
+                        let key = wrapped.decrypt(passphrase)?;
+                        restore_encryption_key(ledger.as_ref(), &key).await?;
                         restored.has_keys = true;
                     }
                     if skips {
                         let known = Timestamp::from_millis(manifest.created_at);
                         let now = SystemClock::start().wall();
-                        restored.skipped = versions::skip(&ledger, known, now).await?;
+                        restored.skipped = versions::raise_versions(&ledger, known, now).await?;
                     }
                     return Ok(restored);
                 },
@@ -172,7 +174,7 @@ async fn fill(
     outcome
 }
 
-/// Collects the parts of one shard in a file without a name; `None` if they were abandoned.
+/// Collects one shard's parts in an anonymous file. Returns `None` if they were abandoned.
 fn spool(reader: &mut Reader<BufReader<File>>, folder: &Path) -> Result<Option<File>> {
     let mut spool = tempfile_in(folder)?;
     let (mut bytes, mut crc) = (0, crc32fast::Hasher::new());
@@ -203,7 +205,7 @@ fn spool(reader: &mut Reader<BufReader<File>>, folder: &Path) -> Result<Option<F
     }
 }
 
-/// A file that goes with the process.
+/// Creates an unlinked file, which does not outlive the process.
 fn tempfile_in(folder: &Path) -> std::io::Result<File> {
     let path = folder.join("restore.part");
     let file = File::options()
@@ -218,7 +220,7 @@ fn tempfile_in(folder: &Path) -> std::io::Result<File> {
 
 /// Checks a whole snapshot, then proposes its rows.
 async fn load(mut spool: File, shard: ShardId, ledger: &Arc<dyn Ledger>) -> Result<u64> {
-    let (sender, receiver) = mpsc::channel(COMMANDS_WAITING);
+    let (sender, receiver) = mpsc::channel(BATCH_QUEUE_CAPACITY);
     let reading = tokio::task::spawn_blocking(move || {
         let mut read = |each: &mut dyn FnMut(Write)| {
             let mut input: BufReader<&mut File> = BufReader::new(&mut spool);
@@ -230,12 +232,12 @@ async fn load(mut spool: File, shard: ShardId, ledger: &Arc<dyn Ledger>) -> Resu
             spool.seek(SeekFrom::Start(0)).map(|_| read)
         };
         read(&mut |_| ())??;
-        let mut command = Command::default();
+        let mut command = RowBatch::default();
         let mut rows = 0;
         read(&mut |write| {
             rows += 1;
             if let Some(full) = command.push(write) {
-                // A writer that gave up says why itself.
+                // If the writer has failed, it reports its own error.
                 drop(sender.blocking_send(full));
             }
         })??;

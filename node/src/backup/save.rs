@@ -1,4 +1,5 @@
-//! `umbel backup`: from the API into a file, checked on the way. The file gets its name only when it is whole.
+//! `umbel backup`: downloads and verifies a backup. The file gets its final name only when it is
+//! complete.
 
 use std::{
     fs::{self, OpenOptions},
@@ -13,12 +14,12 @@ use serde_json::json;
 use umbel_ctl::{commands::client::Client, progress::Progress};
 use umbel_services::backup::{
     format::{End, FormatError, Frame, Reader},
-    passphrase_in,
+    read_passphrase,
 };
 
 use crate::cli::BackupArgs;
 
-/// Writes the backup and returns what to tell the user.
+/// Writes the backup and returns a summary for the user.
 pub(crate) async fn save(args: &BackupArgs) -> Result<String> {
     let out = &args.out;
     ensure!(!out.exists(), "{} exists already", out.display());
@@ -26,8 +27,8 @@ pub(crate) async fn save(args: &BackupArgs) -> Result<String> {
     let written = download(args, &draft).await;
     let checked = match (written, check(&draft)) {
         (Ok(bytes), checked) => checked.map(|end| (bytes, end)),
-        // What the cluster said last is worth more than how the connection ended.
-        (Err(_), Err(told)) if matches!(told.downcast_ref(), Some(FormatError::GivenUp(_))) => {
+        // The cluster's abort reason is more useful than the connection error.
+        (Err(_), Err(told)) if matches!(told.downcast_ref(), Some(FormatError::Aborted(_))) => {
             Err(told)
         },
         (Err(error), _) => Err(error),
@@ -39,7 +40,7 @@ pub(crate) async fn save(args: &BackupArgs) -> Result<String> {
             Ok(format!("{}: {shards} shards, {bytes} bytes", out.display()))
         },
         Err(error) => {
-            // Half a backup is none, and would be in the way of the next.
+            // Remove the partial file, which is useless and could interfere with the next backup.
             drop(fs::remove_file(&draft));
             Err(error)
         },
@@ -48,13 +49,13 @@ pub(crate) async fn save(args: &BackupArgs) -> Result<String> {
 
 async fn download(args: &BackupArgs, draft: &Path) -> Result<u64> {
     let shown = || draft.display().to_string();
-    let client = Client::of(&args.connection)?;
-    let passphrase = args.passphrase_file.as_deref().map(passphrase_in);
+    let client = Client::from_args(&args.connection)?;
+    let passphrase = args.passphrase_file.as_deref().map(read_passphrase);
     let wish = passphrase.transpose()?;
     let wish = wish.map(|passphrase| json!({ "passphrase": passphrase }).to_string());
     let path = ["api", "v1", "cluster", "backup"];
     let mut body = client.stream(&path, wish).await?;
-    // It holds everything devices ever said: nobody else reads it.
+    // The file holds all device data, so only its owner may read it.
     let file = OpenOptions::new()
         .write(true)
         .create(true)

@@ -1,5 +1,6 @@
-//! Versions that a new cluster leaves out. What the old one acknowledged last is lost, but devices and programs remember its
-//! versions: they would take new documents with the same ones for old, and ignore them.
+//! Raises versions in a restored cluster. The old cluster's last acknowledged writes are lost, but
+//! devices and applications remember their versions. They would ignore new documents that reuse
+//! those versions as stale.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,37 +9,39 @@ use umbel_cluster::meta::skip_revisions;
 use umbel_core::{ids::ShardId, shadow::StoredShadow, time::Timestamp};
 use umbel_storage::{
     Ledger, Table, Write,
-    record::{self, SHADOWS_WITHOUT_ROW},
+    record::{self, DEFAULT_SHADOW_TOMBSTONE_KEY},
 };
 
-use super::command::{Command, commit};
+use super::command::{RowBatch, commit};
 
-/// Versions that are left out in any case: for bursts, and for clocks that are wrong by hours.
+/// The minimum number of versions to skip. Covers bursts and clocks that are off by hours.
 const SKIPPED_MIN: u64 = 1_000_000;
-/// ... and for each second in which the old cluster may have gone on. Hardly a shadow changes as often all the time.
+/// Additional versions per second that the old cluster may have kept running. Few shadows sustain
+/// this rate.
 const SKIPPED_PER_SECOND: u64 = 10;
-/// AWS's SDKs for C++ and Java hold a version in 31 bits: no more than half of them at once.
+/// The AWS SDKs for C++ and Java store a version in 31 bits, so one restore skips at most half of
+/// that range.
 const SKIPPED_MAX: u64 = 1_000_000_000;
-/// Rows read at once.
-const PAGE: usize = 256;
+/// Rows read per page.
+const PAGE_SIZE: usize = 256;
 
-/// How many versions nobody may get who was served for so long after what is known.
-fn skipped(unknown: Duration) -> u64 {
+/// Returns how many versions to skip if the old cluster may have kept running for `unknown`.
+fn versions_to_skip(unknown: Duration) -> u64 {
     let by_age = unknown.as_secs().saturating_mul(SKIPPED_PER_SECOND);
     by_age.saturating_add(SKIPPED_MIN).min(SKIPPED_MAX)
 }
 
-/// Lets all versions of shadows and the revisions of the catalog go on later than anybody can have seen them, and returns by
-/// how much. `known`: what happened until then is in the ledger.
-pub(crate) async fn skip(
+/// Raises all shadow versions and catalog revisions above any value that a client can have seen,
+/// and returns the increment. The ledger is complete up to the time `known`.
+pub(crate) async fn raise_versions(
     ledger: &Arc<dyn Ledger>,
     known: Timestamp,
     now: Timestamp,
 ) -> Result<u64> {
-    let count = skipped(now.since(known));
-    // A damaged shard has no term; whoever asked for this says which those are.
+    let count = versions_to_skip(now.since(known));
+    // A damaged shard has no term. The caller reports such shards.
     for shard in shards(ledger).filter(|id| ledger.term(*id).is_some()) {
-        skip_in(ledger, shard, count).await?;
+        raise_shard_versions(ledger, shard, count).await?;
     }
     skip_revisions(ledger.as_ref(), count)
         .await
@@ -46,9 +49,9 @@ pub(crate) async fn skip(
     Ok(count)
 }
 
-async fn skip_in(ledger: &Arc<dyn Ledger>, shard: ShardId, count: u64) -> Result<()> {
-    // Devices may also know shadows that were made later, or lie in a shard that is lost.
-    let key = SHADOWS_WITHOUT_ROW;
+async fn raise_shard_versions(ledger: &Arc<dyn Ledger>, shard: ShardId, count: u64) -> Result<()> {
+    // Devices may also know shadows that were created later or were in a lost shard.
+    let key = DEFAULT_SHADOW_TOMBSTONE_KEY;
     let mut without_row = match ledger.get(shard, Table::Shadow, key)? {
         Some(value) => record::decode_shadow(&value)?,
         None => StoredShadow {
@@ -58,11 +61,11 @@ async fn skip_in(ledger: &Arc<dyn Ledger>, shard: ShardId, count: u64) -> Result
     };
     without_row.version = without_row.version.saturating_add(count);
     let value = record::encode_shadow(&without_row)?;
-    let mut command = Command::default();
+    let mut command = RowBatch::default();
     command.push(Write::put(Table::Shadow, key, value));
     let mut after = key.to_vec();
     loop {
-        let page = ledger.scan(shard, Table::Shadow, &[], Some(&after), PAGE)?;
+        let page = ledger.scan(shard, Table::Shadow, &[], Some(&after), PAGE_SIZE)?;
         let Some((last, _)) = page.last() else {
             return commit(ledger, shard, command.writes).await;
         };
@@ -78,17 +81,17 @@ async fn skip_in(ledger: &Arc<dyn Ledger>, shard: ShardId, count: u64) -> Result
     }
 }
 
-/// When something was recorded last, as far as this ledger knows.
+/// Returns the time of the latest change in this ledger.
 pub(crate) fn last_change(ledger: &Arc<dyn Ledger>) -> Result<Timestamp> {
     let mut latest = Timestamp::default();
     for shard in shards(ledger).filter(|id| ledger.hosts(*id)) {
-        each(ledger, shard, Table::Shadow, |key, value| {
-            if key != SHADOWS_WITHOUT_ROW {
+        for_each_row(ledger, shard, Table::Shadow, |key, value| {
+            if key != DEFAULT_SHADOW_TOMBSTONE_KEY {
                 latest = latest.max(record::decode_shadow(value)?.updated_at);
             }
             Ok(())
         })?;
-        each(ledger, shard, Table::Device, |_, value| {
+        for_each_row(ledger, shard, Table::Device, |_, value| {
             latest = latest.max(record::decode_device(value)?.since);
             Ok(())
         })?;
@@ -96,7 +99,7 @@ pub(crate) fn last_change(ledger: &Arc<dyn Ledger>) -> Result<Timestamp> {
     Ok(latest)
 }
 
-fn each(
+fn for_each_row(
     ledger: &Arc<dyn Ledger>,
     shard: ShardId,
     table: Table,
@@ -104,7 +107,7 @@ fn each(
 ) -> Result<()> {
     let mut after: Option<Vec<u8>> = None;
     loop {
-        let page = ledger.scan(shard, table, &[], after.as_deref(), PAGE)?;
+        let page = ledger.scan(shard, table, &[], after.as_deref(), PAGE_SIZE)?;
         for (key, value) in &page {
             look(key, value)?;
         }
@@ -126,17 +129,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_versions_are_left_out_the_longer_the_old_cluster_may_have_gone_on() {
+    fn the_version_gap_grows_with_the_age_of_the_backup() {
         let day = Duration::from_hours(24);
-        assert_eq!(skipped(Duration::ZERO), 1_000_000);
-        assert_eq!(skipped(day), 1_864_000);
-        assert!(skipped(365 * day) > 365 * 86_400 * 9);
+        assert_eq!(versions_to_skip(Duration::ZERO), 1_000_000);
+        assert_eq!(versions_to_skip(day), 1_864_000);
+        assert!(versions_to_skip(365 * day) > 365 * 86_400 * 9);
         let fits_twice = i32::MAX.unsigned_abs() / 2;
-        assert!(skipped(20_000 * day) < u64::from(fits_twice));
+        assert!(versions_to_skip(20_000 * day) < u64::from(fits_twice));
     }
 
     #[tokio::test]
-    async fn every_shadow_goes_on_later_also_one_that_nobody_knows_here() {
+    async fn versions_are_raised_for_known_and_unknown_shadows() {
         let ledger: Arc<dyn Ledger> = Arc::new(MemoryLedger::new(1));
         let shard = ShardId(0);
         let version = |key: &[u8]| {
@@ -152,14 +155,14 @@ mod tests {
             Write::put(Table::Shadow, format!("lamp-{number}\0"), value)
         });
         commit(&ledger, shard, rows.collect()).await.unwrap();
-        // A cluster may be restored again, of what was restored before.
+        // A restored cluster may be backed up and restored again.
         for times in 1..=2 {
-            skip_in(&ledger, shard, 1_000).await.unwrap();
+            raise_shard_versions(&ledger, shard, 1_000).await.unwrap();
             for number in [0, 255, 256, 599] {
                 let key = format!("lamp-{number}\0");
                 assert_eq!(version(key.as_bytes()), number + times * 1_000);
             }
-            assert_eq!(version(SHADOWS_WITHOUT_ROW), times * 1_000);
+            assert_eq!(version(DEFAULT_SHADOW_TOMBSTONE_KEY), times * 1_000);
         }
         assert_eq!(last_change(&ledger).unwrap(), Timestamp::default());
     }

@@ -1,4 +1,4 @@
-//! The other nodes, or their absence: how the rooms of this node see them.
+//! Connects this node's components to the cluster, or to standalone substitutes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,44 +15,42 @@ use umbel_core::time::Timestamp;
 use umbel_mqtt::broker::{self, Broker, peers};
 use umbel_services::{
     cluster::{
-        self, ClusterService, ControlPlane, Cuts, LocalNode, MetaControlPlane, Standalone,
-        UsageLog,
-        peers::{Brokers, FleetDoor, Fleets, serve_broker},
+        self, ClusterService, ControlPlane, LocalNode, MetaControlPlane, SnapshotReaders,
+        Standalone, UsageLog,
+        peers::{BrokerPeers, FleetHandler, FleetPeers, serve_broker},
     },
     identity::AccessControl,
 };
 use umbel_storage::{Ledger, memory::OneNode, nodes::Nodes};
 
 use super::{
-    disk::{Disk, Me, end},
+    disk::{Disk, LocalIdentity, exit_fatally},
     drain::{self, Drainer},
     engine::Engine,
     error::StartError,
-    link::{Follower, Link},
+    link::{Link, MembershipSync},
     readiness::Readiness,
 };
 use crate::{clock::SystemClock, config::Config};
 
-/// Everything that knows of other nodes.
+/// The cluster-aware parts of a node.
 pub(super) struct Cluster {
-    /// Who is there and who owns what.
+    /// Membership and shard ownership.
     pub(super) nodes: Arc<dyn Nodes>,
     control_plane: Arc<dyn ControlPlane>,
-    /// What people define.
     pub(super) catalog: Arc<CatalogStore>,
-    /// Who is refused although the certificate is valid.
     pub(super) revocations: Arc<RevocationStore>,
-    /// Whether both are current.
+    /// Tracks whether the catalog and the revocations are up to date.
     pub(super) freshness: Arc<Freshness>,
     started_at: Timestamp,
-    /// Where other nodes reach this node's fleet.
-    fleet_door: Option<FleetDoor>,
-    /// None in a cluster of one.
-    linked: Option<Linked>,
+    /// Serves fleet requests from other nodes.
+    fleet_door: Option<FleetHandler>,
+    /// `None` on a standalone node.
+    linked: Option<ClusterComponents>,
 }
 
-/// What runs only with other nodes.
-struct Linked {
+/// Components that run only in cluster mode.
+struct ClusterComponents {
     transport: Arc<TcpTransport>,
     gossip: Arc<Gossip>,
     meta: Arc<Meta>,
@@ -62,29 +60,32 @@ struct Linked {
 }
 
 impl Cluster {
-    /// No other nodes.
-    pub(super) fn alone(me: Me, disk: &Disk, clock: &Arc<dyn Clock>) -> Result<Self, StartError> {
+    pub(super) fn standalone(
+        me: LocalIdentity,
+        disk: &Disk,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Self, StartError> {
         let ledger = Arc::clone(&disk.shards) as Arc<dyn Ledger>;
         let boot = disk.shards.boot();
         let (now, wall) = (clock.wall(), Arc::clone(clock));
         let wall: umbel_cluster::meta::Clock = Arc::new(move || wall.wall());
         let groups = || Arc::new(ShardGroups(Arc::clone(&disk.shards)));
-        let fatal = || Arc::new(|why: String| end(&why));
-        let catalog = CatalogStore::alone(groups(), Arc::clone(&wall), fatal())?;
-        let revocations = RevocationStore::alone(groups(), wall, fatal())?;
+        let fatal = || Arc::new(|why: String| exit_fatally(&why));
+        let catalog = CatalogStore::standalone(groups(), Arc::clone(&wall), fatal())?;
+        let revocations = RevocationStore::standalone(groups(), wall, fatal())?;
         Ok(Self {
             nodes: Arc::new(OneNode::with_boot(me.node, boot, ledger)),
             control_plane: Arc::new(Standalone::new(me.node, me.shards, now)),
             catalog: Arc::new(catalog),
             revocations: Arc::new(revocations),
-            freshness: Freshness::alone(),
+            freshness: Freshness::standalone(),
             started_at: now,
             fleet_door: None,
             linked: None,
         })
     }
 
-    /// Takes part in the cluster.
+    /// Starts this node as a cluster member.
     pub(super) fn join(
         config: &Config,
         link: Link,
@@ -115,14 +116,14 @@ impl Cluster {
                 profile: link.profile.clone(),
                 moving_max: config.cluster.transfers_max,
                 clock: Arc::new(move || shared.shared()),
-                fatal: Arc::new(|why: String| end(&why)),
+                fatal: Arc::new(|why: String| exit_fatally(&why)),
             },
         )?;
         owners.follow(meta.watch());
         link.control.register(Kind::Meta, meta.handler());
-        link.transport.serve_join(meta.join_desk());
+        link.transport.serve_join(meta.join_handler());
         let gossip = Arc::new(link.gossip);
-        let follower = Follower {
+        let follower = MembershipSync {
             meta: Arc::clone(&meta),
             transport: Arc::clone(&link.transport),
             gossip: Arc::clone(&gossip),
@@ -143,7 +144,7 @@ impl Cluster {
             freshness: Freshness::start(&meta, &link.control, config.cluster.leaderless_max),
             started_at: clock.wall(),
             fleet_door: None,
-            linked: Some(Linked {
+            linked: Some(ClusterComponents {
                 transport: link.transport,
                 gossip,
                 meta,
@@ -159,19 +160,18 @@ impl Cluster {
         Some(Arc::clone(&linked.transport) as Arc<dyn Transport>)
     }
 
-    /// Whether this node has others.
-    pub(super) fn is_alone(&self) -> bool {
+    pub(super) fn is_standalone(&self) -> bool {
         self.linked.is_none()
     }
 
-    /// How this node stands among the others.
+    /// Builds the cluster readiness checks.
     pub(super) fn readiness(&self, shards: u16) -> Readiness {
         Readiness {
             nodes: Arc::clone(&self.nodes),
             control_plane: Arc::clone(&self.control_plane),
             shards,
             clocks: self.clocks(),
-            is_alone: self.is_alone(),
+            is_alone: self.is_standalone(),
         }
     }
 
@@ -180,7 +180,7 @@ impl Cluster {
         Some(Arc::clone(&linked.clocks))
     }
 
-    /// A broker that knows the other nodes.
+    /// Creates a broker that is connected to its peers, if any.
     pub(super) fn broker(
         &self,
         config: broker::Config,
@@ -190,22 +190,26 @@ impl Cluster {
         let (ledger, clock) = (Arc::clone(ledger), Arc::clone(clock));
         let nodes = Arc::clone(&self.nodes);
         match self.transport() {
-            Some(transport) => {
-                Broker::new(config, ledger, clock, nodes, Arc::new(Brokers(transport)))
-            },
+            Some(transport) => Broker::new(
+                config,
+                ledger,
+                clock,
+                nodes,
+                Arc::new(BrokerPeers(transport)),
+            ),
             None => Broker::new(config, ledger, clock, nodes, Arc::new(peers::NoPeers)),
         }
     }
 
-    /// How the fleets of other nodes are reached.
-    pub(super) fn fleets(&self) -> Arc<dyn umbel_actors::ports::Peers> {
+    /// Returns the transport to the fleets of other nodes.
+    pub(super) fn fleet_peers(&self) -> Arc<dyn umbel_actors::ports::Peers> {
         match self.transport() {
-            Some(transport) => Arc::new(Fleets(transport)),
+            Some(transport) => Arc::new(FleetPeers(transport)),
             None => Arc::new(umbel_actors::ports::NoPeers),
         }
     }
 
-    /// Lets the other nodes speak to this node's broker and fleet, and empties it when an operator asks for that.
+    /// Serves this node's broker and fleet to peers, and starts watching for a drain request.
     pub(super) fn serve(
         &mut self,
         config: &Config,
@@ -217,11 +221,11 @@ impl Cluster {
             return;
         };
         serve_broker(&transport, broker);
-        self.fleet_door = Some(FleetDoor::open(&transport, router.clone()));
-        self.drain_when_asked(config, disk, broker);
+        self.fleet_door = Some(FleetHandler::open(&transport, router.clone()));
+        self.start_drainer(config, disk, broker);
     }
 
-    /// What operators may ask, served to the other nodes as well.
+    /// Creates the operator service and serves it to peers.
     pub(super) fn operations(
         &self,
         disk: &Disk,
@@ -240,7 +244,7 @@ impl Cluster {
             clock: Arc::clone(clock),
             clocks: self.clocks(),
             started_at: self.started_at,
-            cuts: Cuts::default(),
+            cuts: SnapshotReaders::default(),
             usage: UsageLog::default(),
             sinks: Arc::clone(&engine.sinks.sinks),
             access: Arc::clone(access),
@@ -251,8 +255,8 @@ impl Cluster {
         operations
     }
 
-    /// Sends clients to other nodes as soon as an operator empties this one.
-    fn drain_when_asked(&mut self, config: &Config, disk: &Disk, broker: &Arc<Broker>) {
+    /// Starts the task that moves clients to other nodes when an operator drains this one.
+    fn start_drainer(&mut self, config: &Config, disk: &Disk, broker: &Arc<Broker>) {
         let Some(linked) = &mut self.linked else {
             return;
         };
@@ -266,40 +270,41 @@ impl Cluster {
         linked.drainer = Some(drainer.start());
     }
 
-    /// Waits until this node was removed from the cluster: its own map says so, or a node that turns it away. It never
-    /// takes part again. Says from whom it knows.
+    /// Waits until the cluster map or a rejecting peer reports that this node was removed, and
+    /// returns which of them did. Removal is permanent.
     pub(super) async fn removed(&self) -> String {
         let Some(linked) = &self.linked else {
             return std::future::pending().await;
         };
         let me = self.nodes.me();
-        let (mut map, mut told) = (linked.meta.watch(), linked.transport.told_removed());
+        let (mut map, mut told) = (linked.meta.watch(), linked.transport.watch_removal());
         tokio::select! {
             Ok(_) = map.wait_for(|map| map.is_removed(me)) => "the map of the cluster".to_owned(),
             Ok(peer) = told.wait_for(Option::is_some) => {
                 peer.map_or_else(String::new, |peer| format!("node {peer}"))
             },
-            // Both end with the node.
+            // Both channels close at shutdown.
             else => std::future::pending().await,
         }
     }
 
-    /// Gives the shards of this node to others. Nobody else has them in a cluster of one.
+    /// Transfers ownership of this node's shards to peers. Does nothing on a standalone node.
     pub(super) async fn hand_over(&self, disk: &Disk, within: Duration) {
         if let Some(linked) = &self.linked {
-            // From here on nothing is to come back.
+            // Stop this first, so that no shard is moved back here.
             linked.meta.shutdown().await;
             drain::hand_over(&disk.shards, &self.nodes, within).await;
         }
     }
 
-    /// Where this node is reached by others: link and gossip.
+    /// Returns the local link and gossip addresses.
     pub(super) fn addresses(&self) -> Option<(std::net::SocketAddr, std::net::SocketAddr)> {
         let linked = self.linked.as_ref()?;
         Some((linked.transport.local_addr(), linked.gossip.local_addr()))
     }
 
-    /// Says farewell. The shards stop afterwards, so that the others do not wait for this node in between.
+    /// Announces the shutdown to peers and disconnects. Call this before stopping the shards, so
+    /// that peers do not wait for this node in between.
     pub(super) async fn leave(self) {
         if let Some(door) = &self.fleet_door {
             door.close();
@@ -310,7 +315,7 @@ impl Cluster {
             drainer.abort();
         }
         linked.meta.shutdown().await;
-        // The follower held it, and was just aborted.
+        // Wait for the aborted task to release its gossip handle.
         drop(linked.follower.await);
         if let Ok(gossip) = Arc::try_unwrap(linked.gossip) {
             gossip.shutdown().await;

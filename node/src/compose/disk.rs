@@ -1,18 +1,18 @@
-//! The disk side of a node: log, state and the shards over them.
+//! A node's storage: the log, the state store and the shards on top of them.
 
 use std::{process, sync::Arc, time::Duration};
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use umbel_actors::tasks::{Next, Task, TaskHandle, TaskResult};
 use umbel_cluster::{
-    Claimed, Config as ClusterConfig, Identity, Shards, StartError as ShardsError, begin_life,
-    claim_alone, find_map, link::Transport, meta::ClusterIdentity,
+    Config as ClusterConfig, Identity, RecoveryReport, Shards, StartError as ShardsError,
+    begin_boot, find_map, force_sole_voter, link::Transport, meta::ClusterIdentity,
 };
 use umbel_core::ids::NodeId;
 use umbel_storage::{
     Boot, Ledger,
     log::{GroupLog, Log, LogOptions, OpenError},
-    space::Space,
+    space::DiskSpace,
     state::{State, StateError},
     store::{StateOptions, StateStore},
 };
@@ -24,55 +24,61 @@ use crate::{
     membership,
 };
 
-/// Rows the scrub reads at a time, and the rest between: about a thousand rows a second, unnoticed beside work.
+/// Rows per scrub step, and the interval between steps. About 1,000 rows per second is a negligible
+/// load.
 const SCRUB_ROWS: usize = 256;
-const SCRUB_EVERY: Duration = Duration::from_millis(250);
-/// After a pass over all shards: a node with few rows, such as a gateway, would read them again and again.
-const SCRUB_REST: Duration = Duration::from_secs(15);
+const SCRUB_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause after a pass over all shards. Otherwise a node with few rows, such as a gateway, would
+/// reread them constantly.
+const SCRUB_PASS_DELAY: Duration = Duration::from_secs(15);
 
-/// What to do while the disk is full.
+/// Startup behavior when the disk is full.
 #[derive(Clone, Copy)]
-pub(super) enum WhenFull<'a> {
-    /// Wait for room, as a service does, and show these metrics meanwhile.
+pub(super) enum DiskFullPolicy<'a> {
+    /// Wait for free space and serve these metrics meanwhile. Used by the service.
     Wait(&'a PrometheusHandle),
-    /// End and say so: somebody waits for a command.
-    End,
+    /// Return an error. Used by interactive commands.
+    Fail,
 }
 
-/// The stores of a node, opened.
+/// A node's open stores.
 pub(super) struct Stores {
     pub(super) log: Arc<Log>,
     pub(super) state: Arc<StateStore>,
-    /// This life of the node.
+    /// The node's current incarnation.
     pub(super) boot: Boot,
-    /// Locks the folder; released last.
+    /// Holds the data directory lock. Dropped last.
     folder: DataDir,
 }
 
 impl Stores {
-    /// Opens what is there, and begins a new life.
+    /// Opens the stores and starts a new incarnation.
     pub(super) async fn open(
         config: &Config,
         shards: u16,
-        when_full: WhenFull<'_>,
+        when_full: DiskFullPolicy<'_>,
     ) -> Result<Self, StartError> {
         let folder = DataDir::open(&config.node.data_dir)?;
-        let space = Arc::new(Space::of(&config.node.data_dir, config.storage.reserve));
-        let mut log_options = LogOptions::new(folder.join("log"), Arc::new(end));
+        let space = Arc::new(DiskSpace::for_dir(
+            &config.node.data_dir,
+            config.storage.reserve,
+        ));
+        let mut log_options = LogOptions::new(folder.join("log"), Arc::new(exit_fatally));
         log_options.space = Some(Arc::clone(&space));
         let mut state_options = StateOptions::new(folder.join("state"), shards);
         state_options.cache_bytes = config.storage.cache;
         state_options.space = Some(Arc::clone(&space));
         let (log, state) = loop {
             match when_full {
-                WhenFull::Wait(metrics) => room::wait(&space, config, metrics).await?,
-                WhenFull::End if space.is_exhausted() => {
-                    let told = space.told();
-                    // What follows is for a node, which goes on by itself.
+                DiskFullPolicy::Wait(metrics) => room::wait(&space, config, metrics).await?,
+                DiskFullPolicy::Fail if space.is_exhausted() => {
+                    let told = space.status_message();
+                    // The rest of the message applies only to a running node, which resumes
+                    // automatically.
                     let why = told.split(';').next().unwrap_or_default();
-                    return Err(StartError::NoRoom(why.to_owned()));
+                    return Err(StartError::DiskFull(why.to_owned()));
                 },
-                WhenFull::End => {},
+                DiskFullPolicy::Fail => {},
             }
             let (log_options, state_options) = (log_options.clone(), state_options.clone());
             let opening = tokio::task::spawn_blocking(move || {
@@ -84,14 +90,14 @@ impl Stores {
                 .await
                 .map_err(|panic| StartError::Open(panic.to_string()))?;
             match opened {
-                // Others took the room meanwhile. Nothing is wrong with what is stored.
+                // Another process used up the space in the meantime. The stored data is intact.
                 Err(
                     StartError::Log(OpenError::Full { .. }) | StartError::State(StateError::Full),
-                ) if matches!(when_full, WhenFull::Wait(_)) => {},
+                ) if matches!(when_full, DiskFullPolicy::Wait(_)) => {},
                 opened => break opened?,
             }
         };
-        let boot = begin_life(log.as_ref()).await?;
+        let boot = begin_boot(log.as_ref()).await?;
         Ok(Self {
             log,
             state,
@@ -101,22 +107,22 @@ impl Stores {
     }
 }
 
-/// What keeps the node's promises.
+/// A node's running storage layer.
 pub(super) struct Disk {
     pub(super) shards: Arc<Shards>,
     pub(super) log: Arc<Log>,
     pub(super) state: Arc<StateStore>,
     scrub: TaskHandle,
-    /// Locks the folder; released last.
+    /// Holds the data directory lock. Dropped last.
     _folder: DataDir,
 }
 
 impl Disk {
-    /// Starts the shards over the stores: rebuilds what is damaged, and waits until every sound shard that this node can
-    /// own alone is owned.
+    /// Starts the shards and rebuilds damaged ones. Waits until this node owns every healthy shard
+    /// that it can own without peers.
     pub(super) async fn start(
         config: &Config,
-        me: Me,
+        me: LocalIdentity,
         stores: Stores,
         transport: Option<Arc<dyn Transport>>,
     ) -> Result<Self, StartError> {
@@ -133,22 +139,22 @@ impl Disk {
             Arc::clone(&log) as Arc<dyn GroupLog>,
             Arc::clone(&state) as Arc<dyn State>,
             transport,
-            Arc::new(|reason: String| end(&reason)),
+            Arc::new(|reason: String| exit_fatally(&reason)),
         )
         .await
-        .map_err(|error| misfounded(&me, error))?;
+        .map_err(|error| explain_identity_mismatch(&me, error))?;
         let data = Identity {
             node: me.node,
             shards: me.shards,
         };
-        datadir::note_made_for(&config.node.data_dir, data);
+        datadir::record_identity(&config.node.data_dir, data);
         if is_alone || me.is_founder {
-            // Also a node without others has a meta group: the catalog is in there.
-            shards.found().await?;
+            // Even a standalone node has a meta group, which holds the catalog.
+            shards.bootstrap().await?;
             shards.settled().await;
         }
         let scrub = Task::new("disk_scrub")
-            .every(SCRUB_EVERY)
+            .every(SCRUB_INTERVAL)
             .spawn(Arc::clone(&state), |state| {
                 Box::pin(scrub(Arc::clone(state)))
             });
@@ -161,26 +167,26 @@ impl Disk {
         })
     }
 
-    /// Writes out what was promised and stops.
+    /// Flushes acknowledged writes and stops.
     pub(super) async fn close(self) {
         drop(self.scrub);
         self.shards.shutdown().await;
     }
 }
 
-/// Who this node is, as far as its shards have to know.
+/// The parts of this node's identity that the shards need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Me {
+pub(super) struct LocalIdentity {
     pub(super) node: NodeId,
-    /// Of the cluster.
+    /// The cluster's shard count.
     pub(super) shards: u16,
-    /// Whether it begins a cluster.
+    /// Whether this node bootstraps the cluster.
     pub(super) is_founder: bool,
 }
 
-impl Me {
-    /// From the identity, or from the configuration of a node that is alone.
-    pub(super) fn of(config: &Config, identity: Option<&ClusterIdentity>) -> Self {
+impl LocalIdentity {
+    /// Uses the cluster identity, or the configuration for a standalone node.
+    pub(super) fn new(config: &Config, identity: Option<&ClusterIdentity>) -> Self {
         match identity {
             Some(identity) => Self {
                 node: identity.node,
@@ -188,7 +194,7 @@ impl Me {
                 is_founder: identity.founding.is_some(),
             },
             None => Self {
-                node: NodeId(config.node.id.unwrap_or(membership::LONE_NODE)),
+                node: NodeId(config.node.id.unwrap_or(membership::DEFAULT_NODE_ID)),
                 shards: config.cluster.shards,
                 is_founder: false,
             },
@@ -196,8 +202,9 @@ impl Me {
     }
 }
 
-/// `umbel cluster init` of earlier releases did not look whose data it made a cluster of.
-fn misfounded(me: &Me, error: ShardsError) -> StartError {
+/// Adds advice to an identity mismatch. In earlier releases, `umbel cluster init` did not check the
+/// identity of existing data.
+fn explain_identity_mismatch(me: &LocalIdentity, error: ShardsError) -> StartError {
     if let ShardsError::Identity { stored, .. } = &error
         && me.is_founder
     {
@@ -210,7 +217,7 @@ fn misfounded(me: &Me, error: ShardsError) -> StartError {
     error.into()
 }
 
-fn shards_config(config: &Config, me: &Me, boot: Boot) -> ClusterConfig {
+fn shards_config(config: &Config, me: &LocalIdentity, boot: Boot) -> ClusterConfig {
     let cluster = &config.cluster;
     let mut settings = ClusterConfig::new(me.node, me.shards);
     settings.boot = Some(boot);
@@ -222,57 +229,56 @@ fn shards_config(config: &Config, me: &Me, boot: Boot) -> ClusterConfig {
     settings
 }
 
-/// The disk side alone, without a fleet over it and with nobody to speak to.
-pub(crate) struct Store(Disk);
+/// Storage without a fleet or networking, for offline commands.
+pub(crate) struct OfflineStore(Disk);
 
-impl Store {
-    /// Makes the data of a new cluster, with this node as its first, in an empty folder.
-    pub(crate) async fn found(config: &Config) -> Result<Self, StartError> {
+impl OfflineStore {
+    /// Initializes a new cluster in an empty directory, with this node as its first member.
+    pub(crate) async fn bootstrap(config: &Config) -> Result<Self, StartError> {
         if config.cluster.link.is_some() {
             let made = membership::init(config).await;
             made.map_err(|error| StartError::Member(format!("{error:#}")))?;
         }
         let me = membership::identity(config).map_err(StartError::Member)?;
-        let me = Me::of(config, me.as_ref());
-        let stores = Stores::open(config, me.shards, WhenFull::End).await?;
+        let me = LocalIdentity::new(config, me.as_ref());
+        let stores = Stores::open(config, me.shards, DiskFullPolicy::Fail).await?;
         Disk::start(config, me, stores, None).await.map(Self)
     }
 
-    /// The data of a node whose cluster is lost: this node alone decides about every group it has a copy of, and about
-    /// empty ones in place of the others.
-    pub(crate) async fn claim(
+    /// Opens the data of a node whose cluster is lost. The node becomes the only voter of every
+    /// group it has a replica of, and of empty groups that replace the others.
+    pub(crate) async fn recover(
         config: &Config,
         lost: &ClusterIdentity,
-    ) -> Result<(Self, Claimed), StartError> {
-        let me = Me::of(config, Some(lost));
-        let stores = Stores::open(config, me.shards, WhenFull::End).await?;
+    ) -> Result<(Self, RecoveryReport), StartError> {
+        let me = LocalIdentity::new(config, Some(lost));
+        let stores = Stores::open(config, me.shards, DiskFullPolicy::Fail).await?;
         let log = Arc::clone(&stores.log) as Arc<dyn GroupLog>;
         find_map(&log, stores.state.as_ref(), me.node).map_err(|why| {
             let instead = "nothing was changed: recover another node, or restore a backup";
             StartError::Member(format!("{why}; {instead}"))
         })?;
-        // Half a cluster must not be started, whatever happens to this process.
+        // A partial recovery must never be started, even if this process crashes.
         let folder = &config.node.data_dir;
         datadir::begin_recovery(folder).map_err(datadir::at(folder))?;
-        let claimed = claim_alone(&log, stores.state.as_ref(), me.node, me.shards).await?;
+        let claimed = force_sole_voter(&log, stores.state.as_ref(), me.node, me.shards).await?;
         let disk = Disk::start(config, me, stores, None).await?;
         Ok((Self(disk), claimed))
     }
 
-    /// Where rows go.
     pub(crate) fn ledger(&self) -> Arc<dyn Ledger> {
         Arc::clone(&self.0.shards) as Arc<dyn Ledger>
     }
 
-    /// Writes out what was promised and stops.
+    /// Flushes acknowledged writes and stops.
     pub(crate) async fn close(self) {
         self.0.close().await;
     }
 }
 
-/// What happens when the disk cannot be believed any more: a sync that failed is never tried again, because the
-/// kernel may have dropped what was to be written.
-pub(super) fn end(reason: &str) {
+/// Exits when storage can no longer be trusted. A failed sync is never retried, because the kernel
+/// may have dropped the dirty pages.
+pub(super) fn exit_fatally(reason: &str) {
     tracing::error!(
         reason,
         "fatal error: the node exits because its data can no longer be trusted"
@@ -280,11 +286,11 @@ pub(super) fn end(reason: &str) {
     process::exit(1);
 }
 
-/// Reads every row again and again, so that damage is found before it is asked for.
+/// Continuously reads all rows, to detect corruption before a request runs into it.
 async fn scrub(state: Arc<StateStore>) -> TaskResult {
     let is_pass_complete = tokio::task::spawn_blocking(move || state.scrub(SCRUB_ROWS)).await?;
     Ok(if is_pass_complete {
-        Next::After(SCRUB_REST)
+        Next::After(SCRUB_PASS_DELAY)
     } else {
         Next::Scheduled
     })

@@ -1,4 +1,4 @@
-//! Leaving without anybody noticing: an operator's drain, and the hand-over of shards at the end.
+//! Takes a node out of service without disruption: operator drains, and shard handover at shutdown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,28 +19,29 @@ use umbel_core::{
 use umbel_mqtt::broker::Broker;
 use umbel_storage::{
     Ledger,
-    nodes::{Nodes, Reach},
+    nodes::{Nodes, Reachability},
 };
 
-/// How often a drain looks whether the shards are gone, and whether new clients came.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long clients wait for the shards to move first. They may be stuck, and an operator wants the node empty.
-const SHARDS_FIRST_MAX: Duration = Duration::from_mins(2);
-/// Shards handed over at the same time: each costs its clients a moment.
-const TRANSFERS: usize = 8;
+/// Interval at which a drain checks for remaining shards and new clients.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum wait for shards to move before clients are moved. The drain must proceed even if shards
+/// are stuck.
+const SHARD_MOVE_TIMEOUT: Duration = Duration::from_mins(2);
+/// Limited because each transfer briefly pauses the shard's clients.
+const TRANSFER_CONCURRENCY: usize = 8;
 
-/// Sends clients to other nodes when an operator empties this one.
+/// Moves clients to other nodes when an operator drains this one.
 pub(super) struct Drainer {
     pub(super) meta: Arc<Meta>,
     pub(super) nodes: Arc<dyn Nodes>,
     pub(super) shards: Arc<Shards>,
     pub(super) broker: Arc<Broker>,
-    /// Clients in a second.
+    /// Clients per second.
     pub(super) rate: u32,
 }
 
 impl Drainer {
-    /// Watches until it is aborted.
+    /// Spawns the task, which runs until aborted.
     pub(super) fn start(self) -> JoinHandle<()> {
         tokio::spawn(self.run())
     }
@@ -58,29 +59,29 @@ impl Drainer {
             tracing::info!(
                 "draining this node at an operator's request: shards first, then clients"
             );
-            self.empty().await;
+            self.drain().await;
         }
     }
 
-    /// Until the drain is ended.
-    async fn empty(&self) {
+    /// Waits for the shards to move, then moves clients for as long as the node is draining.
+    async fn drain(&self) {
         let still = || is_draining(&self.meta.map(), self.nodes.me());
         let moved = async {
             while still() && self.owns_shards() {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(SHARDS_FIRST_MAX, moved).await.is_err() {
+        if timeout(SHARD_MOVE_TIMEOUT, moved).await.is_err() {
             tracing::warn!("timed out moving this node's shards; moving its clients anyway");
         }
         while still() {
             if let Some(addresses) = self.other_gateways() {
-                let sent = self.broker.hand_over(self.rate, addresses).await;
+                let sent = self.broker.drain_connections(self.rate, addresses).await;
                 if sent > 0 {
                     tracing::info!(sent, "moved clients to other nodes");
                 }
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -90,18 +91,20 @@ impl Drainer {
         shards.any(|shard| self.shards.term(shard).is_some())
     }
 
-    /// Where clients can go, if anywhere: the addresses of those other nodes that have told one.
+    /// Returns the advertised addresses of the other gateways, or `None` if no gateway is
+    /// available.
     fn other_gateways(&self) -> Option<Vec<String>> {
         let peers = self.nodes.peers().into_iter();
         let reached = peers
-            .filter(|peer| peer.reach == Reach::Connected)
+            .filter(|peer| peer.reach == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
         gateways(&self.meta.map(), &reached)
     }
 }
 
-/// The addresses for clients of nodes that take them; none if there is no such node.
+/// Returns the advertised client addresses of active, reachable gateways, or `None` if there is no
+/// such gateway.
 fn gateways(map: &ClusterMap, reached: &BTreeSet<NodeId>) -> Option<Vec<String>> {
     let takes = |id: &NodeId, node: &Node| {
         reached.contains(id) && node.profile.roles.gateway && node.is_active()
@@ -123,8 +126,8 @@ fn is_draining(map: &ClusterMap, node: NodeId) -> bool {
     )
 }
 
-/// Gives every shard that this node owns to another of its voters, so that nobody waits for an election when this node
-/// stops. What cannot be given away in time is elected anew.
+/// Transfers every shard that this node owns to another voter, to avoid elections when it stops.
+/// Shards not transferred in time hold an election.
 pub(super) async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, within: Duration) {
     let owned: Vec<ShardId> = shards
         .hosted()
@@ -136,16 +139,16 @@ pub(super) async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, with
     }
     let peers = nodes.peers().into_iter();
     let reached: BTreeSet<NodeId> = peers
-        .filter(|peer| peer.reach == Reach::Connected)
+        .filter(|peer| peer.reach == Reachability::Connected)
         .map(|peer| peer.node)
         .collect();
     let mut given = BTreeMap::new();
-    let permits = Arc::new(Semaphore::new(TRANSFERS));
+    let permits = Arc::new(Semaphore::new(TRANSFER_CONCURRENCY));
     let mut transfers = JoinSet::new();
     for shard in owned.iter().copied() {
         let heir = shards
             .members(shard)
-            .and_then(|members| heir(&members, &reached, &mut given));
+            .and_then(|members| pick_successor(&members, &reached, &mut given));
         let Some(heir) = heir else { continue };
         let (shards, permits) = (Arc::clone(shards), Arc::clone(&permits));
         transfers.spawn(async move {
@@ -175,8 +178,9 @@ pub(super) async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, with
     }
 }
 
-/// Who takes a shard: of the voters that can be reached, those that are up to date first, then who got the fewest so far.
-fn heir(
+/// Picks a shard's next owner among the reachable voters. Prefers those that are caught up, then
+/// the one given the fewest shards so far.
+fn pick_successor(
     members: &Members,
     reached: &BTreeSet<NodeId>,
     given: &mut BTreeMap<NodeId, usize>,
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_sent_to_every_other_node_that_takes_them_and_can_be_reached() {
+    fn clients_are_redirected_to_all_reachable_active_gateways() {
         let gateway = |address: Option<&str>, state| {
             let place = "10.0.0.1:7400".parse().unwrap();
             let addresses = Addresses {
@@ -249,13 +253,13 @@ mod tests {
         assert_eq!(
             gateways(&map, &set(&[4])),
             Some(Vec::new()),
-            "no address is told"
+            "the gateway advertises no address"
         );
         assert_eq!(gateways(&map, &set(&[1, 5])), None);
     }
 
     #[test]
-    fn shards_are_spread_over_those_who_are_up_to_date_and_there() {
+    fn shards_are_spread_over_reachable_caught_up_voters() {
         let members = Members {
             voters: set(&[1, 2, 3, 4]),
             learners: set(&[5]),
@@ -264,9 +268,12 @@ mod tests {
         };
         let mut given = BTreeMap::new();
         let reached = set(&[2, 3, 4, 5]);
-        let heirs = [(); 4].map(|()| heir(&members, &reached, &mut given).unwrap().0);
+        let heirs = [(); 4].map(|()| pick_successor(&members, &reached, &mut given).unwrap().0);
         assert_eq!(heirs, [2, 3, 2, 3]);
-        assert_eq!(heir(&members, &set(&[4]), &mut given), Some(NodeId(4)));
-        assert_eq!(heir(&members, &set(&[5]), &mut given), None);
+        assert_eq!(
+            pick_successor(&members, &set(&[4]), &mut given),
+            Some(NodeId(4))
+        );
+        assert_eq!(pick_successor(&members, &set(&[5]), &mut given), None);
     }
 }

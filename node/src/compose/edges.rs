@@ -7,15 +7,15 @@ use umbel_http::{
     Control, Router,
     auth::Guard,
     aws_router, camera_port, f2_certificates, monitoring_router, router,
-    server::{Role, Server, TlsSwitch},
+    server::{ListenerRole, ReloadableTls, Server},
 };
 use umbel_mqtt::{
     admission::BrokerAdmission,
-    edge::Edge,
+    edge::ServerContext,
     limits::Limits,
-    listener::{self, ListenerConfig, Listeners, Wire},
+    listener::{self, ListenerConfig, Listeners, TransportConfig},
     peer::ListenerId,
-    transport::{tls::Inside, websocket::Origins},
+    transport::{tls::ApplicationProtocol, websocket::Origins},
 };
 use umbel_services::{
     Services,
@@ -28,7 +28,7 @@ use super::{
     endpoints::Endpoints,
     error::StartError,
     open_files::{self, ConnectionLimits},
-    tls::{Named, TlsListeners},
+    tls::{TlsListeners, TrustedCatalogCas},
 };
 use crate::config::{self, CameraPort, Config, ListenerKind, NodeRole};
 
@@ -39,35 +39,35 @@ const HTTP_GRACE: Duration = Duration::from_secs(5);
 const MONITORING_CONNECTIONS_MAX: usize = 64;
 
 /// Every open listener.
-pub(super) struct Edges {
+pub(super) struct NodeListeners {
     mqtt: Listeners<BrokerAdmission>,
     http: Vec<Server>,
     endpoints: Endpoints,
     tls: TlsListeners,
-    /// Answers new devices as long as it is here.
+    /// Serves provisioning requests until dropped.
     _provisioning: Arc<ProvisioningService>,
 }
 
-/// Who answers what comes in.
+/// The services behind the listeners.
 pub(super) struct Backends {
     pub(super) services: Arc<Services>,
     pub(super) gatekeeper: Arc<dyn Gatekeeper>,
     pub(super) stopping: watch::Receiver<bool>,
 }
 
-impl Edges {
-    /// Opens HTTP first, so that health can be asked while devices storm in.
+impl NodeListeners {
+    /// Opens HTTP first, so that health checks work during a connection storm.
     pub(super) async fn start(config: &Config, backends: Backends) -> Result<Self, StartError> {
         let mut tls = TlsListeners::new(
             config,
             backends.services.identity.authorities(),
-            Named::of(&backends.services.issuer.signers.authorities()),
+            TrustedCatalogCas::from_cas(&backends.services.issuer.signers.catalog_cas()),
         )?;
         let (office, counter) = ProvisioningService::open(&backends.services);
         backends
             .services
             .identity
-            .receive_by(Arc::new(counter.clone()));
+            .set_jit_provisioner(Arc::new(counter.clone()));
         let limits = umbel_http::Limits::default();
         let wanted = ConnectionLimits {
             mqtt: config.mqtt.max_connections,
@@ -86,7 +86,7 @@ impl Edges {
         let secure = start_secure_api(config, &backends, &mut tls, &limits).await?;
         let aws = start_aws(config, &backends, &mut tls, &limits).await?;
         let f2 = start_f2_certificates(config, &backends, &limits).await?;
-        backends.services.broker.provision_by(Arc::new(counter));
+        backends.services.broker.set_provisioning(Arc::new(counter));
 
         let mqtt = start_mqtt(config, &backends.services, &mut tls, connections.mqtt)?;
         let listeners = mqtt.addresses().iter();
@@ -104,7 +104,7 @@ impl Edges {
         backends
             .services
             .issuer
-            .listening(&endpoints.listeners, endpoints.api);
+            .set_bound_ports(&endpoints.listeners, endpoints.api);
         let camera =
             start_cameras(config, &backends.services, &endpoints, &mut tls, &limits).await?;
         endpoints.camera = camera.as_ref().map(Server::local_addr);
@@ -129,12 +129,13 @@ impl Edges {
         &self.tls
     }
 
-    /// Where other nodes reach this one, by link and gossip, for those who ask for endpoints.
+    /// Adds the link and gossip addresses to the reported endpoints.
     pub(super) fn add_cluster_endpoints(&mut self, addresses: Option<(SocketAddr, SocketAddr)>) {
         (self.endpoints.link, self.endpoints.gossip) = addresses.unzip();
     }
 
-    /// Sends everybody away, spread over `window`, and waits for those who linger.
+    /// Disconnects all clients, spread over `window`, and waits for the remaining connections to
+    /// close.
     pub(super) async fn drain(self, window: Duration, patience: Duration) {
         self.mqtt
             .drain(window, patience.saturating_sub(window))
@@ -145,7 +146,8 @@ impl Edges {
     }
 }
 
-/// The bounds of the API: who may name it as they like.
+/// Returns the limits of the plain HTTP API, which accepts only local host names unless it is open
+/// to the network.
 pub(super) fn api_limits(http: config::Http, limits: &umbel_http::Limits) -> umbel_http::Limits {
     umbel_http::Limits {
         local_names_only: !http.open_to_network,
@@ -168,7 +170,7 @@ async fn start_api(
         &limits,
         backends.stopping.clone(),
     );
-    let server = serve(http.bind, router, Role::Api, None, &limits).await?;
+    let server = serve(http.bind, router, ListenerRole::Api, None, &limits).await?;
     Ok(Some(server))
 }
 
@@ -190,11 +192,11 @@ async fn start_monitoring(
         backends.stopping.clone(),
     );
     Ok(Some(
-        serve(bind, router, Role::Monitoring, None, &limits).await?,
+        serve(bind, router, ListenerRole::Monitoring, None, &limits).await?,
     ))
 }
 
-/// The API for whoever can say who they are.
+/// Starts the authenticated HTTPS API.
 async fn start_secure_api(
     config: &Config,
     backends: &Backends,
@@ -213,7 +215,7 @@ async fn start_secure_api(
         backends.stopping.clone(),
     );
     let tls = listeners.api()?;
-    let server = serve(api.bind, router, Role::SecureApi, Some(tls), limits).await?;
+    let server = serve(api.bind, router, ListenerRole::SecureApi, Some(tls), limits).await?;
     Ok(Some(server))
 }
 
@@ -234,7 +236,7 @@ async fn start_aws(
     };
     let router = aws_router(Arc::clone(&backends.services), Some(control), limits);
     let tls = listeners.aws()?;
-    let server = serve(aws.bind, router, Role::Aws, Some(tls), limits).await?;
+    let server = serve(aws.bind, router, ListenerRole::Aws, Some(tls), limits).await?;
     Ok(Some(server))
 }
 
@@ -253,11 +255,18 @@ async fn start_f2_certificates(
     };
     let issuer = F2Issuer::new(&backends.services, service.valid_for);
     let router = f2_certificates::router(Arc::new(issuer), &limits);
-    let server = serve(service.bind, router, Role::F2Certificates, None, &limits).await?;
+    let server = serve(
+        service.bind,
+        router,
+        ListenerRole::F2Certificates,
+        None,
+        &limits,
+    )
+    .await?;
     Ok(Some(server))
 }
 
-/// Opens the MQTT listeners; a node that is no gateway has none.
+/// Opens the MQTT listeners. Only gateways have any.
 fn start_mqtt(
     config: &Config,
     services: &Services,
@@ -269,12 +278,12 @@ fn start_mqtt(
         Arc::clone(&services.broker),
         Arc::clone(&services.identity) as _,
     );
-    let edge = Edge::new(Arc::new(admission), Arc::clone(&services.clock), limits);
+    let edge = ServerContext::new(Arc::new(admission), Arc::clone(&services.clock), limits);
     let judging = Arc::clone(&edge);
     let runtime = tokio::runtime::Handle::current();
-    tls.judge_again_by(move || {
+    tls.set_reauthorize_hook(move || {
         let edge = Arc::clone(&judging);
-        runtime.spawn(async move { edge.judge_again().await });
+        runtime.spawn(async move { edge.reauthorize_all().await });
     });
     let is_gateway = config.cluster.roles.contains(&NodeRole::Gateway);
     let wanted = config.listeners.iter().filter(|_| is_gateway);
@@ -302,8 +311,8 @@ fn mqtt_limits(mqtt: &config::Mqtt, connections_max: usize) -> Limits {
 pub(super) async fn serve(
     bind: SocketAddr,
     router: Router,
-    role: Role,
-    tls: Option<TlsSwitch>,
+    role: ListenerRole,
+    tls: Option<ReloadableTls>,
     limits: &umbel_http::Limits,
 ) -> Result<Server, StartError> {
     let at = |source| StartError::Bind {
@@ -312,12 +321,12 @@ pub(super) async fn serve(
     };
     let listener = TcpListener::bind(bind).await.map_err(at)?;
     let name = match role {
-        Role::Api => "http",
-        Role::SecureApi => "api",
-        Role::Camera => "camera",
-        Role::Aws => "aws",
-        Role::F2Certificates => "f2_certificates",
-        Role::Monitoring => "monitoring",
+        ListenerRole::Api => "http",
+        ListenerRole::SecureApi => "api",
+        ListenerRole::Camera => "camera",
+        ListenerRole::Aws => "aws",
+        ListenerRole::F2Certificates => "f2_certificates",
+        ListenerRole::Monitoring => "monitoring",
     };
     let server = Server::start(listener, router, role, tls, limits).map_err(at)?;
     tracing::info!(listener = name, address = %server.local_addr(), "listening");
@@ -335,10 +344,12 @@ fn listener_config(
     );
     let origins = || Origins::new(listener.origins.clone()).with_host_check(is_open);
     let wire = match listener.kind {
-        ListenerKind::Tcp => Wire::Tcp,
-        ListenerKind::Ws => Wire::Ws(origins()),
-        ListenerKind::Tls => Wire::Tls(offer(Inside::Mqtt)?),
-        ListenerKind::Wss => Wire::Wss(offer(Inside::WebSocket)?, origins()),
+        ListenerKind::Tcp => TransportConfig::Tcp,
+        ListenerKind::Ws => TransportConfig::Ws(origins()),
+        ListenerKind::Tls => TransportConfig::Tls(offer(ApplicationProtocol::Mqtt)?),
+        ListenerKind::Wss => {
+            TransportConfig::Wss(offer(ApplicationProtocol::WebSocket)?, origins())
+        },
     };
     Ok(ListenerConfig {
         id: ListenerId::new(&listener.name),
@@ -349,7 +360,8 @@ fn listener_config(
     })
 }
 
-/// Opens it, if the configuration says so. MQTT listens already: cameras are told where.
+/// Opens the camera listener, if configured. MQTT must be bound first, because its port is
+/// advertised to cameras.
 async fn start_cameras(
     config: &Config,
     services: &Arc<Services>,
@@ -378,7 +390,7 @@ async fn start_cameras(
     camera_port::metrics::describe();
     let router = camera_port::router(CameraService::new(Arc::clone(services), settings, ca));
     let tls = tls.camera(is_tls12_only)?;
-    serve(bind, router, Role::Camera, Some(tls), limits)
+    serve(bind, router, ListenerRole::Camera, Some(tls), limits)
         .await
         .map(Some)
 }

@@ -2,18 +2,17 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-/// Where a node listens.
+/// A node's bound addresses.
 #[derive(Clone, Debug, Default)]
 pub struct Endpoints {
     /// MQTT listeners by name.
     pub listeners: BTreeMap<String, SocketAddr>,
-    /// Our API.
+    /// The API over plain HTTP.
     pub http: Option<SocketAddr>,
-    /// Our API over HTTPS, for those who say who they are.
+    /// The authenticated API over HTTPS.
     pub api: Option<SocketAddr>,
     /// Probes and metrics.
     pub monitoring: Option<SocketAddr>,
-    /// The port of cameras.
     pub camera: Option<SocketAddr>,
     /// The AWS data plane.
     pub aws: Option<SocketAddr>,
@@ -21,6 +20,5 @@ pub struct Endpoints {
     pub f2_certificates: Option<SocketAddr>,
     /// The link to other nodes.
     pub link: Option<SocketAddr>,
-    /// Gossip of other nodes.
     pub gossip: Option<SocketAddr>,
 }

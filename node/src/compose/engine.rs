@@ -1,9 +1,9 @@
-//! Fleet and broker, which know each other.
+//! Starts the fleet and the broker and connects them to each other.
 
 use std::{sync::Arc, time::Duration};
 
 use umbel_actors::{
-    FleetRouter, LocalFleet, Rounds, Running, Timing,
+    FleetRouter, GatewayTasks, LocalFleet, Running, Timing,
     ports::{Clock, Outbox},
     tasks::TaskHandle,
 };
@@ -21,20 +21,20 @@ use crate::config::Config;
 /// Everything that serves devices.
 pub(super) struct Engine {
     pub(super) broker: Arc<Broker>,
-    /// The broker reaches the fleets through this as long as the node is there.
+    /// Keeps the router alive. The broker holds only a weak reference.
     pub(super) router: Arc<FleetRouter>,
     pub(super) sinks: SinkRunner,
     pub(super) history: LocalHistory,
     pub(super) media: LocalMedia,
     media_rounds: [TaskHandle; 2],
-    rounds: Rounds,
+    rounds: GatewayTasks,
     running: Running,
     _streams: TaskHandle,
 }
 
 impl Engine {
-    /// Starts fleet and broker, and takes up what was stored: at once in a cluster of one, and else shard by shard,
-    /// whenever one comes.
+    /// Starts the fleet and the broker and recovers stored state: all at once on a standalone node,
+    /// otherwise as each shard is acquired.
     pub(super) async fn start(
         config: &Config,
         disk: &Disk,
@@ -43,9 +43,9 @@ impl Engine {
     ) -> Result<Self, StartError> {
         let ledger = Arc::clone(&disk.shards) as Arc<dyn Ledger>;
         let broker = cluster.broker(settings::broker(config), &ledger, clock);
-        broker.require(Arc::clone(access) as Arc<dyn broker::CatalogLease>);
+        broker.require_lease(Arc::clone(access) as Arc<dyn broker::CatalogLease>);
         let judge = Arc::clone(access);
-        broker.judge_wills_by(Box::new(move |client, session| {
+        broker.set_will_authorizer(Box::new(move |client, session| {
             judge.policy_of(client, session)
         }));
         let outbox = Arc::clone(&broker) as Arc<dyn Outbox>;
@@ -55,7 +55,7 @@ impl Engine {
         let history =
             LocalHistory::start(config.history.clone(), &config.node.data_dir, &fleet, clock)
                 .map_err(StartError::History)?;
-        let (router, rounds) = FleetRouter::start(fleet, cluster.fleets(), Timing::default());
+        let (router, rounds) = FleetRouter::start(fleet, cluster.fleet_peers(), Timing::default());
         let shards = disk.shards.shards();
         let media = LocalMedia::start(
             settings::media(config),
@@ -71,15 +71,15 @@ impl Engine {
         let known = (&cluster.catalog, &cluster.nodes);
         let sinks =
             SinkRunner::start(&settings::sinks(config), known, &broker, clock, cache()).await;
-        router.deliver_to(Arc::clone(&sinks.sinks) as Arc<dyn SinkPort>);
-        if cluster.is_alone() {
-            recover_alone(router.local(), &broker).await?;
+        router.attach_sinks(Arc::clone(&sinks.sinks) as Arc<dyn SinkPort>);
+        if cluster.is_standalone() {
+            recover_standalone(router.local(), &broker).await?;
         } else {
             router.local().recover().await;
             broker.start();
             cluster.serve(config, disk, &broker, &router);
         }
-        broker.start_upkeep();
+        broker.start_maintenance();
         Ok(Self {
             broker,
             router,
@@ -93,7 +93,7 @@ impl Engine {
         })
     }
 
-    /// Finishes what is in flight.
+    /// Finishes in-flight work and stops.
     pub(super) async fn stop(self, patience: Duration) {
         drop(self.media_rounds);
         self.rounds.shutdown().await;
@@ -106,8 +106,8 @@ impl Engine {
     }
 }
 
-/// Takes up what was stored, before the first connection.
-async fn recover_alone(fleet: &LocalFleet, broker: &Arc<Broker>) -> Result<(), StartError> {
+/// Recovers stored state before the first connection is accepted.
+async fn recover_standalone(fleet: &LocalFleet, broker: &Arc<Broker>) -> Result<(), StartError> {
     let recovering = Arc::clone(broker);
     tokio::task::spawn_blocking(move || recovering.recover())
         .await

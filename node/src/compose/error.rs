@@ -1,4 +1,4 @@
-//! Why a node does not start.
+//! Node startup errors.
 
 use std::net::SocketAddr;
 
@@ -6,69 +6,57 @@ use thiserror::Error;
 
 use crate::datadir::DataError;
 
-/// Why a node did not start. What was opened is closed again.
+/// A startup failure. Anything that was already opened has been closed.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// The data folder.
     #[error("data folder")]
     Data(#[from] DataError),
-    /// The log.
     #[error("log")]
     Log(#[from] umbel_storage::log::OpenError),
-    /// The state.
     #[error("state")]
     State(#[from] umbel_storage::state::StateError),
-    /// Opening log or state failed in a way that is a defect of ours or of theirs.
+    /// Opening the log or the state store panicked.
     #[error("opening log and state: {0}")]
     Open(String),
-    /// A command does not wait until there is room.
+    /// The disk is full, and commands do not wait for free space.
     #[error("{0}: free disk space and run this again")]
-    NoRoom(String),
-    /// Whether and how this node belongs to a cluster.
+    DiskFull(String),
+    /// The node's cluster membership could not be established.
     #[error("cluster: {0}")]
     Member(String),
-    /// The thread of the history.
+    /// The history thread could not be started.
     #[error("the thread of the history")]
     History(#[source] std::io::Error),
-    /// The folder of pictures and recordings.
+    /// The media directory could not be opened.
     #[error("the folder `media` of the data")]
     Media(#[source] std::io::Error),
-    /// The runtime of the cluster.
+    /// The Raft runtime could not be started.
     #[error("threads of the cluster")]
     Runtime(#[source] std::io::Error),
-    /// The link to other nodes.
     #[error("link")]
     Link(#[from] umbel_cluster::link::tcp::LinkError),
-    /// Gossip.
     #[error("gossip")]
     Gossip(#[from] umbel_cluster::gossip::GossipError),
-    /// The map of the cluster.
     #[error("map of the cluster")]
     Map(#[from] umbel_cluster::meta::RowError),
-    /// The shards.
     #[error("shards")]
     Shards(#[from] umbel_cluster::StartError),
-    /// The device actors.
+    /// The device actors could not be started.
     #[error("fleet")]
     Fleet(#[from] umbel_actors::StartError),
-    /// Passwords.
     #[error("passwords: {0}")]
     Passwords(String),
-    /// Certificates.
     #[error("certificates")]
     Certificates(#[from] umbel_pki::PkiError),
-    /// TLS.
     #[error("TLS: {0}")]
     Tls(String),
-    /// An MQTT listener.
+    /// An MQTT listener could not be opened.
     #[error("MQTT")]
     Listen(#[from] umbel_mqtt::listener::ListenError),
-    /// An HTTP listener.
+    /// An HTTP listener could not be opened.
     #[error("cannot listen on {address}")]
     Bind {
-        /// Where.
         address: SocketAddr,
-        /// Why not.
         source: std::io::Error,
     },
 }

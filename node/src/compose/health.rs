@@ -1,4 +1,4 @@
-//! What goes on behind the edges: is the node ready, and the page Prometheus reads.
+//! Readiness checks and the Prometheus metrics page.
 
 use std::{
     net::SocketAddr,
@@ -27,15 +27,15 @@ use umbel_storage::{
 use super::{disk::Disk, process, readiness::Readiness};
 use crate::{cautions, clock::SystemClock, config::Http};
 
-/// How long a start waits to hear what the sessions of other nodes want.
-const ROUTES_WITHIN: Duration = Duration::from_secs(10);
+/// Maximum time that readiness waits for the subscriptions of other nodes.
+const ROUTES_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a start takes in a cluster that is well.
-const READY_WITHIN: Duration = Duration::from_secs(10);
-/// How often it is looked whether it is over.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Startup takes less than this in a healthy cluster.
+const SLOW_START_THRESHOLD: Duration = Duration::from_secs(10);
+/// Poll interval of the start-up check.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Readiness and numbers of a node.
+/// A node's readiness and metrics.
 pub(super) struct Health {
     readiness: Readiness,
     log: Arc<Log>,
@@ -47,7 +47,7 @@ pub(super) struct Health {
     started: Instant,
     /// Every listener is open.
     is_listening: AtomicBool,
-    /// Where everybody comes in without saying who they are.
+    /// The address of the unauthenticated API, if it is exposed to the network.
     open_to: Option<SocketAddr>,
 }
 
@@ -74,11 +74,12 @@ impl Health {
         })
     }
 
-    /// Says in the log that a node which was started does not serve, and why, and when it does.
-    pub(super) fn tell_when_it_serves(self: &Arc<Self>) -> TaskHandle {
+    /// Logs a warning with the reasons if the node is slow to become ready, and logs again once it
+    /// is.
+    pub(super) fn log_slow_start(self: &Arc<Self>) -> TaskHandle {
         let health = Arc::clone(self);
         let mut is_told = false;
-        let task = Task::new("startup_check").every(LOOK_EVERY);
+        let task = Task::new("startup_check").every(POLL_INTERVAL);
         task.spawn_fn(move || {
             let failing = health.checks().into_iter().filter(|check| !check.ok);
             let why: Vec<_> = failing.map(|check| check.detail).collect();
@@ -88,7 +89,7 @@ impl Health {
                 }
                 return Next::Stop;
             }
-            if !is_told && health.started.elapsed() > READY_WITHIN {
+            if !is_told && health.started.elapsed() > SLOW_START_THRESHOLD {
                 let why = why.join("; ");
                 tracing::warn!(why, "the node has started but is not ready to serve");
                 is_told = true;
@@ -101,22 +102,22 @@ impl Health {
         let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
         HealthProbes {
             checks: Box::new(move || checks.checks()),
-            warnings: Box::new(|| cautions::of_certificates(SystemClock::start().wall())),
+            warnings: Box::new(|| cautions::certificate_warnings(SystemClock::start().wall())),
             metrics: Box::new(move || metrics.render()),
         }
     }
 
-    /// Clients can connect from here on.
-    pub(super) fn listening(&self) {
+    pub(super) fn mark_listening(&self) {
         self.is_listening.store(true, Ordering::Release);
     }
 
-    /// Not ready from here on, so that load balancers look elsewhere; streams end.
+    /// Fails readiness, so that load balancers route elsewhere, and ends open streams.
     pub(super) fn stop(&self) {
         self.stopping.send_replace(true);
     }
 
-    /// Work the broker put off: what clients acknowledged is not sent again after the next start.
+    /// Flushes the broker's deferred acknowledgments, so that those messages are not redelivered
+    /// after a restart.
     pub(super) async fn finish(&self) {
         self.broker.finish().await;
     }
@@ -126,7 +127,7 @@ impl Health {
         self.stopping.subscribe()
     }
 
-    /// What has to hold for the node to serve, each by name.
+    /// Runs the named readiness checks.
     fn checks(&self) -> Vec<Check> {
         let damaged = self.state.damaged();
         let admitted = self.log.admit();
@@ -137,12 +138,14 @@ impl Health {
                  their replicas cannot write; `umbel ctl nodes` shows whose disk is full"
             ),
             Ok(()) => "writes are accepted".to_owned(),
-            Err(LogError::Full) => format!("writes are refused: {}", self.log.space().told()),
+            Err(LogError::Full) => {
+                format!("writes are refused: {}", self.log.space().status_message())
+            },
             Err(refusal) => format!("writes are refused: {refusal}"),
         };
         let mut checks = self.readiness.checks();
         if !self.readiness.is_alone {
-            checks.push(self.routes());
+            checks.push(self.check_routes());
         }
         if !self.is_listening.load(Ordering::Acquire) {
             checks.push(Check {
@@ -153,13 +156,14 @@ impl Health {
         }
         checks.push(Check {
             name: "storage",
-            // A node that refuses most of what it owns is of less use to clients than any other.
+            // If most of this node's shards reject writes, clients are better served by any other
+            // node.
             ok: admitted.is_ok() && refusing * 2 <= owned,
             detail: space,
         });
         checks.push(Check {
             name: "state",
-            // With other nodes another copy serves, and this one is mended from it.
+            // In a cluster, another replica serves the shard and repairs this one.
             ok: damaged.is_empty() || !self.readiness.is_alone,
             detail: match damaged.first() {
                 None => "no shard is damaged".to_owned(),
@@ -168,7 +172,7 @@ impl Health {
         });
         checks.extend(self.open_to.map(|address| Check {
             name: "open_to_network",
-            // A caution: the node serves all the same.
+            // Only a warning: the node is still ready.
             ok: true,
             detail: format!(
                 "any client that reaches {address} can read and change devices without authentication; use [api]"
@@ -177,13 +181,14 @@ impl Health {
         checks
     }
 
-    /// A node that was just started does not know yet who wants what, and would send every message everywhere. After a
-    /// while it has to do: what is not known then is of nodes or shards that are down.
-    fn routes(&self) -> Check {
+    /// Checks that remote subscriptions are known. Until then, a new node would forward every
+    /// message to all nodes. Passes after a timeout, since any routes still missing belong to nodes
+    /// or shards that are down.
+    fn check_routes(&self) -> Check {
         let knows = self.broker.knows_routes();
         Check {
             name: "routes",
-            ok: knows || self.started.elapsed() > ROUTES_WITHIN,
+            ok: knows || self.started.elapsed() > ROUTES_TIMEOUT,
             detail: if knows {
                 "the subscriptions on other nodes are known".to_owned()
             } else {
@@ -197,7 +202,7 @@ impl Health {
         self.metrics.clone()
     }
 
-    /// The page that Prometheus reads.
+    /// Refreshes and renders the Prometheus metrics.
     pub(super) fn render(&self) -> String {
         self.broker.record_metrics();
         self.readiness.record();

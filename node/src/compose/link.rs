@@ -1,4 +1,4 @@
-//! The ways to other nodes: link and gossip, and keeping both pointed at the nodes that the cluster knows.
+//! Starts the cluster link and gossip, and keeps their peers in sync with the cluster map.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,10 +38,10 @@ use crate::{cautions, config::Config, membership};
 const VOTER: u8 = 1;
 const SHARDS: u8 = 2;
 const GATEWAY: u8 = 4;
-/// How often a node looks whether its certificate is to be renewed.
-const LOOK_EVERY: Duration = Duration::from_hours(1);
-/// How long a node waits before it says again what it is for. It has waited for a majority before.
-const SAY_AGAIN: Duration = Duration::from_secs(1);
+/// Interval for checking whether the node certificate is due for renewal.
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_hours(1);
+/// Delay before proposing roles or zone again. Each attempt has already waited for a quorum.
+const PROFILE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Link and gossip of a node that belongs to a cluster.
 pub(super) struct Link {
@@ -50,13 +50,13 @@ pub(super) struct Link {
     pub(super) transport: Arc<TcpTransport>,
     pub(super) control: Arc<Control>,
     pub(super) gossip: Gossip,
-    /// Where others reach this node.
+    /// This node's advertised address.
     pub(super) address: watch::Receiver<SocketAddr>,
 }
 
 impl Link {
-    /// Opens both sockets. Others are spoken to as soon as it is known who they are. What devices and users ask of them
-    /// goes through `work`.
+    /// Binds both sockets. Peers are contacted as soon as they are known. Device and user requests
+    /// run on the `work` runtime.
     pub(super) async fn start(
         config: &Config,
         identity: ClusterIdentity,
@@ -78,15 +78,16 @@ impl Link {
         settings.work = Some(work);
         settings.election_timeout = config.cluster.election_max;
         settings.seeds.clone_from(&link.seeds);
-        // Nobody should reach a node that does not go on.
-        membership::addressed(&link).await;
+        // Wait until the advertised name resolves before binding, so that no peer connects to a
+        // node whose startup is stalled.
+        membership::wait_until_resolved(&link).await;
         let transport = TcpTransport::start(settings).await?;
         link.bind = transport.local_addr();
         let mut profile = membership::profile(config, &link)
             .await
             .map_err(|error| StartError::Member(format!("{error:#}")))?;
         let gossip = Gossip::start(GossipConfig {
-            me: member(&identity, &profile, boot),
+            me: gossip_identity(&identity, &profile, boot),
             bind: link.gossip_bind,
             seeds: link.seeds.clone(),
             keys: gossip_keys(&identity)?,
@@ -109,7 +110,7 @@ impl Link {
     }
 }
 
-/// The keys of gossip: the one to speak with, and those that are understood beside it.
+/// Returns the gossip keyring: the key for sending, and the others accepted on receipt.
 fn gossip_keys(identity: &ClusterIdentity) -> Result<Keys, StartError> {
     let keys = identity.gossip_keys.iter().filter_map(|(id, secret)| {
         let secret = secret.expose().try_into().ok()?;
@@ -132,27 +133,27 @@ fn credentials(identity: &ClusterIdentity) -> Result<Credentials, StartError> {
     let authority: CertificateDer<'static> = identity.authority.clone().into();
     let mine = identity.certificate.clone().into();
     Ok(Credentials {
-        // The authority goes with the chain: newcomers know it by its fingerprint only.
+        // Include the CA in the chain, because joining nodes know only its fingerprint.
         chain: vec![mine, authority.clone()],
         ca: vec![authority],
         key,
     })
 }
 
-fn member(identity: &ClusterIdentity, profile: &Profile, boot: Boot) -> gossip::Identity {
+fn gossip_identity(identity: &ClusterIdentity, profile: &Profile, boot: Boot) -> gossip::Identity {
     gossip::Identity {
         node: identity.node,
         boot,
         renewals: 0,
         link: profile.addresses.link,
         gossip: profile.addresses.gossip,
-        roles: bits(profile.roles),
+        roles: role_bits(profile.roles),
         zone: profile.zone.clone(),
-        version: release(&profile.version),
+        version: parse_version(&profile.version),
     }
 }
 
-const fn bits(roles: Roles) -> u8 {
+const fn role_bits(roles: Roles) -> u8 {
     let mut bits = 0;
     if roles.voter {
         bits |= VOTER;
@@ -166,14 +167,14 @@ const fn bits(roles: Roles) -> u8 {
     bits
 }
 
-/// `1.2.3` as numbers; what is no number counts as 0.
-fn release(version: &str) -> [u16; 3] {
+/// Parses a version such as `1.2.3`. Non-numeric parts become 0.
+fn parse_version(version: &str) -> [u16; 3] {
     let mut numbers = version.split(['.', '-', '+']);
     [(); 3].map(|()| numbers.next().and_then(|n| n.parse().ok()).unwrap_or(0))
 }
 
-/// Keeps link, gossip and the identity on disk at what the map says.
-pub(super) struct Follower {
+/// Keeps the link, gossip and the stored identity in sync with the cluster map.
+pub(super) struct MembershipSync {
     pub(super) meta: Arc<Meta>,
     pub(super) transport: Arc<TcpTransport>,
     pub(super) gossip: Arc<Gossip>,
@@ -181,39 +182,39 @@ pub(super) struct Follower {
     pub(super) profile: Profile,
     pub(super) data: PathBuf,
     pub(super) clock: Arc<dyn Clock>,
-    /// Where others reach this node.
+    /// This node's advertised address.
     pub(super) address: watch::Receiver<SocketAddr>,
 }
 
-impl Follower {
-    /// Follows until it is aborted.
+impl MembershipSync {
+    /// Spawns the task, which runs until aborted.
     pub(super) fn start(self) -> JoinHandle<()> {
         tokio::spawn(self.run())
     }
 
     async fn run(mut self) {
         let (mut map, mut members) = (self.meta.watch(), self.gossip.members());
-        // Ends with this.
+        // Aborted together with this task.
         let mut introducing = JoinSet::new();
         let (meta, profile) = (Arc::clone(&self.meta), self.profile.clone());
-        introducing.spawn(introduce(meta, self.identity.node, profile));
+        introducing.spawn(sync_roles_and_zone(meta, self.identity.node, profile));
         loop {
             let known = Arc::clone(&map.borrow_and_update());
             let heard = members.borrow_and_update().clone();
-            self.follow(&known, &heard).await;
+            self.apply_map(&known, &heard).await;
             let next_key = known.next_key_in(self.clock.shared());
             tokio::select! {
                 changed = map.changed() => if changed.is_err() { return },
                 changed = members.changed() => if changed.is_err() { return },
-                Ok(()) = self.address.changed() => self.moved().await,
+                Ok(()) = self.address.changed() => self.on_address_changed().await,
                 () = sleep(next_key.unwrap_or_default()), if next_key.is_some() => {},
-                () = sleep(LOOK_EVERY) => {},
+                () = sleep(RENEWAL_CHECK_INTERVAL) => {},
             }
         }
     }
 
-    /// This node is reached at another address: the others hear of it by gossip, and for good from the map.
-    async fn moved(&mut self) {
+    /// Announces this node's new address by gossip and persists it in the cluster map.
+    async fn on_address_changed(&mut self) {
         let address = *self.address.borrow_and_update();
         let addresses = &mut self.profile.addresses;
         addresses.link = address;
@@ -223,24 +224,24 @@ impl Follower {
         self.gossip.set_addresses(link, gossip).await;
     }
 
-    async fn follow(&mut self, map: &ClusterMap, heard: &[Member]) {
+    async fn apply_map(&mut self, map: &ClusterMap, heard: &[Member]) {
         let oldest = map.oldest_release();
         self.transport.set_oldest_release(oldest);
         let address = self.profile.addresses.link;
         self.transport
             .set_address((oldest >= Release::V0_2).then_some(address));
-        let book = book(&self.identity, map, heard);
+        let book = build_address_book(&self.identity, map, heard);
         self.transport.set_address_book(&book);
         for node in map.nodes.keys().filter(|node| map.is_removed(**node)) {
-            self.transport.removed(*node);
+            self.transport.ban(*node);
         }
         let members = map.members().filter(|(id, _)| *id != self.identity.node);
         let places: Vec<SocketAddr> = members
             .map(|(_, node)| node.profile.addresses.gossip)
             .collect();
-        self.gossip.set_places(places).await;
+        self.gossip.set_contacts(places).await;
         if self.identity.renew(map, self.clock.shared()) {
-            self.renewed().await;
+            self.on_identity_changed().await;
         }
         if let Err(error) = self.renew_certificate(map).await {
             let why = format!("{error:#}");
@@ -249,8 +250,8 @@ impl Follower {
         }
     }
 
-    /// The identity changed: the next start needs it, and gossip its keys.
-    async fn renewed(&self) {
+    /// Passes a changed identity's keys to gossip and saves it for the next start.
+    async fn on_identity_changed(&self) {
         match gossip_keys(&self.identity) {
             Ok(keys) => self.gossip.set_keys(keys).await,
             Err(error) => tracing::warn!(%error, "cannot update gossip keys; keeping the old ones"),
@@ -261,7 +262,7 @@ impl Follower {
         }
     }
 
-    /// Shows another certificate from the next connection on, once it is known that the next start has it, too.
+    /// Renews the node certificate if due. New connections use it only after it has been saved.
     async fn renew_certificate(&mut self, map: &ClusterMap) -> anyhow::Result<()> {
         let mut next = self.identity.clone();
         if !next.renew_certificate(map, self.clock.shared())? {
@@ -284,8 +285,9 @@ impl Follower {
     }
 }
 
-/// Roles and zone are said when a node joins; what the configuration says since then is said here, until it is decided.
-async fn introduce(meta: Arc<Meta>, node: NodeId, profile: Profile) {
+/// Proposes the configured roles and zone if they differ from the cluster map, retrying until they
+/// are committed or rejected.
+async fn sync_roles_and_zone(meta: Arc<Meta>, node: NodeId, profile: Profile) {
     meta.ready().await;
     let Some(known) = meta.map().nodes.get(&node).map(|node| node.profile.clone()) else {
         return;
@@ -300,10 +302,10 @@ async fn introduce(meta: Arc<Meta>, node: NodeId, profile: Profile) {
         loop {
             match meta.command(change.clone()).await {
                 Ok(_) => break,
-                // Most nodes may be started later than this one.
+                // A quorum of nodes may start later than this one.
                 Err(error @ (MetaError::NoQuorum | MetaError::Unknown)) => {
                     tracing::info!(%error, "the cluster has not confirmed this node's roles or zone; will retry");
-                    sleep(SAY_AGAIN).await;
+                    sleep(PROFILE_RETRY_DELAY).await;
                 },
                 Err(error) => {
                     tracing::warn!(%error, "the cluster rejected this node's roles or zone");
@@ -314,9 +316,9 @@ async fn introduce(meta: Arc<Meta>, node: NodeId, profile: Profile) {
     }
 }
 
-/// Who is to be spoken to, and where each may be: what gossip heard last comes first, then the map, and before there is
-/// a map what was known at the last start.
-fn book(
+/// Builds the candidate addresses of each peer: the latest from gossip first, then the one in the
+/// map. Until there is a map, the addresses saved by the last run are used.
+fn build_address_book(
     identity: &ClusterIdentity,
     map: &ClusterMap,
     heard: &[Member],
@@ -324,7 +326,7 @@ fn book(
     let mut places: BTreeMap<NodeId, Vec<SocketAddr>> = BTreeMap::new();
     let is_known = map.identity.is_some();
     for member in heard.iter().filter(|member| member.alive) {
-        // Gossip is a hint: a node the map does not know belongs to nobody, once there is a map.
+        // Gossip is only a hint. Once there is a map, ignore nodes that are not in it.
         if !is_known || map.nodes.contains_key(&member.node) {
             places.entry(member.node).or_default().push(member.link);
         }
@@ -356,8 +358,8 @@ mod tests {
 
     #[test]
     fn a_release_is_three_numbers() {
-        assert_eq!(release("1.2.3"), [1, 2, 3]);
-        assert_eq!(release("0.10.0-rc1"), [0, 10, 0]);
-        assert_eq!(release("next"), [0, 0, 0]);
+        assert_eq!(parse_version("1.2.3"), [1, 2, 3]);
+        assert_eq!(parse_version("0.10.0-rc1"), [0, 10, 0]);
+        assert_eq!(parse_version("next"), [0, 0, 0]);
     }
 }

@@ -1,5 +1,5 @@
-//! Composition root: storage, shards, fleet, broker and edges become a node. Start goes from the disk outwards, the end comes
-//! the other way round.
+//! Composition root: assembles storage, shards, fleet, broker and listeners into a node. Startup
+//! proceeds from storage outward, and shutdown in reverse.
 
 mod cluster;
 mod disk;
@@ -46,8 +46,8 @@ use umbel_storage::Ledger;
 
 use self::{
     cluster::Cluster,
-    disk::{Disk, Me, Stores, WhenFull},
-    edges::{Backends, Edges},
+    disk::{Disk, DiskFullPolicy, LocalIdentity, Stores},
+    edges::{Backends, NodeListeners},
     engine::Engine,
     health::Health,
     link::Link,
@@ -56,18 +56,19 @@ use self::{
 use crate::{cautions, clock::SystemClock, config::Config, datadir, membership, renewal};
 
 pub(crate) use self::{
-    disk::Store,
+    disk::OfflineStore,
     tls::{TlsListeners, count_reload},
 };
 pub use self::{endpoints::Endpoints, error::StartError};
 
-/// Share of the drain in which connections are sent away; the rest is for their sessions and the disk.
-const SEND_AWAY_SHARE: f64 = 0.5;
+/// Fraction of the drain timeout used to disconnect clients. The rest is for their sessions and
+/// storage.
+const DISCONNECT_FRACTION: f64 = 0.5;
 
-/// How long shards may take to be handed over when the node ends. An election is not much slower.
-const HAND_OVER_MAX: Duration = Duration::from_secs(5);
+/// Time limit for transferring shard ownership at shutdown. An election is not much slower.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn tell_ready(node: NodeId, shards: u16, began: Instant) {
+fn log_ready(node: NodeId, shards: u16, began: Instant) {
     let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     let version = env!("CARGO_PKG_VERSION");
     tracing::info!(node = node.0, shards, version, took_ms, "ready");
@@ -78,28 +79,29 @@ pub struct Node {
     disk: Disk,
     cluster: Cluster,
     engine: Engine,
-    edges: Edges,
+    edges: NodeListeners,
     health: Arc<Health>,
-    /// What follows people, policies, certificates, configurations, rollouts, alerts, sites and the readiness of a start.
+    /// Background tasks for users, policies, certificates, configurations, rollouts, alerts, sites
+    /// and startup readiness.
     _tasks: Vec<TaskHandle>,
     _bootstrap: AbortOnDropHandle<()>,
-    /// Ends last; none in a cluster of one.
+    /// Dropped last. `None` on a standalone node.
     _raft_runtime: Option<RaftRuntime>,
 }
 
 impl Node {
-    /// Starts everything; when it returns, every port answers.
+    /// Starts the node. All ports are listening when this returns.
     pub async fn start(config: &Config, metrics: PrometheusHandle) -> Result<Self, StartError> {
         describe_metrics();
         let (began, system) = (Instant::now(), Arc::new(SystemClock::start()));
         let clock = Arc::clone(&system) as Arc<dyn Clock>;
-        let (access, checks) = trust::access(config, &clock)?;
+        let (access, checks) = trust::build_access_control(config, &clock)?;
         let (disk, mut cluster, raft_runtime) =
             open_disk_and_join(config, &system, &metrics).await?;
-        trust::known(&cluster, &access).await;
-        access.refuse(Arc::clone(&cluster.revocations) as Arc<dyn RevocationList>);
+        trust::load_users_and_policies(&cluster, &access).await;
+        access.set_revocation_list(Arc::clone(&cluster.revocations) as Arc<dyn RevocationList>);
         let engine = Engine::start(config, &disk, &mut cluster, (&clock, &access)).await?;
-        access.attach(Arc::new(Arc::downgrade(&engine.router)));
+        access.set_registry(Arc::new(Arc::downgrade(&engine.router)));
         let readiness = cluster.readiness(disk.shards.shards());
         let health = Health::new(&disk, readiness, &engine.broker, metrics, config.http);
 
@@ -126,22 +128,30 @@ impl Node {
             stopping: health.stopping(),
         };
         let telegram = telegram::start(Arc::clone(&services));
-        let mut edges = match Edges::start(config, backends).await {
+        let mut edges = match NodeListeners::start(config, backends).await {
             Ok(edges) => edges,
             Err(error) => {
-                Box::pin(abandon(&health, engine, cluster, disk, config.node.drain)).await;
+                Box::pin(abort_startup(
+                    &health,
+                    engine,
+                    cluster,
+                    disk,
+                    config.node.drain,
+                ))
+                .await;
                 return Err(error);
             },
         };
-        health.listening();
+        health.mark_listening();
         edges.add_cluster_endpoints(cluster.addresses());
         let mut tasks = start_tasks(&services, &access, &cluster, &engine, &edges, system);
         let signers = &services.issuer.signers;
         tasks.push(telegram);
-        let bootstrap = users::bootstrap(&user_settings, &users, signers, cluster.is_alone()).await;
+        let bootstrap =
+            users::bootstrap(&user_settings, &users, signers, cluster.is_standalone()).await;
         tasks.push(Arc::clone(&services.sites).start());
-        tasks.push(health.tell_when_it_serves());
-        tell_ready(cluster.nodes.me(), disk.shards.shards(), began);
+        tasks.push(health.log_slow_start());
+        log_ready(cluster.nodes.me(), disk.shards.shards(), began);
         Ok(Self {
             disk,
             cluster,
@@ -154,42 +164,43 @@ impl Node {
         })
     }
 
-    /// Where it listens.
+    /// Returns the bound addresses.
     pub fn endpoints(&self) -> &Endpoints {
         self.edges.endpoints()
     }
 
-    /// Waits until the cluster has removed this node, and tells who said so.
+    /// Waits until the cluster has removed this node, and returns the source of that information.
     pub async fn removed(&self) -> String {
         self.cluster.removed().await
     }
 
-    /// This node's number.
     pub fn id(&self) -> u64 {
         self.cluster.nodes.me().0
     }
 
-    /// The listeners with TLS, for certificates that are read again while the node runs.
+    /// Returns the TLS listeners, for reloading certificates at run time.
     pub(crate) fn tls_listeners(&self) -> TlsListeners {
         self.edges.tls_listeners().clone()
     }
 
-    /// Not ready, no new connections, those that are there sent away, what is in flight finished, the disk closed.
+    /// Shuts down gracefully: fails readiness, stops accepting, disconnects clients, finishes
+    /// in-flight work and closes storage.
     pub async fn shutdown(self, patience: Duration) {
         let began = Instant::now();
         self.health.stop();
         self.edges
-            .drain(patience.mul_f64(SEND_AWAY_SHARE), patience)
+            .drain(patience.mul_f64(DISCONNECT_FRACTION), patience)
             .await;
-        // The owners of tomorrow, before the actors of today stop: nobody waits for an election.
+        // Transfer ownership before stopping the actors, so that no request waits for an election.
         let left = patience.saturating_sub(began.elapsed());
         self.cluster
-            .hand_over(&self.disk, HAND_OVER_MAX.min(left))
+            .hand_over(&self.disk, HANDOVER_TIMEOUT.min(left))
             .await;
         self.engine
             .stop(patience.saturating_sub(began.elapsed()))
             .await;
-        // a disk that does not answer must not hold up the end: a message may come twice, which QoS 1 allows
+        // A stalled disk must not block shutdown. A message may then be delivered twice, which QoS
+        // 1 allows.
         let left = patience.saturating_sub(began.elapsed());
         if tokio::time::timeout(left, self.health.finish())
             .await
@@ -210,7 +221,7 @@ fn start_tasks(
     access: &Arc<AccessControl>,
     cluster: &Cluster,
     engine: &Engine,
-    edges: &Edges,
+    edges: &NodeListeners,
     clock: Arc<dyn Clock>,
 ) -> Vec<TaskHandle> {
     let (listeners, sources) = (edges.tls_listeners().clone(), (cluster, &engine.broker));
@@ -223,10 +234,13 @@ fn start_tasks(
             &cluster.revocations,
             &cluster.freshness,
             &engine.broker,
-            Box::new(move || listeners.judge_again()),
+            Box::new(move || listeners.reauthorize()),
         ),
     ];
-    tasks.extend(revocations::look_after(access, &services.certificates));
+    tasks.extend(revocations::start_maintenance(
+        access,
+        &services.certificates,
+    ));
     tasks.extend(configurations::follow(
         &cluster.catalog,
         engine.router.local(),
@@ -242,8 +256,8 @@ fn start_statistics(config: &Config, health: &Arc<Health>, operations: &ClusterS
     sampler::start(operations, health.metrics(), &config.node.data_dir);
 }
 
-/// Ends what a start had begun before a port could not be opened.
-async fn abandon(
+/// Stops a partially started node after a listener failed to open.
+async fn abort_startup(
     health: &Health,
     engine: Engine,
     cluster: Cluster,
@@ -256,19 +270,20 @@ async fn abandon(
     disk.close().await;
 }
 
-/// Opens the disk, and finds the other nodes if there are any. What the cluster stands on gets a runtime of its own.
+/// Opens storage and joins the cluster, if there is one. Raft and the cluster link get their own
+/// runtime.
 async fn open_disk_and_join(
     config: &Config,
     clock: &Arc<SystemClock>,
     metrics: &PrometheusHandle,
 ) -> Result<(Disk, Cluster, Option<RaftRuntime>), StartError> {
-    datadir::check_whole(&config.node.data_dir)?;
+    datadir::check_complete(&config.node.data_dir)?;
     let identity = membership::identity(config).map_err(StartError::Member)?;
-    let me = Me::of(config, identity.as_ref());
-    let stores = Stores::open(config, me.shards, WhenFull::Wait(metrics)).await?;
+    let me = LocalIdentity::new(config, identity.as_ref());
+    let stores = Stores::open(config, me.shards, DiskFullPolicy::Wait(metrics)).await?;
     let Some(identity) = identity else {
         let disk = Disk::start(config, me, stores, None).await?;
-        let cluster = Cluster::alone(me, &disk, &(Arc::clone(clock) as Arc<dyn Clock>))?;
+        let cluster = Cluster::standalone(me, &disk, &(Arc::clone(clock) as Arc<dyn Clock>))?;
         return Ok((disk, cluster, None));
     };
     let raft_runtime = RaftRuntime::start().map_err(StartError::Runtime)?;

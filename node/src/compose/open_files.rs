@@ -1,17 +1,16 @@
-//! Open files: the process takes as many as it may have, and keeps some from those who connect.
+//! Raises the open file limit and reserves some file descriptors for the node itself.
 //!
-//! Whoever runs out of files cannot open the next file of the log, and a node that cannot write its log has to end. So
-//! connections are bounded by what the system gives, whatever the configuration hopes for.
+//! A node that runs out of descriptors cannot open the next log segment and has to exit.
+//! Connections are therefore capped by the system limit, regardless of the configuration.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Kept for log, state, snapshots, the link to each other node and what the libraries hold: a node of a cluster of ten
-/// uses about a hundred.
-const OWN_FILES: u64 = 256;
-/// Of what is left, the part of each HTTP server, at most.
+/// Reserved for the log, state, snapshots, peer links and libraries. A node in a ten-node cluster
+/// uses about 100.
+const RESERVED_FILES: u64 = 256;
+/// Each HTTP server gets at most the remaining descriptors divided by this.
 const HTTP_SHARE: u64 = 8;
 
-/// How many connections there may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ConnectionLimits {
     /// All MQTT listeners together.
@@ -20,8 +19,8 @@ pub(super) struct ConnectionLimits {
     pub(super) http: usize,
 }
 
-/// Raises the process's limit of open files (`RLIMIT_NOFILE`) as far as it may, and returns how many of the connections
-/// wanted that allows, if there are so many HTTP servers.
+/// Raises `RLIMIT_NOFILE` to the hard limit. Returns `wanted`, reduced to fit that limit with
+/// `servers` HTTP servers.
 pub(super) fn raise_limit(wanted: ConnectionLimits, servers: u64) -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -35,7 +34,7 @@ pub(super) fn raise_limit(wanted: ConnectionLimits, servers: u64) -> ConnectionL
             limit.current
         },
     };
-    let allowed = divide(files.unwrap_or(u64::MAX), wanted, servers);
+    let allowed = allocate_descriptors(files.unwrap_or(u64::MAX), wanted, servers);
     if allowed.mqtt < wanted.mqtt {
         tracing::warn!(
             files,
@@ -47,10 +46,10 @@ pub(super) fn raise_limit(wanted: ConnectionLimits, servers: u64) -> ConnectionL
     allowed
 }
 
-fn divide(files: u64, wanted: ConnectionLimits, servers: u64) -> ConnectionLimits {
+fn allocate_descriptors(files: u64, wanted: ConnectionLimits, servers: u64) -> ConnectionLimits {
     let within = |most: u64, wanted: usize| usize::try_from(most).unwrap_or(usize::MAX).min(wanted);
-    // Of very few, half.
-    let others = files.saturating_sub(OWN_FILES.min(files / 2));
+    // Reserve at most half of a very low limit.
+    let others = files.saturating_sub(RESERVED_FILES.min(files / 2));
     let http = within((others / HTTP_SHARE).max(1), wanted.http);
     let left = others.saturating_sub(servers * http as u64);
     ConnectionLimits {
@@ -69,21 +68,21 @@ mod tests {
     };
 
     #[test]
-    fn f18_whatever_the_limit_some_files_are_kept() {
+    fn f18_descriptors_are_reserved_under_any_limit() {
         for files in [20_000, 1 << 20, u64::MAX] {
-            assert_eq!(divide(files, WANTED, 2), WANTED);
+            assert_eq!(allocate_descriptors(files, WANTED, 2), WANTED);
         }
         for files in [16, 64, 400, 1024, 4096, 16_384] {
-            let allowed = divide(files, WANTED, 2);
+            let allowed = allocate_descriptors(files, WANTED, 2);
             let used = (allowed.mqtt + 2 * allowed.http) as u64;
             assert!(
-                used + OWN_FILES.min(files / 2) <= files,
+                used + RESERVED_FILES.min(files / 2) <= files,
                 "{files}: {allowed:?}"
             );
             assert!(allowed.mqtt > 0 && allowed.http > 0);
         }
         assert_eq!(
-            divide(1024, WANTED, 2),
+            allocate_descriptors(1024, WANTED, 2),
             ConnectionLimits {
                 mqtt: 576,
                 http: 96

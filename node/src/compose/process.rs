@@ -1,4 +1,4 @@
-//! What the process itself takes, as Linux tells it.
+//! Process resource usage, as reported by Linux.
 
 use std::{fs, path::Path, str::FromStr};
 
@@ -24,7 +24,7 @@ pub(super) fn describe() {
     );
 }
 
-/// Reads the numbers, for a scrape. What the system does not tell is left out.
+/// Updates the gauges for a scrape, skipping values that are unavailable.
 pub(super) fn record() {
     gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
     if let Some(kib) = field::<f64>("/proc/self/status", "VmRSS:") {
@@ -38,8 +38,8 @@ pub(super) fn record() {
     }
 }
 
-/// Since Linux 6.2 the size of the folder says how many there are. Listing it takes a microsecond for each connection, and leaves
-/// an inode for each in the kernel's cache.
+/// Counts open descriptors. Since Linux 6.2, the directory size is that count. Listing the
+/// directory costs a microsecond and a cached inode per connection.
 fn open_files() -> Option<u64> {
     const FOLDER: &str = "/proc/self/fd";
     match fs::metadata(FOLDER).ok()?.len() {
@@ -64,7 +64,7 @@ pub(super) fn memory_limit_bytes() -> Option<u64> {
         .min()
 }
 
-/// The value behind a name.
+/// Parses the value on the first line that starts with `name`.
 fn field<T: FromStr>(path: &str, name: &str) -> Option<T> {
     let text = fs::read_to_string(path).ok()?;
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_tells() {
+    fn proc_fields_are_readable() {
         assert!(field::<f64>("/proc/self/status", "VmRSS:").is_some_and(|kib| kib > 0.0));
         assert!(field::<f64>("/proc/self/limits", "Max open files").is_some());
         assert!(field::<f64>("/proc/self/status", "Nothing:").is_none());

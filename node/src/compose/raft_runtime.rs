@@ -1,9 +1,10 @@
-//! A runtime of its own for Raft, gossip and membership.
+//! A dedicated runtime for Raft, gossip and membership.
 //!
-//! Heartbeats, votes, appends and the log's answers are little work that must not wait. In one runtime they would stand in
-//! the same queues as ten thousand clients that come back at once, and a node that is only busy would lose its leases.
-//! Threads of their own get their share from the system, whatever waits elsewhere. What is awaited here is that of the
-//! control lane, of the groups, gossip and membership; connections, actors and the other lanes stay where they were.
+//! Heartbeats, votes, appends and log completions are cheap but latency-sensitive. On a shared
+//! runtime they would queue behind ten thousand reconnecting clients, and a merely busy node would
+//! lose its leases. The OS schedules dedicated threads regardless of that backlog. This runtime
+//! runs the control lane, the Raft groups, gossip and membership. Connections, actors and the other
+//! lanes stay on the main runtime.
 
 use std::io;
 
@@ -12,16 +13,16 @@ use tokio_util::context::TokioContext;
 
 use crate::threads;
 
-/// Enough for the groups of a large machine; more would only be more threads.
+/// Enough for the Raft groups of a large machine.
 const THREADS_MAX: usize = 4;
 
-/// The runtime; it ends with this.
+/// Owns the runtime and shuts it down on drop.
 pub(super) struct RaftRuntime(Option<Runtime>);
 
 impl RaftRuntime {
-    /// Starts its threads: as many as there are processors, to a bound.
+    /// Starts one thread per CPU, up to `THREADS_MAX`.
     pub(super) fn start() -> io::Result<Self> {
-        let runtime = threads::prompt_builder()
+        let runtime = threads::low_latency_builder()
             .worker_threads(threads::count().min(THREADS_MAX))
             .thread_name("umbel-cluster")
             .build()?;
@@ -32,7 +33,8 @@ impl RaftRuntime {
         self.0.as_ref().map(Runtime::handle)
     }
 
-    /// Runs a future here; what it spawns, opens and waits for belongs to this runtime.
+    /// Polls a future in this runtime's context, so that its tasks, sockets and timers belong to
+    /// this runtime.
     pub(super) async fn run<F: Future>(&self, future: F) -> F::Output {
         match self.handle() {
             Some(handle) => TokioContext::new(future, handle.clone()).await,
@@ -40,7 +42,7 @@ impl RaftRuntime {
         }
     }
 
-    /// The same for what does not wait.
+    /// Calls a closure in this runtime's context.
     pub(super) fn call<T>(&self, work: impl FnOnce() -> T) -> T {
         let _here = self.handle().map(Handle::enter);
         work()
@@ -49,7 +51,8 @@ impl RaftRuntime {
 
 impl Drop for RaftRuntime {
     fn drop(&mut self) {
-        // A runtime may not be waited for inside another. Nothing is left in it that anybody waits for.
+        // A blocking shutdown is not allowed inside another runtime, and nothing waits for the
+        // remaining tasks.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }
@@ -63,7 +66,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn f22_what_runs_in_the_engine_room_goes_on_while_the_clients_runtime_does_nothing() {
+    async fn f22_raft_tasks_run_while_the_main_runtime_is_blocked() {
         let raft_runtime = RaftRuntime::start().expect("threads");
         let (tell, told) = mpsc::channel();
         raft_runtime
@@ -74,8 +77,10 @@ mod tests {
                 }));
             })
             .await;
-        // The only thread of the runtime of this test waits here, as one does that is busy.
-        let name = told.recv_timeout(Duration::from_secs(30)).expect("it ran");
+        // Block the test runtime's only thread to simulate overload.
+        let name = told
+            .recv_timeout(Duration::from_secs(30))
+            .expect("the task should run");
         assert_eq!(name.as_deref(), Some("umbel-cluster"));
     }
 }

@@ -1,4 +1,4 @@
-//! How this node stands in its cluster: what a load balancer and an alert have to know.
+//! Cluster readiness checks and gauges, for load balancers and alerts.
 
 use std::sync::Arc;
 
@@ -9,16 +9,16 @@ use umbel_core::{
     ids::{NodeId, ShardId},
 };
 use umbel_services::{
-    cluster::{ControlPlane, distance},
+    cluster::{ControlPlane, format_clock_offset},
     health::Check,
 };
-use umbel_storage::nodes::{Nodes, Reach};
+use umbel_storage::nodes::{Nodes, Reachability};
 
 /// Shards this node owns.
 const OWNED: &str = "umbel_cluster_owned_shards";
 /// Shards whose owner is not known here.
 const WITHOUT_OWNER: &str = "umbel_cluster_shards_without_owner";
-/// Other nodes, by whether they can be spoken to.
+/// Peers by reachability.
 const PEERS: &str = "umbel_cluster_peers";
 /// How far the clock of another node is ahead of this one's.
 const CLOCK_OFFSET: &str = "umbel_cluster_clock_offset_seconds";
@@ -42,29 +42,29 @@ pub(super) fn describe() {
     );
 }
 
-/// This node among the others.
+/// This node's view of cluster health.
 pub(super) struct Readiness {
     pub(super) nodes: Arc<dyn Nodes>,
     pub(super) control_plane: Arc<dyn ControlPlane>,
     pub(super) shards: u16,
-    /// None in a cluster of one.
+    /// `None` on a standalone node.
     pub(super) clocks: Option<Arc<ClockOffsets>>,
-    /// It has no others.
+    /// Whether the node is standalone.
     pub(super) is_alone: bool,
 }
 
-/// Owners of shards, counted.
+/// Shard counts by the reachability of their owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Owners {
+struct OwnerCounts {
     here: usize,
     reachable: usize,
     elsewhere: usize,
 }
 
 impl Readiness {
-    /// What has to hold for the node to serve, beside its disk.
+    /// Runs the readiness checks other than those for storage.
     pub(super) fn checks(&self) -> Vec<Check> {
-        let owners = self.owners();
+        let owners = self.count_owners();
         let shards = usize::from(self.shards);
         if self.is_alone {
             return vec![Check {
@@ -77,21 +77,22 @@ impl Readiness {
         vec![
             Check {
                 name: "shards",
-                // A node that reaches fewer than most is of less use to clients than any other.
+                // If this node cannot reach most shards, clients are better served by any other
+                // node.
                 ok: served * 2 > shards,
                 detail: format!(
                     "{} of {shards} shards are owned here, {} by reachable nodes, {} have no reachable owner",
                     owners.here, owners.reachable, owners.elsewhere
                 ),
             },
-            self.quorum(),
-            self.drain(),
-            self.clocks(),
+            self.check_quorum(),
+            self.check_draining(),
+            self.check_clocks(),
         ]
     }
 
-    /// Whether the cluster can decide, as seen from here. A minority has no leader, and none that it can reach.
-    fn quorum(&self) -> Check {
+    /// Checks that the meta group has a reachable leader. A minority partition has none.
+    fn check_quorum(&self) -> Check {
         let leader = self.nodes.owner(ShardId::META).map(|owner| owner.node);
         let reached = leader.filter(|leader| self.reaches(*leader));
         Check {
@@ -104,7 +105,7 @@ impl Readiness {
         }
     }
 
-    fn drain(&self) -> Check {
+    fn check_draining(&self) -> Check {
         let map = self.control_plane.map();
         let state = map.nodes.get(&self.nodes.me()).map(|node| node.state);
         let ok = !matches!(
@@ -122,8 +123,8 @@ impl Readiness {
         }
     }
 
-    /// Told, and no reason to send clients away: the node that took them would be as far from somebody.
-    fn clocks(&self) -> Check {
+    /// Reports clock skew but never fails: any other node would also be skewed against some peer.
+    fn check_clocks(&self) -> Check {
         let offsets = self.clocks.as_ref().map_or_else(Vec::new, |c| c.all());
         let differing = offsets.into_iter().filter(|offset| offset.differs);
         let furthest = differing.max_by_key(|offset| offset.ahead_ms.abs());
@@ -136,7 +137,7 @@ impl Readiness {
                     format!(
                         "the clock of node {} is {} this one's: one of them writes wrong times into shadows and logs",
                         furthest.node,
-                        distance(furthest.ahead_ms)
+                        format_clock_offset(furthest.ahead_ms)
                     )
                 },
             ),
@@ -148,19 +149,19 @@ impl Readiness {
         let is_connected = |node| {
             peers
                 .iter()
-                .any(|peer| peer.node == node && peer.reach == Reach::Connected)
+                .any(|peer| peer.node == node && peer.reach == Reachability::Connected)
         };
         node == self.nodes.me() || is_connected(node)
     }
 
-    fn owners(&self) -> Owners {
+    fn count_owners(&self) -> OwnerCounts {
         let me = self.nodes.me();
         let peers = self.nodes.peers();
-        let mut owners = Owners::default();
+        let mut owners = OwnerCounts::default();
         for shard in (0..self.shards).map(ShardId) {
             let owner = self.nodes.owner(shard).map(|owner| owner.node);
             let is_connected = |peer: &&umbel_storage::nodes::Peer| {
-                Some(peer.node) == owner && peer.reach == Reach::Connected
+                Some(peer.node) == owner && peer.reach == Reachability::Connected
             };
             if owner == Some(me) {
                 owners.here += 1;
@@ -180,20 +181,20 @@ impl Readiness {
             reason = "counts of nodes and shards are small"
         )]
         let number = |count: usize| count as f64;
-        let owners = self.owners();
+        let owners = self.count_owners();
         gauge!(OWNED).set(number(owners.here));
         gauge!(WITHOUT_OWNER).set(number(owners.elsewhere));
         if let Some(clocks) = &self.clocks {
             let furthest = clocks.all().into_iter().map(|offset| offset.ahead_ms);
             let ahead_ms = furthest.max_by_key(|ahead_ms| ahead_ms.abs());
-            #[expect(clippy::cast_precision_loss, reason = "clocks are not ages apart")]
+            #[expect(clippy::cast_precision_loss, reason = "clock offsets are small")]
             gauge!(CLOCK_OFFSET).set(ahead_ms.unwrap_or_default() as f64 / 1000.0);
         }
         let peers = self.nodes.peers();
         for (reach, word) in [
-            (Reach::Connected, "connected"),
-            (Reach::Unreachable, "unreachable"),
-            (Reach::Gone, "gone"),
+            (Reachability::Connected, "connected"),
+            (Reachability::Unreachable, "unreachable"),
+            (Reachability::Gone, "gone"),
         ] {
             let count = peers.iter().filter(|peer| peer.reach == reach).count();
             gauge!(PEERS, "reach" => word).set(number(count));
@@ -240,7 +241,7 @@ mod tests {
         }
     }
 
-    fn peer(nodes: &MemoryNodes, reach: Reach) {
+    fn peer(nodes: &MemoryNodes, reach: Reachability) {
         nodes.set_peer(Peer {
             node: NodeId(2),
             boot: Some(Boot(1)),
@@ -253,19 +254,19 @@ mod tests {
         let nodes = Arc::new(MemoryNodes::new(NodeId(1), Boot(1)));
         let readiness = readiness(&nodes);
         assert_eq!(failing(&readiness), ["shards", "quorum"]);
-        peer(&nodes, Reach::Connected);
+        peer(&nodes, Reachability::Connected);
         nodes.set_owner(ShardId::META, Some(owned_by(2)));
         nodes.set_owner(ShardId(0), Some(owned_by(1)));
         nodes.set_owner(ShardId(1), Some(owned_by(2)));
         assert_eq!(failing(&readiness), ["shards"]);
         nodes.set_owner(ShardId(2), Some(owned_by(2)));
         assert!(failing(&readiness).is_empty());
-        peer(&nodes, Reach::Unreachable);
+        peer(&nodes, Reachability::Unreachable);
         assert_eq!(failing(&readiness), ["shards", "quorum"]);
     }
 
     #[test]
-    fn a_node_that_is_alone_owns_everything_or_is_not_ready() {
+    fn a_standalone_node_is_ready_only_if_it_owns_all_shards() {
         let nodes = Arc::new(MemoryNodes::new(NodeId(1), Boot(1)));
         let readiness = Readiness {
             is_alone: true,

@@ -1,4 +1,5 @@
-//! A start waits for room on its disk. Meanwhile it says so to whoever asks: one that is mute looks dead, and is started again.
+//! Waits for free disk space at startup. Probes are answered meanwhile, because a silent node would
+//! look dead and be restarted.
 
 use std::{
     sync::Arc,
@@ -8,52 +9,52 @@ use std::{
 use metrics_exporter_prometheus::PrometheusHandle;
 use sd_notify::NotifyState;
 use umbel_http::{
-    server::{Role, Server},
+    server::{ListenerRole, Server},
     waiting_router,
 };
-use umbel_storage::space::{Purpose, Space};
+use umbel_storage::space::{DiskSpace, WritePurpose};
 
 use super::{edges, error::StartError, process};
 use crate::{config::Config, systemd::notify};
 
-/// How often a node that waits for room looks, and how often it says so.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-const TELL_EVERY: Duration = Duration::from_secs(30);
-/// How long somebody may still read an answer while the node goes on.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// Grace period for probe requests in flight when startup resumes.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Waits until there is room to open the stores: opening writes, and a store that is full half-way looks damaged.
+/// Waits for enough free space to open the stores. Opening writes to disk, and a store that runs
+/// out of space midway looks corrupt.
 pub(super) async fn wait(
-    space: &Arc<Space>,
+    space: &Arc<DiskSpace>,
     config: &Config,
     metrics: &PrometheusHandle,
 ) -> Result<(), StartError> {
-    if space.admits(Purpose::Upkeep) {
+    if space.admits(WritePurpose::Maintenance) {
         return Ok(());
     }
     let probes = answer_probes(space, config, metrics.clone()).await?;
     let mut told_at: Option<Instant> = None;
-    while !space.admits(Purpose::Upkeep) {
-        if told_at.is_none_or(|at| at.elapsed() >= TELL_EVERY) {
+    while !space.admits(WritePurpose::Maintenance) {
+        if told_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             told_at = Some(Instant::now());
-            let why = space.told();
+            let why = space.status_message();
             tracing::error!(
                 why,
                 "the node does not start yet: it waiting for free disk space"
             );
         }
         notify(NotifyState::Status("waiting for free disk space"));
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     for probes in probes {
-        // The port is needed for the whole API.
+        // Free the port for the full API.
         probes.shutdown(GRACE).await;
     }
     Ok(())
 }
 
 async fn answer_probes(
-    space: &Arc<Space>,
+    space: &Arc<DiskSpace>,
     config: &Config,
     metrics: PrometheusHandle,
 ) -> Result<Vec<Server>, StartError> {
@@ -63,15 +64,17 @@ async fn answer_probes(
         .map_or_else(|| limits.clone(), |http| edges::api_limits(http, &limits));
     let space = Arc::clone(space);
     let router = waiting_router(
-        move || format!("the node does not start yet: {}", space.told()),
+        move || format!("the node does not start yet: {}", space.status_message()),
         move || {
             process::record();
             metrics.render()
         },
         &limits,
     );
-    let http = config.http.map(|http| (http.bind, Role::Api));
-    let monitoring = config.monitoring.map(|bind| (bind, Role::Monitoring));
+    let http = config.http.map(|http| (http.bind, ListenerRole::Api));
+    let monitoring = config
+        .monitoring
+        .map(|bind| (bind, ListenerRole::Monitoring));
     let mut servers = Vec::new();
     for (bind, role) in http.into_iter().chain(monitoring) {
         servers.push(edges::serve(bind, router.clone(), role, None, &limits).await?);

@@ -1,10 +1,10 @@
 //! Derives the settings of each component from the configuration.
 
-use umbel_core::{configurations::Terms, device, ids::NodeId};
+use umbel_core::{configurations::ConfigDelivery, device, ids::NodeId};
 use umbel_mqtt::broker;
 use umbel_services::{
     ServiceSettings,
-    catalog::{CatalogSettings, Configured},
+    catalog::{CatalogSettings, ConfiguredResource},
     certificates::{CertificateSettings, IssuerSettings},
     events::MediaSettings,
     identity::{AuthMethod, IdentitySettings, ListenerAuth, proofs},
@@ -16,7 +16,7 @@ use umbel_services::{
 use crate::config::{Admission, Config, Identity, ListenerKind};
 
 pub(super) fn services(config: &Config, node: NodeId) -> ServiceSettings {
-    let configured = config.own.iter().map(|own| Configured {
+    let configured = config.own.iter().map(|own| ConfiguredResource {
         kind: own.kind,
         name: own.name.clone(),
         node: node.0,
@@ -25,7 +25,7 @@ pub(super) fn services(config: &Config, node: NodeId) -> ServiceSettings {
     ServiceSettings {
         catalog: CatalogSettings {
             configured: configured.collect(),
-            terms: terms(config),
+            terms: delivery_settings(config),
             shadow_fields: config.devices.shadow_fields.clone(),
         },
         certificates: CertificateSettings {
@@ -112,9 +112,10 @@ const fn admission(config: &Config) -> device::Admission {
     }
 }
 
-/// How configurations reach devices: what they should have and what they report share a document.
-fn terms(config: &Config) -> Terms {
-    Terms {
+/// Returns the delivery settings. The size limit is halved because desired and reported state share
+/// a document.
+fn delivery_settings(config: &Config) -> ConfigDelivery {
+    ConfigDelivery {
         shadow: config.configurations.shadow.clone(),
         bytes_max: config.shadows.max_document_size / 2,
         depth_max: config.shadows.max_depth,
@@ -133,7 +134,7 @@ pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
     rules.proofs = proofs(&identity(config));
     rules.shadow.document_bytes = config.shadows.max_document_size;
     rules.shadow.depth = config.shadows.max_depth;
-    rules.configuration = terms(config);
+    rules.configuration = delivery_settings(config);
     umbel_actors::Config {
         configurations_per_second: config.configurations.devices_per_second,
         sleep_after: config.actors.sleep_after.unwrap_or_default(),

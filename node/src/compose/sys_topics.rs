@@ -1,6 +1,7 @@
-//! `$SYS/broker/…`: the numbers that dashboards of mosquitto read, from the metrics of this node.
+//! Publishes this node's metrics under `$SYS/broker/…` for mosquitto dashboards.
 //!
-//! They cost nothing while nobody subscribes. Names and formats are those of mosquitto 2 (mosquitto(8), "Broker Status").
+//! This costs nothing without subscribers. Names and formats follow mosquitto 2 (mosquitto(8),
+//! "Broker Status").
 
 use std::{
     collections::HashMap,
@@ -18,8 +19,8 @@ use super::health::Health;
 
 const ROOT: &str = "$SYS/broker/";
 
-/// How soon a new subscriber has its first values.
-const STEP: Duration = Duration::from_secs(1);
+/// Maximum delay before a new subscriber receives its first values.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Counters, and the topics that show them.
 const COUNTERS: [(&str, &str); 7] = [
@@ -42,7 +43,7 @@ const GAUGES: [(&str, &str); 6] = [
     ("heap/current", super::process::RESIDENT),
 ];
 
-/// Moving averages per minute, over so many minutes.
+/// Moving average windows, in minutes. Rates are per minute.
 const WINDOWS: [(&str, f64); 3] = [("1min", 1.0), ("5min", 5.0), ("15min", 15.0)];
 
 /// Counters whose rate is shown.
@@ -56,7 +57,7 @@ const LOADS: [(&str, &str); 7] = [
     ("connections", edge::OPENED),
 ];
 
-/// Publishes the numbers every `interval`, and at once when somebody subscribes. Ends with the node.
+/// Publishes the values every `interval` and after each new subscription, until the node stops.
 pub(super) fn start(health: &Arc<Health>, broker: &Arc<Broker>, interval: Duration) {
     if interval.is_zero() {
         return;
@@ -69,7 +70,7 @@ pub(super) fn start(health: &Arc<Health>, broker: &Arc<Broker>, interval: Durati
         let (Some(health), Some(broker)) = (health.upgrade(), broker.upgrade()) else {
             return Next::Stop;
         };
-        let is_asked = broker.take_status_asked();
+        let is_asked = broker.take_status_requested();
         if !is_asked && told.elapsed() < interval {
             return Next::Scheduled;
         }
@@ -85,14 +86,16 @@ pub(super) fn start(health: &Arc<Health>, broker: &Arc<Broker>, interval: Durati
         }
         Next::Scheduled
     };
-    let task = Task::new("sys_topics").every(STEP.min(interval)).delayed();
+    let task = Task::new("sys_topics")
+        .every(POLL_INTERVAL.min(interval))
+        .delayed();
     task.spawn_fn(publish).detach();
 }
 
-/// What has to be remembered for averages.
+/// State for the moving averages.
 struct Status {
     started: Instant,
-    /// When the averages were brought up to date, and the counters then.
+    /// The time of the last update, and the counters at that time.
     last: Option<(Instant, HashMap<String, f64>)>,
     /// In the order of [`LOADS`] and [`WINDOWS`].
     averages: Vec<f64>,
@@ -156,7 +159,7 @@ impl Status {
         values
     }
 
-    /// Brings the averages up to date. The first ones are those of the whole life of the node.
+    /// Updates the averages. The first update covers the node's whole uptime.
     fn advance(&mut self, sums: &HashMap<String, f64>, now: Instant) {
         let since = self.last.as_ref().map_or(self.started, |(at, _)| *at);
         let minutes = now.duration_since(since).as_secs_f64() / 60.0;
@@ -180,7 +183,7 @@ impl Status {
     }
 }
 
-/// The values of a page of metrics: each with its labels, and the sum of each name.
+/// Parses Prometheus text into the value of each series and the sum of each metric.
 pub(super) fn sums(page: &str) -> HashMap<String, f64> {
     let mut sums = HashMap::new();
     for line in page.lines().filter(|line| !line.starts_with('#')) {
@@ -216,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn dashboards_find_the_numbers_where_mosquitto_has_them() {
+    fn topics_and_formats_match_mosquitto() {
         let started = Instant::now();
         let mut status = Status::new(started);
         let values = status.values(PAGE, started + Duration::from_mins(2));

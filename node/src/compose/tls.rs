@@ -1,16 +1,18 @@
-//! TLS of the listeners, and its reload: other certificates without closing a connection.
+//! TLS configuration of the listeners, and certificate reloading without closing connections.
 //!
-//! All listeners change, or none: what cannot be used is found out before the first one is touched.
+//! A reload is all or nothing: every new configuration is validated before any listener is changed.
 
 use std::sync::Arc;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::Mutex;
 use rustls::{RootCertStore, pki_types::CertificateDer};
-use umbel_http::server::{self, TlsSwitch};
-use umbel_mqtt::transport::tls::{ClientCertificates, Inside, TlsHandle, server_config};
+use umbel_http::server::{self, ReloadableTls};
+use umbel_mqtt::transport::tls::{
+    ApplicationProtocol, ClientCertificates, TlsHandle, server_config,
+};
 use umbel_pki::ServerTls;
-use umbel_services::{certificates::Known, identity::Authorities};
+use umbel_services::{certificates::CatalogCa, identity::ClientCaStore};
 
 use super::error::StartError;
 use crate::{
@@ -18,9 +20,9 @@ use crate::{
     renewal,
 };
 
-/// Times the certificates were read again, by `outcome`: done, failed.
+/// Certificate reloads by `outcome`: done, failed.
 const RELOADS: &str = "umbel_tls_reloads_total";
-/// 1 while the last attempt to read them again has failed, and the ones before are offered.
+/// 1 while the previous certificates are in use because the last reload failed.
 const RELOAD_FAILED: &str = "umbel_tls_reload_failed";
 
 pub(super) fn describe() {
@@ -32,42 +34,41 @@ pub(super) fn describe() {
         RELOAD_FAILED,
         "1 while the listeners use the previous certificates because the certificate files cannot be loaded"
     );
-    // Somebody who watches them wants to see the first one rise from 0.
+    // Initialize the series, so that the first increase is visible.
     for outcome in ["done", "failed"] {
         counter!(RELOADS, "outcome" => outcome).increment(0);
     }
     gauge!(RELOAD_FAILED).set(0.0);
 }
 
-/// Every listener with TLS, and the authorities that sign their clients: those of `tls.ca`, and those of the catalog. Cheap
-/// to clone.
+/// All TLS listeners, and the client CAs from `tls.ca` and the catalog. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct TlsListeners {
     listeners: Vec<TlsListener>,
-    authorities: Authorities,
-    offer: Arc<Mutex<Offer>>,
-    /// Has open connections judged by the authorities that were read last.
+    authorities: ClientCaStore,
+    offer: Arc<Mutex<TlsInputs>>,
+    /// Reauthorizes open connections against the current CAs.
     judge_again: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
-/// What was offered last.
-struct Offer {
+/// The inputs from which the listeners' TLS configurations are built.
+struct TlsInputs {
     config: Config,
     ca: Vec<CertificateDer<'static>>,
-    named: Named,
+    named: TrustedCatalogCas,
 }
 
-/// The authorities that people named in the catalog.
+/// The trusted CAs from the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Named {
-    /// They sign devices.
+pub(crate) struct TrustedCatalogCas {
+    /// Issuers of device certificates.
     devices: Vec<CertificateDer<'static>>,
-    /// They sign what opens nothing but enrolment.
+    /// Issuers of certificates that are valid only for enrollment.
     bootstrap: Vec<CertificateDer<'static>>,
 }
 
-impl Named {
-    pub(super) fn of(authorities: &[Known]) -> Self {
+impl TrustedCatalogCas {
+    pub(super) fn from_cas(authorities: &[CatalogCa]) -> Self {
         let mut named = Self::default();
         for known in authorities {
             if known.authority.signs_only {
@@ -89,29 +90,30 @@ enum TlsListener {
     Mqtt {
         handle: TlsHandle,
         identity: Identity,
-        inside: Inside,
+        inside: ApplicationProtocol,
     },
-    Aws(TlsSwitch),
-    Api(TlsSwitch),
+    Aws(ReloadableTls),
+    Api(ReloadableTls),
     Camera {
-        switch: TlsSwitch,
+        switch: ReloadableTls,
         is_tls12_only: bool,
     },
 }
 
 impl TlsListeners {
-    /// No listener yet. Clients are judged by `authorities`, which follow the files and the catalog from now on.
+    /// Starts without listeners. From now on, `authorities` is kept in sync with the files and the
+    /// catalog.
     pub(super) fn new(
         config: &Config,
-        authorities: Authorities,
-        named: Named,
+        authorities: ClientCaStore,
+        named: TrustedCatalogCas,
     ) -> Result<Self, StartError> {
-        let offer = Offer {
+        let offer = TlsInputs {
             config: config.clone(),
-            ca: ca(config)?,
+            ca: load_ca_file(config)?,
             named,
         };
-        offer.trust(&authorities)?;
+        offer.update_trust_store(&authorities)?;
         Ok(Self {
             listeners: Vec::new(),
             authorities,
@@ -120,23 +122,23 @@ impl TlsListeners {
         })
     }
 
-    /// This is called when other authorities may be trusted than before.
-    pub(super) fn judge_again_by(&mut self, judge: impl Fn() + Send + Sync + 'static) {
+    /// Sets the callback to run when the trusted CAs may have changed.
+    pub(super) fn set_reauthorize_hook(&mut self, judge: impl Fn() + Send + Sync + 'static) {
         self.judge_again = Some(Arc::new(judge));
     }
 
-    /// Has open connections judged by the rules of now.
-    pub(super) fn judge_again(&self) {
+    /// Reauthorizes open connections under the current rules.
+    pub(super) fn reauthorize(&self) {
         if let Some(judge_again) = &self.judge_again {
             judge_again();
         }
     }
 
-    /// What a TLS listener offers; it is replaced with the others from now on.
+    /// Builds an MQTT listener's TLS configuration and registers it for reloads.
     pub(super) fn mqtt(
         &mut self,
         identity: Identity,
-        inside: Inside,
+        inside: ApplicationProtocol,
     ) -> Result<TlsHandle, StartError> {
         let handle = TlsHandle::new(self.offer.lock().mqtt(identity, inside)?);
         self.listeners.push(TlsListener::Mqtt {
@@ -147,23 +149,23 @@ impl TlsListeners {
         Ok(handle)
     }
 
-    /// What the AWS data plane offers; it is replaced with the others from now on.
-    pub(super) fn aws(&mut self) -> Result<TlsSwitch, StartError> {
-        let switch = TlsSwitch::new(self.offer.lock().aws()?);
+    /// Builds the AWS data plane's TLS configuration and registers it for reloads.
+    pub(super) fn aws(&mut self) -> Result<ReloadableTls, StartError> {
+        let switch = ReloadableTls::new(self.offer.lock().aws()?);
         self.listeners.push(TlsListener::Aws(switch.clone()));
         Ok(switch)
     }
 
-    /// What our API offers to everybody; it is replaced with the others from now on.
-    pub(super) fn api(&mut self) -> Result<TlsSwitch, StartError> {
-        let switch = TlsSwitch::new(self.offer.lock().api()?);
+    /// Builds the HTTPS API's TLS configuration and registers it for reloads.
+    pub(super) fn api(&mut self) -> Result<ReloadableTls, StartError> {
+        let switch = ReloadableTls::new(self.offer.lock().api()?);
         self.listeners.push(TlsListener::Api(switch.clone()));
         Ok(switch)
     }
 
-    /// What the port of cameras offers; it is replaced with the others from now on.
-    pub(super) fn camera(&mut self, is_tls12_only: bool) -> Result<TlsSwitch, StartError> {
-        let switch = TlsSwitch::new(self.offer.lock().camera(is_tls12_only)?);
+    /// Builds the camera listener's TLS configuration and registers it for reloads.
+    pub(super) fn camera(&mut self, is_tls12_only: bool) -> Result<ReloadableTls, StartError> {
+        let switch = ReloadableTls::new(self.offer.lock().camera(is_tls12_only)?);
         self.listeners.push(TlsListener::Camera {
             switch: switch.clone(),
             is_tls12_only,
@@ -176,31 +178,31 @@ impl TlsListeners {
         self.offer.lock().config.clone()
     }
 
-    /// Reads the files again and offers what is in them from the next handshake on. After an error everything is offered
-    /// that was before. Blocks.
+    /// Reloads the certificate files for new handshakes. On error, nothing changes. Blocks.
     pub(crate) fn reload(&self, config: &Config) -> Result<(), StartError> {
         let mut offer = self.offer.lock();
-        let fresh = Offer {
+        let fresh = TlsInputs {
             config: config.clone(),
-            ca: ca(config)?,
+            ca: load_ca_file(config)?,
             named: offer.named.clone(),
         };
         self.replace(&fresh)?;
         *offer = fresh;
         drop(offer);
-        self.judge_again();
+        self.reauthorize();
         Ok(())
     }
 
-    /// Trusts these authorities of the catalog from now on, and those before no more. Blocks.
-    pub(crate) fn trust(&self, named: Named) {
+    /// Replaces the trusted catalog CAs. Blocks.
+    pub(crate) fn set_catalog_cas(&self, named: TrustedCatalogCas) {
         let mut offer = self.offer.lock();
         if offer.named == named {
             return;
         }
         offer.named = named;
-        // Who is not trusted any more is out in any case; who is new has to pass a handshake first.
-        let judged = offer.trust(&self.authorities);
+        // Removed CAs lose trust even if the listeners cannot be updated. New CAs also need that
+        // update to pass the handshake.
+        let judged = offer.update_trust_store(&self.authorities);
         let offered = judged.and_then(|()| self.replace(&offer));
         drop(offer);
         match offered {
@@ -210,10 +212,10 @@ impl TlsListeners {
                 tracing::error!(%error, "cannot apply the catalog's CAs to the listeners: fix the error, then reload the certificates");
             },
         }
-        self.judge_again();
+        self.reauthorize();
     }
 
-    fn replace(&self, offer: &Offer) -> Result<(), StartError> {
+    fn replace(&self, offer: &TlsInputs) -> Result<(), StartError> {
         let read = |listener: &TlsListener| match listener {
             TlsListener::Mqtt {
                 identity, inside, ..
@@ -223,7 +225,7 @@ impl TlsListeners {
             TlsListener::Camera { is_tls12_only, .. } => offer.camera(*is_tls12_only),
         };
         let fresh: Vec<_> = self.listeners.iter().map(read).collect::<Result<_, _>>()?;
-        offer.trust(&self.authorities)?;
+        offer.update_trust_store(&self.authorities)?;
         for (listener, config) in self.listeners.iter().zip(fresh) {
             match listener {
                 TlsListener::Mqtt { handle, .. } => handle.replace(config),
@@ -236,39 +238,39 @@ impl TlsListeners {
     }
 }
 
-/// Counts an attempt to read the certificates again.
 pub(crate) fn count_reload(done: bool) {
     let outcome = if done { "done" } else { "failed" };
     counter!(RELOADS, "outcome" => outcome).increment(1);
     gauge!(RELOAD_FAILED).set(f64::from(u8::from(!done)));
 }
 
-impl Offer {
-    /// Has clients judged by these authorities.
-    fn trust(&self, authorities: &Authorities) -> Result<(), StartError> {
+impl TlsInputs {
+    /// Replaces the CAs in `authorities` with these.
+    fn update_trust_store(&self, authorities: &ClientCaStore) -> Result<(), StartError> {
         let devices = [self.ca.as_slice(), &self.named.devices].concat();
         let replaced = authorities.replace(&devices, &self.named.bootstrap);
         replaced.map_err(|error| StartError::Tls(error.to_string()))
     }
 
     fn aws(&self) -> Result<Arc<ServerTls>, StartError> {
-        let (chain, key) = self.pair()?;
-        let offered = server::tls(chain, key, self.devices()?);
+        let (chain, key) = self.load_chain_and_key()?;
+        let offered = server::tls(chain, key, self.device_roots()?);
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 
     fn camera(&self, is_tls12_only: bool) -> Result<Arc<ServerTls>, StartError> {
-        let (chain, key) = self.pair()?;
+        let (chain, key) = self.load_chain_and_key()?;
         let offered = server::camera_tls(chain, key, is_tls12_only);
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 
-    /// The API's own certificate or that of all. Devices may show theirs, and new ones what is good for enrolment.
+    /// Uses the API's own certificate or the shared one. Clients may present a device or bootstrap
+    /// certificate.
     fn api(&self) -> Result<Arc<ServerTls>, StartError> {
         let api = self.config.api.as_ref();
         let api = api.ok_or_else(|| StartError::Tls("no [api] section".to_owned()))?;
-        let mut clients = self.devices()?;
-        add_named(&mut clients, &self.named.bootstrap);
+        let mut clients = self.device_roots()?;
+        add_catalog_cas(&mut clients, &self.named.bootstrap);
         let chain = renewal::chain(&self.config.node.data_dir, &api.pair.certificate)?;
         let key = umbel_pki::load_key(&api.pair.key)?;
         let offered = server::api_tls(chain, key, Some(clients).filter(|all| !all.is_empty()));
@@ -276,16 +278,22 @@ impl Offer {
     }
 
     /// A client certificate is required where it is the identity.
-    fn mqtt(&self, identity: Identity, inside: Inside) -> Result<Arc<ServerTls>, StartError> {
-        let (chain, key) = self.pair()?;
+    fn mqtt(
+        &self,
+        identity: Identity,
+        inside: ApplicationProtocol,
+    ) -> Result<Arc<ServerTls>, StartError> {
+        let (chain, key) = self.load_chain_and_key()?;
         let clients = match identity {
             Identity::Certificate => {
-                let mut clients = self.devices()?;
-                // Who comes with one of these may ask for an identity.
-                add_named(&mut clients, &self.named.bootstrap);
+                let mut clients = self.device_roots()?;
+                // Clients with a bootstrap certificate may connect to enroll.
+                add_catalog_cas(&mut clients, &self.named.bootstrap);
                 ClientCertificates::Required(Arc::new(clients))
             },
-            Identity::SharedCertificate => ClientCertificates::Required(Arc::new(self.devices()?)),
+            Identity::SharedCertificate => {
+                ClientCertificates::Required(Arc::new(self.device_roots()?))
+            },
             Identity::ClientId | Identity::Password | Identity::Anonymous => {
                 ClientCertificates::None
             },
@@ -300,39 +308,39 @@ impl Offer {
     }
 
     /// The server's chain and key.
-    fn pair(&self) -> Result<Pair, StartError> {
+    fn load_chain_and_key(&self) -> Result<ChainAndKey, StartError> {
         let tls = self.config.tls.as_ref();
         let tls = tls.ok_or_else(|| StartError::Tls("no [tls] section".to_owned()))?;
         let chain = renewal::chain(&self.config.node.data_dir, &tls.certificate)?;
         Ok((chain, umbel_pki::load_key(&tls.key)?))
     }
 
-    /// Who may sign devices.
-    fn devices(&self) -> Result<RootCertStore, StartError> {
+    /// Returns the roots for device certificates.
+    fn device_roots(&self) -> Result<RootCertStore, StartError> {
         let mut authorities = RootCertStore::empty();
         for certificate in &self.ca {
             let added = authorities.add(certificate.clone());
             added.map_err(|error| StartError::Tls(error.to_string()))?;
         }
-        add_named(&mut authorities, &self.named.devices);
+        add_catalog_cas(&mut authorities, &self.named.devices);
         Ok(authorities)
     }
 }
 
-type Pair = (
+type ChainAndKey = (
     Vec<CertificateDer<'static>>,
     rustls::pki_types::PrivateKeyDer<'static>,
 );
 
-/// The authorities of the file; none without TLS.
-fn ca(config: &Config) -> Result<Vec<CertificateDer<'static>>, StartError> {
+/// Loads `tls.ca`. Empty if TLS is not configured.
+fn load_ca_file(config: &Config) -> Result<Vec<CertificateDer<'static>>, StartError> {
     let tls = config.tls.as_ref();
     let read = tls.map(|tls| umbel_pki::load_certificates(&tls.ca));
     Ok(read.transpose()?.unwrap_or_default())
 }
 
-/// One that cannot be used must not keep out those of the others.
-fn add_named(authorities: &mut RootCertStore, named: &[CertificateDer<'static>]) {
+/// Skips unusable CAs, so that they do not lock out the devices of other CAs.
+fn add_catalog_cas(authorities: &mut RootCertStore, named: &[CertificateDer<'static>]) {
     let (_, unfit) = authorities.add_parsable_certificates(named.iter().cloned());
     if unfit > 0 {
         tracing::warn!(

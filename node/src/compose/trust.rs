@@ -9,21 +9,21 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::{CatalogStore, Source};
 use umbel_mqtt::broker::Broker;
-use umbel_services::{certificates::Signers, identity::AccessControl, users::PasswordChecks};
+use umbel_services::{certificates::Signers, identity::AccessControl, users::PasswordChecker};
 
 use super::{
     cluster::Cluster,
     error::StartError,
-    tls::{Named, TlsListeners},
+    tls::{TlsListeners, TrustedCatalogCas},
 };
 use crate::config::Config;
 
-/// The judge of all doors for devices and apps, and the place where passwords are checked.
-pub(super) fn access(
+/// Creates the access control for devices and apps, and the password checker.
+pub(super) fn build_access_control(
     config: &Config,
     clock: &Arc<dyn Clock>,
-) -> Result<(Arc<AccessControl>, Arc<PasswordChecks>), StartError> {
-    let checks = PasswordChecks::new();
+) -> Result<(Arc<AccessControl>, Arc<PasswordChecker>), StartError> {
+    let checks = PasswordChecker::new();
     let checks = Arc::new(checks.map_err(|e| StartError::Passwords(e.to_string()))?);
     let access = AccessControl::new(
         super::settings::identity(config),
@@ -33,19 +33,20 @@ pub(super) fn access(
     Ok((Arc::new(access), checks))
 }
 
-/// Goes by people and policies, and returns when this node knows them. One that has just joined has heard of none, and would refuse everybody;
-/// one that was there before knows nearly all of them.
-pub(super) async fn known(cluster: &Cluster, access: &AccessControl) {
+/// Loads users and policies into `access`. A node that has just joined first catches up, because it
+/// would otherwise reject everyone. A restarted node is already nearly up to date.
+pub(super) async fn load_users_and_policies(cluster: &Cluster, access: &AccessControl) {
     let is_known = *cluster.catalog.watch().borrow() > 0;
     if !is_known && let Err(error) = cluster.catalog.catch_up().await {
         tracing::warn!(%error, "this node has not loaded users and policies yet");
     }
-    cluster.catalog.read(|catalog| access.adopt(catalog));
-    access.require(&cluster.freshness);
+    cluster
+        .catalog
+        .read(|catalog| access.apply_catalog(catalog));
+    access.require_freshness(&cluster.freshness);
 }
 
-/// Has devices and apps follow the policies and authorities of the catalog; open connections are judged again when these
-/// change.
+/// Applies changes to the catalog's policies and CAs, and reauthorizes open connections.
 pub(super) fn follow(
     access: &Arc<AccessControl>,
     (cluster, broker): (&Cluster, &Arc<Broker>),
@@ -77,17 +78,21 @@ struct Reloader {
 impl Reloader {
     async fn run(&self) -> TaskResult {
         let revision = *self.catalog.watch().borrow();
-        if self.catalog.read(|catalog| self.access.adopt(catalog)) {
-            self.listeners.judge_again();
+        if self
+            .catalog
+            .read(|catalog| self.access.apply_catalog(catalog))
+        {
+            self.listeners.reauthorize();
         }
         let replaced = self.access.take_replaced_passwords();
         if !replaced.is_empty() {
-            self.broker.end_revoked(&|user| replaced.contains(user));
+            self.broker
+                .disconnect_revoked(&|user| replaced.contains(user));
         }
-        let named = Named::of(&self.signers.authorities());
+        let named = TrustedCatalogCas::from_cas(&self.signers.catalog_cas());
         let listeners = self.listeners.clone();
-        // It reads files if there are others.
-        let trusted = tokio::task::spawn_blocking(move || listeners.trust(named)).await;
+        // This reads files if the CAs have changed.
+        let trusted = tokio::task::spawn_blocking(move || listeners.set_catalog_cas(named)).await;
         self.adopted.send_replace(revision);
         trusted?;
         Ok(Next::Scheduled)

@@ -1,15 +1,15 @@
-//! Addresses that exclude each other: found before the first port opens, whichever would have been second.
+//! Detects conflicting bind addresses before any port is opened.
 
 use std::net::{IpAddr, SocketAddr};
 
 use super::{
     ConfigError,
     raw::{NodeRole, Raw},
-    resolve::wrong,
+    resolve::invalid_value,
 };
 
-/// Whether two listeners of one transport cannot both have their address.
-fn clash(one: SocketAddr, other: SocketAddr) -> bool {
+/// Returns whether two bind addresses of the same transport conflict.
+fn addresses_conflict(one: SocketAddr, other: SocketAddr) -> bool {
     let (a, b) = (one.ip().to_canonical(), other.ip().to_canonical());
     // `[::]` takes IPv4, too.
     let covers = |wide: IpAddr, ip: IpAddr| {
@@ -18,8 +18,8 @@ fn clash(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() != 0 && one.port() == other.port() && (a == b || covers(a, b) || covers(b, a))
 }
 
-/// Every address that would be listened at with TCP, by its key.
-pub(super) fn taken(raw: &Raw) -> Vec<(String, SocketAddr)> {
+/// Returns every TCP bind address with its configuration key.
+pub(super) fn tcp_bind_addresses(raw: &Raw) -> Vec<(String, SocketAddr)> {
     let single = [
         ("http.bind", raw.http.bind.0),
         ("f2_certificates.bind", raw.f2_certificates.bind.0),
@@ -38,12 +38,15 @@ pub(super) fn taken(raw: &Raw) -> Vec<(String, SocketAddr)> {
     single.chain(listeners).collect()
 }
 
-/// No two listeners want the same port.
+/// Checks that no two listeners conflict.
 pub(super) fn check(raw: &Raw) -> Result<(), ConfigError> {
     let mut seen: Vec<(String, SocketAddr)> = Vec::new();
-    for (key, address) in taken(raw) {
-        if let Some((first, there)) = seen.iter().find(|(_, there)| clash(*there, address)) {
-            return Err(wrong(
+    for (key, address) in tcp_bind_addresses(raw) {
+        if let Some((first, there)) = seen
+            .iter()
+            .find(|(_, there)| addresses_conflict(*there, address))
+        {
+            return Err(invalid_value(
                 key,
                 format!("{address} is not available: {first} listens at {there}"),
             ));
@@ -58,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_clash_as_the_system_has_it() {
+    fn address_conflicts_follow_os_rules() {
         for (one, other, expected) in [
             ("127.0.0.1:1", "127.0.0.1:1", true),
             ("127.0.0.1:1", "127.0.0.1:2", false),
@@ -73,13 +76,17 @@ mod tests {
         ] {
             let address = |text: &str| text.parse::<SocketAddr>().unwrap();
             for (a, b) in [(one, other), (other, one)] {
-                assert_eq!(clash(address(a), address(b)), expected, "{a} {b}");
+                assert_eq!(
+                    addresses_conflict(address(a), address(b)),
+                    expected,
+                    "{a} {b}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_port_that_is_wanted_twice_is_named_with_both_keys() {
+    fn a_port_conflict_names_both_keys() {
         let door = |name: &str, port: u16| {
             format!(
                 "[[listener]]\nname = \"{name}\"\nkind = \"tcp\"\nbind = \"127.0.0.1:{port}\"\nidentity = \"client-id\"\n"

@@ -1,4 +1,5 @@
-//! `[cameras]`: the port at which `hive-cam` cameras get their configuration and leave their files.
+//! `[cameras]`: the listener from which `hive-cam` cameras fetch their configuration and to which
+//! they upload files.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -10,7 +11,7 @@ use umbel_services::cameras::CameraSettings;
 use super::{
     ConfigError,
     raw::{Admission, Identity, ListenerKind, NodeRole, Raw},
-    resolve::{positive, wrong},
+    resolve::{invalid_value, positive},
     schema::{self, section},
     units::{Bind, Size, Span},
 };
@@ -44,35 +45,35 @@ section!(
 /// See `[cameras]`.
 #[derive(Clone, Debug)]
 pub struct CameraPort {
-    /// Where it listens.
     pub bind: SocketAddr,
-    /// Whom cameras are to trust.
+    /// The CA bundle that cameras should trust.
     pub ca: PathBuf,
     /// Whether TLS 1.3 is not offered.
     pub is_tls12_only: bool,
-    /// The listener whose port cameras are told, once it has one; none if the settings have the port.
+    /// The MQTT listener whose bound port is advertised to cameras. `None` if `settings` already
+    /// has the port.
     pub listener: Option<String>,
-    /// What its routes go by.
     pub settings: CameraSettings,
 }
 
-/// `None` if the port is closed. `[tls]` was judged before.
+/// Returns `None` if the listener is disabled. `[tls]` must have been validated first.
 pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
     let cameras = &raw.cameras;
     let (Some(bind), Some(ca)) = (cameras.bind.0, cameras.ca.as_ref().or(raw.tls.ca.as_ref()))
     else {
         return Ok(None);
     };
-    umbel_pki::load_certificates(ca).map_err(|error| wrong("cameras.ca", error.to_string()))?;
+    umbel_pki::load_certificates(ca)
+        .map_err(|error| invalid_value("cameras.ca", error.to_string()))?;
     let reached = |key, said: &Option<String>| {
         said.as_deref()
-            .map(|said| reach(raw, key, said))
+            .map(|said| parse_advertised_address(raw, key, said))
             .transpose()
     };
     let address = reached("cameras.address", &cameras.address)?;
     let broker = reached("cameras.broker", &cameras.broker)?;
     if address.is_none() && !bind.ip().is_unspecified() {
-        reach(raw, "cameras.bind", &bind.to_string())?;
+        parse_advertised_address(raw, "cameras.bind", &bind.to_string())?;
     }
     let listener = raw.listener.iter().find(|one| {
         one.kind == ListenerKind::Tls
@@ -82,7 +83,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
     if broker.is_none() && listener.is_none() {
         let detail = "cameras need the MQTT address: set it here, or give this node a listener \
                       with kind = \"tls\" and identity = \"certificate\"";
-        return Err(wrong("cameras.broker", detail));
+        return Err(invalid_value("cameras.broker", detail));
     }
     Ok(Some(CameraPort {
         bind,
@@ -105,9 +106,14 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
     }))
 }
 
-/// Host and port of an address that cameras are told. They hang up without a word if the certificate is not for it.
-fn reach(raw: &Raw, key: &str, said: &str) -> Result<(String, u16), ConfigError> {
-    let unfit = || wrong(key, format!("`{said}` is not like 192.0.2.10:80"));
+/// Parses an address advertised to cameras into host and port. Cameras disconnect silently if the
+/// server certificate does not cover it.
+fn parse_advertised_address(
+    raw: &Raw,
+    key: &str,
+    said: &str,
+) -> Result<(String, u16), ConfigError> {
+    let unfit = || invalid_value(key, format!("`{said}` is not like 192.0.2.10:80"));
     let authority = said
         .parse::<Authority>()
         .ok()
@@ -129,13 +135,13 @@ fn reach(raw: &Raw, key: &str, said: &str) -> Result<(String, u16), ConfigError>
     let leaf = chain
         .first()
         .and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
-    // MQTT may be another node's, with another certificate.
+    // The broker may be another node with a different certificate.
     if key != "cameras.broker" && leaf.is_some_and(|leaf| verify_server_name(&leaf, &name).is_err())
     {
         let detail = format!(
             "`tls.certificate` is not valid for {host}, so no camera would trust it: `umbel ca server {host}` creates one"
         );
-        return Err(wrong(key, detail));
+        return Err(invalid_value(key, detail));
     }
     Ok((host.to_owned(), port))
 }

@@ -1,16 +1,16 @@
-//! `[cluster]`: checked, with what is absent filled in from what is there.
+//! `[cluster]`: validation and derived defaults.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use super::{
     ConfigError,
     raw::{self, NodeRole},
-    resolve::{positive, wrong},
+    resolve::{invalid_value, positive},
 };
 
-/// Longest failure domain's name, as it is gossiped to everybody.
+/// Bounded because the zone name is gossiped to all nodes.
 const ZONE_BYTES_MAX: usize = 64;
-/// Most seeds: a list longer than any sensible cluster is a slip.
+/// A longer list exceeds any sensible cluster and is probably a mistake.
 const SEEDS_MAX: usize = 64;
 
 /// See `[cluster]`.
@@ -18,15 +18,14 @@ const SEEDS_MAX: usize = 64;
 pub struct Cluster {
     /// Number of shards.
     pub shards: u16,
-    /// How other nodes are spoken to; none in a cluster of one.
+    /// `None` on a standalone node.
     pub link: Option<Link>,
-    /// What this node does.
     pub roles: BTreeSet<NodeRole>,
     /// Failure domain; may be empty.
     pub zone: String,
-    /// Where clients are pointed to that another node sends here.
+    /// The address to which other nodes redirect clients for this node.
     pub gateway_address: Option<String>,
-    /// How often an owner says that it is there.
+    /// The Raft heartbeat interval.
     pub heartbeat: Duration,
     /// Shortest election timeout.
     pub election_min: Duration,
@@ -42,50 +41,50 @@ pub struct Cluster {
     pub leaderless_max: Duration,
 }
 
-/// How other nodes are spoken to.
+/// Settings for communication between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Where they reach this node (TCP).
+    /// The bind address of the cluster link (TCP).
     pub bind: SocketAddr,
-    /// The same as others see it, `host:port` or `host`; none: as it is bound.
+    /// The advertised `host:port` or `host`. Defaults to the bind address.
     pub advertise: Option<String>,
-    /// Where their gossip arrives (UDP).
+    /// The bind address for gossip (UDP).
     pub gossip_bind: SocketAddr,
-    /// Whom to ask first, `host:port`.
+    /// The initial peers, as `host:port`.
     pub seeds: Vec<String>,
 }
 
 pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
     let roles: BTreeSet<_> = raw.roles.iter().copied().collect();
     if roles.is_empty() {
-        return Err(wrong(
+        return Err(invalid_value(
             "cluster.roles",
             "must name at least one of voter, shards, gateway",
         ));
     }
     let link = link(raw)?;
     if link.is_none() && roles.len() < 3 {
-        return Err(wrong(
+        return Err(invalid_value(
             "cluster.roles",
             "a node without `bind` is standalone and has every role",
         ));
     }
     if raw.zone.len() > ZONE_BYTES_MAX || raw.zone.chars().any(char::is_control) {
-        return Err(wrong(
+        return Err(invalid_value(
             "cluster.zone",
             format!("must be printable and at most {ZONE_BYTES_MAX} bytes long"),
         ));
     }
     let (heartbeat, min, max) = (raw.heartbeat.0, raw.election_min.0, raw.election_max.0);
-    // Three heartbeats: one that is late must not cost an owner its shards.
+    // Require three heartbeats, so that a single late one does not cost an owner its shards.
     if heartbeat.is_zero() || min < heartbeat * 3 || max <= min {
-        return Err(wrong(
+        return Err(invalid_value(
             "cluster.election_min",
             "must be at least three times `heartbeat`, and less than `election_max`",
         ));
     }
     if let Some(address) = &raw.gateway_address {
-        host_and_port("cluster.gateway_address", address)?;
+        check_host_and_port("cluster.gateway_address", address)?;
     }
     Ok(Cluster {
         shards: positive("cluster.shards", raw.shards)?,
@@ -111,12 +110,12 @@ fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
             ("cluster.seeds", !raw.seeds.is_empty()),
         ];
         return match lonely.into_iter().find(|(_, is_set)| *is_set) {
-            Some((key, _)) => Err(wrong(key, "has no effect without `cluster.bind`")),
+            Some((key, _)) => Err(invalid_value(key, "has no effect without `cluster.bind`")),
             None => Ok(None),
         };
     };
     if raw.advertise.is_none() && bind.ip().is_unspecified() {
-        return Err(wrong(
+        return Err(invalid_value(
             "cluster.advertise",
             "must be set to the address at which other nodes reach this one, because `bind` is a wildcard address",
         ));
@@ -124,16 +123,16 @@ fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
     if let Some(advertise) = &raw.advertise
         && advertise.trim().is_empty()
     {
-        return Err(wrong("cluster.advertise", "is empty"));
+        return Err(invalid_value("cluster.advertise", "is empty"));
     }
     if raw.seeds.len() > SEEDS_MAX {
-        return Err(wrong(
+        return Err(invalid_value(
             "cluster.seeds",
             format!("has more than {SEEDS_MAX} entries"),
         ));
     }
     for seed in &raw.seeds {
-        host_and_port("cluster.seeds", seed)?;
+        check_host_and_port("cluster.seeds", seed)?;
     }
     Ok(Some(Link {
         bind,
@@ -143,8 +142,8 @@ fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
     }))
 }
 
-/// Whether a text is `host:port`; whether the name exists is found out when it is used.
-fn host_and_port(key: &str, text: &str) -> Result<(), ConfigError> {
+/// Checks the `host:port` syntax. The name is resolved only on use.
+fn check_host_and_port(key: &str, text: &str) -> Result<(), ConfigError> {
     let is_good = text.parse::<SocketAddr>().is_ok()
         || text.rsplit_once(':').is_some_and(|(host, port)| {
             !host.is_empty()
@@ -154,7 +153,7 @@ fn host_and_port(key: &str, text: &str) -> Result<(), ConfigError> {
     if is_good {
         Ok(())
     } else {
-        Err(wrong(key, format!("`{text}` is not host:port")))
+        Err(invalid_value(key, format!("`{text}` is not host:port")))
     }
 }
 
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_an_address_for_others_is_alone() {
+    fn a_node_without_a_cluster_address_is_standalone() {
         let alone = read("").expect("usable");
         assert_eq!(alone.link, None);
         assert_eq!(alone.roles.len(), 3);
@@ -178,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn gossip_goes_where_the_link_goes_unless_told_otherwise() {
+    fn gossip_defaults_to_the_link_address() {
         let link =
             read("bind = \"10.0.0.1:7400\"\nseeds = [\"umbel.example:7400\", \"[::1]:7400\"]")
                 .expect("usable")
@@ -189,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_nobody_could_use_is_refused() {
+    fn invalid_cluster_settings_are_rejected() {
         for (text, key) in [
             ("bind = \"0.0.0.0:7400\"", "cluster.advertise"),
             (

@@ -1,4 +1,4 @@
-//! `[events]`, `[media]` and `[faces]`: what is kept of what devices see and hear, where, and for how long.
+//! `[events]`, `[media]` and `[faces]`: storage and retention of device events and their media.
 
 use std::{
     path::{Path, PathBuf},
@@ -12,7 +12,7 @@ use umbel_media::Bucket;
 use super::{
     ConfigError,
     raw::Raw,
-    resolve::wrong,
+    resolve::invalid_value,
     schema::{self, section},
     units::{Size, Span},
 };
@@ -20,8 +20,8 @@ use umbel_ctl::text_file;
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// Room that media leave free above `storage.reserve`, at least. It is more than the history leaves, which would delete its own
-/// files to make room for them.
+/// Minimum space that media leave free above `storage.reserve`. They leave more than the history
+/// does, which would otherwise delete its own files as media grow.
 const HEADROOM: u64 = 64 << 20;
 
 section!(
@@ -73,16 +73,16 @@ section!(
     }
 );
 
-/// The three sections as the node uses them.
+/// The three sections, resolved.
 #[derive(Clone, Debug)]
 pub struct DeviceEvents {
-    /// How long an event is kept.
+    /// Event retention.
     pub keep: Duration,
-    /// How many are.
+    /// Limits on the number of events.
     pub limits: Limits,
-    /// Where their files go.
+    /// Storage for attachments.
     pub media: umbel_media::Config,
-    /// Empty, or a path without a slash at its end.
+    /// Empty, or a path without a trailing slash.
     pub path_prefix: String,
 }
 
@@ -90,7 +90,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
     let Raw { events, media, .. } = raw;
     for (key, keep) in [("events.keep", events.keep), ("media.keep", media.keep)] {
         if keep.0 < Duration::from_secs(1) {
-            return Err(wrong(key, "at least 1s; 0 does not mean forever"));
+            return Err(invalid_value(key, "at least 1s; 0 does not mean forever"));
         }
     }
     for (key, most) in [
@@ -100,7 +100,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
         ("media.max_file_size", media.max_file_size.0),
     ] {
         if most == 0 {
-            return Err(wrong(key, "must be more than 0"));
+            return Err(invalid_value(key, "must be more than 0"));
         }
     }
     let reserve = raw.storage.reserve.0;
@@ -122,7 +122,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
 fn path_prefix(said: &str) -> Result<String, ConfigError> {
     let path = said.trim().trim_matches('/');
     if path.contains(|c: char| !c.is_ascii_graphic() || "?#:".contains(c)) {
-        return Err(wrong(
+        return Err(invalid_value(
             "faces.path_prefix",
             "must be a path like /iot-broker/api",
         ));
@@ -137,7 +137,7 @@ fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
     if media.s3_bucket.is_none() && media.s3_endpoint.is_none() {
         return Ok(None);
     }
-    let missing = |key| move || wrong(key, "is missing, and an S3 store needs it");
+    let missing = |key| move || invalid_value(key, "is missing, and an S3 store needs it");
     let name = media
         .s3_bucket
         .as_deref()
@@ -162,7 +162,7 @@ fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
         .map(|path| read("media.s3_ca", path))
         .transpose()?;
     let tls = umbel_web::client_config(ca.as_deref(), None);
-    let tls = tls.map_err(|why| wrong("media.s3_ca", why.to_string()))?;
+    let tls = tls.map_err(|why| invalid_value("media.s3_ca", why.to_string()))?;
     let place = (name, media.s3_region.as_str());
     let bucket = Bucket::new(
         endpoint,
@@ -172,12 +172,13 @@ fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
         tls,
     );
     let like = |why| format!("must be like https://s3.example.com: {why}");
-    let bucket = bucket.map_err(|why| wrong("media.s3_endpoint", like(why)))?;
-    Ok(Some(bucket.below(&media.s3_prefix)))
+    let bucket = bucket.map_err(|why| invalid_value("media.s3_endpoint", like(why)))?;
+    Ok(Some(bucket.with_prefix(&media.s3_prefix)))
 }
 
 fn read(key: &str, path: &Path) -> Result<String, ConfigError> {
-    let unread = |why: &dyn std::fmt::Display| wrong(key, format!("{}: {why}", path.display()));
+    let unread =
+        |why: &dyn std::fmt::Display| invalid_value(key, format!("{}: {why}", path.display()));
     let text = text_file::read(path).map_err(|why| unread(&why))?;
     if text.trim().is_empty() {
         return Err(unread(&"the file is empty"));

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ConfigError,
-    resolve::wrong,
+    resolve::invalid_value,
     schema::{self, section},
     units::{Bind, Span},
 };
@@ -28,26 +28,28 @@ section!(
 
 /// See `[f2_certificates]`.
 #[derive(Clone, Copy, Debug)]
-pub struct CertificateService {
-    /// Where it listens.
+pub struct F2CertificatesConfig {
     pub bind: SocketAddr,
-    /// Whether it answers to any name.
+    /// Whether requests with any host name are accepted.
     pub open_to_network: bool,
     /// How long a new certificate is valid.
     pub valid_for: Duration,
 }
 
-/// `None` if it is off.
-pub(super) fn resolve(raw: &F2Certificates) -> Result<Option<CertificateService>, ConfigError> {
+/// Returns `None` if the service is disabled.
+pub(super) fn resolve(raw: &F2Certificates) -> Result<Option<F2CertificatesConfig>, ConfigError> {
     if raw.bind.0.is_some_and(|bind| !bind.ip().is_loopback()) && !raw.open_to_network {
         let detail = "it gives private keys to any client, so it must bind to loopback; in a \
                       trusted network, set `open_to_network = true`";
-        return Err(wrong("f2_certificates.bind", detail));
+        return Err(invalid_value("f2_certificates.bind", detail));
     }
     if !(Duration::from_secs(1)..=YEAR * 30).contains(&raw.valid_for.0) {
-        return Err(wrong("f2_certificates.valid_for", "from 1s to 10950d"));
+        return Err(invalid_value(
+            "f2_certificates.valid_for",
+            "from 1s to 10950d",
+        ));
     }
-    Ok(raw.bind.0.map(|bind| CertificateService {
+    Ok(raw.bind.0.map(|bind| F2CertificatesConfig {
         bind,
         open_to_network: raw.open_to_network,
         valid_for: raw.valid_for.0,

@@ -1,4 +1,4 @@
-//! `[history]`: what is kept of what devices send, and for how long.
+//! `[history]`: storage and retention of device data.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     ConfigError,
     raw::{NodeRole, Raw},
-    resolve::wrong,
+    resolve::invalid_value,
     schema::{self, section},
     units::{Size, Span},
 };
@@ -15,8 +15,8 @@ use super::{
 const DAY: Duration = Duration::from_hours(24);
 const MIB: u64 = 1 << 20;
 
-/// Room that the history leaves free above `storage.reserve`, at least: it looks at the disk between its writes, and the log may
-/// grow meanwhile.
+/// Minimum space that the history leaves free above `storage.reserve`. It checks the disk only
+/// between writes, and the log may grow meanwhile.
 const HEADROOM: u64 = 64 * MIB;
 
 section!(
@@ -49,7 +49,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<umbel_history::Config>, Config
     ] {
         if keep.0 < DAY {
             let detail = "at least 1d, since whole days are deleted; `m` is minutes, and `history.enabled = false` keeps nothing";
-            return Err(wrong(key, detail));
+            return Err(invalid_value(key, detail));
         }
     }
     for (key, size) in [
@@ -57,7 +57,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<umbel_history::Config>, Config
         ("history.memory", history.memory),
     ] {
         if size.0 < MIB {
-            return Err(wrong(key, "at least 1MiB"));
+            return Err(invalid_value(key, "at least 1MiB"));
         }
     }
     let reserve = raw.storage.reserve.0;

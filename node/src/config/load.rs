@@ -1,4 +1,4 @@
-//! From file and environment to raw values, remembering where each came from.
+//! Loads raw values from the file and the environment, tracking the origin of each.
 
 use std::{
     collections::BTreeMap,
@@ -13,43 +13,40 @@ use toml::{Table, Value};
 use umbel_core::{catalog::Kind, text};
 
 use super::{
-    Config, ConfigError, Own, addresses,
+    Config, ConfigError, ConfiguredResource, addresses,
     raw::{self, Raw},
     resolve,
     suggest::with_suggestion,
 };
 
 const PREFIX: &str = "UMBEL__";
-/// What word processors and web pages make of quotes and spaces.
+/// Characters that word processors and web pages substitute for quotes and spaces.
 const LOOKALIKES: [char; 7] = ['“', '”', '„', '‘', '’', '\u{a0}', '\u{200b}'];
 
-/// Where a value came from.
+/// The source of a configuration value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The file.
     File(PathBuf),
-    /// An environment variable.
     Environment(String),
 }
 
-/// A configuration that was checked, and the origin of every value that is not a default.
+/// A validated configuration, with the origin of every non-default value.
 #[derive(Debug)]
-pub struct Loaded {
-    /// What will be used.
+pub struct LoadedConfig {
     pub config: Config,
-    /// What was written, defaults filled in.
+    /// The values as written, with defaults filled in.
     pub(super) raw: Raw,
     /// Dotted key → origin.
     pub(super) origins: BTreeMap<String, Origin>,
 }
 
-impl Loaded {
-    /// Every address that is listened at with TCP, with the key that names it.
+impl LoadedConfig {
+    /// Returns every TCP bind address with its configuration key.
     pub fn addresses(&self) -> Vec<(String, SocketAddr)> {
-        addresses::taken(&self.raw)
+        addresses::tcp_bind_addresses(&self.raw)
     }
 
-    /// Every file that is read at a start, with the key that names it.
+    /// Returns the files read at startup, each with its configuration key.
     pub fn files(&self) -> Vec<(String, PathBuf)> {
         let (tls, policy) = (&self.raw.tls, &self.raw.policy);
         let tls = [
@@ -93,25 +90,26 @@ impl Loaded {
     }
 }
 
-/// Reads the file (if one is named), lays the environment over it, and checks everything.
+/// Reads the file, if any, applies environment overrides and validates the result.
 ///
-/// The environment is the whole one (`std::env::vars_os`): what others put there may be anything, and counts for nothing.
+/// `environment` is the entire environment (`std::env::vars_os`). Unrelated variables are ignored,
+/// whatever they contain.
 pub fn load(
     path: Option<&Path>,
     environment: impl Iterator<Item = (OsString, OsString)>,
-) -> Result<Loaded, ConfigError> {
+) -> Result<LoadedConfig, ConfigError> {
     let mut origins = BTreeMap::new();
     let mut table = match path {
         Some(path) => {
             let table = read(path)?;
-            mark(&table, "", &Origin::File(path.to_owned()), &mut origins);
+            record_origins(&table, "", &Origin::File(path.to_owned()), &mut origins);
             table
         },
         None => Table::new(),
     };
     let mut raw = Raw::default();
     if path.is_some() {
-        raw = typed(&table, || path_shown(path))?;
+        raw = typed(&table, || display_path(path))?;
     }
     for (name, value) in environment {
         let name = name.to_string_lossy();
@@ -124,34 +122,36 @@ pub fn load(
         }
     }
     if path.is_none() && raw.listener.is_empty() {
-        raw.listener.push(raw::Listener::of_this_machine());
+        raw.listener.push(raw::Listener::loopback_default());
     }
-    let mut config = resolve::resolve(&raw).map_err(|error| placed(error, path, &origins))?;
-    config.own = own(&raw, path);
-    Ok(Loaded {
+    let mut config = resolve::resolve(&raw).map_err(|error| with_origin(error, path, &origins))?;
+    config.own = configured_resources(&raw, path);
+    Ok(LoadedConfig {
         config,
         raw,
         origins,
     })
 }
 
-/// The users and policies that are defined here, and where.
-fn own(raw: &Raw, path: Option<&Path>) -> Vec<Own> {
+/// Lists the users and policies that the configuration defines, with their files.
+fn configured_resources(raw: &Raw, path: Option<&Path>) -> Vec<ConfiguredResource> {
     let policies = [("device", &raw.policy.device), ("app", &raw.policy.app)];
     let policies = policies
         .into_iter()
         .filter_map(|(name, file)| Some((Kind::Policy, name, file.as_deref()?)));
     let users = raw.user.iter();
     let users = users.filter_map(|user| Some((Kind::User, user.name.as_str(), path?)));
-    let own = policies.chain(users).map(|(kind, name, file)| Own {
-        kind,
-        name: name.to_owned(),
-        file: std::path::absolute(file).unwrap_or_else(|_| file.to_owned()),
-    });
+    let own = policies
+        .chain(users)
+        .map(|(kind, name, file)| ConfiguredResource {
+            kind,
+            name: name.to_owned(),
+            file: std::path::absolute(file).unwrap_or_else(|_| file.to_owned()),
+        });
     own.collect()
 }
 
-fn path_shown(path: Option<&Path>) -> String {
+fn display_path(path: Option<&Path>) -> String {
     path.map_or_else(String::new, |path| path.display().to_string())
 }
 
@@ -163,8 +163,9 @@ fn typed(table: &Table, place: impl Fn() -> String) -> Result<Raw, ConfigError> 
     })
 }
 
-/// Says where a value that cannot be used was set. Lists and what is missing can only be written in the file.
-fn placed(
+/// Adds the origin of an invalid value to its error. Lists and missing keys are attributed to the
+/// file.
+fn with_origin(
     error: ConfigError,
     path: Option<&Path>,
     origins: &BTreeMap<String, Origin>,
@@ -219,7 +220,12 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
     toml::from_str::<Table>(&text).map_err(syntax)
 }
 
-fn mark(table: &Table, prefix: &str, origin: &Origin, origins: &mut BTreeMap<String, Origin>) {
+fn record_origins(
+    table: &Table,
+    prefix: &str,
+    origin: &Origin,
+    origins: &mut BTreeMap<String, Origin>,
+) {
     for (key, value) in table {
         let path = if prefix.is_empty() {
             key.clone()
@@ -230,15 +236,15 @@ fn mark(table: &Table, prefix: &str, origin: &Origin, origins: &mut BTreeMap<Str
         if let Value::Table(inner) = value
             && prefix.is_empty()
         {
-            mark(inner, &path, origin, origins);
+            record_origins(inner, &path, origin, origins);
         } else {
             origins.insert(path, origin.clone());
         }
     }
 }
 
-/// `UMBEL__SECTION__KEY=value` sets `section.key`. A value that is TOML is taken as such, else as text; so is one that is
-/// TOML where text is wanted, as in a zone called 1.
+/// Applies `UMBEL__SECTION__KEY=value` to `section.key`. The value is parsed as TOML. It is used as
+/// a string if it is not valid TOML or if the key expects a string, as with a zone named `1`.
 fn overlay(
     table: &mut Table,
     name: &str,
@@ -272,7 +278,7 @@ fn overlay(
     let as_text = Value::String(text.to_owned());
     let raw = match value {
         Some(value) => with(value).or_else(|as_value| {
-            // The one of the two that knows what is wanted.
+            // Report the error that best describes the expected value.
             let is_type = |error: &ConfigError| error.to_string().contains(": invalid type: ");
             with(as_text).map_err(|error| if is_type(&error) { as_value } else { error })
         })?,

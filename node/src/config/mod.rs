@@ -1,7 +1,8 @@
-//! Configuration in two stages: what was written ([`raw`]), then what will be used ([`resolve`]).
+//! Configuration in two stages: parsed as written ([`raw`]), then validated for use ([`resolve`]).
 //!
-//! Everything is checked before the first port opens. Unknown keys are errors with a suggestion; every key can be
-//! overridden from the environment as `UMBEL__SECTION__KEY`. The environment is read here, once, and nowhere else.
+//! Everything is checked before the first port opens. Unknown keys are errors with a suggestion.
+//! Every key can be overridden from the environment as `UMBEL__SECTION__KEY`. The environment is
+//! read once, and only here.
 
 mod addresses;
 mod cameras;
@@ -32,49 +33,46 @@ use thiserror::Error;
 
 pub use self::{
     cameras::CameraPort,
-    certificates::{Pair, Tls},
+    certificates::{CertificateFiles, Tls},
     cluster::{Cluster, Link},
     events::DeviceEvents,
-    f2_certificates::CertificateService,
-    load::{Loaded, Origin, load},
+    f2_certificates::F2CertificatesConfig,
+    load::{LoadedConfig, Origin, load},
     mqtt::Mqtt,
     quotas::ResolvedQuotas,
     raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole},
     reference::reference,
     resolved::{
-        Actors, Api, Aws, Config, Devices, Http, Listener, Log, Node, Own, Policies, Shadows,
-        Storage,
+        Actors, Api, Aws, Config, ConfiguredResource, Devices, Http, Listener, Log, Node, Policies,
+        Shadows, Storage,
     },
     show::show,
 };
 
-/// Why a configuration cannot be used. Nothing was started.
+/// An invalid configuration. Nothing has been started.
 #[derive(Debug, Error)]
 pub enum ConfigError {
     /// The file could not be read.
     #[error("{path}: {source}")]
     File {
-        /// Which file.
         path: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// The text is no TOML, or a key or value is not known.
+    /// The text is not valid TOML, or a key or value is unknown.
     #[error("{place}: {detail}")]
     Syntax {
         /// File and line, or environment variable.
         place: String,
-        /// What is wrong, with a suggestion where there is one.
+        /// The error, with a suggestion if there is one.
         detail: String,
     },
-    /// A value is of the right type and still cannot be used.
+    /// A value has the right type but is invalid.
     #[error("{place}{key}: {detail}")]
     Value {
-        /// Where the key was set, with a colon; empty if nowhere.
+        /// The location of the key followed by a colon, or empty if the key was not set.
         place: String,
         /// The key, dotted.
         key: String,
-        /// What is wrong.
         detail: String,
     },
 }

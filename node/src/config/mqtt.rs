@@ -1,4 +1,4 @@
-//! `[mqtt]`: bounds of connections, packets and sessions.
+//! `[mqtt]`: limits on connections, packets and sessions.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use umbel_core::topic;
 
 use super::{
     ConfigError, raw,
-    resolve::{positive, size, wrong},
+    resolve::{invalid_value, positive, size},
 };
 
 /// See `[mqtt]`.
@@ -40,10 +40,13 @@ pub(super) fn resolve(raw: &raw::Mqtt) -> Result<Mqtt, ConfigError> {
     let max_connect_size = packet("mqtt.max_connect_size", raw.max_connect_size.0)?;
     if raw.topic_levels_max > topic::LEVELS_MAX {
         let detail = format!("must not be above {}", topic::LEVELS_MAX);
-        return Err(wrong("mqtt.topic_levels_max", detail));
+        return Err(invalid_value("mqtt.topic_levels_max", detail));
     }
     if raw.topic_bytes_max > usize::from(u16::MAX) {
-        return Err(wrong("mqtt.topic_bytes_max", "must not be above 65535"));
+        return Err(invalid_value(
+            "mqtt.topic_bytes_max",
+            "must not be above 65535",
+        ));
     }
     Ok(Mqtt {
         max_packet_size,
@@ -77,7 +80,7 @@ fn packet(key: &str, bytes: u64) -> Result<u32, ConfigError> {
     u32::try_from(bytes)
         .ok()
         .filter(|bytes| (1024..=256 << 20).contains(bytes))
-        .ok_or_else(|| wrong(key, "must be from 1KiB to 256MiB"))
+        .ok_or_else(|| invalid_value(key, "must be from 1KiB to 256MiB"))
 }
 
 #[cfg(test)]
@@ -90,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_nobody_could_live_with_is_refused_by_its_key() {
+    fn an_unusable_limit_is_rejected_with_its_key() {
         assert!(read("").is_ok());
         for (key, value) in [
             ("max_connect_size", "\"500B\""),

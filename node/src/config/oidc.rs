@@ -1,4 +1,4 @@
-//! `[oidc]`: checked as far as it can be without asking the provider, which may be away when a node starts.
+//! `[oidc]`: validated without contacting the provider, which may be down when a node starts.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -11,14 +11,14 @@ use umbel_web::is_private;
 use super::{
     ConfigError,
     raw::{self, Raw},
-    resolve::wrong,
+    resolve::invalid_value,
 };
 
 pub(super) fn resolve(raw: &Raw) -> Result<Option<OidcSettings>, ConfigError> {
     let Raw { oidc, api, .. } = raw;
     let Some(issuer) = &oidc.issuer else {
         if oidc.client_id.is_some() || !oidc.groups.is_empty() {
-            return Err(wrong(
+            return Err(invalid_value(
                 "oidc.issuer",
                 "is required: the URL of the identity provider",
             ));
@@ -27,11 +27,11 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<OidcSettings>, ConfigError> {
     };
     if api.bind.0.is_none() {
         let detail = "the provider redirects users to [api], which is off";
-        return Err(wrong("oidc.issuer", detail));
+        return Err(invalid_value("oidc.issuer", detail));
     }
     let client_id = oidc.client_id.clone().filter(|id| !id.is_empty());
     let client_id = client_id.ok_or_else(|| {
-        wrong(
+        invalid_value(
             "oidc.client_id",
             "is required: Umbel's client ID at the provider",
         )
@@ -42,7 +42,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<OidcSettings>, ConfigError> {
     let mut scopes: Vec<_> = scopes.collect();
     scopes.dedup();
     Ok(Some(OidcSettings {
-        issuer: origin_or_path("oidc.issuer", issuer)?,
+        issuer: parse_secure_url("oidc.issuer", issuer)?,
         client_id,
         client_secret: secret(oidc)?,
         scope: scopes.join(" "),
@@ -52,7 +52,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<OidcSettings>, ConfigError> {
         url: oidc
             .url
             .as_ref()
-            .map(|url| origin_or_path("oidc.url", url))
+            .map(|url| parse_secure_url("oidc.url", url))
             .transpose()?,
         roots: oidc
             .ca
@@ -62,15 +62,15 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<OidcSettings>, ConfigError> {
     }))
 }
 
-/// A URL that nobody on the way can read, without a slash at its end.
-fn origin_or_path(key: &str, url: &str) -> Result<String, ConfigError> {
+/// Checks that a URL uses HTTPS or loopback, and strips trailing slashes.
+fn parse_secure_url(key: &str, url: &str) -> Result<String, ConfigError> {
     let detail = "must be like https://sso.example.com/realms/fleet; http:// is for a provider on this machine";
     let parsed = url.parse::<Uri>().ok();
     let is_fit = parsed.is_some_and(|uri| is_private(&uri) && uri.query().is_none());
     if is_fit && !url.contains('#') {
         Ok(url.trim_end_matches('/').to_owned())
     } else {
-        Err(wrong(key, detail))
+        Err(invalid_value(key, detail))
     }
 }
 
@@ -78,15 +78,16 @@ fn secret(raw: &raw::Oidc) -> Result<Option<Secret>, ConfigError> {
     let key = "oidc.client_secret_file";
     let text = match (&raw.client_secret, &raw.client_secret_file) {
         (Some(_), Some(_)) => {
-            return Err(wrong(
+            return Err(invalid_value(
                 key,
                 "conflicts with `client_secret`: set only one of them",
             ));
         },
         (Some(secret), None) => secret.clone(),
         (None, Some(path)) => {
-            let unread =
-                |error: &dyn std::fmt::Display| wrong(key, format!("{}: {error}", path.display()));
+            let unread = |error: &dyn std::fmt::Display| {
+                invalid_value(key, format!("{}: {error}", path.display()))
+            };
             let bytes = std::fs::read(path).map_err(|error| unread(&error))?;
             let text = text::decode(&bytes).map_err(|error| unread(&error))?;
             let secret = text.trim().to_owned();
@@ -103,23 +104,26 @@ fn secret(raw: &raw::Oidc) -> Result<Option<Secret>, ConfigError> {
 fn groups(raw: &raw::Oidc) -> Result<BTreeMap<String, Vec<Name>>, ConfigError> {
     if raw.groups.is_empty() {
         let detail = "must map the provider's groups to roles, or no user can log in: { fleet-admins = \"admin\" }";
-        return Err(wrong("oidc.groups", detail));
+        return Err(invalid_value("oidc.groups", detail));
     }
     let named = raw.groups.iter().map(|(group, roles)| {
         let roles = roles.all().iter().map(|role| Name::parse(role));
         let roles: Result<Vec<_>, _> = roles.collect();
-        let roles = roles.map_err(|error| wrong("oidc.groups", format!("`{group}`: {error}")))?;
+        let roles =
+            roles.map_err(|error| invalid_value("oidc.groups", format!("`{group}`: {error}")))?;
         Ok((group.clone(), roles))
     });
     named.collect()
 }
 
-/// Those whom a file of certificates trusts.
+/// Loads a root store from a certificate file.
 pub(super) fn roots(key: &str, path: &Path) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
-    for one in umbel_pki::load_certificates(path).map_err(|error| wrong(key, error.to_string()))? {
+    for one in
+        umbel_pki::load_certificates(path).map_err(|error| invalid_value(key, error.to_string()))?
+    {
         let added = roots.add(one);
-        added.map_err(|error| wrong(key, format!("{}: {error}", path.display())))?;
+        added.map_err(|error| invalid_value(key, format!("{}: {error}", path.display())))?;
     }
     Ok(roots)
 }
@@ -128,29 +132,29 @@ pub(super) fn roots(key: &str, path: &Path) -> Result<RootCertStore, ConfigError
 mod tests {
     use super::*;
 
-    fn judged(oidc: &str) -> Result<Option<OidcSettings>, String> {
+    fn resolve_toml(oidc: &str) -> Result<Option<OidcSettings>, String> {
         let text = format!("[api]\nbind = \"127.0.0.1:0\"\n[oidc]\n{oidc}");
         let raw: Raw = toml::from_str(&text).map_err(|error| error.to_string())?;
         resolve(&raw).map_err(|error| error.to_string())
     }
 
-    const GOOD: &str =
+    const VALID: &str =
         "issuer = \"https://sso.example.com/realms/fleet/\"\nclient_id = \"umbel\"\n";
 
     #[test]
-    fn a_provider_is_described_in_three_lines() {
-        let oidc = judged(&format!(
-            "{GOOD}groups = {{ fleet-admins = \"admin\", \"/support\" = [\"viewer\", \"hq\"] }}"
+    fn a_provider_needs_only_three_keys() {
+        let oidc = resolve_toml(&format!(
+            "{VALID}groups = {{ fleet-admins = \"admin\", \"/support\" = [\"viewer\", \"hq\"] }}"
         ));
         let oidc = oidc.expect("good").expect("there");
         assert_eq!(oidc.issuer, "https://sso.example.com/realms/fleet");
         assert_eq!(oidc.scope, "openid profile email");
         assert_eq!(oidc.groups["/support"].len(), 2);
-        assert!(judged("").is_ok_and(|nothing| nothing.is_none()));
+        assert!(resolve_toml("").is_ok_and(|nothing| nothing.is_none()));
     }
 
     #[test]
-    fn what_cannot_work_is_refused_by_its_key() {
+    fn an_invalid_value_is_rejected_with_its_key() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("secret");
         std::fs::write(&file, "\n").expect("written");
@@ -158,30 +162,33 @@ mod tests {
         let file = format!("client_secret_file = {:?}\n", file.display().to_string());
         for (said, key) in [
             ("client_id = \"umbel\"".to_owned(), "oidc.issuer: "),
-            (GOOD.replace("https", "http") + groups, "oidc.issuer: "),
+            (VALID.replace("https", "http") + groups, "oidc.issuer: "),
             (
-                GOOD.replace("client_id", "url") + groups,
+                VALID.replace("client_id", "url") + groups,
                 "oidc.client_id: ",
             ),
-            (GOOD.to_owned(), "oidc.groups: "),
+            (VALID.to_owned(), "oidc.groups: "),
             (
-                format!("{GOOD}groups = {{ a = \"b c\" }}"),
+                format!("{VALID}groups = {{ a = \"b c\" }}"),
                 "oidc.groups: `a`: ",
             ),
-            (format!("{GOOD}{groups}{file}"), "oidc.client_secret_file: "),
-            (format!("{GOOD}{groups}url = \"fleet\""), "oidc.url: "),
+            (
+                format!("{VALID}{groups}{file}"),
+                "oidc.client_secret_file: ",
+            ),
+            (format!("{VALID}{groups}url = \"fleet\""), "oidc.url: "),
         ] {
-            let refused = judged(&said).expect_err(&said);
+            let refused = resolve_toml(&said).expect_err(&said);
             assert!(refused.starts_with(key), "{said}: {refused}");
         }
-        let odd = judged(&format!("{GOOD}groups = {{ a = 5 }}")).expect_err("no text");
+        let odd = resolve_toml(&format!("{VALID}groups = {{ a = 5 }}")).expect_err("no text");
         assert!(odd.contains("a string or a list of strings"), "{odd}");
     }
 
     #[test]
     fn a_secret_is_never_shown() {
-        let oidc = judged(&format!(
-            "{GOOD}client_secret = \"hush\"\ngroups = {{ a = \"admin\" }}"
+        let oidc = resolve_toml(&format!(
+            "{VALID}client_secret = \"hush\"\ngroups = {{ a = \"admin\" }}"
         ));
         let oidc = oidc.expect("good").expect("there");
         assert_eq!(oidc.client_secret, Some(Secret::new("hush")));

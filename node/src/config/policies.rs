@@ -1,4 +1,4 @@
-//! Policy files: who may do what.
+//! Loads authorization policies from files.
 
 use std::{
     fmt::Display,
@@ -12,7 +12,7 @@ use umbel_core::{
 };
 use umbel_services::identity::UserPolicy;
 
-use super::{ConfigError, raw, resolve::wrong, resolved::Policies};
+use super::{ConfigError, raw, resolve::invalid_value, resolved::Policies};
 
 /// The policies of `[policy]`.
 pub(super) fn resolve(raw: &raw::Policy) -> Result<Policies, ConfigError> {
@@ -26,22 +26,26 @@ pub(super) fn resolve(raw: &raw::Policy) -> Result<Policies, ConfigError> {
     })
 }
 
-/// What a user may do: a file says it, or a policy of the catalog. What looks like a file is one.
-pub(super) fn of_user(key: &str, said: Option<&Path>) -> Result<UserPolicy, ConfigError> {
+/// Resolves a user's policy setting to a file or a catalog policy. A value that looks like a path
+/// is treated as a file.
+pub(super) fn resolve_user_policy(
+    key: &str,
+    said: Option<&Path>,
+) -> Result<UserPolicy, ConfigError> {
     let Some(path) = said else {
-        return Ok(UserPolicy::OfApps);
+        return Ok(UserPolicy::AppDefault);
     };
     let name = path.to_str().filter(|text| !text.contains('.'));
     let name = name.and_then(|text| Name::parse(text).ok());
     match name {
         Some(name) if !path.exists() => Ok(UserPolicy::Named(name)),
-        Some(_) | None => read(key, path, Subject::App).map(UserPolicy::Own),
+        Some(_) | None => read(key, path, Subject::App).map(UserPolicy::File),
     }
 }
 
-/// A policy in a file.
+/// Reads and parses a policy file.
 pub(super) fn read(key: &str, path: &Path, subject: Subject) -> Result<Policy, ConfigError> {
-    let shown = |error: &dyn Display| wrong(key, format!("{}: {error}", path.display()));
+    let shown = |error: &dyn Display| invalid_value(key, format!("{}: {error}", path.display()));
     let bytes = std::fs::read(path).map_err(|error| shown(&error))?;
     let text = text::decode(&bytes).map_err(|error| shown(&error))?;
     Policy::parse_for(&text, subject).map_err(|error| shown(&error))
@@ -51,9 +55,9 @@ pub(super) fn read(key: &str, path: &Path, subject: Subject) -> Result<Policy, C
 mod tests {
     use super::*;
 
-    const GOOD: &str = r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow","Action":"iot:*","Resource":"*"}}"#;
+    const VALID: &str = r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow","Action":"iot:*","Resource":"*"}}"#;
 
-    fn judged(bytes: &[u8], subject: Subject) -> Result<(), String> {
+    fn load_policy_bytes(bytes: &[u8], subject: Subject) -> Result<(), String> {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("app.json");
         std::fs::write(&path, bytes).expect("written");
@@ -63,34 +67,35 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_is_read_as_it_was_saved() {
-        let wide: Vec<u8> = format!("\u{feff}{GOOD}")
+    fn policy_files_may_have_a_bom_or_be_utf16() {
+        let wide: Vec<u8> = format!("\u{feff}{VALID}")
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
             .collect();
         for bytes in [
-            GOOD.as_bytes(),
-            format!("\u{feff}{GOOD}\r\n").as_bytes(),
+            VALID.as_bytes(),
+            format!("\u{feff}{VALID}\r\n").as_bytes(),
             &wide,
         ] {
-            assert_eq!(judged(bytes, Subject::App), Ok(()));
+            assert_eq!(load_policy_bytes(bytes, Subject::App), Ok(()));
         }
     }
 
     #[test]
-    fn a_user_has_a_policy_of_a_file_or_of_the_catalog() {
-        let judged = |text: &str| of_user("user `x`", Some(Path::new(text)));
+    fn a_user_policy_is_a_file_or_a_catalog_name() {
+        let judged = |text: &str| resolve_user_policy("user `x`", Some(Path::new(text)));
         assert!(matches!(judged("backend"), Ok(UserPolicy::Named(_))));
         for file in ["backend.json", "/etc/umbel/backend", "./backend"] {
-            assert!(judged(file).is_err(), "{file} is not there");
+            assert!(judged(file).is_err(), "{file} does not exist");
         }
     }
 
     #[test]
-    fn a_refusal_names_key_file_statement_element_and_value() {
-        let text = GOOD.replace("\"*\"", "\"topic/${iot:Connection.Thing.ThingName}\"");
-        assert_eq!(judged(text.as_bytes(), Subject::Device), Ok(()));
-        let refused = judged(text.as_bytes(), Subject::App).expect_err("apps are no things");
+    fn an_error_names_key_file_statement_element_and_value() {
+        let text = VALID.replace("\"*\"", "\"topic/${iot:Connection.Thing.ThingName}\"");
+        assert_eq!(load_policy_bytes(text.as_bytes(), Subject::Device), Ok(()));
+        let refused =
+            load_policy_bytes(text.as_bytes(), Subject::App).expect_err("apps are no things");
         for part in [
             "policy.app: ",
             "app.json: ",

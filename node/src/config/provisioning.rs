@@ -1,4 +1,4 @@
-//! `[provisioning]`: who may be asked about new devices. Only this file says which addresses there are.
+//! `[provisioning]`: pre-provisioning hooks. Their URLs can be set only in the node configuration.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +7,19 @@ use umbel_core::ids::Name;
 use umbel_services::provisioning::HookSettings;
 use umbel_web::is_private;
 
-use super::{ConfigError, oidc::roots, raw, resolve::wrong};
+use super::{ConfigError, oidc::roots, raw, resolve::invalid_value};
 
 pub(super) fn resolve(raw: &raw::Provisioning) -> Result<HookSettings, ConfigError> {
     let key = "provisioning.hooks";
     let mut hooks = BTreeMap::new();
     for (name, url) in &raw.hooks {
         let name = Name::parse(name);
-        let name = name.map_err(|error| wrong(key, error.to_string()))?;
+        let name = name.map_err(|error| invalid_value(key, error.to_string()))?;
         if !url.parse::<Uri>().is_ok_and(|uri| is_private(&uri)) {
             let detail = format!(
                 "`{name}` must be like https://erp.example.com/devices; http:// is for this machine"
             );
-            return Err(wrong(key, detail));
+            return Err(invalid_value(key, detail));
         }
         hooks.insert(name, url.clone());
     }
@@ -32,15 +32,15 @@ pub(super) fn resolve(raw: &raw::Provisioning) -> Result<HookSettings, ConfigErr
 mod tests {
     use super::*;
 
-    fn judged(text: &str) -> Result<HookSettings, String> {
+    fn resolve_toml(text: &str) -> Result<HookSettings, String> {
         let raw: raw::Provisioning = toml::from_str(text).expect("known keys");
         resolve(&raw).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn a_hook_is_an_address_that_nobody_on_the_way_can_read() {
+    fn a_hook_url_must_be_https_or_loopback() {
         for good in ["https://erp.example.com/devices", "http://127.0.0.1:9000/"] {
-            let resolved = judged(&format!("hooks = {{ erp = \"{good}\" }}")).expect(good);
+            let resolved = resolve_toml(&format!("hooks = {{ erp = \"{good}\" }}")).expect(good);
             assert!(resolved.hooks.values().eq([good]));
         }
         for (name, url) in [
@@ -49,7 +49,7 @@ mod tests {
             ("erp", "file:///etc/passwd"),
             ("an erp", "https://erp.example.com"),
         ] {
-            let refused = judged(&format!("hooks = {{ \"{name}\" = \"{url}\" }}"));
+            let refused = resolve_toml(&format!("hooks = {{ \"{name}\" = \"{url}\" }}"));
             let refused = refused.expect_err(url);
             assert!(refused.starts_with("provisioning.hooks: "), "{refused}");
         }

@@ -7,7 +7,7 @@ use umbel_http::limits;
 use super::{
     ConfigError,
     raw::Raw,
-    resolve::{positive, wrong},
+    resolve::{invalid_value, positive},
     schema::{self, section},
     units::Size,
 };
@@ -108,5 +108,5 @@ fn default_share(total: u64) -> u64 {
 fn checked<N: TryFrom<u64>>(quota: Quota, value: u64) -> Result<N, ConfigError> {
     let key = format!("quotas.{}", quota.key());
     let too_large = format!("{value} is too large: use less than {}", u32::MAX);
-    N::try_from(positive(&key, value)?).map_err(|_overflow| wrong(key, too_large))
+    N::try_from(positive(&key, value)?).map_err(|_overflow| invalid_value(key, too_large))
 }

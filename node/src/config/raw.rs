@@ -1,5 +1,5 @@
-//! What was written: the file's sections as serde reads them. Every key has its default here and its meaning in
-//! its doc, which `umbel config reference` prints.
+//! The configuration file's sections as serde reads them. Each key is declared with its default and
+//! with the doc comment that `umbel config reference` prints.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
@@ -10,7 +10,7 @@ use super::{
     units::{Bind, Size, Span, Words},
 };
 
-/// The whole file, and what it says of itself.
+/// Defines the struct for the whole file and the schema of its sections.
 macro_rules! file {
     ($($section:ident: $type:ty,)*) => {
         /// The whole file.
@@ -18,7 +18,7 @@ macro_rules! file {
         #[serde(deny_unknown_fields, default)]
         pub(super) struct Raw { $(pub(super) $section: $type,)* }
 
-        /// Every section, in the order in which people read them.
+        /// All sections, in documentation order.
         pub(super) const SECTIONS: &[schema::Described] = &[$(schema::Described::of::<$type>(stringify!($section)),)*];
     };
 }
@@ -421,7 +421,7 @@ choices! {
 }
 
 entry! {
-    /// An MQTT listener.
+    /// An MQTT listener could not be opened.
     #[derive(Clone, Debug, Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
     pub(super) struct Listener {
@@ -453,7 +453,7 @@ entry! {
 
 impl Listener {
     /// The listener of a node that has no configuration file.
-    pub(super) fn of_this_machine() -> Self {
+    pub(super) fn loopback_default() -> Self {
         Self {
             name: "mqtt".to_owned(),
             kind: ListenerKind::Tcp,

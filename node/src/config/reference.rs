@@ -1,5 +1,5 @@
-//! `umbel config reference`: every key with its type, default, variable and meaning, in Markdown. `docs/configuration.md` is
-//! what this prints.
+//! `umbel config reference`: prints every key with its type, default, environment variable and
+//! description as Markdown. The output is `docs/configuration.md`.
 
 use std::fmt::Write as _;
 
@@ -27,18 +27,18 @@ This page lists every key of the file that `umbel node --config FILE` reads. It 
 * SIGHUP (`systemctl reload umbel`) reloads the files of `[tls]`. All other changes need a restart.
 ";
 
-/// The whole page.
+/// Renders the reference page.
 pub fn reference() -> String {
     let mut page = HEAD.to_owned();
     let defaults = Table::try_from(Raw::default()).unwrap_or_default();
     for section in SECTIONS {
         let defaults = defaults.get(section.name).and_then(Value::as_table);
-        section_to(&mut page, section, defaults);
+        write_section(&mut page, section, defaults);
     }
     page
 }
 
-fn section_to(page: &mut String, section: &Described, defaults: Option<&Table>) {
+fn write_section(page: &mut String, section: &Described, defaults: Option<&Table>) {
     let mut line = |text: &str| writeln!(page, "{text}").expect("writing to a String cannot fail");
     let name = section.name;
     let head = if section.is_list {
@@ -83,12 +83,12 @@ fn default_of(key: &Key, section: &Described, defaults: Option<&Table>) -> Strin
     }
 }
 
-/// The variable that sets a key.
+/// Returns the environment variable that sets a key.
 fn variable(section: &str, key: &str) -> String {
     format!("UMBEL__{section}__{key}").to_uppercase()
 }
 
-/// The lines of a doc as one.
+/// Joins the lines of a doc comment.
 fn prose(doc: &[&str]) -> String {
     let lines: Vec<_> = doc.iter().map(|line| line.trim()).collect();
     lines.join(" ")
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_written_as_they_are_read() {
+    fn documented_choices_are_accepted() {
         let words = SECTIONS.iter().flat_map(|section| {
             let keys = section.keys.iter().filter(|key| !key.choices.is_empty());
             keys.map(move |key| (section, key))

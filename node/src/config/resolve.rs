@@ -1,4 +1,4 @@
-//! From what was written to what will be used: every value checked, every file it names read.
+//! Resolves the raw configuration: validates every value and reads every referenced file.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 use umbel_core::{
     device::{HeartbeatRule, ShadowFields},
     ids::ShadowName,
-    text::plain,
+    text::escape_text,
 };
 use umbel_services::identity::StaticUser;
 
@@ -22,9 +22,9 @@ use super::{
     units::{Size, Span},
 };
 
-pub(super) fn wrong(key: impl Into<String>, detail: impl Into<String>) -> ConfigError {
+pub(super) fn invalid_value(key: impl Into<String>, detail: impl Into<String>) -> ConfigError {
     ConfigError::Value {
-        place: String::new(), // the loader knows
+        place: String::new(), // Filled in by the loader.
         key: key.into(),
         detail: detail.into(),
     }
@@ -84,7 +84,7 @@ fn configurations(raw: &raw::Configurations) -> Result<Configurations, ConfigErr
         "" => None,
         name => {
             let name = ShadowName::parse(name);
-            Some(name.map_err(|error| wrong("configurations.shadow", error.to_string()))?)
+            Some(name.map_err(|error| invalid_value("configurations.shadow", error.to_string()))?)
         },
     };
     Ok(Configurations {
@@ -94,9 +94,10 @@ fn configurations(raw: &raw::Configurations) -> Result<Configurations, ConfigErr
 }
 
 fn log(raw: &raw::Log) -> Result<Log, ConfigError> {
-    let bad = |detail: String| wrong("log.level", detail);
+    let bad = |detail: String| invalid_value("log.level", detail);
     EnvFilter::try_new(&raw.level).map_err(|e| bad(e.to_string()))?;
-    // A lone word that is no level would be taken for the only module that may speak.
+    // A bare word that is not a level would be parsed as a module name and silence all other
+    // modules.
     let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
     let mut words = raw.level.split(',').map(str::trim);
     if let Some(word) = words.find(|word| !word.contains(['=', ':', '[', '_']) && !is_level(word)) {
@@ -110,7 +111,7 @@ fn log(raw: &raw::Log) -> Result<Log, ConfigError> {
     })
 }
 
-/// The longest time between two heartbeats. What is rarer says little of who is there.
+/// Less frequent heartbeats are of little use for presence.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_hours(6);
 
 fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
@@ -118,7 +119,7 @@ fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
         if (Duration::from_secs(1)..=HEARTBEAT_INTERVAL_MAX).contains(&span.0) {
             return Ok(span.0);
         }
-        Err(wrong(
+        Err(invalid_value(
             format!("devices.{key}"),
             format!("`{span}` is not between 1s and 6h"),
         ))
@@ -129,7 +130,7 @@ fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
     });
     Ok(Devices {
         shadow_fields: ShadowFields::parse(&raw.indexed_shadow_fields)
-            .map_err(|why| wrong("devices.indexed_shadow_fields", why))?,
+            .map_err(|why| invalid_value("devices.indexed_shadow_fields", why))?,
         admission: raw.admission,
         forget_unproven_after: raw.forget_unproven_after.0,
         heartbeats: HeartbeatRule {
@@ -139,7 +140,7 @@ fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
     })
 }
 
-/// Where people and programs come in from everywhere.
+/// Resolves the authenticated HTTPS API.
 fn api(raw: &Raw) -> Result<Option<Api>, ConfigError> {
     let Some(bind) = raw.api.bind.0 else {
         return Ok(None);
@@ -147,17 +148,17 @@ fn api(raw: &Raw) -> Result<Option<Api>, ConfigError> {
     let rate = raw.api.requests_per_minute;
     Ok(Some(Api {
         bind,
-        pair: certificates::pair_of_api(&raw.api, &raw.tls)?,
+        pair: certificates::api_certificate_files(&raw.api, &raw.tls)?,
         requests_per_minute: positive("api.requests_per_minute", rate)?,
     }))
 }
 
-/// Whoever comes in here need not say who they are.
+/// Resolves the unauthenticated HTTP API.
 fn http(raw: &raw::Http) -> Result<Option<Http>, ConfigError> {
     let bind = raw.bind.0;
     let is_open = bind.is_some_and(|bind| !bind.ip().is_loopback());
     if is_open && !raw.open_to_network {
-        return Err(wrong(
+        return Err(invalid_value(
             "http.bind",
             "this listener has no authentication, so it must bind to loopback: use [api] for remote users and [monitoring] for \
              probes and metrics, or set `open_to_network = true` behind a proxy that authenticates callers",
@@ -182,7 +183,7 @@ fn node(raw: &raw::Node) -> Result<Node, ConfigError> {
 
 pub(super) fn positive<N: Default + PartialEq>(key: &str, number: N) -> Result<N, ConfigError> {
     if number == N::default() {
-        Err(wrong(key, "must not be 0"))
+        Err(invalid_value(key, "must not be 0"))
     } else {
         Ok(number)
     }
@@ -193,32 +194,32 @@ pub(super) fn size(key: &str, bytes: u64) -> Result<usize, ConfigError> {
     positive(key, bytes)
 }
 
-/// The least that sled works with.
+/// The smallest cache that sled accepts.
 const CACHE_MIN: u64 = 256;
 
 fn cache(bytes: u64) -> Result<u64, ConfigError> {
     if bytes < CACHE_MIN {
         let detail = format!("must be at least {CACHE_MIN} bytes; 64MiB is the default");
-        return Err(wrong("storage.cache", detail));
+        return Err(invalid_value("storage.cache", detail));
     }
     Ok(bytes)
 }
 
-/// Read only if somebody is to be offered a certificate.
+/// Resolves `[tls]` only if a listener needs it.
 fn tls(raw: &Raw) -> Result<Option<Tls>, ConfigError> {
     let api = &raw.api;
-    // With a certificate of its own it needs only to know who signs devices, if anybody does.
+    // With its own certificate, the API needs `[tls]` only for the device CA, if there is one.
     let api = api.bind.0.is_some() && (api.certificate.is_none() || raw.tls.ca.is_some());
     let listeners = raw.listener.iter().any(|l| is_secure(l.kind));
     let wanted = listeners || api || raw.aws.bind.0.is_some() || raw.cameras.bind.0.is_some();
     wanted.then(|| certificates::resolve(&raw.tls)).transpose()
 }
 
-/// Every entry of a list has a name of its own that people can read and type.
+/// Checks that the names in a list are non-empty, printable and unique.
 fn check_names<'a>(what: &str, names: impl Iterator<Item = &'a String>) -> Result<(), ConfigError> {
     let mut seen = BTreeSet::new();
     for name in names {
-        let shown = plain(name);
+        let shown = escape_text(name);
         let why = if name.is_empty() {
             "has no name"
         } else if shown != *name {
@@ -228,7 +229,7 @@ fn check_names<'a>(what: &str, names: impl Iterator<Item = &'a String>) -> Resul
         } else {
             continue;
         };
-        return Err(wrong(format!("{what} `{shown}`"), why));
+        return Err(invalid_value(format!("{what} `{shown}`"), why));
     }
     Ok(())
 }
@@ -242,7 +243,7 @@ fn user(raw: &raw::User) -> Result<StaticUser, ConfigError> {
     let key = format!("user `{}`", raw.name);
     let hash = argon2::PasswordHash::new(&raw.password_hash);
     if !hash.is_ok_and(|hash| argon2::Algorithm::try_from(hash.algorithm).is_ok()) {
-        return Err(wrong(
+        return Err(invalid_value(
             key,
             "password_hash is not an Argon2 PHC string; `umbel user hash` creates one",
         ));
@@ -250,7 +251,7 @@ fn user(raw: &raw::User) -> Result<StaticUser, ConfigError> {
     Ok(StaticUser {
         name: raw.name.clone(),
         password_hash: raw.password_hash.clone(),
-        policy: policies::of_user(&key, raw.policy.as_deref())?,
+        policy: policies::resolve_user_policy(&key, raw.policy.as_deref())?,
     })
 }
 
@@ -260,7 +261,7 @@ fn listeners(raw: &[raw::Listener]) -> Result<Vec<Listener>, ConfigError> {
 }
 
 fn listener(raw: &raw::Listener) -> Result<Listener, ConfigError> {
-    let refused = |why: &str| Err(wrong(format!("listener `{}`", raw.name), why));
+    let refused = |why: &str| Err(invalid_value(format!("listener `{}`", raw.name), why));
     let is_shared = raw.identity == Identity::SharedCertificate;
     if (is_shared || raw.identity == Identity::Certificate) && !is_secure(raw.kind) {
         return refused("identity by certificate needs kind = \"tls\" or \"wss\"");
@@ -301,48 +302,48 @@ fn tls_record_max(listener: &raw::Listener) -> Result<Option<usize>, ConfigError
     }
     let key = format!("listener `{}`", listener.name);
     let detail = "tls_record_max must be from 512B to 16KiB, and needs kind = \"tls\" or \"wss\"";
-    Err(wrong(key, detail))
+    Err(invalid_value(key, detail))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn refusal(text: &str) -> Option<String> {
+    fn resolve_error(text: &str) -> Option<String> {
         let raw: Raw = toml::from_str(text).expect("known keys");
         resolve(&raw).err().map(|error| error.to_string())
     }
 
     #[test]
     fn the_api_is_not_opened_to_the_network_by_accident() {
-        let refused = refusal("[http]\nbind = \"0.0.0.0:8080\"").expect("refused");
+        let refused = resolve_error("[http]\nbind = \"0.0.0.0:8080\"").expect("refused");
         assert!(refused.starts_with("http.bind: "), "{refused}");
         let said = "[http]\nbind = \"0.0.0.0:8080\"\nopen_to_network = true";
-        assert_eq!(refusal(said), None);
-        assert_eq!(refusal("[http]\nbind = \"[::1]:8080\""), None);
-        assert_eq!(refusal("[http]\nbind = \"off\""), None);
+        assert_eq!(resolve_error(said), None);
+        assert_eq!(resolve_error("[http]\nbind = \"[::1]:8080\""), None);
+        assert_eq!(resolve_error("[http]\nbind = \"off\""), None);
     }
 
     #[test]
-    fn the_api_for_everybody_needs_a_certificate() {
-        let refused = refusal("[api]\nbind = \"0.0.0.0:8444\"").expect("refused");
+    fn the_https_api_needs_a_certificate() {
+        let refused = resolve_error("[api]\nbind = \"0.0.0.0:8444\"").expect("refused");
         assert!(refused.starts_with("tls.ca: "), "{refused}");
         let half = "[api]\nbind = \"0.0.0.0:8444\"\ncertificate = \"/nowhere/api.pem\"";
-        let refused = refusal(half).expect("refused");
+        let refused = resolve_error(half).expect("refused");
         assert!(refused.starts_with("api.key: "), "{refused}");
-        assert_eq!(refusal("[api]\nbind = \"off\""), None);
+        assert_eq!(resolve_error("[api]\nbind = \"off\""), None);
     }
 
     #[test]
-    fn heartbeats_that_nobody_could_send_or_wait_for_are_refused() {
+    fn out_of_range_heartbeat_intervals_are_rejected() {
         let good =
             "[devices]\nheartbeat_interval = \"1s\"\nheartbeat_intervals = { meter = \"6h\" }";
-        assert_eq!(refusal(good), None);
+        assert_eq!(resolve_error(good), None);
         for (key, value) in [
             ("heartbeat_interval", "\"0s\""),
             ("heartbeat_intervals", "{ meter = \"1d\" }"),
         ] {
-            let refused = refusal(&format!("[devices]\n{key} = {value}")).expect("refused");
+            let refused = resolve_error(&format!("[devices]\n{key} = {value}")).expect("refused");
             assert!(
                 refused.starts_with(&format!("devices.{key}: ")),
                 "{refused}"
@@ -351,24 +352,24 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_that_the_store_cannot_work_with_is_refused() {
-        let refused = refusal("[storage]\ncache = 0").expect("refused");
+    fn a_cache_below_the_minimum_is_rejected() {
+        let refused = resolve_error("[storage]\ncache = 0").expect("refused");
         assert!(refused.contains("at least 256 bytes"), "{refused}");
-        assert_eq!(refusal("[storage]\ncache = 256"), None);
+        assert_eq!(resolve_error("[storage]\ncache = 256"), None);
     }
 
     #[test]
-    fn a_user_has_a_name_that_can_be_typed() {
+    fn user_names_must_be_printable() {
         let user = |name: &str| {
             let text = format!(
                 "[[user]]\nname = \"{name}\"\npassword_hash = \"$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$aGFzaGhhc2hoYXNoaGFzaA\""
             );
-            refusal(&text)
+            resolve_error(&text)
         };
         assert_eq!(user("bäcker one"), None);
         for (name, told) in [
             ("", "user ``: has no name"),
-            // What a list of users begins with that Notepad saved.
+            // The BOM at the start of a user list saved by Notepad.
             (
                 "\u{feff}ada",
                 "user `\\u{feff}ada`: has invisible characters in its name",
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_for_shared_certificates_says_which_those_are() {
+    fn a_shared_certificate_listener_must_list_its_certificates() {
         let listener = |rest: &str| {
             let text = format!(
                 "[[listener]]\nname = \"l\"\nkind = \"tls\"\nbind = \"0.0.0.0:8883\"\n{rest}"

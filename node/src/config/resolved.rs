@@ -1,5 +1,5 @@
-//! The configuration as the node uses it. `resolve` makes it of what was written; the meaning of each key stands there,
-//! in `raw.rs`.
+//! The validated configuration, which `resolve` builds from the raw one. The keys are documented in
+//! `raw.rs`.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -12,7 +12,7 @@ use umbel_core::{
 use umbel_services::{identity::StaticUser, provisioning::HookSettings, users::OidcSettings};
 
 use super::{
-    certificates::{Pair, Tls},
+    certificates::{CertificateFiles, Tls},
     cluster::Cluster,
     mqtt::Mqtt,
     raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole},
@@ -21,72 +21,62 @@ use super::{
 /// Everything the node needs to start.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This process.
     pub node: Node,
-    /// The other nodes.
     pub cluster: Cluster,
     /// MQTT limits.
     pub mqtt: Mqtt,
     /// Shadow limits.
     pub shadows: Shadows,
-    /// Device actors.
     pub actors: Actors,
-    /// Registry.
     pub devices: Devices,
-    /// How devices get their configurations.
+    /// Delivery of configurations to devices.
     pub configurations: Configurations,
-    /// The log of who changed what.
     pub audit: Audit,
     /// Quotas for each device and caller.
     pub quotas: super::ResolvedQuotas,
-    /// Disk.
     pub storage: Storage,
-    /// What is kept of what devices send, if this node keeps any.
+    /// `None` if this node stores no history.
     pub history: Option<umbel_history::Config>,
-    /// What is kept of what devices see and hear.
+    /// Storage of device events and media.
     pub events: Box<super::DeviceEvents>,
     /// Certificates, if any listener needs them.
     pub tls: Option<Tls>,
-    /// Address of our API.
+    /// The unauthenticated HTTP API.
     pub http: Option<Http>,
     /// Address of the listener for probes and metrics.
     pub monitoring: Option<SocketAddr>,
-    /// Our API for those who say who they are.
+    /// The authenticated HTTPS API.
     pub api: Option<Api>,
-    /// Who else says who people are.
     pub oidc: Option<OidcSettings>,
-    /// The port of cameras.
     pub cameras: Option<Box<super::CameraPort>>,
-    /// Devices that get their identity by templates.
     pub provisioning: HookSettings,
     /// The data and control planes of AWS.
     pub aws: Option<Aws>,
     /// The certificate service of F2 controllers.
-    pub f2_certificates: Option<super::CertificateService>,
+    pub f2_certificates: Option<super::F2CertificatesConfig>,
     /// Policies by role.
     pub policies: Policies,
-    /// Log.
     pub log: Log,
     /// MQTT listeners.
     pub listeners: Vec<Listener>,
     /// Apps with passwords.
     pub users: Vec<StaticUser>,
-    /// What has a name that a resource of the catalog may have, too.
-    pub own: Vec<Own>,
+    /// Users and policies defined here, whose names may also exist in the catalog.
+    pub own: Vec<ConfiguredResource>,
 }
 
-/// A user or a policy that this configuration defines. It wins over a resource of the same name.
+/// A user or policy defined in the configuration. It takes precedence over a catalog resource of
+/// the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Own {
+pub struct ConfiguredResource {
     pub kind: Kind,
     pub name: String,
-    /// Where it stands.
     pub file: PathBuf,
 }
 
 impl Config {
-    /// Whether clients are to connect and nowhere can.
-    pub fn is_deaf(&self) -> bool {
+    /// Returns whether this node is a gateway without any MQTT listener.
+    pub fn is_gateway_without_listeners(&self) -> bool {
         self.listeners.is_empty() && self.cluster.roles.contains(&NodeRole::Gateway)
     }
 }
@@ -159,7 +149,7 @@ pub struct Http {
 pub struct Api {
     pub bind: SocketAddr,
     /// Certificate and key, its own or those of `[tls]`.
-    pub pair: Pair,
+    pub pair: CertificateFiles,
     pub requests_per_minute: u32,
 }
 
@@ -171,10 +161,9 @@ pub struct Aws {
     pub requests_per_minute: u32,
 }
 
-/// Policies in files; where there is none, one of the catalog holds, or the built-in one.
+/// Policies loaded from files. Without a file, the catalog's policy or the built-in one applies.
 #[derive(Clone, Debug)]
 pub struct Policies {
-    /// Devices.
     pub device: Option<Policy>,
     /// Apps with a password.
     pub app: Option<Policy>,

@@ -1,5 +1,5 @@
-//! What the configuration says of itself. The doc of a key is written once, where the key is defined, and read by rustdoc and
-//! by `umbel config reference` alike.
+//! The configuration schema. Each key is documented once, at its definition, for both rustdoc and
+//! `umbel config reference`.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
@@ -9,15 +9,15 @@ use super::units::{Bind, Size, Span, Words};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Key {
     pub(super) name: &'static str,
-    /// Its doc, a line each.
+    /// The lines of the doc comment.
     pub(super) doc: &'static [&'static str],
     pub(super) kind: fn() -> String,
     pub(super) choices: &'static [Choice],
-    /// What it is in an entry of a list that does not say; `None`: every entry says it.
+    /// The default if a list entry omits the key, or `None` if the key is required.
     pub(super) absent: Option<&'static str>,
 }
 
-/// One of the words that a key may be.
+/// One allowed value of an enum key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Choice {
     pub(super) variant: &'static str,
@@ -25,7 +25,7 @@ pub(super) struct Choice {
 }
 
 impl Choice {
-    /// As it is written: `SharedCertificate` is `shared-certificate`.
+    /// Returns the kebab-case spelling: `SharedCertificate` becomes `shared-certificate`.
     pub(super) fn word(&self) -> String {
         let mut word = String::new();
         for c in self.variant.chars() {
@@ -51,7 +51,7 @@ impl<T: Section> Section for Vec<T> {
     const KEYS: &'static [Key] = T::KEYS;
 }
 
-/// A section by its name.
+/// The schema of a named section.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Described {
     pub(super) name: &'static str,
@@ -71,9 +71,9 @@ impl Described {
     }
 }
 
-/// What people call the type of a key.
+/// Describes a key's type for the reference.
 pub(super) trait Kind {
-    /// What it is if a list's entry leaves it out.
+    /// The default if a list entry omits the key.
     const ABSENT: &'static str = "";
     const CHOICES: &'static [Choice] = &[];
     fn kind() -> String;
@@ -127,7 +127,7 @@ impl<T: Kind> Kind for Vec<T> {
     }
 }
 
-/// A section: its fields with their defaults, which are what an empty file means.
+/// Defines a section, with a default for each field.
 macro_rules! section {
     ($(#[doc = $doc:literal])* $name:ident {
         $($(#[doc = $field_doc:literal])* $field:ident: $type:ty = $default:expr,)*
@@ -156,7 +156,7 @@ macro_rules! section {
     };
 }
 
-/// An entry of a list: a field without `#[serde(default)]` has to be written.
+/// Defines a list entry. Fields without `#[serde(default)]` are required.
 macro_rules! entry {
     (
         $(#[doc = $doc:literal])*
@@ -189,7 +189,7 @@ macro_rules! entry {
     };
 }
 
-/// Words of which a key is one, written in kebab case.
+/// Defines an enum whose values are written in kebab case.
 macro_rules! choices {
     (
         $(#[doc = $doc:literal])*

@@ -1,13 +1,14 @@
-//! The configuration as it will be used, as TOML, with the origin of each value on request.
+//! Prints the effective configuration as TOML, optionally with the origin of each value.
 
 use std::fmt::Write;
 
 use toml::{Table, Value};
 
-use super::{Loaded, Origin, raw::SECTIONS};
+use super::{LoadedConfig, Origin, raw::SECTIONS};
 
-/// Every value in force; with `origins`, each line says where it came from. Secrets are not shown.
-pub fn show(loaded: &Loaded, origins: bool) -> String {
+/// Renders all effective values with secrets redacted. If `origins` is set, each line includes its
+/// origin.
+pub fn show(loaded: &LoadedConfig, origins: bool) -> String {
     let mut text = String::new();
     let Ok(table) = Table::try_from(&loaded.raw) else {
         return text;
@@ -15,14 +16,14 @@ pub fn show(loaded: &Loaded, origins: bool) -> String {
     for (section, value) in &table {
         match value {
             Value::Table(keys) => {
-                section_to(&mut text, &format!("[{section}]"), keys, |key| {
+                write_section(&mut text, &format!("[{section}]"), keys, |key| {
                     origins.then(|| origin(loaded, &format!("{section}.{key}")))
                 });
-                unset(&mut text, section, keys);
+                write_unset_keys(&mut text, section, keys);
             },
             Value::Array(items) => {
                 for keys in items.iter().filter_map(Value::as_table) {
-                    section_to(&mut text, &format!("[[{section}]]"), keys, |_| {
+                    write_section(&mut text, &format!("[[{section}]]"), keys, |_| {
                         origins.then(|| origin(loaded, section))
                     });
                 }
@@ -37,8 +38,8 @@ pub fn show(loaded: &Loaded, origins: bool) -> String {
     text
 }
 
-/// Keys that have no default and were not written: TOML cannot show them as values.
-fn unset(text: &mut String, section: &str, keys: &Table) {
+/// Lists unset keys without a default as comments, since TOML has no null.
+fn write_unset_keys(text: &mut String, section: &str, keys: &Table) {
     let described = SECTIONS.iter().find(|described| described.name == section);
     let known = described.map_or(&[][..], |described| described.keys);
     // The section ends with an empty line.
@@ -50,7 +51,7 @@ fn unset(text: &mut String, section: &str, keys: &Table) {
     }
 }
 
-fn section_to(
+fn write_section(
     text: &mut String,
     head: &str,
     keys: &Table,
@@ -73,7 +74,7 @@ fn section_to(
     line(String::new());
 }
 
-fn origin(loaded: &Loaded, key: &str) -> String {
+fn origin(loaded: &LoadedConfig, key: &str) -> String {
     match loaded.origins.get(key) {
         Some(Origin::File(path)) => path.display().to_string(),
         Some(Origin::Environment(name)) => format!("environment {name}"),

@@ -7,7 +7,7 @@ pub(super) fn with_suggestion(message: &str) -> String {
     let mut quoted = message.split('`').skip(1).step_by(2);
     let unknown = message.starts_with("unknown ");
     let suggestion = match quoted.next() {
-        // Keys and words are lower case.
+        // Keys and enum values are lowercase.
         Some(word) if unknown => nearest(&word.to_lowercase(), quoted),
         _ => None,
     };

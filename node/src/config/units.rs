@@ -1,4 +1,4 @@
-//! Quantities as people write them: `30s`, `1500ms`, `8KiB`.
+//! Human-readable quantities: `30s`, `1500ms`, `8KiB`.
 
 use std::{fmt, net::SocketAddr, time::Duration};
 
@@ -7,7 +7,7 @@ use serde::{
     de::{Error, Unexpected, Visitor},
 };
 use umbel_core::{
-    text::{quantity, quantity_text},
+    text::{format_quantity, parse_quantity},
     time::{parse_span, span_text},
 };
 
@@ -19,7 +19,7 @@ pub(super) struct Span(pub(super) Duration);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Size(pub(super) u64);
 
-/// One word, or a list of them.
+/// A string or a list of strings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "expected a string or a list of strings")]
 pub(super) enum Words {
@@ -46,7 +46,7 @@ const SIZES: [(&str, u64); 5] = [
     ("B", 1),
 ];
 
-/// Where to listen, or `off`.
+/// A bind address, or `off`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Bind(pub(super) Option<SocketAddr>);
 
@@ -58,7 +58,7 @@ impl Span {
 
 impl Size {
     fn parse(text: &str) -> Option<Self> {
-        quantity(text, &SIZES).map(Self)
+        parse_quantity(text, &SIZES).map(Self)
     }
 }
 
@@ -70,7 +70,7 @@ impl fmt::Display for Span {
 
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&quantity_text(self.0, &SIZES))
+        f.write_str(&format_quantity(self.0, &SIZES))
     }
 }
 
@@ -196,9 +196,9 @@ mod tests {
         }
     }
     #[test]
-    fn what_is_no_quantity_is_refused_with_an_example() {
+    fn an_invalid_quantity_is_rejected_with_an_example() {
         #[derive(Debug, Deserialize)]
-        #[expect(dead_code, reason = "only read")]
+        #[expect(dead_code, reason = "only deserialized")]
         struct Keys {
             drain: Option<Span>,
             cache: Option<Size>,

@@ -1,9 +1,9 @@
-//! What a simulated device does for rollouts: it runs its configuration, and carries out jobs and commands. Whatever has a member
-//! `fail` fails, with that as its reason, so that gates can be tried.
+//! The rollout agent of a simulated device: applies configurations and executes jobs and commands.
+//! A document with a `fail` field fails with that reason, for trying out rollout gates.
 
 use serde_json::{Value, json};
 
-/// What it subscribes to.
+/// Returns the topic filters to subscribe to.
 pub(super) fn filters(device: &str) -> [String; 4] {
     [
         format!("$aws/things/{device}/shadow/name/config/update/delta"),
@@ -13,13 +13,13 @@ pub(super) fn filters(device: &str) -> [String; 4] {
     ]
 }
 
-/// Where it asks, once it has subscribed, for what it has missed.
-pub(super) fn questions(device: &str) -> [String; 2] {
+/// Returns the topics on which the device requests missed work after subscribing.
+pub(super) fn catch_up_topics(device: &str) -> [String; 2] {
     ["shadow/name/config/get", "jobs/start-next"].map(|rest| format!("$aws/things/{device}/{rest}"))
 }
 
-/// What it publishes in answer to a message.
-pub(super) fn answer(device: &str, topic: &str, payload: &[u8]) -> Option<(String, Value)> {
+/// Returns the topic and payload of the response to a message.
+pub(super) fn respond(device: &str, topic: &str, payload: &[u8]) -> Option<(String, Value)> {
     let body: Value = serde_json::from_slice(payload).unwrap_or_default();
     let Some(rest) = topic.strip_prefix(&format!("$aws/things/{device}/")) else {
         let (execution, _) = topic.rsplit_once("/request")?;

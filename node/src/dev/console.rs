@@ -1,4 +1,4 @@
-//! What `umbel dev` says of the console.
+//! The console login hint that `umbel dev` prints.
 
 use std::{net::SocketAddr, path::Path};
 
@@ -8,9 +8,10 @@ use umbel_services::users::login_code;
 use super::{Files, PASSWORD_FILE};
 use crate::clock::SystemClock;
 
-/// The console's address, and a link that logs in once. It is that of the listener without TLS: browsers do not know the
-/// authority of `umbel dev`, and trust `localhost`. `config` is the configuration of that node.
-pub fn invitation(files: &Files, config: &Path, http: SocketAddr) -> String {
+/// Renders the console's address and a one-time login link. Uses the plain HTTP listener, because
+/// browsers trust `localhost` but not the development CA. `config` is that node's configuration
+/// file.
+pub fn login_hint(files: &Files, config: &Path, http: SocketAddr) -> String {
     let address = format!("http://localhost:{}", http.port());
     let code = login_code(&config.with_file_name("state"), SystemClock::start().wall());
     let link = code.map_or_else(

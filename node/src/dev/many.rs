@@ -1,8 +1,8 @@
-//! `umbel dev --nodes N`: a cluster of real processes on this machine, made on the spot.
+//! `umbel dev --nodes N`: runs a cluster of real processes on this machine.
 //!
-//! Each node is this same program with an ordinary configuration file and folder of its own, made part of the cluster as any
-//! other: with `cluster init` and `cluster join`. A node ends when its standard input does, and that is a pipe from here:
-//! whatever happens to this process, no child outlives it.
+//! Each node runs this executable with its own configuration file and directory, and becomes a
+//! member through `cluster init` or `cluster join`. A node exits when its standard input closes.
+//! That is a pipe from this process, so no child outlives it.
 
 use std::{
     collections::BTreeSet,
@@ -29,22 +29,21 @@ use umbel_ctl::commands::client::{Client, Method};
 use super::Files;
 use crate::{cli::DevArgs, config, membership, run::REMOVED};
 
-/// Between the ports of two nodes.
-const STEP: u16 = 100;
-/// The link of the first node.
+/// Port offset between consecutive nodes.
+const PORT_STEP: u16 = 100;
+/// The first node's link port.
 const LINK_PORT: u16 = 7400;
-/// Links with `--any-port`. Their ports are chosen before nodes start and kept while they are down, so they lie below the
-/// ephemeral ones, which any connection of the machine may take meanwhile.
+/// Link ports for `--any-port`. They are chosen before the nodes start and kept across restarts, so
+/// they lie below the ephemeral range, where any connection could take them.
 const ANY_LINK_PORT: Range<u16> = 10_000..20_000;
 /// How long a node may take to answer for the first time.
-const START_WITHIN: Duration = Duration::from_mins(1);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Shards that get their copies at the same time: there is nothing in them yet, or little.
+const START_TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Concurrent shard transfers. High, because the shards are empty or small.
 const TRANSFERS_MAX: u16 = 16;
-/// How long the nodes may take to end.
-const END_WITHIN: Duration = Duration::from_secs(35);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// Where a node listens, as it wrote it.
+/// A node's addresses, from its ports file.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Ports {
     pub(super) http: SocketAddr,
@@ -56,18 +55,17 @@ pub(super) struct Ports {
 
 /// A node of the cluster.
 pub(super) struct Member {
-    /// Its number in the cluster.
     pub(super) id: u64,
     pub(super) at: Ports,
     pub(super) config: PathBuf,
     pub(super) log: PathBuf,
-    /// Everything it wrote about where it listens.
+    /// The full contents of the ports file.
     written: Value,
     pub(super) child: Child,
 }
 
 impl Member {
-    /// Its process id, while it runs.
+    /// Returns the process ID, or 0 after the process has exited.
     pub(super) fn pid(&self) -> u32 {
         self.child.id().unwrap_or_default()
     }
@@ -77,21 +75,21 @@ impl Member {
     }
 }
 
-/// Makes what is missing, starts every node, and returns when all of them serve.
+/// Creates any missing files, starts all nodes and waits until they are ready.
 pub(super) async fn start(args: &DevArgs, files: &Files) -> Result<Vec<Member>> {
-    let folder = super::home(&args.data)?;
+    let folder = super::utf8_data_dir(&args.data)?;
     let count = usize::from(args.nodes);
     let mut free = args.any_port.then(free_link_ports);
-    let sites = (0..count).map(|n| Site::prepare(&folder, n, free.as_mut()));
+    let sites = (0..count).map(|n| NodeSlot::prepare(&folder, n, free.as_mut()));
     let sites = sites.collect::<Result<Vec<_>>>()?;
     let seeds: Vec<_> = sites.iter().map(|site| site.link.to_string()).collect();
-    // All that belong to the cluster go first: a majority of them is needed before anybody else is let in.
+    // Start existing members first, because joining requires a quorum.
     let (known, mut new): (Vec<_>, Vec<_>) = sites.iter().partition(|site| site.is_member());
     for site in &sites {
         site.configure(files, &seeds, args.any_port)?;
     }
-    let (mut members, removed) = start_known(known).await?;
-    // Where an operator removed the node, the machine takes part again as a new one.
+    let (mut members, removed) = start_existing_members(known).await?;
+    // Replace each node that an operator removed with a new one.
     for site in removed {
         site.set_aside()?;
         new.push(site);
@@ -105,7 +103,7 @@ pub(super) async fn start(args: &DevArgs, files: &Files) -> Result<Vec<Member>> 
             membership::init(&loaded.config).await?;
         }
         let member = match site.start().await? {
-            Some(member) => serving(member).await?,
+            Some(member) => wait_until_ready(member).await?,
             None => None,
         };
         members.push(member.context("a node was removed while it started")?);
@@ -114,8 +112,8 @@ pub(super) async fn start(args: &DevArgs, files: &Files) -> Result<Vec<Member>> 
     Ok(members)
 }
 
-/// Starts the nodes that were part of the cluster. The places of those that were removed meanwhile come back.
-async fn start_known(known: Vec<&Site>) -> Result<(Vec<Member>, Vec<&Site>)> {
+/// Starts the existing members. Also returns the slots of those that have since been removed.
+async fn start_existing_members(known: Vec<&NodeSlot>) -> Result<(Vec<Member>, Vec<&NodeSlot>)> {
     let mut started = Vec::with_capacity(known.len());
     for site in known {
         started.push((site, site.start().await?));
@@ -123,14 +121,14 @@ async fn start_known(known: Vec<&Site>) -> Result<(Vec<Member>, Vec<&Site>)> {
     let (mut serve, mut removed) = (Vec::with_capacity(started.len()), Vec::new());
     for (site, member) in started {
         match member {
-            Some(member) => match serving(member).await? {
+            Some(member) => match wait_until_ready(member).await? {
                 Some(member) => serve.push((site, member)),
                 None => removed.push(site),
             },
             None => removed.push(site),
         }
     }
-    let belong = belonging(serve.iter().map(|(_, member)| member)).await?;
+    let belong = wait_for_membership(serve.iter().map(|(_, member)| member)).await?;
     let mut members = Vec::with_capacity(serve.len());
     for (site, mut member) in serve {
         if belong.contains(&member.id) {
@@ -143,7 +141,7 @@ async fn start_known(known: Vec<&Site>) -> Result<(Vec<Member>, Vec<&Site>)> {
     Ok((members, removed))
 }
 
-/// Writes where every node listens, beside what a single node writes.
+/// Builds the ports file: the fields of a single node's file, plus the addresses of every node.
 pub(super) fn ports_json(members: &[Member], ca: &Path) -> Value {
     let nodes: Vec<_> = members
         .iter()
@@ -162,7 +160,7 @@ pub(super) fn ports_json(members: &[Member], ca: &Path) -> Value {
     merged(&first, json!({ "ca": ca, "nodes": nodes }))
 }
 
-/// The members of both.
+/// Merges the fields of two JSON objects.
 fn merged(one: &Value, other: Value) -> Value {
     let mut all = one.as_object().cloned().unwrap_or_default();
     if let Value::Object(other) = other {
@@ -171,14 +169,14 @@ fn merged(one: &Value, other: Value) -> Value {
     Value::Object(all)
 }
 
-/// Ends every node that still runs, and waits.
-pub(super) async fn end(members: Vec<Member>) {
+/// Stops all running nodes and waits for them to exit.
+pub(super) async fn stop_all(members: Vec<Member>) {
     let mut children: Vec<_> = members.into_iter().map(|member| member.child).collect();
     for child in &mut children {
         drop(child.stdin.take());
     }
     for child in &mut children {
-        if tokio::time::timeout(END_WITHIN, child.wait())
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, child.wait())
             .await
             .is_err()
         {
@@ -188,7 +186,7 @@ pub(super) async fn end(members: Vec<Member>) {
     }
 }
 
-/// Ports that are free for both the link and gossip, from a random one on.
+/// Yields ports that are free for both the link and gossip, starting at a random one.
 fn free_link_ports() -> impl Iterator<Item = u16> {
     let first = rand::random_range(ANY_LINK_PORT);
     let ports = (first..ANY_LINK_PORT.end).chain(ANY_LINK_PORT.start..first);
@@ -198,15 +196,16 @@ fn free_link_ports() -> impl Iterator<Item = u16> {
     })
 }
 
-/// Where a node lives.
-struct Site {
+/// The directory and link address of one node.
+struct NodeSlot {
     n: u16,
     folder: PathBuf,
     link: SocketAddr,
 }
 
-impl Site {
-    /// The `n`th node's folder and link address. The port stays over restarts: the others know it.
+impl NodeSlot {
+    /// Prepares the `n`th node's directory and link address. The port is kept across restarts,
+    /// because peers remember it.
     fn prepare(folder: &Path, n: usize, free: Option<impl Iterator<Item = u16>>) -> Result<Self> {
         let folder = folder.join(format!("node-{}", n + 1));
         let shown = || folder.display().to_string();
@@ -218,7 +217,7 @@ impl Site {
         let port = match (kept, free) {
             (Some(port), _) => port,
             (None, Some(mut free)) => free.next().context("no free port for the link")?,
-            (None, None) => LINK_PORT + n * STEP,
+            (None, None) => LINK_PORT + n * PORT_STEP,
         };
         fs::write(&note, port.to_string()).with_context(shown)?;
         let link = SocketAddr::from(([127, 0, 0, 1], port));
@@ -244,14 +243,14 @@ impl Site {
         let cluster = format!(
             "[cluster]\nbind = \"{link}\"\nseeds = [{others}]\nzone = \"zone-{zone}\"\ntransfers_max = {TRANSFERS_MAX}\n\n"
         );
-        let ports = (!any_port).then_some(self.n * STEP);
+        let ports = (!any_port).then_some(self.n * PORT_STEP);
         let text = super::configuration(&self.data(), &files.authority, ports, &cluster);
         let text = text + &files.profiles.configuration(ports);
         let path = self.config();
         fs::write(&path, text).with_context(|| path.display().to_string())
     }
 
-    /// Keeps the data of a removed node beside the place of the next one.
+    /// Moves a removed node's data aside, so that a new node can use the slot.
     fn set_aside(&self) -> Result<()> {
         let identity = ClusterIdentity::load(&self.data())?;
         let id = identity.context("the node has no cluster identity")?.node;
@@ -259,12 +258,13 @@ impl Site {
         fs::rename(&from, &to).with_context(|| from.display().to_string())
     }
 
-    /// Starts the process and waits until it says where it listens; none if it ends because it was removed from the cluster.
+    /// Starts the process and waits for its ports file. Returns `None` if it exits because it was
+    /// removed from the cluster.
     async fn start(&self) -> Result<Option<Member>> {
         let log_path = self.folder.join("node.log");
         let log = File::options().create(true).append(true).open(&log_path)?;
         let ports = self.folder.join("ports.json");
-        // What an earlier run wrote would be believed.
+        // Remove the stale file of an earlier run.
         drop(fs::remove_file(&ports));
         let mut child = Command::new(std::env::current_exe()?)
             .args(["node", "--until-eof", "--config"])
@@ -298,14 +298,14 @@ impl Site {
             if let Some(written) = written.and_then(|text| serde_json::from_slice(&text).ok()) {
                 break written;
             }
-            if began.elapsed() > START_WITHIN {
+            if began.elapsed() > START_TIMEOUT {
                 bail!(
                     "node {} does not start; see {}",
                     self.n + 1,
                     log_path.display()
                 );
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         };
         let identity = ClusterIdentity::load(&self.data())?;
         let identity = identity.context("the node has no cluster identity")?;
@@ -325,7 +325,7 @@ fn last_line(log: &Path) -> String {
     text.lines().last().unwrap_or_default().to_owned()
 }
 
-/// A token, as soon as the cluster can decide about one.
+/// Creates a join token, retrying until the cluster can commit it.
 async fn token(first: &Member) -> Result<String> {
     let client = first.client()?;
     let began = Instant::now();
@@ -334,8 +334,8 @@ async fn token(first: &Member) -> Result<String> {
         let path = ["api", "v1", "cluster", "tokens"];
         match client.send(Method::POST, &path, &[], body, None).await {
             Ok(made) => return Ok(text(&made, "token")),
-            Err(error) if began.elapsed() > START_WITHIN => return Err(error.into()),
-            Err(_not_yet) => sleep(LOOK_EVERY).await,
+            Err(error) if began.elapsed() > START_TIMEOUT => return Err(error.into()),
+            Err(_not_yet) => sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -345,26 +345,26 @@ fn text(value: &Value, name: &str) -> String {
     text.unwrap_or_default().to_owned()
 }
 
-/// Who belongs to the cluster, as a node says that hears the leader of the meta group. One that was removed while it was down
-/// is ready for a moment before it learns of that, but is heard by nobody.
-async fn belonging(serving: impl Iterator<Item = &Member>) -> Result<BTreeSet<u64>> {
+/// Fetches the membership from a node that knows the meta group's leader. A node that was removed
+/// while down is briefly ready before it finds out, but no peer talks to it.
+async fn wait_for_membership(serving: impl Iterator<Item = &Member>) -> Result<BTreeSet<u64>> {
     let clients: Vec<Client> = serving.map(Member::client).collect::<Result<_>>()?;
     let began = Instant::now();
     while !clients.is_empty() {
         for client in &clients {
-            if let Some(members) = listed(client).await {
+            if let Some(members) = fetch_membership(client).await {
                 return Ok(members);
             }
         }
-        if began.elapsed() > START_WITHIN {
+        if began.elapsed() > START_TIMEOUT {
             bail!("the cluster has not reached a quorum");
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(BTreeSet::new())
 }
 
-async fn listed(client: &Client) -> Option<BTreeSet<u64>> {
+async fn fetch_membership(client: &Client) -> Option<BTreeSet<u64>> {
     let cluster = client.get(&["api", "v1", "cluster"], &[]).await.ok()?;
     cluster.get("meta_leader")?.as_u64()?;
     let nodes = ["api", "v1", "cluster", "nodes"];
@@ -373,22 +373,24 @@ async fn listed(client: &Client) -> Option<BTreeSet<u64>> {
     Some(nodes.filter_map(|node| node.get("id")?.as_u64()).collect())
 }
 
-/// Waits until a node is ready; none if it ends because it was removed from the cluster.
-async fn serving(mut member: Member) -> Result<Option<Member>> {
+/// Waits until a node is ready. Returns `None` if it exits because it was removed from the cluster.
+async fn wait_until_ready(mut member: Member) -> Result<Option<Member>> {
     let client = member.client()?;
     let began = Instant::now();
     loop {
-        let reply = client.ask(Method::GET, &["readyz"], &[], None, None).await;
+        let reply = client
+            .request(Method::GET, &["readyz"], &[], None, None)
+            .await;
         match reply {
             Ok(reply) if reply.status == 200 => return Ok(Some(member)),
-            _ if began.elapsed() > START_WITHIN => {
+            _ if began.elapsed() > START_TIMEOUT => {
                 bail!(
                     "node {} is not ready; see {}",
                     member.id,
                     member.log.display()
                 )
             },
-            _ => sleep(LOOK_EVERY).await,
+            _ => sleep(POLL_INTERVAL).await,
         }
         if let Some(ended) = member.child.try_wait()? {
             if ended.code() == Some(REMOVED.into()) {

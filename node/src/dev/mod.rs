@@ -1,7 +1,7 @@
-//! `umbel dev`: everything a newcomer needs, made on the spot.
+//! `umbel dev`: sets up and runs a local development environment.
 //!
-//! It writes an ordinary configuration file and starts an ordinary node from it, so that what is tried out is what
-//! will run.
+//! It writes an ordinary configuration file and starts an ordinary node from it, so that it behaves
+//! like a real deployment.
 
 mod agent;
 pub mod console;
@@ -23,47 +23,45 @@ use anyhow::{Context as _, Result};
 use tokio::task::JoinSet;
 use umbel_actors::ports::Clock;
 use umbel_core::ids::DeviceId;
-use umbel_pki::{Authority, CERTIFICATE_FILE};
+use umbel_pki::{CERTIFICATE_FILE, CertificateAuthority};
 
 use crate::{cli::DevArgs, clock::SystemClock, compose::Endpoints};
 
-/// Where the password of the first user is, beside the authority.
+/// Holds the first user's password, next to the CA directory.
 const PASSWORD_FILE: &str = "admin-password";
-/// Where the keys for tools of AWS are.
+/// Holds the access keys for AWS tools.
 const CREDENTIALS_FILE: &str = "aws-credentials";
 /// The device whose certificate the copy-paste commands use.
 const SAMPLE_DEVICE: &str = "lamp";
 
 /// Files of a development node.
 pub struct Files {
-    /// The configuration.
     pub config: PathBuf,
-    /// The authority's certificate.
+    /// The CA certificate.
     pub ca: PathBuf,
-    /// The authority's folder.
+    /// The CA directory.
     authority: PathBuf,
     sample: (PathBuf, PathBuf),
-    /// What `--profile` names.
-    pub profiles: profiles::Chosen,
+    /// The profiles selected with `--profile`.
+    pub profiles: profiles::SelectedProfiles,
 }
 
-/// The devices that are played.
+/// The simulated devices.
 #[derive(Clone, Copy, Debug)]
-pub struct Fleet {
+pub struct SimulatedFleet {
     devices: usize,
     is_demo: bool,
 }
 
-impl Fleet {
-    /// As the arguments say.
-    pub const fn of(args: &DevArgs) -> Self {
+impl SimulatedFleet {
+    pub const fn from_args(args: &DevArgs) -> Self {
         Self {
             devices: args.devices,
             is_demo: args.demo,
         }
     }
 
-    /// Plays them until the set is dropped.
+    /// Runs the simulation until the returned set is dropped.
     pub fn start(
         self,
         api: Option<SocketAddr>,
@@ -75,21 +73,23 @@ impl Fleet {
         };
         tell(&demo::welcome(self.devices));
         let mut tasks = JoinSet::new();
-        tasks.spawn(Box::pin(demo::play(self.devices, api, brokers)));
+        tasks.spawn(Box::pin(demo::run_demo(self.devices, api, brokers)));
         tasks
     }
 }
 
-/// Makes certificates and a configuration in the data folder. What is there already is kept, except the
-/// configuration, which follows the arguments.
+/// Creates certificates and a configuration in the data directory. Keeps an existing CA and sample
+/// device certificate, but regenerates the server certificate and the configuration from the
+/// arguments.
 pub fn prepare(args: &DevArgs) -> Result<Files> {
-    let profiles = profiles::Chosen::read(&args.profiles)?;
-    let folder = home(&args.data)?;
+    let profiles = profiles::SelectedProfiles::read(&args.profiles)?;
+    let folder = utf8_data_dir(&args.data)?;
     fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
     let now = SystemClock::start().wall();
     let authority_folder = folder.join("ca");
     let keys = profiles.key_kind();
-    let authority = Authority::open(&authority_folder, "Umbel development authority", keys, now)?;
+    let authority =
+        CertificateAuthority::open(&authority_folder, "Umbel development authority", keys, now)?;
     let names: Vec<String> = ["localhost", "127.0.0.1", "::1"]
         .into_iter()
         .map(str::to_owned)
@@ -113,8 +113,9 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
     })
 }
 
-/// The folder as a configuration can name it, which is text: below a folder that is not UTF-8 only by a relative path.
-fn home(data: &Path) -> Result<PathBuf> {
+/// Returns a UTF-8 path to the data directory, for the configuration file. Uses the relative path
+/// if the absolute one is not UTF-8.
+fn utf8_data_dir(data: &Path) -> Result<PathBuf> {
     let folder = std::path::absolute(data)?;
     if folder.to_str().is_some() {
         return Ok(folder);
@@ -128,7 +129,7 @@ fn home(data: &Path) -> Result<PathBuf> {
 }
 
 fn sample_certificate(
-    authority: &Authority,
+    authority: &CertificateAuthority,
     folder: &Path,
     now: umbel_core::time::Timestamp,
 ) -> Result<(PathBuf, PathBuf)> {
@@ -143,7 +144,8 @@ fn sample_certificate(
     Ok((file("pem"), file("key")))
 }
 
-/// An ordinary configuration. `ports` is added to the usual port numbers; none lets the system choose.
+/// Renders a node configuration. `ports` is an offset to the default ports. With `None`, the OS
+/// assigns them.
 fn configuration(data: &Path, authority: &Path, ports: Option<u16>, cluster: &str) -> String {
     let port = |usual: u16| ports.map_or(0, |offset| usual + offset);
     let text = |path: PathBuf| toml::Value::String(path.display().to_string());
@@ -174,7 +176,7 @@ fn configuration(data: &Path, authority: &Path, ports: Option<u16>, cluster: &st
     )
 }
 
-/// Two ports of one kind on one machine is what newcomers run into first.
+/// Adds a hint to an address-in-use error, the most common first-run problem.
 pub fn with_hint(error: anyhow::Error) -> anyhow::Error {
     let mut causes = error
         .chain()
@@ -186,7 +188,7 @@ pub fn with_hint(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
-/// Endpoints, and three commands that work when copied.
+/// Renders the startup banner: the endpoints and three commands to copy.
 pub fn welcome(files: &Files, at: &Endpoints, devices: usize) -> String {
     let address = |name: &str| {
         at.listeners
@@ -236,7 +238,7 @@ pub fn welcome(files: &Files, at: &Endpoints, devices: usize) -> String {
     )
 }
 
-/// Starts a cluster, plays devices on it, and tells what happens to it until it is asked to end.
+/// Starts a cluster with simulated devices, and reports its changes until `ended` completes.
 pub async fn cluster(
     args: &DevArgs,
     files: &Files,
@@ -250,25 +252,25 @@ pub async fn cluster(
     if let Some(path) = &args.ports_file {
         crate::ports_file::write_json(path, &ports)?;
     }
-    tell(&many_welcome(&members, args.devices));
+    tell(&cluster_welcome(&members, args.devices));
     files.profiles.welcome(&ports).for_each(|line| tell(&line));
     if let Some(first) = members.first() {
-        tell(&console::invitation(files, &first.config, first.at.http));
+        tell(&console::login_hint(files, &first.config, first.at.http));
     }
     let brokers: Vec<_> = members.iter().map(|member| member.at.mqtt).collect();
     let api = members.first().map(|member| member.at.http);
-    let devices = Fleet::of(args).start(api, brokers, &mut tell);
+    let devices = SimulatedFleet::from_args(args).start(api, brokers, &mut tell);
     tokio::select! {
         () = ended => {},
         () = watch::watch(&mut members, &mut tell) => {},
     }
     drop(devices);
-    many::end(members).await;
+    many::stop_all(members).await;
     Ok(())
 }
 
-/// Where the nodes are, and what to try.
-fn many_welcome(members: &[many::Member], devices: usize) -> String {
+/// Renders the cluster's startup banner: node addresses and commands to try.
+fn cluster_welcome(members: &[many::Member], devices: usize) -> String {
     let mut lines = vec![format!(
         "  {:<6}{:<18}{:<7}{:<11}{:<24}{:<7}{:<9}log",
         "node", "MQTT", "TLS", "WebSocket", "API", "AWS", "pid"

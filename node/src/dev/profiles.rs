@@ -1,4 +1,5 @@
-//! `umbel dev --profile`: profiles that are applied at the start, and what belongs to the shipped ones beside their data.
+//! `umbel dev --profile`: applies profiles at startup, and adds the settings that built-in profiles
+//! need.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -15,11 +16,12 @@ use umbel_ctl::commands::{
     profiles::documents,
 };
 
-/// How long a cluster that has just started may take to decide something, and all its nodes to hear of it.
-const APPLIED_WITHIN: Duration = Duration::from_mins(1);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Time allowed for a new cluster to commit the profiles and replicate them to all nodes.
+const APPLY_TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Configuration that a shipped profile needs. `port` makes a node's own port of the usual one.
+/// Returns the configuration that a built-in profile needs. `port` maps a default port to this
+/// node's port.
 fn sections(profile: &str, port: &dyn Fn(u16) -> u16) -> String {
     match profile {
         "hive-cam" => format!("\n[cameras]\nbind = \"127.0.0.1:{}\"\n", port(8480)),
@@ -28,7 +30,7 @@ fn sections(profile: &str, port: &dyn Fn(u16) -> u16) -> String {
     }
 }
 
-/// What a newcomer is told of a profile. `ports` is what stands in the ports file.
+/// Returns the banner line for a profile. `ports` is the content of the ports file.
 fn welcome(profile: &str, ports: &Value) -> String {
     let at = |listener: &str| ports.get(listener).and_then(Value::as_str).unwrap_or("off");
     match profile {
@@ -49,10 +51,10 @@ fn welcome(profile: &str, ports: &Value) -> String {
 
 /// The resources that `--profile` names.
 #[derive(Clone, Debug, Default)]
-pub struct Chosen(Vec<Document>);
+pub struct SelectedProfiles(Vec<Document>);
 
-impl Chosen {
-    /// Reads shipped profiles and files, and refuses what no node would take.
+impl SelectedProfiles {
+    /// Reads and validates built-in profiles and files.
     pub fn read(named: &[String]) -> Result<Self> {
         let mut all = Vec::new();
         for name in named {
@@ -63,12 +65,13 @@ impl Chosen {
         Ok(Self(all))
     }
 
-    /// Whether a profile of this name is among them, be it shipped or a changed copy.
+    /// Returns whether a profile with this name is selected, either built in or as a modified copy.
     pub fn has(&self, profile: &str) -> bool {
         self.names().contains(&profile)
     }
 
-    /// The keys of a new authority, and of the server. Nobody knows whether cameras and controllers take any but RSA.
+    /// Returns the key type for a new CA and the server. Cameras and controllers are only known to
+    /// accept RSA.
     pub(super) fn key_kind(&self) -> KeyKind {
         if self.has("f2") || self.has("hive-cam") {
             KeyKind::Rsa2048
@@ -85,7 +88,8 @@ impl Chosen {
         names
     }
 
-    /// What they add to the configuration of a node. `ports` is added to the usual port numbers; none lets the system choose.
+    /// Returns the profiles' extra node configuration. `ports` is an offset to the default ports.
+    /// With `None`, the OS assigns them.
     pub(super) fn configuration(&self, ports: Option<u16>) -> String {
         let port = |usual: u16| ports.map_or(0, |offset| usual + offset);
         self.names()
@@ -94,14 +98,14 @@ impl Chosen {
             .collect()
     }
 
-    /// What they add to the first words of a node.
+    /// Returns the profiles' lines for the startup banner.
     pub fn welcome(&self, ports: &Value) -> impl Iterator<Item = String> {
         self.names()
             .into_iter()
             .map(move |name| welcome(name, ports))
     }
 
-    /// Applies them at the first of these nodes, and returns when all know them.
+    /// Applies the resources on the first node and waits until all nodes have them.
     pub async fn apply(&self, nodes: &[SocketAddr]) -> Result<()> {
         let clients = nodes
             .iter()
@@ -110,7 +114,7 @@ impl Chosen {
         let Some(first) = clients.first() else {
             return Ok(());
         };
-        let until = Instant::now() + APPLIED_WITHIN;
+        let until = Instant::now() + APPLY_TIMEOUT;
         for Document {
             kind, name, spec, ..
         } in &self.0
@@ -122,7 +126,7 @@ impl Chosen {
                 let is_known =
                     |found: Value| found.get("revision").and_then(Value::as_u64) >= revision;
                 while !client.get(&path, &[]).await.is_ok_and(is_known) && Instant::now() < until {
-                    sleep(LOOK_EVERY).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         }
@@ -130,16 +134,16 @@ impl Chosen {
     }
 }
 
-/// The revision that the resource has then.
+/// Stores a resource, with retries, and returns its new revision.
 async fn put(client: &Client, path: &[&str], body: String, until: Instant) -> Result<Option<u64>> {
     loop {
         let reply = client
-            .ask(Method::PUT, path, &[], Some(body.clone()), None)
+            .request(Method::PUT, path, &[], Some(body.clone()), None)
             .await?;
         match reply.status {
             200 | 201 => return Ok(reply.body.get("revision").and_then(Value::as_u64)),
-            429 | 503 | 504 if Instant::now() < until => sleep(LOOK_EVERY).await,
-            status => bail!(umbel_ctl::commands::failure::Failure::of_answer(
+            429 | 503 | 504 if Instant::now() < until => sleep(POLL_INTERVAL).await,
+            status => bail!(umbel_ctl::commands::failure::CommandError::from_response(
                 status,
                 &reply.body
             )),

@@ -1,4 +1,4 @@
-//! Simulated devices of `umbel dev`: they report, and they obey what is desired of them.
+//! Simulated devices for `umbel dev`. They report their state and apply their desired state.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -10,24 +10,25 @@ use tokio::{task::JoinSet, time};
 use super::{agent, demo::Sensors};
 
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
-pub(super) const REPORT_EVERY: Duration = Duration::from_secs(10);
-const RECONNECT_AFTER: Duration = Duration::from_secs(2);
-/// Room for the longest job document.
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+const RECONNECT_DELAY: Duration = Duration::from_secs(2);
+/// Fits the largest job document.
 const PACKET_BYTES_MAX: usize = 128 << 10;
-/// Time over which the devices appear, so that the first page already shows a fleet.
-const ARRIVAL: Duration = Duration::from_secs(2);
+/// Initial connects are spread over this period, which is short enough for the first page view to
+/// show a fleet.
+const RAMP_UP: Duration = Duration::from_secs(2);
 
 /// The id of the `n`th simulated device.
 pub fn name(n: usize) -> String {
     format!("sim-{n:04}")
 }
 
-/// Plays the devices until the set is dropped. They are spread over the brokers; one that loses its broker goes to the
-/// next.
+/// Runs the devices until the returned set is dropped. They are spread over the brokers, and each
+/// fails over to the next broker.
 pub fn start(devices: usize, brokers: &[SocketAddr]) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for n in 1..=devices {
-        let delay = ARRIVAL.mul_f64(rand::rng().random());
+        let delay = RAMP_UP.mul_f64(rand::rng().random());
         let brokers = rotated(brokers, n);
         tasks.spawn(async move {
             time::sleep(delay).await;
@@ -45,8 +46,8 @@ pub(super) fn rotated(brokers: &[SocketAddr], n: usize) -> Vec<SocketAddr> {
     brokers
 }
 
-/// Plays one device until it loses this broker.
-async fn play(device: &mut Device, broker: SocketAddr) {
+/// Runs one device until it loses its connection to `broker`.
+async fn run_connection(device: &mut Device, broker: SocketAddr) {
     let mut options = MqttOptions::new(&device.id, broker.ip().to_string(), broker.port());
     options.set_keep_alive(KEEP_ALIVE).set_clean_session(true);
     options.set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
@@ -57,8 +58,8 @@ async fn play(device: &mut Device, broker: SocketAddr) {
     let every = device
         .sensors
         .as_ref()
-        .map_or(REPORT_EVERY, |sensors| sensors.interval);
-    // Devices that came together do not report together.
+        .map_or(REPORT_INTERVAL, |sensors| sensors.interval);
+    // Jitter the reports of devices that connected together.
     let first = time::Instant::now() + every.mul_f64(rand::random());
     let mut reports = time::interval_at(first, every);
     reports.set_missed_tick_behavior(time::MissedTickBehavior::Skip);
@@ -68,7 +69,7 @@ async fn play(device: &mut Device, broker: SocketAddr) {
             publish(topic, body);
         }
     };
-    // A connection that is being made would be given up for a report.
+    // A report tick would cancel a connection attempt in progress.
     let mut is_connected = false;
     loop {
         let told = tokio::select! {
@@ -76,8 +77,8 @@ async fn play(device: &mut Device, broker: SocketAddr) {
                 measure(device, false);
                 device.sensors.is_none().then(|| device.report())
             },
-            event = next(&mut events) => match event {
-                Heard::Connected => {
+            event = next_event(&mut events) => match event {
+                ClientEvent::Connected => {
                     is_connected = true;
                     let filters = agent::filters(&device.id).into_iter().chain([device.topic("update/delta")]);
                     let filters = filters.map(|filter| SubscribeFilter::new(filter, QoS::AtLeastOnce));
@@ -86,21 +87,21 @@ async fn play(device: &mut Device, broker: SocketAddr) {
                     measure(device, true);
                     Some(device.report())
                 },
-                Heard::Subscribed => {
-                    for topic in agent::questions(&device.id) {
+                ClientEvent::Subscribed => {
+                    for topic in agent::catch_up_topics(&device.id) {
                         publish(topic, json!({}));
                     }
                     None
                 },
-                Heard::Message(delta) if delta.topic == device.topic("update/delta") => device.obey(&delta.payload),
-                Heard::Message(message) => {
-                    if let Some((topic, answer)) = agent::answer(&device.id, &message.topic, &message.payload) {
+                ClientEvent::Message(delta) if delta.topic == device.topic("update/delta") => device.apply_delta(&delta.payload),
+                ClientEvent::Message(message) => {
+                    if let Some((topic, answer)) = agent::respond(&device.id, &message.topic, &message.payload) {
                         publish(topic, answer);
                     }
                     None
                 },
-                Heard::Nothing => None,
-                Heard::Lost => return,
+                ClientEvent::Other => None,
+                ClientEvent::Disconnected => return,
             },
         };
         if let Some(report) = told {
@@ -109,30 +110,30 @@ async fn play(device: &mut Device, broker: SocketAddr) {
     }
 }
 
-enum Heard {
+enum ClientEvent {
     Connected,
     Subscribed,
     Message(Publish),
-    Nothing,
-    Lost,
+    Other,
+    Disconnected,
 }
 
-async fn next(events: &mut EventLoop) -> Heard {
+async fn next_event(events: &mut EventLoop) -> ClientEvent {
     match events.poll().await {
-        Ok(Event::Incoming(Packet::ConnAck(_))) => Heard::Connected,
-        Ok(Event::Incoming(Packet::Publish(message))) => Heard::Message(message),
-        Ok(Event::Incoming(Packet::SubAck(_))) => Heard::Subscribed,
-        Ok(_) => Heard::Nothing,
-        Err(_) => Heard::Lost,
+        Ok(Event::Incoming(Packet::ConnAck(_))) => ClientEvent::Connected,
+        Ok(Event::Incoming(Packet::Publish(message))) => ClientEvent::Message(message),
+        Ok(Event::Incoming(Packet::SubAck(_))) => ClientEvent::Subscribed,
+        Ok(_) => ClientEvent::Other,
+        Err(_) => ClientEvent::Disconnected,
     }
 }
 
-/// What a simulated device knows about itself.
+/// The state of a simulated device.
 pub(super) struct Device {
     id: String,
     temperature: f64,
     settings: Map<String, Value>,
-    /// With these it sends telemetry, and leaves its shadow alone until something is desired.
+    /// If set, the device sends telemetry instead of periodic shadow reports.
     sensors: Option<Sensors>,
 }
 
@@ -153,11 +154,11 @@ impl Device {
         }
     }
 
-    /// Stays connected to one of the brokers, without end.
+    /// Stays connected to one of the brokers, reconnecting forever.
     pub(super) async fn run(&mut self, brokers: &[SocketAddr]) {
         for broker in brokers.iter().cycle() {
-            Box::pin(play(self, *broker)).await;
-            time::sleep(RECONNECT_AFTER).await;
+            Box::pin(run_connection(self, *broker)).await;
+            time::sleep(RECONNECT_DELAY).await;
         }
     }
 
@@ -165,7 +166,7 @@ impl Device {
         format!("$aws/things/{}/shadow/{suffix}", self.id)
     }
 
-    /// A walk of the temperature, and the settings in force.
+    /// Builds a shadow report with a random-walk temperature and the current settings.
     fn report(&mut self) -> Value {
         self.temperature += rand::rng().random_range(-0.5..0.5);
         let mut reported = self.settings.clone();
@@ -178,8 +179,8 @@ impl Device {
         json!({ "state": { "reported": reported } })
     }
 
-    /// Takes over what is desired and says so at once.
-    fn obey(&mut self, delta: &[u8]) -> Option<Value> {
+    /// Applies a shadow delta and returns the report that confirms it.
+    fn apply_delta(&mut self, delta: &[u8]) -> Option<Value> {
         let delta: Value = serde_json::from_slice(delta).ok()?;
         let desired = delta.get("state")?.as_object()?;
         for (key, value) in desired {
@@ -194,13 +195,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_reports_what_was_desired_of_it_and_keeps_it() {
+    fn a_device_applies_and_reports_its_desired_state() {
         let mut device = Device::new(name(1));
         let delta = br#"{"version":3,"state":{"interval":5}}"#;
-        let report = device.obey(delta).unwrap();
+        let report = device.apply_delta(delta).unwrap();
         assert_eq!(report, json!({"state":{"reported":{"interval":5}}}));
         let next = device.report();
         assert_eq!(next["state"]["reported"]["interval"], 5);
-        assert!(device.obey(b"rubbish").is_none());
+        assert!(device.apply_delta(b"rubbish").is_none());
     }
 }

@@ -1,4 +1,5 @@
-//! Tells what happens to the nodes of `umbel dev --nodes`: who went, when the others noticed, who serves what now.
+//! Reports on the nodes of `umbel dev --nodes`: which node exited, when its peers noticed, and
+//! which nodes own the shards now.
 
 use std::{collections::BTreeMap, process::ExitStatus, time::Duration};
 
@@ -8,38 +9,40 @@ use tokio::time::{Instant, sleep};
 use super::many::Member;
 use crate::run::REMOVED;
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What was last told of a node.
+/// The last reported state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
-    There,
-    /// It runs again, in a process that somebody else started: its end shows in the cluster only.
-    Back,
-    /// It is none of the cluster's nodes any more.
+enum ReportedState {
+    Running,
+    /// Restarted externally, so another exit is visible only through the cluster.
+    Restarted,
     Removed,
-    /// Its process ended then.
-    Gone {
+    /// The process has exited.
+    Exited {
         at: Instant,
         is_noticed: bool,
         is_mended: bool,
     },
 }
 
-/// Looks until the future is dropped; `tell` gets one line at a time.
+/// Polls until the future is dropped, and calls `tell` with each line of output.
 pub(super) async fn watch(members: &mut [Member], mut tell: impl FnMut(&str)) {
     let mut is_complete = false;
-    let mut told: BTreeMap<u64, Told> = members.iter().map(|m| (m.id, Told::There)).collect();
+    let mut told: BTreeMap<u64, ReportedState> = members
+        .iter()
+        .map(|m| (m.id, ReportedState::Running))
+        .collect();
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         for member in members.iter_mut() {
-            if told.get(&member.id) == Some(&Told::There)
+            if told.get(&member.id) == Some(&ReportedState::Running)
                 && let Ok(Some(ended)) = member.child.try_wait()
             {
                 let (line, now) = if ended.code() == Some(REMOVED.into()) {
-                    (removed(member.id), Told::Removed)
+                    (format_removed(member.id), ReportedState::Removed)
                 } else {
-                    (gone(member, ended), Told::gone(false))
+                    (gone(member, ended), ReportedState::gone(false))
                 };
                 tell(&line);
                 told.insert(member.id, now);
@@ -47,31 +50,31 @@ pub(super) async fn watch(members: &mut [Member], mut tell: impl FnMut(&str)) {
         }
         let is_quiet = told
             .values()
-            .all(|told| matches!(told, Told::There | Told::Removed));
+            .all(|told| matches!(told, ReportedState::Running | ReportedState::Removed));
         if is_quiet && is_complete {
             continue;
         }
-        let Some((nodes, cluster)) = ask(members, &told).await else {
+        let Some((nodes, cluster)) = fetch_status(members, &told).await else {
             continue;
         };
-        if !is_complete && is_quiet && has_all_copies(&cluster) {
+        if !is_complete && is_quiet && is_fully_replicated(&cluster) {
             is_complete = true;
-            tell(&complete(members, &nodes));
+            tell(&format_replicated(members, &nodes));
         }
         for member in members.iter() {
             let Some(state) = told.get_mut(&member.id) else {
                 continue;
             };
-            if let Some(line) = next(state, member.id, &nodes, &cluster) {
+            if let Some(line) = next_message(state, member.id, &nodes, &cluster) {
                 tell(&line);
             }
         }
     }
 }
 
-impl Told {
+impl ReportedState {
     fn gone(is_noticed: bool) -> Self {
-        Self::Gone {
+        Self::Exited {
             at: Instant::now(),
             is_noticed,
             is_mended: false,
@@ -79,7 +82,7 @@ impl Told {
     }
 }
 
-/// A node's process has ended: it is started again like any other.
+/// Formats the message for an exited node, with the command to restart it.
 fn gone(member: &Member, ended: ExitStatus) -> String {
     let config = member.config.display();
     format!(
@@ -88,13 +91,13 @@ fn gone(member: &Member, ended: ExitStatus) -> String {
     )
 }
 
-/// Whether every shard has all the copies it should have.
-fn has_all_copies(cluster: &Value) -> bool {
+/// Returns whether every shard is fully replicated.
+fn is_fully_replicated(cluster: &Value) -> bool {
     cluster.get("shards").is_some() && cluster.get("shards_ok") == cluster.get("shards")
 }
 
-/// From here on any node may go, and this is how to see it.
-fn complete(members: &[Member], nodes: &Value) -> String {
+/// Formats the message for full replication, with instructions for testing failover.
+fn format_replicated(members: &[Member], nodes: &Value) -> String {
     let last = members.last();
     let kill = last.map(|last| {
         format!(
@@ -111,19 +114,25 @@ fn complete(members: &[Member], nodes: &Value) -> String {
     )
 }
 
-fn removed(id: u64) -> String {
+fn format_removed(id: u64) -> String {
     format!("node {id} was removed from the cluster and has ended")
 }
 
-/// What to tell of a node next, if anything.
-fn next(told: &mut Told, id: u64, nodes: &Value, cluster: &Value) -> Option<String> {
-    // A node that belongs to no majority may not know the cluster, and whom it does not list was not removed.
+/// Advances a node's reported state and returns the message to print, if any.
+fn next_message(
+    told: &mut ReportedState,
+    id: u64,
+    nodes: &Value,
+    cluster: &Value,
+) -> Option<String> {
+    // A node without a quorum may not know the membership, so a missing entry does not imply
+    // removal.
     if node(nodes, id).is_none() && !cluster["meta_leader"].is_u64() {
         return None;
     }
     let (at, is_noticed, is_mended) = match told {
-        Told::There | Told::Removed => return None,
-        Told::Back => {
+        ReportedState::Running | ReportedState::Removed => return None,
+        ReportedState::Restarted => {
             let state = node(nodes, id).map(|node| &node["state"]);
             let state = state.and_then(Value::as_str).unwrap_or("removed");
             if is_up(state) {
@@ -131,13 +140,13 @@ fn next(told: &mut Told, id: u64, nodes: &Value, cluster: &Value) -> Option<Stri
             }
             let line = format!("node {id} is gone again: it is {state}");
             *told = if state == "removed" {
-                Told::Removed
+                ReportedState::Removed
             } else {
-                Told::gone(true)
+                ReportedState::gone(true)
             };
             return Some(line);
         },
-        Told::Gone {
+        ReportedState::Exited {
             at,
             is_noticed,
             is_mended,
@@ -145,12 +154,12 @@ fn next(told: &mut Told, id: u64, nodes: &Value, cluster: &Value) -> Option<Stri
     };
     let took = at.elapsed().as_secs_f64();
     let Some(node) = node(nodes, id) else {
-        *told = Told::Removed;
-        return Some(removed(id));
+        *told = ReportedState::Removed;
+        return Some(format_removed(id));
     };
     let state = node.get("state")?.as_str()?.to_owned();
     if is_up(&state) && *is_noticed {
-        *told = Told::Back;
+        *told = ReportedState::Restarted;
         return Some(format!("node {id} is back"));
     }
     if !is_up(&state) && !*is_noticed {
@@ -174,7 +183,7 @@ fn is_up(state: &str) -> bool {
     !matches!(state, "down" | "unreachable" | "removed")
 }
 
-/// Who owns how many shards.
+/// Formats the number of shards that each node owns.
 fn owners(nodes: &Value) -> String {
     let owner = |node: &Value| {
         let (id, owned) = (node.get("id")?.as_u64()?, node.get("owned")?.as_u64()?);
@@ -193,11 +202,17 @@ fn items(nodes: &Value) -> impl Iterator<Item = &Value> {
     items.into_iter().flatten()
 }
 
-/// Nodes and cluster, in the words of any node that runs.
-async fn ask(members: &[Member], told: &BTreeMap<u64, Told>) -> Option<(Value, Value)> {
+/// Fetches the node list and cluster status from any running node.
+async fn fetch_status(
+    members: &[Member],
+    told: &BTreeMap<u64, ReportedState>,
+) -> Option<(Value, Value)> {
     let runs = |member: &&Member| {
         let told = told.get(&member.id);
-        matches!(told, Some(Told::There | Told::Back))
+        matches!(
+            told,
+            Some(ReportedState::Running | ReportedState::Restarted)
+        )
     };
     for member in members.iter().filter(runs) {
         let client = member.client().ok()?;
@@ -216,15 +231,15 @@ mod tests {
 
     use super::*;
 
-    /// What is told, one look after the other, while a node is seen in these states.
-    fn told(told: &mut Told, states: &[Option<&str>]) -> Vec<String> {
+    /// Returns the messages printed as successive polls see a node in these states.
+    fn messages_for(told: &mut ReportedState, states: &[Option<&str>]) -> Vec<String> {
         let looks = states.iter().filter_map(|state| {
             let items: Vec<_> = state
                 .iter()
                 .map(|s| json!({ "id": 3, "state": s }))
                 .collect();
             let (nodes, cluster) = (json!({ "items": items }), json!({ "meta_leader": 1 }));
-            next(told, 3, &nodes, &cluster)
+            next_message(told, 3, &nodes, &cluster)
         });
         let first = |line: String| line.lines().next().unwrap_or_default().trim().to_owned();
         let cut = |line: String| line.split(" after ").next().unwrap_or_default().to_owned();
@@ -232,20 +247,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_somebody_else_started_again_is_back_and_not_gone_at_once() {
-        let mut node = Told::gone(false);
+    fn an_externally_restarted_node_is_reported_as_back() {
+        let mut node = ReportedState::gone(false);
         let (down, up) = (Some("down"), Some("up"));
         assert_eq!(
-            told(&mut node, &[up, down, down, up, up, up]),
+            messages_for(&mut node, &[up, down, down, up, up, up]),
             [
                 "the others noticed",
                 "every shard is served again",
                 "node 3 is back"
             ]
         );
-        assert_eq!(node, Told::Back);
+        assert_eq!(node, ReportedState::Restarted);
         assert_eq!(
-            told(
+            messages_for(
                 &mut node,
                 &[Some("draining"), Some("unreachable"), down, up]
             ),
@@ -258,18 +273,18 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_node_is_not_called_removed_by_one_that_does_not_know_the_cluster() {
-        let mut node = Told::gone(true);
+    fn a_node_is_not_reported_as_removed_without_a_meta_leader() {
+        let mut node = ReportedState::gone(true);
         let (nodes, cluster) = (json!({ "items": [] }), json!({ "meta_leader": null }));
-        assert_eq!(next(&mut node, 3, &nodes, &cluster), None);
-        assert_ne!(node, Told::Removed);
+        assert_eq!(next_message(&mut node, 3, &nodes, &cluster), None);
+        assert_ne!(node, ReportedState::Removed);
     }
 
     #[test]
-    fn a_dead_node_that_is_removed_is_told_once() {
-        let mut node = Told::gone(true);
+    fn removal_of_a_dead_node_is_reported_once() {
+        let mut node = ReportedState::gone(true);
         assert_eq!(
-            told(&mut node, &[Some("down"), None, None]),
+            messages_for(&mut node, &[Some("down"), None, None]),
             [
                 "every shard is served again",
                 "node 3 was removed from the cluster and has ended"

@@ -1,4 +1,4 @@
-//! Questions to servers that the configuration names: bounded in time and in bytes, to the address that is named, and with no
+//! HTTP client for configured servers. Requests have time and size limits, and do not follow
 //! redirects. Internal to Umbel.
 
 mod connect;
@@ -20,83 +20,82 @@ use tokio::time::timeout;
 
 pub use self::tls::{TlsError, client_config};
 
-/// A client for one purpose, whose requests have bodies of one type.
-pub struct Web<B = Full<Bytes>> {
+/// An HTTP client with request bodies of type `B`.
+pub struct WebClient<B = Full<Bytes>> {
     client: Client<HttpsConnector<connect::Connector>, B>,
     allows_http: bool,
 }
 
-/// What an answer may cost.
+/// Size and time limits of a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
-    /// Longest answer.
+pub struct ResponseLimits {
+    /// Maximum size of the response body.
     pub bytes: usize,
-    /// How long everything may take.
+    /// Timeout of the whole request.
     pub time: Duration,
 }
 
-/// What a server said.
+/// A response with a buffered body.
 #[derive(Clone, Debug)]
-pub struct Answer {
-    /// Its status.
+pub struct WebResponse {
     pub status: StatusCode,
-    /// How long it wants to be left alone, if it said that in seconds.
+    /// The `Retry-After` header, if it is given in seconds.
     pub retry_after: Option<Duration>,
-    /// As much of the body as the bounds allow.
+    /// The body, truncated to the size limit.
     pub body: Bytes,
-    /// Whether there was more.
+    /// The body was truncated.
     pub is_cut: bool,
 }
 
-impl Answer {
-    /// Whether the same request may do better later.
+impl WebResponse {
+    /// Returns whether a retry may succeed.
     pub fn is_transient(&self) -> bool {
         self.status.is_server_error() || [408, 429].contains(&self.status.as_u16())
     }
 }
 
-/// Why there is no answer.
+/// A request that got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unanswered {
-    /// For people. It does not hold the address.
+pub struct WebError {
+    /// Human-readable cause. Does not include the URL.
     pub detail: String,
-    /// Whether the server may have got the request.
+    /// The server may have received the request.
     pub was_sent: bool,
 }
 
-impl std::fmt::Display for Unanswered {
+impl std::fmt::Display for WebError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.detail)
     }
 }
 
-impl std::error::Error for Unanswered {}
+impl std::error::Error for WebError {}
 
-impl Web {
-    /// Trusts the system's authorities, unless there are others.
+impl WebClient {
+    /// Creates a client that trusts `roots`, or by default the system's CAs.
     pub fn new(roots: Option<RootCertStore>) -> Self {
         let roots = roots.unwrap_or_else(tls::system_roots);
         Self::with_tls(tls::builder(roots).with_no_client_auth())
     }
 
-    /// Trusts the system's authorities, unless a PEM text has others.
-    pub fn trusting(ca: Option<&str>) -> Result<Self, String> {
+    /// Creates a client that trusts the CAs in a PEM text, or by default the system's CAs.
+    pub fn with_ca(ca: Option<&str>) -> Result<Self, String> {
         let config = client_config(ca, None).map_err(|error| error.to_string())?;
         Ok(Self::with_tls(config))
     }
 
-    /// Speaks this TLS; see [`client_config`].
+    /// Creates a client with this TLS configuration. See [`client_config`].
     pub fn with_tls(config: ClientConfig) -> Self {
         Self::streaming(config)
     }
 }
 
-impl<B> Web<B>
+impl<B> WebClient<B>
 where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    /// As [`Web::with_tls`], for bodies that need not be in memory as a whole.
+    /// Like [`WebClient::with_tls`], for streaming request bodies.
     pub fn streaming(config: ClientConfig) -> Self {
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config(config)
@@ -109,18 +108,18 @@ where
         }
     }
 
-    /// Also speaks without TLS to other machines, because people said so.
+    /// Allows plain HTTP to remote hosts, for users who opted in.
     #[must_use]
     pub const fn allowing_http(mut self) -> Self {
         self.allows_http = true;
         self
     }
 
-    /// Status and whole body of an answer, or why there is none.
-    pub async fn ask(
+    /// Returns the status and the complete body. Fails if the body exceeds the limit.
+    pub async fn fetch(
         &self,
         request: Request<B>,
-        bounds: Bounds,
+        bounds: ResponseLimits,
     ) -> Result<(StatusCode, Bytes), String> {
         let answer = self.call(request, bounds).await;
         let answer = answer.map_err(|unanswered| unanswered.detail)?;
@@ -130,9 +129,13 @@ where
         Ok((answer.status, answer.body))
     }
 
-    /// An answer of which the status matters, and the body only explains.
-    pub async fn call(&self, request: Request<B>, bounds: Bounds) -> Result<Answer, Unanswered> {
-        let unanswered = |detail: String, was_sent| Unanswered { detail, was_sent };
+    /// Sends a request and truncates an oversized body, for callers that mainly need the status.
+    pub async fn call(
+        &self,
+        request: Request<B>,
+        bounds: ResponseLimits,
+    ) -> Result<WebResponse, WebError> {
+        let unanswered = |detail: String, was_sent| WebError { detail, was_sent };
         if !self.allows_http && !is_private(request.uri()) {
             let detail = "the URL must use https://, because others could read the traffic";
             return Err(unanswered(detail.to_owned(), false));
@@ -140,20 +143,20 @@ where
         let answer = async {
             let response = self.client.request(request).await;
             let response =
-                response.map_err(|error| unanswered(innermost(&error), !error.is_connect()))?;
+                response.map_err(|error| unanswered(root_cause(&error), !error.is_connect()))?;
             let (parts, mut frames) = response.into_parts();
             let mut body = Vec::new();
             while body.len() <= bounds.bytes
                 && let Some(frame) = frames.frame().await
             {
-                let frame = frame.map_err(|error| unanswered(innermost(&error), true))?;
+                let frame = frame.map_err(|error| unanswered(root_cause(&error), true))?;
                 body.extend_from_slice(&frame.into_data().unwrap_or_default());
             }
             let is_cut = body.len() > bounds.bytes;
             body.truncate(bounds.bytes);
             let seconds = parts.headers.get(RETRY_AFTER);
             let seconds = seconds.and_then(|value| value.to_str().ok()?.trim().parse().ok());
-            Ok(Answer {
+            Ok(WebResponse {
                 status: parts.status,
                 retry_after: seconds.map(Duration::from_secs),
                 body: body.into(),
@@ -165,7 +168,7 @@ where
     }
 }
 
-/// Whether what is sent there stays between the two.
+/// Returns whether traffic to `uri` is safe from eavesdropping: it uses HTTPS or loopback.
 pub fn is_private(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
@@ -177,8 +180,8 @@ pub fn is_private(uri: &Uri) -> bool {
     }
 }
 
-/// The innermost cause says what people can act on.
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+/// Returns the root cause, which is the most actionable message.
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.last().map(ToString::to_string).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! TLS towards servers that people name, from the PEM texts that they gave.
+//! Client TLS configuration from user-supplied PEM texts.
 
 use std::sync::Arc;
 
@@ -12,14 +12,13 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
 };
-use umbel_pki::Period;
+use umbel_pki::ValidityPeriod;
 
-/// Which text is of no use, and why. It quotes none of them.
+/// An invalid PEM field. The error never quotes its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsError {
     /// `ca`, `certificate` or `key`.
     pub member: &'static str,
-    /// For people.
     pub detail: &'static str,
 }
 
@@ -31,7 +30,8 @@ impl std::fmt::Display for TlsError {
 
 impl std::error::Error for TlsError {}
 
-/// Trusts the authorities in `ca` only, or else those of the system, and shows a certificate with its key if there is one.
+/// Builds a configuration that trusts only the CAs in `ca`, or by default the system's. `identity`
+/// is an optional client certificate and its key.
 pub fn client_config(
     ca: Option<&str>,
     identity: Option<(&str, &str)>,
@@ -39,7 +39,7 @@ pub fn client_config(
     let builder = match ca {
         Some(ca) => versions()
             .dangerous()
-            .with_custom_certificate_verifier(Named::of(ca)?),
+            .with_custom_certificate_verifier(PinnedVerifier::from_pem(ca)?),
         None => builder(system_roots()),
     };
     let Some((chain, key)) = identity else {
@@ -66,7 +66,7 @@ pub(crate) fn builder(
 fn versions() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
     ClientConfig::builder_with_provider(umbel_pki::provider())
         .with_safe_default_protocol_versions()
-        .expect("our cryptography is for these versions")
+        .expect("the crypto provider supports the default TLS versions")
 }
 
 pub(crate) fn system_roots() -> RootCertStore {
@@ -78,13 +78,13 @@ pub(crate) fn system_roots() -> RootCertStore {
 /// Trusts the certificates in `ca` as CAs, and also as the server's own. webpki alone rejects the latter if it has `CA:TRUE`,
 /// which `openssl req -x509` sets.
 #[derive(Debug)]
-struct Named {
+struct PinnedVerifier {
     certificates: Vec<CertificateDer<'static>>,
     webpki: Arc<WebPkiServerVerifier>,
 }
 
-impl Named {
-    fn of(pem: &str) -> Result<Arc<Self>, TlsError> {
+impl PinnedVerifier {
+    fn from_pem(pem: &str) -> Result<Arc<Self>, TlsError> {
         let (certificates, mut roots) = (certificates("ca", pem)?, RootCertStore::empty());
         for certificate in &certificates {
             roots
@@ -101,7 +101,7 @@ impl Named {
     }
 }
 
-impl ServerCertVerifier for Named {
+impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -116,7 +116,8 @@ impl ServerCertVerifier for Named {
                 .verify_server_cert(leaf, intermediates, name, ocsp, now);
         }
         verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
-        let period = Period::of(leaf).map_err(|_why| CertificateError::BadEncoding)?;
+        let period =
+            ValidityPeriod::from_certificate(leaf).map_err(|_why| CertificateError::BadEncoding)?;
         match i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
             now if now < period.not_before => Err(CertificateError::NotValidYet.into()),
             now if now > period.not_after => Err(CertificateError::Expired.into()),
@@ -183,9 +184,9 @@ Y1mL0hv2TNnydzyHLlBPsBeZj4m9KPA=
 
     #[test]
     fn a_self_signed_server_in_ca_is_trusted_for_its_name_and_its_validity_period() {
-        let verifier = Named::of(SELF_SIGNED).unwrap();
+        let verifier = PinnedVerifier::from_pem(SELF_SIGNED).unwrap();
         let leaf = &verifier.certificates[0];
-        let period = Period::of(leaf).unwrap();
+        let period = ValidityPeriod::from_certificate(leaf).unwrap();
         let accepts = |name: &'static str, second: i64| {
             let now = UnixTime::since_unix_epoch(Duration::from_secs(second.unsigned_abs()));
             let name = name.try_into().unwrap();

@@ -1,15 +1,15 @@
-//! Signatures of requests as Standard Webhooks 1.0 has them, so that receivers can use one of its libraries.
+//! Request signatures according to Standard Webhooks 1.0, so that receivers can use its libraries.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use ring::hmac;
 
-/// Begins a secret that is written in Base64.
+/// Prefix of a Base64-encoded secret.
 const PREFIX: &str = "whsec_";
 
-/// What requests are signed with.
+/// HMAC key for signing requests.
 pub struct SigningKey(hmac::Key);
 
-/// A text begins like a secret in Base64, and is none.
+/// The secret is empty, or has the `whsec_` prefix without valid Base64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyError;
 
@@ -22,7 +22,7 @@ impl std::fmt::Display for KeyError {
 impl std::error::Error for KeyError {}
 
 impl SigningKey {
-    /// Reads `whsec_` and the key in Base64. Of any other text the bytes are the key.
+    /// Parses `whsec_` followed by the key in Base64. Any other text is used as the raw key.
     pub fn parse(secret: &str) -> Result<Self, KeyError> {
         let bytes = match secret.strip_prefix(PREFIX) {
             Some(digits) => BASE64.decode(digits.trim()).ok(),
@@ -32,7 +32,8 @@ impl SigningKey {
         Ok(Self(hmac::Key::new(hmac::HMAC_SHA256, &bytes)))
     }
 
-    /// The three headers of a request. The id stays when it is sent again; the time is that of this try.
+    /// Returns the three signature headers. `id` is stable across retries, and `unix_seconds` is
+    /// the time of this attempt.
     pub fn headers(&self, id: &str, unix_seconds: u64, body: &[u8]) -> [(&'static str, String); 3] {
         let mut signed = hmac::Context::with_key(&self.0);
         signed.update(format!("{id}.{unix_seconds}.").as_bytes());
@@ -50,7 +51,7 @@ impl SigningKey {
 mod tests {
     use super::*;
 
-    /// The signature is what Python's `hmac` makes of `id.time.body`.
+    /// The expected signature is Python's `hmac` of `id.time.body`.
     #[test]
     fn a_request_is_signed_over_its_id_its_time_and_its_body() {
         for secret in ["whsec_YSBrZXkgZm9yIHRlc3Rz", "a key for tests"] {

@@ -1,7 +1,8 @@
-//! raft-engine behind the few verbs that are needed of it. Nothing else in the workspace names it.
+//! Thin wrapper that isolates the workspace from raft-engine.
 //!
-//! raft-engine panics when a sync fails (its `LogFileWriter::sync` unwraps `fdatasync`), and may panic on a log whose
-//! middle is missing. Every call is therefore made under `catch_unwind`, and a panic is an error that ends the node.
+//! raft-engine panics when a sync fails (`LogFileWriter::sync` unwraps `fdatasync`) and can panic
+//! on a log with a gap. Calls therefore run under `catch_unwind`, and a panic is a fatal error for
+//! the node.
 
 use std::{ops::Range, path::Path, sync::Arc};
 
@@ -14,17 +15,18 @@ use raft_engine::{
 use super::{
     GroupId,
     entry::{Entries, Entry},
-    files::sizes_of,
+    files::file_sizes,
 };
-use crate::{panic_guard::guarded, space::is_refusal};
+use crate::{panic_guard::catch_panic, space::is_disk_unwritable};
 
-/// Every write is synced, but in the build that chaos has to find guilty.
+/// Every write is synced, except in the build with a planted bug for the chaos tests.
 const SYNC: bool = !cfg!(feature = "plant-ack-early");
 
 /// Region of the node's own values; groups use the numbers from 2 on.
 pub(super) const NODE_REGION: u64 = 1;
 
-/// raft-engine's number of a group. The last two groups do not exist: theirs would be the node's own.
+/// Maps a group to its raft-engine region. The two highest group IDs are invalid because they wrap
+/// to reserved regions.
 pub(super) fn region_of(group: GroupId) -> u64 {
     debug_assert!(group.0 < u64::MAX - 1, "this group cannot be found again");
     group.0.wrapping_add(2)
@@ -35,12 +37,11 @@ pub(super) fn group_of(region: u64) -> GroupId {
     GroupId(region.wrapping_sub(2))
 }
 
-/// Why a write did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum WriteFailure {
     /// No room: nothing of the batch was written.
     Full,
-    /// Whether the batch is on disk is not known: the node must not go on.
+    /// The batch may or may not be on disk. The node must stop.
     Fatal(String),
 }
 
@@ -84,24 +85,23 @@ impl Batch {
     }
 }
 
-/// What the log needs of a store.
+/// Storage backend of the log.
 pub(super) trait Disk: Send + Sync {
     /// Writes a batch and syncs it; returns bytes written.
     fn write(&self, batch: &mut Batch) -> Result<usize, WriteFailure>;
     /// Indexes of a group's entries.
     fn span(&self, group: GroupId) -> Range<u64>;
-    /// A value.
     fn value(&self, region: u64, key: u8) -> Option<Vec<u8>>;
-    /// Entries of a range that exists, the first always, further ones up to `bytes_max`.
+    /// Reads an existing range up to `bytes_max`, but at least one entry.
     fn fetch(
         &self,
         group: GroupId,
         range: Range<u64>,
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, String>;
-    /// Every group that has something.
+    /// Lists the groups that have data.
     fn groups(&self) -> Vec<GroupId>;
-    /// Deletes files that nothing needs; says which groups keep old files alive.
+    /// Deletes obsolete files and returns the groups that still pin old ones.
     fn clean_up(&self) -> Result<Vec<GroupId>, WriteFailure>;
     /// Bytes on disk.
     fn size_bytes(&self) -> u64;
@@ -114,7 +114,8 @@ pub(super) struct Sizes {
     pub(super) purge_bytes: u64,
 }
 
-/// Opens the engine. `absolute` refuses everything unreadable; otherwise an unreadable end is cut off.
+/// Opens the engine. With `absolute`, any corruption is an error. Otherwise a corrupt tail is
+/// truncated.
 pub(super) fn open<F: FileSystem + 'static>(
     dir: &str,
     sizes: Sizes,
@@ -137,7 +138,7 @@ pub(super) fn open<F: FileSystem + 'static>(
         enable_log_recycle: false,
         ..Config::default()
     };
-    let engine = guarded("opening the log", || {
+    let engine = catch_panic("opening the log", || {
         Engine::open_with_file_system(config, files)
     })?
     .map_err(|error| error.to_string())?;
@@ -146,7 +147,7 @@ pub(super) fn open<F: FileSystem + 'static>(
 
 impl<F: FileSystem + 'static> Disk for Engine<F> {
     fn write(&self, batch: &mut Batch) -> Result<usize, WriteFailure> {
-        let written = guarded("writing the log", || {
+        let written = catch_panic("writing the log", || {
             Self::write(self, &mut batch.inner, SYNC)
         })
         .map_err(WriteFailure::Fatal)?;
@@ -172,7 +173,7 @@ impl<F: FileSystem + 'static> Disk for Engine<F> {
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, String> {
         let mut entries = Vec::new();
-        guarded("reading the log", || {
+        catch_panic("reading the log", || {
             self.fetch_entries_to::<Entries>(
                 region_of(group),
                 range.start,
@@ -197,7 +198,7 @@ impl<F: FileSystem + 'static> Disk for Engine<F> {
     }
 
     fn clean_up(&self) -> Result<Vec<GroupId>, WriteFailure> {
-        let regions = guarded("purging the log", || self.purge_expired_files())
+        let regions = catch_panic("purging the log", || self.purge_expired_files())
             .map_err(WriteFailure::Fatal)?
             .map_err(failure_of)?;
         let regions = regions.into_iter().filter(|region| *region != NODE_REGION);
@@ -206,17 +207,20 @@ impl<F: FileSystem + 'static> Disk for Engine<F> {
 
     fn size_bytes(&self) -> u64 {
         // The engine's own number counts each file as full.
-        let sizes = sizes_of(Path::new(self.path())).unwrap_or_default();
+        let sizes = file_sizes(Path::new(self.path())).unwrap_or_default();
         sizes.values().sum()
     }
 }
 
-/// raft-engine cuts off what it wrote of a batch when a write is refused, so nothing of it remains. After any other error
-/// that is not known.
-#[expect(clippy::needless_pass_by_value, reason = "the shape `map_err` wants")]
+/// Classifies an engine error. raft-engine rolls back a partial batch when the disk rejects a
+/// write. After any other error the outcome is unknown.
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "signature required by `map_err`"
+)]
 fn failure_of(error: EngineError) -> WriteFailure {
     let no_room = if let EngineError::Io(error) = &error {
-        is_refusal(error)
+        is_disk_unwritable(error)
     } else {
         matches!(error, EngineError::TryAgain(_))
     };

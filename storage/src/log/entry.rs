@@ -33,7 +33,7 @@ impl Entry {
     }
 }
 
-/// Tells raft-engine what an entry is.
+/// Declares the entry type to raft-engine.
 pub(super) struct Entries;
 
 impl MessageExt for Entries {
@@ -52,7 +52,7 @@ impl Clear for Entry {
 
 impl Message for Entry {
     fn descriptor(&self) -> &'static MessageDescriptor {
-        // as generated code without reflection has it; asked for only when a required field is missing
+        // Same as generated code without reflection. Only called when a required field is missing.
         Self::descriptor_static()
     }
 
@@ -67,7 +67,8 @@ impl Message for Entry {
                 (DATA, WireType::WireTypeLengthDelimited) => {
                     self.data = Bytes::from(input.read_bytes()?);
                 },
-                // entries are only ever ours: another field is damage that the checksum missed
+                // Only this code writes entries, so an unknown field is corruption that the
+                // checksum missed.
                 _ => return Err(ProtobufError::WireError(WireError::Other)),
             }
         }

@@ -1,9 +1,8 @@
-//! The file system as raft-engine is to see it.
+//! File system wrapper that hides disk-full errors from raft-engine.
 //!
-//! raft-engine answers a full disk by beginning its next file, which then lies there empty while the writer goes on with
-//! the one before. A crash later, what was allocated behind the end of that one is taken for damage in the middle of the
-//! log. So it gets to hear of a full disk as of any other failed write: it cuts off what it wrote of the batch, and that
-//! is all.
+//! On a full disk, raft-engine creates its next file but keeps writing to the previous one. After a
+//! crash, the preallocated tail of that file looks like corruption in the middle of the log. This
+//! wrapper reports a generic write error instead, so raft-engine only truncates the partial batch.
 
 use std::{
     fs::{self, Permissions},
@@ -17,17 +16,17 @@ use raft_engine::env::{FileSystem, Permission, WriteExt};
 
 use crate::{
     permissions::FILE_MODE,
-    space::{Space, is_refusal},
+    space::{DiskSpace, is_disk_unwritable},
 };
 
-/// A file system under watch.
-pub(super) struct Watched<F> {
+/// A file system that reports rejected writes to the disk space monitor.
+pub(super) struct MonitoredFileSystem<F> {
     inner: Arc<F>,
-    space: Arc<Space>,
+    space: Arc<DiskSpace>,
 }
 
-impl<F> Watched<F> {
-    pub(super) fn new(inner: &Arc<F>, space: &Arc<Space>) -> Self {
+impl<F> MonitoredFileSystem<F> {
+    pub(super) fn new(inner: &Arc<F>, space: &Arc<DiskSpace>) -> Self {
         Self {
             inner: Arc::clone(inner),
             space: Arc::clone(space),
@@ -35,23 +34,23 @@ impl<F> Watched<F> {
     }
 }
 
-/// A writer that notes refusals.
+/// A writer that reports rejected writes.
 pub(super) struct Writer<W> {
     inner: W,
-    space: Arc<Space>,
+    space: Arc<DiskSpace>,
 }
 
-/// Notes a refused write, and keeps no word of it that raft-engine looks for.
-fn noted(space: &Space, error: io::Error) -> io::Error {
-    if !is_refusal(&error) {
+/// Records a rejected write and strips the error text that raft-engine matches on.
+fn record_and_mask(space: &DiskSpace, error: io::Error) -> io::Error {
+    if !is_disk_unwritable(&error) {
         return error;
     }
     let plain = io::Error::from(error.kind());
-    space.note_refusal(&plain);
+    space.record_rejected_write(&plain);
     plain
 }
 
-impl<F: FileSystem> FileSystem for Watched<F> {
+impl<F: FileSystem> FileSystem for MonitoredFileSystem<F> {
     type Handle = F::Handle;
     type Reader = F::Reader;
     type Writer = Writer<F::Writer>;
@@ -61,7 +60,7 @@ impl<F: FileSystem> FileSystem for Watched<F> {
         let handle = self
             .inner
             .create(path)
-            .map_err(|error| noted(&self.space, error))?;
+            .map_err(|error| record_and_mask(&self.space, error))?;
         fs::set_permissions(path, Permissions::from_mode(FILE_MODE))?;
         Ok(handle)
     }
@@ -93,7 +92,7 @@ impl<F: FileSystem> FileSystem for Watched<F> {
 impl<W: Write> Write for Writer<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.inner.write(bytes);
-        written.map_err(|error| noted(&self.space, error))
+        written.map_err(|error| record_and_mask(&self.space, error))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -112,9 +111,9 @@ impl<W: WriteExt> WriteExt for Writer<W> {
         self.inner.truncate(offset)
     }
 
-    /// Allocates ahead, for speed only: not from the reserve.
+    /// Preallocation is only an optimization, so it must not use the reserve.
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
-        if self.space.admits(crate::space::Purpose::Command) {
+        if self.space.admits(crate::space::WritePurpose::Command) {
             self.inner.allocate(offset, size)
         } else {
             Ok(())

@@ -1,4 +1,4 @@
-//! What is looked at in raft-engine's files before and after it opens them.
+//! Integrity checks on raft-engine's files before and after it opens them.
 
 use std::{
     collections::BTreeMap,
@@ -7,18 +7,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::rewritten::filled;
+use super::rewritten::used_length;
 use crate::permissions;
 
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 /// Version and alignment follow the magic, eight bytes each.
 pub(super) const HEADER_BYTES: usize = MAGIC.len() + 16;
 
-/// Whether the header of every file may be given to raft-engine. It has no checksum, and an alignment that was hit by
-/// a flipped bit makes raft-engine ask for more memory than there is, which ends the process without a word. We never
-/// write an alignment.
+/// Validates all file headers. They have no checksum, and a flipped bit in the alignment field
+/// makes raft-engine abort silently on a huge allocation. Umbel never sets an alignment.
 pub(super) fn check_headers(engine: &Path) -> io::Result<Result<(), String>> {
-    for name in sizes_of(engine)?.into_keys() {
+    for name in file_sizes(engine)?.into_keys() {
         if !name.ends_with(".raftlog") && !name.ends_with(".rewrite") {
             continue;
         }
@@ -39,16 +38,16 @@ pub(super) fn check_headers(engine: &Path) -> io::Result<Result<(), String>> {
     Ok(Ok(()))
 }
 
-/// Removes the last files if nothing was ever written to them. Release 0.1 left them behind on a full disk and went on with
-/// the file before, whose end recovery then takes for the middle of the log.
+/// Removes trailing files that were never written. Release 0.1 left them on a full disk, which
+/// makes recovery mistake the previous file's tail for the middle of the log.
 pub(super) fn remove_unused(engine: &Path) -> io::Result<()> {
-    let names = sizes_of(engine)?.into_keys();
+    let names = file_sizes(engine)?.into_keys();
     let (logs, others): (Vec<_>, Vec<_>) = names.partition(|name| name.ends_with(".raftlog"));
     let rewrites = others.into_iter().filter(|name| name.ends_with(".rewrite"));
     for files in [logs, rewrites.collect()] {
         for name in files.iter().skip(1).rev() {
             let path = engine.join(name);
-            if filled(&path)? > HEADER_BYTES as u64 {
+            if used_length(&path)? > HEADER_BYTES as u64 {
                 break;
             }
             tracing::info!(path = %path.display(), "removing an unused Raft log file");
@@ -58,16 +57,17 @@ pub(super) fn remove_unused(engine: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Sizes of the files that are closed: recovery may cut the last one of each kind and no other. They are noted before
-/// the first attempt, because that attempt changes them.
-pub(super) struct Closed {
+/// File sizes recorded before the first repair attempt changes them. Recovery may truncate only the
+/// last file of each kind.
+pub(super) struct RepairGuard {
     note: PathBuf,
     dir: PathBuf,
     sizes: BTreeMap<String, u64>,
 }
 
-impl Closed {
-    /// The note of an attempt that did not end well: what it cut off, later attempts do not see.
+impl RepairGuard {
+    /// Loads the sizes from an unfinished repair, whose truncations a later attempt could not
+    /// otherwise detect.
     pub(super) fn unfinished(dir: &Path, engine_dir: &Path) -> io::Result<Option<Self>> {
         let note = dir.join("repairing");
         match fs::read_to_string(&note) {
@@ -85,7 +85,7 @@ impl Closed {
         if let Some(unfinished) = Self::unfinished(dir, engine_dir)? {
             return Ok(unfinished);
         }
-        let (note, sizes) = (dir.join("repairing"), sizes_of(engine_dir)?);
+        let (note, sizes) = (dir.join("repairing"), file_sizes(engine_dir)?);
         let lines: Vec<_> = sizes
             .iter()
             .map(|(name, bytes)| format!("{bytes} {name}"))
@@ -132,7 +132,7 @@ impl Closed {
 }
 
 /// Bytes of each file of a folder.
-pub(super) fn sizes_of(dir: &Path) -> io::Result<BTreeMap<String, u64>> {
+pub(super) fn file_sizes(dir: &Path) -> io::Result<BTreeMap<String, u64>> {
     let mut sizes = BTreeMap::new();
     for file in fs::read_dir(dir)? {
         let file = file?;

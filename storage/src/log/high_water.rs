@@ -1,9 +1,9 @@
-//! A lower bound for what the log has to contain, kept outside of it.
+//! High-water mark: a lower bound on the log's contents, stored outside the log.
 //!
-//! Recovery of a log cuts off what it cannot read at the end: right for a write that was torn, a disaster for
-//! acknowledged entries behind a flipped bit. Each flush carries a number into the log, and this file names the last
-//! number known to be durable. It is written without a sync of its own, so after a power cut it may be behind, never
-//! ahead: a log that recovers to less than it says has lost acknowledged data.
+//! Recovery truncates an unreadable tail. That is correct for a torn write, but loses acknowledged
+//! entries after a flipped bit. Each flush therefore writes a sequence number to the log, and this
+//! file holds the last durable one. The file is not synced, so after a power cut it can lag but
+//! never lead. A log that recovers to a lower number has lost acknowledged data.
 
 use std::{
     fs::{File, OpenOptions},
@@ -16,12 +16,11 @@ use crate::permissions::FILE_MODE;
 
 const BYTES: usize = 12;
 
-/// The open file.
 #[derive(Debug)]
 pub(super) struct HighWater(File);
 
 impl HighWater {
-    /// Opens or creates the file; with the number it holds. A file that fails its checksum bounds nothing.
+    /// Opens or creates the file and returns its flush number, or 0 if the checksum fails.
     pub(super) fn open(path: &Path) -> io::Result<(Self, u64)> {
         let file = OpenOptions::new()
             .read(true)
@@ -66,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_number_is_read_back_and_damage_bounds_nothing() {
+    fn mark_round_trips_and_a_corrupt_file_reads_as_zero() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("high-water");
         let (mark, number) = HighWater::open(&path).expect("created");

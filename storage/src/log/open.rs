@@ -1,4 +1,4 @@
-//! Opening the log: believe what is whole, cut off a torn end, refuse when acknowledged data is gone.
+//! Log recovery: truncates a torn tail, and fails if acknowledged data is missing.
 
 use std::{
     collections::BTreeMap,
@@ -16,41 +16,31 @@ use thiserror::Error;
 use super::{
     GroupId, Meta,
     disk::{self, Disk, NODE_REGION, Sizes, region_of},
-    file_system::Watched,
-    files::{Closed, check_headers, remove_unused},
+    file_system::MonitoredFileSystem,
+    files::{RepairGuard, check_headers, remove_unused},
     high_water::HighWater,
-    rewritten::Rewritten,
+    rewritten::RewriteMarker,
     view::View,
-    writer::{KEY_CUT, KEY_FLUSH, NO_CUT, key_of},
+    writer::{KEY_FLUSH, KEY_TRUNCATION, NO_TRUNCATION, key_of},
 };
 use crate::{
     permissions,
-    space::{Space, is_refusal},
+    space::{DiskSpace, is_disk_unwritable},
 };
 
-/// Why the log does not open. Nothing was deleted.
+/// A failure to open the log. Nothing was deleted.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// There is no room for what opening has to write. To be tried again when there is.
+    /// Recovery needs disk space. Retry once space is free.
     #[error("log directory {}: the disk is full", path.display())]
-    Full {
-        /// What was being opened.
-        path: PathBuf,
-    },
-    /// The file system refused.
+    Full { path: PathBuf },
     #[error("log directory {}", path.display())]
-    Io {
-        /// What was being opened.
-        path: PathBuf,
-        /// Why not.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
     /// The files are damaged before their end, or the directory is in use.
     #[error("log in {} cannot be opened: {detail}", path.display())]
     Damaged {
-        /// Where.
         path: PathBuf,
-        /// What was found, with file and offset where known.
+        /// Description, with file and offset if known.
         detail: String,
     },
     /// The log is readable, but shorter than what was acknowledged.
@@ -60,7 +50,6 @@ pub enum OpenError {
         path.display()
     )]
     Lost {
-        /// Where.
         path: PathBuf,
         /// The last flush known to be durable.
         expected: u64,
@@ -69,32 +58,33 @@ pub enum OpenError {
     },
 }
 
-/// What was found.
+/// The result of recovery.
 pub(super) struct Recovered {
     pub(super) disk: Box<dyn Disk>,
     pub(super) high_water: HighWater,
-    pub(super) rewritten: Rewritten,
+    pub(super) rewritten: RewriteMarker,
     pub(super) flush: u64,
     pub(super) views: BTreeMap<GroupId, View>,
     pub(super) cuts: BTreeMap<GroupId, u64>,
-    /// Nothing says how far the log has to reach: it is new, or somebody removed the mark.
+    /// There is no high-water mark: the log is new, or the operator removed the file.
     pub(super) is_loss_accepted: bool,
 }
 
-/// Opens or creates the log in `dir`. Whatever goes wrong after the system refused a write goes wrong for want of room.
+/// Opens or creates the log in `dir`. Any failure after a rejected write is reported as a full
+/// disk.
 pub(super) fn recover<F: FileSystem + 'static>(
     dir: &Path,
     sizes: Sizes,
     files: &Arc<F>,
-    space: &Arc<Space>,
+    space: &Arc<DiskSpace>,
 ) -> Result<Recovered, OpenError> {
     let refusals = space.refusals();
-    let files = Arc::new(Watched::new(files, space));
+    let files = Arc::new(MonitoredFileSystem::new(files, space));
     recover_on(dir, sizes, &files).map_err(|error| {
         if let OpenError::Io { source, .. } = &error
-            && is_refusal(source)
+            && is_disk_unwritable(source)
         {
-            space.note_refusal(source);
+            space.record_rejected_write(source);
         }
         if space.refusals() == refusals {
             return error;
@@ -125,7 +115,7 @@ fn recover_on<F: FileSystem + 'static>(
         .map_err(io_error)?;
     let is_loss_accepted = !dir.join("high-water").exists();
     let (high_water, expected) = HighWater::open(&dir.join("high-water")).map_err(io_error)?;
-    let rewritten = Rewritten::open(dir, &engine_dir).map_err(io_error)?;
+    let rewritten = RewriteMarker::open(dir, &engine_dir).map_err(io_error)?;
     let name = engine_dir
         .to_str()
         .ok_or_else(|| damaged("path is not UTF-8".to_owned()))?;
@@ -134,11 +124,11 @@ fn recover_on<F: FileSystem + 'static>(
     check_headers(&engine_dir)
         .map_err(io_error)?
         .map_err(damaged)?;
-    let mut guard = Closed::unfinished(dir, &engine_dir).map_err(io_error)?;
+    let mut guard = RepairGuard::unfinished(dir, &engine_dir).map_err(io_error)?;
     let disk = match disk::open(name, sizes, Arc::clone(files), true) {
         Ok(disk) => disk,
         Err(reason) => {
-            guard = Some(Closed::before_repair(dir, &engine_dir).map_err(io_error)?);
+            guard = Some(RepairGuard::before_repair(dir, &engine_dir).map_err(io_error)?);
             let disk = disk::open(name, sizes, Arc::clone(files), false).map_err(damaged)?;
             tracing::info!(reason, "the Raft log was not closed: torn end truncated");
             disk
@@ -148,8 +138,9 @@ fn recover_on<F: FileSystem + 'static>(
         guard.check().map_err(damaged)?;
         guard.finish().map_err(io_error)?;
     }
-    // raft-engine makes its lock open to others, and its first file without a sync of the directory
-    permissions::tighten(&engine_dir).map_err(io_error)?;
+    // raft-engine creates its lock file with loose permissions, and its first file without a
+    // directory sync.
+    permissions::restrict_permissions(&engine_dir).map_err(io_error)?;
     for path in [&engine_dir, dir] {
         File::open(path)
             .and_then(|dir| dir.sync_all())
@@ -167,11 +158,11 @@ fn recover_on<F: FileSystem + 'static>(
     let groups = disk.groups();
     let views = groups
         .iter()
-        .map(|group| (*group, view_of(disk.as_ref(), *group)))
+        .map(|group| (*group, load_view(disk.as_ref(), *group)))
         .collect();
     let cuts = groups
         .into_iter()
-        .filter_map(|group| Some((group, cut_of(disk.as_ref(), group)?)))
+        .filter_map(|group| Some((group, load_truncation(disk.as_ref(), group)?)))
         .collect();
     Ok(Recovered {
         disk,
@@ -184,10 +175,10 @@ fn recover_on<F: FileSystem + 'static>(
     })
 }
 
-/// A group as it is on disk.
-pub(super) fn view_of(disk: &dyn Disk, group: GroupId) -> View {
+/// Loads a group's view from disk.
+pub(super) fn load_view(disk: &dyn Disk, group: GroupId) -> View {
     let mut range = disk.span(group);
-    if let Some(since) = cut_of(disk, group) {
+    if let Some(since) = load_truncation(disk, group) {
         range.end = range.end.min(since).max(range.start);
     }
     let metas = Meta::iter().filter_map(|key| {
@@ -197,10 +188,10 @@ pub(super) fn view_of(disk: &dyn Disk, group: GroupId) -> View {
     View::recovered(range, metas.collect())
 }
 
-fn cut_of(disk: &dyn Disk, group: GroupId) -> Option<u64> {
-    disk.value(region_of(group), KEY_CUT)
+fn load_truncation(disk: &dyn Disk, group: GroupId) -> Option<u64> {
+    disk.value(region_of(group), KEY_TRUNCATION)
         .map(|value| number(Some(value)))
-        .filter(|since| *since != NO_CUT)
+        .filter(|since| *since != NO_TRUNCATION)
 }
 
 fn number(value: Option<Vec<u8>>) -> u64 {

@@ -1,4 +1,4 @@
-//! What the log's threads share: the groups as readers see them, and the queue to the writer.
+//! State shared by the log's threads: the group views and the write queue.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,23 +11,23 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 use super::{
-    Done, GroupId, LogError, Meta,
+    GroupId, LogError, Meta, WriteCallback,
     disk::Disk,
-    open::view_of,
-    sync_latency::{self, Pulse},
+    open::load_view,
+    sync_latency::{self, SyncMonitor},
     view::View,
 };
-use crate::space::Space;
+use crate::space::DiskSpace;
 
 /// Most bytes written in one flush, so that one large append does not delay all others for long.
 const FLUSH_BYTES_MAX: usize = 8 << 20;
-/// Most bytes waiting; beyond that, whoever appends waits.
+/// Queue limit in bytes. Above it, appends block.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// What a request costs the queue besides its data.
+/// Accounted overhead per request.
 const REQUEST_BYTES: usize = 64;
 
-/// What to do when the log has failed for good. In production it ends the process.
-pub type Fatal = Arc<dyn Fn(&str) + Send + Sync>;
+/// Handler for a permanent log failure. In production it exits the process.
+pub type FatalHandler = Arc<dyn Fn(&str) + Send + Sync>;
 
 pub(super) enum Change {
     Append(Vec<(u64, Bytes)>),
@@ -51,9 +51,10 @@ impl Change {
 pub(super) struct Request {
     pub(super) group: GroupId,
     pub(super) change: Change,
-    /// Cuts of the group's view when this was requested: entries of an older count may have been replaced since.
+    /// The view's truncation count at request time. If it has changed, the entries may have been
+    /// replaced.
     pub(super) cuts: u64,
-    pub(super) done: Done,
+    pub(super) done: WriteCallback,
 }
 
 #[derive(Default)]
@@ -65,24 +66,24 @@ struct Inner {
     stopping: bool,
 }
 
-/// What the writer shares with those who append and read.
+/// State shared between the writer thread and callers.
 pub(super) struct Shared {
     pub(super) disk: Box<dyn Disk>,
-    pub(super) space: Arc<Space>,
-    pub(super) pulse: Pulse,
+    pub(super) space: Arc<DiskSpace>,
+    pub(super) pulse: SyncMonitor,
     inner: Mutex<Inner>,
     work: Condvar,
     room: Condvar,
     ended: Condvar,
-    fatal: Fatal,
+    fatal: FatalHandler,
 }
 
 impl Shared {
     pub(super) fn new(
         disk: Box<dyn Disk>,
-        space: Arc<Space>,
+        space: Arc<DiskSpace>,
         views: BTreeMap<GroupId, View>,
-        fatal: Fatal,
+        fatal: FatalHandler,
     ) -> Self {
         let inner = Mutex::new(Inner {
             views,
@@ -92,7 +93,7 @@ impl Shared {
         Self {
             disk,
             space,
-            pulse: Pulse::default(),
+            pulse: SyncMonitor::default(),
             inner,
             work,
             room,
@@ -102,12 +103,12 @@ impl Shared {
     }
 
     /// Calls `then` with the group's view.
-    pub(super) fn look<T>(&self, group: GroupId, then: impl FnOnce(&View) -> T) -> Option<T> {
+    pub(super) fn with_view<T>(&self, group: GroupId, then: impl FnOnce(&View) -> T) -> Option<T> {
         self.inner.lock().views.get(&group).map(then)
     }
 
     /// Makes a change visible and hands it to the writer.
-    pub(super) fn request(&self, group: GroupId, change: Change, done: Done) {
+    pub(super) fn request(&self, group: GroupId, change: Change, done: WriteCallback) {
         let bytes = change.bytes();
         let mut inner = self.inner.lock();
         while inner.queued_bytes > QUEUE_BYTES_MAX && inner.failed.is_none() {
@@ -115,13 +116,13 @@ impl Shared {
         }
         let outcome = match &inner.failed {
             Some(reason) => Err(LogError::Failed(reason.clone())),
-            None => inner.show(group, &change),
+            None => inner.apply_to_view(group, &change),
         };
         if let Err(error) = outcome {
             drop(inner);
             return done(Err(error));
         }
-        let cuts = inner.views.get(&group).map_or(0, View::cuts);
+        let cuts = inner.views.get(&group).map_or(0, View::truncations);
         inner.queue.push_back(Request {
             group,
             change,
@@ -150,7 +151,7 @@ impl Shared {
         failed.map_or(Ok(()), |reason| Err(LogError::Failed(reason)))
     }
 
-    /// Waits for the end to be asked for, at most this long.
+    /// Waits up to `at_most` for shutdown.
     pub(super) fn wait_for_stop(&self, at_most: Duration) {
         let mut inner = self.inner.lock();
         if !inner.stopping && inner.failed.is_none() {
@@ -158,7 +159,7 @@ impl Shared {
         }
     }
 
-    /// The end of the log: nothing is acknowledged from here on, and the node is told to stop.
+    /// Fails the log permanently: stops acknowledging writes and calls the fatal handler.
     pub(super) fn fail(&self, reason: &str) {
         let mut inner = self.inner.lock();
         if inner.failed.is_some() {
@@ -181,19 +182,19 @@ impl Shared {
         }
     }
 
-    /// What waits, as much as one flush takes; waits for it. Nothing, if the disk is slow and has to be tried. `None` is
-    /// the end.
-    pub(super) fn next(&self) -> Option<Vec<Request>> {
+    /// Waits for the next batch of requests. Returns an empty batch to probe a slow disk, and
+    /// `None` on shutdown or failure.
+    pub(super) fn next_batch(&self) -> Option<Vec<Request>> {
         let mut inner = self.inner.lock();
         while inner.queue.is_empty() {
             if inner.stopping || inner.failed.is_some() {
                 return None;
             }
-            if !self.pulse.look(Instant::now()).is_slow {
+            if !self.pulse.stats(Instant::now()).is_slow {
                 self.work.wait(&mut inner);
             } else if self
                 .work
-                .wait_for(&mut inner, sync_latency::PROBE_EVERY)
+                .wait_for(&mut inner, sync_latency::PROBE_INTERVAL)
                 .timed_out()
             {
                 return Some(Vec::new());
@@ -219,8 +220,9 @@ impl Shared {
 }
 
 impl Shared {
-    /// Notes what a flush made durable: one past the last entry, and the cuts it was requested under.
-    pub(super) fn durable(&self, flushed: impl Iterator<Item = (GroupId, u64, u64)>) {
+    /// Records a flush. Each item is a group, its exclusive end index and its truncation count at
+    /// request time.
+    pub(super) fn mark_durable(&self, flushed: impl Iterator<Item = (GroupId, u64, u64)>) {
         let mut inner = self.inner.lock();
         for (group, end, cuts) in flushed {
             if let Some(view) = inner.views.get_mut(&group) {
@@ -229,16 +231,16 @@ impl Shared {
         }
     }
 
-    /// The disk was full: what was requested for these groups, and all that waits, does not exist any more. Hands back
-    /// those who wait.
-    pub(super) fn take_back(&self, groups: impl Iterator<Item = GroupId>) -> Vec<Done> {
+    /// Rolls back these groups and all queued requests after a full disk. Returns the queued
+    /// callbacks.
+    pub(super) fn roll_back(&self, groups: impl Iterator<Item = GroupId>) -> Vec<WriteCallback> {
         let mut inner = self.inner.lock();
         let waiting = mem::take(&mut inner.queue);
         inner.queued_bytes = 0;
         for group in groups.chain(waiting.iter().map(|request| request.group)) {
             inner
                 .views
-                .insert(group, view_of(self.disk.as_ref(), group));
+                .insert(group, load_view(self.disk.as_ref(), group));
         }
         drop(inner);
         self.room.notify_all();
@@ -247,7 +249,7 @@ impl Shared {
 }
 
 impl Inner {
-    fn show(&mut self, group: GroupId, change: &Change) -> Result<(), LogError> {
+    fn apply_to_view(&mut self, group: GroupId, change: &Change) -> Result<(), LogError> {
         let view = self.views.entry(group).or_default();
         match change {
             Change::Append(entries) => view.append(group, entries)?,

@@ -14,28 +14,28 @@ use parking_lot::Mutex;
 use raft_engine::env::{DefaultFileSystem, FileSystem};
 
 use super::{
-    Done, GroupId, GroupLog, LogError, Meta, OpenError, Pace,
+    GroupId, GroupLog, LogError, Meta, OpenError, SyncStats, WriteCallback,
     disk::{Sizes, WriteFailure},
     open,
-    queue::{Change, Fatal, Shared},
+    queue::{Change, FatalHandler, Shared},
     reader::Reader,
-    rewritten::Rewritten,
+    rewritten::RewriteMarker,
     view::View,
     writer::Writer,
 };
 use crate::{
     metrics::log as names,
-    panic_guard::guarded,
-    space::{PROBE_EVERY, Probe, Purpose, Space, probe_of},
+    panic_guard::catch_panic,
+    space::{DiskSpace, PROBE_INTERVAL, Probe, WritePurpose, file_system_probe},
 };
 
-/// Files that nothing needs are looked for this often.
-const CLEAN_UP_EVERY: Duration = Duration::from_secs(5);
+/// Interval between scans for obsolete files.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How to open a [`Log`].
 #[derive(Clone)]
 pub struct LogOptions {
-    /// Where the log lives; created when missing. One process at a time.
+    /// Log directory, created if missing. Only one process may use it at a time.
     pub dir: PathBuf,
     /// Free bytes below which [`GroupLog::admit`] refuses.
     pub reserve_bytes: u64,
@@ -43,26 +43,26 @@ pub struct LogOptions {
     pub file_bytes: u64,
     /// Groups are asked to purge, and old files rewritten, when the log is larger than this.
     pub purge_bytes: u64,
-    /// How to learn the free space; by default from the file system of `dir`.
+    /// Free space probe. Defaults to the file system of `dir`.
     pub probe: Option<Probe>,
-    /// The probe is asked at most once in this time.
+    /// Minimum interval between probes.
     pub probe_every: Duration,
-    /// What decides about room instead of the three above, if others write to the disk, too.
-    pub space: Option<Arc<Space>>,
+    /// Shared disk space monitor. Overrides `reserve_bytes`, `probe` and `probe_every`.
+    pub space: Option<Arc<DiskSpace>>,
     /// Called once, with the reason, when a write or sync failed: ends the process with exit code 1 in production.
-    pub fatal: Fatal,
+    pub fatal: FatalHandler,
 }
 
 impl LogOptions {
     /// The defaults for a directory: 64 MiB reserve, files of 32 MiB, purge beyond 256 MiB.
-    pub fn new(dir: impl Into<PathBuf>, fatal: Fatal) -> Self {
+    pub fn new(dir: impl Into<PathBuf>, fatal: FatalHandler) -> Self {
         Self {
             dir: dir.into(),
             reserve_bytes: 64 << 20,
             file_bytes: 32 << 20,
             purge_bytes: 256 << 20,
             probe: None,
-            probe_every: PROBE_EVERY,
+            probe_every: PROBE_INTERVAL,
             space: None,
             fatal,
         }
@@ -70,12 +70,15 @@ impl LogOptions {
 }
 
 impl LogOptions {
-    fn space(&self) -> Arc<Space> {
+    fn space(&self) -> Arc<DiskSpace> {
         if let Some(space) = &self.space {
             return Arc::clone(space);
         }
-        let probe = self.probe.clone().unwrap_or_else(|| probe_of(&self.dir));
-        Arc::new(Space::new(probe, self.reserve_bytes, self.probe_every))
+        let probe = self
+            .probe
+            .clone()
+            .unwrap_or_else(|| file_system_probe(&self.dir));
+        Arc::new(DiskSpace::new(probe, self.reserve_bytes, self.probe_every))
     }
 }
 
@@ -90,9 +93,9 @@ impl fmt::Debug for LogOptions {
     }
 }
 
-/// The log of a node: many groups, one writer, one sync for all that waits.
+/// The Raft log of a node, with group commit across all groups.
 ///
-/// Dropping it writes what is queued and ends the threads.
+/// Dropping it flushes the queue and stops the threads.
 pub struct Log {
     shared: Arc<Shared>,
     /// Taken when the log is dropped, which ends the thread.
@@ -116,7 +119,7 @@ impl Log {
         Self::open_on(options, &Arc::new(DefaultFileSystem))
     }
 
-    /// The same on a file system of the test's choice.
+    /// Opens the log on a custom file system, for tests.
     pub(super) fn open_on<F: FileSystem + 'static>(
         options: &LogOptions,
         files: &Arc<F>,
@@ -144,11 +147,11 @@ impl Log {
             let (reader, reading) = Reader::start(Arc::clone(&shared))?;
             let writing = Builder::new()
                 .name("log-writer".to_owned())
-                .spawn(move || or_fail(&written, || writer.run()))?;
+                .spawn(move || fail_on_panic(&written, || writer.run()))?;
             let cleaning = Builder::new()
                 .name("log-cleaner".to_owned())
                 .spawn(move || {
-                    or_fail(&cleaned, || {
+                    fail_on_panic(&cleaned, || {
                         clean_up_until_stopped(&cleaned, &wants, rewritten);
                     });
                 })?;
@@ -167,8 +170,7 @@ impl Log {
         })
     }
 
-    /// What decides about room for this log.
-    pub fn space(&self) -> &Arc<Space> {
+    pub fn space(&self) -> &Arc<DiskSpace> {
         &self.shared.space
     }
 
@@ -184,37 +186,41 @@ impl Drop for Log {
         self.reader = None;
         let own = std::thread::current().id();
         for thread in self.threads.drain(..) {
-            // the last owner may have been an answer, which the writer itself gives
+            // The last reference may be dropped in a callback on the writer thread.
             if thread.thread().id() != own && thread.join().is_err() {
                 tracing::error!("a Raft log thread panicked");
             }
         }
         if self.shared.not_failed().is_err() {
-            // closing the engine would sync, and a sync after a failed one says nothing true
+            // Closing the engine would sync, and a sync after a failed one cannot be trusted.
             let _forgotten = std::mem::ManuallyDrop::new(Arc::clone(&self.shared));
         }
     }
 }
 
-/// A thread of the log that panics takes the log with it: nobody would be answered any more.
-fn or_fail(shared: &Shared, run: impl FnOnce()) {
-    if let Err(reason) = guarded("a thread of the log", run) {
+/// Fails the log if `run` panics, because requests would otherwise hang.
+fn fail_on_panic(shared: &Shared, run: impl FnOnce()) {
+    if let Err(reason) = catch_panic("a thread of the log", run) {
         shared.fail(&reason);
     }
 }
 
-fn clean_up_until_stopped(shared: &Shared, wanted: &Mutex<Vec<GroupId>>, mut rewritten: Rewritten) {
+fn clean_up_until_stopped(
+    shared: &Shared,
+    wanted: &Mutex<Vec<GroupId>>,
+    mut rewritten: RewriteMarker,
+) {
     while !shared.is_stopping() {
         // A clean-up that fails half-way forgets which groups were removed.
-        if !shared.space.admits(Purpose::Upkeep) {
-            shared.wait_for_stop(CLEAN_UP_EVERY);
+        if !shared.space.admits(WritePurpose::Maintenance) {
+            shared.wait_for_stop(CLEANUP_INTERVAL);
             continue;
         }
         match shared.disk.clean_up() {
             Ok(groups) => {
                 *wanted.lock() = groups;
-                if let Err(error) = rewritten.note() {
-                    // an old note is a lower bound too
+                if let Err(error) = rewritten.record() {
+                    // The previous record is still a valid lower bound.
                     tracing::warn!(%error, "cannot record which Raft log files compaction rewrote");
                 }
             },
@@ -224,7 +230,7 @@ fn clean_up_until_stopped(shared: &Shared, wanted: &Mutex<Vec<GroupId>>, mut rew
             Err(WriteFailure::Fatal(reason)) => return shared.fail(&reason),
         }
         names::size(shared.disk.size_bytes());
-        shared.wait_for_stop(CLEAN_UP_EVERY);
+        shared.wait_for_stop(CLEANUP_INTERVAL);
     }
 }
 
@@ -234,7 +240,9 @@ impl GroupLog for Log {
     }
 
     fn range(&self, group: GroupId) -> Range<u64> {
-        self.shared.look(group, View::range).unwrap_or_default()
+        self.shared
+            .with_view(group, View::range)
+            .unwrap_or_default()
     }
 
     fn read(
@@ -243,7 +251,9 @@ impl GroupLog for Log {
         range: Range<u64>,
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, LogError> {
-        let found = self.shared.look(group, |view| view.read(range.clone()));
+        let found = self
+            .shared
+            .with_view(group, |view| view.read(range.clone()));
         let Some((from_disk, recent)) = found else {
             return Ok(Vec::new());
         };
@@ -271,32 +281,34 @@ impl GroupLog for Log {
         Ok(entries)
     }
 
-    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: Done) {
+    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: WriteCallback) {
         self.shared.request(group, Change::Append(entries), done);
     }
 
-    fn truncate(&self, group: GroupId, since: u64, done: Done) {
+    fn truncate(&self, group: GroupId, since: u64, done: WriteCallback) {
         self.shared.request(group, Change::Truncate(since), done);
     }
 
-    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: Done) {
+    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: WriteCallback) {
         self.shared
             .request(group, Change::Purge(upto, purged), done);
     }
 
     fn meta(&self, group: GroupId, key: Meta) -> Option<Bytes> {
-        self.shared.look(group, |view| view.meta(key)).flatten()
+        self.shared
+            .with_view(group, |view| view.meta(key))
+            .flatten()
     }
 
-    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: Done) {
+    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: WriteCallback) {
         self.shared.request(group, Change::Meta(key, value), done);
     }
 
-    fn remove(&self, group: GroupId, done: Done) {
+    fn remove(&self, group: GroupId, done: WriteCallback) {
         self.shared.request(group, Change::Remove, done);
     }
 
-    fn admits(&self, purpose: Purpose) -> Result<(), LogError> {
+    fn admits(&self, purpose: WritePurpose) -> Result<(), LogError> {
         self.shared.not_failed()?;
         if self.shared.space.admits(purpose) {
             Ok(())
@@ -305,11 +317,11 @@ impl GroupLog for Log {
         }
     }
 
-    fn pace(&self) -> Pace {
-        self.shared.pulse.look(Instant::now())
+    fn sync_stats(&self) -> SyncStats {
+        self.shared.pulse.stats(Instant::now())
     }
 
-    fn wants_purge(&self) -> Vec<GroupId> {
+    fn groups_to_purge(&self) -> Vec<GroupId> {
         self.wanted.lock().clone()
     }
 }

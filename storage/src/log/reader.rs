@@ -15,29 +15,29 @@ use bytes::Bytes;
 
 use super::{GroupId, queue::Shared};
 
-/// Reads that may wait; more wait outside.
+/// Capacity of the read queue. Further callers block.
 const WAITING_MAX: usize = 64;
 
-type Answer = Result<Vec<(u64, Bytes)>, String>;
+type ReadResult = Result<Vec<(u64, Bytes)>, String>;
 
-struct Question {
+struct ReadRequest {
     group: GroupId,
     range: Range<u64>,
     bytes_max: usize,
-    answer: mpsc::SyncSender<Answer>,
+    answer: mpsc::SyncSender<ReadResult>,
 }
 
-/// The way to the thread.
-pub(super) struct Reader(mpsc::SyncSender<Question>);
+/// Handle to the reader thread.
+pub(super) struct Reader(mpsc::SyncSender<ReadRequest>);
 
 impl Reader {
     /// Starts the thread, which ends when the reader is dropped.
     pub(super) fn start(shared: Arc<Shared>) -> io::Result<(Self, JoinHandle<()>)> {
-        let (sender, receiver) = mpsc::sync_channel::<Question>(WAITING_MAX);
+        let (sender, receiver) = mpsc::sync_channel::<ReadRequest>(WAITING_MAX);
         let thread = Builder::new()
             .name("log-reader".to_owned())
             .spawn(move || {
-                for Question {
+                for ReadRequest {
                     group,
                     range,
                     bytes_max,
@@ -56,11 +56,11 @@ impl Reader {
     }
 
     /// Entries of a range that exists on disk.
-    pub(super) fn fetch(&self, group: GroupId, range: Range<u64>, bytes_max: usize) -> Answer {
+    pub(super) fn fetch(&self, group: GroupId, range: Range<u64>, bytes_max: usize) -> ReadResult {
         let (answer, receiver) = mpsc::sync_channel(1);
         let gone = || "the reader of the log has ended".to_owned();
         self.0
-            .send(Question {
+            .send(ReadRequest {
                 group,
                 range,
                 bytes_max,

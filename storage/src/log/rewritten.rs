@@ -1,8 +1,9 @@
-//! A lower bound for the files into which raft-engine rewrites old but living data.
+//! A lower bound on the size of raft-engine's `.rewrite` files.
 //!
-//! Clean-up moves votes and last entries of quiet groups from old files into `.rewrite` files and deletes the old ones.
-//! What recovery cuts off there is not covered by the high-water mark, which travels with the newest writes. So after
-//! each clean-up, when raft-engine has synced what it rewrote, a note says how far the last of these files goes.
+//! Compaction moves the votes and last entries of idle groups into `.rewrite` files and deletes the
+//! old files. The high-water mark covers only the newest writes, so it misses truncation there.
+//! After each compaction has synced, a marker file therefore records the used length of the last
+//! rewrite file.
 
 use std::{
     fs::{self, File},
@@ -19,21 +20,21 @@ const BLOCK: usize = 64 << 10;
 
 /// The last rewrite file and how far it is filled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Filled {
+struct RewriteExtent {
     name: String,
     bytes: u64,
 }
 
-/// Keeps the note.
+/// Maintains the marker file.
 #[derive(Debug)]
-pub(super) struct Rewritten {
+pub(super) struct RewriteMarker {
     home: PathBuf,
     engine: PathBuf,
-    noted: Option<Filled>,
+    noted: Option<RewriteExtent>,
 }
 
-impl Rewritten {
-    /// The note in the log's directory, if there is one.
+impl RewriteMarker {
+    /// Loads the marker, if it exists.
     pub(super) fn open(home: &Path, engine: &Path) -> io::Result<Self> {
         let noted = match fs::read_to_string(home.join(NOTE)) {
             Ok(text) => parse(&text),
@@ -47,9 +48,9 @@ impl Rewritten {
         })
     }
 
-    /// Compares the note with what recovery left.
+    /// Verifies the recovered files against the marker.
     pub(super) fn check(&self) -> Result<(), String> {
-        let Some(Filled { name, bytes }) = &self.noted else {
+        let Some(RewriteExtent { name, bytes }) = &self.noted else {
             return Ok(());
         };
         let path = self.engine.join(name);
@@ -74,17 +75,17 @@ impl Rewritten {
         }
     }
 
-    /// Notes what is there now; everything in it has to be synced.
-    pub(super) fn note(&mut self) -> io::Result<()> {
+    /// Records the current length. The data must already be synced.
+    pub(super) fn record(&mut self) -> io::Result<()> {
         let Some(name) = self.last()? else {
             return Ok(());
         };
-        let bytes = filled(&self.engine.join(&name))?;
-        let now = Some(Filled { name, bytes });
+        let bytes = used_length(&self.engine.join(&name))?;
+        let now = Some(RewriteExtent { name, bytes });
         if now == self.noted {
             return Ok(());
         }
-        let Some(Filled { name, bytes }) = &now else {
+        let Some(RewriteExtent { name, bytes }) = &now else {
             return Ok(());
         };
         let (path, temporary) = (self.home.join(NOTE), self.home.join("rewritten.tmp"));
@@ -110,7 +111,7 @@ impl Rewritten {
 }
 
 /// One past the last byte that is not zero: the rest was only allocated.
-pub(super) fn filled(path: &Path) -> io::Result<u64> {
+pub(super) fn used_length(path: &Path) -> io::Result<u64> {
     let file = File::open(path)?;
     let mut end = file.metadata()?.len();
     let mut block = vec![0; BLOCK];
@@ -127,9 +128,9 @@ pub(super) fn filled(path: &Path) -> io::Result<u64> {
     Ok(0)
 }
 
-fn parse(text: &str) -> Option<Filled> {
+fn parse(text: &str) -> Option<RewriteExtent> {
     let (bytes, name) = text.trim_end().split_once(' ')?;
-    Some(Filled {
+    Some(RewriteExtent {
         name: name.to_owned(),
         bytes: bytes.parse().ok()?,
     })
@@ -147,15 +148,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_deleted_rewrite_file_is_noticed_and_its_empty_end_is_not() {
+    fn lost_rewrite_data_is_detected_but_lost_padding_is_ignored() {
         let (home, engine) = home();
-        let open = || Rewritten::open(home.path(), &engine).expect("readable");
-        open().note().expect("nothing to note");
+        let open = || RewriteMarker::open(home.path(), &engine).expect("readable");
+        open().record().expect("nothing to note");
         assert_eq!(open().check(), Ok(()));
         let (first, second) = (engine.join("01.rewrite"), engine.join("02.rewrite"));
         fs::write(&first, [1; 100]).expect("written");
         fs::write(&second, [vec![2; 100], vec![0; 200_000]].concat()).expect("written");
-        open().note().expect("noted");
+        open().record().expect("noted");
         fs::write(&second, [2; 100]).expect("the allocated end is cut off");
         assert_eq!(open().check(), Ok(()));
         fs::write(&second, [2; 99]).expect("written");
@@ -167,14 +168,15 @@ mod tests {
     }
 
     #[test]
-    fn a_noted_file_that_was_never_used_may_be_gone() {
+    fn an_unused_rewrite_file_may_be_missing() {
         let (home, engine) = home();
-        let open = || Rewritten::open(home.path(), &engine).expect("readable");
+        let open = || RewriteMarker::open(home.path(), &engine).expect("readable");
         fs::write(engine.join("01.rewrite"), [1; 100]).expect("written");
-        // a full disk: the engine made the next file and went on with the one before
+        // Simulate a full disk: the engine created the next file but continued with the previous
+        // one.
         let next = engine.join("02.rewrite");
         fs::write(&next, []).expect("written");
-        open().note().expect("noted");
+        open().record().expect("noted");
         fs::remove_file(&next).expect("removed");
         assert_eq!(open().check(), Ok(()));
     }

@@ -1,7 +1,7 @@
-//! Disk latency monitor: is the disk slow, judged by how long the writer's syncs take?
+//! Slow disk detection based on fsync latency.
 //!
-//! One hiccup says nothing: every disk has them, and a process that was stopped for a while looks the same. Slow is what
-//! goes on, and well is what has been well for a while, so that nobody moves house for a moment's sake.
+//! A single spike is ignored: every disk has them, and a paused process looks the same. Both
+//! slowness and recovery must persist, so that a brief change does not move shards.
 
 use std::{
     collections::VecDeque,
@@ -10,54 +10,55 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::Pace;
+use super::SyncStats;
 use crate::metrics::log as names;
 
-/// A sync of a few kilobytes that takes so long is slow: any disk that is fit for a log needs a tenth of it.
+/// Slow threshold for a sync of a few kilobytes. A suitable disk needs a tenth of this.
 const SLOW: Duration = Duration::from_millis(100);
-/// Bytes a second that a disk may take its time for: a large flush is not a slow one.
-const BYTES_A_SECOND: usize = 8 << 20;
-/// What counts is what happened since then.
+/// Assumed throughput, which raises the threshold for large flushes.
+const BYTES_PER_SECOND: usize = 8 << 20;
+/// Length of the sliding window.
 const WINDOW: Duration = Duration::from_secs(5);
-/// Syncs have to have been slow for so long …
+/// Minimum duration of slowness.
 const SLOW_FOR: Duration = Duration::from_secs(2);
-/// … and so many of them …
+/// Minimum number of slow syncs.
 const SLOW_SYNCS: usize = 3;
-/// … or one has to be under way for so long, at two looks that are so far apart.
-const UNDER_WAY: Duration = Duration::from_millis(1500);
-const LOOKS_APART: Duration = Duration::from_millis(200);
-/// Of the time spent in syncs, the part of those that were slow, against the others.
+/// A single sync counts as hung after this long, if two checks `CONFIRM_DELAY` apart both saw it
+/// overdue.
+const HUNG_THRESHOLD: Duration = Duration::from_millis(1500);
+const CONFIRM_DELAY: Duration = Duration::from_millis(200);
+/// Minimum ratio of time in slow syncs to time in fast syncs.
 const SLOW_SHARE: u32 = 4;
-/// The disk is well again when nothing was slow for so long.
-const WELL_AFTER: Duration = Duration::from_secs(10);
-/// While the disk is slow, a writer without work syncs so often, to learn whether it still is.
-pub(super) const PROBE_EVERY: Duration = Duration::from_secs(1);
-/// Good syncs within so long are remembered as one.
-const TOGETHER: Duration = Duration::from_millis(100);
+/// The disk counts as recovered after this long without a slow sync.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(10);
+/// Interval at which an idle writer syncs to probe a slow disk.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Fast syncs within this period are merged into one sample.
+const MERGE_WINDOW: Duration = Duration::from_millis(100);
 
-/// Watches the syncs.
 #[derive(Default)]
-pub(super) struct Pulse(Mutex<Inner>);
+pub(super) struct SyncMonitor(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    under_way: Option<UnderWay>,
-    recent: VecDeque<Past>,
+    under_way: Option<InFlightSync>,
+    recent: VecDeque<SyncSample>,
     last_slow: Option<Instant>,
     is_slow: bool,
-    /// How long a sync took when the disk was last found slow: some good ones do not make it well.
+    /// Latency when the disk was last found slow. A few fast syncs must not lower the reported
+    /// value.
     when_slow: Duration,
 }
 
-struct UnderWay {
+struct InFlightSync {
     begun: Instant,
     limit: Duration,
-    /// When somebody first saw that it takes too long.
+    /// Time at which the sync was first seen overdue.
     suspected: Option<Instant>,
 }
 
-/// One slow sync, or some good ones.
-struct Past {
+/// One slow sync, or several merged fast ones.
+struct SyncSample {
     begun: Instant,
     ended: Instant,
     took: Duration,
@@ -65,52 +66,51 @@ struct Past {
     slow: bool,
 }
 
-impl Pulse {
-    /// A flush of so many bytes begins.
+impl SyncMonitor {
+    /// Records the start of a flush.
     pub(super) fn begin(&self, bytes: usize, now: Instant) {
-        let extra = Duration::from_millis((bytes.saturating_mul(1000) / BYTES_A_SECOND) as u64);
-        self.0.lock().under_way = Some(UnderWay {
+        let extra = Duration::from_millis((bytes.saturating_mul(1000) / BYTES_PER_SECOND) as u64);
+        self.0.lock().under_way = Some(InFlightSync {
             begun: now,
             limit: SLOW + extra,
             suspected: None,
         });
     }
 
-    /// It has ended.
+    /// Records the end of the flush.
     pub(super) fn end(&self, now: Instant) {
         let mut inner = self.0.lock();
         if let Some(done) = inner.under_way.take() {
-            inner.note(&done, now);
+            inner.record(&done, now);
         }
-        inner.judge(now);
+        inner.evaluate(now);
     }
 
-    /// How the disk is.
-    pub(super) fn look(&self, now: Instant) -> Pace {
+    pub(super) fn stats(&self, now: Instant) -> SyncStats {
         let mut inner = self.0.lock();
-        inner.judge(now);
-        Pace {
-            usual: inner.told(now),
+        inner.evaluate(now);
+        SyncStats {
+            usual: inner.reported_latency(now),
             is_slow: inner.is_slow,
         }
     }
 }
 
 impl Inner {
-    fn note(&mut self, done: &UnderWay, now: Instant) {
+    fn record(&mut self, done: &InFlightSync, now: Instant) {
         let took = now.saturating_duration_since(done.begun);
         let slow = took >= done.limit;
         if let Some(last) = self.recent.back_mut()
             && !slow
             && !last.slow
-            && now.saturating_duration_since(last.begun) < TOGETHER
+            && now.saturating_duration_since(last.begun) < MERGE_WINDOW
         {
             last.ended = now;
             last.took += took;
             last.syncs += 1;
             return;
         }
-        self.recent.push_back(Past {
+        self.recent.push_back(SyncSample {
             begun: done.begun,
             ended: now,
             took,
@@ -122,51 +122,51 @@ impl Inner {
         }
     }
 
-    fn judge(&mut self, now: Instant) {
+    fn evaluate(&mut self, now: Instant) {
         while let Some(first) = self.recent.front()
             && now.saturating_duration_since(first.ended) > WINDOW
         {
             self.recent.pop_front();
         }
-        let under_way = self.late_under_way(now);
+        let under_way = self.overdue_sync(now);
         if under_way.is_some() {
             self.last_slow = Some(now);
         }
-        let goes_on = self.goes_on(under_way, now);
+        let goes_on = self.is_persistently_slow(under_way, now);
         if goes_on {
             self.when_slow = self.average(true, now);
         }
         let was_slow = self.is_slow;
         self.is_slow = if was_slow {
             let since = self.last_slow.map(|at| now.saturating_duration_since(at));
-            since.is_some_and(|since| since < WELL_AFTER)
+            since.is_some_and(|since| since < RECOVERY_PERIOD)
         } else {
             goes_on
         };
         if self.is_slow != was_slow {
-            names::disk_slow(self.is_slow, self.told(now));
+            names::disk_slow(self.is_slow, self.reported_latency(now));
         }
     }
 
-    /// For how long a sync that is late has been under way, and whether it was late at an earlier look already.
-    fn late_under_way(&mut self, now: Instant) -> Option<(Duration, bool)> {
+    /// Returns the age of an overdue sync, and whether an earlier check also saw it overdue.
+    fn overdue_sync(&mut self, now: Instant) -> Option<(Duration, bool)> {
         let sync = self.under_way.as_mut()?;
         let age = now.saturating_duration_since(sync.begun);
         if age < sync.limit {
             return None;
         }
         let since = *sync.suspected.get_or_insert(now);
-        let seen_before = now.saturating_duration_since(since) >= LOOKS_APART;
+        let seen_before = now.saturating_duration_since(since) >= CONFIRM_DELAY;
         Some((age, seen_before))
     }
 
-    fn goes_on(&self, under_way: Option<(Duration, bool)>, now: Instant) -> bool {
+    fn is_persistently_slow(&self, under_way: Option<(Duration, bool)>, now: Instant) -> bool {
         let slow = || self.recent.iter().filter(|past| past.slow);
         let slow_time: Duration = slow().map(|past| past.took).sum();
         let good = self.recent.iter().filter(|past| !past.slow);
         let good_time: Duration = good.map(|past| past.took).sum();
         let current = under_way.map_or(Duration::ZERO, |(age, _)| age);
-        let stuck = under_way.is_some_and(|(age, seen)| seen && age >= UNDER_WAY);
+        let stuck = under_way.is_some_and(|(age, seen)| seen && age >= HUNG_THRESHOLD);
         let first = slow().map(|past| past.begun).min();
         let for_long = first.is_some_and(|at| now.saturating_duration_since(at) >= SLOW_FOR);
         let often = slow().count() + usize::from(under_way.is_some()) >= SLOW_SYNCS;
@@ -174,7 +174,7 @@ impl Inner {
         mostly && (stuck || (often && for_long))
     }
 
-    fn told(&self, now: Instant) -> Duration {
+    fn reported_latency(&self, now: Instant) -> Duration {
         if self.is_slow {
             self.when_slow
         } else {
@@ -182,9 +182,9 @@ impl Inner {
         }
     }
 
-    /// How long a sync takes, on average; of all, or of those that are slow.
+    /// Average duration of all syncs, or only of the slow ones.
     fn average(&self, only_slow: bool, now: Instant) -> Duration {
-        let age = |sync: &UnderWay| now.saturating_duration_since(sync.begun);
+        let age = |sync: &InFlightSync| now.saturating_duration_since(sync.begun);
         let late = self
             .under_way
             .as_ref()
@@ -203,15 +203,15 @@ impl Inner {
 mod tests {
     use super::*;
 
-    struct World {
-        pulse: Pulse,
+    struct Fixture {
+        pulse: SyncMonitor,
         now: Instant,
     }
 
-    impl World {
+    impl Fixture {
         fn new() -> Self {
             Self {
-                pulse: Pulse::default(),
+                pulse: SyncMonitor::default(),
                 now: Instant::now(),
             }
         }
@@ -227,27 +227,27 @@ mod tests {
         }
 
         fn is_slow(&self) -> bool {
-            self.pulse.look(self.now).is_slow
+            self.pulse.stats(self.now).is_slow
         }
     }
 
     #[test]
-    fn f17_syncs_that_go_on_being_slow_are_noticed_within_seconds() {
+    fn f17_sustained_slow_syncs_are_detected_within_seconds() {
         for millis in [100, 250, 1000] {
-            let mut world = World::new();
+            let mut world = Fixture::new();
             let begun = world.now;
             while !world.is_slow() {
                 world.sync(100, millis);
                 assert!(world.now - begun < Duration::from_secs(4), "{millis} ms");
             }
-            let usual = world.pulse.look(world.now).usual;
+            let usual = world.pulse.stats(world.now).usual;
             assert_eq!(usual, Duration::from_millis(millis));
         }
     }
 
     #[test]
-    fn f17_a_sync_that_does_not_end_is_noticed_while_it_is_under_way() {
-        let mut world = World::new();
+    fn f17_a_hung_sync_is_detected_in_flight() {
+        let mut world = Fixture::new();
         world.pulse.begin(100, world.now);
         for _ in 0..6 {
             world.pass(200);
@@ -259,14 +259,14 @@ mod tests {
 
     #[test]
     fn f17_a_hiccup_a_pause_and_a_large_flush_are_not_a_slow_disk() {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         for _ in 0..20 {
             world.sync(100, 4);
             world.pass(20);
         }
         world.sync(100, 3000);
         assert!(!world.is_slow(), "one hiccup");
-        // stopped in the middle of a sync: it is over when the process goes on
+        // The process is paused during a sync, which completes when it resumes.
         world.pulse.begin(100, world.now);
         world.pass(4000);
         assert!(!world.is_slow(), "a pause");
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn f17_slow_syncs_between_many_good_ones_are_not_a_slow_disk() {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         for _ in 0..10 {
             for _ in 0..40 {
                 world.sync(100, 5);
@@ -291,8 +291,8 @@ mod tests {
     }
 
     #[test]
-    fn f17_a_disk_is_well_when_it_has_been_well_for_a_while() {
-        let mut world = World::new();
+    fn f17_a_disk_recovers_after_the_recovery_period() {
+        let mut world = Fixture::new();
         for _ in 0..5 {
             world.sync(100, 600);
         }
@@ -300,12 +300,12 @@ mod tests {
         for _ in 0..9 {
             world.pass(1000);
             world.sync(100, 4);
-            let pace = world.pulse.look(world.now);
+            let pace = world.pulse.stats(world.now);
             assert!(pace.is_slow, "too soon");
             assert_eq!(
                 pace.usual.as_millis(),
                 600,
-                "so others do not take it for well"
+                "peers must still see the slow latency"
             );
         }
         world.sync(100, 200);
@@ -316,8 +316,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
-        let mut world = World::new();
+    fn sample_history_is_bounded() {
+        let mut world = Fixture::new();
         for _ in 0..100_000 {
             world.sync(100, 1);
         }

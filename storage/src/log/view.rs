@@ -1,4 +1,4 @@
-//! What a group's log looks like to readers: everything requested, durable or not.
+//! The readers' view of a group's log, including requests that are not yet durable.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -6,11 +6,10 @@ use bytes::Bytes;
 
 use super::{GroupId, LogError, Meta};
 
-/// Durable entries are kept in memory up to this many bytes a group, for a reader that is a moment behind. A node has
-/// many groups and small entries cost more than their bytes: this is part of what an idle device costs.
+/// Per-group cache of durable entries for slightly lagging readers. It is small because a node has
+/// many groups and entries have overhead, which adds to the memory per idle device.
 const RECENT_BYTES_MAX: usize = 16 << 10;
 
-/// One group.
 #[derive(Debug, Default)]
 pub(super) struct View {
     first: u64,
@@ -21,7 +20,7 @@ pub(super) struct View {
     /// Entries below are on disk.
     durable_end: u64,
     metas: BTreeMap<Meta, Bytes>,
-    /// How often the end was truncated: an entry requested before the last time may not be the one here.
+    /// Truncation count. An entry requested before the last truncation may have been replaced.
     cuts: u64,
 }
 
@@ -58,7 +57,7 @@ impl View {
         self.metas.insert(key, value);
     }
 
-    /// Adds entries that follow, or says which does not.
+    /// Appends consecutive entries, or reports the gap.
     pub(super) fn append(
         &mut self,
         group: GroupId,
@@ -84,7 +83,7 @@ impl View {
         Ok(())
     }
 
-    pub(super) fn cuts(&self) -> u64 {
+    pub(super) fn truncations(&self) -> u64 {
         self.cuts
     }
 
@@ -121,7 +120,7 @@ impl View {
         }
     }
 
-    /// Splits a wanted range into what has to come from disk and what is here.
+    /// Splits a range into the part to read from disk and the cached entries.
     pub(super) fn read(&self, range: Range<u64>) -> (Range<u64>, Vec<(u64, Bytes)>) {
         let own = self.range();
         let start = range.start.max(own.start);
@@ -136,7 +135,7 @@ impl View {
         (start..from_disk_end, recent)
     }
 
-    /// Forgets everything but that it was cut.
+    /// Resets the view and counts that as a truncation.
     pub(super) fn clear(&mut self) {
         *self = Self {
             cuts: self.cuts + 1,

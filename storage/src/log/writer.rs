@@ -1,23 +1,24 @@
-//! The one thread that writes the log: it takes whatever is waiting, of all groups, writes it as one batch with one
-//! sync, and only then tells anyone. While it writes, the next batch collects: the slower the disk, the larger.
+//! The log writer thread. It writes the queued requests of all groups as one batch with one sync,
+//! then acknowledges them. The next batch accumulates meanwhile, so a slower disk gets larger
+//! batches.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use super::{
-    Done, GroupId, LogError, Meta,
+    GroupId, LogError, Meta, WriteCallback,
     disk::{Batch, NODE_REGION, WriteFailure, region_of},
     high_water::HighWater,
     queue::{Change, Request, Shared},
 };
-use crate::{crash, metrics::log as names, panic_guard::guarded};
+use crate::{crash, metrics::log as names, panic_guard::catch_panic};
 
 /// Key of the number of the flush, in the node's region.
 pub(super) const KEY_FLUSH: u8 = b'f';
-/// Key of the index from which on a group's entries were truncated. raft-engine cannot remove the end of a log; it
-/// only replaces it. So the cut is remembered until the replacement comes.
-pub(super) const KEY_CUT: u8 = b'c';
-/// A cut that was replaced by other entries.
-pub(super) const NO_CUT: u64 = u64::MAX;
+/// Key of a group's truncation index. raft-engine can overwrite a log's tail but not remove it, so
+/// the index is stored until new entries arrive.
+pub(super) const KEY_TRUNCATION: u8 = b'c';
+/// Marks a truncation that new entries have superseded.
+pub(super) const NO_TRUNCATION: u64 = u64::MAX;
 
 /// The key of a group's value.
 pub(super) fn key_of(meta: Meta) -> u8 {
@@ -29,17 +30,17 @@ pub(super) struct Writer {
     shared: Arc<Shared>,
     high_water: HighWater,
     flush: u64,
-    /// Truncated and not yet replaced, as it is on disk.
+    /// Pending truncations, as stored on disk.
     cuts: BTreeMap<GroupId, u64>,
 }
 
-/// A request that is in the batch under way.
+/// A request in the current batch.
 struct Pending {
     group: GroupId,
     /// One past the last entry it appends.
     end: Option<u64>,
     cuts: u64,
-    done: Done,
+    done: WriteCallback,
 }
 
 impl Writer {
@@ -59,7 +60,7 @@ impl Writer {
 
     /// Writes until the log stops or fails.
     pub(super) fn run(mut self) {
-        while let Some(requests) = self.shared.next() {
+        while let Some(requests) = self.shared.next_batch() {
             self.flush(requests);
         }
     }
@@ -86,15 +87,16 @@ impl Writer {
                 crash::point("log.flush.durable");
                 self.note_high_water();
                 names::flushed(begun_at.elapsed(), batch.entries, bytes as u64);
-                self.settle(pending);
+                self.acknowledge(pending);
                 crash::point("log.flush.told");
             },
             Err(WriteFailure::Full) => {
                 self.cuts = cuts_before;
-                self.take_back(pending);
+                self.roll_back(pending);
             },
             Err(WriteFailure::Fatal(reason)) => {
-                // the hook comes first: nobody may act on an answer of a node that has to stop
+                // Call the fatal handler first, so that no caller acts on a response from a node
+                // that must stop.
                 self.shared.fail(&reason);
                 for request in pending {
                     (request.done)(Err(LogError::Failed(reason.clone())));
@@ -143,11 +145,12 @@ impl Writer {
                 };
                 if let Some(since) = self.cuts.remove(&group) {
                     if since != *first {
-                        // what was cut is not what is replaced: remove all of it first
+                        // The new entries do not start at the truncation index, so remove all old
+                        // entries first.
                         batch.compact(group, u64::MAX);
                     }
                     // Not deleted: raft-engine can forget deletions of keys in its clean-up, and the cut would come back.
-                    batch.put(region, KEY_CUT, &NO_CUT.to_le_bytes())?;
+                    batch.put(region, KEY_TRUNCATION, &NO_TRUNCATION.to_le_bytes())?;
                 }
                 batch.append(group, entries)
             },
@@ -157,7 +160,7 @@ impl Writer {
                     .get(&group)
                     .map_or(since, |before| since.min(*before));
                 self.cuts.insert(group, since);
-                batch.put(region, KEY_CUT, &since.to_le_bytes())
+                batch.put(region, KEY_TRUNCATION, &since.to_le_bytes())
             },
             Change::Purge(upto, purged) => {
                 batch.compact(group, upto.saturating_add(1));
@@ -172,22 +175,23 @@ impl Writer {
         }
     }
 
-    fn settle(&self, pending: Vec<Pending>) {
+    fn acknowledge(&self, pending: Vec<Pending>) {
         let appended = |request: &Pending| Some((request.group, request.end?, request.cuts));
-        self.shared.durable(pending.iter().filter_map(appended));
+        self.shared
+            .mark_durable(pending.iter().filter_map(appended));
         for request in pending {
-            // one defect must not keep the others of the batch from their answers
-            if let Err(reason) = guarded("an answer of the log", || (request.done)(Ok(()))) {
+            // A panicking callback must not prevent the other acknowledgments.
+            if let Err(reason) = catch_panic("an answer of the log", || (request.done)(Ok(()))) {
                 self.shared.fail(&reason);
             }
         }
     }
 
-    /// The disk was full: neither this batch nor what waits behind it exists any more.
-    fn take_back(&self, pending: Vec<Pending>) {
+    /// Rejects this batch and all queued requests after a full disk.
+    fn roll_back(&self, pending: Vec<Pending>) {
         let waiting = self
             .shared
-            .take_back(pending.iter().map(|request| request.group));
+            .roll_back(pending.iter().map(|request| request.group));
         let requests = pending.len() + waiting.len();
         tracing::error!(requests, "the disk is full: requests rejected");
         let refused = pending.into_iter().map(|request| request.done);
@@ -204,7 +208,7 @@ impl Writer {
     }
 }
 
-/// The bug that `umbel-chaos --plant` has to find: an answer before the write.
+/// Planted bug for `umbel-chaos --plant`: acknowledges before writing.
 #[cfg(feature = "plant-ack-early")]
 mod planted {
     use std::{mem, thread, time::Duration};

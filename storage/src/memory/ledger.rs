@@ -1,4 +1,4 @@
-//! A ledger without Raft and disk: commits at once, or when the test says so.
+//! In-memory ledger that commits immediately or under test control.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -8,22 +8,22 @@ use umbel_core::ids::{ShardId, Term};
 
 use super::rows::Rows;
 use crate::{
-    ledger::{Ledger, Receipt, Refusal},
+    ledger::{Ledger, ProposeError, Receipt},
     table::{Pairs, ReadError, Table, Write},
 };
 
-/// A [`Ledger`] in memory. Clones share one content; [`MemoryLedger::crash_copy`] is what a restart would find.
+/// An in-memory [`Ledger`]. Clones share state. [`MemoryLedger::crash_copy`] simulates a restart.
 ///
-/// Owned in term 1 at first, commits at once. The controls change that for tests.
+/// By default it owns all shards in term 1 and commits immediately.
 #[derive(Clone, Debug)]
 pub struct MemoryLedger(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
     shards: Vec<Shard>,
-    held: VecDeque<Held>,
+    held: VecDeque<HeldProposal>,
     holding: bool,
-    refusal: Option<Refusal>,
+    refusal: Option<ProposeError>,
     answers_lost: bool,
     proposals: u64,
     writes: u64,
@@ -37,11 +37,11 @@ struct Shard {
 }
 
 #[derive(Debug)]
-struct Held {
+struct HeldProposal {
     shard: ShardId,
     term: Term,
     writes: Vec<Write>,
-    answer: oneshot::Sender<Result<(), Refusal>>,
+    answer: oneshot::Sender<Result<(), ProposeError>>,
 }
 
 impl MemoryLedger {
@@ -59,7 +59,8 @@ impl MemoryLedger {
         })))
     }
 
-    /// What a restart after a crash now would find: committed content only, the next term, no controls set.
+    /// Returns the state after a simulated crash: committed data only, the next term, and no
+    /// injected faults.
     #[must_use]
     pub fn crash_copy(&self) -> Self {
         let shards = self
@@ -79,12 +80,12 @@ impl MemoryLedger {
         })))
     }
 
-    /// From now on proposals wait, in order, until released.
+    /// Queues new proposals until they are released.
     pub fn hold(&self) {
         self.0.lock().holding = true;
     }
 
-    /// Commits everything held and ends the holding.
+    /// Commits all held proposals and stops holding.
     pub fn release(&self) {
         self.0.lock().holding = false;
         while self.release_one() {}
@@ -104,18 +105,18 @@ impl MemoryLedger {
         true
     }
 
-    /// How many proposals are held.
+    /// Number of held proposals.
     pub fn held(&self) -> usize {
         self.0.lock().held.len()
     }
 
-    /// From now on every proposal is refused with this, or, with `None`, served again.
-    pub fn refuse(&self, refusal: Option<Refusal>) {
+    /// Rejects all proposals with this error. `None` clears the fault.
+    pub fn refuse(&self, refusal: Option<ProposeError>) {
         self.0.lock().refusal = refusal;
     }
 
-    /// From now on proposals are committed but answered [`Refusal::Unknown`], as when an answer is lost.
-    pub fn lose_answers(&self, lost: bool) {
+    /// Simulates lost responses: proposals commit but resolve to [`ProposeError::Unknown`].
+    pub fn drop_responses(&self, lost: bool) {
         self.0.lock().answers_lost = lost;
     }
 
@@ -126,37 +127,37 @@ impl MemoryLedger {
         }
     }
 
-    /// From now on reads of the shard fail as damaged, or are served again.
+    /// Sets whether reads of the shard fail as damaged.
     pub fn set_damaged(&self, shard: ShardId, damaged: bool) {
         if let Some(shard) = self.0.lock().shards.get_mut(usize::from(shard.0)) {
             shard.damaged = damaged;
         }
     }
 
-    /// How many proposals were made, refused ones included.
+    /// Number of proposals, including rejected ones.
     pub fn proposals(&self) -> u64 {
         self.0.lock().proposals
     }
 
-    /// How many single writes were committed.
+    /// Number of committed writes.
     pub fn writes(&self) -> u64 {
         self.0.lock().writes
     }
 }
 
 impl Inner {
-    fn commit(&mut self, shard: ShardId, term: Term, writes: &[Write]) -> Result<(), Refusal> {
+    fn commit(&mut self, shard: ShardId, term: Term, writes: &[Write]) -> Result<(), ProposeError> {
         let target = self
             .shards
             .get_mut(usize::from(shard.0))
-            .ok_or(Refusal::NotOwner)?;
+            .ok_or(ProposeError::NotOwner)?;
         if target.term != Some(term) {
-            return Err(Refusal::NotOwner);
+            return Err(ProposeError::NotOwner);
         }
         target.rows.apply(writes);
         self.writes += writes.len() as u64;
         if self.answers_lost {
-            Err(Refusal::Unknown)
+            Err(ProposeError::Unknown)
         } else {
             Ok(())
         }
@@ -195,7 +196,7 @@ impl Ledger for MemoryLedger {
         }
         if inner.holding {
             let (answer, receipt) = Receipt::pending();
-            inner.held.push_back(Held {
+            inner.held.push_back(HeldProposal {
                 shard,
                 term,
                 writes,
@@ -275,30 +276,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_of_term_fences_what_was_held() {
+    async fn a_term_change_fences_held_proposals() {
         let ledger = MemoryLedger::new(1);
         ledger.hold();
         let receipt = ledger.propose(SHARD, TERM, put("a", "1"));
         ledger.set_term(SHARD, Some(Term(5)));
         ledger.release();
-        assert_eq!(receipt.await, Err(Refusal::NotOwner));
+        assert_eq!(receipt.await, Err(ProposeError::NotOwner));
         assert_eq!(read(&ledger, "a"), None);
         assert_eq!(ledger.propose(SHARD, Term(5), put("a", "2")).await, Ok(()));
     }
 
     #[tokio::test]
-    async fn refusals_and_lost_answers() {
+    async fn injected_rejections_and_lost_responses() {
         let ledger = MemoryLedger::new(1);
-        ledger.refuse(Some(Refusal::StorageFull));
+        ledger.refuse(Some(ProposeError::StorageFull));
         assert_eq!(
             ledger.propose(SHARD, TERM, put("a", "1")).await,
-            Err(Refusal::StorageFull)
+            Err(ProposeError::StorageFull)
         );
         ledger.refuse(None);
-        ledger.lose_answers(true);
+        ledger.drop_responses(true);
         assert_eq!(
             ledger.propose(SHARD, TERM, put("a", "1")).await,
-            Err(Refusal::Unknown)
+            Err(ProposeError::Unknown)
         );
         assert_eq!(read(&ledger, "a"), Some(b"1".to_vec()));
         assert_eq!((ledger.proposals(), ledger.writes()), (2, 1));

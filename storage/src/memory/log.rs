@@ -1,4 +1,4 @@
-//! A log without disk.
+//! In-memory log.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -10,13 +10,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    log::{Done, GroupId, GroupLog, LogError, Meta, Pace, gap},
-    space::Purpose,
+    log::{GroupId, GroupLog, LogError, Meta, SyncStats, WriteCallback, gap},
+    space::WritePurpose,
 };
 
-/// A [`GroupLog`] in memory. Clones share one content; [`MemoryLog::crash_copy`] is what a restart would find.
+/// An in-memory [`GroupLog`]. Clones share state. [`MemoryLog::crash_copy`] simulates a restart.
 ///
-/// Durable at once, or when the test says so.
+/// Writes are durable immediately unless the test holds them.
 #[derive(Clone, Default)]
 pub struct MemoryLog(Arc<Mutex<Inner>>);
 
@@ -24,11 +24,11 @@ pub struct MemoryLog(Arc<Mutex<Inner>>);
 struct Inner {
     groups: BTreeMap<GroupId, Group>,
     durable: BTreeMap<GroupId, Group>,
-    waiting: VecDeque<Done>,
+    waiting: VecDeque<WriteCallback>,
     holding: bool,
     full: bool,
     has_room_for_upkeep_only: bool,
-    pace: Pace,
+    pace: SyncStats,
 }
 
 #[derive(Clone, Default)]
@@ -43,7 +43,7 @@ impl MemoryLog {
         Self::default()
     }
 
-    /// What a restart after a crash now would find: everything whose `done` was called.
+    /// Returns the state after a simulated crash: only acknowledged requests.
     #[must_use]
     pub fn crash_copy(&self) -> Self {
         let durable = self.0.lock().durable.clone();
@@ -54,12 +54,12 @@ impl MemoryLog {
         })))
     }
 
-    /// From now on nothing becomes durable.
+    /// Keeps new requests from becoming durable.
     pub fn hold(&self) {
         self.0.lock().holding = true;
     }
 
-    /// Makes everything requested durable and ends the holding.
+    /// Makes all held requests durable and stops holding.
     pub fn release(&self) {
         let mut inner = self.0.lock();
         inner.holding = false;
@@ -71,22 +71,21 @@ impl MemoryLog {
         }
     }
 
-    /// From now on only the last of the reserve is free, or there is room again.
-    pub fn set_room_for_upkeep_only(&self, only: bool) {
+    /// Simulates a disk with space for maintenance writes only.
+    pub fn set_maintenance_only(&self, only: bool) {
         self.0.lock().has_room_for_upkeep_only = only;
     }
 
-    /// From now on the disk is full, or has room again.
+    /// Simulates a full disk.
     pub fn set_full(&self, full: bool) {
         self.0.lock().full = full;
     }
 
-    /// From now on that is how fast it is.
-    pub fn set_pace(&self, pace: Pace) {
+    pub fn set_sync_stats(&self, pace: SyncStats) {
         self.0.lock().pace = pace;
     }
 
-    fn change(&self, group: GroupId, done: Done, change: impl Fn(&mut Group)) {
+    fn change(&self, group: GroupId, done: WriteCallback, change: impl Fn(&mut Group)) {
         let mut inner = self.0.lock();
         change(inner.groups.entry(group).or_default());
         if inner.holding {
@@ -133,7 +132,7 @@ impl GroupLog for MemoryLog {
         Ok(entries)
     }
 
-    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: Done) {
+    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: WriteCallback) {
         let last = self.range(group).end.checked_sub(1);
         if let Some((index, last)) = gap(last, &entries) {
             return done(Err(LogError::Gap { group, index, last }));
@@ -146,13 +145,13 @@ impl GroupLog for MemoryLog {
         });
     }
 
-    fn truncate(&self, group: GroupId, since: u64, done: Done) {
+    fn truncate(&self, group: GroupId, since: u64, done: WriteCallback) {
         self.change(group, done, |group| {
             group.entries.split_off(&since);
         });
     }
 
-    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: Done) {
+    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: WriteCallback) {
         self.change(group, done, |group| {
             group.entries = group.entries.split_off(&(upto + 1));
             group.metas.insert(Meta::Purged, purged.clone());
@@ -167,30 +166,30 @@ impl GroupLog for MemoryLog {
             .and_then(|group| group.metas.get(&key).cloned())
     }
 
-    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: Done) {
+    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: WriteCallback) {
         self.change(group, done, |group| {
             group.metas.insert(key, value.clone());
         });
     }
 
-    fn remove(&self, group: GroupId, done: Done) {
+    fn remove(&self, group: GroupId, done: WriteCallback) {
         self.change(group, done, |group| *group = Group::default());
     }
 
-    fn admits(&self, purpose: Purpose) -> Result<(), LogError> {
+    fn admits(&self, purpose: WritePurpose) -> Result<(), LogError> {
         let inner = self.0.lock();
-        if inner.full || (inner.has_room_for_upkeep_only && purpose != Purpose::Upkeep) {
+        if inner.full || (inner.has_room_for_upkeep_only && purpose != WritePurpose::Maintenance) {
             Err(LogError::Full)
         } else {
             Ok(())
         }
     }
 
-    fn pace(&self) -> Pace {
+    fn sync_stats(&self) -> SyncStats {
         self.0.lock().pace
     }
 
-    fn wants_purge(&self) -> Vec<GroupId> {
+    fn groups_to_purge(&self) -> Vec<GroupId> {
         Vec::new()
     }
 }

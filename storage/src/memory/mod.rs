@@ -1,4 +1,4 @@
-//! Twins of the stores in memory: for tests of other rooms, and held to the same suites as the real ones.
+//! In-memory stores for the tests of other crates. They pass the same suites as the real stores.
 
 mod ledger;
 mod log;

@@ -1,4 +1,4 @@
-//! A cluster in memory: who is there and who owns what is what a test says.
+//! In-memory cluster membership and shard ownership, controlled by tests.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,7 +14,7 @@ use crate::{
     nodes::{Boot, Nodes, Owner, Peer},
 };
 
-/// A node without peers: it owns what its ledger says it owns.
+/// A node without peers. Its ledger determines shard ownership.
 pub struct OneNode {
     me: NodeId,
     boot: Boot,
@@ -23,12 +23,10 @@ pub struct OneNode {
 }
 
 impl OneNode {
-    /// The only node, with its ledger.
     pub fn new(me: NodeId, ledger: Arc<dyn Ledger>) -> Self {
         Self::with_boot(me, Boot(1), ledger)
     }
 
-    /// The only node, in this life.
     pub fn with_boot(me: NodeId, boot: Boot, ledger: Arc<dyn Ledger>) -> Self {
         Self {
             me,
@@ -69,7 +67,7 @@ impl Nodes for OneNode {
     }
 }
 
-/// One node's view of a cluster, moved by hand.
+/// One node's view of a cluster, set by the test.
 pub struct MemoryNodes {
     me: NodeId,
     boot: Boot,
@@ -85,7 +83,7 @@ struct Known {
 }
 
 impl MemoryNodes {
-    /// A node that knows of nobody and of no owner.
+    /// Creates a view without peers or owners.
     pub fn new(me: NodeId, boot: Boot) -> Self {
         Self {
             me,
@@ -95,7 +93,6 @@ impl MemoryNodes {
         }
     }
 
-    /// From now on, this one (or nobody) owns the shard.
     pub fn set_owner(&self, shard: ShardId, owner: Option<Owner>) {
         let mut known = self.known.lock();
         match owner {
@@ -106,19 +103,16 @@ impl MemoryNodes {
         self.changed();
     }
 
-    /// From now on, a peer is like this.
     pub fn set_peer(&self, peer: Peer) {
         self.known.lock().peers.insert(peer.node, peer);
         self.changed();
     }
 
-    /// From now on, a peer is not heard of.
     pub fn forget_peer(&self, peer: NodeId) {
         self.known.lock().peers.remove(&peer);
         self.changed();
     }
 
-    /// From now on, a member has this release, and none an older one.
     pub fn set_oldest_release(&self, release: Release) {
         self.known.lock().oldest_release = Some(release);
         self.changed();

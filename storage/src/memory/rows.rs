@@ -1,4 +1,4 @@
-//! The rows of one shard in a map: what every table operation means, in its plainest form.
+//! Reference implementation of the table operations on an ordered map.
 
 use std::{collections::BTreeMap, ops::Bound};
 

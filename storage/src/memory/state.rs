@@ -1,4 +1,4 @@
-//! A state without disk.
+//! In-memory state store.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use super::rows::Rows;
 use crate::{
     digest,
     snapshot::{self, Snapshot},
-    state::{Digest, Health, Mark, State, StateError},
+    state::{AppliedMark, Digest, Health, State, StateError},
     table::{Pairs, ReadError, Table, Write},
 };
 
@@ -34,14 +34,14 @@ struct Shard {
 }
 
 impl Shard {
-    fn mark(&self) -> Mark {
+    fn mark(&self) -> AppliedMark {
         let digest = self
             .rows
             .iter()
             .fold(Digest::default(), |sum, (table, key, value)| {
-                sum.plus(digest::of_row(table as u8, key, value))
+                sum.plus(digest::hash_row(table as u8, key, value))
             });
-        Mark {
+        AppliedMark {
             index: self.index,
             digest,
             meta: self.meta.clone(),
@@ -50,12 +50,11 @@ impl Shard {
 }
 
 impl MemoryState {
-    /// Without any shard.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// What a restart after a power cut now would find: the last checkpoint and the snapshots.
+    /// Returns the state after a simulated power cut: the last checkpoint and the snapshots.
     #[must_use]
     pub fn crash_copy(&self) -> Self {
         let inner = self.0.lock();
@@ -67,7 +66,7 @@ impl MemoryState {
         })))
     }
 
-    fn sound<T>(
+    fn with_intact_shard<T>(
         &self,
         shard: ShardId,
         then: impl FnOnce(&mut Shard) -> T,
@@ -126,18 +125,18 @@ impl State for MemoryState {
         meta: &[u8],
         writes: &[Write],
     ) -> Result<(), StateError> {
-        self.sound(shard, |shard| {
+        self.with_intact_shard(shard, |shard| {
             shard.rows.apply(writes);
             shard.index = index;
             shard.meta = meta.to_vec();
         })
     }
 
-    fn applied(&self, shard: ShardId) -> Result<Mark, StateError> {
-        self.sound(shard, |shard| shard.mark())
+    fn applied(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
+        self.with_intact_shard(shard, |shard| shard.mark())
     }
 
-    fn checkpoint(&self, shard: ShardId) -> Result<Mark, StateError> {
+    fn checkpoint(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
         let mark = self.applied(shard)?;
         let mut inner = self.0.lock();
         inner.durable = inner.shards.clone();
@@ -151,7 +150,7 @@ impl State for MemoryState {
             let detail = "a newer snapshot is waiting to be installed".to_owned();
             return Err(StateError::Snapshot { shard, detail });
         }
-        let bytes = self.sound(shard, |of| {
+        let bytes = self.with_intact_shard(shard, |of| {
             let mut writer = snapshot::Writer::begin(Vec::new(), shard, &of.mark())?;
             for (table, key, value) in of.rows.iter() {
                 writer.row(table as u8, key, value)?;
@@ -165,7 +164,7 @@ impl State for MemoryState {
         Ok(self.0.lock().snapshots.get(&shard).cloned())
     }
 
-    fn incoming(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
+    fn begin_receive(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
         let mut inner = self.0.lock();
         let gathered = inner.incoming.entry(shard).or_default();
         if gathered.0 != id {
@@ -181,7 +180,7 @@ impl State for MemoryState {
         offset: u64,
         bytes: &[u8],
     ) -> Result<u64, StateError> {
-        let here = self.incoming(shard, id)?;
+        let here = self.begin_receive(shard, id)?;
         if here != offset {
             return Ok(here);
         }
@@ -191,8 +190,8 @@ impl State for MemoryState {
         Ok(gathered.len() as u64)
     }
 
-    fn received(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError> {
-        self.incoming(shard, id)?;
+    fn finish_receive(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError> {
+        self.begin_receive(shard, id)?;
         let gathered = self.0.lock().incoming.remove(&shard).unwrap_or_default().1;
         let mark = snapshot::read(&mut gathered.as_slice(), shard, |_, _, _| Ok(()))?;
         Ok(Snapshot::in_memory(shard, mark, gathered.into()))
@@ -254,7 +253,7 @@ impl State for MemoryState {
             .and_then(|shard| shard.damage.clone());
         match damage {
             Some(detail) => Health::Damaged(detail),
-            None => Health::Sound,
+            None => Health::Intact,
         }
     }
 

@@ -1,10 +1,10 @@
-//! Client records as format 1 had them: sessions did not know their gateway.
+//! Format 1 of client records, in which sessions have no gateway.
 
 use serde::Deserialize;
 use umbel_core::{
     device::{
-        Attributes, DeviceRecord, Evidence, Flaps, Kind, LastError, Link, PendingWill, Presence,
-        Reason, Session, VersionNumber, Will,
+        Attributes, DeviceRecord, Evidence, FlapCounter, Kind, LastError, Link, PendingWill,
+        Presence, Reason, Session, VersionNumber, Will,
     },
     ids::{NodeId, SessionEpoch},
     time::Timestamp,
@@ -18,7 +18,7 @@ pub(super) struct DeviceRecord1 {
     reason: Reason,
     since: Timestamp,
     evidence: Evidence,
-    flaps: Flaps,
+    flaps: FlapCounter,
     epoch: SessionEpoch,
     version_number: Option<VersionNumber>,
     session: Option<Session1>,
@@ -91,7 +91,7 @@ impl From<Session1> for Session {
             connected_at: before.connected_at,
             version_number: before.version_number,
             link: before.link,
-            // Nobody wrote it down.
+            // Format 1 did not store the gateway.
             gateway: NodeId(0),
             gateway_boot: 0,
         }

@@ -1,6 +1,7 @@
 use super::*;
 
-/// Magic and format; header; a row; the end. In backups, on disks and on their way to members of other releases.
+/// Magic and format, header, one row, end frame. Backups, disks and nodes of other releases depend
+/// on this format.
 const SAMPLE: &str = concat!(
     "554d425301",
     "1b00000072f8661d0103fb2c01fe3bec865d546889d60d2c8e6a42f7ae20046d657461",
@@ -11,8 +12,8 @@ const SAMPLE: &str = concat!(
 #[test]
 fn golden_sample_of_a_snapshot() {
     let table = Table::Shadow;
-    let row = digest::of_row(table as u8, b"key", b"value");
-    let mark = Mark {
+    let row = digest::hash_row(table as u8, b"key", b"value");
+    let mark = AppliedMark {
         index: 300,
         digest: Digest::default().plus(row),
         meta: b"meta".to_vec(),

@@ -1,20 +1,24 @@
 use super::*;
 
-fn space(free: &Arc<AtomicU64>) -> Space {
+fn space(free: &Arc<AtomicU64>) -> DiskSpace {
     let probed = Arc::clone(free);
     let probe: Probe = Arc::new(move || Ok(probed.load(Ordering::Relaxed)));
-    Space::new(probe, 1600, Duration::ZERO)
+    DiskSpace::new(probe, 1600, Duration::ZERO)
 }
 
-fn admitted(space: &Space) -> usize {
-    [Purpose::Upkeep, Purpose::Replication, Purpose::Command]
-        .into_iter()
-        .take_while(|purpose| space.admits(*purpose))
-        .count()
+fn admitted(space: &DiskSpace) -> usize {
+    [
+        WritePurpose::Maintenance,
+        WritePurpose::Replication,
+        WritePurpose::Command,
+    ]
+    .into_iter()
+    .take_while(|purpose| space.admits(*purpose))
+    .count()
 }
 
 #[test]
-fn room_is_given_up_in_steps_and_comes_back_with_a_margin() {
+fn writes_are_shed_in_steps_and_resume_with_hysteresis() {
     let free = Arc::new(AtomicU64::new(1600));
     let space = space(&free);
     assert_eq!(admitted(&space), 3);
@@ -35,27 +39,27 @@ fn room_is_given_up_in_steps_and_comes_back_with_a_margin() {
 }
 
 #[test]
-fn a_refused_write_is_believed_until_a_trial_write_succeeds() {
+fn a_rejected_write_blocks_writes_until_a_trial_succeeds() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let home = dir.path().join("not there yet");
-    let space = Space {
+    let space = DiskSpace {
         every: Duration::ZERO,
-        ..Space::of(&home, 0)
+        ..DiskSpace::for_dir(&home, 0)
     };
-    let space = Space {
+    let space = DiskSpace {
         probe: Arc::new(|| Ok(1 << 40)),
         dir: Some(home.clone()),
         ..space
     };
     assert_eq!(admitted(&space), 3);
-    space.note_refusal(&"quota exceeded");
+    space.record_rejected_write(&"quota exceeded");
     assert_eq!((admitted(&space), space.refusals()), (0, 1));
     fs::create_dir(&home).expect("created");
     until_admitted(&space);
     assert_eq!(fs::read_dir(&home).expect("readable").count(), 0);
 }
 
-fn until_admitted(space: &Space) {
+fn until_admitted(space: &DiskSpace) {
     let begun = Instant::now();
     while admitted(space) < 3 {
         assert!(begun.elapsed() < Duration::from_secs(10), "{space:?}");
@@ -64,25 +68,25 @@ fn until_admitted(space: &Space) {
 }
 
 #[test]
-fn a_file_system_without_writes_is_told_from_a_full_one() {
+fn a_read_only_file_system_is_distinguished_from_a_full_one() {
     let kind = Arc::new(Mutex::new(io::ErrorKind::ReadOnlyFilesystem));
     let asked = Arc::clone(&kind);
     let probe: Probe = Arc::new(move || Err((*asked.lock()).into()));
-    let space = Space::new(probe, 1600, Duration::ZERO);
+    let space = DiskSpace::new(probe, 1600, Duration::ZERO);
     assert_eq!(admitted(&space), 0);
-    let told = space.told();
+    let told = space.status_message();
     assert!(
         told.contains("read-only") && !told.contains("free some space"),
         "{told}"
     );
     *kind.lock() = io::ErrorKind::StorageFull;
     assert_eq!(admitted(&space), 0);
-    assert!(space.told().contains("free some space"));
+    assert!(space.status_message().contains("free some space"));
 }
 
 /// `/dev/shm` is another file system on every Linux machine that has one.
 #[test]
-fn linked_folders_on_other_disks_are_watched_and_tried() {
+fn linked_directories_on_other_disks_are_monitored() {
     let Ok(other) = tempfile::tempdir_in("/dev/shm") else {
         return;
     };
@@ -94,10 +98,13 @@ fn linked_folders_on_other_disks_are_watched_and_tried() {
         return;
     }
     let log = home.path().join("log");
-    assert_eq!(places(home.path()), [home.path().to_owned(), log]);
-    let space = Space::of(home.path(), 0);
-    space.note_refusal(&"no space left on the log's disk");
-    // A folder where the trial file is to be: the other disk refuses while this one has room.
+    assert_eq!(
+        distinct_file_systems(home.path()),
+        [home.path().to_owned(), log]
+    );
+    let space = DiskSpace::for_dir(home.path(), 0);
+    space.record_rejected_write(&"no space left on the log's disk");
+    // A directory at the trial file's path makes the trial fail on the other disk only.
     let stands_in = other.path().join(TRIAL_FILE);
     fs::create_dir(&stands_in).expect("created");
     let begun = Instant::now();
@@ -113,7 +120,7 @@ fn linked_folders_on_other_disks_are_watched_and_tried() {
 }
 
 #[test]
-fn the_real_probe_answers() {
+fn the_real_probe_reports_free_space() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    assert!(probe_of(dir.path())().expect("a file system") > 0);
+    assert!(file_system_probe(dir.path())().expect("a file system") > 0);
 }

@@ -1,4 +1,4 @@
-//! One entry's writes into rows: what changes, in what order it is written, and what that does to the digest.
+//! Applies one log entry to the rows and updates the digest.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use umbel_core::ids::ShardId;
 
 use super::{
     progress::{Intent, Progress, Touched},
-    rows::{Fault, OWN, Rows, row_key, split},
+    rows::{PROGRESS_TABLE, RowError, Rows, row_key, split},
     shard::Applied,
 };
 use crate::{
@@ -15,7 +15,8 @@ use crate::{
     table::{Operation, Write},
 };
 
-/// Rows named in one intent; a large batch has several. sled would put a larger record into a file of its own.
+/// Maximum rows per intent. Larger batches are split, because sled would store a larger record in a
+/// separate file.
 const TOUCHED_MAX: usize = 64;
 
 /// A row that changes: its whole key, hash of the old value, new value and its hash.
@@ -34,7 +35,7 @@ pub(super) fn apply(
     index: u64,
     meta: &[u8],
     writes: &[Write],
-) -> Result<usize, Fault> {
+) -> Result<usize, RowError> {
     let changes = changes(rows, shard, applied, plan(rows, shard, writes)?)?;
     let count = changes.len();
     let before = (applied.mark.index, applied.mark.meta.clone());
@@ -67,20 +68,24 @@ pub(super) fn apply(
     Ok(count)
 }
 
-/// Writes the shard's own record.
-pub(super) fn put_progress(rows: &Rows, shard: ShardId, progress: &Progress) -> Result<(), Fault> {
+/// Writes the shard's progress record.
+pub(super) fn put_progress(
+    rows: &Rows,
+    shard: ShardId,
+    progress: &Progress,
+) -> Result<(), RowError> {
     let bytes = progress
         .encode()
-        .map_err(|error| Fault::Store(error.to_string()))?;
-    rows.put(&row_key(shard, OWN, &[]), &bytes)
+        .map_err(|error| RowError::Store(error.to_string()))?;
+    rows.put(&row_key(shard, PROGRESS_TABLE, &[]), &bytes)
 }
 
-/// The last word of the writes on each key they touch.
+/// Computes the final value of each key that the writes touch.
 fn plan(
     rows: &Rows,
     shard: ShardId,
     writes: &[Write],
-) -> Result<BTreeMap<Vec<u8>, Option<Vec<u8>>>, Fault> {
+) -> Result<BTreeMap<Vec<u8>, Option<Vec<u8>>>, RowError> {
     let mut plan = BTreeMap::new();
     for write in writes {
         let key = row_key(shard, write.table as u8, &write.key);
@@ -105,13 +110,13 @@ fn plan(
     Ok(plan)
 }
 
-/// Leaves out what is already as it should be: applying again writes nothing.
+/// Drops no-op changes, so that a replay writes no rows.
 fn changes(
     rows: &Rows,
     shard: ShardId,
     applied: &mut Applied,
     plan: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-) -> Result<Vec<Change>, Fault> {
+) -> Result<Vec<Change>, RowError> {
     debug_assert!(
         plan.keys()
             .all(|key| key.starts_with(&shard.0.to_be_bytes())),
@@ -124,12 +129,12 @@ fn changes(
             continue;
         }
         let (table, key) = split(&row_key);
-        let before = old.as_ref().map(|old| digest::of_row(table, key, old));
+        let before = old.as_ref().map(|old| digest::hash_row(table, key, old));
         if let Some(pinned) = &mut applied.pinned {
             pinned.save(&row_key, old);
         }
         let after = value.map(|value| {
-            let hash = digest::of_row(table, key, &value);
+            let hash = digest::hash_row(table, key, &value);
             (value, hash)
         });
         changes.push(Change {
@@ -142,7 +147,7 @@ fn changes(
 }
 
 fn touched(change: &Change) -> Touched {
-    // without the shard, which the progress record itself stands under
+    // Strip the shard prefix, which the progress record's key already has.
     let key = change.row_key.get(2..).unwrap_or_default().to_vec();
     let after = change.after.as_ref().map(|(_, hash)| *hash);
     Touched {
@@ -152,7 +157,7 @@ fn touched(change: &Change) -> Touched {
     }
 }
 
-fn write(rows: &Rows, applied: &mut Applied, change: Change) -> Result<(), Fault> {
+fn write(rows: &Rows, applied: &mut Applied, change: Change) -> Result<(), RowError> {
     let Change {
         row_key,
         before,

@@ -1,4 +1,5 @@
-//! Pages above 128 KiB, which sled keeps in files of their own, and neither syncs nor closes to others.
+//! Syncs sled's blob files (pages above 128 KiB) and restricts their permissions. sled does
+//! neither.
 
 use std::{
     collections::BTreeSet,
@@ -13,10 +14,10 @@ use parking_lot::Mutex;
 
 use crate::permissions;
 
-/// A folder that changes twice within so long may show one time of change.
+/// Timestamp granularity. Two changes within this period can have the same mtime.
 const CLOCK_STEP: Duration = Duration::from_millis(50);
 
-/// The folder of these files.
+/// sled's blob directory.
 #[derive(Debug)]
 pub(super) struct LargePages {
     dir: PathBuf,
@@ -25,13 +26,12 @@ pub(super) struct LargePages {
 
 #[derive(Debug, Default)]
 struct Synced {
-    /// When the folder last changed before it was looked through.
+    /// The directory's mtime before the last scan.
     changed: Option<SystemTime>,
     names: BTreeSet<OsString>,
 }
 
 impl LargePages {
-    /// Those of the sled in `dir`.
     pub(super) fn new(dir: &Path) -> Self {
         Self {
             dir: dir.join("blobs"),
@@ -39,7 +39,7 @@ impl LargePages {
         }
     }
 
-    /// Makes new ones durable. Costs a look at the folder's time of change if there are none.
+    /// Syncs new blob files. Costs one `stat` if there are none.
     pub(super) fn sync(&self) -> io::Result<()> {
         let mut synced = self.synced.lock();
         let changed = fs::metadata(&self.dir)?.modified()?;
@@ -53,7 +53,7 @@ impl LargePages {
             if !synced.names.contains(&name) {
                 let path = self.dir.join(&name);
                 match File::open(&path).and_then(|file| file.sync_all()) {
-                    Ok(()) => permissions::tighten(&path)?,
+                    Ok(()) => permissions::restrict_permissions(&path)?,
                     // replaced by a newer one
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     Err(error) => return Err(error),
@@ -73,7 +73,7 @@ impl LargePages {
         Ok(())
     }
 
-    /// How many were made durable and are still there.
+    /// Number of synced files that still exist.
     #[cfg(test)]
     pub(super) fn synced(&self) -> usize {
         self.synced.lock().names.len()

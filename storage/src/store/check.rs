@@ -1,51 +1,51 @@
-//! Reading a shard to see whether it is what was written.
+//! Shard integrity check.
 
 use umbel_core::ids::ShardId;
 
 use super::{
-    progress::{Intent, Progress, Proof},
-    rows::{Fault, OWN, Rows, row_key, split},
+    progress::{Intent, IntentVerifier, Progress},
+    rows::{PROGRESS_TABLE, RowError, Rows, row_key, split},
 };
-use crate::{digest, state::Mark};
+use crate::{digest, state::AppliedMark};
 
 /// Rows read at a time.
 pub(super) const PAGE: usize = 512;
 
-/// How far a shard is applied, if every row of it is whole and none is missing.
-pub(super) fn check(rows: &Rows, shard: ShardId) -> Result<Mark, Fault> {
-    let own = row_key(shard, OWN, &[]);
+/// Verifies that all rows are present and intact, and returns the applied position.
+pub(super) fn check(rows: &Rows, shard: ShardId) -> Result<AppliedMark, RowError> {
+    let own = row_key(shard, PROGRESS_TABLE, &[]);
     let progress = match rows.get(&own)? {
         Some(bytes) => {
-            Progress::decode(&bytes).map_err(|error| Fault::Record(error.to_string()))?
+            Progress::decode(&bytes).map_err(|error| RowError::Record(error.to_string()))?
         },
         // a shard never touched; if it has rows, their digest will not be zero
         None => Progress::Intent(Intent::default()),
     };
     let Progress::Intent(intent) = progress else {
-        return Err(Fault::Record(
+        return Err(RowError::Record(
             "a rebuild of the shard was interrupted".to_owned(),
         ));
     };
-    let mut proof = Proof::of(intent);
+    let mut proof = IntentVerifier::new(intent);
     each_row(rows, shard, |key, value| {
         let (table, row) = split(key);
         proof.row(
             key.get(2..).unwrap_or_default(),
-            digest::of_row(table, row, value),
+            digest::hash_row(table, row, value),
         );
         Ok(())
     })?;
-    proof.conclude().map_err(Fault::Record)
+    proof.finish().map_err(RowError::Record)
 }
 
-/// Calls `each` with the whole key and value of every row of a shard, the shard's own record left out.
+/// Calls `each` with the full key and the value of every row except the progress record.
 pub(super) fn each_row(
     rows: &Rows,
     shard: ShardId,
-    mut each: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>,
-) -> Result<(), Fault> {
+    mut each: impl FnMut(&[u8], &[u8]) -> Result<(), RowError>,
+) -> Result<(), RowError> {
     let prefix = shard.0.to_be_bytes();
-    let mut after = row_key(shard, OWN, &[]);
+    let mut after = row_key(shard, PROGRESS_TABLE, &[]);
     loop {
         let page = rows.scan(&prefix, Some(&after), PAGE)?;
         for (key, value) in &page {
@@ -58,8 +58,8 @@ pub(super) fn each_row(
     }
 }
 
-/// Removes every row of a shard, its own record left in.
-pub(super) fn clear(rows: &Rows, shard: ShardId) -> Result<(), Fault> {
+/// Removes all rows of a shard except the progress record.
+pub(super) fn clear(rows: &Rows, shard: ShardId) -> Result<(), RowError> {
     for table in 1..=u8::MAX {
         loop {
             let keys = rows.keys(&row_key(shard, table, &[]), PAGE)?;

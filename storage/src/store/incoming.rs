@@ -1,4 +1,4 @@
-//! Snapshots that come from elsewhere, piece by piece, beside the ones that count.
+//! Staging area for snapshots that are received in chunks.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use umbel_core::ids::ShardId;
 
-use super::snapshots::failure;
+use super::snapshots::to_state_error;
 use crate::{
     crash,
     permissions::FILE_MODE,
@@ -19,15 +19,15 @@ use crate::{
     state::StateError,
 };
 
-/// Of the files; removed at the next start.
+/// File extension of partial transfers. They are removed at startup.
 pub(super) const EXTENSION: &str = "incoming";
 
-/// What is being gathered.
+/// Snapshot transfers in progress.
 #[derive(Debug)]
 pub(super) struct Incoming {
     dir: PathBuf,
-    /// Id of what is gathered for a shard. Not held while files are worked on: the caller does one thing after the other
-    /// with a shard, and shards need not wait for one another.
+    /// Current transfer ID per shard. The lock is not held during I/O: the caller serializes calls
+    /// per shard, and shards must not block each other.
     ids: Mutex<BTreeMap<ShardId, u64>>,
 }
 
@@ -43,7 +43,7 @@ impl Incoming {
         self.dir.join(format!("shard-{:05}.{EXTENSION}", shard.0))
     }
 
-    /// How many bytes of that id are here.
+    /// Starts or resumes a transfer and returns the number of bytes received.
     pub(super) fn begin(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
         let path = self.path(shard);
         let before = self.ids.lock().insert(shard, id);
@@ -53,11 +53,11 @@ impl Incoming {
         match fs::metadata(&path) {
             Ok(metadata) => Ok(metadata.len()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-            Err(error) => Err(failure(error)),
+            Err(error) => Err(to_state_error(error)),
         }
     }
 
-    /// Adds bytes that follow.
+    /// Appends a chunk if `offset` is the current end.
     pub(super) fn add(
         &self,
         shard: ShardId,
@@ -76,12 +76,12 @@ impl Incoming {
             .create(true)
             .mode(FILE_MODE)
             .open(&path)
-            .map_err(failure)?;
+            .map_err(to_state_error)?;
         crash::point("snapshot.piece.before");
         if let Err(error) = file.write_all(bytes) {
-            // Part of the piece may be there: it goes on from where it was.
-            file.set_len(offset).map_err(failure)?;
-            return Err(failure(error));
+            // Roll back a partial write so that the transfer can resume.
+            file.set_len(offset).map_err(to_state_error)?;
+            return Err(to_state_error(error));
         }
         crash::point("snapshot.piece.after");
         Ok(offset + bytes.len() as u64)
@@ -91,12 +91,12 @@ impl Incoming {
     pub(super) fn check(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError> {
         self.begin(shard, id)?;
         let path = self.path(shard);
-        let checked = File::open(&path).map_err(failure).and_then(|file| {
+        let checked = File::open(&path).map_err(to_state_error).and_then(|file| {
             let mark = snapshot::read(&mut BufReader::new(&file), shard, |_, _, _| Ok(()))?;
-            file.sync_all().map_err(failure)?;
+            file.sync_all().map_err(to_state_error)?;
             Ok(mark)
         });
-        // What comes next under any id begins anew.
+        // The next transfer starts from scratch, even with the same ID.
         self.ids.lock().remove(&shard);
         match checked {
             Ok(mark) => Ok(Snapshot::in_file(shard, mark, path)),
@@ -112,6 +112,6 @@ fn remove(path: &Path) -> Result<(), StateError> {
     match fs::remove_file(path) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(failure(error)),
+        Err(error) => Err(to_state_error(error)),
     }
 }

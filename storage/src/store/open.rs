@@ -11,18 +11,18 @@ use umbel_core::ids::ShardId;
 use super::{
     StateOptions, StateStore,
     check::check,
-    rows::{Fault, Rows},
+    rows::{RowError, Rows},
     shard::Shard,
-    snapshots::{Snapshots, failure},
+    snapshots::{Snapshots, to_state_error},
 };
 use crate::{
-    panic_guard::guarded,
+    panic_guard::catch_panic,
     permissions,
-    space::{Space, is_refusal},
+    space::{DiskSpace, is_disk_unwritable},
     state::StateError,
 };
 
-/// Damaged stores kept for a look; older ones are deleted.
+/// Number of damaged stores kept for diagnosis.
 const SET_ASIDE_MAX: usize = 2;
 
 /// Rows and shards that were checked.
@@ -33,12 +33,12 @@ pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
     let space = options
         .space
         .clone()
-        .unwrap_or_else(|| Arc::new(Space::of(&options.dir, 0)));
+        .unwrap_or_else(|| Arc::new(DiskSpace::for_dir(&options.dir, 0)));
     let told = |error: io::Error| {
-        if is_refusal(&error) {
-            space.note_refusal(&error);
+        if is_disk_unwritable(&error) {
+            space.record_rejected_write(&error);
         }
-        failure(error)
+        to_state_error(error)
     };
     permissions::dir(&options.dir).map_err(told)?;
     let snapshots = Snapshots::open(options.dir.join("snapshots")).map_err(told)?;
@@ -46,76 +46,81 @@ pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
     Ok(StateStore::new(options, space, checked, snapshots))
 }
 
-/// Opens the rows, or sets them aside and begins with none. Never for want of room: then nothing is wrong with them.
-pub(super) fn open_rows(options: &StateOptions, space: &Arc<Space>) -> Result<Checked, StateError> {
+/// Opens the rows. A corrupt store is moved aside and replaced by an empty one. A full disk never
+/// counts as corruption.
+pub(super) fn open_rows(
+    options: &StateOptions,
+    space: &Arc<DiskSpace>,
+) -> Result<Checked, StateError> {
     let dir = options.dir.join("sled");
     let reason = match open_and_check(&dir, options, space) {
         Ok(opened) => return Ok(opened),
-        Err(Unopened::Full) => return Err(StateError::Full),
-        Err(Unopened::Broken(reason)) if is_in_use(&reason) => return Err(StateError::Io(reason)),
-        Err(Unopened::Broken(reason)) => reason,
+        Err(OpenRowsError::Full) => return Err(StateError::Full),
+        Err(OpenRowsError::Broken(reason)) if is_in_use(&reason) => {
+            return Err(StateError::Io(reason));
+        },
+        Err(OpenRowsError::Broken(reason)) => reason,
     };
-    let aside = set_aside(&options.dir, &dir).map_err(failure)?;
+    let aside = set_aside(&options.dir, &dir).map_err(to_state_error)?;
     tracing::error!(
         reason,
         aside = %aside.display(),
         "cannot open the state store: moved it aside to rebuild it from snapshots and the Raft log"
     );
     open_and_check(&dir, options, space).map_err(|unopened| match unopened {
-        Unopened::Full => StateError::Full,
-        Unopened::Broken(reason) => StateError::Io(reason),
+        OpenRowsError::Full => StateError::Full,
+        OpenRowsError::Broken(reason) => StateError::Io(reason),
     })
 }
 
-/// Why the rows do not open.
-enum Unopened {
-    /// There was no room for something that opening writes.
+enum OpenRowsError {
+    /// Opening needs more disk space.
     Full,
-    /// In words.
     Broken(String),
 }
 
 fn open_and_check(
     dir: &Path,
     options: &StateOptions,
-    space: &Arc<Space>,
-) -> Result<Checked, Unopened> {
+    space: &Arc<DiskSpace>,
+) -> Result<Checked, OpenRowsError> {
     let refusals = space.refusals();
     try_to_open(dir, options, space).map_err(|failed| match failed {
-        // After a refused write sled says many things, and so it does while others fill the disk.
-        Ok(Fault::Full) => {
-            space.note_refusal(&"not enough disk space to open the state");
-            Unopened::Full
+        // sled reports arbitrary errors after a rejected write or while the disk fills up.
+        Ok(RowError::Full) => {
+            space.record_rejected_write(&"not enough disk space to open the state");
+            OpenRowsError::Full
         },
-        _ if space.refusals() != refusals || space.is_exhausted() => Unopened::Full,
-        Ok(fault) => Unopened::Broken(format!("{fault:?}")),
-        Err(panic) => Unopened::Broken(panic),
+        _ if space.refusals() != refusals || space.is_exhausted() => OpenRowsError::Full,
+        Ok(fault) => OpenRowsError::Broken(format!("{fault:?}")),
+        Err(panic) => OpenRowsError::Broken(panic),
     })
 }
 
-/// A failure is what sled said, or its panic.
+/// The error is a sled fault (`Ok`) or a panic message (`Err`).
 fn try_to_open(
     dir: &Path,
     options: &StateOptions,
-    space: &Arc<Space>,
-) -> Result<Checked, Result<Fault, String>> {
-    remove_unfinished(dir).map_err(|error| Ok(Fault::Store(error.to_string())))?;
-    let rows = guarded("opening sled", || {
+    space: &Arc<DiskSpace>,
+) -> Result<Checked, Result<RowError, String>> {
+    remove_unfinished(dir).map_err(|error| Ok(RowError::Store(error.to_string())))?;
+    let rows = catch_panic("opening sled", || {
         Rows::open(dir, options.cache_bytes, space)
     })
     .map_err(Err)?
     .map_err(Ok)?;
-    permissions::tighten(dir).map_err(|error| Ok(Fault::Store(error.to_string())))?;
+    permissions::restrict_permissions(dir)
+        .map_err(|error| Ok(RowError::Store(error.to_string())))?;
     let mut shards = Vec::with_capacity(usize::from(options.shards) + 1);
     for id in (0..options.shards).map(ShardId).chain([ShardId::META]) {
         let shard = Shard::default();
-        match guarded("reading sled", || check(&rows, id)).map_err(Err)? {
+        match catch_panic("reading sled", || check(&rows, id)).map_err(Err)? {
             Ok(mark) => shard.applied.lock().mark = mark,
-            Err(Fault::Record(detail)) => {
+            Err(RowError::Record(detail)) => {
                 tracing::error!(shard = %id, detail, "shard is damaged and will be rebuilt");
                 shard.set_damaged(detail);
             },
-            Err(fault @ (Fault::Full | Fault::Store(_))) => return Err(Ok(fault)),
+            Err(fault @ (RowError::Full | RowError::Store(_))) => return Err(Ok(fault)),
         }
         shards.push(shard);
     }
@@ -139,7 +144,7 @@ fn remove_unfinished(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Another process has it open: that is not damage.
+/// Detects that another process holds the lock, which is not corruption.
 pub(super) fn is_in_use(reason: &str) -> bool {
     reason.contains("could not acquire lock")
 }

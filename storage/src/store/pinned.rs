@@ -10,12 +10,12 @@ use umbel_core::ids::ShardId;
 
 use super::{
     StateStore,
-    rows::{Fault, OWN, Row, row_key, split},
-    snapshots::failure,
+    rows::{PROGRESS_TABLE, Row, RowError, row_key, split},
+    snapshots::to_state_error,
 };
 use crate::{
     snapshot::{self, Snapshot},
-    state::{Mark, State as _, StateError},
+    state::{AppliedMark, State as _, StateError},
 };
 
 /// Rows that are read under the shard's lock at once.
@@ -63,7 +63,7 @@ impl StateStore {
         pinned: impl FnOnce(),
     ) -> Result<Snapshot, StateError> {
         let _snapshotting = self.shard(id)?.snapshotting.lock();
-        let shard = self.sound(id)?;
+        let shard = self.intact_shard(id)?;
         let mut applied = shard.applied.lock();
         let mark = applied.mark.clone();
         // A leader's snapshot waits there to be installed, and the log may be cleared already: older rows must not replace it.
@@ -75,7 +75,7 @@ impl StateStore {
             return Err(StateError::Full);
         }
         applied.pinned = Some(Pinned {
-            after: row_key(id, OWN, &[]),
+            after: row_key(id, PROGRESS_TABLE, &[]),
             saved: BTreeMap::new(),
         });
         drop(applied);
@@ -87,15 +87,20 @@ impl StateStore {
         written
     }
 
-    fn copy_pinned(&self, id: ShardId, mark: &Mark, out: impl Write) -> Result<(), StateError> {
-        let mut writer = snapshot::Writer::begin(out, id, mark).map_err(failure)?;
+    fn copy_pinned(
+        &self,
+        id: ShardId,
+        mark: &AppliedMark,
+        out: impl Write,
+    ) -> Result<(), StateError> {
+        let mut writer = snapshot::Writer::begin(out, id, mark).map_err(to_state_error)?;
         let mut is_last = false;
         while !is_last {
-            let mut applied = self.sound(id)?.applied.lock();
+            let mut applied = self.intact_shard(id)?.applied.lock();
             let page = self.with_rows(id, |rows| {
-                self.ready(id)?;
+                self.ensure_not_behind(id)?;
                 // The pin is lost when the store is opened again after a full disk.
-                let pinned = applied.pinned.as_mut().ok_or(Fault::Full)?;
+                let pinned = applied.pinned.as_mut().ok_or(RowError::Full)?;
                 let page = rows.scan(&id.0.to_be_bytes(), Some(&pinned.after), PAGE)?;
                 is_last = page.is_empty();
                 Ok(pinned.restore(page))
@@ -103,10 +108,10 @@ impl StateStore {
             MutexGuard::unlock_fair(applied);
             for (key, value) in &page {
                 let (table, row) = split(key);
-                writer.row(table, row, value).map_err(failure)?;
+                writer.row(table, row, value).map_err(to_state_error)?;
             }
         }
-        let (_, digest) = writer.finish().map_err(failure)?;
+        let (_, digest) = writer.finish().map_err(to_state_error)?;
         if digest == mark.digest {
             return Ok(());
         }

@@ -1,8 +1,8 @@
-//! How far a shard is applied, and what was about to change: written before the rows of a batch.
+//! Intent record: the applied position and the planned changes, written before the rows of a batch.
 //!
-//! sled recovers a prefix of its operations, so after a crash the rows of the last batch may be there in part. The
-//! intent names them with their hashes before and after, and the digest of all *other* rows. So a check after the
-//! crash can still prove every row: the others by the digest, these one by one; and it knows whether the batch is whole.
+//! sled recovers a prefix of its operations, so the last batch can be partial after a crash. The
+//! intent lists the batch's rows with their old and new hashes, and the digest of all *other* rows.
+//! Recovery can thus verify every row and determine whether the batch is complete.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::{self, CodecError},
-    state::{Digest, Mark},
+    state::{AppliedMark, Digest},
 };
 
 const FORMAT: u8 = 1;
@@ -18,19 +18,18 @@ const FORMAT: u8 = 1;
 /// The record in a shard's table 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Progress {
-    /// Applying.
     Intent(Intent),
-    /// Rows are being replaced or removed as a whole: nothing in the shard may be believed.
+    /// The shard is being replaced or cleared. Its rows are invalid.
     Rebuilding,
 }
 
-/// What was about to change.
+/// The changes that a batch is about to make.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Intent {
-    /// Index and meta once the batch is whole.
+    /// Index and metadata if the batch is complete.
     pub(super) index: u64,
     pub(super) meta: Vec<u8>,
-    /// Index and meta while it is not.
+    /// Index and metadata if the batch is partial.
     pub(super) index_before: u64,
     pub(super) meta_before: Vec<u8>,
     /// More rows of the same entry follow with an intent of their own.
@@ -60,17 +59,17 @@ impl Progress {
     }
 }
 
-/// Adds up the rows of a shard against its intent.
+/// Verifies the rows of a shard against its intent.
 #[derive(Debug)]
-pub(super) struct Proof {
+pub(super) struct IntentVerifier {
     intent: Intent,
     /// Hash found for each touched row.
     found: BTreeMap<Vec<u8>, Option<u128>>,
     others: Digest,
 }
 
-impl Proof {
-    pub(super) fn of(intent: Intent) -> Self {
+impl IntentVerifier {
+    pub(super) fn new(intent: Intent) -> Self {
         let found = intent
             .touched
             .iter()
@@ -83,7 +82,7 @@ impl Proof {
         }
     }
 
-    /// Takes a row, named by table number and key.
+    /// Adds a row. `key` includes the table number.
     pub(super) fn row(&mut self, key: &[u8], hash: u128) {
         match self.found.get_mut(key) {
             Some(found) => *found = Some(hash),
@@ -91,8 +90,8 @@ impl Proof {
         }
     }
 
-    /// How far the shard is applied, if its rows are the ones that were written.
-    pub(super) fn conclude(self) -> Result<Mark, String> {
+    /// Returns the applied position if the rows match the intent.
+    pub(super) fn finish(self) -> Result<AppliedMark, String> {
         if self.others.0 != self.intent.others {
             return Err(
                 "rows are missing, stale or from another store: the digest does not match"
@@ -121,13 +120,13 @@ impl Proof {
             ..
         } = self.intent;
         Ok(if whole && !more {
-            Mark {
+            AppliedMark {
                 index,
                 digest,
                 meta,
             }
         } else {
-            Mark {
+            AppliedMark {
                 index: index_before,
                 digest,
                 meta: meta_before,
@@ -136,8 +135,8 @@ impl Proof {
     }
 }
 
-/// The progress of a shard in which nothing is under way.
-pub(super) fn settled(mark: &Mark) -> Intent {
+/// Builds an intent without pending changes.
+pub(super) fn empty_intent(mark: &AppliedMark) -> Intent {
     Intent {
         index: mark.index,
         meta: mark.meta.clone(),
@@ -176,9 +175,9 @@ mod tests {
         assert_eq!(Progress::decode(&[1, 1]), Ok(Progress::Rebuilding));
     }
 
-    fn conclude(found: Option<u128>, others: u128) -> Result<Mark, String> {
+    fn conclude(found: Option<u128>, others: u128) -> Result<AppliedMark, String> {
         let key = b"\x01k".to_vec();
-        let mut proof = Proof::of(Intent {
+        let mut proof = IntentVerifier::new(Intent {
             index: 7,
             index_before: 6,
             others: 3,
@@ -193,11 +192,11 @@ mod tests {
         if let Some(hash) = found {
             proof.row(&key, hash);
         }
-        proof.conclude()
+        proof.finish()
     }
 
     #[test]
-    fn a_batch_is_whole_partly_there_or_damaged() {
+    fn verifier_distinguishes_complete_partial_and_corrupt_batches() {
         assert_eq!(conclude(Some(9), 3).expect("whole").index, 7);
         assert_eq!(conclude(Some(5), 3).expect("not there yet").index, 6);
         assert_eq!(

@@ -1,8 +1,8 @@
-//! Going on after a full disk, in the running process.
+//! Recovery from a full disk without a restart.
 //!
-//! sled does nothing more once a write was refused. So when there is room it is opened again, as after a crash: what it
-//! had not written is gone from the rows, and the log has it. A shard whose rows are where they were goes on at once; of
-//! the others nothing is shown or taken until their log is applied again from where the rows are.
+//! sled stops working after a rejected write, so the store is reopened once space is free. As after
+//! a crash, unflushed rows are lost but remain in the log. Shards that lost nothing continue
+//! immediately. The others reject reads and writes until their log is replayed.
 
 use std::{fs, thread, time::Duration};
 
@@ -15,27 +15,27 @@ use super::{
 };
 use crate::{
     metrics::state as names,
-    space::Purpose,
-    state::{Mark, State as _, StateError},
+    space::WritePurpose,
+    state::{AppliedMark, State as _, StateError},
 };
 
-/// How long calls that are under way may hold up the opening; it is tried again.
-const FREE_WITHIN: Duration = Duration::from_secs(5);
+/// Time to wait for in-flight calls. On timeout, reopening is retried later.
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The old store's last threads hold its lock for a moment.
-const LOCKED_FOR: Duration = Duration::from_secs(5);
-const TRY_EVERY: Duration = Duration::from_millis(100);
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl StateStore {
-    /// Opens the rows again if a full disk has stalled them and has room. The shards that are behind.
-    pub(super) fn open_again(&self) -> Vec<ShardId> {
-        if !self.is_stalled() || !self.space.admits(Purpose::Replication) {
+    /// Reopens a stalled store if there is free space. Returns the shards that need a replay.
+    pub(super) fn reopen(&self) -> Vec<ShardId> {
+        if !self.is_stalled() || !self.space.admits(WritePurpose::Replication) {
             return Vec::new();
         }
-        // From here on no call finds newer rows than it thinks, nor older ones.
+        // Fence all shards, so that no call sees rows that differ from the applied position.
         for shard in &self.shards {
             shard.set_behind(true);
         }
-        let Some(mut rows) = self.rows.try_write_for(FREE_WITHIN) else {
+        let Some(mut rows) = self.rows.try_write_for(QUIESCE_TIMEOUT) else {
             tracing::warn!("cannot reopen the state store yet: it is in use");
             return Vec::new();
         };
@@ -44,7 +44,7 @@ impl StateStore {
             Ok((opened, found)) => {
                 *rows = Some(opened);
                 drop(rows);
-                self.compare(found)
+                self.adopt_recovered(found)
             },
             Err(error) => {
                 tracing::error!(%error, "cannot reopen the state store yet");
@@ -58,8 +58,9 @@ impl StateStore {
         loop {
             match open_rows(&self.options, &self.space) {
                 Err(StateError::Io(reason)) if is_in_use(&reason) => {
-                    if waited >= LOCKED_FOR {
-                        // A thread of the old store waits for what was refused, and will for ever: it keeps its files.
+                    if waited >= UNLOCK_TIMEOUT {
+                        // A thread of the old store is stuck forever on the rejected write and
+                        // keeps its files locked.
                         let dir = self.options.dir.join("sled");
                         let aside = set_aside(&self.options.dir, &dir)
                             .map_err(|error| StateError::Io(error.to_string()))?;
@@ -71,27 +72,27 @@ impl StateStore {
                             tracing::warn!(%error, %aside, "cannot delete the old state store, which still uses disk space");
                         }
                     }
-                    waited += TRY_EVERY;
-                    thread::park_timeout(TRY_EVERY);
+                    waited += RETRY_INTERVAL;
+                    thread::park_timeout(RETRY_INTERVAL);
                 },
                 done => return done,
             }
         }
     }
 
-    /// Takes over what was found, and says which shards lost rows.
-    fn compare(&self, found: Vec<Shard>) -> Vec<ShardId> {
+    /// Adopts the recovered positions and returns the shards that lost rows.
+    fn adopt_recovered(&self, found: Vec<Shard>) -> Vec<ShardId> {
         let mut behind = Vec::new();
         for (at, (shard, found)) in self.shards.iter().zip(found).enumerate() {
             let mut applied = shard.applied.lock();
-            let mark: Mark = found.applied.lock().mark.clone();
+            let mark: AppliedMark = found.applied.lock().mark.clone();
             if let Some(damage) = found.damage() {
                 shard.set_damaged(damage);
             } else if applied.mark == mark && !shard.is_damaged() {
                 shard.set_behind(false);
                 continue;
             } else {
-                shard.set_sound();
+                shard.clear_damage();
             }
             applied.reset(mark);
             behind.push(self.id_at(at));

@@ -1,11 +1,12 @@
-//! Rows in sled. Nothing else in the workspace names sled's tree, and nothing but [`Rows::durable`] flushes it.
+//! Row storage in sled. Only this module uses sled, and only [`Rows::sync_all`] flushes it.
 //!
-//! A key is shard (u16, big endian), table (u8), key; table 0 holds the shard's progress. A value is sealed under its
-//! key. Rules learned from measuring sled 0.34 (its `apply_batch` leaks, its `flush` is no fsync): insert in a loop, and
-//! fsync the data file ourselves.
+//! A key is shard (u16, big endian), table (u8), key. Table 0 holds the shard's progress. Each
+//! value is checksummed with its key. In sled 0.34, `apply_batch` leaks memory and `flush` does not
+//! fsync, so this module inserts row by row and fsyncs the data file itself.
 //!
-//! After a refused write sled does nothing more until it is opened again, and threads that wait for that write may wait
-//! for ever. So [`Rows::is_stalled`] is asked before it is called, and a flush is waited for elsewhere.
+//! After a rejected write, sled stops until it is reopened, and threads waiting for that write can
+//! hang forever. Writes therefore check [`Rows::is_stalled`] first, and flushes run on a separate
+//! thread.
 
 use std::{
     fs::File,
@@ -25,35 +26,35 @@ use umbel_core::ids::ShardId;
 use super::blobs::LargePages;
 use crate::{
     codec,
-    space::{Space, is_refusal},
+    space::{DiskSpace, is_disk_unwritable},
 };
 
-/// Number of the table of the shard's own record.
-pub(super) const OWN: u8 = 0;
+/// Table number of the shard's progress record.
+pub(super) const PROGRESS_TABLE: u8 = 0;
 
 /// Bytes of shard and table in front of a key.
 const PREFIX_BYTES: usize = 3;
 
-/// sled's background thread rewrites half-empty segments, and only it does; it runs this often. Its syncs promise
-/// nothing to us.
+/// Interval of sled's background thread, which alone compacts half-empty segments. Its flushes do
+/// not guarantee durability.
 const BACKGROUND_MS: u64 = 3_000;
 
-/// A tree of its own, and at most 64 MiB in it, for sled to use up what is free in its file.
+/// Scratch tree of at most 64 MiB, used to exhaust the free space inside sled's file.
 const FILLER: &[u8] = b"filler";
 const FILLER_BYTES: usize = 4 << 10;
 const FILLERS: u32 = 16 << 10;
 
-/// How long closing sled may take, which writes out what it holds …
-const CLOSE_WITHIN: Duration = Duration::from_secs(30);
-/// … and when it has nothing to write, because it stalled.
-const LET_GO_WITHIN: Duration = Duration::from_secs(5);
-/// How often somebody who waits for a flush looks whether it can still end.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Timeout for closing sled, which flushes its buffers.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for closing a stalled sled, which has nothing to write.
+const STALLED_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval of the stall check while waiting for a flush.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why a row was not read or written.
+/// A failed row read or write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
-    /// The row does not have the bytes that were written.
+pub(super) enum RowError {
+    /// The row is corrupt.
     Record(String),
     /// The disk is full.
     Full,
@@ -61,10 +62,10 @@ pub(super) enum Fault {
     Store(String),
 }
 
-impl From<sled::Error> for Fault {
+impl From<sled::Error> for RowError {
     fn from(error: sled::Error) -> Self {
         match error {
-            sled::Error::Io(error) if is_refusal(&error) => Self::Full,
+            sled::Error::Io(error) if is_disk_unwritable(&error) => Self::Full,
             other @ (sled::Error::Io(_)
             | sled::Error::CollectionNotFound(_)
             | sled::Error::Unsupported(_)
@@ -87,7 +88,7 @@ pub(super) fn row_key(shard: ShardId, table: u8, key: &[u8]) -> Vec<u8> {
 pub(super) fn split(row_key: &[u8]) -> (u8, &[u8]) {
     match row_key {
         [_, _, table, key @ ..] => (*table, key),
-        _ => (OWN, &[]),
+        _ => (PROGRESS_TABLE, &[]),
     }
 }
 
@@ -98,17 +99,21 @@ pub(super) type Row = (Vec<u8>, Vec<u8>);
 pub(super) struct Rows {
     /// Taken when it is closed.
     db: Option<sled::Db>,
-    /// Knows of failures in the background.
+    /// Exposes sled's background errors.
     config: sled::Config,
     dir: PathBuf,
     large: LargePages,
-    space: Arc<Space>,
-    /// A file for a large page was refused, and sled waits for it.
+    space: Arc<DiskSpace>,
+    /// A blob file write was rejected, and sled is still waiting for it.
     is_stuck: AtomicBool,
 }
 
 impl Rows {
-    pub(super) fn open(dir: &Path, cache_bytes: u64, space: &Arc<Space>) -> Result<Self, Fault> {
+    pub(super) fn open(
+        dir: &Path,
+        cache_bytes: u64,
+        space: &Arc<DiskSpace>,
+    ) -> Result<Self, RowError> {
         let config = sled::Config::new()
             .path(dir)
             .cache_capacity(cache_bytes)
@@ -125,15 +130,15 @@ impl Rows {
         })
     }
 
-    /// Whether a write was refused, maybe in the background: from then on nothing is written, until the store is opened
-    /// again.
+    /// Returns `true` after a rejected write, including a background one. Writes fail until the
+    /// store is reopened.
     pub(super) fn is_stalled(&self) -> bool {
         if self.is_stuck.load(Ordering::Relaxed) {
             return true;
         }
         match self.config.global_error() {
-            Err(sled::Error::Io(error)) if is_refusal(&error) => {
-                self.space.note_refusal(&error);
+            Err(sled::Error::Io(error)) if is_disk_unwritable(&error) => {
+                self.space.record_rejected_write(&error);
                 self.is_stuck.store(true, Ordering::Relaxed);
                 true
             },
@@ -141,33 +146,34 @@ impl Rows {
         }
     }
 
-    fn db(&self) -> Result<&sled::Db, Fault> {
-        self.db.as_ref().ok_or(Fault::Full)
+    fn db(&self) -> Result<&sled::Db, RowError> {
+        self.db.as_ref().ok_or(RowError::Full)
     }
 
     /// Calls sled for a change.
-    fn change<T>(&self, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<(), Fault> {
+    fn change<T>(&self, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<(), RowError> {
         if self.is_stalled() {
-            return Err(Fault::Full);
+            return Err(RowError::Full);
         }
         match call(self.db()?) {
             Ok(_before) => Ok(()),
             Err(error) => {
-                let fault = Fault::from(error);
-                if fault == Fault::Full && !self.is_stalled() {
+                let fault = RowError::from(error);
+                if fault == RowError::Full && !self.is_stalled() {
                     self.space
-                        .note_refusal(&"not enough disk space for a large page");
+                        .record_rejected_write(&"not enough disk space for a large page");
                     self.is_stuck.store(true, Ordering::Relaxed);
-                    self.provoke();
+                    self.force_global_error();
                 }
                 Err(fault)
             },
         }
     }
 
-    /// sled forgets to note that the file of a large page was refused, and everybody would wait for it for ever. It notes
-    /// when its main file cannot grow: so it is made to grow, now that there is no room.
-    fn provoke(&self) {
+    /// Forces sled into its error state. sled does not record a rejected blob write, so waiters
+    /// would hang forever. It does record a failure to grow its main file, so this grows the file
+    /// while the disk is full.
+    fn force_global_error(&self) {
         let (Some(db), config) = (self.db.clone(), self.config.clone()) else {
             return;
         };
@@ -183,7 +189,7 @@ impl Rows {
                 if config.global_error().is_err() || has_room() {
                     break;
                 }
-                // An error is what this is for.
+                // The error is intended.
                 drop(tree.insert(number.to_be_bytes(), filler.as_slice()));
             }
         });
@@ -192,25 +198,25 @@ impl Rows {
         }
     }
 
-    pub(super) fn get(&self, row_key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+    pub(super) fn get(&self, row_key: &[u8]) -> Result<Option<Vec<u8>>, RowError> {
         let Some(sealed) = self.db()?.get(row_key)? else {
             return Ok(None);
         };
-        Ok(Some(unseal(row_key, &sealed)?.to_vec()))
+        Ok(Some(verify_row(row_key, &sealed)?.to_vec()))
     }
 
-    pub(super) fn put(&self, row_key: &[u8], value: &[u8]) -> Result<(), Fault> {
-        self.change(|db| db.insert(row_key, codec::seal(row_key, value)))
+    pub(super) fn put(&self, row_key: &[u8], value: &[u8]) -> Result<(), RowError> {
+        self.change(|db| db.insert(row_key, codec::add_checksum(row_key, value)))
     }
 
-    /// Writes bytes as they are, to play damage.
+    /// Writes raw bytes to simulate corruption.
     #[cfg(test)]
     pub(super) fn put_raw(&self, row_key: &[u8], bytes: &[u8]) {
         let db = self.db().expect("open");
         db.insert(row_key, bytes).expect("inserted");
     }
 
-    pub(super) fn remove(&self, row_key: &[u8]) -> Result<(), Fault> {
+    pub(super) fn remove(&self, row_key: &[u8]) -> Result<(), RowError> {
         self.change(|db| db.remove(row_key))
     }
 
@@ -220,20 +226,20 @@ impl Rows {
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
-    ) -> Result<Vec<Row>, Fault> {
+    ) -> Result<Vec<Row>, RowError> {
         let mut rows = Vec::new();
         for row in self.range(prefix, after)?.take(limit) {
             let (key, sealed) = row?;
-            let value = unseal(&key, &sealed)?.to_vec();
+            let value = verify_row(&key, &sealed)?.to_vec();
             rows.push((key.to_vec(), value));
         }
         Ok(rows)
     }
 
-    /// The same for keys alone, whatever their values.
-    pub(super) fn keys(&self, prefix: &[u8], limit: usize) -> Result<Vec<Vec<u8>>, Fault> {
+    /// Scans keys only, without verifying values.
+    pub(super) fn keys(&self, prefix: &[u8], limit: usize) -> Result<Vec<Vec<u8>>, RowError> {
         let keys = self.range(prefix, None)?.take(limit);
-        keys.map(|row| row.map(|(key, _)| key.to_vec()).map_err(Fault::from))
+        keys.map(|row| row.map(|(key, _)| key.to_vec()).map_err(RowError::from))
             .collect()
     }
 
@@ -241,7 +247,8 @@ impl Rows {
         &self,
         prefix: &'a [u8],
         after: Option<&[u8]>,
-    ) -> Result<impl Iterator<Item = sled::Result<(sled::IVec, sled::IVec)>> + use<'a>, Fault> {
+    ) -> Result<impl Iterator<Item = sled::Result<(sled::IVec, sled::IVec)>> + use<'a>, RowError>
+    {
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after.to_vec()),
             Some(_) | None => Bound::Included(prefix.to_vec()),
@@ -253,12 +260,12 @@ impl Rows {
         }))
     }
 
-    /// Makes the files of large pages durable that are new: before a power cut sled may have written where they are, and
-    /// not what they hold. Cheap when there are none.
-    pub(super) fn sync_large_pages(&self) -> Result<(), Fault> {
+    /// Syncs new blob files. Otherwise a power cut could keep a pointer to a blob but lose its
+    /// contents. Cheap if there are none.
+    pub(super) fn sync_large_pages(&self) -> Result<(), RowError> {
         self.large
             .sync()
-            .map_err(|error| Fault::Store(format!("fsync of large pages: {error}")))
+            .map_err(|error| RowError::Store(format!("fsync of large pages: {error}")))
     }
 
     #[cfg(test)]
@@ -266,35 +273,36 @@ impl Rows {
         self.large.synced()
     }
 
-    /// Makes everything written durable: sled's own flush does not reach the disk's platter, our fsync does. The only
-    /// place that flushes sled.
-    pub(super) fn durable(&self) -> Result<(), Fault> {
+    /// Flushes sled and fsyncs its files, because sled's flush alone is not durable.
+    pub(super) fn sync_all(&self) -> Result<(), RowError> {
         self.sync_large_pages()?;
         self.flush()?;
         for path in [self.dir.join("db"), self.dir.clone()] {
             File::open(&path)
                 .and_then(|file| file.sync_all())
-                .map_err(|error| Fault::Store(format!("fsync of {}: {error}", path.display())))?;
+                .map_err(|error| {
+                    RowError::Store(format!("fsync of {}: {error}", path.display()))
+                })?;
         }
         Ok(())
     }
 
-    /// A flush may wait for ever for a write that was refused, so it has a thread of its own, and whoever asked for it
-    /// leaves it behind.
-    fn flush(&self) -> Result<(), Fault> {
+    /// Flushes on a separate thread that can be abandoned, because a flush can hang after a
+    /// rejected write.
+    fn flush(&self) -> Result<(), RowError> {
         let (tell, told) = mpsc::sync_channel(1);
         let db = self.db()?.clone();
         let flushing = thread::Builder::new().name("state-flush".to_owned());
         flushing
             .spawn(move || drop(tell.send(flush(&db))))
-            .map_err(|error| Fault::Store(format!("a thread to flush: {error}")))?;
+            .map_err(|error| RowError::Store(format!("a thread to flush: {error}")))?;
         loop {
-            match told.recv_timeout(LOOK_EVERY) {
-                Ok(flushed) => return flushed.map(drop).map_err(Fault::from),
-                Err(RecvTimeoutError::Timeout) if self.is_stalled() => return Err(Fault::Full),
+            match told.recv_timeout(STALL_CHECK_INTERVAL) {
+                Ok(flushed) => return flushed.map(drop).map_err(RowError::from),
+                Err(RecvTimeoutError::Timeout) if self.is_stalled() => return Err(RowError::Full),
                 Err(RecvTimeoutError::Timeout) => {},
                 Err(RecvTimeoutError::Disconnected) => {
-                    return Err(Fault::Store("flushing panicked".to_owned()));
+                    return Err(RowError::Store("flushing panicked".to_owned()));
                 },
             }
         }
@@ -307,7 +315,7 @@ impl Rows {
 }
 
 impl Drop for Rows {
-    /// sled flushes when it is closed: what is said of [`Rows::flush`] is true of this, too.
+    /// Closes sled on a separate thread, because closing can hang like [`Rows::flush`].
     fn drop(&mut self) {
         let is_stalled = self.is_stalled();
         let Some(db) = self.db.take() else { return };
@@ -315,16 +323,16 @@ impl Drop for Rows {
         let closing = thread::Builder::new().name("state-close".to_owned());
         let closing = closing.spawn(move || {
             if is_stalled {
-                // Wakes those who wait for what was refused: each holds the store open.
+                // Wakes the threads blocked on the rejected write, which keep the store open.
                 drop(flush(&db));
             }
             drop(db);
             drop(tell);
         });
         let within = if is_stalled {
-            LET_GO_WITHIN
+            STALLED_CLOSE_TIMEOUT
         } else {
-            CLOSE_WITHIN
+            CLOSE_TIMEOUT
         };
         if closing.is_err() || told.recv_timeout(within) == Err(RecvTimeoutError::Timeout) {
             tracing::warn!(
@@ -334,15 +342,15 @@ impl Drop for Rows {
     }
 }
 
-/// Nobody else flushes sled.
+/// The only call site of sled's flush.
 fn flush(db: &sled::Db) -> sled::Result<usize> {
     db.flush()
 }
 
-fn unseal<'a>(row_key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], Fault> {
-    codec::unseal(row_key, sealed).map_err(|error| {
+fn verify_row<'a>(row_key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], RowError> {
+    codec::verify_checksum(row_key, sealed).map_err(|error| {
         let (table, key) = split(row_key);
         let key = String::from_utf8_lossy(key).escape_debug().to_string();
-        Fault::Record(format!("row {key} of table {table}: {error}"))
+        RowError::Record(format!("row {key} of table {table}: {error}"))
     })
 }

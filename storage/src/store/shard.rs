@@ -1,13 +1,12 @@
-//! What the store keeps in memory of a shard.
+//! In-memory state of a shard in the store.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
 use super::pinned::Pinned;
-use crate::state::{Digest, Health, Mark};
+use crate::state::{AppliedMark, Digest, Health};
 
-/// One shard.
 #[derive(Debug, Default)]
 pub(super) struct Shard {
     /// Held while the shard changes.
@@ -16,29 +15,29 @@ pub(super) struct Shard {
     pub(super) snapshotting: Mutex<()>,
     damaged: AtomicBool,
     damage: Mutex<Option<String>>,
-    /// The rows are older than what was applied, since the store was opened again: see [`super::resume`].
+    /// The shard lost applied writes when the store was reopened. See [`super::resume`].
     is_behind: AtomicBool,
 }
 
-/// How far the shard is applied, and how far the scrub got.
+/// The applied position, and the progress of a running scrub or snapshot.
 #[derive(Debug, Default)]
 pub(super) struct Applied {
-    pub(super) mark: Mark,
-    pub(super) pass: Option<Pass>,
+    pub(super) mark: AppliedMark,
+    pub(super) pass: Option<ScrubPass>,
     pub(super) pinned: Option<Pinned>,
 }
 
-/// A scrub's way through the shard. Rows behind it are kept in its sum while they change, so that at the end the sum
-/// is the digest of the rows as they then are, though they changed all the time.
+/// A scrub pass over one shard. Changes to rows already read also update the sum, so it ends up
+/// equal to the current digest.
 #[derive(Debug, Default)]
-pub(super) struct Pass {
+pub(super) struct ScrubPass {
     /// Whole key of the last row read.
     pub(super) after: Vec<u8>,
     pub(super) sum: Digest,
 }
 
 impl Applied {
-    /// Notes that a row changed.
+    /// Updates the digests for a changed row.
     pub(super) fn replaced(&mut self, row_key: &[u8], before: Option<u128>, after: Option<u128>) {
         let change = |sum: Digest| {
             let sum = before.map_or(sum, |row| sum.minus(row));
@@ -55,7 +54,7 @@ impl Applied {
     }
 
     /// Starts again from a mark.
-    pub(super) fn reset(&mut self, mark: Mark) {
+    pub(super) fn reset(&mut self, mark: AppliedMark) {
         *self = Self {
             mark,
             ..Self::default()
@@ -82,7 +81,7 @@ impl Shard {
     }
 
     pub(super) fn health(&self) -> Health {
-        self.damage().map_or(Health::Sound, Health::Damaged)
+        self.damage().map_or(Health::Intact, Health::Damaged)
     }
 
     pub(super) fn set_damaged(&self, detail: String) {
@@ -92,7 +91,7 @@ impl Shard {
         self.damaged.store(true, Ordering::Release);
     }
 
-    pub(super) fn set_sound(&self) {
+    pub(super) fn clear_damage(&self) {
         let mut damage = self.damage.lock();
         *damage = None;
         self.damaged.store(false, Ordering::Release);

@@ -12,8 +12,8 @@ use super::incoming::{self, Incoming};
 use crate::{
     crash, permissions,
     snapshot::{self, Snapshot},
-    space::is_refusal,
-    state::{Mark, StateError},
+    space::is_disk_unwritable,
+    state::{AppliedMark, StateError},
 };
 
 /// The directory of the snapshots.
@@ -30,7 +30,7 @@ impl Snapshots {
             let path = file?.path();
             let kind = path.extension().unwrap_or_default();
             if kind == "tmp" || kind == incoming::EXTENSION {
-                // a crash came before the rename: never promised to anyone
+                // Left by a crash before the rename, so it was never acknowledged.
                 fs::remove_file(path)?;
             }
         }
@@ -44,11 +44,11 @@ impl Snapshots {
         self.dir.join(format!("shard-{:05}.snapshot", shard.0))
     }
 
-    /// Writes a snapshot through `fill` and puts it in the place of the older one, both durably or not at all.
+    /// Writes a snapshot through `fill` and replaces the old one atomically and durably.
     pub(super) fn replace(
         &self,
         shard: ShardId,
-        mark: &Mark,
+        mark: &AppliedMark,
         fill: impl FnOnce(&mut BufWriter<File>) -> Result<(), StateError>,
     ) -> Result<Snapshot, StateError> {
         let temporary = self.dir.join(format!("shard-{:05}.tmp", shard.0));
@@ -65,23 +65,23 @@ impl Snapshots {
         temporary: &Path,
         fill: impl FnOnce(&mut BufWriter<File>) -> Result<(), StateError>,
     ) -> Result<PathBuf, StateError> {
-        let mut out = BufWriter::new(permissions::create(temporary).map_err(failure)?);
+        let mut out = BufWriter::new(permissions::create(temporary).map_err(to_state_error)?);
         crash::point("snapshot.created");
         fill(&mut out)?;
-        out.flush().map_err(failure)?;
+        out.flush().map_err(to_state_error)?;
         crash::point("snapshot.written");
-        out.get_ref().sync_all().map_err(failure)?;
+        out.get_ref().sync_all().map_err(to_state_error)?;
         let path = self.path(shard);
         crash::point("snapshot.synced");
-        fs::rename(temporary, &path).map_err(failure)?;
+        fs::rename(temporary, &path).map_err(to_state_error)?;
         crash::point("snapshot.renamed");
         File::open(&self.dir)
             .and_then(|dir| dir.sync_all())
-            .map_err(failure)?;
+            .map_err(to_state_error)?;
         Ok(path)
     }
 
-    /// Puts what was received in the place of the older one, durably.
+    /// Durably replaces the current snapshot with a received one.
     pub(super) fn adopt(&self, received: &Snapshot) -> Result<Snapshot, StateError> {
         let shard = received.shard;
         let from = received.path().ok_or_else(|| StateError::Snapshot {
@@ -91,11 +91,11 @@ impl Snapshots {
         let path = self.path(shard);
         if from != path {
             crash::point("snapshot.received");
-            fs::rename(from, &path).map_err(failure)?;
+            fs::rename(from, &path).map_err(to_state_error)?;
             crash::point("snapshot.adopted");
             File::open(&self.dir)
                 .and_then(|dir| dir.sync_all())
-                .map_err(failure)?;
+                .map_err(to_state_error)?;
         }
         Ok(Snapshot::in_file(shard, received.mark.clone(), path))
     }
@@ -106,15 +106,15 @@ impl Snapshots {
         let file = match File::open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(failure(error)),
+            Err(error) => return Err(to_state_error(error)),
         };
         let mark = snapshot::read_mark(&mut BufReader::new(file), shard)?;
         Ok(Some(Snapshot::in_file(shard, mark, path)))
     }
 
-    /// Whether the shard's snapshot has newer rows than those of `mark`. One that cannot be read has none: it was whole when
-    /// it came here, and is of no use to anybody now.
-    pub(super) fn is_newer(&self, shard: ShardId, mark: &Mark) -> Result<bool, StateError> {
+    /// Returns `true` if the stored snapshot is newer than `mark`. A corrupt snapshot is useless
+    /// and never counts as newer.
+    pub(super) fn is_newer(&self, shard: ShardId, mark: &AppliedMark) -> Result<bool, StateError> {
         match self.latest(shard) {
             Err(StateError::Snapshot { detail, .. }) => {
                 tracing::warn!(%shard, detail, "replacing a damaged snapshot");
@@ -129,9 +129,9 @@ impl Snapshots {
         match fs::remove_file(self.path(shard)) {
             Ok(()) => File::open(&self.dir)
                 .and_then(|dir| dir.sync_all())
-                .map_err(failure),
+                .map_err(to_state_error),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(failure(error)),
+            Err(error) => Err(to_state_error(error)),
         }
     }
 
@@ -154,10 +154,12 @@ fn remove(path: &Path) {
     }
 }
 
-/// What an I/O error means to the caller.
-#[expect(clippy::needless_pass_by_value, reason = "the shape `map_err` wants")]
-pub(super) fn failure(error: io::Error) -> StateError {
-    if is_refusal(&error) {
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "signature required by `map_err`"
+)]
+pub(super) fn to_state_error(error: io::Error) -> StateError {
+    if is_disk_unwritable(&error) {
         StateError::Full
     } else {
         StateError::Io(error.to_string())

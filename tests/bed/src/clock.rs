@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 
 const HOUR: i64 = 3600;
-/// How long it may take to ask, in seconds.
+/// Tolerance of the self-check, in seconds.
 const SLACK: i64 = 60;
 const NAME: &str = "libfaketimeMT.so.1";
 
@@ -21,14 +21,15 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that is right, told by a file in `folder`; fails if it cannot be moved.
+    /// Creates a clock without offset, controlled by a file in `folder`. Fails if libfaketime does
+    /// not work.
     pub fn create(folder: &Path) -> Result<Self> {
         let clock = Self {
             library: library()?,
             file: folder.join("clock"),
         };
         clock.set(HOUR)?;
-        let moved = told(clock.environment())? - told(Vec::new())?;
+        let moved = observed_time(clock.environment())? - observed_time(Vec::new())?;
         clock.set(0)?;
         ensure!(
             (HOUR - SLACK..HOUR + SLACK).contains(&moved),
@@ -37,16 +38,16 @@ impl Clock {
         Ok(clock)
     }
 
-    /// Sets it wrong by so many seconds.
+    /// Sets the clock's offset in seconds.
     pub fn set(&self, seconds: i64) -> Result<()> {
-        // Nobody may read half a number.
+        // Replace the file atomically.
         let new = self.file.with_extension("new");
         fs::write(&new, format!("{seconds:+}\n"))?;
         fs::rename(&new, &self.file)?;
         Ok(())
     }
 
-    /// What makes a process see it.
+    /// Returns the environment variables that apply this clock to a process.
     pub fn environment(&self) -> Vec<(String, String)> {
         [
             ("LD_PRELOAD", self.library.display().to_string()),
@@ -59,13 +60,13 @@ impl Clock {
     }
 }
 
-/// The time that a process with these variables is told.
-fn told(environment: Vec<(String, String)>) -> Result<i64> {
+/// Returns the time that a process with this environment sees.
+fn observed_time(environment: Vec<(String, String)>) -> Result<i64> {
     let told = Command::new("date").arg("+%s").envs(environment).output()?;
     Ok(String::from_utf8(told.stdout)?.trim().parse()?)
 }
 
-/// Debian keeps it in a folder named for the architecture.
+/// Locates libfaketime in Debian's per-architecture directory.
 fn library() -> Result<PathBuf> {
     fs::read_dir("/usr/lib")?
         .filter_map(|entry| Some(entry.ok()?.path().join("faketime").join(NAME)))

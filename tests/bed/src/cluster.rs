@@ -1,4 +1,4 @@
-//! How a node becomes part of a cluster, and when the cluster is whole.
+//! Cluster formation and health checks.
 
 use std::{
     net::SocketAddr,
@@ -10,40 +10,40 @@ use std::{
 use anyhow::{Result, bail};
 use serde_json::Value;
 
-use crate::{Launcher, Namespace, alone, until};
+use crate::{Launcher, Namespace, single_node_config, until};
 
-/// The port between nodes: addresses differ instead, so that no port has to be guessed.
+/// The cluster port. Nodes differ by address, so that no free port has to be found.
 const LINK_PORT: u16 = 7400;
-/// How long a token may take while a new cluster elects.
-const TOKEN_WITHIN: Duration = Duration::from_secs(30);
-/// Addresses that this process has given away.
+/// Timeout for creating a join token while a new cluster elects its leader.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of addresses that this process has allocated.
 static COUNT: AtomicU16 = AtomicU16::new(0);
 
-/// Where the other nodes find a new one: in its namespace, or at an address of this machine that no other run uses.
+/// Returns a cluster address for a new node: in its namespace, or on a loopback address that no
+/// other run uses.
 pub fn link_address(namespace: Option<&Namespace>) -> String {
     if let Some(namespace) = namespace {
         return format!("{}:{LINK_PORT}", namespace.address);
     }
-    // Processes differ by their id.
+    // The PID separates concurrent runs.
     let [_, a, b, c] = std::process::id().to_be_bytes();
     let n = COUNT.fetch_add(1, Ordering::Relaxed);
-    // 127.0.0.1 itself is everybody's.
+    // Avoid the shared 127.0.0.1.
     let second = 64 + u16::from(a & 1) * 64 + n % 64;
     // A process has 64 addresses. After those, it uses each again with the next port.
     let port = LINK_PORT + n / 64;
     format!("127.{second}.{b}.{c}:{port}")
 }
 
-/// What the configuration of one node of a cluster says; the rest are defaults.
+/// Non-default settings of one cluster node.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterNode<'a> {
-    /// Its data folder.
     pub data: &'a Path,
-    /// Where the others reach it.
+    /// The node's cluster address.
     pub link: &'a str,
-    /// Where it may find others.
+    /// Cluster addresses of other nodes.
     pub seeds: &'a [String],
-    /// Its place in the order of nodes; each is a zone of its own.
+    /// Index of the node. Each node has its own zone.
     pub n: usize,
     /// Shards of the cluster.
     pub shards: u16,
@@ -55,7 +55,7 @@ impl ClusterNode<'_> {
         let seeds: Vec<String> = self.seeds.iter().map(|at| format!("\"{at}\"")).collect();
         format!(
             "{}[cluster]\nbind = \"{}\"\nseeds = [{}]\nzone = \"zone-{}\"\nshards = {}\n",
-            alone(self.data),
+            single_node_config(self.data),
             self.link,
             seeds.join(", "),
             self.n,
@@ -70,7 +70,7 @@ impl Launcher {
         self.cluster(&["init"])
     }
 
-    /// Makes it a node of the cluster that is found at `seed` (`umbel cluster join`).
+    /// Joins the cluster at `seed` (`umbel cluster join`).
     pub fn join(&self, seed: &str, token: &str) -> Result<()> {
         self.cluster(&["join", "--seed", seed, "--token", token])
     }
@@ -84,11 +84,11 @@ impl Launcher {
         Ok(())
     }
 
-    /// Makes a token that lets in one node, where this node runs and its API is at `server`.
+    /// Creates a join token through the API at `server`, from this node's namespace.
     pub fn token(&self, server: SocketAddr) -> Result<String> {
         let server = format!("http://{server}");
         let create = ["ctl", "--server", &server, "-o", "json", "token", "create"];
-        until(TOKEN_WITHIN, "a token is made", || {
+        until(TOKEN_TIMEOUT, "a token is made", || {
             let made = self.run(&create)?;
             let token: Option<Value> = serde_json::from_str(&made.out).ok();
             let token = token.as_ref().and_then(|token| token.get("token"));
@@ -97,8 +97,9 @@ impl Launcher {
     }
 }
 
-/// Whether `/api/v1/cluster` of a node says that all nodes are up and every shard is served with all its copies.
-pub fn is_whole(cluster: &Value) -> bool {
+/// Returns whether a response of `/api/v1/cluster` shows all nodes up and all shards served and
+/// fully replicated.
+pub fn is_cluster_healthy(cluster: &Value) -> bool {
     let number = |key: &str| cluster.get(key).and_then(Value::as_u64);
     let shards = number("shards");
     shards > Some(0)

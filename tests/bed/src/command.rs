@@ -1,4 +1,4 @@
-//! Programs that are run to their end.
+//! Runs programs to completion.
 
 use std::{
     io::Write as _,
@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-/// How a program ended.
+/// Exit code and output of a program.
 #[derive(Debug)]
 pub struct Outcome {
     /// Exit code; none when a signal ended it.
@@ -18,7 +18,7 @@ pub struct Outcome {
     pub error: String,
 }
 
-/// Runs a command to its end, with `input` on its standard input.
+/// Runs a command to completion, with `input` on its standard input.
 pub fn outcome(command: &mut Command, input: &str) -> Result<Outcome> {
     let mut child = command
         .stdin(Stdio::piped())
@@ -39,8 +39,8 @@ pub fn outcome(command: &mut Command, input: &str) -> Result<Outcome> {
     })
 }
 
-/// Runs a command to an end that must be a good one; what it printed.
-pub fn good(command: &mut Command) -> Result<String> {
+/// Runs a command that must succeed, and returns its standard output.
+pub fn run_checked(command: &mut Command) -> Result<String> {
     let done = outcome(command, "")?;
     if done.code != Some(0) {
         bail!(

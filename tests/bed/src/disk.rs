@@ -17,10 +17,10 @@ use rustix::{
     io::Errno,
 };
 
-use crate::{good, wait::until};
+use crate::{run_checked, wait::until};
 
-/// Rest between freezing the writer and the cut, so that no system call is on its way.
-pub const SETTLE: Duration = Duration::from_millis(100);
+/// Delay between freezing the writer and the cut, so that no system call is in flight.
+pub const FREEZE_DELAY: Duration = Duration::from_millis(100);
 const DETACH_TIMEOUT: Duration = Duration::from_mins(1);
 /// The file that takes all space.
 const BALLAST: &str = "ballast";
@@ -53,22 +53,27 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Makes and mounts an empty file system of so many bytes in `folder`. Needs root and a loop device.
+    /// Creates and mounts an empty file system of size `bytes` in `folder`. Needs root and a loop
+    /// device.
     pub fn create(folder: &Path, file_system: FileSystem, bytes: u64) -> Result<Self> {
         let image = folder.join("disk.img");
         let mount = folder.join("disk");
         fs::create_dir_all(&mount)?;
         fs::File::create(&image)?.set_len(bytes)?;
         match file_system {
-            FileSystem::Ext4 => good(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&image))?,
-            FileSystem::Xfs => good(Command::new("mkfs.xfs").args(["-q", "-f"]).arg(&image))?,
+            FileSystem::Ext4 => {
+                run_checked(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&image))?
+            },
+            FileSystem::Xfs => {
+                run_checked(Command::new("mkfs.xfs").args(["-q", "-f"]).arg(&image))?
+            },
         };
         let disk = Self { image, mount };
         disk.attach()?;
         Ok(disk)
     }
 
-    /// Where files go.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.mount
     }
@@ -77,10 +82,10 @@ impl Disk {
     pub fn cut(&self) -> Result<()> {
         let mut shutdown = Command::new("xfs_io");
         shutdown.args(["-x", "-c", "shutdown"]).arg(&self.mount);
-        good(&mut shutdown).map(drop)
+        run_checked(&mut shutdown).map(drop)
     }
 
-    /// Leaves not one byte free: whatever fits is allocated, at once and without writing it.
+    /// Allocates all free space with `fallocate`.
     pub fn fill(&self) -> Result<()> {
         let ballast = fs::File::create(self.mount.join(BALLAST))?;
         let mut end = 0;
@@ -96,20 +101,20 @@ impl Disk {
         Ok(())
     }
 
-    /// Gives back what [`Disk::fill`] took.
+    /// Frees the space that [`Disk::fill`] allocated.
     pub fn make_room(&self) -> Result<()> {
         fs::remove_file(self.mount.join(BALLAST)).context("free space")
     }
 
-    /// Mounts what is left. The writer must be gone.
+    /// Remounts the disk after a cut. The writer must have exited.
     pub fn restore(&self) -> Result<()> {
-        good(Command::new("umount").arg(&self.mount))?;
+        run_checked(Command::new("umount").arg(&self.mount))?;
         // Other tests copy the mount into their mount namespaces. While a copy exists, `mount` returns the file system that
         // was shut down. Removing the mount point detaches all copies.
         fs::remove_dir(&self.mount)?;
         fs::create_dir(&self.mount)?;
         until(DETACH_TIMEOUT, "the kernel releases the disk image", || {
-            let devices = good(Command::new("losetup").arg("-j").arg(&self.image))?;
+            let devices = run_checked(Command::new("losetup").arg("-j").arg(&self.image))?;
             Ok(devices.is_empty().then_some(()))
         })?;
         self.attach()
@@ -118,13 +123,13 @@ impl Disk {
     fn attach(&self) -> Result<()> {
         let mut mount = Command::new("mount");
         mount.args(["-o", "loop"]).arg(&self.image).arg(&self.mount);
-        good(&mut mount).map(drop)
+        run_checked(&mut mount).map(drop)
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily, for a writer may not be gone yet.
+        // Unmount lazily, because a writer may still be running.
         drop(Command::new("umount").arg("-l").arg(&self.mount).output());
     }
 }

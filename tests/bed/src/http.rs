@@ -13,21 +13,19 @@ use tokio::{
     time::timeout,
 };
 
-/// Longest wait for an answer, where the caller names none.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Default response timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An HTTP answer.
+/// An HTTP response.
 #[derive(Debug)]
-pub struct Answer {
-    /// Status code.
+pub struct HttpResponse {
     pub status: u16,
     /// Header names (lower case) and values.
     pub headers: Vec<(String, String)>,
-    /// Body.
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl HttpResponse {
     /// The first header of that name (lower case).
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.iter();
@@ -35,7 +33,7 @@ impl Answer {
         Some(value)
     }
 
-    /// The body as JSON; as a string where it is something else, so that a failed comparison shows what came.
+    /// Parses the body as JSON. Falls back to a string, so that a failed assertion shows the body.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|_| Value::String(self.text()))
     }
@@ -45,7 +43,7 @@ impl Answer {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// Reads a whole answer; `None` if it is none.
+    /// Parses a complete response. Returns `None` if it is malformed.
     pub fn parse(answer: &[u8]) -> Option<Self> {
         let end = answer.windows(4).position(|window| window == b"\r\n\r\n")?;
         let head = std::str::from_utf8(answer.get(..end)?).ok()?;
@@ -98,41 +96,45 @@ fn no_answer() -> io::Error {
     io::Error::other("no HTTP answer")
 }
 
-/// Sends a request and waits for the answer.
+/// Sends a request and blocks for the response.
 pub fn request(
     server: SocketAddr,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> io::Result<Answer> {
+) -> io::Result<HttpResponse> {
     let mut stream = TcpStream::connect(server)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(&encode(server, method, path, headers, body))?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer)?;
-    Answer::parse(&answer).ok_or_else(no_answer)
+    HttpResponse::parse(&answer).ok_or_else(no_answer)
 }
 
-/// The same from a task, which sets its own limit of time.
-pub async fn ask(
+/// Sends a request asynchronously. The caller must apply a timeout.
+pub async fn request_async(
     server: SocketAddr,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> io::Result<Answer> {
+) -> io::Result<HttpResponse> {
     let mut stream = tokio::net::TcpStream::connect(server).await?;
     let request = encode(server, method, path, headers, body);
     stream.write_all(&request).await?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await?;
-    Answer::parse(&answer).ok_or_else(no_answer)
+    HttpResponse::parse(&answer).ok_or_else(no_answer)
 }
 
-/// GET from a task; everything but 200 is an error.
-pub async fn get(server: SocketAddr, path: &str) -> Result<Answer> {
-    let answer = timeout(PATIENCE, ask(server, "GET", path, &[], b"")).await;
+/// Sends a GET asynchronously. Any status other than 200 is an error.
+pub async fn get(server: SocketAddr, path: &str) -> Result<HttpResponse> {
+    let answer = timeout(
+        RESPONSE_TIMEOUT,
+        request_async(server, "GET", path, &[], b""),
+    )
+    .await;
     let answer = answer.with_context(|| format!("{path}: no HTTP answer"))??;
     ensure!(answer.status == 200, "{path}: {}", answer.status);
     Ok(answer)
@@ -145,7 +147,7 @@ pub fn stream(
     headers: &[(&str, &str)],
 ) -> io::Result<BufReader<TcpStream>> {
     let mut stream = TcpStream::connect(server)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(&encode(server, "GET", path, headers, b""))?;
     Ok(BufReader::new(stream))
 }
@@ -168,7 +170,7 @@ impl KeepAlive {
         path: &str,
         headers: &[(&str, &str)],
         body: &str,
-    ) -> Result<Answer> {
+    ) -> Result<HttpResponse> {
         let mut stream = match self.idle.take() {
             Some(stream) => stream,
             None => tokio::net::TcpStream::connect(self.server).await?,
@@ -186,7 +188,7 @@ impl KeepAlive {
         let mut received = Vec::with_capacity(4 << 10);
         let mut response = loop {
             read_more(&mut received).await?;
-            if let Some(response) = Answer::parse(&received) {
+            if let Some(response) = HttpResponse::parse(&received) {
                 break response;
             }
         };
@@ -228,13 +230,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_read_with_its_headers_and_only_if_it_is_one() {
+    fn a_response_parses_with_headers_and_a_partial_one_does_not() {
         let answer =
-            Answer::parse(b"HTTP/1.0 503 Busy\r\nRetry-After: 2\r\n\r\n{\"a\":1}").unwrap();
+            HttpResponse::parse(b"HTTP/1.0 503 Busy\r\nRetry-After: 2\r\n\r\n{\"a\":1}").unwrap();
         assert_eq!(answer.status, 503);
         assert_eq!(answer.header("retry-after"), Some("2"));
         assert_eq!(answer.json()["a"], 1);
-        assert!(Answer::parse(b"HTTP/1.0 200 OK\r\nhalf a head").is_none());
-        assert!(Answer::parse(b"").is_none());
+        assert!(HttpResponse::parse(b"HTTP/1.0 200 OK\r\nhalf a head").is_none());
+        assert!(HttpResponse::parse(b"").is_none());
     }
 }

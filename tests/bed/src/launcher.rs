@@ -1,4 +1,4 @@
-//! How a node is started: the same configuration, data and place every time.
+//! Starts and restarts a node with the same configuration, data and namespace.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use crate::{Namespace, Outcome, Process, outcome};
 
 /// The configuration of a node with one plain listener, `mqtt`, on any free port.
-pub fn alone(data: &Path) -> String {
+pub fn single_node_config(data: &Path) -> String {
     format!(
         "[node]\ndata_dir = \"{}\"\n[http]\nbind = \"127.0.0.1:0\"\n\
          [[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\n\
@@ -20,7 +20,7 @@ pub fn alone(data: &Path) -> String {
     )
 }
 
-/// Starts one node, as often as it is wanted.
+/// Starts one node, any number of times.
 #[derive(Clone, Debug)]
 pub struct Launcher {
     program: PathBuf,
@@ -44,41 +44,40 @@ impl Launcher {
         })
     }
 
-    /// In a network namespace, if there is one.
+    /// Sets the network namespace.
     #[must_use]
-    pub fn at(mut self, namespace: Option<Namespace>) -> Self {
+    pub fn in_namespace(mut self, namespace: Option<Namespace>) -> Self {
         self.namespace = namespace;
         self
     }
 
-    /// With more variables in its environment.
+    /// Sets additional environment variables.
     #[must_use]
     pub fn environment(mut self, variables: Vec<(String, String)>) -> Self {
         self.environment = variables;
         self
     }
 
-    /// How many files it may have open from its next start on.
+    /// Sets the open-file limit for subsequent starts.
     pub fn limit_files(&mut self, most: u64) {
         self.files = Some(most);
     }
 
-    /// Where configuration and log are.
+    /// Returns the directory of the configuration and the log.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Its configuration file.
+    /// Returns the path of the configuration file.
     pub fn config(&self) -> PathBuf {
         self.folder.join("umbel.toml")
     }
 
-    /// Its network namespace.
     pub fn namespace(&self) -> Option<&Namespace> {
         self.namespace.as_ref()
     }
 
-    /// Does something where this node's loopback is.
+    /// Runs `work` in the node's network namespace.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
         match &self.namespace {
             Some(namespace) => namespace.inside(work),
@@ -86,7 +85,7 @@ impl Launcher {
         }
     }
 
-    /// Runs the program with arguments to its end, where the node is.
+    /// Runs the program to completion in the node's network namespace.
     pub fn run(&self, arguments: &[&str]) -> Result<Outcome> {
         let mut command = Command::new(&self.program);
         self.inside(|| outcome(command.args(arguments), ""))?
@@ -94,7 +93,7 @@ impl Launcher {
 
     fn command(&self) -> Command {
         let mut command = match self.files {
-            // It becomes the node: the process is the same.
+            // `prlimit` execs the node, so the PID stays the same.
             Some(most) => {
                 let mut command = Command::new("prlimit");
                 let limit = format!("--nofile={most}:{most}");
@@ -109,7 +108,7 @@ impl Launcher {
         command
     }
 
-    /// Starts the node and waits until it says where it listens.
+    /// Starts the node and waits until it reports its ports.
     pub fn start(&self) -> Result<Process> {
         self.inside(|| Process::start(&self.folder, self.command()))?
     }

@@ -1,8 +1,9 @@
-//! The testbed of the black-box tests, of `umbel-chaos` and of `umbel-loadtest`: nodes as processes, the networks and disks
-//! they live on, and questions to them.
+//! Testbed for the black-box tests, `umbel-chaos` and `umbel-loadtest`: node processes, their
+//! networks and disks, and an HTTP client.
 //!
-//! A node is seen from outside only: its command line, its ports, `/proc`. Calls block, and fail with an error that says
-//! what was tried. Nothing outlives the value that stands for it: processes are killed, namespaces are removed.
+//! A node is observed only from outside: its command line, its ports and `/proc`. Calls block, and
+//! errors describe the attempted operation. Dropping a value releases its resource: processes are
+//! killed and namespaces are removed.
 
 mod clock;
 mod cluster;
@@ -18,10 +19,10 @@ mod usage;
 mod wait;
 
 pub use clock::Clock;
-pub use cluster::{ClusterNode, is_whole, link_address};
-pub use command::{Outcome, good, outcome};
-pub use disk::{Disk, FileSystem, SETTLE};
-pub use launcher::{Launcher, alone};
+pub use cluster::{ClusterNode, is_cluster_healthy, link_address};
+pub use command::{Outcome, outcome, run_checked};
+pub use disk::{Disk, FREEZE_DELAY, FileSystem};
+pub use launcher::{Launcher, single_node_config};
 pub use network::{Namespace, Network};
 pub use ports::free_addresses;
 pub use process::{Endpoints, Process, log, raise_file_limit, tail};

@@ -1,5 +1,5 @@
-//! A network of our own: one namespace for each node and one with a bridge between them. The machine's own network and
-//! its rules are not touched.
+//! A private network: one namespace per node, and one with a bridge between them. The host's
+//! network and firewall rules are untouched.
 
 use std::{
     fs::File,
@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::good;
+use crate::run_checked;
 
 /// Networks that this process has made.
 static COUNT: AtomicU32 = AtomicU32::new(0);
@@ -46,8 +46,8 @@ impl Network {
         Ok(this)
     }
 
-    /// A namespace for one more node, wired to the bridge.
-    pub fn plug(&mut self) -> Result<Namespace> {
+    /// Adds a namespace for a node and connects it to the bridge.
+    pub fn add_node(&mut self) -> Result<Namespace> {
         let n = self.nodes.len();
         let node = Namespace {
             name: format!("{}-{n}", self.hub.name),
@@ -72,7 +72,7 @@ impl Network {
         &self.nodes
     }
 
-    /// Everybody hears everybody.
+    /// Removes all partitions.
     pub fn heal(&self) -> Result<()> {
         self.nodes.iter().try_for_each(Namespace::heal)
     }
@@ -81,14 +81,14 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for namespace in self.nodes.iter().chain([&self.hub]) {
-            // Its interfaces go with it; what was never made cannot be removed.
+            // Also removes its interfaces. Fails if the namespace was never created.
             let delete = ["netns", "del", &namespace.name];
             drop(Command::new("ip").args(delete).output());
         }
     }
 }
 
-/// Where one node lives.
+/// A node's network namespace.
 #[derive(Clone, Debug)]
 pub struct Namespace {
     name: String,
@@ -98,16 +98,16 @@ pub struct Namespace {
 
 impl Namespace {
     fn add(&self) -> Result<()> {
-        good(Command::new("ip").args(["netns", "add", &self.name])).map(drop)
+        run_checked(Command::new("ip").args(["netns", "add", &self.name])).map(drop)
     }
 
-    /// Runs a command in it, to its good end.
+    /// Runs a command in the namespace. The command must succeed.
     pub fn run(&self, command: &[&str]) -> Result<()> {
         let mut ip = Command::new("ip");
-        good(ip.args(["netns", "exec", &self.name]).args(command)).map(drop)
+        run_checked(ip.args(["netns", "exec", &self.name]).args(command)).map(drop)
     }
 
-    /// Moves the calling thread into it, for good.
+    /// Moves the calling thread into the namespace permanently.
     pub fn enter(&self) -> Result<()> {
         let file = File::open(format!("/var/run/netns/{}", self.name)).context("namespace")?;
         Ok(move_into_link_name_space(
@@ -116,9 +116,9 @@ impl Namespace {
         )?)
     }
 
-    /// Does something in it: sockets that are opened and programs that are started are there.
+    /// Runs `work` in the namespace. Its sockets and child processes stay there.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
-        // A thread of its own: one that has entered does not come back.
+        // Use a separate thread, because it never leaves the namespace.
         thread::scope(
             |scope| match scope.spawn(|| self.enter().map(|()| work())).join() {
                 Ok(done) => done,
@@ -127,18 +127,18 @@ impl Namespace {
         )
     }
 
-    /// Hears nothing from that node any more; still speaks to it.
-    pub fn go_deaf(&self, to: &Self) -> Result<()> {
+    /// Drops incoming packets from `to`. Outgoing packets are unaffected.
+    pub fn drop_packets_from(&self, to: &Self) -> Result<()> {
         self.drop_incoming(&["-s", &to.address])
     }
 
-    /// Hears no gossip any more, and everything else.
-    pub fn lose_gossip(&self) -> Result<()> {
+    /// Drops incoming gossip (UDP) only.
+    pub fn drop_gossip(&self) -> Result<()> {
         self.drop_incoming(&["-p", "udp"])
     }
 
-    /// Whoever is connected to this port vanishes without a word, and hears nothing any more either.
-    pub fn lose_clients(&self, port: u16) -> Result<()> {
+    /// Silently drops the client traffic of this port in both directions.
+    pub fn drop_client_traffic(&self, port: u16) -> Result<()> {
         let port = port.to_string();
         self.drop_incoming(&["-i", "lo", "-p", "tcp", "--dport", &port])?;
         self.drop_incoming(&["-i", "lo", "-p", "tcp", "--sport", &port])
@@ -148,7 +148,7 @@ impl Namespace {
         self.run(&[&["iptables", "-w", "-A", "INPUT"], which, &["-j", "DROP"]].concat())
     }
 
-    /// Hears everybody again.
+    /// Removes all packet filters.
     pub fn heal(&self) -> Result<()> {
         self.run(&["iptables", "-w", "-F"])
     }

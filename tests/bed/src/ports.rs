@@ -1,4 +1,4 @@
-//! Ports for programs that cannot listen on port 0 and say which they got.
+//! Free ports for programs that cannot bind port 0 and report the result.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -11,9 +11,9 @@ use anyhow::{Context as _, Result};
 /// Below the ephemeral ports: any connection could take one of those before the program does.
 const PORTS: Range<u16> = 20_000..32_000;
 
-/// Addresses of this machine on which nobody listens, each another one.
+/// Returns `N` distinct unused loopback addresses.
 pub fn free_addresses<const N: usize>() -> Result<[SocketAddr; N]> {
-    // Others search at the same time: each begins elsewhere.
+    // Start at a random port, because other processes search concurrently.
     let first = usize::try_from(RandomState::new().hash_one(()) % PORTS.len() as u64)?;
     let ports = PORTS.cycle().skip(first).take(PORTS.len());
     let addresses = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));

@@ -15,21 +15,21 @@ use serde_json::Value;
 
 use crate::until;
 
-/// How long a node may take to say where it listens, and to end when it is asked to.
-const PATIENCE: Duration = Duration::from_mins(1);
+/// Timeout for a node to report its ports or to exit.
+const PROCESS_TIMEOUT: Duration = Duration::from_mins(1);
 /// Bytes of the log that an error shows.
-const SHOWN: usize = 4000;
+const LOG_TAIL_BYTES: usize = 4000;
 
-/// Where a node with one listener, named `mqtt`, is found.
+/// Addresses of a node with one listener, named `mqtt`.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Endpoints {
     /// MQTT on plain TCP.
     pub mqtt: SocketAddr,
-    /// Our API.
+    /// The HTTP API.
     pub http: SocketAddr,
 }
 
-/// A process of ours, killed when dropped.
+/// A child process, killed on drop.
 pub struct Process {
     child: Child,
     folder: PathBuf,
@@ -63,24 +63,24 @@ impl Process {
         })
     }
 
-    /// Starts it and waits until it says where it listens.
+    /// Starts the command and waits until it reports its ports.
     pub fn start(folder: &Path, command: Command) -> Result<Self> {
         let mut this = Self::spawn(folder, command)?;
-        if !this.listens()? {
+        if !this.wait_listening()? {
             let status = this.wait()?;
             bail!("the node ended with {status}:\n{}", tail(&log(folder)));
         }
         Ok(this)
     }
 
-    /// Waits until it says where it listens; false if it ends instead.
-    pub fn listens(&mut self) -> Result<bool> {
+    /// Waits for the ports file. Returns `false` if the process exits first.
+    pub fn wait_listening(&mut self) -> Result<bool> {
         let file = self.folder.join("ports.json");
-        let ports = until(PATIENCE, "the node says where it listens", || {
+        let ports = until(PROCESS_TIMEOUT, "the node says where it listens", || {
             if self.child.try_wait()?.is_some() {
                 return Ok(Some(None));
             }
-            // It may be half written.
+            // The file may be partially written.
             let told = fs::read(&file).ok();
             let ports = told.and_then(|text| serde_json::from_slice::<Value>(&text).ok());
             Ok(ports.map(Some))
@@ -90,75 +90,74 @@ impl Process {
         Ok(listens)
     }
 
-    /// Everything it said about where it listens.
+    /// Deserializes the ports file.
     pub fn ports<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_value(self.ports.clone()).context("the node's ports")
     }
 
-    /// Where the listener of this name is.
+    /// Returns the address of a listener.
     pub fn at(&self, listener: &str) -> Result<SocketAddr> {
         let address = self.ports.get(listener).and_then(Value::as_str);
         let address = address.with_context(|| format!("no listener {listener}"))?;
         Ok(address.parse()?)
     }
 
-    /// Its number.
+    /// Returns the PID.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Sends it a signal.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let pid = Pid::from_raw(i32::try_from(self.id())?).context("process id")?;
         Ok(kill_process(pid, signal)?)
     }
 
-    /// Stops it where it stands (SIGSTOP), and waits until it does.
+    /// Sends SIGSTOP and waits until the process has stopped.
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)?;
-        until(PATIENCE, "the process has stopped", || {
+        until(PROCESS_TIMEOUT, "the process has stopped", || {
             Ok((self.state() == Some('T')).then_some(()))
         })
     }
 
-    /// Lets it go on (SIGCONT).
+    /// Sends SIGCONT.
     pub fn resume(&self) -> Result<()> {
         self.signal(Signal::CONT)
     }
 
-    /// Kills it at once (SIGKILL), if it lives, and waits until it is gone.
+    /// Sends SIGKILL if the process is running, and waits for it to exit.
     pub fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// Asks it to end (SIGTERM) and waits until it has.
+    /// Sends SIGTERM and waits for the process to exit.
     pub fn terminate(&mut self) -> Result<ExitStatus> {
         self.signal(Signal::TERM)?;
         self.wait()
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the process to exit.
     pub fn wait(&mut self) -> Result<ExitStatus> {
-        until(PATIENCE, "the process ends", || self.ended())
+        until(PROCESS_TIMEOUT, "the process ends", || self.exit_status())
     }
 
-    /// How it ended, if it did.
-    pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
+    /// Returns the exit status if the process has exited.
+    pub fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
         Ok(self.child.try_wait()?)
     }
 
-    /// Whether it has ended, for those who only share it.
+    /// Returns whether the process has exited, without needing `&mut self`.
     pub fn has_ended(&self) -> bool {
-        // One that nobody waited for yet is a zombie.
+        // An exited process is a zombie until it is reaped.
         self.state().is_none_or(|state| state == 'Z')
     }
 
-    /// What the kernel says of it: `R`, `S`, `T`, `Z` and others.
+    /// Returns the process state from `/proc`, such as `R`, `S`, `T` or `Z`.
     fn state(&self) -> Option<char> {
         let status = fs::read_to_string(format!("/proc/{}/stat", self.id())).ok()?;
-        // Its name stands in brackets, and may hold some.
+        // The name is in parentheses and may contain more.
         let (_, rest) = status.rsplit_once(") ")?;
         rest.chars().next()
     }
@@ -166,7 +165,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         drop(self.kill());
     }
 }
@@ -176,9 +175,9 @@ pub fn log(folder: &Path) -> String {
     fs::read_to_string(folder.join("node.log")).unwrap_or_default()
 }
 
-/// The end of a log, for a person.
+/// Returns the end of a log, for error messages.
 pub fn tail(log: &str) -> &str {
-    let from = log.len().saturating_sub(SHOWN);
+    let from = log.len().saturating_sub(LOG_TAIL_BYTES);
     log.get(from..).unwrap_or(log)
 }
 

@@ -1,5 +1,5 @@
-//! A slow disk for one process: `strace` holds up the syncs of the one thread that writes its log, so that nothing else of
-//! the process is any slower.
+//! Simulates a slow disk: `strace` delays the syncs of a process's log writer thread, and nothing
+//! else.
 
 use std::{
     fs,
@@ -18,8 +18,8 @@ const CALLS: &str = "fsync,fdatasync,sync_file_range";
 pub struct SlowDisk(Child);
 
 impl SlowDisk {
-    /// Every sync of the log of this process takes so much longer from now on. Needs root and strace.
-    pub fn of(process: u32, by: Duration) -> Result<Self> {
+    /// Delays every log sync of the process by `by`. Needs root and strace.
+    pub fn attach(process: u32, by: Duration) -> Result<Self> {
         let inject = format!("inject={CALLS}:delay_enter={}", by.as_micros());
         let mut tracer = Command::new("strace")
             .args(["-e", &format!("trace={CALLS}"), "-e", &inject])
@@ -38,7 +38,7 @@ impl SlowDisk {
 
 impl Drop for SlowDisk {
     fn drop(&mut self) {
-        // What is held up at this moment goes on at once.
+        // A delayed call resumes immediately.
         drop(self.0.kill());
         drop(self.0.wait());
     }
@@ -47,7 +47,7 @@ impl Drop for SlowDisk {
 fn writer(process: u32) -> Result<String> {
     for task in fs::read_dir(format!("/proc/{process}/task"))? {
         let task = task?;
-        // Others come and go.
+        // Other threads may exit during the scan.
         let name = fs::read_to_string(task.path().join("comm")).unwrap_or_default();
         if name.trim() == WRITER {
             return Ok(task.file_name().to_string_lossy().into_owned());

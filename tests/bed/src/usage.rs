@@ -1,4 +1,4 @@
-//! What a process costs, read from `/proc`.
+//! Resource usage of a process, read from `/proc`.
 
 use std::{fs, time::Duration};
 
@@ -24,7 +24,7 @@ pub fn usage(pid: u32) -> Result<Usage> {
     Ok(Usage { resident, cpu })
 }
 
-/// CPU time of any process, the kernel's included, and who started it.
+/// Returns the CPU time and parent PID of any process, including kernel threads.
 pub fn cpu_and_parent(pid: u32) -> Result<(Duration, u32)> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The command name may hold spaces; the fields count from behind its closing bracket.

@@ -1,4 +1,4 @@
-//! Waiting for a state, never for a time.
+//! Polls for a state instead of sleeping for a fixed time.
 
 use std::{
     fmt::Display,
@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Looks until there is a value; fails with `what` when none came `within` this time, or when looking fails.
+/// Polls `look` until it returns a value or an error. Fails with `what` after `within`.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that waits; callers have a thread of their own"

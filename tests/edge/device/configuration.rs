@@ -1,4 +1,4 @@
-//! Confirm or go back.
+//! Configuration confirmation and rollback.
 
 use std::{
     io::{Read as _, Write as _},
@@ -12,7 +12,7 @@ use umbel_tests::eventually;
 
 use super::Fleet;
 
-/// The application is as its configuration says.
+/// Hook that simulates an application whose behavior depends on its configuration.
 const APPLY: &str = r#"
 cat > running; echo "$UMBEL_CONFIG_VERSION" >> applied
 if grep -q firewall running; then touch cut; else rm -f cut; fi
@@ -27,8 +27,8 @@ const VERSIONS: &str = "
     v1.4: {mode: sick, twice: true}
     v2.0: {light: {level: 4}, broker_url: 'https://elsewhere.invalid'}";
 
-/// A line to the node that carries nothing while a file is there.
-fn line(to: SocketAddr, cut: PathBuf) -> u16 {
+/// Starts a TCP proxy that drops connections while the file `cut` exists.
+fn start_proxy(to: SocketAddr, cut: PathBuf) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
@@ -54,17 +54,14 @@ fn line(to: SocketAddr, cut: PathBuf) -> u16 {
 }
 
 #[test]
-#[expect(
-    clippy::too_many_lines,
-    reason = "one story, so that one node serves it"
-)]
-fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_one() {
+#[expect(clippy::too_many_lines, reason = "one scenario, to share one node")]
+fn a_device_confirms_a_good_configuration_and_rolls_back_each_kind_of_bad_one() {
     let fleet = Fleet::start();
     fleet.provision("cam");
     fleet.write("apply", APPLY);
     fleet.write("health", HEALTH);
-    let port = line(fleet.node.at.mqtts, fleet.path("cut"));
-    // Short only where it is meant to run out.
+    let port = start_proxy(fleet.node.at.mqtts, fleet.path("cut"));
+    // The deadline is short only where it is meant to expire.
     let start = |deadline: &str| {
         let hooks = "--on-config 'sh apply' --health-check 'sh health' --healthy-for 0s";
         fleet.agent(
@@ -81,7 +78,7 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
         || serde_json::from_str::<Value>(&fleet.read("cam/config/device_config.json")).unwrap();
     let shadow = "devices/cam/shadows/config";
     let goes_back = |version: &str, words: &str| {
-        let told = fleet.knows(shadow, "/reported/config_error/version", version);
+        let told = fleet.wait_for_api(shadow, "/reported/config_error/version", version);
         let reported = &told["reported"];
         assert!(
             reported["config_error"]["reason"]
@@ -103,7 +100,7 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
 
     activate("v1.0");
     let agent = start("10m");
-    fleet.knows("devices/cam", "/configuration", "v1.0");
+    fleet.wait_for_api("devices/cam", "/configuration", "v1.0");
     assert_eq!(
         fleet.read("running"),
         "{\"interval\":30,\"light\":{\"hue\":1,\"level\":3}}\n"
@@ -111,7 +108,7 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
     fleet.run("umbel-edge --dir cam status");
 
     fleet.apply("{kind: rollout, name: next, spec: {targets: {devices: [cam]}, action: {configuration: {name: cams, version: v1.1}}}}");
-    let told = fleet.knows("rollouts/next/executions", "/items/0/status", "failed");
+    let told = fleet.wait_for_api("rollouts/next/executions", "/items/0/status", "failed");
     assert!(told.to_string().contains("no such mode"), "{told}");
     goes_back("v1.1", "no such mode");
     fleet.fails(
@@ -129,17 +126,18 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
     drop(agent);
     assert_eq!(fleet.read("applied").matches("v1.1").count(), 1);
 
-    // Killed on trial: it goes back without any network, gets a second chance, and no third.
+    // After a kill during the trial, the agent rolls back without a network, and retries only once.
     activate("v1.4");
     for attempt in 1..=2 {
         let agent = start("10m");
-        eventually("it is on trial", || {
+        eventually("the trial has started", || {
             (fleet.read("applied").matches("v1.4").count() == attempt).then_some(())
         });
         drop(agent);
         assert_eq!(file()["config_version"], "v1.4");
         if attempt == 2 {
-            // An application that links the crate never starts with it. This client leaves the hook to the next.
+            // An application that links the crate never starts with the interrupted version. This
+            // client leaves the rollback hook to the next one.
             let client = umbel_edge::Client::builder(fleet.path("cam"))
                 .without_mqtt()
                 .start()
@@ -147,7 +145,7 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
             assert_eq!(client.configuration().unwrap().version.unwrap(), "v1.0");
         }
         let _offline = fleet.agent("cam", "--mqtt $NOWHERE --on-config 'sh apply'");
-        fleet.shows("cam", "/configuration/on_trial", Value::Null);
+        fleet.wait_for_status("cam", "/configuration/on_trial", Value::Null);
         assert_eq!(file()["config_version"], "v1.0");
     }
     let _agent = start("10m");
@@ -155,7 +153,7 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
 
     let home = file()["broker_url"].clone();
     activate("v2.0");
-    let told = fleet.knows(shadow, "/reported/version", "v2.0");
+    let told = fleet.wait_for_api(shadow, "/reported/version", "v2.0");
     assert_eq!(told["reported"], told["desired"]);
     assert_eq!(
         (&file()["light"], &file()["broker_url"]),
@@ -165,7 +163,7 @@ fn a_device_confirms_a_good_configuration_and_goes_back_from_each_kind_of_bad_on
 }
 
 #[test]
-fn a_file_that_is_lost_or_changed_comes_back_and_keeps_the_address_that_it_was_given() {
+fn a_missing_or_modified_file_is_restored_with_its_server_address() {
     const FILE: &str = "cam/config/device_config.json";
     let fleet = Fleet::start();
     fleet.provision("cam");
@@ -174,7 +172,7 @@ fn a_file_that_is_lost_or_changed_comes_back_and_keeps_the_address_that_it_was_g
         "kind: configuration\nname: cams\nspec:\n  active: v1.0\n  versions:{VERSIONS}"
     ));
     let agent = fleet.agent("cam", "--healthy-for 0s");
-    fleet.knows("devices/cam", "/configuration", "v1.0");
+    fleet.wait_for_api("devices/cam", "/configuration", "v1.0");
     drop(agent);
 
     let file = || serde_json::from_str::<Value>(&fleet.read(FILE)).unwrap();
@@ -191,7 +189,7 @@ fn a_file_that_is_lost_or_changed_comes_back_and_keeps_the_address_that_it_was_g
             None => std::fs::remove_file(fleet.path(FILE)).unwrap(),
         }
         let _offline = fleet.agent("cam", "--mqtt $NOWHERE --on-config 'sh apply'");
-        eventually("the application is told", || {
+        eventually("the hook is called", || {
             (fleet.read("applied").lines().count() > before).then_some(())
         });
         assert_eq!(file(), good);

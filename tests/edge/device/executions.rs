@@ -5,7 +5,7 @@ use umbel_tests::eventually;
 
 use super::Fleet;
 
-/// Notes what it is asked, and ends as that says. It hangs for as long as the agent lives.
+/// Logs each request, and exits as the request specifies. `hang` blocks while the agent runs.
 const HOOK: &str = r#"
 asked=$(cat); printf '%s %s %s\n' "$UMBEL_EXECUTION_KIND" "$UMBEL_EXECUTION_ID" "$asked" >> ran
 case $asked in
@@ -17,7 +17,7 @@ esac
 "#;
 
 #[test]
-fn commands_and_jobs_run_once_and_what_the_server_says_stays_data() {
+fn commands_and_jobs_run_once_without_shell_injection() {
     let fleet = Fleet::start();
     fleet.provision("door");
     fleet.write("hook", HOOK);
@@ -43,13 +43,13 @@ fn commands_and_jobs_run_once_and_what_the_server_says_stays_data() {
         } else {
             "/status"
         };
-        let told = fleet.knows(path, pointer, status).to_string();
+        let told = fleet.wait_for_api(path, pointer, status).to_string();
         assert!(told.contains(words), "{told}");
     };
     let runs = |what: &str| fleet.read("ran").matches(what).count();
 
     let agent = fleet.agent("door", hooks);
-    fleet.shows("door", "/is_connected", true);
+    fleet.wait_for_status("door", "/is_connected", true);
     let quotes = "'; touch misread; $(touch misread) `touch misread`";
     for (id, text) in [("a", quotes), ("b", "break"), ("c", "dance")] {
         command(id, text);
@@ -76,9 +76,9 @@ fn commands_and_jobs_run_once_and_what_the_server_says_stays_data() {
     ends("devices/door/commands/e", "succeeded", "");
     ends("rollouts/later/executions", "succeeded", "");
 
-    // An update that reboots says afterwards how it went.
+    // An update that reboots the device reports its outcome afterward.
     job("reboot", "hang", 0);
-    eventually("it runs", || (runs("job reboot") == 1).then_some(()));
+    eventually("the job runs", || (runs("job reboot") == 1).then_some(()));
     drop(agent);
     let _agent = fleet.agent(
         "door",

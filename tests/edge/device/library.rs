@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::{Value, json};
 use umbel_edge::{Client, Error, Item};
-use umbel_tests::PATIENCE;
+use umbel_tests::TEST_TIMEOUT;
 
 use super::Fleet;
 
@@ -26,12 +26,15 @@ fn an_application_uses_shadows_and_survives_its_own_panics() {
         .on_command(|_| panic!("a bug of the application"))
         .start()
         .unwrap();
-    client.wait_connected(PATIENCE).unwrap();
+    client.wait_connected(TEST_TIMEOUT).unwrap();
 
     assert_eq!(client.shadow(Some("light")).unwrap(), None);
     let state = json!({"desired": {"on": true, "level": 3}, "reported": {"level": 3}});
     client.update_shadow(Some("light"), state).unwrap();
-    assert_eq!(deltas.recv_timeout(PATIENCE).unwrap(), json!({"on": true}));
+    assert_eq!(
+        deltas.recv_timeout(TEST_TIMEOUT).unwrap(),
+        json!({"on": true})
+    );
     let refused = client.update_shadow(None, json!(7));
     assert!(
         matches!(refused, Err(Error::Refused { status: 400, .. })),
@@ -51,9 +54,9 @@ fn an_application_uses_shadows_and_survives_its_own_panics() {
         client.shadow(None),
         Err(Error::NotConnected { .. })
     ));
-    fleet.knows("devices/lamp", "/state", "offline");
+    fleet.wait_for_api("devices/lamp", "/state", "offline");
 
-    // One that has never connected, and never will.
+    // A device that never uses MQTT.
     fleet.provision("quiet");
     let client = Client::builder(fleet.path("quiet"))
         .without_mqtt()
@@ -61,8 +64,8 @@ fn an_application_uses_shadows_and_survives_its_own_panics() {
         .unwrap();
     client.renew().unwrap();
     let id = client.send(&Item::event(json!({})).unwrap()).unwrap();
-    client.flush(PATIENCE).unwrap();
-    fleet.knows("devices/quiet/events", "/items/0/id", id);
+    client.flush(TEST_TIMEOUT).unwrap();
+    fleet.wait_for_api("devices/quiet/events", "/items/0/id", id);
     client
         .send(&Item::telemetry(json!({"volts": 5})).unwrap())
         .unwrap();
@@ -77,7 +80,7 @@ fn an_application_uses_shadows_and_survives_its_own_panics() {
 }
 
 #[test]
-fn a_batch_stays_until_the_server_accounts_for_it_and_retry_after_is_honoured() {
+fn a_batch_stays_queued_until_acknowledged_and_retry_after_is_honored() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let one = "{\"accepted\": 1}";
@@ -126,7 +129,7 @@ fn a_batch_stays_until_the_server_accounts_for_it_and_retry_after_is_honoured() 
     let client = builder.backoff(soon, soon).start().unwrap();
     let events = ["a", "b", "c"].map(|id| Item::event(json!({ "id": id })).unwrap());
     client.queue().push_all(&events).unwrap();
-    client.flush(PATIENCE).unwrap();
+    client.flush(TEST_TIMEOUT).unwrap();
 
     let asked = server.join().unwrap();
     assert!(asked[2].0 - asked[1].0 >= Duration::from_secs(1));

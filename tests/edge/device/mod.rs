@@ -41,7 +41,7 @@ impl Fleet {
         self.node.folder().join(name)
     }
 
-    /// Empty if the file is not there.
+    /// Returns an empty string if the file is missing.
     fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
@@ -50,7 +50,8 @@ impl Fleet {
         fs::write(self.path(name), text).unwrap();
     }
 
-    /// A line as people type it. `$TO` are the options that lead a new device to the node, `$NOWHERE` hangs up on everybody.
+    /// Builds a shell command. `$TO` holds the options that point a new device to the node.
+    /// `$NOWHERE` closes every connection.
     fn shell(&self, line: &str) -> Command {
         let at = &self.node.at;
         let programs = program("umbel-edge").with_file_name("");
@@ -66,7 +67,8 @@ impl Fleet {
                     at.api.port()
                 ),
             )
-            // A node on any free port does not tell it, and 8883 is not this test's.
+            // A node on a random port does not advertise it, and the default 8883 does not belong
+            // to this test.
             .env("UMBEL_EDGE_MQTT", format!("localhost:{}", at.mqtts.port()))
             .env("NOWHERE", self.nowhere.to_string())
             .env("UMBEL_EDGE_BACKOFF_MAX", "300ms");
@@ -77,14 +79,14 @@ impl Fleet {
         outcome(&mut self.shell(line), "")
     }
 
-    /// It has to end well; what it printed.
+    /// Runs a command that must succeed, and returns its output.
     fn run(&self, line: &str) -> String {
         let done = self.attempt(line);
         assert_eq!(done.code, Some(0), "{line}\n{}\n{}", done.out, done.error);
         done.out
     }
 
-    /// It has to end with this code and these words.
+    /// Asserts that a command exits with `code` and prints `words`.
     fn fails(&self, line: &str, code: i32, words: &str) {
         let done = self.attempt(line);
         let said = done.out + &done.error;
@@ -100,7 +102,7 @@ impl Fleet {
         self.run("umbel ctl apply -f applied.yaml");
     }
 
-    /// A device with files of `umbel ca issue`, in the folder of its name.
+    /// Provisions a device with files from `umbel ca issue`, in a directory named after it.
     fn provision(&self, device: &str) {
         self.run(&format!(
             "umbel ca --dir data/ca issue {device} --out issued &&
@@ -129,16 +131,16 @@ impl Fleet {
         serde_json::from_str(&told.out).expect(&told.error)
     }
 
-    /// Waits until the status has this value there.
-    fn shows(&self, device: &str, pointer: &str, value: impl Into<Value>) -> Value {
+    /// Waits until the device's status has `value` at `pointer`.
+    fn wait_for_status(&self, device: &str, pointer: &str, value: impl Into<Value>) -> Value {
         let value = value.into();
         eventually(format!("{device} has {value} at {pointer}"), || {
             Some(self.status(device)).filter(|status| status.pointer(pointer) == Some(&value))
         })
     }
 
-    /// The same for what the node says below `/api/v1`.
-    fn knows(&self, path: &str, pointer: &str, value: impl Into<Value>) -> Value {
+    /// Waits until a resource under `/api/v1` has `value` at `pointer`.
+    fn wait_for_api(&self, path: &str, pointer: &str, value: impl Into<Value>) -> Value {
         let value = value.into();
         eventually(format!("{path} has {value} at {pointer}"), || {
             let answer = self.node.http("GET", &format!("/api/v1/{path}"), &[], b"");
@@ -148,10 +150,7 @@ impl Fleet {
 }
 
 impl Drop for Agent {
-    #[expect(
-        clippy::print_stderr,
-        reason = "a failed test shows what the device said"
-    )]
+    #[expect(clippy::print_stderr, reason = "a failed test prints the device's log")]
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());

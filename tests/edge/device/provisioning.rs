@@ -62,11 +62,8 @@ fn with_factories() -> Fleet {
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-#[expect(
-    clippy::too_many_lines,
-    reason = "one story, so that one node serves it"
-)]
-fn every_door_gives_an_identity_that_connects_and_renews() {
+#[expect(clippy::too_many_lines, reason = "one scenario, to share one node")]
+fn every_provisioning_method_yields_an_identity_that_connects_and_renews() {
     let fleet = with_factories();
     let doors = [
         (
@@ -86,7 +83,7 @@ fn every_door_gives_an_identity_that_connects_and_renews() {
     ];
     for (device, door) in &doors {
         let provision = format!("umbel-edge --dir {device} provision {door} $TO");
-        // The server has answered, and the last file is never written.
+        // Fail the last file write, after the server has responded.
         let obstacle = format!("{device}/certs/device.pem.new");
         fleet.fails(
             &format!("mkdir -p {obstacle}; {provision}"),
@@ -95,7 +92,7 @@ fn every_door_gives_an_identity_that_connects_and_renews() {
         );
         let key = fleet.read(&format!("{device}/certs/device.key"));
         if *device == "by-claim" {
-            // Once more with the same token, and then with one that is of no use any more.
+            // Retry with the same ownership token, and then with an invalid one.
             fleet.fails(&provision, 2, "device.pem");
             fleet.run(r#"sed -i 's/Token": "/&old/' by-claim/certs/claims.json"#);
         }
@@ -124,15 +121,15 @@ fn every_door_gives_an_identity_that_connects_and_renews() {
         .map(|device| fleet.agent(device, ""))
         .collect();
     let fingerprint = |device: &&str| {
-        fleet.shows(device, "/is_connected", true)["certificate"]["fingerprint"].clone()
+        fleet.wait_for_status(device, "/is_connected", true)["certificate"]["fingerprint"].clone()
     };
     let before: Vec<_> = devices.iter().map(fingerprint).collect();
-    fleet.knows("devices/by-bootstrap", "/type", "camera");
-    fleet.knows("devices/by-maker", "/type", "lamp");
+    fleet.wait_for_api("devices/by-bootstrap", "/type", "camera");
+    fleet.wait_for_api("devices/by-maker", "/type", "lamp");
 
     fleet.apply("{kind: rollout, name: renew, spec: {targets: {query: 'id:by-*'}, action: {renew_certificate: {}}}}");
     for (device, before) in devices.iter().zip(before) {
-        fleet.knows(
+        fleet.wait_for_api(
             &format!("devices/{device}/executions"),
             "/items/0/status",
             "succeeded",
@@ -155,14 +152,14 @@ fn every_door_gives_an_identity_that_connects_and_renews() {
     fleet.fails("umbel-edge --dir by-est run", 1, "in use");
     fleet.fails("umbel-edge --dir copy run", 3, "not provisioned");
     fleet.run("umbel ctl certificate revoke --device by-token");
-    eventually("the status says why the device is out", || {
+    eventually("the status reports the revocation", || {
         let told = fleet.attempt("umbel-edge --dir by-token status");
         (told.code == Some(1) && told.out.contains("revoked")).then_some(())
     });
 }
 
 #[test]
-fn provisioning_again_mends_a_damaged_key_and_wrong_authorities() {
+fn reprovisioning_fixes_a_corrupt_key_and_wrong_cas() {
     let fleet = Fleet::start();
     fleet.provision("box");
     fleet.write("box/certs/device.key", "");
@@ -172,12 +169,12 @@ fn provisioning_again_mends_a_damaged_key_and_wrong_authorities() {
     fleet.fails(provision, 2, "no private key");
     fleet.run(&format!("{provision} --again"));
     let _agent = fleet.agent("box", "");
-    fleet.shows("box", "/is_connected", true);
+    fleet.wait_for_status("box", "/is_connected", true);
 }
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-fn a_key_is_encrypted_as_openssl_does_it() {
+fn key_encryption_is_compatible_with_openssl() {
     let fleet = Fleet::start();
     fleet.provision("safe");
     fleet.write("device-key", "open sesame\n");
@@ -207,12 +204,12 @@ fn a_key_is_encrypted_as_openssl_does_it() {
     );
     let credentials = vec![("CREDENTIALS_DIRECTORY".to_owned(), ".".to_owned())];
     let _agent = fleet.agent_with("safe", "--passphrase-credential device-key", credentials);
-    fleet.shows("safe", "/is_connected", true);
+    fleet.wait_for_status("safe", "/is_connected", true);
 }
 
 #[test]
 #[ignore = "system: needs libfaketime"]
-fn renewal_goes_by_the_servers_time_and_keeps_the_old_certificate_until_the_new_has_worked() {
+fn renewal_uses_server_time_and_keeps_the_old_certificate_until_the_new_one_works() {
     let fleet = Fleet::start();
     let clock = Clock::create(fleet.node.folder()).unwrap();
     fleet.provision("young");
@@ -221,16 +218,16 @@ fn renewal_goes_by_the_servers_time_and_keeps_the_old_certificate_until_the_new_
     clock.set(-25 * DAY).unwrap();
     let sign = "openssl req -new -key due/certs/device.key -subj /CN=due |
                 openssl x509 -req -days 30 -extfile client.ext -CA data/ca/ca.pem -CAkey data/ca/ca.key -out due/certs/device.pem";
-    umbel_testbed::good(fleet.shell(sign).envs(clock.environment())).unwrap();
+    umbel_testbed::run_checked(fleet.shell(sign).envs(clock.environment())).unwrap();
     let (old, young) = (
         fleet.read("due/certs/device.pem"),
         fleet.read("young/certs/device.pem"),
     );
 
-    // Long before any of the certificates, the server's included.
+    // Set the clock to long before all certificates, including the server's.
     clock.set(-15_000 * DAY).unwrap();
     let agent = fleet.agent_with("due", "", clock.environment());
-    eventually("it is renewed", || {
+    eventually("the certificate is renewed", || {
         (fleet.read("due/certs/device.pem") != old).then_some(())
     });
     let mut status = fleet.shell("umbel-edge --dir due status");
@@ -238,23 +235,24 @@ fn renewal_goes_by_the_servers_time_and_keeps_the_old_certificate_until_the_new_
     assert!(told.out.contains(" days behind the server's"), "{told:?}");
     drop(agent);
 
-    // The power was cut after the server had seen the new one, and before it was in place.
+    // Simulate a power failure after the server saw the new certificate and before it was
+    // installed.
     let new = fleet.read("due/certs/device.pem");
     fleet.write("due/certs/device.next.pem", &new);
     fleet.write("due/certs/device.pem", &old);
     let agent = fleet.agent("due", "");
-    eventually("the new one is in place", || {
+    eventually("the new certificate is installed", || {
         (fleet.read("due/certs/device.pem") == new).then_some(())
     });
     drop(agent);
 
-    // Long after them; and there is a next certificate that the server does not take.
+    // Set the clock to long after their expiry, with a pending certificate that the server rejects.
     fleet.run(
         "openssl req -x509 -key young/certs/device.key -subj /CN=young -addext basicConstraints=CA:FALSE -out young/certs/device.next.pem",
     );
     clock.set(15_000 * DAY).unwrap();
     let _agent = fleet.agent_with("young", "", clock.environment());
-    let status = fleet.shows("young", "/is_connected", true);
+    let status = fleet.wait_for_status("young", "/is_connected", true);
     assert!(
         status["renewal_error"]
             .as_str()
@@ -262,6 +260,6 @@ fn renewal_goes_by_the_servers_time_and_keeps_the_old_certificate_until_the_new_
             .contains("has not worked")
     );
     fleet.run("umbel-edge --dir young send event {}");
-    fleet.shows("young", "/queue/delivered", 1);
+    fleet.wait_for_status("young", "/queue/delivered", 1);
     assert_eq!(fleet.read("young/certs/device.pem"), young);
 }

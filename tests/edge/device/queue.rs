@@ -15,11 +15,8 @@ fn arrivals(fleet: &Fleet, device: &str) -> Vec<Value> {
 
 #[test]
 #[ignore = "system: needs libfaketime"]
-#[expect(
-    clippy::too_many_lines,
-    reason = "one story, so that one node serves it"
-)]
-fn what_was_queued_offline_arrives_in_order_and_what_is_refused_blocks_nothing() {
+#[expect(clippy::too_many_lines, reason = "one scenario, to share one node")]
+fn offline_items_arrive_in_order_and_rejected_items_do_not_block() {
     let fleet = Fleet::start();
     fleet.provision("box");
     let offline = fleet.agent("box", "--server $NOWHERE --mqtt $NOWHERE");
@@ -42,12 +39,12 @@ fn what_was_queued_offline_arrives_in_order_and_what_is_refused_blocks_nothing()
         2,
         "line 2",
     );
-    // This one is queued by a clock that has not been set yet.
+    // Queue an event while the clock is unset.
     let clock = Clock::create(fleet.node.folder()).unwrap();
     clock.set(-15_000 * 86_400).unwrap();
     let mut unset = fleet.shell("umbel-edge --dir box send event '{\"id\": \"e\"}'");
     assert_eq!(outcome(unset.envs(clock.environment()), "").out, "e\n");
-    umbel_tests::eventually("the status says why", || {
+    umbel_tests::eventually("the status reports the connection error", || {
         let told = fleet.attempt("umbel-edge --dir box status");
         (told.code == Some(1)
             && told.out.contains("11 waiting")
@@ -56,10 +53,10 @@ fn what_was_queued_offline_arrives_in_order_and_what_is_refused_blocks_nothing()
     });
     drop(offline);
 
-    // A file that somebody has spoilt does not cut the device off.
+    // A corrupt configuration file does not prevent the device from connecting.
     fleet.write("box/config/device_config.json", "{");
     let _agent = fleet.agent_with("box", "", clock.environment());
-    let status = fleet.shows("box", "/queue/items", 0);
+    let status = fleet.wait_for_status("box", "/queue/items", 0);
     assert_eq!(
         (
             &status["queue"]["delivered"],
@@ -83,7 +80,7 @@ fn what_was_queued_offline_arrives_in_order_and_what_is_refused_blocks_nothing()
         events[3]["at"].as_str() > events[0]["at"].as_str(),
         "{events:?}"
     );
-    fleet.knows("devices/box/shadows/lights", "/reported/on", true);
+    fleet.wait_for_api("devices/box/shadows/lights", "/reported/on", true);
     umbel_tests::eventually("the metrics are there", || {
         let told = fleet.node.get("/api/v1/devices/box/metrics").to_string();
         (told.contains("volts") && told.contains("amps")).then_some(())
@@ -95,12 +92,12 @@ fn what_was_queued_offline_arrives_in_order_and_what_is_refused_blocks_nothing()
     }
     fleet.fails("umbel-edge --dir box status", 1, "dead letters: 3");
     fleet.run("umbel-edge --dir box dead-letters --clear");
-    fleet.shows("box", "/problems", Value::Array(Vec::new()));
+    fleet.wait_for_status("box", "/problems", Value::Array(Vec::new()));
 }
 
 #[test]
 #[ignore = "system: needs root"]
-fn a_full_disk_takes_nothing_new_and_loses_nothing_old() {
+fn a_full_disk_rejects_new_items_and_keeps_queued_ones() {
     let fleet = Fleet::start();
     let disk = Disk::create(fleet.node.folder(), FileSystem::Ext4, 32 << 20).unwrap();
     fleet.provision("box");
@@ -113,13 +110,13 @@ fn a_full_disk_takes_nothing_new_and_loses_nothing_old() {
     let reserve = std::fs::metadata(fleet.path("box/data/pending_events.db.reserve"));
     assert_eq!(reserve.unwrap().len(), 512 << 10);
     let agent = fleet.agent("box", "--on-command 'rm disk/ballast'");
-    let status = fleet.shows("box", "/queue/items", 0);
+    let status = fleet.wait_for_status("box", "/queue/items", 0);
     assert_eq!(status["queue"]["delivered"], 500);
     assert_eq!(arrivals(&fleet, "box").len(), 500);
 
     fleet.run("umbel ctl command box clean-up --wait");
     fleet.run("umbel-edge --dir box send event {}");
-    fleet.shows("box", "/queue/delivered", 501);
+    fleet.wait_for_status("box", "/queue/delivered", 501);
     drop(agent);
 }
 

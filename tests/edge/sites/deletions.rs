@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use umbel_tests::Member;
 
-use super::{Pair, done, get, write};
+use super::{SiteFixture, get, shell_ok, write};
 
 fn post(node: &Member, path: &str, body: &Value) {
     let headers = [("content-type", "application/json"), ("x-device-id", "box")];
@@ -11,7 +11,7 @@ fn post(node: &Member, path: &str, body: &Value) {
     assert_eq!(answer.unwrap().status, 200);
 }
 
-fn see(node: &Member, id: &str, person: &str) {
+fn post_recognition(node: &Member, id: &str, person: &str) {
     let event = json!({"event_id": id, "event_type": "face", "user_id": person});
     post(node, "/api/v1/events", &json!({ "events": [event] }));
 }
@@ -38,7 +38,7 @@ fn delete(node: &Member, path: &str, headers: &[(&str, &str)]) -> Value {
     answer.json()
 }
 
-fn assert_no_events(pair: &Pair) {
+fn assert_no_events(pair: &SiteFixture) {
     let events = pair.both("devices/box/events", |page| page["items"].clone());
     assert_eq!(events, json!([]));
 }
@@ -46,7 +46,7 @@ fn assert_no_events(pair: &Pair) {
 /// The cases share one pair of clusters, because starting it takes most of the time.
 #[test]
 fn a_deleted_person_remains_on_neither_side() {
-    let pair = Pair::start();
+    let pair = SiteFixture::start();
     pair.join("");
     write(pair.site(), "PUT", "devices/box", &json!({}));
     pair.sync();
@@ -57,7 +57,7 @@ fn a_deleted_person_remains_on_neither_side() {
     a_full_comparison_invalidates_list_versions(&pair);
 }
 
-fn unsent_enrollments_are_removed_and_newer_ones_stay(pair: &Pair) {
+fn unsent_enrollments_are_removed_and_newer_ones_stay(pair: &SiteFixture) {
     let (site, cloud) = (pair.site(), pair.cloud());
     enroll(site, "returns", 0.5);
     pair.sync();
@@ -76,9 +76,9 @@ fn unsent_enrollments_are_removed_and_newer_ones_stay(pair: &Pair) {
     assert_eq!(json!(enrolled), json!([false, true, true]));
 }
 
-fn a_deletion_at_the_site_reaches_the_cloud(pair: &Pair) {
+fn a_deletion_at_the_site_reaches_the_cloud(pair: &SiteFixture) {
     let site = pair.site();
-    see(site, "sent", "kim");
+    post_recognition(site, "sent", "kim");
     pair.sync();
     assert_eq!(delete(site, "persons/kim", &[])["pending_cloud"], true);
     pair.sync();
@@ -87,29 +87,29 @@ fn a_deletion_at_the_site_reaches_the_cloud(pair: &Pair) {
     assert_no_events(pair);
 }
 
-fn separate_clips_are_deleted_with_their_events(pair: &Pair) {
+fn separate_clips_are_deleted_with_their_events(pair: &SiteFixture) {
     let site = pair.site();
-    see(site, "single", "ada");
+    post_recognition(site, "single", "ada");
     upload_clip(site, "box_single");
     assert_eq!(delete(site, "devices/box/events/single", &[])["events"], 2);
-    see(site, "late", "ada");
+    post_recognition(site, "late", "ada");
     delete(site, "persons/ada", &[]);
     upload_clip(site, "box_late");
     pair.sync();
     assert_no_events(pair);
 }
 
-fn a_scope_selects_the_sites_and_uses_the_records_of_the_cloud(pair: &Pair) {
+fn a_scope_selects_the_sites_and_uses_the_records_of_the_cloud(pair: &SiteFixture) {
     let (site, cloud) = (pair.site(), pair.cloud());
     let delete_as = |name: &str, devices: &str| {
         let line = format!(
             "umbel token create {name} --role operator --devices {devices} | grep -o 'umbel_pat_[A-Za-z0-9_-]*'"
         );
-        let printed = done(cloud, &line);
+        let printed = shell_ok(cloud, &line);
         let bearer = format!("Bearer {}", printed.lines().next().unwrap());
         delete(cloud, "persons/bo", &[("authorization", bearer.as_str())])
     };
-    see(site, "scoped", "bo");
+    post_recognition(site, "scoped", "bo");
     pair.sync();
     assert_eq!(delete_as("far", "site:other")["pending_sites"], Value::Null);
     let record = json!({"site": "hq", "attributes": {"floor": "first"}});
@@ -120,7 +120,7 @@ fn a_scope_selects_the_sites_and_uses_the_records_of_the_cloud(pair: &Pair) {
     assert_no_events(pair);
 }
 
-fn a_full_comparison_invalidates_list_versions(pair: &Pair) {
+fn a_full_comparison_invalidates_list_versions(pair: &SiteFixture) {
     let fetch = |since: &Value| {
         let path = format!("enrollments/sync?device_id=box&since_version={since}");
         get(pair.site(), &path)

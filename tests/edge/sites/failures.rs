@@ -1,9 +1,9 @@
-//! Nodes die in the middle of an exchange, and an end is put back to what it was.
+//! Node crashes during an exchange, and restores of the site or the cloud from a backup.
 
 use serde_json::{Value, json};
 use umbel_tests::{Cluster, Member, eventually};
 
-use super::{Pair, done, get, plan, write};
+use super::{SiteFixture, get, plan, shell_ok, write};
 
 const DEVICES: usize = 60;
 
@@ -13,9 +13,10 @@ fn device(n: usize) -> String {
 
 #[test]
 fn nothing_is_lost_when_either_end_is_killed_in_the_middle_of_an_exchange() {
-    let mut pair = Pair::new(Cluster::with(plan(3)), Cluster::with(plan(1)));
+    let mut pair = SiteFixture::new(Cluster::with(plan(3)), Cluster::with(plan(1)));
     pair.join("--every 1s");
-    // A join also returns if its exchange fails. Until the cloud's shards follow the link, their writes know only whole seconds.
+    // A join returns even if its exchange fails. Until the cloud's shards track the link, their
+    // writes have timestamps of whole seconds.
     pair.sync();
     pair.line.cut();
     let filler = "x".repeat(4_000);
@@ -27,17 +28,18 @@ fn nothing_is_lost_when_either_end_is_killed_in_the_middle_of_an_exchange() {
                 &format!("devices/{}", device(n)),
                 &json!({"site": "hq"}),
             );
-            node.updated(&device(n), &json!({ end: filler, "both": end }));
+            node.update_with_retry(&device(n), &json!({ end: filler, "both": end }));
         }
     }
-    // The first shard's owner looks after the link. Each cut falls at another place of a call or its answer.
+    // The owner of the first shard drives the link. Each cut hits a different offset in a request
+    // or response.
     let driver = eventually("the first shard has an owner", || {
         pair.cloud.shards(0)?.first()?["owner"].as_u64()
     });
     let driver = pair.cloud.index_of(driver);
     for (bytes, is_site) in [(60_000, true), (190_000, false), (130_000, true)] {
-        pair.line.mend_for(bytes);
-        eventually("the line breaks", || {
+        pair.line.restore_for(bytes);
+        eventually("the proxy cuts the connection", || {
             drop(
                 pair.site()
                     .http("POST", "/api/v1/sites/hq/link/sync", &[], b""),
@@ -51,7 +53,7 @@ fn nothing_is_lost_when_either_end_is_killed_in_the_middle_of_an_exchange() {
             pair.cloud.node_mut(driver).kill();
         }
     }
-    pair.line.mend();
+    pair.line.restore();
     pair.sync();
     for n in 0..DEVICES {
         assert_eq!(
@@ -72,10 +74,10 @@ fn nothing_is_lost_when_either_end_is_killed_in_the_middle_of_an_exchange() {
     }
 }
 
-/// Makes a backup, and gives back what puts it in the place of the node.
+/// Backs up the node and returns a closure that restores the backup.
 fn back_up(node: &Member) -> impl FnOnce(&mut Member) + use<> {
     let passphrase = "--passphrase-file passphrase";
-    done(
+    shell_ok(
         node,
         &format!(
             "echo long enough for this > passphrase; umbel backup --out all.backup {passphrase}"
@@ -84,7 +86,7 @@ fn back_up(node: &Member) -> impl FnOnce(&mut Member) + use<> {
     move |node| {
         node.kill();
         node.wipe();
-        done(
+        shell_ok(
             node,
             &format!(
                 "umbel restore --config {} --in all.backup {passphrase}",
@@ -96,8 +98,8 @@ fn back_up(node: &Member) -> impl FnOnce(&mut Member) + use<> {
 }
 
 #[test]
-fn an_end_that_is_restored_from_a_backup_gets_back_what_the_other_has() {
-    let mut pair = Pair::start();
+fn a_side_restored_from_a_backup_catches_up_from_the_other() {
+    let mut pair = SiteFixture::start();
     pair.join("");
     for (end, other) in [("cloud", "site"), ("site", "cloud")] {
         let name = |what: &str| format!("{what}-{end}");
@@ -114,10 +116,10 @@ fn an_end_that_is_restored_from_a_backup_gets_back_what_the_other_has() {
                 &json!({"site": "hq"}),
             );
         }
-        node.updated(&name("kept"), &json!({"n": 1}));
+        node.update_with_retry(&name("kept"), &json!({"n": 1}));
         pair.sync();
         let restore = back_up(node);
-        node.updated(&name("kept"), &json!({"n": 2}));
+        node.update_with_retry(&name("kept"), &json!({"n": 2}));
         write(
             node,
             "DELETE",
@@ -146,12 +148,12 @@ fn an_end_that_is_restored_from_a_backup_gets_back_what_the_other_has() {
         } else {
             pair.cloud()
         };
-        node.updated(&name("kept"), &json!({"after": true}));
+        node.update_with_retry(&name("kept"), &json!({"after": true}));
         pair.sync();
         assert_eq!(
             pair.shadow(&name("kept"))["desired"],
             json!({"n": 2, "after": true}),
-            "{other} had it"
+            "restored from the {other}"
         );
         assert_eq!(
             pair.both(&format!("devices/{}", name("gone")), |one| one),

@@ -1,17 +1,17 @@
-//! A site of a thousand devices that is away for a month.
+//! A site with a thousand devices that is disconnected for a month.
 
 use std::thread;
 
 use serde_json::{Value, json};
 use umbel_tests::Cluster;
 
-use super::{Pair, get, has_authority, link, plan, shadow, write};
+use super::{SiteFixture, get, link, plan, shadow, wait_for_ca, write};
 
 const DEVICES: usize = 1_000;
 const DAY: i64 = 86_400;
 
-/// Does something for each device; requests share commits.
-fn each(work: impl Fn(usize, &str) + Sync) {
+/// Runs `work` for each device in parallel, so that requests share commits.
+fn for_each_device(work: impl Fn(usize, &str) + Sync) {
     const THREADS: usize = 16;
     thread::scope(|scope| {
         for first in 0..THREADS {
@@ -27,21 +27,21 @@ fn each(work: impl Fn(usize, &str) + Sync) {
 
 #[test]
 #[ignore = "system: needs libfaketime"]
-#[expect(clippy::too_many_lines, reason = "one story")]
-fn after_a_month_away_a_thousand_devices_are_equal_and_only_what_changed_travelled() {
+#[expect(clippy::too_many_lines, reason = "one scenario")]
+fn a_thousand_devices_converge_after_a_month_offline_and_only_changes_are_sent() {
     let mut ends = [(); 2].map(|()| Cluster::with(plan(1)));
     let clocks = ends.each_mut().map(|end| {
         let node = end.node_mut(0);
-        has_authority(node);
+        wait_for_ca(node);
         node.kill();
-        let clock = node.own_clock();
+        let clock = node.fake_clock();
         node.start();
         clock
     });
     let [cloud, site] = ends;
-    let pair = Pair::new(cloud, site);
+    let pair = SiteFixture::new(cloud, site);
     let (site, cloud) = (pair.site(), pair.cloud());
-    each(|n, device| {
+    for_each_device(|n, device| {
         write(
             site,
             "PUT",
@@ -71,7 +71,7 @@ fn after_a_month_away_a_thousand_devices_are_equal_and_only_what_changed_travell
                 &shadow(&format!("lamp-{n}")),
                 &json!({"reported": {"day": day}}),
             );
-            cloud.updated(&format!("lamp-{}", 100 + n), &json!({"day": day}));
+            cloud.update_with_retry(&format!("lamp-{}", 100 + n), &json!({"day": day}));
         }
     }
     assert_eq!(
@@ -83,7 +83,7 @@ fn after_a_month_away_a_thousand_devices_are_equal_and_only_what_changed_travell
         [&json!(20), &json!(20), &json!("silent")]
     );
     let offset = pair.line.bytes();
-    pair.line.mend();
+    pair.line.restore();
     pair.sync();
 
     let grown = |count: &str| link(site)[count].as_u64().unwrap() - before[count].as_u64().unwrap();
@@ -93,7 +93,7 @@ fn after_a_month_away_a_thousand_devices_are_equal_and_only_what_changed_travell
         bytes * 5 < at_first,
         "{bytes} bytes after a month, {at_first} for all"
     );
-    each(|n, device| {
+    for_each_device(|n, device| {
         let state = pair.shadow(device);
         assert_eq!(
             state["reported"],
@@ -110,7 +110,7 @@ fn after_a_month_away_a_thousand_devices_are_equal_and_only_what_changed_travell
     });
     assert_eq!(get(cloud, "devices/count?q=site:hq")["count"], DEVICES);
     assert_eq!(pair.conflicts(""), Vec::<Value>::new());
-    umbel_tests::eventually("both ends say that their clocks differ", || {
+    umbel_tests::eventually("both sides report the clock offset", || {
         let is_logged = [site, cloud]
             .iter()
             .all(|end| end.log().contains("clocks of site and cloud differ"));

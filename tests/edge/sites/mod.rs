@@ -1,4 +1,4 @@
-//! Sites that run an Umbel of their own, and a line to the cloud that is cut.
+//! Edge sites that run their own Umbel, with an interruptible connection to the cloud.
 
 mod certificates;
 mod deletions;
@@ -10,36 +10,38 @@ mod sync;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Line, Member, Outcome, Plan, eventually, outcome, search_path};
+use umbel_tests::{
+    Cluster, ClusterOptions, Member, Outcome, TcpProxy, eventually, outcome, search_path,
+};
 
-/// A cloud, the site `hq`, and the line between them.
-struct Pair {
+/// A cloud, the site `hq`, and the proxy between them.
+struct SiteFixture {
     cloud: Cluster,
     site: Cluster,
-    line: Line,
+    line: TcpProxy,
 }
 
-fn plan(nodes: usize) -> Plan {
-    Plan {
+fn plan(nodes: usize) -> ClusterOptions {
+    ClusterOptions {
         nodes,
         shards: 4,
         has_certificates: true,
         more: "[api]\nbind = \"127.0.0.1:0\"\n",
-        ..Plan::default()
+        ..ClusterOptions::default()
     }
 }
 
-impl Pair {
-    /// Not yet joined.
+impl SiteFixture {
+    /// Creates the pair without joining the site.
     fn new(cloud: Cluster, site: Cluster) -> Self {
         let this = Self {
             cloud,
             site,
-            line: Line::to(&[]),
+            line: TcpProxy::start(&[]),
         };
         this.follow_cloud();
         for end in [this.cloud(), this.site()] {
-            has_authority(end);
+            wait_for_ca(end);
         }
         this
     }
@@ -48,10 +50,14 @@ impl Pair {
         Self::new(Cluster::with(plan(1)), Cluster::with(plan(1)))
     }
 
-    /// Has the line lead to the nodes of the cloud that run now.
+    /// Points the proxy at the running cloud nodes.
     fn follow_cloud(&self) {
-        let targets: Vec<_> = self.cloud.running().map(|node| node.at("api")).collect();
-        self.line.lead_to(&targets);
+        let targets: Vec<_> = self
+            .cloud
+            .running()
+            .map(|node| node.listener_address("api"))
+            .collect();
+        self.line.set_targets(&targets);
     }
 
     fn cloud(&self) -> &Member {
@@ -63,7 +69,7 @@ impl Pair {
     }
 
     fn token(&self) -> String {
-        done(
+        shell_ok(
             self.cloud(),
             &format!("umbel ctl sites token hq --cloud {}", self.line.url()),
         )
@@ -72,19 +78,19 @@ impl Pair {
     }
 
     fn join(&self, options: &str) {
-        done(
+        shell_ok(
             self.site(),
             &format!("umbel ctl sites join {} {options}", self.token()),
         );
     }
 
-    /// Has the site exchange until neither end has anything to send.
+    /// Triggers exchanges until neither side has anything to send.
     fn sync(&self) {
         let mut last = Value::Null;
         let is_in_step = |link: &Value| {
             link["state"] == "connected" && link["to_send"] == 0 && link["events_to_send"] == false
         };
-        // Patience is for each step forward: a thousand devices take their time on a busy machine.
+        // The timeout applies per step, because a thousand devices are slow on a busy machine.
         while !is_in_step(&last) || !is_in_step(&link(self.cloud())) {
             last = eventually(format!("an exchange comes forward from {last}"), || {
                 let answer = self
@@ -111,7 +117,7 @@ impl Pair {
         }
     }
 
-    /// What both ends have the same of a path, as `shown` shows it.
+    /// Asserts that both sides agree on the projection `shown` of a resource, and returns it.
     fn both(&self, path: &str, shown: impl Fn(Value) -> Value) -> Value {
         let [site, cloud] = [self.site(), self.cloud()].map(|end| shown(get(end, path)));
         assert_eq!(site, cloud, "{path} at the site, and in the cloud");
@@ -126,7 +132,7 @@ impl Pair {
         )
     }
 
-    /// Of each conflict, which both ends have, what it is about, why, and what was kept and lost.
+    /// Returns each conflict's subject, reason, kept value and lost value. Both sides must agree.
     fn conflicts(&self, query: &str) -> Vec<Value> {
         let all = self.both(&format!("sites/hq/conflicts?{query}"), |page| {
             page["items"].clone()
@@ -144,9 +150,9 @@ impl Pair {
     }
 }
 
-/// Waits until a new cluster has taken over the authority of its machine.
-fn has_authority(node: &Member) {
-    eventually("the authority is in the catalog", || {
+/// Waits until a new cluster has imported its machine's CA.
+fn wait_for_ca(node: &Member) {
+    eventually("the CA is in the catalog", || {
         shell(node, "umbel ctl get authority default")
             .code
             .filter(|code| *code == 0)
@@ -161,7 +167,7 @@ fn link(node: &Member) -> Value {
     get(node, "sites/hq/link")
 }
 
-/// What a node has at a path of the API; null if there is no such thing.
+/// Gets an API resource. Returns `Null` on 404.
 fn get(node: &Member, path: &str) -> Value {
     eventually(path, || {
         let answer = node
@@ -175,7 +181,7 @@ fn get(node: &Member, path: &str) -> Value {
     })
 }
 
-/// Changes something, as a client with retries does. Null is no body.
+/// Sends a write request with retries. `Null` means no body.
 fn write(node: &Member, method: &str, path: &str, body: &Value) {
     let body = if body.is_null() {
         String::new()
@@ -196,7 +202,7 @@ fn write(node: &Member, method: &str, path: &str, body: &Value) {
     });
 }
 
-/// Runs a line of a shell in the folder of a node, whose `umbel ctl` asks that node.
+/// Runs a shell command in a node's directory, with `umbel ctl` pointed at that node.
 fn shell(node: &Member, line: &str) -> Outcome {
     let mut command = Command::new("bash");
     command
@@ -207,14 +213,14 @@ fn shell(node: &Member, line: &str) -> Outcome {
     outcome(&mut command, "")
 }
 
-fn done(node: &Member, line: &str) -> String {
+fn shell_ok(node: &Member, line: &str) -> String {
     let done = shell(node, line);
     assert_eq!(done.code, Some(0), "{line}: {done:?}");
     done.out
 }
 
-/// Why a line fails.
-fn refusal(node: &Member, line: &str) -> String {
+/// Runs a command that must fail, and returns its standard error.
+fn shell_error(node: &Member, line: &str) -> String {
     let done = shell(node, line);
     assert_ne!(done.code, Some(0), "{line}: {done:?}");
     done.error

@@ -1,12 +1,12 @@
 //! Operations that the cloud sends to a site, and the cloud's view of the site's devices.
 
 use serde_json::{Value, json};
-use umbel_tests::{Member, PATIENCE, Session, eventually};
+use umbel_tests::{Member, Session, TEST_TIMEOUT, eventually};
 
-use super::{Pair, done, get, write};
+use super::{SiteFixture, get, shell_ok, write};
 
-fn joined() -> Pair {
-    let pair = Pair::start();
+fn joined() -> SiteFixture {
+    let pair = SiteFixture::start();
     pair.join("");
     write(pair.site(), "PUT", "devices/box", &json!({}));
     pair.sync();
@@ -32,17 +32,17 @@ fn command(cloud: &Member, id: &str) -> Value {
     get(cloud, &format!("devices/box/commands/{id}"))
 }
 
-/// Waits until the cloud has the site's word that a device is online.
-fn await_online(pair: &Pair, device: &str) {
+/// Waits until the site has reported the device as online to the cloud.
+fn await_online(pair: &SiteFixture, device: &str) {
     eventually("the cloud shows the device as online", || {
         pair.sync();
         (get(pair.cloud(), &format!("devices/{device}"))["state"] == "online").then_some(())
     });
 }
 
-/// Answers the next command, and returns its topic.
+/// Responds to the next command with success and returns the request topic.
 fn succeed(device: &mut Session) -> String {
-    let request = device.message(PATIENCE).unwrap();
+    let request = device.message(TEST_TIMEOUT).unwrap();
     let response = json!({"status": "SUCCEEDED", "result": {"uptime": {"s": "0"}}});
     device.publish(
         &request.topic.replace("request", "response"),
@@ -69,7 +69,7 @@ fn a_command_reaches_the_site_and_is_pending_until_its_device_answers() {
         "devices/box/commands/canceled/cancel",
         &json!({}),
     );
-    pair.line.mend();
+    pair.line.restore();
     pair.sync();
     assert_eq!(command(cloud, "first")["status"], "sent");
     assert_eq!(
@@ -81,8 +81,8 @@ fn a_command_reaches_the_site_and_is_pending_until_its_device_answers() {
     );
     succeed(&mut device);
 
-    // A live site needs no exchange by hand.
-    done(site, "umbel ctl sites set --live");
+    // A live site needs no manual sync.
+    shell_ok(site, "umbel ctl sites set --live");
     let succeeds = |id| {
         eventually(id, || {
             (command(cloud, id)["status"] == "succeeded").then_some(())
@@ -103,7 +103,7 @@ fn a_command_reaches_the_site_and_is_pending_until_its_device_answers() {
 fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site_wins() {
     let pair = joined();
     let (site, cloud) = (pair.site(), pair.cloud());
-    done(cloud, "umbel ctl profile apply hive-cam");
+    shell_ok(cloud, "umbel ctl profile apply hive-cam");
     pair.sync();
     write(site, "PUT", "devices/CAM1", &json!({"type": "hive-cam"}));
     let mut camera = site.connect(Session::new("CAM1"));
@@ -120,7 +120,7 @@ fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site
             "devices/CAM1/commands/{}",
             answer["execution"].as_str().unwrap()
         );
-        eventually("the site reports the end", || {
+        eventually("the site reports the result", || {
             pair.sync();
             Some(get(cloud, &path)["status"].clone()).filter(|status| status != "queued")
         })
@@ -133,11 +133,11 @@ fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site
         (&privacy["pending_site"], mode()),
         (&json!("hq"), Value::Null)
     );
-    pair.line.mend();
+    pair.line.restore();
     assert_eq!(ends(&privacy), "succeeded");
     assert!(
         camera
-            .message(PATIENCE)
+            .message(TEST_TIMEOUT)
             .unwrap()
             .payload
             .contains("PRIVACY")
@@ -146,7 +146,7 @@ fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site
     pair.line.cut();
     let armed = set(cloud, "armed");
     assert_eq!(set(site, "livestreamonly")["pending_site"], Value::Null);
-    pair.line.mend();
+    pair.line.restore();
     assert_eq!(ends(&armed), "skipped");
     assert_eq!(pair.shadow("CAM1")["desired"]["mode"], "LIVESTREAMONLY");
 }
@@ -167,17 +167,21 @@ fn an_aborted_change_is_not_canceled_before_the_site_has_withdrawn_it() {
     let action = json!({"shadow": {"desired": {"mode": "night"}}});
     let spec = json!({"targets": {"devices": ["box"]}, "action": action});
     write(cloud, "PUT", "rollouts/night", &json!({ "spec": spec }));
-    eventually("it is stored", || (status() == "sent").then_some(()));
+    eventually("the change is stored", || {
+        (status() == "sent").then_some(())
+    });
     pair.sync();
     pair.line.cut();
-    done(cloud, "umbel ctl rollout abort night");
-    eventually("the cloud withdraws it", || {
+    shell_ok(cloud, "umbel ctl rollout abort night");
+    eventually("the cloud withdraws the change", || {
         desired(cloud).is_null().then_some(())
     });
     assert_eq!([status(), desired(site)], ["reverting", "night"]);
-    pair.line.mend();
+    pair.line.restore();
     pair.sync();
-    eventually("it is canceled", || (status() == "canceled").then_some(()));
+    eventually("the execution is canceled", || {
+        (status() == "canceled").then_some(())
+    });
     assert_eq!(desired(site), Value::Null);
 
     write(
@@ -188,7 +192,7 @@ fn an_aborted_change_is_not_canceled_before_the_site_has_withdrawn_it() {
     );
     pair.sync();
     let mut device = site.connect(Session::new("box").durable(3600));
-    let delta = device.message(PATIENCE).unwrap().payload;
+    let delta = device.message(TEST_TIMEOUT).unwrap().payload;
     assert!(
         delta.contains("kept") && !delta.contains("night"),
         "{delta}"
@@ -216,14 +220,15 @@ fn an_aborted_configuration_does_not_reach_a_persistent_session_at_the_site() {
     let spec = json!({"targets": {"devices": ["box"]}, "action": action});
     write(cloud, "PUT", "rollouts/night", &json!({ "spec": spec }));
     wait_for_mode("night");
-    done(cloud, "umbel ctl rollout abort night");
+    shell_ok(cloud, "umbel ctl rollout abort night");
     eventually("the execution is canceled", || {
         pair.sync();
         (get(cloud, "rollouts/night/executions")["items"][0]["status"] == "canceled").then_some(())
     });
 
     let mut device = site.connect(Session::new("box").durable(3600));
-    let delta: Value = serde_json::from_str(&device.message(PATIENCE).unwrap().payload).unwrap();
+    let delta: Value =
+        serde_json::from_str(&device.message(TEST_TIMEOUT).unwrap().payload).unwrap();
     assert_eq!(delta["state"]["mode"], "day");
     assert!(
         delta["version"].as_u64() >= Some(3),
@@ -262,7 +267,7 @@ fn a_person_is_deleted_at_the_site_and_pending_until_then() {
 }
 
 #[test]
-fn the_cloud_judges_a_sites_box_by_the_content_of_the_list() {
+fn the_cloud_derives_a_site_devices_sync_status_from_the_list_content() {
     let pair = joined();
     let (site, cloud) = (pair.site(), pair.cloud());
     // The site counts three versions, and the cloud two.
@@ -298,21 +303,21 @@ fn a_new_machine_corrects_presence_and_keeps_the_old_ca_trusted() {
     post(pair.site(), "/api/v1/devices/box/heartbeat", &json!({}));
     pair.sync();
     assert_eq!(get(pair.cloud(), "devices/box")["state"], "online");
-    let shown = done(pair.cloud(), "umbel ctl get authority site-link-hq -o json");
+    let shown = shell_ok(pair.cloud(), "umbel ctl get authority site-link-hq -o json");
     let old = serde_json::from_str::<Value>(&shown).unwrap()["spec"]["certificate"].to_string();
     assert!(old.contains("BEGIN CERTIFICATE"));
 
     pair.site = umbel_tests::Cluster::with(super::plan(1));
-    super::has_authority(pair.site());
+    super::wait_for_ca(pair.site());
     pair.join("");
-    let trusts = |node: &Member| done(node, "umbel ctl get authorities -o json").contains(&old);
+    let trusts = |node: &Member| shell_ok(node, "umbel ctl get authorities -o json").contains(&old);
     eventually("the cloud shows the device as offline", || {
         pair.sync();
         let is_offline = get(pair.cloud(), "devices/box")["state"] == "offline";
         (is_offline && trusts(pair.cloud()) && trusts(pair.site())).then_some(())
     });
     // The old machine may have enrolled devices that the cloud never learned of.
-    let at_site = done(pair.site(), "umbel ctl get authorities -o json");
+    let at_site = shell_ok(pair.site(), "umbel ctl get authorities -o json");
     let at_site: Value = serde_json::from_str(&at_site).unwrap();
     let mut specs = at_site["items"]
         .as_array()

@@ -1,9 +1,9 @@
-//! What travels, what is merged, and what people see of it.
+//! Site synchronization, merging of concurrent changes, and the resulting status and conflict log.
 
 use serde_json::{Value, json};
-use umbel_tests::{PATIENCE, Session, compare, eventually};
+use umbel_tests::{Session, TEST_TIMEOUT, check_metric_labels, eventually};
 
-use super::{Pair, done, get, link, refusal, shadow, write};
+use super::{SiteFixture, get, link, shadow, shell_error, shell_ok, write};
 
 const FACES: &str = "sites/hq/enrollments";
 
@@ -11,23 +11,26 @@ fn face(id: &str, value: f32) -> Value {
     json!({"additions": [{"user_id": id, "model": "m", "embedding": vec![value; 128]}]})
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "as `Pair::both` gives it")]
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "`Pair::both` passes it by value"
+)]
 fn record(one: Value) -> Value {
     json!([one["site"], one["type"], one["tags"], one["groups"]])
 }
 
 #[test]
-fn both_ends_come_to_hold_the_same_and_what_is_lost_stands_in_the_log() {
-    let pair = Pair::start();
-    what_was_there_before_the_join_travels(&pair);
-    changes_of_both_ends_are_merged_by_member(&pair);
-    deletions_travel_and_nothing_comes_back(&pair);
-    only_the_cloud_says_whose_a_device_is(&pair);
-    resources_come_down_and_the_site_brings_configurations(&pair);
-    events_go_up(&pair);
+fn both_sides_converge_and_overwritten_values_are_in_the_conflict_log() {
+    let pair = SiteFixture::start();
+    existing_data_syncs_on_join(&pair);
+    concurrent_changes_merge_per_field(&pair);
+    deletions_sync_and_stay_deleted(&pair);
+    only_the_cloud_assigns_devices_to_sites(&pair);
+    resources_sync_to_the_site_which_applies_configurations(&pair);
+    events_sync_to_the_cloud(&pair);
 }
 
-fn what_was_there_before_the_join_travels(pair: &Pair) {
+fn existing_data_syncs_on_join(pair: &SiteFixture) {
     let (site, cloud) = (pair.site(), pair.cloud());
     write(
         cloud,
@@ -36,7 +39,7 @@ fn what_was_there_before_the_join_travels(pair: &Pair) {
         &json!({"site": "hq", "type": "door"}),
     );
     write(cloud, "PUT", "devices/far", &json!({"site": "other"}));
-    cloud.updated("door", &json!({"mode": "day"}));
+    cloud.update_with_retry("door", &json!({"mode": "day"}));
     write(cloud, "POST", FACES, &face("ada", 0.5));
     write(cloud, "POST", "sites/other/enrollments", &face("eve", 0.5));
     write(site, "PUT", "devices/cam", &json!({"tags": {"floor": "2"}}));
@@ -49,7 +52,7 @@ fn what_was_there_before_the_join_travels(pair: &Pair) {
     write(site, "PUT", "devices/far", &json!({"type": "namesake"}));
     let token = pair.token();
     assert_eq!(link(cloud)["state"], "invited");
-    done(site, &format!("echo {token} | umbel ctl sites join -"));
+    shell_ok(site, &format!("echo {token} | umbel ctl sites join -"));
     pair.sync();
 
     assert_eq!(pair.both("devices/door", record)[1], "door");
@@ -69,16 +72,18 @@ fn what_was_there_before_the_join_travels(pair: &Pair) {
     assert_eq!(get(site, "sites/other/enrollments")["total_enrolled"], 0);
     assert_eq!(record(get(cloud, "devices/far"))[0], "other");
     assert_eq!(pair.conflicts("device=far")[0][2], "name-taken");
-    assert!(refusal(site, &format!("umbel ctl sites join {token}")).contains("the token is used"));
-    assert!(refusal(cloud, "umbel ctl sites sync").contains("do this at the site"));
+    assert!(
+        shell_error(site, &format!("umbel ctl sites join {token}")).contains("the token is used")
+    );
+    assert!(shell_error(cloud, "umbel ctl sites sync").contains("do this at the site"));
 }
 
-fn changes_of_both_ends_are_merged_by_member(pair: &Pair) {
+fn concurrent_changes_merge_per_field(pair: &SiteFixture) {
     let (site, cloud) = (pair.site(), pair.cloud());
     let mut door = site.connect(Session::new("door"));
     door.subscribe("$aws/things/door/shadow/update/delta", 1);
     pair.line.cut();
-    site.updated("door", &json!({"mode": "night", "volume": 3}));
+    site.update_with_retry("door", &json!({"mode": "night", "volume": 3}));
     write(
         site,
         "PATCH",
@@ -92,7 +97,7 @@ fn changes_of_both_ends_are_merged_by_member(pair: &Pair) {
         &json!({"tags": {"by": "site"}}),
     );
     write(site, "POST", FACES, &face("ada", 0.25));
-    cloud.updated("door", &json!({"mode": "away"}));
+    cloud.update_with_retry("door", &json!({"mode": "away"}));
     write(
         cloud,
         "PATCH",
@@ -100,12 +105,12 @@ fn changes_of_both_ends_are_merged_by_member(pair: &Pair) {
         &json!({"tags": {"owner": "cloud"}}),
     );
     write(cloud, "POST", FACES, &face("ada", 0.125));
-    assert!(refusal(site, "umbel ctl sites sync").contains(&pair.line.url()));
+    assert!(shell_error(site, "umbel ctl sites sync").contains(&pair.line.url()));
     assert_eq!(
         (link(site)["state"].clone(), link(cloud)["to_send"].clone()),
         (json!("failing"), json!(3))
     );
-    pair.line.mend();
+    pair.line.restore();
     pair.sync();
 
     let merged = json!({"desired": {"mode": "away", "volume": 3}, "reported": {"open": true}});
@@ -114,18 +119,18 @@ fn changes_of_both_ends_are_merged_by_member(pair: &Pair) {
         pair.both("devices/door", record)[2],
         json!({"by": "site", "owner": "cloud"})
     );
-    while !door.message(PATIENCE).unwrap().payload.contains("away") {}
+    while !door.message(TEST_TIMEOUT).unwrap().payload.contains("away") {}
     assert_eq!(
         pair.conflicts("device=door"),
         [json!(["shadow", "/desired/mode", "later", "away", "night"])]
     );
     let ada = pair.both(&format!("{FACES}/ada"), |one| one["embedding"].clone());
-    let log = done(cloud, "umbel ctl sites conflicts -o json");
+    let log = shell_ok(cloud, "umbel ctl sites conflicts -o json");
     assert!(
         log.contains("faces/ada") && !log.contains(&ada.as_str().unwrap()[..16]),
         "{log}"
     );
-    assert!(done(site, "umbel ctl sites conflicts").contains(r#"cloud: "away""#));
+    assert!(shell_ok(site, "umbel ctl sites conflicts").contains(r#"cloud: "away""#));
     assert!(
         link(cloud)["last_error"]["message"]
             .as_str()
@@ -134,7 +139,7 @@ fn changes_of_both_ends_are_merged_by_member(pair: &Pair) {
     );
 }
 
-fn deletions_travel_and_nothing_comes_back(pair: &Pair) {
+fn deletions_sync_and_stay_deleted(pair: &SiteFixture) {
     write(
         pair.site(),
         "DELETE",
@@ -145,9 +150,10 @@ fn deletions_travel_and_nothing_comes_back(pair: &Pair) {
     write(pair.cloud(), "DELETE", "devices/cam", &Value::Null);
     let late = json!({"events": [{"id": "late", "kind": "seen"}]});
     write(pair.site(), "POST", "devices/cam/events", &late);
-    pair.cloud().updated("door", &json!({"volume": null}));
-    pair.cloud().presence("door", "online");
-    pair.site().presence("door", "offline");
+    pair.cloud()
+        .update_with_retry("door", &json!({"volume": null}));
+    pair.cloud().wait_for_presence("door", "online");
+    pair.site().wait_for_presence("door", "offline");
     pair.sync();
     for gone in [
         "devices/cam",
@@ -170,7 +176,7 @@ fn deletions_travel_and_nothing_comes_back(pair: &Pair) {
     assert_eq!(counts(), before);
 }
 
-fn only_the_cloud_says_whose_a_device_is(pair: &Pair) {
+fn only_the_cloud_assigns_devices_to_sites(pair: &SiteFixture) {
     let (site, cloud) = (pair.site(), pair.cloud());
     let json = [("content-type", "application/json")];
     let moved = site
@@ -183,8 +189,8 @@ fn only_the_cloud_says_whose_a_device_is(pair: &Pair) {
         .unwrap();
     assert_eq!(moved.status, 400, "{}", moved.text());
     write(cloud, "PATCH", "devices/door", &json!({"site": "other"}));
-    site.updated("door", &json!({"mode": "late"}));
-    // More than go in one batch.
+    site.update_with_retry("door", &json!({"mode": "late"}));
+    // More events than fit in one batch.
     let knocks: Vec<_> = (0..200).map(|n| json!({"id": format!("k{n}")})).collect();
     write(
         site,
@@ -217,7 +223,7 @@ fn only_the_cloud_says_whose_a_device_is(pair: &Pair) {
     );
 }
 
-fn resources_come_down_and_the_site_brings_configurations(pair: &Pair) {
+fn resources_sync_to_the_site_which_applies_configurations(pair: &SiteFixture) {
     let (site, cloud) = (pair.site(), pair.cloud());
     let versions = |seconds: u32| json!({"spec": {"versions": {"v1.0": {"every": seconds}}}});
     write(cloud, "PUT", "configurations/all", &versions(30));
@@ -236,7 +242,7 @@ fn resources_come_down_and_the_site_brings_configurations(pair: &Pair) {
     );
     let every = |node| get(node, "devices/far/shadows/config")["desired"]["every"].clone();
     eventually(
-        "the site has brought the configuration, and the cloud knows",
+        "the site has applied the configuration and reported it to the cloud",
         || {
             pair.sync();
             (every(cloud) == 30).then_some(())
@@ -259,7 +265,7 @@ fn resources_come_down_and_the_site_brings_configurations(pair: &Pair) {
     assert_eq!(get(site, "groups/doors"), Value::Null);
 }
 
-fn events_go_up(pair: &Pair) {
+fn events_sync_to_the_cloud(pair: &SiteFixture) {
     pair.line.cut();
     write(pair.site(), "PUT", "devices/box", &json!({}));
     let events: Vec<_> = (0..300)
@@ -272,7 +278,7 @@ fn events_go_up(pair: &Pair) {
         &json!({ "events": events }),
     );
     assert_eq!(link(pair.site())["events_to_send"], true);
-    pair.line.mend();
+    pair.line.restore();
     pair.sync();
     assert_eq!(
         pair.both("devices/box/event-count", |one| one["count"].clone()),
@@ -285,19 +291,19 @@ fn events_go_up(pair: &Pair) {
 }
 
 #[test]
-fn a_live_site_is_in_step_unasked_and_the_cloud_says_when_it_is_away() {
-    let pair = Pair::start();
+fn a_live_site_syncs_automatically_and_the_cloud_reports_its_disconnection() {
+    let pair = SiteFixture::start();
     let (site, cloud) = (pair.site(), pair.cloud());
     let _lamp = site.connect(Session::new("lamp").keep_alive(0));
     pair.join("--every 1d --live");
-    cloud.presence("lamp", "online");
-    cloud.updated("lamp", &json!({"on": true}));
+    cloud.wait_for_presence("lamp", "online");
+    cloud.update_with_retry("lamp", &json!({"on": true}));
     eventually("the change is at the site", || {
         (get(site, &shadow("lamp"))["desired"]["on"] == true).then_some(())
     });
 
-    done(site, "umbel ctl sites set --every 1s --live false");
-    eventually("the cloud knows the pace", || {
+    shell_ok(site, "umbel ctl sites set --every 1s --live false");
+    eventually("the cloud knows the sync interval", || {
         (link(cloud)["every_seconds"] == 1).then_some(())
     });
     write(
@@ -307,29 +313,32 @@ fn a_live_site_is_in_step_unasked_and_the_cloud_says_when_it_is_away() {
         &json!({"spec": {"for": "0s", "every": "1s"}}),
     );
     pair.line.cut();
-    cloud.updated("lamp", &json!({"on": false}));
-    assert_eq!(cloud.presence("lamp", "stale")["reason"], "SITE_AWAY");
-    assert!(done(cloud, "umbel ctl sites").contains("silent"));
-    eventually("metrics and an alert say so", || {
+    cloud.update_with_retry("lamp", &json!({"on": false}));
+    assert_eq!(
+        cloud.wait_for_presence("lamp", "stale")["reason"],
+        "SITE_AWAY"
+    );
+    assert!(shell_ok(cloud, "umbel ctl sites").contains("silent"));
+    eventually("metrics and an alert report the silent site", || {
         let metrics =
             ["umbel_site_silent", "umbel_site_unsent_changes"].map(|name| cloud.metric(name, "hq"));
         let alerts = get(cloud, "alerts").to_string();
         (metrics.iter().all(|value| *value > 0.0) && alerts.contains("no exchange with site hq"))
             .then_some(())
     });
-    let (_, unseen) = compare(&cloud.http("GET", "/metrics", &[], b"").unwrap().text());
+    let (_, unseen) = check_metric_labels(&cloud.http("GET", "/metrics", &[], b"").unwrap().text());
     assert!(
         !unseen.iter().any(|name| name.starts_with("umbel_site_")),
         "{unseen:?}"
     );
     assert_eq!(get(site, "devices/lamp")["state"], "online");
-    pair.line.mend();
-    cloud.presence("lamp", "online");
+    pair.line.restore();
+    cloud.wait_for_presence("lamp", "online");
 
-    done(cloud, "umbel ctl sites unlink hq");
-    cloud.presence("lamp", "offline");
-    assert!(refusal(site, "umbel ctl sites sync").contains("it was unlinked"));
-    site.updated("lamp", &json!({"while": "thrown out"}));
+    shell_ok(cloud, "umbel ctl sites unlink hq");
+    cloud.wait_for_presence("lamp", "offline");
+    assert!(shell_error(site, "umbel ctl sites sync").contains("it was unlinked"));
+    site.update_with_retry("lamp", &json!({"while": "thrown out"}));
     pair.join("");
     pair.sync();
     assert_eq!(

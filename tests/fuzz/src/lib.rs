@@ -1,8 +1,9 @@
-//! What is done with bytes from strangers, and what must hold whatever they are.
+//! Fuzz targets for code that parses untrusted input.
 //!
-//! Each target has a `run` that panics when a law is broken and says whether the bytes were accepted. libFuzzer calls
-//! them from `fuzz_targets/`; the test `mutation` of the tests room compiles the same files and feeds them seeded
-//! mutations of its seeds, so every run of the suite tries some 100,000 inputs each.
+//! Each target has a `run` function that panics if an invariant is violated and returns whether the
+//! input was accepted. libFuzzer calls them from `fuzz_targets/`. The `mutation` test in `tests/`
+//! compiles the same files and feeds them deterministic mutations of its seeds, so every run of the
+//! suite tries about 100,000 inputs per target.
 
 pub mod mqtt;
 pub mod policy;

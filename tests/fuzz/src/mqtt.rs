@@ -1,4 +1,4 @@
-//! A connection's bytes, from the first CONNECT on.
+//! Fuzzes the MQTT codec with a connection's byte stream, starting at CONNECT.
 
 use bytes::BytesMut;
 use umbel_mqtt::{
@@ -7,20 +7,20 @@ use umbel_mqtt::{
     reason::ProtocolVersion,
 };
 
-/// What an open connection may send at once.
+/// Maximum packet size on an established connection.
 const LIMIT: u32 = 64 * 1024;
 
-/// What may come before CONNECT was accepted.
-const FIRST_LIMIT: u32 = 8 * 1024;
+/// Maximum packet size before CONNECT is accepted.
+const CONNECT_LIMIT: u32 = 8 * 1024;
 
-/// Packet after packet; laws: a packet takes bytes that are there, no part of it is taken for a packet, and written
-/// again it reads the same.
+/// Decodes all packets. Invariants: a packet consumes only available bytes, a truncated packet
+/// never decodes, and packets survive a round trip.
 pub fn run(data: &[u8]) -> bool {
     let mut version = None;
     let mut rest = data;
     loop {
         let decoder = match version {
-            None => Decoder::new(FIRST_LIMIT),
+            None => Decoder::new(CONNECT_LIMIT),
             Some(version) => Decoder::opened(version, LIMIT),
         };
         match decoder.decode(rest) {
@@ -46,12 +46,12 @@ fn check(decoder: Decoder, packet: &Packet, frame: &[u8], version: &mut Option<P
         let part = decoder.decode(&frame[..end]);
         assert!(
             !matches!(part, Ok(Decoded::Packet(..))),
-            "a part passed: {packet:?}"
+            "a truncated packet decoded: {packet:?}"
         );
     }
     let Some(version) = *version else { return };
     let mut written = BytesMut::new();
-    // a packet may be longer in our words than in the client's, never by more than this
+    // Our encoding may be longer than the client's, by at most 16 bytes.
     let limit = u32::try_from(frame.len() + 16).unwrap_or(u32::MAX);
     if encode(packet, version, limit, &mut written).is_ok() {
         let again = decoder.decode(&written);

@@ -1,12 +1,13 @@
-//! A policy document, and on the last line the name it is asked about.
+//! Fuzzes policies. The input is a policy document, with the resource name to authorize on the last
+//! line.
 
 use umbel_core::{
     ids::ClientId,
     policy::{Action, Context, Policy},
 };
 
-/// Laws: any text is read or refused; a policy merged with itself is the same policy; nothing is granted on topics of
-/// the server.
+/// Invariants: parsing never panics, merging a policy with itself changes nothing, and no policy
+/// grants access to server topics.
 pub fn run(data: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(data) else {
         return false;

@@ -1,4 +1,4 @@
-//! Bytes that come back from a disk.
+//! Fuzzes the decoding of stored records.
 
 use std::fmt::Debug;
 
@@ -10,45 +10,47 @@ use umbel_core::{
 };
 use umbel_storage::{Write, codec};
 
-/// The key a sealed value is read under.
+/// The storage key passed to `unseal`.
 const KEY: &[u8] = b"device-1";
 
-/// The first byte says what the rest is taken for. Laws: what decodes is what its own encoding decodes to; a seal lets
-/// nothing through that was not sealed.
+/// The first byte selects the record type. Invariants: a decoded value survives a round trip, and
+/// `unseal` accepts only the output of `seal`.
 pub fn run(data: &[u8]) -> bool {
     let Some((kind, bytes)) = data.split_first() else {
         return false;
     };
     match kind % 6 {
-        0 => round::<DeviceRecord>(bytes).is_some(),
-        1 => match round::<StoredShadow>(bytes) {
-            // what is stored may be nonsense and still decode: then it is refused, not served
+        0 => check_round_trip::<DeviceRecord>(bytes).is_some(),
+        1 => match check_round_trip::<StoredShadow>(bytes) {
+            // An invalid shadow may still decode. It must then be rejected, not served.
             Some(stored) => Shadow::from_stored(&stored).is_ok(),
             None => false,
         },
-        2 => round::<Message>(bytes).is_some(),
-        3 => round::<Vec<Write>>(bytes).is_some(),
-        4 => round::<(String, Vec<u8>, Option<u64>)>(bytes).is_some(),
-        _ => sealed(bytes),
+        2 => check_round_trip::<Message>(bytes).is_some(),
+        3 => check_round_trip::<Vec<Write>>(bytes).is_some(),
+        4 => check_round_trip::<(String, Vec<u8>, Option<u64>)>(bytes).is_some(),
+        _ => check_sealed(bytes),
     }
 }
 
-fn round<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) -> Option<T> {
-    let (format, body) = codec::format_of(bytes).ok()?;
+fn check_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+    bytes: &[u8],
+) -> Option<T> {
+    let (format, body) = codec::split_format(bytes).ok()?;
     let value: T = codec::decode_body(body).ok()?;
-    let again = codec::encode(format, &value).expect("it was short enough to be read");
+    let again = codec::encode(format, &value).expect("a decoded value is within the size limit");
     assert_eq!(codec::decode::<T>(format, &again).as_ref(), Ok(&value));
     Some(value)
 }
 
-fn sealed(bytes: &[u8]) -> bool {
-    let Ok(value) = codec::unseal(KEY, bytes) else {
+fn check_sealed(bytes: &[u8]) -> bool {
+    let Ok(value) = codec::verify_checksum(KEY, bytes) else {
         return false;
     };
-    assert_eq!(codec::seal(KEY, value), bytes);
+    assert_eq!(codec::add_checksum(KEY, value), bytes);
     assert!(
-        codec::unseal(b"device-2", bytes).is_err(),
-        "a value under another key's name"
+        codec::verify_checksum(b"device-2", bytes).is_err(),
+        "the value was accepted under another key"
     );
     true
 }

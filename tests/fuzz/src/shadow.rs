@@ -1,4 +1,4 @@
-//! The life of a shadow: a request a line.
+//! Fuzzes a shadow with a sequence of requests, one per line.
 
 use bytes::Bytes;
 use umbel_core::{
@@ -9,11 +9,12 @@ use umbel_core::{
     topic,
 };
 
-/// Lines that are looked at, so that one input does not become a long story.
+/// Limits the run time of one input.
 const REQUESTS_MAX: usize = 4;
 
-/// `g…` reads, `d…` deletes, any other line is the body of an update. Laws: an accepted update or deletion adds one to
-/// the version and nothing else changes it; what is stored reads the same; answers are JSON on proper topics.
+/// A line `g…` is a get, `d…` a delete, and any other line an update body. Invariants: only an
+/// accepted update or delete changes the version, by one; the stored form survives a round trip;
+/// responses are JSON on valid topics.
 pub fn run(data: &[u8]) -> bool {
     let device = DeviceId::parse("d").expect("a device id");
     let limits = Limits::default();
@@ -29,10 +30,10 @@ pub fn run(data: &[u8]) -> bool {
         let outcome = handle(&device, &current, &request, now, &limits);
         check_step(&current, &outcome, request.verb, &limits);
         accepted |= matches!(outcome.reply, Reply::Accepted(_)) && request.verb == Verb::Update;
-        // whatever is true of the last of any number of requests is true of each
+        // Checking the last request is enough, because every prefix is also a possible input.
         if index + 1 == lines.len() {
             agrees_with_serde(line);
-            check_words(&outcome);
+            check_outputs(&outcome);
         }
         current = outcome.next.unwrap_or(current);
     }
@@ -54,10 +55,11 @@ fn request(line: &[u8]) -> Request {
     }
 }
 
-/// Our reader is stricter than `serde_json`, and never of another opinion.
+/// Checks that `serde_json` gives the same value for any input that our stricter parser accepts.
 fn agrees_with_serde(line: &[u8]) {
     if let Ok(value) = json::parse(line, &JsonLimits::default()) {
-        let other: serde_json::Value = serde_json::from_slice(line).expect("valid for us");
+        let other: serde_json::Value =
+            serde_json::from_slice(line).expect("our parser accepted the input");
         assert_eq!(value, other);
     }
 }
@@ -78,8 +80,8 @@ fn check_step(current: &Shadow, outcome: &Outcome, verb: Verb, limits: &Limits) 
     }
 }
 
-/// What is stored and what is said.
-fn check_words(outcome: &Outcome) {
+/// Checks the stored form, the response and the published messages.
+fn check_outputs(outcome: &Outcome) {
     if let Some(next) = &outcome.next {
         assert_eq!(Shadow::from_stored(&next.to_stored()).as_ref(), Ok(next));
     }
@@ -93,7 +95,7 @@ fn check_words(outcome: &Outcome) {
         .map(|message| &message.payload)
         .chain([body])
     {
-        serde_json::from_slice::<serde_json::Value>(body).expect("an answer is JSON");
+        serde_json::from_slice::<serde_json::Value>(body).expect("the response is JSON");
     }
     for message in messages {
         let checked = topic::check_name(&message.topic, &topic::Limits::default());

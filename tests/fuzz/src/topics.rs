@@ -1,9 +1,9 @@
-//! Subscriptions and a topic: filters a line, the last line is the topic.
+//! Fuzzes topic matching. The input has one filter per line, and the topic on the last line.
 
 use umbel_core::topic::{Filter, Limits, Match, RetainedIndex, ScanLimit, Trie, aws, check_name};
 
-/// Laws: the trie finds what matching every filter finds, and so does the index of retained topics; when all have gone
-/// nothing is left; the parser of reserved topics takes any name.
+/// Invariants: the trie and the retained index agree with matching each filter directly, the trie
+/// is empty once all filters are removed, and the reserved topic parser never panics.
 pub fn run(data: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(data) else {
         return false;

@@ -1,16 +1,17 @@
-//! The certificate service, alone and in a cluster; there also the metadata, which has to hold on every node at once.
+//! The certificate service on one node and in a cluster, where metadata changes must also apply on
+//! every node immediately.
 
 use std::{collections::BTreeSet, net::SocketAddr, process::Command, thread};
 
 use serde_json::{Value, json};
 use umbel_core::time::Timestamp;
-use umbel_tests::{Cluster, Plan, Session, eventually, outcome, request};
+use umbel_tests::{Cluster, ClusterOptions, Session, eventually, outcome, request};
 
 use super::{Api, COLONS, Dev, JSON, MAC, SENSOR, WARM, frame, issue, tables};
 
-/// Asked until no shard is on the move.
+/// Requests a certificate, retrying while shards move.
 fn credentials(service: SocketAddr) -> Value {
-    eventually("a certificate is told", || {
+    eventually("a certificate is returned", || {
         Some(issue(service, COLONS)).filter(|answer| answer.status == 200)
     })
     .json()
@@ -18,7 +19,7 @@ fn credentials(service: SocketAddr) -> Value {
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-#[expect(clippy::too_many_lines, reason = "one story")]
+#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
     let dev = Dev::start(&[]);
     let (api, service) = (dev.api(), dev.at("f2_certificates"));
@@ -47,7 +48,7 @@ fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
     assert_eq!(
         issue(service, "02:00:5e:10:00:c3").status,
         403,
-        "it is no controller"
+        "the device is not a controller"
     );
 
     let mut first = issue(service, COLONS).json();
@@ -66,7 +67,7 @@ fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
     }
     let time = |text: &Value| Timestamp::parse(text.as_str().unwrap()).unwrap();
     let log = || api.get("provisioning/log")["items"].take();
-    let entry = eventually("it is in the log", || {
+    let entry = eventually("the issuance is logged", || {
         log()
             .as_array()?
             .iter()
@@ -113,7 +114,7 @@ fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
             .arg(dev.folder.path()),
         "",
     );
-    assert_eq!(found.out, "", "no key lies open in data or log");
+    assert_eq!(found.out, "", "no plaintext key in the data or the log");
 }
 
 #[test]
@@ -126,21 +127,21 @@ fn an_expired_certificate_is_replaced_and_an_unlisted_controller_gets_none() {
     assert_eq!(issue(service, COLONS).status, 403);
     dev.api().send("POST", "controller-metadata", &tables());
     let first = credentials(service);
-    eventually("it is replaced", || {
+    eventually("the certificate is replaced", || {
         (credentials(service)["client_cert"] != first["client_cert"]).then_some(())
     });
 }
 
 #[test]
-fn all_nodes_tell_one_certificate_and_decode_by_the_last_change() {
-    let mut cluster = Cluster::with(Plan {
+fn all_nodes_return_the_same_certificate_and_decode_with_the_latest_metadata() {
+    let mut cluster = Cluster::with(ClusterOptions {
         has_certificates: true,
         more: "[f2_certificates]\nbind = \"127.0.0.1:0\"\n",
-        ..Plan::default()
+        ..ClusterOptions::default()
     });
     let services: Vec<_> = cluster
         .running()
-        .map(|node| node.at("f2_certificates"))
+        .map(|node| node.listener_address("f2_certificates"))
         .collect();
     let asked: Vec<_> = services
         .repeat(2)
@@ -152,19 +153,22 @@ fn all_nodes_tell_one_certificate_and_decode_by_the_last_change() {
         .map(|asked| asked.join().unwrap())
         .collect();
     assert_eq!(told.len(), 1);
-    let api = |cluster: &Cluster, n| Api(cluster.node(n).at("http"));
-    // Changes may be repeated, and on a busy machine a shard may be without its owner.
+    let api = |cluster: &Cluster, n| Api(cluster.node(n).listener_address("http"));
+    // Retry, because a shard may lack an owner on a busy machine. The changes are idempotent.
     let change = |api: Api, method: &str, path: &str, body: &Value| {
         eventually(path, || {
-            (api.ask(method, path, &[JSON], body.to_string()).status < 300).then_some(())
+            (api.raw_request(method, path, &[JSON], body.to_string())
+                .status
+                < 300)
+                .then_some(())
         });
     };
     let decodes = |cluster: &Cluster, n, wanted: f64| {
         let mut client = Session::new("gateway");
-        eventually("the gateway is let in", || {
-            (client.try_open(cluster.node(n).at("mqtt")) == Some(0)).then_some(())
+        eventually("the gateway connects", || {
+            (client.try_open(cluster.node(n).listener_address("mqtt")) == Some(0)).then_some(())
         });
-        eventually("one frame is taken", || {
+        eventually("one frame is accepted", || {
             (client.publish(SENSOR, &frame(WARM).to_string()) == 0).then_some(())
         });
         eventually(format!("node {n} decodes {wanted}"), || {
@@ -189,7 +193,11 @@ fn all_nodes_tell_one_certificate_and_decode_by_the_last_change() {
     for n in [1, 2] {
         cluster.node_mut(n).start();
     }
-    assert!(told.contains(&credentials(cluster.node(2).at("f2_certificates")).to_string()));
+    assert!(
+        told.contains(
+            &credentials(cluster.node(2).listener_address("f2_certificates")).to_string()
+        )
+    );
     eventually("the metadata is there", || {
         api(&cluster, 1)
             .get("controller-metadata/datapoints/1")

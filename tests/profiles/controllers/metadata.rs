@@ -1,4 +1,4 @@
-//! Importing, exporting and editing the tables, and who may.
+//! Import, export, editing and permissions of the metadata tables.
 
 use serde_json::{Value, json};
 
@@ -9,8 +9,8 @@ fn export(api: Api) -> Value {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one story")]
-fn tables_come_in_as_people_export_them_and_go_out_as_they_came() {
+#[expect(clippy::too_many_lines, reason = "one scenario")]
+fn tables_import_from_common_export_formats_and_round_trip() {
     let dev = Dev::start(&[]);
     let (api, empty) = (dev.api(), export(dev.api()));
     let utf16 = |text: &str| -> Vec<u8> {
@@ -71,7 +71,7 @@ fn tables_come_in_as_people_export_them_and_go_out_as_they_came() {
     let csv = api.ctl(&["controllers", "export", "--csv", "devices"]);
     assert!(csv.contains("5,'=1+1,2,"), "{csv}");
     let again = api
-        .ask(
+        .raw_request(
             "POST",
             "controller-metadata",
             &[("content-type", "text/csv")],
@@ -97,7 +97,7 @@ fn tables_come_in_as_people_export_them_and_go_out_as_they_came() {
         api.send("POST", "profiles/f2/test", &tried)["metrics"]["CO2"],
         680.0
     );
-    rights_hold(&dev);
+    permissions_are_enforced(&dev);
     api.ctl(&["controllers", "delete", "devices", "5"]);
     assert_eq!(
         api.get("controller-metadata/pins/1"),
@@ -110,11 +110,11 @@ fn tables_come_in_as_people_export_them_and_go_out_as_they_came() {
         [&left["type"], &left["attributes"]["deviceid"]],
         [&json!("f2"), &Value::Null]
     );
-    many_rows_go_in_batches_and_come_in_order(&dev);
+    large_tables_import_in_batches_and_export_in_order(&dev);
 }
 
 #[test]
-fn a_dry_run_warns_of_what_a_file_with_few_columns_would_empty() {
+fn a_dry_run_warns_about_fields_that_missing_columns_would_clear() {
     let dev = Dev::start(&[]);
     let api = dev.api();
     let idle = api.ctl(&["--output", "json", "stream", "status", "f2-sensors"]);
@@ -135,12 +135,12 @@ fn a_dry_run_warns_of_what_a_file_with_few_columns_would_empty() {
     );
 }
 
-fn rights_hold(dev: &Dev) {
+fn permissions_are_enforced(dev: &Dev) {
     let admin =
         std::fs::read_to_string(dev.folder.path().join("data/state/local-admin-token")).unwrap();
     let (api, admin) = (dev.api(), format!("Bearer {}", admin.trim()));
     let put = |path: &str, spec: Value| {
-        api.ask(
+        api.raw_request(
             "PUT",
             path,
             &[JSON, ("authorization", &admin)],
@@ -157,7 +157,7 @@ fn rights_hold(dev: &Dev) {
                 .unwrap()
         );
         move |method: &str, path: &str| {
-            api.ask(
+            api.raw_request(
                 method,
                 path,
                 &[JSON, ("authorization", &bearer)],
@@ -189,8 +189,8 @@ fn rights_hold(dev: &Dev) {
     assert_eq!(local("GET", &wiring).json()["deviceid"], 1);
 }
 
-/// More than a batch of `umbel ctl`, than a page of a shard, and than an ordinary body.
-fn many_rows_go_in_batches_and_come_in_order(dev: &Dev) {
+/// Exceeds a `umbel ctl` batch, a shard page and the usual body size limit.
+fn large_tables_import_in_batches_and_export_in_order(dev: &Dev) {
     let (api, ids) = (dev.api(), 1..=4_500);
     let rows: Vec<_> = ids
         .map(|id| json!({"devicetypeid": id, "typename": format!("{id:040}")}))

@@ -1,4 +1,4 @@
-//! F2 controllers: their certificates, their metadata, and the way of a frame to Kafka and Postgres.
+//! F2 controllers: certificates, metadata, and the pipeline from a frame to Kafka and Postgres.
 
 mod certificates;
 mod metadata;
@@ -9,7 +9,7 @@ use std::{net::SocketAddr, path::PathBuf, process::Command};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use umbel_testbed::Process;
-use umbel_tests::{Answer, Outcome, program, request, umbel};
+use umbel_tests::{HttpResponse, Outcome, program, request, umbel};
 
 const MAC: &str = "02005e1000a1";
 const COLONS: &str = "02:00:5e:10:00:a1";
@@ -58,13 +58,13 @@ impl Dev {
 struct Api(SocketAddr);
 
 impl Api {
-    fn ask(
+    fn raw_request(
         self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
         body: impl AsRef<[u8]>,
-    ) -> Answer {
+    ) -> HttpResponse {
         request(
             self.0,
             method,
@@ -77,14 +77,14 @@ impl Api {
 
     #[track_caller]
     fn send(self, method: &str, path: &str, body: &Value) -> Value {
-        let answer = self.ask(method, path, &[JSON], body.to_string());
+        let answer = self.raw_request(method, path, &[JSON], body.to_string());
         assert!(answer.status < 300, "{path}: {}", answer.text());
         answer.json()
     }
 
-    /// Null if it is refused.
+    /// Returns the JSON body, or null unless the status is 200.
     fn get(self, path: &str) -> Value {
-        let answer = self.ask("GET", path, &[], "");
+        let answer = self.raw_request("GET", path, &[], "");
         if answer.status == 200 {
             answer.json()
         } else {
@@ -115,12 +115,12 @@ impl Api {
     }
 }
 
-fn issue(service: SocketAddr, mac: &str) -> Answer {
+fn issue(service: SocketAddr, mac: &str) -> HttpResponse {
     let body = json!({ "mac": mac }).to_string();
     request(service, "POST", "/issue", &[JSON], body.as_bytes()).unwrap()
 }
 
-/// With the controller's own time, which is of no zone and of another year.
+/// Builds a frame with the controller's own timestamp, which has no time zone and a wrong year.
 fn frame(data: &str) -> Value {
     json!({"timestamp": "2031-12-05 08:00:30.250000", "data": data})
 }

@@ -1,4 +1,5 @@
-//! From a controller's certificate to the rows in Postgres, with Paho, mosquitto's client, and a broker of Kafka's protocol.
+//! The pipeline from a controller's certificate to rows in Postgres, with Paho, the Mosquitto
+//! client and a Kafka-compatible broker.
 
 use std::{
     collections::BTreeMap,
@@ -12,8 +13,8 @@ use serde_json::{Value, json};
 use umbel_core::time::Timestamp;
 use umbel_testbed::{free_addresses, http::metric};
 use umbel_tests::{
-    PATIENCE, Postgres, Running, Session, Wire, eventually, framed, outcome, program, request,
-    tansu, venv,
+    BackgroundProcess, Postgres, RawMqtt, Session, TEST_TIMEOUT, eventually, framed, outcome,
+    program, request, tansu, venv,
 };
 
 use super::{Api, COLD, COLONS, Dev, MAC, SENSOR, WARM, frame, issue, tables};
@@ -26,7 +27,7 @@ const STRIKE: &str = "f2-02005e1000a1/access-control-mode/J2/strike-1";
 struct Controller(Child, Receiver<Value>);
 
 impl Controller {
-    /// With what the certificate service gives it, and nothing else.
+    /// Connects using only the credentials from the certificate service.
     fn connect(dev: &Dev) -> Self {
         let issued = issue(dev.at("f2_certificates"), COLONS).json();
         for name in PEMS {
@@ -49,22 +50,22 @@ impl Controller {
             lines.try_for_each(|line| tell.send(line.unwrap().parse().unwrap()))
         });
         let mut this = Self(child, told);
-        assert_eq!(this.hear(), json!({"connected": true}));
-        this.order(&json!({"subscribe": format!("cmnd/f2-{MAC}/+/+/+")}));
-        assert_eq!(this.hear(), json!({"granted": true}));
+        assert_eq!(this.next_output(), json!({"connected": true}));
+        this.send_instruction(&json!({"subscribe": format!("cmnd/f2-{MAC}/+/+/+")}));
+        assert_eq!(this.next_output(), json!({"granted": true}));
         this
     }
 
-    fn order(&mut self, order: &Value) {
+    fn send_instruction(&mut self, order: &Value) {
         writeln!(self.0.stdin.as_mut().unwrap(), "{order}").unwrap();
     }
 
     fn publish(&mut self, topic: &str, payload: &Value) {
-        self.order(&json!({"topic": topic, "payload": payload.to_string()}));
+        self.send_instruction(&json!({"topic": topic, "payload": payload.to_string()}));
     }
 
-    fn hear(&self) -> Value {
-        self.1.recv_timeout(PATIENCE).unwrap()
+    fn next_output(&self) -> Value {
+        self.1.recv_timeout(TEST_TIMEOUT).unwrap()
     }
 }
 
@@ -75,7 +76,7 @@ impl Drop for Controller {
     }
 }
 
-/// As a script on the controller does.
+/// Publishes as a script on the controller would.
 fn mosquitto_pub(dev: &Dev, topic: &str, payload: &Value) -> Option<i32> {
     let mut command = Command::new("mosquitto_pub");
     command.args([
@@ -96,7 +97,7 @@ fn mosquitto_pub(dev: &Dev, topic: &str, payload: &Value) -> Option<i32> {
     outcome(command.args(["-t", topic, "-m", &payload.to_string()]), "").code
 }
 
-fn drained(api: Api, sink: &str, delivered: u64) {
+fn wait_until_drained(api: Api, sink: &str, delivered: u64) {
     eventually(format!("{sink} has delivered {delivered}"), || {
         let status = &api.get(&format!("sinks/{sink}"))["status"];
         (status["waiting"] == 0 && status["delivered"] == delivered).then_some(())
@@ -110,7 +111,7 @@ fn unknown(api: Api, what: &str) -> f64 {
 
 #[test]
 #[ignore = "system: needs Postgres"]
-#[expect(clippy::too_many_lines, reason = "one story")]
+#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn a_frame_reaches_both_topics_the_table_and_the_sensors_device() {
     let (dev, postgres, [at]) = (
         Dev::start(&[]),
@@ -133,7 +134,7 @@ fn a_frame_reaches_both_topics_the_table_and_the_sensors_device() {
     }
     let mut controller = Controller::connect(&dev);
     api.send("POST", "controller-metadata", &tables());
-    // Another controller's topic reaches nobody.
+    // A message on another controller's topic is not delivered.
     mosquitto_pub(
         &dev,
         "tele/f2-02005e1000b2/sensor-mode/J1/sensor-1",
@@ -141,8 +142,8 @@ fn a_frame_reaches_both_topics_the_table_and_the_sensors_device() {
     );
 
     controller.publish(SENSOR, &frame(WARM));
-    drained(api, "raw", 1);
-    drained(api, "processed", 1);
+    wait_until_drained(api, "raw", 1);
+    wait_until_drained(api, "processed", 1);
     let raw = consume(at, "raw-iot-data", 1).remove(0);
     let time = raw.value["timestamp"].as_str().unwrap();
     let arrival = Timestamp::parse(time).unwrap().millis();
@@ -178,7 +179,7 @@ fn a_frame_reaches_both_topics_the_table_and_the_sensors_device() {
         &format!("stat/f2-{COLONS}/sensor-mode/1/sensor-1"),
         &frame(COLD),
     );
-    eventually("it is cold", || {
+    eventually("the negative temperature arrives", || {
         (api.latest(5, "Temperature") == Some(-5.25)).then_some(())
     });
     assert_eq!(
@@ -193,18 +194,18 @@ fn a_frame_reaches_both_topics_the_table_and_the_sensors_device() {
         let points = api.get("devices/f2-sensor-5/history?metric=Temperature");
         (points["points"].as_array()?.len() == 2).then_some(())
     });
-    drained(api, "table", 2);
+    wait_until_drained(api, "table", 2);
     let hourly = "SELECT sum(count), min(min), max(max) FROM decoded_data_hourly WHERE device_id = 5 AND datapoint_id = 1";
     assert_eq!(postgres.sql(hourly), "2|-5.25|24.5");
 
-    what_is_unknown_or_rubbish_stops_nothing(&dev, &mut controller);
-    drained(api, "raw", 7);
-    drained(api, "processed", 3);
+    unknown_or_malformed_frames_do_not_block_others(&dev, &mut controller);
+    wait_until_drained(api, "raw", 7);
+    wait_until_drained(api, "processed", 3);
     assert_eq!(consume(at, "processed-iot-data", 7)[6].key, "6:4");
-    of_one_time_the_last_value_stays(&dev, &postgres, at);
+    the_last_value_wins_for_equal_timestamps(&dev, &postgres, at);
 }
 
-fn what_is_unknown_or_rubbish_stops_nothing(dev: &Dev, controller: &mut Controller) {
+fn unknown_or_malformed_frames_do_not_block_others(dev: &Dev, controller: &mut Controller) {
     let (api, mut stranger) = (dev.api(), Session::new("stranger"));
     assert_eq!(stranger.try_open(dev.at("mqtt")), Some(0));
     assert_eq!(
@@ -214,7 +215,7 @@ fn what_is_unknown_or_rubbish_stops_nothing(dev: &Dev, controller: &mut Controll
         ),
         0
     );
-    eventually("the stream says why", || {
+    eventually("the stream status shows the cause", || {
         api.ctl(&["stream", "status", "f2-sensors"])
             .contains("MAC address 02005e1000ff")
             .then_some(())
@@ -235,8 +236,13 @@ fn what_is_unknown_or_rubbish_stops_nothing(dev: &Dev, controller: &mut Controll
     );
 }
 
-/// Frames in one write arrive within few milliseconds, so that several have one time, and lie in one batch.
-fn of_one_time_the_last_value_stays(dev: &Dev, postgres: &Postgres, kafka: std::net::SocketAddr) {
+/// Frames sent in one write arrive within a few milliseconds, so several share a timestamp and a
+/// batch.
+fn the_last_value_wins_for_equal_timestamps(
+    dev: &Dev,
+    postgres: &Postgres,
+    kafka: std::net::SocketAddr,
+) {
     let topic = format!("tele/f2-{MAC}/sensor-mode/J2/sensor-2");
     let packet = |volts: u32| {
         let length = [0, u8::try_from(topic.len()).unwrap()];
@@ -250,10 +256,10 @@ fn of_one_time_the_last_value_stays(dev: &Dev, postgres: &Postgres, kafka: std::
             .concat(),
         )
     };
-    let mut wire = Wire::connected(dev.at("mqtt"), "burst", 60);
+    let mut wire = RawMqtt::connected(dev.at("mqtt"), "burst", 60);
     wire.send(&(0..200).flat_map(packet).collect::<Vec<_>>());
-    drained(dev.api(), "processed", 203);
-    drained(dev.api(), "table", 203);
+    wait_until_drained(dev.api(), "processed", 203);
+    wait_until_drained(dev.api(), "table", 203);
     let records = consume(kafka, "processed-iot-data", 207).split_off(6);
     let point = |value: &Value| {
         (
@@ -272,7 +278,7 @@ fn of_one_time_the_last_value_stays(dev: &Dev, postgres: &Postgres, kafka: std::
 
 #[test]
 #[ignore = "system: needs Python packages"]
-fn a_strike_is_switched_and_asked_while_a_script_uses_the_same_certificate() {
+fn a_strike_is_switched_and_queried_while_a_script_uses_the_same_certificate() {
     let dev = Dev::start(&[]);
     let (api, mut controller) = (dev.api(), Controller::connect(&dev));
     let (device, commands) = (format!("devices/{MAC}"), format!("devices/{MAC}/commands"));
@@ -307,7 +313,7 @@ fn a_strike_is_switched_and_asked_while_a_script_uses_the_same_certificate() {
             &commands,
             &json!({"name": name, "payload": payload}),
         );
-        let heard = controller.hear();
+        let heard = controller.next_output();
         assert_eq!(heard["topic"], format!("cmnd/{STRIKE}"));
         let text = heard["payload"].as_str().unwrap();
         assert_eq!(
@@ -332,7 +338,7 @@ fn a_strike_is_switched_and_asked_while_a_script_uses_the_same_certificate() {
 }
 
 #[test]
-fn the_simulator_plays_its_story_without_any_setup() {
+fn the_simulator_runs_without_any_setup() {
     let dev = Dev::start(&[]);
     let (api, ports) = (
         dev.api(),
@@ -342,7 +348,7 @@ fn the_simulator_plays_its_story_without_any_setup() {
         ),
     );
     let mut command = Command::new(program("umbel-loadtest"));
-    let _simulator = Running::start(
+    let _simulator = BackgroundProcess::start(
         command
             .args([
                 "controllers",

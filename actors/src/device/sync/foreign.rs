@@ -2,32 +2,36 @@
 
 use umbel_core::{
     ids::DeviceId,
-    sites::{Clash, Content, End, Item, Side, Why, content, retract},
+    sites::{
+        ConflictReason, ConflictingWrite, Content, FieldConflict, SyncItem, SyncSide, content,
+        reconcile_moved,
+    },
 };
 use umbel_storage::table::Write;
 
 use crate::{
-    device::{cache::Hot, decide::Turn},
+    device::{cache::DeviceCache, decide::CommandContext},
     model::Refused,
     sites::{
-        rows::Changes,
-        rpc::{Incoming, Party},
+        rows::SiteWrites,
+        rpc::{Incoming, LinkedSite},
     },
 };
 
-impl Turn<'_> {
-    /// A certificate that a site revoked before it knew of the move. Those that the device got since have no replica, and are
-    /// beyond its reach; a ban would hit them, too.
+impl CommandContext<'_> {
+    /// Accepts a revocation that a site made before it learned of the device's move. Newer
+    /// certificates have no replica there, so the site cannot revoke them. A ban is not accepted
+    /// because it would cover them too.
     pub(super) fn late_revocation(
         &self,
         device: &DeviceId,
-        party: &Party,
+        party: &LinkedSite,
         incoming: &Incoming,
     ) -> Result<Option<Content>, Refused> {
-        if !matches!(incoming.item, Item::Certificate(..)) {
+        if !matches!(incoming.item, SyncItem::Certificate(..)) {
             return Ok(None);
         }
-        let changes = Changes::new(self.shard.rows(), party, self.now());
+        let changes = SiteWrites::new(self.shard.rows(), party, self.now());
         let may = changes.is_leaving(device)? && changes.load(&incoming.item)?.replica.exists();
         let said = incoming.replica.content();
         Ok(said.filter(|said| may && content::is_revoked(said)))
@@ -37,21 +41,22 @@ impl Turn<'_> {
     pub(super) fn refusal(
         &self,
         device: &DeviceId,
-        party: &Party,
+        party: &LinkedSite,
         incoming: &Incoming,
-        hot: &Hot,
+        hot: &DeviceCache,
     ) -> Result<Vec<Write>, Refused> {
         let (item, theirs, now) = (&incoming.item, &incoming.replica, self.now());
-        let mut changes = Changes::new(self.shard.rows(), party, now);
+        let mut changes = SiteWrites::new(self.shard.rows(), party, now);
         let (mut stored, is_leaving) = (changes.load(item)?, changes.is_leaving(device)?);
         stored.replica.observe(None, party.end, now);
-        let is_unaware = !theirs.has_seen(&stored.replica) || theirs.has_outlived(&stored.replica);
+        let is_unaware =
+            !theirs.has_seen(&stored.replica) || theirs.survived_deletion(&stored.replica);
         let was_moved = (stored.queued > 0 || is_leaving) && is_unaware;
-        let is_record = matches!(item, Item::Device(_));
-        if was_moved && (is_record || matches!(item, Item::Shadow(..))) {
-            let retracted = retract(&stored.replica, theirs, now);
+        let is_record = matches!(item, SyncItem::Device(_));
+        if was_moved && (is_record || matches!(item, SyncItem::Shadow(..))) {
+            let retracted = reconcile_moved(&stored.replica, theirs, now);
             stored.replica = retracted.replica;
-            changes.clashed(item, retracted.clashes)?;
+            changes.log_conflicts(item, retracted.clashes)?;
             if is_record && is_leaving {
                 changes.store_moved(stored)?;
             } else {
@@ -61,31 +66,31 @@ impl Turn<'_> {
         }
         let (why, at) = if is_record {
             (
-                Why::NameTaken,
+                ConflictReason::NameTaken,
                 hot.record().map_or(now, |record| record.created_at),
             )
-        } else if matches!(item, Item::Certificate(..) | Item::Ban(_))
+        } else if matches!(item, SyncItem::Certificate(..) | SyncItem::Ban(_))
             && !stored.replica.has_seen(theirs)
-            && changes.load(&Item::Device(device.clone()))?.queued > 0
+            && changes.load(&SyncItem::Device(device.clone()))?.queued > 0
         {
-            (Why::Moved, now)
+            (ConflictReason::Moved, now)
         } else {
             return Ok(Vec::new());
         };
-        if let Some(lost) = theirs.side().filter(|_| theirs.exists()) {
+        if let Some(lost) = theirs.to_write().filter(|_| theirs.exists()) {
             // The site must not learn what the cloud has.
-            let kept = Side {
-                end: End::Cloud,
+            let kept = ConflictingWrite {
+                end: SyncSide::Cloud,
                 at,
                 value: Some("{}".to_owned()),
             };
-            let clash = Clash {
+            let clash = FieldConflict {
                 member: String::new(),
                 why,
                 kept,
                 lost,
             };
-            changes.clashed(item, vec![clash])?;
+            changes.log_conflicts(item, vec![clash])?;
         }
         Ok(changes.writes)
     }

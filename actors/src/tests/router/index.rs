@@ -1,4 +1,4 @@
-//! What owners know of their devices: lists and numbers over three nodes, while devices change and owners die.
+//! The device index: lists and counts over three nodes, while devices change and owners fail.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,10 +10,10 @@ use umbel_core::{
 };
 
 use super::{
-    super::{device, hello},
-    net::{Net, SHARDS},
+    super::{connect_request, device},
+    net::{SHARDS, TestCluster},
 };
-use crate::{Counted, DeviceView, Filter};
+use crate::{ClusterTally, DeviceView, Filter};
 
 const DEVICES: usize = 60;
 
@@ -21,20 +21,20 @@ fn name(number: usize) -> DeviceId {
     device(&format!("d{number:02}"))
 }
 
-fn wanted(query: &str) -> Filter {
+fn query_filter(query: &str) -> Filter {
     Filter {
         query: Some(Query::parse(query).expect("a query")),
         ..Filter::default()
     }
 }
 
-/// Three nodes that own shards, and devices at two sites, made through all of them.
-async fn fleet() -> Arc<Net> {
-    let net = Net::new(3).await;
+/// Starts three shard owners and creates devices at two sites through all of them.
+async fn fleet() -> Arc<TestCluster> {
+    let net = TestCluster::new(3).await;
     for shard in 0..SHARDS {
-        net.give(ShardId(shard), Some(1 + u64::from(shard) % 3));
+        net.set_owner(ShardId(shard), Some(1 + u64::from(shard) % 3));
     }
-    net.settled().await;
+    net.wait_until_served().await;
     for number in 0..DEVICES {
         let site = if number % 3 == 0 { "hq" } else { "plant" };
         let patch = format!(r#"{{"site":"{site}","attributes":{{"n":"{number}"}}}}"#);
@@ -45,10 +45,13 @@ async fn fleet() -> Arc<Net> {
     net
 }
 
-async fn list(net: &Net, node: u64, query: &str) -> Vec<DeviceView> {
+async fn list(net: &TestCluster, node: u64, query: &str) -> Vec<DeviceView> {
     let (mut devices, mut after) = (Vec::new(), None);
     loop {
-        let page = net.router(node).devices(wanted(query), after, 7).await;
+        let page = net
+            .router(node)
+            .devices(query_filter(query), after, 7)
+            .await;
         let page = page.expect("read");
         devices.extend(page.devices);
         after = page.next;
@@ -58,14 +61,14 @@ async fn list(net: &Net, node: u64, query: &str) -> Vec<DeviceView> {
     }
 }
 
-async fn tally(net: &Net, node: u64, query: &str, by: &str) -> Counted {
+async fn tally(net: &TestCluster, node: u64, query: &str, by: &str) -> ClusterTally {
     let by = (!by.is_empty()).then(|| by.to_owned());
-    let counted = net.router(node).tally(wanted(query), by).await;
+    let counted = net.router(node).tally(query_filter(query), by).await;
     counted.expect("counted")
 }
 
 #[tokio::test]
-async fn a_list_has_each_device_as_it_is_while_devices_change() {
+async fn lists_stay_consistent_while_devices_change() {
     let net = fleet().await;
     let moving = {
         let net = Arc::clone(&net);
@@ -75,7 +78,7 @@ async fn a_list_has_each_device_as_it_is_while_devices_change() {
                 let patch = r#"{"site":"moved"}"#.into();
                 let moved = router.set_attributes(&id, patch, None).await;
                 moved.expect("changed");
-                // Whoever was answered finds it, wherever they ask.
+                // An acknowledged change is visible on every node.
                 let query = format!("site:moved attributes.n:{number}");
                 let found = list(&net, 1 + (number as u64 + 1) % 3, &query).await;
                 assert_eq!(found.len(), 1, "{id}");
@@ -89,7 +92,7 @@ async fn a_list_has_each_device_as_it_is_while_devices_change() {
         let site = |view: &DeviceView| view.record.attributes.site.clone();
         let sites: Vec<_> = devices.iter().filter_map(site).collect();
         let at = |wanted: &str| sites.iter().filter(|site| *site == wanted).count();
-        assert_eq!(at("hq"), DEVICES / 3, "those who stayed are there");
+        assert_eq!(at("hq"), DEVICES / 3, "unchanged devices are listed");
         assert_eq!(at("moved"), 0);
         tokio::task::yield_now().await;
     }
@@ -100,9 +103,11 @@ async fn a_list_has_each_device_as_it_is_while_devices_change() {
 }
 
 #[tokio::test]
-async fn numbers_are_whole_again_once_a_dead_owner_has_heirs() {
+async fn counts_are_complete_again_after_failover() {
     let net = fleet().await;
-    net.connect(1, "d00", hello(None)).await.expect("admitted");
+    net.connect(1, "d00", connect_request(None))
+        .await
+        .expect("admitted");
     let all = tally(&net, 1, "*", "site").await;
     let third = DEVICES as u64 / 3;
     assert_eq!(all.tally.ranked(), [("plant", 2 * third), ("hq", third)]);
@@ -116,25 +121,25 @@ async fn numbers_are_whole_again_once_a_dead_owner_has_heirs() {
         .collect();
     net.kill(2);
     let some = tally(&net, 1, "*", "site").await;
-    assert_eq!(some.missing, lost, "it says what it does not know");
+    assert_eq!(some.missing, lost, "missing shards are reported");
     assert!(some.tally.count < all.tally.count);
 
     for shard in lost {
-        net.give(shard, Some(3));
+        net.set_owner(shard, Some(3));
     }
-    net.settled().await;
+    net.wait_until_served().await;
     assert_eq!(tally(&net, 1, "*", "site").await, all);
 }
 
 #[tokio::test]
-async fn numbers_are_the_same_while_a_node_does_not_know_them() {
+async fn counts_are_the_same_without_the_count_rpc() {
     let net = fleet().await;
     let all = tally(&net, 1, "site:hq OR attributes.n:7", "site").await;
-    assert_eq!(net.asked("count"), 2, "the two other owners");
-    net.site(1).nodes.set_oldest_release(Release::FIRST);
+    assert_eq!(net.rpc_count("count"), 2, "the two other owners");
+    net.node(1).nodes.set_oldest_release(Release::FIRST);
     let pages = tally(&net, 1, "site:hq OR attributes.n:7", "site").await;
     assert_eq!(pages, all);
-    assert_eq!(net.asked("count"), 2);
+    assert_eq!(net.rpc_count("count"), 2);
     let expected = Tally {
         count: 21,
         values: [("hq".to_owned(), 20), ("plant".to_owned(), 1)].into(),
@@ -146,13 +151,13 @@ async fn numbers_are_the_same_while_a_node_does_not_know_them() {
 #[tokio::test]
 async fn a_node_of_release_0_2_gets_searches_but_no_sort_request() {
     let net = fleet().await;
-    net.site(1).nodes.set_oldest_release(Release::V0_2);
+    net.node(1).nodes.set_oldest_release(Release::V0_2);
     let router = net.router(1);
     let sort = "site".parse().expect("an order");
     let page = router.sorted_devices(Filter::default(), sort, None, 7);
     assert_eq!(page.await, Ok(None));
-    assert_eq!(net.asked("sorted"), 0);
-    let search = Filter::default().among(&Query::search("Q").expect("a search"));
+    assert_eq!(net.rpc_count("sorted"), 0);
+    let search = Filter::default().within_scope(&Query::search("Q").expect("a search"));
     let found = router.devices(search, None, DEVICES).await.expect("read");
     assert_eq!(found.devices.len(), DEVICES / 3);
 }
@@ -161,7 +166,9 @@ async fn a_node_of_release_0_2_gets_searches_but_no_sort_request() {
 async fn sorting_by_last_seen_uses_activity_that_no_record_has() {
     let net = fleet().await;
     for id in ["d07", "d08"] {
-        net.connect(1, id, hello(None)).await.expect("admitted");
+        net.connect(1, id, connect_request(None))
+            .await
+            .expect("admitted");
         net.clock.advance(Duration::from_secs(1));
     }
     for node in 1..=3 {

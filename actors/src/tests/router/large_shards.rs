@@ -1,25 +1,29 @@
-//! What owners and gateways have to do otherwise when a shard has a hundred thousand clients.
+//! Optimizations of owners and gateways for shards with 100,000 clients.
 
 use umbel_core::ids::NodeId;
 
-use super::net::{Net, shard};
+use super::net::{TestCluster, shard};
 use crate::{
-    bookkeeping::incarnations::Life,
+    bookkeeping::incarnations::Incarnation,
     gateway::rpc::Resync,
     rpc::{FleetRequest, FleetResponse},
-    tests::{client, hello},
-    upkeep::gateway_sweep::have_all_answered,
+    tests::{client, connect_request},
+    upkeep::gateway_sweep::are_all_confirmed,
 };
 
-const GATEWAY: Life = Life {
+const GATEWAY: Incarnation = Incarnation {
     node: NodeId(1),
     boot: 1,
 };
 
 #[tokio::test]
-async fn g7_the_time_that_a_shard_takes_to_read_is_not_taken_from_gateways_to_answer() {
-    let net = Net::new(2).await;
-    let shard = net.router(2).local().numbered(shard("d")).expect("a shard");
+async fn g7_recovery_time_does_not_count_toward_the_resync_timeout() {
+    let net = TestCluster::new(2).await;
+    let shard = net
+        .router(2)
+        .local()
+        .shard_by_id(shard("d"))
+        .expect("a shard");
     let (term, within) = (
         shard.term().expect("served"),
         shard.common.config.resync_within,
@@ -35,11 +39,21 @@ async fn g7_the_time_that_a_shard_takes_to_read_is_not_taken_from_gateways_to_an
 
 #[tokio::test]
 async fn connections_that_are_as_recorded_are_confirmed_without_the_store() {
-    let net = Net::new(2).await;
-    let older = net.connect(1, "d", hello(None)).await.expect("admitted");
-    let epoch = net.connect(1, "d", hello(None)).await.expect("admitted");
+    let net = TestCluster::new(2).await;
+    let older = net
+        .connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
+    let epoch = net
+        .connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
     let owner = net.router(2);
-    let term = owner.local().numbered(shard("d")).expect("a shard").term();
+    let term = owner
+        .local()
+        .shard_by_id(shard("d"))
+        .expect("a shard")
+        .term();
     let holds = |epoch| {
         let part = Resync {
             shard: shard("d"),
@@ -60,18 +74,24 @@ async fn connections_that_are_as_recorded_are_confirmed_without_the_store() {
 }
 
 #[tokio::test]
-async fn a_walk_in_pages_meets_each_client_of_one_gateway_once() {
-    let net = Net::new(3).await;
+async fn a_paginated_scan_returns_each_client_of_a_gateway_once() {
+    let net = TestCluster::new(3).await;
     let ids = (0..)
         .map(|n| format!("d{n:03}"))
         .filter(|id| shard(id) == shard("d"));
     let ids: Vec<_> = ids.take(12).collect();
     for (id, node) in ids.iter().zip([1, 2].into_iter().cycle()) {
-        net.connect(node, id, hello(None)).await.expect("admitted");
+        net.connect(node, id, connect_request(None))
+            .await
+            .expect("admitted");
     }
-    let shard = net.router(3).local().numbered(shard("d")).expect("a shard");
+    let shard = net
+        .router(3)
+        .local()
+        .shard_by_id(shard("d"))
+        .expect("a shard");
     let expected: Vec<_> = ids.iter().step_by(2).map(|id| client(id)).collect();
-    let life = shard.find(&expected[0]).expect("known").life();
+    let life = shard.find(&expected[0]).expect("known").incarnation_id();
     for limit in [1, 5, 12, 13] {
         let (mut found, mut cursor) = shard.clients_of(life, None, limit);
         while let Some(after) = cursor {
@@ -84,24 +104,33 @@ async fn a_walk_in_pages_meets_each_client_of_one_gateway_once() {
 }
 
 #[tokio::test]
-async fn the_walk_is_spared_when_a_gateway_has_named_all_its_own_and_not_as_many_others() {
-    let net = Net::new(3).await;
+async fn the_scan_is_skipped_only_when_a_gateway_has_confirmed_all_its_clients() {
+    let net = TestCluster::new(3).await;
     let ids = (0..).map(|n| format!("d{n:03}"));
     let ids: Vec<_> = ids.filter(|id| shard(id) == shard("d")).take(3).collect();
     for (id, node) in ids.iter().zip([1, 2, 1]) {
-        net.connect(node, id, hello(None)).await.expect("admitted");
+        net.connect(node, id, connect_request(None))
+            .await
+            .expect("admitted");
     }
-    let shard = net.router(3).local().numbered(shard("d")).expect("a shard");
-    let life = shard.find(&client(&ids[0])).expect("known").life();
-    // Of a life that nobody has, so that only this test answers it.
-    let nobody = Life {
+    let shard = net
+        .router(3)
+        .local()
+        .shard_by_id(shard("d"))
+        .expect("a shard");
+    let life = shard
+        .find(&client(&ids[0]))
+        .expect("known")
+        .incarnation_id();
+    // Use an incarnation that does not exist, so that only this test responds.
+    let nobody = Incarnation {
         boot: 99,
         ..GATEWAY
     };
     let until = shard.common.clock.tick() + shard.common.config.resync_within;
     let roll = shard.rolls.open(nobody, until);
     for (id, is_complete) in ids.iter().zip([false, false, true]) {
-        roll.answer(client(id));
-        assert_eq!(have_all_answered(&shard, &roll, life), is_complete, "{id}");
+        roll.confirm(client(id));
+        assert_eq!(are_all_confirmed(&shard, &roll, life), is_complete, "{id}");
     }
 }

@@ -1,4 +1,4 @@
-//! Behaviour of the cluster's face: who is asked, what is applied once, and what becomes of those whose node is gone.
+//! Tests of the fleet router: routing, deduplication and node failure.
 
 mod index;
 mod large_shards;

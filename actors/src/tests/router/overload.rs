@@ -1,4 +1,4 @@
-//! What must not become work when a cluster is short of processors: that work would keep it so.
+//! A CPU-starved cluster must not create extra work that prolongs the overload.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -10,9 +10,9 @@ use umbel_core::{
     device::Presence,
     ids::{NodeId, SessionEpoch},
 };
-use umbel_storage::nodes::Reach;
+use umbel_storage::nodes::Reachability;
 
-use super::net::{Fate, Net, shard};
+use super::net::{RpcOutcome, TestCluster, shard};
 use crate::{
     gateway::{
         digest::Digest,
@@ -20,36 +20,40 @@ use crate::{
     },
     ports::Clock as _,
     rpc::{FleetRequest, FleetResponse},
-    tests::{a_while, client, count, eventually, hello},
+    tests::{client, connect_request, count, eventually, let_timers_fire},
 };
 
-/// Three clients of one shard: the first two at node 1, the last at node 2. Node 3 owns it, and nobody compares unasked.
-async fn three() -> (Arc<Net>, Vec<(String, SessionEpoch)>) {
-    let net = Net::new(3).await;
-    net.fates(|label| match label {
-        "summary" | "resync" => Fate::Unsent,
-        _ => Fate::Passes,
+/// Connects three clients of one shard: two to node 1 and one to node 2. Node 3 owns the shard.
+/// Automatic resyncs are blocked.
+async fn connect_three_clients() -> (Arc<TestCluster>, Vec<(String, SessionEpoch)>) {
+    let net = TestCluster::new(3).await;
+    net.set_rpc_filter(|label| match label {
+        "summary" | "resync" => RpcOutcome::RequestLost,
+        _ => RpcOutcome::Delivered,
     });
     let ids = (0..).map(|n| format!("d{n:03}"));
     let mut clients = Vec::new();
     for (id, node) in ids.filter(|id| shard(id) == shard("d")).zip([1, 1, 2]) {
-        let epoch = net.connect(node, &id, hello(None)).await.expect("admitted");
+        let epoch = net
+            .connect(node, &id, connect_request(None))
+            .await
+            .expect("admitted");
         clients.push((id, epoch));
     }
     (net, clients)
 }
 
-/// What the owner says to a summary of node 1.
-async fn agrees(net: &Net, open: &[(String, SessionEpoch)], unsettled: &[&str]) -> bool {
+/// Sends the owner a summary from node 1 and returns whether it matches.
+async fn agrees(net: &TestCluster, open: &[(String, SessionEpoch)], unsettled: &[&str]) -> bool {
     let owner = net.router(net.owner(shard("d")).expect("owned"));
-    let of = owner.local().numbered(shard("d")).expect("a shard");
+    let of = owner.local().shard_by_id(shard("d")).expect("a shard");
     let open = open.iter();
     let summary = CompareDigest {
         shard: of.id,
         term: of.term().expect("served"),
         boot: 1,
         open: open
-            .map(|(id, epoch)| Digest::of(&client(id), *epoch))
+            .map(|(id, epoch)| Digest::for_connection(&client(id), *epoch))
             .sum(),
         unsettled: unsettled.iter().map(|id| client(id)).collect(),
     };
@@ -58,8 +62,8 @@ async fn agrees(net: &Net, open: &[(String, SessionEpoch)], unsettled: &[&str]) 
 }
 
 #[tokio::test]
-async fn an_owner_agrees_to_a_summary_of_just_the_connections_that_it_has() {
-    let (net, all) = three().await;
+async fn a_summary_matches_only_the_exact_set_of_connections() {
+    let (net, all) = connect_three_clients().await;
     assert!(agrees(&net, &all[..2], &[]).await);
     assert!(!agrees(&net, &all[..1], &[]).await, "one is missing");
     assert!(!agrees(&net, &all, &[]).await, "one is another gateway's");
@@ -70,37 +74,39 @@ async fn an_owner_agrees_to_a_summary_of_just_the_connections_that_it_has() {
 }
 
 #[tokio::test]
-async fn g7_no_summary_hides_that_connections_were_called_lost() {
-    let (net, all) = three().await;
-    net.sees(3, 1, Reach::Gone);
+async fn g7_a_summary_never_matches_connections_marked_lost() {
+    let (net, all) = connect_three_clients().await;
+    net.set_reachability(3, 1, Reachability::Gone);
     assert!(!agrees(&net, &all[..2], &[]).await, "it may be dead");
-    net.becomes(3, &all[0].0, Presence::Stale).await;
-    net.sees(3, 1, Reach::Connected);
+    net.wait_for_presence(3, &all[0].0, Presence::Stale).await;
+    net.set_reachability(3, 1, Reachability::Connected);
     assert!(!agrees(&net, &all[..2], &[]).await);
 }
 
 #[tokio::test]
-async fn g7_a_summary_answers_a_new_owner_for_all_connections() {
-    let (net, all) = three().await;
-    net.give_all(Some(2));
-    net.settled().await;
+async fn g7_a_summary_confirms_all_connections_to_a_new_owner() {
+    let (net, all) = connect_three_clients().await;
+    net.set_all_owners(Some(2));
+    net.wait_until_served().await;
     assert!(agrees(&net, &all[..2], &[]).await);
-    eventually("nobody is waited for", || !net.is_calling()).await;
+    eventually("no resync is pending", || !net.is_resync_pending()).await;
     assert_eq!(count(&net.router(2), Presence::Online), 3);
 }
 
 #[tokio::test]
-async fn gateways_tell_a_new_owner_a_summary_unless_a_node_does_not_know_what_that_is() {
+async fn gateways_send_a_summary_only_if_all_nodes_support_it() {
     for (release, is_told) in [(Release::THIS, true), (Release::FIRST, false)] {
-        let net = Net::new(3).await;
-        net.connect(1, "d", hello(None)).await.expect("admitted");
-        net.site(1).nodes.set_oldest_release(release);
-        net.give_all(Some(2));
-        net.settled().await;
+        let net = TestCluster::new(3).await;
+        net.connect(1, "d", connect_request(None))
+            .await
+            .expect("admitted");
+        net.node(1).nodes.set_oldest_release(release);
+        net.set_all_owners(Some(2));
+        net.wait_until_served().await;
         let asked = |label| net.asked.lock().contains(&(NodeId(1), NodeId(2), label));
-        eventually("the owner has heard all of it", || !net.is_calling()).await;
+        eventually("the resync is complete", || !net.is_resync_pending()).await;
         if is_told {
-            eventually("a summary is told", || asked("summary")).await;
+            eventually("a summary is sent", || asked("summary")).await;
         } else {
             assert!(asked("resync") && !asked("summary"));
         }
@@ -108,69 +114,86 @@ async fn gateways_tell_a_new_owner_a_summary_unless_a_node_does_not_know_what_th
 }
 
 #[tokio::test]
-async fn g7_clients_of_a_gateway_that_is_slow_to_answer_are_doubted_only_when_its_link_is_down() {
-    let (net, _) = three().await;
-    net.give_all(Some(2));
-    net.settled().await;
+async fn g7_clients_of_a_slow_gateway_become_stale_only_when_its_link_is_down() {
+    let (net, _) = connect_three_clients().await;
+    net.set_all_owners(Some(2));
+    net.wait_until_served().await;
     let online = || count(&net.router(2), Presence::Online);
     for _ in 0..3 {
         net.clock.advance(Duration::from_secs(20));
-        net.looked().await;
-        a_while().await;
+        net.wait_for_maintenance().await;
+        let_timers_fire().await;
     }
     assert_eq!(online(), 3);
-    net.sees(2, 1, Reach::Unreachable);
-    a_while().await;
+    net.set_reachability(2, 1, Reachability::Unreachable);
+    let_timers_fire().await;
     net.clock.advance(Duration::from_secs(6));
     eventually("its clients are stale", || online() == 1).await;
 }
 
 #[tokio::test]
-async fn g7_who_came_while_a_gateway_was_waited_for_is_lost_with_it_like_the_others() {
-    let (net, _) = three().await;
-    net.give_all(Some(2));
-    net.settled().await;
-    net.connect(1, "d", hello(None)).await.expect("admitted");
+async fn g7_a_client_that_connected_during_a_resync_is_lost_with_its_gateway() {
+    let (net, _) = connect_three_clients().await;
+    net.set_all_owners(Some(2));
+    net.wait_until_served().await;
+    net.connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
     let dead = net.kill(1);
-    net.gone(&dead);
-    net.becomes(2, "d", Presence::Stale).await;
+    net.confirm_dead(&dead);
+    net.wait_for_presence(2, "d", Presence::Stale).await;
 }
 
-/// Node 3 has had no lease for so long.
-async fn lapse(net: &Net, span: Duration) {
-    let of = net.router(3).local().numbered(shard("d")).expect("a shard");
+/// Suspends the lease of node 3 for `span`.
+async fn lapse(net: &TestCluster, span: Duration) {
+    let of = net
+        .router(3)
+        .local()
+        .shard_by_id(shard("d"))
+        .expect("a shard");
     net.is_lapsed.store(true, Ordering::SeqCst);
     let is_noticed = || of.lapse.is_recent(net.clock.tick(), Duration::ZERO);
     eventually("the lapse is noticed", is_noticed).await;
     net.clock.advance(span);
-    a_while().await;
+    let_timers_fire().await;
 }
 
 #[tokio::test]
-async fn g7_a_grace_that_ends_in_a_long_lapse_waits_for_the_word_of_its_gateway() {
-    let (net, all) = three().await;
-    net.sees(3, 1, Reach::Gone);
-    net.becomes(3, &all[0].0, Presence::Stale).await;
-    net.sees(3, 1, Reach::Connected);
+async fn g7_a_grace_period_that_ends_in_a_long_lease_lapse_waits_for_the_gateway() {
+    let (net, all) = connect_three_clients().await;
+    net.set_reachability(3, 1, Reachability::Gone);
+    net.wait_for_presence(3, &all[0].0, Presence::Stale).await;
+    net.set_reachability(3, 1, Reachability::Connected);
     lapse(&net, Duration::from_secs(40)).await;
     net.is_lapsed.store(false, Ordering::SeqCst);
-    let of = net.router(3).local().numbered(shard("d")).expect("a shard");
+    let of = net
+        .router(3)
+        .local()
+        .shard_by_id(shard("d"))
+        .expect("a shard");
     eventually("its end is noticed", || of.lapse.long_ended().is_some()).await;
     net.clock.advance(Duration::from_secs(2));
-    a_while().await;
+    let_timers_fire().await;
     assert_eq!(net.presence(3, &all[0].0).await, Presence::Stale);
-    net.all_pass();
-    net.becomes(3, &all[0].0, Presence::Online).await;
+    net.clear_rpc_filter();
+    net.wait_for_presence(3, &all[0].0, Presence::Online).await;
 }
 
 #[tokio::test]
-async fn an_owner_that_leads_without_a_lease_keeps_what_it_has_read() {
-    let (net, _) = three().await;
-    let of = net.router(3).local().numbered(shard("d")).expect("a shard");
+async fn a_leader_without_a_lease_keeps_its_recovered_state() {
+    let (net, _) = connect_three_clients().await;
+    let of = net
+        .router(3)
+        .local()
+        .shard_by_id(shard("d"))
+        .expect("a shard");
     let term = of.term().expect("served");
     lapse(&net, Duration::from_secs(10)).await;
-    assert_eq!(of.shown(), Some(term));
+    assert_eq!(of.recovered_term(), Some(term));
 
-    net.give(of.id, None);
-    eventually("who does not lead forgets", || of.shown().is_none()).await;
+    net.set_owner(of.id, None);
+    eventually("a former leader drops its state", || {
+        of.recovered_term().is_none()
+    })
+    .await;
 }

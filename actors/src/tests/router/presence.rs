@@ -1,13 +1,13 @@
-//! What becomes of clients whose gateway, owner, or both are gone.
+//! Presence of clients after their gateway, their shard owner or both fail.
 
 use std::time::Duration;
 
 use umbel_core::device::{DisconnectReason, Presence};
-use umbel_storage::nodes::Reach;
+use umbel_storage::nodes::Reachability;
 
 use super::{
-    super::{a_while, awake, client, count, eventually, hello, will},
-    net::{Net, shard},
+    super::{awake, client, connect_request, count, eventually, let_timers_fire, will},
+    net::{TestCluster, shard},
 };
 use crate::{Delivery, FleetEventKind, ports::EvictReason};
 
@@ -17,43 +17,45 @@ fn name(number: u32) -> String {
     format!("d{number:02}")
 }
 
-async fn crowd(net: &Net, node: u64, count: u32) {
+async fn connect_clients(net: &TestCluster, node: u64, count: u32) {
     for number in 0..count {
         let id = name(number);
-        let hello = hello(Some(will(&format!("will/{id}"), 0)));
+        let hello = connect_request(Some(will(&format!("will/{id}"), 0)));
         net.connect(node, &id, hello).await.expect("admitted");
     }
 }
 
-fn wills(net: &Net, count: u32) -> Vec<usize> {
+fn wills(net: &TestCluster, count: u32) -> Vec<usize> {
     (0..count)
         .map(|number| net.count(&format!("will/{}", name(number))))
         .collect()
 }
 
 #[tokio::test]
-async fn f3_a_dead_gateway_makes_stale_then_offline_with_one_will_for_those_not_back() {
-    let net = Net::new(3).await;
-    crowd(&net, 1, 20).await;
+async fn f3_clients_of_a_dead_gateway_go_stale_then_offline_with_one_will() {
+    let net = TestCluster::new(3).await;
+    connect_clients(&net, 1, 20).await;
     let dead = net.kill(1);
     net.clock.advance(Duration::from_secs(1));
-    a_while().await;
+    let_timers_fire().await;
     assert_eq!(
         net.presence(2, "d00").await,
         Presence::Online,
         "a broken link proves nothing"
     );
-    net.gone(&dead);
+    net.confirm_dead(&dead);
     for number in 0..20 {
-        net.becomes(2, &name(number), Presence::Stale).await;
+        net.wait_for_presence(2, &name(number), Presence::Stale)
+            .await;
     }
     for number in 0..10 {
-        let hello = hello(Some(will(&format!("will/{}", name(number)), 0)));
+        let hello = connect_request(Some(will(&format!("will/{}", name(number)), 0)));
         net.connect(2, &name(number), hello).await.expect("back");
     }
     net.clock.advance(GRACE);
     for number in 10..20 {
-        net.becomes(2, &name(number), Presence::Offline).await;
+        net.wait_for_presence(2, &name(number), Presence::Offline)
+            .await;
     }
     let expected: Vec<_> = (0..20).map(|number| usize::from(number >= 10)).collect();
     assert_eq!(wills(&net, 20), expected);
@@ -63,88 +65,93 @@ async fn f3_a_dead_gateway_makes_stale_then_offline_with_one_will_for_those_not_
 }
 
 #[tokio::test]
-async fn f3_the_grace_of_a_dead_gateway_does_not_begin_anew_with_each_owner() {
-    let net = Net::new(3).await;
-    crowd(&net, 1, 4).await;
+async fn f3_an_owner_change_does_not_restart_the_grace_period() {
+    let net = TestCluster::new(3).await;
+    connect_clients(&net, 1, 4).await;
     let dead = net.kill(1);
-    net.gone(&dead);
-    net.becomes(2, "d00", Presence::Stale).await;
+    net.confirm_dead(&dead);
+    net.wait_for_presence(2, "d00", Presence::Stale).await;
     for second in 0..32 {
         if second % 8 == 7 {
-            net.give_all(Some(2 + second / 8 % 2));
-            net.settled().await;
+            net.set_all_owners(Some(2 + second / 8 % 2));
+            net.wait_until_served().await;
         }
         net.clock.advance(Duration::from_secs(1));
-        net.looked().await;
+        net.wait_for_maintenance().await;
     }
     for number in 0..4 {
-        net.becomes(2, &name(number), Presence::Offline).await;
+        net.wait_for_presence(2, &name(number), Presence::Offline)
+            .await;
     }
     assert_eq!(wills(&net, 4), [1; 4]);
 }
 
 #[tokio::test]
 async fn f4_owner_and_gateway_dead_together_give_exactly_one_will() {
-    let net = Net::new(3).await;
-    crowd(&net, 1, 12).await;
+    let net = TestCluster::new(3).await;
+    connect_clients(&net, 1, 12).await;
     let gateway = net.kill(1);
     let owner = net.kill(3);
-    net.give_all(Some(2));
-    net.settled().await;
-    net.gone(&owner);
-    net.gone(&gateway);
+    net.set_all_owners(Some(2));
+    net.wait_until_served().await;
+    net.confirm_dead(&owner);
+    net.confirm_dead(&gateway);
     for number in 0..12 {
-        net.becomes(2, &name(number), Presence::Stale).await;
+        net.wait_for_presence(2, &name(number), Presence::Stale)
+            .await;
     }
     net.clock.advance(GRACE);
     for number in 0..12 {
-        net.becomes(2, &name(number), Presence::Offline).await;
+        net.wait_for_presence(2, &name(number), Presence::Offline)
+            .await;
     }
     assert_eq!(wills(&net, 12), [1; 12]);
 }
 
 #[tokio::test]
 async fn f4_one_node_that_was_owner_and_gateway_leaves_one_will_each() {
-    let net = Net::new(2).await;
-    crowd(&net, 2, 8).await;
+    let net = TestCluster::new(2).await;
+    connect_clients(&net, 2, 8).await;
     let dead = net.kill(2);
-    net.give_all(Some(1));
-    net.settled().await;
-    // Nobody confirms that it is gone: it does not say what it holds, either.
+    net.set_all_owners(Some(1));
+    net.wait_until_served().await;
+    // The node is not confirmed dead, but it does not report its connections either.
     net.clock.advance(Duration::from_secs(6));
     for number in 0..8 {
-        net.becomes(1, &name(number), Presence::Stale).await;
+        net.wait_for_presence(1, &name(number), Presence::Stale)
+            .await;
     }
-    net.gone(&dead);
+    net.confirm_dead(&dead);
     net.clock.advance(GRACE);
     for number in 0..8 {
-        net.becomes(1, &name(number), Presence::Offline).await;
+        net.wait_for_presence(1, &name(number), Presence::Offline)
+            .await;
     }
     assert_eq!(wills(&net, 8), [1; 8]);
 }
 
 #[tokio::test]
-async fn g7_nobody_who_stayed_flaps_when_an_owner_dies() {
-    let net = Net::new(3).await;
-    crowd(&net, 1, 20).await;
+async fn g7_connected_clients_do_not_flap_when_an_owner_dies() {
+    let net = TestCluster::new(3).await;
+    connect_clients(&net, 1, 20).await;
     let mut events = net.router(2).events(None);
     let owner = net.kill(3);
-    net.give_all(Some(2));
-    net.gone(&owner);
-    net.settled().await;
-    let resyncs = |net: &Net| {
+    net.set_all_owners(Some(2));
+    net.confirm_dead(&owner);
+    net.wait_until_served().await;
+    let resyncs = |net: &TestCluster| {
         let asked = net.asked.lock();
         asked
             .iter()
             .filter(|one| matches!((one.0.0, one.1.0, one.2), (1, 2, "summary" | "resync")))
             .count()
     };
-    eventually("the gateway says what it holds", || resyncs(&net) >= 4).await;
-    eventually("the owner has heard all of it", || !net.is_calling()).await;
-    // Long after the answer was due, and after any grace.
+    eventually("the gateway reports its connections", || resyncs(&net) >= 4).await;
+    eventually("the resync is complete", || !net.is_resync_pending()).await;
+    // Advance well past the resync timeout and the grace period.
     for _ in 0..3 {
         net.clock.advance(Duration::from_secs(20));
-        a_while().await;
+        let_timers_fire().await;
     }
     for number in 0..20 {
         assert_eq!(net.presence(1, &name(number)).await, Presence::Online);
@@ -164,29 +171,29 @@ async fn g7_nobody_who_stayed_flaps_when_an_owner_dies() {
 }
 
 #[tokio::test]
-async fn g7_a_gateway_that_was_only_cut_off_has_its_clients_online_again() {
-    let net = Net::new(2).await;
-    crowd(&net, 1, 10).await;
+async fn g7_clients_are_online_again_after_a_partition_heals() {
+    let net = TestCluster::new(2).await;
+    connect_clients(&net, 1, 10).await;
     net.cut(1, 2, true);
     net.cut(2, 1, true);
-    net.sees(2, 1, Reach::Gone);
-    net.sees(1, 2, Reach::Unreachable);
-    let online = |net: &Net| count(&net.router(2), Presence::Online);
+    net.set_reachability(2, 1, Reachability::Gone);
+    net.set_reachability(1, 2, Reachability::Unreachable);
+    let online = |net: &TestCluster| count(&net.router(2), Presence::Online);
     eventually("they are stale", || online(&net) == 0).await;
-    // One goes meanwhile, and nobody can be told.
-    let epoch = *net.site(1).open.lock().get(&client("d03")).expect("open");
+    // One client disconnects while the owner is unreachable.
+    let epoch = *net.node(1).open.lock().get(&client("d03")).expect("open");
     let left = net
-        .leave(1, "d03", epoch, DisconnectReason::ClientInitiated)
+        .disconnect(1, "d03", epoch, DisconnectReason::ClientInitiated)
         .await;
     assert!(left.is_err());
     net.cut(1, 2, false);
     net.cut(2, 1, false);
-    net.sees(2, 1, Reach::Connected);
-    net.sees(1, 2, Reach::Connected);
+    net.set_reachability(2, 1, Reachability::Connected);
+    net.set_reachability(1, 2, Reachability::Connected);
     eventually("they are online again", || online(&net) == 9).await;
-    net.becomes(2, "d03", Presence::Offline).await;
+    net.wait_for_presence(2, "d03", Presence::Offline).await;
     net.clock.advance(GRACE);
-    a_while().await;
+    let_timers_fire().await;
     assert_eq!(online(&net), 9);
     assert_eq!(wills(&net, 10), [0; 10]);
     for number in 0..10 {
@@ -198,23 +205,25 @@ async fn g7_a_gateway_that_was_only_cut_off_has_its_clients_online_again() {
 }
 
 #[tokio::test]
-async fn a_connection_whose_session_is_over_is_ended_when_its_gateway_comes_back() {
-    let net = Net::new(2).await;
-    crowd(&net, 1, 3).await;
+async fn an_obsolete_connection_is_closed_when_its_gateway_returns() {
+    let net = TestCluster::new(2).await;
+    connect_clients(&net, 1, 3).await;
     net.cut(1, 2, true);
     net.cut(2, 1, true);
-    net.sees(2, 1, Reach::Gone);
-    net.sees(1, 2, Reach::Unreachable);
-    net.becomes(2, "d00", Presence::Stale).await;
-    net.becomes(2, "d01", Presence::Stale).await;
-    net.connect(2, "d01", hello(None)).await.expect("elsewhere");
+    net.set_reachability(2, 1, Reachability::Gone);
+    net.set_reachability(1, 2, Reachability::Unreachable);
+    net.wait_for_presence(2, "d00", Presence::Stale).await;
+    net.wait_for_presence(2, "d01", Presence::Stale).await;
+    net.connect(2, "d01", connect_request(None))
+        .await
+        .expect("elsewhere");
     net.clock.advance(GRACE);
-    net.becomes(2, "d00", Presence::Offline).await;
+    net.wait_for_presence(2, "d00", Presence::Offline).await;
     net.cut(1, 2, false);
     net.cut(2, 1, false);
-    net.sees(2, 1, Reach::Connected);
-    net.sees(1, 2, Reach::Connected);
-    let site = net.site(1);
+    net.set_reachability(2, 1, Reachability::Connected);
+    net.set_reachability(1, 2, Reachability::Connected);
+    let site = net.node(1);
     eventually("all are ended at the gateway", || {
         site.open.lock().is_empty()
     })
@@ -234,24 +243,27 @@ async fn a_connection_whose_session_is_over_is_ended_when_its_gateway_comes_back
 }
 
 #[tokio::test]
-async fn g8_a_take_over_across_nodes_ends_the_older_and_its_end_changes_nothing() {
-    let net = Net::new(3).await;
+async fn g8_a_takeover_across_nodes_closes_the_old_connection_and_ignores_its_disconnect() {
+    let net = TestCluster::new(3).await;
     let first = net
-        .connect(1, "d", hello(Some(will("bye", 5))))
+        .connect(1, "d", connect_request(Some(will("bye", 5))))
         .await
         .expect("admitted");
-    let second = net.connect(2, "d", hello(None)).await.expect("admitted");
+    let second = net
+        .connect(2, "d", connect_request(None))
+        .await
+        .expect("admitted");
     assert!(second > first);
-    let evicted = net.site(1).evicted.lock().clone();
+    let evicted = net.node(1).evicted.lock().clone();
     assert_eq!(evicted, [(client("d"), first, EvictReason::TakenOver)]);
-    let site = net.site(1);
+    let site = net.node(1);
     eventually("the older is closed", || site.open.lock().is_empty()).await;
     let late = net
-        .leave(1, "d", first, DisconnectReason::ConnectionLost)
+        .disconnect(1, "d", first, DisconnectReason::ConnectionLost)
         .await;
     assert_eq!(late, Ok(()));
     net.clock.advance(GRACE);
-    a_while().await;
+    let_timers_fire().await;
     assert_eq!(net.presence(1, "d").await, Presence::Online);
     assert_eq!(net.count("bye"), 0);
     assert_eq!(net.count("$aws/events/presence/connected/d"), 2);
@@ -259,64 +271,73 @@ async fn g8_a_take_over_across_nodes_ends_the_older_and_its_end_changes_nothing(
 
 #[tokio::test]
 async fn a_connect_that_was_recorded_but_never_answered_is_not_online_for_ever() {
-    let net = Net::new(2).await;
+    let net = TestCluster::new(2).await;
     let blocked = std::sync::Arc::clone(&net);
-    net.lose_next("connect", move || blocked.give_all(None));
-    let refused = net.connect(1, "d", hello(Some(will("bye", 0)))).await;
+    net.lose_next("connect", move || blocked.set_all_owners(None));
+    let refused = net
+        .connect(1, "d", connect_request(Some(will("bye", 0))))
+        .await;
     assert_eq!(refused, Err(crate::Refused::Unknown));
-    net.give_all(Some(2));
-    net.becomes(2, "d", Presence::Stale).await;
-    net.connect(1, "d", hello(None)).await.expect("admitted");
+    net.set_all_owners(Some(2));
+    net.wait_for_presence(2, "d", Presence::Stale).await;
+    net.connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
     net.clock.advance(GRACE);
-    a_while().await;
+    let_timers_fire().await;
     assert_eq!(net.presence(2, "d").await, Presence::Online);
     assert_eq!(
         net.count("bye"),
         0,
-        "a client that was never told it is connected has no will"
+        "a client that never got a CONNACK has no will"
     );
 }
 
 #[tokio::test]
-async fn a_node_that_starts_again_has_lost_its_connections() {
-    let net = Net::new(3).await;
-    crowd(&net, 1, 4).await;
+async fn a_restarted_node_has_lost_its_connections() {
+    let net = TestCluster::new(3).await;
+    connect_clients(&net, 1, 4).await;
     net.kill(1);
     net.start(1, 2).await;
     for number in 0..4 {
-        net.becomes(1, &name(number), Presence::Stale).await;
+        net.wait_for_presence(1, &name(number), Presence::Stale)
+            .await;
     }
-    net.connect(1, "d00", hello(None)).await.expect("back");
+    net.connect(1, "d00", connect_request(None))
+        .await
+        .expect("back");
     net.clock.advance(GRACE);
-    net.becomes(3, "d01", Presence::Offline).await;
+    net.wait_for_presence(3, "d01", Presence::Offline).await;
     assert_eq!(net.presence(3, "d00").await, Presence::Online);
     assert_eq!(wills(&net, 4), [0, 1, 1, 1]);
 }
 
 #[tokio::test]
-async fn a_client_that_is_sent_away_is_stale_and_not_offline() {
-    let net = Net::new(2).await;
-    crowd(&net, 1, 2).await;
+async fn a_drained_client_is_stale_and_not_offline() {
+    let net = TestCluster::new(2).await;
+    connect_clients(&net, 1, 2).await;
     for number in 0..2 {
         let id = client(&name(number));
-        let epoch = *net.site(1).open.lock().get(&id).expect("open");
-        net.router(1).lost(&id, epoch).await.expect("told");
-        net.becomes(2, id.as_str(), Presence::Stale).await;
+        let epoch = *net.node(1).open.lock().get(&id).expect("open");
+        net.router(1).mark_lost(&id, epoch).await.expect("told");
+        net.wait_for_presence(2, id.as_str(), Presence::Stale).await;
     }
-    net.connect(2, "d00", hello(None)).await.expect("back");
+    net.connect(2, "d00", connect_request(None))
+        .await
+        .expect("back");
     net.clock.advance(GRACE);
-    net.becomes(2, "d01", Presence::Offline).await;
+    net.wait_for_presence(2, "d01", Presence::Offline).await;
     assert_eq!(net.presence(2, "d00").await, Presence::Online);
     assert_eq!(wills(&net, 2), [0, 1]);
 }
 
 #[tokio::test]
-async fn f24_two_clients_of_one_name_on_two_nodes_are_slowed_down() {
-    let net = Net::new(2).await;
+async fn f24_duplicate_client_ids_on_two_nodes_are_throttled() {
+    let net = TestCluster::new(2).await;
     let mut refused = 0;
     let mut last = None;
     for turn in 0..30 {
-        match net.connect(1 + turn % 2, "d", hello(None)).await {
+        match net.connect(1 + turn % 2, "d", connect_request(None)).await {
             Ok(epoch) => last = Some(epoch),
             Err(why) => {
                 assert_eq!(why, crate::Refused::Overloaded);
@@ -326,54 +347,58 @@ async fn f24_two_clients_of_one_name_on_two_nodes_are_slowed_down() {
     }
     assert_eq!(
         refused, 5,
-        "twenty take-overs in a row, then only who holds it may come again"
+        "after twenty consecutive takeovers, only the current holder may reconnect"
     );
     net.clock.advance(Duration::from_secs(2));
     assert_eq!(net.presence(1, "d").await, Presence::Online);
-    let is_last_at = |node| net.site(node).open.lock().get(&client("d")).copied() == last;
+    let is_last_at = |node| net.node(node).open.lock().get(&client("d")).copied() == last;
     assert!(is_last_at(1) != is_last_at(2), "one of them is connected");
     let other = if is_last_at(1) { 2 } else { 1 };
-    let epoch = net.connect(other, "d", hello(None)).await;
+    let epoch = net.connect(other, "d", connect_request(None)).await;
     assert!(epoch.is_ok(), "one a second: {epoch:?}");
 }
 
 #[tokio::test]
-async fn a_gateway_that_the_owner_has_not_heard_of_yet_has_time_to_speak() {
-    let net = Net::new(2).await;
-    crowd(&net, 1, 5).await;
-    // A third node owns everything, and hears of the first only later.
+async fn an_unknown_gateway_gets_time_to_resync() {
+    let net = TestCluster::new(2).await;
+    connect_clients(&net, 1, 5).await;
+    // A third node owns all shards and learns of node 1 only later.
     net.start(3, 1).await;
-    net.site(3).nodes.forget_peer(umbel_core::ids::NodeId(1));
+    net.node(3).nodes.forget_peer(umbel_core::ids::NodeId(1));
     net.cut(1, 3, true);
-    net.give_all(Some(3));
-    net.settled().await;
+    net.set_all_owners(Some(3));
+    net.wait_until_served().await;
     let (online, stale) = (Presence::Online, Presence::Stale);
     let count = |presence| count(&net.router(3), presence);
     net.clock.advance(Duration::from_secs(4));
-    a_while().await;
+    let_timers_fire().await;
     assert_eq!((count(online), count(stale)), (5, 0));
     net.clock.advance(Duration::from_secs(2));
-    eventually("nobody speaks for them", || count(stale) == 5).await;
+    eventually("the unconfirmed clients become stale", || count(stale) == 5).await;
     net.cut(1, 3, false);
-    net.sees(3, 1, Reach::Connected);
-    net.sees(1, 3, Reach::Connected);
+    net.set_reachability(3, 1, Reachability::Connected);
+    net.set_reachability(1, 3, Reachability::Connected);
     eventually("they are online again", || count(online) == 5).await;
 }
 
 #[tokio::test]
-async fn g6_who_comes_back_before_anybody_noticed_the_death_of_its_node_is_not_thrown_out() {
-    let net = Net::new(3).await;
-    crowd(&net, 1, 10).await;
-    // The link is broken, and nobody has confirmed more.
+async fn g6_a_reconnect_before_failure_detection_causes_no_disconnect_event() {
+    let net = TestCluster::new(3).await;
+    connect_clients(&net, 1, 10).await;
+    // The link is down, but the node is not confirmed dead.
     net.kill(1);
     for number in 0..10 {
         let id = name(number);
-        net.connect(2, &id, hello(Some(will(&format!("will/{id}"), 0))))
-            .await
-            .expect("back");
+        net.connect(
+            2,
+            &id,
+            connect_request(Some(will(&format!("will/{id}"), 0))),
+        )
+        .await
+        .expect("back");
     }
     net.clock.advance(GRACE);
-    a_while().await;
+    let_timers_fire().await;
     assert_eq!(wills(&net, 10), [0; 10]);
     for number in 0..10 {
         let id = name(number);
@@ -386,14 +411,14 @@ async fn g6_who_comes_back_before_anybody_noticed_the_death_of_its_node_is_not_t
 }
 
 #[tokio::test]
-async fn a_fleet_that_goes_all_at_once_does_not_wake_all_its_actors_together() {
-    let net = Net::new(1).await;
+async fn a_mass_disconnect_starts_a_bounded_number_of_actors() {
+    let net = TestCluster::new(1).await;
     let mut epochs = Vec::new();
     for number in 0..1_500 {
-        let opened = net.connect(1, &name(number), hello(None)).await;
+        let opened = net.connect(1, &name(number), connect_request(None)).await;
         epochs.push(opened.expect("admitted"));
     }
-    // Nobody gives up, however busy the machine is.
+    // Pause time so that nothing times out on a busy machine.
     tokio::time::pause();
     net.ledger.hold();
     let mut ends = tokio::task::JoinSet::new();
@@ -401,38 +426,42 @@ async fn a_fleet_that_goes_all_at_once_does_not_wake_all_its_actors_together() {
         let net = std::sync::Arc::clone(&net);
         ends.spawn(async move {
             let why = DisconnectReason::ConnectionLost;
-            net.leave(1, &name(number), epoch, why).await
+            net.disconnect(1, &name(number), epoch, why).await
         });
     }
     let awake = || awake(&net.router(1));
-    eventually("many are at work", || awake() >= 250).await;
-    a_while().await;
+    eventually("many actors are active", || awake() >= 250).await;
+    let_timers_fire().await;
     assert!(awake() <= 1_024, "{}", awake());
     net.ledger.release();
     while let Some(ended) = ends.join_next().await {
         assert_eq!(ended.expect("no panic"), Ok(()));
     }
     let online = || count(&net.router(1), Presence::Online);
-    eventually("all ends are recorded", || online() == 0).await;
+    eventually("all disconnects are recorded", || online() == 0).await;
 }
 
-/// The owner may die between the record and the event. Its gateway tells the next one, too.
+/// The owner may fail between the commit and the event. The gateway then reports the disconnect to
+/// the next owner.
 #[tokio::test]
-async fn an_end_that_is_told_again_is_announced_again_by_another_owner_only() {
-    let net = Net::new(3).await;
+async fn a_repeated_disconnect_is_republished_only_by_a_new_owner() {
+    let net = TestCluster::new(3).await;
     net.clock.advance(Duration::from_secs(1));
-    let epoch = net.connect(1, "d", hello(None)).await.expect("admitted");
+    let epoch = net
+        .connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
     let events = "$aws/events/presence/disconnected/d";
     for (owner, announced) in [(None, 1), (None, 1), (Some(2), 2)] {
         if let Some(owner) = owner {
             net.clock.advance(Duration::from_secs(1));
             let before = net.owner(shard("d"));
             let heir = if before == Some(owner) { 3 } else { owner };
-            net.give(shard("d"), Some(heir));
-            net.settled().await;
+            net.set_owner(shard("d"), Some(heir));
+            net.wait_until_served().await;
         }
         let why = DisconnectReason::ClientInitiated;
-        assert_eq!(net.leave(1, "d", epoch, why).await, Ok(()));
+        assert_eq!(net.disconnect(1, "d", epoch, why).await, Ok(()));
         eventually("it is announced", || net.count(events) >= announced).await;
         assert_eq!(net.count(events), announced);
     }

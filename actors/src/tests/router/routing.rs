@@ -1,4 +1,4 @@
-//! Questions find the owner, and changes happen once.
+//! Requests reach the shard owner, and changes are applied once.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,12 +12,12 @@ use umbel_core::{
 use umbel_storage::nodes::Owner;
 
 use super::{
-    super::{client, count, device, eventually, hello, request, version, will},
-    net::{Net, SHARDS, shard},
+    super::{client, connect_request, count, device, eventually, request, version, will},
+    net::{SHARDS, TestCluster, shard},
 };
 use crate::{EditError, Filter, Refused};
 
-async fn update(net: &Net, node: u64, id: &str) -> Result<Reply, Refused> {
+async fn update(net: &TestCluster, node: u64, id: &str) -> Result<Reply, Refused> {
     let body = r#"{"state":{"desired":{"a":1}},"clientToken":"t"}"#;
     let router = net.router(node);
     router
@@ -25,7 +25,7 @@ async fn update(net: &Net, node: u64, id: &str) -> Result<Reply, Refused> {
         .await
 }
 
-async fn get(net: &Net, node: u64, id: &str) -> u64 {
+async fn get(net: &TestCluster, node: u64, id: &str) -> u64 {
     let router = net.router(node);
     let reply = router.shadow(&device(id), request(Verb::Get, "")).await;
     version(&reply.expect("served"))
@@ -33,8 +33,11 @@ async fn get(net: &Net, node: u64, id: &str) -> u64 {
 
 #[tokio::test]
 async fn a_device_is_served_through_any_node() {
-    let net = Net::new(2).await;
-    let epoch = net.connect(1, "d", hello(None)).await.expect("admitted");
+    let net = TestCluster::new(2).await;
+    let epoch = net
+        .connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
     let view = net.view(1, "d").await.expect("known");
     let session = view.record.session.as_ref().expect("open");
     assert_eq!((session.epoch, session.gateway), (epoch, NodeId(1)));
@@ -49,7 +52,7 @@ async fn a_device_is_served_through_any_node() {
         .map(|said| said.0)
         .collect();
     assert_eq!(by, [NodeId(2), NodeId(2)], "the owner answers");
-    let site = net.site(2);
+    let site = net.node(2);
     assert_eq!(site.router.gateway_of(&client("d")), Some(NodeId(1)));
     assert_eq!(
         net.router(1).gateway_of(&client("d")),
@@ -60,31 +63,36 @@ async fn a_device_is_served_through_any_node() {
 }
 
 #[tokio::test]
-async fn the_owner_records_what_a_client_was_refused_at_another_node() {
-    let net = Net::new(2).await;
-    net.connect(1, "d", hello(None)).await.expect("admitted");
-    let refused = |words: &str| net.router(1).failed(&client("d"), words.to_owned());
+async fn the_owner_records_client_errors_from_other_nodes() {
+    let net = TestCluster::new(2).await;
+    net.connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
+    let refused = |words: &str| net.router(1).record_error(&client("d"), words.to_owned());
     let recorded = || {
-        let view = net.site(2).router.local().client(&client("d"));
+        let view = net.node(2).router.local().client(&client("d"));
         let error = view.ok().flatten()?.record.last_error.clone()?;
         Some(error.message)
     };
     refused("no room");
     eventually("recorded", || recorded().as_deref() == Some("no room")).await;
-    // a release that has no word for it is not told
-    net.site(1).nodes.set_oldest_release(Release::FIRST);
+    // The RPC is not sent to a release that does not support it.
+    net.node(1).nodes.set_oldest_release(Release::FIRST);
     refused("again");
-    assert_eq!(net.asked("failed"), 1);
+    assert_eq!(net.rpc_count("failed"), 1);
 }
 
 #[tokio::test]
-async fn a_device_that_lives_here_costs_no_question() {
-    let net = Net::new(2).await;
-    let epoch = net.connect(2, "d", hello(None)).await.expect("admitted");
+async fn a_local_device_needs_no_rpc() {
+    let net = TestCluster::new(2).await;
+    let epoch = net
+        .connect(2, "d", connect_request(None))
+        .await
+        .expect("admitted");
     update(&net, 2, "d").await.expect("served");
     get(&net, 2, "d").await;
     let why = DisconnectReason::ClientInitiated;
-    net.leave(2, "d", epoch, why).await.expect("recorded");
+    net.disconnect(2, "d", epoch, why).await.expect("recorded");
     let asked = net.asked.lock().clone();
     assert!(
         asked
@@ -93,18 +101,18 @@ async fn a_device_that_lives_here_costs_no_question() {
         "{asked:?}"
     );
     let rows = net.ledger_rows();
-    assert_eq!(rows, 0, "nothing is remembered of who cannot ask again");
+    assert_eq!(rows, 0, "local requests need no deduplication rows");
 }
 
 #[tokio::test]
-async fn a_node_that_is_asked_wrongly_names_the_owner() {
-    let net = Net::new(3).await;
-    // Node 1 still believes in node 3.
-    let owner = net.give_quietly(shard("d"), Some(2));
+async fn a_non_owner_redirects_to_the_owner() {
+    let net = TestCluster::new(3).await;
+    // Node 1 still has node 3 as the owner.
+    let owner = net.set_owner_silently(shard("d"), Some(2));
     for node in [2, 3] {
-        net.site(node).nodes.set_owner(shard("d"), owner);
+        net.node(node).nodes.set_owner(shard("d"), owner);
     }
-    net.settled().await;
+    net.wait_until_served().await;
     net.asked.lock().clear();
     assert_eq!(version(&update(&net, 1, "d").await.expect("served")), 1);
     let asked = net.asked.lock().clone();
@@ -122,49 +130,55 @@ async fn a_node_that_is_asked_wrongly_names_the_owner() {
 
 #[tokio::test]
 async fn g3_a_command_whose_answer_is_lost_is_applied_once() {
-    let net = Net::new(2).await;
+    let net = TestCluster::new(2).await;
     net.lose_next("shadow", || {});
     assert_eq!(version(&update(&net, 1, "d").await.expect("served")), 1);
-    assert_eq!(net.asked("shadow"), 2);
+    assert_eq!(net.rpc_count("shadow"), 2);
     assert_eq!(get(&net, 2, "d").await, 1);
-    // The owner that did it has told everybody already.
+    // The owner has already published the result.
     assert_eq!(net.count("$aws/things/d/shadow/update/accepted"), 1);
     net.lose_next("connect", || {});
-    let first = net.connect(1, "d", hello(None)).await.expect("admitted");
+    let first = net
+        .connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
     assert_eq!(net.view(1, "d").await.expect("known").record.epoch, first);
     assert_eq!(net.count("$aws/events/presence/connected/d"), 1);
 }
 
 #[tokio::test]
 async fn g3_a_command_that_the_dead_owner_applied_is_applied_once_by_the_next() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     let world = Arc::clone(&net);
     net.lose_next("shadow", move || {
         let dead = world.kill(3);
-        world.gone(&dead);
-        world.give_all(Some(2));
+        world.confirm_dead(&dead);
+        world.set_all_owners(Some(2));
     });
     let reply = update(&net, 1, "d").await.expect("served");
     assert_eq!(version(&reply), 1, "the first answer");
     assert_eq!(get(&net, 2, "d").await, 1);
-    // Nobody knows what the dead owner said, so it is said again.
+    // The dead owner may not have published the result, so it is published again.
     assert_eq!(net.count("$aws/things/d/shadow/update/accepted"), 2);
 
     let created = Arc::clone(&net);
-    net.lose_next("edit", move || created.give_all(Some(2)));
+    net.lose_next("edit", move || created.set_all_owners(Some(2)));
     let router = net.router(1);
     let view = router.create_device(&device("e"), "{}".into()).await;
-    assert!(view.is_ok(), "not that it exists: {view:?}");
+    assert!(
+        view.is_ok(),
+        "the retry must not fail with Exists: {view:?}"
+    );
     let again = router.create_device(&device("e"), "{}".into()).await;
     assert_eq!(again, Err(EditError::Exists));
     let deleted = Arc::clone(&net);
-    net.lose_next("edit", move || deleted.give_all(Some(2)));
+    net.lose_next("edit", move || deleted.set_all_owners(Some(2)));
     assert_eq!(router.delete_device(&device("e"), None).await, Ok(()));
 }
 
 #[tokio::test]
-async fn what_need_not_be_remembered_any_more_is_removed() {
-    let net = Net::new(2).await;
+async fn expired_deduplication_rows_are_deleted() {
+    let net = TestCluster::new(2).await;
     for _ in 0..10 {
         update(&net, 1, "d").await.expect("served");
     }
@@ -175,15 +189,15 @@ async fn what_need_not_be_remembered_any_more_is_removed() {
     assert_eq!(get(&net, 1, "d").await, 10);
 }
 
-/// Whoever is told 503 may take it that nothing was done, and 500 says nothing.
+/// 503 guarantees that nothing was applied. With 500 the outcome is unknown.
 #[tokio::test]
-async fn a_client_is_told_503_only_if_its_update_was_not_applied() {
-    let net = Net::new(3).await;
+async fn a_client_gets_503_only_if_its_update_was_not_applied() {
+    let net = TestCluster::new(3).await;
     let world = Arc::clone(&net);
     net.lose_next("shadow", move || {
         let dead = world.kill(3);
-        world.gone(&dead);
-        world.give_all(None);
+        world.confirm_dead(&dead);
+        world.set_all_owners(None);
     });
     assert_eq!(update(&net, 1, "d").await, Err(Refused::Unknown));
     assert_eq!(update(&net, 1, "d").await, Err(Refused::Unavailable));
@@ -195,21 +209,21 @@ async fn a_client_is_told_503_only_if_its_update_was_not_applied() {
     assert_eq!(codes, [Some(500), Some(503)]);
 }
 
-/// A client of MQTT 3.1.1 would lose its connection for a refusal, and its device would be called offline.
+/// A rejection would disconnect an MQTT 3.1.1 client and mark its device offline.
 #[tokio::test]
-async fn a_patient_update_outlives_what_others_are_refused_for_and_is_applied_once() {
-    let net = Net::new(2).await;
-    net.give_all(None);
+async fn an_update_with_the_long_deadline_survives_an_outage_and_is_applied_once() {
+    let net = TestCluster::new(2).await;
+    net.set_all_owners(None);
     let router = net.router(1);
     let patient = tokio::spawn(async move {
         let body = r#"{"state":{"desired":{"a":1}}}"#;
         let update = request(Verb::Update, body);
-        router.shadow_patiently(&device("d"), update).await
+        router.shadow_with_long_timeout(&device("d"), update).await
     });
     assert_eq!(update(&net, 1, "d").await, Err(Refused::Unavailable));
     assert_eq!(net.count("$aws/things/d/shadow/update/rejected"), 1);
     net.lose_next("shadow", || {});
-    net.give_all(Some(2));
+    net.set_all_owners(Some(2));
     let reply = patient.await.expect("no panic").expect("served");
     assert_eq!(version(&reply), 1);
     assert_eq!(get(&net, 2, "d").await, 1);
@@ -217,10 +231,10 @@ async fn a_patient_update_outlives_what_others_are_refused_for_and_is_applied_on
     assert_eq!(net.count("$aws/things/d/shadow/update/rejected"), 1);
 }
 
-/// A disk that hangs ends no write, and no term either: a node that is alone keeps its shards.
+/// A hung disk completes no write and does not end the term: a single node keeps its shards.
 #[tokio::test]
-async fn an_update_that_is_never_committed_is_answered_at_its_owner_and_may_still_come_true() {
-    let net = Net::new(2).await;
+async fn a_hung_commit_returns_unknown_and_may_still_be_applied() {
+    let net = TestCluster::new(2).await;
     tokio::time::pause();
     net.ledger.hold();
     let answered = |id: &'static str| {
@@ -236,10 +250,10 @@ async fn an_update_that_is_never_committed_is_answered_at_its_owner_and_may_stil
     let read = router.shadow(&device("d"), request(Verb::Get, "")).await;
     assert_eq!(read, Err(Refused::Unavailable), "it changes nothing");
 
-    // One that waited for its shard goes another way, and is answered, too.
-    net.give(shard("e"), None);
+    // A request that waited for its shard takes another code path and also gets a response.
+    net.set_owner(shard("e"), None);
     let waits = answered("e");
-    net.give(shard("e"), Some(2));
+    net.set_owner(shard("e"), Some(2));
     let told = waits.await.expect("no panic");
     assert_eq!(told, Ok(Err(Refused::Unknown)));
 
@@ -249,15 +263,18 @@ async fn an_update_that_is_never_committed_is_answered_at_its_owner_and_may_stil
 }
 
 #[tokio::test]
-async fn without_an_owner_everything_is_refused_and_later_at_once() {
-    let net = Net::new(2).await;
-    let epoch = net.connect(1, "d", hello(None)).await.expect("admitted");
-    net.give_all(None);
+async fn requests_to_a_leaderless_shard_time_out_and_then_fail_fast() {
+    let net = TestCluster::new(2).await;
+    let epoch = net
+        .connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
+    net.set_all_owners(None);
     assert_eq!(update(&net, 1, "d").await, Err(Refused::Unavailable));
     let began = tokio::time::Instant::now();
     assert_eq!(update(&net, 1, "d").await, Err(Refused::Unavailable));
     assert_eq!(
-        net.connect(1, "e", hello(None)).await,
+        net.connect(1, "e", connect_request(None)).await,
         Err(Refused::Unavailable)
     );
     let listed = net.router(1).devices(Filter::default(), None, 10).await;
@@ -280,37 +297,37 @@ async fn without_an_owner_everything_is_refused_and_later_at_once() {
         ..read
     };
     let stale = router.shadow_stale(&device("d"), read).await;
-    assert!(stale.is_ok(), "any copy will do");
+    assert!(stale.is_ok(), "any replica serves a stale read");
 
-    // An end is kept until somebody owns the client.
+    // The disconnect is queued until the shard has an owner.
     let why = DisconnectReason::ClientInitiated;
-    assert!(net.leave(1, "d", epoch, why).await.is_err());
-    net.give_all(Some(2));
-    net.becomes(1, "d", Presence::Offline).await;
+    assert!(net.disconnect(1, "d", epoch, why).await.is_err());
+    net.set_all_owners(Some(2));
+    net.wait_for_presence(1, "d", Presence::Offline).await;
 }
 
 #[tokio::test]
-async fn an_end_goes_before_the_next_connection_of_the_client() {
-    let net = Net::new(2).await;
-    let hello_will = || hello(Some(will("bye", 0)));
+async fn a_pending_disconnect_is_applied_before_the_next_connect() {
+    let net = TestCluster::new(2).await;
+    let hello_will = || connect_request(Some(will("bye", 0)));
     let first = net.connect(1, "d", hello_will()).await.expect("admitted");
-    net.give_all(None);
+    net.set_all_owners(None);
     let why = DisconnectReason::ClientInitiated;
-    assert!(net.leave(1, "d", first, why).await.is_err());
-    let owner = net.give_quietly(shard("d"), Some(2));
-    net.site(1).nodes.set_owner(shard("d"), owner);
+    assert!(net.disconnect(1, "d", first, why).await.is_err());
+    let owner = net.set_owner_silently(shard("d"), Some(2));
+    net.node(1).nodes.set_owner(shard("d"), owner);
     net.connect(1, "d", hello_will()).await.expect("admitted");
-    assert_eq!(net.count("bye"), 0, "it had said farewell");
+    assert_eq!(net.count("bye"), 0, "the client disconnected gracefully");
     assert_eq!(net.presence(1, "d").await, Presence::Online);
 }
 
 #[tokio::test]
-async fn a_query_is_answered_by_the_owners_also_while_some_do_not_know_queries() {
-    let net = Net::new(2).await;
+async fn queries_work_while_some_owners_do_not_support_them() {
+    let net = TestCluster::new(2).await;
     for (number, node) in [(0, 1), (1, 2), (2, 1), (3, 2)] {
-        net.give(ShardId(number), Some(node));
+        net.set_owner(ShardId(number), Some(node));
     }
-    net.settled().await;
+    net.wait_until_served().await;
     for id in ["a", "b", "c", "d", "e"] {
         let patch = format!(r#"{{"site":"{}"}}"#, if id < "d" { "hq" } else { "plant" });
         let made = net.router(1).create_device(&device(id), patch.into()).await;
@@ -321,20 +338,20 @@ async fn a_query_is_answered_by_the_owners_also_while_some_do_not_know_queries()
         ..Filter::default()
     };
     for release in [Release::V0_2, Release::FIRST] {
-        net.site(1).nodes.set_oldest_release(release);
+        net.node(1).nodes.set_oldest_release(release);
         let page = net.router(1).devices(filter.clone(), None, 10).await;
         let devices = page.expect("read").devices;
         let ids: Vec<_> = devices.iter().map(|view| view.id.as_str()).collect();
         assert_eq!(ids, ["a", "c"], "{release}");
     }
-    assert_eq!((net.asked("find"), net.asked("devices")), (1, 1));
+    assert_eq!((net.rpc_count("find"), net.rpc_count("devices")), (1, 1));
 }
 
 #[tokio::test]
-async fn sites_keep_their_numbers_when_devices_change_their_owner() {
-    let net = Net::new(2).await;
-    net.give_all(Some(1));
-    net.settled().await;
+async fn site_counts_survive_owner_changes() {
+    let net = TestCluster::new(2).await;
+    net.set_all_owners(Some(1));
+    net.wait_until_served().await;
     for number in 0..20 {
         let id = device(&format!("d{number}"));
         let router = net.router(2);
@@ -342,8 +359,8 @@ async fn sites_keep_their_numbers_when_devices_change_their_owner() {
         made.await.expect("created");
     }
     for owner in [1, 2, 1] {
-        net.give(ShardId(2), Some(owner));
-        net.settled().await;
+        net.set_owner(ShardId(2), Some(owner));
+        net.wait_until_served().await;
         for node in [1, 2] {
             let counted = net.router(node).devices_at(vec!["hq".to_owned()]).await;
             assert_eq!(counted, Ok(vec![20]), "asked at {node}");
@@ -353,11 +370,11 @@ async fn sites_keep_their_numbers_when_devices_change_their_owner() {
 
 #[tokio::test]
 async fn a_list_is_merged_over_all_owners_in_id_order() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     for (number, node) in [(0, 1), (1, 2), (2, 3), (3, 1)] {
-        net.give(ShardId(number), Some(node));
+        net.set_owner(ShardId(number), Some(node));
     }
-    net.settled().await;
+    net.wait_until_served().await;
     let mut expected = Vec::new();
     for number in 0..60 {
         let id = format!("d{number:03}");
@@ -385,7 +402,7 @@ async fn a_list_is_merged_over_all_owners_in_id_order() {
         }
         assert_eq!(ids, expected, "pages of {limit}");
     }
-    // Whoever asks for more than there is gets all of it at once.
+    // A limit above the total returns everything in one page.
     let whole = net.router(2).devices(Filter::default(), None, 1000).await;
     let whole = whole.expect("read");
     assert_eq!((whole.devices.len(), whole.next), (60, None));
@@ -395,27 +412,27 @@ async fn a_list_is_merged_over_all_owners_in_id_order() {
 }
 
 #[tokio::test]
-async fn a_shard_that_went_is_forgotten_and_counted_once() {
-    let net = Net::new(2).await;
+async fn a_moved_shard_is_unloaded_and_counted_once() {
+    let net = TestCluster::new(2).await;
     for number in 0..40 {
-        net.connect(1, &format!("d{number}"), hello(None))
+        net.connect(1, &format!("d{number}"), connect_request(None))
             .await
             .expect("admitted");
     }
     let online = |node| count(&net.router(node), Presence::Online);
     assert_eq!((online(1), online(2)), (0, 40));
-    net.give_all(Some(1));
-    net.settled().await;
+    net.set_all_owners(Some(1));
+    net.wait_until_served().await;
     eventually("the old owner forgets", || online(2) == 0).await;
     assert_eq!(online(1), 40);
     eventually("its table is empty", || net.router(2).local().slots() == 0).await;
-    net.give_all(Some(2));
-    net.settled().await;
+    net.set_all_owners(Some(2));
+    net.wait_until_served().await;
     eventually("and back again", || (online(1), online(2)) == (0, 40)).await;
 }
 
-/// The number that an update of `d` with this ICCID came to: the shadow's version, or the code of the refusal.
-async fn iccid(net: &Net) -> u64 {
+/// Updates `d` with a 20-digit ICCID. Returns the shadow version or the error code.
+async fn iccid(net: &TestCluster) -> u64 {
     let body = r#"{"state":{"reported":{"iccid":89010303310033979663}}}"#;
     let router = net.router(2);
     let reply = router
@@ -428,9 +445,9 @@ async fn iccid(net: &Net) -> u64 {
 }
 
 #[tokio::test]
-async fn numbers_that_the_first_release_cannot_read_wait_for_the_last_node_of_it() {
-    let net = Net::new(2).await;
-    let nodes = &net.site(2).nodes;
+async fn big_numbers_are_rejected_while_a_node_runs_the_first_release() {
+    let net = TestCluster::new(2).await;
+    let nodes = &net.node(2).nodes;
     nodes.set_oldest_release(Release::FIRST);
     assert_eq!(iccid(&net).await, 400);
     nodes.set_oldest_release(Release::V0_2);
@@ -438,36 +455,38 @@ async fn numbers_that_the_first_release_cannot_read_wait_for_the_last_node_of_it
 }
 
 #[tokio::test]
-async fn an_owner_that_only_paused_answers_nobody() {
-    let net = Net::new(2).await;
+async fn a_deposed_owner_serves_no_request() {
+    let net = TestCluster::new(2).await;
     update(&net, 1, "d").await.expect("served");
     // Node 2 still believes itself the owner; its ledger does not.
-    let actual = net.give_quietly(shard("d"), Some(1));
-    net.settled().await;
+    let actual = net.set_owner_silently(shard("d"), Some(1));
+    net.wait_until_served().await;
     let stale = Owner {
         node: NodeId(2),
         term: Term(1),
     };
-    net.site(2).nodes.set_owner(shard("d"), Some(stale));
+    net.node(2).nodes.set_owner(shard("d"), Some(stale));
     let local = net.router(2).local().clone();
     let (id, read) = (device("d"), request(Verb::Get, ""));
-    let told = local.ask_shadow(&id, read, None).await;
+    let told = local.call_shadow(&id, read, None).await;
     assert_eq!(told, Err(Refused::NotOwner));
-    net.site(2).nodes.set_owner(shard("d"), actual);
+    net.node(2).nodes.set_owner(shard("d"), actual);
     assert_eq!(get(&net, 2, "d").await, 1);
 }
 
 #[tokio::test]
-async fn signs_of_life_reach_the_owner_in_batches() {
-    let net = Net::new(2).await;
-    net.connect(1, "d", hello(None)).await.expect("admitted");
-    let site = net.site(1);
+async fn activity_reaches_the_owner_in_batches() {
+    let net = TestCluster::new(2).await;
+    net.connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
+    let site = net.node(1);
     let connect = crate::ports::Clock::wall(net.clock.as_ref());
     net.clock.advance(Duration::from_secs(50));
     let again = umbel_core::device::Connect {
         gateway: site.me,
         gateway_boot: site.boot,
-        ..hello(None)
+        ..connect_request(None)
     };
     let opened = site
         .router
@@ -478,7 +497,7 @@ async fn signs_of_life_reach_the_owner_in_batches() {
     opened
         .pulse
         .touch(crate::ports::Clock::tick(net.clock.as_ref()));
-    let until = tokio::time::Instant::now() + super::super::PATIENCE;
+    let until = tokio::time::Instant::now() + super::super::TEST_TIMEOUT;
     let seen = loop {
         let seen = net
             .view(2, "e")
@@ -499,11 +518,11 @@ async fn signs_of_life_reach_the_owner_in_batches() {
         .expect("known")
         .last_seen
         .expect("seen");
-    assert_eq!(quiet, connect, "who said nothing is not heard");
+    assert_eq!(quiet, connect, "an idle client keeps its last-seen time");
 }
 
-impl Net {
-    /// How many commands are remembered.
+impl TestCluster {
+    /// Counts the deduplication rows.
     fn ledger_rows(&self) -> usize {
         use umbel_storage::{ledger::Ledger, table::Table};
         (0..SHARDS)

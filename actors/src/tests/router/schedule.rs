@@ -1,5 +1,6 @@
-//! Random moves of owners, deaths of nodes, broken links and clients that come and go, by seed; then everything heals,
-//! and what has to hold is looked at. `UMBEL_SCHEDULES=100` looks at more of them, `UMBEL_SEED=n` at one.
+//! Seeded random schedules of owner changes, node failures, partitions, connects and disconnects.
+//! Each run then heals the cluster and checks the invariants. `UMBEL_SCHEDULES=100` runs more
+//! schedules, and `UMBEL_SEED=n` runs one.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,21 +8,20 @@ use umbel_core::{
     device::{Connect, DisconnectReason, Presence},
     ids::{SessionEpoch, ShardId},
 };
-use umbel_storage::nodes::Reach;
+use umbel_storage::nodes::Reachability;
 
-use super::net::{Net, SHARDS};
-use crate::tests::{client, eventually, hello, will};
+use super::net::{SHARDS, TestCluster};
+use crate::tests::{client, connect_request, eventually, will};
 
 const NODES: u64 = 3;
 const CLIENTS: u64 = 8;
 const STEPS: u64 = 60;
 
-/// Numbers that a seed gives.
-pub(crate) struct Dice(pub(crate) u64);
+pub(crate) struct SeededRng(pub(crate) u64);
 
-impl Dice {
+impl SeededRng {
     /// Splitmix64.
-    pub(crate) fn throw(&mut self, sides: u64) -> u64 {
+    pub(crate) fn below(&mut self, sides: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -30,21 +30,20 @@ impl Dice {
     }
 }
 
-/// One connection that a client was told of.
 #[derive(Clone, Debug)]
-struct Told {
+struct AcceptedConnection {
     epoch: SessionEpoch,
     will: String,
-    /// Its client said farewell; whether its owner had recorded that at once.
+    /// `Some` after a graceful disconnect, with whether the owner recorded it immediately.
     farewell: Option<bool>,
 }
 
 struct Run {
-    net: std::sync::Arc<Net>,
-    dice: Dice,
+    net: std::sync::Arc<TestCluster>,
+    dice: SeededRng,
     boots: BTreeMap<u64, u64>,
-    dead: BTreeMap<u64, std::sync::Arc<super::net::Site>>,
-    told: BTreeMap<String, Vec<Told>>,
+    dead: BTreeMap<u64, std::sync::Arc<super::net::TestNode>>,
+    told: BTreeMap<String, Vec<AcceptedConnection>>,
     connects: u64,
     log: Vec<String>,
 }
@@ -52,8 +51,8 @@ struct Run {
 impl Run {
     async fn new(seed: u64) -> Self {
         Self {
-            net: Net::new(NODES).await,
-            dice: Dice(seed),
+            net: TestCluster::new(NODES).await,
+            dice: SeededRng(seed),
             boots: (1..=NODES).map(|node| (node, 1)).collect(),
             dead: BTreeMap::new(),
             told: BTreeMap::new(),
@@ -64,7 +63,7 @@ impl Run {
 
     fn alive(&mut self) -> u64 {
         loop {
-            let node = 1 + self.dice.throw(NODES);
+            let node = 1 + self.dice.below(NODES);
             if !self.dead.contains_key(&node) {
                 return node;
             }
@@ -72,21 +71,21 @@ impl Run {
     }
 
     async fn step(&mut self) {
-        match self.dice.throw(20) {
+        match self.dice.below(20) {
             0..=7 => self.connect().await,
             8..=10 => self.end().await,
             11..=13 => {
-                let shard = ShardId(u16::try_from(self.dice.throw(SHARDS.into())).expect("few"));
+                let shard = ShardId(u16::try_from(self.dice.below(SHARDS.into())).expect("few"));
                 let node = self.alive();
                 self.log.push(format!("{shard} to {node}"));
-                self.net.give(shard, Some(node));
+                self.net.set_owner(shard, Some(node));
             },
             14 => self.kill(),
             15 => self.revive().await,
             16 => self.link(true),
             17 => self.link(false),
             _ => {
-                let seconds = self.dice.throw(8);
+                let seconds = self.dice.below(8);
                 self.log.push(format!("{seconds} s"));
                 self.net.clock.advance(Duration::from_secs(seconds));
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -96,12 +95,12 @@ impl Run {
 
     async fn connect(&mut self) {
         let node = self.alive();
-        let id = format!("c{}", self.dice.throw(CLIENTS));
+        let id = format!("c{}", self.dice.below(CLIENTS));
         self.connects += 1;
         let topic = format!("will/{id}/{}", self.connects);
         let hello = Connect {
-            expiry: [0, 3600][usize::from(self.dice.throw(2) == 1)],
-            ..hello(Some(will(&topic, 0)))
+            expiry: [0, 3600][usize::from(self.dice.below(2) == 1)],
+            ..connect_request(Some(will(&topic, 0)))
         };
         let opened = self.net.connect(node, &id, hello).await;
         self.log.push(format!("{id} at {node}: {opened:?}"));
@@ -111,7 +110,7 @@ impl Run {
             told.iter().all(|one| one.epoch < epoch),
             "an epoch came again"
         );
-        told.push(Told {
+        told.push(AcceptedConnection {
             epoch,
             will: topic,
             farewell: None,
@@ -122,7 +121,7 @@ impl Run {
         let node = self.alive();
         let open: Vec<_> = self
             .net
-            .site(node)
+            .node(node)
             .open
             .lock()
             .clone()
@@ -131,15 +130,15 @@ impl Run {
         if open.is_empty() {
             return;
         }
-        let index = self.dice.throw(open.len() as u64);
+        let index = self.dice.below(open.len() as u64);
         let (id, epoch) = open[usize::try_from(index).expect("few")].clone();
-        let is_farewell = self.dice.throw(2) == 0;
+        let is_farewell = self.dice.below(2) == 0;
         let why = if is_farewell {
             DisconnectReason::ClientInitiated
         } else {
             DisconnectReason::ConnectionLost
         };
-        let ended = self.net.leave(node, id.as_str(), epoch, why).await;
+        let ended = self.net.disconnect(node, id.as_str(), epoch, why).await;
         self.log.push(format!(
             "{id} leaves {node} farewell {is_farewell}: {ended:?}"
         ));
@@ -162,11 +161,11 @@ impl Run {
         for number in 0..SHARDS {
             if self.net.owner(ShardId(number)) == Some(node) {
                 let heir = self.alive();
-                self.net.give(ShardId(number), Some(heir));
+                self.net.set_owner(ShardId(number), Some(heir));
             }
         }
-        if self.dice.throw(2) == 0 {
-            self.net.gone(&self.dead[&node]);
+        if self.dice.below(2) == 0 {
+            self.net.confirm_dead(&self.dead[&node]);
         }
     }
 
@@ -175,7 +174,7 @@ impl Run {
             return;
         };
         self.log.push(format!("{node} starts"));
-        self.net.gone(&site);
+        self.net.confirm_dead(&site);
         let boot = self.boots.get_mut(&node).expect("known");
         *boot += 1;
         self.net.start(node, *boot).await;
@@ -189,12 +188,12 @@ impl Run {
         self.log.push(format!("{from} to {to} cut {is_cut}"));
         for (one, other) in [(from, to), (to, from)] {
             self.net.cut(one, other, is_cut);
-            let reach = match (is_cut, self.dice.throw(2)) {
-                (false, _) => Reach::Connected,
-                (true, 0) => Reach::Unreachable,
-                (true, _) => Reach::Gone,
+            let reach = match (is_cut, self.dice.below(2)) {
+                (false, _) => Reachability::Connected,
+                (true, 0) => Reachability::Unreachable,
+                (true, _) => Reachability::Gone,
             };
-            self.net.sees(one, other, reach);
+            self.net.set_reachability(one, other, reach);
         }
     }
 
@@ -203,44 +202,45 @@ impl Run {
         for from in 1..=NODES {
             for to in (1..=NODES).filter(|to| *to != from) {
                 self.net.cut(from, to, false);
-                self.net.sees(from, to, Reach::Connected);
+                self.net.set_reachability(from, to, Reachability::Connected);
             }
         }
-        self.net.settled().await;
+        self.net.wait_until_served().await;
     }
 
     fn holders(&self, id: &str) -> Vec<(u64, SessionEpoch)> {
-        let open = |node| self.net.site(node).open.lock().get(&client(id)).copied();
+        let open = |node| self.net.node(node).open.lock().get(&client(id)).copied();
         let holders = (1..=NODES).filter_map(|node| Some((node, open(node)?)));
         holders.collect()
     }
 
-    /// What has to hold; gives back how many connections, open ones and wills were looked at.
-    async fn judge(&mut self) -> (usize, usize, usize) {
+    /// Checks the invariants. Returns the numbers of connections, open connections and wills that
+    /// were checked.
+    async fn check_invariants(&mut self) -> (usize, usize, usize) {
         let mut looked = (0, 0, 0);
         for (id, told) in self.told.clone() {
-            let last = told.last().expect("told once at least");
-            eventually("no connection that is over is held", || {
+            let last = told.last().expect("at least one connection");
+            eventually("no superseded connection is open", || {
                 let holders = self.holders(&id);
                 holders.len() <= 1 && holders.iter().all(|held| held.1 == last.epoch)
             })
             .await;
         }
         for _ in 0..3 {
-            // Whoever is called gets the time to answer before its time is over.
+            // Give the gateways real time to respond before their timeout.
             tokio::time::sleep(Duration::from_millis(400)).await;
             self.net.clock.advance(Duration::from_secs(12));
         }
         self.net.clock.advance(Duration::from_secs(40));
         for (id, told) in self.told.clone() {
-            let last = told.last().expect("told once at least");
+            let last = told.last().expect("at least one connection");
             let is_held = !self.holders(&id).is_empty();
             let wanted = if is_held {
                 Presence::Online
             } else {
                 Presence::Offline
             };
-            self.net.becomes(1, &id, wanted).await;
+            self.net.wait_for_presence(1, &id, wanted).await;
             looked.1 += usize::from(is_held);
             for one in &told {
                 let count = self.net.count(&one.will);
@@ -250,14 +250,14 @@ impl Run {
                 let is_open = is_held && one.epoch == last.epoch;
                 assert!(
                     !(is_open && count > 0),
-                    "{id}: a will of who is there: {one:?}"
+                    "{id}: will of a connected client: {one:?}"
                 );
                 assert!(
                     !(one.farewell == Some(true) && count > 0),
-                    "{id}: a will after a farewell: {one:?}"
+                    "{id}: will after a graceful disconnect: {one:?}"
                 );
             }
-            // A connect that nobody was told of may have come after it.
+            // An unacknowledged connect may have followed.
             let record = self.net.view(1, &id).await.expect("known").record;
             if !is_held && last.farewell.is_none() && record.epoch == last.epoch {
                 assert_eq!(self.net.count(&last.will), 1, "{id}: no will of {last:?}");
@@ -270,7 +270,7 @@ impl Run {
 fn seeds() -> std::ops::Range<u64> {
     #[expect(
         clippy::disallowed_methods,
-        reason = "how long a search for bugs may take is its caller's to say"
+        reason = "the environment selects the seeds"
     )]
     let number = |name| std::env::var(name).ok()?.parse().ok();
     match number("UMBEL_SEED") {
@@ -279,10 +279,10 @@ fn seeds() -> std::ops::Range<u64> {
     }
 }
 
-/// G6, G7, G8, F3, F4: epochs are unique, at most one connection is held, wills go out once and only where due, and
-/// presence converges.
+/// G6, G7, G8, F3, F4: epochs are unique, at most one connection is open, wills are published once
+/// and only when due, and presence converges.
 #[tokio::test]
-async fn whatever_happens_presence_converges_and_wills_go_out_once() {
+async fn random_faults_leave_presence_converged_and_wills_published_once() {
     let mut looked = (0, 0, 0);
     for seed in seeds() {
         let mut run = Run::new(seed).await;
@@ -291,7 +291,7 @@ async fn whatever_happens_presence_converges_and_wills_go_out_once() {
         }
         run.heal().await;
         let log = std::mem::take(&mut run.log);
-        let judged = tokio::spawn(async move { run.judge().await });
+        let judged = tokio::spawn(async move { run.check_invariants().await });
         match judged.await {
             Ok(of) => looked = (looked.0 + of.0, looked.1 + of.1, looked.2 + of.2),
             Err(why) => panic!("seed {seed}: {why}\n{}", log.join("\n")),
@@ -301,6 +301,6 @@ async fn whatever_happens_presence_converges_and_wills_go_out_once() {
     tracing::info!(connections, open, wills, "looked at");
     assert!(
         open > 0 && wills > 0,
-        "void: {connections} connections, {open} open, {wills} wills"
+        "vacuous run: {connections} connections, {open} open, {wills} wills"
     );
 }

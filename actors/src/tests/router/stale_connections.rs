@@ -1,5 +1,5 @@
-//! G7: a connect that is recorded and whose gateway gave it up is nobody's connection. Its client comes again, and nobody
-//! may hear that it was thrown out; and if it does not come again, it is offline like everybody who is lost.
+//! G7: a connect that was committed but abandoned by its gateway is a phantom connection. If the
+//! client retries, no disconnect may be published. Otherwise it goes offline like any lost client.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,9 +11,9 @@ use umbel_core::{
 };
 
 use super::{
-    super::{client, device, eventually, hello, request, version, will},
-    net::{Fate, Net},
-    schedule::Dice,
+    super::{client, connect_request, device, eventually, request, version, will},
+    net::{RpcOutcome, TestCluster},
+    schedule::SeededRng,
 };
 use crate::{Refused, ports::EvictReason};
 
@@ -24,41 +24,41 @@ fn name(number: u32) -> String {
     format!("d{number:02}")
 }
 
-fn greeting(id: &str) -> Connect {
-    hello(Some(will(&format!("will/{id}"), 0)))
+fn connect_with_will(id: &str) -> Connect {
+    connect_request(Some(will(&format!("will/{id}"), 0)))
 }
 
-/// How often a client was called disconnected, and how often its will went out.
-fn heard(net: &Net, id: &str) -> (usize, usize) {
+/// Counts the disconnect events and wills of a client.
+fn count_disconnects_and_wills(net: &TestCluster, id: &str) -> (usize, usize) {
     let ends = net.count(&format!("$aws/events/presence/disconnected/{id}"));
     (ends, net.count(&format!("will/{id}")))
 }
 
-/// Nobody compares what it holds with anybody, and nobody has given up connects looked at.
-fn silent(label: &str) -> Fate {
+/// Drops resyncs and reviews of abandoned connects.
+fn drop_resyncs(label: &str) -> RpcOutcome {
     match label {
-        "summary" | "resync" | "review" => Fate::Unsent,
-        _ => Fate::Passes,
+        "summary" | "resync" | "review" => RpcOutcome::RequestLost,
+        _ => RpcOutcome::Delivered,
     }
 }
 
-/// Connects are recorded, and their gateways never hear of it.
-fn unanswered(label: &str) -> Fate {
+/// Also drops the responses to connects, after they are committed.
+fn drop_connect_responses(label: &str) -> RpcOutcome {
     match label {
-        "connect" => Fate::Unanswered,
-        label => silent(label),
+        "connect" => RpcOutcome::ResponseLost,
+        label => drop_resyncs(label),
     }
 }
 
-/// Clients whose connect is recorded, and which were told that it was not.
-async fn phantoms(net: &Arc<Net>, node: u64) {
-    net.fates(unanswered);
+/// Creates clients whose connect is committed but reported as failed.
+async fn phantoms(net: &Arc<TestCluster>, node: u64) {
+    net.set_rpc_filter(drop_connect_responses);
     let mut connects = JoinSet::new();
     for number in 0..CLIENTS {
         let net = Arc::clone(net);
         connects.spawn(async move {
             let id = name(number);
-            net.connect(node, &id, greeting(&id)).await
+            net.connect(node, &id, connect_with_will(&id)).await
         });
     }
     for refused in connects.join_all().await {
@@ -69,26 +69,28 @@ async fn phantoms(net: &Arc<Net>, node: u64) {
     }
 }
 
-/// Long after any grace.
-async fn later(net: &Net) {
+/// Advances the clock well past the grace period.
+async fn pass_grace_period(net: &TestCluster) {
     for _ in 0..3 {
         net.clock.advance(GRACE);
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
 }
 
-async fn come_again(net: &Arc<Net>, node: u64) {
-    net.fates(silent);
+async fn reconnect_all(net: &Arc<TestCluster>, node: u64) {
+    net.set_rpc_filter(drop_resyncs);
     for number in 0..CLIENTS {
         let id = name(number);
-        net.connect(node, &id, greeting(&id)).await.expect("again");
-        assert_eq!(heard(net, &id), (0, 0), "{id}");
+        net.connect(node, &id, connect_with_will(&id))
+            .await
+            .expect("again");
+        assert_eq!(count_disconnects_and_wills(net, &id), (0, 0), "{id}");
     }
-    net.all_pass();
-    later(net).await;
+    net.clear_rpc_filter();
+    pass_grace_period(net).await;
     for number in 0..CLIENTS {
         let id = name(number);
-        assert_eq!(heard(net, &id), (0, 0), "{id}");
+        assert_eq!(count_disconnects_and_wills(net, &id), (0, 0), "{id}");
         let view = net.view(2, &id).await.expect("known");
         assert_eq!(view.record.presence, Presence::Online);
         let session = view.record.session.as_ref().expect("connected");
@@ -97,123 +99,133 @@ async fn come_again(net: &Arc<Net>, node: u64) {
 }
 
 #[tokio::test]
-async fn g7_who_was_refused_and_comes_again_through_another_node_was_never_offline() {
-    let net = Net::new(3).await;
+async fn g7_a_retry_through_another_node_causes_no_disconnect() {
+    let net = TestCluster::new(3).await;
     phantoms(&net, 1).await;
-    come_again(&net, 2).await;
+    reconnect_all(&net, 2).await;
 }
 
 #[tokio::test]
-async fn g7_who_was_refused_and_comes_again_through_the_same_node_was_never_offline() {
-    let net = Net::new(3).await;
+async fn g7_a_retry_through_the_same_node_causes_no_disconnect() {
+    let net = TestCluster::new(3).await;
     phantoms(&net, 1).await;
-    come_again(&net, 1).await;
+    reconnect_all(&net, 1).await;
 }
 
 #[tokio::test]
-async fn g7_who_was_refused_by_its_owner_comes_again_and_was_never_offline() {
-    let net = Net::new(3).await;
+async fn g7_a_retry_after_an_owner_error_causes_no_disconnect() {
+    let net = TestCluster::new(3).await;
     for (number, node) in (0..CLIENTS).zip([3, 2].into_iter().cycle()) {
         let id = name(number);
-        net.fates(silent);
-        net.ledger.lose_answers(true);
-        let refused = net.connect(3, &id, greeting(&id)).await;
-        net.ledger.lose_answers(false);
+        net.set_rpc_filter(drop_resyncs);
+        net.ledger.drop_responses(true);
+        let refused = net.connect(3, &id, connect_with_will(&id)).await;
+        net.ledger.drop_responses(false);
         assert_eq!(refused, Err(Refused::Unknown));
-        net.connect(node, &id, greeting(&id)).await.expect("again");
-        assert_eq!(heard(&net, &id), (0, 0), "{id}");
+        net.connect(node, &id, connect_with_will(&id))
+            .await
+            .expect("again");
+        assert_eq!(count_disconnects_and_wills(&net, &id), (0, 0), "{id}");
     }
-    net.all_pass();
-    later(&net).await;
+    net.clear_rpc_filter();
+    pass_grace_period(&net).await;
     for number in 0..CLIENTS {
         let id = name(number);
         assert_eq!(net.presence(1, &id).await, Presence::Online);
-        assert_eq!(heard(&net, &id), (0, 0), "{id}");
+        assert_eq!(count_disconnects_and_wills(&net, &id), (0, 0), "{id}");
     }
 }
 
 #[tokio::test]
-async fn who_was_refused_and_does_not_come_again_is_offline_after_its_grace_with_one_will() {
-    let net = Net::new(3).await;
+async fn a_phantom_goes_offline_after_the_grace_period_with_one_will() {
+    let net = TestCluster::new(3).await;
     phantoms(&net, 1).await;
-    // The gateway has them looked at, also if it never compares anything.
-    net.fates(|label| match label {
-        "summary" | "resync" => Fate::Unsent,
-        _ => Fate::Passes,
+    // The gateway requests a review even if it never resyncs.
+    net.set_rpc_filter(|label| match label {
+        "summary" | "resync" => RpcOutcome::RequestLost,
+        _ => RpcOutcome::Delivered,
     });
     for number in 0..CLIENTS {
-        net.becomes(3, &name(number), Presence::Stale).await;
-        assert_eq!(heard(&net, &name(number)), (0, 0));
+        net.wait_for_presence(3, &name(number), Presence::Stale)
+            .await;
+        assert_eq!(count_disconnects_and_wills(&net, &name(number)), (0, 0));
     }
-    later(&net).await;
+    pass_grace_period(&net).await;
     for number in 0..CLIENTS {
-        net.becomes(3, &name(number), Presence::Offline).await;
-        assert_eq!(heard(&net, &name(number)), (1, 1));
+        net.wait_for_presence(3, &name(number), Presence::Offline)
+            .await;
+        assert_eq!(count_disconnects_and_wills(&net, &name(number)), (1, 1));
     }
-    let site = net.site(1);
+    let site = net.node(1);
     eventually("nothing of them is remembered", || {
-        (0..CLIENTS).all(|number| !site.router.knows(&client(&name(number))))
+        (0..CLIENTS).all(|number| !site.router.tracks_client(&client(&name(number))))
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_connect_that_is_recorded_long_after_it_was_given_up_is_found_out() {
-    let net = Net::new(3).await;
-    net.fates(|label| match label {
-        "summary" | "resync" => Fate::Unsent,
-        _ => Fate::Passes,
+async fn a_late_commit_of_an_abandoned_connect_is_detected() {
+    let net = TestCluster::new(3).await;
+    net.set_rpc_filter(|label| match label {
+        "summary" | "resync" => RpcOutcome::RequestLost,
+        _ => RpcOutcome::Delivered,
     });
     net.ledger.hold();
-    let refused = net.connect(1, "d", greeting("d")).await;
+    let refused = net.connect(1, "d", connect_with_will("d")).await;
     assert_eq!(refused, Err(Refused::Unknown));
     net.ledger.release();
-    net.becomes(3, "d", Presence::Stale).await;
-    later(&net).await;
-    net.becomes(3, "d", Presence::Offline).await;
-    assert_eq!(heard(&net, "d"), (1, 1));
+    net.wait_for_presence(3, "d", Presence::Stale).await;
+    pass_grace_period(&net).await;
+    net.wait_for_presence(3, "d", Presence::Offline).await;
+    assert_eq!(count_disconnects_and_wills(&net, "d"), (1, 1));
 }
 
 #[tokio::test]
-async fn a_gateway_does_not_open_a_connection_that_it_said_it_does_not_hold() {
-    let net = Net::new(3).await;
+async fn a_gateway_does_not_open_a_connection_that_it_reported_absent() {
+    let net = TestCluster::new(3).await;
     let (answer, until) = watch::channel(false);
     let mut is_first = true;
-    net.fates(move |label| match label {
-        "connect" if std::mem::take(&mut is_first) => Fate::Waits(until.clone()),
-        label => silent(label),
+    net.set_rpc_filter(move |label| match label {
+        "connect" if std::mem::take(&mut is_first) => RpcOutcome::Delayed(until.clone()),
+        label => drop_resyncs(label),
     });
     let opening = {
         let net = Arc::clone(&net);
-        tokio::spawn(async move { net.connect(1, "d", greeting("d")).await })
+        tokio::spawn(async move { net.connect(1, "d", connect_with_will("d")).await })
     };
-    net.becomes(3, "d", Presence::Online).await;
-    let second = net.connect(2, "d", greeting("d")).await.expect("opened");
+    net.wait_for_presence(3, "d", Presence::Online).await;
+    let second = net
+        .connect(2, "d", connect_with_will("d"))
+        .await
+        .expect("opened");
     answer.send_replace(true);
     let first = opening.await.expect("ends");
-    assert_eq!(first, Err(Refused::Unknown), "its client comes again");
-    net.all_pass();
-    later(&net).await;
-    assert_eq!(net.site(1).open.lock().len(), 0);
+    assert_eq!(first, Err(Refused::Unknown), "the client must retry");
+    net.clear_rpc_filter();
+    pass_grace_period(&net).await;
+    assert_eq!(net.node(1).open.lock().len(), 0);
     assert_eq!(net.view(1, "d").await.expect("known").record.epoch, second);
     assert_eq!(net.presence(1, "d").await, Presence::Online);
-    assert_eq!(heard(&net, "d"), (0, 0));
+    assert_eq!(count_disconnects_and_wills(&net, "d"), (0, 0));
 }
 
-/// Connects, and leaves without its owner hearing of it.
-async fn left_unheard(net: &Net, why: DisconnectReason) -> SessionEpoch {
-    let epoch = net.connect(1, "d", greeting("d")).await.expect("opened");
-    net.fates(|label| match label {
-        "ended" => Fate::Unsent,
-        label => silent(label),
+/// Connects, then disconnects without the owner learning of it.
+async fn disconnect_unreported(net: &TestCluster, why: DisconnectReason) -> SessionEpoch {
+    let epoch = net
+        .connect(1, "d", connect_with_will("d"))
+        .await
+        .expect("opened");
+    net.set_rpc_filter(|label| match label {
+        "ended" => RpcOutcome::RequestLost,
+        label => drop_resyncs(label),
     });
-    let told = net.leave(1, "d", epoch, why).await;
+    let told = net.disconnect(1, "d", epoch, why).await;
     assert_eq!(told, Err(Refused::Unavailable));
     epoch
 }
 
-/// Why it was called disconnected.
-fn reasons(net: &Net) -> Vec<serde_json::Value> {
+/// Returns the published disconnect reasons.
+fn reasons(net: &TestCluster) -> Vec<serde_json::Value> {
     let of = "$aws/events/presence/disconnected/d";
     let published = net.published.lock();
     let said = published.iter().filter(|said| said.1 == of);
@@ -222,132 +234,162 @@ fn reasons(net: &Net) -> Vec<serde_json::Value> {
 }
 
 #[tokio::test]
-async fn a_farewell_that_its_owner_has_not_heard_of_goes_before_the_next_connection_elsewhere() {
-    let net = Net::new(3).await;
-    left_unheard(&net, DisconnectReason::ClientInitiated).await;
-    let epoch = net.connect(2, "d", greeting("d")).await.expect("elsewhere");
+async fn an_unreported_graceful_disconnect_precedes_the_next_connect_elsewhere() {
+    let net = TestCluster::new(3).await;
+    disconnect_unreported(&net, DisconnectReason::ClientInitiated).await;
+    let epoch = net
+        .connect(2, "d", connect_with_will("d"))
+        .await
+        .expect("elsewhere");
     assert_eq!(reasons(&net), ["CLIENT_INITIATED_DISCONNECT"]);
-    assert_eq!(heard(&net, "d"), (1, 0), "who said farewell has no will");
-    net.all_pass();
-    later(&net).await;
-    assert_eq!(heard(&net, "d"), (1, 0));
+    assert_eq!(
+        count_disconnects_and_wills(&net, "d"),
+        (1, 0),
+        "a graceful disconnect has no will"
+    );
+    net.clear_rpc_filter();
+    pass_grace_period(&net).await;
+    assert_eq!(count_disconnects_and_wills(&net, "d"), (1, 0));
     assert_eq!(net.view(1, "d").await.expect("known").record.epoch, epoch);
 }
 
 #[tokio::test]
-async fn a_loss_that_its_owner_has_not_heard_of_leaves_one_will_before_the_next_connection() {
-    let net = Net::new(3).await;
-    let first = left_unheard(&net, DisconnectReason::ConnectionLost).await;
-    // The end is committed, the note that its will went out is not: the record is read again.
+async fn an_unreported_connection_loss_publishes_one_will_before_the_next_connect() {
+    let net = TestCluster::new(3).await;
+    let first = disconnect_unreported(&net, DisconnectReason::ConnectionLost).await;
+    // The disconnect commits, but marking the will as published fails, so the record is reloaded.
     net.refuse_after(1);
-    let second = net.connect(2, "d", greeting("d")).await.expect("elsewhere");
+    let second = net
+        .connect(2, "d", connect_with_will("d"))
+        .await
+        .expect("elsewhere");
     assert!(second > first);
     assert_eq!(reasons(&net), ["CONNECTION_LOST"]);
-    net.all_pass();
-    later(&net).await;
-    assert_eq!(heard(&net, "d"), (1, 1));
+    net.clear_rpc_filter();
+    pass_grace_period(&net).await;
+    assert_eq!(count_disconnects_and_wills(&net, "d"), (1, 1));
     assert_eq!(net.presence(1, "d").await, Presence::Online);
 }
 
 #[tokio::test]
-async fn g7_who_comes_from_a_gateway_that_does_not_answer_was_never_offline() {
-    let net = Net::new(3).await;
-    let first = net.connect(1, "d", greeting("d")).await.expect("opened");
-    net.fates(|label| match label {
-        "holds" => Fate::Unsent,
-        label => silent(label),
+async fn g7_leaving_an_unresponsive_gateway_causes_no_disconnect() {
+    let net = TestCluster::new(3).await;
+    let first = net
+        .connect(1, "d", connect_with_will("d"))
+        .await
+        .expect("opened");
+    net.set_rpc_filter(|label| match label {
+        "holds" => RpcOutcome::RequestLost,
+        label => drop_resyncs(label),
     });
-    net.connect(2, "d", greeting("d")).await.expect("elsewhere");
-    assert_eq!(heard(&net, "d"), (0, 0));
-    // If it was there after all, it learns that it is over.
-    let evicted = net.site(1).evicted.lock().clone();
+    net.connect(2, "d", connect_with_will("d"))
+        .await
+        .expect("elsewhere");
+    assert_eq!(count_disconnects_and_wills(&net, "d"), (0, 0));
+    // The old connection is evicted in case it is still open.
+    let evicted = net.node(1).evicted.lock().clone();
     assert_eq!(evicted, [(client("d"), first, EvictReason::TakenOver)]);
 }
 
 #[tokio::test]
-async fn a_session_goes_on_through_a_connect_that_nobody_heard_of() {
-    let net = Net::new(3).await;
-    let epoch = net.connect(1, "d", greeting("d")).await.expect("opened");
+async fn a_session_survives_an_unacknowledged_connect() {
+    let net = TestCluster::new(3).await;
+    let epoch = net
+        .connect(1, "d", connect_with_will("d"))
+        .await
+        .expect("opened");
     let farewell = DisconnectReason::ClientInitiated;
-    net.leave(1, "d", epoch, farewell).await.expect("recorded");
-    net.fates(unanswered);
-    let refused = net.connect(1, "d", greeting("d")).await;
+    net.disconnect(1, "d", epoch, farewell)
+        .await
+        .expect("recorded");
+    net.set_rpc_filter(drop_connect_responses);
+    let refused = net.connect(1, "d", connect_with_will("d")).await;
     assert_eq!(refused, Err(Refused::Unknown));
-    net.all_pass();
+    net.clear_rpc_filter();
     let hello = Connect {
         gateway: NodeId(2),
         gateway_boot: 1,
-        ..greeting("d")
+        ..connect_with_will("d")
     };
     let opened = net.router(2).connect(&client("d"), hello).await;
     assert!(opened.expect("opened").session_present);
-    assert_eq!(heard(&net, "d"), (1, 0));
+    assert_eq!(count_disconnects_and_wills(&net, "d"), (1, 0));
 }
 
-/// One device: it connects through any node, again and again until it is told that it is connected. Gives back how often
-/// it was not told what became of its connect.
-async fn persist(net: Arc<Net>, id: String, mut dice: Dice) -> u32 {
+/// Connects through random nodes until it succeeds. Returns the number of attempts with an unknown
+/// outcome.
+async fn connect_with_retries(net: Arc<TestCluster>, id: String, mut dice: SeededRng) -> u32 {
     let mut unknown = 0;
     loop {
-        let node = 1 + dice.throw(3);
-        match net.connect(node, &id, greeting(&id)).await {
+        let node = 1 + dice.below(3);
+        match net.connect(node, &id, connect_with_will(&id)).await {
             Ok(_) => return unknown,
             Err(why) => unknown += u32::from(why == Refused::Unknown),
         }
     }
 }
 
-/// Owners move, and commits are not confirmed.
-async fn unrest(net: &Net, dice: &mut Dice) {
-    net.ledger.lose_answers(dice.throw(3) == 0);
-    if dice.throw(8) == 0 {
-        net.give_all(Some(1 + dice.throw(3)));
+/// Randomly moves owners and loses commit confirmations.
+async fn inject_faults(net: &TestCluster, dice: &mut SeededRng) {
+    net.ledger.drop_responses(dice.below(3) == 0);
+    if dice.below(8) == 0 {
+        net.set_all_owners(Some(1 + dice.below(3)));
     }
     tokio::time::sleep(Duration::from_millis(40)).await;
 }
 
 #[tokio::test]
-async fn g7_nobody_who_only_tries_again_is_ever_called_offline() {
+async fn g7_retrying_clients_are_never_reported_offline() {
     let mut unknown = 0;
     for seed in 1..=3 {
-        let net = Net::new(3).await;
-        let (mut dice, mut chance) = (Dice(seed), Dice(seed + 100));
-        net.fates(move |label| match (label, chance.throw(8)) {
-            ("connect", 0..=5) | ("holds", 0..=1) => Fate::Unanswered,
-            ("summary" | "resync" | "review", 0..=3) => Fate::Unsent,
-            _ => Fate::Passes,
+        let net = TestCluster::new(3).await;
+        let (mut dice, mut chance) = (SeededRng(seed), SeededRng(seed + 100));
+        net.set_rpc_filter(move |label| match (label, chance.below(8)) {
+            ("connect", 0..=5) | ("holds", 0..=1) => RpcOutcome::ResponseLost,
+            ("summary" | "resync" | "review", 0..=3) => RpcOutcome::RequestLost,
+            _ => RpcOutcome::Delivered,
         });
         let mut devices = JoinSet::new();
         for number in 0..CLIENTS {
-            let dice = Dice(dice.throw(u64::MAX));
-            devices.spawn(persist(Arc::clone(&net), name(number), dice));
+            let dice = SeededRng(dice.below(u64::MAX));
+            devices.spawn(connect_with_retries(Arc::clone(&net), name(number), dice));
         }
         while !devices.is_empty() {
-            unrest(&net, &mut dice).await;
+            inject_faults(&net, &mut dice).await;
             while let Some(done) = devices.try_join_next() {
                 unknown += done.expect("ends");
             }
         }
-        net.ledger.lose_answers(false);
-        net.all_pass();
-        net.settled().await;
-        eventually("every gateway has said what it holds", || !net.is_calling()).await;
-        later(&net).await;
+        net.ledger.drop_responses(false);
+        net.clear_rpc_filter();
+        net.wait_until_served().await;
+        eventually("every gateway has resynced", || !net.is_resync_pending()).await;
+        pass_grace_period(&net).await;
         for number in 0..CLIENTS {
             let id = name(number);
-            net.becomes(1, &id, Presence::Online).await;
-            assert_eq!(heard(&net, &id), (0, 0), "seed {seed}: {id}");
+            net.wait_for_presence(1, &id, Presence::Online).await;
+            assert_eq!(
+                count_disconnects_and_wills(&net, &id),
+                (0, 0),
+                "seed {seed}: {id}"
+            );
         }
     }
-    assert!(unknown > 0, "void: everybody was told at once");
+    assert!(unknown > 0, "vacuous run: no outcome was unknown");
 }
 
-/// Its gateway stood still, and goes on with what it had read.
+/// The gateway was paused and resumes with packets that it had already read.
 #[tokio::test]
-async fn g8_what_comes_late_through_an_older_connection_changes_no_shadow_and_is_not_answered() {
-    let net = Net::new(3).await;
-    let older = net.connect(1, "d", hello(None)).await.expect("admitted");
-    let newer = net.connect(2, "d", hello(None)).await.expect("admitted");
+async fn g8_a_late_update_from_a_superseded_connection_is_ignored() {
+    let net = TestCluster::new(3).await;
+    let older = net
+        .connect(1, "d", connect_request(None))
+        .await
+        .expect("admitted");
+    let newer = net
+        .connect(2, "d", connect_request(None))
+        .await
+        .expect("admitted");
     let say = async |node: u64, epoch: SessionEpoch, says: &str| {
         let client = client("d");
         let request = Request {

@@ -1,4 +1,4 @@
-//! A will goes out once, also if the shard changes its owner before that is recorded.
+//! A will is published once, even if the shard changes owner before that is recorded.
 
 use std::{
     sync::{Arc, Weak},
@@ -13,16 +13,16 @@ use umbel_core::{
 };
 
 use super::{
-    super::{eventually, hello, will},
-    net::{Net, shard},
+    super::{connect_request, eventually, will},
+    net::{TestCluster, shard},
 };
 
 const LOST: DisconnectReason = DisconnectReason::ConnectionLost;
 
-/// The client's record is complete: nobody has to publish anything any more.
-async fn settled(net: &Net, id: &str) {
-    net.becomes(1, id, Presence::Offline).await;
-    let until = tokio::time::Instant::now() + super::super::PATIENCE;
+/// Waits until the client is offline and has no pending wills.
+async fn settled(net: &TestCluster, id: &str) {
+    net.wait_for_presence(1, id, Presence::Offline).await;
+    let until = tokio::time::Instant::now() + super::super::TEST_TIMEOUT;
     loop {
         let view = net.router(1).client(&super::super::client(id)).await;
         if let Ok(Some(view)) = view
@@ -35,26 +35,28 @@ async fn settled(net: &Net, id: &str) {
     }
 }
 
-/// Whenever this topic is published to, the shard of the client goes to the next of these nodes.
-fn move_at(net: &Arc<Net>, topic: &'static str, id: &'static str, heirs: &'static [u64]) {
-    let weak: Weak<Net> = Arc::downgrade(net);
+/// Moves the client's shard to the next node in `heirs` on each publish to `topic`.
+fn move_at(net: &Arc<TestCluster>, topic: &'static str, id: &'static str, heirs: &'static [u64]) {
+    let weak: Weak<TestCluster> = Arc::downgrade(net);
     let mut heirs = heirs.iter();
-    net.publishing(move |published| {
+    net.on_publish(move |published| {
         if published == topic
             && let (Some(net), Some(heir)) = (weak.upgrade(), heirs.next())
         {
-            net.give(shard(id), Some(*heir));
+            net.set_owner(shard(id), Some(*heir));
         }
         Box::pin(std::future::ready(()))
     });
 }
 
 #[tokio::test]
-async fn a_will_goes_out_once_if_its_shard_is_handed_over_before_that_is_recorded() {
-    let net = Net::new(3).await;
-    let epoch = net.connect(1, "d", hello(Some(will("bye", 0)))).await;
+async fn a_will_is_published_once_across_a_handover() {
+    let net = TestCluster::new(3).await;
+    let epoch = net
+        .connect(1, "d", connect_request(Some(will("bye", 0))))
+        .await;
     move_at(&net, "bye", "d", &[2, 1, 3]);
-    let ended = net.leave(1, "d", epoch.expect("admitted"), LOST).await;
+    let ended = net.disconnect(1, "d", epoch.expect("admitted"), LOST).await;
     assert_eq!(ended, Ok(()));
     settled(&net, "d").await;
     assert_eq!(net.owner(shard("d")), Some(2));
@@ -62,28 +64,32 @@ async fn a_will_goes_out_once_if_its_shard_is_handed_over_before_that_is_recorde
 }
 
 #[tokio::test]
-async fn a_will_that_is_being_published_is_waited_for_by_every_next_owner() {
-    let net = Net::new(3).await;
-    let epoch = net.connect(1, "d", hello(Some(will("bye", 0)))).await;
+async fn new_owners_wait_for_an_in_flight_will() {
+    let net = TestCluster::new(3).await;
+    let epoch = net
+        .connect(1, "d", connect_request(Some(will("bye", 0))))
+        .await;
     let is_over = watch::Sender::new(false);
     let over = is_over.subscribe();
-    net.publishing(move |topic| {
+    net.on_publish(move |topic| {
         let mut over = over.clone();
         let is_will = topic == "bye";
         Box::pin(async move {
             if is_will {
-                over.wait_for(|is_over| *is_over).await.expect("is told");
+                over.wait_for(|is_over| *is_over)
+                    .await
+                    .expect("the sender is alive");
             }
         })
     });
     let (leaving, epoch) = (Arc::clone(&net), epoch.expect("admitted"));
-    let leaving = tokio::spawn(async move { leaving.leave(1, "d", epoch, LOST).await });
+    let leaving = tokio::spawn(async move { leaving.disconnect(1, "d", epoch, LOST).await });
     eventually("the will is on its way", || net.count("bye") == 1).await;
     for heir in [2, 1, 2] {
-        net.give(shard("d"), Some(heir));
-        net.settled().await;
+        net.set_owner(shard("d"), Some(heir));
+        net.wait_until_served().await;
     }
-    eventually("its publishers are asked", || net.asked("wills") >= 2).await;
+    eventually("its publishers are asked", || net.rpc_count("wills") >= 2).await;
     is_over.send_replace(true);
     assert_eq!(leaving.await.expect("no panic"), Ok(()));
     settled(&net, "d").await;
@@ -92,68 +98,74 @@ async fn a_will_that_is_being_published_is_waited_for_by_every_next_owner() {
 
 #[tokio::test]
 async fn a_will_whose_publisher_is_gone_is_published_again() {
-    let net = Net::new(3).await;
-    let epoch = net.connect(1, "d", hello(Some(will("bye", 0)))).await;
+    let net = TestCluster::new(3).await;
+    let epoch = net
+        .connect(1, "d", connect_request(Some(will("bye", 0))))
+        .await;
     let weak = Arc::downgrade(&net);
-    net.publishing(move |topic| {
+    net.on_publish(move |topic| {
         if topic == "bye"
             && let Some(net) = weak.upgrade()
             && net.owner(shard("d")) == Some(3)
         {
             let dead = net.kill(3);
-            net.give_all(Some(2));
-            net.gone(&dead);
+            net.set_all_owners(Some(2));
+            net.confirm_dead(&dead);
             return Box::pin(std::future::pending());
         }
         Box::pin(std::future::ready(()))
     });
-    let ended = net.leave(1, "d", epoch.expect("admitted"), LOST).await;
+    let ended = net.disconnect(1, "d", epoch.expect("admitted"), LOST).await;
     assert_eq!(ended, Ok(()));
     settled(&net, "d").await;
     assert_eq!(net.count("bye"), 2);
 }
 
 #[tokio::test]
-async fn nobody_is_asked_for_wills_while_a_member_does_not_know_the_question() {
-    let net = Net::new(3).await;
+async fn the_wills_rpc_is_not_sent_while_a_node_is_too_old() {
+    let net = TestCluster::new(3).await;
     for node in 1..=3 {
-        net.site(node).nodes.set_oldest_release(Release::FIRST);
+        net.node(node).nodes.set_oldest_release(Release::FIRST);
     }
-    let epoch = net.connect(1, "d", hello(Some(will("bye", 0)))).await;
+    let epoch = net
+        .connect(1, "d", connect_request(Some(will("bye", 0))))
+        .await;
     move_at(&net, "bye", "d", &[2]);
-    let ended = net.leave(1, "d", epoch.expect("admitted"), LOST).await;
+    let ended = net.disconnect(1, "d", epoch.expect("admitted"), LOST).await;
     assert_eq!(ended, Ok(()));
     settled(&net, "d").await;
-    assert_eq!((net.asked("wills"), net.count("bye")), (0, 2));
+    assert_eq!((net.rpc_count("wills"), net.count("bye")), (0, 2));
 }
 
-/// A large shard, or a disk that is slow.
+/// Simulates a large shard or a slow disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
-async fn a_shard_that_takes_long_to_read_delays_neither_wills_nor_other_shards() {
-    let net = Net::new(2).await;
+async fn a_slow_recovery_delays_neither_wills_nor_other_shards() {
+    let net = TestCluster::new(2).await;
     let [slow, late] = [0, 1].map(ShardId);
     let is_elsewhere = |id: &String| ![slow, late].contains(&shard(id));
     let mut names = (0..).map(|number| format!("d{number}"));
     let id = names.find(is_elsewhere).expect("endless");
-    let epoch = net.connect(2, &id, hello(Some(will("bye", 5)))).await;
-    let ended = net.leave(2, &id, epoch.expect("admitted"), LOST).await;
+    let epoch = net
+        .connect(2, &id, connect_request(Some(will("bye", 5))))
+        .await;
+    let ended = net.disconnect(2, &id, epoch.expect("admitted"), LOST).await;
     assert_eq!(ended, Ok(()));
     for shard in [slow, late] {
-        net.give(shard, Some(1));
+        net.set_owner(shard, Some(1));
     }
-    net.settled().await;
+    net.wait_until_served().await;
     net.read_slowly(Some(slow));
-    net.give(slow, Some(2));
+    net.set_owner(slow, Some(2));
     net.clock.advance(Duration::from_secs(6));
     eventually("the will is published", || net.count("bye") == 1).await;
-    net.give(late, Some(2));
-    let site = net.site(2);
+    net.set_owner(late, Some(2));
+    let site = net.node(2);
     let serves = |id| {
-        let shard = site.router.local().numbered(id).expect("a shard");
+        let shard = site.router.local().shard_by_id(id).expect("a shard");
         shard.term().is_ok()
     };
     eventually("another shard is served", || serves(late)).await;
     assert!(!serves(slow));
     net.read_slowly(None);
-    eventually("it is served when it was read", || serves(slow)).await;
+    eventually("the shard is served after its recovery", || serves(slow)).await;
 }

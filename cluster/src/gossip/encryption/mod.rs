@@ -1,10 +1,11 @@
-//! Packets are sealed, because foca believes whatever it is given and anyone who can send UDP could declare nodes dead.
+//! Authenticated encryption of gossip packets. foca trusts its input, so any UDP sender could
+//! otherwise declare nodes dead.
 //!
 //! `format (1) | key id (4) | cluster tag (4) | sender (8) | boot (8) | salt (8) | number (8) | ciphertext | tag (16)`
 //!
-//! Every life of a process seals under a key of its own, derived from the cluster's key, the cluster's id, its node id,
-//! its boot and a random salt; the number counts its packets and is the nonce. So a nonce never repeats under a key, even
-//! if a disk went back in time and a boot repeats. The whole head is associated data.
+//! Each process derives its own key from the cluster key, the cluster ID, its node ID, its boot and
+//! a random salt. The packet number is the nonce. A nonce thus never repeats under a key, even if a
+//! disk rollback repeats a boot. The whole header is associated data.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,42 +17,41 @@ use ring::{
 use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
 
-use super::{keys::Keys, replay::Window};
+use super::{keys::Keys, replay::ReplayWindow};
 
 const FORMAT: u8 = 1;
-const HEAD: usize = 41;
+const HEADER_BYTES: usize = 41;
 const TAG: usize = 16;
-/// What sealing adds to a packet.
-pub(super) const OVERHEAD: usize = HEAD + TAG;
-/// Senders remembered. More than a cluster has nodes; then the one silent for longest is forgotten.
+/// Bytes that encryption adds to a packet.
+pub(super) const OVERHEAD: usize = HEADER_BYTES + TAG;
+/// Maximum tracked senders, well above any cluster size. The least recently heard is evicted.
 const SENDERS_MAX: usize = 1024;
 
-/// Why a packet changed nothing.
+/// The reason why a packet was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub(super) enum Rubbish {
+pub(super) enum PacketError {
     /// Shorter or longer than any packet.
     Size,
-    /// Of a format this release does not speak.
+    /// Unsupported format.
     Format,
-    /// Of another cluster.
+    /// Sent by another cluster.
     Cluster,
-    /// Sealed with a key that is not, or not any more, accepted.
+    /// Unknown or retired key.
     Key,
-    /// Not sealed by anyone who has the key.
+    /// Authentication failed.
     Forged,
     /// From this node's own id.
     Mirrored,
     /// Seen before, or too old to know.
     Replayed,
-    /// From a life of a process after which a later one was heard, or to an earlier life of this one.
+    /// Sent by a superseded boot of the peer, or addressed to an earlier boot of this node.
     Stale,
-    /// Sealed well, and not to be understood.
+    /// Authentic but malformed.
     Content,
 }
 
-impl Rubbish {
-    /// Every reason.
+impl PacketError {
     pub(super) const ALL: [Self; 9] = [
         Self::Size,
         Self::Format,
@@ -64,58 +64,53 @@ impl Rubbish {
         Self::Content,
     ];
 
-    /// Its name in metrics.
+    /// The metric label.
     pub(super) fn name(self) -> &'static str {
         self.into()
     }
 }
 
-/// One life of a sender.
+/// Identifies one process of a sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Life {
+struct SenderInstance {
     boot: Boot,
     salt: u64,
 }
 
-/// What is known of a sender.
+/// Anti-replay state of a sender.
 struct Sender {
-    life: Life,
-    window: Window,
+    life: SenderInstance,
+    window: ReplayWindow,
     heard: Duration,
 }
 
-/// Seals this node's packets and opens the others'.
-pub(super) struct Seal {
+/// Encrypts outgoing packets and decrypts incoming ones.
+pub(super) struct PacketCipher {
     cluster: String,
     me: NodeId,
-    life: Life,
+    life: SenderInstance,
     keys: Keys,
     own: (u32, LessSafeKey),
     number: u64,
     senders: BTreeMap<NodeId, Sender>,
 }
 
-/// Chance itself is broken.
+/// The system RNG failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the system's random number generator failed")]
-pub struct NoRandomness;
+pub struct RngError;
 
-impl Seal {
-    pub(super) fn new(
-        cluster: &str,
-        me: NodeId,
-        boot: Boot,
-        keys: Keys,
-    ) -> Result<Self, NoRandomness> {
+impl PacketCipher {
+    pub(super) fn new(cluster: &str, me: NodeId, boot: Boot, keys: Keys) -> Result<Self, RngError> {
         let mut salt = [0; 8];
         SystemRandom::new()
             .fill(&mut salt)
-            .map_err(|_unspecified| NoRandomness)?;
-        let life = Life {
+            .map_err(|_unspecified| RngError)?;
+        let life = SenderInstance {
             boot,
             salt: u64::from_be_bytes(salt),
         };
-        let own = own_key(cluster, me, life, &keys).ok_or(NoRandomness)?;
+        let own = own_key(cluster, me, life, &keys).ok_or(RngError)?;
         Ok(Self {
             cluster: cluster.to_owned(),
             me,
@@ -127,7 +122,7 @@ impl Seal {
         })
     }
 
-    /// Seals with these keys from now on. Numbers go on, so that going back to an old key repeats none.
+    /// Replaces the keys. The packet counter continues, so returning to an old key reuses no nonce.
     pub(super) fn set_keys(&mut self, keys: Keys) {
         if let Some(own) = own_key(&self.cluster, self.me, self.life, &keys) {
             self.own = own;
@@ -135,10 +130,10 @@ impl Seal {
         }
     }
 
-    /// A packet around these bytes; `None` after 2^64 of them.
-    pub(super) fn seal(&mut self, content: &[u8]) -> Option<Vec<u8>> {
+    /// Encrypts `content` into a packet. Returns `None` after 2^64 packets.
+    pub(super) fn encrypt(&mut self, content: &[u8]) -> Option<Vec<u8>> {
         self.number = self.number.checked_add(1)?;
-        let head = Head {
+        let head = PacketHeader {
             key: self.own.0,
             cluster: tag(&self.cluster),
             sender: self.me,
@@ -157,38 +152,39 @@ impl Seal {
         Some(packet)
     }
 
-    /// The sender and the bytes within, if the packet is to be believed.
-    pub(super) fn open<'p>(
+    /// Authenticates and decrypts a packet. Returns the sender and the content.
+    pub(super) fn decrypt<'p>(
         &mut self,
         packet: &'p mut [u8],
         now: Duration,
-    ) -> Result<(NodeId, Boot, &'p [u8]), Rubbish> {
+    ) -> Result<(NodeId, Boot, &'p [u8]), PacketError> {
         if packet.len() < OVERHEAD {
-            return Err(Rubbish::Size);
+            return Err(PacketError::Size);
         }
-        let (head_bytes, body) = packet.split_at_mut(HEAD);
-        let head = Head::parse(head_bytes)?;
+        let (head_bytes, body) = packet.split_at_mut(HEADER_BYTES);
+        let head = PacketHeader::parse(head_bytes)?;
         if head.cluster != tag(&self.cluster) {
-            return Err(Rubbish::Cluster);
+            return Err(PacketError::Cluster);
         }
-        let secret = self.keys.accepts(head.key).ok_or(Rubbish::Key)?;
-        let key = derived(&self.cluster, head.sender, head.life, secret).ok_or(Rubbish::Key)?;
+        let secret = self.keys.accepts(head.key).ok_or(PacketError::Key)?;
+        let key =
+            derive_key(&self.cluster, head.sender, head.life, secret).ok_or(PacketError::Key)?;
         let aad = Aad::from(self.associated(head_bytes));
         let content = key
             .open_in_place(nonce(head.number), aad, body)
-            .map_err(|_unspecified| Rubbish::Forged)?;
-        // Only here is anything in the head to be believed.
+            .map_err(|_unspecified| PacketError::Forged)?;
+        // The header is authenticated from here on.
         if head.sender == self.me {
-            return Err(Rubbish::Mirrored);
+            return Err(PacketError::Mirrored);
         }
         self.remember(&head, now)?;
         Ok((head.sender, head.life.boot, content))
     }
 
-    fn remember(&mut self, head: &Head, now: Duration) -> Result<(), Rubbish> {
+    fn remember(&mut self, head: &PacketHeader, now: Duration) -> Result<(), PacketError> {
         let fresh = || Sender {
             life: head.life,
-            window: Window::default(),
+            window: ReplayWindow::default(),
             heard: now,
         };
         if !self.senders.contains_key(&head.sender) && self.senders.len() >= SENDERS_MAX {
@@ -201,12 +197,12 @@ impl Seal {
         if head.life.boot > sender.life.boot {
             *sender = fresh();
         } else if head.life != sender.life {
-            return Err(Rubbish::Stale);
+            return Err(PacketError::Stale);
         }
         if !sender.window.is_fresh(head.number) {
-            return Err(Rubbish::Replayed);
+            return Err(PacketError::Replayed);
         }
-        sender.window.take(head.number);
+        sender.window.accept(head.number);
         sender.heard = now;
         Ok(())
     }
@@ -216,18 +212,18 @@ impl Seal {
     }
 }
 
-/// The first bytes of a packet, in clear.
-struct Head {
+/// The plaintext packet header.
+struct PacketHeader {
     key: u32,
     cluster: u32,
     sender: NodeId,
-    life: Life,
+    life: SenderInstance,
     number: u64,
 }
 
-impl Head {
+impl PacketHeader {
     fn bytes(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(HEAD);
+        let mut bytes = Vec::with_capacity(HEADER_BYTES);
         bytes.push(FORMAT);
         bytes.extend(self.key.to_be_bytes());
         bytes.extend(self.cluster.to_be_bytes());
@@ -238,16 +234,16 @@ impl Head {
         bytes
     }
 
-    fn parse(mut bytes: &[u8]) -> Result<Self, Rubbish> {
+    fn parse(mut bytes: &[u8]) -> Result<Self, PacketError> {
         let [format] = word(&mut bytes)?;
         if format != FORMAT {
-            return Err(Rubbish::Format);
+            return Err(PacketError::Format);
         }
         Ok(Self {
             key: u32::from_be_bytes(word(&mut bytes)?),
             cluster: u32::from_be_bytes(word(&mut bytes)?),
             sender: NodeId(u64::from_be_bytes(word(&mut bytes)?)),
-            life: Life {
+            life: SenderInstance {
                 boot: Boot(u64::from_be_bytes(word(&mut bytes)?)),
                 salt: u64::from_be_bytes(word(&mut bytes)?),
             },
@@ -256,13 +252,13 @@ impl Head {
     }
 }
 
-fn word<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], Rubbish> {
-    let (word, rest) = bytes.split_first_chunk().ok_or(Rubbish::Size)?;
+fn word<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], PacketError> {
+    let (word, rest) = bytes.split_first_chunk().ok_or(PacketError::Size)?;
     *bytes = rest;
     Ok(*word)
 }
 
-/// Tells clusters apart in the counters; the seal itself depends on the whole id.
+/// Distinguishes clusters for metrics. Authentication uses the full ID.
 fn tag(cluster: &str) -> u32 {
     crc32fast::hash(cluster.as_bytes())
 }
@@ -274,12 +270,22 @@ fn nonce(number: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-fn own_key(cluster: &str, me: NodeId, life: Life, keys: &Keys) -> Option<(u32, LessSafeKey)> {
+fn own_key(
+    cluster: &str,
+    me: NodeId,
+    life: SenderInstance,
+    keys: &Keys,
+) -> Option<(u32, LessSafeKey)> {
     let (id, secret) = keys.current();
-    Some((id, derived(cluster, me, life, secret)?))
+    Some((id, derive_key(cluster, me, life, secret)?))
 }
 
-fn derived(cluster: &str, sender: NodeId, life: Life, secret: &[u8]) -> Option<LessSafeKey> {
+fn derive_key(
+    cluster: &str,
+    sender: NodeId,
+    life: SenderInstance,
+    secret: &[u8],
+) -> Option<LessSafeKey> {
     let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"umbel gossip 1");
     let (node, boot) = (sender.0.to_be_bytes(), life.boot.0.to_be_bytes());
     let info = [

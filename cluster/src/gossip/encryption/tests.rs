@@ -15,30 +15,30 @@ fn keys(current: u32, also: &[u32]) -> Keys {
     Keys::new(key(current), also.iter().map(|id| key(*id)).collect())
 }
 
-fn seal(node: u64, boot: u64, keys: Keys) -> Seal {
-    Seal::new(CLUSTER, NodeId(node), Boot(boot), keys).unwrap()
+fn cipher(node: u64, boot: u64, keys: Keys) -> PacketCipher {
+    PacketCipher::new(CLUSTER, NodeId(node), Boot(boot), keys).unwrap()
 }
 
-fn open(seal: &mut Seal, packet: &[u8]) -> Result<Vec<u8>, Rubbish> {
+fn open(seal: &mut PacketCipher, packet: &[u8]) -> Result<Vec<u8>, PacketError> {
     let mut packet = packet.to_vec();
-    seal.open(&mut packet, NOW)
+    seal.decrypt(&mut packet, NOW)
         .map(|(_, _, content)| content.to_vec())
 }
 
 #[test]
-fn a_packet_opens_once() {
-    let (mut one, mut two) = (seal(1, 7, keys(1, &[])), seal(2, 3, keys(1, &[])));
-    let packet = one.seal(b"hello").unwrap();
+fn a_packet_is_accepted_only_once() {
+    let (mut one, mut two) = (cipher(1, 7, keys(1, &[])), cipher(2, 3, keys(1, &[])));
+    let packet = one.encrypt(b"hello").unwrap();
     let mut opened = packet.clone();
-    let (sender, boot, content) = two.open(&mut opened, NOW).unwrap();
+    let (sender, boot, content) = two.decrypt(&mut opened, NOW).unwrap();
     assert_eq!((sender, boot, content), (NodeId(1), Boot(7), &b"hello"[..]));
-    assert_eq!(open(&mut two, &packet), Err(Rubbish::Replayed));
+    assert_eq!(open(&mut two, &packet), Err(PacketError::Replayed));
 }
 
 #[test]
 fn a_change_of_any_byte_is_refused() {
-    let (mut one, mut two) = (seal(1, 7, keys(1, &[])), seal(2, 3, keys(1, &[])));
-    let packet = one.seal(b"hello").unwrap();
+    let (mut one, mut two) = (cipher(1, 7, keys(1, &[])), cipher(2, 3, keys(1, &[])));
+    let packet = one.encrypt(b"hello").unwrap();
     for at in 0..packet.len() {
         let mut changed = packet.clone();
         changed[at] ^= 1;
@@ -48,43 +48,46 @@ fn a_change_of_any_byte_is_refused() {
         assert!(open(&mut two, &packet[..length]).is_err(), "{length} bytes");
     }
     let longer = [&packet[..], b"x"].concat();
-    assert_eq!(open(&mut two, &longer), Err(Rubbish::Forged));
-    assert!(two.senders.is_empty(), "rubbish left a trace");
+    assert_eq!(open(&mut two, &longer), Err(PacketError::Forged));
+    assert!(
+        two.senders.is_empty(),
+        "a rejected packet changed the state"
+    );
     assert!(open(&mut two, &packet).is_ok());
 }
 
 #[test]
 fn another_cluster_is_refused_even_under_the_same_key() {
-    let mut other = Seal::new("two", NodeId(1), Boot(7), keys(1, &[])).unwrap();
-    let mut two = seal(2, 3, keys(1, &[]));
-    let mut packet = other.seal(b"hello").unwrap();
-    assert_eq!(open(&mut two, &packet), Err(Rubbish::Cluster));
-    // Whoever makes the tags agree has not changed what was sealed.
+    let mut other = PacketCipher::new("two", NodeId(1), Boot(7), keys(1, &[])).unwrap();
+    let mut two = cipher(2, 3, keys(1, &[]));
+    let mut packet = other.encrypt(b"hello").unwrap();
+    assert_eq!(open(&mut two, &packet), Err(PacketError::Cluster));
+    // A patched cluster tag still fails authentication.
     packet[5..9].copy_from_slice(&tag(CLUSTER).to_be_bytes());
-    assert_eq!(open(&mut two, &packet), Err(Rubbish::Forged));
+    assert_eq!(open(&mut two, &packet), Err(PacketError::Forged));
 }
 
 #[test]
-fn an_earlier_life_is_refused_once_a_later_one_was_heard() {
-    let mut two = seal(2, 3, keys(1, &[]));
-    let (mut old, mut new) = (seal(1, 7, keys(1, &[])), seal(1, 8, keys(1, &[])));
-    assert!(open(&mut two, &old.seal(b"a").unwrap()).is_ok());
-    assert!(open(&mut two, &new.seal(b"b").unwrap()).is_ok());
+fn an_earlier_boot_is_rejected_after_a_later_one() {
+    let mut two = cipher(2, 3, keys(1, &[]));
+    let (mut old, mut new) = (cipher(1, 7, keys(1, &[])), cipher(1, 8, keys(1, &[])));
+    assert!(open(&mut two, &old.encrypt(b"a").unwrap()).is_ok());
+    assert!(open(&mut two, &new.encrypt(b"b").unwrap()).is_ok());
     assert_eq!(
-        open(&mut two, &old.seal(b"c").unwrap()),
-        Err(Rubbish::Stale)
+        open(&mut two, &old.encrypt(b"c").unwrap()),
+        Err(PacketError::Stale)
     );
-    // A boot that repeats, after a disk went back in time, is not mixed up with the first.
-    let mut again = seal(1, 8, keys(1, &[]));
+    // A boot number that repeats after a disk rollback is distinguished from the original.
+    let mut again = cipher(1, 8, keys(1, &[]));
     assert_eq!(
-        open(&mut two, &again.seal(b"d").unwrap()),
-        Err(Rubbish::Stale)
+        open(&mut two, &again.encrypt(b"d").unwrap()),
+        Err(PacketError::Stale)
     );
 }
 
 #[test]
-fn a_key_is_replaced_without_a_packet_being_lost() {
-    let (mut one, mut two) = (seal(1, 7, keys(1, &[])), seal(2, 3, keys(1, &[])));
+fn key_rotation_loses_no_packets() {
+    let (mut one, mut two) = (cipher(1, 7, keys(1, &[])), cipher(2, 3, keys(1, &[])));
     for (first, second) in [
         (keys(1, &[2]), keys(1, &[])),
         (keys(1, &[2]), keys(1, &[2])),
@@ -95,20 +98,23 @@ fn a_key_is_replaced_without_a_packet_being_lost() {
     ] {
         one.set_keys(first);
         two.set_keys(second);
-        let (there, back) = (one.seal(b"a").unwrap(), two.seal(b"b").unwrap());
+        let (there, back) = (one.encrypt(b"a").unwrap(), two.encrypt(b"b").unwrap());
         assert!(open(&mut two, &there).is_ok());
         assert!(open(&mut one, &back).is_ok());
     }
-    let mut late = seal(3, 1, keys(1, &[]));
-    assert_eq!(open(&mut two, &late.seal(b"x").unwrap()), Err(Rubbish::Key));
+    let mut late = cipher(3, 1, keys(1, &[]));
+    assert_eq!(
+        open(&mut two, &late.encrypt(b"x").unwrap()),
+        Err(PacketError::Key)
+    );
 }
 
 #[test]
 fn senders_are_bounded_and_the_silent_one_is_forgotten() {
-    let mut two = seal(2, 3, keys(1, &[]));
+    let mut two = cipher(2, 3, keys(1, &[]));
     for n in 0..=SENDERS_MAX as u64 {
-        let mut packet = seal(n + 10, 1, keys(1, &[])).seal(b"x").unwrap();
-        assert!(two.open(&mut packet, Duration::from_millis(n)).is_ok());
+        let mut packet = cipher(n + 10, 1, keys(1, &[])).encrypt(b"x").unwrap();
+        assert!(two.decrypt(&mut packet, Duration::from_millis(n)).is_ok());
     }
     assert_eq!(two.senders.len(), SENDERS_MAX);
     assert!(!two.senders.contains_key(&NodeId(10)));

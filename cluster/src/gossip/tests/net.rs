@@ -18,14 +18,14 @@ use super::super::{
     settings::Settings,
 };
 use crate::gossip::{
-    encryption::{Rubbish, Seal},
-    event::Noticed,
+    encryption::{PacketCipher, PacketError},
+    event::MembershipEvent,
 };
 
 const STEP: Duration = Duration::from_millis(10);
 const CLUSTER: &str = "simulated";
 
-/// Where node `n` of the simulation listens; its id is `n + 1`.
+/// Address of simulated node `n`, whose ID is `n + 1`.
 pub(super) fn address(n: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], 7000 + u16::try_from(n).unwrap()))
 }
@@ -52,7 +52,7 @@ fn core(n: usize, boot: u64, seed: u64) -> Core {
         version: [0, 1, 0],
     };
     let mut core = Core::new(me, CLUSTER, keys(), Settings::default(), seed).unwrap();
-    core.set_places(BTreeSet::from([address(0)]));
+    core.set_contacts(BTreeSet::from([address(0)]));
     core
 }
 
@@ -73,12 +73,12 @@ pub(super) struct Net {
     blocked: BTreeSet<(usize, usize)>,
     pub(super) now: Duration,
     pub(super) loss: f64,
-    /// Packets that were not taken, of those that hosts sent.
+    /// Number of packets from hosts that were rejected.
     pub(super) refused: u32,
     pub(super) record: bool,
     pub(super) recorded: Vec<(usize, Vec<u8>)>,
-    /// Who noticed what about whom.
-    pub(super) notices: Vec<(usize, Noticed, NodeId)>,
+    /// Observer, event and subject.
+    pub(super) notices: Vec<(usize, MembershipEvent, NodeId)>,
 }
 
 impl Net {
@@ -106,7 +106,7 @@ impl Net {
         }
     }
 
-    /// A cluster in which all have seen all for a while.
+    /// Creates a converged cluster.
     pub(super) fn formed(nodes: usize, seed: u64) -> Self {
         let mut net = Self::new(nodes, seed);
         net.until(Duration::from_secs(10), "formed", Self::all_see_all);
@@ -114,7 +114,7 @@ impl Net {
         net
     }
 
-    /// All are late for their timers.
+    /// Simulates overload on all nodes.
     pub(super) fn set_multiplier(&mut self, multiplier: u32) {
         for host in &mut self.hosts {
             host.core.set_multiplier(multiplier);
@@ -171,7 +171,7 @@ impl Net {
             host.queue.push(packet);
         } else if host.is_running {
             let now = self.now.checked_sub(host.began).unwrap();
-            let outcome = host.core.packet(address(from), &mut packet, now);
+            let outcome = host.core.handle_packet(address(from), &mut packet, now);
             self.refused += u32::from(outcome.is_err());
             self.collect(to);
         }
@@ -226,21 +226,21 @@ impl Net {
         };
         // Only the first is a seed; a map would give the others.
         let places = (0..self.hosts.len()).map(address).collect();
-        self.hosts[n].core.set_places(places);
+        self.hosts[n].core.set_contacts(places);
     }
 
     pub(super) fn pause(&mut self, n: usize) {
         self.hosts[n].is_paused = true;
     }
 
-    /// It goes on with its timers first, then with what waited on its socket: the worse order.
+    /// Resumes a node in the worst order: timers first, then buffered packets.
     pub(super) fn resume(&mut self, n: usize) {
         let host = &mut self.hosts[n];
         host.is_paused = false;
         let now = self.now.checked_sub(host.began).unwrap();
         host.core.advance(now);
         for mut packet in std::mem::take(&mut host.queue) {
-            let outcome = host.core.packet(address(0), &mut packet, now);
+            let outcome = host.core.handle_packet(address(0), &mut packet, now);
             self.refused += u32::from(outcome.is_err());
         }
         self.collect(n);
@@ -267,19 +267,19 @@ impl Net {
         self.crash(n);
     }
 
-    /// A packet from nowhere.
-    pub(super) fn inject(&mut self, to: usize, packet: &[u8]) -> Result<(), Rubbish> {
+    /// Delivers a packet from an unknown address.
+    pub(super) fn inject(&mut self, to: usize, packet: &[u8]) -> Result<(), PacketError> {
         let mut packet = packet.to_vec();
         let host = &mut self.hosts[to];
         let now = self.now.checked_sub(host.began).unwrap();
         let from = SocketAddr::from(([192, 0, 2, 1], 9));
-        let outcome = host.core.packet(from, &mut packet, now);
+        let outcome = host.core.handle_packet(from, &mut packet, now);
         self.collect_from_stranger(to);
         outcome
     }
 
     fn collect_from_stranger(&mut self, to: usize) {
-        // Answers go to an address that is nobody's.
+        // Responses go to an address outside the simulation.
         let mut effects = self.hosts[to].core.effects();
         effects.send.retain(|(to, _)| to.port() >= 7000);
         for (what, whom) in effects.noticed {
@@ -288,7 +288,7 @@ impl Net {
     }
 
     /// Bytes that begin more or less like a packet.
-    pub(super) fn rubbish(&mut self, n: u64) -> Vec<u8> {
+    pub(super) fn random_packet(&mut self, n: u64) -> Vec<u8> {
         let length = self.rng.random_range(0..200);
         let mut bytes: Vec<u8> = (0..length).map(|_| self.rng.random()).collect();
         let head = [
@@ -302,8 +302,8 @@ impl Net {
         bytes
     }
 
-    /// What a member whose memory is broken would send.
-    pub(super) fn sealed_rubbish(&mut self, n: u64) -> Vec<u8> {
+    /// Builds an authentic packet with random content.
+    pub(super) fn encrypted_random_packet(&mut self, n: u64) -> Vec<u8> {
         let length = self.rng.random_range(0..120);
         let bytes: Vec<u8> = (0..length)
             .map(|_| {
@@ -315,13 +315,13 @@ impl Net {
                 }
             })
             .collect();
-        // A life of its own each time: what is tested is the content.
-        let mut seal = Seal::new(CLUSTER, NodeId(2), Boot(1_000 + n), keys()).unwrap();
-        seal.seal(&bytes).unwrap()
+        // Use a new boot each time, so that only the content is tested.
+        let mut seal = PacketCipher::new(CLUSTER, NodeId(2), Boot(1_000 + n), keys()).unwrap();
+        seal.encrypt(&bytes).unwrap()
     }
 
     /// A sender of another cluster with the same key.
-    pub(super) fn stranger() -> Seal {
-        Seal::new("another", NodeId(9), Boot(1), keys()).unwrap()
+    pub(super) fn foreign_cipher() -> PacketCipher {
+        PacketCipher::new("another", NodeId(9), Boot(1), keys()).unwrap()
     }
 }

@@ -1,4 +1,4 @@
-//! The shell, on real sockets.
+//! Gossip tests on real sockets.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -50,7 +50,7 @@ async fn until(gossip: &Gossip, state: impl Fn(&[Member]) -> bool) {
 }
 
 #[tokio::test]
-async fn three_sockets_find_one_another_by_name_and_notice_a_farewell() {
+async fn nodes_discover_each_other_by_name_and_detect_a_leave() {
     let one = start(1, Vec::new()).await;
     let seed = format!("localhost:{}", one.local_addr().port());
     let two = start(2, vec![seed.clone()]).await;
@@ -62,7 +62,7 @@ async fn three_sockets_find_one_another_by_name_and_notice_a_farewell() {
     for gossip in [&one, &two] {
         until(gossip, |m| m.iter().any(|m| m.node.0 == 3 && !m.alive)).await;
     }
-    // A key that nobody else has cuts a node off; the right one brings it back.
+    // An unshared key isolates a node, and a shared key brings it back.
     let key = |id, byte| Key {
         id,
         secret: [byte; SECRET_BYTES],
@@ -80,9 +80,9 @@ async fn three_sockets_find_one_another_by_name_and_notice_a_farewell() {
     until(&one, |m| m.iter().any(|m| m.node.0 == 2 && m.alive)).await;
 }
 
-/// Loopback has many addresses, and one port on all of them is one port of a cluster.
+/// Several loopback addresses with the same port simulate a cluster-wide gossip port.
 #[tokio::test]
-async fn a_seed_leads_to_gossip_that_has_a_port_of_its_own_and_a_move_is_told() {
+async fn discovery_works_on_a_separate_port_and_address_changes_spread() {
     let one = start(1, Vec::new()).await;
     let port = one.local_addr().port();
     let two = start_at(

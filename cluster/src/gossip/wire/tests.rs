@@ -1,4 +1,4 @@
-//! Gossip keeps its bytes: nodes of two releases hear each other.
+//! Golden tests that keep gossip compatible between releases.
 
 use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
@@ -20,7 +20,7 @@ fn identity() -> Identity {
     }
 }
 
-fn keeps<T: Serialize + DeserializeOwned>(value: &T, golden: &str) {
+fn assert_golden<T: Serialize + DeserializeOwned>(value: &T, golden: &str) {
     let bytes = encode(value).expect("encodes");
     assert_eq!(hex::encode(&bytes), golden);
     let read: T = decode(&bytes).expect("it reads what it writes");
@@ -28,15 +28,15 @@ fn keeps<T: Serialize + DeserializeOwned>(value: &T, golden: &str) {
 }
 
 #[test]
-fn packets_keep_their_bytes() {
+fn packet_wire_format_is_stable() {
     let message = b"ab".to_vec();
-    keeps(&Content::Member { boot: 2, message }, "0002026162");
+    assert_golden(&Content::Member { boot: 2, message }, "0002026162");
     let (me, answer) = (identity(), true);
-    keeps(&Content::Hello { me, answer }, &format!("01{IDENTITY}01"));
+    assert_golden(&Content::Hello { me, answer }, &format!("01{IDENTITY}01"));
 }
 
 #[test]
-fn messages_about_members_keep_their_bytes() {
+fn member_message_wire_format_is_stable() {
     let id = identity;
     for (message, golden) in [
         (MessageRow::Ping(5), "0005".to_owned()),
@@ -57,7 +57,7 @@ fn messages_about_members_keep_their_bytes() {
             dst: id(),
             message,
         };
-        keeps(&header, &format!("{IDENTITY}04{IDENTITY}{golden}"));
+        assert_golden(&header, &format!("{IDENTITY}04{IDENTITY}{golden}"));
     }
     for (state, golden) in [
         (StateRow::Alive, "00"),
@@ -69,6 +69,6 @@ fn messages_about_members_keep_their_bytes() {
             incarnation: 4,
             state,
         };
-        keeps(&member, &format!("{IDENTITY}04{golden}"));
+        assert_golden(&member, &format!("{IDENTITY}04{golden}"));
     }
 }

@@ -1,4 +1,4 @@
-//! What carries messages from one node to another while their link holds: a queue and a task for each service.
+//! A simulated connection, with one queue and one task per service.
 
 use std::{
     sync::{
@@ -16,46 +16,49 @@ use tokio::{
 use umbel_core::ids::NodeId;
 use umbel_storage::PeerError;
 
-use super::{Life, Shared, net::Way};
+use super::{NodeInstance, Shared, net::Route};
 use crate::link::{
     BoxFuture, Service,
-    dispatch::{Begun, Outcome, Reply},
-    limits::place,
+    dispatch::{FirstPoll, Outcome, Reply},
+    limits::service_index,
 };
 
-/// What the asker waits for. A sender that is dropped says "unknown".
-type Answer = oneshot::Receiver<Result<Bytes, PeerError>>;
+/// Receives the response. A dropped sender means an unknown outcome.
+type ResponseReceiver = oneshot::Receiver<Result<Bytes, PeerError>>;
 
-/// One message on its way.
+/// An in-flight message.
 struct Item {
-    /// When it was sent.
     sent: Instant,
     body: Bytes,
-    /// Of a request: how long the asker waits, and where.
+    /// The timeout and response channel of a request.
     asked: Option<(Duration, oneshot::Sender<Result<Bytes, PeerError>>)>,
 }
 
-/// The way of one service.
-struct Track {
+/// The queue of one service.
+struct ServiceQueue {
     items: mpsc::Sender<Item>,
     bytes: Arc<AtomicUsize>,
 }
 
-/// From one life of a node to one life of another.
-pub(super) struct Line {
+/// A one-way connection between two node incarnations.
+pub(super) struct MemoryConnection {
     to: NodeId,
     bytes_max: usize,
-    tracks: Vec<Track>,
+    tracks: Vec<ServiceQueue>,
     broken: watch::Sender<bool>,
 }
 
-impl Line {
-    pub(super) fn new(shared: &Arc<Shared>, from: &Arc<Life>, to: &Arc<Life>) -> Arc<Self> {
+impl MemoryConnection {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        from: &Arc<NodeInstance>,
+        to: &Arc<NodeInstance>,
+    ) -> Arc<Self> {
         let broken = watch::Sender::new(false);
         let tracks = Service::ALL.iter().map(|service| {
             let (items, waiting) = mpsc::channel(shared.limits.queue_messages_max);
             let bytes = Arc::new(AtomicUsize::new(0));
-            let carrier = Carrier {
+            let carrier = DeliveryTask {
                 shared: Arc::downgrade(shared),
                 from: from.node,
                 to: Arc::clone(to),
@@ -65,7 +68,7 @@ impl Line {
                 broken: broken.subscribe(),
             };
             drop(tokio::spawn(carrier.run(waiting)));
-            Track { items, bytes }
+            ServiceQueue { items, bytes }
         });
         Arc::new(Self {
             to: to.node,
@@ -75,7 +78,7 @@ impl Line {
         })
     }
 
-    /// All that is on its way is lost.
+    /// Breaks the connection and drops in-flight messages.
     pub(super) fn break_off(&self) {
         self.broken.send_replace(true);
     }
@@ -85,7 +88,7 @@ impl Line {
         service: Service,
         body: Bytes,
         within: Duration,
-    ) -> Result<Answer, PeerError> {
+    ) -> Result<ResponseReceiver, PeerError> {
         let (sender, answer) = oneshot::channel();
         self.send(service, body, Some((within, sender)))?;
         Ok(answer)
@@ -101,7 +104,7 @@ impl Line {
         body: Bytes,
         asked: Option<(Duration, oneshot::Sender<Result<Bytes, PeerError>>)>,
     ) -> Result<(), PeerError> {
-        let track = self.tracks.get(place(service));
+        let track = self.tracks.get(service_index(service));
         let track = track.ok_or(PeerError::NotConnected(self.to))?;
         let size = body.len();
         let waiting = track.bytes.fetch_add(size, Ordering::Relaxed);
@@ -125,18 +128,18 @@ impl Line {
     }
 }
 
-/// Takes the messages of one service to the other node, one after the other.
-struct Carrier {
+/// Delivers the messages of one service in order.
+struct DeliveryTask {
     shared: Weak<Shared>,
     from: NodeId,
-    to: Arc<Life>,
+    to: Arc<NodeInstance>,
     service: Service,
     bytes: Arc<AtomicUsize>,
     places: Arc<Semaphore>,
     broken: watch::Receiver<bool>,
 }
 
-impl Carrier {
+impl DeliveryTask {
     async fn run(self, mut waiting: mpsc::Receiver<Item>) {
         let mut broken = self.broken.clone();
         tokio::select! {
@@ -154,13 +157,13 @@ impl Carrier {
         let size = item.body.len();
         travel(&self.shared, (self.from, self.to.node), item.sent).await;
         match item.asked {
-            Some((within, sender)) => self.ask(item.body, within, sender).await,
+            Some((within, sender)) => self.deliver_request(item.body, within, sender).await,
             None => drop(self.to.dispatch.notice(self.from, self.service, item.body)),
         }
         self.bytes.fetch_sub(size, Ordering::Relaxed);
     }
 
-    async fn ask(
+    async fn deliver_request(
         &self,
         body: Bytes,
         within: Duration,
@@ -176,8 +179,8 @@ impl Carrier {
             .await;
         let reply = self.reply(sender, place);
         match begun {
-            Begun::Ended(outcome) => reply.send(outcome),
-            Begun::Running(future) => {
+            FirstPoll::Ended(outcome) => reply.send(outcome),
+            FirstPoll::Running(future) => {
                 let overtime = self.shared.upgrade().map(|shared| shared.limits.overtime);
                 let allowed = within + overtime.unwrap_or_default();
                 let over = self.to.over.subscribe();
@@ -186,7 +189,7 @@ impl Carrier {
         }
     }
 
-    /// Takes the outcome back to the asker. Its place is free when it is there.
+    /// Sends the outcome to the caller and releases the permit on delivery.
     fn reply(
         &self,
         sender: oneshot::Sender<Result<Bytes, PeerError>>,
@@ -211,7 +214,7 @@ impl Carrier {
     }
 }
 
-/// Runs a handler to its end, or to the end of its node or of its time.
+/// Runs a handler until it finishes, times out or its node stops.
 async fn finish<F: FnOnce(Outcome)>(
     future: BoxFuture<'static, Result<Bytes, String>>,
     allowed: Duration,
@@ -235,14 +238,14 @@ fn result(node: NodeId, outcome: Outcome) -> Result<Bytes, PeerError> {
     }
 }
 
-/// Waits until something sent at `sent` arrives: not while its way is cut.
-async fn travel(shared: &Weak<Shared>, way: Way, sent: Instant) {
+/// Waits for the simulated latency, and for as long as the route is cut.
+async fn travel(shared: &Weak<Shared>, way: Route, sent: Instant) {
     loop {
         let Some(strong) = shared.upgrade() else {
             return;
         };
         let mut ways = strong.ways.subscribe();
-        let takes = strong.net.lock().takes(way);
+        let takes = strong.net.lock().latency(way);
         drop(strong);
         match takes {
             Some(takes) if sent + takes <= Instant::now() => return,

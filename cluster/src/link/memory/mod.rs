@@ -1,8 +1,9 @@
-//! The link's twin in memory: nodes of one process, and a net between them that a test cuts, slows and mends.
+//! In-memory transport with a simulated network that tests can partition, delay and heal.
 //!
-//! It keeps what TCP keeps. A cut stalls what is on its way; when it lasts longer than [`Timing::silence`], the link is
-//! broken and all of it is lost, in both directions, because no answer comes any more. [`MemoryNet::stop`] is a crash: the
-//! node's handlers are dropped, and its peers see their connections reset. All waiting is tokio's, so it follows paused time.
+//! It has the semantics of the TCP transport. A cut stalls in-flight messages. After
+//! [`Timing::silence`], the link breaks in both directions and they are lost. [`MemoryNet::stop`]
+//! simulates a crash: the node's handlers are dropped and its peers see a reset. All timers are
+//! tokio's, so paused time works.
 
 mod channel;
 mod net;
@@ -27,27 +28,27 @@ use umbel_storage::{
     nodes::{Boot, Peer},
 };
 
-use self::{channel::Line, net::Net};
+use self::{channel::MemoryConnection, net::Net};
 use super::{
     BoxFuture, ELECTION_TIMEOUT, Handler, Limits, Service, Timing, Transport, dispatch::Dispatch,
 };
 use crate::LocalHealth;
 
-/// A net in memory. Cheap to clone; every clone is the same net.
+/// An in-memory network. Clones are cheap and share state.
 #[derive(Clone)]
 pub struct MemoryNet(Arc<Shared>);
 
-/// What nodes and lines have in common.
+/// State shared by nodes and connections.
 struct Shared {
     net: Mutex<Net>,
-    /// Changes when a way may have become free.
+    /// Signals that a route may have been unblocked.
     ways: watch::Sender<()>,
     limits: Limits,
     timing: Timing,
 }
 
-/// One life of a node.
-struct Life {
+/// One incarnation of a node.
+struct NodeInstance {
     node: NodeId,
     boot: Boot,
     dispatch: Dispatch,
@@ -63,8 +64,8 @@ impl Default for MemoryNet {
 }
 
 impl MemoryNet {
-    /// A net without nodes, in which links break after 200 ms of silence and peers are gone after 600 ms: tests are not
-    /// to wait for what a real network takes.
+    /// Creates an empty network with short timeouts for tests: links break after 200 ms of silence,
+    /// and peers are gone after 600 ms.
     pub fn new() -> Self {
         let timing = Timing {
             silence: Duration::from_millis(200),
@@ -74,7 +75,6 @@ impl MemoryNet {
         Self::with(Limits::default(), timing)
     }
 
-    /// A net with these bounds and times.
     pub fn with(limits: Limits, timing: Timing) -> Self {
         Self(Arc::new(Shared {
             net: Mutex::default(),
@@ -84,10 +84,10 @@ impl MemoryNet {
         }))
     }
 
-    /// Starts a node, or starts it again. Within a runtime.
+    /// Starts or restarts a node. Requires a tokio runtime.
     pub fn node(&self, node: NodeId, boot: Boot) -> Arc<MemoryTransport> {
         self.stop(node);
-        let life = Arc::new(Life {
+        let life = Arc::new(NodeInstance {
             node,
             boot,
             dispatch: Dispatch::default(),
@@ -103,12 +103,12 @@ impl MemoryNet {
         })
     }
 
-    /// Kills a node: what was under way to and from it has an unknown outcome.
+    /// Kills a node. In-flight requests get an unknown outcome.
     pub fn stop(&self, node: NodeId) {
         self.change(|net| net.stop(node));
     }
 
-    /// Takes a node out of everybody's address book.
+    /// Removes a node from all address books.
     pub fn forget(&self, node: NodeId) {
         self.change(|net| {
             net.stop(node);
@@ -116,14 +116,14 @@ impl MemoryNet {
         });
     }
 
-    /// From now on nothing gets from one node to the other; the way back stays open.
+    /// Blocks traffic in one direction.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.change(|net| {
             net.cuts.insert((from, to));
         });
     }
 
-    /// From now on only nodes of one group reach each other. A node in no group reaches nobody.
+    /// Partitions the network into groups. A node in no group is isolated.
     pub fn partition(&self, groups: &[&[NodeId]]) {
         self.change(|net| {
             let nodes: BTreeSet<NodeId> = net.known.clone();
@@ -140,12 +140,12 @@ impl MemoryNet {
         });
     }
 
-    /// Opens every way again.
+    /// Removes all cuts.
     pub fn heal(&self) {
         self.change(|net| net.cuts.clear());
     }
 
-    /// How long every message is on its way, each direction.
+    /// Sets the one-way latency of all routes.
     pub fn set_delay(&self, delay: Duration) {
         self.change(|net| {
             net.delay = delay;
@@ -153,7 +153,7 @@ impl MemoryNet {
         });
     }
 
-    /// How long a message is on its way from one node to another.
+    /// Sets the one-way latency of one route.
     pub fn set_delay_between(&self, from: NodeId, to: NodeId, delay: Duration) {
         self.change(|net| {
             net.delays.insert((from, to), delay);
@@ -171,23 +171,23 @@ impl MemoryNet {
 }
 
 impl Shared {
-    /// Makes links of ways, and plans the end of those whose way is gone.
+    /// Updates the links and schedules timeouts for blocked routes.
     fn settle(this: &Arc<Self>, net: &mut Net) {
         for due in net.settle(this) {
             let shared = Arc::downgrade(this);
-            drop(tokio::spawn(Self::later(shared, due)));
+            drop(tokio::spawn(Self::fire_timeout(shared, due)));
         }
         net.publish();
     }
 
-    /// What happens to a link unless something happens to it before.
-    async fn later(shared: Weak<Self>, due: net::Due) {
+    /// Fires a link timeout unless it was canceled.
+    async fn fire_timeout(shared: Weak<Self>, due: net::ScheduledTimeout) {
         sleep(due.after).await;
         let Some(shared) = shared.upgrade() else {
             return;
         };
         let mut net = shared.net.lock();
-        net.pass(&due);
+        net.apply_timeout(&due);
         Self::settle(&shared, &mut net);
     }
 }
@@ -195,22 +195,21 @@ impl Shared {
 /// One node's end of a [`MemoryNet`].
 pub struct MemoryTransport {
     shared: Arc<Shared>,
-    life: Arc<Life>,
+    life: Arc<NodeInstance>,
     local_health: LocalHealth,
 }
 
 impl MemoryTransport {
-    /// This life of this node.
     pub fn boot(&self) -> Boot {
         self.life.boot
     }
 
-    /// What this node says of its election timeout.
+    /// Sets the election timeout that this node advertises.
     pub fn set_election_timeout(&self, timeout: Duration) {
         *self.life.election_timeout.lock() = timeout;
     }
 
-    fn line(&self, to: NodeId) -> Result<Arc<Line>, PeerError> {
+    fn line(&self, to: NodeId) -> Result<Arc<MemoryConnection>, PeerError> {
         let net = self.shared.net.lock();
         let over = *self.life.over.borrow();
         let line = net.line(self.life.node, to).filter(|_| !over);
@@ -218,7 +217,7 @@ impl MemoryTransport {
     }
 
     fn fits(&self, to: NodeId, body: &Bytes) -> Result<(), PeerError> {
-        super::fits(&self.shared.limits, to, body)
+        super::check_body_size(&self.shared.limits, to, body)
     }
 }
 
@@ -264,7 +263,7 @@ impl Transport for MemoryTransport {
     }
 
     fn election_timeout(&self, of: NodeId) -> Duration {
-        let life = self.shared.net.lock().life(of);
+        let life = self.shared.net.lock().instance(of);
         life.map_or(ELECTION_TIMEOUT, |life| *life.election_timeout.lock())
     }
 }

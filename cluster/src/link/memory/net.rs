@@ -1,4 +1,4 @@
-//! Which nodes there are, which ways are cut, and what every node makes of it.
+//! State of the simulated network: nodes, cuts and links.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,51 +7,51 @@ use std::{
 };
 
 use umbel_core::ids::NodeId;
-use umbel_storage::nodes::{Boot, Peer, Reach};
+use umbel_storage::nodes::{Boot, Peer, Reachability};
 
-use super::{Life, Shared, channel::Line};
+use super::{NodeInstance, Shared, channel::MemoryConnection};
 
-/// From one node to another.
-pub(super) type Way = (NodeId, NodeId);
+/// A directed pair of nodes.
+pub(super) type Route = (NodeId, NodeId);
 
 #[derive(Default)]
 pub(super) struct Net {
-    /// Who runs.
-    lives: BTreeMap<NodeId, Arc<Life>>,
-    /// Who ever ran: the address book of all.
+    /// Running nodes.
+    lives: BTreeMap<NodeId, Arc<NodeInstance>>,
+    /// All nodes ever started. This is every node's address book.
     pub(super) known: BTreeSet<NodeId>,
-    /// Ways that let nothing pass.
-    pub(super) cuts: BTreeSet<Way>,
-    /// Of every way that is not in `delays`.
+    /// Blocked routes.
+    pub(super) cuts: BTreeSet<Route>,
+    /// Latency of routes that are not in `delays`.
     pub(super) delay: Duration,
-    pub(super) delays: BTreeMap<Way, Duration>,
-    links: BTreeMap<Way, Link>,
+    pub(super) delays: BTreeMap<Route, Duration>,
+    links: BTreeMap<Route, Link>,
 }
 
-/// What a node thinks of another.
+/// One node's view of a peer.
 struct Link {
-    line: Option<Arc<Line>>,
+    line: Option<Arc<MemoryConnection>>,
     boot: Option<Boot>,
-    reach: Reach,
-    /// What is planned for it; a change of plan makes the old one harmless.
-    plan: Option<Next>,
+    reach: Reachability,
+    /// The pending timeout. Scheduling another cancels it.
+    plan: Option<TimeoutKind>,
     plans: u64,
 }
 
-/// What happens to a link next.
+/// The kind of a link timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
-    /// Nothing was heard for too long.
+pub(super) enum TimeoutKind {
+    /// The silence timeout, which breaks the link.
     Silent,
-    /// It is down for too long.
+    /// The downtime timeout, which marks the peer as gone.
     Gone,
 }
 
-/// A plan and its time.
+/// A scheduled link timeout.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Due {
-    way: Way,
-    next: Next,
+pub(super) struct ScheduledTimeout {
+    way: Route,
+    next: TimeoutKind,
     plan: u64,
     pub(super) after: Duration,
 }
@@ -61,7 +61,7 @@ impl Default for Link {
         Self {
             line: None,
             boot: None,
-            reach: Reach::Unreachable,
+            reach: Reachability::Unreachable,
             plan: None,
             plans: 0,
         }
@@ -69,14 +69,14 @@ impl Default for Link {
 }
 
 impl Link {
-    /// Plans what comes next, unless it is planned already.
-    fn plan(&mut self, way: Way, next: Next, after: Duration) -> Option<Due> {
+    /// Schedules a timeout unless it is already pending.
+    fn plan(&mut self, way: Route, next: TimeoutKind, after: Duration) -> Option<ScheduledTimeout> {
         if self.plan == Some(next) {
             return None;
         }
         self.plan = Some(next);
         self.plans += 1;
-        Some(Due {
+        Some(ScheduledTimeout {
             way,
             next,
             plan: self.plans,
@@ -93,12 +93,12 @@ impl Link {
         if let Some(line) = self.line.take() {
             line.break_off();
         }
-        self.reach = self.reach.max(Reach::Unreachable);
+        self.reach = self.reach.max(Reachability::Unreachable);
     }
 }
 
 impl Net {
-    pub(super) fn start(&mut self, life: Arc<Life>) {
+    pub(super) fn start(&mut self, life: Arc<NodeInstance>) {
         self.known.insert(life.node);
         self.links.retain(|way, _| way.0 != life.node);
         self.lives.insert(life.node, life);
@@ -119,24 +119,23 @@ impl Net {
         self.links.retain(|way, _| !touches(way, node));
     }
 
-    /// The running life of a node.
-    pub(super) fn life(&self, node: NodeId) -> Option<Arc<Life>> {
+    pub(super) fn instance(&self, node: NodeId) -> Option<Arc<NodeInstance>> {
         self.lives.get(&node).map(Arc::clone)
     }
 
-    /// The line to another node, while the link is up.
-    pub(super) fn line(&self, from: NodeId, to: NodeId) -> Option<Arc<Line>> {
+    /// The connection to a peer, if the link is up.
+    pub(super) fn line(&self, from: NodeId, to: NodeId) -> Option<Arc<MemoryConnection>> {
         self.links.get(&(from, to))?.line.clone()
     }
 
-    /// How long a message takes now; `None` while nothing passes.
-    pub(super) fn takes(&self, way: Way) -> Option<Duration> {
+    /// The latency of a route, or `None` if it is cut.
+    pub(super) fn latency(&self, way: Route) -> Option<Duration> {
         let delay = self.delays.get(&way).copied().unwrap_or(self.delay);
         (!self.cuts.contains(&way)).then_some(delay)
     }
 
-    /// Brings links up whose way is free, breaks those whose peer is dead, and says what happens to the others when.
-    pub(super) fn settle(&mut self, shared: &Arc<Shared>) -> Vec<Due> {
+    /// Connects unblocked routes and returns the timeouts to schedule for the others.
+    pub(super) fn settle(&mut self, shared: &Arc<Shared>) -> Vec<ScheduledTimeout> {
         let mut due = Vec::new();
         for (from, me) in &self.lives {
             for to in self.known.iter().filter(|to| *to != from) {
@@ -147,39 +146,41 @@ impl Net {
                 due.extend(match (peer, free) {
                     (Some(peer), true) => {
                         if link.line.is_none() {
-                            link.line = Some(Line::new(shared, me, peer));
+                            link.line = Some(MemoryConnection::new(shared, me, peer));
                             link.boot = Some(peer.boot);
-                            link.reach = Reach::Connected;
+                            link.reach = Reachability::Connected;
                         }
                         link.forget_plan();
                         None
                     },
                     (Some(_), false) if link.line.is_some() => {
-                        link.plan(way, Next::Silent, shared.timing.silence)
+                        link.plan(way, TimeoutKind::Silent, shared.timing.silence)
                     },
-                    _ if link.reach == Reach::Gone => None,
-                    (None, true) => link.plan(way, Next::Gone, shared.timing.gone_after_refused),
-                    _ => link.plan(way, Next::Gone, shared.timing.gone_after),
+                    _ if link.reach == Reachability::Gone => None,
+                    (None, true) => {
+                        link.plan(way, TimeoutKind::Gone, shared.timing.gone_after_refused)
+                    },
+                    _ => link.plan(way, TimeoutKind::Gone, shared.timing.gone_after),
                 });
             }
         }
         due
     }
 
-    /// The time of a plan has come; if it still is one, it happens.
-    pub(super) fn pass(&mut self, due: &Due) {
+    /// Applies a timeout unless it was canceled.
+    pub(super) fn apply_timeout(&mut self, due: &ScheduledTimeout) {
         let link = self.links.get_mut(&due.way);
         let Some(link) = link.filter(|link| link.plan.is_some() && link.plans == due.plan) else {
             return;
         };
         link.forget_plan();
         match due.next {
-            Next::Silent => link.break_off(),
-            Next::Gone => link.reach = Reach::Gone,
+            TimeoutKind::Silent => link.break_off(),
+            TimeoutKind::Gone => link.reach = Reachability::Gone,
         }
     }
 
-    /// Tells every node what it sees, if that has changed.
+    /// Publishes each node's peer list if it changed.
     pub(super) fn publish(&self) {
         for (from, me) in &self.lives {
             let others = self.known.iter().filter(|to| *to != from);
@@ -189,7 +190,7 @@ impl Net {
                     Peer {
                         node: *to,
                         boot: link.and_then(|link| link.boot),
-                        reach: link.map_or(Reach::Unreachable, |link| link.reach),
+                        reach: link.map_or(Reachability::Unreachable, |link| link.reach),
                     }
                 })
                 .collect();
@@ -202,6 +203,6 @@ impl Net {
     }
 }
 
-fn touches(way: &Way, node: NodeId) -> bool {
+fn touches(way: &Route, node: NodeId) -> bool {
     way.0 == node || way.1 == node
 }

@@ -1,15 +1,15 @@
-//! What only the net in memory can do: delays and partitions, under a clock that a test moves.
+//! Delay and partition tests of the in-memory network, with paused time.
 
 use tokio::time::Instant;
-use umbel_storage::nodes::Reach;
+use umbel_storage::nodes::Reachability;
 
 use super::{
-    super::suite::{A, B, Diary, Writes, reach},
+    super::suite::{A, B, Recorder, RecordingHandler, wait_for_reach},
     *,
 };
 
 const C: NodeId = NodeId(3);
-const WITHIN: Duration = Duration::from_mins(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -19,18 +19,21 @@ fn ms(millis: u64) -> Duration {
 async fn a_delay_is_paid_in_each_direction_and_keeps_the_order() {
     let net = MemoryNet::new();
     let (a, b) = (net.node(A, Boot(1)), net.node(B, Boot(1)));
-    let diary = Diary::new(true);
-    b.serve(Service::Raft, Arc::new(Writes(Arc::clone(&diary))));
+    let diary = Recorder::new(true);
+    b.serve(
+        Service::Raft,
+        Arc::new(RecordingHandler(Arc::clone(&diary))),
+    );
     net.set_delay(ms(30));
     net.set_delay_between(B, A, ms(70));
     let sent = Instant::now();
-    let first = a.request(B, Service::Raft, Bytes::from_static(b"1"), WITHIN);
+    let first = a.request(B, Service::Raft, Bytes::from_static(b"1"), REQUEST_TIMEOUT);
     net.set_delay_between(A, B, ms(1));
-    let second = a.request(B, Service::Raft, Bytes::from_static(b"2"), WITHIN);
+    let second = a.request(B, Service::Raft, Bytes::from_static(b"2"), REQUEST_TIMEOUT);
     first.await.unwrap();
     second.await.unwrap();
     assert!((ms(71)..ms(105)).contains(&sent.elapsed()));
-    assert_eq!(diary.holds(2).await, [&b"1"[..], b"2"]);
+    assert_eq!(diary.wait_for_entries(2).await, [&b"1"[..], b"2"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -43,29 +46,32 @@ async fn a_partition_is_noticed_and_healed_at_the_times_of_the_net() {
     );
     let began = Instant::now();
     net.partition(&[&[A], &[B, C]]);
-    reach(&*a, B, Reach::Unreachable).await;
+    wait_for_reach(&*a, B, Reachability::Unreachable).await;
     assert!((ms(1200)..ms(1250)).contains(&began.elapsed()));
     for peer in [B, C] {
-        reach(&*a, peer, Reach::Gone).await;
+        wait_for_reach(&*a, peer, Reachability::Gone).await;
     }
     assert!((ms(4200)..ms(4250)).contains(&began.elapsed()));
-    reach(&*b, C, Reach::Connected).await;
-    reach(&*c, B, Reach::Connected).await;
+    wait_for_reach(&*b, C, Reachability::Connected).await;
+    wait_for_reach(&*c, B, Reachability::Connected).await;
     net.heal();
     for (node, peer) in [(&a, B), (&b, A), (&c, A)] {
-        reach(&**node, peer, Reach::Connected).await;
+        wait_for_reach(&**node, peer, Reachability::Connected).await;
     }
     assert!(began.elapsed() < ms(4250), "healed at once");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forgotten_node_is_in_nobodys_book() {
+async fn a_forgotten_node_leaves_all_address_books() {
     let net = MemoryNet::new();
     let a = net.node(A, Boot(1));
     net.node(B, Boot(1));
-    reach(&*a, B, Reach::Connected).await;
+    wait_for_reach(&*a, B, Reachability::Connected).await;
     net.forget(B);
     assert!(a.peers().borrow().is_empty());
     net.node(B, Boot(2));
-    assert_eq!(reach(&*a, B, Reach::Connected).await.boot, Some(Boot(2)));
+    assert_eq!(
+        wait_for_reach(&*a, B, Reachability::Connected).await.boot,
+        Some(Boot(2))
+    );
 }

@@ -1,6 +1,6 @@
-//! The door for other nodes: TLS, the first words, and who is turned away.
+//! Cluster listener: TLS, the hello exchange and peer validation.
 //!
-//! Until a peer has shown its certificate it may cost a socket, a place among the half-open, and five seconds.
+//! An unauthenticated peer can consume one socket and one handshake slot for five seconds.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,29 +16,29 @@ use tracing::{debug, error, warn};
 use super::{
     super::{
         join,
-        metrics::Refusal,
+        metrics::RejectReason,
         tls::{self, ALPN_JOIN},
     },
     handshake::{self, Hello, Lane, Reply, Versions, Welcome},
-    handshake_limits::Place,
-    serve::Seat,
+    handshake_limits::HandshakePermit,
+    serve::InboundSlot,
     shared::{Phase, Shared},
     socket::{self, Socket},
 };
 
-/// After the system could not accept (no files left, mostly).
+/// Pause after a failed accept, usually for lack of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Why somebody is turned away.
-struct Turned(Refusal, String);
+/// The reason and message for a rejected connection.
+struct Rejection(RejectReason, String);
 
-/// Who is at the door.
-enum Guest {
+/// A connection that completed its handshake.
+enum Accepted {
     Node(TlsStream<Socket>, Hello),
     Joiner(TlsStream<Socket>),
 }
 
-/// Lets others in until this node stops.
+/// Accepts connections until this node stops.
 pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
     let mut phase = shared.phase();
     loop {
@@ -47,12 +47,12 @@ pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, address)) => match shared.handshakes.enter(address.ip()) {
+            Ok((stream, address)) => match shared.handshakes.try_acquire(address.ip()) {
                 Some(place) => {
                     let admitted = admit(Arc::clone(&shared), stream, address, place);
                     drop(tokio::spawn(admitted));
                 },
-                None => shared.meters.refused(Refusal::Limit),
+                None => shared.meters.refused(RejectReason::Limit),
             },
             Err(error) => {
                 error!(%error, "cannot accept a cluster connection");
@@ -62,47 +62,52 @@ pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
     }
 }
 
-async fn admit(shared: Arc<Shared>, stream: TcpStream, address: SocketAddr, place: Place) {
+async fn admit(
+    shared: Arc<Shared>,
+    stream: TcpStream,
+    address: SocketAddr,
+    place: HandshakePermit,
+) {
     socket::prepare(&stream);
     let mut phase = shared.phase();
     let greeted = tokio::select! {
         _ = phase.wait_for(|phase| *phase != Phase::Running) => return,
-        greeted = timeout(shared.handshake, Box::pin(greet(&shared, Socket::new(stream)))) => greeted,
+        greeted = timeout(shared.handshake, Box::pin(accept_handshake(&shared, Socket::new(stream)))) => greeted,
     };
     let late = |_| {
-        Err(Turned(
-            Refusal::Timeout,
+        Err(Rejection(
+            RejectReason::Timeout,
             "the handshake timed out".to_owned(),
         ))
     };
     let guest = match greeted.unwrap_or_else(late) {
         Ok(guest) => guest,
-        Err(Turned(refusal, why)) => {
+        Err(Rejection(refusal, why)) => {
             shared.meters.refused(refusal);
-            shared.turned_away(refusal, address, why);
+            shared.log_rejection(refusal, address, why);
             return;
         },
     };
     match guest {
-        Guest::Node(stream, hello) => {
+        Accepted::Node(stream, hello) => {
             drop(place);
             if hello.lane == Lane::Control {
                 return Box::pin(serve(&shared, stream, &hello)).await;
             }
             let runtime = shared.work.clone();
-            drop(runtime.spawn(serve_elsewhere(shared, stream, hello)));
+            drop(runtime.spawn(serve_on_work_runtime(shared, stream, hello)));
         },
-        // It has shown nothing, so it keeps its place among the half-open.
-        Guest::Joiner(stream) => match shared.joins.get() {
+        // A joining node is unauthenticated, so it keeps its handshake slot.
+        Accepted::Joiner(stream) => match shared.joins.get() {
             Some(joins) => Box::pin(join::serve(joins, stream, address)).await,
-            None => shared.meters.refused(Refusal::Rubbish),
+            None => shared.meters.refused(RejectReason::Rubbish),
         },
     }
 }
 
-/// TLS and the hello; all that can be wrong with them.
-async fn greet(shared: &Shared, stream: Socket) -> Result<Guest, Turned> {
-    let tls_failed = |error: io::Error| Turned(Refusal::Tls, error.to_string());
+/// Performs the TLS handshake and validates the hello.
+async fn accept_handshake(shared: &Shared, stream: Socket) -> Result<Accepted, Rejection> {
+    let tls_failed = |error: io::Error| Rejection(RejectReason::Tls, error.to_string());
     let start = LazyConfigAcceptor::new(Acceptor::default(), stream)
         .await
         .map_err(tls_failed)?;
@@ -111,14 +116,16 @@ async fn greet(shared: &Shared, stream: Socket) -> Result<Guest, Turned> {
         .alpn()
         .is_some_and(|mut offered| offered.any(|protocol| protocol == ALPN_JOIN));
     if joins {
-        let stream = start.into_stream(Arc::clone(&shared.sides().join)).await;
-        return stream.map(Guest::Joiner).map_err(tls_failed);
+        let stream = start
+            .into_stream(Arc::clone(&shared.tls_configs().join))
+            .await;
+        return stream.map(Accepted::Joiner).map_err(tls_failed);
     }
     let mut stream = start
-        .into_stream(Arc::clone(&shared.sides().server))
+        .into_stream(Arc::clone(&shared.tls_configs().server))
         .await
         .map_err(tls_failed)?;
-    let rubbish = |what: String| Turned(Refusal::Rubbish, what);
+    let rubbish = |what: String| Rejection(RejectReason::Rubbish, what);
     let packet = handshake::read(&mut stream)
         .await
         .map_err(|error| rubbish(error.to_string()))?
@@ -130,8 +137,8 @@ async fn greet(shared: &Shared, stream: Socket) -> Result<Guest, Turned> {
                 "the peer's hello message cannot be decoded".to_owned(),
             )),
         },
-        Some(None) => Err(Turned(
-            Refusal::Version,
+        Some(None) => Err(Rejection(
+            RejectReason::Version,
             format!(
                 "this node supports link protocol versions {} to {}, and the peer supports none of them",
                 shared.versions.min, shared.versions.max
@@ -140,13 +147,13 @@ async fn greet(shared: &Shared, stream: Socket) -> Result<Guest, Turned> {
         None => Err(rubbish("the peer's hello message is too short".to_owned())),
     };
     match checked {
-        Ok(hello) => Ok(Guest::Node(stream, hello)),
+        Ok(hello) => Ok(Accepted::Node(stream, hello)),
         Err(turned) => {
             let reply = Reply::Refused {
                 why: turned.1.clone(),
-                is_removed: turned.0 == Refusal::Removed,
+                is_removed: turned.0 == RejectReason::Removed,
             };
-            // Whether it hears why is not our concern.
+            // Sending the reason is best effort.
             drop(handshake::write(&mut stream, &reply.encode()).await);
             drop(stream.shutdown().await);
             Err(turned)
@@ -154,18 +161,18 @@ async fn greet(shared: &Shared, stream: Socket) -> Result<Guest, Turned> {
     }
 }
 
-/// Whether who speaks is who it says, and wants us.
-fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(), Turned> {
-    let identity = |why: String| Err(Turned(Refusal::Identity, why));
+/// Checks the peer's cluster, identity and release, and that it dialed the right node.
+fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(), Rejection> {
+    let identity = |why: String| Err(Rejection(RejectReason::Identity, why));
     if hello.cluster != shared.cluster_id {
         let why = format!(
             "the peer belongs to cluster {:?}, but this node belongs to {:?}",
             hello.cluster, shared.cluster_id
         );
-        return Err(Turned(Refusal::Cluster, why));
+        return Err(Rejection(RejectReason::Cluster, why));
     }
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    match tls::bearer(chain, &shared.cluster_id) {
+    match tls::extract_node_id(chain, &shared.cluster_id) {
         Err(error) => return identity(format!("the certificate: {error}")),
         Ok(node) if node != hello.from => {
             return identity(format!(
@@ -186,24 +193,25 @@ fn check(shared: &Shared, stream: &TlsStream<Socket>, hello: &Hello) -> Result<(
     }
     if shared.banned.read().contains(&hello.from) {
         let why = format!("node {} was removed from the cluster", hello.from);
-        return Err(Turned(Refusal::Removed, why));
+        return Err(Rejection(RejectReason::Removed, why));
     }
     if let Some(why) = shared.too_old(&hello.software) {
-        return Err(Turned(Refusal::Version, why));
+        return Err(Rejection(RejectReason::Version, why));
     }
     Ok(())
 }
 
-/// What devices and users wait for is not served where the groups beat: see [`super::config::TcpConfig::work`].
-async fn serve_elsewhere(shared: Arc<Shared>, mut stream: TlsStream<Socket>, hello: Hello) {
-    match stream.get_mut().0.settle_here() {
+/// Serves device and user traffic on a runtime separate from Raft heartbeats. See
+/// [`super::config::TcpConfig::work`].
+async fn serve_on_work_runtime(shared: Arc<Shared>, mut stream: TlsStream<Socket>, hello: Hello) {
+    match stream.get_mut().0.move_to_current_runtime() {
         Ok(()) => Box::pin(serve(&shared, stream, &hello)).await,
         Err(error) => debug!(peer = %hello.from, %error, "a peer's connection cannot be moved"),
     }
 }
 
-/// Welcomes a node and serves it. Also one whose disk went back in time: its groups hear of that from ours, and do not vote
-/// before they have caught up ([`crate::rollback_guard`]).
+/// Sends the welcome and serves the peer. A peer with a rolled-back disk is accepted too, because
+/// [`crate::rollback_guard`] keeps it from voting.
 async fn serve(shared: &Arc<Shared>, mut stream: TlsStream<Socket>, hello: &Hello) {
     let welcome = Welcome {
         version: shared.versions.common(hello.versions).unwrap_or_default(),
@@ -213,28 +221,28 @@ async fn serve(shared: &Arc<Shared>, mut stream: TlsStream<Socket>, hello: &Hell
         software: shared.software.clone(),
     };
     let welcome = Reply::Welcome(welcome).encode();
-    let seat = Seat::take(shared, hello.from, hello.lane).await;
+    let seat = InboundSlot::take(shared, hello.from, hello.lane).await;
     if shared.banned.read().contains(&hello.from) {
         return;
     }
     if handshake::write(&mut stream, &welcome).await.is_err() {
         return;
     }
-    shared.heard(hello);
+    shared.handle_hello(hello);
     let end = seat.serve(stream, shared).await;
     debug!(peer = %hello.from, lane = hello.lane.name(), reason = %end, "a peer's connection ended");
 }
 
 impl Shared {
-    /// Logs who was turned away: what only a holder of the cluster's certificates can cause is a warning, once for each
-    /// reason in a row; the rest is the noise of a network.
-    fn turned_away(&self, refusal: Refusal, address: SocketAddr, why: String) {
+    /// Logs a rejection. Those that require a cluster certificate are warnings, with repeats
+    /// suppressed. The others are network noise.
+    fn log_rejection(&self, refusal: RejectReason, address: SocketAddr, why: String) {
         match refusal {
-            Refusal::Identity
-            | Refusal::Cluster
-            | Refusal::Version
-            | Refusal::Removed
-            | Refusal::Regressed => {
+            RejectReason::Identity
+            | RejectReason::Cluster
+            | RejectReason::Version
+            | RejectReason::Removed
+            | RejectReason::Regressed => {
                 let words = (address.ip(), why);
                 let mut told = self.turned.lock();
                 if told.as_ref() != Some(&words) {
@@ -242,11 +250,11 @@ impl Shared {
                     *told = Some(words);
                 }
             },
-            Refusal::Tls
-            | Refusal::Rubbish
-            | Refusal::Timeout
-            | Refusal::Limit
-            | Refusal::Turned => noise(address, &why),
+            RejectReason::Tls
+            | RejectReason::Rubbish
+            | RejectReason::Timeout
+            | RejectReason::Limit
+            | RejectReason::Turned => noise(address, &why),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a transport has to know.
+//! TCP transport configuration.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -12,37 +12,31 @@ use super::super::{
     tls::{Credentials, CredentialsError},
 };
 
-/// What a transport has to know.
+/// Configuration of the TCP transport.
 pub struct TcpConfig {
     /// This node.
     pub me: NodeId,
-    /// This life of it.
     pub boot: Boot,
-    /// Where it listens.
     pub bind: SocketAddr,
-    /// Where members may be found that are not where the address book says, as `host:port`.
+    /// Fallback addresses (`host:port`) for members that are not at their listed address.
     pub seeds: Vec<String>,
     /// The cluster, a DNS label.
     pub cluster_id: String,
-    /// What it shows and whom it trusts.
     pub credentials: Credentials,
-    /// Its release, for the logs of others.
+    /// This node's release, sent to peers.
     pub software: String,
-    /// Bounds.
     pub limits: Limits,
-    /// When a link is broken.
     pub timing: Timing,
-    /// For how long the groups of this node elect nobody else after a leader's word: leaders have to know.
+    /// Time for which local groups withhold votes after hearing from a leader. Advertised to peers.
     pub election_timeout: Duration,
-    /// TLS and the first words take milliseconds; a machine under full load gets so long.
+    /// Timeout for TLS and the hello exchange, sized for a fully loaded machine.
     pub handshake: Duration,
-    /// Where the connections run on which devices and users are served; by default where the link is started. A runtime
-    /// of their own keeps what they ask from standing before the heartbeats of the groups.
+    /// Runtime for connections with device and user traffic. Defaults to the current one. A
+    /// separate runtime keeps that traffic from delaying Raft heartbeats.
     pub work: Option<Handle>,
 }
 
 impl TcpConfig {
-    /// With the default bounds and times.
     pub fn new(
         me: NodeId,
         boot: Boot,
@@ -67,18 +61,15 @@ impl TcpConfig {
     }
 }
 
-/// Why there is no transport.
+/// A failure to start the transport.
 #[derive(Debug, Error)]
 pub enum LinkError {
-    /// The certificates do not do.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
     /// The address cannot be listened on.
     #[error("the cluster link cannot listen on {address}: {source}")]
     Bind {
-        /// Which.
         address: SocketAddr,
-        /// What the system said.
         source: io::Error,
     },
 }

@@ -22,35 +22,35 @@ use super::{
     frame::{Decoder, Frame, FrameError},
     outbox::Outbox,
 };
-use crate::{LocalHealth, clock::Moment};
+use crate::{LocalHealth, clock::BootInstant};
 
-/// Frames are collected up to here for one write: a few TLS records.
+/// Target size of a coalesced write: a few TLS records.
 const WRITE_BYTES: usize = 64 << 10;
-/// A body from here on is written from where it lies.
+/// Bodies of at least this size are written without copying.
 const LARGE_BYTES: usize = 32 << 10;
 
-/// Why a connection is over.
+/// The reason why a connection closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum CloseReason {
     /// The other side closed it.
     Closed,
-    /// The other side said farewell, and why.
-    Farewell(String),
-    /// The system broke it.
+    /// The peer sent `Goaway` with this reason.
+    Goaway(String),
+    /// An I/O error.
     Reset(String),
-    /// Nothing was heard for too long.
+    /// The keepalive timed out.
     Silent,
-    /// What came are no frames, or not for here.
+    /// An invalid or unexpected frame.
     Protocol(String),
-    /// This side ended it, and why.
+    /// Closed locally for this reason.
     Cut(&'static str),
 }
 
-impl End {
-    /// A closed label for the counter.
+impl CloseReason {
+    /// The metric label.
     pub(super) fn label(&self) -> &'static str {
         match self {
-            Self::Closed | Self::Farewell(_) => "closed",
+            Self::Closed | Self::Goaway(_) => "closed",
             Self::Reset(_) => "reset",
             Self::Silent => "silent",
             Self::Protocol(_) => "protocol",
@@ -58,17 +58,17 @@ impl End {
         }
     }
 
-    /// Whether the other side's machine ended it: its process may be over.
+    /// Returns `true` if the peer's host closed the connection, so its process may have exited.
     pub(super) fn is_reset(&self) -> bool {
-        matches!(self, Self::Closed | Self::Farewell(_) | Self::Reset(_))
+        matches!(self, Self::Closed | Self::Goaway(_) | Self::Reset(_))
     }
 }
 
-impl fmt::Display for End {
+impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed => f.write_str("the peer closed the connection"),
-            Self::Farewell(why) => write!(f, "the other side is {why}"),
+            Self::Goaway(why) => write!(f, "the other side is {why}"),
             Self::Reset(error) => f.write_str(error),
             Self::Silent => f.write_str("the peer was silent for too long"),
             Self::Protocol(what) => write!(f, "protocol violation: {what}"),
@@ -77,61 +77,62 @@ impl fmt::Display for End {
     }
 }
 
-impl From<io::Error> for End {
+impl From<io::Error> for CloseReason {
     fn from(error: io::Error) -> Self {
         Self::Reset(error.to_string())
     }
 }
 
-impl From<FrameError> for End {
+impl From<FrameError> for CloseReason {
     fn from(error: FrameError) -> Self {
         Self::Protocol(error.to_string())
     }
 }
 
-/// How long nothing may be heard.
+/// Keepalive mode of a connection.
 #[derive(Clone, Copy)]
-pub(super) enum Watch<'a> {
-    /// Asks so often, at multiples since then, and gives up when so many questions in a row had no answer. Counted, not
-    /// timed: a node that was itself paused hears what waits for it before it judges.
-    Ask {
+pub(super) enum Keepalive<'a> {
+    /// Pings at multiples of `every` after `since`, and fails after `missed_max` unanswered pings.
+    /// Misses are counted instead of timed, so a paused node reads its pending data first.
+    Ping {
         every: Duration,
         since: Instant,
         missed_max: u32,
-        /// Multiplies that number.
+        /// Scales `missed_max`.
         health: &'a LocalHealth,
-        /// Nobody needs to know soon: then so seldom.
+        /// Ping interval while fast failure detection is not needed.
         rest: Duration,
         is_at_rest: &'a (dyn Fn() -> bool + Sync),
-        /// Tells that the rest may be over. Looking for that would wake each node for each of its peers.
+        /// Signals that fast detection may be needed again. Polling for that would wake each node
+        /// once per peer.
         roused: &'a Notify,
     },
-    /// Listens so often whether anything came since.
+    /// Sends no pings, and checks for incoming data at this interval.
     Listen { every: Duration },
 }
 
-impl Watch<'_> {
-    /// Looks in a row without a word that are let pass.
+impl Keepalive<'_> {
+    /// Number of consecutive silent intervals that are tolerated.
     fn missed_max(&self) -> u32 {
         match self {
-            Self::Ask {
+            Self::Ping {
                 missed_max, health, ..
-            } => missed_max * health.multiplier(Moment::now()),
+            } => missed_max * health.multiplier(BootInstant::now()),
             Self::Listen { .. } => 1,
         }
     }
 }
 
-/// What is common to both directions of a connection.
-pub(super) struct Wire<'a> {
+/// State shared by the reader and the writer of a connection.
+pub(super) struct ConnectionIo<'a> {
     pub(super) outbox: &'a Outbox,
     pub(super) meters: &'a Meters,
     pub(super) body_bytes_max: usize,
-    /// Looks without a word from the other side.
+    /// Consecutive intervals without data from the peer.
     missed: AtomicU32,
 }
 
-impl<'a> Wire<'a> {
+impl<'a> ConnectionIo<'a> {
     pub(super) fn new(outbox: &'a Outbox, meters: &'a Meters, body_bytes_max: usize) -> Self {
         Self {
             outbox,
@@ -141,37 +142,37 @@ impl<'a> Wire<'a> {
         }
     }
 
-    /// Runs until the connection ends. `take` gets every frame that is not about the connection itself; it may await, but
-    /// never for long.
+    /// Runs until the connection ends. `take` receives all non-control frames and must not await
+    /// for long.
     pub(super) async fn run<S, F>(
         &self,
         stream: S,
-        watch: Watch<'_>,
+        watch: Keepalive<'_>,
         take: impl FnMut(Frame) -> F,
-    ) -> End
+    ) -> CloseReason
     where
         S: AsyncRead + AsyncWrite,
-        F: Future<Output = Result<(), End>>,
+        F: Future<Output = Result<(), CloseReason>>,
     {
         let (reader, writer) = tokio::io::split(stream);
-        // Reading first: what has arrived counts before silence does.
+        // Read first, so that pending data counts before the keepalive check.
         tokio::select! {
             biased;
             end = self.read(reader, take) => end,
             end = self.write(writer) => end,
-            () = self.watch(watch) => End::Silent,
+            () = self.watch(watch) => CloseReason::Silent,
         }
     }
 
-    async fn read<F: Future<Output = Result<(), End>>>(
+    async fn read<F: Future<Output = Result<(), CloseReason>>>(
         &self,
         mut reader: impl AsyncRead + Unpin,
         mut take: impl FnMut(Frame) -> F,
-    ) -> End {
+    ) -> CloseReason {
         let mut decoder = Decoder::new(self.body_bytes_max);
         loop {
             match decoder.fill(&mut reader).await {
-                Ok(0) => return End::Closed,
+                Ok(0) => return CloseReason::Closed,
                 Ok(read) => self.meters.bytes_in.increment(read as u64),
                 Err(error) => return error.into(),
             }
@@ -190,8 +191,8 @@ impl<'a> Wire<'a> {
                         Ok(())
                     },
                     Frame::Pong(_) => Ok(()),
-                    Frame::Goaway(why) => Err(End::Farewell(why)),
-                    Frame::Request { .. } | Frame::Notice { .. } | Frame::Answer { .. } => {
+                    Frame::Goaway(why) => Err(CloseReason::Goaway(why)),
+                    Frame::Request { .. } | Frame::Notice { .. } | Frame::Response { .. } => {
                         take(frame).await
                     },
                 };
@@ -203,14 +204,14 @@ impl<'a> Wire<'a> {
         }
     }
 
-    async fn write(&self, mut writer: impl AsyncWrite + Unpin) -> End {
+    async fn write(&self, mut writer: impl AsyncWrite + Unpin) -> CloseReason {
         let mut frames = Vec::new();
         let mut buffer = Vec::new();
         loop {
             self.outbox.collect(WRITE_BYTES, &mut frames);
             if frames.is_empty() {
                 self.outbox.ready().await;
-                // Whoever is about to queue something gets the chance to be in the same write.
+                // Yield so that other senders can join this write.
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -221,7 +222,7 @@ impl<'a> Wire<'a> {
             }
             if farewell {
                 drop(writer.shutdown().await);
-                return End::Cut("stopping");
+                return CloseReason::Cut("stopping");
             }
         }
     }
@@ -234,7 +235,7 @@ impl<'a> Wire<'a> {
     ) -> io::Result<()> {
         let mut bytes = 0;
         for frame in frames.drain(..) {
-            let body = frame.head(buffer);
+            let body = frame.write_header(buffer);
             if body.len() < LARGE_BYTES {
                 buffer.extend_from_slice(&body);
                 continue;
@@ -245,8 +246,8 @@ impl<'a> Wire<'a> {
             buffer.clear();
             for piece in body.chunks(WRITE_BYTES) {
                 writer.write_all(piece).await?;
-                // On a slow network a ping waits long behind a large body. That the network takes the body is a sign of
-                // life meanwhile: of a dead one it takes no more than the system's buffer.
+                // On a slow network, pings queue behind a large body. Write progress counts as
+                // liveness, because a dead peer accepts only one socket buffer.
                 self.missed.store(0, Ordering::Relaxed);
             }
         }
@@ -261,12 +262,12 @@ impl<'a> Wire<'a> {
         writer.flush().await
     }
 
-    /// Ends when the other side is taken for dead.
-    async fn watch(&self, watch: Watch<'_>) {
+    /// Returns when the keepalive times out.
+    async fn watch(&self, watch: Keepalive<'_>) {
         let now = Instant::now();
         let (every, first) = match watch {
-            Watch::Ask { every, since, .. } => (every, next_multiple(since, every, now)),
-            Watch::Listen { every } => (every, now + every),
+            Keepalive::Ping { every, since, .. } => (every, next_multiple(since, every, now)),
+            Keepalive::Listen { every } => (every, now + every),
         };
         let mut ticks = interval_at(first, every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -275,7 +276,7 @@ impl<'a> Wire<'a> {
         for id in 0.. {
             ticks.tick().await;
             let has_heard = self.missed.load(Ordering::Relaxed) == 0;
-            if let Watch::Ask {
+            if let Keepalive::Ping {
                 since,
                 rest,
                 is_at_rest,
@@ -296,16 +297,16 @@ impl<'a> Wire<'a> {
             if self.missed.fetch_add(1, Ordering::Relaxed) >= watch.missed_max() {
                 return;
             }
-            // Whoever was heard since the last look is there, and is asked at the next one.
+            // Skip the ping if data arrived since the last tick.
             let is_there = has_heard && std::mem::replace(&mut has_looked, true);
-            if matches!(watch, Watch::Ask { .. }) && !is_there {
+            if matches!(watch, Keepalive::Ping { .. }) && !is_there {
                 self.outbox.signal(Frame::Ping(id));
             }
         }
     }
 }
 
-/// The next moment at a multiple of a distance since some other.
+/// Returns the next multiple of `every` after `now`, counted from `since`.
 fn next_multiple(since: Instant, every: Duration, now: Instant) -> Instant {
     let passed = now.saturating_duration_since(since).as_nanos() / every.as_nanos().max(1);
     let times = u32::try_from(passed + 1).unwrap_or(u32::MAX);
@@ -313,7 +314,7 @@ fn next_multiple(since: Instant, every: Duration, now: Instant) -> Instant {
     if next > now { next } else { now + every }
 }
 
-/// A connection as others hold it.
+/// Shared handle to a connection.
 pub(super) struct Conn {
     pub(super) outbox: Outbox,
     cut: tokio::sync::watch::Sender<Option<&'static str>>,
@@ -327,18 +328,18 @@ impl Conn {
         })
     }
 
-    /// Ends it from this side.
+    /// Closes the connection locally.
     pub(super) fn cut(&self, why: &'static str) {
         self.cut.send_replace(Some(why));
     }
 
-    /// Waits until this side ends it.
-    pub(super) async fn is_cut(&self) -> End {
+    /// Waits until the connection is closed locally.
+    pub(super) async fn wait_for_cut(&self) -> CloseReason {
         let mut cut = self.cut.subscribe();
         let why = match cut.wait_for(Option::is_some).await {
             Ok(why) => *why,
             Err(_) => None,
         };
-        End::Cut(why.unwrap_or("the connection is no longer needed"))
+        CloseReason::Cut(why.unwrap_or("the connection is no longer needed"))
     }
 }

@@ -1,4 +1,4 @@
-//! Making one connection to a peer: its addresses, TLS, and the first words.
+//! Establishes one outbound connection: address resolution, TLS and the hello exchange.
 
 use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -10,40 +10,40 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{
-    super::{metrics::Refusal, tls},
+    super::{metrics::RejectReason, tls},
     handshake::{self, Hello, Lane, Reply, Welcome},
     peer::Remote,
     shared::Shared,
     socket,
 };
 
-/// A connection attempt takes no longer; after a partition, this bounds how late its end is noticed.
-pub(super) const CONNECT: Duration = Duration::from_secs(1);
-/// A resolver may have to ask a second server.
-pub(super) const RESOLVE: Duration = Duration::from_secs(3);
+/// TCP connect timeout. It bounds the time to notice that a partition has healed.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// DNS timeout. Allows for falling back to a second name server.
+pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why there is no connection. Of several addresses, the greatest reason is told: what somebody answered says more than
-/// silence, and that nobody listens is said only if all say so.
+/// A failed dial. With several addresses, the most informative error is reported: a rejection
+/// outranks a timeout, and "refused" requires all addresses to refuse.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
-    /// Nobody listens.
+pub(super) enum DialError {
+    /// The TCP connection was refused.
     Refused(String),
-    /// Nobody answers, or the network says no.
+    /// A timeout or network error.
     Unreachable(String),
-    /// Somebody answers who should not, or not as agreed.
-    Turned(Refusal, String),
+    /// One side rejected the handshake.
+    Rejected(RejectReason, String),
 }
 
-impl Failure {
+impl DialError {
     fn rank(&self) -> u8 {
         match self {
             Self::Refused(_) => 0,
             Self::Unreachable(_) => 1,
-            Self::Turned(..) => 2,
+            Self::Rejected(..) => 2,
         }
     }
 
-    /// Which of two is told.
+    /// Returns the more informative error.
     fn or(self, other: Self) -> Self {
         if other.rank() > self.rank() {
             other
@@ -52,12 +52,12 @@ impl Failure {
         }
     }
 
-    /// Says where.
+    /// Prefixes the message with the address.
     fn at(self, place: impl fmt::Display) -> Self {
         match self {
             Self::Refused(why) => Self::Refused(format!("{place}: {why}")),
             Self::Unreachable(why) => Self::Unreachable(format!("{place}: {why}")),
-            Self::Turned(refusal, why) => Self::Turned(refusal, format!("{place}: {why}")),
+            Self::Rejected(refusal, why) => Self::Rejected(refusal, format!("{place}: {why}")),
         }
     }
 }
@@ -69,11 +69,11 @@ pub(super) async fn dial(
     shared: &Shared,
     peer: &Remote,
     lane: Lane,
-) -> Result<Established, Failure> {
-    let mut told: Option<Failure> = None;
+) -> Result<Established, DialError> {
+    let mut told: Option<DialError> = None;
     for address in peer.addresses() {
         let failure = match resolve(&address).await {
-            Ok(sockets) => match first(shared, peer, lane, sockets).await {
+            Ok(sockets) => match connect_any(shared, peer, lane, sockets).await {
                 Ok(established) => return Ok(established),
                 Err(failure) => failure,
             },
@@ -84,36 +84,38 @@ pub(super) async fn dial(
             None => failure,
         });
     }
-    Err(told.unwrap_or_else(|| Failure::Unreachable("the node has no address".to_owned())))
+    Err(told.unwrap_or_else(|| DialError::Unreachable("the node has no address".to_owned())))
 }
 
-async fn resolve(address: &str) -> Result<Vec<SocketAddr>, Failure> {
-    match timeout(RESOLVE, lookup_host(address)).await {
+async fn resolve(address: &str) -> Result<Vec<SocketAddr>, DialError> {
+    match timeout(RESOLVE_TIMEOUT, lookup_host(address)).await {
         Ok(Ok(found)) => Ok(found.collect()),
-        Ok(Err(error)) => Err(Failure::Unreachable(error.to_string())),
-        Err(_) => Err(Failure::Unreachable("the DNS lookup timed out".to_owned())),
+        Ok(Err(error)) => Err(DialError::Unreachable(error.to_string())),
+        Err(_) => Err(DialError::Unreachable(
+            "the DNS lookup timed out".to_owned(),
+        )),
     }
 }
 
-/// The first socket of a name behind which the peer is.
-async fn first(
+/// Tries each resolved address until one leads to the peer.
+async fn connect_any(
     shared: &Shared,
     peer: &Remote,
     lane: Lane,
     sockets: Vec<SocketAddr>,
-) -> Result<Established, Failure> {
-    let mut told: Option<Failure> = None;
+) -> Result<Established, DialError> {
+    let mut told: Option<DialError> = None;
     for socket in sockets {
-        let failure = match timeout(CONNECT, TcpStream::connect(socket)).await {
-            Ok(Ok(stream)) => match shake(shared, peer, lane, stream).await {
+        let failure = match timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await {
+            Ok(Ok(stream)) => match handshake_with_timeout(shared, peer, lane, stream).await {
                 Ok(established) => return Ok(established),
                 Err(failure) => failure,
             },
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                Failure::Refused(error.to_string())
+                DialError::Refused(error.to_string())
             },
-            Ok(Err(error)) => Failure::Unreachable(error.to_string()),
-            Err(_) => Failure::Unreachable("no answer".to_owned()),
+            Ok(Err(error)) => DialError::Unreachable(error.to_string()),
+            Err(_) => DialError::Unreachable("no answer".to_owned()),
         };
         let failure = failure.at(socket);
         told = Some(match told {
@@ -121,50 +123,56 @@ async fn first(
             None => failure,
         });
     }
-    Err(told
-        .unwrap_or_else(|| Failure::Unreachable("the host name resolves to no address".to_owned())))
+    Err(told.unwrap_or_else(|| {
+        DialError::Unreachable("the host name resolves to no address".to_owned())
+    }))
 }
 
-/// TLS and the first words, within the time they may take.
-async fn shake(
+/// Performs TLS and the hello exchange with a timeout.
+async fn handshake_with_timeout(
     shared: &Shared,
     peer: &Remote,
     lane: Lane,
     stream: TcpStream,
-) -> Result<Established, Failure> {
+) -> Result<Established, DialError> {
     socket::prepare(&stream);
-    let greeted = Box::pin(greet(shared, peer, lane, stream));
+    let greeted = Box::pin(dial_handshake(shared, peer, lane, stream));
     let shaken = timeout(shared.handshake, greeted).await;
     shaken.unwrap_or_else(|_| {
         let why = format!("no handshake within {:?}", shared.handshake);
-        Err(Failure::Unreachable(why))
+        Err(DialError::Unreachable(why))
     })
 }
 
-async fn greet(
+async fn dial_handshake(
     shared: &Shared,
     peer: &Remote,
     lane: Lane,
     stream: TcpStream,
-) -> Result<Established, Failure> {
-    let name = tls::wanted(&shared.cluster_id, peer.node).ok_or_else(|| {
-        Failure::Unreachable("the node's name is not a valid DNS name".to_owned())
+) -> Result<Established, DialError> {
+    let name = tls::node_server_name(&shared.cluster_id, peer.node).ok_or_else(|| {
+        DialError::Unreachable("the node's name is not a valid DNS name".to_owned())
     })?;
-    let connector = TlsConnector::from(Arc::clone(&shared.sides().client));
+    let connector = TlsConnector::from(Arc::clone(&shared.tls_configs().client));
     let mut stream = connector
         .connect(name, stream)
         .await
-        .map_err(|error| mistrusted(&error))?;
+        .map_err(|error| classify_tls_error(&error))?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    match tls::bearer(chain, &shared.cluster_id) {
+    match tls::extract_node_id(chain, &shared.cluster_id) {
         Ok(node) if node == peer.node => {},
         Ok(node) => {
-            return Err(Failure::Turned(
-                Refusal::Identity,
+            return Err(DialError::Rejected(
+                RejectReason::Identity,
                 format!("the peer is node {node}"),
             ));
         },
-        Err(error) => return Err(Failure::Turned(Refusal::Identity, error.to_string())),
+        Err(error) => {
+            return Err(DialError::Rejected(
+                RejectReason::Identity,
+                error.to_string(),
+            ));
+        },
     }
     let hello = Hello {
         versions: shared.versions,
@@ -179,16 +187,16 @@ async fn greet(
         election_timeout: Some(shared.election_timeout),
     };
     let rubbish = || {
-        Failure::Turned(
-            Refusal::Rubbish,
+        DialError::Rejected(
+            RejectReason::Rubbish,
             "the peer does not use the cluster link protocol".to_owned(),
         )
     };
     handshake::write(&mut stream, &hello.encode())
         .await
-        .map_err(|error| mistrusted(&error))?;
+        .map_err(|error| classify_tls_error(&error))?;
     let reply = handshake::read(&mut stream).await;
-    let reply = reply.map_err(|error| mistrusted(&error))?;
+    let reply = reply.map_err(|error| classify_tls_error(&error))?;
     let reply = reply.and_then(Reply::decode).ok_or_else(rubbish)?;
     match reply {
         Reply::Welcome(welcome) => {
@@ -197,32 +205,32 @@ async fn greet(
                 return Err(rubbish());
             }
             if let Some(why) = shared.too_old(&welcome.software) {
-                return Err(Failure::Turned(Refusal::Version, why));
+                return Err(DialError::Rejected(RejectReason::Version, why));
             }
             Ok((stream, welcome))
         },
         Reply::Refused { why, is_removed } => {
             if is_removed {
-                shared.told_removed(peer.node);
+                shared.record_removal(peer.node);
             }
-            Err(Failure::Turned(Refusal::Turned, why))
+            Err(DialError::Rejected(RejectReason::Turned, why))
         },
     }
 }
 
-/// What an error of a TLS handshake means.
-fn mistrusted(error: &io::Error) -> Failure {
+/// Classifies a TLS handshake error.
+fn classify_tls_error(error: &io::Error) -> DialError {
     let tls = error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let refusal = match tls {
         Some(rustls::Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        )) => Refusal::Identity,
-        Some(_) => Refusal::Tls,
-        None => return Failure::Unreachable(error.to_string()),
+        )) => RejectReason::Identity,
+        Some(_) => RejectReason::Tls,
+        None => return DialError::Unreachable(error.to_string()),
     };
-    Failure::Turned(refusal, error.to_string())
+    DialError::Rejected(refusal, error.to_string())
 }
 
 #[cfg(test)]
@@ -230,10 +238,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_listens_only_if_every_address_says_so() {
-        let refused = || Failure::Refused("r".to_owned());
-        let silent = || Failure::Unreachable("u".to_owned());
-        let wrong = || Failure::Turned(Refusal::Identity, "w".to_owned());
+    fn refused_is_reported_only_if_every_address_refuses() {
+        let refused = || DialError::Refused("r".to_owned());
+        let silent = || DialError::Unreachable("u".to_owned());
+        let wrong = || DialError::Rejected(RejectReason::Identity, "w".to_owned());
         assert_eq!(refused().or(refused()), refused());
         assert_eq!(refused().or(silent()), silent());
         assert_eq!(silent().or(refused()), silent());

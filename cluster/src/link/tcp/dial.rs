@@ -1,6 +1,6 @@
-//! This node's own connections to a peer: made, kept, and made again.
+//! Maintains the outbound connections to a peer.
 //!
-//! The control lane leads. While it is up, the others are kept beside it; when it goes, they go.
+//! The other lanes are connected only while the control lane is up.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -21,9 +21,9 @@ use umbel_core::{
 };
 
 use super::{
-    super::metrics::{self, Refusal},
-    conn::{Conn, End, Watch, Wire},
-    connect::{Failure, dial},
+    super::metrics::{self, RejectReason},
+    conn::{CloseReason, Conn, ConnectionIo, Keepalive},
+    connect::{DialError, dial},
     frame::Frame,
     handshake::{Lane, Welcome},
     outbox::Outbox,
@@ -31,41 +31,41 @@ use super::{
     shared::{Phase, Shared},
 };
 
-/// Between tries to reach a peer.
-const TRIES: Backoff = Backoff {
+/// Reconnect backoff.
+const RECONNECT_BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(50),
     max: Duration::from_secs(2),
     jitter: Jitter::Half,
 };
-/// While its machine answers that nobody listens: a process that is started again is there soon.
-const REFUSED: Backoff = Backoff {
+/// Shorter backoff while connections are refused, because a restarting process is back soon.
+const REFUSED_BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(50),
     max: Duration::from_millis(250),
     jitter: Jitter::Half,
 };
-/// A link that held for so long was a good one: the next try comes early.
-const HELD: Duration = Duration::from_secs(2);
-/// Pings in the time of silence, see [`super::super::Timing`].
+/// Link uptime after which the backoff resets.
+const STABLE_AFTER: Duration = Duration::from_secs(2);
+/// Pings per silence timeout. See [`super::super::Timing`].
 const PINGS: u32 = 4;
-/// Where nobody needs to know soon, and on lanes that do not judge the peer: only so that a connection to a peer that hangs or is dead
-/// does not stay for ever. In a large cluster such pings are most of what idle nodes do.
-/// The other side has to hear three in the time it waits.
+/// Ping interval on non-control lanes and without fast failure detection. It only reaps dead
+/// connections. In a large cluster, these pings are most of the idle load. The peer must receive
+/// three within its idle timeout.
 const SLOW_PING: Duration = Duration::from_secs(45);
-/// The same for a peer of the first release, which waits for ten seconds.
+/// Slow ping interval for peers of the first release, whose idle timeout is ten seconds.
 const SLOW_PING_TO_FIRST: Duration = Duration::from_secs(3);
 
-/// Keeps the link to a peer, until it leaves the book or this node stops.
-pub(super) async fn keep(shared: Arc<Shared>, peer: Arc<Remote>) {
+/// Maintains the link until the peer leaves the address book or this node stops.
+pub(super) async fn maintain_link(shared: Arc<Shared>, peer: Arc<Remote>) {
     let mut phase = shared.phase();
     tokio::select! {
-        () = lead(&shared, &peer) => {},
+        () = run_control_lane(&shared, &peer) => {},
         () = peer.left() => {},
-        _ = phase.wait_for(|phase| *phase == Phase::Over) => {},
+        _ = phase.wait_for(|phase| *phase == Phase::Stopped) => {},
     }
 }
 
-/// The control lane, again and again.
-async fn lead(shared: &Arc<Shared>, peer: &Arc<Remote>) {
+/// Reconnect loop of the control lane.
+async fn run_control_lane(shared: &Arc<Shared>, peer: &Arc<Remote>) {
     let mut phase = shared.phase();
     let mut attempt = 0;
     let mut told = None;
@@ -79,21 +79,25 @@ async fn lead(shared: &Arc<Shared>, peer: &Arc<Remote>) {
                 let since = Instant::now();
                 told = None;
                 Box::pin(link(shared, peer, stream, welcome)).await;
-                attempt = if since.elapsed() > HELD {
+                attempt = if since.elapsed() > STABLE_AFTER {
                     0
                 } else {
                     attempt + 1
                 };
-                TRIES
+                RECONNECT_BACKOFF
             },
             Err(failure) => {
                 attempt += 1;
-                let refused = matches!(failure, Failure::Refused(_));
+                let refused = matches!(failure, DialError::Refused(_));
                 peer.failed(refused);
-                shared.tell(peer.node, failure, &mut told);
-                // Dozens of gateways need not knock as often: a node that is back calls them.
+                shared.report_dial_error(peer.node, failure, &mut told);
+                // Gateways can retry slowly, because a restarted node dials them.
                 let is_urgent = shared.is_watchful.load(Ordering::Relaxed);
-                if refused && is_urgent { REFUSED } else { TRIES }
+                if refused && is_urgent {
+                    REFUSED_BACKOFF
+                } else {
+                    RECONNECT_BACKOFF
+                }
             },
         };
         let delay = delay(pause, attempt);
@@ -109,7 +113,7 @@ fn delay(backoff: Backoff, attempt: u32) -> Duration {
     backoff.delay(attempt, rand::rng().random())
 }
 
-/// One link, from its first lane's handshake to that lane's end.
+/// Runs a link for the lifetime of its control lane.
 async fn link(
     shared: &Arc<Shared>,
     peer: &Arc<Remote>,
@@ -119,17 +123,17 @@ async fn link(
     let life = (welcome.boot, welcome.nonce);
     let mut others = JoinSet::new();
     for lane in [Lane::Work, Lane::Bulk] {
-        let following = follow(Arc::clone(shared), Arc::clone(peer), lane, life);
+        let following = run_secondary_lane(Arc::clone(shared), Arc::clone(peer), lane, life);
         others.spawn_on(following, &shared.work);
     }
     shared.meters.ups.increment(1);
     info!(peer = %peer.node, boot = welcome.boot.0, version = welcome.version,
         software = welcome.software, "connected to peer");
     peer.set_linked(stream.get_ref().0.peer_addr().ok());
-    let end = carry(shared, peer, Lane::Control, stream, welcome).await;
+    let end = run_connection(shared, peer, Lane::Control, stream, welcome).await;
     peer.set_linked(None);
     others.shutdown().await;
-    if let End::Cut(why) = &end {
+    if let CloseReason::Cut(why) = &end {
         info!(peer = %peer.node, reason = why, "closed the connection to peer");
     } else {
         warn!(peer = %peer.node, reason = %end, "lost the connection to peer");
@@ -137,8 +141,8 @@ async fn link(
     metrics::down(end.label());
 }
 
-/// Another lane, as long as the first one holds.
-async fn follow(
+/// Reconnect loop of a secondary lane.
+async fn run_secondary_lane(
     shared: Arc<Shared>,
     peer: Arc<Remote>,
     lane: Lane,
@@ -154,48 +158,48 @@ async fn follow(
             Ok((stream, welcome)) => {
                 attempt = 0;
                 told = None;
-                let end = carry(&shared, &peer, lane, stream, welcome).await;
+                let end = run_connection(&shared, &peer, lane, stream, welcome).await;
                 debug!(peer = %peer.node, lane = lane.name(), reason = %end, "a lane is down");
             },
-            Err(failure) => shared.tell(peer.node, failure, &mut told),
+            Err(failure) => shared.report_dial_error(peer.node, failure, &mut told),
         }
-        sleep(delay(TRIES, attempt)).await;
+        sleep(delay(RECONNECT_BACKOFF, attempt)).await;
         attempt += 1;
     }
 }
 
-/// Takes a lane out of use, however its future ends.
-struct Up<'a> {
+/// Marks a lane as down on drop.
+struct LaneGuard<'a> {
     peer: &'a Remote,
     lane: Lane,
     conn: Arc<Conn>,
-    end: End,
+    end: CloseReason,
 }
 
-impl Drop for Up<'_> {
+impl Drop for LaneGuard<'_> {
     fn drop(&mut self) {
         self.peer.down(self.lane, &self.conn, &self.end);
     }
 }
 
-/// Uses one connection until its end.
-async fn carry(
+/// Runs one connection until it closes.
+async fn run_connection(
     shared: &Shared,
     peer: &Remote,
     lane: Lane,
     stream: TlsStream<TcpStream>,
     welcome: Welcome,
-) -> End {
+) -> CloseReason {
     let limits = &shared.limits;
     let window = usize::try_from(welcome.window).unwrap_or(usize::MAX);
     let window = window.clamp(1, limits.requests_max);
     let outbox = Outbox::new(peer.node, *limits, window, Arc::clone(&shared.meters));
     let conn = Conn::new(outbox);
-    let mut up = Up {
+    let mut up = LaneGuard {
         peer,
         lane,
         conn: Arc::clone(&conn),
-        end: End::Cut("stopping"),
+        end: CloseReason::Cut("stopping"),
     };
     peer.up(lane, welcome.boot, &conn);
     let release = Release::parse(&welcome.software).unwrap_or(Release::FIRST);
@@ -205,14 +209,14 @@ async fn carry(
         SLOW_PING_TO_FIRST
     };
     let is_at_rest = || {
-        let was_asked = peer.take_asked();
+        let was_asked = peer.take_used();
         !was_asked && !shared.is_watchful.load(Ordering::Relaxed)
     };
     let (every, is_at_rest): (_, &(dyn Fn() -> bool + Sync)) = match lane {
         Lane::Control => (shared.timing.silence / PINGS, &is_at_rest),
         Lane::Work | Lane::Bulk => (rest, &|| false),
     };
-    let watch = Watch::Ask {
+    let watch = Keepalive::Ping {
         every,
         since: shared.started,
         missed_max: PINGS,
@@ -221,23 +225,23 @@ async fn carry(
         is_at_rest,
         roused: &peer.roused,
     };
-    let wire = Wire::new(&conn.outbox, &shared.meters, limits.body_bytes_max);
+    let wire = ConnectionIo::new(&conn.outbox, &shared.meters, limits.body_bytes_max);
     let take = |frame| {
         let asked = match frame {
-            Frame::Answer { id, outcome } => conn.outbox.answered(id, outcome),
+            Frame::Response { id, outcome } => conn.outbox.complete(id, outcome),
             Frame::Request { .. }
             | Frame::Notice { .. }
             | Frame::Ping(_)
             | Frame::Pong(_)
             | Frame::Goaway(_) => false,
         };
-        let nobody_asked = || End::Protocol("a response without a request".to_owned());
+        let nobody_asked = || CloseReason::Protocol("a response without a request".to_owned());
         let taken = if asked { Ok(()) } else { Err(nobody_asked()) };
         std::future::ready(taken)
     };
     up.end = tokio::select! {
         biased;
-        end = conn.is_cut() => end,
+        end = conn.wait_for_cut() => end,
         end = wire.run(stream, watch, take) => end,
     };
     up.end.clone()
@@ -245,10 +249,15 @@ async fn carry(
 
 impl Shared {
     /// Counts a failure, and logs it unless it is the one that was logged last.
-    fn tell(&self, peer: umbel_core::ids::NodeId, failure: Failure, told: &mut Option<String>) {
+    fn report_dial_error(
+        &self,
+        peer: umbel_core::ids::NodeId,
+        failure: DialError,
+        told: &mut Option<String>,
+    ) {
         let (why, turned) = match failure {
-            Failure::Refused(why) | Failure::Unreachable(why) => (why, None),
-            Failure::Turned(refusal, why) => (why, Some(refusal)),
+            DialError::Refused(why) | DialError::Unreachable(why) => (why, None),
+            DialError::Rejected(refusal, why) => (why, Some(refusal)),
         };
         if let Some(refusal) = turned {
             self.meters.refused(refusal);
@@ -257,7 +266,7 @@ impl Shared {
             return;
         }
         match turned {
-            Some(Refusal::Identity) => warn!(
+            Some(RejectReason::Identity) => warn!(
                 %peer, reason = why,
                 "a different node answers at the peer's address: check the addresses of the nodes"
             ),

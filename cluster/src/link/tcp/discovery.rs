@@ -1,7 +1,7 @@
-//! Finding peers through the seeds, while no known address leads to them.
+//! Discovers unreachable peers through the seed addresses.
 //!
-//! Whoever answers at a seed is asked for nothing but its certificate, as by a node that joins. So a cluster whose
-//! addresses all changed comes together again also where gossip does not get through.
+//! A TLS handshake with a seed reveals which node is there. A cluster whose addresses all changed
+//! can thus reconnect even if gossip is blocked.
 
 use std::{collections::BTreeSet, io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -17,17 +17,17 @@ use umbel_core::{
     backoff::{Backoff, Jitter},
     ids::NodeId,
 };
-use umbel_storage::nodes::{Peer, Reach};
+use umbel_storage::nodes::{Peer, Reachability};
 
 use super::{
-    connect::{CONNECT, RESOLVE},
+    connect::{CONNECT_TIMEOUT, RESOLVE_TIMEOUT},
     shared::{Phase, Shared},
 };
 use crate::link::tls;
 
-/// Between two rounds while the same peers are missing. One that is down for a day costs a handshake with each unknown seed in
-/// that time, and a seed that is asked for the first time answers within a second.
-const ROUNDS: Backoff = Backoff {
+/// Backoff between rounds while the same peers are missing. Each round costs one handshake per
+/// unidentified seed. The first round runs within a second.
+const ROUND_BACKOFF: Backoff = Backoff {
     first: Duration::from_secs(1),
     max: Duration::from_secs(15),
     jitter: Jitter::Half,
@@ -43,7 +43,9 @@ pub(super) async fn seek(shared: Arc<Shared>, seeds: Vec<String>) {
 }
 
 fn missing(peers: &[Peer]) -> BTreeSet<NodeId> {
-    let missing = peers.iter().filter(|peer| peer.reach != Reach::Connected);
+    let missing = peers
+        .iter()
+        .filter(|peer| peer.reach != Reachability::Connected);
     missing.map(|peer| peer.node).collect()
 }
 
@@ -57,15 +59,17 @@ async fn rounds(shared: &Shared, seeds: &[String]) {
         };
         round = if now == wanted { round + 1 } else { 0 };
         wanted = now;
-        // What is known may still lead there: a node that starts connects to all others in this time.
-        let pause = ROUNDS.delay(round, rand::rng().random());
+        // Give the known addresses a chance first. A starting node connects to all peers in this
+        // time.
+        let pause = ROUND_BACKOFF.delay(round, rand::rng().random());
         sleep(pause).await;
         if missing(&peers.borrow()).is_empty() {
             wanted.clear();
             continue;
         }
         for socket in resolve(seeds).await {
-            // Seeds often name all nodes: one that is down would have each shake hands with every other, round after round.
+            // Seeds often list all nodes. Skip connected ones, or one dead node would cause
+            // all-to-all handshakes in every round.
             if shared
                 .book
                 .read()
@@ -74,7 +78,7 @@ async fn rounds(shared: &Shared, seeds: &[String]) {
             {
                 continue;
             }
-            let asked = timeout(shared.handshake, Box::pin(bearer(shared, socket))).await;
+            let asked = timeout(shared.handshake, Box::pin(identify_node(shared, socket))).await;
             match asked {
                 Ok(Ok(node)) => found(shared, node, socket),
                 Ok(Err(error)) => debug!(%socket, %error, "no node answers at this seed"),
@@ -88,7 +92,7 @@ async fn rounds(shared: &Shared, seeds: &[String]) {
 async fn resolve(seeds: &[String]) -> BTreeSet<SocketAddr> {
     let mut sockets = BTreeSet::new();
     for seed in seeds {
-        match timeout(RESOLVE, lookup_host(seed.as_str())).await {
+        match timeout(RESOLVE_TIMEOUT, lookup_host(seed.as_str())).await {
             Ok(Ok(found)) => sockets.extend(found),
             Ok(Err(error)) => debug!(seed, %error, "seed not resolved"),
             Err(_elapsed) => debug!(seed, "seed not resolved in time"),
@@ -97,16 +101,18 @@ async fn resolve(seeds: &[String]) -> BTreeSet<SocketAddr> {
     sockets
 }
 
-/// Which node of this cluster answers there.
-async fn bearer(shared: &Shared, socket: SocketAddr) -> std::io::Result<NodeId> {
+/// Identifies the node at `socket` from its certificate.
+async fn identify_node(shared: &Shared, socket: SocketAddr) -> std::io::Result<NodeId> {
     let other = |why: String| std::io::Error::new(ErrorKind::InvalidData, why);
-    let stream = timeout(CONNECT, TcpStream::connect(socket)).await??;
-    let name = tls::any_node(&shared.cluster_id).ok_or_else(|| other("no name".to_owned()))?;
-    let connector = TlsConnector::from(Arc::clone(&shared.sides().seek));
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await??;
+    let name =
+        tls::role_server_name(&shared.cluster_id).ok_or_else(|| other("no name".to_owned()))?;
+    let connector = TlsConnector::from(Arc::clone(&shared.tls_configs().seek));
     let mut stream = connector.connect(name, stream).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let node = tls::bearer(chain, &shared.cluster_id).map_err(|error| other(error.to_string()))?;
-    // Whether it hears the farewell changes nothing.
+    let node = tls::extract_node_id(chain, &shared.cluster_id)
+        .map_err(|error| other(error.to_string()))?;
+    // A clean shutdown is best effort.
     drop(stream.shutdown().await);
     Ok(node)
 }

@@ -1,26 +1,25 @@
-//! The failure detector: what a node thinks of a peer, from what happens to its own connections. Pure: time is an argument.
+//! Derives a peer's reachability from this node's outbound connections. Pure: time is an argument.
 
 use tokio::time::Instant;
-use umbel_storage::nodes::{Boot, Reach};
+use umbel_storage::nodes::{Boot, Reachability};
 
 use super::{super::Timing, handshake::Lane};
 
-/// Whether a peer is up, unreachable or gone.
+/// Tracks whether a peer is connected, unreachable or gone.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FailureDetector {
     boot: Option<Boot>,
     up: [bool; Lane::ALL.len()],
-    /// Since when nothing is led.
+    /// Time at which the control lane went down.
     down_since: Instant,
-    /// The last link ended because the other side ended it, not in silence.
+    /// The peer closed the last link, as opposed to a timeout.
     was_reset: bool,
-    /// Since when every try was refused by the peer's machine.
+    /// Start of the current run of refused connections.
     refused_since: Option<Instant>,
     gone: bool,
 }
 
 impl FailureDetector {
-    /// Of a peer that was just heard of.
     pub(super) fn new(now: Instant) -> Self {
         Self {
             boot: None,
@@ -32,12 +31,12 @@ impl FailureDetector {
         }
     }
 
-    /// Its life that was last heard of.
+    /// The peer's last known boot.
     pub(super) fn boot(&self) -> Option<Boot> {
         self.boot
     }
 
-    /// A connection to it works.
+    /// Records that a lane is up.
     pub(super) fn up(&mut self, lane: Lane, boot: Boot) {
         self.boot = Some(boot);
         self.set(lane, true);
@@ -45,7 +44,7 @@ impl FailureDetector {
         self.gone = false;
     }
 
-    /// A connection to it is over; `reset`: because the other side ended it.
+    /// Records that a lane is down. `reset` means that the peer closed it.
     pub(super) fn down(&mut self, lane: Lane, reset: bool, now: Instant) {
         self.set(lane, false);
         if lane == Lane::Control {
@@ -55,7 +54,7 @@ impl FailureDetector {
         }
     }
 
-    /// A connection could not be made; `refused`: because nobody listens.
+    /// Records a failed dial. `refused` means that the TCP connection was refused.
     pub(super) fn failed(&mut self, refused: bool, now: Instant) {
         if !refused {
             self.refused_since = None;
@@ -64,9 +63,9 @@ impl FailureDetector {
         }
     }
 
-    /// It spoke of itself. `true`: in a life that was not heard of before. A new life has lost nothing yet, so it is not
-    /// gone.
-    pub(super) fn heard(&mut self, boot: Boot, now: Instant) -> bool {
+    /// Records an inbound hello and returns `true` for a new boot. A new process has lost nothing
+    /// yet, so it is not gone.
+    pub(super) fn observe_boot(&mut self, boot: Boot, now: Instant) -> bool {
         if self.boot == Some(boot) {
             return false;
         }
@@ -80,22 +79,22 @@ impl FailureDetector {
         true
     }
 
-    /// Whether it can be spoken to. Who is gone stays so until it speaks.
-    pub(super) fn reach(&mut self, timing: &Timing, now: Instant) -> Reach {
+    /// Returns the reachability. A peer stays gone until it reconnects or restarts.
+    pub(super) fn reach(&mut self, timing: &Timing, now: Instant) -> Reachability {
         if self.up.iter().all(|up| *up) {
-            return Reach::Connected;
+            return Reachability::Connected;
         }
         if !self.is_up(Lane::Control) && self.gone_at(timing) <= now {
             self.gone = true;
         }
         if self.gone {
-            Reach::Gone
+            Reachability::Gone
         } else {
-            Reach::Unreachable
+            Reachability::Unreachable
         }
     }
 
-    /// When the answer changes by itself.
+    /// The time at which the peer becomes gone without further events.
     pub(super) fn changes_at(&self, timing: &Timing) -> Option<Instant> {
         let waits = !self.gone && !self.is_up(Lane::Control);
         waits.then(|| self.gone_at(timing))
@@ -145,11 +144,14 @@ mod tests {
         peer.up(Lane::Work, Boot(1));
         assert_eq!(
             peer.reach(&timing, after(start, 60_000)),
-            Reach::Unreachable
+            Reachability::Unreachable
         );
         assert_eq!(peer.changes_at(&timing), None);
         peer.up(Lane::Bulk, Boot(1));
-        assert_eq!(peer.reach(&timing, after(start, 60_000)), Reach::Connected);
+        assert_eq!(
+            peer.reach(&timing, after(start, 60_000)),
+            Reachability::Connected
+        );
     }
 
     #[test]
@@ -160,32 +162,44 @@ mod tests {
         up(&mut peer, 1);
         peer.down(Lane::Control, false, start);
         peer.failed(true, start);
-        assert_eq!(peer.reach(&timing, after(start, 2999)), Reach::Unreachable);
+        assert_eq!(
+            peer.reach(&timing, after(start, 2999)),
+            Reachability::Unreachable
+        );
         assert_eq!(peer.changes_at(&timing), Some(after(start, 3000)));
-        assert_eq!(peer.reach(&timing, after(start, 3000)), Reach::Gone);
+        assert_eq!(peer.reach(&timing, after(start, 3000)), Reachability::Gone);
 
         up(&mut peer, 1);
         peer.down(Lane::Control, true, start);
-        assert_eq!(peer.reach(&timing, after(start, 2999)), Reach::Unreachable);
+        assert_eq!(
+            peer.reach(&timing, after(start, 2999)),
+            Reachability::Unreachable
+        );
         peer.failed(true, after(start, 100));
         peer.failed(true, after(start, 300));
-        assert_eq!(peer.reach(&timing, after(start, 599)), Reach::Unreachable);
-        assert_eq!(peer.reach(&timing, after(start, 600)), Reach::Gone);
+        assert_eq!(
+            peer.reach(&timing, after(start, 599)),
+            Reachability::Unreachable
+        );
+        assert_eq!(peer.reach(&timing, after(start, 600)), Reachability::Gone);
         peer.failed(false, after(start, 700));
         let still = peer.reach(&timing, after(start, 700));
-        assert_eq!(still, Reach::Gone, "until it speaks");
+        assert_eq!(still, Reachability::Gone, "gone until it reconnects");
     }
 
     #[test]
-    fn a_new_life_that_speaks_is_not_gone_any_more() {
+    fn a_new_boot_clears_the_gone_state() {
         let timing = Timing::default();
         let start = Instant::now();
         let mut peer = FailureDetector::new(start);
-        assert_eq!(peer.reach(&timing, after(start, 3000)), Reach::Gone);
-        assert!(peer.heard(Boot(2), after(start, 4000)));
-        assert!(!peer.heard(Boot(2), after(start, 4000)));
-        assert_eq!(peer.reach(&timing, after(start, 4001)), Reach::Unreachable);
+        assert_eq!(peer.reach(&timing, after(start, 3000)), Reachability::Gone);
+        assert!(peer.observe_boot(Boot(2), after(start, 4000)));
+        assert!(!peer.observe_boot(Boot(2), after(start, 4000)));
+        assert_eq!(
+            peer.reach(&timing, after(start, 4001)),
+            Reachability::Unreachable
+        );
         assert_eq!(peer.boot(), Some(Boot(2)));
-        assert_eq!(peer.reach(&timing, after(start, 7000)), Reach::Gone);
+        assert_eq!(peer.reach(&timing, after(start, 7000)), Reachability::Gone);
     }
 }

@@ -1,8 +1,9 @@
-//! Frames: what is on the wire once two nodes have shaken hands.
+//! Frame format used after the handshake.
 //!
-//! `length u32 | kind u8 | tag u8 | id u64 | rest`, little endian; the length counts what follows it. The tag is the
-//! service of a request or a notice, and the outcome of an answer. A request's rest begins with the milliseconds its
-//! asker waits. A kind or service that this version does not know ends the connection: versions are negotiated.
+//! `length u32 | kind u8 | tag u8 | id u64 | rest`, little endian. The length excludes itself. The
+//! tag is the service of a request or notification, or the outcome of a response. A request's
+//! `rest` starts with the caller's timeout in milliseconds. An unknown kind or service closes the
+//! connection, because versions are negotiated.
 
 use std::time::Duration;
 
@@ -12,20 +13,20 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::super::{Service, dispatch::Outcome};
 
-/// What precedes a body at most.
+/// Maximum header size.
 const HEAD_BYTES: usize = 4 + 1 + 1 + 8 + 4;
-/// Of the head, what the length counts always.
+/// Header bytes that the length always includes.
 const FIXED_BYTES: usize = 1 + 1 + 8;
-/// How much room is made for one read: a claimed length makes none.
+/// Buffer space reserved per read, regardless of the claimed frame length.
 const READ_BYTES: usize = 16 << 10;
-/// A buffer that has grown beyond this for one frame is given back.
+/// A read buffer that grew beyond this is released once it is empty.
 const KEEP_BYTES: usize = 256 << 10;
-/// Why a node leaves, and a handler's refusal, are sentences.
+/// Maximum length of a `Goaway` reason or a handler's error message.
 const REASON_BYTES_MAX: usize = 4096;
 
 const REQUEST: u8 = 1;
 const NOTICE: u8 = 2;
-const ANSWER: u8 = 3;
+const RESPONSE: u8 = 3;
 const PING: u8 = 4;
 const PONG: u8 = 5;
 const GOAWAY: u8 = 6;
@@ -35,7 +36,6 @@ const REFUSED: u8 = 1;
 const BUSY: u8 = 2;
 const UNKNOWN: u8 = 3;
 
-/// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Frame {
     Request {
@@ -48,17 +48,17 @@ pub(super) enum Frame {
         service: Service,
         body: Bytes,
     },
-    Answer {
+    Response {
         id: u64,
         outcome: Outcome,
     },
     Ping(u64),
     Pong(u64),
-    /// The sender is about to close, and says why.
+    /// The sender is closing the connection for this reason.
     Goaway(String),
 }
 
-/// Why bytes are no frames.
+/// An invalid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(super) enum FrameError {
     #[error("a frame of {0} bytes is too long")]
@@ -74,8 +74,8 @@ pub(super) enum FrameError {
 }
 
 impl Frame {
-    /// Writes the head, and gives back the body that belongs behind it.
-    pub(super) fn head(self, into: &mut Vec<u8>) -> Bytes {
+    /// Writes the header and returns the body that must follow it.
+    pub(super) fn write_header(self, into: &mut Vec<u8>) -> Bytes {
         let (kind, tag, id, within, body) = match self {
             Self::Request {
                 service,
@@ -87,13 +87,13 @@ impl Frame {
                 (REQUEST, service as u8, id, Some(within), body)
             },
             Self::Notice { service, body } => (NOTICE, service as u8, 0, None, body),
-            Self::Answer { id, outcome } => {
+            Self::Response { id, outcome } => {
                 let (tag, body) = outcome_parts(outcome);
-                (ANSWER, tag, id, None, body)
+                (RESPONSE, tag, id, None, body)
             },
             Self::Ping(id) => (PING, 0, id, None, Bytes::new()),
             Self::Pong(id) => (PONG, 0, id, None, Bytes::new()),
-            Self::Goaway(reason) => (GOAWAY, 0, 0, None, sentence(reason)),
+            Self::Goaway(reason) => (GOAWAY, 0, 0, None, truncate_reason(reason)),
         };
         let length = FIXED_BYTES + within.map_or(0, |_| 4) + body.len();
         into.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
@@ -106,21 +106,21 @@ impl Frame {
         body
     }
 
-    /// What it takes on the wire, about.
+    /// Approximate encoded size.
     pub(super) fn weight(&self) -> usize {
         let body = match self {
             Self::Request { body, .. }
             | Self::Notice { body, .. }
-            | Self::Answer {
+            | Self::Response {
                 outcome: Outcome::Done(body),
                 ..
             } => body.len(),
-            Self::Answer {
+            Self::Response {
                 outcome: Outcome::Refused(why),
                 ..
             } => why.len(),
             Self::Goaway(reason) => reason.len(),
-            Self::Answer {
+            Self::Response {
                 outcome: Outcome::Busy | Outcome::Unknown,
                 ..
             }
@@ -130,7 +130,7 @@ impl Frame {
         HEAD_BYTES + body
     }
 
-    /// Reads what the length counted.
+    /// Parses a frame without its length prefix.
     fn read(mut bytes: Bytes) -> Result<Self, FrameError> {
         let all = bytes.len();
         if all < FIXED_BYTES {
@@ -153,7 +153,7 @@ impl Frame {
                 service: service(tag)?,
                 body: bytes,
             },
-            ANSWER => Self::Answer {
+            RESPONSE => Self::Response {
                 id,
                 outcome: outcome(tag, bytes)?,
             },
@@ -168,7 +168,7 @@ impl Frame {
 fn outcome_parts(outcome: Outcome) -> (u8, Bytes) {
     match outcome {
         Outcome::Done(body) => (DONE, body),
-        Outcome::Refused(why) => (REFUSED, sentence(why)),
+        Outcome::Refused(why) => (REFUSED, truncate_reason(why)),
         Outcome::Busy => (BUSY, Bytes::new()),
         Outcome::Unknown => (UNKNOWN, Bytes::new()),
     }
@@ -184,7 +184,7 @@ fn outcome(tag: u8, body: Bytes) -> Result<Outcome, FrameError> {
     })
 }
 
-fn sentence(words: String) -> Bytes {
+fn truncate_reason(words: String) -> Bytes {
     let mut bytes = Bytes::from(words);
     bytes.truncate(REASON_BYTES_MAX);
     bytes
@@ -197,14 +197,13 @@ fn service(tag: u8) -> Result<Service, FrameError> {
     known.ok_or(FrameError::Service(tag))
 }
 
-/// Makes frames of a stream of bytes.
+/// Splits a byte stream into frames.
 pub(super) struct Decoder {
     buffer: BytesMut,
     frame_bytes_max: usize,
 }
 
 impl Decoder {
-    /// For bodies up to so many bytes.
     pub(super) fn new(body_bytes_max: usize) -> Self {
         Self {
             buffer: BytesMut::new(),
@@ -212,7 +211,7 @@ impl Decoder {
         }
     }
 
-    /// Reads what there is. `0`: the stream is at its end.
+    /// Reads into the buffer. Returns 0 at the end of the stream.
     pub(super) async fn fill(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
@@ -224,7 +223,7 @@ impl Decoder {
         from.read_buf(&mut self.buffer).await
     }
 
-    /// The next frame, if all of it is there.
+    /// Returns the next complete frame, if any.
     pub(super) fn next(&mut self) -> Result<Option<Frame>, FrameError> {
         let Some(length) = self.buffer.first_chunk::<4>() else {
             return Ok(None);
@@ -250,7 +249,7 @@ mod tests {
 
     fn bytes(frame: Frame) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let body = frame.head(&mut bytes);
+        let body = frame.write_header(&mut bytes);
         bytes.extend_from_slice(&body);
         bytes
     }
@@ -267,19 +266,19 @@ mod tests {
                 service: Service::Raft,
                 body: Bytes::new(),
             },
-            Frame::Answer {
+            Frame::Response {
                 id: 78,
                 outcome: Outcome::Done(Bytes::from_static(b"an answer")),
             },
-            Frame::Answer {
+            Frame::Response {
                 id: 79,
                 outcome: Outcome::Refused("no".into()),
             },
-            Frame::Answer {
+            Frame::Response {
                 id: u64::MAX,
                 outcome: Outcome::Busy,
             },
-            Frame::Answer {
+            Frame::Response {
                 id: 80,
                 outcome: Outcome::Unknown,
             },
@@ -303,7 +302,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_come_back_however_the_stream_is_cut(piece in 1_usize..64) {
+        fn frames_round_trip_with_any_chunk_size(piece in 1_usize..64) {
             let stream: Vec<u8> = frames().into_iter().flat_map(bytes).collect();
             prop_assert_eq!(decode(&stream, piece).unwrap(), frames());
         }
@@ -327,7 +326,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_claim_allocates_no_more_than_what_has_arrived() {
+    async fn a_length_prefix_does_not_preallocate() {
         let mut decoder = Decoder::new(16 << 20);
         let mut stream: &[u8] = &(16_u32 << 20).to_le_bytes();
         decoder.fill(&mut stream).await.unwrap();

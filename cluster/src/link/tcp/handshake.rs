@@ -1,7 +1,7 @@
-//! The first words on a connection, after TLS: who speaks, to whom, in which versions, and in which life.
+//! Link handshake after TLS: node IDs, protocol versions and boot.
 //!
-//! The dialler sends a hello, the other side welcomes or refuses it. Both begin with a magic and a length that every
-//! release understands; fields are only ever appended, and what a reader does not know behind them it ignores.
+//! The dialer sends a hello, and the acceptor replies with a welcome or a rejection. Both start
+//! with a magic and a length. New fields are only appended, and readers ignore trailing bytes.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -33,7 +33,7 @@ impl Versions {
         (newest >= self.min.max(other.min)).then_some(newest)
     }
 
-    /// Those of a hello, also one that is not understood otherwise.
+    /// Reads the version range of a hello, even if the rest cannot be decoded.
     pub(super) fn peek(mut hello: &[u8]) -> Option<Self> {
         Some(Self {
             min: hello.try_get_u16_le().ok()?,
@@ -46,18 +46,18 @@ impl Versions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(super) enum Lane {
-    /// Raft and what leads it. Small and urgent; its silence is the peer's.
+    /// Small, urgent Raft and control messages. Failure detection uses this lane.
     Control = 1,
-    /// What devices and users wait for.
+    /// Device and user requests.
     Work = 2,
-    /// What is large.
+    /// Large transfers.
     Bulk = 3,
 }
 
 impl Lane {
     pub(super) const ALL: [Self; 3] = [Self::Control, Self::Work, Self::Bulk];
 
-    pub(super) fn of(service: Service) -> Self {
+    pub(super) fn for_service(service: Service) -> Self {
         match service {
             Service::Raft | Service::Control => Self::Control,
             Service::Fleet | Service::Broker | Service::Operator => Self::Work,
@@ -74,7 +74,7 @@ impl Lane {
     }
 }
 
-/// What a dialler says.
+/// The dialer's handshake message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     pub(super) versions: Versions,
@@ -82,34 +82,34 @@ pub(super) struct Hello {
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     pub(super) boot: Boot,
-    /// Told by chance once for each process.
+    /// Random value, generated once per process.
     pub(super) nonce: u64,
     pub(super) lane: Lane,
     pub(super) software: String,
-    /// Where it listens itself. Said from release 0.2.0 on.
+    /// The dialer's listen address. Since 0.2.0.
     pub(super) address: Option<SocketAddr>,
-    /// For how long it elects nobody else after a leader's word. Said from release 0.2.0 on.
+    /// Time for which the dialer withholds votes after hearing from a leader. Since 0.2.0.
     pub(super) election_timeout: Option<Duration>,
 }
 
-/// What it is told.
+/// The acceptor's response to a hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     Welcome(Welcome),
     Refused {
         why: String,
-        /// The dialler was removed from the cluster: no node of it will ever welcome it again.
+        /// The dialer was permanently removed from the cluster.
         is_removed: bool,
     },
 }
 
-/// The dialler may speak.
+/// The response that accepts a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Welcome {
     pub(super) version: u16,
     pub(super) boot: Boot,
     pub(super) nonce: u64,
-    /// Requests that may be under way in each service.
+    /// Maximum in-flight requests per service.
     pub(super) window: u32,
     pub(super) software: String,
 }
@@ -136,7 +136,7 @@ impl Hello {
         })
     }
 
-    /// `None`: these are no such words.
+    /// Returns `None` for malformed input.
     pub(super) fn decode(mut bytes: Bytes) -> Option<Self> {
         let mut hello = Self {
             versions: Versions {
@@ -174,7 +174,8 @@ impl Reply {
                 out.put_u64_le(welcome.boot.0);
                 out.put_u64_le(welcome.nonce);
                 out.put_u32_le(welcome.window);
-                // Taken: release 0.1.0 reads here whether the dialler's disk went back in time, which groups tell each other.
+                // Reserved. Release 0.1.0 reads a disk rollback flag here, which the rollback guard
+                // has replaced.
                 out.put_u8(0);
                 put_text(out, &welcome.software);
             },
@@ -186,12 +187,12 @@ impl Reply {
         })
     }
 
-    /// `None`: these are no such words.
+    /// Returns `None` for malformed input.
     pub(super) fn decode(mut bytes: Bytes) -> Option<Self> {
         match bytes.try_get_u8().ok()? {
             0 => Some(Self::Refused {
                 why: get_text(&mut bytes)?,
-                // An older release does not say it.
+                // Older releases omit this flag.
                 is_removed: bytes.try_get_u8().is_ok_and(|flag| flag != 0),
             }),
             1 => Some(Self::Welcome(Welcome {
@@ -209,7 +210,7 @@ impl Reply {
     }
 }
 
-/// Reads one packet: `None` if what comes is not one.
+/// Reads one handshake packet. Returns `None` if the magic or length is invalid.
 pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Option<Bytes>> {
     let mut magic = [0; MAGIC.len()];
     from.read_exact(&mut magic).await?;
@@ -243,7 +244,7 @@ fn packet(fields: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     bytes
 }
 
-/// Texts are names and sentences; what is longer than a length of one byte can say is cut.
+/// Writes a length-prefixed string, truncated to 255 bytes.
 fn put_text(out: &mut Vec<u8>, text: &str) {
     let end = text.floor_char_boundary(usize::from(u8::MAX));
     let text = text.get(..end).unwrap_or_default();
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn words_come_back_and_what_a_newer_release_appends_is_ignored() {
+    async fn handshake_round_trips_and_ignores_appended_fields() {
         let refused = |is_removed| Reply::Refused {
             why: "w".repeat(255),
             is_removed,
@@ -320,12 +321,16 @@ mod tests {
                 "cut"
             );
             let older = bytes.slice(..bytes.len() - 1);
-            assert_eq!(Reply::decode(older), Some(refused(false)), "not said");
+            assert_eq!(
+                Reply::decode(older),
+                Some(refused(false)),
+                "the flag defaults to false"
+            );
         }
     }
 
     #[tokio::test]
-    async fn what_a_node_says_of_itself_comes_behind_what_older_releases_read() {
+    async fn new_hello_fields_follow_those_of_older_releases() {
         let address = Some("[::1]:7400".parse().unwrap());
         let timeout = Some(Duration::from_millis(900));
         for (address, election_timeout, golden) in [
@@ -344,9 +349,9 @@ mod tests {
         }
     }
 
-    /// Byte for byte, as release 0.1.0 says and hears them.
+    /// The exact bytes that release 0.1.0 uses.
     #[test]
-    fn first_words_keep_their_bytes() {
+    fn handshake_wire_format_is_stable() {
         let said = concat!(
             "756d62656c2d6c6b3100",
             "0100010005686f757365",
@@ -363,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_common_version_is_spoken() {
+    fn the_newest_common_version_is_selected() {
         let range = |min, max| Versions { min, max };
         assert_eq!(range(1, 1).common(range(1, 2)), Some(1));
         assert_eq!(range(2, 3).common(range(1, 2)), Some(2));
@@ -374,7 +379,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rubbish_is_nothing_and_never_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..96)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..96)) {
             let bytes = Bytes::from(bytes);
             drop(Hello::decode(bytes.clone()));
             drop(Reply::decode(bytes));

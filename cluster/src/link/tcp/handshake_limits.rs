@@ -1,5 +1,5 @@
-//! Handshake limits: connections that have not shown yet who they are, bounded in all and for each address, so that one
-//! stranger cannot keep the nodes of a cluster from finding each other.
+//! Limits on unauthenticated connections, in total and per address, so that one host cannot block
+//! cluster traffic.
 
 use std::{
     collections::BTreeMap,
@@ -9,47 +9,47 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// In all. A whole cluster that starts at once makes three connections of each peer.
-const GUESTS_MAX: usize = 256;
-/// From one address, or one network of IPv6, whose addresses a stranger has by the billion. Loopback is exempt: many nodes of one machine share it, and no stranger has it.
-const GUESTS_OF_ADDRESS_MAX: usize = 32;
-
-/// The places.
-#[derive(Default)]
-pub(super) struct HandshakeLimits(Mutex<Guests>);
+/// Total limit. When a whole cluster starts, each peer opens three connections.
+const HANDSHAKES_MAX: usize = 256;
+/// Limit per IPv4 address or IPv6 /64, since one host can use a whole /64. Loopback is exempt,
+/// because local nodes share it and remote hosts cannot use it.
+const HANDSHAKES_PER_HOST_MAX: usize = 32;
 
 #[derive(Default)]
-struct Guests {
+pub(super) struct HandshakeLimits(Mutex<PendingHandshakes>);
+
+#[derive(Default)]
+struct PendingHandshakes {
     all: usize,
     of: BTreeMap<IpAddr, usize>,
 }
 
-/// A place; free again when dropped.
-pub(super) struct Place {
+/// A handshake slot, released on drop.
+pub(super) struct HandshakePermit {
     limits: Arc<HandshakeLimits>,
     address: IpAddr,
 }
 
 impl HandshakeLimits {
-    /// A place for who comes from this address, if there is one.
-    pub(super) fn enter(self: &Arc<Self>, address: IpAddr) -> Option<Place> {
+    /// Acquires a slot for `address`, if one is free.
+    pub(super) fn try_acquire(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
         let address = host(address);
         let mut guests = self.0.lock();
         let here = guests.of.get(&address).copied().unwrap_or_default();
-        let crowded = here >= GUESTS_OF_ADDRESS_MAX && !address.is_loopback();
-        if crowded || guests.all >= GUESTS_MAX {
+        let crowded = here >= HANDSHAKES_PER_HOST_MAX && !address.is_loopback();
+        if crowded || guests.all >= HANDSHAKES_MAX {
             return None;
         }
         guests.all += 1;
         guests.of.insert(address, here + 1);
-        Some(Place {
+        Some(HandshakePermit {
             limits: Arc::clone(self),
             address,
         })
     }
 }
 
-/// Who is counted as one: an address of IPv4, a network (/64) of IPv6.
+/// The key for per-host limits: the IPv4 address or the IPv6 /64.
 fn host(address: IpAddr) -> IpAddr {
     let address = address.to_canonical();
     if let IpAddr::V6(wide) = address
@@ -61,7 +61,7 @@ fn host(address: IpAddr) -> IpAddr {
     address
 }
 
-impl Drop for Place {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
         let mut guests = self.limits.0.lock();
         guests.all = guests.all.saturating_sub(1);
@@ -84,36 +84,47 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_cannot_take_every_place_and_gives_back_what_it_took() {
+    fn handshakes_are_limited_per_address_and_released_on_drop() {
         let limits = Arc::new(HandshakeLimits::default());
         let stranger = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
         let peer = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
-        let taken: Vec<Place> = (0..100).filter_map(|_| limits.enter(stranger)).collect();
-        assert_eq!(taken.len(), GUESTS_OF_ADDRESS_MAX);
-        assert!(limits.enter(peer).is_some());
+        let taken: Vec<HandshakePermit> = (0..100)
+            .filter_map(|_| limits.try_acquire(stranger))
+            .collect();
+        assert_eq!(taken.len(), HANDSHAKES_PER_HOST_MAX);
+        assert!(limits.try_acquire(peer).is_some());
         drop(taken);
-        assert!(limits.enter(stranger).is_some());
-        assert!(limits.0.lock().of.is_empty(), "nobody is remembered");
+        assert!(limits.try_acquire(stranger).is_some());
+        assert!(
+            limits.0.lock().of.is_empty(),
+            "released slots leave no entry"
+        );
     }
 
     #[test]
-    fn a_network_of_ipv6_is_one_stranger() {
+    fn an_ipv6_prefix_counts_as_one_host() {
         let limits = Arc::new(HandshakeLimits::default());
         let stranger = |n| IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 1, 2, 0, 0, 0, n));
-        let taken: Vec<Place> = (0..100).filter_map(|n| limits.enter(stranger(n))).collect();
-        assert_eq!(taken.len(), GUESTS_OF_ADDRESS_MAX);
+        let taken: Vec<HandshakePermit> = (0..100)
+            .filter_map(|n| limits.try_acquire(stranger(n)))
+            .collect();
+        assert_eq!(taken.len(), HANDSHAKES_PER_HOST_MAX);
         let peer = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 1, 3, 0, 0, 0, 1));
         let mapped = IpAddr::V6(Ipv4Addr::new(192, 0, 2, 1).to_ipv6_mapped());
-        assert!(limits.enter(peer).is_some() && limits.enter(mapped).is_some());
+        assert!(limits.try_acquire(peer).is_some() && limits.try_acquire(mapped).is_some());
         drop(taken);
-        assert!(limits.0.lock().of.is_empty(), "nobody is remembered");
+        assert!(
+            limits.0.lock().of.is_empty(),
+            "released slots leave no entry"
+        );
     }
 
     #[test]
-    fn all_places_together_are_bounded() {
+    fn total_handshakes_are_limited() {
         let limits = Arc::new(HandshakeLimits::default());
         let home = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let taken: Vec<Place> = (0..1000).filter_map(|_| limits.enter(home)).collect();
-        assert_eq!(taken.len(), GUESTS_MAX);
+        let taken: Vec<HandshakePermit> =
+            (0..1000).filter_map(|_| limits.try_acquire(home)).collect();
+        assert_eq!(taken.len(), HANDSHAKES_MAX);
     }
 }

@@ -1,14 +1,14 @@
-//! The link over TCP and mutual TLS.
+//! Transport over TCP with mutual TLS.
 //!
-//! Every node dials every other and sends its requests on its own connections, three for each peer ([`handshake::Lane`]): a
-//! large body waits for nothing that is urgent, and the other way round. Answers come back on the connection that asked.
-//! So each direction is judged by the node that uses it.
+//! Each node dials three connections to every peer ([`handshake::Lane`]), so that large bodies and
+//! urgent messages do not block each other. Requests use the sender's own connections, and
+//! responses return on the same connection. Each node thus monitors the direction it uses.
 //!
-//! * [`handshake`]: the first words; [`frame`]: what follows; [`conn`]: reading and writing them.
-//! * [`outbox`]: what waits to be written and who waits for answers; all bounds of the sender.
-//! * [`connect`], [`dial`], [`peer`], [`failure_detector`]: this node's own connections, and what it thinks of a peer;
-//!   [`discovery`]: where a peer is that none of its addresses leads to.
-//! * [`accept`], [`handshake_limits`], [`serve`]: connections of others, and what they ask.
+//! * [`handshake`]: the handshake. [`frame`]: framing. [`conn`]: connection I/O.
+//! * [`outbox`]: send queues, pending requests and all sender-side limits.
+//! * [`connect`], [`dial`], [`peer`], [`failure_detector`]: outbound connections and peer state.
+//! * [`discovery`]: discovery of peers whose addresses no longer work.
+//! * [`accept`], [`handshake_limits`], [`serve`]: inbound connections and requests.
 
 mod accept;
 mod config;
@@ -45,37 +45,40 @@ use self::{
     frame::Frame,
     handshake::{Lane, VERSIONS, Versions},
     peer::Remote,
-    serve::Served,
+    serve::InboundConnection,
     shared::{Phase, Shared},
 };
 use super::{
     BoxFuture, ELECTION_TIMEOUT, Handler, Service, Transport,
-    join::Joins,
-    metrics::Refusal,
+    join::JoinCallback,
+    metrics::RejectReason,
     tls::{Credentials, CredentialsError},
 };
 use crate::LocalHealth;
 
-/// How long a farewell may take.
-const FAREWELL: Duration = Duration::from_millis(250);
-/// How long this node's own tasks may take to end.
-const ENDING: Duration = Duration::from_secs(2);
+/// Timeout for sending `Goaway` frames at shutdown.
+const GOAWAY_TIMEOUT: Duration = Duration::from_millis(250);
+/// Timeout for the transport's tasks to exit.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Speaks to other nodes over TCP.
+/// The TCP transport.
 pub struct TcpTransport {
     shared: Arc<Shared>,
     address: SocketAddr,
 }
 
 impl TcpTransport {
-    /// Listens, and serves who comes; dials nobody before [`TcpTransport::set_address_book`].
+    /// Starts listening. Peers are dialed only after [`TcpTransport::set_address_book`].
     ///
-    /// Boxed, so that the tasks it spawns are compiled once, in this crate.
+    /// The future is boxed so that the spawned tasks are compiled once, in this crate.
     pub fn start(config: TcpConfig) -> BoxFuture<'static, Result<Arc<Self>, LinkError>> {
-        Box::pin(async move { Self::start_speaking(config, VERSIONS).await })
+        Box::pin(async move { Self::start_with_versions(config, VERSIONS).await })
     }
 
-    async fn start_speaking(config: TcpConfig, versions: Versions) -> Result<Arc<Self>, LinkError> {
+    async fn start_with_versions(
+        config: TcpConfig,
+        versions: Versions,
+    ) -> Result<Arc<Self>, LinkError> {
         let address = config.bind;
         let bound = |source| LinkError::Bind { address, source };
         let seeds = config.seeds.clone();
@@ -90,13 +93,12 @@ impl TcpTransport {
         Ok(Arc::new(Self { shared, address }))
     }
 
-    /// Where it listens.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// Who belongs to the cluster, and where each is to be found (`host:port`, tried in this order, resolved each time).
-    /// Who is not named any more is left alone; this node itself is passed over.
+    /// Sets the cluster members and their addresses (`host:port`, tried in order and resolved on
+    /// each dial). Disconnects from peers that are no longer listed. Ignores this node's own entry.
     pub fn set_address_book(&self, book: &BTreeMap<NodeId, Vec<String>>) {
         if *self.shared.phase.borrow() != Phase::Running {
             return;
@@ -113,20 +115,20 @@ impl TcpTransport {
         });
         for (node, addresses) in book.iter().filter(|(node, _)| belongs(node)) {
             if let Some(remote) = known.get(node) {
-                remote.moved(addresses);
+                remote.set_addresses(addresses);
                 continue;
             }
             let changed = Arc::clone(&self.shared.changed);
             let remote = Remote::new(*node, addresses.clone(), changed);
             known.insert(*node, Arc::clone(&remote));
-            let kept = dial::keep(Arc::clone(&self.shared), remote);
+            let kept = dial::maintain_link(Arc::clone(&self.shared), remote);
             drop(self.shared.home.spawn(kept));
         }
         self.shared.changed.notify_one();
     }
 
-    /// A node was removed from the cluster: its connections end, and none of it is accepted again.
-    pub fn removed(&self, node: NodeId) {
+    /// Closes the connections of a removed node and bans it.
+    pub fn ban(&self, node: NodeId) {
         self.shared.banned.write().insert(node);
         self.shared.election_timeouts.write().remove(&node);
         let known = self.shared.book.write().remove(&node);
@@ -140,39 +142,40 @@ impl TcpTransport {
         self.shared.changed.notify_one();
     }
 
-    /// Where others reach this node: said to each that is called from now on. Only for those who understand it.
+    /// Sets the address advertised in new outbound handshakes. Set it only if the peers support the
+    /// field.
     pub fn set_address(&self, address: Option<SocketAddr>) {
         *self.shared.address.write() = address;
     }
 
-    /// Shows other certificates from the next connection on. Those that are there go on, also when the certificate that opened
-    /// them has ended.
+    /// Replaces the credentials for new connections. Existing connections stay open even after
+    /// their certificate expires.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), CredentialsError> {
-        self.shared.show(credentials)
+        self.shared.set_credentials(credentials)
     }
 
-    /// Which release a node needs at least. One that comes with an older one is turned away, and told why.
+    /// Sets the minimum release. Older peers are rejected with an explanation.
     pub fn set_oldest_release(&self, oldest: Release) {
         *self.shared.oldest_release.write() = oldest;
     }
 
-    /// Whether a peer has said that this node was removed from the cluster, and who. Never turns back: numbers are not used
-    /// again.
-    pub fn told_removed(&self) -> watch::Receiver<Option<NodeId>> {
+    /// Watches for a peer reporting that this node was removed from the cluster. The value is
+    /// final, because node IDs are never reused.
+    pub fn watch_removal(&self) -> watch::Receiver<Option<NodeId>> {
         self.shared.removed.subscribe()
     }
 
-    /// Gives those who want to become nodes somebody to talk to. Only the first call counts.
-    pub fn serve_join(&self, joins: Joins) {
+    /// Registers the join handler. Only the first call has an effect.
+    pub fn serve_join(&self, joins: JoinCallback) {
         self.shared.joins.get_or_init(|| joins);
     }
 
-    /// How many connections, own and others', came to nothing for this reason.
-    pub fn refusals(&self, reason: Refusal) -> u64 {
+    /// Number of inbound and outbound connections that failed for `reason`.
+    pub fn refusals(&self, reason: RejectReason) -> u64 {
         self.shared.meters.refusals(reason)
     }
 
-    /// Says farewell to every peer, closes everything, and waits until it is closed.
+    /// Sends `Goaway` to all peers, closes all connections and waits for the tasks to exit.
     pub async fn shutdown(&self) {
         let shared = &self.shared;
         shared.phase.send_replace(Phase::Leaving);
@@ -180,20 +183,21 @@ impl TcpTransport {
         for conn in remotes.iter().flat_map(|remote| remote.conns()) {
             conn.outbox.signal(Frame::Goaway("stopping".to_owned()));
         }
-        let served: Vec<Arc<Served>> = shared.served.lock().values().map(Arc::clone).collect();
+        let served: Vec<Arc<InboundConnection>> =
+            shared.served.lock().values().map(Arc::clone).collect();
         for served in served {
             let goaway = Frame::Goaway("stopping".to_owned());
             served.conn.outbox.signal(goaway);
         }
-        drop(timeout(FAREWELL, shared.phase.closed()).await);
-        shared.phase.send_replace(Phase::Over);
-        drop(timeout(ENDING, shared.phase.closed()).await);
+        drop(timeout(GOAWAY_TIMEOUT, shared.phase.closed()).await);
+        shared.phase.send_replace(Phase::Stopped);
+        drop(timeout(SHUTDOWN_TIMEOUT, shared.phase.closed()).await);
     }
 }
 
 impl Drop for TcpTransport {
     fn drop(&mut self) {
-        self.shared.phase.send_replace(Phase::Over);
+        self.shared.phase.send_replace(Phase::Stopped);
     }
 }
 
@@ -213,8 +217,8 @@ impl Transport for TcpTransport {
         body: Bytes,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let queued = super::fits(&self.shared.limits, to, &body)
-            .and_then(|()| self.shared.remote(to)?.conn(Lane::of(service)))
+        let queued = super::check_body_size(&self.shared.limits, to, &body)
+            .and_then(|()| self.shared.remote(to)?.conn(Lane::for_service(service)))
             .and_then(|conn| {
                 let ticket = conn.outbox.request(service, body, within)?;
                 Ok((conn, ticket))
@@ -226,8 +230,8 @@ impl Transport for TcpTransport {
     }
 
     fn notify(&self, to: NodeId, service: Service, body: Bytes) -> Result<(), PeerError> {
-        super::fits(&self.shared.limits, to, &body)?;
-        let conn = self.shared.remote(to)?.conn(Lane::of(service))?;
+        super::check_body_size(&self.shared.limits, to, &body)?;
+        let conn = self.shared.remote(to)?.conn(Lane::for_service(service))?;
         conn.outbox.notice(service, body)
     }
 
@@ -244,11 +248,13 @@ impl Transport for TcpTransport {
         &self.shared.local_health
     }
 
-    fn calls(&self, from: NodeId) -> u64 {
-        self.shared.remote(from).map_or(0, |peer| peer.calls())
+    fn inbound_connects(&self, from: NodeId) -> u64 {
+        self.shared
+            .remote(from)
+            .map_or(0, |peer| peer.inbound_connects())
     }
 
-    fn watch_closely(&self, is_needed: bool) {
+    fn set_fast_failure_detection(&self, is_needed: bool) {
         let was_needed = self.shared.is_watchful.swap(is_needed, Ordering::Relaxed);
         if is_needed && !was_needed {
             let book = self.shared.book.read();

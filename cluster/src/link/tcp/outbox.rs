@@ -1,8 +1,8 @@
-//! What waits to be written to one connection, and who waits for an answer on it.
+//! Send queues and pending requests of one connection.
 //!
-//! Everything is bounded for each service: what waits by count and bytes, what is under way by the window the peer gave. A
-//! request leaves the queue only when the window has room, so that a busy handler on the other side makes its own askers
-//! wait and nobody else.
+//! Each service has its own queue, bounded by count and bytes, and its own in-flight window, which
+//! the peer sets. A request leaves the queue only when the window has space, so a busy handler
+//! applies backpressure only to its own callers.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -17,17 +17,15 @@ use umbel_core::ids::NodeId;
 use umbel_storage::PeerError;
 
 use super::{
-    super::{Limits, Service, dispatch::Outcome, limits::place, metrics::Meters},
+    super::{Limits, Service, dispatch::Outcome, limits::service_index, metrics::Meters},
     frame::Frame,
 };
 
-/// What an asker gets.
-pub(super) type Answer = Result<Bytes, PeerError>;
+pub(super) type RpcResult = Result<Bytes, PeerError>;
 
-/// Pings and pongs that may wait: a peer that does not read them gets no more.
+/// Maximum queued control frames. Further ones are dropped.
 const SIGNALS_MAX: usize = 16;
 
-/// One connection's outbox.
 pub(super) struct Outbox {
     peer: NodeId,
     limits: Limits,
@@ -39,45 +37,46 @@ pub(super) struct Outbox {
 
 struct State {
     open: bool,
-    /// Pings, pongs and the farewell: before everything else.
+    /// Pings, pongs and `Goaway`, which are sent first.
     signals: VecDeque<Frame>,
     queues: [Queue; Service::ALL.len()],
-    asked: HashMap<u64, Asked>,
+    asked: HashMap<u64, InFlightRequest>,
     next_id: u64,
-    /// The service whose turn is first, among those without precedence.
+    /// Round-robin cursor over the normal-priority services.
     turn: usize,
 }
 
 #[derive(Default)]
 struct Queue {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedFrame>,
     bytes: usize,
     under_way: usize,
     under_way_bytes: usize,
 }
 
-/// A frame that waits, and who asked it.
-struct Waiting {
+/// A queued frame, with the response channel if it is a request.
+struct QueuedFrame {
     frame: Frame,
     weight: usize,
-    asker: Option<oneshot::Sender<Answer>>,
+    asker: Option<oneshot::Sender<RpcResult>>,
 }
 
-/// A request that was sent. It stays until it is answered, even if nobody waits any more: its handler is at work.
-struct Asked {
+/// A sent request. It occupies the window until the response arrives, even after a timeout, because
+/// its handler still runs.
+struct InFlightRequest {
     service: Service,
     weight: usize,
-    asker: oneshot::Sender<Answer>,
+    asker: oneshot::Sender<RpcResult>,
 }
 
-/// A request in the queue or under way.
+/// Handle to a queued or in-flight request.
 pub(super) struct Ticket {
     id: u64,
-    answer: oneshot::Receiver<Answer>,
+    answer: oneshot::Receiver<RpcResult>,
 }
 
 impl Outbox {
-    /// For a connection to this peer, which takes so many requests of each service at once.
+    /// `window` is the peer's limit of concurrent requests per service.
     pub(super) fn new(peer: NodeId, limits: Limits, window: usize, meters: Arc<Meters>) -> Self {
         Self {
             peer,
@@ -123,22 +122,22 @@ impl Outbox {
         self.queue(&mut self.state.lock(), service, frame, None)
     }
 
-    /// Queues an answer. Answers are as many as requests are let in; when their bytes are too many, the asker is told
-    /// that the outcome is unknown.
-    pub(super) fn answer(&self, service: Service, id: u64, outcome: Outcome) {
+    /// Queues a response. The request window bounds their number. If the queue is full, an unknown
+    /// outcome is sent instead.
+    pub(super) fn respond(&self, service: Service, id: u64, outcome: Outcome) {
         let mut state = self.state.lock();
-        let frame = Frame::Answer { id, outcome };
+        let frame = Frame::Response { id, outcome };
         if self.queue(&mut state, service, frame, None).is_ok() || !state.open {
             return;
         }
-        let frame = Frame::Answer {
+        let frame = Frame::Response {
             id,
             outcome: Outcome::Unknown,
         };
         let weight = frame.weight();
         state.push(
             service,
-            Waiting {
+            QueuedFrame {
                 frame,
                 weight,
                 asker: None,
@@ -149,7 +148,7 @@ impl Outbox {
         self.ready.notify_one();
     }
 
-    /// Queues a ping, a pong, or the farewell. `false`: too many wait.
+    /// Queues a control frame. Returns `false` if the queue is full or closed.
     pub(super) fn signal(&self, frame: Frame) -> bool {
         let mut state = self.state.lock();
         if !state.open || state.signals.len() >= SIGNALS_MAX {
@@ -166,7 +165,7 @@ impl Outbox {
         state: &mut State,
         service: Service,
         frame: Frame,
-        asker: Option<oneshot::Sender<Answer>>,
+        asker: Option<oneshot::Sender<RpcResult>>,
     ) -> Result<(), PeerError> {
         if !state.open {
             return Err(PeerError::NotConnected(self.peer));
@@ -174,7 +173,7 @@ impl Outbox {
         let weight = frame.weight();
         let (count, bytes) = state
             .queues
-            .get(place(service))
+            .get(service_index(service))
             .map_or((0, 0), |queue| (queue.waiting.len(), queue.bytes));
         let full = count >= self.limits.queue_messages_max
             || (count > 0 && bytes + weight > self.limits.queue_bytes_max);
@@ -184,7 +183,7 @@ impl Outbox {
         }
         state.push(
             service,
-            Waiting {
+            QueuedFrame {
                 frame,
                 weight,
                 asker,
@@ -195,15 +194,15 @@ impl Outbox {
         Ok(())
     }
 
-    /// Waits for the answer, as long as the asker likes. What has not been sent by then is taken back.
-    pub(super) async fn wait(&self, ticket: Ticket, within: Duration) -> Answer {
+    /// Waits up to `within` for the response. A request that is still queued then is canceled.
+    pub(super) async fn wait(&self, ticket: Ticket, within: Duration) -> RpcResult {
         let Ticket { id, mut answer } = ticket;
         match tokio::time::timeout(within, &mut answer).await {
             Ok(Ok(answer)) => return answer,
             Ok(Err(_)) => return Err(PeerError::Unknown(self.peer)),
             Err(_) => {},
         }
-        // Closed before the table is looked at: from here on it is not sent any more.
+        // Close the channel before checking the table, so that the request can no longer be sent.
         answer.close();
         if let Ok(answer) = answer.try_recv() {
             return answer;
@@ -214,14 +213,14 @@ impl Outbox {
         Err(PeerError::Busy(self.peer))
     }
 
-    /// An answer came. `false`: nobody asked.
-    pub(super) fn answered(&self, id: u64, outcome: Outcome) -> bool {
+    /// Completes a request. Returns `false` for an unknown ID.
+    pub(super) fn complete(&self, id: u64, outcome: Outcome) -> bool {
         let mut state = self.state.lock();
         let Some(asked) = state.asked.remove(&id) else {
             return false;
         };
         let mut held = false;
-        if let Some(queue) = state.queues.get_mut(place(asked.service)) {
+        if let Some(queue) = state.queues.get_mut(service_index(asked.service)) {
             queue.under_way = queue.under_way.saturating_sub(1);
             queue.under_way_bytes = queue.under_way_bytes.saturating_sub(asked.weight);
             held = !queue.waiting.is_empty();
@@ -231,7 +230,7 @@ impl Outbox {
             self.ready.notify_one();
         }
         let node = self.peer;
-        // An asker that is gone wants nothing.
+        // The caller may have stopped waiting.
         drop(asked.asker.send(match outcome {
             Outcome::Done(body) => Ok(body),
             Outcome::Refused(why) => Err(PeerError::Refused { node, why }),
@@ -246,8 +245,8 @@ impl Outbox {
         self.ready.notified().await;
     }
 
-    /// Takes what is to be written next: signals, then Raft, then Control, then one of each other service in turn, up to
-    /// so many bytes.
+    /// Dequeues up to `bytes_max` by priority: control frames, Raft, Control, then the other
+    /// services round-robin.
     pub(super) fn collect(&self, bytes_max: usize, into: &mut Vec<Frame>) {
         let mut state = self.state.lock();
         let state = &mut *state;
@@ -264,9 +263,9 @@ impl Outbox {
             }
         }
         let mut idle = 0;
-        while bytes < bytes_max && idle < OTHERS.len() {
-            let service = OTHERS.get(state.turn % OTHERS.len());
-            state.turn = (state.turn + 1) % OTHERS.len();
+        while bytes < bytes_max && idle < NORMAL_PRIORITY.len() {
+            let service = NORMAL_PRIORITY.get(state.turn % NORMAL_PRIORITY.len());
+            state.turn = (state.turn + 1) % NORMAL_PRIORITY.len();
             match service.and_then(|service| self.take(state, *service)) {
                 Some(frame) => {
                     bytes += frame.weight();
@@ -282,7 +281,7 @@ impl Outbox {
 
     /// The next frame of a service that may be sent now.
     fn take(&self, state: &mut State, service: Service) -> Option<Frame> {
-        let queue = state.queues.get_mut(place(service))?;
+        let queue = state.queues.get_mut(service_index(service))?;
         loop {
             let next = queue.waiting.front()?;
             let given_up = next.asker.as_ref().is_some_and(oneshot::Sender::is_closed);
@@ -304,7 +303,7 @@ impl Outbox {
                 queue.under_way_bytes += next.weight;
                 state.asked.insert(
                     *id,
-                    Asked {
+                    InFlightRequest {
                         service,
                         weight: next.weight,
                         asker,
@@ -315,7 +314,7 @@ impl Outbox {
         }
     }
 
-    /// The connection is over: what was not sent was not sent, and of the rest nobody knows.
+    /// Fails queued requests as not sent, and in-flight requests as unknown.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.open = false;
@@ -344,7 +343,7 @@ impl Drop for Outbox {
 }
 
 /// Services without precedence.
-const OTHERS: [Service; 4] = [
+const NORMAL_PRIORITY: [Service; 4] = [
     Service::Fleet,
     Service::Broker,
     Service::Bulk,
@@ -352,8 +351,8 @@ const OTHERS: [Service; 4] = [
 ];
 
 impl State {
-    fn push(&mut self, service: Service, waiting: Waiting) {
-        if let Some(queue) = self.queues.get_mut(place(service)) {
+    fn push(&mut self, service: Service, waiting: QueuedFrame) {
+        if let Some(queue) = self.queues.get_mut(service_index(service)) {
             queue.bytes += waiting.weight;
             queue.waiting.push_back(waiting);
         }

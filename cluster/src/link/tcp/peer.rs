@@ -1,4 +1,4 @@
-//! A peer of the address book: this node's connections to it, and what it thinks of it.
+//! State of one peer in the address book: outbound connections and reachability.
 
 use std::{
     net::SocketAddr,
@@ -22,32 +22,31 @@ use umbel_storage::{
 
 use super::{
     super::Timing,
-    conn::{Conn, End},
+    conn::{CloseReason, Conn},
     failure_detector::FailureDetector,
     handshake::Lane,
 };
 
-/// A peer.
 pub(super) struct Remote {
     pub(super) node: NodeId,
     lanes: [ArcSwapOption<Conn>; Lane::ALL.len()],
     detector: Mutex<FailureDetector>,
     addresses: Mutex<Vec<String>>,
-    /// Where a seed led to it, or where it said it listens. Kept beside the book, which may go on naming where it was.
+    /// An address learned from a seed or the peer's hello. The address book may be stale.
     found: Mutex<Option<SocketAddr>>,
-    /// Where the link to it leads, while there is one.
+    /// Remote address of the current link.
     linked: Mutex<Option<SocketAddr>>,
-    /// Something was asked of it since this was last looked at.
+    /// The peer was sent a message since the last keepalive check.
     is_asked: AtomicBool,
-    /// It may have to be watched closely again.
+    /// Signals that fast failure detection may be needed again.
     pub(super) roused: Notify,
-    /// How often it has opened its link to this node.
+    /// Number of times the peer has connected to this node.
     calls: AtomicU64,
-    /// A reason to try again now.
+    /// Triggers an immediate reconnect.
     pub(super) kick: Notify,
-    /// Not in the book any more.
+    /// Set when the peer leaves the address book.
     dropped: watch::Sender<bool>,
-    /// Tells that the detector may have changed.
+    /// Signals that the reachability may have changed.
     changed: Arc<Notify>,
 }
 
@@ -69,7 +68,7 @@ impl Remote {
         })
     }
 
-    /// Where it is said to be, and where it was found.
+    /// The listed addresses, followed by the discovered one.
     pub(super) fn addresses(&self) -> Vec<String> {
         let mut addresses = self.addresses.lock().clone();
         let found = self.found.lock().map(|socket| socket.to_string());
@@ -77,7 +76,7 @@ impl Remote {
         addresses
     }
 
-    /// It answered at this address. `true`: that is news.
+    /// Records a discovered address. Returns `true` if it is new.
     pub(super) fn found_at(&self, socket: SocketAddr) -> bool {
         let is_useless = socket.port() == 0 || socket.ip().is_unspecified();
         let is_known = is_useless || self.addresses().contains(&socket.to_string());
@@ -88,19 +87,18 @@ impl Remote {
         !is_known
     }
 
-    /// The link to it leads there now, or nowhere.
     pub(super) fn set_linked(&self, socket: Option<SocketAddr>) {
         *self.linked.lock() = socket;
     }
 
-    /// Whether it is linked at this address by the book, so that no other node can be there. Where it was only found, a
-    /// balancer may lead to others, too.
+    /// Returns `true` if the peer is connected at this listed address, so no other node can be
+    /// there. A discovered address may be a load balancer.
     pub(super) fn occupies(&self, socket: SocketAddr) -> bool {
         *self.linked.lock() == Some(socket) && *self.found.lock() != Some(socket)
     }
 
-    /// It is said to be elsewhere.
-    pub(super) fn moved(&self, addresses: &[String]) {
+    /// Updates the listed addresses.
+    pub(super) fn set_addresses(&self, addresses: &[String]) {
         let mut known = self.addresses.lock();
         if *known != addresses {
             addresses.clone_into(&mut known);
@@ -108,13 +106,13 @@ impl Remote {
         }
     }
 
-    /// It is not in the book any more: its connections end, and no more are made.
+    /// Closes all connections and stops reconnecting.
     pub(super) fn leave(&self, why: &'static str) {
         self.dropped.send_replace(true);
         self.cut(why);
     }
 
-    /// Waits until it is out of the book.
+    /// Waits until the peer leaves the address book.
     pub(super) async fn left(&self) {
         drop(self.dropped.subscribe().wait_for(|left| *left).await);
     }
@@ -131,7 +129,7 @@ impl Remote {
         self.lanes.iter().filter_map(ArcSwapOption::load_full)
     }
 
-    /// The connection of a lane, to ask something.
+    /// Returns a lane's connection for sending.
     pub(super) fn conn(&self, lane: Lane) -> Result<Arc<Conn>, PeerError> {
         if lane != Lane::Control && !self.is_asked.swap(true, Ordering::Relaxed) {
             self.roused.notify_one();
@@ -142,12 +140,12 @@ impl Remote {
             .ok_or(PeerError::NotConnected(self.node))
     }
 
-    /// Whether something was asked of it since this was last called.
-    pub(super) fn take_asked(&self) -> bool {
+    /// Returns and clears the flag that the peer was sent a message.
+    pub(super) fn take_used(&self) -> bool {
         self.is_asked.swap(false, Ordering::Relaxed)
     }
 
-    /// A connection works from here on.
+    /// Installs a lane's connection.
     pub(super) fn up(&self, lane: Lane, boot: Boot, conn: &Arc<Conn>) {
         if let Some(place) = self.lanes.get(lane as usize - 1) {
             place.store(Some(Arc::clone(conn)));
@@ -156,8 +154,8 @@ impl Remote {
         self.changed.notify_one();
     }
 
-    /// It does not any more; what waits on it is told.
-    pub(super) fn down(&self, lane: Lane, conn: &Conn, end: &End) {
+    /// Removes a lane's connection and fails its pending requests.
+    pub(super) fn down(&self, lane: Lane, conn: &Conn, end: &CloseReason) {
         if let Some(place) = self.lanes.get(lane as usize - 1) {
             place.store(None);
         }
@@ -168,33 +166,31 @@ impl Remote {
         self.changed.notify_one();
     }
 
-    /// No connection could be made.
+    /// Records a failed dial.
     pub(super) fn failed(&self, refused: bool) {
         self.detector.lock().failed(refused, Instant::now());
         self.changed.notify_one();
     }
 
-    /// It has opened its link to this node.
-    pub(super) fn called(&self) {
+    pub(super) fn record_inbound_connect(&self) {
         self.calls.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often it has.
-    pub(super) fn calls(&self) -> u64 {
+    pub(super) fn inbound_connects(&self) -> u64 {
         self.calls.load(Ordering::Relaxed)
     }
 
-    /// It has introduced itself on a connection of its own. What leads to an older life of it leads nowhere.
-    pub(super) fn heard(&self, boot: Boot) {
-        if self.detector.lock().heard(boot, Instant::now()) {
+    /// Handles an inbound hello. Closes connections to an earlier boot.
+    pub(super) fn observe_boot(&self, boot: Boot) {
+        if self.detector.lock().observe_boot(boot, Instant::now()) {
             self.cut("the peer restarted");
         }
         self.changed.notify_one();
         self.kick.notify_one();
     }
 
-    /// What others are told about it, and when that changes by itself.
-    pub(super) fn seen(&self, timing: &Timing, now: Instant) -> (Peer, Option<Instant>) {
+    /// Returns the peer's status and the time of its next timeout.
+    pub(super) fn status(&self, timing: &Timing, now: Instant) -> (Peer, Option<Instant>) {
         let mut detector = self.detector.lock();
         let peer = Peer {
             node: self.node,

@@ -1,4 +1,4 @@
-//! What a peer's connection asks of this node.
+//! Serves the requests on an inbound connection.
 
 use std::{
     sync::{
@@ -16,10 +16,10 @@ use umbel_core::ids::NodeId;
 use super::{
     super::{
         Service,
-        dispatch::{Begun, Outcome, Reply},
-        limits::place,
+        dispatch::{FirstPoll, Outcome, Reply},
+        limits::service_index,
     },
-    conn::{Conn, End, Watch, Wire},
+    conn::{CloseReason, Conn, ConnectionIo, Keepalive},
     frame::Frame,
     handshake::Lane,
     outbox::Outbox,
@@ -27,29 +27,29 @@ use super::{
     socket::Socket,
 };
 
-/// The dialler pings at least three times in this time; who says nothing is dead.
-const SILENT: Duration = Duration::from_secs(150);
+/// Idle timeout. The dialer pings at least three times within it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// A connection that is served. There is one for each node and lane: a newer one takes the place of the older, and only
-/// after that has been read for the last time.
-pub(super) struct Served {
+/// An inbound connection, one per node and lane. A new connection replaces the old one only after
+/// the old reader has stopped.
+pub(super) struct InboundConnection {
     pub(super) conn: Arc<Conn>,
     over: watch::Sender<bool>,
 }
 
-/// Takes the place of a connection; gives it back when dropped.
-pub(super) struct Seat<'a> {
+/// Exclusive slot for a node and lane, released on drop.
+pub(super) struct InboundSlot<'a> {
     shared: &'a Shared,
     key: (NodeId, Lane),
-    served: Arc<Served>,
+    served: Arc<InboundConnection>,
 }
 
-impl<'a> Seat<'a> {
-    /// Ends the connection that has the place, and takes it.
-    pub(super) async fn take(shared: &'a Shared, from: NodeId, lane: Lane) -> Seat<'a> {
+impl<'a> InboundSlot<'a> {
+    /// Closes the slot's current connection and acquires the slot.
+    pub(super) async fn take(shared: &'a Shared, from: NodeId, lane: Lane) -> InboundSlot<'a> {
         let meters = Arc::clone(&shared.meters);
         let outbox = Outbox::new(from, shared.limits, usize::MAX, meters);
-        let served = Arc::new(Served {
+        let served = Arc::new(InboundConnection {
             conn: Conn::new(outbox),
             over: watch::Sender::new(false),
         });
@@ -66,7 +66,7 @@ impl<'a> Seat<'a> {
             older.conn.cut("a newer connection replaced this one");
             drop(older.over.subscribe().wait_for(|over| *over).await);
         }
-        Seat {
+        InboundSlot {
             shared,
             key,
             served,
@@ -74,27 +74,33 @@ impl<'a> Seat<'a> {
     }
 
     /// Serves a connection until its end.
-    pub(super) async fn serve(&self, stream: TlsStream<Socket>, shared: &Arc<Shared>) -> End {
+    pub(super) async fn serve(
+        &self,
+        stream: TlsStream<Socket>,
+        shared: &Arc<Shared>,
+    ) -> CloseReason {
         let conn = &self.served.conn;
-        let guest = Guest {
+        let guest = InboundPeer {
             shared: Arc::clone(shared),
             conn: Arc::clone(conn),
             from: self.key.0,
             under_way: Arc::default(),
         };
-        let wire = Wire::new(&conn.outbox, &shared.meters, shared.limits.body_bytes_max);
+        let wire = ConnectionIo::new(&conn.outbox, &shared.meters, shared.limits.body_bytes_max);
         let mut phase = shared.phase();
-        let watch = Watch::Listen { every: SILENT };
+        let watch = Keepalive::Listen {
+            every: IDLE_TIMEOUT,
+        };
         tokio::select! {
             biased;
-            end = conn.is_cut() => end,
-            _ = phase.wait_for(|phase| *phase == Phase::Over) => End::Cut("stopping"),
+            end = conn.wait_for_cut() => end,
+            _ = phase.wait_for(|phase| *phase == Phase::Stopped) => CloseReason::Cut("stopping"),
             end = wire.run(stream, watch, |frame| guest.take(frame)) => end,
         }
     }
 }
 
-impl Drop for Seat<'_> {
+impl Drop for InboundSlot<'_> {
     fn drop(&mut self) {
         self.served.conn.outbox.close();
         self.shared.served.lock().remove(&self.key);
@@ -102,23 +108,23 @@ impl Drop for Seat<'_> {
     }
 }
 
-/// The node at the other end.
-struct Guest {
+/// Dispatches the frames of one inbound connection.
+struct InboundPeer {
     shared: Arc<Shared>,
     conn: Arc<Conn>,
     from: NodeId,
-    under_way: Arc<[UnderWay; Service::ALL.len()]>,
+    under_way: Arc<[InFlight; Service::ALL.len()]>,
 }
 
-/// What its requests of a service hold.
+/// In-flight requests of one service.
 #[derive(Default)]
-struct UnderWay {
+struct InFlight {
     requests: AtomicUsize,
     bytes: AtomicUsize,
 }
 
-impl Guest {
-    async fn take(&self, frame: Frame) -> Result<(), End> {
+impl InboundPeer {
+    async fn take(&self, frame: Frame) -> Result<(), CloseReason> {
         match frame {
             Frame::Request {
                 service,
@@ -129,18 +135,20 @@ impl Guest {
             Frame::Notice { service, body } => {
                 self.shared.dispatch.notice(self.from, service, body);
             },
-            Frame::Answer { .. } | Frame::Ping(_) | Frame::Pong(_) | Frame::Goaway(_) => {
-                return Err(End::Protocol("a response without a request".to_owned()));
+            Frame::Response { .. } | Frame::Ping(_) | Frame::Pong(_) | Frame::Goaway(_) => {
+                return Err(CloseReason::Protocol(
+                    "a response without a request".to_owned(),
+                ));
             },
         }
         Ok(())
     }
 
-    /// Never waits: the window bounds what is under way, and who does not keep it is refused.
+    /// Never waits. Requests that exceed the window are rejected as busy.
     async fn request(&self, service: Service, id: u64, within: Duration, body: Bytes) {
         let limits = &self.shared.limits;
         let size = body.len();
-        let Some(room) = self.under_way.get(place(service)) else {
+        let Some(room) = self.under_way.get(service_index(service)) else {
             return;
         };
         let requests = room.requests.fetch_add(1, Ordering::Relaxed);
@@ -148,11 +156,11 @@ impl Guest {
         let conn = Arc::clone(&self.conn);
         let all = Arc::clone(&self.under_way);
         let reply = Reply::new(move |outcome| {
-            if let Some(room) = all.get(place(service)) {
+            if let Some(room) = all.get(service_index(service)) {
                 room.requests.fetch_sub(1, Ordering::Relaxed);
                 room.bytes.fetch_sub(size, Ordering::Relaxed);
             }
-            conn.outbox.answer(service, id, outcome);
+            conn.outbox.respond(service, id, outcome);
         });
         if requests >= limits.requests_max || (bytes > 0 && bytes > limits.request_bytes_max) {
             self.shared.meters.busy(service);
@@ -160,8 +168,8 @@ impl Guest {
             return;
         }
         match self.shared.dispatch.request(self.from, service, body).await {
-            Begun::Ended(outcome) => reply.send(outcome),
-            Begun::Running(future) => {
+            FirstPoll::Ended(outcome) => reply.send(outcome),
+            FirstPoll::Running(future) => {
                 let allowed = within.saturating_add(limits.overtime);
                 drop(tokio::spawn(async move {
                     let ended = timeout(allowed, future).await;

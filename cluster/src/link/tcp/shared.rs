@@ -1,4 +1,4 @@
-//! What all tasks of a link have in common.
+//! State shared by all tasks of the transport.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,35 +18,34 @@ use tracing::warn;
 use umbel_core::{cluster::Release, ids::NodeId};
 use umbel_storage::{
     PeerError,
-    nodes::{Boot, Peer, Reach},
+    nodes::{Boot, Peer, Reachability},
 };
 
 use super::{
     super::{
         ELECTION_TIMEOUT, Limits, Timing,
         dispatch::Dispatch,
-        join::Joins,
+        join::JoinCallback,
         metrics::Meters,
-        tls::{Credentials, CredentialsError, Sides},
+        tls::{Credentials, CredentialsError, TlsConfigs},
     },
     config::TcpConfig,
     handshake::{Hello, Lane, Versions},
     handshake_limits::HandshakeLimits,
     peer::Remote,
-    serve::Served,
+    serve::InboundConnection,
 };
-use crate::{LocalHealth, clock::Moment};
+use crate::{LocalHealth, clock::BootInstant};
 
-/// Whether a node's link runs.
+/// Lifecycle phase of the transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Running,
-    /// Says farewell; nothing new.
+    /// Sending `Goaway`. No new connections are made.
     Leaving,
-    Over,
+    Stopped,
 }
 
-/// What all tasks of a link have in common.
 pub(super) struct Shared {
     pub(super) me: NodeId,
     pub(super) boot: Boot,
@@ -58,35 +57,36 @@ pub(super) struct Shared {
     pub(super) timing: Timing,
     pub(super) local_health: LocalHealth,
     pub(super) election_timeout: Duration,
-    /// Whether silent peers have to be noticed at once, whatever is asked of them.
+    /// Fast failure detection is enabled for all peers.
     pub(super) is_watchful: AtomicBool,
-    /// Pings go out at multiples of their distance from here: one wake-up sends them to all peers.
+    /// Pings are aligned to this instant, so that one wake-up serves all peers.
     pub(super) started: Instant,
-    /// What others said of theirs. Beside the book, which may name them later.
+    /// The peers' advertised timeouts. Kept apart from the address book, which may list a peer
+    /// later.
     pub(super) election_timeouts: RwLock<BTreeMap<NodeId, Duration>>,
     pub(super) handshake: Duration,
-    /// Where the lanes run that are not the control lane.
+    /// Runtime of the work and bulk lanes.
     pub(super) work: Handle,
-    /// Where everything else of the link runs.
+    /// Runtime of all other tasks.
     pub(super) home: Handle,
-    /// What handshakes show and want from now on.
-    sides: RwLock<Arc<Sides>>,
+    /// TLS configurations for new connections.
+    sides: RwLock<Arc<TlsConfigs>>,
     pub(super) dispatch: Dispatch,
-    pub(super) joins: OnceLock<Joins>,
+    pub(super) joins: OnceLock<JoinCallback>,
     pub(super) meters: Arc<Meters>,
     pub(super) handshakes: Arc<HandshakeLimits>,
     pub(super) book: RwLock<BTreeMap<NodeId, Arc<Remote>>>,
     pub(super) banned: RwLock<BTreeSet<NodeId>>,
-    /// Where others reach this node, once all of them understand it.
+    /// The advertised address, set once all peers support the field.
     pub(super) address: RwLock<Option<SocketAddr>>,
     /// Older releases cannot read what this cluster may have written.
     pub(super) oldest_release: RwLock<Release>,
-    pub(super) served: Mutex<BTreeMap<(NodeId, Lane), Arc<Served>>>,
-    /// Who was turned away last, and why.
+    pub(super) served: Mutex<BTreeMap<(NodeId, Lane), Arc<InboundConnection>>>,
+    /// The last logged rejection, for deduplication.
     pub(super) turned: Mutex<Option<(IpAddr, String)>>,
     pub(super) changed: Arc<Notify>,
     pub(super) peers: watch::Sender<Vec<Peer>>,
-    /// Which peer said that this node was removed.
+    /// The peer that reported this node's removal.
     pub(super) removed: watch::Sender<Option<NodeId>>,
     pub(super) phase: watch::Sender<Phase>,
 }
@@ -94,7 +94,7 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(config: TcpConfig, versions: Versions) -> Result<Self, CredentialsError> {
         Ok(Self {
-            sides: RwLock::new(Arc::new(Sides::new(
+            sides: RwLock::new(Arc::new(TlsConfigs::new(
                 &config.credentials,
                 &config.cluster_id,
                 config.me,
@@ -132,13 +132,16 @@ impl Shared {
         })
     }
 
-    pub(super) fn sides(&self) -> Arc<Sides> {
+    pub(super) fn tls_configs(&self) -> Arc<TlsConfigs> {
         Arc::clone(&self.sides.read())
     }
 
-    /// Connections that are there are left alone.
-    pub(super) fn show(&self, credentials: &Credentials) -> Result<(), CredentialsError> {
-        let sides = Sides::new(credentials, &self.cluster_id, self.me)?;
+    /// Replaces the TLS configurations. Existing connections are unaffected.
+    pub(super) fn set_credentials(
+        &self,
+        credentials: &Credentials,
+    ) -> Result<(), CredentialsError> {
+        let sides = TlsConfigs::new(credentials, &self.cluster_id, self.me)?;
         *self.sides.write() = Arc::new(sides);
         Ok(())
     }
@@ -153,7 +156,7 @@ impl Shared {
         remote.ok_or(PeerError::NotConnected(node))
     }
 
-    /// Why a node of this release may not take part, if it may not.
+    /// Returns an error message if the release is below the minimum.
     pub(super) fn too_old(&self, software: &str) -> Option<String> {
         let oldest = *self.oldest_release.read();
         let release = Release::parse(software).unwrap_or(Release::FIRST);
@@ -164,10 +167,10 @@ impl Shared {
         })
     }
 
-    /// A node introduced itself. It may have moved, and may have other settings than before.
-    pub(super) fn heard(&self, hello: &Hello) {
+    /// Updates a peer's address, boot and settings from its hello.
+    pub(super) fn handle_hello(&self, hello: &Hello) {
         if hello.lane == Lane::Control {
-            self.promises(
+            self.set_peer_election_timeout(
                 hello.from,
                 hello.election_timeout.unwrap_or(ELECTION_TIMEOUT),
             );
@@ -177,13 +180,13 @@ impl Shared {
                 remote.found_at(address);
             }
             if hello.lane == Lane::Control {
-                remote.called();
+                remote.record_inbound_connect();
             }
-            remote.heard(hello.boot);
+            remote.observe_boot(hello.boot);
         }
     }
 
-    fn promises(&self, node: NodeId, timeout: Duration) {
+    fn set_peer_election_timeout(&self, node: NodeId, timeout: Duration) {
         let before = self.election_timeouts.write().insert(node, timeout);
         if timeout != self.election_timeout && before != Some(timeout) {
             warn!(
@@ -195,8 +198,8 @@ impl Shared {
         }
     }
 
-    /// A peer said that this node was removed.
-    pub(super) fn told_removed(&self, peer: NodeId) {
+    /// Records that a peer reported this node's removal.
+    pub(super) fn record_removal(&self, peer: NodeId) {
         self.removed.send_if_modified(|told| {
             let is_news = told.is_none();
             told.get_or_insert(peer);
@@ -204,23 +207,24 @@ impl Shared {
         });
     }
 
-    /// Publishes what changed, and what changes by time alone.
+    /// Publishes the peer list on changes and timeouts.
     pub(super) async fn publish(self: Arc<Self>) {
         let mut phase = self.phase();
         loop {
             let now = Instant::now();
             let timing = Timing {
-                gone_after: self.timing.gone_after * self.local_health.multiplier(Moment::now()),
+                gone_after: self.timing.gone_after
+                    * self.local_health.multiplier(BootInstant::now()),
                 ..self.timing
             };
             let remotes: Vec<Arc<Remote>> = self.book.read().values().map(Arc::clone).collect();
             let (peers, times): (Vec<Peer>, Vec<Option<Instant>>) = remotes
                 .iter()
-                .map(|remote| remote.seen(&timing, now))
+                .map(|remote| remote.status(&timing, now))
                 .unzip();
             let connected = peers
                 .iter()
-                .filter(|peer| peer.reach == Reach::Connected)
+                .filter(|peer| peer.reach == Reachability::Connected)
                 .count();
             self.meters
                 .connected

@@ -1,4 +1,4 @@
-//! The sockets of the link: what each is told, and the runtime that looks after it.
+//! Socket options, and moving sockets between runtimes.
 
 use std::{
     io,
@@ -14,16 +14,16 @@ use tokio::{
 };
 use tracing::debug;
 
-/// Bytes that nobody acknowledges for so long break a connection, also one that is not pinged often.
-const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
+/// `TCP_USER_TIMEOUT`. It also breaks dead connections that are rarely pinged.
+const USER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// No delay for small writes, and an end for dead connections. What the system does not know, it does without.
+/// Sets `TCP_NODELAY` and `TCP_USER_TIMEOUT` where supported.
 ///
-/// Quiet connections are found dead by our pings, not by TCP keep-alive: beside `TCP_USER_TIMEOUT` a single probe that is lost
-/// ends a connection, while a ping is sent again.
+/// Idle connections use pings instead of TCP keepalive. With `TCP_USER_TIMEOUT`, one lost keepalive
+/// probe closes the connection, whereas a ping is retransmitted.
 pub(super) fn prepare(stream: &TcpStream) {
     let prepared = stream.set_nodelay(true).and_then(|()| {
-        let millis = u32::try_from(UNACKNOWLEDGED.as_millis()).unwrap_or(u32::MAX);
+        let millis = u32::try_from(USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
         sockopt::set_tcp_user_timeout(stream, millis)?;
         Ok(())
     });
@@ -32,19 +32,18 @@ pub(super) fn prepare(stream: &TcpStream) {
     }
 }
 
-/// A connection below its TLS. The door learns only from the first words, above TLS, whose work a connection is for; then
-/// it can still be moved.
+/// A TCP stream that can move to another runtime beneath TLS. The listener learns a connection's
+/// lane only from the hello.
 #[derive(Debug)]
 pub(super) struct Socket(Option<TcpStream>);
 
 impl Socket {
-    /// Looked after by the runtime that accepted it.
     pub(super) const fn new(stream: TcpStream) -> Self {
         Self(Some(stream))
     }
 
-    /// From now on the runtime in which this is called is told when there is something to read, not the one before.
-    pub(super) fn settle_here(&mut self) -> io::Result<()> {
+    /// Re-registers the socket with the current runtime.
+    pub(super) fn move_to_current_runtime(&mut self) -> io::Result<()> {
         if let Some(stream) = self.0.take() {
             self.0 = Some(TcpStream::from_std(stream.into_std()?)?);
         }
@@ -57,7 +56,7 @@ impl Socket {
     }
 }
 
-/// A move that failed left nothing.
+/// The error after a failed move has lost the stream.
 fn lost() -> io::Error {
     io::ErrorKind::NotConnected.into()
 }

@@ -1,9 +1,12 @@
-//! Changes that are decided one after the other, each on what the ones before left, and written together.
+//! Batches catalog changes. Each is validated against the result of the previous ones, and all are
+//! committed together.
 
 use std::collections::BTreeSet;
 
 use umbel_core::{
-    catalog::{Catalog, Change, Decision, Kind, Outcome, Rejected, Resource, decide, gone_with},
+    catalog::{
+        Catalog, Change, ChangeError, Decision, Kind, Outcome, Resource, cascading_deletes, decide,
+    },
     ids::Name,
     time::Timestamp,
 };
@@ -12,24 +15,24 @@ use umbel_storage::{Ledger, Write};
 use super::{
     super::rows::RowError,
     replica, revisions,
-    rows::{self, Current, Head, Note},
+    rows::{self, ChangeRecord, Current, Head},
 };
 use crate::meta::messages::CatalogRequest;
 
-/// Bytes of the rows that are written together, about; one change may have more.
+/// Soft size limit of a batch. A single change may exceed it.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// What came of one change.
+/// The result of one change.
 pub(super) enum Verdict {
-    /// This, once all is written.
-    Decided(Result<Outcome, Rejected>),
-    /// Its rows cannot be read or made.
+    /// The outcome, valid once the batch commits.
+    Decided(Result<Outcome, ChangeError>),
+    /// A row could not be read or encoded.
     Failed(RowError),
-    /// It is for the next batch: its rows are not what they will be.
-    Later,
+    /// Deferred, because the batch is full or already changes the same rows.
+    Deferred,
 }
 
-/// The catalog as it will be, and the rows that make it so.
+/// The pending catalog state and its writes.
 pub(super) struct Batch<'a> {
     ledger: &'a dyn Ledger,
     catalog: Catalog,
@@ -51,21 +54,21 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Decides one more change.
+    /// Validates a change and adds it to the batch.
     pub(super) fn decide(&mut self, request: &CatalogRequest, now: Timestamp) -> Verdict {
         let change = &request.change;
         let place = (change.kind, change.name.clone());
         if self.bytes > BYTES_MAX || self.changed.contains(&place) {
-            return Verdict::Later;
+            return Verdict::Deferred;
         }
         let revision = self.head.revision + 1;
         let decision = match decide(&self.catalog, change, revision, now) {
             Ok(decision) => decision,
             Err(rejected) => return Verdict::Decided(Err(rejected)),
         };
-        let gone = gone_with(&self.catalog, change, &decision, now);
+        let gone = cascading_deletes(&self.catalog, change, &decision, now);
         if gone.iter().any(|gone| self.changed.contains(gone)) {
-            return Verdict::Later;
+            return Verdict::Deferred;
         }
         let resource = match decision {
             Decision::Keep(since) => return Verdict::Decided(Ok(Outcome::Unchanged(since))),
@@ -93,7 +96,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// All rows; none if nothing changes.
+    /// Returns the writes, which are empty if nothing changed.
     pub(super) fn finish(mut self) -> Result<Vec<Write>, RowError> {
         if !self.writes.is_empty() {
             self.writes.push(rows::put_head(&self.head)?);
@@ -101,7 +104,7 @@ impl<'a> Batch<'a> {
         Ok(self.writes)
     }
 
-    /// The rows of a change and of what goes with it.
+    /// Adds the writes of a change and its cascading deletions.
     fn write(
         &mut self,
         request: &CatalogRequest,
@@ -114,11 +117,11 @@ impl<'a> Batch<'a> {
             Some(resource) => self.put((*kind, name), resource)?,
             None => self.delete((*kind, name))?,
         };
-        self.note(request, (*kind, name), outcome)?;
+        self.log_change(request, (*kind, name), outcome)?;
         for (kind, name) in gone {
             self.head.revision += 1;
             let outcome = self.delete((*kind, name))?;
-            self.note(request, (*kind, name), outcome)?;
+            self.log_change(request, (*kind, name), outcome)?;
         }
         Ok(outcome)
     }
@@ -135,7 +138,7 @@ impl<'a> Batch<'a> {
             ..
         } = self;
         let (outcome, older) = if let Some(before) = rows::current(*ledger, kind, name)? {
-            let older = revisions::keep(*ledger, head, (kind, name), before, writes)?;
+            let older = revisions::archive_revision(*ledger, head, (kind, name), before, writes)?;
             (Outcome::Changed(head.revision), older)
         } else {
             head.resources += 1;
@@ -149,7 +152,7 @@ impl<'a> Batch<'a> {
     fn delete(&mut self, (kind, name): (Kind, &Name)) -> Result<Outcome, RowError> {
         let before = rows::current(self.ledger, kind, name)?;
         let older = before.map(|before| before.older).unwrap_or_default();
-        revisions::forget(self.ledger, &mut self.head, &older, &mut self.writes)?;
+        revisions::delete_revisions(self.ledger, &mut self.head, &older, &mut self.writes)?;
         self.head.resources = self.head.resources.saturating_sub(1);
         self.writes.push(rows::delete_current(kind, name));
         if kind == Kind::Token {
@@ -158,23 +161,23 @@ impl<'a> Batch<'a> {
         Ok(Outcome::Deleted(self.head.revision))
     }
 
-    /// Notes a change for those who follow, in the place of the one that nobody follows any more.
-    fn note(
+    /// Appends a change log record and evicts the oldest one.
+    fn log_change(
         &mut self,
         request: &CatalogRequest,
         (kind, name): (Kind, &Name),
         outcome: Outcome,
     ) -> Result<(), RowError> {
-        let note = Note {
+        let note = ChangeRecord {
             request: request.id,
             kind,
             name: name.clone(),
             outcome,
         };
         let revision = self.head.revision;
-        self.writes.push(rows::put_note(revision, &note)?);
-        if let Some(old) = revision.checked_sub(replica::NOTES_MAX) {
-            self.writes.push(rows::delete_note(old));
+        self.writes.push(rows::put_change_record(revision, &note)?);
+        if let Some(old) = revision.checked_sub(replica::CHANGE_LOG_MAX) {
+            self.writes.push(rows::delete_change_record(old));
         }
         Ok(())
     }

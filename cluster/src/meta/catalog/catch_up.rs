@@ -1,5 +1,5 @@
-//! Bringing this node's copy to where the cluster is: what somebody else was told a moment ago may be on its way here, and a
-//! node that has just joined has nothing yet.
+//! Read barrier for the catalog. The local copy can lag behind an acknowledged change, and is empty
+//! on a node that just joined.
 
 use std::time::Duration;
 
@@ -11,24 +11,25 @@ use tokio::{
 use super::{
     super::{groups::Groups, service::MetaError},
     CatalogStore, check_releases,
-    replica::Copy,
+    replica::CatalogCache,
     rows,
 };
 use crate::meta::{
-    leader_lock::Desk,
-    messages::{Answer, Ask},
+    leader_lock::DecisionLock,
+    messages::{MetaRequest, MetaResponse},
 };
 
-/// A newcomer gets its copy within two or three seconds, and an election is not much slower.
-const WITHIN: Duration = Duration::from_secs(5);
+/// A new node gets its replica within two or three seconds, and an election takes about as long.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Since when this node is known to have had everything. Whoever comes while another asks waits for the next answer: there is
-/// one question at a time, however many ask.
+/// Start time of the last completed catch-up. Concurrent callers share the next request, so only
+/// one is in flight.
 #[derive(Default)]
-pub(super) struct Abreast(Mutex<Option<Instant>>);
+pub(super) struct LastCatchUp(Mutex<Option<Instant>>);
 
 impl CatalogStore {
-    /// Returns when this node knows every change that was confirmed before it was asked, with the number of the last one.
+    /// Waits until all changes acknowledged before this call are visible locally. Returns the
+    /// revision.
     pub async fn catch_up(&self) -> Result<u64, MetaError> {
         let Some(meta) = &self.meta else {
             return Ok(*self.watch().borrow());
@@ -45,8 +46,8 @@ impl CatalogStore {
             // The sender lives as long as the view.
             drop(map.wait_for(|map| !map.nodes.is_empty()).await);
             if check_releases(&map.borrow()).is_ok() {
-                let Answer::CatalogRevision(latest) =
-                    meta.ask_leader(&Ask::CatalogRevision).await?
+                let MetaResponse::CatalogRevision(latest) =
+                    meta.call_leader(&MetaRequest::CatalogRevision).await?
                 else {
                     return Err(MetaError::Unknown);
                 };
@@ -55,22 +56,26 @@ impl CatalogStore {
             *since = Some(began);
             Ok(*self.watch().borrow())
         };
-        let caught_up = timeout(WITHIN, whole).await;
+        let caught_up = timeout(CATCH_UP_TIMEOUT, whole).await;
         caught_up.unwrap_or(Err(MetaError::NoQuorum))
     }
 }
 
-/// The number of the last change, if this node leads.
-pub(super) async fn latest(desk: &Desk, groups: &dyn Groups, copy: &Copy) -> Answer {
-    let turn = match desk.turn(groups).await {
+/// Returns the latest revision. Leader only.
+pub(super) async fn latest(
+    desk: &DecisionLock,
+    groups: &dyn Groups,
+    copy: &CatalogCache,
+) -> MetaResponse {
+    let turn = match desk.acquire(groups).await {
         Ok(turn) => turn,
         Err(refused) => return refused,
     };
     match rows::head(groups) {
         Ok(head) => {
             let known = copy.read(|known| known.revision);
-            turn.still(Answer::CatalogRevision(head.revision.max(known)))
+            turn.if_still_leader(MetaResponse::CatalogRevision(head.revision.max(known)))
         },
-        Err(error) => Answer::Failed(error.to_string()),
+        Err(error) => MetaResponse::Failed(error.to_string()),
     }
 }

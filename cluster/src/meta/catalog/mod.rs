@@ -1,8 +1,9 @@
-//! The catalog: what people define, as rows of the meta group.
+//! The catalog: user-defined resources, stored in the meta group.
 //!
-//! [`CatalogStore`] is the face. Every node has all resources in memory and hears of changes; a change goes to the leader of
-//! the meta group, where [`decide`](umbel_core::catalog::decide) judges it, one after the other, and those that came meanwhile
-//! are written together. A node without others leads its meta group itself.
+//! [`CatalogStore`] is the entry point. Every node caches all resources in memory and follows
+//! changes. The meta leader validates changes one at a time with
+//! [`decide`](umbel_core::catalog::decide) and commits concurrent ones as a batch. A standalone
+//! node is its own meta leader.
 
 mod batch;
 mod catch_up;
@@ -26,34 +27,34 @@ use tokio::{
     time::{sleep, timeout},
 };
 use umbel_core::{
-    catalog::{Catalog, Change, Kind, Outcome, Rejected, Resource},
+    catalog::{Catalog, Change, ChangeError, Kind, Outcome, Resource},
     cluster::{ClusterMap, Release, RequestId},
     ids::Name,
     time::Timestamp,
 };
 use umbel_storage::{Ledger, Write};
 
-use self::catch_up::Abreast;
-pub use self::encryption_key::{restore_sealing_key, sealing_key};
-pub(super) use self::service::Keeper;
+use self::catch_up::LastCatchUp;
+pub use self::encryption_key::{read_encryption_key, restore_encryption_key};
+pub(super) use self::service::CatalogService;
 use super::{
     groups::Groups,
-    messages::{Answer, Ask, CatalogRequest},
+    messages::{CatalogRequest, MetaRequest, MetaResponse},
     rows::RowError,
-    service::{Clock, Inner, KNOWN_WITHIN, MetaError},
+    service::{Clock, Inner, LOCAL_APPLY_TIMEOUT, MetaError},
     view,
 };
 
-/// How long a node without others tries to decide: it leads again after a moment, if its disk was full.
+/// Attempts on a standalone node, which regains leadership shortly after a full disk.
 const ATTEMPTS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Why a change was not made, or is not known to be.
+/// A change that failed or has an unknown outcome.
 #[derive(Debug, Error)]
 pub enum CatalogError {
     /// A rule forbids it: nothing was changed.
     #[error(transparent)]
-    Rejected(#[from] Rejected),
+    Rejected(#[from] ChangeError),
     /// The meta group could not decide it.
     #[error(transparent)]
     Meta(#[from] MetaError),
@@ -61,21 +62,21 @@ pub enum CatalogError {
 
 /// The catalog on this node.
 pub struct CatalogStore {
-    keeper: Arc<Keeper>,
-    /// The way to the leader; none without other nodes.
+    keeper: Arc<CatalogService>,
+    /// Forwards requests to the leader. `None` on a standalone node.
     meta: Option<Weak<Inner>>,
     following: Option<JoinHandle<()>>,
-    abreast: Abreast,
+    abreast: LastCatchUp,
 }
 
 impl CatalogStore {
-    /// The catalog of a node without others. `fatal` is called when its rows are from a newer release.
-    pub fn alone(
+    /// Opens the catalog of a standalone node. Calls `fatal` if its rows are from a newer release.
+    pub fn standalone(
         groups: Arc<dyn Groups>,
         clock: Clock,
         fatal: Arc<dyn Fn(String) + Send + Sync>,
     ) -> Result<Self, RowError> {
-        let keeper = Arc::new(Keeper::start(groups, clock)?);
+        let keeper = Arc::new(CatalogService::start(groups, clock)?);
         let followed = Arc::clone(&keeper);
         let following = tokio::spawn(async move {
             loop {
@@ -89,102 +90,109 @@ impl CatalogStore {
             keeper,
             meta: None,
             following: Some(following),
-            abreast: Abreast::default(),
+            abreast: LastCatchUp::default(),
         })
     }
 
-    /// The catalog of a node that has others.
-    pub(super) fn of(inner: &Arc<Inner>) -> Self {
+    /// Returns the catalog of a clustered node.
+    pub(super) fn for_cluster(inner: &Arc<Inner>) -> Self {
         Self {
             keeper: Arc::clone(&inner.catalog),
             meta: Some(Arc::downgrade(inner)),
             following: None,
-            abreast: Abreast::default(),
+            abreast: LastCatchUp::default(),
         }
     }
 
-    /// Shows all resources, as this node knows them. Nothing changes meanwhile, so it has to be short.
+    /// Calls `read` with the local catalog. It blocks updates, so it must be short.
     pub fn read<T>(&self, read: impl FnOnce(&Catalog) -> T) -> T {
-        self.keeper.copy().read(|known| read(&known.catalog))
+        self.keeper.cache().read(|known| read(&known.catalog))
     }
 
-    /// The number of the last change that is known here, and word of later ones.
+    /// Watches the local catalog revision.
     pub fn watch(&self) -> watch::Receiver<u64> {
-        self.keeper.copy().watch()
+        self.keeper.cache().watch()
     }
 
     /// Older revisions of a resource, newest first; `None` if there is no such resource.
-    pub fn older(&self, kind: Kind, name: &Name) -> Result<Option<Vec<Resource>>, RowError> {
+    pub fn older_revisions(
+        &self,
+        kind: Kind,
+        name: &Name,
+    ) -> Result<Option<Vec<Resource>>, RowError> {
         revisions::list(self.keeper.groups(), kind, name)
     }
 
-    /// Has a change made, on whichever node leads. Asks again by itself for a few seconds; a change that was made and whose
-    /// answer was lost is not made twice. When it returns, this node knows the change, or is very busy.
+    /// Submits a change to the meta leader. Retries for a few seconds, and the retries are
+    /// idempotent. On return, the change is visible locally unless the node is overloaded.
     pub async fn change(&self, change: Change) -> Result<Outcome, CatalogError> {
         if let Some(meta) = self.meta.as_ref().and_then(Weak::upgrade) {
             change.check_release(meta.view.map().oldest_release())?;
         }
         let id = RequestId(rand::rng().random());
         let request = CatalogRequest { id, change };
-        let outcome = match self.ask(Ask::Catalog(request)).await? {
-            Answer::Catalog(decided) => decided?,
-            Answer::Failed(why) => return Err(MetaError::Failed(why).into()),
-            Answer::NotLeader(_) => return Err(MetaError::NoQuorum.into()),
-            Answer::Unknown
-            | Answer::Decided(_)
-            | Answer::Observed(_)
-            | Answer::CatalogRevision(_)
-            | Answer::Revoked(_)
-            | Answer::Done => {
+        let outcome = match self.call_leader(MetaRequest::Catalog(request)).await? {
+            MetaResponse::Catalog(decided) => decided?,
+            MetaResponse::Failed(why) => return Err(MetaError::Failed(why).into()),
+            MetaResponse::NotLeader(_) => return Err(MetaError::NoQuorum.into()),
+            MetaResponse::Unknown
+            | MetaResponse::Decided(_)
+            | MetaResponse::Observed(_)
+            | MetaResponse::CatalogRevision(_)
+            | MetaResponse::Revoked(_)
+            | MetaResponse::Done => {
                 return Err(MetaError::Unknown.into());
             },
         };
         let mut known = self.watch();
         let is_known = known.wait_for(|revision| *revision >= outcome.revision());
-        drop(timeout(KNOWN_WITHIN, is_known).await);
+        drop(timeout(LOCAL_APPLY_TIMEOUT, is_known).await);
         Ok(outcome)
     }
 
-    /// When a token was used last, as far as it was noted.
+    /// The last recorded use of a token.
     pub fn last_use(&self, token: &Name) -> Result<Option<Timestamp>, RowError> {
         rows::last_use(self.keeper.groups(), token)
     }
 
-    /// Notes when tokens were used last. All of them are one entry of the log.
-    pub async fn note_uses(&self, uses: Vec<(Name, Timestamp)>) -> Result<(), CatalogError> {
-        match self.ask(Ask::Uses(uses)).await? {
-            Answer::Done => Ok(()),
-            Answer::Failed(why) => Err(MetaError::Failed(why).into()),
-            Answer::NotLeader(_) => Err(MetaError::NoQuorum.into()),
-            Answer::Unknown
-            | Answer::Decided(_)
-            | Answer::Observed(_)
-            | Answer::Catalog(_)
-            | Answer::CatalogRevision(_)
-            | Answer::Revoked(_) => Err(MetaError::Unknown.into()),
+    /// Records the last use of several tokens in one log entry.
+    pub async fn record_token_uses(
+        &self,
+        uses: Vec<(Name, Timestamp)>,
+    ) -> Result<(), CatalogError> {
+        match self.call_leader(MetaRequest::Uses(uses)).await? {
+            MetaResponse::Done => Ok(()),
+            MetaResponse::Failed(why) => Err(MetaError::Failed(why).into()),
+            MetaResponse::NotLeader(_) => Err(MetaError::NoQuorum.into()),
+            MetaResponse::Unknown
+            | MetaResponse::Decided(_)
+            | MetaResponse::Observed(_)
+            | MetaResponse::Catalog(_)
+            | MetaResponse::CatalogRevision(_)
+            | MetaResponse::Revoked(_) => Err(MetaError::Unknown.into()),
         }
     }
 
-    /// Asks whoever leads, for a few seconds.
-    async fn ask(&self, ask: Ask) -> Result<Answer, CatalogError> {
+    /// Sends a request to the meta leader, retrying for a few seconds.
+    async fn call_leader(&self, ask: MetaRequest) -> Result<MetaResponse, CatalogError> {
         if let Some(meta) = &self.meta {
             let meta = meta.upgrade().ok_or(MetaError::NoQuorum)?;
             check_releases(&meta.view.map())?;
-            return Ok(meta.ask_leader(&ask).await?);
+            return Ok(meta.call_leader(&ask).await?);
         }
-        let mut answer = self.keeper.answer(&ask).await;
+        let mut answer = self.keeper.handle_request(&ask).await;
         for _ in 1..ATTEMPTS {
-            if !matches!(answer, Answer::NotLeader(_) | Answer::Unknown) {
+            if !matches!(answer, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {
                 break;
             }
             sleep(PAUSE).await;
-            answer = self.keeper.answer(&ask).await;
+            answer = self.keeper.handle_request(&ask).await;
         }
         Ok(answer)
     }
 }
 
-/// The rows and messages of the catalog are for members that know them.
+/// Fails unless all members support the catalog's rows and messages.
 fn check_releases(map: &ClusterMap) -> Result<(), CatalogError> {
     let oldest = map.oldest_release();
     if map.nodes.is_empty() {
@@ -193,7 +201,7 @@ fn check_releases(map: &ClusterMap) -> Result<(), CatalogError> {
     }
     if oldest < Release::V0_2 {
         let oldest = oldest.to_string();
-        return Err(Rejected::TooOld { oldest }.into());
+        return Err(ChangeError::TooOld { oldest }.into());
     }
     Ok(())
 }
@@ -206,9 +214,13 @@ impl Drop for CatalogStore {
     }
 }
 
-/// The rows of a catalog whose next change is `count` revisions later. Nobody asks again about changes from before.
-pub(super) fn skipped(ledger: &dyn Ledger, count: u64) -> Result<Vec<Write>, RowError> {
+/// Builds the writes that advance the revision by `count`. They also drop the deduplication
+/// records, since earlier changes are not retried.
+pub(super) fn skip_revision_writes(
+    ledger: &dyn Ledger,
+    count: u64,
+) -> Result<Vec<Write>, RowError> {
     let mut head = rows::head(ledger)?;
     head.revision = head.revision.saturating_add(count);
-    Ok(vec![rows::delete_notes(), rows::put_head(&head)?])
+    Ok(vec![rows::clear_change_log(), rows::put_head(&head)?])
 }

@@ -1,8 +1,8 @@
-//! This node's copy of the catalog in memory, brought up to date whenever the meta group applies something.
+//! In-memory cache of the catalog, refreshed when the meta group applies an entry.
 //!
-//! It follows the notes of single changes, and reads everything where they do not reach: at the start, and after a snapshot
-//! was taken over. Rows are read one by one while others may be written: what was read too early is read again, because its
-//! change is noted behind.
+//! It follows the change log, and reloads everything at startup and when the log has a gap after a
+//! snapshot. Reads are not atomic, but a row that changes concurrently has a later change record
+//! and is read again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,38 +15,34 @@ use umbel_core::{
 };
 use umbel_storage::Ledger;
 
-use super::rows::{self, Head, Note};
+use super::rows::{self, ChangeRecord, Head};
 use crate::meta::{messages::CatalogRequest, rows::RowError};
 
-/// Changes that are noted. Somebody who asks again does so within seconds, and there are about a hundred changes in one.
-pub(super) const NOTES_MAX: u64 = 2_048;
-/// How often rows are read again that change meanwhile. The next notice comes soon.
+/// Length of the change log. Retries arrive within seconds, at about 100 changes per second.
+pub(super) const CHANGE_LOG_MAX: u64 = 2_048;
+/// Maximum attempts while rows change concurrently. Another refresh follows soon.
 const ATTEMPTS: usize = 8;
 
-/// The copy.
 #[derive(Default)]
-pub(super) struct Copy {
-    known: RwLock<Known>,
+pub(super) struct CatalogCache {
+    known: RwLock<CachedCatalog>,
     revision: watch::Sender<u64>,
-    /// One at a time brings it up to date.
+    /// Serializes refreshes.
     refreshing: Mutex<()>,
 }
 
-/// What is known of the catalog.
 #[derive(Default)]
-pub(super) struct Known {
-    /// All resources.
+pub(super) struct CachedCatalog {
     pub(super) catalog: Catalog,
-    /// The last change.
     pub(super) revision: u64,
-    notes: BTreeMap<u64, Note>,
+    notes: BTreeMap<u64, ChangeRecord>,
     /// The request and the revision of each note. Every change is looked up here, to detect a retry.
     requests: BTreeSet<(RequestId, u64)>,
 }
 
-impl Known {
-    /// What came of a change that was asked for before.
-    pub(super) fn remembered(&self, request: &CatalogRequest) -> Option<Outcome> {
+impl CachedCatalog {
+    /// Returns the earlier outcome if this request is a retry.
+    pub(super) fn previous_outcome(&self, request: &CatalogRequest) -> Option<Outcome> {
         let Change { kind, name, .. } = &request.change;
         let own = self
             .requests
@@ -54,18 +50,18 @@ impl Known {
         let mut newest_first = own
             .rev()
             .filter_map(|(_, revision)| self.notes.get(revision));
-        // What went with it has a note of its own.
-        let is_it = |note: &&Note| note.kind == *kind && note.name == *name;
+        // Cascading deletions have their own records with the same request ID.
+        let is_it = |note: &&ChangeRecord| note.kind == *kind && note.name == *name;
         Some(newest_first.find(is_it)?.outcome)
     }
 
-    fn note(&mut self, revision: u64, note: Note) {
+    fn record_change(&mut self, revision: u64, note: ChangeRecord) {
         let request = note.request;
         if let Some(replaced) = self.notes.insert(revision, note) {
             self.requests.remove(&(replaced.request, revision));
         }
         self.requests.insert((request, revision));
-        if self.notes.len() as u64 > NOTES_MAX
+        if self.notes.len() as u64 > CHANGE_LOG_MAX
             && let Some((oldest, dropped)) = self.notes.pop_first()
         {
             self.requests.remove(&(dropped.request, oldest));
@@ -73,32 +69,32 @@ impl Known {
     }
 }
 
-impl Copy {
-    /// Shows what is known.
-    pub(super) fn read<T>(&self, read: impl FnOnce(&Known) -> T) -> T {
+impl CatalogCache {
+    pub(super) fn read<T>(&self, read: impl FnOnce(&CachedCatalog) -> T) -> T {
         read(&self.known.read())
     }
 
-    /// The last change, and word of later ones.
+    /// Watches the cached revision.
     pub(super) fn watch(&self) -> watch::Receiver<u64> {
         self.revision.subscribe()
     }
 
-    /// Takes in what is new. Says whether all there was at that moment is known: it is not while rows are being replaced.
+    /// Loads new changes. Returns `true` if the cache is complete, which it is not while rows are
+    /// being replaced.
     pub(super) fn refresh(&self, ledger: &dyn Ledger) -> Result<bool, RowError> {
         let _one = self.refreshing.lock();
         for _ in 0..ATTEMPTS {
             let head = rows::head(ledger)?;
             let (revision, resources) =
                 self.read(|known| (known.revision, known.catalog.len() as u64));
-            // Rows may go back for a moment, and then come to the same again.
+            // Rows can temporarily fall behind the cache and catch up again.
             if head.revision < revision
                 || (head.revision == revision && head.resources == resources)
             {
-                self.tell(revision);
+                self.publish_revision(revision);
                 return Ok(head.revision == revision);
             }
-            let is_near = revision > 0 && head.revision - revision < NOTES_MAX;
+            let is_near = revision > 0 && head.revision - revision < CHANGE_LOG_MAX;
             if !is_near || head.revision == revision || !self.follow(ledger, revision, &head)? {
                 self.read_all(ledger, &head)?;
             }
@@ -106,7 +102,7 @@ impl Copy {
         Ok(false)
     }
 
-    fn tell(&self, revision: u64) {
+    fn publish_revision(&self, revision: u64) {
         self.revision.send_if_modified(|told| {
             let is_new = *told != revision;
             *told = revision;
@@ -114,10 +110,10 @@ impl Copy {
         });
     }
 
-    /// Takes single changes in; false if one of them is not noted any more.
+    /// Applies changes from the change log. Returns `false` if a record is missing.
     fn follow(&self, ledger: &dyn Ledger, since: u64, head: &Head) -> Result<bool, RowError> {
         for revision in since + 1..=head.revision {
-            let Some(note) = rows::note(ledger, revision)? else {
+            let Some(note) = rows::read_change_record(ledger, revision)? else {
                 return Ok(false);
             };
             let (kind, name): (Kind, &Name) = (note.kind, &note.name);
@@ -126,21 +122,21 @@ impl Copy {
             let mut known = self.known.write();
             known.catalog.put(kind, name, resource);
             known.revision = revision;
-            known.note(revision, note);
+            known.record_change(revision, note);
         }
         Ok(true)
     }
 
-    /// Reads everything. What changes meanwhile is noted after `head`; rows that are fewer than it says, and do not change,
-    /// are being put there.
+    /// Reloads everything. Concurrent changes are logged after `head`. Missing rows with an
+    /// unchanged head mean that a restore is running.
     fn read_all(&self, ledger: &dyn Ledger, head: &Head) -> Result<(), RowError> {
-        let mut known = Known {
+        let mut known = CachedCatalog {
             revision: head.revision,
-            ..Known::default()
+            ..CachedCatalog::default()
         };
-        rows::each_note(ledger, |revision, note| {
+        rows::each_change_record(ledger, |revision, note| {
             if revision <= head.revision {
-                known.note(revision, note);
+                known.record_change(revision, note);
             }
         })?;
         rows::each_current(ledger, |kind, name, current| {
@@ -162,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_retry_gets_the_outcome_of_its_own_resource_until_the_note_is_dropped() {
-        let note = |request: u64, kind, revision| Note {
+        let note = |request: u64, kind, revision| ChangeRecord {
             request: RequestId(request.into()),
             kind,
             name: Name::parse("anna").unwrap(),
@@ -178,16 +174,16 @@ mod tests {
                 by: "test".to_owned(),
             },
         };
-        let mut known = Known::default();
-        known.note(1, note(1, Kind::User, 1));
-        known.note(2, note(1, Kind::Token, 2));
-        for revision in 3..=NOTES_MAX {
-            known.note(revision, note(revision, Kind::User, revision));
+        let mut known = CachedCatalog::default();
+        known.record_change(1, note(1, Kind::User, 1));
+        known.record_change(2, note(1, Kind::Token, 2));
+        for revision in 3..=CHANGE_LOG_MAX {
+            known.record_change(revision, note(revision, Kind::User, revision));
         }
-        assert_eq!(known.remembered(&retry), Some(Outcome::Deleted(1)));
-        let next = NOTES_MAX + 1;
-        known.note(next, note(next, Kind::User, next));
-        assert_eq!(known.remembered(&retry), None);
+        assert_eq!(known.previous_outcome(&retry), Some(Outcome::Deleted(1)));
+        let next = CHANGE_LOG_MAX + 1;
+        known.record_change(next, note(next, Kind::User, next));
+        assert_eq!(known.previous_outcome(&retry), None);
         assert_eq!(known.requests.len(), known.notes.len());
     }
 }

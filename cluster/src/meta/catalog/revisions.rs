@@ -1,4 +1,5 @@
-//! Older revisions: the last ten of each resource, and 64 MiB of all; the oldest go first.
+//! Revision history: the last ten revisions per resource and 64 MiB in total. The oldest are
+//! evicted first.
 
 use umbel_core::{
     catalog::{Kind, Resource},
@@ -6,16 +7,16 @@ use umbel_core::{
 };
 use umbel_storage::{Ledger, Write};
 
-use super::rows::{self, Current, Head, Older};
+use super::rows::{self, Current, Head, OldRevision};
 use crate::meta::rows::RowError;
 
-/// Older revisions of one resource.
+/// Maximum old revisions per resource.
 const OLDER_MAX: usize = 10;
-/// Bytes of the older revisions of all: as much as the resources themselves may have.
+/// Total size limit, equal to that of the current resources.
 const OLDER_BYTES_MAX: u64 = 64 << 20;
 
-/// Keeps what a change ends, and forgets what there is no room for. Returns the older revisions of the resource.
-pub(super) fn keep(
+/// Archives the replaced revision and evicts those over the limits. Returns the resource's history.
+pub(super) fn archive_revision(
     ledger: &dyn Ledger,
     head: &mut Head,
     (kind, name): (Kind, &Name),
@@ -23,7 +24,7 @@ pub(super) fn keep(
     writes: &mut Vec<Write>,
 ) -> Result<Vec<u64>, RowError> {
     let ended = head.revision;
-    let older = Older {
+    let older = OldRevision {
         kind,
         name: name.clone(),
         resource: before.resource,
@@ -35,7 +36,7 @@ pub(super) fn keep(
     kept.push(ended);
     let spare = kept.len().saturating_sub(OLDER_MAX);
     let gone: Vec<u64> = kept.drain(..spare).collect();
-    forget(ledger, head, &gone, writes)?;
+    delete_revisions(ledger, head, &gone, writes)?;
     let mut after = 0;
     while head.older_bytes > OLDER_BYTES_MAX {
         let oldest = rows::oldest(ledger, after)?;
@@ -54,8 +55,8 @@ pub(super) fn keep(
     Ok(kept)
 }
 
-/// Forgets older revisions, as far as they are still there.
-pub(super) fn forget(
+/// Deletes the given revisions if they still exist.
+pub(super) fn delete_revisions(
     ledger: &dyn Ledger,
     head: &mut Head,
     gone: &[u64],

@@ -1,6 +1,8 @@
-//! Rows of the catalog as bytes: the key is a byte for the kind of row and a name, the value a format byte and a record.
+//! Row encoding of the catalog. A key is a kind byte and a name. A value is a format byte and a
+//! record.
 //!
-//! As with the map, what this release does not know stops the node by name: it would be believed without.
+//! As with the map, an unknown kind or format is fatal, because the node would otherwise trust
+//! incomplete data.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_core::{
@@ -27,28 +29,28 @@ mod row {
     pub(super) const LAST_USE: u8 = 5;
 }
 
-/// What holds for all resources together.
+/// Catalog-wide counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
-    /// The number of the last change.
     pub(super) revision: u64,
-    /// How many resources there are: a copy that has another number is not whole.
+    /// Number of resources, used to detect an incomplete copy.
     pub(super) resources: u64,
     /// Bytes of the older revisions that are kept.
     pub(super) older_bytes: u64,
 }
 
-/// A resource as it is.
+/// The current revision of a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Current {
     pub(super) resource: Resource,
-    /// The changes that ended its older revisions, in order. They may be forgotten already.
+    /// Revisions that replaced its earlier versions, oldest first. Their rows may have been
+    /// evicted.
     pub(super) older: Vec<u64>,
 }
 
-/// A change that was made, for those who follow and for those who ask again.
+/// A change log record, used for cache updates and to deduplicate retries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Note {
+pub(super) struct ChangeRecord {
     pub(super) request: RequestId,
     pub(super) kind: Kind,
     pub(super) name: Name,
@@ -57,7 +59,7 @@ pub(super) struct Note {
 
 /// A resource as it was before a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Older {
+pub(super) struct OldRevision {
     pub(super) kind: Kind,
     pub(super) name: Name,
     pub(super) resource: Resource,
@@ -75,20 +77,20 @@ pub(super) fn delete_current(kind: Kind, name: &Name) -> Write {
     Write::delete(Table::Catalog, resource_key(kind, name))
 }
 
-pub(super) fn put_note(revision: u64, note: &Note) -> Result<Write, RowError> {
+pub(super) fn put_change_record(revision: u64, note: &ChangeRecord) -> Result<Write, RowError> {
     put(numbered(row::NOTE, revision), note)
 }
 
-pub(super) fn delete_note(revision: u64) -> Write {
+pub(super) fn delete_change_record(revision: u64) -> Write {
     Write::delete(Table::Catalog, numbered(row::NOTE, revision))
 }
 
-/// Forgets every change that is remembered.
-pub(super) fn delete_notes() -> Write {
+/// Clears the change log.
+pub(super) fn clear_change_log() -> Write {
     Write::delete_prefix(Table::Catalog, [row::NOTE])
 }
 
-pub(super) fn put_older(revision: u64, older: &Older) -> Result<Write, RowError> {
+pub(super) fn put_older(revision: u64, older: &OldRevision) -> Result<Write, RowError> {
     put(numbered(row::OLDER, revision), older)
 }
 
@@ -147,7 +149,7 @@ fn get<T: DeserializeOwned>(ledger: &dyn Ledger, key: &[u8]) -> Result<Option<T>
     found.map(|value| decode(kind, &value)).transpose()
 }
 
-/// What holds for all; of a catalog that nobody ever changed, nothing.
+/// Reads the counters, which are zero for an unused catalog.
 pub(super) fn head(ledger: &dyn Ledger) -> Result<Head, RowError> {
     Ok(get(ledger, &[row::HEAD])?.unwrap_or_default())
 }
@@ -160,16 +162,19 @@ pub(super) fn current(
     get(ledger, &resource_key(kind, name))
 }
 
-pub(super) fn note(ledger: &dyn Ledger, revision: u64) -> Result<Option<Note>, RowError> {
+pub(super) fn read_change_record(
+    ledger: &dyn Ledger,
+    revision: u64,
+) -> Result<Option<ChangeRecord>, RowError> {
     get(ledger, &numbered(row::NOTE, revision))
 }
 
-/// When a token was used last, as far as somebody noted it.
+/// The last recorded use of a token.
 pub(super) fn last_use(ledger: &dyn Ledger, token: &Name) -> Result<Option<Timestamp>, RowError> {
     get(ledger, &last_use_key(token))
 }
 
-pub(super) fn older(ledger: &dyn Ledger, revision: u64) -> Result<Option<Older>, RowError> {
+pub(super) fn older(ledger: &dyn Ledger, revision: u64) -> Result<Option<OldRevision>, RowError> {
     get(ledger, &numbered(row::OLDER, revision))
 }
 
@@ -181,7 +186,7 @@ pub(super) fn older_bytes(ledger: &dyn Ledger, revision: u64) -> Result<Option<u
     Ok(found.map(|value| value.len() as u64))
 }
 
-/// The oldest of all older revisions and their bytes, after one of them.
+/// Returns a page of old revisions after `after` with their sizes, oldest first.
 pub(super) fn oldest(ledger: &dyn Ledger, after: u64) -> Result<Vec<(u64, u64)>, RowError> {
     let after = numbered(row::OLDER, after);
     let page = ledger
@@ -204,7 +209,7 @@ fn number(key: &[u8]) -> Result<u64, RowError> {
     Ok(u64::from_be_bytes(rest))
 }
 
-/// Every resource.
+/// Visits every resource.
 pub(super) fn each_current(
     ledger: &dyn Ledger,
     mut each: impl FnMut(Kind, Name, Current),
@@ -224,10 +229,10 @@ pub(super) fn each_current(
     })
 }
 
-/// Every change that is remembered.
-pub(super) fn each_note(
+/// Visits every change log record.
+pub(super) fn each_change_record(
     ledger: &dyn Ledger,
-    mut each: impl FnMut(u64, Note),
+    mut each: impl FnMut(u64, ChangeRecord),
 ) -> Result<(), RowError> {
     each_row(ledger, row::NOTE, |key, value| {
         each(number(key)?, decode(row::NOTE, value)?);

@@ -1,4 +1,4 @@
-//! The place where changes are decided.
+//! Executes catalog changes on the meta leader.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -10,43 +10,43 @@ use umbel_storage::ReadError;
 use super::{
     batch::{Batch, Verdict},
     catch_up,
-    replica::Copy,
+    replica::CatalogCache,
     rows, token_usage,
 };
 use crate::meta::{
     groups::Groups,
-    leader_lock::{Desk, Turn},
-    messages::{Answer, Ask, CatalogRequest},
+    leader_lock::{DecisionGuard, DecisionLock},
+    messages::{CatalogRequest, MetaRequest, MetaResponse},
     rows::RowError,
     service::Clock,
 };
 
-/// Changes that are written together; others come next.
-const TOGETHER_MAX: usize = 64;
+/// Maximum changes per batch.
+const BATCH_SIZE: usize = 64;
 
-/// The rows, their copy in memory, and those who want to change them.
-pub(in super::super) struct Keeper {
+/// Holds the catalog cache and the queue of pending changes.
+pub(in super::super) struct CatalogService {
     groups: Arc<dyn Groups>,
     clock: Clock,
-    copy: Copy,
-    desk: Desk,
-    /// In the order in which they came. Whoever waits no more has closed the channel.
-    waiting: Mutex<VecDeque<Waiting>>,
+    copy: CatalogCache,
+    desk: DecisionLock,
+    /// FIFO queue. A canceled caller has closed its channel.
+    waiting: Mutex<VecDeque<PendingChange>>,
 }
 
-struct Waiting {
+struct PendingChange {
     request: CatalogRequest,
-    tell: oneshot::Sender<Answer>,
+    tell: oneshot::Sender<MetaResponse>,
 }
 
-impl Keeper {
-    /// Reads what is there. Rows that cannot be read yet come later.
+impl CatalogService {
+    /// Loads the catalog. Rows that are not readable yet are loaded later.
     pub(in super::super) fn start(groups: Arc<dyn Groups>, clock: Clock) -> Result<Self, RowError> {
         let keeper = Self {
             groups,
             clock,
-            copy: Copy::default(),
-            desk: Desk::default(),
+            copy: CatalogCache::default(),
+            desk: DecisionLock::default(),
             waiting: Mutex::default(),
         };
         keeper.refresh()?;
@@ -57,15 +57,16 @@ impl Keeper {
         self.groups.as_ref()
     }
 
-    pub(super) fn desk(&self) -> &Desk {
+    pub(super) fn decision_lock(&self) -> &DecisionLock {
         &self.desk
     }
 
-    pub(super) fn copy(&self) -> &Copy {
+    pub(super) fn cache(&self) -> &CatalogCache {
         &self.copy
     }
 
-    /// Takes newer rows into the copy. Damage is repaired by the group; a newer release's rows cannot be.
+    /// Refreshes the cache. Ignores corruption, which the group repairs, but fails on rows of a
+    /// newer release.
     pub(in super::super) fn refresh(&self) -> Result<(), RowError> {
         match self.copy.refresh(self.groups.as_ref()) {
             Ok(_is_whole) => Ok(()),
@@ -78,84 +79,91 @@ impl Keeper {
         }
     }
 
-    /// The number of the last change, if this node leads.
-    pub(super) async fn latest(&self) -> Answer {
+    /// Returns the latest revision. Leader only.
+    pub(super) async fn latest(&self) -> MetaResponse {
         catch_up::latest(&self.desk, self.groups(), &self.copy).await
     }
 
-    /// Does what only the leader can, if this node leads.
-    pub(in super::super) async fn answer(&self, ask: &Ask) -> Answer {
+    /// Handles a leader-only catalog request.
+    pub(in super::super) async fn handle_request(&self, ask: &MetaRequest) -> MetaResponse {
         match ask {
-            Ask::Catalog(request) => self.decide(request.clone()).await,
-            Ask::CatalogRevision => self.latest().await,
-            Ask::Uses(uses) => self.note_uses(uses).await,
-            Ask::Seal => self.make_sealing_key().await,
-            Ask::Command(_) | Ask::Observe | Ask::Order { .. } | Ask::Revoke(_) => {
-                Answer::Failed("not a catalog request".to_owned())
-            },
+            MetaRequest::Catalog(request) => self.decide(request.clone()).await,
+            MetaRequest::CatalogRevision => self.latest().await,
+            MetaRequest::Uses(uses) => self.record_token_uses(uses).await,
+            MetaRequest::Seal => self.create_encryption_key().await,
+            MetaRequest::Command(_)
+            | MetaRequest::Observe
+            | MetaRequest::Order { .. }
+            | MetaRequest::Revoke(_) => MetaResponse::Failed("not a catalog request".to_owned()),
         }
     }
 
-    /// Notes when tokens were used last, if this node leads.
-    pub(in super::super) async fn note_uses(&self, uses: &[(Name, Timestamp)]) -> Answer {
-        let mut turn = match self.desk.turn(self.groups()).await {
+    /// Records the last use of tokens. Leader only.
+    pub(in super::super) async fn record_token_uses(
+        &self,
+        uses: &[(Name, Timestamp)],
+    ) -> MetaResponse {
+        let mut turn = match self.desk.acquire(self.groups()).await {
             Ok(turn) => turn,
             Err(refused) => return refused,
         };
-        let noted = match token_usage::noted(self.groups(), uses) {
-            Ok(writes) if writes.is_empty() => turn.holds(),
+        let noted = match token_usage::last_use_writes(self.groups(), uses) {
+            Ok(writes) if writes.is_empty() => turn.ensure_term(),
             Ok(writes) => turn.propose(writes).await,
-            Err(error) => Err(Answer::Failed(error.to_string())),
+            Err(error) => Err(MetaResponse::Failed(error.to_string())),
         };
-        noted.map_or_else(|refused| refused, |()| Answer::Done)
+        noted.map_or_else(|refused| refused, |()| MetaResponse::Done)
     }
 
-    /// Decides a change, if this node leads. Whoever has the turn decides for all who came until then.
-    async fn decide(&self, request: CatalogRequest) -> Answer {
+    /// Queues a change and waits for its outcome. The caller that holds the lock commits the queued
+    /// changes of all callers.
+    async fn decide(&self, request: CatalogRequest) -> MetaResponse {
         let (tell, mut told) = oneshot::channel();
-        self.waiting.lock().push_back(Waiting { request, tell });
+        self.waiting
+            .lock()
+            .push_back(PendingChange { request, tell });
         loop {
             let turn = tokio::select! {
                 biased;
-                answer = &mut told => return answer.unwrap_or(Answer::Unknown),
-                turn = self.desk.turn(self.groups()) => turn,
+                answer = &mut told => return answer.unwrap_or(MetaResponse::Unknown),
+                turn = self.desk.acquire(self.groups()) => turn,
             };
             match turn {
-                Ok(mut turn) => self.decide_together(&mut turn).await,
+                Ok(mut turn) => self.commit_batch(&mut turn).await,
                 Err(refused) => return refused,
             }
             match told.try_recv() {
                 Ok(answer) => return answer,
-                // Whoever had the turn went away in the middle of it.
-                Err(TryRecvError::Closed) => return Answer::Unknown,
+                // The lock holder was canceled mid-batch.
+                Err(TryRecvError::Closed) => return MetaResponse::Unknown,
                 Err(TryRecvError::Empty) => {},
             }
         }
     }
 
-    async fn decide_together(&self, turn: &mut Turn<'_>) {
+    async fn commit_batch(&self, turn: &mut DecisionGuard<'_>) {
         let mut batch = match self.begin() {
             Ok(batch) => batch,
             Err(why) => {
                 let waiting: Vec<_> = self.waiting.lock().drain(..).collect();
                 for one in waiting {
                     one.tell
-                        .send(Answer::Failed(why.clone()))
+                        .send(MetaResponse::Failed(why.clone()))
                         .unwrap_or_default();
                 }
                 return;
             },
         };
         let mut decided = Vec::new();
-        while decided.len() < TOGETHER_MAX {
+        while decided.len() < BATCH_SIZE {
             let Some(one) = self.next() else { break };
-            let known = self.copy.read(|known| known.remembered(&one.request));
+            let known = self.copy.read(|known| known.previous_outcome(&one.request));
             let answer = match known {
-                Some(outcome) => Answer::Catalog(Ok(outcome)),
+                Some(outcome) => MetaResponse::Catalog(Ok(outcome)),
                 None => match batch.decide(&one.request, (self.clock)()) {
-                    Verdict::Decided(decided) => Answer::Catalog(decided),
-                    Verdict::Failed(error) => Answer::Failed(error.to_string()),
-                    Verdict::Later => {
+                    Verdict::Decided(decided) => MetaResponse::Catalog(decided),
+                    Verdict::Failed(error) => MetaResponse::Failed(error.to_string()),
+                    Verdict::Deferred => {
                         self.waiting.lock().push_front(one);
                         break;
                     },
@@ -165,15 +173,15 @@ impl Keeper {
         }
         let writes = batch.finish();
         let done = match writes {
-            Ok(writes) if writes.is_empty() => turn.holds(),
+            Ok(writes) if writes.is_empty() => turn.ensure_term(),
             Ok(writes) => turn.propose(writes).await,
-            Err(error) => Err(Answer::Failed(error.to_string())),
+            Err(error) => Err(MetaResponse::Failed(error.to_string())),
         };
-        // What is wrong with the rows is told to whoever reads them next.
+        // The next refresh reports any error.
         drop(self.refresh());
         for (tell, answer) in decided {
             let answer = done.as_ref().map_or_else(Clone::clone, |()| answer);
-            // Whoever is gone asks again.
+            // A caller that stopped waiting will retry.
             tell.send(answer).unwrap_or_default();
         }
     }
@@ -189,8 +197,8 @@ impl Keeper {
         Ok(Batch::new(ledger, catalog, head))
     }
 
-    /// The next one who still waits.
-    fn next(&self) -> Option<Waiting> {
+    /// Pops the next change whose caller is still waiting.
+    fn next(&self) -> Option<PendingChange> {
         let mut waiting = self.waiting.lock();
         while let Some(one) = waiting.pop_front() {
             if !one.tell.is_closed() {

@@ -1,4 +1,5 @@
-//! When tokens were used last: a row beside each that was. It is no change of the token, so nobody is told.
+//! Last-use times of tokens. They are separate rows, so an update is not a catalog change and
+//! notifies no watcher.
 
 use umbel_core::{catalog::Kind, ids::Name, time::Timestamp};
 use umbel_storage::{Ledger, Write};
@@ -6,8 +7,8 @@ use umbel_storage::{Ledger, Write};
 use super::rows;
 use crate::meta::rows::RowError;
 
-/// The rows that note these uses, of tokens that are still there and where nobody noted a later one.
-pub(super) fn noted(
+/// Builds the writes for tokens that still exist and have no later recorded use.
+pub(super) fn last_use_writes(
     ledger: &dyn Ledger,
     uses: &[(Name, Timestamp)],
 ) -> Result<Vec<Write>, RowError> {

@@ -26,7 +26,7 @@ fn an_identity_is_written_once_and_read_by_its_owner_only() {
 }
 
 #[test]
-fn a_made_cluster_is_not_made_again_from_its_file() {
+fn bootstrap_data_is_cleared_once_the_cluster_exists() {
     let data = tempfile::tempdir().unwrap();
     let mut identity = ClusterIdentity::init(data.path(), NodeId(1), 16, NOW).unwrap();
     let mut map = ClusterMap::default();
@@ -42,7 +42,7 @@ fn a_made_cluster_is_not_made_again_from_its_file() {
 }
 
 #[test]
-fn a_newer_file_and_rubbish_are_errors_that_name_the_file() {
+fn errors_for_newer_or_malformed_files_name_the_file() {
     let data = tempfile::tempdir().unwrap();
     ClusterIdentity::init(data.path(), NodeId(1), 16, NOW).unwrap();
     let path = path(data.path());
@@ -56,16 +56,16 @@ fn a_newer_file_and_rubbish_are_errors_that_name_the_file() {
 }
 
 #[test]
-fn a_newcomer_asks_again_with_the_key_it_asked_with() {
+fn a_join_retry_reuses_its_key() {
     let data = tempfile::tempdir().unwrap();
-    let first = draft_key(data.path(), &[1; 32]).unwrap();
-    assert_eq!(draft_key(data.path(), &[1; 32]).unwrap(), first);
-    assert_ne!(draft_key(data.path(), &[2; 32]).unwrap(), first);
-    forget_draft(data.path()).unwrap();
+    let first = pending_join_key(data.path(), &[1; 32]).unwrap();
+    assert_eq!(pending_join_key(data.path(), &[1; 32]).unwrap(), first);
+    assert_ne!(pending_join_key(data.path(), &[2; 32]).unwrap(), first);
+    remove_pending_join_key(data.path()).unwrap();
 }
 
 #[test]
-fn a_node_signs_its_next_certificate_when_two_thirds_of_the_life_of_the_last_are_over() {
+fn a_node_renews_its_certificate_after_two_thirds_of_its_validity() {
     let data = tempfile::tempdir().unwrap();
     let mut identity = ClusterIdentity::init(data.path(), NodeId(1), 16, NOW).unwrap();
     let founding = identity.founding.clone().unwrap();
@@ -75,7 +75,7 @@ fn a_node_signs_its_next_certificate_when_two_thirds_of_the_life_of_the_last_are
             shards: 16,
             created_at: NOW,
         }),
-        authority: Some(Authority {
+        authority: Some(ClusterCa {
             certificate: identity.authority.clone(),
             key: founding.authority_key,
         }),
@@ -86,7 +86,7 @@ fn a_node_signs_its_next_certificate_when_two_thirds_of_the_life_of_the_last_are
     let early = Timestamp::from_millis(due.millis() - 1);
     assert!(!identity.renew_certificate(&map, early).unwrap());
     let unknown = identity.renew_certificate(&ClusterMap::default(), due);
-    assert!(!unknown.unwrap(), "nobody has told it of an authority yet");
+    assert!(!unknown.unwrap(), "the map has no CA yet");
     assert_eq!(identity, first);
     assert!(identity.renew_certificate(&map, due).unwrap());
     assert_eq!((&identity.key, identity.node), (&first.key, first.node));

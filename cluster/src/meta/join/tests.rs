@@ -2,9 +2,9 @@ use umbel_core::cluster::{Addresses, Roles};
 
 use super::*;
 
-/// A newcomer may be of the next release, or of the one before.
+/// A joining node may run the next or the previous release.
 #[test]
-fn what_a_newcomer_asks_and_is_given_keeps_its_bytes() {
+fn join_wire_format_is_stable() {
     let address = SocketAddr::from(([10, 0, 0, 1], 9));
     let request = JoinRequest {
         secret: [1; 32],

@@ -1,4 +1,5 @@
-//! What the meta rooms of two nodes say to each other, through [`Service::Control`](crate::link::Service::Control).
+//! RPC messages of the meta service, sent through
+//! [`Service::Control`](crate::link::Service::Control).
 
 use std::collections::BTreeSet;
 
@@ -6,56 +7,50 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     catalog,
-    certificates::Order as Revocation,
-    cluster::{Outcome, Rejected, Request, RequestId},
+    certificates::RevocationUpdate as Revocation,
+    cluster::{ClusterCommandError, Outcome, Request, RequestId},
     ids::{self, NodeId, ShardId, Term},
     time::Timestamp,
 };
 
 use crate::wire::{self, WireError};
 
-/// The first byte of every message: which room of the control service it is for.
-pub(super) const ROOM: u8 = 2;
+/// First byte of every message. It selects the handler in the control service.
+pub(super) const CONTROL_KIND: u8 = 2;
 
-/// A question. The order is part of the format.
+/// A request. The variant order is part of the wire format.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Ask {
-    /// Decide this, as the leader of the meta group.
+pub(super) enum MetaRequest {
+    /// Executes a cluster command. Leader only.
     Command(Request),
-    /// Say what you hold.
+    /// Requests the node's replica report.
     Observe,
-    /// Do this to a group.
+    /// Applies an order to a local group.
     Order {
-        /// Who says so.
         fence: Fence,
-        /// Which group.
         shard: ShardId,
-        /// What.
         order: Order,
     },
-    /// Decide this change of the catalog, as the leader of the meta group. Asked from release 0.2.0 on.
+    /// Changes the catalog. Leader only. Since 0.2.0.
     Catalog(CatalogRequest),
-    /// Say, as the leader of the meta group, which change of the catalog was the last. Asked from release 0.2.0 on.
+    /// Requests the latest catalog revision. Leader only. Since 0.2.0.
     CatalogRevision,
-    /// Make the key that seals secrets of the catalog, unless there is one, as the leader of the meta group. Asked from
-    /// release 0.2.0 on.
+    /// Creates the encryption key for catalog secrets if it is missing. Leader only. Since 0.2.0.
     Seal,
-    /// Keep these orders, as the leader of the meta group. Asked from release 0.2.0 on.
+    /// Stores revocations. Leader only. Since 0.2.0.
     Revoke(Vec<Revocation>),
-    /// Note when these tokens were used last, as the leader of the meta group. Asked from release 0.2.0 on.
+    /// Records the last use of tokens. Leader only. Since 0.2.0.
     Uses(Vec<(ids::Name, Timestamp)>),
 }
 
-/// A change of the catalog, with a name, so that asking again is not doing it again.
+/// A catalog change with a request ID that makes retries idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CatalogRequest {
-    /// Its name.
     pub(super) id: RequestId,
-    /// What is asked.
     pub(super) change: catalog::Change,
 }
 
-/// The place of an order in the order of all orders: what an older leader, or an older row, wanted is refused.
+/// Fencing token of an order. Nodes reject orders from an older leader or an older row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Fence {
     /// The term of the meta leader.
@@ -64,93 +59,81 @@ pub(super) struct Fence {
     pub(super) epoch: u64,
 }
 
-/// What is to be done to a group on one node.
+/// An operation on one node's replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Order {
-    /// Begin a replica.
+    /// Start a replica.
     Host,
     /// Erase the replica.
     Retire,
-    /// As its leader, change its members.
+    /// Change the membership. Sent to the group's leader.
     Change {
-        /// Who is to vote.
         voters: BTreeSet<NodeId>,
-        /// Who is to get the log without a vote.
         learners: BTreeSet<NodeId>,
     },
-    /// As its leader, let another voter lead.
-    Transfer {
-        /// Who.
-        to: NodeId,
-    },
+    /// Transfer leadership. Sent to the group's leader.
+    Transfer { to: NodeId },
 }
 
-/// An answer. The order is part of the format.
+/// A response. The variant order is part of the wire format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(super) enum MetaResponse {
     /// The command was decided.
-    Decided(Result<Outcome, Rejected>),
-    /// Somebody else leads, maybe this one. Nothing was changed.
+    Decided(Result<Outcome, ClusterCommandError>),
+    /// The node is not the leader, and nothing was changed. Carries a leader hint.
     NotLeader(Option<NodeId>),
     /// The command may or may not have been decided.
     Unknown,
-    /// What the node holds.
-    Observed(Holding),
+    Observed(NodeReport),
     /// The order was carried out.
     Done,
-    /// It was not, for this reason.
+    /// The request failed for this reason.
     Failed(String),
     /// The change of the catalog was decided.
-    Catalog(Result<catalog::Outcome, catalog::Rejected>),
-    /// The number of the last change of the catalog.
+    Catalog(Result<catalog::Outcome, catalog::ChangeError>),
+    /// The latest catalog revision.
     CatalogRevision(u64),
-    /// The orders are kept: the number of the last row there is. None if there is no room for them.
+    /// The number of the last revocation row, or `None` if the list is full.
     Revoked(Option<u64>),
 }
 
-/// What a node holds.
+/// A node's replicas and disk health.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Holding {
+pub(super) struct NodeReport {
     /// The groups with a replica.
     pub(super) hosted: BTreeSet<ShardId>,
     /// The groups it leads and serves.
-    pub(super) led: Vec<Led>,
-    /// Whether its disk is full.
+    pub(super) led: Vec<LeaderReport>,
+    /// The disk is full.
     pub(super) full: bool,
-    /// How long a sync takes it, in milliseconds.
+    /// Average sync latency.
     pub(super) sync_ms: u64,
-    /// Whether that has been long for a while.
+    /// Syncs are persistently slow.
     pub(super) slow: bool,
 }
 
-/// A group that is led.
+/// A group's state, as reported by its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Led {
-    /// Which.
+pub(super) struct LeaderReport {
     pub(super) shard: ShardId,
-    /// In which term.
     pub(super) term: Term,
-    /// Who votes.
     pub(super) voters: BTreeSet<NodeId>,
-    /// Who gets the log without a vote.
     pub(super) learners: BTreeSet<NodeId>,
-    /// A change of voters is on its way.
+    /// The group is in joint consensus.
     pub(super) joint: bool,
-    /// Whose log is near the end.
+    /// Replicas with little lag.
     pub(super) caught_up: BTreeSet<NodeId>,
 }
 
-/// A question as it is sent.
-pub(super) fn frame(ask: &Ask) -> Bytes {
+pub(super) fn encode_request(ask: &MetaRequest) -> Bytes {
     let body = wire::encode(ask);
     let mut frame = BytesMut::with_capacity(1 + body.len());
-    frame.put_u8(ROOM);
+    frame.put_u8(CONTROL_KIND);
     frame.put_slice(&body);
     frame.freeze()
 }
 
-/// An answer as it was received.
-pub(super) fn answer(bytes: &[u8]) -> Result<Answer, WireError> {
+pub(super) fn decode_response(bytes: &[u8]) -> Result<MetaResponse, WireError> {
     wire::decode(bytes)
 }
 

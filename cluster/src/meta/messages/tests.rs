@@ -1,4 +1,4 @@
-//! What nodes of different releases say to each other, byte for byte: a rolling update breaks where one of these changes.
+//! Golden tests of the wire format. Changing any of these bytes breaks rolling upgrades.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const ADDRESSES: &str = "000a000001fbe81c000a000001090103613a31";
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a list")]
-fn questions_keep_their_bytes() {
+fn request_wire_format_is_stable() {
     let (node, shard) = (NodeId(2), ShardId(300));
     let (ones, twos) = ("01".repeat(32), "02".repeat(32));
     let roles = Roles {
@@ -101,9 +101,9 @@ fn questions_keep_their_bytes() {
     ];
     for (command, golden) in commands {
         let id = RequestId(5);
-        let ask = Ask::Command(Request { id, command });
+        let ask = MetaRequest::Command(Request { id, command });
         assert_eq!(
-            hex::encode(frame(&ask)),
+            hex::encode(encode_request(&ask)),
             format!("02010005{golden}"),
             "{ask:?}"
         );
@@ -119,40 +119,50 @@ fn questions_keep_their_bytes() {
         (Order::Change { voters, learners }, "02010200"),
         (Order::Transfer { to: node }, "0302"),
     ] {
-        let ask = Ask::Order {
+        let ask = MetaRequest::Order {
             fence,
             shard,
             order,
         };
         assert_eq!(
-            hex::encode(frame(&ask)),
+            hex::encode(encode_request(&ask)),
             format!("0201020409fb2c01{golden}")
         );
     }
-    assert_eq!(hex::encode(frame(&Ask::Observe)), "020101");
-    assert_eq!(hex::encode(frame(&Ask::Seal)), "020105");
+    assert_eq!(hex::encode(encode_request(&MetaRequest::Observe)), "020101");
+    assert_eq!(hex::encode(encode_request(&MetaRequest::Seal)), "020105");
 }
 
 #[test]
-fn changes_of_the_catalog_keep_their_bytes() {
+fn catalog_change_wire_format_is_stable() {
     use umbel_core::{
-        catalog::{Change, Conditions, Kind, Tags, Verb},
+        catalog::{Change, Conditions, Kind, RevisionMatch, Verb},
         ids::Name,
-        policy::Revise,
+        policy::PolicyOperation,
     };
 
     let text = || "{}".to_owned();
-    let tags = || Some(Tags::OneOf(vec![7, 300]));
+    let tags = || Some(RevisionMatch::OneOf(vec![7, 300]));
     let asked = [
         (Kind::Site, Verb::Create(text()), None, None),
         (Kind::Group, Verb::Replace(text()), tags(), None),
-        (Kind::Policy, Verb::Merge(text()), None, Some(Tags::Any)),
+        (
+            Kind::Policy,
+            Verb::Merge(text()),
+            None,
+            Some(RevisionMatch::Any),
+        ),
         (Kind::Role, Verb::Delete, None, None),
         (Kind::User, Verb::Found(text()), None, None),
         (Kind::Token, Verb::Delete, None, None),
         (Kind::Session, Verb::Delete, None, None),
         (Kind::Authority, Verb::Delete, None, None),
-        (Kind::Policy, Verb::Revise(Revise::Attach), None, None),
+        (
+            Kind::Policy,
+            Verb::Revise(PolicyOperation::Attach),
+            None,
+            None,
+        ),
     ]
     .map(|(kind, verb, matches, differs)| {
         let change = Change {
@@ -163,7 +173,10 @@ fn changes_of_the_catalog_keep_their_bytes() {
             by: "b".to_owned(),
         };
         let id = RequestId(5);
-        hex::encode(frame(&Ask::Catalog(CatalogRequest { id, change })))
+        hex::encode(encode_request(&MetaRequest::Catalog(CatalogRequest {
+            id,
+            change,
+        })))
     });
     let golden = [
         "0201030500016e00027b7d00000162",
@@ -177,13 +190,16 @@ fn changes_of_the_catalog_keep_their_bytes() {
         "0201030502016e050300000162",
     ];
     assert_eq!(asked, golden);
-    assert_eq!(hex::encode(frame(&Ask::CatalogRevision)), "020104");
+    assert_eq!(
+        hex::encode(encode_request(&MetaRequest::CatalogRevision)),
+        "020104"
+    );
 }
 
 #[test]
-fn orders_about_certificates_keep_their_bytes() {
+fn revocation_wire_format_is_stable() {
     use umbel_core::{
-        certificates::{CertificateId, Order},
+        certificates::{CertificateId, RevocationUpdate},
         ids::DeviceId,
         time::Timestamp,
     };
@@ -192,39 +208,43 @@ fn orders_about_certificates_keep_their_bytes() {
     let device = DeviceId::parse("d").unwrap();
     let (made_before, until) = (Timestamp::from_millis(3), Timestamp::from_millis(300));
     let orders = vec![
-        Order::Refuse { id, until },
-        Order::Admit { id, until },
-        Order::RefuseDevice {
+        RevocationUpdate::Refuse { id, until },
+        RevocationUpdate::Admit { id, until },
+        RevocationUpdate::RefuseDevice {
             device: device.clone(),
             made_before,
             until,
         },
-        Order::AdmitDevice { device, until },
+        RevocationUpdate::AdmitDevice { device, until },
     ];
-    let asked = hex::encode(frame(&Ask::Revoke(orders))).replace(&"ab".repeat(32), "ID");
+    let asked =
+        hex::encode(encode_request(&MetaRequest::Revoke(orders))).replace(&"ab".repeat(32), "ID");
     let golden = "0201060400IDfb2c0101IDfb2c0102016403fb2c01030164fb2c01";
     assert_eq!(asked, golden);
-    let answers = [Some(7), None].map(|row| hex::encode(wire::encode(&Answer::Revoked(row))));
+    let answers = [Some(7), None].map(|row| hex::encode(wire::encode(&MetaResponse::Revoked(row))));
     assert_eq!(answers, ["01080107", "010800"]);
 }
 
 #[test]
-fn uses_of_tokens_keep_their_bytes() {
+fn token_use_wire_format_is_stable() {
     use umbel_core::{ids::Name, time::Timestamp};
 
     let uses = vec![(Name::parse("n").unwrap(), Timestamp::from_millis(300))];
-    assert_eq!(hex::encode(frame(&Ask::Uses(uses))), "02010701016efb2c01");
+    assert_eq!(
+        hex::encode(encode_request(&MetaRequest::Uses(uses))),
+        "02010701016efb2c01"
+    );
 }
 
 #[test]
-fn answers_about_the_catalog_keep_their_bytes() {
+fn catalog_response_wire_format_is_stable() {
     use umbel_core::{
-        catalog::{Fault, Kind, Outcome, Rejected},
+        catalog::{ChangeError, InvalidField, Kind, Outcome},
         ids::Name,
     };
 
     let name = || Name::parse("n").unwrap();
-    let fault = Fault {
+    let fault = InvalidField {
         pointer: "p".to_owned(),
         detail: "d".to_owned(),
     };
@@ -235,16 +255,16 @@ fn answers_about_the_catalog_keep_their_bytes() {
         Ok(Outcome::Changed(2)),
         Ok(Outcome::Unchanged(3)),
         Ok(Outcome::Deleted(4)),
-        Err(Rejected::NotFound(Kind::Site, name())),
-        Err(Rejected::Exists(Kind::Site, name())),
-        Err(Rejected::Condition { current: Some(7) }),
-        Err(Rejected::Invalid(fault)),
-        Err(Rejected::InUse { by, all: 2 }),
-        Err(Rejected::TooLarge { bytes: 9, max: 8 }),
-        Err(Rejected::Full { what, max: 8 }),
-        Err(Rejected::TooOld { oldest }),
+        Err(ChangeError::NotFound(Kind::Site, name())),
+        Err(ChangeError::Exists(Kind::Site, name())),
+        Err(ChangeError::Condition { current: Some(7) }),
+        Err(ChangeError::Invalid(fault)),
+        Err(ChangeError::InUse { by, all: 2 }),
+        Err(ChangeError::TooLarge { bytes: 9, max: 8 }),
+        Err(ChangeError::Full { what, max: 8 }),
+        Err(ChangeError::TooOld { oldest }),
     ]
-    .map(|decided| hex::encode(wire::encode(&Answer::Catalog(decided))));
+    .map(|decided| hex::encode(wire::encode(&MetaResponse::Catalog(decided))));
     let golden = [
         "0106000001",
         "0106000102",
@@ -260,61 +280,61 @@ fn answers_about_the_catalog_keep_their_bytes() {
         "01060107016f",
     ];
     assert_eq!(answered, golden);
-    let latest = Answer::CatalogRevision(300);
+    let latest = MetaResponse::CatalogRevision(300);
     assert_eq!(hex::encode(wire::encode(&latest)), "0107fb2c01");
 }
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a list")]
-fn answers_keep_their_bytes() {
+fn response_wire_format_is_stable() {
     let (node, shard) = (NodeId(2), ShardId(3));
     let text = |text: &'static str| text.into();
-    let state = |state| Rejected::NodeState { node, state };
+    let state = |state| ClusterCommandError::NodeState { node, state };
     for (rejected, golden) in [
-        (Rejected::NotInitialised, "00"),
-        (Rejected::AlreadyInitialised, "01"),
-        (Rejected::UnknownNode(node), "0202"),
+        (ClusterCommandError::NotInitialised, "00"),
+        (ClusterCommandError::AlreadyInitialised, "01"),
+        (ClusterCommandError::UnknownNode(node), "0202"),
         (state(NodeState::Joining), "030200"),
         (state(NodeState::Active), "030201"),
         (state(NodeState::Draining), "030202"),
         (state(NodeState::Drained), "030203"),
         (state(NodeState::Removed), "030204"),
         (state(NodeState::Leaving), "030205"),
-        (Rejected::AddressTaken(node), "0402"),
+        (ClusterCommandError::AddressTaken(node), "0402"),
         (
-            Rejected::LastNode {
+            ClusterCommandError::LastNode {
                 node,
                 role: text("r"),
             },
             "05020172",
         ),
-        (Rejected::Token, "06"),
-        (Rejected::UnknownShard(shard), "0703"),
-        (Rejected::Stale { shard, epoch: 9 }, "080309"),
+        (ClusterCommandError::Token, "06"),
+        (ClusterCommandError::UnknownShard(shard), "0703"),
+        (ClusterCommandError::Stale { shard, epoch: 9 }, "080309"),
         (
-            Rejected::TooMany {
+            ClusterCommandError::TooMany {
                 what: text("t"),
                 max: 7,
             },
             "09017407",
         ),
-        (Rejected::Invalid { what: text("w") }, "0a0177"),
+        (ClusterCommandError::Invalid { what: text("w") }, "0a0177"),
         (
-            Rejected::TooOld {
+            ClusterCommandError::TooOld {
                 release: text("1"),
                 oldest: text("2"),
             },
             "0b01310132",
         ),
-        (Rejected::Needed { node, groups: 65 }, "0c0241"),
+        (ClusterCommandError::Needed { node, groups: 65 }, "0c0241"),
     ] {
-        let answer = Answer::Decided(Err(rejected));
+        let answer = MetaResponse::Decided(Err(rejected));
         assert_eq!(
             hex::encode(wire::encode(&answer)),
             format!("010001{golden}")
         );
     }
-    let led = Led {
+    let led = LeaderReport {
         shard,
         term: Term(4),
         voters: BTreeSet::from([node]),
@@ -322,7 +342,7 @@ fn answers_keep_their_bytes() {
         joint: true,
         caught_up: BTreeSet::from([node]),
     };
-    let holding = Holding {
+    let holding = NodeReport {
         hosted: BTreeSet::from([shard]),
         led: vec![led],
         full: true,
@@ -330,13 +350,19 @@ fn answers_keep_their_bytes() {
         slow: false,
     };
     for (answer, golden) in [
-        (Answer::Decided(Ok(Outcome::Done)), "000000"),
-        (Answer::Decided(Ok(Outcome::Admitted(node))), "00000102"),
-        (Answer::NotLeader(Some(node)), "010102"),
-        (Answer::Unknown, "02"),
-        (Answer::Observed(holding), "030103010304010200010102010800"),
-        (Answer::Done, "04"),
-        (Answer::Failed("w".to_owned()), "050177"),
+        (MetaResponse::Decided(Ok(Outcome::Done)), "000000"),
+        (
+            MetaResponse::Decided(Ok(Outcome::Admitted(node))),
+            "00000102",
+        ),
+        (MetaResponse::NotLeader(Some(node)), "010102"),
+        (MetaResponse::Unknown, "02"),
+        (
+            MetaResponse::Observed(holding),
+            "030103010304010200010102010800",
+        ),
+        (MetaResponse::Done, "04"),
+        (MetaResponse::Failed("w".to_owned()), "050177"),
     ] {
         assert_eq!(
             hex::encode(wire::encode(&answer)),

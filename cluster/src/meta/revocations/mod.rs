@@ -1,8 +1,8 @@
-//! The certificate revocation list of the cluster, who is refused although the certificate is valid: orders as rows of the meta group, and what they come to in the memory of
-//! every node.
+//! The cluster's certificate revocation list, stored in the meta group and cached on every node.
 //!
-//! [`RevocationStore`] is the face. An order goes to the leader of the meta group, which keeps what is new of it; each node obeys
-//! the rows in their order, and tells whoever watches. A node without others leads its meta group itself.
+//! [`RevocationStore`] is the entry point. The meta leader stores the entries that are new. Each
+//! node applies the rows in order and notifies its watchers. A standalone node is its own meta
+//! leader.
 
 mod rows;
 mod service;
@@ -19,57 +19,57 @@ use tokio::{
     time::{sleep, timeout},
 };
 use umbel_core::{
-    certificates::{ORDERS_MAX, Order, Revocations},
+    certificates::{REVOCATION_UPDATES_MAX, RevocationUpdate, Revocations},
     cluster::Release,
 };
 
-pub(super) use self::service::Keeper;
+pub(super) use self::service::RevocationService;
 use super::{
     groups::Groups,
-    messages::{Answer, Ask},
+    messages::{MetaRequest, MetaResponse},
     rows::RowError,
-    service::{Clock, Inner, KNOWN_WITHIN, MetaError},
+    service::{Clock, Inner, LOCAL_APPLY_TIMEOUT, MetaError},
     view,
 };
 
-/// Orders that are written together.
-const TOGETHER_MAX: usize = 1_000;
-/// How long a node without others tries to decide: it leads again after a moment, if its disk was full.
+/// Maximum entries per write.
+const BATCH_SIZE: usize = 1_000;
+/// Attempts on a standalone node, which regains leadership shortly after a full disk.
 const ATTEMPTS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Why an order is not kept, or is not known to be.
+/// A revocation that failed or has an unknown outcome.
 #[derive(Debug, Error)]
 pub enum RevocationError {
-    /// Not every node would obey it.
+    /// Some node does not support revocation.
     #[error(
         "a node of the cluster runs release {0}, which does not support revocation: upgrade it first; `umbel ctl nodes` shows which"
     )]
     TooOld(Release),
-    /// A bound was reached: nothing was changed.
-    #[error("the revocation list is full: it holds at most {ORDERS_MAX} entries")]
+    /// The list is full. Nothing was changed.
+    #[error("the revocation list is full: it holds at most {REVOCATION_UPDATES_MAX} entries")]
     Full,
     /// The meta group could not decide it.
     #[error(transparent)]
     Meta(#[from] MetaError),
 }
 
-/// Who is refused, on this node.
+/// This node's handle to the revocation list.
 pub struct RevocationStore {
-    keeper: Arc<Keeper>,
-    /// The way to the leader; none without other nodes.
+    keeper: Arc<RevocationService>,
+    /// Forwards requests to the leader. `None` on a standalone node.
     meta: Option<Weak<Inner>>,
     following: Option<JoinHandle<()>>,
 }
 
 impl RevocationStore {
-    /// For a node without others. `fatal` is called when its rows are from a newer release.
-    pub fn alone(
+    /// Opens the list of a standalone node. Calls `fatal` if its rows are from a newer release.
+    pub fn standalone(
         groups: Arc<dyn Groups>,
         clock: Clock,
         fatal: Arc<dyn Fn(String) + Send + Sync>,
     ) -> Result<Self, RowError> {
-        let keeper = Arc::new(Keeper::start(groups, clock)?);
+        let keeper = Arc::new(RevocationService::start(groups, clock)?);
         let followed = Arc::clone(&keeper);
         let following = tokio::spawn(async move {
             loop {
@@ -86,8 +86,8 @@ impl RevocationStore {
         })
     }
 
-    /// For a node that has others.
-    pub(super) fn of(inner: &Arc<Inner>) -> Self {
+    /// Returns the list of a clustered node.
+    pub(super) fn for_cluster(inner: &Arc<Inner>) -> Self {
         Self {
             keeper: Arc::clone(&inner.revocations),
             meta: Some(Arc::downgrade(inner)),
@@ -95,20 +95,20 @@ impl RevocationStore {
         }
     }
 
-    /// Shows who is refused. Nothing changes meanwhile, so it has to be short.
+    /// Calls `read` with the local list. It blocks updates, so it must be short.
     pub fn read<T>(&self, read: impl FnOnce(&Revocations) -> T) -> T {
         self.keeper.read(read)
     }
 
-    /// The number of the last row that is obeyed here, and word of later ones.
+    /// Watches the number of the last applied row.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.keeper.watch()
     }
 
-    /// Has orders kept, on whichever node leads, and obeyed by all. Asks again by itself for a few seconds; an order that was kept
-    /// already is not kept twice. When it returns, this node obeys, or is very busy.
-    pub async fn order(&self, orders: &[Order]) -> Result<(), RevocationError> {
-        for some in orders.chunks(TOGETHER_MAX) {
+    /// Submits entries to the meta leader. Retries for a few seconds, and the retries are
+    /// idempotent. On return, this node enforces them unless it is overloaded.
+    pub async fn submit(&self, orders: &[RevocationUpdate]) -> Result<(), RevocationError> {
+        for some in orders.chunks(BATCH_SIZE) {
             let answer = match &self.meta {
                 Some(meta) => {
                     let meta = meta.upgrade().ok_or(MetaError::NoQuorum)?;
@@ -121,33 +121,34 @@ impl RevocationStore {
                     if oldest < Release::V0_2 {
                         return Err(RevocationError::TooOld(oldest));
                     }
-                    meta.ask_leader(&Ask::Revoke(some.to_vec())).await?
+                    meta.call_leader(&MetaRequest::Revoke(some.to_vec()))
+                        .await?
                 },
                 None => self.decide_alone(some).await,
             };
             let row = match answer {
-                Answer::Revoked(Some(row)) => row,
-                Answer::Revoked(None) => return Err(RevocationError::Full),
-                Answer::Failed(why) => return Err(MetaError::Failed(why).into()),
-                Answer::NotLeader(_) => return Err(MetaError::NoQuorum.into()),
-                Answer::Unknown
-                | Answer::Decided(_)
-                | Answer::Catalog(_)
-                | Answer::CatalogRevision(_)
-                | Answer::Observed(_)
-                | Answer::Done => return Err(MetaError::Unknown.into()),
+                MetaResponse::Revoked(Some(row)) => row,
+                MetaResponse::Revoked(None) => return Err(RevocationError::Full),
+                MetaResponse::Failed(why) => return Err(MetaError::Failed(why).into()),
+                MetaResponse::NotLeader(_) => return Err(MetaError::NoQuorum.into()),
+                MetaResponse::Unknown
+                | MetaResponse::Decided(_)
+                | MetaResponse::Catalog(_)
+                | MetaResponse::CatalogRevision(_)
+                | MetaResponse::Observed(_)
+                | MetaResponse::Done => return Err(MetaError::Unknown.into()),
             };
             let mut known = self.watch();
             let is_known = known.wait_for(|known| *known >= row);
-            drop(timeout(KNOWN_WITHIN, is_known).await);
+            drop(timeout(LOCAL_APPLY_TIMEOUT, is_known).await);
         }
         Ok(())
     }
 
-    async fn decide_alone(&self, orders: &[Order]) -> Answer {
+    async fn decide_alone(&self, orders: &[RevocationUpdate]) -> MetaResponse {
         let mut answer = self.keeper.decide(orders.to_vec()).await;
         for _ in 1..ATTEMPTS {
-            if !matches!(answer, Answer::NotLeader(_) | Answer::Unknown) {
+            if !matches!(answer, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {
                 break;
             }
             sleep(PAUSE).await;

@@ -1,7 +1,7 @@
 //! Rows as bytes: the key is a byte for the kind of row and a number, the value a format byte and a record.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use umbel_core::{certificates::Order, ids::ShardId};
+use umbel_core::{certificates::RevocationUpdate, ids::ShardId};
 use umbel_storage::{Ledger, Table, Write, codec};
 
 use super::super::rows::RowError;
@@ -15,12 +15,12 @@ mod row {
     pub(super) const ORDERS: u8 = 2;
 }
 
-/// What holds for all rows together.
+/// List-wide counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
     /// The number of the last row.
     pub(super) last: u64,
-    /// How many orders there are.
+    /// Number of stored entries.
     pub(super) orders: u64,
 }
 
@@ -28,7 +28,7 @@ pub(super) fn put_head(head: &Head) -> Result<Write, RowError> {
     put(vec![row::HEAD], head)
 }
 
-pub(super) fn put_orders(number: u64, orders: &[Order]) -> Result<Write, RowError> {
+pub(super) fn put_orders(number: u64, orders: &[RevocationUpdate]) -> Result<Write, RowError> {
     put(key(number), &orders)
 }
 
@@ -47,7 +47,7 @@ pub(super) fn orders(
     ledger: &dyn Ledger,
     after: u64,
     limit: usize,
-) -> Result<Vec<(u64, Vec<Order>)>, RowError> {
+) -> Result<Vec<(u64, Vec<RevocationUpdate>)>, RowError> {
     let (table, after) = (Table::Revocation, key(after));
     let page = ledger.scan(ShardId::META, table, &[row::ORDERS], Some(&after), limit);
     let page = page.map_err(RowError::Read)?;

@@ -1,11 +1,11 @@
-//! This node's copy, and the place where orders are decided.
+//! Caches the revocation list and, on the meta leader, updates it.
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use umbel_core::{
-    certificates::{ORDERS_MAX, Order, Revocations},
+    certificates::{REVOCATION_UPDATES_MAX, RevocationUpdate, Revocations},
     time::Timestamp,
 };
 use umbel_storage::{ReadError, Write};
@@ -13,33 +13,32 @@ use umbel_storage::{ReadError, Write};
 use super::rows::{self, Head};
 use crate::meta::{
     groups::Groups,
-    leader_lock::{Desk, Turn},
-    messages::Answer,
+    leader_lock::{DecisionGuard, DecisionLock},
+    messages::MetaResponse,
     rows::RowError,
     service::Clock,
 };
 
 /// Rows read at once; each may have 40 KB.
 const PAGE: usize = 64;
-/// What has ended is forgotten so often.
-const FORGET_EVERY: Duration = Duration::from_hours(1);
+/// Interval for pruning expired entries from memory.
+const PRUNE_INTERVAL: Duration = Duration::from_hours(1);
 
-/// See the module above.
-pub(in super::super) struct Keeper {
+pub(in super::super) struct RevocationService {
     groups: Arc<dyn Groups>,
     clock: Clock,
     known: RwLock<Revocations>,
-    /// The last row that is obeyed.
+    /// The last applied row.
     last: watch::Sender<u64>,
-    /// One at a time brings the copy up to date. Since when nothing was forgotten.
+    /// Serializes refreshes. Holds the time of the last pruning.
     refreshing: Mutex<Timestamp>,
-    desk: Desk,
-    /// After which row the leader looks next for rows that are over.
+    desk: DecisionLock,
+    /// Cursor of the leader's scan for expired rows.
     looked: Mutex<u64>,
 }
 
-impl Keeper {
-    /// Reads what is there. Rows that cannot be read yet come later.
+impl RevocationService {
+    /// Loads the list. Rows that are not readable yet are loaded later.
     pub(in super::super) fn start(groups: Arc<dyn Groups>, clock: Clock) -> Result<Self, RowError> {
         let keeper = Self {
             groups,
@@ -47,7 +46,7 @@ impl Keeper {
             known: RwLock::default(),
             last: watch::Sender::new(0),
             refreshing: Mutex::default(),
-            desk: Desk::default(),
+            desk: DecisionLock::default(),
             looked: Mutex::default(),
         };
         keeper.refresh()?;
@@ -66,7 +65,8 @@ impl Keeper {
         self.last.subscribe()
     }
 
-    /// Obeys newer rows. Damage is repaired by the group; a newer release's rows cannot be.
+    /// Applies new rows. Ignores corruption, which the group repairs, but fails on rows of a newer
+    /// release.
     pub(in super::super) fn refresh(&self) -> Result<(), RowError> {
         match self.follow() {
             Ok(_is_whole) => Ok(()),
@@ -79,8 +79,9 @@ impl Keeper {
         }
     }
 
-    /// Whether all there was at that moment is obeyed: it is not while rows are being replaced. Only what was read counts as
-    /// read, so a row that is still being written is not passed over.
+    /// Applies new rows and returns `true` if the cache is complete, which it is not while rows are
+    /// being replaced. The cursor advances only over rows that were read, so a row still being
+    /// written is not skipped.
     fn follow(&self) -> Result<bool, RowError> {
         let mut forgot = self.refreshing.lock();
         let ledger = self.groups.as_ref();
@@ -94,11 +95,11 @@ impl Keeper {
             last = *newest;
             let mut known = self.known.write();
             let orders = page.into_iter().flat_map(|(_, orders)| orders);
-            orders.for_each(|order| known.obey(order));
+            orders.for_each(|order| known.apply(order));
         }
         let now = (self.clock)();
-        if now.since(*forgot) >= FORGET_EVERY {
-            self.known.write().forget(now);
+        if now.since(*forgot) >= PRUNE_INTERVAL {
+            self.known.write().prune(now);
             *forgot = now;
         }
         self.last.send_if_modified(|told| {
@@ -109,69 +110,73 @@ impl Keeper {
         Ok(last == head.last)
     }
 
-    /// Keeps what is new of some orders, if this node leads. Tells the last row that there is then; none if there are too many.
-    pub(in super::super) async fn decide(&self, orders: Vec<Order>) -> Answer {
-        let decided = self.decide_in_turn(orders).await;
+    /// Stores the new entries. Leader only. Responds with the last row number, or `None` if the
+    /// list is full.
+    pub(in super::super) async fn decide(&self, orders: Vec<RevocationUpdate>) -> MetaResponse {
+        let decided = self.decide_with_lock(orders).await;
         decided.unwrap_or_else(|refused| refused)
     }
 
-    async fn decide_in_turn(&self, orders: Vec<Order>) -> Result<Answer, Answer> {
-        let mut turn: Turn<'_> = self.desk.turn(self.groups()).await?;
-        let failed = |error: RowError| Answer::Failed(error.to_string());
+    async fn decide_with_lock(
+        &self,
+        orders: Vec<RevocationUpdate>,
+    ) -> Result<MetaResponse, MetaResponse> {
+        let mut turn: DecisionGuard<'_> = self.desk.acquire(self.groups()).await?;
+        let failed = |error: RowError| MetaResponse::Failed(error.to_string());
         if !self.follow().map_err(failed)? {
             let why = "this node's replica of the revocation list is incomplete";
-            return Err(Answer::Failed(why.to_owned()));
+            return Err(MetaResponse::Failed(why.to_owned()));
         }
         let mut head = rows::head(self.groups()).map_err(failed)?;
-        let new = self.news(orders);
+        let new = self.new_entries(orders);
         if new.is_empty() {
-            return Ok(turn.still(Answer::Revoked(Some(head.last))));
+            return Ok(turn.if_still_leader(MetaResponse::Revoked(Some(head.last))));
         }
-        let mut writes = self.over(&mut head).map_err(failed)?;
+        let mut writes = self.delete_expired(&mut head).map_err(failed)?;
         head.last += 1;
         head.orders += new.len() as u64;
-        if head.orders > ORDERS_MAX {
-            return Ok(turn.still(Answer::Revoked(None)));
+        if head.orders > REVOCATION_UPDATES_MAX {
+            return Ok(turn.if_still_leader(MetaResponse::Revoked(None)));
         }
         writes.push(rows::put_orders(head.last, &new).map_err(failed)?);
         writes.push(rows::put_head(&head).map_err(failed)?);
         turn.propose(writes).await?;
-        // What is wrong with the rows is told to whoever reads them next.
+        // The next refresh reports any error.
         drop(self.refresh());
-        Ok(Answer::Revoked(Some(head.last)))
+        Ok(MetaResponse::Revoked(Some(head.last)))
     }
 
-    /// What is to be kept of some orders, each after the ones before.
-    fn news(&self, orders: Vec<Order>) -> Vec<Order> {
+    /// Returns the entries that must be stored, evaluating each after the previous ones.
+    fn new_entries(&self, orders: Vec<RevocationUpdate>) -> Vec<RevocationUpdate> {
         let known = self.known.read();
         if let [_one] = orders.as_slice() {
             return orders
                 .into_iter()
-                .flat_map(|one| known.settled(one))
+                .flat_map(|one| known.updates_to_store(one))
                 .collect();
         }
         let mut next = known.clone();
         drop(known);
         let mut new = Vec::with_capacity(orders.len());
         for order in orders {
-            for order in next.settled(order) {
-                next.obey(order.clone());
+            for order in next.updates_to_store(order) {
+                next.apply(order.clone());
                 new.push(order);
             }
         }
         new
     }
 
-    /// Deletes rows of which nothing has to be known any more, among the next ones. The last one stays: by its number others see
-    /// that they have read all.
-    fn over(&self, head: &mut Head) -> Result<Vec<Write>, RowError> {
+    /// Deletes the fully expired rows in the next page. The last row stays, because readers use its
+    /// number to detect completeness.
+    fn delete_expired(&self, head: &mut Head) -> Result<Vec<Write>, RowError> {
         let now = (self.clock)();
         let mut looked = self.looked.lock();
         let page = rows::orders(self.groups(), *looked, PAGE)?;
         *looked = page.last().map_or(0, |(last, _)| *last);
         let mut writes = Vec::new();
         for (number, orders) in page {
-            if number < head.last && orders.iter().all(|order| order.is_over(now)) {
+            if number < head.last && orders.iter().all(|order| order.is_expired(now)) {
                 head.orders = head.orders.saturating_sub(orders.len() as u64);
                 writes.push(rows::delete_orders(number));
             }

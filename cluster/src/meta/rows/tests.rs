@@ -2,8 +2,8 @@ use std::time::Duration;
 
 use umbel_core::{
     cluster::{
-        Addresses, Assignment, Authority, ClusterId, GossipKey, Identity, Node, NodeState, Outcome,
-        Profile, Remembered, RequestId, Roles, Secret, Settings, Token, TokenUse,
+        Addresses, Assignment, ClusterCa, ClusterId, CompletedRequest, GossipKey, Identity, Node,
+        NodeState, Outcome, Profile, RequestId, Roles, Secret, Settings, Token, TokenUse,
     },
     time::Timestamp,
 };
@@ -77,7 +77,7 @@ fn samples() -> Vec<(Row, &'static str)> {
     let settings = Settings {
         replace_after: Some(Duration::from_mins(1)),
     };
-    let authority = Authority {
+    let authority = ClusterCa {
         certificate: vec![1, 2],
         key: Secret::new(vec![3]),
     };
@@ -85,7 +85,7 @@ fn samples() -> Vec<(Row, &'static str)> {
         key: Secret::new(vec![1, 2]),
         created_at: NOW,
     };
-    let request = Remembered {
+    let request = CompletedRequest {
         id: RequestId(6),
         outcome: Outcome::Admitted(NodeId(2)),
     };
@@ -118,8 +118,8 @@ fn rows_are_written_and_read_as_the_first_release_did() {
 }
 
 #[test]
-fn the_sealing_key_is_a_row_of_its_own() {
-    let written = put_sealing_key(&Secret::new(vec![7, 8])).unwrap();
+fn the_encryption_key_has_its_own_row() {
+    let written = put_encryption_key(&Secret::new(vec![7, 8])).unwrap();
     let Operation::Put(value) = &written.operation else {
         panic!("a row is stored");
     };
@@ -128,7 +128,7 @@ fn the_sealing_key_is_a_row_of_its_own() {
 }
 
 #[test]
-fn what_this_release_does_not_know_is_an_error_by_name() {
+fn unknown_kinds_and_formats_are_reported_as_errors() {
     assert!(matches!(row(&[99], &[1]), Err(RowError::Kind(99))));
     assert!(matches!(row(&[5, 1], &[1]), Err(RowError::Name(5))));
     let newer = row(&[2], &[2, 3, 2, 7, 9]).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! A batch on its way to a majority.
+//! Commits a batch to a quorum.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -8,39 +8,41 @@ use openraft::{
     error::{ClientWriteError, RaftError},
 };
 use tokio::time::{Instant, timeout};
-use umbel_storage::Refusal;
+use umbel_storage::ProposeError;
 
 use super::Group;
 use crate::raft::types::{Payload, Verdict};
 
-/// How long a batch may wait for members that answer and store nothing, as those do whose disks are full: as long as a
-/// client waits for an update of its shadow.
-const STORED_WITHIN: Duration = Duration::from_secs(8);
+/// Commit timeout while followers respond but store nothing, as with full disks. Matches the time
+/// that a client waits for a shadow update.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A batch that was given up: the last entry of the log then, in whose leadership, and what others hear until it is stored.
+/// A batch that timed out: its leader, its log index, and the error for later proposals until it
+/// commits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Overdue {
     leader: LeaderId<u64>,
     index: u64,
-    refusal: Refusal,
+    refusal: ProposeError,
 }
 
 impl Group {
-    /// Commits a batch and applies it. At most one call at a time, so that a batch never waits in openraft. Without a
-    /// majority the answer is [`Refusal::Unknown`] when the lease is over for a moment, or when the members keep it and
-    /// store nothing: because most have no room, or for [`STORED_WITHIN`]. It must not hang. From then on, until they do, it
-    /// is [`Refusal::StorageFull`] or [`Refusal::Busy`].
-    pub(crate) async fn commit(&self, batch: Bytes) -> Result<(), Refusal> {
+    /// Commits and applies a batch. Calls are serialized, so batches never queue in openraft.
+    ///
+    /// Returns [`ProposeError::Unknown`] instead of hanging if the lease expires, if a quorum has
+    /// no disk space, or after [`COMMIT_TIMEOUT`]. In the last two cases, later calls return
+    /// [`ProposeError::StorageFull`] or [`ProposeError::Busy`] until the batch commits.
+    pub(crate) async fn commit(&self, batch: Bytes) -> Result<(), ProposeError> {
         let _writing = self.writing.lock().await;
         if self.fenced.load(Ordering::Acquire) {
-            return Err(Refusal::NotOwner);
+            return Err(ProposeError::NotOwner);
         }
         if let Some(refusal) = self.overdue() {
             return Err(refusal);
         }
-        // Known from another batch or group: what could not be stored is not begun.
-        if self.had_no_room() && self.lacks_room().await {
-            return Err(Refusal::StorageFull);
+        // Fail early if another batch or group already found the disks full.
+        if self.quorum_was_full() && self.quorum_is_full().await {
+            return Err(ProposeError::StorageFull);
         }
         let truncations = self.common.truncations.load(Ordering::Acquire);
         let mut write = std::pin::pin!(self.raft.client_write(Payload(batch)));
@@ -52,54 +54,55 @@ impl Group {
                 break outcome;
             }
             if cfg!(feature = "plant-ack-alone") {
-                // The bug that `umbel-chaos cluster` has to find: acknowledged before a majority has it.
+                // Planted bug for `umbel-chaos cluster`: acknowledges before a quorum has the
+                // entry.
                 return Ok(());
             }
-            if let Some(leader) = self.speaks_as() {
+            if let Some(leader) = self.leased_leader() {
                 silent = None;
                 if Instant::now() < ask_at {
                     continue;
                 }
                 ask_at = Instant::now() + self.config.election_max;
-                if self.lacks_room().await {
-                    self.give_up(leader, Refusal::StorageFull);
-                    return Err(Refusal::Unknown);
+                if self.quorum_is_full().await {
+                    self.mark_overdue(leader, ProposeError::StorageFull);
+                    return Err(ProposeError::Unknown);
                 }
-                if begun.elapsed() >= STORED_WITHIN && self.has_others() {
-                    self.give_up(leader, Refusal::Busy);
-                    return Err(Refusal::Unknown);
+                if begun.elapsed() >= COMMIT_TIMEOUT && self.has_other_voters() {
+                    self.mark_overdue(leader, ProposeError::Busy);
+                    return Err(ProposeError::Unknown);
                 }
             } else if silent.get_or_insert_with(Instant::now).elapsed() >= self.config.heartbeat {
-                return Err(Refusal::Unknown);
+                return Err(ProposeError::Unknown);
             }
         };
         match outcome {
             Ok(response) => match response.data {
                 Verdict::Applied => Ok(()),
-                Verdict::Fenced => Err(Refusal::NotOwner),
+                Verdict::Fenced => Err(ProposeError::NotOwner),
             },
-            // The same answer for "never appended" and "appended, and removed by the next leader". A removed
-            // entry may still be on another node and commit there, if that leader falls in turn.
+            // openraft returns this error both for an entry that was never appended and for one
+            // that the next leader truncated. A truncated entry can survive on another node and
+            // still commit.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))
                 if self.common.truncations.load(Ordering::Acquire) == truncations =>
             {
-                Err(Refusal::NotOwner)
+                Err(ProposeError::NotOwner)
             },
-            Err(RaftError::APIError(_)) => Err(Refusal::Unknown),
+            Err(RaftError::APIError(_)) => Err(ProposeError::Unknown),
             Err(RaftError::Fatal(_)) => {
-                self.notice_end();
-                Err(Refusal::Unknown)
+                self.quarantine_if_stopped();
+                Err(ProposeError::Unknown)
             },
         }
     }
 
-    /// Whether writes are refused because most members store nothing.
+    /// Returns `true` while writes are rejected because no quorum stores them.
     pub(crate) fn refuses_writes(&self) -> bool {
-        self.overdue().is_some() || self.had_no_room()
+        self.overdue().is_some() || self.quorum_was_full()
     }
 
-    /// Whether anybody else votes here.
-    fn has_others(&self) -> bool {
+    fn has_other_voters(&self) -> bool {
         let server = self.server.borrow();
         server
             .membership_config
@@ -109,30 +112,30 @@ impl Group {
             .is_some()
     }
 
-    /// Whether so many members had no room when they were last asked that nothing can be stored by a majority.
-    fn had_no_room(&self) -> bool {
-        // Asked before every batch.
-        let Some(mux) = self.mux.as_ref().filter(|mux| mux.knows_full()) else {
+    /// Returns `true` if the last known disk states leave no quorum with free space.
+    fn quorum_was_full(&self) -> bool {
+        // Fast path, because this runs before every batch.
+        let Some(mux) = self.mux.as_ref().filter(|mux| mux.any_peer_full()) else {
             return false;
         };
         let Some(members) = self.members() else {
             return false;
         };
         let full = members.voters.iter().filter(|voter| mux.was_full(**voter));
-        is_short(members.voters.len() - full.count(), members.voters.len())
+        is_below_quorum(members.voters.len() - full.count(), members.voters.len())
     }
 
-    /// Asks the members whether it is for want of room that nothing is stored.
-    async fn lacks_room(&self) -> bool {
+    /// Polls the voters and returns `true` if full disks prevent a quorum.
+    async fn quorum_is_full(&self) -> bool {
         let (Some(mux), Some(members)) = (&self.mux, self.members()) else {
             return false;
         };
-        let roomy = self.with_room(&members.voters).await;
+        let roomy = self.voters_with_space(&members.voters).await;
         let is_full = members.voters.iter().any(|voter| mux.was_full(*voter));
-        is_full && is_short(roomy.len() + 1, members.voters.len())
+        is_full && is_below_quorum(roomy.len() + 1, members.voters.len())
     }
 
-    fn give_up(&self, leader: LeaderId<u64>, refusal: Refusal) {
+    fn mark_overdue(&self, leader: LeaderId<u64>, refusal: ProposeError) {
         tracing::warn!(
             shard = %self.id,
             why = %refusal,
@@ -146,20 +149,19 @@ impl Group {
         });
     }
 
-    /// What to answer while a batch that was given up still waits for a majority. One of an older leadership is not waited
-    /// for: its entry may be gone.
-    fn overdue(&self) -> Option<Refusal> {
+    /// Returns the error for new proposals while a timed-out batch is uncommitted. A batch of an
+    /// earlier leadership is ignored, because its entry may be gone.
+    fn overdue(&self) -> Option<ProposeError> {
         let mut overdue = self.overdue.lock();
         let applied = self.machine.progress().applied;
         let waits = |given_up: &Overdue| {
-            given_up.index > applied && self.speaks_as() == Some(given_up.leader)
+            given_up.index > applied && self.leased_leader() == Some(given_up.leader)
         };
         *overdue = overdue.filter(waits);
         overdue.map(|given_up| given_up.refusal)
     }
 }
 
-/// Whether so many are no majority.
-const fn is_short(some: usize, of: usize) -> bool {
+const fn is_below_quorum(some: usize, of: usize) -> bool {
     some * 2 <= of
 }

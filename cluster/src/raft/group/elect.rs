@@ -1,19 +1,18 @@
-//! When a member campaigns, and when an owner gives up.
+//! Elections, heartbeats and step-down.
 //!
-//! All groups of a node are looked at by one task ([`crate::ticker`]), which also beats their hearts. A campaign has
-//! two steps: first the others are asked whether they *would* vote, which changes nothing anywhere, and only with a
-//! majority of yes does openraft ask for votes in a new term. So a node that cannot be heard, or that comes back with an
-//! old log, disturbs nobody.
+//! One task ([`crate::ticker`]) ticks all groups of a node. A campaign starts with a pre-vote,
+//! which changes no state. Only if a quorum agrees does openraft request votes in a new term. An
+//! isolated or outdated node therefore cannot disrupt the group.
 //!
-//! How long a member waits after the lease that it granted is over:
+//! After the lease that it granted expires, a follower waits:
 //!
-//! * The link to the leader is down, or nothing was ever heard of one: no longer than its rank among the voters asks
-//!   for, so that there is one candidate and not two. Ranks differ from shard to shard, so that a dead node's shards
-//!   find different owners.
-//! * Otherwise a random time, as Raft has it, and again after each attempt that failed.
-//! * Where the disk is slow or full, two leases more.
-//! * While the link is up and this node is late itself ([`crate::LocalHealth`]), as much longer as an owner waits then before it
-//!   steps down.
+//! * If the link to the leader is down, or the leader was never heard from: a delay by its rank
+//!   among the voters, which avoids split votes. Ranks differ per shard, so a dead node's shards
+//!   spread out.
+//! * Otherwise, and after each failed attempt: a random election timeout.
+//! * With a slow or full disk: two more leases.
+//! * If the link is up and this node is overloaded ([`crate::LocalHealth`]): the same extra time
+//!   that an overloaded owner waits before stepping down.
 
 use std::{
     collections::BTreeSet,
@@ -30,43 +29,42 @@ use umbel_storage::{Owner, crash};
 
 use super::{Group, timers::Timers};
 use crate::{
-    clock::Moment,
+    clock::BootInstant,
     metrics as names,
     raft::{
-        mux::Credit,
-        rpc::{Answer, Append, Ask},
+        mux::LeaseCredit,
+        rpc::{Append, RaftRequest, RaftResponse},
         types,
     },
 };
 
-/// What a look at a group asks for.
+/// The action that a tick requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
-    /// Nothing.
+pub(crate) enum TickAction {
     Wait,
-    /// This node leads: its followers have to hear of it.
-    Beat,
-    /// This node leads and hears nobody: others may, if they are let.
+    /// This node leads and must send heartbeats.
+    Heartbeat,
+    /// This node leads without a quorum and must let others take over.
     StepDown,
     /// There is no leader, and it is not this node's turn yet.
-    Soon,
+    CampaignSoon,
     /// There is no leader: try to become one.
     Campaign,
 }
 
 impl Group {
-    /// What is to be done now. `down` says whether the link to a node is down.
-    pub(crate) fn look(&self, now: Moment, down: impl Fn(NodeId) -> bool) -> Act {
+    /// Determines the next action. `down` returns `true` if the link to a node is down.
+    pub(crate) fn tick(&self, now: BootInstant, down: impl Fn(NodeId) -> bool) -> TickAction {
         let server = self.server.borrow().clone();
         let members = server.membership_config.membership();
         let mut timers = self.timers.lock();
         if server.state == ServerState::Leader {
-            // openraft may not get to hear of it while the disk does not answer: once is enough.
+            // Step down only once. A hung disk can keep openraft from processing it.
             if self.stepping_down.load(Ordering::Acquire) {
-                return Act::Wait;
+                return TickAction::Wait;
             }
-            let act = self.look_as_leader(&mut timers, server.vote.leader_id, members, now);
-            if act == Act::StepDown {
+            let act = self.tick_as_leader(&mut timers, server.vote.leader_id, members, now);
+            if act == TickAction::StepDown {
                 self.stepping_down.store(true, Ordering::Release);
             }
             return act;
@@ -74,7 +72,7 @@ impl Group {
         (timers.leading, timers.mute, timers.spoke) = (None, None, false);
         if now < timers.promised {
             (timers.prompted, timers.fallback) = (None, None);
-            return Act::Wait;
+            return TickAction::Wait;
         }
         let voters: BTreeSet<u64> = members.voter_ids().collect();
         if !voters.contains(&self.node)
@@ -83,7 +81,7 @@ impl Group {
             || self.is_quarantined()
             || (self.is_on_probation() && voters.len() > 1)
         {
-            return Act::Wait;
+            return TickAction::Wait;
         }
         let leader = server.vote.committed.then_some(server.vote.leader_id);
         let prompted = leader
@@ -95,30 +93,31 @@ impl Group {
         } else {
             let wait = self.random_timeout();
             let usual = *timers.fallback.get_or_insert_with(|| now.plus(wait));
-            // Where no leader is known, there is none to be spared.
+            // Without a known leader, there is no reason for the extra wait.
             leader.map_or(usual, |_| {
                 usual.max(timers.promised.plus(self.allowance(now)))
             })
         };
         if now < due || now < timers.not_before {
-            return Act::Soon;
+            return TickAction::CampaignSoon;
         }
-        // Nobody gains by an owner whose disk is slow or full: the others may go first.
+        // With a slow or full disk, let the other voters campaign first.
         let handicap = self.config.election_max.saturating_mul(2);
-        if now < due.plus(handicap) && (self.log.pace().is_slow || self.log.admit().is_err()) {
-            return Act::Soon;
+        if now < due.plus(handicap) && (self.log.sync_stats().is_slow || self.log.admit().is_err())
+        {
+            return TickAction::CampaignSoon;
         }
         self.campaigning.store(true, Ordering::Release);
-        Act::Campaign
+        TickAction::Campaign
     }
 
-    fn look_as_leader(
+    fn tick_as_leader(
         &self,
         timers: &mut Timers,
         leader: LeaderId<u64>,
         members: &Membership<u64, EmptyNode>,
-        now: Moment,
-    ) -> Act {
+        now: BootInstant,
+    ) -> TickAction {
         let since = match timers.leading {
             Some((known, since)) if known == leader => since,
             Some(_) | None => {
@@ -127,18 +126,19 @@ impl Group {
                 now
             },
         };
-        // A transfer gave this leadership away and did not come to its end: its followers would keep to it for ever.
-        let is_over = self.leads_in_doubt(leader, members) || self.lease.is_yielded(leader);
+        // After an incomplete transfer, the followers would follow this leader forever.
+        let is_over = self.leads_on_probation(leader, members) || self.lease.is_yielded(leader);
         if is_over && !self.fenced.load(Ordering::Acquire) {
             let mute = *timers.mute.get_or_insert(now);
             if now.since(mute) > self.config.election_min {
-                return Act::StepDown;
+                return TickAction::StepDown;
             }
         } else {
             timers.mute = None;
         }
-        self.note_speaking(timers, leader, members, now);
-        // Two whole leases without a word: whoever could still hear this node would wait for it for ever.
+        self.track_lease(timers, leader, members, now);
+        // Step down after two leases without a quorum. Followers that still receive heartbeats
+        // would otherwise wait forever.
         let quorum = self.lease.last_quorum(leader, members, now);
         let heard = quorum.map_or(since, |quorum| quorum.max(since));
         if timers.spoke {
@@ -148,26 +148,26 @@ impl Group {
         let silence_max = self.config.election_max.saturating_mul(2);
         let in_vain = now.since(timers.answered_in_time.max(since));
         if now.since(heard) > silence_max && in_vain > silence_max + self.allowance(now) {
-            return Act::StepDown;
+            return TickAction::StepDown;
         }
-        Act::Beat
+        TickAction::Heartbeat
     }
 
-    /// How much longer than usual silence may last, because this node is late itself.
-    fn allowance(&self, now: Moment) -> Duration {
+    /// Extra silence that is tolerated while this node is overloaded.
+    fn allowance(&self, now: BootInstant) -> Duration {
         let health = self.mux.as_ref().map(|mux| mux.transport().local_health());
         let multiplier = health.map_or(1, |health| health.multiplier(now));
         let leases = 2 * multiplier.saturating_sub(1);
         self.config.election_max.saturating_mul(leases)
     }
 
-    /// Counts a leader that may not speak any more although it gave nothing away.
-    fn note_speaking(
+    /// Counts a lease that expired without being given up.
+    fn track_lease(
         &self,
         timers: &mut Timers,
         leader: LeaderId<u64>,
         members: &Membership<u64, EmptyNode>,
-        now: Moment,
+        now: BootInstant,
     ) {
         let speaks = self.lease.holds(leader, members, now);
         let yielded = self.fenced.load(Ordering::Acquire) || self.lease.is_yielded(leader);
@@ -177,21 +177,21 @@ impl Group {
         timers.spoke = speaks;
     }
 
-    /// How much of the promise to a leader is left: until then no vote for anybody else.
-    pub(super) fn promised(&self) -> Duration {
-        self.timers.lock().promised.since(Moment::now())
+    /// Remaining time for which this follower withholds its vote.
+    pub(super) fn vote_blocked_for(&self) -> Duration {
+        self.timers.lock().promised.since(BootInstant::now())
     }
 
     /// The leader this member follows, if it was heard within the last lease.
     pub(crate) fn leader(&self) -> Option<LeaderId<u64>> {
-        if let Some(leader) = self.speaks_as() {
+        if let Some(leader) = self.leased_leader() {
             return Some(leader);
         }
         let server = self.server.borrow();
         let (vote, own) = (server.vote, server.vote.leader_id.node_id == self.node);
         drop(server);
         let (leader, at) = self.timers.lock().heard?;
-        let fresh = Moment::now() < at.plus(self.config.election_max);
+        let fresh = BootInstant::now() < at.plus(self.config.election_max);
         (vote.committed && !own && vote.leader_id == leader && fresh).then_some(leader)
     }
 
@@ -210,19 +210,20 @@ impl Group {
         })
     }
 
-    /// Says to the followers that the leader is there.
-    pub(crate) async fn beat(&self) {
-        if !self.beat_past_openraft() {
+    /// Sends heartbeats to the followers.
+    pub(crate) async fn send_heartbeats(&self) {
+        if !self.send_direct_heartbeats() {
             // An error means that the group has ended, which others notice too.
             drop(self.raft.trigger().heartbeat().await);
         }
     }
 
-    /// Says it to those who have taken everything; false if openraft has to say it to the others.
-    fn beat_past_openraft(&self) -> bool {
+    /// Sends heartbeats directly to caught-up followers. Returns `false` if openraft must send the
+    /// rest.
+    fn send_direct_heartbeats(&self) -> bool {
         let Some(mux) = &self.mux else { return false };
-        // A batch may be stuck on its way to the disk, and openraft's core with it; or the core has ended. Then nobody is to
-        // hear that all is well.
+        // openraft's core may be stuck on the disk or have stopped. Direct heartbeats would hide
+        // that.
         let is_busy = self.writing.try_lock().is_err()
             || self.is_quarantined()
             || self.server.has_changed().is_err();
@@ -243,21 +244,21 @@ impl Group {
             if *node == self.node || !is_for_it {
                 continue;
             }
-            let Some(beat) = self.followers.beat(*node, leader) else {
+            let Some(beat) = self.followers.next_heartbeat(*node, leader) else {
                 is_said = false;
                 continue;
             };
-            let credit = Credit {
+            let credit = LeaseCredit {
                 lease: Arc::clone(&self.lease),
                 leader,
             };
-            let beat = Append::beat(vote, beat.matched, beat.committed);
-            mux.beat(NodeId(*node), self.id.0, beat, credit, &self.followers);
+            let beat = Append::heartbeat(vote, beat.matched, beat.committed);
+            mux.send_heartbeat(NodeId(*node), self.id.0, beat, credit, &self.followers);
         }
         is_said
     }
 
-    /// Gives up a leadership that no majority answers to, or that was given away already.
+    /// Steps down after a lost quorum or an incomplete transfer.
     pub(crate) async fn step_down(&self) {
         self.try_step_down().await;
         self.stepping_down.store(false, Ordering::Release);
@@ -282,14 +283,14 @@ impl Group {
                 );
             }
             counter!(names::STEP_DOWNS).increment(1);
-            self.forget(leader).await;
+            self.clear_leader(leader).await;
         }
     }
 
-    /// Asks for votes, if a majority would give theirs.
+    /// Runs a pre-vote and, if it succeeds, an election.
     pub(crate) async fn campaign(self: Arc<Self>) {
-        let may = !self.is_on_probation() || self.is_alone_indeed().await;
-        let would = may && self.would_win().await;
+        let may = !self.is_on_probation() || self.confirm_sole_voter().await;
+        let would = may && self.pre_vote().await;
         let won = would && self.elect(None).await;
         let outcome = match (would, won) {
             (_, true) => "won",
@@ -303,23 +304,23 @@ impl Group {
             self.random_timeout() / 2
         };
         let mut timers = self.timers.lock();
-        timers.not_before = Moment::now().plus(wait);
+        timers.not_before = BootInstant::now().plus(wait);
         timers.fallback = None;
         drop(timers);
         self.campaigning.store(false, Ordering::Release);
     }
 
-    /// Asks for votes in a new term, and says whether this node got them. `despite` is the leader that asked it to: the
-    /// promise it was given is given back.
+    /// Starts an election and returns `true` on a win. `despite` is the leader that requested it
+    /// and thereby released its lease.
     pub(super) async fn elect(&self, despite: Option<LeaderId<u64>>) -> bool {
-        if !self.timers.lock().stand(despite) {
+        if !self.timers.lock().begin_campaign(despite) {
             return false;
         }
         crash::point("elect.before");
         let told = self.raft.trigger().elect().await;
-        self.timers.lock().stood();
+        self.timers.lock().campaign_queued();
         if told.is_err() {
-            self.notice_end();
+            self.quarantine_if_stopped();
             return false;
         }
         let mut server = self.server.clone();
@@ -330,7 +331,7 @@ impl Group {
         won.is_ok_and(|won| won.is_ok())
     }
 
-    async fn would_win(&self) -> bool {
+    async fn pre_vote(&self) -> bool {
         let members = self.server.borrow().membership_config.membership().clone();
         let mut yes = BTreeSet::from([self.node]);
         if is_quorum(&members, &yes) {
@@ -341,17 +342,17 @@ impl Group {
         for voter in members.voter_ids().filter(|voter| *voter != self.node) {
             let (mux, group) = (Arc::clone(mux), self.id.0);
             let within = self.config.election_min * 2 / 3;
-            let last = self.last_place();
+            let last = self.last_wire_log_id();
             asked.spawn(async move {
-                let ask = Ask::WouldVote { last };
+                let ask = RaftRequest::WouldVote { last };
                 (
                     voter,
-                    mux.ask(NodeId(voter), group, &ask, None, within).await,
+                    mux.call(NodeId(voter), group, &ask, None, within).await,
                 )
             });
         }
         while let Some(answered) = asked.join_next().await {
-            if let Ok((voter, Ok(Answer::WouldVote { yes: true, .. }))) = answered {
+            if let Ok((voter, Ok(RaftResponse::WouldVote { yes: true, .. }))) = answered {
                 yes.insert(voter);
                 if is_quorum(&members, &yes) {
                     return true;
@@ -361,7 +362,7 @@ impl Group {
         false
     }
 
-    /// How long this voter lets others go first.
+    /// Campaign delay by this voter's rank.
     fn stagger(&self, voters: &BTreeSet<u64>, leader: Option<LeaderId<u64>>) -> Duration {
         let place = |voter: u64| {
             let mut hasher = DefaultHasher::new();
@@ -383,7 +384,7 @@ impl Group {
     }
 }
 
-/// Whether these are a majority of every set of voters.
+/// Returns `true` if `of` is a quorum of every voter set.
 pub(super) fn is_quorum(members: &Membership<u64, EmptyNode>, of: &BTreeSet<u64>) -> bool {
     let sets = members.get_joint_config();
     !sets.is_empty()

@@ -1,4 +1,4 @@
-//! Who belongs to a group, and changing that.
+//! Group membership and membership changes.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -15,36 +15,36 @@ use umbel_storage::crash;
 
 use super::Group;
 use crate::raft::{
-    rpc::{Answer, Ask},
+    rpc::{RaftRequest, RaftResponse},
     types::Types,
 };
 
 /// Steps of one change: adding, two of a joint change, two more where it has to be finished first, removing.
 const STEPS_MAX: usize = 8;
 
-/// Who belongs to a shard's group.
+/// The membership of a shard's group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
-    /// Nodes that vote; of both sets, while they change.
+    /// During joint consensus, includes the old and the new voters.
     pub voters: BTreeSet<NodeId>,
-    /// Nodes that have a copy and do not vote.
+    /// Non-voting replicas.
     pub learners: BTreeSet<NodeId>,
-    /// Whether the voters are being changed: a change that was interrupted is to be asked for again.
+    /// The group is in joint consensus. An interrupted change must be requested again.
     pub joint: bool,
     /// Nodes that have all entries but a few. Only the owner knows; empty elsewhere.
     pub caught_up: BTreeSet<NodeId>,
 }
 
-/// What a change of members did.
+/// The result of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Changed {
-    /// The members are as asked for.
+    /// The membership was changed.
     Done,
-    /// They were already.
+    /// The membership already matched.
     Already,
 }
 
-/// Why a change of members, or a transfer, did not happen, or not to its end. It may be asked for again as it was.
+/// A membership change or transfer that failed or is incomplete. It is safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ChangeError {
     /// This node does not host the shard.
@@ -53,19 +53,19 @@ pub enum ChangeError {
     /// This node does not own the shard.
     #[error("this node does not own the shard{}", Hint(.0))]
     NotLeader(Option<NodeId>),
-    /// Another change of this shard is under way.
+    /// Another change of this shard is in progress.
     #[error("another change is in progress")]
     Busy,
-    /// A new member does not have the log in time; it goes on catching up.
+    /// A new replica did not catch up in time. Replication continues.
     #[error("node {0} has not caught up")]
     NotCaughtUp(NodeId),
-    /// A node that is needed does not answer, or no majority did in time.
+    /// A required node or a quorum did not respond in time.
     #[error("node {0} does not answer")]
     Unreachable(NodeId),
     /// The node is no voter of the shard.
     #[error("node {0} is not a voter of the shard")]
     NotMember(NodeId),
-    /// What is asked for would leave the shard without a majority that has its data.
+    /// The change would leave the shard without an up-to-date quorum.
     #[error("the shard would be left without enough voters: {0}")]
     Unsafe(&'static str),
     /// The replica could not be started or erased.
@@ -84,11 +84,11 @@ impl fmt::Display for Hint<'_> {
     }
 }
 
-/// How far replicas are, on the owner.
-pub(super) struct Progressing<'a>(&'a RaftDataMetrics<u64>);
+/// Replication progress, known on the leader.
+pub(super) struct ReplicationProgress<'a>(&'a RaftDataMetrics<u64>);
 
-impl<'a> Progressing<'a> {
-    pub(super) fn of(metrics: &'a RaftDataMetrics<u64>) -> Self {
+impl<'a> ReplicationProgress<'a> {
+    pub(super) fn new(metrics: &'a RaftDataMetrics<u64>) -> Self {
         Self(metrics)
     }
 
@@ -103,7 +103,7 @@ impl<'a> Progressing<'a> {
 }
 
 impl Group {
-    /// Who belongs to the group, as far as this member knows; `None` before it has heard.
+    /// The membership as known locally. `None` until this replica has received one.
     pub(crate) fn members(&self) -> Option<Members> {
         let server = self.server.borrow().clone();
         let members = server.membership_config.membership();
@@ -114,7 +114,7 @@ impl Group {
         let learners: BTreeSet<NodeId> = members.learner_ids().map(NodeId).collect();
         let data = self.raft.data_metrics();
         let data = data.borrow();
-        let progress = Progressing::of(&data);
+        let progress = ReplicationProgress::new(&data);
         let leads = server.state == ServerState::Leader;
         let caught_up = voters
             .iter()
@@ -130,14 +130,14 @@ impl Group {
         })
     }
 
-    /// Who may know better.
+    /// Builds a `NotLeader` error with a leader hint.
     pub(super) fn not_leader(&self) -> ChangeError {
         let hint = self.leader().map(|leader| NodeId(leader.node_id));
         ChangeError::NotLeader(hint.filter(|node| node.0 != self.node))
     }
 
-    /// Brings the members to what is asked for, in steps each of which is safe by itself: new members learn until they
-    /// have caught up, then the voters change in one joint step, then who is left over goes.
+    /// Changes the membership in individually safe steps: add learners and wait for them to catch
+    /// up, replace the voters through joint consensus, then remove the remaining nodes.
     pub(crate) async fn change_members(
         self: &Arc<Self>,
         voters: &BTreeSet<NodeId>,
@@ -152,7 +152,7 @@ impl Group {
         }
         let deadline = Instant::now() + self.config.changes.catch_up;
         for step in 0..STEPS_MAX {
-            if self.speaks_as().is_none() {
+            if self.leased_leader().is_none() {
                 return Err(self.not_leader());
             }
             let members = self.members().ok_or_else(|| self.not_leader())?;
@@ -192,9 +192,9 @@ impl Group {
             self.wait_caught_up(&new, self.config.changes.lag_entries, deadline)
                 .await?;
             self.wait_ready(&new, deadline).await?;
-            self.check_majority(voters)?;
+            self.check_quorum(voters)?;
             if !voters.contains(&NodeId(self.node)) {
-                return self.leave_first(now, voters).await;
+                return self.transfer_before_removal(now, voters).await;
             }
             let ids = voters.iter().map(|node| node.0).collect();
             self.propose_change(ChangeMembers::ReplaceAllVoters(ids))
@@ -210,20 +210,23 @@ impl Group {
         Ok(false)
     }
 
-    /// New voters have left their probation: the shard must not depend on the votes of who gives none.
+    /// Waits until the new voters have left probation, because the quorum must not depend on
+    /// replicas that cannot vote.
     async fn wait_ready(&self, nodes: &[NodeId], deadline: Instant) -> Result<(), ChangeError> {
         let Some(mux) = &self.mux else { return Ok(()) };
         for node in nodes.iter().copied() {
             loop {
                 let within = self.config.election_min;
-                let ready = mux.ask(node, self.id.0, &Ask::Ready, None, within).await;
-                if matches!(ready, Ok(Answer::Done(true))) {
+                let ready = mux
+                    .call(node, self.id.0, &RaftRequest::Ready, None, within)
+                    .await;
+                if matches!(ready, Ok(RaftResponse::Done(true))) {
                     break;
                 }
                 if Instant::now() >= deadline {
                     return Err(ChangeError::NotCaughtUp(node));
                 }
-                if self.speaks_as().is_none() {
+                if self.leased_leader().is_none() {
                     return Err(self.not_leader());
                 }
                 sleep(self.config.heartbeat / 4).await;
@@ -232,9 +235,9 @@ impl Group {
         Ok(())
     }
 
-    /// The owner itself is to go: somebody who stays becomes the owner first, and has to be asked for the rest. A leader
-    /// outside of its own group would be one more way to be wrong.
-    async fn leave_first(
+    /// Transfers leadership before this node is removed, to avoid a leader outside its own group.
+    /// The caller must retry on the new leader.
+    async fn transfer_before_removal(
         self: &Arc<Self>,
         now: &Members,
         voters: &BTreeSet<NodeId>,
@@ -248,7 +251,7 @@ impl Group {
             self.hand_over(*heir).await?;
             return Err(ChangeError::NotLeader(Some(*heir)));
         }
-        // None of the present voters stays: the new ones come first, beside this one.
+        // No current voter stays, so first add the new voters while keeping this node.
         let ids = voters
             .iter()
             .map(|node| node.0)
@@ -259,11 +262,12 @@ impl Group {
         Ok(true)
     }
 
-    /// A majority of the new voters has the data: the change can be committed, and what is committed stays.
-    fn check_majority(&self, voters: &BTreeSet<NodeId>) -> Result<(), ChangeError> {
+    /// Checks that a quorum of the new voters is caught up, so that the change can commit without
+    /// losing entries.
+    fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), ChangeError> {
         let data = self.raft.data_metrics();
         let data = data.borrow();
-        let progress = Progressing::of(&data);
+        let progress = ReplicationProgress::new(&data);
         let lag = self.config.changes.lag_entries;
         let have = voters
             .iter()
@@ -276,7 +280,7 @@ impl Group {
         }
     }
 
-    /// One change of membership, committed; one of voters, to its uniform end.
+    /// Commits one membership change, including both phases of joint consensus.
     async fn propose_change(
         &self,
         change: ChangeMembers<u64, EmptyNode>,
@@ -305,11 +309,11 @@ impl Group {
                 });
             },
             Err(RaftError::Fatal(_)) => {
-                self.notice_end();
+                self.quarantine_if_stopped();
                 return Err(ChangeError::NotLeader(None));
             },
         };
-        // What the next step looks at has to show this one.
+        // Wait for the metrics to show the change, because the next step reads them.
         let mut server = self.server.clone();
         let seen = server.wait_for(|server| {
             let at = server.membership_config.log_id();

@@ -1,63 +1,74 @@
-//! What a member answers to other members.
+//! Handlers for incoming Raft RPCs.
 
 use std::sync::Arc;
 
 use openraft::{EntryPayload, LeaderId, ServerState, Vote, raft::AppendEntriesRequest};
 use tokio::{sync::Semaphore, time::sleep};
 use umbel_core::ids::NodeId;
-use umbel_storage::{crash, log::LogError, space::Purpose};
+use umbel_storage::{crash, log::LogError, space::WritePurpose};
 
-use super::{Group, timers::Taken};
+use super::{Group, timers::AppendTicket};
 use crate::raft::{
     recent::payload_bytes,
-    rpc::{self, Answer, Append, Appended, Ask, Place, VoteSeen},
+    rpc::{self, Append, AppendResult, RaftRequest, RaftResponse, WireLogId, WireVote},
     types::{Entry, Id, NODE_MAX, Types},
 };
 
-/// Appends in openraft's hands at a time: entries, the same again, and a heartbeat. Its queue has no end, and its core takes nothing while a disk is full or does
-/// not answer; a leader sends what was not answered again, megabytes at a time. Who is refused hears that the group does
-/// not run just now, and waits a little longer.
+/// Maximum concurrent appends inside openraft: entries, their retry and a heartbeat. Its queue is
+/// unbounded, its core blocks on a full or hung disk, and a leader resends megabytes at a time.
+/// Excess appends get `NoGroup`, which makes the leader back off.
 pub(super) const APPENDS_MAX: usize = 3;
-/// The same for what candidates and departing leaders ask.
+/// Maximum concurrent vote and release requests.
 pub(super) const VOTES_MAX: usize = 8;
-/// Commands that may have been under way when a disk became full, in front of the first entry of a new leader.
-const UNDER_WAY_BYTES_MAX: usize = 1 << 20;
+/// Allowance for commands that were in flight when the disk filled and that precede a new leader's
+/// first entry.
+const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 
 impl Group {
-    /// Answers another member.
-    pub(crate) async fn answer(self: Arc<Self>, from: NodeId, ask: Ask, vouched: bool) -> Answer {
-        // Who may have forgotten what it promised gets no vote, and who may have forgotten itself gives none.
+    /// Handles an RPC from another replica.
+    pub(crate) async fn handle_rpc(
+        self: Arc<Self>,
+        from: NodeId,
+        ask: RaftRequest,
+        vouched: bool,
+    ) -> RaftResponse {
+        // Do not vote for a peer that has not passed the rollback check, nor while on probation.
         let may_vote = vouched && !self.is_on_probation();
         let hands = match &ask {
-            Ask::Append(_) => Some(&self.appending),
-            Ask::Vote { .. } | Ask::Release { .. } => Some(&self.voting),
-            Ask::WouldVote { .. }
-            | Ask::TakeOver { .. }
-            | Ask::Speaks
-            | Ask::Ready
-            | Ask::HasRoom
-            | Ask::Met { .. } => None,
+            RaftRequest::Append(_) => Some(&self.appending),
+            RaftRequest::Vote { .. } | RaftRequest::Release { .. } => Some(&self.voting),
+            RaftRequest::WouldVote { .. }
+            | RaftRequest::TakeOver { .. }
+            | RaftRequest::Speaks
+            | RaftRequest::Ready
+            | RaftRequest::HasRoom
+            | RaftRequest::Met { .. } => None,
         };
         let held = hands.map(Semaphore::try_acquire).transpose();
         let Ok(_held) = held else {
-            return Answer::NoGroup;
+            return RaftResponse::NoGroup;
         };
         match ask {
-            Ask::Append(append) => self.append(append).await,
-            Ask::Vote { vote, last } => self.vote(vote, last, may_vote).await,
-            Ask::WouldVote { last } => self.would_vote(last, may_vote),
-            Ask::Release { vote } => Answer::Done(self.release(from, vote.into()).await),
-            Ask::TakeOver { vote } => Answer::Done(self.take_over(from, vote.into()).await),
-            Ask::Speaks => Answer::Done(self.speaks_as().is_some()),
-            Ask::Ready => Answer::Done(!self.is_on_probation()),
-            Ask::HasRoom => Answer::Done(self.log.admit().is_ok()),
-            Ask::Met { .. } => Answer::NotUnderstood,
+            RaftRequest::Append(append) => self.append(append).await,
+            RaftRequest::Vote { vote, last } => self.vote(vote, last, may_vote).await,
+            RaftRequest::WouldVote { last } => self.handle_pre_vote(last, may_vote),
+            RaftRequest::Release { vote } => {
+                RaftResponse::Done(self.release(from, vote.into()).await)
+            },
+            RaftRequest::TakeOver { vote } => {
+                RaftResponse::Done(self.take_over(from, vote.into()).await)
+            },
+            RaftRequest::Speaks => RaftResponse::Done(self.leased_leader().is_some()),
+            RaftRequest::Ready => RaftResponse::Done(!self.is_on_probation()),
+            RaftRequest::HasRoom => RaftResponse::Done(self.log.admit().is_ok()),
+            RaftRequest::Met { .. } => RaftResponse::NotUnderstood,
         }
     }
 
-    /// Answers a heartbeat that says nothing new. Everything else is for openraft, and takes longer.
-    pub(crate) fn answer_beat(&self, ask: &Ask) -> Option<Answer> {
-        let Ask::Append(append) = ask else {
+    /// Fast path for a heartbeat without new information. Returns `None` if openraft must handle
+    /// the request.
+    pub(crate) fn handle_heartbeat(&self, ask: &RaftRequest) -> Option<RaftResponse> {
+        let RaftRequest::Append(append) = ask else {
             return None;
         };
         let vote = Vote::from(append.vote);
@@ -69,58 +80,62 @@ impl Group {
         let (matched, committed) = (append.prev.map(Id::from), append.commit.map(Id::from));
         let is_known = committed.is_none_or(is_applied)
             && matched.is_none_or(|id| is_applied(id) || self.last_id() == Some(id));
-        // One that has ended has to be noticed.
+        // A stopped core must not appear healthy.
         let is_well = !self.is_quarantined() && self.server.has_changed().is_ok();
         let lease = self.config.election_max;
-        (is_known && is_well && self.timers.lock().felt(vote.leader_id, lease))
-            .then_some(Answer::Append(Appended::All))
+        (is_known && is_well && self.timers.lock().accept_heartbeat(vote.leader_id, lease))
+            .then_some(RaftResponse::Append(AppendResult::All))
     }
 
-    async fn append(self: &Arc<Self>, append: Append) -> Answer {
+    async fn append(self: &Arc<Self>, append: Append) -> RaftResponse {
         let leader = Vote::from(append.vote);
-        let mut request = match append.request() {
+        let mut request = match append.into_request() {
             Ok(request) => request,
             Err(error) => {
-                // Never skipped: those who understand it would go on with other rows.
+                // Skipping the entry would make the replicas diverge.
                 self.machine.quarantine(format!(
                     "cannot decode a log entry from the leader: {error}"
                 ));
-                return Answer::NotUnderstood;
+                return RaftResponse::NotUnderstood;
             },
         };
-        let taken = self.takes(leader.leader_id);
+        let taken = self.begin_append(leader.leader_id);
         let committed = request.leader_commit;
-        let refused = self.refuse_for_want_of_room(&mut request);
+        let refused = self.strip_entries_if_full(&mut request);
         let Ok(response) = self.raft.append_entries(request).await else {
-            self.notice_end();
-            return Answer::NoGroup;
+            self.quarantine_if_stopped();
+            return RaftResponse::NoGroup;
         };
-        let mut answer = Appended::from(response);
-        if let (Some(before), Appended::All) = (refused, &answer) {
-            // The leader sends the rest at once.
+        let mut answer = AppendResult::from(response);
+        if let (Some(before), AppendResult::All) = (refused, &answer) {
+            // Throttle the leader, which resends the rest immediately.
             sleep(self.config.heartbeat).await;
-            answer = Appended::UpTo(Some(before.into()));
+            answer = AppendResult::UpTo(Some(before.into()));
         }
-        let outvoted = matches!(answer, Appended::HigherVote(_));
-        if outvoted || self.heard(leader.leader_id, taken) {
+        let outvoted = matches!(answer, AppendResult::HigherVote(_));
+        if outvoted || self.finish_append(leader.leader_id, taken) {
             if !outvoted {
-                self.look_at_probation(leader.leader_id, committed);
+                self.maybe_end_probation(leader.leader_id, committed);
             }
-            Answer::Append(answer)
+            RaftResponse::Append(answer)
         } else {
-            Answer::NotUnderstood
+            RaftResponse::NotUnderstood
         }
     }
 
-    /// Backpressure of a full disk: leaves the word of the leader in a request, and takes out entries. They would have to
-    /// wait in openraft's core, which votes and answers nobody meanwhile. The place in front of them, if there were any.
-    fn refuse_for_want_of_room(&self, request: &mut AppendEntriesRequest<Types>) -> Option<Id> {
-        // In an empty log there is no place to name; a few entries that begin one find room.
+    /// Backpressure on a full disk: strips entries from an append, because they would block
+    /// openraft's core and with it all votes. Returns the ID before the first stripped entry, if
+    /// any.
+    fn strip_entries_if_full(&self, request: &mut AppendEntriesRequest<Types>) -> Option<Id> {
+        // An empty log has no ID to report. Its first few entries will fit.
         let before = request.prev_log_id?;
-        if !matches!(self.log.admits(Purpose::Replication), Err(LogError::Full)) {
+        if !matches!(
+            self.log.admits(WritePurpose::Replication),
+            Err(LogError::Full)
+        ) {
             return None;
         }
-        let taken = if self.log.admits(Purpose::Upkeep).is_ok() {
+        let taken = if self.log.admits(WritePurpose::Maintenance).is_ok() {
             needed_to_serve(&request.entries)
         } else {
             0
@@ -132,78 +147,82 @@ impl Group {
         Some(request.entries.last().map_or(before, |entry| entry.log_id))
     }
 
-    /// See [`super::timers::Timers::takes`].
-    pub(in crate::raft) fn takes(&self, leader: LeaderId<u64>) -> Taken {
-        self.timers.lock().takes(leader)
+    /// See [`super::timers::Timers::begin_append`].
+    pub(in crate::raft) fn begin_append(&self, leader: LeaderId<u64>) -> AppendTicket {
+        self.timers.lock().begin_append(leader)
     }
 
-    /// A leader's word was taken. False if it must not be answered.
-    pub(in crate::raft) fn heard(&self, leader: LeaderId<u64>, taken: Taken) -> bool {
+    /// Records an accepted append. Returns `false` if it must not be acknowledged.
+    pub(in crate::raft) fn finish_append(
+        &self,
+        leader: LeaderId<u64>,
+        taken: AppendTicket,
+    ) -> bool {
         let lease = self.config.election_max;
-        self.timers.lock().heard(leader, lease, taken)
+        self.timers.lock().finish_append(leader, lease, taken)
     }
 
-    /// A vote is refused while this node may speak as owner: its own word is part of its lease. Otherwise openraft
-    /// decides, and refuses while a lease that this node granted is not over.
-    async fn vote(&self, vote: VoteSeen, last: Option<Place>, may: bool) -> Answer {
+    /// Rejects the vote while this node holds the lease, whose quorum includes this node. Otherwise
+    /// openraft decides, and rejects while a granted lease is running.
+    async fn vote(&self, vote: WireVote, last: Option<WireLogId>, may: bool) -> RaftResponse {
         let mine = self.server.borrow().vote;
-        let refused = || Answer::Vote {
+        let refused = || RaftResponse::Vote {
             vote: mine.into(),
             granted: false,
-            last: self.last_place(),
+            last: self.last_wire_log_id(),
         };
-        if !may || self.speaks_as().is_some() || !self.timers.lock().may_vote() {
+        if !may || self.leased_leader().is_some() || !self.timers.lock().try_begin_vote() {
             return refused();
         }
-        let deciding = self.lease.deciding();
+        let deciding = self.lease.suspend();
         let request = rpc::vote_request(vote, last);
         let candidate = request.vote.leader_id;
         let outcome = self.raft.vote(request).await;
-        self.timers.lock().decided();
+        self.timers.lock().finish_vote();
         let Ok(response) = outcome else {
-            self.notice_end();
-            return Answer::NoGroup;
+            self.quarantine_if_stopped();
+            return RaftResponse::NoGroup;
         };
         if response.vote_granted {
-            // Every leadership before that one is over here, also where openraft has not said so yet.
-            self.lease.yielded(before(candidate));
-            self.timers.lock().released(before(candidate));
+            // End all earlier leaderships, even if openraft has not reported that yet.
+            self.lease.relinquish(preceding_leader(candidate));
+            self.timers.lock().released(preceding_leader(candidate));
         }
         drop(deciding);
-        rpc::vote_answer(&response)
+        rpc::to_vote_response(&response)
     }
 
-    fn would_vote(&self, last: Option<Place>, may: bool) -> Answer {
-        let no = |after_millis| Answer::WouldVote {
+    fn handle_pre_vote(&self, last: Option<WireLogId>, may: bool) -> RaftResponse {
+        let no = |after_millis| RaftResponse::WouldVote {
             yes: false,
             after_millis,
         };
-        if self.server.borrow().state == ServerState::Leader && self.speaks_as().is_some() {
+        if self.server.borrow().state == ServerState::Leader && self.leased_leader().is_some() {
             return no(millis(self.config.heartbeat));
         }
         if !may {
             return no(millis(self.config.election_min));
         }
-        let promised = self.promised();
+        let promised = self.vote_blocked_for();
         if !promised.is_zero() {
             return no(millis(promised));
         }
         if last.map(Id::from) < self.last_id() {
             return no(0);
         }
-        Answer::WouldVote {
+        RaftResponse::WouldVote {
             yes: true,
             after_millis: 0,
         }
     }
 
-    /// The last entry of the log, as openraft last said.
+    /// The last log ID in openraft's metrics.
     pub(super) fn last_id(&self) -> Option<Id> {
         self.raft.data_metrics().borrow().last_log
     }
 
-    pub(super) fn last_place(&self) -> Option<Place> {
-        self.last_id().map(Place::from)
+    pub(super) fn last_wire_log_id(&self) -> Option<WireLogId> {
+        self.last_id().map(WireLogId::from)
     }
 
     /// The leader of `vote` gives up the lease that this node granted it.
@@ -212,18 +231,19 @@ impl Group {
         if !vote.committed || vote.leader_id.node_id != from.0 || mine != vote {
             return false;
         }
-        self.forget(vote.leader_id).await
+        self.clear_leader(vote.leader_id).await
     }
 
-    /// Adopts an uncommitted vote above that leadership and below every election to come: {same term, no node}. openraft
-    /// then knows no leader and no lease, and if this node was that leader, it is not any more.
+    /// Clears the leader and its lease by adopting the uncommitted vote {same term, no node}. That
+    /// vote ranks above `leader` and below all future elections. If this node was the leader, it
+    /// steps down.
     ///
-    /// The way there is an append with that vote, behind a place in the log that cannot exist: openraft takes the vote,
-    /// finds that the entries do not follow, has nothing to cut off, and says so. It is what a member does that gives
-    /// its vote to a candidate which then dies, so it is as safe as that.
-    pub(super) async fn forget(&self, leader: LeaderId<u64>) -> bool {
-        self.lease.yielded(leader);
-        self.timers.lock().turn();
+    /// The vote is delivered in an append with an impossible previous log ID. openraft adopts the
+    /// vote, truncates nothing and reports a conflict. This is as safe as voting for a candidate
+    /// that then dies.
+    pub(super) async fn clear_leader(&self, leader: LeaderId<u64>) -> bool {
+        self.lease.relinquish(leader);
+        self.timers.lock().invalidate_leader();
         let nobody = Vote::new(leader.term, NODE_MAX + 1);
         let nowhere = Id {
             leader_id: openraft::CommittedLeaderId::new(leader.term, NODE_MAX + 1),
@@ -237,13 +257,13 @@ impl Group {
         };
         let taken = self.raft.append_entries(request).await;
         if taken.is_err() {
-            self.notice_end();
+            self.quarantine_if_stopped();
         }
         self.timers.lock().released(leader);
         taken.is_ok_and(|response| response.is_conflict())
     }
 
-    /// The leader of `vote` gave up in favour of this node: it campaigns at once.
+    /// Campaigns immediately, because the leader of `vote` transferred leadership to this node.
     async fn take_over(&self, from: NodeId, vote: Vote<u64>) -> bool {
         let mine = self.server.borrow().vote;
         let known = mine.leader_id.term == vote.leader_id.term && vote.leader_id.node_id == from.0;
@@ -255,22 +275,22 @@ impl Group {
     }
 }
 
-/// How many of a leader's entries it needs before it may serve reads: up to its own first one, which has no command. Where
-/// every disk is full, nobody could own the shard without it.
+/// Number of entries that a new leader needs replicated to serve reads: those up to its blank
+/// entry. Without them, a shard would have no owner when all disks are full.
 fn needed_to_serve(entries: &[Entry]) -> usize {
     let is_command = |entry: &Entry| matches!(entry.payload, EntryPayload::Normal(_));
     let last = entries.iter().rposition(|entry| !is_command(entry));
     let needed = last.map_or(0, |last| last + 1);
     let bytes: usize = entries.iter().take(needed).map(payload_bytes).sum();
-    if bytes <= UNDER_WAY_BYTES_MAX {
+    if bytes <= IN_FLIGHT_BYTES_MAX {
         needed
     } else {
         0
     }
 }
 
-/// All leaderships below that one: in openraft's order, a lower node in the same term.
-fn before(leader: LeaderId<u64>) -> LeaderId<u64> {
+/// The highest leader ID below `leader` in openraft's (term, node) order.
+fn preceding_leader(leader: LeaderId<u64>) -> LeaderId<u64> {
     match leader.node_id.checked_sub(1) {
         Some(node) => LeaderId::new(leader.term, node),
         None => LeaderId::new(leader.term.saturating_sub(1), u64::MAX),

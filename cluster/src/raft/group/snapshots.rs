@@ -1,4 +1,4 @@
-//! Snapshots of a running group, and what they let the log forget.
+//! Snapshots and log compaction of a running group.
 
 use std::{fmt, time::Duration};
 
@@ -8,12 +8,12 @@ use umbel_storage::{crash, log::Meta, snapshot::Snapshot};
 use super::{Group, stopped};
 use crate::raft::{Damage, recover::Checkpoint};
 
-/// How long openraft may take to learn of a snapshot; the next one purges what this one could not.
-const PURGE_WITHIN: Duration = Duration::from_secs(5);
+/// Time to wait for openraft to register a snapshot. On timeout, the next snapshot purges the log.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Group {
-    /// Takes a snapshot, remembers durably how far the state is, and lets openraft purge the log, except for a tail for
-    /// peers that are a little late; `all` leaves hardly any.
+    /// Takes a snapshot, stores the checkpoint and purges the log, keeping a tail for lagging
+    /// peers. `all` keeps only the minimum tail.
     pub(crate) async fn snapshot(&self, all: bool) -> Result<(), Damage> {
         let tail = self.tail(all);
         let failed = |what: &str, error: &dyn fmt::Display| {
@@ -24,7 +24,7 @@ impl Group {
             .take_snapshot()
             .await
             .map_err(|error| failed("snapshot", &error))?;
-        let mark = Checkpoint::of(&mark)
+        let mark = Checkpoint::from_mark(&mark)
             .encode()
             .map_err(|error| failed("mark", &error))?;
         crash::point("checkpoint.before");
@@ -48,12 +48,12 @@ impl Group {
             .await
             .map_err(|error| stopped(&self.machine, &error))?;
         match tail {
-            Some(tail) => self.purge_but(tail).await,
+            Some(tail) => self.purge_keeping(tail).await,
             None => Ok(()),
         }
     }
 
-    /// How many entries to keep, if fewer than openraft keeps by itself.
+    /// Number of entries to keep, if below openraft's own setting.
     fn tail(&self, all: bool) -> Option<u64> {
         let policy = self.config.snapshots;
         self.mux.as_ref()?;
@@ -69,14 +69,14 @@ impl Group {
         (tail < policy.peer_tail_entries).then_some(tail.max(policy.tail_entries))
     }
 
-    /// Purges up to the snapshot that openraft is about to learn of, but for so many entries.
-    async fn purge_but(&self, tail: u64) -> Result<(), Damage> {
+    /// Purges the log up to `tail` entries before the new snapshot.
+    async fn purge_keeping(&self, tail: u64) -> Result<(), Damage> {
         let Some(at) = self.machine.progress().snapshot else {
             return Ok(());
         };
         let mut data = self.raft.data_metrics();
         let known = data.wait_for(|data| data.snapshot.is_some_and(|id| id.index >= at));
-        if timeout(PURGE_WITHIN, known).await.is_err() {
+        if timeout(PURGE_TIMEOUT, known).await.is_err() {
             return Ok(());
         }
         let Some(upto) = at.checked_sub(tail) else {
@@ -89,8 +89,8 @@ impl Group {
             .map_err(|error| stopped(&self.machine, &error))
     }
 
-    /// A fresh, durable copy of the rows. openraft is not told: what it has purged stays as it was.
-    pub(crate) async fn cut(&self) -> Result<Snapshot, Damage> {
+    /// Takes a durable snapshot without notifying openraft, so the log is not purged.
+    pub(crate) async fn export_snapshot(&self) -> Result<Snapshot, Damage> {
         let taken = self.machine.take_snapshot().await;
         taken.map_err(|error| Damage::new(format!("snapshot of shard {}: {error}", self.id)))?;
         let latest = self.machine.latest_snapshot();

@@ -1,4 +1,4 @@
-//! What is looked at on disk before a group starts.
+//! Opens and verifies a group's stored data before the group starts.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use crate::{
         Damage, Fatal,
         log_store::LogStore,
         machine::Machine,
-        recover::{self, Received},
+        recover::{self, InstallStatus},
     },
 };
 
-/// What is looked at before a group starts.
+/// Inputs for opening a group.
 pub(super) struct Opening {
     pub(super) shard: ShardId,
     pub(super) node: u64,
@@ -30,11 +30,11 @@ pub(super) struct Opening {
     pub(super) told: watch::Sender<u64>,
 }
 
-/// What was found.
+/// The recovered state of a group.
 pub(super) struct Opened {
     pub(super) store: LogStore,
     pub(super) machine: Machine,
-    /// Whether the group ever had a leader, as far as this node knows.
+    /// A vote is stored, so the group may have had a leader.
     pub(super) had_leader: bool,
     pub(super) probation: bool,
     pub(super) sole_voter: bool,
@@ -45,19 +45,19 @@ impl Opening {
     pub(super) fn open(self) -> Result<Opened, Damage> {
         let mut store = self.log_store()?;
         let (shard, state, log) = (self.shard, self.state.as_ref(), self.log.as_ref());
-        state.begin(shard);
+        state.begin_replay(shard);
         if self.with_peers {
             match recover::finish_install(shard, state, log, &store)? {
-                Received::Settled => {},
-                Received::Committed(id) => store.trust_upto(id),
-                Received::Installed => store = self.log_store()?,
+                InstallStatus::Settled => {},
+                InstallStatus::Committed(id) => store.trust_upto(id),
+                InstallStatus::Installed => store = self.log_store()?,
             }
         }
         if recover::accept_loss(self.node, shard, state, log, &store)? {
             store = self.log_store()?;
         }
         let recovered = recover::recover(shard, state, log, &store)?;
-        // On probation an only voter has perhaps forgotten that there are others: nothing is taken for granted then.
+        // A sole voter on probation may have lost the entries that added other voters.
         let probation = self.with_peers && self.is_on_probation()?;
         let sole_voter =
             recover::sole_voter(self.node, &recovered.applied, &store, self.with_peers)?
@@ -87,7 +87,7 @@ impl Opening {
         let noted = self.log.meta(id, Meta::Probation);
         noted.map_or(Ok(false), |bytes| {
             codec::decode_meta("probation", &bytes)
-                .map_err(|error| Damage::of_record("probation", &error))
+                .map_err(|error| Damage::from_codec_error("probation", &error))
         })
     }
 

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use umbel_core::ids::NodeId;
 use umbel_storage::{
-    Refusal, Table, Write,
+    ProposeError, Table, Write,
     log::Meta,
     memory::{MemoryLog, MemoryState},
     state::Health,
@@ -24,7 +24,7 @@ mod sync_failures;
 
 const SHARD: ShardId = ShardId(5);
 const GROUP: GroupId = GroupId(5);
-const PATIENCE: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Node {
     log: MemoryLog,
@@ -41,7 +41,7 @@ impl Node {
         }
     }
 
-    /// What a restart after a power cut would find.
+    /// Returns the node's state after a simulated power cut.
     fn crashed(&self) -> Self {
         Self {
             log: self.log.crash_copy(),
@@ -58,11 +58,11 @@ impl Node {
         start(self.parts(id)).await
     }
 
-    fn parts(&self, id: NodeId) -> Parts {
+    fn parts(&self, id: NodeId) -> GroupDeps {
         let fatal = Arc::clone(&self.fatal);
         let mut config = Config::new(id, 64);
         config.snapshots.tail_entries = 2;
-        Parts {
+        GroupDeps {
             log: Arc::new(self.log.clone()),
             state: Arc::new(self.state.clone()),
             fatal: Arc::new(move |message| fatal.lock().push(message)),
@@ -73,7 +73,7 @@ impl Node {
 
     async fn start(&self) -> Group {
         let group = self.try_start().await.expect("starts");
-        timeout(PATIENCE, group.settled())
+        timeout(TEST_TIMEOUT, group.settled())
             .await
             .expect("owns the shard");
         group
@@ -107,8 +107,8 @@ impl Node {
     }
 }
 
-async fn start(parts: Parts) -> Result<Group, Damage> {
-    Group::start(SHARD, parts, Begin::Alone, watch::Sender::new(0)).await
+async fn start(parts: GroupDeps) -> Result<Group, Damage> {
+    Group::start(SHARD, parts, StartMode::Alone, watch::Sender::new(0)).await
 }
 
 fn put(key: &str) -> Vec<Write> {
@@ -133,7 +133,7 @@ async fn a_batch_of_another_term_is_refused_when_it_is_applied() {
     let term = group.term().expect("owned").0;
     assert_eq!(
         group.commit(batch(term - 1, "old")).await,
-        Err(Refusal::NotOwner)
+        Err(ProposeError::NotOwner)
     );
     assert_eq!(group.commit(batch(term, "new")).await, Ok(()));
     assert_eq!(
@@ -150,7 +150,7 @@ async fn a_batch_of_another_term_is_refused_when_it_is_applied() {
     );
     assert!(
         group.term().expect("owned").0 > term,
-        "a restart is another ownership"
+        "a restart starts a new term"
     );
 }
 
@@ -163,7 +163,7 @@ async fn owners_of_one_raft_term_have_different_terms() {
 }
 
 #[tokio::test]
-async fn what_is_committed_is_there_after_a_crash_and_no_index_is_used_twice() {
+async fn commits_survive_a_crash_and_indexes_are_not_reused() {
     let node = Node::new();
     let group = node.start().await;
     for number in 0..50 {
@@ -183,7 +183,7 @@ async fn what_is_committed_is_there_after_a_crash_and_no_index_is_used_twice() {
 }
 
 #[tokio::test]
-async fn what_was_never_durable_was_never_acknowledged() {
+async fn a_write_is_not_acknowledged_before_it_is_durable() {
     let node = Node::new();
     let group = node.start().await;
     write(&group, "before").await;
@@ -202,7 +202,7 @@ async fn what_was_never_durable_was_never_acknowledged() {
 }
 
 #[tokio::test]
-async fn a_snapshot_lets_the_log_go_and_a_crash_finds_everything() {
+async fn data_survives_a_crash_after_log_compaction() {
     let node = Node::new();
     let group = node.start().await;
     for number in 0..20 {
@@ -218,7 +218,7 @@ async fn a_snapshot_lets_the_log_go_and_a_crash_finds_everything() {
 }
 
 async fn purged(node: &Node) {
-    timeout(PATIENCE, async {
+    timeout(TEST_TIMEOUT, async {
         while node.log.range(GROUP).start == 0 {
             tokio::task::yield_now().await;
         }
@@ -241,7 +241,7 @@ async fn a_damaged_state_is_rebuilt_from_snapshot_and_log() {
 
     node.state.quarantine(SHARD, "a bit fell over");
     node.start().await;
-    assert_eq!(node.state.health(SHARD), Health::Sound);
+    assert_eq!(node.state.health(SHARD), Health::Intact);
     assert!(node.row("a").is_some() && node.row("after").is_some());
 }
 
@@ -258,7 +258,7 @@ async fn a_damaged_state_without_snapshot_is_rebuilt_from_a_whole_log() {
 
 /// F15.
 #[tokio::test]
-async fn a_shard_that_cannot_be_rebuilt_says_what_is_missing() {
+async fn an_unrecoverable_shard_reports_the_missing_data() {
     let node = Node::new();
     let group = node.start().await;
     for key in ["a", "b", "c", "d", "e", "f"] {
@@ -281,7 +281,7 @@ async fn a_shard_that_cannot_be_rebuilt_says_what_is_missing() {
 }
 
 #[tokio::test]
-async fn a_log_that_ends_before_the_state_is_not_believed() {
+async fn a_log_that_ends_before_the_state_is_rejected() {
     let node = Node::new();
     let group = node.start().await;
     for key in ["a", "b", "c"] {
@@ -307,7 +307,7 @@ async fn a_lost_vote_is_noticed() {
 }
 
 #[tokio::test]
-async fn a_group_whose_making_was_interrupted_is_made_to_the_end() {
+async fn an_interrupted_initialization_is_completed() {
     let node = Node::new();
     node.start().await.shutdown().await;
     let first = node.log.read(GROUP, 0..1, 1).expect("read").remove(0).1;
@@ -385,14 +385,14 @@ async fn an_entry_of_a_newer_release_stops_the_shard() {
     assert!(why.contains("log entry 3: the entry has format 7"), "{why}");
 }
 
-/// Met while it runs: the shard stops by name, the process does not.
+/// At run time, the shard is quarantined with a reason and the process continues.
 #[tokio::test]
 async fn an_undecodable_batch_quarantines_a_running_shard() {
     let node = Node::new();
     let group = node.start().await;
     assert_eq!(
         group.commit(Bytes::from_static(&[9])).await,
-        Err(Refusal::Unknown)
+        Err(ProposeError::Unknown)
     );
     let why = group.quarantined().expect("quarantined");
     assert!(why.contains("the batch has format 9"), "{why}");
@@ -409,20 +409,20 @@ async fn an_append_on_a_full_disk_waits_and_the_group_lives_on() {
     let waiting = timeout(Duration::from_millis(50), group.commit(batch(term, "a"))).await;
     assert!(waiting.is_err(), "not refused, because it may be half way");
     node.log.set_full(false);
-    timeout(PATIENCE, group.commit(batch(term, "b")))
+    timeout(TEST_TIMEOUT, group.commit(batch(term, "b")))
         .await
         .expect("in time")
         .expect("committed");
-    assert!(node.row("a").is_some(), "what waited was written");
+    assert!(node.row("a").is_some(), "the pending batch was written");
 }
 
 #[tokio::test]
-async fn a_group_that_waits_for_room_can_be_stopped() {
+async fn a_group_blocked_on_a_full_disk_can_be_stopped() {
     let node = Node::new();
     let group = node.start().await;
     let term = group.term().expect("owned").0;
     node.log.set_full(true);
-    let (outcome, ()) = timeout(PATIENCE, async {
+    let (outcome, ()) = timeout(TEST_TIMEOUT, async {
         tokio::join!(group.commit(batch(term, "a")), async {
             tokio::task::yield_now().await;
             group.shutdown().await;
@@ -430,7 +430,7 @@ async fn a_group_that_waits_for_room_can_be_stopped() {
     })
     .await
     .expect("in time");
-    assert_eq!(outcome, Err(Refusal::Unknown));
+    assert_eq!(outcome, Err(ProposeError::Unknown));
     assert_eq!(node.row("a"), None);
     node.log.set_full(false);
     write(&node.start().await, "b").await;

@@ -1,57 +1,59 @@
-//! What a member of a group has promised, and when it campaigns.
+//! Election timers, and a follower's promise to withhold its vote.
 //!
-//! openraft decides votes and appends one after the other. What is answered without it ([`Timers::felt`]) must never promise what
-//! openraft is about to break: so it is noted here before openraft is asked anything after which it may follow another leader.
+//! openraft processes votes and appends in order. The heartbeat fast path
+//! ([`Timers::accept_heartbeat`]) bypasses it and must not make a promise that openraft is about to
+//! break. Every request that can change the leader is therefore recorded here before openraft
+//! receives it.
 
 use std::time::Duration;
 
 use openraft::LeaderId;
 
-use crate::clock::Moment;
+use crate::clock::BootInstant;
 
-/// What a member knows of its leader, and when it campaigns.
+/// Election state of one replica.
 #[derive(Debug)]
 pub(crate) struct Timers {
-    /// Until then this member has promised to elect nobody but the leader it heard.
-    pub(super) promised: Moment,
-    /// When the last append of a leader was taken, and whose.
-    pub(super) heard: Option<(LeaderId<u64>, Moment)>,
-    /// How often this member stood for election.
+    /// End of the promise not to vote for another leader.
+    pub(super) promised: BootInstant,
+    /// Leader and time of the last accepted append.
+    pub(super) heard: Option<(LeaderId<u64>, BootInstant)>,
+    /// Generation counter, incremented when a campaign starts and when it is queued.
     elections: u64,
-    /// The leader that openraft follows, as long as it was asked nothing after which it may follow another.
+    /// The leader that openraft is known to follow. Cleared by any request that can change it.
     followed: Option<LeaderId<u64>>,
-    /// How often it was asked such a thing.
+    /// Number of times that `followed` was invalidated.
     turns: u64,
-    /// How many votes are being decided.
+    /// Number of vote requests in progress.
     deciding: u32,
-    /// When the leader's silence was first put down to its being gone.
-    pub(super) prompted: Option<Moment>,
-    /// When to campaign if nothing else says so.
-    pub(super) fallback: Option<Moment>,
-    /// Not before then: an attempt has failed.
-    pub(super) not_before: Moment,
-    /// Since when this node leads, if it does.
-    pub(super) leading: Option<(LeaderId<u64>, Moment)>,
-    /// Since when this node has led without the right to speak, which it gave away.
-    pub(super) mute: Option<Moment>,
-    /// How many campaigns are on their way into openraft's queue; see [`Timers::stand`].
+    /// Time at which the leader was first presumed dead.
+    pub(super) prompted: Option<BootInstant>,
+    /// The randomized election deadline.
+    pub(super) fallback: Option<BootInstant>,
+    /// Backoff deadline after a failed campaign.
+    pub(super) not_before: BootInstant,
+    /// This node's current leadership and its start time.
+    pub(super) leading: Option<(LeaderId<u64>, BootInstant)>,
+    /// Time since which this node has been the leader after giving up its lease.
+    pub(super) mute: Option<BootInstant>,
+    /// Number of campaigns not yet in openraft's queue. See [`Timers::begin_campaign`].
     standing: u32,
-    /// Whether it could speak for the group when it was last looked at.
+    /// The lease was valid at the last tick.
     pub(super) spoke: bool,
-    /// When it sent what a majority last answered in time for a lease.
-    pub(super) answered_in_time: Moment,
+    /// Send time of the last request that a quorum acknowledged within the lease.
+    pub(super) answered_in_time: BootInstant,
 }
 
-/// What a member had promised when it took an append.
+/// The generation counters at the start of an append.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::raft) struct Taken {
+pub(in crate::raft) struct AppendTicket {
     elections: u64,
     turns: u64,
 }
 
 impl Timers {
-    /// A group that had a leader once may have heard of it a moment before this node was started.
-    pub(super) fn new(promised: Moment) -> Self {
+    /// `promised` covers a promise that this node may have made just before it restarted.
+    pub(super) fn new(promised: BootInstant) -> Self {
         Self {
             promised,
             heard: None,
@@ -61,36 +63,41 @@ impl Timers {
             deciding: 0,
             prompted: None,
             fallback: None,
-            not_before: Moment::default(),
+            not_before: BootInstant::default(),
             leading: None,
             mute: None,
             standing: 0,
             spoke: false,
-            answered_in_time: Moment::default(),
+            answered_in_time: BootInstant::default(),
         }
     }
 
-    /// openraft is about to be given an append of this leader. One that was taken before this member stood for election must
-    /// not be answered after it: the answer is a promise that was not kept.
-    pub(super) fn takes(&mut self, leader: LeaderId<u64>) -> Taken {
+    /// Call before passing an append to openraft. An append that began before a campaign must not
+    /// be acknowledged after it, because the campaign broke the promise.
+    pub(super) fn begin_append(&mut self, leader: LeaderId<u64>) -> AppendTicket {
         if self.followed != Some(leader) {
-            self.turn();
+            self.invalidate_leader();
         }
-        Taken {
+        AppendTicket {
             elections: self.elections,
             turns: self.turns,
         }
     }
 
-    /// openraft is about to be asked something after which it may follow another leader, or none.
-    pub(super) fn turn(&mut self) {
+    /// Call before any request that can change openraft's leader.
+    pub(super) fn invalidate_leader(&mut self) {
         self.followed = None;
         self.turns += 1;
     }
 
-    /// A leader's append was taken, and its answer promises not to elect another for a while. False if this member
-    /// stood for election itself meanwhile, or is about to.
-    pub(super) fn heard(&mut self, leader: LeaderId<u64>, lease: Duration, taken: Taken) -> bool {
+    /// Records the promise for an accepted append. Returns `false` if a campaign has started
+    /// meanwhile.
+    pub(super) fn finish_append(
+        &mut self,
+        leader: LeaderId<u64>,
+        lease: Duration,
+        taken: AppendTicket,
+    ) -> bool {
         if taken.elections != self.elections || self.standing > 0 {
             return false;
         }
@@ -101,8 +108,9 @@ impl Timers {
         true
     }
 
-    /// The same for a heartbeat that openraft was not given. False if only openraft knows whether that leader still leads.
-    pub(super) fn felt(&mut self, leader: LeaderId<u64>, lease: Duration) -> bool {
+    /// Records the promise for a heartbeat that bypasses openraft. Returns `false` if only openraft
+    /// knows whether that leader is current.
+    pub(super) fn accept_heartbeat(&mut self, leader: LeaderId<u64>, lease: Duration) -> bool {
         let is_followed = self.followed == Some(leader) && self.deciding == 0;
         if is_followed {
             self.promise(leader, lease);
@@ -110,61 +118,61 @@ impl Timers {
         is_followed
     }
 
-    /// Whether this member may give its vote to another than the leader it heard. openraft decides then, and nothing is promised
-    /// without it until [`Timers::decided`].
-    pub(super) fn may_vote(&mut self) -> bool {
-        let may = Moment::now() >= self.promised;
+    /// Returns `true` if the promise has expired. The fast path is then disabled until
+    /// [`Timers::finish_vote`].
+    pub(super) fn try_begin_vote(&mut self) -> bool {
+        let may = BootInstant::now() >= self.promised;
         self.deciding += u32::from(may);
         may
     }
 
-    /// openraft gave the vote, or not.
-    pub(super) fn decided(&mut self) {
-        self.turn();
+    /// Call after openraft has processed a vote request.
+    pub(super) fn finish_vote(&mut self) {
+        self.invalidate_leader();
         self.deciding -= 1;
     }
 
     fn promise(&mut self, leader: LeaderId<u64>, lease: Duration) {
-        let now = Moment::now();
+        let now = BootInstant::now();
         self.heard = Some((leader, now));
         self.promised = self.promised.max(now.plus(lease));
         self.prompted = None;
         self.fallback = None;
-        self.not_before = Moment::default();
+        self.not_before = BootInstant::default();
     }
 
-    /// A vote was given to a candidate, or a leader let go: the promise to whoever led before is over, and whoever comes
-    /// next gets some time.
+    /// Ends the promise to leaders up to `upto` after a granted vote or a release, and resets the
+    /// election timers.
     pub(super) fn released(&mut self, upto: LeaderId<u64>) {
         if self.heard.is_none_or(|(heard, _)| heard <= upto) {
-            self.promised = Moment::default();
+            self.promised = BootInstant::default();
         }
-        self.turn();
+        self.invalidate_leader();
         self.prompted = None;
         self.fallback = None;
     }
 
-    /// Stands for election, unless that was promised not to happen; `despite` is the leader that gives back the promise
-    /// it was given. Until [`Timers::stood`] no append is answered: openraft may take one before it hears of the campaign,
-    /// and a promise given then would be broken at once.
-    pub(super) fn stand(&mut self, despite: Option<LeaderId<u64>>) -> bool {
-        // What was promised to a later leader is not for an earlier one to give back.
+    /// Starts a campaign unless a promise forbids it. `despite` is a leader that released its
+    /// promise. No append is acknowledged until [`Timers::campaign_queued`], because openraft could
+    /// accept one just before the campaign breaks its promise.
+    pub(super) fn begin_campaign(&mut self, despite: Option<LeaderId<u64>>) -> bool {
+        // An earlier leader cannot release a promise made to a later one.
         let given_back = despite.is_some_and(|leader| {
             let heard = self.heard.map(|(heard, _)| heard);
             heard.is_none_or(|heard| heard <= leader)
         });
-        if !given_back && Moment::now() < self.promised {
+        if !given_back && BootInstant::now() < self.promised {
             return false;
         }
-        self.turn();
+        self.invalidate_leader();
         self.elections += 1;
         self.standing += 1;
         true
     }
 
-    /// The campaign is in openraft's queue: whatever it takes from here on, it takes after it.
-    pub(super) fn stood(&mut self) {
-        self.turn();
+    /// Call once the campaign is in openraft's queue. Later appends are ordered after it.
+    pub(super) fn campaign_queued(&mut self) {
+        self.invalidate_leader();
         self.elections += 1;
         self.standing -= 1;
     }
@@ -184,65 +192,85 @@ mod tests {
         node_id: 2,
     };
 
-    /// G2: openraft takes this member's campaign from a queue, and may take an append before it that came later.
+    /// G2: a campaign is queued, so openraft may process a later append first.
     #[test]
-    fn g2_who_stands_promises_nothing_until_openraft_has_heard_of_it() {
-        let mut timers = Timers::new(Moment::default());
-        let before = timers.takes(FIRST);
-        assert!(timers.stand(None));
-        let meanwhile = timers.takes(FIRST);
-        assert!(!timers.heard(FIRST, LEASE, before), "taken before it stood");
+    fn g2_no_append_is_acknowledged_until_the_campaign_is_queued() {
+        let mut timers = Timers::new(BootInstant::default());
+        let before = timers.begin_append(FIRST);
+        assert!(timers.begin_campaign(None));
+        let meanwhile = timers.begin_append(FIRST);
         assert!(
-            !timers.heard(FIRST, LEASE, meanwhile),
-            "maybe taken before the campaign was"
+            !timers.finish_append(FIRST, LEASE, before),
+            "the append began before the campaign"
         );
-        timers.stood();
         assert!(
-            !timers.heard(FIRST, LEASE, meanwhile),
-            "the same, told later"
+            !timers.finish_append(FIRST, LEASE, meanwhile),
+            "openraft may have processed the append first"
         );
-        let taken = timers.takes(NEXT);
-        assert!(timers.heard(NEXT, LEASE, taken));
-        assert!(!timers.stand(None), "a promise is kept");
+        timers.campaign_queued();
+        assert!(
+            !timers.finish_append(FIRST, LEASE, meanwhile),
+            "the append is still stale"
+        );
+        let taken = timers.begin_append(NEXT);
+        assert!(timers.finish_append(NEXT, LEASE, taken));
+        assert!(!timers.begin_campaign(None), "a promise is kept");
     }
 
-    /// G2: a heartbeat that openraft does not see is answered only as long as openraft follows that leader for sure.
+    /// G2: the fast path applies only while openraft is known to follow that leader.
     #[test]
-    fn g2_openraft_is_asked_who_leads_as_soon_as_it_may_follow_another() {
+    fn g2_the_fast_path_is_disabled_while_the_leader_may_change() {
         let soon = Duration::ZERO;
-        let mut timers = Timers::new(Moment::default());
+        let mut timers = Timers::new(BootInstant::default());
         let follows = |timers: &mut Timers| {
-            let taken = timers.takes(FIRST);
-            assert!(timers.heard(FIRST, soon, taken) && timers.felt(FIRST, soon));
+            let taken = timers.begin_append(FIRST);
+            assert!(
+                timers.finish_append(FIRST, soon, taken) && timers.accept_heartbeat(FIRST, soon)
+            );
         };
-        assert!(!timers.felt(FIRST, soon), "nobody has led yet");
+        assert!(
+            !timers.accept_heartbeat(FIRST, soon),
+            "there is no leader yet"
+        );
         follows(&mut timers);
-        assert!(!timers.felt(NEXT, soon), "another one");
+        assert!(!timers.accept_heartbeat(NEXT, soon), "another one");
 
-        assert!(timers.may_vote());
-        let late = timers.takes(FIRST);
-        assert!(!timers.felt(FIRST, soon), "another may get the vote");
-        timers.decided();
-        assert!(timers.heard(FIRST, soon, late));
-        assert!(!timers.felt(FIRST, soon), "maybe taken before the vote was");
+        assert!(timers.try_begin_vote());
+        let late = timers.begin_append(FIRST);
+        assert!(
+            !timers.accept_heartbeat(FIRST, soon),
+            "another may get the vote"
+        );
+        timers.finish_vote();
+        assert!(timers.finish_append(FIRST, soon, late));
+        assert!(
+            !timers.accept_heartbeat(FIRST, soon),
+            "the append may have preceded the vote"
+        );
 
         follows(&mut timers);
-        assert!(timers.stand(None));
-        timers.stood();
-        assert!(!timers.felt(FIRST, soon), "this member may lead by now");
+        assert!(timers.begin_campaign(None));
+        timers.campaign_queued();
+        assert!(
+            !timers.accept_heartbeat(FIRST, soon),
+            "this member may lead by now"
+        );
 
         follows(&mut timers);
-        assert!(timers.felt(FIRST, LEASE));
-        assert!(!timers.may_vote() && !timers.stand(None), "it is a promise");
+        assert!(timers.accept_heartbeat(FIRST, LEASE));
+        assert!(
+            !timers.try_begin_vote() && !timers.begin_campaign(None),
+            "it is a promise"
+        );
     }
 
-    /// G2: a word of an earlier leader that came late does not break the promise that a later one was given.
+    /// G2: a late message from an earlier leader does not release the promise to a later one.
     #[test]
-    fn g2_a_promise_is_given_back_by_whom_it_was_given_to_or_by_a_later_leader() {
-        let mut timers = Timers::new(Moment::default());
-        let taken = timers.takes(NEXT);
-        assert!(timers.heard(NEXT, LEASE, taken));
-        assert!(!timers.stand(Some(FIRST)));
-        assert!(timers.stand(Some(NEXT)));
+    fn g2_only_the_same_or_a_later_leader_can_release_a_promise() {
+        let mut timers = Timers::new(BootInstant::default());
+        let taken = timers.begin_append(NEXT);
+        assert!(timers.finish_append(NEXT, LEASE, taken));
+        assert!(!timers.begin_campaign(Some(FIRST)));
+        assert!(timers.begin_campaign(Some(NEXT)));
     }
 }

@@ -1,19 +1,17 @@
-//! Handing ownership to another member without waiting for a lease.
+//! Leadership transfer without waiting for the lease to expire.
 //!
-//! openraft 0.9 has no transfer. Its followers refuse votes while the lease of a *committed* vote lasts
-//! (`handle_vote_req`), so the owner has to make them forget it:
+//! openraft 0.9 has no transfer. Its followers reject votes during the lease of a *committed* vote
+//! (`handle_vote_req`), so the owner must clear that lease:
 //!
-//! 1. It takes no more proposals and serves no more reads ([`Group::term`] is `None`), and waits until the target has its
-//!    whole log.
-//! 2. It yields: from here on this leadership speaks for nothing, whatever happens ([`super::super::lease`]).
-//! 3. It asks the other voters to adopt an uncommitted vote above its own ([`Ask::Release`]), and does so itself, which
-//!    ends its leadership. No lease is left.
-//! 4. It asks the target to campaign at once ([`Ask::TakeOver`]).
+//! 1. It stops serving ([`Group::term`] is `None`) and waits until the target has its whole log.
+//! 2. It gives up its lease permanently ([`super::super::lease`]).
+//! 3. It and the other voters adopt a higher, uncommitted vote ([`RaftRequest::Release`]), which
+//!    ends its leadership.
+//! 4. It tells the target to campaign immediately ([`RaftRequest::TakeOver`]).
 //!
-//! Why this is safe: the target is elected by a majority like anybody else, and only with a log as long as that of each
-//! of its voters, so nothing committed is lost. A lease is a promise to one owner; the promise is given back by that owner
-//! itself, before anybody acts on it. If messages are lost after step 2, the shard is without an owner until some member
-//! campaigns, this one among them.
+//! No commit is lost, because the target wins a normal election with the usual log check. The lease
+//! is safe because its holder gives it up before any follower acts. If messages are lost after step
+//! 2, the shard has no owner until the next regular election.
 
 use std::{
     collections::BTreeSet,
@@ -30,17 +28,17 @@ use umbel_storage::crash;
 
 use super::{
     Group,
-    members::{ChangeError, Progressing},
+    members::{ChangeError, ReplicationProgress},
 };
 use crate::{
     metrics as names,
     raft::{
-        mux::{Lost, Mux},
-        rpc::{Answer, Ask},
+        mux::{CallError, Mux},
+        rpc::{RaftRequest, RaftResponse},
     },
 };
 
-/// Lets proposals in again when a transfer ends.
+/// Allows proposals again when dropped.
 pub(super) struct Fence<'a>(&'a Group);
 
 impl Drop for Fence<'_> {
@@ -50,14 +48,14 @@ impl Drop for Fence<'_> {
 }
 
 impl Group {
-    /// Takes no proposals until the fence is dropped.
+    /// Rejects proposals until the guard is dropped.
     pub(super) fn fence(&self) -> Fence<'_> {
         self.fenced.store(true, Ordering::Release);
         Fence(self)
     }
 
-    /// Makes another voter the owner. Until it is, proposals are refused; an error says that nothing has changed, or
-    /// that nobody knows yet who comes next.
+    /// Transfers ownership to another voter, rejecting proposals meanwhile. After an error, either
+    /// nothing changed or the next owner is not yet known.
     pub(crate) async fn transfer(self: &Arc<Self>, to: NodeId) -> Result<(), ChangeError> {
         let _only = self
             .changing
@@ -66,13 +64,14 @@ impl Group {
         self.hand_over(to).await
     }
 
-    /// Makes any other voter that has caught up and has room the owner. Where most members have none the shard stays, and is
-    /// read: nobody could commit anything there, and a new owner serves nothing before it has.
-    pub(crate) async fn leave(self: Arc<Self>) {
+    /// Transfers ownership to any caught-up voter with disk space. Without a quorum that has space,
+    /// the shard stays here and remains readable, because a new owner cannot serve before its first
+    /// commit.
+    pub(crate) async fn transfer_to_any(self: Arc<Self>) {
         let Some(members) = self.members() else {
             return;
         };
-        let roomy = self.with_room(&members.voters).await;
+        let roomy = self.voters_with_space(&members.voters).await;
         if roomy.len() * 2 <= members.voters.len() {
             return;
         }
@@ -86,31 +85,34 @@ impl Group {
         }
     }
 
-    /// Who of the others has room for commands.
-    pub(super) async fn with_room(&self, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    /// Returns the other voters that have disk space for commands.
+    pub(super) async fn voters_with_space(&self, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let others = voters.iter().filter(|voter| voter.0 != self.node);
         let mut roomy = BTreeSet::new();
         for voter in others.copied() {
-            if self.has_room(voter).await {
+            if self.peer_has_space(voter).await {
                 roomy.insert(voter);
             }
         }
         roomy
     }
 
-    /// Earlier releases do not understand the question: their room is unknown, and they are tried.
-    async fn has_room(&self, heir: NodeId) -> bool {
+    /// Older releases do not support this request and are assumed to have space.
+    async fn peer_has_space(&self, heir: NodeId) -> bool {
         let Some(mux) = &self.mux else { return false };
         let within = self.config.election_min;
-        let asked = mux.ask(heir, self.id.0, &Ask::HasRoom, None, within);
+        let asked = mux.call(heir, self.id.0, &RaftRequest::HasRoom, None, within);
         let answer = asked.await;
-        if let Ok(Answer::Done(has_room)) = answer {
-            mux.told_room(heir, has_room);
+        if let Ok(RaftResponse::Done(has_room)) = answer {
+            mux.record_disk_space(heir, has_room);
         }
-        matches!(answer, Ok(Answer::Done(true)) | Err(Lost::Misfit))
+        matches!(
+            answer,
+            Ok(RaftResponse::Done(true)) | Err(CallError::UnexpectedResponse)
+        )
     }
 
-    /// The same, for who holds the lock already.
+    /// Performs a transfer. The caller must hold `changing`.
     pub(super) async fn hand_over(self: &Arc<Self>, to: NodeId) -> Result<(), ChangeError> {
         let outcome = self.try_hand_over(to).await;
         let result = if outcome.is_ok() { "done" } else { "failed" };
@@ -119,7 +121,7 @@ impl Group {
     }
 
     async fn try_hand_over(self: &Arc<Self>, to: NodeId) -> Result<(), ChangeError> {
-        let leader = self.speaks_as().ok_or_else(|| self.not_leader())?;
+        let leader = self.leased_leader().ok_or_else(|| self.not_leader())?;
         if to.0 == self.node {
             return Ok(());
         }
@@ -129,24 +131,24 @@ impl Group {
         if !members.voters.contains(&to) {
             return Err(ChangeError::NotMember(to));
         }
-        if !mux.reaches(to) {
+        if !mux.is_connected(to) {
             return Err(ChangeError::Unreachable(to));
         }
         let deadline = Instant::now() + self.config.changes.transfer;
-        // Without the fence first: the owner goes on while the target is still far behind.
+        // Keep serving while the target is still far behind.
         self.wait_caught_up(&[to], self.config.changes.lag_entries, deadline)
             .await?;
         self.wait_electable(&mux, to, deadline).await?;
         let fence = self.fence();
-        // A batch that was let in before the fence comes to its end first: the target has to have it too.
+        // Wait for the in-flight batch, which the target must also have.
         let written = tokio::time::timeout_at(deadline, self.writing.lock()).await;
         let _written = written.map_err(|_late| ChangeError::Busy)?;
         self.wait_caught_up(&[to], 0, deadline).await?;
-        if self.speaks_as() != Some(leader) {
+        if self.leased_leader() != Some(leader) {
             return Err(self.not_leader());
         }
         let vote = self.server.borrow().vote;
-        self.lease.yielded(leader);
+        self.lease.relinquish(leader);
         crash::point("transfer.yielded");
         let mut asked = JoinSet::new();
         let others = members
@@ -156,23 +158,23 @@ impl Group {
         for voter in others.copied() {
             let (mux, group, within) = (Arc::clone(&mux), self.id.0, self.config.heartbeat);
             asked.spawn(async move {
-                let ask = Ask::Release { vote: vote.into() };
-                mux.ask(voter, group, &ask, None, within).await
+                let ask = RaftRequest::Release { vote: vote.into() };
+                mux.call(voter, group, &ask, None, within).await
             });
         }
         while asked.join_next().await.is_some() {}
-        // Not waited for longer than that: a slow disk is a reason to hand over. The heir's vote ends this leadership too,
-        // and it speaks for nothing already.
+        // Wait only briefly, because a slow disk may be the reason for the transfer. The lease is
+        // already given up, and the target's election also ends this leadership.
         let group = Arc::clone(self);
-        let mut forgetting = tokio::spawn(async move { group.forget(leader).await });
+        let mut forgetting = tokio::spawn(async move { group.clear_leader(leader).await });
         drop(timeout(self.config.heartbeat, &mut forgetting).await);
         crash::point("transfer.forgotten");
-        let ask = Ask::TakeOver { vote: vote.into() };
+        let ask = RaftRequest::TakeOver { vote: vote.into() };
         let within = self.config.election_min;
-        let outcome = mux.ask(to, self.id.0, &ask, None, within).await;
+        let outcome = mux.call(to, self.id.0, &ask, None, within).await;
         drop(fence);
         match outcome {
-            Ok(Answer::Done(true)) => Ok(()),
+            Ok(RaftResponse::Done(true)) => Ok(()),
             Ok(_) => Err(ChangeError::Unreachable(to)),
             Err(error) => {
                 tracing::warn!(shard = %self.id, node = to.0, %error, "the new shard owner did not respond");
@@ -181,19 +183,19 @@ impl Group {
         }
     }
 
-    /// A member that was just started elects nobody and is elected by nobody for a moment ([`crate::rollback_guard`]): who gives its
-    /// leadership to it then leaves the shard without an owner.
+    /// Waits for the mutual boot check ([`crate::rollback_guard`]). A node that just started cannot
+    /// be elected before it, so a transfer would leave the shard without an owner.
     async fn wait_electable(
         &self,
         mux: &Mux,
         heir: NodeId,
         deadline: Instant,
     ) -> Result<(), ChangeError> {
-        while !mux.vouched().has_mutually(heir) {
+        while !mux.verified_peers().has_mutually(heir) {
             if Instant::now() >= deadline {
                 return Err(ChangeError::Unreachable(heir));
             }
-            if self.speaks_as().is_none() {
+            if self.leased_leader().is_none() {
                 return Err(self.not_leader());
             }
             sleep(self.config.heartbeat / 16).await;
@@ -211,14 +213,14 @@ impl Group {
         loop {
             let behind = {
                 let now = metrics.borrow_and_update();
-                let progress = Progressing::of(&now);
+                let progress = ReplicationProgress::new(&now);
                 nodes
                     .iter()
                     .find(|node| !progress.has_caught_up(**node, lag))
                     .copied()
             };
             let Some(behind) = behind else { return Ok(()) };
-            if self.speaks_as().is_none() {
+            if self.leased_leader().is_none() {
                 return Err(self.not_leader());
             }
             match tokio::time::timeout_at(deadline, metrics.changed()).await {

@@ -1,21 +1,21 @@
-//! What members of a group say to each other keeps its bytes: nodes of two releases replicate together.
+//! Golden tests that keep Raft RPCs compatible between releases.
 
 use super::*;
-use crate::wire::golden::keeps;
+use crate::wire::golden::assert_golden;
 
-const VOTE: VoteSeen = VoteSeen {
+const VOTE: WireVote = WireVote {
     term: 4,
     node: 2,
     committed: true,
 };
-const PLACE: Place = Place {
+const PLACE: WireLogId = WireLogId {
     term: 3,
     node: 1,
     index: 300,
 };
 
 #[test]
-fn questions_of_members_keep_their_bytes() {
+fn request_wire_format_is_stable() {
     let append = Append {
         vote: VOTE,
         prev: Some(PLACE),
@@ -23,44 +23,53 @@ fn questions_of_members_keep_their_bytes() {
         entries: vec![Bytes::from_static(b"ab")],
     };
     for (ask, golden) in [
-        (Ask::Append(append), "00040201010301fb2c010001026162"),
         (
-            Ask::Vote {
+            RaftRequest::Append(append),
+            "00040201010301fb2c010001026162",
+        ),
+        (
+            RaftRequest::Vote {
                 vote: VOTE,
                 last: None,
             },
             "0104020100",
         ),
-        (Ask::WouldVote { last: Some(PLACE) }, "02010301fb2c01"),
-        (Ask::Release { vote: VOTE }, "03040201"),
-        (Ask::TakeOver { vote: VOTE }, "04040201"),
-        (Ask::Speaks, "05"),
-        (Ask::Ready, "06"),
         (
-            Ask::Met {
+            RaftRequest::WouldVote { last: Some(PLACE) },
+            "02010301fb2c01",
+        ),
+        (RaftRequest::Release { vote: VOTE }, "03040201"),
+        (RaftRequest::TakeOver { vote: VOTE }, "04040201"),
+        (RaftRequest::Speaks, "05"),
+        (RaftRequest::Ready, "06"),
+        (
+            RaftRequest::Met {
                 met: Some(7),
                 yours: 8,
             },
             "07010708",
         ),
-        (Ask::HasRoom, "08"),
+        (RaftRequest::HasRoom, "08"),
     ] {
-        keeps(&ask, golden);
+        assert_golden(&ask, golden);
     }
 }
 
 #[test]
-fn answers_of_members_keep_their_bytes() {
+fn response_wire_format_is_stable() {
     for (answer, golden) in [
-        (Answer::Append(Appended::All), "0000"),
+        (RaftResponse::Append(AppendResult::All), "0000"),
         (
-            Answer::Append(Appended::UpTo(Some(PLACE))),
+            RaftResponse::Append(AppendResult::UpTo(Some(PLACE))),
             "0001010301fb2c01",
         ),
-        (Answer::Append(Appended::Conflict), "0002"),
-        (Answer::Append(Appended::HigherVote(VOTE)), "0003040201"),
+        (RaftResponse::Append(AppendResult::Conflict), "0002"),
         (
-            Answer::Vote {
+            RaftResponse::Append(AppendResult::HigherVote(VOTE)),
+            "0003040201",
+        ),
+        (
+            RaftResponse::Vote {
                 vote: VOTE,
                 granted: true,
                 last: Some(PLACE),
@@ -68,22 +77,22 @@ fn answers_of_members_keep_their_bytes() {
             "0104020101010301fb2c01",
         ),
         (
-            Answer::WouldVote {
+            RaftResponse::WouldVote {
                 yes: true,
                 after_millis: 300,
             },
             "0201fb2c01",
         ),
-        (Answer::Done(true), "0301"),
-        (Answer::NoGroup, "04"),
-        (Answer::NotUnderstood, "05"),
+        (RaftResponse::Done(true), "0301"),
+        (RaftResponse::NoGroup, "04"),
+        (RaftResponse::NotUnderstood, "05"),
     ] {
-        keeps(&answer, golden);
+        assert_golden(&answer, golden);
     }
 }
 
 #[test]
-fn a_frame_keeps_its_bytes() {
+fn frame_wire_format_is_stable() {
     let envelope = |answer| Envelope {
         id: 9,
         group: 3,

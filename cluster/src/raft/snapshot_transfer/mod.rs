@@ -1,9 +1,9 @@
-//! Snapshots on their way to a member, in pieces, over a connection of their own.
+//! Chunked snapshot transfer on a dedicated connection.
 //!
-//! The sender reads its file piece by piece and the receiver writes each to a file: nobody has the whole in memory. A
-//! snapshot has an id made of what it holds, and the receiver says how much of that id it has: a stream that breaks goes
-//! on where it was, and another sender with the same rows goes on for it. At the end every byte is checked, the file is
-//! synced, and openraft decides whether it is installed; only then does it take the older one's place.
+//! Both sides stream from and to files. A snapshot's ID is derived from its content, and the
+//! receiver reports how many bytes of that ID it has. An interrupted transfer can thus resume, even
+//! from another sender. The receiver then verifies and syncs the file. It replaces the old snapshot
+//! only if openraft installs it.
 
 pub(crate) mod receiver;
 
@@ -17,54 +17,53 @@ use bytes::Bytes;
 use openraft::{Snapshot, Vote, raft::SnapshotResponse};
 use serde::{Deserialize, Serialize};
 use umbel_core::ids::NodeId;
-use umbel_storage::{PeerError, log::GroupId, snapshot::Source, state::Mark};
+use umbel_storage::{PeerError, log::GroupId, snapshot::Source, state::AppliedMark};
 
-use super::{rpc::VoteSeen, types::Types};
+use super::{rpc::WireVote, types::Types};
 use crate::{
     link::{Service, Transport},
     wire,
 };
 
-/// Bytes of a piece: large enough to fill a connection, small enough to be sent again.
-const PIECE_BYTES: usize = 512 << 10;
-/// How long a piece may take to be written on the other side.
-const PIECE_WITHIN: Duration = Duration::from_secs(10);
-/// How long checking and installing may take: rows are written one by one.
-const INSTALL_WITHIN: Duration = Duration::from_mins(10);
-/// A piece that was lost is sent again so often before the stream is given up; openraft begins another soon.
+/// Chunk size: large enough to saturate a connection, small enough to resend.
+const CHUNK_BYTES: usize = 512 << 10;
+/// Timeout for sending and writing one chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for verification and installation, which writes rows one by one.
+const INSTALL_TIMEOUT: Duration = Duration::from_mins(10);
+/// Retries per chunk before the transfer fails. openraft starts another soon.
 const TRIES_MAX: u32 = 5;
-/// What is waited before a piece is sent again.
-const TRY_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Ask {
-    /// How much of it is there?
-    Begin(Which),
-    /// The next piece, with its checksum.
+enum TransferRequest {
+    /// Requests the resume offset.
+    Begin(SnapshotRef),
+    /// The next chunk and its checksum.
     Piece {
-        which: Which,
+        which: SnapshotRef,
         offset: u64,
         crc: u32,
         bytes: Bytes,
     },
-    /// That was all: install it, from the leader of that vote.
-    Finish { which: Which, vote: VoteSeen },
+    /// Ends the transfer and installs the snapshot under the leader's vote.
+    Finish { which: SnapshotRef, vote: WireVote },
 }
 
-/// A snapshot of a group.
+/// Identifies a snapshot.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Which {
+struct SnapshotRef {
     group: u64,
     id: u64,
     length: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Answer {
-    /// So many bytes are there.
+enum TransferResponse {
+    /// Number of bytes received.
     Have(u64),
-    /// It is dealt with; the receiver's vote, which may be another leader's.
-    Done(VoteSeen),
+    /// The snapshot was processed. Carries the receiver's vote, which may name another leader.
+    Done(WireVote),
 }
 
 /// Sends a snapshot and waits until it is installed.
@@ -82,7 +81,7 @@ pub(crate) async fn send(
         let source = Arc::clone(&source);
         blocking(move || source.mark()).await?
     };
-    let which = Which {
+    let which = SnapshotRef {
         group,
         id: id_of(&mark.map_err(|error| error.to_string())?, source.length()),
         length: source.length(),
@@ -94,19 +93,19 @@ pub(crate) async fn send(
         "sending a snapshot"
     );
     let sender = Sender { transport, to };
-    sender.pieces(which, &source).await?;
+    sender.send_chunks(which, &source).await?;
     let vote = vote.into();
     match sender
-        .ask(&Ask::Finish { which, vote }, INSTALL_WITHIN)
+        .call(&TransferRequest::Finish { which, vote }, INSTALL_TIMEOUT)
         .await?
     {
-        Answer::Done(vote) => Ok(SnapshotResponse::new(vote.into())),
-        Answer::Have(_) => Err("the receiver has an incomplete snapshot".to_owned()),
+        TransferResponse::Done(vote) => Ok(SnapshotResponse::new(vote.into())),
+        TransferResponse::Have(_) => Err("the receiver has an incomplete snapshot".to_owned()),
     }
 }
 
-/// The same rows at the same place of the log make the same snapshot, whoever took it.
-fn id_of(mark: &Mark, length: u64) -> u64 {
+/// Derives an ID that is equal on all nodes for the same rows at the same index.
+fn id_of(mark: &AppliedMark, length: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
     (mark.index, mark.digest.0, &mark.meta, length).hash(&mut hasher);
     hasher.finish()
@@ -118,49 +117,56 @@ struct Sender {
 }
 
 impl Sender {
-    async fn pieces(&self, which: Which, source: &Arc<Source>) -> Result<(), String> {
+    async fn send_chunks(&self, which: SnapshotRef, source: &Arc<Source>) -> Result<(), String> {
         let (mut offset, mut tries) = (None, 0);
         loop {
             let outcome = match offset {
-                None => self.ask(&Ask::Begin(which), PIECE_WITHIN).await,
+                None => {
+                    self.call(&TransferRequest::Begin(which), CHUNK_TIMEOUT)
+                        .await
+                },
                 Some(offset) if offset >= which.length => return Ok(()),
-                Some(offset) => self.piece(which, source, offset).await,
+                Some(offset) => self.send_chunk(which, source, offset).await,
             };
             match outcome {
-                Ok(Answer::Have(here)) => {
+                Ok(TransferResponse::Have(here)) => {
                     (offset, tries) = (Some(here), 0);
                 },
-                Ok(Answer::Done(_)) => return Err("unexpected response".to_owned()),
+                Ok(TransferResponse::Done(_)) => return Err("unexpected response".to_owned()),
                 Err(error) if tries < TRIES_MAX => {
                     tracing::debug!(node = self.to.0, error, "resending a snapshot chunk");
                     tries += 1;
                     offset = None;
-                    tokio::time::sleep(TRY_AGAIN_AFTER).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 },
                 Err(error) => return Err(error),
             }
         }
     }
 
-    async fn piece(
+    async fn send_chunk(
         &self,
-        which: Which,
+        which: SnapshotRef,
         source: &Arc<Source>,
         offset: u64,
-    ) -> Result<Answer, String> {
+    ) -> Result<TransferResponse, String> {
         let source = Arc::clone(source);
-        let bytes = blocking(move || source.read_at(offset, PIECE_BYTES)).await?;
+        let bytes = blocking(move || source.read_at(offset, CHUNK_BYTES)).await?;
         let bytes = Bytes::from(bytes.map_err(|error| error.to_string())?);
-        let piece = Ask::Piece {
+        let piece = TransferRequest::Piece {
             which,
             offset,
             crc: crc32fast::hash(&bytes),
             bytes,
         };
-        self.ask(&piece, PIECE_WITHIN).await
+        self.call(&piece, CHUNK_TIMEOUT).await
     }
 
-    async fn ask(&self, ask: &Ask, within: Duration) -> Result<Answer, String> {
+    async fn call(
+        &self,
+        ask: &TransferRequest,
+        within: Duration,
+    ) -> Result<TransferResponse, String> {
         let body = wire::encode(ask);
         let answer = self.transport.request(self.to, Service::Bulk, body, within);
         let answer = answer.await.map_err(|error: PeerError| error.to_string())?;
@@ -179,26 +185,29 @@ async fn blocking<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::golden::keeps;
+    use crate::wire::golden::assert_golden;
 
     #[test]
-    fn what_is_said_about_snapshots_keeps_its_bytes() {
-        let which = Which {
+    fn snapshot_transfer_wire_format_is_stable() {
+        let which = SnapshotRef {
             group: 3,
             id: 300,
             length: 7,
         };
-        let vote = VoteSeen::from(Vote::new_committed(4, 2));
-        let piece = Ask::Piece {
+        let vote = WireVote::from(Vote::new_committed(4, 2));
+        let piece = TransferRequest::Piece {
             which,
             offset: 5,
             crc: 6,
             bytes: Bytes::from_static(b"ab"),
         };
-        keeps(&Ask::Begin(which), "0003fb2c0107");
-        keeps(&piece, "0103fb2c01070506026162");
-        keeps(&Ask::Finish { which, vote }, "0203fb2c0107040201");
-        keeps(&Answer::Have(5), "0005");
-        keeps(&Answer::Done(vote), "01040201");
+        assert_golden(&TransferRequest::Begin(which), "0003fb2c0107");
+        assert_golden(&piece, "0103fb2c01070506026162");
+        assert_golden(
+            &TransferRequest::Finish { which, vote },
+            "0203fb2c0107040201",
+        );
+        assert_golden(&TransferResponse::Have(5), "0005");
+        assert_golden(&TransferResponse::Done(vote), "01040201");
     }
 }

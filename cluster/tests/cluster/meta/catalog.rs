@@ -1,15 +1,15 @@
-//! The catalog in company: known everywhere, and kept when the node that decides dies.
+//! Catalog replication and leader failover.
 
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 use umbel_cluster::meta::{CatalogError, CatalogStore, MetaError};
 use umbel_core::{
-    catalog::{Catalog, Change, Conditions, Kind, Outcome, Rejected, Verb},
+    catalog::{Catalog, Change, ChangeError, Conditions, Kind, Outcome, Verb},
     ids::{Name, NodeId, ShardId},
 };
 
-use super::fixture::{World, until};
+use super::fixture::{TestCluster, until};
 
 fn name(text: &str) -> Name {
     Name::parse(text).expect(text)
@@ -36,8 +36,8 @@ fn spec(catalog: &CatalogStore, of: &str) -> Option<String> {
     })
 }
 
-pub(crate) async fn three() -> (World, [NodeId; 3]) {
-    let mut world = World::founded_by(env!("CARGO_PKG_VERSION")).await;
+pub(crate) async fn three_node_cluster() -> (TestCluster, [NodeId; 3]) {
+    let mut world = TestCluster::bootstrap_with_release(env!("CARGO_PKG_VERSION")).await;
     let all = [NodeId(1), world.join(2).await, world.join(3).await];
     until("three vote", || {
         let voters = world.voters(ShardId::META);
@@ -48,15 +48,18 @@ pub(crate) async fn three() -> (World, [NodeId; 3]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_made_on_one_node_is_known_on_all_and_its_older_revisions_too() {
-    let (mut world, all) = three().await;
+async fn changes_and_history_replicate_to_all_nodes() {
+    let (mut world, all) = three_node_cluster().await;
     let catalogs = all.map(|id| world.at(id).meta.catalog());
     let [one, two, three] = &catalogs;
     let made = one.change(change("a", described("1"))).await.unwrap();
     let Outcome::Created(first) = made else {
         panic!("{made:?}");
     };
-    assert!(spec(one, "a").is_some(), "who asked knows it at once");
+    assert!(
+        spec(one, "a").is_some(),
+        "the submitting node sees the change immediately"
+    );
     let mut heard = three.watch();
     let known = heard.wait_for(|revision| *revision >= first);
     timeout(Duration::from_secs(10), known)
@@ -72,29 +75,37 @@ async fn a_change_made_on_one_node_is_known_on_all_and_its_older_revisions_too()
             spec(catalog, "a").is_some_and(|spec| spec.contains('2'))
         })
         .await;
-        let older = catalog.older(Kind::Group, &name("a")).unwrap().unwrap();
+        let older = catalog
+            .older_revisions(Kind::Group, &name("a"))
+            .unwrap()
+            .unwrap();
         let older: Vec<_> = older.iter().map(|older| older.revision).collect();
         assert_eq!(older, [first]);
     }
     let refused = two.change(change("b", Verb::Delete)).await;
     assert!(matches!(
         refused,
-        Err(CatalogError::Rejected(Rejected::NotFound(..)))
+        Err(CatalogError::Rejected(ChangeError::NotFound(..)))
     ));
-    // A node that comes later reads everything at once.
+    // A node that joins later loads the whole catalog.
     let late = world.join(4).await;
     let late = world.at(late).meta.catalog();
     until("a newcomer knows it", || spec(&late, "a").is_some()).await;
     three.change(change("a", Verb::Delete)).await.unwrap();
     for catalog in catalogs.iter().chain([&late]) {
         until("it is gone everywhere", || spec(catalog, "a").is_none()).await;
-        assert!(catalog.older(Kind::Group, &name("a")).unwrap().is_none());
+        assert!(
+            catalog
+                .older_revisions(Kind::Group, &name("a"))
+                .unwrap()
+                .is_none()
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_asks_the_leader_first_knows_all_that_was_confirmed_anywhere() {
-    let (mut world, all) = three().await;
+async fn catch_up_sees_all_acknowledged_changes() {
+    let (mut world, all) = three_node_cluster().await;
     let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
     for number in 0..50 {
         let of = number.to_string();
@@ -121,12 +132,12 @@ async fn who_asks_the_leader_first_knows_all_that_was_confirmed_anywhere() {
     ));
 }
 
-/// G1: what was confirmed is there, whoever decided it.
+/// G1: acknowledged changes survive a leader change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
     const CHANGES: usize = 500;
-    let (mut world, all) = three().await;
-    until("somebody leads", || world.leader().is_some()).await;
+    let (mut world, all) = three_node_cluster().await;
+    until("a leader is elected", || world.leader().is_some()).await;
     let leader = world.leader().unwrap();
     let asker = all.into_iter().find(|id| *id != leader).unwrap();
     let catalog = Arc::new(world.at(asker).meta.catalog());
@@ -139,7 +150,7 @@ async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
                 .await
             {
                 Ok(Outcome::Created(_)) => confirmed.push(number),
-                // A second attempt found what the first had done, and is told what that was.
+                // A retry must return the outcome of the first attempt.
                 Ok(other) => panic!("{number}: {other:?}"),
                 Err(CatalogError::Meta(MetaError::NoQuorum | MetaError::Unknown)) => {},
                 Err(error) => panic!("{number}: {error}"),
@@ -147,7 +158,10 @@ async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
         }
         confirmed
     });
-    until("it is under way", || catalog.read(|known| known.len() > 50)).await;
+    until("the changes are in progress", || {
+        catalog.read(|known| known.len() > 50)
+    })
+    .await;
     assert!(!applying.is_finished());
     world.kill(leader).await;
     let confirmed = applying.await.unwrap();
@@ -169,8 +183,8 @@ async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_goes_with_a_user_goes_everywhere_in_one_change() {
-    let (world, all) = three().await;
+async fn deleting_a_user_cascades_in_one_change() {
+    let (world, all) = three_node_cluster().await;
     let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
     let make = |kind, of: &str, spec: &str| Change {
         kind,
@@ -192,18 +206,24 @@ async fn what_goes_with_a_user_goes_everywhere_in_one_change() {
     for catalog in [&one, &two, &three] {
         until("nothing is left", || catalog.read(Catalog::is_empty)).await;
     }
-    // Their numbers follow that of the user.
+    // The cascading deletions take the revisions after the user's.
     let next = three.change(change("a", described("1"))).await.unwrap();
     assert_eq!(next, Outcome::Created(revision + 4));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_has_one_sealing_key_which_newcomers_get_and_survivors_keep() {
-    let (mut world, all) = three().await;
+async fn one_encryption_key_is_shared_across_joins_and_failovers() {
+    let (mut world, all) = three_node_cluster().await;
     let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
-    assert!(one.known_sealing_key().is_none(), "nobody needed it yet");
-    let (first, second, third) =
-        tokio::join!(one.sealing_key(), two.sealing_key(), three.sealing_key());
+    assert!(
+        one.local_encryption_key().is_none(),
+        "the key is created on first use"
+    );
+    let (first, second, third) = tokio::join!(
+        one.encryption_key(),
+        two.encryption_key(),
+        three.encryption_key()
+    );
     let key = first.unwrap();
     assert_eq!(key.expose().len(), 32);
     assert_eq!(
@@ -213,10 +233,10 @@ async fn a_cluster_has_one_sealing_key_which_newcomers_get_and_survivors_keep() 
     let late = world.join(4).await;
     let late = world.at(late).meta.catalog();
     until("a newcomer knows it", || {
-        late.known_sealing_key().as_ref() == Some(&key)
+        late.local_encryption_key().as_ref() == Some(&key)
     })
     .await;
     let leader = world.leader().unwrap();
     world.kill(leader).await;
-    assert_eq!(late.sealing_key().await.unwrap(), key);
+    assert_eq!(late.encryption_key().await.unwrap(), key);
 }

@@ -1,4 +1,5 @@
-//! A cluster that makes itself: one node founds it, others join with tokens, and the meta room does the rest.
+//! Test cluster: one node bootstraps it, the others join with tokens, and the meta service places
+//! the shards.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,10 +11,10 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 use umbel_cluster::{
-    Config, Control, Owners, Shards, begin_life,
+    Config, Control, Owners, Shards, begin_boot,
     control::Kind,
     link::{Transport, memory::MemoryNet},
-    meta::{ClusterIdentity, JoinDesk, JoinToken, Meta, MetaConfig, ShardGroups, join},
+    meta::{ClusterIdentity, JoinHandler, JoinToken, Meta, MetaConfig, ShardGroups, join},
 };
 use umbel_core::{
     cluster::{Addresses, ClusterMap, Profile, Roles},
@@ -25,7 +26,7 @@ use umbel_storage::{
     memory::{MemoryLog, MemoryState},
 };
 
-pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) const HOUR: Duration = Duration::from_hours(1);
 pub(crate) const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 pub(crate) const SHARDS: u16 = 6;
@@ -44,13 +45,12 @@ pub(crate) struct Node {
     _control: Arc<Control>,
 }
 
-/// The cluster.
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     pub(crate) net: MemoryNet,
     folder: tempfile::TempDir,
     disks: BTreeMap<NodeId, Disk>,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
-    /// The release that all nodes say they run.
+    /// The release that all nodes report.
     release: &'static str,
 }
 
@@ -70,19 +70,19 @@ pub(crate) fn profile(place: u16) -> Profile {
 
 const OFF: &str = "off:1";
 
-/// Asks as a newcomer would, whose last seed is off: itself, for example.
-pub(crate) async fn ask(
-    desk: JoinDesk,
+/// Sends a join request with a seed list whose last entry is unreachable.
+pub(crate) async fn request_join(
+    desk: JoinHandler,
     data: PathBuf,
     token: &JoinToken,
     place: u16,
 ) -> Result<ClusterIdentity, String> {
-    ask_as(profile(place), desk, data, token).await
+    request_join_as(profile(place), desk, data, token).await
 }
 
-async fn ask_as(
+async fn request_join_as(
     profile: Profile,
-    desk: JoinDesk,
+    desk: JoinHandler,
     data: PathBuf,
     token: &JoinToken,
 ) -> Result<ClusterIdentity, String> {
@@ -100,14 +100,14 @@ async fn ask_as(
     joined.map_err(|error| error.to_string())
 }
 
-impl World {
-    /// One node that founds a cluster.
-    pub(crate) async fn founded() -> Self {
-        Self::founded_by("test").await
+impl TestCluster {
+    /// Bootstraps a one-node cluster.
+    pub(crate) async fn bootstrap() -> Self {
+        Self::bootstrap_with_release("test").await
     }
 
-    /// The same, where all nodes run this release.
-    pub(crate) async fn founded_by(release: &'static str) -> Self {
+    /// Bootstraps a cluster whose nodes report `release`.
+    pub(crate) async fn bootstrap_with_release(release: &'static str) -> Self {
         let mut world = Self {
             release,
             net: MemoryNet::new(),
@@ -119,12 +119,12 @@ impl World {
         let identity = ClusterIdentity::init(&data, NodeId(1), SHARDS, NOW).expect("founded");
         world.boot(&identity, 1).await;
         let first = world.at(NodeId(1));
-        first.shards.found().await.expect("founded");
+        first.shards.bootstrap().await.expect("founded");
         first.meta.ready().await;
         world
     }
 
-    /// A folder of a newcomer's own.
+    /// The data directory of a node.
     pub(crate) fn data(&self, place: u16) -> PathBuf {
         self.folder.path().join(place.to_string())
     }
@@ -138,13 +138,13 @@ impl World {
         Arc::clone(&self.disks.get(&id).expect("the node has a disk").log)
     }
 
-    /// A further node, through whichever runs.
+    /// Joins and starts another node.
     pub(crate) async fn join(&mut self, place: u16) -> NodeId {
-        let seed = self.nodes.values().next().expect("somebody runs");
-        let (meta, desk) = (Arc::clone(&seed.meta), seed.meta.join_desk());
+        let seed = self.nodes.values().next().expect("a node is running");
+        let (meta, desk) = (Arc::clone(&seed.meta), seed.meta.join_handler());
         let token = meta.create_token(HOUR).await.expect("a token");
-        let identity = ask_as(self.profile(place), desk, self.data(place), &token).await;
-        let identity = identity.expect("let in");
+        let identity = request_join_as(self.profile(place), desk, self.data(place), &token).await;
+        let identity = identity.expect("the join succeeds");
         let node = identity.node;
         self.boot(&identity, place).await;
         node
@@ -160,7 +160,9 @@ impl World {
     async fn boot(&mut self, identity: &ClusterIdentity, place: u16) {
         let id = identity.node;
         let disk = self.disks.entry(id).or_default().clone();
-        let boot = begin_life(disk.log.as_ref()).await.expect("a life begins");
+        let boot = begin_boot(disk.log.as_ref())
+            .await
+            .expect("the boot counter is stored");
         let mut config = Config::new(id, SHARDS);
         config.boot = Some(boot);
         let transport: Arc<dyn Transport> = self.net.node(id, boot);
@@ -180,7 +182,7 @@ impl World {
             profile,
             moving_max: 4,
             clock: Arc::new(|| NOW),
-            // A node that was removed says so; here it is killed anyway.
+            // Ignore fatal errors. The test kills removed nodes itself.
             fatal: Arc::new(drop),
         };
         let nodes = Arc::clone(&owners) as Arc<dyn Nodes>;
@@ -205,14 +207,14 @@ impl World {
         }
     }
 
-    /// Who leads the meta group.
+    /// The current meta leader.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let mut nodes = self.nodes.iter();
         let leads = nodes.find(|(_, node)| node.shards.term(ShardId::META).is_some());
         leads.map(|(id, _)| *id)
     }
 
-    /// The voters of a shard, as whoever owns it says, while they are not being changed.
+    /// The shard's voters according to its owner. `None` during a membership change.
     pub(crate) fn voters(&self, shard: ShardId) -> Option<BTreeSet<NodeId>> {
         let mut nodes = self.nodes.values();
         let owner = nodes.find(|node| node.shards.term(shard).is_some())?;
@@ -220,7 +222,7 @@ impl World {
         (!members.joint && members.learners.is_empty()).then_some(members.voters)
     }
 
-    /// Whether these nodes, and nobody else, hold every shard, and all have one map that says so.
+    /// Returns `true` if exactly these nodes host every shard and their maps agree.
     pub(crate) fn is_held_by(&self, nodes: &[NodeId]) -> bool {
         let wanted: BTreeSet<NodeId> = nodes.iter().copied().collect();
         let shards = || (0..SHARDS).map(ShardId);
@@ -235,11 +237,11 @@ impl World {
     }
 }
 
-/// Waits for a state.
+/// Polls until the condition holds.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "never: {what}");
+        assert!(begun.elapsed() < TEST_TIMEOUT, "never: {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The meta room in company: nodes that join, drain, leave and die, over a net in memory.
+//! Meta service tests in which nodes join, drain, leave and crash on an in-memory network.
 
 #![expect(
     clippy::indexing_slicing,
@@ -12,7 +12,7 @@ mod revocations;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use fixture::{HOUR, SHARDS, World, ask, until};
+use fixture::{HOUR, SHARDS, TestCluster, request_join, until};
 use umbel_core::{
     cluster::{Command, NodeState},
     ids::{NodeId, ShardId},
@@ -21,7 +21,7 @@ use umbel_storage::log::{GroupId, GroupLog as _};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_join_get_every_shard_and_the_same_map() {
-    let mut world = World::founded().await;
+    let mut world = TestCluster::bootstrap().await;
     let all = [NodeId(1), world.join(2).await, world.join(3).await];
     assert_eq!(all, [NodeId(1), NodeId(2), NodeId(3)]);
     until("all hold everything", || world.is_held_by(&all)).await;
@@ -31,7 +31,7 @@ async fn nodes_that_join_get_every_shard_and_the_same_map() {
             .is_some_and(|voters| voters.len() == 3)
     })
     .await;
-    // Each owns as many as the others, once they are given to whom they are meant for.
+    // Ownership is balanced once the transfers are done.
     until("owners are even", || {
         all.iter().all(|id| {
             let node = world.at(*id);
@@ -43,7 +43,7 @@ async fn nodes_that_join_get_every_shard_and_the_same_map() {
         })
     })
     .await;
-    // Who asks is not who decides.
+    // Submit on a follower.
     let other = all
         .into_iter()
         .find(|id| Some(*id) != world.leader())
@@ -55,7 +55,7 @@ async fn nodes_that_join_get_every_shard_and_the_same_map() {
 /// G12, F28: a drained node gives away everything; one that is removed does not come back, and its id is never used again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drained_node_holds_nothing_and_a_removed_one_is_gone() {
-    let mut world = World::founded().await;
+    let mut world = TestCluster::bootstrap().await;
     let (two, three) = (world.join(2).await, world.join(3).await);
     until("all hold everything", || {
         world.is_held_by(&[NodeId(1), two, three])
@@ -92,10 +92,10 @@ async fn a_drained_node_holds_nothing_and_a_removed_one_is_gone() {
     .await;
 }
 
-/// A removed node ends at once and votes no more: while a cluster grows, groups of two cannot do without either.
+/// A removed node stops voting immediately, and a group of two needs both voters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_a_group_needs_for_its_majority_is_not_removed_even_with_force() {
-    let mut world = World::founded().await;
+async fn a_node_needed_for_quorum_is_not_removed_even_with_force() {
+    let mut world = TestCluster::bootstrap().await;
     let one = NodeId(1);
     let two = world.join(2).await;
     until("two vote", || world.is_held_by(&[one, two])).await;
@@ -114,13 +114,16 @@ async fn a_node_that_a_group_needs_for_its_majority_is_not_removed_even_with_for
     .await;
     meta.command(remove()).await.unwrap();
     world.kill(two).await;
-    until("the others go on", || world.is_held_by(&[one, three])).await;
+    until("the other nodes hold all shards", || {
+        world.is_held_by(&[one, three])
+    })
+    .await;
 }
 
-/// `umbel ctl drain --wait` looks at once, on the node it asked.
+/// `umbel ctl drain --wait` immediately reads from the node that it sent the command to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_had_a_command_decided_knows_what_it_did() {
-    let mut world = World::founded().await;
+async fn a_command_is_visible_on_the_submitting_node() {
+    let mut world = TestCluster::bootstrap().await;
     let all = [NodeId(1), world.join(2).await, world.join(3).await];
     until("all hold everything", || world.is_held_by(&all)).await;
     let leader = world.leader().unwrap();
@@ -130,7 +133,7 @@ async fn who_had_a_command_decided_knows_what_it_did() {
             let state = || meta.map().nodes[&node].state;
             meta.command(Command::Drain { node }).await.unwrap();
             assert_ne!(state(), NodeState::Active);
-            // Already so: nothing is written.
+            // A no-op writes nothing.
             meta.command(Command::Drain { node }).await.unwrap();
             meta.command(Command::Undrain { node }).await.unwrap();
             assert_eq!(state(), NodeState::Active);
@@ -138,10 +141,10 @@ async fn who_had_a_command_decided_knows_what_it_did() {
     }
 }
 
-/// F28: the leader of the meta group dies while shards move; whoever leads next goes on.
+/// F28: the meta leader dies during a rebalance, and the next leader completes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_move_is_finished_by_the_next_leader() {
-    let mut world = World::founded().await;
+    let mut world = TestCluster::bootstrap().await;
     let (two, three) = (world.join(2).await, world.join(3).await);
     until("all hold everything", || {
         world.is_held_by(&[NodeId(1), two, three])
@@ -159,10 +162,10 @@ async fn an_interrupted_move_is_finished_by_the_next_leader() {
             .any(|shard| *shard != ShardId::META)
     })
     .await;
-    until("somebody leads", || world.leader().is_some()).await;
+    until("a leader is elected", || world.leader().is_some()).await;
     let leader = world.leader().unwrap();
     world.kill(leader).await;
-    // Whoever died keeps its place, unless it was the one that was to give it away.
+    // The dead node stays a voter unless it was the one being drained.
     let wanted = BTreeSet::from([NodeId(1), two, four]);
     until("every shard is where it should be", || {
         shards().all(|shard| world.voters(shard).as_ref() == Some(&wanted))
@@ -170,10 +173,10 @@ async fn an_interrupted_move_is_finished_by_the_next_leader() {
     .await;
 }
 
-/// A node that moved and finds the leader no more: whoever it finds passes on where it is.
+/// A peer forwards the address report of a node that cannot reach the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_new_address_of_a_node_reaches_a_leader_that_it_cannot_reach() {
-    let mut world = World::founded().await;
+    let mut world = TestCluster::bootstrap().await;
     let all = [NodeId(1), world.join(2).await, world.join(3).await];
     until("all hold everything", || world.is_held_by(&all)).await;
     let leader = world.leader().unwrap();
@@ -190,18 +193,18 @@ async fn the_new_address_of_a_node_reaches_a_leader_that_it_cannot_reach() {
     .await;
 }
 
-/// T33: a token lets one key in, and that key again when its answer was lost.
+/// T33: a token admits one key, and a retry with that key is idempotent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_is_good_for_one_node_and_a_lost_answer_burns_nothing() {
-    let world = World::founded().await;
+async fn a_token_admits_one_node_and_survives_a_lost_response() {
+    let world = TestCluster::bootstrap().await;
     let meta = &world.at(NodeId(1)).meta;
-    let desk = meta.join_desk();
+    let desk = meta.join_handler();
     let token = meta.create_token(HOUR).await.unwrap();
     let text = token.to_string();
     assert_eq!(text.parse(), Ok(token.clone()));
     assert!(!format!("{token:?}").contains(text.rsplit('.').next().unwrap()));
-    // The first answer is lost on its way.
-    let lost: umbel_cluster::meta::JoinDesk = {
+    // The first response is lost.
+    let lost: umbel_cluster::meta::JoinHandler = {
         let desk = Arc::clone(&desk);
         Arc::new(move |from, body| {
             let answered = desk(from, body);
@@ -211,19 +214,19 @@ async fn a_token_is_good_for_one_node_and_a_lost_answer_burns_nothing() {
             })
         })
     };
-    let first = ask(lost, world.data(2), &token, 2).await;
+    let first = request_join(lost, world.data(2), &token, 2).await;
     assert!(first.unwrap_err().contains("the link broke"));
-    let again = ask(Arc::clone(&desk), world.data(2), &token, 2)
+    let again = request_join(Arc::clone(&desk), world.data(2), &token, 2)
         .await
         .unwrap();
     assert_eq!(again.node, NodeId(2));
     assert_eq!(meta.map().counters.next_node, 3);
-    // Another key, a wrong secret: the same words.
-    let used = ask(Arc::clone(&desk), world.data(3), &token, 3)
+    // Another key and a wrong secret produce the same error.
+    let used = request_join(Arc::clone(&desk), world.data(3), &token, 3)
         .await
         .unwrap_err();
     let wrong = text.replace(text.rsplit('.').next().unwrap(), &"A".repeat(43));
-    let wrong = ask(desk, world.data(4), &wrong.parse().unwrap(), 4)
+    let wrong = request_join(desk, world.data(4), &wrong.parse().unwrap(), 4)
         .await
         .unwrap_err();
     assert_eq!(used, wrong);
@@ -231,13 +234,13 @@ async fn a_token_is_good_for_one_node_and_a_lost_answer_burns_nothing() {
     assert_eq!(meta.map().counters.next_node, 3);
 }
 
-/// F28: a decision whose asker went away, or whose outcome was lost, is still on its way. The next one must know of it: or
-/// two nodes get one id.
+/// F28: a canceled or in-doubt decision may still commit. The next one must see it, or two nodes
+/// get the same ID.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_decision_that_nobody_waits_for_is_known_to_the_next_one() {
-    let world = World::founded().await;
+async fn a_canceled_decision_is_visible_to_the_next_one() {
+    let world = TestCluster::bootstrap().await;
     let first = world.at(NodeId(1));
-    let desk = first.meta.join_desk();
+    let desk = first.meta.join_handler();
     let tokens = [
         first.meta.create_token(HOUR).await.unwrap(),
         first.meta.create_token(HOUR).await.unwrap(),
@@ -248,13 +251,13 @@ async fn a_decision_that_nobody_waits_for_is_known_to_the_next_one() {
     log.hold();
     let (data, token) = (world.data(2), tokens[0].clone());
     let asks = Arc::clone(&desk);
-    let lost = tokio::spawn(async move { ask(asks, data, &token, 2).await });
-    until("the first is on its way", || end() > before).await;
+    let lost = tokio::spawn(async move { request_join(asks, data, &token, 2).await });
+    until("the first decision is in flight", || end() > before).await;
     lost.abort();
     drop(lost.await);
     let (data, token) = (world.data(3), tokens[1].clone());
     let asks = Arc::clone(&desk);
-    let second = tokio::spawn(async move { ask(asks, data, &token, 3).await });
+    let second = tokio::spawn(async move { request_join(asks, data, &token, 3).await });
     until("the second waits behind it", || {
         let meta = first.shards.status().into_iter();
         let mut meta = meta.filter(|status| status.shard == ShardId::META);
@@ -263,7 +266,9 @@ async fn a_decision_that_nobody_waits_for_is_known_to_the_next_one() {
     .await;
     log.release();
     let second = second.await.unwrap().unwrap();
-    let first_again = ask(desk, world.data(2), &tokens[0], 2).await.unwrap();
+    let first_again = request_join(desk, world.data(2), &tokens[0], 2)
+        .await
+        .unwrap();
     assert_eq!((first_again.node, second.node), (NodeId(2), NodeId(3)));
     let counters = first.meta.map().counters;
     assert_eq!(counters.next_node, 4);

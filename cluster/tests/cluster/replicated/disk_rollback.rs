@@ -1,38 +1,35 @@
-//! Disks that go back in time, or are wiped (fault F16).
+//! Rolled-back and wiped disks (fault F16).
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 use umbel_storage::Ledger;
 
-use super::fixture::{Disk, SHARD, World, node, set, until};
+use super::fixture::{Disk, SHARD, TestCluster, node, set, until};
 
-/// A follower is stopped, its disk replaced by `older`, and started while the other follower is away; then only the
-/// owner is taken away: the follower must not make an owner of itself, or of one that knows less.
-#[expect(
-    clippy::cognitive_complexity,
-    reason = "one story, told from its beginning to its end"
-)]
-async fn a_follower_comes_back_with(older: impl FnOnce(&mut World, u64) -> Disk, wiped: bool) {
-    let mut world = World::of(3, 1).await;
+/// Rolls a follower's disk back to `older` and isolates the owner. The follower and the lagging
+/// third replica must not elect an owner.
+#[expect(clippy::cognitive_complexity, reason = "one sequential scenario")]
+async fn roll_back_follower(older: impl FnOnce(&mut TestCluster, u64) -> Disk, wiped: bool) {
+    let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "old").await;
-    let (owner, _) = world.served(SHARD).await;
+    let (owner, _) = world.wait_for_owner(SHARD).await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != owner).collect();
     let (back, away) = (others[0], others[1]);
-    world.has(back, SHARD, "a", "old").await;
-    world.has(away, SHARD, "a", "old").await;
+    world.wait_for_value(back, SHARD, "a", "old").await;
+    world.wait_for_value(away, SHARD, "a", "old").await;
     let disk = older(&mut world, back);
 
-    // A later life, which the others meet.
+    // Restart, so that the peers record a later boot.
     world.kill(back).await;
     world.boot(back).await;
     world.put(SHARD, "a", "newer").await;
-    world.has(back, SHARD, "a", "newer").await;
+    world.wait_for_value(back, SHARD, "a", "newer").await;
     sleep(Duration::from_millis(500)).await;
-    // Acknowledged by the owner and the one that will forget it.
+    // Only the owner and the node to be rolled back acknowledge this write.
     world.kill(away).await;
     world.put(SHARD, "a", "acknowledged").await;
-    let (owner, _) = world.served(SHARD).await;
+    let (owner, _) = world.wait_for_owner(SHARD).await;
     world.kill(back).await;
     *world.disk(back) = disk;
     world
@@ -55,8 +52,8 @@ async fn a_follower_comes_back_with(older: impl FnOnce(&mut World, u64) -> Disk,
     }
     world.net.heal();
     world.put(SHARD, "b", "after").await;
-    world.has(back, SHARD, "b", "after").await;
-    let (owner, _) = world.served(SHARD).await;
+    world.wait_for_value(back, SHARD, "b", "after").await;
+    let (owner, _) = world.wait_for_owner(SHARD).await;
     assert_eq!(
         world.get(owner, SHARD, "a").as_deref(),
         Some("acknowledged")
@@ -68,31 +65,31 @@ async fn a_follower_comes_back_with(older: impl FnOnce(&mut World, u64) -> Disk,
     })
     .await;
     world.kill(owner).await;
-    let (next, _) = world.served(SHARD).await;
+    let (next, _) = world.wait_for_owner(SHARD).await;
     assert_eq!(world.get(next, SHARD, "a").as_deref(), Some("acknowledged"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn f16_a_disk_restored_to_an_older_copy_may_not_vote_until_it_has_caught_up() {
-    let older = |world: &mut World, id: u64| {
+    let older = |world: &mut TestCluster, id: u64| {
         let disk = world.disk(id);
         Disk {
             log: std::sync::Arc::new(disk.log.crash_copy()),
             state: std::sync::Arc::new(disk.state.crash_copy()),
         }
     };
-    a_follower_comes_back_with(older, false).await;
+    roll_back_follower(older, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn f16_a_wiped_disk_under_an_old_name_may_not_vote_until_it_has_caught_up() {
-    a_follower_comes_back_with(|_, _| Disk::default(), true).await;
+    roll_back_follower(|_, _| Disk::default(), true).await;
 }
 
-/// The disk is from before others were let in: it remembers this node as the only voter, and would let it serve alone.
+/// The disk predates the other members, so it lists this node as the sole voter.
 #[tokio::test(flavor = "multi_thread")]
 async fn f16_a_disk_from_before_the_others_does_not_let_its_node_serve_alone() {
-    let mut world = World::of(1, 1).await;
+    let mut world = TestCluster::new(1, 1).await;
     world.put(SHARD, "a", "old").await;
     let old = {
         let disk = world.disk(1);
@@ -111,25 +108,25 @@ async fn f16_a_disk_from_before_the_others_does_not_let_its_node_serve_alone() {
         .shards
         .change_members(SHARD, set(&[1, 2, 3]), set(&[]));
     changed.await.expect("members change");
-    // A later life, which the others meet.
+    // Restart, so that the peers record a later boot.
     world.kill(1).await;
     world.boot(1).await;
     world.put(SHARD, "a", "newer").await;
     for id in 1..=3 {
-        world.has(id, SHARD, "a", "newer").await;
+        world.wait_for_value(id, SHARD, "a", "newer").await;
     }
     sleep(Duration::from_millis(500)).await;
-    // It comes back with the old disk, and speaks with one of the others only, who has nothing to send it.
+    // The node returns with the old disk and can reach only a follower.
     world.kill(1).await;
     world.put(SHARD, "a", "acknowledged").await;
-    let (owner, _) = world.served(SHARD).await;
+    let (owner, _) = world.wait_for_owner(SHARD).await;
     let other = if owner == 2 { 3 } else { 2 };
     *world.disk(1) = old;
     world
         .net
         .partition(&[&[node(owner)], &[node(1), node(other)]]);
     world.boot(1).await;
-    until("it has heard of its later life", || {
+    until("the rollback is detected", || {
         let status = world.at(1).shards.status();
         status.first()?.probation.then_some(())
     })
@@ -142,7 +139,7 @@ async fn f16_a_disk_from_before_the_others_does_not_let_its_node_serve_alone() {
         );
         sleep(Duration::from_millis(50)).await;
     }
-    // Nor after another start.
+    // Probation survives a restart.
     world.kill(1).await;
     world.boot(1).await;
     for _ in 0..20 {
@@ -150,7 +147,7 @@ async fn f16_a_disk_from_before_the_others_does_not_let_its_node_serve_alone() {
         sleep(Duration::from_millis(50)).await;
     }
     world.net.heal();
-    world.has(1, SHARD, "a", "acknowledged").await;
+    world.wait_for_value(1, SHARD, "a", "acknowledged").await;
     until("probation ends", || {
         let status = world.at(1).shards.status();
         (!status.first()?.probation).then_some(())
@@ -158,10 +155,10 @@ async fn f16_a_disk_from_before_the_others_does_not_let_its_node_serve_alone() {
     .await;
 }
 
-/// The same of a shard that nobody else has: after a look around it is served again.
+/// A rolled-back sole voter resumes after confirming that no peer has a replica.
 #[tokio::test(flavor = "multi_thread")]
-async fn f16_an_only_voter_whose_disk_went_back_serves_again_when_nobody_has_more() {
-    let mut world = World::of(1, 1).await;
+async fn f16_a_rolled_back_sole_voter_resumes_if_no_peer_has_a_replica() {
+    let mut world = TestCluster::new(1, 1).await;
     world.put(SHARD, "a", "old").await;
     let old = {
         let disk = world.disk(1);
@@ -177,7 +174,7 @@ async fn f16_an_only_voter_whose_disk_went_back_serves_again_when_nobody_has_mor
     world.kill(1).await;
     *world.disk(1) = old;
     world.boot(1).await;
-    until("it has heard of its later life", || {
+    until("the rollback is detected", || {
         let status = world.at(1).shards.status();
         let status = status.first()?;
         (status.probation || world.at(1).shards.term(SHARD).is_none()).then_some(())

@@ -1,4 +1,4 @@
-//! A cluster in one process: its net, its disks, and what a test asks of it.
+//! In-process test cluster with a simulated network and disks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,16 +9,16 @@ use std::{
 
 use tokio::time::{Instant, sleep, timeout};
 use umbel_cluster::{
-    Changed, Config, Control, Owners, Shards, begin_life,
+    Changed, Config, Control, Owners, Shards, begin_boot,
     link::{Transport, memory::MemoryNet},
 };
 use umbel_core::ids::{NodeId, ShardId, Term};
 use umbel_storage::{
-    Ledger, Refusal, Table, Write,
+    Ledger, ProposeError, Table, Write,
     memory::{MemoryLog, MemoryState},
 };
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const SHARD: ShardId = ShardId(0);
 
 /// A node's disk, which outlives its process.
@@ -35,8 +35,7 @@ pub(crate) struct Node {
     _control: Arc<Control>,
 }
 
-/// The cluster.
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     pub(crate) net: MemoryNet,
     pub(crate) shards: u16,
     disks: BTreeMap<NodeId, Disk>,
@@ -52,9 +51,9 @@ pub(crate) fn set(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
-impl World {
+impl TestCluster {
     /// Nodes 1 to `nodes`, each of which votes in every shard; node 1 owns them all.
-    pub(crate) async fn of(nodes: u64, shards: u16) -> Self {
+    pub(crate) async fn new(nodes: u64, shards: u16) -> Self {
         Self::with(nodes, shards, |_| {}).await
     }
 
@@ -78,7 +77,7 @@ impl World {
         for id in 1..=nodes {
             world.boot(id).await;
         }
-        world.at(1).shards.found().await.expect("founded");
+        world.at(1).shards.bootstrap().await.expect("founded");
         world.at(1).shards.settled().await;
         let all: Vec<u64> = (1..=nodes).collect();
         for shard in (0..shards).map(ShardId) {
@@ -102,7 +101,9 @@ impl World {
     pub(crate) async fn boot(&mut self, id: u64) {
         let id = node(id);
         let disk = self.disks.entry(id).or_default().clone();
-        let boot = begin_life(disk.log.as_ref()).await.expect("a life begins");
+        let boot = begin_boot(disk.log.as_ref())
+            .await
+            .expect("the boot counter is stored");
         let mut config = Config::new(id, self.shards);
         config.boot = Some(boot);
         (self.adjust)(&mut config);
@@ -139,12 +140,13 @@ impl World {
             return;
         };
         if let Some(disk) = self.disks.get_mut(&id) {
-            // The state first: what runs on may still append, and rows are never ahead of the log.
+            // Copy the state first: running tasks may still append, and the state must not be ahead
+            // of the log.
             let state = Arc::new(disk.state.crash_copy());
             let log = Arc::new(disk.log.crash_copy());
             *disk = Disk { log, state };
         }
-        // What is still running of it writes to a disk that nobody reads any more.
+        // Its remaining tasks write to the discarded disk.
         drop(running.owners);
         tokio::spawn(async move { running.shards.shutdown().await });
     }
@@ -161,8 +163,8 @@ impl World {
         self.nodes.keys().map(|id| id.0).collect()
     }
 
-    /// Who serves a shard now; at most one may.
-    pub(crate) fn server(&self, shard: ShardId) -> Option<(u64, Term)> {
+    /// Returns the current owner and asserts that there is at most one.
+    pub(crate) fn current_owner(&self, shard: ShardId) -> Option<(u64, Term)> {
         let serving: Vec<_> = self
             .nodes
             .iter()
@@ -172,25 +174,25 @@ impl World {
         serving.first().copied()
     }
 
-    /// Waits for somebody to serve a shard.
-    pub(crate) async fn served(&self, shard: ShardId) -> (u64, Term) {
-        until("somebody serves the shard", || self.server(shard)).await
+    /// Waits until the shard has an owner.
+    pub(crate) async fn wait_for_owner(&self, shard: ShardId) -> (u64, Term) {
+        until("the shard has an owner", || self.current_owner(shard)).await
     }
 
-    /// Writes a key wherever the shard is served, until that is acknowledged. What is unknown is written again.
+    /// Writes a key on the current owner, retrying until it is acknowledged.
     pub(crate) async fn put(&self, shard: ShardId, key: &str, value: &str) {
         let begun = Instant::now();
         loop {
-            if let Some((owner, term)) = self.server(shard) {
+            if let Some((owner, term)) = self.current_owner(shard) {
                 let writes = vec![Write::put(Table::Device, key, value.into())];
                 let receipt = self.at(owner).shards.propose(shard, term, writes);
-                match timeout(PATIENCE, receipt).await.expect("answered") {
+                match timeout(TEST_TIMEOUT, receipt).await.expect("answered") {
                     Ok(()) => return,
-                    Err(Refusal::NotOwner | Refusal::Unknown | Refusal::Busy) => {},
+                    Err(ProposeError::NotOwner | ProposeError::Unknown | ProposeError::Busy) => {},
                     Err(other) => panic!("refused: {other}"),
                 }
             }
-            assert!(begun.elapsed() < PATIENCE, "nobody takes {key}");
+            assert!(begun.elapsed() < TEST_TIMEOUT, "nobody takes {key}");
             sleep(Duration::from_millis(5)).await;
         }
     }
@@ -204,7 +206,7 @@ impl World {
     }
 
     /// Waits until a node has a value.
-    pub(crate) async fn has(&self, id: u64, shard: ShardId, key: &str, value: &str) {
+    pub(crate) async fn wait_for_value(&self, id: u64, shard: ShardId, key: &str, value: &str) {
         until(&format!("node {id} has {key} = {value}"), || {
             (self.get(id, shard, key).as_deref() == Some(value)).then_some(())
         })
@@ -212,7 +214,7 @@ impl World {
     }
 }
 
-/// Waits for something to be there.
+/// Polls until `look` returns a value.
 pub(crate) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let looking = async {
         loop {
@@ -226,6 +228,6 @@ pub(crate) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) ->
 }
 
 pub(crate) async fn within<T>(what: &str, doing: impl Future<Output = T>) -> T {
-    let done = timeout(PATIENCE, doing).await;
+    let done = timeout(TEST_TIMEOUT, doing).await;
     done.unwrap_or_else(|_| panic!("not in time: {what}"))
 }

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 use umbel_cluster::link::{Limits, Timing, memory::MemoryNet};
 use umbel_core::ids::ShardId;
 
-use super::fixture::{SHARD, World, node, until};
+use super::fixture::{SHARD, TestCluster, node, until};
 
 const KILLS: usize = 60;
 const SHARDS: u16 = 16;
@@ -16,9 +16,9 @@ fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     sorted[at]
 }
 
-async fn spread(world: &World) {
+async fn spread(world: &TestCluster) {
     for shard in (0..world.shards).map(ShardId) {
-        let (owner, _) = world.served(shard).await;
+        let (owner, _) = world.wait_for_owner(shard).await;
         let to = u64::from(shard.0) % 3 + 1;
         if owner != to {
             drop(world.at(owner).shards.transfer(shard, node(to)).await);
@@ -30,15 +30,19 @@ async fn spread(world: &World) {
 #[ignore = "a measurement of minutes"]
 async fn failover() {
     let net = MemoryNet::with(Limits::default(), Timing::default());
-    let mut world = World::over(net, 3, SHARDS, |_| {}).await;
+    let mut world = TestCluster::over(net, 3, SHARDS, |_| {}).await;
     let mut took = Vec::new();
     for kill in 0..KILLS {
         spread(&world).await;
         world.put(SHARD, "a", &kill.to_string()).await;
-        let (owner, _) = world.served(SHARD).await;
+        let (owner, _) = world.wait_for_owner(SHARD).await;
         let shards: Vec<ShardId> = (0..SHARDS)
             .map(ShardId)
-            .filter(|shard| world.server(*shard).is_some_and(|(id, _)| id == owner))
+            .filter(|shard| {
+                world
+                    .current_owner(*shard)
+                    .is_some_and(|(id, _)| id == owner)
+            })
             .collect();
         let begun = Instant::now();
         world.kill(owner).await;
@@ -47,7 +51,9 @@ async fn failover() {
             took.push(begun.elapsed());
         }
         world.boot(owner).await;
-        world.has(owner, SHARD, "after", &kill.to_string()).await;
+        world
+            .wait_for_value(owner, SHARD, "after", &kill.to_string())
+            .await;
     }
     took.sort_unstable();
     println!(
@@ -60,7 +66,7 @@ async fn failover() {
     );
 }
 
-/// What this process has used: user and system time, in hundredths of a second.
+/// User and system CPU time of this process, at 10 ms resolution.
 fn cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("readable");
     let (_, fields) = stat.rsplit_once(')').expect("a name in parentheses");
@@ -78,7 +84,7 @@ fn cpu() -> Duration {
 async fn idle() {
     for shards in [16, 64, 256] {
         let net = MemoryNet::with(Limits::default(), Timing::default());
-        let world = World::over(net, 3, shards, |_| {}).await;
+        let world = TestCluster::over(net, 3, shards, |_| {}).await;
         spread(&world).await;
         sleep(Duration::from_secs(3)).await;
         let (before, begun) = (cpu(), Instant::now());
@@ -91,14 +97,17 @@ async fn idle() {
         let transfers = {
             let mut gaps = Vec::new();
             for round in 0..30_u64 {
-                let (owner, _) = world.served(SHARD).await;
+                let (owner, _) = world.wait_for_owner(SHARD).await;
                 let to = (owner + round) % 3 + 1;
                 if to == owner {
                     continue;
                 }
                 let begun = Instant::now();
                 drop(world.at(owner).shards.transfer(SHARD, node(to)).await);
-                until("served", || world.server(SHARD).filter(|(id, _)| *id == to)).await;
+                until("served", || {
+                    world.current_owner(SHARD).filter(|(id, _)| *id == to)
+                })
+                .await;
                 gaps.push(begun.elapsed());
             }
             gaps.sort_unstable();

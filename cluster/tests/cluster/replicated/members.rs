@@ -1,4 +1,4 @@
-//! Changes of members, ownership handed over, and replicas that come late.
+//! Membership changes, ownership transfers and late replicas.
 
 use std::{
     sync::{
@@ -11,22 +11,22 @@ use std::{
 use tokio::time::{Instant, sleep};
 use umbel_cluster::{ChangeError, Changed, Config};
 use umbel_core::ids::ShardId;
-use umbel_storage::{Ledger, Nodes as _, Reach, Refusal, Table, Write};
+use umbel_storage::{Ledger, Nodes as _, ProposeError, Reachability, Table, Write};
 
-use super::fixture::{SHARD, World, node, set, until, within};
+use super::fixture::{SHARD, TestCluster, node, set, until, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_keeps_everything_and_waits_for_no_lease() {
-    let world = World::of(3, 1).await;
+    let world = TestCluster::new(3, 1).await;
     let mut gaps = Vec::new();
     for round in 0..12_u64 {
-        let (owner, term) = world.served(SHARD).await;
+        let (owner, term) = world.wait_for_owner(SHARD).await;
         world.put(SHARD, "a", &round.to_string()).await;
         let to = owner % 3 + 1;
         let begun = Instant::now();
         let handed = world.at(owner).shards.transfer(SHARD, node(to)).await;
         assert_eq!(handed, Ok(()));
-        let (next, later) = world.served(SHARD).await;
+        let (next, later) = world.wait_for_owner(SHARD).await;
         gaps.push(begun.elapsed());
         assert_eq!(next, to);
         assert!(later > term);
@@ -41,9 +41,9 @@ async fn a_transfer_keeps_everything_and_waits_for_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_to_who_is_not_there_changes_nothing() {
-    let mut world = World::of(3, 1).await;
-    let (owner, term) = world.served(SHARD).await;
+async fn a_transfer_to_an_unreachable_node_changes_nothing() {
+    let mut world = TestCluster::new(3, 1).await;
+    let (owner, term) = world.wait_for_owner(SHARD).await;
     let to = owner % 3 + 1;
     world.kill(to).await;
     world.put(SHARD, "a", "1").await;
@@ -53,13 +53,13 @@ async fn a_transfer_to_who_is_not_there_changes_nothing() {
         shards.transfer(SHARD, node(9)).await,
         Err(ChangeError::NotMember(node(9)))
     );
-    assert_eq!(world.server(SHARD), Some((owner, term)));
+    assert_eq!(world.current_owner(SHARD), Some((owner, term)));
     world.put(SHARD, "a", "2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ownership_handed_over_under_load_loses_and_doubles_nothing() {
-    let world = Arc::new(World::of(3, 1).await);
+async fn transfers_under_load_lose_and_duplicate_no_writes() {
+    let world = Arc::new(TestCluster::new(3, 1).await);
     let stop = Arc::new(AtomicBool::new(false));
     let written = Arc::new(AtomicU64::new(0));
     let writer = {
@@ -67,7 +67,7 @@ async fn ownership_handed_over_under_load_loses_and_doubles_nothing() {
         tokio::spawn(async move {
             let (mut unknown, mut next) = (0_u64, 0_u64);
             while !stop.load(Ordering::Relaxed) {
-                let Some((owner, term)) = world.server(SHARD) else {
+                let Some((owner, term)) = world.current_owner(SHARD) else {
                     sleep(Duration::from_millis(2)).await;
                     continue;
                 };
@@ -78,8 +78,8 @@ async fn ownership_handed_over_under_load_loses_and_doubles_nothing() {
                         next += 1;
                         written.store(next, Ordering::Relaxed);
                     },
-                    Err(Refusal::NotOwner) => {},
-                    Err(Refusal::Unknown) => unknown += 1,
+                    Err(ProposeError::NotOwner) => {},
+                    Err(ProposeError::Unknown) => unknown += 1,
                     Err(other) => panic!("refused: {other}"),
                 }
             }
@@ -88,16 +88,16 @@ async fn ownership_handed_over_under_load_loses_and_doubles_nothing() {
     };
     for _ in 0..10 {
         sleep(Duration::from_millis(60)).await;
-        let (owner, _) = world.served(SHARD).await;
+        let (owner, _) = world.wait_for_owner(SHARD).await;
         let to = owner % 3 + 1;
-        // Another owner may have come up in between: then somebody else is asked.
+        // The owner may have changed meanwhile. The next round uses the new one.
         drop(world.at(owner).shards.transfer(SHARD, node(to)).await);
     }
     stop.store(true, Ordering::Relaxed);
     let unknown = within("the writer ends", writer).await.expect("no panic");
     let count = written.load(Ordering::Relaxed);
     println!("{count} written, {unknown} with unknown outcome");
-    let (owner, _) = world.served(SHARD).await;
+    let (owner, _) = world.wait_for_owner(SHARD).await;
     for number in 0..count {
         let value = world.get(owner, SHARD, &format!("k{number}"));
         assert_eq!(value.as_deref(), Some("v"), "G1: k{number} of {count}");
@@ -105,8 +105,8 @@ async fn ownership_handed_over_under_load_loses_and_doubles_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f28_members_change_while_it_is_written_and_the_owner_leaves_last() {
-    let mut world = World::of(3, 1).await;
+async fn f28_membership_changes_under_writes_and_the_owner_leaves_last() {
+    let mut world = TestCluster::new(3, 1).await;
     world.boot(4).await;
     world.boot(5).await;
     for id in [4, 5] {
@@ -116,7 +116,7 @@ async fn f28_members_change_while_it_is_written_and_the_owner_leaves_last() {
     let target = set(&[3, 4, 5]);
     let mut heirs = Vec::new();
     let outcome = loop {
-        let (owner, _) = world.served(SHARD).await;
+        let (owner, _) = world.wait_for_owner(SHARD).await;
         let shards = Arc::clone(&world.at(owner).shards);
         match shards.change_members(SHARD, target.clone(), set(&[])).await {
             Ok(changed) => break changed,
@@ -128,7 +128,7 @@ async fn f28_members_change_while_it_is_written_and_the_owner_leaves_last() {
             .await;
     };
     assert_eq!(outcome, Changed::Done);
-    let (owner, _) = world.served(SHARD).await;
+    let (owner, _) = world.wait_for_owner(SHARD).await;
     let members = world.at(owner).shards.members(SHARD).expect("members");
     assert_eq!(
         (members.voters, members.learners),
@@ -141,35 +141,37 @@ async fn f28_members_change_while_it_is_written_and_the_owner_leaves_last() {
     }
     world.put(SHARD, "a", "end").await;
     for id in [3, 4, 5] {
-        world.has(id, SHARD, "a", "end").await;
+        world.wait_for_value(id, SHARD, "a", "end").await;
     }
     let shards = Arc::clone(&world.at(owner).shards);
     let again = shards.change_members(SHARD, target, set(&[])).await;
     assert_eq!(again, Ok(Changed::Already));
 }
 
-/// Who was just started elects nobody for a moment, and is elected by nobody: a shard that is offered to it stays where it is
-/// until then.
+/// A node that just started cannot be elected yet, so the shard must stay with its owner until
+/// then.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_is_not_given_away_to_a_node_that_cannot_be_elected_yet() {
-    let mut world = World::of(3, 1).await;
+    let mut world = TestCluster::new(3, 1).await;
     for _ in 0..4 {
-        let (owner, term) = world.served(SHARD).await;
+        let (owner, term) = world.wait_for_owner(SHARD).await;
         let heir = owner % 3 + 1;
         world.kill(heir).await;
         world.boot(heir).await;
         let shards = Arc::clone(&world.at(owner).shards);
-        until("the heir is there", || {
+        until("the target is connected", || {
             let members = shards.members(SHARD)?;
             let peers = world.at(owner).owners.peers();
-            let mut reached = peers.iter().filter(|peer| peer.reach == Reach::Connected);
+            let mut reached = peers
+                .iter()
+                .filter(|peer| peer.reach == Reachability::Connected);
             let is_there = reached.any(|peer| peer.node == node(heir));
             (is_there && members.caught_up.contains(&node(heir))).then_some(())
         })
         .await;
         match shards.transfer(SHARD, node(heir)).await {
-            Ok(()) => assert_eq!(world.served(SHARD).await.0, heir),
-            Err(error) => assert_eq!(world.server(SHARD), Some((owner, term)), "{error}"),
+            Ok(()) => assert_eq!(world.wait_for_owner(SHARD).await.0, heir),
+            Err(error) => assert_eq!(world.current_owner(SHARD), Some((owner, term)), "{error}"),
         }
     }
 }
@@ -183,12 +185,12 @@ fn eager_snapshots(config: &mut Config) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn f32_a_late_replica_gets_a_snapshot_though_its_stream_breaks() {
-    let mut world = World::with(3, 1, eager_snapshots).await;
+    let mut world = TestCluster::with(3, 1, eager_snapshots).await;
     let large = "x".repeat(100_000);
     for number in 0..60 {
         world.put(SHARD, &format!("k{number}"), &large).await;
     }
-    let (owner, _) = world.served(SHARD).await;
+    let (owner, _) = world.wait_for_owner(SHARD).await;
     until("the log is purged", || {
         let status = world.at(owner).shards.status();
         status.first()?.snapshot.filter(|at| *at > 40)
@@ -213,24 +215,24 @@ async fn f32_a_late_replica_gets_a_snapshot_though_its_stream_breaks() {
     let changed = within("members change", changing).await.expect("no panic");
     assert_eq!(changed, Ok(Changed::Done));
     world.put(SHARD, "end", "1").await;
-    world.has(4, SHARD, "end", "1").await;
+    world.wait_for_value(4, SHARD, "end", "1").await;
     for number in 0..60 {
         let value = world.get(4, SHARD, &format!("k{number}"));
         assert_eq!(value.as_ref(), Some(&large), "k{number}");
     }
-    // What came by snapshot is there after a crash.
+    // The installed snapshot survives a crash.
     world.kill(4).await;
     world.boot(4).await;
     world.put(SHARD, "end", "2").await;
-    world.has(4, SHARD, "end", "2").await;
+    world.wait_for_value(4, SHARD, "end", "2").await;
     let value = world.get(4, SHARD, "k7");
     assert_eq!(value.as_ref(), Some(&large));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_meta_group_is_a_group_like_any_other() {
-    let mut world = World::of(1, 2).await;
-    let (_, term) = world.served(ShardId::META).await;
+    let mut world = TestCluster::new(1, 2).await;
+    let (_, term) = world.wait_for_owner(ShardId::META).await;
     let writes = vec![Write::put(Table::Cluster, "k", b"v".to_vec())];
     let receipt = world.at(1).shards.propose(ShardId::META, term, writes);
     assert_eq!(receipt.await, Ok(()));
@@ -252,13 +254,13 @@ async fn the_meta_group_is_a_group_like_any_other() {
         value.expect("readable")
     })
     .await;
-    // What came with the leader's word may be applied a moment before the word is noted.
-    until("the learner knows whose word that was", || {
+    // An append can be applied just before its sender is recorded as leader.
+    until("the learner knows its leader", || {
         let leader = world.at(2).shards.leader(ShardId::META)?;
         (leader == node(1)).then_some(())
     })
     .await;
-    // A learner comes back as one.
+    // A learner is still a learner after a restart.
     world.kill(2).await;
     world.boot(2).await;
     until("the learner knows its leader", || {
@@ -267,17 +269,22 @@ async fn the_meta_group_is_a_group_like_any_other() {
     .await;
 }
 
-/// A backup is asked of whom an old hint may name: who does not own the shard has perhaps not all that was acknowledged.
+/// A stale hint can route a backup to a non-owner, which may lack acknowledged writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn g1_a_cut_is_made_by_the_owner_only_and_has_what_was_acknowledged() {
-    let world = World::of(3, 1).await;
+async fn g1_only_the_owner_exports_a_snapshot_with_all_acknowledged_writes() {
+    let world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;
-    let (owner, _) = world.served(SHARD).await;
-    let cut = world.at(owner).shards.cut(SHARD).await.expect("cut");
+    let (owner, _) = world.wait_for_owner(SHARD).await;
+    let cut = world
+        .at(owner)
+        .shards
+        .export_snapshot(SHARD)
+        .await
+        .expect("cut");
     let applied = world.at(owner).shards.applied(SHARD).expect("hosted");
     assert!(cut.mark.index >= *applied.borrow() && cut.mark.index > 0);
     for id in (1..=3).filter(|id| *id != owner) {
-        let refused = world.at(id).shards.cut(SHARD).await;
+        let refused = world.at(id).shards.export_snapshot(SHARD).await;
         assert!(refused.is_err_and(|why| why.contains("does not own")));
     }
 }

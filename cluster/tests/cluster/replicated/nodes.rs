@@ -1,15 +1,15 @@
-//! Who is known to own what, on nodes that have no replica of it.
+//! Ownership tracking on nodes without a replica.
 
 use umbel_core::ids::ShardId;
 use umbel_storage::Nodes;
 
-use super::fixture::{SHARD, World, node, until};
+use super::fixture::{SHARD, TestCluster, node, until};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_replica_hears_who_owns_a_shard() {
-    let mut world = World::of(3, 4).await;
+async fn a_node_without_a_replica_learns_the_shard_owner() {
+    let mut world = TestCluster::new(3, 4).await;
     world.boot(4).await;
-    let (owner, term) = world.served(SHARD).await;
+    let (owner, term) = world.wait_for_owner(SHARD).await;
     until("node 4 knows", || {
         let known = world.at(4).owners.owner(SHARD)?;
         (known.node == node(owner) && known.term == term).then_some(())
@@ -35,8 +35,8 @@ async fn a_node_without_a_replica_hears_who_owns_a_shard() {
     })
     .await;
     for shard in (0..4).map(ShardId) {
-        let (owner, term) = world.served(shard).await;
-        until("everybody agrees", || {
+        let (owner, term) = world.wait_for_owner(shard).await;
+        until("all nodes agree", || {
             let agree = world.running().into_iter().all(|id| {
                 let known = world.at(id).owners.owner(shard);
                 known.is_some_and(|known| known.node == node(owner) && known.term == term)

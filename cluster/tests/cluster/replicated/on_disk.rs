@@ -1,10 +1,9 @@
-//! The same over real logs and stores: what is installed from a snapshot is there after a crash, also of an installing
-//! that was interrupted.
+//! Replication on the real stores: an installed snapshot survives a restart.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
 use umbel_cluster::{
-    Changed, Config, Shards, begin_life,
+    Changed, Config, Shards, begin_boot,
     link::{Transport, memory::MemoryNet},
 };
 use umbel_core::ids::ShardId;
@@ -24,12 +23,14 @@ struct OnDisk {
 
 async fn start(net: &MemoryNet, id: u64, dir: &Path) -> OnDisk {
     let log = LogOptions::new(dir.join("log"), Arc::new(|why| panic!("{why}")));
-    // A life before this one may still be letting go of its files.
+    // The previous instance may still hold its files.
     let log = Arc::new(until("the log opens", || Log::open(&log).ok()).await);
     let options = StateOptions::new(dir.join("state"), 1);
     let state = Arc::new(until("the state opens", || StateStore::open(&options).ok()).await);
     let mut config = Config::new(node(id), 1);
-    let boot = begin_life(log.as_ref()).await.expect("a life begins");
+    let boot = begin_boot(log.as_ref())
+        .await
+        .expect("the boot counter is stored");
     config.boot = Some(boot);
     config.snapshots.entries = 20;
     config.snapshots.every = Duration::from_millis(20);
@@ -48,7 +49,7 @@ async fn start(net: &MemoryNet, id: u64, dir: &Path) -> OnDisk {
     }
 }
 
-/// Writes a key at whoever owns the shard.
+/// Writes a key on the current owner.
 async fn put(all: &[&OnDisk], key: &str, value: &str) {
     let owner = || {
         all.iter()
@@ -69,7 +70,7 @@ async fn f32_a_snapshot_that_came_over_the_net_survives_a_restart() {
     let net = MemoryNet::new();
     let dirs = [1, 2].map(|_| tempfile::tempdir().expect("a directory"));
     let first = start(&net, 1, dirs[0].path()).await;
-    first.shards.found().await.expect("founded");
+    first.shards.bootstrap().await.expect("founded");
     let large = "x".repeat(60_000);
     for number in 0..50 {
         put(&[&first], &format!("k{number}"), &large).await;
@@ -95,7 +96,7 @@ async fn f32_a_snapshot_that_came_over_the_net_survives_a_restart() {
     net.stop(node(2));
     second.shards.shutdown().await;
     drop(second);
-    // Of two voters one is away: nothing can be committed, and that is said.
+    // With one of two voters down, the owner loses its lease.
     until("the lease is over", || {
         first.shards.term(SHARD).is_none().then_some(())
     })

@@ -1,7 +1,8 @@
-//! Random schedules of faults, with a checker: what was acknowledged is there, an owner is the only one of its term, no
-//! read is stale, and replicas that have caught up are equal.
+//! Randomized fault schedules. Checks that acknowledged writes survive, each term has one owner, no
+//! read is stale, and replicas converge.
 //!
-//! `UMBEL_SCHEDULES=100` runs more of them; each failure names its seed, and `UMBEL_SEED=n` runs that one alone.
+//! `UMBEL_SCHEDULES=100` runs more schedules. A failure prints its seed, and `UMBEL_SEED=n` runs
+//! only that seed.
 
 use std::{
     collections::BTreeMap,
@@ -21,16 +22,16 @@ use tokio::{
 };
 use umbel_cluster::{Config, Shards};
 use umbel_core::ids::{NodeId, ShardId, Term};
-use umbel_storage::{Ledger, Refusal, Table, Write};
+use umbel_storage::{Ledger, ProposeError, Table, Write};
 
-use super::fixture::{World, node, set, within};
+use super::fixture::{TestCluster, node, set, within};
 
 const NODES: u64 = 3;
 const SHARDS: u16 = 2;
 const WRITERS: u64 = 4;
 const STEPS: usize = 14;
-/// How long a writer waits for an answer before it takes the outcome for unknown.
-const IMPATIENCE: Duration = Duration::from_millis(60);
+/// Time after which a writer treats the outcome as unknown.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(60);
 
 fn quick(config: &mut Config) {
     config.heartbeat = Duration::from_millis(30);
@@ -46,14 +47,14 @@ fn quick(config: &mut Config) {
     config.changes.step = Duration::from_millis(500);
 }
 
-/// What is known of one key: its writer counts.
+/// Counters of one key's writer.
 #[derive(Default)]
 struct Key {
     acknowledged: AtomicU64,
     proposed: AtomicU64,
 }
 
-/// What all tasks look at.
+/// State shared by all test tasks.
 struct History {
     /// Nodes that run. Held for reading while a node is asked.
     running: RwLock<BTreeMap<NodeId, Arc<Shards>>>,
@@ -84,7 +85,7 @@ impl History {
             .iter()
             .filter_map(|(id, shards)| Some((*id, Arc::clone(shards), shards.term(shard)?)))
             .collect();
-        // Were there two by a defect, some of the writers should find each.
+        // Pick at random, so that a split brain would get writes on both owners.
         let which = rand::rng().random_range(0..owners.len().max(1));
         if owners.is_empty() {
             return None;
@@ -102,7 +103,7 @@ impl History {
         Some(found.0.0)
     }
 
-    /// Writes its key, over and over, each time one more.
+    /// Writes increasing values to one key.
     async fn write(self: Arc<Self>, key: u64) {
         let (shard, known) = (shard_of(key), &self.keys[usize::try_from(key).unwrap_or(0)]);
         let mut next = 1;
@@ -123,22 +124,22 @@ impl History {
                 let answered = timeout(Duration::from_secs(8), receipt).await;
                 answered.unwrap_or_else(|_| {
                     history.hung.store(true, Ordering::Relaxed);
-                    Err(Refusal::Unknown)
+                    Err(ProposeError::Unknown)
                 })
             });
-            // Whoever waits for an owner that is cut off sees nothing of the next one.
-            let answered = match timeout(IMPATIENCE, &mut receipt).await {
+            // Time out, or a writer stuck on an isolated owner would never use the next one.
+            let answered = match timeout(WRITE_TIMEOUT, &mut receipt).await {
                 Ok(answered) => answered.expect("answered"),
-                Err(_) => Err(Refusal::Unknown),
+                Err(_) => Err(ProposeError::Unknown),
             };
             match answered {
                 Ok(()) => {
                     known.acknowledged.store(next, Ordering::SeqCst);
                     next += 1;
                 },
-                // It may happen yet: that number is spent.
-                Err(Refusal::Unknown) => next += 1,
-                Err(Refusal::NotOwner | Refusal::Busy | Refusal::Quarantined) => {
+                // The write may still commit, so do not reuse its value.
+                Err(ProposeError::Unknown) => next += 1,
+                Err(ProposeError::NotOwner | ProposeError::Busy | ProposeError::Quarantined) => {
                     sleep(Duration::from_millis(2)).await;
                 },
                 Err(other) => panic!("refused: {other}"),
@@ -146,7 +147,7 @@ impl History {
         }
     }
 
-    /// Reads keys where they may be read, and looks whether that was what was acknowledged before.
+    /// Reads keys on their owners and checks that no read is stale.
     async fn read(self: Arc<Self>, seed: u64) {
         let mut random = StdRng::seed_from_u64(seed);
         while !self.stop.load(Ordering::Relaxed) {
@@ -159,7 +160,7 @@ impl History {
                     continue;
                 };
                 let found = value_of(&shards, shard, key);
-                // The answer counts only if the term holds after it was made.
+                // A read is valid only if the term still holds afterward.
                 if shards.term(shard) == Some(term)
                     && let Some(found) = found
                 {
@@ -176,7 +177,7 @@ impl History {
     }
 }
 
-async fn fault(world: &mut World, history: &History, random: &mut StdRng) -> String {
+async fn fault(world: &mut TestCluster, history: &History, random: &mut StdRng) -> String {
     let one = random.random_range(1..=NODES);
     let other = one % NODES + 1;
     let third = other % NODES + 1;
@@ -196,7 +197,7 @@ async fn fault(world: &mut World, history: &History, random: &mut StdRng) -> Str
             "revive".to_owned()
         },
         5 | 11 => {
-            // An owner, mostly: it is the one that could say something wrong.
+            // Prefer the owner, because only it could serve stale data.
             let alone = history.owner_id(shard).unwrap_or(one);
             let rest: Vec<NodeId> = (1..=NODES).filter(|id| *id != alone).map(node).collect();
             world.net.partition(&[&[node(alone)], &rest]);
@@ -237,7 +238,7 @@ async fn fault(world: &mut World, history: &History, random: &mut StdRng) -> Str
     }
 }
 
-async fn revive(world: &mut World, history: &History) {
+async fn revive(world: &mut TestCluster, history: &History) {
     for id in 1..=NODES {
         if !world.running().contains(&id) {
             world.boot(id).await;
@@ -249,7 +250,7 @@ async fn revive(world: &mut World, history: &History) {
 
 async fn run(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut world = World::with(NODES, SHARDS, quick).await;
+    let mut world = TestCluster::with(NODES, SHARDS, quick).await;
     let running = (1..=NODES).map(|id| (node(id), Arc::clone(&world.at(id).shards)));
     let history = Arc::new(History {
         running: RwLock::new(running.collect()),
@@ -302,11 +303,11 @@ async fn run(seed: u64) {
         !history.hung.load(Ordering::Relaxed),
         "F9, seed {seed}: a proposal is answered, whatever happens"
     );
-    settle(&world, &history, seed).await;
+    assert_converged(&world, &history, seed).await;
 }
 
-/// In the end every replica holds the same, and that is what was acknowledged or proposed later.
-async fn settle(world: &World, history: &History, seed: u64) {
+/// Checks that all replicas converge on the last acknowledged value or a later proposal.
+async fn assert_converged(world: &TestCluster, history: &History, seed: u64) {
     for key in 0..WRITERS {
         let (shard, known) = (
             shard_of(key),
@@ -314,7 +315,7 @@ async fn settle(world: &World, history: &History, seed: u64) {
         );
         let least = known.acknowledged.load(Ordering::SeqCst);
         let most = known.proposed.load(Ordering::SeqCst);
-        let (owner, _) = world.served(shard).await;
+        let (owner, _) = world.wait_for_owner(shard).await;
         let found = value_of(&world.at(owner).shards, shard, key).expect("readable");
         assert!(
             (least..=most).contains(&found),

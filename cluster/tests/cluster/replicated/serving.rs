@@ -1,4 +1,4 @@
-//! What replicas are for: what was acknowledged stays, whoever dies.
+//! Replication tests: acknowledged writes survive the failure of any node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,14 +6,14 @@ use tokio::time::Instant;
 use umbel_cluster::Config;
 use umbel_storage::{Ledger, Table, Write};
 
-use super::fixture::{SHARD, World, node, set, until};
+use super::fixture::{SHARD, TestCluster, node, set, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn g1_an_acknowledged_write_is_on_every_replica() {
-    let world = World::of(3, 2).await;
+    let world = TestCluster::new(3, 2).await;
     world.put(SHARD, "a", "1").await;
     for id in [1, 2, 3] {
-        world.has(id, SHARD, "a", "1").await;
+        world.wait_for_value(id, SHARD, "a", "1").await;
     }
     let members = world.at(1).shards.members(SHARD).expect("members");
     assert_eq!(members.voters, set(&[1, 2, 3]));
@@ -21,14 +21,14 @@ async fn g1_an_acknowledged_write_is_on_every_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f1_what_a_killed_owner_acknowledged_is_with_the_next() {
-    let mut world = World::of(3, 1).await;
+async fn f1_acknowledged_writes_survive_an_owner_crash() {
+    let mut world = TestCluster::new(3, 1).await;
     for round in 0..3 {
-        let (owner, term) = world.served(SHARD).await;
+        let (owner, term) = world.wait_for_owner(SHARD).await;
         world.put(SHARD, "a", &round.to_string()).await;
         world.kill(owner).await;
         let begun = Instant::now();
-        let (next, later) = world.served(SHARD).await;
+        let (next, later) = world.wait_for_owner(SHARD).await;
         println!("failover took {:?}", begun.elapsed());
         assert!(later > term, "terms rise");
         assert_ne!(next, owner);
@@ -38,30 +38,36 @@ async fn f1_what_a_killed_owner_acknowledged_is_with_the_next() {
             "an owner has what was acknowledged before it"
         );
         world.boot(owner).await;
-        world.has(owner, SHARD, "a", &round.to_string()).await;
+        world
+            .wait_for_value(owner, SHARD, "a", &round.to_string())
+            .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f11_what_is_written_is_acknowledged_though_answers_take_longer_than_a_heartbeat() {
-    let world = World::of(3, 1).await;
-    let (owner, term) = world.served(SHARD).await;
+async fn f11_writes_commit_when_the_round_trip_exceeds_a_heartbeat() {
+    let world = TestCluster::new(3, 1).await;
+    let (owner, term) = world.wait_for_owner(SHARD).await;
     let beat = Config::new(node(1), 1).heartbeat;
     world.net.set_delay(beat * 2 / 3);
     for count in 1..=5 {
         world.put(SHARD, "slow", &count.to_string()).await;
     }
-    assert_eq!(world.server(SHARD), Some((owner, term)), "no election");
+    assert_eq!(
+        world.current_owner(SHARD),
+        Some((owner, term)),
+        "no election"
+    );
     world.net.set_delay(Duration::ZERO);
     for id in [1, 2, 3] {
-        world.has(id, SHARD, "slow", "5").await;
+        world.wait_for_value(id, SHARD, "slow", "5").await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn f2_a_killed_follower_is_no_reason_for_errors_or_elections() {
-    let mut world = World::of(3, 1).await;
-    let (owner, term) = world.served(SHARD).await;
+    let mut world = TestCluster::new(3, 1).await;
+    let (owner, term) = world.wait_for_owner(SHARD).await;
     let follower = (1..=3).find(|id| *id != owner).expect("a follower");
     world.kill(follower).await;
     let begun = Instant::now();
@@ -72,15 +78,25 @@ async fn f2_a_killed_follower_is_no_reason_for_errors_or_elections() {
         let receipt = world.at(owner).shards.propose(SHARD, term, writes);
         assert_eq!(receipt.await, Ok(()), "write {count}");
     }
-    assert_eq!(world.server(SHARD), Some((owner, term)), "no election");
+    assert_eq!(
+        world.current_owner(SHARD),
+        Some((owner, term)),
+        "no election"
+    );
     world.boot(follower).await;
-    world.has(follower, SHARD, "k", &count.to_string()).await;
-    assert_eq!(world.server(SHARD), Some((owner, term)), "no election");
+    world
+        .wait_for_value(follower, SHARD, "k", &count.to_string())
+        .await;
+    assert_eq!(
+        world.current_owner(SHARD),
+        Some((owner, term)),
+        "no election"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_which_every_node_was_stopped_goes_on_where_it_was() {
-    let mut world = World::of(3, 2).await;
+async fn a_cluster_resumes_after_a_full_restart() {
+    let mut world = TestCluster::new(3, 2).await;
     world.put(SHARD, "a", "1").await;
     for id in [1, 2, 3] {
         world.kill(id).await;
@@ -88,11 +104,11 @@ async fn a_cluster_of_which_every_node_was_stopped_goes_on_where_it_was() {
     for id in [3, 1, 2] {
         world.boot(id).await;
     }
-    let (owner, _) = world.served(SHARD).await;
+    let (owner, _) = world.wait_for_owner(SHARD).await;
     assert_eq!(world.get(owner, SHARD, "a").as_deref(), Some("1"));
     let members = world.at(owner).shards.members(SHARD).expect("members");
     assert_eq!(members.voters, set(&[1, 2, 3]));
-    until("everybody knows the owner", || {
+    until("all nodes know the owner", || {
         let known = |id| Some(world.at(id).shards.leader(SHARD)?.0 == owner);
         (known(1)? && known(2)? && known(3)?).then_some(())
     })
@@ -100,46 +116,46 @@ async fn a_cluster_of_which_every_node_was_stopped_goes_on_where_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f12_an_owner_whose_disk_is_full_leaves_its_shards_to_who_has_room() {
-    let mut world = World::of(3, 2).await;
+async fn f12_an_owner_with_a_full_disk_transfers_its_shards() {
+    let mut world = TestCluster::new(3, 2).await;
     world.put(SHARD, "a", "1").await;
-    let (owner, _) = world.served(SHARD).await;
+    let (owner, _) = world.wait_for_owner(SHARD).await;
     let log = Arc::clone(&world.disk(owner).log);
     log.set_full(true);
     until("another owns the shard", || {
-        world.server(SHARD).filter(|(id, _)| *id != owner)
+        world.current_owner(SHARD).filter(|(id, _)| *id != owner)
     })
     .await;
     world.put(SHARD, "a", "2").await;
     log.set_full(false);
-    world.has(owner, SHARD, "a", "2").await;
+    world.wait_for_value(owner, SHARD, "a", "2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f12_a_follower_whose_disk_is_full_takes_no_entries_goes_on_following_and_catches_up() {
-    let mut world = World::of(3, 1).await;
-    let (owner, _) = world.served(SHARD).await;
+async fn f12_a_full_follower_rejects_entries_and_catches_up_later() {
+    let mut world = TestCluster::new(3, 1).await;
+    let (owner, _) = world.wait_for_owner(SHARD).await;
     let follower = if owner == 3 { 2 } else { 3 };
     world.put(SHARD, "a", "0").await;
-    world.has(follower, SHARD, "a", "0").await;
+    world.wait_for_value(follower, SHARD, "a", "0").await;
     let log = Arc::clone(&world.disk(follower).log);
     log.set_full(true);
-    // Longer than it would know of an owner that it does not hear.
+    // Longer than a follower remembers a silent owner.
     let until_forgotten = Config::new(node(1), 1).election_max * 3;
     let begun = Instant::now();
     while begun.elapsed() < until_forgotten {
         world.put(SHARD, "a", "1").await;
     }
     let known = world.at(follower).shards.leader(SHARD);
-    assert_eq!(known, Some(node(world.served(SHARD).await.0)));
+    assert_eq!(known, Some(node(world.wait_for_owner(SHARD).await.0)));
     assert_eq!(world.get(follower, SHARD, "a").as_deref(), Some("0"));
     log.set_full(false);
-    world.has(follower, SHARD, "a", "1").await;
+    world.wait_for_value(follower, SHARD, "a", "1").await;
 }
 
 /// Settings that differ, as while an operator changes them node by node.
 #[tokio::test(flavor = "multi_thread")]
-async fn g2_an_owner_relies_on_its_lease_no_longer_than_the_others_promise() {
+async fn g2_the_lease_is_limited_by_the_followers_election_timeout() {
     let patient = |config: &mut Config| {
         let (min, max) = if config.node == node(1) {
             (1000, 3000)
@@ -150,16 +166,16 @@ async fn g2_an_owner_relies_on_its_lease_no_longer_than_the_others_promise() {
         config.election_min = Duration::from_millis(min);
         config.election_max = Duration::from_millis(max);
     };
-    let world = World::with(3, 1, patient).await;
+    let world = TestCluster::with(3, 1, patient).await;
     world.put(SHARD, "a", "1").await;
     // On a busy machine another one may have taken over already.
-    while let (owner @ 2.., _) = world.served(SHARD).await {
+    while let (owner @ 2.., _) = world.wait_for_owner(SHARD).await {
         drop(world.at(owner).shards.transfer(SHARD, node(1)).await);
     }
     world.net.partition(&[&[node(1)], &[node(2), node(3)]]);
-    // Looking finds out if two serve at the same time.
+    // Each poll asserts that there is at most one owner.
     until("another serves", || {
-        world.server(SHARD).filter(|(id, _)| *id != 1)
+        world.current_owner(SHARD).filter(|(id, _)| *id != 1)
     })
     .await;
 }

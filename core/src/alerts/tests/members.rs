@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn ovens(count: usize, more: &str) -> World {
-    let mut world = World::of(count);
+fn metric_fixture(count: usize, more: &str) -> Fixture {
+    let mut world = Fixture::with_devices(count);
     let rule = format!(
         r#"{{"type":"metric","metric":"t","value_above":80,"value_clear":75,"max_age":"1m"{more}}}"#
     );
@@ -11,7 +11,7 @@ fn ovens(count: usize, more: &str) -> World {
     world
 }
 
-impl World {
+impl Fixture {
     fn report(&mut self, number: usize, value: f64) -> Vec<State> {
         let at = self.now();
         self.latest
@@ -22,8 +22,8 @@ impl World {
 }
 
 #[test]
-fn a_device_that_never_connects_is_judged_by_its_values() {
-    let mut world = ovens(0, "");
+fn a_device_that_never_connects_is_evaluated_by_its_values() {
+    let mut world = metric_fixture(0, "");
     world.set(0..5, Presence::Never, Reason::NeverConnected);
     assert_eq!(world.report(3, 95.0), [State::Firing]);
     assert_eq!(
@@ -34,7 +34,7 @@ fn a_device_that_never_connects_is_judged_by_its_values() {
 
 #[test]
 fn only_a_device_that_crossed_the_limit_keeps_the_alert_open() {
-    let mut world = ovens(3, "");
+    let mut world = metric_fixture(3, "");
     world.report(1, 77.0);
     world.report(0, 95.0);
     assert_eq!(world.report(0, 77.0), [State::Firing]);
@@ -49,7 +49,7 @@ fn only_a_device_that_crossed_the_limit_keeps_the_alert_open() {
 
 #[test]
 fn missing_data_is_shown_and_never_resolves_even_after_a_failover() {
-    let mut world = ovens(2, "");
+    let mut world = metric_fixture(2, "");
     world.report(0, 240.0);
     world.run(100);
     world.latest.clear();
@@ -64,7 +64,7 @@ fn missing_data_is_shown_and_never_resolves_even_after_a_failover() {
 
 #[test]
 fn a_device_that_joins_an_acknowledged_alert_is_announced_after_the_hold() {
-    let mut world = ovens(30, r#","for":"5s""#);
+    let mut world = metric_fixture(30, r#","for":"5s""#);
     for number in 0..12 {
         world.latest.insert(
             format!("d{number:04}"),
@@ -86,20 +86,20 @@ fn a_device_that_joins_an_acknowledged_alert_is_announced_after_the_hold() {
 
 #[test]
 fn a_large_alert_is_announced_again_only_when_it_grows() {
-    let mut world = World::of(4 * MEMBERS_MAX);
-    world.set(0..2 * MEMBERS_MAX, Presence::Offline, BROKEN);
+    let mut world = Fixture::with_devices(4 * MEMBERS_MAX);
+    world.set(0..2 * MEMBERS_MAX, Presence::Offline, CONNECTION_LOST);
     world.run(70);
     world.set(0..50, Presence::Online, Reason::Connected);
     world.run(70);
     assert_eq!(world.sent.len(), 1);
-    world.set(0..3 * MEMBERS_MAX, Presence::Offline, BROKEN);
+    world.set(0..3 * MEMBERS_MAX, Presence::Offline, CONNECTION_LOST);
     world.run(70);
     assert_eq!(world.sent.len(), 2);
 }
 
 #[test]
-fn built_in_rules_notice_a_dark_site_and_a_dark_fleet_without_regions() {
-    let mut world = World::default();
+fn built_in_rules_detect_site_and_fleet_outages_without_regions() {
+    let mut world = Fixture::default();
     for number in 0..6 {
         world.put(number, false, |one| {
             (one.presence, one.attributes.region) = (Presence::Offline, None);
@@ -118,8 +118,8 @@ fn built_in_rules_notice_a_dark_site_and_a_dark_fleet_without_regions() {
 #[test]
 fn an_alert_with_more_devices_than_it_tracks_stays_open_without_data() {
     let count = MEMBERS_MAX + 20;
-    let mut world = ovens(count, &format!(r#","above":{}"#, MEMBERS_MAX + 10));
-    let report_all = |world: &mut World, value| {
+    let mut world = metric_fixture(count, &format!(r#","above":{}"#, MEMBERS_MAX + 10));
+    let report_all = |world: &mut Fixture, value| {
         let at = world.now();
         let values = (0..count).map(|number| (format!("d{number:04}"), Latest { value, at }));
         world.latest = values.collect();
@@ -134,7 +134,7 @@ fn an_alert_with_more_devices_than_it_tracks_stays_open_without_data() {
 
 #[test]
 fn an_alert_of_release_0_2_stays_open_while_its_examples_lack_data() {
-    let mut world = ovens(2, "");
+    let mut world = metric_fixture(2, "");
     world.report(1, 240.0);
     world
         .stored
@@ -151,7 +151,7 @@ fn an_alert_of_release_0_2_stays_open_while_its_examples_lack_data() {
 
 #[test]
 fn the_cloud_expects_no_metrics_from_a_device_at_a_site() {
-    let mut world = World::of(1);
+    let mut world = Fixture::with_devices(1);
     world.put(1, false, |one| {
         (one.presence, one.evidence) = (Presence::Online, device::Evidence::Site);
     });

@@ -1,10 +1,10 @@
-//! Who is told what, and when.
+//! Tests of notification scheduling.
 
 use super::*;
 
-/// One device, a rule that fires as soon as it is offline, and a channel with these members.
-fn world(channel: &str) -> World {
-    let mut world = World::of(1);
+/// Creates one offline device, a rule that fires immediately, and a channel with these spec fields.
+fn channel_fixture(channel: &str) -> Fixture {
+    let mut world = Fixture::with_devices(1);
     world.define(
         Kind::AlertRule,
         "any",
@@ -15,12 +15,12 @@ fn world(channel: &str) -> World {
         "ops",
         &format!(r#"{{"type":"mqtt","topic":"ops",{channel}}}"#),
     );
-    world.set(0..1, Presence::Offline, BROKEN);
+    world.set(0..1, Presence::Offline, CONNECTION_LOST);
     world
 }
 
 /// Second and first word of each attempt.
-fn told(world: &World) -> Vec<(u64, &str)> {
+fn sent_events(world: &Fixture) -> Vec<(u64, &str)> {
     let words = world.sent.iter();
     words
         .map(|(second, title)| (*second, title.split(' ').next().expect("a word")))
@@ -28,8 +28,8 @@ fn told(world: &World) -> Vec<(u64, &str)> {
 }
 
 #[test]
-fn what_fires_within_the_wait_is_one_message_with_the_most_urgent_first() {
-    let mut world = world(r#""group_wait":"10s""#);
+fn alerts_within_the_group_wait_are_batched_by_severity() {
+    let mut world = channel_fixture(r#""group_wait":"10s""#);
     world.run(5);
     world.define(
         Kind::AlertRule,
@@ -42,23 +42,23 @@ fn what_fires_within_the_wait_is_one_message_with_the_most_urgent_first() {
 }
 
 #[test]
-fn reminders_come_until_somebody_acknowledges() {
-    let mut world = world(r#""repeat":"1m","group_wait":"0s""#);
+fn reminders_stop_on_acknowledgment() {
+    let mut world = channel_fixture(r#""repeat":"1m","group_wait":"0s""#);
     world.run(130);
     let now = world.now();
     world
         .alerts
         .acknowledge(1, ("anna", Some("on it")), now)
-        .expect("it fires");
+        .expect("the alert is firing");
     world
         .alerts
         .acknowledge(1, ("ben", None), now)
-        .expect("it fires");
+        .expect("the alert is firing");
     world.run(1);
     world.fail_over();
     world.run(300);
     assert_eq!(
-        told(&world),
+        sent_events(&world),
         [(0, "[FIRING]"), (60, "[REMINDER]"), (120, "[REMINDER]")]
     );
     assert_eq!(world.all()[0].acknowledged_by.as_deref(), Some("anna"));
@@ -66,26 +66,26 @@ fn reminders_come_until_somebody_acknowledges() {
 
 #[test]
 fn a_silence_keeps_its_group_quiet_until_it_ends() {
-    let mut world = world(r#""group_wait":"0s""#);
+    let mut world = channel_fixture(r#""group_wait":"0s""#);
     world.silence(r#""rule":"any","group":"EU-North""#, 50);
     world.run(10);
     assert_eq!(world.states(), [State::Silenced]);
     world.set(0..1, Presence::Online, Reason::Connected);
     world.run(10);
-    world.set(0..1, Presence::Offline, BROKEN);
+    world.set(0..1, Presence::Offline, CONNECTION_LOST);
     world.run(40);
-    assert_eq!(told(&world), [(50, "[FIRING]")]);
+    assert_eq!(sent_events(&world), [(50, "[FIRING]")]);
     world.silence(r#""group":"eu-south""#, 50);
     world.run(1);
     assert_eq!(world.states()[0], State::Firing);
 }
 
 #[test]
-fn the_rate_cap_holds_messages_back_and_loses_no_alert() {
-    let mut world = world(r#""max_per_hour":12,"group_wait":"0s""#);
+fn the_rate_limit_delays_messages_without_losing_alerts() {
+    let mut world = channel_fixture(r#""max_per_hour":12,"group_wait":"0s""#);
     for _ in 0..20 {
         for presence in [Presence::Offline, Presence::Online] {
-            world.set(0..1, presence, BROKEN);
+            world.set(0..1, presence, CONNECTION_LOST);
             world.run(1);
         }
         world.fail_over();
@@ -105,13 +105,13 @@ fn the_rate_cap_holds_messages_back_and_loses_no_alert() {
 }
 
 #[test]
-fn a_failed_attempt_is_repeated_as_late_as_the_server_asks_also_by_the_next_evaluator() {
-    let mut world = world(r#""group_wait":"0s""#);
-    world.failure = Some(Failure::transient("refused"));
+fn retries_honor_retry_after_across_a_failover() {
+    let mut world = channel_fixture(r#""group_wait":"0s""#);
+    world.failure = Some(DeliveryError::transient("refused"));
     world.run(4);
-    world.failure = Some(Failure {
+    world.failure = Some(DeliveryError {
         retry_after: Some(Duration::from_secs(30)),
-        ..Failure::transient("429")
+        ..DeliveryError::transient("429")
     });
     world.set(0..1, Presence::Online, Reason::Connected);
     world.run(10);
@@ -121,14 +121,14 @@ fn a_failed_attempt_is_repeated_as_late_as_the_server_asks_also_by_the_next_eval
     world.run(100);
     let mut expected = Vec::from([0, 1, 3, 7, 37].map(|second| (second, "[FIRING]")));
     expected.push((38, "[RESOLVED]"));
-    assert_eq!(told(&world), expected);
+    assert_eq!(sent_events(&world), expected);
     assert_eq!(world.alerts.failing_channels(), 0);
 }
 
 #[test]
-fn a_refusal_is_not_repeated_until_the_channel_is_mended() {
-    let mut world = world(r#""group_wait":"0s""#);
-    world.failure = Some(Failure::permanent("404"));
+fn a_permanent_failure_is_retried_only_after_the_channel_changes() {
+    let mut world = channel_fixture(r#""group_wait":"0s""#);
+    world.failure = Some(DeliveryError::permanent("404"));
     world.run(100);
     world.failure = None;
     world.define(
@@ -137,11 +137,11 @@ fn a_refusal_is_not_repeated_until_the_channel_is_mended() {
         r#"{"type":"mqtt","topic":"right","group_wait":"0s"}"#,
     );
     world.run(100);
-    assert_eq!(told(&world), [(0, "[FIRING]"), (100, "[FIRING]")]);
+    assert_eq!(sent_events(&world), [(0, "[FIRING]"), (100, "[FIRING]")]);
 }
 
 #[test]
-fn a_channel_takes_what_is_urgent_enough_and_meant_for_it() {
+fn a_channel_filters_by_severity_and_rule() {
     for (channel, rule, is_told) in [
         (
             r#""min_severity":"critical""#,
@@ -158,7 +158,7 @@ fn a_channel_takes_what_is_urgent_enough_and_meant_for_it() {
         (r#""only_named":false"#, r#""channels":["other"]"#, false),
         (r#""disabled":true"#, r#""channels":["ops"]"#, false),
     ] {
-        let mut world = world(channel);
+        let mut world = channel_fixture(channel);
         world.define(
             Kind::Channel,
             "other",
@@ -175,8 +175,8 @@ fn a_channel_takes_what_is_urgent_enough_and_meant_for_it() {
 }
 
 #[test]
-fn an_alert_that_only_goes_on_writes_nothing() {
-    let mut world = world(r#""repeat":"never""#);
+fn an_ongoing_alert_causes_no_writes() {
+    let mut world = channel_fixture(r#""repeat":"never""#);
     world.run(5);
     let before = world.stored.clone();
     world.set(1..9, Presence::Online, Reason::Connected);
@@ -186,8 +186,8 @@ fn an_alert_that_only_goes_on_writes_nothing() {
 }
 
 #[test]
-fn a_rate_that_is_raised_holds_at_once() {
-    let mut world = world(r#""max_per_hour":1,"group_wait":"0s""#);
+fn a_raised_rate_limit_applies_immediately() {
+    let mut world = channel_fixture(r#""max_per_hour":1,"group_wait":"0s""#);
     world.run(1);
     world.set(0..1, Presence::Online, Reason::Connected);
     world.run(9);
@@ -197,12 +197,12 @@ fn a_rate_that_is_raised_holds_at_once() {
         r#"{"type":"mqtt","topic":"ops","max_per_hour":3600}"#,
     );
     world.run(5);
-    assert_eq!(told(&world), [(0, "[FIRING]"), (11, "[RESOLVED]")]);
+    assert_eq!(sent_events(&world), [(0, "[FIRING]"), (11, "[RESOLVED]")]);
 }
 
 #[test]
-fn the_end_of_a_silence_is_a_reminder_unless_somebody_has_acknowledged() {
-    let mut world = world(r#""repeat":"never","group_wait":"0s""#);
+fn an_expired_silence_sends_a_reminder_unless_acknowledged() {
+    let mut world = channel_fixture(r#""repeat":"never","group_wait":"0s""#);
     world.run(10);
     world.silence(r#""rule":"any""#, 20);
     world.run(30);
@@ -210,22 +210,22 @@ fn the_end_of_a_silence_is_a_reminder_unless_somebody_has_acknowledged() {
     world
         .alerts
         .acknowledge(1, ("anna", None), now)
-        .expect("it fires");
+        .expect("the alert is firing");
     world.silence(r#""rule":"any""#, 20);
     world.run(30);
-    assert_eq!(told(&world), [(0, "[FIRING]"), (30, "[REMINDER]")]);
+    assert_eq!(sent_events(&world), [(0, "[FIRING]"), (30, "[REMINDER]")]);
 }
 
 #[test]
-fn what_came_and_went_within_the_wait_is_one_message_of_a_kind_that_the_channel_wants() {
+fn an_alert_resolved_within_the_group_wait_sends_one_message() {
     for (wants_ends, word) in [(true, "[RESOLVED]"), (false, "[FIRING]")] {
-        let mut world = world(&format!(
+        let mut world = channel_fixture(&format!(
             r#""group_wait":"8s","send_resolved":{wants_ends}"#
         ));
         world.run(2);
         world.set(0..1, Presence::Online, Reason::Connected);
         world.run(30);
-        assert_eq!(told(&world), [(8, word)]);
+        assert_eq!(sent_events(&world), [(8, word)]);
         assert!(!world.alerts.has_work());
     }
 }

@@ -1,17 +1,17 @@
-//! What people may write.
+//! Tests of spec validation.
 
 use super::*;
 
-fn refusal(kind: Kind, spec: &str) -> String {
-    match World::default().change(kind, "x", Verb::Replace(spec.to_owned())) {
-        Err(Rejected::Invalid(fault)) => format!("{} {}", fault.pointer, fault.detail),
+fn validation_error(kind: Kind, spec: &str) -> String {
+    match Fixture::default().change(kind, "x", Verb::Replace(spec.to_owned())) {
+        Err(ChangeError::Invalid(fault)) => format!("{} {}", fault.pointer, fault.detail),
         other => panic!("{spec}: {other:?}"),
     }
 }
 
 #[test]
 fn built_in_rules_are_listed_among_the_others_and_applying_them_changes_nothing() {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     let built_in = world.catalog.clone();
     for (name, resource) in built_in.list(Kind::AlertRule, None) {
         world.define(Kind::AlertRule, name.as_str(), &resource.spec);
@@ -38,7 +38,7 @@ fn built_in_rules_are_listed_among_the_others_and_applying_them_changes_nothing(
 }
 
 #[test]
-fn a_rule_that_cannot_be_meant_is_refused_by_its_member() {
+fn an_invalid_rule_is_rejected_with_its_field() {
     for (spec, said) in [
         (r#"{"by":"region"}"#, "/spec/type is required"),
         (
@@ -79,16 +79,16 @@ fn a_rule_that_cannot_be_meant_is_refused_by_its_member() {
             "/spec/value_clear",
         ),
     ] {
-        let refusal = refusal(Kind::AlertRule, spec);
+        let refusal = validation_error(Kind::AlertRule, spec);
         assert!(refusal.contains(said), "{spec}: {refusal}");
     }
     let silence = r#"{"rule":"region","ends_at":"2027-01-31T12:00:00Z"}"#;
-    assert!(refusal(Kind::Silence, silence).contains("no alert-rule `region`"));
-    assert!(refusal(Kind::Silence, "{}").contains("/spec/ends_at is required"));
+    assert!(validation_error(Kind::Silence, silence).contains("no alert-rule `region`"));
+    assert!(validation_error(Kind::Silence, "{}").contains("/spec/ends_at is required"));
 }
 
 #[test]
-fn a_channel_that_cannot_work_or_would_leak_is_refused_without_its_secret() {
+fn an_invalid_or_insecure_channel_is_rejected_without_leaking_its_secret() {
     for (members, said) in [
         (
             r#""type":"webhook","url":"example.com""#,
@@ -124,7 +124,7 @@ fn a_channel_that_cannot_work_or_would_leak_is_refused_without_its_secret() {
             "does not apply",
         ),
     ] {
-        let refusal = refusal(Kind::Channel, &format!("{{{members}}}"));
+        let refusal = validation_error(Kind::Channel, &format!("{{{members}}}"));
         assert!(
             refusal.contains(said) && !refusal.contains("SECRET"),
             "{members}: {refusal}"
@@ -133,7 +133,7 @@ fn a_channel_that_cannot_work_or_would_leak_is_refused_without_its_secret() {
 }
 
 #[test]
-fn a_mail_goes_to_addresses_only_and_its_password_never_in_the_clear() {
+fn email_requires_valid_addresses_and_tls_for_passwords() {
     for (members, said) in [
         (r#""to":"a@b.c, d@e.f""#, "use a list"),
         (r#""to":"x\r\nBcc: <a@b.c>""#, "/spec/to"),
@@ -143,6 +143,9 @@ fn a_mail_goes_to_addresses_only_and_its_password_never_in_the_clear() {
         ),
     ] {
         let spec = format!(r#"{{"type":"email","host":"mail.example","from":"a@b.c",{members}}}"#);
-        assert!(refusal(Kind::Channel, &spec).contains(said), "{members}");
+        assert!(
+            validation_error(Kind::Channel, &spec).contains(said),
+            "{members}"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! A JSON value of our own, and how it is built.
+//! The JSON value type and its deserializer.
 
 use std::{cell::Cell, fmt, sync::Arc};
 
@@ -7,33 +7,26 @@ use serde_json::Value;
 
 use super::number::Number;
 
-/// A JSON value, built for speed: texts and keys are shared, members are a list sorted by key.
+/// A JSON value optimized for speed: strings and keys are shared, and objects are sorted vectors.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Json {
-    /// `null`
     Null,
-    /// `true` or `false`
     Bool(bool),
-    /// Any number.
     Number(Number),
-    /// Text.
     Text(Arc<str>),
-    /// Values in order.
     Array(Vec<Json>),
-    /// Members with different keys.
-    Object(Members),
+    Object(JsonObject),
 }
 
 impl Json {
-    /// The value written without blanks.
+    /// Serializes the value as compact JSON.
     pub fn to_text(&self) -> String {
         let mut text = String::new();
         super::write_value(&mut text, self);
         text
     }
 
-    /// The text, if it is one.
-    pub fn text(&self) -> Option<&str> {
+    pub fn as_str(&self) -> Option<&str> {
         if let Self::Text(text) = self {
             Some(text)
         } else {
@@ -41,8 +34,7 @@ impl Json {
         }
     }
 
-    /// The members, if it is an object.
-    pub fn members(&self) -> Option<&Members> {
+    pub fn as_object(&self) -> Option<&JsonObject> {
         if let Self::Object(members) = self {
             Some(members)
         } else {
@@ -50,7 +42,7 @@ impl Json {
         }
     }
 
-    /// The items of an array, or the value itself as the only one.
+    /// Returns the items of an array, or any other value as a single item.
     pub fn one_or_more(&self) -> &[Self] {
         if let Self::Array(items) = self {
             items
@@ -60,12 +52,13 @@ impl Json {
     }
 }
 
-/// Members of an object, sorted by key; no key occurs twice.
+/// The fields of a JSON object, sorted by unique key.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Members(Vec<(Arc<str>, Json)>);
+pub struct JsonObject(Vec<(Arc<str>, Json)>);
 
-impl Members {
-    /// Sorts members. Of a key that occurs twice the last value counts, if that is allowed; else the key is the error.
+impl JsonObject {
+    /// Sorts the fields. For a duplicate key, keeps the last value if `last_counts`, and otherwise
+    /// returns the key as the error.
     fn new(mut members: Vec<(Arc<str>, Json)>, last_counts: bool) -> Result<Self, Arc<str>> {
         if !members.is_sorted_by(|(left, _), (right, _)| left < right) {
             members.sort_by(|(left, _), (right, _)| left.cmp(right));
@@ -85,16 +78,16 @@ impl Members {
         Ok(Self(members))
     }
 
-    /// The members of `old` with those of `new` in their place, as a merge patch (RFC 7396) that makes `new` of `old`: what
-    /// has to go is null. A null in `new` means absent, as in a patch.
-    pub fn replacing(old: &Self, new: &Self) -> Self {
+    /// Returns the merge patch (RFC 7396) that replaces `old` with `new`. A null in `new` counts as
+    /// a missing field.
+    pub fn replacement_patch(old: &Self, new: &Self) -> Self {
         let gone = old.iter().filter(|(key, _)| new.get(key).is_none());
         let gone = gone.map(|(key, _)| (Arc::clone(key), Json::Null));
         let kept = new.iter().filter_map(|(key, value)| {
             let value = match (old.get(key), value) {
                 (None, Json::Null) => return None,
                 (Some(Json::Object(old)), Json::Object(new)) => {
-                    Json::Object(Self::replacing(old, new))
+                    Json::Object(Self::replacement_patch(old, new))
                 },
                 (_, value) => value.clone(),
             };
@@ -103,7 +96,7 @@ impl Members {
         gone.chain(kept).collect()
     }
 
-    /// Puts a value in the place of a key's.
+    /// Inserts or replaces a field.
     pub fn insert(&mut self, key: &str, value: Json) {
         match self
             .0
@@ -118,7 +111,6 @@ impl Members {
         }
     }
 
-    /// The value of a key.
     pub fn get(&self, key: &str) -> Option<&Json> {
         let at = self
             .0
@@ -127,7 +119,6 @@ impl Members {
         self.0.get(at).map(|(_, value)| value)
     }
 
-    /// Takes a member out.
     pub fn remove(&mut self, key: &str) -> Option<Json> {
         let at = self
             .0
@@ -136,24 +127,22 @@ impl Members {
         Some(self.0.remove(at).1)
     }
 
-    /// The members in key order.
+    /// Iterates in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Json)> {
         self.0.iter().map(|(key, value)| (key, value))
     }
 
-    /// How many members there are.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are no members.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-impl FromIterator<(Arc<str>, Json)> for Members {
-    /// Of a key that occurs twice the last value counts.
+impl FromIterator<(Arc<str>, Json)> for JsonObject {
+    /// The last value of a duplicate key wins.
     fn from_iter<I: IntoIterator<Item = (Arc<str>, Json)>>(members: I) -> Self {
         Self::new(members.into_iter().collect(), true).unwrap_or_default()
     }
@@ -171,7 +160,8 @@ impl From<Json> for Value {
             Json::Null => Self::Null,
             Json::Bool(flag) => Self::Bool(flag),
             Json::Number(Number::Plain(number)) => Self::Number(number),
-            // `Value` has no place for all digits: the nearest double, or the text where there is none.
+            // `Value` cannot hold all digits. Use the nearest `f64`, or a string if the number is
+            // out of range.
             Json::Number(Number::Exact(text)) => text
                 .parse()
                 .ok()
@@ -188,19 +178,19 @@ impl From<Json> for Value {
     }
 }
 
-/// What is known of a text before it is built, and what is found out meanwhile.
-pub(super) struct Notes {
-    /// Numbers read with care, by their place among all numbers, in order.
+/// State shared between the pre-scan and the builder.
+pub(super) struct ParseState {
+    /// Precisely parsed numbers, sorted by their index among all numbers in the text.
     pub(super) numbers: Vec<(usize, Number)>,
-    /// Whether the last value of a repeated key counts.
+    /// The last value of a duplicate key wins.
     last_counts: bool,
-    /// A key that occurs twice.
+    /// The duplicate key that caused an error.
     pub(super) twice: Cell<Option<Arc<str>>>,
     /// Numbers built so far, and how many of them were in `numbers`.
     built: Cell<(usize, usize)>,
 }
 
-impl Notes {
+impl ParseState {
     pub(super) fn new(last_counts: bool) -> Self {
         Self {
             numbers: Vec::new(),
@@ -210,7 +200,7 @@ impl Notes {
         }
     }
 
-    /// The next number of the text: `parsed`, if there is no better one.
+    /// Returns the next number: the pre-scanned one if available, else `parsed`.
     fn number(&self, parsed: impl Into<serde_json::Number>) -> Json {
         let (all, careful) = self.built.get();
         match self.numbers.get(careful) {
@@ -228,9 +218,9 @@ impl Notes {
 
 /// Builds a [`Json`].
 #[derive(Clone, Copy)]
-pub(super) struct Build<'a>(pub(super) &'a Notes);
+pub(super) struct JsonSeed<'a>(pub(super) &'a ParseState);
 
-impl<'de> DeserializeSeed<'de> for Build<'_> {
+impl<'de> DeserializeSeed<'de> for JsonSeed<'_> {
     type Value = Json;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Json, D::Error> {
@@ -238,7 +228,7 @@ impl<'de> DeserializeSeed<'de> for Build<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Build<'_> {
+impl<'de> Visitor<'de> for JsonSeed<'_> {
     type Value = Json;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -281,10 +271,10 @@ impl<'de> Visitor<'de> for Build<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Json, A::Error> {
         let mut members = Vec::new();
-        while let Some(key) = map.next_key_seed(Key)? {
+        while let Some(key) = map.next_key_seed(KeySeed)? {
             members.push((key, map.next_value_seed(self)?));
         }
-        let members = Members::new(members, self.0.last_counts).map_err(|key| {
+        let members = JsonObject::new(members, self.0.last_counts).map_err(|key| {
             self.0.twice.set(Some(key));
             A::Error::custom("duplicate key")
         })?;
@@ -293,9 +283,9 @@ impl<'de> Visitor<'de> for Build<'_> {
 }
 
 /// Builds a key without a `String` in between.
-struct Key;
+struct KeySeed;
 
-impl<'de> DeserializeSeed<'de> for Key {
+impl<'de> DeserializeSeed<'de> for KeySeed {
     type Value = Arc<str>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Arc<str>, D::Error> {
@@ -303,7 +293,7 @@ impl<'de> DeserializeSeed<'de> for Key {
     }
 }
 
-impl Visitor<'_> for Key {
+impl Visitor<'_> for KeySeed {
     type Value = Arc<str>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,23 +1,26 @@
-//! One run over a text before it is built.
+//! A pre-scan that enforces the limits before a value is built.
 
 use std::ops::Range;
 
-use super::{DEPTH_MAX, JsonError, JsonLimits, build::Notes, number::careful, shown};
+use super::{
+    DEPTH_MAX, JsonError, JsonLimits, build::ParseState, number::parse_precise,
+    truncate_for_display,
+};
 
-/// A text that may be built.
-pub(super) struct Measured {
-    pub(super) notes: Notes,
-    /// The text with zeros for numbers that the parser would refuse; `None` if there are none.
+/// The result of a successful pre-scan.
+pub(super) struct Prescan {
+    pub(super) notes: ParseState,
+    /// The text with out-of-range numbers replaced by zero, or `None` if it has none.
     pub(super) readable: Option<String>,
 }
 
-impl Measured {
-    /// Counts what building the text would cost. Says nothing about syntax: garbage passes and fails later.
-    pub(super) fn of(text: &str, limits: &JsonLimits) -> Result<Self, JsonError> {
+impl Prescan {
+    /// Checks the limits. Syntax errors are left to the parser.
+    pub(super) fn scan(text: &str, limits: &JsonLimits) -> Result<Self, JsonError> {
         let depth_max = limits.depth.min(DEPTH_MAX);
         let (mut depth, mut nodes, mut numbers, mut string_bytes) = (0_usize, 1_usize, 0, 0_usize);
         let mut measured = Self {
-            notes: Notes::new(limits.repeated_keys),
+            notes: ParseState::new(limits.repeated_keys),
             readable: None,
         };
         let mut rest = text.as_bytes();
@@ -53,7 +56,7 @@ impl Measured {
         Ok(measured)
     }
 
-    /// Reads a number with care if the parser would spoil it.
+    /// Parses a number precisely if the parser would round or reject it.
     fn number(
         &mut self,
         text: &str,
@@ -62,14 +65,14 @@ impl Measured {
         limits: &JsonLimits,
     ) -> Result<(), JsonError> {
         let written = text.get(at.clone()).unwrap_or_default();
-        let Some(read) = careful(written) else {
+        let Some(read) = parse_precise(written) else {
             return Ok(());
         };
         if read.is_wide {
             if !limits.wide_numbers {
-                return Err(JsonError::Number(shown(written)));
+                return Err(JsonError::Number(truncate_for_display(written)));
             }
-            // Of the same length, so that errors name the right place.
+            // Keep the length, so that error positions stay correct.
             let zero = format!("{:<1$}", 0, written.len());
             let readable = self.readable.get_or_insert_with(|| text.to_owned());
             readable.replace_range(at, &zero);
@@ -93,7 +96,7 @@ fn skip_string(text: &[u8]) -> (usize, &[u8]) {
     (text.len(), &[])
 }
 
-/// What follows the number whose first character is before `text`.
+/// Skips the rest of a number whose first character was already consumed.
 fn skip_number(text: &[u8]) -> &[u8] {
     let length = text
         .iter()

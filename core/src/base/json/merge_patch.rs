@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use super::build::{Json, Members};
+use super::build::{Json, JsonObject};
 
-/// The members after a patch: null removes, objects are merged, everything else is replaced. Applied to nothing, it leaves
-/// out what is null.
-pub fn merged(target: &Members, patch: &Members) -> Members {
+/// Applies a merge patch: null removes, objects merge, and other values replace. On an empty
+/// target, it strips the nulls.
+pub fn apply_merge_patch(target: &JsonObject, patch: &JsonObject) -> JsonObject {
     let mut after = target.clone();
     for (name, value) in patch.iter() {
         match value {
             Json::Null => drop(after.remove(name)),
             Json::Object(patch) => {
-                let nothing = Members::default();
-                let before = after.get(name).and_then(Json::members);
-                let merged = merged(before.unwrap_or(&nothing), patch);
+                let nothing = JsonObject::default();
+                let before = after.get(name).and_then(Json::as_object);
+                let merged = apply_merge_patch(before.unwrap_or(&nothing), patch);
                 after.insert(name, Json::Object(merged));
             },
             Json::Bool(_) | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
@@ -25,10 +25,8 @@ pub fn merged(target: &Members, patch: &Members) -> Members {
     after
 }
 
-/// The merge patch that makes one object of another, and says nothing of what is the same.
-///
-/// Law: *the patch makes it so*, in a shadow, too.
-pub fn difference(old: &Members, new: &Members) -> Members {
+/// Returns the minimal merge patch from `old` to `new`. It has the same effect as a shadow update.
+pub fn difference(old: &JsonObject, new: &JsonObject) -> JsonObject {
     let gone = old.iter().filter(|(key, _)| new.get(key).is_none());
     let gone = gone.map(|(key, _)| (Arc::clone(key), Json::Null));
     let changed = new.iter().filter_map(|(key, value)| {

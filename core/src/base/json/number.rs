@@ -6,14 +6,13 @@ use std::{cmp::Ordering, sync::Arc};
 /// kept as it was written.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Number {
-    /// What fits.
+    /// A number that a 64-bit integer or an `f64` represents.
     Plain(serde_json::Number),
-    /// The text of a number that fits nowhere.
+    /// The source text of any other number.
     Exact(Arc<str>),
 }
 
 impl Number {
-    /// The value as an integer from 0 on, if it is one of 64 bits.
     pub fn as_u64(&self) -> Option<u64> {
         match self {
             Self::Plain(number) => number.as_u64(),
@@ -29,8 +28,8 @@ impl Number {
         }
     }
 
-    /// Whether both are the same value: integers are compared exactly, a fraction beside anything as doubles, as the
-    /// devices do that computed it. Beyond the doubles only the same digits are the same number.
+    /// Compares by value. Two integers are compared exactly. Other numbers are compared as `f64`,
+    /// as devices do. Beyond the `f64` range, the digits must match.
     pub fn same_value(&self, other: &Self) -> bool {
         if self == other {
             return true;
@@ -40,9 +39,9 @@ impl Number {
         }
         let (left, right) = (self.as_f64(), other.as_f64());
         if left.is_infinite() && right.is_infinite() {
-            return Decimal::of(self) == Decimal::of(other);
+            return Decimal::from_number(self) == Decimal::from_number(other);
         }
-        // Not within a margin: a device that reports another double has not done what was desired.
+        // No tolerance: a device that reports a different `f64` has not reached the desired state.
         left.partial_cmp(&right) == Some(Ordering::Equal)
     }
 
@@ -65,23 +64,23 @@ fn is_integer(text: &str) -> bool {
     !text.bytes().any(|byte| matches!(byte, b'.' | b'e' | b'E'))
 }
 
-/// A number that the parser would round or refuse, read with care.
+/// A precisely parsed number that the parser would round or reject.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Careful {
+pub(super) struct PreciseNumber {
     pub(super) number: Number,
     /// An integer beyond 64 bits, or anything beyond the range of doubles: release 0.1.0 does not read it.
     pub(super) is_wide: bool,
 }
 
-/// Reads a number that needs care. `None` if the parser keeps it as well, or if it is no number, which is the parser's to
-/// refuse.
-pub(super) fn careful(text: &str) -> Option<Careful> {
-    // Fifteen digits without an exponent always come back from the parser, and most numbers are shorter.
+/// Parses a number precisely. Returns `None` if the parser handles it without loss, or if it is
+/// invalid.
+pub(super) fn parse_precise(text: &str) -> Option<PreciseNumber> {
+    // Fast path: up to 15 digits without an exponent always round-trip.
     if text.len() <= 15 && !text.bytes().any(|byte| matches!(byte, b'e' | b'E')) {
         return None;
     }
     let written = Decimal::parse(text)?;
-    let exact = |is_wide| Careful {
+    let exact = |is_wide| PreciseNumber {
         number: Number::Exact(text.into()),
         is_wide,
     };
@@ -95,7 +94,7 @@ pub(super) fn careful(text: &str) -> Option<Careful> {
     };
     let is_kept = Decimal::parse(&number.to_string()) == Some(written);
     Some(if is_kept {
-        Careful {
+        PreciseNumber {
             number: Number::Plain(number),
             is_wide: false,
         }
@@ -104,7 +103,7 @@ pub(super) fn careful(text: &str) -> Option<Careful> {
     })
 }
 
-/// A number taken apart: `0.digits × 10^exponent`, without zeros at either end.
+/// A normalized decimal: `0.digits × 10^exponent`, without leading or trailing zeros.
 #[derive(Debug, PartialEq, Eq)]
 struct Decimal {
     is_negative: bool,
@@ -113,7 +112,7 @@ struct Decimal {
 }
 
 impl Decimal {
-    fn of(number: &Number) -> Option<Self> {
+    fn from_number(number: &Number) -> Option<Self> {
         match number {
             Number::Plain(number) => Self::parse(&number.to_string()),
             Number::Exact(text) => Self::parse(text),
@@ -170,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_fits_nowhere_is_kept_as_text() {
+    fn only_unrepresentable_numbers_are_kept_as_text() {
         for plain in [
             "0",
             "-0",
@@ -185,10 +184,10 @@ mod tests {
             "0.00000000000000000000000000001",
             "0e999999",
         ] {
-            let read = careful(plain);
+            let read = parse_precise(plain);
             let is_text = matches!(
                 read,
-                Some(Careful {
+                Some(PreciseNumber {
                     number: Number::Exact(_),
                     ..
                 })
@@ -205,7 +204,11 @@ mod tests {
             ("1e-400", false),
         ] {
             let number = Number::Exact(text.into());
-            assert_eq!(careful(text), Some(Careful { number, is_wide }), "{text}");
+            assert_eq!(
+                parse_precise(text),
+                Some(PreciseNumber { number, is_wide }),
+                "{text}"
+            );
         }
         for none in [
             "00000000000000000001",
@@ -213,12 +216,12 @@ mod tests {
             "--12345678901234567890",
             "1234567890123456789e",
         ] {
-            assert_eq!(careful(none), None, "{none}");
+            assert_eq!(parse_precise(none), None, "{none}");
         }
     }
 
     fn number(text: &str) -> Number {
-        match careful(text) {
+        match parse_precise(text) {
             Some(read) => read.number,
             None => Number::Plain(text.parse().expect("a number")),
         }

@@ -1,4 +1,4 @@
-//! JSON without whitespace, appended to a text.
+//! Compact JSON serialization into a string.
 
 use std::fmt::{Display, Write as _};
 
@@ -41,7 +41,7 @@ pub fn write_number(out: &mut String, number: &Number) {
     }
 }
 
-/// Appends an integer; documents and metadata are full of them, and formatting machinery would cost more than the rest.
+/// Appends an integer. Avoids `fmt`, whose cost would dominate for documents and metadata.
 pub(crate) fn write_u64(out: &mut String, integer: u64) {
     out.push_str(itoa::Buffer::new().format(integer));
 }
@@ -54,7 +54,7 @@ pub fn write_value(out: &mut String, value: &Json) {
         Json::Number(number) => write_number(out, number),
         Json::Text(text) => write_string(out, text),
         Json::Array(items) => write_list(out, items.iter(), write_value),
-        Json::Object(members) => write_members(out, members.iter(), write_value),
+        Json::Object(members) => write_fields(out, members.iter(), write_value),
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn write_list<T>(
 }
 
 /// Appends an object.
-pub(crate) fn write_members<K: AsRef<str>, T>(
+pub(crate) fn write_fields<K: AsRef<str>, T>(
     out: &mut String,
     members: impl Iterator<Item = (K, T)>,
     mut write: impl FnMut(&mut String, T),
@@ -92,7 +92,7 @@ pub(crate) fn write_members<K: AsRef<str>, T>(
     out.push('}');
 }
 
-/// Appends whatever can be displayed.
+/// Appends a value's `Display` output.
 pub(crate) fn write_display(out: &mut String, value: impl Display) {
-    write!(out, "{value}").expect("a String takes every write");
+    write!(out, "{value}").expect("writing to a String cannot fail");
 }

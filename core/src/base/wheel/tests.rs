@@ -8,16 +8,16 @@ fn tick(millis: u64) -> Tick {
     Tick::from_millis(millis)
 }
 
-/// An owner of keys as a shard is one: the truth about each key, and the wheel beside it.
-struct Owner {
-    wheel: Wheel<u8>,
-    keys: BTreeMap<u8, (Option<Tick>, Armed)>,
+/// Uses the wheel as a shard does, keeping the authoritative deadline of each key outside it.
+struct Fixture {
+    wheel: TimerWheel<u8>,
+    keys: BTreeMap<u8, (Option<Tick>, TimerEntry)>,
 }
 
-impl Owner {
+impl Fixture {
     fn new(start: u64) -> Self {
         Self {
-            wheel: Wheel::new(tick(start)),
+            wheel: TimerWheel::new(tick(start)),
             keys: BTreeMap::new(),
         }
     }
@@ -41,7 +41,7 @@ impl Owner {
             now,
             |key, generation| {
                 let (truth, armed) = keys.get_mut(key)?;
-                armed.answer(generation, *truth, now)
+                armed.resolve_deadline(generation, *truth, now)
             },
             |key, _| due.push(key),
         );
@@ -67,11 +67,12 @@ fn a_key_expires_at_its_deadline_within_a_second() {
         200_000_000,
         10_000_000_000,
     ] {
-        let mut owner = Owner::new(12_345);
+        let mut owner = Fixture::new(12_345);
         let deadline = 12_345 + after;
         owner.set(1, tick(deadline));
         let mut now = 12_345;
-        // half-second ticks near the deadline, strides that the wheel takes step by step before
+        // Advance by half a second near the deadline. Before that, use larger strides that the
+        // wheel processes step by step.
         let expired_at = loop {
             let left = deadline.saturating_sub(now);
             now += if left > 40_000 {
@@ -85,15 +86,15 @@ fn a_key_expires_at_its_deadline_within_a_second() {
         };
         let late = expired_at
             .checked_sub(deadline)
-            .expect("never before the deadline");
+            .expect("a key must not expire before its deadline");
         assert!(late <= 1_000, "{after}: {late} ms late");
         assert!(owner.wheel.is_empty());
     }
 }
 
 #[test]
-fn a_refresh_touches_nothing_but_the_number() {
-    let mut owner = Owner::new(0);
+fn extending_a_deadline_adds_no_entry() {
+    let mut owner = Fixture::new(0);
     for beat in 0..1_000 {
         owner.set(1, tick(beat * 1_000 + 90_000));
         assert_eq!(owner.wheel.len(), 1);
@@ -104,7 +105,7 @@ fn a_refresh_touches_nothing_but_the_number() {
 
 #[test]
 fn an_earlier_deadline_wins_and_the_stale_entry_is_harmless() {
-    let mut owner = Owner::new(0);
+    let mut owner = Fixture::new(0);
     owner.set(1, tick(60_000));
     owner.set(1, tick(2_000));
     assert_eq!(owner.wheel.len(), 2);
@@ -117,8 +118,8 @@ fn an_earlier_deadline_wins_and_the_stale_entry_is_harmless() {
 }
 
 #[test]
-fn connecting_again_and_again_does_not_pile_up_entries() {
-    let mut owner = Owner::new(0);
+fn reconnecting_does_not_accumulate_entries() {
+    let mut owner = Fixture::new(0);
     for second in 0..3_000 {
         owner.cancel(1);
         owner.advance(tick(second * 1_000));
@@ -128,13 +129,13 @@ fn connecting_again_and_again_does_not_pile_up_entries() {
 }
 
 #[test]
-fn extreme_times_do_no_harm() {
-    let mut owner = Owner::new(u64::MAX);
+fn extreme_times_do_not_overflow() {
+    let mut owner = Fixture::new(u64::MAX);
     owner.set(1, tick(0));
     owner.set(2, tick(u64::MAX));
     assert!(owner.advance(tick(u64::MAX)).is_empty());
 
-    let mut owner = Owner::new(0);
+    let mut owner = Fixture::new(0);
     owner.set(1, tick(u64::MAX));
     owner.set(2, tick(7));
     assert_eq!(owner.advance(tick(u64::MAX - 1)), [2]);
@@ -144,7 +145,7 @@ fn extreme_times_do_no_harm() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Sets a key's deadline so many milliseconds from now.
+    /// Sets a key's deadline, in milliseconds from now.
     Set(u8, u64),
     Cancel(u8),
     Advance(u64),
@@ -159,7 +160,7 @@ fn span() -> impl Strategy<Value = u64> {
     ]
 }
 
-fn steps_of_an_owner() -> impl Strategy<Value = Vec<Step>> {
+fn any_steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         3 => (0..8_u8, span()).prop_map(|(key, after)| Step::Set(key, after)),
         1 => (0..8_u8).prop_map(Step::Cancel),
@@ -170,8 +171,8 @@ fn steps_of_an_owner() -> impl Strategy<Value = Vec<Step>> {
 
 proptest! {
     #[test]
-    fn the_wheel_equals_looking_at_every_deadline(start in span(), steps in steps_of_an_owner()) {
-        let mut owner = Owner::new(start);
+    fn the_wheel_matches_a_linear_scan(start in span(), steps in any_steps()) {
+        let mut owner = Fixture::new(start);
         let mut model: BTreeMap<u8, u64> = BTreeMap::new();
         let mut now = start;
         for step in steps {
@@ -191,7 +192,7 @@ proptest! {
                         let deadline = model.remove(key);
                         prop_assert!(deadline.is_some_and(|at| at <= now), "{key} is early");
                     }
-                    // whoever is left is not due, or has been for less than one step
+                    // Remaining keys are not due, or are overdue by less than one step.
                     for (key, deadline) in &model {
                         prop_assert!(deadline + GRANULARITY_MS > now, "{key} is late");
                     }
@@ -199,7 +200,7 @@ proptest! {
             }
             prop_assert!(owner.wheel.len() >= model.len());
         }
-        // every entry goes in the end, stale ones too
+        // All entries are eventually removed, including stale ones.
         owner.advance(tick(now + 30_000_000_000));
         prop_assert!(owner.wheel.is_empty());
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     groups::Group,
-    rollouts::{Cancel, Order},
+    rollouts::{Cancel, RolloutOperation},
 };
 
 fn forced(kind: Kind, of: &str) -> Change {
@@ -94,19 +94,19 @@ fn a_resource_with_a_dependent_is_deleted_only_by_force() {
         ),
     ];
     for ((kind, spec), user, of_user) in cases {
-        let mut world = World::default();
+        let mut world = Fixture::default();
         world.put(kind, "used", spec).expect(spec);
         world.put(user, "user", &of_user).expect(&of_user);
         let by = vec![(user, name("user"))];
         let refused = world.decide(&change(kind, "used", Verb::Delete));
-        assert_eq!(refused, Err(Rejected::InUse { by, all: 1 }), "{of_user}");
+        assert_eq!(refused, Err(ChangeError::InUse { by, all: 1 }), "{of_user}");
         assert_eq!(world.decide(&forced(kind, "used")), Ok(Decision::Delete));
     }
 }
 
 #[test]
 fn finished_rollouts_and_other_names_are_no_dependents() {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     world.put(Kind::Group, "hall", "{}").unwrap();
     world
         .put(
@@ -119,7 +119,10 @@ fn finished_rollouts_and_other_names_are_no_dependents() {
     world.put(Kind::Rollout, "r", spec).unwrap();
     let delete = change(Kind::Group, "hall", Verb::Delete);
     assert!(world.decide(&delete).is_err());
-    for order in [Order::Abort(Cancel::All), Order::Finish] {
+    for order in [
+        RolloutOperation::Abort(Cancel::All),
+        RolloutOperation::Finish,
+    ] {
         world
             .decide(&change(Kind::Rollout, "r", Verb::Steer(order.into())))
             .unwrap();
@@ -129,7 +132,7 @@ fn finished_rollouts_and_other_names_are_no_dependents() {
 
 #[test]
 fn the_last_administrator_is_not_deleted_disabled_or_demoted() {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     world
         .put(
             Kind::Role,
@@ -172,7 +175,7 @@ fn the_last_administrator_is_not_deleted_disabled_or_demoted() {
 
 #[test]
 fn a_configuration_is_checked_only_against_those_for_the_same_devices() {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     let spec = |reach: &str| format!(r#"{{{reach}"versions":{{"v1.0":{{}}}}}}"#);
     for (of, reach) in [
         ("all", ""),
@@ -192,7 +195,7 @@ fn a_configuration_is_checked_only_against_those_for_the_same_devices() {
 
 #[test]
 fn a_stored_query_stays_valid_although_a_new_one_would_be_rejected() {
-    let (mut world, spec) = (World::default(), r#"{"query":"site:!hq"}"#);
+    let (mut world, spec) = (Fixture::default(), r#"{"query":"site:!hq"}"#);
     assert!(world.put(Kind::Group, "g", spec).is_err());
     let stored = Resource {
         spec: spec.to_owned(),
@@ -200,7 +203,7 @@ fn a_stored_query_stays_valid_although_a_new_one_would_be_rejected() {
         changed_at: NOW,
         changed_by: String::new(),
     };
-    assert!(Group::of(&stored).query.is_some());
+    assert!(Group::from_resource(&stored).query.is_some());
     world.catalog.put(Kind::Group, &name("g"), Some(stored));
     let patch = Verb::Merge(r#"{"description":"old"}"#.to_owned());
     world.decide(&change(Kind::Group, "g", patch)).unwrap();

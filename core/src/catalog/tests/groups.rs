@@ -2,32 +2,40 @@
 
 use super::*;
 use crate::{
-    access::{Area, Reach, Rights, Verb as Right},
+    access::{AccessScope, Area, Permissions, Verb as Right},
     device::{Attributes, DeviceRecord, Kind as Client},
-    query::{Known, Query},
+    query::{Query, QueryableDevice},
 };
 
-fn below(parent: &str) -> String {
+fn spec_with_parent(parent: &str) -> String {
     format!(r#"{{"parent":"{parent}"}}"#)
 }
 
 #[test]
-fn groups_stand_below_each_other_and_never_below_themselves() {
-    let mut world = World::default();
-    // A parent need not be there, as files are applied in any order.
-    world.put(Kind::Group, "floor", &below("building")).unwrap();
-    world.put(Kind::Group, "room", &below("floor")).unwrap();
+fn groups_nest_without_cycles() {
+    let mut world = Fixture::default();
+    // The parent may be missing, because files are applied in any order.
+    world
+        .put(Kind::Group, "floor", &spec_with_parent("building"))
+        .unwrap();
+    world
+        .put(Kind::Group, "room", &spec_with_parent("floor"))
+        .unwrap();
     world.put(Kind::Group, "building", "{}").unwrap();
     let catalog = &world.catalog;
     assert_eq!(
-        catalog.above(&name("room")),
+        catalog.group_ancestors(&name("room")),
         [name("floor"), name("building")]
     );
-    assert_eq!(catalog.below(&name("building"), false), [name("floor")]);
+    assert_eq!(
+        catalog.group_descendants(&name("building"), false),
+        [name("floor")]
+    );
     let all = [name("floor"), name("room")];
-    assert_eq!(catalog.below(&name("building"), true), all);
+    assert_eq!(catalog.group_descendants(&name("building"), true), all);
     for parent in ["building", "room", "floor"] {
-        let (pointer, detail) = fault(world.put(Kind::Group, "building", &below(parent)));
+        let (pointer, detail) =
+            fault(world.put(Kind::Group, "building", &spec_with_parent(parent)));
         assert_eq!(pointer, "/spec/parent");
         assert!(detail.contains("own ancestor"), "{detail}");
     }
@@ -38,15 +46,17 @@ fn groups_stand_below_each_other_and_never_below_themselves() {
             (level - 1).to_string()
         };
         let group = level.to_string();
-        world.put(Kind::Group, &group, &below(&parent)).unwrap();
+        world
+            .put(Kind::Group, &group, &spec_with_parent(&parent))
+            .unwrap();
     }
-    let (_, detail) = fault(world.put(Kind::Group, "7", &below("6")));
+    let (_, detail) = fault(world.put(Kind::Group, "7", &spec_with_parent("6")));
     assert!(detail.contains("7 levels"), "{detail}");
 }
 
 #[test]
-fn what_a_group_and_a_type_say_is_checked() {
-    let mut world = World::default();
+fn group_and_type_specs_are_validated() {
+    let mut world = Fixture::default();
     for (kind, spec, pointer) in [
         (Kind::Group, r#"{"parent":"a","query":"*"}"#, "/spec/parent"),
         (Kind::Group, r#"{"query":"sit:a"}"#, "/spec/query"),
@@ -71,7 +81,7 @@ fn what_a_group_and_a_type_say_is_checked() {
 
 #[test]
 fn a_hundred_groups_may_have_a_query() {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     for number in 0..100 {
         let group = number.to_string();
         world
@@ -79,7 +89,7 @@ fn a_hundred_groups_may_have_a_query() {
             .unwrap();
     }
     let refused = world.put(Kind::Group, "x", r#"{"query":"site:hq"}"#);
-    assert!(matches!(refused, Err(Rejected::Full { max: 100, .. })));
+    assert!(matches!(refused, Err(ChangeError::Full { max: 100, .. })));
     world
         .put(Kind::Group, "7", r#"{"query":"site:lab"}"#)
         .unwrap();
@@ -88,14 +98,14 @@ fn a_hundred_groups_may_have_a_query() {
         .unwrap();
 }
 
-fn said(patch: &str) -> Attributes {
+fn attributes_from(patch: &str) -> Attributes {
     let patch = bytes::Bytes::copy_from_slice(patch.as_bytes());
     Attributes::default().patched(&patch).unwrap()
 }
 
 #[test]
-fn a_deprecated_type_and_a_group_with_a_query_take_nobody_new() {
-    let mut world = World::default();
+fn deprecated_types_and_dynamic_groups_reject_new_assignments() {
+    let mut world = Fixture::default();
     world
         .put(Kind::Type, "old", r#"{"deprecated":true}"#)
         .unwrap();
@@ -105,7 +115,9 @@ fn a_deprecated_type_and_a_group_with_a_query_take_nobody_new() {
         .unwrap();
     world.put(Kind::Group, "hall", "{}").unwrap();
     let admits = |now: &str, next: &str| {
-        let verdict = world.catalog.admits(&said(now), &said(next));
+        let verdict = world
+            .catalog
+            .check_attribute_change(&attributes_from(now), &attributes_from(next));
         verdict.map_err(|fault| fault.pointer)
     };
     assert_eq!(
@@ -121,8 +133,8 @@ fn a_deprecated_type_and_a_group_with_a_query_take_nobody_new() {
 }
 
 #[test]
-fn a_right_for_a_group_follows_its_query() {
-    let mut world = World::default();
+fn a_scope_on_a_dynamic_group_follows_its_query() {
+    let mut world = Fixture::default();
     world
         .put(Kind::Group, "cams", r#"{"query":"type:cam*"}"#)
         .unwrap();
@@ -130,16 +142,16 @@ fn a_right_for_a_group_follows_its_query() {
         r#"{"devices":"NOT group:(cams OR hall)","rights":[{"kinds":["devices"],"verbs":["*"]}]}"#;
     world.put(Kind::Role, "others", role).unwrap();
     let mut record = DeviceRecord::new(Client::Device, NOW);
-    let mut reaches = |world: &World, attributes: &str| {
-        record.attributes = said(attributes);
-        let rights = Rights::of_roles(&world.catalog, &[name("others")]);
-        let device = Known {
+    let mut reaches = |world: &Fixture, attributes: &str| {
+        record.attributes = attributes_from(attributes);
+        let rights = Permissions::from_roles(&world.catalog, &[name("others")]);
+        let device = QueryableDevice {
             id: "x",
             record: &record,
             flapping: false,
         };
-        let Reach::Devices(devices) = rights.reach(Area::Devices, Right::Write) else {
-            panic!("the right is for some devices");
+        let AccessScope::Devices(devices) = rights.scope(Area::Devices, Right::Write) else {
+            panic!("expected a device scope");
         };
         devices.matches(&device)
     };
@@ -151,21 +163,33 @@ fn a_right_for_a_group_follows_its_query() {
         .unwrap();
     assert!(reaches(&world, r#"{"type":"camera"}"#));
     let query = Query::parse("group:cams").unwrap();
-    let asked = world.catalog.asked(&query).unwrap();
+    let asked = world.catalog.expand_query(&query).unwrap();
     assert!(asked.as_str().contains("type:lamp"), "{asked}");
 }
 
 #[test]
 fn a_moved_or_deleted_group_is_no_longer_below_its_old_parent() {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     for (group, parent) in [("floor", "east"), ("a-room", "floor"), ("hall", "east-2")] {
-        world.put(Kind::Group, group, &below(parent)).unwrap();
+        world
+            .put(Kind::Group, group, &spec_with_parent(parent))
+            .unwrap();
     }
-    world.put(Kind::Group, "floor", &below("west")).unwrap();
-    assert!(world.catalog.below(&name("east"), true).is_empty());
-    let moved = world.catalog.below(&name("west"), true);
+    world
+        .put(Kind::Group, "floor", &spec_with_parent("west"))
+        .unwrap();
+    assert!(
+        world
+            .catalog
+            .group_descendants(&name("east"), true)
+            .is_empty()
+    );
+    let moved = world.catalog.group_descendants(&name("west"), true);
     assert_eq!(moved, [name("a-room"), name("floor")]);
     let delete = change(Kind::Group, "a-room", Verb::Delete);
     world.decide(&delete).unwrap();
-    assert_eq!(world.catalog.below(&name("west"), true), [name("floor")]);
+    assert_eq!(
+        world.catalog.group_descendants(&name("west"), true),
+        [name("floor")]
+    );
 }

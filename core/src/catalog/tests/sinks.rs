@@ -1,37 +1,37 @@
 use super::*;
 use crate::{
-    access::{Area, Reach, Rights},
+    access::{AccessScope, Area, Permissions},
     catalog::sealed::{self, Cipher},
     quota::SINKS_MAX,
     sinks::{Sink, Target},
 };
 
 fn sink(spec: &str) -> Sink {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     world.put(Kind::Sink, "s", spec).expect(spec);
-    Sink::of(world.catalog.get(Kind::Sink, &name("s")).unwrap()).unwrap()
+    Sink::from_resource(world.catalog.get(Kind::Sink, &name("s")).unwrap()).unwrap()
 }
 
 #[test]
-fn addresses_are_read_as_people_copy_them() {
+fn addresses_are_parsed_in_common_notations() {
     let kafka = sink(r#"{"type":"kafka","brokers":"A:1, [::1]:2,b","topic":"t","streams":"*"}"#);
     let Target::Kafka(target) = &kafka.target else {
         panic!("{kafka:?}");
     };
     let brokers: Vec<_> = target.brokers.iter().map(ToString::to_string).collect();
     assert_eq!(brokers, ["a:1", "[::1]:2", "b:9092"]);
-    assert!(kafka.takes_stream("any", false) && !kafka.takes_topic("a"));
+    assert!(kafka.accepts_stream("any", false) && !kafka.accepts_topic("a"));
     let postgres = sink(r#"{"type":"postgres","url":"postgresql://a%40b@db/f?sslmode=disable"}"#);
     let Target::Postgres(target) = &postgres.target else {
         panic!("{postgres:?}");
     };
     assert_eq!((&*target.username, &*target.database), ("a@b", "f"));
     assert!(postgres.tls.is_none());
-    assert!(postgres.takes_stream("any", true) && !postgres.takes_stream("any", false));
+    assert!(postgres.accepts_stream("any", true) && !postgres.accepts_stream("any", false));
 }
 
 #[test]
-fn what_leaves_the_machine_has_tls_unless_people_say_no() {
+fn tls_is_the_default_for_remote_servers() {
     let has_tls = |more: &str| {
         let spec = format!(r#"{{"type":"kafka","topic":"t",{more}}}"#);
         sink(&spec).tls.is_some()
@@ -41,8 +41,8 @@ fn what_leaves_the_machine_has_tls_unless_people_say_no() {
     assert!(!has_tls(r#""brokers":["127.0.0.1"]"#));
 }
 
-/// A spec, the member that is wrong in it, and a word of what is said of that.
-const MISTAKES: &[(&str, &str, &str)] = &[
+/// A spec, its invalid field, and a substring of the expected error.
+const INVALID_SPECS: &[(&str, &str, &str)] = &[
     (r#""url":"https://h""#, "type", "kafka"),
     (r#""type":"webhook","url":"http://h/""#, "url", "tls: false"),
     (r#""type":"webhook","url":"h/x""#, "url", "https://"),
@@ -120,9 +120,9 @@ const MISTAKES: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn a_mistake_is_named_by_its_place_and_no_secret_is_quoted() {
-    for (spec, member, word) in MISTAKES {
-        let refused = World::default().put(Kind::Sink, "s", &format!("{{{spec}}}"));
+fn errors_have_a_pointer_and_never_quote_a_secret() {
+    for (spec, member, word) in INVALID_SPECS {
+        let refused = Fixture::default().put(Kind::Sink, "s", &format!("{{{spec}}}"));
         let (pointer, detail) = fault(refused);
         assert_eq!(pointer, format!("/spec/{member}"), "{spec}");
         assert!(
@@ -133,11 +133,11 @@ fn a_mistake_is_named_by_its_place_and_no_secret_is_quoted() {
 }
 
 #[test]
-fn a_sink_that_is_made_again_is_another_one() {
-    let mut world = World::default();
-    let put = |world: &mut World, spec: &str| {
+fn a_recreated_sink_has_a_new_creation_revision() {
+    let mut world = Fixture::default();
+    let put = |world: &mut Fixture, spec: &str| {
         world.put(Kind::Sink, "s", spec).unwrap();
-        Sink::created(world.catalog.get(Kind::Sink, &name("s")).unwrap())
+        Sink::creation_revision(world.catalog.get(Kind::Sink, &name("s")).unwrap())
     };
     assert_eq!(put(&mut world, HOOK), 1);
     assert_eq!(put(&mut world, &HOOK.replace("//a", "//b")), 1);
@@ -148,92 +148,92 @@ fn a_sink_that_is_made_again_is_another_one() {
 }
 
 #[test]
-fn there_are_only_so_many_sinks() {
-    let mut world = World::default();
+fn the_number_of_sinks_is_limited() {
+    let mut world = Fixture::default();
     let mut put = |at: usize, path| {
         let spec = format!(r#"{{"type":"webhook","url":"https://h/{path}"}}"#);
         world.put(Kind::Sink, &format!("s{at}"), &spec)
     };
     assert!((0..SINKS_MAX).all(|at| put(at, "a").is_ok()));
-    assert!(matches!(put(SINKS_MAX, "a"), Err(Rejected::Full { .. })));
+    assert!(matches!(put(SINKS_MAX, "a"), Err(ChangeError::Full { .. })));
     assert!(put(0, "b").is_ok());
 }
 
 #[test]
-fn operators_see_sinks_and_who_makes_one_has_to_see_everything() {
+fn operators_can_read_sinks_but_creating_one_needs_fleet_access() {
     use crate::access::Verb::{Read, Write};
     let (operator, sinks) = (
-        Rights::built_in("operator").unwrap(),
+        Permissions::built_in("operator").unwrap(),
         Area::Catalog(Kind::Sink),
     );
-    assert_eq!(operator.reach(sinks, Read), Reach::Everything);
-    assert_eq!(operator.reach(sinks, Write), Reach::Nothing);
+    assert_eq!(operator.scope(sinks, Read), AccessScope::Everything);
+    assert_eq!(operator.scope(sinks, Write), AccessScope::Nothing);
     let needed = |spec: &str| {
         let change = change(Kind::Sink, "s", Verb::Create(spec.to_owned()));
-        Rights::granted_by(&Catalog::default(), &change)
+        Permissions::granted_by(&Catalog::default(), &change)
     };
     let (out, both) = (needed(r#"{"out":[]}"#), needed(r#"{"in":[]}"#));
-    assert_eq!(out.reach(Area::Devices, Read), Reach::Everything);
-    assert_eq!(out.reach(Area::Clients, Write), Reach::Nothing);
-    assert_eq!(both.reach(Area::Clients, Write), Reach::Everything);
+    assert_eq!(out.scope(Area::Devices, Read), AccessScope::Everything);
+    assert_eq!(out.scope(Area::Clients, Write), AccessScope::Nothing);
+    assert_eq!(both.scope(Area::Clients, Write), AccessScope::Everything);
 }
 
-/// Hides nothing, and opens only in the same context.
-struct Envelope;
+/// A fake cipher that only checks the context.
+struct FakeCipher;
 
-impl Cipher for Envelope {
-    fn seal(&self, context: &str, plain: &str) -> Option<String> {
+impl Cipher for FakeCipher {
+    fn encrypt(&self, context: &str, plain: &str) -> Option<String> {
         Some(format!("sealed:{context}|{plain}"))
     }
 
-    fn open(&self, context: &str, sealed: &str) -> Option<String> {
+    fn decrypt(&self, context: &str, sealed: &str) -> Option<String> {
         let plain = sealed.strip_prefix(&format!("sealed:{context}|"));
         plain.map(str::to_owned)
     }
 }
 
-impl World {
-    fn sealed(&self, verb: Verb) -> Result<Change, Rejected> {
+impl Fixture {
+    fn encrypted(&self, verb: Verb) -> Result<Change, ChangeError> {
         let current = self.catalog.get(Kind::Sink, &name("s"));
         let change = change(Kind::Sink, "s", verb);
-        sealed::seal(change, current.map(AsRef::as_ref), &Envelope)
+        sealed::encrypt_secrets(change, current.map(AsRef::as_ref), &FakeCipher)
     }
 
-    fn apply(&mut self, verb: fn(String) -> Verb, spec: &str) -> Result<Decision, Rejected> {
-        self.decide(&self.sealed(verb(spec.to_owned()))?)
+    fn apply(&mut self, verb: fn(String) -> Verb, spec: &str) -> Result<Decision, ChangeError> {
+        self.decide(&self.encrypted(verb(spec.to_owned()))?)
     }
 
-    fn opened(&self) -> Result<String, &'static str> {
+    fn decrypted(&self) -> Result<String, &'static str> {
         let stored = self.catalog.get(Kind::Sink, &name("s")).unwrap();
-        let opened = sealed::open((Kind::Sink, &name("s")), stored, &Envelope);
-        opened.map(|open| crate::json::Json::Object(open.said()).to_text())
+        let opened = sealed::decrypt_secrets((Kind::Sink, &name("s")), stored, &FakeCipher);
+        opened.map(|open| crate::json::Json::Object(open.user_spec()).to_text())
     }
 }
 
 const HOOK: &str = r#"{"secret":"hush","type":"webhook","url":"https://a"}"#;
 
 #[test]
-fn a_secret_is_sealed_for_its_destination_and_kept_while_that_stays() {
-    let mut world = World::default();
+fn a_secret_is_bound_to_its_destination_and_kept_while_that_is_unchanged() {
+    let mut world = Fixture::default();
     world.apply(Verb::Replace, HOOK).unwrap();
     let stored = r#"sealed:sink/s/secret {\"type\":\"webhook\",\"url\":\"https://a\"}|hush"#;
     let golden = HOOK
         .replace("hush", stored)
         .replacen('{', r#"{"$status":1,"#, 1);
     assert_eq!(world.spec(Kind::Sink, "s"), golden);
-    assert_eq!(world.opened().as_deref(), Ok(HOOK));
+    assert_eq!(world.decrypted().as_deref(), Ok(HOOK));
     for same in [HOOK, &HOOK.replace("hush", "set")] {
         assert_eq!(world.apply(Verb::Replace, same), Ok(Decision::Keep(1)));
     }
     world.apply(Verb::Merge, r#"{"paused":true}"#).unwrap();
-    assert!(world.opened().unwrap().contains(r#""secret":"hush""#));
+    assert!(world.decrypted().unwrap().contains(r#""secret":"hush""#));
     let copied = world.apply(Verb::Replace, &HOOK.replace("hush", stored));
     assert!(fault(copied).1.contains("not an encrypted one"));
 }
 
 #[test]
 fn a_stored_secret_is_not_sent_elsewhere() {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     world.apply(Verb::Replace, HOOK).unwrap();
     for patch in [
         r#"{"url":"https://b"}"#,
@@ -245,12 +245,12 @@ fn a_stored_secret_is_not_sent_elsewhere() {
     }
     let again = r#"{"url":"https://b","secret":"hush"}"#;
     world.apply(Verb::Merge, again).unwrap();
-    assert_eq!(world.opened(), Ok(HOOK.replace("//a", "//b")));
+    assert_eq!(world.decrypted(), Ok(HOOK.replace("//a", "//b")));
     let removed = r#"{"url":"https://c","secret":null}"#;
     world.apply(Verb::Merge, removed).unwrap();
-    // Prepared while there was no secret, decided when there is one.
-    let late = world.sealed(Verb::Merge(r#"{"url":"https://d"}"#.to_owned()));
+    // The change is prepared before a secret exists and applied afterward.
+    let late = world.encrypted(Verb::Merge(r#"{"url":"https://d"}"#.to_owned()));
     world.apply(Verb::Replace, HOOK).unwrap();
     world.decide(&late.unwrap()).unwrap();
-    assert_eq!(world.opened(), Err("secret"));
+    assert_eq!(world.decrypted(), Err("secret"));
 }

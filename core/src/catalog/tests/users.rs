@@ -1,17 +1,17 @@
-//! People, what they log in with, and what goes when they go.
+//! Tests of users, their credentials and cascading deletions.
 
 use std::time::Duration;
 
 use super::*;
-use crate::users::{IDLE_MAX, Session, User};
+use crate::users::{SESSION_IDLE_TIMEOUT, Session, User};
 
 const HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHQ$aGFzaA";
 
-impl World {
-    /// Changes the catalog together with what goes with the change, and says what that was.
-    fn change_with(&mut self, change: &Change, now: Timestamp) -> Vec<String> {
+impl Fixture {
+    /// Applies a change and its cascading deletions. Returns the names of the latter.
+    fn apply_with_cascade(&mut self, change: &Change, now: Timestamp) -> Vec<String> {
         let decision = decide(&self.catalog, change, self.revision + 1, now).unwrap();
-        let gone = gone_with(&self.catalog, change, &decision, now);
+        let gone = cascading_deletes(&self.catalog, change, &decision, now);
         let resource = match decision {
             Decision::Keep(_) => return Vec::new(),
             Decision::Put(resource) => Some(resource),
@@ -35,12 +35,12 @@ impl World {
             address: Some([10, 0, 0, 1].into()),
             agent: Some("curl".to_owned()),
             made_at: now,
-            ends_at: now + IDLE_MAX,
+            ends_at: now + SESSION_IDLE_TIMEOUT,
         };
         let verb = Verb::Create(session_of.spec());
-        let gone = self.change_with(&change(Kind::Session, session, verb), now);
+        let gone = self.apply_with_cascade(&change(Kind::Session, session, verb), now);
         let made = self.catalog.get(Kind::Session, &name(session)).unwrap();
-        assert_eq!(Session::of(made), Some(session_of));
+        assert_eq!(Session::from_resource(made), Some(session_of));
         gone
     }
 }
@@ -50,9 +50,9 @@ fn user(password: &str) -> Verb {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a list")]
-fn each_kind_names_what_is_wrong_with_people() {
-    let mut world = World::default();
+#[expect(clippy::too_many_lines, reason = "a table of test cases")]
+fn invalid_user_and_credential_specs_are_rejected() {
+    let mut world = Fixture::default();
     world.put(Kind::User, "anna", "{}").unwrap();
     for (kind, spec, pointer, detail) in [
         (
@@ -124,13 +124,13 @@ fn each_kind_names_what_is_wrong_with_people() {
 }
 
 #[test]
-fn a_secret_is_shown_as_set_and_kept_until_another_one_or_null_comes() {
-    let mut world = World::default();
-    let password = |world: &World| {
+fn a_secret_is_redacted_and_kept_until_replaced_or_nulled() {
+    let mut world = Fixture::default();
+    let password = |world: &Fixture| {
         let anna = world.catalog.get(Kind::User, &name("anna"));
-        anna.and_then(|anna| User::of(anna).password)
+        anna.and_then(|anna| User::from_resource(anna).password)
     };
-    // From a file that another catalog wrote: there is nothing to keep.
+    // An export from another catalog has the placeholder, but no secret is stored here.
     world
         .put(Kind::User, "anna", r#"{"password":"set"}"#)
         .unwrap();
@@ -139,7 +139,7 @@ fn a_secret_is_shown_as_set_and_kept_until_another_one_or_null_comes() {
         .decide(&change(Kind::User, "anna", user(HASH)))
         .unwrap();
     let stored = world.spec(Kind::User, "anna").to_owned();
-    let shown = Kind::User.shown(&stored).into_owned();
+    let shown = Kind::User.redact(&stored).into_owned();
     assert_eq!(shown, r#"{"password":"set","roles":["viewer"]}"#);
     for same in [shown.as_str(), r#"{"roles":["viewer"]}"#] {
         let kept = world.put(Kind::User, "anna", same);
@@ -155,8 +155,8 @@ fn a_secret_is_shown_as_set_and_kept_until_another_one_or_null_comes() {
 }
 
 #[test]
-fn tokens_and_sessions_go_with_their_user_and_sessions_with_the_password() {
-    let mut world = World::default();
+fn user_deletion_cascades_and_a_password_change_ends_sessions() {
+    let mut world = Fixture::default();
     for anybody in ["anna", "otto"] {
         world
             .decide(&change(Kind::User, anybody, user(HASH)))
@@ -167,20 +167,20 @@ fn tokens_and_sessions_go_with_their_user_and_sessions_with_the_password() {
             .put(Kind::Token, &format!("t-{anybody}"), &token)
             .unwrap();
     }
-    let same = world.change_with(&change(Kind::User, "anna", user(HASH)), NOW);
+    let same = world.apply_with_cascade(&change(Kind::User, "anna", user(HASH)), NOW);
     assert!(same.is_empty(), "{same:?}");
     let another = HASH.replace("aGFzaA", "aGFzaB");
-    let gone = world.change_with(&change(Kind::User, "anna", user(&another)), NOW);
+    let gone = world.apply_with_cascade(&change(Kind::User, "anna", user(&another)), NOW);
     assert_eq!(gone, ["s-anna"]);
     world.log_in("anna", "s-again", NOW);
-    let gone = world.change_with(&change(Kind::User, "anna", Verb::Delete), NOW);
+    let gone = world.apply_with_cascade(&change(Kind::User, "anna", Verb::Delete), NOW);
     assert_eq!(gone, ["t-anna", "s-again"]);
-    assert_eq!(world.catalog.len(), 3, "those of others stay");
+    assert_eq!(world.catalog.len(), 3, "other users' resources remain");
 }
 
 #[test]
-fn a_role_stays_while_somebody_has_it() {
-    let mut world = World::default();
+fn an_assigned_role_cannot_be_deleted() {
+    let mut world = Fixture::default();
     world.put(Kind::Role, "till", "{}").unwrap();
     world
         .put(Kind::User, "anna", r#"{"roles":["till"]}"#)
@@ -191,8 +191,8 @@ fn a_role_stays_while_somebody_has_it() {
 }
 
 #[test]
-fn nobody_has_more_than_twenty_sessions_and_those_that_are_over_go() {
-    let mut world = World::default();
+fn sessions_are_limited_per_user_and_expired_ones_are_deleted() {
+    let mut world = Fixture::default();
     for anybody in ["anna", "otto"] {
         world.put(Kind::User, anybody, "{}").unwrap();
     }
@@ -201,14 +201,14 @@ fn nobody_has_more_than_twenty_sessions_and_those_that_are_over_go() {
     }
     assert!(world.log_in("otto", "o0", NOW).is_empty());
     assert_eq!(world.log_in("anna", "a20", NOW), ["a0"]);
-    let later = NOW + IDLE_MAX + Duration::from_secs(1);
+    let later = NOW + SESSION_IDLE_TIMEOUT + Duration::from_secs(1);
     assert_eq!(world.log_in("otto", "o1", later).len(), 21);
     assert_eq!(world.catalog.list(Kind::Session, None).count(), 1);
 }
 
 #[test]
 fn the_first_user_is_made_only_while_there_is_none() {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     let first = change(Kind::User, "admin", Verb::Found("{}".to_owned()));
     world.decide(&first).unwrap();
     world.put(Kind::User, "anna", "{}").unwrap();
@@ -216,17 +216,17 @@ fn the_first_user_is_made_only_while_there_is_none() {
         .decide(&change(Kind::User, "admin", Verb::Delete))
         .unwrap();
     let late = world.decide(&first);
-    assert_eq!(late, Err(Rejected::Exists(Kind::User, name("admin"))));
+    assert_eq!(late, Err(ChangeError::Exists(Kind::User, name("admin"))));
 }
 
 #[test]
-fn a_user_has_a_hundred_tokens() {
-    let mut world = World::default();
+fn a_user_has_at_most_a_hundred_tokens() {
+    let mut world = Fixture::default();
     world.put(Kind::User, "anna", "{}").unwrap();
     let token = r#"{"user":"anna"}"#;
     for n in 0..100 {
         world.put(Kind::Token, &n.to_string(), token).unwrap();
     }
     let refused = world.put(Kind::Token, "x", token).unwrap_err();
-    assert!(matches!(refused, Rejected::Full { max: 100, .. }));
+    assert!(matches!(refused, ChangeError::Full { max: 100, .. }));
 }

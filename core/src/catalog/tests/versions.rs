@@ -1,7 +1,7 @@
-//! Versions of policies, and what people change beside them.
+//! Tests of policy versions.
 
 use super::*;
-use crate::policy::{Policy, Revise, Versions};
+use crate::policy::{Policy, PolicyOperation, Versions};
 
 fn allowing(topic: &str) -> String {
     format!(
@@ -9,73 +9,79 @@ fn allowing(topic: &str) -> String {
     )
 }
 
-fn revise(how: Revise) -> Change {
+fn revise(how: PolicyOperation) -> Change {
     change(Kind::Policy, "lamps", Verb::Revise(how))
 }
 
 fn add(topic: &str, is_default: bool) -> Change {
     let document = allowing(topic);
-    revise(Revise::Add {
+    revise(PolicyOperation::Add {
         document,
         is_default,
     })
 }
 
-impl World {
+impl Fixture {
     fn versions(&self) -> Versions {
         let policy = self.catalog.get(Kind::Policy, &name("lamps"));
-        Versions::of(policy.expect("lamps"))
+        Versions::from_resource(policy.expect("lamps"))
     }
 
-    /// The numbers of all versions, and the one that holds.
+    /// Returns all version numbers and the default.
     fn numbers(&self) -> (Vec<u64>, u64) {
         let versions = self.versions();
         (versions.all.into_keys().collect(), versions.default)
     }
 
-    /// What everybody is shown.
-    fn holds(&self) -> String {
+    /// Returns the displayed document.
+    fn default_document(&self) -> String {
         let stored = self.spec(Kind::Policy, "lamps");
-        Kind::Policy.shown(stored).into_owned()
+        Kind::Policy.redact(stored).into_owned()
     }
 }
 
 #[test]
 fn a_policy_has_five_versions_and_no_number_twice() {
-    let mut world = World::default();
+    let mut world = Fixture::default();
     world.put(Kind::Policy, "lamps", &allowing("1")).unwrap();
     assert_eq!(world.numbers(), (vec![1], 1));
     for topic in ["2", "3", "4", "5"] {
         world.decide(&add(topic, topic == "3")).unwrap();
     }
     assert_eq!(world.numbers(), (vec![1, 2, 3, 4, 5], 3));
-    assert_eq!(world.holds(), allowing("3"));
+    assert_eq!(world.default_document(), allowing("3"));
     let sixth = world.decide(&add("6", false));
-    assert!(matches!(sixth, Err(Rejected::Full { max: 5, .. })));
-    let held = world.decide(&revise(Revise::Remove(3)));
-    assert!(matches!(held, Err(Rejected::InUse { .. })), "it holds");
-    world.decide(&revise(Revise::Choose(1))).unwrap();
-    assert_eq!(world.holds(), allowing("1"));
-    world.decide(&revise(Revise::Remove(5))).unwrap();
+    assert!(matches!(sixth, Err(ChangeError::Full { max: 5, .. })));
+    let held = world.decide(&revise(PolicyOperation::Remove(3)));
+    assert!(
+        matches!(held, Err(ChangeError::InUse { .. })),
+        "the default version cannot be deleted"
+    );
+    world.decide(&revise(PolicyOperation::Choose(1))).unwrap();
+    assert_eq!(world.default_document(), allowing("1"));
+    world.decide(&revise(PolicyOperation::Remove(5))).unwrap();
     world.decide(&add("6", false)).unwrap();
     assert_eq!(world.numbers(), (vec![1, 2, 3, 4, 6], 1));
-    for gone in [Revise::Choose(5), Revise::Remove(5)] {
+    for gone in [PolicyOperation::Choose(5), PolicyOperation::Remove(5)] {
         let (_, why) = fault(world.decide(&revise(gone)));
         assert_eq!(why, "the policy has no version 5");
     }
 }
 
 #[test]
-fn what_is_changed_as_a_resource_takes_the_place_of_the_version_that_held() {
-    let mut world = World::default();
+fn a_resource_update_replaces_the_default_version() {
+    let mut world = Fixture::default();
     world.put(Kind::Policy, "lamps", &allowing("1")).unwrap();
     world.decide(&add("2", false)).unwrap();
-    world.decide(&revise(Revise::Attach)).unwrap();
+    world.decide(&revise(PolicyOperation::Attach)).unwrap();
     let again = world.put(Kind::Policy, "lamps", &allowing("1"));
-    assert!(matches!(again, Ok(Decision::Keep(_))), "it says the same");
+    assert!(
+        matches!(again, Ok(Decision::Keep(_))),
+        "the document is unchanged"
+    );
     world.put(Kind::Policy, "lamps", &allowing("3")).unwrap();
     assert_eq!(world.numbers(), (vec![2, 3], 3));
-    assert_eq!(world.holds(), allowing("3"));
+    assert_eq!(world.default_document(), allowing("3"));
     let patch = Verb::Merge(r#"{"Id":"mine"}"#.to_owned());
     world.decide(&change(Kind::Policy, "lamps", patch)).unwrap();
     assert_eq!(world.numbers(), (vec![2, 4], 4));
@@ -85,37 +91,40 @@ fn what_is_changed_as_a_resource_takes_the_place_of_the_version_that_held() {
     );
     let own = r#"{"Version":"2012-10-17","Statement":[],"versions":{}}"#;
     let (place, _) = fault(world.put(Kind::Policy, "lamps", own));
-    assert_eq!(place, "/spec/versions", "nobody writes it");
+    assert_eq!(place, "/spec/versions", "users cannot set this field");
 }
 
 #[test]
-fn a_policy_that_was_attached_while_somebody_looked_is_another_resource() {
-    let mut world = World::default();
+fn a_concurrent_attachment_fails_the_deletion() {
+    let mut world = Fixture::default();
     world.put(Kind::Policy, "lamps", &allowing("1")).unwrap();
     let revision = |decision| match decision {
         Ok(Decision::Put(made)) => made.revision,
         other => panic!("{other:?}"),
     };
-    revision(world.decide(&revise(Revise::Attach)));
-    let again = world.decide(&revise(Revise::Attach));
+    revision(world.decide(&revise(PolicyOperation::Attach)));
+    let again = world.decide(&revise(PolicyOperation::Attach));
     assert!(matches!(again, Ok(Decision::Keep(_))));
-    let closed = revision(world.decide(&revise(Revise::Close)));
-    assert!(world.versions().is_attached, "until it is gone");
-    revision(world.decide(&revise(Revise::Attach)));
+    let closed = revision(world.decide(&revise(PolicyOperation::Close)));
+    assert!(
+        world.versions().is_attached,
+        "the flag stays set until deletion"
+    );
+    revision(world.decide(&revise(PolicyOperation::Attach)));
     let delete = Change {
         conditions: Conditions {
-            matches: Some(Tags::OneOf(vec![closed])),
+            matches: Some(RevisionMatch::OneOf(vec![closed])),
             differs: None,
         },
         ..change(Kind::Policy, "lamps", Verb::Delete)
     };
     let refused = world.decide(&delete);
-    assert!(matches!(refused, Err(Rejected::Condition { .. })));
+    assert!(matches!(refused, Err(ChangeError::Condition { .. })));
 }
 
 #[test]
-fn a_policy_for_devices_can_be_that_of_a_template_and_not_of_a_role() {
-    let mut world = World::default();
+fn a_device_policy_is_valid_for_templates_but_not_roles() {
+    let mut world = Fixture::default();
     let own = allowing("${iot:Connection.Thing.ThingName}");
     world.put(Kind::Policy, "lamps", &own).unwrap();
     let template = r#"{"policies":["lamps"],"document":{"Parameters":{"S":{"Type":"String"}},"Resources":{
@@ -128,14 +137,14 @@ fn a_policy_for_devices_can_be_that_of_a_template_and_not_of_a_role() {
     assert!(why.contains("not valid for apps"), "{why}");
     let site = change(Kind::Site, "hq", Verb::Create("{}".to_owned()));
     world.decide(&site).unwrap();
-    let versions = change(Kind::Site, "hq", Verb::Revise(Revise::Attach));
+    let versions = change(Kind::Site, "hq", Verb::Revise(PolicyOperation::Attach));
     assert_eq!(fault(world.decide(&versions)).1, "a site has no versions");
-    assert!(Policy::parse(&world.holds()).is_ok());
+    assert!(Policy::parse(&world.default_document()).is_ok());
 }
 
 #[test]
-fn certificates_are_asked_for_only_while_they_may_have_policies() {
-    let mut world = World::default();
+fn certificates_are_looked_up_only_if_they_may_have_policies() {
+    let mut world = Fixture::default();
     for policy in ["device", "lamps"] {
         world
             .put(Kind::Policy, policy, &allowing("versions"))
@@ -161,7 +170,7 @@ fn certificates_are_asked_for_only_while_they_may_have_policies() {
         assert_eq!(may_attach(&world.catalog), may, "{spec}");
     }
     world.put(Kind::Template, "factory", &template("")).unwrap();
-    world.decide(&revise(Revise::Attach)).unwrap();
+    world.decide(&revise(PolicyOperation::Attach)).unwrap();
     assert!(may_attach(&world.catalog));
     let delete = change(Kind::Policy, "lamps", Verb::Delete);
     world.decide(&delete).unwrap();

@@ -1,36 +1,34 @@
-//! Where in its site a device is, as people say it.
+//! The user-assigned location of a device within its site.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{AttributesError, cut, fact};
+use super::{AttributesError, optional_text, truncate_name};
 use crate::geo::Position;
 
-/// Where in its site a device is.
+/// A location within a site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Value")]
 pub struct Location {
     /// A room, hall or yard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Text, because `G` is a floor, too.
+    /// A string, to allow labels such as `G`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub floor: Option<String>,
-    /// For who has to find it.
+    /// Directions for finding the device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Where on the earth.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gps: Option<Position>,
 }
 
 impl Location {
-    /// Whether nothing is said.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// After a merge patch. A position is replaced as a whole.
+    /// Applies a merge patch. A position is replaced as a whole.
     pub(super) fn patched(mut self, patch: Value) -> Result<Self, AttributesError> {
         if patch.is_null() {
             return Ok(Self::default());
@@ -40,11 +38,11 @@ impl Location {
         };
         for (key, value) in members {
             match key.as_str() {
-                "zone" => self.zone = fact("location.zone", value)?,
+                "zone" => self.zone = optional_text("location.zone", value)?,
                 "floor" if value.is_number() => self.floor = Some(value.to_string()),
-                "floor" => self.floor = fact("location.floor", value)?,
-                "description" => self.description = fact("location.description", value)?,
-                // Pairs are written in both orders.
+                "floor" => self.floor = optional_text("location.floor", value)?,
+                "description" => self.description = optional_text("location.description", value)?,
+                // Reject arrays, because the order of latitude and longitude is ambiguous.
                 "gps" if value.is_array() => {
                     return Err(AttributesError::NotAnObject {
                         field: "location.gps",
@@ -54,7 +52,11 @@ impl Location {
                     let gps = serde_json::from_value(value);
                     self.gps = gps.map_err(|why| AttributesError::Position(why.to_string()))?;
                 },
-                _ => return Err(AttributesError::Unknown(cut(&format!("location.{key}")))),
+                _ => {
+                    return Err(AttributesError::Unknown(truncate_name(&format!(
+                        "location.{key}"
+                    ))));
+                },
             }
         }
         Ok(self)

@@ -1,8 +1,8 @@
-//! Attributes as they are stored and as they travel between nodes.
+//! The storage and wire format of attributes.
 //!
-//! Release 0.1 has no place for groups and what else came later, so these stand among the tags, under names that nobody can type.
-//! Its nodes keep them when
-//! they write a record again, and a record without them has the bytes that it always had.
+//! Release 0.1 has no fields for groups and later additions, so these are stored as hidden tags
+//! with names that users cannot enter. Nodes of that release preserve them when they rewrite a
+//! record, and a record without them keeps its original encoding.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize, Serializer, ser::SerializeMap};
 use super::Attributes;
 use crate::ids::Name;
 
-/// How the name of a hidden tag begins. No tag that people name holds a control character.
-const HIDDEN: char = '\u{1}';
+/// The prefix of a hidden tag. User tags cannot contain control characters.
+const HIDDEN_PREFIX: char = '\u{1}';
 
 #[derive(Serialize)]
-struct Written<'a> {
+struct StoredRef<'a> {
     device_type: Option<&'a str>,
     site: Option<&'a str>,
     region: Option<&'a str>,
@@ -23,18 +23,17 @@ struct Written<'a> {
     free: &'a BTreeMap<String, String>,
 }
 
-/// Hidden ones come first, as their names would among the others.
+/// Serializes hidden tags first, which matches their sort order.
 struct Tags<'a> {
     hidden: BTreeMap<String, String>,
     tags: &'a BTreeMap<String, String>,
 }
 
 impl Attributes {
-    /// The hidden tags.
-    fn hidden(&self) -> BTreeMap<String, String> {
+    fn hidden_tags(&self) -> BTreeMap<String, String> {
         let mut hidden = BTreeMap::new();
         let mut put = |kind: &str, name: &str, value: &str| {
-            hidden.insert(format!("{HIDDEN}{kind}/{name}"), value.to_owned());
+            hidden.insert(format!("{HIDDEN_PREFIX}{kind}/{name}"), value.to_owned());
         };
         for group in &self.groups {
             put("group", group.as_str(), "");
@@ -67,9 +66,9 @@ impl Attributes {
         hidden
     }
 
-    /// Takes in a tag if it is a hidden one that this release knows.
-    fn reveal(&mut self, name: &str, value: &str) -> Option<()> {
-        match name.strip_prefix(HIDDEN)?.split_once('/')? {
+    /// Decodes a hidden tag. Returns `None` if this release does not recognize it.
+    fn decode_hidden_tag(&mut self, name: &str, value: &str) -> Option<()> {
+        match name.strip_prefix(HIDDEN_PREFIX)?.split_once('/')? {
             ("group", name) => {
                 self.groups.insert(Name::parse(name).ok()?);
             },
@@ -107,12 +106,12 @@ impl Serialize for Tags<'_> {
 
 impl Serialize for Attributes {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let written = Written {
+        let written = StoredRef {
             device_type: self.device_type.as_deref(),
             site: self.site.as_deref(),
             region: self.region.as_deref(),
             tags: Tags {
-                hidden: self.hidden(),
+                hidden: self.hidden_tags(),
                 tags: &self.tags,
             },
             free: &self.free,
@@ -146,7 +145,7 @@ impl From<Stored> for Attributes {
             free,
             ..Self::default()
         };
-        tags.retain(|name, value| said.reveal(name, value).is_none());
+        tags.retain(|name, value| said.decode_hidden_tag(name, value).is_none());
         Self { tags, ..said }
     }
 }
@@ -159,7 +158,7 @@ mod tests {
 
     use super::*;
 
-    /// As release 0.1 knows attributes.
+    /// The attributes of release 0.1.
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct Old {
         device_type: Option<String>,
@@ -199,7 +198,7 @@ mod tests {
         )
     }
 
-    /// A text that keeps the order of members, as the format on disk does.
+    /// Serializes with the field order preserved, as on disk.
     fn text(value: &impl Serialize) -> String {
         serde_json::to_string(value).unwrap()
     }
@@ -216,7 +215,7 @@ mod tests {
             r#"{"^at/description":"d","^at/floor":"-1","^at/gps":"1.5,-2","^at/zone":"z","#,
             r#""^field/capability":"a\nb","^is/maintenance":"","^issued/v1.0":"ff"}"#,
         );
-        assert_eq!(text(&said.hidden()), tags.replace('^', r"\u0001"));
+        assert_eq!(text(&said.hidden_tags()), tags.replace('^', r"\u0001"));
         assert_eq!(
             serde_json::from_str::<Attributes>(&text(&said)).unwrap(),
             said
@@ -225,7 +224,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_again(said in attributes()) {
+        fn attributes_round_trip(said in attributes()) {
             let read: Attributes = serde_json::from_str(&text(&said)).unwrap();
             prop_assert_eq!(read, said);
         }

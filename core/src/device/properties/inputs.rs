@@ -1,19 +1,19 @@
-//! What can happen to a client, by chance.
+//! Random events for the property tests.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Something that happens to the client of the laws.
+/// An event that the client under test experiences.
 #[derive(Clone, Debug)]
-pub(super) enum Happening {
+pub(super) enum TestEvent {
     Connect {
         kind: Kind,
         clean_start: bool,
         expiry: u32,
         delay: Option<u32>,
     },
-    /// The connection that many connections ago ended.
+    /// A connection ends. `ago` counts back from the latest one.
     Disconnect {
         ago: usize,
         reason: DisconnectReason,
@@ -23,17 +23,16 @@ pub(super) enum Happening {
     GatewayLost {
         ago: usize,
     },
-    /// It is heard outside of any connection.
-    Heartbeat(Speaker),
-    /// Nothing was heard of it outside of a connection for long.
+    Heartbeat(HeartbeatSender),
+    /// The heartbeat timeout elapses.
     Silence,
     Heard {
         ago: usize,
     },
-    /// The n-th timer that was asked for fires, maybe early or again.
+    /// The n-th scheduled timer fires, possibly early or repeatedly.
     Timer(usize),
     Wait(u64),
-    /// The owner dies and a new one starts with what is durable.
+    /// The owner crashes, and a new one recovers the persisted record.
     Crash,
     Create,
     Patch,
@@ -53,33 +52,33 @@ pub(super) fn seconds() -> impl Strategy<Value = u32> {
     prop_oneof![Just(0), 1_u32..60, Just(5000), Just(NEVER_EXPIRES)]
 }
 
-fn speaker() -> impl Strategy<Value = Speaker> {
+fn speaker() -> impl Strategy<Value = HeartbeatSender> {
     prop_oneof![
-        Just(Speaker::Other),
-        Just(Speaker::Claim),
-        Just(Speaker::Itself),
+        Just(HeartbeatSender::Other),
+        Just(HeartbeatSender::Claim),
+        Just(HeartbeatSender::Itself),
     ]
 }
 
-pub(super) fn happening() -> impl Strategy<Value = Happening> {
+pub(super) fn test_event() -> impl Strategy<Value = TestEvent> {
     let kind = prop_oneof![Just(Kind::Device), Just(Kind::App)];
     let ago = prop_oneof![3 => Just(0_usize), 1 => 0_usize..3];
     prop_oneof![
         4 => (kind, any::<bool>(), seconds(), prop::option::of(0_u32..40)).prop_map(
-            |(kind, clean_start, expiry, delay)| Happening::Connect { kind, clean_start, expiry, delay }
+            |(kind, clean_start, expiry, delay)| TestEvent::Connect { kind, clean_start, expiry, delay }
         ),
         4 => (ago.clone(), reason(), prop::option::of(seconds()), any::<bool>()).prop_map(
-            |(ago, reason, expiry, with_will)| Happening::Disconnect { ago, reason, expiry, with_will }
+            |(ago, reason, expiry, with_will)| TestEvent::Disconnect { ago, reason, expiry, with_will }
         ),
-        2 => ago.clone().prop_map(|ago| Happening::GatewayLost { ago }),
-        2 => speaker().prop_map(Happening::Heartbeat),
-        2 => Just(Happening::Silence),
-        1 => ago.prop_map(|ago| Happening::Heard { ago }),
-        4 => (0_usize..6).prop_map(Happening::Timer),
-        4 => prop_oneof![1_u64..40, Just(3600)].prop_map(Happening::Wait),
-        1 => Just(Happening::Crash),
-        1 => Just(Happening::Create),
-        1 => Just(Happening::Patch),
-        1 => Just(Happening::Delete),
+        2 => ago.clone().prop_map(|ago| TestEvent::GatewayLost { ago }),
+        2 => speaker().prop_map(TestEvent::Heartbeat),
+        2 => Just(TestEvent::Silence),
+        1 => ago.prop_map(|ago| TestEvent::Heard { ago }),
+        4 => (0_usize..6).prop_map(TestEvent::Timer),
+        4 => prop_oneof![1_u64..40, Just(3600)].prop_map(TestEvent::Wait),
+        1 => Just(TestEvent::Crash),
+        1 => Just(TestEvent::Create),
+        1 => Just(TestEvent::Patch),
+        1 => Just(TestEvent::Delete),
     ]
 }

@@ -1,12 +1,15 @@
-//! Who may connect, what of an older session goes on, and take-overs.
+//! Tests of admission, session resumption and takeover.
 
 use super::*;
 
 #[test]
-fn a_connection_is_durable_before_it_is_answered_and_told() {
-    let mut bench = Bench::new("camera-1");
-    let step = bench.connect(plain());
-    assert_eq!(step.words(), ["persist record", "reply", "connected"]);
+fn a_connect_is_persisted_before_the_reply_and_the_event() {
+    let mut bench = Fixture::new("camera-1");
+    let step = bench.connect(default_connect());
+    assert_eq!(
+        step.effect_labels(),
+        ["persist record", "reply", "connected"]
+    );
     let expected = Opened {
         epoch: SessionEpoch(START + 1),
         session_present: false,
@@ -19,8 +22,8 @@ fn a_connection_is_durable_before_it_is_answered_and_told() {
 
 #[test]
 fn connected_and_disconnected_events_have_the_fields_of_aws() {
-    let mut bench = Bench::new("camera-1");
-    let connected = bench.connect(plain()).event("connected");
+    let mut bench = Fixture::new("camera-1");
+    let connected = bench.connect(default_connect()).event("connected");
     let session = connected["sessionIdentifier"].clone();
     let expected = json!({
         "clientId": "camera-1", "timestamp": START, "eventType": "connected",
@@ -29,7 +32,7 @@ fn connected_and_disconnected_events_have_the_fields_of_aws() {
     });
     assert_eq!(connected, expected);
     let disconnected = bench
-        .end(DisconnectReason::ConnectionLost)
+        .disconnect(DisconnectReason::ConnectionLost)
         .event("disconnected");
     let expected = json!({
         "clientId": "camera-1", "timestamp": START, "eventType": "disconnected",
@@ -42,11 +45,11 @@ fn connected_and_disconnected_events_have_the_fields_of_aws() {
 
 #[test]
 fn an_app_has_no_thing_name() {
-    let mut bench = Bench::new("console/7");
+    let mut bench = Fixture::new("console/7");
     let event = bench
         .connect(Connect {
             kind: Kind::App,
-            ..plain()
+            ..default_connect()
         })
         .event("connected");
     assert!(event.get("thingName").is_none());
@@ -54,46 +57,52 @@ fn an_app_has_no_thing_name() {
 
 #[test]
 fn a_client_with_a_wildcard_in_its_id_gets_no_events() {
-    let mut bench = Bench::new("a#b");
+    let mut bench = Fixture::new("a#b");
     let connect = Connect {
         kind: Kind::App,
-        ..plain()
+        ..default_connect()
     };
-    assert_eq!(bench.connect(connect).words(), ["persist record", "reply"]);
-    let step = bench.end(DisconnectReason::ConnectionLost);
     assert_eq!(
-        step.words(),
+        bench.connect(connect).effect_labels(),
+        ["persist record", "reply"]
+    );
+    let step = bench.disconnect(DisconnectReason::ConnectionLost);
+    assert_eq!(
+        step.effect_labels(),
         ["persist record", "end session", "reply", "forget in 3600"]
     );
 }
 
 #[test]
-fn a_waiting_session_goes_on_and_its_rows_stay() {
-    let mut bench = Bench::new("d");
+fn a_resumed_session_keeps_its_rows() {
+    let mut bench = Fixture::new("d");
     bench.connect(persistent(100));
-    let step = bench.end(DisconnectReason::ConnectionLost);
+    let step = bench.disconnect(DisconnectReason::ConnectionLost);
     assert_eq!(
-        step.words(),
+        step.effect_labels(),
         ["persist record", "reply", "disconnected", "expiry in 100"]
     );
     bench.wait(99);
     let step = bench.connect(persistent(100));
     assert!(step.opened().session_present);
-    assert_eq!(step.words(), ["persist record", "reply", "connected"]);
+    assert_eq!(
+        step.effect_labels(),
+        ["persist record", "reply", "connected"]
+    );
 }
 
 #[test]
 fn a_clean_start_drops_the_rows_of_the_old_session_in_the_same_commit() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     bench.connect(persistent(100));
-    bench.end(DisconnectReason::ClientInitiated);
+    bench.disconnect(DisconnectReason::ClientInitiated);
     let step = bench.connect(Connect {
         clean_start: true,
         ..persistent(100)
     });
     assert!(!step.opened().session_present);
     assert_eq!(
-        step.words(),
+        step.effect_labels(),
         [
             "persist drop rows+record",
             "end session",
@@ -105,14 +114,14 @@ fn a_clean_start_drops_the_rows_of_the_old_session_in_the_same_commit() {
 
 #[test]
 fn a_session_that_expired_unnoticed_is_not_resumed() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     bench.connect(persistent(100));
-    bench.end(DisconnectReason::ConnectionLost);
+    bench.disconnect(DisconnectReason::ConnectionLost);
     bench.wait(100);
     let step = bench.connect(persistent(100));
     assert!(!step.opened().session_present);
     assert_eq!(
-        step.words(),
+        step.effect_labels(),
         [
             "persist drop rows+record",
             "end session",
@@ -124,37 +133,37 @@ fn a_session_that_expired_unnoticed_is_not_resumed() {
 
 #[test]
 fn a_session_without_expiry_ends_with_its_connection() {
-    let mut bench = Bench::new("d");
-    bench.connect(plain());
-    let step = bench.end(DisconnectReason::ClientInitiated);
+    let mut bench = Fixture::new("d");
+    bench.connect(default_connect());
+    let step = bench.disconnect(DisconnectReason::ClientInitiated);
     assert_eq!(
-        step.words(),
+        step.effect_labels(),
         ["persist record", "end session", "reply", "disconnected"]
     );
     assert_eq!(bench.record().session, None);
-    assert!(!bench.connect(plain()).opened().session_present);
+    assert!(!bench.connect(default_connect()).opened().session_present);
 }
 
 #[test]
-fn a_session_that_was_continued_to_end_with_its_connection_takes_its_rows_with_it() {
-    let mut bench = Bench::new("d");
+fn a_session_resumed_with_zero_expiry_drops_its_rows_on_disconnect() {
+    let mut bench = Fixture::new("d");
     bench.connect(persistent(100));
-    bench.end(DisconnectReason::ConnectionLost);
-    assert!(bench.connect(plain()).opened().session_present);
-    let step = bench.end(DisconnectReason::ClientInitiated);
+    bench.disconnect(DisconnectReason::ConnectionLost);
+    assert!(bench.connect(default_connect()).opened().session_present);
+    let step = bench.disconnect(DisconnectReason::ClientInitiated);
     assert!(
-        step.words()
+        step.effect_labels()
             .contains(&"persist drop rows+record".to_owned())
     );
 }
 
 #[test]
-fn a_take_over_evicts_before_it_answers() {
-    let mut bench = Bench::new("d");
+fn a_takeover_evicts_before_replying() {
+    let mut bench = Fixture::new("d");
     let first = bench.connect(persistent(100)).opened();
     let step = bench.connect(persistent(100));
     assert_eq!(
-        step.words(),
+        step.effect_labels(),
         [
             "persist record",
             "evict",
@@ -182,12 +191,12 @@ fn a_take_over_evicts_before_it_answers() {
         expiry: None,
         with_will: false,
     };
-    assert!(bench.give(Input::Disconnect(late)).is_nothing());
+    assert!(bench.feed(Input::Disconnect(late)).is_noop());
     assert_eq!(bench.presence().0, Presence::Online);
 }
 
 #[test]
-fn a_take_over_sends_the_will_unless_it_is_delayed_and_the_session_goes_on() {
+fn a_takeover_sends_the_will_unless_delayed_and_resumed() {
     for (delay, expiry, clean_start, wills) in [
         (0, 100, false, 1),
         (0, 100, true, 1),
@@ -195,7 +204,7 @@ fn a_take_over_sends_the_will_unless_it_is_delayed_and_the_session_goes_on() {
         (5, 100, true, 1),
         (5, 0, false, 1),
     ] {
-        let mut bench = Bench::new("d");
+        let mut bench = Fixture::new("d");
         bench.connect(with_will(persistent(expiry), delay));
         let step = bench.connect(Connect {
             clean_start,
@@ -210,25 +219,25 @@ fn a_take_over_sends_the_will_unless_it_is_delayed_and_the_session_goes_on() {
 }
 
 #[test]
-fn only_listed_devices_connect_when_the_rules_say_so() {
-    let mut bench = Bench::new("d");
+fn listed_admission_rejects_unregistered_devices() {
+    let mut bench = Fixture::new("d");
     bench.rules.admission = Admission::Listed;
-    let step = bench.connect(plain());
+    let step = bench.connect(default_connect());
     assert_eq!(step.reply(), Some(&Reply::NotListed));
     assert!(bench.record.is_none());
     assert!(matches!(
         bench
             .connect(Connect {
                 kind: Kind::App,
-                ..plain()
+                ..default_connect()
             })
             .reply(),
         Some(Reply::Opened(_))
     ));
-    bench.give(Input::Create {
+    bench.feed(Input::Create {
         patch: Bytes::new(),
     });
-    bench.connect(plain()).opened();
+    bench.connect(default_connect()).opened();
 }
 
 #[test]
@@ -238,41 +247,41 @@ fn an_app_does_not_take_the_name_of_a_device_or_of_another_user() {
         principal: principal.to_owned(),
         ..persistent(100)
     };
-    let mut device = Bench::new("camera-1");
+    let mut device = Fixture::new("camera-1");
     let epoch = device.connect(persistent(100)).opened().epoch;
     assert_eq!(
-        device.connect(app("alice")).words(),
+        device.connect(app("alice")).effect_labels(),
         ["reply"],
-        "nobody is thrown out"
+        "the device is not disconnected"
     );
-    device.end(DisconnectReason::ConnectionLost);
+    device.disconnect(DisconnectReason::ConnectionLost);
     device.wait(1000);
     assert_eq!(
         device.connect(app("alice")).reply(),
         Some(&Reply::NotListed),
-        "nor is it seen online because of an app"
+        "an app cannot make the device appear online"
     );
     assert_eq!(device.record.as_ref().unwrap().epoch, epoch);
 
-    let mut shared = Bench::new("console/7");
+    let mut shared = Fixture::new("console/7");
     shared.connect(app("alice")).opened();
-    shared.end(DisconnectReason::ConnectionLost);
+    shared.disconnect(DisconnectReason::ConnectionLost);
     assert_eq!(
         shared.connect(app("bob")).reply(),
         Some(&Reply::NotListed),
-        "a session that waits is its user's"
+        "a disconnected session still belongs to its user"
     );
     assert!(shared.connect(app("alice")).opened().session_present);
-    shared.end(DisconnectReason::ConnectionLost);
+    shared.disconnect(DisconnectReason::ConnectionLost);
     shared.wait(101);
     assert!(!shared.connect(app("bob")).opened().session_present);
 
-    let mut name = Bench::new("lamp");
+    let mut name = Fixture::new("lamp");
     name.connect(app("alice")).opened();
-    name.connect(plain()).opened();
+    name.connect(default_connect()).opened();
     assert_eq!(
         name.record.unwrap().kind,
         Kind::Device,
-        "a device proves it"
+        "a device certificate takes precedence"
     );
 }

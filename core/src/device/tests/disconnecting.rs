@@ -1,9 +1,9 @@
-//! How a connection ends, and what stays of its session.
+//! Tests of disconnects and session expiry.
 
 use super::*;
 
 #[test]
-fn each_end_has_its_word_and_sends_the_will_or_not() {
+fn each_disconnect_reason_has_its_name_and_will_behavior() {
     use DisconnectReason as Why;
     for (reason, word, wills) in [
         (Why::ClientInitiated, "CLIENT_INITIATED_DISCONNECT", 0),
@@ -31,9 +31,9 @@ fn each_end_has_its_word_and_sends_the_will_or_not() {
             0,
         ),
     ] {
-        let mut bench = Bench::new("d");
-        bench.connect(with_will(plain(), 0));
-        let step = bench.end(reason);
+        let mut bench = Fixture::new("d");
+        bench.connect(with_will(default_connect(), 0));
+        let step = bench.disconnect(reason);
         let event = step.event("disconnected");
         assert_eq!(event["disconnectReason"], word);
         assert_eq!(
@@ -47,33 +47,40 @@ fn each_end_has_its_word_and_sends_the_will_or_not() {
 }
 
 #[test]
-fn an_end_that_is_told_again_is_announced_again_and_changes_nothing() {
+fn a_repeated_disconnect_republishes_the_event_without_changes() {
     for expiry in [0, 100] {
-        let mut bench = Bench::new("d");
+        let mut bench = Fixture::new("d");
         bench.connect(Connect {
             expiry,
-            ..with_will(plain(), 0)
+            ..with_will(default_connect(), 0)
         });
         let first = bench
-            .end(DisconnectReason::ConnectionLost)
+            .disconnect(DisconnectReason::ConnectionLost)
             .event("disconnected");
-        let again = bench.end(DisconnectReason::ConnectionLost);
-        assert_eq!(again.words(), ["reply", "disconnected"]);
+        let again = bench.disconnect(DisconnectReason::ConnectionLost);
+        assert_eq!(again.effect_labels(), ["reply", "disconnected"]);
         let again = again.event("disconnected");
         for key in ["sessionIdentifier", "versionNumber", "disconnectReason"] {
             assert_eq!(again[key], first[key], "{key}");
         }
-        let other = bench.end(DisconnectReason::ClientInitiated);
-        assert_eq!(other.words(), ["reply"], "it ended in another way");
+        let other = bench.disconnect(DisconnectReason::ClientInitiated);
+        assert_eq!(
+            other.effect_labels(),
+            ["reply"],
+            "the reason differs, so this is not a retry"
+        );
     }
 }
 
 #[test]
-fn a_farewell_with_reason_4_sends_the_will() {
-    let mut bench = Bench::new("d");
-    let epoch = bench.connect(with_will(plain(), 0)).opened().epoch;
+fn disconnect_with_reason_4_sends_the_will() {
+    let mut bench = Fixture::new("d");
+    let epoch = bench
+        .connect(with_will(default_connect(), 0))
+        .opened()
+        .epoch;
     let reason = DisconnectReason::ClientInitiated;
-    let step = bench.give(Input::Disconnect(Disconnect {
+    let step = bench.feed(Input::Disconnect(Disconnect {
         epoch,
         reason,
         expiry: None,
@@ -87,14 +94,14 @@ fn a_farewell_with_reason_4_sends_the_will() {
 }
 
 #[test]
-fn a_farewell_may_change_the_session_expiry_but_not_from_zero() {
+fn disconnect_may_change_the_session_expiry_but_not_from_zero() {
     for (opened_with, asked, expected) in [
         (100, Some(7), Some("expiry in 7")),
         (100, Some(0), None),
         (100, None, Some("expiry in 100")),
         (0, Some(50), None),
     ] {
-        let mut bench = Bench::new("d");
+        let mut bench = Fixture::new("d");
         let epoch = bench.connect(persistent(opened_with)).opened().epoch;
         let reason = DisconnectReason::ClientInitiated;
         let end = Disconnect {
@@ -103,7 +110,7 @@ fn a_farewell_may_change_the_session_expiry_but_not_from_zero() {
             expiry: asked,
             with_will: false,
         };
-        let words = bench.give(Input::Disconnect(end)).words();
+        let words = bench.feed(Input::Disconnect(end)).effect_labels();
         assert_eq!(
             words
                 .iter()
@@ -112,7 +119,7 @@ fn a_farewell_may_change_the_session_expiry_but_not_from_zero() {
             expected
         );
         assert_eq!(bench.record().session.is_some(), expected.is_some());
-        // What was opened with rows is closed with rows.
+        // A session that had rows deletes them when it ends.
         assert_eq!(
             words.contains(&"persist drop rows+record".to_owned()),
             asked == Some(0)
@@ -122,10 +129,13 @@ fn a_farewell_may_change_the_session_expiry_but_not_from_zero() {
 
 #[test]
 fn a_session_that_never_expires_waits_without_a_timer() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     bench.connect(persistent(NEVER_EXPIRES));
-    let step = bench.end(DisconnectReason::ConnectionLost);
-    assert_eq!(step.words(), ["persist record", "reply", "disconnected"]);
+    let step = bench.disconnect(DisconnectReason::ConnectionLost);
+    assert_eq!(
+        step.effect_labels(),
+        ["persist record", "reply", "disconnected"]
+    );
     bench.wait(1_000_000_000);
     assert!(
         bench
@@ -137,34 +147,37 @@ fn a_session_that_never_expires_waits_without_a_timer() {
 
 #[test]
 fn a_session_expires_when_its_time_is_over() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     bench.connect(persistent(100));
-    let first = bench.end(DisconnectReason::ConnectionLost).timer();
+    let first = bench.disconnect(DisconnectReason::ConnectionLost).timer();
     bench.wait(40);
     bench.connect(persistent(100));
     bench.wait(10);
-    let second = bench.end(DisconnectReason::ConnectionLost).timer();
+    let second = bench.disconnect(DisconnectReason::ConnectionLost).timer();
     assert!(
-        bench.give(first).is_nothing(),
-        "the client was back meanwhile"
+        bench.feed(first).is_noop(),
+        "the client reconnected in the meantime"
     );
     bench.wait(100);
-    let step = bench.give(second.clone());
-    assert_eq!(step.words(), ["persist drop rows+record", "end session"]);
-    assert!(bench.give(second).is_nothing());
+    let step = bench.feed(second.clone());
+    assert_eq!(
+        step.effect_labels(),
+        ["persist drop rows+record", "end session"]
+    );
+    assert!(bench.feed(second).is_noop());
 }
 
 #[test]
 fn deadlines_hold_when_wall_time_is_set_back() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     bench.connect(with_will(persistent(100), 10));
     let epoch = bench.record().epoch;
-    let grace = bench.give(Input::GatewayLost { epoch }).timer();
+    let grace = bench.feed(Input::GatewayLost { epoch }).timer();
     bench.now = Timestamp::from_millis(0);
-    let step = bench.give(grace);
+    let step = bench.feed(grace);
     assert_eq!(bench.presence().0, Presence::Offline);
     assert_eq!(
-        step.words(),
+        step.effect_labels(),
         [
             "persist record",
             "disconnected",
@@ -172,10 +185,10 @@ fn deadlines_hold_when_wall_time_is_set_back() {
             "expiry in 100"
         ]
     );
-    let step = bench.give(Input::Recover {
-        gateway: Gateway::Gone { since: bench.now },
+    let step = bench.feed(Input::Recover {
+        gateway: GatewayStatus::Gone { since: bench.now },
     });
-    assert_eq!(step.words(), ["will in 10", "expiry in 100"]);
-    bench.give(step.timer());
+    assert_eq!(step.effect_labels(), ["will in 10", "expiry in 100"]);
+    bench.feed(step.timer());
     assert_eq!(bench.record().session, None);
 }

@@ -1,4 +1,4 @@
-//! What an owner removes because nobody needs it any more.
+//! Tests of record and tombstone expiry.
 
 use std::sync::Arc;
 
@@ -10,27 +10,27 @@ const MONTH: u64 = 30 * 24 * 3600;
 fn anonymous() -> Connect {
     Connect {
         listener: "open".to_owned(),
-        ..plain()
+        ..default_connect()
     }
 }
 
-/// A device that came, went, and was not seen for a month.
-fn gone(connect: Connect) -> Bench {
-    let mut bench = Bench::new("d");
-    bench.rules.proofs = Arc::new([("open".to_owned(), Proof::Claim)].into());
+/// Returns a device that disconnected a month ago.
+fn long_offline(connect: Connect) -> Fixture {
+    let mut bench = Fixture::new("d");
+    bench.rules.proofs = Arc::new([("open".to_owned(), ClientIdProof::Claim)].into());
     bench.connect(connect);
-    bench.end(DisconnectReason::ClientInitiated);
+    bench.disconnect(DisconnectReason::ClientInitiated);
     bench.wait(MONTH);
     bench
 }
 
-fn expire(bench: &mut Bench, has_shadows: bool) -> Vec<String> {
-    bench.give(Input::Expire { has_shadows }).words()
+fn expire(bench: &mut Fixture, has_shadows: bool) -> Vec<String> {
+    bench.feed(Input::Expire { has_shadows }).effect_labels()
 }
 
 #[test]
-fn a_device_that_proved_nothing_and_left_nothing_is_forgotten_after_a_month() {
-    let mut bench = gone(anonymous());
+fn an_abandoned_unauthenticated_device_expires_after_a_month() {
+    let mut bench = long_offline(anonymous());
     bench.now = Timestamp::from_millis(START + (MONTH - 1) * 1000);
     assert!(expire(&mut bench, false).is_empty(), "a second too early");
     bench.wait(1);
@@ -42,31 +42,34 @@ fn a_device_that_proved_nothing_and_left_nothing_is_forgotten_after_a_month() {
 }
 
 #[test]
-fn a_device_that_proved_who_it_is_once_is_remembered() {
-    let mut bench = gone(plain());
+fn a_device_that_ever_authenticated_is_kept() {
+    let mut bench = long_offline(default_connect());
     assert!(expire(&mut bench, false).is_empty());
     bench.connect(anonymous());
-    bench.end(DisconnectReason::ClientInitiated);
+    bench.disconnect(DisconnectReason::ClientInitiated);
     bench.wait(MONTH);
-    assert!(expire(&mut bench, false).is_empty(), "it did so before");
+    assert!(
+        expire(&mut bench, false).is_empty(),
+        "the device authenticated earlier"
+    );
 }
 
 #[test]
-fn a_device_that_somebody_needs_is_remembered() {
-    let mut described = gone(anonymous());
-    described.give(Input::SetAttributes {
+fn a_device_with_other_state_is_kept() {
+    let mut described = long_offline(anonymous());
+    described.feed(Input::SetAttributes {
         patch: Bytes::from_static(br#"{"site":"s1"}"#),
         if_match: None,
     });
-    let mut listed = gone(anonymous());
-    listed.give(Input::Create {
+    let mut listed = long_offline(anonymous());
+    listed.feed(Input::Create {
         patch: Bytes::new(),
     });
-    let waiting = gone(Connect {
+    let waiting = long_offline(Connect {
         expiry: u32::MAX,
         ..anonymous()
     });
-    let mut kept = gone(anonymous());
+    let mut kept = long_offline(anonymous());
     kept.rules.forget_unproven = Duration::ZERO;
     for mut bench in [described, listed, waiting, kept] {
         assert!(expire(&mut bench, false).is_empty());
@@ -75,8 +78,8 @@ fn a_device_that_somebody_needs_is_remembered() {
 }
 
 #[test]
-fn the_marker_of_a_deleted_shadow_goes_when_its_time_is_over_and_nobody_is_told() {
-    let mut bench = Bench::new("d");
+fn an_expired_tombstone_is_removed_without_an_event() {
+    let mut bench = Fixture::new("d");
     let mut current = Shadow::default();
     for (verb, body) in [
         (Verb::Update, r#"{"state":{"desired":{"a":1}}}"#),
@@ -88,17 +91,17 @@ fn the_marker_of_a_deleted_shadow_goes_when_its_time_is_over_and_nobody_is_told(
             payload: Bytes::from_static(body.as_bytes()),
             origin: Origin::Http,
         };
-        let step = bench.give(Input::Shadow { current, request });
+        let step = bench.feed(Input::Shadow { current, request });
         current = step.0.shadow.expect("changed").1;
     }
     let marker = |current: &Shadow| Input::ExpireShadow {
         kind: ShadowKind::Classic,
         current: current.clone(),
     };
-    assert!(bench.give(marker(&current)).is_nothing());
+    assert!(bench.feed(marker(&current)).is_noop());
     bench.now = bench.now + TOMBSTONE_TTL;
     assert_eq!(
-        bench.give(marker(&current)).words(),
+        bench.feed(marker(&current)).effect_labels(),
         ["persist remove shadow"]
     );
 }

@@ -1,28 +1,28 @@
-//! Devices that hold no connection and say now and then that they are there.
+//! Tests of presence by heartbeats.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::*;
 
-fn own() -> Input {
+fn own_heartbeat() -> Input {
     Input::Heartbeat(Heartbeat {
         principal: "cert-1".to_owned(),
         ip: "10.0.0.7".to_owned(),
-        speaker: Speaker::Itself,
+        speaker: HeartbeatSender::Itself,
     })
 }
 
-fn of_others() -> Input {
+fn proxy_heartbeat() -> Input {
     Input::Heartbeat(Heartbeat::default())
 }
 
-fn silence() -> Input {
+fn timeout_input() -> Input {
     Input::HeartbeatLate { seen: None }
 }
 
-fn listed() -> Bench {
-    let mut bench = Bench::new("d");
-    bench.give(Input::Create {
+fn listed() -> Fixture {
+    let mut bench = Fixture::new("d");
+    bench.feed(Input::Create {
         patch: Bytes::new(),
     });
     bench
@@ -32,8 +32,11 @@ fn listed() -> Bench {
 fn a_device_is_online_from_its_first_heartbeat_until_they_stop() {
     let mut bench = listed();
     assert_eq!(bench.presence(), (Presence::Never, "NEVER_CONNECTED"));
-    let came = bench.give(own());
-    assert_eq!(came.words(), ["persist record", "reply", "connected"]);
+    let came = bench.feed(own_heartbeat());
+    assert_eq!(
+        came.effect_labels(),
+        ["persist record", "reply", "connected"]
+    );
     assert_eq!(bench.presence(), (Presence::Online, "CONNECTED"));
     let event = came.event("connected");
     assert_eq!(
@@ -41,12 +44,15 @@ fn a_device_is_online_from_its_first_heartbeat_until_they_stop() {
         (&json!("10.0.0.7"), &json!("cert-1"))
     );
     bench.wait(30);
-    assert!(bench.give(own()).is_nothing(), "still here is no news");
+    assert!(
+        bench.feed(own_heartbeat()).is_noop(),
+        "a further heartbeat changes nothing"
+    );
 
     let seen = Some(bench.now);
     bench.wait(90);
-    let gone = bench.give(Input::HeartbeatLate { seen });
-    assert_eq!(gone.words(), ["persist record", "disconnected"]);
+    let gone = bench.feed(Input::HeartbeatLate { seen });
+    assert_eq!(gone.effect_labels(), ["persist record", "disconnected"]);
     assert_eq!(bench.presence(), (Presence::Offline, "HEARTBEAT_LATE"));
     assert_eq!(bench.record().last_seen, seen);
     let end = gone.event("disconnected");
@@ -54,113 +60,138 @@ fn a_device_is_online_from_its_first_heartbeat_until_they_stop() {
     for same in ["sessionIdentifier", "versionNumber", "thingName"] {
         assert_eq!(event[same], end[same], "{same}");
     }
-    assert!(bench.give(silence()).is_nothing(), "told once");
+    assert!(
+        bench.feed(timeout_input()).is_noop(),
+        "the timeout is published once"
+    );
 
-    let again = bench.give(own()).event("connected");
+    let again = bench.feed(own_heartbeat()).event("connected");
     assert_eq!(bench.presence(), (Presence::Online, "HEARD_AGAIN"));
     assert_eq!(again["versionNumber"], 1);
     assert_ne!(again["sessionIdentifier"], event["sessionIdentifier"]);
 }
 
 #[test]
-fn an_open_connection_decides_whatever_heartbeats_say() {
-    let mut bench = Bench::new("d");
-    bench.give(own());
+fn an_open_connection_overrides_heartbeats() {
+    let mut bench = Fixture::new("d");
+    bench.feed(own_heartbeat());
     let epoch = bench.connect(persistent(100)).opened().epoch;
-    assert!(bench.give(silence()).is_nothing());
-    assert!(bench.give(own()).is_nothing());
+    assert!(bench.feed(timeout_input()).is_noop());
+    assert!(bench.feed(own_heartbeat()).is_noop());
     assert_eq!(bench.presence(), (Presence::Online, "CONNECTED"));
-    let grace = bench.give(Input::GatewayLost { epoch }).timer();
-    assert!(bench.give(own()).is_nothing(), "it may come back");
+    let grace = bench.feed(Input::GatewayLost { epoch }).timer();
+    assert!(
+        bench.feed(own_heartbeat()).is_noop(),
+        "the connection may return"
+    );
     assert_eq!(bench.presence().0, Presence::Stale);
     bench.wait(30);
-    bench.give(grace);
+    bench.feed(grace);
     assert_eq!(bench.presence().0, Presence::Offline);
-    bench.give(own());
+    bench.feed(own_heartbeat());
     assert_eq!(bench.presence(), (Presence::Online, "CONNECTED"));
     let session = bench.record().session.as_ref();
     assert!(session.is_some(), "the session waits for its client");
 }
 
 #[test]
-fn a_device_comes_unannounced_and_others_speak_for_one_that_is_known() {
-    let mut bench = Bench::new("d");
-    assert_eq!(bench.give(of_others()).reply(), Some(&Reply::NotFound));
+fn only_a_devices_own_heartbeat_creates_its_record() {
+    let mut bench = Fixture::new("d");
+    assert_eq!(
+        bench.feed(proxy_heartbeat()).reply(),
+        Some(&Reply::NotFound)
+    );
     let claim = Input::Heartbeat(Heartbeat {
-        speaker: Speaker::Claim,
+        speaker: HeartbeatSender::Claim,
         ..Heartbeat::default()
     });
-    bench.give(claim);
+    bench.feed(claim);
     assert_eq!(bench.presence().0, Presence::Online);
     assert!(bench.record().unproven);
-    bench.give(silence());
-    bench.give(own());
+    bench.feed(timeout_input());
+    bench.feed(own_heartbeat());
     assert!(!bench.record().unproven);
-    let mut listed_only = Bench::new("d");
+    let mut listed_only = Fixture::new("d");
     listed_only.rules.admission = Admission::Listed;
-    assert_eq!(listed_only.give(own()).reply(), Some(&Reply::NotListed));
-    listed_only.give(Input::Create {
+    assert_eq!(
+        listed_only.feed(own_heartbeat()).reply(),
+        Some(&Reply::NotListed)
+    );
+    listed_only.feed(Input::Create {
         patch: Bytes::new(),
     });
-    assert_eq!(listed_only.give(of_others()).reply(), Some(&Reply::Done));
+    assert_eq!(
+        listed_only.feed(proxy_heartbeat()).reply(),
+        Some(&Reply::Done)
+    );
     assert_eq!(listed_only.presence().0, Presence::Online);
 }
 
 #[test]
 fn a_heartbeat_does_not_take_the_name_of_an_app() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     let app = Connect {
         kind: Kind::App,
-        ..plain()
+        ..default_connect()
     };
     bench.connect(app);
-    assert_eq!(bench.give(of_others()).reply(), Some(&Reply::NotFound));
-    assert_eq!(bench.give(own()).reply(), Some(&Reply::NotListed));
-    bench.end(DisconnectReason::ClientInitiated);
-    assert_eq!(bench.give(own()).reply(), Some(&Reply::Done));
+    assert_eq!(
+        bench.feed(proxy_heartbeat()).reply(),
+        Some(&Reply::NotFound)
+    );
+    assert_eq!(bench.feed(own_heartbeat()).reply(), Some(&Reply::NotListed));
+    bench.disconnect(DisconnectReason::ClientInitiated);
+    assert_eq!(bench.feed(own_heartbeat()).reply(), Some(&Reply::Done));
     assert_eq!(bench.record().kind, Kind::Device);
 }
 
 #[test]
-fn how_long_a_device_may_be_silent_depends_on_its_type() {
+fn the_heartbeat_timeout_depends_on_the_type() {
     let mut bench = listed();
     let slow = BTreeMap::from([("meter".to_owned(), Duration::from_mins(10))]);
     bench.rules.heartbeats.by_type = Arc::new(slow);
-    let silence_max = |bench: &Bench| bench.rules.silence_max(bench.record());
-    assert_eq!(silence_max(&bench), None, "it never came");
-    bench.give(own());
+    let silence_max = |bench: &Fixture| bench.rules.heartbeat_timeout(bench.record());
+    assert_eq!(silence_max(&bench), None, "the device was never online");
+    bench.feed(own_heartbeat());
     assert_eq!(silence_max(&bench), Some(Duration::from_secs(90)));
-    bench.give(Input::SetAttributes {
+    bench.feed(Input::SetAttributes {
         patch: Bytes::from_static(br#"{"type":"meter"}"#),
         if_match: None,
     });
     assert_eq!(silence_max(&bench), Some(Duration::from_mins(30)));
-    bench.connect(plain());
-    assert_eq!(silence_max(&bench), None, "its connection tells");
+    bench.connect(default_connect());
+    assert_eq!(
+        silence_max(&bench),
+        None,
+        "the connection determines presence"
+    );
 }
 
 #[test]
-fn deleting_a_device_that_is_there_is_told() {
+fn deleting_an_online_device_publishes_disconnected() {
     let mut bench = listed();
-    bench.give(own());
-    let step = bench.give(Input::Delete { if_match: None });
-    assert_eq!(step.words(), ["persist remove", "reply", "disconnected"]);
+    bench.feed(own_heartbeat());
+    let step = bench.feed(Input::Delete { if_match: None });
+    assert_eq!(
+        step.effect_labels(),
+        ["persist remove", "reply", "disconnected"]
+    );
 }
 
 #[test]
-fn a_device_that_others_speak_for_is_not_forgotten_while_it_is_there() {
-    let mut bench = Bench::new("d");
-    bench.rules.proofs = Arc::new([("open".to_owned(), Proof::Claim)].into());
+fn a_device_with_proxy_heartbeats_does_not_expire_while_online() {
+    let mut bench = Fixture::new("d");
+    bench.rules.proofs = Arc::new([("open".to_owned(), ClientIdProof::Claim)].into());
     bench.connect(Connect {
         listener: "open".to_owned(),
-        ..plain()
+        ..default_connect()
     });
-    bench.end(DisconnectReason::ClientInitiated);
-    bench.give(of_others());
+    bench.disconnect(DisconnectReason::ClientInitiated);
+    bench.feed(proxy_heartbeat());
     bench.wait(40 * 24 * 3600);
     let expire = || Input::Expire { has_shadows: false };
-    assert!(bench.give(expire()).is_nothing());
-    bench.give(silence());
+    assert!(bench.feed(expire()).is_noop());
+    bench.feed(timeout_input());
     bench.wait(40 * 24 * 3600);
-    assert_eq!(bench.give(expire()).words(), ["persist remove"]);
+    assert_eq!(bench.feed(expire()).effect_labels(), ["persist remove"]);
 }

@@ -1,35 +1,35 @@
-//! The events that tell others, as AWS words them.
+//! Tests of the AWS lifecycle events.
 
 use super::*;
 
 // AWS's connection counter
 
 #[test]
-fn the_version_number_rises_and_starts_anew_after_an_hour_away() {
-    let mut bench = Bench::new("d");
+fn the_version_number_increases_and_resets_after_an_hour_offline() {
+    let mut bench = Fixture::new("d");
     for expected in 0..3 {
         assert_eq!(
-            bench.connect(plain()).event("connected")["versionNumber"],
+            bench.connect(default_connect()).event("connected")["versionNumber"],
             expected
         );
         let event = bench
-            .end(DisconnectReason::ClientInitiated)
+            .disconnect(DisconnectReason::ClientInitiated)
             .event("disconnected");
         assert_eq!(event["versionNumber"], expected);
         bench.wait(3599);
     }
     bench.wait(1);
     assert_eq!(
-        bench.connect(plain()).event("connected")["versionNumber"],
+        bench.connect(default_connect()).event("connected")["versionNumber"],
         0
     );
 }
 
 #[test]
 fn a_long_session_keeps_its_version_number() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     bench.connect(persistent(7200));
-    bench.end(DisconnectReason::ClientInitiated);
+    bench.disconnect(DisconnectReason::ClientInitiated);
     bench.wait(7199);
     assert_eq!(
         bench.connect(persistent(7200)).event("connected")["versionNumber"],
@@ -40,7 +40,7 @@ fn a_long_session_keeps_its_version_number() {
 // other events
 
 #[test]
-fn refusals_and_subscriptions_have_events() {
+fn rejections_and_subscriptions_have_events() {
     let client = ClientId::parse("camera-1").unwrap();
     let subject = events::Subject {
         client: &client,

@@ -1,21 +1,21 @@
-//! Attributes, listing, deleting and forgetting.
+//! Tests of attributes, registration, deletion and app expiry.
 
 use super::*;
 
-fn patch(bench: &mut Bench, patch: &str, if_match: Option<u64>) -> Step {
+fn patch(bench: &mut Fixture, patch: &str, if_match: Option<u64>) -> Step {
     let patch = Bytes::copy_from_slice(patch.as_bytes());
-    bench.give(Input::SetAttributes { patch, if_match })
+    bench.feed(Input::SetAttributes { patch, if_match })
 }
 
 #[test]
 fn attributes_are_merged_and_counted() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     assert_eq!(
         patch(&mut bench, "{}", None).reply(),
         Some(&Reply::NotFound)
     );
     let all = r#"{"type":"camera","site":"s1","tags":{"a":"1","b":"2"},"attributes":{"rack":"7"}}"#;
-    bench.give(Input::Create {
+    bench.feed(Input::Create {
         patch: Bytes::copy_from_slice(all.as_bytes()),
     });
     assert_eq!(
@@ -27,7 +27,7 @@ fn attributes_are_merged_and_counted() {
         r#"{"site":null,"region":"eu","tags":{"a":null,"c":"3"}}"#,
         Some(1),
     );
-    assert_eq!(step.words(), ["persist record", "reply"]);
+    assert_eq!(step.effect_labels(), ["persist record", "reply"]);
     let attributes = &bench.record().attributes;
     assert_eq!(attributes.device_type.as_deref(), Some("camera"));
     assert_eq!(
@@ -72,8 +72,8 @@ fn attributes_have_limits() {
         json!({"groups": ["a b"]}),
         json!({"groups": (0..11).map(|n| n.to_string()).collect::<Vec<_>>()}),
     ] {
-        let mut bench = Bench::new("d");
-        bench.give(Input::Create {
+        let mut bench = Fixture::new("d");
+        bench.feed(Input::Create {
             patch: Bytes::new(),
         });
         let step = patch(&mut bench, &bad.to_string(), None);
@@ -83,13 +83,13 @@ fn attributes_have_limits() {
 }
 
 #[test]
-fn the_groups_of_a_patch_take_the_place_of_all_and_leave_tags_alone() {
-    let mut bench = Bench::new("d");
+fn a_patch_replaces_all_groups_and_keeps_tags() {
+    let mut bench = Fixture::new("d");
     let all = r#"{"groups":["hall","floor-3","hall"],"tags":{"a":"1"}}"#;
-    bench.give(Input::Create {
+    bench.feed(Input::Create {
         patch: Bytes::copy_from_slice(all.as_bytes()),
     });
-    let groups = |bench: &Bench| {
+    let groups = |bench: &Fixture| {
         let groups = bench.record().attributes.groups.iter();
         groups.map(ToString::to_string).collect::<Vec<_>>()
     };
@@ -103,9 +103,9 @@ fn the_groups_of_a_patch_take_the_place_of_all_and_leave_tags_alone() {
 }
 
 #[test]
-fn nobody_is_put_into_a_group_that_a_node_of_the_cluster_would_not_know() {
-    let mut bench = Bench::new("d");
-    bench.give(Input::Create {
+fn group_changes_require_support_on_every_node() {
+    let mut bench = Fixture::new("d");
+    bench.feed(Input::Create {
         patch: Bytes::from_static(br#"{"groups":["hall"]}"#),
     });
     bench.rules.groups = false;
@@ -118,9 +118,9 @@ fn nobody_is_put_into_a_group_that_a_node_of_the_cluster_would_not_know() {
 
 #[test]
 fn a_device_is_listed_once() {
-    let mut bench = Bench::new("d");
-    bench.connect(plain());
-    let step = bench.give(Input::Create {
+    let mut bench = Fixture::new("d");
+    bench.connect(default_connect());
+    let step = bench.feed(Input::Create {
         patch: Bytes::new(),
     });
     assert!(matches!(step.reply(), Some(Reply::Record(record)) if record.listed));
@@ -128,14 +128,14 @@ fn a_device_is_listed_once() {
         bench.record().is_connected(),
         "listing a device leaves its session alone"
     );
-    let step = bench.give(Input::Create {
+    let step = bench.feed(Input::Create {
         patch: Bytes::new(),
     });
     assert_eq!(step.reply(), Some(&Reply::Exists));
-    let mut bench = Bench::new("not/a/device");
+    let mut bench = Fixture::new("not/a/device");
     assert_eq!(
         bench
-            .give(Input::Create {
+            .feed(Input::Create {
                 patch: Bytes::new()
             })
             .reply(),
@@ -145,18 +145,18 @@ fn a_device_is_listed_once() {
 
 #[test]
 fn deleting_a_device_ends_its_session() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     assert_eq!(
-        bench.give(Input::Delete { if_match: None }).reply(),
+        bench.feed(Input::Delete { if_match: None }).reply(),
         Some(&Reply::NotFound)
     );
     let epoch = bench.connect(with_will(persistent(100), 10)).opened().epoch;
-    let step = bench.give(Input::Delete { if_match: Some(9) });
+    let step = bench.feed(Input::Delete { if_match: Some(9) });
     assert_eq!(
         step.reply(),
         Some(&Reply::PreconditionFailed { revision: 1 })
     );
-    let step = bench.give(Input::Delete { if_match: Some(1) });
+    let step = bench.feed(Input::Delete { if_match: Some(1) });
     let words = [
         "persist drop rows+remove",
         "evict",
@@ -165,61 +165,63 @@ fn deleting_a_device_ends_its_session() {
         "disconnected",
         "will",
     ];
-    assert_eq!(step.words(), words);
+    assert_eq!(step.effect_labels(), words);
     assert!(bench.record.is_none());
-    assert!(bench.give(Input::WillPublished { epoch }).is_nothing());
+    assert!(bench.feed(Input::WillPublished { epoch }).is_noop());
     bench.wait(1);
-    assert!(bench.connect(plain()).opened().epoch > epoch);
+    assert!(bench.connect(default_connect()).opened().epoch > epoch);
 }
 
 #[test]
-fn an_app_is_forgotten_an_hour_after_it_went_and_a_device_is_not() {
+fn only_app_records_expire_an_hour_after_disconnect() {
     for (kind, forgotten) in [(Kind::App, true), (Kind::Device, false)] {
-        let mut bench = Bench::new("c");
-        let epoch = bench.connect(Connect { kind, ..plain() }).opened().epoch;
+        let mut bench = Fixture::new("c");
+        let epoch = bench
+            .connect(Connect {
+                kind,
+                ..default_connect()
+            })
+            .opened()
+            .epoch;
         let forget = || Input::Timer(Timer::Forget { epoch });
-        assert!(bench.give(forget()).is_nothing());
-        let step = bench.end(DisconnectReason::ClientInitiated);
+        assert!(bench.feed(forget()).is_noop());
+        let step = bench.disconnect(DisconnectReason::ClientInitiated);
         assert_eq!(
-            step.words().contains(&"forget in 3600".to_owned()),
+            step.effect_labels().contains(&"forget in 3600".to_owned()),
             forgotten
         );
         bench.wait(3600);
-        bench.give(forget());
+        bench.feed(forget());
         assert_eq!(bench.record.is_none(), forgotten);
     }
 }
 
 #[test]
 fn an_app_that_came_back_is_not_forgotten() {
-    let mut bench = Bench::new("c");
+    let mut bench = Fixture::new("c");
     let app = || Connect {
         kind: Kind::App,
-        ..plain()
+        ..default_connect()
     };
     let epoch = bench.connect(app()).opened().epoch;
-    bench.end(DisconnectReason::ClientInitiated);
+    bench.disconnect(DisconnectReason::ClientInitiated);
     bench.connect(app());
     bench.wait(3600);
-    assert!(
-        bench
-            .give(Input::Timer(Timer::Forget { epoch }))
-            .is_nothing()
-    );
+    assert!(bench.feed(Input::Timer(Timer::Forget { epoch })).is_noop());
 }
 
 #[test]
-fn the_last_error_is_kept_and_cut() {
-    let mut bench = Bench::new("d");
+fn the_last_error_is_stored_and_truncated() {
+    let mut bench = Fixture::new("d");
     assert!(
         bench
-            .give(Input::Failed {
+            .feed(Input::Failed {
                 message: "unknown client".to_owned()
             })
-            .is_nothing()
+            .is_noop()
     );
-    bench.connect(plain());
-    bench.give(Input::Failed {
+    bench.connect(default_connect());
+    bench.feed(Input::Failed {
         message: "ä".repeat(300),
     });
     let error = bench.record().last_error.as_ref().unwrap();

@@ -1,4 +1,4 @@
-//! Behaviour of the device machine: the lifecycle events of AWS, and what MQTT says of sessions and wills.
+//! Tests of the device state machine: AWS lifecycle events, and MQTT sessions and wills.
 
 mod connecting;
 mod disconnecting;
@@ -28,18 +28,18 @@ use crate::{
 
 const START: u64 = 1_000_000_000;
 
-/// A client under test and a clock that moves when it is told. Adopts every change, as if each commit succeeded.
-struct Bench {
+/// A client and a manual clock. Adopts every change, as if each commit succeeded.
+struct Fixture {
     client: ClientId,
     record: Option<DeviceRecord>,
     now: Timestamp,
     rules: Rules,
 }
 
-/// What one input led to.
+/// The result of one input.
 struct Step(Change);
 
-impl Bench {
+impl Fixture {
     fn new(client: &str) -> Self {
         let client = ClientId::parse(client).unwrap();
         let now = Timestamp::from_millis(START);
@@ -51,7 +51,7 @@ impl Bench {
         }
     }
 
-    fn give(&mut self, input: Input) -> Step {
+    fn feed(&mut self, input: Input) -> Step {
         let change = handle(
             &self.client,
             self.record.as_ref(),
@@ -72,12 +72,12 @@ impl Bench {
     }
 
     fn connect(&mut self, connect: Connect) -> Step {
-        self.give(Input::Connect(Box::new(connect)))
+        self.feed(Input::Connect(Box::new(connect)))
     }
 
-    fn end(&mut self, reason: DisconnectReason) -> Step {
+    fn disconnect(&mut self, reason: DisconnectReason) -> Step {
         let epoch = self.record().epoch;
-        self.give(Input::Disconnect(Disconnect {
+        self.feed(Input::Disconnect(Disconnect {
             epoch,
             reason,
             expiry: None,
@@ -112,12 +112,12 @@ impl Step {
         })
     }
 
-    /// The effects in order, each as a word.
-    fn words(&self) -> Vec<String> {
-        self.0.effects.iter().map(word).collect()
+    /// Returns a short label for each effect, in order.
+    fn effect_labels(&self) -> Vec<String> {
+        self.0.effects.iter().map(effect_label).collect()
     }
 
-    /// The timer that was asked for, ready to be given back.
+    /// Returns the last scheduled timer as an input.
     fn timer(&self) -> Input {
         let timers = self.0.effects.iter().filter_map(|effect| match effect {
             Effect::Schedule { what, .. } => Some(*what),
@@ -147,10 +147,11 @@ impl Step {
             };
             message.topic.contains(&level).then_some(&message.payload)
         });
-        serde_json::from_slice(found.unwrap_or_else(|| panic!("{:?}", self.words()))).unwrap()
+        serde_json::from_slice(found.unwrap_or_else(|| panic!("{:?}", self.effect_labels())))
+            .unwrap()
     }
 
-    fn is_nothing(&self) -> bool {
+    fn is_noop(&self) -> bool {
         let silent = self
             .0
             .effects
@@ -160,7 +161,7 @@ impl Step {
     }
 }
 
-fn word(effect: &Effect) -> String {
+fn effect_label(effect: &Effect) -> String {
     let text = match effect {
         Effect::Persist(writes) => {
             let writes: Vec<_> = writes
@@ -182,7 +183,7 @@ fn word(effect: &Effect) -> String {
         Effect::Evict { .. } => "evict",
         Effect::Schedule { after, what } => {
             let what = match what {
-                Timer::GraceOver { .. } => "grace",
+                Timer::GraceExpired { .. } => "grace",
                 Timer::SessionExpiry { .. } => "expiry",
                 Timer::WillDue { .. } => "will",
                 Timer::Forget { .. } => "forget",
@@ -193,7 +194,7 @@ fn word(effect: &Effect) -> String {
     text.to_owned()
 }
 
-fn plain() -> Connect {
+fn default_connect() -> Connect {
     Connect {
         kind: Kind::Device,
         protocol: 5,
@@ -210,7 +211,10 @@ fn plain() -> Connect {
 }
 
 fn persistent(expiry: u32) -> Connect {
-    Connect { expiry, ..plain() }
+    Connect {
+        expiry,
+        ..default_connect()
+    }
 }
 
 fn will(delay: u32) -> Will {

@@ -1,8 +1,8 @@
-//! Whose a name is: every pair of who holds it and who wants it.
+//! Tests of client ID ownership for every pair of holder and new client.
 
 use std::collections::BTreeMap;
 
-use Outcome::{Anew, GoesOn, Refused};
+use Outcome::{NewSession, Refused, Resumed};
 
 use super::*;
 
@@ -10,11 +10,11 @@ const HOLDERS: [&str; 4] = ["own", "fleet", "account", "claim"];
 
 fn rules() -> Rules {
     let proofs = [
-        ("own", Proof::Own),
-        ("fleet", Proof::Fleet),
-        ("other-fleet", Proof::Fleet),
-        ("account", Proof::Account),
-        ("claim", Proof::Claim),
+        ("own", ClientIdProof::Own),
+        ("fleet", ClientIdProof::Fleet),
+        ("other-fleet", ClientIdProof::Fleet),
+        ("account", ClientIdProof::Account),
+        ("claim", ClientIdProof::Claim),
     ];
     let proofs = proofs.map(|(listener, proof)| (listener.to_owned(), proof));
     Rules {
@@ -40,19 +40,23 @@ fn client(listener: &str, principal: &str) -> Connect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Refused,
-    Anew,
-    GoesOn,
+    NewSession,
+    Resumed,
 }
 
-/// What a client gets, and whether who was there stays if it is refused.
-fn outcome(bench: &mut Bench, connect: Connect) -> Outcome {
+/// Connects, and checks that a rejection leaves the holder unaffected.
+fn outcome(bench: &mut Fixture, connect: Connect) -> Outcome {
     let before = bench.record.clone();
     let step = bench.connect(connect);
     match step.reply() {
-        Some(Reply::Opened(opened)) if opened.session_present => GoesOn,
-        Some(Reply::Opened(_)) => Anew,
+        Some(Reply::Opened(opened)) if opened.session_present => Resumed,
+        Some(Reply::Opened(_)) => NewSession,
         _ => {
-            assert_eq!(step.words(), ["reply"], "nobody is thrown out");
+            assert_eq!(
+                step.effect_labels(),
+                ["reply"],
+                "the holder is not disconnected"
+            );
             assert_eq!(bench.record, before);
             Refused
         },
@@ -60,21 +64,21 @@ fn outcome(bench: &mut Bench, connect: Connect) -> Outcome {
 }
 
 #[test]
-fn a_name_that_is_held_goes_to_who_proves_more_and_to_nobody_else() {
+fn takeover_depends_on_authentication_strength() {
     let table = [
-        ("own", [GoesOn, GoesOn, Anew, GoesOn]),
-        ("fleet", [Refused, GoesOn, Refused, GoesOn]),
-        ("account", [Refused, Refused, GoesOn, Refused]),
-        ("claim", [Refused, Refused, Refused, GoesOn]),
+        ("own", [Resumed, Resumed, NewSession, Resumed]),
+        ("fleet", [Refused, Resumed, Refused, Resumed]),
+        ("account", [Refused, Refused, Resumed, Refused]),
+        ("claim", [Refused, Refused, Refused, Resumed]),
     ];
     for is_connected in [true, false] {
         for (newcomer, expected) in &table {
             for (holder, expected) in HOLDERS.iter().zip(expected) {
-                let mut bench = Bench::new("camera-1");
+                let mut bench = Fixture::new("camera-1");
                 bench.rules = rules();
                 bench.connect(client(holder, holder)).opened();
                 if !is_connected {
-                    bench.end(DisconnectReason::ConnectionLost);
+                    bench.disconnect(DisconnectReason::ConnectionLost);
                 }
                 let found = outcome(&mut bench, client(newcomer, newcomer));
                 assert_eq!(found, *expected, "{newcomer} after {holder}");
@@ -84,19 +88,19 @@ fn a_name_that_is_held_goes_to_who_proves_more_and_to_nobody_else() {
 }
 
 #[test]
-fn a_name_without_a_session_is_still_a_devices_and_for_a_while_an_apps() {
+fn an_id_without_a_session_stays_reserved_for_its_kind() {
     let table = [
-        ("own", [Anew, Anew, Anew, Anew]),
-        ("fleet", [Anew, Anew, Refused, Anew]),
-        ("account", [Refused, Refused, Anew, Refused]),
-        ("claim", [Anew, Anew, Refused, Anew]),
+        ("own", [NewSession, NewSession, NewSession, NewSession]),
+        ("fleet", [NewSession, NewSession, Refused, NewSession]),
+        ("account", [Refused, Refused, NewSession, Refused]),
+        ("claim", [NewSession, NewSession, Refused, NewSession]),
     ];
     for (newcomer, expected) in table {
         for (holder, expected) in HOLDERS.iter().zip(expected) {
-            let mut bench = Bench::new("camera-1");
+            let mut bench = Fixture::new("camera-1");
             bench.rules = rules();
             bench.connect(client(holder, holder)).opened();
-            bench.end(DisconnectReason::ClientInitiated);
+            bench.disconnect(DisconnectReason::ClientInitiated);
             bench.wait(100);
             let found = outcome(&mut bench, client(newcomer, newcomer));
             assert_eq!(found, expected, "{newcomer} after {holder}");
@@ -105,21 +109,21 @@ fn a_name_without_a_session_is_still_a_devices_and_for_a_while_an_apps() {
 }
 
 #[test]
-fn whoever_changes_its_proof_keeps_its_session_and_others_do_not_get_it() {
+fn a_session_survives_credential_changes_but_not_a_change_of_owner() {
     for (before, after, expected) in [
-        (("own", "cert-1"), ("own", "cert-2"), GoesOn),
-        (("fleet", "cert-1"), ("fleet", "cert-2"), GoesOn),
-        (("fleet", "cert-1"), ("other-fleet", "cert-1"), GoesOn),
+        (("own", "cert-1"), ("own", "cert-2"), Resumed),
+        (("fleet", "cert-1"), ("fleet", "cert-2"), Resumed),
+        (("fleet", "cert-1"), ("other-fleet", "cert-1"), Resumed),
         (("fleet", "cert-1"), ("other-fleet", "cert-2"), Refused),
-        (("account", "alice"), ("account", "alice"), GoesOn),
+        (("account", "alice"), ("account", "alice"), Resumed),
         (("account", "alice"), ("account", "bob"), Refused),
         (("unknown", "cert-1"), ("fleet", "cert-2"), Refused),
         // its listener was renamed
-        (("unknown", "cert-1"), ("fleet", "cert-1"), GoesOn),
-        (("unknown", "camera-1"), ("claim", "camera-1"), GoesOn),
-        (("claim", "camera-1"), ("unknown", "cert-2"), GoesOn),
+        (("unknown", "cert-1"), ("fleet", "cert-1"), Resumed),
+        (("unknown", "camera-1"), ("claim", "camera-1"), Resumed),
+        (("claim", "camera-1"), ("unknown", "cert-2"), Resumed),
     ] {
-        let mut bench = Bench::new("camera-1");
+        let mut bench = Fixture::new("camera-1");
         bench.rules = rules();
         bench.connect(client(before.0, before.1)).opened();
         let found = outcome(&mut bench, client(after.0, after.1));
@@ -128,14 +132,14 @@ fn whoever_changes_its_proof_keeps_its_session_and_others_do_not_get_it() {
 }
 
 #[test]
-fn an_app_of_an_account_takes_a_name_that_was_only_claimed_but_not_its_messages() {
-    let mut bench = Bench::new("console/7");
+fn an_account_takes_over_an_unauthenticated_id_without_its_messages() {
+    let mut bench = Fixture::new("console/7");
     bench.rules = rules();
     let app = Connect {
         kind: Kind::App,
         ..client("claim", "anonymous")
     };
     bench.connect(app.clone()).opened();
-    assert_eq!(outcome(&mut bench, client("account", "alice")), Anew);
+    assert_eq!(outcome(&mut bench, client("account", "alice")), NewSession);
     assert_eq!(outcome(&mut bench, app), Refused);
 }

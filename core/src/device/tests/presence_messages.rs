@@ -1,35 +1,35 @@
-//! Devices that say in words whether they are there.
+//! Tests of explicit presence announcements.
 
 use super::*;
 use crate::{device::Announcement, ids::SessionEpoch};
 
-fn says(is_online: bool, through: Option<SessionEpoch>) -> Input {
+fn announcement_input(is_online: bool, through: Option<SessionEpoch>) -> Input {
     Input::Announced(Announcement { is_online, through })
 }
 
 #[test]
-fn a_word_counts_although_the_connection_stays_open() {
-    let mut bench = Bench::new("d");
-    let epoch = Some(bench.connect(plain()).opened().epoch);
-    assert!(bench.give(says(true, epoch)).is_nothing());
-    bench.give(says(false, epoch));
+fn an_announcement_overrides_an_open_connection() {
+    let mut bench = Fixture::new("d");
+    let epoch = Some(bench.connect(default_connect()).opened().epoch);
+    assert!(bench.feed(announcement_input(true, epoch)).is_noop());
+    bench.feed(announcement_input(false, epoch));
     assert_eq!(
         bench.presence(),
         (Presence::Offline, "CLIENT_INITIATED_DISCONNECT")
     );
     assert!(bench.record().is_connected());
-    bench.give(says(true, epoch));
+    bench.feed(announcement_input(true, epoch));
     assert_eq!(bench.presence(), (Presence::Online, "HEARD_AGAIN"));
 }
 
 #[test]
-fn a_word_through_a_connection_that_is_over_changes_nothing() {
-    let mut bench = Bench::new("d");
-    let first = Some(bench.connect(plain()).opened().epoch);
-    let second = Some(bench.connect(plain()).opened().epoch);
-    assert!(bench.give(says(false, first)).is_nothing());
-    bench.end(DisconnectReason::ConnectionLost);
+fn an_announcement_from_a_closed_connection_is_ignored() {
+    let mut bench = Fixture::new("d");
+    let first = Some(bench.connect(default_connect()).opened().epoch);
+    let second = Some(bench.connect(default_connect()).opened().epoch);
+    assert!(bench.feed(announcement_input(false, first)).is_noop());
+    bench.disconnect(DisconnectReason::ConnectionLost);
     for through in [second, None] {
-        assert!(bench.give(says(true, through)).is_nothing());
+        assert!(bench.feed(announcement_input(true, through)).is_noop());
     }
 }

@@ -1,4 +1,4 @@
-//! A device's shadows through its machine.
+//! Tests of shadow requests in the device state machine.
 
 use super::*;
 
@@ -16,33 +16,33 @@ fn shadow_request(verb: Verb, payload: &str) -> Request {
 }
 
 #[test]
-fn a_shadow_update_is_durable_before_it_is_answered_and_told() {
-    let mut bench = Bench::new("d");
+fn a_shadow_update_is_persisted_before_the_reply_and_messages() {
+    let mut bench = Fixture::new("d");
     let request = shadow_request(Verb::Update, r#"{"state":{"desired":{"a":1}}}"#);
-    let step = bench.give(Input::Shadow {
+    let step = bench.feed(Input::Shadow {
         current: Shadow::default(),
         request,
     });
     assert_eq!(
-        step.words(),
+        step.effect_labels(),
         ["persist shadow", "reply", "update", "update", "update"]
     );
     let (kind, next) = step.0.shadow.unwrap();
     assert_eq!((kind, next.version()), (ShadowKind::Classic, 1));
     assert!(bench.record.is_none(), "a shadow needs no record");
     let request = shadow_request(Verb::Get, "");
-    let step = bench.give(Input::Shadow {
+    let step = bench.feed(Input::Shadow {
         current: next,
         request,
     });
-    assert_eq!(step.words(), ["reply", "get"]);
+    assert_eq!(step.effect_labels(), ["reply", "get"]);
 }
 
 #[test]
-fn g8_what_comes_late_through_an_older_connection_changes_no_shadow_of_its_client() {
-    let mut bench = Bench::new("d");
-    let older = bench.connect(plain()).opened().epoch;
-    let newer = bench.connect(plain()).opened().epoch;
+fn g8_a_late_update_from_a_superseded_connection_is_rejected() {
+    let mut bench = Fixture::new("d");
+    let older = bench.connect(default_connect()).opened().epoch;
+    let newer = bench.connect(default_connect()).opened().epoch;
     let mut update = |client: &str, epoch| {
         let client = ClientId::parse(client).unwrap();
         let request = Request {
@@ -50,52 +50,55 @@ fn g8_what_comes_late_through_an_older_connection_changes_no_shadow_of_its_clien
             ..shadow_request(Verb::Update, r#"{"state":{"reported":{"a":1}}}"#)
         };
         let current = Shadow::default();
-        bench.give(Input::Shadow { current, request })
+        bench.feed(Input::Shadow { current, request })
     };
     let late = update("d", older);
-    assert_eq!(late.words(), ["reply"]);
+    assert_eq!(late.effect_labels(), ["reply"]);
     assert_eq!(late.reply(), Some(&Reply::Superseded));
     assert!(late.0.shadow.is_none());
     assert!(update("d", newer).0.shadow.is_some());
-    // Epochs of two clients say nothing of each other.
+    // Epochs of different clients are not comparable.
     assert!(update("app", SessionEpoch(1)).0.shadow.is_some());
 }
 
 #[test]
-fn a_forgotten_tombstone_is_removed_when_it_is_met() {
-    let mut bench = Bench::new("d");
+fn an_expired_tombstone_is_removed_on_access() {
+    let mut bench = Fixture::new("d");
     let request = shadow_request(Verb::Update, r#"{"state":{}}"#);
-    let step = bench.give(Input::Shadow {
+    let step = bench.feed(Input::Shadow {
         current: Shadow::default(),
         request,
     });
     let current = step.0.shadow.unwrap().1;
     let request = shadow_request(Verb::Delete, "");
     let tombstone = bench
-        .give(Input::Shadow { current, request })
+        .feed(Input::Shadow { current, request })
         .0
         .shadow
         .unwrap()
         .1;
     bench.wait(48 * 3600);
     let request = shadow_request(Verb::Get, "");
-    let step = bench.give(Input::Shadow {
+    let step = bench.feed(Input::Shadow {
         current: tombstone,
         request,
     });
-    assert_eq!(step.words(), ["persist remove shadow", "reply", "get"]);
+    assert_eq!(
+        step.effect_labels(),
+        ["persist remove shadow", "reply", "get"]
+    );
 }
 
 #[test]
-fn shadows_of_unknown_things_are_refused_only_if_the_rules_say_so() {
-    let mut bench = Bench::new("d");
+fn things_must_exist_rejects_shadows_of_unknown_devices() {
+    let mut bench = Fixture::new("d");
     bench.rules.things_must_exist = true;
     let update = || Input::Shadow {
         current: Shadow::default(),
         request: shadow_request(Verb::Update, r#"{"state":{},"clientToken":"t"}"#),
     };
-    let step = bench.give(update());
-    assert_eq!(step.words(), ["reply", "update"]);
+    let step = bench.feed(update());
+    assert_eq!(step.effect_labels(), ["reply", "update"]);
     let Some(Effect::Publish(message)) = step.0.effects.last() else {
         panic!()
     };
@@ -104,16 +107,16 @@ fn shadows_of_unknown_things_are_refused_only_if_the_rules_say_so() {
         body,
         json!({"code": 404, "message": "Thing not found", "clientToken": "t"})
     );
-    bench.give(Input::Create {
+    bench.feed(Input::Create {
         patch: Bytes::new(),
     });
-    assert!(bench.give(update()).0.shadow.is_some());
+    assert!(bench.feed(update()).0.shadow.is_some());
 }
 
 #[test]
-fn what_a_device_says_of_its_configuration_stands_in_its_record() {
-    let mut bench = Bench::new("d");
-    bench.connect(plain());
+fn the_reported_configuration_version_is_copied_to_the_record() {
+    let mut bench = Fixture::new("d");
+    bench.connect(default_connect());
     let named = |name: &str, verb, payload: &str| Request {
         shadow: ShadowKind::Named(name.parse().unwrap()),
         ..shadow_request(verb, payload)
@@ -128,13 +131,13 @@ fn what_a_device_says_of_its_configuration_stands_in_its_record() {
         ("newest", "persist shadow+record", 0),
     ] {
         let request = named("config", Verb::Update, &runs(version));
-        let step = bench.give(Input::Shadow { current, request });
-        assert_eq!(step.words()[0], words, "{version}");
+        let step = bench.feed(Input::Shadow { current, request });
+        assert_eq!(step.effect_labels()[0], words, "{version}");
         assert_eq!(bench.record().config_version, number, "{version}");
         current = step.0.shadow.unwrap().1;
     }
     let request = named("other", Verb::Update, &runs("v2.3"));
     let current = Shadow::default();
-    let step = bench.give(Input::Shadow { current, request });
-    assert_eq!(step.words()[0], "persist shadow");
+    let step = bench.feed(Input::Shadow { current, request });
+    assert_eq!(step.effect_labels()[0], "persist shadow");
 }

@@ -1,15 +1,18 @@
-//! When a will goes out, once, and when it does not.
+//! Tests of will publication.
 
 use super::*;
 
 #[test]
-fn a_will_is_noted_before_it_goes_out_and_until_it_did() {
-    let mut bench = Bench::new("d");
-    let epoch = bench.connect(with_will(plain(), 0)).opened().epoch;
+fn a_will_is_persisted_until_its_publication_is_confirmed() {
+    let mut bench = Fixture::new("d");
+    let epoch = bench
+        .connect(with_will(default_connect(), 0))
+        .opened()
+        .epoch;
     bench.wait(1);
-    let step = bench.end(DisconnectReason::ConnectionLost);
+    let step = bench.disconnect(DisconnectReason::ConnectionLost);
     assert_eq!(
-        step.words(),
+        step.effect_labels(),
         [
             "persist record",
             "end session",
@@ -31,11 +34,11 @@ fn a_will_is_noted_before_it_goes_out_and_until_it_did() {
     );
     assert!(bench.record().pending_wills[0].sent);
     assert_eq!(
-        bench.give(Input::WillPublished { epoch }).words(),
+        bench.feed(Input::WillPublished { epoch }).effect_labels(),
         ["persist record"]
     );
     assert!(bench.record().pending_wills.is_empty());
-    assert!(bench.give(Input::WillPublished { epoch }).is_nothing());
+    assert!(bench.feed(Input::WillPublished { epoch }).is_noop());
 }
 
 fn will_timer(step: &Step) -> Input {
@@ -49,12 +52,12 @@ fn will_timer(step: &Step) -> Input {
 }
 
 #[test]
-fn a_delayed_will_waits_and_goes_out_once() {
-    let mut bench = Bench::new("d");
+fn a_delayed_will_is_published_once_after_its_delay() {
+    let mut bench = Fixture::new("d");
     let epoch = bench.connect(with_will(persistent(100), 10)).opened().epoch;
-    let step = bench.end(DisconnectReason::ConnectionLost);
+    let step = bench.disconnect(DisconnectReason::ConnectionLost);
     assert_eq!(
-        step.words(),
+        step.effect_labels(),
         [
             "persist record",
             "reply",
@@ -65,18 +68,21 @@ fn a_delayed_will_waits_and_goes_out_once() {
     );
     let due = will_timer(&step);
     bench.wait(10);
-    assert_eq!(bench.give(due.clone()).words(), ["persist record", "will"]);
-    assert!(bench.give(due.clone()).is_nothing());
-    bench.give(Input::WillPublished { epoch });
-    assert!(bench.give(due).is_nothing());
+    assert_eq!(
+        bench.feed(due.clone()).effect_labels(),
+        ["persist record", "will"]
+    );
+    assert!(bench.feed(due.clone()).is_noop());
+    bench.feed(Input::WillPublished { epoch });
+    assert!(bench.feed(due).is_noop());
 }
 
 #[test]
 fn a_reconnect_cancels_a_delayed_will_unless_it_starts_clean() {
     for (clean_start, wills) in [(false, 0), (true, 1)] {
-        let mut bench = Bench::new("d");
+        let mut bench = Fixture::new("d");
         let epoch = bench.connect(with_will(persistent(100), 10)).opened().epoch;
-        let due = will_timer(&bench.end(DisconnectReason::ConnectionLost));
+        let due = will_timer(&bench.disconnect(DisconnectReason::ConnectionLost));
         bench.wait(5);
         let step = bench.connect(Connect {
             clean_start,
@@ -84,31 +90,31 @@ fn a_reconnect_cancels_a_delayed_will_unless_it_starts_clean() {
         });
         assert_eq!(step.wills(), wills);
         bench.wait(5);
-        bench.give(Input::WillPublished { epoch });
-        assert!(bench.give(due).is_nothing());
+        bench.feed(Input::WillPublished { epoch });
+        assert!(bench.feed(due).is_noop());
     }
 }
 
 #[test]
 fn a_will_that_was_due_is_not_cancelled_by_a_late_timer() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     bench.connect(with_will(persistent(100), 10));
-    bench.end(DisconnectReason::ConnectionLost);
+    bench.disconnect(DisconnectReason::ConnectionLost);
     bench.wait(11);
     assert_eq!(bench.connect(persistent(100)).wills(), 1);
 }
 
 #[test]
 fn the_end_of_a_session_sends_its_delayed_will() {
-    let mut bench = Bench::new("d");
+    let mut bench = Fixture::new("d");
     bench.connect(with_will(persistent(3), 10));
-    let step = bench.end(DisconnectReason::ConnectionLost);
+    let step = bench.disconnect(DisconnectReason::ConnectionLost);
     assert!(
-        step.words().contains(&"will in 3".to_owned()),
+        step.effect_labels().contains(&"will in 3".to_owned()),
         "{:?}",
-        step.words()
+        step.effect_labels()
     );
     bench.wait(3);
-    assert_eq!(bench.give(step.timer()).wills(), 1);
-    assert!(bench.give(will_timer(&step)).is_nothing());
+    assert_eq!(bench.feed(step.timer()).wills(), 1);
+    assert!(bench.feed(will_timer(&step)).is_noop());
 }

@@ -1,4 +1,4 @@
-//! Laws of the target.
+//! Invariants of the target placement.
 
 use super::*;
 use crate::placement::{REPLICAS, Target, target};
@@ -30,9 +30,9 @@ fn moved(before: &ClusterMap, targets: &BTreeMap<ShardId, Vec<NodeId>>) -> usize
 }
 
 fn settled(nodes: usize, zones: &[&str], shards: u16) -> ClusterMap {
-    let mut map = made(shards);
+    let mut map = initial_map(shards);
     for place in 1..nodes {
-        add(&mut map, zones[place % zones.len()]);
+        add_node(&mut map, zones[place % zones.len()]);
     }
     let targets = target(&map, &none(), &none());
     adopt(&mut map, &targets);
@@ -70,7 +70,7 @@ proptest! {
             for node in replicas {
                 *used.entry(&map.nodes[node].profile.zone).or_default() += 1;
             }
-            // Where a zone has two or more, no zone with room has less by two.
+            // No zone with a free node has two fewer replicas than another zone.
             for (zone, size) in &sizes {
                 let here = used.get(zone).copied().unwrap_or_default();
                 let most = used.values().copied().max().unwrap_or_default();
@@ -113,7 +113,7 @@ proptest! {
     #[test]
     fn few_replicas_move_when_a_node_joins(nodes in 3_usize..10, shards in 16_u16..80) {
         let mut map = settled(nodes, &["a"], shards);
-        add(&mut map, "a");
+        add_node(&mut map, "a");
         let after = replicas(&target(&map, &none(), &none()));
         let total = usize::from(shards) * REPLICAS;
         prop_assert!(moved(&map, &after) <= total.div_ceil(nodes + 1));
@@ -130,7 +130,7 @@ proptest! {
         let held = map.shards.iter().filter(|(shard, row)| **shard != ShardId::META && row.includes(id)).count();
         map.nodes.get_mut(&id).expect("known").state = NodeState::Draining;
         let after = replicas(&target(&map, &none(), &none()));
-        // One more may move to make even what rounding left uneven.
+        // A few extra moves may be needed to even out rounding.
         prop_assert!(moved(&map, &after) <= held + nodes);
         prop_assert!(after.values().all(|replicas| !replicas.contains(&id)));
     }
@@ -142,13 +142,13 @@ proptest! {
         adopt(&mut map, &first);
         let id = NodeId(who);
         let down = BTreeSet::from([id]);
-        let newcomer = add(&mut map, "a");
+        let newcomer = add_node(&mut map, "a");
         let after = replicas(&target(&map, &down, &none()));
         for (shard, replicas) in after {
             let had = map.shards[&shard].replicas.contains(&id);
             prop_assert!(had || !replicas.contains(&id));
             if had && !replicas.contains(&id) {
-                // It may still lose a place for the sake of zones, never to the balance.
+                // It can still lose a replica to zone spreading, but never to load balancing.
                 prop_assert!(map.nodes[&newcomer].profile.zone != map.nodes[&id].profile.zone);
             }
         }
@@ -172,14 +172,14 @@ fn meta_voters_are_odd_where_there_is_a_choice_and_all_others_learn() {
 }
 
 #[test]
-fn a_pinned_owner_stays_first_while_it_holds_a_copy() {
+fn a_pinned_owner_stays_first_while_it_holds_a_replica() {
     let mut map = settled(3, &["a"], 6);
     for shard in (0..6).map(ShardId) {
         let prefer = Command::Prefer {
             shard,
             node: Some(NodeId(2)),
         };
-        order(&mut map, prefer);
+        apply_command(&mut map, prefer);
     }
     let targets = target(&map, &none(), &none());
     assert!(
@@ -195,7 +195,7 @@ fn a_pinned_owner_stays_first_while_it_holds_a_copy() {
 #[test]
 fn a_lost_node_is_replaced_and_a_node_without_the_role_gets_nothing() {
     let mut map = settled(4, &["a"], 12);
-    let gateway = add(&mut map, "b");
+    let gateway = add_node(&mut map, "b");
     let roles = Roles {
         shards: false,
         voter: false,

@@ -1,22 +1,22 @@
-//! A small world that obeys steps, loses some of them, and stops changes half-way.
+//! A simulated cluster that executes steps, drops some, and interrupts membership changes.
 //!
-//! Law: from any state that interruptions can leave, steps end, and end with every group where it should be. On the way no
-//! group loses its majority, and nobody votes who has not learned.
+//! Invariant: from any interrupted state, the steps converge on the target. Meanwhile no group
+//! loses quorum, and no node votes before it has caught up.
 
 mod away;
 
 use super::*;
-use crate::placement::{GroupSeen, Limits, NodeSeen, Observed, Step, next_steps, target};
+use crate::placement::{Limits, Observed, ObservedGroup, ObservedNode, Step, next_steps, target};
 
-/// A group as it is.
+/// The actual state of a group.
 #[derive(Clone, Debug)]
 struct Group {
     leader: NodeId,
-    /// One set; two during a change.
+    /// The voters. During joint consensus, `new` holds the second configuration.
     old: BTreeSet<NodeId>,
     new: Option<BTreeSet<NodeId>>,
     learners: BTreeSet<NodeId>,
-    /// Whose copy is complete.
+    /// The members that have caught up.
     complete: BTreeSet<NodeId>,
 }
 
@@ -32,7 +32,7 @@ impl Group {
 }
 
 #[derive(Clone, Debug)]
-struct World {
+struct SimCluster {
     map: ClusterMap,
     hosted: BTreeMap<NodeId, BTreeSet<ShardId>>,
     groups: BTreeMap<ShardId, Group>,
@@ -40,10 +40,10 @@ struct World {
     unfit: BTreeSet<NodeId>,
 }
 
-impl World {
-    /// A cluster of one node that holds all.
+impl SimCluster {
+    /// Creates a single-node cluster.
     fn new(shards: u16) -> Self {
-        let map = made(shards);
+        let map = initial_map(shards);
         let one = BTreeSet::from([NodeId(1)]);
         let group = Group {
             leader: NodeId(1),
@@ -66,7 +66,7 @@ impl World {
         for (id, _) in self.map.members() {
             let up = !self.down.contains(&id);
             let hosted = self.hosted.get(&id).cloned().unwrap_or_default();
-            let seen = NodeSeen {
+            let seen = ObservedNode {
                 up,
                 since: std::time::Duration::from_mins(1),
                 hosted: up.then_some(hosted),
@@ -78,7 +78,7 @@ impl World {
             if self.down.contains(&group.leader) {
                 continue;
             }
-            let seen = GroupSeen {
+            let seen = ObservedGroup {
                 leader: group.leader,
                 voters: group.voters(),
                 learners: group.learners.clone(),
@@ -98,15 +98,15 @@ impl World {
         next_steps(&self.map, &targets, &observed, &Limits::default())
     }
 
-    /// Obeys a step, or the first half of it.
-    fn obey(&mut self, step: Step, half: bool) {
+    /// Executes a step, or only its first half.
+    fn execute(&mut self, step: Step, half: bool) {
         match step {
             Step::Assign {
                 shard,
                 replicas,
                 learners,
                 epoch,
-            } => order(
+            } => apply_command(
                 &mut self.map,
                 Command::Assign {
                     shard,
@@ -115,7 +115,7 @@ impl World {
                     epoch,
                 },
             ),
-            Step::Drained { node } => order(&mut self.map, Command::Drained { node }),
+            Step::Drained { node } => apply_command(&mut self.map, Command::Drained { node }),
             Step::Host { node, shard } => {
                 assert!(!self.groups[&shard].includes(node), "an empty voter");
                 self.hosted.entry(node).or_default().insert(shard);
@@ -148,7 +148,7 @@ impl World {
         let up = |set: &BTreeSet<NodeId>| {
             set.iter().filter(|node| !self.down.contains(node)).count() * 2 > set.len()
         };
-        assert!(up(&voters), "a majority was voted out of reach");
+        assert!(up(&voters), "the new voters have no reachable quorum");
         let group = self.groups.get_mut(&shard).expect("known");
         assert!(
             voters.contains(&group.leader),
@@ -158,7 +158,7 @@ impl World {
             let voted = group.voters().contains(node);
             assert!(
                 voted || group.complete.contains(node),
-                "a vote without a copy"
+                "a voter has not caught up"
             );
         }
         for node in learners.iter().chain(&voters) {
@@ -182,8 +182,8 @@ impl World {
         group.complete.retain(|node| members.contains(node));
     }
 
-    /// Copies are completed; groups whose leader is down elect another.
-    fn passes(&mut self) {
+    /// Lets replicas catch up, and elects new leaders where the leader is down.
+    fn tick(&mut self) {
         for group in self.groups.values_mut() {
             let alive = |node: &NodeId| !self.down.contains(node);
             let majority = |set: &BTreeSet<NodeId>| {
@@ -205,7 +205,7 @@ impl World {
         }
     }
 
-    /// Rounds of steps until there are none; some steps are lost or stop half-way in the first ones.
+    /// Runs until no steps remain. The first `faults` rounds drop or interrupt some steps.
     fn settle(&mut self, mut chance: impl FnMut() -> u8, faults: usize) {
         for round in 0..4000 {
             let steps = self.steps();
@@ -215,15 +215,15 @@ impl World {
             for step in steps {
                 let fate = if round < faults { chance() % 4 } else { 3 };
                 if fate > 0 {
-                    self.obey(step, fate == 1);
+                    self.execute(step, fate == 1);
                 }
             }
-            self.passes();
+            self.tick();
         }
-        panic!("no end: {:?}", self.steps());
+        panic!("did not converge: {:?}", self.steps());
     }
 
-    fn is_as_it_should_be(&self) {
+    fn assert_converged(&self) {
         let targets = target(&self.map, &self.down, &none());
         for (shard, target) in targets {
             let group = &self.groups[&shard];
@@ -239,7 +239,7 @@ impl World {
     }
 }
 
-/// What happens to the cluster, one thing after the other.
+/// An operator action or a fault.
 #[derive(Clone, Debug)]
 enum Event {
     Join(usize),
@@ -258,13 +258,13 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
     prop::collection::vec(event, 1..8)
 }
 
-fn happen(world: &mut World, event: &Event) {
+fn apply_event(world: &mut SimCluster, event: &Event) {
     let request = |command| Request {
         id: RequestId(u128::from(world.map.counters.revision) + 1),
         command,
     };
     match event {
-        Event::Join(zone) => drop(add(&mut world.map, ["a", "b", "c"][*zone])),
+        Event::Join(zone) => drop(add_node(&mut world.map, ["a", "b", "c"][*zone])),
         Event::Drain(node) | Event::Undrain(node) => {
             let node = NodeId(*node);
             let command = if matches!(event, Event::Drain(_)) {
@@ -278,7 +278,7 @@ fn happen(world: &mut World, event: &Event) {
                 }
             }
         },
-        // A disk is lost where two other voters can make up for it.
+        // Lose a disk only where two other voters can compensate.
         Event::Wipe(node) => {
             let node = NodeId(*node);
             let held = world.hosted.get(&node).cloned().unwrap_or_default();
@@ -308,42 +308,42 @@ proptest! {
         events in events(),
         fates in prop::collection::vec(any::<u8>(), 1..200),
     ) {
-        let mut world = World::new(shards);
+        let mut world = SimCluster::new(shards);
         let mut fates = fates.into_iter().cycle();
         for event in &events {
-            happen(&mut world, event);
-            // A few rounds only: the next thing happens in the middle of it.
+            apply_event(&mut world, event);
+            // Run only a few rounds, so that the next event interrupts the change.
             for _ in 0..3 {
                 for step in world.steps() {
                     match fates.next().expect("endless") % 4 {
                         0 => {},
-                        1 => world.obey(step, true),
-                        _ => world.obey(step, false),
+                        1 => world.execute(step, true),
+                        _ => world.execute(step, false),
                     }
                 }
-                world.passes();
+                world.tick();
             }
         }
         world.settle(|| fates.next().expect("endless"), 20);
-        world.is_as_it_should_be();
+        world.assert_converged();
     }
 
     #[test]
     fn a_node_that_dies_leaves_its_replicas_until_it_is_removed(shards in 1_u16..12, who in 2_u64..5) {
-        let mut world = World::new(shards);
+        let mut world = SimCluster::new(shards);
         for _ in 0..3 {
-            add(&mut world.map, "a");
+            add_node(&mut world.map, "a");
         }
         world.settle(|| 3, 0);
         let before: Vec<_> = world.map.shards.values().map(Assignment::voters).collect();
         world.down.insert(NodeId(who));
-        world.passes();
+        world.tick();
         world.settle(|| 3, 0);
         let after: Vec<_> = world.map.shards.values().map(Assignment::voters).collect();
         prop_assert_eq!(before, after);
-        order(&mut world.map, Command::Remove { node: NodeId(who), force: true });
+        apply_command(&mut world.map, Command::Remove { node: NodeId(who), force: true });
         world.settle(|| 3, 0);
-        world.is_as_it_should_be();
+        world.assert_converged();
         for row in world.map.shards.values() {
             prop_assert!(!row.includes(NodeId(who)) && row.replicas.len() == 3);
         }
@@ -352,9 +352,9 @@ proptest! {
 
 #[test]
 fn few_shards_move_at_a_time() {
-    let mut world = World::new(40);
+    let mut world = SimCluster::new(40);
     for _ in 0..2 {
-        add(&mut world.map, "a");
+        add_node(&mut world.map, "a");
     }
     let limits = Limits::default();
     for _ in 0..500 {
@@ -366,27 +366,27 @@ fn few_shards_move_at_a_time() {
         let observed = world.observe();
         assert!(crate::placement::moving(&world.map, &observed) <= limits.moving_max);
         for step in steps {
-            world.obey(step, false);
+            world.execute(step, false);
         }
-        world.passes();
+        world.tick();
     }
-    world.is_as_it_should_be();
+    world.assert_converged();
 }
 
-fn three(shards: u16) -> World {
-    let mut world = World::new(shards);
+fn three_nodes(shards: u16) -> SimCluster {
+    let mut world = SimCluster::new(shards);
     for _ in 0..2 {
-        add(&mut world.map, "a");
+        add_node(&mut world.map, "a");
     }
     world.settle(|| 3, 0);
     world
 }
 
 /// Every node runs this release.
-fn updated(shards: u16, nodes: usize) -> World {
-    let mut world = World::new(shards);
+fn upgraded_cluster(shards: u16, nodes: usize) -> SimCluster {
+    let mut world = SimCluster::new(shards);
     for _ in 1..nodes {
-        add(&mut world.map, "a");
+        add_node(&mut world.map, "a");
     }
     for node in world.map.nodes.values_mut() {
         node.profile.version = crate::cluster::Release::THIS.to_string();
@@ -396,11 +396,11 @@ fn updated(shards: u16, nodes: usize) -> World {
 }
 
 #[test]
-fn a_drained_node_owns_nothing_and_keeps_every_copy() {
-    let mut world = updated(24, 3);
+fn a_drained_node_owns_nothing_and_keeps_its_replicas() {
+    let mut world = upgraded_cluster(24, 3);
     let before = world.map.shards.clone();
     let drained = NodeId(2);
-    order(&mut world.map, Command::Drain { node: drained });
+    apply_command(&mut world.map, Command::Drain { node: drained });
     world.settle(|| 3, 0);
     assert_eq!(world.map.nodes[&drained].state, NodeState::Drained);
     assert_eq!(world.map.shards, before, "nothing is copied");
@@ -415,30 +415,30 @@ fn a_drained_node_owns_nothing_and_keeps_every_copy() {
         owned(1),
         owned(3)
     );
-    order(&mut world.map, Command::Undrain { node: drained });
+    apply_command(&mut world.map, Command::Undrain { node: drained });
     world.settle(|| 3, 0);
     assert_eq!(world.map.shards, before, "and nothing is copied back");
-    world.is_as_it_should_be();
+    world.assert_converged();
 }
 
 #[test]
-fn a_drained_node_that_is_removed_gives_its_copies_away_first() {
-    let mut world = updated(24, 4);
+fn removing_a_drained_node_moves_its_replicas_first() {
+    let mut world = upgraded_cluster(24, 4);
     let leaver = NodeId(2);
-    order(&mut world.map, Command::Drain { node: leaver });
+    apply_command(&mut world.map, Command::Drain { node: leaver });
     world.settle(|| 3, 0);
     let remove = Command::Remove {
         node: leaver,
         force: false,
     };
-    order(&mut world.map, remove);
+    apply_command(&mut world.map, remove);
     while world.map.nodes[&leaver].is_member() {
         let steps = world.steps();
         assert!(!steps.is_empty(), "it never leaves");
         for step in steps {
-            world.obey(step, false);
+            world.execute(step, false);
         }
-        world.passes();
+        world.tick();
         let copies = world
             .groups
             .iter()
@@ -446,7 +446,7 @@ fn a_drained_node_that_is_removed_gives_its_copies_away_first() {
         for (shard, group) in copies {
             assert!(
                 group.voters().len() >= 3,
-                "shard {shard} has less copies meanwhile"
+                "shard {shard} is under-replicated during the move"
             );
         }
     }
@@ -456,8 +456,8 @@ fn a_drained_node_that_is_removed_gives_its_copies_away_first() {
 
 /// F17, F12.
 #[test]
-fn an_unfit_node_owns_nothing_until_it_is_fit_again() {
-    let mut world = three(24);
+fn an_unhealthy_node_owns_nothing_until_it_recovers() {
+    let mut world = three_nodes(24);
     let before = world.map.clone();
     world.unfit.insert(NodeId(1));
     let limits = Limits::default();
@@ -468,7 +468,7 @@ fn an_unfit_node_owns_nothing_until_it_is_fit_again() {
         "8 shards and the map"
     );
     world.settle(|| 3, 0);
-    let owns = |world: &World, node: u64| {
+    let owns = |world: &SimCluster, node: u64| {
         let groups = world.groups.values();
         groups.filter(|group| group.leader == NodeId(node)).count()
     };
@@ -477,26 +477,26 @@ fn an_unfit_node_owns_nothing_until_it_is_fit_again() {
         owns(&world, 2) > 8 && owns(&world, 3) > 8,
         "shared by the others"
     );
-    assert_eq!(world.map.shards, before.shards, "its copies stay");
+    assert_eq!(world.map.shards, before.shards, "its replicas stay");
     world.unfit.clear();
     world.settle(|| 3, 0);
-    world.is_as_it_should_be();
+    world.assert_converged();
 }
 
-/// F12: the one node with room could commit nothing, and its reads would end.
+/// F12: the only node with disk space could commit nothing, and reads would stop.
 #[test]
-fn where_most_are_unfit_everything_stays() {
-    let mut world = three(12);
+fn nothing_moves_if_most_nodes_are_unhealthy() {
+    let mut world = three_nodes(12);
     world.unfit.extend([1, 2].map(NodeId));
     assert_eq!(world.steps(), []);
     world.unfit.remove(&NodeId(2));
     assert!(!world.steps().is_empty());
 }
 
-/// F17: a slow owner is better than none, and than one that is no faster.
+/// F17: a slow owner is better than none, and a transfer to an equally slow node gains nothing.
 #[test]
-fn where_nobody_is_fit_everything_stays() {
-    let mut world = three(12);
+fn nothing_moves_if_all_nodes_are_unhealthy() {
+    let mut world = three_nodes(12);
     world.unfit.extend([1, 2, 3].map(NodeId));
     assert_eq!(world.steps(), []);
 }

@@ -50,7 +50,7 @@ fn an_empty_policy_denies() {
 }
 
 #[test]
-fn an_explicit_deny_wins_wherever_it_stands() {
+fn an_explicit_deny_wins_in_any_position() {
     let allow = statement("Allow", "iot:*", "*");
     let deny = statement(
         "Deny",
@@ -196,7 +196,7 @@ fn no_client_id_evades_a_deny() {
             compiled.allows(Action::Publish, "approved/of others"),
             "{id}"
         );
-        // Without a certificate the name could be any.
+        // Without a certificate, the variable matches any name.
         assert!(!compiled.allows(Action::Receive, "any/y"), "{id}");
         assert!(compiled.allows(Action::Receive, "any/z"), "{id}");
     }
@@ -222,7 +222,7 @@ fn a_named_shadow_is_a_resource_of_its_own() {
 }
 
 #[test]
-fn a_device_speaks_for_itself_and_for_nobody_else() {
+fn a_device_publishes_only_to_its_own_topics() {
     let compiled = device("cam-1");
     assert!(compiled.may_connect(&client("cam-1")));
     assert!(!compiled.may_connect(&client("cam-2")));
@@ -257,7 +257,7 @@ fn a_device_speaks_for_itself_and_for_nobody_else() {
 }
 
 #[test]
-fn a_device_hears_what_is_for_itself_and_nothing_else() {
+fn a_device_receives_only_its_own_topics() {
     let compiled = device("cam-1");
     for text in [
         "$aws/things/cam-1/shadow/update/delta",
@@ -286,14 +286,14 @@ fn a_device_hears_what_is_for_itself_and_nothing_else() {
 }
 
 #[test]
-fn a_client_that_proved_to_be_no_device_gets_nothing_from_the_device_policy() {
+fn the_device_policy_grants_nothing_without_a_device_identity() {
     let compiled = Policy::device_default().compile(&Context::new(client("cam-1")));
     assert!(!compiled.may_connect(&client("cam-1")));
     assert!(!compiled.may_publish("umbel/devices/cam-1/x", false));
 }
 
 #[test]
-fn a_claim_asks_for_an_identity_and_nothing_else() {
+fn the_claim_policy_allows_only_provisioning() {
     let claim = Policy::claim().compile(&Context::new(client("claim/test-uuid")));
     assert!(claim.may_connect(&client("claim/test-uuid")));
     for topic in [
@@ -362,13 +362,13 @@ fn a_binding_is_small() {
     assert_eq!(device("cam-1").values.len(), 1);
 }
 
-/// What a policy means, by the book: every variable's text in its place, every statement looked at.
+/// A reference implementation that substitutes the variables and checks every statement.
 fn granted(statements: &[Statement], action: Action, name: &str, id: &str) -> bool {
     let whole = format!("{}{name}", action.kind().prefix());
     let hit = |statement: &&Statement| {
         statement.actions.contains(&action)
             && statement.resources.iter().any(|text| {
-                let tokens = tokens(text).expect("refused otherwise");
+                let tokens = tokens(text).expect("parsing validated the pattern");
                 let usable = !statement.allow
                     || !id.contains(WILDCARDS) && (action == Action::Connect || !id.contains('/'));
                 let has_variable = tokens
@@ -438,7 +438,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn what_is_allowed_is_granted_by_a_statement_and_denied_by_none(
+    fn compiled_policies_match_the_reference_implementation(
         statements in prop::collection::vec(any_statement(), 0..5),
         action in prop::sample::select(vec![Action::Publish, Action::Subscribe, Action::Connect]),
         name in pieces(vec!["a", "b", "/", "+", "#", "ab"], 6),
@@ -457,7 +457,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_the_parser_fail(text in any::<String>(), resource in any::<String>()) {
+    fn the_parser_never_panics(text in any::<String>(), resource in any::<String>()) {
         prop_assert!(Policy::parse(&text).is_err());
         let resource = serde_json::to_string(&resource).expect("a string is JSON");
         let text = format!(

@@ -4,7 +4,7 @@ fn document(statement: &str) -> String {
     format!(r#"{{"Version":"2012-10-17","Statement":{statement}}}"#)
 }
 
-fn refusal(text: &str) -> String {
+fn parse_error(text: &str) -> String {
     let refused = parse(text, Subject::Device).map(drop);
     refused.expect_err(text).to_string()
 }
@@ -16,7 +16,7 @@ fn statement(effect: &str, action: &str, resource: &str) -> String {
     ))
 }
 
-/// A document, and a part of its refusal.
+/// Invalid documents and a substring of each error.
 const DOCUMENTS: &[(&str, &str)] = &[
     ("{}", "the policy: Version is missing"),
     (r#"{"Version":"2012-10-17"}"#, "Statement is missing"),
@@ -37,7 +37,7 @@ const DOCUMENTS: &[(&str, &str)] = &[
     ("{ // mine\n}", "no comments"),
 ];
 
-/// A statement, and a part of its refusal.
+/// Invalid statements and a substring of each error.
 const STATEMENTS: &[(&str, &str)] = &[
     (
         r#"{"Effect":"Deny","Action":"*","Resources":"*"}"#,
@@ -81,17 +81,17 @@ const STATEMENTS: &[(&str, &str)] = &[
 #[test]
 fn an_element_that_is_wrong_is_named() {
     for (text, part) in DOCUMENTS {
-        let error = refusal(text);
+        let error = parse_error(text);
         assert!(error.contains(part), "{text}: {error}");
     }
     for (text, part) in STATEMENTS {
-        let error = refusal(&document(text));
+        let error = parse_error(&document(text));
         assert!(error.contains(part), "{text}: {error}");
     }
 }
 
-/// Action and Resource of a `Deny`, and a part of its refusal.
-const IDLE: &[(&str, &str, &str)] = &[
+/// The action and resource of an ineffective `Deny`, and a substring of its error.
+const INEFFECTIVE_DENIES: &[(&str, &str, &str)] = &[
     (r#""iot:Publish""#, "[]", "Resource []: an empty list"),
     ("[]", r#""*""#, "Action []: an empty list"),
     (r#""iot:Write""#, r#""*""#, "no such action to deny"),
@@ -184,15 +184,15 @@ const IDLE: &[(&str, &str, &str)] = &[
 
 #[test]
 fn a_deny_that_could_deny_nothing_is_refused() {
-    for (action, resource, part) in IDLE {
-        let error = refusal(&statement("Deny", action, resource));
+    for (action, resource, part) in INEFFECTIVE_DENIES {
+        let error = parse_error(&statement("Deny", action, resource));
         assert!(error.contains(part), "{action} {resource}: {error}");
         assert!(error.starts_with("statement 1: "), "{error}");
     }
 }
 
 #[test]
-fn what_policies_of_aws_allow_besides_is_taken() {
+fn an_allow_may_contain_aws_only_entries() {
     for (action, resource) in [
         (
             r#"["iot:Connect","iot:Publish"]"#,
@@ -222,7 +222,7 @@ fn what_policies_of_aws_allow_besides_is_taken() {
         (r#""iot:Publish""#, r#""topics/a""#, "resource type"),
         (r#""iot:Receivee""#, r#""*""#, "did you mean iot:Receive?"),
     ] {
-        let error = refusal(&statement("Allow", action, resource));
+        let error = parse_error(&statement("Allow", action, resource));
         assert!(error.contains(part), "{action} {resource}: {error}");
     }
 }
@@ -234,7 +234,7 @@ fn apps_have_no_thing() {
         r#""iot:Publish""#,
         r#""topic/${iot:Connection.Thing.ThingName}""#,
     );
-    parse(&text, Subject::Device).expect("devices have");
+    parse(&text, Subject::Device).expect("devices have a thing name");
     let error = parse(&text, Subject::App)
         .map(drop)
         .expect_err("apps have not")
@@ -243,7 +243,7 @@ fn apps_have_no_thing() {
 }
 
 #[test]
-fn too_much_of_a_policy_is_refused() {
+fn an_oversized_policy_is_rejected() {
     let long = " ".repeat(POLICY_BYTES_MAX + 1);
     assert!(matches!(
         parse(&long, Subject::App),

@@ -60,7 +60,7 @@ fn a_hostile_text_is_refused_in_bounded_time() {
     assert!(!matches("*aaaaaaaaaaaaaaaab?", &text));
 }
 
-/// Defines what a pattern means, at exponential cost.
+/// A reference implementation with exponential cost.
 fn naive(tokens: &[Token], text: &str, value: &str) -> bool {
     let Some((token, behind)) = tokens.split_first() else {
         return text.is_empty();
@@ -101,7 +101,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_behind_a_prefix_matches_what_the_whole_matches(
+    fn residual_patterns_agree_with_the_whole_pattern(
         pattern in pattern_text(),
         prefix in text(),
         name in text(),
@@ -109,12 +109,12 @@ proptest! {
         // a variable never matches into the prefix, by design
         let tokens = tokens(&pattern.replace("${iot:ClientId}", "")).expect("a pattern");
         let whole = naive(&tokens, &format!("{prefix}{name}"), "");
-        let behind = behind_prefix(&tokens, &prefix).iter().any(|rest| naive(rest, &name, ""));
+        let behind = residuals_after(&tokens, &prefix).iter().any(|rest| naive(rest, &name, ""));
         prop_assert_eq!(behind, whole);
     }
 
     #[test]
-    fn no_text_makes_the_reader_fail(text in any::<String>()) {
+    fn the_tokenizer_never_panics(text in any::<String>()) {
         if let Ok(tokens) = tokens(&text) {
             Pattern::new(&tokens, |_| 0).matches(&text, &NoValues);
         }

@@ -1,60 +1,68 @@
-//! Topics that the profile's own policy shuts. Only what cannot match at all is refused.
+//! Detects topics that the profile's own policy denies. Only topics that can never match are
+//! rejected.
 
 use super::words;
 use crate::{
     profiles::pattern::TopicPattern,
-    resource::{Fault, Spec},
+    resource::{InvalidField, Spec},
 };
 
-pub(crate) fn of_commands(profile: &Spec<'_>, subscribe: &[TopicPattern]) -> Result<(), Fault> {
+pub(crate) fn check_commands(
+    profile: &Spec<'_>,
+    subscribe: &[TopicPattern],
+) -> Result<(), InvalidField> {
     let Some(all) = profile.object("commands")? else {
         return Ok(());
     };
-    for (name, _) in all.members().iter() {
-        let command = all.needed(name, Spec::object)?;
-        if is_shut(command.needed("topic", Spec::text)?, subscribe) {
+    for (name, _) in all.fields().iter() {
+        let command = all.required(name, Spec::object)?;
+        if is_denied(command.required("topic", Spec::text)?, subscribe) {
             let detail = "is outside `policy.subscribe`: no device would receive it";
-            return Err(command.fault("topic", detail));
+            return Err(command.error("topic", detail));
         }
     }
     Ok(())
 }
 
-/// A topic without `{device}` may be that of a bridge, which has rights of its own.
-pub(crate) fn of_messages(profile: &Spec<'_>, publish: &[TopicPattern]) -> Result<(), Fault> {
+/// A topic without `{device}` may belong to a bridge, which has its own permissions.
+pub(crate) fn check_messages(
+    profile: &Spec<'_>,
+    publish: &[TopicPattern],
+) -> Result<(), InvalidField> {
     for rule in profile.objects("messages", super::messages::RULES_MAX)? {
         let topics = words(&rule, "topics")?;
         if topics
             .iter()
-            .all(|topic| topic.contains("{device}") && is_shut(topic, publish))
+            .all(|topic| topic.contains("{device}") && is_denied(topic, publish))
         {
             let detail = "are all outside `policy.publish`: no device could publish to them";
-            return Err(rule.fault("topics", detail));
+            return Err(rule.error("topics", detail));
         }
     }
     Ok(())
 }
 
-/// An empty list leaves it to the policies of certificates.
-fn is_shut(topic: &str, open: &[TopicPattern]) -> bool {
-    !open.is_empty() && !open.iter().any(|one| may_meet(topic, &one.text))
+/// An empty list defers to the certificates' policies.
+fn is_denied(topic: &str, open: &[TopicPattern]) -> bool {
+    !open.is_empty() && !open.iter().any(|one| may_overlap(topic, &one.text))
 }
 
-/// Whether some topic may fit both.
-fn may_meet(topic: &str, filter: &str) -> bool {
+/// Returns whether some topic could match both patterns.
+fn may_overlap(topic: &str, filter: &str) -> bool {
     let (mut levels, mut allowed) = (topic.split('/'), filter.split('/'));
     loop {
         match (levels.next(), allowed.next()) {
             (None, None) | (Some("#"), _) | (_, Some("#")) => return true,
             (Some(one), Some(other))
-                if one == other || may_be(one, other) || may_be(other, one) => {},
+                if one == other || level_may_match(one, other) || level_may_match(other, one) => {},
             _ => return false,
         }
     }
 }
 
-/// Whether a level has a wildcard or a placeholder, and the other one begins with what stands before that.
-fn may_be(level: &str, other: &str) -> bool {
+/// Returns whether `level` has a wildcard or placeholder and `other` starts with the text before
+/// it.
+fn level_may_match(level: &str, other: &str) -> bool {
     let parts = level.split_once(['+', '{']);
     parts.is_some_and(|(before, _)| other.starts_with(before))
 }

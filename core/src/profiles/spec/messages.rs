@@ -2,23 +2,23 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{each, object_template, text_template, words};
+use super::{object_template, parse_one_or_many, text_template, words};
 use crate::{
     ids::Name,
-    json::{Json, Members},
+    json::{Json, JsonObject},
     profiles::{
         command::CommandRule,
         message::{Condition, EventRule, MessageRule, PayloadKind, PresenceRule},
         pattern::TopicPattern,
-        template::{TextTemplate, Vocabulary},
+        template::{Placeholders, TextTemplate},
     },
-    resource::{Fault, Spec},
+    resource::{InvalidField, Spec},
     streams::{self, Decoder},
 };
 
 pub(crate) const RULES_MAX: usize = 64;
 
-const MEMBERS: [&str; 16] = [
+const FIELDS: [&str; 16] = [
     "description",
     "topics",
     "format",
@@ -37,10 +37,10 @@ const MEMBERS: [&str; 16] = [
     "restore",
 ];
 
-/// What every template may name beside the parts of topics, once the device is known.
-const NAMES: [&str; 3] = ["device", "time", "seconds"];
+/// The placeholders available once the device is known, in addition to topic captures.
+const BUILT_IN_PLACEHOLDERS: [&str; 3] = ["device", "time", "seconds"];
 
-/// Each with whether it is nothing but metrics.
+/// The flag marks formats that contain only metrics.
 const FORMATS: [(&str, (PayloadKind, bool)); 8] = [
     ("json", (PayloadKind::Json, false)),
     ("text", (PayloadKind::Any, false)),
@@ -57,23 +57,26 @@ const STATES: [(&str, bool); 2] = [("online", true), ("offline", false)];
 pub(crate) fn read(
     profile: &Spec<'_>,
     commands: &BTreeMap<Name, CommandRule>,
-) -> Result<Vec<MessageRule>, Fault> {
+) -> Result<Vec<MessageRule>, InvalidField> {
     let rules = profile.objects("messages", RULES_MAX)?;
     rules.iter().map(|spec| rule(spec, commands)).collect()
 }
 
-fn rule(spec: &Spec<'_>, commands: &BTreeMap<Name, CommandRule>) -> Result<MessageRule, Fault> {
-    spec.only(&MEMBERS)?;
+fn rule(
+    spec: &Spec<'_>,
+    commands: &BTreeMap<Name, CommandRule>,
+) -> Result<MessageRule, InvalidField> {
+    spec.deny_unknown_fields(&FIELDS)?;
     spec.text("description")?;
-    let topics = each(spec, "topics", TopicPattern::parse)?;
+    let topics = parse_one_or_many(spec, "topics", TopicPattern::parse)?;
     if topics.is_empty() {
-        return Err(spec.fault("topics", "is required"));
+        return Err(spec.error("topics", "is required"));
     }
     let before = vocabulary(&topics, &[]);
-    let known = &vocabulary(&topics, &NAMES);
+    let known = &vocabulary(&topics, &BUILT_IN_PLACEHOLDERS);
     let device = text_template(spec, "device", &before)?;
     if device.is_some() && before.names.iter().any(|name| name == "device") {
-        return Err(spec.fault("device", "applies only to topics without `{device}`"));
+        return Err(spec.error("device", "applies only to topics without `{device}`"));
     }
     let format = spec.choice("format", &FORMATS)?;
     let (payload, is_metrics) = format.unwrap_or((PayloadKind::Json, false));
@@ -90,38 +93,38 @@ fn rule(spec: &Spec<'_>, commands: &BTreeMap<Name, CommandRule>) -> Result<Messa
         metrics: metrics(spec, is_metrics)?,
         metric_prefix: text_template(spec, "metric_prefix", known)?,
         event: event.transpose()?,
-        answers: each(spec, "answers", |text| TextTemplate::parse(text, known))?,
+        answers: parse_one_or_many(spec, "answers", |text| TextTemplate::parse(text, known))?,
         failure: text_template(spec, "failure", known)?,
         restore: restore(spec, commands)?,
         topics,
     })
 }
 
-fn vocabulary(topics: &[TopicPattern], more: &[&str]) -> Vocabulary {
+fn vocabulary(topics: &[TopicPattern], more: &[&str]) -> Placeholders {
     let names = topics.iter().flat_map(TopicPattern::names);
     let mut names: Vec<_> = names.map(str::to_owned).collect();
     names.extend(more.iter().map(|name| (*name).to_owned()));
     names.sort_unstable();
     names.dedup();
-    Vocabulary {
+    Placeholders {
         names,
         has_payload: true,
     }
 }
 
-fn condition(spec: &Spec<'_>, known: &Vocabulary) -> Result<Condition, Fault> {
-    spec.only(&["value", "is"])?;
+fn condition(spec: &Spec<'_>, known: &Placeholders) -> Result<Condition, InvalidField> {
+    spec.deny_unknown_fields(&["value", "is"])?;
     Ok(Condition {
-        value: spec.needed("value", |spec, member| text_template(spec, member, known))?,
+        value: spec.required("value", |spec, member| text_template(spec, member, known))?,
         words: words(spec, "is")?,
     })
 }
 
-fn presence(rule: &Spec<'_>, known: &Vocabulary) -> Result<Option<PresenceRule>, Fault> {
+fn presence(rule: &Spec<'_>, known: &Placeholders) -> Result<Option<PresenceRule>, InvalidField> {
     if rule
-        .members()
+        .fields()
         .get("presence")
-        .and_then(Json::text)
+        .and_then(Json::as_str)
         .is_some()
     {
         return Ok(Some(PresenceRule {
@@ -134,11 +137,11 @@ fn presence(rule: &Spec<'_>, known: &Vocabulary) -> Result<Option<PresenceRule>,
     let Some(spec) = rule.object("presence")? else {
         return Ok(None);
     };
-    spec.only(&["value", "online", "offline", "otherwise"])?;
-    let value = spec.needed("value", |spec, member| text_template(spec, member, known))?;
+    spec.deny_unknown_fields(&["value", "online", "offline", "otherwise"])?;
+    let value = spec.required("value", |spec, member| text_template(spec, member, known))?;
     let (online, offline) = (words(&spec, "online")?, words(&spec, "offline")?);
     if online.is_empty() && offline.is_empty() {
-        return Err(spec.fault(
+        return Err(spec.error(
             "online",
             "`online` or `offline` is required: the values that indicate that state",
         ));
@@ -151,21 +154,21 @@ fn presence(rule: &Spec<'_>, known: &Vocabulary) -> Result<Option<PresenceRule>,
     }))
 }
 
-/// These members mean what they mean in a stream.
-fn metrics(spec: &Spec<'_>, is_metrics: bool) -> Result<Option<Decoder>, Fault> {
-    let said = |member: &str| Some((Arc::from(member), spec.members().get(member)?.clone()));
+/// Parses the metric fields, which have the same meaning as in a stream.
+fn metrics(spec: &Spec<'_>, is_metrics: bool) -> Result<Option<Decoder>, InvalidField> {
+    let said = |member: &str| Some((Arc::from(member), spec.fields().get(member)?.clone()));
     let format = said("format").filter(|_| is_metrics);
     let members = [format, said("metrics"), said("frame_pointer")];
-    let members: Members = members.into_iter().flatten().collect();
+    let members: JsonObject = members.into_iter().flatten().collect();
     if members.is_empty() {
         return Ok(None);
     }
     streams::spec::format(&spec.with(&members)).map(|format| Some(Decoder(format)))
 }
 
-fn event(spec: &Spec<'_>, known: &Vocabulary) -> Result<EventRule, Fault> {
-    spec.only(&["id", "unique", "kind", "phase", "confidence", "data"])?;
-    let texts = |member| each(spec, member, |text| TextTemplate::parse(text, known));
+fn event(spec: &Spec<'_>, known: &Placeholders) -> Result<EventRule, InvalidField> {
+    spec.deny_unknown_fields(&["id", "unique", "kind", "phase", "confidence", "data"])?;
+    let texts = |member| parse_one_or_many(spec, member, |text| TextTemplate::parse(text, known));
     let is_stop = spec.choice("phase", &[("start", false), ("stop", true)])?;
     let rule = EventRule {
         id: texts("id")?,
@@ -176,13 +179,16 @@ fn event(spec: &Spec<'_>, known: &Vocabulary) -> Result<EventRule, Fault> {
         data: object_template(spec, "data", known)?,
     };
     if rule.is_stop && rule.id.is_empty() {
-        return Err(spec.fault("id", "is required to identify the event that ends"));
+        return Err(spec.error("id", "is required to identify the event that ends"));
     }
     Ok(rule)
 }
 
-fn restore(spec: &Spec<'_>, commands: &BTreeMap<Name, CommandRule>) -> Result<Vec<Name>, Fault> {
-    each(spec, "restore", |name| {
+fn restore(
+    spec: &Spec<'_>,
+    commands: &BTreeMap<Name, CommandRule>,
+) -> Result<Vec<Name>, InvalidField> {
+    parse_one_or_many(spec, "restore", |name| {
         let mut all = commands.iter();
         let found = all.find(|(known, rule)| known.as_str() == name && rule.desired.is_some());
         let missing = || "must be a command of this profile that has `desired`".to_owned();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     device::{Presence, Reason},
-    profiles::{Answer, Profile},
+    profiles::{CommandResponse, Profile},
 };
 
 const SPEC: &str = r#"{"commands": {
@@ -13,15 +13,15 @@ const SPEC: &str = r#"{"commands": {
     "set": {"topic": "x/{device}/in/set", "desired": true, "payload": "{parameters}", "parameters": {"n": {"type": "integer"}}}
 }}"#;
 
-impl World {
+impl Fixture {
     fn with_profile() -> Self {
         let mut world = Self::new();
-        let profile = Profile::of(&name("p"), &crate::json::members(SPEC).unwrap());
+        let profile = Profile::from_spec(&name("p"), &crate::json::members(SPEC).unwrap());
         world.rows.profile = Some(Arc::new(profile.unwrap()));
         world
     }
 
-    fn order(&mut self, id: &str, command: &str, given: &Value) -> Result<Status, String> {
+    fn send_command(&mut self, id: &str, command: &str, given: &Value) -> Result<Status, String> {
         let given = crate::json::Json::Object(crate::json::members(&given.to_string()).unwrap());
         let invocation = Invocation {
             command: Catalog::default().command(&name(command), Some(&given)),
@@ -31,19 +31,19 @@ impl World {
             by: String::new(),
             annotations: String::new(),
         };
-        let reply = self.ask(Request::Invoke(name(id), Box::new(invocation)));
+        let reply = self.request(Request::Invoke(name(id), Box::new(invocation)));
         reply
             .map(|reply| reply.executions[0].status)
             .map_err(|why| why.message)
     }
 
     fn answer(&mut self, key: &str) {
-        let answer = Answer {
+        let answer = CommandResponse {
             keys: vec![key.to_owned()],
             failure: None,
             payload: String::new(),
         };
-        self.ask(Request::Answer(answer)).unwrap();
+        self.request(Request::Answer(answer)).unwrap();
     }
 
     fn statuses(&self) -> Vec<Status> {
@@ -58,16 +58,16 @@ impl World {
         let record = self.rows.record.as_mut().unwrap();
         (record.presence, record.session) = (presence, None);
         self.tracker
-            .notice(&d(), Activity::Connected, self.defined.now);
-        self.pass(Duration::from_secs(1));
+            .on_activity(&d(), Activity::Connected, self.defined.now);
+        self.advance(Duration::from_secs(1));
     }
 }
 
 #[test]
-fn a_command_is_published_once_whatever_becomes_of_its_device_and_owner() {
-    let mut world = World::with_profile();
+fn a_command_is_published_once_despite_reconnects_and_failovers() {
+    let mut world = Fixture::with_profile();
     for id in ["a", "b"] {
-        assert_eq!(world.order(id, "open", &json!({})), Ok(Status::Sent));
+        assert_eq!(world.send_command(id, "open", &json!({})), Ok(Status::Sent));
     }
     assert_eq!(world.topics(), "open open");
     world.fail_over();
@@ -75,24 +75,33 @@ fn a_command_is_published_once_whatever_becomes_of_its_device_and_owner() {
     world.answer("window");
     world.answer("door");
     assert_eq!(world.statuses(), [Status::Succeeded, Status::Sent]);
-    world.pass(MINUTE);
+    world.advance(MINUTE);
     assert_eq!(world.statuses(), [Status::Succeeded, Status::TimedOut]);
     assert_eq!(world.topics(), "");
 }
 
 #[test]
-fn only_a_command_that_says_so_waits_for_a_device_that_is_offline() {
-    let mut world = World::with_profile();
-    assert_eq!(world.order("a", "beep", &json!({})), Ok(Status::Succeeded));
+fn only_a_queued_command_waits_for_an_offline_device() {
+    let mut world = Fixture::with_profile();
+    assert_eq!(
+        world.send_command("a", "beep", &json!({})),
+        Ok(Status::Succeeded)
+    );
     world.set_presence(Presence::Offline);
-    assert_eq!(world.order("b", "beep", &json!({})), Ok(Status::Failed));
-    assert_eq!(world.order("c", "later", &json!({})), Ok(Status::Queued));
+    assert_eq!(
+        world.send_command("b", "beep", &json!({})),
+        Ok(Status::Failed)
+    );
+    assert_eq!(
+        world.send_command("c", "later", &json!({})),
+        Ok(Status::Queued)
+    );
     assert_eq!(world.topics(), "beep beep");
     world.set_presence(Presence::Online);
     assert_eq!(world.topics(), "later");
     assert!(
         world
-            .order("d", "bep", &json!({}))
+            .send_command("d", "bep", &json!({}))
             .unwrap_err()
             .contains("expected one of beep")
     );
@@ -100,13 +109,19 @@ fn only_a_command_that_says_so_waits_for_a_device_that_is_offline() {
 }
 
 #[test]
-fn an_answer_is_not_awaited_from_a_device_that_has_left_but_from_one_that_is_silent() {
-    let mut world = World::with_profile();
+fn a_response_is_awaited_from_a_silent_device_but_not_a_disconnected_one() {
+    let mut world = Fixture::with_profile();
     world.set_presence(Presence::Offline);
-    assert_eq!(world.order("a", "open", &json!({})), Ok(Status::Failed));
+    assert_eq!(
+        world.send_command("a", "open", &json!({})),
+        Ok(Status::Failed)
+    );
     assert_eq!(world.topics(), "");
     world.rows.record.as_mut().unwrap().reason = Reason::HeartbeatLate;
-    assert_eq!(world.order("b", "open", &json!({})), Ok(Status::Sent));
+    assert_eq!(
+        world.send_command("b", "open", &json!({})),
+        Ok(Status::Sent)
+    );
     assert_eq!(world.topics(), "open");
     world.answer("door");
     assert_eq!(world.statuses(), [Status::Failed, Status::Succeeded]);
@@ -114,23 +129,30 @@ fn an_answer_is_not_awaited_from_a_device_that_has_left_but_from_one_that_is_sil
 
 #[test]
 fn desired_state_is_stored_before_it_is_sent_and_in_the_order_of_its_commands() {
-    let mut world = World::with_profile();
+    let mut world = Fixture::with_profile();
     for (id, n) in [("a", 1), ("b", 2)] {
-        assert_eq!(world.order(id, "set", &json!({"n": n})), Ok(Status::Queued));
+        assert_eq!(
+            world.send_command(id, "set", &json!({"n": n})),
+            Ok(Status::Queued)
+        );
     }
     for n in [1, 2] {
         assert!(world.told.is_empty() && world.effects.len() == 1);
         let (key, effect) = world.effects.remove(0);
         let update = json!({"state": {"desired": {"n": n}}}).to_string();
         assert_eq!(effect, Effect::Shadow(ShadowKind::Classic, update.into()));
-        world.commit(|batch| batch.applied(&key, Applied::Done).unwrap());
+        world.commit(|batch| {
+            batch
+                .record_effect_outcome(&key, EffectOutcome::Done)
+                .unwrap()
+        });
         assert_eq!(world.told.pop(), Some(("set".to_owned(), json!({"n": n}))));
     }
 }
 
 #[test]
-fn a_rollout_reaches_it_on_its_own_topic() {
-    let mut world = World::with_profile();
+fn a_rollout_uses_the_profile_topic() {
+    let mut world = Fixture::with_profile();
     world.start("r", &json!({"action": {"command": {"name": "beep"}}}));
     assert_eq!(
         (world.topics().as_str(), world.first().0),

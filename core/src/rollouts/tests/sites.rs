@@ -4,23 +4,25 @@ use super::*;
 use crate::device::Evidence;
 
 /// A cloud that knows the device from its site, and that site with the device connected.
-fn pair() -> (World, World) {
-    let mut cloud = World::new();
+fn pair() -> (Fixture, Fixture) {
+    let mut cloud = Fixture::new();
     let record = cloud.rows.record.as_mut().unwrap();
     (record.session, record.evidence) = (None, Evidence::Site);
     record.attributes.site = Some("hq".to_owned());
-    (cloud, World::new())
+    (cloud, Fixture::new())
 }
 
-fn fetch(cloud: &mut World, site: &str) -> Vec<SiteCommand> {
-    let reply = cloud.ask(Request::FetchForSite(site.to_owned())).unwrap();
+fn fetch(cloud: &mut Fixture, site: &str) -> Vec<SiteCommand> {
+    let reply = cloud
+        .request(Request::FetchForSite(site.to_owned()))
+        .unwrap();
     let convert = |one| SiteCommand::new(one, cloud.defined.now).unwrap();
     reply.executions.iter().map(convert).collect()
 }
 
-fn run(site: &mut World, command: &SiteCommand) -> Option<SiteReport> {
+fn run(site: &mut Fixture, command: &SiteCommand) -> Option<SiteReport> {
     let mut ask = |request| {
-        site.ask(request)
+        site.request(request)
             .map(|mut reply| reply.executions.remove(0))
     };
     let mut outcome = ask(command.request());
@@ -34,13 +36,13 @@ fn run(site: &mut World, command: &SiteCommand) -> Option<SiteReport> {
     command.report(outcome)
 }
 
-fn adopt(cloud: &mut World, site: &str, report: SiteReport) {
+fn adopt(cloud: &mut Fixture, site: &str, report: SiteReport) {
     let request = Request::ReportOfSite(site.to_owned(), Box::new(report));
-    cloud.ask(request).unwrap();
+    cloud.request(request).unwrap();
 }
 
 /// Returns the status in the cloud afterwards.
-fn exchange(cloud: &mut World, site: &mut World) -> Status {
+fn exchange(cloud: &mut Fixture, site: &mut Fixture) -> Status {
     for command in fetch(cloud, "hq") {
         if let Some(report) = run(site, &command) {
             adopt(cloud, "hq", report);
@@ -49,23 +51,23 @@ fn exchange(cloud: &mut World, site: &mut World) -> Status {
     cloud.first().0
 }
 
-fn cancel(cloud: &mut World) -> Status {
+fn cancel(cloud: &mut Fixture) -> Status {
     let request = Request::Cancel {
         source: Source::Command(name("c")),
         force: false,
         expected_version: None,
         details: None,
     };
-    cloud.ask(request).unwrap().executions[0].status
+    cloud.request(request).unwrap().executions[0].status
 }
 
-fn invoked() -> (World, World) {
+fn invoked() -> (Fixture, Fixture) {
     let (mut cloud, site) = pair();
     cloud.invoke("c", Delivery::UntilAnswered).unwrap();
     (cloud, site)
 }
 
-fn disconnect(site: &mut World) {
+fn disconnect(site: &mut Fixture) {
     site.rows.record.as_mut().unwrap().session = None;
 }
 
@@ -95,15 +97,15 @@ fn the_cloud_cancels_or_expires_only_what_the_site_has_not_fetched() {
     let (mut cloud, _) = invoked();
     assert_eq!(cancel(&mut cloud), Status::Canceled);
     let (mut cloud, _) = invoked();
-    cloud.pass(10 * MINUTE);
+    cloud.advance(10 * MINUTE);
     assert_eq!(cloud.first().0, Status::Expired);
 
     let (mut cloud, _) = invoked();
     fetch(&mut cloud, "hq");
     assert_eq!(cancel(&mut cloud), Status::Queued);
-    cloud.pass(60 * MINUTE);
+    cloud.advance(60 * MINUTE);
     assert_eq!(cloud.first().0, Status::Queued);
-    cloud.pass(24 * 60 * MINUTE);
+    cloud.advance(24 * 60 * MINUTE);
     assert_eq!(cloud.first().0, Status::TimedOut);
 }
 
@@ -115,7 +117,7 @@ fn a_site_does_not_start_a_command_that_was_canceled_or_expired_on_its_way() {
         if expected == Status::Canceled {
             cancel(&mut cloud);
         } else {
-            cloud.pass(10 * MINUTE);
+            cloud.advance(10 * MINUTE);
         }
         assert_eq!(exchange(&mut cloud, &mut site), expected);
         assert!(site.rows.executions.is_empty());
@@ -128,8 +130,11 @@ fn an_abort_cancels_a_command_that_waits_at_the_site() {
     disconnect(&mut site);
     cloud.start("r", &json!({"action": {"command": {"name": "reboot"}}}));
     assert_eq!(exchange(&mut cloud, &mut site), Status::Queued);
-    cloud.defined.order(Order::Abort(Cancel::Queued)).unwrap();
-    cloud.pass(Duration::ZERO);
+    cloud
+        .defined
+        .control(RolloutOperation::Abort(Cancel::Queued))
+        .unwrap();
+    cloud.advance(Duration::ZERO);
     assert_eq!(cloud.first().0, Status::Queued);
     assert_eq!(exchange(&mut cloud, &mut site), Status::Canceled);
     assert_eq!(site.first().0, Status::Canceled);
@@ -147,7 +152,7 @@ fn a_command_that_the_site_has_sent_meanwhile_is_not_shown_as_canceled() {
 fn a_replaced_site_does_not_repeat_a_confirmed_command() {
     let (mut cloud, mut site) = invoked();
     exchange(&mut cloud, &mut site);
-    let mut replaced = World::new();
+    let mut replaced = Fixture::new();
     assert_eq!(exchange(&mut cloud, &mut replaced), Status::Failed);
     assert!(replaced.told.is_empty());
 }
@@ -158,8 +163,8 @@ fn the_cloud_sends_a_command_itself_when_the_device_connects_there_first() {
     cloud.rows.record = site.rows.record;
     cloud
         .tracker
-        .notice(&d(), Activity::Connected, cloud.defined.now);
-    cloud.pass(Duration::from_secs(1));
+        .on_activity(&d(), Activity::Connected, cloud.defined.now);
+    cloud.advance(Duration::from_secs(1));
     assert_eq!((cloud.first().0, cloud.told.len()), (Status::Sent, 1));
     assert!(fetch(&mut cloud, "hq").is_empty());
 }
@@ -171,8 +176,8 @@ fn a_fetched_command_of_a_deleted_device_waits_for_the_report_of_the_site() {
     cloud.rows.record = None;
     cloud
         .tracker
-        .notice(&d(), Activity::Record, cloud.defined.now);
-    cloud.pass(MINUTE);
+        .on_activity(&d(), Activity::Record, cloud.defined.now);
+    cloud.advance(MINUTE);
     assert_eq!(cloud.first().0, Status::Sent);
     let id = site.rows.executions.values().next().unwrap().name.clone();
     site.respond(id.as_str(), "SUCCEEDED").unwrap();

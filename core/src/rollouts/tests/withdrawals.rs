@@ -3,7 +3,7 @@
 use super::*;
 use crate::{shadow, topic};
 
-impl World {
+impl Fixture {
     /// Applies the pending shadow updates, as the device's actor does.
     fn apply_effects(&mut self) {
         while let Some((key, effect)) = self.effects.pop() {
@@ -25,13 +25,19 @@ impl World {
             );
             self.rows.shadow = outcome.next.unwrap();
             self.queued.extend(outcome.messages);
-            self.commit(|batch| batch.applied(&key, Applied::Done).unwrap());
+            self.commit(|batch| {
+                batch
+                    .record_effect_outcome(&key, EffectOutcome::Done)
+                    .unwrap()
+            });
         }
     }
 
     fn abort_queued(&mut self) {
-        self.defined.order(Order::Abort(Cancel::Queued)).unwrap();
-        self.pass(Duration::ZERO);
+        self.defined
+            .control(RolloutOperation::Abort(Cancel::Queued))
+            .unwrap();
+        self.advance(Duration::ZERO);
         self.apply_effects();
     }
 
@@ -42,8 +48,8 @@ impl World {
 }
 
 /// A shadow update that waits for a device which is not connected.
-fn pending_update() -> World {
-    let mut world = World::new();
+fn pending_update() -> Fixture {
+    let mut world = Fixture::new();
     world.rows.record = Some(DeviceRecord::new(Kind::Device, world.defined.now));
     let action = json!({"shadow": {"desired": {"mode": "night"}}});
     world.start("r", &json!({"action": action, "expires": "10m"}));
@@ -61,8 +67,8 @@ fn the_delta_of_a_canceled_or_expired_update_leaves_the_queue() {
     assert_eq!(world.count_queued("/delta"), 0);
 
     let mut world = pending_update();
-    world.pass(10 * MINUTE);
-    world.pass(Duration::ZERO);
+    world.advance(10 * MINUTE);
+    world.advance(Duration::ZERO);
     world.apply_effects();
     assert_eq!(world.first().0, Status::Expired);
     assert_eq!(world.count_queued("/delta"), 0);
@@ -70,8 +76,8 @@ fn the_delta_of_a_canceled_or_expired_update_leaves_the_queue() {
 
 #[test]
 fn the_notification_of_a_canceled_job_leaves_the_queue() {
-    let mut world = World::with(&json!({}));
-    let has_document = |world: &World| {
+    let mut world = Fixture::with_rollout(&json!({}));
+    let has_document = |world: &Fixture| {
         let mut queued = world.queued.iter();
         queued.any(|one| String::from_utf8_lossy(&one.payload).contains("jobDocument"))
     };
@@ -83,9 +89,9 @@ fn the_notification_of_a_canceled_job_leaves_the_queue() {
 
 #[test]
 fn a_canceled_command_leaves_the_queue() {
-    let mut world = World::new();
+    let mut world = Fixture::new();
     world.invoke("c", Delivery::UntilAnswered).unwrap();
-    let requests = |world: &World| {
+    let requests = |world: &Fixture| {
         let queued = world.queued.iter();
         queued.filter(|one| one.topic.contains("/request")).count()
     };
@@ -96,7 +102,7 @@ fn a_canceled_command_leaves_the_queue() {
         expected_version: None,
         details: None,
     };
-    world.ask(cancel).unwrap();
+    world.request(cancel).unwrap();
     assert_eq!(requests(&world), 0);
 }
 
@@ -106,11 +112,11 @@ fn a_withdrawal_waits_a_day_for_the_site() {
         let mut world = pending_update();
         world.rows.is_unsynced = true;
         world.abort_queued();
-        world.pass(MINUTE);
+        world.advance(MINUTE);
         world.fail_over();
         assert_eq!(world.first().0, Status::Reverting);
         world.rows.is_unsynced = is_unsynced;
-        world.pass(Duration::from_hours(24));
+        world.advance(Duration::from_hours(24));
         assert_eq!(world.first().0, then);
     }
 }
@@ -121,8 +127,8 @@ fn a_deleted_device_leaves_no_pending_update_in_its_shadow() {
     world.rows.record = None;
     world
         .tracker
-        .notice(&d(), Activity::Record, world.defined.now);
-    world.pass(Duration::ZERO);
+        .on_activity(&d(), Activity::Record, world.defined.now);
+    world.advance(Duration::ZERO);
     world.apply_effects();
     assert_eq!(world.first().0, Status::Skipped);
     assert!(world.rows.shadow.document().unwrap().delta().is_none());
@@ -132,12 +138,12 @@ fn a_deleted_device_leaves_no_pending_update_in_its_shadow() {
 fn a_rollback_waits_for_the_site_and_drops_the_queued_delta() {
     let mut world = pending_update();
     world.rows.is_unsynced = true;
-    world.defined.order(Order::RollBack).unwrap();
-    world.pass(Duration::ZERO);
+    world.defined.control(RolloutOperation::RollBack).unwrap();
+    world.advance(Duration::ZERO);
     world.apply_effects();
     assert_eq!(world.first().0, Status::Reverting);
     world.rows.is_unsynced = false;
-    world.pass(MINUTE);
+    world.advance(MINUTE);
     assert_eq!(world.first().0, Status::Reverted);
     assert_eq!(world.count_queued("/delta"), 0);
 }

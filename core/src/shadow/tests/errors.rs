@@ -1,8 +1,8 @@
-//! Limits, the words of errors, and a stored form that is damaged.
+//! Tests of limits, error messages and corrupt stored shadows.
 
 use super::*;
 
-// 1.8 limits
+// Limits
 
 #[test]
 fn depth_is_counted_below_the_section() {
@@ -10,7 +10,7 @@ fn depth_is_counted_below_the_section() {
     thing.update(&json!({"state": {"desired": nested(9), "reported": nested(9)}}));
     assert!(thing.shadow.exists());
     for levels in [10, 13, 60, 80, 200] {
-        let refused = thing.update_refused(&json!({"state": {"desired": nested(levels)}}));
+        let refused = thing.expect_update_rejected(&json!({"state": {"desired": nested(levels)}}));
         let message = "JSON contains too many levels of nesting; maximum is 8".to_owned();
         assert_eq!(refused, (400, message), "{levels}");
     }
@@ -22,7 +22,8 @@ fn size_is_measured_on_the_merged_document_without_whitespace() {
     let text = "x".repeat(4000);
     thing.update(&json!({"state": {"desired": {"a": text}}}));
     thing.update(&json!({"state": {"reported": {"a": text}}}));
-    let refused = thing.update_refused(&json!({"state": {"reported": {"b": "x".repeat(200)}}}));
+    let refused =
+        thing.expect_update_rejected(&json!({"state": {"reported": {"b": "x".repeat(200)}}}));
     assert_eq!(
         refused,
         (
@@ -35,7 +36,7 @@ fn size_is_measured_on_the_merged_document_without_whitespace() {
         r#"{{"state":{}{{"reported":{{"c":1}}}}}}"#,
         " ".repeat(20_000)
     );
-    assert_eq!(thing.ask(Verb::Update, padded).suffixes().len(), 2);
+    assert_eq!(thing.request(Verb::Update, padded).suffixes().len(), 2);
 }
 
 #[test]
@@ -44,20 +45,21 @@ fn a_document_of_exactly_the_maximum_is_accepted() {
     Thing::new()
         .update(&json!({"state": {"desired": {"a": value}}}))
         .get("update/accepted");
-    let refused = Thing::new().update_refused(&json!({"state": {"desired": {"a": value + "x"}}}));
+    let refused =
+        Thing::new().expect_update_rejected(&json!({"state": {"desired": {"a": value + "x"}}}));
     assert_eq!(refused.0, 413);
 }
 
 #[test]
-fn a_payload_larger_than_any_message_is_refused() {
+fn an_oversized_payload_is_rejected() {
     let payload = format!(r#"{{"state":{{}}}}{}"#, " ".repeat(128 * 1024));
-    assert_eq!(Thing::new().refused(Verb::Update, payload).0, 413);
+    assert_eq!(Thing::new().expect_rejected(Verb::Update, payload).0, 413);
 }
 
-// 1.9 errors
+// Errors
 
 #[test]
-fn errors_have_the_texts_that_clients_know() {
+fn error_messages_match_aws() {
     for (body, message) in [
         (r"{}", "Missing required node: state"),
         (r#"{"state":1}"#, "State node must be an object"),
@@ -82,7 +84,7 @@ fn errors_have_the_texts_that_clients_know() {
         (r#"{"state":{},"clientToken":1}"#, "Invalid clientToken"),
     ] {
         assert_eq!(
-            Thing::new().refused(Verb::Update, body),
+            Thing::new().expect_rejected(Verb::Update, body),
             (400, message.to_owned()),
             "{body}"
         );
@@ -90,7 +92,7 @@ fn errors_have_the_texts_that_clients_know() {
 }
 
 #[test]
-fn errors_decided_elsewhere_have_their_texts() {
+fn external_errors_have_the_expected_messages() {
     for (error, code, message) in [
         (ShadowError::unauthorized(), 401, "Unauthorized"),
         (ShadowError::forbidden(), 403, "Forbidden"),
@@ -102,9 +104,9 @@ fn errors_decided_elsewhere_have_their_texts() {
 }
 
 #[test]
-fn what_is_not_json_is_called_invalid_json() {
+fn a_malformed_body_returns_invalid_json() {
     for body in ["", "{", "nope", "[]", "1", "{}{}", r#"{"state":{}},"#] {
-        let (code, message) = Thing::new().refused(Verb::Update, body);
+        let (code, message) = Thing::new().expect_rejected(Verb::Update, body);
         assert_eq!(code, 400);
         assert!(message.starts_with("Invalid JSON"), "{body}: {message}");
     }
@@ -115,30 +117,33 @@ fn a_token_has_at_most_64_bytes() {
     let longest = "t".repeat(64);
     let heard = Thing::new().update(&json!({"state": {}, "clientToken": longest}));
     assert_eq!(heard.get("update/accepted")["clientToken"], longest);
-    let refused = Thing::new().update_refused(&json!({"state": {}, "clientToken": longest + "t"}));
+    let refused =
+        Thing::new().expect_update_rejected(&json!({"state": {}, "clientToken": longest + "t"}));
     assert_eq!(refused, (400, "Invalid clientToken".to_owned()));
     assert_eq!(
-        Thing::new().refused(Verb::Get, r#"{"clientToken":{}}"#).1,
+        Thing::new()
+            .expect_rejected(Verb::Get, r#"{"clientToken":{}}"#)
+            .1,
         "Invalid clientToken"
     );
 }
 
 #[test]
-fn a_missing_shadow_is_named_and_the_answer_has_no_time() {
+fn not_found_names_the_shadow_and_has_no_timestamp() {
     let mut thing = Thing::new();
     for verb in [Verb::Get, Verb::Delete] {
         let message = "No shadow exists with name: 'thing-1'".to_owned();
-        assert_eq!(thing.refused(verb, ""), (404, message));
+        assert_eq!(thing.expect_rejected(verb, ""), (404, message));
     }
     thing.kind = ShadowKind::Named(ShadowName::parse("config").unwrap());
-    let heard = thing.ask(Verb::Get, "");
+    let heard = thing.request(Verb::Get, "");
     let expected = json!({"code": 404, "message": "No shadow exists with name: 'config'"});
     assert_eq!(heard.get("get/rejected"), &expected);
 }
 
 #[test]
 fn bytes_that_are_not_utf8_are_an_unsupported_encoding() {
-    let (code, message) = Thing::new().refused(
+    let (code, message) = Thing::new().expect_rejected(
         Verb::Update,
         &b"{\"state\":{\"desired\":{\"a\":\"\xff\"}}}"[..],
     );
@@ -152,18 +157,18 @@ fn a_malformed_get_or_delete_is_answered_as_if_it_were_empty() {
         let mut thing = Thing::new();
         thing.update(&json!({"state": {"desired": {"a": 1}}}));
         thing
-            .ask(Verb::Get, Bytes::copy_from_slice(payload))
+            .request(Verb::Get, Bytes::copy_from_slice(payload))
             .get("get/accepted");
         thing
-            .ask(Verb::Delete, Bytes::copy_from_slice(payload))
+            .request(Verb::Delete, Bytes::copy_from_slice(payload))
             .get("delete/accepted");
     }
 }
 
-// stored form
+// Storage format
 
 #[test]
-fn a_damaged_stored_shadow_is_refused() {
+fn a_corrupt_stored_shadow_is_rejected() {
     let section = |state: &str, stamps: &[u64]| StoredShadow {
         version: 1,
         updated_at: Timestamp::default(),

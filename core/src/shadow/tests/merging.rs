@@ -1,8 +1,8 @@
-//! How an update changes the document, its times and its delta.
+//! Tests of how updates change the document, its timestamps and its delta.
 
 use super::*;
 
-// 1.5 times
+// Timestamps
 
 #[test]
 fn untouched_keys_keep_their_time_and_removed_ones_lose_it() {
@@ -28,7 +28,7 @@ fn arrays_have_an_entry_for_each_element() {
     );
 }
 
-// 1.6 merge
+// Merge
 
 #[test]
 fn merge_follows_the_table() {
@@ -97,7 +97,7 @@ fn an_empty_state_makes_an_empty_shadow() {
 }
 
 #[test]
-fn what_a_modem_sends_is_kept_to_the_last_digit() {
+fn large_numbers_are_preserved_and_duplicate_keys_are_accepted() {
     let body = r#"{"rssi":-71,"iccid":89010303310033979663,"cost":1E400,"rssi":-70}"#;
     let kept = r#"{"cost":1E400,"iccid":89010303310033979663,"rssi":-70}"#;
     let mut thing = Thing::new();
@@ -114,18 +114,19 @@ fn what_a_modem_sends_is_kept_to_the_last_digit() {
 }
 
 #[test]
-fn a_null_inside_an_array_is_refused() {
+fn a_null_inside_an_array_is_rejected() {
     for value in [
         json!([null]),
         json!([1, [null]]),
         json!({"x": [{"y": null}]}),
     ] {
-        let refused = Thing::new().update_refused(&json!({"state": {"desired": {"a": value}}}));
+        let refused =
+            Thing::new().expect_update_rejected(&json!({"state": {"desired": {"a": value}}}));
         assert_eq!(refused.0, 400);
     }
 }
 
-// 1.7 delta
+// Delta
 
 #[test]
 fn delta_follows_the_table() {
@@ -181,7 +182,7 @@ fn delta_follows_the_table() {
 }
 
 #[test]
-fn a_delta_holds_differences_set_earlier_and_follows_reports_too() {
+fn the_delta_includes_earlier_differences_and_is_published_on_reports() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {"desired": {"a": 1}}}));
     let heard = thing.update(&json!({"state": {"desired": {"b": 2}}}));

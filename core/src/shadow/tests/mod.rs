@@ -1,4 +1,4 @@
-//! Behaviour of the shadow service, as clients of AWS expect it.
+//! AWS compatibility tests for the shadow service.
 
 mod errors;
 mod merging;
@@ -16,7 +16,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// A thing's shadow under test, with a clock that stands still until it is told.
+/// A thing's shadow with a manual clock.
 struct Thing {
     shadow: Shadow,
     kind: ShadowKind,
@@ -24,10 +24,10 @@ struct Thing {
     http: bool,
 }
 
-/// What was published, by the last levels of its topic.
-struct Heard(Vec<(String, Value)>);
+/// Published messages by topic suffix.
+struct PublishedMessages(Vec<(String, Value)>);
 
-impl Heard {
+impl PublishedMessages {
     fn suffixes(&self) -> Vec<&str> {
         self.0.iter().map(|(suffix, _)| suffix.as_str()).collect()
     }
@@ -73,13 +73,13 @@ impl Thing {
         outcome
     }
 
-    fn ask(&mut self, verb: Verb, payload: impl Into<Bytes>) -> Heard {
+    fn request(&mut self, verb: Verb, payload: impl Into<Bytes>) -> PublishedMessages {
         let prefix = match self.kind.name() {
             None => "$aws/things/thing-1/shadow/".to_owned(),
             Some(name) => format!("$aws/things/thing-1/shadow/name/{name}/"),
         };
         let messages = self.outcome(verb, payload).messages;
-        Heard(
+        PublishedMessages(
             messages
                 .into_iter()
                 .map(|message| {
@@ -98,19 +98,22 @@ impl Thing {
         )
     }
 
-    fn update(&mut self, body: &Value) -> Heard {
-        self.ask(Verb::Update, body.to_string())
+    fn update(&mut self, body: &Value) -> PublishedMessages {
+        self.request(Verb::Update, body.to_string())
     }
 
     fn get(&mut self) -> Value {
-        self.ask(Verb::Get, "").get("get/accepted").clone()
+        self.request(Verb::Get, "").get("get/accepted").clone()
     }
 
-    fn refused(&mut self, verb: Verb, payload: impl Into<Bytes>) -> (u64, String) {
+    fn expect_rejected(&mut self, verb: Verb, payload: impl Into<Bytes>) -> (u64, String) {
         let before = self.shadow.clone();
-        let heard = self.ask(verb, payload);
+        let heard = self.request(verb, payload);
         assert_eq!(heard.0.len(), 1, "{:?}", heard.suffixes());
-        assert_eq!(self.shadow, before, "a refusal changes nothing");
+        assert_eq!(
+            self.shadow, before,
+            "a rejected request must not change the shadow"
+        );
         let (topic, body) = &heard.0[0];
         assert!(topic.ends_with("/rejected"), "{topic}");
         (
@@ -119,8 +122,8 @@ impl Thing {
         )
     }
 
-    fn update_refused(&mut self, body: &Value) -> (u64, String) {
-        self.refused(Verb::Update, body.to_string())
+    fn expect_update_rejected(&mut self, body: &Value) -> (u64, String) {
+        self.expect_rejected(Verb::Update, body.to_string())
     }
 }
 

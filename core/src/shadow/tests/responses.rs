@@ -1,11 +1,11 @@
-//! What is answered and told, and by which way.
+//! Tests of shadow responses and published messages.
 
 use super::*;
 
-// 1.2 payload fields
+// Payload fields
 
 #[test]
-fn an_update_answers_delta_documents_accepted_in_this_order() {
+fn an_update_publishes_delta_documents_and_accepted_in_order() {
     let heard = Thing::new().update(&json!({"state": {"desired": {"on": true}}}));
     assert_eq!(
         heard.suffixes(),
@@ -14,7 +14,7 @@ fn an_update_answers_delta_documents_accepted_in_this_order() {
 }
 
 #[test]
-fn a_request_that_is_asked_again_gets_its_first_answer_and_tells_the_state_of_now() {
+fn a_retry_returns_the_original_response_and_publishes_the_current_state() {
     let mut thing = Thing::new();
     let body = json!({"state": {"desired": {"a": 1}}, "clientToken": "t"}).to_string();
     let first = thing.outcome(Verb::Update, body.clone());
@@ -31,7 +31,7 @@ fn a_request_that_is_asked_again_gets_its_first_answer_and_tells_the_state_of_no
         },
     };
     let limits = Limits::default();
-    let second = again(&device, &thing.shadow, &request, (1, at), &limits);
+    let second = handle_retry(&device, &thing.shadow, &request, (1, at), &limits);
     assert_eq!((second.next, &second.reply), (None, &first.reply));
     let topics: Vec<_> = second.messages.iter().map(|one| &one.topic).collect();
     assert!(topics[0].ends_with("/update/delta") && topics[2].ends_with("/update/accepted"));
@@ -51,12 +51,12 @@ fn a_request_that_is_asked_again_gets_its_first_answer_and_tells_the_state_of_no
     request.verb = Verb::Delete;
     request.payload = Bytes::new();
     let at = Timestamp::from_millis(thing.now * 1000 + 999);
-    let second = again(&device, &thing.shadow, &request, (2, at), &limits);
+    let second = handle_retry(&device, &thing.shadow, &request, (2, at), &limits);
     assert_eq!(second.reply, deleted.reply);
 }
 
 #[test]
-fn accepted_holds_only_what_was_sent() {
+fn accepted_contains_only_the_request_state() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {"desired": {"a": 1, "b": {"c": 2}}, "reported": {"r": 1}}}));
     let sent =
@@ -136,7 +136,7 @@ fn delta_is_flat_and_has_the_times_of_desired() {
 }
 
 #[test]
-fn documents_hold_before_and_after_without_delta() {
+fn documents_contains_previous_and_current_without_delta() {
     let mut thing = Thing::new();
     let first = thing.update(&json!({"state": {"desired": {"a": 1}}}));
     assert_eq!(first.get("update/documents")["previous"], Value::Null);
@@ -154,10 +154,10 @@ fn documents_hold_before_and_after_without_delta() {
     assert_eq!(heard.get("update/documents"), &expected);
 }
 
-// 1.10 origin
+// Request origin
 
 #[test]
-fn an_update_over_http_is_told_on_mqtt_and_its_refusal_is_not() {
+fn an_http_update_is_published_but_its_rejection_is_not() {
     let mut thing = Thing::new();
     thing.http = true;
     let heard = thing.update(&json!({"state": {"desired": {"a": 1}}}));
@@ -169,12 +169,15 @@ fn an_update_over_http_is_told_on_mqtt_and_its_refusal_is_not() {
     assert!(refused.messages.is_empty());
     assert!(matches!(refused.reply, Reply::Rejected(rejection) if rejection.error.code == 400));
     assert!(thing.outcome(Verb::Get, "").messages.is_empty());
-    assert_eq!(thing.ask(Verb::Delete, "").suffixes(), ["delete/accepted"]);
+    assert_eq!(
+        thing.request(Verb::Delete, "").suffixes(),
+        ["delete/accepted"]
+    );
     assert!(thing.outcome(Verb::Get, "").messages.is_empty());
 }
 
 #[test]
-fn a_refusal_from_outside_echoes_the_token_to_mqtt_clients_only() {
+fn an_external_rejection_echoes_the_token_to_mqtt_clients_only() {
     let device = DeviceId::parse("thing-1").unwrap();
     let mut request = Request {
         shadow: ShadowKind::Classic,
@@ -187,7 +190,7 @@ fn a_refusal_from_outside_echoes_the_token_to_mqtt_clients_only() {
     let now = Timestamp::from_millis(5000);
     let busy = ShadowError::too_many_requests;
     let (_, message) = reject(&device, &request, busy(), now);
-    let message = message.expect("a message for MQTT");
+    let message = message.expect("an MQTT request should produce a message");
     assert_eq!(message.topic, "$aws/things/thing-1/shadow/update/rejected");
     let body: Value = serde_json::from_slice(&message.payload).unwrap();
     assert_eq!(

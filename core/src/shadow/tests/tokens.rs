@@ -1,37 +1,37 @@
-//! The client token in every answer.
+//! Tests that responses echo the client token.
 
 use super::*;
 
 #[test]
-fn every_answer_echoes_the_token() {
+fn every_response_echoes_the_token() {
     let mut thing = Thing::new();
     let token = r#"{"clientToken":"abc"}"#;
     assert_eq!(
-        thing.ask(Verb::Get, token).get("get/rejected")["clientToken"],
+        thing.request(Verb::Get, token).get("get/rejected")["clientToken"],
         "abc"
     );
     assert_eq!(
-        thing.ask(Verb::Delete, token).get("delete/rejected")["clientToken"],
+        thing.request(Verb::Delete, token).get("delete/rejected")["clientToken"],
         "abc"
     );
     assert_eq!(
-        thing.ask(Verb::Update, token).get("update/rejected")["clientToken"],
+        thing.request(Verb::Update, token).get("update/rejected")["clientToken"],
         "abc"
     );
     let heard = thing.update(&json!({"state": {"desired": {"a": 1}}, "clientToken": "abc"}));
     assert!(heard.0.iter().all(|(_, body)| body["clientToken"] == "abc"));
     assert_eq!(
-        thing.ask(Verb::Get, token).get("get/accepted")["clientToken"],
+        thing.request(Verb::Get, token).get("get/accepted")["clientToken"],
         "abc"
     );
     assert_eq!(
-        thing.ask(Verb::Delete, token).get("delete/accepted")["clientToken"],
+        thing.request(Verb::Delete, token).get("delete/accepted")["clientToken"],
         "abc"
     );
 }
 
 #[test]
-fn no_token_is_invented() {
+fn responses_have_no_token_if_the_request_has_none() {
     let heard = Thing::new().update(&json!({"state": {"desired": {"a": 1}}}));
     assert!(
         heard
@@ -42,35 +42,35 @@ fn no_token_is_invented() {
 }
 
 #[test]
-fn a_body_beyond_our_limits_still_gets_its_token_back() {
+fn the_token_is_echoed_for_a_body_over_the_limits() {
     let deep = json!({"state": {"desired": {"n": nested(80)}}, "clientToken": "deep"}).to_string();
     let many = json!({"state": {"desired": {"n": vec![0; 20_000]}}, "clientToken": "many"});
     for (body, token) in [(deep, "deep"), (many.to_string(), "many")] {
-        let heard = Thing::new().ask(Verb::Update, body);
+        let heard = Thing::new().request(Verb::Update, body);
         assert_eq!(heard.get("update/rejected")["clientToken"], token);
         assert_eq!(heard.get("update/rejected")["code"], 400);
     }
 }
 
 #[test]
-fn a_body_nested_to_the_sky_is_refused_without_recursion() {
+fn a_deeply_nested_body_is_rejected_without_recursion() {
     for (open, close) in [("[", "]"), ("{\"a\":", "}")] {
         let depth = 128 * 1024 / open.len() / 2 - 64;
         let sky = format!("{}1{}", open.repeat(depth), close.repeat(depth));
         let body = format!(r#"{{"state":{{"desired":{{"a":{sky}}}}},"clientToken":"t"}}"#);
-        let heard = Thing::new().ask(Verb::Update, body);
+        let heard = Thing::new().request(Verb::Update, body);
         let refused = heard.get("update/rejected");
         assert_eq!(
             (&refused["code"], &refused["clientToken"]),
             (&json!(400), &json!("t"))
         );
         let unclosed = open.repeat(depth);
-        assert_eq!(Thing::new().refused(Verb::Update, unclosed).0, 400);
+        assert_eq!(Thing::new().expect_rejected(Verb::Update, unclosed).0, 400);
     }
 }
 
 #[test]
-fn a_body_that_is_no_json_is_answered_without_token() {
-    let heard = Thing::new().ask(Verb::Update, r#"{"clientToken":"abc""#);
+fn invalid_json_is_rejected_without_a_token() {
+    let heard = Thing::new().request(Verb::Update, r#"{"clientToken":"abc""#);
     assert!(heard.get("update/rejected").get("clientToken").is_none());
 }

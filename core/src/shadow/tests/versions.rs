@@ -21,8 +21,8 @@ fn an_update_with_another_version_conflicts() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {"desired": {"a": 1}}}));
     for version in [0, 2, 7] {
-        let refused =
-            thing.update_refused(&json!({"state": {"desired": {"a": 2}}, "version": version}));
+        let refused = thing
+            .expect_update_rejected(&json!({"state": {"desired": {"a": 2}}, "version": version}));
         assert_eq!(refused, (409, "Version conflict".to_owned()));
     }
     let heard = thing.update(&json!({"state": {"desired": {"a": 2}}, "version": 1}));
@@ -35,13 +35,17 @@ fn an_update_with_another_version_conflicts() {
 fn a_shadow_that_does_not_exist_has_version_0_or_its_tombstones() {
     let mut thing = Thing::new();
     assert_eq!(
-        thing.update_refused(&json!({"state": {}, "version": 1})).0,
+        thing
+            .expect_update_rejected(&json!({"state": {}, "version": 1}))
+            .0,
         409
     );
     thing.update(&json!({"state": {}, "version": 0}));
-    thing.ask(Verb::Delete, "");
+    thing.request(Verb::Delete, "");
     assert_eq!(
-        thing.update_refused(&json!({"state": {}, "version": 0})).0,
+        thing
+            .expect_update_rejected(&json!({"state": {}, "version": 0}))
+            .0,
         409
     );
     let heard = thing.update(&json!({"state": {}, "version": 2}));
@@ -49,12 +53,12 @@ fn a_shadow_that_does_not_exist_has_version_0_or_its_tombstones() {
 }
 
 #[test]
-fn deletion_counts_as_a_version_and_answers_the_deleted_one() {
+fn deletion_increments_the_version_and_returns_the_deleted_one() {
     let mut thing = Thing::new();
     for _ in 0..3 {
         thing.update(&json!({"state": {"desired": {"a": 1}}}));
     }
-    let heard = thing.ask(Verb::Delete, "");
+    let heard = thing.request(Verb::Delete, "");
     assert_eq!(
         heard.get("delete/accepted"),
         &json!({"version": 3, "timestamp": 1000})
@@ -68,31 +72,31 @@ fn deletion_counts_as_a_version_and_answers_the_deleted_one() {
 }
 
 #[test]
-fn our_api_deletes_the_version_it_names_and_no_newer_one() {
+fn a_conditional_delete_requires_the_current_version() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {}}));
     thing.update(&json!({"state": {}}));
     thing.http = true;
     let outcome = thing.outcome(Verb::Delete, r#"{"version":1}"#);
     let Reply::Rejected(rejection) = outcome.reply else {
-        panic!("version 2 is there");
+        panic!("deleting version 1 should fail at version 2");
     };
     assert_eq!(rejection.error.code, 409);
     assert!(thing.shadow.exists());
     thing.outcome(Verb::Delete, r#"{"version":2}"#);
     assert!(!thing.shadow.exists());
-    // AWS knows no such thing.
+    // AWS has no conditional delete, so the version is ignored over MQTT.
     thing.http = false;
     thing.update(&json!({"state": {}}));
-    thing.ask(Verb::Delete, r#"{"version":1}"#);
+    thing.request(Verb::Delete, r#"{"version":1}"#);
     assert!(!thing.shadow.exists());
 }
 
 #[test]
-fn a_deleted_version_is_forgotten_after_48_hours() {
+fn a_tombstone_expires_after_48_hours() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {}}));
-    thing.ask(Verb::Delete, "");
+    thing.request(Verb::Delete, "");
     let (shadow, deleted) = (thing.shadow.clone(), thing.now);
     thing.now = deleted + 48 * 3600 - 1;
     assert_eq!(

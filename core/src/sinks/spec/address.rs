@@ -1,9 +1,9 @@
-//! Addresses of servers, as people copy them. Faults quote nothing: a password may stand there by mistake.
+//! Parses server addresses. Errors never quote the input, which may contain a password by mistake.
 
 use std::net::Ipv6Addr;
 
 use crate::{
-    resource::{Fault, Spec},
+    resource::{InvalidField, Spec},
     sinks::definition::Address,
 };
 
@@ -18,10 +18,13 @@ pub(crate) struct Url<'a> {
     pub(crate) query: &'a str,
 }
 
-/// The member `url`, with one of these schemes; each has the port that goes without saying.
-pub(crate) fn url<'a>(spec: &Spec<'a>, schemes: &[(&'static str, u16)]) -> Result<Url<'a>, Fault> {
+/// Parses the `url` field. `schemes` lists the allowed schemes with their default ports.
+pub(crate) fn url<'a>(
+    spec: &Spec<'a>,
+    schemes: &[(&'static str, u16)],
+) -> Result<Url<'a>, InvalidField> {
     let whole = spec.text("url")?.map(str::trim);
-    let wrong = |detail: &str| spec.fault("url", detail);
+    let wrong = |detail: &str| spec.error("url", detail);
     let whole = whole.ok_or_else(|| wrong("is required"))?;
     let known = whole.split_once("://").and_then(|(said, rest)| {
         let is_said = |(scheme, _): &&(&str, u16)| scheme.eq_ignore_ascii_case(said);
@@ -50,7 +53,8 @@ pub(crate) fn url<'a>(spec: &Spec<'a>, schemes: &[(&'static str, u16)]) -> Resul
             "must encode spaces, `#` and other special characters as `%XX`",
         ));
     }
-    let user = user.map(|user| unescaped(user).ok_or_else(|| wrong("has an invalid `%XX` escape")));
+    let user =
+        user.map(|user| percent_decode(user).ok_or_else(|| wrong("has an invalid `%XX` escape")));
     Ok(Url {
         whole,
         scheme,
@@ -87,8 +91,7 @@ pub(crate) fn address(text: &str, usual_port: u16) -> Result<Address, String> {
     }
 }
 
-/// A text without its `%XX`.
-pub(crate) fn unescaped(text: &str) -> Option<String> {
+pub(crate) fn percent_decode(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
     for part in parts {

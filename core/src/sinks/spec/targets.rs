@@ -1,14 +1,14 @@
-//! What each type of sink has of its own.
+//! The type-specific fields of sinks.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     LIST_MAX,
-    address::{Url, address, unescaped, url},
-    each, filter,
+    address::{Url, address, percent_decode, url},
+    filter, parse_one_or_many,
 };
 use crate::{
-    resource::{Fault, Spec, is_plain},
+    resource::{InvalidField, Spec, is_plaintext},
     sinks::{
         definition::{
             Address, Bridge, Format, Kafka, NumericIds, Postgres, Sasl, SecretText, Target, Webhook,
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-pub(crate) const KAFKA: [&str; 11] = [
+pub(crate) const KAFKA_FIELDS: [&str; 11] = [
     "brokers",
     "topic",
     "partitions",
@@ -30,7 +30,7 @@ pub(crate) const KAFKA: [&str; 11] = [
     "streams",
     "topics",
 ];
-pub(crate) const POSTGRES: [&str; 9] = [
+pub(crate) const POSTGRES_FIELDS: [&str; 9] = [
     "url",
     "username",
     "password",
@@ -41,7 +41,7 @@ pub(crate) const POSTGRES: [&str; 9] = [
     "compress_after",
     "streams",
 ];
-pub(crate) const WEBHOOK: [&str; 6] = [
+pub(crate) const WEBHOOK_FIELDS: [&str; 6] = [
     "url",
     "secret",
     "authorization",
@@ -49,7 +49,7 @@ pub(crate) const WEBHOOK: [&str; 6] = [
     "streams",
     "topics",
 ];
-pub(crate) const MQTT: [&str; 6] = ["url", "client_id", "username", "password", "out", "in"];
+pub(crate) const MQTT_FIELDS: [&str; 6] = ["url", "client_id", "username", "password", "out", "in"];
 
 const FORMATS: [(&str, Format); 4] = [
     ("umbel", Format::Umbel),
@@ -60,35 +60,35 @@ const FORMATS: [(&str, Format); 4] = [
 const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
 const DAY: Duration = Duration::from_hours(24);
 
-pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
-    // Kafka's own tools take them with commas.
-    let lists = each(spec, "brokers", |list| {
+pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
+    // Accept comma-separated lists, as Kafka's tools do.
+    let lists = parse_one_or_many(spec, "brokers", |list| {
         let all = list.split(',').map(|one| address(one.trim(), 9092));
         all.collect::<Result<Vec<_>, _>>()
     })?;
     let brokers = lists.concat();
     if brokers.is_empty() {
-        return Err(spec.fault(
+        return Err(spec.error(
             "brokers",
             "is required, like `[kafka-1:9092, kafka-2:9092]`",
         ));
     }
     let topic = spec.text_up_to("topic", 249)?;
-    let topic = topic.ok_or_else(|| spec.fault("topic", "is required"))?;
+    let topic = topic.ok_or_else(|| spec.error("topic", "is required"))?;
     let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if !topic.bytes().all(is_letter) || [".", ".."].contains(&topic) {
-        return Err(spec.fault(
+        return Err(spec.error(
             "topic",
             "a Kafka topic can contain only letters, digits and . _ -",
         ));
     }
     let format = spec.choice("format", &FORMATS)?.unwrap_or(Format::Umbel);
-    let has_tls = said_tls(spec)?.unwrap_or_else(|| is_tls_usual(spec, &brokers));
+    let has_tls = explicit_tls(spec)?.unwrap_or_else(|| is_tls_default(spec, &brokers));
     let kafka = Kafka {
         brokers,
         topic: topic.to_owned(),
-        partitions: spec.whole("partitions", 1..=1024)?.unwrap_or(6),
-        replicas: spec.whole("replicas", 1..=16)?,
+        partitions: spec.integer("partitions", 1..=1024)?.unwrap_or(6),
+        replicas: spec.integer("replicas", 1..=16)?,
         format,
         ids: ids(spec, format)?.unwrap_or_default(),
         sasl: sasl(spec)?,
@@ -96,7 +96,7 @@ pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
     Ok((Target::Kafka(kafka), has_tls))
 }
 
-fn sasl(spec: &Spec<'_>) -> Result<Option<Sasl>, Fault> {
+fn sasl(spec: &Spec<'_>) -> Result<Option<Sasl>, InvalidField> {
     let (username, password) = (spec.text("username")?, secret(spec, "password")?);
     let said = spec.text("sasl")?;
     if said.is_none() && username.is_none() && password.is_none() {
@@ -105,9 +105,9 @@ fn sasl(spec: &Spec<'_>) -> Result<Option<Sasl>, Fault> {
     let is_said = |one: &&str| said.is_some_and(|said| said.eq_ignore_ascii_case(one));
     let Some(mechanism) = MECHANISMS.into_iter().find(is_said) else {
         let detail = format!("must be one of {} to log in", MECHANISMS.join(", "));
-        return Err(spec.fault("sasl", detail));
+        return Err(spec.error("sasl", detail));
     };
-    let needed = |member| spec.fault(member, "is required with `sasl`");
+    let needed = |member| spec.error(member, "is required with `sasl`");
     Ok(Some(Sasl {
         mechanism,
         username: username.ok_or_else(|| needed("username"))?.to_owned(),
@@ -115,21 +115,21 @@ fn sasl(spec: &Spec<'_>) -> Result<Option<Sasl>, Fault> {
     }))
 }
 
-fn ids(spec: &Spec<'_>, format: Format) -> Result<Option<NumericIds>, Fault> {
+fn ids(spec: &Spec<'_>, format: Format) -> Result<Option<NumericIds>, InvalidField> {
     let ids = match (spec.object("ids")?, format == Format::F2Processed) {
         (None, is_wanted) => return Ok(is_wanted.then(NumericIds::default)),
         (Some(_), false) => {
-            return Err(spec.fault("ids", "applies only to the format `f2-processed`"));
+            return Err(spec.error("ids", "applies only to the format `f2-processed`"));
         },
         (Some(ids), true) => ids,
     };
-    ids.only(&["devices", "datapoints"])?;
-    let numbers = |member| -> Result<BTreeMap<String, i32>, Fault> {
+    ids.deny_unknown_fields(&["devices", "datapoints"])?;
+    let numbers = |member| -> Result<BTreeMap<String, i32>, InvalidField> {
         let Some(all) = ids.object(member)? else {
             return Ok(BTreeMap::new());
         };
-        let number = |name: &str| all.needed(name, |all, name| all.whole(name, 0..=i32::MAX));
-        let names = all.members().iter();
+        let number = |name: &str| all.required(name, |all, name| all.integer(name, 0..=i32::MAX));
+        let names = all.fields().iter();
         names
             .map(|(name, _)| Ok((name.as_ref().to_owned(), number(name)?)))
             .collect()
@@ -140,7 +140,7 @@ fn ids(spec: &Spec<'_>, format: Format) -> Result<Option<NumericIds>, Fault> {
     }))
 }
 
-pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
+pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     let url = url(spec, &[("postgres", 5432), ("postgresql", 5432)])?;
     let in_url = match url.query {
         "" => None,
@@ -148,30 +148,30 @@ pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
         "sslmode=require" | "sslmode=verify-ca" | "sslmode=verify-full" => Some(true),
         _ => {
             let detail = "can have only the parameter `sslmode`, with disable, require, verify-ca or verify-full";
-            return Err(spec.fault("url", detail));
+            return Err(spec.error("url", detail));
         },
     };
-    let has_tls = match (in_url, said_tls(spec)?) {
+    let has_tls = match (in_url, explicit_tls(spec)?) {
         (Some(one), Some(other)) if one != other => {
-            return Err(spec.fault("tls", "contradicts `sslmode` of `url`"));
+            return Err(spec.error("tls", "contradicts `sslmode` of `url`"));
         },
         (one, other) => one.or(other),
     };
-    let usual = is_tls_usual(spec, std::slice::from_ref(&url.address));
-    let database = unescaped(url.path).filter(|name| !name.is_empty());
+    let usual = is_tls_default(spec, std::slice::from_ref(&url.address));
+    let database = percent_decode(url.path).filter(|name| !name.is_empty());
     let schema = spec.text_up_to("schema", 63)?.unwrap_or("umbel");
     let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
     if !schema.bytes().all(is_letter) || schema.starts_with("pg_") {
         let detail =
             "must contain only lowercase letters, digits and `_`, and must not begin with `pg_`";
-        return Err(spec.fault("schema", detail));
+        return Err(spec.error("schema", detail));
     }
     let format = spec.choice("format", FORMATS.split_at(2).0)?;
     let postgres = Postgres {
-        username: username(spec, &url)?.ok_or_else(|| spec.fault("username", "is required"))?,
+        username: username(spec, &url)?.ok_or_else(|| spec.error("username", "is required"))?,
         address: url.address,
         database: database.ok_or_else(|| {
-            spec.fault(
+            spec.error(
                 "url",
                 "must name a database, like `postgres://db.example.com/fleet`",
             )
@@ -185,20 +185,21 @@ pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
     Ok((Target::Postgres(postgres), has_tls.unwrap_or(usual)))
 }
 
-/// A span that whole partitions or chunks are judged by. `13m` are minutes, and would delete nearly everything.
-fn days(spec: &Spec<'_>, member: &str) -> Result<Option<Duration>, Fault> {
-    match spec.span(member)? {
+/// Reads a duration of at least a day, which applies to whole partitions or chunks. `13m` means
+/// minutes and would delete nearly everything.
+fn days(spec: &Spec<'_>, member: &str) -> Result<Option<Duration>, InvalidField> {
+    match spec.duration(member)? {
         Some(span) if !(DAY..=DAY * 36_500).contains(&span) => {
-            Err(spec.fault(member, "must be from `1d` to `36500d`"))
+            Err(spec.error(member, "must be from `1d` to `36500d`"))
         },
         span => Ok(span),
     }
 }
 
-pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
+pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     let url = url(spec, &[("https", 443), ("http", 80)])?;
     if url.user.is_some() {
-        return Err(spec.fault(
+        return Err(spec.error(
             "url",
             "must not contain credentials: put them in `authorization`",
         ));
@@ -209,15 +210,15 @@ pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
             .all(|byte| byte == b' ' || byte.is_ascii_graphic())
     };
     let value = authorization.as_ref().map(SecretText::expose);
-    if value.is_some_and(|text| is_plain(text) && !is_header(text)) {
+    if value.is_some_and(|text| is_plaintext(text) && !is_header(text)) {
         let detail = "must be one line of ASCII, like `Bearer TOKEN`";
-        return Err(spec.fault("authorization", detail));
+        return Err(spec.error("authorization", detail));
     }
     let webhook = Webhook {
         url: url.whole.to_owned(),
         secret: secret(spec, "secret")?,
         authorization,
-        attempts: spec.whole("attempts", 1..=100)?.unwrap_or(10),
+        attempts: spec.integer("attempts", 1..=100)?.unwrap_or(10),
     };
     Ok((
         Target::Webhook(webhook),
@@ -225,10 +226,10 @@ pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
     ))
 }
 
-pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
+pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     let url = url(spec, &[("mqtts", 8883), ("mqtt", 1883)])?;
     if !url.path.is_empty() || !url.query.is_empty() {
-        return Err(spec.fault("url", "must end after the port"));
+        return Err(spec.error("url", "must end after the port"));
     }
     let has_tls = tls_of_scheme(spec, &url, "mqtts")?;
     let bridge = Bridge {
@@ -241,32 +242,32 @@ pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), Fault> {
     };
     if bridge.outbound.is_empty() && bridge.inbound.is_empty() {
         let detail = "a bridge requires `out` or `in`, like `[{filter: \"sensors/#\"}]`";
-        return Err(spec.fault("out", detail));
+        return Err(spec.error("out", detail));
     }
     if bridge.password.is_some() && bridge.username.is_none() {
-        return Err(spec.fault("username", "is required with `password`"));
+        return Err(spec.error("username", "is required with `password`"));
     }
     Ok((Target::Mqtt(bridge), has_tls))
 }
 
-fn mappings(spec: &Spec<'_>, member: &str) -> Result<Vec<Mapping>, Fault> {
+fn mappings(spec: &Spec<'_>, member: &str) -> Result<Vec<Mapping>, InvalidField> {
     let read = |one: Spec<'_>| {
-        one.only(&["filter", "strip", "prefix"])?;
+        one.deny_unknown_fields(&["filter", "strip", "prefix"])?;
         let said = one.text("filter")?;
-        let said = said.ok_or_else(|| one.fault("filter", "is required"))?;
-        let filter = filter(said).map_err(|detail| one.fault("filter", detail))?;
+        let said = said.ok_or_else(|| one.error("filter", "is required"))?;
+        let filter = filter(said).map_err(|detail| one.error("filter", detail))?;
         let part = |member| match one.text(member)?.unwrap_or_default() {
             text if text.contains(['+', '#']) || text.contains(char::is_control) => {
-                Err(one.fault(member, "must be a topic prefix without wildcards"))
+                Err(one.error(member, "must be a topic prefix without wildcards"))
             },
             text => Ok(text.to_owned()),
         };
         let (strip, prefix) = (part("strip")?, part("prefix")?);
         if !said.starts_with(&strip) {
-            return Err(one.fault("strip", "must be a prefix of `filter`"));
+            return Err(one.error("strip", "must be a prefix of `filter`"));
         }
         if said == strip && prefix.is_empty() {
-            return Err(one.fault("strip", "would leave the topic empty: add a `prefix`"));
+            return Err(one.error("strip", "would leave the topic empty: add a `prefix`"));
         }
         Ok(Mapping {
             filter,
@@ -280,41 +281,41 @@ fn mappings(spec: &Spec<'_>, member: &str) -> Result<Vec<Mapping>, Fault> {
         .collect()
 }
 
-/// A secret, without the line end that a file or a YAML block leaves behind it.
-fn secret(spec: &Spec<'_>, member: &str) -> Result<Option<SecretText>, Fault> {
+/// Reads a secret and strips the trailing newline that a file or YAML block leaves.
+fn secret(spec: &Spec<'_>, member: &str) -> Result<Option<SecretText>, InvalidField> {
     let said = spec.secret(member)?;
     Ok(said.map(|text| SecretText::new(text.trim_end_matches(['\r', '\n']))))
 }
 
-fn username(spec: &Spec<'_>, url: &Url<'_>) -> Result<Option<String>, Fault> {
+fn username(spec: &Spec<'_>, url: &Url<'_>) -> Result<Option<String>, InvalidField> {
     match (spec.text("username")?, &url.user) {
         (Some(one), Some(other)) if one != other => {
-            Err(spec.fault("username", "differs from the user name in `url`"))
+            Err(spec.error("username", "differs from the user name in `url`"))
         },
         (one, other) => Ok(one.map(str::to_owned).or_else(|| other.clone())),
     }
 }
 
-fn said_tls(spec: &Spec<'_>) -> Result<Option<bool>, Fault> {
-    let said = spec.members().get("tls").map(|_| spec.flag("tls"));
+fn explicit_tls(spec: &Spec<'_>) -> Result<Option<bool>, InvalidField> {
+    let said = spec.fields().get("tls").map(|_| spec.flag("tls"));
     said.transpose()
 }
 
-/// What leaves the machine is protected, unless people say otherwise.
-fn is_tls_usual(spec: &Spec<'_>, servers: &[Address]) -> bool {
-    let has = |member| spec.members().get(member).is_some();
+/// TLS is the default for remote servers, and whenever a certificate is configured.
+fn is_tls_default(spec: &Spec<'_>, servers: &[Address]) -> bool {
+    let has = |member| spec.fields().get(member).is_some();
     has("ca") || has("certificate") || !servers.iter().all(Address::is_loopback)
 }
 
-fn tls_of_scheme(spec: &Spec<'_>, url: &Url<'_>, secure: &str) -> Result<bool, Fault> {
+fn tls_of_scheme(spec: &Spec<'_>, url: &Url<'_>, secure: &str) -> Result<bool, InvalidField> {
     let is_on = url.scheme == secure;
-    match said_tls(spec)? {
-        Some(said) if said != is_on => Err(spec.fault("tls", "contradicts the scheme of `url`")),
+    match explicit_tls(spec)? {
+        Some(said) if said != is_on => Err(spec.error("tls", "contradicts the scheme of `url`")),
         None if !is_on && !url.address.is_loopback() => {
             let detail = format!(
                 "is not encrypted: use `{secure}://`, or set `tls: false` if the network is trusted"
             );
-            Err(spec.fault("url", detail))
+            Err(spec.error("url", detail))
         },
         Some(_) | None => Ok(is_on),
     }

@@ -2,10 +2,10 @@
 
 use minicbor::{Decoder, data::Type, decode::Error};
 
-use super::{Pack, Value, wrong};
-use crate::streams::{DecodeError, scale::widened};
+use super::{Pack, Value, malformed_senml};
+use crate::streams::{DecodeError, scale::widen_f32};
 
-/// The labels from -6 on (table 4).
+/// Names of the integer labels, starting at -6 (table 4).
 const LABELS: [&str; 15] = [
     "bs", "bv", "bu", "bt", "bn", "bver", "n", "u", "v", "vs", "vb", "s", "t", "ut", "vd",
 ];
@@ -15,23 +15,23 @@ const DECIMAL_FRACTION: u64 = 4;
 
 pub(super) fn read<'a>(bytes: &'a [u8], pack: &mut Pack<'a, '_>) -> Result<(), DecodeError> {
     let mut decoder = Decoder::new(bytes);
-    let mut records = decoder.array().map_err(wrong)?;
-    while goes_on(&mut decoder, &mut records).map_err(wrong)? {
-        let mut fields = decoder.map().map_err(wrong)?;
-        while goes_on(&mut decoder, &mut fields).map_err(wrong)? {
-            let label = label(&mut decoder).map_err(wrong)?;
-            pack.field(label, value(&mut decoder).map_err(wrong)?)?;
+    let mut records = decoder.array().map_err(malformed_senml)?;
+    while has_next_item(&mut decoder, &mut records).map_err(malformed_senml)? {
+        let mut fields = decoder.map().map_err(malformed_senml)?;
+        while has_next_item(&mut decoder, &mut fields).map_err(malformed_senml)? {
+            let label = label(&mut decoder).map_err(malformed_senml)?;
+            pack.field(label, value(&mut decoder).map_err(malformed_senml)?)?;
         }
         pack.end_record();
     }
     if decoder.position() < bytes.len() {
-        return Err(wrong("there are bytes after the pack"));
+        return Err(malformed_senml("there are bytes after the pack"));
     }
     Ok(())
 }
 
-/// Whether an array or a map has another item. `left` is `None` if its length was not told.
-fn goes_on(decoder: &mut Decoder<'_>, left: &mut Option<u64>) -> Result<bool, Error> {
+/// Whether an array or map has another item. `left` is `None` for indefinite length.
+fn has_next_item(decoder: &mut Decoder<'_>, left: &mut Option<u64>) -> Result<bool, Error> {
     match left {
         Some(0) => return Ok(false),
         Some(left) => *left -= 1,
@@ -57,7 +57,7 @@ fn label<'a>(decoder: &mut Decoder<'a>) -> Result<&'a str, Error> {
 
 #[expect(
     clippy::cast_precision_loss,
-    reason = "a metric is a double, also if it came in 64 bits"
+    reason = "metrics are f64, even for 64-bit integers"
 )]
 fn value<'a>(decoder: &mut Decoder<'a>) -> Result<Value<'a>, Error> {
     Ok(match decoder.datatype()? {
@@ -72,8 +72,8 @@ fn value<'a>(decoder: &mut Decoder<'a>) -> Result<Value<'a>, Error> {
         | Type::I32
         | Type::I64
         | Type::Int => Value::Number(i128::from(decoder.int()?) as f64),
-        Type::F16 => Value::Number(half(decoder)?),
-        Type::F32 => Value::Number(widened(decoder.f32()?)),
+        Type::F16 => Value::Number(read_f16(decoder)?),
+        Type::F32 => Value::Number(widen_f32(decoder.f32()?)),
         Type::F64 => Value::Number(decoder.f64()?),
         Type::Tag if decoder.probe().tag()?.as_u64() == DECIMAL_FRACTION => {
             decoder.tag()?;
@@ -97,8 +97,9 @@ fn value<'a>(decoder: &mut Decoder<'a>) -> Result<Value<'a>, Error> {
     })
 }
 
-/// A float of 16 bits (IEEE 754), which the library reads only with one more dependency.
-fn half(decoder: &mut Decoder<'_>) -> Result<f64, Error> {
+/// Decodes an IEEE 754 half-precision float. The CBOR library would need an extra dependency for
+/// this.
+fn read_f16(decoder: &mut Decoder<'_>) -> Result<f64, Error> {
     let at = decoder.position();
     let Some(&[_, high, low]) = decoder.input().get(at..at + 3) else {
         return Err(Error::end_of_input());

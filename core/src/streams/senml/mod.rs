@@ -1,28 +1,29 @@
-//! Sensor Measurement Lists (RFC 8428): records are resolved against their base fields, and those of one time make one sample.
+//! Sensor Measurement Lists (RFC 8428). Records are resolved against their base fields and grouped
+//! into one sample per timestamp.
 
 mod cbor;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
 use super::{
-    DecodeError, METRIC_BYTES_MAX, REPORTS_MAX, Readings, Sample, decoder::Take, error::Flaw, json,
-    time,
+    DecodeError, METRIC_BYTES_MAX, REPORTS_MAX, Readings, Sample, decoder::OnSample,
+    error::FirstError, json, time,
 };
-use crate::{json::shown, time::Timestamp};
+use crate::{json::truncate_for_display, time::Timestamp};
 
-/// The version that the RFC describes; a pack of a later one must not be used (4.4).
+/// The version defined by the RFC. A pack with a later version must be rejected (4.4).
 const VERSION: f64 = 10.0;
-/// Times below 2²⁸ count from now (4.5.3).
+/// Times below 2²⁸ are relative to now (4.5.3).
 const RELATIVE_BELOW: f64 = 268_435_456.0;
 
-/// What the base name is good for.
+/// Interpretation of the base name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BaseName {
-    /// It begins the names of metrics, as the RFC has it.
+    /// Prefixes metric names, as the RFC specifies.
     Keep,
-    /// Nothing: it is another for each device, and their metrics should have the same names.
+    /// Ignored, so that devices with different base names get the same metric names.
     Drop,
-    /// It names the device.
+    /// Identifies the device.
     Device,
 }
 
@@ -34,7 +35,7 @@ enum Value<'a> {
     Other,
 }
 
-/// The fields that hold until a later record says them anew (4.1).
+/// Base fields, which apply until a later record overrides them (4.1).
 #[derive(Default)]
 struct Base<'a> {
     name: Cow<'a, str>,
@@ -54,7 +55,7 @@ struct Record<'a> {
     sum: Option<f64>,
 }
 
-/// A pack that is being read.
+/// Decoding state of a pack.
 struct Pack<'a, 'f> {
     base_name: BaseName,
     now: Timestamp,
@@ -62,27 +63,27 @@ struct Pack<'a, 'f> {
     record: Record<'a>,
     /// By device and time.
     samples: BTreeMap<(Option<String>, Timestamp), Readings>,
-    /// The unit that each name had first. The name with another unit is another metric.
+    /// The first unit seen for each name. The same name with a different unit is a separate metric.
     units: BTreeMap<String, String>,
-    flaw: &'f mut Flaw,
+    flaw: &'f mut FirstError,
 }
 
-pub(super) fn of_json(
+pub(super) fn decode_json(
     text: &str,
     base_name: BaseName,
     now: Timestamp,
-    take: Take<'_>,
-    flaw: &mut Flaw,
+    take: OnSample<'_>,
+    flaw: &mut FirstError,
 ) -> Result<(), DecodeError> {
     if !text.starts_with('[') {
-        return Err(wrong("a pack must be an array of records"));
+        return Err(malformed_senml("a pack must be an array of records"));
     }
     let mut pack = Pack::new(base_name, now, flaw);
-    json::each(text, &mut |_, record| {
+    json::for_each_entry(text, &mut |_, record| {
         if !record.starts_with('{') {
-            return Err(wrong("a record must be an object"));
+            return Err(malformed_senml("a record must be an object"));
         }
-        json::each(record, &mut |label, value| {
+        json::for_each_entry(record, &mut |label, value| {
             let value = match value {
                 "true" | "false" => Value::Bool(value == "true"),
                 _ if value.starts_with('"') => Value::Text(json::text(value)),
@@ -93,29 +94,29 @@ pub(super) fn of_json(
         pack.end_record();
         Ok(())
     })?;
-    pack.tell(take);
+    pack.emit_samples(take);
     Ok(())
 }
 
-pub(super) fn of_cbor(
+pub(super) fn decode_cbor(
     bytes: &[u8],
     base_name: BaseName,
     now: Timestamp,
-    take: Take<'_>,
-    flaw: &mut Flaw,
+    take: OnSample<'_>,
+    flaw: &mut FirstError,
 ) -> Result<(), DecodeError> {
     let mut pack = Pack::new(base_name, now, flaw);
     cbor::read(bytes, &mut pack)?;
-    pack.tell(take);
+    pack.emit_samples(take);
     Ok(())
 }
 
-fn wrong(cause: impl std::fmt::Display) -> DecodeError {
+fn malformed_senml(cause: impl std::fmt::Display) -> DecodeError {
     DecodeError::malformed("SenML", cause)
 }
 
 impl<'a, 'f> Pack<'a, 'f> {
-    fn new(base_name: BaseName, now: Timestamp, flaw: &'f mut Flaw) -> Self {
+    fn new(base_name: BaseName, now: Timestamp, flaw: &'f mut FirstError) -> Self {
         Self {
             base_name,
             now,
@@ -145,14 +146,16 @@ impl<'a, 'f> Pack<'a, 'f> {
                 return self.field(label, Value::Number(number));
             },
             ("bver", Value::Number(version)) if version <= VERSION => {},
-            ("bver", _) => return Err(wrong("only versions up to 10 are supported")),
+            ("bver", _) => return Err(malformed_senml("only versions up to 10 are supported")),
             ("bn" | "bt" | "bv" | "bs" | "n" | "t" | "v" | "vb" | "s", _) => {
-                return Err(wrong(format!("`{label}` has a value of the wrong type")));
+                return Err(malformed_senml(format!(
+                    "`{label}` has a value of the wrong type"
+                )));
             },
-            // 4.4
+            // RFC 8428, 4.4
             _ if label.ends_with('_') => {
-                let label = shown(label);
-                return Err(wrong(format!(
+                let label = truncate_for_display(label);
+                return Err(malformed_senml(format!(
                     "`{label}` is a must-understand field that is not supported"
                 )));
             },
@@ -168,10 +171,11 @@ impl<'a, 'f> Pack<'a, 'f> {
         if value.is_none() && record.sum.is_none() {
             return;
         }
-        // Of base sum and sum, a missing one counts as zero (4.5.4).
+        // If only one of base sum and sum is present, the other counts as zero (4.5.4).
         let sum = self.base.sum.into_iter().chain(record.sum);
         let sum = sum.reduce(|base, own| base + own);
-        // A long one would be copied for each record, and can name neither a metric nor a device.
+        // Truncate the base name. A longer one would be copied for every record and is not a valid
+        // metric name or device ID anyway.
         let base = &self.base.name;
         let base = base.get(..base.ceil_char_boundary(2 * METRIC_BYTES_MAX));
         let base = base.unwrap_or_default();
@@ -191,7 +195,7 @@ impl<'a, 'f> Pack<'a, 'f> {
         let is_named = self.base_name == BaseName::Device && !device.is_empty();
         let key = (is_named.then(|| device.to_owned()), self.time(record.time));
         if self.samples.len() >= REPORTS_MAX && !self.samples.contains_key(&key) {
-            self.flaw.note(|| DecodeError::TooManyReports);
+            self.flaw.record(|| DecodeError::TooManyReports);
             return;
         }
         let readings = self.samples.entry(key).or_default();
@@ -212,14 +216,14 @@ impl<'a, 'f> Pack<'a, 'f> {
         } else {
             0.0
         };
-        time::of_millis(from + seconds * 1e3, self.now).unwrap_or_else(|| {
+        time::from_unix_millis(from + seconds * 1e3, self.now).unwrap_or_else(|| {
             self.flaw
-                .note(|| DecodeError::Time(shown(&seconds.to_string())));
+                .record(|| DecodeError::Time(truncate_for_display(&seconds.to_string())));
             self.now
         })
     }
 
-    fn tell(self, take: Take<'_>) {
+    fn emit_samples(self, take: OnSample<'_>) {
         for ((device, at), readings) in self.samples {
             take(Sample {
                 device: device.map(Cow::Owned),

@@ -38,7 +38,7 @@ fn a_topic_is_replaced_and_removed() {
 }
 
 #[test]
-fn neighbours_in_byte_order_are_not_taken_for_children() {
+fn neighbors_in_byte_order_are_not_matched_as_children() {
     let index = index(&["a", "a!", "a-b", "a-b/c", "a/b", "a/c", "a0", "ab"]);
     assert_eq!(scan_all(&index, &filter("a/#")), ["a", "a/b", "a/c"]);
     assert_eq!(scan_all(&index, &filter("a/+")), ["a/b", "a/c"]);
@@ -46,7 +46,7 @@ fn neighbours_in_byte_order_are_not_taken_for_children() {
 }
 
 #[test]
-fn a_scan_leaps_over_what_cannot_match() {
+fn a_scan_skips_ranges_that_cannot_match() {
     let mut topics = Vec::new();
     for device in 0..50 {
         for value in 0..100 {
@@ -59,7 +59,7 @@ fn a_scan_leaps_over_what_cannot_match() {
         steps: 150,
     };
     let mut found = 0;
-    // 50 matches, and no more than a leap or two beside each
+    // The limit allows 50 matches and at most two seeks for each.
     assert_eq!(
         index.scan(&filter("+/v50"), None, limit, |_, ()| found += 1),
         None
@@ -105,7 +105,7 @@ proptest! {
     }
 
     #[test]
-    fn a_scan_in_pieces_equals_a_scan_at_once(
+    fn a_paginated_scan_equals_a_full_scan(
         topics in prop::collection::vec(topic(), 0..40),
         filter in pattern(),
         matches in 0_usize..4,

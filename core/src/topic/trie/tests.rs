@@ -9,7 +9,7 @@ fn filter(text: &str) -> Filter {
     Filter::parse(text, &Limits::default()).expect("valid filter")
 }
 
-/// Keys of direct subscribers, and names with keys of groups, that a topic hits.
+/// The subscriptions that match a topic, as group name, key and value.
 fn hits(trie: &Trie<u32, u32>, topic: &str) -> Vec<(Option<String>, u32, u32)> {
     let mut found = Vec::new();
     trie.for_each_match(topic, |hit| match hit {
@@ -102,7 +102,7 @@ fn removing_the_last_subscriber_leaves_an_empty_root() {
 }
 
 #[test]
-fn the_deepest_filter_is_matched_without_harm() {
+fn filters_of_maximum_depth_match() {
     let mut trie = Trie::new();
     trie.insert(&filter(&vec!["+"; LEVELS_MAX].join("/")), 1, 1);
     trie.insert(&filter(&"/".repeat(LEVELS_MAX - 1)), 2, 2);
@@ -113,26 +113,26 @@ fn the_deepest_filter_is_matched_without_harm() {
 }
 
 #[test]
-fn a_million_slashes_from_a_careless_caller_do_no_harm() {
+fn a_topic_with_a_million_levels_does_not_overflow_the_stack() {
     let mut trie = Trie::new();
     trie.insert(&filter("#"), 1, 1);
     trie.insert(&filter("+/+"), 2, 2);
     assert_eq!(hits(&trie, &"/".repeat(1_000_000)), [(None, 1, 1)]);
 }
 
-/// Walks as the trie does and counts the nodes it enters.
+/// Counts the nodes that a lookup visits.
 fn visited<K: Ord, V>(node: &Node<K, V>, rest: Option<&str>) -> usize {
     let Some(rest) = rest else { return 1 };
     let (level, after) = split_level(rest);
     let child = node
         .children
         .get(level)
-        .and_then(|child| Some((child, child.past_tail(after)?)));
+        .and_then(|child| Some((child, child.strip_tail(after)?)));
     1 + child.map_or(0, |(child, rest)| visited(child, rest))
         + node
             .plus
             .as_ref()
-            .map_or(0, |plus| visited(plus, behind(after)))
+            .map_or(0, |plus| visited(plus, strip_separator(after)))
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn match_cost_does_not_grow_with_the_number_of_filters() {
 #[test]
 fn a_wildcard_bomb_costs_at_most_the_nodes_it_created() {
     let mut trie = Trie::new();
-    // every mixture of `a` and `+` on ten levels
+    // Every combination of `a` and `+` over ten levels.
     for bits in 0..1024_u32 {
         let levels: Vec<_> = (0..10)
             .map(|bit| if bits >> bit & 1 == 0 { "a" } else { "+" })
@@ -199,7 +199,7 @@ fn any_filter() -> impl Strategy<Value = Filter> {
 #[derive(Clone, Debug)]
 enum Step {
     Insert(Filter, u32, u32),
-    /// Removes one of the subscriptions there are, by rank.
+    /// Removes an existing subscription by index.
     Remove(prop::sample::Index),
 }
 
@@ -273,7 +273,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn a_sweep_leaves_what_removing_one_by_one_leaves(
+    fn retain_equals_individual_removal(
         kept in prop::collection::vec((filter_text(), 0_u32..4, any::<bool>()), 0..120),
     ) {
         let (mut swept, mut model) = (Trie::new(), Trie::new());
@@ -295,7 +295,7 @@ proptest! {
     }
 
     #[test]
-    fn a_sweep_of_a_crowd_leaves_every_other_one(siblings in 1_u32..200, kept in 1_u32..20) {
+    fn retain_works_with_many_siblings(siblings in 1_u32..200, kept in 1_u32..20) {
         let mut trie = Trie::new();
         for number in 0..siblings {
             trie.insert(&filter(&format!("a/{number}/x")), number, ());

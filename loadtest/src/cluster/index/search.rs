@@ -101,7 +101,7 @@ impl Benchmark {
             "{path}: {count} devices, expected {}",
             by_id.len()
         );
-        // These site numbers are no prefix of another one.
+        // None of these site numbers is a prefix of another.
         let site = 11 + round % (SITES - 11);
         let mut at_site: Vec<_> = (site..self.devices).step_by(SITES).collect();
         at_site.sort_by_key(|n| n % TYPES);

@@ -1,4 +1,4 @@
-//! `umbel-loadtest run` against brokers that are known to be sound or known to be wrong: what it says has to be true.
+//! Verifies the reports of `umbel-loadtest run` against correct and deliberately faulty brokers.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
@@ -7,7 +7,7 @@
 )]
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a broker passes over packets that no client sends"
+    reason = "the stub ignores packets that no client sends"
 )]
 
 mod shapes;
@@ -25,7 +25,7 @@ use serde_json::Value;
 
 use crate::run::stub::{Fault, Stub};
 
-/// Twenty devices that say something five times a second.
+/// Twenty devices that publish five times per second.
 const TELEMETRY: &str = r#"
     devices = 20
     connect_rate = 500.0
@@ -34,13 +34,13 @@ const TELEMETRY: &str = r#"
     every = "200ms"
 "#;
 
-/// Plays a shape and returns how the program ended and its report.
-fn play(stub: &Stub, shape: &str, options: &[&str]) -> (Output, Value) {
-    play_beside(stub, shape, options, |_| {})
+/// Runs a shape and returns the program's output and report.
+fn run_shape(stub: &Stub, shape: &str, options: &[&str]) -> (Output, Value) {
+    run_shape_with(stub, shape, options, |_| {})
 }
 
-/// The same, and does something with the program while it runs.
-fn play_beside(
+/// Like `play`, and calls `meanwhile` while the program runs.
+fn run_shape_with(
     stub: &Stub,
     shape: &str,
     options: &[&str],
@@ -51,7 +51,7 @@ fn play_beside(
         folder.path().join("own.toml"),
         folder.path().join("report.json"),
     );
-    // Where messages are lost on purpose, the whole of it is waited for.
+    // Keep the drain short, because a run with lost messages waits for all of it.
     let has_own = shape.contains("drain = ");
     let drain = if has_own { "" } else { "drain = \"1s\"" };
     fs::write(&file, format!("{drain}\n{shape}")).unwrap();
@@ -85,9 +85,9 @@ fn count(report: &Value, name: &str) -> u64 {
 }
 
 #[test]
-fn a_sound_broker_is_found_sound() {
+fn a_correct_broker_passes() {
     let stub = Stub::start(Fault::None);
-    let (output, report) = play(&stub, TELEMETRY, &[]);
+    let (output, report) = run_shape(&stub, TELEMETRY, &[]);
     assert!(output.status.success(), "{output:?}");
     let sent = count(&report, "sent");
     assert!((180..=220).contains(&sent), "{report:#}");
@@ -117,9 +117,13 @@ fn lost_doubled_and_reordered_messages_are_counted() {
     ];
     for (fault, name) in faults {
         let stub = Stub::start(fault);
-        let (output, report) = play(&stub, TELEMETRY, &[]);
-        assert!(stub.wrong() >= 15, "{fault:?}: {report:#}");
-        assert_eq!(count(&report, name), stub.wrong(), "{fault:?}: {report:#}");
+        let (output, report) = run_shape(&stub, TELEMETRY, &[]);
+        assert!(stub.injected_faults() >= 15, "{fault:?}: {report:#}");
+        assert_eq!(
+            count(&report, name),
+            stub.injected_faults(),
+            "{fault:?}: {report:#}"
+        );
         assert_eq!(
             output.status.success(),
             name != "lost",
@@ -129,17 +133,17 @@ fn lost_doubled_and_reordered_messages_are_counted() {
 }
 
 #[test]
-fn messages_with_qos_0_that_do_not_arrive_are_counted_and_break_no_promise() {
+fn dropped_qos_0_messages_are_counted_but_do_not_fail_the_run() {
     let stub = Stub::start(Fault::Loses);
-    let (output, report) = play(&stub, &format!("{TELEMETRY}\nqos = 0"), &[]);
+    let (output, report) = run_shape(&stub, &format!("{TELEMETRY}\nqos = 0"), &[]);
     assert!(output.status.success(), "{output:?}");
-    assert_eq!(count(&report, "dropped"), stub.wrong());
+    assert_eq!(count(&report, "dropped"), stub.injected_faults());
     assert_eq!(count(&report, "acknowledged"), 0);
 }
 
-/// Who measures only what could be sent sees one slow message for each device here: one of a hundred.
+/// With coordinated omission, only one message per device (about 1%) would appear slow.
 #[test]
-fn a_broker_that_stands_still_is_slow_for_every_message_that_was_due() {
+fn a_stall_delays_every_message_that_was_due() {
     let stub = Stub::start(Fault::None);
     let shape = r#"
         devices = 10
@@ -150,35 +154,35 @@ fn a_broker_that_stands_still_is_slow_for_every_message_that_was_due() {
         jitter = 0.0
     "#;
     let report = thread::scope(|scope| {
-        let run = scope.spawn(|| play(&stub, shape, &[]).1);
+        let run = scope.spawn(|| run_shape(&stub, shape, &[]).1);
         wait_for(|| stub.messages() >= 500);
-        stub.stand_still(Duration::from_secs(1));
+        stub.stall_for(Duration::from_secs(1));
         run.join().unwrap()
     });
     let deliver = &report["latencies"]["deliver"];
     // A third of all messages came due in that second, and waited half a second on average.
     assert!(deliver["p90_ms"].as_f64().unwrap() > 500.0, "{report:#}");
     assert!(deliver["max_ms"].as_f64().unwrap() > 900.0, "{report:#}");
-    // A machine that is too busy does not send all of them in time, and says how many it owes.
+    // A busy machine may not send all messages in time. The rest count as overdue.
     let due = count(&report, "sent") + count(&report, "overdue");
     assert_eq!(due, 1500, "{report:#}");
     assert_eq!(count(&report, "lost"), 0);
 }
 
 #[test]
-fn a_broker_that_lets_nobody_in_ends_the_run_with_its_reason() {
+fn a_broker_that_rejects_all_clients_fails_the_run_with_its_reason() {
     let stub = Stub::start(Fault::Refuses);
-    let (output, _) = play(&stub, "devices = 3", &[]);
+    let (output, _) = run_shape(&stub, "devices = 3", &[]);
     assert!(!output.status.success());
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(said.contains("not authorised"), "{said}");
 }
 
 #[test]
-fn a_run_that_is_interrupted_while_devices_connect_says_how_many_have() {
+fn a_run_interrupted_while_connecting_reports_the_connected_count() {
     let stub = Stub::start(Fault::None);
     let shape = "devices = 1000\nconnect_rate = 50.0";
-    let (output, report) = play_beside(&stub, shape, &[], |program| {
+    let (output, report) = run_shape_with(&stub, shape, &[], |program| {
         wait_for(|| stub.connects() >= 10);
         kill_process(Pid::from_child(program), Signal::INT).unwrap();
     });
@@ -197,18 +201,18 @@ fn a_connection_takes_less_than_a_kilobyte() {
         [telemetry]
         every = "10s"
     "#;
-    let (output, report) = play(&stub, shape, &[]);
+    let (output, report) = run_shape(&stub, shape, &[]);
     assert_eq!(report["connected"], 5000, "{output:?}");
     let bytes = report["own_bytes_per_device"].as_f64().unwrap();
     assert!(bytes > 0.0 && bytes < 1024.0, "{report:#}");
 }
 
 #[test]
-fn the_page_with_charts_needs_nothing_from_elsewhere() {
+fn the_html_report_is_self_contained() {
     let folder = tempfile::tempdir().unwrap();
     let page = folder.path().join("report.html");
     let stub = Stub::start(Fault::None);
-    play(&stub, TELEMETRY, &["--html", page.to_str().unwrap()]);
+    run_shape(&stub, TELEMETRY, &["--html", page.to_str().unwrap()]);
     let page = fs::read_to_string(&page).unwrap();
     assert!(
         page.contains("Every acknowledged message arrived."),
@@ -223,7 +227,7 @@ fn the_page_with_charts_needs_nothing_from_elsewhere() {
 #[test]
 fn each_second_is_a_line_of_json() {
     let stub = Stub::start(Fault::None);
-    let (output, _) = play(&stub, TELEMETRY, &["--lines", "-"]);
+    let (output, _) = run_shape(&stub, TELEMETRY, &["--lines", "-"]);
     let said = String::from_utf8(output.stdout).unwrap();
     let lines: Vec<Value> = said
         .lines()

@@ -1,4 +1,4 @@
-//! Each thing that a fleet can do, against a broker that does it wrong.
+//! Tests each fleet behavior against a faulty broker.
 
 use std::{sync::Arc, thread, time::Duration};
 
@@ -9,7 +9,7 @@ use tokio_rustls::{
 };
 
 use crate::run::{
-    count, play,
+    count, run_shape,
     stub::{Fault, Stub},
     wait_for,
 };
@@ -20,7 +20,7 @@ fn heartbeats_are_packets_or_messages() {
         let stub = Stub::start(Fault::None);
         let shape =
             format!("devices = 10\nduration = \"3s\"\n[heartbeat]\nevery = \"1s\"\nby = \"{by}\"");
-        let (_, report) = play(&stub, &shape, &[]);
+        let (_, report) = run_shape(&stub, &shape, &[]);
         (report, stub.messages())
     };
     let (report, messages) = heartbeat("ping");
@@ -38,41 +38,45 @@ fn heartbeats_are_packets_or_messages() {
 fn a_shadow_update_without_an_answer_is_not_accepted() {
     let shape = "devices = 50\nduration = \"2s\"\n[shadow]\nevery = \"500ms\"";
     let sound = Stub::start(Fault::None);
-    let (_, report) = play(&sound, shape, &[]);
+    let (_, report) = run_shape(&sound, shape, &[]);
     assert_eq!(count(&report, "updates_accepted"), 200, "{report:#}");
     assert_eq!(report["update"]["count"], 200);
 
     let wrong = Stub::start(Fault::Loses);
-    let (_, report) = play(&wrong, shape, &[]);
-    assert!(wrong.wrong() > 5);
-    assert_eq!(count(&report, "unanswered"), wrong.wrong(), "{report:#}");
-    let accepted = wrong.messages() - wrong.wrong();
+    let (_, report) = run_shape(&wrong, shape, &[]);
+    assert!(wrong.injected_faults() > 5);
+    assert_eq!(
+        count(&report, "unanswered"),
+        wrong.injected_faults(),
+        "{report:#}"
+    );
+    let accepted = wrong.messages() - wrong.injected_faults();
     assert_eq!(count(&report, "updates_accepted"), accepted, "{report:#}");
 }
 
 #[test]
-fn who_does_not_follow_a_change_is_left_behind() {
+fn devices_that_miss_a_change_are_counted() {
     for via in ["topics", "shadow"] {
         let shape = format!(
             "devices = 60\nduration = \"1s\"\n[desired]\nafter = \"100ms\"\nvia = \"{via}\""
         );
         let sound = Stub::start(Fault::None);
-        let (output, report) = play(&sound, &shape, &[]);
+        let (output, report) = run_shape(&sound, &shape, &[]);
         assert!(output.status.success(), "{output:?}");
         assert_eq!(count(&report, "followed"), 60, "{via}: {report:#}");
 
         let wrong = Stub::start(Fault::Loses);
-        let (output, report) = play(&wrong, &shape, &[]);
+        let (output, report) = run_shape(&wrong, &shape, &[]);
         assert!(!output.status.success(), "{output:?}");
-        assert!(wrong.wrong() >= 10);
+        assert!(wrong.injected_faults() >= 10);
         assert_eq!(
             count(&report, "left_behind"),
-            wrong.wrong(),
+            wrong.injected_faults(),
             "{via}: {report:#}"
         );
         assert_eq!(
             count(&report, "followed"),
-            60 - wrong.wrong(),
+            60 - wrong.injected_faults(),
             "{via}: {report:#}"
         );
     }
@@ -97,7 +101,7 @@ fn silent_devices_are_offline_when_their_keep_alive_is_over_and_not_before() {
     ];
     for (fault, declared, falsely) in faults {
         let stub = Stub::start(fault);
-        let (output, report) = play(&stub, shape, &[]);
+        let (output, report) = run_shape(&stub, shape, &[]);
         let counts = ["silenced", "declared_offline", "falsely_offline"];
         let counts = counts.map(|name| count(&report, name));
         assert_eq!(counts, [20, declared, falsely], "{fault:?}: {report:#}");
@@ -113,7 +117,7 @@ fn the_will_of_a_broken_connection_is_timed_from_the_break() {
     let stub = Stub::start(Fault::None);
     let shape = "devices = 20\nduration = \"3s\"\n[heartbeat]\nevery = \"1s\"\n\
                  [silence]\nshare = 1.0\nafter = \"100ms\"\ncut = true";
-    let (output, report) = play(&stub, shape, &[]);
+    let (output, report) = run_shape(&stub, shape, &[]);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(count(&report, "declared_offline"), 20, "{report:#}");
     assert_eq!(count(&report, "falsely_offline"), 0, "{report:#}");
@@ -123,24 +127,24 @@ fn the_will_of_a_broken_connection_is_timed_from_the_break() {
 }
 
 #[test]
-fn no_more_connect_at_once_than_the_shape_allows() {
+fn concurrent_connects_respect_the_limit() {
     let stub = Stub::start(Fault::None);
-    stub.be_still(true);
+    stub.set_stalled(true);
     let shape = "devices = 100\nconnecting_max = 5\nconnect_rate = 10000.0\nduration = \"1s\"";
     let report = thread::scope(|scope| {
-        let run = scope.spawn(|| play(&stub, shape, &[]).1);
+        let run = scope.spawn(|| run_shape(&stub, shape, &[]).1);
         wait_for(|| stub.accepted() >= 5);
-        // Those who wait would be here by now.
+        // Give the queued clients time to exceed the limit.
         thread::park_timeout(Duration::from_millis(300));
         assert_eq!(stub.accepted(), 5);
-        stub.be_still(false);
+        stub.set_stalled(false);
         run.join().unwrap()
     });
     assert_eq!(report["connected"], 100, "{report:#}");
 }
 
 #[test]
-fn each_device_checks_what_is_sent_to_all() {
+fn each_device_verifies_broadcasts() {
     let shape = "devices = 30\nduration = \"2s\"\n[broadcast]\nevery = \"50ms\"";
     let faults = [
         (Fault::None, "received", 39),
@@ -150,13 +154,13 @@ fn each_device_checks_what_is_sent_to_all() {
     ];
     for (fault, name, messages) in faults {
         let stub = Stub::start(fault);
-        let (_, report) = play(&stub, shape, &[]);
+        let (_, report) = run_shape(&stub, shape, &[]);
         assert_eq!(count(&report, name), 30 * messages, "{fault:?}: {report:#}");
     }
 }
 
 #[test]
-fn devices_that_come_and_go_do_not_blur_what_the_others_measure() {
+fn flapping_devices_do_not_affect_other_measurements() {
     let stub = Stub::start(Fault::None);
     let shape = r#"
         devices = 50
@@ -168,7 +172,7 @@ fn devices_that_come_and_go_do_not_blur_what_the_others_measure() {
         [telemetry]
         every = "200ms"
     "#;
-    let (output, report) = play(&stub, shape, &[]);
+    let (output, report) = run_shape(&stub, shape, &[]);
     assert!(output.status.success(), "{output:?}");
     let left = count(&report, "left");
     assert!((15..=40).contains(&left), "{report:#}");
@@ -179,14 +183,14 @@ fn devices_that_come_and_go_do_not_blur_what_the_others_measure() {
 }
 
 #[test]
-fn a_storm_lasts_until_the_broker_lets_the_fleet_back_in() {
+fn reconnect_latency_includes_a_broker_stall() {
     let stub = Stub::start(Fault::None);
     let shape = "devices = 100\nduration = \"4s\"\n[storm]\nafter = \"300ms\"";
     let report = thread::scope(|scope| {
-        let run = scope.spawn(|| play(&stub, shape, &[]).1);
-        // The first that comes back finds a broker that stands still.
+        let run = scope.spawn(|| run_shape(&stub, shape, &[]).1);
+        // Stall the broker at the first reconnect.
         wait_for(|| stub.connects() > 100);
-        stub.stand_still(Duration::from_secs(1));
+        stub.stall_for(Duration::from_secs(1));
         run.join().unwrap()
     });
     let back = &report["latencies"]["reconnect"];
@@ -196,23 +200,27 @@ fn a_storm_lasts_until_the_broker_lets_the_fleet_back_in() {
 }
 
 #[test]
-fn slow_readers_leave_the_broker_with_what_they_do_not_read() {
+fn slow_readers_cause_a_backlog_in_the_broker() {
     let shape = |share: &str| {
         format!(
             "devices = 5\nduration = \"2s\"\n[broadcast]\nevery = \"10ms\"\nbytes = 65536\nqos = 0\n{share}"
         )
     };
     let all_read = Stub::start(Fault::None);
-    play(&all_read, &shape(""), &[]);
+    run_shape(&all_read, &shape(""), &[]);
     let stub = Stub::start(Fault::None);
-    let (_, report) = play(&stub, &shape("[slow_readers]\nshare = 0.2"), &[]);
-    assert!(stub.behind() > 100, "{} packets waited", stub.behind());
+    let (_, report) = run_shape(&stub, &shape("[slow_readers]\nshare = 0.2"), &[]);
     assert!(
-        all_read.behind() < 100,
+        stub.max_backlog() > 100,
         "{} packets waited",
-        all_read.behind()
+        stub.max_backlog()
     );
-    // The 4 others have everything.
+    assert!(
+        all_read.max_backlog() < 100,
+        "{} packets waited",
+        all_read.max_backlog()
+    );
+    // The other 4 devices receive every message.
     assert_eq!(count(&report, "received"), 4 * count(&report, "sent"));
     assert_eq!(count(&report, "dropped"), 0);
 }
@@ -231,15 +239,15 @@ fn posted_messages_are_checked_like_others() {
     for (fault, lost) in [(Fault::None, false), (Fault::Loses, true)] {
         let stub = Stub::start(fault);
         let http = stub.http.to_string();
-        let (_, report) = play(&stub, shape, &["--http", &http]);
+        let (_, report) = run_shape(&stub, shape, &["--http", &http]);
         assert!(stub.messages() >= 180, "{report:#}");
         assert_eq!(
             count(&report, "acknowledged"),
             stub.messages(),
             "{report:#}"
         );
-        assert_eq!(count(&report, "lost"), stub.wrong(), "{report:#}");
-        assert_eq!(stub.wrong() > 0, lost);
+        assert_eq!(count(&report, "lost"), stub.injected_faults(), "{report:#}");
+        assert_eq!(stub.injected_faults() > 0, lost);
     }
 }
 
@@ -256,14 +264,14 @@ fn heartbeats_without_a_topic_are_posted_for_each_device_and_answered() {
     "#;
     let stub = Stub::start(Fault::None);
     let http = stub.http.to_string();
-    let (_, report) = play(&stub, shape, &["--http", &http]);
+    let (_, report) = run_shape(&stub, shape, &["--http", &http]);
     assert!(stub.messages() >= 40, "{report:#}");
     assert_eq!(count(&report, "acknowledged"), stub.messages());
     assert_eq!(count(&report, "lost"), 0, "{report:#}");
 }
 
 #[test]
-fn devices_resume_their_own_sessions_and_only_if_the_shape_says_so() {
+fn devices_resume_their_own_tls_sessions_only_if_enabled() {
     let folder = tempfile::tempdir().unwrap();
     let ca = folder.path().join("ca.pem");
     let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -288,7 +296,7 @@ fn devices_resume_their_own_sessions_and_only_if_the_shape_says_so() {
         let shape = format!(
             "devices = 20\nduration = \"4s\"\n[tls]\nrequired = true\nresume = {resume}\n[storm]\nafter = \"200ms\""
         );
-        let (output, report) = play(&stub, &shape, &["--ca", ca.to_str().unwrap()]);
+        let (output, report) = run_shape(&stub, &shape, &["--ca", ca.to_str().unwrap()]);
         let returned = count(&report, "connects") - 20;
         assert!(returned > 0, "{output:?}");
         // A device has nothing to resume at its first connection.

@@ -7,13 +7,12 @@ use serde_json::{Value, json};
 use umbel_core::catalog::Kind;
 
 use super::{
-    Printed, catalog,
+    CommandOutput, catalog,
     client::{Client, Method},
-    failure::Failure,
-    noted,
+    failure::CommandError,
     pagination::Page,
-    print,
-    show::{Style, cell, items, members, text},
+    show::{Style, cell, field_table, items, text},
+    stderr_output, stdout_output,
     table::{Cell, Color, columns, pairs},
 };
 
@@ -117,10 +116,10 @@ pub(super) async fn channel(
     client: &Client,
     command: ChannelCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         ChannelCommand::Resource(verb) => catalog::run(client, Kind::Channel, verb, style).await,
-        ChannelCommand::Test { name } => test(client, &name, style).await,
+        ChannelCommand::Test { name } => test_channel(client, &name, style).await,
         ChannelCommand::Deliveries { name, alert, page } => {
             let query = [("channel", name), ("alert", alert.map(|id| id.to_string()))];
             let query = query
@@ -133,7 +132,11 @@ pub(super) async fn channel(
     }
 }
 
-async fn all(client: &Client, args: AlertFilter, style: Style) -> Result<Printed, Failure> {
+async fn list_alerts(
+    client: &Client,
+    args: AlertFilter,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     let path = ["api", "v1", "alerts"];
     let mut query = vec![("state", args.state)];
     query.extend(args.rule.map(|rule| ("rule", rule)));
@@ -146,7 +149,7 @@ async fn all(client: &Client, args: AlertFilter, style: Style) -> Result<Printed
             printed.note,
             "the rule {rule} has incomplete data: {detail}"
         )
-        .expect("a text has room");
+        .expect("writing to a String cannot fail");
     }
     Ok(printed)
 }
@@ -155,19 +158,21 @@ pub(super) async fn run(
     client: &Client,
     args: AlertArgs,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     if matches!(args.command, Some(AlertCommand::List(_))) && args.filter.is_set() {
-        return Err(Failure::Usage(
+        return Err(CommandError::Usage(
             "write the options after the verb, such as `alert list --state all`".to_owned(),
         ));
     }
     let (id, order) = match args.command.unwrap_or(AlertCommand::List(args.filter)) {
-        AlertCommand::List(filter) => return all(client, filter, style).await,
+        AlertCommand::List(filter) => return list_alerts(client, filter, style).await,
         AlertCommand::Get { id } => (id, None),
         AlertCommand::Unsilence { id } => {
             let path = ["api", "v1", "alerts", &id.to_string(), "silence"];
             client.send(Method::DELETE, &path, &[], None, None).await?;
-            return Ok(noted(format!("the silence of alert {id} has ended\n")));
+            return Ok(stderr_output(format!(
+                "the silence of alert {id} has ended\n"
+            )));
         },
         AlertCommand::Ack { id, comment } => {
             (id, Some(("acknowledge", json!({ "comment": comment }))))
@@ -194,20 +199,24 @@ pub(super) async fn run(
                 .await?
         },
     };
-    Ok(print(style.value(&alert, show_one)))
+    Ok(stdout_output(style.render(&alert, show_one)))
 }
 
-async fn test(client: &Client, name: &str, style: Style) -> Result<Printed, Failure> {
+async fn test_channel(
+    client: &Client,
+    name: &str,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     let path = ["api", "v1", "channels", name, "test"];
     let delivery = client.send(Method::POST, &path, &[], None, None).await?;
     let member = |name: &str| delivery.get(name).map(text).unwrap_or_default();
     if member("status") == "delivered" {
-        return Ok(print(
-            style.value(&delivery, |_, _| format!("delivered through {name}\n")),
+        return Ok(stdout_output(
+            style.render(&delivery, |_, _| format!("delivered through {name}\n")),
         ));
     }
-    Err(Failure::Unsuccessful {
-        shown: style.value(&delivery, |_, _| String::new()),
+    Err(CommandError::Unsuccessful {
+        shown: style.render(&delivery, |_, _| String::new()),
         why: format!("not delivered through {name}: {}", member("error")),
     })
 }
@@ -279,5 +288,5 @@ fn show_deliveries(body: &Value, style: Style) -> String {
         ("TITLE", "title"),
         ("LAST ERROR", "error"),
     ];
-    members(body, &wanted, style)
+    field_table(body, &wanted, style)
 }

@@ -27,7 +27,7 @@ use super::{
     devices::args::DeviceArgs,
     diagnostics::TraceArgs,
     events::EventArgs,
-    failure::Failure,
+    failure::CommandError,
     history::HistoryCommand,
     legacy::Legacy,
     lists::EnrollmentArgs,
@@ -47,7 +47,7 @@ use super::{
 pub struct CtlArgs {
     /// Connection and output options.
     #[command(flatten)]
-    pub asker: Asker,
+    pub asker: ClientArgs,
     /// Disable colored output.
     #[arg(
         long,
@@ -69,7 +69,7 @@ pub struct CtlArgs {
 
 /// Connection and output options.
 #[derive(Clone, Debug, Args)]
-pub struct Asker {
+pub struct ClientArgs {
     /// Server address and credentials.
     #[command(flatten)]
     pub connection: Connection,
@@ -236,27 +236,26 @@ pub struct Files {
     pub files: Vec<PathBuf>,
 }
 
-/// When a node that is away is replaced.
+/// Delay before a node that is down is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplaceAfter {
-    /// When an operator says so.
+    /// Only an operator replaces nodes.
     Never,
-    /// After so long.
+    /// Replace automatically after this time.
     Span(Duration),
 }
 
-/// Where JSON comes from.
+/// Source of the JSON for a shadow section.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ShadowText {
+pub enum JsonSource {
     /// The argument itself.
     Json(String),
-    /// A file.
     File(PathBuf),
     /// Standard input.
     Input,
 }
 
-impl FromStr for ShadowText {
+impl FromStr for JsonSource {
     type Err = Infallible;
 
     fn from_str(text: &str) -> Result<Self, Infallible> {
@@ -294,11 +293,12 @@ pub(super) fn assignment(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-impl ShadowText {
-    /// The JSON object that was given, in place or in a file.
-    pub(super) fn read(&self, section: &str) -> Result<Json, Failure> {
-        let shown =
-            |place: &dyn Display, error: &dyn Display| Failure::Usage(format!("{place}: {error}"));
+impl JsonSource {
+    /// Reads the JSON object from the argument, a file or standard input.
+    pub(super) fn read(&self, section: &str) -> Result<Json, CommandError> {
+        let shown = |place: &dyn Display, error: &dyn Display| {
+            CommandError::Usage(format!("{place}: {error}"))
+        };
         let bytes = match self {
             Self::Json(text) => text.clone().into_bytes(),
             Self::File(path) => {
@@ -314,10 +314,10 @@ impl ShadowText {
         let text = text::decode(&bytes).map_err(|error| shown(&format!("--{section}"), &error))?;
         match read_json(text.as_bytes()) {
             Ok(value @ (Json::Object(_) | Json::Null)) => Ok(value),
-            Ok(_) => Err(Failure::Usage(format!(
+            Ok(_) => Err(CommandError::Usage(format!(
                 "--{section} must be a JSON object or null"
             ))),
-            Err(error) => Err(Failure::Usage(format!("--{section}: {error}"))),
+            Err(error) => Err(CommandError::Usage(format!("--{section}: {error}"))),
         }
     }
 }

@@ -1,17 +1,17 @@
-//! Who changed what.
+//! `umbel ctl audit`: lists the audit log.
 
 use clap::Args;
 use serde_json::{Map, Value};
 use umbel_core::time::Timestamp;
 
 use super::{
-    Printed, args,
+    CommandOutput, args,
     client::Client,
-    failure::Failure,
+    effective_limit,
+    failure::CommandError,
     list,
     show::{Style, cell, items, text},
     table::{Cell, Color, columns},
-    wanted,
 };
 use crate::clock;
 
@@ -48,18 +48,18 @@ pub(super) async fn run(
     client: &Client,
     filter: AuditFilter,
     style: Style,
-) -> Result<Printed, Failure> {
-    entries(client, &["api", "v1", "audit"], filter, style, show).await
+) -> Result<CommandOutput, CommandError> {
+    list_entries(client, &["api", "v1", "audit"], filter, style, show).await
 }
 
-/// Lists the audit log, or a part of it that has a path of its own.
-pub(super) async fn entries(
+/// Lists audit entries from `path`, which serves the whole log or a subset.
+pub(super) async fn list_entries(
     client: &Client,
     path: &[&str],
     filter: AuditFilter,
     style: Style,
     show: fn(&Value, Style) -> String,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let time = |moment: Option<Timestamp>| moment.map(Timestamp::rfc3339);
     let texts = [
         ("by", filter.by),
@@ -72,12 +72,12 @@ pub(super) async fn entries(
     let query = texts
         .into_iter()
         .filter_map(|(name, text)| Some((name, text?)));
-    let limit = wanted(filter.limit, filter.all);
+    let limit = effective_limit(filter.limit, filter.all);
     let page = list(client, path, query.collect(), limit).await?;
     Ok(page.print(style, show))
 }
 
-/// A time, or how long ago it was.
+/// Parses a timestamp, or a duration before now.
 fn time(text: &str) -> Result<Timestamp, String> {
     if let Some(ago) = umbel_core::time::parse_span(text) {
         let ago = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
@@ -111,15 +111,15 @@ fn show(body: &Value, style: Style) -> String {
             cell(entry, "device"),
             Cell::new(&times).colored(color),
             cell(entry, "address"),
-            Cell::new(&change(entry)),
+            Cell::new(&format_change(entry)),
         ]
     });
     columns(&head, rows.collect(), style.is_colored)
 }
 
-/// What changed, in one line: `address: "old" → "new"`.
-fn change(entry: &Value) -> String {
-    const LONGEST: usize = 100;
+/// Formats the changed fields on one line: `address: "old" → "new"`.
+fn format_change(entry: &Value) -> String {
+    const CHARS_MAX: usize = 100;
     let nothing = Map::new();
     let part = |name: &str| entry[name].as_object().unwrap_or(&nothing);
     let (before, after) = (part("before"), part("after"));
@@ -134,7 +134,7 @@ fn change(entry: &Value) -> String {
             (before, after) => format!("{name}: {} → {}", shown(before), shown(after)),
         });
     let line = changes.collect::<Vec<_>>().join(", ");
-    match line.char_indices().nth(LONGEST) {
+    match line.char_indices().nth(CHARS_MAX) {
         Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),
         None => line,
     }

@@ -1,4 +1,4 @@
-//! One request, one answer.
+//! HTTP client for the API.
 
 use std::{net::IpAddr, path::Path, time::Duration};
 
@@ -24,30 +24,30 @@ use umbel_core::{
 };
 
 use super::{
-    connection::{Connection, Kept, Proof, Target},
-    failure::Failure,
+    connection::{Connection, Credentials, SavedContext, Target},
+    failure::CommandError,
 };
 
-/// Longer than the server takes at most.
-const PATIENCE: Duration = Duration::from_secs(35);
+/// Longer than the server's own response timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
 /// A page of a thousand large devices has a few MiB.
-const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The cookie of a session.
+/// Prefix of the session cookie.
 const COOKIE: &str = "__Host-umbel=";
 
-/// An answer; the body is null if it is not JSON.
+/// An HTTP response. `body` is null if the response is not JSON.
 #[derive(Debug)]
 pub struct Reply {
     /// The HTTP status code.
     pub status: u16,
     /// The parsed JSON body.
     pub body: Value,
-    /// The secret of a session that began.
+    /// Session secret from `Set-Cookie`.
     pub(super) session: Option<String>,
-    /// When to ask again, if the server says so.
+    /// Value of the `Retry-After` header.
     pub(super) retry_after: Option<Duration>,
-    /// The body as it came.
+    /// The raw body.
     text: Bytes,
 }
 
@@ -55,16 +55,16 @@ pub struct Reply {
 pub struct Client {
     server: String,
     pool: Pool<HttpsConnector<HttpConnector>, Full<Bytes>>,
-    /// What says who asks.
-    proof: Mutex<Proof>,
-    /// Where a session keeps its secret when it gets another one.
-    kept: Option<Kept>,
-    /// Whether the machine's own key is the proof; looked for once, when it may be needed.
+    /// Credentials sent with each request.
+    proof: Mutex<Credentials>,
+    /// The saved context to update when the session secret rotates.
+    kept: Option<SavedContext>,
+    /// Whether the machine key is used as the credential. Looked up once, on first need.
     has_key: OnceCell<bool>,
 }
 
-/// One request, which may have to be sent twice.
-struct Ask {
+/// A buffered request that can be sent twice.
+struct PreparedRequest {
     method: Method,
     uri: String,
     content_type: Option<&'static str>,
@@ -75,18 +75,18 @@ struct Ask {
 
 impl Client {
     /// Creates a client without credentials, for a node on this machine.
-    pub fn new(server: &str) -> Result<Self, Failure> {
-        Self::to(&Target::plain(server))
+    pub fn new(server: &str) -> Result<Self, CommandError> {
+        Self::for_target(&Target::anonymous(server))
     }
 
     /// Creates a client from the command-line arguments and the saved context.
-    pub fn of(said: &Connection) -> Result<Self, Failure> {
-        Self::to(&Target::of(said)?)
+    pub fn from_args(said: &Connection) -> Result<Self, CommandError> {
+        Self::for_target(&Target::resolve(said)?)
     }
 
-    /// Of somebody who says who they are.
-    pub(super) fn to(target: &Target) -> Result<Self, Failure> {
-        // HOST:PORT is what people type at night.
+    /// Creates a client with the target's credentials.
+    pub(super) fn for_target(target: &Target) -> Result<Self, CommandError> {
+        // Accept `HOST:PORT` without a scheme.
         let server = target.server.trim_end_matches('/');
         let scheme = if target.server.contains("://") {
             ""
@@ -96,21 +96,21 @@ impl Client {
         let server = format!("{scheme}{server}");
         let uri: Uri = server
             .parse()
-            .map_err(|error| Failure::Usage(format!("--server {server}: {error}")))?;
+            .map_err(|error| CommandError::Usage(format!("--server {server}: {error}")))?;
         let is_secure = uri.scheme_str() == Some("https");
         if !(is_secure || uri.scheme_str() == Some("http")) || uri.path().len() > 1 {
             let detail = "must be https://HOST:PORT, or http://HOST:PORT on the node's machine";
-            return Err(Failure::Usage(format!("--server {server}: {detail}")));
+            return Err(CommandError::Usage(format!("--server {server}: {detail}")));
         }
-        if !is_secure && !is_near(&uri) && target.proof != Proof::Nothing {
+        if !is_secure && !is_loopback(&uri) && target.proof != Credentials::Anonymous {
             let detail = "a token or a session would be sent in clear; use https://HOST:8444";
-            return Err(Failure::Usage(format!("--server {server}: {detail}")));
+            return Err(CommandError::Usage(format!("--server {server}: {detail}")));
         }
         let mut connector = HttpConnector::new();
         connector.set_connect_timeout(Some(Duration::from_secs(5)));
         connector.enforce_http(false);
         let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(trust(target.ca.as_deref(), is_secure)?)
+            .with_tls_config(tls_config(target.ca.as_deref(), is_secure)?)
             .https_or_http()
             .enable_http1()
             .wrap_connector(connector);
@@ -123,12 +123,12 @@ impl Client {
         })
     }
 
-    /// Reads; anything but a success is a failure.
+    /// Sends a GET. A status other than 2xx is an error.
     pub async fn get(
         &self,
         path: &[&str],
         query: &[(&'static str, String)],
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, CommandError> {
         self.send(Method::GET, path, query, None, None).await
     }
 
@@ -137,15 +137,16 @@ impl Client {
         &self,
         path: &[&str],
         query: &[(&'static str, String)],
-    ) -> Result<Json, Failure> {
-        let reply = self.ask(Method::GET, path, query, None, None).await?;
+    ) -> Result<Json, CommandError> {
+        let reply = self.request(Method::GET, path, query, None, None).await?;
         if !(200..300).contains(&reply.status) {
-            return Err(Failure::of_answer(reply.status, &reply.body));
+            return Err(CommandError::from_response(reply.status, &reply.body));
         }
-        read_json(&reply.text).map_err(|error| self.no_answer(format!("invalid response: {error}")))
+        read_json(&reply.text)
+            .map_err(|error| self.no_response(format!("invalid response: {error}")))
     }
 
-    /// Asks; anything but a success is a failure.
+    /// Sends a request. A status other than 2xx is an error.
     pub async fn send(
         &self,
         method: Method,
@@ -153,31 +154,31 @@ impl Client {
         query: &[(&'static str, String)],
         body: Option<String>,
         if_version: Option<u64>,
-    ) -> Result<Value, Failure> {
-        let reply = self.ask(method, path, query, body, if_version).await?;
+    ) -> Result<Value, CommandError> {
+        let reply = self.request(method, path, query, body, if_version).await?;
         if (200..300).contains(&reply.status) {
             Ok(reply.body)
         } else {
-            Err(Failure::of_answer(reply.status, &reply.body))
+            Err(CommandError::from_response(reply.status, &reply.body))
         }
     }
 
-    /// Asks and gives back whatever is answered.
-    pub async fn ask(
+    /// Sends a request and returns the response, whatever its status.
+    pub async fn request(
         &self,
         method: Method,
         path: &[&str],
         query: &[(&'static str, String)],
         body: Option<String>,
         if_version: Option<u64>,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Reply, CommandError> {
         let content_type = if method == Method::PATCH {
             "application/merge-patch+json"
         } else {
             "application/json"
         };
         self.check_secret(&method, path)?;
-        let ask = Ask {
+        let ask = PreparedRequest {
             method,
             uri: self.uri(path, query),
             content_type: body.is_some().then_some(content_type),
@@ -188,8 +189,8 @@ impl Client {
     }
 
     /// Sends a PUT that gets 412 if the object exists.
-    pub(super) async fn put_new(&self, path: &[&str], body: String) -> Result<Reply, Failure> {
-        let ask = Ask {
+    pub(super) async fn put_new(&self, path: &[&str], body: String) -> Result<Reply, CommandError> {
+        let ask = PreparedRequest {
             method: Method::PUT,
             uri: self.uri(path, &[]),
             content_type: Some("application/json"),
@@ -201,29 +202,31 @@ impl Client {
 
     /// Whether the server has a loopback address.
     pub(super) fn is_local(&self) -> bool {
-        self.server.parse::<Uri>().is_ok_and(|uri| is_near(&uri))
+        self.server
+            .parse::<Uri>()
+            .is_ok_and(|uri| is_loopback(&uri))
     }
 
-    async fn exchange(&self, ask: &Ask) -> Result<Reply, Failure> {
+    async fn exchange(&self, ask: &PreparedRequest) -> Result<Reply, CommandError> {
         let whole = async {
-            let response = self.respond(ask).await?;
+            let response = self.send_authenticated(ask).await?;
             self.read(response).await
         };
-        match timeout(PATIENCE, Box::pin(whole)).await {
+        match timeout(REQUEST_TIMEOUT, Box::pin(whole)).await {
             Ok(reply) => reply,
-            Err(_elapsed) => Err(self.no_answer("no answer in time")),
+            Err(_elapsed) => Err(self.no_response("no answer in time")),
         }
     }
 
-    /// Passwords and keys do not travel in clear.
-    fn check_secret(&self, method: &Method, path: &[&str]) -> Result<(), Failure> {
+    /// Refuses to send passwords and keys to a remote server in plaintext.
+    fn check_secret(&self, method: &Method, path: &[&str]) -> Result<(), CommandError> {
         let about = path.get(2).copied().unwrap_or_default();
         let is_secret = ["login", "me", "users", "authorities", "site-links"].contains(&about);
         let uri: Option<Uri> = self.server.parse().ok();
-        let is_open = uri.is_some_and(|uri| uri.scheme_str() == Some("http") && !is_near(&uri));
+        let is_open = uri.is_some_and(|uri| uri.scheme_str() == Some("http") && !is_loopback(&uri));
         if is_open && is_secret && !method.is_safe() {
             let detail = "a password or a key would be sent in clear; use https://HOST:8444";
-            return Err(Failure::Usage(format!(
+            return Err(CommandError::Usage(format!(
                 "--server {}: {detail}",
                 self.server
             )));
@@ -231,42 +234,49 @@ impl Client {
         Ok(())
     }
 
-    /// Reads an answer that may be long, piece by piece, however long it takes.
-    pub async fn stream(&self, path: &[&str], body: Option<String>) -> Result<Incoming, Failure> {
-        let mut ask = self.look(path);
+    /// Returns the response body as a stream. Reading the body has no timeout.
+    pub async fn stream(
+        &self,
+        path: &[&str],
+        body: Option<String>,
+    ) -> Result<Incoming, CommandError> {
+        let mut ask = self.prepare_get(path);
         if let Some(body) = body {
             ask.method = Method::POST;
             ask.content_type = Some("application/json");
             ask.body = body.into();
         }
         // A refused first attempt would be recorded in the audit log.
-        self.has_key.get_or_init(|| self.finds_key()).await;
-        Ok(self.begin(&ask).await?.into_body())
+        self.has_key.get_or_init(|| self.load_machine_key()).await;
+        Ok(self.start_stream(&ask).await?.into_body())
     }
 
-    /// The same with a query, and with the head of the answer.
+    /// Sends a GET with a query and returns the streaming response with its headers.
     pub(super) async fn download(
         &self,
         path: &[&str],
         query: &[(&'static str, String)],
-    ) -> Result<Response<Incoming>, Failure> {
-        let mut ask = self.look(path);
+    ) -> Result<Response<Incoming>, CommandError> {
+        let mut ask = self.prepare_get(path);
         ask.uri = self.uri(path, query);
-        self.begin(&ask).await
+        self.start_stream(&ask).await
     }
 
-    async fn begin(&self, ask: &Ask) -> Result<Response<Incoming>, Failure> {
-        let answer = timeout(PATIENCE, self.respond(ask)).await;
-        let response = answer.map_err(|_elapsed| self.no_answer("no answer in time"))??;
+    async fn start_stream(
+        &self,
+        ask: &PreparedRequest,
+    ) -> Result<Response<Incoming>, CommandError> {
+        let answer = timeout(REQUEST_TIMEOUT, self.send_authenticated(ask)).await;
+        let response = answer.map_err(|_elapsed| self.no_response("no answer in time"))??;
         if response.status().as_u16() == 200 {
             return Ok(response);
         }
         let reply = self.read(response).await?;
-        Err(Failure::of_answer(reply.status, &reply.body))
+        Err(CommandError::from_response(reply.status, &reply.body))
     }
 
-    fn look(&self, path: &[&str]) -> Ask {
-        Ask {
+    fn prepare_get(&self, path: &[&str]) -> PreparedRequest {
+        PreparedRequest {
             method: Method::GET,
             uri: self.uri(path, &[]),
             content_type: None,
@@ -275,23 +285,26 @@ impl Client {
         }
     }
 
-    /// Sends a request, with the machine's own key if that may be needed: at once for a change, because a refused try of one
-    /// stands in the audit log; else when it turns out to be missing.
-    async fn respond(&self, ask: &Ask) -> Result<Response<Incoming>, Failure> {
-        let takes_key = async || *self.has_key.get_or_init(|| self.finds_key()).await;
+    /// Sends a request, with the machine key if needed. A write looks up the key first, because a
+    /// denied write would be audited. A read retries with the key after a 401 or 403.
+    async fn send_authenticated(
+        &self,
+        ask: &PreparedRequest,
+    ) -> Result<Response<Incoming>, CommandError> {
+        let takes_key = async || *self.has_key.get_or_init(|| self.load_machine_key()).await;
         let is_change = !ask.method.is_safe();
         if is_change {
             takes_key().await;
         }
-        let response = self.once(ask).await?;
+        let response = self.send_once(ask).await?;
         let is_refused = matches!(response.status().as_u16(), 401 | 403);
         if is_refused && !is_change && takes_key().await {
-            return self.once(ask).await;
+            return self.send_once(ask).await;
         }
         Ok(response)
     }
 
-    async fn once(&self, ask: &Ask) -> Result<Response<Incoming>, Failure> {
+    async fn send_once(&self, ask: &PreparedRequest) -> Result<Response<Incoming>, CommandError> {
         let mut request = Request::builder().method(&ask.method).uri(&ask.uri);
         if let Some(content_type) = ask.content_type {
             request = request.header(header::CONTENT_TYPE, content_type);
@@ -301,11 +314,11 @@ impl Client {
         }
         let proof = self.proof.lock().clone();
         match &proof {
-            Proof::Nothing => {},
-            Proof::Token(token) => {
+            Credentials::Anonymous => {},
+            Credentials::Token(token) => {
                 request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
             },
-            Proof::Session { secret, csrf } => {
+            Credentials::Session { secret, csrf } => {
                 request = request
                     .header(header::COOKIE, format!("{COOKIE}{secret}"))
                     .header("x-csrf-token", csrf);
@@ -313,33 +326,37 @@ impl Client {
         }
         let request = request
             .body(Full::new(ask.body.clone()))
-            .map_err(|error| Failure::Usage(error.to_string()))?;
+            .map_err(|error| CommandError::Usage(error.to_string()))?;
         let response = self.pool.request(request).await;
-        let response = response.map_err(|error| self.unreached(&causes(&error)))?;
-        self.renew(&response);
+        let response = response.map_err(|error| self.connect_error(&root_cause(&error)))?;
+        self.update_session(&response);
         Ok(response)
     }
 
-    /// A session gets another secret from time to time, and the old one ends.
-    fn renew(&self, response: &Response<Incoming>) {
-        let Some(fresh) = session(response) else {
+    /// Stores a rotated session secret, because the old one expires.
+    fn update_session(&self, response: &Response<Incoming>) {
+        let Some(fresh) = session_secret(response) else {
             return;
         };
         let mut proof = self.proof.lock();
-        if let Proof::Session { secret, .. } = &mut *proof {
+        if let Credentials::Session { secret, .. } = &mut *proof {
             secret.clone_from(&fresh);
             if let Some(kept) = &self.kept {
-                kept.renew(fresh);
+                kept.save_session(fresh);
             }
         }
     }
 
-    /// Whoever may read the data folder of a node is its user, and the node says where the key to prove it lies.
-    async fn finds_key(&self) -> bool {
-        if !self.is_local() || *self.proof.lock() != Proof::Nothing {
+    /// Loads the machine key from the file that a local node names. Read access to the node's data
+    /// directory authenticates the user.
+    async fn load_machine_key(&self) -> bool {
+        if !self.is_local() || *self.proof.lock() != Credentials::Anonymous {
             return false;
         }
-        let me = match self.once(&self.look(&["api", "v1", "me"])).await {
+        let me = match self
+            .send_once(&self.prepare_get(&["api", "v1", "me"]))
+            .await
+        {
             Ok(response) => self.read(response).await,
             Err(failure) => Err(failure),
         };
@@ -347,22 +364,23 @@ impl Client {
             .ok()
             .and_then(|me| Some(me.body.get("key_file")?.as_str()?.to_owned()));
         let key = file.and_then(|file| std::fs::read_to_string(file).ok());
-        // Whoever listens there names the file: nothing else that this user can read is sent.
-        let key = key.filter(|key| secret::read(key.trim()) == Some(Purpose::Machine));
+        // Any process on that port could name any file, so send the content only if it is a machine
+        // key.
+        let key = key.filter(|key| secret::parse_purpose(key.trim()) == Some(Purpose::Machine));
         let Some(key) = key else { return false };
-        *self.proof.lock() = Proof::Token(key.trim().to_owned());
+        *self.proof.lock() = Credentials::Token(key.trim().to_owned());
         true
     }
 
-    async fn read(&self, response: Response<Incoming>) -> Result<Reply, Failure> {
+    async fn read(&self, response: Response<Incoming>) -> Result<Reply, CommandError> {
         let status = response.status().as_u16();
-        let session = session(&response);
+        let session = session_secret(&response);
         let wait = response.headers().get(header::RETRY_AFTER);
         let wait = wait.and_then(|wait| wait.to_str().ok()?.parse().ok());
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX)
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
             .await
-            .map_err(|error| self.no_answer(error.to_string()))?
+            .map_err(|error| self.no_response(error.to_string()))?
             .to_bytes();
         Ok(Reply {
             status,
@@ -388,30 +406,30 @@ impl Client {
         uri
     }
 
-    fn unreached(&self, detail: &str) -> Failure {
+    fn connect_error(&self, detail: &str) -> CommandError {
         if detail.contains("UnknownIssuer") {
             let cure =
                 "its certificate is not signed by a trusted CA; specify the CA with --ca FILE";
-            return Failure::Usage(format!("{}: {cure}", self.server));
+            return CommandError::Usage(format!("{}: {cure}", self.server));
         }
-        // What rustls says of certificates, the server's or one that it asks for.
+        // A rustls error about the server certificate or a required client certificate.
         if detail.contains("certificate") || detail.contains("received fatal alert") {
             let cure = "the server's certificate cannot be used, or this port requires a client certificate, as the device port does";
-            return Failure::Usage(format!("{}: {detail}: {cure}", self.server));
+            return CommandError::Usage(format!("{}: {detail}: {cure}", self.server));
         }
-        self.no_answer(detail)
+        self.no_response(detail)
     }
 
-    fn no_answer(&self, detail: impl Into<String>) -> Failure {
-        Failure::NoAnswer {
+    fn no_response(&self, detail: impl Into<String>) -> CommandError {
+        CommandError::NoResponse {
             server: self.server.clone(),
             detail: detail.into(),
         }
     }
 }
 
-/// The secret of a session, if an answer gives one.
-fn session(response: &Response<Incoming>) -> Option<String> {
+/// Extracts the session secret from `Set-Cookie`.
+fn session_secret(response: &Response<Incoming>) -> Option<String> {
     let cookies = response.headers().get_all(header::SET_COOKIE).into_iter();
     let mut cookies = cookies.filter_map(|cookie| cookie.to_str().ok()?.strip_prefix(COOKIE));
     let secret = cookies.next()?.split(';').next()?;
@@ -419,15 +437,15 @@ fn session(response: &Response<Incoming>) -> Option<String> {
 }
 
 /// Whether a server is on this machine.
-pub(super) fn is_near(uri: &Uri) -> bool {
+pub(super) fn is_loopback(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Who may have signed the server's certificate: an authority of ours, or those that the system trusts.
-fn trust(ca: Option<&Path>, is_secure: bool) -> Result<ClientConfig, Failure> {
-    let usage = |error: &dyn std::fmt::Display| Failure::Usage(format!("--ca: {error}"));
+/// Builds a TLS configuration that trusts `ca`, or else the system roots.
+fn tls_config(ca: Option<&Path>, is_secure: bool) -> Result<ClientConfig, CommandError> {
+    let usage = |error: &dyn std::fmt::Display| CommandError::Usage(format!("--ca: {error}"));
     let mut roots = RootCertStore::empty();
     if let Some(ca) = ca {
         for certificate in umbel_pki::load_certificates(ca).map_err(|error| usage(&error))? {
@@ -442,13 +460,13 @@ fn trust(ca: Option<&Path>, is_secure: bool) -> Result<ClientConfig, Failure> {
     Ok(config.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// JSON of people or of a server, with every digit of its numbers.
+/// Parses JSON from a user or a server without losing numeric precision.
 pub(super) fn read_json(text: &[u8]) -> Result<Json, JsonError> {
     let limits = JsonLimits {
         // `-o yaml` converts a list that spans many responses.
-        bytes: ANSWER_BYTES_MAX.max(text.len()),
-        nodes: ANSWER_BYTES_MAX.max(text.len()),
-        key_bytes: ANSWER_BYTES_MAX,
+        bytes: RESPONSE_BYTES_MAX.max(text.len()),
+        nodes: RESPONSE_BYTES_MAX.max(text.len()),
+        key_bytes: RESPONSE_BYTES_MAX,
         depth: json::DEPTH_MAX,
         wide_numbers: true,
         repeated_keys: false,
@@ -472,8 +490,8 @@ fn escape(text: &str, out: &mut String) {
     }
 }
 
-/// The innermost cause says what people can act on: "connection refused", not "client error".
-fn causes(error: &dyn std::error::Error) -> String {
+/// Returns the innermost error, which users can act on: "connection refused", not "client error".
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;
@@ -513,9 +531,9 @@ mod tests {
     #[test]
     fn a_secret_is_not_sent_in_clear() {
         let with_token = |server: &str| {
-            let mut target = Target::plain(server);
-            target.proof = Proof::Token("umbel_pat_x".to_owned());
-            Client::to(&target).map(drop)
+            let mut target = Target::anonymous(server);
+            target.proof = Credentials::Token("umbel_pat_x".to_owned());
+            Client::for_target(&target).map(drop)
         };
         assert!(with_token("http://fleet.example:8080").is_err());
         assert!(with_token("https://fleet.example:8444").is_ok());

@@ -4,13 +4,12 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{
-    Printed,
+    CommandOutput,
     client::{Client, Method},
-    failure::Failure,
-    noted,
+    failure::CommandError,
     pagination::Page,
-    print,
     show::{self, Style, cell, items},
+    stderr_output, stdout_output,
     table::{Cell, Color, columns},
 };
 
@@ -45,7 +44,7 @@ pub(super) async fn run(
     client: &Client,
     command: ClientCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         ClientCommand::List(page) => {
             let listed = page
@@ -59,8 +58,8 @@ pub(super) async fn run(
                 .get(&["api", "v1", "clients", &id, "subscriptions"], &[])
                 .await?;
             let both = json!({ "client": found, "subscriptions": filters.get("items") });
-            Ok(print(style.value(&both, |_, style| {
-                let filters = show::members(
+            Ok(stdout_output(style.render(&both, |_, style| {
+                let filters = show::field_table(
                     &filters,
                     &[("SUBSCRIPTION", "filter"), ("QOS", "qos")],
                     style,
@@ -77,7 +76,7 @@ pub(super) async fn run(
             client
                 .send(Method::DELETE, &path, &query, None, None)
                 .await?;
-            Ok(noted(format!("disconnected {}\n", args.id)))
+            Ok(stderr_output(format!("disconnected {}\n", args.id)))
         },
     }
 }

@@ -5,16 +5,16 @@ use serde_json::{Map, Value, json};
 use umbel_core::{catalog::Kind, json::escape_token};
 
 use super::{
-    Printed, catalog,
+    CommandOutput, catalog,
     client::{Client, Method},
-    failure::Failure,
-    noted, print,
+    failure::CommandError,
     show::{Style, cell, items, text},
+    stderr_output, stdout_output,
     table::{Cell, Color, columns, pairs},
 };
 
-/// What the API adds to what a device should run.
-const ADDED: [&str; 4] = ["config_version", "updated_at", "origin", "reported"];
+/// Fields that the API adds to the desired configuration.
+const METADATA_FIELDS: [&str; 4] = ["config_version", "updated_at", "origin", "reported"];
 
 /// Subcommands of `umbel ctl configuration`.
 #[derive(Clone, Debug, Subcommand)]
@@ -55,7 +55,7 @@ pub(super) async fn run(
     client: &Client,
     command: ConfigurationCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         ConfigurationCommand::Resource(verb) => {
             catalog::run(client, Kind::Configuration, verb, style).await
@@ -70,12 +70,12 @@ pub(super) async fn run(
                     let known = all.as_object().into_iter().flat_map(Map::keys);
                     let known: Vec<_> = known.map(String::as_str).collect();
                     let known = known.join(", ");
-                    Failure::Usage(format!(
+                    CommandError::Usage(format!(
                         "{name} has no version {version}; there are {known}"
                     ))
                 })
             };
-            Ok(print(catalog::compared(&of(&old)?, &of(&new)?)?))
+            Ok(stdout_output(catalog::diff_values(&of(&old)?, &of(&new)?)?))
         },
         ConfigurationCommand::Version(VersionCommand::Activate { name, version }) => {
             let write = catalog::Write {
@@ -86,7 +86,7 @@ pub(super) async fn run(
                 revision: None,
             };
             write.send(client, style).await?;
-            Ok(noted(format!("devices of {name} get {version}\n")))
+            Ok(stderr_output(format!("devices of {name} get {version}\n")))
         },
         ConfigurationCommand::Status {
             device: Some(device),
@@ -94,18 +94,18 @@ pub(super) async fn run(
             let path = ["api", "v1", "devices", &device, "config"];
             let query = [("origin", "true".to_owned())];
             let found = client.get(&path, &query).await?;
-            Ok(print(style.value(&found, of_device)))
+            Ok(stdout_output(style.render(&found, show_device)))
         },
         ConfigurationCommand::Status { device: None } => {
             let path = ["api", "v1", "cluster", "configurations"];
             let found = client.get(&path, &[]).await?;
-            Ok(print(style.value(&found, progress)))
+            Ok(stdout_output(style.render(&found, progress)))
         },
     }
 }
 
-/// What a device should run beside what it has.
-fn of_device(found: &Value, style: Style) -> String {
+/// Formats a device's desired and reported configuration side by side.
+fn show_device(found: &Value, style: Style) -> String {
     let reported = &found["reported"];
     let (wanted, runs) = (cell(found, "config_version"), cell(reported, "version"));
     let is_there = found["config_version"] == reported["version"];
@@ -129,12 +129,13 @@ fn of_device(found: &Value, style: Style) -> String {
             .iter()
             .map(|(place, origin)| (place.clone(), text(origin)))
             .collect(),
-        // Somebody else made it, or it is what the device had before.
+        // No origins: another writer set the document, or it is the device's previous
+        // configuration.
         None => found
             .as_object()
             .into_iter()
             .flat_map(Map::keys)
-            .filter(|name| !ADDED.contains(&name.as_str()))
+            .filter(|name| !METADATA_FIELDS.contains(&name.as_str()))
             .map(|name| (format!("/{}", escape_token(name)), String::new()))
             .collect(),
     };
@@ -181,13 +182,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_is_shown_with_who_says_what_and_what_it_has() {
+    fn device_status_shows_desired_reported_and_origin() {
         let found = json!({
             "config_version": "v2.3", "updated_at": "2026-12-24T08:00:00Z", "a": {"b/c": 1}, "d": "x",
             "origin": {"/a/b~1c": "cameras v2.3", "/d": "device"},
             "reported": {"version": "v2.2", "a": {"b/c": 2}}
         });
-        let shown = of_device(&found, Style::default());
+        let shown = show_device(&found, Style::default());
         let lines: Vec<Vec<_>> = shown
             .lines()
             .map(|line| line.split_whitespace().collect())

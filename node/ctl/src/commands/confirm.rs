@@ -2,25 +2,25 @@
 
 use std::io::{Write as _, stderr, stdin};
 
-use super::{failure::Failure, show::Style};
-use crate::terminal::plain_lines;
+use super::{failure::CommandError, show::Style};
+use crate::terminal::escape_lines;
 
 /// States what is about to happen, and fails unless the user agrees.
-pub(super) fn confirm(style: Style, effect: &str) -> Result<(), Failure> {
+pub(super) fn confirm(style: Style, effect: &str) -> Result<(), CommandError> {
     if !style.confirms {
         return Ok(());
     }
     drop(write!(
         stderr(),
         "{}\nContinue? [y/N] ",
-        plain_lines(effect)
+        escape_lines(effect)
     ));
     let mut answer = String::new();
     let is_read = stdin().read_line(&mut answer).is_ok();
     if is_read && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
         Ok(())
     } else {
-        Err(Failure::Canceled)
+        Err(CommandError::Canceled)
     }
 }
 

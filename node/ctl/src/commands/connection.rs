@@ -1,4 +1,5 @@
-//! Which node is asked, and as whom. Contexts are servers with a proof, kept in a file that nobody else reads.
+//! Selects the server and the credentials. A context is a server with credentials, saved in a file
+//! that only its owner can read.
 
 use std::{
     collections::BTreeMap,
@@ -11,10 +12,10 @@ use std::{
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::failure::Failure;
+use super::failure::CommandError;
 
-/// Where a node of this machine is asked, if nobody says anything else.
-const LOCAL: &str = "http://127.0.0.1:8080";
+/// Default server: the node on this machine.
+const DEFAULT_SERVER: &str = "http://127.0.0.1:8080";
 
 /// Help heading of the options that subcommands inherit.
 pub(super) const GLOBAL_OPTIONS: &str = "Global options";
@@ -37,50 +38,50 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// The token. An empty variable is how some shells unset one.
+    /// Returns the token. An empty value counts as unset, because some shells unset variables that
+    /// way.
     pub(super) fn token(&self) -> Option<&str> {
-        // A file that was read into a variable may have left its line end.
+        // A token read from a file may end with a newline.
         let token = self.token.as_deref().map(str::trim);
         token.filter(|token| !token.is_empty())
     }
 }
 
-/// Who is asked, and what says who asks.
+/// A server and the credentials for it.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(super) server: String,
     pub(super) ca: Option<PathBuf>,
-    pub(super) proof: Proof,
-    pub(super) kept: Option<Kept>,
+    pub(super) proof: Credentials,
+    pub(super) kept: Option<SavedContext>,
 }
 
-/// What says who asks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Proof {
-    Nothing,
+pub(super) enum Credentials {
+    Anonymous,
     Token(String),
     Session { secret: String, csrf: String },
 }
 
-/// A context of a file.
+/// Location of a saved context.
 #[derive(Clone, Debug)]
-pub(super) struct Kept {
+pub(super) struct SavedContext {
     file: PathBuf,
     name: String,
 }
 
-/// The file of contexts.
+/// Contents of the contexts file.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Contexts {
-    /// The one that is used if nobody names a server.
+    /// The context used when no server is specified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) current: Option<String>,
     #[serde(default)]
     pub(super) context: BTreeMap<String, Context>,
 }
 
-/// A server, and who one is there.
+/// A saved server and its credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Context {
@@ -98,39 +99,40 @@ pub(super) struct Context {
 }
 
 impl Target {
-    /// A node of this machine.
-    pub(super) fn plain(server: &str) -> Self {
+    /// Creates a target without credentials.
+    pub(super) fn anonymous(server: &str) -> Self {
         Self {
             server: server.to_owned(),
             ca: None,
-            proof: Proof::Nothing,
+            proof: Credentials::Anonymous,
             kept: None,
         }
     }
 
-    /// What the arguments say, filled in from the context in use, or from the one of the server that they name.
-    pub(super) fn of(said: &Connection) -> Result<Self, Failure> {
-        let file = file(said)?;
+    /// Resolves the arguments. Defaults come from the context of the named server, or from the
+    /// current context if none is named.
+    pub(super) fn resolve(said: &Connection) -> Result<Self, CommandError> {
+        let file = contexts_path(said)?;
         let contexts = Contexts::read(&file)?;
         let found = match &said.server {
-            Some(server) => contexts.at(server),
+            Some(server) => contexts.for_server(server),
             None => contexts
                 .current
                 .as_deref()
                 .and_then(|name| contexts.named(name)),
         };
-        let mut target = Self::plain(said.server.as_deref().unwrap_or(LOCAL));
+        let mut target = Self::anonymous(said.server.as_deref().unwrap_or(DEFAULT_SERVER));
         if let Some((name, context)) = found {
             target.server.clone_from(&context.url);
             target.ca.clone_from(&context.ca);
-            target.proof = context.proof();
-            target.kept = Some(Kept {
+            target.proof = context.credentials();
+            target.kept = Some(SavedContext {
                 file,
                 name: name.clone(),
             });
         }
         if let Some(token) = said.token() {
-            target.proof = Proof::Token(token.to_owned());
+            target.proof = Credentials::Token(token.to_owned());
         }
         if said.ca.is_some() {
             target.ca.clone_from(&said.ca);
@@ -139,31 +141,31 @@ impl Target {
     }
 }
 
-/// Where contexts are kept.
-pub(super) fn file(said: &Connection) -> Result<PathBuf, Failure> {
+/// Returns the path of the contexts file.
+pub(super) fn contexts_path(said: &Connection) -> Result<PathBuf, CommandError> {
     let usual = || std::env::home_dir().map(|home| home.join(".config/umbel/contexts.toml"));
     let file = said.contexts.clone().or_else(usual);
     file.ok_or_else(|| {
-        Failure::Usage("there is no home directory: specify a file with --contexts".to_owned())
+        CommandError::Usage("there is no home directory: specify a file with --contexts".to_owned())
     })
 }
 
 impl Context {
-    fn proof(&self) -> Proof {
+    fn credentials(&self) -> Credentials {
         match (&self.token, &self.session) {
-            (Some(token), _) => Proof::Token(token.clone()),
-            (None, Some(secret)) => Proof::Session {
+            (Some(token), _) => Credentials::Token(token.clone()),
+            (None, Some(secret)) => Credentials::Session {
                 secret: secret.clone(),
                 csrf: self.csrf.clone().unwrap_or_default(),
             },
-            (None, None) => Proof::Nothing,
+            (None, None) => Credentials::Anonymous,
         }
     }
 }
 
 impl Contexts {
-    /// Reads the file; none is the same as an empty one.
-    pub(super) fn read(file: &Path) -> Result<Self, Failure> {
+    /// Reads the file. A missing file counts as empty.
+    pub(super) fn read(file: &Path) -> Result<Self, CommandError> {
         let text = match fs::read_to_string(file) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -174,8 +176,9 @@ impl Contexts {
         toml::from_str(&text).map_err(|error| failed(file, &error.message()))
     }
 
-    /// Writes the file for its owner alone. It is whole at any moment: another command may read it.
-    pub(super) fn write(&self, file: &Path) -> Result<(), Failure> {
+    /// Writes the file with mode 0600. The write is atomic, because another command may be reading
+    /// it.
+    pub(super) fn write(&self, file: &Path) -> Result<(), CommandError> {
         let text = toml::to_string(self).map_err(|error| failed(file, &error))?;
         let write = || {
             if let Some(folder) = file.parent() {
@@ -194,8 +197,8 @@ impl Contexts {
         self.context.get_key_value(name)
     }
 
-    /// The context of a server: the one in use, if it is one of several.
-    fn at(&self, server: &str) -> Option<(&String, &Context)> {
+    /// Finds the context of a server. The current context wins if several match.
+    fn for_server(&self, server: &str) -> Option<(&String, &Context)> {
         let same =
             |context: &Context| context.url.trim_end_matches('/') == server.trim_end_matches('/');
         let current = self.current.as_deref().and_then(|name| self.named(name));
@@ -204,9 +207,9 @@ impl Contexts {
     }
 }
 
-impl Kept {
-    /// Keeps the next secret of a session. If that fails the next command says that the session has ended.
-    pub(super) fn renew(&self, secret: String) {
+impl SavedContext {
+    /// Saves a rotated session secret. If this fails, the next command reports an expired session.
+    pub(super) fn save_session(&self, secret: String) {
         let renewed = Contexts::read(&self.file).and_then(|mut contexts| {
             if let Some(context) = contexts.context.get_mut(&self.name) {
                 context.session = Some(secret);
@@ -219,8 +222,8 @@ impl Kept {
     }
 }
 
-fn failed(file: &Path, error: &dyn std::fmt::Display) -> Failure {
-    Failure::Usage(format!("{}: {error}", file.display()))
+fn failed(file: &Path, error: &dyn std::fmt::Display) -> CommandError {
+    CommandError::Usage(format!("{}: {error}", file.display()))
 }
 
 #[cfg(test)]
@@ -230,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_context_fills_in_what_the_arguments_leave_open() {
+    fn context_supplies_defaults_for_arguments() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("umbel/contexts.toml");
         let context = |url: &str, token: &str| Context {
@@ -256,10 +259,10 @@ mod tests {
                 ca: None,
                 contexts: Some(file.clone()),
             };
-            let target = Target::of(&said).expect("a target");
+            let target = Target::resolve(&said).expect("a target");
             (target.server, target.proof)
         };
-        let token = |token: &str| Proof::Token(token.to_owned());
+        let token = |token: &str| Credentials::Token(token.to_owned());
         for (server, given, expected, proof) in [
             (None, None, "https://hq:8444", token("of-hq")),
             (None, Some("mine"), "https://hq:8444", token("mine")),
@@ -269,12 +272,12 @@ mod tests {
                 "https://lab:8444",
                 token("of-lab"),
             ),
-            // What belongs to one server is never shown to another.
+            // Credentials for one server are never sent to another.
             (
                 Some("https://else:8444"),
                 None,
                 "https://else:8444",
-                Proof::Nothing,
+                Credentials::Anonymous,
             ),
         ] {
             assert_eq!(said(server, given), (expected.to_owned(), proof));

@@ -10,23 +10,24 @@ use serde_json::{Map, Value, json};
 use umbel_core::controllers::{Import, Mac, Table};
 
 use super::{
-    Output, Printed,
+    CommandOutput, Output,
     catalog::files,
     client::{Client, Method},
     download::copy_out,
-    failure::Failure,
-    list, noted, print,
+    failure::CommandError,
+    list,
     show::{Style, cell, items, text},
+    stderr_output, stdout_output,
     table::{Cell, columns},
     yaml,
 };
 use crate::{output, progress::Progress};
 
 const METADATA: [&str; 3] = ["api", "v1", "controller-metadata"];
-/// Of one request: a node that has much else to do is through with them in seconds.
+/// Rows per request. A busy node processes this many in seconds.
 const BATCH_ROWS: usize = 2_000;
-/// With so many, those of further batches tell nothing new.
-const WARNINGS_ENOUGH: usize = 100;
+/// Warnings of further batches are dropped once this many are collected.
+const WARNINGS_MAX: usize = 100;
 const COUNTS: [&str; 3] = ["created", "updated", "unchanged"];
 
 /// Subcommands of `umbel ctl controller`.
@@ -102,7 +103,7 @@ pub(super) async fn run(
     client: &Client,
     command: ControllerCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         ControllerCommand::Show { mac } => {
             let body = client
@@ -111,19 +112,19 @@ pub(super) async fn run(
                     &[],
                 )
                 .await?;
-            Ok(print(style.value(&body, wiring)))
+            Ok(stdout_output(style.render(&body, wiring)))
         },
         ControllerCommand::Import { files, dry_run } => {
             import(client, &files, dry_run, style).await
         },
-        ControllerCommand::Export { csv: None } if style.output == Output::Yaml => Ok(print(
-            yaml::document(&client.document(&METADATA, &[]).await?),
-        )),
+        ControllerCommand::Export { csv: None } if style.output == Output::Yaml => Ok(
+            stdout_output(yaml::document(&client.document(&METADATA, &[]).await?)),
+        ),
         ControllerCommand::Export { csv } => {
             let query = Vec::from_iter(csv.map(|table| ("csv", table.to_string())));
             let body = client.download(&METADATA, &query).await?.into_body();
             copy_out(body, "export", csv.is_none()).await?;
-            Ok(Printed::default())
+            Ok(CommandOutput::default())
         },
         ControllerCommand::List { table } | ControllerCommand::Get { table, id: None } => {
             let all = list(client, &path(&[table.name()]), Vec::new(), usize::MAX).await?;
@@ -136,13 +137,13 @@ pub(super) async fn run(
             let row = client
                 .get(&path(&[table.name(), &id.to_string()]), &[])
                 .await?;
-            Ok(print(style.value(&row, |row, style| {
+            Ok(stdout_output(style.render(&row, |row, style| {
                 rows(table, [row].into_iter(), style)
             })))
         },
         ControllerCommand::Set { table, id, columns } => {
             let row = set(client, table, id, &columns).await?;
-            Ok(print(style.value(&row, |row, style| {
+            Ok(stdout_output(style.render(&row, |row, style| {
                 rows(table, [row].into_iter(), style)
             })))
         },
@@ -156,7 +157,7 @@ pub(super) async fn run(
                     None,
                 )
                 .await?;
-            Ok(noted(format!("row {id} of {table} is deleted\n")))
+            Ok(stderr_output(format!("row {id} of {table} is deleted\n")))
         },
     }
 }
@@ -165,12 +166,17 @@ fn path<'a>(below: &[&'a str]) -> Vec<&'a str> {
     METADATA.iter().chain(below).copied().collect()
 }
 
-async fn set(client: &Client, table: Table, id: u32, said: &[String]) -> Result<Value, Failure> {
+async fn set(
+    client: &Client,
+    table: Table,
+    id: u32,
+    said: &[String],
+) -> Result<Value, CommandError> {
     let id = id.to_string();
     let path = path(&[table.name(), &id]);
     let mut row = match client.get(&path, &[]).await {
         Ok(Value::Object(row)) => row,
-        Ok(_) | Err(Failure::Refused { status: 404, .. }) => Map::new(),
+        Ok(_) | Err(CommandError::Refused { status: 404, .. }) => Map::new(),
         Err(failure) => return Err(failure),
     };
     for pair in said {
@@ -179,7 +185,7 @@ async fn set(client: &Client, table: Table, id: u32, said: &[String]) -> Result<
             .and_then(|(name, value)| Some((table.column(name)?, value)));
         let (column, value) = known.ok_or_else(|| {
             let names: Vec<_> = table.columns().iter().map(|column| column.name).collect();
-            Failure::Usage(format!(
+            CommandError::Usage(format!(
                 "`{pair}` is not COLUMN=VALUE with one of {}",
                 names.join(", ")
             ))
@@ -202,12 +208,12 @@ async fn import(
     paths: &[PathBuf],
     is_dry_run: bool,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let files: Vec<_> = paths
         .iter()
-        .map(|path| files::bytes(path))
+        .map(|path| files::read_bytes(path))
         .collect::<Result<_, _>>()?;
-    let import = Import::of_files(
+    let import = Import::from_files(
         files
             .iter()
             .map(|(name, bytes)| (name.as_str(), bytes.as_slice())),
@@ -218,13 +224,13 @@ async fn import(
         ));
     }
     let mut warnings = import.warnings.clone();
-    // All of it is tried first, so that a fault in the last batch changes nothing.
+    // Validate everything with a dry run first, so that an error in the last batch changes nothing.
     let mut counts = send(client, &import, true, &mut warnings).await?;
     if !is_dry_run {
         counts = send(client, &import, false, &mut warnings)
             .await
             .inspect_err(|_| {
-                output::complain(
+                output::print_error(
                     "the import may be partial: run the same command again to finish it",
                 );
             })?;
@@ -241,7 +247,7 @@ async fn import(
         .map(|(table, counts)| (table.to_string(), Value::Object(named(counts))))
         .collect();
     let body = json!({ "dry_run": is_dry_run, "tables": tables, "warnings": warnings });
-    let out = style.value(&body, |_, style| {
+    let out = style.render(&body, |_, style| {
         let row = |(table, counts): (&Table, &[u64; 3])| {
             let numbers = counts.iter().map(|count| Cell::new(&count.to_string()));
             [Cell::new(table.name())]
@@ -258,7 +264,7 @@ async fn import(
     let notes = warnings.iter().map(String::as_str);
     let notes = notes.chain(is_dry_run.then_some("a dry run: nothing was changed"));
     let note = notes.flat_map(|note| [note, "\n"]).collect();
-    Ok(Printed { out, note })
+    Ok(CommandOutput { out, note })
 }
 
 async fn send(
@@ -266,7 +272,7 @@ async fn send(
     import: &Import,
     is_dry_run: bool,
     warnings: &mut BTreeSet<String>,
-) -> Result<BTreeMap<Table, [u64; 3]>, Failure> {
+) -> Result<BTreeMap<Table, [u64; 3]>, CommandError> {
     let batches = import
         .batches(BATCH_ROWS)
         .map_err(|fault| nothing_imported([fault.to_string()].into_iter()))?;
@@ -277,7 +283,7 @@ async fn send(
     for (done, batch) in batches.enumerate() {
         progress.update(format_args!("{step} about {} rows", done * BATCH_ROWS));
         let reply = client
-            .ask(
+            .request(
                 Method::POST,
                 &METADATA,
                 &query,
@@ -293,9 +299,9 @@ async fn send(
                     errors.filter_map(|error| error.get("detail")).map(text),
                 ));
             },
-            status => return Err(Failure::of_answer(status, &reply.body)),
+            status => return Err(CommandError::from_response(status, &reply.body)),
         }
-        if warnings.len() < WARNINGS_ENOUGH {
+        if warnings.len() < WARNINGS_MAX {
             let said = items(&reply.body, "warnings").filter_map(Value::as_str);
             warnings.extend(said.map(str::to_owned));
         }
@@ -315,15 +321,15 @@ async fn send(
     Ok(sums)
 }
 
-fn nothing_imported(faults: impl Iterator<Item = String>) -> Failure {
+fn nothing_imported(faults: impl Iterator<Item = String>) -> CommandError {
     let lines: Vec<_> = ["nothing was imported".to_owned()]
         .into_iter()
         .chain(faults)
         .collect();
-    Failure::Usage(lines.join("\n  "))
+    CommandError::Usage(lines.join("\n  "))
 }
 
-/// Without the columns that are empty in all.
+/// Formats rows as a table and omits empty columns.
 fn rows<'a>(table: Table, rows: impl Iterator<Item = &'a Value>, style: Style) -> String {
     let rows: Vec<_> = rows.collect();
     let names = table.columns().iter().map(|column| column.name);

@@ -1,4 +1,4 @@
-//! `umbel ctl trace`: what a device does on MQTT, line by line as it happens.
+//! `umbel ctl trace`: prints a device's MQTT activity live.
 
 use std::{
     io::{Write as _, stderr},
@@ -9,18 +9,18 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{
-    Printed,
+    CommandOutput,
     client::{Client, Method},
-    failure::Failure,
-    noted,
+    failure::CommandError,
     show::{self, Style},
+    stderr_output,
 };
 use crate::{
     output,
-    terminal::{plain_json, plain_lines},
+    terminal::{escape_json, escape_lines},
 };
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `umbel ctl trace`
 #[derive(Clone, Debug, Args)]
@@ -43,7 +43,7 @@ pub(super) async fn run(
     client: &Client,
     args: TraceArgs,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let path = ["api", "v1", "devices", &args.id, "trace"];
     if !args.read {
         let body = json!({ "duration": args.duration, "payloads": args.payloads }).to_string();
@@ -62,11 +62,11 @@ pub(super) async fn run(
     if !is_over && !args.read {
         client.send(Method::DELETE, &path, &[], None, None).await?;
     }
-    Ok(noted(String::new()))
+    Ok(stderr_output(String::new()))
 }
 
-/// Whether the trace ended; not so if nobody reads the output any more.
-async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Failure> {
+/// Prints new entries. Returns true when the trace ends, and false if writing the output fails.
+async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, CommandError> {
     let (mut query, mut missing) = (Vec::new(), json!([]));
     loop {
         let trace = client.get(path, &query).await?;
@@ -75,7 +75,7 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Fa
         }
         let lines = show::items(&trace, "items").map(|entry| {
             if style.is_structured() {
-                style.convert_next(format!("{}\n", plain_json(&entry.to_string())))
+                style.convert_next(format!("{}\n", escape_json(&entry.to_string())))
             } else {
                 line(entry)
             }
@@ -100,11 +100,12 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Fa
             return Ok(true);
         }
         query = vec![("cursor", text(&trace, "/cursor").to_owned())];
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What a device wrote must not steer the terminal, nor look like another entry.
+/// Formats an entry. Device data is escaped, so that it cannot control the terminal or forge
+/// another entry.
 fn line(entry: &Value) -> String {
     let node = entry.get("node").unwrap_or(&Value::Null);
     let rest =
@@ -115,7 +116,7 @@ fn line(entry: &Value) -> String {
         text(entry, "/event"),
         rest.join("  ").replace('\n', " "),
     );
-    plain_lines(&format!("{at}  node {node}  {event:<12}  {rest}\n"))
+    escape_lines(&format!("{at}  node {node}  {event:<12}  {rest}\n"))
 }
 
 fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
@@ -126,5 +127,5 @@ fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
 }
 
 fn note(line: &str) {
-    drop(stderr().write_all(plain_lines(&format!("{line}\n")).as_bytes()));
+    drop(stderr().write_all(escape_lines(&format!("{line}\n")).as_bytes()));
 }

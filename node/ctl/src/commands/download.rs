@@ -5,19 +5,22 @@ use std::io::{self, ErrorKind, IsTerminal as _, Write as _, stdout};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
-use super::failure::Failure;
+use super::failure::CommandError;
 use crate::{progress::Progress, terminal::Escaper};
 
 /// Writes a response body as it arrives. Control characters are escaped on a terminal. In JSON they are always escaped, because
 /// that changes no value. Any other file or pipe gets the exact bytes.
-pub(super) async fn copy_out(body: Incoming, what: &str, is_json: bool) -> Result<(), Failure> {
+pub(super) async fn copy_out(
+    body: Incoming,
+    what: &str,
+    is_json: bool,
+) -> Result<(), CommandError> {
     let escaper = (is_json || stdout().is_terminal()).then(Escaper::default);
     match copy(body, escaper).await {
         // The reader, such as `head`, has all that it wants.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        copied => {
-            copied.map_err(|why| Failure::Incomplete(format!("the {what} is not complete: {why}")))
-        },
+        copied => copied
+            .map_err(|why| CommandError::Incomplete(format!("the {what} is not complete: {why}"))),
     }
 }
 

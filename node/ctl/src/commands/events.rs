@@ -1,18 +1,19 @@
-//! `umbel ctl event`: what devices saw and heard.
+//! `umbel ctl event`: device events and their attachments.
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::{
-    Printed, args,
+    CommandOutput, args,
     client::{Client, Method},
     confirm::confirm,
     download::copy_out,
-    failure::Failure,
-    list, print,
+    effective_limit,
+    failure::CommandError,
+    list,
     show::{Style, cell, items, text},
+    stdout_output,
     table::{Cell, columns},
-    wanted,
 };
 
 /// Arguments of `umbel ctl event`.
@@ -97,7 +98,11 @@ enum EventCommand {
     },
 }
 
-async fn list_events(client: &Client, args: EventFilter, style: Style) -> Result<Printed, Failure> {
+async fn list_events(
+    client: &Client,
+    args: EventFilter,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     let texts = [
         ("device", args.device),
         ("person", args.person),
@@ -110,7 +115,10 @@ async fn list_events(client: &Client, args: EventFilter, style: Style) -> Result
     let query = texts
         .into_iter()
         .filter_map(|(name, text)| Some((name, text?)));
-    let (path, limit) = (["api", "v1", "device-events"], wanted(args.limit, args.all));
+    let (path, limit) = (
+        ["api", "v1", "device-events"],
+        effective_limit(args.limit, args.all),
+    );
     let page = list(client, &path, query.collect(), limit).await?;
     Ok(page.print(style, table))
 }
@@ -119,12 +127,15 @@ pub(super) async fn run(
     client: &Client,
     args: EventArgs,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let (deleted, is_dry_run) = match args.command.unwrap_or(EventCommand::List(args.filter)) {
         EventCommand::List(filter) => return list_events(client, filter, style).await,
         EventCommand::Get { device, event } => {
             let path = ["api", "v1", "devices", &device, "events", &event];
-            return Ok(print(format!("{:#}\n", client.get(&path, &[]).await?)));
+            return Ok(stdout_output(format!(
+                "{:#}\n",
+                client.get(&path, &[]).await?
+            )));
         },
         EventCommand::Download {
             device,
@@ -141,7 +152,9 @@ pub(super) async fn run(
                 "attachments",
                 &name,
             ];
-            return download(client, &path).await.map(|()| Printed::default());
+            return download(client, &path)
+                .await
+                .map(|()| CommandOutput::default());
         },
         EventCommand::Delete { device, event } => {
             let path = ["api", "v1", "devices", &device, "events", &event];
@@ -164,7 +177,9 @@ pub(super) async fn run(
                     .await?;
                 confirm(
                     style,
-                    counted(&found, true, Style::default()).out.trim_end(),
+                    deletion_summary(&found, true, Style::default())
+                        .out
+                        .trim_end(),
                 )?;
             }
             let query = [("dry_run", dry_run.to_string())];
@@ -176,12 +191,12 @@ pub(super) async fn run(
             )
         },
     };
-    Ok(counted(&deleted, is_dry_run, style))
+    Ok(deletion_summary(&deleted, is_dry_run, style))
 }
 
-fn counted(deleted: &Value, is_dry_run: bool, style: Style) -> Printed {
+fn deletion_summary(deleted: &Value, is_dry_run: bool, style: Style) -> CommandOutput {
     if style.is_structured() {
-        return print(format!("{deleted:#}\n"));
+        return stdout_output(format!("{deleted:#}\n"));
     }
     let count = |name| {
         deleted
@@ -204,25 +219,25 @@ fn counted(deleted: &Value, is_dry_run: bool, style: Style) -> Printed {
     let cloud = deleted.get("pending_cloud").map(|_| {
         "the cloud has not confirmed the deletion yet; check again with --dry-run\n".to_owned()
     });
-    Printed {
+    CommandOutput {
         note: pending
             .chain(sites)
             .chain(cloud)
             .collect::<Vec<_>>()
             .concat(),
-        ..print(format!(
+        ..stdout_output(format!(
             "{done}: events {events}, attachments {files}, enrolments {entries}\n"
         ))
     }
 }
 
-async fn download(client: &Client, path: &[&str]) -> Result<(), Failure> {
+async fn download(client: &Client, path: &[&str]) -> Result<(), CommandError> {
     let body = client.download(path, &[]).await?.into_body();
     copy_out(body, "file", false).await
 }
 
 fn table(body: &Value, style: Style) -> String {
-    /// A recording has a name for each segment.
+    /// Maximum number of attachment names shown. A recording has one per segment.
     const NAMES_MAX: usize = 3;
     let head = [
         "AT",

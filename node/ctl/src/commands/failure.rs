@@ -1,109 +1,109 @@
-//! Why a command did not do what was asked, and how the shell learns of it.
+//! Command errors and their exit codes.
 
 use serde_json::Value;
 use thiserror::Error;
 
-/// What is wrong with a resource, and the member that is meant if it is one of a spec.
-pub(super) fn with_place(detail: &str, pointer: &str) -> String {
+/// Appends the JSON pointer to an error message if it points into a spec.
+pub(super) fn with_pointer(detail: &str, pointer: &str) -> String {
     match pointer.strip_prefix("/spec/") {
         Some(_) => format!("{detail}, in {pointer}"),
         None => detail.to_owned(),
     }
 }
 
-/// Why a command failed.
+/// An error of a command.
 #[derive(Debug, Error)]
-pub enum Failure {
-    /// It was asked wrongly.
+pub enum CommandError {
+    /// The arguments or the input are invalid.
     #[error("{0}")]
     Usage(String),
     /// The user declined a confirmation.
     #[error("canceled: nothing was changed")]
     Canceled,
-    /// Only a part of what was asked for could be written.
+    /// The command produced only part of its result.
     #[error("{0}")]
     Incomplete(String),
-    /// No whole answer came.
+    /// No complete response arrived.
     #[error(
         "{server}: {detail}: that node is down, or its API is elsewhere; any other node of the cluster also works (--server)"
     )]
-    NoAnswer {
-        /// Who was asked.
+    NoResponse {
+        /// URL of the server.
         server: String,
-        /// What happened.
+        /// The underlying cause.
         detail: String,
     },
-    /// The server refused.
+    /// The server returned an error status.
     #[error("{detail} ({status})")]
     Refused {
         /// HTTP status.
         status: u16,
-        /// The server's words.
+        /// The server's error message.
         detail: String,
     },
-    /// What is there differs from what was asked for.
+    /// The catalog differs from the files.
     #[error("the catalog differs from the files")]
     Different {
-        /// How, ready to print.
+        /// The diff, for standard output.
         shown: String,
     },
-    /// Some of it was done.
+    /// The command partly succeeded.
     #[error("{refused}")]
-    Partly {
-        /// What was, ready to print.
+    Partial {
+        /// The successful part, for standard output.
         shown: String,
-        /// HTTP status of the first refusal.
+        /// HTTP status of the first error.
         status: u16,
-        /// Why not the rest.
+        /// Error messages for the remainder.
         refused: String,
     },
-    /// A rollout, a command or a trial did not succeed.
+    /// A rollout, a command or a test did not succeed.
     #[error("{why}")]
     Unsuccessful {
-        /// How it ended, ready to print.
+        /// The result, for standard output.
         shown: String,
-        /// The same in a few words.
+        /// A short error message.
         why: String,
     },
-    /// The node cannot serve.
+    /// The node's readiness check failed.
     #[error("the node is not ready")]
     NotReady {
-        /// Its checks, ready to print.
+        /// The check results, for standard output.
         shown: String,
     },
 }
 
-impl Failure {
-    /// From an answer that is not a success.
-    pub fn of_answer(status: u16, body: &Value) -> Self {
+impl CommandError {
+    /// Builds the error from an HTTP error response.
+    pub fn from_response(status: u16, body: &Value) -> Self {
         let text = |name: &str| body.get(name).and_then(Value::as_str).map(str::to_owned);
         let detail = text("detail").or_else(|| text("title"));
         let detail = detail.unwrap_or_else(|| "refused".to_owned());
-        // Of several members of a spec that have the same form, only this says which one is meant.
+        // Only the pointer distinguishes spec fields of the same form.
         let place = body.pointer("/errors/0/pointer").and_then(Value::as_str);
         let place = place.and_then(|place| place.strip_prefix('#'));
         Self::Refused {
             status,
-            detail: with_place(&detail, place.unwrap_or_default()),
+            detail: with_pointer(&detail, place.unwrap_or_default()),
         }
     }
 
-    /// What goes to standard output all the same.
-    pub(super) fn shown(&self) -> &str {
+    /// Returns the text to print on standard output despite the error.
+    pub(super) fn stdout_text(&self) -> &str {
         match self {
             Self::Unsuccessful { shown, .. }
             | Self::NotReady { shown }
             | Self::Different { shown }
-            | Self::Partly { shown, .. } => shown,
+            | Self::Partial { shown, .. } => shown,
             Self::Usage(_)
             | Self::Canceled
             | Self::Incomplete(_)
-            | Self::NoAnswer { .. }
+            | Self::NoResponse { .. }
             | Self::Refused { .. } => "",
         }
     }
 
-    /// The HTTP status that stands for this failure in [`Self::Partly`].
+    /// The HTTP status that stands for this failure in [`Self::Partial`].
     pub(super) const fn status(&self) -> u16 {
         if let Self::Refused { status, .. } = self {
             *status
@@ -119,10 +119,10 @@ impl Failure {
             Self::Usage(_) => 2,
             Self::Canceled
             | Self::Incomplete(_)
-            | Self::NoAnswer { .. }
+            | Self::NoResponse { .. }
             | Self::NotReady { .. } => 1,
             Self::Different { .. } | Self::Unsuccessful { .. } => 3,
-            Self::Refused { status, .. } | Self::Partly { status, .. } => match status {
+            Self::Refused { status, .. } | Self::Partial { status, .. } => match status {
                 404 | 409 | 412 => 3,
                 400 | 413 | 415 => 2,
                 _ => 1,

@@ -1,4 +1,5 @@
-//! What devices measured, and what happened to them. Times go to the server as they were typed: it reads them, by its clock.
+//! Commands for metric history, timelines and presence. Times are sent as typed, so that the server
+//! parses them with its own clock.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +7,13 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde_json::Value;
 
 use super::{
-    PAGE, Printed, args,
+    CommandOutput, PAGE_SIZE, args,
     client::Client,
     download::copy_out,
-    failure::Failure,
+    effective_limit,
+    failure::CommandError,
     show::{self, Style, cell, items},
     table::{Cell, columns},
-    wanted,
 };
 
 type Query = Vec<(&'static str, String)>;
@@ -31,10 +32,10 @@ pub enum HistoryCommand {
         kind: Vec<String>,
         /// Time range.
         #[command(flatten)]
-        during: During,
+        during: TimeRangeArgs,
         /// Pagination options.
         #[command(flatten)]
-        most: Most,
+        most: LimitArgs,
     },
     /// Show which devices were online at a given time. Also shows why the others were offline.
     Presence {
@@ -49,10 +50,10 @@ pub enum HistoryCommand {
         was: Option<String>,
         /// Device filter.
         #[command(flatten)]
-        fleet: Fleet,
+        fleet: FleetFilter,
         /// Pagination options.
         #[command(flatten)]
-        most: Most,
+        most: LimitArgs,
     },
     /// Show the number of offline devices over time.
     Outages {
@@ -61,10 +62,10 @@ pub enum HistoryCommand {
         step: String,
         /// Device filter.
         #[command(flatten)]
-        fleet: Fleet,
+        fleet: FleetFilter,
         /// Time range.
         #[command(flatten)]
-        during: During,
+        during: TimeRangeArgs,
     },
     /// List a device's heartbeats with their metrics.
     Heartbeats {
@@ -75,7 +76,7 @@ pub enum HistoryCommand {
         daily: bool,
         /// Time range.
         #[command(flatten)]
-        during: During,
+        during: TimeRangeArgs,
     },
 }
 
@@ -98,9 +99,9 @@ pub struct HistoryArgs {
     #[arg(long, value_name = "FORMAT", ignore_case = true)]
     export: Option<Format>,
     #[command(flatten)]
-    fleet: Fleet,
+    fleet: FleetFilter,
     #[command(flatten)]
-    during: During,
+    during: TimeRangeArgs,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -111,7 +112,7 @@ enum Format {
 
 /// Device filter.
 #[derive(Clone, Debug, Args)]
-pub struct Fleet {
+pub struct FleetFilter {
     /// Select the devices of this site.
     #[arg(long)]
     site: Option<String>,
@@ -122,7 +123,7 @@ pub struct Fleet {
 
 /// Time range.
 #[derive(Clone, Debug, Args)]
-pub struct During {
+pub struct TimeRangeArgs {
     /// Start time, such as -24h, 2026-11-20, 2026-11-20 03:00 (UTC) or 2026-11-20T03:00:00+01:00.
     #[arg(long, alias = "since", value_name = "TIME", allow_hyphen_values = true)]
     from: Option<String>,
@@ -136,7 +137,7 @@ pub struct During {
 
 /// Pagination options.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Most {
+pub struct LimitArgs {
     /// Maximum number of entries to list.
     #[arg(long, default_value_t = 100, value_parser = args::limit)]
     limit: usize,
@@ -145,15 +146,15 @@ pub struct Most {
     all: bool,
 }
 
-impl Fleet {
+impl FleetFilter {
     fn query(self) -> Query {
-        said([("site", self.site), ("q", self.query)])
+        query_params([("site", self.site), ("q", self.query)])
     }
 }
 
-impl During {
+impl TimeRangeArgs {
     fn query(self) -> Query {
-        said([
+        query_params([
             ("from", self.from),
             ("to", self.to),
             ("time_zone", self.time_zone),
@@ -161,20 +162,20 @@ impl During {
     }
 }
 
-fn said<const N: usize>(texts: [(&'static str, Option<String>); N]) -> Query {
+fn query_params<const N: usize>(texts: [(&'static str, Option<String>); N]) -> Query {
     let texts = texts.into_iter();
     texts
         .filter_map(|(name, text)| Some((name, text?)))
         .collect()
 }
 
-/// A request, and how its answer is shown.
+/// A history request and the formatter of its response.
 struct Listing {
     device: Option<String>,
-    /// Behind the device, or behind `history`.
+    /// Path segments after `devices/{id}` or `history`.
     route: &'static [&'static str],
     query: Query,
-    most: Option<Most>,
+    most: Option<LimitArgs>,
     show: fn(&Value, Style) -> String,
 }
 
@@ -182,7 +183,7 @@ pub(super) async fn run(
     client: &Client,
     command: HistoryCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let listing = match command {
         HistoryCommand::History(args) => match args.export {
             Some(format) => return export(client, args, format).await,
@@ -213,7 +214,7 @@ pub(super) async fn run(
             most: device.is_none().then_some(most),
             device,
             route: &["presence"],
-            query: [said([("at", at), ("was", was)]), fleet.query()].concat(),
+            query: [query_params([("at", at), ("was", was)]), fleet.query()].concat(),
             show: presence,
         },
         HistoryCommand::Outages {
@@ -246,15 +247,15 @@ pub(super) async fn run(
     listing.print(client, style).await
 }
 
-fn samples(args: HistoryArgs) -> Result<Listing, Failure> {
+fn samples(args: HistoryArgs) -> Result<Listing, CommandError> {
     let mut metrics: Vec<_> = args.name.into_iter().chain(args.metric).collect();
     let metric = metrics.pop();
     if !metrics.is_empty() {
         let detail = "one metric is shown at a time; --export csv takes several";
-        return Err(Failure::Usage(detail.to_owned()));
+        return Err(CommandError::Usage(detail.to_owned()));
     }
     let has_metric = metric.is_some();
-    let own = said([
+    let own = query_params([
         ("metric", metric),
         ("step", args.step.filter(|_| has_metric)),
     ]);
@@ -273,28 +274,28 @@ fn samples(args: HistoryArgs) -> Result<Listing, Failure> {
 }
 
 impl Listing {
-    /// Reads page after page into one answer.
-    async fn print(self, client: &Client, style: Style) -> Result<Printed, Failure> {
+    /// Fetches the pages, merges them and formats the result.
+    async fn print(self, client: &Client, style: Style) -> Result<CommandOutput, CommandError> {
         let start = match &self.device {
             Some(device) => vec!["api", "v1", "devices", device],
             None => vec!["api", "v1", "history"],
         };
         let path = [start.as_slice(), self.route].concat();
-        let limit = self.most.map(|most| wanted(most.limit, most.all));
+        let limit = self.most.map(|most| effective_limit(most.limit, most.all));
         let (mut all, mut count) = (Value::Null, 0);
         let is_more = loop {
             let mut query = self.query.clone();
-            query.extend(limit.map(|limit| ("limit", PAGE.min(limit - count).to_string())));
+            query.extend(limit.map(|limit| ("limit", PAGE_SIZE.min(limit - count).to_string())));
             let cursor = all.get("next").and_then(Value::as_str);
             query.extend(cursor.map(|cursor| ("cursor", cursor.to_owned())));
-            all = joined(all, client.get(&path, &query).await?);
+            all = merge_pages(all, client.get(&path, &query).await?);
             count = items(&all, "items").count();
             let is_more = all.get("next").is_some_and(Value::is_string);
             if !is_more || limit.is_some_and(|limit| count >= limit) {
                 break is_more;
             }
         };
-        let mut note = gaps(&all);
+        let mut note = incomplete_nodes_note(&all);
         if all.get("devices").and_then(Value::as_u64) == Some(0) {
             note.push_str("there are no such devices\n");
         }
@@ -307,13 +308,13 @@ impl Listing {
         if is_more {
             note.push_str("there are more: use --limit or --all\n");
         }
-        let out = style.value(&all, self.show);
-        Ok(Printed { out, note })
+        let out = style.render(&all, self.show);
+        Ok(CommandOutput { out, note })
     }
 }
 
-/// A page, with the lists of those before it in front of its own.
-fn joined(mut before: Value, mut page: Value) -> Value {
+/// Prepends the lists of the earlier pages to those of `page`.
+fn merge_pages(mut before: Value, mut page: Value) -> Value {
     for name in ["items", "points", "missing_nodes", "damaged_nodes"] {
         if let (Some(Value::Array(all)), Some(Value::Array(more))) =
             (before.get_mut(name), page.get_mut(name))
@@ -326,7 +327,7 @@ fn joined(mut before: Value, mut page: Value) -> Value {
     page
 }
 
-fn gaps(body: &Value) -> String {
+fn incomplete_nodes_note(body: &Value) -> String {
     let both = [
         ("missing_nodes", "did not answer"),
         ("damaged_nodes", "have damaged files, which their logs name"),
@@ -340,12 +341,16 @@ fn gaps(body: &Value) -> String {
     notes.collect()
 }
 
-async fn export(client: &Client, args: HistoryArgs, format: Format) -> Result<Printed, Failure> {
+async fn export(
+    client: &Client,
+    args: HistoryArgs,
+    format: Format,
+) -> Result<CommandOutput, CommandError> {
     let format = match format {
         Format::Csv => "csv",
         Format::Ndjson => "ndjson",
     };
-    let mut query = said([("device", args.device), ("step", args.step)]);
+    let mut query = query_params([("device", args.device), ("step", args.step)]);
     query.push(("format", format.to_owned()));
     let metrics = args.name.into_iter().chain(args.metric);
     query.extend(metrics.map(|metric| ("metric", metric)));
@@ -354,19 +359,20 @@ async fn export(client: &Client, args: HistoryArgs, format: Format) -> Result<Pr
     let (head, body) = client.download(&path, &query).await?.into_parts();
     copy_out(body, "export", format == "ndjson").await?;
     match head.headers.get("umbel-incomplete-nodes") {
-        Some(nodes) => Err(broken(&format_args!(
+        Some(nodes) => Err(incomplete_export(&format_args!(
             "these nodes did not answer, or have damaged files: {}",
             nodes.to_str().unwrap_or_default()
         ))),
-        None => Ok(Printed::default()),
+        None => Ok(CommandOutput::default()),
     }
 }
 
-fn broken(why: &dyn std::fmt::Display) -> Failure {
-    Failure::Incomplete(format!("the export is not complete: {why}"))
+fn incomplete_export(why: &dyn std::fmt::Display) -> CommandError {
+    CommandError::Incomplete(format!("the export is not complete: {why}"))
 }
 
-/// A table whose heads are the names of the members that it shows. Time series use exact cells, to keep their milliseconds.
+/// Formats a table with the field names as headers. Time series use exact cells, to keep their
+/// milliseconds.
 fn table<'a>(
     rows: impl Iterator<Item = &'a Value>,
     members: &[&str],

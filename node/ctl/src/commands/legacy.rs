@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Subcommand;
 
 use super::{
-    Command, Printed,
-    args::{ShadowText, SiteCommand, span},
+    Command, CommandOutput,
+    args::{JsonSource, SiteCommand, span},
     catalog::{self, Verb},
     certificates::{CertificateCommand, CertificateFilter},
     client::Client,
@@ -18,7 +18,7 @@ use super::{
     configurations::{ConfigurationCommand, VersionCommand},
     devices::args::{DeleteArgs, DeviceArgs, DeviceCommand, DeviceFilter},
     dispatch,
-    failure::Failure,
+    failure::CommandError,
     pagination::Page,
     rollouts::{self, CommandVerb, RolloutCommand, RunOptions},
     show::Style,
@@ -62,7 +62,7 @@ pub enum Legacy {
         #[arg(short, long)]
         query: String,
         /// JSON merge patch: an object, @FILE, or - for standard input.
-        patch: ShadowText,
+        patch: JsonSource,
         #[command(flatten)]
         options: RunOptions,
     },
@@ -127,7 +127,7 @@ pub(super) async fn run(
     client: &Client,
     command: Legacy,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let command = match command {
         Legacy::Devices(filter) => device(DeviceCommand::List(filter)),
         Legacy::Get { kind, name, page } if is_device(&kind) => get_devices(name, page),

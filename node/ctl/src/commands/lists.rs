@@ -7,16 +7,17 @@ use serde_json::{Deserializer, value::RawValue};
 use umbel_core::{json::write_value, lists::FACES, text};
 
 use super::{
-    Printed,
+    CommandOutput,
     catalog::files,
     client::{Client, Method, read_json},
-    failure::Failure,
-    list, noted,
+    failure::CommandError,
+    list,
     show::{self, Style},
+    stderr_output,
 };
 use crate::progress::Progress;
 
-/// What one request carries, well within what the API takes: bytes, JSON values, and entries.
+/// Limits of one request in bytes, JSON values and entries, well below those of the API.
 const BATCH_BYTES: usize = 192 << 10;
 const BATCH_VALUES: usize = 12_000;
 const BATCH_ENTRIES: usize = 500;
@@ -64,7 +65,7 @@ pub(super) async fn run(
     client: &Client,
     args: EnrollmentArgs,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let query = vec![("list", args.list)];
     let (site, route, wanted) = match args.command {
         EnrollmentCommand::Import { site, file } => {
@@ -75,7 +76,7 @@ pub(super) async fn run(
             client
                 .send(Method::DELETE, &path, &query, None, None)
                 .await?;
-            return Ok(noted(format!(
+            return Ok(stderr_output(format!(
                 "{user_id} is removed; devices drop it with their next sync\n"
             )));
         },
@@ -107,7 +108,7 @@ pub(super) async fn run(
         usize::MAX,
     )
     .await?;
-    Ok(all.print(style, |all, style| show::members(all, &wanted, style)))
+    Ok(all.print(style, |all, style| show::field_table(all, &wanted, style)))
 }
 
 async fn import(
@@ -115,9 +116,9 @@ async fn import(
     site: &str,
     query: &[(&'static str, String)],
     file: &Path,
-) -> Result<Printed, Failure> {
-    let (file, bytes) = files::bytes(file)?;
-    let entries = entries(&bytes).map_err(|why| Failure::Usage(format!("{file}: {why}")))?;
+) -> Result<CommandOutput, CommandError> {
+    let (file, bytes) = files::read_bytes(file)?;
+    let entries = entries(&bytes).map_err(|why| CommandError::Usage(format!("{file}: {why}")))?;
     let path = ["api", "v1", "sites", site, "enrollments"];
     let (mut rest, mut added, mut replaced) = (entries.as_slice(), 0, 0);
     let mut progress = Progress::start();
@@ -135,7 +136,7 @@ async fn import(
         let changed = changed.inspect_err(|_| {
             progress.clear();
             let done = entries.len() - rest.len();
-            crate::output::complain(format!(
+            crate::output::print_error(format!(
                 "{file}: the first {done} of {} entries are imported",
                 entries.len()
             ));
@@ -145,12 +146,12 @@ async fn import(
         rest = later;
     }
     let same = entries.len().saturating_sub(added + replaced);
-    Ok(noted(format!(
+    Ok(stderr_output(format!(
         "{added} added, {replaced} replaced, {same} unchanged\n"
     )))
 }
 
-/// The entries of a file, each as JSON without blanks.
+/// Parses the entries of a file into compact JSON.
 fn entries(bytes: &[u8]) -> anyhow::Result<Vec<String>> {
     let text = text::decode(bytes)?;
     let entries: Vec<&RawValue> = if text.trim_start().starts_with('[') {
@@ -168,8 +169,8 @@ fn entries(bytes: &[u8]) -> anyhow::Result<Vec<String>> {
         .map(|(entry, number): (_, usize)| {
             let entry = read_json(entry.get().as_bytes())?;
             let id = entry
-                .members()
-                .and_then(|entry| entry.get("user_id")?.text());
+                .as_object()
+                .and_then(|entry| entry.get("user_id")?.as_str());
             let id = id.ok_or_else(|| {
                 anyhow::anyhow!("entry {number} has no `user_id` that is a string")
             })?;
@@ -184,7 +185,7 @@ fn entries(bytes: &[u8]) -> anyhow::Result<Vec<String>> {
     entries.collect()
 }
 
-/// How many of the first entries go together; at least one.
+/// Returns how many leading entries fit in one request, at least one.
 fn batch_length(entries: &[String]) -> usize {
     let (mut bytes, mut values) = (0, 0);
     let fitting = entries.iter().take(BATCH_ENTRIES).take_while(|entry| {

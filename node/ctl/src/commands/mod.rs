@@ -1,8 +1,11 @@
-//! `umbel ctl`: the API of a node on the command line.
+//! `umbel ctl`: the command-line client of a node's API.
 //!
-//! Results go to standard output, everything else to standard error. Exit codes: 0 it was done; 1 it could not be
-//! done (no answer, or a fault or overload of the server); 2 it was asked wrongly; 3 there is no such thing, or it is not in
-//! the state that was asked for.
+//! Results go to standard output and everything else to standard error. Exit codes:
+//!
+//! - 0: success
+//! - 1: failure (no response, server error or overload)
+//! - 2: invalid usage or request
+//! - 3: the object does not exist or is not in the required state
 
 use std::{
     collections::BTreeSet,
@@ -45,12 +48,12 @@ mod yaml;
 
 pub(crate) use certificates::register;
 
-pub use args::{Asker, Command, CtlArgs, Files, Output};
+pub use args::{ClientArgs, Command, CtlArgs, Files, Output};
 pub use connection::Connection;
 
 use args::SiteCommand;
 use client::Client;
-use failure::Failure;
+use failure::CommandError;
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use show::Style;
@@ -59,25 +62,23 @@ use umbel_core::catalog::Kind;
 use crate::{
     Exit, output,
     progress::Progress,
-    terminal::{plain_lines, plain_output},
+    terminal::{escape_lines, escape_output},
 };
 
-/// Entries of a page, the most the API gives.
-const PAGE: usize = 1000;
+/// The largest page size that the API allows.
+const PAGE_SIZE: usize = 1000;
 
-/// How often `--watch` looks again.
-const WATCH_EVERY: std::time::Duration = std::time::Duration::from_secs(2);
+const WATCH_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// What a command comes to.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Printed {
-    /// For standard output.
+struct CommandOutput {
+    /// Text for standard output.
     out: String,
-    /// For standard error.
+    /// Text for standard error.
     note: String,
 }
 
-/// Runs one command and tells how it went.
+/// Runs one command and returns its exit code.
 pub fn run(args: CtlArgs) -> Exit<'static> {
     Box::pin(async move {
         let style = Style {
@@ -91,44 +92,48 @@ pub fn run(args: CtlArgs) -> Exit<'static> {
             if !redraw(&mut done, style) {
                 break;
             }
-            tokio::time::sleep(WATCH_EVERY).await;
+            tokio::time::sleep(WATCH_INTERVAL).await;
             done = execute(&args, style).await;
         }
-        conclude("ctl", done, style)
+        print_result("ctl", done, style)
     })
 }
 
 /// Prints the result of `umbel PROGRAM`.
-fn conclude(program: &str, done: Result<Printed, Failure>, style: Style) -> ExitCode {
-    let (Printed { out, note }, code) = match done {
+fn print_result(
+    program: &str,
+    done: Result<CommandOutput, CommandError>,
+    style: Style,
+) -> ExitCode {
+    let (CommandOutput { out, note }, code) = match done {
         Ok(printed) => (printed, 0),
         Err(failure) => {
             let (out, note) = (
-                failure.shown().to_owned(),
+                failure.stdout_text().to_owned(),
                 format!("umbel {program}: {failure}\n"),
             );
-            (Printed { out, note }, failure.exit_code())
+            (CommandOutput { out, note }, failure.exit_code())
         },
     };
     let written = output::print(&style.convert(out));
-    drop(stderr().write_all(plain_lines(&note).as_bytes()));
+    drop(stderr().write_all(escape_lines(&note).as_bytes()));
     if let Err(error) = written {
-        output::complain(format_args!("{error:#}"));
+        output::print_error(format_args!("{error:#}"));
         return ExitCode::FAILURE;
     }
     ExitCode::from(code)
 }
 
-/// Shows a result in place of the one before; false when nobody looks any more.
-fn redraw(done: &mut Result<Printed, Failure>, style: Style) -> bool {
+/// Replaces the previous `--watch` output. Returns false if standard output is closed.
+fn redraw(done: &mut Result<CommandOutput, CommandError>, style: Style) -> bool {
     let Ok(printed) = done else { return false };
-    // Home and clear below: no flicker, and nothing of a longer page is left.
+    // Move the cursor home and clear the screen, so that nothing of a longer page remains.
     let clear = if stdout().is_terminal() && !style.is_structured() {
         "\x1b[H\x1b[2J"
     } else {
         ""
     };
-    let page = plain_output(
+    let page = escape_output(
         &style.convert_next(std::mem::take(&mut printed.out)),
         style.is_colored,
     );
@@ -137,29 +142,29 @@ fn redraw(done: &mut Result<Printed, Failure>, style: Style) -> bool {
     shown.and_then(|()| stdout().flush()).is_ok()
 }
 
-async fn execute(args: &CtlArgs, style: Style) -> Result<Printed, Failure> {
+async fn execute(args: &CtlArgs, style: Style) -> Result<CommandOutput, CommandError> {
     let said = &args.asker.connection;
     if let Some(done) = users::login::run(said, &args.command, style).await {
         return done;
     }
     if let Command::Profile(command) = &args.command
-        && let Some(done) = profiles::run_here(command)
+        && let Some(done) = profiles::run_offline(command)
     {
         return done;
     }
-    dispatch(&Client::of(said)?, args.command.clone(), style).await
+    dispatch(&Client::from_args(said)?, args.command.clone(), style).await
 }
 
 fn dispatch(
     client: &Client,
     command: Command,
     style: Style,
-) -> LocalBoxFuture<'_, Result<Printed, Failure>> {
+) -> LocalBoxFuture<'_, Result<CommandOutput, CommandError>> {
     let resource = |(kind, verb)| Box::pin(catalog::run(client, kind, verb, style));
     match command {
-        // They need no server, or another one.
+        // `execute` handles these. They need no server, or a different one.
         Command::Login(_) | Command::Logout | Command::Context { .. } => {
-            Box::pin(async { Ok(Printed::default()) })
+            Box::pin(async { Ok(CommandOutput::default()) })
         },
         Command::Status => Box::pin(cluster::status::run(client, style)),
         Command::Device(args) => Box::pin(devices::run(client, *args, style)),
@@ -201,37 +206,37 @@ fn dispatch(
     }
 }
 
-/// Entries of a list, and whether there are more.
-struct Listed {
+/// Items collected from a paginated list.
+struct ListResult {
     items: Vec<Value>,
     is_more: bool,
-    /// Shards that nobody could read.
+    /// Unavailable shards.
     missing: BTreeSet<u64>,
-    /// What stands in the configuration of the node that was asked, and not in the catalog.
+    /// Entries defined in the responding node's configuration rather than in the catalog.
     configured: Value,
 }
 
-impl Listed {
-    fn print(self, style: Style, show: impl Fn(&Value, Style) -> String) -> Printed {
+impl ListResult {
+    fn print(self, style: Style, show: impl Fn(&Value, Style) -> String) -> CommandOutput {
         let mut note = String::new();
         let mut body = json!({ "items": self.items });
         if self.is_more {
             note.push_str("there are more: use --limit or --all\n");
         }
-        note.push_str(&missing(&self.missing));
+        note.push_str(&missing_shards_note(&self.missing));
         if let (Some(body), false) = (body.as_object_mut(), self.missing.is_empty()) {
             body.insert("missing_shards".to_owned(), json!(self.missing));
         }
         if let (Some(body), false) = (body.as_object_mut(), self.configured.is_null()) {
             body.insert("configured".to_owned(), self.configured);
         }
-        let out = style.value(&body, show);
-        Printed { out, note }
+        let out = style.render(&body, show);
+        CommandOutput { out, note }
     }
 }
 
-/// What to say of shards that nobody could read.
-fn missing(shards: &BTreeSet<u64>) -> String {
+/// Formats the warning about unavailable shards.
+fn missing_shards_note(shards: &BTreeSet<u64>) -> String {
     if shards.is_empty() {
         return String::new();
     }
@@ -240,18 +245,18 @@ fn missing(shards: &BTreeSet<u64>) -> String {
     format!("incomplete result, these shards are unavailable: {shards}\n")
 }
 
-/// Most entries to list.
-const fn wanted(limit: usize, all: bool) -> usize {
+/// Combines `--limit` and `--all` into the maximum number of entries.
+const fn effective_limit(limit: usize, all: bool) -> usize {
     if all { usize::MAX } else { limit }
 }
 
-/// Pages until `limit` entries are there.
+/// Fetches pages until it has `limit` entries or the list ends.
 async fn list(
     client: &Client,
     path: &[&str],
     filter: Vec<(&'static str, String)>,
     limit: usize,
-) -> Result<Listed, Failure> {
+) -> Result<ListResult, CommandError> {
     let mut items = Vec::new();
     let mut missing = BTreeSet::new();
     let mut configured = Value::Null;
@@ -260,7 +265,7 @@ async fn list(
     loop {
         progress.update(format_args!("read {} entries", items.len()));
         let mut query = filter.clone();
-        query.push(("limit", PAGE.min(limit - items.len()).to_string()));
+        query.push(("limit", PAGE_SIZE.min(limit - items.len()).to_string()));
         query.extend(cursor.map(|cursor| ("cursor", cursor)));
         let mut page = client.get(path, &query).await?;
         if let Some(Value::Array(entries)) = page.get_mut("items").map(Value::take) {
@@ -272,7 +277,7 @@ async fn list(
         missing.extend(show::items(&page, "missing_shards").filter_map(Value::as_u64));
         cursor = page.get("next").and_then(Value::as_str).map(str::to_owned);
         if cursor.is_none() || items.len() >= limit {
-            return Ok(Listed {
+            return Ok(ListResult {
                 items,
                 is_more: cursor.is_some(),
                 missing,
@@ -282,17 +287,17 @@ async fn list(
     }
 }
 
-fn noted(note: String) -> Printed {
-    Printed {
+fn stderr_output(note: String) -> CommandOutput {
+    CommandOutput {
         note,
-        ..Printed::default()
+        ..CommandOutput::default()
     }
 }
 
-fn print(out: String) -> Printed {
-    Printed {
+fn stdout_output(out: String) -> CommandOutput {
+    CommandOutput {
         out,
-        ..Printed::default()
+        ..CommandOutput::default()
     }
 }
 

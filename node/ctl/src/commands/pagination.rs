@@ -5,7 +5,7 @@ use std::{cmp::Ordering, collections::BTreeSet};
 use clap::Args;
 use serde_json::Value;
 
-use super::{Listed, args, client::Client, failure::Failure, list, wanted};
+use super::{ListResult, args, client::Client, effective_limit, failure::CommandError, list};
 
 /// The longest list that is sorted in memory.
 const SORTED_MAX: usize = 100_000;
@@ -40,7 +40,7 @@ impl Page {
         client: &Client,
         path: &[&str],
         filter: Vec<(&'static str, String)>,
-    ) -> Result<Listed, Failure> {
+    ) -> Result<ListResult, CommandError> {
         self.arrange(list(client, path, filter, self.entries_to_read()).await?)
     }
 
@@ -48,22 +48,22 @@ impl Page {
         if self.sort.is_some() {
             SORTED_MAX
         } else {
-            wanted(self.limit, self.all)
+            effective_limit(self.limit, self.all)
         }
     }
 
     /// Sorts the entries, and then applies the limit.
-    pub(super) fn arrange(&self, mut listed: Listed) -> Result<Listed, Failure> {
+    pub(super) fn arrange(&self, mut listed: ListResult) -> Result<ListResult, CommandError> {
         let Some(order) = &self.sort else {
             return Ok(listed);
         };
         if listed.is_more {
-            return Err(Failure::Usage(format!(
+            return Err(CommandError::Usage(format!(
                 "cannot sort more than {SORTED_MAX} entries: add a filter, or omit --sort"
             )));
         }
         sort(&mut listed.items, order)?;
-        let limit = wanted(self.limit, self.all);
+        let limit = effective_limit(self.limit, self.all);
         listed.is_more = listed.items.len() > limit;
         listed.items.truncate(limit);
         Ok(listed)
@@ -71,14 +71,14 @@ impl Page {
 }
 
 /// Entries without the field come last in both directions.
-fn sort(items: &mut [Value], order: &str) -> Result<(), Failure> {
+fn sort(items: &mut [Value], order: &str) -> Result<(), CommandError> {
     let field = order.strip_prefix('-').unwrap_or(order);
     let pointer = format!("/{}", field.replace('.', "/"));
     if !items.is_empty() && items.iter().all(|item| item.pointer(&pointer).is_none()) {
         let fields = items.iter().filter_map(Value::as_object).flatten();
         let fields: BTreeSet<_> = fields.map(|(name, _)| name.as_str()).collect();
         let fields = Vec::from_iter(fields).join(", ");
-        return Err(Failure::Usage(format!(
+        return Err(CommandError::Usage(format!(
             "--sort: no entry has the field `{field}`; use one of {fields}"
         )));
     }

@@ -1,4 +1,4 @@
-//! Profiles: the shipped ones, what one makes of a message, and how all are doing.
+//! `umbel ctl profile`: built-in profiles, message tests and status.
 
 use std::path::{Path, PathBuf};
 
@@ -11,20 +11,19 @@ use umbel_core::{
         document::{self, Document, Format},
     },
     ids::{ClientId, Name},
-    json::{Members, members, merged},
+    json::{JsonObject, apply_merge_patch, members},
     profiles::{Profile, SHIPPED, shipped},
     streams::STREAM_PREFIX,
 };
 
 use super::{
-    Printed,
+    CommandOutput,
     catalog::{self, files},
     client::Client,
     cluster::post,
-    failure::{Failure, with_place},
-    print,
+    failure::{CommandError, with_pointer},
     show::{Style, pretty},
-    streams,
+    stdout_output, streams,
 };
 use crate::clock;
 
@@ -69,17 +68,19 @@ pub enum ProfileCommand {
 }
 
 /// Runs a command that needs no server; `None` for the others.
-pub(super) fn run_here(command: &ProfileCommand) -> Option<Result<Printed, Failure>> {
+pub(super) fn run_offline(command: &ProfileCommand) -> Option<Result<CommandOutput, CommandError>> {
     match command {
-        ProfileCommand::Show { name } => Some(file_of(name).map(|file| print(file.to_owned()))),
+        ProfileCommand::Show { name } => {
+            Some(built_in_source(name).map(|file| stdout_output(file.to_owned())))
+        },
         ProfileCommand::Test {
             name,
             topic,
             client,
             file: Some(file),
-        } => Some(chosen(file, name.as_deref()).and_then(|profile| {
+        } => Some(select_profile(file, name.as_deref()).and_then(|profile| {
             let (payload, now) = (streams::payload()?.into(), clock::now());
-            outcome(&json!(profile.trial(topic, payload, client.clone(), now)))
+            outcome(&json!(profile.dry_run(topic, payload, client.clone(), now)))
         })),
         ProfileCommand::Resource(_)
         | ProfileCommand::Test { .. }
@@ -92,7 +93,7 @@ pub(super) async fn run(
     client: &Client,
     command: ProfileCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         ProfileCommand::Test {
             name,
@@ -110,43 +111,46 @@ pub(super) async fn run(
             let mut found = Vec::new();
             for name in names {
                 let file = format!("the shipped profile {name}");
-                let read = read(&file, file_of(&name)?.as_bytes(), Format::Yaml)?;
-                found.extend(read.into_iter().map(|document| files::Found {
+                let read = read(&file, built_in_source(&name)?.as_bytes(), Format::Yaml)?;
+                found.extend(read.into_iter().map(|document| files::SourceDocument {
                     document,
                     file: file.clone(),
                 }));
             }
-            catalog::apply_found(client, found, style).await
+            catalog::apply_documents(client, found, style).await
         },
-        ProfileCommand::Show { name } => file_of(&name).map(|file| print(file.to_owned())),
+        ProfileCommand::Show { name } => {
+            built_in_source(&name).map(|file| stdout_output(file.to_owned()))
+        },
         ProfileCommand::Status { name } => {
             streams::status(client, STREAM_PREFIX, name, style).await
         },
     }
 }
 
-fn file_of(name: &str) -> Result<&'static str, Failure> {
+fn built_in_source(name: &str) -> Result<&'static str, CommandError> {
     shipped(name).ok_or_else(|| {
         let all = SHIPPED.map(|(name, _)| name).join(", ");
-        Failure::Usage(format!("no profile `{name}` is built in; available: {all}"))
+        CommandError::Usage(format!("no profile `{name}` is built in; available: {all}"))
     })
 }
 
-/// The resources of a shipped profile or of a file. Its profiles are checked, and there is one at least.
-pub fn documents(named: &Path) -> Result<Vec<Document>, Failure> {
+/// Reads the resources of a built-in profile or a file. Validates the profiles and requires at
+/// least one.
+pub fn documents(named: &Path) -> Result<Vec<Document>, CommandError> {
     let name = named.to_string_lossy();
-    match file_of(&name) {
+    match built_in_source(&name) {
         Ok(file) => read(&name, file.as_bytes(), Format::Yaml),
         Err(unknown) if !named.exists() && !name.contains(['.', '/']) => Err(unknown),
         Err(_) => {
-            let (file, bytes) = files::bytes(named)?;
-            read(&file, &bytes, Format::of(&name, &bytes))
+            let (file, bytes) = files::read_bytes(named)?;
+            read(&file, &bytes, Format::detect(&name, &bytes))
         },
     }
 }
 
-fn read(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Document>, Failure> {
-    let wrong = |why: String| Failure::Usage(format!("{file}: {why}"));
+fn read(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Document>, CommandError> {
+    let wrong = |why: String| CommandError::Usage(format!("{file}: {why}"));
     let all = document::read(bytes, format).map_err(|error| wrong(error.to_string()))?;
     let profiles: Result<Vec<_>, _> = profiles(&all).collect();
     if profiles.map_err(wrong)?.is_empty() {
@@ -155,25 +159,25 @@ fn read(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Document>, Failu
     Ok(all)
 }
 
-/// As a catalog would read them, which keeps no null.
+/// Parses the profiles as the catalog would, with null fields removed.
 fn profiles(all: &[Document]) -> impl Iterator<Item = Result<Profile, String>> {
     let profiles = all.iter().filter(|one| one.kind == Kind::Profile);
     profiles.map(|Document { name, spec, .. }| {
-        let spec = merged(
-            &Members::default(),
+        let spec = apply_merge_patch(
+            &JsonObject::default(),
             &members(spec).map_err(|error| error.to_string())?,
         );
-        Profile::of(name, &spec).map_err(|fault| {
+        Profile::from_spec(name, &spec).map_err(|fault| {
             format!(
                 "profile {name}: {}",
-                with_place(&fault.detail, &fault.pointer)
+                with_pointer(&fault.detail, &fault.pointer)
             )
         })
     })
 }
 
-/// The profile of this name in a file, or its only one.
-fn chosen(file: &Path, name: Option<&str>) -> Result<Profile, Failure> {
+/// Returns the named profile of a file, or its only profile.
+fn select_profile(file: &Path, name: Option<&str>) -> Result<Profile, CommandError> {
     let all: Vec<_> = profiles(&documents(file)?).flatten().collect();
     let names: Vec<_> = all.iter().map(|one| Name::as_str(&one.name)).collect();
     let missing = format!(
@@ -185,10 +189,10 @@ fn chosen(file: &Path, name: Option<&str>) -> Result<Profile, Failure> {
     let found = all
         .into_iter()
         .find(|one| name.map_or(is_only, |name| one.name.as_str() == name));
-    found.ok_or(Failure::Usage(missing))
+    found.ok_or(CommandError::Usage(missing))
 }
 
-fn outcome(tried: &Value) -> Result<Printed, Failure> {
+fn outcome(tried: &Value) -> Result<CommandOutput, CommandError> {
     let shown = pretty(tried);
     let said = [
         "metrics",
@@ -202,8 +206,8 @@ fn outcome(tried: &Value) -> Result<Printed, Failure> {
     match tried["error"].as_str() {
         Some(why) if said.iter().all(is_empty) => {
             let why = why.to_owned();
-            Err(Failure::Unsuccessful { shown, why })
+            Err(CommandError::Unsuccessful { shown, why })
         },
-        Some(_) | None => Ok(print(shown)),
+        Some(_) | None => Ok(stdout_output(shown)),
     }
 }

@@ -2,15 +2,16 @@
 
 use clap::Subcommand;
 use serde_json::Value;
-use umbel_core::json::{Json, Members, write_value};
+use umbel_core::json::{Json, JsonObject, write_value};
 
 use super::{
-    Printed,
-    args::ShadowText,
+    CommandOutput,
+    args::JsonSource,
     client::{Client, Method},
-    failure::Failure,
-    list, noted, print,
+    failure::CommandError,
+    list,
     show::{Style, cell, items, pretty_document, text},
+    stderr_output, stdout_output,
     table::{Cell, columns, pairs},
 };
 
@@ -48,10 +49,10 @@ pub enum ShadowCommand {
         name: String,
         /// Desired state: a JSON object, @FILE, or - for standard input. null clears the state.
         #[arg(long, group = "sections", value_name = "JSON")]
-        desired: Option<ShadowText>,
+        desired: Option<JsonSource>,
         /// Reported state, as a device would send it.
         #[arg(long, group = "sections", value_name = "JSON")]
-        reported: Option<ShadowText>,
+        reported: Option<JsonSource>,
         /// Update only if the shadow has this version.
         #[arg(long, value_name = "VERSION")]
         if_version: Option<u64>,
@@ -65,12 +66,12 @@ pub(super) async fn run(
     client: &Client,
     command: ShadowCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         ShadowCommand::Get { device, name } => {
             let path = ["api", "v1", "devices", &device, "shadows", &name];
             let shadow = client.document(&path, &[]).await?;
-            Ok(print(show_shadow(&shadow, style)))
+            Ok(stdout_output(show_shadow(&shadow, style)))
         },
         ShadowCommand::List { device } => {
             let path = ["api", "v1", "devices", &device, "shadows"];
@@ -80,7 +81,9 @@ pub(super) async fn run(
         ShadowCommand::Delete { device, name } => {
             let path = ["api", "v1", "devices", &device, "shadows", &name];
             client.send(Method::DELETE, &path, &[], None, None).await?;
-            Ok(noted(format!("the shadow {name} of {device} is deleted\n")))
+            Ok(stderr_output(format!(
+                "the shadow {name} of {device} is deleted\n"
+            )))
         },
         ShadowCommand::Set {
             device,
@@ -91,7 +94,7 @@ pub(super) async fn run(
             replace,
         } => {
             let path = ["api", "v1", "devices", &device, "shadows", &name];
-            let mut sections = Members::default();
+            let mut sections = JsonObject::default();
             for (section, text) in [("desired", desired), ("reported", reported)] {
                 if let Some(text) = text {
                     sections.insert(section, text.read(section)?);
@@ -103,17 +106,18 @@ pub(super) async fn run(
             let written = client
                 .send(method, &path, &[], Some(body), if_version)
                 .await?;
-            let note = unlisted(client, &device, &name).await;
-            let out = style.value(&written, show_written);
-            Ok(Printed { out, note })
+            let note = unknown_device_note(client, &device, &name).await;
+            let out = style.render(&written, show_written);
+            Ok(CommandOutput { out, note })
         },
     }
 }
 
-/// What to say of a shadow that was written for a device nobody knows: it may come, or its name was mistyped.
-async fn unlisted(client: &Client, device: &str, name: &str) -> String {
+/// Returns a warning if the shadow's device does not exist. It may connect later, or its ID may be
+/// mistyped.
+async fn unknown_device_note(client: &Client, device: &str, name: &str) -> String {
     match client.get(&["api", "v1", "devices", device], &[]).await {
-        Err(Failure::Refused { status: 404, .. }) => format!(
+        Err(CommandError::Refused { status: 404, .. }) => format!(
             "there is no device {device} yet, and device lists do not show it: the shadow is kept \
              for it; `umbel ctl shadow delete {device} '{name}'` deletes the shadow\n"
         ),

@@ -1,4 +1,4 @@
-//! Answers as tables.
+//! Formats API responses as tables.
 
 use serde_json::Value;
 use umbel_core::json::{Json, write_string, write_value};
@@ -9,9 +9,9 @@ use super::{
     table::{Cell, columns},
     yaml,
 };
-use crate::{clock, terminal::plain_json};
+use crate::{clock, terminal::escape_json};
 
-/// How results are printed.
+/// Output options.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Style {
     pub(super) output: Output,
@@ -44,8 +44,8 @@ impl Style {
         format!("{separator}{}", self.convert(out))
     }
 
-    /// The value itself as JSON, or what `show` makes of it.
-    pub(super) fn value(self, value: &Value, show: impl Fn(&Value, Self) -> String) -> String {
+    /// Formats a value as JSON, or with `show` for table output.
+    pub(super) fn render(self, value: &Value, show: impl Fn(&Value, Self) -> String) -> String {
         if self.is_structured() {
             pretty(value)
         } else {
@@ -54,8 +54,8 @@ impl Style {
     }
 }
 
-/// The items of a list, with a column for each heading and member.
-pub(super) fn members(body: &Value, wanted: &[(&str, &str)], style: Style) -> String {
+/// Formats list items with one column per (header, field) pair.
+pub(super) fn field_table(body: &Value, wanted: &[(&str, &str)], style: Style) -> String {
     let head: Vec<_> = wanted.iter().map(|(head, _)| *head).collect();
     let rows =
         items(body, "items").map(|item| wanted.iter().map(|(_, name)| cell(item, name)).collect());
@@ -107,15 +107,15 @@ pub(super) fn text(value: &Value) -> String {
 }
 
 pub(super) fn pretty(value: &Value) -> String {
-    plain_json(&format!("{value:#}\n"))
+    escape_json(&format!("{value:#}\n"))
 }
 
-/// A document: its numbers may have more digits than any type of ours.
+/// Pretty-prints a document whose numbers may exceed the precision of native types.
 pub(super) fn pretty_document(json: &Json) -> String {
     let mut out = String::new();
     write_pretty(&mut out, json, 0);
     out.push('\n');
-    plain_json(&out)
+    escape_json(&out)
 }
 
 fn write_pretty(out: &mut String, json: &Json, depth: usize) {

@@ -1,16 +1,16 @@
-//! How sinks are doing, and their dead letters.
+//! `umbel ctl sink`: sink status and dead letters.
 
 use clap::Subcommand;
 use serde_json::Value;
 use umbel_core::catalog::Kind;
 
 use super::{
-    Printed, args, catalog,
+    CommandOutput, args, catalog,
     client::{Client, Method},
     confirm::confirm,
-    failure::Failure,
-    print,
+    failure::CommandError,
     show::{Style, cell, items, text},
+    stdout_output,
     table::{Cell, Color, columns},
 };
 
@@ -48,7 +48,7 @@ pub(super) async fn run(
     client: &Client,
     command: SinkCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let (body, out) = match &command {
         SinkCommand::Resource(verb) => {
             return catalog::run(client, Kind::Sink, verb.clone(), style).await;
@@ -57,13 +57,13 @@ pub(super) async fn run(
         SinkCommand::DeadLetters { name, limit } => {
             let query = [("limit", limit.min(&1000).to_string())];
             let body = client.get(&path(name), &query).await?;
-            let out = style.value(&body, dead_letters);
+            let out = style.render(&body, dead_letters);
             (body, out)
         },
         SinkCommand::Retry { name } => {
             let path = [&path(name)[..], &["retry"]].concat();
             let body = client.send(Method::POST, &path, &[], None, None).await?;
-            let out = style.value(&body, |body, _| counted(body, "to be sent again"));
+            let out = style.render(&body, |body, _| count_summary(body, "to be sent again"));
             (body, out)
         },
         SinkCommand::Purge { name } => {
@@ -74,22 +74,22 @@ pub(super) async fn run(
             let body = client
                 .send(Method::DELETE, &path(name), &[], None, None)
                 .await?;
-            let out = style.value(&body, |body, _| counted(body, "deleted"));
+            let out = style.render(&body, |body, _| count_summary(body, "deleted"));
             (body, out)
         },
     };
-    let note = missing(&body);
-    Ok(Printed { out, note })
+    let note = missing_nodes_note(&body);
+    Ok(CommandOutput { out, note })
 }
 
-async fn test(client: &Client, name: &str, style: Style) -> Result<Printed, Failure> {
+async fn test(client: &Client, name: &str, style: Style) -> Result<CommandOutput, CommandError> {
     let path = ["api", "v1", "sinks", name, "test"];
     let result = client.send(Method::POST, &path, &[], None, None).await?;
-    let shown = style.value(&result, |result, _| text(&result["detail"]) + "\n");
+    let shown = style.render(&result, |result, _| text(&result["detail"]) + "\n");
     if result.get("ok") == Some(&Value::Bool(true)) {
-        return Ok(print(shown));
+        return Ok(stdout_output(shown));
     }
-    Err(Failure::Unsuccessful {
+    Err(CommandError::Unsuccessful {
         shown,
         why: format!("the test of sink {name} failed"),
     })
@@ -99,13 +99,13 @@ const fn path(name: &str) -> [&str; 5] {
     ["api", "v1", "sinks", name, "dead-letters"]
 }
 
-fn counted(body: &Value, done: &str) -> String {
+fn count_summary(body: &Value, done: &str) -> String {
     let plural = if body["count"] == 1 { "" } else { "s" };
     format!("{} dead letter{plural} {done}\n", body["count"])
 }
 
-/// Says which nodes did not answer, if any.
-fn missing(body: &Value) -> String {
+/// Formats a note about nodes that did not respond.
+fn missing_nodes_note(body: &Value) -> String {
     let nodes: Vec<_> = items(body, "missing_nodes").map(text).collect();
     if nodes.is_empty() {
         return String::new();
@@ -173,7 +173,7 @@ pub(super) fn table(body: &Value, style: Style) -> String {
     };
     let first = items(body, "items").next();
     let note = first
-        .map(|first| missing(&first["status"]))
+        .map(|first| missing_nodes_note(&first["status"]))
         .unwrap_or_default();
     columns(
         &head,

@@ -7,14 +7,15 @@ use serde_json::{Value, json};
 use umbel_core::{sites::Link, text::decode};
 
 use super::{
-    Printed, args,
+    CommandOutput, args,
     catalog::files,
     client::{Client, Method},
-    failure::Failure,
-    list, noted, print,
+    effective_limit,
+    failure::CommandError,
+    list,
     show::{self, Style, cell, items, text},
+    stderr_output, stdout_output,
     table::{Cell, Color, columns},
-    wanted,
 };
 
 const LINKS: [&str; 3] = ["api", "v1", "site-links"];
@@ -61,13 +62,13 @@ enum LinkCommand {
         #[arg(long = "cloud", value_name = "URL", value_delimiter = ',')]
         urls: Vec<String>,
         #[command(flatten)]
-        pace: PaceArgs,
+        pace: SyncScheduleArgs,
     },
     /// At the site: sync with the cloud now and wait for the result.
     Sync,
     /// At the site: set how often it syncs.
     #[command(alias = "edit")]
-    Set(PaceArgs),
+    Set(SyncScheduleArgs),
     /// List the values lost when both ends changed the same item, newest first. `-o json` shows the complete values.
     Conflicts {
         /// Site name. Optional if there is only one link.
@@ -91,7 +92,7 @@ enum LinkCommand {
 }
 
 #[derive(Clone, Debug, Args)]
-struct PaceArgs {
+struct SyncScheduleArgs {
     /// Sync interval. Initially 5m.
     #[arg(long, value_parser = args::span)]
     every: Option<Duration>,
@@ -100,13 +101,17 @@ struct PaceArgs {
     live: Option<bool>,
 }
 
-impl PaceArgs {
+impl SyncScheduleArgs {
     fn seconds(&self) -> Option<u64> {
         self.every.map(|every| every.as_secs())
     }
 }
 
-pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result<Printed, Failure> {
+pub(super) async fn run(
+    client: &Client,
+    args: SiteArgs,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     match args.command {
         None | Some(LinkCommand::List) => links(client, style).await,
         Some(LinkCommand::Token {
@@ -120,8 +125,8 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
             let path = ["api", "v1", "sites", &name, "link", "token"];
             let made = send(client, Method::POST, &path, &body).await?;
             let until = made.get("expires_at").map(text).unwrap_or_default();
-            Ok(Printed {
-                out: style.value(&made, |made, _| text(&made["token"]) + "\n"),
+            Ok(CommandOutput {
+                out: style.render(&made, |made, _| text(&made["token"]) + "\n"),
                 note: format!("at the site, before {until}: umbel ctl site-link join TOKEN\n"),
             })
         },
@@ -131,11 +136,11 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
         },
         Some(LinkCommand::Sync) => sync(client, style).await,
         Some(LinkCommand::Set(pace)) => {
-            let site = only(client).await?;
+            let site = sole_linked_site(client).await?;
             let body = json!({"every_seconds": pace.seconds(), "live": pace.live});
             let path = ["api", "v1", "sites", &site, "link"];
             let link = send(client, Method::PATCH, &path, &body).await?;
-            Ok(print(style.value(&link, one)))
+            Ok(stdout_output(style.render(&link, show_link)))
         },
         Some(LinkCommand::Conflicts {
             name,
@@ -145,7 +150,7 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
         }) => {
             let site = match name {
                 Some(name) => name,
-                None => only(client).await?,
+                None => sole_linked_site(client).await?,
             };
             let query = device
                 .map(|device| ("device", device))
@@ -155,7 +160,7 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
                 client,
                 &["api", "v1", "sites", &site, "conflicts"],
                 query,
-                wanted(limit, all),
+                effective_limit(limit, all),
             )
             .await?;
             Ok(page.print(style, conflicts))
@@ -163,16 +168,16 @@ pub(super) async fn run(client: &Client, args: SiteArgs, style: Style) -> Result
         Some(LinkCommand::Delete { name }) => {
             let path = ["api", "v1", "sites", &name, "link"];
             client.send(Method::DELETE, &path, &[], None, None).await?;
-            Ok(noted(format!(
+            Ok(stderr_output(format!(
                 "{name} is unlinked at this end; its devices stay\n"
             )))
         },
     }
 }
 
-async fn links(client: &Client, style: Style) -> Result<Printed, Failure> {
+async fn links(client: &Client, style: Style) -> Result<CommandOutput, CommandError> {
     let links = client.get(&LINKS, &[]).await?;
-    let mut printed = print(style.value(&links, table));
+    let mut printed = stdout_output(style.render(&links, table));
     if !style.is_structured() && items(&links, "items").next().is_none() {
         printed
             .note
@@ -186,62 +191,62 @@ async fn send(
     method: Method,
     path: &[&str],
     body: &Value,
-) -> Result<Value, Failure> {
+) -> Result<Value, CommandError> {
     client
         .send(method, path, &[], Some(body.to_string()), None)
         .await
 }
 
-fn read(token: String) -> Result<String, Failure> {
+fn read(token: String) -> Result<String, CommandError> {
     if token != "-" {
         return Ok(token);
     }
-    let (place, bytes) = files::bytes(Path::new("-"))?;
-    let token = decode(&bytes).map_err(|why| Failure::Usage(format!("{place}: {why}")))?;
+    let (place, bytes) = files::read_bytes(Path::new("-"))?;
+    let token = decode(&bytes).map_err(|why| CommandError::Usage(format!("{place}: {why}")))?;
     Ok(token.trim().to_owned())
 }
 
-/// The site of the only link.
-async fn only(client: &Client) -> Result<String, Failure> {
+/// Returns the site name if the cluster has exactly one link.
+async fn sole_linked_site(client: &Client) -> Result<String, CommandError> {
     let links = client.get(&LINKS, &[]).await?;
     let sites: Vec<_> = items(&links, "items")
         .map(|link| text(&link["site"]))
         .collect();
     match sites.as_slice() {
         [site] => Ok(site.clone()),
-        [] => Err(Failure::Usage(
+        [] => Err(CommandError::Usage(
             "this cluster has no link: `umbel ctl site-link join TOKEN` makes it a site".to_owned(),
         )),
-        [..] => Err(Failure::Usage(
+        [..] => Err(CommandError::Usage(
             "this cluster is the cloud of several sites: name one, or run this at the site"
                 .to_owned(),
         )),
     }
 }
 
-async fn sync(client: &Client, style: Style) -> Result<Printed, Failure> {
-    let site = only(client).await?;
+async fn sync(client: &Client, style: Style) -> Result<CommandOutput, CommandError> {
+    let site = sole_linked_site(client).await?;
     let path = ["api", "v1", "sites", &site, "link", "sync"];
     loop {
-        let reply = client.ask(Method::POST, &path, &[], None, None).await?;
+        let reply = client.request(Method::POST, &path, &[], None, None).await?;
         match reply.status {
             200 => return outcome(&reply.body, style),
-            // The server has waited for it already.
-            202 => crate::output::complain(format_args!(
+            // No sleep is needed, because the server waits before it returns 202.
+            202 => crate::output::print_error(format_args!(
                 "the sync continues: {} changes to send, {} to receive",
                 reply.body.get("to_send").map(text).unwrap_or_default(),
                 reply.body.get("to_receive").map(text).unwrap_or_default()
             )),
-            status => return Err(Failure::of_answer(status, &reply.body)),
+            status => return Err(CommandError::from_response(status, &reply.body)),
         }
     }
 }
 
-/// A link after an exchange, which may have failed.
-fn outcome(link: &Value, style: Style) -> Result<Printed, Failure> {
-    let shown = style.value(link, one);
+/// Formats a link after a sync. Fails if the sync failed.
+fn outcome(link: &Value, style: Style) -> Result<CommandOutput, CommandError> {
+    let shown = style.render(link, show_link);
     if link["state"] != "failing" {
-        return Ok(print(shown));
+        return Ok(stdout_output(shown));
     }
     let why = format!(
         "the exchange failed and will be retried: {}",
@@ -249,14 +254,14 @@ fn outcome(link: &Value, style: Style) -> Result<Printed, Failure> {
             .map(text)
             .unwrap_or_default()
     );
-    Err(Failure::Unsuccessful { shown, why })
+    Err(CommandError::Unsuccessful { shown, why })
 }
 
-fn one(link: &Value, style: Style) -> String {
+fn show_link(link: &Value, style: Style) -> String {
     table(&json!({ "items": [link] }), style)
 }
 
-/// The state of a link, and what is wrong with the clock of its other end.
+/// Formats the state of a link, with the peer's clock offset if that is too large.
 fn state(link: &Value) -> String {
     let (word, offset) = (
         text(&link["state"]),
@@ -360,7 +365,11 @@ fn conflicts(body: &Value, style: Style) -> String {
 }
 
 /// Counts the devices of a site by its zones.
-pub(super) async fn zones(client: &Client, site: &str, style: Style) -> Result<Printed, Failure> {
+pub(super) async fn zones(
+    client: &Client,
+    site: &str,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     let zones = client
         .get(&["api", "v1", "sites", site, "zones"], &[])
         .await?;
@@ -371,8 +380,10 @@ pub(super) async fn zones(client: &Client, site: &str, style: Style) -> Result<P
         ("ONLINE", "online"),
     ];
     let without = zones.get("without").filter(|devices| **devices != 0);
-    Ok(Printed {
-        out: style.value(&zones, |zones, style| show::members(zones, &wanted, style)),
+    Ok(CommandOutput {
+        out: style.render(&zones, |zones, style| {
+            show::field_table(zones, &wanted, style)
+        }),
         note: without
             .map(|devices| format!("devices in no zone: {devices}\n"))
             .unwrap_or_default(),
@@ -384,7 +395,7 @@ mod tests {
     use super::{json, state};
 
     #[test]
-    fn a_clock_that_is_off_by_more_than_a_minute_is_named() {
+    fn clock_offset_above_a_minute_is_shown() {
         for (offset, said) in [
             (-17, "connected"),
             (-300_000, "connected, other clock 5m behind"),

@@ -1,4 +1,4 @@
-//! Streams: what one makes of a payload, and how all are doing.
+//! `umbel ctl stream`: payload tests and status.
 
 use std::io::{IsTerminal, Read, stdin};
 
@@ -9,16 +9,16 @@ use umbel_core::catalog::Kind;
 use umbel_core::streams::F2_SENSORS;
 
 use super::{
-    Printed, catalog,
+    CommandOutput, catalog,
     client::Client,
     cluster::post,
-    failure::Failure,
-    print,
+    failure::CommandError,
     show::{Style, cell, items, pretty, text},
+    stdout_output,
     table::{Cell, Color, columns, pairs},
 };
 
-/// In base64 it has to fit a request.
+/// The base64-encoded payload must fit in a request.
 const PAYLOAD_BYTES_MAX: usize = 128 << 10;
 
 /// Subcommands of `umbel ctl stream`.
@@ -49,7 +49,7 @@ pub(super) async fn run(
     client: &Client,
     command: StreamCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         StreamCommand::Resource(verb) => catalog::run(client, Kind::Stream, verb, style).await,
         StreamCommand::Test {
@@ -64,9 +64,9 @@ pub(super) async fn run(
     }
 }
 
-pub(super) fn payload() -> Result<Vec<u8>, Failure> {
+pub(super) fn payload() -> Result<Vec<u8>, CommandError> {
     if stdin().is_terminal() {
-        return Err(Failure::Usage(
+        return Err(CommandError::Usage(
             "the payload is read from standard input: add `< FILE`".to_owned(),
         ));
     }
@@ -74,33 +74,33 @@ pub(super) fn payload() -> Result<Vec<u8>, Failure> {
     let read = stdin()
         .take(PAYLOAD_BYTES_MAX as u64 + 1)
         .read_to_end(&mut payload);
-    read.map_err(|error| Failure::Usage(format!("standard input: {error}")))?;
+    read.map_err(|error| CommandError::Usage(format!("standard input: {error}")))?;
     if payload.len() > PAYLOAD_BYTES_MAX {
-        return Err(Failure::Usage(format!(
+        return Err(CommandError::Usage(format!(
             "a payload of up to {PAYLOAD_BYTES_MAX} bytes can be tested"
         )));
     }
     Ok(payload)
 }
 
-fn outcome(tried: &Value) -> Result<Printed, Failure> {
+fn outcome(tried: &Value) -> Result<CommandOutput, CommandError> {
     let shown = pretty(tried);
     match tried["error"].as_str() {
-        Some(why) if items(tried, "reports").next().is_none() => Err(Failure::Unsuccessful {
+        Some(why) if items(tried, "reports").next().is_none() => Err(CommandError::Unsuccessful {
             shown,
             why: why.to_owned(),
         }),
-        Some(_) | None => Ok(print(shown)),
+        Some(_) | None => Ok(stdout_output(shown)),
     }
 }
 
-/// Of the streams whose names begin with `prefix`, without that.
+/// Shows the status of the streams whose names start with `prefix`, with the prefix removed.
 pub(super) async fn status(
     client: &Client,
     prefix: &str,
     name: Option<String>,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let mut all = client.get(&["api", "v1", "stream-status"], &[]).await?;
     if let Some(streams) = all.get_mut("items").and_then(Value::as_array_mut) {
         streams.retain_mut(|stream| {
@@ -116,10 +116,10 @@ pub(super) async fn status(
     }
     let what = prefix.strip_suffix(':').unwrap_or("stream");
     let out = match name {
-        None => style.value(&all, table),
+        None => style.render(&all, table),
         Some(name) => {
             let found = items(&all, "items").find(|one| one["name"] == name.as_str());
-            // It is always there, and listed only once it has had a frame.
+            // The built-in stream always exists, but is listed only after its first frame.
             let idle = (prefix.is_empty() && name == F2_SENSORS).then(|| {
                 json!({
                     "name": F2_SENSORS, "built_in": true, "disabled": false, "messages": 0, "reports": 0, "failures": 0,
@@ -128,12 +128,12 @@ pub(super) async fn status(
             });
             let found = found.or(idle.as_ref());
             let missing = || {
-                Failure::of_answer(
+                CommandError::from_response(
                     404,
                     &json!({"title": "Not found", "detail": format!("there is no {what} `{name}`")}),
                 )
             };
-            style.value(found.ok_or_else(missing)?, one)
+            style.render(found.ok_or_else(missing)?, show_stream)
         },
     };
     let missing = items(&all, "missing_nodes");
@@ -143,7 +143,7 @@ pub(super) async fn status(
             text(node)
         )
     });
-    Ok(Printed {
+    Ok(CommandOutput {
         out,
         note: note.collect::<Vec<_>>().concat(),
     })
@@ -171,7 +171,7 @@ fn table(all: &Value, style: Style) -> String {
     columns(&head, rows.collect(), style.is_colored)
 }
 
-fn one(stream: &Value, style: Style) -> String {
+fn show_stream(stream: &Value, style: Style) -> String {
     let mut rows = vec![("name", name(stream))];
     rows.extend(COUNTS.map(|member| (member, cell(stream, member))));
     rows.push(("last message", cell(stream, "last_message_at")));
@@ -200,7 +200,7 @@ fn name(stream: &Value) -> Cell {
     Cell::new(&format!("{}{note}", text(&stream["name"])))
 }
 
-/// The table below a device; nothing if it has no metrics.
+/// Formats a device's latest metric values. Empty if it has none.
 pub(super) fn latest_values(metrics: &Value, style: Style) -> String {
     let Some(metrics) = metrics.as_object() else {
         return String::new();

@@ -1,8 +1,7 @@
-//! Columns of text.
+//! Text tables.
 
-use crate::terminal::plain;
+use crate::terminal::escape_text;
 
-/// The color of a cell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Color {
     #[default]
@@ -25,7 +24,6 @@ impl Color {
     }
 }
 
-/// One cell.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cell {
     text: String,
@@ -33,10 +31,10 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    /// A text from the server, which has it from strangers.
+    /// Creates a cell and escapes the text, which is untrusted.
     pub(super) fn new(text: &str) -> Self {
         Self {
-            text: plain(text).into_owned(),
+            text: escape_text(text).into_owned(),
             color: Color::None,
         }
     }
@@ -51,7 +49,7 @@ impl Cell {
     }
 }
 
-/// Rows below a head, left aligned, two spaces between columns.
+/// Formats a header and rows, left-aligned, with two spaces between columns.
 pub(super) fn columns(head: &[&str], rows: Vec<Vec<Cell>>, is_colored: bool) -> String {
     let head = head
         .iter()
@@ -61,7 +59,7 @@ pub(super) fn columns(head: &[&str], rows: Vec<Vec<Cell>>, is_colored: bool) -> 
     lines(&rows, is_colored)
 }
 
-/// Names and values.
+/// Formats name-value pairs as two columns.
 pub(super) fn pairs(rows: Vec<(&str, Cell)>, is_colored: bool) -> String {
     let rows: Vec<_> = rows
         .into_iter()
@@ -119,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_a_server_says_reaches_the_terminal_as_a_control_character() {
+    fn cells_escape_control_characters() {
         let cell = Cell::new("a\x1b[2Jb\u{202e}\r\n");
         assert_eq!(cell.text, r"a\u{1b}[2Jb\u{202e}\r\n");
     }

@@ -1,4 +1,4 @@
-//! Commands against a server of canned answers.
+//! Tests of commands against a mock server.
 
 use std::sync::{Arc, Mutex};
 
@@ -16,8 +16,8 @@ struct Cli {
     ctl: CtlArgs,
 }
 
-/// Answers each connection with the next of `answers` (status, body) and keeps what was asked. It is no node that could have
-/// a key for who asks.
+/// Starts a mock server that returns `answers` (status, body) in order and records the requests. It
+/// offers no machine key.
 async fn server(answers: Vec<(u16, &'static str)>) -> (String, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -29,7 +29,7 @@ async fn server(answers: Vec<(u16, &'static str)>) -> (String, Arc<Mutex<Vec<Str
             let (mut stream, _) = listener.accept().await.expect("a connection");
             let mut request = String::new();
             let mut buffer = [0; 4096];
-            while !is_whole(&request) {
+            while !is_complete(&request) {
                 let read = stream.read(&mut buffer).await.expect("a request");
                 request.push_str(&String::from_utf8_lossy(&buffer[..read]));
             }
@@ -37,7 +37,7 @@ async fn server(answers: Vec<(u16, &'static str)>) -> (String, Arc<Mutex<Vec<Str
                 (404, "{}")
             } else {
                 kept.lock().expect("not poisoned").push(request);
-                answers.next().expect("an answer is left")
+                answers.next().expect("a response is left")
             };
             let answer = format!(
                 "HTTP/1.1 {status} x\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
@@ -49,7 +49,7 @@ async fn server(answers: Vec<(u16, &'static str)>) -> (String, Arc<Mutex<Vec<Str
     (format!("http://{address}"), asked)
 }
 
-fn is_whole(request: &str) -> bool {
+fn is_complete(request: &str) -> bool {
     let Some((head, body)) = request.split_once("\r\n\r\n") else {
         return false;
     };
@@ -59,7 +59,7 @@ fn is_whole(request: &str) -> bool {
     body.len() >= length.map_or(0, |length| length.parse().expect("a number"))
 }
 
-async fn ctl(server: &str, command: &[&str]) -> Result<Printed, Failure> {
+async fn ctl(server: &str, command: &[&str]) -> Result<CommandOutput, CommandError> {
     let arguments = ["ctl", "--server", server]
         .into_iter()
         .chain(command.iter().copied());
@@ -106,9 +106,9 @@ async fn devices_are_counted_instead_of_listed() {
     let (url, asked) = server(vec![(200, missing), (200, r#"{"count":7}"#), (200, sites)]).await;
     let counted = ctl(&url, &["devices", "--site", "hq", "--count"]).await;
     let Err(incomplete) = counted else {
-        panic!("a partial count is no result");
+        panic!("a partial count must fail");
     };
-    assert_eq!((incomplete.exit_code(), incomplete.shown()), (1, ""));
+    assert_eq!((incomplete.exit_code(), incomplete.stdout_text()), (1, ""));
     assert!(
         incomplete.to_string().contains("at least 7"),
         "{incomplete}"
@@ -218,7 +218,7 @@ async fn one_device_and_one_shadow_are_shown_in_full() {
 }
 
 #[tokio::test]
-async fn a_kick_says_what_it_did_to_people_only() {
+async fn kick_reports_only_on_stderr() {
     let (url, asked) = server(vec![(204, "")]).await;
     let printed = ctl(&url, &["kick", "a/b", "--prevent-will"])
         .await
@@ -257,9 +257,9 @@ async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
     }
     let failure = ctl(&url, &["status"]).await.expect_err("not ready");
     assert!(
-        failure.shown().contains("storage  FAILS  full"),
+        failure.stdout_text().contains("storage  FAILS  full"),
         "{}",
-        failure.shown()
+        failure.stdout_text()
     );
     assert_eq!(failure.exit_code(), 1);
     assert_eq!(
@@ -272,7 +272,7 @@ async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
 }
 
 #[tokio::test]
-async fn the_exit_code_tells_what_kind_of_failure_it_was() {
+async fn exit_code_depends_on_the_http_status() {
     let problem = r#"{"type":"x","title":"Not found","detail":"there is no device `a`"}"#;
     let codes = [
         (404, 3),
@@ -296,7 +296,7 @@ async fn the_exit_code_tells_what_kind_of_failure_it_was() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_there_is_named() {
+async fn connection_error_names_the_server() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
     drop(listener);
@@ -316,7 +316,7 @@ const NODES: &str = r#"{"items":[
      "owned":40,"copies":64,"lag":3,"connections":7,"version":"0.1.0","meta":"leader"}]}"#;
 
 #[tokio::test]
-async fn one_look_at_the_nodes_tells_what_is_down_and_why() {
+async fn node_list_shows_down_nodes_and_reasons() {
     let (url, _) = server(vec![(200, NODES)]).await;
     let table = ctl(&url, &["nodes"]).await.expect("listed").out;
     let lines: Vec<_> = table.lines().collect();
@@ -332,7 +332,7 @@ async fn one_look_at_the_nodes_tells_what_is_down_and_why() {
 }
 
 #[tokio::test]
-async fn a_shard_shows_its_owner_and_how_far_its_copies_are() {
+async fn shard_list_shows_owner_and_replica_lag() {
     let shards = r#"{"items":[{"id":9,"state":"no-quorum","why":["1 of 3 copies answers"],"owner":null,"preferred":1,
         "term":null,"planned":[1,2,3],"copies":[{"node":1,"role":"candidate","applied":5,"lag":null,"damage":null},
         {"node":2,"role":"unknown","applied":null,"lag":null,"damage":null}]},
@@ -376,7 +376,7 @@ async fn a_drain_waits_until_nothing_is_left() {
 }
 
 #[tokio::test]
-async fn a_removal_says_that_copies_move_first_and_waits_for_them_when_asked() {
+async fn removal_reports_moving_replicas_and_can_wait() {
     let left = r#"{"items":[{"id":2,"state":"draining","draining":true,"copies":1}]}"#;
     let gone = r#"{"items":[{"id":1,"state":"up"}]}"#;
     let (url, _) = server(vec![(204, ""), (200, left)]).await;
@@ -398,7 +398,7 @@ async fn a_removal_says_that_copies_move_first_and_waits_for_them_when_asked() {
 }
 
 #[tokio::test]
-async fn the_node_that_is_asked_for_its_own_removal_ends_and_that_is_no_error() {
+async fn removing_the_contacted_node_succeeds_when_it_exits() {
     let me = r#"{"items":[{"id":2,"is_me":true,"state":"draining","draining":true}]}"#;
     let (url, _) = server(vec![(200, me), (204, ""), (200, me)]).await;
     let done = ctl(&url, &["remove", "2", "--wait"])

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use umbel_core::json::{Json, write_value};
 
-use crate::terminal::is_plain;
+use crate::terminal::is_terminal_safe;
 
 /// Words that some YAML reader takes for a Boolean, a number or null.
 const KEYWORDS: [&str; 12] = [
@@ -52,7 +52,7 @@ fn write_block(out: &mut String, value: &Json, depth: usize) {
 
 fn is_block(value: &Json) -> bool {
     matches!(value, Json::Array(items) if !items.is_empty())
-        || value.members().is_some_and(|fields| !fields.is_empty())
+        || value.as_object().is_some_and(|fields| !fields.is_empty())
 }
 
 fn new_line(out: &mut String, depth: usize) {
@@ -74,11 +74,12 @@ fn write_text(out: &mut String, text: &str) {
     for character in text.chars() {
         match character {
             '"' | '\\' | '\n' | '\t' => out.extend(character.escape_default()),
-            _ if is_plain(character) && !matches!(character, '\u{fffe}' | '\u{ffff}') => {
+            _ if is_terminal_safe(character) && !matches!(character, '\u{fffe}' | '\u{ffff}') => {
                 out.push(character);
             },
             _ => {
-                write!(out, "\\U{:08x}", u32::from(character)).expect("a String takes every write");
+                write!(out, "\\U{:08x}", u32::from(character))
+                    .expect("writing to a String cannot fail");
             },
         }
     }

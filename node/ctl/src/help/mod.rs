@@ -171,7 +171,7 @@ fn list_subcommands(command: Command, path: &str) -> Command {
         heading(&command, "Other spellings"),
         others.concat()
     )
-    .expect("a String takes every write");
+    .expect("writing to a String cannot fail");
     command.before_long_help(list)
 }
 

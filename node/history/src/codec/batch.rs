@@ -1,23 +1,26 @@
-//! Records of many devices, in the order of their arrival: what waits for the writer, and what a frame of the journal holds.
+//! Batches of records from many devices, in arrival order. The writer's queue and the journal
+//! frames use this format.
 
 use std::collections::HashMap;
 
-use super::varint::{Put as _, Reader};
+use super::varint::{Reader, VarintWrite as _};
 
 /// One report or event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
-    /// When it was measured, or happened.
+    /// Time of the measurement or event.
     pub(crate) at: u64,
     pub(crate) received: u64,
-    /// The number of its layout: the names of its values, each ended by a line feed. An event has none.
+    /// Index of the layout: the names of the values, each terminated by a line feed. An event has
+    /// no names.
     pub(crate) layout: usize,
-    /// Its values, or the event.
+    /// The encoded values or event.
     pub(crate) body: &'a [u8],
 }
 
 impl<'a> Record<'a> {
-    /// `previous` is when the record before it was received; 0 for the first.
+    /// Encodes the record. `previous` is the receive time of the preceding record, or 0 for the
+    /// first.
     pub(crate) fn put(&self, out: &mut Vec<u8>, previous: u64) {
         out.put_size(self.layout);
         out.put_signed(self.received.wrapping_sub(previous).cast_signed());
@@ -36,8 +39,8 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// The records of one device, as they were put one after the other.
-    pub(crate) fn all(bytes: &'a [u8]) -> impl Iterator<Item = Self> {
+    /// Decodes the concatenated records of one device.
+    pub(crate) fn decode_all(bytes: &'a [u8]) -> impl Iterator<Item = Self> {
         let (mut reader, mut previous) = (Reader(bytes), 0);
         std::iter::from_fn(move || {
             let record = Self::read(&mut reader, previous)?;
@@ -47,13 +50,13 @@ impl<'a> Record<'a> {
     }
 }
 
-/// A batch that is being filled. Each layout is spelled out once, behind the first record that has it.
+/// A batch under construction. Each layout is written once, after the first record that uses it.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     bytes: Vec<u8>,
     count: u64,
     layouts: HashMap<String, usize>,
-    /// That of the last record, which the next one has as a rule.
+    /// Cached layout of the last record. The next record usually has the same one.
     last_layout: (String, usize),
     last_received: u64,
 }
@@ -93,7 +96,8 @@ impl Batch {
     }
 }
 
-/// Reads a batch. `intern` is given each layout once; `visit` each record with its device and what was made of its layout.
+/// Decodes a batch. Calls `intern` once per layout, and `visit` for each record with its device and
+/// interned layout.
 pub(crate) fn read<L>(
     bytes: &[u8],
     mut intern: impl FnMut(&str) -> L,

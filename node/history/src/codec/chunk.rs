@@ -1,4 +1,5 @@
-//! The reports of one device, by columns. Reports with the same metrics form a group and share their columns of times.
+//! Columnar encoding of one device's reports. Reports with the same metrics form a group and share
+//! their timestamp columns.
 
 use std::sync::Arc;
 
@@ -6,15 +7,15 @@ use super::{
     batch::Record,
     column::{Number, put_integers, put_numbers, read_integers, read_values},
     row::Dictionary,
-    varint::{Put as _, Reader},
+    varint::{Reader, VarintWrite as _},
 };
 
-/// Most records of one chunk: a reader unpacks a whole column for one value.
+/// Maximum records per chunk. A reader decodes a whole column to get one value.
 pub(crate) const RECORDS_MAX: usize = 1_024;
-/// How many reports of the same time are compared with each other to find repeats.
-const REPEATS_LOOK: usize = 16;
+/// Number of reports with the same timestamp that are compared to find duplicates.
+const DEDUP_WINDOW: usize = 16;
 
-/// The samples of one metric, in the order of their times.
+/// The samples of one metric, in time order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Column<'a> {
     pub(crate) metric: &'a str,
@@ -24,7 +25,7 @@ pub(crate) struct Column<'a> {
 }
 
 impl Column<'_> {
-    /// Time, time of arrival and value of each sample.
+    /// Returns the timestamp, receive time and value of each sample.
     pub(crate) fn samples(&self) -> impl Iterator<Item = (u64, u64, f64)> {
         let times = self.at.iter().zip(self.received);
         let samples = times.zip(self.values);
@@ -32,13 +33,13 @@ impl Column<'_> {
     }
 }
 
-/// Puts reports into the order of their times, and leaves out repeats: a device that sends a message again, with its own time in
-/// it, has measured once. Without such a time nobody can tell.
-pub(crate) fn sorted(mut records: Vec<Record<'_>>) -> Vec<Record<'_>> {
+/// Sorts reports by time and drops duplicates. A resent message with a device timestamp is one
+/// measurement. Without a device timestamp, duplicates cannot be detected.
+pub(crate) fn sort_and_dedup(mut records: Vec<Record<'_>>) -> Vec<Record<'_>> {
     records.sort_by_key(|record| record.at);
     let mut kept: Vec<Record<'_>> = Vec::with_capacity(records.len());
     for record in records {
-        let before = kept.iter().rev().take(REPEATS_LOOK);
+        let before = kept.iter().rev().take(DEDUP_WINDOW);
         let is_repeat = before
             .take_while(|other| other.at == record.at)
             .any(|other| {
@@ -56,7 +57,7 @@ pub(crate) fn sorted(mut records: Vec<Record<'_>>) -> Vec<Record<'_>> {
 struct Group<'a> {
     layout: &'a str,
     records: &'a [Record<'a>],
-    /// One report after the other.
+    /// Values in row-major order, one row per report.
     numbers: Vec<Number>,
 }
 
@@ -99,7 +100,7 @@ impl<'a> Group<'a> {
     }
 }
 
-/// Makes a chunk of [`sorted`] reports.
+/// Encodes the output of [`sort_and_dedup`] as a chunk.
 pub(crate) fn encode(
     records: &mut [Record<'_>],
     layouts: &[Arc<str>],
@@ -156,14 +157,14 @@ pub(crate) fn read(
     Some(())
 }
 
-/// As [`read`], of reports that are in no chunk yet.
+/// Like [`read`], for reports that have not been flushed to a chunk.
 pub(crate) fn read_records(
     records: &[u8],
     layouts: &[Arc<str>],
     wants: impl Fn(&str) -> bool,
     mut visit: impl FnMut(Column<'_>),
 ) {
-    let mut records = sorted(Record::all(records).collect());
+    let mut records = sort_and_dedup(Record::decode_all(records).collect());
     for group in Group::all(&mut records, layouts) {
         let times = group.records.iter().map(|one| (one.at, one.received));
         let (at, received): (Vec<_>, Vec<_>) = times.unzip();

@@ -1,20 +1,22 @@
-//! Columns of integers and of measured values. Law: what is read is what was written, bit for bit.
+//! Column encoding for integers and measurements. Invariant: values round-trip bit for bit.
 //!
-//! Sensors send decimals with few digits, which change little. As integers their differences need a few bits each.
+//! Sensors send slowly changing decimals with few digits. Scaled to integers, their deltas need
+//! only a few bits each.
 
-use super::varint::{Put as _, Reader, unzigzag, zigzag};
+use super::varint::{Reader, VarintWrite as _, unzigzag, zigzag};
 
-/// Powers of ten for each number of digits behind the point that a decimal may have.
+/// Powers of ten, indexed by the number of decimal places.
 const POWERS: [i32; 7] = [1, 10, 100, 1_000, 10_000, 100_000, 1_000_000];
-/// In the place of the digits: the 64 bits of a float.
+/// Marker in `digits` for a raw 64-bit float.
 const FLOAT: u8 = 7;
-/// Integers below this are floats, too, so a decimal is read by one exact division, whatever digits it is scaled to.
+/// Integers below this limit are exact as floats, so one exact division decodes a decimal at any
+/// scale.
 const EXACT_MAX: u64 = 1 << 53;
 
-/// A value as it is stored.
+/// Stored representation of a value.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Number {
-    /// Behind the point, or [`FLOAT`].
+    /// Number of decimal places, or [`FLOAT`].
     digits: u8,
     integer: i64,
 }
@@ -24,7 +26,7 @@ impl Number {
         clippy::cast_possible_truncation,
         reason = "the result is compared with the value"
     )]
-    pub(crate) fn of(value: f64) -> Self {
+    pub(crate) fn from_f64(value: f64) -> Self {
         for (digits, power) in (0..).zip(POWERS) {
             let integer = (value * f64::from(power) + 0.5_f64.copysign(value)) as i64;
             let decimal = Self { digits, integer };
@@ -50,7 +52,7 @@ impl Number {
         }
     }
 
-    /// By itself: one to three bytes as a rule.
+    /// Encodes a single number, usually in one to three bytes.
     pub(crate) fn put(self, out: &mut Vec<u8>) {
         if self.digits == FLOAT {
             out.push(FLOAT);
@@ -70,7 +72,7 @@ impl Number {
         Some(Self { digits, integer })
     }
 
-    /// Its integer with more digits behind the point.
+    /// Returns the integer rescaled to `digits` decimal places.
     fn scaled(self, digits: u8) -> Option<i64> {
         let power = POWERS.get(usize::from(digits.checked_sub(self.digits)?))?;
         let scaled = self.integer.checked_mul(i64::from(*power))?;
@@ -78,8 +80,8 @@ impl Number {
     }
 }
 
-/// The first integer, the least difference between neighbours, and by how much each difference exceeds it, in as few bits as the
-/// greatest needs. A steady clock or counter costs no bit.
+/// Writes the first integer, the minimum delta, and each delta's excess over that minimum,
+/// bit-packed to the width of the largest. A steady clock or counter needs zero bits per value.
 pub(crate) fn put_integers(out: &mut Vec<u8>, integers: &[i64]) {
     let Some(first) = integers.first() else {
         return;
@@ -142,7 +144,7 @@ pub(crate) fn read_integers<T>(
     Some(all)
 }
 
-/// As decimals with the digits of the longest, or else all as floats.
+/// Writes the numbers as decimals at their largest scale if possible, otherwise as floats.
 pub(crate) fn put_numbers(out: &mut Vec<u8>, numbers: impl Iterator<Item = Number> + Clone) {
     let digits = numbers.clone().map(|number| number.digits).max();
     let digits = digits.unwrap_or(0);

@@ -1,11 +1,12 @@
-//! The hourly values of one device and day: one row, since a row for each hour and metric would take ten times the room.
+//! Hourly rollups of one device and day, stored in one row. A row per hour and metric would take
+//! ten times the space.
 
 use std::collections::BTreeMap;
 
 use super::{
     column::{Number, put_integers, put_numbers, read_integers, read_values},
     row::Dictionary,
-    varint::{Put as _, Reader},
+    varint::{Reader, VarintWrite as _},
 };
 use crate::summary::Summary;
 
@@ -17,7 +18,8 @@ pub(crate) type Hours = [Summary; HOURS];
 /// One day of a device.
 #[derive(Debug, Default)]
 pub(crate) struct Day {
-    /// When the first sample of each hour came: an earlier device of the same name may have sent it.
+    /// Receive time of each hour's first sample, which may come from an earlier device with the
+    /// same name.
     pub(crate) first_received: [Option<u64>; HOURS],
     pub(crate) metrics: BTreeMap<String, Box<Hours>>,
 }
@@ -25,7 +27,7 @@ pub(crate) struct Day {
 /// One hour of one metric.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hour {
-    /// Of the day.
+    /// Hour of the day.
     pub(crate) number: u64,
     pub(crate) first_received: u64,
     pub(crate) summary: Summary,
@@ -44,9 +46,15 @@ impl Day {
             let hours = hours.iter().filter(|hour| hour.count > 0);
             let counts: Vec<_> = hours.clone().map(|hour| hour.count.cast_signed()).collect();
             put_integers(&mut columns, &counts);
-            put_numbers(&mut columns, hours.clone().map(|hour| Number::of(hour.min)));
-            put_numbers(&mut columns, hours.clone().map(|hour| Number::of(hour.max)));
-            put_numbers(&mut columns, hours.map(|hour| sum(hour.sum)));
+            put_numbers(
+                &mut columns,
+                hours.clone().map(|hour| Number::from_f64(hour.min)),
+            );
+            put_numbers(
+                &mut columns,
+                hours.clone().map(|hour| Number::from_f64(hour.max)),
+            );
+            put_numbers(&mut columns, hours.map(|hour| round_sum(hour.sum)));
             dictionary.put(&mut out, metric);
             out.put_bytes(&columns);
         }
@@ -54,11 +62,11 @@ impl Day {
     }
 }
 
-/// A sum of decimals is a decimal but for the errors of adding floats, which would take six bytes to keep.
-fn sum(added: f64) -> Number {
+/// Removes floating-point error from a sum of decimals. Storing the error would cost six bytes.
+fn round_sum(added: f64) -> Number {
     let rounded = (added * 1e6).round() / 1e6;
     let is_error = (rounded - added).abs() <= added.abs() * 1e-13;
-    Number::of(if is_error { rounded } else { added })
+    Number::from_f64(if is_error { rounded } else { added })
 }
 
 fn mask(hours: impl Iterator<Item = bool>) -> u64 {

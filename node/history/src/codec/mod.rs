@@ -1,4 +1,4 @@
-//! The stored formats, without any I/O. Readers answer `None` to bytes that are none of ours, and never panic.
+//! On-disk formats, without I/O. Decoders return `None` for malformed input and never panic.
 
 pub(crate) mod batch;
 pub(crate) mod chunk;

@@ -1,18 +1,18 @@
-//! What every row of a file begins with, and how rows name metrics.
+//! The row envelope and the dictionary of metric names.
 
 use std::{collections::HashMap, sync::Arc};
 
-use super::varint::{Put as _, Reader};
+use super::varint::{Reader, VarintWrite as _};
 
-/// Most names in the dictionary of one file. Others are spelled out in each row, so a device that invents names costs only
-/// its own bytes.
+/// Maximum names in a file's dictionary. Further names are stored inline in each row, so a device
+/// with unbounded names enlarges only its own rows.
 const NAMES_MAX: usize = 4_096;
 
-/// A row, behind a checksum: SQLite notices damage to its own structure only.
+/// A row with a checksum. SQLite detects corruption only in its own structures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Row<'a> {
     pub(crate) device: &'a str,
-    /// What it was made of: for a chunk the last journal file, for hourly values the day file.
+    /// Origin of the data: the last journal file for a chunk, the day file for hourly values.
     pub(crate) source: u64,
     pub(crate) body: &'a [u8],
 }

@@ -12,7 +12,7 @@ use super::{
     varint::Reader,
 };
 use crate::{
-    event::{Event, Kind, Standing},
+    event::{Event, Kind, PresenceSnapshot},
     key::Key,
     summary::Summary,
 };
@@ -20,7 +20,7 @@ use crate::{
 fn packed(values: &[f64]) -> Vec<u8> {
     let mut body = Vec::new();
     for value in values {
-        Number::of(*value).put(&mut body);
+        Number::from_f64(*value).put(&mut body);
     }
     body
 }
@@ -51,7 +51,7 @@ fn value() -> impl Strategy<Value = f64> {
 
 proptest! {
     #[test]
-    fn values_are_read_as_they_were_written_bit_for_bit(values in prop::collection::vec(value(), 0..6)) {
+    fn values_round_trip_bit_for_bit(values in prop::collection::vec(value(), 0..6)) {
         let body = packed(&values);
         let mut reader = Reader(&body);
         let numbers: Vec<_> = values.iter().map(|_| Number::read(&mut reader).unwrap()).collect();
@@ -62,7 +62,7 @@ proptest! {
     }
 
     #[test]
-    fn integers_are_read_as_they_were_written(integers in prop::collection::vec(any::<i64>(), 0..40), shift in 0..64_u32) {
+    fn integers_round_trip(integers in prop::collection::vec(any::<i64>(), 0..40), shift in 0..64_u32) {
         let integers: Vec<_> = integers.into_iter().map(|integer| integer >> shift).collect();
         let mut column = Vec::new();
         put_integers(&mut column, &integers);
@@ -72,7 +72,7 @@ proptest! {
     }
 
     #[test]
-    fn rubbish_makes_no_reader_panic(bytes in prop::collection::vec(prop_oneof![0..4_u8, any::<u8>()], 0..64)) {
+    fn decoders_do_not_panic_on_arbitrary_bytes(bytes in prop::collection::vec(prop_oneof![0..4_u8, any::<u8>()], 0..64)) {
         let mut names = Dictionary::default();
         names.add("t");
         chunk::read(&bytes, &names, |_| true, |_| {});
@@ -106,7 +106,7 @@ fn a_batch_and_a_chunk_keep_their_format() {
     );
     assert_eq!(read, Some(()));
     let mut names = Dictionary::default();
-    let mut records: Vec<_> = Record::all(&records).collect();
+    let mut records: Vec<_> = Record::decode_all(&records).collect();
     let body = chunk::encode(&mut records, &layouts, &mut names);
     let row = Row {
         device: "a",
@@ -154,7 +154,7 @@ fn hourly_rows_events_and_keys_keep_their_format() {
 
     let presence = Event::Presence {
         before: None,
-        after: Some(Standing {
+        after: Some(PresenceSnapshot {
             state: Presence::Offline,
             reason: "X".to_owned(),
             since: Timestamp::from_millis(9),
@@ -172,7 +172,7 @@ fn hourly_rows_events_and_keys_keep_their_format() {
         assert_eq!(Event::decode(&bytes), Some(event));
     }
 
-    let key = Key::of("camera-1");
+    let key = Key::for_device("camera-1");
     let place = (key.slot(), key.chunk_id(47), key.hourly_id(30, 20_000, 1));
     assert_eq!(
         format!("{place:?}"),
@@ -185,7 +185,7 @@ fn an_average_is_finite_and_between_its_samples() {
     let average = |values: &[f64]| {
         let mut all = Summary::default();
         for value in values {
-            all.merge(Summary::of(*value));
+            all.merge(Summary::from_sample(*value));
         }
         all.average().to_string()
     };

@@ -1,7 +1,7 @@
-//! Integers of variable length (LEB128, signed ones in zigzag), and bytes behind their length.
+//! Variable-length integers (LEB128, zigzag for signed values) and length-prefixed bytes.
 
-/// Writes what [`Reader`] reads.
-pub(crate) trait Put {
+/// Encoding counterpart of [`Reader`].
+pub(crate) trait VarintWrite {
     fn put_unsigned(&mut self, number: u64);
     fn put_bytes(&mut self, bytes: &[u8]);
 
@@ -14,7 +14,7 @@ pub(crate) trait Put {
     }
 }
 
-impl Put for Vec<u8> {
+impl VarintWrite for Vec<u8> {
     fn put_unsigned(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.push(number.to_le_bytes()[0] | 0x80);
@@ -29,7 +29,7 @@ impl Put for Vec<u8> {
     }
 }
 
-/// The bytes that are not read yet.
+/// Cursor over the unread bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 

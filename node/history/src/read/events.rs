@@ -1,20 +1,20 @@
-//! Timelines, and the presence of the past.
+//! Queries for timelines and presence history.
 
 use std::cell::Cell;
 
 use umbel_core::{device::Presence, time::Timestamp};
 
-use super::scan::{Found, Scan, Trouble, Wanted};
+use super::scan::{QueryContext, RecordBlock, Scan, ScanRange};
 use crate::{
     codec::batch::Record,
-    event::{Event, Kind, Standing},
-    query::{Answer, Devices, Entry, Exceeded, FirstChange, Target, TimeRange},
+    event::{Event, Kind, PresenceSnapshot},
+    query::{Devices, Entry, FirstChange, LimitExceeded, QueryResult, Target, TimeRange},
     store::Shared,
 };
 
-/// Most bytes of text in one page of a timeline.
+/// Maximum bytes of text per timeline page.
 const TIMELINE_BYTES_MAX: usize = 4 << 20;
-/// Most devices of one answer.
+/// Maximum devices per response.
 const FIRST_CHANGES_MAX: usize = 50_000;
 
 pub(super) fn timeline(
@@ -22,22 +22,22 @@ pub(super) fn timeline(
     (target, kinds): (&Target, &[Kind]),
     range: TimeRange,
     (until, limit): (Option<(Timestamp, Timestamp)>, u32),
-) -> Answer {
-    let (trouble, mut answer) = (Trouble::new(), Answer::default());
+) -> QueryResult {
+    let (trouble, mut answer) = (QueryContext::new(), QueryResult::default());
     let (from, to) = range.millis();
     let to = until.map_or(to, |(at, _)| to.min(at.millis().saturating_add(1)));
     let wanted = Cell::new((from, to));
     let is_wanted = |kind: Kind| kinds.is_empty() || kinds.contains(&kind);
     let events = is_wanted(Kind::Event).then_some(&shared.events);
     for table in std::iter::once(&shared.changes).chain(events) {
-        let scan = Scan::named(table, std::slice::from_ref(target), (from, to), &trouble);
-        scan.device(&target.device, &wanted, true, |found| {
-            let mut found = entries(found, &wanted, target.since)?;
+        let scan = Scan::for_devices(table, std::slice::from_ref(target), (from, to), &trouble);
+        scan.visit_device(&target.device, &wanted, true, |found| {
+            let mut found = decode_entries(found, &wanted, target.since)?;
             found.retain(|entry| {
                 let is_before = until.is_none_or(|until| (entry.at, entry.received) <= until);
                 is_before && is_wanted(entry.event.kind())
             });
-            // Of those in one millisecond, too, the latest comes first.
+            // Newest first, also within one millisecond.
             answer.entries.extend(found.into_iter().rev());
             if answer.entries.len() >= limit as usize {
                 answer.trim_entries(limit);
@@ -54,13 +54,13 @@ pub(super) fn timeline(
             summary, details, ..
         } => summary.len() + details.len(),
     });
-    answer.exceeded = (bytes.sum::<usize>() > TIMELINE_BYTES_MAX).then_some(Exceeded::Size);
-    trouble.tell(answer)
+    answer.exceeded = (bytes.sum::<usize>() > TIMELINE_BYTES_MAX).then_some(LimitExceeded::Size);
+    trouble.finish(answer)
 }
 
-pub(super) fn first_changes(shared: &Shared, devices: &Devices, after: Timestamp) -> Answer {
-    let (trouble, mut answer) = (Trouble::new(), Answer::default());
-    changes(
+pub(super) fn first_changes(shared: &Shared, devices: &Devices, after: Timestamp) -> QueryResult {
+    let (trouble, mut answer) = (QueryContext::new(), QueryResult::default());
+    visit_presence_changes(
         shared,
         (devices, after),
         &trouble,
@@ -74,19 +74,25 @@ pub(super) fn first_changes(shared: &Shared, devices: &Devices, after: Timestamp
             answer.first_changes.len() <= FIRST_CHANGES_MAX
         },
     );
-    answer.exceeded = (answer.first_changes.len() > FIRST_CHANGES_MAX).then_some(Exceeded::Size);
-    trouble.tell(answer)
+    answer.exceeded =
+        (answer.first_changes.len() > FIRST_CHANGES_MAX).then_some(LimitExceeded::Size);
+    trouble.finish(answer)
 }
 
-pub(super) fn outages(shared: &Shared, devices: &Devices, range: TimeRange, step: u64) -> Answer {
-    let (trouble, mut answer) = (Trouble::new(), Answer::default());
+pub(super) fn outages(
+    shared: &Shared,
+    devices: &Devices,
+    range: TimeRange,
+    step: u64,
+) -> QueryResult {
+    let (trouble, mut answer) = (QueryContext::new(), QueryResult::default());
     let (from, to) = range.millis();
-    changes(
+    visit_presence_changes(
         shared,
         (devices, range.from),
         &trouble,
         |_, at, (before, after)| {
-            // A change at the very beginning of a bucket is part of how it was at that moment.
+            // A change exactly at the start of a bucket belongs to that bucket's initial state.
             let at = at.millis() - 1;
             let start = if at < to {
                 at - (at - from) % step.max(1)
@@ -95,7 +101,7 @@ pub(super) fn outages(shared: &Shared, devices: &Devices, range: TimeRange, step
             };
             let outage = answer.outages.entry(Timestamp::from_millis(start));
             let outage = outage.or_default();
-            let is_offline = |standing: Standing| standing.state == Presence::Offline;
+            let is_offline = |standing: PresenceSnapshot| standing.state == Presence::Offline;
             match (before.is_some_and(is_offline), after.map(is_offline)) {
                 (false, Some(true)) => outage.went += 1,
                 (true, Some(false)) => outage.came += 1,
@@ -105,20 +111,20 @@ pub(super) fn outages(shared: &Shared, devices: &Devices, range: TimeRange, step
             true
         },
     );
-    trouble.tell(answer)
+    trouble.finish(answer)
 }
 
-/// Visits the changes of presence after some time, as long as the visitor says yes.
-fn changes(
+/// Visits presence changes later than `after` until the visitor returns `false`.
+fn visit_presence_changes(
     shared: &Shared,
     (devices, after): (&Devices, Timestamp),
-    trouble: &Trouble,
-    mut visit: impl FnMut(&str, Timestamp, (Option<Standing>, Option<Standing>)) -> bool,
+    trouble: &QueryContext,
+    mut visit: impl FnMut(&str, Timestamp, (Option<PresenceSnapshot>, Option<PresenceSnapshot>)) -> bool,
 ) {
     let times = (after.millis().saturating_add(1), u64::MAX);
     let wanted = Cell::new(times);
-    let mut read = |device: &str, since: Timestamp, found: Found<'_>| {
-        for entry in entries(found, &wanted, since)? {
+    let mut read = |device: &str, since: Timestamp, found: RecordBlock<'_>| {
+        for entry in decode_entries(found, &wanted, since)? {
             if let Event::Presence { before, after } = entry.event
                 && !visit(device, entry.at, (before, after))
             {
@@ -129,28 +135,32 @@ fn changes(
     };
     match devices {
         Devices::Named(targets) => {
-            let scan = Scan::named(&shared.changes, targets, times, trouble);
+            let scan = Scan::for_devices(&shared.changes, targets, times, trouble);
             for Target { device, since } in targets {
-                scan.device(device, &wanted, false, |found| read(device, *since, found));
+                scan.visit_device(device, &wanted, false, |found| read(device, *since, found));
             }
         },
         Devices::Share(keys) => {
-            let scan = Scan::share(&shared.changes, *keys, times, trouble);
-            scan.all(*keys, &wanted, |device, found| {
+            let scan = Scan::for_key_range(&shared.changes, *keys, times, trouble);
+            scan.visit_all(*keys, &wanted, |device, found| {
                 read(device, Timestamp::default(), found)
             });
         },
     }
 }
 
-/// The entries at the wanted times, in the order in which they were noted.
-fn entries(found: Found<'_>, wanted: &Wanted, since: Timestamp) -> Option<Vec<Entry>> {
+/// Decodes the entries in the `wanted` range, in recording order.
+fn decode_entries(
+    found: RecordBlock<'_>,
+    wanted: &ScanRange,
+    since: Timestamp,
+) -> Option<Vec<Entry>> {
     let bytes = match found {
-        Found::Buffer(buffer) => buffer.records.as_slice(),
-        Found::Chunk(bytes, _) => bytes,
+        RecordBlock::Buffer(buffer) => buffer.records.as_slice(),
+        RecordBlock::Chunk(bytes, _) => bytes,
     };
     let (from, to) = wanted.get();
-    let records = Record::all(bytes);
+    let records = Record::decode_all(bytes);
     let records =
         records.filter(|one| (from..to).contains(&one.at) && one.received >= since.millis());
     let entries = records.map(|record| {

@@ -1,5 +1,5 @@
-//! Answers to queries, from the head and from files. Readers open their own connections, and hold up the writer only while they
-//! copy from the head.
+//! Query execution over the head and the files. Readers open their own connections and block the
+//! writer only while they copy from the head.
 
 mod events;
 mod samples;
@@ -7,11 +7,11 @@ mod scan;
 mod series;
 
 use crate::{
-    query::{Answer, Query},
+    query::{Query, QueryResult},
     store::Shared,
 };
 
-pub(crate) fn answer(shared: &Shared, query: &Query) -> Answer {
+pub(crate) fn execute_query(shared: &Shared, query: &Query) -> QueryResult {
     match query {
         Query::Samples {
             devices,
@@ -43,7 +43,7 @@ pub(crate) fn answer(shared: &Shared, query: &Query) -> Answer {
     }
 }
 
-/// Whether a metric is one of those that are asked for.
+/// Returns whether the query selects `metric`. An empty list selects all metrics.
 fn is_wanted(metrics: &[String], metric: &str) -> bool {
     metrics.is_empty() || metrics.iter().any(|wanted| wanted == metric)
 }

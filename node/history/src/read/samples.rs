@@ -1,4 +1,4 @@
-//! Samples as they were sent, page by page.
+//! Paginated queries for raw samples.
 
 use std::{cell::Cell, sync::Arc};
 
@@ -6,11 +6,11 @@ use umbel_core::time::Timestamp;
 
 use super::{
     is_wanted,
-    scan::{Found, Scan, Trouble},
+    scan::{QueryContext, RecordBlock, Scan},
 };
 use crate::{
     codec::chunk::{self, Column},
-    query::{Answer, Position, Sample, Target, TimeRange},
+    query::{Position, QueryResult, Sample, Target, TimeRange},
     store::Shared,
 };
 
@@ -19,10 +19,10 @@ pub(super) fn page(
     (devices, metrics): (&[Target], &[String]),
     range: TimeRange,
     (after, limit): (Option<Position>, u32),
-) -> Answer {
-    let trouble = Trouble::new();
-    let scan = Scan::named(&shared.samples, devices, range.millis(), &trouble);
-    let mut answer = Answer::default();
+) -> QueryResult {
+    let trouble = QueryContext::new();
+    let scan = Scan::for_devices(&shared.samples, devices, range.millis(), &trouble);
+    let mut answer = QueryResult::default();
     let mut trim_at = 2 * limit as usize;
     for (device, target) in (0..).zip(devices) {
         let from = match after {
@@ -31,8 +31,8 @@ pub(super) fn page(
             Some(_) | None => range.from,
         };
         let wanted = Cell::new((from.millis(), range.to.millis()));
-        scan.device(&target.device, &wanted, false, |found| {
-            let read = columns(found, metrics, |column| {
+        scan.visit_device(&target.device, &wanted, false, |found| {
+            let read = visit_columns(found, metrics, |column| {
                 let ((from, to), metric) = (wanted.get(), Arc::<str>::from(column.metric));
                 let samples = column.samples().filter(|(at, ..)| (from..to).contains(at));
                 let samples = samples.map(|(at, received, value)| Sample {
@@ -63,21 +63,21 @@ pub(super) fn page(
         }
     }
     answer.trim_samples(limit);
-    trouble.tell(answer)
+    trouble.finish(answer)
 }
 
-/// Visits the wanted columns of what was found.
-pub(super) fn columns(
-    found: Found<'_>,
+/// Visits the columns of the selected metrics.
+pub(super) fn visit_columns(
+    found: RecordBlock<'_>,
     metrics: &[String],
     visit: impl FnMut(Column<'_>),
 ) -> Option<()> {
     let wants = |metric: &str| is_wanted(metrics, metric);
     match found {
-        Found::Buffer(buffer) => {
+        RecordBlock::Buffer(buffer) => {
             chunk::read_records(&buffer.records, &buffer.layouts, wants, visit);
             Some(())
         },
-        Found::Chunk(bytes, dictionary) => chunk::read(bytes, dictionary, wants, visit),
+        RecordBlock::Chunk(bytes, dictionary) => chunk::read(bytes, dictionary, wants, visit),
     }
 }

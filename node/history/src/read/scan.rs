@@ -1,7 +1,8 @@
-//! Finds the records of devices in a table.
+//! Scans a table for the records of devices.
 //!
-//! Law: each is met once, also while the writer moves them from the head into chunks. The head is copied *before* the files are
-//! opened, and chunks that were made of what was copied are passed over.
+//! Invariant: a scan visits each record once, even while the writer flushes the head to chunks. The
+//! scan copies the head *before* it opens the files, and skips chunks built from the copied
+//! records.
 
 use std::{
     cell::Cell,
@@ -17,39 +18,39 @@ use crate::{
     head::Buffer,
     key::{self, DAY, Key, KeyRange, LATE, SLOTS, WINDOWS_PER_DAY},
     partition::Partition,
-    query::{Answer, Exceeded, Target},
+    query::{LimitExceeded, QueryResult, Target},
     store::Table,
 };
 
-/// A query gives up after so long, before its asker does.
-const TIME_MAX: Duration = Duration::from_secs(15);
+/// Query timeout. Shorter than the caller's timeout.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Some records of one device.
 #[derive(Clone, Copy)]
-pub(super) enum Found<'a> {
+pub(super) enum RecordBlock<'a> {
     Buffer(&'a Buffer),
     Chunk(&'a [u8], &'a Dictionary),
 }
 
-/// The times that are still wanted, the end not included. A visitor that has enough narrows them.
-pub(super) type Wanted = Cell<(u64, u64)>;
+/// Half-open time range that remains to be scanned. A visitor narrows it once it has enough
+/// results.
+pub(super) type ScanRange = Cell<(u64, u64)>;
 
-/// An open file.
-pub(super) struct Open {
+pub(super) struct OpenPartition {
     pub(super) first_day: u64,
     pub(super) end_day: u64,
     pub(super) path: PathBuf,
     pub(super) partition: Partition,
 }
 
-/// What went wrong during a query.
-pub(super) struct Trouble {
+/// Tracks read errors and the timeout of a query.
+pub(super) struct QueryContext {
     is_damaged: Cell<bool>,
     began: Instant,
     is_late: Cell<bool>,
 }
 
-impl Trouble {
+impl QueryContext {
     pub(super) fn new() -> Self {
         Self {
             is_damaged: Cell::new(false),
@@ -58,7 +59,7 @@ impl Trouble {
         }
     }
 
-    /// The value, if the file could be read.
+    /// Returns the value, or records the read error and returns `None`.
     pub(super) fn check<T>(
         &self,
         (folder, path): (&Folder, &PathBuf),
@@ -69,26 +70,27 @@ impl Trouble {
             Err(error) => error,
         };
         self.is_damaged.set(true);
-        if error.is_damage() {
-            folder.tell_damage(path, &error);
+        if error.is_corruption() {
+            folder.report_corruption(path, &error);
         } else {
             tracing::warn!(path = %path.display(), %error, "cannot read a history file");
         }
         None
     }
 
-    pub(super) fn is_late(&self) -> bool {
-        self.is_late.set(self.began.elapsed() > TIME_MAX);
+    pub(super) fn is_timed_out(&self) -> bool {
+        self.is_late.set(self.began.elapsed() > QUERY_TIMEOUT);
         self.is_late.get()
     }
 
-    /// Opens those files of a folder that are `wanted`. One that was set aside counts as damage if it is of these times.
+    /// Opens the `wanted` files of a folder. A quarantined file that overlaps the time range marks
+    /// the result as damaged.
     pub(super) fn open(
         &self,
         folder: &Folder,
         (from, to): (u64, u64),
         wanted: impl Fn(&Period) -> bool,
-    ) -> Vec<Open> {
+    ) -> Vec<OpenPartition> {
         let periods = folder.periods().map_err(FileError::from);
         let periods = self.check((folder, &folder.path), periods);
         let periods = periods.into_iter().flatten().filter(wanted);
@@ -99,7 +101,7 @@ impl Trouble {
                 return None;
             }
             let partition = self.check((folder, &period.path), Partition::read(&period.path))??;
-            Some(Open {
+            Some(OpenPartition {
                 first_day: period.first_day,
                 end_day: period.end_day,
                 path: period.path,
@@ -109,10 +111,10 @@ impl Trouble {
         open.collect()
     }
 
-    /// Visits the rows from one id to another. The visitor says `None` of one that it cannot read.
+    /// Visits the rows in an ID range. The visitor returns `None` for a row that it cannot decode.
     pub(super) fn rows(
         &self,
-        (folder, file): (&Folder, &Open),
+        (folder, file): (&Folder, &OpenPartition),
         ids: (i64, i64),
         mut visit: impl FnMut(i64, Row<'_>) -> Option<()>,
     ) {
@@ -123,15 +125,15 @@ impl Trouble {
         self.check((folder, &file.path), read);
     }
 
-    pub(super) fn tell(&self, answer: Answer) -> Answer {
-        let late = self.is_late.get().then_some(Exceeded::Time);
+    pub(super) fn finish(&self, answer: QueryResult) -> QueryResult {
+        let late = self.is_late.get().then_some(LimitExceeded::Time);
         let is_damaged = self.is_damaged.get();
         match answer.exceeded.max(late) {
-            Some(exceeded) => Answer {
+            Some(exceeded) => QueryResult {
                 exceeded: Some(exceeded),
-                ..Answer::default()
+                ..QueryResult::default()
             },
-            None => Answer {
+            None => QueryResult {
                 is_damaged,
                 ..answer
             },
@@ -139,27 +141,27 @@ impl Trouble {
     }
 }
 
-/// A table as it is at one moment.
+/// A point-in-time view of a table.
 pub(super) struct Scan<'a> {
     folder: &'a Folder,
-    trouble: &'a Trouble,
+    trouble: &'a QueryContext,
     buffers: HashMap<Box<str>, Buffer>,
     first_journals: [Option<u64>; SLOTS],
-    /// The oldest first, each with its first and last window.
-    pub(super) files: Vec<(Open, (u64, u64))>,
+    /// Oldest first, each with its first and last window.
+    pub(super) files: Vec<(OpenPartition, (u64, u64))>,
 }
 
 impl<'a> Scan<'a> {
-    /// For some devices.
-    pub(super) fn named(
+    /// Creates a scan of the given devices.
+    pub(super) fn for_devices(
         table: &'a Table,
         devices: &[Target],
         times: (u64, u64),
-        trouble: &'a Trouble,
+        trouble: &'a QueryContext,
     ) -> Self {
         let head = table.head.read();
         let buffers = devices.iter().filter_map(|target| {
-            let slot = head.slots.get(Key::of(&target.device).slot())?;
+            let slot = head.slots.get(Key::for_device(&target.device).slot())?;
             let (device, buffer) = slot.buffers.get_key_value(target.device.as_str())?;
             Some((device.clone(), buffer.clone()))
         });
@@ -169,16 +171,16 @@ impl<'a> Scan<'a> {
         Self::new(table, (buffers, first_journals), times, trouble)
     }
 
-    /// For a share of all devices.
-    pub(super) fn share(
+    /// Creates a scan of all devices in a key range.
+    pub(super) fn for_key_range(
         table: &'a Table,
         keys: KeyRange,
         times: (u64, u64),
-        trouble: &'a Trouble,
+        trouble: &'a QueryContext,
     ) -> Self {
         let head = table.head.read();
         let buffers = head.slots.iter().flat_map(|slot| &slot.buffers);
-        let buffers = buffers.filter(|(device, _)| keys.has(Key::of(device)));
+        let buffers = buffers.filter(|(device, _)| keys.contains(Key::for_device(device)));
         let buffers = buffers.map(|(device, buffer)| (device.clone(), buffer.clone()));
         let buffers = buffers.collect();
         let first_journals = head.slots.each_ref().map(|slot| slot.first_journal);
@@ -190,10 +192,10 @@ impl<'a> Scan<'a> {
         table: &'a Table,
         (buffers, first_journals): (HashMap<Box<str>, Buffer>, [Option<u64>; SLOTS]),
         times: (u64, u64),
-        trouble: &'a Trouble,
+        trouble: &'a QueryContext,
     ) -> Self {
         let folder = &table.folder;
-        // Any file may have late chunks of these times.
+        // Any file may hold late chunks for this time range.
         let files = trouble.open(folder, times, |_| true).into_iter();
         let files = files.filter_map(|file| {
             let windows = trouble.check((folder, &file.path), file.partition.windows())??;
@@ -208,19 +210,20 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Visits what one device may have at the wanted times, roughly in their order or against it.
-    pub(super) fn device(
+    /// Visits one device's data that may overlap `wanted`, in approximate time order or its
+    /// reverse.
+    pub(super) fn visit_device(
         &self,
         device: &str,
-        wanted: &Wanted,
+        wanted: &ScanRange,
         backwards: bool,
-        mut visit: impl FnMut(Found<'_>) -> Option<()>,
+        mut visit: impl FnMut(RecordBlock<'_>) -> Option<()>,
     ) {
-        let buffer = self.buffers.get(device).map(Found::Buffer);
+        let buffer = self.buffers.get(device).map(RecordBlock::Buffer);
         if let Some(buffer) = buffer.filter(|_| backwards) {
             visit(buffer);
         }
-        let keys = KeyRange::only(Key::of(device));
+        let keys = KeyRange::single(Key::for_device(device));
         self.chunks(keys, wanted, backwards, |whose, found| {
             if whose == device {
                 visit(found)
@@ -233,29 +236,29 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Visits what the devices of a share may have at the wanted times.
-    pub(super) fn all(
+    /// Visits the data in a key range that may overlap `wanted`.
+    pub(super) fn visit_all(
         &self,
         keys: KeyRange,
-        wanted: &Wanted,
-        mut visit: impl FnMut(&str, Found<'_>) -> Option<()>,
+        wanted: &ScanRange,
+        mut visit: impl FnMut(&str, RecordBlock<'_>) -> Option<()>,
     ) {
         self.chunks(keys, wanted, false, &mut visit);
         for (device, buffer) in &self.buffers {
-            visit(device, Found::Buffer(buffer));
+            visit(device, RecordBlock::Buffer(buffer));
         }
     }
 
     fn chunks(
         &self,
         keys: KeyRange,
-        wanted: &Wanted,
+        wanted: &ScanRange,
         backwards: bool,
-        mut visit: impl FnMut(&str, Found<'_>) -> Option<()>,
+        mut visit: impl FnMut(&str, RecordBlock<'_>) -> Option<()>,
     ) {
         let overlaps = |(first, end): (u64, u64)| {
             let (from, to) = wanted.get();
-            from < to && end > from && first < to && !self.trouble.is_late()
+            from < to && end > from && first < to && !self.trouble.is_timed_out()
         };
         for (file, (first, last)) in ordered(self.files.iter(), backwards) {
             let mut read = |ids: (i64, i64), late: i64| {
@@ -265,12 +268,14 @@ impl<'a> Scan<'a> {
                     }
                     visit(
                         row.device,
-                        Found::Chunk(row.body, &file.partition.dictionary),
+                        RecordBlock::Chunk(row.body, &file.partition.dictionary),
                     )
                 });
             };
             for window in ordered(*first..=*last, backwards) {
-                if overlaps(key::usual_times(file.first_day * WINDOWS_PER_DAY + window)) {
+                if overlaps(key::on_time_range(
+                    file.first_day * WINDOWS_PER_DAY + window,
+                )) {
                     read(keys.chunk_ids(window), 0);
                 }
             }
@@ -285,7 +290,7 @@ impl<'a> Scan<'a> {
     }
 
     fn is_copied(&self, row: &Row<'_>) -> bool {
-        let first = self.first_journals.get(Key::of(row.device).slot());
+        let first = self.first_journals.get(Key::for_device(row.device).slot());
         matches!(first, Some(Some(first)) if row.source >= *first)
     }
 }

@@ -1,4 +1,5 @@
-//! Samples added up by steps of time. Each day file counts once: by its chunks, or by the hourly rows that were made of it.
+//! Aggregates samples into time buckets. Each day file counts once, through either its chunks or
+//! its hourly rollup.
 
 use std::{
     cell::Cell,
@@ -10,21 +11,22 @@ use umbel_core::time::Timestamp;
 
 use super::{
     is_wanted,
-    samples::columns,
-    scan::{Open, Scan, Trouble},
+    samples::visit_columns,
+    scan::{OpenPartition, QueryContext, Scan},
 };
 use crate::{
     codec::hourly,
     files::Folder,
     key::{DAY, HOUR, Key},
-    query::{Answer, Bucket, Exceeded, Position, Target, TimeRange},
+    query::{Bucket, LimitExceeded, Position, QueryResult, Target, TimeRange},
     store::Shared,
     summary::Summary,
 };
 
-/// Most buckets of one answer: some megabytes.
+/// Maximum buckets per response, which amounts to a few megabytes.
 const BUCKETS_MAX: usize = 20_000;
-/// Most names that one device adds to a list of metrics, so that one which invents them hides nobody else's.
+/// Maximum names that one device adds to a metric list, so that it cannot crowd out the metrics of
+/// other devices.
 const NAMES_PER_DEVICE_MAX: usize = 1_000;
 
 pub(super) fn buckets(
@@ -32,14 +34,14 @@ pub(super) fn buckets(
     (devices, metrics): (&[Target], &[String]),
     (range, step): (TimeRange, u64),
     by_device: bool,
-) -> Answer {
-    let (trouble, (from, to)) = (Trouble::new(), range.millis());
-    let mut scan = Scan::named(&shared.samples, devices, (from, to), &trouble);
+) -> QueryResult {
+    let (trouble, (from, to)) = (QueryContext::new(), range.millis());
+    let mut scan = Scan::for_devices(&shared.samples, devices, (from, to), &trouble);
     if [from, to, step].iter().all(|time| time % HOUR == 0) {
-        let is_rolled_up = |file: &Open| file.partition.is_rolled_up().unwrap_or(false);
+        let is_rolled_up = |file: &OpenPartition| file.partition.is_rolled_up().unwrap_or(false);
         scan.files.retain(|(file, _)| !is_rolled_up(file));
     }
-    let months = Months {
+    let months = HourlyReader {
         folder: &shared.hourly,
         files: trouble.open(&shared.hourly, (from, to), |month| {
             month.first_day * DAY < to && month.end_day * DAY > from
@@ -55,48 +57,48 @@ pub(super) fn buckets(
         names_left: usize::MAX,
         cut: None,
     };
-    // What cannot be asked for in smaller parts is cut, and not refused.
+    // Truncate instead of rejecting if the caller cannot split the query further.
     let names_max = match (to.saturating_sub(from) <= step, by_device) {
         (true, false) => Some(NAMES_PER_DEVICE_MAX),
         (true, true) if devices.len() == 1 => Some(BUCKETS_MAX),
         (true, true) | (false, _) => None,
     };
     let mut devices: Vec<_> = (0..).zip(devices).collect();
-    // Neighbours in this order are neighbours on disk.
-    devices.sort_by_cached_key(|(_, target)| Key::of(&target.device));
+    // Key order matches the order on disk.
+    devices.sort_by_cached_key(|(_, target)| Key::for_device(&target.device));
     let wanted = Cell::new((from, to));
     for (index, target) in devices {
         let device = if by_device { index } else { 0 };
         totals.names_left =
             names_max.map_or(usize::MAX, |most| most.min(BUCKETS_MAX - totals.count));
-        scan.device(&target.device, &wanted, false, |found| {
-            columns(found, metrics, |column| {
+        scan.visit_device(&target.device, &wanted, false, |found| {
+            visit_columns(found, metrics, |column| {
                 let own = column.samples();
                 let own = own.filter(|(_, received, _)| *received >= target.since.millis());
-                let own = own.map(|(at, _, value)| (at, Summary::of(value)));
+                let own = own.map(|(at, _, value)| (at, Summary::from_sample(value)));
                 totals.add(device, column.metric, own);
             })
         });
         months.add(target, metrics, device, &mut totals);
-        if totals.count > BUCKETS_MAX || trouble.is_late() {
+        if totals.count > BUCKETS_MAX || trouble.is_timed_out() {
             break;
         }
     }
-    trouble.tell(totals.into_answer())
+    trouble.finish(totals.into_answer())
 }
 
 /// The hourly rows of a query.
-struct Months<'a> {
+struct HourlyReader<'a> {
     folder: &'a Folder,
-    files: Vec<Open>,
+    files: Vec<OpenPartition>,
     /// The day files whose chunks are read instead.
     read_raw: BTreeSet<u64>,
-    trouble: &'a Trouble,
+    trouble: &'a QueryContext,
 }
 
-impl Months<'_> {
+impl HourlyReader<'_> {
     fn add(&self, target: &Target, metrics: &[String], device: u32, totals: &mut Totals) {
-        let (key, (from, to)) = (Key::of(&target.device), totals.range);
+        let (key, (from, to)) = (Key::for_device(&target.device), totals.range);
         let wants = |metric: &str| is_wanted(metrics, metric);
         for file in &self.files {
             for day in file.first_day.max(from / DAY)..file.end_day.min(to.div_ceil(DAY)) {
@@ -127,16 +129,16 @@ impl Months<'_> {
 struct Totals {
     range: (u64, u64),
     step: u64,
-    /// By metric, then by device and the beginning of the bucket.
+    /// Keyed by metric, then by device and bucket start.
     metrics: BTreeMap<Arc<str>, BTreeMap<(u32, u64), Summary>>,
     count: usize,
-    /// How many new names the present device may still add.
+    /// Number of new names that the current device may still add.
     names_left: usize,
     cut: Option<Position>,
 }
 
 impl Totals {
-    /// Takes in values that come in the order of their times.
+    /// Adds values, which must be in time order.
     fn add(&mut self, device: u32, metric: &str, values: impl Iterator<Item = (u64, Summary)>) {
         let (from, to) = self.range;
         let mut values = values.filter(|(at, _)| (from..to).contains(at)).peekable();
@@ -171,7 +173,7 @@ impl Totals {
         }
     }
 
-    fn into_answer(self) -> Answer {
+    fn into_answer(self) -> QueryResult {
         let buckets = self.metrics.into_iter().flat_map(|(metric, buckets)| {
             buckets
                 .into_iter()
@@ -182,11 +184,11 @@ impl Totals {
                     summary,
                 })
         });
-        let mut answer = Answer {
+        let mut answer = QueryResult {
             buckets: buckets.collect(),
             cut: self.cut,
-            exceeded: (self.count > BUCKETS_MAX).then_some(Exceeded::Size),
-            ..Answer::default()
+            exceeded: (self.count > BUCKETS_MAX).then_some(LimitExceeded::Size),
+            ..QueryResult::default()
         };
         answer.sort_buckets();
         answer

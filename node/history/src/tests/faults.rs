@@ -1,16 +1,16 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use super::{Bed, DAY, HOUR, MINUTE, Ordering, Query, START, at, range, target};
+use super::{DAY, Fixture, HOUR, MINUTE, Ordering, Query, START, at, range, target};
 use crate::{Event, Kind};
 
-impl Bed {
-    /// One sample on each of some days, each in the file of its day.
+impl Fixture {
+    /// Writes one sample per day, each to that day's file.
     fn days(&self, count: u32) {
         for day in 0..count {
             let now = START + u64::from(day) * DAY;
-            self.go_to(now);
+            self.set_time(now);
             self.send("a", now, &[("t", f64::from(day))]);
-            self.go_to(now + HOUR);
+            self.set_time(now + HOUR);
         }
     }
 
@@ -38,9 +38,9 @@ impl Bed {
 }
 
 #[test]
-fn an_idle_history_makes_no_file_and_a_busy_one_private_files() {
-    let bed = Bed::new();
-    bed.go_to(START + DAY);
+fn files_are_created_lazily_with_private_permissions() {
+    let bed = Fixture::new();
+    bed.set_time(START + DAY);
     assert!(!bed.config.folder.exists());
     bed.days(2);
     bed.send("a", bed.now(), &[("t", 1.0)]);
@@ -59,13 +59,13 @@ fn an_idle_history_makes_no_file_and_a_busy_one_private_files() {
 }
 
 #[test]
-fn a_journal_that_outlived_its_commit_is_not_taken_in_twice() {
-    let mut bed = Bed::new();
+fn a_flushed_journal_is_not_replayed() {
+    let mut bed = Fixture::new();
     bed.send("a", START, &[("t", 1.0)]);
     bed.history.settle();
     let journal = bed.path(&bed.journal());
     let bytes = fs::read(&journal).unwrap();
-    bed.go_to(START + HOUR);
+    bed.set_time(START + HOUR);
     assert!(!journal.exists());
     bed.restart(|_| fs::write(&journal, bytes).unwrap());
     assert_eq!(bed.values(), [1.0]);
@@ -73,8 +73,8 @@ fn a_journal_that_outlived_its_commit_is_not_taken_in_twice() {
 }
 
 #[test]
-fn damage_in_the_journal_costs_only_the_batches_that_it_touches() {
-    let mut bed = Bed::new();
+fn journal_corruption_loses_only_the_affected_batches() {
+    let mut bed = Fixture::new();
     for value in [1.0, 2.0, 3.0, 4.0] {
         bed.send("a", START, &[("t", value)]);
         bed.history.settle();
@@ -91,47 +91,47 @@ fn damage_in_the_journal_costs_only_the_batches_that_it_touches() {
 }
 
 #[test]
-fn a_damaged_day_costs_only_itself_and_answers_say_so() {
-    let mut bed = Bed::new();
+fn a_corrupt_day_file_is_isolated_and_reported() {
+    let mut bed = Fixture::new();
     bed.days(4);
     assert!(!bed.is_damaged());
-    // The one row of a day lies at the end of the second page.
+    // The day's only row is at the end of the second page.
     bed.change("samples/2026-12-05.db", |bytes| bytes[2 * 4096 - 8] ^= 1);
     assert_eq!(bed.values(), [1.0, 2.0, 3.0]);
     assert!(bed.is_damaged());
 
-    // Today's file is replaced while the node runs, an older one at the start.
+    // Today's file is replaced at runtime, an older file at startup.
     bed.change("samples/2026-12-08.db", |bytes| bytes.fill(0x55));
     bed.send("a", bed.now(), &[("t", 4.0)]);
-    bed.go_to(bed.now() + HOUR);
+    bed.set_time(bed.now() + HOUR);
     bed.restart(|bed| bed.change("samples/2026-12-06.db", Vec::clear));
     assert_eq!(bed.values(), [2.0, 4.0]);
     assert!(
         bed.files("samples")
             .contains(&"2026-12-06.db.damaged".to_owned())
     );
-    // Hourly values were made before.
+    // The rollup ran before the corruption.
     assert_eq!(bed.hours("a").len(), 4);
 
-    bed.go_to(START + 20 * DAY);
+    bed.set_time(START + 20 * DAY);
     assert_eq!(bed.files("samples"), [""; 0]);
     assert!(!bed.is_damaged());
 }
 
 #[test]
-fn a_damaged_month_is_begun_anew() {
-    let bed = Bed::new();
+fn a_corrupt_month_file_is_recreated() {
+    let bed = Fixture::new();
     bed.days(2);
     bed.change("hourly/2026-12.db", |bytes| bytes.fill(0x55));
-    bed.go_to(START + 2 * DAY);
-    bed.go_to(START + 20 * DAY);
+    bed.set_time(START + 2 * DAY);
+    bed.set_time(START + 20 * DAY);
     assert_eq!(bed.hours("a"), [(START + DAY, 1.0, 1.0, 1.0, 1)]);
     assert!(bed.is_damaged());
 }
 
 #[test]
-fn a_disk_that_fills_gets_its_room_back_and_the_history_goes_on_afterwards() {
-    let bed = Bed::new();
+fn a_full_disk_evicts_files_and_recording_resumes() {
+    let bed = Fixture::new();
     bed.days(3);
     bed.machine.free.store(0, Ordering::Relaxed);
     bed.history.settle();
@@ -145,8 +145,8 @@ fn a_disk_that_fills_gets_its_room_back_and_the_history_goes_on_afterwards() {
 }
 
 #[test]
-fn a_flood_ends_at_the_greatest_size_and_spares_hourly_values_and_timelines() {
-    let bed = Bed::with(|config| config.bytes_max = 1 << 20);
+fn a_flood_stops_at_the_size_limit_and_spares_rollups_and_timelines() {
+    let bed = Fixture::with(|config| config.bytes_max = 1 << 20);
     bed.days(2);
     for number in 0..100_000 {
         bed.send("flood", bed.now(), &[("t", f64::from(number).sqrt())]);
@@ -159,8 +159,9 @@ fn a_flood_ends_at_the_greatest_size_and_spares_hourly_values_and_timelines() {
         summary: "it is too much".to_owned(),
         details: "{}".to_owned(),
     };
-    bed.history.note("a", at(bed.now()), at(bed.now()), &note);
-    let timeline = bed.ask(&Query::Timeline {
+    bed.history
+        .record_event("a", at(bed.now()), at(bed.now()), &note);
+    let timeline = bed.query(&Query::Timeline {
         device: target("a"),
         kinds: Vec::new(),
         range: range(0, u64::MAX),
@@ -175,22 +176,22 @@ fn a_flood_ends_at_the_greatest_size_and_spares_hourly_values_and_timelines() {
 }
 
 #[test]
-fn a_day_that_is_too_large_to_stay_leaves_its_hourly_values() {
-    let mut bed = Bed::new();
+fn an_evicted_day_keeps_its_hourly_values() {
+    let mut bed = Fixture::new();
     for number in 0..20_000 {
         bed.send("a", START, &[("t", f64::from(number).sqrt())]);
     }
-    bed.go_to(START + HOUR);
+    bed.set_time(START + HOUR);
     bed.config.bytes_max = 100_000;
     bed.restart(|_| {});
-    bed.go_to(START + DAY);
+    bed.set_time(START + DAY);
     assert_eq!(bed.files("samples"), [""; 0]);
     assert_eq!(bed.hours("a")[0].4, 20_000);
 }
 
 #[test]
-fn a_folder_that_cannot_be_written_is_tried_again() {
-    let mut bed = Bed::new();
+fn an_unwritable_folder_is_retried() {
+    let mut bed = Fixture::new();
     bed.restart(|bed| fs::write(&bed.config.folder, "in the way").unwrap());
     bed.send("a", START, &[("t", 1.0)]);
     assert!(bed.is_damaged());
@@ -202,13 +203,13 @@ fn a_folder_that_cannot_be_written_is_tried_again() {
 
 #[test]
 fn a_clock_that_is_set_back_loses_nothing() {
-    let bed = Bed::new();
+    let bed = Fixture::new();
     bed.days(2);
     bed.send("a", bed.now(), &[("t", 2.0)]);
-    bed.go_to(START + 2 * HOUR);
+    bed.set_time(START + 2 * HOUR);
     bed.send("a", bed.now(), &[("t", 3.0)]);
-    bed.go_to(START + 3 * HOUR);
+    bed.set_time(START + 3 * HOUR);
     assert_eq!(bed.values(), [0.0, 3.0, 1.0, 2.0]);
-    bed.go_to(START + 20 * DAY);
+    bed.set_time(START + 20 * DAY);
     assert_eq!(bed.hours("a").len(), 4);
 }

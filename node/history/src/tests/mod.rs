@@ -1,4 +1,5 @@
-//! The store with real files and its real thread, by a clock and a disk gauge that tests set.
+//! Tests of the store with real files and the real writer thread. The clock and the free disk space
+//! are mocked.
 
 mod faults;
 mod presence;
@@ -17,19 +18,19 @@ use tempfile::TempDir;
 use umbel_core::{streams::Readings, time::Timestamp};
 
 use crate::{
-    Answer, Config, Environment, History, Query, Target, TimeRange,
+    Config, Environment, History, Query, QueryResult, Target, TimeRange,
     key::{DAY, HOUR, MINUTE},
 };
 
 /// 2026-12-05T00:00:00Z.
 const START: u64 = 20_792 * DAY;
 
-struct Machine {
+struct MockEnvironment {
     now: AtomicU64,
     free: AtomicU64,
 }
 
-impl Environment for Machine {
+impl Environment for MockEnvironment {
     fn now(&self) -> Timestamp {
         at(self.now.load(Ordering::Relaxed))
     }
@@ -39,23 +40,23 @@ impl Environment for Machine {
     }
 }
 
-struct Bed {
+struct Fixture {
     history: History,
-    machine: Arc<Machine>,
+    machine: Arc<MockEnvironment>,
     config: Config,
     _folder: TempDir,
 }
 
-/// Beginning, average, minimum, maximum and count.
+/// Bucket start, average, minimum, maximum and count.
 type Point = (u64, f64, f64, f64, u64);
 
-impl Bed {
+impl Fixture {
     fn new() -> Self {
         Self::with(|_| {})
     }
 
     fn with(change: impl FnOnce(&mut Config)) -> Self {
-        // Hundreds of commits: in memory where the system has such a place.
+        // Tests commit hundreds of times, so prefer a RAM disk.
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let folder = folder.unwrap();
         let mut config = Config {
@@ -68,7 +69,7 @@ impl Bed {
             memory_bytes_max: 64 << 20,
         };
         change(&mut config);
-        let machine = Arc::new(Machine {
+        let machine = Arc::new(MockEnvironment {
             now: START.into(),
             free: u64::MAX.into(),
         });
@@ -80,7 +81,7 @@ impl Bed {
         }
     }
 
-    /// There is no clean end, so this leaves what a kill leaves.
+    /// Restarts the store. It has no clean shutdown, so this is equivalent to a kill.
     fn restart(&mut self, meanwhile: impl FnOnce(&Self)) {
         self.history.stop();
         meanwhile(self);
@@ -91,7 +92,7 @@ impl Bed {
         self.config.folder.join(name)
     }
 
-    /// What lies in a folder, but for what SQLite keeps beside its files.
+    /// Lists a folder, excluding SQLite's auxiliary files.
     fn files(&self, part: &str) -> Vec<String> {
         let entries = std::fs::read_dir(self.path(part)).into_iter().flatten();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -104,8 +105,8 @@ impl Bed {
         self.machine.now().millis()
     }
 
-    /// Lets the time come, and all be done that is due.
-    fn go_to(&self, now: u64) {
+    /// Sets the clock and waits for all due work.
+    fn set_time(&self, now: u64) {
         self.history.settle();
         self.machine.now.store(now, Ordering::Relaxed);
         self.history.settle();
@@ -120,16 +121,16 @@ impl Bed {
         self.history.record(device, at(time), now, &readings);
     }
 
-    fn ask(&self, query: &Query) -> Answer {
+    fn query(&self, query: &Query) -> QueryResult {
         self.history.settle();
-        self.history.answer(query).unwrap()
+        self.history.query(query).unwrap()
     }
 
     /// Time and value of all samples of `t`, read in small pages.
     fn samples(&self, device: &str) -> Vec<(u64, f64)> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let answer = self.ask(&Query::Samples {
+            let answer = self.query(&Query::Samples {
                 devices: vec![target(device)],
                 metrics: vec!["t".to_owned()],
                 range: range(0, u64::MAX),
@@ -145,8 +146,8 @@ impl Bed {
         }
     }
 
-    fn series(&self, devices: &[Target], (from, to): (u64, u64), step: u64) -> Answer {
-        self.ask(&Query::Series {
+    fn series(&self, devices: &[Target], (from, to): (u64, u64), step: u64) -> QueryResult {
+        self.query(&Query::Series {
             devices: devices.to_vec(),
             metrics: vec!["t".to_owned()],
             range: range(from, to),
@@ -155,14 +156,14 @@ impl Bed {
         })
     }
 
-    /// The hours of `t`, whenever they were.
+    /// Returns all hourly values of `t`.
     fn hours(&self, device: &str) -> Vec<Point> {
         let whenever = (START - 400 * DAY, START + 400 * DAY);
         points(&self.series(&[target(device)], whenever, HOUR))
     }
 }
 
-fn points(answer: &Answer) -> Vec<Point> {
+fn points(answer: &QueryResult) -> Vec<Point> {
     let points = answer.buckets.iter().map(|bucket| {
         let all = bucket.summary;
         (

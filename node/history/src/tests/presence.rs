@@ -1,11 +1,11 @@
 use umbel_core::device::Presence::{self, Offline, Online};
 
-use super::{Answer, Bed, DAY, HOUR, MINUTE, Query, START, at, range, target};
-use crate::{Devices, Event, KeyRange, Kind, Outage, Standing};
+use super::{DAY, Fixture, HOUR, MINUTE, Query, QueryResult, START, at, range, target};
+use crate::{Devices, Event, KeyRange, Kind, Outage, PresenceSnapshot};
 
-impl Bed {
+impl Fixture {
     fn changes(&self, device: &str, before: Option<(Presence, u64)>, after: Option<Presence>) {
-        let standing = |(state, since): (Presence, u64)| Standing {
+        let standing = |(state, since): (Presence, u64)| PresenceSnapshot {
             state,
             reason: state.as_str().to_uppercase(),
             since: at(since),
@@ -15,39 +15,39 @@ impl Bed {
             after: after.map(|state| standing((state, self.now()))),
         };
         let now = at(self.now());
-        self.history.note(device, now, now, &event);
+        self.history.record_event(device, now, now, &event);
     }
 
     /// `a` is offline from 2:00 to 4:00; `b` from 3:30, until it is deleted at 5:00.
-    fn night() -> Self {
+    fn with_outages() -> Self {
         let bed = Self::new();
         let long_ago = START - 99 * DAY;
-        bed.go_to(START + 2 * HOUR);
+        bed.set_time(START + 2 * HOUR);
         bed.changes("a", Some((Online, long_ago)), Some(Offline));
-        bed.go_to(START + 210 * MINUTE);
+        bed.set_time(START + 210 * MINUTE);
         bed.changes("b", Some((Online, long_ago)), Some(Offline));
-        bed.go_to(START + 4 * HOUR);
+        bed.set_time(START + 4 * HOUR);
         bed.changes("a", Some((Offline, START + 2 * HOUR)), Some(Online));
-        bed.go_to(START + 5 * HOUR);
+        bed.set_time(START + 5 * HOUR);
         bed.changes("b", Some((Offline, START + 210 * MINUTE)), None);
         bed
     }
 }
 
 #[test]
-fn the_first_change_after_three_tells_how_it_was_at_three() {
-    let mut bed = Bed::night();
+fn the_first_later_change_gives_the_state_at_a_past_time() {
+    let mut bed = Fixture::with_outages();
     bed.restart(|_| {});
     let named = Devices::Named(vec![target("a"), target("b"), target("c")]);
     let halves = KeyRange::ALL.halves().unwrap().map(Devices::Share);
     for parts in [&[named][..], &halves] {
-        let mut all = Answer::default();
+        let mut all = QueryResult::default();
         for devices in parts {
             let query = Query::FirstChanges {
                 devices: devices.clone(),
                 after: at(START + 3 * HOUR),
             };
-            all.merge(bed.ask(&query), &query);
+            all.merge(bed.query(&query), &query);
         }
         let then = all.first_changes.iter().map(|(device, change)| {
             let before = change.before.as_ref().unwrap();
@@ -68,7 +68,7 @@ fn the_first_change_after_three_tells_how_it_was_at_three() {
 
 #[test]
 fn outages_are_counted_by_step_and_all_later_ones_together() {
-    let outages = Bed::night().ask(&Query::Outages {
+    let outages = Fixture::with_outages().query(&Query::Outages {
         devices: Devices::Share(KeyRange::ALL),
         range: range(START, START + 4 * HOUR),
         step: HOUR,
@@ -88,17 +88,17 @@ fn outages_are_counted_by_step_and_all_later_ones_together() {
 }
 
 #[test]
-fn a_timeline_has_the_latest_first_and_ends_with_its_retention() {
-    let bed = Bed::night();
+fn a_timeline_is_newest_first_and_expires_with_retention() {
+    let bed = Fixture::with_outages();
     let event = Event::Note {
         kind: Kind::Event,
         summary: "door".to_owned(),
         details: "{}".to_owned(),
     };
     bed.history
-        .note("a", at(START + 3 * HOUR), at(bed.now()), &event);
+        .record_event("a", at(START + 3 * HOUR), at(bed.now()), &event);
     let hours = |kinds: &[Kind], until: Option<u64>, limit| {
-        let answer = bed.ask(&Query::Timeline {
+        let answer = bed.query(&Query::Timeline {
             device: target("a"),
             kinds: kinds.to_vec(),
             range: range(0, u64::MAX),
@@ -111,12 +111,12 @@ fn a_timeline_has_the_latest_first_and_ends_with_its_retention() {
             .collect::<Vec<_>>()
     };
     for now in [bed.now(), START + 29 * DAY] {
-        bed.go_to(now);
+        bed.set_time(now);
         assert_eq!(hours(&[], None, 9), [4, 3, 2]);
         assert_eq!(hours(&[], None, 2), [4, 3]);
         assert_eq!(hours(&[], Some(3), 2), [3, 2]);
         assert_eq!(hours(&[Kind::Presence], None, 9), [4, 2]);
     }
-    bed.go_to(START + 60 * DAY);
+    bed.set_time(START + 60 * DAY);
     assert_eq!(hours(&[], None, 9), [0; 0]);
 }

@@ -1,17 +1,17 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Answer, Bed, DAY, HOUR, MINUTE, Ordering, Point, Query, START, Target, at, points, range,
-    target,
+    DAY, Fixture, HOUR, MINUTE, Ordering, Point, Query, QueryResult, START, Target, at, points,
+    range, target,
 };
-use crate::{Exceeded, Summary, key::Key};
+use crate::{LimitExceeded, Summary, key::Key};
 
-/// What a chart has to show of these samples.
+/// Computes the expected buckets for these samples.
 fn expected(sent: &[(u64, f64)], step: u64) -> Vec<Point> {
     let mut buckets = BTreeMap::<u64, Summary>::new();
     for (time, value) in sent {
         let bucket = buckets.entry(time - time % step).or_default();
-        bucket.merge(Summary::of(*value));
+        bucket.merge(Summary::from_sample(*value));
     }
     let buckets = buckets.into_iter();
     let points = buckets.map(|(at, all)| (at, all.average(), all.min, all.max, all.count));
@@ -19,8 +19,8 @@ fn expected(sent: &[(u64, f64)], step: u64) -> Vec<Point> {
 }
 
 #[test]
-fn a_day_comes_back_as_it_was_sent_and_its_hours_outlive_it() {
-    let mut bed = Bed::new();
+fn samples_round_trip_and_rollups_outlive_them() {
+    let mut bed = Fixture::new();
     let mut sent = Vec::new();
     for minute in 0..1440_u32 {
         let now = START + u64::from(minute) * MINUTE + u64::from(minute * 7 % 250);
@@ -42,7 +42,7 @@ fn a_day_comes_back_as_it_was_sent_and_its_hours_outlive_it() {
     let day = (START, START + DAY);
     // Partly in memory; then all in chunks, and rolled up.
     for now in [bed.now(), START + DAY + HOUR, START + 7 * DAY] {
-        bed.go_to(now);
+        bed.set_time(now);
         assert_eq!(bed.samples("a"), sent);
         assert_eq!(bed.hours("a"), expected(&sent, HOUR));
         let fine = bed.series(&[target("a")], day, 5 * MINUTE);
@@ -52,66 +52,66 @@ fn a_day_comes_back_as_it_was_sent_and_its_hours_outlive_it() {
     }
     assert_eq!(bed.files("samples"), ["2026-12-05.db", "2026-12-06.db"]);
 
-    bed.go_to(START + 9 * DAY);
+    bed.set_time(START + 9 * DAY);
     assert_eq!(bed.files("samples"), [""; 0]);
     assert_eq!(bed.samples("a"), []);
     assert_eq!(bed.hours("a"), expected(&sent, HOUR));
     let fine = bed.series(&[target("a")], day, 5 * MINUTE);
     assert_eq!(points(&fine), expected(&sent, HOUR));
 
-    bed.go_to(START + 396 * DAY);
+    bed.set_time(START + 396 * DAY);
     assert_eq!(bed.files("hourly"), ["2026-12.db"]);
-    bed.go_to(START + 424 * DAY);
+    bed.set_time(START + 424 * DAY);
     assert_eq!(bed.files("hourly"), [""; 0]);
 }
 
 #[test]
 fn late_samples_correct_their_hour_also_weeks_later() {
-    let bed = Bed::new();
+    let bed = Fixture::new();
     let eight = START + 8 * HOUR;
-    bed.go_to(eight + HOUR);
+    bed.set_time(eight + HOUR);
     bed.send("a", eight, &[("t", 20.0)]);
     bed.send("a", eight + HOUR, &[("t", 99.0)]);
-    bed.go_to(eight + 2 * HOUR);
-    bed.go_to(START + 3 * DAY);
+    bed.set_time(eight + 2 * HOUR);
+    bed.set_time(START + 3 * DAY);
     bed.send("a", eight + HOUR - 1000, &[("t", 26.0)]);
-    bed.go_to(START + 3 * DAY + HOUR);
-    bed.go_to(START + 40 * DAY);
+    bed.set_time(START + 3 * DAY + HOUR);
+    bed.set_time(START + 40 * DAY);
     bed.send("a", eight + 30 * MINUTE, &[("t", 23.0)]);
     let hours = [
         (eight, 23.0, 20.0, 26.0, 3),
         (eight + HOUR, 99.0, 99.0, 99.0, 1),
     ];
     for days in [40, 41, 42] {
-        bed.go_to(START + days * DAY);
+        bed.set_time(START + days * DAY);
         assert_eq!(bed.hours("a"), hours);
         assert_eq!(bed.samples("a"), [(eight + 30 * MINUTE, 23.0)]);
     }
-    bed.go_to(START + 60 * DAY);
+    bed.set_time(START + 60 * DAY);
     assert_eq!(bed.hours("a"), hours);
 }
 
 #[test]
 fn a_wrong_clock_keeps_its_samples_and_makes_no_month_files() {
-    let bed = Bed::new();
+    let bed = Fixture::new();
     bed.send("a", 5000, &[("t", 1.0)]);
     bed.send("a", START + 9000 * DAY, &[("t", 2.0)]);
-    bed.go_to(START + HOUR);
-    bed.go_to(START + 2 * DAY);
+    bed.set_time(START + HOUR);
+    bed.set_time(START + 2 * DAY);
     assert_eq!(bed.samples("a"), [(5000, 1.0), (START + 9000 * DAY, 2.0)]);
     assert_eq!(bed.files("hourly"), [""; 0]);
 }
 
 #[test]
-fn a_message_that_is_sent_again_counts_once_if_it_has_its_own_time() {
-    let bed = Bed::new();
+fn a_resent_message_with_a_timestamp_is_deduplicated() {
+    let bed = Fixture::new();
     for _ in 0..3 {
         bed.send("timed", START - 1000, &[("t", 1.0)]);
         bed.send("untimed", START, &[("t", 1.0)]);
     }
     bed.send("timed", START - 1000, &[("t", 2.0)]);
     for now in [START, START + HOUR] {
-        bed.go_to(now);
+        bed.set_time(now);
         assert_eq!(
             bed.samples("timed"),
             [(START - 1000, 1.0), (START - 1000, 2.0)]
@@ -121,18 +121,18 @@ fn a_message_that_is_sent_again_counts_once_if_it_has_its_own_time() {
 }
 
 #[test]
-fn what_an_earlier_device_of_the_name_sent_can_be_left_out() {
-    let bed = Bed::new();
+fn samples_of_an_earlier_device_with_the_same_name_can_be_excluded() {
+    let bed = Fixture::new();
     bed.send("a", START, &[("t", 1.0)]);
-    bed.go_to(START + 5 * HOUR);
+    bed.set_time(START + 5 * HOUR);
     let later = [Target {
         device: "a".to_owned(),
         since: at(bed.now()),
     }];
-    // Its own late samples are its own, whenever it measured them.
+    // Late samples belong to the new device, regardless of their timestamps.
     bed.send("a", START - HOUR, &[("t", 2.0)]);
     for now in [bed.now(), START + 6 * HOUR, START + 20 * DAY] {
-        bed.go_to(now);
+        bed.set_time(now);
         let own = bed.series(&later, (START - DAY, START + DAY), HOUR);
         assert_eq!(points(&own), [(START - HOUR, 2.0, 2.0, 2.0, 1)]);
         assert_eq!(bed.hours("a").len(), 2);
@@ -143,21 +143,22 @@ fn what_an_earlier_device_of_the_name_sent_can_be_left_out() {
 fn two_devices_with_the_same_key_keep_their_own_samples() {
     let mut seen = BTreeMap::new();
     let mut names = (0_u32..).map(|number| format!("d{number}"));
-    let twins = names.find_map(|name| Some((seen.insert(Key::of(&name), name.clone())?, name)));
+    let twins =
+        names.find_map(|name| Some((seen.insert(Key::for_device(&name), name.clone())?, name)));
     let (one, other) = twins.unwrap();
-    let bed = Bed::new();
+    let bed = Fixture::new();
     bed.send(&one, START, &[("t", 1.0)]);
     bed.send(&other, START, &[("t", 2.0)]);
     for now in [START + HOUR, START + 20 * DAY] {
-        bed.go_to(now);
+        bed.set_time(now);
         assert_eq!(bed.hours(&one), [(START, 1.0, 1.0, 1.0, 1)]);
         assert_eq!(bed.hours(&other), [(START, 2.0, 2.0, 2.0, 1)]);
     }
 }
 
 #[test]
-fn readers_meet_each_sample_once_while_little_memory_makes_the_writer_flush() {
-    let bed = Bed::with(|config| config.memory_bytes_max = 30 * 2000);
+fn readers_see_each_sample_once_during_flushes() {
+    let bed = Fixture::with(|config| config.memory_bytes_max = 30 * 2000);
     let query = Query::Series {
         devices: vec![target("a")],
         metrics: Vec::new(),
@@ -176,7 +177,7 @@ fn readers_meet_each_sample_once_while_little_memory_makes_the_writer_flush() {
         });
         while !writer.is_finished() {
             // The first n numbers, each once.
-            for bucket in bed.history.answer(&query).unwrap().buckets {
+            for bucket in bed.history.query(&query).unwrap().buckets {
                 let Summary { max, sum, .. } = bucket.summary;
                 assert_eq!(sum.to_bits(), (max * (max + 1.0) / 2.0).to_bits());
             }
@@ -188,7 +189,7 @@ fn readers_meet_each_sample_once_while_little_memory_makes_the_writer_flush() {
 
 #[test]
 fn pages_of_two_nodes_merge_without_a_gap_or_a_repeat() {
-    let nodes = [Bed::new(), Bed::new()];
+    let nodes = [Fixture::new(), Fixture::new()];
     let mut sent = Vec::new();
     for (device, name) in [(0, "a"), (1, "b")] {
         for number in 0..50_u32 {
@@ -207,9 +208,9 @@ fn pages_of_two_nodes_merge_without_a_gap_or_a_repeat() {
             after,
             limit: 9,
         };
-        let mut all = Answer::default();
+        let mut all = QueryResult::default();
         for node in &nodes {
-            all.merge(node.ask(&query), &query);
+            all.merge(node.query(&query), &query);
         }
         assert!(all.samples.len() <= 10);
         let places = all.samples.iter().map(|sample| sample.position);
@@ -220,16 +221,16 @@ fn pages_of_two_nodes_merge_without_a_gap_or_a_repeat() {
 }
 
 #[test]
-fn a_device_that_invents_names_costs_others_nothing() {
-    let bed = Bed::new();
+fn high_metric_cardinality_does_not_affect_other_devices() {
+    let bed = Fixture::new();
     for number in 0..21_000 {
         bed.send("rogue", START, &[(&format!("m{number}"), 1.0)]);
     }
-    bed.go_to(START + HOUR);
+    bed.set_time(START + HOUR);
     bed.send("a", bed.now(), &[("t", 1.0)]);
-    bed.go_to(START + 2 * HOUR);
+    bed.set_time(START + 2 * HOUR);
     let ask = |devices: &[&str], by_device| {
-        bed.ask(&Query::Series {
+        bed.query(&Query::Series {
             devices: devices.iter().copied().map(target).collect(),
             metrics: Vec::new(),
             range: range(START, START + DAY),
@@ -239,9 +240,12 @@ fn a_device_that_invents_names_costs_others_nothing() {
     };
     let names = ask(&["rogue", "a"], false);
     assert_eq!((names.buckets.len(), names.cut.is_some()), (1001, true));
-    assert_eq!(ask(&["rogue", "a"], true).exceeded, Some(Exceeded::Size));
+    assert_eq!(
+        ask(&["rogue", "a"], true).exceeded,
+        Some(LimitExceeded::Size)
+    );
     let alone = ask(&["rogue"], true);
     assert_eq!((alone.buckets.len(), alone.cut.is_some()), (20_000, true));
-    bed.go_to(START + 20 * DAY);
+    bed.set_time(START + 20 * DAY);
     assert_eq!(bed.hours("a"), [(START + HOUR, 1.0, 1.0, 1.0, 1)]);
 }

@@ -1,4 +1,5 @@
-//! The journal: batches in numbered files, until their records are in chunks. There is no clean end; every start reads it.
+//! Write-ahead journal: numbered files that hold batches until they are flushed to chunks. There is
+//! no clean shutdown, so every startup replays it.
 
 use std::{
     collections::VecDeque,
@@ -9,27 +10,28 @@ use std::{
 
 use crate::files::{self, Folder};
 
-const ENDING: &str = ".journal";
-/// Begins each frame, before length and checksum; the last byte is the format. Behind damage the next frame is found by it.
+const FILE_SUFFIX: &str = ".journal";
+/// Frame marker, followed by length and checksum. The last byte is the format version. Replay
+/// searches for the marker to resume after corruption.
 const MAGIC: [u8; 4] = *b"\xf5UH\x01";
 
 /// The journal of one table.
 #[derive(Debug)]
 pub(super) struct Journal {
-    /// Its files, the oldest first.
+    /// File numbers, oldest first.
     numbers: VecDeque<u64>,
     /// The highest number that was ever used.
     last: u64,
-    /// The last file, as long as it is written to.
+    /// The newest file, while it is open for writing.
     open: Option<File>,
     is_synced: bool,
 }
 
 impl Journal {
-    /// `flushed` is the highest number that chunks know of.
+    /// Opens the journal. `flushed` is the highest file number that chunks refer to.
     pub(super) fn open(folder: &Folder, flushed: u64) -> io::Result<Self> {
         let names = folder.names()?.into_iter();
-        let numbers = names.filter_map(|name| name.strip_suffix(ENDING)?.parse::<u64>().ok());
+        let numbers = names.filter_map(|name| name.strip_suffix(FILE_SUFFIX)?.parse::<u64>().ok());
         let mut numbers: Vec<_> = numbers.collect();
         numbers.sort_unstable();
         Ok(Self {
@@ -44,13 +46,14 @@ impl Journal {
         self.numbers.iter().copied().collect()
     }
 
-    /// Writes a batch where the end of the process does not reach it, and says to which file.
+    /// Appends a batch so that it survives a process crash. Returns the file number.
     pub(super) fn append(&mut self, folder: &Folder, batch: &[u8], now: u64) -> io::Result<u64> {
-        // After an error the file ends in half a frame, and is not written to again.
+        // After an error the file ends in a partial frame and is not reused.
         let mut file = if let Some(file) = self.open.take() {
             file
         } else {
-            // Numbers follow the clock, so that they rise even if the file that knew the last one is lost.
+            // Numbers derive from the clock, so they increase even if the file that recorded the
+            // last number is lost.
             let number = (self.last + 1).max(now / 1000);
             let file = folder.create(&path(folder, number))?;
             self.last = number;
@@ -71,7 +74,7 @@ impl Journal {
         self.is_synced
     }
 
-    /// Puts what was written where a power cut does not reach it.
+    /// Syncs the written batches so that they survive a power loss.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         let was_synced = std::mem::replace(&mut self.is_synced, true);
         match &self.open {
@@ -80,7 +83,8 @@ impl Journal {
         }
     }
 
-    /// Ends the last file, and says its number: whatever comes from now on has a higher one.
+    /// Closes the current file and returns its number. Later batches go to files with higher
+    /// numbers.
     pub(super) fn rotate(&mut self) -> io::Result<u64> {
         let synced = self.sync();
         self.open = None;
@@ -99,17 +103,17 @@ impl Journal {
     }
 }
 
-/// Visits the batches of a file. Damage costs the batches that it touches, and is told.
+/// Visits the batches of a file. Skips and reports corrupt batches.
 pub(super) fn replay(folder: &Folder, number: u64, mut visit: impl FnMut(&[u8]) -> Option<()>) {
     let path = path(folder, number);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
-        Err(error) => return folder.tell_damage(&path, &error),
+        Err(error) => return folder.report_corruption(&path, &error),
     };
     let mut rest = bytes.as_slice();
     while !rest.is_empty() {
-        let found = frame(rest);
-        if let Frame::Whole(batch, behind) = found
+        let found = parse_frame(rest);
+        if let Frame::Complete(batch, behind) = found
             && visit(batch).is_some()
         {
             rest = behind;
@@ -117,9 +121,9 @@ pub(super) fn replay(folder: &Folder, number: u64, mut visit: impl FnMut(&[u8]) 
         }
         let behind = rest.get(1..).unwrap_or_default();
         let next = behind.windows(MAGIC.len()).position(|some| some == MAGIC);
-        // The process may have ended in the middle of its last frame.
-        if next.is_some() || !matches!(found, Frame::Cut) {
-            folder.tell_damage(&path, &"a batch does not match its checksum");
+        // A truncated last frame is normal after a crash.
+        if next.is_some() || !matches!(found, Frame::Truncated) {
+            folder.report_corruption(&path, &"a batch does not match its checksum");
         }
         rest = next.and_then(|next| behind.get(next..)).unwrap_or_default();
     }
@@ -127,29 +131,29 @@ pub(super) fn replay(folder: &Folder, number: u64, mut visit: impl FnMut(&[u8]) 
 
 #[derive(Clone, Copy)]
 enum Frame<'a> {
-    /// Its batch, and what follows.
-    Whole(&'a [u8], &'a [u8]),
-    Cut,
-    Damaged,
+    /// The batch and the remaining bytes.
+    Complete(&'a [u8], &'a [u8]),
+    Truncated,
+    Corrupt,
 }
 
-fn frame(bytes: &[u8]) -> Frame<'_> {
+fn parse_frame(bytes: &[u8]) -> Frame<'_> {
     let ([magic, length, checksum, ..], _) = bytes.as_chunks::<4>() else {
-        return Frame::Cut;
+        return Frame::Truncated;
     };
     if *magic != MAGIC {
-        return Frame::Damaged;
+        return Frame::Corrupt;
     }
     let content = bytes.get(12..).unwrap_or_default();
     match content.split_at_checked(u32::from_le_bytes(*length) as usize) {
         Some((batch, rest)) if crc32fast::hash(batch) == u32::from_le_bytes(*checksum) => {
-            Frame::Whole(batch, rest)
+            Frame::Complete(batch, rest)
         },
-        Some(_) => Frame::Damaged,
-        None => Frame::Cut,
+        Some(_) => Frame::Corrupt,
+        None => Frame::Truncated,
     }
 }
 
 fn path(folder: &Folder, number: u64) -> PathBuf {
-    folder.path.join(format!("{number}{ENDING}"))
+    folder.path.join(format!("{number}{FILE_SUFFIX}"))
 }

@@ -1,4 +1,4 @@
-//! The one writer, on a thread of its own: a commit may take seconds on a busy disk.
+//! The single writer. It has a dedicated thread because a commit can take seconds on a busy disk.
 
 mod journal;
 mod retention;

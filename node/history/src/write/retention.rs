@@ -1,4 +1,5 @@
-//! Which files go: those that are too old, and the oldest of the largest part when room is short.
+//! Retention: deletes expired files, and evicts the oldest files of the largest part when space is
+//! low.
 
 use std::{cmp::Reverse, io, time::Duration};
 
@@ -11,25 +12,26 @@ use crate::{
     store::{Config, Environment},
 };
 
-/// What may still be written.
+/// Available space, which determines the parts that accept writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum SpaceState {
     Enough,
-    /// The last sixteenth of the greatest size is for presence: a flood of reports must not hide an outage.
-    ForChanges,
-    /// The history has its greatest size.
+    /// The last sixteenth of the size limit is reserved for presence, so that a flood of reports
+    /// cannot hide an outage.
+    PresenceOnly,
+    /// The history has reached its size limit.
     Full,
-    /// The disk has no room for it.
+    /// Free disk space is below the minimum.
     DiskFull,
 }
 
-impl Room {
-    pub(super) fn takes(self, part: Part) -> bool {
-        self == Self::Enough || (self == Self::ForChanges && part == Part::Changes)
+impl SpaceState {
+    pub(super) fn accepts(self, part: Part) -> bool {
+        self == Self::Enough || (self == Self::PresenceOnly && part == Part::Changes)
     }
 }
 
-/// The first day that is kept.
+/// Returns the first day within the retention period.
 pub(super) fn first_day(keep: Duration, now: u64) -> u64 {
     let keep = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
     now.saturating_sub(keep) / DAY
@@ -50,14 +52,15 @@ pub(super) fn expire(
     Ok(())
 }
 
-/// Deletes files until there is room, or none is left that may go. Those that are `needed` go only to save the disk.
-pub(super) fn make_room(
+/// Evicts files until there is enough space or no candidate is left. Evicts `needed` files only if
+/// disk space is critical.
+pub(super) fn reclaim_space(
     folders: [&Folder; 4],
     config: &Config,
     environment: &dyn Environment,
     now: u64,
     needed: impl Fn(Part, &Period) -> bool,
-) -> io::Result<Room> {
+) -> io::Result<SpaceState> {
     loop {
         let mut sizes = folders.map(|folder| (folder.bytes(), folder));
         for (bytes, folder) in sizes {
@@ -67,16 +70,16 @@ pub(super) fn make_room(
         let total: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
         let free = environment.free_bytes();
         let room = if free < config.free_bytes_min {
-            Room::DiskFull
+            SpaceState::DiskFull
         } else if total >= config.bytes_max {
-            Room::Full
+            SpaceState::Full
         } else if total >= config.bytes_max - config.bytes_max / 16 {
-            Room::ForChanges
+            SpaceState::PresenceOnly
         } else {
-            return Ok(Room::Enough);
+            return Ok(SpaceState::Enough);
         };
-        // If the largest part is one day's flood, that ends and the others stay. Only for a disk that goes on filling
-        // without us does everything give way.
+        // If one day's flood is the largest part, stop recording it and keep the other parts. Evict
+        // from all parts only if something else keeps filling the disk.
         sizes.sort_by_key(|(bytes, _)| Reverse(*bytes));
         let is_urgent = free < config.free_bytes_min / 4 * 3;
         let parts = sizes.iter().take(if is_urgent { sizes.len() } else { 1 });
@@ -90,17 +93,17 @@ pub(super) fn make_room(
         };
         files::remove(&oldest.path)?;
         counter!(EVICTED).increment(1);
-        let (path, why) = (oldest.path.display(), why(room));
+        let (path, why) = (oldest.path.display(), describe_space(room));
         tracing::warn!(%path, why, "deleted a history file before the end of its retention period");
     }
 }
 
-/// For operators.
-pub(super) const fn why(room: Room) -> &'static str {
+/// Describes the state for log messages.
+pub(super) const fn describe_space(room: SpaceState) -> &'static str {
     match room {
-        Room::Enough => "enough space is available",
-        Room::ForChanges | Room::Full => "the history has reached history.max_size",
-        Room::DiskFull => {
+        SpaceState::Enough => "enough space is available",
+        SpaceState::PresenceOnly | SpaceState::Full => "the history has reached history.max_size",
+        SpaceState::DiskFull => {
             "the disk is nearly full, and the remaining space is reserved for shadows"
         },
     }

@@ -1,7 +1,8 @@
-//! A day file of samples becomes hourly rows, once its day is over.
+//! Rolls up the sample file of a completed day into hourly rows.
 //!
-//! A row is named by the day that it is about *and* the file that it was made of, and readers add up all rows of a day. So late
-//! samples correct their hour without any row being changed, and work that a crash cut short is simply done again.
+//! A row is keyed by the day that it covers *and* its source file, and readers sum all rows of a
+//! day. Late samples therefore correct their hour without modifying a row, and a rollup that a
+//! crash interrupted can simply run again.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -22,20 +23,21 @@ use crate::{
     summary::Summary,
 };
 
-/// A day is taken in so many shares of its devices, between which the writer can do something else.
-const SHARES: u64 = 512;
-/// The writer turns to new records after so long.
-const STEP: Duration = Duration::from_millis(250);
-/// Most metrics times days that one device gets out of one day file; each takes 768 bytes while it is added up.
+/// Number of key ranges per rollup. The writer can do other work between ranges.
+const KEY_RANGES: u64 = 512;
+/// Time after which a rollup yields to new records.
+const STEP_BUDGET: Duration = Duration::from_millis(250);
+/// Maximum metric-days per device and day file. Each takes 768 bytes during aggregation.
 const METRIC_DAYS_MAX: usize = 16_384;
-/// Samples from further ahead get no hourly values: a wrong clock must not make files that outlive all others.
+/// Samples further in the future are not rolled up, so that a wrong clock cannot create files that
+/// outlive all others.
 const DAYS_AHEAD_MAX: u64 = 2;
 
 /// The roll-up of one day file.
 #[derive(Debug)]
 pub(super) struct Rollup {
     source: Period,
-    /// The days that are worth hourly values.
+    /// The days that get hourly values.
     days: Range<u64>,
     next_share: u64,
 }
@@ -49,17 +51,17 @@ impl Rollup {
         }
     }
 
-    /// The day of its file.
+    /// Returns the day of the source file.
     pub(super) const fn day(&self) -> u64 {
         self.source.first_day
     }
 
-    /// Does some of the work, and says whether that was the rest of it.
+    /// Runs one step. Returns `true` when the rollup is complete.
     pub(super) fn step(&mut self, samples: &Folder, hourly: &Folder) -> Result<bool, FileError> {
         let path = self.source.path.clone();
         match self.try_step(samples, hourly) {
-            Err(error) if error.is_damage() => {
-                samples.set_aside(&path, &error)?;
+            Err(error) if error.is_corruption() => {
+                samples.quarantine(&path, &error)?;
                 Ok(true)
             },
             stepped => stepped,
@@ -74,14 +76,19 @@ impl Rollup {
             return Ok(true);
         }
         let (began, mut share) = (Instant::now(), self.next_share);
-        let mut months = Months::new(hourly);
-        while share < SHARES && (share == self.next_share || began.elapsed() < STEP) {
+        let mut months = HourlyWriter::new(hourly);
+        while share < KEY_RANGES && (share == self.next_share || began.elapsed() < STEP_BUDGET) {
             let mut keys = BTreeSet::new();
-            self.chunks(&source, samples, KeyRange::share(share, SHARES), |row| {
-                keys.insert(Key::of(row.device));
-            })?;
+            self.chunks(
+                &source,
+                samples,
+                KeyRange::share(share, KEY_RANGES),
+                |row| {
+                    keys.insert(Key::for_device(row.device));
+                },
+            )?;
             for key in keys {
-                for (twin, (device, totals)) in (0..).zip(self.add_up(&source, samples, key)?) {
+                for (twin, (device, totals)) in (0..).zip(self.aggregate(&source, samples, key)?) {
                     for (day, values) in totals.days {
                         months.put((day, self.day()), (key, twin), &device, &values)?;
                     }
@@ -91,7 +98,7 @@ impl Rollup {
         }
         months.commit()?;
         self.next_share = share;
-        if share < SHARES {
+        if share < KEY_RANGES {
             return Ok(false);
         }
         drop(source);
@@ -100,7 +107,7 @@ impl Rollup {
         source.commit().map(|()| true)
     }
 
-    /// Visits the chunks of some devices, as far as they can be read.
+    /// Visits the readable chunks in a key range.
     fn chunks(
         &self,
         source: &Partition,
@@ -113,26 +120,27 @@ impl Rollup {
             let read = source.rows(keys.chunk_ids(window), |_, bytes| {
                 match Row::decode(bytes) {
                     Some(row) => visit(row),
-                    None => samples.tell_damage(path, &FileError::Checksum),
+                    None => samples.report_corruption(path, &FileError::Checksum),
                 }
             });
             match read {
-                Err(error) if error.is_damage() => samples.tell_damage(path, &error),
+                Err(error) if error.is_corruption() => samples.report_corruption(path, &error),
                 read => read?,
             }
         }
         Ok(())
     }
 
-    /// The totals of the devices with one key. One chunk is in memory at a time: a device may have sent gigabytes.
-    fn add_up(
+    /// Aggregates the devices with one key. Loads one chunk at a time, because a device may have
+    /// sent gigabytes.
+    fn aggregate(
         &self,
         source: &Partition,
         samples: &Folder,
         key: Key,
     ) -> Result<BTreeMap<String, Totals>, FileError> {
         let mut devices = BTreeMap::<String, Totals>::new();
-        self.chunks(source, samples, KeyRange::only(key), |row| {
+        self.chunks(source, samples, KeyRange::single(key), |row| {
             let totals = devices.entry(row.device.to_owned()).or_default();
             let add = |column: Column<'_>| totals.add(column, &self.days);
             chunk::read(row.body, &source.dictionary, |_| true, add);
@@ -159,10 +167,10 @@ impl Totals {
     fn add(&mut self, column: Column<'_>, days: &Range<u64>) {
         let mut samples = column.samples().peekable();
         while let Some((at, mut first_received, value)) = samples.next() {
-            let mut summary = Summary::of(value);
+            let mut summary = Summary::from_sample(value);
             let is_same_hour = |next: &(u64, u64, f64)| next.0 / HOUR == at / HOUR;
             while let Some((_, received, value)) = samples.next_if(is_same_hour) {
-                summary.merge(Summary::of(value));
+                summary.merge(Summary::from_sample(value));
                 first_received = first_received.min(received);
             }
             if days.contains(&(at / DAY)) {
@@ -193,13 +201,13 @@ impl Totals {
 }
 
 /// The month files that one step writes to.
-struct Months<'a> {
+struct HourlyWriter<'a> {
     folder: &'a Folder,
     periods: BTreeMap<u64, Period>,
     open: BTreeMap<Period, Partition>,
 }
 
-impl<'a> Months<'a> {
+impl<'a> HourlyWriter<'a> {
     const fn new(folder: &'a Folder) -> Self {
         Self {
             folder,
@@ -235,24 +243,25 @@ impl<'a> Months<'a> {
         };
         written.map_err(|error| {
             self.open.remove(period);
-            blame(folder, period, error)
+            quarantine_month(folder, period, error)
         })
     }
 
     fn commit(self) -> Result<(), FileError> {
         for (period, partition) in self.open {
             let committed = partition.commit();
-            committed.map_err(|error| blame(self.folder, &period, error))?;
+            committed.map_err(|error| quarantine_month(self.folder, &period, error))?;
         }
         Ok(())
     }
 }
 
-/// Damage of a month file must not pass for that of the day file. The step fails, and the next try begins a new file.
-fn blame(folder: &Folder, period: &Period, error: FileError) -> FileError {
-    if !error.is_damage() {
+/// Quarantines a corrupt month file and converts the error, so that it is not attributed to the day
+/// file. The step fails, and the retry creates a new file.
+fn quarantine_month(folder: &Folder, period: &Period, error: FileError) -> FileError {
+    if !error.is_corruption() {
         return error;
     }
-    let failed = folder.set_aside(&period.path, &error).err();
+    let failed = folder.quarantine(&period.path, &error).err();
     FileError::Io(failed.unwrap_or_else(|| std::io::Error::other(error)))
 }

@@ -1,7 +1,8 @@
-//! From the journal through the head into chunks.
+//! Write path of a table: journal, then head, then chunks.
 //!
-//! Law: a record that reached the journal is read exactly once, whenever the process ends. The commit that holds the chunks of a
-//! slot also says up to which journal file they go, and a start passes over those records.
+//! Invariant: a journaled record is read exactly once, whenever the process stops. The commit that
+//! writes a slot's chunks also records the last journal file that they cover, and replay skips
+//! those records.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::{
     store::Table,
 };
 
-/// Most events of one chunk: each may have 16 KiB.
+/// Maximum events per chunk. Each event can be 16 KiB.
 const EVENTS_MAX: usize = 64;
 
 /// The writing side of a table.
@@ -28,14 +29,14 @@ const EVENTS_MAX: usize = 64;
 pub(super) struct TableWriter {
     table: Arc<Table>,
     journal: Journal,
-    /// A slot that holds more is flushed before its turn.
+    /// Size above which a slot is flushed early.
     slot_bytes_max: usize,
 }
 
 impl TableWriter {
-    /// Reads what the journal has and chunks have not.
+    /// Opens the table and replays unflushed journal records.
     pub(super) fn open(table: Arc<Table>, bytes_max: usize, now: u64) -> Result<Self, FileError> {
-        let flushed = flushed(&table)?;
+        let flushed = read_flush_positions(&table)?;
         for (slot, flushed) in table.head.write().slots.iter_mut().zip(flushed) {
             *slot = Slot {
                 flushed,
@@ -55,7 +56,7 @@ impl TableWriter {
             });
             let full = writer.slots(|slot| slot.bytes > writer.slot_bytes_max);
             if let Err(error) = writer.flush(&full, number, now) {
-                // The writer's next turn tries again, and tells.
+                // The writer's next iteration retries and reports the error.
                 tracing::debug!(%error, "a flush during the replay of the journal");
             }
         }
@@ -77,9 +78,9 @@ impl TableWriter {
         Ok(self.journal.sync()?)
     }
 
-    /// Flushes the slots whose turn it is or that are full.
+    /// Flushes the slots that are due or full.
     pub(super) fn flush_due(&mut self, now: u64) -> Result<(), FileError> {
-        // A turn that is more than a window ahead was worked out before the clock was set back.
+        // A due time more than one window ahead means that the clock was set back.
         let is_due = |due: u64| due <= now || due > now + WINDOW;
         let slots =
             self.slots(|slot| slot.due.is_some_and(is_due) || slot.bytes > self.slot_bytes_max);
@@ -98,7 +99,8 @@ impl TableWriter {
         wanted.collect()
     }
 
-    /// Writes the buffers of some slots, which hold all records up to those of a journal file, as chunks.
+    /// Writes the buffers of `slots` as chunks. They hold all records up to and including file
+    /// `journal`.
     fn flush(&self, slots: &[usize], journal: u64, now: u64) -> Result<(), FileError> {
         if slots.is_empty() {
             return Ok(());
@@ -107,7 +109,7 @@ impl TableWriter {
         let path = folder.period(now / DAY).path;
         let write = || {
             let mut partition = Partition::write(folder, &path)?;
-            // Nobody else writes to the head, so readers are not held up.
+            // Only this thread writes to the head, so the read lock does not block readers.
             let head = head.read();
             for (number, slot) in head.slots.iter().enumerate() {
                 if slots.contains(&number) {
@@ -115,13 +117,13 @@ impl TableWriter {
                     partition.set_flushed(number, journal)?;
                 }
             }
-            // It may have been, if the clock was set back.
+            // The file may already be rolled up if the clock was set back.
             partition.set_rolled_up(false)?;
             partition.commit()
         };
         match write() {
-            Err(error) if error.is_damage() => {
-                folder.set_aside(&path, &error)?;
+            Err(error) if error.is_corruption() => {
+                folder.quarantine(&path, &error)?;
                 write()?;
             },
             written => written?,
@@ -135,8 +137,8 @@ impl TableWriter {
     }
 }
 
-/// For each slot, the last journal file of which its records are in chunks.
-fn flushed(table: &Table) -> Result<[u64; SLOTS], FileError> {
+/// Returns the last flushed journal file of each slot.
+fn read_flush_positions(table: &Table) -> Result<[u64; SLOTS], FileError> {
     let mut flushed = [0; SLOTS];
     let periods = table.folder.periods()?;
     for period in periods.iter().filter(|period| !period.is_set_aside) {
@@ -150,8 +152,8 @@ fn flushed(table: &Table) -> Result<[u64; SLOTS], FileError> {
             Ok::<_, FileError>(())
         };
         match read() {
-            // What the journal still has of it is taken in again.
-            Err(error) if error.is_damage() => table.folder.set_aside(&period.path, &error)?,
+            // Replay restores the records that are still in the journal.
+            Err(error) if error.is_corruption() => table.folder.quarantine(&period.path, &error)?,
             read => read?,
         }
     }
@@ -167,14 +169,14 @@ fn write_slot(
 ) -> Result<(), FileError> {
     let buffers = slot.buffers.iter();
     let mut buffers: Vec<_> = buffers
-        .map(|(device, buffer)| (Key::of(device), device, buffer))
+        .map(|(device, buffer)| (Key::for_device(device), device, buffer))
         .collect();
     buffers.sort_unstable_by_key(|(key, ..)| *key);
     for (key, device, buffer) in buffers {
         let mut records = Vec::with_capacity(32);
-        records.extend(Record::all(&buffer.records));
+        records.extend(Record::decode_all(&buffer.records));
         let (mut records, most) = match part {
-            Part::Samples => (chunk::sorted(records), RECORDS_MAX),
+            Part::Samples => (chunk::sort_and_dedup(records), RECORDS_MAX),
             Part::Changes | Part::Events | Part::Hourly => (records, EVENTS_MAX),
         };
         for records in records.chunks_mut(most) {
@@ -184,7 +186,7 @@ fn write_slot(
             let body = if part == Part::Samples {
                 chunk::encode(records, &buffer.layouts, &mut partition.dictionary)
             } else {
-                one_after_the_other(records)
+                concat_records(records)
             };
             let row = Row {
                 device,
@@ -197,7 +199,7 @@ fn write_slot(
     Ok(())
 }
 
-fn one_after_the_other(records: &[Record<'_>]) -> Vec<u8> {
+fn concat_records(records: &[Record<'_>]) -> Vec<u8> {
     let (mut out, mut previous) = (Vec::new(), 0);
     for record in records {
         record.put(&mut out, previous);

@@ -1,4 +1,5 @@
-//! One turn of the writer: what came goes into the journal, what is due into chunks, then upkeep.
+//! One iteration of the writer: journals new records, flushes due slots to chunks, and runs
+//! maintenance.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +10,7 @@ use std::{
 use metrics::counter;
 
 use super::{
-    retention::{self, Room},
+    retention::{self, SpaceState},
     rollup::Rollup,
     table::TableWriter,
 };
@@ -22,45 +23,45 @@ use crate::{
     store::Shared,
 };
 
-/// What a power cut may cost.
-const SYNC_EVERY: Duration = Duration::from_secs(1);
-/// How often the clock and the disk are looked at while nothing comes, and a write that failed is tried again.
-const UPKEEP_EVERY: Duration = Duration::from_secs(10);
-/// They are looked at after so many bytes, too.
-const UPKEEP_AFTER_BYTES: u64 = 1 << 20;
-/// The memory for changes, and that for events, as a part of that for samples.
+/// Bounds the data that a power failure can lose.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which an idle writer checks the clock and the disk, and retries failed writes.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
+/// Maintenance also runs after this many written bytes.
+const MAINTENANCE_AFTER_BYTES: u64 = 1 << 20;
+/// Presence changes and events each get the memory budget of samples divided by this number.
 const EVENTS_MEMORY_DIVISOR: usize = 4;
 
-/// A table, as far as it could be opened.
+/// Write state of one table. `writer` is `None` until the table opens.
 #[derive(Debug)]
-struct Lane {
+struct TableState {
     part: Part,
     writer: Option<TableWriter>,
-    /// Nothing is taken until a try at the next upkeep succeeds, so that memory does not grow meanwhile.
+    /// Drops new records until a retry during maintenance succeeds, so that memory stays bounded.
     has_failed: bool,
 }
 
-/// Everything that writes.
+/// State of the writer thread.
 pub(crate) struct Writer {
     shared: Arc<Shared>,
-    lanes: [Lane; 3],
+    lanes: [TableState; 3],
     rollup: Option<Rollup>,
     /// Day files that are known to be rolled up.
     rolled_up: BTreeSet<u64>,
-    /// The roll-up waits for the next upkeep.
+    /// The rollup waits for the next maintenance run.
     is_rollup_paused: bool,
-    room: Room,
+    room: SpaceState,
     synced_at: Instant,
     upkept_at: Instant,
     bytes_since_upkeep: u64,
 }
 
 impl Writer {
-    /// Reads the journals.
+    /// Creates the writer and replays the journals.
     pub(crate) fn start(shared: Arc<Shared>) -> Self {
         let mut writer = Self {
             shared,
-            lanes: [Part::Samples, Part::Changes, Part::Events].map(|part| Lane {
+            lanes: [Part::Samples, Part::Changes, Part::Events].map(|part| TableState {
                 part,
                 writer: None,
                 has_failed: false,
@@ -68,38 +69,42 @@ impl Writer {
             rollup: None,
             rolled_up: BTreeSet::new(),
             is_rollup_paused: false,
-            room: Room::Enough,
+            room: SpaceState::Enough,
             synced_at: Instant::now(),
             upkept_at: Instant::now(),
             bytes_since_upkeep: 0,
         };
-        writer.upkeep(writer.shared.environment.now().millis());
+        writer.maintain(writer.shared.environment.now().millis());
         writer
     }
 
-    /// How long it may wait if nothing comes.
-    pub(crate) fn patience(&self) -> Duration {
+    /// Returns how long the writer may sleep if no records arrive.
+    pub(crate) fn idle_timeout(&self) -> Duration {
         let mut writers = self.lanes.iter().flat_map(|lane| &lane.writer);
         if self.is_rolling_up() {
             Duration::ZERO
         } else if writers.all(TableWriter::is_synced) {
-            UPKEEP_EVERY.saturating_sub(self.upkept_at.elapsed())
+            MAINTENANCE_INTERVAL.saturating_sub(self.upkept_at.elapsed())
         } else {
-            SYNC_EVERY.saturating_sub(self.synced_at.elapsed())
+            SYNC_INTERVAL.saturating_sub(self.synced_at.elapsed())
         }
     }
 
-    /// Writes batches, in the order of the tables. A `thorough` turn leaves nothing for later that could be done now.
-    pub(crate) fn turn(&mut self, batches: &[Batch; 3], thorough: bool) {
+    /// Writes one batch per table, in table order. With `thorough`, also completes all work that
+    /// could be deferred.
+    pub(crate) fn run_once(&mut self, batches: &[Batch; 3], thorough: bool) {
         let now = self.shared.environment.now().millis();
-        let often = UPKEEP_AFTER_BYTES.min(self.shared.config.bytes_max / 32);
-        if thorough || self.upkept_at.elapsed() >= UPKEEP_EVERY || self.bytes_since_upkeep > often {
-            self.upkeep(now);
+        let often = MAINTENANCE_AFTER_BYTES.min(self.shared.config.bytes_max / 32);
+        if thorough
+            || self.upkept_at.elapsed() >= MAINTENANCE_INTERVAL
+            || self.bytes_since_upkeep > often
+        {
+            self.maintain(now);
         }
         for (lane, batch) in self.lanes.iter_mut().zip(batches) {
             self.bytes_since_upkeep += lane.append(batch, self.room, now);
         }
-        if thorough || self.synced_at.elapsed() >= SYNC_EVERY {
+        if thorough || self.synced_at.elapsed() >= SYNC_INTERVAL {
             self.sync();
         }
         while self.is_rolling_up() {
@@ -117,22 +122,22 @@ impl Writer {
         }
     }
 
-    fn upkeep(&mut self, now: u64) {
+    fn maintain(&mut self, now: u64) {
         (self.upkept_at, self.bytes_since_upkeep) = (Instant::now(), 0);
         self.is_rollup_paused = false;
         for lane in &mut self.lanes {
-            lane.upkeep(&self.shared, now);
+            lane.maintain(&self.shared, now);
         }
-        if let Err(error) = self.retire(now) {
+        if let Err(error) = self.apply_retention(now) {
             tracing::warn!(%error, "cannot delete old history files");
         }
     }
 
-    /// Looks for a day to roll up, and deletes what is too old or too much.
-    fn retire(&mut self, now: u64) -> std::io::Result<()> {
+    /// Enforces the age and size limits, and picks the next day to roll up.
+    fn apply_retention(&mut self, now: u64) -> std::io::Result<()> {
         let shared = Arc::clone(&self.shared);
         let (config, today) = (&shared.config, now / DAY);
-        // Today's file takes chunks, also if the clock was set back to it.
+        // Today's file still receives chunks, even if the clock was set back to it.
         self.rolled_up.retain(|day| *day < today);
         let waits =
             |period: &Period| !period.is_set_aside && !self.rolled_up.contains(&period.first_day);
@@ -146,11 +151,12 @@ impl Writer {
             };
             retention::expire(folder, keep, now, |period| needed(folder.part, period))?;
         }
-        let room = retention::make_room(folders, config, shared.environment.as_ref(), now, needed)?;
-        if room == Room::Enough && self.room != Room::Enough {
+        let room =
+            retention::reclaim_space(folders, config, shared.environment.as_ref(), now, needed)?;
+        if room == SpaceState::Enough && self.room != SpaceState::Enough {
             tracing::info!("the history accepts reports again");
-        } else if room != Room::Enough && self.room == Room::Enough {
-            let why = retention::why(room);
+        } else if room != SpaceState::Enough && self.room == SpaceState::Enough {
+            let why = retention::describe_space(room);
             tracing::warn!(why, "the history stopped accepting reports");
         }
         self.room = room;
@@ -173,13 +179,13 @@ impl Writer {
         };
         let folder = |part| self.shared.folder(part);
         match rollup.step(folder(Part::Samples), folder(Part::Hourly)) {
-            // So near the reserve, every step may be the last that there is room for.
-            Ok(false) if self.room == Room::DiskFull => self.upkeep(now),
+            // The disk is nearly full, so check the free space after every step.
+            Ok(false) if self.room == SpaceState::DiskFull => self.maintain(now),
             Ok(false) => {},
             Ok(true) => {
                 self.rolled_up.insert(rollup.day());
                 self.rollup = None;
-                self.upkeep(now);
+                self.maintain(now);
             },
             Err(error) => {
                 self.is_rollup_paused = true;
@@ -189,14 +195,14 @@ impl Writer {
     }
 }
 
-impl Lane {
-    /// Says how many bytes were written.
-    fn append(&mut self, batch: &Batch, room: Room, now: u64) -> u64 {
+impl TableState {
+    /// Appends a batch and returns the number of bytes written.
+    fn append(&mut self, batch: &Batch, room: SpaceState, now: u64) -> u64 {
         if batch.count() == 0 {
             return 0;
         }
         let dropped = |reason| counter!(DROPPED, "reason" => reason).increment(batch.count());
-        if !room.takes(self.part) {
+        if !room.accepts(self.part) {
             dropped(NO_ROOM);
             return 0;
         }
@@ -209,7 +215,7 @@ impl Lane {
         batch.bytes().len() as u64
     }
 
-    fn upkeep(&mut self, shared: &Shared, now: u64) {
+    fn maintain(&mut self, shared: &Shared, now: u64) {
         if self.writer.is_none()
             && let Some(table) = shared.table(self.part)
         {

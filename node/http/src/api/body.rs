@@ -1,4 +1,4 @@
-//! Reading JSON bodies: content type, then bounded JSON, then shape.
+//! Parses JSON bodies: checks the content type, then the JSON limits, then the schema.
 
 use axum::{
     extract::{FromRequest, Request},
@@ -9,23 +9,23 @@ use serde::{Deserializer, de::DeserializeOwned};
 use serde_json::Value;
 use umbel_core::{
     json::escape_token,
-    json::{self, Json, Members},
+    json::{self, Json, JsonObject},
 };
 
-pub(super) use crate::json::{bytes, members, read};
+pub(super) use crate::json::{bytes, read, to_fields};
 use crate::problem::{Kind, Problem};
 
-/// A whole resource.
+/// Content types of a complete resource.
 pub(super) const JSON: &[&str] = &["application/json"];
-/// A change of a resource. Plain JSON is read as a merge patch too: nothing else could be meant.
+/// Content types of a patch. Plain JSON is also read as a merge patch.
 pub(super) const MERGE_PATCH: &[&str] = &["application/merge-patch+json", "application/json"];
 
-/// A body that is a JSON object; its numbers keep every digit.
+/// Parses a JSON object. Numbers keep their full precision.
 pub(super) fn object(
     headers: &HeaderMap,
     body: &[u8],
     accepted: &[&str],
-) -> Result<Members, Problem> {
+) -> Result<JsonObject, Problem> {
     check_type(headers, accepted)?;
     match read(body)? {
         Json::Object(members) => Ok(members),
@@ -35,41 +35,45 @@ pub(super) fn object(
     }
 }
 
-/// A body of a known shape, for handlers that need nothing else of the request.
-pub(super) struct Shape<T>(pub(super) T);
+/// Extractor for a typed JSON body. It consumes the request's headers.
+pub(super) struct JsonBody<T>(pub(super) T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Shape<T> {
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     type Rejection = Problem;
 
     async fn from_request(mut request: Request, state: &S) -> Result<Self, Problem> {
         let headers = std::mem::take(request.headers_mut());
         let body = Bytes::from_request(request, state).await;
         let body = body.map_err(|error| Problem::invalid("#", "invalid", error.body_text()))?;
-        shape(&headers, &body).map(Self)
+        parse_body(&headers, &body).map(Self)
     }
 }
 
-/// Reads a body of a known shape.
-pub(super) fn shape<T: DeserializeOwned>(headers: &HeaderMap, body: &[u8]) -> Result<T, Problem> {
+/// Deserializes a JSON body.
+pub(super) fn parse_body<T: DeserializeOwned>(
+    headers: &HeaderMap,
+    body: &[u8],
+) -> Result<T, Problem> {
     let members = object(headers, body, JSON)?;
-    shaped(Value::from(Json::Object(members)))
+    deserialize_json(Value::from(Json::Object(members)))
 }
 
-/// Likewise, where raw values in it are to keep every digit. Their members are sorted, and blanks are gone.
-pub(super) fn exact_shape<T: DeserializeOwned>(
+/// Deserializes a body whose raw values must keep their full precision. Their fields are sorted,
+/// and whitespace is removed.
+pub(super) fn parse_body_exact<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: &[u8],
 ) -> Result<T, Problem> {
     let text = text(object(headers, body, JSON)?);
-    shaped(&mut serde_json::Deserializer::from_str(&text))
+    deserialize_json(&mut serde_json::Deserializer::from_str(&text))
 }
 
-/// Reads JSON of a known shape.
-pub(super) fn shaped<'a, T: DeserializeOwned>(
+/// Deserializes JSON and reports errors with a JSON pointer.
+pub(super) fn deserialize_json<'a, T: DeserializeOwned>(
     json: impl Deserializer<'a, Error = serde_json::Error>,
 ) -> Result<T, Problem> {
     serde_path_to_error::deserialize(json).map_err(|error| {
-        // Line and column are not those of what was sent.
+        // The line and column do not refer to the original body.
         let place = format!(" at line 1 column {}", error.inner().column());
         let detail = error.inner().to_string();
         Problem::invalid(
@@ -80,7 +84,7 @@ pub(super) fn shaped<'a, T: DeserializeOwned>(
     })
 }
 
-/// The place of a value as a JSON pointer (RFC 6901).
+/// Converts a path to a JSON pointer (RFC 6901).
 fn pointer(path: &serde_path_to_error::Path) -> String {
     use serde_path_to_error::Segment;
 
@@ -95,14 +99,14 @@ fn pointer(path: &serde_path_to_error::Path) -> String {
     pointer
 }
 
-/// An object as JSON.
-pub(super) fn text(members: Members) -> String {
+/// Serializes an object to JSON text.
+pub(super) fn text(members: JsonObject) -> String {
     let mut out = String::new();
     json::write_value(&mut out, &Json::Object(members));
     out
 }
 
-/// Whether the body says that it is one of these, in UTF-8.
+/// Checks that the content type is in `accepted` and the charset is UTF-8.
 pub(super) fn check_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), Problem> {
     let given = headers
         .get(header::CONTENT_TYPE)
@@ -115,7 +119,7 @@ pub(super) fn check_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), P
         "the request has no Content-Type".to_owned()
     } else if !accepted.iter().any(is_known) {
         format!("the Content-Type is `{essence}`")
-    } else if let Some(charset) = parts.find_map(foreign_charset) {
+    } else if let Some(charset) = parts.find_map(unsupported_charset) {
         format!("the charset is `{charset}`, but only UTF-8 is supported")
     } else {
         return Ok(());
@@ -125,9 +129,9 @@ pub(super) fn check_type(headers: &HeaderMap, accepted: &[&str]) -> Result<(), P
     Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail))
 }
 
-/// The charset that a parameter of a content type names, if it is another than UTF-8. Values may be quoted
-/// (RFC 9110, 5.6.6); other parameters, such as a profile, say nothing about how to read JSON.
-fn foreign_charset(parameter: &str) -> Option<&str> {
+/// Returns the charset of a content type parameter, unless it is UTF-8. Values may be quoted (RFC
+/// 9110, 5.6.6). Other parameters, such as a profile, are ignored.
+fn unsupported_charset(parameter: &str) -> Option<&str> {
     let (name, value) = parameter.split_once('=')?;
     let value = value.trim().trim_matches('"');
     let is_ours = ["utf-8", "utf8", "us-ascii"]
@@ -143,17 +147,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replacing_patch_names_what_has_to_go() {
-        let old = members(&json!({"a": 1, "b": {"c": 1, "d": 2}, "e": [1], "f": {"g": 1}}));
-        let new = members(&json!({"b": {"c": 5}, "e": [2], "f": 1, "h": {}, "i": null}));
+    fn replacing_patch_nulls_removed_fields() {
+        let old = to_fields(&json!({"a": 1, "b": {"c": 1, "d": 2}, "e": [1], "f": {"g": 1}}));
+        let new = to_fields(&json!({"b": {"c": 5}, "e": [2], "f": 1, "h": {}, "i": null}));
         assert_eq!(
-            text(Members::replacing(&old, &new)),
+            text(JsonObject::replacement_patch(&old, &new)),
             r#"{"a":null,"b":{"c":5,"d":null},"e":[2],"f":1,"h":{}}"#
         );
     }
 
     #[test]
-    fn a_value_of_the_wrong_shape_is_named() {
+    fn type_error_names_the_field() {
         let mut headers = HeaderMap::new();
         headers.insert(
             header::CONTENT_TYPE,
@@ -165,7 +169,7 @@ mod tests {
             (r#"{"sight":"x"}"#, "#/sight"),
         ] {
             let refused =
-                shape::<crate::api::devices::model::Registration>(&headers, body.as_bytes());
+                parse_body::<crate::api::devices::model::Registration>(&headers, body.as_bytes());
             let problem = refused.expect_err(body);
             let pointers: Vec<_> = problem.errors.iter().map(|one| &one.pointer).collect();
             assert_eq!(pointers, [pointer], "{body}");
@@ -173,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_says_what_it_is() {
+    fn content_type_is_validated() {
         let mut headers = HeaderMap::new();
         assert!(object(&headers, b"{}", JSON).is_err());
         for (given, good) in [

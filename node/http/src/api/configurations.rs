@@ -1,5 +1,6 @@
-//! What a device should run, for devices that ask over HTTP and for people who want to know why. The shadow that carries it is
-//! the one truth: it is brought up to date first, and then told.
+//! The desired configuration of a device, for devices that poll over HTTP and for users who want to
+//! see its origin. The configuration shadow is the source of truth: it is reconciled first, and
+//! then returned.
 
 use axum::{
     Extension, Json,
@@ -10,11 +11,14 @@ use axum::{
 use bytes::Bytes;
 use umbel_actors::{DeviceView, Refused};
 use umbel_core::{
-    access::{Area, Reach, Verb},
-    configurations::{Held, Origin, Plan, Step, VERSION, Wanted, step},
+    access::{AccessScope, Area, Verb},
+    configurations::{
+        ConfigAction, ConfigPlan, ConfigShadow, EffectiveConfig, Origin, VERSION,
+        plan_shadow_update,
+    },
     device::Evidence,
     ids::DeviceId,
-    json::{Json as Value, Members},
+    json::{Json as Value, JsonObject},
     shadow::{self, Reply, Request, ShadowKind},
 };
 use umbel_services::{Services, access::Scope, time::Moment};
@@ -24,18 +28,18 @@ use super::{
     Context, body,
     devices::model::{Following, StuckDevice},
     faces::errors::NO_CONFIGURATION,
-    input::{DevicePath, Parameters, Segments},
-    openapi::problems::{Always, OnDevice},
+    input::{DevicePath, Parameters, PathParams},
+    openapi::problems::{CommonErrors, DeviceErrors},
     routes::{Route, routes},
 };
 use crate::{
-    auth::Asker,
+    auth::AuthContext,
     problem::{Kind, Problem},
 };
 
-/// How often a device is looked at again after somebody else was faster.
+/// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 4;
-/// Longest version that is taken down.
+/// Longest reported version that is stored.
 const VERSION_BYTES_MAX: usize = 64;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -44,7 +48,10 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// The desired configuration of a device: its own fields, plus the fields below.
 #[derive(ToSchema)]
-#[expect(dead_code, reason = "describes what is written member by member")]
+#[expect(
+    dead_code,
+    reason = "describes a response that is built field by field"
+)]
 pub(crate) struct DeviceConfiguration {
     /// The version to send with the next request. An MQTT device reports it as `version`.
     #[schema(required = false, example = "v2.3")]
@@ -64,7 +71,7 @@ pub(crate) struct DeviceConfiguration {
 /// Parameters of a configuration request.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Having {
+pub(super) struct ConfigurationParams {
     /// The device's current `config_version`. Sending it reports that the device runs this version.
     #[param(example = "v2.3")]
     version: Option<String>,
@@ -82,38 +89,38 @@ pub(super) struct Having {
     permission = Device(Devices, Read),
     operation_id = "getDeviceConfiguration",
     tag = "devices",
-    params(DevicePath, Having),
+    params(DevicePath, ConfigurationParams),
     responses(
         (status = 200, description = "The desired configuration", body = DeviceConfiguration),
         (status = 304, description = "The device already has this version"),
         (status = 409, description = "The configuration cannot be applied. The response gives the reason"),
-        OnDevice
+        DeviceErrors
     )
 )]
 pub(super) async fn get(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    Extension(asker): Extension<AuthContext>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let query: Having = parameters.parse()?;
+    let query: ConfigurationParams = parameters.parse()?;
     let is_explained = query.origin;
     let device = context.services.devices.get(&id).await?;
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
-    let (held, wanted) = settled(&context.services, &id, &device).await?;
-    let told = held.desired.get(VERSION).and_then(Value::text);
+    let (held, wanted) = reconcile_shadow(&context.services, &id, &device).await?;
+    let told = held.desired.get(VERSION).and_then(Value::as_str);
     if let Some(has) = query.version.as_deref().filter(|has| !has.is_empty()) {
-        // The `+` of a mark that was sent back as it is.
+        // An unescaped `+` in the version is decoded as a space.
         let has = &has.replace(' ', "+");
         if may_report(&asker) {
-            note(&context.services, &id, &held, has).await;
+            record_reported_version(&context.services, &id, &held, has).await;
         }
         if told == Some(has.as_str()) && !is_explained {
             return Ok(StatusCode::NOT_MODIFIED.into_response());
         }
     }
-    let mut answer = shown(&held);
+    let mut answer = configuration_body(&held);
     if is_explained {
         let origins = wanted.map(|wanted| wanted.origins).unwrap_or_default();
         let word = |origin: Origin| Value::Text(origin.to_string().into());
@@ -126,10 +133,10 @@ pub(super) async fn get(
     Ok((json, body::text(answer)).into_response())
 }
 
-/// What a device should run, with the version to ask with next time.
-fn shown(held: &Held) -> Members {
+/// Returns the desired configuration with the version for the next poll.
+fn configuration_body(held: &ConfigShadow) -> JsonObject {
     let mut shown = held.body();
-    if let Some(told) = held.desired.get(VERSION).and_then(Value::text) {
+    if let Some(told) = held.desired.get(VERSION).and_then(Value::as_str) {
         shown.insert("config_version", Value::Text(told.into()));
     }
     if let Some(at) = held.told_at {
@@ -138,14 +145,15 @@ fn shown(held: &Held) -> Members {
     shown
 }
 
-/// What a device begins with; nothing, if nothing is for it. It asks again soon.
-pub(super) async fn first(services: &Services, id: &DeviceId) -> Members {
+/// Returns a new device's configuration, or an empty one if none is available. The device polls
+/// again soon.
+pub(super) async fn initial_configuration(services: &Services, id: &DeviceId) -> JsonObject {
     let Ok(Some(device)) = services.devices.get(id).await else {
-        return Members::default();
+        return JsonObject::default();
     };
-    match settled(services, id, &device).await {
-        Ok((held, _)) => shown(&held),
-        Err(_nothing) => Members::default(),
+    match reconcile_shadow(services, id, &device).await {
+        Ok((held, _)) => configuration_body(&held),
+        Err(_nothing) => JsonObject::default(),
     }
 }
 
@@ -158,30 +166,30 @@ pub(super) async fn first(services: &Services, id: &DeviceId) -> Members {
     tag = "cluster",
     responses(
         (status = 200, description = "The numbers of devices that do and do not run their configuration", body = Following),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn progress(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AuthContext>,
     cluster: Scope,
 ) -> Result<Json<Following>, Problem> {
-    cluster.require_whole("these counts")?;
+    cluster.require_unrestricted("these counts")?;
     let services = &context.services;
-    let progress = services.fleet.configured().await?;
-    let scope = Scope(asker.principal.rights.reach(Area::Devices, Verb::Read));
+    let progress = services.fleet.configuration_progress().await?;
+    let scope = Scope(asker.principal.rights.scope(Area::Devices, Verb::Read));
     let mut following = Following::from(&progress);
     for id in progress.stuck {
         if let Some(device) = services
             .devices
             .get(&id)
             .await?
-            .filter(|device| scope.has(device))
+            .filter(|device| scope.contains(device))
         {
             let misfit = services
                 .devices
                 .configurations()
-                .wanted(&device.record.attributes)
+                .resolve(&device.record.attributes)
                 .err();
             let last = device
                 .record
@@ -198,20 +206,26 @@ pub(super) async fn progress(
     Ok(Json(following))
 }
 
-/// Whether somebody may say what a device runs: it itself, and who may write its shadows.
-fn may_report(asker: &Asker) -> bool {
+/// Returns `true` if the caller is the device or may write its shadows.
+fn may_report(asker: &AuthContext) -> bool {
     let rights = &asker.principal.rights;
-    asker.is_device() || rights.reach(Area::Shadows, Verb::Write) != Reach::Nothing
+    asker.is_device() || rights.scope(Area::Shadows, Verb::Write) != AccessScope::Nothing
 }
 
-/// Takes down what a device says that it runs. It gets its answer all the same: it asks again soon.
-async fn note(services: &Services, id: &DeviceId, held: &Held, has: &str) {
-    let before = held.reported.get(VERSION).and_then(Value::text);
+/// Records the version that the device reports. A failure is ignored, because the device polls
+/// again soon.
+async fn record_reported_version(
+    services: &Services,
+    id: &DeviceId,
+    held: &ConfigShadow,
+    has: &str,
+) {
+    let before = held.reported.get(VERSION).and_then(Value::as_str);
     if before == Some(has) || has.len() > VERSION_BYTES_MAX {
         return;
     }
-    let version = Members::from_iter([(VERSION.into(), Value::Text(has.into()))]);
-    let reported = Members::from_iter([("reported".into(), Value::Object(version))]);
+    let version = JsonObject::from_iter([(VERSION.into(), Value::Text(has.into()))]);
+    let reported = JsonObject::from_iter([("reported".into(), Value::Object(version))]);
     let payload = Bytes::from(format!(r#"{{"state":{}}}"#, body::text(reported)));
     let plan = services.devices.configurations();
     if let Some(request) = request(&plan, shadow::Verb::Update, payload)
@@ -221,22 +235,23 @@ async fn note(services: &Services, id: &DeviceId, held: &Held, has: &str) {
     }
 }
 
-/// The shadow of a device once it says what people defined, and what that is.
-async fn settled(
+/// Reconciles the configuration shadow with the catalog, and returns it with the desired
+/// configuration.
+async fn reconcile_shadow(
     services: &Services,
     id: &DeviceId,
     device: &DeviceView,
-) -> Result<(Held, Option<Wanted>), Problem> {
+) -> Result<(ConfigShadow, Option<EffectiveConfig>), Problem> {
     let plan = services.devices.configurations();
     for _ in 0..ATTEMPTS {
-        let held = held(services, &plan, id).await?;
+        let held = read_configuration_shadow(services, &plan, id).await?;
         if device.record.evidence == Evidence::Site && !held.desired.is_empty() {
-            // Its site brings it.
+            // The device's edge site manages the shadow.
             return Ok((held, None));
         }
-        let wanted = match plan.wanted(&device.record.attributes) {
+        let wanted = match plan.resolve(&device.record.attributes) {
             Ok(wanted) => wanted,
-            // It keeps what it has.
+            // The device keeps its current configuration.
             Err(_) if !held.desired.is_empty() => return Ok((held, None)),
             Err(misfit) => {
                 return Err(Problem::new(Kind::Conflict).with_detail(misfit.to_string()));
@@ -249,10 +264,10 @@ async fn settled(
             }
             return Ok((held, None));
         };
-        let payload = match step(&held, &wanted) {
-            Step::Nothing => return Ok((held, Some(wanted))),
-            Step::LeaveAlone => return Ok((held, None)),
-            Step::Tell(_, payload) => payload,
+        let payload = match plan_shadow_update(&held, &wanted) {
+            ConfigAction::UpToDate => return Ok((held, Some(wanted))),
+            ConfigAction::Unmanaged => return Ok((held, None)),
+            ConfigAction::Update(_, payload) => payload,
         };
         let Some(request) = request(&plan, shadow::Verb::Update, payload) else {
             break;
@@ -269,8 +284,8 @@ async fn settled(
     Err(Problem::new(Kind::Conflict).with_detail(detail))
 }
 
-fn request(plan: &Plan, verb: shadow::Verb, payload: Bytes) -> Option<Request> {
-    let name = plan.terms().shadow.clone()?;
+fn request(plan: &ConfigPlan, verb: shadow::Verb, payload: Bytes) -> Option<Request> {
+    let name = plan.delivery().shadow.clone()?;
     Some(Request {
         shadow: ShadowKind::Named(name),
         verb,
@@ -279,18 +294,22 @@ fn request(plan: &Plan, verb: shadow::Verb, payload: Bytes) -> Option<Request> {
     })
 }
 
-async fn held(services: &Services, plan: &Plan, id: &DeviceId) -> Result<Held, Refused> {
+async fn read_configuration_shadow(
+    services: &Services,
+    plan: &ConfigPlan,
+    id: &DeviceId,
+) -> Result<ConfigShadow, Refused> {
     match request(plan, shadow::Verb::Get, Bytes::new()) {
         Some(request) => Ok(read(&services.devices.shadow(id, request).await?)),
-        None => Ok(Held::default()),
+        None => Ok(ConfigShadow::default()),
     }
 }
 
-/// A device without such a shadow was told nothing.
-fn read(reply: &Reply) -> Held {
+/// A missing shadow counts as empty.
+fn read(reply: &Reply) -> ConfigShadow {
     let Reply::Accepted(answer) = reply else {
-        return Held::default();
+        return ConfigShadow::default();
     };
     let text = str::from_utf8(answer).unwrap_or_default();
-    Held::read(text).unwrap_or_default()
+    ConfigShadow::from_response(text).unwrap_or_default()
 }

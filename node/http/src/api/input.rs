@@ -1,5 +1,5 @@
-//! Reading paths and queries. What does not parse is refused with the place named, and so is what nobody
-//! knows: a misspelt filter must not list the whole fleet.
+//! Parses paths and query strings. Errors name the invalid parameter. Unknown parameters are
+//! rejected, so that a misspelled filter does not list the whole fleet.
 
 use axum::{
     Json,
@@ -16,7 +16,7 @@ use umbel_services::{access::Scope, devices::CLASSIC};
 
 use crate::{
     cursor,
-    limits::{FACT_FILTER_MAX, PAGE_DEFAULT, PAGE_MAX},
+    limits::{ATTRIBUTE_FILTER_MAX, PAGE_DEFAULT, PAGE_MAX},
     problem::{Kind, Problem},
 };
 
@@ -51,7 +51,6 @@ pub(super) struct ShadowPath {
 }
 
 impl ShadowPath {
-    /// Which shadow that is.
     pub(super) fn shadow(&self) -> ShadowKind {
         if self.name.as_str() == CLASSIC {
             ShadowKind::Classic
@@ -71,7 +70,7 @@ pub(super) struct ClientPath {
 }
 
 impl ClientPath {
-    /// The id; a text that cannot be one is the name of nobody.
+    /// Parses the client ID. An invalid ID yields 404.
     pub(super) fn client(&self, what: &str) -> Result<ClientId, Problem> {
         ClientId::parse(&self.id).map_err(|_no_id| Problem::not_found(what, &self.id))
     }
@@ -81,7 +80,7 @@ impl ClientPath {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "describes what `Preconditions` reads")]
-pub(super) struct Unless {
+pub(super) struct IfNoneMatchHeader {
     /// Return the content only if its entity tag differs from this one.
     #[param(
         rename = "If-None-Match",
@@ -96,7 +95,7 @@ pub(super) struct Unless {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "describes what `Preconditions` reads")]
-pub(super) struct Only {
+pub(super) struct IfMatchHeader {
     /// Apply the change only if the entity tag matches one of these.
     #[param(
         rename = "If-Match",
@@ -128,17 +127,17 @@ pub(super) struct Paging {
     cursor: Option<String>,
 }
 
-/// Variable segments of a path.
-pub(crate) struct Segments<T>(pub(crate) T);
+/// Extractor for path parameters.
+pub(crate) struct PathParams<T>(pub(crate) T);
 
-impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Segments<T> {
+impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathParams<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         match Path::<T>::from_request_parts(parts, state).await {
             Ok(Path(segments)) => Ok(Self(segments)),
             Err(error) => Err(Problem::invalid(
-                place(&error),
+                path_pointer(&error),
                 "invalid",
                 error.body_text(),
             )),
@@ -146,8 +145,8 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Segment
     }
 }
 
-/// The segment of a path that cannot be read.
-fn place(error: &PathRejection) -> String {
+/// Returns the pointer to the invalid path parameter.
+fn path_pointer(error: &PathRejection) -> String {
     if let PathRejection::FailedToDeserializePathParams(error) = error
         && let ErrorKind::ParseErrorAtKey { key, .. }
         | ErrorKind::DeserializeError { key, .. }
@@ -159,7 +158,7 @@ fn place(error: &PathRejection) -> String {
     }
 }
 
-/// The parameters of a query.
+/// Extractor for query parameters.
 pub(super) struct Parameters {
     uri: Uri,
     pairs: Vec<(String, String)>,
@@ -171,7 +170,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Parameters {
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Problem> {
         match Query::<Vec<(String, String)>>::try_from_uri(&parts.uri) {
             Ok(Query(mut pairs)) => {
-                // The pages of dashboards add these to get past caches.
+                // Camera dashboards add these as cache busters.
                 if super::cameras::is_route(parts.uri.path()) {
                     pairs.retain(|(name, _)| name != "_" && name != "t");
                 }
@@ -197,11 +196,11 @@ impl Parameters {
     pub(super) fn reject_repeats_except(&self, repeatable: &[&str]) -> Result<(), Problem> {
         let names = self.pairs.iter().map(|(name, _)| name.as_str());
         let single: Vec<_> = names.filter(|name| !repeatable.contains(name)).collect();
-        self.only(&single, repeatable)
+        self.allow_only(&single, repeatable)
     }
 
-    /// Refuses what is not in `single` or `repeated`, and a `single` one given twice.
-    pub(super) fn only(&self, single: &[&str], repeated: &[&str]) -> Result<(), Problem> {
+    /// Rejects unknown parameters, and repeats of those in `single`.
+    pub(super) fn allow_only(&self, single: &[&str], repeated: &[&str]) -> Result<(), Problem> {
         for (index, (name, _)) in self.pairs.iter().enumerate() {
             let pointer = format!("query:{name}");
             if single.contains(&name.as_str()) {
@@ -244,13 +243,13 @@ impl Parameters {
             .map(|(_, value)| value.as_str())
     }
 
-    /// What a fact is to be, if it is asked for.
+    /// Returns a text filter after checking its length.
     pub(super) fn text(&self, name: &str) -> Result<Option<String>, Problem> {
         let Some(text) = self.one(name) else {
             return Ok(None);
         };
-        if text.is_empty() || text.chars().count() > FACT_FILTER_MAX {
-            let detail = format!("`{name}` must have 1 to {FACT_FILTER_MAX} characters");
+        if text.is_empty() || text.chars().count() > ATTRIBUTE_FILTER_MAX {
+            let detail = format!("`{name}` must have 1 to {ATTRIBUTE_FILTER_MAX} characters");
             return Err(Problem::invalid(
                 format!("query:{name}"),
                 "out-of-range",
@@ -272,7 +271,8 @@ impl Parameters {
         }
     }
 
-    /// Whether a read may be answered by any copy; the only parameter there is.
+    /// Parses `consistency`, the only permitted parameter. Returns `true` if any replica may serve
+    /// the read.
     pub(super) fn may_be_stale(&self) -> Result<bool, Problem> {
         self.reject_repeats()?;
         match self.parse::<Consistency>()?.consistency.as_deref() {
@@ -286,12 +286,12 @@ impl Parameters {
         }
     }
 
-    /// How many entries to answer.
+    /// Returns the page size.
     pub(super) fn limit(&self) -> Result<usize, Problem> {
         page_size(self.parse::<Paging>()?.limit.as_deref())
     }
 
-    /// The key to go on after.
+    /// Decodes the pagination cursor.
     pub(super) fn after<T>(
         &self,
         parse: impl FnOnce(&str) -> Option<T>,
@@ -309,7 +309,8 @@ impl Parameters {
         })
     }
 
-    /// A page of a list. `next` is the key to go on after; the page gets its cursor, and the answer a `Link`.
+    /// Builds a paginated response. `next` is the last key, from which the cursor and the `Link`
+    /// header are derived.
     pub(super) fn page<T: Serialize>(
         &self,
         next: Option<&str>,
@@ -367,7 +368,7 @@ pub(super) trait QueryValue: Sized {
     fn parse(parameters: &Parameters, name: &str) -> Result<Self, Problem>;
 }
 
-/// An optional parameter of 1 to [`FACT_FILTER_MAX`] characters.
+/// An optional parameter of 1 to [`ATTRIBUTE_FILTER_MAX`] characters.
 pub(super) struct TextFilter {
     pub(super) text: Option<String>,
 }

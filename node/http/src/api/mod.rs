@@ -1,6 +1,7 @@
-//! Our HTTP API, described by the OpenAPI document that is made from this code.
+//! Umbel's HTTP API. The OpenAPI document is generated from this code.
 //!
-//! The classic shadow of a device is `$classic` here: `classic` could be the name of a named shadow of yours.
+//! The classic shadow is called `$classic` here, because `classic` is a valid name for a named
+//! shadow.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,21 +16,21 @@ use tokio::sync::watch;
 use umbel_core::quota::Quota;
 use umbel_services::{
     Services,
-    access::{ByteRate, Permit, Pool, Principal, Rates, Requester, Shares},
+    access::{ByteRate, Permit, Pool, Principal, RateLimiter, Requester, Shares},
     users::Gatekeeper,
 };
 
 use self::routes::Route;
 use crate::{
     audit::Audit,
-    auth::{Guard, name_requester},
+    auth::{Guard, identify_requester},
     limits::Limits,
     problem::Problem,
-    server::{Role, layers, policy::PolicyTable},
+    server::{ListenerRole, layers, policy::PolicyTable},
 };
 
 pub use self::health::{disk_full::waiting_router, monitoring::monitoring_router};
-pub(crate) use self::{faces::errors::Dialect, input::Segments};
+pub(crate) use self::{faces::errors::Dialect, input::PathParams};
 
 mod alerts;
 mod audit;
@@ -62,37 +63,37 @@ mod sites;
 mod streams;
 mod users;
 
-/// The path of devices. Some routes stand where a device may be that is called so.
+/// Some routes under this prefix collide with possible device IDs.
 const DEVICES: &str = "/api/v1/devices/";
 
-/// What handlers need.
+/// State shared by the handlers.
 #[derive(Clone)]
 struct Context {
     services: Arc<Services>,
     gatekeeper: Arc<dyn Gatekeeper>,
     limits: Arc<Limits>,
-    /// Whether this is the listener with TLS.
+    /// Set on the TLS listener.
     is_secure: bool,
-    /// How often certificates were refused at the doors for new devices.
-    refusals: Arc<Rates>,
-    /// Counts of devices, for all who look at the same time.
+    /// Rate limit for rejections at the provisioning endpoints, per certificate.
+    refusals: Arc<RateLimiter>,
+    /// Device counts, shared by concurrent requests.
     summaries: Arc<fleet::Summaries>,
-    /// Rollouts as they were when somebody listed them last.
-    rollouts: Arc<rollouts::overview::Parsed>,
-    /// The room for bodies that their handlers read.
+    /// Parsed rollouts, cached from the last listing.
+    rollouts: Arc<rollouts::overview::RolloutCache>,
+    /// Memory budget for streamed request bodies.
     large: events::large_body::Budget,
     /// One permit per event stream.
     streams: Arc<Pool>,
     /// Event data by device.
     event_rate: Arc<ByteRate>,
-    /// Becomes true when the server stops: streams end, for nothing else would end them.
+    /// Becomes `true` on shutdown, to close streams that would otherwise never end.
     stop: watch::Receiver<bool>,
 }
 
 impl Context {
     /// A slot for an event stream or an export.
     fn stream_slot(&self, principal: &Principal) -> Result<Permit, Problem> {
-        Ok(self.streams.take(&Requester::of(principal), 1)?)
+        Ok(self.streams.take(&Requester::for_principal(principal), 1)?)
     }
 }
 
@@ -107,8 +108,8 @@ pub fn router(
     let context = Context {
         services: Arc::clone(&services),
         gatekeeper: Arc::clone(guard.gatekeeper()),
-        is_secure: guard.role() == Role::SecureApi,
-        refusals: Arc::new(Rates::new(provisioning::attempt::REFUSALS_PER_MINUTE)),
+        is_secure: guard.role() == ListenerRole::SecureApi,
+        refusals: Arc::new(RateLimiter::new(provisioning::attempt::REFUSALS_PER_MINUTE)),
         summaries: Arc::default(),
         large: events::large_body::Budget::new(limits.quotas.upload_buffer),
         rollouts: Arc::default(),
@@ -129,38 +130,42 @@ pub fn router(
     let router = routes::router(table(), &mut policies);
     let role = guard.role();
     let with_tls = match role {
-        Role::SecureApi => guard
-            .recognising(
+        ListenerRole::SecureApi => guard
+            .authenticate_routes(
                 routes::router(provisioning::est::routes(), &mut policies),
                 Arc::clone(&audit),
                 Arc::clone(&services),
             )
-            .route_layer(middleware::map_response(provisioning::est::in_plain_text))
+            .route_layer(middleware::map_response(
+                provisioning::est::render_plain_error,
+            ))
             .merge(sites::exchange()),
-        Role::Api | Role::Camera | Role::Aws | Role::F2Certificates | Role::Monitoring => {
-            Router::new()
-        },
+        ListenerRole::Api
+        | ListenerRole::Camera
+        | ListenerRole::Aws
+        | ListenerRole::F2Certificates
+        | ListenerRole::Monitoring => Router::new(),
     };
-    let requesters = middleware::map_request_with_state(guard.clone(), name_requester);
+    let requesters = middleware::map_request_with_state(guard.clone(), identify_requester);
     let router = guard
-        .before(router, audit, services)
+        .protect(router, audit, services)
         .route("/api/openapi.json", get(openapi::get))
         .route("/api/problems/{slug}", get(openapi::problems::explain))
         .merge(with_tls)
         .merge(crate::console::routes(role))
         .with_state(context);
-    let router = layers::around(router, policies, role, limits);
+    let router = layers::with_middleware(router, policies, role, limits);
     let prefix: Arc<str> = limits.faces_prefix.as_str().into();
-    // Before the routes are looked at.
+    // These layers run before routing.
     Router::new()
         .fallback_service(router)
         .layer(requesters)
         .layer(middleware::map_request_with_state(prefix, rewrite))
 }
 
-/// A device may have the name of a route: only what the route needs means the route. And some routes have a second path.
+/// Rewrites path aliases, and disambiguates device IDs that equal a route name.
 async fn rewrite(State(prefix): State<Arc<str>>, mut request: Request) -> Request {
-    let device = device_called_like_a_route(&request).map(|name| format!("{DEVICES}{name}"));
+    let device = escape_ambiguous_device_id(&request).map(|name| format!("{DEVICES}{name}"));
     let (alias, dialect) =
         faces::paths::route(request.method(), request.uri().path(), &prefix).unzip();
     let of_cameras = cameras::is_route(request.uri().path()).then_some(Dialect::Camera);
@@ -179,8 +184,9 @@ async fn rewrite(State(prefix): State<Arc<str>>, mut request: Request) -> Reques
     request
 }
 
-/// The device that a request means, with its first letter escaped, so that it is a name and no route.
-fn device_called_like_a_route(request: &Request) -> Option<&'static str> {
+/// If the request addresses a device whose ID equals a route name, returns the ID with its first
+/// letter percent-encoded, so that the route does not match.
+fn escape_ambiguous_device_id(request: &Request) -> Option<&'static str> {
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     let query = request.uri().query().unwrap_or_default();
     let asks = |wanted: &str| {

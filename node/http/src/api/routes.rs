@@ -113,10 +113,10 @@ impl Route {
 
     async fn serve(&self, request: Request, context: Context) -> Result<Response, Problem> {
         let (mut parts, body) = request.into_parts();
-        // A misspelt parameter must not be ignored. Probes and `/metrics` accept whatever a scraper sends.
+        // A misspelled parameter must not be ignored. Probes and `/metrics` accept any parameters.
         if self.path.starts_with("/api/") && self.path != OIDC_CALLBACK {
             let parameters = Parameters::from_request_parts(&mut parts, &()).await?;
-            parameters.only(&[], &self.query_names())?;
+            parameters.allow_only(&[], &self.query_names())?;
         }
         if let Some(kind) = self.kind {
             parts.extensions.insert(kind);

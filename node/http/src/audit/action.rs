@@ -1,4 +1,4 @@
-//! What a request is about, from its method and route.
+//! Derives the audited action from a request's method and route.
 
 use axum::{
     extract::{RawPathParams, Request},
@@ -6,34 +6,34 @@ use axum::{
     response::Response,
 };
 use umbel_core::{audit::Entry, catalog::Kind, ids::DeviceId};
-use umbel_services::certificates::Door;
+use umbel_services::certificates::EnrolmentMethod;
 
-use super::{About, Change};
+use super::{AuditedDevice, Change};
 use crate::server::policy::{AuditRule, RoutePolicy};
 
-/// Something that somebody wants done.
+/// The action that a request attempts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Act {
+pub(super) struct AuditAction {
     verb: &'static str,
     kind: &'static str,
     name: Option<String>,
     device: Option<String>,
-    /// Nothing is to be changed.
+    /// Set for a dry run.
     pub(super) is_trial: bool,
-    /// Where a device asks for its certificate, if that is what this is.
-    pub(super) door: Option<Door>,
+    /// The provisioning method, for a provisioning request.
+    pub(super) door: Option<EnrolmentMethod>,
 }
 
-impl Act {
-    /// What a request wants done; `None` if it only looks.
-    pub(super) fn of(request: &Request, segments: &RawPathParams) -> Option<Self> {
+impl AuditAction {
+    /// Returns the request's action, or `None` for an unaudited read.
+    pub(super) fn from_request(request: &Request, segments: &RawPathParams) -> Option<Self> {
         let rule = request.extensions().get::<RoutePolicy>()?.audit?;
         let segments: Vec<_> = segments.iter().collect();
         let query = request.uri().query().unwrap_or_default();
-        Self::of_route(request.method(), rule, &segments, query)
+        Self::from_route(request.method(), rule, &segments, query)
     }
 
-    fn of_route(
+    fn from_route(
         method: &Method,
         rule: AuditRule,
         segments: &[(&str, &str)],
@@ -46,7 +46,7 @@ impl Act {
             AuditRule::Provisioning(door) => ("device", door.verb(), Some(door)),
         };
         let text = |(_, value): &(&str, &str)| (*value).to_owned();
-        // Sessions of people and certificates have ids, too.
+        // For login sessions and certificates, `id` is not a device ID.
         let is_of_device = !["session", "certificate", "attachment"].contains(&kind);
         let id = segments
             .iter()
@@ -71,14 +71,14 @@ impl Act {
         })
     }
 
-    /// The resource of the catalog that this is about, if it is about one; `made` is the name of a new one.
+    /// Returns the affected catalog resource, if any. `made` is the name of a newly created one.
     pub(super) fn resource<'a>(&'a self, made: Option<&'a str>) -> Option<(Kind, &'a str)> {
         let name = self.name.as_deref().or(made)?;
         let kind = Kind::parse(self.kind)?;
         (!self.is_trial).then_some((kind, name))
     }
 
-    /// The entry of this act, once it is answered.
+    /// Completes the audit entry from the response.
     pub(super) fn entry(&self, asked: Entry, status: StatusCode, answer: &Response) -> Entry {
         let difference = match answer.extensions().get::<Change>() {
             Some(Change::Made(difference)) => difference.clone(),
@@ -88,12 +88,12 @@ impl Act {
             StatusCode::CREATED if self.verb == "change" => "create",
             _ => self.verb,
         };
-        let about = answer.extensions().get::<About>();
-        let about = about.map(|About(device)| device.as_str().to_owned());
+        let about = answer.extensions().get::<AuditedDevice>();
+        let about = about.map(|AuditedDevice(device)| device.as_str().to_owned());
         let entry = Entry {
             verb: verb.to_owned(),
             kind: self.kind.to_owned(),
-            name: self.name.clone().or_else(|| made(answer)),
+            name: self.name.clone().or_else(|| created_name(answer)),
             device: about.or_else(|| self.device.clone()),
             status: status.as_u16(),
             before: difference.before,
@@ -104,8 +104,8 @@ impl Act {
     }
 }
 
-/// The name of what was made: a request names it in its body, and the answer says where it is.
-pub(super) fn made(answer: &Response) -> Option<String> {
+/// Returns the name of a created resource from the `Location` header.
+pub(super) fn created_name(answer: &Response) -> Option<String> {
     let place = answer.headers().get(header::LOCATION)?.to_str().ok()?;
     let (_, name) = place.rsplit_once('/')?;
     Some(name.to_owned())
@@ -120,7 +120,7 @@ fn verb_of(method: &Method) -> Option<&'static str> {
     }
 }
 
-/// The word for one thing, as entries have it.
+/// Returns the singular form that entries use.
 pub(crate) fn singular(word: &str) -> String {
     let kind = Kind::parse(word).map(Kind::singular);
     let one = kind.or_else(|| word.strip_suffix('s'));
@@ -136,7 +136,7 @@ mod tests {
         let route = crate::api::table()
             .into_iter()
             .find(|route| route.method == method && route.path == path);
-        let act = Act::of_route(&method, route.unwrap().policy.audit?, segments, query)?;
+        let act = AuditAction::from_route(&method, route.unwrap().policy.audit?, segments, query)?;
         let text = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let trial = if act.is_trial { " (trial)" } else { "" };
         let (name, device) = (text(act.name), text(act.device));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_says_in_words_what_a_route_does() {
+    fn action_is_derived_from_the_route() {
         let id = ("id", "lamp");
         for (method, path, segments, said) in [
             (

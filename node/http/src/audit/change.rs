@@ -1,37 +1,35 @@
-//! What a handler says of the change it made.
+//! Response extensions with which handlers describe their changes.
 
 use umbel_core::{
     audit::{Difference, difference},
     ids::DeviceId,
-    json::{Json, Members, merged},
+    json::{Json, JsonObject, apply_merge_patch},
 };
 
-/// The device that an answer is about, where the request does not name it in its path, or spells it otherwise.
+/// The affected device, if the path does not name it or spells it differently.
 #[derive(Clone, Debug)]
-pub(crate) struct About(pub(crate) DeviceId);
+pub(crate) struct AuditedDevice(pub(crate) DeviceId);
 
-/// What was changed, in the extensions of an answer. Secrets are never in it: it is kept for more than a year.
+/// The change that a request made. It must never contain secrets, because it is retained for more
+/// than a year.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// It was so already.
+    /// The request changed nothing.
     Nothing,
-    /// This.
     Made(Difference),
 }
 
 impl Change {
-    /// Something that is there now, and was not before.
-    pub(crate) fn created(after: &Members) -> Self {
-        Self::Made(difference(&Members::default(), after))
+    pub(crate) fn created(after: &JsonObject) -> Self {
+        Self::Made(difference(&JsonObject::default(), after))
     }
 
-    /// Something that was there.
-    pub(crate) fn deleted(before: &Members) -> Self {
-        Self::Made(difference(before, &Members::default()))
+    pub(crate) fn deleted(before: &JsonObject) -> Self {
+        Self::Made(difference(before, &JsonObject::default()))
     }
 
-    /// Something that was another way before, or was not there.
-    pub(crate) fn replaced(before: Option<&Members>, after: &Members) -> Self {
+    /// Describes a replacement, or a creation if `before` is `None`.
+    pub(crate) fn replaced(before: Option<&JsonObject>, after: &JsonObject) -> Self {
         match before.map(|before| difference(before, after)) {
             Some(nothing) if nothing == Difference::default() => Self::Nothing,
             Some(difference) => Self::Made(difference),
@@ -39,15 +37,15 @@ impl Change {
         }
     }
 
-    /// Something that a merge patch was applied to.
-    pub(crate) fn patched(before: Option<&Members>, patch: &Members) -> Self {
-        let nothing = Members::default();
-        let after = merged(before.unwrap_or(&nothing), patch);
+    /// Describes the effect of a merge patch.
+    pub(crate) fn patched(before: Option<&JsonObject>, patch: &JsonObject) -> Self {
+        let nothing = JsonObject::default();
+        let after = apply_merge_patch(before.unwrap_or(&nothing), patch);
         Self::replaced(before, &after)
     }
 
-    /// One setting, where nobody knows what was before.
-    pub(crate) fn of(name: &str, value: Json) -> Self {
-        Self::created(&Members::from_iter([(name.into(), value)]))
+    /// Describes one field whose previous value is unknown.
+    pub(crate) fn field(name: &str, value: Json) -> Self {
+        Self::created(&JsonObject::from_iter([(name.into(), value)]))
     }
 }

@@ -1,8 +1,9 @@
-//! The audit log: each request that changes something, and each that was refused, becomes an entry.
+//! Audit middleware: records every change and every denied change request.
 //!
-//! The layer stands where it is known who asks, and not yet whether they may: so it sees refusals, too. A handler puts a
-//! [`Change`] into the extensions of its answer, which says what was changed; [`action`] knows from the route what the request is
-//! about, and [`journal`] makes the entry durable. What rules an entry follows is core's.
+//! The layer runs after authentication and before authorization, so it also sees denials. A handler
+//! describes its change with a [`Change`] in the response's extensions. [`action`] derives the
+//! action from the route, and [`journal`] stores the entry. The core crate defines the rules for
+//! entries.
 
 mod action;
 mod change;
@@ -26,39 +27,39 @@ use axum::{
 use futures_util::FutureExt;
 use tokio::sync::{Semaphore, watch};
 use umbel_core::{
-    audit::{Entry, Proof},
+    audit::{AuditCredential, Entry},
     quota::Quota,
 };
 use umbel_services::{
     Services,
     access::{self, ByteRate, Principal, Requester, Share},
-    audit::Journal,
+    audit::AuditWriter,
 };
 
-use self::action::Act;
+use self::action::AuditAction;
 pub(crate) use self::policies::policy_change;
 pub(crate) use self::{
     action::singular,
-    change::{About, Change},
-    stream::Streamed,
+    change::{AuditedDevice, Change},
+    stream::StreamOutcome,
 };
 use crate::{
     limits::Limits,
     problem::{Kind, Problem},
-    server::{Origin, layers::RequestId},
+    server::{ClientAddress, layers::RequestId},
 };
 
-/// What the layer needs.
+/// State of the audit middleware.
 pub(crate) struct Audit {
-    journal: Arc<Journal>,
-    /// One permit for each change that is being made: they go on when their client is gone.
+    journal: Arc<AuditWriter>,
+    /// One permit per change in progress. Changes continue after the client disconnects.
     changes: Arc<Semaphore>,
     /// Bytes of entries by caller.
     rate: ByteRate,
 }
 
 impl Audit {
-    /// Keeps what cannot be written at once, until `stop` holds true.
+    /// Starts the writer, which retries failed writes until `stop` is `true`.
     pub(crate) fn start(
         services: Arc<Services>,
         limits: &Limits,
@@ -67,7 +68,7 @@ impl Audit {
         let reserves = limits.quotas.reserved_requests.saturating_mul(2);
         let slots = limits.requests_max.saturating_add(reserves);
         Arc::new(Self {
-            journal: Journal::start(services, stop),
+            journal: AuditWriter::start(services, stop),
             changes: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
             rate: ByteRate::new(
                 Quota::AuditBytes,
@@ -80,7 +81,10 @@ impl Audit {
     /// Returns the caller that an entry is charged to; administrators have no quota. A caller above the quota cannot make changes:
     /// dropping its entries instead would let it hide them.
     fn admit(&self, request: &Request) -> Result<Option<Arc<str>>, Problem> {
-        let caller = request.extensions().get::<Principal>().map(Requester::of);
+        let caller = request
+            .extensions()
+            .get::<Principal>()
+            .map(Requester::for_principal);
         let caller = caller.filter(|caller| !caller.is_administrator());
         let name = caller.and_then(|caller| caller.name);
         name.iter().try_for_each(|name| self.rate.check(name))?;
@@ -89,23 +93,23 @@ impl Audit {
 
     async fn write(&self, entry: Entry, payer: Option<&str>) {
         if let Some(payer) = payer {
-            self.rate.charge(payer, entry.weight());
+            self.rate.charge(payer, entry.estimated_bytes());
         }
         self.journal.write(entry).await;
     }
 }
 
-/// Has a request answered, and answers its client once there is an entry of it.
+/// Runs a request, and responds after its audit entry is written or queued.
 pub(crate) async fn record(
     State(audit): State<Arc<Audit>>,
     segments: Result<RawPathParams, RawPathParamsRejection>,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    // A path that cannot be read is the handler's to refuse.
+    // The handler rejects an invalid path.
     let act = segments
         .ok()
-        .and_then(|segments| Act::of(&request, &segments));
+        .and_then(|segments| AuditAction::from_request(&request, &segments));
     let Some(act) = act else {
         return Ok(next.run(request).await);
     };
@@ -114,24 +118,24 @@ pub(crate) async fn record(
     let permit = Arc::clone(&audit.changes).try_acquire_owned();
     let permit = permit
         .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many changes at once"))?;
-    let asked = asked(&request);
+    let asked = caller_entry(&request);
     let before = act
         .resource(None)
-        .and_then(|(kind, name)| resource::look(audit.journal.services(), kind, name));
-    // A task of its own: whoever hangs up after the request must not leave a change without an entry.
+        .and_then(|(kind, name)| resource::snapshot(audit.journal.services(), kind, name));
+    // Spawn a task, so that a client disconnect cannot leave a change unaudited.
     let answered = tokio::spawn(async move {
         let _held = (permit, share);
         let mut answer = AssertUnwindSafe(next.run(request)).catch_unwind().await;
         if let Ok(response) = &mut answer
             && response.status().is_success()
-            && let made = action::made(response)
+            && let made = action::created_name(response)
             && let Some((kind, name)) = act.resource(made.as_deref())
         {
-            let after = resource::look(audit.journal.services(), kind, name);
-            resource::tell(response, before.as_ref(), after.as_ref());
+            let after = resource::snapshot(audit.journal.services(), kind, name);
+            resource::annotate_response(response, before.as_ref(), after.as_ref());
         }
         if let (Ok(response), Some(door)) = (&mut answer, act.door) {
-            provisioning::tell(response, door);
+            provisioning::annotate_response(response, door);
         }
         let nothing = Response::default();
         let (status, told) = match &answer {
@@ -139,7 +143,7 @@ pub(crate) async fn record(
             Err(_panic) => (StatusCode::INTERNAL_SERVER_ERROR, &nothing),
         };
         let asked = match told.extensions().get::<Principal>() {
-            // Whoever logs in was nobody before.
+            // A login establishes the principal only in its response.
             Some(who) => Entry {
                 by: who.name.as_ref().to_owned(),
                 proof: proof(&who.by),
@@ -151,7 +155,7 @@ pub(crate) async fn record(
             stamp: audit.journal.stamp(),
             ..act.entry(asked, status, told)
         };
-        if let Some(streamed) = told.extensions().get::<Streamed>().cloned() {
+        if let Some(streamed) = told.extensions().get::<StreamOutcome>().cloned() {
             let journal = Arc::clone(&audit.journal);
             drop(tokio::spawn(async move {
                 let status = streamed.end().await;
@@ -159,64 +163,67 @@ pub(crate) async fn record(
             }));
             return answer;
         }
-        match verdict(&act, status, told) {
-            Verdict::Changed if !is_report(&entry) => audit.write(entry, payer.as_deref()).await,
-            Verdict::Refused => audit.journal.refused(entry),
-            Verdict::Changed | Verdict::Nothing => {},
+        match classify_outcome(&act, status, told) {
+            AuditOutcome::Changed if !is_report(&entry) => {
+                audit.write(entry, payer.as_deref()).await
+            },
+            AuditOutcome::Refused => audit.journal.record_denial(entry),
+            AuditOutcome::Changed | AuditOutcome::Nothing => {},
         }
         answer
     });
     match answered.await {
         Ok(Ok(response)) => Ok(response),
-        // The edge counts it.
+        // The outer middleware counts the panic.
         Ok(Err(panic)) => resume_unwind(panic),
         Err(_stopped) => Err(Problem::new(Kind::Stopping)),
     }
 }
 
-/// Whether a device wrote its own shadow. That is telemetry, which is not audited over MQTT either.
+/// Returns `true` if a device wrote its own shadow. That is telemetry, which is not audited over
+/// MQTT either.
 fn is_report(entry: &Entry) -> bool {
-    matches!(entry.proof, Proof::Certificate(_)) && entry.kind == "shadow"
+    matches!(entry.proof, AuditCredential::Certificate(_)) && entry.kind == "shadow"
 }
 
-/// What a request was, for the log.
-enum Verdict {
+/// Classification of a request for the audit log.
+enum AuditOutcome {
     /// It changed something, or may have.
     Changed,
-    /// Whoever asked may not do this.
+    /// The request was denied.
     Refused,
-    /// Nothing came of it.
+    /// The request had no effect.
     Nothing,
 }
 
-fn verdict(act: &Act, status: StatusCode, answer: &Response) -> Verdict {
+fn classify_outcome(act: &AuditAction, status: StatusCode, answer: &Response) -> AuditOutcome {
     let change = answer.extensions().get::<Change>();
     match status {
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Verdict::Refused,
-        _ if act.door.is_some() && !status.is_success() => Verdict::Refused,
-        _ if act.is_trial || matches!(change, Some(Change::Nothing)) => Verdict::Nothing,
-        // What a handler said was done was done, whatever went wrong afterwards.
-        _ if change.is_some() || status.is_success() => Verdict::Changed,
-        StatusCode::INTERNAL_SERVER_ERROR | StatusCode::GATEWAY_TIMEOUT => Verdict::Changed,
-        _ => Verdict::Nothing,
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => AuditOutcome::Refused,
+        _ if act.door.is_some() && !status.is_success() => AuditOutcome::Refused,
+        _ if act.is_trial || matches!(change, Some(Change::Nothing)) => AuditOutcome::Nothing,
+        // Audit a change that the handler reported, even if a later step failed.
+        _ if change.is_some() || status.is_success() => AuditOutcome::Changed,
+        StatusCode::INTERNAL_SERVER_ERROR | StatusCode::GATEWAY_TIMEOUT => AuditOutcome::Changed,
+        _ => AuditOutcome::Nothing,
     }
 }
 
-/// Who asks, and from where.
-fn asked(request: &Request) -> Entry {
+/// Starts an entry with the caller and its address.
+fn caller_entry(request: &Request) -> Entry {
     let extensions = request.extensions();
     let (by, proof) = match extensions.get::<Principal>() {
         Some(principal) => (principal.name.as_ref(), proof(&principal.by)),
-        None => ("local", Proof::Local),
+        None => ("local", AuditCredential::Local),
     };
     let id = extensions.get::<RequestId>();
     Entry {
-        stamp: umbel_core::audit::Stamp::default(),
+        stamp: umbel_core::audit::AuditId::default(),
         by: by.to_owned(),
         proof,
         address: extensions
-            .get::<Origin>()
-            .map(|Origin(ip)| ip.to_canonical()),
+            .get::<ClientAddress>()
+            .map(|ClientAddress(ip)| ip.to_canonical()),
         request: id.map_or_else(String::new, |RequestId(id)| id.as_ref().to_owned()),
         verb: String::new(),
         kind: String::new(),
@@ -229,12 +236,14 @@ fn asked(request: &Request) -> Entry {
     }
 }
 
-fn proof(by: &access::Proof) -> Proof {
+fn proof(by: &access::AuthMethod) -> AuditCredential {
     match by {
-        access::Proof::Session(id) => Proof::Session(id.as_str().to_owned()),
-        access::Proof::Token(name) => Proof::Token(name.as_str().to_owned()),
-        access::Proof::Certificate(device) => Proof::Certificate(device.as_str().to_owned()),
-        access::Proof::Local => Proof::Local,
-        access::Proof::Nothing => Proof::Nothing,
+        access::AuthMethod::Session(id) => AuditCredential::Session(id.as_str().to_owned()),
+        access::AuthMethod::Token(name) => AuditCredential::Token(name.as_str().to_owned()),
+        access::AuthMethod::Certificate(device) => {
+            AuditCredential::Certificate(device.as_str().to_owned())
+        },
+        access::AuthMethod::Local => AuditCredential::Local,
+        access::AuthMethod::Anonymous => AuditCredential::Nothing,
     }
 }

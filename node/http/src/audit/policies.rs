@@ -2,14 +2,14 @@
 
 use umbel_core::{
     certificates::Certificate,
-    json::{Json, Members},
+    json::{Json, JsonObject},
 };
-use umbel_services::certificates::policies::Changed;
+use umbel_services::certificates::policies::PolicyUpdate;
 
 use super::Change;
 
-/// What the audit log says of such a change.
-pub(crate) fn policy_change((before, after): &Changed) -> Change {
+/// Describes the change for the audit log.
+pub(crate) fn policy_change((before, after): &PolicyUpdate) -> Change {
     if before.policies == after.policies {
         return Change::Nothing;
     }
@@ -19,7 +19,7 @@ pub(crate) fn policy_change((before, after): &Changed) -> Change {
         ("policies".into(), Json::Array(names.collect()))
     };
     let certificate = Json::Text(after.id.to_string().into());
-    let known = Members::from_iter([names(before)]);
-    let now = Members::from_iter([names(after), ("certificate".into(), certificate)]);
+    let known = JsonObject::from_iter([names(before)]);
+    let now = JsonObject::from_iter([names(after), ("certificate".into(), certificate)]);
     Change::replaced(Some(&known), &now)
 }

@@ -1,35 +1,35 @@
-//! What entries say of requests at the doors for new devices: the provisioning log is made of them.
+//! Audit details of provisioning requests, which form the provisioning log.
 
 use axum::response::Response;
 use serde_json::json;
 use umbel_services::{
-    certificates::{Door, REQUESTS},
-    provisioning::enrolment::Declined,
+    certificates::{EnrolmentMethod, REQUESTS},
+    provisioning::enrolment::EnrolmentError,
 };
 
 use super::Change;
-use crate::{json::members, problem::Problem};
+use crate::{json::to_fields, problem::Problem};
 
-/// Says in an answer which door gave it and, if it is a refusal, why.
-pub(super) fn tell(answer: &mut Response, door: Door) {
+/// Adds the provisioning method and any rejection reason to the response's audit data.
+pub(super) fn annotate_response(answer: &mut Response, door: EnrolmentMethod) {
     let declined = answer
         .extensions()
         .get::<Problem>()
         .cloned()
-        .map(Declined::from);
+        .map(EnrolmentError::from);
     let (outcome, said) = match declined {
         Some(declined) => (
             declined.code(),
-            json!({ "door": door.word(), "code": declined.code(), "why": declined.why }),
+            json!({ "door": door.as_str(), "code": declined.code(), "why": declined.why }),
         ),
-        None if answer.status().is_success() => ("accepted", json!({ "door": door.word() })),
+        None if answer.status().is_success() => ("accepted", json!({ "door": door.as_str() })),
         None => (
             "InvalidPayload",
-            json!({ "door": door.word(), "code": "InvalidPayload" }),
+            json!({ "door": door.as_str(), "code": "InvalidPayload" }),
         ),
     };
     metrics::counter!(REQUESTS, "outcome" => outcome).increment(1);
     answer
         .extensions_mut()
-        .insert(Change::created(&members(&said)));
+        .insert(Change::created(&to_fields(&said)));
 }

@@ -1,38 +1,43 @@
-//! Resources of the catalog before and after a request: every node has them in memory, so no handler has to say what it did.
+//! Diffs catalog resources around a request. Every node has them in memory, so handlers need not
+//! describe these changes.
 
 use axum::response::Response;
-use umbel_core::{catalog::Kind, ids::Name, json::Members};
+use umbel_core::{catalog::Kind, ids::Name, json::JsonObject};
 use umbel_services::Services;
 
 use super::Change;
-use crate::{api::catalog::model::AnyResource, json::members};
+use crate::{api::catalog::model::AnyResource, json::to_fields};
 
-/// A resource as somebody who may read it is shown it: without its secrets.
-pub(super) struct Seen {
+/// A resource with its secrets redacted.
+pub(super) struct ResourceSnapshot {
     revision: u64,
-    spec: Members,
+    spec: JsonObject,
 }
 
-/// The resource of this name now, if there is one.
-pub(super) fn look(services: &Services, kind: Kind, name: &str) -> Option<Seen> {
+/// Returns the current state of a resource, if it exists.
+pub(super) fn snapshot(services: &Services, kind: Kind, name: &str) -> Option<ResourceSnapshot> {
     let name = Name::parse(name).ok()?;
     let found = services
         .catalog
         .read(|catalog| catalog.get(kind, &name).cloned());
     let found = found?;
-    Some(Seen {
+    Some(ResourceSnapshot {
         revision: found.revision,
-        spec: members(&AnyResource::new(kind, &name, &found).spec),
+        spec: to_fields(&AnyResource::new(kind, &name, &found).spec),
     })
 }
 
-/// Says in an answer what it changed.
-pub(super) fn tell(answer: &mut Response, before: Option<&Seen>, after: Option<&Seen>) {
+/// Adds the difference to the response's audit data.
+pub(super) fn annotate_response(
+    answer: &mut Response,
+    before: Option<&ResourceSnapshot>,
+    after: Option<&ResourceSnapshot>,
+) {
     let change = match (before, after) {
         (None, None) => return,
         (Some(before), None) => Change::deleted(&before.spec),
         (Some(before), Some(after)) if before.revision == after.revision => Change::Nothing,
-        // Of a secret that changed nothing is shown, and it changed all the same.
+        // A changed secret yields no visible difference but must still be audited.
         (Some(before), Some(after)) => match Change::replaced(Some(&before.spec), &after.spec) {
             Change::Nothing => return,
             change @ Change::Made(_) => change,

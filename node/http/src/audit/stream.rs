@@ -1,18 +1,18 @@
-//! What became of an answer that is a stream: its status is sent before that is known.
+//! Tracks the outcome of a streamed response, whose status is sent before the outcome is known.
 
 use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::sync::watch;
 
-/// The client went away before the end. No status of HTTP says so; this one is what proxies write into their logs.
+/// The nonstandard status that proxies log when the client disconnects early.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// The end of a stream, in the extensions of the answer that it is.
+/// Response extension that reports how a stream ended.
 #[derive(Clone, Debug)]
-pub(crate) struct Streamed(watch::Receiver<u16>);
+pub(crate) struct StreamOutcome(watch::Receiver<u16>);
 
-impl Streamed {
+impl StreamOutcome {
     /// Watches how a stream ends.
     pub(crate) fn watch<E: Send + 'static>(
         parts: impl Stream<Item = Result<Bytes, E>> + Send + Unpin + 'static,
@@ -30,7 +30,7 @@ impl Streamed {
         (Self(end), watched)
     }
 
-    /// The status that the answer would have had.
+    /// Waits for the end of the stream and returns its effective status.
     pub(super) async fn end(mut self) -> u16 {
         while self.0.changed().await.is_ok() {}
         *self.0.borrow()
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stream_is_judged_by_its_end() {
+    async fn status_reflects_how_the_stream_ended() {
         type Parts = Vec<Result<Bytes, &'static str>>;
         let part = || Ok(Bytes::from_static(b"part"));
         let cases: [(Parts, usize, u16); 3] = [
@@ -51,7 +51,7 @@ mod tests {
             (vec![part(), part()], 1, 499),
         ];
         for (parts, read, status) in cases {
-            let (end, watched) = Streamed::watch(stream::iter(parts));
+            let (end, watched) = StreamOutcome::watch(stream::iter(parts));
             let mut watched = Box::pin(watched);
             for _ in 0..read {
                 watched.next().await;

@@ -1,4 +1,4 @@
-//! Authentication: finds out who asks.
+//! Authentication: identifies the caller of a request.
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
@@ -12,43 +12,42 @@ use tokio::time::Instant;
 use umbel_core::{ids::DeviceId, time::Timestamp};
 use umbel_services::{
     Services,
-    access::{self, Caller, Left, Pool, Principal, Proof, Requester, Share},
+    access::{self, AuthMethod, Caller, Pool, Principal, RemainingQuota, Requester, Share},
     catalog::Refused,
     identity::AccessControl,
-    users::{Denied, Secret},
+    users::{AuthenticationError, Secret},
 };
 
-use super::{Cookie, Entry, Guard, revalidation::Credential};
+use super::{AuthMode, Cookie, Guard, revalidation::Credential};
 use crate::{
     problem::{Kind, Problem},
-    server::{Origin, Peer, layers::is_local, policy::RoutePolicy},
+    server::{ClientAddress, Peer, layers::is_local_host, policy::RoutePolicy},
 };
 
-/// What all our secrets begin with. What another program's secret says is not for us to judge.
-const OURS: &str = "umbel_";
-/// What a proxy says of a request that it brings from elsewhere.
-const BROUGHT: [&str; 3] = ["forwarded", "x-forwarded-for", "via"];
+/// Prefix of all Umbel secrets. Other bearer tokens are ignored.
+const SECRET_PREFIX: &str = "umbel_";
+/// Headers that indicate a proxied request.
+const PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "via"];
 
-/// Everything that a request says about who asks. In its extensions, beside the [`Principal`].
+/// The result of authentication, stored in the request's extensions next to the [`Principal`].
 #[derive(Clone)]
-pub(crate) struct Asker {
+pub(crate) struct AuthContext {
     pub(crate) principal: Principal,
-    /// Why what was shown proves nothing.
-    pub(super) why_not: Option<Denied>,
-    /// What a request that changes something has to bring, if a browser adds the proof by itself.
+    /// The reason why the presented credential was rejected.
+    pub(super) why_not: Option<AuthenticationError>,
+    /// The CSRF token that change requests need, for cookie authentication.
     pub(crate) csrf: Option<Arc<str>>,
-    /// When the session ends by itself.
+    /// Expiry time of the session.
     pub(crate) ends_at: Option<Timestamp>,
-    /// Whether only what a listener without TLS offers to the network is offered.
+    /// Set for a remote caller on the plaintext listener, which may use only the open routes.
     pub(super) is_far: bool,
-    /// What the policy of a device allows it.
+    /// The device and its policy, for certificate authentication.
     pub(super) device: Option<Caller>,
-    /// The secret of a session that is to get another one.
+    /// The session secret, if it is due for rotation.
     due: Option<Secret>,
 }
 
-impl Asker {
-    /// Whether it is a device, with its certificate.
+impl AuthContext {
     pub(crate) const fn is_device(&self) -> bool {
         self.device.is_some()
     }
@@ -65,48 +64,53 @@ impl Asker {
         }
     }
 
-    /// The device whose certificate was shown.
+    /// Returns the device that presented its certificate.
     pub(crate) fn device(&self) -> Option<&DeviceId> {
         self.device.as_ref().map(|caller| &caller.device)
     }
 
-    /// Whoever showed the certificate of a device.
+    /// Returns the certificate-authenticated caller.
     pub(crate) const fn caller(&self) -> Option<&Caller> {
         self.device.as_ref()
     }
 
-    fn nobody(why_not: Option<Denied>) -> Self {
+    fn anonymous(why_not: Option<AuthenticationError>) -> Self {
         Self {
             why_not,
-            ..Self::new(Principal::nobody())
+            ..Self::new(Principal::anonymous())
         }
     }
 }
 
 /// Identifies the caller again from a current catalog, if its secret is unknown or may have been withdrawn.
-async fn confirmed(
+async fn reauthenticate(
     guard: &Guard,
-    asker: Asker,
+    asker: AuthContext,
     parts: &Parts,
     (is_throttled, is_diagnostic): (bool, bool),
-) -> Asker {
-    // Asking the cluster costs more than a look into memory: never more often than requests may come.
-    let is_unknown = asker.why_not.is_some() && !asker.is_far && shows_secret(&parts.headers);
+) -> AuthContext {
+    // Catching up with the cluster is expensive, so the request rate limit also applies to it.
+    let is_unknown = asker.why_not.is_some() && !asker.is_far && has_secret(&parts.headers);
     let current = if is_unknown && !is_throttled {
         guard.gatekeeper.catch_up().await
-    } else if !is_diagnostic && matches!(asker.principal.by, Proof::Token(_) | Proof::Session(_)) {
+    } else if !is_diagnostic
+        && matches!(
+            asker.principal.by,
+            AuthMethod::Token(_) | AuthMethod::Session(_)
+        )
+    {
         guard.gatekeeper.confirm().await
     } else {
         return asker;
     };
     match current {
-        Ok(()) => guard.who(parts).await,
-        Err(why) => Asker::nobody(Some(why)),
+        Ok(()) => guard.identify_caller(parts).await,
+        Err(why) => AuthContext::anonymous(Some(why)),
     }
 }
 
-/// Finds out who asks, and lets everybody pass: a wrong proof is refused where one is needed.
-pub(super) async fn recognise(
+/// Authenticates the caller. Invalid credentials are rejected later, by the routes that need them.
+pub(super) async fn authenticate(
     State((guard, services)): State<(Guard, Arc<Services>)>,
     request: Request,
     next: Next,
@@ -114,16 +118,16 @@ pub(super) async fn recognise(
     let (mut parts, body) = request.into_parts();
     let policy = parts.extensions.get::<RoutePolicy>();
     let is_diagnostic = parts.method == "GET" && policy.is_some_and(|policy| policy.diagnostic);
-    let asker = guard.who(&parts).await;
-    let left = guard.count(&asker, &parts);
-    let asker = confirmed(
+    let asker = guard.identify_caller(&parts).await;
+    let left = guard.check_rate_limit(&asker, &parts);
+    let asker = reauthenticate(
         &guard,
         asker,
         &parts,
         (matches!(left, Some(Err(_))), is_diagnostic),
     );
     let mut asker = asker.await;
-    let credential = Credential::of(&guard, &asker, &parts).filter(|_| !is_diagnostic);
+    let credential = Credential::from_request(&guard, &asker, &parts).filter(|_| !is_diagnostic);
     let _share = match share_of_device(&asker, &parts) {
         Ok(share) => share,
         Err(problem) => return problem.into_response(),
@@ -155,7 +159,7 @@ pub(super) async fn recognise(
                 let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
                 response.headers_mut().extend(cookie);
             },
-            // The old one stays good, and the next request tries again.
+            // The old secret stays valid, and the next request retries.
             Err(error) => tracing::debug!(%error, "a session keeps its secret for now"),
         }
     }
@@ -163,140 +167,150 @@ pub(super) async fn recognise(
 }
 
 /// Assigns a request with a valid token or session to its caller's quota, before its body is read.
-pub(crate) async fn name_requester(State(guard): State<Guard>, mut request: Request) -> Request {
-    let asker = guard.proven(request.headers());
+pub(crate) async fn identify_requester(
+    State(guard): State<Guard>,
+    mut request: Request,
+) -> Request {
+    let asker = guard.authenticate_secret(request.headers());
     if let Some(asker) = asker.filter(|asker| asker.why_not.is_none()) {
-        let requester = Requester::of(&asker.principal);
+        let requester = Requester::for_principal(&asker.principal);
         request.extensions_mut().insert(requester);
     }
     request
 }
 
-/// The edge counts requests by certificate. This counts them again by device, which may have many certificates.
-fn share_of_device(asker: &Asker, request: &Parts) -> Result<Share, Problem> {
+/// The outer middleware counts requests by certificate. This counts them again by device, which may
+/// have many certificates.
+fn share_of_device(asker: &AuthContext, request: &Parts) -> Result<Share, Problem> {
     match request.extensions.get::<Arc<Pool>>() {
-        Some(slots) if asker.is_device() => {
-            Ok(slots.shares.take(&Requester::of(&asker.principal), 1)?)
-        },
+        Some(slots) if asker.is_device() => Ok(slots
+            .shares
+            .take(&Requester::for_principal(&asker.principal), 1)?),
         Some(_) | None => Ok(Share::default()),
     }
 }
 
 impl Guard {
-    /// Counts a request of somebody whose number is limited.
-    fn count(&self, asker: &Asker, request: &Parts) -> Option<Result<Left, (Left, Duration)>> {
-        let Entry::Secure { rates, .. } = &self.entry else {
+    /// Applies the rate limit, if the listener has one.
+    fn check_rate_limit(
+        &self,
+        asker: &AuthContext,
+        request: &Parts,
+    ) -> Option<Result<RemainingQuota, (RemainingQuota, Duration)>> {
+        let AuthMode::Secure { rates, .. } = &self.entry else {
             return None;
         };
         let now = Instant::now();
-        if asker.principal.by != Proof::Nothing {
-            return Some(rates.take(&asker.principal.name, now));
+        if asker.principal.by != AuthMethod::Anonymous {
+            return Some(rates.try_acquire(&asker.principal.name, now));
         }
-        let Origin(address) = request.extensions.get::<Origin>()?;
-        Some(rates.take(&access::of_address(*address), now))
+        let ClientAddress(address) = request.extensions.get::<ClientAddress>()?;
+        Some(rates.try_acquire(&access::address_key(*address), now))
     }
 
-    async fn who(&self, request: &Parts) -> Asker {
+    async fn identify_caller(&self, request: &Parts) -> AuthContext {
         match &self.entry {
-            Entry::Plain => self.who_in_the_clear(request),
-            Entry::Secure { devices, .. } => {
-                if let Some(asker) = self.proven(&request.headers) {
+            AuthMode::Plain => self.identify_plaintext_caller(request),
+            AuthMode::Secure { devices, .. } => {
+                if let Some(asker) = self.authenticate_secret(&request.headers) {
                     return asker;
                 }
                 let peer = request.extensions.get::<Peer>();
                 match peer.filter(|peer| !peer.certificates.is_empty()) {
                     Some(peer) => by_certificate(devices.as_ref(), peer).await,
-                    None => Asker::nobody(None),
+                    None => AuthContext::anonymous(None),
                 }
             },
         }
     }
 
-    /// Without TLS a proof counts only if it did not cross a network, and who is on this machine needs none.
-    fn who_in_the_clear(&self, request: &Parts) -> Asker {
+    /// Without TLS, credentials are accepted only over loopback, and local callers need none.
+    fn identify_plaintext_caller(&self, request: &Parts) -> AuthContext {
         let headers = &request.headers;
-        let origin = request.extensions.get::<Origin>();
-        let is_here = origin.is_some_and(|Origin(ip)| ip.to_canonical().is_loopback());
-        if is_here && let Some(asker) = self.proven(headers) {
+        let origin = request.extensions.get::<ClientAddress>();
+        let is_here = origin.is_some_and(|ClientAddress(ip)| ip.to_canonical().is_loopback());
+        if is_here && let Some(asker) = self.authenticate_secret(headers) {
             return asker;
         }
         if token(headers).is_some() {
             let why = "tokens are accepted over HTTPS only (see [api]); this token was sent unencrypted: replace it";
-            return Asker {
+            return AuthContext {
                 is_far: true,
-                ..Asker::nobody(Some(Denied::Unproven(Cow::Borrowed(why))))
+                ..AuthContext::anonymous(Some(AuthenticationError::Unauthenticated(Cow::Borrowed(
+                    why,
+                ))))
             };
         }
-        // A proxy on this machine speaks for others, and a page of the Internet may make a browser of this machine ask under
-        // another name.
-        let is_brought = BROUGHT.iter().any(|name| headers.contains_key(*name));
-        let is_far = !is_here || is_brought || !is_local(&request.uri, headers);
+        // Loopback is not enough: a local proxy forwards remote requests, and DNS rebinding lets a
+        // web page use a local browser.
+        let is_brought = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
+        let is_far = !is_here || is_brought || !is_local_host(&request.uri, headers);
         let mut principal = self.gatekeeper.local();
         if is_far {
-            principal.name = Principal::nobody().name;
-            principal.by = Proof::Nothing;
+            principal.name = Principal::anonymous().name;
+            principal.by = AuthMethod::Anonymous;
         }
-        Asker {
+        AuthContext {
             is_far,
-            ..Asker::new(principal)
+            ..AuthContext::new(principal)
         }
     }
 
-    /// Who proves by a token or a session who they are; `None` if there is neither.
-    fn proven(&self, headers: &HeaderMap) -> Option<Asker> {
+    /// Authenticates by token or session. Returns `None` if the request has neither.
+    fn authenticate_secret(&self, headers: &HeaderMap) -> Option<AuthContext> {
         if let Some(token) = token(headers) {
             return Some(match self.gatekeeper.token(token) {
-                Ok(principal) => Asker::new(principal),
-                Err(why) => Asker::nobody(Some(why)),
+                Ok(principal) => AuthContext::new(principal),
+                Err(why) => AuthContext::anonymous(Some(why)),
             });
         }
         let secret = Cookie::read(headers)?;
         match self.gatekeeper.session(secret) {
-            Ok(session) => Some(Asker {
+            Ok(session) => Some(AuthContext {
                 csrf: Some(session.csrf),
                 ends_at: Some(session.ends_at),
                 due: session.is_due.then(|| Secret::new(secret)),
-                ..Asker::new(session.principal)
+                ..AuthContext::new(session.principal)
             }),
-            // A browser keeps showing a cookie that has ended: on this machine nobody needs one.
-            Err(_) if matches!(self.entry, Entry::Plain) => None,
-            Err(why) => Some(Asker::nobody(Some(why))),
+            // Ignore a stale cookie on the local listener, where none is needed.
+            Err(_) if matches!(self.entry, AuthMode::Plain) => None,
+            Err(why) => Some(AuthContext::anonymous(Some(why))),
         }
     }
 }
 
-/// The token in `Authorization: Bearer …`, if it is one of ours.
+/// Returns the bearer token if it is an Umbel token.
 pub(super) fn token(headers: &HeaderMap) -> Option<&str> {
     let given = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = given.split_once(' ')?;
     let token = token.trim();
-    (scheme.eq_ignore_ascii_case("bearer") && token.starts_with(OURS)).then_some(token)
+    (scheme.eq_ignore_ascii_case("bearer") && token.starts_with(SECRET_PREFIX)).then_some(token)
 }
 
-fn shows_secret(headers: &HeaderMap) -> bool {
+fn has_secret(headers: &HeaderMap) -> bool {
     token(headers).is_some() || Cookie::read(headers).is_some()
 }
 
-pub(super) async fn by_certificate(devices: &AccessControl, peer: &Peer) -> Asker {
+pub(super) async fn by_certificate(devices: &AccessControl, peer: &Peer) -> AuthContext {
     let caller = match devices.identify(&peer.certificates).await {
         Ok(caller) => caller,
         Err(refused) => {
             // Not 401, which makes a device discard its certificate or register again.
             tracing::debug!(%refused, "a client certificate cannot be checked now");
-            return Asker::nobody(Some(Refused::NoQuorum.into()));
+            return AuthContext::anonymous(Some(Refused::NoQuorum.into()));
         },
     };
     let Some(caller) = caller else {
         let why = "the client certificate is no longer valid, or its device is not admitted";
-        return Asker::nobody(Some(Denied::Unproven(why.into())));
+        return AuthContext::anonymous(Some(AuthenticationError::Unauthenticated(why.into())));
     };
     let principal = Principal {
         name: format!("device:{}", caller.device).into(),
-        by: Proof::Certificate(caller.device.clone()),
-        rights: Principal::nobody().rights,
+        by: AuthMethod::Certificate(caller.device.clone()),
+        rights: Principal::anonymous().rights,
     };
-    Asker {
+    AuthContext {
         device: Some(caller),
-        ..Asker::new(principal)
+        ..AuthContext::new(principal)
     }
 }

@@ -1,4 +1,4 @@
-//! Authorization: decides whether somebody may use a route.
+//! Authorization: checks the caller's permission for a route.
 
 use std::sync::Arc;
 
@@ -10,37 +10,37 @@ use axum::{
     response::Response,
 };
 use umbel_core::{
-    access::{Area, Reach, Verb},
+    access::{AccessScope, Area, Verb},
     catalog::Kind as Resource,
 };
 use umbel_services::{
     Services,
     access::{
-        Proof, Scope,
-        permissions::{is_at, is_itself, is_reached, own},
+        AuthMethod, Scope,
+        permissions::{authorize_device, authorize_site, require_in_scope, require_same_device},
     },
 };
 
-use super::{Asker, authenticate::token};
+use super::{AuthContext, authenticate::token};
 use crate::{
     cursor,
     problem::{Kind, Problem},
     server::policy::{Permission, RoutePolicy},
 };
 
-/// What a request that changes something brings beside the cookie of its session.
+/// Header that a change request must include with a session cookie.
 const CSRF: &str = "x-csrf-token";
 
-/// Lets a request pass if whoever asks may do this, and tells the handler how far they reach.
+/// Authorizes a request and passes the caller's device scope to the handler.
 pub(super) async fn permit(
     State(services): State<Arc<Services>>,
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AuthContext>,
     segments: Result<RawPathParams, RawPathParamsRejection>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     let segment = |name| {
-        // What is no text is refused by the handler, which says so.
+        // The handler rejects invalid UTF-8.
         let mut all = segments.iter().flat_map(RawPathParams::iter);
         all.find(|(key, _)| *key == name).map(|(_, value)| value)
     };
@@ -54,49 +54,49 @@ pub(super) async fn permit(
             .with_detail("this route has no permission rule, so access is denied"));
     };
     let reach = match policy.permission {
-        Permission::Public if !asker.is_far || policy.open_to_network => Reach::Nothing,
+        Permission::Public if !asker.is_far || policy.open_to_network => AccessScope::Nothing,
         Permission::Authenticated | Permission::InHandler | Permission::Public => {
-            asker.is_known(policy, &request)?;
-            Reach::Nothing
+            asker.require_authenticated(policy, &request)?;
+            AccessScope::Nothing
         },
         Permission::Provisioning => {
-            let is_person = asker.principal.by != Proof::Nothing && asker.device.is_none();
+            let is_person = asker.principal.by != AuthMethod::Anonymous && asker.device.is_none();
             if asker.is_far || is_person || token(request.headers()).is_some() {
-                asker.is_known(policy, &request)?;
+                asker.require_authenticated(policy, &request)?;
                 asker.reach(Area::Devices, Verb::Write)?
             } else {
-                Reach::Nothing
+                AccessScope::Nothing
             }
         },
         Permission::Secrets => {
-            asker.is_known(policy, &request)?;
-            asker.has_credentials()?;
+            asker.require_authenticated(policy, &request)?;
+            asker.require_credentials()?;
             asker.reach(Area::Cluster, Verb::Write)?
         },
         Permission::Scoped(area, verb) => {
-            asker.is_known(policy, &request)?;
+            asker.require_authenticated(policy, &request)?;
             let reach = asker.reach(area, verb)?;
             if area == Area::Catalog(Resource::Site) {
-                is_at(&reach, verb, segment("name"))?;
+                authorize_site(&reach, verb, segment("name"))?;
             }
             reach
         },
         Permission::Device(area, verb)
         | Permission::DeviceOrNew(area, verb)
         | Permission::DeviceOrSelf(area, verb) => {
-            asker.is_known(policy, &request)?;
+            asker.require_authenticated(policy, &request)?;
             let id = segment("id").unwrap_or_default();
             if let Some(device) = &asker.device {
-                is_itself(device, id)?;
+                require_same_device(device, id)?;
                 if !matches!(policy.permission, Permission::DeviceOrSelf(..)) {
-                    own(device, segment("name"), area, verb)?;
+                    authorize_device(device, segment("name"), area, verb)?;
                 }
-                Reach::Everything
+                AccessScope::Everything
             } else {
                 let reach = asker.reach(area, verb)?;
-                if let Reach::Devices(devices) = &reach {
+                if let AccessScope::Devices(devices) = &reach {
                     let may_be_new = matches!(policy.permission, Permission::DeviceOrNew(..));
-                    is_reached(services.as_ref(), devices, id, may_be_new).await?;
+                    require_in_scope(services.as_ref(), devices, id, may_be_new).await?;
                 }
                 reach
             }
@@ -104,12 +104,12 @@ pub(super) async fn permit(
     };
     request.extensions_mut().insert(Scope(reach));
     let rights = &asker.principal.rights;
-    Ok(cursor::protected(services.as_ref(), rights, next.run(request)).await)
+    Ok(cursor::with_cursor_encryption(services.as_ref(), rights, next.run(request)).await)
 }
 
-impl Asker {
-    /// Whether there is anybody, and it is they who ask and not a page that their browser shows.
-    fn is_known(&self, policy: RoutePolicy, request: &Request) -> Result<(), Problem> {
+impl AuthContext {
+    /// Requires an authenticated caller, and applies CSRF protection.
+    fn require_authenticated(&self, policy: RoutePolicy, request: &Request) -> Result<(), Problem> {
         let headers = request.headers();
         let is_write = ![Method::GET, Method::HEAD].contains(request.method());
         if let Some(why) = &self.why_not {
@@ -122,12 +122,12 @@ impl Asker {
             let detail = "this listener has no TLS and serves this route only to the node's own machine; from other machines use HTTPS: see [api]";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
-        if self.principal.by == Proof::Nothing {
+        if self.principal.by == AuthMethod::Anonymous {
             let detail =
                 "log in (POST /api/v1/login), or send a token: `Authorization: Bearer umbel_pat_…`";
             return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
         }
-        if self.principal.by == Proof::Local && is_write && is_cross_origin(headers) {
+        if self.principal.by == AuthMethod::Local && is_write && is_cross_origin(headers) {
             let detail = "cross-origin requests cannot make changes, even from a browser on the node's own machine";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
@@ -135,7 +135,7 @@ impl Asker {
             return Ok(());
         };
         let shown = headers.get(CSRF).map(HeaderValue::as_bytes);
-        if shown.is_some_and(|shown| is_same(shown, csrf.as_bytes())) {
+        if shown.is_some_and(|shown| constant_time_eq(shown, csrf.as_bytes())) {
             return Ok(());
         }
         let detail = "with a session, a change needs the header `X-CSRF-Token`: its value is `csrf` of GET /api/v1/me";
@@ -143,34 +143,34 @@ impl Asker {
     }
 
     /// Rejects a caller whose only proof is being on the node's machine.
-    fn has_credentials(&self) -> Result<(), Problem> {
+    fn require_credentials(&self) -> Result<(), Problem> {
         // The local admin token has the same proof, but can read users.
         let users = self
             .principal
             .rights
-            .reach(Area::Catalog(Resource::User), Verb::Read);
-        if self.principal.by == Proof::Local && users == Reach::Nothing {
+            .scope(Area::Catalog(Resource::User), Verb::Read);
+        if self.principal.by == AuthMethod::Local && users == AccessScope::Nothing {
             let detail = "this request exposes secrets and needs credentials: log in, send an API token, or run `umbel` as root or as the user that runs the node";
             return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
         }
         Ok(())
     }
 
-    /// How far a right reaches; refuses who does not have it at all.
-    pub(crate) fn reach(&self, area: Area, verb: Verb) -> Result<Reach, Problem> {
-        match self.principal.rights.reach(area, verb) {
-            Reach::Nothing => {
-                let (name, verb, area) = (&self.principal.name, verb.word(), area.word());
+    /// Returns the device scope of a permission, or 403 if the caller lacks it.
+    pub(crate) fn reach(&self, area: Area, verb: Verb) -> Result<AccessScope, Problem> {
+        match self.principal.rights.scope(area, verb) {
+            AccessScope::Nothing => {
+                let (name, verb, area) = (&self.principal.name, verb.as_str(), area.as_str());
                 let detail = format!("{name} has no permission to {verb} {area}");
                 Err(Problem::new(Kind::Forbidden).with_detail(detail))
             },
-            reach @ (Reach::Devices(_) | Reach::Everything) => Ok(reach),
+            reach @ (AccessScope::Devices(_) | AccessScope::Everything) => Ok(reach),
         }
     }
 }
 
-/// Whether a browser sends this for a page that is not ours. It lets any page post a form anywhere, and says that it does;
-/// other programs send neither header.
+/// Detects a cross-origin browser request. Any page can post a form anywhere, but browsers mark
+/// such requests. Other clients send neither header.
 fn is_cross_origin(headers: &HeaderMap) -> bool {
     if let Some(site) = headers.get("sec-fetch-site") {
         return site != "same-origin" && site != "none";
@@ -182,8 +182,8 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Whether two secrets are the same, in a time that does not tell how far they are.
-fn is_same(one: &[u8], other: &[u8]) -> bool {
+/// Compares two secrets in constant time.
+fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let differing = one.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
     one.len() == other.len() && std::hint::black_box(differing) == 0
 }

@@ -1,7 +1,8 @@
-//! The cookies of a session and of a login that is under way.
+//! The session cookie and the cookie of an OIDC login in progress.
 //!
-//! `__Host-` has browsers take them from this host alone, over TLS or from `localhost`; pages cannot read them, and no other
-//! site's page makes a browser send that of a session.
+//! With the `__Host-` prefix, browsers accept them only from this host, over TLS or from
+//! `localhost`. Scripts cannot read them, and the session cookie is never sent with cross-site
+//! requests.
 
 use std::time::Duration;
 
@@ -11,25 +12,25 @@ use umbel_core::time::Timestamp;
 use umbel_services::users::{NewSession, Secret};
 
 const SESSION: &str = "__Host-umbel";
-/// Behind it stands which login it is: a browser may begin several, one in each tab.
+/// Followed by a prefix of the login's state, because a browser may start one login per tab.
 const LOGIN: &str = "__Host-umbel-login-";
-/// Characters of a login's state that tell it from others.
+/// Length of the state prefix in the cookie name.
 const STATE_CHARACTERS: usize = 12;
-/// How long somebody may take to prove to an identity provider who they are.
-const LOGIN_WITHIN: Duration = Duration::from_mins(10);
-/// Longest path that somebody may come back to: a cookie has 4 KiB.
+/// Time allowed for authenticating at the identity provider.
+const LOGIN_TIMEOUT: Duration = Duration::from_mins(10);
+/// Maximum length of the return path. A cookie holds 4 KiB.
 const PATH_BYTES_MAX: usize = 1024;
 
-/// Sets, reads and takes away the cookie of a session.
+/// Sets, reads and clears the session cookie.
 pub(crate) struct Cookie;
 
 impl Cookie {
-    /// The secret that a request brings.
+    /// Returns the request's session secret.
     pub(crate) fn read(headers: &HeaderMap) -> Option<&str> {
         find(headers, SESSION)
     }
 
-    /// Gives a browser the secret of a session for as long as it lasts.
+    /// Builds a cookie that expires with the session.
     pub(crate) fn set(session: &NewSession, now: Timestamp) -> Option<HeaderValue> {
         let left = session
             .session
@@ -40,29 +41,29 @@ impl Cookie {
         line(SESSION, session.secret.reveal(), left, "Strict")
     }
 
-    /// Has a browser forget it.
-    pub(crate) fn forget() -> HeaderValue {
+    /// Builds a header that deletes the cookie.
+    pub(crate) fn clear() -> HeaderValue {
         line(SESSION, "", Duration::ZERO, "Strict").expect("nothing in it needs escaping")
     }
 }
 
-/// What a browser keeps while it is at the identity provider. Its way back begins there, so the cookie is sent with links of
-/// other sites, too.
+/// Holds the login state while the browser is at the identity provider. It is `SameSite=Lax`,
+/// because the callback is a cross-site navigation.
 pub(crate) struct LoginCookie {
-    /// Which login it is, as the provider says it again.
+    /// The OAuth `state`, which the provider echoes.
     pub(crate) state: String,
-    /// What belongs to the login that was begun.
+    /// The secret of this login.
     pub(crate) secret: Secret,
-    /// Where it goes on afterwards.
+    /// The path to open after login.
     pub(crate) path: String,
 }
 
 impl LoginCookie {
-    /// What a request brings of this login.
+    /// Reads the cookie of the login with this state.
     pub(crate) fn read(headers: &HeaderMap, state: &str) -> Option<Self> {
-        let (secret, path) = find(headers, &of_login(state)?)?.split_once('.')?;
+        let (secret, path) = find(headers, &login_cookie_name(state)?)?.split_once('.')?;
         let path = String::from_utf8(URL_SAFE_NO_PAD.decode(path).ok()?).ok()?;
-        is_own(&path).then(|| Self {
+        is_local_path(&path).then(|| Self {
             state: state.to_owned(),
             secret: Secret::new(secret),
             path,
@@ -72,17 +73,22 @@ impl LoginCookie {
     pub(crate) fn set(&self) -> Option<HeaderValue> {
         let path = URL_SAFE_NO_PAD.encode(&self.path);
         let value = format!("{}.{path}", self.secret.reveal());
-        line(&of_login(&self.state)?, &value, LOGIN_WITHIN, "Lax")
+        line(
+            &login_cookie_name(&self.state)?,
+            &value,
+            LOGIN_TIMEOUT,
+            "Lax",
+        )
     }
 
-    /// Has a browser forget this login.
-    pub(crate) fn forget(state: &str) -> Option<HeaderValue> {
-        line(&of_login(state)?, "", Duration::ZERO, "Lax")
+    /// Builds a header that deletes this login's cookie.
+    pub(crate) fn clear(state: &str) -> Option<HeaderValue> {
+        line(&login_cookie_name(state)?, "", Duration::ZERO, "Lax")
     }
 }
 
 /// The name of a login's cookie.
-fn of_login(state: &str) -> Option<String> {
+fn login_cookie_name(state: &str) -> Option<String> {
     let state = state.get(..STATE_CHARACTERS)?;
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     state
@@ -91,9 +97,9 @@ fn of_login(state: &str) -> Option<String> {
         .then(|| format!("{LOGIN}{state}"))
 }
 
-/// Whether this is a path of this server that a browser can go to, and no way to another one: browsers take `//` and `/\` for
-/// the beginning of a host, and leave out tabs.
-pub(crate) fn is_own(path: &str) -> bool {
+/// Returns `true` for a local path that cannot cause an open redirect. Browsers treat `//` and `/\`
+/// as the start of a host, and ignore tabs.
+pub(crate) fn is_local_path(path: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'<>\\^`{|}".contains(&byte);
     path.starts_with('/')
         && !path.starts_with("//")
@@ -125,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_ends_at_a_path_of_this_server_and_nowhere_else() {
+    fn return_path_must_be_local() {
         for (path, expected) in [
             ("/", true),
             ("/devices?q=site:hq&x=%2F#top", true),
@@ -137,13 +143,13 @@ mod tests {
             ("/\t/evil.example", false),
             ("/\"><script>", false),
         ] {
-            assert_eq!(is_own(path), expected, "{path}");
+            assert_eq!(is_local_path(path), expected, "{path}");
         }
-        assert!(!is_own(&format!("/{}", "x".repeat(PATH_BYTES_MAX))));
+        assert!(!is_local_path(&format!("/{}", "x".repeat(PATH_BYTES_MAX))));
     }
 
     #[test]
-    fn what_a_browser_keeps_during_a_login_comes_back() {
+    fn login_cookie_round_trips() {
         let state = "0123456789abcdef";
         let kept = LoginCookie {
             state: state.to_owned(),

@@ -1,27 +1,29 @@
-//! A node on which nobody is known: whoever is on its machine uses it, and nobody else comes in.
+//! Authentication for a node without users.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use umbel_actors::ports::BoxFuture;
-use umbel_core::{access::Rights, ids::Name};
+use umbel_core::{access::Permissions, ids::Name};
 use umbel_services::{
-    access::{Principal, Proof},
-    users::{Denied, Gatekeeper, Login, NewSession, PasswordChange, Session, SessionView},
+    access::{AuthMethod, Principal},
+    users::{
+        AuthenticationError, Gatekeeper, Login, NewSession, PasswordChange, Session, SessionView,
+    },
 };
 
-/// See the module.
-pub struct Strangers {
+/// Gives local callers all permissions, and rejects all credentials.
+pub struct LocalOnlyGatekeeper {
     local: Principal,
     changes: watch::Sender<u64>,
 }
 
-impl Default for Strangers {
+impl Default for LocalOnlyGatekeeper {
     fn default() -> Self {
         let local = Principal {
             name: Arc::from("local"),
-            by: Proof::Local,
-            rights: Arc::new(Rights::everything()),
+            by: AuthMethod::Local,
+            rights: Arc::new(Permissions::all()),
         };
         Self {
             local,
@@ -30,24 +32,26 @@ impl Default for Strangers {
     }
 }
 
-fn unknown<T>() -> Result<T, Denied> {
-    Err(Denied::Unproven("this node has no users".into()))
+fn unknown<T>() -> Result<T, AuthenticationError> {
+    Err(AuthenticationError::Unauthenticated(
+        "this node has no users".into(),
+    ))
 }
 
-impl Gatekeeper for Strangers {
+impl Gatekeeper for LocalOnlyGatekeeper {
     fn local(&self) -> Principal {
         self.local.clone()
     }
 
-    fn token(&self, _secret: &str) -> Result<Principal, Denied> {
+    fn token(&self, _secret: &str) -> Result<Principal, AuthenticationError> {
         unknown()
     }
 
-    fn session(&self, _secret: &str) -> Result<Session, Denied> {
+    fn session(&self, _secret: &str) -> Result<Session, AuthenticationError> {
         unknown()
     }
 
-    fn again(&self, principal: &Principal) -> Result<Principal, Denied> {
+    fn revalidate(&self, principal: &Principal) -> Result<Principal, AuthenticationError> {
         Ok(principal.clone())
     }
 
@@ -55,11 +59,14 @@ impl Gatekeeper for Strangers {
         self.changes.subscribe()
     }
 
-    fn login(&self, _login: Login) -> BoxFuture<'_, Result<NewSession, Denied>> {
+    fn login(&self, _login: Login) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
         Box::pin(async { unknown() })
     }
 
-    fn rotate<'a>(&'a self, _secret: &'a str) -> BoxFuture<'a, Result<NewSession, Denied>> {
+    fn rotate<'a>(
+        &'a self,
+        _secret: &'a str,
+    ) -> BoxFuture<'a, Result<NewSession, AuthenticationError>> {
         Box::pin(async { unknown() })
     }
 
@@ -67,11 +74,17 @@ impl Gatekeeper for Strangers {
         Vec::new()
     }
 
-    fn end_session<'a>(&'a self, _id: &'a Name) -> BoxFuture<'a, Result<bool, Denied>> {
+    fn end_session<'a>(
+        &'a self,
+        _id: &'a Name,
+    ) -> BoxFuture<'a, Result<bool, AuthenticationError>> {
         Box::pin(async { Ok(false) })
     }
 
-    fn change_password(&self, _change: PasswordChange) -> BoxFuture<'_, Result<(), Denied>> {
+    fn change_password(
+        &self,
+        _change: PasswordChange,
+    ) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         Box::pin(async { unknown() })
     }
 }

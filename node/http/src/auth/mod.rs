@@ -16,71 +16,70 @@ mod revalidation;
 use std::sync::Arc;
 
 use axum::{Router, middleware};
-use umbel_services::{Services, access::Rates, identity::AccessControl, users::Gatekeeper};
+use umbel_services::{Services, access::RateLimiter, identity::AccessControl, users::Gatekeeper};
 
 use crate::{
     audit::{self, Audit},
-    server::Role,
+    server::ListenerRole,
 };
 
-pub use self::local_only::Strangers;
+pub use self::local_only::LocalOnlyGatekeeper;
 pub(crate) use self::{
-    authenticate::{Asker, name_requester},
-    cookie::{Cookie, LoginCookie, is_own},
+    authenticate::{AuthContext, identify_requester},
+    cookie::{Cookie, LoginCookie, is_local_path},
 };
 
-/// What a listener asks of those who come in.
+/// The access control of one listener.
 #[derive(Clone)]
 pub struct Guard {
     gatekeeper: Arc<dyn Gatekeeper>,
-    entry: Entry,
+    entry: AuthMode,
 }
 
-/// How somebody comes in.
+/// The authentication mode of a listener.
 #[derive(Clone)]
-enum Entry {
-    /// Without TLS. Who is on this machine need not say who they are.
+enum AuthMode {
+    /// No TLS. Local callers need no credentials.
     Plain,
-    /// Over TLS, and with a proof. Devices have their certificates.
+    /// TLS with credentials. Devices use their certificates.
     Secure {
         devices: Arc<AccessControl>,
-        rates: Arc<Rates>,
+        rates: Arc<RateLimiter>,
     },
 }
 
 impl Guard {
     /// For a listener without TLS.
     pub fn plain(gatekeeper: Arc<dyn Gatekeeper>) -> Self {
-        let entry = Entry::Plain;
+        let entry = AuthMode::Plain;
         Self { gatekeeper, entry }
     }
 
-    /// For a listener with TLS, where `devices` tells whose a client certificate is. Each caller may ask so often in a minute.
+    /// Creates the guard of a TLS listener. `devices` authenticates client certificates. The rate
+    /// limit is per caller.
     pub fn secure(
         gatekeeper: Arc<dyn Gatekeeper>,
         devices: Arc<AccessControl>,
         requests_per_minute: u32,
     ) -> Self {
-        let rates = Arc::new(Rates::new(requests_per_minute));
-        let entry = Entry::Secure { devices, rates };
+        let rates = Arc::new(RateLimiter::new(requests_per_minute));
+        let entry = AuthMode::Secure { devices, rates };
         Self { gatekeeper, entry }
     }
 
-    /// Which server this is for.
-    pub(crate) const fn role(&self) -> Role {
+    pub(crate) const fn role(&self) -> ListenerRole {
         match self.entry {
-            Entry::Plain => Role::Api,
-            Entry::Secure { .. } => Role::SecureApi,
+            AuthMode::Plain => ListenerRole::Api,
+            AuthMode::Secure { .. } => ListenerRole::SecureApi,
         }
     }
 
-    /// Who knows people, tokens and sessions.
     pub(crate) fn gatekeeper(&self) -> &Arc<dyn Gatekeeper> {
         &self.gatekeeper
     }
 
-    /// Finds out who asks for routes whose handlers judge that themselves.
-    pub(crate) fn recognising<S: Clone + Send + Sync + 'static>(
+    /// Adds authentication and auditing to routes whose handlers authorize requests themselves.
+    pub(crate) fn authenticate_routes<S: Clone + Send + Sync + 'static>(
         &self,
         router: Router<S>,
         audit: Arc<Audit>,
@@ -91,20 +90,20 @@ impl Guard {
             .route_layer(middleware::from_fn_with_state(audit, audit::record))
             .route_layer(middleware::from_fn_with_state(
                 state,
-                authenticate::recognise,
+                authenticate::authenticate,
             ))
     }
 
-    /// Puts the guard before the routes of a router. The audit log has to know who asks, and hears of refusals: it stands
-    /// between the two.
-    pub(crate) fn before<S: Clone + Send + Sync + 'static>(
+    /// Adds authentication, auditing and authorization, in this order, so that the audit log knows
+    /// the caller and sees denials.
+    pub(crate) fn protect<S: Clone + Send + Sync + 'static>(
         self,
         router: Router<S>,
         audit: Arc<Audit>,
         services: Arc<Services>,
     ) -> Router<S> {
         let clock = Arc::clone(&services);
-        let recognise = middleware::from_fn_with_state((self, clock), authenticate::recognise);
+        let recognise = middleware::from_fn_with_state((self, clock), authenticate::authenticate);
         let permit = middleware::from_fn_with_state(services, authorize::permit);
         let record = middleware::from_fn_with_state(audit, audit::record);
         router

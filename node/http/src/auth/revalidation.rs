@@ -16,29 +16,29 @@ use axum::{
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep, timeout};
 use umbel_services::{
-    access::{Principal, Proof},
+    access::{AuthMethod, Principal},
     identity::AccessControl,
-    users::{Denied, Gatekeeper, Secret},
+    users::{AuthenticationError, Gatekeeper, Secret},
 };
 
 use super::{
-    Asker, Entry, Guard,
+    AuthContext, AuthMode, Guard,
     authenticate::{by_certificate, token},
 };
 use crate::{problem::Problem, server::Peer};
 
 /// Credentials also expire, and nothing announces a change of certificates.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The credential of a running request.
 #[derive(Clone)]
 pub(super) struct Credential {
     gatekeeper: Arc<dyn Gatekeeper>,
-    shown: Shown,
+    shown: PresentedCredential,
 }
 
 #[derive(Clone)]
-enum Shown {
+enum PresentedCredential {
     /// The secret, because a token keeps its name when its secret is replaced.
     Token(Secret),
     /// Not the secret, because a session stays valid when its secret rotates.
@@ -48,15 +48,23 @@ enum Shown {
 
 impl Credential {
     /// `None` if the request has no credential that can be withdrawn.
-    pub(super) fn of(guard: &Guard, asker: &Asker, request: &Parts) -> Option<Self> {
+    pub(super) fn from_request(
+        guard: &Guard,
+        asker: &AuthContext,
+        request: &Parts,
+    ) -> Option<Self> {
         let shown = match (&asker.principal.by, &guard.entry) {
-            (Proof::Token(_), _) => Shown::Token(Secret::new(token(&request.headers)?)),
-            (Proof::Session(_), _) => Shown::Session(asker.principal.clone()),
-            (Proof::Certificate(_), Entry::Secure { devices, .. }) => {
-                let peer = request.extensions.get::<Peer>()?;
-                Shown::Certificate(Arc::clone(devices), peer.clone())
+            (AuthMethod::Token(_), _) => {
+                PresentedCredential::Token(Secret::new(token(&request.headers)?))
             },
-            (Proof::Certificate(_) | Proof::Local | Proof::Nothing, _) => return None,
+            (AuthMethod::Session(_), _) => PresentedCredential::Session(asker.principal.clone()),
+            (AuthMethod::Certificate(_), AuthMode::Secure { devices, .. }) => {
+                let peer = request.extensions.get::<Peer>()?;
+                PresentedCredential::Certificate(Arc::clone(devices), peer.clone())
+            },
+            (AuthMethod::Certificate(_) | AuthMethod::Local | AuthMethod::Anonymous, _) => {
+                return None;
+            },
         };
         let gatekeeper = Arc::clone(&guard.gatekeeper);
         Some(Self { gatekeeper, shown })
@@ -69,13 +77,14 @@ impl Credential {
         let request = request.map(|body| self.watch(body, Arc::clone(&denied), true));
         let response = next.run(request).await;
         let mut denied = denied.get().cloned();
-        if is_read && response.status().is_success() && began.elapsed() >= CHECK_EVERY {
+        if is_read && response.status().is_success() && began.elapsed() >= CHECK_INTERVAL {
             denied = self.check().await.err();
         }
         if let Some(denied) = denied {
             return Problem::from(denied).into_response();
         }
-        // An event stream may end at any time. Any other body must break, so that a part is not taken for the whole.
+        // An event stream may end cleanly. Any other body must abort, so that the client detects
+        // the truncation.
         let content_type = response.headers().get(header::CONTENT_TYPE);
         let breaks = content_type.is_none_or(|value| value != "text/event-stream");
         response.map(|body| self.watch(body, Arc::default(), breaks))
@@ -83,7 +92,7 @@ impl Credential {
 
     /// Cuts a streamed body when the credential is withdrawn, and stores the reason. The check at the end of the body keeps an
     /// upload from completing between two periodic checks.
-    fn watch(&self, body: Body, denied: Arc<OnceLock<Denied>>, breaks: bool) -> Body {
+    fn watch(&self, body: Body, denied: Arc<OnceLock<AuthenticationError>>, breaks: bool) -> Body {
         if body.size_hint().exact().is_some() {
             return body;
         }
@@ -106,11 +115,11 @@ impl Credential {
         Body::from_stream(chunks.chain(end))
     }
 
-    async fn withdrawn(&self) -> Denied {
+    async fn withdrawn(&self) -> AuthenticationError {
         let mut changes = self.gatekeeper.changes();
         loop {
-            if let Ok(Err(_closed)) = timeout(CHECK_EVERY, changes.changed()).await {
-                sleep(CHECK_EVERY).await;
+            if let Ok(Err(_closed)) = timeout(CHECK_INTERVAL, changes.changed()).await {
+                sleep(CHECK_INTERVAL).await;
             }
             if let Err(why) = self.check().await {
                 return why;
@@ -118,12 +127,14 @@ impl Credential {
         }
     }
 
-    async fn check(&self) -> Result<(), Denied> {
+    async fn check(&self) -> Result<(), AuthenticationError> {
         self.gatekeeper.confirm().await?;
         match &self.shown {
-            Shown::Token(secret) => self.gatekeeper.token(secret.reveal()).map(drop),
-            Shown::Session(principal) => self.gatekeeper.again(principal).map(drop),
-            Shown::Certificate(devices, peer) => {
+            PresentedCredential::Token(secret) => self.gatekeeper.token(secret.reveal()).map(drop),
+            PresentedCredential::Session(principal) => {
+                self.gatekeeper.revalidate(principal).map(drop)
+            },
+            PresentedCredential::Certificate(devices, peer) => {
                 let asker = by_certificate(devices.as_ref(), peer).await;
                 asker.why_not.map_or(Ok(()), Err)
             },

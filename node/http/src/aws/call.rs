@@ -1,4 +1,4 @@
-//! A call of the control plane: who signed it, and what they may do.
+//! Authentication and authorization of control plane requests.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use axum::{
 };
 use tokio::time::Instant;
 use umbel_core::{
-    access::{Area, Reach, Verb},
-    escalation::Escalation,
+    access::{AccessScope, Area, Verb},
+    escalation::EscalationError,
 };
 use umbel_services::{
     Services,
-    access::{Grantor, Principal, Rates, Scope, of_address},
+    access::{Grantor, Principal, RateLimiter, Scope, address_key},
     devices::arn::arn,
-    users::{Denied, Gatekeeper},
+    users::{AuthenticationError, Gatekeeper},
 };
 
 use super::{
@@ -29,27 +29,27 @@ use crate::{
     cursor,
     problem::Problem,
     server::{
-        Origin,
+        ClientAddress,
         policy::{Permission, RoutePolicy},
     },
 };
 
-/// What tells who asks.
-pub(super) struct Door {
+/// Verifies request signatures and applies the rate limit.
+pub(super) struct SigV4Authenticator {
     pub(super) gatekeeper: Arc<dyn Gatekeeper>,
-    pub(super) rates: Rates,
+    pub(super) rates: RateLimiter,
     pub(super) services: Arc<Services>,
 }
 
-/// What every handler needs.
+/// Context of an authenticated request.
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) services: Arc<Services>,
-    /// Who signed.
+    /// The token that signed the request.
     pub(super) principal: Principal,
-    /// The region that their client was set up for: names in answers have it.
+    /// The client's configured region, used in the ARNs of responses.
     pub(super) region: Arc<str>,
-    /// Their client is one of `iot-jobs-data`, not of `iot`.
+    /// Set if the request is signed for `iot-jobs-data` instead of `iot`.
     pub(super) is_for_jobs_data: bool,
 }
 
@@ -58,12 +58,12 @@ impl<S: Send + Sync> FromRequestParts<S> for Call {
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, AwsError> {
         let call = parts.extensions.get::<Result<Self, AwsError>>().cloned();
-        call.unwrap_or_else(|| Err(unsigned()))
+        call.unwrap_or_else(|| Err(missing_signature()))
     }
 }
 
 impl Call {
-    /// The ARN of something, in the caller's region.
+    /// Builds an ARN in the caller's region.
     pub(super) fn arn(&self, kind: &str, name: &str) -> String {
         arn(&self.region, kind, name)
     }
@@ -72,39 +72,39 @@ impl Call {
         Grantor::new(&self.services, &self.principal.rights)
     }
 
-    /// How far they reach with this; an error if they do not at all.
-    pub(super) fn may(&self, verb: Verb, area: Area) -> Result<Scope, AwsError> {
-        match self.principal.rights.reach(area, verb) {
-            Reach::Nothing => {
-                let (name, verb, area) = (&self.principal.name, verb.word(), area.word());
+    /// Returns the caller's device scope for a permission, or fails if the caller lacks it.
+    pub(super) fn authorize(&self, verb: Verb, area: Area) -> Result<Scope, AwsError> {
+        match self.principal.rights.scope(area, verb) {
+            AccessScope::Nothing => {
+                let (name, verb, area) = (&self.principal.name, verb.as_str(), area.as_str());
                 let why = format!("{name} has no permission to {verb} {area}");
                 Err(AwsError::new(Exception::Forbidden, why))
             },
-            reach @ (Reach::Devices(_) | Reach::Everything) => Ok(Scope(reach)),
+            reach @ (AccessScope::Devices(_) | AccessScope::Everything) => Ok(Scope(reach)),
         }
     }
 }
 
-impl From<Escalation> for AwsError {
-    fn from(escalation: Escalation) -> Self {
+impl From<EscalationError> for AwsError {
+    fn from(escalation: EscalationError) -> Self {
         Self::new(Exception::Forbidden, escalation.to_string())
     }
 }
 
-/// Finds out who asks, and says what went wrong in the words of the control plane.
-pub(super) async fn recognise(
-    State(door): State<Arc<Door>>,
+/// Middleware that authenticates the caller and maps errors to control plane exceptions.
+pub(super) async fn authenticate(
+    State(door): State<Arc<SigV4Authenticator>>,
     request: Request,
     next: Next,
 ) -> Response {
     let (mut parts, body) = request.into_parts();
-    // The edge has read and bounded it.
+    // The outer middleware has already buffered and limited the body.
     let Ok(body) = to_bytes(body, usize::MAX).await else {
         return AwsError::invalid("the body cannot be read").into_response();
     };
-    let call = door.who(&parts, &body).await;
+    let call = door.authenticate_request(&parts, &body).await;
     let principal = call.as_ref().map(|call| call.principal.clone());
-    let principal = principal.unwrap_or_else(|_unknown| Principal::nobody());
+    let principal = principal.unwrap_or_else(|_unknown| Principal::anonymous());
     let rights = Arc::clone(&principal.rights);
     parts.extensions.insert(principal);
     parts.extensions.insert(call);
@@ -112,17 +112,18 @@ pub(super) async fn recognise(
         matches!(Signature::read(&parts.headers), Ok(Some(signed)) if signed.is_for_jobs_data);
     let is_of_commands = parts.uri.path().starts_with("/command");
     let request = Request::from_parts(parts, Body::from(body));
-    let mut response = cursor::protected(&door.services, &rights, next.run(request)).await;
+    let mut response =
+        cursor::with_cursor_encryption(&door.services, &rights, next.run(request)).await;
     let problem = response.extensions_mut().remove::<Problem>();
     let failure = response.extensions_mut().remove::<AwsError>();
     let Some(mut failure) = failure.or_else(|| problem.map(AwsError::from)) else {
         return response;
     };
     if !is_for_jobs_data {
-        failure = failure.of_control();
+        failure = failure.for_control_plane();
     }
     if is_of_commands {
-        failure = failure.of_commands();
+        failure = failure.for_commands();
     }
     *response.status_mut() = failure.status();
     response.extensions_mut().insert(failure);
@@ -139,7 +140,7 @@ pub(super) async fn authorize(
     match policy.map(|policy| policy.permission) {
         Some(Permission::Authenticated | Permission::InHandler) => {},
         Some(Permission::Scoped(area, verb)) => {
-            request.extensions_mut().insert(call.may(verb, area)?);
+            request.extensions_mut().insert(call.authorize(verb, area)?);
         },
         Some(_) | None => {
             let why = "this route has no permission rule, so access is denied";
@@ -149,22 +150,24 @@ pub(super) async fn authorize(
     Ok(next.run(request).await)
 }
 
-impl Door {
-    async fn who(&self, request: &Parts, body: &[u8]) -> Result<Call, AwsError> {
-        let signature = Signature::read(&request.headers).map_err(wrong)?;
-        let signature = signature.ok_or_else(unsigned)?;
+impl SigV4Authenticator {
+    async fn authenticate_request(&self, request: &Parts, body: &[u8]) -> Result<Call, AwsError> {
+        let signature = Signature::read(&request.headers).map_err(invalid_signature)?;
+        let signature = signature.ok_or_else(missing_signature)?;
         signature
             .check(request, self.services.clock.wall())
-            .map_err(wrong)?;
+            .map_err(invalid_signature)?;
         let confirmed = self.gatekeeper.confirm().await;
-        let proven = match confirmed.and_then(|()| self.proven(&signature, request, body)) {
-            // The token, or its secret, may have been made elsewhere a moment ago. Asking the cluster costs more than a look into memory.
-            Err(Denied::Unproven(_)) | Ok(None) => {
-                if let Some(Origin(address)) = request.extensions.get::<Origin>() {
-                    self.count(&of_address(*address))?;
+        let proven = match confirmed.and_then(|()| self.verify_signature(&signature, request, body))
+        {
+            // The token or its secret may be new. Catching up with the cluster is expensive, so it
+            // is rate-limited by address.
+            Err(AuthenticationError::Unauthenticated(_)) | Ok(None) => {
+                if let Some(ClientAddress(address)) = request.extensions.get::<ClientAddress>() {
+                    self.check_rate_limit(&address_key(*address))?;
                 }
                 let caught_up = self.gatekeeper.catch_up().await;
-                caught_up.and_then(|()| self.proven(&signature, request, body))
+                caught_up.and_then(|()| self.verify_signature(&signature, request, body))
             },
             proven => proven,
         };
@@ -174,7 +177,7 @@ impl Door {
                 let why = "The request signature we calculated does not match the signature you provided. The access key id is the name of a token, and the secret is the token itself";
                 return Err(AwsError::new(Exception::InvalidSignature, why));
             },
-            Err(Denied::Undecided(refused)) => {
+            Err(AuthenticationError::Catalog(refused)) => {
                 return Err(AwsError::new(
                     Exception::ServiceUnavailable,
                     refused.to_string(),
@@ -187,7 +190,7 @@ impl Door {
                 ));
             },
         };
-        self.count(&principal.name)?;
+        self.check_rate_limit(&principal.name)?;
         Ok(Call {
             services: Arc::clone(&self.services),
             principal,
@@ -196,32 +199,32 @@ impl Door {
         })
     }
 
-    /// Who signed; `None` if it is not who they say.
-    fn proven(
+    /// Returns the signer, or `None` if the signature does not match.
+    fn verify_signature(
         &self,
         signature: &Signature<'_>,
         request: &Parts,
         body: &[u8],
-    ) -> Result<Option<Principal>, Denied> {
+    ) -> Result<Option<Principal>, AuthenticationError> {
         let (principal, secret) = self.gatekeeper.signer(signature.access_key)?;
-        if !signature.is_by(secret.reveal(), request, body) {
+        if !signature.verify(secret.reveal(), request, body) {
             return Ok(None);
         }
-        self.gatekeeper.again(&principal).map(Some)
+        self.gatekeeper.revalidate(&principal).map(Some)
     }
 
-    fn count(&self, caller: &str) -> Result<(), AwsError> {
-        let left = self.rates.take(caller, Instant::now());
+    fn check_rate_limit(&self, caller: &str) -> Result<(), AwsError> {
+        let left = self.rates.try_acquire(caller, Instant::now());
         left.map(drop)
             .map_err(|_left| AwsError::new(Exception::Throttling, "too many requests in a minute"))
     }
 }
 
-fn unsigned() -> AwsError {
+fn missing_signature() -> AwsError {
     let why = "the control plane requires signed requests: sign them with a token from `umbel token create NAME --aws`";
     AwsError::new(Exception::MissingAuthenticationToken, why)
 }
 
-fn wrong(fault: signature::Fault) -> AwsError {
+fn invalid_signature(fault: signature::SignatureError) -> AwsError {
     AwsError::new(Exception::InvalidSignature, fault.0)
 }

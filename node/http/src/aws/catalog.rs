@@ -1,15 +1,17 @@
-//! What AWS keeps beside things and we keep in the catalog: how all of it is found, listed and changed, and what AWS calls the
-//! catalog's refusals.
+//! Shared code for AWS resources that are stored in the catalog: lookup, listing, changes and error
+//! mapping.
 
 use std::sync::Arc;
 
 use serde_json::Value;
 use umbel_core::{
     access,
-    catalog::{Catalog, Change, Conditions, Fault, Kind, Rejected, Resource, Tags, Verb},
+    catalog::{
+        Catalog, Change, ChangeError, Conditions, InvalidField, Kind, Resource, RevisionMatch, Verb,
+    },
     escalation::Grant,
     ids::Name,
-    json::{Json, Members, members, merged, write_value},
+    json::{Json, JsonObject, apply_merge_patch, members, write_value},
     time::Timestamp,
 };
 use umbel_services::{
@@ -18,7 +20,7 @@ use umbel_services::{
         arn::{THING_GROUP, THING_TYPE, resource_id},
         registry_events::change_catalog,
     },
-    json::said,
+    json::spec_fields,
 };
 
 use super::{
@@ -32,68 +34,69 @@ use crate::cursor;
 /// A resource with its name.
 pub(super) type Named = (Name, Arc<Resource>);
 
-/// A kind of resources as AWS knows it.
+/// An AWS resource type and its catalog kind.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sort {
+pub(super) struct AwsResourceType {
     pub(super) kind: Kind,
-    /// The word in its ARNs.
+    /// Resource type in ARNs.
     pub(super) word: &'static str,
-    /// What messages call it.
+    /// Display name in error messages.
     title: &'static str,
 }
 
-pub(super) const GROUPS: Sort = Sort {
+pub(super) const GROUPS: AwsResourceType = AwsResourceType {
     kind: Kind::Group,
     word: THING_GROUP,
     title: "Thing group",
 };
-pub(super) const TYPES: Sort = Sort {
+pub(super) const TYPES: AwsResourceType = AwsResourceType {
     kind: Kind::Type,
     word: THING_TYPE,
     title: "Thing type",
 };
-pub(super) const POLICIES: Sort = Sort {
+pub(super) const POLICIES: AwsResourceType = AwsResourceType {
     kind: Kind::Policy,
     word: "policy",
     title: "Policy",
 };
-pub(super) const TEMPLATES: Sort = Sort {
+pub(super) const TEMPLATES: AwsResourceType = AwsResourceType {
     kind: Kind::Template,
     word: "provisioningtemplate",
     title: "Provisioning template",
 };
-pub(super) const AUTHORITIES: Sort = Sort {
+pub(super) const AUTHORITIES: AwsResourceType = AwsResourceType {
     kind: Kind::Authority,
     word: "cacert",
     title: "CA certificate",
 };
-pub(super) const JOBS: Sort = Sort {
+pub(super) const JOBS: AwsResourceType = AwsResourceType {
     kind: Kind::Rollout,
     word: "job",
     title: "Job",
 };
-pub(super) const COMMANDS: Sort = Sort {
+pub(super) const COMMANDS: AwsResourceType = AwsResourceType {
     kind: Kind::Command,
     word: "command",
     title: "Command",
 };
-pub(super) const SETTINGS: Sort = Sort {
+pub(super) const SETTINGS: AwsResourceType = AwsResourceType {
     kind: Kind::Setting,
     word: "setting",
     title: "Setting",
 };
 
-impl Sort {
-    /// Passes who may do this with all of them.
-    pub(super) fn need(self, call: &Call, verb: access::Verb) -> Result<(), AwsError> {
-        call.may(verb, access::Area::Catalog(self.kind)).map(drop)
+impl AwsResourceType {
+    /// Checks the caller's permission on this kind.
+    pub(super) fn authorize(self, call: &Call, verb: access::Verb) -> Result<(), AwsError> {
+        call.authorize(verb, access::Area::Catalog(self.kind))
+            .map(drop)
     }
 
     pub(super) fn arn(self, call: &Call, name: &Name) -> String {
         call.arn(self.word, name.as_str())
     }
 
-    /// It is the same for the next one of this name.
+    /// Derives an ID from the name, so a recreated resource has the same ID.
     pub(super) fn id(self, name: &Name) -> String {
         resource_id(self.word, name)
     }
@@ -103,9 +106,9 @@ impl Sort {
         read(call, |catalog| catalog.get(self.kind, name).cloned())
     }
 
-    /// The resource of this name.
-    pub(super) fn known(self, call: &Call, text: &str) -> Result<Named, AwsError> {
-        let name = named(text)?;
+    /// Returns the named resource, or a not-found error.
+    pub(super) fn require(self, call: &Call, text: &str) -> Result<Named, AwsError> {
+        let name = parse_name(text)?;
         let found = self.find(call, &name);
         found
             .map(|found| (name, found))
@@ -116,9 +119,9 @@ impl Sort {
         AwsError::not_found(format!("{} {name} cannot be found.", self.title))
     }
 
-    /// Makes one that says this. The same again is no error, so that a client may repeat what it has no answer to. Tags and
-    /// policies have calls of their own, and do not make it another one.
-    pub(super) async fn make(
+    /// Creates a resource. Idempotent for an identical spec, so that clients can retry. The
+    /// comparison ignores tags and policies, which have their own operations.
+    pub(super) async fn create(
         self,
         call: &Call,
         name: &Name,
@@ -128,23 +131,23 @@ impl Sort {
         let made = self.try_change(call, name, Verb::Create(spec.clone()), None);
         let is_same = |there: Arc<Resource>| untagged(&there.spec) == untagged(&spec);
         match made.await {
-            Err(Refused::Rejected(Rejected::Exists(..)))
+            Err(Refused::Rejected(ChangeError::Exists(..)))
                 if self.find(call, name).is_some_and(is_same) =>
             {
                 Ok(())
             },
-            made => made.map(drop).map_err(|why| self.refused(call, why)),
+            made => made.map(drop).map_err(|why| self.map_error(call, why)),
         }
     }
 
-    /// A page of those that are wanted, in the order of their names, and the `nextToken`.
+    /// Returns a filtered page ordered by name, and the `nextToken`.
     pub(super) fn list(
         self,
         call: &Call,
         parameters: &Parameters,
         is_wanted: impl Fn(&Name, &Resource) -> bool,
     ) -> Result<(Vec<Named>, Option<String>), AwsError> {
-        self.need(call, access::Verb::Read)?;
+        self.authorize(call, access::Verb::Read)?;
         let (limit, after) = (limit(parameters, "maxResults")?, after(parameters)?);
         let found = read(call, |catalog| {
             let all = catalog.list(self.kind, after.as_ref());
@@ -159,7 +162,6 @@ impl Sort {
         }))
     }
 
-    /// All of them.
     pub(super) fn all(self, call: &Call) -> Vec<Named> {
         read(call, |catalog| {
             let all = catalog.list(self.kind, None);
@@ -168,7 +170,7 @@ impl Sort {
         })
     }
 
-    /// Has one changed, and says which revision it has then.
+    /// Changes a resource and returns its new revision.
     pub(super) async fn change(
         self,
         call: &Call,
@@ -177,10 +179,10 @@ impl Sort {
         expected: Option<u64>,
     ) -> Result<u64, AwsError> {
         let changed = self.try_change(call, name, verb, expected).await;
-        changed.map_err(|why| self.refused(call, why))
+        changed.map_err(|why| self.map_error(call, why))
     }
 
-    /// The same for callers to whom some refusal means something else.
+    /// Changes a resource and returns the catalog error unmapped.
     pub(super) async fn try_change(
         self,
         call: &Call,
@@ -188,31 +190,31 @@ impl Sort {
         verb: Verb,
         expected: Option<u64>,
     ) -> Result<u64, Refused> {
-        carry_out(call, self.wish(call, name, verb, expected)).await
+        commit_change(call, self.build_change(call, name, verb, expected)).await
     }
 
-    fn wish(self, call: &Call, name: &Name, verb: Verb, expected: Option<u64>) -> Change {
+    fn build_change(self, call: &Call, name: &Name, verb: Verb, expected: Option<u64>) -> Change {
         Change {
             kind: self.kind,
             name: name.clone(),
             verb,
             conditions: Conditions {
-                matches: expected.map(|revision| Tags::OneOf(vec![revision])),
+                matches: expected.map(|revision| RevisionMatch::OneOf(vec![revision])),
                 differs: None,
             },
             by: call.principal.name.as_ref().to_owned(),
         }
     }
 
-    /// When the first revision was made that is still kept.
-    pub(super) fn made_at(self, call: &Call, name: &Name, now: &Resource) -> Timestamp {
+    /// Returns the time of the oldest retained revision.
+    pub(super) fn created_at(self, call: &Call, name: &Name, now: &Resource) -> Timestamp {
         let older = call.services.catalog.older(self.kind, name);
         let older = older.ok().flatten().unwrap_or_default();
         older.last().unwrap_or(now).changed_at
     }
 
-    /// What is wrong, at the place where AWS's calls have it.
-    fn invalid(self, Fault { pointer, detail }: &Fault) -> AwsError {
+    /// Converts a validation error, using the AWS field names.
+    fn invalid(self, InvalidField { pointer, detail }: &InvalidField) -> AwsError {
         if self.kind == Kind::Policy {
             let place = pointer.replacen("/spec", "policyDocument", 1);
             return AwsError::new(Exception::MalformedPolicy, format!("{place}: {detail}"));
@@ -229,29 +231,29 @@ impl Sort {
         AwsError::exists(&why, self.id(name), self.arn(call, name))
     }
 
-    /// A refusal of the catalog in the words of AWS.
-    pub(super) fn refused(self, call: &Call, refused: Refused) -> AwsError {
+    /// Maps a catalog error to an AWS error.
+    pub(super) fn map_error(self, call: &Call, refused: Refused) -> AwsError {
         let why = refused.to_string();
         match refused {
             Refused::Rejected(rejected) => match rejected {
-                Rejected::NotFound(_, name) => self.unknown(name.as_str()),
-                Rejected::Exists(_, name) => self.exists(call, &name),
-                Rejected::Condition { .. } => {
+                ChangeError::NotFound(_, name) => self.unknown(name.as_str()),
+                ChangeError::Exists(_, name) => self.exists(call, &name),
+                ChangeError::Condition { .. } => {
                     let why = "The expected version does not match";
                     AwsError::new(Exception::VersionConflict, why)
                 },
-                Rejected::Invalid(fault) => self.invalid(&fault),
+                ChangeError::Invalid(fault) => self.invalid(&fault),
                 // AWS models a conflict only for these kinds, and SDKs cannot catch an unmodeled exception by its type.
-                Rejected::InUse { .. }
+                ChangeError::InUse { .. }
                     if matches!(self.kind, Kind::Policy | Kind::Template | Kind::Command) =>
                 {
                     AwsError::new(Exception::DeleteConflict, why)
                 },
-                Rejected::InUse { .. } | Rejected::TooLarge { .. } | Rejected::State(_) => {
-                    AwsError::invalid(why)
-                },
-                Rejected::Full { .. } => AwsError::new(Exception::LimitExceeded, why),
-                Rejected::TooOld { .. } => AwsError::new(Exception::ServiceUnavailable, why),
+                ChangeError::InUse { .. }
+                | ChangeError::TooLarge { .. }
+                | ChangeError::State(_) => AwsError::invalid(why),
+                ChangeError::Full { .. } => AwsError::new(Exception::LimitExceeded, why),
+                ChangeError::TooOld { .. } => AwsError::new(Exception::ServiceUnavailable, why),
             },
             Refused::Forbidden(escalation) => escalation.into(),
             Refused::NoQuorum | Refused::StorageFull | Refused::Busy(_) => {
@@ -264,7 +266,7 @@ impl Sort {
     }
 }
 
-async fn carry_out(call: &Call, wish: Change) -> Result<u64, Refused> {
+async fn commit_change(call: &Call, wish: Change) -> Result<u64, Refused> {
     call.grantor().check(Grant::Change(&wish))?;
     let prepared = call.services.catalog.prepare(wish).await?;
     let changed = change_catalog(&call.services, prepared.change).await?;
@@ -276,26 +278,29 @@ pub(super) fn read<T>(call: &Call, look: impl Fn(&Catalog) -> T) -> T {
     call.services.catalog.read(look)
 }
 
-pub(super) fn named(text: &str) -> Result<Name, AwsError> {
+pub(super) fn parse_name(text: &str) -> Result<Name, AwsError> {
     Name::parse(text).map_err(|error| AwsError::invalid(format!("{text}: {error}")))
 }
 
 /// A spec without its tags and policies, which AWS does not count as part of a resource.
-pub(super) fn untagged(spec: &str) -> Members {
+pub(super) fn untagged(spec: &str) -> JsonObject {
     let mut said = members(spec).unwrap_or_default();
     drop((said.remove("tags"), said.remove("policies")));
     said
 }
 
-/// The same as JSON.
+/// Returns a resource's spec as a JSON value.
 pub(super) fn value(resource: &Resource) -> Value {
-    Json::Object(said(resource)).into()
+    Json::Object(spec_fields(resource)).into()
 }
 
-/// What is said, as the catalog writes it: members without a value are left out.
+/// Serializes a spec in the catalog's form, without null fields.
 pub(super) fn spec(said: &Value) -> String {
     let said = members(&said.to_string()).unwrap_or_default();
     let mut text = String::new();
-    write_value(&mut text, &Json::Object(merged(&Members::default(), &said)));
+    write_value(
+        &mut text,
+        &Json::Object(apply_merge_patch(&JsonObject::default(), &said)),
+    );
     text
 }

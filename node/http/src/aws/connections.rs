@@ -1,4 +1,5 @@
-//! Connections: who is there, what they subscribed to, and how to end it.
+//! The AWS connections API: inspect clients, list subscriptions, send direct messages and
+//! disconnect.
 
 use std::{net::SocketAddr, ops::RangeInclusive};
 
@@ -16,7 +17,7 @@ use umbel_mqtt::broker::Kick;
 use umbel_services::{access::Caller, clients::Client};
 
 use super::{
-    Plane,
+    DataPlane,
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
     publish,
@@ -76,7 +77,8 @@ impl Connection {
             connected,
             thing_name: (kind == "device").then(|| id.clone()),
             client_id: id,
-            // MQTT 5 may begin clean and persist; AWS means whether the session outlives its connection.
+            // AWS's flag means that the session ends with the connection. An MQTT 5 session can
+            // start clean and still persist.
             clean_session: session.expiry_seconds == 0,
             source_ip: session.ip.filter(|_| with_socket),
             source_port: port.filter(|_| with_socket),
@@ -95,13 +97,13 @@ impl Connection {
 }
 
 pub(super) async fn get(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     Segment(client): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller.need(Action::GetConnection, client.as_str())?;
+    caller.authorize(Action::GetConnection, client.as_str())?;
     let with_socket = parameters.flag("includeSocketInformation")?;
     let found = plane
         .services
@@ -113,13 +115,13 @@ pub(super) async fn get(
 }
 
 pub(super) async fn delete(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     Segment(client): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller.need(Action::DeleteConnection, client.as_str())?;
+    caller.authorize(Action::DeleteConnection, client.as_str())?;
     let how = Kick {
         clean_session: parameters.flag("cleanSession")?,
         prevent_will: parameters.flag("preventWillMessage")?,
@@ -131,13 +133,13 @@ pub(super) async fn delete(
 }
 
 pub(super) async fn subscriptions(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     Segment(client): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller.need(Action::ListSubscriptions, client.as_str())?;
+    caller.authorize(Action::ListSubscriptions, client.as_str())?;
     let limit = parameters.number("maxResults", SUBSCRIPTIONS_PAGE_DEFAULT, SUBSCRIPTIONS_PAGE)?;
     let limit = usize::try_from(limit).unwrap_or_default();
     let after = parameters.next_token()?;
@@ -170,7 +172,7 @@ pub(super) async fn subscriptions(
 /// `SendDirectMessage`: to one client, subscribed or not.
 #[expect(clippy::too_many_arguments, reason = "each is one axum extractor")]
 pub(super) async fn send(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     Extension(request): Extension<RequestId>,
     Segment(client): Segment,
@@ -179,7 +181,7 @@ pub(super) async fn send(
     payload: Bytes,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller.need(Action::SendDirectMessage, client.as_str())?;
+    caller.authorize(Action::SendDirectMessage, client.as_str())?;
     let topic = parameters
         .get("topic")
         .ok_or_else(|| AwsError::invalid("topic is missing"))?;
@@ -192,7 +194,7 @@ pub(super) async fn send(
     let now = plane.services.clock.shared();
     let message = publish::message(now, topic.to_owned(), &headers, &parameters, payload)?;
     if is_confirmed {
-        // Better refused than confirmed without knowing.
+        // Reject the request rather than confirm an unverified delivery.
         return Err(AwsError::invalid(
             "confirmation is not supported by this server",
         ));

@@ -1,16 +1,17 @@
-//! The control plane of AWS `IoT`: what `boto3.client("iot")` and `aws iot …` call.
+//! The AWS `IoT` control plane, which `boto3.client("iot")` and `aws iot …` call.
 //!
-//! Whoever asks signs with a token of the catalog and may do what that token may ([`call`]). Each call is a small handler over
-//! the registry of devices, their certificates and the catalog; rules that only AWS has stand beside the call that needs them.
+//! A caller signs requests with an API token and has that token's permissions ([`call`]). Each
+//! operation is a small handler over the registry, the certificates and the catalog. AWS-specific
+//! rules are next to the operation that needs them.
 
 use std::sync::Arc;
 
 use axum::{Router, middleware};
 use tokio::sync::watch;
-use umbel_services::{Services, access::Rates, users::Gatekeeper};
+use umbel_services::{Services, access::RateLimiter, users::Gatekeeper};
 
 use super::{
-    call::{self, Door},
+    call::{self, SigV4Authenticator},
     certificates, endpoint, event_configurations, groups, index, policies, provisioning, rollouts,
     routes::{self, Route},
     tags, thing_types, things,
@@ -23,9 +24,9 @@ use crate::{
 
 /// What the control plane needs beside the services.
 pub struct Control {
-    /// Who knows the tokens that sign.
+    /// Resolves signing tokens.
     pub gatekeeper: Arc<dyn Gatekeeper>,
-    /// How often each caller may ask in a minute.
+    /// Rate limit per caller.
     pub requests_per_minute: u32,
     /// Becomes true when the server stops.
     pub stop: watch::Receiver<bool>,
@@ -39,15 +40,15 @@ impl Control {
         policies: &mut PolicyTable,
     ) -> Router {
         let audit = Audit::start(Arc::clone(&services), limits, self.stop);
-        let door = Arc::new(Door {
+        let door = Arc::new(SigV4Authenticator {
             gatekeeper: self.gatekeeper,
-            rates: Rates::new(self.requests_per_minute),
+            rates: RateLimiter::new(self.requests_per_minute),
             services,
         });
         routes::router(table(), policies)
             .route_layer(middleware::from_fn(call::authorize))
             .route_layer(middleware::from_fn_with_state(audit, audit::record))
-            .route_layer(middleware::from_fn_with_state(door, call::recognise))
+            .route_layer(middleware::from_fn_with_state(door, call::authenticate))
     }
 }
 

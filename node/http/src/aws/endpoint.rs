@@ -1,4 +1,4 @@
-//! Where devices find us.
+//! Endpoint discovery for devices.
 
 use axum::{
     http::{HeaderMap, Uri, header, uri::Authority},
@@ -10,7 +10,7 @@ use super::{
     error::AwsError,
     input::Parameters,
     routes::{Route, routes},
-    wire::answer,
+    wire::json_response,
 };
 
 const KINDS: [&str; 4] = [
@@ -26,7 +26,7 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-/// `DescribeEndpoint`: the name by which this client reached us. Callers add a port of their own.
+/// `DescribeEndpoint`: returns the host name that this client used. Callers add the port.
 async fn describe(
     parameters: Parameters,
     uri: Uri,
@@ -44,5 +44,5 @@ async fn describe(
     let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let host = host.or_else(|| uri.authority().cloned());
     let host = host.ok_or_else(|| AwsError::invalid("the header `host` contains no host name"))?;
-    Ok(answer(json!({ "endpointAddress": host.host() })))
+    Ok(json_response(json!({ "endpointAddress": host.host() })))
 }

@@ -8,7 +8,7 @@ use axum::{
 use serde::Serialize;
 use umbel_actors::Refused;
 use umbel_core::rollouts::execution::{Code, Rejection};
-use umbel_mqtt::broker::{PublishRefused, RetainedUnavailable};
+use umbel_mqtt::broker::{PublishError, RetainedUnavailable};
 use umbel_services::{access::PolicyDenied, error::ServiceError};
 
 use crate::problem::{Kind, Problem};
@@ -29,7 +29,7 @@ pub(crate) enum Exception {
     Throttling,
     InternalFailure,
     ServiceUnavailable,
-    /// Those of the control plane alone.
+    /// This and the following variants are specific to the control plane.
     SlowDown,
     ResourceAlreadyExists,
     VersionConflict,
@@ -48,7 +48,7 @@ pub(crate) enum Exception {
     InvalidSignature,
     InvalidAggregation,
     UnknownOperation,
-    /// Those of jobs and commands.
+    /// This and the following variants are specific to jobs and commands.
     InvalidStateTransition,
     TerminalState,
     Validation,
@@ -57,7 +57,7 @@ pub(crate) enum Exception {
 }
 
 impl Exception {
-    const fn facts(self) -> (&'static str, StatusCode) {
+    const fn name_and_status(self) -> (&'static str, StatusCode) {
         match self {
             Self::InvalidRequest => ("InvalidRequestException", StatusCode::BAD_REQUEST),
             Self::Unauthorized => ("UnauthorizedException", StatusCode::UNAUTHORIZED),
@@ -125,12 +125,12 @@ impl Exception {
         }
     }
 
-    /// What the control plane says for it: it has fewer words, and other numbers.
+    /// Maps to the control plane's exceptions, which are fewer and use other status codes.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "all others are the same there"
+        reason = "other exceptions map to themselves"
     )]
-    const fn of_control(self) -> Self {
+    const fn for_control_plane(self) -> Self {
         match self {
             Self::Forbidden => Self::Unauthorized,
             Self::Throttling => Self::SlowDown,
@@ -139,12 +139,12 @@ impl Exception {
         }
     }
 
-    /// What the calls of commands say for it, which are younger than the others.
+    /// Maps to the exceptions of the newer commands API.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "all others are the same there"
+        reason = "other exceptions map to themselves"
     )]
-    const fn of_commands(self) -> Self {
+    const fn for_commands(self) -> Self {
         match self {
             Self::InvalidRequest => Self::Validation,
             Self::ResourceAlreadyExists | Self::DeleteConflict | Self::InvalidStateTransition => {
@@ -157,7 +157,7 @@ impl Exception {
     }
 
     /// The exception of a shadow error's code.
-    const fn of_code(code: u16) -> Self {
+    const fn from_code(code: u16) -> Self {
         match code {
             400 => Self::InvalidRequest,
             401 => Self::Unauthorized,
@@ -174,16 +174,15 @@ impl Exception {
     }
 }
 
-/// A failure that the edge will render.
+/// An AWS error, which the middleware renders.
 #[derive(Clone, Debug)]
 pub(crate) struct AwsError {
     exception: Exception,
     message: String,
-    /// What is there already.
     existing: Option<Box<Existing>>,
 }
 
-/// A resource that is in the way of another one.
+/// The existing resource that causes a conflict.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Existing {
@@ -209,7 +208,7 @@ impl AwsError {
         }
     }
 
-    /// There is another one of this name.
+    /// Creates a `ResourceAlreadyExistsException`.
     pub(super) fn exists(message: &str, resource_id: String, resource_arn: String) -> Self {
         Self {
             existing: Some(Box::new(Existing {
@@ -220,18 +219,18 @@ impl AwsError {
         }
     }
 
-    /// The same in the words of the control plane.
-    pub(super) fn of_control(self) -> Self {
+    /// Converts the exception for the control plane.
+    pub(super) fn for_control_plane(self) -> Self {
         Self {
-            exception: self.exception.of_control(),
+            exception: self.exception.for_control_plane(),
             ..self
         }
     }
 
-    /// The same in those of commands.
-    pub(super) fn of_commands(self) -> Self {
+    /// Converts the exception for the commands API.
+    pub(super) fn for_commands(self) -> Self {
         Self {
-            exception: self.exception.of_commands(),
+            exception: self.exception.for_commands(),
             ..self
         }
     }
@@ -244,8 +243,8 @@ impl AwsError {
         Self::new(Exception::ResourceNotFound, message)
     }
 
-    pub(crate) fn of_code(code: u16, message: impl Into<String>) -> Self {
-        Self::new(Exception::of_code(code), message)
+    pub(crate) fn from_code(code: u16, message: impl Into<String>) -> Self {
+        Self::new(Exception::from_code(code), message)
     }
 
     pub(super) fn is(&self, exception: Exception) -> bool {
@@ -253,12 +252,12 @@ impl AwsError {
     }
 
     pub(crate) const fn status(&self) -> StatusCode {
-        self.exception.facts().1
+        self.exception.name_and_status().1
     }
 
-    /// The body and what names the error, once the request id is known.
+    /// Renders the body and the error type header.
     pub(crate) fn render(&self, request_id: &str) -> Response {
-        let (name, status) = self.exception.facts();
+        let (name, status) = self.exception.name_and_status();
         let body = Json(Body {
             message: &self.message,
             trace_id: request_id,
@@ -269,7 +268,7 @@ impl AwsError {
 }
 
 impl IntoResponse for AwsError {
-    /// Status and headers; the body follows at the edge.
+    /// Sets the status and headers. The middleware renders the body.
     fn into_response(self) -> Response {
         let mut response = self.status().into_response();
         if matches!(
@@ -312,14 +311,14 @@ impl From<Rejection> for AwsError {
     }
 }
 
-impl From<PublishRefused> for AwsError {
-    fn from(refused: PublishRefused) -> Self {
+impl From<PublishError> for AwsError {
+    fn from(refused: PublishError) -> Self {
         let exception = match refused {
-            PublishRefused::Topic(_) | PublishRefused::Retain => Exception::InvalidRequest,
-            PublishRefused::QuotaExceeded => Exception::Throttling,
-            PublishRefused::TooLarge => Exception::RequestEntityTooLarge,
-            // It may have reached some: 503 would promise that nothing was done.
-            PublishRefused::Unavailable => return Refused::Unknown.into(),
+            PublishError::Topic(_) | PublishError::Retain => Exception::InvalidRequest,
+            PublishError::QuotaExceeded => Exception::Throttling,
+            PublishError::TooLarge => Exception::RequestEntityTooLarge,
+            // Some subscribers may have received it, and 503 would promise that nothing was done.
+            PublishError::Unavailable => return Refused::Unknown.into(),
         };
         Self::new(exception, refused.to_string())
     }
@@ -332,7 +331,7 @@ impl From<RetainedUnavailable> for AwsError {
 }
 
 impl From<Problem> for AwsError {
-    /// What the edge itself refused.
+    /// Converts errors of the shared middleware.
     fn from(problem: Problem) -> Self {
         let exception = match problem.kind {
             Kind::InvalidRequest | Kind::RequestTimeout | Kind::HeadersTooLarge => {
@@ -381,14 +380,14 @@ mod tests {
     #[test]
     fn every_shadow_error_code_has_its_exception() {
         for code in [400, 401, 403, 404, 405, 409, 413, 415, 429, 500, 503] {
-            assert_eq!(AwsError::of_code(code, "").status().as_u16(), code);
+            assert_eq!(AwsError::from_code(code, "").status().as_u16(), code);
         }
-        assert_eq!(AwsError::of_code(418, "").status().as_u16(), 500);
+        assert_eq!(AwsError::from_code(418, "").status().as_u16(), 500);
     }
 
     #[test]
-    fn what_the_broker_refuses_is_told_in_its_own_words() {
-        let quota = AwsError::from(PublishRefused::QuotaExceeded);
+    fn broker_errors_keep_their_messages() {
+        let quota = AwsError::from(PublishError::QuotaExceeded);
         assert_eq!(
             (quota.status().as_u16(), quota.message.as_str()),
             (429, "a quota is exceeded")

@@ -1,4 +1,4 @@
-//! Which optional events are published: the setting `events` of the catalog.
+//! Enables optional events, through the catalog setting `events`.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use umbel_core::catalog::{EVENTS_SETTING, EventType, Rejected, Verb};
+use umbel_core::catalog::{ChangeError, EVENTS_SETTING, EventType, Verb};
 use umbel_services::catalog::Refused;
 
 use super::{
     AwsError,
     call::Call,
-    catalog::{SETTINGS, named, read},
+    catalog::{SETTINGS, parse_name, read},
     routes::{Route, routes},
-    wire::{answer, shape},
+    wire::{json_response, parse_body},
 };
 
 /// Types in AWS's list for which there are no events to switch. Scripts that set all types name them, too.
@@ -33,7 +33,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Update {
+struct UpdateEventConfigurationsRequest {
     event_configurations: BTreeMap<String, Switch>,
 }
 
@@ -46,18 +46,18 @@ struct Switch {
 /// `DescribeEventConfigurations`.
 async fn describe(call: Call) -> Result<Response, AwsError> {
     let is_on = |events| read(&call, |catalog| catalog.publishes(events));
-    let ours = EventType::ALL.map(|events| (events.word().to_uppercase(), is_on(events)));
+    let ours = EventType::ALL.map(|events| (events.as_str().to_uppercase(), is_on(events)));
     let all = ours
         .into_iter()
         .chain(WITHOUT_EVENTS.map(|word| (word.to_owned(), false)));
     let all: Map<_, _> = all
         .map(|(word, is_on)| (word, json!({ "Enabled": is_on })))
         .collect();
-    let setting = SETTINGS.known(&call, EVENTS_SETTING).ok();
+    let setting = SETTINGS.require(&call, EVENTS_SETTING).ok();
     let made_at = setting
         .as_ref()
-        .map(|(name, one)| SETTINGS.made_at(&call, name, one).seconds());
-    Ok(answer(json!({
+        .map(|(name, one)| SETTINGS.created_at(&call, name, one).seconds());
+    Ok(json_response(json!({
         "eventConfigurations": all,
         "creationDate": made_at,
         "lastModifiedDate": setting.map(|(_, one)| one.changed_at.seconds()),
@@ -66,17 +66,22 @@ async fn describe(call: Call) -> Result<Response, AwsError> {
 
 /// `UpdateEventConfigurations`. Types that are not named stay as they are.
 async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let switches = shape::<Update>(&body)?.event_configurations.into_iter();
+    let switches = parse_body::<UpdateEventConfigurationsRequest>(&body)?
+        .event_configurations
+        .into_iter();
     let switches = switches.filter(|(word, _)| !WITHOUT_EVENTS.contains(&word.as_str()));
     let patch = switches.map(|(word, switch)| (word.to_lowercase(), switch.enabled));
-    let (name, patch) = (named(EVENTS_SETTING)?, patch.collect::<Value>().to_string());
+    let (name, patch) = (
+        parse_name(EVENTS_SETTING)?,
+        patch.collect::<Value>().to_string(),
+    );
     let change = |verb| SETTINGS.try_change(&call, &name, verb, None);
     let mut changed = change(Verb::Create(patch.clone())).await;
-    if matches!(changed, Err(Refused::Rejected(Rejected::Exists(..)))) {
+    if matches!(changed, Err(Refused::Rejected(ChangeError::Exists(..)))) {
         changed = change(Verb::Merge(patch)).await;
     }
-    changed.map_err(|why| SETTINGS.refused(&call, why))?;
-    // The audit log takes the name from there.
+    changed.map_err(|why| SETTINGS.map_error(&call, why))?;
+    // The audit log takes the name from this header.
     let location = [(header::LOCATION, format!("/api/v1/settings/{name}"))];
-    Ok((location, answer(json!({}))).into_response())
+    Ok((location, json_response(json!({}))).into_response())
 }

@@ -21,7 +21,7 @@ use super::error::AwsError;
 const USER_PROPERTIES: &str = "x-amz-mqtt5-user-properties";
 const FORMAT_INDICATOR: &str = "x-amz-mqtt5-payload-format-indicator";
 const CORRELATION_DATA: &str = "x-amz-mqtt5-correlation-data";
-/// Most bytes of an MQTT string (MQTT 5.0, 1.5.4).
+/// Maximum size of an MQTT string (MQTT 5.0, 1.5.4).
 const STRING_BYTES_MAX: usize = 65_535;
 
 /// The one variable segment of a path, percent-decoded. It must be UTF-8.
@@ -36,7 +36,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Segment {
     }
 }
 
-/// Several of them.
+/// Extractor for several path parameters.
 pub(super) struct Segments<T>(pub(super) T);
 
 impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Segments<T> {
@@ -91,7 +91,7 @@ impl Parameters {
             })
     }
 
-    /// Absent is false.
+    /// Parses a boolean that defaults to `false`.
     pub(super) fn flag(&self, name: &str) -> Result<bool, AwsError> {
         match self.get(name) {
             None | Some("false" | "False" | "FALSE") => Ok(false),
@@ -131,7 +131,7 @@ pub(super) fn client(text: &str) -> Result<ClientId, AwsError> {
     ClientId::parse(text).map_err(|error| AwsError::invalid(error.to_string()))
 }
 
-/// The grammar of topic names; whether the caller may use one is for the policy.
+/// Checks the syntax of a topic name. Authorization is separate.
 pub(super) fn check_topic(text: &str) -> Result<(), AwsError> {
     topic::check_name(text, &topic::Limits::default())
         .map_err(|error| AwsError::invalid(error.to_string()))

@@ -1,7 +1,8 @@
-//! The data plane of AWS `IoT` for unmodified AWS clients, and its control plane ([`control`]) on the same port.
+//! The AWS `IoT` data plane for unmodified AWS clients, and the control plane ([`control`]) on the
+//! same port.
 //!
-//! Who calls the data plane is known from the client certificate, and every operation is judged by the caller's policy before
-//! anything is looked up: what is forbidden and what does not exist look the same to those who may not ask.
+//! Data plane callers authenticate with a client certificate. Each operation is authorized before
+//! any lookup, so an unauthorized caller cannot learn whether a resource exists.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use umbel_services::{Services, identity::AccessControl};
 use self::{error::Exception, rollouts::jobs_data};
 use crate::{
     limits::Limits,
-    server::{Peer, Role, layers, policy::PolicyTable},
+    server::{ListenerRole, Peer, layers, policy::PolicyTable},
 };
 
 pub use self::control::Control;
@@ -49,16 +50,16 @@ mod thing_types;
 mod things;
 mod wire;
 
-/// What handlers need.
+/// State shared by the handlers.
 #[derive(Clone)]
-struct Plane {
+struct DataPlane {
     services: Arc<Services>,
 }
 
-/// The data plane as a router, for whoever shows a certificate that `identify` knows; and the control plane, if there is to be
-/// one.
+/// Builds the router for the data plane, authenticated by `identify`, and for the optional control
+/// plane.
 pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Limits) -> Router {
-    let plane = Plane {
+    let plane = DataPlane {
         services: Arc::clone(&services),
     };
     let authenticate = middleware::from_fn_with_state(Arc::clone(&services.identity), authenticate);
@@ -71,8 +72,8 @@ pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Li
             .router(services, limits, &mut policies)
             .route_layer(middleware::from_fn_with_state(jobs, jobs_data::divert)),
         None => Router::new()
-            .route(jobs_data::ALL, jobs.clone())
-            .route(jobs_data::ONE, jobs),
+            .route(jobs_data::JOBS_PATH, jobs.clone())
+            .route(jobs_data::JOB_PATH, jobs),
     };
     let router = Router::new()
         .route(
@@ -100,11 +101,11 @@ pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Li
         .route_layer(authenticate)
         .with_state(plane)
         .merge(jobs_and_control);
-    layers::around(router, policies, Role::Aws, limits)
+    layers::with_middleware(router, policies, ListenerRole::Aws, limits)
 }
 
-/// What a signed request hears whose path is none of ours. `ResourceNotFoundException` would tell a script that what it wants to
-/// delete is gone, or that it has to create what it looks for.
+/// Returns the error for a signed request with an unknown path. `ResourceNotFoundException` would
+/// make a script assume that its resource does not exist.
 pub(crate) fn unknown_operation(request: &Request) -> Option<AwsError> {
     signature::Signature::read(request.headers()).ok()??;
     let (method, path) = (request.method(), request.uri().path());
@@ -112,7 +113,7 @@ pub(crate) fn unknown_operation(request: &Request) -> Option<AwsError> {
     Some(AwsError::new(Exception::UnknownOperation, why))
 }
 
-/// Puts the [`Caller`] where handlers find it.
+/// Adds the [`Caller`] to the request's extensions.
 async fn authenticate(
     State(identify): State<Arc<AccessControl>>,
     peer: Option<Extension<Peer>>,

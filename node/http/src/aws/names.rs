@@ -1,8 +1,8 @@
-//! Names of resources, as AWS has them.
+//! ARNs and resource IDs in the AWS format.
 
 use super::error::AwsError;
 
-/// The name of something that a call names so, or by its ARN.
+/// Returns a resource's name, given either the name or the ARN.
 pub(super) fn name_of(
     kind: &str,
     name: Option<&str>,

@@ -1,5 +1,5 @@
-//! Pages of lists. Most calls say `maxResults` and `nextToken`; those of certificates and policies say `pageSize` and `marker`,
-//! and may ask for an order.
+//! Pagination. Most operations use `maxResults` and `nextToken`. Those for certificates and
+//! policies use `pageSize` and `marker`, and can request an order.
 
 use std::{ops::RangeInclusive, str::FromStr};
 
@@ -8,12 +8,12 @@ use umbel_core::time::Timestamp;
 
 use super::{error::AwsError, input::Parameters, wire::one_of};
 
-/// What AWS allows on a page.
+/// Page sizes that AWS allows.
 const PAGE: RangeInclusive<u64> = 1..=250;
-/// What is on one if nobody says how much: many scripts look at the first only.
+/// The default is the maximum, because many scripts read only the first page.
 const PAGE_DEFAULT: u64 = 250;
 
-/// How much is wanted on a page.
+/// Parses the page size.
 pub(super) fn limit(parameters: &Parameters, name: &str) -> Result<usize, AwsError> {
     let limit = parameters.number(name, PAGE_DEFAULT, PAGE)?;
     Ok(usize::try_from(limit).unwrap_or(usize::MAX))
@@ -39,40 +39,41 @@ pub(super) fn page<T>(
     (found, next)
 }
 
-/// Which page a call with a `marker` wants.
-pub(super) struct Marked<K> {
+/// Marker-based pagination parameters.
+pub(super) struct MarkerPaging<K> {
     pub(super) limit: usize,
-    /// The order by creation that is asked for; without one it is that of the keys.
+    /// Requested order by creation time. The default order is by key.
     pub(super) is_ascending: Option<bool>,
-    /// Creation and key of the last one of the page before.
+    /// Creation time and key of the previous page's last item.
     pub(super) after: Option<(Timestamp, K)>,
 }
 
-impl<K: FromStr + ToString + Ord> Marked<K> {
+impl<K: FromStr + ToString + Ord> MarkerPaging<K> {
     pub(super) fn read(parameters: &Parameters) -> Result<Self, AwsError> {
         const ORDER: &str = "isAscendingOrder";
         let is_ascending = parameters.get(ORDER).map(|_| parameters.flag(ORDER));
-        Self::named(
+        Self::from_parameters(
             parameters,
             ["marker", "pageSize"],
             is_ascending.transpose()?,
         )
     }
 
-    /// For the lists of jobs and commands, which have a `nextToken` and are always by creation.
+    /// Parses the parameters of job and command lists, which use `nextToken` and always sort by
+    /// creation time.
     pub(super) fn by_age(
         parameters: &Parameters,
         sort_order: Option<&str>,
     ) -> Result<Self, AwsError> {
         let order = one_of("sortOrder", sort_order, &["ASCENDING", "DESCENDING"])?;
-        Self::named(
+        Self::from_parameters(
             parameters,
             ["nextToken", "maxResults"],
             Some(order == Some("ASCENDING")),
         )
     }
 
-    fn named(
+    fn from_parameters(
         parameters: &Parameters,
         [token, size]: [&str; 2],
         is_ascending: Option<bool>,
@@ -94,7 +95,7 @@ impl<K: FromStr + ToString + Ord> Marked<K> {
         })
     }
 
-    /// That page of a list which is in memory, and the `nextMarker`.
+    /// Returns the requested page of an in-memory list, and the `nextMarker`.
     pub(super) fn page<T>(
         &self,
         all: Vec<T>,
@@ -121,7 +122,7 @@ impl<K: FromStr + ToString + Ord> Marked<K> {
     }
 }
 
-/// The marker of the page after this one. AWS's tools take no other alphabet than that of base64.
+/// Encodes the next page's marker. AWS tools accept only the standard base64 alphabet.
 pub(super) fn marker(made_at: Timestamp, key: &impl ToString) -> String {
     let place = format!("{} {}", made_at.millis(), key.to_string());
     STANDARD.encode(crate::cursor::encrypt(place.into_bytes()))

@@ -17,7 +17,7 @@ use umbel_core::{
 use umbel_services::access::Caller;
 
 use super::{
-    Plane,
+    DataPlane,
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
 };
@@ -25,7 +25,7 @@ use crate::{limits::PUBLISH_BYTES_MAX, server::layers::RequestId};
 
 #[expect(clippy::too_many_arguments, reason = "each is one axum extractor")]
 pub(super) async fn publish(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     Extension(request): Extension<RequestId>,
     Segment(topic): Segment,
@@ -35,7 +35,7 @@ pub(super) async fn publish(
 ) -> Result<Response, AwsError> {
     input::check_topic(&topic)?;
     let retain = parameters.flag("retain")?;
-    caller.need_publish(&topic, retain)?;
+    caller.authorize_publish(&topic, retain)?;
     let qos = match parameters.number("qos", 0, 0..=1)? {
         0 => Qos::AtMostOnce,
         _ => Qos::AtLeastOnce,
@@ -70,7 +70,7 @@ pub(super) fn message(
             format!("the payload exceeds {PUBLISH_BYTES_MAX} bytes"),
         ));
     }
-    // The default lies outside of what can be asked for: no expiry.
+    // The default of 0 is outside the valid range and means no expiry.
     let expiry = parameters.number("messageExpiry", 0, 1..=u64::from(u32::MAX))?;
     let properties = input::properties(headers, parameters, &payload)?;
     Ok(Message {
@@ -80,7 +80,7 @@ pub(super) fn message(
     })
 }
 
-/// AWS's answer to a message it took.
+/// Builds AWS's response to an accepted message.
 pub(super) fn accepted(request: &RequestId) -> Response {
     Json(json!({ "message": "OK", "traceId": request.0.as_ref() })).into_response()
 }

@@ -14,7 +14,7 @@ use umbel_core::{message::Message, policy::Action};
 use umbel_services::access::Caller;
 
 use super::{
-    Plane,
+    DataPlane,
     error::AwsError,
     input::{self, Parameters, Segment},
 };
@@ -56,12 +56,12 @@ struct Summary {
 }
 
 pub(super) async fn get(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     Segment(topic): Segment,
 ) -> Result<Response, AwsError> {
     input::check_topic(&topic)?;
-    caller.need(Action::GetRetainedMessage, &topic)?;
+    caller.authorize(Action::GetRetainedMessage, &topic)?;
     let found = plane.services.broker.retained_get(&topic).await?;
     let message = found.ok_or_else(|| {
         AwsError::not_found(format!("No retained message exists for topic: '{topic}'"))
@@ -77,11 +77,11 @@ pub(super) async fn get(
 }
 
 pub(super) async fn list(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    caller.need(Action::ListRetainedMessages, "")?;
+    caller.authorize(Action::ListRetainedMessages, "")?;
     let limit = parameters.number("maxResults", PAGE_DEFAULT, PAGE)?;
     let limit = usize::try_from(limit).unwrap_or_default();
     let page = plane

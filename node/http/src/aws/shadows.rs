@@ -18,7 +18,7 @@ use umbel_core::{
 use umbel_services::access::Caller;
 
 use super::{
-    Plane,
+    DataPlane,
     error::AwsError,
     input::{self, Parameters, Segment},
 };
@@ -39,19 +39,19 @@ struct Names {
 }
 
 pub(super) async fn get(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let shadow = parameters.shadow()?;
-    caller.need_shadow(Action::GetThingShadow, &thing, shadow.as_ref())?;
-    ask(&plane, &thing, shadow, Verb::Get, Bytes::new()).await
+    caller.authorize_shadow(Action::GetThingShadow, &thing, shadow.as_ref())?;
+    call_shadow(&plane, &thing, shadow, Verb::Get, Bytes::new()).await
 }
 
 pub(super) async fn update(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     Segment(thing): Segment,
     parameters: Parameters,
@@ -59,30 +59,30 @@ pub(super) async fn update(
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let shadow = parameters.shadow()?;
-    caller.need_shadow(Action::UpdateThingShadow, &thing, shadow.as_ref())?;
-    ask(&plane, &thing, shadow, Verb::Update, payload).await
+    caller.authorize_shadow(Action::UpdateThingShadow, &thing, shadow.as_ref())?;
+    call_shadow(&plane, &thing, shadow, Verb::Update, payload).await
 }
 
 pub(super) async fn delete(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let shadow = parameters.shadow()?;
-    caller.need_shadow(Action::DeleteThingShadow, &thing, shadow.as_ref())?;
-    ask(&plane, &thing, shadow, Verb::Delete, Bytes::new()).await
+    caller.authorize_shadow(Action::DeleteThingShadow, &thing, shadow.as_ref())?;
+    call_shadow(&plane, &thing, shadow, Verb::Delete, Bytes::new()).await
 }
 
 pub(super) async fn list_named(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
-    caller.need(Action::ListNamedShadowsForThing, thing.as_str())?;
+    caller.authorize(Action::ListNamedShadowsForThing, thing.as_str())?;
     let limit = parameters.number("pageSize", PAGE_DEFAULT, PAGE)?;
     let after = parameters
         .next_token()?
@@ -103,8 +103,8 @@ pub(super) async fn list_named(
     Ok(Json(names).into_response())
 }
 
-async fn ask(
-    plane: &Plane,
+async fn call_shadow(
+    plane: &DataPlane,
     thing: &DeviceId,
     name: Option<ShadowName>,
     verb: Verb,
@@ -123,7 +123,7 @@ async fn ask(
         },
         Reply::Rejected(rejection) => {
             let error = rejection.error;
-            Err(AwsError::of_code(error.code, error.message))
+            Err(AwsError::from_code(error.code, error.message))
         },
     }
 }

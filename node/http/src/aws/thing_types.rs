@@ -1,4 +1,4 @@
-//! Thing types, which are types of the catalog. A thing's type is a word that need not be defined anywhere.
+//! Thing types, stored in the catalog. A thing may have a type that is not defined there.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,16 @@ use umbel_core::{
     groups::DeviceType,
     ids::Name,
 };
-use umbel_services::json::{both, member, said};
+use umbel_services::json::{merge_objects, spec_field, spec_fields};
 
 use super::{
     call::Call,
-    catalog::{TYPES, named},
+    catalog::{TYPES, parse_name},
     error::AwsError,
     input::{Parameters, Segment},
     routes::{Route, routes},
     tags::{Tag, entries},
-    wire::{answer, shape},
+    wire::{json_response, parse_body},
 };
 
 pub(super) fn routes() -> Vec<Route> {
@@ -38,10 +38,10 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-/// What calls say of a type.
+/// Body of the operations that create or change a type.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Said {
+struct ThingTypeRequest {
     thing_type_properties: Properties,
     tags: Vec<Tag>,
     undo_deprecate: bool,
@@ -76,13 +76,13 @@ impl Properties {
 
 /// `CreateThingType`.
 async fn create(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let wanted: Said = shape(&body)?;
-    let name = named(&name)?;
+    let wanted: ThingTypeRequest = parse_body(&body)?;
+    let name = parse_name(&name)?;
     let tags: BTreeMap<_, _> = entries(&wanted.tags).collect();
     let tags = json!({ "tags": Some(tags).filter(|tags| !tags.is_empty()) });
-    let says = both(wanted.thing_type_properties.patch()?, tags);
-    TYPES.make(&call, &name, &says).await?;
-    Ok(answer(json!({
+    let says = merge_objects(wanted.thing_type_properties.patch()?, tags);
+    TYPES.create(&call, &name, &says).await?;
+    Ok(json_response(json!({
         "thingTypeName": name.as_str(),
         "thingTypeArn": TYPES.arn(&call, &name),
         "thingTypeId": TYPES.id(&name),
@@ -91,37 +91,40 @@ async fn create(call: Call, Segment(name): Segment, body: Bytes) -> Result<Respo
 
 /// `DescribeThingType`.
 async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    let (name, one) = TYPES.known(&call, &name)?;
+    let (name, one) = TYPES.require(&call, &name)?;
     let id = json!({ "thingTypeId": TYPES.id(&name) });
-    Ok(answer(both(shown(&call, &name, &one), id)))
+    Ok(json_response(merge_objects(
+        type_summary(&call, &name, &one),
+        id,
+    )))
 }
 
 /// `UpdateThingType`.
 async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let wanted: Said = shape(&body)?;
+    let wanted: ThingTypeRequest = parse_body(&body)?;
     let patch = wanted.thing_type_properties.patch()?;
     merge(&call, &name, &patch).await
 }
 
 /// `DeprecateThingType`, which can be undone.
 async fn deprecate(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let wanted: Said = shape(&body)?;
+    let wanted: ThingTypeRequest = parse_body(&body)?;
     let flag = Some(true).filter(|_| !wanted.undo_deprecate);
     merge(&call, &name, &json!({ "deprecated": flag })).await
 }
 
 async fn merge(call: &Call, name: &str, patch: &Value) -> Result<Response, AwsError> {
-    TYPES.need(call, access::Verb::Write)?;
-    let (name, _) = TYPES.known(call, name)?;
+    TYPES.authorize(call, access::Verb::Write)?;
+    let (name, _) = TYPES.require(call, name)?;
     let verb = Verb::Merge(patch.to_string());
     TYPES.change(call, &name, verb, None).await?;
-    Ok(answer(json!({})))
+    Ok(json_response(json!({})))
 }
 
-/// `DeleteThingType`: of one that is deprecated, and that no thing has.
+/// `DeleteThingType`. The type must be deprecated and unused.
 async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    let (name, one) = TYPES.known(&call, &name)?;
-    if !DeviceType::of(&one).is_deprecated {
+    let (name, one) = TYPES.require(&call, &name)?;
+    if !DeviceType::from_resource(&one).is_deprecated {
         let why = format!("Cannot delete {name}: deprecate it first");
         return Err(AwsError::invalid(why));
     }
@@ -131,7 +134,7 @@ async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError
     }
     let gone = TYPES.change(&call, &name, Verb::Delete, None);
     gone.await?;
-    Ok(answer(json!({})))
+    Ok(json_response(json!({})))
 }
 
 async fn is_used(call: &Call, name: &Name) -> Result<bool, AwsError> {
@@ -157,26 +160,30 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
     let (types, next) = TYPES.list(&call, &parameters, |name, _| {
         wanted.is_none_or(|wanted| wanted == name.as_str())
     })?;
-    let types = types.iter().map(|(name, one)| shown(&call, name, one));
+    let types = types
+        .iter()
+        .map(|(name, one)| type_summary(&call, name, one));
     let types: Vec<_> = types.collect();
-    Ok(answer(json!({ "thingTypes": types, "nextToken": next })))
+    Ok(json_response(
+        json!({ "thingTypes": types, "nextToken": next }),
+    ))
 }
 
-fn shown(call: &Call, name: &Name, one: &Resource) -> Value {
-    let says = said(one);
-    let is_deprecated = DeviceType::of(one).is_deprecated;
+fn type_summary(call: &Call, name: &Name, one: &Resource) -> Value {
+    let says = spec_fields(one);
+    let is_deprecated = DeviceType::from_resource(one).is_deprecated;
     json!({
         "thingTypeName": name.as_str(),
         "thingTypeArn": TYPES.arn(call, name),
         "thingTypeProperties": {
-            "thingTypeDescription": member(&says, "description"),
-            "searchableAttributes": member(&says, "searchable"),
+            "thingTypeDescription": spec_field(&says, "description"),
+            "searchableAttributes": spec_field(&says, "searchable"),
         },
         "thingTypeMetadata": {
             "deprecated": is_deprecated,
-            // Since then it says what it says now.
+            // Approximated by the time of the last change.
             "deprecationDate": is_deprecated.then(|| one.changed_at.seconds()),
-            "creationDate": TYPES.made_at(call, name, one).seconds(),
+            "creationDate": TYPES.created_at(call, name, one).seconds(),
         },
     })
 }

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_actors::{DeviceView, EditError, Filter};
-use umbel_core::{device::Attributes, ids::DeviceId, json::Members, query::Query};
+use umbel_core::{device::Attributes, ids::DeviceId, json::JsonObject, query::Query};
 use umbel_services::{
     access::Scope,
     devices::{
         arn::{arn, thing_id},
         as_patch,
     },
-    json::both,
+    json::merge_objects,
 };
 
 use super::{
@@ -27,15 +27,15 @@ use super::{
     input::{self, Parameters, Segment},
     pagination::{after, limit},
     routes::{Route, routes},
-    wire::{answer, shape},
+    wire::{json_response, parse_body},
 };
 use crate::{
-    audit::{About, Change},
+    audit::{AuditedDevice, Change},
     cursor,
-    json::members,
+    json::to_fields,
 };
 
-/// How often a change begins anew after somebody else was faster.
+/// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 3;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -48,10 +48,10 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-/// What `CreateThing` and `UpdateThing` say.
+/// Body of `CreateThing` and `UpdateThing`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Said {
+struct ThingRequest {
     thing_type_name: Option<String>,
     attribute_payload: Option<AttributePayload>,
     billing_group_name: Option<String>,
@@ -68,12 +68,12 @@ pub(super) struct AttributePayload {
 }
 
 impl AttributePayload {
-    /// The patch of attributes that have these names now.
+    /// Builds the attribute patch. `now` lists the current attribute names.
     pub(super) fn patch<'a>(&self, now: impl Iterator<Item = &'a str>) -> Value {
         let gone = now.filter(|_| !self.merge);
         let mut attributes: serde_json::Map<_, _> =
             gone.map(|name| (name.to_owned(), Value::Null)).collect();
-        // An attribute without a value is taken away.
+        // An empty value removes the attribute.
         let wanted = self.attributes.iter().map(|(name, value)| {
             let value = Some(value).filter(|value| !value.is_empty());
             (name.clone(), json!(value))
@@ -83,8 +83,8 @@ impl AttributePayload {
     }
 }
 
-impl Said {
-    /// The patch that makes of a device what is said.
+impl ThingRequest {
+    /// Converts the request to a patch of the device.
     fn patch(&self, now: &Attributes) -> Bytes {
         let mut patch = serde_json::Map::new();
         if self.remove_thing_type {
@@ -93,7 +93,7 @@ impl Said {
             patch.insert("type".to_owned(), json!(kind));
         }
         if let Some(said) = &self.attribute_payload {
-            let attributes = said.patch(now.of_thing().map(|(name, _)| name.as_str()));
+            let attributes = said.patch(now.thing_attributes().map(|(name, _)| name.as_str()));
             patch.insert("attributes".to_owned(), attributes);
         }
         Value::Object(patch).to_string().into()
@@ -111,7 +111,7 @@ impl Said {
     }
 }
 
-/// `CreateThing`. The same again is no error, so that a client may repeat what it has no answer to.
+/// `CreateThing`. Idempotent for identical attributes, so that clients can retry.
 async fn create(
     call: Call,
     Extension(scope): Extension<Scope>,
@@ -119,13 +119,13 @@ async fn create(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
-    let said: Said = shape(&body)?;
+    let said: ThingRequest = parse_body(&body)?;
     said.check()?;
     let nothing = Attributes::default();
     let patch = said.patch(&nothing);
     let wanted = patched(&nothing, &patch)?;
     let known = call.services.devices.get(&thing).await?;
-    if known.as_ref().is_some_and(|device| !scope.has(device)) {
+    if known.as_ref().is_some_and(|device| !scope.contains(device)) {
         return Err(unknown(&thing));
     }
     // The call does not change the groups of an existing thing.
@@ -136,16 +136,18 @@ async fn create(
             .collect(),
         ..wanted.clone()
     };
-    call.grantor().record(&thing, known.as_ref(), &next).await?;
-    // One that is listed already is not made again.
+    call.grantor()
+        .check_record(&thing, known.as_ref(), &next)
+        .await?;
+    // A registered thing is not created again, so skip its validation.
     let known = known.filter(|known| known.record.listed);
     if known.is_none() {
-        admitted(&call, &nothing, &wanted)?;
+        validate_attributes(&call, &nothing, &wanted)?;
     }
     let (device, change) = match call.services.devices.create(&thing, patch).await {
-        Ok(device) => (device, Change::created(&described(&wanted))),
+        Ok(device) => (device, Change::created(&audit_fields(&wanted))),
         Err(EditError::Exists) => {
-            let device = found(&call, &scope, &thing).await?;
+            let device = find_thing(&call, &scope, &thing).await?;
             let said = &device.record.attributes;
             if !said.is_same_thing(&wanted) {
                 let why = format!("Thing {thing} already exists with different attributes or type");
@@ -156,7 +158,7 @@ async fn create(
         },
         Err(error) => return Err(refused(error, &thing)),
     };
-    let made = answer(json!({
+    let made = json_response(json!({
         "thingName": thing.as_str(),
         "thingArn": call.arn("thing", thing.as_str()),
         "thingId": thing_id(&device),
@@ -171,9 +173,12 @@ async fn describe(
     Segment(thing): Segment,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
-    let device = found(&call, &scope, &thing).await?;
+    let device = find_thing(&call, &scope, &thing).await?;
     let more = json!({ "defaultClientId": thing.as_str(), "thingId": thing_id(&device) });
-    Ok(answer(both(shown(&device, &call.region), more)))
+    Ok(json_response(merge_objects(
+        thing_summary(&device, &call.region),
+        more,
+    )))
 }
 
 /// `UpdateThing`.
@@ -184,16 +189,17 @@ async fn update(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
-    let said: Said = shape(&body)?;
+    let said: ThingRequest = parse_body(&body)?;
     said.check()?;
     edit(&call, &scope, &thing, |device| {
-        is_version(said.expected_version, device.record.thing_version())?;
+        check_version(said.expected_version, device.record.thing_version())?;
         Ok(Some(said.patch(&device.record.attributes)))
     })
     .await
 }
 
-/// Changes what is said of a thing. `patch` says how, each time that somebody else was faster; without one it is so already.
+/// Updates a thing's attributes. `patch` is called again after each conflict, and returns `None` if
+/// nothing needs to change.
 pub(super) async fn edit(
     call: &Call,
     scope: &Scope,
@@ -201,23 +207,25 @@ pub(super) async fn edit(
     patch: impl Fn(&DeviceView) -> Result<Option<Bytes>, AwsError>,
 ) -> Result<Response, AwsError> {
     let done = |change| {
-        let about = Extension(About(thing.clone()));
-        (Extension(change), about, answer(json!({}))).into_response()
+        let about = Extension(AuditedDevice(thing.clone()));
+        (Extension(change), about, json_response(json!({}))).into_response()
     };
     for _ in 0..ATTEMPTS {
-        let device = found(call, scope, thing).await?;
+        let device = find_thing(call, scope, thing).await?;
         let (now, revision) = (&device.record.attributes, device.record.revision);
         let Some(patch) = patch(&device)? else {
             return Ok(done(Change::Nothing));
         };
         let next = patched(now, &patch)?;
-        admitted(call, now, &next)?;
-        call.grantor().record(thing, Some(&device), &next).await?;
-        // What was judged is what is changed.
+        validate_attributes(call, now, &next)?;
+        call.grantor()
+            .check_record(thing, Some(&device), &next)
+            .await?;
+        // Write only the revision that was authorized.
         let changed = call.services.devices.patch(thing, patch, Some(revision));
         match changed.await {
             Ok(_) => {
-                let change = Change::replaced(Some(&described(now)), &described(&next));
+                let change = Change::replaced(Some(&audit_fields(now)), &audit_fields(&next));
                 return Ok(done(change));
             },
             Err(EditError::PreconditionFailed { .. }) => {},
@@ -228,13 +236,13 @@ pub(super) async fn edit(
     Err(AwsError::new(Exception::VersionConflict, why))
 }
 
-/// Refuses what the catalog has closed to things.
-fn admitted(call: &Call, now: &Attributes, next: &Attributes) -> Result<(), AwsError> {
-    let admitted = call.services.catalog.admits(now, next);
+/// Rejects attributes that the catalog does not allow.
+fn validate_attributes(call: &Call, now: &Attributes, next: &Attributes) -> Result<(), AwsError> {
+    let admitted = call.services.catalog.validate_attributes(now, next);
     admitted.map_err(|fault| AwsError::invalid(fault.detail))
 }
 
-/// `DeleteThing`. One that is not there is gone already.
+/// `DeleteThing`. Idempotent.
 async fn delete(
     call: Call,
     Extension(scope): Extension<Scope>,
@@ -243,12 +251,12 @@ async fn delete(
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let expected = expected_version(&parameters)?;
-    let gone = |change| Ok((Extension(change), answer(json!({}))).into_response());
+    let gone = |change| Ok((Extension(change), json_response(json!({}))).into_response());
     let device = call.services.devices.get(&thing).await?;
-    let Some(device) = device.filter(|device| scope.has(device)) else {
+    let Some(device) = device.filter(|device| scope.contains(device)) else {
         return gone(Change::Nothing);
     };
-    is_version(expected, device.record.thing_version())?;
+    check_version(expected, device.record.thing_version())?;
     let revision = expected.map(|_| device.record.revision);
     if principals::has_attached(&call, &thing).await? {
         let why =
@@ -256,43 +264,47 @@ async fn delete(
         return Err(AwsError::invalid(why));
     }
     match call.services.devices.delete(&thing, revision).await {
-        Ok(()) => gone(Change::deleted(&described(&device.record.attributes))),
+        Ok(()) => gone(Change::deleted(&audit_fields(&device.record.attributes))),
         Err(EditError::NotFound) => gone(Change::Nothing),
         Err(error) => Err(refused(error, &thing)),
     }
 }
 
-/// `ListThings`. A page may hold fewer than it could and still have a next one.
+/// `ListThings`. A short page may still have a successor.
 async fn list(
     call: Call,
     Extension(scope): Extension<Scope>,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let limit = limit(&parameters, "maxResults")?;
-    let wanted = Wanted::read(&parameters)?;
+    let wanted = AttributeFilter::read(&parameters)?;
     let after = after(&parameters)?;
     let filter = scope.narrow(Filter {
         device_type: parameters.get("thingTypeName").map(str::to_owned),
-        query: wanted.as_ref().and_then(Wanted::query),
+        query: wanted.as_ref().and_then(AttributeFilter::query),
         ..Filter::default()
     });
     let page = call.services.devices.list(filter, after, limit).await?;
     let things = page.devices.iter().filter(|device| {
-        scope.has(device) && wanted.as_ref().is_none_or(|wanted| wanted.is(device))
+        scope.contains(device) && wanted.as_ref().is_none_or(|wanted| wanted.matches(device))
     });
-    let things: Vec<_> = things.map(|device| shown(device, &call.region)).collect();
+    let things: Vec<_> = things
+        .map(|device| thing_summary(device, &call.region))
+        .collect();
     let next = page.next.map(|next| cursor::encode(next.as_str()));
-    Ok(answer(json!({ "things": things, "nextToken": next })))
+    Ok(json_response(
+        json!({ "things": things, "nextToken": next }),
+    ))
 }
 
-/// An attribute that things are to have.
-struct Wanted<'a> {
+/// The attribute filter of `ListThings`.
+struct AttributeFilter<'a> {
     name: &'a str,
     value: &'a str,
     is_prefix: bool,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> AttributeFilter<'a> {
     fn read(parameters: &'a Parameters) -> Result<Option<Self>, AwsError> {
         let name = parameters.get("attributeName");
         let value = parameters.get("attributeValue");
@@ -310,15 +322,15 @@ impl<'a> Wanted<'a> {
         }
     }
 
-    /// What has the owners of devices leave out most others. It does not tell `A` from `a`.
+    /// Returns a case-insensitive query with which shard owners prefilter devices.
     fn query(&self) -> Option<Query> {
         let value = self.value.replace('\\', "\\\\").replace('"', "\\\"");
         let text = format!("attributes.{}:\"{value}\"", self.name);
         let query = Query::parse(&text).ok().filter(|_| !self.is_prefix)?;
-        query.answerable().is_ok().then_some(query)
+        query.check_supported().is_ok().then_some(query)
     }
 
-    fn is(&self, device: &DeviceView) -> bool {
+    fn matches(&self, device: &DeviceView) -> bool {
         let value = device.record.attributes.free.get(self.name);
         value.is_some_and(|value| {
             value == self.value || (self.is_prefix && value.starts_with(self.value))
@@ -326,20 +338,20 @@ impl<'a> Wanted<'a> {
     }
 }
 
-fn shown(device: &DeviceView, region: &str) -> Value {
+fn thing_summary(device: &DeviceView, region: &str) -> Value {
     let (name, said) = (device.id.as_str(), &device.record.attributes);
     json!({
         "thingName": name,
         "thingArn": arn(region, "thing", name),
         "thingTypeName": said.device_type,
-        "attributes": said.of_thing().collect::<BTreeMap<_, _>>(),
+        "attributes": said.thing_attributes().collect::<BTreeMap<_, _>>(),
         "version": device.record.thing_version(),
     })
 }
 
-/// What people say of a device, for the audit log.
-fn described(said: &Attributes) -> Members {
-    members(&as_patch(said))
+/// Returns a device's attributes for the audit log.
+fn audit_fields(said: &Attributes) -> JsonObject {
+    to_fields(&as_patch(said))
 }
 
 fn patched(now: &Attributes, patch: &Bytes) -> Result<Attributes, AwsError> {
@@ -347,14 +359,14 @@ fn patched(now: &Attributes, patch: &Bytes) -> Result<Attributes, AwsError> {
     next.map_err(|error| AwsError::invalid(error.to_string()))
 }
 
-/// A thing that whoever asks reaches to; another one is not there.
-pub(super) async fn found(
+/// Looks up a thing. One outside the scope is reported as not found.
+pub(super) async fn find_thing(
     call: &Call,
     scope: &Scope,
     thing: &DeviceId,
 ) -> Result<DeviceView, AwsError> {
     let device = call.services.devices.get(thing).await?;
-    let device = device.filter(|device| scope.has(device));
+    let device = device.filter(|device| scope.contains(device));
     device.ok_or_else(|| unknown(thing))
 }
 
@@ -368,7 +380,7 @@ pub(super) fn expected_version(parameters: &Parameters) -> Result<Option<u64>, A
     expected.map_err(|_odd| AwsError::invalid("expectedVersion must be a number"))
 }
 
-fn is_version(expected: Option<u64>, version: u64) -> Result<(), AwsError> {
+fn check_version(expected: Option<u64>, version: u64) -> Result<(), AwsError> {
     if expected.is_none_or(|expected| expected == version) {
         return Ok(());
     }

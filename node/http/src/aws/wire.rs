@@ -1,4 +1,4 @@
-//! Reading what clients send, and answering as they expect.
+//! Helpers for parsing AWS requests and building responses.
 
 use axum::{
     Json,
@@ -14,8 +14,9 @@ use umbel_core::{
 
 use super::error::AwsError;
 
-/// A body of a known shape; none at all is one without members. Members that nobody knows say nothing, as with AWS.
-pub(super) fn shape<T: DeserializeOwned + Default>(body: &Bytes) -> Result<T, AwsError> {
+/// Deserializes a JSON body. An empty body yields the default. Unknown fields are ignored, as on
+/// AWS.
+pub(super) fn parse_body<T: DeserializeOwned + Default>(body: &Bytes) -> Result<T, AwsError> {
     if body.is_empty() {
         return Ok(T::default());
     }
@@ -24,7 +25,7 @@ pub(super) fn shape<T: DeserializeOwned + Default>(body: &Bytes) -> Result<T, Aw
     serde_json::from_value(value).map_err(|error| AwsError::invalid(error.to_string()))
 }
 
-/// A word that has to be one of these, if it is there.
+/// Checks that an optional field has one of the allowed values.
 pub(super) fn one_of<'a>(
     member: &str,
     word: Option<&'a str>,
@@ -39,28 +40,28 @@ pub(super) fn one_of<'a>(
     Ok(word)
 }
 
-/// A time as jobs and commands write it: `2027-01-31T12:00` is in UTC.
-pub(super) fn moment(text: &str) -> Result<Timestamp, AwsError> {
+/// Parses a time of the jobs and commands APIs. `2027-01-31T12:00` is in UTC.
+pub(super) fn parse_time(text: &str) -> Result<Timestamp, AwsError> {
     let read = ["", "Z", ":00Z"]
         .iter()
         .find_map(|rest| Timestamp::parse(&format!("{text}{rest}")));
     read.ok_or_else(|| AwsError::invalid(format!("{text} is not a time like 2027-01-31T12:00")))
 }
 
-/// An answer; members without a value are left out.
-pub(super) fn answer(mut body: Value) -> Response {
-    strip(&mut body);
+/// Builds a JSON response without null fields.
+pub(super) fn json_response(mut body: Value) -> Response {
+    strip_nulls(&mut body);
     Json(body).into_response()
 }
 
-/// Takes members without a value away.
-pub(super) fn strip(value: &mut Value) {
+/// Removes null fields recursively.
+pub(super) fn strip_nulls(value: &mut Value) {
     match value {
         Value::Object(members) => {
             members.retain(|_, value| !value.is_null());
-            members.values_mut().for_each(strip);
+            members.values_mut().for_each(strip_nulls);
         },
-        Value::Array(items) => items.iter_mut().for_each(strip),
+        Value::Array(items) => items.iter_mut().for_each(strip_nulls),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {},
     }
 }

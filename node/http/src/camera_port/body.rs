@@ -17,31 +17,31 @@ use http_body_util::BodyDataStream;
 use tokio::{sync::SemaphorePermit, time::timeout};
 use umbel_media::{MediaError, Upload};
 
-use super::Port;
+use super::CameraListener;
 use crate::problem::{Kind, Problem};
 
-/// How long a sender may pause.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Maximum pause in a request body.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the reader of a form may hold, or pass over.
-const BESIDE_FILE_BYTES_MAX: usize = 1 << 20;
+/// Maximum form data outside the file that the parser buffers or skips.
+const FORM_OVERHEAD_BYTES_MAX: usize = 1 << 20;
 
-/// Why a body did not come whole, as an error that the reader of forms can pass on.
+/// Wraps a body error so that it passes through the multipart parser.
 #[derive(Debug)]
-pub(super) struct Failure(pub(super) Problem);
+pub(super) struct BodyError(pub(super) Problem);
 
-impl fmt::Display for Failure {
+impl fmt::Display for BodyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.0.kind.title())
     }
 }
 
-impl Error for Failure {}
+impl Error for BodyError {}
 
-/// The bytes of a body, until its sender falls silent.
+/// Streams a body with an idle timeout.
 pub(super) fn chunks(body: &mut Body) -> impl Stream<Item = Result<Bytes, Problem>> + Send {
     stream::try_unfold(BodyDataStream::new(body), async |mut chunks| {
-        let chunk = timeout(SILENCE_MAX, chunks.next()).await;
+        let chunk = timeout(IDLE_TIMEOUT, chunks.next()).await;
         let chunk = chunk.map_err(|_elapsed| Problem::new(Kind::RequestTimeout))?;
         let chunk = chunk
             .transpose()
@@ -50,34 +50,35 @@ pub(super) fn chunks(body: &mut Body) -> impl Stream<Item = Result<Bytes, Proble
     })
 }
 
-/// Bytes of a form that were read and are not its file's. Its reader keeps a preamble or a head of any length in memory.
+/// Counts the form bytes outside the file. The multipart parser would buffer a preamble or headers
+/// of any length.
 #[derive(Default)]
-pub(super) struct BesideFile(AtomicUsize);
+pub(super) struct FormOverhead(AtomicUsize);
 
-impl BesideFile {
+impl FormOverhead {
     pub(super) fn bound(
         &self,
         chunks: impl Stream<Item = Result<Bytes, Problem>> + Send,
-    ) -> impl Stream<Item = Result<Bytes, Failure>> + Send {
+    ) -> impl Stream<Item = Result<Bytes, BodyError>> + Send {
         chunks.map(move |chunk| {
-            let chunk = chunk.map_err(Failure)?;
-            if self.0.fetch_add(chunk.len(), Relaxed) > BESIDE_FILE_BYTES_MAX {
+            let chunk = chunk.map_err(BodyError)?;
+            if self.0.fetch_add(chunk.len(), Relaxed) > FORM_OVERHEAD_BYTES_MAX {
                 let detail = "the form has more than 1 MiB of data beside its file";
-                return Err(Failure(Problem::new(Kind::TooLarge).with_detail(detail)));
+                return Err(BodyError(Problem::new(Kind::TooLarge).with_detail(detail)));
             }
             Ok(chunk)
         })
     }
 
-    /// So many were the file's after all.
+    /// Subtracts bytes that turned out to belong to the file.
     pub(super) fn credit(&self, bytes: usize) {
         self.0.fetch_sub(bytes, Relaxed);
     }
 }
 
-impl Port {
-    /// A place among the uploads, for one that does not say itself that it is too large.
-    pub(super) fn slot(&self, headers: &HeaderMap) -> Result<SemaphorePermit<'_>, Problem> {
+impl CameraListener {
+    /// Checks `Content-Length` and acquires an upload slot.
+    pub(super) fn acquire_slot(&self, headers: &HeaderMap) -> Result<SemaphorePermit<'_>, Problem> {
         let length = headers.get(header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         let max = self.cameras.settings.upload_bytes_max;
@@ -90,7 +91,7 @@ impl Port {
         })
     }
 
-    /// Writes a file to the disk as it comes. It is nobody's, and never stays.
+    /// Streams the upload into a temporary file that belongs to no device.
     pub(super) async fn receive(
         &self,
         bytes: impl Stream<Item = Result<Bytes, Problem>>,

@@ -1,14 +1,14 @@
-//! What a camera asks for before it connects.
+//! Configuration and credentials that a camera fetches before it connects.
 
 use std::sync::Arc;
 
 use axum::{Json, extract::State, http::HeaderMap};
 use serde_json::{Value, json};
-use umbel_services::cameras::NoSecret;
+use umbel_services::cameras::CameraSecretError;
 
-use super::Port;
+use super::CameraListener;
 use crate::{
-    api::Segments,
+    api::PathParams,
     problem::{Kind, Problem},
     server::layers::without_port,
 };
@@ -18,8 +18,8 @@ const WAKEUP_SECONDS: u32 = 604_800;
 const STATUS_SECONDS: u32 = 600;
 
 pub(super) async fn configuration(
-    State(port): State<Arc<Port>>,
-    Segments(id): Segments<String>,
+    State(port): State<Arc<CameraListener>>,
+    PathParams(id): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Json<Value>, Problem> {
     let id = port.cameras.admit(&id).await?;
@@ -47,17 +47,18 @@ pub(super) async fn configuration(
     })))
 }
 
-/// Each text has two names: the firmware's, and that of the platform's documentation.
+/// Returns each value under two names: one from the firmware, and one from the platform's
+/// documentation.
 pub(super) async fn certificate(
-    State(port): State<Arc<Port>>,
-    Segments(id): Segments<String>,
+    State(port): State<Arc<CameraListener>>,
+    PathParams(id): PathParams<String>,
 ) -> Result<Json<Value>, Problem> {
     let camera = port.cameras.admit(&id).await?;
     let given = port.cameras.secrets.credentials().await.map_err(|why| {
         tracing::warn!(%camera, ?why, "cannot give the camera a certificate");
         match why {
-            NoSecret::Missing(why) => Problem::new(Kind::NotFound).with_detail(why),
-            NoSecret::Unavailable(why) => Problem::new(Kind::NoQuorum).with_detail(why),
+            CameraSecretError::Missing(why) => Problem::new(Kind::NotFound).with_detail(why),
+            CameraSecretError::Unavailable(why) => Problem::new(Kind::NoQuorum).with_detail(why),
         }
     })?;
     tracing::info!(%camera, "sent the shared camera certificate to a camera");

@@ -1,4 +1,4 @@
-//! What is counted of uploads.
+//! Camera upload metrics.
 
 use metrics::{counter, describe_counter};
 
@@ -6,7 +6,7 @@ use crate::problem::Problem;
 
 const UPLOADS: &str = "umbel_camera_uploads_total";
 
-/// Describes the metrics, and has them begin at zero.
+/// Registers the metrics and initializes them to zero.
 pub fn describe() {
     describe_counter!(
         UPLOADS,

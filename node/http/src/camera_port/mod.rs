@@ -1,7 +1,8 @@
-//! The port of `hive-cam` cameras: configuration, the certificate that they share, and uploads.
+//! The listener for `hive-cam` cameras: configuration, their shared certificate, and uploads.
 //!
-//! A camera proves nothing here but that it knows its id: its firmware has nothing else when it first comes. Bodies are streamed,
-//! and errors have the form that cameras know, so this router has an edge of its own.
+//! A camera authenticates only by its ID, because its firmware initially has no other credential.
+//! This router has its own middleware, because bodies are streamed and errors use the cameras'
+//! format.
 
 mod body;
 mod bootstrap;
@@ -26,22 +27,22 @@ use umbel_services::{access::Shares, cameras::CameraService};
 
 use crate::{
     problem::{Kind, Problem},
-    server::{Role, layers, requester},
+    server::{ListenerRole, layers, requester},
 };
 
-/// What handlers need.
-struct Port {
+/// State shared by the handlers.
+struct CameraListener {
     cameras: CameraService,
     uploads: Semaphore,
     shares: Shares,
-    /// Tickets whose uploads are under way here.
+    /// Tickets with an upload in progress on this node.
     in_use: Mutex<BTreeSet<String>>,
 }
 
 /// The routes of the port.
 pub fn router(cameras: CameraService) -> Router {
     let settings = &cameras.settings;
-    let port = Arc::new(Port {
+    let port = Arc::new(CameraListener {
         uploads: Semaphore::new(settings.uploads_max.min(Semaphore::MAX_PERMITS)),
         shares: Shares::new(Quota::Requests, settings.requests_per_address),
 
@@ -58,12 +59,19 @@ pub fn router(cameras: CameraService) -> Router {
         .route("/fileservice/upload/{*rest}", put(uploads::put))
         .fallback(async || Problem::new(Kind::NotFound).with_detail("there is no such path"))
         .method_not_allowed_fallback(async || Problem::new(Kind::MethodNotAllowed))
-        .layer(middleware::from_fn_with_state(Arc::clone(&port), pass))
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(&port),
+            handle_request,
+        ))
         .with_state(port)
 }
 
-/// Bounds a request in time, counts it, and puts a failure into words.
-async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Response {
+/// Middleware that applies the quota and the timeout, renders errors and counts the request.
+async fn handle_request(
+    State(port): State<Arc<CameraListener>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let method = request.method().clone();
     let (parts, body) = request.into_parts();
     let caller = requester::of_connection(&parts, true);
@@ -84,7 +92,7 @@ async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Re
             .detail
             .unwrap_or_else(|| problem.kind.title().to_owned());
         let (status, body) = (response.status(), Json(json!({ "error": error })));
-        response = layers::replace(response, status, body.into_response());
+        response = layers::replace_body(response, status, body.into_response());
     }
     let headers = response.headers_mut();
     headers.insert(
@@ -92,12 +100,12 @@ async fn pass(State(port): State<Arc<Port>>, request: Request, next: Next) -> Re
         HeaderValue::from_static("application/json"),
     );
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    layers::count(Role::Camera, &method, response.status());
+    layers::count_request(ListenerRole::Camera, &method, response.status());
     response
 }
 
-impl Port {
-    /// `host:port` as the camera that sends these headers reaches this port.
+impl CameraListener {
+    /// Returns the `host:port` at which the requesting camera reaches this listener.
     fn address<'a>(&'a self, headers: &'a HeaderMap) -> Result<&'a str, Problem> {
         let asked = headers
             .get(header::HOST)

@@ -1,4 +1,4 @@
-//! The two ways in for a file: a presigned address that it is put to, and a form.
+//! The two upload methods: PUT to a presigned URL, and a multipart form.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,15 +16,15 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use umbel_core::cameras::{self, Category};
-use umbel_services::cameras::{About, Ticket};
+use umbel_services::cameras::{Ticket, UploadInfo};
 
 use super::{
-    Port,
-    body::{BesideFile, Failure, SILENCE_MAX, chunks},
+    CameraListener,
+    body::{BodyError, FormOverhead, IDLE_TIMEOUT, chunks},
     metrics,
 };
 use crate::{
-    api::Segments,
+    api::PathParams,
     problem::{Kind, Problem},
     server::layers,
 };
@@ -32,14 +32,14 @@ use crate::{
 const SOURCE: &str = "x-amz-meta-sourceid";
 const EVENT: &str = "x-amz-meta-eventid";
 const ACTIVITY: &str = "x-amz-meta-activitytype";
-/// In an address, for a camera that says who it is only with its file.
+/// Placeholder in the URL of a camera that identifies itself only when it uploads.
 const UNKNOWN: &str = "unknown";
-/// Bytes of a request for an address, and of all that a form has beside its file.
+/// Maximum size of a presign request, and of each form field other than the file.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Wish {
+struct PresignRequest {
     file_name: String,
     category: Option<String>,
     metadata: Option<BTreeMap<String, Value>>,
@@ -60,11 +60,11 @@ fn category(said: Option<&str>) -> Result<Category, Problem> {
 }
 
 pub(super) async fn presign(
-    State(port): State<Arc<Port>>,
+    State(port): State<Arc<CameraListener>>,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    match address(&port, &headers, body).await {
+    match presigned_url(&port, &headers, body).await {
         Ok(url) => Json(json!({ "url": url })).into_response(),
         Err(problem) if problem.kind.status().is_server_error() => {
             tracing::warn!(why = problem.detail, "cannot give the camera an upload URL");
@@ -75,11 +75,17 @@ pub(super) async fn presign(
     }
 }
 
-async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String, Problem> {
-    let body = timeout(SILENCE_MAX, axum::body::to_bytes(body, TEXT_BYTES_MAX)).await;
+async fn presigned_url(
+    port: &CameraListener,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<String, Problem> {
+    let body = timeout(IDLE_TIMEOUT, axum::body::to_bytes(body, TEXT_BYTES_MAX)).await;
     let body = body.map_err(|_elapsed| Problem::new(Kind::RequestTimeout))?;
     let body = body.map_err(|error| invalid(format!("the body cannot be read: {error}")))?;
-    let wish = serde_json::from_slice::<Wish>(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body));
+    let wish = serde_json::from_slice::<PresignRequest>(
+        body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body),
+    );
     let wish = wish.map_err(|error| {
         invalid(format!(
             "the body is not a JSON object with `fileName`: {error}"
@@ -87,7 +93,7 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
     })?;
     let (name, category) = (
         file_name(&wish.file_name)?,
-        category(wish.category.as_deref())?.word(),
+        category(wish.category.as_deref())?.as_str(),
     );
     let said = |wanted: &str| {
         let mut metadata = wish.metadata.iter().flatten();
@@ -96,11 +102,12 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
             .1
             .as_str()
     };
-    // Only where the name does not say it: cameras have seen no address with a query.
+    // Add the query only if the file name lacks the event ID, because cameras have only seen URLs
+    // without one.
     let event = said(EVENT)
         .filter(|event| !event.is_empty() && Some(*event) != cameras::event_of_file(name));
     let query = event.map_or_else(String::new, |event| {
-        format!("?event={}", layers::segment(event))
+        format!("?event={}", layers::encode_path_segment(event))
     });
     let camera = match said(SOURCE) {
         Some(id) => port.cameras.admit(id).await?.as_str().to_owned(),
@@ -116,15 +123,15 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
         u32::from_be_bytes(chance.expose()),
         said(ACTIVITY),
     );
-    let (address, name) = (port.address(headers)?, layers::segment(name));
+    let (address, name) = (port.address(headers)?, layers::encode_path_segment(name));
     Ok(format!(
         "https://{address}/fileservice/upload/{camera}/{category}/{ticket}/{name}{query}"
     ))
 }
 
 pub(super) async fn put(
-    State(port): State<Arc<Port>>,
-    Segments(path): Segments<String>,
+    State(port): State<Arc<CameraListener>>,
+    PathParams(path): PathParams<String>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
     mut body: Body,
@@ -137,13 +144,13 @@ pub(super) async fn put(
     let stored = Box::pin(put_once(&port, &path, event, &headers, &mut body)).await;
     let path: Vec<_> = path.split('/').collect();
     let camera = text(&headers, SOURCE).or_else(|| path.first().map(|id| (*id).to_owned()));
-    conclude(stored, camera.as_deref(), &headers, body).await?;
+    finish_upload(stored, camera.as_deref(), &headers, body).await?;
     Ok(StatusCode::OK)
 }
 
-/// An address is used up by a file that was stored, and not by one that broke off or was refused.
+/// Handles a PUT. Only a stored file consumes the URL, not an aborted or rejected upload.
 async fn put_once(
-    port: &Port,
+    port: &CameraListener,
     path: &str,
     event: Option<String>,
     headers: &HeaderMap,
@@ -152,8 +159,8 @@ async fn put_once(
     let (ticket, source, name) = redeem(port, path).await?;
     let forbidden = |detail| Problem::new(Kind::Forbidden).with_detail(detail);
     let (key, used) = (format!("upload/{ticket}"), port.cameras.secrets.used()?);
-    let claim = Claim::of(port, &key);
-    // Not 409, which senders take for a refusal for good: the first try may hang, and end with nothing.
+    let claim = TicketGuard::try_acquire(port, &key);
+    // Not 409, which senders treat as permanent: the first attempt may hang and then fail.
     let _claim = claim.ok_or_else(|| {
         Problem::new(Kind::Overloaded).with_detail("an upload to this URL is already in progress")
     })?;
@@ -170,20 +177,25 @@ async fn put_once(
     }
     let camera = port.cameras.admit(&camera).await?;
     let activity = text(headers, ACTIVITY).or_else(|| ticket.activity().map(str::to_owned));
-    let about = About::new(camera, event, activity, name, &ticket)?;
-    let _slot = port.slot(headers)?;
+    let about = UploadInfo::new(camera, event, activity, name, &ticket)?;
+    let _slot = port.acquire_slot(headers)?;
     let file = port.receive(chunks(body)).await?;
     port.cameras.store(&about, file).await?;
-    let noted = used.swap(&key, None, String::new(), ticket.ends_at()).await;
+    let noted = used
+        .swap(&key, None, String::new(), ticket.expires_at())
+        .await;
     if let Err(why) = noted {
-        // The file is there, and the same again would be a double.
+        // The file is stored, and a repeat would only be a duplicate.
         tracing::debug!(%why, "cannot mark the upload URL as used");
     }
     Ok(())
 }
 
-/// The ticket of a path that is ours and has not ended, with the camera and the name of the file.
-async fn redeem<'a>(port: &Port, path: &'a str) -> Result<(Ticket, &'a str, &'a str), Problem> {
+/// Verifies the signature and expiry of a path. Returns the ticket, the camera and the file name.
+async fn redeem<'a>(
+    port: &CameraListener,
+    path: &'a str,
+) -> Result<(Ticket, &'a str, &'a str), Problem> {
     let foreign = || invalid("the path is not {camera}/{category}/{uuid}/{file}");
     let parts: Vec<_> = path.split('/').collect();
     let [camera, kind, ticket, name] = parts.try_into().map_err(|_other| foreign())?;
@@ -192,7 +204,7 @@ async fn redeem<'a>(port: &Port, path: &'a str) -> Result<(Ticket, &'a str, &'a 
     file_name(name)?;
     let why = if !ticket.is_for(&port.cameras.upload_key().await?, [camera, kind, name]) {
         "this URL was not issued by POST /fileservice/presignedUploadUrl"
-    } else if ticket.ends_at() <= port.cameras.now() {
+    } else if ticket.expires_at() <= port.cameras.now() {
         "this upload URL is older than 15 minutes: request a new one"
     } else {
         return Ok((ticket, camera, name));
@@ -201,30 +213,30 @@ async fn redeem<'a>(port: &Port, path: &'a str) -> Result<(Ticket, &'a str, &'a 
 }
 
 pub(super) async fn form(
-    State(port): State<Arc<Port>>,
+    State(port): State<Arc<CameraListener>>,
     headers: HeaderMap,
     mut body: Body,
 ) -> Result<Json<Value>, Problem> {
     let mut fields = BTreeMap::new();
     let stored = Box::pin(store_form(&port, &headers, &mut body, &mut fields)).await;
     let camera = fields.get("cameraId").map(String::as_str);
-    let about = conclude(stored, camera, &headers, body).await?;
+    let about = finish_upload(stored, camera, &headers, body).await?;
     Ok(Json(json!({ "eventId": about.event.as_str() })))
 }
 
-/// The file may come before the fields that say whose it is.
+/// The file may precede the fields that identify its camera.
 async fn store_form(
-    port: &Port,
+    port: &CameraListener,
     headers: &HeaderMap,
     body: &mut Body,
     fields: &mut BTreeMap<String, String>,
-) -> Result<About, Problem> {
+) -> Result<UploadInfo, Problem> {
     let boundary = text(headers, header::CONTENT_TYPE.as_str());
     let boundary = boundary.and_then(|said| multer::parse_boundary(said).ok());
     let boundary = boundary.ok_or_else(|| invalid("the body is not multipart/form-data"))?;
-    let _slot = port.slot(headers)?;
+    let _slot = port.acquire_slot(headers)?;
     let (mut file, mut name) = (None, None);
-    let rest = BesideFile::default();
+    let rest = FormOverhead::default();
     let sizes = SizeLimit::new()
         .per_field(TEXT_BYTES_MAX as u64)
         .for_field("file", u64::MAX);
@@ -267,7 +279,7 @@ async fn store_form(
         port.cameras.admit(&camera).await?,
         port.cameras.now().millis(),
     );
-    let about = About::new(camera, event, activity, name, &now)?;
+    let about = UploadInfo::new(camera, event, activity, name, &now)?;
     port.cameras.store(&about, file).await?;
     Ok(about)
 }
@@ -275,15 +287,15 @@ async fn store_form(
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn broken(error: multer::Error) -> Problem {
     if let multer::Error::StreamReadFailed(cause) = &error
-        && let Some(Failure(problem)) = cause.downcast_ref()
+        && let Some(BodyError(problem)) = cause.downcast_ref()
     {
         return problem.clone();
     }
     invalid(format!("the form cannot be read: {error}"))
 }
 
-/// Counts an upload, and logs why it failed: a camera tells nobody.
-async fn conclude<T>(
+/// Counts an upload and logs a failure, because cameras do not report errors.
+async fn finish_upload<T>(
     outcome: Result<T, Problem>,
     camera: Option<&str>,
     headers: &HeaderMap,
@@ -292,35 +304,35 @@ async fn conclude<T>(
     metrics::count(outcome.as_ref().err());
     if let Err(problem) = &outcome {
         let (camera, why) = (
-            camera.map(umbel_core::json::shown),
+            camera.map(umbel_core::json::truncate_for_display),
             problem.detail.as_deref(),
         );
         tracing::info!(camera, why, "camera upload not stored");
-        // Who waits to be told to go on has sent nothing, and who fell silent will not go on.
+        // Do not drain the body of a client that waits for `100 Continue` or has timed out.
         if !headers.contains_key(header::EXPECT) && problem.kind != Kind::RequestTimeout {
-            drop(timeout(SILENCE_MAX, layers::discard(body)).await);
+            drop(timeout(IDLE_TIMEOUT, layers::drain_body(body)).await);
         }
     }
     outcome
 }
 
-/// A header that says something.
+/// Returns a trimmed, non-empty header value.
 fn text(headers: &HeaderMap, name: &str) -> Option<String> {
     let text = String::from_utf8_lossy(headers.get(name)?.as_bytes());
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
-/// An address that a file is on its way to.
-struct Claim<'a>(&'a Port, &'a str);
+/// Marks an upload URL as in use until dropped.
+struct TicketGuard<'a>(&'a CameraListener, &'a str);
 
-impl<'a> Claim<'a> {
-    fn of(port: &'a Port, key: &'a str) -> Option<Self> {
+impl<'a> TicketGuard<'a> {
+    fn try_acquire(port: &'a CameraListener, key: &'a str) -> Option<Self> {
         let is_free = port.in_use.lock().insert(key.to_owned());
         is_free.then(|| Self(port, key))
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for TicketGuard<'_> {
     fn drop(&mut self) {
         self.0.in_use.lock().remove(self.1);
     }

@@ -1,4 +1,5 @@
-//! The built console: a tar archive whose members are each compressed, so that they are sent as they lie in the program.
+//! The built console: a tar archive of individually compressed files, which are served without
+//! recompression.
 
 use std::{
     collections::BTreeMap,
@@ -19,8 +20,9 @@ static ARCHIVE: &[u8] = include_bytes!("../../../console/console.tar");
 static MEMBERS: LazyLock<BTreeMap<String, &'static [u8]>> =
     LazyLock::new(|| members().expect("a test reads the archive"));
 
-/// A folder that a debug build serves in the place of the archive, so that a change needs no compiling.
-const FOLDER: &str = "UMBEL_CONSOLE_DIR";
+/// Environment variable with a directory that a debug build serves instead of the archive, to avoid
+/// recompiling.
+const DIR_VARIABLE: &str = "UMBEL_CONSOLE_DIR";
 
 /// One file of the console.
 pub(super) struct File {
@@ -37,7 +39,7 @@ impl File {
 
 /// The file of this name, like `assets/index-1a2b.js`.
 pub(super) fn find(name: &str) -> Option<File> {
-    let folder = cfg!(debug_assertions).then(|| env::var_os(FOLDER));
+    let folder = cfg!(debug_assertions).then(|| env::var_os(DIR_VARIABLE));
     let gzip = match folder.flatten() {
         Some(folder) => read(&Path::new(&folder).join(name)).ok()?,
         None => Bytes::from_static(MEMBERS.get(name)?),

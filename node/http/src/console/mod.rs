@@ -1,6 +1,7 @@
-//! The files of the web console (`node/console`), which lie inside the program.
+//! Serves the web console (`node/console`), which is embedded in the binary.
 //!
-//! They are the same for everybody and hold no data, so they need no login: the console asks the API for everything.
+//! The files are static and contain no data, so they need no login. The console gets all data from
+//! the API.
 
 mod files;
 
@@ -14,11 +15,11 @@ use axum::{
 
 use crate::{
     problem::{Kind, Problem},
-    server::{Origin, Role, layers::is_local},
+    server::{ClientAddress, ListenerRole, layers::is_local_host},
 };
 
-/// How the paths of pages begin, as in `node/console/src/shell/routes.ts`. Any other path stays "not found", so that a
-/// program with a wrong address is not answered with a page.
+/// First path segments of pages, as in `node/console/src/shell/routes.ts`. Other paths return 404,
+/// so that an API client with a wrong URL does not get HTML.
 const PAGES: &[&str] = &[
     "account",
     "admin",
@@ -41,17 +42,17 @@ const PAGES: &[&str] = &[
     "tools",
 ];
 const INDEX: &str = "index.html";
-/// Nothing from anywhere else, and nothing inline.
+/// Allows only same-origin resources and no inline code.
 const POLICY: &str = "default-src 'self'; img-src 'self' data: blob:; media-src 'self' blob:; object-src 'none'; \
                       base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
-/// The name of an asset has the hash of its content in it.
-const FOR_EVER: &str = "public, max-age=31536000, immutable";
+/// Asset names contain a content hash, so assets never change.
+const IMMUTABLE_CACHE_CONTROL: &str = "public, max-age=31536000, immutable";
 
 /// The console's routes, for a listener of our API.
-pub(crate) fn routes<S: Clone + Send + Sync + 'static>(role: Role) -> Router<S> {
-    let page = get(async move |request: Request| answer(role, &request, INDEX));
+pub(crate) fn routes<S: Clone + Send + Sync + 'static>(role: ListenerRole) -> Router<S> {
+    let page = get(async move |request: Request| serve_file(role, &request, INDEX));
     let file = get(async move |request: Request| {
-        answer(role, &request, request.uri().path().trim_start_matches('/'))
+        serve_file(role, &request, request.uri().path().trim_start_matches('/'))
     });
     let router = Router::new()
         .route("/", page.clone())
@@ -69,27 +70,27 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>(role: Role) -> Router<S> 
 /// Returns the console with status 404 if a browser navigates to an unknown path outside the API.
 ///
 /// `Accept` cannot identify a browser, because some HTTP libraries ask for HTML by default.
-pub(crate) fn not_found_page(role: Role, request: &Request) -> Option<Response> {
-    let is_page = matches!(role, Role::Api | Role::SecureApi)
+pub(crate) fn not_found_page(role: ListenerRole, request: &Request) -> Option<Response> {
+    let is_page = matches!(role, ListenerRole::Api | ListenerRole::SecureApi)
         && request.method() == Method::GET
         && request.headers().get("sec-fetch-dest")? == "document"
         && !request.uri().path().starts_with("/api/");
     if !is_page {
         return None;
     }
-    let page = answer(role, request, INDEX).ok()?;
+    let page = serve_file(role, request, INDEX).ok()?;
     Some((StatusCode::NOT_FOUND, page).into_response())
 }
 
-fn answer(role: Role, request: &Request, name: &str) -> Result<Response, Problem> {
+fn serve_file(role: ListenerRole, request: &Request, name: &str) -> Result<Response, Problem> {
     let absent = |detail| Problem::new(Kind::NotFound).with_detail(detail);
-    if role != Role::SecureApi && !is_from_here(request) {
+    if role != ListenerRole::SecureApi && !is_local_request(request) {
         return Err(absent(
             "this listener has no TLS and serves the console only to the node's own machine; from other machines use HTTPS: see [api]",
         ));
     }
     let file = files::find(name).ok_or_else(|| absent("there is no such path"))?;
-    let is_packed = takes_gzip(request.headers());
+    let is_packed = accepts_gzip(request.headers());
     let body = if is_packed {
         file.gzip
     } else {
@@ -102,7 +103,11 @@ fn answer(role: Role, request: &Request, name: &str) -> Result<Response, Problem
         (header::VARY, "accept-encoding"),
         (
             header::CACHE_CONTROL,
-            if is_asset { FOR_EVER } else { "no-cache" },
+            if is_asset {
+                IMMUTABLE_CACHE_CONTROL
+            } else {
+                "no-cache"
+            },
         ),
     ];
     let mut response = (headers, body).into_response();
@@ -115,15 +120,16 @@ fn answer(role: Role, request: &Request, name: &str) -> Result<Response, Problem
     Ok(response)
 }
 
-/// Nobody is to type a password into a page that crossed a network in the clear.
-fn is_from_here(request: &Request) -> bool {
-    let origin = request.extensions().get::<Origin>();
-    origin.is_some_and(|Origin(ip)| ip.to_canonical().is_loopback())
-        && is_local(request.uri(), request.headers())
+/// Without TLS, only local requests get the console, so that no password is typed into a page that
+/// crossed a network unencrypted.
+fn is_local_request(request: &Request) -> bool {
+    let origin = request.extensions().get::<ClientAddress>();
+    origin.is_some_and(|ClientAddress(ip)| ip.to_canonical().is_loopback())
+        && is_local_host(request.uri(), request.headers())
 }
 
-/// RFC 9110, 12.5.3: a weight of 0 says no.
-fn takes_gzip(headers: &HeaderMap) -> bool {
+/// RFC 9110, 12.5.3: a weight of 0 rejects the coding.
+fn accepts_gzip(headers: &HeaderMap) -> bool {
     let lines = headers.get_all(header::ACCEPT_ENCODING).into_iter();
     let lines = lines.filter_map(|line| line.to_str().ok());
     lines.flat_map(|line| line.split(',')).any(|coding| {

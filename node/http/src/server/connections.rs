@@ -1,4 +1,5 @@
-//! The connections of a listener by caller, so that a full listener can close one of the caller that has too many.
+//! Tracks a listener's connections by caller, so that a full listener can evict one from a caller
+//! above its quota.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -23,21 +24,21 @@ struct Entry {
 
 /// Open connections, the oldest first.
 #[derive(Clone, Default)]
-pub(super) struct Seats(Arc<Mutex<BTreeMap<u64, Entry>>>);
+pub(super) struct ConnectionTable(Arc<Mutex<BTreeMap<u64, Entry>>>);
 
 /// One connection. It is in the extensions of each of its requests.
 #[derive(Clone)]
-pub(crate) struct Seat(Arc<Registration>);
+pub(crate) struct ConnectionHandle(Arc<Registration>);
 
 struct Registration {
-    seats: Seats,
+    seats: ConnectionTable,
     number: u64,
     evicted: Arc<Notify>,
 }
 
-impl Seats {
+impl ConnectionTable {
     /// Registers a connection. It counts for `address` until its first request names a caller.
-    pub(super) fn add(&self, number: u64, address: &str) -> Seat {
+    pub(super) fn add(&self, number: u64, address: &str) -> ConnectionHandle {
         let evicted = Arc::new(Notify::new());
         let entry = Entry {
             caller: address.into(),
@@ -45,7 +46,7 @@ impl Seats {
             evicted: Arc::clone(&evicted),
         };
         self.0.lock().insert(number, entry);
-        Seat(Arc::new(Registration {
+        ConnectionHandle(Arc::new(Registration {
             seats: self.clone(),
             number,
             evicted,
@@ -81,7 +82,7 @@ impl Seats {
     }
 }
 
-impl Seat {
+impl ConnectionHandle {
     /// Counts the connection for this caller from now on.
     pub(crate) fn assign(&self, caller: &Arc<str>) {
         if let Some(entry) = self.0.seats.0.lock().get_mut(&self.0.number) {
@@ -95,7 +96,7 @@ impl Seat {
     }
 
     /// Ends the registration. A request that outlives its connection may still hold a clone.
-    pub(super) fn leave(&self) {
+    pub(super) fn unregister(&self) {
         self.0.seats.0.lock().remove(&self.0.number);
     }
 }
@@ -108,7 +109,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_caller_above_the_quota_loses_a_connection() {
-        let seats = Seats::default();
+        let seats = ConnectionTable::default();
         let all = [0, 1, 2, 3].map(|number| seats.add(number, "address"));
         all[0].assign(&"anna".into());
         let began = Instant::now();

@@ -1,8 +1,9 @@
-//! What every request passes, whichever API it is for: request id, bounds, timeouts, contained panics, errors
-//! in the words of that API, counters.
+//! Middleware for all APIs: request IDs, limits, timeouts, panic isolation, API-specific error
+//! formats and metrics.
 //!
-//! The body is read here, whole and bounded, before a handler runs: 413 and 408 come from one place and a
-//! handler never waits for a client. Only events and their files are read by their handlers ([`streamed_body`]).
+//! It buffers the size-limited body before the handler runs, so 413 and 408 come from one place and
+//! handlers never wait for a client. Only events and their attachments are streamed to handlers
+//! ([`streamed_body`]).
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -29,7 +30,7 @@ use umbel_core::quota::Quota;
 use umbel_services::access::{Permit, Pool, Requester, Shares};
 
 use super::{
-    Role, Seat,
+    ConnectionHandle, ListenerRole,
     policy::{PolicyTable, RoutePolicy},
     streamed_body,
 };
@@ -44,18 +45,18 @@ use crate::{
 
 const REQUEST_ID: &str = "x-request-id";
 const AMZN_REQUEST_ID: &str = "x-amzn-requestid";
-/// What we answer is data: a browser that shows it as a page runs and loads nothing, and no other page frames it.
-const NO_PAGE: &str = "default-src 'none'; frame-ancestors 'none'";
+/// Responses are data: a browser must not run scripts, load resources or frame them.
+const DENY_ALL_CSP: &str = "default-src 'none'; frame-ancestors 'none'";
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 
 /// The id of the request being answered, for handlers that log.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestId(pub(crate) Arc<str>);
 
-/// Bounds and counters shared by all requests of one router.
+/// Limits and counters shared by all requests of one router.
 #[derive(Debug)]
-struct Edge {
-    role: Role,
+struct MiddlewareState {
+    role: ListenerRole,
     policies: PolicyTable,
     limits: Limits,
     slots: Arc<Pool>,
@@ -63,9 +64,14 @@ struct Edge {
     count: AtomicU64,
 }
 
-/// Puts the edge around a router.
-pub(crate) fn around(router: Router, policies: PolicyTable, role: Role, limits: &Limits) -> Router {
-    let edge = Arc::new(Edge {
+/// Wraps a router in the common middleware.
+pub(crate) fn with_middleware(
+    router: Router,
+    policies: PolicyTable,
+    role: ListenerRole,
+    limits: &Limits,
+) -> Router {
+    let edge = Arc::new(MiddlewareState {
         role,
         policies,
         limits: limits.clone(),
@@ -82,7 +88,7 @@ pub(crate) fn around(router: Router, policies: PolicyTable, role: Role, limits: 
             if let Some(page) = crate::console::not_found_page(role, &request) {
                 return page;
             }
-            match unknown_operation(&request).filter(|_| role == Role::Aws) {
+            match unknown_operation(&request).filter(|_| role == ListenerRole::Aws) {
                 Some(unknown) => unknown.into_response(),
                 None => Problem::new(Kind::NotFound)
                     .with_detail("there is no such path")
@@ -92,37 +98,42 @@ pub(crate) fn around(router: Router, policies: PolicyTable, role: Role, limits: 
         .method_not_allowed_fallback(async || Problem::new(Kind::MethodNotAllowed))
         // The body is bounded before any extractor sees it.
         .layer(DefaultBodyLimit::disable())
-        .layer(middleware::from_fn_with_state(edge, pass))
+        .layer(middleware::from_fn_with_state(edge, handle_request))
 }
 
-async fn pass(State(edge): State<Arc<Edge>>, mut request: Request, next: Next) -> Response {
+async fn handle_request(
+    State(edge): State<Arc<MiddlewareState>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let started = Instant::now();
     let id = edge.request_id(request.headers());
     let asked = request.method().clone();
     let dialect = request.extensions().get::<Dialect>().copied();
     request.extensions_mut().insert(RequestId(Arc::clone(&id)));
     edge.policies.attach(&mut request);
-    let answer = match Box::pin(edge.answer(request, next, &id)).await {
+    let answer = match Box::pin(edge.respond(request, next, &id)).await {
         Ok(response) => response,
         Err(problem) => problem.into_response(),
     };
-    // No Strict-Transport-Security: it would hold for every port of the host, also for our listeners without TLS.
-    let response = edge.finish(problem::retried(answer, &asked), &id, dialect);
-    count(edge.role, &asked, response.status());
+    // No Strict-Transport-Security: it would apply to every port of the host, including listeners
+    // without TLS.
+    let response = edge.finish(problem::add_retry_hint(answer, &asked), &id, dialect);
+    count_request(edge.role, &asked, response.status());
     metrics::histogram!(names::REQUEST_SECONDS, "listener" => edge.role.label())
         .record(started.elapsed().as_secs_f64());
     response
 }
 
 /// Counts a request that was answered.
-pub(crate) fn count(role: Role, method: &Method, status: StatusCode) {
+pub(crate) fn count_request(role: ListenerRole, method: &Method, status: StatusCode) {
     let (method, status) = (method_label(method), status_label(status));
     metrics::counter!(names::REQUESTS, "listener" => role.label(), "method" => method, "status" => status)
         .increment(1);
 }
 
-impl Edge {
-    /// The client's request id if it is fit to be printed, otherwise one of ours.
+impl MiddlewareState {
+    /// Returns the client's request ID if it is safe to log, or generates one.
     fn request_id(&self, headers: &HeaderMap) -> Arc<str> {
         let given = headers
             .get(REQUEST_ID)
@@ -134,45 +145,45 @@ impl Edge {
         if let Some(text) = given {
             return Arc::from(text);
         }
-        // Unique is enough; keyed hashing of a counter only keeps nodes from colliding.
+        // The ID only needs to be unique. The keyed hash avoids collisions between nodes.
         let count = self.count.fetch_add(1, Ordering::Relaxed);
         Arc::from(format!("{:016x}", self.seed.hash_one(count)))
     }
 
-    async fn answer(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
+    async fn respond(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
         let (mut parts, body) = request.into_parts();
         if header_bytes(&parts) > self.limits.header_bytes_max {
             return Err(Problem::new(Kind::HeadersTooLarge));
         }
         let is_probe = PROBES.contains(&parts.uri.path());
-        if self.limits.local_names_only && !is_probe && !is_local(&parts.uri, &parts.headers) {
+        if self.limits.local_names_only && !is_probe && !is_local_host(&parts.uri, &parts.headers) {
             return Err(Problem::new(Kind::Forbidden).with_detail(
                 "the Host header must be an IP address or localhost; see `open_to_network` in [http]",
             ));
         }
-        let _slot = self.slot(&mut parts).await?;
+        let _slot = self.acquire_slot(&mut parts).await?;
         let policy = parts.extensions.get::<RoutePolicy>();
         if policy.is_some_and(|policy| policy.streamed_body) {
             return self
                 .stream(Request::from_parts(parts, body), next, id)
                 .await;
         }
-        let body = self.read(&parts, body).await?;
+        let body = self.read_body(&parts, body).await?;
         let request = Request::from_parts(parts, Body::from(body));
         Self::run(request, next, id, self.limits.answer_timeout).await
     }
 
-    /// Has a handler read the body itself.
+    /// Runs a handler that streams the request body.
     async fn stream(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
-        // Who waits to be told to go on may have sent nothing.
+        // A client that waits for `100 Continue` may not have sent the body.
         let is_waiting = request.headers().contains_key(header::EXPECT);
         let (parts, body) = request.into_parts();
-        let (lent, body) = streamed_body::Lent::new(body, self.limits.body_timeout);
+        let (lent, body) = streamed_body::SharedBody::new(body, self.limits.body_timeout);
         let request = Request::from_parts(parts, body);
-        let answer = Self::run(request, next, id, streamed_body::STREAMED_WITHIN).await;
+        let answer = Self::run(request, next, id, streamed_body::STREAMED_BODY_TIMEOUT).await;
         let is_stalled = |answer: &Response| answer.status() == StatusCode::REQUEST_TIMEOUT;
         if !is_waiting && !answer.as_ref().is_ok_and(is_stalled) {
-            let rest = async { discard(lent.rest().await).await };
+            let rest = async { drain_body(lent.rest().await).await };
             drop(timeout(self.limits.body_timeout, rest).await);
         }
         answer
@@ -202,15 +213,16 @@ impl Edge {
         }
     }
 
-    /// A place among the requests being answered. Probes need none: a busy node is not a dead one.
-    async fn slot(&self, parts: &mut Parts) -> Result<Option<Permit>, Problem> {
+    /// Acquires a request slot. Probes are exempt, so that a busy node does not appear dead.
+    async fn acquire_slot(&self, parts: &mut Parts) -> Result<Option<Permit>, Problem> {
         if PROBES.contains(&parts.uri.path()) {
             return Ok(None);
         }
-        let is_tls = matches!(self.role, Role::SecureApi | Role::Aws);
+        let is_tls = matches!(self.role, ListenerRole::SecureApi | ListenerRole::Aws);
         let caller = parts.extensions.remove::<Requester>();
         let caller = caller.unwrap_or_else(|| requester::of_connection(parts, is_tls));
-        if let (Some(seat), Some(name)) = (parts.extensions.get::<Seat>(), &caller.name) {
+        if let (Some(seat), Some(name)) = (parts.extensions.get::<ConnectionHandle>(), &caller.name)
+        {
             seat.assign(name);
         }
         let share = self.slots.shares.wait(&caller).await?;
@@ -220,12 +232,12 @@ impl Edge {
         Ok(Some(self.slots.take_with(share, &caller, 1)?))
     }
 
-    async fn read(&self, parts: &Parts, mut body: Body) -> Result<Bytes, Problem> {
+    async fn read_body(&self, parts: &Parts, mut body: Body) -> Result<Bytes, Problem> {
         let max = self.limits.body_bytes_max;
         let too_large = async |body| {
-            // Who waits to be told to go on has sent nothing.
+            // A client that waits for `100 Continue` has not sent the body.
             if !parts.headers.contains_key(header::EXPECT) {
-                let rest = discard(body);
+                let rest = drain_body(body);
                 drop(timeout(self.limits.body_timeout, rest).await);
             }
             Problem::new(Kind::TooLarge).with_detail(format!("the body exceeds {max} bytes"))
@@ -246,14 +258,14 @@ impl Edge {
         }
     }
 
-    /// Renders a failure and adds what every answer carries.
+    /// Renders errors and adds the common response headers.
     fn finish(&self, mut response: Response, id: &str, dialect: Option<Dialect>) -> Response {
         if let Some(dialect) = dialect
             && let Some(failure) = response.extensions_mut().remove::<Problem>()
         {
             let status = response.status();
-            response = replace(response, status, dialect.render(failure, id));
-            // Boxes try again after no 408, and would lose their events.
+            response = replace_body(response, status, dialect.render(failure, id));
+            // Face-recognition boxes do not retry after 408, and would lose their events.
             if dialect == Dialect::Events && status == StatusCode::REQUEST_TIMEOUT {
                 *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
                 response
@@ -263,30 +275,30 @@ impl Edge {
         }
         if let Some(failure) = response.extensions_mut().remove::<Problem>() {
             let (status, body) = match self.role {
-                Role::Api
-                | Role::SecureApi
-                | Role::Camera
-                | Role::F2Certificates
-                | Role::Monitoring => (
+                ListenerRole::Api
+                | ListenerRole::SecureApi
+                | ListenerRole::Camera
+                | ListenerRole::F2Certificates
+                | ListenerRole::Monitoring => (
                     response.status(),
                     ([problem::CONTENT_TYPE], axum::Json(failure.render(id))).into_response(),
                 ),
-                Role::Aws => {
+                ListenerRole::Aws => {
                     let failure = AwsError::from(failure);
                     (failure.status(), failure.render(id))
                 },
             };
-            response = replace(response, status, body);
+            response = replace_body(response, status, body);
         }
         if let Some(failure) = response.extensions_mut().remove::<AwsError>() {
             let body = failure.render(id);
             let status = failure.status();
-            response = replace(response, status, body);
+            response = replace_body(response, status, body);
         }
         let headers = response.headers_mut();
         let id = HeaderValue::from_str(id).expect("a request id is printable ASCII");
         headers.insert(REQUEST_ID, id.clone());
-        if self.role == Role::Aws {
+        if self.role == ListenerRole::Aws {
             headers.insert(AMZN_REQUEST_ID, id);
         }
         headers
@@ -296,10 +308,10 @@ impl Edge {
             header::X_CONTENT_TYPE_OPTIONS,
             const { HeaderValue::from_static("nosniff") },
         );
-        if self.role != Role::Aws {
+        if self.role != ListenerRole::Aws {
             headers
                 .entry(header::CONTENT_SECURITY_POLICY)
-                .or_insert(const { HeaderValue::from_static(NO_PAGE) });
+                .or_insert(const { HeaderValue::from_static(DENY_ALL_CSP) });
             headers.insert(
                 header::REFERRER_POLICY,
                 const { HeaderValue::from_static("no-referrer") },
@@ -309,8 +321,8 @@ impl Edge {
     }
 }
 
-/// The failure's body under the headers its handler set, such as `Retry-After` and `Allow`.
-pub(crate) fn replace(old: Response, status: StatusCode, body: Response) -> Response {
+/// Replaces the body but keeps the handler's headers, such as `Retry-After` and `Allow`.
+pub(crate) fn replace_body(old: Response, status: StatusCode, body: Response) -> Response {
     let mut headers = old.into_parts().0.headers;
     headers.remove(header::CONTENT_LENGTH);
     headers.remove(header::CONTENT_TYPE);
@@ -320,8 +332,8 @@ pub(crate) fn replace(old: Response, status: StatusCode, body: Response) -> Resp
     response
 }
 
-/// Whether a request names us by an address or as `localhost`. Who has a name of ours in mind sends no other.
-pub(crate) fn is_local(uri: &Uri, headers: &HeaderMap) -> bool {
+/// Returns `true` if the host is an IP address or `localhost`. Guards against DNS rebinding.
+pub(crate) fn is_local_host(uri: &Uri, headers: &HeaderMap) -> bool {
     let host = headers.get(header::HOST);
     let host = host.map_or(Ok(""), HeaderValue::to_str);
     let host = uri.authority().map_or(host, |name| Ok(name.as_str()));
@@ -331,7 +343,7 @@ pub(crate) fn is_local(uri: &Uri, headers: &HeaderMap) -> bool {
     name.is_empty() || is_address || name.eq_ignore_ascii_case("localhost")
 }
 
-/// The name or address of a host: `[::1]:443` has a port, `[::1]` has none.
+/// Strips the port from a host: `[::1]:443` has one, `[::1]` has none.
 pub(crate) fn without_port(host: &str) -> &str {
     match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -339,13 +351,13 @@ pub(crate) fn without_port(host: &str) -> &str {
     }
 }
 
-/// A text as one segment of a path.
-pub(crate) fn segment(text: &str) -> String {
+/// Percent-encodes a path segment.
+pub(crate) fn encode_path_segment(text: &str) -> String {
     let encoded: String = form_urlencoded::byte_serialize(text.as_bytes()).collect();
     encoded.replace('+', "%20")
 }
 
-/// Bytes of the header section, about as they came over the wire.
+/// Estimates the wire size of the header section.
 fn header_bytes(parts: &Parts) -> usize {
     let line = parts.uri.path().len() + parts.uri.query().map_or(0, str::len);
     let fields: usize = parts
@@ -356,9 +368,9 @@ fn header_bytes(parts: &Parts) -> usize {
     line + fields
 }
 
-/// Reads what a client still sends, and keeps nothing: most of them look at the answer only when they are done, and would find
-/// a broken connection. One that sends without end is left to that.
-pub(crate) async fn discard(mut body: Body) {
+/// Drains the request body, up to a limit. Most clients read the response only after sending
+/// everything, and would otherwise see a broken connection.
+pub(crate) async fn drain_body(mut body: Body) {
     let mut left = DISCARDED_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
         let bytes = frame.data_ref().map_or(0, Bytes::len);
@@ -391,7 +403,7 @@ fn method_label(method: &Method) -> &'static str {
     }
 }
 
-/// The codes we answer; anything else would be a bug, and must not make a new series.
+/// Maps unexpected status codes to `other`, to bound the label cardinality.
 fn status_label(status: StatusCode) -> &'static str {
     match status.as_u16() {
         200 => "200",
@@ -430,7 +442,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_of_somebody_else_is_not_local() {
+    fn foreign_host_name_is_not_local() {
         for (host, expected) in [
             ("localhost:8080", true),
             ("LOCALHOST", true),
@@ -445,7 +457,7 @@ mod tests {
                 .body(())
                 .expect("a request");
             assert_eq!(
-                is_local(request.uri(), request.headers()),
+                is_local_host(request.uri(), request.headers()),
                 expected,
                 "{host}"
             );

@@ -1,7 +1,7 @@
-//! Servers: a listener, a router and the bounds between them and the world.
+//! HTTP servers: accept loop, TLS and connection limits.
 //!
-//! HTTP/1.1 only. HTTP/2 would bring its own class of attacks (rapid reset, CONTINUATION floods) and nothing
-//! that an AWS client, Prometheus or `curl` on a plain port would use.
+//! HTTP/1.1 only. HTTP/2 would add its own class of attacks (rapid reset, CONTINUATION floods) and
+//! nothing that an AWS client, Prometheus or `curl` on a plain port would use.
 
 pub(crate) mod requester;
 
@@ -34,12 +34,12 @@ use tokio_rustls::LazyConfigAcceptor;
 use tower::ServiceExt;
 use umbel_core::quota::Quota;
 use umbel_pki::ServerTls;
-use umbel_services::access::of_address;
+use umbel_services::access::address_key;
 
-use self::{connections::Seats, write_timeout::Patience};
+use self::{connections::ConnectionTable, write_timeout::WriteTimeout};
 use crate::{limits::Limits, metrics as names};
 
-pub(crate) use self::connections::Seat;
+pub(crate) use self::connections::ConnectionHandle;
 
 mod connections;
 pub(crate) mod layers;
@@ -47,32 +47,32 @@ pub(crate) mod policy;
 mod streamed_body;
 mod write_timeout;
 
-/// What AWS clients ask for on a port that also speaks MQTT, and plain HTTP.
+/// The protocol that AWS clients request on a port shared with MQTT, and plain HTTP.
 const ALPN: [&[u8]; 2] = [b"x-amzn-http-ca", b"http/1.1"];
-/// A fresh accept after one that failed, for example for want of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long a new connection waits for the slot of an evicted one, before another is evicted.
+/// Delay after a failed accept, for example when file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Maximum wait for an evicted connection's slot before another is evicted.
 const EVICTION_TIMEOUT: Duration = Duration::from_millis(100);
-/// hyper cannot do with a smaller buffer.
+/// The smallest buffer that hyper accepts.
 const BUFFER_BYTES_MIN: usize = 8192;
 
-/// Who is at the other end of a connection. In the extensions of every request.
+/// The TLS peer of a connection. Present in the extensions of every request.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// What it proved with its certificate, leaf first; empty without TLS or certificate.
+    /// The verified chain, leaf first. Empty without TLS or a client certificate.
     pub certificates: Arc<[CertificateDer<'static>]>,
 }
 
-/// The address at the other end. In the extensions of every request.
+/// The client's IP address. Present in the extensions of every request.
 #[derive(Clone, Copy, Debug)]
-pub struct Origin(pub IpAddr);
+pub struct ClientAddress(pub IpAddr);
 
-/// Which server this is.
+/// The purpose of an HTTP listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// Our API on this machine.
+pub enum ListenerRole {
+    /// The local API listener.
     Api,
-    /// Our API for those who say who they are.
+    /// The authenticated HTTPS API listener.
     SecureApi,
     /// The port of cameras.
     Camera,
@@ -84,7 +84,7 @@ pub enum Role {
     Monitoring,
 }
 
-impl Role {
+impl ListenerRole {
     pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::Api => "api",
@@ -97,10 +97,10 @@ impl Role {
     }
 }
 
-/// Why TLS cannot be set up.
+/// Failure to build a TLS configuration.
 #[derive(Debug, Error)]
 pub enum TlsError {
-    /// The client authorities are not usable.
+    /// The client CAs are not usable.
     #[error("client authorities: {0}")]
     Authorities(#[from] rustls::server::VerifierBuilderError),
     /// Certificate and key are not usable.
@@ -108,18 +108,19 @@ pub enum TlsError {
     Certificate(#[from] rustls::Error),
 }
 
-/// TLS for AWS clients: a device shows a certificate of one of these authorities, and who signs its requests needs none.
+/// Builds TLS for AWS clients. Devices present a certificate from one of these CAs. Clients that
+/// sign their requests need none.
 pub fn tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     authorities: RootCertStore,
 ) -> Result<Arc<ServerTls>, TlsError> {
     let verifier = umbel_pki::client_verifier(Arc::new(authorities), true)?;
-    offer((chain, key), verifier, rustls::DEFAULT_VERSIONS, &ALPN)
+    build_tls((chain, key), verifier, rustls::DEFAULT_VERSIONS, &ALPN)
 }
 
-/// TLS for our API: browsers and programs need no certificate; a device may show the one that an authority of `devices`
-/// signed.
+/// Builds TLS for the API. Client certificates are optional, and must be issued by a CA in
+/// `devices`.
 pub fn api_tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -129,7 +130,7 @@ pub fn api_tls(
         Some(authorities) => umbel_pki::client_verifier(Arc::new(authorities), true)?,
         None => WebPkiClientVerifier::no_client_auth(),
     };
-    offer(
+    build_tls(
         (chain, key),
         verifier,
         rustls::DEFAULT_VERSIONS,
@@ -148,7 +149,7 @@ pub fn camera_tls(
     } else {
         rustls::DEFAULT_VERSIONS
     };
-    offer(
+    build_tls(
         (chain, key),
         WebPkiClientVerifier::no_client_auth(),
         versions,
@@ -156,7 +157,7 @@ pub fn camera_tls(
     )
 }
 
-fn offer(
+fn build_tls(
     (chain, key): (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>),
     verifier: Arc<dyn ClientCertVerifier>,
     versions: &[&'static SupportedProtocolVersion],
@@ -172,12 +173,11 @@ fn offer(
     })
 }
 
-/// What a server offers, replaceable while it runs. Connections keep what they were opened with.
+/// A TLS configuration that can be replaced at runtime. Open connections are unaffected.
 #[derive(Clone, Debug)]
-pub struct TlsSwitch(Arc<ArcSwap<ServerTls>>);
+pub struct ReloadableTls(Arc<ArcSwap<ServerTls>>);
 
-impl TlsSwitch {
-    /// Offers `config` from the start.
+impl ReloadableTls {
     pub fn new(config: Arc<ServerTls>) -> Self {
         Self(Arc::new(ArcSwap::new(config)))
     }
@@ -203,15 +203,15 @@ impl Server {
     pub fn start(
         listener: TcpListener,
         router: Router,
-        role: Role,
-        tls: Option<TlsSwitch>,
+        role: ListenerRole,
+        tls: Option<ReloadableTls>,
         limits: &Limits,
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let (stop, stopped) = watch::channel(false);
         let slots_max = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
         let slots = Arc::new(Semaphore::new(slots_max as usize));
-        let door = Door {
+        let door = ListenerState {
             router,
             role,
             tls,
@@ -228,13 +228,12 @@ impl Server {
         })
     }
 
-    /// Where it listens.
     pub const fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// Accepts nothing more, lets running requests end, and after `grace` leaves those that did not. Returns
-    /// whether all ended.
+    /// Stops accepting and waits up to `grace` for running requests. Returns `true` if all
+    /// finished.
     pub async fn shutdown(self, grace: Duration) -> bool {
         self.stop.send_replace(true);
         self.accepting.abort();
@@ -244,46 +243,50 @@ impl Server {
     }
 }
 
-/// What a connection task needs.
-struct Door {
+/// State shared by the connections of a listener.
+struct ListenerState {
     router: Router,
-    role: Role,
-    tls: Option<TlsSwitch>,
+    role: ListenerRole,
+    tls: Option<ReloadableTls>,
     limits: Limits,
     stopped: watch::Receiver<bool>,
 }
 
-async fn accept(listener: TcpListener, door: Arc<Door>, slots: Arc<Semaphore>) {
-    let seats = Seats::default();
+async fn accept(listener: TcpListener, door: Arc<ListenerState>, slots: Arc<Semaphore>) {
+    let seats = ConnectionTable::default();
     for number in 0_u64.. {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, listener = door.role.label(), "cannot accept a connection");
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             },
         };
-        let Some(slot) = slot(&slots, &seats, door.limits.quotas.connections).await else {
-            refused(door.role, names::REASON_FULL);
+        let Some(slot) = acquire_slot(&slots, &seats, door.limits.quotas.connections).await else {
+            count_refused(door.role, names::REASON_FULL);
             continue;
         };
-        let seat = seats.add(number, &of_address(address.ip()));
+        let seat = seats.add(number, &address_key(address.ip()));
         let door = Arc::clone(&door);
-        // Detached: the slot tells when it is over.
+        // The task is detached. Releasing the slot signals its end.
         drop(tokio::spawn(async move {
             let _slot = slot;
             tokio::select! {
-                () = connection(&door, stream, address, &seat) => {},
+                () = handle_connection(&door, stream, address, &seat) => {},
                 () = seat.evicted() => {},
             }
-            seat.leave();
+            seat.unregister();
         }));
     }
 }
 
 /// A slot for a new connection. A full listener takes it from a caller that is above its quota.
-async fn slot(slots: &Arc<Semaphore>, seats: &Seats, quota: usize) -> Option<OwnedSemaphorePermit> {
+async fn acquire_slot(
+    slots: &Arc<Semaphore>,
+    seats: &ConnectionTable,
+    quota: usize,
+) -> Option<OwnedSemaphorePermit> {
     loop {
         let free = Arc::clone(slots).try_acquire_owned().ok();
         if free.is_some() || !seats.evict(quota).await {
@@ -297,15 +300,20 @@ async fn slot(slots: &Arc<Semaphore>, seats: &Seats, quota: usize) -> Option<Own
     }
 }
 
-async fn connection(door: &Door, stream: TcpStream, address: SocketAddr, seat: &Seat) {
-    let _open = names::Open::new(names::CONNECTIONS, door.role.label());
+async fn handle_connection(
+    door: &ListenerState,
+    stream: TcpStream,
+    address: SocketAddr,
+    seat: &ConnectionHandle,
+) {
+    let _open = names::GaugeGuard::new(names::CONNECTIONS, door.role.label());
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "no TCP_NODELAY");
     }
     let Some(tls) = &door.tls else {
         let certificates = Arc::from([]);
         let peer = Peer { certificates };
-        return exchange(door, stream, peer, (Origin(address.ip()), seat)).await;
+        return serve_http(door, stream, peer, (ClientAddress(address.ip()), seat)).await;
     };
     let handshake = async {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
@@ -316,25 +324,29 @@ async fn connection(door: &Door, stream: TcpStream, address: SocketAddr, seat: &
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let certificates = certificates.iter().cloned().collect();
-            exchange(
+            serve_http(
                 door,
                 stream,
                 Peer { certificates },
-                (Origin(address.ip()), seat),
+                (ClientAddress(address.ip()), seat),
             )
             .await;
         },
         Ok(Err(error)) => {
             tracing::debug!(%error, %address, "TLS failed");
-            refused(door.role, names::REASON_TLS);
+            count_refused(door.role, names::REASON_TLS);
         },
-        Err(_elapsed) => refused(door.role, names::REASON_TLS),
+        Err(_elapsed) => count_refused(door.role, names::REASON_TLS),
     }
 }
 
-/// Requests and answers over one connection, until either side or the server has enough.
-async fn exchange<S>(door: &Door, stream: S, peer: Peer, (origin, seat): (Origin, &Seat))
-where
+/// Serves one connection until it closes or the server stops.
+async fn serve_http<S>(
+    door: &ListenerState,
+    stream: S,
+    peer: Peer,
+    (origin, seat): (ClientAddress, &ConnectionHandle),
+) where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let (router, seat) = (door.router.clone(), seat.clone());
@@ -343,18 +355,22 @@ where
         request.extensions_mut().insert(origin);
         request.extensions_mut().insert(seat.clone());
         let router = router.clone();
-        async move { Ok::<_, Infallible>(answer(router, request).await) }
+        async move { Ok::<_, Infallible>(dispatch(router, request).await) }
     });
-    let io = TokioIo::new(Patience::new(stream, door.limits.write_timeout));
+    let io = TokioIo::new(WriteTimeout::new(stream, door.limits.write_timeout));
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(door.limits.header_timeout)
         .max_buf_size(door.limits.header_bytes_max.max(BUFFER_BYTES_MIN))
-        // EST clients of Cisco's libest know `Content-Type` by its capitals only, and cameras have seen no other.
-        .title_case_headers(matches!(door.role, Role::SecureApi | Role::Camera));
+        // EST clients based on Cisco's libest match `Content-Type` case-sensitively, and cameras
+        // have only seen title case.
+        .title_case_headers(matches!(
+            door.role,
+            ListenerRole::SecureApi | ListenerRole::Camera
+        ));
     let mut connection = Box::pin(builder.serve_connection(io, service));
-    let stop = stop(door.stopped.clone());
+    let stop = wait_for_stop(door.stopped.clone());
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         () = stop => {
@@ -364,26 +380,26 @@ where
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "HTTP connection ended early");
-        // Clients keep connections for later, and hyper's time for headers runs between requests, too.
+        // A timeout is normal: hyper's header timeout also runs on idle keep-alive connections.
         if !error.is_timeout() {
-            refused(door.role, names::REASON_PROTOCOL);
+            count_refused(door.role, names::REASON_PROTOCOL);
         }
     }
 }
 
 /// Resolves when the server stops. A closed channel means that it is gone already.
-async fn stop(mut stopped: watch::Receiver<bool>) {
+async fn wait_for_stop(mut stopped: watch::Receiver<bool>) {
     drop(stopped.wait_for(|stop| *stop).await);
 }
 
-async fn answer(router: Router, request: Request<Incoming>) -> axum::response::Response {
+async fn dispatch(router: Router, request: Request<Incoming>) -> axum::response::Response {
     match router.oneshot(request.map(Body::new)).await {
         Ok(response) => response,
         Err(never) => match never {},
     }
 }
 
-fn refused(role: Role, reason: &'static str) {
+fn count_refused(role: ListenerRole, reason: &'static str) {
     metrics::counter!(names::CONNECTIONS_REFUSED, "listener" => role.label(), "reason" => reason)
         .increment(1);
 }

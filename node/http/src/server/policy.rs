@@ -10,7 +10,7 @@ use axum::{
     http::Method,
 };
 use umbel_core::access::{Area, Verb};
-use umbel_services::certificates::Door;
+use umbel_services::certificates::EnrolmentMethod;
 
 /// The names that route declarations use.
 pub(crate) mod prelude {
@@ -20,7 +20,7 @@ pub(crate) mod prelude {
     };
 
     pub(crate) use super::{AuditRule, Permission::*, RoutePolicy};
-    pub(crate) use umbel_services::certificates::Door;
+    pub(crate) use umbel_services::certificates::EnrolmentMethod;
 }
 
 /// What a route requires of its caller.
@@ -56,7 +56,7 @@ pub(crate) enum AuditRule {
     /// For a route that accepts any method. The method determines the verb.
     ByMethod { kind: &'static str },
     /// A request for a device certificate, which also appears in the provisioning log.
-    Provisioning(Door),
+    Provisioning(EnrolmentMethod),
 }
 
 impl From<(&'static str, &'static str)> for AuditRule {

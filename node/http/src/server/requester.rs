@@ -1,9 +1,9 @@
 //! Names the quota holder of an unauthenticated request.
 
 use axum::http::request::Parts;
-use umbel_services::access::{Requester, Reserve, of_address};
+use umbel_services::access::{Requester, Reserve, address_key};
 
-use super::{Origin, Peer};
+use super::{ClientAddress, Peer};
 
 const LOGIN: &str = "/api/v1/login";
 
@@ -27,10 +27,10 @@ pub(crate) fn of_connection(request: &Parts, is_tls: bool) -> Requester {
     } else {
         ("client", Reserve::None)
     };
-    let origin = request.extensions.get::<Origin>();
-    let origin = origin.filter(|Origin(ip)| is_tls || !ip.to_canonical().is_loopback());
+    let origin = request.extensions.get::<ClientAddress>();
+    let origin = origin.filter(|ClientAddress(ip)| is_tls || !ip.to_canonical().is_loopback());
     Requester {
-        name: origin.map(|Origin(ip)| format!("{what} {}", of_address(*ip)).into()),
+        name: origin.map(|ClientAddress(ip)| format!("{what} {}", address_key(*ip)).into()),
         reserve,
     }
 }

@@ -1,4 +1,5 @@
-//! The routes whose bodies are too large to be read before it is known who sends them. Their handlers read, and bound them.
+//! Routes whose bodies are too large to buffer before authentication. Their handlers read and limit
+//! the bodies.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,14 +7,15 @@ use axum::{BoxError, body::Body};
 use futures_util::{StreamExt as _, stream};
 use tokio::{sync::Mutex, time::timeout};
 
-/// How long such a body may take as a whole: 16 MiB at 30 KiB a second.
-pub(super) const STREAMED_WITHIN: Duration = Duration::from_mins(10);
+/// Timeout for a whole streamed body: 16 MiB at 30 KiB/s.
+pub(super) const STREAMED_BODY_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// A body that its handler may read, and whose rest the edge gets back.
-pub(super) struct Lent(Arc<Mutex<Body>>);
+/// A body that the handler reads, and whose remainder the middleware drains.
+pub(super) struct SharedBody(Arc<Mutex<Body>>);
 
-impl Lent {
-    /// The second is for the handler: it fails if its sender pauses for longer.
+impl SharedBody {
+    /// Also returns the handler's body, which fails if the sender pauses for longer than
+    /// `pause_max`.
     pub(super) fn new(body: Body, pause_max: Duration) -> (Self, Body) {
         let shared = Arc::new(Mutex::new(body));
         let chunks = stream::try_unfold(Arc::clone(&shared), move |shared| async move {
@@ -27,7 +29,7 @@ impl Lent {
         (Self(shared), Body::from_stream(chunks))
     }
 
-    /// What the handler did not read.
+    /// Returns the unread remainder.
     pub(super) async fn rest(self) -> Body {
         std::mem::take(&mut *self.0.lock().await)
     }

@@ -1,7 +1,7 @@
-//! A stream that gives up on a peer that does not read.
+//! A write timeout for connections.
 //!
-//! hyper bounds how slowly a request may come; nothing bounds how slowly an answer may leave. Without this a
-//! client that stops reading holds its connection, and with it one of a bounded number, for ever.
+//! hyper limits how slowly a request may arrive, but not how slowly a response may leave. Without
+//! this, a client that stops reading would hold its connection slot forever.
 
 use std::{
     io,
@@ -15,14 +15,14 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-/// The stream; the clock runs only while a write is stuck.
-pub(super) struct Patience<S> {
+/// A stream wrapper whose timer runs only while a write is blocked.
+pub(super) struct WriteTimeout<S> {
     stream: S,
     longest: Duration,
     stuck: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S> Patience<S> {
+impl<S> WriteTimeout<S> {
     pub(super) const fn new(stream: S, longest: Duration) -> Self {
         Self {
             stream,
@@ -31,7 +31,7 @@ impl<S> Patience<S> {
         }
     }
 
-    fn judge<T>(
+    fn poll_timeout<T>(
         &mut self,
         cx: &mut Context<'_>,
         progress: Poll<io::Result<T>>,
@@ -49,7 +49,7 @@ impl<S> Patience<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Patience<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -59,24 +59,24 @@ impl<S: AsyncRead + Unpin> AsyncRead for Patience<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Patience<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let progress = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.judge(cx, progress)
+        self.poll_timeout(cx, progress)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let progress = Pin::new(&mut self.stream).poll_flush(cx);
-        self.judge(cx, progress)
+        self.poll_timeout(cx, progress)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let progress = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.judge(cx, progress)
+        self.poll_timeout(cx, progress)
     }
 
     fn poll_write_vectored(
@@ -85,7 +85,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Patience<S> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let progress = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.judge(cx, progress)
+        self.poll_timeout(cx, progress)
     }
 
     fn is_write_vectored(&self) -> bool {

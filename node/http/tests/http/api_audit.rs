@@ -1,19 +1,19 @@
-//! Who changed what: what requests leave in the audit log, and how it is read.
+//! Tests of writing and reading the audit log.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use umbel_core::audit::{Entry, Proof, Stamp};
-use umbel_storage::Refusal;
+use umbel_core::audit::{AuditCredential, AuditId, Entry};
+use umbel_storage::ProposeError;
 
 use crate::{
     node::NOW,
     support::{Api, JSON, MERGE},
 };
 
-/// What one entry says, in the order in which people read it.
-fn said(entry: &Value) -> Value {
+/// Returns the main fields of an entry as an array.
+fn entry_summary(entry: &Value) -> Value {
     let members = ["by", "verb", "kind", "name", "status", "before", "after"];
     members
         .map(|name| entry[name].clone())
@@ -30,12 +30,12 @@ async fn latest(api: &Api) -> Value {
     log(api, "?limit=1")
         .await
         .first()
-        .map(said)
+        .map(entry_summary)
         .unwrap_or_default()
 }
 
 #[tokio::test]
-async fn a_change_of_a_device_is_told_with_what_was_and_what_is() {
+async fn device_change_is_audited_with_before_and_after() {
     let api = Api::new().await;
     let lamp = "/api/v1/devices/lamp";
     let made = r#"{"site":"hq","tags":{"floor":"1"}}"#;
@@ -54,7 +54,7 @@ async fn a_change_of_a_device_is_told_with_what_was_and_what_is() {
         json!({"site": "lab", "tags": {"room": "5"}}),
     );
     assert_eq!(
-        said(&entry),
+        entry_summary(&entry),
         json!(["local", "change", "device", "lamp", 200, before, after])
     );
     assert_eq!(entry["request_id"], answer.header("x-request-id"));
@@ -71,7 +71,7 @@ async fn a_change_of_a_device_is_told_with_what_was_and_what_is() {
 }
 
 #[tokio::test]
-async fn shadows_clients_and_the_cluster_are_in_the_log_and_no_token_is() {
+async fn shadow_client_and_cluster_changes_are_audited_without_secrets() {
     let api = Api::new().await;
     api.node.connect("app/1").await;
     let shadow = "/api/v1/devices/lamp/shadows/$classic";
@@ -121,7 +121,7 @@ async fn shadows_clients_and_the_cluster_are_in_the_log_and_no_token_is() {
 }
 
 #[tokio::test]
-async fn what_people_define_is_in_the_log_once_for_each_change() {
+async fn each_catalog_change_is_audited_once() {
     let api = Api::new().await;
     let (sites, hq) = ("/api/v1/sites", "/api/v1/sites/hq");
     let one = json!({"address": "1 Main St"});
@@ -165,7 +165,7 @@ async fn what_people_define_is_in_the_log_once_for_each_change() {
 }
 
 #[tokio::test]
-async fn what_changed_nothing_is_not_in_the_log() {
+async fn no_op_requests_are_not_audited() {
     let api = Api::new().await;
     api.node.add_device("lamp", r#"{"site":"hq"}"#).await;
     let lamp = "/api/v1/devices/lamp";
@@ -189,7 +189,7 @@ async fn what_changed_nothing_is_not_in_the_log() {
 }
 
 #[tokio::test]
-async fn a_change_outlives_the_client_that_asked_for_it_and_is_told() {
+async fn change_completes_and_is_audited_after_a_disconnect() {
     let api = Api::new().await;
     api.node.add_device("lamp", "{}").await;
     api.node.ledger.hold();
@@ -201,7 +201,7 @@ async fn a_change_outlives_the_client_that_asked_for_it_and_is_told() {
             r#"{"site":"hq"}"#,
         );
         let gone = tokio::time::timeout(Duration::from_millis(50), asked).await;
-        assert!(gone.is_err(), "it waits");
+        assert!(gone.is_err(), "the request is blocked");
     }
     api.node.ledger.release();
     while log(&api, "").await.is_empty() {
@@ -211,10 +211,10 @@ async fn a_change_outlives_the_client_that_asked_for_it_and_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_entry_that_cannot_be_written_holds_nobody_up_and_follows_later() {
+async fn failed_audit_write_is_retried_without_blocking() {
     let api = Api::new().await;
     // The shards store the audit log, but not the catalog.
-    api.node.ledger.refuse(Some(Refusal::StorageFull));
+    api.node.ledger.refuse(Some(ProposeError::StorageFull));
     let site = r#"{"spec":{"address":"here"}}"#;
     let answer = api.send("PUT", "/api/v1/sites/hq", &[JSON], site).await;
     assert_eq!(answer.status, 201);
@@ -226,7 +226,7 @@ async fn an_entry_that_cannot_be_written_holds_nobody_up_and_follows_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_tries_are_one_entry_that_counts_them() {
+async fn repeated_denials_are_aggregated() {
     let api = Api::new().await;
     let cross_site = [MERGE, ("sec-fetch-site", "cross-site")];
     for _ in 0..20 {
@@ -251,7 +251,7 @@ async fn refused_tries_are_one_entry_that_counts_them() {
 /// Entries a second apart, the latest now.
 async fn fill(api: &Api, count: u64) {
     let entry = |number: u64| Entry {
-        stamp: Stamp {
+        stamp: AuditId {
             at: umbel_core::time::Timestamp::from_millis(
                 NOW.millis() - (count - 1 - number) * 1000,
             ),
@@ -264,7 +264,7 @@ async fn fill(api: &Api, count: u64) {
             "ben"
         }
         .to_owned(),
-        proof: Proof::Token("deploy".to_owned()),
+        proof: AuditCredential::Token("deploy".to_owned()),
         address: None,
         request: format!("r{number}"),
         verb: "change".to_owned(),
@@ -280,13 +280,13 @@ async fn fill(api: &Api, count: u64) {
     api.node
         .services
         .fleet
-        .note(entries)
+        .append_audit(entries)
         .await
         .expect("written");
 }
 
 #[tokio::test]
-async fn the_log_is_read_in_pages_by_person_kind_and_time() {
+async fn log_is_paginated_and_filtered() {
     let api = Api::new().await;
     fill(&api, 10).await;
     let numbers = async |query: &str| -> Vec<String> {
@@ -311,7 +311,7 @@ async fn the_log_is_read_in_pages_by_person_kind_and_time() {
     assert!(rest.get("next").is_none() && rest.get("missing_shards").is_none());
     for bad in ["since=yesterday", "by=", "whom=anna", "cursor=zzz"] {
         let refused = api.get(&format!("/api/v1/audit?{bad}")).await;
-        refused.is_problem(400, "invalid-request");
+        refused.assert_problem(400, "invalid-request");
     }
     api.node.lose_shard(3);
     assert_eq!(
@@ -321,7 +321,7 @@ async fn the_log_is_read_in_pages_by_person_kind_and_time() {
 }
 
 #[tokio::test]
-async fn a_hundred_thousand_entries_are_exported_one_a_line() {
+async fn large_log_is_exported_as_ndjson() {
     let api = Api::new().await;
     api.node.lose_shard(3);
     api.node.lose_shard(5);

@@ -1,4 +1,4 @@
-//! What people define, over HTTP.
+//! Tests of the catalog endpoints.
 
 use std::net::Ipv4Addr;
 
@@ -6,11 +6,11 @@ use axum::Extension;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use umbel_core::catalog::Kind;
-use umbel_http::{Limits, server::Origin};
+use umbel_http::{Limits, server::ClientAddress};
 
 use crate::{
     node::TestNode,
-    support::{Api, JSON, MERGE, call, open},
+    support::{Api, JSON, MERGE, call, unauthenticated_router},
 };
 
 #[tokio::test]
@@ -30,8 +30,8 @@ async fn a_resource_is_made_read_changed_and_deleted() {
     expected["device_count"] = json!(0);
     assert_eq!(found.json(), expected);
     let again = api.send("POST", "/api/v1/sites", &[JSON], body).await;
-    again.is_problem(409, "conflict");
-    // What was read can be sent back, changed or not.
+    again.assert_problem(409, "conflict");
+    // A response body is valid as a request body.
     let read = found.json().to_string();
     let same = api.send("PUT", "/api/v1/sites/hq", &[JSON], &read).await;
     assert_eq!((same.status, same.header("etag")), (200, "\"1\""));
@@ -46,7 +46,7 @@ async fn a_resource_is_made_read_changed_and_deleted() {
     let late = api
         .send("PATCH", "/api/v1/sites/hq", &[MERGE, tag], patch)
         .await;
-    late.is_problem(412, "precondition-failed");
+    late.assert_problem(412, "precondition-failed");
     assert_eq!(late.header("etag"), "\"2\"");
     let unchanged = [("if-none-match", "\"2\"")];
     let unchanged = api.send("GET", "/api/v1/sites/hq", &unchanged, "").await;
@@ -58,12 +58,12 @@ async fn a_resource_is_made_read_changed_and_deleted() {
     let gone = api.send("DELETE", "/api/v1/sites/hq", &[], "").await;
     assert_eq!(gone.status, 204);
     for path in ["/api/v1/sites/hq", "/api/v1/sites/hq/revisions"] {
-        api.get(path).await.is_problem(404, "not-found");
+        api.get(path).await.assert_problem(404, "not-found");
     }
 }
 
 #[tokio::test]
-async fn a_site_knows_its_devices_unless_their_owners_are_silent() {
+async fn site_device_count_is_omitted_while_shards_are_unavailable() {
     let api = Api::new().await;
     for (id, site) in [("a", "hq"), ("b", "hq"), ("c", "plant")] {
         let said = json!({ "site": site }).to_string();
@@ -119,11 +119,11 @@ async fn a_dry_run_answers_as_the_change_would_and_changes_nothing() {
     let tried = api.send("PUT", &trial, &[JSON], good).await;
     assert_eq!(tried.status, 201);
     assert_eq!(tried.json()["spec"]["description"], "x");
-    api.get(path).await.is_problem(404, "not-found");
+    api.get(path).await.assert_problem(404, "not-found");
     let bad = r#"{"spec":{"query":"site:"}}"#;
     let refused = api.send("PUT", &trial, &[JSON], bad).await;
     assert_eq!(
-        refused.is_problem(400, "invalid-request")["errors"][0]["pointer"],
+        refused.assert_problem(400, "invalid-request")["errors"][0]["pointer"],
         "#/spec/query"
     );
     api.send("PUT", path, &[JSON], good).await;
@@ -133,11 +133,11 @@ async fn a_dry_run_answers_as_the_change_would_and_changes_nothing() {
     let other = api
         .send("DELETE", &format!("{path}?dryrun=true"), &[], "")
         .await;
-    other.is_problem(400, "invalid-request");
+    other.assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]
-async fn a_refusal_says_what_is_wrong_and_who_needs_it() {
+async fn errors_name_the_invalid_field_and_dependents() {
     let api = Api::new().await;
     let policy = r#"{"spec":{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}}"#;
     let put = async |path: &str, body: &str| api.send("PUT", path, &[JSON], body).await;
@@ -145,7 +145,7 @@ async fn a_refusal_says_what_is_wrong_and_who_needs_it() {
     let role = r#"{"spec":{"policy":"shop"}}"#;
     assert_eq!(put("/api/v1/roles/till", role).await.status, 201);
     let needed = api.send("DELETE", "/api/v1/policies/shop", &[], "").await;
-    let problem = needed.is_problem(409, "conflict");
+    let problem = needed.assert_problem(409, "conflict");
     assert_eq!(
         problem["detail"],
         "policy `shop` is in use by role `till`. Change or remove these first, or force the deletion with \
@@ -168,48 +168,48 @@ async fn a_refusal_says_what_is_wrong_and_who_needs_it() {
         ("/api/v1/sites/x", r#"{"kind":"role","spec":{}}"#, "#/kind"),
         ("/api/v1/sites/a%20b", r#"{"spec":{}}"#, "path"),
     ] {
-        let problem = put(path, body).await.is_problem(400, "invalid-request");
+        let problem = put(path, body).await.assert_problem(400, "invalid-request");
         assert_eq!(problem["errors"][0]["pointer"], pointer, "{path} {body}");
     }
     let nameless = api
         .send("POST", "/api/v1/sites", &[JSON], r#"{"spec":{}}"#)
         .await;
-    nameless.is_problem(400, "invalid-request");
+    nameless.assert_problem(400, "invalid-request");
     api.send("DELETE", "/api/v1/roles/x", &[], "")
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
     api.node.log.set_full(true);
     put("/api/v1/sites/x", r#"{"spec":{}}"#)
         .await
-        .is_problem(503, "storage-full");
+        .assert_problem(503, "storage-full");
 }
 
 #[tokio::test]
-async fn only_programs_of_this_machine_are_let_in() {
+async fn plaintext_catalog_access_is_local_only() {
     let (_stop, stopped) = watch::channel(false);
     let node = TestNode::new().await;
-    let router = open(&node, &Limits::default(), stopped);
+    let router = unauthenticated_router(&node, &Limits::default(), stopped);
     let ask = async |ip: Ipv4Addr, host: &str| {
-        let router = router.clone().layer(Extension(Origin(ip.into())));
+        let router = router.clone().layer(Extension(ClientAddress(ip.into())));
         call(&router, "GET", "/api/v1/sites", &[("host", host)], "").await
     };
     assert_eq!(ask(Ipv4Addr::LOCALHOST, "localhost:8080").await.status, 200);
     let far = ask(Ipv4Addr::new(192, 0, 2, 7), "localhost:8080").await;
-    far.is_problem(403, "forbidden");
+    far.assert_problem(403, "forbidden");
     let rebound = ask(Ipv4Addr::LOCALHOST, "rebound.example").await;
-    rebound.is_problem(403, "forbidden");
-    let here = Extension(Origin(Ipv4Addr::LOCALHOST.into()));
+    rebound.assert_problem(403, "forbidden");
+    let here = Extension(ClientAddress(Ipv4Addr::LOCALHOST.into()));
     let brought = [("x-forwarded-for", "192.0.2.7")];
     let brought = call(&router.layer(here), "GET", "/api/v1/sites", &brought, "").await;
-    brought.is_problem(403, "forbidden");
+    brought.assert_problem(403, "forbidden");
 }
 
-/// The description of a spec and the check of it are two texts.
+/// The OpenAPI schema of a spec and its validation are maintained separately.
 #[tokio::test]
-async fn each_member_that_is_described_is_known_and_no_other() {
+async fn openapi_spec_fields_match_validation() {
     let api = Api::new().await;
     let document = api.get("/api/openapi.json").await.json();
-    for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {
+    for kind in Kind::ALL.into_iter().filter(|kind| kind.is_user_writable()) {
         let words = kind.singular().split('-');
         let capital: String = words
             .map(|word| word[..1].to_uppercase() + &word[1..])

@@ -1,4 +1,4 @@
-//! Certificates over the API: known, listed, counted, and refused with all that they opened.
+//! Tests of the certificate endpoints: register, list, count and revoke.
 
 use serde_json::{Value, json};
 use umbel_core::certificates::Month;
@@ -35,7 +35,7 @@ async fn latest(api: &Api) -> Value {
 }
 
 #[tokio::test]
-async fn certificates_are_listed_in_pages_by_what_they_are() {
+async fn certificates_are_paginated_and_filtered() {
     let api = Api::new().await;
     let mut all = Vec::new();
     for device in ["lamp", "door", "lamp"] {
@@ -47,7 +47,7 @@ async fn certificates_are_listed_in_pages_by_what_they_are() {
     let mut page = api.get(&format!("{ALL}?limit=2")).await.json();
     assert_eq!(page["items"].as_array().map(Vec::len), Some(2));
     assert_eq!(page["items"][0]["device"], device);
-    assert!(page["items"][0].get("pem").is_none(), "lists are short");
+    assert!(page["items"][0].get("pem").is_none(), "lists omit the PEM");
     let next = page["next"].take();
     let rest = api
         .get(&format!(
@@ -77,7 +77,7 @@ async fn certificates_are_listed_in_pages_by_what_they_are() {
         "by=x",
     ] {
         let refused = api.get(&format!("{ALL}?{query}")).await;
-        refused.is_problem(400, "invalid-request");
+        refused.assert_problem(400, "invalid-request");
     }
     let shown = api.get(&one(&id)).await.json();
     assert_eq!(
@@ -96,12 +96,12 @@ async fn certificates_are_listed_in_pages_by_what_they_are() {
     let ends = api.get(&format!("{ALL}/expiry")).await.json();
     assert_eq!(
         ends,
-        json!({ "months": { Month::of(expiry).to_string(): 3 } })
+        json!({ "months": { Month::containing(expiry).to_string(): 3 } })
     );
 }
 
 #[tokio::test]
-async fn who_revokes_is_told_who_was_thrown_out_and_the_log_knows_it() {
+async fn revocation_reports_disconnected_clients_and_is_audited() {
     let api = Api::new().await;
     let (id, _) = add(&api, "lamp").await;
     api.node.connect_as("lamp", &id).await;
@@ -120,7 +120,7 @@ async fn who_revokes_is_told_who_was_thrown_out_and_the_log_knows_it() {
     assert_eq!(entry["after"]["disconnected"], json!(["lamp"]));
     let activate = format!("{}/activate", one(&id));
     let refused = api.send("POST", &activate, &[JSON], "{}").await;
-    let problem = refused.is_problem(409, "conflict");
+    let problem = refused.assert_problem(409, "conflict");
     assert_eq!(
         problem["detail"],
         "a certificate that is revoked cannot become active"
@@ -130,11 +130,11 @@ async fn who_revokes_is_told_who_was_thrown_out_and_the_log_knows_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_device_is_revoked_with_all_it_has_or_until_a_time() {
+async fn device_revocation_covers_all_certificates_or_a_period() {
     let api = Api::new().await;
     let revoke = "/api/v1/devices/lamp/certificates/revoke";
     let refused = api.send("POST", revoke, &[JSON], "{}").await;
-    refused.is_problem(404, "not-found");
+    refused.assert_problem(404, "not-found");
     add(&api, "lamp").await;
     add(&api, "lamp").await;
     let answer = api.send("POST", revoke, &[JSON], "{}").await;
@@ -148,7 +148,7 @@ async fn a_device_is_revoked_with_all_it_has_or_until_a_time() {
         &[JSON],
         r#"{"until":"2020-01-01T00:00:00Z"}"#,
     );
-    past.await.is_problem(400, "invalid-request");
+    past.await.assert_problem(400, "invalid-request");
     let until = api.send(
         "POST",
         revoke,
@@ -162,7 +162,7 @@ async fn a_device_is_revoked_with_all_it_has_or_until_a_time() {
 }
 
 #[tokio::test]
-async fn what_is_no_certificate_is_refused_by_name() {
+async fn invalid_certificate_error_names_the_field() {
     let api = Api::new().await;
     for (body, pointer) in [
         (r#"{"pem":"x"}"#, "#/pem"),
@@ -171,22 +171,22 @@ async fn what_is_no_certificate_is_refused_by_name() {
     ] {
         let body = body.replace("PEM", &json!(api.node.certificate("lamp")).to_string());
         let refused = api.send("POST", ALL, &[JSON], &body).await;
-        let problem = refused.is_problem(400, "invalid-request");
+        let problem = refused.assert_problem(400, "invalid-request");
         assert_eq!(problem["errors"][0]["pointer"], pointer);
     }
     let refused = api.get(&format!("{ALL}/abc")).await;
-    refused.is_problem(400, "invalid-request");
+    refused.assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]
-async fn a_policy_stays_as_long_as_a_certificate_has_it() {
+async fn attached_policy_cannot_be_deleted() {
     let api = Api::new().await;
     let (id, _) = add(&api, "lamp").await;
     let policy = "/api/v1/policies/lamps";
     let open = r#"{"spec":{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}}"#;
     let attach = format!("{}/policies/lamps", one(&id));
     let early = api.send("PUT", &attach, &[], "").await;
-    let problem = early.is_problem(404, "not-found");
+    let problem = early.assert_problem(404, "not-found");
     assert!(problem["detail"].to_string().contains("lamps"), "{problem}");
     assert_eq!(api.send("PUT", policy, &[JSON], open).await.status, 201);
     for _ in 0..2 {
@@ -212,7 +212,7 @@ async fn a_policy_stays_as_long_as_a_certificate_has_it() {
     assert_eq!(holders().await, Some(1));
     for path in [policy, &format!("{policy}?dry_run=true")] {
         let held = api.send("DELETE", path, &[], "").await;
-        let problem = held.is_problem(409, "conflict");
+        let problem = held.assert_problem(409, "conflict");
         assert!(problem["detail"].to_string().contains(&id));
     }
     let detached = api.send("DELETE", &attach, &[], "").await;
@@ -220,7 +220,7 @@ async fn a_policy_stays_as_long_as_a_certificate_has_it() {
     assert_eq!(holders().await, Some(0));
     let tag = api.get(policy).await.header("etag").to_owned();
     let other = api.send("DELETE", policy, &[("if-match", "\"1\"")], "");
-    other.await.is_problem(412, "precondition-failed");
+    other.await.assert_problem(412, "precondition-failed");
     let gone = api.send("DELETE", policy, &[("if-match", &tag)], "").await;
     assert_eq!(gone.status, 204, "{gone:?}");
 }

@@ -29,7 +29,7 @@ async fn clients_are_listed_in_pages() {
 }
 
 #[tokio::test]
-async fn a_list_of_clients_names_shards_that_nobody_could_read() {
+async fn client_list_reports_unavailable_shards() {
     let api = Api::new().await;
     api.node.connect("a").await;
     let whole = api.get("/api/v1/clients").await.json();
@@ -40,7 +40,7 @@ async fn a_list_of_clients_names_shards_that_nobody_could_read() {
 }
 
 #[tokio::test]
-async fn a_client_is_shown_whatever_its_id_holds() {
+async fn client_id_may_contain_special_characters() {
     let api = Api::new().await;
     api.node.connect("b/ü").await;
     let client = api.get("/api/v1/clients/b%2F%C3%BC").await;
@@ -51,14 +51,14 @@ async fn a_client_is_shown_whatever_its_id_holds() {
     );
     api.get("/api/v1/clients/nobody")
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
     api.get("/api/v1/clients/a%00b")
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
 }
 
 #[tokio::test]
-async fn a_kick_ends_the_connection_as_asked() {
+async fn disconnect_applies_its_options() {
     let api = Api::new().await;
     let mut wills = api.node.subscribe("watcher", &["wills/#"]).await;
     let (a, b) = (api.node.connect("a").await, api.node.connect("b").await);
@@ -78,11 +78,11 @@ async fn a_kick_ends_the_connection_as_asked() {
     assert!(api.node.has_session("a") && !api.node.has_session("b"));
     api.send("DELETE", "/api/v1/clients/b", &[], "")
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
     let bad = "/api/v1/clients/b?prevent_will=maybe";
     api.send("DELETE", bad, &[], "")
         .await
-        .is_problem(400, "invalid-request");
+        .assert_problem(400, "invalid-request");
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,7 +121,7 @@ async fn quarantined_devices_are_listed_and_released() {
     );
     api.send("DELETE", "/api/v1/quarantine/sick", &[], "")
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
 }
 
 #[tokio::test]
@@ -152,7 +152,7 @@ async fn readiness_names_the_check_that_fails() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_is_alive_and_not_ready() {
+async fn stopping_node_is_live_but_not_ready() {
     let api = Api::new().await;
     api.stop.send_replace(true);
     assert_eq!(api.get("/livez").await.status, 200);

@@ -2,12 +2,12 @@
 
 use futures_util::TryStreamExt as _;
 use umbel_core::ids::NodeId;
-use umbel_services::cluster::Denied;
+use umbel_services::cluster::OperatorError;
 
-use crate::support::{Api, JSON, raw};
+use crate::support::{Api, JSON, call_streaming};
 
 #[tokio::test]
-async fn what_is_in_trouble_comes_first() {
+async fn unhealthy_nodes_and_shards_are_listed_first() {
     let api = Api::new().await;
     // Node 2 is down, node 3 is connected but silent, and shard 2 has no replica.
     let me = api.node.cluster.map.lock().nodes[&NodeId(1)].clone();
@@ -35,7 +35,7 @@ async fn what_is_in_trouble_comes_first() {
 }
 
 #[tokio::test]
-async fn operators_change_the_cluster_with_json_and_nothing_else() {
+async fn cluster_changes_require_json() {
     let api = Api::new().await;
     for (path, body, status, asked) in [
         ("nodes/2/drain", "{}", 204, "draining 2 true"),
@@ -50,7 +50,7 @@ async fn operators_change_the_cluster_with_json_and_nothing_else() {
         ("replace-after", "{\"seconds\":null}", 204, "replace None"),
     ] {
         let path = format!("/api/v1/cluster/{path}");
-        // What a form of a foreign page could send.
+        // A cross-site form could send this content type.
         let foreign = [("content-type", "text/plain")];
         assert_eq!(api.send("POST", &path, &foreign, body).await.status, 415);
         let answer = api.send("POST", &path, &[JSON], body).await;
@@ -78,29 +78,37 @@ async fn operators_change_the_cluster_with_json_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_cannot_decide_says_so_and_when_to_ask_again() {
+async fn cluster_errors_map_to_status_and_retry_after() {
     let api = Api::new().await;
     for (denied, status, slug) in [
-        (Denied::NoQuorum("2 of 3".to_owned()), 503, "no-quorum"),
         (
-            Denied::Conflict("it owns shards".to_owned()),
+            OperatorError::NoQuorum("2 of 3".to_owned()),
+            503,
+            "no-quorum",
+        ),
+        (
+            OperatorError::Conflict("it owns shards".to_owned()),
             409,
             "conflict",
         ),
-        (Denied::NotFound("no node 9".to_owned()), 404, "not-found"),
+        (
+            OperatorError::NotFound("no node 9".to_owned()),
+            404,
+            "not-found",
+        ),
     ] {
         *api.node.cluster.denied.lock() = Some(denied);
         let path = "/api/v1/cluster/nodes/9/remove";
         let answer = api.send("POST", path, &[JSON], "{}").await;
-        answer.is_problem(status, slug);
+        answer.assert_problem(status, slug);
         assert_eq!(answer.headers.contains_key("retry-after"), status == 503);
     }
 }
 
 #[tokio::test]
-async fn a_backup_comes_part_by_part() {
+async fn backup_is_streamed() {
     let api = Api::new().await;
-    let answer = raw(&api.router, "GET", "/api/v1/cluster/backup", &[], "").await;
+    let answer = call_streaming(&api.router, "GET", "/api/v1/cluster/backup", &[], "").await;
     assert_eq!(answer.status(), 200);
     assert_eq!(answer.headers()["content-type"], "application/octet-stream");
     let parts: Vec<_> = answer

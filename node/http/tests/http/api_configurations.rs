@@ -12,61 +12,61 @@ async fn define(api: &Api, versions: Value) {
     assert!(made.status < 300, "{made:?}");
 }
 
-/// What a device is told that has this version.
-async fn ask(api: &Api, has: &str) -> Option<Value> {
+/// Polls as a device that runs version `has`. Returns `None` on 304.
+async fn poll_config(api: &Api, has: &str) -> Option<Value> {
     let answer = api.get(&format!("{CONFIG}?version={has}")).await;
     assert!([200, 304].contains(&answer.status), "{answer:?}");
     (answer.status == 200).then(|| answer.json())
 }
 
 #[tokio::test]
-async fn a_device_that_polls_gets_what_is_new_once() {
+async fn polling_returns_each_new_version_once() {
     let api = Api::new().await;
     api.node.add_device("d", r#"{"type":"camera"}"#).await;
-    api.get(CONFIG).await.is_problem(404, "not-found");
+    api.get(CONFIG).await.assert_problem(404, "not-found");
     define(&api, json!({"v2.9": {"a": {"b": 1}}})).await;
     let first = api.get(CONFIG).await.json();
     assert_eq!(first["config_version"], "v2.9");
     assert_eq!(first["a"], json!({"b": 1}));
     assert_eq!(first["updated_at"], "2026-11-20T17:14:33Z");
-    assert_eq!(ask(&api, "v2.9").await, None);
+    assert_eq!(poll_config(&api, "v2.9").await, None);
     define(&api, json!({"v2.9": {"a": {"b": 1}}, "v2.10": {"c": 2}})).await;
-    let next = ask(&api, "v2.9").await.expect("something new");
+    let next = poll_config(&api, "v2.9").await.expect("a new version");
     assert_eq!(
         (&next["config_version"], &next["a"]),
         (&json!("v2.10"), &Value::Null)
     );
-    assert_eq!(ask(&api, "v2.10").await, None);
+    assert_eq!(poll_config(&api, "v2.10").await, None);
     let back = r#"{"spec":{"active":"v2.9"}}"#;
     let path = "/api/v1/configurations/cameras";
     assert_eq!(api.send("PATCH", path, &[MERGE], back).await.status, 200);
-    let back = ask(&api, "v2.10").await.expect("a rollback");
+    let back = poll_config(&api, "v2.10").await.expect("a rollback");
     assert_eq!(back["config_version"], "v2.9");
     let shadow = api.get("/api/v1/devices/d/shadows/config").await.json();
     assert_eq!(
         shadow["reported"],
         json!({"version": "v2.10"}),
-        "what it said"
+        "the polled version is reported"
     );
     assert_eq!(shadow["desired"], json!({"version": "v2.9", "a": {"b": 1}}));
 }
 
 #[tokio::test]
-async fn a_version_with_a_mark_is_sent_back_as_it_is() {
+async fn suffixed_version_round_trips() {
     let api = Api::new().await;
     api.node.add_device("d", r#"{"type":"camera"}"#).await;
     define(&api, json!({"v1.0": {"a": 1}})).await;
-    assert_eq!(ask(&api, "v1.0").await, None);
+    assert_eq!(poll_config(&api, "v1.0").await, None);
     let own = r#"{"attributes":{"config-patch":"{\"a\":3}"}}"#;
     api.send("PATCH", "/api/v1/devices/d", &[MERGE], own).await;
-    let next = ask(&api, "v1.0").await.expect("another content");
+    let next = poll_config(&api, "v1.0").await.expect("changed content");
     let label = next["config_version"].as_str().expect("a label");
     assert!(label.starts_with("v1.0+"), "{label}");
-    assert_eq!(ask(&api, label).await, None);
+    assert_eq!(poll_config(&api, label).await, None);
 }
 
 #[tokio::test]
-async fn who_says_what_is_told_to_those_who_ask() {
+async fn field_origins_are_returned_on_request() {
     let api = Api::new().await;
     let own = r#"{"type":"camera","attributes":{"config-patch":"{\"b\":3}"}}"#;
     api.node.add_device("d", own).await;
@@ -78,11 +78,11 @@ async fn who_says_what_is_told_to_those_who_ask() {
     );
     assert_eq!((&told["b"], &told["reported"]), (&json!(3), &json!({})));
     let odd = api.get(&format!("{CONFIG}?revision=v1.0")).await;
-    odd.is_problem(400, "invalid-request");
+    odd.assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]
-async fn what_somebody_else_wrote_into_the_shadow_is_told_as_it_is() {
+async fn externally_written_shadow_is_returned_unchanged() {
     let api = Api::new().await;
     api.node.add_device("d", r#"{"type":"camera"}"#).await;
     let theirs = r#"{"desired":{"interval":5}}"#;

@@ -2,7 +2,7 @@ use serde_json::json;
 
 use crate::support::{Api, JSON};
 
-/// Three devices at two sites, and one nowhere.
+/// Creates three devices at two sites and one without a site.
 async fn fleet() -> Api {
     let api = Api::new().await;
     for (id, patch) in [
@@ -24,12 +24,12 @@ async fn devices_are_counted_by_query_and_filters() {
         assert_eq!(answer.json(), json!({ "count": count }), "{query}");
     }
     let wrong = api.get("/api/v1/devices/count?q=sit:hq").await;
-    let wrong = wrong.is_problem(400, "invalid-request");
+    let wrong = wrong.assert_problem(400, "invalid-request");
     assert_eq!(wrong["errors"][0]["pointer"], "query:q");
 }
 
 #[tokio::test]
-async fn values_are_counted_those_first_that_most_have() {
+async fn value_counts_are_sorted_by_frequency() {
     let api = fleet().await;
     let counts = async |query: &str| api.get(&format!("/api/v1/devices/counts?{query}")).await;
     let all = counts("by=site").await.json();
@@ -41,13 +41,13 @@ async fn values_are_counted_those_first_that_most_have() {
     let expected = json!({ "by": "site", "items": items, "others": 1, "without": 1, "count": 3 });
     assert_eq!(one, expected);
     for by in ["by=id", "by=sit", "by=tags"] {
-        let wrong = counts(by).await.is_problem(400, "invalid-request");
+        let wrong = counts(by).await.assert_problem(400, "invalid-request");
         assert_eq!(wrong["errors"][0]["pointer"], "query:by", "{by}");
     }
 }
 
 #[tokio::test]
-async fn what_could_not_be_counted_is_named() {
+async fn counts_report_unavailable_shards() {
     let api = fleet().await;
     api.node.lose_shard(3);
     for path in ["count?q=*", "counts?by=site"] {
@@ -55,7 +55,7 @@ async fn what_could_not_be_counted_is_named() {
         assert_eq!(answer["missing_shards"], json!([3]), "{path}");
     }
     let unknown = api.get("/api/v1/devices/count?q=site:nowhere").await;
-    unknown.is_problem(503, "no-quorum");
+    unknown.assert_problem(503, "no-quorum");
 }
 
 #[tokio::test]
@@ -63,7 +63,7 @@ async fn a_device_may_be_called_count() {
     let api = fleet().await;
     for name in ["count", "counts"] {
         let path = format!("/api/v1/devices/{name}");
-        api.get(&path).await.is_problem(404, "not-found");
+        api.get(&path).await.assert_problem(404, "not-found");
         let made = api.send("PUT", &path, &[JSON], r#"{"type":"desk"}"#).await;
         assert_eq!(made.status, 201, "{made:?}");
         assert_eq!(api.get(&path).await.json()["id"], name);

@@ -36,7 +36,7 @@ async fn a_refused_deletion_lists_the_dependents_and_force_overrides_it() {
         for query in ["", "?dry_run=true", "?force=false"] {
             let refused = api.send("DELETE", &format!("{path}{query}"), &[], "").await;
             assert_eq!(
-                refused.is_problem(409, "conflict")["dependents"],
+                refused.assert_problem(409, "conflict")["dependents"],
                 dependents
             );
         }
@@ -71,7 +71,7 @@ async fn the_members_of_a_group_are_dependents_if_it_gives_them_policies() {
         let path = format!("/api/v1/groups/{group}");
         let refused = api.send("DELETE", &path, &[], "").await;
         assert_eq!(
-            refused.is_problem(409, "conflict")["dependents"],
+            refused.assert_problem(409, "conflict")["dependents"],
             json!([{"kind": "device", "name": "cam"}])
         );
         let forced = api

@@ -70,7 +70,7 @@ async fn pages_follow_each_other_by_cursor_and_link() {
         link,
         format!("</api/v1/devices?type=camera&limit=1&cursor={cursor}>; rel=\"next\"")
     );
-    // What happens between two pages does not shift them.
+    // An insert between two requests does not shift the pages.
     api.node.add_device("aa", r#"{"type":"camera"}"#).await;
     let uri = link
         .split(['<', '>'])
@@ -85,7 +85,7 @@ async fn pages_follow_each_other_by_cursor_and_link() {
 }
 
 #[tokio::test]
-async fn a_query_that_makes_no_sense_is_refused_with_its_place() {
+async fn invalid_query_error_names_the_parameter() {
     let api = fleet().await;
     for (query, pointer) in [
         ("limit=0", "query:limit"),
@@ -108,18 +108,18 @@ async fn a_query_that_makes_no_sense_is_refused_with_its_place() {
         (&"id=a&".repeat(101), "query:id"),
     ] {
         let answer = api.get(&format!("/api/v1/devices?{query}")).await;
-        let body = answer.is_problem(400, "invalid-request");
+        let body = answer.assert_problem(400, "invalid-request");
         assert_eq!(body["errors"][0]["pointer"], pointer, "{query}");
         assert!(body["errors"][0]["code"].is_string());
     }
     let many = "tag=a=b&".repeat(17);
     api.get(&format!("/api/v1/devices?{many}"))
         .await
-        .is_problem(400, "invalid-request");
+        .assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]
-async fn a_mistake_in_a_query_is_named_by_its_column() {
+async fn query_syntax_error_reports_the_column() {
     let api = fleet().await;
     for (query, detail) in [
         (
@@ -132,7 +132,7 @@ async fn a_mistake_in_a_query_is_named_by_its_column() {
         ),
     ] {
         let answer = api.get(&format!("/api/v1/devices?q={query}")).await;
-        let body = answer.is_problem(400, "invalid-request");
+        let body = answer.assert_problem(400, "invalid-request");
         assert_eq!(body["errors"][0]["pointer"], "query:q");
         assert_eq!(body["errors"][0]["detail"], detail);
     }
@@ -156,14 +156,14 @@ async fn a_device_is_shown_with_its_revision_as_entity_tag() {
 }
 
 #[tokio::test]
-async fn an_unknown_device_is_404_and_a_name_that_cannot_be_is_400() {
+async fn unknown_device_is_404_and_invalid_id_is_400() {
     let api = fleet().await;
     api.get("/api/v1/devices/nobody")
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
     for bad in ["a%2Fb", "a%20b", "%FF", &"x".repeat(129)] {
         let answer = api.get(&format!("/api/v1/devices/{bad}")).await;
-        answer.is_problem(400, "invalid-request");
+        answer.assert_problem(400, "invalid-request");
     }
 }
 
@@ -177,12 +177,12 @@ async fn a_device_is_created_once_with_if_none_match() {
     assert_eq!(created.header("etag"), "\"1\"");
     assert_eq!(created.json()["type"], "camera");
     let again = api.send("PUT", "/api/v1/devices/new", &once, body).await;
-    again.is_problem(412, "precondition-failed");
+    again.assert_problem(412, "precondition-failed");
     assert_eq!(again.header("etag"), "\"1\"");
 }
 
 #[tokio::test]
-async fn put_replaces_what_is_said_of_a_device() {
+async fn put_replaces_device_attributes() {
     let api = fleet().await;
     let body = r#"{"site":"roof","tags":{"new":"1"}}"#;
     let answer = api
@@ -203,7 +203,7 @@ async fn put_replaces_what_is_said_of_a_device() {
 }
 
 #[tokio::test]
-async fn put_lists_a_device_that_came_by_itself() {
+async fn put_marks_an_auto_created_device_as_listed() {
     let api = Api::new().await;
     api.node.connect("a").await;
     let before = api.get("/api/v1/devices/a").await;
@@ -229,7 +229,7 @@ async fn put_with_if_match_creates_nothing() {
     let answer = api
         .send("PUT", "/api/v1/devices/x", &[JSON, ("if-match", "*")], "{}")
         .await;
-    answer.is_problem(412, "precondition-failed");
+    answer.assert_problem(412, "precondition-failed");
     assert!(ids(&api, "").await.is_empty());
 }
 
@@ -254,7 +254,7 @@ async fn a_patch_at_an_old_revision_is_412_and_changes_nothing() {
     let answer = api
         .send("PATCH", "/api/v1/devices/a", &stale, r#"{"type":"x"}"#)
         .await;
-    answer.is_problem(412, "precondition-failed");
+    answer.assert_problem(412, "precondition-failed");
     assert_eq!(api.get("/api/v1/devices/a").await.json()["type"], "camera");
     let current = [MERGE, ("if-match", "\"9\", \"1\"")];
     let answer = api
@@ -263,22 +263,22 @@ async fn a_patch_at_an_old_revision_is_412_and_changes_nothing() {
     assert_eq!(answer.status, 200);
     let bad = [MERGE, ("if-match", "1")];
     let answer = api.send("PATCH", "/api/v1/devices/a", &bad, "{}").await;
-    let body = answer.is_problem(400, "invalid-request");
+    let body = answer.assert_problem(400, "invalid-request");
     assert_eq!(body["errors"][0]["pointer"], "header:if-match");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_conditional_patch_that_is_overtaken_is_412() {
+async fn conditional_patch_that_loses_a_race_is_412() {
     let api = fleet().await;
     let rival = api.send("PATCH", "/api/v1/devices/a", &[MERGE], r#"{"site":"y"}"#);
     let headers = [MERGE, ("if-match", "\"1\"")];
     let request = api.send("PATCH", "/api/v1/devices/a", &headers, r#"{"type":"x"}"#);
     let answer = api.node.race(rival, request).await;
-    answer.is_problem(412, "precondition-failed");
+    answer.assert_problem(412, "precondition-failed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unconditional_put_that_is_overtaken_begins_anew() {
+async fn unconditional_put_that_loses_a_race_is_retried() {
     let api = fleet().await;
     let rival = api.send("PATCH", "/api/v1/devices/a", &[MERGE], r#"{"site":"y"}"#);
     let request = api.send("PUT", "/api/v1/devices/a", &[JSON], r#"{"type":"x"}"#);
@@ -288,16 +288,16 @@ async fn an_unconditional_put_that_is_overtaken_begins_anew() {
 }
 
 #[tokio::test]
-async fn a_patch_of_nobody_is_404() {
+async fn patch_of_an_unknown_device_is_404() {
     let api = fleet().await;
     let answer = api
         .send("PATCH", "/api/v1/devices/nobody", &[MERGE], "{}")
         .await;
-    answer.is_problem(404, "not-found");
+    answer.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
-async fn bodies_that_are_not_what_they_should_be_are_refused() {
+async fn invalid_bodies_are_rejected() {
     let api = fleet().await;
     for (method, headers, body, status, slug) in [
         (
@@ -344,31 +344,31 @@ async fn bodies_that_are_not_what_they_should_be_are_refused() {
         ),
     ] {
         let answer = api.send(method, "/api/v1/devices/a", &headers, body).await;
-        answer.is_problem(status, slug);
+        answer.assert_problem(status, slug);
     }
     let deep = format!("{}{}", "[".repeat(200), "]".repeat(200));
     let answer = api.send("PUT", "/api/v1/devices/a", &[JSON], &deep).await;
-    let body = answer.is_problem(400, "invalid-request");
+    let body = answer.assert_problem(400, "invalid-request");
     assert_eq!(body["errors"][0]["code"], "too-deep");
 }
 
 #[tokio::test]
-async fn a_device_is_deleted_at_the_revision_asked_for() {
+async fn device_delete_honors_if_match() {
     let api = fleet().await;
     let answer = api
         .send("DELETE", "/api/v1/devices/a", &[("if-match", "\"2\"")], "")
         .await;
-    answer.is_problem(412, "precondition-failed");
+    answer.assert_problem(412, "precondition-failed");
     let answer = api
         .send("DELETE", "/api/v1/devices/a", &[("if-match", "\"1\"")], "")
         .await;
     assert_eq!((answer.status, answer.body.len()), (204, 0));
     let answer = api.send("DELETE", "/api/v1/devices/a", &[], "").await;
-    answer.is_problem(404, "not-found");
+    answer.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
-async fn a_device_whose_attributes_are_known_is_304() {
+async fn unchanged_device_is_304() {
     let api = fleet().await;
     let uri = "/api/v1/devices/a";
     let tag = api.get(uri).await.header("etag").to_owned();
@@ -382,7 +382,7 @@ async fn a_device_whose_attributes_are_known_is_304() {
 }
 
 #[tokio::test]
-async fn a_parameter_that_an_operation_does_not_have_is_named() {
+async fn unknown_parameter_is_named_in_the_error() {
     let api = fleet().await;
     for (method, uri) in [
         ("GET", "/api/v1/devices/a?verbose=true"),
@@ -392,7 +392,7 @@ async fn a_parameter_that_an_operation_does_not_have_is_named() {
         ("PATCH", "/api/v1/devices/a/shadows/$classic?if-match=1"),
     ] {
         let answer = api.send(method, uri, &[MERGE], "{}").await;
-        let problem = answer.is_problem(400, "invalid-request");
+        let problem = answer.assert_problem(400, "invalid-request");
         let name = uri.split(['?', '=']).nth(1).expect("a name");
         assert_eq!(problem["errors"][0]["pointer"], format!("query:{name}"));
     }
@@ -400,7 +400,7 @@ async fn a_parameter_that_an_operation_does_not_have_is_named() {
 }
 
 #[tokio::test]
-async fn a_value_that_the_registry_refuses_is_named() {
+async fn invalid_field_is_named_in_the_error() {
     let api = fleet().await;
     for (body, pointer) in [
         (r#"{"site":5}"#, "#/site"),
@@ -415,13 +415,13 @@ async fn a_value_that_the_registry_refuses_is_named() {
         ),
     ] {
         let answer = api.send("PATCH", "/api/v1/devices/a", &[MERGE], body).await;
-        let problem = answer.is_problem(400, "invalid-request");
+        let problem = answer.assert_problem(400, "invalid-request");
         assert_eq!(problem["errors"][0]["pointer"], pointer, "{body}");
     }
 }
 
 #[tokio::test]
-async fn the_shadows_of_a_device_stay_unless_they_are_to_go_too() {
+async fn device_delete_keeps_shadows_by_default() {
     let api = fleet().await;
     let shadows =
         ["$classic", "config", "wifi"].map(|name| format!("/api/v1/devices/a/shadows/{name}"));
@@ -439,14 +439,14 @@ async fn the_shadows_of_a_device_stay_unless_they_are_to_go_too() {
     let with_shadows = "/api/v1/devices/a?shadows=true";
     assert_eq!(api.send("DELETE", with_shadows, &[], "").await.status, 204);
     for uri in &shadows {
-        api.get(uri).await.is_problem(404, "not-found");
+        api.get(uri).await.assert_problem(404, "not-found");
     }
     let again = api.send("DELETE", with_shadows, &[], "").await;
-    again.is_problem(404, "not-found");
+    again.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
-async fn a_device_may_be_called_like_the_route_that_registers_devices() {
+async fn a_device_may_be_named_register() {
     let api = Api::new().await;
     let path = "/api/v1/devices/register";
     let made = api.send("PUT", path, &[JSON], r#"{"type":"desk"}"#).await;
@@ -457,6 +457,6 @@ async fn a_device_may_be_called_like_the_route_that_registers_devices() {
         .await;
     assert_eq!(
         nobody.status, 400,
-        "whoever has no certificate brings a request: {nobody:?}"
+        "a caller without a certificate must send a CSR: {nobody:?}"
     );
 }

@@ -7,17 +7,17 @@ use umbel_http::Limits;
 
 use crate::{
     node::{FEED_CAPACITY, NOW},
-    support::{Api, raw},
+    support::{Api, call_streaming},
 };
 
-struct Reader {
+struct SseReader {
     body: BodyDataStream,
     text: String,
 }
 
-impl Reader {
+impl SseReader {
     async fn open(api: &Api, uri: &str, headers: &[(&str, &str)]) -> Self {
-        let response = raw(&api.router, "GET", uri, headers, Body::empty()).await;
+        let response = call_streaming(&api.router, "GET", uri, headers, Body::empty()).await;
         assert_eq!(response.status(), 200);
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         let mut reader = Self {
@@ -28,7 +28,7 @@ impl Reader {
         reader
     }
 
-    /// The next event or comment, without the empty line behind it.
+    /// Returns the next event or comment, without the trailing blank line.
     async fn frame(&mut self) -> String {
         loop {
             if let Some(end) = self.text.find("\n\n") {
@@ -39,16 +39,16 @@ impl Reader {
             let next = timeout(Duration::from_secs(10), self.body.next()).await;
             let chunk = next
                 .expect("an event in time")
-                .expect("no end")
+                .expect("the stream is open")
                 .expect("a chunk");
             self.text
                 .push_str(std::str::from_utf8(&chunk).expect("UTF-8"));
         }
     }
 
-    async fn ends(mut self) {
+    async fn assert_ends(mut self) {
         let next = timeout(Duration::from_secs(10), self.body.next()).await;
-        assert!(next.expect("an end in time").is_none());
+        assert!(next.expect("the stream ends in time").is_none());
     }
 }
 
@@ -67,7 +67,7 @@ fn id_of(frame: &str) -> &str {
 #[tokio::test]
 async fn changes_arrive_as_named_events_with_ids() {
     let api = Api::new().await;
-    let mut reader = Reader::open(&api, "/api/v1/events", &[]).await;
+    let mut reader = SseReader::open(&api, "/api/v1/events", &[]).await;
     api.node.connect("a").await;
     api.node.update_shadow("b").await;
     let presence = reader.frame().await;
@@ -91,35 +91,35 @@ async fn a_reader_resumes_after_the_last_event_it_saw() {
     for client in ["a", "b", "c"] {
         api.node.update_shadow(client).await;
     }
-    let mut reader = Reader::open(&api, "/api/v1/events", &[("last-event-id", &id(0))]).await;
+    let mut reader = SseReader::open(&api, "/api/v1/events", &[("last-event-id", &id(0))]).await;
     assert_eq!(id_of(&reader.frame().await), id(1));
     assert_eq!(id_of(&reader.frame().await), id(2));
 }
 
 #[tokio::test]
-async fn a_reader_that_was_away_too_long_is_told_so_and_goes_on() {
+async fn resume_from_an_evicted_id_reports_lag_and_continues() {
     let api = Api::new().await;
     for _ in 0..FEED_CAPACITY + 5 {
         api.node.update_shadow("a").await;
     }
-    let mut reader = Reader::open(&api, "/api/v1/events", &[("last-event-id", &id(0))]).await;
+    let mut reader = SseReader::open(&api, "/api/v1/events", &[("last-event-id", &id(0))]).await;
     let lagged = reader.frame().await;
     assert!(
         lagged.contains("event: lagged")
             && lagged.contains(&format!(r#"data: {{"next":{}}}"#, id(5))),
         "{lagged}"
     );
-    // Coming back from here leads to the next event, not to another lag.
+    // Resuming from this ID yields the next event, not another `lagged`.
     assert_eq!(id_of(&lagged), id(4));
     assert_eq!(id_of(&reader.frame().await), id(5));
-    let mut foreign = Reader::open(&api, "/api/v1/events", &[("last-event-id", "x7")]).await;
+    let mut foreign = SseReader::open(&api, "/api/v1/events", &[("last-event-id", "x7")]).await;
     assert!(foreign.frame().await.contains("event: lagged"));
 }
 
 #[tokio::test]
-async fn a_slow_reader_loses_events_and_holds_nobody_up() {
+async fn slow_reader_loses_events_without_blocking() {
     let api = Api::new().await;
-    let mut reader = Reader::open(&api, "/api/v1/events", &[]).await;
+    let mut reader = SseReader::open(&api, "/api/v1/events", &[]).await;
     for _ in 0..FEED_CAPACITY * 4 {
         api.node.update_shadow("a").await;
     }
@@ -128,31 +128,31 @@ async fn a_slow_reader_loses_events_and_holds_nobody_up() {
 }
 
 #[tokio::test]
-async fn a_reader_chooses_kind_and_client() {
+async fn events_are_filtered_by_kind_and_client() {
     let api = Api::new().await;
-    let mut reader = Reader::open(&api, "/api/v1/events?kind=presence&client=b", &[]).await;
+    let mut reader = SseReader::open(&api, "/api/v1/events?kind=presence&client=b", &[]).await;
     api.node.connect("a").await;
     api.node.update_shadow("b").await;
     api.node.connect("b").await;
     assert_eq!(id_of(&reader.frame().await), id(2));
     api.get("/api/v1/events?kind=weather")
         .await
-        .is_problem(400, "invalid-request");
+        .assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]
-async fn a_silent_stream_shows_that_it_lives() {
+async fn idle_stream_sends_heartbeats() {
     let limits = Limits {
         heartbeat: Duration::from_millis(10),
         ..Limits::default()
     };
     let api = Api::with(&limits).await;
-    let mut reader = Reader::open(&api, "/api/v1/events", &[]).await;
+    let mut reader = SseReader::open(&api, "/api/v1/events", &[]).await;
     assert_eq!(reader.frame().await, ": heartbeat");
 }
 
 #[tokio::test]
-async fn streams_are_bounded_and_give_their_place_back() {
+async fn streams_are_limited_and_release_their_permit() {
     let limits = Limits {
         streams_max: 1,
         quotas: umbel_http::limits::Quotas {
@@ -162,18 +162,18 @@ async fn streams_are_bounded_and_give_their_place_back() {
         ..Limits::default()
     };
     let api = Api::with(&limits).await;
-    let reader = Reader::open(&api, "/api/v1/events", &[]).await;
+    let reader = SseReader::open(&api, "/api/v1/events", &[]).await;
     let refused = api.get("/api/v1/events").await;
-    refused.is_problem(503, "overloaded");
+    refused.assert_problem(503, "overloaded");
     assert_eq!(refused.header("retry-after"), "1");
     drop(reader);
-    Reader::open(&api, "/api/v1/events", &[]).await;
+    SseReader::open(&api, "/api/v1/events", &[]).await;
 }
 
 #[tokio::test]
 async fn streams_end_when_the_server_stops() {
     let api = Api::new().await;
-    let reader = Reader::open(&api, "/api/v1/events", &[]).await;
+    let reader = SseReader::open(&api, "/api/v1/events", &[]).await;
     api.stop.send_replace(true);
-    reader.ends().await;
+    reader.assert_ends().await;
 }

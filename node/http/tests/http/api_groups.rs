@@ -1,4 +1,4 @@
-//! Groups and types of devices, over HTTP.
+//! Tests of the device group and device type endpoints.
 
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ async fn define(api: &Api, path: &str, spec: Value) {
     assert_eq!(answer.status, 201, "{answer:?}");
 }
 
-async fn found(api: &Api, query: &str) -> Vec<String> {
+async fn search_devices(api: &Api, query: &str) -> Vec<String> {
     let page = api.get(&format!("/api/v1/devices?q={query}")).await.json();
     let items = page["items"].as_array().expect("a page").iter();
     let names = items.map(|device| device["id"].as_str().expect("an id").to_owned());
@@ -20,19 +20,19 @@ async fn found(api: &Api, query: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn devices_are_found_by_the_groups_that_they_name_or_match() {
+async fn devices_are_found_by_static_and_dynamic_groups() {
     let api = Api::new().await;
     api.node
         .add_device("cam", r#"{"type":"camera","groups":["hall"]}"#)
         .await;
     api.node.add_device("lamp", r#"{"type":"lamp"}"#).await;
     define(&api, "groups/cameras", json!({"query": "type:camera"})).await;
-    assert_eq!(found(&api, "group:hall").await, ["cam"]);
-    assert_eq!(found(&api, "group:cameras").await, ["cam"]);
-    assert_eq!(found(&api, "NOT%20group:cam*").await, ["lamp"]);
+    assert_eq!(search_devices(&api, "group:hall").await, ["cam"]);
+    assert_eq!(search_devices(&api, "group:cameras").await, ["cam"]);
+    assert_eq!(search_devices(&api, "NOT%20group:cam*").await, ["lamp"]);
     define(&api, "groups/odd", json!({"query": "thingId:1.2"})).await;
     let answer = api.get("/api/v1/devices?q=group:odd").await;
-    let body = answer.is_problem(400, "invalid-request");
+    let body = answer.assert_problem(400, "invalid-request");
     let detail = body["errors"][0]["detail"].as_str().expect("a text");
     assert!(detail.contains("`thingId`"), "{detail}");
 }
@@ -55,14 +55,14 @@ async fn groups_of_a_device_are_shown_and_replaced_as_a_whole() {
         json!(["c"])
     );
     let refused = merge(r#"{"groups":["not a name"]}"#).await;
-    let body = refused.is_problem(400, "invalid-request");
+    let body = refused.assert_problem(400, "invalid-request");
     assert_eq!(body["errors"][0]["pointer"], "#/groups");
     let replaced = api.send("PUT", path, &[JSON], r#"{"site":"y"}"#).await;
     assert_eq!(replaced.json()["groups"], json!([]));
 }
 
 #[tokio::test]
-async fn nobody_is_put_where_the_catalog_takes_no_devices() {
+async fn dynamic_groups_and_deprecated_types_cannot_be_assigned() {
     let api = Api::new().await;
     define(&api, "groups/cameras", json!({"query": "type:camera"})).await;
     define(&api, "types/old", json!({"deprecated": true})).await;
@@ -77,7 +77,7 @@ async fn nobody_is_put_where_the_catalog_takes_no_devices() {
         let path = format!("/api/v1/devices/{}", pointer.trim_start_matches("#/"));
         for (method, kind) in [("PUT", JSON), ("PATCH", MERGE)] {
             let answer = api.send(method, &path, &[kind], body).await;
-            let problem = answer.is_problem(400, "invalid-request");
+            let problem = answer.assert_problem(400, "invalid-request");
             assert_eq!(problem["errors"][0]["pointer"], pointer, "{method}");
         }
     }

@@ -6,7 +6,7 @@ use crate::support::{Api, JSON};
 const LAMP: &str = "/api/v1/devices/lamp/heartbeat";
 
 #[tokio::test]
-async fn a_heartbeat_is_acknowledged_and_its_words_are_shown() {
+async fn heartbeat_is_acknowledged_and_its_payload_is_shown() {
     let api = Api::new().await;
     api.node.add_device("lamp", "{}").await;
     let before = api.get("/api/v1/devices/lamp").await.json();
@@ -37,12 +37,12 @@ async fn a_heartbeat_is_acknowledged_and_its_words_are_shown() {
     assert_eq!(
         log["items"],
         json!([]),
-        "an entry for each would be a commit for each"
+        "auditing heartbeats would cost one commit each"
     );
 }
 
 #[tokio::test]
-async fn on_this_machine_anybody_is_any_device() {
+async fn local_caller_may_act_as_any_device() {
     let api = Api::new().await;
     assert_eq!(api.send("POST", LAMP, &[JSON], "{}").await.status, 200);
     let device = api.get("/api/v1/devices/lamp").await.json();
@@ -68,7 +68,7 @@ async fn a_heartbeat_with_too_many_values_counts_and_reports_the_loss() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_no_json_object_is_no_heartbeat() {
+async fn heartbeat_body_must_be_a_json_object() {
     let api = Api::new().await;
     api.node.add_device("lamp", "{}").await;
     for (kind, body, status) in [(JSON, "[]", 400), (("accept", "*/*"), "{}", 415)] {
@@ -80,7 +80,7 @@ async fn a_body_that_is_no_json_object_is_no_heartbeat() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_an_owner_a_device_is_told_when_to_try_again() {
+async fn unavailable_shard_owner_gives_retry_after() {
     let api = Api::new().await;
     for why in [Refused::Unavailable, Refused::NotOwner, Refused::Overloaded] {
         api.node.fail_owners(why);

@@ -6,7 +6,7 @@ const CLASSIC: &str = "/api/v1/devices/d/shadows/$classic";
 const NAMED: &str = "/api/v1/devices/d/shadows/config";
 
 #[tokio::test]
-async fn a_patch_creates_merges_and_counts() {
+async fn patch_creates_merges_and_increments_the_version() {
     let api = Api::new().await;
     let body = r#"{"desired":{"a":1,"b":{"c":2}}}"#;
     let first = api.send("PATCH", CLASSIC, &[MERGE], body).await;
@@ -32,11 +32,11 @@ async fn a_patch_creates_merges_and_counts() {
 }
 
 #[tokio::test]
-async fn the_classic_shadow_and_a_named_one_are_two() {
+async fn classic_and_named_shadows_are_independent() {
     let api = Api::new().await;
     api.send("PATCH", CLASSIC, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
-    api.get(NAMED).await.is_problem(404, "not-found");
+    api.get(NAMED).await.assert_problem(404, "not-found");
     let escaped = "/api/v1/devices/d/shadows/%24classic";
     assert_eq!(api.get(escaped).await.status, 200);
 }
@@ -56,7 +56,7 @@ async fn a_number_keeps_every_digit() {
 }
 
 #[tokio::test]
-async fn what_no_shadow_can_hold_is_named() {
+async fn invalid_shadow_error_names_the_field() {
     let api = Api::new().await;
     for (body, pointer) in [
         (r#"{"desired":5}"#, "#/desired"),
@@ -64,7 +64,7 @@ async fn what_no_shadow_can_hold_is_named() {
         (r#"{"reported":{"a":{"b":[1,null]}}}"#, "#/reported/a/b/1"),
     ] {
         let answer = api.send("PATCH", NAMED, &[MERGE], body).await;
-        let problem = answer.is_problem(400, "invalid-request");
+        let problem = answer.assert_problem(400, "invalid-request");
         assert_eq!(problem["errors"][0]["pointer"], pointer, "{body}");
     }
 }
@@ -92,7 +92,7 @@ async fn a_patch_at_another_version_is_412() {
     let body = r#"{"desired":{"a":1}}"#;
     api.send("PATCH", NAMED, &nothing, body)
         .await
-        .is_problem(412, "precondition-failed");
+        .assert_problem(412, "precondition-failed");
     api.send("PATCH", NAMED, &[MERGE], body).await;
     assert_eq!(
         api.send("PATCH", NAMED, &nothing, body)
@@ -101,7 +101,7 @@ async fn a_patch_at_another_version_is_412() {
         "\"2\""
     );
     let stale = api.send("PATCH", NAMED, &nothing, body).await;
-    stale.is_problem(412, "precondition-failed");
+    stale.assert_problem(412, "precondition-failed");
     assert_eq!(stale.header("etag"), "\"2\"");
 }
 
@@ -128,35 +128,35 @@ async fn put_creates_once_with_if_none_match_also_after_a_deletion() {
     assert_eq!(api.send("PUT", NAMED, &once, "{}").await.status, 201);
     api.send("PUT", NAMED, &once, "{}")
         .await
-        .is_problem(412, "precondition-failed");
+        .assert_problem(412, "precondition-failed");
     assert_eq!(api.send("DELETE", NAMED, &[], "").await.status, 204);
     let again = api
         .send("PUT", NAMED, &once, r#"{"desired":{"a":1}}"#)
         .await;
     assert_eq!(again.status, 201, "{again:?}");
-    // The version goes on counting over the deletion.
+    // The version keeps increasing across a deletion.
     assert_eq!(again.header("etag"), "\"3\"");
 }
 
 #[tokio::test]
-async fn a_shadow_is_deleted_at_the_version_asked_for() {
+async fn shadow_delete_honors_if_match() {
     let api = Api::new().await;
     api.send("PATCH", NAMED, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
     let stale = api
         .send("DELETE", NAMED, &[("if-match", "\"5\"")], "")
         .await;
-    stale.is_problem(412, "precondition-failed");
+    stale.assert_problem(412, "precondition-failed");
     assert_eq!(
         api.send("DELETE", NAMED, &[("if-match", "\"1\"")], "")
             .await
             .status,
         204
     );
-    api.get(NAMED).await.is_problem(404, "not-found");
+    api.get(NAMED).await.assert_problem(404, "not-found");
     api.send("DELETE", NAMED, &[], "")
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
 }
 
 #[tokio::test(start_paused = true)]
@@ -167,40 +167,46 @@ async fn a_shadow_that_changed_meanwhile_is_not_deleted() {
     let rival = api.send("PATCH", NAMED, &[MERGE], r#"{"desired":{"a":2}}"#);
     let request = api.send("DELETE", NAMED, &[("if-match", "\"1\"")], "");
     let answer = api.node.race(rival, request).await;
-    answer.is_problem(412, "precondition-failed");
+    answer.assert_problem(412, "precondition-failed");
     assert_eq!(api.get(NAMED).await.json()["desired"]["a"], 2);
 }
 
 #[tokio::test]
-async fn what_is_not_a_shadow_is_refused_in_the_services_words() {
+async fn invalid_shadow_returns_the_shadow_service_message() {
     let api = Api::new().await;
     for (body, words) in [
         (r#"{"other":{}}"#, "State contains an invalid node: 'other'"),
         (r#"{"desired":1}"#, "Desired node must be an object"),
     ] {
         let answer = api.send("PATCH", NAMED, &[MERGE], body).await;
-        assert_eq!(answer.is_problem(400, "invalid-request")["detail"], words);
+        assert_eq!(
+            answer.assert_problem(400, "invalid-request")["detail"],
+            words
+        );
         let answer = api.send("PUT", NAMED, &[JSON], body).await;
-        assert_eq!(answer.is_problem(400, "invalid-request")["detail"], words);
+        assert_eq!(
+            answer.assert_problem(400, "invalid-request")["detail"],
+            words
+        );
     }
     let large = format!(r#"{{"desired":{{"a":"{}"}}}}"#, "x".repeat(9000));
     api.send("PATCH", NAMED, &[MERGE], &large)
         .await
-        .is_problem(413, "too-large");
+        .assert_problem(413, "too-large");
     api.send("PATCH", NAMED, &[], "{}")
         .await
-        .is_problem(415, "unsupported-media-type");
+        .assert_problem(415, "unsupported-media-type");
     api.send("PATCH", "/api/v1/devices/d/shadows/a%2Fb", &[MERGE], "{}")
         .await
-        .is_problem(400, "invalid-request");
+        .assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]
-async fn a_body_cannot_smuggle_in_what_is_not_state() {
+async fn fields_other_than_state_are_rejected() {
     let api = Api::new().await;
     let body = r#"{"desired":{"a":1},"version":9}"#;
     let answer = api.send("PATCH", NAMED, &[MERGE], body).await;
-    answer.is_problem(400, "invalid-request");
+    answer.assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use umbel_http::Limits;
 use crate::support::{Api, JSON, call};
 
 #[tokio::test]
-async fn a_request_id_is_echoed_or_made() {
+async fn request_id_is_echoed_or_generated() {
     let api = Api::new().await;
     let given = api
         .send("GET", "/livez", &[("x-request-id", "req-7")], "")
@@ -28,10 +28,10 @@ async fn an_unknown_path_and_an_unknown_method_are_problems_too() {
     let api = Api::new().await;
     api.get("/api/v1/nothing")
         .await
-        .is_problem(404, "not-found");
-    api.get("/nowhere").await.is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
+    api.get("/nowhere").await.assert_problem(404, "not-found");
     let answer = api.send("POST", "/api/v1/devices", &[], "").await;
-    answer.is_problem(405, "method-not-allowed");
+    answer.assert_problem(405, "method-not-allowed");
     assert_eq!(answer.header("allow"), "GET,HEAD");
 }
 
@@ -44,11 +44,11 @@ async fn a_problem_has_a_page_that_explains_it() {
     assert!(page.body.starts_with(b"Not found"));
     api.get("/api/problems/no-such-kind")
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
 }
 
 #[tokio::test]
-async fn a_body_that_is_too_large_is_413_announced_or_not() {
+async fn oversized_body_is_413_with_or_without_content_length() {
     let limits = Limits {
         body_bytes_max: 64,
         ..Limits::default()
@@ -57,14 +57,14 @@ async fn a_body_that_is_too_large_is_413_announced_or_not() {
     let uri = "/api/v1/devices/a";
     let announced = [JSON, ("content-length", "65")];
     let answer = call(&api.router, "PUT", uri, &announced, "").await;
-    answer.is_problem(413, "too-large");
+    answer.assert_problem(413, "too-large");
     let chunks = stream::iter((0..9).map(|_| Ok::<_, std::io::Error>("12345678")));
     let answer = call(&api.router, "PUT", uri, &[JSON], Body::from_stream(chunks)).await;
-    answer.is_problem(413, "too-large");
+    answer.assert_problem(413, "too-large");
 }
 
 #[tokio::test]
-async fn a_body_that_does_not_come_is_408() {
+async fn body_timeout_is_408() {
     let limits = Limits {
         body_timeout: Duration::from_millis(10),
         ..Limits::default()
@@ -79,11 +79,11 @@ async fn a_body_that_does_not_come_is_408() {
         Body::from_stream(endless),
     )
     .await;
-    answer.is_problem(408, "request-timeout");
+    answer.assert_problem(408, "request-timeout");
 }
 
 #[tokio::test]
-async fn a_body_that_breaks_off_is_400() {
+async fn truncated_body_is_400() {
     let api = Api::new().await;
     let broken = stream::iter([Ok("{"), Err(std::io::Error::other("gone"))]);
     let answer = call(
@@ -94,7 +94,7 @@ async fn a_body_that_breaks_off_is_400() {
         Body::from_stream(broken),
     )
     .await;
-    answer.is_problem(400, "invalid-request");
+    answer.assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]
@@ -102,11 +102,11 @@ async fn headers_that_are_too_large_are_431() {
     let api = Api::new().await;
     let long = "x".repeat(17 * 1024);
     let answer = api.send("GET", "/livez", &[("x-long", &long)], "").await;
-    answer.is_problem(431, "headers-too-large");
+    answer.assert_problem(431, "headers-too-large");
 }
 
 #[tokio::test]
-async fn an_answer_that_does_not_come_is_504_and_tells_to_wait() {
+async fn response_timeout_is_504_with_retry_after() {
     let limits = Limits {
         answer_timeout: Duration::from_millis(10),
         ..Limits::default()
@@ -114,12 +114,12 @@ async fn an_answer_that_does_not_come_is_504_and_tells_to_wait() {
     let api = Api::with(&limits).await;
     api.node.ledger.hold();
     let answer = api.send("PUT", "/api/v1/devices/a", &[JSON], "{}").await;
-    answer.is_problem(504, "outcome-unknown");
+    answer.assert_problem(504, "outcome-unknown");
     assert_eq!(answer.header("retry-after"), "1");
 }
 
 #[tokio::test]
-async fn requests_beyond_the_bound_are_503_but_the_process_shows_that_it_lives() {
+async fn overload_is_503_except_for_health_checks() {
     let limits = Limits {
         requests_max: 1,
         ..Limits::default()
@@ -129,23 +129,23 @@ async fn requests_beyond_the_bound_are_503_but_the_process_shows_that_it_lives()
     let stuck = api.send("PUT", "/api/v1/devices/a", &[JSON], "{}");
     let others = async {
         let answer = api.get("/api/v1/clients").await;
-        answer.is_problem(503, "overloaded");
+        answer.assert_problem(503, "overloaded");
         assert_eq!(answer.header("retry-after"), "1");
         assert_eq!(api.get("/livez").await.status, 200);
         assert_eq!(api.get("/readyz").await.status, 200);
         api.node.ledger.release();
     };
-    // Polled in this order, so the first has its place before the second asks.
+    // `join` polls in order, so the first request holds the permit before the second starts.
     let (first, ()) = futures_util::future::join(stuck, others).await;
     assert_eq!(first.status, 201);
     assert_eq!(api.get("/api/v1/clients").await.status, 200);
 }
 
 #[tokio::test]
-async fn a_handler_that_panics_is_500_and_harms_nobody_else() {
+async fn handler_panic_is_500_and_isolated() {
     let api = Api::new().await;
     api.node.health.metrics_panic.store(true, Ordering::Relaxed);
-    api.get("/metrics").await.is_problem(500, "internal");
+    api.get("/metrics").await.assert_problem(500, "internal");
     api.node
         .health
         .metrics_panic
@@ -154,7 +154,7 @@ async fn a_handler_that_panics_is_500_and_harms_nobody_else() {
 }
 
 #[tokio::test]
-async fn hundreds_of_requests_at_once_are_answered() {
+async fn concurrent_requests_succeed() {
     let api = Api::new().await;
     let answers = stream::iter(0..300)
         .map(|_| api.get("/api/v1/devices"))

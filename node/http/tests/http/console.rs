@@ -1,4 +1,4 @@
-//! The console's files, and the routes that its pages live on.
+//! Tests of the console's assets and the endpoints that its pages use.
 
 use std::net::Ipv4Addr;
 
@@ -8,15 +8,15 @@ use axum::{
 };
 use futures_util::StreamExt;
 use serde_json::{Value, json};
-use umbel_http::{Limits, server::Origin};
+use umbel_http::{Limits, server::ClientAddress};
 
 use crate::{
     node::FEED_CAPACITY,
-    support::{Api, call, open, raw},
+    support::{Api, call, call_streaming, unauthenticated_router},
 };
 
 #[tokio::test]
-async fn every_page_and_what_it_needs_is_served_under_a_strict_policy() {
+async fn pages_and_assets_are_served_with_a_strict_csp() {
     let api = Api::new().await;
     let routes = include_str!("../../../console/src/shell/routes.ts");
     let paths = routes.split("  ['/").skip(1);
@@ -49,10 +49,10 @@ async fn every_page_and_what_it_needs_is_served_under_a_strict_policy() {
 }
 
 #[tokio::test]
-async fn what_is_no_page_stays_not_found() {
+async fn unknown_paths_are_404() {
     let api = Api::new().await;
     for path in ["/things/x", "/api/v1/x", "/assets/gone.js", "/assets/.."] {
-        api.get(path).await.is_problem(404, "not-found");
+        api.get(path).await.assert_problem(404, "not-found");
     }
 }
 
@@ -65,22 +65,23 @@ async fn a_browser_gets_a_page_for_an_unknown_path_outside_the_api() {
     assert_eq!(page.header("content-type"), "text/html; charset=utf-8");
     for (method, path) in [("GET", "/api/v1/x"), ("POST", "/nowhere")] {
         let response = api.send(method, path, &browser, "").await;
-        response.is_problem(404, "not-found");
+        response.assert_problem(404, "not-found");
     }
 }
 
 #[tokio::test]
-async fn without_tls_the_console_does_not_cross_a_network() {
+async fn plaintext_console_is_local_only() {
     let api = Api::new().await;
-    let far = Extension(Origin(Ipv4Addr::new(192, 0, 2, 7).into()));
-    let router = open(&api.node, &Limits::default(), api.stop.subscribe()).layer(far);
+    let far = Extension(ClientAddress(Ipv4Addr::new(192, 0, 2, 7).into()));
+    let router =
+        unauthenticated_router(&api.node, &Limits::default(), api.stop.subscribe()).layer(far);
     let refused = call(&router, "GET", "/", &[], "").await;
-    let refused = refused.is_problem(404, "not-found");
+    let refused = refused.assert_problem(404, "not-found");
     assert!(refused["detail"].to_string().contains("use HTTPS"));
 }
 
 #[tokio::test]
-async fn a_page_of_another_origin_changes_nothing_through_a_browser_on_this_machine() {
+async fn cross_origin_writes_are_rejected_on_localhost() {
     let api = Api::new().await;
     for (name, value, status) in [
         ("sec-fetch-site", "cross-site", 403),
@@ -93,13 +94,13 @@ async fn a_page_of_another_origin_changes_nothing_through_a_browser_on_this_mach
         let headers = [("host", "localhost:8080"), (name, value)];
         let posted = api.send("POST", "/api/v1/logout", &headers, "").await;
         assert_eq!(posted.status, status, "{name}: {value}");
-        // Links lead to the console from anywhere.
+        // Cross-site links to the console still work.
         assert_eq!(api.send("GET", "/", &headers, "").await.status, 200);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_fleet_is_counted_once_for_all_who_look_within_two_seconds() {
+async fn fleet_counts_are_cached_for_two_seconds() {
     let api = Api::new().await;
     api.node
         .add_device("a", r#"{"site":"hq","region":"eu"}"#)
@@ -122,21 +123,26 @@ async fn the_fleet_is_counted_once_for_all_who_look_within_two_seconds() {
     assert_eq!(fleet().await["devices"], counts(3, 1));
 }
 
-/// Reads the digests of a stream.
-pub struct Digests(BodyDataStream);
+/// A reader of the digest event stream.
+pub struct DigestReader(BodyDataStream);
 
-impl Digests {
-    /// Opens it, and reads the first, which says only that it is open.
+impl DigestReader {
+    /// Opens the stream and consumes the initial empty digest.
     pub async fn open(router: &axum::Router, query: &str, headers: &[(&str, &str)]) -> Self {
         let uri = format!("/api/v1/events/digest{query}");
-        let answer = raw(router, "GET", &uri, headers, Body::empty()).await;
+        let answer = call_streaming(router, "GET", &uri, headers, Body::empty()).await;
         let mut digests = Self(answer.into_body().into_data_stream());
         assert_eq!(digests.next().await["changed"], json!([]));
         digests
     }
 
     pub async fn next(&mut self) -> Value {
-        let frame = self.0.next().await.expect("no end").expect("a frame");
+        let frame = self
+            .0
+            .next()
+            .await
+            .expect("the stream is open")
+            .expect("a frame");
         let frame = std::str::from_utf8(&frame).expect("UTF-8");
         let (_, data) = frame.split_once("data: ").expect("data");
         serde_json::from_str(data).expect("JSON")
@@ -144,14 +150,14 @@ impl Digests {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_digest_says_what_changed_and_that_nothing_did() {
+async fn digest_lists_changed_kinds_or_is_empty() {
     let api = Api::new().await;
-    let mut fleet = Digests::open(&api.router, "", &[]).await;
+    let mut fleet = DigestReader::open(&api.router, "", &[]).await;
     api.node.add_device("a", "{}").await;
     assert_eq!(fleet.next().await["changed"], json!(["presence"]));
     assert_eq!(fleet.next().await["changed"], json!([]));
 
-    let mut one = Digests::open(&api.router, "?client=a", &[]).await;
+    let mut one = DigestReader::open(&api.router, "?client=a", &[]).await;
     api.node.connect("b").await;
     api.node.connect("a").await;
     let digest = one.next().await;
@@ -159,7 +165,7 @@ async fn a_digest_says_what_changed_and_that_nothing_did() {
     assert_eq!(digest["events"].as_array().map(Vec::len), Some(1));
     assert_eq!(digest["events"][0]["client"], "a");
 
-    // What was lost may have been anything.
+    // After lost events, every kind counts as changed.
     for _ in 0..=FEED_CAPACITY {
         api.node.update_shadow("b").await;
     }

@@ -9,7 +9,7 @@ async fn document() -> Value {
 }
 
 #[tokio::test]
-#[expect(clippy::too_many_lines, reason = "a list")]
+#[expect(clippy::too_many_lines, reason = "lists every path")]
 async fn the_api_describes_itself_in_openapi_3_1() {
     let document = document().await;
     assert_eq!(document["openapi"], "3.1.0");
@@ -252,7 +252,7 @@ async fn every_operation_has_a_name_and_declares_its_failures() {
 }
 
 #[tokio::test]
-async fn every_schema_that_is_referred_to_is_there() {
+async fn all_schema_references_resolve() {
     let document = document().await;
     let mut missing = Vec::new();
     visit(&document, &mut |reference| {

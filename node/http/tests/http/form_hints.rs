@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 use umbel_core::{
-    catalog::{Catalog, Change, Conditions, Fault, Kind, Rejected, Verb, decide},
+    catalog::{Catalog, Change, ChangeError, Conditions, InvalidField, Kind, Verb, decide},
     ids::Name,
 };
 
@@ -14,7 +14,7 @@ async fn schemas() -> Value {
     Api::new().await.get("/api/openapi.json").await.json()["components"]["schemas"].take()
 }
 
-fn words(list: &Value) -> BTreeSet<&str> {
+fn string_set(list: &Value) -> BTreeSet<&str> {
     list.as_array()
         .into_iter()
         .flatten()
@@ -29,7 +29,7 @@ fn fields(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
         .flat_map(Map::iter)
 }
 
-fn fault(kind: Kind, spec: &Value) -> Option<Fault> {
+fn validation_error(kind: Kind, spec: &Value) -> Option<InvalidField> {
     let change = Change {
         kind,
         name: Name::parse("test").expect("a name"),
@@ -39,7 +39,7 @@ fn fault(kind: Kind, spec: &Value) -> Option<Fault> {
     };
     match decide(&Catalog::default(), &change, 1, NOW) {
         Ok(_) => None,
-        Err(Rejected::Invalid(fault)) => Some(fault),
+        Err(ChangeError::Invalid(fault)) => Some(fault),
         Err(other) => unreachable!("{spec}: {other}"),
     }
 }
@@ -87,7 +87,7 @@ fn check_field(kind: Kind, example: &Value, field: &str, hints: &Value) {
     let with = |value: &Value| {
         let mut spec = example.clone();
         spec[field] = value.clone();
-        fault(kind, &spec)
+        validation_error(kind, &spec)
             .filter(|fault| fault.pointer == format!("/spec/{field}"))
             .map(|fault| fault.detail)
             .unwrap_or_default()
@@ -95,7 +95,7 @@ fn check_field(kind: Kind, example: &Value, field: &str, hints: &Value) {
     let error = with(&json!("?"));
     let applies = hints
         .get("x-types")
-        .is_none_or(|types| words(types).contains(of_type));
+        .is_none_or(|types| string_set(types).contains(of_type));
     assert_eq!(
         applies,
         !error.contains("does not apply"),
@@ -104,9 +104,10 @@ fn check_field(kind: Kind, example: &Value, field: &str, hints: &Value) {
     if field != "type" {
         let mut without = example.clone();
         without.as_object_mut().expect("an object").remove(field);
-        let is_required = fault(kind, &without).is_some() && !ALTERNATIVES.contains(&(kind, field));
+        let is_required =
+            validation_error(kind, &without).is_some() && !ALTERNATIVES.contains(&(kind, field));
         assert_eq!(
-            words(&hints["x-required-for"]).contains(of_type),
+            string_set(&hints["x-required-for"]).contains(of_type),
             is_required,
             "{place}"
         );
@@ -116,7 +117,7 @@ fn check_field(kind: Kind, example: &Value, field: &str, hints: &Value) {
     }
     // Postgres has only some of the formats.
     if error.starts_with("must be one of ") && (of_type, field) != ("postgres", "format") {
-        assert_eq!(words(&hints["x-values"]), choices(&error), "{place}");
+        assert_eq!(string_set(&hints["x-values"]), choices(&error), "{place}");
     }
 }
 
@@ -132,11 +133,11 @@ async fn each_type_has_the_fields_that_its_hints_name() {
         let (schema, examples) = (&schemas[name], examples.as_array().expect("a list"));
         let types: Value = examples.iter().map(|one| one["type"].clone()).collect();
         assert_eq!(
-            words(&types),
-            words(&schema["properties"]["type"]["x-values"])
+            string_set(&types),
+            string_set(&schema["properties"]["type"]["x-values"])
         );
         for example in examples {
-            assert_eq!(fault(kind, example), None, "{example}");
+            assert_eq!(validation_error(kind, example), None, "{example}");
             for (field, hints) in fields(schema) {
                 check_field(kind, example, field, hints);
             }
@@ -156,9 +157,11 @@ async fn nested_choices_are_those_that_core_accepts() {
         (Kind::Stream, stream, "StreamMetric", "type"),
         (Kind::Profile, profile, "ProfileNaming", "case"),
     ] {
-        let error = fault(kind, &spec).expect("an invalid choice").detail;
+        let error = validation_error(kind, &spec)
+            .expect("an invalid choice")
+            .detail;
         assert_eq!(
-            words(&schemas[schema]["properties"][field]["x-values"]),
+            string_set(&schemas[schema]["properties"][field]["x-values"]),
             choices(&error),
             "{error}"
         );
@@ -169,7 +172,7 @@ async fn nested_choices_are_those_that_core_accepts() {
 async fn hints_name_only_fields_and_kinds_that_exist() {
     let schemas = schemas().await;
     for (name, schema) in schemas.as_object().expect("schemas") {
-        for field in words(&schema["x-order"]) {
+        for field in string_set(&schema["x-order"]) {
             assert!(schema["properties"].get(field).is_some(), "{name} {field}");
         }
         for (field, hints) in fields(schema) {

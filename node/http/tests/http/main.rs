@@ -3,7 +3,7 @@
 #![expect(
     unreachable_pub,
     clippy::indexing_slicing,
-    reason = "one crate of tests: nothing is public, and a missing member is a failed test"
+    reason = "test crate: nothing is public, and a missing JSON field should fail the test"
 )]
 
 mod api_audit;

@@ -1,11 +1,11 @@
-//! What the fleet refuses, and how a client of the API is told.
+//! Tests of the mapping from `Refused` to HTTP responses.
 
 use serde_json::json;
 use umbel_actors::Refused;
 
 use crate::support::Api;
 
-/// Each refusal as status, kind, whether to wait, and words.
+/// Each `Refused` variant with its status, problem type, presence of `Retry-After`, and detail.
 const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
     (
         Refused::Overloaded,
@@ -84,14 +84,14 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
 ];
 
 #[tokio::test]
-async fn refusals_of_the_fleet_are_told_in_http() {
+async fn refused_maps_to_http_problems() {
     let api = Api::new().await;
 
     for (refused, status, slug, waits, detail) in REFUSED {
         api.node.fail_owners(refused);
         let answer = api.get("/api/v1/devices").await;
         assert_eq!(
-            answer.is_problem(status, slug)["detail"],
+            answer.assert_problem(status, slug)["detail"],
             json!(detail),
             "{slug}"
         );

@@ -1,4 +1,4 @@
-//! Real sockets, with and without TLS.
+//! Tests over real sockets, with and without TLS.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -12,22 +12,23 @@ use tokio::{
 use umbel_core::ids::DeviceId;
 use umbel_http::{
     Limits, aws_router,
-    server::{self, Role, Server, TlsSwitch},
+    server::{self, ListenerRole, ReloadableTls, Server},
 };
 
 use crate::{
     node::{NOW, TestNode},
-    support::open,
+    support::unauthenticated_router,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn plain(limits: &Limits) -> (Server, watch::Sender<bool>, TestNode) {
+async fn start_plain_server(limits: &Limits) -> (Server, watch::Sender<bool>, TestNode) {
     let node = TestNode::new().await;
     let (stop, stopped) = watch::channel(false);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let router = open(&node, limits, stopped);
-    let server = Server::start(listener, router, Role::Api, None, limits).expect("a server");
+    let router = unauthenticated_router(&node, limits, stopped);
+    let server =
+        Server::start(listener, router, ListenerRole::Api, None, limits).expect("a server");
     (server, stop, node)
 }
 
@@ -40,11 +41,11 @@ async fn exchange(address: SocketAddr, request: &str) -> String {
 
 async fn read_to_end(stream: &mut (impl AsyncRead + Unpin)) -> String {
     let mut bytes = Vec::new();
-    // A reset is an end too.
+    // A connection reset also counts as a close.
     drop(
-        timeout(PATIENCE, stream.read_to_end(&mut bytes))
+        timeout(TEST_TIMEOUT, stream.read_to_end(&mut bytes))
             .await
-            .expect("an end in time"),
+            .expect("the connection closes in time"),
     );
     String::from_utf8_lossy(&bytes).into_owned()
 }
@@ -53,46 +54,46 @@ const LIVEZ: &str = "GET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n
 
 #[tokio::test]
 async fn a_plain_server_answers_and_stops() {
-    let (server, _stop, _node) = plain(&Limits::default()).await;
+    let (server, _stop, _node) = start_plain_server(&Limits::default()).await;
     let address = server.local_addr();
     let answer = exchange(address, LIVEZ).await;
     assert!(
         answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("ok"),
         "{answer}"
     );
-    assert!(server.shutdown(PATIENCE).await);
+    assert!(server.shutdown(TEST_TIMEOUT).await);
     assert!(TcpStream::connect(address).await.is_err());
 }
 
 #[tokio::test]
-async fn a_stop_waits_for_idle_and_streaming_connections_to_end() {
-    let (server, stop, _node) = plain(&Limits::default()).await;
+async fn shutdown_waits_for_idle_and_streaming_connections() {
+    let (server, stop, _node) = start_plain_server(&Limits::default()).await;
     let address = server.local_addr();
     let mut idle = TcpStream::connect(address).await.expect("connected");
     idle.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n")
         .await
         .expect("sent");
     let mut first = [0; 15];
-    idle.read_exact(&mut first).await.expect("an answer");
+    idle.read_exact(&mut first).await.expect("a response");
     let mut streaming = TcpStream::connect(address).await.expect("connected");
     streaming
         .write_all(b"GET /api/v1/events HTTP/1.1\r\nhost: x\r\n\r\n")
         .await
         .expect("sent");
-    streaming.read_exact(&mut first).await.expect("an answer");
+    streaming.read_exact(&mut first).await.expect("a response");
     stop.send_replace(true);
-    assert!(server.shutdown(PATIENCE).await);
+    assert!(server.shutdown(TEST_TIMEOUT).await);
     read_to_end(&mut idle).await;
     read_to_end(&mut streaming).await;
 }
 
 #[tokio::test]
-async fn a_connection_too_many_is_closed() {
+async fn connection_over_the_limit_is_closed() {
     let limits = Limits {
         connections_max: 1,
         ..Limits::default()
     };
-    let (server, _stop, _node) = plain(&limits).await;
+    let (server, _stop, _node) = start_plain_server(&limits).await;
     let mut first = TcpStream::connect(server.local_addr())
         .await
         .expect("connected");
@@ -101,13 +102,13 @@ async fn a_connection_too_many_is_closed() {
         .await
         .expect("sent");
     let mut status = [0; 15];
-    first.read_exact(&mut status).await.expect("an answer");
+    first.read_exact(&mut status).await.expect("a response");
     let mut second = TcpStream::connect(server.local_addr())
         .await
         .expect("connected");
     assert_eq!(read_to_end(&mut second).await, "");
     drop(first);
-    // The place comes back once the server has seen the end of the first.
+    // The slot is released once the server notices that the first connection closed.
     loop {
         if exchange(server.local_addr(), LIVEZ).await.ends_with("ok") {
             break;
@@ -116,12 +117,12 @@ async fn a_connection_too_many_is_closed() {
 }
 
 #[tokio::test]
-async fn a_client_that_drips_its_headers_is_closed() {
+async fn slow_headers_close_the_connection() {
     let limits = Limits {
         header_timeout: Duration::from_millis(100),
         ..Limits::default()
     };
-    let (server, _stop, _node) = plain(&limits).await;
+    let (server, _stop, _node) = start_plain_server(&limits).await;
     for beginning in ["", "GET /li", "GET /livez HTTP/1.1\r\nx: "] {
         let answer = exchange(server.local_addr(), beginning).await;
         assert!(
@@ -132,20 +133,20 @@ async fn a_client_that_drips_its_headers_is_closed() {
 }
 
 #[tokio::test]
-async fn a_client_that_drips_its_body_gets_408() {
+async fn slow_body_is_408() {
     let limits = Limits {
         body_timeout: Duration::from_millis(100),
         ..Limits::default()
     };
-    let (server, _stop, _node) = plain(&limits).await;
+    let (server, _stop, _node) = start_plain_server(&limits).await;
     let head = "PUT /api/v1/devices/a HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\ncontent-length: 9\r\n\r\n{";
     let answer = exchange(server.local_addr(), head).await;
     assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
 }
 
 #[tokio::test]
-async fn who_sends_far_too_much_hears_why_it_is_refused() {
-    let (server, _stop, _) = plain(&Limits::default()).await;
+async fn sender_of_a_huge_body_receives_413() {
+    let (server, _stop, _) = start_plain_server(&Limits::default()).await;
     let body = vec![b' '; 9 << 20];
     for length in [
         format!("Content-Length: {}", body.len()),
@@ -173,8 +174,8 @@ async fn who_sends_far_too_much_hears_why_it_is_refused() {
 }
 
 #[tokio::test]
-async fn headers_beyond_the_bound_are_431() {
-    let (server, _stop, _node) = plain(&Limits::default()).await;
+async fn oversized_headers_are_431() {
+    let (server, _stop, _node) = start_plain_server(&Limits::default()).await;
     let request = format!(
         "GET /livez HTTP/1.1\r\nhost: x\r\nx: {}\r\n\r\n",
         "y".repeat(20_000)
@@ -189,7 +190,7 @@ async fn a_client_that_does_not_read_is_closed() {
         write_timeout: Duration::from_millis(200),
         ..Limits::default()
     };
-    let (server, _stop, node) = plain(&limits).await;
+    let (server, _stop, node) = start_plain_server(&limits).await;
     for number in 0..200 {
         let long = format!(r#"{{"attributes":{{"a":"{}"}}}}"#, "x".repeat(700));
         node.add_device(&format!("device-{number}"), &long).await;
@@ -199,32 +200,32 @@ async fn a_client_that_does_not_read_is_closed() {
         .expect("connected");
     let request = b"GET /api/v1/devices?limit=1000 HTTP/1.1\r\nhost: x\r\n\r\n";
     let closed = async {
-        // Pipelines requests without reading until the server has had enough.
+        // Pipeline requests without reading until the server closes the connection.
         loop {
             if stream.write_all(request).await.is_err() {
                 return;
             }
         }
     };
-    timeout(PATIENCE, closed).await.expect("closed in time");
+    timeout(TEST_TIMEOUT, closed).await.expect("closed in time");
 }
 
 #[tokio::test]
-async fn two_lengths_are_not_a_request() {
-    let (server, _stop, _node) = plain(&Limits::default()).await;
+async fn conflicting_content_lengths_are_400() {
+    let (server, _stop, _node) = start_plain_server(&Limits::default()).await;
     let request =
         "POST /livez HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\nxx";
     let answer = exchange(server.local_addr(), request).await;
     assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
 }
 
-struct Tls {
+struct TlsFixture {
     server: Server,
     roots: RootCertStore,
     node: TestNode,
 }
 
-async fn secured() -> Tls {
+async fn start_tls_server() -> TlsFixture {
     let node = TestNode::new().await;
     let (folder, authority) = (&node.folder, &node.ca);
     let issued = authority
@@ -246,16 +247,17 @@ async fn secured() -> Tls {
     };
     let router = aws_router(Arc::clone(&node.services), None, &limits);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let tls = Some(TlsSwitch::new(config.expect("a configuration")));
-    let server = Server::start(listener, router, Role::Aws, tls, &limits).expect("a server");
-    Tls {
+    let tls = Some(ReloadableTls::new(config.expect("a configuration")));
+    let server =
+        Server::start(listener, router, ListenerRole::Aws, tls, &limits).expect("a server");
+    TlsFixture {
         server,
         roots,
         node,
     }
 }
 
-impl Tls {
+impl TlsFixture {
     fn client(&self, device: Option<&str>, alpn: &[&[u8]]) -> ClientConfig {
         let provider = umbel_pki::provider();
         let builder = ClientConfig::builder_with_provider(provider)
@@ -300,8 +302,8 @@ async fn get(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), path: &str) -> 
 }
 
 #[tokio::test]
-async fn a_client_certificate_speaks_for_its_device() {
-    let tls = secured().await;
+async fn client_certificate_authenticates_its_device() {
+    let tls = start_tls_server().await;
     let config = tls.client(Some("thing-1"), &[b"x-amzn-http-ca"]);
     let mut stream = tls.connect(config).await.expect("a handshake");
     assert_eq!(
@@ -320,8 +322,8 @@ async fn a_client_certificate_speaks_for_its_device() {
 }
 
 #[tokio::test]
-async fn nobody_gets_in_without_a_certificate() {
-    let tls = secured().await;
+async fn client_certificate_is_required() {
+    let tls = start_tls_server().await;
     let mut stream = tls
         .connect(tls.client(None, &[]))
         .await
@@ -334,8 +336,8 @@ async fn nobody_gets_in_without_a_certificate() {
 }
 
 #[tokio::test]
-async fn a_handshake_that_does_not_come_is_closed() {
-    let tls = secured().await;
+async fn handshake_timeout_closes_the_connection() {
+    let tls = start_tls_server().await;
     let mut stream = TcpStream::connect(tls.server.local_addr())
         .await
         .expect("connected");

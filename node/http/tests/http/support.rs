@@ -1,4 +1,4 @@
-//! Sending requests and looking at answers.
+//! Helpers to send requests and inspect responses.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tower::ServiceExt;
 use umbel_http::{
     Limits,
-    auth::{Guard, Strangers},
+    auth::{Guard, LocalOnlyGatekeeper},
     aws_router, router,
-    server::Origin,
+    server::ClientAddress,
 };
 
 use crate::node::TestNode;
@@ -39,12 +39,12 @@ impl Api {
     pub async fn with(limits: &Limits) -> Self {
         let node = TestNode::new().await;
         let (stop, stopped) = watch::channel(false);
-        let here = Extension(Origin(Ipv4Addr::LOCALHOST.into()));
-        let router = open(&node, limits, stopped).layer(here);
+        let here = Extension(ClientAddress(Ipv4Addr::LOCALHOST.into()));
+        let router = unauthenticated_router(&node, limits, stopped).layer(here);
         Self { node, router, stop }
     }
 
-    pub async fn get(&self, uri: &str) -> Answer {
+    pub async fn get(&self, uri: &str) -> TestResponse {
         self.send("GET", uri, &[], "").await
     }
 
@@ -54,26 +54,30 @@ impl Api {
         uri: &str,
         headers: &[(&str, &str)],
         body: &str,
-    ) -> Answer {
+    ) -> TestResponse {
         call(&self.router, method, uri, headers, body.to_owned()).await
     }
 }
 
-/// Our API on this machine, where nobody says who they are.
-pub fn open(node: &TestNode, limits: &Limits, stop: watch::Receiver<bool>) -> Router {
-    let guard = Guard::plain(Arc::new(Strangers::default()));
+/// Builds the API router for local access without authentication.
+pub fn unauthenticated_router(
+    node: &TestNode,
+    limits: &Limits,
+    stop: watch::Receiver<bool>,
+) -> Router {
+    let guard = Guard::plain(Arc::new(LocalOnlyGatekeeper::default()));
     router(Arc::clone(&node.services), guard, limits, stop)
 }
 
-/// A whole answer.
+/// A fully buffered response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).expect("a JSON body")
     }
@@ -84,9 +88,9 @@ impl Answer {
             .map_or("", |value| value.to_str().expect("text"))
     }
 
-    /// Checks that this is a problem of a kind, as RFC 9457 wants it.
+    /// Asserts that the response is an RFC 9457 problem of the given type, and returns its body.
     #[track_caller]
-    pub fn is_problem(&self, status: u16, slug: &str) -> Value {
+    pub fn assert_problem(&self, status: u16, slug: &str) -> Value {
         assert_eq!(self.status, status, "{self:?}");
         assert_eq!(self.header("content-type"), "application/problem+json");
         let body = self.json();
@@ -98,7 +102,7 @@ impl Answer {
     }
 }
 
-pub async fn raw(
+pub async fn call_streaming(
     router: &Router,
     method: &str,
     uri: &str,
@@ -123,10 +127,12 @@ pub async fn call(
     uri: &str,
     headers: &[(&str, &str)],
     body: impl Into<Body>,
-) -> Answer {
-    let (parts, body) = raw(router, method, uri, headers, body).await.into_parts();
+) -> TestResponse {
+    let (parts, body) = call_streaming(router, method, uri, headers, body)
+        .await
+        .into_parts();
     let body = body.collect().await.expect("a whole body").to_bytes();
-    Answer {
+    TestResponse {
         status: parts.status.as_u16(),
         headers: parts.headers,
         body,

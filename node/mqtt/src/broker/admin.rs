@@ -1,4 +1,4 @@
-//! What operators and the HTTP edge see and do.
+//! Broker operations for operators and the HTTP API.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -20,51 +20,43 @@ use super::{
     ticket::Outcome,
 };
 
-/// Most entries of a page.
+/// Maximum page size.
 const PAGE_MAX: usize = 1_000;
 
 /// A client's session, as operators see it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ClientView {
-    /// Whose.
     pub client: ClientId,
-    /// The connection; `None` for a session that waits for its client.
+    /// `None` for an offline session.
     pub connection: Option<ConnectionView>,
     /// Whether the session outlives its connection.
     pub is_persistent: bool,
-    /// How many subscriptions it has.
     pub subscriptions: usize,
     /// Messages sent and not acknowledged.
     pub inflight: usize,
-    /// Messages waiting.
     pub queued: u64,
 }
 
 /// A connection, as operators see it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ConnectionView {
-    /// Which of the client's connections.
     pub epoch: SessionEpoch,
     /// MQTT protocol level: 3, 4 or 5.
     pub protocol: u8,
-    /// Whether it asked to forget an older session.
     pub clean_start: bool,
-    /// Seconds the session outlives it.
+    /// Session expiry interval.
     pub expiry_seconds: u32,
-    /// Seconds.
     pub keep_alive_seconds: u16,
-    /// Where it comes from.
     pub address: SocketAddr,
-    /// Where it came in.
     pub listener: String,
-    /// Who it proved to be.
     pub principal: String,
-    /// Since when.
+    /// Connect time.
     pub since: Timestamp,
-    /// Which address it dialled. Nodes tell each other beside this: those of the first release do not know it.
+    /// The address that the client connected to. Sent between nodes separately, because the first
+    /// release lacks this field.
     #[serde(skip)]
     pub target: Option<SocketAddr>,
-    /// What the client is. Known to its own node alone; the others ask for its record.
+    /// Set only on the client's gateway. Other nodes read the client's record.
     #[serde(skip)]
     pub kind: Option<Kind>,
 }
@@ -72,41 +64,37 @@ pub struct ConnectionView {
 /// A subscription, as operators see it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionView {
-    /// The filter's text.
     pub filter: String,
     /// Highest quality of service.
     pub qos: Qos,
-    /// Not what the client published itself.
+    /// The client's own messages are not delivered.
     pub no_local: bool,
     /// Keeps the publisher's retain flag.
     pub retain_as_published: bool,
 }
 
-/// How a client is thrown out.
+/// Options for forcibly disconnecting a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kick {
-    /// Its session ends too.
+    /// Also delete the session.
     pub clean_session: bool,
-    /// Its will is not published.
+    /// Do not publish the will.
     pub prevent_will: bool,
 }
 
-/// Why a message was not published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum PublishRefused {
-    /// The topic is not one messages are published to.
+pub enum PublishError {
     #[error("the topic is not valid: {0}")]
     Topic(TopicError),
-    /// Reserved topics keep no messages.
+    /// Reserved topics do not support retained messages.
     #[error("the topic does not support retained messages")]
     Retain,
-    /// A bound was reached: try again later.
     #[error("a quota is exceeded")]
     QuotaExceeded,
     /// Larger than can be stored.
     #[error("the message is too large")]
     TooLarge,
-    /// It was not, or is not known to be, stored everywhere it should be.
+    /// Storing the message failed for some destination, or the outcome is unknown.
     #[error("the message could not be stored")]
     Unavailable,
 }
@@ -114,7 +102,8 @@ pub enum PublishRefused {
 impl Broker {
     /// Sessions after a client id, in the order of their ids.
     pub fn clients(&self, after: Option<&ClientId>, limit: usize) -> Vec<ClientView> {
-        // of two parts of one session the connected one is shown, with what its home knows
+        // If both parts of a session are local, show the connected one, with the counts of the
+        // durable session.
         let limit = limit.min(PAGE_MAX);
         let mut page = self.connections.connected.page(after, limit);
         page.append(&mut self.sessions.homes.page(after, limit));
@@ -154,68 +143,64 @@ impl Broker {
         Some(views.collect())
     }
 
-    /// Throws a client out. False if it is not connected.
+    /// Disconnects a client. Returns false if it is not connected.
     pub fn kick(&self, client: &ClientId, kick: Kick) -> bool {
         self.connections.kick(client, kick)
     }
 
-    /// Ends the connections of clients whose principal counts no more, and says how many there were. Looks at each, in
-    /// microseconds: for a change of who is refused, not for a request.
-    pub fn end_revoked(&self, is_revoked: &dyn Fn(&str) -> bool) -> usize {
-        self.connections.end_revoked(is_revoked)
+    /// Disconnects clients with a revoked principal and returns their number. Scans all connections
+    /// at microseconds each, so call it on revocation changes, not per request.
+    pub fn disconnect_revoked(&self, is_revoked: &dyn Fn(&str) -> bool) -> usize {
+        self.connections.disconnect_revoked(is_revoked)
     }
 
-    /// Has the connections of these principals judged again: they go on under the rules of now, or end. Looks at each.
-    pub fn judge_again(&self, is_one: &dyn Fn(&str) -> bool) {
-        self.connections.judge_again(is_one);
+    /// Reauthorizes the connections of the matching principals. Scans all connections.
+    pub fn reauthorize(&self, is_one: &dyn Fn(&str) -> bool) {
+        self.connections.reauthorize(is_one);
     }
 
-    /// The clients that are connected here and were let in for one of these principals. Looks at each.
-    pub fn bearers(&self, is_one: &dyn Fn(&str) -> bool) -> Vec<ClientId> {
-        self.connections.bearers(is_one)
+    /// Returns the local clients that authenticated as a matching principal. Scans all connections.
+    pub fn clients_of_principals(&self, is_one: &dyn Fn(&str) -> bool) -> Vec<ClientId> {
+        self.connections.clients_of_principals(is_one)
     }
 
-    /// Publishes for a caller whose rights were judged: as if a client had, requests to shadows included. The message's
-    /// `publisher` names whom a shadow request is from.
-    pub async fn publish_external(
-        self: &Arc<Self>,
-        message: Message,
-    ) -> Result<(), PublishRefused> {
+    /// Publishes for an already authorized caller, like a client publish, including shadow
+    /// requests. The message's `publisher` is the origin of a shadow request.
+    pub async fn publish_external(self: &Arc<Self>, message: Message) -> Result<(), PublishError> {
         self.publish_as(message, Author::Trusted).await
     }
 
-    /// The same for somebody who may not speak for every device.
+    /// Publishes for an author that may not act for every device.
     pub async fn publish_as(
         self: &Arc<Self>,
         message: Message,
         author: Author<'_>,
-    ) -> Result<(), PublishRefused> {
-        check_name(&message.topic, &self.common.config.topics).map_err(PublishRefused::Topic)?;
+    ) -> Result<(), PublishError> {
+        check_name(&message.topic, &self.common.config.topics).map_err(PublishError::Topic)?;
         if message.retain && message.topic.starts_with('$') {
-            return Err(PublishRefused::Retain);
+            return Err(PublishError::Retain);
         }
         if let Some(lease) = self.common.expired_lease()
             && !lease.confirm().await
         {
-            return Err(PublishRefused::Unavailable);
+            return Err(PublishError::Unavailable);
         }
         let accepted = self
             .connections
             .accept(message, Attempt::First(author), false);
         match accepted.outcome().await {
             Outcome::Done | Outcome::NoMatch => Ok(()),
-            Outcome::QuotaExceeded => Err(PublishRefused::QuotaExceeded),
-            Outcome::TooLarge => Err(PublishRefused::TooLarge),
-            Outcome::Unavailable => Err(PublishRefused::Unavailable),
+            Outcome::QuotaExceeded => Err(PublishError::QuotaExceeded),
+            Outcome::TooLarge => Err(PublishError::TooLarge),
+            Outcome::Unavailable => Err(PublishError::Unavailable),
         }
     }
 
-    /// How many clients are connected.
     pub fn connected(&self) -> usize {
         self.connections.connected.len()
     }
 
-    /// Sums over all sessions. Looks at each: for a scrape, not for a request.
+    /// Computes totals by scanning all sessions. Call it per metrics scrape, not per request.
     pub fn totals(&self) -> Totals {
         let (retained, retained_bytes) = self.routing.retained.totals();
         let mut totals = Totals {
@@ -224,10 +209,10 @@ impl Broker {
             retained_bytes,
             ..Totals::default()
         };
-        // a window repeats what its home has in flight
+        // A proxy's in-flight messages are counted with its durable session.
         self.connections.connected.for_each(|mailbox| {
             totals.connected += 1;
-            if !mailbox.is_window() {
+            if !mailbox.is_proxy() {
                 let (inflight, queued) = mailbox.lock().backlog();
                 totals.inflight += inflight;
                 totals.queued += queued;
@@ -242,7 +227,7 @@ impl Broker {
         totals
     }
 
-    /// Sets the gauges to the sums of now.
+    /// Updates the gauges.
     pub fn record_metrics(&self) {
         metrics::record(&self.totals());
         metrics::record_leftovers(self.sessions.leftovers.len());
@@ -250,7 +235,7 @@ impl Broker {
     }
 
     fn view(&self, mailbox: &Mailbox) -> ClientView {
-        let home = (!mailbox.is_home())
+        let home = (!mailbox.is_durable())
             .then(|| self.sessions.homes.get(mailbox.client()))
             .flatten();
         let lasting = home.as_deref().unwrap_or(mailbox);
@@ -276,7 +261,7 @@ impl Broker {
         ClientView {
             client: mailbox.client().clone(),
             connection,
-            is_persistent: mailbox.is_home() || mailbox.is_window(),
+            is_persistent: mailbox.is_durable() || mailbox.is_proxy(),
             subscriptions,
             inflight,
             queued,

@@ -1,41 +1,43 @@
-//! One message on its way into the queues of this node's sessions, and the rows that are committed for it.
+//! Fan-out of one message to this node's session queues, and the commit of its rows.
 
 use std::{mem, sync::Arc};
 
 use umbel_core::ids::{ShardId, Term};
-use umbel_storage::{Receipt, Refusal, Table, Write};
+use umbel_storage::{ProposeError, Receipt, Table, Write};
 
 use super::{
     common::Common,
     delivery::Delivery,
-    mailbox::{Delivered, Mailbox},
-    retry::Patience,
+    mailbox::{EnqueueResult, Mailbox},
+    retry::RetryPolicy,
     rows,
     ticket::{Outcome, Pending, start},
 };
 
-/// Bytes of rows proposed together. A log entry may have 4 MiB; a fan-out to many sessions is cut well below it.
+/// Maximum size of one proposal. A large fan-out is split well below the 4 MiB limit of a log
+/// entry.
 const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
 
-/// The queues of this node's sessions, as those see them who have messages for them.
+/// The producer side of this node's session queues.
 pub(crate) trait Queues: Send + Sync + 'static {
-    /// Takes a message for one session, if there is room.
-    fn offer(&self, mailbox: &Arc<Mailbox>, delivery: &Delivery) -> Delivered;
+    /// Enqueues a message for one session, unless its queue is full.
+    fn offer(&self, mailbox: &Arc<Mailbox>, delivery: &Delivery) -> EnqueueResult;
 
-    /// Proposes rows in the term in which this node took the shard's durable sessions up.
+    /// Proposes rows in the term in which this node loaded the shard's durable sessions.
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt;
 
-    /// These rows are committed, or will never be, or nobody knows.
-    fn settle(&self, rows: Vec<Row>, outcome: Result<(), Refusal>);
+    /// Reports the commit outcome of rows: committed, failed or unknown.
+    fn settle(&self, rows: Vec<Row>, outcome: Result<(), ProposeError>);
 }
 
-/// A queued message of one session, by the number of its row.
+/// A queued message of one session, identified by its sequence number.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) sequence: u64,
     pub(crate) cost: usize,
-    /// The message, if it came by a shared subscription: another member gets it if the session ends meanwhile.
+    /// Set for a shared subscription, so that another member gets the message if the session ends
+    /// meanwhile.
     pub(crate) shared: Option<Box<Delivery>>,
 }
 
@@ -48,19 +50,18 @@ struct Group {
     rows: Vec<Row>,
 }
 
-/// The rows of one message for all durable sessions that get it, by shard. At most one group of a shard waits for its
-/// proposal: however many sessions there are, only what storage lets wait is in memory.
+/// The rows of one message for all its durable sessions, grouped by shard. At most one group per
+/// shard is unproposed, so storage backpressure bounds the memory for any number of sessions.
 pub(crate) struct Batch {
-    /// `None` while the node stops: nobody is there any more.
+    /// `None` during shutdown.
     queues: Option<Arc<dyn Queues>>,
-    patience: Patience,
+    patience: RetryPolicy,
     groups: Vec<Group>,
     proposed: Vec<(ShardId, Pending)>,
 }
 
 impl Batch {
-    /// Nothing yet.
-    pub(crate) const fn new(queues: Option<Arc<dyn Queues>>, patience: Patience) -> Self {
+    pub(crate) const fn new(queues: Option<Arc<dyn Queues>>, patience: RetryPolicy) -> Self {
         Self {
             queues,
             patience,
@@ -69,48 +70,52 @@ impl Batch {
         }
     }
 
-    /// Whether there is nothing to commit.
     pub(crate) const fn is_empty(&self) -> bool {
         self.groups.is_empty() && self.proposed.is_empty()
     }
 
-    /// Hands a message to a session: into its queue, or into the rows to be committed. The caller sees to one that finds no
-    /// room.
-    pub(crate) fn offer(&mut self, mailbox: &Arc<Mailbox>, delivery: Delivery) -> Delivered {
+    /// Offers a message to a session and collects its row, if it needs one. The caller handles a
+    /// full queue.
+    pub(crate) fn offer(&mut self, mailbox: &Arc<Mailbox>, delivery: Delivery) -> EnqueueResult {
         let Some(queues) = &self.queues else {
-            return Delivered::Absent;
+            return EnqueueResult::Absent;
         };
         let delivered = queues.offer(mailbox, &delivery);
-        self.took(mailbox, &delivered, delivery);
+        self.record_offer(mailbox, &delivered, delivery);
         delivered
     }
 
-    /// This became of a message: if it is to have a row, the row is committed with the others.
-    pub(crate) fn took(
+    /// Records the result of an offer, and adds the message's row if it needs one.
+    pub(crate) fn record_offer(
         &mut self,
         mailbox: &Arc<Mailbox>,
-        delivered: &Delivered,
+        delivered: &EnqueueResult,
         delivery: Delivery,
     ) {
         match delivered {
-            Delivered::ToStore { sequence, cost } => {
+            EnqueueResult::ToStore { sequence, cost } => {
                 self.add(mailbox, (*sequence, *cost), delivery);
             },
-            Delivered::Known(kept) if mailbox.is_home() => {
+            EnqueueResult::Duplicate(kept) if mailbox.is_durable() => {
                 self.proposed.push((mailbox.shard(), kept.clone()));
             },
-            Delivered::Known(_)
-            | Delivered::Queued { .. }
-            | Delivered::Full
-            | Delivered::Absent => {},
+            EnqueueResult::Duplicate(_)
+            | EnqueueResult::Queued { .. }
+            | EnqueueResult::Full
+            | EnqueueResult::Absent => {},
         }
     }
 
-    /// As [`Self::offer`]; operators are told of a message that finds no room.
-    pub(crate) fn give(&mut self, mailbox: &Arc<Mailbox>, delivery: Delivery, common: &Common) {
+    /// Like [`Self::offer`], but reports a full queue to operators.
+    pub(crate) fn offer_or_report(
+        &mut self,
+        mailbox: &Arc<Mailbox>,
+        delivery: Delivery,
+        common: &Common,
+    ) {
         let message = Arc::clone(&delivery.message);
-        if matches!(self.offer(mailbox, delivery), Delivered::Full) {
-            common.queue_is_full(mailbox.client(), &message.topic, 1);
+        if matches!(self.offer(mailbox, delivery), EnqueueResult::Full) {
+            common.record_queue_overflow(mailbox.client(), &message.topic, 1);
         }
     }
 
@@ -156,7 +161,8 @@ impl Batch {
         });
     }
 
-    /// Proposes what is left; done when all rows are committed and their sessions know.
+    /// Proposes the remaining rows. Completes when all rows are committed and their sessions are
+    /// notified.
     pub(crate) fn commit(self) -> Pending {
         let each = self.commit_each().into_iter();
         each.fold(Pending::Ready(Outcome::Done), |done, (_, next)| {
@@ -164,7 +170,8 @@ impl Batch {
         })
     }
 
-    /// As [`Self::commit`], shard by shard; one with many rows may come more than once.
+    /// Like [`Self::commit`], with one result per proposal. A shard with many rows may appear more
+    /// than once.
     pub(crate) fn commit_each(mut self) -> Vec<(ShardId, Pending)> {
         for group in mem::take(&mut self.groups) {
             self.propose(group);
@@ -183,14 +190,14 @@ impl Batch {
             rows,
             ..
         } = group;
-        let again = (self.patience == Patience::WhileBusy).then(|| writes.clone());
+        let again = (self.patience == RetryPolicy::WhileBusy).then(|| writes.clone());
         let receipt = queues.propose(shard, term, writes);
         let committed = start(Box::pin(async move {
             let mut outcome = receipt.await;
             if let Some(writes) = again {
-                let mut tries = Patience::tries();
-                while outcome == Err(Refusal::Busy) && tries.next().is_some() {
-                    Patience::pause().await;
+                let mut tries = RetryPolicy::attempts();
+                while outcome == Err(ProposeError::Busy) && tries.next().is_some() {
+                    RetryPolicy::pause().await;
                     outcome = queues.propose(shard, term, writes.clone()).await;
                 }
             }

@@ -1,4 +1,4 @@
-//! What all parts of the broker share: configuration, storage, clocks, and the ways to the fleet and to other nodes.
+//! State shared by all parts of the broker: configuration, storage, clocks, the fleet and peers.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,7 +11,7 @@ use umbel_storage::{Ledger, Nodes};
 
 use super::{
     config::Config,
-    delivery::Bounds,
+    delivery::QueueLimits,
     diagnostics::Tracer,
     fleet::FleetPort,
     freshness::CatalogLease,
@@ -21,10 +21,9 @@ use super::{
     reject::RejectionLimits,
 };
 
-/// See the module.
 pub(crate) struct Common {
     pub(crate) config: Config,
-    pub(crate) bounds: Bounds,
+    pub(crate) bounds: QueueLimits,
     pub(crate) ledger: Arc<dyn Ledger>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) nodes: Arc<dyn Nodes>,
@@ -53,7 +52,7 @@ impl Common {
             ledger,
             clock,
             nodes,
-            is_alone: peers.is_alone(),
+            is_alone: peers.is_standalone(),
             peers,
             furthest: FurthestClock::default(),
             rejections: RejectionLimits::new(),
@@ -70,14 +69,13 @@ impl Common {
         }
     }
 
-    /// See [`Broker::provision_by`](super::Broker::provision_by).
-    pub(super) fn provision_by(&self, provisioning: Arc<dyn Provisioning>) {
+    /// See [`Broker::set_provisioning`](super::Broker::set_provisioning).
+    pub(super) fn set_provisioning(&self, provisioning: Arc<dyn Provisioning>) {
         if self.provisioning.set(provisioning).is_err() {
             tracing::warn!("a provisioning handler is already attached");
         }
     }
 
-    /// Who gives new devices their identity, if anybody does.
     pub(super) fn provisioning(&self) -> Option<&Arc<dyn Provisioning>> {
         self.provisioning.get()
     }
@@ -93,23 +91,23 @@ impl Common {
         lease.map(Arc::clone)
     }
 
-    /// Whether there will never be another node.
-    pub(crate) const fn is_alone(&self) -> bool {
+    /// Returns whether this node can never have peers.
+    pub(crate) const fn is_standalone(&self) -> bool {
         self.is_alone
     }
 
-    /// Now, as all nodes have it.
+    /// Returns the cluster-wide time.
     pub(crate) fn now(&self) -> Timestamp {
         self.moment().wall
     }
 
-    /// Now, to judge by it which messages are worth delivering.
+    /// Returns the current time for message expiry checks.
     pub(crate) fn moment(&self) -> Moment {
         self.furthest.moment(self.clock.shared(), self.clock.tick())
     }
 
     /// The shard of a client's record, queue and subscriptions.
     pub(crate) fn shard_of(&self, client: &ClientId) -> ShardId {
-        ShardId::of(client.as_str(), self.ledger.shards())
+        ShardId::for_key(client.as_str(), self.ledger.shards())
     }
 }

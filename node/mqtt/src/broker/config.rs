@@ -1,59 +1,55 @@
-//! What the broker allows, with a default for each bound.
+//! Broker limits and their defaults.
 
 use std::time::Duration;
 
 use umbel_core::{message::Qos, topic};
 
-use super::delivery::Bounds;
+use super::delivery::QueueLimits;
 
-/// Bounds and switches of the broker. Every one is a promise about memory, storage or time.
+/// Limits and options of the broker. The limits bound memory, storage or time.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Most sessions, connected or not.
+    /// Includes offline sessions.
     pub sessions_max: usize,
-    /// Longest life of a session without a connection; what 3.1.1 clients without clean session get.
+    /// Also the expiry for MQTT 3.1.1 clients without clean session.
     pub session_expiry_max: Duration,
-    /// Longest keep-alive; also what a client gets that asks for none.
+    /// Also applies to clients that request no keep-alive.
     pub keep_alive_max: Duration,
-    /// Most unacknowledged QoS 1 and 2 messages a client may have sent.
+    /// Maximum number of unacknowledged QoS 1 and 2 messages from a client.
     pub receive_maximum: u16,
-    /// Most unacknowledged QoS 1 and 2 messages a client is sent, whatever it offers to take.
+    /// Maximum number of unacknowledged QoS 1 and 2 messages to a client, even if its Receive
+    /// Maximum is higher.
     pub inflight_max: u16,
-    /// Highest quality of service.
     pub maximum_qos: Qos,
-    /// Largest packet taken. The codec enforces it; CONNACK says it.
+    /// Enforced by the codec and advertised in CONNACK.
     pub packet_bytes_max: u32,
     /// Highest topic alias a client may use; 0: none.
     pub topic_alias_max: u16,
-    /// Most topic aliases the broker uses towards one client, if it takes any.
+    /// Maximum number of topic aliases toward a client that accepts them.
     pub topic_alias_out_max: u16,
-    /// Most subscriptions of one session.
+    /// Per session.
     pub subscriptions_max: usize,
     /// Bounds on topics and filters.
     pub topics: topic::Limits,
-    /// Most messages waiting in memory for one client.
+    /// In memory, per client.
     pub queue_messages_max: usize,
-    /// Most bytes waiting in memory for one client.
+    /// In memory, per client.
     pub queue_bytes_max: usize,
-    /// Most messages kept in storage for one persistent session.
+    /// Per persistent session.
     pub stored_messages_max: u64,
-    /// Most bytes kept in storage for one persistent session.
+    /// Per persistent session.
     pub stored_bytes_max: u64,
-    /// Most retained messages.
     pub retained_messages_max: usize,
-    /// Most bytes of retained messages.
     pub retained_bytes_max: u64,
-    /// Most retained messages of one client.
     pub retained_messages_per_client: usize,
-    /// Most bytes of retained messages of one client.
     pub retained_bytes_per_client: u64,
-    /// First levels of the response information: the client id follows. `None`: none is given.
+    /// Prefix of the Response Information, followed by the client ID. `None` disables it.
     pub response_prefix: Option<String>,
     /// Whether `$aws/events/subscriptions/…` are published.
     pub subscription_events: bool,
     /// Whether a device gets its current delta when it subscribes to it.
     pub delta_on_subscribe: bool,
-    /// How long acknowledged rows wait to be deleted together.
+    /// Delay for batching the deletion of acknowledged rows.
     pub delete_delay: Duration,
 }
 
@@ -91,9 +87,9 @@ impl Default for Config {
 }
 
 impl Config {
-    /// What may wait for one client.
-    pub(crate) const fn bounds(&self) -> Bounds {
-        Bounds {
+    /// Returns the per-client queue limits.
+    pub(crate) const fn bounds(&self) -> QueueLimits {
+        QueueLimits {
             window_messages: self.queue_messages_max,
             window_bytes: self.queue_bytes_max,
             stored_messages: self.stored_messages_max,

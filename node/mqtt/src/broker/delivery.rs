@@ -1,4 +1,4 @@
-//! One message on its way to one client, what it counts, and how it is named on the wire.
+//! A message in transit to one client, its accounted size and its packet identifier.
 
 use std::{
     num::{NonZeroU16, NonZeroU32},
@@ -13,24 +13,24 @@ use umbel_core::{
 
 use super::peers::routes::MessageId;
 
-/// Who keeps a copy of a message, under which name.
+/// The node that keeps a backup of a message, and the message's ID there.
 pub(crate) type Lender = (NodeId, MessageId);
 
-/// How many sequence numbers can be told apart by their packet identifier.
-pub(crate) const IDENTIFIERS: u64 = u16::MAX as u64;
+/// Number of distinct packet identifiers.
+pub(crate) const PACKET_ID_COUNT: u64 = u16::MAX as u64;
 
-/// Bytes a message costs beside its text: the struct, its row's key and framing.
+/// Fixed overhead per message: the struct, the row key and framing.
 pub(crate) const OVERHEAD_BYTES: usize = 96;
 
 /// The packet identifier of a sequence number: 1 to 65,535, the same after every restart.
 pub(crate) fn packet_id(sequence: u64) -> NonZeroU16 {
-    u16::try_from(sequence % IDENTIFIERS + 1)
+    u16::try_from(sequence % PACKET_ID_COUNT + 1)
         .ok()
         .and_then(NonZeroU16::new)
         .unwrap_or(NonZeroU16::MAX)
 }
 
-/// What a message counts against a bound in bytes.
+/// Returns the size that a message counts against byte limits.
 pub(crate) fn cost(message: &Message) -> usize {
     let properties = message.properties.as_deref().map_or(0, |properties| {
         properties
@@ -51,7 +51,7 @@ pub(crate) fn cost(message: &Message) -> usize {
 /// One message on its way to one client.
 #[derive(Clone, Debug)]
 pub(crate) struct Delivery {
-    /// Place in the order of this session's QoS 1 and 2 messages; 0 for QoS 0.
+    /// Position among the session's QoS 1 and 2 messages. 0 for QoS 0.
     pub(crate) sequence: u64,
     pub(crate) message: Arc<Message>,
     pub(crate) qos: Qos,
@@ -59,14 +59,14 @@ pub(crate) struct Delivery {
     pub(crate) retain: bool,
     /// Identifiers of all subscriptions that matched (MQTT-3.3.4-3).
     pub(crate) subscription_ids: Vec<NonZeroU32>,
-    /// The client has it (PUBREC came): only PUBREL is left to send.
+    /// PUBREC was received, so only PUBREL remains to be sent.
     pub(crate) released: bool,
-    /// The shared subscription by which it came, where its content is kept until the client has acknowledged it: another
-    /// member gets it if this session ends before. See [`umbel_core::share`].
+    /// The matching shared subscription, if the message is kept until the client acknowledges it.
+    /// Another member gets it if this session ends first. See [`umbel_core::share`].
     pub(crate) share: Option<Box<Share>>,
 }
 
-/// By which shared subscription a message came.
+/// The shared subscription that a message matched.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) filter: Arc<Filter>,
@@ -83,9 +83,9 @@ impl From<Arc<Filter>> for Share {
     }
 }
 
-/// Bounds on what waits for one client.
+/// Queue limits of one client.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
+pub(crate) struct QueueLimits {
     /// In memory.
     pub(crate) window_messages: usize,
     /// In memory.

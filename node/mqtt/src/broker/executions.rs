@@ -1,4 +1,5 @@
-//! What devices say of jobs and commands goes to their owners, and is acknowledged when it is committed.
+//! Forwards job requests and command responses to the shard owner, and acknowledges them after the
+//! commit.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use umbel_core::{
     rollouts::{
         commands::{self, ResponseTopic},
         execution::{Code, Rejection, Reply, Request},
-        jobs::{self, Form},
+        jobs::{self, JobTransport},
     },
     topic::Filter,
 };
@@ -17,21 +18,21 @@ use umbel_core::{
 use super::{
     connections::Connections,
     reject,
-    retry::Patience,
+    retry::RetryPolicy,
     ticket::{Outcome, Pending, start},
 };
 use crate::reason::ReasonCode;
 
 impl Connections {
-    /// Has a request about jobs, or the response to a command, worked on. `None`: the message is neither.
-    pub(super) fn execute(self: &Arc<Self>, message: &Message) -> Option<Pending> {
-        // What the cluster says asks for nothing.
+    /// Handles a job request or a command response. Returns `None` for other messages.
+    pub(super) fn handle_execution_message(self: &Arc<Self>, message: &Message) -> Option<Pending> {
+        // Messages from the cluster itself are not requests.
         let client = message.publisher.as_ref()?;
         if let Some(topic) = ResponseTopic::parse(&message.topic) {
             let request = (topic.device.clone(), topic.read(&message.payload));
             return Some(self.forward(message, request, move |this, answer| {
                 let answer = topic.acknowledgement(answer.as_ref().err(), this.common.now());
-                drop(this.routing.route(answer, Patience::WhileBusy));
+                drop(this.routing.route(answer, RetryPolicy::WhileBusy));
             }));
         }
         let (device, (asked, request)) = jobs::from_mqtt(&message.topic, &message.payload)?;
@@ -40,10 +41,10 @@ impl Connections {
             self.forward(message, (device.into(), request), move |this, answer| {
                 let now = this.common.now();
                 let (word, payload) = match answer {
-                    Ok(reply) => ("accepted", asked.accepted(&reply, Form::Mqtt, now)),
+                    Ok(reply) => ("accepted", asked.accepted(&reply, JobTransport::Mqtt, now)),
                     Err(rejection) => ("rejected", asked.rejected(&rejection, now)),
                 };
-                // As on AWS: to who asked, subscribed or not, and to nobody else.
+                // As on AWS, only the requester gets the response, even without a subscription.
                 let answer =
                     Message::from_cluster(format!("{topic}/{word}"), payload, Qos::AtMostOnce, now);
                 this.send_direct(&client, answer);
@@ -60,7 +61,7 @@ impl Connections {
         let request = match request {
             Ok(request) => request,
             Err(rejection) => {
-                self.malformed(message, &rejection);
+                self.report_malformed(message, &rejection);
                 answer(self, Err(rejection));
                 return Pending::Ready(Outcome::Done);
             },
@@ -70,11 +71,11 @@ impl Connections {
             let (told, outcome) = match this.ask_owner(&device, request).await {
                 Ok(told) => (told, Outcome::Done),
                 Err(why @ Refused::Overloaded) => (
-                    Err(Code::RequestThrottled.because(why.to_string())),
+                    Err(Code::RequestThrottled.with_message(why.to_string())),
                     Outcome::QuotaExceeded,
                 ),
                 Err(why) => (
-                    Err(Code::InternalError.because(why.to_string())),
+                    Err(Code::InternalError.with_message(why.to_string())),
                     Outcome::Unavailable,
                 ),
             };
@@ -95,8 +96,9 @@ impl Connections {
             .await
     }
 
-    /// Many devices listen to no rejection, and their operators would wait for ever.
-    fn malformed(&self, message: &Message, rejection: &Rejection) {
+    /// Reports a malformed request to operators, because many devices do not subscribe to
+    /// rejections.
+    fn report_malformed(&self, message: &Message, rejection: &Rejection) {
         if let Some(client) = &message.publisher {
             let rejection = reject::Rejection {
                 request: "execution",
@@ -108,14 +110,15 @@ impl Connections {
         }
     }
 
-    /// A device that has subscribed to its commands gets those that it has not answered. Somebody who watches does not count.
-    pub(super) fn listens(self: &Arc<Self>, client: &ClientId, filters: &[Filter]) {
+    /// Resends unanswered commands when a device subscribes to its own command topics. Other
+    /// subscribers do not trigger this.
+    pub(super) fn on_command_subscription(self: &Arc<Self>, client: &ClientId, filters: &[Filter]) {
         let mut devices = filters
             .iter()
-            .filter_map(|filter| commands::listener(filter.as_str()));
+            .filter_map(|filter| commands::subscribed_device(filter.as_str()));
         if let Some(device) = devices.find(|device| device == client) {
             let this = Arc::clone(self);
-            // If no owner hears of it, the next one sends them again anyway.
+            // If this request is lost, the next owner resends the commands anyway.
             tokio::spawn(async move { this.ask_owner(&device, Request::Listening).await });
         }
     }

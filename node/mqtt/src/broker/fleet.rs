@@ -1,8 +1,8 @@
-//! What the broker needs of the fleet: the owner of every client's record, epoch, will and shadows.
+//! The broker's interface to the fleet, which owns each client's record, epoch, will and shadows.
 
 use std::{fmt, sync::Weak};
 
-use umbel_actors::{Committed, Executions, Refused, Tapped, ports::BoxFuture};
+use umbel_actors::{Committed, Executions, Refused, TapOutcome, ports::BoxFuture};
 use umbel_core::{
     device::{Connect, DisconnectReason},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
@@ -13,83 +13,84 @@ use umbel_core::{
     topic::Filter,
 };
 
-/// What came of opening a session.
+/// The result of opening a session.
 pub struct Opened {
     /// The connection's epoch, committed.
     pub epoch: SessionEpoch,
-    /// An older session goes on.
+    /// An existing session is resumed.
     pub session_present: bool,
-    /// Takes the client's signs of life.
-    pub pulse: Pulse,
+    /// Records the client's activity.
+    pub pulse: ActivityHook,
 }
 
 impl Opened {
-    /// A newer connection took this one over at once. No connection has this epoch.
+    /// Placeholder for a connection that was taken over immediately. No real connection has this
+    /// epoch.
     pub(crate) const SUPERSEDED: Self = Self {
         epoch: SessionEpoch(0),
         session_present: false,
-        pulse: Pulse::none(),
+        pulse: ActivityHook::none(),
     };
 }
 
-/// Why the fleet did not do what the broker asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FleetError {
     /// Only listed devices may connect, and this one is not listed.
     NotListed,
-    /// Too much is asked for at once: try again later.
+    /// Overloaded. Retry later.
     Busy,
     /// This node cannot serve the client now; the outcome may be unknown.
     Unavailable,
-    /// The request was refused, and the client was told so by message.
+    /// The request was rejected, and the rejection was published to the client.
     Rejected(Refused),
-    /// The connection was opened, and a newer one of the client took it over at once.
+    /// A newer connection of the client took over immediately.
     Superseded,
 }
 
-/// How a connection ended.
+/// Details of a disconnect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct End {
-    /// Why.
+pub struct ConnectionEnd {
     pub reason: DisconnectReason,
-    /// The client's last word on how many seconds its session lives on.
+    /// Session expiry from the client's DISCONNECT, in seconds.
     pub expiry: Option<u32>,
-    /// The client asked for its will although it said goodbye, or did not say goodbye.
+    /// The client sent no DISCONNECT, or one that requests the will.
     pub with_will: bool,
 }
 
-/// What the fleet's record says of a client's session.
+/// The existence of a session according to the fleet's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Known {
-    /// There is one.
+pub enum SessionLookup {
     Session,
-    /// There is none.
     NoSession,
-    /// That cannot be known now, or not here.
-    Unclear,
+    /// The record is not available on this node now.
+    Unknown,
 }
 
 /// Resolves to the topic and payload of each delta.
 pub(crate) type PendingDeltas = BoxFuture<'static, Result<Vec<(String, bytes::Bytes)>, Refused>>;
 
-/// The verbs of the fleet that the broker uses.
+/// The fleet operations that the broker uses.
 pub trait FleetPort: Send + Sync + 'static {
-    /// Opens a session. When it answers, the epoch is committed, and if no session is present, the rows of an older one
-    /// are gone.
+    /// Opens a session. On success the epoch is committed and, unless a session is resumed, the
+    /// rows of the previous one are deleted.
     fn connect(
         &self,
         client: ClientId,
         connect: Connect,
     ) -> BoxFuture<'static, Result<Opened, FleetError>>;
 
-    /// A connection ended. An epoch that is over changes nothing.
-    fn disconnect(&self, client: ClientId, epoch: SessionEpoch, end: End)
-    -> BoxFuture<'static, ()>;
+    /// Records a disconnect. An outdated epoch is ignored.
+    fn disconnect(
+        &self,
+        client: ClientId,
+        epoch: SessionEpoch,
+        end: ConnectionEnd,
+    ) -> BoxFuture<'static, ()>;
 
-    /// This node sends a connection away and its client will come back through another: it is not offline, and its will
-    /// is not due, before it had the time to.
+    /// Records that this node drained a connection. The client has the grace period to reconnect
+    /// elsewhere before it is offline and its will is due.
     fn moved(&self, client: ClientId, epoch: SessionEpoch) -> BoxFuture<'static, ()> {
-        let end = End {
+        let end = ConnectionEnd {
             reason: DisconnectReason::ServerInitiated,
             expiry: None,
             with_will: false,
@@ -97,20 +98,20 @@ pub trait FleetPort: Send + Sync + 'static {
         self.disconnect(client, epoch, end)
     }
 
-    /// The node to which a client is connected, or was when it was last heard of, if this node owns its record and the
-    /// record has a connection. Nobody asks on a node that is alone.
+    /// Returns the last known gateway of a connected client whose record this node owns. Not called
+    /// on a standalone node.
     fn gateway_of(&self, _client: &ClientId) -> Option<NodeId> {
         None
     }
 
-    /// The owner of a client wants a connection ended that is not here, or not yet: what this node holds is compared with
-    /// what the owner knows.
-    fn missed(&self, client: &ClientId) {
+    /// Triggers a resync with the owner, which asked to evict a connection that is not, or not yet,
+    /// on this node.
+    fn on_missed_eviction(&self, client: &ClientId) {
         let _ = client;
     }
 
-    /// Something was refused to a client, or its connection failed: its record says so, if it can be reached.
-    fn failed(&self, client: &ClientId, message: String);
+    /// Stores a rejection or connection error in the client's record. Best effort.
+    fn record_error(&self, client: &ClientId, message: String);
 
     /// The epoch of a client's session, if this node owns its record and there is one.
     fn current_epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
@@ -118,23 +119,23 @@ pub trait FleetPort: Send + Sync + 'static {
         None
     }
 
-    /// Whether a client whose record this node owns has a session.
-    fn known(&self, client: &ClientId) -> Known {
+    /// Returns whether a client whose record this node owns has a session.
+    fn lookup_session(&self, client: &ClientId) -> SessionLookup {
         let _ = client;
-        Known::Unclear
+        SessionLookup::Unknown
     }
 
-    /// Shows streams and sinks a message that enters the cluster here.
-    fn tap(&self, _message: &Message, _author: Author<'_>) -> Tapped {
-        Tapped::default()
+    /// Passes a message that enters the cluster on this node to streams and sinks.
+    fn tap(&self, _message: &Message, _author: Author<'_>) -> TapOutcome {
+        TapOutcome::default()
     }
 
-    /// Has a profile commit what it makes of a message that is tried again.
+    /// Runs only the profile's interpretation for a retried message.
     fn interpret_again(&self, _message: &Message, _author: Author<'_>) -> Option<Committed> {
         None
     }
 
-    /// Has a profile note under which name a device listens for its commands.
+    /// Lets a profile record the name under which a device subscribes to its commands.
     fn subscribed(&self, _client: &ClientId, _filters: &[Filter]) -> Option<Committed> {
         None
     }
@@ -149,8 +150,8 @@ pub trait FleetPort: Send + Sync + 'static {
         None
     }
 
-    /// A request to a shadow; the answer is published. Requests that are polled once, one after the other, are worked
-    /// on in that order. One that `is_patient` waits longer for an owner.
+    /// Sends a shadow request, whose response is published. Requests are processed in the order of
+    /// their first poll. `is_patient` selects a longer timeout for finding an owner.
     fn shadow(
         &self,
         device: DeviceId,
@@ -159,16 +160,16 @@ pub trait FleetPort: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(), FleetError>>;
 }
 
-/// Takes the signs of life of one connection. One call a packet: it costs a store.
-pub struct Pulse(Option<Box<dyn Fn(Tick) + Send + Sync>>);
+/// Records the activity of one connection. Called per packet, at the cost of one atomic store.
+pub struct ActivityHook(Option<Box<dyn Fn(Tick) + Send + Sync>>);
 
-impl Pulse {
-    /// Calls this for each sign of life.
+impl ActivityHook {
+    /// Calls `beat` on each activity.
     pub fn new(beat: impl Fn(Tick) + Send + Sync + 'static) -> Self {
         Self(Some(Box::new(beat)))
     }
 
-    /// Nobody listens.
+    /// Creates a no-op handle.
     pub const fn none() -> Self {
         Self(None)
     }
@@ -180,8 +181,8 @@ impl Pulse {
     }
 }
 
-/// The fleet holds the broker as its outbox: a broker that held the fleet in turn would keep both, and the log under
-/// them, from ever being closed. A fleet that is gone is a node that stops.
+/// The fleet holds the broker as its outbox, so a strong reference back would form a cycle and keep
+/// the log open. A dropped fleet means that the node is shutting down.
 impl<T: FleetPort> FleetPort for Weak<T> {
     fn connect(
         &self,
@@ -198,7 +199,7 @@ impl<T: FleetPort> FleetPort for Weak<T> {
         &self,
         client: ClientId,
         epoch: SessionEpoch,
-        end: End,
+        end: ConnectionEnd,
     ) -> BoxFuture<'static, ()> {
         match self.upgrade() {
             Some(fleet) => FleetPort::disconnect(fleet.as_ref(), client, epoch, end),
@@ -213,15 +214,15 @@ impl<T: FleetPort> FleetPort for Weak<T> {
         }
     }
 
-    fn missed(&self, client: &ClientId) {
+    fn on_missed_eviction(&self, client: &ClientId) {
         if let Some(fleet) = self.upgrade() {
-            fleet.missed(client);
+            fleet.on_missed_eviction(client);
         }
     }
 
-    fn failed(&self, client: &ClientId, message: String) {
+    fn record_error(&self, client: &ClientId, message: String) {
         if let Some(fleet) = self.upgrade() {
-            fleet.failed(client, message);
+            fleet.record_error(client, message);
         }
     }
 
@@ -233,7 +234,7 @@ impl<T: FleetPort> FleetPort for Weak<T> {
         self.upgrade()?.current_epoch(client)
     }
 
-    fn tap(&self, message: &Message, author: Author<'_>) -> Tapped {
+    fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
         let tapped = self.upgrade().map(|fleet| fleet.tap(message, author));
         tapped.unwrap_or_default()
     }
@@ -254,9 +255,9 @@ impl<T: FleetPort> FleetPort for Weak<T> {
         self.upgrade()?.executions()
     }
 
-    fn known(&self, client: &ClientId) -> Known {
+    fn lookup_session(&self, client: &ClientId) -> SessionLookup {
         self.upgrade()
-            .map_or(Known::Unclear, |fleet| fleet.known(client))
+            .map_or(SessionLookup::Unknown, |fleet| fleet.lookup_session(client))
     }
 
     fn shadow(
@@ -272,9 +273,9 @@ impl<T: FleetPort> FleetPort for Weak<T> {
     }
 }
 
-/// A refusal that was published, and changed nothing, is an answer.
-#[expect(clippy::needless_pass_by_value, reason = "the outcome ends here")]
-pub(super) fn answered(outcome: Result<shadow::Reply, Refused>) -> Result<(), FleetError> {
+/// Maps a shadow result. A published rejection that changed nothing counts as a response.
+#[expect(clippy::needless_pass_by_value, reason = "the result is consumed here")]
+pub(super) fn map_shadow_result(outcome: Result<shadow::Reply, Refused>) -> Result<(), FleetError> {
     match outcome {
         Ok(_) => Ok(()),
         Err(
@@ -308,7 +309,7 @@ impl From<Refused> for FleetError {
     }
 }
 
-impl fmt::Debug for Pulse {
+impl fmt::Debug for ActivityHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Pulse")
     }

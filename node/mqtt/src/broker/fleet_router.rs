@@ -1,6 +1,6 @@
-//! The fleet of the whole cluster, as the broker uses it.
+//! Implements the broker's fleet interface for the cluster-wide router.
 
-use umbel_actors::{Committed, Executions, FleetRouter, Superseded, Tapped, ports::BoxFuture};
+use umbel_actors::{Committed, Executions, FleetRouter, Superseded, TapOutcome, ports::BoxFuture};
 use umbel_core::{
     device::Connect,
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
@@ -10,7 +10,10 @@ use umbel_core::{
     topic::Filter,
 };
 
-use super::fleet::{End, FleetError, FleetPort, Known, Opened, PendingDeltas, Pulse, answered};
+use super::fleet::{
+    ActivityHook, ConnectionEnd, FleetError, FleetPort, Opened, PendingDeltas, SessionLookup,
+    map_shadow_result,
+};
 
 impl FleetPort for FleetRouter {
     fn connect(
@@ -28,7 +31,7 @@ impl FleetPort for FleetRouter {
             Ok(Opened {
                 epoch: opened.epoch,
                 session_present: opened.session_present,
-                pulse: Pulse::new(move |now| opened.pulse.touch(now)),
+                pulse: ActivityHook::new(move |now| opened.pulse.touch(now)),
             })
         })
     }
@@ -37,7 +40,7 @@ impl FleetPort for FleetRouter {
         &self,
         client: ClientId,
         epoch: SessionEpoch,
-        end: End,
+        end: ConnectionEnd,
     ) -> BoxFuture<'static, ()> {
         let router = self.clone();
         Box::pin(async move {
@@ -53,18 +56,18 @@ impl FleetPort for FleetRouter {
     fn moved(&self, client: ClientId, epoch: SessionEpoch) -> BoxFuture<'static, ()> {
         let router = self.clone();
         Box::pin(async move {
-            if let Err(error) = router.lost(&client, epoch).await {
+            if let Err(error) = router.mark_lost(&client, epoch).await {
                 tracing::debug!(%client, %error, "cannot notify the owner of a client's move yet");
             }
         })
     }
 
-    fn missed(&self, client: &ClientId) {
-        Self::missed(self, client);
+    fn on_missed_eviction(&self, client: &ClientId) {
+        Self::on_missed_eviction(self, client);
     }
 
-    fn failed(&self, client: &ClientId, message: String) {
-        Self::failed(self, client, message);
+    fn record_error(&self, client: &ClientId, message: String) {
+        Self::record_error(self, client, message);
     }
 
     fn gateway_of(&self, client: &ClientId) -> Option<NodeId> {
@@ -76,7 +79,7 @@ impl FleetPort for FleetRouter {
         Some(view.record.session.as_ref()?.epoch)
     }
 
-    fn tap(&self, message: &Message, author: Author<'_>) -> Tapped {
+    fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
         Self::tap(self, message, author)
     }
 
@@ -85,7 +88,7 @@ impl FleetPort for FleetRouter {
     }
 
     fn subscribed(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
-        Self::subscribed(self, client, filters)
+        Self::on_subscribe(self, client, filters)
     }
 
     fn pending_deltas(&self, device: DeviceId, filters: Vec<Filter>) -> Option<PendingDeltas> {
@@ -100,11 +103,11 @@ impl FleetPort for FleetRouter {
         Self::executions(self).ok()
     }
 
-    fn known(&self, client: &ClientId) -> Known {
+    fn lookup_session(&self, client: &ClientId) -> SessionLookup {
         match self.local().client(client) {
-            Ok(Some(view)) if view.record.session.is_some() => Known::Session,
-            Ok(_) => Known::NoSession,
-            Err(_) => Known::Unclear,
+            Ok(Some(view)) if view.record.session.is_some() => SessionLookup::Session,
+            Ok(_) => SessionLookup::NoSession,
+            Err(_) => SessionLookup::Unknown,
         }
     }
 
@@ -116,8 +119,8 @@ impl FleetPort for FleetRouter {
     ) -> BoxFuture<'static, Result<(), FleetError>> {
         let router = self.clone();
         Box::pin(async move {
-            answered(if is_patient {
-                router.shadow_patiently(&device, request).await
+            map_shadow_result(if is_patient {
+                router.shadow_with_long_timeout(&device, request).await
             } else {
                 router.shadow(&device, request).await
             })

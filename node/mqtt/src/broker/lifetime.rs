@@ -1,8 +1,8 @@
-//! What is left of a message's life, also where the wall clock went back since it came.
+//! Message expiry that tolerates a wall clock that is set back.
 //!
-//! The end of its life is kept as wall time, because it has to outlive the process. A message that came later than now came
-//! by a clock that was set back since, or is another node's: what that clock would show now is known as long as this process
-//! runs, and more time than the message had at first is never left.
+//! The expiry is stored as wall time because it must survive restarts. A receive time in the future
+//! comes from a clock that was set back since, or from another node. The process tracks what the
+//! unadjusted clock would show, and the remaining lifetime never exceeds the original one.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -14,21 +14,21 @@ use umbel_core::{
     time::{Tick, Timestamp},
 };
 
-/// A message that came by so little later than now came through another node, whose clock agrees with this one's.
-const AGREEMENT: Duration = Duration::from_secs(1);
+/// A receive time at most this far in the future is normal clock skew between nodes.
+const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// Remembers the clock as it went when it was furthest ahead.
+/// Tracks the largest offset of the wall clock from the monotonic clock.
 #[derive(Debug, Default)]
 pub(crate) struct FurthestClock {
-    /// Milliseconds from ticks to the latest wall time that was seen.
+    /// The offset in milliseconds.
     ahead: AtomicU64,
 }
 
 impl FurthestClock {
-    /// The moment of these two clocks.
+    /// Combines readings of both clocks.
     pub(crate) fn moment(&self, wall: Timestamp, tick: Tick) -> Moment {
         let ahead = wall.millis().saturating_sub(tick.millis());
-        // Almost always it is known: then nobody writes to memory that all share.
+        // Read first: the offset rarely grows, and this avoids writes to shared memory.
         let known = self.ahead.load(Ordering::Relaxed);
         if ahead > known {
             self.ahead.fetch_max(ahead, Ordering::Relaxed);
@@ -40,19 +40,19 @@ impl FurthestClock {
     }
 }
 
-/// A moment at which messages are judged.
+/// The time of a message expiry check.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     pub(crate) wall: Timestamp,
-    /// What the clock would show if it had never been set back.
+    /// The wall time as if the clock had never been set back.
     furthest: Timestamp,
 }
 
 impl Moment {
-    /// What is left of a message's life; `None` if it lives for ever.
-    pub(crate) fn left_of(self, message: &Message) -> Option<Duration> {
+    /// Returns the remaining lifetime of a message, or `None` if it never expires.
+    pub(crate) fn remaining_lifetime(self, message: &Message) -> Option<Duration> {
         let end = message.expires_at?;
-        let now = if message.received_at > self.wall + AGREEMENT {
+        let now = if message.received_at > self.wall + CLOCK_SKEW_TOLERANCE {
             self.furthest
         } else {
             self.wall
@@ -60,9 +60,8 @@ impl Moment {
         Some(end.since(now).min(end.since(message.received_at)))
     }
 
-    /// Whether a message is not worth delivering any more.
-    pub(crate) fn is_after(self, message: &Message) -> bool {
-        self.left_of(message) == Some(Duration::ZERO)
+    pub(crate) fn has_expired(self, message: &Message) -> bool {
+        self.remaining_lifetime(message) == Some(Duration::ZERO)
     }
 }
 
@@ -84,18 +83,19 @@ mod tests {
     }
 
     fn left(moment: Moment, message: &Message) -> u128 {
-        moment.left_of(message).unwrap().as_millis()
+        moment.remaining_lifetime(message).unwrap().as_millis()
     }
 
     #[test]
-    fn a_life_ends_in_time_though_the_clock_is_set_back() {
+    fn a_message_expires_on_time_after_the_clock_is_set_back() {
         let clock = FurthestClock::default();
         let at = |wall, tick| clock.moment(Timestamp::from_millis(wall), Tick::from_millis(tick));
         let told = message(10 * HOUR, 3_000);
         assert_eq!(left(at(10 * HOUR, 1_000), &told), 3_000);
         assert_eq!(left(at(9 * HOUR + 1_000, 2_000), &told), 2_000);
-        assert!(at(9 * HOUR + 3_000, 4_000).is_after(&told));
-        // What came since is judged by the clock as it is now, also if it came through a node that is a little ahead.
+        assert!(at(9 * HOUR + 3_000, 4_000).has_expired(&told));
+        // Later messages use the current clock, even if they came through a node that is slightly
+        // ahead.
         let later = message(9 * HOUR, 3_000);
         assert_eq!(left(at(9 * HOUR + 1_000, 2_000), &later), 2_000);
         let from_elsewhere = message(9 * HOUR + 1_005, 3_000);
@@ -103,18 +103,18 @@ mod tests {
     }
 
     #[test]
-    fn never_more_is_left_than_there_was_at_first() {
-        // After a restart nobody knows how the clock went before, nor ever how that of another node goes.
+    fn the_remaining_lifetime_never_exceeds_the_original() {
+        // The clock's history is unknown after a restart, and always for other nodes.
         let clock = FurthestClock::default();
         let moment = clock.moment(Timestamp::from_millis(9 * HOUR), Tick::from_millis(0));
         assert_eq!(left(moment, &message(10 * HOUR, 3_000)), 3_000);
-        assert!(moment.is_after(&message(10 * HOUR, 0)));
+        assert!(moment.has_expired(&message(10 * HOUR, 0)));
         let lasting = Message::from_cluster(
             "t".to_owned(),
             Bytes::new(),
             Qos::AtLeastOnce,
             Timestamp::default(),
         );
-        assert!(!moment.is_after(&lasting));
+        assert!(!moment.has_expired(&lasting));
     }
 }

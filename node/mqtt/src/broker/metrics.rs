@@ -1,4 +1,4 @@
-//! What the broker counts. Names and labels are closed sets; no id ever becomes a label.
+//! Broker metrics. Names and labels are closed sets, and IDs are never labels.
 
 use metrics::{Counter, counter, describe_counter, describe_gauge, gauge};
 use strum::IntoEnumIterator as _;
@@ -13,7 +13,7 @@ pub const PUBLISHED: &str = "umbel_mqtt_publishes_received_total";
 pub const DELIVERED: &str = "umbel_mqtt_publishes_sent_total";
 /// Messages not delivered to one client, by `reason`.
 pub const DROPPED: &str = "umbel_mqtt_messages_dropped_total";
-/// What a client was not allowed to do, by `action`.
+/// Requests denied by a policy, by `action`.
 pub const REFUSED: &str = "umbel_mqtt_authorization_refusals_total";
 /// Requests of clients that were refused in part or as a whole, by `request` and `reason`.
 pub const REJECTED: &str = "umbel_mqtt_requests_refused_total";
@@ -34,17 +34,17 @@ pub const TAKEN_OVER: &str = "umbel_mqtt_sessions_taken_over_total";
 
 /// Filters, by `where`: held by sessions of this node, or of others.
 pub const FILTERS: &str = "umbel_mqtt_advertised_filters";
-/// Nodes and shards that get every message because it is not known what they want.
+/// Nodes and shards that get every message because their subscriptions are unknown.
 pub const BLIND: &str = "umbel_mqtt_blind_destinations";
 /// Messages that wait for the owner of a shard.
 pub const WAITING: &str = "umbel_mqtt_messages_waiting_for_owner";
-/// Deliveries asked of other nodes, by `result`.
+/// Deliveries forwarded to other nodes, by `result`.
 pub const FORWARDED: &str = "umbel_mqtt_forwarded_deliveries_total";
 
-/// What has expired and waits to be removed, by `what`: queues of clients, or retained messages.
+/// Client queues and retained messages that await expiry cleanup, by `what`.
 pub const EXPIRED: &str = "umbel_mqtt_expired_waiting";
 /// Messages of ended sessions that wait for another member of their shared subscription.
-pub const LEFT: &str = "umbel_mqtt_messages_waiting_for_member";
+pub const WAITING_FOR_MEMBER: &str = "umbel_mqtt_messages_waiting_for_member";
 
 /// Registers every name with its description.
 pub fn describe() {
@@ -54,8 +54,8 @@ pub fn describe() {
         DROPPED,
         "Messages dropped instead of being delivered to a client, by reason"
     );
-    // A rate needs a value to rise from.
-    for reason in Drop::iter() {
+    // Start at zero, so that a rate shows the first increment.
+    for reason in DropReason::iter() {
         counter!(DROPPED, "reason" => reason.label()).increment(0);
     }
     describe_counter!(REFUSED, "Client requests denied by a policy, by action");
@@ -85,7 +85,7 @@ pub fn describe() {
         "Queues with expired messages, and expired retained messages, that await cleanup"
     );
     describe_gauge!(
-        LEFT,
+        WAITING_FOR_MEMBER,
         "Messages from ended sessions that are waiting for another member of their shared subscription"
     );
     describe_counter!(
@@ -96,44 +96,41 @@ pub fn describe() {
     describe_gauge!(RETAINED_BYTES, "Size of the retained messages");
 }
 
-/// Why a message did not reach one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::EnumIter)]
 #[strum(serialize_all = "snake_case")]
-pub(crate) enum Drop {
-    /// The client's queue is full.
+pub(crate) enum DropReason {
     QueueFull,
-    /// It expired before it could be sent.
     Expired,
-    /// It is larger than the client takes.
+    /// The message exceeds the client's maximum packet size.
     TooLarge,
     /// The client may not receive it.
     NotAuthorized,
-    /// It could not be made durable.
+    /// The commit failed.
     NotStored,
     /// The connection ended with it in the queue.
     ConnectionEnded,
     /// Its row cannot be read.
     Unreadable,
-    /// The client's node cannot be spoken to.
     NodeUnreachable,
     /// Its execution was canceled or expired.
     Withdrawn,
 }
 
-impl Drop {
+impl DropReason {
     pub(crate) fn label(self) -> &'static str {
         self.into()
     }
 }
 
 /// Counts messages that did not reach a client.
-pub(crate) fn dropped(reason: Drop, count: usize) {
+pub(crate) fn dropped(reason: DropReason, count: usize) {
     if count > 0 {
         counter!(DROPPED, "reason" => reason.label()).increment(count as u64);
     }
 }
 
-/// The counters of every message, looked up once: a recorder has to be there before the broker is.
+/// Per-message counters, resolved once. The recorder must be installed before the broker is
+/// created.
 pub(crate) struct Meters {
     received: [Counter; 3],
     sent: [Counter; 3],
@@ -165,12 +162,12 @@ fn count(counters: &[Counter; 3], qos: Qos) {
     }
 }
 
-/// Counts a refusal.
+/// Counts a policy denial.
 pub(crate) fn refused(action: &'static str) {
     counter!(REFUSED, "action" => action).increment(1);
 }
 
-/// Counts a request that was refused, whatever for.
+/// Counts a request that was rejected for any reason.
 pub(crate) fn rejected(request: &'static str, reason: ReasonCode) {
     let reason = reason.label().replace(' ', "_");
     counter!(REJECTED, "request" => request, "reason" => reason).increment(1);
@@ -184,19 +181,13 @@ pub(crate) fn taken_over() {
 /// Sums over all sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Sessions with a connection.
     pub connected: usize,
-    /// Sessions without.
     pub offline: usize,
-    /// Subscriptions.
     pub subscriptions: usize,
     /// Messages sent and not acknowledged.
     pub inflight: usize,
-    /// Messages waiting.
     pub queued: u64,
-    /// Retained messages.
     pub retained: usize,
-    /// Their bytes.
     pub retained_bytes: u64,
 }
 
@@ -228,12 +219,12 @@ pub(crate) fn record_backlog(backlog: &Backlog) {
     reason = "a gauge is a float; counts stay far below 2^52"
 )]
 pub(crate) fn record_leftovers(messages: usize) {
-    gauge!(LEFT).set(messages as f64);
+    gauge!(WAITING_FOR_MEMBER).set(messages as f64);
 }
 
-/// What is known of other nodes.
+/// Statistics of cluster routing.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known {
+pub(crate) struct RouteStats {
     pub(crate) here: usize,
     pub(crate) elsewhere: usize,
     pub(crate) blind: usize,
@@ -244,24 +235,24 @@ pub(crate) struct Known {
     clippy::cast_precision_loss,
     reason = "a gauge is a float; counts stay far below 2^52"
 )]
-pub(crate) fn record_routes(known: &Known) {
+pub(crate) fn record_routes(known: &RouteStats) {
     gauge!(FILTERS, "where" => "here").set(known.here as f64);
     gauge!(FILTERS, "where" => "elsewhere").set(known.elsewhere as f64);
     gauge!(BLIND).set(known.blind as f64);
     gauge!(WAITING).set(known.waiting as f64);
 }
 
-/// What became of a message that was handed to another node.
+/// The result of forwarding a message to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Forwarded {
-    /// It answered that it has it.
+    /// The node acknowledged the message.
     Done,
-    /// It did not take all of it.
+    /// The node rejected at least part of the delivery.
     Refused,
-    /// It did not answer, or there is no link.
+    /// The node did not respond, or there is no link.
     Lost,
-    /// No answer was wanted.
-    Untold,
+    /// No response was requested.
+    Unacknowledged,
 }
 
 /// Counts a message that was handed to another node.
@@ -270,7 +261,7 @@ pub(crate) fn forwarded(result: Forwarded) {
         Forwarded::Done => "done",
         Forwarded::Refused => "refused",
         Forwarded::Lost => "lost",
-        Forwarded::Untold => "untold",
+        Forwarded::Unacknowledged => "untold",
     };
     counter!(FORWARDED, "result" => label).increment(1);
 }

@@ -1,24 +1,23 @@
-//! The broker of one node: sessions, subscriptions, retained messages, and the way of a message between them.
+//! The broker of one node: sessions, subscriptions, retained messages and routing.
 //!
-//! Input enters by [`Broker::connect`] (a client), [`Broker::publish_external`] (HTTP) and the
-//! [`Outbox`](umbel_actors::ports::Outbox) the fleet was given (shadow answers, wills, lifecycle events). What was
-//! acknowledged is in the shard of its client or topic; what is in memory can be rebuilt from there by
-//! [`Broker::recover`]. Wills, epochs and session expiry are the fleet's business.
+//! Input arrives through [`Broker::connect`] (clients), [`Broker::publish_external`] (HTTP) and the
+//! fleet's [`Outbox`](umbel_actors::ports::Outbox) (shadow responses, wills, lifecycle events).
+//! Acknowledged data is stored in the shard of its client or topic, and [`Broker::recover`]
+//! rebuilds the in-memory state from it. The fleet manages wills, epochs and session expiry.
 //!
 //! # Parts
-//! [`Broker`] is the face that the node holds. Behind it are three objects with fields of their own; each calls only those
-//! below it, and what they share is in [`common`]:
+//! [`Broker`] is a facade over three layers. Each calls only the layers below it. Shared state is
+//! in [`common`].
 //!
-//! | object | has | reaches upwards by |
+//! | layer | holds | calls upward through |
 //! | --- | --- | --- |
-//! | [`connections`] | who is connected to this node, and the windows onto their sessions | |
-//! | [`sessions`] | durable sessions of the shards that this node owns | the window that a connection attached |
-//! | [`routing`] | who wants which messages, here and elsewhere, and what is retained | the queues it was lent ([`batch::Queues`]) |
+//! | [`connections`] | the clients connected to this node, and their proxies (windows) of durable sessions | |
+//! | [`sessions`] | durable sessions of the shards that this node owns | the proxy that a connection attached |
+//! | [`routing`] | local and remote subscriptions, and retained messages | [`batch::Queues`] |
 //!
 //! # Locks
-//! They are taken from above to below: the table of connections, the table of sessions, a mailbox (a session's before its
-//! window's), then the router and the index of retained messages. Nobody who holds a lower one takes a higher one.
-//! [`mailbox`] says which lock guards what.
+//! The lock order is: connection table, session table, mailbox (a session's before its proxy's),
+//! then the router and the retained index. [`mailbox`] documents what each lock guards.
 
 mod admin;
 mod batch;
@@ -66,23 +65,23 @@ use crate::{
 };
 
 pub use self::freshness::CatalogLease;
-pub use admin::{ClientView, ConnectionView, Kick, PublishRefused, SubscriptionView};
+pub use admin::{ClientView, ConnectionView, Kick, PublishError, SubscriptionView};
 pub use config::Config;
-pub(crate) use connections::{Connections, Verdicts};
+pub(crate) use connections::{Connections, FilterResults};
 pub(crate) use delivery::{Delivery as Queued, packet_id};
-pub use fleet::{End, FleetError, FleetPort, Known, Opened, Pulse};
+pub use fleet::{ActivityHook, ConnectionEnd, FleetError, FleetPort, Opened, SessionLookup};
 pub(crate) use mailbox::{Eviction, Inbound, Mailbox, Options, State};
-pub(crate) use outbound::{Acknowledged, Outbound};
+pub(crate) use outbound::{AckEffect, Outbound};
 pub use peers::{NoPeers, Peers};
-pub use provisioning::{Asker, Provisioned, Provisioning};
+pub use provisioning::{Provisioning, ProvisioningResponse, Requester};
 pub(crate) use reject::Rejection;
 pub(crate) use routing::Attempt;
 pub use routing::{RetainedPage, RetainedUnavailable};
-pub(crate) use sessions::Asked;
-pub use sessions::{Recovered, Rights};
+pub(crate) use sessions::NewSubscription;
+pub use sessions::{PolicyResolver, Recovered};
 pub(crate) use ticket::{Outcome, Pending, Ticket};
 
-/// See the module.
+/// The MQTT broker of one node.
 pub struct Broker {
     common: Arc<common::Common>,
     routing: Arc<routing::Routing>,
@@ -91,10 +90,10 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// A broker without sessions. It serves once a fleet is [attached](Self::attach) and, after a restart, what storage
-    /// holds is [recovered](Self::recover).
+    /// Creates an empty broker. It serves clients once a fleet is [attached](Self::attach) and
+    /// stored state is [recovered](Self::recover).
     ///
-    /// `nodes` says who owns what and who can be spoken to, `peers` speaks to them.
+    /// `nodes` reports shard ownership and reachability. `peers` carries RPCs to other nodes.
     pub fn new(
         config: Config,
         ledger: Arc<dyn Ledger>,
@@ -112,71 +111,72 @@ impl Broker {
         })
     }
 
-    /// The broker of a node that is alone: it owns what its ledger says it owns.
-    pub fn alone(config: Config, ledger: Arc<dyn Ledger>, clock: Arc<dyn Clock>) -> Arc<Self> {
+    /// Creates the broker of a standalone node, which takes shard ownership from its ledger.
+    pub fn standalone(config: Config, ledger: Arc<dyn Ledger>, clock: Arc<dyn Clock>) -> Arc<Self> {
         let nodes = OneNode::new(NodeId(1), Arc::clone(&ledger));
         Self::new(config, ledger, clock, Arc::new(nodes), Arc::new(NoPeers))
     }
 
-    /// Gives the broker its fleet. Only the first call counts.
+    /// Attaches the fleet. Later calls are ignored.
     pub fn attach(&self, fleet: Arc<dyn FleetPort>) {
         self.common.attach(fleet);
     }
 
-    /// Follows the cluster from here on: which shards come to this node and go, and who can be spoken to. Once, when the
-    /// fleet is attached and before the first connection. A node that is alone [recovers](Self::recover) instead.
+    /// Starts following shard ownership and peer reachability. Call once, after attaching the fleet
+    /// and before the first connection. A standalone node [recovers](Self::recover) instead.
     pub fn start(&self) {
         self.routing.start_routes();
         self.connections.follow();
     }
 
-    /// Reads what storage holds. Once, before the first connection; it blocks on the disk. A shard that cannot be read is
-    /// left out and said so: it is quarantined, its neighbours are served.
+    /// Loads the stored state of a standalone node. Call once, before the first connection. Blocks
+    /// on the disk. An unreadable shard is reported and quarantined, and the others are served.
     ///
-    /// For a node that is alone; in a cluster, shards come and go, and [`Self::start`] follows them.
+    /// In a cluster, use [`Self::start`].
     pub fn recover(&self) -> Recovered {
         self.sessions.recover()
     }
 
-    /// Ends recovered sessions that the fleet does not know, and says how many. A row that was on its way when its
-    /// session ended may come to rest behind the deletions of that end; a crash then leaves a session that nobody owns,
-    /// nothing expires, and messages gather in. `is_known` answers `None` when it cannot be known now.
+    /// Ends recovered sessions that the fleet does not know, and returns their number. An in-flight
+    /// row can commit after the deletion of its session. After a crash, that orphan would collect
+    /// messages and never expire. `is_known` returns `None` if the answer is unavailable.
     ///
-    /// Once, between the fleet's recovery and the first connection.
+    /// Call once, between the fleet's recovery and the first connection.
     pub fn end_orphans(&self, is_known: impl Fn(&ClientId) -> Option<bool>) -> usize {
         self.sessions.end_orphans(is_known)
     }
 
-    /// Says who gives new devices their identity. Only the first call counts; without one they are not answered.
-    pub fn provision_by(&self, provisioning: Arc<dyn Provisioning>) {
-        self.common.provision_by(provisioning);
+    /// Sets the provisioning handler. Without one, provisioning requests get no response. Later
+    /// calls are ignored.
+    pub fn set_provisioning(&self, provisioning: Arc<dyn Provisioning>) {
+        self.common.set_provisioning(provisioning);
     }
 
-    /// Says who judges stored wills. Only the first call counts.
-    pub fn judge_wills_by(&self, rights: Box<Rights>) {
-        self.sessions.judge_wills_by(rights);
+    /// Sets the authorizer for stored wills. Later calls are ignored.
+    pub fn set_will_authorizer(&self, rights: Box<PolicyResolver>) {
+        self.sessions.set_will_authorizer(rights);
     }
 
-    /// Sees to what nobody asks for, for as long as the broker is there. Once, when the fleet is attached and what was stored
-    /// is taken up.
-    pub fn start_upkeep(&self) {
-        self.sessions.start_upkeep();
+    /// Starts background maintenance, which runs until the broker is dropped. Call once, after
+    /// attaching the fleet and recovering.
+    pub fn start_maintenance(&self) {
+        self.sessions.start_maintenance();
     }
 
-    /// The last work before storage stops.
+    /// Finishes pending work. Call before storage shuts down.
     pub async fn finish(&self) {
         self.sessions.finish().await;
     }
 
-    /// An identifier for a client that sent none. Random enough to meet no other.
+    /// Generates a random, practically unique ID for a client that sent none.
     pub fn assign_client_id() -> String {
         Connections::assign_client_id()
     }
 
-    /// Opens a session for a client whose identity was established, or says why not.
+    /// Opens a session for an authenticated client, or returns the rejecting CONNACK.
     ///
-    /// If the caller stops waiting, the session is opened and ended all the same: the fleet never waits for a client that
-    /// is gone.
+    /// Cancel safe: if the future is dropped, the session is still opened and then closed, so the
+    /// fleet never waits for a client that is gone.
     pub async fn connect(
         &self,
         connect: Connect,
@@ -186,7 +186,7 @@ impl Broker {
         self.connections.connect(connect, identity, peer).await
     }
 
-    /// Counts a client that was identified and not let in, and tells watchers of it.
+    /// Counts the rejection of an identified client and publishes its lifecycle event.
     pub fn deny(&self, denied: &Denied, peer: &Peer) {
         self.connections.deny(denied, peer);
     }
@@ -196,44 +196,47 @@ impl Broker {
         self.common.connect_rejected(device, why);
     }
 
-    /// Hands a message to a connected client, at most once. False if it is not connected, or if too much waits for
-    /// it already. What the client may not receive is dropped when it would be sent, as with any delivery.
+    /// Sends a message to a connected client, at most once. Returns false if the client is not
+    /// connected or its queue is full. As with any delivery, authorization is checked at send time.
     pub fn send_direct(&self, client: &ClientId, message: Message) -> bool {
         self.connections.send_direct(client, message)
     }
 
-    /// Sends every connection away, `rate` a second, and says how many. Clients of MQTT 5 are told to use another server,
-    /// one of `servers` if there are any, each for its share of the clients; older ones see their connection closed.
-    /// Sessions stay, wills do not go out: the fleet expects the clients back, and calls only those offline that do not come.
+    /// Disconnects all clients at `rate` per second and returns their number. MQTT 5 clients get
+    /// "use another server", with references spread over `servers`. Older clients are just
+    /// disconnected. Sessions are kept and no wills are published: the fleet marks only clients
+    /// that do not reconnect as offline.
     ///
-    /// Who connects meanwhile stays: refusing new connections is the business of readiness and listeners.
-    pub async fn hand_over(&self, rate: u32, servers: Vec<String>) -> usize {
-        self.connections.hand_over(rate, servers).await
+    /// Clients that connect meanwhile stay. Readiness and the listeners must keep new connections
+    /// away.
+    pub async fn drain_connections(&self, rate: u32, servers: Vec<String>) -> usize {
+        self.connections.drain_connections(rate, servers).await
     }
 
-    /// Whether every node and shard told once what its sessions want. Until then messages go everywhere: a node that was
-    /// just started had better not be given clients.
+    /// Returns whether every node and shard has advertised its subscriptions once. Until then
+    /// messages are broadcast, so a starting node should not get clients yet.
     pub fn knows_routes(&self) -> bool {
         self.routing.knows_routes()
     }
 
-    /// Whether a session of this node would get a message of this topic.
+    /// Returns whether a local session subscribes to this status topic.
     pub fn is_status_wanted(&self, topic: &str) -> bool {
         self.routing.is_status_wanted(topic)
     }
 
-    /// Whether somebody subscribed to what this node says of itself since the last call, and waits for the first values.
-    pub fn take_status_asked(&self) -> bool {
-        self.routing.take_status_asked()
+    /// Returns whether a client subscribed to this node's status topics since the last call and
+    /// awaits the first values.
+    pub fn take_status_requested(&self) -> bool {
+        self.routing.take_status_requested()
     }
 
-    /// Sends a value to the sessions of this node that subscribed to its topic. It is not kept for anybody.
+    /// Sends a status value to local subscribers. It is not stored.
     pub fn publish_status(&self, topic: String, value: String) {
         self.routing.publish_status(topic, value);
     }
 
     /// Accepts messages only while this lease is valid. Only the first call counts.
-    pub fn require(&self, lease: Arc<dyn CatalogLease>) {
+    pub fn require_lease(&self, lease: Arc<dyn CatalogLease>) {
         self.common.lease.get_or_init(|| lease);
     }
 
@@ -242,7 +245,7 @@ impl Broker {
         self.routing.retained_clear(client).await
     }
 
-    /// The retained message of a topic, as it is committed.
+    /// Returns the committed retained message of a topic.
     pub async fn retained_get(&self, topic: &str) -> Result<Option<Message>, RetainedUnavailable> {
         self.routing.retained_get(topic).await
     }
@@ -256,7 +259,6 @@ impl Broker {
         self.routing.retained_list(after, limit).await
     }
 
-    /// What is allowed.
     pub fn config(&self) -> &Config {
         &self.common.config
     }

@@ -1,4 +1,4 @@
-//! How the fleet reaches clients.
+//! The outbox through which the fleet reaches clients.
 
 use std::sync::{Arc, Weak};
 
@@ -14,18 +14,18 @@ use umbel_storage::PeerError;
 use super::{
     Broker,
     common::Common,
-    peers::{Tell, routes as words},
-    retry::Patience,
+    peers::{PeerNotification, routes as words},
+    retry::RetryPolicy,
 };
 
 impl Outbox for Broker {
-    /// Routed before this returns, so that two calls reach each subscriber in their order; the future is the commit. A
-    /// busy shard is waited for: nobody would say a will or a delta again.
+    /// Routes the message before returning, so that subscribers see calls in order. The future is
+    /// the commit. Retries while a shard is busy, because wills and deltas are not resent.
     fn publish(&self, message: Arc<Message>) -> BoxFuture<'static, ()> {
         let mut message = Arc::unwrap_or_clone(message);
-        // documents bear the time of their owner's machine
+        // Documents carry the local time of their owner.
         message.received_at = self.common.now();
-        let routed = self.routing.route(message, Patience::WhileBusy);
+        let routed = self.routing.route(message, RetryPolicy::WhileBusy);
         Box::pin(async move {
             let outcome = routed.outcome().await;
             if !outcome.is_done() {
@@ -42,29 +42,35 @@ impl Outbox for Broker {
             return Box::pin(std::future::ready(()));
         }
         let mut will = Arc::unwrap_or_clone(will);
-        // told late, it replaces nothing that its client has said since
+        // The epoch stops a late will from replacing the client's newer messages.
         if self.common.nodes.oldest_release() >= Release::V0_2 {
             will.epoch = epoch;
         }
         self.publish(Arc::new(will))
     }
 
-    /// A node that cannot be told has no connection that matters: it is fenced by the epoch, and told when it comes back.
+    /// An unreachable gateway is harmless: the epoch fences its connection, and it is notified when
+    /// it returns.
     fn evict(&self, client: &ClientId, epoch: SessionEpoch, gateway: NodeId, reason: EvictReason) {
-        // Records of releases that did not write gateways down name node 0.
-        if self.common.is_alone() || gateway == self.common.nodes.me() || gateway == NodeId(0) {
-            self.connections.evict_here(client, epoch, reason);
+        // Records from releases that did not store gateways name node 0.
+        if self.common.is_standalone() || gateway == self.common.nodes.me() || gateway == NodeId(0)
+        {
+            self.connections.evict_local(client, epoch, reason);
             return;
         }
-        let evict = words::Tell::Evict {
+        let evict = words::RouteNotification::Evict {
             client: client.clone(),
             epoch,
             reason: reason.into(),
         };
-        match self.common.peers.tell(gateway, Tell::Routes(evict.clone())) {
+        match self
+            .common
+            .peers
+            .notify(gateway, PeerNotification::Routes(evict.clone()))
+        {
             Ok(()) => {},
             Err(PeerError::Busy(_)) => {
-                tokio::spawn(tell_again(Arc::downgrade(&self.common), gateway, evict));
+                tokio::spawn(retry_eviction(Arc::downgrade(&self.common), gateway, evict));
             },
             Err(error) => {
                 tracing::debug!(%client, %error, "cannot notify the gateway of an older connection");
@@ -76,7 +82,7 @@ impl Outbox for Broker {
         Box::pin(self.connections.catch_up(client, epoch))
     }
 
-    fn is_deaf_to(&self, client: &ClientId, topic: &str) -> bool {
+    fn would_miss_topic(&self, client: &ClientId, topic: &str) -> bool {
         let subscriptions = self.subscriptions(client);
         subscriptions.is_some_and(|all| {
             !all.iter()
@@ -93,15 +99,17 @@ impl Outbox for Broker {
     }
 }
 
-/// The way to a gateway is full. What a broken link lost is made up for when it is back; a link that holds loses nothing, so
-/// nobody would look for long.
-async fn tell_again(common: Weak<Common>, gateway: NodeId, evict: words::Tell) {
-    for _ in Patience::tries() {
-        Patience::pause().await;
+/// Retries an eviction while the link to the gateway is full. A broken link triggers a resync when
+/// it returns, but an intact link does not, so the loss would go unnoticed for long.
+async fn retry_eviction(common: Weak<Common>, gateway: NodeId, evict: words::RouteNotification) {
+    for _ in RetryPolicy::attempts() {
+        RetryPolicy::pause().await;
         let Some(common) = common.upgrade() else {
             return;
         };
-        let told = common.peers.tell(gateway, Tell::Routes(evict.clone()));
+        let told = common
+            .peers
+            .notify(gateway, PeerNotification::Routes(evict.clone()));
         if !matches!(told, Err(PeerError::Busy(_))) {
             return;
         }

@@ -11,7 +11,7 @@ use umbel_core::{
     },
 };
 
-/// Most named shadows that are read for a wildcard filter.
+/// Maximum number of named shadows read for a wildcard filter.
 const NAMED_MAX: usize = 1_000;
 
 /// Topic and payload of each delta that the filters match.
@@ -48,7 +48,7 @@ pub(super) async fn read(
             payload: Bytes::new(),
             origin: Origin::Http,
         };
-        if let Reply::Accepted(got) = router.shadow_patiently(&device, get).await? {
+        if let Reply::Accepted(got) = router.shadow_with_long_timeout(&device, get).await? {
             deltas.extend(shadow::pending_delta(&got).map(|payload| (topic, payload)));
         }
     }

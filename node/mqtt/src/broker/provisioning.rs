@@ -1,5 +1,5 @@
-//! New devices ask for their identity by message, and are answered on the connection that asked: an answer may hold a private
-//! key, and nothing in it says whose it is.
+//! Provisioning over MQTT. The response goes only to the requesting connection, because it may
+//! contain a private key and does not name its recipient.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -20,52 +20,47 @@ use super::{
 };
 use crate::peer::ListenerId;
 
-/// Gives new devices their identity. `node/src` implements it.
+/// Provisions new devices. Implemented in `node/src`.
 pub trait Provisioning: Send + Sync + 'static {
-    /// Does what somebody asks for, or says why not.
+    /// Handles a provisioning request.
     fn provision(
         &self,
-        asker: Asker,
+        asker: Requester,
         topic: ProvisioningTopic,
         payload: Bytes,
-    ) -> BoxFuture<'static, Provisioned>;
+    ) -> BoxFuture<'static, ProvisioningResponse>;
 }
 
-/// Who asks, as the connection proved it.
+/// The authenticated sender of a provisioning request.
 #[derive(Clone, Debug)]
-pub struct Asker {
-    /// The client.
+pub struct Requester {
     pub client: ClientId,
-    /// As what it came.
     pub kind: Kind,
-    /// Where it came in.
     pub listener: ListenerId,
-    /// What it proved to be.
     pub principal: Arc<str>,
-    /// Where it comes from.
     pub address: IpAddr,
 }
 
-/// An answer. There is no `Debug`, because of private keys.
-pub struct Provisioned {
-    /// Whether it was done; else the payload says why not.
+/// Does not implement `Debug`, because the payload may contain a private key.
+pub struct ProvisioningResponse {
+    /// If false, the payload contains the error.
     pub is_accepted: bool,
-    /// What the device is told.
     pub payload: Bytes,
 }
 
 impl Connections {
-    /// Has a request for an identity answered. `None`: the message is none.
+    /// Handles a provisioning request. Returns `None` for other messages.
     pub(super) fn provision(self: &Arc<Self>, message: &Message) -> Option<Pending> {
         let Some(AwsTopic::Provisioning(topic)) = aws::parse(&message.topic) else {
             return None;
         };
         let done = Pending::Ready(Outcome::Done);
-        // Whoever is asked for by the cluster, or comes through an older node, has no connection that could be answered.
-        let from = message.came_through().zip(message.publisher.as_ref());
+        // A request from the cluster itself or through an older node has no connection to respond
+        // on.
+        let from = message.publisher_epoch().zip(message.publisher.as_ref());
         let from = from.and_then(|(epoch, client)| {
             let mailbox = self.connected.get(client)?;
-            let asker = asker(&mailbox, epoch)?;
+            let asker = identify_requester(&mailbox, epoch)?;
             Some((mailbox, epoch, asker))
         });
         let (Some((mailbox, epoch, asker)), Some(port)) = (from, self.common.provisioning()) else {
@@ -74,14 +69,15 @@ impl Connections {
         let answered = port.provision(asker, topic, message.payload.clone());
         let (common, question) = (Arc::clone(&self.common), message.topic.clone());
         Some(start(Box::pin(async move {
-            let Provisioned {
+            let ProvisioningResponse {
                 is_accepted,
                 payload,
             } = answered.await;
             let word = if is_accepted { "accepted" } else { "rejected" };
             let topic = format!("{question}/{word}");
             let answer = Message::from_cluster(topic, payload, Qos::AtMostOnce, common.now());
-            // In memory only, and for no later connection: a device that does not hear it begins anew.
+            // The response is not stored or sent to a later connection. A device that misses it
+            // starts over.
             let delivery = Delivery {
                 sequence: 0,
                 message: Arc::new(answer),
@@ -99,10 +95,10 @@ impl Connections {
     }
 }
 
-fn asker(mailbox: &Mailbox, epoch: SessionEpoch) -> Option<Asker> {
+fn identify_requester(mailbox: &Mailbox, epoch: SessionEpoch) -> Option<Requester> {
     let state = mailbox.lock_as(epoch)?;
     let connection = state.connection.as_ref()?;
-    Some(Asker {
+    Some(Requester {
         client: mailbox.client().clone(),
         kind: connection.kind,
         listener: connection.listener.clone(),

@@ -1,5 +1,5 @@
-//! What was refused to a client, and why its connection failed, as operators are told: a counter, a line in the log with
-//! client and topic, and `last_error` in the client's record. The client itself gets its reason from the session.
+//! Reports rejected requests and connection errors to operators: a counter, a log line with client
+//! and topic, and `last_error` in the client's record. The session sends the reason to the client.
 
 use std::time::Duration;
 
@@ -7,32 +7,32 @@ use umbel_core::{ids::ClientId, message::Message, quota::Quota};
 
 use super::{
     common::Common,
-    diagnostics::{Seen, TraceEvent},
-    metrics::{self, Drop},
+    diagnostics::{TraceEvent, TraceInput},
+    metrics::{self, DropReason},
 };
 use crate::{limiter::EventLimiter, reason::ReasonCode};
 
-/// Characters of a topic that are told.
+/// Topics are truncated to this length in reports.
 const TOPIC_CHARS_MAX: usize = 120;
 
 /// A request that was refused, in part or as a whole.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rejection<'a> {
-    /// What was asked for: a packet's name, or `will`. A label of the counter.
+    /// The packet name or `will`. Used as a metric label.
     pub(crate) request: &'static str,
-    /// What an MQTT 5 client is told.
+    /// The code sent to an MQTT 5 client.
     pub(crate) reason: ReasonCode,
     /// The topic or filter; may be empty.
     pub(crate) topic: &'a str,
-    /// What is wrong, with the key of a limit.
+    /// The error description, including the configuration key of a limit.
     pub(crate) detail: &'a str,
 }
 
-/// Bounds on how often that is told.
+/// Rate limits for reporting rejections.
 #[derive(Debug)]
 pub(super) struct RejectionLimits {
     lines: EventLimiter,
-    /// Each one is written to storage.
+    /// Limits updates of `last_error`, each of which is a storage write.
     records: EventLimiter,
 }
 
@@ -46,14 +46,14 @@ impl RejectionLimits {
 }
 
 impl Common {
-    /// Tells operators of a refusal.
+    /// Counts and reports a rejection.
     pub(crate) fn rejected(&self, client: &ClientId, rejection: Rejection<'_>) {
         metrics::rejected(rejection.request, rejection.reason);
-        self.tell(Some(client), rejection);
+        self.report_rejection(Some(client), rejection);
     }
 
-    /// Counts a message that subscribers get and that is not kept for later ones, and tells operators.
-    pub(crate) fn cannot_keep(&self, message: &Message) {
+    /// Counts and reports a message that was delivered but not retained.
+    pub(crate) fn report_not_retained(&self, message: &Message) {
         let rejection = Rejection {
             request: "retain",
             reason: ReasonCode::QuotaExceeded,
@@ -61,7 +61,7 @@ impl Common {
             detail: "delivered, but not retained: a quota is exceeded",
         };
         metrics::rejected(rejection.request, rejection.reason);
-        self.tell(message.publisher.as_ref(), rejection);
+        self.report_rejection(message.publisher.as_ref(), rejection);
     }
 
     /// Counts a publish that a quota rejected, and names the quota in the log and in `last_error`.
@@ -73,48 +73,47 @@ impl Common {
             topic,
             detail: &quota.message("the client", limit),
         };
-        self.tell(Some(client), rejection);
+        self.report_rejection(Some(client), rejection);
     }
 
-    /// Counts messages that a client does not get because too many wait for it, and tells operators.
-    pub(crate) fn queue_is_full(&self, client: &ClientId, topic: &str, count: usize) {
+    /// Counts and reports messages dropped because a client's queue is full.
+    pub(crate) fn record_queue_overflow(&self, client: &ClientId, topic: &str, count: usize) {
         if count == 0 {
             return;
         }
-        metrics::dropped(Drop::QueueFull, count);
-        self.has_no_room(client, topic);
+        metrics::dropped(DropReason::QueueFull, count);
+        self.report_full_queue(client, topic);
     }
 
-    /// Tells operators that too much waits for a client.
-    pub(crate) fn has_no_room(&self, client: &ClientId, topic: &str) {
+    pub(crate) fn report_full_queue(&self, client: &ClientId, topic: &str) {
         let rejection = Rejection {
             request: "delivery",
             reason: ReasonCode::QuotaExceeded,
             topic,
             detail: "mqtt.queue_messages_max or mqtt.queue_bytes_max is reached",
         };
-        self.tell(Some(client), rejection);
+        self.report_rejection(Some(client), rejection);
     }
 
-    /// `client`: none, if the cluster said it.
-    fn tell(&self, client: Option<&ClientId>, rejection: Rejection<'_>) {
+    /// `client` is `None` for the cluster's own messages.
+    fn report_rejection(&self, client: Option<&ClientId>, rejection: Rejection<'_>) {
         let Rejection {
             request,
             reason,
             topic,
             detail,
         } = rejection;
-        // The end of a CONNECT is traced where it is answered.
+        // The result of a CONNECT is traced during admission.
         if let Some(client) = client.filter(|_| request != "connect") {
-            self.tracer.note(client.as_str(), || {
+            self.tracer.record(client.as_str(), || {
                 let detail = format!("{request}: {}: {detail}", reason.label());
-                Seen::new(TraceEvent::Refused, topic, detail)
+                TraceInput::new(TraceEvent::Refused, topic, detail)
             });
         }
         let now = self.clock.tick();
         let subject = (client, request, reason.value());
         let shown = || topic.chars().take(TOPIC_CHARS_MAX).collect::<String>();
-        if let Some(more) = self.rejections.lines.pass(subject, now) {
+        if let Some(more) = self.rejections.lines.allow(subject, now) {
             let (client, topic, reason) =
                 (client.map_or("", ClientId::as_str), shown(), reason.label());
             tracing::info!(
@@ -128,32 +127,37 @@ impl Common {
             );
         }
         if let Some(client) = client
-            && self.rejections.records.pass(subject, now).is_some()
+            && self.rejections.records.allow(subject, now).is_some()
         {
             let about = if topic.is_empty() { "" } else { ": " };
             let message = format!("{request} refused: {detail}{about}{}", shown());
-            self.note_failure(client, message);
+            self.record_last_error(client, message);
         }
     }
 
-    /// Has the client's record say why its connection failed.
+    /// Stores the cause of a connection failure in the client's record.
     pub(crate) fn connection_failed(&self, client: &ClientId, cause: &'static str) {
         let now = self.clock.tick();
-        if self.rejections.records.pass((client, cause), now).is_some() {
-            self.note_failure(client, format!("connection closed: {cause}"));
+        if self
+            .rejections
+            .records
+            .allow((client, cause), now)
+            .is_some()
+        {
+            self.record_last_error(client, format!("connection closed: {cause}"));
         }
     }
 
     pub(super) fn connect_rejected(&self, device: &ClientId, why: &str) {
         let now = self.clock.tick();
-        if self.rejections.records.pass((device, why), now).is_some() {
-            self.note_failure(device, format!("connect refused: {why}"));
+        if self.rejections.records.allow((device, why), now).is_some() {
+            self.record_last_error(device, format!("connect refused: {why}"));
         }
     }
 
-    fn note_failure(&self, client: &ClientId, message: String) {
+    fn record_last_error(&self, client: &ClientId, message: String) {
         if let Some(fleet) = self.fleet() {
-            fleet.failed(client, message);
+            fleet.record_error(client, message);
         }
     }
 }

@@ -1,6 +1,7 @@
-//! The rows the broker keeps: their keys and their bytes.
+//! Keys and encodings of the broker's rows.
 //!
-//! Types of the disk only. Format 1 of each has a sample in the tests, which every later release has to read.
+//! These types exist only for storage. The tests have a format 1 sample of each, which every later
+//! release must read.
 
 use std::{
     num::{NonZeroU16, NonZeroU32},
@@ -22,14 +23,14 @@ use super::{delivery::Delivery, mailbox::Options};
 
 const FORMAT: u8 = 1;
 
-/// Of a queued message that names its shared subscription. The first release does not read it.
+/// Format of a queued message with its shared subscription. The first release cannot read it.
 const FORMAT_SHARED: u8 = 2;
 
-/// Of a retained message that names the connection it came through. The first release does not read it.
-const FORMAT_WRITTEN: u8 = 2;
+/// Format of a retained message with its publisher's epoch. The first release cannot read it.
+const FORMAT_WITH_EPOCH: u8 = 2;
 
-/// Ends the client id in a key: no client id holds it.
-const END: u8 = 0;
+/// Terminates the client ID in a key. Client IDs never contain this byte.
+const SEPARATOR: u8 = 0;
 
 #[derive(Serialize)]
 struct QueuedRef<'a> {
@@ -89,17 +90,16 @@ pub(crate) fn inbound_key(client: &ClientId, id: NonZeroU16) -> Vec<u8> {
     key(client, &id.get().to_be_bytes())
 }
 
-/// The key of the generation of a shard's homes, in the table of queues: no client has an empty id.
+/// The key of the shard's session generation in the queue table. It cannot collide, because no
+/// client ID is empty.
 pub(crate) fn generation_key() -> Vec<u8> {
-    vec![END]
+    vec![SEPARATOR]
 }
 
-/// The row of a generation.
 pub(crate) fn generation(generation: u64) -> Write {
     Write::put(Table::Queue, generation_key(), encoded(&generation))
 }
 
-/// Reads the row of a generation.
 pub(crate) fn decode_generation(bytes: &[u8]) -> Result<u64, CodecError> {
     decoded(bytes)
 }
@@ -108,14 +108,14 @@ fn key(client: &ClientId, rest: &[u8]) -> Vec<u8> {
     let client = client.as_str().as_bytes();
     let mut key = Vec::with_capacity(client.len() + 1 + rest.len());
     key.extend_from_slice(client);
-    key.push(END);
+    key.push(SEPARATOR);
     key.extend_from_slice(rest);
     key
 }
 
 /// Splits a key into the client's id and the rest.
 pub(crate) fn split(key: &[u8]) -> Option<(ClientId, &[u8])> {
-    let end = key.iter().position(|byte| *byte == END)?;
+    let end = key.iter().position(|byte| *byte == SEPARATOR)?;
     let (client, rest) = key.split_at_checked(end)?;
     let client = ClientId::parse(std::str::from_utf8(client).ok()?).ok()?;
     Some((client, rest.get(1..)?))
@@ -131,7 +131,6 @@ pub(crate) fn identifier(rest: &[u8]) -> Option<NonZeroU16> {
     NonZeroU16::new(u16::from_be_bytes(rest.try_into().ok()?))
 }
 
-/// The row of a message that waits.
 pub(crate) fn encode_queued(delivery: &Delivery) -> Vec<u8> {
     let queued = QueuedRef {
         message: &delivery.message,
@@ -152,7 +151,7 @@ pub(crate) fn encode_queued(delivery: &Delivery) -> Vec<u8> {
     }
 }
 
-/// The row of a message whose PUBREC came: its content is the client's now, only the identifier is left.
+/// Encodes a message after PUBREC. The client has the content, so only the identifier remains.
 pub(crate) fn encode_released() -> Vec<u8> {
     let nothing = Message::from_cluster(
         String::new(),
@@ -169,9 +168,8 @@ pub(crate) fn encode_released() -> Vec<u8> {
     })
 }
 
-/// Reads a row of the queue.
 pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, CodecError> {
-    let (row, share) = match codec::format_of(bytes)? {
+    let (row, share) = match codec::split_format(bytes)? {
         (FORMAT_SHARED, body) => {
             let Shared { queued, filter } = codec::decode_body(body)?;
             let filter = Filter::parse(&filter, &Limits::default()).ok();
@@ -193,7 +191,6 @@ pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, Cod
     })
 }
 
-/// The row of a subscription.
 pub(crate) fn encode_subscription(options: Options) -> Vec<u8> {
     encoded(&Subscribed {
         qos: options.qos,
@@ -203,7 +200,6 @@ pub(crate) fn encode_subscription(options: Options) -> Vec<u8> {
     })
 }
 
-/// Reads a row of the subscriptions.
 pub(crate) fn decode_subscription(bytes: &[u8]) -> Result<Options, CodecError> {
     let row: Subscribed = decoded(bytes)?;
     Ok(Options {
@@ -214,20 +210,18 @@ pub(crate) fn decode_subscription(bytes: &[u8]) -> Result<Options, CodecError> {
     })
 }
 
-/// The row of a retained message.
 pub(crate) fn encode_retained(message: &Message) -> Vec<u8> {
     encoded(message)
 }
 
-/// The row of a retained message that was written through this connection. With an empty payload it says that there is none.
-pub(crate) fn encode_written(message: &Message, epoch: SessionEpoch) -> Vec<u8> {
-    encoded_as(FORMAT_WRITTEN, &(message, epoch))
+/// Encodes a retained message with its publisher's epoch. An empty payload is a tombstone.
+pub(crate) fn encode_retained_with_epoch(message: &Message, epoch: SessionEpoch) -> Vec<u8> {
+    encoded_as(FORMAT_WITH_EPOCH, &(message, epoch))
 }
 
-/// Reads a row of the retained messages.
 pub(crate) fn decode_retained(bytes: &[u8]) -> Result<Message, CodecError> {
-    match codec::format_of(bytes)? {
-        (FORMAT_WRITTEN, body) => {
+    match codec::split_format(bytes)? {
+        (FORMAT_WITH_EPOCH, body) => {
             let (message, epoch) = codec::decode_body(body)?;
             Ok(Message { epoch, ..message })
         },
@@ -235,7 +229,7 @@ pub(crate) fn decode_retained(bytes: &[u8]) -> Result<Message, CodecError> {
     }
 }
 
-/// The row of a received packet identifier says nothing but that it is there.
+/// Encodes a received packet identifier. Only the row's existence matters.
 pub(crate) fn encode_inbound() -> Vec<u8> {
     vec![FORMAT]
 }
@@ -245,14 +239,15 @@ fn encoded<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 fn encoded_as<T: Serialize>(format: u8, value: &T) -> Vec<u8> {
-    // only a record above 16 MiB can fail, and no packet is that large; an empty row fails to decode, which is seen
+    // Only a record above 16 MiB can fail, and no packet is that large. An empty row fails visibly
+    // on decoding.
     codec::encode(format, value)
         .inspect_err(|error| tracing::error!(%error, "cannot encode a row"))
         .unwrap_or_default()
 }
 
 fn decoded<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    match codec::format_of(bytes)? {
+    match codec::split_format(bytes)? {
         (FORMAT, body) => codec::decode_body(body),
         (other, _) => Err(CodecError::Format(other)),
     }
@@ -331,7 +326,7 @@ mod tests {
             epoch: SessionEpoch(7),
             ..message()
         };
-        let row = encode_written(&written, written.epoch);
+        let row = encode_retained_with_epoch(&written, written.epoch);
         let known = &hex::encode(encode_retained(&message()))[2..];
         assert_eq!(hex::encode(&row), format!("02{known}07"));
         assert_eq!(decode_retained(&row), Ok(written));
@@ -339,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_name_client_and_place_and_other_bytes_are_refused() {
+    fn keys_round_trip_and_invalid_bytes_are_rejected() {
         let client = ClientId::parse("ü/1").expect("valid");
         let key = queue_key(&client, 258);
         let (who, rest) = split(&key).expect("splits");

@@ -1,4 +1,4 @@
-//! What the brokers of other nodes ask of this one.
+//! Handlers for RPCs from other brokers.
 
 use std::sync::Arc;
 
@@ -7,49 +7,58 @@ use umbel_core::ids::NodeId;
 
 use super::{
     Broker,
-    peers::{Ask, Reply, Tell, home, routes},
+    peers::{PeerNotification, PeerRequest, PeerResponse, home, routes},
 };
 
 impl Broker {
-    /// Answers the broker of another node. What has a place in an order takes it at the future's first poll at the
-    /// latest, which has to follow at once; then the futures run side by side. An error means that nothing was done.
-    pub fn serve_ask(
+    /// Handles a request from another node. Ordered requests take their position at the first poll
+    /// at the latest, so poll the future immediately. After that, the futures run concurrently. An
+    /// error means that nothing was done.
+    pub fn handle_request(
         self: &Arc<Self>,
         from: NodeId,
-        ask: Ask,
-    ) -> BoxFuture<'static, Result<Reply, String>> {
+        ask: PeerRequest,
+    ) -> BoxFuture<'static, Result<PeerResponse, String>> {
         match ask {
-            Ask::Routes(ask) => {
-                let answer = self.routing.serve_ask(from, ask);
-                Box::pin(async move { answer.await.map(Reply::Routes) })
+            PeerRequest::Routes(ask) => {
+                let answer = self.routing.handle_request(from, ask);
+                Box::pin(async move { answer.await.map(PeerResponse::Routes) })
             },
-            Ask::Home(ask) => {
-                let answer = self.sessions.serve_home(from, ask);
-                Box::pin(async move { Ok(Reply::Home(answer.await)) })
+            PeerRequest::Home(ask) => {
+                let answer = self.sessions.handle_request(from, ask);
+                Box::pin(async move { Ok(PeerResponse::Home(answer.await)) })
             },
         }
     }
 
-    /// Takes a notice of the broker of another node.
-    pub fn serve_tell(self: &Arc<Self>, from: NodeId, tell: Tell) {
+    /// Handles a one-way notification from another node.
+    pub fn handle_notification(self: &Arc<Self>, from: NodeId, tell: PeerNotification) {
         match tell {
-            Tell::Routes(routes::Tell::Deliver(deliver)) => {
-                drop(self.routing.deliver_for(from, &deliver));
+            PeerNotification::Routes(routes::RouteNotification::Deliver(deliver)) => {
+                drop(self.routing.handle_deliver(from, &deliver));
             },
-            Tell::Routes(routes::Tell::Pick(pick)) => drop(self.routing.pick_for(from, pick)),
-            Tell::Routes(routes::Tell::Evict {
+            PeerNotification::Routes(routes::RouteNotification::Pick(pick)) => {
+                drop(self.routing.handle_pick(from, pick))
+            },
+            PeerNotification::Routes(routes::RouteNotification::Evict {
                 client,
                 epoch,
                 reason,
-            }) => self.connections.evict_here(&client, epoch, reason.into()),
-            Tell::Home(home::Tell::Push(push)) => self.connections.pushed(from, *push),
-            Tell::Home(home::Tell::Acked(acked)) => {
+            }) => self.connections.evict_local(&client, epoch, reason.into()),
+            PeerNotification::Home(home::SessionNotification::Push(push)) => {
+                self.connections.on_push(from, *push)
+            },
+            PeerNotification::Home(home::SessionNotification::Acked(acked)) => {
                 for one in acked {
-                    self.sessions.acked_from(&one);
+                    self.sessions.on_remote_acks(&one);
                 }
             },
-            Tell::Home(home::Tell::Detach(speaker, sent)) => self.sessions.detached(&speaker, sent),
-            Tell::Home(home::Tell::Ended(speaker)) => self.connections.window_ended(&speaker),
+            PeerNotification::Home(home::SessionNotification::Detach(speaker, sent)) => {
+                self.sessions.on_detach(&speaker, sent)
+            },
+            PeerNotification::Home(home::SessionNotification::Ended(speaker)) => {
+                self.connections.on_proxy_superseded(&speaker)
+            },
         }
     }
 }

@@ -1,7 +1,7 @@
-//! One outcome that is not known yet, and those who wait for it.
+//! A pending outcome with multiple waiters.
 //!
-//! An acknowledgement may wait for several shards, and after a take-over two connections may wait for the same
-//! outcome. Hence a ticket of our own rather than a one-shot channel: clones share one outcome.
+//! An acknowledgment may wait for several shards, and after a takeover two connections may wait for
+//! the same outcome. Unlike a oneshot receiver, a ticket can be cloned.
 
 use std::{
     sync::Arc,
@@ -10,30 +10,28 @@ use std::{
 
 use parking_lot::Mutex;
 use umbel_actors::ports::BoxFuture;
-use umbel_storage::Refusal;
+use umbel_storage::ProposeError;
 
-/// How a piece of work ended that somebody wants to be told about.
+/// The result of a broker operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Done; what had to be durable is.
+    /// Succeeded, and durable where required.
     Done,
-    /// Done, and nobody was there to get it.
+    /// Succeeded, but no subscriber matched.
     NoMatch,
-    /// Not done: a bound was reached.
     QuotaExceeded,
-    /// Not done: larger than a log entry may be.
+    /// The message exceeds the size of a log entry.
     TooLarge,
-    /// Not done, or not known to be: the shard or the node cannot serve now.
+    /// The shard or node is unavailable. The operation may or may not have been applied.
     Unavailable,
 }
 
 impl Outcome {
-    /// Whether the work was done.
     pub(crate) const fn is_done(self) -> bool {
         matches!(self, Self::Done | Self::NoMatch)
     }
 
-    /// The outcome of doing both: a refusal outweighs success, and one who got it is enough.
+    /// Combines two outcomes. A failure wins over success, and `Done` wins over `NoMatch`.
     pub(crate) const fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::NoMatch, other) => other,
@@ -43,13 +41,15 @@ impl Outcome {
     }
 }
 
-impl From<Result<(), Refusal>> for Outcome {
-    fn from(result: Result<(), Refusal>) -> Self {
+impl From<Result<(), ProposeError>> for Outcome {
+    fn from(result: Result<(), ProposeError>) -> Self {
         match result {
             Ok(()) => Self::Done,
-            Err(Refusal::Busy | Refusal::StorageFull) => Self::QuotaExceeded,
-            Err(Refusal::TooLarge) => Self::TooLarge,
-            Err(Refusal::NotOwner | Refusal::Quarantined | Refusal::Unknown) => Self::Unavailable,
+            Err(ProposeError::Busy | ProposeError::StorageFull) => Self::QuotaExceeded,
+            Err(ProposeError::TooLarge) => Self::TooLarge,
+            Err(ProposeError::NotOwner | ProposeError::Quarantined | ProposeError::Unknown) => {
+                Self::Unavailable
+            },
         }
     }
 }
@@ -57,14 +57,11 @@ impl From<Result<(), Refusal>> for Outcome {
 /// An outcome that is known, or a ticket for it.
 #[derive(Clone, Debug)]
 pub(crate) enum Pending {
-    /// Known.
     Ready(Outcome),
-    /// Not yet.
     Waiting(Ticket),
 }
 
 impl Pending {
-    /// The outcome, or a wake-up when it is known.
     pub(crate) fn poll(&self, cx: &mut Context<'_>) -> Poll<Outcome> {
         match self {
             Self::Ready(outcome) => Poll::Ready(*outcome),
@@ -85,11 +82,11 @@ impl Pending {
         std::future::poll_fn(|cx| self.poll(cx)).await
     }
 
-    /// Done when both are.
+    /// Completes when both have completed.
     pub(crate) fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Ready(one), Self::Ready(other)) => Self::Ready(one.and(other)),
-            // what is done already has nothing to add to what is not
+            // A finished success does not affect the pending outcome.
             (Self::Ready(done), waiting) | (waiting, Self::Ready(done)) if done.is_done() => {
                 waiting
             },
@@ -100,7 +97,7 @@ impl Pending {
         }
     }
 
-    /// Runs `then` with the outcome, now if it is known, and passes on what it says.
+    /// Maps the outcome, immediately if it is known.
     pub(crate) fn then(self, then: impl FnOnce(Outcome) -> Outcome + Send + 'static) -> Self {
         match self {
             Self::Ready(outcome) => Self::Ready(then(outcome)),
@@ -111,9 +108,9 @@ impl Pending {
     }
 }
 
-/// Begins a piece of work at once, on this thread, and finishes it on a task of its own if it has to wait.
+/// Polls `work` once on this thread, and spawns it if it is pending.
 ///
-/// The first step is taken here so that two pieces begun one after the other take their places in that order.
+/// The inline first poll keeps operations in the order in which they were started.
 pub(crate) fn start(mut work: BoxFuture<'static, Outcome>) -> Pending {
     let mut cx = Context::from_waker(Waker::noop());
     if let Poll::Ready(outcome) = work.as_mut().poll(&mut cx) {
@@ -121,18 +118,18 @@ pub(crate) fn start(mut work: BoxFuture<'static, Outcome>) -> Pending {
     }
     let (settler, ticket) = Ticket::pair();
     tokio::spawn(async move {
-        settler.settle(work.await);
+        settler.complete(work.await);
     });
     Pending::Waiting(ticket)
 }
 
-/// Waits for an outcome. Clones wait for the same.
+/// The receiving side of an outcome. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Ticket(Arc<Mutex<Inner>>);
 
-/// Settles a [`Ticket`]. Dropped without a word it says [`Outcome::Unavailable`]: nobody waits for ever.
+/// Completes a [`Ticket`]. Dropping it yields [`Outcome::Unavailable`], so no waiter hangs.
 #[derive(Debug)]
-pub(crate) struct Settler(Arc<Mutex<Inner>>);
+pub(crate) struct Completer(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -141,10 +138,9 @@ struct Inner {
 }
 
 impl Ticket {
-    /// A ticket and the one who settles it.
-    pub(crate) fn pair() -> (Settler, Self) {
+    pub(crate) fn pair() -> (Completer, Self) {
         let inner = Arc::new(Mutex::new(Inner::default()));
-        (Settler(Arc::clone(&inner)), Self(inner))
+        (Completer(Arc::clone(&inner)), Self(inner))
     }
 
     fn poll(&self, cx: &Context<'_>) -> Poll<Outcome> {
@@ -163,13 +159,12 @@ impl Ticket {
     }
 }
 
-impl Settler {
-    /// Says how it ended.
-    pub(crate) fn settle(self, outcome: Outcome) {
-        self.say(outcome);
+impl Completer {
+    pub(crate) fn complete(self, outcome: Outcome) {
+        self.set_outcome(outcome);
     }
 
-    fn say(&self, outcome: Outcome) {
+    fn set_outcome(&self, outcome: Outcome) {
         let waiters = {
             let mut inner = self.0.lock();
             if inner.outcome.is_some() {
@@ -184,9 +179,9 @@ impl Settler {
     }
 }
 
-impl Drop for Settler {
+impl Drop for Completer {
     fn drop(&mut self) {
-        self.say(Outcome::Unavailable);
+        self.set_outcome(Outcome::Unavailable);
     }
 }
 
@@ -195,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_outweighs_success_and_one_receiver_is_enough() {
+    fn failure_wins_over_success_and_done_wins_over_no_match() {
         assert_eq!(Outcome::NoMatch.and(Outcome::Done), Outcome::Done);
         assert_eq!(Outcome::Done.and(Outcome::NoMatch), Outcome::Done);
         assert_eq!(Outcome::Done.and(Outcome::TooLarge), Outcome::TooLarge);
@@ -207,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_settler_answers_every_waiter() {
+    fn a_dropped_completer_wakes_every_waiter() {
         let (settler, ticket) = Ticket::pair();
         let other = ticket.clone();
         let cx = Context::from_waker(Waker::noop());

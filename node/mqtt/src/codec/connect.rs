@@ -1,4 +1,4 @@
-//! CONNECT: the packet that says in which version the rest is written.
+//! Decodes CONNECT, which determines the protocol version of the connection.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -7,7 +7,7 @@ use umbel_core::message::{Properties, Qos};
 
 use super::{
     malformed::{Malformed, MalformedCause},
-    property::{Allowed, Value, walk},
+    property::{Allowed, Value, read_properties},
     reader::Reader,
     wire::property as id,
 };
@@ -30,7 +30,7 @@ mod flag {
 /// Set in the protocol level by bridges of mosquitto (`try_private`).
 const BRIDGE: u8 = 0x80;
 
-/// How a CONNECT of MQTT 3.1 begins.
+/// The start of an MQTT 3.1 CONNECT.
 const V31_START: &[u8] = b"\0\x06MQIsdp";
 
 /// Bytes after which protocol name and level are known.
@@ -50,11 +50,12 @@ pub(super) fn connect(first: u8, body: &[u8]) -> Result<Connect, Malformed> {
     })
 }
 
-/// No CONNECT is larger: five fields of 64 KiB, and room for properties. Who claims more is no client.
+/// Upper bound on a real CONNECT: five 64 KiB fields plus properties. A larger length is not from
+/// an MQTT client.
 const CLAIM_BYTES_MAX: u32 = 1 << 20;
 
-/// The refusal of a CONNECT that claims to have `remaining` bytes, too many, as soon as its first bytes say which version
-/// to answer in.
+/// Returns the error for an oversized CONNECT, once enough bytes have arrived to know the version
+/// for the response.
 pub(super) fn too_large(remaining: u32, body: &[u8]) -> Option<Malformed> {
     let version = match protocol(&mut Reader::new(body)) {
         Ok((version, _)) => Some(version),
@@ -67,7 +68,7 @@ pub(super) fn too_large(remaining: u32, body: &[u8]) -> Option<Malformed> {
     })
 }
 
-/// Version, and whether a bridge speaks.
+/// Reads the protocol version and the bridge flag.
 fn protocol(reader: &mut Reader<'_>) -> Result<(ProtocolVersion, bool), Malformed> {
     let name = reader.binary()?;
     if name != b"MQTT" && name != b"MQIsdp" {
@@ -133,7 +134,8 @@ fn read(
     if flags & flag::WILL != 0 {
         connect.will = Some(will(&mut reader, flags, version)?);
     }
-    // In MQTT 3.1 the length of the packet has the last word: what the flags announce may be missing.
+    // In MQTT 3.1 the packet length takes precedence, so fields that the flags announce may be
+    // missing.
     let may_miss = version == ProtocolVersion::V31;
     if flags & flag::USERNAME != 0 && !(may_miss && reader.is_empty()) {
         connect.username = Some(reader.text()?.to_owned());
@@ -162,7 +164,7 @@ fn check_flags(flags: u8, version: ProtocolVersion) -> Result<(), Malformed> {
 }
 
 fn properties(reader: &mut Reader<'_>, connect: &mut Connect) -> Result<(), Malformed> {
-    walk(reader, Allowed::CONNECT, |id, value| match (id, value) {
+    read_properties(reader, Allowed::CONNECT, |id, value| match (id, value) {
         (id::SESSION_EXPIRY, Value::Four(seconds)) => connect.session_expiry = Some(seconds),
         (id::RECEIVE_MAXIMUM, Value::Two(most)) => {
             connect.receive_maximum = NonZeroU16::new(most).unwrap_or(NonZeroU16::MAX);
@@ -198,10 +200,10 @@ fn will(reader: &mut Reader<'_>, flags: u8, version: ProtocolVersion) -> Result<
     let mut said = Properties::default();
     let (mut delay, mut message_expiry) = (0, None);
     if version.is_v5() {
-        walk(reader, Allowed::WILL, |id, value| match (id, value) {
+        read_properties(reader, Allowed::WILL, |id, value| match (id, value) {
             (id::WILL_DELAY, Value::Four(seconds)) => delay = seconds,
             (id::MESSAGE_EXPIRY, Value::Four(seconds)) => message_expiry = Some(seconds),
-            (id, value) => value.note(id, &mut said),
+            (id, value) => value.store_in(id, &mut said),
         })?;
     }
     Ok(Will {

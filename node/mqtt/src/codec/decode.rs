@@ -1,4 +1,4 @@
-//! Bytes to packets, as a server reads them: only what a client may send is accepted.
+//! Server-side decoding. Only packets that a client may send are accepted.
 
 use std::{cmp::Ordering, num::NonZeroU16};
 
@@ -8,7 +8,7 @@ use umbel_core::message::Qos;
 use super::{
     connect,
     malformed::{Malformed, MalformedCause},
-    property::{Allowed, Value, walk},
+    property::{Allowed, Value, read_properties},
     reader::{Reader, padded_varint},
     requests,
     wire::{property as id, varint_len},
@@ -18,7 +18,7 @@ use crate::{
     reason::{ProtocolVersion, ReasonCode},
 };
 
-/// Reads packets of one connection from the start of whatever bytes there are. Keeps no bytes itself.
+/// Decodes the packets of one connection. It does not buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct Decoder {
     /// Unknown until CONNECT came.
@@ -26,14 +26,14 @@ pub struct Decoder {
     limit: u32,
 }
 
-/// What the start of some bytes is.
+/// The result of decoding the start of a buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded {
-    /// A packet, and how many bytes it took.
+    /// A packet and its length in bytes.
     Packet(Packet, usize),
-    /// A packet that has not come completely.
+    /// The packet is incomplete.
     Incomplete {
-        /// How many bytes it takes, as far as known: at least one more than there are.
+        /// Total bytes required, as far as known. Always more than are available.
         needed: usize,
     },
 }
@@ -55,7 +55,8 @@ impl Decoder {
         }
     }
 
-    /// Reads the packet at the start of `bytes`. What can be refused by its first bytes is, before the rest has come.
+    /// Decodes the packet at the start of `bytes`. An invalid header is rejected before the body
+    /// arrives.
     pub fn decode(self, bytes: &[u8]) -> Result<Decoded, Malformed> {
         self.split(bytes).map_err(|error| Malformed {
             version: self.version.or(error.version),
@@ -102,10 +103,10 @@ impl Decoder {
         Ok(Decoded::Packet(packet, total))
     }
 
-    /// Judges the first byte: the type, whether it may come from a client, and come now, and its flags.
+    /// Validates the first byte: packet type, direction, connection state and flags.
     fn kind(self, first: u8) -> Result<PacketKind, Malformed> {
         let kind =
-            PacketKind::of_first_byte(first).ok_or(Malformed::new(MalformedCause::PacketType))?;
+            PacketKind::from_first_byte(first).ok_or(Malformed::new(MalformedCause::PacketType))?;
         let required_flags = match kind {
             PacketKind::Publish if first & 0b0110 == 0b0110 => {
                 return Err(MalformedCause::Qos.into());
@@ -135,8 +136,8 @@ impl Decoder {
             (Some(_), PacketKind::Connect) => return Err(MalformedCause::SecondConnect.into()),
             (Some(_), _) => {},
         }
-        // MQTT 3.1 marks repeated requests with DUP and ignores the bits it does not use; whether a CONNECT is one of 3.1
-        // is known when it is read.
+        // MQTT 3.1 sets DUP on repeated requests and ignores unused bits. The version of a CONNECT
+        // is not known yet.
         let is_lenient = self.version == Some(ProtocolVersion::V31) || kind == PacketKind::Connect;
         if first & 0x0F != required_flags && !is_lenient {
             return Err(MalformedCause::HeaderFlags.into());
@@ -144,7 +145,7 @@ impl Decoder {
         Ok(kind)
     }
 
-    /// Judges the length of packets that have only one.
+    /// Validates the length of fixed-size packets.
     fn check_remaining(self, kind: PacketKind, remaining: u32) -> Result<(), Malformed> {
         let is_v5 = self.version.is_some_and(ProtocolVersion::is_v5);
         let is_ack = matches!(
@@ -196,8 +197,8 @@ impl Decoder {
     }
 }
 
-/// A packet's length takes no more bytes than it needs since MQTT 5 (MQTT-1.5.5-1). Before, there are clients that always
-/// write as many.
+/// MQTT 5 requires the shortest encoding of the length (MQTT-1.5.5-1). Some older clients always
+/// use a fixed number of bytes.
 fn check_padding(is_padded: bool, version: Option<ProtocolVersion>) -> Result<(), Malformed> {
     if is_padded && version.is_some_and(ProtocolVersion::is_v5) {
         return Err(Malformed {
@@ -222,7 +223,7 @@ fn publish(first: u8, body: &[u8], version: ProtocolVersion) -> Result<Publish, 
         dup = false;
     }
     let mut reader = Reader::new(body);
-    // An empty topic is judged when it is known whether an alias stands for it.
+    // An empty topic is validated after the properties, which may contain an alias.
     let is_topic_empty = body.starts_with(&[0, 0]);
     let topic = if is_topic_empty {
         reader.text()?
@@ -272,10 +273,10 @@ fn publish_properties(
         message,
         ..
     } = properties.as_mut();
-    walk(reader, Allowed::PUBLISH, |id, value| match (id, value) {
+    read_properties(reader, Allowed::PUBLISH, |id, value| match (id, value) {
         (id::MESSAGE_EXPIRY, Value::Four(seconds)) => *message_expiry = Some(seconds),
         (id::TOPIC_ALIAS, Value::Two(alias)) => *topic_alias = NonZeroU16::new(alias),
-        (id, value) => value.note(id, message),
+        (id, value) => value.store_in(id, message),
     })?;
     Ok(Some(properties))
 }
@@ -302,11 +303,11 @@ fn ack(kind: PacketKind, body: &[u8], version: ProtocolVersion) -> Result<Ack, M
         .ok_or(Malformed::new(MalformedCause::ReasonCode))?;
     let mut words = AckProperties::default();
     if !reader.is_empty() {
-        walk(&mut reader, Allowed::ACK, |_, value| {
+        read_properties(&mut reader, Allowed::ACK, |_, value| {
             if let Value::Text(text) = value {
                 words.reason_string = Some(text.to_owned());
             } else {
-                value.note_pair(&mut words.user);
+                value.store_pair(&mut words.user);
             }
         })?;
     }

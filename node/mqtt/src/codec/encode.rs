@@ -1,4 +1,4 @@
-//! Packets to bytes, appended to a buffer of the caller: all of the packet, or nothing.
+//! Encodes packets into the caller's buffer. A packet is appended completely or not at all.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -15,16 +15,16 @@ use crate::{
     reason::{ProtocolVersion, ReasonCode},
 };
 
-/// A packet does not fit: it is above the limit, or a string in it is longer than the 65,535 bytes the protocol has
-/// room for. Nothing was written.
+/// The packet exceeds the size limit, or contains a string longer than 65,535 bytes. Nothing was
+/// written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("packet exceeds the receiver's maximum packet size")]
 pub struct TooLarge;
 
-/// Appends `packet` for a receiver of `version` that takes at most `limit` bytes.
+/// Appends `packet` for a receiver with a maximum packet size of `limit`.
 ///
-/// Words beside a reason code (reason string, user properties) are dropped before the packet is refused
-/// (MQTT-3.4.2-2 and its like).
+/// The reason string and user properties are dropped if the packet would not fit otherwise
+/// (MQTT-3.4.2-2 and similar).
 pub fn encode(
     packet: &Packet,
     version: ProtocolVersion,
@@ -33,7 +33,7 @@ pub fn encode(
 ) -> Result<(), TooLarge> {
     match packet {
         Packet::Publish(publish) => {
-            encode_publish(&PublishParts::of(publish), version, limit, buffer)
+            encode_publish(&PublishParts::new(publish), version, limit, buffer)
         },
         Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubRel(ack) | Packet::PubComp(ack) => {
             encode_ack(packet.kind(), ack, version, limit, buffer)
@@ -53,7 +53,7 @@ pub fn encode(
     }
 }
 
-/// A PUBLISH in borrowed parts, so that a message on its way to many is never cloned.
+/// A borrowed PUBLISH, so that a fan-out never clones the message.
 pub(crate) struct PublishParts<'a> {
     pub(crate) dup: bool,
     pub(crate) qos: Qos,
@@ -69,7 +69,7 @@ pub(crate) struct PublishParts<'a> {
 }
 
 impl<'a> PublishParts<'a> {
-    fn of(publish: &'a Publish) -> Self {
+    fn new(publish: &'a Publish) -> Self {
         let properties = publish.properties.as_deref();
         Self {
             dup: publish.dup,
@@ -90,16 +90,16 @@ impl<'a> PublishParts<'a> {
     }
 
     fn properties_len(&self) -> Result<usize, TooLarge> {
-        let mut len =
-            fixed(self.message_expiry.is_some(), 4) + fixed(self.topic_alias.is_some(), 2);
+        let mut len = fixed_property_len(self.message_expiry.is_some(), 4)
+            + fixed_property_len(self.topic_alias.is_some(), 2);
         for id in self.subscription_ids {
             len += 1 + varint_len(id.get());
         }
         if let Some(properties) = self.properties {
-            len += fixed(properties.payload_is_utf8.is_some(), 1)
-                + binary(properties.content_type.as_deref().map(str::as_bytes))?
-                + binary(properties.response_topic.as_deref().map(str::as_bytes))?
-                + binary(properties.correlation_data.as_deref())?
+            len += fixed_property_len(properties.payload_is_utf8.is_some(), 1)
+                + binary_property_len(properties.content_type.as_deref().map(str::as_bytes))?
+                + binary_property_len(properties.response_topic.as_deref().map(str::as_bytes))?
+                + binary_property_len(properties.correlation_data.as_deref())?
                 + user_len(&properties.user)?;
         }
         Ok(len)
@@ -162,7 +162,7 @@ pub(crate) fn encode_publish(
         buffer.put_u16(id.get());
     }
     if let Some(len) = properties {
-        put_varint(buffer, small(len)?);
+        put_varint(buffer, to_varint(len)?);
         parts.put_properties(buffer);
     }
     buffer.put_slice(parts.payload);
@@ -184,14 +184,14 @@ fn encode_ack(
         0
     };
     let words = ack.properties.as_deref().filter(|_| version.is_v5());
-    let len = words.map_or(Ok(0), words_len)?;
+    let len = words.map_or(Ok(0), ack_properties_len)?;
     if len > 0 {
         let remaining = 3 + block_len(len)?;
         if put_header(kind, flags, remaining, limit, buffer).is_ok() {
             buffer.put_u16(ack.packet_id.get());
             buffer.put_u8(ack.reason.value());
-            put_varint(buffer, small(len)?);
-            put_words(buffer, words);
+            put_varint(buffer, to_varint(len)?);
+            put_ack_properties(buffer, words);
             return Ok(());
         }
     }
@@ -204,11 +204,14 @@ fn encode_ack(
     Ok(())
 }
 
-fn words_len(words: &AckProperties) -> Result<usize, TooLarge> {
-    Ok(binary(words.reason_string.as_deref().map(str::as_bytes))? + user_len(&words.user)?)
+fn ack_properties_len(words: &AckProperties) -> Result<usize, TooLarge> {
+    Ok(
+        binary_property_len(words.reason_string.as_deref().map(str::as_bytes))?
+            + user_len(&words.user)?,
+    )
 }
 
-fn put_words(buffer: &mut BytesMut, words: Option<&AckProperties>) {
+fn put_ack_properties(buffer: &mut BytesMut, words: Option<&AckProperties>) {
     let Some(words) = words else { return };
     if let Some(text) = &words.reason_string {
         buffer.put_u8(property::REASON_STRING);
@@ -217,7 +220,7 @@ fn put_words(buffer: &mut BytesMut, words: Option<&AckProperties>) {
     put_user(buffer, &words.user);
 }
 
-/// Reserves room for the whole packet and writes its first bytes, if it fits.
+/// Checks the size limit, reserves space for the packet and writes its fixed header.
 pub(super) fn put_header(
     kind: PacketKind,
     flags: u8,
@@ -225,7 +228,7 @@ pub(super) fn put_header(
     limit: u32,
     buffer: &mut BytesMut,
 ) -> Result<(), TooLarge> {
-    let remaining = small(remaining)?;
+    let remaining = to_varint(remaining)?;
     let header = 1 + varint_len(remaining);
     let total = u64::from(remaining) + header as u64;
     if total > u64::from(limit) {
@@ -237,26 +240,26 @@ pub(super) fn put_header(
     Ok(())
 }
 
-/// The length as the protocol can say it.
-fn small(len: usize) -> Result<u32, TooLarge> {
+/// Converts a length that must fit in a variable byte integer.
+fn to_varint(len: usize) -> Result<u32, TooLarge> {
     u32::try_from(len)
         .ok()
         .filter(|len| *len <= VARINT_MAX)
         .ok_or(TooLarge)
 }
 
-/// A property block: its length and its bytes.
+/// Returns the size of a property block, including its length prefix.
 fn block_len(len: usize) -> Result<usize, TooLarge> {
-    Ok(varint_len(small(len)?) + len)
+    Ok(varint_len(to_varint(len)?) + len)
 }
 
-/// A property of fixed size, if it is there.
-const fn fixed(there: bool, size: usize) -> usize {
+/// Returns the encoded size of an optional fixed-size property.
+const fn fixed_property_len(there: bool, size: usize) -> usize {
     if there { 1 + size } else { 0 }
 }
 
-/// A property with a length, if it is there.
-fn binary(bytes: Option<&[u8]>) -> Result<usize, TooLarge> {
+/// Returns the encoded size of an optional length-prefixed property.
+fn binary_property_len(bytes: Option<&[u8]>) -> Result<usize, TooLarge> {
     bytes.map_or(Ok(0), |bytes| Ok(1 + binary_len(bytes)?))
 }
 

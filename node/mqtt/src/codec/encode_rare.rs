@@ -1,4 +1,5 @@
-//! The rare packets to bytes: CONNECT, SUBSCRIBE, UNSUBSCRIBE, their answers, DISCONNECT and AUTH.
+//! Encodes the infrequent packets: CONNECT, SUBSCRIBE, UNSUBSCRIBE, their acknowledgments,
+//! DISCONNECT and AUTH.
 
 use bytes::{BufMut, BytesMut};
 use umbel_core::message::{Properties, Qos};
@@ -15,8 +16,7 @@ use crate::{
     reason::{ProtocolVersion, ReasonCode},
 };
 
-/// Appends one of these packets. Words for people (reason string, user properties) are left out where they would make it
-/// too large.
+/// Appends a packet. Omits the reason string and user properties if they would make it too large.
 pub(super) fn encode(
     packet: &Packet,
     version: ProtocolVersion,
@@ -49,7 +49,7 @@ struct Body {
     bytes: BytesMut,
     version: ProtocolVersion,
     has_words: bool,
-    /// A text was longer than the protocol has room for.
+    /// A field exceeded the protocol's length limit.
     is_too_long: bool,
 }
 
@@ -95,13 +95,13 @@ impl Body {
         self.bytes.put_u8(flags);
         self.bytes.put_u16(connect.keep_alive);
         self.properties(|block| {
-            block.four(id::SESSION_EXPIRY, connect.session_expiry);
+            block.u32_property(id::SESSION_EXPIRY, connect.session_expiry);
             let receive = connect.receive_maximum.get();
-            block.two(id::RECEIVE_MAXIMUM, (receive < u16::MAX).then_some(receive));
+            block.u16_property(id::RECEIVE_MAXIMUM, (receive < u16::MAX).then_some(receive));
             let packet = connect.maximum_packet_size.map(std::num::NonZeroU32::get);
-            block.four(id::MAXIMUM_PACKET_SIZE, packet);
+            block.u32_property(id::MAXIMUM_PACKET_SIZE, packet);
             let aliases = connect.topic_alias_maximum;
-            block.two(id::TOPIC_ALIAS_MAXIMUM, (aliases > 0).then_some(aliases));
+            block.u16_property(id::TOPIC_ALIAS_MAXIMUM, (aliases > 0).then_some(aliases));
             let asks = connect.request_response_information;
             block.flag(id::REQUEST_RESPONSE_INFORMATION, asks.then_some(true));
             let refuses = !connect.request_problem_information;
@@ -119,10 +119,10 @@ impl Body {
         self.binary(connect.client_id.as_bytes());
         if let Some(will) = &connect.will {
             self.properties(|block| {
-                block.four(id::WILL_DELAY, (will.delay > 0).then_some(will.delay));
-                block.four(id::MESSAGE_EXPIRY, will.message_expiry);
+                block.u32_property(id::WILL_DELAY, (will.delay > 0).then_some(will.delay));
+                block.u32_property(id::MESSAGE_EXPIRY, will.message_expiry);
                 if let Some(said) = &will.properties {
-                    block.said(said);
+                    block.message_properties(said);
                 }
             });
             self.binary(will.topic.as_bytes());
@@ -144,8 +144,8 @@ impl Body {
             self.bytes.put_u8(ack.reason.connack_v3());
             return;
         }
-        // What CONNACK has no code for is a reason to come back later.
-        let reason = known(
+        // A code that CONNACK does not allow becomes a retryable one.
+        let reason = allowed_code_or(
             ack.reason,
             PacketKind::ConnAck,
             ReasonCode::ServerUnavailable,
@@ -153,27 +153,27 @@ impl Body {
         self.bytes.put_u8(reason);
         let has_words = self.has_words;
         self.properties(|block| {
-            block.four(id::SESSION_EXPIRY, ack.session_expiry);
+            block.u32_property(id::SESSION_EXPIRY, ack.session_expiry);
             let receive = ack.receive_maximum.map(std::num::NonZeroU16::get);
-            block.two(id::RECEIVE_MAXIMUM, receive);
+            block.u16_property(id::RECEIVE_MAXIMUM, receive);
             // Without a value it is 2.
             let is_limited = ack.maximum_qos < Qos::ExactlyOnce;
             block.flag(
                 id::MAXIMUM_QOS,
                 is_limited.then_some(ack.maximum_qos == Qos::AtLeastOnce),
             );
-            block.missing(id::RETAIN_AVAILABLE, ack.retain_available);
-            block.four(id::MAXIMUM_PACKET_SIZE, ack.maximum_packet_size);
+            block.availability(id::RETAIN_AVAILABLE, ack.retain_available);
+            block.u32_property(id::MAXIMUM_PACKET_SIZE, ack.maximum_packet_size);
             block.text(id::ASSIGNED_CLIENT_ID, ack.assigned_client_id.as_deref());
             let aliases = ack.topic_alias_maximum;
-            block.two(id::TOPIC_ALIAS_MAXIMUM, (aliases > 0).then_some(aliases));
-            block.missing(id::WILDCARD_AVAILABLE, ack.wildcard_available);
-            block.missing(
+            block.u16_property(id::TOPIC_ALIAS_MAXIMUM, (aliases > 0).then_some(aliases));
+            block.availability(id::WILDCARD_AVAILABLE, ack.wildcard_available);
+            block.availability(
                 id::SUBSCRIPTION_IDS_AVAILABLE,
                 ack.subscription_ids_available,
             );
-            block.missing(id::SHARED_AVAILABLE, ack.shared_available);
-            block.two(id::SERVER_KEEP_ALIVE, ack.server_keep_alive);
+            block.availability(id::SHARED_AVAILABLE, ack.shared_available);
+            block.u16_property(id::SERVER_KEEP_ALIVE, ack.server_keep_alive);
             block.text(
                 id::RESPONSE_INFORMATION,
                 ack.response_information.as_deref(),
@@ -216,11 +216,12 @@ impl Body {
 
     fn suback(&mut self, ack: &SubAck, kind: PacketKind) {
         self.bytes.put_u16(ack.packet_id.get());
-        self.words(ack.properties.as_deref());
+        self.ack_properties(ack.properties.as_deref());
         if self.version.is_v5() {
-            // An answer must not be lost for a code that the packet does not have.
+            // Replace a code that the packet does not allow, so that the response is still sent.
             let codes = ack.reasons.iter().copied();
-            let codes = codes.map(|reason| known(reason, kind, ReasonCode::UnspecifiedError));
+            let codes =
+                codes.map(|reason| allowed_code_or(reason, kind, ReasonCode::UnspecifiedError));
             self.bytes.extend(codes);
         } else if kind == PacketKind::SubAck {
             let codes = ack.reasons.iter().map(|reason| reason.suback_v3());
@@ -228,7 +229,7 @@ impl Body {
         }
     }
 
-    /// Always with a property block: there is a shorter form without, which some clients do not read.
+    /// Always writes a property block, because some clients cannot parse the short form.
     fn disconnect(&mut self, disconnect: &Disconnect) {
         if !self.version.is_v5() {
             return;
@@ -236,7 +237,7 @@ impl Body {
         self.bytes.put_u8(disconnect.reason.value());
         let has_words = self.has_words;
         self.properties(|block| {
-            block.four(id::SESSION_EXPIRY, disconnect.session_expiry);
+            block.u32_property(id::SESSION_EXPIRY, disconnect.session_expiry);
             block.text(id::SERVER_REFERENCE, disconnect.server_reference.as_deref());
             if has_words {
                 block.text(id::REASON_STRING, disconnect.reason_string.as_deref());
@@ -258,7 +259,7 @@ impl Body {
         });
     }
 
-    fn words(&mut self, words: Option<&AckProperties>) {
+    fn ack_properties(&mut self, words: Option<&AckProperties>) {
         let words = words.filter(|_| self.has_words);
         self.properties(|block| {
             if let Some(words) = words {
@@ -305,14 +306,14 @@ impl Body {
         self.data(id, text.map(str::as_bytes));
     }
 
-    fn two(&mut self, id: u8, value: Option<u16>) {
+    fn u16_property(&mut self, id: u8, value: Option<u16>) {
         if let Some(value) = value {
             self.bytes.put_u8(id);
             self.bytes.put_u16(value);
         }
     }
 
-    fn four(&mut self, id: u8, value: Option<u32>) {
+    fn u32_property(&mut self, id: u8, value: Option<u32>) {
         if let Some(value) = value {
             self.bytes.put_u8(id);
             self.bytes.put_u32(value);
@@ -325,8 +326,8 @@ impl Body {
         }
     }
 
-    /// What is available unless somebody says no.
-    fn missing(&mut self, id: u8, is_available: bool) {
+    /// Writes an availability flag. The default is true, so only false is written.
+    fn availability(&mut self, id: u8, is_available: bool) {
         self.flag(id, (!is_available).then_some(false));
     }
 
@@ -337,7 +338,7 @@ impl Body {
         }
     }
 
-    fn said(&mut self, said: &Properties) {
+    fn message_properties(&mut self, said: &Properties) {
         self.flag(id::PAYLOAD_FORMAT, said.payload_is_utf8);
         self.text(id::CONTENT_TYPE, said.content_type.as_deref());
         self.text(id::RESPONSE_TOPIC, said.response_topic.as_deref());
@@ -346,9 +347,9 @@ impl Body {
     }
 }
 
-/// The code of a reason, or of another one if the packet does not have it.
-fn known(reason: ReasonCode, packet: PacketKind, other: ReasonCode) -> u8 {
-    if reason.may_stand_in(packet) {
+/// Returns the value of `reason`, or of `other` if the packet does not allow it.
+fn allowed_code_or(reason: ReasonCode, packet: PacketKind, other: ReasonCode) -> u8 {
+    if reason.is_allowed_in(packet) {
         reason.value()
     } else {
         other.value()

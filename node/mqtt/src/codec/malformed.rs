@@ -1,4 +1,4 @@
-//! What is wrong with bytes that are no acceptable packet.
+//! Decoding errors.
 
 use thiserror::Error;
 
@@ -6,7 +6,7 @@ use crate::reason::{ProtocolVersion, ReasonCode};
 
 macro_rules! causes {
     ($($(#[$doc:meta])* $name:ident = $label:literal, $reason:ident;)+) => {
-        /// Why bytes are refused. The label set of `umbel_mqtt_malformed_total`.
+        /// The cause of a decoding error, and the label of `umbel_mqtt_malformed_total`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u8)]
         pub enum MalformedCause {
@@ -14,7 +14,6 @@ macro_rules! causes {
         }
 
         impl MalformedCause {
-            /// Every cause there is.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
             /// Label of this cause in metrics and logs.
@@ -24,7 +23,7 @@ macro_rules! causes {
                 }
             }
 
-            /// What an MQTT 5 client is told.
+            /// Returns the reason code for an MQTT 5 client.
             pub const fn reason(self) -> ReasonCode {
                 match self {
                     $(Self::$name => ReasonCode::$reason,)+
@@ -51,7 +50,7 @@ causes! {
     Text = "text", MalformedPacket;
     /// Not `MQTT` or `MQIsdp`, or the wrong one for the level.
     ProtocolName = "protocol_name", ProtocolError;
-    /// A level this server does not speak.
+    /// An unsupported protocol level.
     ProtocolLevel = "protocol_level", UnsupportedProtocolVersion;
     /// Flags of CONNECT that contradict each other or the reserved bit.
     ConnectFlags = "connect_flags", MalformedPacket;
@@ -69,7 +68,7 @@ causes! {
     TopicFilter = "topic_filter", TopicFilterInvalid;
     /// Reserved bits of subscription options.
     ReservedBits = "reserved_bits", MalformedPacket;
-    /// Values subscription options do not have; no local on a shared subscription.
+    /// An invalid subscription option, or No Local on a shared subscription.
     SubscribeOptions = "subscribe_options", ProtocolError;
     /// A SUBSCRIBE or UNSUBSCRIBE without filters.
     EmptyList = "empty_list", ProtocolError;
@@ -77,7 +76,6 @@ causes! {
     Property = "property", MalformedPacket;
     /// A subscription identifier in a PUBLISH of a client.
     SubscriptionId = "subscription_id", ProtocolError;
-    /// A property twice.
     DuplicateProperty = "duplicate_property", ProtocolError;
     /// A property with a value it must not have.
     PropertyValue = "property_value", ProtocolError;
@@ -93,13 +91,12 @@ causes! {
     SecondConnect = "second_connect", ProtocolError;
 }
 
-/// Bytes that are no acceptable packet.
+/// A malformed or forbidden packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("malformed packet: {}", cause.label())]
 pub struct Malformed {
-    /// What is wrong.
     pub cause: MalformedCause,
-    /// What the client speaks, as far as it came: decides in which form it is told.
+    /// The client's version, if known. Determines the format of the response.
     pub version: Option<ProtocolVersion>,
 }
 
@@ -111,7 +108,7 @@ impl Malformed {
         }
     }
 
-    /// What an MQTT 5 client is told.
+    /// Returns the reason code for an MQTT 5 client.
     pub const fn reason(self) -> ReasonCode {
         self.cause.reason()
     }

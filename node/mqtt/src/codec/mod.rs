@@ -1,8 +1,8 @@
-//! Bytes to packets and back.
+//! MQTT packet encoding and decoding.
 //!
-//! Reading is strict: doubled properties, reserved bits and values that a packet must not carry are refused, each with
-//! its cause. Property tests compare what is written and read here with two other libraries. Nothing here allocates for a
-//! packet before its length is known to be allowed and its bytes are there.
+//! Decoding is strict: duplicate properties, reserved bits and forbidden values are rejected, each
+//! with its cause. Property tests compare this codec with two other libraries. Nothing is allocated
+//! for a packet until its length is validated and all its bytes have arrived.
 
 mod connect;
 mod decode;

@@ -1,4 +1,4 @@
-//! Properties: which may come, how often, and with which values (MQTT 5.0, 2.2.2).
+//! Property validation: allowed sets, duplicates and values (MQTT 5.0, 2.2.2).
 
 use bytes::Bytes;
 use umbel_core::message::Properties;
@@ -15,7 +15,7 @@ use crate::packet::UserProperties;
 pub(super) struct Allowed(u64);
 
 impl Allowed {
-    const fn of(ids: &[u8]) -> Self {
+    const fn new(ids: &[u8]) -> Self {
         let mut bits = 0;
         let mut rest = ids;
         while let [first, tail @ ..] = rest {
@@ -29,8 +29,7 @@ impl Allowed {
         id < 64 && self.0 & (1 << id) != 0
     }
 
-    /// CONNECT.
-    pub(super) const CONNECT: Self = Self::of(&[
+    pub(super) const CONNECT: Self = Self::new(&[
         id::SESSION_EXPIRY,
         id::AUTHENTICATION_METHOD,
         id::AUTHENTICATION_DATA,
@@ -42,7 +41,7 @@ impl Allowed {
         id::MAXIMUM_PACKET_SIZE,
     ]);
     /// The will in CONNECT.
-    pub(super) const WILL: Self = Self::of(&[
+    pub(super) const WILL: Self = Self::new(&[
         id::PAYLOAD_FORMAT,
         id::MESSAGE_EXPIRY,
         id::CONTENT_TYPE,
@@ -52,7 +51,7 @@ impl Allowed {
         id::USER,
     ]);
     /// PUBLISH from a client: everything but subscription identifiers.
-    pub(super) const PUBLISH: Self = Self::of(&[
+    pub(super) const PUBLISH: Self = Self::new(&[
         id::PAYLOAD_FORMAT,
         id::MESSAGE_EXPIRY,
         id::CONTENT_TYPE,
@@ -62,16 +61,13 @@ impl Allowed {
         id::USER,
     ]);
     /// The four acknowledgements.
-    pub(super) const ACK: Self = Self::of(&[id::REASON_STRING, id::USER]);
-    /// SUBSCRIBE.
-    pub(super) const SUBSCRIBE: Self = Self::of(&[id::SUBSCRIPTION_ID, id::USER]);
-    /// UNSUBSCRIBE.
-    pub(super) const UNSUBSCRIBE: Self = Self::of(&[id::USER]);
+    pub(super) const ACK: Self = Self::new(&[id::REASON_STRING, id::USER]);
+    pub(super) const SUBSCRIBE: Self = Self::new(&[id::SUBSCRIPTION_ID, id::USER]);
+    pub(super) const UNSUBSCRIBE: Self = Self::new(&[id::USER]);
     /// DISCONNECT from a client: no server reference.
     pub(super) const DISCONNECT: Self =
-        Self::of(&[id::SESSION_EXPIRY, id::REASON_STRING, id::USER]);
-    /// AUTH.
-    pub(super) const AUTH: Self = Self::of(&[
+        Self::new(&[id::SESSION_EXPIRY, id::REASON_STRING, id::USER]);
+    pub(super) const AUTH: Self = Self::new(&[
         id::AUTHENTICATION_METHOD,
         id::AUTHENTICATION_DATA,
         id::REASON_STRING,
@@ -92,8 +88,8 @@ pub(super) enum Value<'a> {
 }
 
 impl Value<'_> {
-    /// Notes what travels with a message to its subscribers.
-    pub(super) fn note(self, id: u8, said: &mut Properties) {
+    /// Stores a property that is forwarded to subscribers.
+    pub(super) fn store_in(self, id: u8, said: &mut Properties) {
         match (id, self) {
             (id::PAYLOAD_FORMAT, Value::Byte(byte)) => said.payload_is_utf8 = Some(byte == 1),
             (id::CONTENT_TYPE, Value::Text(text)) => said.content_type = Some(text.to_owned()),
@@ -101,20 +97,20 @@ impl Value<'_> {
             (id::CORRELATION_DATA, Value::Binary(bytes)) => {
                 said.correlation_data = Some(Bytes::copy_from_slice(bytes));
             },
-            (_, value) => value.note_pair(&mut said.user),
+            (_, value) => value.store_pair(&mut said.user),
         }
     }
 
-    /// Notes a user property.
-    pub(super) fn note_pair(self, user: &mut UserProperties) {
+    /// Stores a user property.
+    pub(super) fn store_pair(self, user: &mut UserProperties) {
         if let Value::Pair(name, value) = self {
             user.push((name.to_owned(), value.to_owned()));
         }
     }
 }
 
-/// Reads a property block and shows every property to `visit`.
-pub(super) fn walk<'a>(
+/// Reads a property block and calls `visit` for each property.
+pub(super) fn read_properties<'a>(
     reader: &mut Reader<'a>,
     allowed: Allowed,
     mut visit: impl FnMut(u8, Value<'a>),
@@ -167,7 +163,7 @@ fn read<'a>(block: &mut Reader<'a>, id: u8) -> Result<Value<'a>, Malformed> {
     })
 }
 
-/// Values no property of that name may have.
+/// Rejects values that are invalid for the property.
 fn check(id: u8, value: Value<'_>) -> Result<(), Malformed> {
     let is_good = match (id, value) {
         (id::TOPIC_ALIAS, Value::Two(0)) => return Err(MalformedCause::TopicAlias.into()),

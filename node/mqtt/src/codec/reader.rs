@@ -27,7 +27,7 @@ impl<'a> Reader<'a> {
         self.bytes
     }
 
-    /// Nothing may be left.
+    /// Fails if any bytes remain.
     pub(super) fn finish(self) -> Result<(), Malformed> {
         if self.bytes.is_empty() {
             Ok(())
@@ -99,10 +99,10 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A variable byte integer at the start of `bytes` and how many bytes it took; `None` if it does not end there.
+/// Reads a variable byte integer and its length. Returns `None` if it is incomplete.
 ///
-/// At most four bytes, and no more than the value needs (MQTT-1.5.5-1): an integer with two spellings is a way around
-/// whoever looks at only one of them.
+/// Only the shortest encoding of at most four bytes is accepted (MQTT-1.5.5-1), because a second
+/// encoding could bypass checks that expect the first.
 pub(super) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, Malformed> {
     let read = padded_varint(bytes)?;
     if read.is_some_and(|(value, len)| len > varint_len(value)) {
@@ -111,7 +111,7 @@ pub(super) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, Malformed> {
     Ok(read)
 }
 
-/// As [`varint`], and it may take more bytes than it needs, up to four: before MQTT 5 nothing forbids that.
+/// Like [`varint`], but accepts padding up to four bytes, which is allowed before MQTT 5.
 pub(super) fn padded_varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, Malformed> {
     let mut value = 0;
     for (index, byte) in bytes.iter().take(4).enumerate() {
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_has_one_spelling() {
+    fn a_varint_has_one_valid_encoding() {
         assert_eq!(varint(&[0]), Ok(Some((0, 1))));
         assert_eq!(varint(&[0x80, 0x01]), Ok(Some((128, 2))));
         assert_eq!(

@@ -1,6 +1,6 @@
-//! The rare packets of an open connection: SUBSCRIBE, UNSUBSCRIBE, DISCONNECT and AUTH.
+//! Decodes the infrequent packets: SUBSCRIBE, UNSUBSCRIBE, DISCONNECT and AUTH.
 //!
-//! The grammar of filters is not judged here: one that is wrong is answered in SUBACK, beside those that are right.
+//! Filter syntax is not validated here, because SUBACK reports invalid filters individually.
 
 use std::num::NonZeroU32;
 
@@ -9,7 +9,7 @@ use umbel_core::message::Qos;
 
 use super::{
     malformed::{Malformed, MalformedCause},
-    property::{Allowed, Value, walk},
+    property::{Allowed, Value, read_properties},
     reader::Reader,
     wire::property as id,
 };
@@ -38,11 +38,11 @@ pub(super) fn subscribe(body: &[u8], version: ProtocolVersion) -> Result<Subscri
             user,
             ..
         } = &mut subscribe;
-        walk(&mut reader, Allowed::SUBSCRIBE, |_, value| {
+        read_properties(&mut reader, Allowed::SUBSCRIBE, |_, value| {
             if let Value::Varint(id) = value {
                 *subscription_id = NonZeroU32::new(id);
             } else {
-                value.note_pair(user);
+                value.store_pair(user);
             }
         })?;
     }
@@ -65,8 +65,8 @@ pub(super) fn unsubscribe(body: &[u8], version: ProtocolVersion) -> Result<Unsub
     let packet_id = reader.packet_id()?;
     let mut user = UserProperties::new();
     if version.is_v5() {
-        walk(&mut reader, Allowed::UNSUBSCRIBE, |_, value| {
-            value.note_pair(&mut user);
+        read_properties(&mut reader, Allowed::UNSUBSCRIBE, |_, value| {
+            value.store_pair(&mut user);
         })?;
     }
     let mut filters = Vec::new();
@@ -138,13 +138,13 @@ pub(super) fn disconnect(body: &[u8], version: ProtocolVersion) -> Result<Discon
     let mut reader = Reader::new(body);
     let mut disconnect = Disconnect::new(ReasonCode::NORMAL_DISCONNECTION);
     if version.is_v5() && !reader.is_empty() {
-        // What a client may say (MQTT 5.0, table 3-10).
+        // The codes that a client may send (MQTT 5.0, table 3-10).
         let code = reader.u8()?;
         disconnect.reason = ReasonCode::from_u8(code)
             .filter(|_| matches!(code, 0x00 | 0x04 | 0x80..=0x83 | 0x90 | 0x93..=0x99))
             .ok_or(Malformed::new(MalformedCause::ReasonCode))?;
         if !reader.is_empty() {
-            walk(&mut reader, Allowed::DISCONNECT, |id, value| {
+            read_properties(&mut reader, Allowed::DISCONNECT, |id, value| {
                 match (id, value) {
                     (id::SESSION_EXPIRY, Value::Four(seconds)) => {
                         disconnect.session_expiry = Some(seconds);
@@ -152,7 +152,7 @@ pub(super) fn disconnect(body: &[u8], version: ProtocolVersion) -> Result<Discon
                     (id::REASON_STRING, Value::Text(text)) => {
                         disconnect.reason_string = Some(text.to_owned());
                     },
-                    (_, value) => value.note_pair(&mut disconnect.user),
+                    (_, value) => value.store_pair(&mut disconnect.user),
                 }
             })?;
         }
@@ -164,7 +164,8 @@ pub(super) fn disconnect(body: &[u8], version: ProtocolVersion) -> Result<Discon
 /// Reads the body of an AUTH.
 pub(super) fn auth(body: &[u8]) -> Result<Auth, Malformed> {
     let mut reader = Reader::new(body);
-    // An empty body is success, which only a server says; a client continues or starts again.
+    // An empty body means success, which only a server may send. A client continues or
+    // re-authenticates.
     let code = if reader.is_empty() { 0 } else { reader.u8()? };
     let reason = ReasonCode::from_u8(code)
         .filter(|_| matches!(code, 0x18 | 0x19))
@@ -176,13 +177,13 @@ pub(super) fn auth(body: &[u8]) -> Result<Auth, Malformed> {
         reason_string: None,
         user: Vec::new(),
     };
-    walk(&mut reader, Allowed::AUTH, |id, value| match (id, value) {
+    read_properties(&mut reader, Allowed::AUTH, |id, value| match (id, value) {
         (id::AUTHENTICATION_METHOD, Value::Text(method)) => auth.method = Some(method.to_owned()),
         (id::AUTHENTICATION_DATA, Value::Binary(data)) => {
             auth.data = Some(Bytes::copy_from_slice(data));
         },
         (id::REASON_STRING, Value::Text(text)) => auth.reason_string = Some(text.to_owned()),
-        (_, value) => value.note_pair(&mut auth.user),
+        (_, value) => value.store_pair(&mut auth.user),
     })?;
     if auth.method.is_none() {
         return Err(MalformedCause::PropertyValue.into());

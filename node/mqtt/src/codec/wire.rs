@@ -5,7 +5,7 @@ use bytes::{BufMut, BytesMut};
 /// Largest remaining length and variable byte integer there is: four bytes of seven bits.
 pub(crate) const VARINT_MAX: u32 = 268_435_455;
 
-/// How many bytes a variable byte integer takes.
+/// Returns the encoded size of a variable byte integer.
 pub(crate) const fn varint_len(value: u32) -> usize {
     match value {
         0..=0x7F => 1,

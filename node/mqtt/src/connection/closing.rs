@@ -1,4 +1,5 @@
-//! The end of an open connection: the client is told if it can be, the session learns at once, the socket goes last.
+//! Closes a connection: notifies the session immediately, sends DISCONNECT if possible, and closes
+//! the socket last.
 
 use std::{future::poll_fn, pin::Pin, sync::Arc, task::Poll};
 
@@ -8,24 +9,25 @@ use super::{Connection, Stream};
 use crate::{
     close::{Close, CloseCause},
     driver::{Admission, SessionDriver},
-    edge::Edge,
+    edge::ServerContext,
     packet::{Disconnect, Packet, PacketKind},
 };
 
-/// Most bytes read and thrown away after a goodbye.
+/// Maximum number of bytes to discard while lingering.
 const LINGER_BYTES: usize = 256 * 1024;
 
 impl<S: Stream, G: Admission> Connection<S, G> {
-    /// Ends the connection. Everything the client already earned an answer to is written before the goodbye.
+    /// Closes the connection. Buffered responses are written before the DISCONNECT.
     pub(super) async fn close(mut self, close: Close) {
-        self.edge.closed(close, &self.peer, self.session.client());
+        self.edge
+            .record_close(close, &self.peer, self.session.client());
         let is_told = close.send_disconnect && self.out.version().is_v5();
-        if is_told && close.reason.may_stand_in(PacketKind::Disconnect) {
+        if is_told && close.reason.is_allowed_in(PacketKind::Disconnect) {
             let mut goodbye = Disconnect::new(close.reason);
             if close.cause == CloseCause::Moved {
                 goodbye.server_reference = self.session.server_reference();
             }
-            // A client that takes no packet of four bytes learns nothing.
+            // Fails only if the client's maximum packet size is too small for it.
             let _is_pushed = self.out.push(&Packet::Disconnect(Box::new(goodbye)));
         }
         let is_gone = matches!(
@@ -41,13 +43,15 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             written,
             ..
         } = self;
-        // Begun before the goodbye: who reads it may be at another node at once, where nobody may hear that it is still here.
+        // Start closing the session before sending DISCONNECT. The client may reconnect elsewhere
+        // immediately, and must not appear to be still connected here.
         let mut leaving = session.close(close);
         let has_left = poll_fn(|cx| Poll::Ready(leaving.as_mut().poll(cx).is_ready())).await;
         let mut rest = out.bytes().get(written..).unwrap_or_default();
         if !is_gone {
-            // Without waiting: a client that does not read must not delay what others learn about it.
-            let taken = write_at_once(&mut stream, rest).await;
+            // Do not block: a client that does not read must not delay the recording of its
+            // disconnect.
+            let taken = write_nonblocking(&mut stream, rest).await;
             edge.counters.bytes_out.increment(taken as u64);
             rest = rest.get(taken..).unwrap_or_default();
         }
@@ -56,14 +60,14 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         }
         drop(entered);
         if !is_gone {
-            farewell(stream, rest, is_told, &edge).await;
+            shut_down_gracefully(stream, rest, is_told, &edge).await;
         }
     }
 }
 
-/// Writes what the socket takes without waiting, and says how much that was. Whether the client can still be reached is found
-/// out by [`farewell`].
-async fn write_at_once<S: Stream>(stream: &mut S, bytes: &[u8]) -> usize {
+/// Writes as much as possible without blocking and returns the byte count. Errors are left to
+/// [`shut_down_gracefully`].
+async fn write_nonblocking<S: Stream>(stream: &mut S, bytes: &[u8]) -> usize {
     poll_fn(|cx| {
         let mut written = 0;
         while let Some(rest @ [_, ..]) = bytes.get(written..) {
@@ -78,13 +82,13 @@ async fn write_at_once<S: Stream>(stream: &mut S, bytes: &[u8]) -> usize {
     .await
 }
 
-/// Writes the rest, says that nothing follows, and waits a little for the other side to have read it: closing a socket
-/// with unread bytes in it resets the connection, and the goodbye would be lost with it.
-pub(super) async fn farewell<S: Stream, G>(
+/// Writes the remaining bytes, shuts down the write side and lingers. Closing a socket with unread
+/// input resets the connection, which would discard the last packet.
+pub(super) async fn shut_down_gracefully<S: Stream, G>(
     mut stream: S,
     rest: &[u8],
     is_told: bool,
-    edge: &Arc<Edge<G>>,
+    edge: &Arc<ServerContext<G>>,
 ) {
     let goodbye = async {
         stream.write_all(rest).await?;
@@ -95,11 +99,11 @@ pub(super) async fn farewell<S: Stream, G>(
         }
         std::io::Result::Ok(())
     };
-    // Whether the client took it is its own affair: it has been dealt with.
+    // Errors do not matter, because the session is already closed.
     drop(tokio::time::timeout(edge.limits.linger, goodbye).await);
 }
 
-/// Reads until the other side ends, or has sent more than we care to throw away.
+/// Discards input until EOF or `LINGER_BYTES`.
 async fn discard<S: Stream>(stream: &mut S) -> std::io::Result<()> {
     let mut left = LINGER_BYTES;
     while left > 0 {

@@ -1,9 +1,8 @@
-//! One task per connection: opening, running, closing.
+//! One task per connection: opening, running and closing.
 //!
-//! A connection that waits holds no buffer. Bytes are read into a scratch buffer of the thread and only the rest of a
-//! packet that has not come completely is kept; what is written gathers in a scratch buffer of the thread and only
-//! what the socket did not take is kept. Opening and closing are boxed, so that the task of an open connection is not
-//! sized for them.
+//! An idle connection holds no buffer. Reads and writes use thread-local scratch buffers. The
+//! connection keeps only an incomplete packet, and bytes that the socket did not accept. The
+//! opening and closing futures are boxed, so they do not enlarge the task of an open connection.
 
 mod closing;
 mod opening;
@@ -33,36 +32,33 @@ use self::timer::Timer;
 use crate::{
     codec::Decoder,
     driver::{Admission, SessionDriver},
-    edge::Edge,
-    listener::Place,
+    edge::ServerContext,
+    listener::SlotIndex,
     outgoing::Outgoing,
     peer::{Peer, Transport},
 };
 
-/// What bytes come from and go to.
+/// A bidirectional byte stream.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for S {}
 
-/// The whole life of a connection, as the future of its task.
-pub(crate) struct Serve<S, G: Admission> {
+/// The future that runs a connection from accept to close.
+pub(crate) struct ConnectionTask<S, G: Admission> {
     phase: Phase<S, G>,
-    /// Its part of the connection limit.
+    /// Counts against the connection limit.
     _permit: OwnedSemaphorePermit,
 }
 
 enum Phase<S, G: Admission> {
     /// Handshakes and CONNECT. Resolves to nothing if the connection was refused.
     Opening(BoxFuture<'static, Option<Connection<S, G>>>),
-    /// Packets.
     Open(Connection<S, G>),
-    /// Goodbye.
     Closing(BoxFuture<'static, ()>),
-    /// Nothing is left.
     Done,
 }
 
-impl<S: Stream, G: Admission> Serve<S, G> {
+impl<S: Stream, G: Admission> ConnectionTask<S, G> {
     /// A connection that begins with `opening`.
     pub(crate) const fn new(
         opening: BoxFuture<'static, Option<Connection<S, G>>>,
@@ -75,7 +71,7 @@ impl<S: Stream, G: Admission> Serve<S, G> {
     }
 }
 
-impl<S: Stream, G: Admission> Future for Serve<S, G> {
+impl<S: Stream, G: Admission> Future for ConnectionTask<S, G> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
@@ -83,7 +79,7 @@ impl<S: Stream, G: Admission> Future for Serve<S, G> {
         loop {
             match phase {
                 Phase::Opening(opening) => match ready!(opening.as_mut().poll(cx)) {
-                    Some(connection) => *phase = Phase::Open(connection.entered(cx)),
+                    Some(connection) => *phase = Phase::Open(connection.register(cx)),
                     None => *phase = Phase::Done,
                 },
                 Phase::Open(connection) => {
@@ -107,8 +103,8 @@ pub(crate) struct Connection<S, G: Admission> {
     stream: S,
     session: G::Session,
     /// `None` until it is polled for the first time.
-    entered: Option<Entered<G>>,
-    edge: Arc<Edge<G>>,
+    entered: Option<RegistryGuard<G>>,
+    edge: Arc<ServerContext<G>>,
     peer: Box<Peer>,
     decoder: Decoder,
     /// Bytes received and not handled: the start of a packet, or whole packets that had to wait.
@@ -116,38 +112,38 @@ pub(crate) struct Connection<S, G: Admission> {
     /// `partial` may start with a whole packet.
     has_packets: bool,
     out: Outgoing,
-    /// How much of `out` the socket has taken.
+    /// Bytes of `out` that were written to the socket.
     written: usize,
-    /// The socket has taken everything, but a layer above it (TLS, WebSocket) may hold some.
+    /// Everything was written, but TLS or WebSocket may still buffer data.
     needs_flush: bool,
     timer: Timer,
-    /// When the client was last heard: a whole packet, or a good part of a large one.
+    /// Time of the last complete packet, or of substantial progress on a large one.
     heard: Tick,
-    /// Since when the socket takes nothing of what waits.
+    /// Time since which writes are blocked.
     stalled: Option<Tick>,
-    /// The last judgement that it passed.
+    /// The authorization generation that the connection last passed.
     judged: u32,
 }
 
-/// A place in the registry and in the gauges; left on drop, whatever happens to the task.
-struct Entered<G> {
-    edge: Arc<Edge<G>>,
-    place: Place,
+/// Guard for the connection's entry in the registry and the gauges. Removes it on drop.
+struct RegistryGuard<G> {
+    edge: Arc<ServerContext<G>>,
+    place: SlotIndex,
     transport: Transport,
 }
 
-impl<G> Drop for Entered<G> {
+impl<G> Drop for RegistryGuard<G> {
     fn drop(&mut self) {
-        self.edge.registry.leave(self.place);
+        self.edge.registry.unregister(self.place);
         if let Some(gauge) = self.edge.counters.connections(self.transport, true) {
             gauge.decrement(1.0);
         }
     }
 }
 
-/// What an accepted CONNECT leads to.
+/// The state after an accepted CONNECT.
 pub(super) struct Opened<D> {
-    /// Which judgement held when the client was asked who it is.
+    /// The authorization generation at the time of authentication.
     judged: u32,
     session: D,
     decoder: Decoder,
@@ -157,7 +153,7 @@ pub(super) struct Opened<D> {
 }
 
 impl<S: Stream, G: Admission> Connection<S, G> {
-    fn new(stream: S, peer: Peer, edge: Arc<Edge<G>>, opened: Opened<G::Session>) -> Self {
+    fn new(stream: S, peer: Peer, edge: Arc<ServerContext<G>>, opened: Opened<G::Session>) -> Self {
         let now = edge.now();
         let until = opened.session.authorized_until();
         Self {
@@ -179,11 +175,11 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         }
     }
 
-    /// Makes the connection known. Only its task knows the waker by which it is reached.
-    fn entered(mut self, cx: &Context<'_>) -> Self {
-        let place = self.edge.registry.enter(cx.waker().clone());
+    /// Registers the connection. Runs in its task, which has the waker.
+    fn register(mut self, cx: &Context<'_>) -> Self {
+        let place = self.edge.registry.register(cx.waker().clone());
         let transport = self.peer.transport;
-        self.entered = Some(Entered {
+        self.entered = Some(RegistryGuard {
             edge: Arc::clone(&self.edge),
             place,
             transport,

@@ -1,4 +1,4 @@
-//! From an accepted stream to an open connection: one CONNECT, in time, small enough, acceptable.
+//! Opens a connection: reads one CONNECT within the time and size limits, and runs admission.
 
 use std::{future::poll_fn, num::NonZeroU32, pin::Pin, sync::Arc, task::Poll};
 
@@ -8,13 +8,13 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Connection, Opened, Stream, closing::farewell, scratch::with_read};
+use super::{Connection, Opened, Stream, closing::shut_down_gracefully, scratch::with_read};
 use crate::{
     close::{Close, CloseCause},
     codec::{Decoded, Decoder, Malformed, MalformedCause, encode},
-    driver::{Admission, SessionDriver, TurnedAway},
-    edge::Edge,
-    listener::Admitted,
+    driver::{Admission, ConnectRejection, SessionDriver},
+    edge::ServerContext,
+    listener::HalfOpenSlot,
     outgoing::Outgoing,
     packet::{ConnAck, Connect, Packet, PacketKind},
     peer::Peer,
@@ -22,41 +22,40 @@ use crate::{
     refusal::Refusal,
 };
 
-/// Characters of a refused client's name that are logged.
-const CLAIM_CHARS_MAX: usize = 64;
+/// A rejected client's ID and user name are truncated to this length in logs.
+const LOGGED_NAME_CHARS_MAX: usize = 64;
 
-/// Why no CONNECT came.
-enum NoConnect {
+enum ReadConnectError {
     Malformed(Malformed),
     Abandoned,
     Evicted,
     TimedOut,
 }
 
-/// Opens a connection on `stream`, or refuses it, counts why, and returns nothing.
+/// Opens a connection on `stream`. On rejection, counts the cause and returns `None`.
 pub(crate) async fn open<S: Stream, G: Admission>(
     mut stream: S,
     peer: Peer,
-    edge: Arc<Edge<G>>,
-    mut admitted: Admitted,
+    edge: Arc<ServerContext<G>>,
+    mut admitted: HalfOpenSlot,
 ) -> Option<Connection<S, G>> {
     let address = peer.address.ip();
     admitted.renew(edge.now());
     let mut received = Vec::new();
     let arrival = receive_connect(&mut stream, &mut received, &edge, &mut admitted).await;
-    // From here on it is us the client waits for.
+    // The connection is no longer half-open: the client now waits for the server.
     drop(admitted);
     let connect = match arrival {
         Ok(connect) => connect,
         Err(why) => {
-            refuse_unread(stream, why, &edge, &peer).await;
+            reject_without_connect(stream, why, &edge, &peer).await;
             return None;
         },
     };
     edge.counters.packet_in(PacketKind::Connect);
     let version = connect.version;
-    let asked = Asked::of(&connect);
-    let judged = edge.registry.judgement();
+    let asked = ConnectSummary::new(&connect);
+    let judged = edge.registry.auth_generation();
     let answer = if connect.authentication_method.is_some() {
         Err(ConnAck::refused(ReasonCode::BadAuthenticationMethod).into())
     } else {
@@ -67,7 +66,7 @@ pub(crate) async fn open<S: Stream, G: Admission>(
     let has_left = answer.is_ok() && is_gone(&mut stream, &mut received, &edge).await;
     match answer {
         Ok((session, _)) if has_left => {
-            edge.refuse(Refusal::Abandoned, address, &"before connack");
+            edge.record_refusal(Refusal::Abandoned, address, &"before connack");
             session.close(Close::silent(CloseCause::Abandoned)).await;
             None
         },
@@ -75,7 +74,7 @@ pub(crate) async fn open<S: Stream, G: Admission>(
             let mut out = asked.outgoing(&edge);
             let keep_alive_secs = ack.server_keep_alive.unwrap_or(asked.keep_alive);
             if out.push(&Packet::ConnAck(Box::new(ack))).is_err() {
-                edge.refuse(
+                edge.record_refusal(
                     Refusal::Malformed,
                     address,
                     &"the client's maximum packet size is too small for a CONNACK",
@@ -99,14 +98,14 @@ pub(crate) async fn open<S: Stream, G: Admission>(
         Err(away) => {
             asked.refused(&away.ack, &edge, &peer);
             let limit = asked.maximum_packet_size;
-            turn_away(stream, away, (version, limit), &edge).await;
+            reject_client(stream, away, (version, limit), &edge).await;
             None
         },
     }
 }
 
-/// What has to be remembered of a CONNECT that is given away.
-struct Asked {
+/// The CONNECT fields that are needed after admission has consumed the packet.
+struct ConnectSummary {
     client_id: String,
     username: Option<String>,
     version: ProtocolVersion,
@@ -115,8 +114,8 @@ struct Asked {
     problem_information: bool,
 }
 
-impl Asked {
-    fn of(connect: &Connect) -> Self {
+impl ConnectSummary {
+    fn new(connect: &Connect) -> Self {
         Self {
             client_id: connect.client_id.clone(),
             username: connect.username.clone(),
@@ -128,14 +127,14 @@ impl Asked {
     }
 
     /// Counts and logs a refusal.
-    fn refused<G: Admission>(&self, ack: &ConnAck, edge: &Edge<G>, peer: &Peer) {
+    fn refused<G: Admission>(&self, ack: &ConnAck, edge: &ServerContext<G>, peer: &Peer) {
         let detail = self.detail(ack, peer);
-        edge.refuse(Refusal::of(ack.reason), peer.address.ip(), &detail);
+        edge.record_refusal(Refusal::from_reason(ack.reason), peer.address.ip(), &detail);
     }
 
     fn detail(&self, ack: &ConnAck, peer: &Peer) -> String {
-        // The names are a stranger's: escaped, and not longer than a line bears.
-        let shown = |name: &str| name.chars().take(CLAIM_CHARS_MAX).collect::<String>();
+        // The names are untrusted, so escape and truncate them.
+        let shown = |name: &str| name.chars().take(LOGGED_NAME_CHARS_MAX).collect::<String>();
         let claimed = shown(&self.client_id);
         let is_theirs = ack.reason == ReasonCode::BadUserNameOrPassword;
         let user = self.username.as_deref().filter(|_| is_theirs).map(shown);
@@ -146,13 +145,13 @@ impl Asked {
         format!("{why}: {claimed:?}{user} at listener {listener}{colon}{words}")
     }
 
-    fn outgoing<G>(&self, edge: &Edge<G>) -> Outgoing {
+    fn outgoing<G>(&self, edge: &ServerContext<G>) -> Outgoing {
         Outgoing::new(
             self.version,
             self.maximum_packet_size,
             self.problem_information,
         )
-        .counted(Arc::clone(&edge.counters))
+        .with_counters(Arc::clone(&edge.counters))
     }
 }
 
@@ -160,9 +159,9 @@ impl Asked {
 async fn receive_connect<S: Stream, G: Admission>(
     stream: &mut S,
     received: &mut Vec<u8>,
-    edge: &Arc<Edge<G>>,
-    admitted: &mut Admitted,
-) -> Result<Box<Connect>, NoConnect> {
+    edge: &Arc<ServerContext<G>>,
+    admitted: &mut HalfOpenSlot,
+) -> Result<Box<Connect>, ReadConnectError> {
     let limit = edge.limits.connect_bytes_max;
     let decoder = Decoder::new(limit);
     let reading = async {
@@ -170,7 +169,7 @@ async fn receive_connect<S: Stream, G: Admission>(
             let room = (limit as usize).saturating_sub(received.len());
             let count = read_some(stream, received, room).await.unwrap_or_default();
             if count == 0 {
-                return Err(NoConnect::Abandoned);
+                return Err(ReadConnectError::Abandoned);
             }
             match decoder.decode(received) {
                 Ok(Decoded::Packet(Packet::Connect(connect), len)) => {
@@ -179,15 +178,15 @@ async fn receive_connect<S: Stream, G: Admission>(
                     return Ok(connect);
                 },
                 Ok(Decoded::Packet(..) | Decoded::Incomplete { .. }) => {},
-                Err(malformed) => return Err(NoConnect::Malformed(malformed)),
+                Err(malformed) => return Err(ReadConnectError::Malformed(malformed)),
             }
         }
     };
     let deadline = Instant::now() + edge.limits.connect_timeout;
     tokio::select! {
         biased;
-        result = timeout_at(deadline, reading) => result.unwrap_or(Err(NoConnect::TimedOut)),
-        _ = &mut admitted.evicted => Err(NoConnect::Evicted),
+        result = timeout_at(deadline, reading) => result.unwrap_or(Err(ReadConnectError::TimedOut)),
+        _ = &mut admitted.evicted => Err(ReadConnectError::Evicted),
     }
 }
 
@@ -212,12 +211,12 @@ async fn read_some<S: Stream>(
     .await
 }
 
-/// Whether the client went while it was being let in, and left nothing to work on behind its CONNECT: then nobody was ever
-/// connected, and no will is due. What came meanwhile is added to `received`.
+/// Returns whether the client closed during admission without sending anything after CONNECT. It
+/// then never counts as connected, and no will is due. Appends any new input to `received`.
 async fn is_gone<S: Stream, G: Admission>(
     stream: &mut S,
     received: &mut Vec<u8>,
-    edge: &Edge<G>,
+    edge: &ServerContext<G>,
 ) -> bool {
     if !received.is_empty() {
         return false;
@@ -229,21 +228,27 @@ async fn is_gone<S: Stream, G: Admission>(
 }
 
 /// Refuses a stream that sent no acceptable CONNECT, with a CONNACK if the client is known to understand one.
-async fn refuse_unread<S: Stream, G: Admission>(
+async fn reject_without_connect<S: Stream, G: Admission>(
     stream: S,
-    why: NoConnect,
-    edge: &Arc<Edge<G>>,
+    why: ReadConnectError,
+    edge: &Arc<ServerContext<G>>,
     peer: &Peer,
 ) {
     let address = peer.address.ip();
     match why {
-        NoConnect::Abandoned => edge.refuse(Refusal::Abandoned, address, &"before connect"),
-        NoConnect::Evicted => edge.refuse(Refusal::HalfOpenEvicted, address, &"before connect"),
-        NoConnect::TimedOut => edge.refuse(Refusal::Timeout, address, &"before connect"),
-        NoConnect::Malformed(malformed) => {
-            edge.malformed(malformed, address, "");
+        ReadConnectError::Abandoned => {
+            edge.record_refusal(Refusal::Abandoned, address, &"before connect")
+        },
+        ReadConnectError::Evicted => {
+            edge.record_refusal(Refusal::HalfOpenEvicted, address, &"before connect")
+        },
+        ReadConnectError::TimedOut => {
+            edge.record_refusal(Refusal::Timeout, address, &"before connect")
+        },
+        ReadConnectError::Malformed(malformed) => {
+            edge.record_malformed(malformed, address, "");
             let reason = malformed.reason();
-            let known = Refusal::of(reason);
+            let known = Refusal::from_reason(reason);
             let refusal = if known == Refusal::Other {
                 Refusal::Malformed
             } else {
@@ -257,7 +262,7 @@ async fn refuse_unread<S: Stream, G: Admission>(
                 malformed.to_string()
             };
             let told = format_args!("{detail}, at listener {listener}").to_string();
-            edge.refuse(refusal, address, &told);
+            edge.record_refusal(refusal, address, &told);
             if let Some(version) = malformed
                 .version
                 .filter(|version| may_answer(*version, reason))
@@ -266,7 +271,7 @@ async fn refuse_unread<S: Stream, G: Admission>(
                     reason_string: Some(detail),
                     ..ConnAck::refused(reason)
                 };
-                answer_and_leave(stream, ack, (version, None), edge).await;
+                send_connack_and_close(stream, ack, (version, None), edge).await;
             }
         },
     }
@@ -281,35 +286,35 @@ const fn may_answer(version: ProtocolVersion, reason: ReasonCode) -> bool {
         )
 }
 
-async fn turn_away<S: Stream, G: Admission>(
+async fn reject_client<S: Stream, G: Admission>(
     stream: S,
-    TurnedAway { ack, is_silent }: TurnedAway,
+    ConnectRejection { ack, is_silent }: ConnectRejection,
     accepted: (ProtocolVersion, Option<NonZeroU32>),
-    edge: &Arc<Edge<G>>,
+    edge: &Arc<ServerContext<G>>,
 ) {
     if is_silent {
-        farewell(stream, &[], false, edge).await;
+        shut_down_gracefully(stream, &[], false, edge).await;
     } else {
-        answer_and_leave(stream, ack, accepted, edge).await;
+        send_connack_and_close(stream, ack, accepted, edge).await;
     }
 }
 
-async fn answer_and_leave<S: Stream, G: Admission>(
+async fn send_connack_and_close<S: Stream, G: Admission>(
     stream: S,
     ack: ConnAck,
     (version, limit): (ProtocolVersion, Option<NonZeroU32>),
-    edge: &Arc<Edge<G>>,
+    edge: &Arc<ServerContext<G>>,
 ) {
     let mut bytes = BytesMut::new();
     let limit = limit.map_or(u32::MAX, NonZeroU32::get);
     let bare = Packet::ConnAck(Box::new(ConnAck::refused(ack.reason)));
     let packet = Packet::ConnAck(Box::new(ack));
-    // The words go before the code does (MQTT-3.2.2-19).
+    // If the packet is too large, drop the reason string and keep the code (MQTT-3.2.2-19).
     let encoded = encode(&packet, version, limit, &mut bytes)
         .or_else(|_too_large| encode(&bare, version, limit, &mut bytes));
     if encoded.is_ok() {
         edge.counters.packet_out(PacketKind::ConnAck);
-        farewell(stream, &bytes, true, edge).await;
+        shut_down_gracefully(stream, &bytes, true, edge).await;
     }
 }
 
@@ -322,7 +327,7 @@ mod tests {
 
     #[test]
     fn a_wrong_password_is_logged_with_the_name_of_the_user() {
-        let asked = Asked {
+        let asked = ConnectSummary {
             client_id: String::new(),
             username: Some("ada\n".to_owned()),
             version: ProtocolVersion::V311,

@@ -1,13 +1,13 @@
-//! Buffers that belong to a thread, lent to whichever connection has its turn.
+//! Thread-local buffers, lent to the connection that is being polled.
 
 use std::cell::{Cell, RefCell};
 
 use bytes::BytesMut;
 
-/// Most bytes one read takes. One such buffer per thread; more connections make it no bigger.
+/// Size of the per-thread read buffer, independent of the number of connections.
 const READ_BYTES: usize = 64 * 1024;
 
-/// A write buffer above this is given back to the allocator instead of the thread: one huge message must not stay.
+/// A larger write buffer is freed instead of reused, so that one huge message does not pin memory.
 const WRITE_KEEP_BYTES: usize = 256 * 1024;
 
 thread_local! {
@@ -34,7 +34,7 @@ pub(super) fn lend_write(buffer: &mut BytesMut) {
     }
 }
 
-/// Takes the memory back. What the socket has not taken moves into a buffer of its exact size.
+/// Returns the buffer to the thread. Unwritten bytes move into an exactly sized buffer.
 pub(super) fn reclaim_write(buffer: &mut BytesMut, written: &mut usize) {
     let waiting = buffer.get(*written..).unwrap_or_default();
     let rest = if waiting.is_empty() {

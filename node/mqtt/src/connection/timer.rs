@@ -1,5 +1,4 @@
-//! One lazy timer per connection, for its deadlines: silence of the client, a socket that takes nothing, and the end of what
-//! the client proved.
+//! One lazy timer per connection, for the keep-alive timeout, write stalls and credential expiry.
 
 use std::{
     pin::Pin,
@@ -10,21 +9,21 @@ use std::{
 use tokio::time::{Instant, Sleep, sleep};
 use umbel_core::time::Tick;
 
-/// A deadline that moved further than this moves the timer, too. Else each heartbeat of a quiet client would be followed by a
-/// second wake-up, for nothing, when its memory has left the processor's caches.
-const MOVED: Duration = Duration::from_secs(1);
+/// The timer is reset if its deadline moves by more than this. Otherwise every ping of an idle
+/// client would cause a second, useless wake-up with cold CPU caches.
+const RESET_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// Wakes the connection at the earlier of its deadlines. Most packets of a busy client move a number and not the timer: when it
-/// fires it looks at the number, and goes on sleeping if the deadline has moved.
+/// Wakes the connection at its earliest deadline. Most packets only update a timestamp. When the
+/// timer fires, it sleeps again if the deadline has moved.
 #[derive(Debug)]
 pub(super) struct Timer {
     keep_alive: Option<Duration>,
     write_stall: Duration,
-    /// When the client's credentials end.
+    /// Expiry time of the client's credentials.
     authorized_until: Option<Tick>,
     /// Boxed so that a connection without deadlines has none, and so that the connection can be moved.
     sleep: Option<Pin<Box<Sleep>>>,
-    /// When `sleep` fires.
+    /// The deadline of `sleep`.
     armed_for: Tick,
 }
 
@@ -65,7 +64,7 @@ impl Timer {
         loop {
             let silent = self.keep_alive.map(|span| heard + span);
             let stuck = stalled.map(|since| since + self.write_stall);
-            // A client that does not read is not asked why it is silent: its packets are not read either.
+            // The keep-alive does not apply during a write stall, because input is not read then.
             let waits = stuck.map_or_else(
                 || silent.map(|at| (at, Expired::KeepAlive)),
                 |at| Some((at, Expired::WriteStall)),
@@ -81,7 +80,7 @@ impl Timer {
             let armed_for = &mut self.armed_for;
             let sleep = match &mut self.sleep {
                 Some(sleep) => {
-                    if deadline < *armed_for || deadline > *armed_for + MOVED {
+                    if deadline < *armed_for || deadline > *armed_for + RESET_THRESHOLD {
                         *armed_for = deadline;
                         sleep.as_mut().reset(Instant::now() + (deadline - now));
                     }
@@ -95,7 +94,7 @@ impl Timer {
             if sleep.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
-            // It fired. The clock may lag behind the timer by its own grain.
+            // The clock may lag behind the timer by its resolution.
             now = now.max(*armed_for);
             if now < deadline {
                 *armed_for = deadline;

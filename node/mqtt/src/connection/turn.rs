@@ -1,4 +1,4 @@
-//! One turn of an open connection: read, handle, gather answers, write once.
+//! One poll of an open connection: read, handle packets, and write the responses in one batch.
 
 use std::{
     pin::Pin,
@@ -22,22 +22,23 @@ use crate::{
     transport::websocket,
 };
 
-/// Most rounds of reading and writing before others have their turn.
+/// Maximum number of read-write rounds before yielding.
 const ROUNDS_PER_TURN: usize = 16;
 
-/// Most reads of what a client sent before it went. The system keeps a few megabytes for a socket, and TLS gives a record of up
-/// to 16 KiB at a time, often a single packet.
+/// Maximum number of reads to drain a closed connection. The kernel buffers a few megabytes, and
+/// TLS yields one record of up to 16 KiB per read, often a single packet.
 const LAST_READS_MAX: usize = 4_096;
 
-/// So many bytes of a packet that has not come completely are a sign of life: a client on a slow link can send nothing else
-/// meanwhile. Single bytes are none, and the largest packet bounds how long this can go on.
+/// This much progress on an incomplete packet counts as activity, because a client on a slow link
+/// cannot ping meanwhile. Single bytes do not count, and the maximum packet size bounds the total
+/// time.
 const PROGRESS_BYTES: usize = 1_000;
 
-/// The largest rest of a packet whose buffer is not cut to size when what came before it is gone.
+/// Spare capacity above which the buffer of a partial packet is shrunk.
 const PARTIAL_SLACK_BYTES: usize = 512;
 
 impl<S: Stream, G: Admission> Connection<S, G> {
-    /// Goes on until there is nothing to do; ready when the connection has to end.
+    /// Drives the connection until it is idle. Resolves when the connection must close.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Close> {
         let is_drained = self
             .entered
@@ -45,18 +46,18 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             .is_some_and(|entered| self.edge.registry.is_drained(entered.place));
         if is_drained {
             let reason = ReasonCode::ServerShuttingDown;
-            return Poll::Ready(Close::because(reason, CloseCause::ServerShutdown));
+            return Poll::Ready(Close::with_reason(reason, CloseCause::ServerShutdown));
         }
-        let judgement = self.edge.registry.judgement();
-        let is_summoned = self.session.is_summoned();
+        let judgement = self.edge.registry.auth_generation();
+        let is_summoned = self.session.take_reauthorization_request();
         if (std::mem::replace(&mut self.judged, judgement) != judgement || is_summoned)
             && !self
                 .edge
                 .admission
-                .judge_again(&self.peer, &mut self.session)
+                .reauthorize(&self.peer, &mut self.session)
         {
             let (reason, cause) = (ReasonCode::NotAuthorized, CloseCause::CredentialsExpired);
-            return Poll::Ready(Close::because(reason, cause));
+            return Poll::Ready(Close::with_reason(reason, cause));
         }
         let now = self.edge.now();
         lend_write(self.out.buffer_mut());
@@ -69,24 +70,24 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         }
         self.poll_timer(cx, now).map(|expired| match expired {
             Expired::KeepAlive => {
-                Close::because(ReasonCode::KeepAliveTimeout, CloseCause::KeepAliveTimeout)
+                Close::with_reason(ReasonCode::KeepAliveTimeout, CloseCause::KeepAliveTimeout)
             },
             Expired::WriteStall => Close::silent(CloseCause::WriteStalled),
             Expired::Credentials => {
-                Close::because(ReasonCode::NotAuthorized, CloseCause::CredentialsExpired)
+                Close::with_reason(ReasonCode::NotAuthorized, CloseCause::CredentialsExpired)
             },
         })
     }
 
     fn poll_timer(&mut self, cx: &mut Context<'_>, now: Tick) -> Poll<Expired> {
         if !self.session.wants_input() || self.has_packets {
-            // It is us who do not listen.
+            // The server is applying backpressure, so the client does not count as silent.
             self.heard = now;
         }
         self.timer.poll(cx, now, self.heard, self.stalled)
     }
 
-    /// `Ready(Ok)`: there may be more to do, but others come first.
+    /// Returns `Ready(Ok)` to yield while there may be more work.
     fn rounds(
         &mut self,
         cx: &mut Context<'_>,
@@ -95,7 +96,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     ) -> Poll<Result<(), Close>> {
         let mut budget = self.edge.limits.packets_per_turn;
         for _ in 0..ROUNDS_PER_TURN {
-            // What waits goes first. While the socket does not take it, nothing is read that would add to it.
+            // Flush first. While the socket is blocked, read nothing that would add output.
             if self.poll_flush_or_finish(cx, now, read)?.is_pending() {
                 return self.poll_ended(cx, now);
             }
@@ -129,8 +130,9 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         Poll::Ready(Ok(()))
     }
 
-    /// [`Self::poll_flush`]. Simple devices connect, publish, say goodbye and close in one go: if nobody takes the answers any
-    /// more, what was sent before still counts, and so does a goodbye, after which no will is due.
+    /// Like [`Self::poll_flush`], but processes the remaining input after a write error. Simple
+    /// devices connect, publish, disconnect and close without reading. Their messages still count,
+    /// and their DISCONNECT suppresses the will.
     fn poll_flush_or_finish(
         &mut self,
         cx: &mut Context<'_>,
@@ -156,7 +158,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         Poll::Ready(Err(lost))
     }
 
-    /// Lets the session end a connection whose socket takes nothing, and lets it do nothing else.
+    /// Polls the session only for a close request, while the socket is blocked.
     fn poll_ended(&mut self, cx: &mut Context<'_>, now: Tick) -> Poll<Result<(), Close>> {
         self.out.hold(true);
         let ended = self.session.poll_output(cx, now, &mut self.out);
@@ -167,7 +169,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         }
     }
 
-    /// Ready when the socket has taken everything.
+    /// Resolves when all output is written.
     fn poll_flush(&mut self, cx: &mut Context<'_>, now: Tick) -> Poll<Result<(), Close>> {
         let flushed = self.poll_write_out(cx);
         match &flushed {
@@ -196,7 +198,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads once, or goes on with what had to wait, and handles the packets in it.
+    /// Handles buffered packets, or reads once and handles the new ones.
     fn poll_input(
         &mut self,
         cx: &mut Context<'_>,
@@ -211,7 +213,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         let received = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer));
         let bytes = buffer.filled();
         if received.is_err() || bytes.is_empty() {
-            return Poll::Ready(Err(Close::silent(end_of(received.err().as_ref()))));
+            return Poll::Ready(Err(Close::silent(close_cause_of(received.err().as_ref()))));
         }
         self.edge.counters.bytes_in.increment(bytes.len() as u64);
         self.session.on_read();
@@ -245,7 +247,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         Ok(())
     }
 
-    /// Handles packets from the start of `bytes` and says how many bytes they took.
+    /// Handles packets from the start of `bytes` and returns the number of bytes consumed.
     fn consume(&mut self, bytes: &[u8], now: Tick, budget: &mut usize) -> Result<usize, Close> {
         let mut used = 0;
         while let Some(rest @ [_, ..]) = bytes.get(used..) {
@@ -293,7 +295,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     fn refuse(&self, malformed: Malformed) -> Close {
         let address = self.peer.address.ip();
         self.edge
-            .malformed(malformed, address, self.session.client());
+            .record_malformed(malformed, address, self.session.client());
         let reason = malformed.reason();
         let cause = match (malformed.cause, reason) {
             (MalformedCause::TooLarge, _) => CloseCause::PacketTooLarge,
@@ -301,15 +303,17 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             (_, ReasonCode::ProtocolError) => CloseCause::ProtocolError,
             _ => CloseCause::MalformedPacket,
         };
-        Close::because(reason, cause)
+        Close::with_reason(reason, cause)
     }
 }
 
-/// What the end of the stream means.
-fn end_of(error: Option<&std::io::Error>) -> CloseCause {
+/// Maps EOF or a read error to a close cause.
+fn close_cause_of(error: Option<&std::io::Error>) -> CloseCause {
     match error.and_then(websocket::ended) {
-        Some(websocket::Ended::ByClient) => CloseCause::WebSocketClosed,
-        Some(websocket::Ended::Text | websocket::Ended::Invalid) => CloseCause::ProtocolError,
+        Some(websocket::WebSocketEnd::ByClient) => CloseCause::WebSocketClosed,
+        Some(websocket::WebSocketEnd::Text | websocket::WebSocketEnd::Invalid) => {
+            CloseCause::ProtocolError
+        },
         None => CloseCause::ConnectionLost,
     }
 }

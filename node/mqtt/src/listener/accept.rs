@@ -1,4 +1,4 @@
-//! One accept loop, and the way of an accepted socket to its connection.
+//! The accept loop, and the handshakes that turn a socket into a connection.
 
 use std::{
     fmt,
@@ -24,14 +24,14 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use umbel_core::backoff::{Backoff, Jitter};
 
 use super::{
-    coalescing::{Coalescing, GATHER},
-    config::{ListenerConfig, Wire},
-    half_open::Admitted,
+    coalescing::{COALESCE_DELAY, Coalescing},
+    config::{ListenerConfig, TransportConfig},
+    half_open::HalfOpenSlot,
 };
 use crate::{
-    connection::{Connection, Serve, Stream, open},
+    connection::{Connection, ConnectionTask, Stream, open},
     driver::Admission,
-    edge::Edge,
+    edge::ServerContext,
     peer::{ListenerId, Peer, Transport},
     refusal::Refusal,
     transport::{
@@ -48,39 +48,38 @@ const BACKOFF: Backoff = Backoff {
     jitter: Jitter::None,
 };
 
-/// Stands for clients whose address was not looked at, or is not known.
-const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+/// Placeholder for an unknown client address.
+const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 const TOO_MANY: &str = "too many connections are waiting to send CONNECT";
 
-/// An accept loop.
-pub(super) struct Loop<G> {
+pub(super) struct AcceptLoop<G> {
     pub(super) config: ListenerConfig,
-    pub(super) edge: Arc<Edge<G>>,
+    pub(super) edge: Arc<ServerContext<G>>,
     pub(super) tasks: TaskTracker,
     pub(super) stop: CancellationToken,
 }
 
-/// A socket on its way to its connection.
-struct Arrival<G> {
+/// An accepted socket that is still in its handshakes.
+struct PendingConnection<G> {
     listener: ListenerId,
     transport: Transport,
     address: SocketAddr,
     /// See [`Peer::target`].
     target: Option<SocketAddr>,
-    edge: Arc<Edge<G>>,
-    admitted: Admitted,
+    edge: Arc<ServerContext<G>>,
+    admitted: HalfOpenSlot,
     opening: Opening<G>,
 }
 
 /// Counted as opening until dropped.
 struct Opening<G> {
-    edge: Arc<Edge<G>>,
+    edge: Arc<ServerContext<G>>,
     transport: Transport,
 }
 
 impl<G> Opening<G> {
-    fn new(edge: Arc<Edge<G>>, transport: Transport) -> Self {
+    fn new(edge: Arc<ServerContext<G>>, transport: Transport) -> Self {
         if let Some(gauge) = edge.counters.connections(transport, false) {
             gauge.increment(1.0);
         }
@@ -96,10 +95,10 @@ impl<G> Drop for Opening<G> {
     }
 }
 
-impl<G: Admission> Loop<G> {
+impl<G: Admission> AcceptLoop<G> {
     /// Accepts until stopped.
     pub(super) async fn run(self, listener: TcpListener) {
-        let mut reserve = Reserve::new();
+        let mut reserve = SpareDescriptor::new();
         let mut failures = 0;
         let mut coalescing = Coalescing::new(Instant::now());
         loop {
@@ -115,13 +114,14 @@ impl<G: Admission> Loop<G> {
                     self.admit(stream, address);
                 },
                 Err(error) => {
-                    if is_of_the_peer(&error) {
+                    if is_connection_error(&error) {
                         continue;
                     }
                     if is_exhausted(&error) {
                         self.edge.counters.accept_exhausted.increment(1);
                         for _ in 0..reserve.refuse_some(&listener) {
-                            self.edge.refuse(Refusal::NoFiles, NOBODY, &error);
+                            self.edge
+                                .record_refusal(Refusal::NoFiles, UNKNOWN_ADDRESS, &error);
                         }
                     } else {
                         tracing::warn!(%error, listener = %self.config.id, "cannot accept a connection");
@@ -141,23 +141,23 @@ impl<G: Admission> Loop<G> {
         let edge = &self.edge;
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         let Ok(permit) = Arc::clone(&edge.connections).try_acquire_owned() else {
-            edge.refuse(
+            edge.record_refusal(
                 Refusal::ConnectionLimit,
                 address.ip(),
                 &edge.limits.connections_max,
             );
             return;
         };
-        // A balancer speaks for many; whom it speaks for is known when its header has been read.
+        // Behind a load balancer, the source address is unknown until the PROXY header is read.
         let source = (!self.config.proxy_protocol).then(|| address.ip());
         let Some(admitted) = edge.half_open.admit(source, edge.now()) else {
-            edge.refuse(Refusal::HalfOpenLimit, address.ip(), &TOO_MANY);
+            edge.record_refusal(Refusal::HalfOpenLimit, address.ip(), &TOO_MANY);
             return;
         };
-        // Acknowledgements are small and waited for. A socket that is gone already says so when it is read.
+        // Acknowledgments are small and latency sensitive. A dead socket fails on the next read.
         let _is_set = stream.set_nodelay(true);
         let transport = self.config.wire.transport();
-        let arrival = Arrival {
+        let arrival = PendingConnection {
             listener: self.config.id.clone(),
             transport,
             address,
@@ -172,30 +172,35 @@ impl<G: Admission> Loop<G> {
         self.start(stream, arrival, permit);
     }
 
-    fn start(&self, stream: TcpStream, arrival: Arrival<G>, permit: OwnedSemaphorePermit) {
+    fn start(
+        &self,
+        stream: TcpStream,
+        arrival: PendingConnection<G>,
+        permit: OwnedSemaphorePermit,
+    ) {
         let is_proxied = self.config.proxy_protocol;
         let record = self.config.tls_record_bytes_max;
         match self.config.wire.clone() {
-            Wire::Tcp => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.proxied(stream, is_proxied).await?;
+            TransportConfig::Tcp => self.spawn(permit, async move {
+                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
                 arrival.open(stream, None).await
             }),
-            Wire::Tls(handle) => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.proxied(stream, is_proxied).await?;
-                let (stream, arrival) = arrival.secured(stream, (&handle, record)).await?;
+            TransportConfig::Tls(handle) => self.spawn(permit, async move {
+                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
                 let certificates = certificates_of(&stream);
                 arrival.open(stream, certificates).await
             }),
-            Wire::Ws(origins) => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.proxied(stream, is_proxied).await?;
-                let (stream, arrival) = arrival.upgraded(stream, &origins).await?;
+            TransportConfig::Ws(origins) => self.spawn(permit, async move {
+                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                let (stream, arrival) = arrival.accept_websocket(stream, &origins).await?;
                 arrival.open(stream, None).await
             }),
-            Wire::Wss(handle, origins) => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.proxied(stream, is_proxied).await?;
-                let (stream, arrival) = arrival.secured(stream, (&handle, record)).await?;
+            TransportConfig::Wss(handle, origins) => self.spawn(permit, async move {
+                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
                 let certificates = certificates_of(&stream);
-                let (stream, arrival) = arrival.upgraded(stream, &origins).await?;
+                let (stream, arrival) = arrival.accept_websocket(stream, &origins).await?;
                 arrival.open(stream, certificates).await
             }),
         }
@@ -207,22 +212,24 @@ impl<G: Admission> Loop<G> {
         permit: OwnedSemaphorePermit,
         opening: impl Future<Output = Option<Connection<S, G>>> + Send + 'static,
     ) {
-        self.tasks.spawn(Serve::new(Box::pin(opening), permit));
+        self.tasks
+            .spawn(ConnectionTask::new(Box::pin(opening), permit));
     }
 }
 
-/// The next connection; in a storm, after others have gathered behind it.
+/// Accepts the next connection. During a storm, waits briefly so that connections are accepted in
+/// batches.
 async fn next(
     listener: &TcpListener,
     coalescing: &mut Coalescing,
 ) -> io::Result<(TcpStream, SocketAddr)> {
-    // A task that has used up its turn would be told that the queue is empty.
+    // With an exhausted cooperative budget, the queue would appear empty.
     consume_budget().await;
     if let Some(accepted) = unconstrained(listener.accept()).now_or_never() {
         return accepted;
     }
-    while coalescing.gathers(Instant::now()) {
-        sleep(GATHER).await;
+    while coalescing.should_wait(Instant::now()) {
+        sleep(COALESCE_DELAY).await;
         if let Some(accepted) = listener.accept().now_or_never() {
             return accepted;
         }
@@ -230,11 +237,15 @@ async fn next(
     listener.accept().await
 }
 
-type Step<S, G> = Option<(S, Arrival<G>)>;
+type Step<S, G> = Option<(S, PendingConnection<G>)>;
 
-impl<G: Admission> Arrival<G> {
-    /// Learns from a balancer's header who really connects.
-    async fn proxied(mut self, mut stream: TcpStream, is_proxied: bool) -> Step<TcpStream, G> {
+impl<G: Admission> PendingConnection<G> {
+    /// Reads the client's address from the PROXY header.
+    async fn read_proxy_header(
+        mut self,
+        mut stream: TcpStream,
+        is_proxied: bool,
+    ) -> Step<TcpStream, G> {
         if !is_proxied {
             return Some((stream, self));
         }
@@ -254,8 +265,8 @@ impl<G: Admission> Arrival<G> {
                     return self.refused(Refusal::HalfOpenLimit, &TOO_MANY);
                 }
             },
-            // Not the balancer's own address: that may have rights which a stranger has not.
-            Ok(Ok(Header::Unknown)) => self.address = SocketAddr::new(NOBODY, 0),
+            // Do not use the load balancer's address, which may have more permissions.
+            Ok(Ok(Header::Unknown)) => self.address = SocketAddr::new(UNKNOWN_ADDRESS, 0),
             Ok(Ok(Header::Local)) => {},
             Ok(Err(error)) => return self.refused(Refusal::ProxyHeader, &error),
             Err(elapsed) => return self.refused(Refusal::Timeout, &elapsed),
@@ -263,7 +274,7 @@ impl<G: Admission> Arrival<G> {
         Some((stream, self))
     }
 
-    async fn secured<S: Stream>(
+    async fn accept_tls<S: Stream>(
         mut self,
         stream: S,
         offer: (&TlsHandle, Option<usize>),
@@ -280,7 +291,7 @@ impl<G: Admission> Arrival<G> {
         }
     }
 
-    async fn upgraded<S: Stream>(
+    async fn accept_websocket<S: Stream>(
         mut self,
         stream: S,
         origins: &Origins,
@@ -289,7 +300,7 @@ impl<G: Admission> Arrival<G> {
         let handshake = Box::pin(websocket::accept(stream, origins, &edge.limits));
         match self.unless_evicted(handshake).await? {
             Ok((stream, client)) => {
-                // A reverse proxy on this machine brings others, who must not pass for clients of this machine.
+                // Clients behind a local reverse proxy must not count as local.
                 if let Some(client) = client.filter(|_| self.address.ip().is_loopback()) {
                     self.address = SocketAddr::new(client, 0);
                 }
@@ -326,7 +337,7 @@ impl<G: Admission> Arrival<G> {
         connection
     }
 
-    /// Runs a step of the way in, unless the place is needed by another meanwhile.
+    /// Runs a handshake step, unless the half-open connection is evicted first.
     async fn unless_evicted<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -337,7 +348,7 @@ impl<G: Admission> Arrival<G> {
     }
 
     fn refused<T>(&self, refusal: Refusal, detail: &dyn fmt::Display) -> Option<T> {
-        self.edge.refuse(refusal, self.address.ip(), detail);
+        self.edge.record_refusal(refusal, self.address.ip(), detail);
         None
     }
 }
@@ -346,11 +357,11 @@ fn certificates_of<S>(stream: &TlsStream<S>) -> Option<Arc<[CertificateDer<'stat
     stream.get_ref().1.peer_certificates().map(Arc::from)
 }
 
-/// A file kept for the moment when there is none left: closing it makes room to take connections from the queue and
-/// close them, so that clients are told and the queue does not stand still.
-struct Reserve(Option<File>);
+/// A spare file descriptor. When none are left, closing it allows queued connections to be accepted
+/// and closed, so that clients get an error instead of hanging.
+struct SpareDescriptor(Option<File>);
 
-impl Reserve {
+impl SpareDescriptor {
     /// Most connections refused before the next pause.
     const REFUSED_MAX: usize = 32;
 
@@ -358,7 +369,7 @@ impl Reserve {
         Self(File::open("/dev/null").ok())
     }
 
-    /// Refuses some of those who wait and says how many.
+    /// Accepts and closes some queued connections. Returns their number.
     fn refuse_some(&mut self, listener: &TcpListener) -> usize {
         self.0 = None;
         let mut cx = Context::from_waker(Waker::noop());
@@ -382,7 +393,7 @@ fn is_exhausted(error: &io::Error) -> bool {
 }
 
 /// The connection ended before it was accepted; the next one may be fine.
-fn is_of_the_peer(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted

@@ -1,33 +1,34 @@
-//! Coalescing of accepts, as network cards do it with interrupts: in a storm, connections are taken some at a time.
+//! Accept coalescing, similar to interrupt coalescing. During a storm, connections are accepted in
+//! batches.
 //!
-//! A connect wakes half a dozen threads and syncs the log, whether it comes alone or with ten others. A device that comes
-//! alone never waits.
+//! A connect wakes about six threads and syncs the log, whether it is alone or one of a batch. A
+//! single connect is never delayed.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long connections gather in the system's queue.
-pub(super) const GATHER: Duration = Duration::from_millis(4);
-/// Gathering is worth it while so many come meanwhile.
-const WORTH: u32 = 3;
-/// The rate of connects is measured over so long.
-const OBSERVED: Duration = Duration::from_millis(32);
-/// Clients that wait for one connect before they begin the next only become slower by gathering. It ends when less than this is
-/// left of the rate …
-const RATE_KEPT: f64 = 0.75;
-/// … and is not tried again before this.
+/// Time for connections to accumulate in the accept queue.
+pub(super) const COALESCE_DELAY: Duration = Duration::from_millis(4);
+/// Smallest batch that justifies the delay.
+const BATCH_SIZE_MIN: u32 = 3;
+/// Window for measuring the connect rate.
+const RATE_WINDOW: Duration = Duration::from_millis(32);
+/// Coalescing stops if the rate drops below this fraction of its earlier value. Clients that
+/// connect sequentially only get slower.
+const RATE_FRACTION_MIN: f64 = 0.75;
+/// Delay before coalescing may start again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Decides when an accept loop waits.
 #[derive(Debug)]
 pub(super) struct Coalescing {
-    /// While it gathers: how many came in a second before that.
+    /// While coalescing: the connects per second before it started.
     rate_before: Option<f64>,
     /// Connections since the queue was last empty.
     batch: u32,
     since: Instant,
-    /// Connections since then.
+    /// Connections accepted after `since`.
     observed: u32,
     not_before: Instant,
 }
@@ -48,24 +49,27 @@ impl Coalescing {
         self.observed = self.observed.saturating_add(1);
     }
 
-    /// The queue is empty: whether to wait for [`GATHER`] before it is looked at again.
-    pub(super) fn gathers(&mut self, now: Instant) -> bool {
+    /// Call when the queue is empty. Returns whether to sleep for [`COALESCE_DELAY`] before the
+    /// next accept.
+    pub(super) fn should_wait(&mut self, now: Instant) -> bool {
         let (batch, rate) = (std::mem::take(&mut self.batch), self.rate(now));
         if let Some(before) = self.rate_before {
-            if batch < WORTH || rate.is_some_and(|rate| rate < before * RATE_KEPT) {
+            if batch < BATCH_SIZE_MIN || rate.is_some_and(|rate| rate < before * RATE_FRACTION_MIN)
+            {
                 self.rate_before = None;
                 self.not_before = now + RETRY_AFTER;
             }
         } else if now >= self.not_before {
-            self.rate_before = rate.filter(|rate| rate * GATHER.as_secs_f64() >= f64::from(WORTH));
+            self.rate_before = rate
+                .filter(|rate| rate * COALESCE_DELAY.as_secs_f64() >= f64::from(BATCH_SIZE_MIN));
         }
         self.rate_before.is_some()
     }
 
-    /// Connections a second, whenever they have been observed for long enough.
+    /// Returns the connects per second at the end of each measurement window.
     fn rate(&mut self, now: Instant) -> Option<f64> {
         let span = now.duration_since(self.since);
-        (span >= OBSERVED).then(|| {
+        (span >= RATE_WINDOW).then(|| {
             self.since = now;
             f64::from(std::mem::take(&mut self.observed)) / span.as_secs_f64()
         })
@@ -78,15 +82,16 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// For how much of a second the loop waits, when a connection comes `every` so long, and so many while it waits.
+    /// Simulates one second and returns the total delay. Connections arrive at the interval
+    /// `every`, and `meanwhile` of them per delay.
     fn waited(every: Duration, meanwhile: u32) -> Duration {
         let start = Instant::now();
         let (mut coalescing, mut now) = (Coalescing::new(start), start);
         let mut waited = Duration::ZERO;
         while now < start + SECOND {
-            let (passed, came) = if coalescing.gathers(now) {
-                waited += GATHER;
-                (GATHER, meanwhile)
+            let (passed, came) = if coalescing.should_wait(now) {
+                waited += COALESCE_DELAY;
+                (COALESCE_DELAY, meanwhile)
             } else {
                 (every, 1)
             };

@@ -1,4 +1,4 @@
-//! What a listener is to be.
+//! Listener configuration.
 
 use std::net::SocketAddr;
 
@@ -7,27 +7,22 @@ use crate::{
     transport::{tls::TlsHandle, websocket::Origins},
 };
 
-/// One listener, as the configuration wants it.
 #[derive(Clone, Debug)]
 pub struct ListenerConfig {
-    /// Its name.
     pub id: ListenerId,
-    /// Where it listens; port 0: any.
+    /// Port 0 selects a free port.
     pub bind: SocketAddr,
-    /// What it speaks below MQTT.
-    pub wire: Wire,
+    pub wire: TransportConfig,
     /// Every connection starts with a PROXY header, version 1 or 2.
     pub proxy_protocol: bool,
     /// Largest payload of a TLS record; `None`: what the protocol allows. A client that asks for less gets less.
     pub tls_record_bytes_max: Option<usize>,
 }
 
-/// What a listener speaks below MQTT.
+/// The transport of a listener, with its settings.
 #[derive(Clone, Debug)]
-pub enum Wire {
-    /// TCP.
+pub enum TransportConfig {
     Tcp,
-    /// TLS.
     Tls(TlsHandle),
     /// WebSocket.
     Ws(Origins),
@@ -35,8 +30,7 @@ pub enum Wire {
     Wss(TlsHandle, Origins),
 }
 
-impl Wire {
-    /// The transport of connections that come in here.
+impl TransportConfig {
     pub const fn transport(&self) -> Transport {
         match self {
             Self::Tcp => Transport::Tcp,

@@ -1,8 +1,8 @@
-//! Connections that have not said who they are: how many, for how long, and who has to make room.
+//! Limits half-open connections, which have not sent CONNECT yet.
 //!
-//! At the bound a newcomer is refused, unless someone has kept its place idle for longer than the patience: then that
-//! one goes. So a crowd of dribblers cannot keep an honest client out for longer than the patience, and a fleet that
-//! reconnects does not push itself out.
+//! At the limit, a new connection is rejected unless the oldest has been idle for longer than
+//! `half_open_patience`. That one is then evicted. Slowloris clients therefore block others for at
+//! most that time, and a reconnecting fleet does not evict itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -34,7 +34,6 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Table {
     next: u64,
-    /// By age.
     by_age: BTreeMap<u64, Waiting>,
     /// The same by address, then age.
     by_address: HashMap<IpAddr, BTreeSet<u64>>,
@@ -42,19 +41,19 @@ struct Table {
 
 #[derive(Debug)]
 struct Waiting {
-    /// `None`: a balancer's, which speaks for many.
+    /// `None` for a load balancer before its PROXY header.
     address: Option<IpAddr>,
     since: Tick,
-    /// Dropped to send the connection away.
+    /// Dropped to evict the connection.
     _keep: oneshot::Sender<()>,
 }
 
-/// A place among the half-open; given back on drop.
+/// A slot for a half-open connection, released on drop.
 #[derive(Debug)]
-pub(crate) struct Admitted {
+pub(crate) struct HalfOpenSlot {
     inner: Arc<Inner>,
     id: u64,
-    /// Resolves when the place is given to another.
+    /// Resolves on eviction.
     pub(crate) evicted: oneshot::Receiver<()>,
 }
 
@@ -70,12 +69,11 @@ impl HalfOpen {
         }
     }
 
-    /// A place for a new connection, if there is one or one can be made. Without an address only the bound for all
-    /// counts.
-    pub(crate) fn admit(&self, address: Option<IpAddr>, now: Tick) -> Option<Admitted> {
+    /// Acquires a slot, by eviction if necessary. Without an address, only the total limit applies.
+    pub(crate) fn admit(&self, address: Option<IpAddr>, now: Tick) -> Option<HalfOpenSlot> {
         let inner = &self.inner;
         let mut table = inner.table.lock();
-        table.make_room(inner, address, now)?;
+        table.ensure_capacity(inner, address, now)?;
         let (keep, evicted) = oneshot::channel();
         let id = table.insert(Waiting {
             address,
@@ -83,14 +81,14 @@ impl HalfOpen {
             _keep: keep,
         });
         drop(table);
-        Some(Admitted {
+        Some(HalfOpenSlot {
             inner: Arc::clone(inner),
             id,
             evicted,
         })
     }
 
-    /// Sends everyone away. Whoever comes later is bounded as before.
+    /// Evicts all current half-open connections.
     pub(super) fn clear(&self) {
         let mut table = self.inner.table.lock();
         let next = table.next; // identifiers are never used again
@@ -111,12 +109,12 @@ impl HalfOpen {
     }
 }
 
-impl Admitted {
-    /// The connection turns out to come from `address`: takes a place there, if there is one or one can be made.
+impl HalfOpenSlot {
+    /// Moves the slot to the client's real address. Fails if that address is at its limit.
     pub(crate) fn move_to(&mut self, address: IpAddr, now: Tick) -> Option<()> {
         let mut table = self.inner.table.lock();
         let waiting = table.remove(self.id)?;
-        table.make_room(&self.inner, Some(address), now)?;
+        table.ensure_capacity(&self.inner, Some(address), now)?;
         self.id = table.insert(Waiting {
             address: Some(address),
             since: now,
@@ -125,7 +123,7 @@ impl Admitted {
         Some(())
     }
 
-    /// The connection moved on to its next step: its patience starts again.
+    /// Resets the idle time after a handshake step.
     pub(crate) fn renew(&mut self, now: Tick) {
         let mut table = self.inner.table.lock();
         if let Some(waiting) = table.remove(self.id) {
@@ -137,15 +135,15 @@ impl Admitted {
     }
 }
 
-impl Drop for Admitted {
+impl Drop for HalfOpenSlot {
     fn drop(&mut self) {
         self.inner.table.lock().remove(self.id);
     }
 }
 
 impl Table {
-    /// Sends the oldest away where a bound is reached, if it was idle for long enough.
-    fn make_room(&mut self, inner: &Inner, address: Option<IpAddr>, now: Tick) -> Option<()> {
+    /// At a limit, evicts the oldest connection if it has been idle for long enough.
+    fn ensure_capacity(&mut self, inner: &Inner, address: Option<IpAddr>, now: Tick) -> Option<()> {
         let oldest = match address.and_then(|address| self.by_address.get(&address)) {
             Some(ids) if ids.len() >= inner.per_address_max => ids.first().copied(),
             _ if self.by_age.len() >= inner.max => self.by_age.first_key_value().map(|(id, _)| *id),
@@ -177,7 +175,7 @@ impl Table {
         Some(waiting)
     }
 
-    /// Sends one away if it has been idle for longer than `patience`.
+    /// Evicts a connection that has been idle for at least `patience`.
     fn evict(&mut self, id: u64, now: Tick, patience: Duration) -> Option<()> {
         if now - self.by_age.get(&id)?.since < patience {
             return None;
@@ -206,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_waits_out_the_patience_of_the_oldest_then_takes_its_place() {
+    fn the_oldest_connection_is_evicted_only_after_its_idle_time() {
         let half_open = table(2, 2);
         let at = Tick::from_millis;
         let mut first = half_open.admit(Some(address(1)), at(0)).expect("room");
@@ -227,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_cannot_take_the_room_of_others() {
+    fn one_address_cannot_take_all_slots() {
         let half_open = table(10, 2);
         let at = Tick::from_millis;
         let _one = half_open.admit(Some(address(1)), at(0)).expect("room");

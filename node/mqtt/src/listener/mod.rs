@@ -1,4 +1,4 @@
-//! From sockets to streams: accept, bounds, handshakes, and the way out when the node stops.
+//! MQTT listeners: accept loops, connection limits, handshakes and shutdown.
 
 mod accept;
 mod coalescing;
@@ -15,33 +15,30 @@ use thiserror::Error;
 use tokio::{net::TcpSocket, task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::accept::Loop;
-pub use self::config::{ListenerConfig, Wire};
+use self::accept::AcceptLoop;
+pub use self::config::{ListenerConfig, TransportConfig};
 pub(crate) use self::{
-    half_open::{Admitted, HalfOpen},
-    registry::{Place, Registry},
+    half_open::{HalfOpen, HalfOpenSlot},
+    registry::{Registry, SlotIndex},
 };
-use crate::{admission::BrokerAdmission, driver::Admission, edge::Edge, peer::ListenerId};
+use crate::{admission::BrokerAdmission, driver::Admission, edge::ServerContext, peer::ListenerId};
 
-/// Connections the kernel keeps for us while a storm is being accepted.
+/// Length of the kernel's accept queue, which absorbs connection storms.
 const BACKLOG: u32 = 4_096;
 
-/// Why a listener could not be started.
+/// A listener could not bind its address.
 #[derive(Debug, Error)]
 #[error("listener {listener} cannot listen on {address}")]
 pub struct ListenError {
-    /// Its name.
     pub listener: ListenerId,
-    /// Where it should listen.
     pub address: SocketAddr,
-    /// Why it cannot.
     #[source]
     pub source: io::Error,
 }
 
 /// The running listeners of a node and all their connections.
 pub struct Listeners<G> {
-    edge: Arc<Edge<G>>,
+    edge: Arc<ServerContext<G>>,
     addresses: Vec<(ListenerId, SocketAddr)>,
     loops: Vec<JoinHandle<()>>,
     tasks: TaskTracker,
@@ -50,7 +47,10 @@ pub struct Listeners<G> {
 
 impl<G: Admission> Listeners<G> {
     /// Binds every listener, then accepts on all of them. If one cannot be bound, none accepts.
-    pub fn start(configs: Vec<ListenerConfig>, edge: &Arc<Edge<G>>) -> Result<Self, ListenError> {
+    pub fn start(
+        configs: Vec<ListenerConfig>,
+        edge: &Arc<ServerContext<G>>,
+    ) -> Result<Self, ListenError> {
         let mut bound = Vec::with_capacity(configs.len());
         for config in configs {
             let failed = |source| ListenError {
@@ -68,7 +68,7 @@ impl<G: Admission> Listeners<G> {
             let transport = config.wire.transport().label();
             tracing::info!(listener = %config.id, transport, %address, "listening");
             addresses.push((config.id.clone(), address));
-            let accept = Loop {
+            let accept = AcceptLoop {
                 config,
                 edge: Arc::clone(edge),
                 tasks: tasks.clone(),
@@ -85,7 +85,7 @@ impl<G: Admission> Listeners<G> {
         })
     }
 
-    /// Where a listener listens.
+    /// Returns the bound address of a listener.
     pub fn address(&self, listener: &str) -> Option<SocketAddr> {
         let found = self
             .addresses
@@ -99,12 +99,12 @@ impl<G: Admission> Listeners<G> {
         &self.addresses
     }
 
-    /// Stops accepting, sends every connection away (MQTT 5: 0x8B) spread over `window`, and waits until their
-    /// sessions are closed, at most until `window` and `patience` are over.
+    /// Stops accepting and disconnects all clients (MQTT 5: 0x8B), spread over `window`. Then waits
+    /// up to `patience` for their sessions to close.
     pub async fn drain(self, window: Duration, patience: Duration) {
         self.stop.cancel();
         for accept in self.loops {
-            // A loop ends when told to; one that panicked has ended, too.
+            // A loop that panicked has stopped too.
             drop(accept.await);
         }
         self.edge.half_open.clear();
@@ -125,7 +125,7 @@ impl<G: Admission> Listeners<G> {
 #[inline(never)]
 pub fn start(
     configs: Vec<ListenerConfig>,
-    edge: &Arc<Edge<BrokerAdmission>>,
+    edge: &Arc<ServerContext<BrokerAdmission>>,
 ) -> Result<Listeners<BrokerAdmission>, ListenError> {
     Listeners::start(configs, edge)
 }

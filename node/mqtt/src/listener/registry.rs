@@ -1,4 +1,4 @@
-//! Who is connected: enough to count them, and to wake them when the node stops.
+//! The registry of open connections, used to count them and to wake them.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},
@@ -8,35 +8,34 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// How often a drain sends the next few away.
-const STEP: Duration = Duration::from_millis(50);
+/// Interval between batches of wake-ups.
+const BATCH_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many connections are judged again in a step: each looks at a chain of certificates.
-const JUDGED_AT_ONCE: usize = 500;
+/// Connections per reauthorization batch. Each verifies a certificate chain.
+const REAUTHORIZE_BATCH_SIZE: usize = 500;
 
-/// A place for each open connection: 16 bytes a connection. A connection looks at one number in each turn and needs
-/// no channel of its own to be told to go.
+/// One 16-byte slot per open connection. Connections check a shared counter on every poll, so they
+/// need no shutdown channel.
 #[derive(Debug)]
 pub(crate) struct Registry {
-    places: Mutex<Places>,
-    /// Connections with a place below this one have to go.
+    places: Mutex<Slots>,
+    /// Connections with a lower slot index must close.
     drained: AtomicU32,
-    /// Counts how often connections were to be judged again.
+    /// Authorization generation. Incremented to reauthorize all connections.
     judged: AtomicU32,
 }
 
 #[derive(Debug, Default)]
-struct Places {
+struct Slots {
     wakers: Vec<Option<Waker>>,
     free: Vec<u32>,
 }
 
-/// The number of a connection's place.
-pub(crate) type Place = u32;
+pub(crate) type SlotIndex = u32;
 
 impl Registry {
     pub(crate) const fn new() -> Self {
-        let places = Places {
+        let places = Slots {
             wakers: Vec::new(),
             free: Vec::new(),
         };
@@ -47,14 +46,13 @@ impl Registry {
         }
     }
 
-    /// How many are connected.
     pub(crate) fn len(&self) -> usize {
         let places = self.places.lock();
         places.wakers.len() - places.free.len()
     }
 
-    /// Takes a place. `waker` is that of the connection's task, which never changes.
-    pub(crate) fn enter(&self, waker: Waker) -> Place {
+    /// Registers a connection. `waker` belongs to its task and never changes.
+    pub(crate) fn register(&self, waker: Waker) -> SlotIndex {
         let mut places = self.places.lock();
         if let Some(place) = places.free.pop() {
             if let Some(slot) = places.wakers.get_mut(place as usize) {
@@ -66,7 +64,7 @@ impl Registry {
         u32::try_from(places.wakers.len() - 1).unwrap_or(u32::MAX)
     }
 
-    pub(crate) fn leave(&self, place: Place) {
+    pub(crate) fn unregister(&self, place: SlotIndex) {
         let mut places = self.places.lock();
         if let Some(slot) = places.wakers.get_mut(place as usize) {
             *slot = None;
@@ -74,36 +72,36 @@ impl Registry {
         }
     }
 
-    /// Whether the connection at this place has to go.
-    pub(crate) fn is_drained(&self, place: Place) -> bool {
+    /// Returns whether the connection in this slot must close.
+    pub(crate) fn is_drained(&self, place: SlotIndex) -> bool {
         place < self.drained.load(Ordering::Relaxed)
     }
 
-    /// Which judgement a connection has to have passed: a later one than when it was let in, or when it looked last, and it is
-    /// to be judged.
-    pub(crate) fn judgement(&self) -> u32 {
+    /// Returns the authorization generation. A connection that last saw an older one must be
+    /// reauthorized.
+    pub(crate) fn auth_generation(&self) -> u32 {
         self.judged.load(Ordering::Acquire)
     }
 
-    /// Has every connection judged again, some at a time.
-    pub(crate) async fn judge_again(&self) {
+    /// Reauthorizes all connections in batches.
+    pub(crate) async fn reauthorize_all(&self) {
         self.judged.fetch_add(1, Ordering::AcqRel);
         let total = self.places.lock().wakers.len();
-        for from in (0..total).step_by(JUDGED_AT_ONCE) {
-            self.wake(from, from + JUDGED_AT_ONCE);
-            tokio::time::sleep(STEP).await;
+        for from in (0..total).step_by(REAUTHORIZE_BATCH_SIZE) {
+            self.wake(from, from + REAUTHORIZE_BATCH_SIZE);
+            tokio::time::sleep(BATCH_INTERVAL).await;
         }
     }
 
-    /// Tells every connection to go, spread evenly over `window`: a fleet that comes back at once is a storm.
+    /// Closes all connections, spread evenly over `window` to avoid a reconnect storm.
     pub(crate) async fn drain(&self, window: Duration) {
         let total = self.places.lock().wakers.len();
-        let steps = usize::try_from(window.as_millis() / STEP.as_millis())
+        let steps = usize::try_from(window.as_millis() / BATCH_INTERVAL.as_millis())
             .unwrap_or(1)
             .max(1);
         let stride = total.div_ceil(steps).max(1);
         let mut from = 0;
-        // Places are as many as there ever were connections at once; where nobody is left, nobody is waited for.
+        // The slot count is the historical peak, so stop early when no connection is left.
         while from < total && self.len() > 0 {
             let to = (from + stride).min(total);
             self.drained
@@ -111,10 +109,10 @@ impl Registry {
             self.wake(from, to);
             from = to;
             if from < total {
-                tokio::time::sleep(STEP).await;
+                tokio::time::sleep(BATCH_INTERVAL).await;
             }
         }
-        // Whoever opens from now on goes at once.
+        // Connections that open from now on close immediately.
         self.drained.store(u32::MAX, Ordering::Relaxed);
         self.wake(0, usize::MAX);
     }
@@ -137,13 +135,13 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_drain_reaches_every_place_within_its_window() {
+    async fn a_drain_reaches_every_slot_within_its_window() {
         let registry = Registry::new();
         for place in 0..100 {
-            assert_eq!(registry.enter(Waker::noop().clone()), place);
+            assert_eq!(registry.register(Waker::noop().clone()), place);
         }
-        registry.leave(7);
-        assert_eq!(registry.enter(Waker::noop().clone()), 7);
+        registry.unregister(7);
+        assert_eq!(registry.register(Waker::noop().clone()), 7);
         assert_eq!(registry.len(), 100);
         let start = tokio::time::Instant::now();
         registry.drain(Duration::from_secs(2)).await;
@@ -152,13 +150,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_drain_does_not_wait_for_those_who_left_before() {
+    async fn a_drain_does_not_wait_for_empty_slots() {
         let registry = Registry::new();
         for _ in 0..100 {
-            registry.enter(Waker::noop().clone());
+            registry.register(Waker::noop().clone());
         }
         for place in 0..100 {
-            registry.leave(place);
+            registry.unregister(place);
         }
         let start = tokio::time::Instant::now();
         registry.drain(Duration::from_secs(15)).await;

@@ -1,10 +1,10 @@
-//! What the client acknowledges.
+//! Handles the client's acknowledgments.
 
 use umbel_core::message::Qos;
 
-use super::{Session, reply::What};
+use super::{Session, reply::AckKind};
 use crate::{
-    broker::{Acknowledged, Outcome, Pending},
+    broker::{AckEffect, Outcome, Pending},
     close::Close,
     outgoing::Outgoing,
     packet::{Ack, Packet},
@@ -13,36 +13,36 @@ use crate::{
 
 impl Session {
     pub(super) fn on_puback(&mut self, ack: &Ack) -> Result<(), Close> {
-        // an identifier nobody knows is no error: a message may have been dropped for its size meanwhile
+        // An unknown identifier is not an error: the message may have been dropped as too large.
         self.acknowledge(|outbound| outbound.finish(ack.packet_id, Qos::AtLeastOnce))
             .map(drop)
     }
 
-    /// PUBREC: the message is the client's. A durable session remembers that before it says PUBREL, so that a restart
-    /// goes on with PUBREL and not with the message.
+    /// Handles PUBREC. A durable session persists it before sending PUBREL, so that a restart
+    /// resumes with PUBREL instead of the message.
     pub(super) fn on_pubrec(&mut self, ack: &Ack, out: &mut Outgoing) -> Result<(), Close> {
         let id = ack.packet_id;
         if ack.reason.is_error() {
-            // the client does not want it: that is the end of it (MQTT-4.3.3-4)
+            // An error code ends the delivery (MQTT-4.3.3-4).
             return self
                 .acknowledge(|outbound| outbound.finish(id, Qos::ExactlyOnce))
                 .map(drop);
         }
         match self.acknowledge(|outbound| outbound.receive(id))? {
-            Acknowledged::Received(sequence) => {
-                let remembered = if self.mailbox.is_window() {
+            AckEffect::Received(sequence) => {
+                let remembered = if self.mailbox.is_proxy() {
                     self.broker
-                        .ask_received(&self.mailbox, self.epoch, sequence)
+                        .persist_pubrec(&self.mailbox, self.epoch, sequence)
                 } else {
                     Pending::Ready(Outcome::Done)
                 };
-                self.reply(What::PubRel(id, sequence), remembered, out)
+                self.reply(AckKind::PubRel(id, sequence), remembered, out)
             },
-            Acknowledged::Again | Acknowledged::Finished(_) => {
+            AckEffect::Duplicate | AckEffect::Finished(_) => {
                 self.reply_with(Packet::PubRel(Ack::new(id, ReasonCode::Success)), out);
                 Ok(())
             },
-            Acknowledged::Unknown => {
+            AckEffect::Unknown => {
                 let unknown = Ack::new(id, ReasonCode::PacketIdentifierNotFound);
                 self.reply_with(Packet::PubRel(unknown), out);
                 Ok(())
@@ -55,23 +55,23 @@ impl Session {
             .map(drop)
     }
 
-    /// Notes an acknowledgement; the home of a durable session is told what is done.
+    /// Applies an acknowledgment, and forwards a completed delivery to the durable session.
     fn acknowledge(
         &self,
-        note: impl FnOnce(&mut crate::broker::Outbound) -> Acknowledged,
-    ) -> Result<Acknowledged, Close> {
+        note: impl FnOnce(&mut crate::broker::Outbound) -> AckEffect,
+    ) -> Result<AckEffect, Close> {
         let mut state = self.state()?;
         let Some(outbound) = state.outbound_if_any() else {
-            return Ok(Acknowledged::Unknown);
+            return Ok(AckEffect::Unknown);
         };
         let acknowledged = note(outbound);
         let returned = outbound.take_returned();
-        state.tidy();
-        self.mailbox.note_room(&state);
+        state.shrink_if_idle();
+        self.mailbox.update_busy(&state);
         drop(state);
-        self.broker.routing.give_back(returned);
-        if let Acknowledged::Finished(sequence) = acknowledged
-            && self.mailbox.is_window()
+        self.broker.routing.release_backups(returned);
+        if let AckEffect::Finished(sequence) = acknowledged
+            && self.mailbox.is_proxy()
         {
             self.broker
                 .acknowledged(&self.mailbox, self.epoch, sequence);

@@ -2,38 +2,37 @@
 
 use std::{collections::BTreeMap, num::NonZeroU16};
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Aliases {
-    /// What the client's aliases stand for.
+    /// Aliases that the client defined.
     inbound: BTreeMap<NonZeroU16, Box<str>>,
-    /// The aliases the client knows. The first topics get them and keep them: no eviction, no surprise.
+    /// Aliases that the server defined. The first topics get them, and they are never evicted.
     outbound: BTreeMap<Box<str>, NonZeroU16>,
 }
 
-/// How a topic is named towards the client.
+/// The form in which a topic is sent to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Naming {
-    /// By its name.
+    /// The topic name.
     Full,
-    /// By its name, and the alias is introduced.
+    /// The topic name and a new alias.
     Introduce(NonZeroU16),
-    /// By the alias alone.
+    /// Only the alias.
     Known(NonZeroU16),
 }
 
 impl Aliases {
-    /// The client gives a topic an alias.
+    /// Stores an alias that the client defined.
     pub(super) fn learn(&mut self, alias: NonZeroU16, topic: &str) {
         self.inbound.insert(alias, Box::from(topic));
     }
 
-    /// What an alias of the client stands for.
+    /// Returns the topic of an inbound alias.
     pub(super) fn resolve(&self, alias: NonZeroU16) -> Option<&str> {
         self.inbound.get(&alias).map(AsRef::as_ref)
     }
 
-    /// How to name a topic towards a client that takes aliases up to `max`.
+    /// Chooses the form of a topic for a client that accepts aliases up to `max`.
     pub(super) fn name(&self, topic: &str, max: u16) -> Naming {
         if let Some(alias) = self.outbound.get(topic) {
             return Naming::Known(*alias);
@@ -45,7 +44,7 @@ impl Aliases {
         }
     }
 
-    /// The client was sent a topic together with its alias.
+    /// Records that an alias was sent with its topic.
     pub(super) fn introduced(&mut self, topic: &str, alias: NonZeroU16) {
         self.outbound.insert(Box::from(topic), alias);
     }

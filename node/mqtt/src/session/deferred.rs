@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::message::Qos;
 
-use super::{Session, retry::TRIED_FOR};
+use super::{Session, retry::RETRY_TIMEOUT};
 use crate::{
     broker::CatalogLease,
     close::{Close, CloseCause},
@@ -23,7 +23,7 @@ use crate::{
     reason::ReasonCode,
 };
 
-const POLL_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const STALE: &str = "this node cannot confirm that its catalog is current: connect to another node";
 
 pub(super) struct Held {
@@ -95,8 +95,8 @@ impl Session {
         }
         self.held = None;
         let publish = self.resolve_alias(publish)?;
-        if self.is_known(&publish)? {
-            return self.answer_again(&publish, out);
+        if self.is_duplicate(&publish)? {
+            return self.acknowledge_duplicate(&publish, out);
         }
         let reason = ReasonCode::ImplementationSpecificError;
         if self.speaks_v5() {
@@ -105,7 +105,7 @@ impl Session {
         self.rejected("publish", reason, &publish.topic, STALE);
         match publish.qos {
             Qos::AtMostOnce => Ok(()),
-            Qos::AtLeastOnce | Qos::ExactlyOnce => Err(Close::because(
+            Qos::AtLeastOnce | Qos::ExactlyOnce => Err(Close::with_reason(
                 ReasonCode::ServerBusy,
                 CloseCause::ServerBusy,
             )),
@@ -116,10 +116,10 @@ impl Session {
 async fn confirm(lease: Arc<dyn CatalogLease>, is_patient: bool) -> bool {
     let since = Instant::now();
     while !lease.confirm().await {
-        if !is_patient || since.elapsed() >= TRIED_FOR {
+        if !is_patient || since.elapsed() >= RETRY_TIMEOUT {
             return false;
         }
-        sleep(POLL_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     true
 }

@@ -1,4 +1,4 @@
-//! What is sent to the client: messages in order, as its window and its socket allow.
+//! Sends messages to the client in order, within its receive window and the write buffer.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use umbel_core::message::Qos;
 use super::{Session, alias::Naming};
 use crate::{
     broker::{
-        Acknowledged, Queued,
-        diagnostics::{Seen, TraceEvent},
+        AckEffect, Queued,
+        diagnostics::{TraceEvent, TraceInput},
         metrics, packet_id,
     },
     close::Close,
@@ -20,24 +20,22 @@ use crate::{
 /// Topics shorter than this are not worth an alias: introducing one costs three bytes.
 const ALIAS_TOPIC_BYTES_MIN: usize = 4;
 
-/// What may be sent next.
 enum Next {
-    /// This, and whether an earlier connection may have sent it.
+    /// A message, and whether an earlier connection may have sent it.
     Message(Queued, bool),
     /// Nothing in memory, but storage has more.
     PerhapsMore,
-    /// Nothing, or nothing yet.
     Nothing,
 }
 
 impl Session {
-    /// Sends what waits until the window or `out` is full.
+    /// Sends queued messages until the window or `out` is full.
     pub(super) fn send_messages(&mut self, out: &mut Outgoing) -> Result<(), Close> {
         while !out.is_full() {
             match self.next_message()? {
                 Next::Message(next, _) if next.released => {
                     let release = Ack::new(packet_id(next.sequence), ReasonCode::Success);
-                    super::say(&Packet::PubRel(release), out);
+                    super::send_packet(&Packet::PubRel(release), out);
                 },
                 Next::Message(next, was_sent) => self.send(&next, was_sent, out)?,
                 Next::PerhapsMore if self.refill() => {},
@@ -49,7 +47,7 @@ impl Session {
 
     fn next_message(&self) -> Result<Next, Close> {
         let mut state = self.state()?;
-        let may_refill = state.hungry || state.is_owed();
+        let may_refill = state.hungry || state.has_pending_retained();
         let Some(outbound) = state.outbound_if_any() else {
             return Ok(if may_refill {
                 Next::PerhapsMore
@@ -60,12 +58,12 @@ impl Session {
         if let Some(next) = outbound.next(usize::from(self.window)) {
             let was_sent = next.qos > Qos::AtMostOnce && outbound.was_sent(next.sequence);
             let returned = outbound.take_returned();
-            self.mailbox.note_room(&state);
+            self.mailbox.update_busy(&state);
             drop(state);
-            self.broker.routing.give_back(returned);
+            self.broker.routing.release_backups(returned);
             return Ok(Next::Message(next, was_sent));
         }
-        state.tidy();
+        state.shrink_if_idle();
         Ok(if may_refill {
             Next::PerhapsMore
         } else {
@@ -73,9 +71,10 @@ impl Session {
         })
     }
 
-    /// Reads what only storage has, on this task: the client's own. A home on another node reads for itself.
+    /// Reads more messages from storage, on the connection's task. A remote owner does its own
+    /// reading.
     fn refill(&self) -> bool {
-        if !self.mailbox.is_window() {
+        if !self.mailbox.is_proxy() {
             return self.broker.sessions.refill(&self.mailbox, self.epoch);
         }
         let home = {
@@ -83,7 +82,10 @@ impl Session {
                 return false;
             };
             state.hungry = false;
-            state.link.as_ref().and_then(|link| link.here().cloned())
+            state
+                .link
+                .as_ref()
+                .and_then(|link| link.local_session().cloned())
         };
         let Some(home) = home else { return false };
         let has_more = self.broker.sessions.refill(&home, self.epoch);
@@ -96,14 +98,14 @@ impl Session {
     fn send(&mut self, queued: &Queued, dup: bool, out: &mut Outgoing) -> Result<(), Close> {
         let message = queued.message.as_ref();
         let moment = self.broker.common.moment();
-        // a message that was on its way before goes on its way again, however late (MQTT-3.3.2-5)
-        let is_expired = !dup && moment.is_after(message);
+        // A message whose delivery has started is resent even after its expiry (MQTT-3.3.2-5).
+        let is_expired = !dup && moment.has_expired(message);
         if is_expired {
-            return self.skip(queued, metrics::Drop::Expired);
+            return self.skip(queued, metrics::DropReason::Expired);
         }
-        // judged at delivery: a right revoked meanwhile is gone (T8, T9)
+        // Authorize at delivery, so that a revoked permission takes effect (T8, T9).
         if !self.policy.may_receive(&message.topic) {
-            return self.skip(queued, metrics::Drop::NotAuthorized);
+            return self.skip(queued, metrics::DropReason::NotAuthorized);
         }
         let naming = self.naming(&message.topic);
         let (topic_alias, alias_is_known) = match naming {
@@ -116,13 +118,13 @@ impl Session {
             qos: queued.qos,
             dup,
             retain: queued.retain,
-            message_expiry: moment.left_of(message).map(seconds),
+            message_expiry: moment.remaining_lifetime(message).map(seconds),
             topic_alias,
             alias_is_known,
             subscription_ids: &queued.subscription_ids,
         };
         if out.deliver(message, &delivery).is_err() {
-            return self.skip(queued, metrics::Drop::TooLarge);
+            return self.skip(queued, metrics::DropReason::TooLarge);
         }
         if let Naming::Introduce(alias) = naming {
             self.aliases
@@ -131,7 +133,7 @@ impl Session {
         }
         self.broker.meters().sent(queued.qos);
         self.trace(|| {
-            Seen::message(
+            TraceInput::message(
                 TraceEvent::Deliver,
                 &message.topic,
                 queued.qos,
@@ -143,10 +145,10 @@ impl Session {
     }
 
     /// A message that is not sent counts as delivered (MQTT-3.1.2-25).
-    fn skip(&self, queued: &Queued, reason: metrics::Drop) -> Result<(), Close> {
+    fn skip(&self, queued: &Queued, reason: metrics::DropReason) -> Result<(), Close> {
         metrics::dropped(reason, 1);
         self.trace(|| {
-            Seen::new(
+            TraceInput::new(
                 TraceEvent::Dropped,
                 &queued.message.topic,
                 reason.label().replace('_', " "),
@@ -162,12 +164,12 @@ impl Session {
             };
             let skipped = outbound.finish(packet_id(queued.sequence), queued.qos);
             let returned = outbound.take_returned();
-            self.mailbox.note_room(&state);
+            self.mailbox.update_busy(&state);
             (skipped, returned)
         };
-        self.broker.routing.give_back(returned);
-        if let Acknowledged::Finished(sequence) = skipped
-            && self.mailbox.is_window()
+        self.broker.routing.release_backups(returned);
+        if let AckEffect::Finished(sequence) = skipped
+            && self.mailbox.is_proxy()
         {
             self.broker
                 .acknowledged(&self.mailbox, self.epoch, sequence);
@@ -186,7 +188,7 @@ impl Session {
     }
 }
 
-/// What is left of a message's life, rounded up (MQTT-3.3.2-6).
+/// Converts the remaining lifetime to seconds, rounded up (MQTT-3.3.2-6).
 fn seconds(left: Duration) -> u32 {
     let seconds = left.as_millis().div_ceil(1000).max(1);
     u32::try_from(seconds).unwrap_or(u32::MAX)

@@ -1,11 +1,12 @@
-//! One connection's half of the protocol: windows, identifiers, aliases and the order of acknowledgements.
+//! The protocol state of one connection: windows, packet identifiers, aliases and acknowledgment
+//! order.
 //!
-//! A [`Session`] belongs to the task of its connection. [`Session::handle`] takes what the client says and never waits;
-//! [`Session::poll_output`] says what the client is to be told: acknowledgements whose work is done, then messages.
-//! What outlives the connection or is touched by others is in the broker's [`Mailbox`]; of two connections of one client
-//! the one with the higher epoch may touch it.
+//! A [`Session`] belongs to its connection's task. [`Session::handle`] processes client packets and
+//! never blocks. [`Session::poll_output`] emits completed acknowledgments, then messages. State
+//! that outlives the connection or is shared is in the broker's [`Mailbox`], which only the
+//! connection with the highest epoch may change.
 //!
-//! Deliberately absent: bytes, sockets, timers and keep-alive. The driver has those.
+//! The driver handles bytes, sockets, timers and keep-alive.
 
 mod acknowledge;
 mod alias;
@@ -34,11 +35,13 @@ use umbel_core::{
     topic::TopicError,
 };
 
-use self::{alias::Aliases, congestion::Pace, deferred::Held, reply::Reply, retry::Trouble};
+use self::{
+    alias::Aliases, congestion::CongestionWindow, deferred::Held, reply::Reply, retry::RetryState,
+};
 use crate::{
     broker::{
-        Connections, End, Eviction, Mailbox, Pulse, Rejection, State,
-        diagnostics::{Seen, TraceEvent},
+        ActivityHook, ConnectionEnd, Connections, Eviction, Mailbox, Rejection, State,
+        diagnostics::{TraceEvent, TraceInput},
         metrics,
     },
     close::{Close, CloseCause},
@@ -47,57 +50,56 @@ use crate::{
     reason::{ProtocolVersion, ReasonCode},
 };
 
-/// See the module. A few hundred bytes when idle: rare parts are boxed, queues hold nothing while empty.
+/// A few hundred bytes when idle: rarely used parts are boxed, and empty queues hold no memory.
 #[derive(Debug)]
 pub struct Session {
     broker: Arc<Connections>,
     mailbox: Arc<Mailbox>,
     epoch: SessionEpoch,
     policy: Arc<Compiled>,
-    pulse: Pulse,
+    pulse: ActivityHook,
     version: ProtocolVersion,
-    /// The client is a bridge of another broker, and says so in the way of versions before MQTT 5.
+    /// The client set the pre-MQTT 5 bridge flag.
     is_bridge: bool,
-    /// Most unacknowledged QoS 1 and 2 messages the client takes.
+    /// Maximum number of unacknowledged QoS 1 and 2 messages to the client.
     window: u16,
-    /// Acknowledgements in the order they have to leave.
+    /// Pending acknowledgments, in send order.
     replies: VecDeque<Reply>,
-    /// How many of them may be for shadows.
-    pace: Pace,
-    /// Messages of an older client cannot be kept for the moment.
-    trouble: Option<Box<Trouble>>,
+    /// Limits the pending shadow requests.
+    pace: CongestionWindow,
+    /// Set while the messages of an MQTT 3.x client are being retried.
+    trouble: Option<Box<RetryState>>,
     held: Option<Box<Held>>,
     aliases: Option<Box<Aliases>>,
-    /// Highest alias the client takes.
+    /// Highest topic alias that the client accepts.
     alias_max: u16,
-    /// What the client asked for at CONNECT; a DISCONNECT may not prolong a session that had none.
+    /// Session expiry from CONNECT. If it is zero, DISCONNECT must not extend it.
     expiry: u32,
-    /// When what the client proved is no longer good.
+    /// Expiry time of the client's credentials.
     until: Option<Tick>,
-    farewell: Farewell,
+    farewell: DisconnectOptions,
     is_closed: bool,
-    /// The record of the client says already why its connection ends.
+    /// The client's record already has the reason for the disconnect.
     is_explained: bool,
 }
 
-/// Why a request is refused: for the client's program, and for a person.
-type Objection = (ReasonCode, &'static str);
+/// Reason code and human-readable detail of a rejected request.
+type RequestError = (ReasonCode, &'static str);
 
-/// What the end of the connection means for the session.
+/// Options that apply when the connection closes.
 #[derive(Clone, Copy, Debug, Default)]
-struct Farewell {
-    /// The client's, or the operator's, last word on how long the session lives.
+struct DisconnectOptions {
+    /// Session expiry override from the client or an operator.
     expiry: Option<u32>,
     prevent_will: bool,
 }
 
-/// What a new session is made of.
-pub(crate) struct Parts {
+pub(crate) struct SessionParts {
     pub(crate) broker: Arc<Connections>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) epoch: SessionEpoch,
     pub(crate) policy: Arc<Compiled>,
-    pub(crate) pulse: Pulse,
+    pub(crate) pulse: ActivityHook,
     pub(crate) version: ProtocolVersion,
     pub(crate) is_bridge: bool,
     pub(crate) window: u16,
@@ -107,7 +109,7 @@ pub(crate) struct Parts {
 }
 
 impl Session {
-    pub(crate) fn new(parts: Parts) -> Self {
+    pub(crate) fn new(parts: SessionParts) -> Self {
         Self {
             broker: parts.broker,
             mailbox: parts.mailbox,
@@ -118,82 +120,80 @@ impl Session {
             is_bridge: parts.is_bridge,
             window: parts.window,
             replies: VecDeque::new(),
-            pace: Pace::new(),
+            pace: CongestionWindow::new(),
             trouble: None,
             held: None,
             aliases: None,
             alias_max: parts.alias_max,
             expiry: parts.expiry,
             until: parts.until,
-            farewell: Farewell::default(),
+            farewell: DisconnectOptions::default(),
             is_closed: false,
             is_explained: false,
         }
     }
 
-    /// Whose session.
     pub fn client(&self) -> &ClientId {
         self.mailbox.client()
     }
 
-    /// What proved who the client is; nothing once another connection speaks for it.
+    /// Returns the authenticated principal, or `None` after a takeover.
     pub(crate) fn principal(&self) -> Option<Arc<str>> {
         let state = self.mailbox.lock_as(self.epoch)?;
         let connection = state.connection.as_ref()?;
         Some(Arc::clone(&connection.principal))
     }
 
-    /// The client may do this from now on. What it subscribed to before stays, and what it may not receive is not delivered.
-    pub(crate) fn govern(&mut self, policy: Arc<Compiled>) {
+    /// Replaces the policy. Subscriptions stay, but denied messages are not delivered.
+    pub(crate) fn set_policy(&mut self, policy: Arc<Compiled>) {
         self.policy = policy;
     }
 
-    /// Has the connection judged again in its next turn.
-    pub(crate) fn summon(&self) {
-        self.mailbox.summon();
+    /// Requests reauthorization on the next poll.
+    pub(crate) fn request_reauthorization(&self) {
+        self.mailbox.request_reauthorization();
     }
 
-    /// Whether the connection is to be judged again; says so once.
-    pub(crate) fn is_summoned(&self) -> bool {
-        self.mailbox.is_summoned()
+    /// Returns and clears the reauthorization request.
+    pub(crate) fn take_reauthorization_request(&self) -> bool {
+        self.mailbox.take_reauthorization_request()
     }
 
-    /// Which of the client's connections.
     pub const fn epoch(&self) -> SessionEpoch {
         self.epoch
     }
 
-    /// When the connection has to end, because what the client proved does.
+    /// Returns the expiry time of the client's credentials.
     pub const fn authorized_until(&self) -> Option<Tick> {
         self.until
     }
 
-    /// A sign of life that is no packet for [`Self::handle`].
+    /// Records activity that does not go through [`Self::handle`].
     pub fn touch(&self, now: Tick) {
         self.pulse.touch(now);
     }
 
-    /// False while so much waits to be acknowledged that no more should be read. [`Self::poll_output`] wakes when that
-    /// changes.
+    /// Backpressure: returns false while too many acknowledgments are pending.
+    /// [`Self::poll_output`] wakes the task when this changes.
     ///
-    /// This is all that becomes of a client that sends more than the receive maximum it was told. MQTT 5 would let us end its
-    /// connection (4.9), but well-known clients send everything that was open at once when they come back, whatever the limit:
-    /// they would be sent away for it each time. And reading does not wait for *their* part of QoS 2, because PUBREL comes
-    /// behind what is not read.
+    /// This is the only reaction to a client that exceeds the Receive Maximum. MQTT 5 allows a
+    /// disconnect (4.9), but popular clients resend all open messages on reconnect and would be
+    /// disconnected every time. Reading does not wait for the client's PUBREL, which would be
+    /// behind the unread packets.
     pub fn wants_input(&self) -> bool {
         !self.is_holding()
-            && self.pace.has_room()
+            && self.pace.has_capacity()
             && self.replies.len() < usize::from(self.broker.config().receive_maximum.max(1)) * 2
     }
 
-    /// Takes a packet of the client.
+    /// Handles a client packet.
     pub fn handle(&mut self, packet: Packet, now: Tick, out: &mut Outgoing) -> Result<(), Close> {
         self.pulse.touch(now);
         self.check_current()?;
         self.broker
             .common
             .tracer
-            .note_packet(self.client(), &packet);
+            .record_packet(self.client(), &packet);
         match packet {
             Packet::Publish(publish) => self.publish_or_hold(publish, out),
             Packet::PubAck(ack) => self.on_puback(&ack),
@@ -203,11 +203,11 @@ impl Session {
             Packet::Subscribe(subscribe) => self.on_subscribe(&subscribe, out),
             Packet::Unsubscribe(unsubscribe) => self.on_unsubscribe(&unsubscribe, out),
             Packet::PingReq => {
-                say(&Packet::PingResp, out);
+                send_packet(&Packet::PingResp, out);
                 Ok(())
             },
             Packet::Disconnect(disconnect) => Err(self.on_disconnect(&disconnect)),
-            // no extended authentication is offered, and the rest only a server says
+            // Extended authentication is not supported, and the other packets are server-only.
             Packet::Connect(_)
             | Packet::ConnAck(_)
             | Packet::SubAck(_)
@@ -217,8 +217,8 @@ impl Session {
         }
     }
 
-    /// Says what the client is to be told. `Ready` when something was said or `out` is full: write it and ask again.
-    /// `Pending` when there is nothing; the waker is kept.
+    /// Writes pending packets to `out`. Returns `Ready` if something was written or `out` is full:
+    /// flush and poll again. Otherwise registers the waker.
     pub fn poll_output(
         &mut self,
         cx: &mut Context<'_>,
@@ -228,7 +228,7 @@ impl Session {
         let _ = now;
         let before = out.queued();
         let result = self
-            .listen(cx)
+            .register_waker(cx)
             .and_then(|()| self.release_held(cx, out))
             .and_then(|()| self.send_replies(cx, out))
             .and_then(|()| self.send_messages(out));
@@ -239,19 +239,20 @@ impl Session {
         }
     }
 
-    /// Ends the connection: the session stays or goes, the fleet is told, the will is its business.
+    /// Closes the connection and notifies the fleet, which handles the will and the session's
+    /// expiry.
     pub async fn close(mut self, close: Close) {
-        if let Some(goodbye) = self.leave(close) {
+        if let Some(goodbye) = self.begin_close(close) {
             goodbye.await;
         }
     }
 
-    fn leave(&mut self, close: Close) -> Option<impl Future<Output = ()> + Send + 'static> {
+    fn begin_close(&mut self, close: Close) -> Option<impl Future<Output = ()> + Send + 'static> {
         if std::mem::replace(&mut self.is_closed, true) {
             return None;
         }
         self.trace(|| {
-            Seen::new(
+            TraceInput::new(
                 TraceEvent::Disconnected,
                 "",
                 close.cause.label().replace('_', " "),
@@ -268,12 +269,15 @@ impl Session {
                 .connection_failed(self.client(), close.cause.label());
         }
         let client = self.mailbox.client().clone();
-        // a node that stops sends its clients to others, or is started again; and who was refused by one of several tries
-        // again: until its grace is over nobody is offline (G7)
+        // G7: these clients will reconnect, so they are not offline before the grace period ends.
+        // This covers drains, shutdowns, and failed connects in a cluster.
         let is_sent_on = matches!(close.cause, CloseCause::Moved | CloseCause::ServerShutdown)
-            || (close.cause == CloseCause::Refused && !self.broker.common.is_alone());
+            || (close.cause == CloseCause::Refused && !self.broker.common.is_standalone());
         if is_sent_on {
-            return Some(said(self.broker.fleet_moved(client, self.epoch), roll_call));
+            return Some(report_disconnect(
+                self.broker.fleet_moved(client, self.epoch),
+                roll_call,
+            ));
         }
         let reason = match (close.cause, self.farewell.prevent_will) {
             (CloseCause::Administrative, prevent_will) => {
@@ -286,23 +290,26 @@ impl Session {
             CloseCause::ClientDisconnect | CloseCause::Refused | CloseCause::Abandoned
         );
         let with_will = is_willed && !self.farewell.prevent_will;
-        let end = End {
+        let end = ConnectionEnd {
             reason,
             expiry: self.farewell.expiry,
             with_will,
         };
-        Some(said(
+        Some(report_disconnect(
             self.broker.fleet_disconnect(client, self.epoch, end),
             roll_call,
         ))
     }
 
-    /// Records something if the client is traced.
-    fn trace<'a>(&self, seen: impl FnOnce() -> Seen<'a>) {
-        self.broker.common.tracer.note(self.client().as_str(), seen);
+    /// Records an event if the client is traced.
+    fn trace<'a>(&self, seen: impl FnOnce() -> TraceInput<'a>) {
+        self.broker
+            .common
+            .tracer
+            .record(self.client().as_str(), seen);
     }
 
-    /// Tells operators what the client was refused.
+    /// Reports a rejected request to operators.
     fn rejected(&self, request: &'static str, reason: ReasonCode, topic: &str, detail: &str) {
         let rejection = Rejection {
             request,
@@ -313,7 +320,7 @@ impl Session {
         self.broker.common.rejected(self.client(), rejection);
     }
 
-    /// Refuses to go on when another connection speaks for the client.
+    /// Fails if a newer connection has taken over.
     fn check_current(&self) -> Result<(), Close> {
         if self.mailbox.epoch() == self.epoch {
             Ok(())
@@ -322,13 +329,13 @@ impl Session {
         }
     }
 
-    /// The shared part of the session.
+    /// Locks the shared state of the session.
     fn state(&self) -> Result<parking_lot::MutexGuard<'_, State>, Close> {
         self.mailbox.lock_as(self.epoch).ok_or_else(taken_over)
     }
 
-    /// Leaves a waker with the mailbox, unless the connection has to go.
-    fn listen(&mut self, cx: &Context<'_>) -> Result<(), Close> {
+    /// Registers the waker with the mailbox. Fails if the connection must close.
+    fn register_waker(&mut self, cx: &Context<'_>) -> Result<(), Close> {
         let eviction = {
             let mut state = self.mailbox.lock();
             if self.mailbox.epoch() == self.epoch && state.eviction.is_none() && !state.ended {
@@ -350,13 +357,13 @@ impl Session {
     }
 
     fn on_eviction(&mut self, eviction: Eviction) -> Close {
-        let Eviction::Asked {
+        let Eviction::Requested {
             reason,
             prevent_will,
             end_session,
         } = eviction
         else {
-            return Close::because(ReasonCode::UseAnotherServer, CloseCause::Moved);
+            return Close::with_reason(ReasonCode::UseAnotherServer, CloseCause::Moved);
         };
         self.farewell.prevent_will = prevent_will;
         if end_session {
@@ -365,16 +372,16 @@ impl Session {
         match reason {
             EvictReason::TakenOver => taken_over(),
             EvictReason::Administrative => {
-                Close::because(ReasonCode::AdministrativeAction, CloseCause::Administrative)
+                Close::with_reason(ReasonCode::AdministrativeAction, CloseCause::Administrative)
             },
             EvictReason::NotAuthorized => {
-                Close::because(ReasonCode::NotAuthorized, CloseCause::NotAuthorized)
+                Close::with_reason(ReasonCode::NotAuthorized, CloseCause::NotAuthorized)
             },
         }
     }
 
     fn on_disconnect(&mut self, disconnect: &Disconnect) -> Close {
-        // MQTT-3.1.2-23: a session of the connection's length cannot be prolonged at its end
+        // MQTT-3.1.2-23: DISCONNECT must not extend a session expiry of zero.
         if self.expiry == 0 && disconnect.session_expiry.is_some_and(|expiry| expiry > 0) {
             return Close::protocol_error();
         }
@@ -388,7 +395,7 @@ impl Session {
         Close::silent(cause)
     }
 
-    /// Where the client should go, if this node sends its clients away.
+    /// Returns the server that a drained client should use.
     pub(crate) fn server_reference(&self) -> Option<String> {
         self.broker.server_reference(self.client())
     }
@@ -399,10 +406,10 @@ impl Session {
 }
 
 impl Drop for Session {
-    /// A connection task that dies without a word still ends its connection.
+    /// Closes the connection if its task ended without doing so.
     fn drop(&mut self) {
         let close = Close::silent(CloseCause::ConnectionLost);
-        if let Some(goodbye) = self.leave(close)
+        if let Some(goodbye) = self.begin_close(close)
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             runtime.spawn(goodbye);
@@ -410,8 +417,12 @@ impl Drop for Session {
     }
 }
 
-/// Who wants to know whether the connection is there hears it as soon as the fleet does; recording it takes longer.
-async fn said(mut goodbye: BoxFuture<'static, ()>, roll_call: Option<oneshot::Sender<()>>) {
+/// Reports a disconnect to the fleet. Releases `roll_call` as soon as the report is submitted,
+/// without waiting for its commit.
+async fn report_disconnect(
+    mut goodbye: BoxFuture<'static, ()>,
+    roll_call: Option<oneshot::Sender<()>>,
+) {
     let is_recorded = poll!(&mut goodbye).is_ready();
     drop(roll_call);
     if !is_recorded {
@@ -420,12 +431,12 @@ async fn said(mut goodbye: BoxFuture<'static, ()>, roll_call: Option<oneshot::Se
 }
 
 fn taken_over() -> Close {
-    Close::because(ReasonCode::SessionTakenOver, CloseCause::TakenOver)
+    Close::with_reason(ReasonCode::SessionTakenOver, CloseCause::TakenOver)
 }
 
-/// Says something the client has to be told, without the words beside it if it takes no packet that large
-/// (MQTT-3.4.2-2). Only a maximum packet size of a few bytes can make even that impossible.
-fn say(packet: &Packet, out: &mut Outgoing) {
+/// Sends a packet, without its optional properties if it is too large otherwise (MQTT-3.4.2-2).
+/// Fails only if the maximum packet size is a few bytes.
+fn send_packet(packet: &Packet, out: &mut Outgoing) {
     if out.push(packet).is_ok() {
         return;
     }
@@ -437,11 +448,11 @@ fn say(packet: &Packet, out: &mut Outgoing) {
         Err(TooLarge)
     };
     if bare.is_err() {
-        metrics::dropped(metrics::Drop::TooLarge, 1);
+        metrics::dropped(metrics::DropReason::TooLarge, 1);
     }
 }
 
-/// What is wrong with a topic or filter.
+/// Describes a topic or filter error.
 const fn detail_of(error: TopicError) -> &'static str {
     match error {
         TopicError::TooLong { .. } => "longer than mqtt.topic_bytes_max",

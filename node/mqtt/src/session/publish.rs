@@ -1,4 +1,4 @@
-//! What the client publishes: from PUBLISH to the effect, and QoS 2's second half.
+//! Handles PUBLISH and PUBREL from the client.
 
 use std::num::NonZeroU16;
 
@@ -7,10 +7,10 @@ use umbel_core::{
     ids::SessionEpoch,
     message::{Message, Qos},
     streams::Author,
-    topic::{check_name, is_bridge_state, keeps_retained},
+    topic::{allows_retained, check_name, is_bridge_state},
 };
 
-use super::{Objection, Session, detail_of, reply::What};
+use super::{RequestError, Session, detail_of, reply::AckKind};
 use crate::{
     broker::{Attempt, Connections, Inbound, Outcome, Pending, Ticket, metrics},
     close::{Close, CloseCause},
@@ -24,30 +24,30 @@ impl Session {
         self.broker.meters().received(publish.qos);
         let publish = self.resolve_alias(publish)?;
         if publish.qos > self.broker.config().maximum_qos {
-            return Err(Close::because(
+            return Err(Close::with_reason(
                 ReasonCode::QosNotSupported,
                 CloseCause::ProtocolError,
             ));
         }
-        if publish.qos > Qos::AtMostOnce && self.is_known(&publish)? {
-            return self.answer_again(&publish, out);
+        if publish.qos > Qos::AtMostOnce && self.is_duplicate(&publish)? {
+            return self.acknowledge_duplicate(&publish, out);
         }
-        if let Some(objection) = self.objection(&publish) {
+        if let Some(objection) = self.check_publish(&publish) {
             return self.refuse(&publish, objection, out);
         }
         let (qos, id) = (publish.qos, publish.packet_id);
         match (qos, id) {
             (Qos::AtLeastOnce, Some(id)) => {
                 let message = self.message(publish);
-                let again = self.for_another_attempt(&message);
+                let again = self.retry_mode(&message);
                 let effect = self
                     .broker
                     .accept(message, self.first_attempt(), !self.speaks_v5());
-                self.reply_to(again, What::PubAck(id), effect, out)
+                self.reply_to(again, AckKind::PubAck(id), effect, out)
             },
             (Qos::ExactlyOnce, Some(id)) => self.take_exactly_once(publish, id, out),
             (Qos::AtMostOnce, _) => {
-                // nobody is told; the effect goes on without us
+                // QoS 0 has no acknowledgment, so the work continues in the background.
                 drop(
                     self.broker
                         .accept(self.message(publish), self.first_attempt(), false),
@@ -61,13 +61,13 @@ impl Session {
     /// PUBREL: the identifier is free once its row is gone.
     pub(super) fn on_pubrel(&mut self, ack: &Ack, out: &mut Outgoing) -> Result<(), Close> {
         let id = ack.packet_id;
-        let is_durable = self.mailbox.is_window();
+        let is_durable = self.mailbox.is_proxy();
         let is_known = {
             let mut state = self.state()?;
             let is_known = matches!(state.inbound(id), Some(Inbound::Received));
             if is_known && !is_durable {
                 state.inbound.remove(&id);
-                state.tidy();
+                state.shrink_if_idle();
             }
             is_known
         };
@@ -77,9 +77,10 @@ impl Session {
             return Ok(());
         }
         let freed = if is_durable {
-            // a crash between PUBCOMP and the deletion would take the next message of this identifier for this one
+            // Delete the row before PUBCOMP. Otherwise, after a crash, the next message with this
+            // identifier would count as a duplicate.
             let mailbox = std::sync::Arc::clone(&self.mailbox);
-            let freed = self.broker.ask_free(&mailbox, self.epoch, id);
+            let freed = self.broker.release_inbound_id(&mailbox, self.epoch, id);
             freed.then(move |outcome| {
                 if outcome.is_done() {
                     mailbox.lock().inbound.remove(&id);
@@ -89,13 +90,13 @@ impl Session {
         } else {
             Pending::Ready(Outcome::Done)
         };
-        self.reply(What::PubComp(id), freed, out)
+        self.reply(AckKind::PubComp(id), freed, out)
     }
 
-    /// An alias stands for its topic from here on; what follows never sees one (T9: rights are judged on the topic).
+    /// Replaces an alias with its topic, so that authorization always sees the topic (T9).
     pub(super) fn resolve_alias(&mut self, mut publish: Publish) -> Result<Publish, Close> {
         let invalid =
-            || Close::because(ReasonCode::TopicAliasInvalid, CloseCause::TopicAliasInvalid);
+            || Close::with_reason(ReasonCode::TopicAliasInvalid, CloseCause::TopicAliasInvalid);
         let alias = publish
             .properties
             .as_ref()
@@ -125,16 +126,16 @@ impl Session {
         Ok(publish)
     }
 
-    /// Whether this is a QoS 2 message that came before (MQTT-4.3.3-10).
-    pub(super) fn is_known(&self, publish: &Publish) -> Result<bool, Close> {
+    /// Returns whether this is a duplicate QoS 2 message (MQTT-4.3.3-10).
+    pub(super) fn is_duplicate(&self, publish: &Publish) -> Result<bool, Close> {
         let (Qos::ExactlyOnce, Some(id)) = (publish.qos, publish.packet_id) else {
             return Ok(false);
         };
         Ok(self.state()?.inbound(id).is_some())
     }
 
-    /// A QoS 2 message that came before is acknowledged again and has no other effect.
-    pub(super) fn answer_again(
+    /// Acknowledges a duplicate QoS 2 message without processing it.
+    pub(super) fn acknowledge_duplicate(
         &mut self,
         publish: &Publish,
         out: &mut Outgoing,
@@ -147,11 +148,11 @@ impl Session {
             Some(Inbound::Committing(pending)) => pending,
             Some(Inbound::Received) | None => Pending::Ready(Outcome::Done),
         };
-        self.reply(What::PubRec(id), after, out)
+        self.reply(AckKind::PubRec(id), after, out)
     }
 
-    /// Why the message is not taken, if it is not.
-    fn objection(&self, publish: &Publish) -> Option<Objection> {
+    /// Validates and authorizes a message. Returns the error, if any.
+    fn check_publish(&self, publish: &Publish) -> Option<RequestError> {
         let topic = publish.topic.as_str();
         if let Err(error) = check_name(topic, &self.broker.config().topics) {
             return Some((ReasonCode::TopicNameInvalid, detail_of(error)));
@@ -164,7 +165,7 @@ impl Session {
                 "publishing to this topic is not allowed",
             ));
         }
-        if publish.retain && !keeps_retained(topic) {
+        if publish.retain && !allows_retained(topic) {
             metrics::refused("retain");
             // T8
             return Some((
@@ -183,11 +184,12 @@ impl Session {
         None
     }
 
-    /// MQTT 5 has a word for it; an older client's connection is closed (MQTT 3.1.1, 3.3.5).
+    /// Rejects a message: with a reason code in MQTT 5, otherwise by closing the connection (MQTT
+    /// 3.1.1, 3.3.5).
     pub(super) fn refuse(
         &mut self,
         publish: &Publish,
-        (reason, words): Objection,
+        (reason, words): RequestError,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         self.rejected("publish", reason, &publish.topic, words);
@@ -199,7 +201,7 @@ impl Session {
             } else {
                 CloseCause::ProtocolError
             };
-            return Err(Close::because(reason, cause));
+            return Err(Close::with_reason(reason, cause));
         }
         let Some(id) = publish.packet_id else {
             return Ok(());
@@ -229,12 +231,12 @@ impl Session {
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         let message = self.message(publish);
-        let again = self.for_another_attempt(&message);
+        let again = self.retry_mode(&message);
         let pending = self.begin_exactly_once(message, id, self.first_attempt())?;
-        self.reply_to(again, What::PubRec(id), pending, out)
+        self.reply_to(again, AckKind::PubRec(id), pending, out)
     }
 
-    /// The effect of a QoS 2 message, and what remembers its identifier; PUBREC waits for both.
+    /// Processes a QoS 2 message and records its identifier. PUBREC waits for both.
     pub(super) fn begin_exactly_once(
         &self,
         message: Message,
@@ -250,8 +252,8 @@ impl Session {
                 .inbound
                 .insert(id, Inbound::Committing(pending.clone()));
         }
-        if self.mailbox.is_window() {
-            Connections::receiving(&self.mailbox, id, &pending);
+        if self.mailbox.is_proxy() {
+            Connections::track_inbound(&self.mailbox, id, &pending);
         }
         let effect = self.broker.accept(message, attempt, !self.speaks_v5());
         self.broker
@@ -265,7 +267,7 @@ impl Session {
 
     fn message(&self, publish: Publish) -> Message {
         let now = self.broker.common.now();
-        // nodes of the first release do not tell old connections from new
+        // The first release does not support the publisher's epoch.
         let is_told = self.broker.common.nodes.oldest_release() >= Release::V0_2;
         let (expires_at, properties) = match publish.properties {
             Some(properties) => (

@@ -1,8 +1,8 @@
-//! Acknowledgements, in the order the requests came (MQTT-4.6.0-2, MQTT-4.6.0-3, MQTT-4.6.0-4).
+//! Sends acknowledgments in request order (MQTT-4.6.0-2, MQTT-4.6.0-3, MQTT-4.6.0-4).
 //!
-//! An update of a shadow or a message for a persistent session takes a commit; a message nobody stores takes nothing. All
-//! acknowledgements go through one queue, so the quick one waits for the slow one before it, and the connection for
-//! neither.
+//! A shadow update or a message for a persistent session needs a commit, and other messages
+//! complete immediately. All acknowledgments share one queue, so a fast one waits for a slow one
+//! before it, without blocking the connection.
 
 use std::{
     collections::VecDeque,
@@ -13,28 +13,28 @@ use std::{
 use tokio::time::Instant;
 use umbel_core::topic::Filter;
 
-use super::{Session, retry::Retry, say};
+use super::{Session, retry::Retry, send_packet};
 use crate::{
-    broker::{Outcome, Pending, Verdicts},
+    broker::{FilterResults, Outcome, Pending},
     close::{Close, CloseCause},
     outgoing::Outgoing,
     packet::{Ack, Packet, SubAck},
     reason::ReasonCode,
 };
 
-/// An acknowledgement that waits for its turn, or for the work it acknowledges.
+/// A queued acknowledgment and the work that it waits for.
 #[derive(Debug)]
 pub(super) struct Reply {
-    pub(super) what: What,
+    pub(super) what: AckKind,
     pub(super) after: Pending,
     pub(super) retry: Retry,
     /// Since when it has a place in the [window of shadow requests](super::congestion).
     paced: Option<Instant>,
 }
 
-/// What is acknowledged.
+/// The packet to acknowledge.
 #[derive(Debug)]
-pub(super) enum What {
+pub(super) enum AckKind {
     /// A QoS 1 message of the client.
     PubAck(NonZeroU16),
     /// A QoS 2 message of the client.
@@ -43,29 +43,30 @@ pub(super) enum What {
     PubRel(NonZeroU16, u64),
     /// A PUBREL of the client.
     PubComp(NonZeroU16),
-    /// A SUBSCRIBE, with what is granted if it can be kept, and if there is room for it.
+    /// A SUBSCRIBE. Its grants still depend on the limit and the commit.
     SubAck(Box<Subscribing>),
     /// An UNSUBSCRIBE, and which of the subscriptions existed.
-    UnsubAck(Box<SubAck>, Verdicts),
-    /// An acknowledgement whose reason is known.
-    Said(Box<Packet>),
+    UnsubAck(Box<SubAck>, FilterResults),
+    /// A complete packet that only waits for its place in the order.
+    Ready(Box<Packet>),
 }
 
-/// The answer to a SUBSCRIBE while its subscriptions are made.
+/// A SUBACK whose subscriptions are being stored.
 #[derive(Debug)]
 pub(super) struct Subscribing {
     pub(super) ack: SubAck,
     /// The filters that were not refused at once.
     pub(super) granted: Vec<Filter>,
-    /// Which of them found room.
-    pub(super) verdicts: Verdicts,
+    /// Whether each of them was within the limit.
+    pub(super) verdicts: FilterResults,
 }
 
 impl Session {
-    /// Answers now if nothing is before it and its work is done, else in its turn.
+    /// Sends an acknowledgment immediately if the queue is empty and its work is done. Otherwise
+    /// queues it.
     pub(super) fn reply(
         &mut self,
-        what: What,
+        what: AckKind,
         after: Pending,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
@@ -76,7 +77,7 @@ impl Session {
     pub(super) fn reply_to(
         &mut self,
         retry: Retry,
-        what: What,
+        what: AckKind,
         after: Pending,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
@@ -84,7 +85,7 @@ impl Session {
             && let Pending::Ready(outcome) = after
             && (outcome.is_done() || retry.message().is_none())
         {
-            return self.answer(what, outcome, out);
+            return self.send_ack(what, outcome, out);
         }
         let paced = matches!(retry, Retry::ByRouter).then(|| self.pace.begin());
         self.replies.push_back(Reply {
@@ -96,12 +97,12 @@ impl Session {
         Ok(())
     }
 
-    /// Says a packet whose reason is known, in its turn.
+    /// Sends a complete packet after the queued acknowledgments.
     pub(super) fn reply_with(&mut self, packet: Packet, out: &mut Outgoing) {
         if self.replies.is_empty() {
-            say(&packet, out);
+            send_packet(&packet, out);
         } else {
-            let what = What::Said(Box::new(packet));
+            let what = AckKind::Ready(Box::new(packet));
             self.replies.push_back(Reply {
                 what,
                 after: Pending::Ready(Outcome::Done),
@@ -111,14 +112,14 @@ impl Session {
         }
     }
 
-    /// Says every acknowledgement whose turn has come.
+    /// Sends the completed acknowledgments at the front of the queue.
     pub(super) fn send_replies(
         &mut self,
         cx: &mut Context<'_>,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         while !out.is_full() {
-            match self.poll_again(cx) {
+            match self.poll_retry(cx) {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(tried) => tried?,
             }
@@ -131,14 +132,14 @@ impl Session {
             let Some(reply) = self.replies.pop_front() else {
                 return Ok(());
             };
-            if self.tries_again(&reply, outcome) {
+            if self.schedule_retry(&reply, outcome) {
                 self.replies.push_front(reply);
                 continue;
             }
             if let Some(since) = reply.paced {
                 self.pace.end(since);
             }
-            self.answer(reply.what, outcome, out)?;
+            self.send_ack(reply.what, outcome, out)?;
         }
         if self.replies.is_empty() && self.replies.capacity() > 0 {
             self.replies = VecDeque::new(); // an idle connection keeps no buffer
@@ -146,11 +147,16 @@ impl Session {
         Ok(())
     }
 
-    fn answer(&mut self, what: What, outcome: Outcome, out: &mut Outgoing) -> Result<(), Close> {
+    fn send_ack(
+        &mut self,
+        what: AckKind,
+        outcome: Outcome,
+        out: &mut Outgoing,
+    ) -> Result<(), Close> {
         let packet = match what {
-            What::PubAck(id) => Packet::PubAck(Ack::new(id, self.reason_of(outcome)?)),
-            What::PubRec(id) => Packet::PubRec(Ack::new(id, self.reason_of(outcome)?)),
-            What::PubRel(id, sequence) => {
+            AckKind::PubAck(id) => Packet::PubAck(Ack::new(id, self.reason_of(outcome)?)),
+            AckKind::PubRec(id) => Packet::PubRec(Ack::new(id, self.reason_of(outcome)?)),
+            AckKind::PubRel(id, sequence) => {
                 if !outcome.is_done() {
                     return Err(cannot_store(outcome)); // PUBREC comes again on the next connection
                 }
@@ -159,40 +165,40 @@ impl Session {
                 }
                 Packet::PubRel(Ack::new(id, ReasonCode::Success))
             },
-            What::PubComp(id) => {
+            AckKind::PubComp(id) => {
                 if !outcome.is_done() {
                     return Err(cannot_store(outcome)); // PUBREL comes again on the next connection
                 }
                 Packet::PubComp(Ack::new(id, ReasonCode::Success))
             },
-            What::SubAck(subscribing) => {
-                Packet::SubAck(Box::new(self.granted(*subscribing, outcome)))
+            AckKind::SubAck(subscribing) => {
+                Packet::SubAck(Box::new(self.build_suback(*subscribing, outcome)))
             },
-            What::UnsubAck(mut ack, existed) => {
+            AckKind::UnsubAck(mut ack, existed) => {
                 if !outcome.is_done() && !self.speaks_v5() {
-                    return Err(cannot_store(outcome)); // an UNSUBACK of 3.1.1 cannot say no
+                    return Err(cannot_store(outcome)); // An MQTT 3.1.1 UNSUBACK cannot report a failure.
                 }
-                judge(&mut ack, existed.get(), ReasonCode::NoSubscriptionExisted);
+                apply_filter_results(&mut ack, existed.get(), ReasonCode::NoSubscriptionExisted);
                 let cannot =
                     (!outcome.is_done()).then_some(ReasonCode::ImplementationSpecificError);
                 refuse_granted(&mut ack, cannot);
                 Packet::UnsubAck(ack)
             },
-            What::Said(packet) => *packet,
+            AckKind::Ready(packet) => *packet,
         };
-        say(&packet, out);
+        send_packet(&packet, out);
         Ok(())
     }
 
-    /// What SUBACK says, when it is known which subscriptions found room and are kept.
-    fn granted(&self, subscribing: Subscribing, outcome: Outcome) -> SubAck {
+    /// Completes a SUBACK with the per-filter results and the commit outcome.
+    fn build_suback(&self, subscribing: Subscribing, outcome: Outcome) -> SubAck {
         let Subscribing {
             mut ack,
             granted,
             verdicts,
         } = subscribing;
-        judge(&mut ack, verdicts.get(), ReasonCode::QuotaExceeded);
-        let reason = refusal(outcome);
+        apply_filter_results(&mut ack, verdicts.get(), ReasonCode::QuotaExceeded);
+        let reason = failure_reason_code(outcome);
         refuse_granted(&mut ack, reason);
         if let Some(reason) = reason {
             let first = granted.first().map_or("", Filter::as_str);
@@ -213,10 +219,10 @@ impl Session {
         ack
     }
 
-    /// What PUBACK or PUBREC says. An older client cannot be told that its message was not taken: if that lasts, its
-    /// connection is closed instead, so that it sends the message again.
+    /// Returns the reason code for PUBACK or PUBREC. MQTT 3.x cannot report a failure, so the
+    /// connection is closed and the client resends the message.
     fn reason_of(&mut self, outcome: Outcome) -> Result<ReasonCode, Close> {
-        if let Some(reason) = refusal(outcome) {
+        if let Some(reason) = failure_reason_code(outcome) {
             let detail = match outcome {
                 Outcome::QuotaExceeded => "a quota of retained or queued messages is exceeded",
                 Outcome::TooLarge => "too large to store",
@@ -230,21 +236,23 @@ impl Session {
         if !outcome.is_done() && !self.speaks_v5() {
             return Err(cannot_store(outcome));
         }
-        Ok(taken(outcome, || self.broker.routing.sees_everybody()))
+        Ok(publish_reason_code(outcome, || {
+            self.broker.routing.sees_all_subscriptions()
+        }))
     }
 }
 
-/// What PUBACK and PUBREC say of a message.
-fn taken(outcome: Outcome, sees_everybody: impl FnOnce() -> bool) -> ReasonCode {
+/// Maps an outcome to a PUBACK or PUBREC reason code.
+fn publish_reason_code(outcome: Outcome, sees_everybody: impl FnOnce() -> bool) -> ReasonCode {
     if outcome == Outcome::NoMatch && sees_everybody() {
         return ReasonCode::NoMatchingSubscribers;
     }
-    // cut off from somebody who may have subscribed, this node cannot say that nobody did
-    refusal(outcome).unwrap_or(ReasonCode::Success)
+    // A partitioned node cannot know that there are no subscribers.
+    failure_reason_code(outcome).unwrap_or(ReasonCode::Success)
 }
 
-/// Each filter that was not refused at once has a verdict: `no` is what the client is told of those that failed.
-fn judge(ack: &mut SubAck, verdicts: Option<&Vec<bool>>, no: ReasonCode) {
+/// Applies the results to the filters that passed validation. Failed ones get the code `no`.
+fn apply_filter_results(ack: &mut SubAck, verdicts: Option<&Vec<bool>>, no: ReasonCode) {
     let Some(verdicts) = verdicts else { return };
     let open = ack.reasons.iter_mut().filter(|reason| !reason.is_error());
     for (reason, is_yes) in open.zip(verdicts) {
@@ -254,7 +262,7 @@ fn judge(ack: &mut SubAck, verdicts: Option<&Vec<bool>>, no: ReasonCode) {
     }
 }
 
-/// What was granted and could not be kept is refused after all.
+/// Turns all grants into errors after a failed commit.
 fn refuse_granted(ack: &mut SubAck, reason: Option<ReasonCode>) {
     let Some(reason) = reason else { return };
     for granted in ack.reasons.iter_mut().filter(|granted| !granted.is_error()) {
@@ -262,8 +270,8 @@ fn refuse_granted(ack: &mut SubAck, reason: Option<ReasonCode>) {
     }
 }
 
-/// How an answer says that something was not kept. "Server unavailable" is a word of CONNACK only.
-const fn refusal(outcome: Outcome) -> Option<ReasonCode> {
+/// Maps a failure to a reason code. "Server unavailable" is allowed only in CONNACK.
+const fn failure_reason_code(outcome: Outcome) -> Option<ReasonCode> {
     match outcome {
         Outcome::Done | Outcome::NoMatch => None,
         Outcome::QuotaExceeded | Outcome::TooLarge => Some(ReasonCode::QuotaExceeded),
@@ -274,10 +282,10 @@ const fn refusal(outcome: Outcome) -> Option<ReasonCode> {
 fn cannot_store(outcome: Outcome) -> Close {
     match outcome {
         Outcome::QuotaExceeded | Outcome::TooLarge => {
-            Close::because(ReasonCode::QuotaExceeded, CloseCause::QuotaExceeded)
+            Close::with_reason(ReasonCode::QuotaExceeded, CloseCause::QuotaExceeded)
         },
         Outcome::Done | Outcome::NoMatch | Outcome::Unavailable => {
-            Close::because(ReasonCode::ServerBusy, CloseCause::ServerBusy)
+            Close::with_reason(ReasonCode::ServerBusy, CloseCause::ServerBusy)
         },
     }
 }
@@ -298,15 +306,15 @@ mod tests {
         ];
         for outcome in outcomes {
             for sees_everybody in [false, true] {
-                let code = taken(outcome, || sees_everybody);
+                let code = publish_reason_code(outcome, || sees_everybody);
                 let fits =
-                    [PacketKind::PubAck, PacketKind::PubRec].map(|kind| code.may_stand_in(kind));
+                    [PacketKind::PubAck, PacketKind::PubRec].map(|kind| code.is_allowed_in(kind));
                 assert_eq!(fits, [true, true], "{outcome:?}: {code:?}");
                 assert_eq!(code.is_error(), !outcome.is_done(), "{outcome:?}: {code:?}");
             }
-            let code = refusal(outcome);
+            let code = failure_reason_code(outcome);
             assert!(
-                code.is_none_or(|code| code.may_stand_in(PacketKind::SubAck)),
+                code.is_none_or(|code| code.is_allowed_in(PacketKind::SubAck)),
                 "{outcome:?}"
             );
         }

@@ -1,11 +1,11 @@
-//! Messages that cannot be kept for the moment, from clients of MQTT 3.1 and 3.1.1.
+//! Retries messages from MQTT 3.1 and 3.1.1 clients that cannot be stored right now.
 //!
-//! Their PUBACK has no reason code: "not now" can only be said by closing the connection, and a device whose connection is
-//! closed counts as offline. So it gets no acknowledgement for a while, and what it published is tried again here, in its
-//! order, as if it had connected anew and sent everything again. Only what lasts ends the connection.
+//! Their PUBACK has no reason code, so the only rejection is a disconnect, which would mark the
+//! device offline. The session instead delays the acknowledgment and retries the messages in order,
+//! as the client would after a reconnect. Only a lasting failure closes the connection.
 //!
-//! Requests to shadows are not among them: an update must be applied once, so whoever looks for the device's owner repeats
-//! them, under one request id.
+//! Shadow requests are excluded. An update must be applied once, so the fleet router retries them
+//! under one request ID.
 
 use std::{
     collections::BTreeSet,
@@ -24,78 +24,78 @@ use umbel_core::{
 
 use super::{
     Session,
-    reply::{Reply, What},
+    reply::{AckKind, Reply},
 };
 use crate::{
     broker::{Attempt, Outcome},
     close::Close,
 };
 
-/// How long a message is tried. An owner that died has an heir within seconds, on a machine that is overloaded within
-/// some more; a client that waits longer for an acknowledgement had better look for another node.
-pub(super) const TRIED_FOR: Duration = Duration::from_secs(20);
+/// Total retry time. A failover takes seconds, or somewhat longer under overload. After this time
+/// the client should try another node.
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Before the second attempt; doubled for each further one, because whoever got the message gets it again.
+/// Initial retry delay. It doubles, because each retry duplicates the message for subscribers that
+/// already have it.
 const BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(200),
     max: Duration::from_secs(4),
     jitter: Jitter::None,
 };
 
-/// Messages are being tried again.
 #[derive(Debug)]
-pub(super) struct Trouble {
+pub(super) struct RetryState {
     since: Instant,
     retries: u32,
     next: Option<Pin<Box<Sleep>>>,
 }
 
-/// Who makes another attempt at what was not taken.
+/// The component that retries a failed message.
 #[derive(Debug)]
 pub(super) enum Retry {
-    /// The client is told.
+    /// No retry. The client gets the error.
     Never,
-    /// The session, with this.
-    Here(Box<Message>),
-    /// It is a request to a shadow.
+    /// The session retries this message.
+    BySession(Box<Message>),
+    /// The fleet router retries shadow requests.
     ByRouter,
 }
 
 impl Retry {
     pub(super) fn message(&self) -> Option<&Message> {
         match self {
-            Self::Here(message) => Some(message),
+            Self::BySession(message) => Some(message),
             Self::Never | Self::ByRouter => None,
         }
     }
 }
 
 impl Session {
-    pub(super) fn for_another_attempt(&self, message: &Message) -> Retry {
+    pub(super) fn retry_mode(&self, message: &Message) -> Retry {
         if matches!(aws::parse(&message.topic), Some(AwsTopic::Shadow(_))) {
             Retry::ByRouter
         } else if self.speaks_v5() {
             Retry::Never
         } else {
-            Retry::Here(Box::new(message.clone()))
+            Retry::BySession(Box::new(message.clone()))
         }
     }
 
-    /// Whether a message that was not taken is tried again, instead of ending the connection.
-    pub(super) fn tries_again(&mut self, reply: &Reply, outcome: Outcome) -> bool {
+    /// Schedules a retry of a failed message. Returns false if there is none.
+    pub(super) fn schedule_retry(&mut self, reply: &Reply, outcome: Outcome) -> bool {
         let may_pass = matches!(outcome, Outcome::QuotaExceeded | Outcome::Unavailable);
         if !may_pass || reply.retry.message().is_none() {
             self.trouble = None;
             return false;
         }
         let trouble = self.trouble.get_or_insert_with(|| {
-            Box::new(Trouble {
+            Box::new(RetryState {
                 since: Instant::now(),
                 retries: 0,
                 next: None,
             })
         });
-        if trouble.since.elapsed() >= TRIED_FOR {
+        if trouble.since.elapsed() >= RETRY_TIMEOUT {
             return false;
         }
         trouble.next = Some(Box::pin(sleep(BACKOFF.delay(trouble.retries, 0))));
@@ -103,8 +103,8 @@ impl Session {
         true
     }
 
-    /// Ready when nothing waits for another attempt.
-    pub(super) fn poll_again(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Close>> {
+    /// Runs a scheduled retry when it is due. Ready if none is pending.
+    pub(super) fn poll_retry(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Close>> {
         let pause = self.trouble.as_mut().and_then(|known| known.next.as_mut());
         let Some(pause) = pause else {
             return Poll::Ready(Ok(()));
@@ -115,12 +115,12 @@ impl Session {
         if let Some(trouble) = &mut self.trouble {
             trouble.next = None;
         }
-        Poll::Ready(self.try_again())
+        Poll::Ready(self.retry_failed())
     }
 
-    /// In the order in which they came. What was taken is not repeated, unless a message of its topic that came before it
-    /// was not: of two states the later one has to arrive last.
-    fn try_again(&mut self) -> Result<(), Close> {
+    /// Retries failed messages in order. An accepted message is repeated only if an earlier one on
+    /// its topic failed, so that the latest state arrives last.
+    fn retry_failed(&mut self) -> Result<(), Close> {
         let mut replies = std::mem::take(&mut self.replies);
         let mut missed = BTreeSet::new();
         for reply in &mut replies {
@@ -133,19 +133,19 @@ impl Session {
             }
             missed.insert(message.topic.clone());
             let message = message.clone();
-            if let What::PubRec(id) = reply.what {
-                // exactly once: neither what was done nor what is under way is begun again
+            if let AckKind::PubRec(id) = reply.what {
+                // QoS 2: never restart a message that succeeded or is in progress.
                 if is_missing {
                     reply.after = self.begin_exactly_once(
                         message,
                         id,
-                        Attempt::Again(Author::Client(&self.policy)),
+                        Attempt::Retry(Author::Client(&self.policy)),
                     )?;
                 }
             } else {
                 reply.after =
                     self.broker
-                        .accept(message, Attempt::Again(Author::Client(&self.policy)), true);
+                        .accept(message, Attempt::Retry(Author::Client(&self.policy)), true);
             }
         }
         self.replies = replies;

@@ -1,13 +1,13 @@
-//! What the client asks for.
+//! Handles SUBSCRIBE and UNSUBSCRIBE.
 
 use umbel_core::topic::Filter;
 
 use super::{
-    Objection, Session, detail_of,
-    reply::{Subscribing, What},
+    RequestError, Session, detail_of,
+    reply::{AckKind, Subscribing},
 };
 use crate::{
-    broker::{Asked, Options, metrics},
+    broker::{NewSubscription, Options, metrics},
     close::Close,
     outgoing::Outgoing,
     packet::{RetainHandling, SubAck, Subscribe, Subscription, Unsubscribe},
@@ -23,9 +23,9 @@ impl Session {
         let mut reasons = Vec::with_capacity(subscribe.filters.len());
         let mut granted = Vec::new();
         for wanted in &subscribe.filters {
-            match self.judge(wanted)? {
+            match self.check_filter(wanted)? {
                 Ok(filter) => {
-                    let asked = self.asked(filter, wanted, subscribe.subscription_id);
+                    let asked = self.new_subscription(filter, wanted, subscribe.subscription_id);
                     reasons.push(match asked.options.qos {
                         umbel_core::message::Qos::AtMostOnce => ReasonCode::GRANTED_QOS0,
                         umbel_core::message::Qos::AtLeastOnce => ReasonCode::GrantedQos1,
@@ -52,7 +52,7 @@ impl Session {
             granted: granted.into_iter().map(|asked| asked.filter).collect(),
             verdicts,
         };
-        self.reply(What::SubAck(Box::new(answer)), kept, out)
+        self.reply(AckKind::SubAck(Box::new(answer)), kept, out)
     }
 
     pub(super) fn on_unsubscribe(
@@ -79,11 +79,11 @@ impl Session {
             reasons: filters.iter().map(reason).collect(),
             properties: None,
         };
-        self.reply(What::UnsubAck(Box::new(ack), existed), forgotten, out)
+        self.reply(AckKind::UnsubAck(Box::new(ack), existed), forgotten, out)
     }
 
-    /// The filter, or why the client does not get it. Whether there is room is known where the subscriptions are kept.
-    fn judge(&self, wanted: &Subscription) -> Result<Result<Filter, Objection>, Close> {
+    /// Validates and authorizes a filter. The session store checks the subscription limit.
+    fn check_filter(&self, wanted: &Subscription) -> Result<Result<Filter, RequestError>, Close> {
         let filter = match Filter::parse(&wanted.filter, &self.broker.config().topics) {
             Ok(filter) => filter,
             Err(error) => return Ok(Err((ReasonCode::TopicFilterInvalid, detail_of(error)))),
@@ -101,12 +101,12 @@ impl Session {
         Ok(Ok(filter))
     }
 
-    fn asked(
+    fn new_subscription(
         &self,
         filter: Filter,
         wanted: &Subscription,
         id: Option<std::num::NonZeroU32>,
-    ) -> Asked {
+    ) -> NewSubscription {
         // shared subscriptions get no retained messages (MQTT 5.0, 4.8.2)
         let is_shared = filter.group().is_some();
         let options = Options {
@@ -115,7 +115,7 @@ impl Session {
             retain_as_published: wanted.options.retain_as_published || self.is_bridge,
             id,
         };
-        Asked {
+        NewSubscription {
             options,
             retained_if_known: wanted.options.retain_handling == RetainHandling::Send && !is_shared,
             retained_if_new: wanted.options.retain_handling != RetainHandling::Never && !is_shared,

@@ -1,4 +1,4 @@
-//! What lies between TCP and MQTT: PROXY headers, TLS, WebSocket.
+//! The layers between TCP and MQTT: PROXY protocol, TLS and WebSocket.
 
 pub(crate) mod proxy;
 pub mod tls;

@@ -1,8 +1,8 @@
-//! PROXY protocol, versions 1 and 2 (HAProxy's document of that name, 2.1 and 2.2): who really connects, said by a load
-//! balancer. nginx speaks the first only.
+//! PROXY protocol versions 1 and 2 (HAProxy's specification, 2.1 and 2.2), with which a load
+//! balancer reports the client's address. nginx sends only version 1.
 //!
-//! On a listener that expects it every connection has to start with it: a header that may be left out is one that
-//! anybody may forge.
+//! A listener that enables it requires the header on every connection, because any client could
+//! forge an optional one.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -14,32 +14,30 @@ const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// Longest address part taken, extensions included. HAProxy sends a few hundred bytes at most.
 const ADDRESS_BYTES_MAX: usize = 1_024;
 
-/// How a header of version 1 begins: a line of text.
+/// The start of a version 1 header, which is a line of text.
 const TEXT_START: &[u8] = b"PROXY ";
-/// The longest of them, its end included.
+/// Maximum length of a version 1 header, including CRLF.
 const TEXT_BYTES_MAX: usize = 107;
 
 const FAMILY_IPV4: u8 = 0x1;
 const FAMILY_IPV6: u8 = 0x2;
 const TRANSPORT_STREAM: u8 = 0x1;
 
-/// What a header says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Header {
-    /// A connection on behalf of somebody.
+    /// A proxied client connection.
     Proxied {
-        /// Where it comes from.
+        /// The client's address.
         source: SocketAddr,
-        /// Which address of the balancer it dialled.
+        /// The load balancer address that the client connected to.
         target: SocketAddr,
     },
-    /// A connection on behalf of somebody whose address the balancer does not know.
+    /// A proxied connection whose source the load balancer does not know.
     Unknown,
     /// The balancer's own connection, as for a health check.
     Local,
 }
 
-/// Why a header is refused.
 #[derive(Debug, Error)]
 pub(crate) enum ProxyError {
     #[error("connection ended within the proxy header")]
@@ -83,7 +81,7 @@ pub(crate) async fn read_header<S: AsyncRead + Unpin>(
     }
 }
 
-/// Reads the rest of a line, byte by byte: what follows it is not ours.
+/// Reads the rest of the line byte by byte, so that no later byte is consumed.
 async fn read_text<S: AsyncRead + Unpin>(
     stream: &mut S,
     mut line: Vec<u8>,
@@ -214,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_of_text_says_the_same() {
+    async fn a_version_1_header_is_parsed() {
         for (line, source, target) in [
             (
                 "TCP4 10.1.2.3 10.0.0.1 4660 1883",

@@ -2,12 +2,12 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustls_pki_types::pem::PemObject;
 
 use super::*;
-use crate::{Bearer, Issuers, Moment, RequestError, certificates_only};
+use crate::{CertificateIdentity, CsrError, Issuers, ValidityStatus, certificates_only};
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 const YEAR: Duration = Duration::from_hours(24 * 365);
 
-/// Made with `openssl req -new`; that of P-256 asks to be an authority and a server.
+/// CSRs from `openssl req -new`. The P-256 one requests CA and server extensions.
 const REQUESTS: [(&str, &str); 4] = [
     ("rsa", include_str!("../requests/rsa.pem")),
     ("p256", include_str!("../requests/p256.pem")),
@@ -20,28 +20,36 @@ fn device(name: &str) -> DeviceId {
 }
 
 #[test]
-fn a_request_gets_the_certificate_of_a_device_whatever_else_it_asks_for() {
+fn a_csr_yields_a_device_certificate_regardless_of_its_extensions() {
     let signer = Signer::create("test", NOW).unwrap();
-    let issuers = Issuers::of(&[signer.certificate().der.clone()]).unwrap();
+    let issuers = Issuers::from_certificates(&[signer.certificate().der.clone()]).unwrap();
     for (name, pem) in REQUESTS {
         let request = SigningRequest::read(pem.as_bytes()).expect(name);
         assert_eq!(request.common_name(), Some(name));
         let issued = signer.sign_device(&device("cam-1"), &request, YEAR, NOW);
         let issued = issued.expect(name);
-        assert_eq!(Bearer::of(&issued.der).unwrap().common_name, "cam-1");
+        assert_eq!(
+            CertificateIdentity::from_certificate(&issued.der)
+                .unwrap()
+                .common_name,
+            "cam-1"
+        );
         let (_, parsed) = X509Certificate::from_der(&issued.der).unwrap();
         assert!(!parsed.is_ca(), "{name}");
         assert!(parsed.subject_alternative_name().unwrap().is_none());
         assert_eq!(parsed.subject().iter_organization().count(), 0);
         parsed
             .verify_signature(Some(&issuer_key(&signer)))
-            .expect("the authority's signature");
+            .expect("signed by the CA");
         let period = issuers
             .period(std::slice::from_ref(&issued.der))
             .unwrap()
             .unwrap();
-        assert_eq!(period.at(NOW), Moment::Within);
-        assert_eq!(period.at(NOW + YEAR + Duration::from_secs(1)), Moment::Late);
+        assert_eq!(period.status_at(NOW), ValidityStatus::Valid);
+        assert_eq!(
+            period.status_at(NOW + YEAR + Duration::from_secs(1)),
+            ValidityStatus::Expired
+        );
         assert_eq!(
             CertificateDer::from_pem_slice(issued.pem.as_bytes()).unwrap(),
             issued.der
@@ -55,7 +63,7 @@ fn issuer_key(signer: &Signer) -> x509_parser::x509::SubjectPublicKeyInfo<'_> {
 }
 
 #[test]
-fn a_request_is_read_in_every_form_that_clients_send() {
+fn a_csr_parses_from_pem_der_and_base64() {
     let (_, pem) = REQUESTS[0];
     let lines = pem.lines().filter(|line| !line.starts_with('-'));
     let body: Vec<_> = lines.collect();
@@ -75,50 +83,52 @@ fn a_request_is_read_in_every_form_that_clients_send() {
 }
 
 #[test]
-fn a_request_that_is_none_is_refused_with_its_cause() {
+fn an_invalid_csr_is_rejected_with_a_reason() {
     let refused = |bytes: &[u8]| SigningRequest::read(bytes).unwrap_err();
     let weak = refused(include_bytes!("../requests/rsa-1024.pem"));
     assert!(weak.to_string().contains("RSA of 1024 bits"), "{weak}");
     let foreign = refused(include_bytes!("../requests/p521.pem"));
     assert!(foreign.to_string().contains("1.3.132.0.35"), "{foreign}");
     let key = refused(include_bytes!("../requests/pkcs1.key"));
-    assert_eq!(key, RequestError::PrivateKey);
+    assert_eq!(key, CsrError::PrivateKey);
     let (_, pem) = REQUESTS[1];
     let der: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
     let mut forged = STANDARD.decode(der).unwrap();
-    // A letter of the name that was issued.
+    // Change one letter of the signed name.
     let at = forged.windows(4).position(|four| four == b"p256").unwrap();
     forged[at] = b'q';
-    assert_eq!(refused(&forged), RequestError::Signature);
+    assert_eq!(refused(&forged), CsrError::Signature);
     let digest = include_bytes!("../requests/ecdsa-sha512.csr");
-    assert_eq!(refused(digest), RequestError::Digest);
+    assert_eq!(refused(digest), CsrError::Digest);
     for nothing in [&b""[..], b"hello", &[0x30, 0x82, 1], &vec![b'A'; 20_000]] {
-        assert_eq!(refused(nothing), RequestError::Malformed);
+        assert_eq!(refused(nothing), CsrError::Malformed);
     }
 }
 
 #[test]
-fn the_key_of_a_certificate_can_be_signed_anew() {
+fn the_key_of_a_certificate_can_be_recertified() {
     let signer = Signer::create("test", NOW).unwrap();
     let (factory, _) = signer.issue_device(&device("batch-7"), YEAR, NOW).unwrap();
-    let request = SigningRequest::of_certificate(&factory.der).unwrap();
+    let request = SigningRequest::from_certificate(&factory.der).unwrap();
     let issued = signer.sign_device(&device("cam-1"), &request, YEAR, NOW);
     assert_eq!(public_key(&issued.unwrap().der), public_key(&factory.der));
 }
 
 #[test]
-fn what_is_signed_ends_with_its_authority() {
+fn a_certificate_expires_no_later_than_its_ca() {
     let signer = Signer::create("test", NOW).unwrap();
     let late = NOW + YEAR * 9 + YEAR / 2;
     let (issued, _) = signer.issue_device(&device("lamp"), YEAR, late).unwrap();
-    let end = Period::of(&issued.der).unwrap().not_after;
+    let end = ValidityPeriod::from_certificate(&issued.der)
+        .unwrap()
+        .not_after;
     assert_eq!(end, signer.period().not_after);
     let over = signer.issue_device(&device("lamp"), YEAR, NOW + TEN_YEARS + YEAR);
-    assert!(matches!(over, Err(SignerError::Ended(_))));
+    assert!(matches!(over, Err(SignerError::Expired(_))));
 }
 
 #[test]
-fn an_authority_is_a_pair_in_whichever_form_its_key_comes() {
+fn a_ca_key_must_match_its_certificate_in_any_key_format() {
     let made = Signer::create("ours", NOW).unwrap();
     let (certificate, key) = (&made.certificate().pem, made.key());
     assert_eq!(
@@ -135,14 +145,14 @@ fn an_authority_is_a_pair_in_whichever_form_its_key_comes() {
         let refused = Signer::read(certificate, key);
         assert!(
             matches!(refused, Err(SignerError::Mismatch)),
-            "it is read: {refused:?}"
+            "the key should parse: {refused:?}"
         );
     }
     let refused = Signer::read(certificate, "-----BEGIN PRIVATE KEY-----");
     assert!(matches!(refused, Err(SignerError::Key)));
 }
 
-/// Active Directory names its authorities like this.
+/// Active Directory names its CAs like this.
 #[test]
 fn a_ca_with_repeated_attributes_in_its_name_signs_certificates_and_crls() {
     let signer = Signer::read(
@@ -165,12 +175,12 @@ fn a_ca_with_repeated_attributes_in_its_name_signs_certificates_and_crls() {
 }
 
 #[test]
-fn an_authority_below_another_signs_devices_and_no_third_one() {
+fn an_intermediate_ca_signs_devices_but_not_cas() {
     let root = Signer::create("root", NOW).unwrap();
     let site = root.intermediate("hq", NOW).unwrap();
     let (issued, _) = site.issue_device(&device("lamp"), YEAR, NOW).unwrap();
     let chain = [issued.der, site.certificate().der.clone()];
-    let issuers = Issuers::of(&[root.certificate().der.clone()]).unwrap();
+    let issuers = Issuers::from_certificates(&[root.certificate().der.clone()]).unwrap();
     assert!(issuers.period(&chain).unwrap().is_some());
     let refused = site.intermediate("lobby", NOW);
     assert!(matches!(refused, Err(SignerError::NoIntermediates)));
@@ -186,17 +196,19 @@ fn a_bundle_has_the_certificates_and_no_signature() {
         let mut windows = bundle.windows(certificate.len());
         assert!(windows.any(|window| window == certificate.as_ref()));
     }
-    // SEQUENCE { OID signedData … SET {} }: nobody signed.
+    // SEQUENCE { OID signedData … SET {} }: no signers.
     assert!(bundle.ends_with(&[0x31, 0x00]));
     let (rest, outer) = x509_parser::der_parser::parse_der(&bundle).unwrap();
     assert!(rest.is_empty() && outer.as_sequence().unwrap().len() == 2);
 }
 
 #[test]
-fn a_certificate_for_one_template_says_so_and_no_device_can() {
+fn a_claim_certificate_names_its_template_and_cannot_name_a_device() {
     let signer = Signer::create("test", NOW).unwrap();
     let (issued, _key) = signer.issue_claim("lamps", YEAR, NOW).unwrap();
-    let name = Bearer::of(&issued.der).unwrap().common_name;
+    let name = CertificateIdentity::from_certificate(&issued.der)
+        .unwrap()
+        .common_name;
     assert_eq!(template_of_claim(&name), Some("lamps"));
     assert!(DeviceId::parse(&name).is_err());
     assert_eq!(template_of_claim("batch-7"), None);

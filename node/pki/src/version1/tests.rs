@@ -56,7 +56,7 @@ fn handshake(
         Arc::new(roots),
         vec![rcgen::SanType::DnsName("a".try_into().unwrap())],
     );
-    let own_key = NewKey::make(umbel_core::certificates::KeyKind::default()).unwrap();
+    let own_key = NewKey::generate(umbel_core::certificates::KeyKind::default()).unwrap();
     let (own, own_key) = ca.issue_server(names, "a", own_key, (DAY, now())).unwrap();
     let server = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[version])?

@@ -1,4 +1,4 @@
-//! Who calls, and what they may do.
+//! Identity and authorization of data plane callers.
 
 use std::sync::Arc;
 
@@ -11,39 +11,38 @@ use umbel_core::{
 #[derive(Clone, Copy, Debug)]
 pub struct PolicyDenied;
 
-/// Who calls.
+/// A device that authenticated with a client certificate.
 #[derive(Clone)]
 pub struct Caller {
     /// The device that the certificate names.
     pub device: DeviceId,
     /// The certificate id, for logs.
     pub principal: String,
-    /// What they may do.
     pub policy: Arc<Compiled>,
 }
 
 impl Caller {
-    /// Passes, or is the error to answer.
-    pub fn need(&self, action: Action, resource: &str) -> Result<(), PolicyDenied> {
-        self.granted(self.policy.allows(action, resource))
+    /// Fails with `Forbidden` unless the policy allows the action.
+    pub fn authorize(&self, action: Action, resource: &str) -> Result<(), PolicyDenied> {
+        self.ensure_granted(self.policy.allows(action, resource))
     }
 
-    /// The same for a shadow.
-    pub fn need_shadow(
+    /// Authorizes an action on a shadow.
+    pub fn authorize_shadow(
         &self,
         action: Action,
         thing: &DeviceId,
         shadow: Option<&ShadowName>,
     ) -> Result<(), PolicyDenied> {
-        self.granted(self.policy.allows_shadow(action, thing, shadow))
+        self.ensure_granted(self.policy.allows_shadow(action, thing, shadow))
     }
 
-    /// The same for a publication, which has rules that no policy lifts.
-    pub fn need_publish(&self, topic: &str, retain: bool) -> Result<(), PolicyDenied> {
-        self.granted(self.policy.may_publish(topic, retain))
+    /// Authorizes a publish, including the restrictions that no policy can lift.
+    pub fn authorize_publish(&self, topic: &str, retain: bool) -> Result<(), PolicyDenied> {
+        self.ensure_granted(self.policy.may_publish(topic, retain))
     }
 
-    fn granted(&self, is_granted: bool) -> Result<(), PolicyDenied> {
+    fn ensure_granted(&self, is_granted: bool) -> Result<(), PolicyDenied> {
         if is_granted {
             return Ok(());
         }

@@ -1,18 +1,18 @@
-//! Collects the facts that [`Rights::check`] needs to detect privilege escalation.
+//! Collects the facts that [`Permissions::check`] needs to detect privilege escalation.
 
 use umbel_actors::{
     DeviceView, Refused,
-    rollouts::{Listing, Of},
+    rollouts::{ExecutionScope, Listing},
 };
 use umbel_core::{
-    access::{Area, Reach, Rights, Verb},
+    access::{AccessScope, Area, Permissions, Verb},
     catalog::Kind as Resource,
     certificates::{self, Certificate},
     device::{Attributes, DeviceRecord, Kind as Client},
-    escalation::{Escalation, Grant},
+    escalation::{EscalationError, Grant},
     ids::{ClientId, DeviceId, Name},
     policy::Holder,
-    query::Known,
+    query::QueryableDevice,
     shadow::{self, Reply, ShadowKind},
     time::Timestamp,
 };
@@ -26,21 +26,21 @@ use crate::{
 #[derive(Clone, Copy)]
 pub struct Grantor<'a> {
     services: &'a Services,
-    rights: &'a Rights,
+    rights: &'a Permissions,
 }
 
 impl<'a> Grantor<'a> {
-    pub const fn new(services: &'a Services, rights: &'a Rights) -> Self {
+    pub const fn new(services: &'a Services, rights: &'a Permissions) -> Self {
         Self { services, rights }
     }
 
-    pub fn check(self, grant: Grant<'_>) -> Result<(), Escalation> {
+    pub fn check(self, grant: Grant<'_>) -> Result<(), EscalationError> {
         let catalog = &self.services.catalog;
         catalog.read(|catalog| self.rights.check(catalog, grant))
     }
 
     /// Checks a write of a device's attributes. `current` is `None` if the write creates the device.
-    pub async fn record(
+    pub async fn check_record(
         self,
         id: &DeviceId,
         current: Option<&DeviceView>,
@@ -54,8 +54,8 @@ impl<'a> Grantor<'a> {
             return Ok(());
         }
         // The record would bring the shared certificate into the caller's scope.
-        self.common_name(id.as_str())?;
-        if Box::pin(has_leftovers(self.services, id)).await? {
+        self.check_common_name(id.as_str())?;
+        if Box::pin(has_orphaned_data(self.services, id)).await? {
             let previous = self.services.devices.deleted(id).await?;
             let previous = previous.map(|attributes| with_attributes(None, &attributes));
             self.check(Grant::ReusedName {
@@ -67,33 +67,37 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks a certificate with these policies for a device that will have the attributes `next`.
-    pub fn certificate(
+    pub fn check_certificate(
         self,
         (id, current): (&DeviceId, Option<&DeviceView>),
         next: &Attributes,
         policies: &[Name],
-    ) -> Result<(), Escalation> {
-        self.common_name(id.as_str())?;
+    ) -> Result<(), EscalationError> {
+        self.check_common_name(id.as_str())?;
         let record = with_attributes(current, next);
         let device = known(id, &record, current);
         self.check(Grant::Certificate { device, policies })
     }
 
     /// Checks that an existing certificate may authenticate a device.
-    pub async fn assignment(
+    pub async fn check_assignment(
         self,
         certificate: &Certificate,
         id: &DeviceId,
     ) -> Result<(), ServiceError> {
-        self.common_name(&certificate.common_name)?;
+        self.check_common_name(&certificate.common_name)?;
         let current = self.services.devices.get(id).await?;
         let attributes = current.as_ref().map(|one| one.record.attributes.clone());
         let (device, policies) = ((id, current.as_ref()), &certificate.policies);
-        Ok(self.certificate(device, &attributes.unwrap_or_default(), policies)?)
+        Ok(self.check_certificate(device, &attributes.unwrap_or_default(), policies)?)
     }
 
     /// Checks that a policy may be attached to a certificate.
-    pub fn attachment(self, certificate: &Certificate, policy: &Name) -> Result<(), Escalation> {
+    pub fn check_attachment(
+        self,
+        certificate: &Certificate,
+        policy: &Name,
+    ) -> Result<(), EscalationError> {
         let holder = if self.is_shared(&certificate.common_name) {
             Holder::Any
         } else {
@@ -103,7 +107,7 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks the use of a common name, which many devices may share.
-    pub fn common_name(self, name: &str) -> Result<(), Escalation> {
+    pub fn check_common_name(self, name: &str) -> Result<(), EscalationError> {
         if self.is_shared(name) {
             self.check(Grant::SharedName(name))?;
         }
@@ -115,11 +119,16 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks that the caller has a permission for a device, or for all devices if there is no such device.
-    pub async fn reaches(self, id: &DeviceId, area: Area, verb: Verb) -> Result<bool, Refused> {
-        Ok(match self.rights.reach(area, verb) {
-            Reach::Nothing => false,
-            Reach::Everything => true,
-            Reach::Devices(scope) => {
+    pub async fn has_permission(
+        self,
+        id: &DeviceId,
+        area: Area,
+        verb: Verb,
+    ) -> Result<bool, Refused> {
+        Ok(match self.rights.scope(area, verb) {
+            AccessScope::Nothing => false,
+            AccessScope::Everything => true,
+            AccessScope::Devices(scope) => {
                 let device = self.services.devices.get(id).await?;
                 device.is_some_and(|device| scope.matches(&device))
             },
@@ -127,8 +136,8 @@ impl<'a> Grantor<'a> {
     }
 }
 
-impl From<Escalation> for ServiceError {
-    fn from(escalation: Escalation) -> Self {
+impl From<EscalationError> for ServiceError {
+    fn from(escalation: EscalationError) -> Self {
         Self::new(Kind::Forbidden).with_detail(escalation.to_string())
     }
 }
@@ -145,16 +154,20 @@ fn with_attributes(current: Option<&DeviceView>, next: &Attributes) -> DeviceRec
     record
 }
 
-fn known<'a>(id: &'a DeviceId, record: &'a DeviceRecord, view: Option<&DeviceView>) -> Known<'a> {
-    Known {
+fn known<'a>(
+    id: &'a DeviceId,
+    record: &'a DeviceRecord,
+    view: Option<&DeviceView>,
+) -> QueryableDevice<'a> {
+    QueryableDevice {
         id: id.as_str(),
         record,
         flapping: view.is_some_and(|device| device.flapping),
     }
 }
 
-/// Whether a new device with this ID would get data, or the session, of something that has no device record.
-async fn has_leftovers(services: &Services, id: &DeviceId) -> Result<bool, ServiceError> {
+/// Returns `true` if a new device with this ID would inherit orphaned data or a session.
+async fn has_orphaned_data(services: &Services, id: &DeviceId) -> Result<bool, ServiceError> {
     let client = ClientId::from(id.clone());
     let mut is_target = false;
     services.catalog.read(|catalog| {
@@ -203,8 +216,8 @@ async fn has_executions(services: &Services, client: &ClientId) -> Result<bool, 
         return Ok(false);
     };
     for of in [
-        Of::CommandsOf(client.clone()),
-        Of::RolloutsOf(client.clone()),
+        ExecutionScope::CommandsOf(client.clone()),
+        ExecutionScope::RolloutsOf(client.clone()),
     ] {
         let listing = Listing {
             of,

@@ -15,9 +15,9 @@ pub mod visibility;
 pub use self::{
     caller::{Caller, PolicyDenied},
     grants::Grantor,
-    principal::{Principal, Proof},
+    principal::{AuthMethod, Principal},
     quota::{ByteRate, Permit, Pool, Requester, Reserve, Share, Shares},
-    rate_limit::{Left, Rates, WINDOW, of_address},
+    rate_limit::{RateLimiter, RemainingQuota, WINDOW, address_key},
     scope::Scope,
-    stream::Reader,
+    stream::StreamPrincipal,
 };

@@ -1,20 +1,20 @@
 //! Permission checks for requests that address one device or one site.
 
 use umbel_core::{
-    access::{Area, Reach, Selector, Verb},
+    access::{AccessScope, Area, Selector, Verb},
     ids::{DeviceId, ShadowName},
     policy::Action,
 };
 
-use super::{caller::Caller, scope::known};
+use super::{caller::Caller, scope::query_subject};
 use crate::{
     Services,
     devices::CLASSIC,
     error::{Kind, ServiceError},
 };
 
-/// A device does nothing with what is another's.
-pub fn is_itself(device: &Caller, id: &str) -> Result<(), ServiceError> {
+/// Restricts a device to its own resources.
+pub fn require_same_device(device: &Caller, id: &str) -> Result<(), ServiceError> {
     if id == device.device.as_str() {
         return Ok(());
     }
@@ -22,8 +22,8 @@ pub fn is_itself(device: &Caller, id: &str) -> Result<(), ServiceError> {
     Err(ServiceError::new(Kind::Forbidden).with_detail(detail))
 }
 
-/// A device looks at its own record, and does with its shadows what its policy allows.
-pub fn own(
+/// Lets a device read its record, and use its shadows as its policy allows.
+pub fn authorize_device(
     device: &Caller,
     shadow: Option<&str>,
     area: Area,
@@ -43,7 +43,7 @@ pub fn own(
         },
     };
     let shadow = shadow.filter(|name| *name != CLASSIC);
-    // What is no name is refused by the handler, which says so.
+    // The handler rejects an invalid name.
     let shadow = shadow.and_then(|name| ShadowName::parse(name).ok());
     if device
         .policy
@@ -55,15 +55,20 @@ pub fn own(
     }
 }
 
-/// Who is there for some devices is there for the sites where they are.
-pub fn is_at(reach: &Reach, verb: Verb, site: Option<&str>) -> Result<(), ServiceError> {
+/// Limits a caller with a device scope to the sites of those devices.
+pub fn authorize_site(
+    reach: &AccessScope,
+    verb: Verb,
+    site: Option<&str>,
+) -> Result<(), ServiceError> {
     let may = match site {
-        Some(site) if !reach.has_site(Verb::Read, site) => {
+        Some(site) if !reach.covers_site(Verb::Read, site) => {
             return Err(ServiceError::not_found("site", site));
         },
-        Some(site) => reach.has_site(verb, site),
-        // The list leaves out the others; a new site names itself where only the handler looks.
-        None => verb == Verb::Read || *reach == Reach::Everything,
+        Some(site) => reach.covers_site(verb, site),
+        // The list handler filters sites. A new site's name is in the body, which is not visible
+        // here.
+        None => verb == Verb::Read || *reach == AccessScope::Everything,
     };
     if may {
         return Ok(());
@@ -72,8 +77,8 @@ pub fn is_at(reach: &Reach, verb: Verb, site: Option<&str>) -> Result<(), Servic
     Err(ServiceError::new(Kind::Forbidden).with_detail(detail))
 }
 
-/// A device that a right leaves out looks the same as one that is not there.
-pub async fn is_reached(
+/// Returns 404 for a device outside the scope, as for a missing one.
+pub async fn require_in_scope(
     services: &Services,
     devices: &Selector,
     id: &str,
@@ -82,7 +87,7 @@ pub async fn is_reached(
     let hidden = || ServiceError::not_found("device", id);
     let device = DeviceId::parse(id).map_err(|_no_id| hidden())?;
     match services.devices.get(&device).await? {
-        Some(view) if devices.matches(&known(&view)) => Ok(()),
+        Some(view) if devices.matches(&query_subject(&view)) => Ok(()),
         None if may_be_new => Ok(()),
         Some(_) | None => Err(hidden()),
     }

@@ -1,65 +1,65 @@
-//! Somebody who asks.
+//! The identity of an API caller.
 
 use std::{fmt, sync::Arc};
 
 use umbel_core::{
-    access::Rights,
+    access::Permissions,
     ids::{DeviceId, Name},
 };
 
-/// Who asks. In the extensions of every request, and what `changed_by` says of what they change.
+/// The caller of a request. It is stored in the request's extensions, and its name is recorded as
+/// `changed_by`.
 #[derive(Clone)]
 pub struct Principal {
     /// A person (`anna`), a token (`token:deploy`), a device (`device:door-7`), `local`, or `anonymous`.
     pub name: Arc<str>,
-    /// How they proved it.
-    pub by: Proof,
-    /// What they may do.
-    pub rights: Arc<Rights>,
+    /// The authentication method.
+    pub by: AuthMethod,
+    pub rights: Arc<Permissions>,
 }
 
-/// How somebody proved who they are.
+/// The method by which a caller authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Proof {
-    /// With the cookie of a session; this is its public id.
+pub enum AuthMethod {
+    /// A session cookie. Holds the session's public ID.
     Session(Name),
-    /// With a token of this name.
+    /// The API token with this name.
     Token(Name),
-    /// With the certificate of this device.
+    /// The certificate of this device.
     Certificate(DeviceId),
-    /// By being on this machine, where nobody has to say more.
+    /// Access from the node's machine.
     Local,
-    /// Not at all.
-    Nothing,
+    /// Unauthenticated.
+    Anonymous,
 }
 
 impl Principal {
-    /// Somebody of whom nothing is known, and who may do nothing.
-    pub fn nobody() -> Self {
+    /// Returns the anonymous principal, which has no permissions.
+    pub fn anonymous() -> Self {
         Self {
             name: Arc::from("anonymous"),
-            by: Proof::Nothing,
-            rights: Arc::new(Rights::none()),
+            by: AuthMethod::Anonymous,
+            rights: Arc::new(Permissions::none()),
         }
     }
 
-    /// Somebody who came with a certificate that is no device's own.
+    /// Returns the principal for a bootstrap certificate.
     pub fn with_certificate(common_name: &str) -> Self {
         let name = Self::claimed(&format!("bootstrap:{common_name}"));
         match DeviceId::parse(common_name) {
             Ok(id) => Self {
-                by: Proof::Certificate(id),
+                by: AuthMethod::Certificate(id),
                 ..name
             },
             Err(_) => name,
         }
     }
 
-    /// Somebody who says that this is their name, and has not proved it.
+    /// Returns an unauthenticated principal with a claimed name.
     pub fn claimed(name: &str) -> Self {
         Self {
             name: Arc::from(name),
-            ..Self::nobody()
+            ..Self::anonymous()
         }
     }
 }

@@ -13,18 +13,19 @@ use tokio::{
 };
 use umbel_actors::metrics::quota_exceeded;
 use umbel_core::{
-    access::{Area, Reach, Verb},
+    access::{AccessScope, Area, Verb},
     catalog,
     quota::Quota,
 };
 
 use super::{
-    principal::{Principal, Proof},
-    rate_limit::Rates,
+    principal::{AuthMethod, Principal},
+    rate_limit::RateLimiter,
 };
 use crate::error::{Kind, ServiceError};
 
-/// How long a request waits for one of its caller's own slots. A burst above the quota is slowed down instead of rejected.
+/// Maximum wait for one of the caller's own slots. A burst above the quota is delayed instead of
+/// rejected.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of entries at which a pool drops the callers that hold nothing. Well above the connections of a listener.
 const PRUNE_AT: usize = 4096;
@@ -48,11 +49,11 @@ pub struct Requester {
 
 impl Requester {
     /// An authenticated caller. An administrator is a caller who may change all users.
-    pub fn of(principal: &Principal) -> Self {
+    pub fn for_principal(principal: &Principal) -> Self {
         let users = Area::Catalog(catalog::Kind::User);
-        let is_named = !matches!(principal.by, Proof::Local | Proof::Nothing);
-        let is_administrator = principal.by != Proof::Nothing
-            && principal.rights.reach(users, Verb::Write) == Reach::Everything;
+        let is_named = !matches!(principal.by, AuthMethod::Local | AuthMethod::Anonymous);
+        let is_administrator = principal.by != AuthMethod::Anonymous
+            && principal.rights.scope(users, Verb::Write) == AccessScope::Everything;
         Self {
             name: is_named.then(|| Arc::clone(&principal.name)),
             reserve: if is_administrator {
@@ -203,12 +204,12 @@ impl Pool {
 pub struct ByteRate {
     quota: Quota,
     limit: u32,
-    rates: Rates,
+    rates: RateLimiter,
 }
 
 impl ByteRate {
     pub fn new(quota: Quota, limit: u32, period: Duration) -> Self {
-        let rates = Rates::per(period, limit);
+        let rates = RateLimiter::per(period, limit);
         Self {
             quota,
             limit,
@@ -218,7 +219,7 @@ impl ByteRate {
 
     /// Fails with 429 while the holder is overdrawn.
     pub fn check(&self, holder: &str) -> Result<(), ServiceError> {
-        match self.rates.wait(holder, Instant::now()) {
+        match self.rates.retry_after(holder, Instant::now()) {
             Some(wait) => Err(exceeded(self.quota, holder, self.limit.into()).retry_after(wait)),
             None => Ok(()),
         }

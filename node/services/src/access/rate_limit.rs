@@ -1,7 +1,8 @@
-//! Rate limits: how much one caller may ask, so that a program gone wild harms nobody but itself.
+//! Per-caller rate limits, so that a runaway client affects only itself.
 //!
-//! Each has a quota for a minute, and gets it back evenly (GCRA: one time for each caller is all that is kept). Answers say
-//! what is left in the fields of `draft-ietf-httpapi-ratelimit-headers`.
+//! Each caller has a quota per minute that refills evenly (GCRA, which stores one timestamp per
+//! caller). Responses report the remainder in the headers of
+//! `draft-ietf-httpapi-ratelimit-headers`.
 
 use std::{
     collections::HashMap,
@@ -15,26 +16,26 @@ use tokio::time::Instant;
 use umbel_core::token_bucket::TokenBucket;
 
 pub const WINDOW: Duration = Duration::from_mins(1);
-/// Callers that are told apart. Who comes when there are more shares one quota with others like that.
+/// Maximum number of tracked callers. Further callers share one quota.
 const CALLERS_MAX: usize = 10_000;
 
 /// Quotas of all callers of one listener.
-pub struct Rates {
+pub struct RateLimiter {
     window: Duration,
     quota: u32,
     buckets: Mutex<HashMap<Box<str>, TokenBucket<Instant>>>,
 }
 
-/// What is left of a quota.
+/// The remainder of a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Left {
+pub struct RemainingQuota {
     pub quota: u32,
     pub requests: u32,
-    /// Until the whole quota is there again.
+    /// Time until the quota is fully restored.
     pub full_in: Duration,
 }
 
-impl Rates {
+impl RateLimiter {
     pub fn new(quota: u32) -> Self {
         Self::per(WINDOW, quota)
     }
@@ -48,8 +49,12 @@ impl Rates {
         }
     }
 
-    /// Counts a request; an error tells how long to wait for the next one.
-    pub fn take(&self, caller: &str, now: Instant) -> Result<Left, (Left, Duration)> {
+    /// Counts a request. The error includes the retry delay.
+    pub fn try_acquire(
+        &self,
+        caller: &str,
+        now: Instant,
+    ) -> Result<RemainingQuota, (RemainingQuota, Duration)> {
         let each = self.window / self.quota;
         let mut all = self.buckets.lock();
         if all.len() >= CALLERS_MAX && !all.contains_key(caller) {
@@ -64,12 +69,12 @@ impl Rates {
             .entry(caller.into())
             .or_insert_with(|| TokenBucket::full(now));
         let taken = bucket.try_take(each, self.window, now);
-        let left = self.left(bucket.used(now));
+        let left = self.remaining(bucket.used(now));
         taken.map(|()| left).map_err(|wait| (left, wait))
     }
 
-    /// How long a caller has to wait whose quota is used up. Nothing is counted.
-    pub fn wait(&self, caller: &str, now: Instant) -> Option<Duration> {
+    /// Returns the retry delay if the quota is exhausted, without counting a request.
+    pub fn retry_after(&self, caller: &str, now: Instant) -> Option<Duration> {
         let mut copy = *self.buckets.lock().get(caller)?;
         copy.try_take(self.window / self.quota, self.window, now)
             .err()
@@ -90,10 +95,10 @@ impl Rates {
         }
     }
 
-    fn left(&self, full_in: Duration) -> Left {
+    fn remaining(&self, full_in: Duration) -> RemainingQuota {
         let free = self.window.saturating_sub(full_in);
         let requests = free.as_nanos() / (self.window / self.quota).as_nanos().max(1);
-        Left {
+        RemainingQuota {
             quota: self.quota,
             requests: u32::try_from(requests).unwrap_or(u32::MAX).min(self.quota),
             full_in,
@@ -101,8 +106,8 @@ impl Rates {
     }
 }
 
-/// Whoever does not say who they are is known by where they come from; whoever has IPv6 has a whole /64.
-pub fn of_address(address: IpAddr) -> String {
+/// Returns the rate limit key of an anonymous caller: its IPv4 address or its IPv6 /64 prefix.
+pub fn address_key(address: IpAddr) -> String {
     let address = match address.to_canonical() {
         IpAddr::V6(ip) => Ipv6Addr::from(u128::from(ip) >> 64 << 64).into(),
         v4 @ IpAddr::V4(_) => v4,
@@ -117,40 +122,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quota_is_used_up_at_once_and_comes_back_evenly() {
-        let (rates, now) = (Rates::new(60), Instant::now());
+    fn quota_allows_a_burst_and_refills_evenly() {
+        let (rates, now) = (RateLimiter::new(60), Instant::now());
         for left in (0..60).rev() {
-            assert_eq!(rates.take("anna", now).map(|left| left.requests), Ok(left));
+            assert_eq!(
+                rates.try_acquire("anna", now).map(|left| left.requests),
+                Ok(left)
+            );
         }
-        let (left, wait) = rates.take("anna", now).expect_err("used up");
+        let (left, wait) = rates.try_acquire("anna", now).expect_err("used up");
         assert_eq!((left.requests, wait), (0, Duration::from_secs(1)));
         assert!(
-            rates.take("ben", now).is_ok(),
-            "each has a quota of their own"
+            rates.try_acquire("ben", now).is_ok(),
+            "quotas are per caller"
         );
         let later = now + Duration::from_secs(10);
-        let taken = (0..60).take_while(|_| rates.take("anna", later).is_ok());
+        let taken = (0..60).take_while(|_| rates.try_acquire("anna", later).is_ok());
         assert_eq!(taken.count(), 10);
     }
 
     #[test]
-    fn callers_beyond_number_share_a_quota_and_no_more_memory() {
-        let (rates, now) = (Rates::new(2), Instant::now());
+    fn untracked_callers_share_one_quota() {
+        let (rates, now) = (RateLimiter::new(2), Instant::now());
         for n in 0..CALLERS_MAX {
-            assert!(rates.take(&n.to_string(), now).is_ok());
+            assert!(rates.try_acquire(&n.to_string(), now).is_ok());
         }
-        assert!(rates.take("one more", now).is_ok());
-        assert!(rates.take("and another", now).is_ok());
-        assert!(rates.take("and a third", now).is_err());
-        assert!(rates.take("7", now).is_ok(), "who was there keeps its own");
+        assert!(rates.try_acquire("one more", now).is_ok());
+        assert!(rates.try_acquire("and another", now).is_ok());
+        assert!(rates.try_acquire("and a third", now).is_err());
+        assert!(
+            rates.try_acquire("7", now).is_ok(),
+            "a tracked caller keeps its quota"
+        );
         assert!(rates.buckets.lock().len() <= CALLERS_MAX + 1);
-        assert!(rates.take("next minute", now + WINDOW * 2).is_ok());
-        assert_eq!(rates.buckets.lock().len(), 1, "who is gone is forgotten");
+        assert!(rates.try_acquire("next minute", now + WINDOW * 2).is_ok());
+        assert_eq!(rates.buckets.lock().len(), 1, "idle callers are evicted");
     }
 
     #[test]
-    fn an_address_of_version_6_counts_with_its_neighbours() {
-        let name = |text: &str| of_address(text.parse().expect("an address"));
+    fn ipv6_addresses_are_grouped_by_prefix() {
+        let name = |text: &str| address_key(text.parse().expect("an address"));
         assert_eq!(name("2001:db8::1"), name("2001:db8::ffff:2"));
         assert_ne!(name("2001:db8::1"), name("2001:db8:0:1::1"));
         assert_eq!(name("::ffff:192.0.2.1"), "from 192.0.2.1");

@@ -1,12 +1,12 @@
-//! How far a right reaches, for handlers of lists and streams.
+//! Device scopes, for the handlers of lists and streams.
 
 use futures_util::{StreamExt, stream};
 use umbel_actors::{DeviceView, Filter, ports::BoxFuture};
 use umbel_core::{
-    access::{Reach, Verb},
+    access::{AccessScope, Verb},
     catalog::Kind as Resource,
     ids::{DeviceId, Name},
-    query::Known,
+    query::QueryableDevice,
 };
 
 use crate::{
@@ -14,36 +14,35 @@ use crate::{
     error::{Kind as Trouble, ServiceError},
 };
 
-/// Records that are asked for at once; some are on other nodes.
-const AT_ONCE: usize = 32;
+/// Concurrent device lookups. Some are RPCs to other nodes.
+const LOOKUP_CONCURRENCY: usize = 32;
 
-/// How far whoever asks reaches with what this route does.
+/// The caller's device scope for the current route.
 #[derive(Clone, Debug)]
-pub struct Scope(pub Reach);
+pub struct Scope(pub AccessScope);
 
 impl Scope {
-    /// Whether it reaches nowhere.
     pub const fn is_empty(&self) -> bool {
-        matches!(self.0, Reach::Nothing)
+        matches!(self.0, AccessScope::Nothing)
     }
 
-    /// Whether it reaches to all there is.
-    pub const fn is_whole(&self) -> bool {
-        matches!(self.0, Reach::Everything)
+    pub const fn is_unrestricted(&self) -> bool {
+        matches!(self.0, AccessScope::Everything)
     }
 
-    /// Whether it reaches to some devices only.
+    /// Returns `true` if the scope is limited to some devices.
     pub const fn is_partial(&self) -> bool {
-        matches!(self.0, Reach::Devices(_))
+        matches!(self.0, AccessScope::Devices(_))
     }
 
-    /// Whether it reaches to a resource: of sites, to those where its devices may be.
+    /// Returns `true` if a resource is visible. A site is visible only if the scope's devices can
+    /// be there.
     pub fn shows(&self, kind: Resource, name: &Name) -> bool {
-        kind != Resource::Site || self.0.has_site(Verb::Read, name.as_str())
+        kind != Resource::Site || self.0.covers_site(Verb::Read, name.as_str())
     }
 
     /// Rejects a caller with a device scope, because the response counts all devices.
-    pub fn require_whole(&self, what: &str) -> Result<(), ServiceError> {
+    pub fn require_unrestricted(&self, what: &str) -> Result<(), ServiceError> {
         if self.is_partial() {
             let detail =
                 format!("{what} cover the whole fleet: use credentials without a device scope");
@@ -52,38 +51,40 @@ impl Scope {
         Ok(())
     }
 
-    /// What a list asks for, so that the owners of devices leave out the others.
+    /// Restricts a filter to the scope, so that shard owners omit other devices.
     pub fn narrow(&self, filter: Filter) -> Filter {
         match &self.0 {
-            Reach::Devices(devices) => filter.among(devices),
-            Reach::Nothing | Reach::Everything => filter,
+            AccessScope::Devices(devices) => filter.within_scope(devices),
+            AccessScope::Nothing | AccessScope::Everything => filter,
         }
     }
 
-    /// Whether it reaches to a device.
-    pub fn has(&self, device: &DeviceView) -> bool {
+    pub fn contains(&self, device: &DeviceView) -> bool {
         match &self.0 {
-            Reach::Nothing => false,
-            Reach::Devices(devices) => devices.matches(&known(device)),
-            Reach::Everything => true,
+            AccessScope::Nothing => false,
+            AccessScope::Devices(devices) => devices.matches(&query_subject(device)),
+            AccessScope::Everything => true,
         }
     }
 
-    /// Those of `all` that it reaches to, by the names of their devices. What is no device's is nobody's who is there for some
-    /// devices only.
-    pub async fn only<T>(
+    /// Keeps the items whose device, given by `name`, is in the scope. A partial scope excludes
+    /// items without a device.
+    pub async fn filter_items<T>(
         &self,
         services: &Services,
         all: Vec<T>,
         name: impl Fn(&T) -> &str,
     ) -> Vec<T> {
         match &self.0 {
-            Reach::Nothing => Vec::new(),
-            Reach::Everything => all,
-            Reach::Devices(_) => {
+            AccessScope::Nothing => Vec::new(),
+            AccessScope::Everything => all,
+            AccessScope::Devices(_) => {
                 let asked = all.iter().map(|one| self.includes(services, name(one)));
                 let asked: Vec<_> = asked.collect();
-                let included: Vec<_> = stream::iter(asked).buffered(AT_ONCE).collect().await;
+                let included: Vec<_> = stream::iter(asked)
+                    .buffered(LOOKUP_CONCURRENCY)
+                    .collect()
+                    .await;
                 let both = all.into_iter().zip(included);
                 let those = both.filter_map(|(one, included)| included.then_some(one));
                 those.collect()
@@ -91,20 +92,20 @@ impl Scope {
         }
     }
 
-    /// Whether it reaches to the device of this name now.
+    /// Looks up a device and returns `true` if it is in the scope.
     fn includes<'a>(&'a self, services: &'a Services, name: &str) -> BoxFuture<'a, bool> {
         let id = DeviceId::parse(name);
         Box::pin(async move {
             let Ok(id) = id else { return false };
             let device = services.devices.get(&id).await;
-            device.is_ok_and(|device| device.is_some_and(|device| self.has(&device)))
+            device.is_ok_and(|device| device.is_some_and(|device| self.contains(&device)))
         })
     }
 }
 
-/// What queries can ask of a device.
-pub(super) fn known(device: &DeviceView) -> Known<'_> {
-    Known {
+/// Returns the view of a device against which queries are matched.
+pub(super) fn query_subject(device: &DeviceView) -> QueryableDevice<'_> {
+    QueryableDevice {
         id: device.id.as_str(),
         record: &device.record,
         flapping: device.flapping,

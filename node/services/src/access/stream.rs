@@ -1,49 +1,49 @@
-//! Rights of somebody who has a stream open: they may change while it runs, or end.
+//! Tracks the permissions of an open stream's reader, which may change or end.
 
 use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use tokio::time::{sleep, timeout};
-use umbel_core::access::{Area, Reach, Verb};
+use umbel_core::access::{AccessScope, Area, Verb};
 
 use super::{
-    principal::{Principal, Proof},
+    principal::{AuthMethod, Principal},
     scope::Scope,
 };
 use crate::users::Gatekeeper;
 
-/// How long an answer counts if nobody says that something changed: tokens and sessions also end by their time.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Recheck even without a change notification, because tokens and sessions expire.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whoever reads a stream, as they are at this moment.
+/// The current principal of a stream.
 #[derive(Clone)]
-pub struct Reader(Arc<ArcSwap<Principal>>);
+pub struct StreamPrincipal(Arc<ArcSwap<Principal>>);
 
-impl Reader {
+impl StreamPrincipal {
     pub fn new(principal: Principal) -> Self {
         Self(Arc::new(ArcSwap::from_pointee(principal)))
     }
 
-    /// How far they see now.
-    pub fn sees(&self, area: Area) -> Scope {
-        Scope(self.0.load().rights.reach(area, Verb::Read))
+    /// Returns the current read scope for an area.
+    pub fn read_scope(&self, area: Area) -> Scope {
+        Scope(self.0.load().rights.scope(area, Verb::Read))
     }
 
-    /// Keeps up with what they may do, and resolves when they may not see this area any more.
-    pub async fn until_shut_out(self, gatekeeper: Arc<dyn Gatekeeper>, area: Area) {
-        if matches!(self.0.load().by, Proof::Local | Proof::Nothing) {
-            // The rights of a place, which nobody can take away while the node runs.
+    /// Keeps the principal up to date, and resolves when it loses read permission on `area`.
+    pub async fn wait_until_unauthorized(self, gatekeeper: Arc<dyn Gatekeeper>, area: Area) {
+        if matches!(self.0.load().by, AuthMethod::Local | AuthMethod::Anonymous) {
+            // Permissions based on the caller's location cannot change while the node runs.
             return std::future::pending().await;
         }
         let mut changes = gatekeeper.changes();
         loop {
-            if let Ok(Err(_closed)) = timeout(AGAIN, changes.changed()).await {
-                sleep(AGAIN).await;
+            if let Ok(Err(_closed)) = timeout(RECHECK_INTERVAL, changes.changed()).await {
+                sleep(RECHECK_INTERVAL).await;
             }
-            let Ok(now) = gatekeeper.again(&self.0.load()) else {
+            let Ok(now) = gatekeeper.revalidate(&self.0.load()) else {
                 return;
             };
-            if now.rights.reach(area, Verb::Read) == Reach::Nothing {
+            if now.rights.scope(area, Verb::Read) == AccessScope::Nothing {
                 return;
             }
             self.0.store(Arc::new(now));

@@ -16,9 +16,9 @@ use super::scope::Scope;
 use crate::Services;
 
 /// Resources that are checked concurrently.
-const RESOURCES_AT_ONCE: usize = 8;
+const RESOURCE_CONCURRENCY: usize = 8;
 /// Named targets that are looked up before the search can stop at a match.
-const TARGETS_AT_ONCE: usize = 32;
+const TARGET_BATCH_SIZE: usize = 32;
 
 const fn is_filtered(scope: &Scope, kind: Kind) -> bool {
     scope.is_partial() && matches!(kind, Kind::Configuration | Kind::Rollout)
@@ -44,12 +44,12 @@ pub async fn hidden(
         }
         .boxed()
     });
-    let checks = stream::iter(checks.collect::<Vec<_>>()).buffer_unordered(RESOURCES_AT_ONCE);
+    let checks = stream::iter(checks.collect::<Vec<_>>()).buffer_unordered(RESOURCE_CONCURRENCY);
     let hidden: Vec<_> = checks.try_collect().await?;
     Ok(hidden.into_iter().flatten().collect())
 }
 
-/// Whether the scope shows a resource.
+/// Returns `true` if the resource is visible in the scope.
 pub async fn is_visible(
     services: &Services,
     scope: &Scope,
@@ -60,7 +60,10 @@ pub async fn is_visible(
         return Ok(true);
     }
     let matches_any = async |filter| {
-        let counted = services.devices.tally(scope.narrow(filter), None).await?;
+        let counted = services
+            .devices
+            .count_devices(scope.narrow(filter), None)
+            .await?;
         if counted.tally.count == 0 && !counted.missing.is_empty() {
             return Err(Refused::Unavailable);
         }
@@ -69,11 +72,11 @@ pub async fn is_visible(
     if kind == Kind::Configuration {
         let Some(Configuration {
             device_type, site, ..
-        }) = Configuration::of(resource)
+        }) = Configuration::from_resource(resource)
         else {
             return Ok(false);
         };
-        let owns_site = |site: &String| scope.0.has_site(Verb::Write, site);
+        let owns_site = |site: &String| scope.0.covers_site(Verb::Write, site);
         if site
             .as_ref()
             .map_or_else(|| device_type.is_none(), owns_site)
@@ -93,13 +96,15 @@ pub async fn is_visible(
         return Ok(false);
     };
     if let Some(selector) = &rollout.selector
-        && matches_any(Filter::default().among(selector)).await?
+        && matches_any(Filter::default().within_scope(selector)).await?
     {
         return Ok(true);
     }
     let named = Vec::from_iter(rollout.definition.targets.devices);
-    for some in named.chunks(TARGETS_AT_ONCE) {
-        let own = scope.only(services, some.to_vec(), |id| id.as_str()).await;
+    for some in named.chunks(TARGET_BATCH_SIZE) {
+        let own = scope
+            .filter_items(services, some.to_vec(), |id| id.as_str())
+            .await;
         if !own.is_empty() {
             return Ok(true);
         }
@@ -118,13 +123,13 @@ pub async fn redacted(
         return resource;
     }
     let mut spec = members(&resource.spec).unwrap_or_default();
-    let targets = spec.get("targets").and_then(Json::members);
+    let targets = spec.get("targets").and_then(Json::as_object);
     let mut targets = targets.cloned().unwrap_or_default();
     let Some(named) = targets.remove("devices") else {
         return resource;
     };
     let named = named.one_or_more().to_vec();
-    let own = scope.only(services, named, |id| id.text().unwrap_or_default());
+    let own = scope.filter_items(services, named, |id| id.as_str().unwrap_or_default());
     targets.insert("devices", Json::Array(own.await.into_iter().collect()));
     spec.insert("targets", Json::Object(targets));
     Arc::new(Resource {

@@ -1,5 +1,5 @@
-//! The loop of the evaluating node. Each evaluation and each attempt to notify is a task of its own, so that none waits for
-//! another; what they come to is stored here, and only what was stored is sent.
+//! The alert evaluation loop. Each evaluation and each notification attempt runs in its own task.
+//! The loop commits their results, and sends only committed notifications.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,9 +17,10 @@ use umbel_actors::{AlertStore, Refused};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     alerts::{
-        Alerts, Channel, Delivery, DeliveryStatus, Evaluation, Failure, Notification, Rule, Silence,
+        Alerts, Channel, Delivery, DeliveryError, DeliveryStatus, Evaluation, Notification, Rule,
+        Silence,
     },
-    catalog::{Catalog, Change, Conditions, Kind, Tags, Verb},
+    catalog::{Catalog, Change, Conditions, Kind, RevisionMatch, Verb},
     ids::Name,
     time::Timestamp,
 };
@@ -27,26 +28,27 @@ use umbel_core::{
 use super::{
     metrics::{self, Series},
     sender::Sender,
-    sources::{Memory, Question, Sources},
+    sources::{EvaluationRequest, RuleState, Sources},
 };
-use crate::rollouts::BY;
+use crate::rollouts::DRIVER_ACTOR;
 
-/// Between two turns, unless something happens: silences end, and reminders become due.
-const PAUSE: Duration = Duration::from_secs(1);
-/// The same while a notification waits.
-const PAUSE_WITH_WORK: Duration = Duration::from_millis(200);
-/// A rule that could not see everything is evaluated again within this.
-const AGAIN_WITHIN: Duration = Duration::from_secs(30);
-/// How long a commit that failed counts. The turns between two evaluations write nothing, and prove nothing.
+/// Loop interval without events. Handles expiring silences and due reminders.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Loop interval while a notification is pending.
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum delay before a rule with incomplete data is evaluated again.
+const INCOMPLETE_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Time for which a failed commit marks the evaluator as stalled. Iterations without writes do not
+/// prove recovery.
 const STALLED_FOR: Duration = Duration::from_secs(30);
-/// A silence is kept so long after its end.
-const SILENCES_KEPT: Duration = Duration::from_hours(7 * 24);
+/// Retention of an expired silence.
+const SILENCE_RETENTION: Duration = Duration::from_hours(7 * 24);
 
-type Outcome = Result<(), Failure>;
+type Outcome = Result<(), DeliveryError>;
 
-/// What the catalog says, as of one revision.
+/// Rules, channels and silences at one catalog revision.
 #[derive(Default)]
-struct Defined {
+struct AlertDefinitions {
     revision: Option<u64>,
     rules: BTreeMap<Name, Rule>,
     channels: BTreeMap<Name, Channel>,
@@ -55,7 +57,7 @@ struct Defined {
     source: Catalog,
 }
 
-impl Defined {
+impl AlertDefinitions {
     /// Reads only the rules and silences that changed. Returns the names of these rules.
     fn follow(&mut self, catalog: Catalog) -> BTreeSet<Name> {
         let changed = |kind| catalog.changed_since(&self.source, kind);
@@ -66,7 +68,7 @@ impl Defined {
         for name in &rules {
             let rule = catalog
                 .get(Kind::AlertRule, name)
-                .and_then(|one| Rule::of(name, one));
+                .and_then(|one| Rule::from_resource(name, one));
             self.rules.remove(name);
             self.rules.extend(
                 rule.filter(|rule| !rule.is_disabled)
@@ -84,7 +86,7 @@ impl Defined {
                 .cloned();
             let new = silences
                 .iter()
-                .filter_map(|name| Silence::of(name, catalog.get(Kind::Silence, name)?));
+                .filter_map(|name| Silence::from_resource(name, catalog.get(Kind::Silence, name)?));
             let mut all: Vec<_> = kept.chain(new).collect();
             all.sort_by(|one, other| one.name.cmp(&other.name));
             self.silences = all.into();
@@ -95,20 +97,20 @@ impl Defined {
 }
 
 /// A rule between two evaluations.
-struct Waiting {
+struct ScheduledRule {
     due: Instant,
-    memory: Memory,
+    memory: RuleState,
 }
 
 struct Evaluator {
     sources: Arc<Sources>,
     sender: Arc<Sender>,
     is_on_duty: bool,
-    /// When a commit failed last.
+    /// Time of the last failed commit.
     stalled_at: Option<Instant>,
-    defined: Defined,
-    waiting: BTreeMap<Name, Waiting>,
-    evaluations: JoinSet<(Evaluation, Waiting)>,
+    defined: AlertDefinitions,
+    waiting: BTreeMap<Name, ScheduledRule>,
+    evaluations: JoinSet<(Evaluation, ScheduledRule)>,
     /// The rule that each task evaluates, as it was when the task began.
     evaluating: BTreeMap<Id, Rule>,
     evaluated: Vec<(Rule, Evaluation)>,
@@ -118,7 +120,7 @@ struct Evaluator {
     /// Kept until they are stored: forgetting one would send its message again.
     attempted: BTreeMap<u64, Outcome>,
     series: Arc<Mutex<Series>>,
-    /// Deletes old silences, and when it is next looked for them.
+    /// The task that deletes old silences, and its next run time.
     sweep: Option<(AbortOnDropHandle<()>, Instant)>,
 }
 
@@ -129,7 +131,7 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
         sender,
         is_on_duty: false,
         stalled_at: None,
-        defined: Defined::default(),
+        defined: AlertDefinitions::default(),
         waiting: BTreeMap::new(),
         evaluations: JoinSet::new(),
         evaluating: BTreeMap::new(),
@@ -141,7 +143,7 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
         sweep: None,
     };
     loop {
-        let pause = evaluator.turn().await;
+        let pause = evaluator.run_once().await;
         tokio::select! {
             () = sleep(pause) => {},
             Ok(()) = heard.changed(), if evaluator.is_on_duty => {},
@@ -152,10 +154,10 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
 }
 
 impl Evaluator {
-    /// Stores what has happened and begins what follows; tells how long nothing is due.
-    async fn turn(&mut self) -> Duration {
-        let Some(store) = self.duty().await else {
-            return PAUSE;
+    /// Commits the finished results and starts due work. Returns the time until the next iteration.
+    async fn run_once(&mut self) -> Duration {
+        let Some(store) = self.store_if_evaluator().await else {
+            return IDLE_INTERVAL;
         };
         self.follow_catalog();
         while let Some(done) = self.evaluations.try_join_next_with_id() {
@@ -166,7 +168,7 @@ impl Evaluator {
             Ok(step) => step,
             Err(why) => {
                 self.stall(why);
-                return PAUSE;
+                return IDLE_INTERVAL;
             },
         };
         self.attempted.clear();
@@ -181,17 +183,18 @@ impl Evaluator {
         self.evaluate(&store, step.open);
         self.sweep(now);
         let pause = if step.has_work {
-            PAUSE_WITH_WORK
+            BUSY_INTERVAL
         } else {
-            PAUSE
+            IDLE_INTERVAL
         };
         let due = self.waiting.values().map(|waiting| waiting.due);
         due.map(|due| due.saturating_duration_since(Instant::now()))
             .fold(pause, Duration::min)
     }
 
-    /// The store, if it is this node's turn to evaluate. Attempts that are under way go on in any case.
-    async fn duty(&mut self) -> Option<AlertStore> {
+    /// Returns the store if this node is the evaluator. Running notification attempts continue
+    /// either way.
+    async fn store_if_evaluator(&mut self) -> Option<AlertStore> {
         let store = self
             .sources
             .router
@@ -200,7 +203,8 @@ impl Evaluator {
             .filter(AlertStore::is_evaluator);
         match (self.is_on_duty, &store) {
             (false, Some(_)) => {
-                // By an old copy, alerts of rules that it lacks would resolve. Without a majority it is the best there is.
+                // A stale catalog would resolve the alerts of rules that it lacks. Without a
+                // quorum, use it anyway.
                 let catalog = &self.sources.catalog;
                 if catalog.catch_up().await.is_err() && *catalog.watch().borrow() == 0 {
                     return None;
@@ -212,7 +216,7 @@ impl Evaluator {
                 self.evaluated.clear();
                 self.waiting.clear();
                 self.series.lock().clear(|_| false);
-                metrics::show(None);
+                metrics::update_gauges(None);
             },
             (true, Some(_)) | (false, None) => {},
         }
@@ -220,7 +224,7 @@ impl Evaluator {
         store
     }
 
-    /// Nothing was stored, so nothing is sent.
+    /// Handles a failed commit. No notifications are sent.
     fn stall(&mut self, why: Refused) {
         if !self.is_stalled() && !matches!(why, Refused::NotOwner | Refused::Stopping) {
             tracing::warn!(%why, "cannot store alerts: no notifications are sent until this is fixed");
@@ -228,7 +232,7 @@ impl Evaluator {
         if why != Refused::NotOwner {
             self.stalled_at = Some(Instant::now());
         }
-        metrics::show(None);
+        metrics::update_gauges(None);
     }
 
     fn is_stalled(&self) -> bool {
@@ -244,18 +248,18 @@ impl Evaluator {
             .defined
             .follow(self.sources.catalog.read(Catalog::clone));
         self.defined.revision = revision;
-        // One that changed is evaluated at once.
+        // Evaluate changed rules immediately.
         self.waiting.retain(|name, _| !changed.contains(name));
         self.series
             .lock()
             .clear(|name| self.defined.rules.contains_key(name));
     }
 
-    fn take_evaluation(&mut self, done: Result<(Id, (Evaluation, Waiting)), JoinError>) {
+    fn take_evaluation(&mut self, done: Result<(Id, (Evaluation, ScheduledRule)), JoinError>) {
         let (task, (evaluation, waiting)) = done.unwrap_or_else(|panic| {
-            let waiting = Waiting {
-                due: Instant::now() + AGAIN_WITHIN,
-                memory: Memory::new(self.sources.clock.shared()),
+            let waiting = ScheduledRule {
+                due: Instant::now() + INCOMPLETE_RETRY_DELAY,
+                memory: RuleState::new(self.sources.clock.shared()),
             };
             (
                 panic.id(),
@@ -276,7 +280,9 @@ impl Evaluator {
         let (task, outcome) = done.unwrap_or_else(|panic| {
             (
                 panic.id(),
-                Err(Failure::permanent("internal error: see the node's log")),
+                Err(DeliveryError::permanent(
+                    "internal error: see the node's log",
+                )),
             )
         });
         if let Some(delivery) = self.attempting.remove(&task) {
@@ -285,7 +291,7 @@ impl Evaluator {
     }
 
     fn step(&mut self, alerts: &mut Alerts, now: Timestamp) -> Step {
-        let Defined {
+        let AlertDefinitions {
             rules,
             channels,
             silences,
@@ -294,7 +300,7 @@ impl Evaluator {
         let mut step = Step::default();
         for (id, outcome) in &self.attempted {
             step.attempted
-                .extend(alerts.attempted(*id, outcome.clone(), now).cloned());
+                .extend(alerts.record_attempt(*id, outcome.clone(), now).cloned());
         }
         for (rule, evaluation) in self.evaluated.drain(..) {
             if rules.get(&rule.name) == Some(&rule) {
@@ -305,7 +311,7 @@ impl Evaluator {
         let is_busy = |id| self.attempting.values().any(|busy| *busy == id);
         step.due = alerts.dispatch((rules, channels), is_busy, now);
         step.has_work = alerts.has_work();
-        step.news = alerts.take_news();
+        step.news = alerts.take_log_events();
         for alert in alerts.open() {
             let open = step.open.entry(alert.rule.clone()).or_default();
             open.groups.insert(alert.group.clone());
@@ -317,12 +323,12 @@ impl Evaluator {
         for (rule, open) in &mut step.open {
             open.tracked = alerts.tracked(rule);
         }
-        metrics::show((!self.is_stalled()).then_some(alerts));
+        metrics::update_gauges((!self.is_stalled()).then_some(alerts));
         step
     }
 
     /// Begins the evaluations that are due.
-    fn evaluate(&mut self, store: &AlertStore, mut open: BTreeMap<Name, Open>) {
+    fn evaluate(&mut self, store: &AlertStore, mut open: BTreeMap<Name, OpenAlerts>) {
         let began = Instant::now();
         let busy: BTreeSet<_> = self
             .evaluating
@@ -349,8 +355,9 @@ impl Evaluator {
                 .waiting
                 .remove(&rule.name)
                 .map(|waiting| waiting.memory);
-            let mut memory = remembered.unwrap_or_else(|| Memory::new(self.sources.clock.shared()));
-            let question = Question {
+            let mut memory =
+                remembered.unwrap_or_else(|| RuleState::new(self.sources.clock.shared()));
+            let question = EvaluationRequest {
                 store: store.clone(),
                 rule: rule.clone(),
                 silences: Arc::clone(&self.defined.silences),
@@ -365,10 +372,10 @@ impl Evaluator {
                 let pause = evaluation
                     .incomplete
                     .as_ref()
-                    .map_or(every, |_| every.min(AGAIN_WITHIN));
+                    .map_or(every, |_| every.min(INCOMPLETE_RETRY_DELAY));
                 (
                     evaluation,
-                    Waiting {
+                    ScheduledRule {
                         due: began + pause,
                         memory,
                     },
@@ -393,22 +400,22 @@ impl Evaluator {
     }
 }
 
-/// What follows from a turn, once it is stored.
+/// The actions to take after an iteration is committed.
 #[derive(Default)]
 struct Step {
     due: Vec<Notification>,
     has_work: bool,
-    open: BTreeMap<Name, Open>,
+    open: BTreeMap<Name, OpenAlerts>,
     news: Vec<(u64, String)>,
     attempted: Vec<Delivery>,
 }
 
 /// The open alerts of a rule.
 #[derive(Default)]
-struct Open {
+struct OpenAlerts {
     groups: BTreeSet<String>,
     tracked: BTreeSet<String>,
-    /// When the first hold is over that is not yet.
+    /// Time until the next hold period ends.
     fires_in: Option<Duration>,
 }
 
@@ -439,7 +446,8 @@ async fn delete_old_silences(catalog: Arc<CatalogStore>, now: Timestamp) {
     let old = catalog.read(|catalog| {
         let all = catalog.list(Kind::Silence, None);
         let old = all.filter(|(name, resource)| {
-            Silence::of(name, resource).is_some_and(|one| now.since(one.ends_at) > SILENCES_KEPT)
+            Silence::from_resource(name, resource)
+                .is_some_and(|one| now.since(one.ends_at) > SILENCE_RETENTION)
         });
         old.map(|(name, resource)| (name.clone(), resource.revision))
             .collect::<Vec<_>>()
@@ -450,10 +458,10 @@ async fn delete_old_silences(catalog: Arc<CatalogStore>, now: Timestamp) {
             name,
             verb: Verb::Delete,
             conditions: Conditions {
-                matches: Some(Tags::OneOf(vec![revision])),
+                matches: Some(RevisionMatch::OneOf(vec![revision])),
                 differs: None,
             },
-            by: BY.to_owned(),
+            by: DRIVER_ACTOR.to_owned(),
         };
         if let Err(error) = catalog.change(change).await {
             tracing::debug!(%error, "cannot delete an expired silence; will retry in an hour");

@@ -1,10 +1,10 @@
-//! What Prometheus sees of alerts. Only the evaluating node shows anything but zeros.
+//! Alert metrics. They are zero on all nodes except the evaluator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use metrics::{describe_gauge, gauge};
 use umbel_core::{
-    alerts::{Alerts, Groups, Severity, State},
+    alerts::{Alerts, GroupCounts, Severity, State},
     ids::Name,
 };
 
@@ -17,9 +17,9 @@ const FAILING: &str = "umbel_channels_failing";
 const DEVICES: &str = "umbel_alert_group_devices";
 const AFFECTED: &str = "umbel_alert_group_affected";
 
-/// Groups with series of their own in the life of a process: the recorder never forgets one.
+/// Maximum number of group series per process, because the recorder never removes one.
 const SERIES_MAX: usize = 2_000;
-/// The same of one rule.
+/// Maximum number of group series per rule.
 const SERIES_OF_RULE_MAX: usize = 200;
 
 pub fn describe() {
@@ -41,12 +41,12 @@ pub fn describe() {
         AFFECTED,
         "Devices in a group that match the condition of an alert rule"
     );
-    show(None);
+    update_gauges(None);
     umbel_notify::metrics::describe();
 }
 
-/// Shows the alerts; none on a node that does not evaluate.
-pub(super) fn show(alerts: Option<&Alerts>) {
+/// Updates the gauges. `None` means that this node is not the evaluator.
+pub(super) fn update_gauges(alerts: Option<&Alerts>) {
     gauge!(EVALUATOR).set(u8::from(alerts.is_some()));
     gauge!(INCOMPLETE).set(number(alerts.map_or(0, |alerts| alerts.problems().count())));
     gauge!(FAILING).set(number(alerts.map_or(0, Alerts::failing_channels)));
@@ -68,8 +68,8 @@ pub(super) fn show(alerts: Option<&Alerts>) {
 pub(super) struct Series(BTreeMap<Name, BTreeSet<String>>);
 
 impl Series {
-    /// Shows the counts of a rule; a group that is gone has zeros.
-    pub(super) fn show(&mut self, rule: &Name, groups: &Groups) {
+    /// Updates a rule's gauges. Groups that no longer exist are set to zero.
+    pub(super) fn show(&mut self, rule: &Name, groups: &GroupCounts) {
         let room = SERIES_MAX.saturating_sub(self.0.values().map(BTreeSet::len).sum());
         let shown = self.0.entry(rule.clone()).or_default();
         let room = room.min(SERIES_OF_RULE_MAX.saturating_sub(shown.len()));
@@ -86,7 +86,7 @@ impl Series {
         }
     }
 
-    /// Has zeros shown for the rules that this node does not evaluate.
+    /// Zeroes the gauges of rules that this node does not evaluate.
     pub(super) fn clear(&self, is_evaluated: impl Fn(&Name) -> bool) {
         for (rule, groups) in self.0.iter().filter(|(rule, _)| !is_evaluated(rule)) {
             for group in groups {

@@ -1,7 +1,8 @@
-//! Alerts at work: the owner of the first shard evaluates the rules of the catalog, stores what follows, and then notifies.
+//! Alerting. The owner of the first shard evaluates the catalog's rules, stores the results and
+//! then sends notifications.
 //!
-//! `evaluator.rs` is the loop, `sources.rs` finds out what a rule asks, and `sender.rs` makes one attempt through a channel. What
-//! is decided is `umbel_core::alerts`'s.
+//! `evaluator.rs` is the loop, `sources.rs` gathers the data for rules, and `sender.rs` makes one
+//! delivery attempt. The decision logic is in `umbel_core::alerts`.
 
 mod evaluator;
 mod metrics;
@@ -12,26 +13,26 @@ mod sources;
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     alerts::{Condition, Rule},
-    catalog::{Change, Decision, Rejected, decide},
+    catalog::{Change, ChangeError, Decision, decide},
     device::ShadowFields,
     time::Timestamp,
 };
 
 pub use self::{metrics::describe, sender::Sender, service::AlertService};
 
-/// Whether devices can be asked for what a rule names: only a node knows which fields of shadows are indexed.
+/// Checks that a rule uses only indexed shadow fields, which only a node knows.
 pub fn check(
     catalog: &CatalogStore,
     fields: &ShadowFields,
     change: &Change,
     now: Timestamp,
-) -> Result<(), Rejected> {
-    // Whoever decides a change that is refused says why.
+) -> Result<(), ChangeError> {
+    // The catalog reports other errors when it applies the change.
     if let Ok(Decision::Put(made)) = catalog.read(|catalog| decide(catalog, change, 0, now))
         && let Some(Condition::Devices(rule)) =
-            Rule::of(&change.name, &made).map(|rule| rule.condition)
+            Rule::from_resource(&change.name, &made).map(|rule| rule.condition)
     {
-        rule.indexed(fields).map_err(Rejected::Invalid)?;
+        rule.check_indexed(fields).map_err(ChangeError::Invalid)?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! One attempt through a channel, with its secrets opened for that moment.
+//! Makes one notification attempt. The channel's secrets are decrypted only for its duration.
 
 use std::{
     net::SocketAddr,
@@ -11,7 +11,7 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    alerts::{Channel, Delivery, Failure, Notification},
+    alerts::{Channel, Delivery, DeliveryError, Notification},
     catalog::Kind,
     ids::Name,
 };
@@ -24,7 +24,7 @@ pub struct Sender {
     router: FleetRouter,
     clock: Arc<dyn Clock>,
     notifier: Notifier,
-    /// Where links lead if a channel does not say.
+    /// Base URL of links for channels that set none.
     console_url: OnceLock<String>,
 }
 
@@ -44,7 +44,7 @@ impl Sender {
         })
     }
 
-    /// Has links lead to this node. One that listens on all addresses does not know by which people reach it.
+    /// Uses this node's address for links, unless it listens on the unspecified address.
     pub(crate) fn link_to(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) {
         let url = |scheme, at: SocketAddr| {
             (!at.ip().is_unspecified()).then(|| format!("{scheme}://{at}"))
@@ -58,30 +58,31 @@ impl Sender {
         }
     }
 
-    pub(super) async fn send(&self, notification: &Notification) -> Result<(), Failure> {
-        let channel = self.linked(&notification.delivery.channel)?;
+    pub(super) async fn send(&self, notification: &Notification) -> Result<(), DeliveryError> {
+        let channel = self.resolve_channel(&notification.delivery.channel)?;
         self.notifier
             .send(&channel, notification, self.clock.shared())
             .await
     }
 
-    /// A channel with its secrets plain, and with where its links lead.
-    pub fn linked(&self, name: &Name) -> Result<Channel, Failure> {
-        let mut channel = self.opened(name)?;
+    /// Returns a channel with decrypted secrets and its console URL.
+    pub fn resolve_channel(&self, name: &Name) -> Result<Channel, DeliveryError> {
+        let mut channel = self.decrypted_channel(name)?;
         channel.console_url = channel
             .console_url
             .or_else(|| self.console_url.get().cloned());
         Ok(channel)
     }
 
-    fn opened(&self, name: &Name) -> Result<Channel, Failure> {
+    fn decrypted_channel(&self, name: &Name) -> Result<Channel, DeliveryError> {
         let stored = self
             .catalog
             .read(|catalog| catalog.get(Kind::Channel, name).cloned());
-        let stored = stored.ok_or_else(|| Failure::permanent("the channel was deleted"))?;
-        let opened = secrets::opened(self.catalog.as_ref(), Kind::Channel, name, &stored);
-        let opened = opened.map_err(|unopened| Failure::transient(unopened.to_string()))?;
-        Channel::of(name, &opened).map_err(|fault| Failure::permanent(fault.detail))
+        let stored = stored.ok_or_else(|| DeliveryError::permanent("the channel was deleted"))?;
+        let opened = secrets::decrypt_secrets(self.catalog.as_ref(), Kind::Channel, name, &stored);
+        let opened = opened.map_err(|unopened| DeliveryError::transient(unopened.to_string()))?;
+        Channel::from_resource(name, &opened)
+            .map_err(|fault| DeliveryError::permanent(fault.detail))
     }
 
     pub(super) async fn test(&self, channel: &Name) -> Option<Delivery> {
@@ -95,9 +96,9 @@ impl Sender {
         };
         test.delivery.revision = stored.revision;
         let outcome = self.send(&test).await;
-        let once = outcome.map_err(|failure| Failure::permanent(failure.detail));
-        test.delivery.attempted(once, self.clock.shared());
-        // Whoever tests a channel while the cluster is in trouble still wants to know.
+        let once = outcome.map_err(|failure| DeliveryError::permanent(failure.detail));
+        test.delivery.record_attempt(once, self.clock.shared());
+        // Return the result even if the cluster cannot record it.
         let recorded = async { self.router.alerts()?.record(test.delivery.clone()).await };
         Some(recorded.await.unwrap_or(test.delivery))
     }

@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 use umbel_actors::{FleetRouter, Refused, ports::BoxFuture, tasks::TaskHandle};
 use umbel_core::{
     alerts::{
-        Bound, Concern, Condition, Delivery, DeviceRule, Evaluation, Populations, Probe, Rule,
+        Bound, Condition, Delivery, DeviceCondition, DeviceRule, Evaluation, GroupSizes, Probe,
+        Rule,
     },
     ids::Name,
     time::Timestamp,
@@ -14,7 +15,7 @@ use umbel_core::{
 use super::{
     evaluator,
     sender::Sender,
-    sources::{Memory, Question, Sources},
+    sources::{EvaluationRequest, RuleState, Sources},
 };
 use crate::{catalog::CatalogService, sinks::SinkService};
 
@@ -66,7 +67,7 @@ impl AlertService {
     /// Unlike the evaluator, this reports clear groups too, and exports no metrics.
     async fn preview_devices(
         &self,
-        question: &Question,
+        question: &EvaluationRequest,
         rule: &DeviceRule,
     ) -> Result<Preview, Refused> {
         let probe = match self.sources.probe(question, rule) {
@@ -81,7 +82,7 @@ impl AlertService {
         let (groups, missing) = question.store.survey(&probe, &question.tracked).await?;
         let all = groups.counts.keys().cloned().collect();
         Ok(Preview {
-            evaluation: rule.judge(groups, missing, &mut Populations::default(), &all),
+            evaluation: rule.evaluate(groups, missing, &mut GroupSizes::default(), &all),
             metric_devices: metric_devices(question, probe).await,
         })
     }
@@ -95,7 +96,7 @@ impl AlertService {
     pub fn preview(&self, rule: Rule) -> BoxFuture<'_, Result<Preview, Refused>> {
         Box::pin(async move {
             let sources = &self.sources;
-            let question = Question {
+            let question = EvaluationRequest {
                 store: sources.router.alerts()?,
                 rule,
                 silences: sources.catalog.read(|catalog| catalog.silences().into()),
@@ -107,7 +108,7 @@ impl AlertService {
                 return self.preview_devices(&question, rule).await;
             }
             // As if the rule had always existed: a new rule would first wait for a silent stream.
-            let mut memory = Memory::new(Timestamp::default());
+            let mut memory = RuleState::new(Timestamp::default());
             Ok(Preview {
                 evaluation: sources.evaluate(&question, &mut memory).await,
                 metric_devices: None,
@@ -116,8 +117,8 @@ impl AlertService {
     }
 }
 
-async fn metric_devices(question: &Question, probe: Probe) -> Option<u64> {
-    let concern = Concern::Metric {
+async fn metric_devices(question: &EvaluationRequest, probe: Probe) -> Option<u64> {
+    let concern = DeviceCondition::Metric {
         name: probe.concern.metric()?.to_owned(),
         bound: ANY_VALUE,
         max_age: ANY_AGE,

@@ -1,4 +1,4 @@
-//! Finds out what a rule asks: of the owners of devices, the catalog, or all nodes.
+//! Gathers the data for alert rules from shard owners, the catalog and all nodes.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use umbel_actors::{AlertStore, FleetRouter, Refused, SiteStore, ports::Clock};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     alerts::{
-        Condition, DeviceRule, EXAMPLES_MAX, Evaluation, Finding, Level, Populations, Probe, Rule,
+        Condition, DeviceRule, EXAMPLES_MAX, Evaluation, Finding, GroupSizes, Level, Probe, Rule,
         Silence,
     },
     catalog::Kind,
@@ -21,14 +21,13 @@ use umbel_core::{
 use super::metrics::Series;
 use crate::{
     cluster::{ClusterService, Node, NodeState},
-    rollouts::BY,
+    rollouts::DRIVER_ACTOR,
     sinks::SinkService,
 };
 
-/// Certificates that are asked for at once.
-const CERTIFICATES_AT_ONCE: usize = 1_000;
+const CERTIFICATE_PAGE_SIZE: usize = 1_000;
 
-/// Whom rules ask.
+/// The data sources of alert rules.
 #[derive(Clone)]
 pub(crate) struct Sources {
     pub catalog: Arc<CatalogStore>,
@@ -39,27 +38,28 @@ pub(crate) struct Sources {
     pub clock: Arc<dyn Clock>,
 }
 
-/// What is remembered of a rule between two evaluations. Without it the next one is more careful, and no less right.
-pub(super) struct Memory {
+/// State kept between evaluations of a rule. Losing it makes the next one more conservative but not
+/// wrong.
+pub(super) struct RuleState {
     since: Timestamp,
-    populations: Populations,
+    populations: GroupSizes,
     rollouts: Rollouts,
     last_message_at: Option<Timestamp>,
 }
 
-impl Memory {
+impl RuleState {
     pub(super) fn new(now: Timestamp) -> Self {
         Self {
             since: now,
-            populations: Populations::default(),
+            populations: GroupSizes::default(),
             rollouts: Rollouts::default(),
             last_message_at: None,
         }
     }
 }
 
-/// One evaluation that is to be made.
-pub(super) struct Question {
+/// The input of one evaluation.
+pub(super) struct EvaluationRequest {
     pub(super) store: AlertStore,
     pub(super) rule: Rule,
     pub(super) silences: Arc<[Silence]>,
@@ -71,7 +71,11 @@ pub(super) struct Question {
 }
 
 impl Sources {
-    pub(super) async fn evaluate(&self, question: &Question, memory: &mut Memory) -> Evaluation {
+    pub(super) async fn evaluate(
+        &self,
+        question: &EvaluationRequest,
+        memory: &mut RuleState,
+    ) -> Evaluation {
         let now = self.clock.shared();
         let evaluated = match &question.rule.condition {
             Condition::Devices(rule) => self.devices(question, rule, memory).await,
@@ -87,9 +91,13 @@ impl Sources {
         evaluated.unwrap_or_else(Evaluation::failed)
     }
 
-    pub(super) fn probe(&self, question: &Question, rule: &DeviceRule) -> Result<Probe, String> {
+    pub(super) fn probe(
+        &self,
+        question: &EvaluationRequest,
+        rule: &DeviceRule,
+    ) -> Result<Probe, String> {
         let (name, now) = (&question.rule.name, self.clock.shared());
-        rule.indexed(&self.shadow_fields)
+        rule.check_indexed(&self.shadow_fields)
             .map_err(|fault| fault.detail)?;
         let probe = self
             .catalog
@@ -99,9 +107,9 @@ impl Sources {
 
     async fn devices(
         &self,
-        question: &Question,
+        question: &EvaluationRequest,
         rule: &DeviceRule,
-        memory: &mut Memory,
+        memory: &mut RuleState,
     ) -> Result<Evaluation, String> {
         let (name, now) = (&question.rule.name, self.clock.shared());
         let probe = self.probe(question, rule)?;
@@ -113,7 +121,8 @@ impl Sources {
         if missing == 0 {
             question.series.lock().show(name, &groups);
         }
-        let mut evaluation = rule.judge(groups, missing, &mut memory.populations, &question.open);
+        let mut evaluation =
+            rule.evaluate(groups, missing, &mut memory.populations, &question.open);
         evaluation.mention_maintenance(name, &question.silences, now);
         Ok(evaluation)
     }
@@ -122,17 +131,17 @@ impl Sources {
         &self,
         name: &Name,
         silent_for: Duration,
-        memory: &mut Memory,
+        memory: &mut RuleState,
     ) -> Result<Evaluation, String> {
         let statuses = self.router.stream_statuses().await;
         let status = statuses.streams.get(name.as_str());
         let status = status.ok_or_else(|| format!("the stream `{name}` does not exist"))?;
         memory.last_message_at = memory.last_message_at.max(status.last_message_at);
         let now = self.clock.shared();
-        // A node that is gone may have had a later one before this node began to watch.
+        // An unreachable node may have seen a later message before this node started evaluating.
         let last = memory.last_message_at;
         let last = last.filter(|last| statuses.missing.is_empty() || now.since(*last) < silent_for);
-        let finding = Finding::of_stream(
+        let finding = Finding::for_stream(
             (name.as_str(), silent_for),
             last,
             now.since(memory.since),
@@ -141,15 +150,15 @@ impl Sources {
         Ok(Evaluation::from_iter([finding]))
     }
 
-    fn rollouts(&self, open: &BTreeSet<String>, memory: &mut Memory) -> Evaluation {
+    fn rollouts(&self, open: &BTreeSet<String>, memory: &mut RuleState) -> Evaluation {
         let (revision, now) = (*self.catalog.watch().borrow(), self.clock.shared());
         if memory.rollouts.revision() != revision {
             memory.rollouts = self
                 .catalog
-                .read(|catalog| memory.rollouts.next(catalog, revision));
+                .read(|catalog| memory.rollouts.updated(catalog, revision));
         }
         let all = memory.rollouts.iter();
-        let found = all.map(|rollout| Finding::of_rollout(rollout, BY, now));
+        let found = all.map(|rollout| Finding::for_rollout(rollout, DRIVER_ACTOR, now));
         found
             .filter(|one| one.level != Level::Clear || open.contains(&one.group))
             .collect()
@@ -166,7 +175,7 @@ impl Sources {
         loop {
             let page = self
                 .router
-                .certificates(filter.clone(), after, CERTIFICATES_AT_ONCE)
+                .certificates(filter.clone(), after, CERTIFICATE_PAGE_SIZE)
                 .await?;
             for certificate in page
                 .certificates
@@ -180,7 +189,7 @@ impl Sources {
             }
             after = page.next;
             if after.is_none() {
-                let finding = Finding::of_certificates(count, Vec::from_iter(devices), within);
+                let finding = Finding::for_certificates(count, Vec::from_iter(devices), within);
                 return Ok(Evaluation::from_iter([finding]));
             }
         }
@@ -198,16 +207,16 @@ impl Sources {
         let backlogs = store.backlogs(None, SiteStore::COUNTED_MAX).await?;
         let found = links.iter().map(|(site, link)| {
             let backlog = backlogs.get(site).copied().unwrap_or_default();
-            Finding::of_site(site, (link, backlog), max_lag, now)
+            Finding::for_site(site, (link, backlog), max_lag, now)
         });
         Ok(found.collect())
     }
 
     async fn nodes(&self) -> Evaluation {
         let nodes = self.cluster.nodes().await;
-        let troubles: Vec<_> = nodes.iter().filter_map(trouble).collect();
-        let orphans = self.router.out_of_reach().len();
-        Evaluation::from_iter([Finding::of_nodes(&troubles, nodes.len(), orphans)])
+        let troubles: Vec<_> = nodes.iter().filter_map(describe_unhealthy).collect();
+        let orphans = self.router.unreachable_shards().len();
+        Evaluation::from_iter([Finding::for_nodes(&troubles, nodes.len(), orphans)])
     }
 
     async fn sinks(&self, max_lag: Duration) -> Evaluation {
@@ -220,8 +229,8 @@ impl Sources {
         let (statuses, now) = (self.sinks.statuses().await, self.clock.shared());
         let found = statuses.found.iter();
         let found =
-            found.map(|(name, status)| Finding::of_sink(name.as_str(), status, max_lag, now));
-        // A node that was drained may stay away for weeks, and its spool with it.
+            found.map(|(name, status)| Finding::for_sink(name.as_str(), status, max_lag, now));
+        // Ignore drained nodes, which may stay away for weeks with their spools.
         let nodes = if statuses.missing.is_empty() {
             Vec::new()
         } else {
@@ -238,8 +247,8 @@ impl Sources {
     }
 }
 
-/// A node that an operator has drained may be stopped.
-fn trouble(node: &Node) -> Option<String> {
+/// Describes an unhealthy node. Drained nodes are allowed to be down.
+fn describe_unhealthy(node: &Node) -> Option<String> {
     let state = match node.state {
         NodeState::Down => "down",
         NodeState::Unreachable => "unreachable",

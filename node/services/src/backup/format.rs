@@ -1,55 +1,53 @@
-//! The file: magic, format byte, frames. A frame is its kind (u8), the length (u32, little endian) and CRC32 (u32) of what
-//! follows, and that. A file that does not end with the closing frame is not a backup.
+//! The backup file format: magic, a format byte, then frames. A frame consists of its kind (u8),
+//! the length (u32, little endian) and CRC32 (u32) of its body, and the body. A file without the
+//! end frame is invalid.
 
 use std::io::{self, Read};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
-use super::passphrase::Wrapped;
+use super::passphrase::WrappedKey;
 
 const MAGIC: &[u8; 4] = b"UMBB";
-/// 2 since the catalog may follow the shards, as the last one.
+/// Format 2 allows the catalog to follow as the last shard.
 const FORMAT: u8 = 2;
-/// With what opens the catalog's secrets behind the manifest.
+/// Format 3 adds the wrapped sealing key after the manifest.
 const FORMAT_WITH_KEY: u8 = 3;
-/// Larger than any frame that is written; what claims more is damaged.
+/// Larger than any frame that is written. A greater length indicates corruption.
 const FRAME_BYTES_MAX: usize = 4 << 20;
 /// Kind, length, checksum.
-const HEAD_BYTES: usize = 9;
-/// The kind of [`given_up`].
-const GIVEN_UP: u8 = 7;
+const FRAME_HEADER_BYTES: usize = 9;
+/// The frame kind written by [`encode_abort_frame`].
+const ABORT_FRAME_KIND: u8 = 7;
 
-/// What the backup is of.
+/// Backup metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The cluster's id; none for a node that was alone.
+    /// The cluster ID, or `None` for a standalone node.
     pub cluster: Option<String>,
-    /// Its number of shards.
     pub shards: u16,
-    /// When the backup was begun: milliseconds since 1970.
+    /// The start of the backup, in Unix milliseconds.
     pub created_at: u64,
-    /// The release that wrote it.
+    /// The release that wrote the backup.
     pub release: String,
 }
 
-/// The head of a shard.
+/// Starts a shard's snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardHead {
-    /// Which shard.
+pub struct ShardHeader {
     pub shard: u16,
-    /// Last entry of its log that is in the snapshot.
+    /// The last log index included in the snapshot.
     pub index: u64,
-    /// The node that owned it.
+    /// The shard owner.
     pub node: u64,
 }
 
-/// The end of a shard.
+/// Ends a shard's snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardEnd {
-    /// Which shard.
     pub shard: u16,
-    /// Bytes of all its parts.
+    /// Total size of all parts.
     pub bytes: u64,
     /// Checksum of all its parts.
     pub crc32: u32,
@@ -58,25 +56,23 @@ pub struct ShardEnd {
 /// The end of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
-    /// Shards in it.
+    /// The number of shards in the file.
     pub shards: u16,
 }
 
-/// A frame of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     Manifest(Manifest),
-    /// What opens the secrets of the catalog, under a passphrase.
-    Key(Wrapped),
-    Shard(ShardHead),
+    /// The sealing key, encrypted with a passphrase.
+    Key(WrappedKey),
+    Shard(ShardHeader),
     Part(Vec<u8>),
     ShardEnd(ShardEnd),
-    /// The parts of this shard since its head do not count: its owner changed, and it begins anew.
+    /// Discards the parts since the shard's header. The owner changed, and the shard starts over.
     Abandoned,
     End(End),
 }
 
-/// Why a file cannot be read as a backup.
 #[derive(Debug, Error)]
 pub enum FormatError {
     #[error("not a backup of Umbel")]
@@ -86,23 +82,22 @@ pub enum FormatError {
     #[error("damaged at byte {at}: {detail}")]
     Damaged { at: u64, detail: String },
     #[error("it is truncated at byte {0}: the backup was not finished")]
-    CutOff(u64),
-    /// The last thing that the cluster said of a backup which did not come to its end.
+    Truncated(u64),
+    /// The cluster aborted the backup for this reason.
     #[error("no backup was made: {0}")]
-    GivenUp(String),
+    Aborted(String),
     #[error("read: {0}")]
     Io(#[from] io::Error),
 }
 
-/// What every file begins with.
-pub fn opening(has_key: bool) -> Vec<u8> {
+/// Returns the magic and the format byte.
+pub fn encode_file_header(has_key: bool) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.push(if has_key { FORMAT_WITH_KEY } else { FORMAT });
     bytes
 }
 
 impl Frame {
-    /// The frame's bytes.
     pub fn encode(&self) -> Vec<u8> {
         let (kind, body) = match self {
             Self::Manifest(manifest) => (1, json(manifest)),
@@ -113,19 +108,20 @@ impl Frame {
             Self::End(end) => (6, json(end)),
             Self::Key(key) => (8, json(key)),
         };
-        framed(kind, &body)
+        encode_frame(kind, &body)
     }
 }
 
-/// The frame after which nothing comes any more: why there will be no [`Frame::End`]. Earlier releases say that it is damaged.
-pub fn given_up(why: &str) -> Vec<u8> {
-    framed(GIVEN_UP, why.as_bytes())
+/// Encodes the final frame of an aborted backup, which carries the reason and replaces
+/// [`Frame::End`]. Earlier releases report it as corruption.
+pub fn encode_abort_frame(why: &str) -> Vec<u8> {
+    encode_frame(ABORT_FRAME_KIND, why.as_bytes())
 }
 
-fn framed(kind: u8, body: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + body.len());
+fn encode_frame(kind: u8, body: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(FRAME_HEADER_BYTES + body.len());
     bytes.push(kind);
-    // A part is far smaller than this.
+    // Bodies are far smaller than `u32::MAX`.
     bytes.extend(u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes());
     bytes.extend(crc32fast::hash(body).to_le_bytes());
     bytes.extend(body);
@@ -133,7 +129,7 @@ fn framed(kind: u8, body: &[u8]) -> Vec<u8> {
 }
 
 fn json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("plain data is JSON")
+    serde_json::to_vec(value).expect("plain data serializes to JSON")
 }
 
 /// Reads a file frame by frame.
@@ -143,12 +139,12 @@ pub struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
-    /// Checks the beginning.
+    /// Validates the file header.
     pub fn open(mut input: R) -> Result<Self, FormatError> {
         let mut start = [0; MAGIC.len() + 1];
         input
             .read_exact(&mut start)
-            .map_err(|error| ended(error, FormatError::Magic))?;
+            .map_err(|error| map_eof(error, FormatError::Magic))?;
         match start {
             [magic @ .., 1..=FORMAT_WITH_KEY] if magic == *MAGIC => Ok(Self {
                 input,
@@ -159,11 +155,11 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// The next frame. After [`Frame::End`] there is none.
+    /// Reads the next frame. [`Frame::End`] is the last one.
     pub fn next(&mut self) -> Result<Frame, FormatError> {
         let at = self.at;
         let damaged = |detail: String| FormatError::Damaged { at, detail };
-        let mut head = [0; HEAD_BYTES];
+        let mut head = [0; FRAME_HEADER_BYTES];
         self.fill(&mut head)?;
         let [kind, a, b, c, d, crc @ ..] = head;
         let length = u32::from_le_bytes([a, b, c, d]) as usize;
@@ -182,8 +178,8 @@ impl<R: Read> Reader<R> {
             4 => Frame::ShardEnd(read(at, &body)?),
             5 => Frame::Abandoned,
             6 => Frame::End(read(at, &body)?),
-            GIVEN_UP => {
-                return Err(FormatError::GivenUp(
+            ABORT_FRAME_KIND => {
+                return Err(FormatError::Aborted(
                     String::from_utf8_lossy(&body).into_owned(),
                 ));
             },
@@ -192,7 +188,6 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    /// Whether nothing follows.
     pub fn is_at_end(&mut self) -> Result<bool, FormatError> {
         Ok(self.input.read(&mut [0])? == 0)
     }
@@ -200,14 +195,14 @@ impl<R: Read> Reader<R> {
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), FormatError> {
         self.input
             .read_exact(bytes)
-            .map_err(|error| ended(error, FormatError::CutOff(self.at)))?;
+            .map_err(|error| map_eof(error, FormatError::Truncated(self.at)))?;
         self.at += bytes.len() as u64;
         Ok(())
     }
 }
 
-/// What an error while reading means, if the file may have ended.
-fn ended(error: io::Error, at_end: FormatError) -> FormatError {
+/// Maps an unexpected EOF to `at_end` and passes other I/O errors through.
+fn map_eof(error: io::Error, at_end: FormatError) -> FormatError {
     if error.kind() == io::ErrorKind::UnexpectedEof {
         at_end
     } else {
@@ -234,7 +229,7 @@ mod tests {
                 created_at: 1_795_194_873_042,
                 release: "0.1.0".to_owned(),
             }),
-            Frame::Shard(ShardHead {
+            Frame::Shard(ShardHeader {
                 shard: 0,
                 index: 17,
                 node: 2,
@@ -251,7 +246,7 @@ mod tests {
     }
 
     fn file() -> Vec<u8> {
-        let mut bytes = opening(false);
+        let mut bytes = encode_file_header(false);
         bytes.extend(sample().iter().flat_map(Frame::encode));
         bytes
     }
@@ -270,14 +265,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn frames_round_trip() {
         assert_eq!(frames(&file()).unwrap(), sample());
     }
 
     #[test]
-    fn a_backup_that_was_given_up_says_why() {
-        let mut bytes = opening(false);
-        bytes.extend(given_up("shard 3: nobody owns it"));
+    fn an_aborted_backup_reports_the_reason() {
+        let mut bytes = encode_file_header(false);
+        bytes.extend(encode_abort_frame("shard 3: nobody owns it"));
         let why = frames(&bytes).unwrap_err().to_string();
         assert_eq!(why, "no backup was made: shard 3: nobody owns it");
     }
@@ -296,13 +291,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_a_key_is_for_releases_that_know_it() {
-        let key = Wrapped {
+    fn a_file_with_a_key_uses_format_3() {
+        let key = WrappedKey {
             salt: "a".to_owned(),
             key: "b".to_owned(),
         };
         let end = Frame::End(End { shards: 0 });
-        let mut bytes = opening(true);
+        let mut bytes = encode_file_header(true);
         bytes.extend(Frame::Key(key.clone()).encode());
         bytes.extend(end.encode());
         assert!(bytes.starts_with(b"UMBB\x03\x08"));
@@ -319,10 +314,10 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn bit_flips_and_truncation_are_detected() {
         let whole = file();
         for at in 0..whole.len() {
-            assert!(frames(&whole[..at]).is_err(), "cut at {at}");
+            assert!(frames(&whole[..at]).is_err(), "truncated at {at}");
             let mut flipped = whole.clone();
             flipped[at] ^= 0x10;
             assert!(frames(&flipped).is_err(), "flipped at {at}");

@@ -5,6 +5,6 @@ mod passphrase;
 mod write;
 
 pub use self::{
-    passphrase::{Wrapped, passphrase_in},
+    passphrase::{WrappedKey, read_passphrase},
     write::stream,
 };

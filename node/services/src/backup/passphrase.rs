@@ -1,4 +1,5 @@
-//! What opens the secrets of a backup: the cluster's sealing key, under a passphrase.
+//! Wraps the cluster's sealing key with a passphrase, so that a restore can decrypt the backup's
+//! secrets.
 
 use std::{fs, path::Path};
 
@@ -9,31 +10,31 @@ use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 use umbel_core::{cluster::Secret, text};
 
-use crate::catalog::Sealer;
+use crate::catalog::SecretCipher;
 
-/// Where the key is sealed for.
-const PLACE: &str = "backup/sealing-key";
-/// Shorter ones are guessed.
+/// Associated data of the wrapped key.
+const WRAPPED_KEY_AAD: &str = "backup/sealing-key";
+/// Shorter passphrases are too easy to guess.
 const CHARACTERS_MIN: usize = 12;
 
-/// The key as it stands in a backup.
+/// The sealing key as stored in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wrapped {
-    /// Makes the same passphrase another key in each backup.
+pub struct WrappedKey {
+    /// Ensures that one passphrase derives a different key for each backup.
     pub salt: String,
-    /// The sealing key, sealed.
+    /// The encrypted sealing key.
     pub key: String,
 }
 
-impl Wrapped {
-    /// Seals a key. Takes tens of milliseconds and 19 MiB.
+impl WrappedKey {
+    /// Encrypts `key`. Takes tens of milliseconds and 19 MiB.
     pub fn new(key: &Secret, passphrase: &str) -> Result<Self> {
         if passphrase.chars().count() < CHARACTERS_MIN {
             bail!("a passphrase must have at least {CHARACTERS_MIN} characters");
         }
         let salt: [u8; 16] = rand::rng().random();
         let text = BASE64.encode(key.expose());
-        match sealer(passphrase, &salt)?.seal(PLACE, &text) {
+        match derive_cipher(passphrase, &salt)?.encrypt(WRAPPED_KEY_AAD, &text) {
             Some(key) => Ok(Self {
                 salt: BASE64.encode(salt),
                 key,
@@ -42,29 +43,30 @@ impl Wrapped {
         }
     }
 
-    /// The key, if this is the passphrase.
-    pub fn open(&self, passphrase: &str) -> Result<Secret> {
+    /// Decrypts the key. Fails if the passphrase is wrong.
+    pub fn decrypt(&self, passphrase: &str) -> Result<Secret> {
         let salt = BASE64.decode(&self.salt)?;
-        let Some(text) = sealer(passphrase, &salt)?.open(PLACE, &self.key) else {
+        let Some(text) = derive_cipher(passphrase, &salt)?.decrypt(WRAPPED_KEY_AAD, &self.key)
+        else {
             bail!("this is not the passphrase of the backup");
         };
         Ok(Secret::new(BASE64.decode(text)?))
     }
 }
 
-/// The passphrase in a file: its first line.
-pub fn passphrase_in(path: &Path) -> Result<String> {
+/// Reads a passphrase from the first line of a file.
+pub fn read_passphrase(path: &Path) -> Result<String> {
     let shown = || path.display().to_string();
     let bytes = fs::read(path).with_context(shown)?;
     let text = text::decode(&bytes).with_context(shown)?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-fn sealer(passphrase: &str, salt: &[u8]) -> Result<Sealer> {
+fn derive_cipher(passphrase: &str, salt: &[u8]) -> Result<SecretCipher> {
     let mut key = vec![0; 32];
     let stretched = Argon2::default().hash_password_into(passphrase.as_bytes(), salt, &mut key);
     stretched.map_err(|error| anyhow::anyhow!("{error}"))?;
-    match Sealer::new(&Secret::new(key)) {
+    match SecretCipher::new(&Secret::new(key)) {
         Some(sealer) => Ok(sealer),
         None => bail!("cannot derive a key from the passphrase"),
     }
@@ -75,11 +77,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_opens_with_its_passphrase_only() {
+    fn a_wrapped_key_requires_its_passphrase() {
         let key = Secret::new(vec![7; 32]);
-        let wrapped = Wrapped::new(&key, "correct horse battery").unwrap();
-        assert_eq!(wrapped.open("correct horse battery").unwrap(), key);
-        assert!(wrapped.open("correct horse batterz").is_err());
-        assert!(Wrapped::new(&key, "short").is_err());
+        let wrapped = WrappedKey::new(&key, "correct horse battery").unwrap();
+        assert_eq!(wrapped.decrypt("correct horse battery").unwrap(), key);
+        assert!(wrapped.decrypt("correct horse batterz").is_err());
+        assert!(WrappedKey::new(&key, "short").is_err());
     }
 }

@@ -7,43 +7,45 @@ use tokio::sync::mpsc;
 use umbel_core::{ids::ShardId, time::Timestamp};
 
 use super::{
-    format::{End, Frame, Manifest, ShardEnd, ShardHead, given_up, opening},
-    passphrase::Wrapped,
+    format::{End, Frame, Manifest, ShardEnd, ShardHeader, encode_abort_frame, encode_file_header},
+    passphrase::WrappedKey,
 };
 use crate::cluster::{
-    BackupStream, ClusterService, Denied,
+    BackupStream, ClusterService, OperatorError,
     snapshot_readers::{ReadSnapshot, SnapshotCatalog, SnapshotShard},
 };
 
-/// Frames between the reading and the client: a slow client slows the reading, not the cluster.
-const FRAMES_WAITING: usize = 4;
-/// A snapshot of a large shard takes its time.
-const CUT_WITHIN: Duration = Duration::from_mins(1);
-const PART_WITHIN: Duration = Duration::from_secs(10);
-/// How often a shard is begun anew, and the wait between. Owners change in seconds.
+/// Frames buffered for the client. A slow client slows the backup, not the cluster.
+const FRAME_QUEUE_CAPACITY: usize = 4;
+/// Allows for the snapshot of a large shard.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(1);
+const PART_TIMEOUT: Duration = Duration::from_secs(10);
+/// Attempts per shard, and the delay between them. An owner change takes seconds.
 const ATTEMPTS: u32 = 10;
-const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
-/// Before the connection is broken off: what was said last is on its way by then.
-const LAST_WORD_WITHIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time for the abort frame to be sent before the connection is aborted.
+const ABORT_FLUSH_DELAY: Duration = Duration::from_millis(200);
 
-/// The backup as a stream. An error ends it, and the file is then without its closing frame.
-pub fn stream(cluster: ClusterService, key: Option<Wrapped>, now: Timestamp) -> BackupStream {
-    let (sender, receiver) = mpsc::channel(FRAMES_WAITING);
-    // Detached: it ends with the receiver.
+/// Streams a backup. An error ends the stream without the end frame.
+pub fn stream(cluster: ClusterService, key: Option<WrappedKey>, now: Timestamp) -> BackupStream {
+    let (sender, receiver) = mpsc::channel(FRAME_QUEUE_CAPACITY);
+    // Detached: the task stops when the receiver is dropped.
     drop(tokio::spawn(async move {
         let writer = Writer { cluster, sender };
         match writer.run(key, now).await {
             Ok(()) => tracing::info!("backup complete"),
-            Err(Stop::Gone) => tracing::warn!("backup aborted: the client disconnected"),
-            Err(Stop::Failed(why)) => {
+            Err(BackupWriteError::ClientDisconnected) => {
+                tracing::warn!("backup aborted: the client disconnected")
+            },
+            Err(BackupWriteError::Failed(why)) => {
                 tracing::warn!(%why, "backup failed");
                 let told = format!(
                     "{why}. See `umbel ctl shards --trouble` and `umbel ctl nodes`, and retry when they show no problems"
                 );
-                drop(writer.put(given_up(&told)).await);
-                // Nobody is to take for whole what ends without an error.
-                tokio::time::sleep(LAST_WORD_WITHIN).await;
-                drop(writer.sender.send(Err(Denied::NoQuorum(why))).await);
+                drop(writer.write_bytes(encode_abort_frame(&told)).await);
+                // End the stream with an error, so that no client mistakes it for complete.
+                tokio::time::sleep(ABORT_FLUSH_DELAY).await;
+                drop(writer.sender.send(Err(OperatorError::NoQuorum(why))).await);
             },
         }
     }));
@@ -53,20 +55,18 @@ pub fn stream(cluster: ClusterService, key: Option<Wrapped>, now: Timestamp) -> 
     ))
 }
 
-enum Stop {
-    /// Nobody reads any more.
-    Gone,
-    /// It cannot be completed.
+enum BackupWriteError {
+    ClientDisconnected,
     Failed(String),
 }
 
 struct Writer {
     cluster: ClusterService,
-    sender: mpsc::Sender<Result<Bytes, Denied>>,
+    sender: mpsc::Sender<Result<Bytes, OperatorError>>,
 }
 
 impl Writer {
-    async fn run(&self, key: Option<Wrapped>, now: Timestamp) -> Result<(), Stop> {
+    async fn run(&self, key: Option<WrappedKey>, now: Timestamp) -> Result<(), BackupWriteError> {
         let shards = self.cluster.shard_count();
         let manifest = Manifest {
             cluster: self.cluster.cluster_id(),
@@ -74,50 +74,54 @@ impl Writer {
             created_at: now.millis(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
         };
-        self.put(opening(key.is_some())).await?;
-        self.frame(Frame::Manifest(manifest)).await?;
+        self.write_bytes(encode_file_header(key.is_some())).await?;
+        self.write_frame(Frame::Manifest(manifest)).await?;
         if let Some(key) = key {
-            self.frame(Frame::Key(key)).await?;
+            self.write_frame(Frame::Key(key)).await?;
         }
         for shard in (0..shards).map(ShardId) {
-            self.shard(shard).await?;
+            self.write_shard(shard).await?;
         }
         if self.cluster.has_catalog() {
-            self.shard(ShardId::META).await?;
+            self.write_shard(ShardId::META).await?;
         }
-        self.frame(Frame::End(End { shards })).await
+        self.write_frame(Frame::End(End { shards })).await
     }
 
-    async fn shard(&self, shard: ShardId) -> Result<(), Stop> {
+    async fn write_shard(&self, shard: ShardId) -> Result<(), BackupWriteError> {
         let mut last = String::new();
         for attempt in 0..ATTEMPTS {
             if attempt > 0 {
-                tokio::time::sleep(ATTEMPT_PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             match self.attempt(shard).await {
                 Ok(()) => return Ok(()),
-                Err(Stop::Gone) => return Err(Stop::Gone),
-                Err(Stop::Failed(why)) => last = why,
+                Err(BackupWriteError::ClientDisconnected) => {
+                    return Err(BackupWriteError::ClientDisconnected);
+                },
+                Err(BackupWriteError::Failed(why)) => last = why,
             }
         }
-        Err(Stop::Failed(format!("shard {shard}: {last}")))
+        Err(BackupWriteError::Failed(format!("shard {shard}: {last}")))
     }
 
-    /// One try, from a head to an end or an abandonment.
-    async fn attempt(&self, shard: ShardId) -> Result<(), Stop> {
-        let failed = |why: &str| Stop::Failed(why.to_owned());
+    /// Makes one attempt to write a shard, from its header to its end frame or abandonment.
+    async fn attempt(&self, shard: ShardId) -> Result<(), BackupWriteError> {
+        let failed = |why: &str| BackupWriteError::Failed(why.to_owned());
         let owner = self.cluster.owner(shard);
         let node = owner.ok_or_else(|| failed("it has no owner"))?;
-        // Of the meta group a new cluster needs only what people defined, and whom they refuse.
+        // From the meta group, a new cluster needs only the catalog and the revocations.
         let cut = if shard == ShardId::META {
-            self.cluster.call(node, SnapshotCatalog, CUT_WITHIN).await
+            self.cluster
+                .call(node, SnapshotCatalog, SNAPSHOT_TIMEOUT)
+                .await
         } else {
             self.cluster
-                .call(node, SnapshotShard(shard), CUT_WITHIN)
+                .call(node, SnapshotShard(shard), SNAPSHOT_TIMEOUT)
                 .await
         };
-        let cut = cut.map_err(Stop::Failed)?;
-        self.frame(Frame::Shard(ShardHead {
+        let cut = cut.map_err(BackupWriteError::Failed)?;
+        self.write_frame(Frame::Shard(ShardHeader {
             shard: shard.0,
             index: cut.index,
             node: node.0,
@@ -129,14 +133,14 @@ impl Writer {
                 ticket: cut.ticket,
                 offset: bytes,
             };
-            let part = match self.cluster.call(node, request, PART_WITHIN).await {
+            let part = match self.cluster.call(node, request, PART_TIMEOUT).await {
                 Ok(part) => part,
                 Err(why) => return self.abandon(&why).await,
             };
             bytes += part.bytes.len() as u64;
             crc.update(&part.bytes);
             if !part.bytes.is_empty() {
-                self.frame(Frame::Part(part.bytes.to_vec())).await?;
+                self.write_frame(Frame::Part(part.bytes.to_vec())).await?;
             }
             if part.is_last {
                 break;
@@ -147,20 +151,20 @@ impl Writer {
             bytes,
             crc32: crc.finalize(),
         };
-        self.frame(Frame::ShardEnd(end)).await
+        self.write_frame(Frame::ShardEnd(end)).await
     }
 
-    async fn abandon(&self, why: &str) -> Result<(), Stop> {
-        self.frame(Frame::Abandoned).await?;
-        Err(Stop::Failed(why.to_owned()))
+    async fn abandon(&self, why: &str) -> Result<(), BackupWriteError> {
+        self.write_frame(Frame::Abandoned).await?;
+        Err(BackupWriteError::Failed(why.to_owned()))
     }
 
-    async fn frame(&self, frame: Frame) -> Result<(), Stop> {
-        self.put(frame.encode()).await
+    async fn write_frame(&self, frame: Frame) -> Result<(), BackupWriteError> {
+        self.write_bytes(frame.encode()).await
     }
 
-    async fn put(&self, bytes: Vec<u8>) -> Result<(), Stop> {
+    async fn write_bytes(&self, bytes: Vec<u8>) -> Result<(), BackupWriteError> {
         let sent = self.sender.send(Ok(bytes.into())).await;
-        sent.map_err(|_closed| Stop::Gone)
+        sent.map_err(|_closed| BackupWriteError::ClientDisconnected)
     }
 }

@@ -1,5 +1,5 @@
-//! From the bytes of an upload to its event: received into a file that is thrown away, unpacked into the one that stays, and only
-//! then named by the event. Whatever ends before that leaves nothing.
+//! Stores an upload: receives it into a temporary file, unpacks it into the permanent file, and
+//! only then references it from the event. An earlier failure leaves nothing behind.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -11,38 +11,38 @@ use umbel_actors::{EditError, EventStore};
 use umbel_core::{
     cameras::{self, Entry},
     device::Presence,
-    events::{Attachment, Data, NAME_BYTES_MAX, Outcome, Part},
+    events::{Attachment, Data, EventPart, NAME_BYTES_MAX, Outcome},
     ids::{DeviceId, EventId},
 };
 use umbel_media::{ArchiveError, Upload, unpack};
 
-use super::{CameraService, secrets::NoSecret};
+use super::{CameraService, secrets::CameraSecretError};
 use crate::{
     error::{Kind, ServiceError},
     events::EventService,
 };
 
-/// The member of an event's data that has the name of its recording, also when that is not kept any more.
+/// Event data field with the recording's file name. It outlives the recording.
 pub const RECORDING_FILE: &str = "recording_filename";
-/// The one with the type that an upload named. `activity/start` knows better, if it comes.
+/// Event data field with the upload's activity type. `activity/start` takes precedence.
 pub const UPLOADED_AS: &str = "upload_activity_type";
-/// How long it is waited for, before that type becomes the event's for good.
-const START_WITHIN: Duration = Duration::from_secs(5);
-/// Recordings that name one event and contradict each other.
+/// Wait for `activity/start` before the upload's type becomes final.
+const ACTIVITY_START_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of conflicting recordings with one event ID.
 const RECORDINGS_MAX: u32 = 32;
-/// Of AES.
+/// AES block size.
 const BLOCK_BYTES: u64 = 16;
 
-/// Whose an upload is.
-pub struct About {
+/// The camera and event of an upload.
+pub struct UploadInfo {
     camera: DeviceId,
     pub event: EventId,
     activity: Option<String>,
     file_name: String,
 }
 
-impl About {
-    /// A file that names no event in any way is one of its own, called by something `unique`.
+impl UploadInfo {
+    /// A file without any event ID gets its own event, named after `unique`.
     pub fn new(
         camera: DeviceId,
         event: Option<String>,
@@ -68,7 +68,7 @@ impl About {
         })
     }
 
-    /// What an upload says of the event that takes it.
+    /// Returns the event data that the upload contributes.
     fn data(&self, event: &EventId, entries: &[Entry]) -> Data {
         let is_recording = entries
             .iter()
@@ -87,8 +87,8 @@ impl About {
         let said = said
             .into_iter()
             .filter_map(|(name, text)| Some((name.to_owned(), text?.into())));
-        // All are short.
-        Data::of(&said.collect::<Map<_, _>>()).unwrap_or_default()
+        // The values are short, so this cannot fail.
+        Data::from_fields(&said.collect::<Map<_, _>>()).unwrap_or_default()
     }
 }
 
@@ -105,14 +105,15 @@ impl From<ArchiveError> for ServiceError {
     }
 }
 
-/// Gives an event the type that its upload named, unless `activity/start` comes soon: the first type stays.
-async fn name_later(store: EventStore, camera: DeviceId, id: EventId, kind: String) {
-    sleep(START_WITHIN).await;
+/// Sets an event's type from its upload, unless `activity/start` arrives soon. The first type is
+/// final.
+async fn set_kind_after_timeout(store: EventStore, camera: DeviceId, id: EventId, kind: String) {
+    sleep(ACTIVITY_START_TIMEOUT).await;
     let event = store.get(&camera, &id).await.ok().flatten();
     if event.is_some_and(|event| event.known.kind.is_none()) {
-        let part = Part {
+        let part = EventPart {
             kind: Some(kind),
-            ..Part::new(id)
+            ..EventPart::new(id)
         };
         if let Err(why) = store.write(&camera, vec![part]).await {
             tracing::debug!(%why, "cannot set the event's kind from its upload");
@@ -120,36 +121,39 @@ async fn name_later(store: EventStore, camera: DeviceId, id: EventId, kind: Stri
     }
 }
 
-/// A part of the event that can take a recording: its own, or else `{event}-2` and so on, with the type and time of the first. An
-/// event keeps the first file of each name, and a camera deletes what it was answered 200 for.
-async fn fitting_event(
+/// Finds an event that can take the recording: the named one, or else `{event}-2` and so on, with
+/// the type and time of the first.
+///
+/// An event keeps only the first file of each name, and a camera deletes its copy after a 200
+/// response.
+async fn find_event_for_recording(
     events: &EventService,
-    about: &About,
+    about: &UploadInfo,
     new: &BTreeMap<String, Attachment>,
-) -> Result<Part, ServiceError> {
+) -> Result<EventPart, ServiceError> {
     let mut first = None;
     let later =
         (2..=RECORDINGS_MAX).map_while(|n| EventId::parse(&format!("{}-{n}", about.event)).ok());
     for id in std::iter::once(about.event.clone()).chain(later) {
         let event = events.store.get(&about.camera, &id).await?;
-        let known = event.map_or_else(|| Part::new(id.clone()), |event| event.known);
+        let known = event.map_or_else(|| EventPart::new(id.clone()), |event| event.known);
         let (kind, at) = first
             .get_or_insert_with(|| (known.kind.clone(), known.at))
             .clone();
-        if agree(events, &known.attachments, new).await {
-            return Ok(Part {
+        if attachments_match(events, &known.attachments, new).await {
+            return Ok(EventPart {
                 kind,
                 at,
-                ..Part::new(id)
+                ..EventPart::new(id)
             });
         }
     }
     Err(ServiceError::new(Kind::Conflict).with_detail("the event already has too many recordings"))
 }
 
-/// Whether the key and the segments that both have are the same. In CBC the last block depends on all before it, so that block is
-/// compared. What cannot be read counts as another.
-async fn agree(
+/// Returns `true` if the key and segments that both have are identical. It compares the last block,
+/// which in CBC depends on all earlier ones. Unreadable data counts as different.
+async fn attachments_match(
     events: &EventService,
     kept: &BTreeMap<String, Attachment>,
     new: &BTreeMap<String, Attachment>,
@@ -179,13 +183,14 @@ async fn agree(
 }
 
 impl CameraService {
-    /// The id of a camera that is let in. Devices that are something else are not: their events are nobody's to add to from here.
+    /// Checks a camera's admission. Rejects other kinds of devices, so that this listener cannot
+    /// add events to them.
     pub async fn admit(&self, said: &str) -> Result<DeviceId, ServiceError> {
         let unknown = || {
-            let shown = umbel_core::json::shown(said);
+            let shown = umbel_core::json::truncate_for_display(said);
             ServiceError::not_found("camera", &shown)
         };
-        let id = cameras::id(said).ok_or_else(unknown)?;
+        let id = cameras::parse_camera_id(said).ok_or_else(unknown)?;
         let is_admitted = match self.services.devices.get(&id).await? {
             Some(device) => {
                 let (record, attributes) = (&device.record, &device.record.attributes);
@@ -203,7 +208,7 @@ impl CameraService {
     pub async fn begin_upload(&self) -> Result<Upload, ServiceError> {
         let nobody =
             DeviceId::parse(cameras::PROFILE).map_err(|_odd| ServiceError::new(Kind::Internal))?;
-        let events = EventService::of(&self.services)?;
+        let events = EventService::from_backend(&self.services)?;
         let file = events
             .media()
             .upload(&nobody, self.settings.upload_bytes_max)
@@ -213,15 +218,17 @@ impl CameraService {
 
     pub async fn upload_key(&self) -> Result<hmac::Key, ServiceError> {
         let key = self.secrets.upload_key().await;
-        key.map_err(|(NoSecret::Missing(why) | NoSecret::Unavailable(why))| {
-            ServiceError::new(Kind::NoQuorum).with_detail(why)
-        })
+        key.map_err(
+            |(CameraSecretError::Missing(why) | CameraSecretError::Unavailable(why))| {
+                ServiceError::new(Kind::NoQuorum).with_detail(why)
+            },
+        )
     }
 
     /// Returns when the files are durable, and their event is replicated.
-    pub async fn store(&self, about: &About, file: Upload) -> Result<(), ServiceError> {
+    pub async fn store(&self, about: &UploadInfo, file: Upload) -> Result<(), ServiceError> {
         let (events, max) = (
-            EventService::of(&self.services)?,
+            EventService::from_backend(&self.services)?,
             self.settings.upload_bytes_max,
         );
         let turn = Arc::clone(&self.unpacking).acquire_owned().await;
@@ -235,7 +242,7 @@ impl CameraService {
             .map_err(|_panic| ServiceError::new(Kind::Internal))??;
         self.register(&about.camera).await?;
         let kept = kept.finish().await?;
-        let mut part = fitting_event(&events, about, &kept.attachments).await?;
+        let mut part = find_event_for_recording(&events, about, &kept.attachments).await?;
         part.data = about.data(&part.id, &entries);
         let id = part.id.clone();
         let unconfirmed = about.activity.clone().filter(|_| part.kind.is_none());
@@ -253,7 +260,9 @@ impl CameraService {
             Some(_) => {
                 if let Some(kind) = unconfirmed {
                     let (store, camera) = (events.store, about.camera.clone());
-                    drop(tokio::spawn(name_later(store, camera, id, kind)));
+                    drop(tokio::spawn(set_kind_after_timeout(
+                        store, camera, id, kind,
+                    )));
                 }
                 Ok(())
             },

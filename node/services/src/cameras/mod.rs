@@ -12,35 +12,33 @@ use umbel_core::time::Timestamp;
 
 use self::secrets::CameraSecrets;
 pub use self::{
-    ingest::{About, RECORDING_FILE, UPLOADED_AS},
-    secrets::NoSecret,
+    ingest::{RECORDING_FILE, UPLOADED_AS, UploadInfo},
+    secrets::CameraSecretError,
     ticket::Ticket,
 };
 use crate::Services;
 
-/// Archives that are unpacked at the same time: MQTT has other work for the processors.
+/// Limits concurrent unpacking, to leave CPU for MQTT.
 const UNPACKING_MAX: usize = 2;
 
-/// How the port is set up.
+/// Settings of the camera listener.
 #[derive(Clone, Debug)]
 pub struct CameraSettings {
-    /// `host:port` as cameras reach it; without it, what each of them asks for.
+    /// The `host:port` advertised to cameras. Default: the request's `Host` header.
     pub address: Option<String>,
-    /// The host of MQTT, if it is another one.
+    /// The MQTT host, if it differs.
     pub broker: Option<String>,
-    /// Its port.
     pub broker_port: u16,
-    /// Where cameras get the time.
+    /// Time server for the cameras.
     pub time_server: String,
-    /// Whether a camera need not be in the registry.
+    /// Accepts cameras that are not registered.
     pub admits_all: bool,
-    /// Bytes of an upload, and of what it unpacks to.
+    /// Maximum size of an upload, both packed and unpacked.
     pub upload_bytes_max: u64,
-    /// Uploads at once.
+    /// Maximum number of concurrent uploads.
     pub uploads_max: usize,
     /// Concurrent requests from one address. Cameras have no credential that could identify them.
     pub requests_per_address: usize,
-    /// How long one may take.
     pub upload_timeout: Duration,
 }
 

@@ -1,5 +1,6 @@
-//! The certificate that all cameras share. It is made when the first of them asks, lies sealed in the cluster, and gets a
-//! successor when it is revoked, is due, or its authority is trusted no more.
+//! The certificate that all cameras share. It is issued on first request and stored encrypted in
+//! the cluster. It is replaced when it is revoked, is due for renewal, or its CA is no longer
+//! trusted.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -9,47 +10,47 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::Mutex, task::spawn_blocking};
 use umbel_actors::{KvStore, Refused, ports::BoxFuture};
 use umbel_core::{
-    certificates::{Certificate, Expect, KeyKind},
+    certificates::{Certificate, CertificatePrecondition, KeyKind},
     cluster::Secret,
     ids::DeviceId,
     time::Timestamp,
 };
-use umbel_pki::{NewKey, Period, certificate_id, load_certificates};
+use umbel_pki::{NewKey, ValidityPeriod, certificate_id, load_certificates};
 
 use crate::{
-    catalog::Sealer,
-    certificates::{CertificateIssuer, Vault, Wish, read},
+    catalog::SecretCipher,
+    certificates::{CertificateIssuer, IssueRequest, Vault, parse_certificate_record},
 };
 
-/// The profile lets in who shows this.
+/// The common name that the camera profile accepts.
 const COMMON_NAME: &str = "camera_client";
-/// A camera may ask once and never again.
-const LIFE: Duration = Duration::from_hours(24 * 3650);
-/// Its key among the values of the cluster, and the place that it is sealed for.
-const PLACE: &str = "cameras/certificate";
-/// What the key of the cluster signs to give that of upload addresses, and for nothing else.
-const UPLOADS: &[u8] = b"umbel/camera-uploads";
+/// Long, because a camera may fetch its certificate only once.
+const CERTIFICATE_VALIDITY: Duration = Duration::from_hours(24 * 3650);
+/// The key in the cluster's key-value store. Also the associated data for encryption.
+const STORAGE_KEY: &str = "cameras/certificate";
+/// The HMAC label for deriving the key that signs upload URLs. Must not be used for anything else.
+const UPLOAD_KEY_LABEL: &[u8] = b"umbel/camera-uploads";
 
 /// The shared camera certificate, and the key that signs upload URLs.
 pub struct CameraSecrets {
     issuer: Arc<CertificateIssuer>,
     vault: Arc<dyn Vault>,
-    /// The file of those who cameras are to trust.
+    /// The CA bundle that cameras should trust.
     ca: PathBuf,
-    /// A thousand cameras may come at once, and one key is enough.
+    /// Ensures that concurrent requests generate only one key.
     making: Mutex<()>,
 }
 
-/// As it is sealed, in PEM.
+/// The stored certificate and key before encryption, in PEM.
 #[derive(Serialize, Deserialize)]
-struct Pair {
+struct CertificateAndKey {
     certificate: String,
     key: String,
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn unavailable(why: impl ToString) -> NoSecret {
-    NoSecret::Unavailable(why.to_string())
+fn unavailable(why: impl ToString) -> CameraSecretError {
+    CameraSecretError::Unavailable(why.to_string())
 }
 
 impl CameraSecrets {
@@ -62,63 +63,70 @@ impl CameraSecrets {
         }
     }
 
-    async fn cluster_key(&self) -> Result<Secret, NoSecret> {
+    async fn cluster_key(&self) -> Result<Secret, CameraSecretError> {
         match self.vault.known_sealing_key() {
             Some(key) => Ok(key),
             None => self.vault.sealing_key().await.map_err(unavailable),
         }
     }
 
-    async fn pair(&self) -> Result<Pair, NoSecret> {
-        let cipher = Sealer::new(&self.cluster_key().await?);
+    async fn get_or_issue(&self) -> Result<CertificateAndKey, CameraSecretError> {
+        let cipher = SecretCipher::new(&self.cluster_key().await?);
         let cipher = cipher.ok_or_else(|| unavailable("the sealing key cannot be used"))?;
         let values = self.issuer.router.kv().map_err(unavailable)?;
         let good = |sealed: Option<&str>| {
-            let pair = serde_json::from_str(&cipher.open(PLACE, sealed?)?).ok();
-            pair.filter(|pair| self.is_good(pair))
+            let pair = serde_json::from_str(&cipher.decrypt(STORAGE_KEY, sealed?)?).ok();
+            pair.filter(|pair| self.is_valid(pair))
         };
-        if let Some(pair) = good(values.get(PLACE).await.map_err(unavailable)?.as_deref()) {
+        if let Some(pair) = good(
+            values
+                .get(STORAGE_KEY)
+                .await
+                .map_err(unavailable)?
+                .as_deref(),
+        ) {
             return Ok(pair);
         }
         let _alone = self.making.lock().await;
-        let stored = values.get(PLACE).await.map_err(unavailable)?;
+        let stored = values.get(STORAGE_KEY).await.map_err(unavailable)?;
         if let Some(pair) = good(stored.as_deref()) {
             return Ok(pair);
         }
-        let (pair, ends_at) = self.make().await?;
+        let (pair, ends_at) = self.issue().await?;
         let text = serde_json::to_string(&pair).map_err(unavailable)?;
-        let sealed = cipher.seal(PLACE, &text);
+        let sealed = cipher.encrypt(STORAGE_KEY, &text);
         let sealed = sealed.ok_or_else(|| unavailable("the key cannot be encrypted"))?;
-        // Another node may have been faster: then its certificate is the one.
-        let kept = values.swap(PLACE, stored, sealed, ends_at).await;
+        // If another node won the race, use its certificate.
+        let kept = values.swap(STORAGE_KEY, stored, sealed, ends_at).await;
         let kept = good(kept.map_err(unavailable)?.as_deref());
         kept.ok_or_else(|| unavailable("this node does not trust the CA that signed it"))
     }
 
-    fn is_good(&self, pair: &Pair) -> bool {
+    fn is_valid(&self, pair: &CertificateAndKey) -> bool {
         let Ok(der) = CertificateDer::from_pem_slice(pair.certificate.as_bytes()) else {
             return false;
         };
         let (access, now) = (&self.issuer.access, self.issuer.signers.now());
-        Period::of(&der).is_ok_and(|period| now < period.renewal_due())
+        ValidityPeriod::from_certificate(&der).is_ok_and(|period| now < period.renewal_due())
             && !access.has_revoked(&certificate_id(&der).to_string())
-            && access.authorities().judge(&[der], now).is_ok()
+            && access.authorities().validate(&[der], now).is_ok()
     }
 
-    /// A new one, and its end. It is on record before anybody has it, so that it can be found and revoked.
-    async fn make(&self) -> Result<(Pair, Timestamp), NoSecret> {
+    /// Issues a certificate and returns it with its expiry. It is registered first, so that it can
+    /// always be found and revoked.
+    async fn issue(&self) -> Result<(CertificateAndKey, Timestamp), CameraSecretError> {
         let name = DeviceId::parse(COMMON_NAME).map_err(unavailable)?;
-        let key = spawn_blocking(|| NewKey::make(KeyKind::Rsa2048)).await;
+        let key = spawn_blocking(|| NewKey::generate(KeyKind::Rsa2048)).await;
         let key = key.map_err(unavailable)?.map_err(unavailable)?;
-        let issued = self.issuer.signers.sign(&Wish {
+        let issued = self.issuer.signers.sign(&IssueRequest {
             device: Some(&name),
-            request: Some(&key.request().map_err(unavailable)?),
+            request: Some(&key.signing_request().map_err(unavailable)?),
             authority: None,
             site: None,
-            life: LIFE,
+            life: CERTIFICATE_VALIDITY,
         });
-        let issued = issued.map_err(|why| NoSecret::Missing(why.to_string()))?;
-        let row = read(
+        let issued = issued.map_err(|why| CameraSecretError::Missing(why.to_string()))?;
+        let row = parse_certificate_record(
             &issued.certificate.der,
             std::slice::from_ref(&issued.issuer),
         );
@@ -130,28 +138,28 @@ impl CameraSecrets {
         let row = self
             .issuer
             .router
-            .put_certificate(row, Expect::Anything)
+            .put_certificate(row, CertificatePrecondition::Anything)
             .await;
         let row = row.map_err(unavailable)?;
         tracing::info!(certificate = %row.id, authority = %issued.authority, "issued a new shared camera certificate");
-        let pair = Pair {
+        let pair = CertificateAndKey {
             certificate: issued.certificate.pem,
             key: key.pem(),
         };
         Ok((pair, row.not_after))
     }
 
-    /// What cameras connect with.
-    pub fn credentials(&self) -> BoxFuture<'_, Result<Credentials, NoSecret>> {
+    /// Returns the shared MQTT credentials.
+    pub fn credentials(&self) -> BoxFuture<'_, Result<Credentials, CameraSecretError>> {
         Box::pin(async move {
             let file = self.ca.clone();
-            // Written anew from what was read: a key may lie in the same file.
+            // Re-encode only the certificates, because the file may also hold a private key.
             let ca = spawn_blocking(move || load_certificates(&file)).await;
             let ca = ca.map_err(unavailable)?.map_err(|error| {
                 tracing::warn!(%error, "cannot read the CA file for cameras: check `cameras.ca` or `tls.ca`");
-                NoSecret::Missing("the file of `cameras.ca` or `tls.ca` cannot be read".to_owned())
+                CameraSecretError::Missing("the file of `cameras.ca` or `tls.ca` cannot be read".to_owned())
             })?;
-            let Pair { certificate, key } = self.pair().await?;
+            let CertificateAndKey { certificate, key } = self.get_or_issue().await?;
             Ok(Credentials {
                 certificate,
                 key,
@@ -160,36 +168,35 @@ impl CameraSecrets {
         })
     }
 
-    /// Where it is noted which of them were used.
+    /// Returns the store of used upload URLs.
     pub fn used(&self) -> Result<KvStore, Refused> {
         self.issuer.router.kv()
     }
 
-    /// What upload addresses are signed with.
-    pub fn upload_key(&self) -> BoxFuture<'_, Result<hmac::Key, NoSecret>> {
+    /// Returns the key that signs upload URLs.
+    pub fn upload_key(&self) -> BoxFuture<'_, Result<hmac::Key, CameraSecretError>> {
         Box::pin(async move {
             let key = hmac::Key::new(hmac::HMAC_SHA256, self.cluster_key().await?.expose());
-            let derived = hmac::sign(&key, UPLOADS);
+            let derived = hmac::sign(&key, UPLOAD_KEY_LABEL);
             Ok(hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()))
         })
     }
 }
 
-/// What a camera connects to MQTT with, in PEM. There is no `Debug`, because of the key.
+/// A camera's MQTT credentials in PEM. Not `Debug`, because of the key.
 pub struct Credentials {
     /// The certificate of all cameras.
     pub certificate: String,
-    /// Its key.
     pub key: String,
-    /// Who signed the broker's certificate.
+    /// The CA of the broker's certificate.
     pub ca: String,
 }
 
-/// Why there are no secrets for cameras.
+/// Failure to obtain a camera secret.
 #[derive(Debug)]
-pub enum NoSecret {
-    /// Until an operator does what this says.
+pub enum CameraSecretError {
+    /// An operator must act as the message describes.
     Missing(String),
-    /// For now.
+    /// A transient failure.
     Unavailable(String),
 }

@@ -1,8 +1,9 @@
-//! Tells chats of Telegram what cameras see, and when they come and go.
+//! Notifies Telegram chats of camera activity and connection changes.
 //!
-//! The owner of a camera hears all parts of its events, whichever nodes took them, so it alone speaks. What a chat was told of an
-//! event is noted in the cluster: a picture finds its message after a restart, too. Each message has a task of its own.
-//! Messages about connections are sent in order, so that a chat ends with a camera's current state.
+//! Only a camera's shard owner sends, since it sees all parts of an event regardless of which nodes
+//! received them. Sent messages are recorded in the cluster, so a picture can be added to its
+//! message even after a restart. Each message has its own task. Connection messages are sent in
+//! order, so that a chat ends with a camera's current state.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -24,9 +25,9 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    alerts::Failure,
+    alerts::DeliveryError,
     backoff::{Backoff, Jitter},
-    cameras::{self, Occasion, THUMBNAIL},
+    cameras::{self, CameraEventKind, THUMBNAIL},
     catalog::Catalog,
     device::Evidence,
     events::Event,
@@ -38,57 +39,58 @@ use umbel_notify::{Chat, Picture, Post};
 use crate::{Services, alerts::Sender, events::EventService};
 
 /// How long a message waits for its picture.
-const PICTURE_WITHIN: Duration = Duration::from_secs(4);
-/// How long a message is tried. After that it is no news.
-const TRIED_FOR: Duration = Duration::from_mins(10);
+const PICTURE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Retry budget of a message. After that the message is stale.
+const RETRY_TIMEOUT: Duration = Duration::from_mins(10);
 const BACKOFF: Backoff = Backoff {
     first: Duration::from_secs(1),
     max: Duration::from_mins(1),
     jitter: Jitter::Half,
 };
-/// How long after its first part an event is told of, or its message gets a picture.
-const REMEMBERED: Duration = Duration::from_hours(24);
-/// Messages that wait for their picture or for another try.
-const WAITING_MAX: usize = 4096;
-/// Requests at once to one chat. Each holds its picture in memory, and an alert waits behind them for the chat's rate limit.
-const SENDING_MAX: usize = 3;
+/// The period after an event's first part in which its message may be sent or get a picture.
+const MESSAGE_STATE_RETENTION: Duration = Duration::from_hours(24);
+/// Maximum number of messages waiting for a picture or a retry.
+const PENDING_MESSAGES_MAX: usize = 4096;
+/// Maximum concurrent requests per chat. Each holds its picture in memory, and alerts queue behind
+/// them for the chat's rate limit.
+const SEND_CONCURRENCY: usize = 3;
 /// How long a message about a connection waits for the earlier ones before it is dropped.
-const QUEUED_FOR: Duration = Duration::from_hours(6);
-/// Telegram takes no larger one.
+const QUEUE_TIMEOUT: Duration = Duration::from_hours(6);
+/// Telegram's size limit.
 const PICTURE_BYTES_MAX: u64 = 10 << 20;
-/// What is noted of a message that gets no picture any more. Of one that still may, its number is.
+/// The stored state of a finished message. While a message may still get a picture, its ID is
+/// stored instead.
 const DONE: &str = "done";
 const DROPPED: &str = "umbel_camera_notifications_dropped_total";
 
-enum News {
-    Activity(Occasion, Box<Event>),
+enum CameraUpdate {
+    Activity(CameraEventKind, Box<Event>),
     Connection(DeviceId, bool, Timestamp),
 }
 
-/// The ear at the owner.
-struct Observer(mpsc::Sender<News>);
+/// Forwards event and presence changes from the shard owner.
+struct Observer(mpsc::Sender<CameraUpdate>);
 
-/// A message about an event: to whom, of which camera, and which.
-type Subject = (Name, DeviceId, EventId);
+/// Identifies an activity message by channel, camera and event.
+type MessageKey = (Name, DeviceId, EventId);
 
-/// Who writes to chats.
+/// Sends camera notifications to chats.
 struct Telegram {
     router: FleetRouter,
     services: Arc<Services>,
     catalog: Arc<CatalogStore>,
     sender: Arc<Sender>,
-    /// By channel, with the revision that each was opened for.
-    chats: Mutex<BTreeMap<Name, (u64, Arc<Line>)>>,
+    /// Open chats by channel, each with the channel revision it was opened for.
+    chats: Mutex<BTreeMap<Name, (u64, Arc<OpenChat>)>>,
 }
 
-/// An open chat.
-struct Line {
+struct OpenChat {
     chat: Chat,
     console_url: Option<String>,
     turns: Semaphore,
 }
 
-/// Speaks for the cameras that this node owns, as long as the handle is there.
+/// Sends notifications for the cameras that this node owns, until the handle is dropped.
 pub fn start(services: Arc<Services>) -> TaskHandle {
     let router = services.fleet.clone();
     let (catalog, sender) = (
@@ -100,7 +102,7 @@ pub fn start(services: Arc<Services>) -> TaskHandle {
         "Camera notifications dropped because delivery failed or the queue was full"
     );
     counter!(DROPPED).increment(0);
-    let (tell, news) = mpsc::channel(WAITING_MAX);
+    let (tell, news) = mpsc::channel(PENDING_MESSAGES_MAX);
     let observer = Arc::new(Observer(tell));
     router
         .local()
@@ -117,7 +119,7 @@ pub fn start(services: Arc<Services>) -> TaskHandle {
 }
 
 impl Observer {
-    fn tell(&self, news: News) {
+    fn enqueue(&self, news: CameraUpdate) {
         if self.0.try_send(news).is_err() {
             counter!(DROPPED).increment(1);
         }
@@ -125,12 +127,16 @@ impl Observer {
 }
 
 impl EventObserver for Observer {
-    /// Every part counts: the next one brings the message that a node took with it when it died.
+    /// Reacts to every part, so that the next part recovers a message lost in a node crash.
     fn merged(&self, _before: Option<&Event>, after: &Event) {
-        if let Some(occasion) = after.known.kind.as_deref().and_then(Occasion::of_activity)
-            && !after.known.data.members().contains_key(cameras::CONTINUES)
+        if let Some(occasion) = after
+            .known
+            .kind
+            .as_deref()
+            .and_then(CameraEventKind::from_activity)
+            && !after.known.data.fields().contains_key(cameras::CONTINUES)
         {
-            self.tell(News::Activity(occasion, Box::new(after.clone())));
+            self.enqueue(CameraUpdate::Activity(occasion, Box::new(after.clone())));
         }
     }
 }
@@ -138,22 +144,22 @@ impl EventObserver for Observer {
 impl PresenceObserver for Observer {
     fn presence_changed(&self, profile: &str, device: &DeviceId, is_online: bool, at: Timestamp) {
         if profile == cameras::PROFILE {
-            self.tell(News::Connection(device.clone(), is_online, at));
+            self.enqueue(CameraUpdate::Connection(device.clone(), is_online, at));
         }
     }
 }
 
-/// The tasks of messages, and for those about events what they have still to look at.
-struct Waiting {
+/// The running message tasks, and the latest state of each event being reported.
+struct PendingMessages {
     telegram: Arc<Telegram>,
-    tasks: JoinSet<Option<(Subject, Occasion, u64)>>,
-    events: BTreeMap<Subject, watch::Sender<Event>>,
-    /// By channel: closes when its last message about a connection is done.
+    tasks: JoinSet<Option<(MessageKey, CameraEventKind, u64)>>,
+    events: BTreeMap<MessageKey, watch::Sender<Event>>,
+    /// Per channel, a receiver that closes when its last connection message is done.
     connections: BTreeMap<Name, oneshot::Receiver<()>>,
 }
 
-async fn run(telegram: Arc<Telegram>, mut news: mpsc::Receiver<News>) {
-    let mut waiting = Waiting {
+async fn run(telegram: Arc<Telegram>, mut news: mpsc::Receiver<CameraUpdate>) {
+    let mut waiting = PendingMessages {
         telegram,
         tasks: JoinSet::new(),
         events: BTreeMap::new(),
@@ -161,27 +167,29 @@ async fn run(telegram: Arc<Telegram>, mut news: mpsc::Receiver<News>) {
     };
     loop {
         tokio::select! {
-            Some(news) = news.recv() => waiting.take(&news),
+            Some(news) = news.recv() => waiting.handle_update(&news),
             Some(done) = waiting.tasks.join_next() => if let Ok(Some((subject, occasion, seen))) = done {
-                waiting.ended(subject, occasion, seen);
+                waiting.on_task_finished(subject, occasion, seen);
             },
             else => return,
         }
     }
 }
 
-impl Waiting {
-    fn take(&mut self, news: &News) {
+impl PendingMessages {
+    fn handle_update(&mut self, news: &CameraUpdate) {
         let occasion = match news {
-            News::Activity(occasion, _) => *occasion,
-            News::Connection(..) => Occasion::Connection,
+            CameraUpdate::Activity(occasion, _) => *occasion,
+            CameraUpdate::Connection(..) => CameraEventKind::Connection,
         };
         let channels = self.telegram.catalog.read(Catalog::channels).into_values();
         for channel in channels.filter(|channel| channel.cameras.contains(&occasion)) {
             match news {
-                News::Activity(_, event) => self.activity(channel.name, occasion, event),
-                News::Connection(..) if self.is_full() => {},
-                News::Connection(camera, is_online, at) => {
+                CameraUpdate::Activity(_, event) => {
+                    self.handle_activity(channel.name, occasion, event)
+                },
+                CameraUpdate::Connection(..) if self.is_full() => {},
+                CameraUpdate::Connection(camera, is_online, at) => {
                     let (telegram, camera) = (Arc::clone(&self.telegram), camera.clone());
                     let change = (*is_online, *at);
                     let (done, next) = oneshot::channel();
@@ -193,9 +201,9 @@ impl Waiting {
                         if let Some(earlier) = earlier {
                             let _closed = earlier.await;
                         }
-                        let tell = || telegram.tell_connection(&channel.name, &camera, change);
-                        if queued_at.elapsed() < QUEUED_FOR {
-                            persist(&channel.name, tell).await;
+                        let tell = || telegram.notify_connection(&channel.name, &camera, change);
+                        if queued_at.elapsed() < QUEUE_TIMEOUT {
+                            retry_with_backoff(&channel.name, tell).await;
                         } else {
                             counter!(DROPPED).increment(1);
                         }
@@ -208,65 +216,71 @@ impl Waiting {
     }
 
     fn is_full(&self) -> bool {
-        let is_full = self.tasks.len() >= WAITING_MAX;
+        let is_full = self.tasks.len() >= PENDING_MESSAGES_MAX;
         counter!(DROPPED).increment(is_full.into());
         is_full
     }
 
-    fn activity(&mut self, channel: Name, occasion: Occasion, event: &Event) {
+    fn handle_activity(&mut self, channel: Name, occasion: CameraEventKind, event: &Event) {
         let subject = (channel, event.device.clone(), event.known.id.clone());
         if let Some(latest) = self.events.get(&subject) {
             latest.send_replace(event.clone());
         } else if !self.is_full() {
-            self.follow(subject, occasion, watch::Sender::new(event.clone()));
+            self.spawn_activity_task(subject, occasion, watch::Sender::new(event.clone()));
         }
     }
 
-    fn follow(&mut self, subject: Subject, occasion: Occasion, latest: watch::Sender<Event>) {
+    fn spawn_activity_task(
+        &mut self,
+        subject: MessageKey,
+        occasion: CameraEventKind,
+        latest: watch::Sender<Event>,
+    ) {
         let (telegram, event) = (Arc::clone(&self.telegram), latest.subscribe());
         self.events.insert(subject.clone(), latest);
         self.tasks.spawn(async move {
             let seen = event.borrow().revision;
-            Box::pin(telegram.tell_activity(&subject, occasion, event)).await;
+            Box::pin(telegram.notify_activity(&subject, occasion, event)).await;
             Some((subject, occasion, seen))
         });
     }
 
-    /// What came while a task worked gets another.
-    fn ended(&mut self, subject: Subject, occasion: Occasion, seen: u64) {
+    /// Starts another task if the event changed while the finished one was running.
+    fn on_task_finished(&mut self, subject: MessageKey, occasion: CameraEventKind, seen: u64) {
         let latest = self.events.remove(&subject);
         if let Some(latest) = latest.filter(|latest| latest.borrow().revision != seen) {
-            self.follow(subject, occasion, latest);
+            self.spawn_activity_task(subject, occasion, latest);
         }
     }
 }
 
 impl Telegram {
-    async fn tell_connection(
+    async fn notify_connection(
         &self,
         channel: &Name,
         camera: &DeviceId,
         (is_online, at): (bool, Timestamp),
-    ) -> Result<(), Failure> {
-        let Some(name) = self.name(camera).await? else {
+    ) -> Result<(), DeliveryError> {
+        let Some(name) = self.camera_name(camera).await? else {
             return Ok(());
         };
-        let line = self.line(channel).await?;
+        let line = self.open_chat(channel).await?;
         let post = line.post(cameras::connection_text(is_online, &name, at), camera);
         let _turn = line.turns.acquire().await;
         line.chat.send(&post, None).await.map(drop)
     }
 
-    /// Brings the message about an event to what is known of it. `None`: there is nothing to do, or it was given up.
-    async fn tell_activity(
+    /// Sends or updates the message for an event. Returns `None` if there is nothing to do or
+    /// retries are exhausted.
+    async fn notify_activity(
         &self,
-        (channel, camera, id): &Subject,
-        occasion: Occasion,
+        (channel, camera, id): &MessageKey,
+        occasion: CameraEventKind,
         mut event: watch::Receiver<Event>,
     ) -> Option<()> {
         let (until, at) = {
             let event = event.borrow();
-            (event.received_at + REMEMBERED, event.time())
+            (event.received_at + MESSAGE_STATE_RETENTION, event.time())
         };
         let store = self
             .router
@@ -279,20 +293,20 @@ impl Telegram {
                 let swapped = store.swap(&key, before.map(str::to_owned), next.to_owned(), until);
                 swapped.await.map_err(transient)
             };
-            persist(channel, swap).await
+            retry_with_backoff(channel, swap).await
         };
-        let noted = persist(channel, || async {
+        let noted = retry_with_backoff(channel, || async {
             store.get(&key).await.map_err(transient)
         })
         .await?;
-        let name = persist(channel, || self.name(camera)).await??;
+        let name = retry_with_backoff(channel, || self.camera_name(camera)).await??;
         let text = cameras::activity_text(occasion, &name, at, id.as_str());
         let has_picture = |event: &Event| event.known.attachments.contains_key(THUMBNAIL);
         let noted = if let Some(noted) = noted {
             noted
         } else {
-            drop(timeout(PICTURE_WITHIN, event.wait_for(has_picture)).await);
-            let bare = persist(channel, || self.announce(channel, &text, &event))
+            drop(timeout(PICTURE_TIMEOUT, event.wait_for(has_picture)).await);
+            let bare = retry_with_backoff(channel, || self.announce(channel, &text, &event))
                 .await
                 .flatten();
             let noted = bare.map_or_else(|| DONE.to_owned(), |message| message.to_string());
@@ -303,29 +317,29 @@ impl Telegram {
             .parse()
             .ok()
             .filter(|_| has_picture(&event.borrow()))?;
-        persist(channel, || {
+        retry_with_backoff(channel, || {
             self.add_picture(channel, message, &text, &event)
         })
         .await;
         remember(Some(&noted), DONE).await.map(drop)
     }
 
-    /// Sends the message, and returns its number if its picture is still to come.
+    /// Sends the message, and returns its ID if the picture is still to be added.
     async fn announce(
         &self,
         channel: &Name,
         text: &str,
         event: &watch::Receiver<Event>,
-    ) -> Result<Option<i64>, Failure> {
-        let line = self.line(channel).await?;
+    ) -> Result<Option<i64>, DeliveryError> {
+        let line = self.open_chat(channel).await?;
         let _turn = line.turns.acquire().await;
         let post = line.post(text.to_owned(), &event.borrow().device);
-        // The words do not wait for a picture whose node is away.
+        // Do not delay the text for a picture whose node is unreachable.
         let Ok(picture) = self.picture(event).await else {
             return line.chat.send(&post, None).await;
         };
         match line.chat.send(&post, Some(&picture)).await {
-            // Nor are they lost with one that Telegram cannot read.
+            // Send the text alone if Telegram rejects the picture.
             Err(failure) if failure.is_permanent => line.chat.send(&post, None).await,
             sent => sent,
         }
@@ -338,50 +352,51 @@ impl Telegram {
         message: i64,
         text: &str,
         event: &watch::Receiver<Event>,
-    ) -> Result<(), Failure> {
-        let line = self.line(channel).await?;
+    ) -> Result<(), DeliveryError> {
+        let line = self.open_chat(channel).await?;
         let _turn = line.turns.acquire().await;
         let post = line.post(text.to_owned(), &event.borrow().device);
         let picture = self.picture(event).await?;
         line.chat.add_picture(message, &post, &picture).await
     }
 
-    async fn picture(&self, event: &watch::Receiver<Event>) -> Result<Picture, Failure> {
+    async fn picture(&self, event: &watch::Receiver<Event>) -> Result<Picture, DeliveryError> {
         let attachment = event.borrow().known.attachments.get(THUMBNAIL).cloned();
         let attachment = attachment.filter(|one| one.size <= PICTURE_BYTES_MAX);
         let attachment =
-            attachment.ok_or_else(|| Failure::permanent("there is no picture that fits"))?;
-        let events = EventService::of(&self.services).map_err(transient)?;
+            attachment.ok_or_else(|| DeliveryError::permanent("there is no picture that fits"))?;
+        let events = EventService::from_backend(&self.services).map_err(transient)?;
         Ok(Picture {
             bytes: events.read(&attachment).await.map_err(transient)?,
             content_type: attachment.content_type,
         })
     }
 
-    /// What people call a device, if it is a camera.
-    async fn name(&self, camera: &DeviceId) -> Result<Option<String>, Failure> {
+    /// Returns the display name of a device, if it is a camera.
+    async fn camera_name(&self, camera: &DeviceId) -> Result<Option<String>, DeliveryError> {
         let device = self.services.devices.get(camera).await.map_err(transient)?;
-        // Its site tells of it.
+        // A linked site sends the notifications for its own cameras.
         let device = device.filter(|one| one.record.evidence != Evidence::Site);
         let attributes = device.as_ref().map(|device| &device.record.attributes);
         let attributes = attributes.filter(|attributes| cameras::is_camera(attributes));
-        Ok(attributes.map(|attributes| cameras::name(camera.as_str(), attributes).to_owned()))
+        Ok(attributes
+            .map(|attributes| cameras::display_name(camera.as_str(), attributes).to_owned()))
     }
 
-    /// The chat of a channel as it is now.
-    async fn line(&self, name: &Name) -> Result<Arc<Line>, Failure> {
-        let channel = self.sender.linked(name)?;
+    /// Returns the chat for the channel's current revision.
+    async fn open_chat(&self, name: &Name) -> Result<Arc<OpenChat>, DeliveryError> {
+        let channel = self.sender.resolve_channel(name)?;
         if channel.is_disabled {
-            return Err(Failure::permanent("its channel was switched off"));
+            return Err(DeliveryError::permanent("its channel was switched off"));
         }
         let open = self.chats.lock().get(name).cloned();
         if let Some((_, line)) = open.filter(|(revision, _)| *revision == channel.revision) {
             return Ok(line);
         }
-        let line = Arc::new(Line {
+        let line = Arc::new(OpenChat {
             chat: Chat::open(&channel).await?,
             console_url: channel.console_url,
-            turns: Semaphore::new(SENDING_MAX),
+            turns: Semaphore::new(SEND_CONCURRENCY),
         });
         let known = self.catalog.read(Catalog::channels);
         let mut chats = self.chats.lock();
@@ -391,7 +406,7 @@ impl Telegram {
     }
 }
 
-impl Line {
+impl OpenChat {
     fn post(&self, text: String, camera: &DeviceId) -> Post {
         let link = |console| ("View camera", format!("{console}/cameras?camera={camera}"));
         Post {
@@ -402,12 +417,12 @@ impl Line {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn transient(why: impl ToString) -> Failure {
-    Failure::transient(why.to_string())
+fn transient(why: impl ToString) -> DeliveryError {
+    DeliveryError::transient(why.to_string())
 }
 
-/// Tries until it works, cannot work, or is no news any more.
-async fn persist<T, F: Future<Output = Result<T, Failure>>>(
+/// Retries until success, a permanent failure, or `RETRY_TIMEOUT` has passed.
+async fn retry_with_backoff<T, F: Future<Output = Result<T, DeliveryError>>>(
     channel: &Name,
     attempt: impl Fn() -> F,
 ) -> Option<T> {
@@ -421,7 +436,7 @@ async fn persist<T, F: Future<Output = Result<T, Failure>>>(
         let pause = failure
             .retry_after
             .map_or(pause, |asked| asked.max(BACKOFF.first));
-        if failure.is_permanent || began.elapsed().saturating_add(pause) > TRIED_FOR {
+        if failure.is_permanent || began.elapsed().saturating_add(pause) > RETRY_TIMEOUT {
             tracing::warn!(%channel, why = failure.detail, "camera notification failed; giving up");
             counter!(DROPPED).increment(1);
             return None;

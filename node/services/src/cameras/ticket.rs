@@ -1,19 +1,21 @@
-//! The UUID in an upload address, which is its end and its signature: any node can judge it, and making one writes nothing.
+//! Stateless upload tickets. The UUID in an upload URL encodes its expiry and a signature, so any
+//! node can verify it.
 //!
-//! Bits from the left: 32 of the second at which it ends, 32 of chance, 64 of an HMAC over those and the rest of the path. Six
-//! of them give way to the version and the variant of a random UUID, which is what cameras have seen there. The last three
-//! of chance give way to the type of activity, for which the address that cameras know has no other place.
+//! From the most significant bit: 32 bits of expiry in seconds, 32 random bits, and 64 bits of an
+//! HMAC over those and the rest of the path. Six bits are overwritten with the version and variant
+//! of a random UUID, which cameras expect. The last three random bits hold the activity type, for
+//! which the URL format has no other place.
 
 use std::{fmt, time::Duration};
 
 use ring::hmac;
 use umbel_core::time::Timestamp;
 
-/// How long an address can be used.
-const LIFE: Duration = Duration::from_mins(15);
+/// Lifetime of an upload URL.
+const TICKET_TTL: Duration = Duration::from_mins(15);
 const FIXED: u128 = 0xf << 76 | 0b11 << 62;
 const VERSION_AND_VARIANT: u128 = 0x4 << 76 | 0b10 << 62;
-/// The types that cameras are known to name. A ticket has the place of one, from 1 on.
+/// Known activity types. A ticket stores a 1-based index.
 const ACTIVITIES: [&str; 6] = [
     "MOTION",
     "MOTION_ALL",
@@ -27,7 +29,7 @@ const ACTIVITIES: [&str; 6] = [
 pub struct Ticket(u128);
 
 impl Ticket {
-    /// One for the parts of a path.
+    /// Issues a ticket for these path segments.
     pub fn issue(
         key: &hmac::Key,
         parts: [&str; 3],
@@ -39,7 +41,7 @@ impl Ticket {
             .zip(ACTIVITIES)
             .find(|(_, one)| Some(*one) == activity);
         let middle = (chance & !0b111) | known.map_or(0, |(place, _)| place);
-        let front = u128::from((now + LIFE).seconds()) << 96 | u128::from(middle) << 64;
+        let front = u128::from((now + TICKET_TTL).seconds()) << 96 | u128::from(middle) << 64;
         Self(front).signed(key, parts)
     }
 
@@ -48,12 +50,12 @@ impl Ticket {
         (ticket.to_string() == text).then_some(ticket)
     }
 
-    /// Whether it was issued for these parts of a path.
+    /// Returns `true` if the ticket was issued for these path segments.
     pub fn is_for(self, key: &hmac::Key, parts: [&str; 3]) -> bool {
         self.signed(key, parts) == self
     }
 
-    pub fn ends_at(self) -> Timestamp {
+    pub fn expires_at(self) -> Timestamp {
         Timestamp::from_millis((self.0 >> 96) as u64 * 1000)
     }
 
@@ -90,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_is_a_uuid_that_holds_for_its_path_and_its_end_only() {
+    fn ticket_is_a_uuid_bound_to_its_path_and_expiry() {
         let key = hmac::Key::new(hmac::HMAC_SHA256, b"one");
         let (parts, now) = (
             ["A", "activity", "a.zip"],
@@ -104,7 +106,7 @@ mod tests {
         );
         assert_eq!(Ticket::parse(&ticket.to_string()), Some(ticket));
         assert_eq!(Ticket::parse(&ticket.to_string().to_uppercase()), None);
-        assert_eq!(ticket.ends_at(), now + Duration::from_mins(15));
+        assert_eq!(ticket.expires_at(), now + Duration::from_mins(15));
         assert!(ticket.is_for(&key, parts));
         assert!(!ticket.is_for(&key, ["B", "activity", "a.zip"]));
         assert!(!ticket.is_for(&hmac::Key::new(hmac::HMAC_SHA256, b"other"), parts));

@@ -1,4 +1,4 @@
-//! The catalog of the cluster, as the API and those who know people ask for it.
+//! Adapts the cluster's catalog for the HTTP API and for user authentication.
 
 mod encryption;
 pub mod secrets;
@@ -10,93 +10,91 @@ use tokio::sync::watch;
 use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::meta::{CatalogError, CatalogStore, MetaError};
 use umbel_core::{
-    catalog::{Catalog, Change, Fault, Kind, Outcome, Rejected, Resource},
-    configurations::Terms,
+    catalog::{Catalog, Change, ChangeError, InvalidField, Kind, Outcome, Resource},
+    configurations::ConfigDelivery,
     device::{Attributes, ShadowFields},
-    escalation::Escalation,
+    escalation::EscalationError,
     ids::Name,
     query::{Field, Query, QueryError},
     time::Timestamp,
 };
-use umbel_storage::Refusal;
+use umbel_storage::ProposeError;
 
-pub use self::encryption::Sealer;
+pub use self::encryption::SecretCipher;
 use crate::{
     alerts,
     certificates::Signers,
     configurations, rollouts, sinks,
-    users::{PasswordChecks, Records, Secret, prepared, with_signing_key},
+    users::{CatalogAccess, PasswordChecker, Secret, prepare_change, with_signing_key},
 };
 
 #[derive(Default)]
 pub struct CatalogSettings {
     /// The resources that the configuration file of this node defines.
-    pub configured: Vec<Configured>,
-    pub terms: Terms,
+    pub configured: Vec<ConfiguredResource>,
+    pub terms: ConfigDelivery,
     pub shadow_fields: ShadowFields,
 }
 
-/// Why a resource was not changed, or is not known to be.
+/// A catalog change failed, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
     /// A rule forbids it: nothing was changed.
     #[error(transparent)]
-    Rejected(#[from] Rejected),
+    Rejected(#[from] ChangeError),
     /// The caller would grant permissions that it lacks: nothing was changed.
     #[error(transparent)]
-    Forbidden(#[from] Escalation),
-    /// Too few nodes answer to decide it: nothing was changed.
+    Forbidden(#[from] EscalationError),
+    /// The meta group has no quorum: nothing was changed.
     #[error("the cluster has no quorum, so it cannot accept changes")]
     NoQuorum,
-    /// The disk of the node that decides is full: nothing was changed.
+    /// The leader's disk is full: nothing was changed.
     #[error("the disk is full; changes are rejected until space is available")]
     StorageFull,
-    /// Nobody said in time whether it was done.
+    /// The request timed out, and may have been applied.
     #[error("the request timed out: the change may or may not have been applied")]
     Unknown,
-    /// This node has too much to do: nothing was changed.
+    /// This node is overloaded: nothing was changed.
     #[error("{0}")]
     Busy(&'static str),
-    /// A fault of ours, already logged.
+    /// An internal error, already logged.
     #[error("{0}")]
     Internal(String),
 }
 
-/// A change as it may be written down.
+/// A change that is ready to be committed.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreparedChange {
     /// The change, with its secrets hashed.
     pub change: Change,
-    /// A secret that was made for it, to be told once.
+    /// A generated secret, which is shown to the caller once.
     pub secret: Option<Secret>,
 }
 
-/// A user or a policy that the configuration of a node defines. There it wins over a resource of the same name.
+/// A user or policy from a node's configuration. On that node it overrides a catalog resource of
+/// the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Configured {
-    /// What it is.
+pub struct ConfiguredResource {
     pub kind: Kind,
-    /// Its name.
     pub name: String,
-    /// The number of the node.
     pub node: u64,
-    /// The file in which it stands.
+    /// The file that defines it.
     pub file: String,
 }
 
-/// What people define.
+/// Reads, validates and changes catalog resources for the API.
 pub struct CatalogService {
     pub(crate) store: Arc<CatalogStore>,
-    pub(crate) checks: Arc<PasswordChecks>,
+    pub(crate) checks: Arc<PasswordChecker>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) configured: Vec<Configured>,
+    pub(crate) configured: Vec<ConfiguredResource>,
     pub(crate) signers: Arc<Signers>,
-    /// How configurations reach devices.
-    pub(crate) terms: Terms,
+    /// Settings for delivering configurations to devices.
+    pub(crate) terms: ConfigDelivery,
     pub(crate) shadow_fields: ShadowFields,
 }
 
-impl Records for CatalogStore {
+impl CatalogAccess for CatalogStore {
     fn read(&self, read: &mut dyn FnMut(&Catalog)) {
         Self::read(self, read);
     }
@@ -123,8 +121,8 @@ impl Records for CatalogStore {
         })
     }
 
-    fn note_uses(&self, uses: Vec<(Name, Timestamp)>) -> BoxFuture<'_, Result<(), Refused>> {
-        Box::pin(async move { Self::note_uses(self, uses).await.map_err(refused) })
+    fn record_uses(&self, uses: Vec<(Name, Timestamp)>) -> BoxFuture<'_, Result<(), Refused>> {
+        Box::pin(async move { Self::record_token_uses(self, uses).await.map_err(refused) })
     }
 }
 
@@ -133,8 +131,10 @@ pub fn refused(error: CatalogError) -> Refused {
         CatalogError::Rejected(rejected) => Refused::Rejected(rejected),
         CatalogError::Meta(MetaError::NoQuorum | MetaError::Rejected(_)) => Refused::NoQuorum,
         CatalogError::Meta(MetaError::Unknown) => Refused::Unknown,
-        // Nodes tell each other in words why they could not.
-        CatalogError::Meta(MetaError::Failed(why)) if why == Refusal::StorageFull.to_string() => {
+        // Errors from other nodes arrive as text.
+        CatalogError::Meta(MetaError::Failed(why))
+            if why == ProposeError::StorageFull.to_string() =>
+        {
             Refused::StorageFull
         },
         CatalogError::Meta(MetaError::Failed(why)) => {
@@ -148,7 +148,7 @@ impl CatalogService {
     pub(crate) fn new(
         settings: CatalogSettings,
         store: &Arc<CatalogStore>,
-        checks: Arc<PasswordChecks>,
+        checks: Arc<PasswordChecker>,
         signers: &Arc<Signers>,
         clock: &Arc<dyn Clock>,
     ) -> Self {
@@ -163,55 +163,55 @@ impl CatalogService {
         }
     }
 
-    /// The time that `now` in a query stands for.
+    /// Returns the value of `now` in queries.
     pub fn now(&self) -> Timestamp {
         self.clock.shared()
     }
 
-    /// The fields of shadows that devices can be asked for.
+    /// Returns the indexed shadow fields.
     pub fn shadow_fields(&self) -> ShadowFields {
         self.shadow_fields.clone()
     }
 
-    /// What this node's own configuration defines.
-    pub fn configured(&self) -> &[Configured] {
+    /// Returns the resources that this node's configuration defines.
+    pub fn configured(&self) -> &[ConfiguredResource] {
         &self.configured
     }
 
-    /// Shows all resources. Nothing changes meanwhile, so it has to be short.
+    /// Calls `read` with the catalog. Updates are blocked meanwhile, so the callback must be short.
     pub fn read<T>(&self, read: impl FnOnce(&Catalog) -> T) -> T {
         self.store.read(read)
     }
 
-    /// The number of the last change that this node knows.
+    /// Returns the latest catalog revision on this node.
     pub fn revision(&self) -> u64 {
         *self.store.watch().borrow()
     }
 
     /// Older revisions of a resource, newest first; `None` if there is no such resource.
     pub fn older(&self, kind: Kind, name: &Name) -> Result<Option<Vec<Resource>>, Refused> {
-        self.store.older(kind, name).map_err(|error| {
+        self.store.older_revisions(kind, name).map_err(|error| {
             tracing::warn!(%error, "cannot read older catalog revisions");
             Refused::Internal(error.to_string())
         })
     }
 
-    /// When a token was used last, to the hour; `None` if nobody knows of a use.
+    /// Returns the last recorded use of a token, accurate to one hour.
     pub fn last_use(&self, token: &Name) -> Option<Timestamp> {
-        Records::last_use(self.store.as_ref(), token)
+        CatalogAccess::last_use(self.store.as_ref(), token)
     }
 
-    /// Makes a change fit to be written down: secrets are hashed, and what only a node can judge is judged.
-    pub fn prepare(&self, change: Change) -> BoxFuture<'_, Result<Prepared, Refused>> {
+    /// Hashes secrets and runs the validation that needs node-local data.
+    pub fn prepare(&self, change: Change) -> BoxFuture<'_, Result<PreparedChange, Refused>> {
         let now = self.clock.wall();
         Box::pin(async move {
             sinks::check(&self.store, &change)?;
-            let change = secrets::seal(self.store.as_ref(), change).await?;
-            let prepared = prepared(&self.checks, self.store.as_ref(), now, change).await?;
+            let change = secrets::encrypt_secrets(self.store.as_ref(), change).await?;
+            let prepared = prepare_change(&self.checks, self.store.as_ref(), now, change).await?;
             match prepared.change.kind {
                 Kind::Authority => {
-                    let change = self.signers.sealed(prepared.change).await?;
-                    Ok(Prepared { change, ..prepared })
+                    let change = self.signers.encrypt_change(prepared.change).await?;
+                    Ok(PreparedChange { change, ..prepared })
                 },
                 Kind::Configuration => {
                     let fits =
@@ -247,25 +247,29 @@ impl CatalogService {
         })
     }
 
-    /// Has a change made that was prepared. When it returns, this node knows it.
+    /// Commits a prepared change. On return, it is visible on this node.
     pub fn change(&self, change: Change) -> BoxFuture<'_, Result<Outcome, Refused>> {
-        Records::change(self.store.as_ref(), change)
+        CatalogAccess::change(self.store.as_ref(), change)
     }
 
-    /// The field of this name, if devices can be counted by it.
+    /// Resolves a field by which device counts can be grouped.
     pub fn countable(&self, name: &str) -> Result<Field, String> {
         self.shadow_fields().check(name)?;
         Field::parse_grouping(name)
     }
 
-    /// A query as devices can be asked: groups that have a query are asked for with it.
-    pub fn asked(&self, query: &Query) -> Result<Query, QueryError> {
-        let asked = self.read(|catalog| catalog.asked(query));
-        asked.and_then(|asked| asked.indexed(&self.shadow_fields()).map(|()| asked))
+    /// Expands the dynamic groups in a query, and checks that its shadow fields are indexed.
+    pub fn resolve_query(&self, query: &Query) -> Result<Query, QueryError> {
+        let asked = self.read(|catalog| catalog.expand_query(query));
+        asked.and_then(|asked| asked.check_indexed(&self.shadow_fields()).map(|()| asked))
     }
 
-    /// Whether a device may become what is said of it next.
-    pub fn admits(&self, now: &Attributes, next: &Attributes) -> Result<(), Fault> {
-        self.read(|catalog| catalog.admits(now, next))
+    /// Validates a change of a device's attributes against the catalog.
+    pub fn validate_attributes(
+        &self,
+        now: &Attributes,
+        next: &Attributes,
+    ) -> Result<(), InvalidField> {
+        self.read(|catalog| catalog.check_attribute_change(now, next))
     }
 }

@@ -1,5 +1,5 @@
-//! Secrets of the catalog that a node presents to other servers: sealed on their way in, opened where they are used. The rules
-//! are in [`sealed`].
+//! Catalog secrets that a node presents to other servers. They are encrypted on write and decrypted
+//! on use. See [`sealed`].
 
 use thiserror::Error;
 use umbel_core::{
@@ -11,32 +11,32 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::{Refused, encryption::Sealer, refused};
+use super::{Refused, encryption::SecretCipher, refused};
 use crate::certificates::Vault;
 
-/// A secret does not open with the key of this cluster.
+/// A secret cannot be decrypted with this cluster's key.
 #[derive(Clone, Copy, Debug, Error)]
 #[error(
     "`{0}` was encrypted by another cluster or for another address, as after a restore from a backup without a passphrase: apply it again"
 )]
-pub struct Unopened(&'static str);
+pub struct DecryptError(&'static str);
 
-impl Cipher for Sealer {
-    fn seal(&self, context: &str, plain: &str) -> Option<String> {
-        Self::seal(self, context, plain)
+impl Cipher for SecretCipher {
+    fn encrypt(&self, context: &str, plain: &str) -> Option<String> {
+        Self::encrypt(self, context, plain)
     }
 
-    fn open(&self, context: &str, sealed: &str) -> Option<String> {
-        Self::open(self, context, sealed)
+    fn decrypt(&self, context: &str, sealed: &str) -> Option<String> {
+        Self::decrypt(self, context, sealed)
     }
 }
 
-/// A change as it may be written down. Its kind checks it while its secrets are plain.
-pub async fn seal(vault: &dyn Vault, change: Change) -> Result<Change, Refused> {
-    if change.kind.destination().is_empty() || change.verb == Verb::Delete {
+/// Validates a change while its secrets are plaintext, then encrypts them.
+pub async fn encrypt_secrets(vault: &dyn Vault, change: Change) -> Result<Change, Refused> {
+    if change.kind.destination_fields().is_empty() || change.verb == Verb::Delete {
         return Ok(change);
     }
-    // What is judged here is not judged again, so this node must not be behind.
+    // This validation is not repeated, so it needs the current catalog.
     vault.catch_up().await?;
     let (mut current, mut decided) = (None, Ok(Decision::Delete));
     vault.read(&mut |catalog| {
@@ -45,32 +45,38 @@ pub async fn seal(vault: &dyn Vault, change: Change) -> Result<Change, Refused> 
     });
     decided?;
     let key = vault.sealing_key().await.map_err(refused)?;
-    let sealer = Sealer::new(&key)
+    let sealer = SecretCipher::new(&key)
         .ok_or_else(|| Refused::Internal("the sealing key cannot be used".to_owned()))?;
-    Ok(sealed::seal(change, current.as_deref(), &sealer)?)
+    Ok(sealed::encrypt_secrets(
+        change,
+        current.as_deref(),
+        &sealer,
+    )?)
 }
 
-/// The resource with its secrets plain. The key may come to a node a moment after the resource.
-pub fn opened(
+/// Decrypts a resource's secrets. The key may reach a node shortly after the resource.
+pub fn decrypt_secrets(
     vault: &dyn Vault,
     kind: Kind,
     name: &Name,
     resource: &Resource,
-) -> Result<Resource, Unopened> {
-    let sealer = vault.known_sealing_key().and_then(|key| Sealer::new(&key));
+) -> Result<Resource, DecryptError> {
+    let sealer = vault
+        .known_sealing_key()
+        .and_then(|key| SecretCipher::new(&key));
     let cipher: &dyn Cipher = sealer.as_ref().map_or(&NoKey, |sealer| sealer);
-    sealed::open((kind, name), resource, cipher).map_err(Unopened)
+    sealed::decrypt_secrets((kind, name), resource, cipher).map_err(DecryptError)
 }
 
-/// Opens nothing, which is enough for a resource without secrets.
+/// A cipher without a key, which suffices for resources without secrets.
 struct NoKey;
 
 impl Cipher for NoKey {
-    fn seal(&self, _context: &str, _plain: &str) -> Option<String> {
+    fn encrypt(&self, _context: &str, _plain: &str) -> Option<String> {
         None
     }
 
-    fn open(&self, _context: &str, _sealed: &str) -> Option<String> {
+    fn decrypt(&self, _context: &str, _sealed: &str) -> Option<String> {
         None
     }
 }

@@ -1,14 +1,15 @@
-//! Whether a certificate is good for getting another one, and what to do if it is not.
+//! Checks whether a certificate may be used for enrollment, with errors that explain how to fix it.
 
 use rustls::pki_types::CertificateDer;
-use umbel_core::{ids::Name, provisioning::Recipe};
+use umbel_core::{ids::Name, provisioning::JitTemplate};
 use umbel_pki::{certificate_id, template_of_claim, verify_client};
 
-use super::{issuance::Door, issuer::CertificateIssuer};
-use crate::identity::Invalid;
+use super::{issuance::EnrolmentMethod, issuer::CertificateIssuer};
+use crate::identity::InvalidCertificate;
 
 impl CertificateIssuer {
-    /// Passes a certificate for bootstrap that is good now for this template, or for doors without one.
+    /// Checks that a bootstrap certificate is currently valid for `template`, or for enrollment
+    /// without a template.
     pub(super) fn check_claim(
         &self,
         chain: &[CertificateDer<'_>],
@@ -18,13 +19,13 @@ impl CertificateIssuer {
         let judged = self
             .signers
             .trusted
-            .judge_bootstrap(chain, self.signers.now());
+            .validate_bootstrap(chain, self.signers.now());
         let valid = judged.map_err(|(_, why)| match why {
-            Invalid::Untrusted => {
+            InvalidCertificate::Untrusted => {
                 "no bootstrap CA signed the certificate: `umbel ca --dir FOLDER import NAME --bootstrap` adds one"
                     .to_owned()
             },
-            Invalid::Nameless | Invalid::Early(_) | Invalid::Late(_) => why.to_string(),
+            InvalidCertificate::NoSubject | InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_) => why.to_string(),
         })?;
         match template_of_claim(&valid.bearer.common_name) {
             Some(only) if Some(only) != template.map(Name::as_str) => {
@@ -34,13 +35,13 @@ impl CertificateIssuer {
         }
     }
 
-    /// By which door a chain would lead to a template. Nobody has verified it yet.
-    pub(super) fn door(
+    /// Verifies a chain and returns the provisioning method through which it could use `template`.
+    pub(super) fn provisioning_method(
         &self,
         chain: &[CertificateDer<'_>],
         template: &Name,
-    ) -> Result<Door, String> {
-        let door = if let Some(registrar) = self.signers.registrar(chain) {
+    ) -> Result<EnrolmentMethod, String> {
+        let door = if let Some(registrar) = self.signers.registering_ca(chain) {
             self.check_not_revoked(chain)?;
             let (name, rules) = (registrar.name, registrar.first_connect);
             if !rules.registers() {
@@ -48,17 +49,17 @@ impl CertificateIssuer {
                     "the CA `{name}` does not accept new devices: it must be active and have `newcomers: register`"
                 ));
             }
-            if rules.recipe != Some(Recipe::Named(template.clone())) {
+            if rules.recipe != Some(JitTemplate::Named(template.clone())) {
                 return Err(format!(
                     "the CA `{name}` of the certificate does not have `template: {template}`"
                 ));
             }
-            Door::FirstConnect
+            EnrolmentMethod::FirstConnect
         } else {
             self.check_claim(chain, Some(template))?;
-            Door::Claim
+            EnrolmentMethod::Claim
         };
-        let all = self.signers.authorities();
+        let all = self.signers.catalog_cas();
         let roots: Vec<_> = all.iter().map(|one| one.certificate.clone()).collect();
         verify_client(&roots, chain, self.signers.now()).map_err(|why| {
             format!("the TLS handshake would fail ({why}): a client needs a valid X.509 v3 certificate that is not a CA certificate and allows clientAuth")

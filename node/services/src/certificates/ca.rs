@@ -1,7 +1,8 @@
-//! Authorities of the catalog whose keys are in it: every node signs with them.
+//! CAs whose private keys are stored in the catalog, so that every node can sign with them.
 //!
-//! A key comes in once, over the API or from the folder of a new cluster's first node, and is sealed before it goes anywhere
-//! ([`Sealer`]). Which authority signs for whom follows from what the catalog says of them ([`choose`]).
+//! A key is imported once, over the API or from the directory of a new cluster's first node, and is
+//! encrypted before it is stored or replicated ([`SecretCipher`]). The CAs' catalog entries
+//! determine which CA signs a certificate ([`select_ca`]).
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,97 +16,94 @@ use umbel_core::{
     certificates::KeyKind,
     cluster::Secret,
     ids::{DeviceId, Name},
-    provisioning::Authority,
+    provisioning::CaSpec,
     time::Timestamp,
 };
-use umbel_pki::{Signed, Signer, SignerError, SigningRequest, has_signed};
+use umbel_pki::{SignedCertificate, Signer, SignerError, SigningRequest, has_signed};
 
-use super::ca_selection::{Known, choose, for_bootstrap};
-use crate::{catalog::Sealer, identity::Authorities, users::Records};
+use super::ca_selection::{CatalogCa, select_bootstrap_ca, select_ca};
+use crate::{catalog::SecretCipher, identity::ClientCaStore, users::CatalogAccess};
 
-/// What authorities need of the cluster.
-pub trait Vault: Records {
-    /// The key that seals secrets, if there is one.
+/// Access to the catalog and the cluster's sealing key.
+pub trait Vault: CatalogAccess {
+    /// Returns the sealing key, which encrypts secrets, if it exists.
     fn known_sealing_key(&self) -> Option<Secret>;
-    /// The key that seals secrets, made if there is none.
+    /// Returns the sealing key, creating it if necessary.
     fn sealing_key(&self) -> BoxFuture<'_, Result<Secret, CatalogError>>;
 }
 
 impl Vault for CatalogStore {
     fn known_sealing_key(&self) -> Option<Secret> {
-        Self::known_sealing_key(self)
+        Self::local_encryption_key(self)
     }
 
     fn sealing_key(&self) -> BoxFuture<'_, Result<Secret, CatalogError>> {
-        Box::pin(Self::sealing_key(self))
+        Box::pin(Self::encryption_key(self))
     }
 }
 
-/// What is to be signed.
+/// The parameters of a device certificate to issue.
 #[derive(Debug)]
-pub struct Wish<'a> {
-    /// Whose certificate it will be; none if the device gets its name later.
+pub struct IssueRequest<'a> {
+    /// The subject, or `None` if the certificate is assigned to a device later.
     pub device: Option<&'a DeviceId>,
-    /// The key that the device has; without one a key is made.
+    /// The device's CSR. If `None`, a key is generated.
     pub request: Option<&'a SigningRequest>,
-    /// Who is to sign; without a name it follows from the site.
+    /// The issuing CA. If `None`, it is chosen by site.
     pub authority: Option<&'a Name>,
-    /// Where the device is.
+    /// The device's site.
     pub site: Option<&'a str>,
-    /// For how long it is to be good.
+    /// The validity period.
     pub life: Duration,
 }
 
-/// A certificate for a device. There is no `Debug`, because of the key.
-pub struct Issued {
-    /// The certificate.
-    pub certificate: Signed,
-    /// The key, if it was made here. It is told once and kept nowhere.
+/// An issued device certificate. Does not implement `Debug`, because it may hold a private key.
+pub struct IssuedCertificate {
+    pub certificate: SignedCertificate,
+    /// The private key, if it was generated here. It is returned once and never stored.
     pub key: Option<String>,
-    /// Who signed.
+    /// The name of the issuing CA.
     pub authority: Name,
-    /// The certificate of who signed.
+    /// The certificate of the issuing CA.
     pub issuer: CertificateDer<'static>,
 }
 
-/// Why nothing was signed.
 #[derive(Debug, Error)]
 pub enum SignError {
-    /// Nobody can sign this.
+    /// No CA is eligible to sign.
     #[error(
         "no CA in the catalog can sign for {0}: create one with `umbel ca create NAME`, or import one with `umbel ca import NAME`"
     )]
-    Nobody(String),
-    /// The named one cannot.
+    NoEligibleCa(String),
+    /// The requested CA cannot sign.
     #[error("the CA `{0}` is not in the catalog, has no key there, or has expired")]
-    Cannot(Name),
-    /// Nobody can sign certificates for bootstrap.
+    UnusableCa(Name),
+    /// No CA can sign bootstrap certificates.
     #[error(
         "no bootstrap CA has its key in the catalog: `umbel ca create NAME --bootstrap` creates one"
     )]
     NoBootstrap,
-    /// Its key was sealed in another cluster.
+    /// The CA's key was encrypted by another cluster.
     #[error(
         "the key of the CA `{0}` was encrypted by another cluster, as after a restore from a \
          backup without a passphrase: import it again with `umbel ca import {0}`"
     )]
-    Sealed(Name),
-    /// The authority did not.
+    UndecryptableKey(Name),
     #[error(transparent)]
     Signer(#[from] SignerError),
 }
 
-/// Signs with the authorities of the catalog.
+/// Signs certificates with the CAs in the catalog.
 pub struct Signers {
     pub(super) vault: Arc<dyn Vault>,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) trusted: Authorities,
-    known: Mutex<Arc<Vec<Known>>>,
+    pub(super) trusted: ClientCaStore,
+    known: Mutex<Arc<Vec<CatalogCa>>>,
 }
 
 impl Signers {
-    /// `trusted` are those whose devices are let in.
-    pub fn new(vault: Arc<dyn Vault>, clock: Arc<dyn Clock>, trusted: Authorities) -> Self {
+    /// `trusted` holds the CAs that are trusted for device authentication.
+    pub fn new(vault: Arc<dyn Vault>, clock: Arc<dyn Clock>, trusted: ClientCaStore) -> Self {
         Self {
             vault,
             clock,
@@ -115,15 +113,15 @@ impl Signers {
     }
 
     /// Signs a certificate for a device.
-    pub fn sign(&self, wish: &Wish<'_>) -> Result<Issued, SignError> {
+    pub fn sign(&self, wish: &IssueRequest<'_>) -> Result<IssuedCertificate, SignError> {
         let now = self.clock.wall();
-        let all = self.authorities();
-        let trusts = |certificate: &CertificateDer<'_>| self.trusted.has(certificate);
-        let chosen = choose(&all, wish.authority, wish.site, (now, &trusts));
+        let all = self.catalog_cas();
+        let trusts = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
+        let chosen = select_ca(&all, wish.authority, wish.site, (now, &trusts));
         let chosen = chosen.ok_or_else(|| match (wish.authority, wish.site) {
-            (Some(name), _) => SignError::Cannot(name.clone()),
-            (None, Some(site)) => SignError::Nobody(format!("devices of {site}")),
-            (None, None) => SignError::Nobody("devices without a site".to_owned()),
+            (Some(name), _) => SignError::UnusableCa(name.clone()),
+            (None, Some(site)) => SignError::NoEligibleCa(format!("devices of {site}")),
+            (None, None) => SignError::NoEligibleCa("devices without a site".to_owned()),
         })?;
         let signer = self.signer(chosen)?;
         let (certificate, key) = match (wish.device, wish.request) {
@@ -141,7 +139,7 @@ impl Signers {
                 (made, Some(key))
             },
         };
-        Ok(Issued {
+        Ok(IssuedCertificate {
             certificate,
             key,
             authority: chosen.name.clone(),
@@ -149,12 +147,12 @@ impl Signers {
         })
     }
 
-    /// Renews the certificate of a server. `None` if it was signed by nobody whose key is here.
+    /// Renews a server certificate. Returns `None` if the catalog does not hold its issuer's key.
     pub fn renew_server(
         &self,
         certificate: &CertificateDer<'_>,
-    ) -> Option<Result<Signed, SignError>> {
-        let all = self.authorities();
+    ) -> Option<Result<SignedCertificate, SignError>> {
+        let all = self.catalog_cas();
         let mut able = all.iter().filter(|one| one.authority.key.is_some());
         let signer = able.find(|one| has_signed(&one.certificate, certificate))?;
         let signer = self.signer(signer);
@@ -163,23 +161,28 @@ impl Signers {
 
     /// The type of key to generate for a device of this site.
     pub(crate) fn device_keys(&self, site: Option<&str>) -> KeyKind {
-        let all = self.authorities();
-        let trusts = |certificate: &CertificateDer<'_>| self.trusted.has(certificate);
-        let chosen = choose(&all, None, site, (self.now(), &trusts));
+        let all = self.catalog_cas();
+        let trusts = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
+        let chosen = select_ca(&all, None, site, (self.now(), &trusts));
         chosen.map_or_else(KeyKind::default, |chosen| chosen.authority.device_keys)
     }
 
-    /// Signs a certificate that asks for identities by one template, for so long; with it comes its key.
-    pub fn claim(&self, template: &Name, life: Duration) -> Result<(Signed, String), SignError> {
+    /// Issues a claim certificate for one provisioning template, and returns it with its private
+    /// key.
+    pub fn issue_claim(
+        &self,
+        template: &Name,
+        life: Duration,
+    ) -> Result<(SignedCertificate, String), SignError> {
         let now = self.clock.wall();
-        let all = self.authorities();
-        let chosen = for_bootstrap(&all, now).ok_or(SignError::NoBootstrap)?;
+        let all = self.catalog_cas();
+        let chosen = select_bootstrap_ca(&all, now).ok_or(SignError::NoBootstrap)?;
         let signer = self.signer(chosen)?;
         Ok(signer.issue_claim(template.as_str(), life, now)?)
     }
 
-    /// The authorities as the catalog has them now. What did not change keeps its key opened.
-    pub fn authorities(&self) -> Arc<Vec<Known>> {
+    /// Returns the CAs currently in the catalog. Unchanged CAs keep their cached decrypted key.
+    pub fn catalog_cas(&self) -> Arc<Vec<CatalogCa>> {
         let mut known = self.known.lock();
         let mut fresh = None;
         self.vault.read(&mut |catalog| {
@@ -187,7 +190,7 @@ impl Signers {
             let is_same = all().count() == known.len()
                 && all()
                     .zip(known.iter())
-                    .all(|((name, resource), known)| known.is(name, resource.revision));
+                    .all(|((name, resource), known)| known.is_revision(name, resource.revision));
             if !is_same {
                 fresh = Some(read(catalog, &known));
             }
@@ -198,24 +201,24 @@ impl Signers {
         Arc::clone(&known)
     }
 
-    pub(super) fn signer(&self, known: &Known) -> Result<Arc<Signer>, SignError> {
+    pub(super) fn signer(&self, known: &CatalogCa) -> Result<Arc<Signer>, SignError> {
         if let Some(signer) = known.signer.get() {
             return Ok(Arc::clone(signer));
         }
-        let sealed = || SignError::Sealed(known.name.clone());
+        let sealed = || SignError::UndecryptableKey(known.name.clone());
         let key = known.authority.key.as_deref().unwrap_or_default();
-        let key = self.open(&known.name, key).ok_or_else(sealed)?;
+        let key = self.decrypt_key(&known.name, key).ok_or_else(sealed)?;
         let signer = Arc::new(Signer::read(&known.authority.certificate, &key)?);
         Ok(Arc::clone(known.signer.get_or_init(|| signer)))
     }
 
-    /// Now, as certificates have it.
+    /// Returns the wall-clock time used for certificate validity.
     pub fn now(&self) -> Timestamp {
         self.clock.wall()
     }
 
-    /// Shows what people defined.
-    pub fn read<T>(&self, read: impl FnOnce(&Catalog) -> Option<T>) -> Option<T> {
+    /// Runs `read` on the catalog.
+    pub fn read_catalog<T>(&self, read: impl FnOnce(&Catalog) -> Option<T>) -> Option<T> {
         let (mut read, mut found) = (Some(read), None);
         self.vault.read(&mut |catalog| {
             found = read.take().and_then(|read| read(catalog));
@@ -223,45 +226,46 @@ impl Signers {
         found
     }
 
-    /// Where the key of the cluster is.
     pub(crate) fn vault(&self) -> Arc<dyn Vault> {
         Arc::clone(&self.vault)
     }
 
-    /// What seals texts for all nodes, if there is a key for it.
-    pub(crate) fn sealer(&self) -> Option<Sealer> {
-        Sealer::new(&self.vault.known_sealing_key()?)
+    /// Returns the cipher for cluster-wide secrets, if the sealing key exists.
+    pub(crate) fn cipher(&self) -> Option<SecretCipher> {
+        SecretCipher::new(&self.vault.known_sealing_key()?)
     }
 
-    /// The same; the key is made if there is none.
-    pub(crate) async fn made_sealer(&self) -> Result<Sealer, String> {
+    /// Returns the cipher for cluster-wide secrets, creating the sealing key if necessary.
+    pub(crate) async fn ensure_cipher(&self) -> Result<SecretCipher, String> {
         let key = self
             .vault
             .sealing_key()
             .await
             .map_err(|why| why.to_string())?;
-        Sealer::new(&key).ok_or_else(|| "the cluster's sealing key is invalid".to_owned())
+        SecretCipher::new(&key).ok_or_else(|| "the cluster's sealing key is invalid".to_owned())
     }
 
-    pub(super) fn open(&self, name: &Name, sealed: &str) -> Option<String> {
+    pub(super) fn decrypt_key(&self, name: &Name, sealed: &str) -> Option<String> {
         let key = self.vault.known_sealing_key()?;
-        Sealer::new(&key)?.open(&place(name), sealed)
+        SecretCipher::new(&key)?.decrypt(&key_aad(name), sealed)
     }
 }
 
-fn read(catalog: &Catalog, before: &[Known]) -> Vec<Known> {
+fn read(catalog: &Catalog, before: &[CatalogCa]) -> Vec<CatalogCa> {
     let all = catalog.list(Kind::Authority, None);
     all.filter_map(|(name, resource)| {
-        let same = before.iter().find(|one| one.is(name, resource.revision));
+        let same = before
+            .iter()
+            .find(|one| one.is_revision(name, resource.revision));
         same.cloned().or_else(|| {
-            let authority = Authority::of(resource)?;
-            Known::new(name.clone(), resource.revision, authority)
+            let authority = CaSpec::from_resource(resource)?;
+            CatalogCa::new(name.clone(), resource.revision, authority)
         })
     })
     .collect()
 }
 
-/// Where a key is sealed for.
-pub(super) fn place(name: &Name) -> String {
+/// Returns the associated data with which a CA's key is encrypted.
+pub(super) fn key_aad(name: &Name) -> String {
     format!("authority/{name}/key")
 }

@@ -1,51 +1,52 @@
-//! Authorities that want what they signed to be on record.
+//! CAs that require their certificates to be registered.
 
 use ring::hmac;
 use rustls::pki_types::CertificateDer;
-use umbel_core::{certificates::CertificateId, ids::Name, provisioning::FirstConnect};
+use umbel_core::{certificates::CertificateId, ids::Name, provisioning::JitSettings};
 use umbel_pki::{Issuers, certificate_id};
 
-use super::{ca::Signers, ca_selection::Known};
+use super::{ca::Signers, ca_selection::CatalogCa};
 use crate::catalog::{Refused, refused};
 
-/// What the key of the cluster signs for it, and for nothing else.
-const REGISTRATION_CODE: &[u8] = b"umbel/registration-code";
+/// The HMAC label for deriving the registration code. Must not be used for anything else.
+const REGISTRATION_CODE_LABEL: &[u8] = b"umbel/registration-code";
 
-/// An authority whose certificates are good only if they are on record.
+/// A CA whose certificates are valid only if registered.
 #[derive(Clone, Debug)]
-pub struct Registrar {
-    /// What it is called in the catalog.
+pub struct RegisteringCa {
     pub name: Name,
-    /// Its own certificate.
+    /// The ID of the CA certificate.
     pub id: CertificateId,
-    /// What it says of newcomers.
-    pub first_connect: FirstConnect,
+    /// The CA's policy for unregistered certificates.
+    pub first_connect: JitSettings,
 }
 
 impl Signers {
-    /// Whether the authority of a chain wants to have it on record.
-    pub(crate) fn wants_record_of(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let all = self.authorities();
-        all.iter().any(|one| one.wants_record_of(chain))
+    /// Returns whether the chain's CA requires registration.
+    pub(crate) fn requires_registration(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let all = self.catalog_cas();
+        all.iter().any(|one| one.requires_registration(chain))
     }
 
-    /// The authority of a chain, leaf first, if it wants to have it on record. The chain was verified against all authorities,
-    /// and names are what whoever signs wrote: so signatures decide which it was.
-    pub(crate) fn registrar(&self, chain: &[CertificateDer<'_>]) -> Option<Registrar> {
-        let all = self.authorities();
-        let known = all.iter().find(|one| one.wants_record_of(chain))?;
-        Some(Registrar {
+    /// Returns the CA of a chain (leaf first) if it requires registration. The CA is identified by
+    /// signature, because the chain was verified against all CAs and a signer can write any issuer
+    /// name.
+    pub(crate) fn registering_ca(&self, chain: &[CertificateDer<'_>]) -> Option<RegisteringCa> {
+        let all = self.catalog_cas();
+        let known = all.iter().find(|one| one.requires_registration(chain))?;
+        Some(RegisteringCa {
             name: known.name.clone(),
             id: certificate_id(&known.certificate),
             first_connect: known.authority.first_connect.clone(),
         })
     }
 
-    /// What whoever brings an authority has it sign. It follows from the key of the cluster, which nobody can tell from it.
+    /// Returns the code that must be signed with a CA's key to register that CA. It is derived from
+    /// the sealing key and does not reveal it.
     pub(super) async fn registration_code(&self) -> Result<String, Refused> {
         let key = self.vault.sealing_key().await.map_err(refused)?;
         let key = hmac::Key::new(hmac::HMAC_SHA256, key.expose());
-        let code = hmac::sign(&key, REGISTRATION_CODE);
+        let code = hmac::sign(&key, REGISTRATION_CODE_LABEL);
         Ok(hex::encode(code))
     }
 
@@ -60,21 +61,22 @@ impl Signers {
     }
 }
 
-impl Known {
-    fn wants_record_of(&self, chain: &[CertificateDer<'_>]) -> bool {
+impl CatalogCa {
+    fn requires_registration(&self, chain: &[CertificateDer<'_>]) -> bool {
         let issuers = self.registers.as_deref();
         let period = issuers.map(|issuers| issuers.period(chain));
         matches!(period, Some(Ok(Some(_))))
     }
 }
 
-/// What tells whether an authority signed a chain; `None` if it does not matter.
+/// Builds a matcher for chains issued by this CA, or returns `None` if the CA does not require
+/// registration.
 pub(super) fn issuers(
-    first_connect: &FirstConnect,
+    first_connect: &JitSettings,
     certificate: &CertificateDer<'_>,
 ) -> Option<Issuers> {
     let issuers = first_connect
-        .needs_record()
-        .then(|| Issuers::of(std::slice::from_ref(certificate)));
-    Some(issuers?.ok()?.among_others(true))
+        .requires_registration()
+        .then(|| Issuers::from_certificates(std::slice::from_ref(certificate)));
+    Some(issuers?.ok()?.with_signature_check(true))
 }

@@ -1,41 +1,41 @@
-//! Who signs for whom.
+//! Selects the CA that signs a certificate.
 
 use std::sync::{Arc, OnceLock};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
-use umbel_core::{ids::Name, provisioning::Authority, time::Timestamp};
-use umbel_pki::{Issuers, Moment, Period, Signer};
+use umbel_core::{ids::Name, provisioning::CaSpec, time::Timestamp};
+use umbel_pki::{Issuers, Signer, ValidityPeriod, ValidityStatus};
 
-use super::{ca_registration::issuers, site_ca::OF_LINK};
+use super::{ca_registration::issuers, site_ca::LINK_CA_PREFIX};
 
-/// An authority of the catalog, read.
+/// A parsed CA from the catalog.
 #[derive(Clone, Debug)]
-pub struct Known {
+pub struct CatalogCa {
     pub name: Name,
     revision: u64,
-    pub authority: Authority,
+    pub authority: CaSpec,
     pub certificate: CertificateDer<'static>,
-    pub(super) period: Period,
-    /// Itself, if what it signed has to be on record.
+    pub(super) period: ValidityPeriod,
+    /// Matches chains issued by this CA. Set only if its certificates must be registered.
     pub(super) registers: Option<Arc<Issuers>>,
-    /// Itself, if what it signed is good at one site only.
+    /// Matches chains issued by this CA. Set only if its certificates are restricted to one site.
     pub(super) confined: Option<Arc<Issuers>>,
-    /// Its key, once it was needed.
+    /// The decrypted key, cached on first use.
     pub(super) signer: Arc<OnceLock<Arc<Signer>>>,
 }
 
-impl Known {
-    /// `None` if its certificate cannot be read.
-    pub(super) fn new(name: Name, revision: u64, authority: Authority) -> Option<Self> {
+impl CatalogCa {
+    /// Returns `None` if the CA certificate cannot be parsed.
+    pub(super) fn new(name: Name, revision: u64, authority: CaSpec) -> Option<Self> {
         let certificate = CertificateDer::from_pem_slice(authority.certificate.as_bytes()).ok()?;
-        let itself = Issuers::of(std::slice::from_ref(&certificate)).ok();
+        let itself = Issuers::from_certificates(std::slice::from_ref(&certificate)).ok();
         Some(Self {
             confined: itself
                 .filter(|_| authority.only_site)
-                .map(|itself| Arc::new(itself.among_others(true))),
+                .map(|itself| Arc::new(itself.with_signature_check(true))),
             name,
             revision,
-            period: Period::of(&certificate).ok()?,
+            period: ValidityPeriod::from_certificate(&certificate).ok()?,
             registers: issuers(&authority.first_connect, &certificate).map(Arc::new),
             authority,
             certificate,
@@ -43,8 +43,7 @@ impl Known {
         })
     }
 
-    /// Whether it is this revision of this one.
-    pub(super) fn is(&self, name: &Name, revision: u64) -> bool {
+    pub(super) fn is_revision(&self, name: &Name, revision: u64) -> bool {
         self.name == *name && self.revision == revision
     }
 
@@ -54,19 +53,19 @@ impl Known {
         trusts: &dyn Fn(&CertificateDer<'_>) -> bool,
     ) -> bool {
         self.authority.key.is_some()
-            && self.period.at(now) == Moment::Within
+            && self.period.status_at(now) == ValidityStatus::Valid
             && (!self.authority.signs_only || trusts(&self.certificate))
     }
 }
 
-/// The one that was named, or the newest one of the site, or the newest one that is for no site: making another authority is
-/// all that a rotation needs. Those for bootstrap sign only when they are named.
-pub(super) fn choose<'a>(
-    all: &'a [Known],
+/// Selects the named CA, or else the site's newest CA, or else the newest CA without a site.
+/// Rotation therefore only takes creating a new CA. Bootstrap CAs are selected only by name.
+pub(super) fn select_ca<'a>(
+    all: &'a [CatalogCa],
     named: Option<&Name>,
     site: Option<&str>,
     (now, trusts): (Timestamp, &dyn Fn(&CertificateDer<'_>) -> bool),
-) -> Option<&'a Known> {
+) -> Option<&'a CatalogCa> {
     let able = || all.iter().filter(|one| one.can_sign(now, trusts));
     if let Some(name) = named {
         return able().find(|one| one.name == *name);
@@ -75,10 +74,10 @@ pub(super) fn choose<'a>(
         able()
             .filter(|one| !one.authority.is_bootstrap)
             .filter(|one| one.authority.site.as_ref().map(Name::as_str) == of)
-            // That of a link is dated by the cloud's clock.
+            // Prefer a site link's CA regardless of its dates, which come from the cloud's clock.
             .max_by_key(|one| {
                 (
-                    one.name.as_str().starts_with(OF_LINK),
+                    one.name.as_str().starts_with(LINK_CA_PREFIX),
                     one.period.not_before,
                     one.revision,
                 )
@@ -88,8 +87,8 @@ pub(super) fn choose<'a>(
     of_site.or_else(|| newest(None))
 }
 
-/// The newest one whose certificates open nothing but enrolment.
-pub(super) fn for_bootstrap(all: &[Known], now: Timestamp) -> Option<&Known> {
+/// Returns the newest bootstrap CA. Its certificates are valid only for enrollment.
+pub(super) fn select_bootstrap_ca(all: &[CatalogCa], now: Timestamp) -> Option<&CatalogCa> {
     all.iter()
         .filter(|one| one.authority.is_bootstrap && one.can_sign(now, &|_| true))
         .max_by_key(|one| (one.period.not_before, one.revision))
@@ -99,15 +98,15 @@ pub(super) fn for_bootstrap(all: &[Known], now: Timestamp) -> Option<&Known> {
 mod tests {
     use std::time::Duration;
 
-    use umbel_core::{certificates::KeyKind, provisioning::FirstConnect};
+    use umbel_core::{certificates::KeyKind, provisioning::JitSettings};
 
     use super::*;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
     const YEAR: Duration = Duration::from_hours(24 * 365);
 
-    fn made(name: &str, at: Timestamp, change: impl FnOnce(&mut Authority)) -> Known {
-        let mut authority = Authority {
+    fn make_ca(name: &str, at: Timestamp, change: impl FnOnce(&mut CaSpec)) -> CatalogCa {
+        let mut authority = CaSpec {
             certificate: Signer::create(name, at).unwrap().certificate().pem.clone(),
             key: Some("sealed:".to_owned()),
             site: None,
@@ -115,27 +114,27 @@ mod tests {
             signs_only: false,
             only_site: false,
             device_keys: KeyKind::default(),
-            first_connect: FirstConnect::default(),
+            first_connect: JitSettings::default(),
         };
         change(&mut authority);
-        Known::new(Name::parse(name).unwrap(), 1, authority).unwrap()
+        CatalogCa::new(Name::parse(name).unwrap(), 1, authority).unwrap()
     }
 
     #[test]
-    fn the_newest_authority_signs_unless_a_site_has_its_own() {
+    fn the_newest_ca_signs_unless_a_site_has_its_own() {
         let site = Name::parse("hq").unwrap();
         let all = [
-            made("old", NOW, |_| ()),
-            made("new", NOW + YEAR, |_| ()),
-            made("without-key", NOW + YEAR * 2, |one| one.key = None),
-            made("hq", NOW, |one| one.site = Some(site)),
-            made("factory", NOW + YEAR * 2, |one| one.is_bootstrap = true),
-            made("of-a-file", NOW + YEAR * 2, |one| one.signs_only = true),
+            make_ca("old", NOW, |_| ()),
+            make_ca("new", NOW + YEAR, |_| ()),
+            make_ca("without-key", NOW + YEAR * 2, |one| one.key = None),
+            make_ca("hq", NOW, |one| one.site = Some(site)),
+            make_ca("factory", NOW + YEAR * 2, |one| one.is_bootstrap = true),
+            make_ca("of-a-file", NOW + YEAR * 2, |one| one.signs_only = true),
         ];
         let now = NOW + YEAR * 3;
         let chosen = |named: Option<&str>, site| {
             let named = named.map(|name| Name::parse(name).unwrap());
-            let chosen = choose(&all, named.as_ref(), site, (now, &|_| false));
+            let chosen = select_ca(&all, named.as_ref(), site, (now, &|_| false));
             chosen.map(|one| one.name.as_str())
         };
         assert_eq!(chosen(None, None), Some("new"));
@@ -145,13 +144,13 @@ mod tests {
         assert_eq!(chosen(Some("factory"), None), Some("factory"));
         assert_eq!(chosen(Some("without-key"), None), None);
         assert_eq!(chosen(Some("nobody"), None), None);
-        // The newer one begins only in a year.
-        let early = choose(&all, None, None, (NOW, &|_| false)).unwrap();
+        // The newer CA is not valid for another year.
+        let early = select_ca(&all, None, None, (NOW, &|_| false)).unwrap();
         assert_eq!(early.name.as_str(), "old");
-        assert!(choose(&all, None, None, (NOW + YEAR * 20, &|_| true)).is_none());
-        let trusted = choose(&all, None, None, (now, &|_| true)).unwrap();
+        assert!(select_ca(&all, None, None, (NOW + YEAR * 20, &|_| true)).is_none());
+        let trusted = select_ca(&all, None, None, (now, &|_| true)).unwrap();
         assert_eq!(trusted.name.as_str(), "of-a-file");
-        let bootstrap = for_bootstrap(&all, now).unwrap();
+        let bootstrap = select_bootstrap_ca(&all, now).unwrap();
         assert_eq!(bootstrap.name.as_str(), "factory");
     }
 }

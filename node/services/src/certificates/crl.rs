@@ -1,4 +1,4 @@
-//! The revocation list of an authority, from what owners know of the certificates that it signed.
+//! Builds a CA's CRL from the certificate records of the shard owners.
 
 use std::time::Duration;
 
@@ -7,37 +7,37 @@ use umbel_core::{
     ids::Name,
     time::Timestamp,
 };
-use umbel_pki::{LIST_LIFE, Listed, certificate_id};
+use umbel_pki::{CRL_VALIDITY, CrlEntry, certificate_id};
 
-use super::{ca::SignError, issuance::Unsigned, issuer::CertificateIssuer};
+use super::{ca::SignError, issuance::IssuanceError, issuer::CertificateIssuer};
 
-/// Certificates that are read at once.
-const PAGE: usize = 1_000;
+/// Certificates read per page.
+const PAGE_SIZE: usize = 1_000;
 
 impl CertificateIssuer {
-    /// Who is refused now, and who was until a while ago: every list has to name a certificate until one that was made after
-    /// its end is there.
-    pub(super) async fn refused(&self, authority: &Name) -> Result<Vec<u8>, Unsigned> {
-        let all = self.signers.authorities();
+    /// Builds a CRL of the revoked and inactive certificates, including recently expired ones: a
+    /// certificate must stay listed until a CRL has been issued after its expiry.
+    pub(super) async fn build_crl(&self, authority: &Name) -> Result<Vec<u8>, IssuanceError> {
+        let all = self.signers.catalog_cas();
         let known = all.iter().find(|one| one.name == *authority);
-        let known = known.ok_or_else(|| Unsigned::Unknown(authority.clone()))?;
+        let known = known.ok_or_else(|| IssuanceError::UnknownCa(authority.clone()))?;
         if known.authority.key.is_none() {
-            return Err(SignError::Cannot(authority.clone()).into());
+            return Err(SignError::UnusableCa(authority.clone()).into());
         }
-        // One list at a time: each may read all certificates that there are.
+        // Build one CRL at a time, since each may scan all certificates.
         let _turn = self.lists.lock().await;
         let now = self.signers.clock.wall();
         let filter = Filter {
             statuses: vec![Status::Revoked, Status::Inactive],
             issuer: Some(certificate_id(&known.certificate)),
-            ends_from: Some(before(now, LIST_LIFE)),
+            ends_from: Some(before(now, CRL_VALIDITY)),
             ..Filter::default()
         };
         let (mut listed, mut after) = (Vec::new(), None);
         loop {
-            let page = self.router.certificates(filter.clone(), after, PAGE);
+            let page = self.router.certificates(filter.clone(), after, PAGE_SIZE);
             let page = page.await?;
-            listed.extend(page.certificates.into_iter().map(|one| Listed {
+            listed.extend(page.certificates.into_iter().map(|one| CrlEntry {
                 serial: one.serial,
                 since: one.changed_at,
                 is_on_hold: one.status == Status::Inactive,

@@ -9,22 +9,22 @@ use umbel_actors::{
     tasks::{Next, Task, TaskError, TaskHandle, TaskResult},
 };
 use umbel_core::{
-    certificates::{Certificate, Expect, PEM_BYTES_MAX, hour},
+    certificates::{Certificate, CertificatePrecondition, PEM_BYTES_MAX, floor_to_hour},
     ids::DeviceId,
 };
 use umbel_pki::certificate_id;
 
-use super::{CertificateService, parse::read};
+use super::{CertificateService, parse::parse_certificate_record};
 use crate::identity::AccessControl;
 
-const POLL_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Certificates that are recorded concurrently. It bounds the load that this adds to a storm of connects.
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 
 pub(super) fn spawn(service: &CertificateService, access: &Arc<AccessControl>) -> TaskHandle {
     let state = (service.clone(), Arc::clone(access));
     Task::new("certificate_first_use")
-        .every(POLL_EVERY)
+        .every(POLL_INTERVAL)
         .spawn(state, |(service, access)| {
             Box::pin(record_batch(service, access))
         })
@@ -32,13 +32,13 @@ pub(super) fn spawn(service: &CertificateService, access: &Arc<AccessControl>) -
 
 async fn record_batch(service: &CertificateService, access: &AccessControl) -> TaskResult {
     let queue = access.first_uses();
-    let batch = queue.take(BATCH);
+    let batch = queue.take(BATCH_SIZE);
     let mut outcome = match batch.len() {
         0 => return Ok(Next::Scheduled),
-        BATCH => Ok(Next::After(Duration::ZERO)),
+        BATCH_SIZE => Ok(Next::After(Duration::ZERO)),
         _ => Ok(Next::Scheduled),
     };
-    let cas = service.authorities();
+    let cas = service.known_cas();
     let writes = batch
         .iter()
         .map(|(leaf, device)| service.record(leaf, device, &cas));
@@ -46,7 +46,7 @@ async fn record_batch(service: &CertificateService, access: &AccessControl) -> T
     for (entry, result) in batch.into_iter().zip(results) {
         if let Err(error) = result {
             outcome = Err(TaskError::Transient(format!("device {}: {error}", entry.1)));
-            queue.put_back(entry);
+            queue.requeue(entry);
         }
     }
     outcome
@@ -61,10 +61,10 @@ impl CertificateService {
     ) -> Result<(), CertificateError> {
         let id = certificate_id(leaf);
         let is_known = self.router.certificate(&id).await?.is_some();
-        if is_known || self.revocations.read(|revoked| revoked.has(&id)) {
+        if is_known || self.revocations.read(|revoked| revoked.contains(&id)) {
             return Ok(());
         }
-        let Ok(mut certificate) = read(leaf, cas) else {
+        let Ok(mut certificate) = parse_certificate_record(leaf, cas) else {
             return Ok(());
         };
         if certificate.pem.len() > PEM_BYTES_MAX {
@@ -73,12 +73,12 @@ impl CertificateService {
         let certificate = Certificate {
             device: Some(device.clone()),
             origin: "seen".to_owned(),
-            last_used: Some(hour(self.clock.wall())),
+            last_used: Some(floor_to_hour(self.clock.wall())),
             ..certificate
         };
         match self
             .router
-            .put_certificate(certificate, Expect::Nothing)
+            .put_certificate(certificate, CertificatePrecondition::Nothing)
             .await
         {
             // Another node or an operator recorded it first.

@@ -15,15 +15,15 @@ use umbel_pki::SigningRequest;
 
 use crate::error::{Kind, ServiceError};
 
-/// Requests for an identity, by `outcome`: accepted, waiting, or the code of the refusal.
+/// Provisioning requests by `outcome`: accepted, waiting, or the error code.
 pub const REQUESTS: &str = "umbel_provisioning_requests_total";
 
-/// How a device asks for its identity.
+/// The method by which a device obtains its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Door {
+pub enum EnrolmentMethod {
     /// AWS's fleet provisioning, over MQTT.
     Claim,
-    /// It just connects, with a certificate of its maker.
+    /// Just-in-time provisioning with a manufacturer's certificate.
     FirstConnect,
     /// EST.
     Est,
@@ -33,19 +33,19 @@ pub enum Door {
     F2,
 }
 
-impl Door {
-    /// What the provisioning log calls it, and certificates their origin.
-    pub const fn word(self) -> &'static str {
+impl EnrolmentMethod {
+    /// Returns the name used in the provisioning log and as a certificate's origin.
+    pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Claim => certificates::BY_CLAIM,
-            Self::FirstConnect => certificates::BY_FIRST_CONNECT,
+            Self::Claim => certificates::ORIGIN_CLAIM,
+            Self::FirstConnect => certificates::ORIGIN_FIRST_CONNECT,
             Self::Est => "est",
             Self::Register => "register",
             Self::F2 => "f2",
         }
     }
 
-    /// What the audit log says was done there.
+    /// Returns the verb for the audit log.
     pub const fn verb(self) -> &'static str {
         match self {
             Self::Claim | Self::FirstConnect => "provision",
@@ -54,11 +54,11 @@ impl Door {
     }
 }
 
-/// Devices that got a certificate a moment ago, and for which key: it is not written down yet.
+/// Devices whose new certificate is not stored yet, each with its key.
 #[derive(Clone, Debug, Default)]
-pub struct Fresh(Arc<Mutex<BTreeMap<DeviceId, String>>>);
+pub struct RecentEnrolments(Arc<Mutex<BTreeMap<DeviceId, String>>>);
 
-impl Fresh {
+impl RecentEnrolments {
     pub fn add(&self, device: DeviceId, key: String) {
         self.0.lock().insert(device, key);
     }
@@ -76,99 +76,85 @@ impl Fresh {
     }
 }
 
-/// A certificate that was signed before its device had a name.
+/// A certificate that was signed before its device had an ID.
 #[derive(Clone, Debug)]
-pub struct Waiting {
-    /// What is known of it.
+pub struct PendingCertificate {
     pub certificate: certificates::Certificate,
-    /// What it is worth from now on.
+    /// The status to set.
     pub status: Status,
-    /// What is attached to it.
     pub policies: Vec<Name>,
-    /// It is this device's already, which asks once more.
+    /// Set on a retry, when the certificate already belongs to this device.
     pub is_its_own: bool,
 }
 
-/// A certificate that is nobody's yet.
-pub struct Made {
-    /// What is known of it.
+/// A new certificate that is not attached to a device.
+pub struct UnattachedCertificate {
     pub certificate: certificates::Certificate,
-    /// Its keys, if they were made here.
-    pub keys: Option<Keys>,
+    /// The key pair, if the server generated it.
+    pub keys: Option<PemKeyPair>,
 }
 
-/// A certificate that asks for identities by one template.
-pub struct Claim {
-    /// Its id.
+/// A temporary claim certificate for one template.
+pub struct ClaimCertificate {
     pub id: certificates::CertificateId,
-    /// Itself.
     pub pem: String,
-    /// Its keys.
-    pub keys: Keys,
-    /// When it ends.
+    pub keys: PemKeyPair,
     pub ends_at: Timestamp,
 }
 
-/// A pair of keys in PEM, told once and kept nowhere. There is no `Debug`.
-pub struct Keys {
-    /// For everybody.
+/// A PEM key pair, returned once and never stored. Deliberately not `Debug`.
+pub struct PemKeyPair {
     pub public: String,
-    /// For the device alone.
     pub private: String,
 }
 
-/// A certificate that is to be signed.
+/// A request to issue a device certificate.
 #[derive(Clone, Debug)]
 pub struct SigningOrder {
-    /// Whose it will be.
     pub device: DeviceId,
-    /// The key that the device has.
+    /// The device's CSR.
     pub request: SigningRequest,
-    /// Where the device is.
     pub site: Option<String>,
-    /// Who is to sign; without a name it follows from the site.
+    /// The signing CA. By default, the site determines it.
     pub authority: Option<Name>,
-    /// The certificate that the device has: once it came with the new one, this is over.
+    /// The current certificate, which is retired after the first use of the new one.
     pub replaces: Option<CertificateDer<'static>>,
-    /// By which door the device came.
+    /// Name of the provisioning method.
     pub door: &'static str,
 }
 
 /// A certificate that was signed.
 #[derive(Clone, Debug)]
 pub struct SignedCertificate {
-    /// For machines.
     pub der: CertificateDer<'static>,
-    /// For files.
     pub pem: String,
-    /// When it ends.
     pub ends_at: Timestamp,
 }
 
-/// Why nothing was signed.
+/// Failure to issue a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Unsigned {
-    /// There is no authority that could.
+pub enum IssuanceError {
+    /// No CA can sign.
     #[error("{0}")]
-    Nobody(String),
-    /// There is none of this name.
+    NoCa(String),
+    /// The named CA does not exist.
     #[error("there is no signing CA `{0}`")]
-    Unknown(Name),
-    /// It could not be written down that it was signed.
+    UnknownCa(Name),
+    /// The certificate record could not be stored.
     #[error(transparent)]
-    Unwritten(#[from] Refused),
-    /// A fault of ours, or of what people set up.
+    Storage(#[from] Refused),
+    /// An internal error or a misconfiguration.
     #[error("{0}")]
     Failed(String),
 }
 
-impl From<Unsigned> for ServiceError {
-    fn from(unsigned: Unsigned) -> Self {
+impl From<IssuanceError> for ServiceError {
+    fn from(unsigned: IssuanceError) -> Self {
         let kind = match unsigned {
-            Unsigned::Unwritten(refused) => return refused.into(),
-            Unsigned::Nobody(_) => Kind::Conflict,
-            Unsigned::Unknown(_) => Kind::NotFound,
-            Unsigned::Failed(_) => Kind::Internal,
+            IssuanceError::Storage(refused) => return refused.into(),
+            IssuanceError::NoCa(_) => Kind::Conflict,
+            IssuanceError::UnknownCa(_) => Kind::NotFound,
+            IssuanceError::Failed(_) => Kind::Internal,
         };
         Self::new(kind).with_detail(unsigned.to_string())
     }

@@ -1,4 +1,4 @@
-//! Where the doors of the API get certificates for devices.
+//! Issues certificates for the enrollment endpoints.
 
 use std::{
     collections::BTreeMap,
@@ -12,58 +12,58 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio::{sync::Mutex, task::spawn_blocking};
 use umbel_actors::{CertificateError, FleetRouter, ports::BoxFuture};
 use umbel_core::{
-    certificates::{self, BY_CLAIM, CertificateId, Expect, Status},
+    certificates::{self, CertificateId, CertificatePrecondition, ORIGIN_CLAIM, Status},
     device::Admission,
     ids::{DeviceId, Name},
 };
 use umbel_pki::{
-    Bearer, NewKey, Period, SignerError, SigningRequest, certificate_id, load_certificates,
-    public_key_pem,
+    CertificateIdentity, NewKey, SignerError, SigningRequest, ValidityPeriod, certificate_id,
+    load_certificates, public_key_pem,
 };
 
 use super::{
-    ca::{Issued, SignError, Signers, Wish},
-    ca_selection::Known,
+    ca::{IssueRequest, IssuedCertificate, SignError, Signers},
+    ca_selection::CatalogCa,
     issuance::{
-        Claim, Door, Fresh, Keys, Made, SignedCertificate, SigningOrder, Unsigned, Waiting,
+        ClaimCertificate, EnrolmentMethod, IssuanceError, PemKeyPair, PendingCertificate,
+        RecentEnrolments, SignedCertificate, SigningOrder, UnattachedCertificate,
     },
-    key_generator::KeyMaker,
-    parse::read,
+    key_generator::KeyGenerator,
+    parse::parse_certificate_record,
     settings::IssuerSettings,
 };
 use crate::{identity::AccessControl, provisioning::Hooks};
 
-/// How long a certificate is good that its device renews by itself.
-const LIFE: Duration = Duration::from_hours(24 * 365);
-/// How long one is that somebody gets to bring a device in by hand (AWS: the same).
-const CLAIM_LIFE: Duration = Duration::from_mins(5);
+/// Validity of a device certificate. The device is expected to renew it.
+const DEVICE_CERTIFICATE_VALIDITY: Duration = Duration::from_hours(24 * 365);
+/// Validity of a temporary claim certificate for manual provisioning. Same as on AWS.
+const CLAIM_VALIDITY: Duration = Duration::from_mins(5);
 
 /// Issues device certificates for all provisioning methods.
 pub struct CertificateIssuer {
     pub signers: Arc<Signers>,
-    /// Keeps what is known of certificates.
+    /// Stores certificate records.
     pub(crate) router: FleetRouter,
-    /// Knows which certificates are revoked.
+    /// Holds the revocation list.
     pub(crate) access: Arc<AccessControl>,
-    /// Who is asked before a device gets its identity.
+    /// Pre-provisioning hooks.
     pub(crate) hooks: Hooks,
     admission: Admission,
-    /// The listener that devices are told of, and its port once that is bound.
+    /// The name of the listener advertised to devices, and its port once bound.
     mqtt: Option<(String, OnceLock<u16>)>,
     api_port: OnceLock<u16>,
     /// `tls.certificate`. An automatic renewal keeps its names and its issuer.
     server_certificate: Option<PathBuf>,
     /// Common names of certificates that many devices share.
     shared: Vec<String>,
-    /// Makes keys for devices that have none.
-    pub(crate) keys: KeyMaker,
-    /// Whoever makes a revocation list.
+    /// Generates keys for devices that send no CSR.
+    pub(crate) keys: KeyGenerator,
+    /// Held while a CRL is generated.
     pub(super) lists: Mutex<()>,
-    fresh: Fresh,
+    fresh: RecentEnrolments,
 }
 
 impl CertificateIssuer {
-    /// For the doors of this node.
     pub fn new(
         settings: IssuerSettings,
         signers: &Arc<Signers>,
@@ -86,14 +86,18 @@ impl CertificateIssuer {
             api_port: OnceLock::new(),
             server_certificate: settings.server_certificate,
             shared: settings.shared_names,
-            keys: KeyMaker::default(),
+            keys: KeyGenerator::default(),
             lists: Mutex::default(),
-            fresh: Fresh::default(),
+            fresh: RecentEnrolments::default(),
         }
     }
 
-    /// The listeners are bound: now a port that was configured as 0 is known.
-    pub fn listening(&self, listeners: &BTreeMap<String, SocketAddr>, api: Option<SocketAddr>) {
+    /// Records the bound ports, which resolves those configured as 0.
+    pub fn set_bound_ports(
+        &self,
+        listeners: &BTreeMap<String, SocketAddr>,
+        api: Option<SocketAddr>,
+    ) {
         if let Some(api) = api {
             self.api_port.get_or_init(|| api.port());
         }
@@ -104,59 +108,65 @@ impl CertificateIssuer {
         }
     }
 
-    async fn signed(&self, order: &SigningOrder) -> Result<SignedCertificate, Unsigned> {
+    async fn issue_for_device(
+        &self,
+        order: &SigningOrder,
+    ) -> Result<SignedCertificate, IssuanceError> {
         if let Some(name) = &order.authority {
-            let all = self.signers.authorities();
-            let is_there = |one: &Known| one.name == *name && !one.authority.is_bootstrap;
+            let all = self.signers.catalog_cas();
+            let is_there = |one: &CatalogCa| one.name == *name && !one.authority.is_bootstrap;
             if !all.iter().any(is_there) {
-                return Err(Unsigned::Unknown(name.clone()));
+                return Err(IssuanceError::UnknownCa(name.clone()));
             }
         }
-        let issued = self.signers.sign(&Wish {
+        let issued = self.signers.sign(&IssueRequest {
             device: Some(&order.device),
             request: Some(&order.request),
             authority: order.authority.as_ref(),
             site: order.site.as_deref(),
-            life: LIFE,
+            life: DEVICE_CERTIFICATE_VALIDITY,
         })?;
-        let period = Period::of(&issued.certificate.der);
-        let period = period.map_err(|error| Unsigned::Failed(error.to_string()))?;
-        self.keep(&issued, order).await?;
+        let period = ValidityPeriod::from_certificate(&issued.certificate.der);
+        let period = period.map_err(|error| IssuanceError::Failed(error.to_string()))?;
+        self.register_issued(&issued, order).await?;
         tracing::info!(device = %order.device, authority = %issued.authority, "issued a device certificate");
         Ok(SignedCertificate {
             der: issued.certificate.der,
             pem: issued.certificate.pem,
-            ends_at: period.end(),
+            ends_at: period.expires_at(),
         })
     }
 
-    /// A certificate for a device that gets its name later, with a key if it has none. Until then it is worth nothing.
-    pub(crate) async fn unnamed(
+    /// Issues an unassigned certificate, with a key if there is no CSR. It grants no access until
+    /// it is assigned to a device.
+    pub(crate) async fn issue_pending(
         &self,
         request: Option<&SigningRequest>,
-    ) -> Result<(CertificateId, Issued), Unsigned> {
+    ) -> Result<(CertificateId, IssuedCertificate), IssuanceError> {
         let (kept, issued) = self
-            .nobodys(request, Status::PendingActivation, BY_CLAIM)
+            .sign_and_register_unassigned(request, Status::PendingActivation, ORIGIN_CLAIM)
             .await?;
         Ok((kept.id, issued))
     }
 
-    /// Has a certificate that waits for its device speak for it.
-    async fn name(
+    /// Assigns a pending certificate to its device.
+    async fn assign_to_device(
         &self,
         device: &DeviceId,
-        waiting: &Waiting,
-    ) -> Result<SignedCertificate, Unsigned> {
+        waiting: &PendingCertificate,
+    ) -> Result<SignedCertificate, IssuanceError> {
         let known = &waiting.certificate;
         let der = CertificateDer::from_pem_slice(known.pem.as_bytes());
-        let der = der.map_err(|error| Unsigned::Failed(error.to_string()))?;
+        let der = der.map_err(|error| IssuanceError::Failed(error.to_string()))?;
         let wanted = certificates::Certificate {
             device: Some(device.clone()),
             status: waiting.status,
             policies: waiting.policies.clone(),
             ..known.clone()
         };
-        let kept = self.put(wanted, Expect::Revision(known.revision)).await?;
+        let kept = self
+            .put_record(wanted, CertificatePrecondition::Revision(known.revision))
+            .await?;
         tracing::info!(%device, certificate = %kept.id, "assigned a certificate to a device");
         Ok(SignedCertificate {
             der,
@@ -165,35 +175,46 @@ impl CertificateIssuer {
         })
     }
 
-    /// Has the cluster know a certificate before its device does, so that it can be found and revoked.
-    async fn keep(&self, issued: &Issued, order: &SigningOrder) -> Result<(), Unsigned> {
+    /// Registers a certificate before the device receives it, so that it can always be found and
+    /// revoked.
+    async fn register_issued(
+        &self,
+        issued: &IssuedCertificate,
+        order: &SigningOrder,
+    ) -> Result<(), IssuanceError> {
         if !self.router.has_certificates() {
             return Ok(());
         }
         let replaced = match &order.replaces {
-            Some(shown) if !self.is_shared(shown) => Some(self.known(shown, order).await?),
+            Some(shown) if !self.is_shared(shown) => {
+                Some(self.predecessor_record(shown, order).await?)
+            },
             Some(_) | None => None,
         };
         let signer = std::slice::from_ref(&issued.issuer);
-        let row = read(&issued.certificate.der, signer).map_err(Unsigned::Failed)?;
+        let row = parse_certificate_record(&issued.certificate.der, signer)
+            .map_err(IssuanceError::Failed)?;
         let row = certificates::Certificate {
             device: Some(order.device.clone()),
             origin: order.door.to_owned(),
             replaces: replaced.as_ref().map(|replaced| replaced.id),
-            // What it may do it may go on doing.
+            // A renewed certificate inherits its predecessor's policies.
             policies: replaced.map_or_else(Vec::new, |replaced| replaced.policies),
             ..row
         };
-        self.put(row, Expect::Anything).await.map(drop)
+        self.put_record(row, CertificatePrecondition::Anything)
+            .await
+            .map(drop)
     }
 
-    /// What is known of the certificate that a device is connected with while it gets the next one over MQTT; nothing if others
-    /// need it, too. It goes on record, by its id, if nobody spoke of it before: it will be over.
-    pub async fn renewed(
+    /// Returns the record of the certificate that a device is connected with while renewing over
+    /// MQTT, or `None` if it is shared. Registers an unknown certificate by ID, so that it can be
+    /// retired later.
+    pub async fn predecessor_by_id(
         &self,
         id: CertificateId,
         device: &DeviceId,
-    ) -> Result<Option<certificates::Certificate>, Unsigned> {
+    ) -> Result<Option<certificates::Certificate>, IssuanceError> {
         if self.shared.iter().any(|name| name == device.as_str()) {
             return Ok(None);
         }
@@ -203,23 +224,26 @@ impl CertificateIssuer {
         let row = certificates::Certificate {
             device: Some(device.clone()),
             origin: "seen".to_owned(),
-            ..certificates::Certificate::unseen(id, Status::Active)
+            ..certificates::Certificate::from_id(id, Status::Active)
         };
-        self.put(row, Expect::Nothing).await.map(Some)
+        self.put_record(row, CertificatePrecondition::Nothing)
+            .await
+            .map(Some)
     }
 
-    /// Whether many devices have a certificate: the others need it when one of them has renewed it.
+    /// Returns whether many devices share the certificate. If so, it must stay valid after one of
+    /// them renews.
     fn is_shared(&self, certificate: &CertificateDer<'_>) -> bool {
-        let bearer = Bearer::of(certificate);
+        let bearer = CertificateIdentity::from_certificate(certificate);
         bearer.is_ok_and(|bearer| self.shared.contains(&bearer.common_name))
     }
 
-    /// The certificate that a device got for the same key when it enrolled.
-    async fn signed_before(
+    /// Finds the certificate issued for the same key when the device enrolled.
+    async fn find_issued_for_key(
         &self,
         device: &DeviceId,
         request: &SigningRequest,
-    ) -> Result<Option<CertificateDer<'static>>, Unsigned> {
+    ) -> Result<Option<CertificateDer<'static>>, IssuanceError> {
         let known = self.router.certificates_of(device).await?;
         let now = self.signers.now();
         let same = known
@@ -230,136 +254,148 @@ impl CertificateIssuer {
                 let is_same = request.is_for_key_of(&certificate);
                 is_same.then_some((known.made_at, certificate))
             });
-        // All that were lost since follow the first one, and are over with it.
+        // Later certificates that were lost in transit are successors of the first one and are
+        // retired with it.
         let first = same.min_by_key(|(made_at, _)| *made_at);
         Ok(first.map(|(_, certificate)| certificate))
     }
 
-    /// What is known of the certificate that a device renews. It goes on record if nobody spoke of it before: it will be over.
-    async fn known(
+    /// Returns the record of the certificate being renewed. Registers an unknown certificate, so
+    /// that it can be retired later.
+    async fn predecessor_record(
         &self,
         shown: &CertificateDer<'_>,
         order: &SigningOrder,
-    ) -> Result<certificates::Certificate, Unsigned> {
+    ) -> Result<certificates::Certificate, IssuanceError> {
         if let Some(known) = self.router.certificate(&certificate_id(shown)).await? {
             return Ok(known);
         }
-        let authorities = self.signers.trusted.of_devices();
-        let row = read(shown, &authorities).map_err(Unsigned::Failed)?;
+        let authorities = self.signers.trusted.device_cas();
+        let row = parse_certificate_record(shown, &authorities).map_err(IssuanceError::Failed)?;
         let row = certificates::Certificate {
             device: Some(order.device.clone()),
             origin: "seen".to_owned(),
             ..row
         };
-        self.put(row, Expect::Anything).await
+        self.put_record(row, CertificatePrecondition::Anything)
+            .await
     }
 
-    async fn put(
+    async fn put_record(
         &self,
         row: certificates::Certificate,
-        expect: Expect,
-    ) -> Result<certificates::Certificate, Unsigned> {
+        expect: CertificatePrecondition,
+    ) -> Result<certificates::Certificate, IssuanceError> {
         let kept = self.router.put_certificate(row, expect).await;
         kept.map_err(|error| match error {
             CertificateError::Refused(refused) => refused.into(),
-            CertificateError::Conflict(why) => Unsigned::Failed(why.to_string()),
+            CertificateError::Conflict(why) => IssuanceError::Failed(why.to_string()),
         })
     }
 
-    /// A certificate that is on record and says of nobody that it is his, with a key if there is no request.
-    async fn nobodys(
+    /// Issues and registers a certificate that names no device. Generates a key if there is no CSR.
+    async fn sign_and_register_unassigned(
         &self,
         request: Option<&SigningRequest>,
         status: Status,
         door: &str,
-    ) -> Result<(certificates::Certificate, Issued), Unsigned> {
+    ) -> Result<(certificates::Certificate, IssuedCertificate), IssuanceError> {
         if !self.router.has_certificates() {
-            // Nobody could say whose it is.
+            // Without a record, the certificate could never be assigned to a device.
             let why =
                 "a node of the cluster runs a release without certificate records: update it first";
-            return Err(Unsigned::Nobody(why.to_owned()));
+            return Err(IssuanceError::NoCa(why.to_owned()));
         }
         let key = match request {
             Some(_) => None,
-            None => Some(self.keys.make(self.signers.device_keys(None)).await?),
+            None => Some(self.keys.generate(self.signers.device_keys(None)).await?),
         };
-        let request_of_key = key.as_ref().map(NewKey::request).transpose();
+        let request_of_key = key.as_ref().map(NewKey::signing_request).transpose();
         let request_of_key = request_of_key.map_err(SignError::from)?;
-        let mut issued = self.signers.sign(&Wish {
+        let mut issued = self.signers.sign(&IssueRequest {
             device: None,
             request: request.or(request_of_key.as_ref()),
             authority: None,
             site: None,
-            life: LIFE,
+            life: DEVICE_CERTIFICATE_VALIDITY,
         })?;
         issued.key = key.as_ref().map(NewKey::pem);
         let signer = std::slice::from_ref(&issued.issuer);
-        let row = read(&issued.certificate.der, signer).map_err(Unsigned::Failed)?;
+        let row = parse_certificate_record(&issued.certificate.der, signer)
+            .map_err(IssuanceError::Failed)?;
         let row = certificates::Certificate {
             status,
             origin: door.to_owned(),
             ..row
         };
-        let kept = self.put(row, Expect::Nothing).await?;
+        let kept = self
+            .put_record(row, CertificatePrecondition::Nothing)
+            .await?;
         Ok((kept, issued))
     }
 
-    async fn made(
+    async fn issue_unassigned_with_keys(
         &self,
         request: Option<&SigningRequest>,
         status: Status,
         door: &str,
-    ) -> Result<Made, Unsigned> {
-        let (certificate, issued) = self.nobodys(request, status, door).await?;
+    ) -> Result<UnattachedCertificate, IssuanceError> {
+        let (certificate, issued) = self
+            .sign_and_register_unassigned(request, status, door)
+            .await?;
         tracing::info!(certificate = %certificate.id, authority = %issued.authority, "issued a certificate that is not assigned to a device yet");
         let public = public_key_pem(&issued.certificate.der);
-        Ok(Made {
+        Ok(UnattachedCertificate {
             certificate,
-            keys: issued.key.map(|private| Keys { public, private }),
+            keys: issued.key.map(|private| PemKeyPair { public, private }),
         })
     }
 
-    /// Whether a certificate is there for enrolment and good now. The chain, leaf first, was verified when its TLS session
-    /// began.
+    /// Checks that a bootstrap certificate is currently valid. The chain, leaf first, was verified
+    /// in the TLS handshake.
     pub fn judge_bootstrap(&self, chain: &[CertificateDer<'static>]) -> Result<(), String> {
         self.check_claim(chain, None)
     }
 
-    /// By which door a chain that no handshake has verified would lead to a template, or why by none.
-    pub fn try_proof(&self, chain: &[CertificateDer<'_>], template: &Name) -> Result<Door, String> {
-        self.door(chain, template)
+    /// Returns the method by which an unverified chain could use a template, or the reason why it
+    /// cannot.
+    pub fn try_proof(
+        &self,
+        chain: &[CertificateDer<'_>],
+        template: &Name,
+    ) -> Result<EnrolmentMethod, String> {
+        self.provisioning_method(chain, template)
     }
 
-    /// Makes a certificate with which somebody may ask for identities by one template for a few minutes. It is on no list.
-    pub fn claim(&self, template: &Name) -> Result<Claim, Unsigned> {
-        let (certificate, private) = self.signers.claim(template, CLAIM_LIFE)?;
-        Ok(Claim {
-            keys: Keys {
+    /// Issues an unregistered claim certificate for one template, valid for a few minutes.
+    pub fn claim(&self, template: &Name) -> Result<ClaimCertificate, IssuanceError> {
+        let (certificate, private) = self.signers.issue_claim(template, CLAIM_VALIDITY)?;
+        Ok(ClaimCertificate {
+            keys: PemKeyPair {
                 public: public_key_pem(&certificate.der),
                 private,
             },
             id: certificate_id(&certificate.der),
             pem: certificate.pem,
-            ends_at: self.signers.now() + CLAIM_LIFE,
+            ends_at: self.signers.now() + CLAIM_VALIDITY,
         })
     }
 
-    /// Whether there is somebody of this name who is asked before a device gets its identity.
+    /// Returns `true` if this pre-provisioning hook is configured.
     pub fn has_hook(&self, name: &str) -> bool {
         self.hooks.has(name)
     }
 
-    /// Which devices are admitted.
     pub fn admission(&self) -> Admission {
         self.admission
     }
 
-    /// Whom devices are to trust: who signed the certificates of servers and of devices.
+    /// Returns the CAs of servers and devices, which devices should trust.
     pub fn authorities(&self) -> Vec<CertificateDer<'static>> {
-        self.signers.for_devices()
+        self.signers.device_trust_bundle()
     }
 
-    /// Where devices speak MQTT with their certificate.
+    /// Returns the port of the MQTT listener that accepts client certificates.
     pub fn mqtt_port(&self) -> Option<u16> {
         self.mqtt.as_ref()?.1.get().copied()
     }
@@ -370,46 +406,49 @@ impl CertificateIssuer {
     }
 
     /// The certificate chain of that listener, leaf first.
-    pub fn server_chain(&self) -> BoxFuture<'_, Result<Vec<CertificateDer<'static>>, Unsigned>> {
+    pub fn server_chain(
+        &self,
+    ) -> BoxFuture<'_, Result<Vec<CertificateDer<'static>>, IssuanceError>> {
         Box::pin(async move {
             let Some(file) = self.server_certificate.clone() else {
                 return Ok(Vec::new());
             };
             let chain = spawn_blocking(move || load_certificates(&file)).await;
-            let chain = chain.map_err(|panic| Unsigned::Failed(panic.to_string()))?;
-            chain.map_err(|error| Unsigned::Failed(error.to_string()))
+            let chain = chain.map_err(|panic| IssuanceError::Failed(panic.to_string()))?;
+            chain.map_err(|error| IssuanceError::Failed(error.to_string()))
         })
     }
 
     /// Generates a key of the type that the site's CA specifies.
-    pub fn new_key(&self, site: Option<&str>) -> BoxFuture<'_, Result<NewKey, Unsigned>> {
-        Box::pin(self.keys.make(self.signers.device_keys(site)))
+    pub fn new_key(&self, site: Option<&str>) -> BoxFuture<'_, Result<NewKey, IssuanceError>> {
+        Box::pin(self.keys.generate(self.signers.device_keys(site)))
     }
 
-    /// Who of an authority's devices is refused, as a revocation list (RFC 5280, DER).
+    /// Returns the CRL of a CA (RFC 5280, DER).
     pub fn revocation_list<'a>(
         &'a self,
         authority: &'a Name,
-    ) -> BoxFuture<'a, Result<Vec<u8>, Unsigned>> {
-        Box::pin(self.refused(authority))
+    ) -> BoxFuture<'a, Result<Vec<u8>, IssuanceError>> {
+        Box::pin(self.build_crl(authority))
     }
 
-    /// What whoever brings an authority has it sign, to show that they have its key: the same on all nodes.
-    pub fn registration_code(&self) -> BoxFuture<'_, Result<String, Unsigned>> {
+    /// Returns the code that a CA must sign on import, as proof of key possession. It is the same
+    /// on all nodes.
+    pub fn registration_code(&self) -> BoxFuture<'_, Result<String, IssuanceError>> {
         Box::pin(async move {
             let code = self.signers.registration_code().await;
-            code.map_err(|refused| Unsigned::Failed(refused.to_string()))
+            code.map_err(|refused| IssuanceError::Failed(refused.to_string()))
         })
     }
 
-    /// Whether a listener or a profile accepts this common name for many devices.
+    /// Returns `true` if a listener or a profile accepts this common name for many devices.
     pub(crate) fn is_shared_name(&self, common_name: &str) -> bool {
         self.shared.iter().any(|name| name == common_name)
             || self
                 .router
                 .local()
                 .profiles()
-                .sharing(common_name)
+                .by_shared_name(common_name)
                 .is_some()
     }
 
@@ -419,53 +458,59 @@ impl CertificateIssuer {
     }
 
     /// Devices of this node that have just enrolled.
-    pub(crate) fn fresh(&self) -> &Fresh {
+    pub(crate) fn fresh(&self) -> &RecentEnrolments {
         &self.fresh
     }
 
-    /// The certificate that a device has for the key of this request, if it is good.
+    /// Returns the device's existing valid certificate for the key of this CSR.
     pub(crate) fn given<'a>(
         &'a self,
         device: &'a DeviceId,
         request: &'a SigningRequest,
-    ) -> BoxFuture<'a, Result<Option<CertificateDer<'static>>, Unsigned>> {
-        Box::pin(self.signed_before(device, request))
+    ) -> BoxFuture<'a, Result<Option<CertificateDer<'static>>, IssuanceError>> {
+        Box::pin(self.find_issued_for_key(device, request))
     }
 
-    /// Has a certificate that its device has already speak for the device from now on.
+    /// Attaches an already issued certificate to its device.
     pub(crate) fn hand_out<'a>(
         &'a self,
         device: &'a DeviceId,
-        waiting: &'a Waiting,
-    ) -> BoxFuture<'a, Result<SignedCertificate, Unsigned>> {
-        Box::pin(self.name(device, waiting))
+        waiting: &'a PendingCertificate,
+    ) -> BoxFuture<'a, Result<SignedCertificate, IssuanceError>> {
+        Box::pin(self.assign_to_device(device, waiting))
     }
 
     /// Signs a certificate.
-    pub fn sign(&self, order: SigningOrder) -> BoxFuture<'_, Result<SignedCertificate, Unsigned>> {
-        Box::pin(async move { self.signed(&order).await })
+    pub fn sign(
+        &self,
+        order: SigningOrder,
+    ) -> BoxFuture<'_, Result<SignedCertificate, IssuanceError>> {
+        Box::pin(async move { self.issue_for_device(&order).await })
     }
 
-    /// Makes a certificate that is nobody's yet, for the key of a request or one that is made for it.
+    /// Issues a certificate without a device, for a CSR or for a generated key.
     pub fn make(
         &self,
         request: Option<SigningRequest>,
         status: Status,
         door: &'static str,
-    ) -> BoxFuture<'_, Result<Made, Unsigned>> {
-        Box::pin(async move { self.made(request.as_ref(), status, door).await })
+    ) -> BoxFuture<'_, Result<UnattachedCertificate, IssuanceError>> {
+        Box::pin(async move {
+            self.issue_unassigned_with_keys(request.as_ref(), status, door)
+                .await
+        })
     }
 }
 
-impl From<SignError> for Unsigned {
+impl From<SignError> for IssuanceError {
     fn from(error: SignError) -> Self {
         let told = error.to_string();
         match error {
-            SignError::Nobody(_)
-            | SignError::Cannot(_)
+            SignError::NoEligibleCa(_)
+            | SignError::UnusableCa(_)
             | SignError::NoBootstrap
-            | SignError::Sealed(_)
-            | SignError::Signer(SignerError::Ended(_)) => Self::Nobody(told),
+            | SignError::UndecryptableKey(_)
+            | SignError::Signer(SignerError::Expired(_)) => Self::NoCa(told),
             SignError::Signer(_) => Self::Failed(told),
         }
     }

@@ -1,39 +1,40 @@
-//! Keys for devices that have none. RSA keys take a processor for long, so they are made beside everything else, a few at a time.
+//! Generates keys for devices. RSA generation is CPU-intensive, so it runs on blocking threads with
+//! limited concurrency.
 
 use tokio::{sync::Semaphore, task::spawn_blocking};
 use umbel_actors::Refused;
 use umbel_core::certificates::KeyKind;
 use umbel_pki::NewKey;
 
-use super::issuance::Unsigned;
+use super::issuance::IssuanceError;
 
-/// RSA keys that are made at the same time: the node has other work for its processors.
-const AT_ONCE: usize = 2;
-/// Devices that wait for an RSA key, or get theirs: whoever came later would have given up before it is made.
+/// Maximum number of concurrent RSA generations, to leave CPU for other work.
+const RSA_CONCURRENCY: usize = 2;
+/// Maximum number of queued and running RSA requests. Later ones would time out anyway.
 const WAITING_MAX: usize = 32;
 
-/// See the module.
-pub(crate) struct KeyMaker {
-    /// Who may wait.
+pub(crate) struct KeyGenerator {
+    /// Limits the queue length.
     places: Semaphore,
-    /// Who is served.
+    /// Limits the concurrency.
     turns: Semaphore,
 }
 
-impl Default for KeyMaker {
+impl Default for KeyGenerator {
     fn default() -> Self {
         Self {
             places: Semaphore::new(WAITING_MAX),
-            turns: Semaphore::new(AT_ONCE),
+            turns: Semaphore::new(RSA_CONCURRENCY),
         }
     }
 }
 
-impl KeyMaker {
-    /// Makes a key. With too many before it, it is busy at once.
-    pub(crate) async fn make(&self, kind: KeyKind) -> Result<NewKey, Unsigned> {
+impl KeyGenerator {
+    /// Generates a key. Fails immediately if the RSA queue is full.
+    pub(crate) async fn generate(&self, kind: KeyKind) -> Result<NewKey, IssuanceError> {
         if kind != KeyKind::Rsa2048 {
-            return NewKey::make(kind).map_err(|error| Unsigned::Failed(error.to_string()));
+            return NewKey::generate(kind)
+                .map_err(|error| IssuanceError::Failed(error.to_string()));
         }
         let Ok(_place) = self.places.try_acquire() else {
             tracing::debug!(
@@ -43,9 +44,9 @@ impl KeyMaker {
             return Err(Refused::Overloaded.into());
         };
         let _turn = self.turns.acquire().await;
-        let made = spawn_blocking(move || NewKey::make(kind)).await;
-        let made = made.map_err(|panic| Unsigned::Failed(panic.to_string()))?;
-        made.map_err(|error| Unsigned::Failed(error.to_string()))
+        let made = spawn_blocking(move || NewKey::generate(kind)).await;
+        let made = made.map_err(|panic| IssuanceError::Failed(panic.to_string()))?;
+        made.map_err(|error| IssuanceError::Failed(error.to_string()))
     }
 }
 
@@ -54,13 +55,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn whoever_would_wait_too_long_for_an_rsa_key_hears_it_at_once() {
-        let keys = KeyMaker::default();
+    async fn a_full_rsa_queue_rejects_immediately() {
+        let keys = KeyGenerator::default();
         let all = keys.places.acquire_many(32).await.unwrap();
-        let refused = keys.make(KeyKind::Rsa2048).await.err();
-        assert_eq!(refused, Some(Unsigned::Unwritten(Refused::Overloaded)));
-        assert!(keys.make(KeyKind::P384).await.is_ok(), "that is no work");
+        let refused = keys.generate(KeyKind::Rsa2048).await.err();
+        assert_eq!(refused, Some(IssuanceError::Storage(Refused::Overloaded)));
+        assert!(
+            keys.generate(KeyKind::P384).await.is_ok(),
+            "elliptic curve keys are not queued"
+        );
         drop(all);
-        assert!(keys.make(KeyKind::Rsa2048).await.is_ok());
+        assert!(keys.generate(KeyKind::Rsa2048).await.is_ok());
     }
 }

@@ -1,7 +1,9 @@
-//! Certificates of devices, as the API asks for them: what owners know, the list of who is refused, and who is connected.
+//! Device certificate operations for the API, over the registry, the revocation list and open
+//! connections.
 //!
-//! Whoever is refused is on the list before a row says so, and whoever is let in has a row before the list forgets them: if this
-//! node dies between the two, nobody comes in who should not, and the same request again brings it to its end.
+//! A revocation is added to the list before the registry row changes. An activation changes the row
+//! before the list entry is removed. A crash in between therefore fails closed, and repeating the
+//! request completes it.
 
 mod bootstrap;
 mod ca;
@@ -32,43 +34,47 @@ use umbel_actors::{CertificateError, FleetRouter, ports::Clock};
 use umbel_cluster::meta::{CatalogStore, MetaError, RevocationError, RevocationStore};
 use umbel_core::{
     catalog::Kind,
-    certificates::{Certificate, CertificateId, Conflict, Expect, Order, Status},
-    device::{Link, Proof, Proofs},
+    certificates::{
+        Certificate, CertificateConflict, CertificateId, CertificatePrecondition, RevocationUpdate,
+        Status,
+    },
+    device::{ClientIdProof, Link, ListenerProofs},
     ids::{ClientId, DeviceId},
     time::Timestamp,
 };
 use umbel_pki::{certificate_id, load_certificates};
-use umbel_storage::Refusal;
+use umbel_storage::ProposeError;
 
 pub use self::{
-    ca::{SignError, Signers, Vault, Wish},
-    ca_registration::Registrar,
-    ca_selection::Known,
-    issuance::{Door, Fresh, Made, REQUESTS, SignedCertificate, SigningOrder, Unsigned, Waiting},
+    ca::{IssueRequest, SignError, Signers, Vault},
+    ca_registration::RegisteringCa,
+    ca_selection::CatalogCa,
+    issuance::{
+        EnrolmentMethod, IssuanceError, PendingCertificate, REQUESTS, RecentEnrolments,
+        SignedCertificate, SigningOrder, UnattachedCertificate,
+    },
     issuer::CertificateIssuer,
-    parse::read,
-    records::{Changed, Refused},
+    parse::parse_certificate_record,
+    records::{Refused, StatusChange},
     settings::{CertificateSettings, IssuerSettings},
-    site_ca::{OF_LINK, OF_RETIRED},
+    site_ca::{LINK_CA_PREFIX, RETIRED_CA_PREFIX},
 };
 use crate::{catalog, cluster::ClusterService};
 
-/// How long connections may take to end before those that are left are told.
-const ENDED_WITHIN: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// As far as the clocks of nodes may differ.
-const CLOCKS_APART: Duration = Duration::from_secs(1);
+/// Time to wait for revoked connections to close before the remaining ones are reported.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 
-/// See the module.
 #[derive(Clone)]
 pub struct CertificateService {
     pub(crate) router: FleetRouter,
     pub(crate) revocations: Arc<RevocationStore>,
     pub(crate) cluster: ClusterService,
     pub(crate) catalog: Arc<CatalogStore>,
-    /// What listeners have their clients prove.
-    pub(crate) proofs: Proofs,
-    /// The authorities that are trusted, if any are.
+    /// The kind of authentication on each listener.
+    pub(crate) proofs: ListenerProofs,
+    /// The file with the trusted CAs, if any.
     pub(crate) authorities: Option<PathBuf>,
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -92,79 +98,86 @@ impl CertificateService {
         }
     }
 
-    async fn set(&self, id: CertificateId, status: Status) -> Result<Changed, Refused> {
-        if self
-            .authorities()
-            .iter()
-            .any(|one| certificate_id(one) == id)
-        {
+    async fn set(&self, id: CertificateId, status: Status) -> Result<StatusChange, Refused> {
+        if self.known_cas().iter().any(|one| certificate_id(one) == id) {
             let why = "this is a CA certificate: the certificates that it signed stay valid until \
                        you remove it from `tls.ca` or from the catalog (`umbel ctl delete \
                        authority NAME`)";
-            return Err(Refused::Nothing(why.to_owned()));
+            return Err(Refused::NotFound(why.to_owned()));
         }
         let known = self.router.certificate(&id).await?;
         let bearers = if status == Status::Active {
             BTreeSet::new()
         } else {
             let device = known.as_ref().and_then(|known| known.device.clone());
-            self.bearers(&[id], device).await
+            self.connected_clients(&[id], device).await
         };
         let certificate = match known {
             Some(known) => known,
             None if status == Status::Active => {
-                let refused = self.revocations.read(|revoked| revoked.has(&id));
+                let refused = self.revocations.read(|revoked| revoked.contains(&id));
                 if !refused {
                     return Err(unknown(id));
                 }
-                Certificate::unseen(id, status)
+                Certificate::from_id(id, status)
             },
-            None => unseen(id, &bearers),
+            None => placeholder_record(id, &bearers),
         };
-        let wanted = self.say(certificate, status).await?;
-        let (disconnected, remaining) = self.ended(&[id], None, bearers).await;
-        Ok(Changed {
+        let wanted = self.store_status(certificate, status).await?;
+        let (disconnected, remaining) = self.wait_for_disconnects(&[id], None, bearers).await;
+        Ok(StatusChange {
             certificates: vec![wanted],
             disconnected,
             remaining,
         })
     }
 
-    /// Says what a certificate is worth, to all nodes and in its row.
-    async fn say(&self, known: Certificate, status: Status) -> Result<Certificate, Refused> {
+    /// Sets a certificate's status in the revocation list and in the registry.
+    async fn store_status(
+        &self,
+        known: Certificate,
+        status: Status,
+    ) -> Result<Certificate, Refused> {
         let (id, from) = (known.id, known.status);
         if !from.may_become(status) {
-            return Err(CertificateError::from(Conflict::Status { from, to: status }).into());
+            return Err(
+                CertificateError::from(CertificateConflict::Status { from, to: status }).into(),
+            );
         }
         let until = known.not_after;
         let wanted = Certificate { status, ..known };
         if is_refused(&wanted) {
-            self.order(&[Order::Refuse { id, until }]).await?;
+            self.update_revocation_list(&[RevocationUpdate::Refuse { id, until }])
+                .await?;
         }
         let kept = self
             .router
-            .put_certificate(wanted, Expect::Anything)
+            .put_certificate(wanted, CertificatePrecondition::Anything)
             .await?;
-        let was_refused = from.is_refused() || self.revocations.read(|revoked| revoked.has(&id));
+        let was_refused =
+            from.is_refused() || self.revocations.read(|revoked| revoked.contains(&id));
         if !is_refused(&kept) && was_refused {
-            self.order(&[Order::Admit { id, until }]).await?;
+            self.update_revocation_list(&[RevocationUpdate::Admit { id, until }])
+                .await?;
         }
         Ok(kept)
     }
 
-    /// The certificates of a device that are not revoked yet. If all are, those: who asks again gets the same answer.
+    /// Returns a device's unrevoked certificates. If all are revoked, returns those, so that a
+    /// retry gets the same response.
     async fn revocable(&self, device: &DeviceId) -> Result<Vec<Certificate>, Refused> {
         let mut known = self.router.certificates_of(device).await?;
-        if let Some(id) = self.shown(device).await?
+        if let Some(id) = self.session_certificate(device).await?
             && !known.iter().any(|one| one.id == id)
         {
             let mut found = self.router.certificate(&id).await?;
             if found.is_none() {
-                // Only its session knows of it, and ends: a try that fails half-way would leave nothing for the next to find.
-                let seen = unseen(id, &BTreeSet::from([device.clone().into()]));
+                // Register it first. Only the session knows this certificate, so a retry after a
+                // partial failure would not find it.
+                let seen = placeholder_record(id, &BTreeSet::from([device.clone().into()]));
                 let kept = self
                     .router
-                    .put_certificate(seen.clone(), Expect::Nothing)
+                    .put_certificate(seen.clone(), CertificatePrecondition::Nothing)
                     .await;
                 found = Some(kept.unwrap_or(seen));
             }
@@ -180,75 +193,84 @@ impl CertificateService {
         &self,
         device: DeviceId,
         until: Option<Timestamp>,
-    ) -> Result<Changed, Refused> {
+    ) -> Result<StatusChange, Refused> {
         let known = self.revocable(&device).await?;
         if known.is_empty() && until.is_none() {
             let why = format!(
                 "no certificate of {device} is known that could be revoked: use `until` to block all that were issued before now"
             );
-            return Err(Refused::Nothing(why));
+            return Err(Refused::NotFound(why));
         }
         let ids: Vec<_> = known.iter().map(|one| one.id).collect();
-        let (mut bearers, mut client) = (self.bearers(&ids, Some(device.clone())).await, None);
-        let refuse = |one: &Certificate| Order::Refuse {
+        let (mut bearers, mut client) = (
+            self.connected_clients(&ids, Some(device.clone())).await,
+            None,
+        );
+        let refuse = |one: &Certificate| RevocationUpdate::Refuse {
             id: one.id,
             until: one.not_after,
         };
         let mut orders: Vec<_> = known.iter().map(refuse).collect();
         let of = device.clone();
-        let made_before = Order::all_made_until(self.clock.wall());
+        let made_before = RevocationUpdate::issuance_cutoff(self.clock.wall());
         if let Some(until) = until {
             let refused = ClientId::from(device.clone());
             if self.is_connected(&refused).await {
                 bearers.insert(refused.clone());
                 client = Some(refused);
             }
-            orders.push(Order::RefuseDevice {
+            orders.push(RevocationUpdate::RefuseDevice {
                 device,
                 made_before,
                 until,
             });
         }
-        // All at once: everything it has ends in the same moment.
-        self.order(&orders).await?;
+        // One commit revokes all of the device's certificates atomically.
+        self.update_revocation_list(&orders).await?;
         if until.is_some() {
-            self.share_ban(&of).await?;
-            // What the device gets after the answer has to be good, also from a node whose clock is behind.
-            let rest = made_before.since(self.clock.wall()).min(CLOCKS_APART);
-            sleep(rest + CLOCKS_APART).await;
+            self.sync_ban(&of).await?;
+            // Certificates issued after the response must be valid, even from a node whose clock is
+            // behind.
+            let rest = made_before.since(self.clock.wall()).min(CLOCK_SKEW_MAX);
+            sleep(rest + CLOCK_SKEW_MAX).await;
         }
         let mut certificates = Vec::with_capacity(known.len());
         for one in known {
-            certificates.push(self.say(one, Status::Revoked).await?);
+            certificates.push(self.store_status(one, Status::Revoked).await?);
         }
-        let (disconnected, remaining) = self.ended(&ids, client, bearers).await;
-        // A renewal that was under way was let in before: by now nobody is with any of these.
+        let (disconnected, remaining) = self.wait_for_disconnects(&ids, client, bearers).await;
+        // Also revoke renewals that were in flight. The revoked certificates can start no further
+        // ones.
         let mut late = self.router.certificates_of(&of).await?;
         late.retain(|one| !one.status.is_refused() && !ids.contains(&one.id));
         for one in late {
-            certificates.push(self.say(one, Status::Revoked).await?);
+            certificates.push(self.store_status(one, Status::Revoked).await?);
         }
-        Ok(Changed {
+        Ok(StatusChange {
             certificates,
             disconnected,
             remaining,
         })
     }
 
-    /// Who is connected with these certificates. A node that does not answer is asked for nobody, so the record of the device
-    /// that they belong to counts as well.
-    async fn bearers(&self, ids: &[CertificateId], device: Option<DeviceId>) -> BTreeSet<ClientId> {
-        let mut bearers = self.cluster.bearers(ids).await;
+    /// Returns the clients connected with these certificates. Also checks the device's record,
+    /// because an unresponsive node reports no clients.
+    async fn connected_clients(
+        &self,
+        ids: &[CertificateId],
+        device: Option<DeviceId>,
+    ) -> BTreeSet<ClientId> {
+        let mut bearers = self.cluster.certificate_clients(ids).await;
         if let Some(client) = device.map(ClientId::from)
-            && self.came_with(&client, ids).await
+            && self.is_connected_with(&client, ids).await
         {
             bearers.insert(client);
         }
         bearers
     }
 
-    /// Whether the record of a client says that it is connected with one of these.
-    async fn came_with(&self, client: &ClientId, ids: &[CertificateId]) -> bool {
+    /// Returns whether the client's record shows a connection with one of these certificates.
+    async fn is_connected_with(&self, client: &ClientId, ids: &[CertificateId]) -> bool {
         let view = self.router.client(client).await.unwrap_or_default();
         let session = view.and_then(|view| view.record.session.clone());
         session.is_some_and(|session| {
@@ -260,15 +282,20 @@ impl CertificateService {
         })
     }
 
-    /// The certificate with which a device opened its session, if that is its own. One that many share is not revoked because of
-    /// one of them.
-    async fn shown(&self, device: &DeviceId) -> Result<Option<CertificateId>, Refused> {
+    /// Returns the certificate of a device's session, unless it is shared. A shared certificate is
+    /// not revoked because of one device.
+    async fn session_certificate(
+        &self,
+        device: &DeviceId,
+    ) -> Result<Option<CertificateId>, Refused> {
         let view = self.router.device(device).await?;
         let session = view.and_then(|view| view.record.session.clone());
         let own = session.filter(|session| {
             let proof = self.proofs.get(&session.listener);
-            proof.is_none_or(|proof| *proof == Proof::Own)
-                && !session.listener.contains(umbel_core::device::SHARED_MARK)
+            proof.is_none_or(|proof| *proof == ClientIdProof::Own)
+                && !session
+                    .listener
+                    .contains(umbel_core::device::PROFILE_SEPARATOR)
         });
         Ok(own.and_then(|session| session.principal.parse().ok()))
     }
@@ -278,24 +305,25 @@ impl CertificateService {
         view.is_ok_and(|view| view.is_some_and(|view| view.record.is_connected()))
     }
 
-    async fn order(&self, orders: &[Order]) -> Result<(), Refused> {
-        let ordered = self.revocations.order(orders).await;
+    async fn update_revocation_list(&self, orders: &[RevocationUpdate]) -> Result<(), Refused> {
+        let ordered = self.revocations.submit(orders).await;
         ordered.map_err(|error| Refused::List(refused(error)))
     }
 
-    /// Waits until those who were connected with some certificates, or as some client, are not any more; who went, and who stayed.
-    async fn ended(
+    /// Waits for the affected clients to disconnect. Returns the disconnected and the remaining
+    /// ones.
+    async fn wait_for_disconnects(
         &self,
         ids: &[CertificateId],
         client: Option<ClientId>,
         bearers: BTreeSet<ClientId>,
     ) -> (Vec<ClientId>, Vec<ClientId>) {
-        let until = Instant::now() + ENDED_WITHIN;
+        let until = Instant::now() + DISCONNECT_TIMEOUT;
         let mut left = bearers.clone();
         while !left.is_empty() && Instant::now() < until {
-            let mut connected = self.cluster.bearers(ids).await;
+            let mut connected = self.cluster.certificate_clients(ids).await;
             for client in &left {
-                if !connected.contains(client) && self.came_with(client, ids).await {
+                if !connected.contains(client) && self.is_connected_with(client, ids).await {
                     connected.insert(client.clone());
                 }
             }
@@ -306,15 +334,15 @@ impl CertificateService {
             }
             left.retain(|client| connected.contains(client));
             if !left.is_empty() {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         let gone = bearers.difference(&left).cloned().collect();
         (gone, left.into_iter().collect())
     }
 
-    /// The authorities that are trusted, or stand in the catalog.
-    pub fn authorities(&self) -> Vec<CertificateDer<'static>> {
+    /// Returns the CAs from the trust file and the catalog.
+    pub fn known_cas(&self) -> Vec<CertificateDer<'static>> {
         let files = self.authorities.iter();
         let files = files.filter_map(|file| load_certificates(file).ok());
         let mut trusted: Vec<_> = files.flatten().collect();
@@ -330,11 +358,11 @@ impl CertificateService {
         trusted
     }
 
-    fn seen(&self, pem: &str) -> Result<Certificate, Refused> {
+    fn parse_pem(&self, pem: &str) -> Result<Certificate, Refused> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes());
         let der =
             der.map_err(|_foreign| Refused::Malformed("it is not a PEM certificate".to_owned()))?;
-        let read = read(&der, &self.authorities()).map_err(Refused::Malformed)?;
+        let read = parse_certificate_record(&der, &self.known_cas()).map_err(Refused::Malformed)?;
         Ok(Certificate {
             pem: pem.to_owned(),
             ..read
@@ -342,18 +370,18 @@ impl CertificateService {
     }
 }
 
-/// Whether every node has to know that a certificate is refused: one that waits to be activated names a device, too, and would
-/// let it in like any other of its authority.
+/// Returns whether the certificate belongs on the revocation list. This includes a pending
+/// certificate that names a device, which would otherwise be accepted like any other from its CA.
 fn is_refused(certificate: &Certificate) -> bool {
     let names_device = || DeviceId::parse(&certificate.common_name).is_ok();
     certificate.status.is_refused()
         || certificate.status == Status::PendingActivation && names_device()
 }
 
-/// A certificate of which only is known who came with it.
-fn unseen(id: CertificateId, bearers: &BTreeSet<ClientId>) -> Certificate {
+/// Builds the record of a certificate that is known only from its connections.
+fn placeholder_record(id: CertificateId, bearers: &BTreeSet<ClientId>) -> Certificate {
     let mut devices = bearers.iter().filter_map(ClientId::as_device);
-    // One that many share is no device's.
+    // A shared certificate belongs to no device.
     let device = match (devices.next(), devices.next()) {
         (Some(only), None) => Some(only),
         _ => None,
@@ -361,12 +389,12 @@ fn unseen(id: CertificateId, bearers: &BTreeSet<ClientId>) -> Certificate {
     Certificate {
         device,
         origin: "seen".to_owned(),
-        ..Certificate::unseen(id, Status::Active)
+        ..Certificate::from_id(id, Status::Active)
     }
 }
 
 fn unknown(id: CertificateId) -> Refused {
-    Refused::Nothing(format!("there is no record of the certificate {id}"))
+    Refused::NotFound(format!("there is no record of the certificate {id}"))
 }
 
 fn refused(error: RevocationError) -> catalog::Refused {
@@ -375,9 +403,9 @@ fn refused(error: RevocationError) -> catalog::Refused {
             catalog::Refused::NoQuorum
         },
         RevocationError::Meta(MetaError::Unknown) => catalog::Refused::Unknown,
-        // Nodes tell each other in words why they could not.
+        // Errors from other nodes arrive as text.
         RevocationError::Meta(MetaError::Failed(why))
-            if why == Refusal::StorageFull.to_string() =>
+            if why == ProposeError::StorageFull.to_string() =>
         {
             catalog::Refused::StorageFull
         },

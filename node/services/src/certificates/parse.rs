@@ -1,4 +1,4 @@
-//! What a certificate says of itself, as it goes on record.
+//! Builds a registry record from an X.509 certificate.
 
 use rustls::pki_types::CertificateDer;
 use umbel_core::{
@@ -6,15 +6,16 @@ use umbel_core::{
     ids::DeviceId,
     time::Timestamp,
 };
-use umbel_pki::{Bearer, Period, certificate_id, has_signed, pem};
+use umbel_pki::{CertificateIdentity, ValidityPeriod, certificate_id, has_signed, pem};
 
-/// Reads one that is good. Who signed it is looked for among some authorities.
-pub fn read(
+/// Parses a certificate into an active record, looking for its issuer among `authorities`.
+pub fn parse_certificate_record(
     certificate: &CertificateDer<'_>,
     authorities: &[CertificateDer<'_>],
 ) -> Result<Certificate, String> {
-    let bearer = Bearer::of(certificate).map_err(|why| why.to_string())?;
-    let period = Period::of(certificate).map_err(|why| why.to_string())?;
+    let bearer =
+        CertificateIdentity::from_certificate(certificate).map_err(|why| why.to_string())?;
+    let period = ValidityPeriod::from_certificate(certificate).map_err(|why| why.to_string())?;
     let time = |second: i64| {
         let second = u64::try_from(second).unwrap_or_default();
         Timestamp::from_millis(second.saturating_mul(1000))
@@ -30,6 +31,6 @@ pub fn read(
         not_before: time(period.not_before),
         not_after: time(period.not_after),
         pem: pem(certificate),
-        ..Certificate::unseen(certificate_id(certificate), Status::Active)
+        ..Certificate::from_id(certificate_id(certificate), Status::Active)
     })
 }

@@ -1,9 +1,12 @@
-//! Policies of certificates: who gets one, who has one, and how one is deleted that a certificate may have.
+//! Attaches policies to certificates, detaches them, and deletes them safely.
 //!
-//! A certificate's row says which policies it has, and lies in any shard; the policy stands in the catalog. Nothing changes both at
-//! once, so the order has to hold whatever comes between. The catalog marks a policy *before* a certificate gets it, so that
-//! every node asks what certificates have, and once more after it: if somebody deleted it meanwhile, it is taken back. Who deletes
-//! one says so first, then looks for a certificate that has it, and deletes only what nobody marked since.
+//! Attachments are stored in the certificate record on any shard, and policies in the catalog. No
+//! transaction spans both, so the order of steps must tolerate any interleaving.
+//!
+//! An attach marks the policy in the catalog *before* it updates the certificate, so that every
+//! node reads attachments. It marks the policy again afterwards, and rolls back if the policy was
+//! deleted meanwhile. A delete first closes the policy, then scans for a certificate that has it,
+//! and deletes only if the policy was not marked since.
 
 use std::time::Duration;
 
@@ -11,44 +14,45 @@ use ring::digest::{SHA256, digest};
 use tokio::time::sleep;
 use umbel_actors::CertificateError;
 use umbel_core::{
-    catalog::{Change, Conditions, Kind, Rejected, Tags, Verb},
-    certificates::{Certificate, CertificateId, Conflict, Filter},
+    catalog::{Change, ChangeError, Conditions, Kind, RevisionMatch, Verb},
+    certificates::{Certificate, CertificateConflict, CertificateId, Filter},
     ids::Name,
-    policy::{OF_DEVICES, Revise, Versions},
-    provisioning::Rights,
+    policy::{DEFAULT_DEVICE_POLICY, PolicyOperation, Versions},
+    provisioning::TemplatePolicy,
 };
 
 use super::records::Refused;
 use crate::{Services, catalog};
 
-/// How often a change is tried because somebody else changes the same at that moment.
+/// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 8;
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Policies that templates may write out. Who has a certificate for bootstrap chooses the parameters, and must not fill the catalog.
-const WRITTEN_MAX: usize = 1_000;
-/// Who such a policy says has made it.
-const TEMPLATE: &str = "template:";
+/// Maximum number of policies that templates generate. Bootstrap clients choose the parameters, and
+/// must not be able to fill the catalog.
+const GENERATED_POLICIES_MAX: usize = 1_000;
+/// Prefix of `changed_by` in generated policies.
+const TEMPLATE_AUTHOR_PREFIX: &str = "template:";
 
-/// What is known of a certificate before and after a change of its policies.
-pub type Changed = (Certificate, Certificate);
+/// A certificate record before and after a change of its policies.
+pub type PolicyUpdate = (Certificate, Certificate);
 
-/// Gives a policy to a certificate. One that has it keeps it.
+/// Attaches a policy to a certificate. Idempotent.
 pub async fn attach(
     services: &Services,
     id: CertificateId,
     policy: &Name,
     by: &str,
-) -> Result<Changed, Refused> {
-    mark(services, policy, by).await?;
+) -> Result<PolicyUpdate, Refused> {
+    mark_attached(services, policy, by).await?;
     let with = |policies: &mut Vec<Name>| {
         if !policies.contains(policy) {
             policies.push(policy.clone());
         }
     };
     let changed = change(services, id, with).await?;
-    match mark(services, policy, by).await {
-        Err(gone @ catalog::Refused::Rejected(Rejected::NotFound(..))) => {
+    match mark_attached(services, policy, by).await {
+        Err(gone @ catalog::Refused::Rejected(ChangeError::NotFound(..))) => {
             detach(services, id, policy).await?;
             Err(gone.into())
         },
@@ -56,12 +60,12 @@ pub async fn attach(
     }
 }
 
-/// Takes a policy from a certificate. One that does not have it is as it should be.
+/// Detaches a policy from a certificate. Idempotent.
 pub async fn detach(
     services: &Services,
     id: CertificateId,
     policy: &Name,
-) -> Result<Changed, Refused> {
+) -> Result<PolicyUpdate, Refused> {
     change(services, id, |policies| {
         policies.retain(|one| one != policy);
     })
@@ -72,13 +76,13 @@ async fn change(
     services: &Services,
     id: CertificateId,
     how: impl Fn(&mut Vec<Name>),
-) -> Result<Changed, Refused> {
+) -> Result<PolicyUpdate, Refused> {
     let certificates = &services.certificates;
     let mut attempts = 0;
     loop {
         let Some(known) = certificates.get(id).await? else {
             let why = format!("the certificate {id} is unknown");
-            return Err(Refused::Nothing(why));
+            return Err(Refused::NotFound(why));
         };
         let mut policies = known.policies.clone();
         how(&mut policies);
@@ -87,23 +91,27 @@ async fn change(
         }
         attempts += 1;
         match certificates.govern(known.clone(), policies).await {
-            Err(Refused::Certificate(CertificateError::Conflict(Conflict::Revision {
-                ..
-            }))) if attempts < ATTEMPTS => {},
+            Err(Refused::Certificate(CertificateError::Conflict(
+                CertificateConflict::Revision { .. },
+            ))) if attempts < ATTEMPTS => {},
             kept => return Ok((known, kept?)),
         }
     }
 }
 
-/// Has every node ask which certificates have policies, from the first one on that gets this.
-async fn mark(services: &Services, policy: &Name, by: &str) -> Result<(), catalog::Refused> {
-    let verb = Verb::Revise(Revise::Attach);
+/// Marks the policy as attached, which makes every node read the attachments of certificates.
+async fn mark_attached(
+    services: &Services,
+    policy: &Name,
+    by: &str,
+) -> Result<(), catalog::Refused> {
+    let verb = Verb::Revise(PolicyOperation::Attach);
     revise(services, policy, (verb, Conditions::default()), by)
         .await
         .map(drop)
 }
 
-/// Has a policy changed; the revision that it has then.
+/// Changes a policy and returns its new revision.
 pub async fn revise(
     services: &Services,
     policy: &Name,
@@ -121,15 +129,15 @@ pub async fn revise(
     changed.map(umbel_core::catalog::Outcome::revision)
 }
 
-/// A policy and what it has beside its document, as this node knows it.
+/// Returns a policy's revision and version metadata from the local catalog.
 pub fn versions(services: &Services, policy: &Name) -> Option<(u64, Versions)> {
     let found = services
         .catalog
         .read(|catalog| catalog.get(Kind::Policy, policy).cloned());
-    found.map(|found| (found.revision, Versions::of(&found)))
+    found.map(|found| (found.revision, Versions::from_resource(&found)))
 }
 
-/// Deletes a policy, unless a certificate has it: then that one comes back.
+/// Deletes a policy. If it is still attached, returns one of its certificates instead.
 pub async fn delete(
     services: &Services,
     policy: &Name,
@@ -139,32 +147,32 @@ pub async fn delete(
     let is_conditional = conditions != Conditions::default();
     let mut attempts = 0;
     loop {
-        let unchanged = match deletable(services, policy, conditions.clone(), by).await? {
+        let unchanged = match prepare_deletion(services, policy, conditions.clone(), by).await? {
             Ok(unchanged) => unchanged,
             Err(holder) => return Ok(Some(holder)),
         };
         attempts += 1;
         match revise(services, policy, (Verb::Delete, unchanged), by).await {
-            // Marked a moment ago, or this node has not heard of its last change yet.
-            Err(catalog::Refused::Rejected(Rejected::Condition { current: Some(_) }))
+            // The policy was just marked, or the local catalog lags.
+            Err(catalog::Refused::Rejected(ChangeError::Condition { current: Some(_) }))
                 if !is_conditional && attempts < ATTEMPTS =>
             {
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             },
             gone => return Ok(gone.map(|_revision| None)?),
         }
     }
 }
 
-/// Under which conditions a policy may be deleted, or the certificate that has it.
-async fn deletable(
+/// Returns the preconditions for deleting a policy, or a certificate that still has it.
+async fn prepare_deletion(
     services: &Services,
     policy: &Name,
     conditions: Conditions,
     by: &str,
 ) -> Result<Result<Conditions, CertificateId>, Refused> {
     let unchanged = |revision| Conditions {
-        matches: Some(Tags::OneOf(vec![revision])),
+        matches: Some(RevisionMatch::OneOf(vec![revision])),
         differs: None,
     };
     let Some((revision, known)) = versions(services, policy) else {
@@ -178,21 +186,24 @@ async fn deletable(
             unchanged(revision)
         }));
     }
-    // Most who ask are told so, and nothing has to change for that.
-    if let Some(holder) = holder(services, policy).await? {
+    // Check first, because the common rejection needs no catalog write.
+    if let Some(holder) = find_holder(services, policy).await? {
         return Ok(Err(holder));
     }
-    let close = (Verb::Revise(Revise::Close), conditions);
+    let close = (Verb::Revise(PolicyOperation::Close), conditions);
     let revision = revise(services, policy, close, by).await?;
-    if let Some(holder) = holder(services, policy).await? {
-        mark(services, policy, by).await?;
+    if let Some(holder) = find_holder(services, policy).await? {
+        mark_attached(services, policy, by).await?;
         return Ok(Err(holder));
     }
     Ok(Ok(unchanged(revision)))
 }
 
-/// A certificate that has a policy. It looks at all of them.
-pub async fn holder(services: &Services, policy: &Name) -> Result<Option<CertificateId>, Refused> {
+/// Scans all certificates for one that has the policy.
+pub async fn find_holder(
+    services: &Services,
+    policy: &Name,
+) -> Result<Option<CertificateId>, Refused> {
     let filter = Filter {
         policy: Some(policy.clone()),
         ..Filter::default()
@@ -209,38 +220,41 @@ pub async fn holder(services: &Services, policy: &Name) -> Result<Option<Certifi
     }
 }
 
-/// The names of the policies that a device gets by a template, fit for its certificate. A document becomes a policy of the catalog
-/// that is called by its hash: so devices with the same one share it.
-pub async fn of_template(
+/// Prepares a template's policies for attachment and returns their names. An inline document
+/// becomes a catalog policy named by its hash, so devices with identical documents share it.
+pub async fn ensure_template_policies(
     services: &Services,
-    rights: impl IntoIterator<Item = Rights>,
+    rights: impl IntoIterator<Item = TemplatePolicy>,
     template: &str,
 ) -> Result<Vec<Name>, catalog::Refused> {
-    let by = &format!("{TEMPLATE}{template}");
+    let by = &format!("{TEMPLATE_AUTHOR_PREFIX}{template}");
     let mut names = Vec::new();
     for one in rights {
         names.push(match one {
-            Rights::Named(name) => name,
-            Rights::Document(document) => written(services, document, by).await?,
+            TemplatePolicy::Named(name) => name,
+            TemplatePolicy::Document(document) => {
+                ensure_inline_policy(services, document, by).await?
+            },
         });
     }
     names.sort_unstable();
     names.dedup();
     for name in &names {
-        let is_ready = || versions(services, name).is_some_and(|(_, versions)| versions.is_ready());
-        // That one holds for all devices, whether somebody has written it or not.
-        if name.as_str() != OF_DEVICES && !is_ready() {
-            mark(services, name, by).await?;
+        let is_ready =
+            || versions(services, name).is_some_and(|(_, versions)| versions.is_attachable());
+        // The default device policy applies even if it is not in the catalog.
+        if name.as_str() != DEFAULT_DEVICE_POLICY && !is_ready() {
+            mark_attached(services, name, by).await?;
         }
     }
     Ok(names)
 }
 
-/// The names that policies of a template have, or would have.
-pub fn names(rights: &[Rights]) -> Vec<Name> {
+/// Returns the names of a template's policies without creating them.
+pub fn names(rights: &[TemplatePolicy]) -> Vec<Name> {
     let names = rights.iter().filter_map(|one| match one {
-        Rights::Named(name) => Some(name.clone()),
-        Rights::Document(document) => Name::parse(&hash(document)).ok(),
+        TemplatePolicy::Named(name) => Some(name.clone()),
+        TemplatePolicy::Document(document) => Name::parse(&hash(document)).ok(),
     });
     let mut names: Vec<_> = names.collect();
     names.sort_unstable();
@@ -252,7 +266,7 @@ fn hash(document: &str) -> String {
     hex::encode(digest(&SHA256, document.as_bytes()))
 }
 
-async fn written(
+async fn ensure_inline_policy(
     services: &Services,
     document: String,
     by: &str,
@@ -264,17 +278,17 @@ async fn written(
         services.catalog.read(|catalog| {
             let all = catalog.list(Kind::Policy, None);
             written = all
-                .filter(|(_, policy)| policy.changed_by.starts_with(TEMPLATE))
+                .filter(|(_, policy)| policy.changed_by.starts_with(TEMPLATE_AUTHOR_PREFIX))
                 .count();
         });
-        if written >= WRITTEN_MAX {
+        if written >= GENERATED_POLICIES_MAX {
             let what = "policies that templates wrote for devices".into();
-            return Err(Rejected::Full { what, max: written }.into());
+            return Err(ChangeError::Full { what, max: written }.into());
         }
         let make = (Verb::Create(document), Conditions::default());
         match revise(services, &name, make, by).await {
-            // Another device was first.
-            Ok(_) | Err(catalog::Refused::Rejected(Rejected::Exists(..))) => {},
+            // Another device created it first.
+            Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {},
             Err(refused) => return Err(refused),
         }
     }

@@ -1,4 +1,4 @@
-//! Tells all nodes what is attached to a certificate from now on, so that connections go on under it.
+//! Broadcasts changes of a certificate's policies, so that open connections are reauthorized.
 
 use std::time::Duration;
 
@@ -14,57 +14,57 @@ use crate::{
     identity::Attachment,
 };
 
-/// How long a node may take to judge whoever is connected with the certificate.
-const JUDGED_WITHIN: Duration = Duration::from_secs(3);
-/// How long a node waits for a policy that was made a moment ago: its note is on its way.
-const KNOWN_WITHIN: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How often and how long a node is told again that did not answer: a quarter of an hour in all. Whoever is connected to it after
-/// that is judged when they connect next.
-const AGAIN_EVERY: Duration = Duration::from_secs(5);
+/// Timeout for a node to reauthorize the certificate's connections.
+const REAUTHORIZE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum wait for a new policy to replicate to this node.
+const POLICY_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// An unresponsive node is retried for 15 minutes in total. After that, its clients get the change
+/// when they reconnect.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 180;
-/// Changes that some node has to be told again.
-static UNHEARD: Semaphore = Semaphore::const_new(1_000);
+/// Limits the broadcasts that are being retried.
+static RETRY_PERMITS: Semaphore = Semaphore::const_new(1_000);
 
 impl ClusterService {
-    /// Has whoever is connected to this node with a certificate judged by what is attached to it now.
-    pub(crate) async fn heard(&self, attachment: Attachment) {
+    /// Applies the attachment and reauthorizes the certificate's local connections.
+    pub(crate) async fn apply_attachment(&self, attachment: Attachment) {
         let access = &self.0.access;
-        let until = Instant::now() + KNOWN_WITHIN;
-        while !access.knows(&attachment.policies) && Instant::now() < until {
-            sleep(LOOK_EVERY).await;
+        let until = Instant::now() + POLICY_SYNC_TIMEOUT;
+        while !access.has_policies(&attachment.policies) && Instant::now() < until {
+            sleep(POLL_INTERVAL).await;
         }
         let id = attachment.id.to_string();
-        access.hear(attachment);
-        self.0.broker.judge_again(&|principal| principal == id);
+        access.apply_attachment(attachment);
+        self.0.broker.reauthorize(&|principal| principal == id);
     }
 
-    /// Tells every node, this one included. When it returns, those that can be reached have judged.
-    pub(crate) async fn attached(&self, attachment: Attachment) {
+    /// Notifies all nodes, including this one. On return, the reachable nodes have reauthorized.
+    pub(crate) async fn broadcast_attachment(&self, attachment: Attachment) {
         let request = ApplyPolicies(Box::new(attachment.clone()));
-        let replies = self.call_peers(request.clone(), JUDGED_WITHIN);
-        let (replies, ()) = tokio::join!(replies, self.heard(attachment));
+        let replies = self.call_peers(request.clone(), REAUTHORIZE_TIMEOUT);
+        let (replies, ()) = tokio::join!(replies, self.apply_attachment(attachment));
         let left = replies.missing;
         if left.is_empty() {
             return;
         }
-        let Ok(turn) = UNHEARD.try_acquire() else {
+        let Ok(turn) = RETRY_PERMITS.try_acquire() else {
             tracing::warn!(nodes = ?left, "cannot notify these nodes of a certificate's policy change: their connections keep the old permissions");
             return;
         };
         let this = self.clone();
         drop(tokio::spawn(async move {
-            this.tell_again(left, &request).await;
+            this.retry_broadcast(left, &request).await;
             drop(turn);
         }));
     }
 
-    async fn tell_again(&self, mut left: Vec<NodeId>, request: &ApplyPolicies) {
+    async fn retry_broadcast(&self, mut left: Vec<NodeId>, request: &ApplyPolicies) {
         for _ in 0..ATTEMPTS {
-            sleep(AGAIN_EVERY).await;
+            sleep(RETRY_INTERVAL).await;
             let members = self.peer_ids();
             left.retain(|node| members.contains(node));
-            let replies = self.call_nodes(left, request.clone(), JUDGED_WITHIN);
+            let replies = self.call_nodes(left, request.clone(), REAUTHORIZE_TIMEOUT);
             left = replies.await.missing;
             if left.is_empty() {
                 return;
@@ -81,7 +81,7 @@ impl NodeRpc for ApplyPolicies {
     type Reply = bool;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        cluster.heard(*self.0).await;
+        cluster.apply_attachment(*self.0).await;
         Ok(true)
     }
 }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 use umbel_actors::{CertificateError, CertificatePage, ports::BoxFuture};
 use umbel_core::{
-    certificates::{ByAge, Certificate, CertificateId, Expect, Filter, Month, Status},
+    certificates::{
+        AgePageRequest, Certificate, CertificateId, CertificatePrecondition, Filter, Month, Status,
+    },
     ids::{ClientId, DeviceId, Name},
     time::Timestamp,
 };
@@ -13,19 +15,19 @@ use umbel_core::{
 use super::CertificateService;
 use crate::catalog;
 
-/// Why nothing was done, or is not known to be.
+/// A certificate operation failed, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
-    /// The owner refuses, or a rule forbids it.
+    /// The shard owner or a rule rejected the operation.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// The list of who is refused was not changed.
+    /// The revocation list could not be changed.
     #[error(transparent)]
     List(#[from] catalog::Refused),
-    /// There is nothing to do this to.
+    /// The target of the operation does not exist.
     #[error("{0}")]
-    Nothing(String),
-    /// The text is no certificate that could be a device's.
+    NotFound(String),
+    /// The input is not a usable device certificate.
     #[error("{0}")]
     Malformed(String),
 }
@@ -36,24 +38,24 @@ impl From<umbel_actors::Refused> for Refused {
     }
 }
 
-/// What came of a change.
+/// Result of a status change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changed {
-    /// The certificates as they are now.
+pub struct StatusChange {
+    /// The updated certificates.
     pub certificates: Vec<Certificate>,
-    /// Who was connected with them, and is not any more.
+    /// Clients that were disconnected.
     pub disconnected: Vec<ClientId>,
-    /// Who still is: their nodes did not answer in time.
+    /// Clients that are still connected, because their nodes timed out.
     pub remaining: Vec<ClientId>,
 }
 
 impl CertificateService {
-    /// What a certificate says of itself, from its PEM text.
+    /// Parses a PEM certificate.
     pub fn read(&self, pem: &str) -> Result<Certificate, Refused> {
-        self.seen(pem)
+        self.parse_pem(pem)
     }
 
-    /// Has a certificate be known. The same again changes nothing.
+    /// Registers a certificate. Idempotent.
     pub fn register(
         &self,
         certificate: Certificate,
@@ -61,7 +63,7 @@ impl CertificateService {
         Box::pin(async move {
             let status = certificate.status;
             let known = self.router.certificate(&certificate.id).await?;
-            // What somebody said of it before holds; only what it is may be new.
+            // Keep the existing status and policies. Only the certificate's details may be new.
             let wanted = match known {
                 Some(known) => Certificate {
                     status: known.status,
@@ -69,14 +71,14 @@ impl CertificateService {
                     device: certificate.device.or(known.device),
                     ..certificate
                 },
-                // Its row was deleted, and that it is refused was not.
+                // The record was deleted, but the revocation remains.
                 None if self
                     .revocations
-                    .read(|revoked| revoked.has(&certificate.id)) =>
+                    .read(|revoked| revoked.contains(&certificate.id)) =>
                 {
                     let status = Status::Revoked;
                     return self
-                        .say(
+                        .store_status(
                             Certificate {
                                 status,
                                 ..certificate
@@ -87,16 +89,16 @@ impl CertificateService {
                 },
                 None => certificate,
             };
-            self.say(wanted, status).await
+            self.store_status(wanted, status).await
         })
     }
 
-    /// What is known of one.
+    /// Returns a certificate record.
     pub fn get(&self, id: CertificateId) -> BoxFuture<'_, Result<Option<Certificate>, Refused>> {
         Box::pin(async move { Ok(self.router.certificate(&id).await?) })
     }
 
-    /// A page in the order of ids.
+    /// Returns a page ordered by ID.
     pub fn list(
         &self,
         filter: Filter,
@@ -106,35 +108,37 @@ impl CertificateService {
         Box::pin(async move { Ok(self.router.certificates(filter, after, limit).await?) })
     }
 
-    /// A page by age, for which all are read.
+    /// Returns a page ordered by age. Scans all certificates.
     pub fn by_age(
         &self,
         filter: Filter,
-        order: ByAge,
+        order: AgePageRequest,
     ) -> BoxFuture<'_, Result<Vec<Certificate>, Refused>> {
         Box::pin(async move { Ok(self.router.certificates_by_age(filter, order).await?) })
     }
 
-    /// How many end in which month.
+    /// Counts certificates by month of expiry.
     pub fn ends(&self, filter: Filter) -> BoxFuture<'_, Result<BTreeMap<Month, u64>, Refused>> {
-        Box::pin(async move { Ok(self.router.certificate_ends(filter).await?) })
+        Box::pin(async move { Ok(self.router.certificate_expiries(filter).await?) })
     }
 
-    /// Says what a certificate is worth from now on. When it returns, connections that it opened are over if it is worth nothing.
+    /// Sets the status. If the certificate is no longer active, its connections are closed on
+    /// return.
     pub fn set_status(
         &self,
         id: CertificateId,
         status: Status,
-    ) -> BoxFuture<'_, Result<Changed, Refused>> {
+    ) -> BoxFuture<'_, Result<StatusChange, Refused>> {
         Box::pin(self.set(id, status))
     }
 
-    /// Revokes all certificates of a device that are known, and until a time refuses all others that were made before now.
+    /// Revokes a device's registered certificates, and blocks all others issued so far until
+    /// `until`.
     pub fn revoke_device(
         &self,
         device: DeviceId,
         until: Option<Timestamp>,
-    ) -> BoxFuture<'_, Result<Changed, Refused>> {
+    ) -> BoxFuture<'_, Result<StatusChange, Refused>> {
         Box::pin(self.revoke_all(device, until))
     }
 
@@ -144,19 +148,19 @@ impl CertificateService {
         (self.clock.wall() < until).then_some(until)
     }
 
-    /// Lets a device in again with those that are not revoked themselves.
+    /// Lifts a device's block. Individually revoked certificates stay revoked.
     pub fn readmit_device(&self, device: DeviceId) -> BoxFuture<'_, Result<(), Refused>> {
         Box::pin(self.readmit(device))
     }
 
-    /// Says whose a certificate is from now on, if nothing else was said of it since it was read.
+    /// Attaches a certificate to a device, if the record is unchanged since it was read.
     pub fn assign(
         &self,
         certificate: Certificate,
         device: Option<DeviceId>,
     ) -> BoxFuture<'_, Result<Certificate, Refused>> {
         Box::pin(async move {
-            let seen = Expect::Revision(certificate.revision);
+            let seen = CertificatePrecondition::Revision(certificate.revision);
             let wanted = Certificate {
                 device,
                 ..certificate
@@ -165,31 +169,31 @@ impl CertificateService {
         })
     }
 
-    /// Says which policies a certificate has from now on, if nothing else was said of it since it was read. When it returns,
-    /// connections that it opened go on under these, but on nodes that cannot be reached.
+    /// Sets a certificate's policies, if the record is unchanged since it was read. On return, they
+    /// apply to open connections on all reachable nodes.
     pub(crate) fn govern(
         &self,
         certificate: Certificate,
         policies: Vec<Name>,
     ) -> BoxFuture<'_, Result<Certificate, Refused>> {
         Box::pin(async move {
-            let seen = Expect::Revision(certificate.revision);
+            let seen = CertificatePrecondition::Revision(certificate.revision);
             let wanted = Certificate {
                 policies,
                 ..certificate
             };
             let kept = self.router.put_certificate(wanted, seen).await?;
-            self.cluster.attached((&kept).into()).await;
+            self.cluster.broadcast_attachment((&kept).into()).await;
             Ok(kept)
         })
     }
 
-    /// Forgets a certificate that lets nobody in.
+    /// Deletes a certificate that can no longer authenticate.
     pub fn delete(&self, id: CertificateId) -> BoxFuture<'_, Result<Option<Certificate>, Refused>> {
         Box::pin(async move {
             Ok(self
                 .router
-                .delete_certificate(&id, Expect::Anything)
+                .delete_certificate(&id, CertificatePrecondition::Anything)
                 .await?)
         })
     }

@@ -1,4 +1,4 @@
-//! Ends the connections of clients whose certificate is revoked, as soon as this node hears of it.
+//! Disconnects clients as soon as this node learns that their certificate is revoked.
 
 use std::sync::Arc;
 
@@ -11,25 +11,28 @@ use umbel_mqtt::broker::Broker;
 use super::{CertificateService, first_use, usage};
 use crate::identity::AccessControl;
 
-/// Certificates that are refused although they are valid.
-const REFUSED: &str = "umbel_certificates_revoked";
+/// Revoked or inactive certificates that have not expired.
+const REVOKED_CERTIFICATES: &str = "umbel_certificates_revoked";
 /// Connections that ended because the certificate was revoked.
-const ENDED: &str = "umbel_certificates_revoked_connections_total";
+const REVOKED_CONNECTIONS: &str = "umbel_certificates_revoked_connections_total";
 
 pub fn describe() {
     describe_gauge!(
-        REFUSED,
+        REVOKED_CERTIFICATES,
         "Revoked or inactive certificates that have not expired yet"
     );
     describe_counter!(
-        ENDED,
+        REVOKED_CONNECTIONS,
         "Connections closed because their certificate was revoked"
     );
-    counter!(ENDED).increment(0);
+    counter!(REVOKED_CONNECTIONS).increment(0);
 }
 
-/// Has it be known when certificates were used, and looks after those that end, as long as the handle is there.
-pub fn look_after(access: &Arc<AccessControl>, service: &CertificateService) -> [TaskHandle; 4] {
+/// Records certificate use and handles expiring certificates, until the handle is dropped.
+pub fn start_maintenance(
+    access: &Arc<AccessControl>,
+    service: &CertificateService,
+) -> [TaskHandle; 4] {
     [
         usage::spawn(service, access),
         usage::spawn_eviction(service, access),
@@ -38,7 +41,7 @@ pub fn look_after(access: &Arc<AccessControl>, service: &CertificateService) -> 
     ]
 }
 
-/// Follows the list as long as the handle is there.
+/// Enforces changes to the revocation list, until the handle is dropped.
 pub fn follow(
     access: &Arc<AccessControl>,
     revocations: &Arc<RevocationStore>,
@@ -73,22 +76,24 @@ impl Enforcer {
         let row = *self.revocations.watch().borrow();
         let (certificates, devices) = self
             .revocations
-            .read(|revoked| (revoked.certificates(), revoked.bans()));
+            .read(|revoked| (revoked.certificates(), revoked.ban_revision()));
         #[expect(clippy::cast_precision_loss, reason = "a count below a million")]
-        gauge!(REFUSED).set(certificates as f64);
+        gauge!(REVOKED_CERTIFICATES).set(certificates as f64);
         let ended = if certificates > 0 {
             let (access, broker) = (Arc::clone(&self.access), Arc::clone(&self.broker));
-            spawn_blocking(move || broker.end_revoked(&|principal| access.has_revoked(principal)))
-                .await
+            spawn_blocking(move || {
+                broker.disconnect_revoked(&|principal| access.has_revoked(principal))
+            })
+            .await
         } else {
             Ok(0)
         };
-        // What a connection has to be asked for itself is when its certificate was made.
+        // A device ban depends on the certificate's issue time, which only the connection knows.
         if std::mem::replace(&mut self.bans, devices) != devices {
             (self.reauthorize)();
         }
         self.adopted.send_replace(row);
-        counter!(ENDED).increment(ended? as u64);
+        counter!(REVOKED_CONNECTIONS).increment(ended? as u64);
         Ok(Next::Scheduled)
     }
 }

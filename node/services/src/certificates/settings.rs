@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use umbel_core::device::{Admission, Proofs};
+use umbel_core::device::{Admission, ListenerProofs};
 
 use crate::provisioning::HookSettings;
 
 #[derive(Default)]
 pub struct CertificateSettings {
     /// The authentication strength of each MQTT listener.
-    pub proofs: Proofs,
+    pub proofs: ListenerProofs,
     /// The file of the CAs that the listeners trust.
     pub ca_file: Option<PathBuf>,
 }

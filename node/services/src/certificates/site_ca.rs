@@ -1,24 +1,29 @@
-//! Authorities whose certificates are good for the devices of one site only, and the one that a linked site signs with.
+//! CAs restricted to the devices of one site, including the CA that a linked site signs with.
 
 use std::cmp::Reverse;
 
 use rustls::pki_types::CertificateDer;
 use umbel_core::ids::Name;
-use umbel_pki::{Signed, SigningRequest, has_signed, is_signed_by_site};
+use umbel_pki::{SignedCertificate, SigningRequest, has_signed, is_signed_by_site};
 
-use super::{ca::Signers, ca_selection::Known};
+use super::{ca::Signers, ca_selection::CatalogCa};
 
-/// How the authority of a linked site is called in the catalogs of both ends, before the name of the site.
-pub const OF_LINK: &str = "site-link-";
+/// The name prefix of a linked site's CA, in the catalogs at both ends. The site name follows.
+pub const LINK_CA_PREFIX: &str = "site-link-";
 /// The prefix of the CAs of a site's previous machines, in the cloud.
-pub const OF_RETIRED: &str = "site-retired-";
+pub const RETIRED_CA_PREFIX: &str = "site-retired-";
 
 impl Signers {
-    /// The sites at which a device has to be for a verified chain to be good, or why it is good for none.
-    pub(crate) fn sites_of(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<Name>, String> {
-        let all = self.authorities();
-        let mut signers: Vec<&Known> = all.iter().filter(|one| one.confines(chain)).collect();
-        // Not only the leaf: who is trusted by name can make authorities below, whatever its own certificate says.
+    /// Returns the sites to which a verified chain is restricted, or an error if it is valid at
+    /// none.
+    pub(crate) fn required_sites(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<Name>, String> {
+        let all = self.catalog_cas();
+        let mut signers: Vec<&CatalogCa> = all
+            .iter()
+            .filter(|one| one.restricts_to_site(chain))
+            .collect();
+        // Check the whole chain, not only the leaf: a trust anchor can create sub-CAs regardless of
+        // the constraints in its own certificate.
         for signed in chain.iter().filter(|one| is_signed_by_site(one)) {
             let signer = all.iter().find(|one| has_signed(&one.certificate, signed));
             signers.push(signer.ok_or("the certificate was signed by a site that is not linked")?);
@@ -29,12 +34,16 @@ impl Signers {
             .collect())
     }
 
-    /// Signs the key of a site with the newest authority that may; `None` if none here does.
-    pub(crate) fn sign_site(&self, site: &str, request: &SigningRequest) -> Option<Signed> {
-        let (all, now) = (self.authorities(), self.now());
-        let is_able = |one: &&Known| {
+    /// Signs a site's CSR with the newest eligible CA. Returns `None` if there is none.
+    pub(crate) fn sign_site(
+        &self,
+        site: &str,
+        request: &SigningRequest,
+    ) -> Option<SignedCertificate> {
+        let (all, now) = (self.catalog_cas(), self.now());
+        let is_able = |one: &&CatalogCa| {
             one.authority.signs_for_all()
-                && one.can_sign(now, &|certificate| self.trusted.has(certificate))
+                && one.can_sign(now, &|certificate| self.trusted.contains(certificate))
         };
         let mut able: Vec<_> = all.iter().filter(is_able).collect();
         able.sort_by_key(|one| Reverse(one.period.not_before));
@@ -42,12 +51,13 @@ impl Signers {
         signers.find_map(|signer| signer.sign_site(site, request, now).ok())
     }
 
-    /// The authorities that devices are told to trust. Those of linked sites are not among them: one could pose as this cluster.
-    pub(super) fn for_devices(&self) -> Vec<CertificateDer<'static>> {
-        let (all, mut trusted) = (self.authorities(), self.trusted.of_devices());
+    /// Returns the CAs that devices should trust. Excludes the CAs of linked sites, which could
+    /// otherwise impersonate this cluster.
+    pub(super) fn device_trust_bundle(&self) -> Vec<CertificateDer<'static>> {
+        let (all, mut trusted) = (self.catalog_cas(), self.trusted.device_cas());
         for of_site in all.iter().filter(|one| {
             one.authority.only_site
-                && [OF_LINK, OF_RETIRED]
+                && [LINK_CA_PREFIX, RETIRED_CA_PREFIX]
                     .iter()
                     .any(|prefix| one.name.as_str().starts_with(prefix))
         }) {
@@ -56,14 +66,14 @@ impl Signers {
         trusted
     }
 
-    /// Whether devices of this authority are let in.
+    /// Returns whether this CA is trusted for device authentication.
     pub(crate) fn trusts(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.trusted.has(certificate)
+        self.trusted.contains(certificate)
     }
 }
 
-impl Known {
-    fn confines(&self, chain: &[CertificateDer<'_>]) -> bool {
+impl CatalogCa {
+    fn restricts_to_site(&self, chain: &[CertificateDer<'_>]) -> bool {
         let period = self.confined.as_deref().map(|itself| itself.period(chain));
         matches!(period, Some(Ok(Some(_))))
     }

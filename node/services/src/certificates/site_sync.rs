@@ -1,49 +1,53 @@
-//! Certificates and bans that go over the link of a site.
+//! Syncs certificates and device bans over a site link.
 
-use umbel_actors::sites::Party;
+use umbel_actors::sites::LinkedSite;
 use umbel_core::{
-    certificates::{Certificate, CertificateId, Filter, Order, Status},
+    certificates::{Certificate, CertificateId, Filter, RevocationUpdate, Status},
     ids::DeviceId,
-    sites::{Content, End, Item, content},
+    sites::{Content, SyncItem, SyncSide, content},
     time::Timestamp,
 };
 
 use super::{CertificateService, records::Refused};
 
-/// The origin of a row that came from the other end.
-const BY_LINK: &str = "site-link";
-/// Certificates that are asked for at once.
-const AT_ONCE: usize = 1_000;
+/// The origin of a record received over the link.
+const LINK_ORIGIN: &str = "site-link";
+/// Certificates read per page.
+const PAGE_SIZE: usize = 1_000;
 
-/// Made before when, and refused until when; `None` once the device is let in again.
+/// `(made_before, until)`: certificates issued before the first time are rejected until the second.
+/// `None` once the device is readmitted.
 type Ban = Option<(Timestamp, Timestamp)>;
 
 impl CertificateService {
-    /// Has the link of a device's site, if there is one, hear of its ban.
-    pub(super) async fn share_ban(&self, device: &DeviceId) -> Result<(), Refused> {
+    /// Syncs a device's ban to its site, if that is linked.
+    pub(super) async fn sync_ban(&self, device: &DeviceId) -> Result<(), Refused> {
         let ban: Ban = self.revocations.read(|revoked| revoked.ban(device));
-        let (item, members) = (Item::Ban(device.clone()), content::of_whole(&ban, None));
+        let (item, members) = (
+            SyncItem::Ban(device.clone()),
+            content::encode_value(&ban, None),
+        );
         Ok(self.router.sites()?.observe(device, item, members).await?)
     }
 
-    /// Lets a device in again, at its site too.
+    /// Lifts a device's ban, here and at its site.
     pub(super) async fn readmit(&self, device: DeviceId) -> Result<(), Refused> {
-        let order = Order::AdmitDevice {
+        let order = RevocationUpdate::AdmitDevice {
             device: device.clone(),
             until: Timestamp::default(),
         };
-        self.order(&[order]).await?;
-        self.share_ban(&device).await
+        self.update_revocation_list(&[order]).await?;
+        self.sync_ban(&device).await
     }
 
-    /// Has it hear of all certificates of a device that has come to it.
-    pub(crate) async fn share_all_of(&self, device: &DeviceId) -> Result<(), Refused> {
+    /// Syncs a device's certificates to its new site.
+    pub(crate) async fn sync_device_certificates(&self, device: &DeviceId) -> Result<(), Refused> {
         let (sites, now) = (self.router.sites()?, self.clock.wall());
         for one in self.router.certificates_of(device).await? {
             if one.not_after > now {
-                let item = Item::Certificate(Some(device.clone()), one.id);
+                let item = SyncItem::Certificate(Some(device.clone()), one.id);
                 sites
-                    .observe(device, item, content::of_certificate(&one))
+                    .observe(device, item, content::encode_certificate(&one))
                     .await?;
             }
         }
@@ -51,13 +55,13 @@ impl CertificateService {
             .revocations
             .read(|revoked| revoked.ban(device).is_some())
         {
-            self.share_ban(device).await?;
+            self.sync_ban(device).await?;
         }
         Ok(())
     }
 
-    /// Has a site hear of all refused certificates of which nobody knows the device.
-    pub(crate) async fn share_loose(&self, site: &str) -> Result<(), Refused> {
+    /// Syncs all revoked or inactive certificates without a device to a site.
+    pub(crate) async fn sync_unassigned_revocations(&self, site: &str) -> Result<(), Refused> {
         let (sites, mut after) = (self.router.sites()?, None);
         let filter = Filter {
             statuses: vec![Status::Revoked, Status::Inactive],
@@ -66,10 +70,10 @@ impl CertificateService {
         loop {
             let page = self
                 .router
-                .certificates(filter.clone(), after, AT_ONCE)
+                .certificates(filter.clone(), after, PAGE_SIZE)
                 .await?;
             for one in page.certificates.iter().filter(|one| one.device.is_none()) {
-                sites.observe_loose(site, one).await?;
+                sites.observe_unassigned(site, one).await?;
             }
             after = page.next;
             if after.is_none() {
@@ -78,67 +82,70 @@ impl CertificateService {
         }
     }
 
-    /// Makes a ban as the link has it.
+    /// Applies a ban received over the link.
     pub(crate) async fn mirror_ban(
         &self,
         device: DeviceId,
         members: &Content,
     ) -> Result<(), Refused> {
-        let order = match content::whole::<Ban>(members) {
+        let order = match content::decode_value::<Ban>(members) {
             None => return Ok(()),
-            Some(Some((made_before, until))) => Order::RefuseDevice {
+            Some(Some((made_before, until))) => RevocationUpdate::RefuseDevice {
                 device,
                 made_before,
                 until,
             },
-            Some(None) => Order::AdmitDevice {
+            Some(None) => RevocationUpdate::AdmitDevice {
                 device,
                 until: Timestamp::default(),
             },
         };
-        self.order(&[order]).await
+        self.update_revocation_list(&[order]).await
     }
 
-    /// Makes a certificate as the link of a site has it, unless it is somebody else's in the cloud.
+    /// Applies a certificate received over the link. The cloud ignores certificates that do not
+    /// belong to the site.
     pub(crate) async fn mirror_certificate(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         (device, id): (Option<DeviceId>, CertificateId),
         members: &Content,
     ) -> Result<(), Refused> {
-        let Some((status, pem)) = content::certificate(members) else {
+        let Some((status, pem)) = content::decode_certificate(members) else {
             return Ok(());
         };
         let read = pem
-            .and_then(|pem| self.seen(&pem).ok())
+            .and_then(|pem| self.parse_pem(&pem).ok())
             .filter(|read| read.id == id);
         let known = self.router.certificate(&id).await?;
-        if let (End::Cloud, Some(one)) = (party.end, known.as_ref().or(read.as_ref()))
+        if let (SyncSide::Cloud, Some(one)) = (party.end, known.as_ref().or(read.as_ref()))
             && !self
-                .may_speak_of(&party.site, device.as_ref(), one, known.is_some())
+                .site_may_update(&party.site, device.as_ref(), one, known.is_some())
                 .await?
         {
             return Ok(());
         }
         let wanted = match (known, read) {
             (Some(known), _) => known,
-            // Its row was deleted, and that it is refused was not.
-            (None, _) if self.revocations.read(|revoked| revoked.has(&id)) => return Ok(()),
+            // The record was deleted, but the revocation remains.
+            (None, _) if self.revocations.read(|revoked| revoked.contains(&id)) => return Ok(()),
             (None, read) => Certificate {
                 status,
-                origin: BY_LINK.to_owned(),
-                ..read.unwrap_or_else(|| Certificate::unseen(id, status))
+                origin: LINK_ORIGIN.to_owned(),
+                ..read.unwrap_or_else(|| Certificate::from_id(id, status))
             },
         };
         if wanted.not_after > self.clock.wall() && wanted.status.may_become(status) {
             let device = device.or(wanted.device);
-            self.say(Certificate { device, ..wanted }, status).await?;
+            self.store_status(Certificate { device, ..wanted }, status)
+                .await?;
         }
         Ok(())
     }
 
-    /// Whether a site may say anything of a certificate that it calls one of its devices'.
-    async fn may_speak_of(
+    /// Returns whether a site may update a certificate that it claims belongs to one of its
+    /// devices.
+    async fn site_may_update(
         &self,
         site: &str,
         device: Option<&DeviceId>,
@@ -146,7 +153,7 @@ impl CertificateService {
         is_on_record: bool,
     ) -> Result<bool, Refused> {
         let profiles = self.router.local().profiles();
-        if profiles.sharing(&certificate.common_name).is_some() {
+        if profiles.by_shared_name(&certificate.common_name).is_some() {
             return Ok(false);
         }
         let view = match &certificate.device {
@@ -154,7 +161,8 @@ impl CertificateService {
             Some(named) => self.router.device(named).await?,
             None => None,
         };
-        // A maker's certificate names no device of ours. One that is on record here, and no device's, may be shared by many.
+        // A manufacturer's certificate names no known device. One that is registered here without a
+        // device may be shared by many.
         Ok(view.map_or(!is_on_record, |view| {
             view.record.attributes.site.as_deref() == Some(site)
         }))

@@ -14,7 +14,9 @@ use umbel_core::{
     message::Message,
     streams::Author,
 };
-use umbel_mqtt::broker::{Broker, Kick, PublishRefused, SubscriptionView, diagnostics::Ask};
+use umbel_mqtt::broker::{
+    Broker, Kick, PublishError, SubscriptionView, diagnostics::DiagnosticsRequest,
+};
 
 use crate::{access::Caller, cluster::ClusterService};
 
@@ -23,18 +25,17 @@ pub use self::{
     model::{Client, Session},
 };
 
-/// Records of a page of clients that are asked for at once; some are on other nodes.
-const RECORDS_AT_ONCE: usize = 32;
+/// Concurrent record lookups. Some are RPCs to other nodes.
+const LOOKUP_CONCURRENCY: usize = 32;
 
-/// Who publishes what comes over HTTP. A leading `$` is not allowed in ids of clients, so it is nobody else.
+/// Client ID for messages published over HTTP. Real client IDs cannot start with `$`.
 const PUBLISHER: &str = "$http";
 
 /// Clients in id order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientPage {
-    /// The clients.
     pub clients: Vec<Client>,
-    /// Where the next page begins (after it), if there are more.
+    /// Exclusive start of the next page, if any.
     pub next: Option<ClientId>,
     /// Shards whose clients may be missing.
     pub missing: Vec<ShardId>,
@@ -55,18 +56,18 @@ impl ClientService {
             router,
             broker: Arc::clone(&cluster.0.broker),
             cluster,
-            publisher: ClientId::parse(PUBLISHER).expect("our own name is a client id"),
+            publisher: ClientId::parse(PUBLISHER).expect("the publisher name is a valid client ID"),
         }
     }
 
     /// Sessions, connected or not, in client id order.
     pub fn list(&self, after: Option<ClientId>, limit: usize) -> BoxFuture<'_, ClientPage> {
-        self.clients_now(after, limit).boxed()
+        self.list_clients(after, limit).boxed()
     }
 
     /// One client, even if it left no session behind.
     pub fn get<'a>(&'a self, id: &'a ClientId) -> BoxFuture<'a, Result<Option<Client>, Refused>> {
-        self.client_now(id).boxed()
+        self.find_client(id).boxed()
     }
 
     /// Subscriptions of a session, in filter order; `None`: no session.
@@ -94,19 +95,19 @@ impl ClientService {
     }
 
     /// Publishes as an MQTT client would, shadow topics included. Resolves like a PUBACK.
-    pub fn publish(&self, mut message: Message) -> BoxFuture<'_, Result<(), PublishRefused>> {
+    pub fn publish(&self, mut message: Message) -> BoxFuture<'_, Result<(), PublishError>> {
         message
             .publisher
             .get_or_insert_with(|| self.publisher.clone());
         self.broker.publish_external(message).boxed()
     }
 
-    /// The same for a device, whose policy says for which others its payload may speak.
+    /// Publishes as a device. Its policy limits the other devices for which the payload may report.
     pub fn publish_as<'a>(
         &'a self,
         mut message: Message,
         caller: &'a Caller,
-    ) -> BoxFuture<'a, Result<(), PublishRefused>> {
+    ) -> BoxFuture<'a, Result<(), PublishError>> {
         message.publisher = Some(self.publisher.clone());
         let author = Author::Device(&caller.device, &caller.policy);
         self.broker.publish_as(message, author).boxed()
@@ -122,14 +123,14 @@ impl ClientService {
     }
 
     /// Asks every node about traces or slow consumers.
-    pub fn diagnose(&self, ask: Ask) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
-        self.diagnose_now(ask).boxed()
+    pub fn diagnose(&self, ask: DiagnosticsRequest) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
+        self.gather_diagnosis(ask).boxed()
     }
 
-    async fn client_now(&self, id: &ClientId) -> Result<Option<Client>, Refused> {
+    async fn find_client(&self, id: &ClientId) -> Result<Option<Client>, Refused> {
         let record = self.router.client(id).await?;
         let elsewhere = self.cluster.client_on_peers(id.clone()).await;
-        let session = peers::merged(self.broker.client(id).into_iter().chain(elsewhere));
+        let session = peers::merge_views(self.broker.client(id).into_iter().chain(elsewhere));
         Ok(Client::new(id, session.as_ref(), record.as_ref()))
     }
 
@@ -139,14 +140,14 @@ impl ClientService {
         async move { router.client(&id).await.unwrap_or_default() }.boxed()
     }
 
-    /// A page of the clients of all nodes: the first `limit` of what each has, in one order.
-    async fn clients_now(&self, after: Option<ClientId>, limit: usize) -> ClientPage {
+    /// Merges the first `limit` clients of each node into one sorted page.
+    async fn list_clients(&self, after: Option<ClientId>, limit: usize) -> ClientPage {
         let mut views = self.broker.clients(after.as_ref(), limit);
         views.extend(self.cluster.clients_on_peers(after, limit).await);
         views.sort_by(|one, other| one.client.cmp(&other.client));
         let mut sessions: Vec<_> = views
             .chunk_by(|one, other| one.client == other.client)
-            .filter_map(|same| peers::merged(same.iter().cloned()))
+            .filter_map(|same| peers::merge_views(same.iter().cloned()))
             .collect();
         let has_more = match sessions.get(limit.saturating_sub(1)) {
             Some(last) => sessions.len() > limit || self.has_client_after(&last.client).await,
@@ -157,15 +158,15 @@ impl ClientService {
             .last()
             .filter(|_| has_more)
             .map(|last| last.client.clone());
-        let missing = self.router.out_of_reach();
+        let missing = self.router.unreachable_shards();
         let mut clients = Vec::with_capacity(sessions.len());
         let asked: Vec<_> = sessions
             .iter()
             .map(|session| self.record(&session.client))
             .collect();
-        let mut records = stream::iter(asked).buffered(RECORDS_AT_ONCE);
+        let mut records = stream::iter(asked).buffered(LOOKUP_CONCURRENCY);
         for session in &sessions {
-            // A page is worth more than one record that cannot be read: a connection is shown without it.
+            // An unreadable record must not fail the page. List the connection without it.
             let record = records.next().await.flatten();
             if record.is_none() && session.connection.is_none() && !missing.is_empty() {
                 continue;
@@ -179,7 +180,7 @@ impl ClientService {
         }
     }
 
-    /// Whether there is another page behind one that is full.
+    /// Returns `true` if any node has a client after `last`.
     async fn has_client_after(&self, last: &ClientId) -> bool {
         !self.broker.clients(Some(last), 1).is_empty()
             || !self

@@ -1,4 +1,4 @@
-//! Clients and their MQTT sessions: what the broker knows of them now, and what the fleet remembers.
+//! MQTT clients, combined from live broker state and stored records.
 
 use serde::Serialize;
 use umbel_actors::DeviceView;
@@ -92,7 +92,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// From its session in the broker and its record in the fleet. One that never connected is none.
+    /// Combines a broker session and a record. Returns `None` for a client that never connected.
     pub fn new(
         id: &ClientId,
         live: Option<&ClientView>,
@@ -110,7 +110,7 @@ impl Client {
         };
         let (disconnected_at, disconnect_reason) = match connection {
             Some(_) => (None, None),
-            None => (ended_at(record), ended_why(record)),
+            None => (ended_at(record), last_disconnect_reason(record)),
         };
         let kind = record.map(|record| record.kind);
         let kind = kind.or_else(|| connection.and_then(|connection| connection.kind));
@@ -152,7 +152,7 @@ fn ended_at(record: Option<&DeviceRecord>) -> Option<Moment> {
     }
 }
 
-fn ended_why(record: Option<&DeviceRecord>) -> Option<String> {
+fn last_disconnect_reason(record: Option<&DeviceRecord>) -> Option<String> {
     match record?.reason {
         Reason::Disconnected(reason) => Some(reason.as_str().to_owned()),
         Reason::GatewayLost => Some("UNKNOWN".to_owned()),
@@ -164,7 +164,7 @@ fn ended_why(record: Option<&DeviceRecord>) -> Option<String> {
     }
 }
 
-/// MQTT's protocol levels as people know them (MQTT 5.0, 3.1.2.2).
+/// Converts an MQTT protocol level to its version name (MQTT 5.0, 3.1.2.2).
 fn protocol(level: u8) -> String {
     match level {
         3 => "3.1".to_owned(),

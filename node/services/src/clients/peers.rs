@@ -1,4 +1,4 @@
-//! What other nodes know of sessions and connections, for the HTTP edge.
+//! Queries the sessions and connections of other nodes for the HTTP API.
 
 use std::time::Duration;
 
@@ -15,9 +15,8 @@ use super::{
 };
 use crate::cluster::{ClusterService, rpc::WireRequest};
 
-/// One view of a client out of those of several nodes: the connection of whoever has it (the latest, if a take-over is
-/// on its way), the session of whoever keeps it.
-pub(super) fn merged(views: impl IntoIterator<Item = ClientView>) -> Option<ClientView> {
+/// Merges several nodes' views of a client. During a takeover, the newest connection wins.
+pub(super) fn merge_views(views: impl IntoIterator<Item = ClientView>) -> Option<ClientView> {
     views.into_iter().reduce(|one, other| {
         let epoch = |view: &ClientView| view.connection.as_ref().map(|c| c.epoch);
         let (mut front, back) = if epoch(&other) > epoch(&one) {
@@ -64,35 +63,35 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_here_and_a_session_there_are_one_client() {
+    fn connection_and_session_views_are_merged() {
         for views in [
             [view(Some(3), 0, 0), view(None, 2, 7)],
             [view(None, 2, 7), view(Some(3), 0, 0)],
             [view(Some(2), 2, 7), view(Some(3), 0, 0)],
         ] {
-            let one = merged(views).expect("one");
+            let one = merge_views(views).expect("one");
             assert_eq!(one.connection.expect("connected").epoch, SessionEpoch(3));
             assert_eq!(
                 (one.subscriptions, one.queued, one.is_persistent),
                 (2, 7, true)
             );
         }
-        assert!(merged([]).is_none());
+        assert!(merge_views([]).is_none());
     }
 }
 
-/// How long another node may take. Everything asked for is in its memory.
-const WITHIN: Duration = Duration::from_secs(2);
+/// Short, because peers answer these requests from memory.
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClusterService {
-    /// Whether any other node did it.
-    async fn done(&self, request: impl WireRequest<Reply = bool>) -> bool {
-        let replies = self.call_peers(request, WITHIN).await;
+    /// Returns `true` if any peer performed the action.
+    async fn performed_by_any_peer(&self, request: impl WireRequest<Reply = bool>) -> bool {
+        let replies = self.call_peers(request, RPC_TIMEOUT).await;
         replies.into_values().any(|is_done| is_done)
     }
 
-    /// Their views of clients, up to `limit` from each node, in no order. A client whose connection is at one node and
-    /// whose session is kept by another comes twice.
+    /// Returns up to `limit` clients from each peer, unordered. A client appears twice if its
+    /// connection and its session are on different nodes.
     pub(super) fn clients_on_peers(
         &self,
         after: Option<ClientId>,
@@ -100,19 +99,21 @@ impl ClusterService {
     ) -> BoxFuture<'_, Vec<ClientView>> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         Box::pin(async move {
-            let replies = self.call_peers(ListClients { after, limit }, WITHIN).await;
+            let replies = self
+                .call_peers(ListClients { after, limit }, RPC_TIMEOUT)
+                .await;
             replies.into_values().flatten().collect()
         })
     }
 
-    /// Their views of one client.
+    /// Returns each peer's view of one client.
     pub(super) fn client_on_peers(&self, id: ClientId) -> BoxFuture<'_, Vec<ClientView>> {
         Box::pin(async move {
             if !self.supports::<GetConnection>() {
-                let replies = self.call_peers(GetClient(id), WITHIN).await;
+                let replies = self.call_peers(GetClient(id), RPC_TIMEOUT).await;
                 return replies.into_values().flatten().collect();
             }
-            let replies = self.call_peers(GetConnection(id), WITHIN).await;
+            let replies = self.call_peers(GetConnection(id), RPC_TIMEOUT).await;
             let views = replies.into_values().filter_map(|(view, target)| {
                 let mut view = view?;
                 if let Some(connection) = &mut view.connection {
@@ -124,49 +125,49 @@ impl ClusterService {
         })
     }
 
-    /// The subscriptions of a session that one of them keeps.
+    /// Returns the subscriptions of a session on a peer.
     pub(super) fn subscriptions_on_peers(
         &self,
         id: ClientId,
     ) -> BoxFuture<'_, Option<Vec<SubscriptionView>>> {
         Box::pin(async move {
-            let replies = self.call_peers(ListSubscriptions(id), WITHIN).await;
+            let replies = self.call_peers(ListSubscriptions(id), RPC_TIMEOUT).await;
             replies.into_values().flatten().next()
         })
     }
 
-    /// Ends a connection, wherever it is; false if nobody has it.
+    /// Disconnects a client on any peer. Returns `false` if it is not connected.
     pub(super) fn kick_on_peers(&self, id: ClientId, how: Kick) -> BoxFuture<'_, bool> {
-        Box::pin(self.done(DisconnectClient {
+        Box::pin(self.performed_by_any_peer(DisconnectClient {
             client: id,
             kick: how,
         }))
     }
 
-    /// What they say about traces or slow consumers. Refused while one of them is too old to be asked.
+    /// Queries traces or slow consumers. Fails while a peer runs a release without this RPC.
     pub(super) fn diagnose_on_peers(
         &self,
-        ask: diagnostics::Ask,
+        ask: diagnostics::DiagnosticsRequest,
     ) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
         Box::pin(async move {
             if !self.supports::<Diagnose>() {
                 return Err(Refused::Unavailable);
             }
             let mut all = Diagnosis::default();
-            let replies = self.call_peers(Diagnose(ask), WITHIN).await;
+            let replies = self.call_peers(Diagnose(ask), RPC_TIMEOUT).await;
             all.answers.extend(replies.by_node);
             all.missing = replies.missing;
             Ok(all)
         })
     }
 
-    /// Hands a message to a client, wherever it is connected; false if it is not.
+    /// Delivers a message to a client on any peer. Returns `false` if it is not connected.
     pub(super) fn send_direct_on_peers(
         &self,
         id: ClientId,
         message: Message,
     ) -> BoxFuture<'_, bool> {
-        Box::pin(self.done(SendDirect {
+        Box::pin(self.performed_by_any_peer(SendDirect {
             client: id,
             message: Box::new(message),
         }))

@@ -96,10 +96,10 @@ impl NodeRpc for GetConnection {
 
 /// Controls traces, or lists slow consumers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Diagnose(pub(crate) diagnostics::Ask);
+pub(crate) struct Diagnose(pub(crate) diagnostics::DiagnosticsRequest);
 
 impl NodeRpc for Diagnose {
-    type Reply = diagnostics::Answer;
+    type Reply = diagnostics::DiagnosticsResponse;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         // A scan of a million sessions would block the runtime.

@@ -5,23 +5,21 @@ use std::{sync::Arc, time::Duration};
 use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::meta::{Meta, MetaError};
 use umbel_core::{
-    cluster::{ClusterMap, Command, NodeState, Rejected},
+    cluster::{ClusterCommandError, ClusterMap, Command, NodeState},
     ids::{NodeId, ShardId},
 };
 
-use super::model::{Denied, Token};
+use super::model::{OperatorError, Token};
 
-/// Where the cluster decides about itself.
+/// Manages cluster membership and shard placement.
 pub trait ControlPlane: Send + Sync + 'static {
-    /// What was decided so far, as this node knows it.
+    /// Returns this node's view of the cluster map.
     fn map(&self) -> Arc<ClusterMap>;
-    /// Decides something.
-    fn command(&self, command: Command) -> BoxFuture<'_, Result<(), Denied>>;
-    /// Makes a token.
-    fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, Denied>>;
+    fn command(&self, command: Command) -> BoxFuture<'_, Result<(), OperatorError>>;
+    fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, OperatorError>>;
 }
 
-/// The council of a cluster: its meta group.
+/// The control plane backed by the meta group.
 pub struct MetaControlPlane {
     pub meta: Arc<Meta>,
     pub clock: Arc<dyn Clock>,
@@ -32,16 +30,16 @@ impl ControlPlane for MetaControlPlane {
         self.meta.map()
     }
 
-    fn command(&self, command: Command) -> BoxFuture<'_, Result<(), Denied>> {
+    fn command(&self, command: Command) -> BoxFuture<'_, Result<(), OperatorError>> {
         Box::pin(async move {
-            let subject = Subject::of(&command);
+            let subject = CommandContext::from_command(&command);
             let done = self.meta.command(command).await;
             done.map(|_outcome| ())
                 .map_err(|error| subject.denied(error))
         })
     }
 
-    fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, Denied>> {
+    fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, OperatorError>> {
         Box::pin(async move {
             let made = self.meta.create_token(ttl).await;
             made.map_err(denied).map(|token| Token {
@@ -52,17 +50,20 @@ impl ControlPlane for MetaControlPlane {
     }
 }
 
-/// What a refusal is about, for the words that tell an operator what to do instead.
-enum Subject {
+/// Context of a command, used to add advice for the operator to a rejection.
+enum CommandContext {
     Remove(NodeId),
     Prefer(ShardId, NodeId),
     RotateGossipKey,
     Other,
 }
 
-impl Subject {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "most refusals say enough")]
-    fn of(command: &Command) -> Self {
+impl CommandContext {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "most rejections need no advice"
+    )]
+    fn from_command(command: &Command) -> Self {
         match command {
             Command::Remove { node, .. } => Self::Remove(*node),
             Command::Prefer {
@@ -74,29 +75,29 @@ impl Subject {
         }
     }
 
-    fn denied(&self, error: MetaError) -> Denied {
+    fn denied(&self, error: MetaError) -> OperatorError {
         match (self, &error) {
             (
                 Self::Remove(node),
-                MetaError::Rejected(Rejected::NodeState {
+                MetaError::Rejected(ClusterCommandError::NodeState {
                     state: NodeState::Active | NodeState::Draining,
                     ..
                 }),
-            ) => Denied::Conflict(format!(
+            ) => OperatorError::Conflict(format!(
                 "{error}: run `umbel ctl drain {node} --wait` first; remove a lost node with --force"
             )),
-            (Self::Remove(node), MetaError::Rejected(Rejected::Needed { .. })) => {
-                Denied::Conflict(format!(
+            (Self::Remove(node), MetaError::Rejected(ClusterCommandError::Needed { .. })) => {
+                OperatorError::Conflict(format!(
                     "{error}. Wait until `umbel ctl shards --trouble` shows none, and start nodes that are down; a node that \
                      runs leaves by `umbel ctl drain {node} --wait` and `umbel ctl remove {node} --wait`"
                 ))
             },
-            (Self::Prefer(shard, node), MetaError::Rejected(Rejected::Invalid { .. })) => {
-                Denied::Conflict(format!(
+            (Self::Prefer(shard, node), MetaError::Rejected(ClusterCommandError::Invalid { .. })) => {
+                OperatorError::Conflict(format!(
                     "node {node} has no replica of shard {shard}; `umbel ctl shards` shows which nodes do"
                 ))
             },
-            (Self::RotateGossipKey, MetaError::Rejected(Rejected::TooMany { .. })) => Denied::Conflict(
+            (Self::RotateGossipKey, MetaError::Rejected(ClusterCommandError::TooMany { .. })) => OperatorError::Conflict(
                 "the gossip key is being rotated already: that takes 20 seconds, and continues in the background"
                     .to_owned(),
             ),
@@ -105,23 +106,26 @@ impl Subject {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "the shape `map_err` wants")]
-fn denied(error: MetaError) -> Denied {
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "signature required by `map_err`"
+)]
+fn denied(error: MetaError) -> OperatorError {
     let why = error.to_string();
     match error {
-        MetaError::Rejected(Rejected::UnknownNode(_) | Rejected::UnknownShard(_)) => {
-            Denied::NotFound(why)
-        },
-        MetaError::Rejected(_) => Denied::Conflict(why),
-        MetaError::NoQuorum => Denied::NoQuorum(
+        MetaError::Rejected(
+            ClusterCommandError::UnknownNode(_) | ClusterCommandError::UnknownShard(_),
+        ) => OperatorError::NotFound(why),
+        MetaError::Rejected(_) => OperatorError::Conflict(why),
+        MetaError::NoQuorum => OperatorError::NoQuorum(
             "the cluster has no quorum; `umbel ctl nodes` shows which nodes are down".to_owned(),
         ),
-        MetaError::Unknown => Denied::NoQuorum(
+        MetaError::Unknown => OperatorError::NoQuorum(
             "the request timed out and may have been applied; check before you retry".to_owned(),
         ),
         MetaError::Failed(_) => {
             tracing::warn!(%why, "cannot commit a cluster change");
-            Denied::Internal(why)
+            OperatorError::Internal(why)
         },
     }
 }

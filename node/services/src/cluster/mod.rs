@@ -1,5 +1,4 @@
-//! What operators ask of the whole cluster, answered by any node: it asks every other one and puts the answers
-//! together.
+//! Cluster-wide operator requests. Any node serves them by scatter-gather.
 
 mod control_plane;
 mod model;
@@ -14,11 +13,11 @@ mod views;
 
 pub use self::{
     control_plane::{ControlPlane, MetaControlPlane},
-    model::{BackupStream, Cluster, Denied, Node, NodeState, Nodes, Shards, Token},
-    report::distance,
+    model::{BackupStream, Cluster, Node, NodeState, Nodes, OperatorError, Shards, Token},
+    report::format_clock_offset,
     rpc::serve,
     service::{ClusterService, LocalNode},
-    snapshot_readers::Cuts,
+    snapshot_readers::SnapshotReaders,
     standalone::Standalone,
     usage::{ClusterUsage, Usage, UsageLog},
 };

@@ -10,25 +10,25 @@ use utoipa::ToSchema;
 
 use crate::time::Moment;
 
-/// Why an operator's wish was not carried out. Unless said otherwise nothing was changed.
+/// Failure of a cluster operation. Unless stated otherwise, nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Denied {
+pub enum OperatorError {
     /// There is no such node or shard.
     #[error("{0}")]
     NotFound(String),
-    /// It would harm, or makes no sense in the present state.
+    /// The operation is unsafe or invalid in the current state.
     #[error("{0}")]
     Conflict(String),
-    /// Too few nodes answer to decide it. It may or may not be carried out once they do.
+    /// There is no quorum. The operation may still be applied when the quorum returns.
     #[error("{0}")]
     NoQuorum(String),
-    /// A fault of ours, already logged.
+    /// An internal error, already logged.
     #[error("{0}")]
     Internal(String),
 }
 
-/// Parts of a backup, in order. An error ends it: what came before is of no use.
-pub type BackupStream = Pin<Box<dyn Stream<Item = Result<Bytes, Denied>> + Send>>;
+/// The chunks of a backup, in order. An error ends the stream and invalidates the earlier chunks.
+pub type BackupStream = Pin<Box<dyn Stream<Item = Result<Bytes, OperatorError>> + Send>>;
 
 /// The health of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]

@@ -1,4 +1,4 @@
-//! The words of actors and brokers, carried to other nodes: encoded here, served here, decided elsewhere.
+//! Encodes and dispatches the RPCs of fleets and brokers over the cluster transport.
 
 use std::{
     sync::{Arc, Weak},
@@ -20,25 +20,25 @@ use umbel_core::ids::NodeId;
 use umbel_mqtt::broker::{Broker, peers};
 use umbel_storage::PeerError;
 
-/// Speaks to the brokers of other nodes.
-pub struct Brokers(pub Arc<dyn Transport>);
+/// RPC client for other nodes' brokers.
+pub struct BrokerPeers(pub Arc<dyn Transport>);
 
-impl peers::Peers for Brokers {
-    fn ask(
+impl peers::Peers for BrokerPeers {
+    fn request(
         &self,
         to: NodeId,
-        ask: peers::Ask,
+        ask: peers::PeerRequest,
         within: Duration,
-    ) -> BoxFuture<'static, Result<peers::Reply, PeerError>> {
-        asked(&self.0, to, Service::Broker, &ask, within)
+    ) -> BoxFuture<'static, Result<peers::PeerResponse, PeerError>> {
+        send_request(&self.0, to, Service::Broker, &ask, within)
     }
 
-    fn tell(&self, to: NodeId, tell: peers::Tell) -> Result<(), PeerError> {
+    fn notify(&self, to: NodeId, tell: peers::PeerNotification) -> Result<(), PeerError> {
         self.0.notify(to, Service::Broker, wire::encode(&tell))
     }
 }
 
-/// Lets other nodes speak to this node's broker.
+/// Registers the broker's RPC handler.
 pub fn serve_broker(transport: &Arc<dyn Transport>, broker: &Arc<Broker>) {
     let handler = BrokerHandler(Arc::downgrade(broker));
     transport.serve(Service::Broker, Arc::new(handler));
@@ -53,9 +53,9 @@ impl Handler for BrokerHandler {
             return refused("the node is stopping");
         };
         match wire::decode(&body) {
-            // Called at once, so that it has its place in the order.
+            // Called synchronously to preserve the request order.
             Ok(ask) => {
-                let answer = broker.serve_ask(from, ask);
+                let answer = broker.handle_request(from, ask);
                 Box::pin(async move { Ok(wire::encode(&answer.await?)) })
             },
             Err(error) => refused(&error.to_string()),
@@ -67,43 +67,43 @@ impl Handler for BrokerHandler {
             return;
         };
         match wire::decode(&body) {
-            Ok(tell) => broker.serve_tell(from, tell),
+            Ok(tell) => broker.handle_notification(from, tell),
             Err(error) => tracing::warn!(peer = from.0, %error, "cannot decode a peer's message"),
         }
     }
 }
 
-/// Speaks to the fleets of other nodes.
-pub struct Fleets(pub Arc<dyn Transport>);
+/// RPC client for other nodes' fleets.
+pub struct FleetPeers(pub Arc<dyn Transport>);
 
-impl ports::Peers for Fleets {
-    fn ask(
+impl ports::Peers for FleetPeers {
+    fn request(
         &self,
         to: NodeId,
         verb: &FleetRequest,
         within: Duration,
     ) -> BoxFuture<'static, Result<FleetResponse, PeerError>> {
-        asked(&self.0, to, Service::Fleet, verb, within)
+        send_request(&self.0, to, Service::Fleet, verb, within)
     }
 
-    fn tell(&self, to: NodeId, verb: &FleetRequest) -> Result<(), PeerError> {
+    fn notify(&self, to: NodeId, verb: &FleetRequest) -> Result<(), PeerError> {
         self.0.notify(to, Service::Fleet, wire::encode(verb))
     }
 }
 
-/// Where other nodes reach this node's fleet, as long as it is there.
+/// RPC handler of this node's fleet.
 #[derive(Clone, Default)]
-pub struct FleetDoor(Arc<Mutex<Option<FleetRouter>>>);
+pub struct FleetHandler(Arc<Mutex<Option<FleetRouter>>>);
 
-impl FleetDoor {
-    /// Lets other nodes speak to this node's fleet.
+impl FleetHandler {
+    /// Registers the handler.
     pub fn open(transport: &Arc<dyn Transport>, router: FleetRouter) -> Self {
         let door = Self(Arc::new(Mutex::new(Some(router))));
         transport.serve(Service::Fleet, Arc::new(door.clone()));
         door
     }
 
-    /// The fleet goes; the transport may stay.
+    /// Releases the fleet, which the transport may outlive.
     pub fn close(&self) {
         drop(self.0.lock().take());
     }
@@ -113,13 +113,13 @@ impl FleetDoor {
     }
 }
 
-impl Handler for FleetDoor {
+impl Handler for FleetHandler {
     fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let Some(router) = self.router() else {
             return refused("the node is stopping");
         };
         match wire::decode(&body) {
-            // Polled at once by the link: the verb has its place in the order.
+            // The link polls this immediately, which preserves the request order.
             Ok(verb) => Box::pin(async move { Ok(wire::encode(&router.serve(from, verb).await)) }),
             Err(error) => refused(&error.to_string()),
         }
@@ -128,7 +128,7 @@ impl Handler for FleetDoor {
     fn notice(&self, from: NodeId, body: Bytes) {
         let Some(router) = self.router() else { return };
         match wire::decode(&body) {
-            // What is told wants no answer, and takes no time.
+            // Notifications need no response and finish quickly.
             Ok(verb) => drop(tokio::spawn(async move {
                 drop(router.serve(from, verb).await);
             })),
@@ -137,8 +137,8 @@ impl Handler for FleetDoor {
     }
 }
 
-/// One question and its answer, as bytes on the way. An answer that is not understood leaves the outcome unknown.
-pub fn asked<A, R>(
+/// Sends a request and decodes its response. An undecodable response means an unknown outcome.
+pub fn send_request<A, R>(
     transport: &Arc<dyn Transport>,
     to: NodeId,
     service: Service,

@@ -1,5 +1,5 @@
-//! What a node tells about itself when an operator asks. The types are the wire between nodes: new variants and fields go
-//! to the end, and a change of shape is a new variant.
+//! Node status reports. These are wire types: append new variants and fields, and add a variant to
+//! change a layout.
 
 use std::collections::BTreeSet;
 
@@ -10,56 +10,59 @@ use umbel_core::{
     time::Timestamp,
 };
 
-/// A node in its own words.
+/// Status that a node reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Report {
-    /// Its release.
+pub(crate) struct NodeReport {
     pub version: String,
-    /// When its process was started.
+    /// Process start time.
     pub started_at: Timestamp,
-    /// Clients connected to it.
     pub connections: u64,
-    /// Its copies of shards, the meta group among them.
-    pub copies: Vec<CopyReport>,
-    /// What is wrong with it as a whole, in words.
+    /// The node's replicas, including that of the meta group.
+    pub copies: Vec<ReplicaReport>,
+    /// Descriptions of node-wide problems.
     pub ailments: Vec<String>,
 }
 
-/// What a node says whose disk takes no writes. Others know it by these words, so they stay as they are.
-const FULL: &str = "its disk is full, or rejects writes for the reason that its `/readyz` gives: \
+/// Reported when the disk rejects writes. Peers match this exact text, so do not change it.
+const DISK_FULL_MESSAGE: &str = "its disk is full, or rejects writes for the reason that its `/readyz` gives: \
                     free disk space, and it resumes automatically; meanwhile other nodes own its \
                     shards if they have room";
 
-impl Report {
-    /// Whether its disk takes no writes.
+impl NodeReport {
+    /// Returns `true` if the node's disk rejects writes.
     pub(super) fn is_full(&self) -> bool {
-        self.ailments.iter().any(|ailment| ailment == FULL)
+        self.ailments
+            .iter()
+            .any(|ailment| ailment == DISK_FULL_MESSAGE)
     }
 }
 
-/// What is wrong with a disk, in words.
-pub(super) fn ailments(disk: Health) -> Vec<String> {
+/// Describes disk problems.
+pub(super) fn describe_disk_problems(disk: Health) -> Vec<String> {
     let sync_ms = disk.pace.usual.as_millis();
     let slow = format!(
         "its disk is slow (a sync takes {sync_ms} ms): its shards move to faster nodes, if there are any"
     );
-    let found = [(disk.full, FULL.to_owned()), (disk.pace.is_slow, slow)];
+    let found = [
+        (disk.full, DISK_FULL_MESSAGE.to_owned()),
+        (disk.pace.is_slow, slow),
+    ];
     let found = found.into_iter().filter(|(is_so, _)| *is_so);
     found.map(|(_, words)| words).collect()
 }
 
-/// What is wrong with a clock, in words: the one it is furthest from.
-pub(super) fn clock_ailment(furthest: ClockOffset) -> String {
+/// Describes the largest clock offset to a peer.
+pub(super) fn describe_clock_skew(furthest: ClockOffset) -> String {
     format!(
         "its clock is {} that of node {}: times in shadows and logs are wrong, and certificates \
          and logins are accepted too early or too long; set it with chrony or NTP",
-        distance(-furthest.ahead_ms),
+        format_clock_offset(-furthest.ahead_ms),
         furthest.node
     )
 }
 
-/// How far one clock is from another, in words that are followed by the other.
-pub fn distance(ahead_ms: i64) -> String {
+/// Formats a clock offset, such as "1.5 s behind".
+pub fn format_clock_offset(ahead_ms: i64) -> String {
     let (tenths, side) = (
         ahead_ms.unsigned_abs() / 100,
         if ahead_ms < 0 { "behind" } else { "ahead of" },
@@ -67,12 +70,11 @@ pub fn distance(ahead_ms: i64) -> String {
     format!("{}.{} s {side}", tenths / 10, tenths % 10)
 }
 
-/// A copy of a shard.
+/// Status of one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CopyReport {
-    /// Of which shard.
+pub(crate) struct ReplicaReport {
     pub shard: ShardId,
-    /// The word for what the node is in the shard's group.
+    /// Name of the replica's Raft role.
     pub role: String,
     /// The term in which the node owns the shard and serves.
     pub term: Option<Term>,
@@ -80,14 +82,13 @@ pub(crate) struct CopyReport {
     pub applied: u64,
     /// Last entry in the log.
     pub last_log: Option<u64>,
-    /// Why it serves nothing, if so.
+    /// Reason for the quarantine, if any.
     pub damage: Option<String>,
-    /// Who votes and who only listens, as this copy knows it.
+    /// Voters and learners according to this replica.
     pub members: Option<(Vec<NodeId>, Vec<NodeId>)>,
 }
 
-impl CopyReport {
-    /// From what the shards of this node say.
+impl ReplicaReport {
     pub(crate) fn new(status: ShardStatus, members: Option<Members>) -> Self {
         let list = |nodes: BTreeSet<NodeId>| nodes.into_iter().collect();
         Self {
@@ -101,12 +102,12 @@ impl CopyReport {
         }
     }
 
-    /// Whether it takes part in its group.
+    /// Returns `true` if the replica takes part in its Raft group.
     pub(super) fn is_running(&self) -> bool {
         self.damage.is_none() && self.role != Role::Stopped.as_str()
     }
 
-    /// Whether it says that it owns the shard, serving or not yet.
+    /// Returns `true` if the replica claims leadership, even if it does not serve yet.
     pub(super) fn is_leader(&self) -> bool {
         self.role == Role::Owner.as_str()
     }

@@ -1,4 +1,4 @@
-//! One node's part in answering operators: its own words, and those of the others, put together.
+//! Serves operator requests by merging the local result with the responses of peers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use umbel_actors::{
     ports::{BoxFuture, Clock},
 };
 use umbel_cluster::{
-    ClockOffsets, Shards, gossip::SECRET_BYTES, link::Transport, meta::sealing_key,
+    ClockOffsets, Shards, gossip::SECRET_BYTES, link::Transport, meta::read_encryption_key,
 };
 use umbel_core::{
     certificates::CertificateId,
@@ -26,32 +26,32 @@ use umbel_storage::{Ledger as _, nodes::Nodes};
 
 use super::{
     control_plane::ControlPlane,
-    model::{BackupStream, Cluster, Denied, Node, Shard, Token},
-    report::{CopyReport, Report, ailments, clock_ailment},
+    model::{BackupStream, Cluster, Node, OperatorError, Shard, Token},
+    report::{NodeReport, ReplicaReport, describe_clock_skew, describe_disk_problems},
     rpc::NodeRpc,
-    snapshot_readers::Cuts,
+    snapshot_readers::SnapshotReaders,
     usage::{ClusterUsage, UsageLog},
-    views::World,
+    views::ClusterObservation,
 };
 use crate::{
-    backup::{self, Wrapped},
+    backup::{self, WrappedKey},
     events::LocalMedia,
     history::LocalHistory,
     identity::AccessControl,
     users,
 };
 
-/// How long a node may take to say how it is. An operator waits for the slowest.
-const REPORT_WITHIN: Duration = Duration::from_secs(2);
-/// How long a shard may take to change its owner after it was asked to.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
-const TRANSFER_LOOK: Duration = Duration::from_millis(50);
+/// Timeout for a node's status report. The operator waits for the slowest node.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a shard ownership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What operators ask of this node and, through it, of all others. Cheap to clone.
+/// Serves local and cluster-wide operator requests. Cheap to clone.
 #[derive(Clone)]
 pub struct ClusterService(pub Arc<LocalNode>);
 
-/// What it takes to answer operators.
+/// Shared state of `Operations`.
 pub struct LocalNode {
     pub shards: Arc<Shards>,
     pub broker: Arc<Broker>,
@@ -66,29 +66,28 @@ pub struct LocalNode {
     /// None in a cluster of one.
     pub clocks: Option<Arc<ClockOffsets>>,
     pub started_at: Timestamp,
-    pub cuts: Cuts,
+    pub cuts: SnapshotReaders,
     pub usage: UsageLog,
     pub sinks: Arc<umbel_sinks::Sinks>,
-    /// Judges who is connected here.
     pub access: Arc<AccessControl>,
 }
 
 impl ClusterService {
-    /// This node in its own words.
-    fn report(&self) -> Report {
+    /// Builds this node's status report.
+    fn report(&self) -> NodeReport {
         let status = self.0.shards.status().into_iter();
         let copies = status.map(|status| {
             let members = self.0.shards.members(status.shard);
-            CopyReport::new(status, members)
+            ReplicaReport::new(status, members)
         });
-        let mut ailments = ailments(self.0.shards.health());
+        let mut ailments = describe_disk_problems(self.0.shards.health());
         let clocks = self.0.clocks.as_ref();
         ailments.extend(
             clocks
-                .and_then(|clocks| clocks.own_fault())
-                .map(clock_ailment),
+                .and_then(|clocks| clocks.local_skew())
+                .map(describe_clock_skew),
         );
-        Report {
+        NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at: self.0.started_at,
             connections: self.0.broker.connected() as u64,
@@ -97,55 +96,57 @@ impl ClusterService {
         }
     }
 
-    /// What opens the secrets of the catalog, under a passphrase; `None` if nothing was ever sealed.
-    async fn wrapped_key(&self, passphrase: users::Secret) -> Result<Option<Wrapped>, Denied> {
-        let key = sealing_key(self.0.shards.as_ref());
-        let key = key.map_err(|error| Denied::Internal(error.to_string()))?;
+    /// Wraps the catalog's encryption key with a passphrase. Returns `None` if no secret was ever
+    /// encrypted.
+    async fn wrapped_key(
+        &self,
+        passphrase: users::Secret,
+    ) -> Result<Option<WrappedKey>, OperatorError> {
+        let key = read_encryption_key(self.0.shards.as_ref());
+        let key = key.map_err(|error| OperatorError::Internal(error.to_string()))?;
         let Some(key) = key else { return Ok(None) };
-        let wrapped = spawn_blocking(move || Wrapped::new(&key, passphrase.reveal())).await;
-        let wrapped = wrapped.map_err(|panic| Denied::Internal(panic.to_string()))?;
+        let wrapped = spawn_blocking(move || WrappedKey::new(&key, passphrase.reveal())).await;
+        let wrapped = wrapped.map_err(|panic| OperatorError::Internal(panic.to_string()))?;
         wrapped
             .map(Some)
-            .map_err(|error| Denied::Conflict(error.to_string()))
+            .map_err(|error| OperatorError::Conflict(error.to_string()))
     }
 
-    /// Who is connected with these certificates, to any node that answers.
-    pub(crate) async fn bearers(&self, ids: &[CertificateId]) -> BTreeSet<ClientId> {
+    /// Returns the clients connected with these certificates on all responding nodes.
+    pub(crate) async fn certificate_clients(&self, ids: &[CertificateId]) -> BTreeSet<ClientId> {
         let request = FindCertificateClients(ids.to_vec());
-        let replies = self.call_all(request, REPORT_WITHIN).await;
+        let replies = self.call_all(request, REPORT_TIMEOUT).await;
         replies.into_values().flatten().collect()
     }
 
-    /// How many shards the cluster has.
     pub(crate) fn shard_count(&self) -> u16 {
         self.0.shards.shards()
     }
 
-    /// The cluster's id, if it has one.
     pub(crate) fn cluster_id(&self) -> Option<String> {
         let map = self.0.control_plane.map();
         map.identity.map(|identity| identity.cluster.to_string())
     }
 
-    /// Whether every node knows the catalog.
+    /// Returns `true` if every node supports the catalog.
     pub(crate) fn has_catalog(&self) -> bool {
         self.0.nodes.oldest_release() >= Release::V0_2
     }
 
-    /// Who owns a shard, as far as this node has heard.
+    /// Returns the last known shard owner.
     pub fn owner(&self, shard: ShardId) -> Option<NodeId> {
         self.0.nodes.owner(shard).map(|owner| owner.node)
     }
 
-    async fn reports(&self) -> BTreeMap<NodeId, Report> {
-        let replies = self.call_peers(GetReport, REPORT_WITHIN).await;
+    async fn reports(&self) -> BTreeMap<NodeId, NodeReport> {
+        let replies = self.call_peers(GetReport, REPORT_TIMEOUT).await;
         let mut reports = BTreeMap::from([(self.0.nodes.me(), self.report())]);
         reports.extend(replies.by_node);
         reports
     }
 
-    async fn world(&self) -> World {
-        World {
+    async fn observe_cluster(&self) -> ClusterObservation {
+        ClusterObservation {
             me: self.0.nodes.me(),
             reports: self.reports().await,
             map: self.0.control_plane.map(),
@@ -153,17 +154,18 @@ impl ClusterService {
         }
     }
 
-    /// Has a command decided that release 0.1.0 would carry out in another way: whichever node leads has to be newer.
-    fn new_command(&self, command: Command) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Submits a command that release 0.1.0 would apply differently. Every possible leader must be
+    /// newer.
+    fn version_gated_command(&self, command: Command) -> BoxFuture<'_, Result<(), OperatorError>> {
         let map = self.0.control_plane.map();
         let oldest = map.oldest_release();
         if oldest >= Release::V0_2 {
             return self.0.control_plane.command(command);
         }
         let denied = if map.nodes.is_empty() {
-            Denied::NoQuorum("this node has not heard of the others yet".to_owned())
+            OperatorError::NoQuorum("this node has not heard of the others yet".to_owned())
         } else {
-            Denied::Conflict(format!(
+            OperatorError::Conflict(format!(
                 "a node of the cluster runs release {oldest}, and this needs {} on all of them: `umbel ctl nodes` shows which to \
                  update first",
                 Release::V0_2
@@ -173,44 +175,46 @@ impl ClusterService {
     }
 
     /// Waits until a shard has the owner it was given.
-    async fn transferred(&self, shard: ShardId, to: NodeId) -> Result<(), Denied> {
+    async fn wait_for_transfer(&self, shard: ShardId, to: NodeId) -> Result<(), OperatorError> {
         let mut changes = self.0.nodes.changes();
         let arrived = async {
             while self.0.nodes.owner(shard).map(|owner| owner.node) != Some(to) {
-                // A notice may be on its way still: look again even if nothing changes.
-                drop(tokio::time::timeout(TRANSFER_LOOK, changes.changed()).await);
+                // A notification may still be in flight, so poll as well.
+                drop(tokio::time::timeout(TRANSFER_POLL_INTERVAL, changes.changed()).await);
             }
         };
         let why = format!(
             "shard {shard} has not moved yet; the move continues when node {to} is healthy"
         );
-        tokio::time::timeout(TRANSFER_WITHIN, arrived)
+        tokio::time::timeout(TRANSFER_TIMEOUT, arrived)
             .await
-            .map_err(|_elapsed| Denied::NoQuorum(why))
+            .map_err(|_elapsed| OperatorError::NoQuorum(why))
     }
 
-    /// The cluster in a few numbers.
+    /// Returns a summary of the cluster.
     pub fn cluster(&self) -> BoxFuture<'_, Cluster> {
-        Box::pin(async { self.world().await.cluster() })
+        Box::pin(async { self.observe_cluster().await.cluster() })
     }
 
-    /// Every node.
     pub fn nodes(&self) -> BoxFuture<'_, Vec<Node>> {
-        Box::pin(async { self.world().await.nodes() })
+        Box::pin(async { self.observe_cluster().await.nodes() })
     }
 
     /// The newest `limit` usage samples of every node.
     pub fn usage(&self, limit: usize) -> BoxFuture<'_, ClusterUsage> {
-        Box::pin(self.usage_of_all(limit.try_into().unwrap_or(u16::MAX)))
+        Box::pin(self.gather_usage(limit.try_into().unwrap_or(u16::MAX)))
     }
 
-    /// Every shard.
     pub fn shards(&self) -> BoxFuture<'_, Vec<Shard>> {
-        Box::pin(async { self.world().await.shards() })
+        Box::pin(async { self.observe_cluster().await.shards() })
     }
 
-    /// Moves everything away from a node, or lets it come back.
-    pub fn set_draining(&self, node: u64, draining: bool) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Drains or undrains a node.
+    pub fn set_draining(
+        &self,
+        node: u64,
+        draining: bool,
+    ) -> BoxFuture<'_, Result<(), OperatorError>> {
         let node = NodeId(node);
         self.0.control_plane.command(if draining {
             Command::Drain { node }
@@ -219,16 +223,16 @@ impl ClusterService {
         })
     }
 
-    /// Takes a node out for ever.
-    pub fn remove(&self, node: u64, force: bool) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Removes a node permanently.
+    pub fn remove(&self, node: u64, force: bool) -> BoxFuture<'_, Result<(), OperatorError>> {
         let node = NodeId(node);
         self.0
             .control_plane
             .command(Command::Remove { node, force })
     }
 
-    /// Gives a shard another owner.
-    pub fn transfer(&self, shard: u16, node: u64) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Transfers the ownership of a shard.
+    pub fn transfer(&self, shard: u16, node: u64) -> BoxFuture<'_, Result<(), OperatorError>> {
         let (shard, to) = (ShardId(shard), NodeId(node));
         let node = Some(to);
         Box::pin(async move {
@@ -236,35 +240,40 @@ impl ClusterService {
                 .control_plane
                 .command(Command::Prefer { shard, node })
                 .await?;
-            self.transferred(shard, to).await
+            self.wait_for_transfer(shard, to).await
         })
     }
 
-    /// Makes a token with which one node may join.
-    pub fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, Denied>> {
+    /// Creates a single-use join token.
+    pub fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, OperatorError>> {
         self.0.control_plane.create_token(ttl)
     }
 
-    /// Seals gossip with a new key, and then forgets the old one. Begins it only.
-    pub fn rotate_gossip_key(&self) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Starts a rotation of the gossip encryption key, without waiting for it to finish.
+    pub fn rotate_gossip_key(&self) -> BoxFuture<'_, Result<(), OperatorError>> {
         let key: [u8; SECRET_BYTES] = rand::random();
         let key = Secret::new(key.to_vec());
-        self.new_command(Command::RotateGossipKey { key })
+        self.version_gated_command(Command::RotateGossipKey { key })
     }
 
-    /// Says how long a node may be away before others get its copies; `None` leaves that to an operator.
-    pub fn set_replace_after(&self, after: Option<Duration>) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Sets how long a node may be down before its replicas are replaced. `None` disables automatic
+    /// replacement.
+    pub fn set_replace_after(
+        &self,
+        after: Option<Duration>,
+    ) -> BoxFuture<'_, Result<(), OperatorError>> {
         let settings = Settings {
             replace_after: after,
         };
-        self.new_command(Command::Set { settings })
+        self.version_gated_command(Command::Set { settings })
     }
 
-    /// Everything the cluster holds, with a consistent cut for each shard; what opens its secrets only under a passphrase.
+    /// Streams a backup with a consistent snapshot of each shard. The key for secrets is included
+    /// only with a passphrase.
     pub fn backup(
         &self,
         passphrase: Option<users::Secret>,
-    ) -> BoxFuture<'_, Result<BackupStream, Denied>> {
+    ) -> BoxFuture<'_, Result<BackupStream, OperatorError>> {
         let now = self.0.clock.wall();
         Box::pin(async move {
             let key = match passphrase {
@@ -282,7 +291,7 @@ impl ClusterService {
 pub(crate) struct GetReport;
 
 impl NodeRpc for GetReport {
-    type Reply = Report;
+    type Reply = NodeReport;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         Ok(cluster.report())
@@ -299,6 +308,6 @@ impl NodeRpc for FindCertificateClients {
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         let ids: Vec<String> = self.0.iter().map(ToString::to_string).collect();
         let is_one = |principal: &str| ids.iter().any(|id| id == principal);
-        Ok(cluster.0.broker.bearers(&is_one))
+        Ok(cluster.0.broker.clients_of_principals(&is_one))
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshots of this node's shards that somebody reads, part by part.
+//! Chunked reads of snapshots of this node's shards.
 
 use std::{
     collections::BTreeMap,
@@ -16,31 +16,29 @@ use umbel_storage::{Table, snapshot};
 
 use super::{ClusterService, rpc::NodeRpc};
 
-/// Bytes of a part: a few make the link busy, and none keeps it from more urgent things for long.
-const PART_BYTES: usize = 512 << 10;
+/// Chunk size. A few chunks saturate the link, but one does not delay urgent traffic for long.
+const CHUNK_BYTES: usize = 512 << 10;
 /// Snapshots read at the same time. Each holds an open file; a backup reads one after the other.
 const OPEN_MAX: usize = 8;
-/// A reader that is silent for so long is gone.
-const SILENCE_MAX: Duration = Duration::from_mins(1);
+/// Idle time after which a reader is dropped.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// A snapshot that waits to be read.
+/// Handle to an open snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Cut {
-    /// For asking for its parts.
+pub(crate) struct SnapshotHandle {
+    /// Identifies the snapshot in chunk requests.
     pub ticket: u64,
-    /// Last entry of the log that is in it.
+    /// Index of the last log entry in the snapshot.
     pub index: u64,
 }
 
-/// Bytes of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part {
+pub(crate) struct SnapshotChunk {
     pub bytes: Bytes,
-    /// Nothing follows.
     pub is_last: bool,
 }
 
-struct Open {
+struct OpenSnapshot {
     reader: Box<dyn Read + Send>,
     offset: u64,
     touched: Instant,
@@ -48,79 +46,88 @@ struct Open {
 
 /// The snapshots being read.
 #[derive(Default)]
-pub struct Cuts {
-    open: Mutex<BTreeMap<u64, Open>>,
+pub struct SnapshotReaders {
+    open: Mutex<BTreeMap<u64, OpenSnapshot>>,
     tickets: AtomicU64,
 }
 
-impl Cuts {
+impl SnapshotReaders {
     /// Takes a snapshot of a shard that this node owns.
-    pub(super) async fn take(&self, shards: &Shards, shard: ShardId) -> Result<Cut, String> {
-        self.forget_silent();
+    pub(super) async fn take(
+        &self,
+        shards: &Shards,
+        shard: ShardId,
+    ) -> Result<SnapshotHandle, String> {
+        self.evict_idle();
         if self.open.lock().len() >= OPEN_MAX {
             return Err("too many backups at once".to_owned());
         }
-        let snapshot = shards.cut(shard).await?;
+        let snapshot = shards.export_snapshot(shard).await?;
         let reader = snapshot.open().map_err(|error| error.to_string())?;
         Ok(self.open(reader, snapshot.mark.index))
     }
 
-    /// Takes a snapshot of the catalog, if this node leads the meta group. What else is in there, its keys above all, stays
-    /// there.
-    pub(super) async fn take_catalog(&self, shards: &Shards) -> Result<Cut, String> {
-        let whole = shards.cut(ShardId::META).await?;
+    /// Takes a snapshot of the catalog, if this node leads the meta group. Omits the group's other
+    /// state, in particular its keys.
+    pub(super) async fn take_catalog(&self, shards: &Shards) -> Result<SnapshotHandle, String> {
+        let whole = shards.export_snapshot(ShardId::META).await?;
         let index = whole.mark.index;
-        let of_catalog = move || snapshot::of_tables(&whole, &[Table::Catalog, Table::Revocation]);
+        let of_catalog =
+            move || snapshot::extract_tables(&whole, &[Table::Catalog, Table::Revocation]);
         let bytes = tokio::task::spawn_blocking(of_catalog).await;
         let bytes = bytes.map_err(|panic| panic.to_string())?;
         let bytes = bytes.map_err(|error| error.to_string())?;
-        self.forget_silent();
+        self.evict_idle();
         Ok(self.open(Box::new(Cursor::new(bytes)), index))
     }
 
-    fn open(&self, reader: Box<dyn Read + Send>, index: u64) -> Cut {
+    fn open(&self, reader: Box<dyn Read + Send>, index: u64) -> SnapshotHandle {
         let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
-        let open = Open {
+        let open = OpenSnapshot {
             reader,
             offset: 0,
             touched: Instant::now(),
         };
         self.open.lock().insert(ticket, open);
-        Cut { ticket, index }
+        SnapshotHandle { ticket, index }
     }
 
-    /// The next bytes. They are given once: a reader that lost them begins anew.
-    pub(super) async fn part(&self, ticket: u64, offset: u64) -> Result<Part, String> {
-        // Out of the table while it is read: no lock waits for a disk.
+    /// Reads the next chunk. Each chunk is served once, so a reader that loses one must restart.
+    pub(super) async fn read_chunk(
+        &self,
+        ticket: u64,
+        offset: u64,
+    ) -> Result<SnapshotChunk, String> {
+        // Remove the entry during the read, to avoid holding the lock across disk I/O.
         let open = self.open.lock().remove(&ticket);
         let mut open = open.ok_or("this snapshot is not there any more")?;
         if open.offset != offset {
             return Err(format!("{offset} is not the next read offset"));
         }
         let read = tokio::task::spawn_blocking(move || {
-            let mut bytes = Vec::with_capacity(PART_BYTES);
-            let limit = PART_BYTES as u64;
+            let mut bytes = Vec::with_capacity(CHUNK_BYTES);
+            let limit = CHUNK_BYTES as u64;
             let read = open.reader.by_ref().take(limit).read_to_end(&mut bytes);
             read.map(|_| (open, bytes))
         });
         let read = read.await.map_err(|panic| panic.to_string())?;
         let (mut open, bytes) = read.map_err(|error| error.to_string())?;
-        let is_last = bytes.len() < PART_BYTES;
+        let is_last = bytes.len() < CHUNK_BYTES;
         if !is_last {
             open.offset += bytes.len() as u64;
             open.touched = Instant::now();
             self.open.lock().insert(ticket, open);
         }
-        Ok(Part {
+        Ok(SnapshotChunk {
             bytes: bytes.into(),
             is_last,
         })
     }
 
-    fn forget_silent(&self) {
+    fn evict_idle(&self) {
         self.open
             .lock()
-            .retain(|_, open| open.touched.elapsed() < SILENCE_MAX);
+            .retain(|_, open| open.touched.elapsed() < IDLE_TIMEOUT);
     }
 }
 
@@ -129,7 +136,7 @@ impl Cuts {
 pub(crate) struct SnapshotShard(pub(crate) ShardId);
 
 impl NodeRpc for SnapshotShard {
-    type Reply = Cut;
+    type Reply = SnapshotHandle;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         cluster.0.cuts.take(&cluster.0.shards, self.0).await
@@ -143,10 +150,10 @@ pub(crate) struct ReadSnapshot {
 }
 
 impl NodeRpc for ReadSnapshot {
-    type Reply = Part;
+    type Reply = SnapshotChunk;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        cluster.0.cuts.part(self.ticket, self.offset).await
+        cluster.0.cuts.read_chunk(self.ticket, self.offset).await
     }
 }
 
@@ -155,7 +162,7 @@ impl NodeRpc for ReadSnapshot {
 pub(crate) struct SnapshotCatalog;
 
 impl NodeRpc for SnapshotCatalog {
-    type Reply = Cut;
+    type Reply = SnapshotHandle;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         cluster.0.cuts.take_catalog(&cluster.0.shards).await
@@ -168,32 +175,32 @@ mod tests {
 
     #[tokio::test]
     async fn a_snapshot_is_read_to_its_end_and_then_forgotten() {
-        let cuts = Cuts::default();
-        for length in [0, 1, PART_BYTES, PART_BYTES * 2 + 7] {
+        let cuts = SnapshotReaders::default();
+        for length in [0, 1, CHUNK_BYTES, CHUNK_BYTES * 2 + 7] {
             let bytes: Vec<u8> = (0..length)
                 .map(|n| u8::try_from(n % 251).unwrap())
                 .collect();
             let ticket = cuts.open(Box::new(Cursor::new(bytes.clone())), 0).ticket;
             let mut read: Vec<u8> = Vec::new();
             loop {
-                let part = cuts.part(ticket, read.len() as u64).await.unwrap();
+                let part = cuts.read_chunk(ticket, read.len() as u64).await.unwrap();
                 read.extend(&part.bytes);
                 if part.is_last {
                     break;
                 }
             }
             assert_eq!(read, bytes);
-            assert!(cuts.part(ticket, 0).await.is_err());
+            assert!(cuts.read_chunk(ticket, 0).await.is_err());
         }
     }
 
     #[tokio::test]
-    async fn a_reader_at_another_place_begins_anew() {
-        let cuts = Cuts::default();
+    async fn read_at_a_wrong_offset_fails() {
+        let cuts = SnapshotReaders::default();
         let ticket = cuts
-            .open(Box::new(Cursor::new(vec![0; PART_BYTES * 2])), 0)
+            .open(Box::new(Cursor::new(vec![0; CHUNK_BYTES * 2])), 0)
             .ticket;
-        cuts.part(ticket, 0).await.unwrap();
-        assert!(cuts.part(ticket, 0).await.is_err());
+        cuts.read_chunk(ticket, 0).await.unwrap();
+        assert!(cuts.read_chunk(ticket, 0).await.is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! The council of a node that is alone: nothing to decide.
+//! Control plane of a standalone node, which rejects all cluster commands.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -11,10 +11,10 @@ use umbel_core::{
 
 use super::{
     control_plane::ControlPlane,
-    model::{Denied, Token},
+    model::{OperatorError, Token},
 };
 
-/// A cluster of one, as a map: itself, with every shard.
+/// A cluster map with one node that holds every shard.
 pub struct Standalone(Arc<ClusterMap>);
 
 impl Standalone {
@@ -47,9 +47,11 @@ impl Standalone {
         }))
     }
 
-    fn refuse<T: Send + 'static>() -> BoxFuture<'static, Result<T, Denied>> {
+    fn refuse<T: Send + 'static>() -> BoxFuture<'static, Result<T, OperatorError>> {
         let why = "this node is standalone: there is no `bind` in [cluster] of its configuration";
-        Box::pin(std::future::ready(Err(Denied::Conflict(why.to_owned()))))
+        Box::pin(std::future::ready(Err(OperatorError::Conflict(
+            why.to_owned(),
+        ))))
     }
 }
 
@@ -58,11 +60,11 @@ impl ControlPlane for Standalone {
         Arc::clone(&self.0)
     }
 
-    fn command(&self, _: Command) -> BoxFuture<'_, Result<(), Denied>> {
+    fn command(&self, _: Command) -> BoxFuture<'_, Result<(), OperatorError>> {
         Self::refuse()
     }
 
-    fn create_token(&self, _: Duration) -> BoxFuture<'_, Result<Token, Denied>> {
+    fn create_token(&self, _: Duration) -> BoxFuture<'_, Result<Token, OperatorError>> {
         Self::refuse()
     }
 }

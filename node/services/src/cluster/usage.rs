@@ -105,7 +105,7 @@ impl UsageLog {
 }
 
 impl ClusterService {
-    pub(super) async fn usage_of_all(&self, limit: u16) -> ClusterUsage {
+    pub(super) async fn gather_usage(&self, limit: u16) -> ClusterUsage {
         let replies = self.call_all(GetUsage { limit }, TIMEOUT).await;
         let missing_nodes = replies.missing.iter().map(|node| node.0).collect();
         let items = replies.by_node.into_iter().map(|(node, samples)| {

@@ -1,4 +1,4 @@
-//! Nodes and shards as an operator sees them: what the map says should be, beside what each node says is.
+//! Operator views of nodes and shards: compares the cluster map with the reported state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,30 +10,30 @@ use umbel_core::{
     ids::{NodeId, ShardId},
     placement::REPLICAS,
 };
-use umbel_storage::nodes::{Peer, Reach};
+use umbel_storage::nodes::{Peer, Reachability};
 
 use super::{
     model::{Cluster, Copy, GossipKey, Node, NodeState, Shard, ShardState},
-    report::{CopyReport, Report},
+    report::{NodeReport, ReplicaReport},
 };
 
-/// Entries from which on a copy counts as far behind. A batch or two is usual under load.
+/// Lag in log entries above which a replica is far behind. A batch or two is normal under load.
 const LAG_MAX: u64 = 1000;
-/// What becomes of a node that is being removed.
-const LEAVES: &str = "its replicas move to other nodes, then it is removed";
+/// Status text of a node that is being removed.
+const LEAVING_MESSAGE: &str = "its replicas move to other nodes, then it is removed";
 
-/// Everything that is known at one moment.
-pub(super) struct World {
+/// Observed cluster state at one point in time.
+pub(super) struct ClusterObservation {
     pub me: NodeId,
-    /// What should be.
+    /// Desired state.
     pub map: Arc<ClusterMap>,
-    /// Who can be spoken to.
+    /// Reachability of the peers.
     pub peers: Vec<Peer>,
-    /// What was said, this node's own words included.
-    pub reports: BTreeMap<NodeId, Report>,
+    /// Received reports, including this node's.
+    pub reports: BTreeMap<NodeId, NodeReport>,
 }
 
-impl World {
+impl ClusterObservation {
     pub(super) fn cluster(&self) -> Cluster {
         let count = |n: usize| n as u64;
         let (nodes, shards) = (self.nodes(), self.shards());
@@ -67,7 +67,7 @@ impl World {
         let (_, newest) = self.map.gossip_keys.last_key_value()?;
         Some(GossipKey {
             created_at: newest.created_at.into(),
-            rotating: self.map.rotates_key(),
+            rotating: self.map.is_rotating_key(),
         })
     }
 
@@ -83,15 +83,15 @@ impl World {
 
     fn node(&self, id: NodeId, node: &cluster::Node) -> Node {
         let report = self.reports.get(&id);
-        let (state, why) = self.judge(id, node, report);
-        // A node that says nothing still holds what its groups count on.
-        let held = report.is_none().then(|| self.counted_on(id));
+        let (state, why) = self.evaluate_node(id, node, report);
+        // An unresponsive node is still a member of its Raft groups.
+        let held = report.is_none().then(|| self.replica_count(id));
         let copies = report.map_or(&[][..], |report| &report.copies);
         let copies = copies.iter().filter(|copy| copy.shard != ShardId::META);
-        let behind = |copy: &CopyReport| self.lag(copy).unwrap_or_default();
+        let behind = |copy: &ReplicaReport| self.lag(copy).unwrap_or_default();
         let profile = &node.profile;
         let roles = profile.roles.to_string();
-        // Port 0 is where a node that is alone is not reached.
+        // Port 0 marks a standalone node.
         let address = profile.addresses.link;
         Node {
             id: id.0,
@@ -107,7 +107,7 @@ impl World {
             zone: profile.zone.clone(),
             roles: roles.split(',').map(str::to_owned).collect(),
             version: report.map(|report| report.version.clone()),
-            meta: self.part_in_meta(id),
+            meta: self.meta_role(id),
             owned: copies.clone().filter(|copy| copy.term.is_some()).count() as u64,
             copies: held.unwrap_or_else(|| copies.clone().count()) as u64,
             lag: copies.map(behind).sum(),
@@ -116,8 +116,8 @@ impl World {
         }
     }
 
-    /// Shards whose groups have this node for a member.
-    fn counted_on(&self, node: NodeId) -> usize {
+    /// Counts the shards that have a replica on this node.
+    fn replica_count(&self, node: NodeId) -> usize {
         let shards = self
             .map
             .shards
@@ -130,23 +130,23 @@ impl World {
         counts.count()
     }
 
-    /// How well a node is, and what is wrong with it, the worst first.
-    fn judge(
+    /// Returns a node's health and its problems, worst first.
+    fn evaluate_node(
         &self,
         id: NodeId,
         node: &cluster::Node,
-        report: Option<&Report>,
+        report: Option<&NodeReport>,
     ) -> (NodeState, Vec<String>) {
         let Some(report) = report else {
-            return self.absent(id, node);
+            return self.evaluate_unresponsive(id, node);
         };
         let mut why = report.ailments.clone();
-        let running = |copy: &&CopyReport| !copy.is_running();
+        let running = |copy: &&ReplicaReport| !copy.is_running();
         for copy in report.copies.iter().filter(running) {
             let detail = copy.damage.as_deref().unwrap_or("its group is stopped");
             why.push(format!("shard {}: {detail}", copy.shard));
         }
-        let far = |copy: &&CopyReport| self.lag(copy).is_some_and(|lag| lag > LAG_MAX);
+        let far = |copy: &&ReplicaReport| self.lag(copy).is_some_and(|lag| lag > LAG_MAX);
         let late = report.copies.iter().filter(far).count();
         if late > 0 {
             why.push(format!("{late} replicas are far behind"));
@@ -160,7 +160,7 @@ impl World {
         let stage = match node.state {
             Stage::Draining => Some("its shards and clients are moving to other nodes".to_owned()),
             Stage::Drained => Some("it owns nothing and may be stopped or removed".to_owned()),
-            Stage::Leaving => Some(LEAVES.to_owned()),
+            Stage::Leaving => Some(LEAVING_MESSAGE.to_owned()),
             Stage::Joining | Stage::Active | Stage::Removed => None,
         };
         why.extend(stage);
@@ -176,28 +176,28 @@ impl World {
         (verdict, why)
     }
 
-    /// A node that said nothing.
-    fn absent(&self, id: NodeId, node: &cluster::Node) -> (NodeState, Vec<String>) {
+    /// Evaluates a node that sent no report.
+    fn evaluate_unresponsive(&self, id: NodeId, node: &cluster::Node) -> (NodeState, Vec<String>) {
         if node.state == Stage::Joining {
             let why = "it has joined but has not been started yet";
             return (NodeState::Down, vec![why.to_owned()]);
         }
         let peer = self.peers.iter().find(|peer| peer.node == id);
         let (state, why) = match peer.map(|peer| peer.reach) {
-            Some(Reach::Connected) => {
+            Some(Reachability::Connected) => {
                 (NodeState::Degraded, "its link is up and it does not answer")
             },
-            Some(Reach::Unreachable) => (NodeState::Unreachable, "the link to it is down"),
-            Some(Reach::Gone) | None => (NodeState::Down, "there is no link to it"),
+            Some(Reachability::Unreachable) => (NodeState::Unreachable, "the link to it is down"),
+            Some(Reachability::Gone) | None => (NodeState::Down, "there is no link to it"),
         };
         let mut why = vec![why.to_owned()];
         if node.state == Stage::Leaving {
-            why.push(LEAVES.to_owned());
+            why.push(LEAVING_MESSAGE.to_owned());
         }
         (state, why)
     }
 
-    fn part_in_meta(&self, id: NodeId) -> Option<String> {
+    fn meta_role(&self, id: NodeId) -> Option<String> {
         let row = self.map.shards.get(&ShardId::META)?;
         if self.owner(ShardId::META).map(|(owner, _)| owner) == Some(id) {
             return Some("leader".to_owned());
@@ -210,22 +210,22 @@ impl World {
         Some(part.to_owned())
     }
 
-    /// Who owns a shard: of those that say so, the one with the highest term.
-    fn owner(&self, shard: ShardId) -> Option<(NodeId, &CopyReport)> {
-        let copies = self.copies(shard);
+    /// Returns the owner with the highest reported term.
+    fn owner(&self, shard: ShardId) -> Option<(NodeId, &ReplicaReport)> {
+        let copies = self.replicas(shard);
         let owners = copies.filter(|(_, copy)| copy.term.is_some());
         owners.max_by_key(|(_, copy)| copy.term)
     }
 
-    fn copies(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &CopyReport)> {
+    fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &ReplicaReport)> {
         self.reports.iter().filter_map(move |(node, report)| {
             let copy = report.copies.iter().find(|copy| copy.shard == shard)?;
             Some((*node, copy))
         })
     }
 
-    /// Entries a copy is behind the owner's log.
-    fn lag(&self, copy: &CopyReport) -> Option<u64> {
+    /// Returns the number of entries by which a replica trails the owner's log.
+    fn lag(&self, copy: &ReplicaReport) -> Option<u64> {
         let (_, owner) = self.owner(copy.shard)?;
         Some(owner.last_log?.saturating_sub(copy.applied))
     }
@@ -233,7 +233,7 @@ impl World {
     fn shard(&self, id: ShardId) -> Shard {
         let planned = self.map.shards.get(&id);
         let preferred = planned.and_then(cluster::Assignment::preferred);
-        // A drained node gets its shards back when that ends: until then nothing is wrong.
+        // A drained node is not expected to own shards until it is undrained.
         let is_drained = |id: &NodeId| {
             self.map
                 .nodes
@@ -251,7 +251,7 @@ impl World {
             (row.replicas, row.learners)
         });
         let holders: BTreeSet<NodeId> = voters.iter().chain(&learners).copied().collect();
-        let (state, why) = self.judge_shard(id, &voters, &holders, &plan);
+        let (state, why) = self.evaluate_shard(id, &voters, &holders, &plan);
         Shard {
             id: id.0,
             state,
@@ -259,13 +259,13 @@ impl World {
             owner: owner.map(|(node, _)| node.0),
             preferred: preferred.map(|node| node.0),
             term: owner.and_then(|(_, copy)| Some(copy.term?.0)),
-            copies: holders.iter().map(|node| self.copy(id, *node)).collect(),
+            copies: holders.iter().map(|node| self.replica(id, *node)).collect(),
             planned: plan.iter().map(|node| node.0).collect(),
         }
     }
 
-    fn copy(&self, shard: ShardId, node: NodeId) -> Copy {
-        let found = self.copies(shard).find(|(holder, _)| *holder == node);
+    fn replica(&self, shard: ShardId, node: NodeId) -> Copy {
+        let found = self.replicas(shard).find(|(holder, _)| *holder == node);
         let Some((_, copy)) = found else {
             return Copy {
                 node: node.0,
@@ -284,26 +284,27 @@ impl World {
         }
     }
 
-    /// Who votes and who listens, in the words of the owner, or of the copy that is furthest.
+    /// Returns voters and learners according to the owner, or else to the replica with the longest
+    /// log.
     fn members(&self, shard: ShardId) -> Option<(Vec<NodeId>, Vec<NodeId>)> {
         let owner = self.owner(shard).and_then(|(_, copy)| copy.members.clone());
         owner.or_else(|| {
             let known = self
-                .copies(shard)
+                .replicas(shard)
                 .filter(|(_, copy)| copy.members.is_some());
             let furthest = known.max_by_key(|(_, copy)| copy.last_log)?;
             furthest.1.members.clone()
         })
     }
 
-    fn judge_shard(
+    fn evaluate_shard(
         &self,
         id: ShardId,
         voters: &[NodeId],
         holders: &BTreeSet<NodeId>,
         plan: &BTreeSet<NodeId>,
     ) -> (ShardState, Vec<String>) {
-        let copies: BTreeMap<NodeId, &CopyReport> = self.copies(id).collect();
+        let copies: BTreeMap<NodeId, &ReplicaReport> = self.replicas(id).collect();
         let runs = |node: &&NodeId| copies.get(node).is_some_and(|copy| copy.is_running());
         let silent: Vec<String> = voters
             .iter()
@@ -333,7 +334,7 @@ impl World {
             why.extend(silent);
             return (state, why);
         }
-        let is_full = |node: &&NodeId| self.reports.get(node).is_some_and(Report::is_full);
+        let is_full = |node: &&NodeId| self.reports.get(node).is_some_and(NodeReport::is_full);
         let full = voters.iter().filter(is_full).count();
         if full * 2 >= voters.len() && full > 0 {
             why.push(format!(
@@ -354,7 +355,7 @@ impl World {
         if !why.is_empty() {
             return (ShardState::Degraded, why);
         }
-        let wanted = self.copies_wanted();
+        let wanted = self.target_replicas();
         if voters.len() < wanted {
             let why = format!("it has {} of {wanted} replicas so far", voters.len());
             return (ShardState::Moving, vec![why]);
@@ -370,9 +371,9 @@ impl World {
     }
 }
 
-impl World {
-    /// How many copies a shard should have with the nodes there are.
-    fn copies_wanted(&self) -> usize {
+impl ClusterObservation {
+    /// Returns the target replica count for the current nodes.
+    fn target_replicas(&self) -> usize {
         let holds = |node: &cluster::Node| node.is_active() && node.profile.roles.shards;
         let holders = self.map.members().filter(|(_, node)| holds(node)).count();
         holders.clamp(1, REPLICAS)

@@ -7,22 +7,21 @@ use umbel_core::ids::Name;
 /// There are no accounts here, and scripts expect twelve digits.
 pub const ACCOUNT: &str = "000000000000";
 
-/// The ARN of something.
 pub fn arn(region: &str, kind: &str, name: &str) -> String {
     format!("arn:aws:iot:{region}:{ACCOUNT}:{kind}/{name}")
 }
 
-/// The id of a thing: that of a device which was deleted is not used again for the next one of its name.
+/// Derives a thing ID. A recreated device gets a different one.
 pub fn thing_id(device: &DeviceView) -> String {
     let created_at = device.record.created_at.millis();
     id(&format!("{}/{created_at}", device.id))
 }
 
-/// An id that follows from a text, in the form of a UUID.
+/// Derives a deterministic UUID from a text.
 pub fn id(text: &str) -> String {
     let hash = digest(&SHA256, text.as_bytes());
     let bytes = hash.as_ref().first_chunk().copied().unwrap_or_default();
-    // A UUID of version 8: what is in it is ours to say.
+    // UUID version 8 allows custom content.
     let id = u128::from_be_bytes(bytes) & !((0xf << 76) | (0x3 << 62));
     let id = id | (0x8 << 76) | (0x2 << 62);
     let mut text = format!("{id:032x}");

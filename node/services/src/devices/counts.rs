@@ -1,7 +1,8 @@
-//! Numbers of devices by group. Owners know only the groups that devices were put into; those with a query are counted by it.
+//! Device counts by group. Shard owners index only static groups, so dynamic groups are counted by
+//! their queries.
 
 use futures_util::{StreamExt as _, stream};
-use umbel_actors::{Counted, Filter, Refused};
+use umbel_actors::{ClusterTally, Filter, Refused};
 use umbel_core::{
     ids::Name,
     query::{Field, Query},
@@ -9,16 +10,15 @@ use umbel_core::{
 
 use super::DeviceService;
 
-/// Groups that are counted at once.
-const AT_ONCE: usize = 8;
+const COUNT_CONCURRENCY: usize = 8;
 
 impl DeviceService {
-    /// How many devices a filter takes, and how many of them have each value of a field.
-    pub(super) async fn tally_now(
+    /// Counts the matching devices, optionally grouped by a field.
+    pub(super) async fn count_with_dynamic_groups(
         &self,
         filter: Filter,
         by: Option<String>,
-    ) -> Result<Counted, Refused> {
+    ) -> Result<ClusterTally, Refused> {
         let catalog = &self.catalog;
         let mut names: Vec<Name> = Vec::new();
         if by.as_deref().map(Field::parse) == Some(Ok(Field::Group)) {
@@ -32,15 +32,17 @@ impl DeviceService {
         };
         let mut counts = Vec::new();
         for name in names {
-            let members =
-                Query::parse(&format!("group:\"{name}\"")).and_then(|query| catalog.asked(&query));
-            // A group that cannot be asked for has no members.
+            let members = Query::parse(&format!("group:\"{name}\""))
+                .and_then(|query| catalog.resolve_query(&query));
+            // Treat a group whose query cannot be resolved as empty.
             let Ok(members) = members else { continue };
             in_any = in_any.or(&members);
-            let count = self.router.tally(filter.clone().among(&members), None);
+            let count = self
+                .router
+                .tally(filter.clone().within_scope(&members), None);
             counts.push(async move { (name, count.await) });
         }
-        let mut counts = stream::iter(counts).buffered(AT_ONCE);
+        let mut counts = stream::iter(counts).buffered(COUNT_CONCURRENCY);
         while let Some((name, members)) = counts.next().await {
             let members = members?;
             counted.missing.extend(members.missing);
@@ -51,7 +53,10 @@ impl DeviceService {
                     .insert(name.to_string(), members.tally.count);
             }
         }
-        let grouped = self.router.tally(filter.among(&in_any), None).await?;
+        let grouped = self
+            .router
+            .tally(filter.within_scope(&in_any), None)
+            .await?;
         counted.tally.without = counted.tally.count.saturating_sub(grouped.tally.count);
         counted.missing.extend(grouped.missing);
         counted.missing.sort_unstable();

@@ -1,4 +1,4 @@
-//! What follows a change of a device's record, whichever API or enrolment made it.
+//! Side effects of a device record change, for all APIs and provisioning methods.
 
 use bytes::Bytes;
 use umbel_actors::{DeviceView, EditError, ports::BoxFuture};
@@ -11,8 +11,9 @@ use crate::{
     error::{Kind, ServiceError},
 };
 
-/// Makes a change and publishes its events. While groups have policies, a device whose groups change connects anew to get theirs.
-/// `after` finds the device in the outcome, unless it is gone.
+/// Applies a change and publishes its events. If groups have policies, a device whose groups change
+/// is disconnected, so that it reconnects with the new policies. `after` extracts the device from
+/// the outcome, unless it was deleted.
 pub(super) async fn change_device<T>(
     devices: &DeviceService,
     id: &DeviceId,
@@ -21,7 +22,7 @@ pub(super) async fn change_device<T>(
 ) -> Result<T, EditError> {
     let (mut has_events, mut has_policies) = (false, false);
     devices.catalog.read(|catalog| {
-        has_events = registry_events::are_wanted_of_devices(catalog);
+        has_events = registry_events::device_events_enabled(catalog);
         has_policies = catalog.has_group_policies();
     });
     if !has_events && !has_policies {
@@ -45,8 +46,8 @@ pub(super) async fn change_device<T>(
     Ok(outcome)
 }
 
-/// Puts a device on the list that was seen before anybody registered it.
-pub async fn listed(
+/// Registers a device that connected before it was registered.
+pub async fn ensure_listed(
     services: &Services,
     id: &DeviceId,
     written: Result<DeviceView, EditError>,
@@ -62,7 +63,7 @@ pub async fn listed(
     }
 }
 
-/// Whether the world changed between our read and our write.
+/// Returns `true` if the device changed between the read and the write.
 pub fn is_race(error: &EditError) -> bool {
     matches!(
         error,
@@ -70,18 +71,18 @@ pub fn is_race(error: &EditError) -> bool {
     )
 }
 
-pub fn outrun() -> ServiceError {
+pub fn contention_problem() -> ServiceError {
     ServiceError::new(Kind::Conflict)
         .with_detail("concurrent requests keep changing this device: retry")
 }
 
-/// Refuses what a device must not become.
-pub fn admitted(
+/// Rejects attributes that the catalog does not allow.
+pub fn validate_attributes(
     services: &Services,
     now: &Attributes,
     next: &Attributes,
 ) -> Result<(), ServiceError> {
-    let admitted = services.catalog.admits(now, next);
+    let admitted = services.catalog.validate_attributes(now, next);
     admitted.map_err(|fault| {
         let pointer = format!("#{}", fault.pointer);
         ServiceError::invalid(pointer, "invalid", fault.detail)

@@ -12,18 +12,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use umbel_actors::{
-    Counted, DeviceView, EditError, Filter, FleetRouter, NamedPage, Page, Refused,
+    ClusterTally, DeviceView, EditError, Filter, FleetRouter, NamedPage, Page, Refused,
     ports::{BoxFuture, Clock},
 };
 use umbel_core::{
-    configurations::{Plan, resources},
+    configurations::{ConfigPlan, resources},
     ids::{DeviceId, ShadowName},
     shadow,
 };
 
 use self::edits::change_device;
 pub use self::{
-    edits::{admitted, is_race, listed, outrun},
+    edits::{contention_problem, ensure_listed, is_race, validate_attributes},
     model::{CLASSIC, State, as_patch, presence},
 };
 use crate::{catalog::CatalogService, clients::ClientService};
@@ -50,7 +50,6 @@ impl DeviceService {
         }
     }
 
-    /// One device.
     pub fn get<'a>(
         &'a self,
         id: &'a DeviceId,
@@ -68,16 +67,16 @@ impl DeviceService {
         self.router.devices(filter, after, limit).boxed()
     }
 
-    /// How many devices there are; with the name of a field, also how many have each of its values.
-    pub fn tally(
+    /// Counts the matching devices, optionally grouped by the field `by`.
+    pub fn count_devices(
         &self,
         filter: Filter,
         by: Option<String>,
-    ) -> BoxFuture<'_, Result<Counted, Refused>> {
-        self.tally_now(filter, by).boxed()
+    ) -> BoxFuture<'_, Result<ClusterTally, Refused>> {
+        self.count_with_dynamic_groups(filter, by).boxed()
     }
 
-    /// A new device, with a registration in JSON; [`EditError::Exists`] if there is one.
+    /// Creates a device from a JSON registration. Fails with [`EditError::Exists`] if it exists.
     pub fn create<'a>(
         &'a self,
         id: &'a DeviceId,
@@ -87,7 +86,8 @@ impl DeviceService {
         change_device(self, id, change, |device| Some(device)).boxed()
     }
 
-    /// Merges a JSON patch into what people say about a device (RFC 7396); the rules are core's.
+    /// Applies a JSON merge patch (RFC 7396) to a device's attributes, under the core crate's
+    /// rules.
     pub fn patch<'a>(
         &'a self,
         id: &'a DeviceId,
@@ -135,10 +135,10 @@ impl DeviceService {
         async move { self.router.list_named(id, after.as_ref(), limit).await }.boxed()
     }
 
-    /// Which configurations are for which devices.
-    pub fn configurations(&self) -> Arc<Plan> {
+    /// Returns the assignment of configurations to devices.
+    pub fn configurations(&self) -> Arc<ConfigPlan> {
         let fleet = self.router.local();
-        // A change that was confirmed a moment ago counts already.
+        // Refresh first, so that a change that was just acknowledged is visible.
         fleet.adopt_configurations(|| self.catalog.read(resources));
         fleet.configurations()
     }

@@ -32,7 +32,7 @@ impl From<Presence> for State {
     }
 }
 
-/// The presence of this name.
+/// Parses a presence state.
 pub fn presence(name: &str) -> Option<Presence> {
     [
         Presence::Never,

@@ -1,7 +1,8 @@
-//! AWS's registry events: messages below `$aws/events` about things, groups and types, if they are switched on.
+//! AWS registry events: optional messages below `$aws/events` about things, groups and types.
 //!
-//! The node that was asked compares what was with what is and publishes before it answers, whichever API or enrolment made the
-//! change. If it dies in between, the events are lost, and whoever asked has no answer.
+//! The node that handles a change, from any API or provisioning method, compares the old and new
+//! state and publishes before it responds. If it crashes in between, the events are lost and the
+//! caller gets no response.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use super::{
 use crate::{
     Services,
     catalog::Refused,
-    json::{both, member, said},
+    json::{merge_objects, spec_field, spec_fields},
 };
 
 /// An ARN has a region, and a cluster has none.
@@ -35,8 +36,8 @@ struct Event {
     details: Value,
 }
 
-/// Whether anybody wants to hear of changes of devices.
-pub fn are_wanted_of_devices(catalog: &Catalog) -> bool {
+/// Returns `true` if any event type for device changes is enabled.
+pub fn device_events_enabled(catalog: &Catalog) -> bool {
     let families = [
         EventType::Thing,
         EventType::ThingGroupMembership,
@@ -51,10 +52,10 @@ pub async fn device_changed(
     before: Option<&DeviceView>,
     after: Option<&DeviceView>,
 ) {
-    publish(devices, of_thing(before, after)).await;
+    publish(devices, thing_events(before, after)).await;
 }
 
-/// Makes a prepared change of the catalog, and publishes its events.
+/// Commits a prepared catalog change and publishes its events.
 pub async fn change_catalog(services: &Services, change: Change) -> Result<Outcome, Refused> {
     let (catalog, kind, name) = (&services.catalog, change.kind, change.name.clone());
     if ![Kind::Group, Kind::Type].contains(&kind) {
@@ -64,7 +65,7 @@ pub async fn change_catalog(services: &Services, change: Change) -> Result<Outco
         catalog.read(|all| {
             all.get(kind, &name)
                 .cloned()
-                .map(|one| (one, all.above(&name)))
+                .map(|one| (one, all.group_ancestors(&name)))
         })
     };
     let before = look();
@@ -78,17 +79,18 @@ pub async fn change_catalog(services: &Services, change: Change) -> Result<Outco
     };
     let mut events = Vec::new();
     match last {
-        Some((one, _)) if kind == Kind::Type => events.push(of_type(&name, one, operation)),
+        Some((one, _)) if kind == Kind::Type => events.push(type_event(&name, one, operation)),
         Some((one, above)) => {
-            events.push(of_group(&name, one, above, operation));
+            events.push(group_event(&name, one, above, operation));
             let parents = [&before, &after].map(|group| {
                 group
                     .iter()
-                    .filter_map(|(one, _)| Group::of(one).parent)
+                    .filter_map(|(one, _)| Group::from_resource(one).parent)
                     .collect()
             });
             events.extend(
-                moves(&parents).map(|(parent, operation)| of_parent(&name, parent, operation)),
+                diff_sets(&parents)
+                    .map(|(parent, operation)| hierarchy_event(&name, parent, operation)),
             );
         },
         None => {},
@@ -97,13 +99,15 @@ pub async fn change_catalog(services: &Services, change: Change) -> Result<Outco
     Ok(outcome)
 }
 
-/// What was removed from a set, then what was added.
-fn moves<T: Ord>([before, after]: &[BTreeSet<T>; 2]) -> impl Iterator<Item = (&T, &'static str)> {
+/// Yields the items removed from a set, then the added ones.
+fn diff_sets<T: Ord>(
+    [before, after]: &[BTreeSet<T>; 2],
+) -> impl Iterator<Item = (&T, &'static str)> {
     let removed = before.difference(after).map(|one| (one, "removed"));
     removed.chain(after.difference(before).map(|one| (one, "added")))
 }
 
-fn of_thing(before: Option<&DeviceView>, after: Option<&DeviceView>) -> Vec<Event> {
+fn thing_events(before: Option<&DeviceView>, after: Option<&DeviceView>) -> Vec<Event> {
     let Some(thing) = after.or(before) else {
         return Vec::new();
     };
@@ -124,24 +128,24 @@ fn of_thing(before: Option<&DeviceView>, after: Option<&DeviceView>) -> Vec<Even
             "thingName": name,
             "versionNumber": record.thing_version(),
             "thingTypeName": record.attributes.device_type,
-            "attributes": record.attributes.of_thing().collect::<BTreeMap<_, _>>(),
+            "attributes": record.attributes.thing_attributes().collect::<BTreeMap<_, _>>(),
         }),
     });
     let said = [before, after].map(|thing| thing.map(|thing| &thing.record.attributes));
-    // A type may be any text here. One that is no name would make another topic.
+    // A device type can be any text. Skip invalid names, which would change the topic's structure.
     let types = said.map(|said| {
         said.and_then(|said| Name::parse(said.device_type.as_ref()?).ok())
             .into_iter()
             .collect()
     });
-    let types = moves(&types).map(|(kind, operation)| Event {
+    let types = diff_sets(&types).map(|(kind, operation)| Event {
         family: EventType::ThingTypeAssociation,
         subject: format!("thingTypeAssociation/thing/{name}/thingType/{kind}"),
         operation,
         details: json!({ "thingId": thing_id, "thingName": name, "thingTypeName": kind }),
     });
     let groups = said.map(|said| said.map(|said| said.groups.clone()).unwrap_or_default());
-    let groups = moves(&groups).map(|(group, operation)| Event {
+    let groups = diff_sets(&groups).map(|(group, operation)| Event {
         family: EventType::ThingGroupMembership,
         subject: format!("thingGroupMembership/thingGroup/{group}/thing/{name}"),
         operation,
@@ -156,8 +160,11 @@ fn of_thing(before: Option<&DeviceView>, after: Option<&DeviceView>) -> Vec<Even
     itself.into_iter().chain(types).chain(groups).collect()
 }
 
-fn of_type(name: &Name, one: &Resource, operation: &'static str) -> Event {
-    let (says, is_deprecated) = (said(one), DeviceType::of(one).is_deprecated);
+fn type_event(name: &Name, one: &Resource, operation: &'static str) -> Event {
+    let (says, is_deprecated) = (
+        spec_fields(one),
+        DeviceType::from_resource(one).is_deprecated,
+    );
     Event {
         family: EventType::ThingType,
         subject: format!("thingType/{name}"),
@@ -167,14 +174,14 @@ fn of_type(name: &Name, one: &Resource, operation: &'static str) -> Event {
             "thingTypeName": name,
             "isDeprecated": is_deprecated,
             "deprecationDate": is_deprecated.then(|| one.changed_at.millis()),
-            "searchableAttributes": member(&says, "searchable"),
-            "description": member(&says, "description"),
+            "searchableAttributes": spec_field(&says, "searchable"),
+            "description": spec_field(&says, "description"),
         }),
     }
 }
 
-fn of_group(name: &Name, one: &Resource, above: &[Name], operation: &'static str) -> Event {
-    let says = said(one);
+fn group_event(name: &Name, one: &Resource, above: &[Name], operation: &'static str) -> Event {
+    let says = spec_fields(one);
     let from_root = above.iter().rev().map(|group| {
         json!({ "groupArn": arn(REGION, THING_GROUP, group.as_str()), "groupId": resource_id(THING_GROUP, group) })
     });
@@ -188,15 +195,15 @@ fn of_group(name: &Name, one: &Resource, above: &[Name], operation: &'static str
             "versionNumber": one.revision,
             "parentGroupName": above.first(),
             "parentGroupId": above.first().map(|parent| resource_id(THING_GROUP, parent)),
-            "description": member(&says, "description"),
+            "description": spec_field(&says, "description"),
             "rootToParentThingGroups": from_root.collect::<Vec<_>>(),
-            "attributes": member(&says, "attributes"),
+            "attributes": spec_field(&says, "attributes"),
             "dynamicGroupMappingId": null,
         }),
     }
 }
 
-fn of_parent(child: &Name, parent: &Name, operation: &'static str) -> Event {
+fn hierarchy_event(child: &Name, parent: &Name, operation: &'static str) -> Event {
     Event {
         family: EventType::ThingGroupHierarchy,
         subject: format!("thingGroupHierarchy/thingGroup/{parent}/childThingGroup/{child}"),
@@ -228,13 +235,13 @@ async fn publish(devices: &DeviceService, mut events: Vec<Event>) {
             devices.clock.shared(),
         );
         let head = json!({
-            "eventType": format!("{}_EVENT", family.word().to_uppercase()),
+            "eventType": format!("{}_EVENT", family.as_str().to_uppercase()),
             "eventId": id(&format!("{topic} {} {details}", now.millis())),
             "timestamp": now.millis(),
             "operation": operation.to_uppercase(),
             "accountId": ACCOUNT,
         });
-        let payload = both(head, details).to_string().into();
+        let payload = merge_objects(head, details).to_string().into();
         let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, now);
         if let Err(error) = devices.clients.publish(message).await {
             tracing::warn!(%error, subject, operation, "a registry event did not reach all subscribers");

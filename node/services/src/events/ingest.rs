@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use umbel_core::{
-    events::{Outcome, Part},
+    events::{EventPart, Outcome},
     ids::DeviceId,
 };
-use umbel_media::{Media, MediaError, Stored};
+use umbel_media::{Media, MediaError, StoredFile};
 
 use super::EventService;
 use crate::{
@@ -14,27 +14,27 @@ use crate::{
     error::{Kind, ServiceError},
 };
 
-/// Files of one request that are written at once.
-const FILES_AT_ONCE: usize = 8;
+/// Concurrent file writes per request.
+const FILE_CONCURRENCY: usize = 8;
 
 /// An attachment that came inside its event.
-pub struct Inline {
+pub struct InlineAttachment {
     pub name: String,
     pub content_type: String,
     pub bytes: Bytes,
 }
 
-/// An event that could be read, or why not.
-pub type Incoming = Result<(Part, Vec<Inline>), String>;
+/// A parsed event or its parse error.
+pub type ParsedEvent = Result<(EventPart, Vec<InlineAttachment>), String>;
 
 impl EventService {
-    /// Stores what could be read, and says of each whether it is new, or why it will never be taken. What may be taken later is a
-    /// problem of the whole request, which can be sent again.
+    /// Stores the parsed events. Returns for each whether it is new, or its permanent error. A
+    /// transient error fails the whole request, which is safe to retry.
     pub async fn ingest(
         &self,
         rate: &ByteRate,
         device: &DeviceId,
-        all: Vec<Incoming>,
+        all: Vec<ParsedEvent>,
     ) -> Result<Vec<Result<bool, String>>, ServiceError> {
         rate.check(device.as_str())?;
         let sizes = all.iter().flatten().map(|(part, files)| {
@@ -44,7 +44,7 @@ impl EventService {
             part.variable_bytes() + names.sum::<usize>()
         });
         rate.charge(device.as_str(), sizes.sum());
-        let prepare = |incoming: Incoming| async move {
+        let prepare = |incoming: ParsedEvent| async move {
             let (part, files) = incoming?;
             part.check().map_err(|why| why.to_string())?;
             match store(self.media(), device, files).await {
@@ -53,11 +53,12 @@ impl EventService {
             }
         };
         let all: Vec<_> = all.into_iter().map(prepare).collect();
-        let all: Vec<Result<_, String>> = stream::iter(all).buffered(FILES_AT_ONCE).collect().await;
+        let all: Vec<Result<_, String>> =
+            stream::iter(all).buffered(FILE_CONCURRENCY).collect().await;
         let (mut results, mut parts, mut trouble) = (Vec::new(), Vec::new(), None);
         for prepared in all {
             results.push(prepared.map(|(part, stored)| {
-                // An event matters more than its picture, which the next try may add.
+                // Store the event even without its picture. A retry can add the picture.
                 let stored = stored.map_err(|why| trouble = Some(why));
                 parts.push((part, stored.unwrap_or_default()));
                 false
@@ -77,8 +78,8 @@ impl EventService {
 async fn store(
     media: &Media,
     device: &DeviceId,
-    files: Vec<Inline>,
-) -> Result<Option<Stored>, MediaError> {
+    files: Vec<InlineAttachment>,
+) -> Result<Option<StoredFile>, MediaError> {
     if files.is_empty() {
         return Ok(None);
     }

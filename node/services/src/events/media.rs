@@ -1,4 +1,5 @@
-//! The media of this node, and what is done for events unasked: they expire, and files that none holds are deleted.
+//! This node's media files, and the background tasks that expire events and delete unreferenced
+//! files.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -10,21 +11,20 @@ use umbel_actors::{
     tasks::{Next, Task, TaskError, TaskHandle, TaskResult},
 };
 use umbel_core::{
-    events::{MediaFile, Place},
+    events::{MediaFile, MediaLocation},
     time::Timestamp,
 };
 use umbel_media::{Environment, Media, MediaError};
 use umbel_storage::{
     nodes::Nodes,
-    space::{Probe, probe_of},
+    space::{Probe, file_system_probe},
 };
 
-/// Between two rounds, unless there is more to do.
-const ROUND_EVERY: Duration = Duration::from_secs(5);
-/// Between two rounds while there is: devices and the log get their turn.
-const ROUND_AGAIN: Duration = Duration::from_millis(50);
-/// Files that are deleted at once.
-const AT_ONCE: usize = 16;
+/// Interval between passes without a backlog.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between passes with a backlog. Leaves time for devices and the log.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(50);
+const DELETE_CONCURRENCY: usize = 16;
 
 pub struct MediaSettings {
     pub files: umbel_media::Config,
@@ -41,9 +41,8 @@ pub struct LocalMedia {
     collecting: Arc<Mutex<()>>,
 }
 
-/// Why garbage stays for now.
 #[derive(Debug, thiserror::Error)]
-pub enum Uncollected {
+pub enum CleanupError {
     #[error(transparent)]
     Refused(#[from] Refused),
     #[error(transparent)]
@@ -51,7 +50,7 @@ pub enum Uncollected {
 }
 
 impl LocalMedia {
-    /// Its rounds go on as long as the second is kept.
+    /// The background tasks run until the returned handle is dropped.
     pub fn start(
         settings: MediaSettings,
         (router, shards): (&FleetRouter, u16),
@@ -63,8 +62,8 @@ impl LocalMedia {
             clock: Arc::clone(clock),
             // The folder may be a link to a disk of its own, or not be there yet.
             probes: [
-                probe_of(&settings.files.folder),
-                probe_of(&settings.data_dir),
+                file_system_probe(&settings.files.folder),
+                file_system_probe(&settings.data_dir),
             ],
         };
         let media = Self {
@@ -74,12 +73,12 @@ impl LocalMedia {
             collecting: Arc::default(),
         };
         let expiry = Task::new("event_expiry")
-            .every(ROUND_EVERY)
+            .every(CLEANUP_INTERVAL)
             .spawn((media.clone(), keep), |(media, keep)| {
                 Box::pin(media.expire(*keep))
             });
         let cleanup = Task::new("media_cleanup")
-            .every(ROUND_EVERY)
+            .every(CLEANUP_INTERVAL)
             .spawn((media.clone(), true), |(media, is_first)| {
                 Box::pin(media.clean(std::mem::take(is_first)))
             });
@@ -89,7 +88,7 @@ impl LocalMedia {
     async fn expire(&self, (events, files): (Duration, Duration)) -> TaskResult {
         let has_more = self.router.local().expire_events(events, files).await?;
         Ok(if has_more {
-            Next::After(ROUND_AGAIN)
+            Next::After(BACKLOG_INTERVAL)
         } else {
             Next::Scheduled
         })
@@ -100,43 +99,53 @@ impl LocalMedia {
             tracing::warn!(%error, "cannot measure the disk usage of media files: their quota may be exceeded");
         }
 
-        let expired = self.files.delete_expired().await.map_err(Uncollected::from);
-        // A node that has no files asks nobody.
-        let is_used = self.files.used_bytes() > 0 || self.files.place() == Place::Bucket;
+        let expired = self
+            .files
+            .delete_expired()
+            .await
+            .map_err(CleanupError::from);
+        // A node without files skips the query.
+        let is_used = self.files.used_bytes() > 0 || self.files.place() == MediaLocation::Bucket;
         let collected = if is_used {
             self.collect().await
         } else {
             Ok(())
         };
-        match expired.and(collected).and(self.settle().await) {
+        match expired.and(collected).and(self.resolve_abandoned().await) {
             Ok(()) => Ok(Next::Scheduled),
-            Err(Uncollected::Refused(why)) => Err(why.into()),
-            Err(Uncollected::Media(error)) => Err(TaskError::Failed(format!(
+            Err(CleanupError::Refused(why)) => Err(why.into()),
+            Err(CleanupError::Media(error)) => Err(TaskError::Failed(format!(
                 "cannot delete media files: {error}"
             ))),
         }
     }
 
-    /// Deletes the files that events let go: those on this disk, and those in the bucket if their shard is this node's.
-    pub async fn collect(&self) -> Result<(), Uncollected> {
+    /// Deletes unreferenced files: those on this disk, and those in the bucket whose shard this
+    /// node owns.
+    pub async fn collect(&self) -> Result<(), CleanupError> {
         let _turn = self.collecting.lock().await;
         let store = self.router.event_store()?;
         while self
-            .collect_some(&store, Place::Node(self.nodes.me()))
+            .collect_some(&store, MediaLocation::Node(self.nodes.me()))
             .await?
         {}
-        if self.files.place() == Place::Bucket {
-            while self.collect_some(&store, Place::Bucket).await? {}
+        if self.files.place() == MediaLocation::Bucket {
+            while self.collect_some(&store, MediaLocation::Bucket).await? {}
         }
         Ok(())
     }
 
-    /// Whether there was any.
-    async fn collect_some(&self, store: &EventStore, place: Place) -> Result<bool, Uncollected> {
+    /// Deletes one batch. Returns whether it had any files.
+    async fn collect_some(
+        &self,
+        store: &EventStore,
+        place: MediaLocation,
+    ) -> Result<bool, CleanupError> {
         let mut garbage = store.garbage(place).await?;
         garbage.retain(|shard, _| {
             let owner = self.nodes.owner(*shard);
-            place != Place::Bucket || owner.is_some_and(|owner| owner.node == self.nodes.me())
+            place != MediaLocation::Bucket
+                || owner.is_some_and(|owner| owner.node == self.nodes.me())
         });
         let has_any = !garbage.is_empty();
         let of_shard = |(shard, ids): (_, Vec<_>)| async move {
@@ -144,22 +153,26 @@ impl LocalMedia {
             for file in &files {
                 self.files.delete(*file).await?;
             }
-            Ok::<_, Uncollected>(store.collected(shard, files).await?)
+            Ok::<_, CleanupError>(store.mark_collected(shard, files).await?)
         };
         let all: Vec<_> = garbage.into_iter().map(of_shard).collect();
         let () = stream::iter(all)
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(DELETE_CONCURRENCY)
             .try_collect()
             .await?;
         Ok(has_any)
     }
 
-    /// Asks about the files whose writers were killed, or got no answer.
-    async fn settle(&self) -> Result<(), Uncollected> {
+    /// Keeps or deletes files whose upload was interrupted or has an unknown outcome.
+    async fn resolve_abandoned(&self) -> Result<(), CleanupError> {
         for pending in self.files.abandoned() {
             let store = self.router.event_store()?;
-            let held = store.held(pending.shard, vec![pending.file.id]).await?;
-            self.files.settle(pending, !held.is_empty()).await?;
+            let held = store
+                .referenced_files(pending.shard, vec![pending.file.id])
+                .await?;
+            self.files
+                .resolve_pending(pending, !held.is_empty())
+                .await?;
         }
         Ok(())
     }
@@ -176,7 +189,7 @@ impl Environment for Machine {
     }
 
     fn free_bytes(&self) -> u64 {
-        // What cannot be measured is no reason to refuse: a write will tell.
+        // If free space is unknown, allow the write and let it fail.
         let free = self.probes.iter().find_map(|probe| probe().ok());
         free.unwrap_or(u64::MAX)
     }

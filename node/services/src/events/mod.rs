@@ -1,4 +1,5 @@
-//! Events of devices together with their media: the file first, then the row that names it; and reading through any node.
+//! Device events with their media. A file is written before the row that references it, and can be
+//! read through any node.
 
 mod ingest;
 mod media;
@@ -8,13 +9,13 @@ use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
 use umbel_actors::{EventStore, Refused};
 use umbel_core::{
-    events::{Attachment, MediaFile, Outcome, Part},
+    events::{Attachment, EventPart, MediaFile, Outcome},
     ids::{DeviceId, NodeId},
 };
-use umbel_media::{CHUNK_BYTES_MAX, Media, MediaError, Stored};
+use umbel_media::{CHUNK_BYTES_MAX, Media, MediaError, StoredFile};
 
 pub use self::{
-    ingest::{Incoming, Inline, is_new},
+    ingest::{InlineAttachment, ParsedEvent, is_new},
     media::{LocalMedia, MediaSettings},
 };
 use crate::{
@@ -26,31 +27,30 @@ use crate::{
 /// Events with their media. Cheap to clone.
 #[derive(Clone)]
 pub struct EventService {
-    /// The rows.
     pub store: EventStore,
     nodes: ClusterService,
 }
 
 impl EventService {
-    /// Those of a node; there are none before every node of the cluster knows them.
-    pub fn of(services: &Services) -> Result<Self, Refused> {
+    /// Fails until every node of the cluster supports events.
+    pub fn from_backend(services: &Services) -> Result<Self, Refused> {
         Ok(Self {
             store: services.fleet.event_store()?,
             nodes: services.cluster.clone(),
         })
     }
 
-    /// Where uploads go.
+    /// Returns the local store for uploads.
     pub fn media(&self) -> &Media {
         self.nodes.media()
     }
 
-    /// Merges parts, each with the attachments of its file, into the events of a device; `None` if there is no such device. A file
-    /// of which an event takes nothing is deleted.
+    /// Merges parts and their attachments into a device's events, and deletes the files that no
+    /// event references. Returns `None` for an unknown device.
     pub async fn write(
         &self,
         device: &DeviceId,
-        parts: Vec<(Part, Option<Stored>)>,
+        parts: Vec<(EventPart, Option<StoredFile>)>,
     ) -> Result<Option<Vec<Outcome>>, Refused> {
         let (mut whole, mut files) = (Vec::with_capacity(parts.len()), Vec::new());
         for (mut part, stored) in parts {
@@ -62,16 +62,16 @@ impl EventService {
         }
         let written = self.store.write(device, whole).await?;
         if let Some(written) = &written {
-            let settle = |stored: Stored| {
+            let settle = |stored: StoredFile| {
                 let is_held = written.held.contains(&stored.id());
-                stored.settle(is_held)
+                stored.resolve(is_held)
             };
             join_all(files.into_iter().map(settle).collect::<Vec<_>>()).await;
         }
         Ok(written.map(|written| written.outcomes))
     }
 
-    /// Deletes now, on every node, the files of events that were deleted; which nodes will do it later.
+    /// Deletes the files of deleted events on all nodes. Returns the nodes that will do so later.
     pub async fn collect(&self) -> Vec<NodeId> {
         self.nodes.collect_media().await
     }
@@ -82,7 +82,7 @@ impl EventService {
         Ok(chunks.try_collect::<Vec<_>>().await?.concat().into())
     }
 
-    /// Some bytes of a file, each chunk read when it is wanted.
+    /// Streams a byte range of a file lazily.
     pub fn chunks(
         &self,
         file: MediaFile,
@@ -110,7 +110,7 @@ impl From<MediaError> for ServiceError {
         let kind = match &error {
             MediaError::TooLarge(_) => Kind::TooLarge,
             MediaError::Full(_) => Kind::StorageFull,
-            // Not 400, which senders take for a refusal for good.
+            // Not 400, which senders treat as permanent.
             MediaError::Incomplete => Kind::RequestTimeout,
             MediaError::Away(_) => Kind::NoQuorum,
             MediaError::Gone => Kind::NotFound,

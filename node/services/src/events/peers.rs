@@ -1,4 +1,4 @@
-//! The media of all nodes, through any of them.
+//! Access to the media files of all nodes.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use umbel_actors::{ports::BoxFuture, responses, rpc::Variant};
 use umbel_core::{
-    events::{MediaFile, Place},
+    events::{MediaFile, MediaLocation},
     ids::NodeId,
 };
 use umbel_media::{Media, MediaError};
@@ -17,16 +17,16 @@ use crate::cluster::{
     rpc::{NodeRpc, requests},
 };
 
-/// A disk is read, or files are deleted. A node that is down is not waited for.
-const WITHIN: Duration = Duration::from_secs(10);
+/// Allows for disk reads and deletions. Calls to a node that is down fail immediately.
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ClusterService {
-    /// Those of this one.
+    /// Returns this node's media store.
     pub fn media(&self) -> &Media {
         &self.0.media.files
     }
 
-    /// At most [`umbel_media::CHUNK_BYTES_MAX`] of a file, wherever it lies.
+    /// Reads at most [`umbel_media::CHUNK_BYTES_MAX`] of a file from any location.
     pub(crate) fn read_media(
         &self,
         file: MediaFile,
@@ -35,12 +35,12 @@ impl ClusterService {
     ) -> BoxFuture<'_, Result<Bytes, MediaError>> {
         Box::pin(async move {
             let node = match file.place {
-                Place::Node(node) if node != self.0.nodes.me() => node,
-                Place::Node(_) | Place::Bucket => {
+                MediaLocation::Node(node) if node != self.0.nodes.me() => node,
+                MediaLocation::Node(_) | MediaLocation::Bucket => {
                     return self.media().read(file, offset, bytes).await;
                 },
             };
-            // Removed, or of the cluster whose backup this one was made from.
+            // The node was removed, or belongs to the cluster whose backup was restored.
             if !self.0.control_plane.map().nodes.contains_key(&node) {
                 return Err(MediaError::Gone);
             }
@@ -50,16 +50,17 @@ impl ClusterService {
                 offset,
                 bytes,
             };
-            match self.call(node, request, WITHIN).await {
+            match self.call(node, request, RPC_TIMEOUT).await {
                 Ok(chunk) => chunk.ok_or(MediaError::Gone),
                 Err(_) => Err(MediaError::Away(node)),
             }
         })
     }
 
-    /// Has every node delete now the files that no event holds any more. Those that could not do it later by themselves.
+    /// Runs garbage collection of unreferenced files on all nodes. Returns the nodes that failed,
+    /// which collect later.
     pub(crate) fn collect_media(&self) -> BoxFuture<'_, Vec<NodeId>> {
-        Box::pin(async { self.call_all(CollectMedia, WITHIN).await.missing })
+        Box::pin(async { self.call_all(CollectMedia, RPC_TIMEOUT).await.missing })
     }
 }
 
@@ -127,7 +128,7 @@ impl NodeRpc for CollectMedia {
     type Reply = ();
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        let collected = timeout(WITHIN, Box::pin(cluster.0.media.collect())).await;
+        let collected = timeout(RPC_TIMEOUT, Box::pin(cluster.0.media.collect())).await;
         let collected = collected.map_err(|late| late.to_string())?;
         collected.map_err(|why| why.to_string())
     }

@@ -13,17 +13,16 @@ use umbel_actors::{Delivery, Events, FleetRouter};
 use self::relay::Relay;
 pub use self::{
     model::{CHANGES, Change, Event},
-    relay::Carried,
-    visibility::only_seen,
+    relay::ForwardedEvent,
+    visibility::filter_visible,
 };
 use crate::cluster::ClusterService;
 
-/// What an event feed says next.
+/// An item of an event stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Feed {
-    /// Something happened.
+pub enum FeedItem {
     Event(Event),
-    /// Events before `next` are gone: the reader was too slow, or asked for too old ones.
+    /// Events before `next` are lost: the reader was too slow, or its cursor is too old.
     Lagged {
         /// Sequence number of the next event to come.
         next: u64,
@@ -31,7 +30,7 @@ pub enum Feed {
 }
 
 /// A feed of events; it ends when the node stops.
-pub type EventStream = Pin<Box<dyn Stream<Item = Feed> + Send>>;
+pub type EventStream = Pin<Box<dyn Stream<Item = FeedItem> + Send>>;
 
 pub struct FeedService {
     router: FleetRouter,
@@ -48,28 +47,30 @@ impl FeedService {
         }
     }
 
-    /// Events after the one with this number, or from now on. Numbers rise over restarts too, with gaps.
+    /// Streams events after sequence number `after`, or from now. Numbers increase across restarts,
+    /// with gaps.
     pub fn events(&self, after: Option<u64>) -> EventStream {
         if self.cluster.0.transport.is_none() {
-            return Box::pin(stream::unfold(self.router.events(after), next));
+            return Box::pin(stream::unfold(self.router.events(after), next_feed_item));
         }
         self.relay.events(after, || {
-            let here: EventStream = Box::pin(stream::unfold(self.router.events(None), next));
-            vec![here, peers::of_others(self.cluster.clone())]
+            let here: EventStream =
+                Box::pin(stream::unfold(self.router.events(None), next_feed_item));
+            vec![here, peers::subscribe_to_peers(self.cluster.clone())]
         })
     }
 }
 
-async fn next(mut events: Events) -> Option<(Feed, Events)> {
+async fn next_feed_item(mut events: Events) -> Option<(FeedItem, Events)> {
     let feed = match events.next().await {
-        Delivery::Event(event) => Feed::Event(event.as_ref().into()),
-        Delivery::Lagged { next, .. } => Feed::Lagged { next },
+        Delivery::Event(event) => FeedItem::Event(event.as_ref().into()),
+        Delivery::Lagged { next, .. } => FeedItem::Lagged { next },
         Delivery::Closed => return None,
     };
     Some((feed, events))
 }
 
-/// An event of the fleet, to be carried to another node.
-pub fn carried(event: &umbel_actors::FleetEvent) -> Carried {
-    Carried::from(&Event::from(event))
+/// Converts a fleet event for forwarding to another node.
+pub fn to_forwarded_event(event: &umbel_actors::FleetEvent) -> ForwardedEvent {
+    ForwardedEvent::from(&Event::from(event))
 }

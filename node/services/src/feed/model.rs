@@ -1,4 +1,4 @@
-//! Events: what happened to devices and applications.
+//! Change notifications for devices and apps.
 
 use serde::{Deserialize, Serialize};
 use umbel_actors::{FleetEvent, FleetEventKind};
@@ -33,7 +33,7 @@ impl From<&FleetEvent> for Event {
                 epoch,
                 flapping,
             } => Change::Presence {
-                // Words are fixed, so an unknown one cannot come.
+                // The set of names is fixed, so the fallback is unreachable.
                 state: of_name(presence).map_or(State::Stale, State::from),
                 reason: Some((*reason).to_owned()),
                 epoch: *epoch,

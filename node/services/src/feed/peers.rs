@@ -1,5 +1,5 @@
-//! Events on their way between nodes. Who listens asks again and again, and is answered when something happens: there is
-//! nothing to end when a listener dies, and after a broken link it goes on where it was.
+//! Forwards events between nodes by long polling. A dead subscriber needs no cleanup, and a
+//! subscriber resumes from its cursor after a link failure.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,54 +12,54 @@ use tokio::{
 };
 use umbel_actors::{Delivery, LocalFleet};
 use umbel_core::ids::NodeId;
-use umbel_storage::nodes::Reach;
+use umbel_storage::nodes::Reachability;
 
-use super::{Carried, EventStream, Feed, carried};
+use super::{EventStream, FeedItem, ForwardedEvent, to_forwarded_event};
 use crate::cluster::{ClusterService, rpc::NodeRpc};
 
-/// How long a node waits for something to happen before it says that nothing did.
-const QUIET_MAX: Duration = Duration::from_secs(2);
-/// What asking takes besides.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Before a node that did not answer is asked again.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Events of one answer.
+/// Maximum wait before an empty response.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Covers the long poll and the round trip.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before retrying an unresponsive node.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Maximum number of events per response.
 const EVENTS_MAX: usize = 256;
-/// Events that wait here for their readers; then the asking waits, and the other node's ring keeps them.
-const WAITING_MAX: usize = 1024;
+/// Local buffer size. When it is full, polling pauses and events stay in the peer's ring buffer.
+const BUFFERED_EVENTS_MAX: usize = 1024;
 
-/// Answers another node.
-async fn answer(fleet: &LocalFleet, from: Option<u64>) -> Events {
+/// Serves a long poll from a peer.
+async fn poll_events(fleet: &LocalFleet, from: Option<u64>) -> EventBatch {
     let mut feed = fleet.events(from.map(|next| next.saturating_sub(1)));
-    let mut answer = Events {
+    let mut answer = EventBatch {
         told: Vec::new(),
         next: feed.position(),
         has_gap: false,
     };
-    let mut patience = QUIET_MAX;
+    let mut patience = LONG_POLL_TIMEOUT;
     while answer.told.len() < EVENTS_MAX {
         match timeout(patience, feed.next()).await {
-            Ok(Delivery::Event(event)) => answer.told.push(carried(&event)),
+            Ok(Delivery::Event(event)) => answer.told.push(to_forwarded_event(&event)),
             Ok(Delivery::Lagged { .. }) => {
                 answer.has_gap = true;
-                // Those before the gap are told first; there are none in an answer that begins with it.
+                // A response that reports a gap contains only events after the gap.
                 answer.told.clear();
             },
             Ok(Delivery::Closed) | Err(_) => break,
         }
         answer.next = feed.position();
-        // The rest of what is there already, and no more.
+        // Drain the available events without waiting for more.
         patience = Duration::ZERO;
     }
     answer
 }
 
-/// What happens on all other nodes, those that come later included.
-pub(super) fn of_others(cluster: ClusterService) -> EventStream {
-    let (sender, receiver) = mpsc::channel(WAITING_MAX);
+/// Streams the events of all peers, including those that join later.
+pub(super) fn subscribe_to_peers(cluster: ClusterService) -> EventStream {
+    let (sender, receiver) = mpsc::channel(BUFFERED_EVENTS_MAX);
     let mut listening = JoinSet::new();
     listening.spawn(listen(cluster, sender));
-    // With the stream go its tasks.
+    // Dropping the stream aborts its tasks.
     let state = (receiver, listening);
     Box::pin(stream::unfold(state, async |(mut receiver, listening)| {
         let feed = receiver.recv().await?;
@@ -67,14 +67,14 @@ pub(super) fn of_others(cluster: ClusterService) -> EventStream {
     }))
 }
 
-async fn listen(cluster: ClusterService, sender: mpsc::Sender<Feed>) {
+async fn listen(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
     let mut changes = cluster.0.nodes.changes();
     let mut tasks = JoinSet::new();
     let mut asked: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
     loop {
         asked.retain(|_, task| !task.is_finished());
         for peer in cluster.0.nodes.peers() {
-            if peer.reach == Reach::Connected && !asked.contains_key(&peer.node) {
+            if peer.reach == Reachability::Connected && !asked.contains_key(&peer.node) {
                 let task = follow(cluster.clone(), peer.node, sender.clone());
                 asked.insert(peer.node, tasks.spawn(task));
             }
@@ -85,23 +85,28 @@ async fn listen(cluster: ClusterService, sender: mpsc::Sender<Feed>) {
     }
 }
 
-/// Follows one node until it leaves the cluster or nobody listens any more.
-async fn follow(cluster: ClusterService, node: NodeId, sender: mpsc::Sender<Feed>) {
+/// Polls one node until it leaves the cluster or the receiver is dropped.
+async fn follow(cluster: ClusterService, node: NodeId, sender: mpsc::Sender<FeedItem>) {
     let mut from = None;
     loop {
-        let answer = cluster.call(node, PollFeed { from }, ANSWER_WITHIN).await;
+        let answer = cluster.call(node, PollFeed { from }, RPC_TIMEOUT).await;
         let Ok(answer) = answer else {
             let is_known = cluster.0.nodes.peers().iter().any(|peer| peer.node == node);
             if !is_known || sender.is_closed() {
                 return;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             continue;
         };
         from = Some(answer.next);
-        let gap = answer.has_gap.then_some(Feed::Lagged { next: answer.next });
-        let events = answer.told.into_iter().filter_map(|event| event.event(0));
-        for feed in gap.into_iter().chain(events.map(Feed::Event)) {
+        let gap = answer
+            .has_gap
+            .then_some(FeedItem::Lagged { next: answer.next });
+        let events = answer
+            .told
+            .into_iter()
+            .filter_map(|event| event.into_event(0));
+        for feed in gap.into_iter().chain(events.map(FeedItem::Event)) {
             if sender.send(feed).await.is_err() {
                 return;
             }
@@ -109,13 +114,12 @@ async fn follow(cluster: ClusterService, node: NodeId, sender: mpsc::Sender<Feed
     }
 }
 
-/// What happened on a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Events {
-    pub(crate) told: Vec<Carried>,
-    /// Where to go on.
+pub(crate) struct EventBatch {
+    pub(crate) told: Vec<ForwardedEvent>,
+    /// Cursor for the next poll.
     pub(crate) next: u64,
-    /// Some were lost before these.
+    /// Set if events were lost before this batch.
     pub(crate) has_gap: bool,
 }
 
@@ -126,9 +130,9 @@ pub(crate) struct PollFeed {
 }
 
 impl NodeRpc for PollFeed {
-    type Reply = Events;
+    type Reply = EventBatch;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        Ok(answer(&cluster.0.fleet, self.from).await)
+        Ok(poll_events(&cluster.0.fleet, self.from).await)
     }
 }

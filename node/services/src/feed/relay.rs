@@ -1,10 +1,11 @@
-//! The events of all nodes as one feed of this node.
+//! Merges the events of all nodes into one local feed.
 //!
-//! Events happen where a device's owner is. While somebody listens here, the feeds of the other nodes are read as well, and
-//! every event gets a number of *this* node in the order in which it arrived: `Last-Event-ID` goes on where it was on the
-//! same node. On another node numbers mean something else; a reader that goes there is told that it may have missed
-//! something. So is one that comes back after nobody had listened for a while, and everybody when a node's events were
-//! lost on the way.
+//! Events originate at a device's shard owner. While this node has a reader, it also reads its
+//! peers' feeds and numbers all events in arrival order. `Last-Event-ID` therefore resumes only on
+//! the same node.
+//!
+//! A reader gets a lag notice if it switches nodes, if it returns after the relay was idle, or if a
+//! peer's events were lost.
 
 use std::{
     collections::VecDeque,
@@ -23,25 +24,25 @@ use tokio::{
 use umbel_core::time::Timestamp;
 
 use super::{
-    EventStream, Feed,
+    EventStream, FeedItem,
     model::{Change, Event},
 };
 
-/// Events that are kept for readers that come back.
-const KEPT: usize = 4096;
-/// How long the feeds of the others are read after the last reader left: it may come back.
+/// Events buffered for readers that reconnect.
+const RING_CAPACITY: usize = 4096;
+/// Time for which peers are still read after the last reader has left, in case it reconnects.
 const LINGER: Duration = Duration::from_mins(1);
 
-/// An event on its way between nodes.
+/// The wire form of an event between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Carried {
+pub struct ForwardedEvent {
     at_ms: u64,
     client: String,
-    /// JSON: what changed is told apart by its content.
+    /// JSON, because the type of change is identified by its content.
     change: String,
 }
 
-impl From<&Event> for Carried {
+impl From<&Event> for ForwardedEvent {
     fn from(event: &Event) -> Self {
         Self {
             at_ms: event.at.0.millis(),
@@ -51,9 +52,9 @@ impl From<&Event> for Carried {
     }
 }
 
-impl Carried {
+impl ForwardedEvent {
     /// The event, unless it is of a kind that only a newer release knows.
-    pub fn event(self, sequence: u64) -> Option<Event> {
+    pub fn into_event(self, sequence: u64) -> Option<Event> {
         let change: Change = serde_json::from_str(&self.change).ok()?;
         Some(Event {
             sequence,
@@ -64,10 +65,10 @@ impl Carried {
     }
 }
 
-/// What has a number.
+/// A numbered slot in the ring buffer.
 enum Entry {
     Event(Box<Event>),
-    /// Something was lost here.
+    /// Marks lost events.
     Gap,
 }
 
@@ -84,7 +85,7 @@ impl Ring {
     }
 
     fn push(&mut self, entry: Entry) -> u64 {
-        if self.entries.len() >= KEPT {
+        if self.entries.len() >= RING_CAPACITY {
             self.entries.pop_front();
         }
         self.entries.push_back(entry);
@@ -92,21 +93,21 @@ impl Ring {
         self.next
     }
 
-    /// What happens from here on was not seen: older numbers lead nowhere.
-    fn forget(&mut self) {
+    /// Clears the buffer and skips a number, so that older cursors get a lag notice.
+    fn reset(&mut self) {
         self.entries.clear();
         self.next += 1;
     }
 }
 
-/// The feed.
+/// The merged event feed.
 pub(super) struct Relay {
     ring: Mutex<Ring>,
     latest: watch::Sender<u64>,
 }
 
 impl Relay {
-    /// Numbers begin at the wall clock, so that they rise over restarts.
+    /// Starts the sequence at the wall clock, so that it increases across restarts.
     pub(super) fn new(now: Timestamp) -> Arc<Self> {
         let next = now.millis().saturating_mul(1000);
         Arc::new(Self {
@@ -129,7 +130,7 @@ impl Relay {
         let mut ring = self.ring.lock();
         ring.readers += 1;
         if ring.pump.as_ref().is_none_or(JoinHandle::is_finished) {
-            ring.forget();
+            ring.reset();
             let (relay, sources) = (Arc::downgrade(self), sources());
             ring.pump = Some(tokio::spawn(pump(relay, sources)));
         }
@@ -145,20 +146,19 @@ impl Relay {
         }))
     }
 
-    fn tell(&self, feed: Feed) {
+    fn publish(&self, feed: FeedItem) {
         let mut ring = self.ring.lock();
         let next = match feed {
-            Feed::Event(mut event) => {
+            FeedItem::Event(mut event) => {
                 event.sequence = ring.next;
                 ring.push(Entry::Event(Box::new(event)))
             },
-            Feed::Lagged { .. } => ring.push(Entry::Gap),
+            FeedItem::Lagged { .. } => ring.push(Entry::Gap),
         };
         drop(ring);
         self.latest.send_replace(next);
     }
 
-    /// Whether nobody listens.
     fn is_idle(&self) -> bool {
         self.ring.lock().readers == 0
     }
@@ -174,7 +174,7 @@ async fn pump(relay: Weak<Relay>, sources: Vec<EventStream>) {
         };
         let Some(relay) = relay.upgrade() else { return };
         match next {
-            Some(Some(feed)) => relay.tell(feed),
+            Some(Some(feed)) => relay.publish(feed),
             Some(None) => return,
             None => {},
         }
@@ -193,7 +193,7 @@ struct Reader {
 }
 
 impl Reader {
-    async fn next(&mut self) -> Option<Feed> {
+    async fn next(&mut self) -> Option<FeedItem> {
         loop {
             self.latest.borrow_and_update();
             if let Some(feed) = self.ready() {
@@ -203,25 +203,25 @@ impl Reader {
         }
     }
 
-    fn ready(&mut self) -> Option<Feed> {
+    fn ready(&mut self) -> Option<FeedItem> {
         let ring = self.relay.ring.lock();
         let first = ring.first();
         if self.position < first || self.position > ring.next {
-            // Too old, or of another node whose clock is ahead.
+            // The cursor is too old, or comes from another node whose clock is ahead.
             let next = if self.position < first {
                 first
             } else {
                 ring.next
             };
             self.position = next;
-            return Some(Feed::Lagged { next });
+            return Some(FeedItem::Lagged { next });
         }
         let index = usize::try_from(self.position - first).unwrap_or(usize::MAX);
         let entry = ring.entries.get(index)?;
         self.position += 1;
         Some(match entry {
-            Entry::Event(event) => Feed::Event(event.as_ref().clone()),
-            Entry::Gap => Feed::Lagged {
+            Entry::Event(event) => FeedItem::Event(event.as_ref().clone()),
+            Entry::Gap => FeedItem::Lagged {
                 next: self.position,
             },
         })
@@ -252,7 +252,7 @@ mod tests {
         }
     }
 
-    fn source() -> (mpsc::Sender<Feed>, EventStream) {
+    fn source() -> (mpsc::Sender<FeedItem>, EventStream) {
         let (sender, receiver) = mpsc::channel(8);
         let stream = stream::unfold(receiver, async |mut receiver: mpsc::Receiver<_>| {
             receiver.recv().await.map(|feed| (feed, receiver))
@@ -260,62 +260,71 @@ mod tests {
         (sender, Box::pin(stream))
     }
 
-    fn told(feed: Option<Feed>) -> (u64, String) {
-        match feed.expect("a stream without end") {
-            Feed::Event(event) => (event.sequence, event.client),
-            Feed::Lagged { next } => (next, "lagged".to_owned()),
+    fn sequence_and_client(feed: Option<FeedItem>) -> (u64, String) {
+        match feed.expect("the stream does not end") {
+            FeedItem::Event(event) => (event.sequence, event.client),
+            FeedItem::Lagged { next } => (next, "lagged".to_owned()),
         }
     }
 
     #[tokio::test]
-    async fn events_of_all_nodes_get_numbers_of_this_one() {
+    async fn events_of_all_nodes_get_local_sequence_numbers() {
         let relay = Relay::new(NOW);
         let ((here, one), (there, other)) = (source(), source());
         let mut events = relay.events(None, || vec![one, other]);
-        here.try_send(Feed::Event(event("a"))).expect("heard");
-        let (first, client) = told(events.next().await);
+        here.try_send(FeedItem::Event(event("a"))).expect("heard");
+        let (first, client) = sequence_and_client(events.next().await);
         assert_eq!(client, "a");
-        there.try_send(Feed::Event(event("b"))).expect("heard");
-        assert_eq!(told(events.next().await), (first + 1, "b".to_owned()));
-        there.try_send(Feed::Lagged { next: 0 }).expect("heard");
-        assert_eq!(told(events.next().await).1, "lagged");
-        // A reader that comes back goes on where it was.
+        there.try_send(FeedItem::Event(event("b"))).expect("heard");
+        assert_eq!(
+            sequence_and_client(events.next().await),
+            (first + 1, "b".to_owned())
+        );
+        there.try_send(FeedItem::Lagged { next: 0 }).expect("heard");
+        assert_eq!(sequence_and_client(events.next().await).1, "lagged");
+        // A reconnecting reader resumes from its cursor.
         let mut again = relay.events(Some(first), Vec::new);
-        assert_eq!(told(again.next().await), (first + 1, "b".to_owned()));
-        // One that comes from elsewhere is told that it may have missed something.
+        assert_eq!(
+            sequence_and_client(again.next().await),
+            (first + 1, "b".to_owned())
+        );
+        // A reader with another node's cursor gets a lag notice.
         let mut foreign = relay.events(Some(5), Vec::new);
-        assert_eq!(told(foreign.next().await).1, "lagged");
+        assert_eq!(sequence_and_client(foreign.next().await).1, "lagged");
         let mut ahead = relay.events(Some(u64::MAX - 1), Vec::new);
-        assert_eq!(told(ahead.next().await).1, "lagged");
+        assert_eq!(sequence_and_client(ahead.next().await).1, "lagged");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_read_when_nobody_listens() {
+    async fn sources_are_dropped_without_readers() {
         let relay = Relay::new(NOW);
         let (here, one) = source();
         let events = relay.events(None, || vec![one]);
         drop(events);
         sleep(LINGER / 2).await;
-        assert!(here.try_send(Feed::Event(event("a"))).is_ok(), "still read");
+        assert!(
+            here.try_send(FeedItem::Event(event("a"))).is_ok(),
+            "still read"
+        );
         sleep(LINGER * 2).await;
         assert!(here.is_closed());
         let (there, other) = source();
         let mut back = relay.events(Some(NOW.millis() * 1000), || vec![other]);
-        assert_eq!(told(back.next().await).1, "lagged");
-        there.try_send(Feed::Event(event("b"))).expect("heard");
-        assert_eq!(told(back.next().await).1, "b");
+        assert_eq!(sequence_and_client(back.next().await).1, "lagged");
+        there.try_send(FeedItem::Event(event("b"))).expect("heard");
+        assert_eq!(sequence_and_client(back.next().await).1, "b");
     }
 
     #[test]
-    fn an_event_survives_the_way_between_nodes() {
+    fn forwarded_event_round_trips() {
         let before = event("a");
-        let carried = Carried::from(&before);
-        assert_eq!(carried.event(7), Some(before));
-        let newer = Carried {
+        let carried = ForwardedEvent::from(&before);
+        assert_eq!(carried.into_event(7), Some(before));
+        let newer = ForwardedEvent {
             at_ms: 1,
             client: "a".to_owned(),
             change: r#"{"kind":"unheard"}"#.to_owned(),
         };
-        assert_eq!(newer.event(1), None);
+        assert_eq!(newer.into_event(1), None);
     }
 }

@@ -1,66 +1,73 @@
-//! What somebody sees of the events, whose right is for some devices only.
+//! Filters an event stream by the reader's device scope.
 
 use std::{collections::BTreeSet, future, sync::Arc};
 
 use futures_util::{Stream, StreamExt};
 use umbel_core::{access::Area, ids::DeviceId};
 
-use super::{Change, Event, Feed};
-use crate::{Services, access::Reader};
+use super::{Change, Event, FeedItem};
+use crate::{Services, access::StreamPrincipal};
 
-/// Records that are asked for at once; some are on other nodes.
-const AT_ONCE: usize = 32;
-/// Devices that are remembered for one reader, so that the end of a record is shown to whoever saw it. Beyond, it may be
-/// missed.
+/// Concurrent device lookups. Some are RPCs to other nodes.
+const LOOKUP_CONCURRENCY: usize = 32;
+/// Devices tracked per reader, so that the deletion of a visible device is delivered. Beyond this
+/// limit, a deletion may be missed.
 const SEEN_MAX: usize = 10_000;
 
-/// What is known of the device of an event.
-enum Known {
-    Seen,
+/// Visibility of an event's device.
+enum DeviceVisibility {
+    Visible,
     Hidden,
     Gone,
 }
 
-/// The events that the reader may see at the moment they come.
-pub fn only_seen(
-    feed: impl Stream<Item = Feed> + Send,
-    reader: Reader,
+/// Keeps the events that the reader may see when they arrive.
+pub fn filter_visible(
+    feed: impl Stream<Item = FeedItem> + Send,
+    reader: StreamPrincipal,
     services: Arc<Services>,
-) -> impl Stream<Item = Feed> + Send {
-    let judged = feed.map(move |next| judge(next, reader.clone(), Arc::clone(&services)));
+) -> impl Stream<Item = FeedItem> + Send {
+    let judged =
+        feed.map(move |next| check_visibility(next, reader.clone(), Arc::clone(&services)));
     let mut seen = BTreeSet::new();
-    judged.buffered(AT_ONCE).filter_map(move |(next, known)| {
-        let is_shown = match (&next, known) {
-            (Feed::Lagged { .. }, _) | (_, None) => true,
-            (Feed::Event(event), Some(known)) => remembers(&mut seen, event, &known),
-        };
-        future::ready(is_shown.then_some(next))
-    })
+    judged
+        .buffered(LOOKUP_CONCURRENCY)
+        .filter_map(move |(next, known)| {
+            let is_shown = match (&next, known) {
+                (FeedItem::Lagged { .. }, _) | (_, None) => true,
+                (FeedItem::Event(event), Some(known)) => track_visibility(&mut seen, event, &known),
+            };
+            future::ready(is_shown.then_some(next))
+        })
 }
 
-fn remembers(seen: &mut BTreeSet<String>, event: &Event, known: &Known) -> bool {
+fn track_visibility(seen: &mut BTreeSet<String>, event: &Event, known: &DeviceVisibility) -> bool {
     match known {
-        Known::Seen => {
+        DeviceVisibility::Visible => {
             if seen.len() == SEEN_MAX {
                 seen.clear();
             }
             seen.insert(event.client.clone());
             true
         },
-        Known::Hidden => {
+        DeviceVisibility::Hidden => {
             seen.remove(&event.client);
             false
         },
-        Known::Gone => seen.remove(&event.client),
+        DeviceVisibility::Gone => seen.remove(&event.client),
     }
 }
 
-/// Looks at the device of an event, if the reader's right depends on it.
-async fn judge(next: Feed, reader: Reader, services: Arc<Services>) -> (Feed, Option<Known>) {
-    let Feed::Event(event) = &next else {
+/// Looks up the event's device if the reader has a device scope.
+async fn check_visibility(
+    next: FeedItem,
+    reader: StreamPrincipal,
+    services: Arc<Services>,
+) -> (FeedItem, Option<DeviceVisibility>) {
+    let FeedItem::Event(event) = &next else {
         return (next, None);
     };
-    let scope = reader.sees(match event.change {
+    let scope = reader.read_scope(match event.change {
         Change::Shadow { .. } => Area::Shadows,
         Change::Expiring { .. } => Area::Certificates,
         Change::Presence { .. }
@@ -71,16 +78,16 @@ async fn judge(next: Feed, reader: Reader, services: Arc<Services>) -> (Feed, Op
         | Change::Quarantined
         | Change::Released => Area::Devices,
     });
-    if scope.is_whole() {
+    if scope.is_unrestricted() {
         return (next, None);
     }
     let known = match DeviceId::parse(&event.client) {
         Ok(device) => match services.devices.get(&device).await {
-            Ok(Some(device)) if scope.has(&device) => Known::Seen,
-            Ok(None) => Known::Gone,
-            Ok(Some(_)) | Err(_) => Known::Hidden,
+            Ok(Some(device)) if scope.contains(&device) => DeviceVisibility::Visible,
+            Ok(None) => DeviceVisibility::Gone,
+            Ok(Some(_)) | Err(_) => DeviceVisibility::Hidden,
         },
-        Err(_) => Known::Hidden,
+        Err(_) => DeviceVisibility::Hidden,
     };
     (next, Some(known))
 }

@@ -1,4 +1,4 @@
-//! The history of this node: what the fleet tells goes into the store, and other nodes may ask for it.
+//! Node-local history: records fleet reports and events, and serves queries from other nodes.
 
 pub mod presence;
 mod recorder;
@@ -9,18 +9,18 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 use umbel_actors::{LocalFleet, ports::Clock};
 use umbel_core::time::Timestamp;
-use umbel_history::{Answer, Environment, History, Query};
-use umbel_storage::space::{Probe, probe_of};
+use umbel_history::{Environment, History, Query, QueryResult};
+use umbel_storage::space::{Probe, file_system_probe};
 
 use self::recorder::Recorder;
-pub use self::service::{Gaps, HEARTBEAT, HistoryService, Inquiry, too_large};
+pub use self::service::{Gaps, HEARTBEAT, HistoryReader, HistoryService, too_large};
 
-/// Queries that are answered at once. Each takes a thread and a core; more wait their turn.
+/// Maximum number of concurrent queries. Each occupies a thread and a core. Further queries wait.
 const READERS_MAX: usize = 4;
-/// One write and one sync, as a rule.
-const STOP_WITHIN: Duration = Duration::from_secs(2);
+/// Shutdown normally needs one write and one fsync.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The store of this node, if it keeps a history. Cheap to clone.
+/// The history store of this node, if history is enabled. Cheap to clone.
 #[derive(Clone)]
 pub struct LocalHistory {
     store: Option<Arc<History>>,
@@ -28,7 +28,8 @@ pub struct LocalHistory {
 }
 
 impl LocalHistory {
-    /// Records what a fleet tells from now on. Call it before the fleet recovers: that is when devices are found to be gone.
+    /// Starts recording the fleet. Call this before fleet recovery, because recovery marks lost
+    /// devices offline.
     pub fn start(
         settings: Option<umbel_history::Config>,
         data_dir: &Path,
@@ -36,10 +37,13 @@ impl LocalHistory {
         clock: &Arc<dyn Clock>,
     ) -> io::Result<Self> {
         let store = settings.map(|history| {
-            let machine = Machine {
+            let machine = SystemEnvironment {
                 clock: Arc::clone(clock),
-                // The folder may be a link to a disk of its own, or not be there yet.
-                probes: [probe_of(&history.folder), probe_of(data_dir)],
+                // The directory may be a symlink to another disk, or may not exist yet.
+                probes: [
+                    file_system_probe(&history.folder),
+                    file_system_probe(data_dir),
+                ],
             };
             History::start(history, Arc::new(machine)).map(Arc::new)
         });
@@ -55,42 +59,42 @@ impl LocalHistory {
         })
     }
 
-    /// `None` while the store starts or stops.
-    pub async fn answer(&self, query: Query) -> Option<Answer> {
+    /// Runs a query. Returns `None` while the store starts or stops.
+    pub async fn query(&self, query: Query) -> Option<QueryResult> {
         let Some(store) = self.store.clone() else {
-            return Some(Answer::default());
+            return Some(QueryResult::default());
         };
         let permit = Arc::clone(&self.readers).acquire_owned().await.ok()?;
         let answer = spawn_blocking(move || {
-            // Held until the work is done, also if the asker has given up.
+            // Hold the permit until the query finishes, even if the caller cancels.
             let _permit = permit;
-            store.answer(&query)
+            store.query(&query)
         });
         answer.await.ok()?
     }
 
-    /// Writes what waits, unless the disk does not answer: that must not hold up the end.
+    /// Flushes pending data, with a timeout so that a stalled disk cannot block shutdown.
     pub async fn stop(self) {
         let Some(store) = self.store else { return };
         let stopped = spawn_blocking(move || store.stop());
-        if timeout(STOP_WITHIN, stopped).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, stopped).await.is_err() {
             tracing::warn!("timed out writing the history: the most recent data may be missing");
         }
     }
 }
 
-struct Machine {
+struct SystemEnvironment {
     clock: Arc<dyn Clock>,
     probes: [Probe; 2],
 }
 
-impl Environment for Machine {
+impl Environment for SystemEnvironment {
     fn now(&self) -> Timestamp {
         self.clock.shared()
     }
 
     fn free_bytes(&self) -> u64 {
-        // What cannot be measured is no reason to delete anything: a write will tell.
+        // Do not delete data when free space is unknown. A failed write will reveal a full disk.
         let free = self.probes.iter().find_map(|probe| probe().ok());
         free.unwrap_or(u64::MAX)
     }

@@ -1,42 +1,43 @@
-//! Who was there at some time: it is as it is now, except for the devices that have changed since.
+//! Past presence of the fleet, as the difference from the current state.
 
 use std::collections::BTreeMap;
 
 use umbel_core::{device::Presence, ids::NodeId, time::Timestamp};
 use umbel_history::{Devices, FirstChange, KeyRange, Query};
 
-use super::service::{Inquiry, too_large};
+use super::service::{HistoryReader, too_large};
 use crate::{Services, error::ServiceError};
 
-/// How the devices were at some time that have changed since.
+/// The past states of the devices that have changed since.
 #[derive(Debug, Default)]
 pub struct PastPresence {
     changed: BTreeMap<String, Option<Presence>>,
-    /// Nodes that did not answer: the changes that they saw are not known.
+    /// Unresponsive nodes, whose changes are missing.
     pub missing: Vec<NodeId>,
 }
 
 impl PastPresence {
-    /// The devices that have changed, of anybody's scope, each with the state that it had: `None` if it did not exist, or nobody knows.
+    /// Yields each changed device, regardless of scope, with its past state. `None` means
+    /// nonexistent or unknown.
     pub fn devices(&self) -> impl Iterator<Item = (&str, Option<Presence>)> {
         let changed = self.changed.iter();
         changed.map(|(id, state)| (id.as_str(), *state))
     }
 }
 
-/// Asks for the whole fleet, in as many parts as it takes.
+/// Queries the whole fleet, splitting the key range as needed.
 pub async fn changed_since(
     services: &Services,
     at: Timestamp,
 ) -> Result<PastPresence, ServiceError> {
-    let (mut inquiry, mut changed) = (Inquiry::new(services), BTreeMap::new());
+    let (mut inquiry, mut changed) = (HistoryReader::new(services), BTreeMap::new());
     let mut shares = vec![KeyRange::ALL];
     while let Some(share) = shares.pop() {
         let query = Query::FirstChanges {
             devices: Devices::Share(share),
             after: at,
         };
-        let Some(answer) = inquiry.try_ask(query).await? else {
+        let Some(answer) = inquiry.try_query(query).await? else {
             shares.extend(share.halves().ok_or_else(too_large)?);
             continue;
         };

@@ -1,4 +1,4 @@
-//! Makes samples and entries of timelines out of what the fleet tells.
+//! Converts fleet reports and events into samples and timeline entries.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use umbel_core::{
     streams::{HEARTBEATS, HistoryPort, Report},
     time::Timestamp,
 };
-use umbel_history::{Event, History, Kind, Standing};
+use umbel_history::{Event, History, Kind, PresenceSnapshot};
 
 use super::service::HEARTBEAT;
 
@@ -21,7 +21,7 @@ impl HistoryPort for Recorder {
     fn append(&self, reports: Vec<Report>) {
         for mut report in reports {
             if report.stream.as_ref() == HEARTBEATS {
-                // A heartbeat has fewer numbers than a report may have.
+                // A heartbeat has fewer readings than the limit per report.
                 report.readings.push(HEARTBEAT, 1.0).unwrap_or_default();
             }
             let (device, at, received) = (report.device.as_str(), report.at, report.received_at);
@@ -37,7 +37,7 @@ impl HistoryPort for Recorder {
                     summary: event.kind,
                     details,
                 };
-                self.0.note(device, at, received, &note);
+                self.0.record_event(device, at, received, &note);
             }
         }
     }
@@ -51,19 +51,19 @@ impl Observer for Recorder {
         after: Option<&DeviceRecord>,
         now: Timestamp,
     ) {
-        // Apps come and go under ever new names.
+        // Skip apps, whose client IDs change all the time.
         let is_device = |record: &&DeviceRecord| record.kind == device::Kind::Device;
         let (before, after) = (before.filter(is_device), after.filter(is_device));
         let presence = |record: &DeviceRecord| (record.presence, record.reason, record.epoch);
-        let keep = |event: Event| self.0.note(client.as_str(), now, now, &event);
+        let keep = |event: Event| self.0.record_event(client.as_str(), now, now, &event);
         if before.map(presence) != after.map(presence) {
             keep(Event::Presence {
-                before: before.map(Standing::from),
-                after: after.map(Standing::from),
+                before: before.map(PresenceSnapshot::from),
+                after: after.map(PresenceSnapshot::from),
             });
         }
         if let (Some(before), Some(after)) = (before, after) {
-            notes(before, after, keep);
+            emit_record_changes(before, after, keep);
         }
     }
 
@@ -73,8 +73,8 @@ impl Observer for Recorder {
         } else {
             Kind::Event
         };
-        let event = note(kind, &health.summary(), &json!({ "heartbeat": health }));
-        self.0.note(client.as_str(), at, at, &event);
+        let event = build_note(kind, &health.summary(), &json!({ "heartbeat": health }));
+        self.0.record_event(client.as_str(), at, at, &event);
     }
 
     fn event(&self, client: &ClientId, event: &FleetEventKind, at: Timestamp) {
@@ -91,42 +91,43 @@ impl Observer for Recorder {
                 let title = command.as_ref().unwrap_or(name);
                 let summary = format!("{what} {title}: {status}{}", why.unwrap_or_default());
                 let details = json!({ "name": name, "is_rollout": is_rollout, "status": status, "reason": reason });
-                note(Kind::Execution, &summary, &details)
+                build_note(Kind::Execution, &summary, &details)
             },
             FleetEventKind::Event { id, name } => {
-                note(Kind::Event, name, &json!({ "name": name, "event_id": id }))
+                build_note(Kind::Event, name, &json!({ "name": name, "event_id": id }))
             },
             FleetEventKind::Quarantined => {
                 let summary = "quarantined: its actor failed too often";
-                note(Kind::Error, summary, &json!({ "quarantined": true }))
+                build_note(Kind::Error, summary, &json!({ "quarantined": true }))
             },
             FleetEventKind::Released => {
                 let summary = "released from quarantine";
-                note(Kind::Registry, summary, &json!({ "quarantined": false }))
+                build_note(Kind::Registry, summary, &json!({ "quarantined": false }))
             },
-            // The record tells these; shadows and certificates need other rights than a timeline.
+            // Record changes already cover some of these. Shadows and certificates require other
+            // permissions than the timeline.
             FleetEventKind::Presence { .. }
             | FleetEventKind::Attributes { .. }
             | FleetEventKind::Deleted
             | FleetEventKind::Shadow { .. }
             | FleetEventKind::Expiring { .. } => return,
         };
-        self.0.note(client.as_str(), at, at, &event);
+        self.0.record_event(client.as_str(), at, at, &event);
     }
 }
 
-/// What else changed in the record of a device.
-fn notes(before: &DeviceRecord, after: &DeviceRecord, keep: impl Fn(Event)) {
+/// Emits timeline entries for record changes other than presence.
+fn emit_record_changes(before: &DeviceRecord, after: &DeviceRecord, keep: impl Fn(Event)) {
     if before.revision != after.revision {
         let details = json!({ "revision": after.revision });
-        keep(note(Kind::Registry, "attributes changed", &details));
+        keep(build_note(Kind::Registry, "attributes changed", &details));
     }
     let (known, issued) = (&before.attributes.derived, &after.attributes.derived);
     let issued = issued.issued.keys();
     for version in issued.filter(|version| !known.issued.contains_key(version)) {
         let summary = format!("told to run configuration {version}");
         let details = json!({ "desired": version.to_string() });
-        keep(note(Kind::Configuration, &summary, &details));
+        keep(build_note(Kind::Configuration, &summary, &details));
     }
     if before.config_version != after.config_version {
         let name = |number| Version::from_number(number).map(|version| version.to_string());
@@ -136,20 +137,20 @@ fn notes(before: &DeviceRecord, after: &DeviceRecord, keep: impl Fn(Event)) {
             None => "runs no known configuration".to_owned(),
         };
         let details = json!({ "running": running, "previous": previous });
-        keep(note(Kind::Configuration, &summary, &details));
+        keep(build_note(Kind::Configuration, &summary, &details));
     }
     if let Some(error) = &after.last_error
         && before.last_error.as_ref() != Some(error)
     {
         let details = json!({ "message": error.message });
-        keep(note(Kind::Error, &error.message, &details));
+        keep(build_note(Kind::Error, &error.message, &details));
     }
 }
 
-fn note(kind: Kind, summary: &str, details: &Value) -> Event {
+fn build_note(kind: Kind, summary: &str, details: &Value) -> Event {
     Event::Note {
         kind,
-        // Devices have a say in it.
+        // The summary can contain device-supplied text.
         summary: summary.replace(char::is_control, " "),
         details: details.to_string(),
     }

@@ -1,12 +1,12 @@
-//! The history of the cluster. It lies with whichever node owned a device at the time, so every node is asked, and the answers are
-//! merged. A node that does not answer is named, never silently left out.
+//! Cluster-wide history queries. Data is stored on the node that owned the device at the time, so
+//! all nodes are queried and the results merged. Unresponsive nodes are always reported.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::ids::NodeId;
-use umbel_history::{Answer, Exceeded, Query};
+use umbel_history::{LimitExceeded, Query, QueryResult};
 use utoipa::ToSchema;
 
 use crate::{
@@ -18,27 +18,26 @@ use crate::{
 /// The metric by which heartbeats are counted: each has it, with the value 1.
 pub const HEARTBEAT: &str = "$heartbeat";
 
-/// A little more than a node gives itself for an answer. One that is down is not waited for.
-const WITHIN: Duration = Duration::from_secs(20);
+/// Slightly longer than a node's own query timeout. Calls to a node that is down fail immediately.
+const RPC_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What the nodes of a cluster answered.
+/// The merged result of a history query.
 #[derive(Clone, Debug, Default)]
 pub struct Gathered {
-    /// All answers as one.
-    pub answer: Answer,
+    pub answer: QueryResult,
     /// Nodes that did not answer.
     pub missing: BTreeSet<NodeId>,
     /// Nodes that could not read all of their files.
     pub damaged: BTreeSet<NodeId>,
 }
 
-/// The questions of one request, and what their answers lack.
-pub struct Inquiry<'a> {
+/// Runs the history queries of one request and tracks their gaps.
+pub struct HistoryReader<'a> {
     services: &'a Services,
     pub gaps: Gaps,
 }
 
-impl<'a> Inquiry<'a> {
+impl<'a> HistoryReader<'a> {
     pub fn new(services: &'a Services) -> Self {
         Self {
             services,
@@ -46,8 +45,8 @@ impl<'a> Inquiry<'a> {
         }
     }
 
-    /// `None` if the answer would be too large: ask for a part.
-    pub async fn try_ask(&mut self, query: Query) -> Result<Option<Answer>, ServiceError> {
+    /// Returns `None` if the result would be too large. The caller should split the query.
+    pub async fn try_query(&mut self, query: Query) -> Result<Option<QueryResult>, ServiceError> {
         let is_series = matches!(query, Query::Series { .. });
         let mut gathered = self.services.history.query(query).await;
         self.gaps.truncated |= is_series && gathered.answer.cut.take().is_some();
@@ -56,15 +55,15 @@ impl<'a> Inquiry<'a> {
         self.gaps.damaged_nodes.extend(numbers(gathered.damaged));
         match gathered.answer.exceeded {
             None => Ok(Some(gathered.answer)),
-            Some(Exceeded::Size) => Ok(None),
-            Some(Exceeded::Time) => Err(ServiceError::new(Kind::Overloaded).with_detail(
+            Some(LimitExceeded::Size) => Ok(None),
+            Some(LimitExceeded::Time) => Err(ServiceError::new(Kind::Overloaded).with_detail(
                 "the query timed out: use a shorter time range, fewer devices, or a step of whole hours",
             )),
         }
     }
 
-    pub async fn ask(&mut self, query: Query) -> Result<Answer, ServiceError> {
-        self.try_ask(query).await?.ok_or_else(too_large)
+    pub async fn query(&mut self, query: Query) -> Result<QueryResult, ServiceError> {
+        self.try_query(query).await?.ok_or_else(too_large)
     }
 }
 
@@ -102,17 +101,17 @@ impl HistoryService {
         Self { cluster }
     }
 
-    /// What the histories of all nodes say.
+    /// Queries the history of all nodes.
     pub fn query(&self, query: Query) -> BoxFuture<'_, Gathered> {
-        Box::pin(self.history_of_all(query))
+        Box::pin(self.gather_history(query))
     }
 
-    async fn history_of_all(&self, query: Query) -> Gathered {
+    async fn gather_history(&self, query: Query) -> Gathered {
         let (me, map) = (
             self.cluster.0.nodes.me(),
             self.cluster.0.control_plane.map(),
         );
-        // A gateway has none, so nothing is missing with it.
+        // A gateway-only node has no history, so it does not count as missing.
         let has_history = |node: &NodeId| {
             let known = map.nodes.get(node);
             known.is_none_or(|known| known.profile.roles.shards)
@@ -120,10 +119,10 @@ impl HistoryService {
         let peers = self.cluster.peer_ids().into_iter();
         let nodes = peers.filter(has_history).chain([me]).collect();
         let request = QueryHistory(Box::new(query.clone()));
-        let replies = self.cluster.call_nodes(nodes, request, WITHIN).await;
+        let replies = self.cluster.call_nodes(nodes, request, RPC_TIMEOUT).await;
         let mut all = Gathered::default();
         all.missing.extend(replies.missing);
-        // The same order on every node, for the pages of a timeline.
+        // Timeline pagination needs the same order on every node.
         for (node, answer) in replies.by_node {
             all.damaged.extend(answer.is_damaged.then_some(node));
             all.answer.merge(*answer, &query);
@@ -136,10 +135,10 @@ impl HistoryService {
 pub(crate) struct QueryHistory(pub(crate) Box<Query>);
 
 impl NodeRpc for QueryHistory {
-    type Reply = Box<Answer>;
+    type Reply = Box<QueryResult>;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        let reply = cluster.0.history.answer(*self.0).await;
+        let reply = cluster.0.history.query(*self.0).await;
         Ok(Box::new(
             reply.ok_or("its history is starting or stopping")?,
         ))

@@ -1,11 +1,14 @@
-//! Policies that are attached to certificates: a device whose certificate has some may do what these allow together, and no more.
+//! Policies attached to certificates. A device whose certificate has policies gets exactly their
+//! union.
 //!
-//! What a certificate has stands in its row, which lies in any shard. Reading it costs a question to another node for each connect
-//! and each request over HTTPS, and most fleets attach nothing: so rows are read only while the catalog says that there can be
-//! attached policies at all ([`may_attach`](umbel_core::catalog::may_attach)). It says so before the first certificate gets one.
+//! The attachments are stored in the certificate record, which can be on any shard. Reading it
+//! costs an RPC per connect and per HTTPS request, and most fleets attach nothing. Records are
+//! therefore read only if the catalog allows attachments
+//! ([`may_attach`](umbel_core::catalog::may_attach)), which it does before the first policy is
+//! attached.
 //!
-//! What connections of this node have is remembered, because they are judged again whenever the catalog changes, and cannot wait for
-//! other nodes then. Whoever changes a certificate tells all nodes.
+//! The attachments of local connections are cached, because reauthorization after a catalog change
+//! cannot wait for other nodes. The node that changes a certificate notifies all nodes.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -20,19 +23,19 @@ use umbel_core::{
     ids::Name,
     time::Timestamp,
 };
-use umbel_pki::Bearer;
+use umbel_pki::CertificateIdentity;
 
 use super::AccessControl;
 
-/// How often what is remembered is looked through before it goes with nobody connected: connects that are under way now are over by
-/// the second time.
-pub(super) const LOOKS: u8 = 2;
+/// Number of sweeps that an unused cache entry survives. Connects in progress have finished by the
+/// second sweep.
+pub(super) const SWEEPS_BEFORE_EVICTION: u8 = 2;
 
-/// What is attached to a certificate, as nodes tell each other.
+/// The policies attached to a certificate, as broadcast between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
     pub id: CertificateId,
-    /// Of its row, as is the next.
+    /// Revision of the certificate record. `changed_at` also comes from that record.
     pub revision: u64,
     pub changed_at: Timestamp,
     pub policies: Vec<Name>,
@@ -49,71 +52,72 @@ impl From<&Certificate> for Attachment {
     }
 }
 
-/// See the module.
+/// Cache of the policies attached to each certificate.
 #[derive(Debug, Default)]
-pub(super) struct Attached(RwLock<HashMap<CertificateId, Remembered>>);
+pub(super) struct AttachedPolicyCache(RwLock<HashMap<CertificateId, CachedAttachment>>);
 
 #[derive(Debug)]
-struct Remembered {
+struct CachedAttachment {
     revision: u64,
     changed_at: Timestamp,
     policies: Arc<[Name]>,
-    /// Somebody changed it a moment ago.
+    /// Set if the entry came from a change notification.
     is_told: bool,
     looks: u8,
 }
 
-impl Remembered {
-    /// Whether this is what was said last. A row that was deleted and made again counts its revisions anew.
-    const fn is_before(&self, other: &Attachment) -> bool {
+impl CachedAttachment {
+    /// Returns `true` if `other` is newer. Also compares times, because a recreated record restarts
+    /// its revisions.
+    const fn is_older_than(&self, other: &Attachment) -> bool {
         self.revision < other.revision || self.changed_at.millis() < other.changed_at.millis()
     }
 }
 
-impl Attached {
-    /// What is remembered of a certificate.
+impl AttachedPolicyCache {
+    /// Returns the cached policies of a certificate.
     fn get(&self, id: &CertificateId) -> Option<Arc<[Name]>> {
         let all = self.0.read();
         all.get(id).map(|known| Arc::clone(&known.policies))
     }
 
-    /// The same if it was read or told in the last minutes.
-    fn fresh(&self, id: &CertificateId) -> Option<Arc<[Name]>> {
+    /// Returns the cached policies if they were refreshed in the last few minutes.
+    fn get_fresh(&self, id: &CertificateId) -> Option<Arc<[Name]>> {
         let all = self.0.read();
         let known = all.get(id).filter(|known| known.looks > 0);
         known.map(|known| Arc::clone(&known.policies))
     }
 
-    /// Remembers what was read or told, unless something later is known; what holds.
-    fn keep(&self, attachment: Attachment, is_told: bool) -> Arc<[Name]> {
+    /// Caches an attachment unless a newer one is cached. Returns the effective policies.
+    fn insert_if_newer(&self, attachment: Attachment, is_told: bool) -> Arc<[Name]> {
         let mut all = self.0.write();
         if let Some(known) = all.get_mut(&attachment.id)
-            && !known.is_before(&attachment)
+            && !known.is_older_than(&attachment)
         {
-            known.looks = LOOKS;
+            known.looks = SWEEPS_BEFORE_EVICTION;
             return Arc::clone(&known.policies);
         }
         let policies: Arc<[Name]> = attachment.policies.into();
-        let known = Remembered {
+        let known = CachedAttachment {
             revision: attachment.revision,
             changed_at: attachment.changed_at,
             policies: Arc::clone(&policies),
             is_told,
-            looks: LOOKS,
+            looks: SWEEPS_BEFORE_EVICTION,
         };
         all.insert(attachment.id, known);
         policies
     }
 
-    /// Whether somebody changed what a certificate has a moment ago.
-    fn is_new(&self, id: &CertificateId) -> bool {
+    /// Returns `true` if the certificate's policies changed recently.
+    fn is_recently_changed(&self, id: &CertificateId) -> bool {
         let all = self.0.read();
         all.get(id)
             .is_some_and(|known| known.is_told && known.looks > 0)
     }
 
-    /// Forgets what nobody needs who is connected; `each` shows the principals of all connections.
-    fn tidy(&self, each: impl FnOnce(&dyn Fn(&str))) {
+    /// Evicts the entries that no connection uses. `each` visits the principals of all connections.
+    fn evict_unused(&self, each: impl FnOnce(&dyn Fn(&str))) {
         if self.0.read().is_empty() {
             return;
         }
@@ -129,18 +133,20 @@ impl Attached {
         self.0.write().retain(|id, known| {
             let is_fresh = known.looks > 0;
             known.looks = known.looks.saturating_sub(1);
-            // Without policies it is as if nothing were known.
+            // An entry without policies is equivalent to no entry.
             is_fresh || !known.policies.is_empty() && connected.contains(id)
         });
     }
 }
 
 impl AccessControl {
-    /// The policies of a certificate. `row` is what is known of it, if somebody has asked already. Whoever
-    /// connects is asked for each time; requests come in great numbers, and nodes tell each other what changes.
+    /// Returns the policies of a certificate. `row` is its record, if already fetched.
+    ///
+    /// Each connect reads the record. HTTPS requests are far more frequent, so they rely on the
+    /// cache and on change notifications.
     pub(super) async fn policies_of(
         &self,
-        bearer: &Bearer,
+        bearer: &CertificateIdentity,
         row: Option<Certificate>,
         is_request: bool,
     ) -> Result<Arc<[Name]>, Refused> {
@@ -149,10 +155,10 @@ impl AccessControl {
         };
         let known = || self.attached.get(&id);
         if row.is_none() && !self.policies.may_attach() {
-            // Another node may have told of it before this one heard what the catalog says.
+            // A change notification may arrive before the catalog update.
             return Ok(known().unwrap_or_default());
         }
-        let fresh = (is_request && row.is_none()).then(|| self.attached.fresh(&id));
+        let fresh = (is_request && row.is_none()).then(|| self.attached.get_fresh(&id));
         if let Some(attached) = fresh.flatten() {
             return Ok(attached);
         }
@@ -164,47 +170,50 @@ impl AccessControl {
         };
         let attached = match row {
             Ok(row) => {
-                let row = row.unwrap_or_else(|| Certificate::unseen(id, Status::Active));
-                // A million devices that connect and have none need not be remembered.
+                let row = row.unwrap_or_else(|| Certificate::from_id(id, Status::Active));
+                // Do not cache an empty entry for each of a million connecting devices.
                 if is_request || !row.policies.is_empty() || known().is_some() {
-                    self.attached.keep((&row).into(), false)
+                    self.attached.insert_if_newer((&row).into(), false)
                 } else {
                     Arc::default()
                 }
             },
-            // Nobody owns its shard at the moment; the device was here before.
+            // The shard has no owner. Fall back to the entry from an earlier connect.
             Err(refused) => known().ok_or(refused)?,
         };
         Ok(attached)
     }
 
-    /// The same of a connection that is open, from what is remembered.
-    pub(super) fn policies_now(&self, bearer: &Bearer) -> Arc<[Name]> {
+    /// Returns the cached policies for an open connection.
+    pub(super) fn cached_policies(&self, bearer: &CertificateIdentity) -> Arc<[Name]> {
         let id = bearer.certificate_id.parse::<CertificateId>().ok();
         let attached = id.and_then(|id| self.attached.get(&id));
         attached.unwrap_or_default()
     }
 
-    /// Whether what a certificate has was changed a moment ago.
+    /// Returns `true` if the certificate's policies changed recently.
     pub(super) fn is_reattached(&self, principal: &str) -> bool {
         let id = principal.parse::<CertificateId>();
-        id.is_ok_and(|id| self.attached.is_new(&id))
+        id.is_ok_and(|id| self.attached.is_recently_changed(&id))
     }
 
-    /// Another node says what is attached to a certificate now. Connections have to be judged after this.
-    pub(crate) fn hear(&self, attachment: Attachment) {
-        self.attached.keep(attachment, true);
+    /// Applies a change notification from another node. The caller must then reauthorize
+    /// connections.
+    pub(crate) fn apply_attachment(&self, attachment: Attachment) {
+        self.attached.insert_if_newer(attachment, true);
     }
 
-    /// Whether this node has heard of all these policies. One that was made a moment ago may still be on its way.
-    pub(crate) fn knows(&self, policies: &[Name]) -> bool {
-        self.policies.knows(policies)
+    /// Returns `true` if this node has all these policies. A new policy may not have replicated
+    /// yet.
+    pub(crate) fn has_policies(&self, policies: &[Name]) -> bool {
+        self.policies.has_policies(policies)
     }
 
-    /// Forgets certificates that nobody is connected with; `each` shows the principals of all connections.
-    pub(crate) fn tidy(&self, each: impl Fn(&dyn Fn(&str))) {
-        self.attached.tidy(&each);
-        self.members.tidy(&each);
+    /// Evicts the certificates that no connection uses. `each` visits the principals of all
+    /// connections.
+    pub(crate) fn evict_unused(&self, each: impl Fn(&dyn Fn(&str))) {
+        self.attached.evict_unused(&each);
+        self.members.evict_unused(&each);
     }
 }
 
@@ -212,7 +221,7 @@ impl AccessControl {
 mod tests {
     use super::*;
 
-    fn told(revision: u64, changed_at: u64, policy: &str) -> Attachment {
+    fn make_attachment(revision: u64, changed_at: u64, policy: &str) -> Attachment {
         let policies = (!policy.is_empty()).then(|| Name::parse(policy).unwrap());
         Attachment {
             id: CertificateId::new([7; 32]),
@@ -222,39 +231,42 @@ mod tests {
         }
     }
 
-    fn holds(attached: &Attached) -> Option<String> {
+    fn cached_names(attached: &AttachedPolicyCache) -> Option<String> {
         let known = attached.get(&CertificateId::new([7; 32]))?;
         Some(known.iter().map(Name::as_str).collect())
     }
 
     #[test]
-    fn what_was_said_last_of_a_certificate_holds_in_whatever_order_it_comes() {
-        let attached = Attached::default();
-        attached.keep(told(3, 30, "b"), true);
-        // Read before it was changed.
-        assert_eq!(attached.keep(told(2, 20, "a"), false)[0].as_str(), "b");
-        attached.keep(told(4, 40, ""), true);
-        assert_eq!(holds(&attached).as_deref(), Some(""));
-        attached.keep(told(1, 50, "anew"), true);
-        assert_eq!(holds(&attached).as_deref(), Some("anew"));
+    fn newest_attachment_wins_in_any_order() {
+        let attached = AttachedPolicyCache::default();
+        attached.insert_if_newer(make_attachment(3, 30, "b"), true);
+        // A stale read from before the change.
+        assert_eq!(
+            attached.insert_if_newer(make_attachment(2, 20, "a"), false)[0].as_str(),
+            "b"
+        );
+        attached.insert_if_newer(make_attachment(4, 40, ""), true);
+        assert_eq!(cached_names(&attached).as_deref(), Some(""));
+        attached.insert_if_newer(make_attachment(1, 50, "anew"), true);
+        assert_eq!(cached_names(&attached).as_deref(), Some("anew"));
     }
 
     #[test]
-    fn a_certificate_is_remembered_while_somebody_is_connected_with_it() {
-        let attached = Attached::default();
+    fn attachment_stays_cached_while_a_connection_uses_it() {
+        let attached = AttachedPolicyCache::default();
         let id = CertificateId::new([7; 32]);
-        attached.keep(told(1, 10, "a"), true);
-        assert!(attached.is_new(&id));
+        attached.insert_if_newer(make_attachment(1, 10, "a"), true);
+        assert!(attached.is_recently_changed(&id));
         let principal = id.to_string();
         for _ in 0..5 {
-            attached.tidy(|see| see(&principal));
+            attached.evict_unused(|see| see(&principal));
         }
-        assert!(!attached.is_new(&id) && holds(&attached).is_some());
-        attached.tidy(|_nobody| {});
-        assert_eq!(holds(&attached), None);
-        // Who is connecting meanwhile is not seen yet.
-        attached.keep(told(1, 10, "a"), false);
-        attached.tidy(|_nobody| {});
-        assert!(holds(&attached).is_some());
+        assert!(!attached.is_recently_changed(&id) && cached_names(&attached).is_some());
+        attached.evict_unused(|_nobody| {});
+        assert_eq!(cached_names(&attached), None);
+        // A client that is still connecting is not visited yet.
+        attached.insert_if_newer(make_attachment(1, 10, "a"), false);
+        attached.evict_unused(|_nobody| {});
+        assert!(cached_names(&attached).is_some());
     }
 }

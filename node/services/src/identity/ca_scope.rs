@@ -1,4 +1,4 @@
-//! Certificates that are good for the devices of one site only.
+//! Certificates that are valid only for the devices of one site.
 
 use rustls::pki_types::CertificateDer;
 use umbel_actors::Refused;
@@ -7,7 +7,7 @@ use umbel_core::{
     ids::{ClientId, DeviceId, Name},
 };
 use umbel_mqtt::authenticate::{AuthError, Credentials};
-use umbel_pki::Bearer;
+use umbel_pki::CertificateIdentity;
 
 use super::{AccessControl, denied};
 
@@ -17,8 +17,8 @@ impl AccessControl {
         reception.map_or(Ok(Vec::new()), |reception| reception.sites_of(chain))
     }
 
-    /// Why a chain that is good does not speak for this device, if it does not.
-    pub(super) async fn wrong_site(
+    /// Returns the reason if the chain's site restriction excludes this device.
+    pub(super) async fn site_mismatch(
         &self,
         device: &DeviceId,
         chain: &[CertificateDer<'_>],
@@ -40,21 +40,22 @@ impl AccessControl {
         }))
     }
 
-    /// Passes a certificate that is not revoked, and is good at the site of the device.
-    pub(super) async fn check_bearer(
+    /// Checks that the certificate is not revoked and is valid at the device's site.
+    pub(super) async fn check_revocation_and_site(
         &self,
         client: &ClientId,
         device: &DeviceId,
-        bearer: &Bearer,
+        bearer: &CertificateIdentity,
         shown: Credentials<'_>,
     ) -> Result<(), AuthError> {
         self.check_revoked(client, device, bearer, shown.certificates)?;
         match self
-            .wrong_site(device, shown.certificates.unwrap_or_default())
+            .site_mismatch(device, shown.certificates.unwrap_or_default())
             .await
         {
             Ok(None) => Ok(()),
-            // As of an app: nothing is noted in the record of a device that it does not speak for.
+            // Reject as an app, so that no error is recorded on a device that the certificate does
+            // not cover.
             Ok(Some(why)) => Err(denied(
                 client.clone(),
                 Kind::App,

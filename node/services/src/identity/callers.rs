@@ -1,4 +1,4 @@
-//! Devices that call over HTTPS: each request is judged by its certificate.
+//! Authenticates each HTTPS request of a device by its certificate.
 
 use rustls::pki_types::CertificateDer;
 use umbel_actors::{Refused, ports::BoxFuture};
@@ -7,15 +7,16 @@ use super::{AccessControl, device_context};
 use crate::access::Caller;
 
 impl AccessControl {
-    /// Who calls the data plane: the device that the certificate names, under the rules it connects by.
-    pub(super) async fn caller(
+    /// Authenticates a data plane caller as the certificate's device, with the same policies as
+    /// over MQTT.
+    pub(super) async fn authenticate_caller(
         &self,
         chain: &[CertificateDer<'static>],
     ) -> Result<Option<Caller>, Refused> {
         if !self.confirm().await {
             return Err(Refused::Unavailable);
         }
-        let bearer = match self.authorities.judge(chain, self.clock.wall()) {
+        let bearer = match self.authorities.validate(chain, self.clock.wall()) {
             Ok(valid) => valid.bearer,
             Err((bearer, why)) => {
                 let bearer = bearer.map(|bearer| bearer.common_name);
@@ -23,14 +24,14 @@ impl AccessControl {
                 return Ok(None);
             },
         };
-        if self.profile_sharing(&bearer).is_some() {
+        if self.profile_for_shared_certificate(&bearer).is_some() {
             tracing::debug!(
                 bearer = bearer.common_name,
                 "data plane caller rejected: its certificate is shared"
             );
             return Ok(None);
         }
-        let (device, row) = match self.device_of(&bearer, chain).await? {
+        let (device, row) = match self.resolve_device(&bearer, chain).await? {
             Ok(found) => found,
             Err(why) => {
                 tracing::debug!(%why, "data plane caller rejected");
@@ -38,9 +39,9 @@ impl AccessControl {
             },
         };
         let revoked = self
-            .refusal(&device, &bearer, chain)
+            .revocation_reason(&device, &bearer, chain)
             .map(|why| why.to_string());
-        if let Some(why) = revoked.or(self.wrong_site(&device, chain).await?) {
+        if let Some(why) = revoked.or(self.site_mismatch(&device, chain).await?) {
             tracing::debug!(%device, %why, "data plane caller rejected");
             return Ok(None);
         }
@@ -48,8 +49,8 @@ impl AccessControl {
             tracing::debug!(%device, "data plane caller is not registered");
             return Ok(None);
         }
-        let policy = self.rules(&device, &bearer, row, true).await?;
-        self.note_use(&bearer);
+        let policy = self.effective_policy(&device, &bearer, row, true).await?;
+        self.record_use(&bearer);
         self.first_uses.add(&bearer.certificate_id, chain, &device);
         Ok(Some(Caller {
             policy: policy.compile(&device_context(&device, &bearer)),
@@ -58,12 +59,12 @@ impl AccessControl {
         }))
     }
 
-    /// The caller, `None` if its certificate is no longer good or its device is not admitted; asked for every request. The
-    /// chain, leaf first, was verified when its TLS session began.
+    /// Authenticates each request. Returns `None` if the certificate is no longer valid or its
+    /// device is not admitted. The chain, leaf first, was verified in the TLS handshake.
     pub fn identify<'a>(
         &'a self,
         certificates: &'a [CertificateDer<'static>],
     ) -> BoxFuture<'a, Result<Option<Caller>, Refused>> {
-        Box::pin(self.caller(certificates))
+        Box::pin(self.authenticate_caller(certificates))
     }
 }

@@ -1,4 +1,4 @@
-//! New devices that show no more than what their maker put into them: they may ask for an identity, and nothing else.
+//! Authentication with bootstrap (claim) certificates, which permit only provisioning.
 
 use rustls::pki_types::CertificateDer;
 use umbel_core::{
@@ -14,30 +14,31 @@ use umbel_pki::template_of_claim;
 
 use super::{
     AccessControl, denied,
-    jit::Newcomer,
+    jit::JitRequest,
     settings::AuthMethod,
-    trust_store::{Invalid, Valid},
+    trust_store::{InvalidCertificate, ValidCertificate},
 };
 
-/// How their names begin here. No device can be called so: whatever such a client calls itself, it takes nobody's place.
-const PREFIX: &str = "claim/";
-/// The same for those who may ask by one template only, whose name follows.
-const BOUND: &str = "claim-for/";
+/// Prefix of the internal client ID. No device ID can contain it, so a bootstrap client cannot take
+/// over a device's session.
+const CLAIM_PREFIX: &str = "claim/";
+/// Prefix for clients that are restricted to one template. The template name follows.
+const TEMPLATE_CLAIM_PREFIX: &str = "claim-for/";
 
-/// Who asks for an identity.
+/// A client that requests provisioning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claimant<'a> {
-    /// The only template by which they may ask.
+    /// The only template that the client may use.
     pub template: Option<&'a str>,
-    /// What they call themselves.
+    /// The client ID without the internal prefix.
     pub client: &'a str,
 }
 
 impl<'a> Claimant<'a> {
-    /// From the name that such a client has here.
-    pub fn of(client: &'a ClientId) -> Self {
+    /// Parses an internal client ID.
+    pub fn from_client_id(client: &'a ClientId) -> Self {
         let name = client.as_str();
-        let bound = name.strip_prefix(BOUND);
+        let bound = name.strip_prefix(TEMPLATE_CLAIM_PREFIX);
         match bound.and_then(|rest| rest.split_once('/')) {
             Some((template, client)) => Self {
                 template: Some(template),
@@ -45,23 +46,23 @@ impl<'a> Claimant<'a> {
             },
             None => Self {
                 template: None,
-                client: name.strip_prefix(PREFIX).unwrap_or(name),
+                client: name.strip_prefix(CLAIM_PREFIX).unwrap_or(name),
             },
         }
     }
 }
 
 impl AccessControl {
-    /// Who shows a certificate for bootstrap that is good now.
-    pub(super) fn by_bootstrap(
+    /// Authenticates a currently valid bootstrap certificate.
+    pub(super) fn authenticate_bootstrap(
         &self,
         client: &ClientId,
         chain: Option<&[CertificateDer<'static>]>,
     ) -> Option<Identity> {
-        let Valid { bearer, until } = self.bootstrap(chain?)?;
+        let ValidCertificate { bearer, until } = self.validate_bootstrap(chain?)?;
         let prefix = match template_of_claim(&bearer.common_name) {
-            Some(template) => format!("{BOUND}{template}/"),
-            None => PREFIX.to_owned(),
+            Some(template) => format!("{TEMPLATE_CLAIM_PREFIX}{template}/"),
+            None => CLAIM_PREFIX.to_owned(),
         };
         let name = client.as_str();
         let room = ClientId::MAX_BYTES.checked_sub(prefix.len())?;
@@ -78,36 +79,42 @@ impl AccessControl {
         })
     }
 
-    /// Whether a chain is good for enrolment now.
+    /// Returns `true` if the chain is currently valid for provisioning.
     pub(super) fn is_bootstrap(&self, chain: &[CertificateDer<'_>]) -> bool {
-        self.bootstrap(chain).is_some()
+        self.validate_bootstrap(chain).is_some()
     }
 
-    /// Whether each client of a listener shows a certificate of its own or, if it is no device, one for bootstrap.
-    pub(crate) fn takes_own_certificates(&self, listener: &ListenerId) -> bool {
+    /// Returns `true` if the listener requires a per-device certificate or a bootstrap certificate.
+    pub(crate) fn requires_device_certificates(&self, listener: &ListenerId) -> bool {
         let rule = self.rules.get(listener.as_str());
         rule.is_some_and(|rule| rule.identity == AuthMethod::Certificate)
     }
 
-    /// What somebody is told whose certificate is one for bootstrap, and not good any more. The provisioning log hears of it.
-    pub(super) fn refuse_claim(
+    /// Returns the error for a bootstrap certificate that is no longer valid, and records it in the
+    /// provisioning log.
+    pub(super) fn reject_claim(
         &self,
         client: &ClientId,
         shown: Credentials<'_>,
     ) -> Option<AuthError> {
         let chain = shown.certificates?;
-        let (Err((Some(bearer), Invalid::Early(_) | Invalid::Late(_))) | Ok(Valid { bearer, .. })) =
-            self.authorities.judge_bootstrap(chain, self.clock.wall())
+        let (Err((
+            Some(bearer),
+            InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_),
+        ))
+        | Ok(ValidCertificate { bearer, .. })) = self
+            .authorities
+            .validate_bootstrap(chain, self.clock.wall())
         else {
             return None;
         };
-        let newcomer = Newcomer {
+        let newcomer = JitRequest {
             client,
             listener: shown.listener,
             address: shown.address,
             chain,
         };
-        let why = self.reception.get()?.refuse_claim(newcomer)?;
+        let why = self.reception.get()?.reject_claim(newcomer)?;
         Some(denied(
             client.clone(),
             Kind::App,
@@ -116,8 +123,10 @@ impl AccessControl {
         ))
     }
 
-    fn bootstrap(&self, chain: &[CertificateDer<'_>]) -> Option<Valid> {
-        let judged = self.authorities.judge_bootstrap(chain, self.clock.wall());
+    fn validate_bootstrap(&self, chain: &[CertificateDer<'_>]) -> Option<ValidCertificate> {
+        let judged = self
+            .authorities
+            .validate_bootstrap(chain, self.clock.wall());
         let valid = judged.ok()?;
         (!self.has_revoked(&valid.bearer.certificate_id)).then_some(valid)
     }
@@ -128,15 +137,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_may_ask_by_one_template_is_told_from_everybody_else() {
+    fn template_restriction_is_parsed_from_the_client_id() {
         for (name, template, client) in [
             ("claim/box-7", None, "box-7"),
             ("claim-for/lamps/a/b", Some("lamps"), "a/b"),
-            // What somebody without bounds calls themselves gives and takes nothing.
+            // An unrestricted client cannot change its restriction through its client ID.
             ("claim/claim-for/lamps/a", None, "claim-for/lamps/a"),
         ] {
             let id = ClientId::parse(name).unwrap();
-            assert_eq!(Claimant::of(&id), Claimant { template, client });
+            assert_eq!(Claimant::from_client_id(&id), Claimant { template, client });
         }
     }
 }

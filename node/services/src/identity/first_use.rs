@@ -14,7 +14,7 @@ const SEEN_MAX: usize = 900_000;
 /// A certificate and the device that authenticated with it.
 pub(super) type FirstUse = (CertificateDer<'static>, DeviceId);
 
-/// See the module.
+/// Bounded queue of newly seen certificates.
 #[derive(Debug, Default)]
 pub(crate) struct FirstUses(Mutex<Queue>);
 
@@ -53,8 +53,8 @@ impl FirstUses {
         taken
     }
 
-    /// Returns an entry that could not be recorded.
-    pub(crate) fn put_back(&self, entry: FirstUse) {
+    /// Requeues an entry that could not be recorded.
+    pub(crate) fn requeue(&self, entry: FirstUse) {
         self.0.lock().push(entry);
     }
 }

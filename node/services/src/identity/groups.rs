@@ -1,8 +1,9 @@
-//! Policies of groups: a device that shows a certificate has those of its groups beside those [of the certificate](super::attached).
+//! Group policies. A device with a certificate has the policies of its groups and those [of the
+//! certificate](super::attached).
 //!
-//! Its groups stand in its record, mostly on another node, which is read only while some group has a policy. They are remembered
-//! for connections, which are judged again when the catalog changes. Whoever moves a device to other groups meanwhile ends its
-//! connection, so what is remembered need not follow.
+//! Memberships are stored in the device record, usually on another node, which is read only if some
+//! group has a policy. They are cached for reauthorizing connections after a catalog change. A
+//! membership change disconnects the device, so the cache needs no invalidation.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,39 +14,40 @@ use umbel_core::{
     ids::{DeviceId, Name},
     policy::Policy,
 };
-use umbel_pki::Bearer;
+use umbel_pki::CertificateIdentity;
 
-use super::{AccessControl, attached_policies::LOOKS};
+use super::{AccessControl, attached_policies::SWEEPS_BEFORE_EVICTION};
 
-/// Devices that connected to this node and are in some group.
+/// Cached group memberships of the devices that connected to this node.
 #[derive(Debug, Default)]
-pub(super) struct Members(RwLock<HashMap<DeviceId, Member>>);
+pub(super) struct MembershipCache(RwLock<HashMap<DeviceId, CachedMembership>>);
 
 #[derive(Debug)]
-struct Member {
+struct CachedMembership {
     certificate: CertificateId,
     groups: Vec<Name>,
     looks: u8,
 }
 
-impl Members {
-    fn remember(&self, device: &DeviceId, bearer: &Bearer, groups: Vec<Name>) {
+impl MembershipCache {
+    fn update(&self, device: &DeviceId, bearer: &CertificateIdentity, groups: Vec<Name>) {
         let mut all = self.0.write();
         match bearer.certificate_id.parse() {
             Ok(certificate) if !groups.is_empty() => all.insert(
                 device.clone(),
-                Member {
+                CachedMembership {
                     certificate,
                     groups,
-                    looks: LOOKS,
+                    looks: SWEEPS_BEFORE_EVICTION,
                 },
             ),
             Ok(_) | Err(_) => all.remove(device),
         };
     }
 
-    /// Forgets those whose certificate nobody is connected with; `each` shows the principals of all connections.
-    pub(super) fn tidy(&self, each: impl FnOnce(&dyn Fn(&str))) {
+    /// Evicts the devices whose certificate no connection uses. `each` visits the principals of all
+    /// connections.
+    pub(super) fn evict_unused(&self, each: impl FnOnce(&dyn Fn(&str))) {
         if self.0.read().is_empty() {
             return;
         }
@@ -60,40 +62,45 @@ impl Members {
 }
 
 impl AccessControl {
-    /// What a device may do that showed this certificate. `row` is what is known of that, if somebody has asked already.
-    pub(super) async fn rules(
+    /// Returns the effective policy of a device with this certificate. `row` is the certificate
+    /// record, if already fetched.
+    pub(super) async fn effective_policy(
         &self,
         device: &DeviceId,
-        bearer: &Bearer,
+        bearer: &CertificateIdentity,
         row: Option<Certificate>,
         is_request: bool,
     ) -> Result<Policy, Refused> {
         let attached = self.policies_of(bearer, row, is_request).await?;
-        if !self.policies.has_groups() {
-            return Ok(self.policies.of(&attached));
+        if !self.policies.has_group_policies() {
+            return Ok(self.policies.for_attachments(&attached));
         }
         let registry = self.registry.get().ok_or(Refused::Stopping)?;
         let groups = registry.groups(device).await?;
-        let policy = self.policies.of_member(&attached, &groups);
+        let policy = self.policies.for_group_member(&attached, &groups);
         if !is_request {
-            self.members.remember(device, bearer, groups);
+            self.members.update(device, bearer, groups);
         }
         Ok(policy)
     }
 
-    /// The same of a connection that is open, from what is remembered.
-    pub(super) fn rules_now(&self, device: &DeviceId, bearer: &Bearer) -> Policy {
+    /// Returns the effective policy of an open connection, using only cached data.
+    pub(super) fn cached_effective_policy(
+        &self,
+        device: &DeviceId,
+        bearer: &CertificateIdentity,
+    ) -> Policy {
         let groups = self
             .members
             .0
             .read()
             .get(device)
             .map(|member| member.groups.clone());
-        if groups.is_some() && !self.policies.has_groups() {
-            // From now on it changes its groups unnoticed.
+        if groups.is_some() && !self.policies.has_group_policies() {
+            // Membership changes no longer disconnect the device, so the entry would go stale.
             self.members.0.write().remove(device);
         }
         self.policies
-            .of_member(&self.policies_now(bearer), &groups.unwrap_or_default())
+            .for_group_member(&self.cached_policies(bearer), &groups.unwrap_or_default())
     }
 }

@@ -1,4 +1,4 @@
-//! Devices that nobody knows, with certificates of authorities that want theirs to be on record.
+//! Just-in-time provisioning of unknown devices whose CA requires registered certificates.
 
 use std::net::IpAddr;
 
@@ -12,95 +12,94 @@ use umbel_mqtt::{
     authenticate::{AuthError, Credentials, Denied},
     peer::ListenerId,
 };
-use umbel_pki::{Bearer, is_signed_by_site};
+use umbel_pki::{CertificateIdentity, is_signed_by_site};
 
 use super::{AccessControl, denied};
 
-/// A device whose certificate is not active, or not on record at all.
+/// A connecting device whose certificate is not active or not registered.
 #[derive(Clone, Copy, Debug)]
-pub struct Newcomer<'a> {
-    /// What it calls itself.
+pub struct JitRequest<'a> {
     pub client: &'a ClientId,
-    /// Where it came in.
     pub listener: &'a ListenerId,
-    /// Where it comes from.
     pub address: IpAddr,
-    /// What it showed, leaf first.
+    /// The presented chain, leaf first.
     pub chain: &'a [CertificateDer<'static>],
 }
 
-/// What becomes of a newcomer.
+/// Outcome of just-in-time provisioning.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Received {
-    /// It is this device.
+pub enum JitOutcome {
+    /// The client is accepted as this device.
     Device(DeviceId),
-    /// It is to come again, for this reason.
-    Later(String),
-    /// It is refused, for this reason.
-    Never(String),
+    /// The client must retry later, for this reason.
+    Pending(String),
+    /// The client is rejected, for this reason.
+    Rejected(String),
 }
 
-/// Who receives newcomers.
-pub trait Reception: Send + Sync {
-    /// Whether a certificate is good only if it is on record. The chain, leaf first, was verified.
-    fn wants_record_of(&self, chain: &[CertificateDer<'_>]) -> bool;
-    /// The sites at which a device has to be for a verified chain to be good, or why it is good for none.
+/// Provisions unknown devices when they first connect.
+pub trait JitProvisioner: Send + Sync {
+    /// Returns `true` if the CA requires registered certificates. `chain` is verified, leaf first.
+    fn requires_registration(&self, chain: &[CertificateDer<'_>]) -> bool;
+    /// Returns the sites to which a verified chain restricts its device, or the reason why it is
+    /// valid at none.
     fn sites_of(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<Name>, String>;
-    /// Notes that a certificate for bootstrap is not good, and says why.
-    fn refuse_claim(&self, newcomer: Newcomer<'_>) -> Option<String>;
-    /// Takes one in, if that may be.
-    fn receive<'a>(&'a self, newcomer: Newcomer<'a>) -> BoxFuture<'a, Received>;
+    /// Logs an invalid bootstrap certificate and returns the reason.
+    fn reject_claim(&self, newcomer: JitRequest<'_>) -> Option<String>;
+    /// Provisions the device, if permitted.
+    fn provision_jit<'a>(&'a self, newcomer: JitRequest<'a>) -> BoxFuture<'a, JitOutcome>;
 }
 
 impl AccessControl {
-    /// Says who receives newcomers. Only the first call counts.
-    pub fn receive_by(&self, reception: std::sync::Arc<dyn Reception>) {
+    /// Sets the just-in-time provisioner. Later calls are ignored.
+    pub fn set_jit_provisioner(&self, reception: std::sync::Arc<dyn JitProvisioner>) {
         if self.reception.set(reception).is_err() {
             tracing::warn!("a just-in-time provisioner is already attached");
         }
     }
 
-    /// Whether a certificate lets nobody in unless it is on record.
-    pub(super) fn wants_record_of(&self, chain: &[CertificateDer<'_>]) -> bool {
+    /// Returns `true` if the certificate must be registered to authenticate.
+    pub(super) fn requires_registration(&self, chain: &[CertificateDer<'_>]) -> bool {
         let reception = self.reception.get();
-        reception.is_some_and(|reception| reception.wants_record_of(chain))
+        reception.is_some_and(|reception| reception.requires_registration(chain))
     }
 
-    /// The device that somebody is from now on whose certificate speaks for nobody yet, for the reason `why`.
-    pub(super) async fn receive(
+    /// Provisions a device for a certificate that has none yet. `why` is the rejection reason if
+    /// provisioning does not apply.
+    pub(super) async fn provision_jit(
         &self,
         client: &ClientId,
-        bearer: &Bearer,
+        bearer: &CertificateIdentity,
         shown: Credentials<'_>,
         why: String,
     ) -> Result<DeviceId, AuthError> {
         let refused = |why: &str| denied(client.clone(), Kind::App, &bearer.certificate_id, why);
         let chain = shown.certificates.unwrap_or_default();
-        // A template would make any device that a site names.
+        // Exclude site CAs: a template would create any device that a site names.
         let reception = self
             .reception
             .get()
             .filter(|_| !chain.iter().any(is_signed_by_site));
-        let reception = reception.filter(|reception| reception.wants_record_of(chain));
+        let reception = reception.filter(|reception| reception.requires_registration(chain));
         let Some(reception) = reception.filter(|_| !self.has_revoked(&bearer.certificate_id))
         else {
             return Err(refused(&why));
         };
-        let newcomer = Newcomer {
+        let newcomer = JitRequest {
             client,
             listener: shown.listener,
             address: shown.address,
             chain,
         };
-        match reception.receive(newcomer).await {
-            Received::Device(device) => Ok(device),
-            Received::Later(why) => Err(AuthError::Waiting(Box::new(Denied {
+        match reception.provision_jit(newcomer).await {
+            JitOutcome::Device(device) => Ok(device),
+            JitOutcome::Pending(why) => Err(AuthError::Pending(Box::new(Denied {
                 client: client.clone(),
                 kind: Kind::App,
                 principal: bearer.certificate_id.clone(),
                 why,
             }))),
-            Received::Never(why) => Err(refused(&why)),
+            JitOutcome::Rejected(why) => Err(refused(&why)),
         }
     }
 }

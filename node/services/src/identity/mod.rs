@@ -1,18 +1,24 @@
-//! Authentication and authorization: one place decides who may connect and what it may do, for every door.
+//! Authentication and authorization for all listeners.
 //!
-//! MQTT (also over WebSocket) asks at each CONNECT, the AWS data plane at each request. A TLS session that resumes counts
-//! for nothing by itself. What ends a right while a connection lives:
+//! MQTT (also over WebSocket) authenticates each CONNECT, and the AWS data plane each request. A
+//! resumed TLS session does not skip authentication. An open connection can lose its permissions in
+//! these ways:
 //!
-//! * the certificate ends: [`Identity::until`] ends an MQTT connection, the next HTTPS request is refused;
-//! * it is revoked: [`revoked`] says who is refused although the certificate is valid, and connections end at once;
-//! * its authority is not trusted any more: MQTT connections are judged again after each reload, requests always are;
-//! * the device is deleted, and only listed ones are admitted: its session goes with its record, requests are refused;
-//! * another policy is [attached] to the certificate, or one is detached: nodes tell each other, and judge who is connected with it;
-//! * the policy changes: files are read at start; when the catalog changes, open connections go on under what it says then, or
-//!   end if they may not be there any more.
+//! * The certificate expires: [`Identity::until`] closes the MQTT connection, and the next HTTPS
+//!   request is rejected.
+//! * The certificate is [`revoked`]: its connections close immediately.
+//! * Its CA is no longer trusted: MQTT connections are reauthorized after each reload, and requests
+//!   are always checked.
+//! * The device is deleted while admission is `listed`: its session is removed with its record, and
+//!   requests are rejected.
+//! * A policy is [attached] or detached: nodes notify each other and reauthorize the certificate's
+//!   connections.
+//! * A policy changes in the catalog: connections continue under the new policy, or close if it
+//!   forbids them.
 //!
-//! Who owns a name that several clients want is decided with the session's record: `umbel_core::device::Proof`. Devices that call
-//! our API over HTTPS are identified here, too; people and programs by [`crate::users`].
+//! Policy files are read at startup. Client ID ownership is decided from the session record: see
+//! `umbel_core::device::ClientIdProof`. This module also authenticates devices that call the API
+//! over HTTPS. Users and API tokens are handled by [`crate::users`].
 
 mod attached_policies;
 mod authenticator;
@@ -45,113 +51,116 @@ use umbel_cluster::meta::Freshness;
 use umbel_core::{
     catalog::Catalog,
     certificates::Certificate,
-    device::{Admission, Kind, Proof, Proofs},
+    device::{Admission, ClientIdProof, Kind, ListenerProofs},
     ids::{ClientId, DeviceId},
     policy::{Context, Policy},
 };
 use umbel_mqtt::authenticate::{AuthError, Credentials, Denied, Identity};
-use umbel_pki::Bearer;
+use umbel_pki::CertificateIdentity;
 
 use self::{
-    attached_policies::Attached, first_use::FirstUses, groups::Members, policy_cache::Rulebook,
-    profiles::Applied, registry::Registry, trust_store::Valid, usage::Uses,
+    attached_policies::AttachedPolicyCache, first_use::FirstUses, groups::MembershipCache,
+    policy_cache::PolicyResolver, profiles::ActiveProfiles, registry::Registry,
+    trust_store::ValidCertificate, usage::CertificateUses,
 };
 pub use self::{
     attached_policies::Attachment,
     claim::Claimant,
-    jit::{Newcomer, Received, Reception},
+    jit::{JitOutcome, JitProvisioner, JitRequest},
     revoked::RevocationList,
     settings::{AuthMethod, IdentitySettings, ListenerAuth, StaticUser, UserPolicy},
-    trust_store::{Authorities, Invalid},
+    trust_store::{ClientCaStore, InvalidCertificate},
 };
-use crate::users::{PasswordChecks, PasswordError};
+use crate::users::{PasswordChecker, PasswordError};
 
 /// Policy variable that holds the common name of the client's certificate.
 const COMMON_NAME: &str = "iot:Certificate.Subject.CommonName";
 
-/// See the module.
+/// Authenticates and authorizes MQTT clients, and devices that use HTTPS.
 pub struct AccessControl {
     rules: BTreeMap<String, ListenerAuth>,
-    authorities: Authorities,
-    policies: Rulebook,
-    profiles: Applied,
-    checks: Arc<PasswordChecks>,
+    authorities: ClientCaStore,
+    policies: PolicyResolver,
+    profiles: ActiveProfiles,
+    checks: Arc<PasswordChecker>,
     open: Policy,
-    /// Who knows devices and certificates; asked only if it matters.
+    /// Device and certificate lookup, queried only when necessary.
     registry: OnceLock<Arc<dyn Registry>>,
-    /// Who is refused although the certificate is valid.
+    /// Revocation list for otherwise valid certificates.
     revoked: OnceLock<Arc<dyn RevocationList>>,
-    /// Whether the catalog and the revocation list are current.
+    /// Tracks whether the catalog and the revocation list are current.
     freshness: OnceLock<Arc<Freshness>>,
-    /// Who receives devices that nobody knows.
-    reception: OnceLock<Arc<dyn Reception>>,
-    /// Which certificates let somebody in.
-    uses: Uses,
+    /// Provisions unknown devices just in time.
+    reception: OnceLock<Arc<dyn JitProvisioner>>,
+    /// Recently used certificates.
+    uses: CertificateUses,
     first_uses: FirstUses,
-    /// Which policies they have.
-    attached: Attached,
-    members: Members,
+    /// Cache of the policies attached to certificates.
+    attached: AttachedPolicyCache,
+    members: MembershipCache,
     admission: Admission,
     clock: Arc<dyn Clock>,
 }
 
 impl AccessControl {
-    /// From the configuration. Nobody's certificate is trusted before there are [`Self::authorities`].
+    /// Creates access control from the configuration. No certificate is trusted until
+    /// [`Self::authorities`] is populated.
     pub fn new(
         settings: IdentitySettings,
         clock: Arc<dyn Clock>,
-        checks: Arc<PasswordChecks>,
+        checks: Arc<PasswordChecker>,
     ) -> Self {
-        let policies = Rulebook::new(&settings);
+        let policies = PolicyResolver::new(&settings);
         Self {
             rules: settings.listeners,
-            authorities: Authorities::default(),
+            authorities: ClientCaStore::default(),
             policies,
-            profiles: Applied::default(),
+            profiles: ActiveProfiles::default(),
             checks,
             open: Policy::open(),
             registry: OnceLock::new(),
             revoked: OnceLock::new(),
             freshness: OnceLock::new(),
             reception: OnceLock::new(),
-            uses: Uses::default(),
+            uses: CertificateUses::default(),
             first_uses: FirstUses::default(),
-            attached: Attached::default(),
-            members: Members::default(),
+            attached: AttachedPolicyCache::default(),
+            members: MembershipCache::default(),
             admission: settings.admission,
             clock,
         }
     }
 
-    /// Says who knows the devices. Only the first call counts.
-    pub fn attach(&self, registry: Arc<dyn Registry>) {
+    /// Sets the device registry. Later calls are ignored.
+    pub fn set_registry(&self, registry: Arc<dyn Registry>) {
         if self.registry.set(registry).is_err() {
             tracing::warn!("a registry is already attached");
         }
     }
 
-    /// The authorities of client certificates, to be replaced when they are read again.
-    pub fn authorities(&self) -> Authorities {
+    /// Returns a handle to the trusted client CAs, through which a reload replaces them.
+    pub fn authorities(&self) -> ClientCaStore {
         self.authorities.clone()
     }
 
-    /// Which certificates let somebody in lately.
-    pub(crate) const fn uses(&self) -> &Uses {
+    /// Returns the certificates that recently authenticated a client.
+    pub(crate) const fn uses(&self) -> &CertificateUses {
         &self.uses
     }
 
-    fn note_use(&self, bearer: &Bearer) {
+    fn record_use(&self, bearer: &CertificateIdentity) {
         if let Ok(id) = bearer.certificate_id.parse() {
             self.uses.add(id, self.clock.wall());
         }
     }
 
-    /// Takes in what the catalog says of policies, profiles and people; whether open connections are to be judged again.
-    pub fn adopt(&self, catalog: &Catalog) -> bool {
-        self.policies.adopt(catalog) | self.profiles.adopt(catalog)
+    /// Applies the catalog's policies, profiles and users. Returns `true` if open connections must
+    /// be reauthorized.
+    pub fn apply_catalog(&self, catalog: &Catalog) -> bool {
+        self.policies.apply_catalog(catalog) | self.profiles.apply_catalog(catalog)
     }
 
-    async fn judge(&self, shown: Credentials<'_>) -> Result<Identity, AuthError> {
+    async fn authenticate(&self, shown: Credentials<'_>) -> Result<Identity, AuthError> {
         let client = ClientId::parse(shown.client_id).map_err(|_bad| AuthError::ClientId)?;
         let rule = self
             .rules
@@ -161,28 +170,32 @@ impl AccessControl {
             return Err(AuthError::Busy);
         }
         if is_unproven(rule.identity) && !shown.address.to_canonical().is_loopback() {
-            // The listener is reached from this machine only, but a balancer on it speaks for others.
+            // The listener is bound to loopback, but a local load balancer can proxy remote
+            // clients.
             let why = "anonymous clients may connect from this machine only";
             return Err(denied(client, Kind::App, "anonymous", why));
         }
         match rule.identity {
-            AuthMethod::Certificate => self.by_certificate(client, shown).await,
-            AuthMethod::SharedCertificate => self.by_fleet(client, shown, &rule.shared).await,
-            AuthMethod::ClientId => self.by_claim(client),
-            AuthMethod::Password => self.by_password(client, shown).await,
-            AuthMethod::Anonymous => Ok(self.by_nothing(client)),
+            AuthMethod::Certificate => self.authenticate_certificate(client, shown).await,
+            AuthMethod::SharedCertificate => {
+                self.authenticate_fleet_certificate(client, shown, &rule.shared)
+                    .await
+            },
+            AuthMethod::ClientId => self.authenticate_client_id(client),
+            AuthMethod::Password => self.authenticate_password(client, shown).await,
+            AuthMethod::Anonymous => Ok(self.anonymous_identity(client)),
         }
     }
 
-    /// The certificate that was shown, if it is good now.
-    fn certificate(
+    /// Validates the presented certificate at the current time.
+    fn validate_certificate(
         &self,
         client: &ClientId,
         chain: Option<&[CertificateDer<'static>]>,
-    ) -> Result<Valid, AuthError> {
+    ) -> Result<ValidCertificate, AuthError> {
         let judged = self
             .authorities
-            .judge(chain.unwrap_or_default(), self.clock.wall());
+            .validate(chain.unwrap_or_default(), self.clock.wall());
         judged.map_err(|(bearer, why)| {
             let who = bearer.map(|bearer| bearer.certificate_id);
             let who = who.unwrap_or_else(|| "no certificate".to_owned());
@@ -190,34 +203,41 @@ impl AccessControl {
         })
     }
 
-    /// The certificate's common name is the device and the only client id: a client that leaves its id to the server gets
-    /// that one. Anything else the client claims, such as the `?SDK=…` user name of the AWS SDKs, counts for nothing. Whose a
-    /// certificate is that names no device has to be known of it.
-    async fn by_certificate(
+    /// Authenticates a per-device certificate.
+    ///
+    /// The common name is the device ID and the only permitted client ID. A client that lets the
+    /// server assign an ID gets this one. Other claims, such as the `?SDK=…` user name of the AWS
+    /// SDKs, are ignored. If the common name is not a device ID, the certificate record must name
+    /// the device.
+    async fn authenticate_certificate(
         &self,
         client: ClientId,
         shown: Credentials<'_>,
     ) -> Result<Identity, AuthError> {
-        let valid = match self.certificate(&client, shown.certificates) {
+        let valid = match self.validate_certificate(&client, shown.certificates) {
             Ok(valid) => valid,
             Err(refused) => {
-                let claim = self.by_bootstrap(&client, shown.certificates);
-                return claim.ok_or_else(|| self.refuse_claim(&client, shown).unwrap_or(refused));
+                let claim = self.authenticate_bootstrap(&client, shown.certificates);
+                return claim.ok_or_else(|| self.reject_claim(&client, shown).unwrap_or(refused));
             },
         };
-        if let Some(profile) = self.profile_sharing(&valid.bearer) {
-            return Box::pin(self.by_shared_certificate(&profile, client, shown, valid)).await;
+        if let Some(profile) = self.profile_for_shared_certificate(&valid.bearer) {
+            return Box::pin(self.authenticate_shared_certificate(&profile, client, shown, valid))
+                .await;
         }
-        let Valid { bearer, until } = valid;
+        let ValidCertificate { bearer, until } = valid;
         let chain = shown.certificates.unwrap_or_default();
-        let (device, row) = match self.device_of(&bearer, chain).await {
+        let (device, row) = match self.resolve_device(&bearer, chain).await {
             Ok(Ok(found)) => found,
-            Ok(Err(why)) => (self.receive(&client, &bearer, shown, why).await?, None),
+            Ok(Err(why)) => (
+                self.provision_jit(&client, &bearer, shown, why).await?,
+                None,
+            ),
             Err(_unreachable) => return Err(AuthError::Busy),
         };
-        if let Some(profile) = self.profile_naming(&device) {
-            let valid = Valid { bearer, until };
-            return Box::pin(self.by_own_certificate(
+        if let Some(profile) = self.profile_for_device(&device) {
+            let valid = ValidCertificate { bearer, until };
+            return Box::pin(self.authenticate_profile_device(
                 &profile,
                 (device, row),
                 client,
@@ -226,50 +246,55 @@ impl AccessControl {
             ))
             .await;
         }
-        let is_left_to_us = shown.is_assigned || is_made_up(client.as_str());
+        let is_left_to_us = shown.is_assigned || is_sdk_generated_id(client.as_str());
         if !is_left_to_us && client.as_str() != device.as_str() {
             let why = format!(
                 "the certificate belongs to {device}: connect with this client id or with an empty one"
             );
             return Err(denied(client, Kind::App, &bearer.certificate_id, &why));
         }
-        self.check_bearer(&client, &device, &bearer, shown).await?;
-        self.device(device, row, bearer, until).await
+        self.check_revocation_and_site(&client, &device, &bearer, shown)
+            .await?;
+        self.device_identity(device, row, bearer, until).await
     }
 
-    /// Many devices share one certificate; the client id is the device. Another certificate of the same authority is
-    /// one device's: it does not speak for all.
-    async fn by_fleet(
+    /// Authenticates a certificate that many devices share. The client ID identifies the device.
+    /// Other certificates from the same CA belong to one device each and are rejected.
+    async fn authenticate_fleet_certificate(
         &self,
         client: ClientId,
         shown: Credentials<'_>,
         shared: &[String],
     ) -> Result<Identity, AuthError> {
-        let Valid { bearer, until } = self.certificate(&client, shown.certificates)?;
+        let ValidCertificate { bearer, until } =
+            self.validate_certificate(&client, shown.certificates)?;
         if !shared.contains(&bearer.common_name) {
             let why = "the certificate is not one of this listener's shared certificates";
             return Err(denied(client, Kind::App, &bearer.certificate_id, why));
         }
-        if let Some(profile) = self.profile_sharing(&bearer) {
-            let valid = Valid { bearer, until };
-            return Box::pin(self.by_shared_certificate(&profile, client, shown, valid)).await;
+        if let Some(profile) = self.profile_for_shared_certificate(&bearer) {
+            let valid = ValidCertificate { bearer, until };
+            return Box::pin(self.authenticate_shared_certificate(&profile, client, shown, valid))
+                .await;
         }
         let device = client.as_device().ok_or(AuthError::ClientId)?;
-        self.check_bearer(&client, &device, &bearer, shown).await?;
-        self.device(device, None, bearer, until).await
+        self.check_revocation_and_site(&client, &device, &bearer, shown)
+            .await?;
+        self.device_identity(device, None, bearer, until).await
     }
 
-    /// A device that showed a certificate. `row` is what is known of that, if somebody has asked already.
-    async fn device(
+    /// Builds the identity of a device that presented a certificate. `row` is the certificate
+    /// record, if already fetched.
+    async fn device_identity(
         &self,
         device: DeviceId,
         row: Option<Certificate>,
-        bearer: Bearer,
+        bearer: CertificateIdentity,
         until: umbel_core::time::Timestamp,
     ) -> Result<Identity, AuthError> {
-        let policy = self.rules(&device, &bearer, row, false).await;
+        let policy = self.effective_policy(&device, &bearer, row, false).await;
         let policy = policy.map_err(|_unreachable| AuthError::Busy)?;
-        self.note_use(&bearer);
+        self.record_use(&bearer);
         Ok(Identity {
             kind: Kind::Device,
             policy: policy.compile(&device_context(&device, &bearer)),
@@ -281,11 +306,11 @@ impl AccessControl {
         })
     }
 
-    fn by_claim(&self, client: ClientId) -> Result<Identity, AuthError> {
+    fn authenticate_client_id(&self, client: ClientId) -> Result<Identity, AuthError> {
         let device = client.as_device().ok_or(AuthError::ClientId)?;
         let mut context = Context::new(client.clone());
         context.thing = Some(device.clone());
-        let policy = self.policies.device().compile(&context);
+        let policy = self.policies.default_device_policy().compile(&context);
         let principal = client.as_str().to_owned();
         Ok(Identity {
             kind: Kind::Device,
@@ -298,7 +323,7 @@ impl AccessControl {
         })
     }
 
-    async fn by_password(
+    async fn authenticate_password(
         &self,
         client: ClientId,
         shown: Credentials<'_>,
@@ -316,7 +341,7 @@ impl AccessControl {
         checked.await.map_err(|refused| match refused {
             PasswordError::Wrong => AuthError::BadCredentials,
             PasswordError::Busy => AuthError::Busy,
-            PasswordError::TooSoon(left) => AuthError::TooSoon(left),
+            PasswordError::Throttled(left) => AuthError::Throttled(left),
         })?;
         let Some(policy) = account.and_then(|account| account.policy) else {
             let why = "no role of this user has a policy for MQTT";
@@ -335,9 +360,10 @@ impl AccessControl {
         })
     }
 
-    /// An id that can be a device's is taken for one, so that `mosquitto_pub -i camera-1` is seen in the registry;
-    /// ids the server assigned cannot.
-    fn by_nothing(&self, client: ClientId) -> Identity {
+    /// Treats a client ID that is a valid device ID as a device, so that
+    /// `mosquitto_pub -i camera-1` appears in the registry. Server-assigned IDs are never valid
+    /// device IDs.
+    fn anonymous_identity(&self, client: ClientId) -> Identity {
         let device = client.as_device();
         let mut context = Context::new(client.clone());
         context.thing.clone_from(&device);
@@ -359,8 +385,8 @@ impl AccessControl {
     }
 }
 
-/// What the policy of a device that showed a certificate may refer to.
-fn device_context(device: &DeviceId, bearer: &Bearer) -> Context {
+/// Builds the policy variables for a device that presented a certificate.
+fn device_context(device: &DeviceId, bearer: &CertificateIdentity) -> Context {
     let mut context = Context::new(ClientId::from(device.clone()));
     context.thing = Some(device.clone());
     context
@@ -369,9 +395,9 @@ fn device_context(device: &DeviceId, bearer: &Bearer) -> Context {
     context
 }
 
-/// Whether a client id is one that the MQTT 5 client of the AWS SDKs makes up when its user gives none: `gen` and 32
-/// hexadecimal digits. It takes the one that the server assigns instead.
-fn is_made_up(client: &str) -> bool {
+/// Detects the client ID that the MQTT 5 client of the AWS SDKs generates by default: `gen` and 32
+/// hex digits. That client accepts a server-assigned ID instead.
+fn is_sdk_generated_id(client: &str) -> bool {
     client
         .strip_prefix("gen")
         .is_some_and(|rest| rest.len() == 32 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -387,21 +413,21 @@ fn denied(client: ClientId, kind: Kind, principal: &str, why: &str) -> AuthError
 }
 
 const fn is_unproven(identity: AuthMethod) -> bool {
-    matches!(proof(identity), Proof::Claim)
+    matches!(proof(identity), ClientIdProof::Claim)
 }
 
-/// What a listener has its clients prove about their names.
-const fn proof(identity: AuthMethod) -> Proof {
+/// Returns the proof of client ID ownership that an authentication method provides.
+const fn proof(identity: AuthMethod) -> ClientIdProof {
     match identity {
-        AuthMethod::Certificate => Proof::Own,
-        AuthMethod::SharedCertificate => Proof::Fleet,
-        AuthMethod::Password => Proof::Account,
-        AuthMethod::ClientId | AuthMethod::Anonymous => Proof::Claim,
+        AuthMethod::Certificate => ClientIdProof::Own,
+        AuthMethod::SharedCertificate => ClientIdProof::Fleet,
+        AuthMethod::Password => ClientIdProof::Account,
+        AuthMethod::ClientId | AuthMethod::Anonymous => ClientIdProof::Claim,
     }
 }
 
-/// The same for all listeners, for those who decide whose a name is.
-pub fn proofs(settings: &IdentitySettings) -> Proofs {
+/// Returns the proof level of each listener, for deciding client ID ownership.
+pub fn proofs(settings: &IdentitySettings) -> ListenerProofs {
     let listeners = settings.listeners.iter();
     let proofs = listeners.map(|(name, listener)| (name.clone(), proof(listener.identity)));
     Arc::new(proofs.collect())

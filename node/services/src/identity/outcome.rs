@@ -3,7 +3,9 @@
 use umbel_core::{device::Kind, ids::DeviceId};
 use umbel_mqtt::authenticate::{Credentials, Denied, Identity};
 
-use super::{AccessControl, first_use::FirstUses, settings::AuthMethod, trust_store::Invalid};
+use super::{
+    AccessControl, first_use::FirstUses, settings::AuthMethod, trust_store::InvalidCertificate,
+};
 
 impl AccessControl {
     /// The certificates that have to be recorded.
@@ -12,7 +14,7 @@ impl AccessControl {
     }
 
     /// Queues the certificate of an accepted device. A shared certificate belongs to no device and is left out.
-    pub(super) fn note_accepted(&self, shown: Credentials<'_>, identity: &Identity) {
+    pub(super) fn record_accepted(&self, shown: Credentials<'_>, identity: &Identity) {
         let rule = self.rules.get(shown.listener.as_str());
         let is_own = rule.is_some_and(|rule| rule.identity == AuthMethod::Certificate)
             && identity.kind == Kind::Device
@@ -31,26 +33,30 @@ impl AccessControl {
         denied: &Denied,
     ) -> Option<DeviceId> {
         let chain = shown.certificates?;
-        let bearer = match self.authorities.judge(chain, self.clock.wall()) {
+        let bearer = match self.authorities.validate(chain, self.clock.wall()) {
             Ok(valid) => valid.bearer,
-            Err((bearer, Invalid::Early(_) | Invalid::Late(_))) => bearer?,
-            Err((_, Invalid::Nameless | Invalid::Untrusted)) => return None,
+            Err((bearer, InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_))) => {
+                bearer?
+            },
+            Err((_, InvalidCertificate::NoSubject | InvalidCertificate::Untrusted)) => return None,
         };
         let rule = self.rules.get(shown.listener.as_str())?;
-        if rule.shared.contains(&bearer.common_name) || self.profile_sharing(&bearer).is_some() {
+        if rule.shared.contains(&bearer.common_name)
+            || self.profile_for_shared_certificate(&bearer).is_some()
+        {
             return denied
                 .client
                 .as_device()
                 .filter(|_| denied.kind == Kind::Device);
         }
         let named = DeviceId::parse(&bearer.common_name).ok();
-        let device = if let Some(device) = named.filter(|_| !self.wants_record_of(chain)) {
+        let device = if let Some(device) = named.filter(|_| !self.requires_registration(chain)) {
             device
         } else {
             let id = bearer.certificate_id.parse().ok()?;
             self.registry.get()?.certificate(&id).await.ok()??.device?
         };
-        let is_at_site = matches!(self.wrong_site(&device, chain).await, Ok(None));
+        let is_at_site = matches!(self.site_mismatch(&device, chain).await, Ok(None));
         is_at_site.then_some(device)
     }
 }

@@ -1,4 +1,4 @@
-//! The policies in force, and the apps they are for: what the configuration says, and where it says nothing, the catalog.
+//! Effective policies and app accounts. The configuration file takes precedence over the catalog.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -10,55 +10,55 @@ use umbel_core::{
     access::policy_of_role,
     catalog::{Catalog, Kind, may_attach},
     ids::Name,
-    policy::{OF_DEVICES, Policy, Subject},
+    policy::{DEFAULT_DEVICE_POLICY, Policy, Subject},
     shared_map::SharedMap,
     users::User,
 };
 
 use super::settings::{IdentitySettings, UserPolicy};
 
-/// The policy of the catalog that holds for all apps that have none of their own.
-const APP: &str = "app";
-/// Different sets of policies that certificates have and that are at hand; others are put together for each connect.
+/// Name of the catalog policy for apps without a policy of their own.
+const DEFAULT_APP_POLICY: &str = "app";
+/// Maximum number of cached unions of attached policies. Others are merged on each connect.
 const UNIONS_MAX: usize = 1_000;
 
-/// Somebody who comes with a name and a password.
+/// An account that authenticates with a user name and a password.
 #[derive(Clone, Debug)]
 pub(super) struct Account {
     /// The hash of the password.
     pub(super) password: Option<Arc<str>>,
-    /// What it may do; nobody who has none comes in.
+    /// An account without a policy cannot connect.
     pub(super) policy: Option<Policy>,
 }
 
-/// See the module.
-pub(super) struct Rulebook {
+/// Resolves policies and accounts from the configuration and the catalog.
+pub(super) struct PolicyResolver {
     device: Option<Policy>,
     app: Option<Policy>,
     users: BTreeMap<String, (Arc<str>, UserPolicy)>,
-    catalogued: RwLock<Arc<Catalogued>>,
+    catalogued: RwLock<Arc<CatalogPolicies>>,
     /// Users whose password was replaced, until their connections are closed.
     replaced: Mutex<BTreeSet<String>>,
 }
 
-/// What the catalog says.
+/// Policies and accounts parsed from the catalog.
 #[derive(Debug, Default)]
-struct Catalogued {
+struct CatalogPolicies {
     /// The catalog that it was read from.
     source: Catalog,
     device: Option<Policy>,
-    /// As apps may have them.
+    /// Policies parsed for apps.
     policies: SharedMap<Name, Policy>,
-    /// As devices may have them; none while no certificate can have any.
+    /// Policies parsed for devices. `None` while attachments are disabled.
     attachable: Option<SharedMap<Name, Policy>>,
     /// The policies that groups have or inherit.
     of_groups: SharedMap<Name, Vec<Name>>,
-    /// What several policies of a certificate allow together.
+    /// Cached unions, by policy names.
     unions: Mutex<HashMap<Box<[Name]>, Policy>>,
     users: SharedMap<Name, Account>,
 }
 
-impl Rulebook {
+impl PolicyResolver {
     pub(super) fn new(settings: &IdentitySettings) -> Self {
         let users = settings.users.iter().map(|user| {
             let hash = Arc::from(user.password_hash.as_str());
@@ -73,46 +73,47 @@ impl Rulebook {
         }
     }
 
-    /// What devices may do.
-    pub(super) fn device(&self) -> Policy {
+    /// Returns the default policy of devices.
+    pub(super) fn default_device_policy(&self) -> Policy {
         let own = self.device.clone();
         let catalogued = || self.catalogued.read().device.clone();
         own.or_else(catalogued)
             .unwrap_or_else(Policy::device_default)
     }
 
-    /// Whether certificates can have policies at all.
+    /// Returns `true` if certificates can have attached policies.
     pub(super) fn may_attach(&self) -> bool {
         self.catalogued.read().attachable.is_some()
     }
 
-    /// Whether it matters which groups a device is in.
-    pub(super) fn has_groups(&self) -> bool {
+    /// Returns `true` if any group has a policy.
+    pub(super) fn has_group_policies(&self) -> bool {
         !self.catalogued.read().of_groups.is_empty()
     }
 
-    /// What a device in these groups may do whose certificate has these policies.
-    pub(super) fn of_member(&self, attached: &[Name], groups: &[Name]) -> Policy {
+    /// Returns the union of the attached policies and the policies of `groups`.
+    pub(super) fn for_group_member(&self, attached: &[Name], groups: &[Name]) -> Policy {
         if groups.is_empty() {
-            return self.of(attached);
+            return self.for_attachments(attached);
         }
         let catalogued = Arc::clone(&self.catalogued.read());
         let inherited = groups
             .iter()
             .filter_map(|group| catalogued.of_groups.get(group));
         let all: BTreeSet<_> = inherited.flatten().chain(attached).cloned().collect();
-        self.of(&Vec::from_iter(all))
+        self.for_attachments(&Vec::from_iter(all))
     }
 
-    /// What a device may do whose certificate has these policies. One that is not there allows nothing.
-    pub(super) fn of(&self, attached: &[Name]) -> Policy {
+    /// Returns the effective policy for a certificate with these attachments. A missing policy
+    /// allows nothing.
+    pub(super) fn for_attachments(&self, attached: &[Name]) -> Policy {
         if attached.is_empty() {
-            return self.device();
+            return self.default_device_policy();
         }
         let catalogued = Arc::clone(&self.catalogued.read());
         let named = |name: &Name| {
-            if name.as_str() == OF_DEVICES {
-                return Some(self.device());
+            if name.as_str() == DEFAULT_DEVICE_POLICY {
+                return Some(self.default_device_policy());
             }
             catalogued.attachable.as_ref()?.get(name).cloned()
         };
@@ -132,16 +133,16 @@ impl Rulebook {
         union
     }
 
-    /// Whether all of these are there.
-    pub(super) fn knows(&self, policies: &[Name]) -> bool {
+    /// Returns `true` if all these policies exist.
+    pub(super) fn has_policies(&self, policies: &[Name]) -> bool {
         let catalogued = Arc::clone(&self.catalogued.read());
         let all = catalogued.attachable.as_ref();
         policies.iter().all(|name| {
-            name.as_str() == OF_DEVICES || all.is_some_and(|all| all.get(name).is_some())
+            name.as_str() == DEFAULT_DEVICE_POLICY || all.is_some_and(|all| all.get(name).is_some())
         })
     }
 
-    /// Who comes under this name. An app of the configuration is no other than that one.
+    /// Looks up an account. An app in the configuration hides a catalog user of the same name.
     pub(super) fn account(&self, name: &str) -> Option<Account> {
         let catalogued = Arc::clone(&self.catalogued.read());
         let Some((password, policy)) = self.users.get(name) else {
@@ -149,18 +150,18 @@ impl Rulebook {
         };
         let of_apps = || {
             let own = self.app.clone();
-            own.or_else(|| catalogued.named(APP))
+            own.or_else(|| catalogued.named(DEFAULT_APP_POLICY))
                 .unwrap_or_else(Policy::app_default)
         };
         let policy = match policy {
-            UserPolicy::Own(policy) => policy.clone(),
-            // Until somebody defines it, it allows nothing.
+            UserPolicy::File(policy) => policy.clone(),
+            // An undefined policy allows nothing.
             UserPolicy::Named(name) => catalogued
                 .policies
                 .get(name)
                 .cloned()
                 .unwrap_or_else(Policy::deny_all),
-            UserPolicy::OfApps => of_apps(),
+            UserPolicy::AppDefault => of_apps(),
         };
         Some(Account {
             password: Some(Arc::clone(password)),
@@ -168,10 +169,10 @@ impl Rulebook {
         })
     }
 
-    /// Takes in what the catalog says now; whether anything is different.
-    pub(super) fn adopt(&self, catalog: &Catalog) -> bool {
+    /// Applies the catalog. Returns `true` if anything changed.
+    pub(super) fn apply_catalog(&self, catalog: &Catalog) -> bool {
         let before = Arc::clone(&self.catalogued.read());
-        let Some(adopted) = before.next(catalog).map(Arc::new) else {
+        let Some(adopted) = before.updated(catalog).map(Arc::new) else {
             return false;
         };
         *self.catalogued.write() = Arc::clone(&adopted);
@@ -191,9 +192,9 @@ impl Rulebook {
     }
 }
 
-impl Catalogued {
+impl CatalogPolicies {
     /// The state for a later catalog, or `None` if nothing differs. Reads only the resources that changed.
-    fn next(&self, catalog: &Catalog) -> Option<Self> {
+    fn updated(&self, catalog: &Catalog) -> Option<Self> {
         let changed = |kind| catalog.changed_since(&self.source, kind);
         let (policies, mut roles, mut users) = (
             changed(Kind::Policy),
@@ -215,7 +216,7 @@ impl Catalogued {
             return None;
         }
         let parse = |name: &Name, subject| {
-            let document = Kind::Policy.shown(&catalog.get(Kind::Policy, name)?.spec);
+            let document = Kind::Policy.redact(&catalog.get(Kind::Policy, name)?.spec);
             Policy::parse_for(&document, subject).ok()
         };
         let all_for_devices = || {
@@ -234,17 +235,17 @@ impl Catalogued {
         };
         let users_of = |kind, name: &Name, wanted| {
             let all = catalog
-                .users(kind, name)
+                .required_by(kind, name)
                 .filter(|(kind, _)| *kind == wanted);
             all.map(|(_, name)| name.clone()).collect::<Vec<_>>()
         };
         for name in &policies {
-            // A policy for devices only is none for apps.
+            // A device-only policy does not parse for apps.
             next.policies.set(name, parse(name, Subject::App));
             if let Some(attachable) = &mut next.attachable {
                 attachable.set(name, parse(name, Subject::Device));
             }
-            if name.as_str() == OF_DEVICES {
+            if name.as_str() == DEFAULT_DEVICE_POLICY {
                 next.device = parse(name, Subject::Device);
             }
             roles.extend(users_of(Kind::Policy, name, Kind::Role));
@@ -259,13 +260,13 @@ impl Catalogued {
             next.users.set(name, account);
         }
         for group in &groups {
-            next.follow_group(group);
+            next.update_group(group);
         }
         Some(next)
     }
 
     fn account(&self, name: &Name) -> Option<Account> {
-        let user = User::of(self.source.get(Kind::User, name)?);
+        let user = User::from_resource(self.source.get(Kind::User, name)?);
         let roles = user
             .roles
             .iter()
@@ -279,8 +280,13 @@ impl Catalogued {
     }
 
     /// Updates the policies of a group and of the groups below it.
-    fn follow_group(&mut self, group: &Name) {
-        for name in self.source.below(group, true).iter().chain([group]) {
+    fn update_group(&mut self, group: &Name) {
+        for name in self
+            .source
+            .group_descendants(group, true)
+            .iter()
+            .chain([group])
+        {
             let policies = self.source.policies_of_group(name);
             self.of_groups
                 .set(name, (!policies.is_empty()).then_some(policies));
@@ -323,11 +329,11 @@ mod tests {
             .may_publish(topic, false)
     }
 
-    fn rulebook(users: &[(&str, UserPolicy)]) -> Rulebook {
+    fn make_resolver(users: &[(&str, UserPolicy)]) -> PolicyResolver {
         let users = users
             .iter()
             .map(|(name, policy)| ((*name).to_owned(), (Arc::from("hash"), policy.clone())));
-        Rulebook {
+        PolicyResolver {
             device: None,
             app: None,
             users: users.collect(),
@@ -337,8 +343,8 @@ mod tests {
     }
 
     #[test]
-    fn somebody_of_the_catalog_may_do_what_the_policies_of_the_roles_say() {
-        let (rules, mut catalog) = (rulebook(&[]), Catalog::default());
+    fn catalog_user_gets_the_policies_of_its_roles() {
+        let (rules, mut catalog) = (make_resolver(&[]), Catalog::default());
         put(&mut catalog, Kind::Policy, "a", &allowing("a"), 1);
         put(&mut catalog, Kind::Policy, "b", &allowing("b"), 2);
         for (revision, role) in [(3, "a"), (4, "b")] {
@@ -354,44 +360,47 @@ mod tests {
             r#"{"roles":["viewer"]}"#,
             6,
         );
-        assert!(rules.adopt(&catalog));
-        assert!(!rules.adopt(&catalog), "nothing is new");
+        assert!(rules.apply_catalog(&catalog));
+        assert!(!rules.apply_catalog(&catalog), "nothing is new");
         let anna = rules.account("anna").unwrap().policy.unwrap();
         let may = ["a", "b", "c"].map(|topic| may(&anna, topic));
         assert_eq!(may, [true, true, false]);
         assert!(rules.account("otto").unwrap().policy.is_none());
         assert!(rules.account("eva").is_none());
         put(&mut catalog, Kind::User, "anna", r#"{"disabled":true}"#, 7);
-        assert!(rules.adopt(&catalog));
+        assert!(rules.apply_catalog(&catalog));
         assert!(rules.account("anna").is_none());
     }
 
     #[test]
-    fn what_stands_in_the_configuration_wins() {
+    fn configuration_overrides_the_catalog() {
         let own = Policy::parse_for(&allowing("own"), Subject::App).unwrap();
         let named = |name: &str| UserPolicy::Named(Name::parse(name).unwrap());
-        let mut rules = rulebook(&[
-            ("own", UserPolicy::Own(own.clone())),
+        let mut rules = make_resolver(&[
+            ("own", UserPolicy::File(own.clone())),
             ("named", named("shop")),
             ("other", named("missing")),
-            ("app", UserPolicy::OfApps),
+            ("app", UserPolicy::AppDefault),
         ]);
         let mut catalog = Catalog::default();
         for (revision, name) in [(1, "shop"), (2, "app"), (3, "device")] {
             put(&mut catalog, Kind::Policy, name, &allowing(name), revision);
         }
         put(&mut catalog, Kind::User, "own", r#"{"roles":["admin"]}"#, 4);
-        rules.adopt(&catalog);
-        let may_of = |rules: &Rulebook, user: &str, topic| {
+        rules.apply_catalog(&catalog);
+        let may_of = |rules: &PolicyResolver, user: &str, topic| {
             may(&rules.account(user).unwrap().policy.unwrap(), topic)
         };
         assert!(may_of(&rules, "own", "own") && !may_of(&rules, "own", "app"));
         assert!(may_of(&rules, "named", "shop") && !may_of(&rules, "named", "app"));
         assert!(!may_of(&rules, "other", "app"));
         assert!(may_of(&rules, "app", "app") && !may_of(&rules, "app", "shop"));
-        assert!(may(&rules.device(), "device"));
+        assert!(may(&rules.default_device_policy(), "device"));
         (rules.device, rules.app) = (Some(own.clone()), Some(own));
-        assert!(may(&rules.device(), "own") && !may(&rules.device(), "device"));
+        assert!(
+            may(&rules.default_device_policy(), "own")
+                && !may(&rules.default_device_policy(), "device")
+        );
         assert!(may_of(&rules, "app", "own") && !may_of(&rules, "app", "app"));
     }
 }

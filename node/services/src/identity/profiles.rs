@@ -1,8 +1,9 @@
-//! Clients that a profile's rule for certificates is about: devices that share a certificate, devices with client ids of their own
-//! making, and further programs on them.
+//! Authentication by a profile's certificate rule: devices that share a certificate, devices with
+//! custom client IDs, and additional clients on a device.
 //!
-//! A profile adds its topics to what the certificate may do. With a shared one that is nothing, unless policies were given to it or
-//! to the device's groups: whoever has it can claim any name, and must not reach shadows and jobs by that.
+//! A profile adds its topics to the certificate's permissions. A shared certificate has no
+//! permissions unless policies are attached to it or to the device's groups: its holder can claim
+//! any device ID, and must not gain access to shadows and jobs that way.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,34 +15,36 @@ use umbel_core::{
     device::Kind,
     ids::{ClientId, DeviceId, Name},
     policy::{Compiled, Policy},
-    profiles::{Profile, Profiles, Role, is_further_client},
+    profiles::{Profile, Profiles, Role, is_secondary_client},
 };
-use umbel_mqtt::authenticate::{AuthError, ByProfile, Credentials, Identity, Standing};
-use umbel_pki::Bearer;
+use umbel_mqtt::authenticate::{AuthError, Credentials, Identity, ProfileMatch, Reauthorization};
+use umbel_pki::CertificateIdentity;
 
-use super::{AccessControl, denied, device_context, is_made_up, trust_store::Valid};
+use super::{
+    AccessControl, denied, device_context, is_sdk_generated_id, trust_store::ValidCertificate,
+};
 
-/// Different policies that are at hand together with that of a profile; others are put together for each connect.
+/// Maximum number of cached unions with a profile's policy. Others are merged on each connect.
 const UNIONS_MAX: usize = 64;
 
 /// The profiles in force.
 #[derive(Default)]
-pub(super) struct Applied {
-    /// With their revisions.
+pub(super) struct ActiveProfiles {
+    /// The profiles and their revisions.
     profiles: RwLock<(Vec<u64>, Arc<Profiles>)>,
-    /// A certificate's policy, a profile's, and both as one.
+    /// Entries of certificate policy, profile policy and their union.
     unions: Mutex<Vec<[Policy; 3]>>,
-    /// Common names that were shared ones since the start: connections may be left when their profile is gone.
+    /// All shared common names since startup. Their connections may outlive the profile.
     were_shared: Mutex<BTreeSet<String>>,
 }
 
-impl Applied {
+impl ActiveProfiles {
     pub(super) fn all(&self) -> Arc<Profiles> {
         Arc::clone(&self.profiles.read().1)
     }
 
-    /// Takes in what the catalog says now; whether anything is different.
-    pub(super) fn adopt(&self, catalog: &Catalog) -> bool {
+    /// Applies the catalog's profiles. Returns `true` if any changed.
+    pub(super) fn apply_catalog(&self, catalog: &Catalog) -> bool {
         let all = catalog.list(catalog::Kind::Profile, None);
         let revisions: Vec<_> = all.map(|(_, profile)| profile.revision).collect();
         if revisions == self.profiles.read().0 {
@@ -59,7 +62,7 @@ impl Applied {
         let mut unions = self.unions.lock();
         if let Some([.., both]) = unions
             .iter()
-            .find(|[one, other, _]| one.is(own) && other.is(profile))
+            .find(|[one, other, _]| one.ptr_eq(own) && other.ptr_eq(profile))
         {
             return both.clone();
         }
@@ -74,37 +77,45 @@ impl Applied {
 
 impl AccessControl {
     /// The profile whose devices share this certificate.
-    pub(super) fn profile_sharing(&self, bearer: &Bearer) -> Option<Arc<Profile>> {
-        self.profiles.all().sharing(&bearer.common_name).cloned()
+    pub(super) fn profile_for_shared_certificate(
+        &self,
+        bearer: &CertificateIdentity,
+    ) -> Option<Arc<Profile>> {
+        self.profiles
+            .all()
+            .by_shared_name(&bearer.common_name)
+            .cloned()
     }
 
     /// The profile of a device that has a certificate of its own.
-    pub(super) fn profile_naming(&self, device: &DeviceId) -> Option<Arc<Profile>> {
-        self.profiles.all().naming(device).cloned()
+    pub(super) fn profile_for_device(&self, device: &DeviceId) -> Option<Arc<Profile>> {
+        self.profiles.all().by_device_name(device).cloned()
     }
 
-    /// The client id names the device, which must not be known as something else.
-    pub(super) async fn by_shared_certificate(
+    /// Authenticates a profile's shared certificate. The client ID names the device, which must not
+    /// be registered as another kind.
+    pub(super) async fn authenticate_shared_certificate(
         &self,
         profile: &Profile,
         client: ClientId,
         shown: Credentials<'_>,
-        Valid { bearer, until }: Valid,
+        ValidCertificate { bearer, until }: ValidCertificate,
     ) -> Result<Identity, AuthError> {
         let refused = |why: &str| denied(client.clone(), Kind::App, &bearer.certificate_id, why);
         let chain = shown.certificates.unwrap_or_default();
-        if self.wants_record_of(chain) {
-            let known = self.device_of(&bearer, chain).await;
+        if self.requires_registration(chain) {
+            let known = self.resolve_device(&bearer, chain).await;
             known
                 .map_err(|_unreachable| AuthError::Busy)?
                 .map_err(|why| refused(&why))?;
         }
         let claimed = profile
-            .claimed(client.as_str())
+            .claimed_device(client.as_str())
             .ok()
             .filter(|_| !shown.is_assigned);
         let device = claimed.ok_or(AuthError::ClientId)?;
-        self.check_bearer(&client, &device, &bearer, shown).await?;
+        self.check_revocation_and_site(&client, &device, &bearer, shown)
+            .await?;
         let registry = self.registry.get().ok_or(AuthError::Busy)?;
         let is_foreign = registry.is_foreign(profile, &device).await;
         if is_foreign.map_err(|_unreachable| AuthError::Busy)? {
@@ -114,17 +125,17 @@ impl AccessControl {
             );
             return Err(refused(&why));
         }
-        let own = self.rules(&device, &bearer, None, false).await;
+        let own = self.effective_policy(&device, &bearer, None, false).await;
         let own = own.map_err(|_unreachable| AuthError::Busy)?;
-        self.note_use(&bearer);
+        self.record_use(&bearer);
         Ok(Identity {
             kind: Kind::Device,
-            policy: self.under(profile, &own, &device, &bearer),
+            policy: self.compile_profile_policy(profile, &own, &device, &bearer),
             client: device.clone().into(),
             device: Some(device),
             principal: bearer.certificate_id,
             until: Some(until),
-            profile: Some(ByProfile {
+            profile: Some(ProfileMatch {
                 name: profile.name.clone(),
                 is_shared: true,
                 is_sure: true,
@@ -132,28 +143,30 @@ impl AccessControl {
         })
     }
 
-    /// The certificate names the device, and the client id says whether this is it or a further program on it.
-    pub(super) async fn by_own_certificate(
+    /// Authenticates a per-device certificate. The client ID distinguishes the device from an
+    /// additional client on it.
+    pub(super) async fn authenticate_profile_device(
         &self,
         profile: &Profile,
         (device, row): (DeviceId, Option<Certificate>),
         client: ClientId,
         shown: Credentials<'_>,
-        Valid { bearer, until }: Valid,
+        ValidCertificate { bearer, until }: ValidCertificate,
     ) -> Result<Identity, AuthError> {
         let refused = |why: &str| denied(client.clone(), Kind::App, &bearer.certificate_id, why);
-        let is_assigned = shown.is_assigned || is_made_up(client.as_str());
+        let is_assigned = shown.is_assigned || is_sdk_generated_id(client.as_str());
         let further = match profile.role(&device, &client, is_assigned) {
             Role::Device => None,
-            Role::Further(name) => Some(name),
+            Role::Secondary(name) => Some(name),
             Role::Refused(forms) => {
                 return Err(refused(&format!(
                     "the certificate belongs to {device}: connect as {forms}"
                 )));
             },
         };
-        self.check_bearer(&client, &device, &bearer, shown).await?;
-        // The record of the device, which admits the device itself, does not hear of this one.
+        self.check_revocation_and_site(&client, &device, &bearer, shown)
+            .await?;
+        // An additional client bypasses the admission check on the device record, so check here.
         if further.is_some()
             && !self
                 .is_admitted(&device)
@@ -162,20 +175,20 @@ impl AccessControl {
         {
             return Err(refused("the device is not listed"));
         }
-        let own = self.rules(&device, &bearer, row, false).await;
+        let own = self.effective_policy(&device, &bearer, row, false).await;
         let own = own.map_err(|_unreachable| AuthError::Busy)?;
-        self.note_use(&bearer);
+        self.record_use(&bearer);
         Ok(Identity {
             kind: if further.is_some() {
                 Kind::App
             } else {
                 Kind::Device
             },
-            policy: self.under(profile, &own, &device, &bearer),
-            profile: Some(ByProfile {
+            policy: self.compile_profile_policy(profile, &own, &device, &bearer),
+            profile: Some(ProfileMatch {
                 name: profile.name.clone(),
                 is_shared: false,
-                // Any device may happen to have such a name, but not such a client id.
+                // A device ID can match the profile by coincidence, but a custom client ID cannot.
                 is_sure: !is_assigned && client.as_str() != device.as_str(),
             }),
             device: further.is_none().then(|| device.clone()),
@@ -185,39 +198,40 @@ impl AccessControl {
         })
     }
 
-    /// What a device of a profile may do, whose certificate and groups give it `own`.
-    pub(super) fn under(
+    /// Compiles the policy for a device of a profile. `own` is the policy from its certificate and
+    /// groups.
+    pub(super) fn compile_profile_policy(
         &self,
         profile: &Profile,
         own: &Policy,
         device: &DeviceId,
-        bearer: &Bearer,
+        bearer: &CertificateIdentity,
     ) -> Arc<Compiled> {
         let mut context = device_context(device, bearer);
-        profile.name_in(&mut context, device);
-        if profile.is_shared() && own.is(&self.policies.device()) {
+        profile.bind_device_name(&mut context, device);
+        if profile.is_shared() && own.ptr_eq(&self.policies.default_device_policy()) {
             return profile.policy().compile(&context);
         }
         self.profiles.union(own, profile.policy()).compile(&context)
     }
 
-    /// What becomes of an open connection that a profile has a say in, or had; `None` for all others. `is_own`: its listener
-    /// takes certificates of one device each.
-    pub(super) fn standing_by_profile(
+    /// Reauthorizes an open connection to which a profile applies or applied. Returns `None` for
+    /// other connections. `is_own` is set if the listener uses per-device certificates.
+    pub(super) fn reauthorize_by_profile(
         &self,
         client: &ClientId,
-        bearer: &Bearer,
+        bearer: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
         is_own: bool,
-    ) -> Option<Standing> {
+    ) -> Option<Reauthorization> {
         let named = client.as_str().split('.').next()?;
         let device = DeviceId::parse(named).ok()?;
-        let is_further = is_further_client(client, &device);
+        let is_further = is_secondary_client(client, &device);
         let profiles = self.profiles.all();
-        let profile = profiles.sharing(&bearer.common_name);
-        let profile = profile.or_else(|| profiles.naming(&device).filter(|_| is_own));
+        let profile = profiles.by_shared_name(&bearer.common_name);
+        let profile = profile.or_else(|| profiles.by_device_name(&device).filter(|_| is_own));
         let Some(profile) = profile.filter(|one| !is_further || one.has_other_clients()) else {
-            // What let it in under another name than its certificate's is gone.
+            // The profile that allowed a client ID other than the common name is gone.
             let was_shared = is_own
                 && self
                     .profiles
@@ -225,22 +239,24 @@ impl AccessControl {
                     .lock()
                     .contains(&bearer.common_name);
             let is_renamed = was_shared && bearer.common_name != client.as_str();
-            return (is_further || is_renamed).then_some(Standing::Over);
+            return (is_further || is_renamed).then_some(Reauthorization::Revoked);
         };
-        if self.refusal(&device, bearer, chain).is_some() {
-            return Some(Standing::Over);
+        if self.revocation_reason(&device, bearer, chain).is_some() {
+            return Some(Reauthorization::Revoked);
         }
-        let own = self.rules_now(&device, bearer);
-        Some(Standing::Under(self.under(profile, &own, &device, bearer)))
+        let own = self.cached_effective_policy(&device, bearer);
+        Some(Reauthorization::NewPolicy(
+            self.compile_profile_policy(profile, &own, &device, bearer),
+        ))
     }
 
-    /// Has the record of a device that has just connected name its profile.
-    pub(super) async fn mark(&self, device: &DeviceId, name: &Name, is_sure: bool) {
+    /// Stores the profile name in the record of a device that has just connected.
+    pub(super) async fn assign_profile(&self, device: &DeviceId, name: &Name, is_sure: bool) {
         let profiles = self.profiles.all();
         let Some((registry, profile)) = self.registry.get().zip(profiles.get(name.as_str())) else {
             return;
         };
-        if let Err(error) = registry.mark(profile, device, is_sure).await {
+        if let Err(error) = registry.assign_profile(profile, device, is_sure).await {
             tracing::debug!(%device, %error, "profile not assigned until the first message");
         }
     }

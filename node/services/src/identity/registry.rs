@@ -1,4 +1,4 @@
-//! What owners know of devices and their certificates: asked only where it matters.
+//! Lookups of devices and certificates, made only when authentication needs them.
 
 use std::sync::Weak;
 
@@ -9,19 +9,19 @@ use umbel_core::{
     ids::{DeviceId, Name},
     profiles::Profile,
 };
-use umbel_pki::Bearer;
+use umbel_pki::CertificateIdentity;
 
 use super::{AccessControl, Admission};
 
-/// What owners know of devices and their certificates.
+/// Reads device and certificate records from their shard owners.
 pub trait Registry: Send + Sync {
-    /// Whether a device is on the list of those that are admitted.
+    /// Returns `true` if the device may connect under `listed` admission.
     fn is_listed<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<bool, Refused>>;
-    /// The groups that a device was put into.
+    /// Returns the static groups of a device.
     fn groups<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<Vec<Name>, Refused>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
-    /// Whether a device is known as something else than one of this profile.
+    /// Returns `true` if the device is registered as a kind that this profile cannot claim.
     fn is_foreign<'a>(
         &'a self,
         _profile: &'a Profile,
@@ -29,8 +29,8 @@ pub trait Registry: Send + Sync {
     ) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(std::future::ready(Ok(false)))
     }
-    /// See [`FleetRouter::mark`].
-    fn mark<'a>(
+    /// See [`FleetRouter::assign_profile`].
+    fn assign_profile<'a>(
         &'a self,
         _profile: &'a Profile,
         _device: &'a DeviceId,
@@ -38,18 +38,18 @@ pub trait Registry: Send + Sync {
     ) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(std::future::ready(Ok(false)))
     }
-    /// The site that a device is known to be at.
+    /// Returns the site in the device record.
     fn site<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<Option<String>, Refused>> {
         Box::pin(std::future::ready(Ok(None)))
     }
-    /// What is known of a certificate.
+    /// Returns the certificate record.
     fn certificate<'a>(
         &'a self,
         id: &'a CertificateId,
     ) -> BoxFuture<'a, Result<Option<Certificate>, Refused>>;
 }
 
-/// As long as the node is there.
+/// Fails with `Refused::Stopping` once the router is dropped.
 impl Registry for Weak<FleetRouter> {
     fn site<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<Option<String>, Refused>> {
         Box::pin(async move {
@@ -77,7 +77,7 @@ impl Registry for Weak<FleetRouter> {
         })
     }
 
-    fn mark<'a>(
+    fn assign_profile<'a>(
         &'a self,
         profile: &'a Profile,
         device: &'a DeviceId,
@@ -85,7 +85,7 @@ impl Registry for Weak<FleetRouter> {
     ) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(async move {
             let router = self.upgrade().ok_or(Refused::Stopping)?;
-            router.mark(profile, device, is_sure).await
+            router.assign_profile(profile, device, is_sure).await
         })
     }
 
@@ -124,7 +124,7 @@ impl Registry for Weak<FleetRouter> {
 }
 
 impl AccessControl {
-    /// What an MQTT session asks the device's record about when it opens.
+    /// Runs the same admission check as the opening of an MQTT session.
     pub(super) async fn is_admitted(&self, device: &DeviceId) -> Result<bool, Refused> {
         match (self.admission, self.registry.get()) {
             (Admission::Open, _) => Ok(true),
@@ -133,17 +133,17 @@ impl AccessControl {
         }
     }
 
-    /// The device that a certificate speaks for, or why for none; and what is known of the certificate, if that had to be asked.
-    /// Some authorities want theirs to be on record, whatever their names say.
-    pub(super) async fn device_of(
+    /// Returns the certificate's device, with the certificate record if it was fetched, or the
+    /// reason why there is no device. Some CAs require registration regardless of the common name.
+    pub(super) async fn resolve_device(
         &self,
-        bearer: &Bearer,
+        bearer: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
     ) -> Result<Result<(DeviceId, Option<Certificate>), String>, Refused> {
         let name = &bearer.common_name;
         let device = DeviceId::parse(name);
         if let Ok(device) = &device
-            && !self.wants_record_of(chain)
+            && !self.requires_registration(chain)
         {
             return Ok(Ok((device.clone(), None)));
         }

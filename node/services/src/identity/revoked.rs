@@ -1,27 +1,28 @@
-//! Who is refused although the certificate is valid: the list that every node holds, asked at each connect and request.
+//! Revocation checks. Every node holds the revocation list and consults it for each connect and
+//! request.
 
 use rustls::pki_types::CertificateDer;
 use umbel_actors::ports::BoxFuture;
 use umbel_cluster::meta::{Freshness, RevocationStore};
 use umbel_core::{
-    certificates::{Refusal, Revocations, Shown},
+    certificates::{PresentedCertificate, RevocationReason, Revocations},
     device::Kind,
     ids::{ClientId, DeviceId},
     time::Timestamp,
 };
 use umbel_mqtt::{authenticate::AuthError, broker::CatalogLease};
-use umbel_pki::{Bearer, Period};
+use umbel_pki::{CertificateIdentity, ValidityPeriod};
 
 use super::{AccessControl, denied};
 
-/// The list, as this node knows it.
+/// This node's replica of the revocation list.
 pub trait RevocationList: Send + Sync {
-    /// Shows it. It does not change meanwhile, so this has to be short.
-    fn look(&self, look: &mut dyn FnMut(&Revocations));
+    /// Calls `look` with the list. Updates are blocked meanwhile, so the callback must be short.
+    fn with_revocations(&self, look: &mut dyn FnMut(&Revocations));
 }
 
 impl RevocationList for RevocationStore {
-    fn look(&self, look: &mut dyn FnMut(&Revocations)) {
+    fn with_revocations(&self, look: &mut dyn FnMut(&Revocations)) {
         self.read(look);
     }
 }
@@ -38,12 +39,12 @@ impl CatalogLease for AccessControl {
 
 impl AccessControl {
     /// Authorizes only while the catalog and the revocation list are current. Only the first call counts.
-    pub fn require(&self, freshness: &std::sync::Arc<Freshness>) {
+    pub fn require_freshness(&self, freshness: &std::sync::Arc<Freshness>) {
         self.freshness
             .get_or_init(|| std::sync::Arc::clone(freshness));
     }
 
-    /// Whether this node may authorize. Waits briefly if it has to catch up.
+    /// Returns `true` if this node may authorize. Waits briefly if it has to catch up.
     pub(super) async fn confirm(&self) -> bool {
         match self.freshness.get() {
             Some(freshness) => freshness.confirm().await,
@@ -56,56 +57,60 @@ impl AccessControl {
         self.policies.take_replaced()
     }
 
-    /// Says who knows the list. Only the first call counts.
-    pub fn refuse(&self, list: std::sync::Arc<dyn RevocationList>) {
+    /// Sets the revocation list. Later calls are ignored.
+    pub fn set_revocation_list(&self, list: std::sync::Arc<dyn RevocationList>) {
         if self.revoked.set(list).is_err() {
             tracing::warn!("a certificate revocation list is already attached");
         }
     }
 
-    /// Whether a principal is a certificate that is revoked or inactive.
+    /// Returns `true` if the principal is a revoked or inactive certificate.
     pub(crate) fn has_revoked(&self, principal: &str) -> bool {
         let (Some(list), Ok(id)) = (self.revoked.get(), principal.parse()) else {
             return false;
         };
         let mut is_revoked = false;
-        list.look(&mut |revoked| is_revoked = revoked.has(&id));
+        list.with_revocations(&mut |revoked| is_revoked = revoked.contains(&id));
         is_revoked
     }
 
-    /// Whether a device is refused with all certificates that it had.
+    /// Returns `true` if all existing certificates of the device are revoked.
     pub(crate) fn has_revoked_device(&self, device: &DeviceId) -> bool {
         let (now, mut is_revoked) = (self.clock.wall(), false);
         if let Some(list) = self.revoked.get() {
-            list.look(&mut |revoked| is_revoked = revoked.has_device(device, now));
+            list.with_revocations(&mut |revoked| {
+                is_revoked = revoked.is_device_banned(device, now)
+            });
         }
         is_revoked
     }
 
-    /// Why a certificate that is valid does not let a device in, if it does not.
-    pub(super) fn refusal(
+    /// Returns the reason if the revocation list rejects an otherwise valid certificate.
+    pub(super) fn revocation_reason(
         &self,
         device: &DeviceId,
-        bearer: &Bearer,
+        bearer: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
-    ) -> Option<Refusal> {
+    ) -> Option<RevocationReason> {
         let list = self.revoked.get()?;
         let id = bearer.certificate_id.parse().ok()?;
         let now = self.clock.wall();
         let mut refusal = None;
-        list.look(&mut |revoked| {
+        list.with_revocations(&mut |revoked| {
             // Reading the certificate costs more than everything else here.
             let not_before = if revoked.devices() > 0 {
-                chain.first().map_or_else(Timestamp::default, begins)
+                chain
+                    .first()
+                    .map_or_else(Timestamp::default, parse_not_before)
             } else {
                 Timestamp::default()
             };
-            let shown = Shown {
+            let shown = PresentedCertificate {
                 id,
                 not_before,
                 device,
             };
-            refusal = revoked.refusal(shown, now);
+            refusal = revoked.rejection_reason(shown, now);
         });
         refusal
     }
@@ -114,10 +119,10 @@ impl AccessControl {
         &self,
         client: &ClientId,
         device: &DeviceId,
-        bearer: &Bearer,
+        bearer: &CertificateIdentity,
         chain: Option<&[CertificateDer<'static>]>,
     ) -> Result<(), AuthError> {
-        match self.refusal(device, bearer, chain.unwrap_or_default()) {
+        match self.revocation_reason(device, bearer, chain.unwrap_or_default()) {
             None => Ok(()),
             Some(why) => {
                 let (client, id) = (client.clone(), &bearer.certificate_id);
@@ -127,9 +132,10 @@ impl AccessControl {
     }
 }
 
-/// Since when a certificate is good; one that does not say so is as old as can be.
-fn begins(certificate: &CertificateDer<'_>) -> Timestamp {
-    let begins = Period::of(certificate).map_or(0, |period| period.not_before);
+/// Returns the start of the validity period, or the Unix epoch if it is unreadable.
+fn parse_not_before(certificate: &CertificateDer<'_>) -> Timestamp {
+    let begins =
+        ValidityPeriod::from_certificate(certificate).map_or(0, |period| period.not_before);
     Timestamp::from_millis(
         u64::try_from(begins)
             .unwrap_or_default()

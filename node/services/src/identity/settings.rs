@@ -26,7 +26,7 @@ pub enum AuthMethod {
     Anonymous,
 }
 
-/// How a listener tells who connects.
+/// Authentication settings of a listener.
 pub struct ListenerAuth {
     pub identity: AuthMethod,
     /// Common names of certificates that many devices share.
@@ -40,17 +40,16 @@ pub struct StaticUser {
     pub name: String,
     /// Argon2id hash in PHC form.
     pub password_hash: String,
-    /// What the user may do.
     pub policy: UserPolicy,
 }
 
-/// What an app may do.
+/// The source of an app user's policy.
 #[derive(Clone, Debug)]
 pub enum UserPolicy {
-    /// What its own file says.
-    Own(Policy),
-    /// What a policy of the catalog says.
+    /// The user's own policy file.
+    File(Policy),
+    /// A policy in the catalog.
     Named(Name),
-    /// What all apps may do.
-    OfApps,
+    /// The policy that applies to all apps.
+    AppDefault,
 }

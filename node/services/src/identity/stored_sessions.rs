@@ -1,4 +1,4 @@
-//! What a client may do that is not here: judged by what its stored session says of it.
+//! Authorization of an offline client from its stored session.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -9,17 +9,19 @@ use umbel_core::{
     ids::{ClientId, DeviceId},
     policy::{Compiled, Context, Policy},
 };
-use umbel_pki::Bearer;
+use umbel_pki::CertificateIdentity;
 
 use super::{AccessControl, COMMON_NAME, settings::AuthMethod};
 
-/// How often it is asked what a certificate has: after a start of the whole cluster its shard may have no owner yet.
+/// Attempts to read a certificate's policies. After a cluster restart its shard may have no owner
+/// yet.
 const ATTEMPTS: usize = 10;
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl AccessControl {
-    /// The policy of a client by the rules of today; `None` if its listener is gone, or if it is not known which of several
-    /// certificates it showed, or what its certificate has. Known at once unless certificates can have policies.
+    /// Returns the client's current policy, or `None` if its listener is gone, or its certificate
+    /// or attached policies cannot be determined. Resolves immediately unless certificates can have
+    /// policies.
     pub fn policy_of(
         self: &Arc<Self>,
         client: &ClientId,
@@ -47,9 +49,9 @@ impl AccessControl {
                 policy.unwrap_or_else(Policy::deny_all)
             },
             AuthMethod::Anonymous => self.open.clone(),
-            AuthMethod::ClientId => self.policies.device(),
+            AuthMethod::ClientId => self.policies.default_device_policy(),
             AuthMethod::Certificate | AuthMethod::SharedCertificate => {
-                let bearer = Bearer {
+                let bearer = CertificateIdentity {
                     common_name: common_name.unwrap_or_default().to_owned(),
                     certificate_id: session.principal.clone(),
                     serial: String::new(),
@@ -57,26 +59,34 @@ impl AccessControl {
                 let access = Arc::clone(self);
                 return Box::pin(async move {
                     let device = context.thing.as_ref()?;
-                    let policy = access.asked(device, &bearer).await?;
-                    let profile = access.profile_sharing(&bearer);
-                    Some(match profile.or_else(|| access.profile_naming(device)) {
-                        Some(profile) => access.under(&profile, &policy, device, &bearer),
-                        None => policy.compile(&context),
-                    })
+                    let policy = access.fetch_policy_with_retry(device, &bearer).await?;
+                    let profile = access.profile_for_shared_certificate(&bearer);
+                    Some(
+                        match profile.or_else(|| access.profile_for_device(device)) {
+                            Some(profile) => {
+                                access.compile_profile_policy(&profile, &policy, device, &bearer)
+                            },
+                            None => policy.compile(&context),
+                        },
+                    )
                 });
             },
         };
         Box::pin(ready(Some(policy.compile(&context))))
     }
 
-    /// What somebody may do who came with a certificate, once anybody can say it.
-    async fn asked(&self, device: &DeviceId, bearer: &Bearer) -> Option<Policy> {
+    /// Fetches the effective policy of a certificate, with retries.
+    async fn fetch_policy_with_retry(
+        &self,
+        device: &DeviceId,
+        bearer: &CertificateIdentity,
+    ) -> Option<Policy> {
         for _ in 0..ATTEMPTS {
-            match self.rules(device, bearer, None, false).await {
+            match self.effective_policy(device, bearer, None, false).await {
                 Ok(policy) => return Some(policy),
                 Err(why) => tracing::debug!(%why, "cannot read a certificate's policies yet"),
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         None
     }

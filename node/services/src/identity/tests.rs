@@ -1,4 +1,4 @@
-//! Every door and what is shown at it, with certificates of a real authority and a clock that is told the time.
+//! Tests of every authentication method, with a real CA and a manual clock.
 
 use std::{
     net::IpAddr,
@@ -11,16 +11,16 @@ use tempfile::TempDir;
 use umbel_actors::{Refused, ports::BoxFuture};
 use umbel_core::{
     catalog::{self, Change, Conditions, Decision, Verb, decide},
-    certificates::{Certificate, CertificateId, Order, Revocations, Status},
+    certificates::{Certificate, CertificateId, RevocationUpdate, Revocations, Status},
     ids::Name,
-    policy::Revise,
+    policy::PolicyOperation,
     time::{Tick, Timestamp},
 };
 use umbel_mqtt::{
-    authenticate::{Authenticator, Known, Standing},
+    authenticate::{Authenticator, ConnectedClient, Reauthorization},
     peer::ListenerId,
 };
-use umbel_pki::{Authority, CLOCK_SKEW, load_certificates};
+use umbel_pki::{CLOCK_SKEW, CertificateAuthority, load_certificates};
 
 use super::{
     settings::{AuthMethod, IdentitySettings, ListenerAuth},
@@ -28,7 +28,7 @@ use super::{
 };
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
-const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
 fn settings(admission: Admission) -> IdentitySettings {
     let listeners = [
@@ -48,9 +48,9 @@ fn settings(admission: Admission) -> IdentitySettings {
     }
 }
 
-struct Told(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Told {
+impl Clock for ManualClock {
     fn wall(&self) -> Timestamp {
         Timestamp::from_millis(self.0.load(Ordering::Relaxed))
     }
@@ -60,10 +60,10 @@ impl Clock for Told {
     }
 }
 
-/// Knows one device.
-struct Listed(&'static str);
+/// A registry with one device.
+struct SingleDeviceRegistry(&'static str);
 
-impl Registry for Listed {
+impl Registry for SingleDeviceRegistry {
     fn is_listed<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(std::future::ready(Ok(device.as_str() == self.0)))
     }
@@ -74,31 +74,31 @@ impl Registry for Listed {
     ) -> BoxFuture<'a, Result<Option<Certificate>, Refused>> {
         let known = Certificate {
             device: DeviceId::parse(self.0).ok(),
-            ..Certificate::unseen(*id, Status::Active)
+            ..Certificate::from_id(*id, Status::Active)
         };
         Box::pin(std::future::ready(Ok(Some(known))))
     }
 }
 
-struct House {
+struct Fixture {
     _folder: TempDir,
-    authority: Authority,
-    clock: Arc<Told>,
+    authority: CertificateAuthority,
+    clock: Arc<ManualClock>,
     access: AccessControl,
 }
 
 type Chain = Vec<CertificateDer<'static>>;
 
-impl House {
+impl Fixture {
     fn new(admission: Admission) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::create(folder.path(), "test", NOW).unwrap();
+        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
 
-        let clock = Arc::new(Told(AtomicU64::new(NOW.millis())));
+        let clock = Arc::new(ManualClock(AtomicU64::new(NOW.millis())));
         let access = AccessControl::new(
             settings(admission),
             Arc::clone(&clock) as Arc<dyn Clock>,
-            Arc::new(PasswordChecks::new().unwrap()),
+            Arc::new(PasswordChecker::new().unwrap()),
         );
         let trusted = load_certificates(&folder.path().join("ca.pem")).unwrap();
         access.authorities().replace(&trusted, &[]).unwrap();
@@ -116,18 +116,18 @@ impl House {
         vec![CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()]
     }
 
-    fn at(&self, now: Timestamp) {
+    fn set_time(&self, now: Timestamp) {
         self.clock.0.store(now.millis(), Ordering::Relaxed);
     }
 
-    /// What a client gets; an empty id is left to the server.
+    /// Authenticates a client. An empty ID is assigned by the server.
     async fn connect(
         &self,
         listener: &str,
         client: &str,
         chain: &Chain,
     ) -> Result<Identity, AuthError> {
-        self.connect_from(HERE, listener, client, chain).await
+        self.connect_from(LOOPBACK, listener, client, chain).await
     }
 
     async fn connect_from(
@@ -150,18 +150,18 @@ impl House {
         Authenticator::identify(&self.access, shown).await
     }
 
-    /// Whether the connection of a lamp may stay.
-    fn stays(&self, chain: &Chain) -> bool {
-        let known = Known {
+    /// Returns `true` if the connection of `lamp` passes reauthorization.
+    fn stays_connected(&self, chain: &Chain) -> bool {
+        let known = ConnectedClient {
             listener: &ListenerId::new("own"),
             certificates: Some(chain),
             client: &ClientId::parse("lamp").unwrap(),
             principal: "id",
         };
-        !matches!(self.access.judge_again(known), Standing::Over)
+        !matches!(self.access.reauthorize(known), Reauthorization::Revoked)
     }
 
-    async fn calls(&self, chain: &Chain) -> bool {
+    async fn accepts_https(&self, chain: &Chain) -> bool {
         let caller = self.access.identify(chain).await;
         caller.unwrap().is_some()
     }
@@ -177,8 +177,8 @@ fn refusal(judged: Result<Identity, AuthError>) -> String {
 }
 
 #[tokio::test]
-async fn a_certificate_lets_in_while_it_is_good_and_not_a_second_longer_at_any_door() {
-    let house = House::new(Admission::Open);
+async fn certificate_expires_on_time_at_every_listener() {
+    let house = Fixture::new(Admission::Open);
     let (lamp, cameras) = (house.issue("lamp", NOW), house.issue("cameras", NOW));
     let end = NOW + Duration::from_hours(24 * 3650);
     for (now, is_good) in [
@@ -186,8 +186,8 @@ async fn a_certificate_lets_in_while_it_is_good_and_not_a_second_longer_at_any_d
         (end, true),
         (end + Duration::from_secs(1), false),
     ] {
-        house.at(now);
-        assert_eq!(house.calls(&lamp).await, is_good, "data plane");
+        house.set_time(now);
+        assert_eq!(house.accepts_https(&lamp).await, is_good, "data plane");
         for (listener, client, chain) in [("own", "lamp", &lamp), ("fleet", "cam-1", &cameras)] {
             let judged = house.connect(listener, client, chain).await;
             match judged {
@@ -207,38 +207,38 @@ async fn a_certificate_lets_in_while_it_is_good_and_not_a_second_longer_at_any_d
 }
 
 #[tokio::test]
-async fn an_authority_that_is_not_trusted_any_more_lets_nobody_in() {
-    let house = House::new(Admission::Open);
+async fn untrusted_ca_is_rejected() {
+    let house = Fixture::new(Admission::Open);
     let lamp = house.issue("lamp", NOW);
-    assert!(house.calls(&lamp).await && house.stays(&lamp));
+    assert!(house.accepts_https(&lamp).await && house.stays_connected(&lamp));
     let folder = tempfile::tempdir().unwrap();
-    let another = Authority::create(folder.path(), "another", NOW).unwrap();
+    let another = CertificateAuthority::create(folder.path(), "another", NOW).unwrap();
     let another = CertificateDer::from_pem_slice(another.certificate().as_bytes()).unwrap();
     house.access.authorities().replace(&[another], &[]).unwrap();
     // rustls verified the chain before: the connection is still open.
-    assert!(!house.calls(&lamp).await);
+    assert!(!house.accepts_https(&lamp).await);
     let why = refusal(house.connect("own", "lamp", &lamp).await);
     assert!(why.contains("not trusted any more"), "{why}");
-    assert!(!house.stays(&lamp), "open connections end");
+    assert!(!house.stays_connected(&lamp), "open connections end");
 }
 
 #[tokio::test]
-async fn a_certificate_from_a_clock_that_is_a_little_ahead_is_good() {
-    let house = House::new(Admission::Open);
-    // Certificates begin an hour before they are issued.
+async fn small_clock_skew_is_tolerated() {
+    let house = Fixture::new(Admission::Open);
+    // Certificates are backdated by one hour.
     let begins_after = |span| house.issue("lamp", NOW + Duration::from_hours(1) + span);
     let soon = begins_after(CLOCK_SKEW);
     assert!(house.connect("own", "lamp", &soon).await.is_ok());
-    assert!(house.calls(&soon).await);
+    assert!(house.accepts_https(&soon).await);
     let later = begins_after(CLOCK_SKEW + Duration::from_secs(1));
     let why = refusal(house.connect("own", "lamp", &later).await);
     assert!(why.contains("not valid before"), "{why}");
-    assert!(!house.calls(&later).await);
+    assert!(!house.accepts_https(&later).await);
 }
 
 #[tokio::test]
-async fn a_client_without_a_name_of_its_own_gets_the_one_of_its_certificate() {
-    let house = House::new(Admission::Open);
+async fn client_without_an_id_gets_the_common_name() {
+    let house = Fixture::new(Admission::Open);
     let lamp = house.issue("lamp", NOW);
     let made_up = "genba1c437abce5de2f55ddf4c64db55683";
     for client in ["lamp", "", made_up] {
@@ -248,7 +248,7 @@ async fn a_client_without_a_name_of_its_own_gets_the_one_of_its_certificate() {
     }
     let why = refusal(house.connect("own", "kettle", &lamp).await);
     assert!(why.contains("belongs to lamp"), "{why}");
-    // A shared certificate names nobody.
+    // A shared certificate names no device.
     let cameras = house.issue("cameras", NOW);
     let nameless = house.connect("fleet", "", &cameras).await;
     assert_eq!(nameless.err(), Some(AuthError::ClientId));
@@ -256,15 +256,17 @@ async fn a_client_without_a_name_of_its_own_gets_the_one_of_its_certificate() {
 
 #[tokio::test]
 async fn the_data_plane_serves_no_device_that_is_not_listed() {
-    let house = House::new(Admission::Listed);
-    house.access.attach(Arc::new(Listed("lamp")));
-    assert!(house.calls(&house.issue("lamp", NOW)).await);
-    assert!(!house.calls(&house.issue("kettle", NOW)).await);
+    let house = Fixture::new(Admission::Listed);
+    house
+        .access
+        .set_registry(Arc::new(SingleDeviceRegistry("lamp")));
+    assert!(house.accepts_https(&house.issue("lamp", NOW)).await);
+    assert!(!house.accepts_https(&house.issue("kettle", NOW)).await);
 }
 
 #[tokio::test]
-async fn who_proves_nothing_comes_from_this_machine_also_behind_a_balancer() {
-    let house = House::new(Admission::Open);
+async fn unauthenticated_clients_must_be_local_even_behind_a_proxy() {
+    let house = Fixture::new(Admission::Open);
     for listener in ["claimed", "anybody"] {
         for (address, is_here) in [
             ("127.0.0.1", true),
@@ -283,53 +285,55 @@ async fn who_proves_nothing_comes_from_this_machine_also_behind_a_balancer() {
     }
 }
 
-/// A list that a test writes.
+/// In-memory revocation list.
 #[derive(Default)]
-struct Shelf(parking_lot::RwLock<Revocations>);
+struct TestRevocationList(parking_lot::RwLock<Revocations>);
 
-impl RevocationList for Shelf {
-    fn look(&self, look: &mut dyn FnMut(&Revocations)) {
+impl RevocationList for TestRevocationList {
+    fn with_revocations(&self, look: &mut dyn FnMut(&Revocations)) {
         look(&self.0.read());
     }
 }
 
 #[tokio::test]
-async fn what_is_revoked_lets_nobody_in_at_any_door_though_it_is_valid() {
-    let house = House::new(Admission::Open);
-    let list = Arc::new(Shelf::default());
+async fn revoked_certificate_is_rejected_at_every_listener() {
+    let house = Fixture::new(Admission::Open);
+    let list = Arc::new(TestRevocationList::default());
     house
         .access
-        .refuse(Arc::clone(&list) as Arc<dyn RevocationList>);
+        .set_revocation_list(Arc::clone(&list) as Arc<dyn RevocationList>);
     let (lamp, spare) = (house.issue("lamp", NOW), house.issue("lamp", NOW));
     let cameras = house.issue("cameras", NOW);
-    assert!(house.calls(&lamp).await && house.stays(&lamp));
+    assert!(house.accepts_https(&lamp).await && house.stays_connected(&lamp));
     for chain in [&lamp, &cameras] {
-        let id = Bearer::of(&chain[0]).unwrap().certificate_id;
+        let id = CertificateIdentity::from_certificate(&chain[0])
+            .unwrap()
+            .certificate_id;
         assert!(!house.access.has_revoked(&id));
         let (id, until) = (id.parse().unwrap(), NOW);
-        list.0.write().obey(Order::Refuse { id, until });
+        list.0.write().apply(RevocationUpdate::Refuse { id, until });
         assert!(house.access.has_revoked(&id.to_string()));
     }
-    assert!(!house.calls(&lamp).await && !house.stays(&lamp));
+    assert!(!house.accepts_https(&lamp).await && !house.stays_connected(&lamp));
     for (listener, client, chain) in [("own", "lamp", &lamp), ("fleet", "cam-1", &cameras)] {
         let why = refusal(house.connect(listener, client, chain).await);
         assert!(why.contains("revoked or inactive"), "{why}");
     }
-    // Another certificate of the same device is none the worse.
+    // Another certificate of the same device is unaffected.
     assert!(house.connect("own", "lamp", &spare).await.is_ok());
-    assert!(house.calls(&spare).await && house.stays(&spare));
+    assert!(house.accepts_https(&spare).await && house.stays_connected(&spare));
 }
 
 #[tokio::test]
-async fn a_stolen_device_is_refused_with_all_it_had_and_let_in_with_what_it_gets() {
-    let house = House::new(Admission::Open);
-    let list = Arc::new(Shelf::default());
+async fn device_revocation_rejects_old_certificates_but_not_new_ones() {
+    let house = Fixture::new(Admission::Open);
+    let list = Arc::new(TestRevocationList::default());
     house
         .access
-        .refuse(Arc::clone(&list) as Arc<dyn RevocationList>);
+        .set_revocation_list(Arc::clone(&list) as Arc<dyn RevocationList>);
     let (lamp, cameras) = (house.issue("lamp", NOW), house.issue("cameras", NOW));
     for device in ["lamp", "cam-1"] {
-        list.0.write().obey(Order::RefuseDevice {
+        list.0.write().apply(RevocationUpdate::RefuseDevice {
             device: DeviceId::parse(device).unwrap(),
             made_before: NOW + Duration::from_secs(1),
             until: NOW + Duration::from_hours(24),
@@ -337,35 +341,37 @@ async fn a_stolen_device_is_refused_with_all_it_had_and_let_in_with_what_it_gets
     }
     let why = refusal(house.connect("own", "lamp", &lamp).await);
     assert!(why.contains("issued before"), "{why}");
-    assert!(!house.calls(&lamp).await && !house.stays(&lamp));
+    assert!(!house.accepts_https(&lamp).await && !house.stays_connected(&lamp));
     assert!(house.connect("fleet", "cam-1", &cameras).await.is_err());
     assert!(house.connect("fleet", "cam-2", &cameras).await.is_ok());
     let renewed = house.issue("lamp", NOW + Duration::from_secs(1));
     assert!(house.connect("own", "lamp", &renewed).await.is_ok());
-    house.at(NOW + Duration::from_hours(24));
+    house.set_time(NOW + Duration::from_hours(24));
     assert!(house.connect("own", "lamp", &lamp).await.is_ok());
 }
 
 #[tokio::test]
-async fn a_certificate_that_names_no_device_is_whose_somebody_said() {
-    let house = House::new(Admission::Open);
+async fn certificate_without_a_device_id_uses_its_record() {
+    let house = Fixture::new(Admission::Open);
     let name = "lamp.example.com".to_owned();
     let nameless = house.authority.issue_server(&[name], NOW).unwrap();
     let chain = vec![CertificateDer::from_pem_slice(nameless.certificate.as_bytes()).unwrap()];
-    house.access.attach(Arc::new(Listed("lamp")));
+    house
+        .access
+        .set_registry(Arc::new(SingleDeviceRegistry("lamp")));
     assert!(house.connect("own", "lamp", &chain).await.is_ok());
     let why = refusal(house.connect("own", "kettle", &chain).await);
     assert!(why.contains("belongs to lamp"), "{why}");
 }
 
-/// Says what a certificate has, and counts who asks.
+/// A registry that returns fixed policies and counts lookups.
 #[derive(Default)]
-struct Rows {
+struct CountingRegistry {
     policies: Vec<Name>,
     asked: AtomicU64,
 }
 
-impl Registry for Rows {
+impl Registry for CountingRegistry {
     fn is_listed<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(std::future::ready(Ok(true)))
     }
@@ -378,7 +384,7 @@ impl Registry for Rows {
         let known = Certificate {
             policies: self.policies.clone(),
             revision: 1,
-            ..Certificate::unseen(*id, Status::Active)
+            ..Certificate::from_id(*id, Status::Active)
         };
         Box::pin(std::future::ready(Ok(Some(known))))
     }
@@ -392,8 +398,11 @@ fn policies(names: &[&str], is_attached: bool) -> Catalog {
         let document = format!(
             r#"{{"Version":"2012-10-17","Statement":[{{"Effect":"Allow","Action":"iot:Publish","Resource":"topic/{text}"}}]}}"#
         );
-        for verb in [Verb::Create(document), Verb::Revise(Revise::Attach)] {
-            if verb == Verb::Revise(Revise::Attach) && !is_attached {
+        for verb in [
+            Verb::Create(document),
+            Verb::Revise(PolicyOperation::Attach),
+        ] {
+            if verb == Verb::Revise(PolicyOperation::Attach) && !is_attached {
                 continue;
             }
             let change = Change {
@@ -418,27 +427,37 @@ fn policies(names: &[&str], is_attached: bool) -> Catalog {
 }
 
 #[tokio::test]
-async fn a_certificate_with_policies_may_do_what_they_allow_together_at_every_door() {
-    let house = House::new(Admission::Open);
-    let rows = Arc::new(Rows {
+async fn attached_policies_are_merged_at_every_listener() {
+    let house = Fixture::new(Admission::Open);
+    let rows = Arc::new(CountingRegistry {
         policies: ["a", "b", "gone"]
             .map(|name| Name::parse(name).unwrap())
             .to_vec(),
-        ..Rows::default()
+        ..CountingRegistry::default()
     });
-    house.access.attach(Arc::clone(&rows) as Arc<dyn Registry>);
+    house
+        .access
+        .set_registry(Arc::clone(&rows) as Arc<dyn Registry>);
     let (lamp, cameras) = (house.issue("lamp", NOW), house.issue("cameras", NOW));
     let own = "umbel/devices/lamp/x";
     let may = |policy: &umbel_core::policy::Compiled| {
         [own, "a", "b", "c"].map(|topic| policy.may_publish(topic, false))
     };
-    house.access.adopt(&policies(&["a", "b", "c"], false));
+    house
+        .access
+        .apply_catalog(&policies(&["a", "b", "c"], false));
     let before = house.connect("own", "lamp", &lamp).await.unwrap();
     assert_eq!(may(&before.policy), [true, false, false, false]);
-    assert!(house.calls(&lamp).await);
-    assert_eq!(rows.asked.load(Ordering::Relaxed), 0, "nobody can have any");
+    assert!(house.accepts_https(&lamp).await);
+    assert_eq!(
+        rows.asked.load(Ordering::Relaxed),
+        0,
+        "no lookup while attachments are disabled"
+    );
 
-    house.access.adopt(&policies(&["a", "b", "c"], true));
+    house
+        .access
+        .apply_catalog(&policies(&["a", "b", "c"], true));
     let both = [false, true, true, false];
     for (listener, client, chain) in [("own", "lamp", &lamp), ("fleet", "cam-1", &cameras)] {
         let identity = house.connect(listener, client, chain).await.unwrap();
@@ -447,27 +466,29 @@ async fn a_certificate_with_policies_may_do_what_they_allow_together_at_every_do
     let caller = house.access.identify(&lamp).await;
     assert_eq!(may(&caller.unwrap().unwrap().policy), both);
 
-    // Another node says that it has another one now: who is connected hears of it, and who calls.
-    let principal = Bearer::of(&lamp[0]).unwrap().certificate_id;
-    assert!(!house.access.has_new_rules(&principal));
-    house.access.hear(Attachment {
+    // A policy change from another node applies to open connections and to HTTPS requests.
+    let principal = CertificateIdentity::from_certificate(&lamp[0])
+        .unwrap()
+        .certificate_id;
+    assert!(!house.access.has_new_policies(&principal));
+    house.access.apply_attachment(Attachment {
         id: principal.parse().unwrap(),
         revision: 2,
         changed_at: NOW,
         policies: vec![Name::parse("c").unwrap()],
     });
     assert!(
-        house.access.has_new_rules(&principal),
-        "also who connects now"
+        house.access.has_new_policies(&principal),
+        "applies to connects in progress too"
     );
-    let known = Known {
+    let known = ConnectedClient {
         listener: &ListenerId::new("own"),
         certificates: Some(&lamp),
         client: &ClientId::parse("lamp").unwrap(),
         principal: &principal,
     };
-    let Standing::Under(policy) = house.access.judge_again(known) else {
-        panic!("it may stay");
+    let Reauthorization::NewPolicy(policy) = house.access.reauthorize(known) else {
+        panic!("the connection should stay open");
     };
     let caller = house.access.identify(&lamp).await;
     for policy in [policy, caller.unwrap().unwrap().policy] {

@@ -1,116 +1,120 @@
-//! Client certificates: whom they name, and whether they are good at this moment.
+//! Validation of client certificates.
 //!
-//! rustls verifies a chain in a full handshake. A TLS session that resumes, and a connection that stays open, go on with a
-//! chain that may have ended since: so its period is looked at again for every connect and every request.
+//! rustls verifies a chain only in a full handshake. The chain of a resumed TLS session or an open
+//! connection may have expired since, so the validity period is checked again for every connect and
+//! every request.
 
 use std::{fmt, sync::Arc};
 
 use parking_lot::RwLock;
 use rustls::pki_types::CertificateDer;
 use umbel_core::time::Timestamp;
-use umbel_pki::{Bearer, BearerError, Issuers, Moment, Period, shown};
+use umbel_pki::{
+    CertificateIdentity, CertificateIdentityError, Issuers, ValidityPeriod, ValidityStatus,
+    format_unix_time,
+};
 
-/// The authorities that sign clients. Cheap to clone; replaced in all clones when others are trusted.
+/// The trusted client CAs. Cheap to clone. Updates are visible to all clones.
 #[derive(Clone, Debug, Default)]
-pub struct Authorities(Arc<RwLock<Trusted>>);
+pub struct ClientCaStore(Arc<RwLock<TrustedCas>>);
 
 #[derive(Debug, Default)]
-struct Trusted {
+struct TrustedCas {
     devices: Issuers,
-    /// Their certificates open nothing but enrolment.
+    /// CAs whose certificates permit only provisioning.
     bootstrap: Issuers,
-    /// Those of `devices`, for others who trust them.
+    /// The certificates of the `devices` CAs, for export to other verifiers.
     certificates: Vec<CertificateDer<'static>>,
 }
 
-/// A certificate that is good now.
+/// A certificate that is currently valid.
 #[derive(Clone, Debug)]
-pub struct Valid {
-    /// Whom it names.
-    pub bearer: Bearer,
-    /// From when on it is no longer good.
+pub struct ValidCertificate {
+    /// The certificate's subject.
+    pub bearer: CertificateIdentity,
+    /// Expiry time of the chain.
     pub until: Timestamp,
 }
 
-/// Why a verified chain lets nobody in.
+/// Reason for rejecting a verified chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Invalid {
-    /// There is none, or it names nobody.
-    Nameless,
-    /// Its authority is none of those that are trusted now.
+pub enum InvalidCertificate {
+    /// The certificate is missing or has no subject name.
+    NoSubject,
+    /// The issuing CA is no longer trusted.
     Untrusted,
-    /// It is not good yet.
-    Early(Period),
-    /// It, or an authority above it, has ended.
-    Late(Period),
+    /// The chain is not valid yet.
+    NotYetValid(ValidityPeriod),
+    /// The certificate or one of its CAs has expired.
+    Expired(ValidityPeriod),
 }
 
-impl fmt::Display for Invalid {
+impl fmt::Display for InvalidCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nameless => f.write_str("no certificate that names a client"),
+            Self::NoSubject => f.write_str("no certificate that names a client"),
             Self::Untrusted => f.write_str("the certificate's CA is not trusted any more"),
-            Self::Early(period) => {
-                let from = shown(period.not_before);
+            Self::NotYetValid(period) => {
+                let from = format_unix_time(period.not_before);
                 write!(f, "the certificate is not valid before {from}")
             },
-            Self::Late(period) => {
-                let end = shown(period.not_after);
+            Self::Expired(period) => {
+                let end = format_unix_time(period.not_after);
                 write!(f, "the certificate or its CA expired at {end}")
             },
         }
     }
 }
 
-impl Authorities {
-    /// Trusts these from now on: those that sign devices, and those whose certificates are for enrolment only.
+impl ClientCaStore {
+    /// Replaces the trusted device CAs and bootstrap CAs.
     pub fn replace(
         &self,
         devices: &[CertificateDer<'_>],
         bootstrap: &[CertificateDer<'_>],
-    ) -> Result<(), BearerError> {
+    ) -> Result<(), CertificateIdentityError> {
         let has_both = !(devices.is_empty() || bootstrap.is_empty());
-        let trusted = Trusted {
-            devices: Issuers::of(devices)?.among_others(has_both),
-            bootstrap: Issuers::of(bootstrap)?.among_others(has_both),
-            certificates: unique(devices),
+        let trusted = TrustedCas {
+            devices: Issuers::from_certificates(devices)?.with_signature_check(has_both),
+            bootstrap: Issuers::from_certificates(bootstrap)?.with_signature_check(has_both),
+            certificates: dedup_certificates(devices),
         };
         *self.0.write() = trusted;
         Ok(())
     }
 
-    /// The authorities that sign devices.
-    pub(crate) fn of_devices(&self) -> Vec<CertificateDer<'static>> {
+    /// Returns the certificates of the device CAs.
+    pub(crate) fn device_cas(&self) -> Vec<CertificateDer<'static>> {
         self.0.read().certificates.clone()
     }
 
-    /// Whether this one signs devices.
-    pub fn has(&self, certificate: &CertificateDer<'_>) -> bool {
+    /// Returns `true` if `certificate` is a trusted device CA.
+    pub fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
         self.0.read().certificates.contains(certificate)
     }
 
-    /// Judges a chain that rustls verified, now or when the session began; leaf first. Whom it names is known also if it is
-    /// not good.
-    pub fn judge(
+    /// Validates a chain, leaf first, that rustls verified in this or an earlier handshake. The
+    /// error includes the subject, if known.
+    pub fn validate(
         &self,
         chain: &[CertificateDer<'_>],
         now: Timestamp,
-    ) -> Result<Valid, (Option<Bearer>, Invalid)> {
-        judge(&self.0.read().devices, chain, now)
+    ) -> Result<ValidCertificate, (Option<CertificateIdentity>, InvalidCertificate)> {
+        validate_chain(&self.0.read().devices, chain, now)
     }
 
-    /// The same for a certificate that is there for enrolment.
-    pub fn judge_bootstrap(
+    /// Validates a chain against the bootstrap CAs.
+    pub fn validate_bootstrap(
         &self,
         chain: &[CertificateDer<'_>],
         now: Timestamp,
-    ) -> Result<Valid, (Option<Bearer>, Invalid)> {
-        judge(&self.0.read().bootstrap, chain, now)
+    ) -> Result<ValidCertificate, (Option<CertificateIdentity>, InvalidCertificate)> {
+        validate_chain(&self.0.read().bootstrap, chain, now)
     }
 }
 
-/// An authority may stand in `tls.ca` and in the catalog.
-fn unique(certificates: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
+/// Removes duplicates. A CA may be both in `tls.ca` and in the catalog.
+fn dedup_certificates(certificates: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
     let mut all: Vec<CertificateDer<'static>> = Vec::new();
     for one in certificates {
         if !all.contains(one) {
@@ -120,25 +124,27 @@ fn unique(certificates: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
     all
 }
 
-fn judge(
+fn validate_chain(
     issuers: &Issuers,
     chain: &[CertificateDer<'_>],
     now: Timestamp,
-) -> Result<Valid, (Option<Bearer>, Invalid)> {
-    let bearer = chain.first().and_then(|leaf| Bearer::of(leaf).ok());
+) -> Result<ValidCertificate, (Option<CertificateIdentity>, InvalidCertificate)> {
+    let bearer = chain
+        .first()
+        .and_then(|leaf| CertificateIdentity::from_certificate(leaf).ok());
     let period = issuers.period(chain);
     let (Some(bearer), Ok(period)) = (bearer, period) else {
-        return Err((None, Invalid::Nameless));
+        return Err((None, InvalidCertificate::NoSubject));
     };
     let Some(period) = period else {
-        return Err((Some(bearer), Invalid::Untrusted));
+        return Err((Some(bearer), InvalidCertificate::Untrusted));
     };
-    match period.at(now) {
-        Moment::Within => Ok(Valid {
+    match period.status_at(now) {
+        ValidityStatus::Valid => Ok(ValidCertificate {
             bearer,
-            until: period.end(),
+            until: period.expires_at(),
         }),
-        Moment::Early => Err((Some(bearer), Invalid::Early(period))),
-        Moment::Late => Err((Some(bearer), Invalid::Late(period))),
+        ValidityStatus::NotYetValid => Err((Some(bearer), InvalidCertificate::NotYetValid(period))),
+        ValidityStatus::Expired => Err((Some(bearer), InvalidCertificate::Expired(period))),
     }
 }

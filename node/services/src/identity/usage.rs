@@ -1,34 +1,34 @@
-//! Which certificates devices came with in this hour: collected here, and noted in batches by whoever takes them.
+//! Collects the certificates used in the current hour, to be recorded in batches.
 
 use std::{collections::HashSet, mem};
 
 use parking_lot::Mutex;
 use umbel_core::{
-    certificates::{CertificateId, hour},
+    certificates::{CertificateId, floor_to_hour},
     time::Timestamp,
 };
 
-/// Uses that wait to be noted; a certificate that finds no room is noted when it comes again.
-const DUE_MAX: usize = 100_000;
-/// Certificates that are remembered as noted: 10 MB at most. Beyond, some are noted again, which changes nothing.
+/// Maximum number of pending uses. A certificate that does not fit is queued at its next use.
+const PENDING_MAX: usize = 100_000;
+/// Size of the deduplication set: at most 10 MB. Beyond it, some uses are recorded twice, which is
+/// harmless.
 const SEEN_MAX: usize = 900_000;
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Uses(Mutex<Hour>);
+pub(crate) struct CertificateUses(Mutex<HourlyUses>);
 
 #[derive(Debug, Default)]
-struct Hour {
+struct HourlyUses {
     begins: Timestamp,
-    /// The first bytes of their ids: chance makes them different.
+    /// Prefixes of certificate IDs. Collisions are unlikely.
     seen: HashSet<u64>,
     due: Vec<(CertificateId, Timestamp)>,
 }
 
-impl Uses {
-    /// Somebody came with a certificate that is good.
+impl CertificateUses {
+    /// Queues the use of a valid certificate.
     pub(super) fn add(&self, id: CertificateId, now: Timestamp) {
-        let (mut all, begins) = (self.0.lock(), hour(now));
+        let (mut all, begins) = (self.0.lock(), floor_to_hour(now));
         if all.begins != begins || all.seen.len() >= SEEN_MAX {
             all.begins = begins;
             all.seen.clear();
@@ -36,23 +36,23 @@ impl Uses {
         let [first, ..] = id.as_bytes().as_chunks::<8>().0 else {
             return;
         };
-        if all.due.len() < DUE_MAX && all.seen.insert(u64::from_le_bytes(*first)) {
+        if all.due.len() < PENDING_MAX && all.seen.insert(u64::from_le_bytes(*first)) {
             all.due.push((id, now));
         }
     }
 
-    /// What is to be noted now, and no more than this.
+    /// Removes up to `limit` pending uses.
     pub(crate) fn take(&self, limit: usize) -> Vec<(CertificateId, Timestamp)> {
         let due = &mut self.0.lock().due;
         let rest = due.split_off(due.len().min(limit));
         mem::replace(due, rest)
     }
 
-    /// Takes back what could not be noted.
-    pub(crate) fn put_back(&self, uses: Vec<(CertificateId, Timestamp)>) {
+    /// Requeues uses that could not be recorded.
+    pub(crate) fn requeue(&self, uses: Vec<(CertificateId, Timestamp)>) {
         let due = &mut self.0.lock().due;
         due.extend(uses);
-        due.truncate(DUE_MAX);
+        due.truncate(PENDING_MAX);
     }
 }
 
@@ -69,8 +69,11 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_is_used_all_the_time_is_noted_once_an_hour() {
-        let (uses, begin) = (Uses::default(), hour(Timestamp::from_millis(1 << 40)));
+    fn certificate_use_is_recorded_once_per_hour() {
+        let (uses, begin) = (
+            CertificateUses::default(),
+            floor_to_hour(Timestamp::from_millis(1 << 40)),
+        );
         let mut noted = Vec::new();
         for minute in 0..150_u32 {
             uses.add(id(minute % 2), begin + minute * Duration::from_mins(1));
@@ -81,15 +84,15 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_noted_stays_due_and_takes_bounded_room() {
-        let (uses, now) = (Uses::default(), Timestamp::default());
+    fn failed_uses_are_requeued_within_the_limit() {
+        let (uses, now) = (CertificateUses::default(), Timestamp::default());
         for number in 0..100_010 {
             uses.add(id(number), now);
         }
         let taken = uses.take(10);
         assert_eq!((taken.len(), taken[9].0), (10, id(9)));
-        uses.put_back(taken);
-        assert_eq!(uses.take(usize::MAX).len(), DUE_MAX);
+        uses.requeue(taken);
+        assert_eq!(uses.take(usize::MAX).len(), PENDING_MAX);
         uses.add(id(100_009), now);
         assert_eq!(uses.take(9).len(), 1, "there was no room for it before");
     }

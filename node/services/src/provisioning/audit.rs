@@ -1,4 +1,4 @@
-//! Who got an identity and who did not, in the audit log: with the cause and what to do.
+//! Writes provisioning results to the audit log, with the cause and remedy of each failure.
 
 use std::{
     net::IpAddr,
@@ -14,19 +14,19 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::sleep;
 use umbel_core::{
-    audit::{Entry, Proof, Refusals, Stamp},
+    audit::{AuditCredential, AuditId, DenialAggregator, Entry},
     ids::{DeviceId, Name},
 };
-use umbel_mqtt::broker::Asker;
+use umbel_mqtt::broker::Requester;
 
-use super::{enrolment::Declined, error::Refusal};
+use super::{enrolment::EnrolmentError, error::ProvisioningError};
 use crate::{
     Services,
-    certificates::{Door, REQUESTS},
+    certificates::{EnrolmentMethod, REQUESTS},
 };
 
-/// When refusals of one certificate are summed up, a little after their minute.
-const SUM_AFTER: Duration = Duration::from_secs(61);
+/// Delay before repeated rejections are summarized, just after their one-minute window.
+const SUMMARY_DELAY: Duration = Duration::from_secs(61);
 
 pub(super) fn describe() {
     describe_counter!(
@@ -36,15 +36,15 @@ pub(super) fn describe() {
     counter!(REQUESTS, "outcome" => "accepted").increment(0);
 }
 
-pub(super) struct Journal {
+pub(super) struct ProvisioningLog {
     services: Weak<Services>,
-    /// With `count` it names entries: no other run of a node has this number.
+    /// Unique per process. Together with `count`, it identifies an entry.
     origin: u64,
     count: AtomicU64,
-    refusals: Arc<Mutex<Refusals>>,
+    refusals: Arc<Mutex<DenialAggregator>>,
 }
 
-impl Journal {
+impl ProvisioningLog {
     pub(super) fn new(services: &Arc<Services>) -> Self {
         Self {
             services: Arc::downgrade(services),
@@ -54,10 +54,12 @@ impl Journal {
         }
     }
 
-    /// A device got its name.
-    pub(super) fn made(&self, asker: &Asker, template: &Name, device: &DeviceId) {
+    /// Records successful provisioning by claim.
+    pub(super) fn record_provisioned(&self, asker: &Requester, template: &Name, device: &DeviceId) {
         counter!(REQUESTS, "outcome" => "accepted").increment(1);
-        let said = json!({ "door": Door::Claim.word(), "template": template.as_str() }).to_string();
+        let said =
+            json!({ "door": EnrolmentMethod::Claim.as_str(), "template": template.as_str() })
+                .to_string();
         let entry = self.entry(asker, 200).map(|entry| Entry {
             name: Some(device.as_str().to_owned()),
             device: Some(device.as_str().to_owned()),
@@ -68,18 +70,18 @@ impl Journal {
         self.write(entry.into_iter().collect());
     }
 
-    /// A device got nothing by the template or authority of this name. A thousand refusals of one client for one cause are one
-    /// entry that counts them.
-    pub(super) fn refused(
+    /// Records a rejection by the template or CA `name`. Repeats with the same client and cause are
+    /// aggregated into one entry.
+    pub(super) fn record_rejected(
         &self,
-        asker: &Asker,
-        door: Door,
+        asker: &Requester,
+        door: EnrolmentMethod,
         name: Option<&Name>,
-        refusal: &Refusal,
+        refusal: &ProvisioningError,
     ) {
         counter!(REQUESTS, "outcome" => refusal.code).increment(1);
-        let said = json!({ "door": door.word(), "code": refusal.code, "why": refusal.why });
-        let kind = if door == Door::FirstConnect {
+        let said = json!({ "door": door.as_str(), "code": refusal.code, "why": refusal.why });
+        let kind = if door == EnrolmentMethod::FirstConnect {
             "authority"
         } else {
             "template"
@@ -92,21 +94,26 @@ impl Journal {
         });
         let first = entry.and_then(|entry| self.refusals.lock().add(entry.bounded()));
         let Some(first) = first else { return };
-        tracing::info!(client = %asker.client, address = %asker.address, door = door.word(), code = refusal.code, why = refusal.why,
+        tracing::info!(client = %asker.client, address = %asker.address, door = door.as_str(), code = refusal.code, why = refusal.why,
             "provisioning request rejected");
         self.write(vec![first]);
-        self.sum_up_later();
+        self.schedule_summary();
     }
 
-    /// An authority's certificate that nobody knew is on record. Its device has a name, or waits for people.
-    pub(super) fn received(&self, asker: &Asker, authority: &Name, device: Option<&DeviceId>) {
+    /// Records a just-in-time registration. Without `device`, the certificate awaits activation.
+    pub(super) fn record_jit_registration(
+        &self,
+        asker: &Requester,
+        authority: &Name,
+        device: Option<&DeviceId>,
+    ) {
         let outcome = if device.is_some() {
             "accepted"
         } else {
             "waiting"
         };
         counter!(REQUESTS, "outcome" => outcome).increment(1);
-        let said = json!({ "door": Door::FirstConnect.word(), "authority": authority.as_str(), "outcome": outcome }).to_string();
+        let said = json!({ "door": EnrolmentMethod::FirstConnect.as_str(), "authority": authority.as_str(), "outcome": outcome }).to_string();
         let device = device.map(|device| device.as_str().to_owned());
         let certificate = asker.principal.as_ref().to_owned();
         let entry = self.entry(asker, 200).map(|entry| Entry {
@@ -124,14 +131,14 @@ impl Journal {
         self.write(entry.into_iter().collect());
     }
 
-    /// The certificate service made a certificate (`true`), told one again, or refused. What is repeated is counted.
-    pub(super) fn of_controller(
+    /// Records an F2 request: newly issued (`true`), repeated, or rejected. Repeats are aggregated.
+    pub(super) fn record_f2_request(
         &self,
         device: Option<&DeviceId>,
         from: Option<IpAddr>,
-        outcome: Result<bool, &Declined>,
+        outcome: Result<bool, &EnrolmentError>,
     ) {
-        let door = Door::F2.word();
+        let door = EnrolmentMethod::F2.as_str();
         let (status, label, said) = match outcome {
             Ok(true) => (200, "accepted", json!({ "door": door })),
             Ok(false) => (
@@ -148,10 +155,10 @@ impl Journal {
         counter!(REQUESTS, "outcome" => label).increment(1);
         let device = device.map(|device| device.as_str().to_owned());
         let entry = self.anonymous(status).map(|entry| Entry {
-            // Whom they claim to be: what is repeated is counted for each.
+            // Repeats are aggregated per claimed device ID.
             by: device.clone().unwrap_or_default(),
             address: from,
-            verb: Door::F2.verb().to_owned(),
+            verb: EnrolmentMethod::F2.verb().to_owned(),
             kind: "device".to_owned(),
             name: device.clone(),
             device: device.clone(),
@@ -164,31 +171,31 @@ impl Journal {
         }
         let first = entry.and_then(|entry| self.refusals.lock().add(entry.bounded()));
         let Some(first) = first else { return };
-        if let Err(Declined { why, .. }) = outcome {
+        if let Err(EnrolmentError { why, .. }) = outcome {
             tracing::info!(device, why, "controller certificate request rejected");
         }
         self.write(vec![first]);
-        self.sum_up_later();
+        self.schedule_summary();
     }
 
-    fn sum_up_later(&self) {
+    fn schedule_summary(&self) {
         let (refusals, services) = (Arc::clone(&self.refusals), Weak::clone(&self.services));
-        // Ends by itself, and there are no more of them than refusals that are told apart.
+        // The task is short-lived, and there is at most one per tracked rejection.
         drop(tokio::spawn(async move {
-            sleep(SUM_AFTER).await;
+            sleep(SUMMARY_DELAY).await;
             let Some(services) = services.upgrade() else {
                 return;
             };
             let now = Some(services.clock.wall());
             let sums = refusals.lock().take(now);
-            note(services.as_ref(), sums).await;
+            append_audit(services.as_ref(), sums).await;
         }));
     }
 
-    fn entry(&self, asker: &Asker, status: u16) -> Option<Entry> {
+    fn entry(&self, asker: &Requester, status: u16) -> Option<Entry> {
         Some(Entry {
             by: asker.client.as_str().to_owned(),
-            proof: Proof::Certificate(asker.principal.as_ref().to_owned()),
+            proof: AuditCredential::Certificate(asker.principal.as_ref().to_owned()),
             address: Some(asker.address),
             ..self.anonymous(status)?
         })
@@ -198,14 +205,14 @@ impl Journal {
         let at = self.services.upgrade()?.clock.wall();
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         let origin = self.origin;
-        let stamp = Stamp { at, origin, number };
+        let stamp = AuditId { at, origin, number };
         Some(Entry {
             request: stamp.text(),
             stamp,
             by: String::new(),
-            proof: Proof::Nothing,
+            proof: AuditCredential::Nothing,
             address: None,
-            verb: Door::Claim.verb().to_owned(),
+            verb: EnrolmentMethod::Claim.verb().to_owned(),
             kind: "template".to_owned(),
             name: None,
             device: None,
@@ -216,22 +223,22 @@ impl Journal {
         })
     }
 
-    /// No device waits for this.
+    /// Writes in the background, so that no device waits.
     fn write(&self, entries: Vec<Entry>) {
         if let Some(services) = self.services.upgrade() {
             drop(tokio::spawn(async move {
-                note(services.as_ref(), entries).await;
+                append_audit(services.as_ref(), entries).await;
             }));
         }
     }
 }
 
-async fn note(services: &Services, entries: Vec<Entry>) {
+async fn append_audit(services: &Services, entries: Vec<Entry>) {
     if entries.is_empty() || !services.fleet.has_audit_log() {
         return;
     }
     let entries = entries.into_iter().map(Entry::bounded).collect();
-    if let Err(error) = services.fleet.note(entries).await {
+    if let Err(error) = services.fleet.append_audit(entries).await {
         tracing::warn!(%error, "cannot write the audit log: provisioning results are recorded only in this log");
     }
 }

@@ -1,9 +1,10 @@
-//! Fleet provisioning by claim, as AWS's clients speak it over MQTT: a device with a certificate for bootstrap gets one of its
-//! own, and then, by a template, the name that goes with it.
+//! AWS fleet provisioning by claim over MQTT: a device with a bootstrap certificate gets its own
+//! certificate, and then a device ID from a template.
 //!
-//! The certificate is signed first and worth nothing; its token, which any node can open, says which it is. A template may have
-//! somebody else asked first ([`hook`](super::hook)). A device that hears no answer sends the same again, and is one
-//! device. One that comes with its own certificate, and whose policy opens these topics, renews it.
+//! The certificate is signed first and stays pending. Its ownership token identifies it, and any
+//! node can decrypt the token. A template may call a pre-provisioning [`hook`](super::hook).
+//! Retries are idempotent. A device that connects with its own certificate renews it, if its policy
+//! allows these topics.
 
 use std::collections::BTreeMap;
 
@@ -18,19 +19,22 @@ use umbel_core::{
     provisioning::{PARAMETER_BYTES_MAX, PARAMETERS_MAX, TemplateSpec as Template},
     topic::aws::{ProvisioningTopic, Step},
 };
-use umbel_mqtt::broker::{Asker, Provisioned, Provisioning};
+use umbel_mqtt::broker::{Provisioning, ProvisioningResponse, Requester};
 use umbel_pki::SigningRequest;
 
-use super::{Counter, ProvisioningService, Renewal, error::Refusal, hook::Candidate, token};
-use crate::{certificates::Door, identity::Claimant};
+use super::{
+    ProvisioningHandle, ProvisioningService, Renewal, error::ProvisioningError, hook::Candidate,
+    token,
+};
+use crate::{certificates::EnrolmentMethod, identity::Claimant};
 
 impl ProvisioningService {
-    async fn answer(
+    async fn handle_claim(
         &self,
-        asker: &Asker,
+        asker: &Requester,
         topic: &ProvisioningTopic,
         payload: &Bytes,
-    ) -> Provisioned {
+    ) -> ProvisioningResponse {
         let done = self.serve(asker, topic, payload).await;
         let is_accepted = done.is_ok();
         let answer = done.unwrap_or_else(|refusal| {
@@ -38,10 +42,11 @@ impl ProvisioningService {
                 Step::CreateKeys | Step::SignRequest => None,
                 Step::Register(name) => Some(name),
             };
-            self.journal.refused(asker, Door::Claim, template, &refusal);
+            self.journal
+                .record_rejected(asker, EnrolmentMethod::Claim, template, &refusal);
             refusal.body()
         });
-        Provisioned {
+        ProvisioningResponse {
             is_accepted,
             payload: payload::write(topic.format, &answer),
         }
@@ -49,40 +54,51 @@ impl ProvisioningService {
 
     async fn serve(
         &self,
-        asker: &Asker,
+        asker: &Requester,
         topic: &ProvisioningTopic,
         payload: &Bytes,
-    ) -> Result<Value, Refusal> {
-        if !self.issuer.access.takes_own_certificates(&asker.listener) {
+    ) -> Result<Value, ProvisioningError> {
+        if !self
+            .issuer
+            .access
+            .requires_device_certificates(&asker.listener)
+        {
             let why = "only a bootstrap certificate can provision a device here: add its CA with \
                        `umbel ca import NAME --bootstrap`";
-            return Err(Refusal::new(403, "AccessDenied", why));
+            return Err(ProvisioningError::new(403, "AccessDenied", why));
         }
-        self.keep_pace(asker, &topic.step)?;
-        let said =
-            &payload::read(topic.format, payload).map_err(|why| Refusal::bad_payload(&why))?;
+        self.check_rate_limit(asker, &topic.step)?;
+        let said = &payload::read(topic.format, payload)
+            .map_err(|why| ProvisioningError::bad_payload(&why))?;
         match &topic.step {
-            Step::CreateKeys => self.certificate(None).await,
+            Step::CreateKeys => self.issue_pending_certificate(None).await,
             Step::SignRequest => {
                 let member = "certificateSigningRequest";
                 let request = said.get(member).and_then(Value::as_str);
                 let request = request.ok_or_else(|| missing(member))?;
                 let request = SigningRequest::read(request.as_bytes()).map_err(|error| {
-                    Refusal::new(400, "InvalidCertificateSigningRequest", error.to_string())
+                    ProvisioningError::new(
+                        400,
+                        "InvalidCertificateSigningRequest",
+                        error.to_string(),
+                    )
                 })?;
-                self.certificate(Some(&request)).await
+                self.issue_pending_certificate(Some(&request)).await
             },
             Step::Register(template) => self.register(asker, template, said).await,
         }
     }
 
-    /// A certificate that is worth nothing yet, and a token for it.
-    async fn certificate(&self, request: Option<&SigningRequest>) -> Result<Value, Refusal> {
-        let (id, issued) = self.issuer.unnamed(request).await?;
-        let sealer = self.issuer.signers.sealer();
+    /// Issues a pending certificate and its ownership token.
+    async fn issue_pending_certificate(
+        &self,
+        request: Option<&SigningRequest>,
+    ) -> Result<Value, ProvisioningError> {
+        let (id, issued) = self.issuer.issue_pending(request).await?;
+        let sealer = self.issuer.signers.cipher();
         let token = sealer.and_then(|sealer| token::make(&sealer, id, self.issuer.signers.now()));
         let token = token.ok_or_else(|| {
-            Refusal::new(
+            ProvisioningError::new(
                 500,
                 "InternalError",
                 "this node does not know the key of its cluster yet; try again",
@@ -99,21 +115,21 @@ impl ProvisioningService {
         Ok(answer)
     }
 
-    /// Makes a device what its template says.
+    /// Registers a device from a template.
     async fn register(
         &self,
-        asker: &Asker,
+        asker: &Requester,
         name: &Name,
         said: &Map<String, Value>,
-    ) -> Result<Value, Refusal> {
-        let bound = Claimant::of(&asker.client).template;
+    ) -> Result<Value, ProvisioningError> {
+        let bound = Claimant::from_client_id(&asker.client).template;
         if let Some(other) = bound.filter(|other| *other != name.as_str()) {
             let why = format!("the certificate is for the template `{other}` only");
-            return Err(Refusal::new(403, "AccessDenied", why));
+            return Err(ProvisioningError::new(403, "AccessDenied", why));
         }
         let template = self.template(name, Template::is_for_claims)?;
-        let known = self.waiting(said).await?;
-        let mut parameters = parameters(said)?;
+        let known = self.certificate_for_token(said).await?;
+        let mut parameters = parse_parameters(said)?;
         if let Some(hook) = &template.hook {
             let candidate = Candidate {
                 asker,
@@ -121,9 +137,13 @@ impl ProvisioningService {
                 certificate: known.id,
                 pem: &known.pem,
             };
-            parameters = self.issuer.hooks.ask(hook, &candidate, parameters).await?;
+            parameters = self
+                .issuer
+                .hooks
+                .authorize(hook, &candidate, parameters)
+                .await?;
         }
-        let claimed = template.claimed(&known.id.to_string(), parameters);
+        let claimed = template.resolve_claim(&known.id.to_string(), parameters);
         let described = claimed.map_err(|why| invalid(why.to_string()))?;
         let thing = &described.thing;
         if known
@@ -131,54 +151,60 @@ impl ProvisioningService {
             .as_ref()
             .is_some_and(|device| *device != thing.name)
         {
-            return Err(Refusal::bad_token("the token was used for another device"));
+            return Err(ProvisioningError::bad_token(
+                "the token was used for another device",
+            ));
         }
         let (device, renewal) = (&thing.name, self.renewal(asker).await?);
         self.apply(name, &described, known, renewal).await?;
-        self.journal.made(asker, name, device);
+        self.journal.record_provisioned(asker, name, device);
         Ok(json!({
             "thingName": device.as_str(),
             "deviceConfiguration": described.configuration,
         }))
     }
 
-    /// What a device renews that comes with its own certificate.
-    async fn renewal(&self, asker: &Asker) -> Result<Option<Renewal>, Refusal> {
-        // Those who show a claim have names that no device can have.
+    /// Returns the renewal if the client connected with a device certificate.
+    async fn renewal(&self, asker: &Requester) -> Result<Option<Renewal>, ProvisioningError> {
+        // The IDs of bootstrap clients are never valid device IDs.
         let (Some(device), Ok(id)) = (asker.client.as_device(), asker.principal.parse()) else {
             return Ok(None);
         };
-        let replaces = self.issuer.renewed(id, &device).await?;
+        let replaces = self.issuer.predecessor_by_id(id, &device).await?;
         Ok(Some(Renewal { device, replaces }))
     }
 
-    /// The certificate whose token a device shows.
-    async fn waiting(&self, said: &Map<String, Value>) -> Result<Certificate, Refusal> {
+    /// Resolves an ownership token to its certificate.
+    async fn certificate_for_token(
+        &self,
+        said: &Map<String, Value>,
+    ) -> Result<Certificate, ProvisioningError> {
         let token = said
             .get("certificateOwnershipToken")
             .and_then(Value::as_str);
-        let token =
-            token.ok_or_else(|| Refusal::bad_token("`certificateOwnershipToken` is missing"))?;
+        let token = token.ok_or_else(|| {
+            ProvisioningError::bad_token("`certificateOwnershipToken` is missing")
+        })?;
         let now = self.issuer.signers.now();
-        let sealer = self.issuer.signers.sealer();
+        let sealer = self.issuer.signers.cipher();
         let id = sealer.and_then(|sealer| token::open(&sealer, token, now));
         let id = id.ok_or_else(|| {
-            Refusal::bad_token(
+            ProvisioningError::bad_token(
                 "the ownership token was not issued by this cluster, or is older than an hour",
             )
         })?;
         let known = self.issuer.router.certificate(&id).await?;
-        let known = known.ok_or_else(|| forgotten(id))?;
+        let known = known.ok_or_else(|| certificate_deleted(id))?;
         match (known.status, &known.device) {
             (Status::PendingActivation, _) | (Status::Active, Some(_)) => Ok(known),
-            (status, _) => Err(Refusal::bad_token(&format!(
+            (status, _) => Err(ProvisioningError::bad_token(&format!(
                 "the certificate is now {status}"
             ))),
         }
     }
 
-    /// Counts a request, whatever it holds: rubbish is slowed down, too.
-    fn keep_pace(&self, asker: &Asker, step: &Step) -> Result<(), Refusal> {
+    /// Applies the rate limit before parsing, so that malformed requests count too.
+    fn check_rate_limit(&self, asker: &Requester, step: &Step) -> Result<(), ProvisioningError> {
         let (pace, named) = match step {
             Step::CreateKeys | Step::SignRequest => (&self.certificates, None),
             Step::Register(name) => (
@@ -187,42 +213,44 @@ impl ProvisioningService {
             ),
         };
         let most = named.map(|template| template.per_minute).or_else(|| {
-            self.issuer.signers.read(|catalog| {
+            self.issuer.signers.read_catalog(|catalog| {
                 let all = catalog.list(Kind::Template, None);
-                let all = all.filter_map(|(_, template)| Template::of(template));
+                let all = all.filter_map(|(_, template)| Template::from_resource(template));
                 let enabled = all.filter(Template::is_for_claims);
                 enabled.map(|template| template.per_minute).max()
             })
         });
         let most = most.ok_or_else(|| {
             let why = "no provisioning template is enabled: apply one with `enabled: true`";
-            Refusal::new(404, "ResourceNotFound", why)
+            ProvisioningError::new(404, "ResourceNotFound", why)
         })?;
-        if self.allows(pace, &asker.principal, most) {
+        if self.try_acquire(pace, &asker.principal, most) {
             return Ok(());
         }
         let why = format!(
             "too many requests with the certificate {}: try again in a minute, or raise `per_minute` of the template",
             asker.principal
         );
-        Err(Refusal::new(429, "Throttled", why))
+        Err(ProvisioningError::new(429, "Throttled", why))
     }
 }
 
-fn forgotten(id: CertificateId) -> Refusal {
-    Refusal::bad_token(&format!("the certificate {id} was deleted"))
+fn certificate_deleted(id: CertificateId) -> ProvisioningError {
+    ProvisioningError::bad_token(&format!("the certificate {id} was deleted"))
 }
 
-fn missing(member: &str) -> Refusal {
-    Refusal::bad_payload(&format!("`{member}` is missing"))
+fn missing(member: &str) -> ProvisioningError {
+    ProvisioningError::bad_payload(&format!("`{member}` is missing"))
 }
 
-fn invalid(why: impl Into<String>) -> Refusal {
-    Refusal::new(400, "InvalidParameters", why)
+fn invalid(why: impl Into<String>) -> ProvisioningError {
+    ProvisioningError::new(400, "InvalidParameters", why)
 }
 
-/// What a device says of itself, for its template.
-fn parameters(said: &Map<String, Value>) -> Result<BTreeMap<String, String>, Refusal> {
+/// Parses the template parameters of a request.
+fn parse_parameters(
+    said: &Map<String, Value>,
+) -> Result<BTreeMap<String, String>, ProvisioningError> {
     let parameters = match said.get("parameters") {
         None | Some(Value::Null) => return Ok(BTreeMap::new()),
         Some(Value::Object(parameters)) if parameters.len() <= PARAMETERS_MAX => parameters,
@@ -246,20 +274,21 @@ fn parameters(said: &Map<String, Value>) -> Result<BTreeMap<String, String>, Ref
     read.collect()
 }
 
-impl Provisioning for Counter {
+impl Provisioning for ProvisioningHandle {
     fn provision(
         &self,
-        asker: Asker,
+        asker: Requester,
         topic: ProvisioningTopic,
         payload: Bytes,
-    ) -> BoxFuture<'static, Provisioned> {
+    ) -> BoxFuture<'static, ProvisioningResponse> {
         let office = self.0.upgrade();
         Box::pin(async move {
             if let Some(office) = office {
-                return office.answer(&asker, &topic, &payload).await;
+                return office.handle_claim(&asker, &topic, &payload).await;
             }
-            let refusal = Refusal::new(500, "InternalError", "this node is stopping; try again");
-            Provisioned {
+            let refusal =
+                ProvisioningError::new(500, "InternalError", "this node is stopping; try again");
+            ProvisioningResponse {
                 is_accepted: false,
                 payload: payload::write(topic.format, &refusal.body()),
             }

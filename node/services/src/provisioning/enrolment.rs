@@ -11,78 +11,75 @@ use serde_json::json;
 use tokio::time::sleep;
 use umbel_actors::{DeviceView, EditError};
 use umbel_core::{
-    access::Rights,
-    device::{Attributes, ENROLMENT, NotEnrolled, enrolment_note},
+    access::Permissions,
+    device::{Attributes, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError, enrollment_marker},
     ids::{DeviceId, Name},
-    provisioning::{self, Facts, Refusal, Said},
+    provisioning::{self, EnrollmentAttributes, EnrollmentContext, ProvisioningDeniedError},
 };
 use umbel_pki::SigningRequest;
 
-use super::renewal::{before, own_key};
+use super::renewal::{find_prior_enrolment, own_key_id};
 use crate::{
     Services,
     access::Grantor,
-    certificates::{Fresh, SignedCertificate, SigningOrder, Waiting},
+    certificates::{PendingCertificate, RecentEnrolments, SignedCertificate, SigningOrder},
     devices,
     error::{Kind, ServiceError},
 };
 
-/// How often a write begins anew after somebody else was faster.
+/// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 3;
 
-/// How often it is tried to write down that a device has enrolled, and the wait between.
-const NOTES: u32 = 5;
+/// Attempts to record that a device has enrolled.
+const RECORD_ATTEMPTS: u32 = 5;
 
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What lets somebody have a certificate for a device.
-pub enum Proof {
-    /// The device's own certificate: it is renewed.
-    Own(DeviceId, Option<CertificateDer<'static>>),
-    /// One that opens nothing but this, where it is at hand.
+/// The credential that authorizes a certificate request.
+pub enum EnrolmentCredential {
+    /// The device's current certificate, for a renewal.
+    Renewal(DeviceId, Option<CertificateDer<'static>>),
+    /// A bootstrap certificate, included if available.
     Bootstrap(Option<CertificateDer<'static>>),
     /// A user or token with write permission on devices.
-    Person(Arc<Rights>),
+    User(Arc<Permissions>),
 }
 
-/// A device that wants a certificate.
-pub struct Wish {
+/// A request to provision a device.
+pub struct EnrolmentRequest {
     pub device: DeviceId,
-    /// Its certificate.
-    pub paper: Paper,
-    /// What it says of itself, or its template says of it.
-    pub said: Said,
-    /// By which door it comes.
+    pub paper: CertificateSource,
+    /// Attributes from the device or its template.
+    pub said: EnrollmentAttributes,
+    /// Name of the provisioning method.
     pub door: &'static str,
 }
 
-/// The certificate of a device that enrols.
-pub enum Paper {
-    /// It is to be signed.
+/// The source of an enrolling device's certificate.
+pub enum CertificateSource {
+    /// A CSR to sign.
     New {
-        /// The key that the device has.
         request: SigningRequest,
-        /// Who is to sign.
+        /// The signing CA.
         authority: Option<Name>,
     },
-    /// The device has it, and it is worth nothing yet.
-    Waiting(Box<Waiting>),
+    /// An issued certificate that is pending activation.
+    Pending(Box<PendingCertificate>),
 }
 
-/// A device with a certificate.
+/// The result of a successful enrollment.
 pub struct Enrolled {
     pub certificate: SignedCertificate,
-    /// It had one before.
     pub is_renewal: bool,
 }
 
-/// Gives a device its certificate.
+/// Authorizes the request, writes the device record and returns the certificate.
 pub async fn enrol(
     services: &Arc<Services>,
-    proof: &Proof,
-    wish: Wish,
+    proof: &EnrolmentCredential,
+    wish: EnrolmentRequest,
 ) -> Result<Enrolled, ServiceError> {
-    let Wish {
+    let EnrolmentRequest {
         device,
         paper,
         said,
@@ -91,8 +88,9 @@ pub async fn enrol(
     let signers = &services.issuer;
     for _ in 0..ATTEMPTS {
         let current = services.devices.get(&device).await?;
-        let before = before(signers, proof, (&device, current.as_ref()), &paper).await?;
-        let (patch, next) = decide(
+        let before =
+            find_prior_enrolment(signers, proof, (&device, current.as_ref()), &paper).await?;
+        let (patch, next) = plan_enrolment(
             services.as_ref(),
             proof,
             (&device, current.as_ref()),
@@ -100,13 +98,13 @@ pub async fn enrol(
             before.is_repeat,
         )?;
         let policies = match &paper {
-            Paper::New { .. } => &[],
-            Paper::Waiting(waiting) => waiting.policies.as_slice(),
+            CertificateSource::New { .. } => &[],
+            CertificateSource::Pending(waiting) => waiting.policies.as_slice(),
         };
         let subject = (&device, current.as_ref());
         authorize(services.as_ref(), proof, subject, &next, policies).await?;
         let signed = match &paper {
-            Paper::New { request, authority } => {
+            CertificateSource::New { request, authority } => {
                 let site = current.as_ref().map(|now| &now.record.attributes);
                 let site = site
                     .and_then(|now| now.site.clone())
@@ -121,18 +119,24 @@ pub async fn enrol(
                 });
                 Either::Left(signing.await?)
             },
-            Paper::Waiting(waiting) => Either::Right(waiting),
+            CertificateSource::Pending(waiting) => Either::Right(waiting),
         };
         match write(services.as_ref(), &device, current.as_ref(), patch).await {
             Ok(_) => {
                 let certificate = match signed {
                     Either::Left(signed) => signed,
-                    // Last: whoever holds it already must not be a device whose name another one got.
+                    // Activate last. The client already holds the certificate, and must not gain a
+                    // device ID that another client won.
                     Either::Right(waiting) => signers.hand_out(&device, waiting).await?,
                 };
-                let is_renewal = matches!(proof, Proof::Own(..));
+                let is_renewal = matches!(proof, EnrolmentCredential::Renewal(..));
                 if !is_renewal {
-                    note(services, signers.fresh(), device, own_key(proof, &paper));
+                    spawn_record_enrolment(
+                        services,
+                        signers.fresh(),
+                        device,
+                        own_key_id(proof, &paper),
+                    );
                 }
                 return Ok(Enrolled {
                     certificate,
@@ -143,58 +147,59 @@ pub async fn enrol(
             Err(error) => return Err(error.into()),
         }
     }
-    Err(devices::outrun())
+    Err(devices::contention_problem())
 }
 
-/// Whether a device gets a certificate; the patch of its record, and its attributes afterwards. Nothing is changed.
-pub fn decide(
+/// Validates an enrollment without side effects. Returns the record's patch and the resulting
+/// attributes.
+pub fn plan_enrolment(
     services: &Services,
-    proof: &Proof,
+    proof: &EnrolmentCredential,
     (device, current): (&DeviceId, Option<&DeviceView>),
-    said: &Said,
+    said: &EnrollmentAttributes,
     is_its_own: bool,
 ) -> Result<(Bytes, Attributes), ServiceError> {
     let signers = &services.issuer;
-    let facts = Facts {
+    let facts = EnrollmentContext {
         record: current.map(|current| current.record.as_ref()),
         admission: signers.admission(),
         is_fresh: signers.fresh().has(device),
         is_its_own,
     };
-    let patch = provisioning::enrol(proof.of_core(), device, said, facts)?;
+    let patch = provisioning::authorize_enrollment(proof.to_core(), device, said, facts)?;
     let now = current
         .map(|now| now.record.attributes.clone())
         .unwrap_or_default();
     let next = now
         .patched(&patch)
         .map_err(|why| EditError::Invalid(why.to_string()))?;
-    devices::admitted(services, &now, &next)?;
+    devices::validate_attributes(services, &now, &next)?;
     Ok((patch, next))
 }
 
 /// Checks that the certificate gives the caller no access that the caller lacks.
 pub async fn authorize(
     services: &Services,
-    proof: &Proof,
+    proof: &EnrolmentCredential,
     (device, current): (&DeviceId, Option<&DeviceView>),
     next: &Attributes,
     policies: &[Name],
 ) -> Result<(), ServiceError> {
     match proof {
-        Proof::Person(rights) => {
+        EnrolmentCredential::User(rights) => {
             let grantor = Grantor::new(services, rights);
-            grantor.record(device, current, next).await?;
-            Ok(grantor.certificate((device, current), next, policies)?)
+            grantor.check_record(device, current, next).await?;
+            Ok(grantor.check_certificate((device, current), next, policies)?)
         },
         // The author of the template has granted its groups and policies.
-        Proof::Bootstrap(_) => {
-            Ok(Grantor::new(services, &Rights::none()).common_name(device.as_str())?)
+        EnrolmentCredential::Bootstrap(_) => {
+            Ok(Grantor::new(services, &Permissions::none()).check_common_name(device.as_str())?)
         },
-        Proof::Own(..) => Ok(()),
+        EnrolmentCredential::Renewal(..) => Ok(()),
     }
 }
 
-/// Says this of a device, unless it has changed since it was looked at.
+/// Creates or patches the device, unless it has changed since it was read.
 async fn write(
     services: &Services,
     device: &DeviceId,
@@ -206,49 +211,56 @@ async fn write(
     };
     let revision = Some(current.record.revision);
     let written = services.devices.patch(device, patch, revision).await;
-    devices::listed(services, device, written).await
+    devices::ensure_listed(services, device, written).await
 }
 
-impl Proof {
-    const fn of_core(&self) -> provisioning::Proof<'_> {
+impl EnrolmentCredential {
+    const fn to_core(&self) -> provisioning::EnrollmentCredential<'_> {
         match self {
-            Self::Own(device, _) => provisioning::Proof::Own(device),
-            Self::Bootstrap(_) => provisioning::Proof::Claim,
-            Self::Person(_) => provisioning::Proof::Operator,
+            Self::Renewal(device, _) => provisioning::EnrollmentCredential::Own(device),
+            Self::Bootstrap(_) => provisioning::EnrollmentCredential::Claim,
+            Self::User(_) => provisioning::EnrollmentCredential::Operator,
         }
     }
 }
 
-impl From<Refusal> for ServiceError {
-    fn from(refusal: Refusal) -> Self {
+impl From<ProvisioningDeniedError> for ServiceError {
+    fn from(refusal: ProvisioningDeniedError) -> Self {
         let kind = match refusal {
-            Refusal::Foreign(_) | Refusal::Name(NotEnrolled::Unlisted) => Kind::Forbidden,
-            Refusal::Name(NotEnrolled::Taken) | Refusal::Different(_) => Kind::Conflict,
+            ProvisioningDeniedError::Foreign(_)
+            | ProvisioningDeniedError::Name(EnrollmentDeniedError::Unlisted) => Kind::Forbidden,
+            ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken)
+            | ProvisioningDeniedError::Different(_) => Kind::Conflict,
         };
         Self::new(kind).with_detail(refusal.to_string())
     }
 }
 
-/// Writes down that a device has enrolled, once it is answered: until then its node may die, and the device has nothing and
-/// comes again.
-fn note(services: &Arc<Services>, fresh: &Fresh, device: DeviceId, key: String) {
-    let note = enrolment_note(services.clock.wall(), &key);
+/// Records the enrollment in the background. If the node fails before it responds, the device has
+/// no certificate and must be able to retry.
+fn spawn_record_enrolment(
+    services: &Arc<Services>,
+    fresh: &RecentEnrolments,
+    device: DeviceId,
+    key: String,
+) {
+    let note = enrollment_marker(services.clock.wall(), &key);
     fresh.add(device.clone(), key);
     let (fresh, services) = (fresh.clone(), Arc::clone(services));
-    // Detached: it ends by itself.
+    // The detached task ends after a bounded number of attempts.
     drop(tokio::spawn(async move {
-        for _ in 0..NOTES {
-            if noted(services.as_ref(), &device, &note).await {
+        for _ in 0..RECORD_ATTEMPTS {
+            if try_record_enrolment(services.as_ref(), &device, &note).await {
                 break;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         fresh.forget(&device);
     }));
 }
 
-async fn noted(services: &Services, device: &DeviceId, note: &str) -> bool {
-    let patch = json!({ "attributes": { ENROLMENT: note } }).to_string();
+async fn try_record_enrolment(services: &Services, device: &DeviceId, note: &str) -> bool {
+    let patch = json!({ "attributes": { ENROLLMENT_ATTRIBUTE: note } }).to_string();
     match services.devices.patch(device, patch.into(), None).await {
         Ok(_) | Err(EditError::NotFound) => true,
         Err(error) => {
@@ -258,72 +270,79 @@ async fn noted(services: &Services, device: &DeviceId, note: &str) -> bool {
     }
 }
 
-/// Makes a device this, and has its certificate speak for it: the PEM of that.
+/// Provisions the device, attaches the certificate, and returns its PEM.
 pub async fn assign(
     services: &Arc<Services>,
-    rights: &Arc<Rights>,
+    rights: &Arc<Permissions>,
     device: DeviceId,
-    said: Said,
-    waiting: Waiting,
+    said: EnrollmentAttributes,
+    waiting: PendingCertificate,
 ) -> Result<String, ServiceError> {
-    let wish = Wish {
+    let wish = EnrolmentRequest {
         device,
-        paper: Paper::Waiting(Box::new(waiting)),
+        paper: CertificateSource::Pending(Box::new(waiting)),
         said,
         door: "aws",
     };
-    let enrolled = enrol(services, &Proof::Person(Arc::clone(rights)), wish).await?;
+    let enrolled = enrol(
+        services,
+        &EnrolmentCredential::User(Arc::clone(rights)),
+        wish,
+    )
+    .await?;
     Ok(enrolled.certificate.pem)
 }
 
 /// Runs the checks of [`assign`] without changing anything.
 pub async fn check_assignment(
     services: &Services,
-    rights: &Arc<Rights>,
+    rights: &Arc<Permissions>,
     device: &DeviceId,
-    said: &Said,
+    said: &EnrollmentAttributes,
     policies: &[Name],
 ) -> Result<(), ServiceError> {
     let (proof, current) = (
-        Proof::Person(Arc::clone(rights)),
+        EnrolmentCredential::User(Arc::clone(rights)),
         services.devices.get(device).await?,
     );
     let subject = (device, current.as_ref());
-    let (_, next) = decide(services, &proof, subject, said, false)?;
+    let (_, next) = plan_enrolment(services, &proof, subject, said, false)?;
     authorize(services, &proof, subject, &next, policies).await
 }
 
-/// Makes somebody this device, with the certificate that waits for it. They showed the certificate of the device `renewing`, or
-/// else one of a maker.
+/// Provisions `device` with a pending certificate. The client authenticated as the device
+/// `renewing`, or else with a manufacturer's certificate.
 pub async fn claim(
     services: &Arc<Services>,
     renewing: Option<DeviceId>,
     device: DeviceId,
-    said: Said,
-    waiting: Waiting,
-) -> Result<(), Declined> {
-    let wish = Wish {
+    said: EnrollmentAttributes,
+    waiting: PendingCertificate,
+) -> Result<(), EnrolmentError> {
+    let wish = EnrolmentRequest {
         device,
-        paper: Paper::Waiting(Box::new(waiting)),
+        paper: CertificateSource::Pending(Box::new(waiting)),
         said,
         door: "claim",
     };
-    let proof = renewing.map_or(Proof::Bootstrap(None), |own| Proof::Own(own, None));
+    let proof = renewing.map_or(EnrolmentCredential::Bootstrap(None), |own| {
+        EnrolmentCredential::Renewal(own, None)
+    });
     let enrolled = enrol(services, &proof, wish).await;
-    enrolled.map(drop).map_err(Declined::from)
+    enrolled.map(drop).map_err(EnrolmentError::from)
 }
 
-/// Why a device does not get its name.
+/// A rejected provisioning request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Declined {
-    /// The status that HTTP has for it.
+pub struct EnrolmentError {
+    /// HTTP status code.
     pub status: u16,
-    /// What is wrong and what to do, for people.
+    /// Human-readable cause and remedy.
     pub why: String,
 }
 
-impl Declined {
-    /// What AWS's clients are told as `errorCode`, and what the provisioning log calls it.
+impl EnrolmentError {
+    /// Returns the `errorCode` for AWS clients and the provisioning log.
     pub const fn code(&self) -> &'static str {
         match self.status {
             401 | 403 => "AccessDenied",
@@ -336,7 +355,7 @@ impl Declined {
     }
 }
 
-impl From<ServiceError> for Declined {
+impl From<ServiceError> for EnrolmentError {
     fn from(error: ServiceError) -> Self {
         Self {
             status: error.kind.status().as_u16(),

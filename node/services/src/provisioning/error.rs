@@ -1,20 +1,20 @@
-//! Why a device gets nothing, in the words of AWS.
+//! Provisioning errors with AWS error codes.
 
 use serde_json::{Value, json};
 use umbel_actors::Refused;
 
-use super::enrolment::Declined;
-use crate::{catalog, certificates::Unsigned};
+use super::enrolment::EnrolmentError;
+use crate::{catalog, certificates::IssuanceError};
 
-/// A refusal. The text has the cause, and what to do.
+/// A rejected request. The message states the cause and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct ProvisioningError {
     pub(super) status: u16,
     pub(super) code: &'static str,
     pub(super) why: String,
 }
 
-impl Refusal {
+impl ProvisioningError {
     pub(super) fn new(status: u16, code: &'static str, why: impl Into<String>) -> Self {
         let why = why.into();
         Self { status, code, why }
@@ -30,44 +30,44 @@ impl Refusal {
         Self::new(400, "InvalidCertificateOwnershipToken", why)
     }
 
-    fn ours(why: impl Into<String>) -> Self {
+    fn internal(why: impl Into<String>) -> Self {
         Self::new(500, "InternalError", why)
     }
 
-    /// What the device is told.
+    /// Returns the error payload for the device.
     pub(super) fn body(&self) -> Value {
         json!({ "statusCode": self.status, "errorCode": self.code, "errorMessage": self.why })
     }
 }
 
-impl From<Refused> for Refusal {
+impl From<Refused> for ProvisioningError {
     fn from(refused: Refused) -> Self {
-        Self::ours(format!("{refused}; try again"))
+        Self::internal(format!("{refused}; try again"))
     }
 }
 
-impl From<catalog::Refused> for Refusal {
+impl From<catalog::Refused> for ProvisioningError {
     fn from(refused: catalog::Refused) -> Self {
         if let catalog::Refused::Rejected(why) = refused {
             return Self::new(400, "InvalidParameters", why.to_string());
         }
-        Self::ours(format!("{refused}; try again"))
+        Self::internal(format!("{refused}; try again"))
     }
 }
 
-impl From<Unsigned> for Refusal {
-    fn from(unsigned: Unsigned) -> Self {
+impl From<IssuanceError> for ProvisioningError {
+    fn from(unsigned: IssuanceError) -> Self {
         match unsigned {
-            Unsigned::Unwritten(refused) => refused.into(),
-            Unsigned::Nobody(_) | Unsigned::Unknown(_) | Unsigned::Failed(_) => {
-                Self::ours(unsigned.to_string())
+            IssuanceError::Storage(refused) => refused.into(),
+            IssuanceError::NoCa(_) | IssuanceError::UnknownCa(_) | IssuanceError::Failed(_) => {
+                Self::internal(unsigned.to_string())
             },
         }
     }
 }
 
-impl From<Declined> for Refusal {
-    fn from(declined: Declined) -> Self {
+impl From<EnrolmentError> for ProvisioningError {
+    fn from(declined: EnrolmentError) -> Self {
         Self::new(declined.status.min(500), declined.code(), declined.why)
     }
 }

@@ -1,6 +1,8 @@
-//! The door for F2 controllers: who names a MAC address gets its certificate and key, and the same ones as long as they are good.
+//! Certificate service for F2 controllers. A request with a MAC address returns the same
+//! certificate and key for as long as they are valid.
 //!
-//! Both lie in one record, the key sealed. Of two nodes that make one at the same time only one gets it written, and both tell that.
+//! One record stores the certificate and the encrypted key. If two nodes race, only one write
+//! succeeds, and both return its result.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -11,44 +13,44 @@ use tokio::{
 };
 use umbel_actors::{CertificateError, ControllerStore, Refused, ports::BoxFuture};
 use umbel_core::{
-    certificates::{Certificate, Expect, KeyKind, Status},
+    certificates::{Certificate, CertificatePrecondition, KeyKind, Status},
     controllers::{CONTROLLER_TYPE, Change, IssuedCertificate, Key, Mac, Record},
     device::{self, Admission, Presence},
     ids::ShardId,
     time::Timestamp,
 };
-use umbel_pki::{Period, pem};
+use umbel_pki::{ValidityPeriod, pem};
 
-use super::{audit::Journal, enrolment::Declined};
+use super::{audit::ProvisioningLog, enrolment::EnrolmentError};
 use crate::{
     Services,
-    catalog::Sealer,
-    certificates::{self, CertificateIssuer, Door, SignError, Unsigned, Wish},
+    catalog::SecretCipher,
+    certificates::{
+        self, CertificateIssuer, EnrolmentMethod, IssuanceError, IssueRequest, SignError,
+    },
 };
 
-/// Requests for one address take turns, so that one key is made for them. So do the few that share a lock by chance.
+/// Number of lock stripes. Requests for one MAC address are serialized, so that only one key is
+/// generated.
 const LOCKS: u16 = 1_024;
-/// Who loses against another node reads what that one wrote.
+/// A node that loses a race retries and reads the winner's record.
 const ATTEMPTS_MAX: usize = 3;
-const AUTHORITY_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CA_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a controller needs to connect, in PEM. There is no `Debug`, because of the key.
+/// A controller's credentials in PEM. Not `Debug`, because of the key.
 pub struct Credentials {
-    /// Its certificate.
     pub certificate: String,
-    /// Its key.
     pub key: String,
-    /// Whom it is to trust.
+    /// The CAs that the controller should trust.
     pub authorities: String,
-    /// When the certificate ends.
     pub expires_at: Timestamp,
 }
 
-/// See the module.
+/// Issues and stores the credentials of F2 controllers.
 pub struct F2Issuer {
     issuer: Arc<CertificateIssuer>,
-    journal: Journal,
+    journal: ProvisioningLog,
     valid_for: Duration,
     locks: Vec<Mutex<()>>,
 }
@@ -57,14 +59,14 @@ impl F2Issuer {
     pub fn new(services: &Arc<Services>, valid_for: Duration) -> Self {
         Self {
             issuer: Arc::clone(&services.issuer),
-            journal: Journal::new(services),
+            journal: ProvisioningLog::new(services),
             valid_for,
             locks: (0..LOCKS).map(|_| Mutex::default()).collect(),
         }
     }
 
-    /// Also tells whether they were made for this request.
-    async fn credentials(&self, mac: Mac) -> Result<(Credentials, bool), Declined> {
+    /// Returns the credentials, and `true` if this request created them.
+    async fn credentials(&self, mac: Mac) -> Result<(Credentials, bool), EnrolmentError> {
         let too_old = || {
             declined(
                 503,
@@ -76,18 +78,18 @@ impl F2Issuer {
         let sealer = self
             .issuer
             .signers
-            .made_sealer()
+            .ensure_cipher()
             .await
             .map_err(|why| declined(503, why))?;
         let lock = self
             .locks
-            .get(usize::from(ShardId::of(&mac.to_string(), LOCKS).0));
-        let _turn = lock.expect("there is one for each number").lock().await;
+            .get(usize::from(ShardId::for_key(&mac.to_string(), LOCKS).0));
+        let _turn = lock.expect("the stripe index is in range").lock().await;
         let (key, mut is_new) = (Key::Certificate(mac), false);
         for _ in 0..ATTEMPTS_MAX {
             let before = store.get(key).await.map_err(busy)?;
             if let Some(Record::Certificate(issued)) = &before
-                && let Some(credentials) = self.if_good(mac, issued, &sealer).await?
+                && let Some(credentials) = self.valid_credentials(mac, issued, &sealer).await?
             {
                 return Ok((credentials, is_new));
             }
@@ -101,8 +103,12 @@ impl F2Issuer {
         ))
     }
 
-    /// Refuses a device that is not to come in; tells the site of another.
-    async fn admit(&self, store: &ControllerStore, mac: Mac) -> Result<Option<String>, Declined> {
+    /// Checks admission and returns the device's site.
+    async fn admit(
+        &self,
+        store: &ControllerStore,
+        mac: Mac,
+    ) -> Result<Option<String>, EnrolmentError> {
         let device = mac.device();
         if self.issuer.access.has_revoked_device(&device) {
             return Err(declined(
@@ -121,7 +127,8 @@ impl F2Issuer {
         let Some(known) = known else {
             return Ok(None);
         };
-        // Many devices are named by their address, and the key would open all that such a one may do.
+        // Other devices may use a MAC address as their ID, and the key would grant their
+        // permissions.
         let said = &known.record.attributes;
         let is_controller = match said
             .free
@@ -145,19 +152,20 @@ impl F2Issuer {
         Ok(said.site.clone())
     }
 
-    /// `None` if it has to be replaced: it has ended or is revoked, its authority is gone, or another cluster sealed its key.
-    async fn if_good(
+    /// Returns `None` if the certificate must be replaced: it is expired or revoked, its CA is
+    /// gone, or another cluster encrypted its key.
+    async fn valid_credentials(
         &self,
         mac: Mac,
         stored: &IssuedCertificate,
-        sealer: &Sealer,
-    ) -> Result<Option<Credentials>, Declined> {
+        sealer: &SecretCipher,
+    ) -> Result<Option<Credentials>, EnrolmentError> {
         let der = CertificateDer::from_pem_slice(stored.certificate.as_bytes())
             .map_err(|why| declined(500, why))?;
         let issuer = CertificateDer::from(stored.issuer.clone());
-        let row = certificates::read(&der, std::slice::from_ref(&issuer))
+        let row = certificates::parse_certificate_record(&der, std::slice::from_ref(&issuer))
             .map_err(|why| declined(500, why))?;
-        let end = Period::of(&der)
+        let end = ValidityPeriod::from_certificate(&der)
             .map_err(|why| declined(500, why))?
             .not_after;
         let expires_at = Timestamp::from_millis(u64::try_from(end).unwrap_or_default() * 1000);
@@ -166,14 +174,14 @@ impl F2Issuer {
             || self
                 .issuer
                 .signers
-                .authorities()
+                .catalog_cas()
                 .iter()
                 .any(|one| one.certificate == issuer);
-        let key = sealer.open(&place(mac), &stored.sealed_key);
+        let key = sealer.decrypt(&encryption_context(mac), &stored.sealed_key);
         let Some(key) = key.filter(|_| is_known && self.issuer.signers.now() < expires_at) else {
             return Ok(None);
         };
-        match self.status(mac, row).await? {
+        match self.ensure_registered(mac, row).await? {
             Status::Active => {},
             Status::Revoked => return Ok(None),
             Status::Inactive | Status::PendingActivation => {
@@ -192,59 +200,70 @@ impl F2Issuer {
         }))
     }
 
-    /// Puts a certificate on record before anybody gets it, so that it can be found and revoked.
-    async fn status(&self, mac: Mac, row: Certificate) -> Result<Status, Declined> {
+    /// Returns the certificate's status. Registers a new certificate before it is handed out, so
+    /// that it can be found and revoked.
+    async fn ensure_registered(
+        &self,
+        mac: Mac,
+        row: Certificate,
+    ) -> Result<Status, EnrolmentError> {
         let (router, id) = (&self.issuer.router, row.id);
         if let Some(known) = router.certificate(&id).await.map_err(busy)? {
             return Ok(known.status);
         }
-        // Its row was deleted, and that it is refused was not.
+        // The record was deleted, but the revocation remains.
         if self.issuer.access.has_revoked(&id.to_string()) {
             return Ok(Status::Revoked);
         }
         let row = Certificate {
             device: Some(mac.device()),
-            origin: Door::F2.word().to_owned(),
+            origin: EnrolmentMethod::F2.as_str().to_owned(),
             ..row
         };
-        match router.put_certificate(row, Expect::Nothing).await {
+        match router
+            .put_certificate(row, CertificatePrecondition::Nothing)
+            .await
+        {
             // Another node has just done the same.
             Ok(_) | Err(CertificateError::Conflict(_)) => Ok(Status::Active),
             Err(CertificateError::Refused(why)) => Err(busy(why)),
         }
     }
 
-    /// `false` if another node was quicker.
+    /// Issues and stores new credentials. Returns `false` if another node won the race.
     async fn replace(
         &self,
         store: &ControllerStore,
         mac: Mac,
         before: Option<Record>,
         site: Option<&str>,
-        sealer: &Sealer,
-    ) -> Result<bool, Declined> {
+        sealer: &SecretCipher,
+    ) -> Result<bool, EnrolmentError> {
         let key = self
             .issuer
             .keys
-            .make(KeyKind::Rsa2048)
+            .generate(KeyKind::Rsa2048)
             .await
-            .map_err(unsigned)?;
-        // A new cluster takes its first authority into the catalog a moment after its ports open.
-        let until = Instant::now() + AUTHORITY_WITHIN;
-        while self.issuer.signers.authorities().is_empty() && Instant::now() < until {
-            sleep(LOOK_EVERY).await;
+            .map_err(map_signing_error)?;
+        // A new cluster imports its first CA shortly after its ports open.
+        let until = Instant::now() + CA_WAIT_TIMEOUT;
+        while self.issuer.signers.catalog_cas().is_empty() && Instant::now() < until {
+            sleep(POLL_INTERVAL).await;
         }
-        let signed = key.request().map_err(SignError::from).and_then(|request| {
-            self.issuer.signers.sign(&Wish {
-                device: Some(&mac.device()),
-                request: Some(&request),
-                authority: None,
-                site,
-                life: self.valid_for,
-            })
-        });
+        let signed = key
+            .signing_request()
+            .map_err(SignError::from)
+            .and_then(|request| {
+                self.issuer.signers.sign(&IssueRequest {
+                    device: Some(&mac.device()),
+                    request: Some(&request),
+                    authority: None,
+                    site,
+                    life: self.valid_for,
+                })
+            });
         let signed = signed.map_err(|why| declined(500, why))?;
-        let sealed_key = sealer.seal(&place(mac), &key.pem());
+        let sealed_key = sealer.encrypt(&encryption_context(mac), &key.pem());
         let issued = IssuedCertificate {
             certificate: signed.certificate.pem,
             sealed_key: sealed_key.ok_or_else(|| declined(500, "the key cannot be encrypted"))?,
@@ -257,45 +276,47 @@ impl F2Issuer {
             .map_err(busy)
     }
 
-    /// What an address has, or else something new.
+    /// Returns the credentials of a MAC address, issuing them if necessary.
     pub fn issue(
         &self,
         mac: Mac,
         from: Option<IpAddr>,
-    ) -> BoxFuture<'_, Result<Credentials, Declined>> {
+    ) -> BoxFuture<'_, Result<Credentials, EnrolmentError>> {
         Box::pin(async move {
             let issued = Box::pin(self.credentials(mac)).await;
             let outcome = issued.as_ref().map(|(_, is_new)| *is_new);
             self.journal
-                .of_controller(Some(&mac.device()), from, outcome);
+                .record_f2_request(Some(&mac.device()), from, outcome);
             issued.map(|(credentials, _)| credentials)
         })
     }
 
-    /// Notes a request that names no address.
+    /// Records a request without a valid MAC address.
     pub fn malformed(&self, why: &str, from: Option<IpAddr>) {
         self.journal
-            .of_controller(None, from, Err(&declined(400, why)));
+            .record_f2_request(None, from, Err(&declined(400, why)));
     }
 }
 
-/// Where a key is sealed for.
-fn place(mac: Mac) -> String {
+/// Returns the context to which the encrypted key is bound.
+fn encryption_context(mac: Mac) -> String {
     format!("controller/{mac}/key")
 }
 
-fn declined(status: u16, why: impl std::fmt::Display) -> Declined {
+fn declined(status: u16, why: impl std::fmt::Display) -> EnrolmentError {
     let why = why.to_string();
-    Declined { status, why }
+    EnrolmentError { status, why }
 }
 
-fn busy(why: Refused) -> Declined {
+fn busy(why: Refused) -> EnrolmentError {
     declined(503, format!("{why}: try again"))
 }
 
-fn unsigned(why: Unsigned) -> Declined {
+fn map_signing_error(why: IssuanceError) -> EnrolmentError {
     match why {
-        Unsigned::Unwritten(refused) => busy(refused),
-        Unsigned::Nobody(_) | Unsigned::Unknown(_) | Unsigned::Failed(_) => declined(500, why),
+        IssuanceError::Storage(refused) => busy(refused),
+        IssuanceError::NoCa(_) | IssuanceError::UnknownCa(_) | IssuanceError::Failed(_) => {
+            declined(500, why)
+        },
     }
 }

@@ -1,7 +1,7 @@
-//! Asks somebody else whether a device may have its identity, as AWS asks a function before provisioning.
+//! Pre-provisioning hooks: an external service approves each device, like the Lambda hook in AWS.
 //!
-//! A template names a hook, and the configuration of the node says where it is: whoever writes templates cannot have a node ask
-//! an address of their choice. What an answer means is core's to say.
+//! A template names a hook, and the node's configuration holds its URL, so template authors cannot
+//! make a node call arbitrary addresses. The core crate interprets the response.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,26 +14,26 @@ use tokio::{sync::Semaphore, time::timeout};
 use umbel_core::{
     certificates::CertificateId,
     ids::Name,
-    provisioning::{HOOK_ANSWER_BYTES_MAX, NotAllowed, allowed, hook_name},
+    provisioning::{HOOK_RESPONSE_BYTES_MAX, HookResponseError, apply_hook_response, hook_name},
 };
-use umbel_mqtt::broker::Asker;
-use umbel_web::{Bounds, Web};
+use umbel_mqtt::broker::Requester;
+use umbel_web::{ResponseLimits, WebClient};
 
-use super::error::Refusal;
+use super::error::ProvisioningError;
 use crate::identity::Claimant;
 
-/// How often hooks were asked, by `outcome`: allowed, denied, invalid or failed.
+/// Hook calls by `outcome`: allowed, denied, invalid or failed.
 const CALLS: &str = "umbel_provisioning_hook_calls_total";
-/// Questions at a time: a thousand devices that are switched on together must not fell a small server.
-const AT_ONCE: usize = 32;
-/// How long a hook may take (AWS: the same), its turn included. The device waits.
-const PATIENCE: Duration = Duration::from_secs(5);
-const BOUNDS: Bounds = Bounds {
-    bytes: HOOK_ANSWER_BYTES_MAX,
-    time: PATIENCE,
+/// Protects a small server when many devices start at the same time.
+const HOOK_CONCURRENCY: usize = 32;
+/// Same timeout as in AWS, including queue time. The device waits meanwhile.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(5);
+const BOUNDS: ResponseLimits = ResponseLimits {
+    bytes: HOOK_RESPONSE_BYTES_MAX,
+    time: HOOK_TIMEOUT,
 };
-/// Nothing here has an account or a region, and whoever reads such a name splits it.
-const TEMPLATE: &str = "arn:aws:iot:local:000000000000:provisioningtemplate";
+/// Uses a placeholder account and region, because hooks parse the ARN.
+const TEMPLATE_ARN_PREFIX: &str = "arn:aws:iot:local:000000000000:provisioningtemplate";
 
 /// See `[provisioning]`.
 #[derive(Clone, Debug, Default)]
@@ -55,16 +55,16 @@ pub(super) fn describe() {
 /// The hooks that the configuration names.
 pub struct Hooks {
     places: BTreeMap<Name, String>,
-    /// Only if there is somebody to ask.
-    web: Option<Web>,
+    /// `None` if no hook is configured.
+    web: Option<WebClient>,
     turns: Semaphore,
 }
 
-/// A device that wants its identity.
+/// A device that awaits the hook's approval.
 pub(super) struct Candidate<'a> {
-    pub(super) asker: &'a Asker,
+    pub(super) asker: &'a Requester,
     pub(super) template: &'a Name,
-    /// What it has already, and what is worth nothing yet.
+    /// The device's pending certificate.
     pub(super) certificate: CertificateId,
     pub(super) pem: &'a str,
 }
@@ -74,68 +74,72 @@ impl Hooks {
         let is_wanted = !settings.hooks.is_empty();
         Self {
             places: settings.hooks.clone(),
-            web: is_wanted.then(|| Web::new(settings.roots.clone())),
-            turns: Semaphore::new(AT_ONCE),
+            web: is_wanted.then(|| WebClient::new(settings.roots.clone())),
+            turns: Semaphore::new(HOOK_CONCURRENCY),
         }
     }
 
-    /// Whether there is one of this name.
+    /// Returns `true` if the hook is configured.
     pub fn has(&self, hook: &str) -> bool {
-        self.place(hook).is_some()
+        self.url(hook).is_some()
     }
 
-    fn place(&self, hook: &str) -> Option<&String> {
+    fn url(&self, hook: &str) -> Option<&String> {
         self.places.get(&Name::parse(hook_name(hook)).ok()?)
     }
 
-    /// What a device said of itself, as the hook has it. Anything but a clear yes refuses the device.
-    pub(super) async fn ask(
+    /// Calls the hook and returns the parameters with its overrides. Anything except explicit
+    /// approval rejects the device.
+    pub(super) async fn authorize(
         &self,
         hook: &str,
         candidate: &Candidate<'_>,
         parameters: BTreeMap<String, String>,
-    ) -> Result<BTreeMap<String, String>, Refusal> {
+    ) -> Result<BTreeMap<String, String>, ProvisioningError> {
         let name = hook_name(hook);
-        let answer = timeout(PATIENCE, self.answer(hook, candidate, &parameters)).await;
+        let answer = timeout(HOOK_TIMEOUT, self.post(hook, candidate, &parameters)).await;
         let answer = answer.unwrap_or_else(|_elapsed| {
-            let seconds = PATIENCE.as_secs();
+            let seconds = HOOK_TIMEOUT.as_secs();
             Err(format!("no answer within {seconds} seconds"))
         });
         let (outcome, refusal) = match answer {
-            Ok(answer) => match allowed(&answer, parameters) {
+            Ok(answer) => match apply_hook_response(&answer, parameters) {
                 Ok(parameters) => {
                     counter!(CALLS, "outcome" => "allowed").increment(1);
                     return Ok(parameters);
                 },
-                Err(NotAllowed::Denied) => {
+                Err(HookResponseError::Denied) => {
                     let why = format!(
                         "the hook `{name}` does not allow the device: ask the hook's operator for the reason"
                     );
-                    ("denied", Refusal::new(403, "AccessDenied", why))
+                    ("denied", ProvisioningError::new(403, "AccessDenied", why))
                 },
-                Err(why @ NotAllowed::Odd(_)) => {
+                Err(why @ HookResponseError::Malformed(_)) => {
                     let why = format!(
                         "the hook `{name}` must answer {{\"allowProvisioning\": true}} or false: {why}"
                     );
-                    ("invalid", Refusal::new(500, "InvalidResult", why))
+                    ("invalid", ProvisioningError::new(500, "InvalidResult", why))
                 },
             },
             Err(why) => {
                 let why = format!("the hook `{name}` cannot be called: {why}");
-                ("failed", Refusal::new(500, "InvocationError", why))
+                (
+                    "failed",
+                    ProvisioningError::new(500, "InvocationError", why),
+                )
             },
         };
         counter!(CALLS, "outcome" => outcome).increment(1);
         Err(refusal)
     }
 
-    async fn answer(
+    async fn post(
         &self,
         hook: &str,
         candidate: &Candidate<'_>,
         parameters: &BTreeMap<String, String>,
     ) -> Result<Bytes, String> {
-        let (Some(place), Some(web)) = (self.place(hook), &self.web) else {
+        let (Some(place), Some(web)) = (self.url(hook), &self.web) else {
             let why = "name it in `[provisioning] hooks` of this node's configuration";
             return Err(why.to_owned());
         };
@@ -143,11 +147,11 @@ impl Hooks {
         let request = Request::post(place.as_str())
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::ACCEPT, "application/json")
-            // One that waits for the next device may end at the moment that one is asked about.
+            // The server could close an idle connection just as it is reused.
             .header(header::CONNECTION, "close")
-            .body(Full::from(candidate.question(parameters)));
+            .body(Full::from(candidate.request_body(parameters)));
         let request = request.map_err(|error| error.to_string())?;
-        let (status, body) = web.ask(request, BOUNDS).await?;
+        let (status, body) = web.fetch(request, BOUNDS).await?;
         if status.is_success() {
             Ok(body)
         } else {
@@ -157,14 +161,14 @@ impl Hooks {
 }
 
 impl Candidate<'_> {
-    /// What AWS tells its functions.
-    fn question(&self, parameters: &BTreeMap<String, String>) -> String {
+    /// Builds the request body in the AWS format.
+    fn request_body(&self, parameters: &BTreeMap<String, String>) -> String {
         let question = json!({
             "claimCertificateId": self.asker.principal.as_ref(),
             "certificateId": self.certificate.to_string(),
             "certificatePem": self.pem,
-            "templateArn": format!("{TEMPLATE}/{}", self.template),
-            "clientId": Claimant::of(&self.asker.client).client,
+            "templateArn": format!("{TEMPLATE_ARN_PREFIX}/{}", self.template),
+            "clientId": Claimant::from_client_id(&self.asker.client).client,
             "parameters": parameters,
         });
         question.to_string()
@@ -191,8 +195,10 @@ mod tests {
         })
     }
 
-    /// What comes of a hook that answers so.
-    async fn asked(answer: &'static str) -> Result<BTreeMap<String, String>, &'static str> {
+    /// Returns the result for a hook that sends this response.
+    async fn run_with_response(
+        answer: &'static str,
+    ) -> Result<BTreeMap<String, String>, &'static str> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let place = format!("http://{}/", listener.local_addr().unwrap());
         let server = tokio::spawn(async move {
@@ -205,14 +211,17 @@ mod tests {
             stream.write_all(answer.as_bytes()).await.unwrap();
             String::from_utf8(question).unwrap()
         });
-        let told = judged(&hooks(&place), "erp").await;
+        let told = call_hook(&hooks(&place), "erp").await;
         let question = server.await.unwrap();
         assert!(question.contains(r#""clientId":"box""#), "{question}");
         told
     }
 
-    async fn judged(hooks: &Hooks, hook: &str) -> Result<BTreeMap<String, String>, &'static str> {
-        let asker = Asker {
+    async fn call_hook(
+        hooks: &Hooks,
+        hook: &str,
+    ) -> Result<BTreeMap<String, String>, &'static str> {
+        let asker = Requester {
             client: ClientId::parse("claim/box").unwrap(),
             kind: Kind::App,
             listener: ListenerId::new("mqtts"),
@@ -226,12 +235,12 @@ mod tests {
             certificate: CertificateId::new([7; 32]),
             pem: "",
         };
-        let told = hooks.ask(hook, &candidate, BTreeMap::new()).await;
+        let told = hooks.authorize(hook, &candidate, BTreeMap::new()).await;
         told.map_err(|refusal| refusal.code)
     }
 
     #[tokio::test]
-    async fn anything_but_a_clear_yes_refuses_by_its_own_code() {
+    async fn each_non_approval_has_its_error_code() {
         for (answer, code) in [
             ("200 OK\r\nContent-Length: 2\r\n\r\n[]", "InvalidResult"),
             (
@@ -248,17 +257,17 @@ mod tests {
                 "InvocationError",
             ),
         ] {
-            assert_eq!(asked(answer).await, Err(code), "{answer}");
+            assert_eq!(run_with_response(answer).await, Err(code), "{answer}");
         }
         let yes = "200 OK\r\nContent-Length: 26\r\n\r\n{\"allowProvisioning\":true}";
-        assert_eq!(asked(yes).await, Ok(BTreeMap::new()));
+        assert_eq!(run_with_response(yes).await, Ok(BTreeMap::new()));
     }
 
     #[tokio::test]
-    async fn a_hook_that_the_configuration_does_not_name_refuses() {
+    async fn unconfigured_hook_rejects_the_device() {
         let hooks = hooks("http://127.0.0.1:1/");
         let arn = "arn:aws:lambda:eu-central-1:000000000000:function:";
         assert!(hooks.has(&format!("{arn}erp")) && !hooks.has("crm"));
-        assert_eq!(judged(&hooks, "crm").await, Err("InvocationError"));
+        assert_eq!(call_hook(&hooks, "crm").await, Err("InvocationError"));
     }
 }

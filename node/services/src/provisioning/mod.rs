@@ -1,7 +1,8 @@
-//! The doors over MQTT at which a template makes a device: by [`claim`], and at its [`first_connect`].
+//! Template-based provisioning over MQTT: by [`claim`], and just in time at the [`first_connect`].
 //!
-//! Both put a certificate on record that is worth nothing yet, and end in [`ProvisioningService::apply`]. What a template makes of a device is
-//! core's to say, and who gets a name is decided where the doors over HTTPS ask, too.
+//! Both methods register a pending certificate and end in [`ProvisioningService::apply`]. The core
+//! crate evaluates templates. Device IDs are assigned by the same code as in provisioning over
+//! HTTPS.
 
 mod audit;
 mod claim;
@@ -19,95 +20,101 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use umbel_core::{
     catalog::Kind,
-    certificates::{BY_CLAIM, Certificate},
+    certificates::{Certificate, ORIGIN_CLAIM},
     ids::{DeviceId, Name},
-    provisioning::{Described, Said, TemplateSpec as Template},
+    provisioning::{EnrollmentAttributes, ResolvedTemplate, TemplateSpec as Template},
 };
 
-use self::{audit::Journal, error::Refusal, rate_limit::Pace};
+use self::{audit::ProvisioningLog, error::ProvisioningError, rate_limit::RateLimiter};
 pub use self::{
     f2::F2Issuer,
     hook::{HookSettings, Hooks},
 };
 use crate::{
     Services,
-    certificates::{CertificateIssuer, Waiting, policies::of_template},
+    certificates::{CertificateIssuer, PendingCertificate, policies::ensure_template_policies},
 };
 
-/// Says what the metrics of this module mean.
+/// Registers the metric descriptions.
 pub fn describe() {
     audit::describe();
     hook::describe();
 }
 
-/// See the module. As long as the node has it, its broker and its listeners reach it by a [`Counter`].
+/// Provisions devices over MQTT. The node owns it, and the broker and listeners reach it through a
+/// [`ProvisioningHandle`].
 pub struct ProvisioningService {
     issuer: Arc<CertificateIssuer>,
     services: Arc<Services>,
-    /// Requests that put a certificate on record, by certificate for bootstrap or by authority.
-    certificates: Mutex<Pace>,
-    /// Requests for a name, by the certificate that asks.
-    registrations: Mutex<Pace>,
-    journal: Journal,
+    /// Limits certificate registrations per bootstrap certificate or CA.
+    certificates: Mutex<RateLimiter>,
+    /// Limits device registrations per requesting certificate.
+    registrations: Mutex<RateLimiter>,
+    journal: ProvisioningLog,
 }
 
-/// Where devices ask. It keeps nothing alive that the node wants to stop.
+/// A weak handle, which does not keep the service alive during shutdown.
 #[derive(Clone)]
-pub struct Counter(Weak<ProvisioningService>);
+pub struct ProvisioningHandle(Weak<ProvisioningService>);
 
-/// A device that is known already, and gets its next certificate.
+/// Certificate renewal of an existing device.
 struct Renewal {
     device: DeviceId,
-    /// The one that is over once the next one was used.
+    /// The certificate to retire after the first use of the new one.
     replaces: Option<Certificate>,
 }
 
 impl ProvisioningService {
-    pub fn open(services: &Arc<Services>) -> (Arc<Self>, Counter) {
+    pub fn open(services: &Arc<Services>) -> (Arc<Self>, ProvisioningHandle) {
         let office = Arc::new(Self {
             issuer: Arc::clone(&services.issuer),
             services: Arc::clone(services),
             certificates: Mutex::default(),
             registrations: Mutex::default(),
-            journal: Journal::new(services),
+            journal: ProvisioningLog::new(services),
         });
-        let counter = Counter(Arc::downgrade(&office));
+        let counter = ProvisioningHandle(Arc::downgrade(&office));
         (office, counter)
     }
 
-    /// The template of this name, if it is open to a door.
-    fn template(&self, name: &Name, is_open: fn(&Template) -> bool) -> Result<Template, Refusal> {
+    /// Returns the named template if `is_open` accepts it.
+    fn template(
+        &self,
+        name: &Name,
+        is_open: fn(&Template) -> bool,
+    ) -> Result<Template, ProvisioningError> {
         let found = self
             .issuer
             .signers
-            .read(|catalog| Template::of(catalog.get(Kind::Template, name)?));
+            .read_catalog(|catalog| Template::from_resource(catalog.get(Kind::Template, name)?));
         found.filter(is_open).ok_or_else(|| {
             let why = format!("there is no template `{name}`, or it is not enabled: `umbel ctl get templates` lists them");
-            Refusal::new(404, "ResourceNotFound", why)
+            ProvisioningError::new(404, "ResourceNotFound", why)
         })
     }
 
-    /// Makes a device what a template describes, and has the certificate speak for it. `by` is whose template that is.
+    /// Provisions a device from an evaluated template and attaches the certificate. `by` names the
+    /// template or its CA.
     async fn apply(
         &self,
         by: &Name,
-        described: &Described,
+        described: &ResolvedTemplate,
         mut certificate: Certificate,
         renewal: Option<Renewal>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ProvisioningError> {
         let (thing, rights) = (&described.thing, described.policies.clone());
-        let mut policies = of_template(&self.services, rights, by.as_str()).await?;
+        let mut policies = ensure_template_policies(&self.services, rights, by.as_str()).await?;
         let (renewing, old) = renewal
             .map(|renewal| (renewal.device, renewal.replaces))
             .unzip();
         if let Some(old) = old.flatten().filter(|old| old.id != certificate.id) {
             certificate.replaces = Some(old.id);
-            // As at the other doors: a device gets no other rights by renewing.
+            // As with the other provisioning methods, a renewal does not change permissions.
             policies = old.policies;
         }
-        let waiting = Waiting {
+        let waiting = PendingCertificate {
             is_its_own: certificate.device.as_ref() == Some(&thing.name)
-                && certificate.origin == BY_CLAIM,
+                && certificate.origin == ORIGIN_CLAIM,
             certificate,
             status: described.status,
             policies,
@@ -116,14 +123,15 @@ impl ProvisioningService {
             &self.services,
             renewing,
             thing.name.clone(),
-            Said::from(thing),
+            EnrollmentAttributes::from(thing),
             waiting,
         );
         Ok(Box::pin(named).await?)
     }
 
-    /// Counts a request; whether it is one of the first `most` of its minute.
-    fn allows(&self, pace: &Mutex<Pace>, whose: &Arc<str>, most: u64) -> bool {
-        pace.lock().allows(whose, most, self.issuer.signers.now())
+    /// Counts a request. Returns `false` above `most` requests per minute.
+    fn try_acquire(&self, pace: &Mutex<RateLimiter>, whose: &Arc<str>, most: u64) -> bool {
+        pace.lock()
+            .try_acquire(whose, most, self.issuer.signers.now())
     }
 }

@@ -1,68 +1,72 @@
-//! A device that asks again: to renew its certificate, or because it never heard the answer.
+//! Detects renewals, and retries after a lost response.
 
 use rustls::pki_types::CertificateDer;
 use umbel_actors::DeviceView;
 use umbel_core::{device::enrolled_with, ids::DeviceId};
 use umbel_pki::SigningRequest;
 
-use super::enrolment::{Paper, Proof};
+use super::enrolment::{CertificateSource, EnrolmentCredential};
 use crate::{certificates::CertificateIssuer, error::ServiceError};
 
-/// What a device has already when it asks.
+/// The state that a device has before this request.
 #[derive(Default)]
-pub(super) struct Before {
-    /// The certificate that will be over once the device comes with the next one.
+pub(super) struct PriorEnrolment {
+    /// The certificate to retire after the first use of the new one.
     pub(super) certificate: Option<CertificateDer<'static>>,
-    /// It asks once more for what it got.
+    /// Set if the request repeats a completed enrollment.
     pub(super) is_repeat: bool,
 }
 
-/// The request of a new device that has a key of its own. That of a certificate for bootstrap may be in many.
-fn own<'a>(proof: &Proof, paper: &'a Paper) -> Option<&'a SigningRequest> {
+/// Returns a new device's CSR if its key differs from the bootstrap key, which many devices may
+/// share.
+fn own_key_csr<'a>(
+    proof: &EnrolmentCredential,
+    paper: &'a CertificateSource,
+) -> Option<&'a SigningRequest> {
     match (proof, paper) {
-        (Proof::Bootstrap(Some(shown)), Paper::New { request, .. }) => {
+        (EnrolmentCredential::Bootstrap(Some(shown)), CertificateSource::New { request, .. }) => {
             Some(request).filter(|request| !request.is_for_key_of(shown))
         },
         _ => None,
     }
 }
 
-/// The name of the key by which a new device is known from now on; nothing if it has none of its own.
-pub(super) fn own_key(proof: &Proof, paper: &Paper) -> String {
-    own(proof, paper).map_or_else(String::new, SigningRequest::key_id)
+/// Returns the ID of a new device's own key, or an empty string if it has none.
+pub(super) fn own_key_id(proof: &EnrolmentCredential, paper: &CertificateSource) -> String {
+    own_key_csr(proof, paper).map_or_else(String::new, SigningRequest::key_id)
 }
 
-/// Looks what a device has. One that enrolled with a key of its own may ask with it until it hears the answer: whoever has the
-/// key is the device.
-pub(super) async fn before(
+/// Looks up the prior state. A device that enrolled with its own key may retry with it, because the
+/// key proves its identity.
+pub(super) async fn find_prior_enrolment(
     signers: &CertificateIssuer,
-    proof: &Proof,
+    proof: &EnrolmentCredential,
     (device, current): (&DeviceId, Option<&DeviceView>),
-    paper: &Paper,
-) -> Result<Before, ServiceError> {
-    if let Proof::Own(_, shown) = proof {
-        return Ok(Before {
+    paper: &CertificateSource,
+) -> Result<PriorEnrolment, ServiceError> {
+    if let EnrolmentCredential::Renewal(_, shown) = proof {
+        return Ok(PriorEnrolment {
             certificate: shown.clone(),
             is_repeat: false,
         });
     }
-    if let Paper::Waiting(waiting) = paper {
-        return Ok(Before {
+    if let CertificateSource::Pending(waiting) = paper {
+        return Ok(PriorEnrolment {
             certificate: None,
             is_repeat: waiting.is_its_own,
         });
     }
-    let Some(request) = own(proof, paper) else {
-        return Ok(Before::default());
+    let Some(request) = own_key_csr(proof, paper) else {
+        return Ok(PriorEnrolment::default());
     };
     let key = request.key_id();
     let is_noted = current.is_some_and(|now| enrolled_with(&now.record, &key));
     if !is_noted && !signers.fresh().has_key(device, &key) {
-        return Ok(Before::default());
+        return Ok(PriorEnrolment::default());
     }
-    // One that was revoked meanwhile is not among them.
+    // This excludes a certificate that has been revoked since.
     let certificate = signers.given(device, request).await?;
-    Ok(Before {
+    Ok(PriorEnrolment {
         is_repeat: certificate.is_some(),
         certificate,
     })

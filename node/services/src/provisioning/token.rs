@@ -1,24 +1,24 @@
-//! What a device shows to have the certificate be its own that it was given. Any node can read it, and none keeps it.
+//! Certificate ownership tokens. They are stateless, and any node can decrypt them.
 
 use std::time::Duration;
 
 use umbel_core::{certificates::CertificateId, time::Timestamp};
 
-use crate::catalog::Sealer;
+use crate::catalog::SecretCipher;
 
-/// How long a device may take between its certificate and its name.
-const LIFE: Duration = Duration::from_hours(1);
-/// Where these texts are sealed for: no other sealed text opens there.
-const PLACE: &str = "provisioning/token";
+/// Maximum time between certificate creation and device registration.
+const TOKEN_TTL: Duration = Duration::from_hours(1);
+/// Keeps other ciphertexts from being accepted as tokens.
+const ENCRYPTION_CONTEXT: &str = "provisioning/token";
 
-pub(super) fn make(sealer: &Sealer, id: CertificateId, now: Timestamp) -> Option<String> {
-    let until = (now + LIFE).millis();
-    sealer.seal(PLACE, &format!("{id} {until}"))
+pub(super) fn make(sealer: &SecretCipher, id: CertificateId, now: Timestamp) -> Option<String> {
+    let until = (now + TOKEN_TTL).millis();
+    sealer.encrypt(ENCRYPTION_CONTEXT, &format!("{id} {until}"))
 }
 
-/// The certificate that a token came with, unless it is no token, or over.
-pub(super) fn open(sealer: &Sealer, token: &str, now: Timestamp) -> Option<CertificateId> {
-    let text = sealer.open(PLACE, token)?;
+/// Returns the token's certificate, or `None` if the token is invalid or expired.
+pub(super) fn open(sealer: &SecretCipher, token: &str, now: Timestamp) -> Option<CertificateId> {
+    let text = sealer.decrypt(ENCRYPTION_CONTEXT, token)?;
     let (id, until) = text.split_once(' ')?;
     let until = Timestamp::from_millis(until.parse().ok()?);
     (now < until).then(|| id.parse().ok()).flatten()
@@ -31,8 +31,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_good_for_an_hour_in_its_cluster() {
-        let sealer = |byte| Sealer::new(&Secret::new(vec![byte; 32])).unwrap();
+    fn token_is_valid_for_an_hour_in_its_cluster() {
+        let sealer = |byte| SecretCipher::new(&Secret::new(vec![byte; 32])).unwrap();
         let (id, now) = (
             CertificateId::new([7; 32]),
             Timestamp::from_millis(1_000_000),
@@ -40,7 +40,7 @@ mod tests {
         let token = make(&sealer(1), id, now).unwrap();
         assert!(token.len() <= 512, "the buffers of small clients");
         assert_eq!(open(&sealer(1), &token, now), Some(id));
-        assert_eq!(open(&sealer(1), &token, now + LIFE), None);
+        assert_eq!(open(&sealer(1), &token, now + TOKEN_TTL), None);
         assert_eq!(open(&sealer(2), &token, now), None);
         assert_eq!(open(&sealer(1), "", now), None);
     }

@@ -1,4 +1,4 @@
-//! The part of a gate that asks for alerts.
+//! The alert condition of a rollout gate.
 
 use std::time::Duration;
 
@@ -6,44 +6,45 @@ use tokio::time::{Instant, sleep};
 use umbel_actors::FleetRouter;
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    alerts::{Listing, State},
+    alerts::{AlertListQuery, State},
     ids::Name,
 };
 
-/// How long a gate waits for an evaluation that is later than the stage before it. A rule that is evaluated more rarely counts
-/// as it stands.
-const FRESH_WITHIN: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Maximum wait for an evaluation newer than the previous stage. After that, the rule's last result
+/// counts.
+const EVALUATION_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What a rule has against the next stage; `Err` while nobody can say.
-pub(super) async fn objection(
+/// Returns the reason why a rule blocks the next stage, if any. Fails while the alert state is
+/// unavailable.
+pub(super) async fn blocking_reason(
     catalog: &CatalogStore,
     router: &FleetRouter,
     rule: &Name,
 ) -> Result<Option<String>, umbel_actors::Refused> {
-    // A rule that looks at nothing must not open the gate.
+    // A disabled or deleted rule must not open the gate.
     if !catalog.read(|catalog| catalog.alert_rules().contains_key(rule)) {
         return Ok(Some(format!(
             "the alert rule `{rule}` is disabled or deleted"
         )));
     }
-    let listing = Listing {
+    let listing = AlertListQuery {
         name: Some(rule.clone()),
         states: State::ALL
             .into_iter()
             .filter(|state| *state != State::Resolved)
             .collect::<Vec<_>>(),
         limit: 1,
-        ..Listing::default()
+        ..AlertListQuery::default()
     };
     let (store, began) = (router.alerts()?, Instant::now());
     let before = store.list(listing.clone()).await?.evaluated_at;
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let page = store.list(listing.clone()).await?;
         let problem = page.problems.iter().find(|(name, _)| name == rule);
         let is_fresh = page.evaluated_at > before && problem.is_none();
-        let is_late = page.evaluated_at.is_some() && began.elapsed() > FRESH_WITHIN;
+        let is_late = page.evaluated_at.is_some() && began.elapsed() > EVALUATION_TIMEOUT;
         if is_fresh || is_late {
             let open = page.alerts.first().map(|alert| {
                 let (id, state) = (alert.id, alert.state().as_str());

@@ -1,5 +1,6 @@
-//! Takes rollouts from step to step. It holds nothing that would be missed: counts are with the owners, and the status is in the
-//! catalog, where an order counts only for the revision that it was decided on.
+//! Advances rollouts. The driver has no durable state: shard owners hold the counts, and the
+//! catalog holds the status. Each transition is conditional on the revision on which it was
+//! decided.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,27 +17,27 @@ use umbel_actors::{
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     backoff::{Backoff, Jitter},
-    catalog::{Change, Conditions, Kind, Tags, Verb},
+    catalog::{Change, Conditions, Kind, RevisionMatch, Verb},
     rollouts::{
-        Canaries, Order, ReleaseLimiter, Rollout, Rollouts, State, Steer, Step, execution::Status,
-        jobs, next_step, spread,
+        Canaries, ReleaseLimiter, Rollout, RolloutControl, RolloutOperation, Rollouts, State, Step,
+        distribute_releases, execution::Status, jobs, next_step,
     },
 };
 
 use super::gates;
 
-/// Who the driver is in the history of a rollout. No user can have this name.
-pub const BY: &str = "$umbel";
-/// Between two looks: the pause doubles while nothing happens.
+/// The driver's name in a rollout's history. No user can have this name.
+pub const DRIVER_ACTOR: &str = "$umbel";
+/// The poll interval doubles while nothing happens.
 const BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(50),
     max: Duration::from_millis(800),
     jitter: Jitter::None,
 };
-/// Devices of a rollout that are released between two looks at its abort rules.
+/// Maximum number of devices released between two checks of the abort rules.
 const RELEASES_MAX: u64 = 2_000;
-/// Rollouts whose counts travel in one message.
-const AT_ONCE: usize = 128;
+/// Rollouts per progress request.
+const PROGRESS_BATCH_SIZE: usize = 128;
 
 pub(super) struct Driver {
     catalog: Arc<CatalogStore>,
@@ -44,18 +45,18 @@ pub(super) struct Driver {
     clock: Arc<dyn Clock>,
 }
 
-/// What is remembered of a rollout between two looks.
+/// In-memory state of a rollout between polls.
 #[derive(Default)]
-struct Memory {
+struct DriverState {
     bucket: ReleaseLimiter,
     canaries: Canaries,
-    /// Asks others about the gate, and gives the order that follows.
+    /// Task that evaluates the gate and applies the resulting transition.
     check: Option<AbortOnDropHandle<()>>,
 }
 
 struct RunState {
     rollouts: watch::Receiver<Arc<Rollouts>>,
-    memories: BTreeMap<u64, Memory>,
+    memories: BTreeMap<u64, DriverState>,
     /// Runs since a rollout last changed or released a device.
     idle_runs: u32,
 }
@@ -90,12 +91,12 @@ impl Driver {
             let latest = state.rollouts.borrow_and_update();
             (Arc::clone(&latest), latest.has_changed())
         };
-        show(&rollouts);
+        update_gauges(&rollouts);
         if !rollouts.iter().any(|rollout| is_driven(rollout)) {
             state.memories.clear();
             return Ok(Next::Scheduled);
         }
-        let has_released = self.look(&rollouts, &mut state.memories).await?;
+        let has_released = self.step_all(&rollouts, &mut state.memories).await?;
         state.idle_runs = if has_released || has_changed {
             0
         } else {
@@ -104,11 +105,11 @@ impl Driver {
         Ok(Next::After(BACKOFF.delay(state.idle_runs, 0)))
     }
 
-    /// Takes one step with each rollout; tells whether devices were released.
-    async fn look(
+    /// Advances each rollout by one step. Returns `true` if devices were released.
+    async fn step_all(
         &self,
         rollouts: &Rollouts,
-        memories: &mut BTreeMap<u64, Memory>,
+        memories: &mut BTreeMap<u64, DriverState>,
     ) -> Result<bool, Refused> {
         let executions = self.router.executions()?;
         let driven = rollouts
@@ -122,7 +123,7 @@ impl Driver {
         // Both are in the order of ids.
         let mut memories = memories.values_mut();
         let mut has_released = false;
-        for some in driven.chunks(AT_ONCE) {
+        for some in driven.chunks(PROGRESS_BATCH_SIZE) {
             let progress = executions.progress(some).await?;
             let mut steps = Vec::new();
             for ((rollout, progress), memory) in some.iter().zip(&progress).zip(&mut memories) {
@@ -144,23 +145,23 @@ impl Driver {
         executions: &Executions,
         rollout: &Rollout,
         progress: &RolloutProgress,
-        memory: &mut Memory,
+        memory: &mut DriverState,
         with_event: bool,
     ) -> bool {
         let (counts, now) = (progress.observed.counts, self.clock.shared());
-        // Any other step calls it off: more devices may have failed meanwhile.
+        // Any other step cancels the gate check: more devices may have failed meanwhile.
         let check = memory.check.take().filter(|check| !check.is_finished());
         match next_step(rollout, &progress.observed, now) {
             Step::Idle | Step::Wait(_) => {},
-            Step::Steer(order) => {
-                let is_told = with_event && order.order == Order::Finish;
-                if steer(&self.catalog, rollout, order).await
+            Step::Control(order) => {
+                let is_told = with_event && order.order == RolloutOperation::Finish;
+                if apply_transition(&self.catalog, rollout, order).await
                     && let Some(event) = jobs::job_event(rollout, &counts, now).filter(|_| is_told)
                 {
                     executions.publish(event).await;
                 }
             },
-            Step::Check => {
+            Step::CheckGate => {
                 let (catalog, router, rollout) = (
                     Arc::clone(&self.catalog),
                     self.router.clone(),
@@ -168,7 +169,7 @@ impl Driver {
                 );
                 let checked = async move {
                     if let Some(order) = gates::check(&catalog, &router, &rollout, &counts).await {
-                        steer(&catalog, &rollout, order).await;
+                        apply_transition(&catalog, &rollout, order).await;
                     }
                 };
                 memory.check =
@@ -188,7 +189,7 @@ impl Driver {
         &self,
         executions: &Executions,
         (rollout, progress): (&Rollout, &RolloutProgress),
-        memory: &mut Memory,
+        memory: &mut DriverState,
         wanted: u64,
     ) -> bool {
         let (counts, shards) = (progress.observed.counts, &progress.shards);
@@ -214,7 +215,7 @@ impl Driver {
         if quotas.is_empty() {
             return more > 0
                 && executions
-                    .release(rollout.id(), &spread(shards, more))
+                    .release(rollout.id(), &distribute_releases(shards, more))
                     .await
                     .is_ok();
         }
@@ -233,18 +234,22 @@ fn is_driven(rollout: &Rollout) -> bool {
     !rollout.status.state.has_ended() && rollout.status.state != State::Draft
 }
 
-/// Gives an order, unless the rollout has changed meanwhile.
-async fn steer(catalog: &CatalogStore, rollout: &Rollout, steer: Steer) -> bool {
+/// Applies a transition, unless the rollout has changed meanwhile.
+async fn apply_transition(
+    catalog: &CatalogStore,
+    rollout: &Rollout,
+    steer: RolloutControl,
+) -> bool {
     let (name, order, reason) = (&rollout.name, steer.order, steer.reason.clone());
     let change = Change {
         kind: Kind::Rollout,
         name: name.clone(),
         verb: Verb::Steer(steer),
         conditions: Conditions {
-            matches: Some(Tags::OneOf(vec![rollout.revision])),
+            matches: Some(RevisionMatch::OneOf(vec![rollout.revision])),
             differs: None,
         },
-        by: BY.to_owned(),
+        by: DRIVER_ACTOR.to_owned(),
     };
     let changed = catalog.change(change).await;
     match &changed {
@@ -256,7 +261,7 @@ async fn steer(catalog: &CatalogStore, rollout: &Rollout, steer: Steer) -> bool 
     changed.is_ok()
 }
 
-fn show(rollouts: &Rollouts) {
+fn update_gauges(rollouts: &Rollouts) {
     for state in State::ALL {
         let those = rollouts.iter().filter(|one| one.status.state == state);
         gauge!(ROLLOUTS, "state" => state.as_str())

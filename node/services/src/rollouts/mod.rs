@@ -1,4 +1,4 @@
-//! Between the catalog, where rollouts are defined and steered, and the owners of their devices.
+//! Connects the rollouts in the catalog to the shard owners of their devices.
 
 mod alert_gate;
 mod driver;
@@ -14,7 +14,7 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    catalog::{Change, Decision, Fault, Rejected, decide},
+    catalog::{Change, ChangeError, Decision, InvalidField, decide},
     configurations::resources,
     device::ShadowFields,
     rollouts::Rollouts,
@@ -23,9 +23,9 @@ use umbel_core::{
 
 use self::driver::Driver;
 
-pub use self::driver::BY;
+pub use self::driver::DRIVER_ACTOR;
 
-/// Has this node take its part in rollouts as long as the handle is there.
+/// Runs this node's rollout tasks until the handle is dropped.
 pub fn start(
     catalog: &Arc<CatalogStore>,
     router: &FleetRouter,
@@ -49,7 +49,7 @@ fn spawn_reload(
     let task = Task::new("rollout_reload").on(catalog.watch());
     task.spawn_fn(move || {
         let revision = *catalog.watch().borrow();
-        rollouts = Arc::new(catalog.read(|catalog| rollouts.next(catalog, revision)));
+        rollouts = Arc::new(catalog.read(|catalog| rollouts.updated(catalog, revision)));
         fleet.adopt_configurations(|| catalog.read(resources));
         fleet.adopt_rollouts(Arc::clone(&rollouts));
         tell.send_replace(Arc::clone(&rollouts));
@@ -57,21 +57,21 @@ fn spawn_reload(
     })
 }
 
-/// Whether devices can be asked for what the targets of a rollout name: only a node knows which fields of shadows are indexed.
+/// Checks that a rollout's targets use only indexed shadow fields, which only the node knows.
 pub fn check(
     catalog: &CatalogStore,
     fields: &ShadowFields,
     change: &Change,
     now: Timestamp,
-) -> Result<(), Rejected> {
+) -> Result<(), ChangeError> {
     let selector = catalog.read(|catalog| match decide(catalog, change, 0, now) {
         Ok(Decision::Put(made)) => catalog.rollout_of(&change.name, &made)?.selector,
-        // Whoever decides it says why not.
+        // Catalog validation reports the error later.
         _ => None,
     });
-    let indexed = selector.map_or(Ok(()), |selector| selector.indexed(fields));
+    let indexed = selector.map_or(Ok(()), |selector| selector.check_indexed(fields));
     indexed.map_err(|error| {
-        Rejected::Invalid(Fault {
+        ChangeError::Invalid(InvalidField {
             pointer: "/spec/targets".to_owned(),
             detail: error.to_string(),
         })

@@ -1,4 +1,4 @@
-//! Sinks as all nodes have them together: each has a spool and dead letters of its own.
+//! Cluster-wide view of sinks. Each node has its own spool and dead letters.
 
 pub(crate) mod rpc;
 mod runner;
@@ -16,18 +16,18 @@ use crate::cluster::{ClusterService, rpc::WireRequest};
 
 pub use self::runner::{SinkRunner, SinkSettings, check};
 
-/// What the nodes said together.
+/// The result of a scatter-gather.
 #[derive(Debug)]
 pub struct Gathered<T> {
-    /// Of those that answered.
+    /// The merged responses.
     pub found: T,
-    /// Those that did not.
+    /// Nodes that did not respond.
     pub missing: Vec<NodeId>,
 }
 
-const STATUS_WITHIN: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Dead letters are read from a disk.
-const DONE_WITHIN: Duration = Duration::from_secs(8);
+const DEAD_LETTER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Reports on and controls the sinks of all nodes.
 #[derive(Clone)]
@@ -63,14 +63,14 @@ impl SinkService {
         }
     }
 
-    /// How each is doing.
+    /// Returns the status of each sink.
     pub fn statuses(&self) -> BoxFuture<'_, Gathered<BTreeMap<Name, Status>>> {
         let add = |all: &mut BTreeMap<Name, Status>, some: BTreeMap<Name, Status>| {
             for (name, status) in some {
                 all.entry(name).or_default().add(status);
             }
         };
-        Box::pin(self.gather(GetSinkStatuses, STATUS_WITHIN, add))
+        Box::pin(self.gather(GetSinkStatuses, STATUS_TIMEOUT, add))
     }
 
     /// Tests the connection from this node. Returns the node's ID and a description of the result.
@@ -83,7 +83,7 @@ impl SinkService {
         })
     }
 
-    /// The oldest dead letters of one.
+    /// Returns the oldest dead letters of a sink.
     pub fn dead_letters(
         &self,
         sink: Name,
@@ -95,24 +95,24 @@ impl SinkService {
             all.truncate(limit);
         };
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        Box::pin(self.gather(ListDeadLetters { sink, limit }, DONE_WITHIN, add))
+        Box::pin(self.gather(ListDeadLetters { sink, limit }, DEAD_LETTER_TIMEOUT, add))
     }
 
-    /// Puts them into the spools again, and tells how many.
+    /// Moves the dead letters back into the spools and returns their number.
     pub fn retry_dead_letters(&self, sink: Name) -> BoxFuture<'_, Gathered<u64>> {
         Box::pin(
-            self.gather(RetryDeadLetters(sink), DONE_WITHIN, |all, count| {
+            self.gather(RetryDeadLetters(sink), DEAD_LETTER_TIMEOUT, |all, count| {
                 *all += count
             }),
         )
     }
 
-    /// Deletes them, and tells how many.
+    /// Deletes the dead letters and returns their number.
     pub fn delete_dead_letters(&self, sink: Name) -> BoxFuture<'_, Gathered<u64>> {
-        Box::pin(
-            self.gather(DeleteDeadLetters(sink), DONE_WITHIN, |all, count| {
-                *all += count
-            }),
-        )
+        Box::pin(self.gather(
+            DeleteDeadLetters(sink),
+            DEAD_LETTER_TIMEOUT,
+            |all, count| *all += count,
+        ))
     }
 }

@@ -1,4 +1,4 @@
-//! Between the catalog, where sinks are defined, and [`umbel_sinks`], which runs them on this node.
+//! Connects the sinks in the catalog to [`umbel_sinks`], which runs them on this node.
 
 use std::{
     collections::BTreeMap,
@@ -15,29 +15,29 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    catalog::{Change, Decision, Fault, Kind, Rejected, Resource, decide},
+    catalog::{Change, ChangeError, Decision, InvalidField, Kind, Resource, decide},
     ids::{Name, NodeId, ShardId},
     message::Message,
     sinks::Sink,
     time::Timestamp,
 };
-use umbel_mqtt::broker::{Broker, PublishRefused};
-use umbel_sinks::{Defined, Host, NotPublished, Opened, Room, Sinks};
+use umbel_mqtt::broker::{Broker, PublishError};
+use umbel_sinks::{BridgePublishError, DecryptedSink, DiskHeadroom, Host, SinkDefinition, Sinks};
 use umbel_storage::{
     nodes::Nodes,
-    space::{Probe, probe_of},
+    space::{Probe, file_system_probe},
 };
 
 use crate::catalog::secrets;
 
-/// In the data folder.
+/// Subdirectory of the data directory.
 const SPOOLS: &str = "spool";
-/// Its owner takes messages in from other brokers.
+/// The owner of this shard receives inbound messages from other brokers.
 const INBOUND: ShardId = ShardId(0);
-/// How often a node that has a spool too many asks whether it knows all sinks.
-const ASK_AGAIN_EVERY: Duration = Duration::from_secs(10);
-/// How long sinks that are well may go on delivering when the node ends.
-const DELIVERED_WITHIN: Duration = Duration::from_secs(2);
+/// Retry interval for confirming the catalog before orphaned spools are deleted.
+const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Time for healthy sinks to flush during shutdown.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const STOPPING: &str = "the node is stopping";
 
 pub struct SinkSettings {
@@ -48,14 +48,14 @@ pub struct SinkSettings {
     pub history_bytes: u64,
 }
 
-/// The sinks of this node, and what has them follow the catalog.
+/// This node's sinks and the task that syncs them with the catalog.
 pub struct SinkRunner {
     pub sinks: Arc<Sinks>,
     follower: TaskHandle,
 }
 
 impl SinkRunner {
-    /// When it returns, every sink that this node knows takes records.
+    /// Starts the sinks. All known sinks accept records when this returns.
     pub async fn start(
         settings: &SinkSettings,
         (catalog, nodes): (&Arc<CatalogStore>, &Arc<dyn Nodes>),
@@ -64,18 +64,18 @@ impl SinkRunner {
         adopted: watch::Sender<u64>,
     ) -> Self {
         let data: &Path = &settings.data_dir;
-        let host = ThisNode {
+        let host = SinkHost {
             me: nodes.me(),
             nodes: Arc::downgrade(nodes),
             catalog: Arc::downgrade(catalog),
             broker: Arc::downgrade(broker),
             clock: Arc::clone(clock),
-            free_bytes: probe_of(data),
+            free_bytes: file_system_probe(data),
             reserve_bytes: settings.reserve_bytes,
             history_bytes: settings.history_bytes,
         };
         let sinks = Arc::new(Sinks::new(&data.join(SPOOLS), Arc::new(host)));
-        sinks.adopt(defined(catalog)).await;
+        sinks.reconcile(read_definitions(catalog)).await;
         let reloader = Reloader {
             catalog: Arc::clone(catalog),
             sinks: Arc::clone(&sinks),
@@ -84,20 +84,17 @@ impl SinkRunner {
             has_orphans: false,
         };
         let follower = Task::new("sink_reload")
-            .every(ASK_AGAIN_EVERY)
+            .every(ORPHAN_CHECK_INTERVAL)
             .on(catalog.watch())
             .spawn(reloader, |reloader| Box::pin(reloader.run()));
         Self { sinks, follower }
     }
 
-    /// What is not delivered by then waits on the disk for the next start.
+    /// Stops the sinks. Undelivered records stay in the spools for the next start.
     pub async fn stop(self, patience: Duration) {
         drop(self.follower);
-        let stopped = self.sinks.stop(DELIVERED_WITHIN.min(patience / 2));
-        if timeout(patience.max(DELIVERED_WITHIN), stopped)
-            .await
-            .is_err()
-        {
+        let stopped = self.sinks.stop(FLUSH_TIMEOUT.min(patience / 2));
+        if timeout(patience.max(FLUSH_TIMEOUT), stopped).await.is_err() {
             tracing::warn!("the disk does not respond: spools may be missing their latest records");
         }
     }
@@ -122,14 +119,14 @@ impl Reloader {
         });
         if self.known != revisions {
             self.known = revisions;
-            sinks.adopt(defined(catalog)).await;
+            sinks.reconcile(read_definitions(catalog)).await;
             self.has_orphans = !sinks.orphans().await.is_empty();
         }
         self.adopted.send_replace(revision);
-        // After a start this node may not have heard yet of a sink whose spool it has.
+        // After a start, the local catalog may still lack a sink whose spool exists.
         if self.has_orphans {
             catalog.catch_up().await.map_err(TaskError::transient)?;
-            sinks.adopt(defined(catalog)).await;
+            sinks.reconcile(read_definitions(catalog)).await;
             sinks.delete_orphans().await;
             self.has_orphans = false;
         }
@@ -137,14 +134,14 @@ impl Reloader {
     }
 }
 
-/// Every sink; its secrets stay sealed until it connects.
-fn defined(catalog: &CatalogStore) -> BTreeMap<Name, Defined> {
+/// Reads all sink definitions. Secrets stay encrypted until a sink connects.
+fn read_definitions(catalog: &CatalogStore) -> BTreeMap<Name, SinkDefinition> {
     let read = |(name, resource): (&Name, &Arc<Resource>)| {
-        let sink = Sink::of(resource).inspect_err(|Fault { pointer, detail }| {
+        let sink = Sink::from_resource(resource).inspect_err(|InvalidField { pointer, detail }| {
             tracing::error!(sink = %name, pointer, detail, "this release cannot run the sink");
         });
-        let defined = Defined {
-            created: Sink::created(resource),
+        let defined = SinkDefinition {
+            created: Sink::creation_revision(resource),
             revision: resource.revision,
             sink: sink.ok(),
         };
@@ -153,23 +150,23 @@ fn defined(catalog: &CatalogStore) -> BTreeMap<Name, Defined> {
     catalog.read(|catalog| catalog.list(Kind::Sink, None).map(read).collect())
 }
 
-/// Whether this program can run the sink that a change makes. To be asked while the secrets that it brings are plain.
-pub fn check(catalog: &CatalogStore, change: &Change) -> Result<(), Rejected> {
+/// Checks that this build can run the changed sink. Call before its secrets are encrypted.
+pub fn check(catalog: &CatalogStore, change: &Change) -> Result<(), ChangeError> {
     if change.kind != Kind::Sink {
         return Ok(());
     }
     match catalog.read(|catalog| decide(catalog, change, 0, Timestamp::default())) {
         Ok(Decision::Put(made)) => {
-            let checked = Sink::of(&made).and_then(|sink| umbel_sinks::check(&sink));
-            checked.map_err(Rejected::Invalid)
+            let checked = Sink::from_resource(&made).and_then(|sink| umbel_sinks::check(&sink));
+            checked.map_err(ChangeError::Invalid)
         },
-        // Whoever decides it says why not.
+        // The catalog reports any error when it applies the change.
         _ => Ok(()),
     }
 }
 
 /// The broker holds the sinks, so these must not hold the broker.
-struct ThisNode {
+struct SinkHost {
     me: NodeId,
     nodes: Weak<dyn Nodes>,
     catalog: Weak<CatalogStore>,
@@ -177,11 +174,11 @@ struct ThisNode {
     clock: Arc<dyn Clock>,
     free_bytes: Probe,
     reserve_bytes: u64,
-    /// With less free than this, history gives up its oldest files.
+    /// Free space below which history deletes its oldest files.
     history_bytes: u64,
 }
 
-impl Host for ThisNode {
+impl Host for SinkHost {
     fn node(&self) -> NodeId {
         self.me
     }
@@ -190,52 +187,54 @@ impl Host for ThisNode {
         self.clock.shared()
     }
 
-    fn room(&self) -> Room {
-        Room::of(
+    fn disk_headroom(&self) -> DiskHeadroom {
+        DiskHeadroom::from_free_bytes(
             (self.free_bytes)().ok(),
             self.reserve_bytes,
             self.history_bytes,
         )
     }
 
-    fn open(&self, sink: Name) -> BoxFuture<'_, Result<Opened, String>> {
+    fn open(&self, sink: Name) -> BoxFuture<'_, Result<DecryptedSink, String>> {
         Box::pin(async move {
             let catalog = self.catalog.upgrade().ok_or(STOPPING)?;
             let key = catalog
-                .sealing_key()
+                .encryption_key()
                 .await
                 .map_err(|error| error.to_string())?;
             let stored = catalog.read(|catalog| catalog.get(Kind::Sink, &sink).cloned());
             let stored = stored.ok_or("the sink was deleted")?;
-            let opened = secrets::opened(catalog.as_ref(), Kind::Sink, &sink, &stored);
+            let opened = secrets::decrypt_secrets(catalog.as_ref(), Kind::Sink, &sink, &stored);
             let opened = opened.map_err(|unopened| unopened.to_string())?;
-            // A node that is alone has no id of a cluster, and every cluster has a key of its own.
+            // Derive the name from the key, which is unique per cluster. A standalone node has no
+            // cluster ID.
             let key = hmac::Key::new(hmac::HMAC_SHA256, key.expose());
             let name = hmac::sign(&key, b"the name of this cluster for bridges");
             let mut cluster = hex::encode(name);
             cluster.truncate(12);
-            Ok(Opened {
-                sink: Sink::of(&opened).map_err(|fault| fault.detail)?,
+            Ok(DecryptedSink {
+                sink: Sink::from_resource(&opened).map_err(|fault| fault.detail)?,
                 cluster,
             })
         })
     }
 
-    fn takes_inbound(&self) -> bool {
+    fn runs_inbound_bridges(&self) -> bool {
         let owner = self.nodes.upgrade().and_then(|nodes| nodes.owner(INBOUND));
         owner.is_some_and(|owner| owner.node == self.me)
     }
 
-    fn publish(&self, message: Message) -> BoxFuture<'_, Result<(), NotPublished>> {
+    fn publish(&self, message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>> {
         Box::pin(async move {
             let broker = self.broker.upgrade();
-            let broker = broker.ok_or_else(|| NotPublished::Unavailable(STOPPING.to_owned()))?;
+            let broker =
+                broker.ok_or_else(|| BridgePublishError::Unavailable(STOPPING.to_owned()))?;
             let published = broker.publish_external(message).await;
             published.map_err(|refused| match refused {
-                PublishRefused::Unavailable => NotPublished::Unavailable(refused.to_string()),
-                PublishRefused::QuotaExceeded => NotPublished::Busy(refused.to_string()),
-                PublishRefused::Topic(_) | PublishRefused::Retain | PublishRefused::TooLarge => {
-                    NotPublished::Refused(refused.to_string())
+                PublishError::Unavailable => BridgePublishError::Unavailable(refused.to_string()),
+                PublishError::QuotaExceeded => BridgePublishError::Busy(refused.to_string()),
+                PublishError::Topic(_) | PublishError::Retain | PublishError::TooLarge => {
+                    BridgePublishError::Refused(refused.to_string())
                 },
             })
         })

@@ -1,13 +1,13 @@
-//! The cloud's side of an exchange. Any node answers, and remembers nothing between two calls.
+//! The cloud's side of an exchange. It keeps no state between calls, so any node can respond.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use umbel_actors::{
     Refused,
-    sites::{Party, Verdict},
+    sites::{LinkedSite, Verdict},
 };
-use umbel_core::sites::{Digest, End, Item, Pace};
+use umbel_core::sites::{Digest, SyncItem, SyncSchedule, SyncSide};
 use umbel_pki::certificate_id;
 
 use super::{
@@ -15,16 +15,16 @@ use super::{
     model::LinkError,
     token::digest,
     transfer::{COUNTED_MAX, Outgoing},
-    wire::{self, Answer, BATCH_BYTES, Batch, Call, Reply},
+    wire::{self, BATCH_BYTES, CloudResponse, SiteRequest, SyncRequest, SyncResponse},
 };
 
-/// How often it is looked whether there is news for a live site.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Interval at which a long poll checks for changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-const UNKNOWN: LinkError = LinkError::Stranger(
+const UNKNOWN_SITE: LinkError = LinkError::Unauthenticated(
     "the cloud does not know this site: it was unlinked, or another joined under its name; join with a new token",
 );
-const SPENT: LinkError = LinkError::Stranger(
+const INVALID_TOKEN: LinkError = LinkError::Unauthenticated(
     "the token is used, has expired, or was replaced by a newer one: `umbel ctl sites token` in the cloud creates another",
 );
 
@@ -37,31 +37,33 @@ impl SiteService {
     ) -> Result<Vec<u8>, LinkError> {
         let (shown, party) = (
             digest(secret),
-            Party {
+            LinkedSite {
                 site: site.to_owned(),
-                end: End::Cloud,
+                end: SyncSide::Cloud,
             },
         );
-        let link = self.rows()?.link(site).await?;
-        let is_known = link.is_some_and(|link| link.knows(&shown));
-        let call: Call = wire::decode(body)?;
-        if !is_known && !matches!(call, Call::Join(_)) {
-            return Err(UNKNOWN);
+        let link = self.site_store()?.link(site).await?;
+        let is_known = link.is_some_and(|link| link.verify_secret(&shown));
+        let call: SiteRequest = wire::decode(body)?;
+        if !is_known && !matches!(call, SiteRequest::Join(_)) {
+            return Err(UNKNOWN_SITE);
         }
         let reply = match call {
-            Call::Join(secret) => self.admit(site, &shown, secret).await?,
-            Call::Sync(batch) => Reply::Synced(Box::new(
-                Box::pin(self.take_batch(&party, &shown, *batch)).await?,
+            SiteRequest::Join(secret) => self.admit(site, &shown, secret).await?,
+            SiteRequest::Sync(batch) => CloudResponse::Synced(Box::new(
+                Box::pin(self.handle_batch(&party, &shown, *batch)).await?,
             )),
-            Call::Manifest => self.manifest(site).await?,
-            Call::Fetch(keys) => self.fetch(site, &keys).await?,
-            Call::Certify(certificate) => Reply::Certified(self.certify(site, &certificate).await?),
-            Call::Deletions(done) => Box::pin(self.exchange_deletions(site, &done)).await?,
-            Call::Commands(after) => Box::pin(self.list_commands(site, after)).await?,
-            Call::Report(reports) => Box::pin(self.adopt_reports(site, reports)).await?,
-            Call::Wait(edition) | Call::WaitWithCommands(edition) => {
-                let with_commands = matches!(call, Call::WaitWithCommands(_));
-                Reply::Waited(Box::pin(self.wait_for_news(site, edition, with_commands)).await?)
+            SiteRequest::Manifest => self.manifest(site).await?,
+            SiteRequest::Fetch(keys) => self.fetch(site, &keys).await?,
+            SiteRequest::Certify(certificate) => {
+                CloudResponse::Certified(self.certify(site, &certificate).await?)
+            },
+            SiteRequest::Deletions(done) => Box::pin(self.exchange_deletions(site, &done)).await?,
+            SiteRequest::Commands(after) => Box::pin(self.list_commands(site, after)).await?,
+            SiteRequest::Report(reports) => Box::pin(self.store_reports(site, reports)).await?,
+            SiteRequest::Wait(edition) | SiteRequest::WaitWithCommands(edition) => {
+                let with_commands = matches!(call, SiteRequest::WaitWithCommands(_));
+                CloudResponse::Waited(Box::pin(self.long_poll(site, edition, with_commands)).await?)
             },
         };
         let reply = wire::encode(&reply)?;
@@ -69,32 +71,38 @@ impl SiteService {
         Ok(reply)
     }
 
-    async fn admit(&self, site: &str, token: &Digest, secret: Digest) -> Result<Reply, LinkError> {
-        let (rows, now) = (self.rows()?, self.now());
+    async fn admit(
+        &self,
+        site: &str,
+        token: &Digest,
+        secret: Digest,
+    ) -> Result<CloudResponse, LinkError> {
+        let (rows, now) = (self.site_store()?, self.now());
         let admitted = rows.change(site, |link| {
             let link = link.as_mut()?;
-            link.admit(token, secret, now).then_some(link.generation)
+            link.accept_join(token, secret, now)
+                .then_some(link.generation)
         });
-        let generation = admitted.await?.ok_or(SPENT)?;
+        let generation = admitted.await?.ok_or(INVALID_TOKEN)?;
         tracing::info!(site, "an edge site has joined");
-        Ok(Reply::Joined(generation))
+        Ok(CloudResponse::Joined(generation))
     }
 
-    async fn take_batch(
+    async fn handle_batch(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         shown: &Digest,
-        batch: Batch,
-    ) -> Result<Answer, LinkError> {
-        let (rows, site) = (self.rows()?, party.site.as_str());
-        let sent = settled(batch.receipts.iter().map(|(_, verdict)| *verdict));
-        rows.settle(party, batch.receipts).await?;
+        batch: SyncRequest,
+    ) -> Result<SyncResponse, LinkError> {
+        let (rows, site) = (self.site_store()?, party.site.as_str());
+        let sent = count_settled(batch.receipts.iter().map(|(_, verdict)| *verdict));
+        rows.record_receipts(party, batch.receipts).await?;
         let records: Vec<_> = batch
             .changes
             .iter()
-            .map(|one| matches!(one.item(), Item::Device(_)))
+            .map(|one| matches!(one.item(), SyncItem::Device(_)))
             .collect();
-        let verdicts = self.incoming(party, batch.changes).await;
+        let verdicts = self.apply_incoming(party, batch.changes).await;
         // The events of a device that is not here yet would be dropped.
         let has_records = records
             .iter()
@@ -102,15 +110,16 @@ impl SiteService {
             .all(|(is_record, one)| !is_record || *one == Verdict::Settled);
         let events: usize = batch.events.values().map(Vec::len).sum();
         let has_events = has_records && self.store_events(site, batch.events).await;
-        let received = settled(verdicts.iter().copied()) + if has_events { events } else { 0 };
+        let received =
+            count_settled(verdicts.iter().copied()) + if has_events { events } else { 0 };
         let (restores, now) = (rows.links(Some(site)).await?.1, self.now());
         let answered = rows.change(site, |link| {
-            let link = link.as_mut().filter(|link| link.knows(shown))?;
-            link.answer(&batch.greeting, restores, now);
+            let link = link.as_mut().filter(|link| link.verify_secret(shown))?;
+            link.record_batch(&batch.greeting, restores, now);
             (link.sent, link.received) = (link.sent + sent as u64, link.received + received as u64);
             Some((link.number, link.generation, link.filled != link.generation))
         });
-        let (number, generation, is_preparing) = answered.await?.ok_or(UNKNOWN)?;
+        let (number, generation, is_preparing) = answered.await?.ok_or(UNKNOWN_SITE)?;
         metrics::count_changes(site, sent, received);
         let outgoing = if batch.wanted == 0 {
             Outgoing {
@@ -118,9 +127,10 @@ impl SiteService {
                 ..Outgoing::default()
             }
         } else {
-            self.outgoing(party, batch.wanted.min(BATCH_BYTES)).await?
+            self.collect_outgoing(party, batch.wanted.min(BATCH_BYTES))
+                .await?
         };
-        Ok(Answer {
+        Ok(SyncResponse {
             number,
             generation,
             now,
@@ -130,11 +140,11 @@ impl SiteService {
             changes: outgoing.changes,
             waiting: outgoing.waiting,
             edition: self.edition(),
-            authority: self.authority_of(site).as_ref().map(certificate_id),
+            authority: self.site_ca(site).as_ref().map(certificate_id),
         })
     }
 
-    async fn wait_for_news(
+    async fn long_poll(
         &self,
         site: &str,
         edition: u64,
@@ -144,7 +154,10 @@ impl SiteService {
             .waiting
             .try_acquire()
             .map_err(|_full| Refused::Overloaded)?;
-        let (rows, until) = (self.rows()?, Instant::now() + Pace::WAIT);
+        let (rows, until) = (
+            self.site_store()?,
+            Instant::now() + SyncSchedule::LONG_POLL_TIMEOUT,
+        );
         while Instant::now() < until {
             if self.edition() != edition
                 || rows.backlog(site, 1).await?.count > 0
@@ -152,13 +165,13 @@ impl SiteService {
             {
                 return Ok(true);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(false)
     }
 }
 
-pub(super) fn settled(verdicts: impl Iterator<Item = Verdict>) -> usize {
+pub(super) fn count_settled(verdicts: impl Iterator<Item = Verdict>) -> usize {
     verdicts
         .filter(|verdict| *verdict == Verdict::Settled)
         .count()

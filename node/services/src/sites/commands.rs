@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::try_join_all;
 use umbel_actors::{
     Executions, Refused,
-    rollouts::{Listing, Of, SiteListing},
+    rollouts::{ExecutionScope, Listing, SiteListing},
 };
 use umbel_core::{
     ids::ClientId,
@@ -17,7 +17,7 @@ use super::{
     SiteService,
     dialer::Dialer,
     model::LinkError,
-    wire::{BATCH_BYTES, Call, Reply, unfitting},
+    wire::{BATCH_BYTES, CloudResponse, SiteRequest, unexpected_response},
 };
 
 /// The most devices in one reply.
@@ -25,7 +25,7 @@ const DEVICES_MAX: usize = 128;
 
 /// The state of the cloud's commands after an exchange.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Commands {
+pub(super) enum CommandProgress {
     /// The cloud did not list them. Release 0.2 cannot.
     Unknown,
     /// All have finished.
@@ -36,7 +36,7 @@ pub(super) enum Commands {
     Moving,
 }
 
-impl Commands {
+impl CommandProgress {
     pub(super) const fn are_open(self) -> bool {
         matches!(self, Self::Waiting | Self::Moving)
     }
@@ -60,7 +60,7 @@ impl SiteService {
         &self,
         site: &str,
         mut after: Option<ClientId>,
-    ) -> Result<Reply, LinkError> {
+    ) -> Result<CloudResponse, LinkError> {
         let executions = self.certificates.router.executions()?;
         loop {
             let listing = SiteListing {
@@ -76,7 +76,7 @@ impl SiteService {
                 let open = reply.map_err(|why| LinkError::Conflict(why.message))?;
                 for execution in &open.executions {
                     let command = SiteCommand::new(execution, self.now());
-                    bytes += command.as_ref().map_or(0, SiteCommand::weight);
+                    bytes += command.as_ref().map_or(0, SiteCommand::estimated_bytes);
                     page.extend(command);
                 }
                 if bytes >= BATCH_BYTES as usize {
@@ -85,24 +85,24 @@ impl SiteService {
             }
             after = devices.pop();
             if !page.is_empty() || after.is_none() {
-                return Ok(Reply::Commands(page));
+                return Ok(CloudResponse::Commands(page));
             }
         }
     }
 
     /// In the cloud: stores the statuses that a site reports.
-    pub(super) async fn adopt_reports(
+    pub(super) async fn store_reports(
         &self,
         site: &str,
         reports: Vec<SiteReport>,
-    ) -> Result<Reply, LinkError> {
+    ) -> Result<CloudResponse, LinkError> {
         let executions = &self.certificates.router.executions()?;
         let adopted = reports.into_iter().map(|report| async move {
             let device = report.key.device.clone();
             executions.report_of_site(&device, site, report).await
         });
         try_join_all(adopted).await?;
-        Ok(Reply::Reported)
+        Ok(CloudResponse::Reported)
     }
 
     /// At the site: starts or cancels the cloud's commands, and reports each new status. If the `previous` state is unknown,
@@ -110,28 +110,28 @@ impl SiteService {
     pub(super) async fn run_commands(
         &self,
         dialer: &Dialer,
-        previous: Commands,
-    ) -> Result<Commands, LinkError> {
+        previous: CommandProgress,
+    ) -> Result<CommandProgress, LinkError> {
         let executions = self.certificates.router.executions()?;
         let (mut after, mut is_open, mut has_moved) = (None, false, false);
         let mut listed = BTreeSet::new();
         loop {
             let asked_at = self.now();
-            let page = match dialer.call(&Call::Commands(after.clone())).await {
-                Ok(Reply::Commands(page)) => page,
-                Ok(_) => return Err(unfitting()),
+            let page = match dialer.call(&SiteRequest::Commands(after.clone())).await {
+                Ok(CloudResponse::Commands(page)) => page,
+                Ok(_) => return Err(unexpected_response()),
                 // A cloud of release 0.2 rejects this call. After any other failure, the commands stay pending there.
-                Err(_) if after.is_none() => return Ok(Commands::Unknown),
+                Err(_) if after.is_none() => return Ok(CommandProgress::Unknown),
                 Err(why) => return Err(why),
             };
             let Some(last) = page.last() else {
-                if previous == Commands::Unknown {
+                if previous == CommandProgress::Unknown {
                     Box::pin(cancel_unlisted(&executions, &listed)).await?;
                 }
                 return Ok(match (is_open, has_moved) {
-                    (false, _) => Commands::Finished,
-                    (true, false) => Commands::Waiting,
-                    (true, true) => Commands::Moving,
+                    (false, _) => CommandProgress::Finished,
+                    (true, false) => CommandProgress::Waiting,
+                    (true, true) => CommandProgress::Moving,
                 });
             };
             after = Some(last.key.device.clone());
@@ -159,10 +159,10 @@ impl SiteService {
                 reports.push(skipped);
                 continue;
             }
-            let mut outcome = ask(executions, device, command.request()).await?;
+            let mut outcome = request_execution(executions, device, command.request()).await?;
             if let Ok(local) = &outcome
                 && let Some(cancel) = command.cancellation(local)
-                && let Ok(canceled) = ask(executions, device, cancel).await?
+                && let Ok(canceled) = request_execution(executions, device, cancel).await?
             {
                 outcome = Ok(canceled);
             }
@@ -174,7 +174,7 @@ impl SiteService {
 
 async fn cancel_unlisted(executions: &Executions, listed: &BTreeSet<Key>) -> Result<(), Refused> {
     let pending = Listing {
-        of: Of::Commands,
+        of: ExecutionScope::Commands,
         statuses: vec![Status::Queued, Status::Sent],
         command: None,
         among: None,
@@ -184,7 +184,7 @@ async fn cancel_unlisted(executions: &Executions, listed: &BTreeSet<Key>) -> Res
     for local in list_all(executions, pending).await? {
         if let Some(cancel) = SiteCommand::cancel_unlisted(&local, listed) {
             // A rejection means that the device has got the command meanwhile.
-            drop(ask(executions, &local.key.device, cancel).await?);
+            drop(request_execution(executions, &local.key.device, cancel).await?);
         }
     }
     Ok(())
@@ -199,7 +199,7 @@ async fn superseded(
         return Ok(None);
     };
     let listing = Listing {
-        of: Of::CommandsOf(command.key.device.clone()),
+        of: ExecutionScope::CommandsOf(command.key.device.clone()),
         statuses: Vec::new(),
         command: Some(name.clone()),
         among: None,
@@ -224,7 +224,7 @@ async fn list_all(
     }
 }
 
-async fn ask(
+async fn request_execution(
     executions: &Executions,
     device: &ClientId,
     request: Request,
@@ -240,13 +240,13 @@ async fn send_reports(dialer: &Dialer, mut reports: Vec<SiteReport>) -> Result<(
     while !reports.is_empty() {
         let mut bytes = 0;
         let fitting = reports.iter().take_while(|report| {
-            bytes += report.weight();
+            bytes += report.estimated_bytes();
             bytes <= BATCH_BYTES as usize
         });
         let count = fitting.count().max(1);
-        let call = Call::Report(reports.drain(..count).collect());
-        if dialer.call(&call).await? != Reply::Reported {
-            return Err(unfitting());
+        let call = SiteRequest::Report(reports.drain(..count).collect());
+        if dialer.call(&call).await? != CloudResponse::Reported {
+            return Err(unexpected_response());
         }
     }
     Ok(())

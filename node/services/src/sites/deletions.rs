@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 use umbel_actors::{KvStore, Refused};
 use umbel_core::{
-    access::{Reach, Verb},
+    access::{AccessScope, Verb},
     events::Filter,
     query::Query,
-    sites::End,
+    sites::SyncSide,
     time::Timestamp,
 };
 
@@ -14,20 +14,20 @@ use super::{
     SiteService,
     dialer::Dialer,
     model::{LinkError, PendingDeletion, PersonDeletion},
-    wire::{Call, Reply},
+    wire::{CloudResponse, SiteRequest},
 };
 
 /// The most deletions that wait for one link, and the most in one message.
 const PENDING_MAX: usize = 1_000;
 const BATCH_MAX: usize = 50;
-/// How often a change is tried when others change the same list.
+/// Compare-and-swap attempts on a contended list.
 const ATTEMPTS: usize = 8;
 
 fn key(site: &str) -> String {
     format!("site-deletions/{site}")
 }
 
-fn parsed(stored: Option<&str>) -> Result<Vec<Deletion>, LinkError> {
+fn parse_deletions(stored: Option<&str>) -> Result<Vec<Deletion>, LinkError> {
     let list = stored.map_or_else(|| Ok(Vec::new()), serde_json::from_str);
     list.map_err(|_quotes_a_person| {
         LinkError::Conflict("the pending deletions of a site cannot be read".to_owned())
@@ -44,7 +44,7 @@ pub(super) struct Deletion {
     pub(super) enrolled_until: Option<Timestamp>,
 }
 
-/// What a site reports about deletions.
+/// A site's report on deletions.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DeletionReport {
     /// The numbers of the cloud's orders that the site carried out.
@@ -54,7 +54,7 @@ pub(super) struct DeletionReport {
 }
 
 impl Deletion {
-    /// Whether this order does all that `other` does.
+    /// Returns `true` if this order includes everything that `other` deletes.
     fn covers(&self, other: &Self) -> bool {
         self.events == other.events && self.enrolled_until >= other.enrolled_until
     }
@@ -72,14 +72,14 @@ impl SiteService {
         wanted: &PersonDeletion,
         is_dry_run: bool,
     ) -> Result<PendingDeletion, LinkError> {
-        let (links, _) = self.rows()?.links(None).await?;
+        let (links, _) = self.site_store()?.links(None).await?;
         let scope = wanted.events.devices.clone();
-        let scope = scope.map_or(Reach::Everything, Reach::Devices);
+        let scope = scope.map_or(AccessScope::Everything, AccessScope::Devices);
         let (mut pending, now) = (PendingDeletion::default(), self.now());
         for (site, link) in links {
-            let is_cloud = link.end() == End::Cloud;
-            let with_enrollments = is_cloud && wanted.enrollments.has_site(Verb::Write, &site);
-            let is_in_scope = !is_cloud || with_enrollments || scope.has_site(Verb::Read, &site);
+            let is_cloud = link.side() == SyncSide::Cloud;
+            let with_enrollments = is_cloud && wanted.enrollments.covers_site(Verb::Write, &site);
+            let is_in_scope = !is_cloud || with_enrollments || scope.covers_site(Verb::Read, &site);
             if !link.is_joined() || !is_in_scope {
                 continue;
             }
@@ -113,7 +113,7 @@ impl SiteService {
         &self,
         site: &str,
         report: &DeletionReport,
-    ) -> Result<Reply, LinkError> {
+    ) -> Result<CloudResponse, LinkError> {
         let of_site = Query::parse(&format!("site:\"{site}\""));
         let of_site = of_site.map_err(|why| LinkError::Conflict(why.to_string()))?;
         for order in report.ordered.iter().take(BATCH_MAX) {
@@ -133,10 +133,10 @@ impl SiteService {
         }
         let mut next = self.remove_deletions(site, &report.done).await?;
         next.truncate(BATCH_MAX);
-        Ok(Reply::Deletions(next))
+        Ok(CloudResponse::Deletions(next))
     }
 
-    /// Drops the orders of a link that has ended, because nobody can confirm them.
+    /// Drops the orders of a removed link, because they can never be confirmed.
     pub(super) async fn forget_deletions(&self, site: &str) -> Result<(), LinkError> {
         self.edit_deletions(site, Vec::clear).await.map(drop)
     }
@@ -187,9 +187,9 @@ impl SiteService {
     ) -> Result<Option<Vec<Deletion>>, LinkError> {
         ordered.truncate(BATCH_MAX);
         let sent: Vec<_> = ordered.iter().map(|order| order.number).collect();
-        let call = Call::Deletions(DeletionReport { done, ordered });
+        let call = SiteRequest::Deletions(DeletionReport { done, ordered });
         // A cloud of release 0.2 rejects this call. After any failure, the deletions stay pending.
-        let Ok(Reply::Deletions(orders)) = dialer.call(&call).await else {
+        let Ok(CloudResponse::Deletions(orders)) = dialer.call(&call).await else {
             return Ok(None);
         };
         if !sent.is_empty() {
@@ -217,7 +217,7 @@ impl SiteService {
             .router
             .lists()
             .ok_or(Refused::Unavailable)?;
-        let holding = lists.holding(person.as_str()).await?;
+        let holding = lists.lists_with_entry(person.as_str()).await?;
         for list in holding.iter().filter(|list| list.site == site) {
             let changed_at = lists.changed_at(list, person.as_str()).await?;
             if changed_at.is_some_and(|at| at <= until) {
@@ -243,7 +243,7 @@ impl SiteService {
         let (store, key) = (self.certificates.router.kv()?, key(site));
         let mut stored = store.get(&key).await?;
         for _ in 0..ATTEMPTS {
-            let before = parsed(stored.as_deref())?;
+            let before = parse_deletions(stored.as_deref())?;
             let mut list = before.clone();
             edit(&mut list);
             if list == before {

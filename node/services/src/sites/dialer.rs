@@ -1,4 +1,5 @@
-//! Calls of a site to the cloud: at the address that answered last, and at the others if it does not.
+//! RPC client from a site to the cloud. It tries the last working URL first and fails over to the
+//! others.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -7,26 +8,26 @@ use std::{
 
 use http_body_util::Full;
 use hyper::{Request, StatusCode, body::Bytes, header};
-use umbel_web::{Bounds, Web};
+use umbel_web::{ResponseLimits, WebClient};
 
 use super::{
     metrics,
     model::{LinkError, exchange_path},
-    wire::{self, Call, Reply},
+    wire::{self, CloudResponse, SiteRequest},
 };
 
-/// The longest reply is a manifest, and the API gives up after 30 seconds.
-const BOUNDS: Bounds = Bounds {
+/// The largest reply is a manifest, and the API times out after 30 seconds.
+const BOUNDS: ResponseLimits = ResponseLimits {
     bytes: 8 << 20,
     time: Duration::from_secs(45),
 };
 
 pub(super) struct Dialer {
-    web: Web,
+    web: WebClient,
     site: String,
     urls: Vec<String>,
     secret: String,
-    /// Counts the addresses that were given up.
+    /// Number of failovers, which selects the first URL to try.
     turn: AtomicUsize,
 }
 
@@ -38,7 +39,7 @@ impl Dialer {
         secret: String,
     ) -> Result<Self, LinkError> {
         Ok(Self {
-            web: Web::trusting(ca).map_err(LinkError::Conflict)?,
+            web: WebClient::with_ca(ca).map_err(LinkError::Conflict)?,
             site: site.to_owned(),
             urls: urls.to_vec(),
             secret,
@@ -50,7 +51,7 @@ impl Dialer {
         &self.site
     }
 
-    pub(super) async fn call(&self, call: &Call) -> Result<Reply, LinkError> {
+    pub(super) async fn call(&self, call: &SiteRequest) -> Result<CloudResponse, LinkError> {
         let (body, mut failure) = (Bytes::from(wire::encode(call)?), String::new());
         let first = self.turn.load(Ordering::Relaxed) % self.urls.len().max(1);
         for url in self.urls.iter().cycle().skip(first).take(self.urls.len()) {
@@ -71,7 +72,7 @@ impl Dialer {
             .body(Full::new(body));
         let (status, reply) = self
             .web
-            .ask(request.map_err(|why| why.to_string())?, BOUNDS)
+            .fetch(request.map_err(|why| why.to_string())?, BOUNDS)
             .await?;
         metrics::count_bytes(&self.site, sent, reply.len());
         if status == StatusCode::OK {

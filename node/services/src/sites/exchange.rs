@@ -1,55 +1,59 @@
-//! The site's side: exchanges, and the time between them.
+//! The site's side: runs and schedules exchanges.
 //!
-//! An exchange is rounds of one call each, in which both ends send a batch and acknowledge the one before. Whatever is held here
-//! may be lost at any moment: a change leaves its outbox only when the other end has committed it.
+//! An exchange consists of rounds of one call each, in which both ends send a batch and acknowledge
+//! the previous one. In-memory state may be lost at any time: a change leaves its outbox only after
+//! the other end has committed it.
 
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
-use umbel_actors::sites::{Change, Party, Task, Ticket, Verdict};
+use umbel_actors::sites::{Change, LinkedSite, Task, Ticket, Verdict};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     device::LastError,
-    sites::{Cloud, End, Greeting, Item, Link, Role},
+    sites::{BatchHeader, CloudEndpoint, Link, Role, SyncItem, SyncSide},
     time::Timestamp,
 };
 
 use super::{
     SiteService,
-    cloud::settled,
-    commands::Commands,
+    cloud::count_settled,
+    commands::CommandProgress,
     dialer::Dialer,
-    links::place,
+    links::encryption_context,
     metrics,
     model::LinkError,
-    upload::Unsent,
-    wire::{Answer, BATCH_BYTES, Batch, Call, Reply, unfitting},
+    upload::UnsentEvents,
+    wire::{
+        BATCH_BYTES, CloudResponse, SiteRequest, SyncRequest, SyncResponse, unexpected_response,
+    },
 };
 
-/// How often it is looked whether an exchange is wanted.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// After a failure: at first, and at most.
+/// Interval at which the site checks whether an exchange is due.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Initial retry delay after a failure.
 const BACKOFF: Backoff = Backoff {
     first: Duration::from_secs(1),
     max: Duration::from_mins(1),
     jitter: Jitter::None,
 };
-/// Batches halve with each failure, down to this: a slow line may be the cause.
+/// The batch size halves with each failure, down to this, in case the link is slow.
 const BATCH_BYTES_MIN: u32 = 8 << 10;
-/// Rounds that leave nothing behind, after which an exchange ends although devices go on changing.
-const ROUNDS_IN_STEP: u32 = 3;
-/// Rounds in a row in which nothing moves, after which it has failed.
-const ROUNDS_STUCK: u32 = 8;
-/// The authorities of the cloud's `tls.ca` change without its catalog.
-const MIRROR_EVERY: Duration = Duration::from_hours(6);
+/// Consecutive rounds without a backlog after which an exchange ends, even if devices keep
+/// changing.
+const CAUGHT_UP_ROUNDS: u32 = 3;
+/// Consecutive rounds without progress after which an exchange fails.
+const STALLED_ROUNDS_MAX: u32 = 8;
+/// Periodic resync, because the cloud's `tls.ca` can change without a catalog change.
+const CATALOG_SYNC_INTERVAL: Duration = Duration::from_hours(6);
 
-/// Exchanges with the cloud as long as somebody waits for it.
-pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: Cloud) {
-    let mut this = Exchanges {
+/// Runs exchanges with the cloud until canceled.
+pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpoint) {
+    let mut this = ExchangeLoop {
         sites,
-        party: Party {
+        party: LinkedSite {
             site,
-            end: End::Site,
+            end: SyncSide::Site,
         },
         role: Role::Site(cloud.clone()),
         receipts: Vec::new(),
@@ -57,7 +61,7 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: Cloud) {
         failures: 0,
         mirrored: None,
         began: Timestamp::default(),
-        commands: Commands::Unknown,
+        commands: CommandProgress::Unknown,
         follow_up: BACKOFF.first,
     };
     let mut dialer = None;
@@ -67,16 +71,16 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: Cloud) {
             Ok(open) => Box::pin(this.exchange(dialer.insert(open))).await,
             Err(why) => Err(why),
         };
-        this.note(outcome.err().map(|why| why.to_string()), requested)
+        this.record_outcome(outcome.err().map(|why| why.to_string()), requested)
             .await;
         let waiting = Instant::now();
         tokio::select! {
-            () = Box::pin(this.until_due()) => {},
-            () = Box::pin(this.until_news(dialer.as_ref())) => {},
+            () = Box::pin(this.wait_until_due()) => {},
+            () = Box::pin(this.wait_for_cloud_changes(dialer.as_ref())) => {},
         }
         // An earlier exchange has another cause, such as a device that has connected and will now answer.
         this.follow_up =
-            if this.commands == Commands::Waiting && waiting.elapsed() >= this.follow_up {
+            if this.commands == CommandProgress::Waiting && waiting.elapsed() >= this.follow_up {
                 this.follow_up.saturating_mul(2)
             } else {
                 BACKOFF.first
@@ -84,58 +88,59 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: Cloud) {
     }
 }
 
-struct Exchanges {
+struct ExchangeLoop {
     sites: Arc<SiteService>,
-    party: Party,
-    /// A new join replaces it a moment before these exchanges are ended: what they have to say is not of that link.
+    party: LinkedSite,
+    /// Identifies this link. A new join replaces the role just before this task stops, and the task
+    /// must not update the new link.
     role: Role,
-    /// For the changes of the last answer.
+    /// Acknowledgments for the changes in the last response.
     receipts: Vec<(Ticket, Verdict)>,
     bytes: u32,
     failures: u32,
-    /// The editions of the cloud's catalog and of this one when they were last made the same, and when that was.
+    /// The cloud's and the local catalog edition at the last catalog sync, and its time.
     mirrored: Option<(u64, u64, Instant)>,
-    /// When the last exchange began.
+    /// Start time of the last exchange.
     began: Timestamp,
-    commands: Commands,
+    commands: CommandProgress,
     /// The pause after which a live site looks for results of open commands.
     follow_up: Duration,
 }
 
-/// Whether it deletes a record or a shadow: a move does both.
+/// Returns `true` if the change deletes a record or a shadow. A move deletes both.
 fn is_deletion(change: &Change) -> bool {
     matches!(
         change,
-        Change::Item { item: Item::Device(_) | Item::Shadow(..), replica, .. } if !replica.exists()
+        Change::Item { item: SyncItem::Device(_) | SyncItem::Shadow(..), replica, .. } if !replica.exists()
     )
 }
 
-/// What came of a round.
-struct Round {
-    /// Whether either end sent anything, and whether anything came forward.
+/// Outcome of one round.
+struct RoundOutcome {
+    /// Set if either end sent changes. `has_moved` is set if the round made progress.
     has_carried: bool,
     has_moved: bool,
-    /// Whether either end has more, or did not take something.
+    /// Set if either end has a backlog or deferred a change.
     has_more: bool,
 }
 
-impl Exchanges {
-    fn dialer(&self, cloud: &Cloud) -> Result<Dialer, LinkError> {
+impl ExchangeLoop {
+    fn dialer(&self, cloud: &CloudEndpoint) -> Result<Dialer, LinkError> {
         let site = &self.party.site;
         let secret = self
             .sites
             .signers
-            .sealer()
-            .and_then(|sealer| sealer.open(&place(site), &cloud.secret));
+            .cipher()
+            .and_then(|sealer| sealer.decrypt(&encryption_context(site), &cloud.secret));
         let why = "the secret of this site cannot be read, as after a restore from a backup without a passphrase: join with a new token";
         let secret = secret.ok_or_else(|| LinkError::Conflict(why.to_owned()))?;
         Dialer::new(site, &cloud.urls, cloud.ca.as_deref(), secret)
     }
 
-    /// The link, and what changes when this cluster is restored.
+    /// Returns the link, and a marker that changes when this cluster is restored.
     async fn link(&self) -> Result<(Link, u64), LinkError> {
         let site = &self.party.site;
-        let (mut links, restores) = self.sites.rows()?.links(Some(site)).await?;
+        let (mut links, restores) = self.sites.site_store()?.links(Some(site)).await?;
         let link = links
             .remove(site)
             .filter(|link| link.is_joined() && link.role == self.role);
@@ -146,7 +151,7 @@ impl Exchanges {
     }
 
     async fn change(&self, change: impl Fn(&mut Link)) -> Result<(), LinkError> {
-        let rows = self.sites.rows()?;
+        let rows = self.sites.site_store()?;
         let changed = rows.change(&self.party.site, |link| {
             let ours = link.iter_mut().filter(|link| link.role == self.role);
             ours.for_each(&change);
@@ -160,10 +165,10 @@ impl Exchanges {
         let has_deletions = Box::pin(self.sites.begin_deletions(dialer)).await?;
         // Before the changes, so that a long sync delays no command. A failure here must not stop the sync.
         let first = Box::pin(self.sites.run_commands(dialer, self.commands)).await;
-        self.commands = *first.as_ref().unwrap_or(&Commands::Unknown);
+        self.commands = *first.as_ref().unwrap_or(&CommandProgress::Unknown);
         Box::pin(self.sync(dialer, has_deletions)).await?;
         // Devices may have answered meanwhile.
-        if first.is_err() || self.commands == Commands::Moving {
+        if first.is_err() || self.commands == CommandProgress::Moving {
             let second = Box::pin(self.sites.run_commands(dialer, self.commands)).await?;
             if first.is_err() || !second.are_open() {
                 self.commands = second;
@@ -175,7 +180,7 @@ impl Exchanges {
     async fn sync(&mut self, dialer: &Dialer, mut has_deletions: bool) -> Result<(), LinkError> {
         let (mut in_step, mut stuck) = (0, 0);
         loop {
-            let is_last = in_step + 1 >= ROUNDS_IN_STEP;
+            let is_last = in_step + 1 >= CAUGHT_UP_ROUNDS;
             let round = Box::pin(self.round(dialer, is_last)).await?;
             stuck = if round.has_moved { 0 } else { stuck + 1 };
             if round.has_more {
@@ -190,32 +195,32 @@ impl Exchanges {
             } else {
                 in_step += 1;
             }
-            if stuck >= ROUNDS_STUCK {
+            if stuck >= STALLED_ROUNDS_MAX {
                 let why = "some changes cannot be applied now: check whether either end lacks an owner or disk space, or has devices in quarantine";
                 return Err(LinkError::Conflict(why.to_owned()));
             }
-            sleep(LOOK_EVERY * stuck).await;
+            sleep(POLL_INTERVAL * stuck).await;
         }
     }
 
     /// The last round of an exchange asks for nothing, so that nothing is left to acknowledge.
-    async fn round(&mut self, dialer: &Dialer, is_last: bool) -> Result<Round, LinkError> {
-        let (sites, rows) = (Arc::clone(&self.sites), self.sites.rows()?);
+    async fn round(&mut self, dialer: &Dialer, is_last: bool) -> Result<RoundOutcome, LinkError> {
+        let (sites, rows) = (Arc::clone(&self.sites), self.sites.site_store()?);
         let (link, restores) = self.link().await?;
-        self.fill(&link).await?;
-        // Events first: the record of each one's device is in this batch then, or in one before.
+        self.queue_full_sync(&link).await?;
+        // Read events first, so that each event's device record is in this batch or an earlier one.
         let unsent = sites.unsent_events(&link.events, self.bytes / 2).await?;
         let bytes = self
             .bytes
             .saturating_sub(u32::try_from(unsent.bytes).unwrap_or(u32::MAX));
-        let outgoing = sites.outgoing(&self.party, bytes).await?;
+        let outgoing = sites.collect_outgoing(&self.party, bytes).await?;
         let (tickets, changes): (Vec<_>, Vec<_>) = outgoing.changes.into_iter().unzip();
         let is_heavy = changes
             .iter()
             .any(|change| change.weight() > bytes as usize);
         let has_events = unsent.count > 0;
         let mut unsent = if outgoing.waiting > 0 || is_heavy {
-            Unsent::default()
+            UnsentEvents::default()
         } else {
             unsent
         };
@@ -225,11 +230,11 @@ impl Exchanges {
             .iter()
             .any(|change| change.weight() > BATCH_BYTES as usize)
         {
-            // There is no room beside it. Their changes come again.
+            // An oversized change leaves no room for receipts. The cloud resends their changes.
             self.receipts.clear();
         }
-        let batch = Batch {
-            greeting: Greeting {
+        let batch = SyncRequest {
+            greeting: BatchHeader {
                 number: link.number,
                 restores,
                 pace: link.pace,
@@ -242,20 +247,25 @@ impl Exchanges {
             events: std::mem::take(&mut unsent.events),
             wanted: if is_last { 0 } else { self.bytes },
         };
-        let Reply::Synced(mut answer) = dialer.call(&Call::Sync(Box::new(batch))).await? else {
-            return Err(unfitting());
+        let CloudResponse::Synced(mut answer) =
+            dialer.call(&SiteRequest::Sync(Box::new(batch))).await?
+        else {
+            return Err(unexpected_response());
         };
         let events = Some(unsent).filter(|unsent| unsent.count > 0 && answer.has_events);
-        let received = Box::pin(self.take_in(dialer, &mut answer, events.as_ref())).await?;
-        let (offered, sent) = (tickets.len(), settled(answer.verdicts.iter().copied()));
-        rows.settle(
+        let received = Box::pin(self.apply_response(dialer, &mut answer, events.as_ref())).await?;
+        let (offered, sent) = (
+            tickets.len(),
+            count_settled(answer.verdicts.iter().copied()),
+        );
+        rows.record_receipts(
             &self.party,
             tickets.into_iter().zip(answer.verdicts).collect(),
         )
         .await?;
         let is_new = answer.is_preparing || answer.generation != link.generation;
         let is_left = sent < offered || received < self.receipts.len() || !answer.has_events;
-        Ok(Round {
+        Ok(RoundOutcome {
             has_carried: offered + self.receipts.len() > 0,
             has_moved: sent + received > 0 || events.is_some() || outgoing.has_reviewed || is_new,
             has_more: is_new
@@ -266,9 +276,9 @@ impl Exchanges {
         })
     }
 
-    /// Has everything queued that there is, once for each generation.
-    async fn fill(&self, link: &Link) -> Result<(), LinkError> {
-        let (rows, generation) = (self.sites.rows()?, link.generation);
+    /// Queues a full sync, once per generation.
+    async fn queue_full_sync(&self, link: &Link) -> Result<(), LinkError> {
+        let (rows, generation) = (self.sites.site_store()?, link.generation);
         if link.filled == generation {
             return Ok(());
         }
@@ -276,23 +286,23 @@ impl Exchanges {
         if let Some(lists) = self.sites.certificates.router.lists() {
             Box::pin(lists.renew_issuer()).await?;
         }
-        while !rows.walk(&self.party, &Task::Fill(generation)).await? {
-            sleep(LOOK_EVERY).await;
+        while !rows.run_scan(&self.party, &Task::Fill(generation)).await? {
+            sleep(POLL_INTERVAL).await;
         }
         self.change(|link| link.filled = generation).await
     }
 
-    /// Takes in an answer, and notes that it did; how many of its changes are settled.
-    async fn take_in(
+    /// Applies a response and records the progress. Returns the number of settled changes.
+    async fn apply_response(
         &mut self,
         dialer: &Dialer,
-        answer: &mut Answer,
-        events: Option<&Unsent>,
+        answer: &mut SyncResponse,
+        events: Option<&UnsentEvents>,
     ) -> Result<usize, LinkError> {
         let (sites, now) = (Arc::clone(&self.sites), self.sites.now());
-        // The catalog first: it says what the groups and types of these devices are.
+        // Sync the catalog first, because it defines the groups and types of these devices.
         let mut trouble = self.mirror(dialer, answer.edition).await?;
-        if let Err(why) = Box::pin(sites.keep_authority(dialer, answer.authority)).await {
+        if let Err(why) = Box::pin(sites.ensure_site_ca(dialer, answer.authority)).await {
             trouble = Some(format!(
                 "the cloud has not signed the CA of the site: {why}"
             ));
@@ -304,13 +314,13 @@ impl Exchanges {
             .into_iter()
             .partition(|(_, change)| is_early && is_deletion(change));
         let (tickets, changes): (Vec<_>, Vec<_>) = due.into_iter().unzip();
-        let verdicts = sites.incoming(&self.party, changes).await;
-        let received = settled(verdicts.iter().copied());
+        let verdicts = sites.apply_incoming(&self.party, changes).await;
+        let received = count_settled(verdicts.iter().copied());
         self.receipts = tickets.into_iter().zip(verdicts).collect();
         self.receipts
             .extend(held.into_iter().map(|(ticket, _)| (ticket, Verdict::Later)));
-        let sent =
-            settled(answer.verdicts.iter().copied()) + events.map_or(0, |events| events.count);
+        let sent = count_settled(answer.verdicts.iter().copied())
+            + events.map_or(0, |events| events.count);
         self.change(|link| {
             if link.generation != answer.generation {
                 link.events.clear();
@@ -319,7 +329,7 @@ impl Exchanges {
             }
             (link.number, link.generation) = (answer.number, answer.generation);
             (link.sent, link.received) = (link.sent + sent as u64, link.received + received as u64);
-            link.heard(answer.waiting, answer.now, now);
+            link.record_peer_status(answer.waiting, answer.now, now);
             if let Some(message) = trouble.clone() {
                 link.last_error = Some(LastError { at: now, message });
             }
@@ -328,29 +338,33 @@ impl Exchanges {
         metrics::count_changes(&self.party.site, sent, received);
         self.bytes = BATCH_BYTES.min(self.bytes + self.bytes / 4);
         if answer.is_preparing && self.receipts.is_empty() {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(received)
     }
 
-    /// Whether events from before this exchange wait behind those that the cloud just took. A device takes its events with it, so
-    /// deletions wait for them; not for newer ones, which a busy site always has.
-    async fn has_old_events(&self, taken: Option<&Unsent>) -> Result<bool, LinkError> {
+    /// Returns `true` if events from before this exchange remain unsent after `taken`.
+    ///
+    /// Deleting a device deletes its events, so deletions wait for them. They do not wait for newer
+    /// events, which a busy site always has.
+    async fn has_old_events(&self, taken: Option<&UnsentEvents>) -> Result<bool, LinkError> {
         let (link, _) = self.link().await?;
         let cursors = taken.map_or(&link.events, |taken| &taken.cursors);
         let oldest = self.sites.oldest_event(cursors).await?;
         Ok(oldest.is_some_and(|at| at <= self.began))
     }
 
-    /// Makes the catalog as the cloud's, if either has changed. Gives back why a resource is not so.
+    /// Syncs the catalog from the cloud if either has changed. Returns the reason if a resource
+    /// could not be synced.
     async fn mirror(&mut self, dialer: &Dialer, edition: u64) -> Result<Option<String>, LinkError> {
         let is_fresh = |(theirs, ours, at): (u64, u64, Instant)| {
-            (theirs, ours) == (edition, self.sites.edition()) && at.elapsed() < MIRROR_EVERY
+            (theirs, ours) == (edition, self.sites.edition())
+                && at.elapsed() < CATALOG_SYNC_INTERVAL
         };
         if self.mirrored.is_some_and(is_fresh) {
             return Ok(None);
         }
-        // Its own changes cause one more look, which finds those that somebody made meanwhile.
+        // The sync's own writes trigger one more pass, which catches concurrent changes.
         let ours = self.sites.edition();
         let (theirs, trouble) = Box::pin(self.sites.mirror(dialer, &self.party)).await?;
         self.mirrored = Some((theirs, ours, Instant::now()));
@@ -360,8 +374,8 @@ impl Exchanges {
         Ok(trouble)
     }
 
-    /// An exchange is over.
-    async fn note(&mut self, failure: Option<String>, requested: u64) {
+    /// Records the outcome of an exchange.
+    async fn record_outcome(&mut self, failure: Option<String>, requested: u64) {
         match (&failure, self.failures) {
             (Some(error), 0) => tracing::warn!(
                 error,
@@ -379,18 +393,18 @@ impl Exchanges {
         }
         let now = self.sites.now();
         if let Err(error) = self
-            .change(|link| link.exchanged(failure.as_deref(), requested, now))
+            .change(|link| link.record_exchange(failure.as_deref(), requested, now))
             .await
         {
             tracing::debug!(%error, "the end of an exchange is not noted");
         }
     }
 
-    /// Waits for the time of the next exchange, or until it is wanted here.
-    async fn until_due(&self) {
+    /// Waits until the next exchange is due or is triggered locally.
+    async fn wait_until_due(&self) {
         let began = Instant::now();
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             let Ok((link, _)) = self.link().await else {
                 continue;
             };
@@ -404,28 +418,33 @@ impl Exchanges {
             }
             let may_have_results = self.commands.are_open() && began.elapsed() >= self.follow_up;
             let is_live = link.pace.is_live && backoff.is_none();
-            if is_live && (may_have_results || self.has_news(&link).await == Ok(true)) {
+            if is_live && (may_have_results || self.has_unsent_changes(&link).await == Ok(true)) {
                 return;
             }
         }
     }
 
-    async fn has_news(&self, link: &Link) -> Result<bool, LinkError> {
-        let backlog = self.sites.rows()?.backlog(&self.party.site, 1).await?;
+    async fn has_unsent_changes(&self, link: &Link) -> Result<bool, LinkError> {
+        let backlog = self
+            .sites
+            .site_store()?
+            .backlog(&self.party.site, 1)
+            .await?;
         Ok(backlog.count > 0 || self.sites.oldest_event(&link.events).await?.is_some())
     }
 
-    /// Waits until the cloud has something for a live site.
-    async fn until_news(&self, dialer: Option<&Dialer>) {
+    /// Long-polls the cloud for changes, if the site is live.
+    async fn wait_for_cloud_changes(&self, dialer: Option<&Dialer>) {
         let is_live =
             self.failures == 0 && self.link().await.is_ok_and(|(link, _)| link.pace.is_live);
         if let (Some(dialer), Some((edition, ..)), true) = (dialer, self.mirrored, is_live) {
-            // A busy site that gave up each of these calls at once would need a handshake for each exchange.
-            sleep(LOOK_EVERY * 2).await;
-            let call = if self.commands == Commands::Unknown {
-                Call::Wait(edition)
+            // Delay the long poll. A busy site would cancel it immediately and need a new TLS
+            // handshake for each exchange.
+            sleep(POLL_INTERVAL * 2).await;
+            let call = if self.commands == CommandProgress::Unknown {
+                SiteRequest::Wait(edition)
             } else {
-                Call::WaitWithCommands(edition)
+                SiteRequest::WaitWithCommands(edition)
             };
             if dialer.call(&call).await.is_err() {
                 sleep(BACKOFF.first).await;

@@ -1,4 +1,4 @@
-//! What people ask of links: a token, a join, an exchange now, an end, and how they are.
+//! Operator requests for site links: token, join, sync, unlink and status.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,8 +6,8 @@ use tokio::time::{Instant, sleep};
 use umbel_actors::{Refused, SiteStore, ports::BoxFuture};
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
-    catalog::{Change, Conditions, Kind, Rejected, Verb},
-    sites::{Backlog, Cloud, End, Invitation, Link, Pace, Role},
+    catalog::{Change, ChangeError, Conditions, Kind, Verb},
+    sites::{Backlog, CloudEndpoint, Invitation, Link, Role, SyncSchedule, SyncSide},
     time::Timestamp,
 };
 use umbel_pki::{has_signed, load_certificates, pem};
@@ -15,21 +15,21 @@ use umbel_pki::{has_signed, load_certificates, pem};
 use super::{
     SiteService,
     dialer::Dialer,
-    model::{Invite, LinkError, LinkStatus, PendingDeletion, PersonDeletion},
+    model::{LinkError, LinkStatus, PendingDeletion, PersonDeletion, SiteTokenRequest},
     token::{self, Token, digest, new_secret, site_name},
-    wire::{Call, Reply, unfitting},
+    wire::{CloudResponse, SiteRequest, unexpected_response},
 };
 use crate::{
-    catalog::{Sealer, refused},
+    catalog::{SecretCipher, refused},
     users::Secret,
 };
 
-/// How long a request waits for the owner of the first shard.
-const WAIT: Duration = Duration::from_secs(8);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Maximum time that a request waits for the owner of the first shard.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Where the secret of a site is sealed for.
-pub(super) fn place(site: &str) -> String {
+/// Returns the context to which a site's encrypted secret is bound.
+pub(super) fn encryption_context(site: &str) -> String {
     format!("site-link/{site}/secret")
 }
 
@@ -38,7 +38,7 @@ fn conflict<T>(why: impl Into<String>) -> Result<T, LinkError> {
 }
 
 impl SiteService {
-    /// What waits for each of these links, counted up to `most` in each shard.
+    /// Returns each link with its backlog, counted up to `most` per shard.
     pub(super) async fn with_backlogs(
         &self,
         links: BTreeMap<String, Link>,
@@ -46,10 +46,10 @@ impl SiteService {
     ) -> Result<Vec<LinkStatus>, LinkError> {
         let mut all = Vec::new();
         for (site, link) in links.into_iter().filter(|(_, link)| link.left_at.is_none()) {
-            let mut backlog = self.rows()?.backlog(&site, most).await?;
-            let oldest = match link.end() {
-                End::Site => self.oldest_event(&link.events).await?,
-                End::Cloud => None,
+            let mut backlog = self.site_store()?.backlog(&site, most).await?;
+            let oldest = match link.side() {
+                SyncSide::Site => self.oldest_event(&link.events).await?,
+                SyncSide::Cloud => None,
             };
             backlog += Backlog { count: 0, oldest };
             all.push(LinkStatus {
@@ -62,14 +62,15 @@ impl SiteService {
         Ok(all)
     }
 
-    /// Refuses to make this cluster one end of a link if it is the other end of any, or another site.
-    async fn check_free(&self, site: &str, end: End) -> Result<(), LinkError> {
-        for (other, link) in self.rows()?.links(None).await?.0 {
-            if link.end() == End::Site && (end == End::Cloud || other != site) {
+    /// Checks that this cluster can take the role `end`. It cannot be both cloud and site, or two
+    /// different sites.
+    async fn check_can_link(&self, site: &str, end: SyncSide) -> Result<(), LinkError> {
+        for (other, link) in self.site_store()?.links(None).await?.0 {
+            if link.side() == SyncSide::Site && (end == SyncSide::Cloud || other != site) {
                 return conflict(format!(
                     "this cluster is the site `{other}` of a cloud: `umbel ctl sites unlink {other}` ends that"
                 ));
-            } else if link.end() != end {
+            } else if link.side() != end {
                 return conflict(format!(
                     "this cluster is the cloud of the site `{other}`, and cannot be a site itself"
                 ));
@@ -82,8 +83,9 @@ impl SiteService {
         Ok(())
     }
 
-    /// The authority of this cluster that signed what its API shows, in PEM; `None` if somebody else did.
-    fn pinned(&self) -> Result<Option<String>, LinkError> {
+    /// Returns the PEM of the CA that signed the API's certificate, or `None` if that CA is
+    /// external.
+    fn pinned_ca(&self) -> Result<Option<String>, LinkError> {
         let Some(file) = &self.api_certificate else {
             return conflict(
                 "sites connect to the API with TLS, which this node does not offer: give it an `[api]` section",
@@ -95,7 +97,7 @@ impl SiteService {
             .skip(1)
             .filter(|one| has_signed(one, one))
             .cloned();
-        let mut known = self.certificates.authorities().into_iter().chain(roots);
+        let mut known = self.certificates.known_cas().into_iter().chain(roots);
         let signer = known.find(|authority| chain.iter().any(|one| has_signed(authority, one)));
         Ok(signer.as_ref().map(pem))
     }
@@ -103,11 +105,11 @@ impl SiteService {
     async fn make_token(
         &self,
         site: &str,
-        invite: Invite,
+        invite: SiteTokenRequest,
     ) -> Result<(Secret, Timestamp), LinkError> {
-        let (name, urls) = (site_name(site)?, token::urls(&invite.urls)?);
-        let ca = self.pinned()?.filter(|_| invite.pins);
-        self.check_free(site, End::Cloud).await?;
+        let (name, urls) = (site_name(site)?, token::validate_urls(&invite.urls)?);
+        let ca = self.pinned_ca()?.filter(|_| invite.pins);
+        self.check_can_link(site, SyncSide::Cloud).await?;
         let change = Change {
             kind: Kind::Site,
             name,
@@ -116,10 +118,10 @@ impl SiteService {
             by: invite.by,
         };
         match self.certificates.catalog.change(change).await {
-            Ok(_) | Err(CatalogError::Rejected(Rejected::Exists(..))) => {},
+            Ok(_) | Err(CatalogError::Rejected(ChangeError::Exists(..))) => {},
             Err(why) => return Err(refused(why).into()),
         }
-        let (rows, now, secret) = (self.rows()?, self.now(), new_secret());
+        let (rows, now, secret) = (self.site_store()?, self.now(), new_secret());
         let new = Invitation {
             digest: digest(&secret),
             expires_at: now + invite.ttl,
@@ -149,7 +151,7 @@ impl SiteService {
         &self,
         token: Secret,
         urls: Vec<String>,
-        pace: Pace,
+        pace: SyncSchedule,
     ) -> Result<String, LinkError> {
         let Token {
             site,
@@ -157,30 +159,33 @@ impl SiteService {
             ca,
             secret: once,
         } = Token::parse(token.reveal())?;
-        let urls = token::urls(if urls.is_empty() { &named } else { &urls })?;
-        self.check_free(&site, End::Site).await?;
+        let urls = token::validate_urls(if urls.is_empty() { &named } else { &urls })?;
+        self.check_can_link(&site, SyncSide::Site).await?;
         let (key, secret) = (
             self.certificates
                 .catalog
-                .sealing_key()
+                .encryption_key()
                 .await
                 .map_err(refused)?,
             new_secret(),
         );
-        let Some(sealed) = Sealer::new(&key).and_then(|sealer| sealer.seal(&place(&site), &secret))
+        let Some(sealed) = SecretCipher::new(&key)
+            .and_then(|sealer| sealer.encrypt(&encryption_context(&site), &secret))
         else {
             return conflict("the sealing key cannot be used");
         };
         let dialer = Dialer::new(&site, &urls, ca.as_deref(), once)?;
-        let Reply::Joined(generation) = dialer.call(&Call::Join(digest(&secret))).await? else {
-            return Err(unfitting());
+        let CloudResponse::Joined(generation) =
+            dialer.call(&SiteRequest::Join(digest(&secret))).await?
+        else {
+            return Err(unexpected_response());
         };
         let link = Link {
             pace,
             generation,
             requested: 1,
             ..Link::new(
-                Role::Site(Cloud {
+                Role::Site(CloudEndpoint {
                     urls,
                     ca,
                     secret: sealed,
@@ -188,76 +193,81 @@ impl SiteService {
                 self.now(),
             )
         };
-        self.rows()?
+        self.site_store()?
             .change(&site, |stored| *stored = Some(link.clone()))
             .await?;
         tracing::info!(site, "this cluster has joined a cloud");
-        self.until(&site, |link| link.is_none_or(|link| link.served > 0))
+        self.wait_for_link(&site, |link| link.is_none_or(|link| link.served > 0))
             .await?;
         Ok(site)
     }
 
-    async fn ask_for_exchange(&self, site: &str, pace: Option<Pace>) -> Result<bool, LinkError> {
-        let rows = self.rows()?;
+    async fn request_exchange(
+        &self,
+        site: &str,
+        pace: Option<SyncSchedule>,
+    ) -> Result<bool, LinkError> {
+        let rows = self.site_store()?;
         let asked = rows.change(site, |link| {
             let link = link.as_mut().filter(|link| link.left_at.is_none());
             let link = link.ok_or_else(|| LinkError::NotLinked(site.to_owned()))?;
-            if link.end() == End::Cloud {
+            if link.side() == SyncSide::Cloud {
                 return conflict("the cloud cannot connect to a site: do this at the site");
             }
             (link.requested, link.pace) = (link.requested + 1, pace.unwrap_or(link.pace));
             Ok(link.requested)
         });
         let number = asked.await??;
-        self.until(site, |link| link.is_none_or(|link| link.served >= number))
+        self.wait_for_link(site, |link| link.is_none_or(|link| link.served >= number))
             .await
     }
 
     async fn end_link(&self, site: &str) -> Result<(), LinkError> {
-        let (rows, now) = (self.rows()?, self.now());
+        let (rows, now) = (self.site_store()?, self.now());
         let ended = rows.change(site, |link| {
             let link = link.as_mut()?;
             link.left_at.get_or_insert(now);
-            Some(link.end())
+            Some(link.side())
         });
         if ended
             .await?
             .ok_or_else(|| LinkError::NotLinked(site.to_owned()))?
-            == End::Cloud
+            == SyncSide::Cloud
         {
             self.distrust(site).await?;
         }
-        self.until(site, |link| link.is_none()).await.map(drop)
+        self.wait_for_link(site, |link| link.is_none())
+            .await
+            .map(drop)
     }
 
-    /// Waits a while for a link to be so; whether it is.
-    async fn until(
+    /// Waits until the link satisfies `is_so`. Returns `false` on timeout.
+    async fn wait_for_link(
         &self,
         site: &str,
         is_so: impl Fn(Option<&Link>) -> bool,
     ) -> Result<bool, LinkError> {
-        let (rows, until) = (self.rows()?, Instant::now() + WAIT);
+        let (rows, until) = (self.site_store()?, Instant::now() + WAIT_TIMEOUT);
         while !is_so(rows.link(site).await?.as_ref()) {
             if Instant::now() >= until {
                 return Ok(false);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(true)
     }
 
-    /// Their rows.
     pub fn store(&self) -> Result<SiteStore, Refused> {
-        self.rows()
+        self.site_store()
     }
 
-    /// That of one site, or all.
+    /// Returns the status of one link or of all.
     pub fn statuses<'a>(
         &'a self,
         site: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<LinkStatus>, LinkError>> {
         Box::pin(async move {
-            let links = self.rows()?.links(site).await?.0;
+            let links = self.site_store()?.links(site).await?.0;
             self.with_backlogs(links, SiteStore::COUNTED_MAX).await
         })
     }
@@ -271,16 +281,16 @@ impl SiteService {
         Box::pin(self.order_deletion(deletion, is_dry_run))
     }
 
-    /// In the cloud: a token with which a site joins, and its end.
+    /// In the cloud: creates a join token and returns it with its expiry time.
     pub fn invite<'a>(
         &'a self,
         site: &'a str,
-        invite: Invite,
+        invite: SiteTokenRequest,
     ) -> BoxFuture<'a, Result<(Secret, Timestamp), LinkError>> {
         Box::pin(self.make_token(site, invite))
     }
 
-    /// In the cloud: answers a call of a site, which shows a secret.
+    /// In the cloud: authenticates a site by its secret and handles its request.
     pub fn answer<'a>(
         &'a self,
         site: &'a str,
@@ -290,26 +300,27 @@ impl SiteService {
         Box::pin(self.serve(site, secret, call))
     }
 
-    /// Makes this cluster the site of a token, at other addresses than it names if there are any. Gives back its name.
+    /// Joins a cloud and returns the site name. Non-empty `urls` override those in the token.
     pub fn join(
         &self,
         token: Secret,
         urls: Vec<String>,
-        pace: Pace,
+        pace: SyncSchedule,
     ) -> BoxFuture<'_, Result<String, LinkError>> {
         Box::pin(self.join_cloud(token, urls, pace))
     }
 
-    /// At the site: has an exchange begin, at this pace from now on; whether it was over before the answer is due.
+    /// At the site: starts an exchange, optionally with a new schedule. Returns `true` if it
+    /// finished before the timeout.
     pub fn sync<'a>(
         &'a self,
         site: &'a str,
-        pace: Option<Pace>,
+        pace: Option<SyncSchedule>,
     ) -> BoxFuture<'a, Result<bool, LinkError>> {
-        Box::pin(self.ask_for_exchange(site, pace))
+        Box::pin(self.request_exchange(site, pace))
     }
 
-    /// Ends a link at this end.
+    /// Removes a link on this side.
     pub fn unlink<'a>(&'a self, site: &'a str) -> BoxFuture<'a, Result<(), LinkError>> {
         Box::pin(self.end_link(site))
     }

@@ -1,4 +1,5 @@
-//! What the owner of the first shard does for links, unasked. All of it follows from their rows, so its next owner goes on.
+//! Background maintenance of site links, run by the owner of the first shard. All work derives from
+//! the stored links, so the next owner can resume it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,30 +10,30 @@ use std::{
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::{
-    sites::{Party, Task},
+    sites::{LinkedSite, Task},
     tasks::{self, Next, TaskError, TaskHandle},
 };
-use umbel_core::sites::{Backlog, Cloud, End, Link, Role};
+use umbel_core::sites::{Backlog, CloudEndpoint, Link, Role, SyncSide};
 
 use super::{SiteService, exchange, metrics, model::LinkError, transfer::COUNTED_MAX};
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-const MEASURE_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const METRICS_INTERVAL: Duration = Duration::from_secs(5);
 
 impl SiteService {
-    /// Looks after links as long as the handle is there.
+    /// Runs link maintenance until the handle is dropped.
     pub fn start(self: Arc<Self>) -> TaskHandle {
-        let upkeep = Upkeep {
+        let upkeep = LinkMaintenance {
             sites: self,
             exchanges: None,
             measured: BTreeSet::new(),
             wrong_clocks: BTreeSet::new(),
             measure_at: Instant::now(),
         };
-        let task = tasks::Task::new("site_maintenance").every(LOOK_EVERY);
+        let task = tasks::Task::new("site_maintenance").every(POLL_INTERVAL);
         task.spawn(upkeep, |upkeep| {
             Box::pin(async move {
-                Box::pin(upkeep.look())
+                Box::pin(upkeep.run_once())
                     .await
                     .map_err(TaskError::transient)?;
                 Ok(Next::Scheduled)
@@ -40,14 +41,14 @@ impl SiteService {
         })
     }
 
-    /// Removes what a link left, and at last the link.
-    async fn forget(&self, party: &Party) -> Result<(), LinkError> {
-        let rows = self.rows()?;
-        if party.end == End::Cloud {
+    /// Removes the remaining data of an ended link, and then the link.
+    async fn clean_up_link(&self, party: &LinkedSite) -> Result<(), LinkError> {
+        let rows = self.site_store()?;
+        if party.end == SyncSide::Cloud {
             self.distrust(&party.site).await?;
         }
         self.forget_deletions(&party.site).await?;
-        if rows.walk(party, &Task::Forget).await? {
+        if rows.run_scan(party, &Task::Forget).await? {
             rows.change(&party.site, |link| {
                 drop(link.take_if(|link| link.left_at.is_some()));
             })
@@ -57,12 +58,13 @@ impl SiteService {
         Ok(())
     }
 
-    /// In the cloud: queues everything for a new generation, and has the devices of a silent site say so.
-    async fn tend(&self, party: &Party, link: &Link) -> Result<(), LinkError> {
-        let (rows, site, generation) = (self.rows()?, party.site.as_str(), link.generation);
+    /// In the cloud: queues a full sync for a new generation, and marks the devices of a silent
+    /// site as stale.
+    async fn maintain_link(&self, party: &LinkedSite, link: &Link) -> Result<(), LinkError> {
+        let (rows, site, generation) = (self.site_store()?, party.site.as_str(), link.generation);
         if link.filled != generation {
-            if rows.walk(party, &Task::Fill(generation)).await? {
-                Box::pin(self.certificates.share_loose(site)).await?;
+            if rows.run_scan(party, &Task::Fill(generation)).await? {
+                Box::pin(self.certificates.sync_unassigned_revocations(site)).await?;
                 rows.change(site, |link| {
                     if let Some(link) = link {
                         link.filled = generation;
@@ -84,15 +86,15 @@ impl SiteService {
             }
         };
         rows.change(site, shown(None)).await?;
-        if rows.walk(party, &Task::Show(is_silent)).await? {
+        if rows.run_scan(party, &Task::Show(is_silent)).await? {
             rows.change(site, shown(Some(is_silent))).await?;
-            tell(site, is_silent);
+            log_reachability(site, is_silent);
         }
         Ok(())
     }
 }
 
-fn tell(site: &str, is_silent: bool) {
+fn log_reachability(site: &str, is_silent: bool) {
     if is_silent {
         tracing::warn!(
             site,
@@ -103,33 +105,33 @@ fn tell(site: &str, is_silent: bool) {
     }
 }
 
-struct Upkeep {
+struct LinkMaintenance {
     sites: Arc<SiteService>,
-    /// With which cloud, if this cluster is a site.
-    exchanges: Option<(Cloud, AbortOnDropHandle<()>)>,
+    /// The cloud and the exchange task, if this cluster is a site.
+    exchanges: Option<(CloudEndpoint, AbortOnDropHandle<()>)>,
     /// The sites whose gauges are not 0.
     measured: BTreeSet<String>,
-    /// The sites of whose clocks the log has heard.
+    /// The sites whose clock skew has been logged.
     wrong_clocks: BTreeSet<String>,
     measure_at: Instant,
 }
 
-impl Upkeep {
-    async fn look(&mut self) -> Result<(), LinkError> {
-        let mut links = match self.sites.rows() {
+impl LinkMaintenance {
+    async fn run_once(&mut self) -> Result<(), LinkError> {
+        let mut links = match self.sites.site_store() {
             Ok(rows) if rows.is_driver() => rows.links(None).await?.0,
             Ok(_) | Err(_) => BTreeMap::new(),
         };
-        self.dial(&links);
+        self.reconcile_exchange_task(&links);
         for (site, link) in &links {
-            let party = Party {
+            let party = LinkedSite {
                 site: site.clone(),
-                end: link.end(),
+                end: link.side(),
             };
             let done = if link.left_at.is_some() {
-                Box::pin(self.sites.forget(&party)).await
-            } else if link.is_joined() && party.end == End::Cloud {
-                Box::pin(self.sites.tend(&party, link)).await
+                Box::pin(self.sites.clean_up_link(&party)).await
+            } else if link.is_joined() && party.end == SyncSide::Cloud {
+                Box::pin(self.sites.maintain_link(&party, link)).await
             } else {
                 Ok(())
             };
@@ -139,7 +141,7 @@ impl Upkeep {
         }
         links.retain(|_, link| link.is_joined());
         self.check_clocks(&links);
-        self.measure(&links).await
+        self.update_metrics(&links).await
     }
 
     fn check_clocks(&mut self, links: &BTreeMap<String, Link>) {
@@ -159,7 +161,7 @@ impl Upkeep {
         }
     }
 
-    fn dial(&mut self, links: &BTreeMap<String, Link>) {
+    fn reconcile_exchange_task(&mut self, links: &BTreeMap<String, Link>) {
         let own = links.iter().find_map(|(site, link)| match &link.role {
             Role::Site(cloud) if link.is_joined() => Some((site, cloud)),
             Role::Site(_) | Role::Cloud { .. } => None,
@@ -172,20 +174,20 @@ impl Upkeep {
         }
     }
 
-    async fn measure(&mut self, links: &BTreeMap<String, Link>) -> Result<(), LinkError> {
+    async fn update_metrics(&mut self, links: &BTreeMap<String, Link>) -> Result<(), LinkError> {
         let now = self.sites.now();
         for gone in self
             .measured
             .extract_if(.., |site| !links.contains_key(site))
         {
-            metrics::show(&gone, None, Backlog::default(), now);
+            metrics::update_gauges(&gone, None, Backlog::default(), now);
         }
         if links.is_empty() || Instant::now() < self.measure_at {
             return Ok(());
         }
-        self.measure_at = Instant::now() + MEASURE_EVERY;
+        self.measure_at = Instant::now() + METRICS_INTERVAL;
         for status in self.sites.with_backlogs(links.clone(), COUNTED_MAX).await? {
-            metrics::show(&status.site, Some(&status.link), status.backlog, now);
+            metrics::update_gauges(&status.site, Some(&status.link), status.backlog, now);
             self.measured.insert(status.site);
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Metrics of links. The gauges are of the node that looks after them, and 0 on all others.
+//! Metrics of site links. The gauges are set on the node that maintains the links, and are 0
+//! elsewhere.
 
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ pub fn describe() {
 }
 
 /// Sets the gauges of a site; to 0 without a link.
-pub(super) fn show(site: &str, link: Option<&Link>, backlog: Backlog, now: Timestamp) {
+pub(super) fn update_gauges(site: &str, link: Option<&Link>, backlog: Backlog, now: Timestamp) {
     let set = |name: &'static str, value: f64| gauge!(name, "site" => site.to_owned()).set(value);
     set(
         UNSENT,

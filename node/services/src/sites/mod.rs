@@ -1,9 +1,11 @@
-//! Sites that run a cluster of their own, and the cloud that they join. The rules are [`umbel_core::sites`], the rows are
-//! the owners' ([`SiteStore`]), and this is what goes between the two clusters.
+//! Synchronization between edge sites and the cloud. [`umbel_core::sites`] has the rules, shard
+//! owners store the rows ([`SiteStore`]), and this module implements the protocol.
 //!
-//! The site dials ([`exchange`], [`dialer`]) and any node of the cloud answers ([`cloud`]), in calls that may all be repeated
-//! ([`wire`]). Both take changes in and out in the same way ([`transfer`]); [`resources`] and trust ([`ca`]) go down,
-//! [`upload`] up, and [`commands`] down and their results up. The owner of the first shard looks after the links ([`maintenance`]), and people ask for [`links`].
+//! The site connects ([`exchange`], [`dialer`]) and any cloud node responds ([`cloud`]). All calls
+//! can be retried ([`wire`]). Both sides send and apply changes in the same way ([`transfer`]). The
+//! site receives [`resources`], trust ([`ca`]) and [`commands`], and sends [`upload`] and command
+//! results. The owner of the first shard maintains the links ([`maintenance`]). [`links`] serves
+//! operator requests.
 
 mod ca;
 mod cloud;
@@ -31,12 +33,15 @@ use umbel_core::time::Timestamp;
 
 pub use self::{
     metrics::describe,
-    model::{Invite, LinkError, LinkStatus, PendingDeletion, PersonDeletion, exchange_path},
+    model::{
+        LinkError, LinkStatus, PendingDeletion, PersonDeletion, SiteTokenRequest, exchange_path,
+    },
 };
 use crate::certificates::{CertificateService, Signers};
 
-/// Live sites that wait for news at this node: each holds one of the requests that the API takes at once.
-const WAITING_MAX: usize = 100;
+/// Maximum number of long polls from live sites on this node. Each occupies one of the API's
+/// request slots.
+const LONG_POLLS_MAX: usize = 100;
 
 #[derive(Default)]
 pub struct SiteSettings {
@@ -44,13 +49,13 @@ pub struct SiteSettings {
     pub api_certificate: Option<PathBuf>,
 }
 
-/// See the module.
+/// Implements both ends of a site link.
 pub struct SiteService {
-    /// Certificates, and with them the router, the catalog and the clock.
+    /// The certificate service, which also provides the router, the catalog and the clock.
     certificates: CertificateService,
     signers: Arc<Signers>,
     shards: u16,
-    /// The file of what the API shows, if it has TLS.
+    /// Path of the API's TLS certificate, if any.
     api_certificate: Option<PathBuf>,
     waiting: Semaphore,
 }
@@ -67,11 +72,11 @@ impl SiteService {
             signers: Arc::clone(signers),
             shards,
             api_certificate: settings.api_certificate,
-            waiting: Semaphore::new(WAITING_MAX),
+            waiting: Semaphore::new(LONG_POLLS_MAX),
         })
     }
 
-    fn rows(&self) -> Result<SiteStore, Refused> {
+    fn site_store(&self) -> Result<SiteStore, Refused> {
         self.certificates.router.sites()
     }
 

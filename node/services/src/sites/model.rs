@@ -5,25 +5,25 @@ use std::time::Duration;
 use thiserror::Error;
 use umbel_actors::Refused;
 use umbel_core::{
-    access::Reach,
+    access::AccessScope,
     events::Filter,
     sites::{Backlog, Link},
 };
 
 use crate::{catalog, certificates};
 
-/// Where a site sends its calls, after the address of the cloud.
+/// Returns the path of the exchange endpoint, relative to the cloud's URL.
 pub fn exchange_path(site: &str) -> String {
     format!("/api/v1/sites/{site}/exchange")
 }
 
-/// Why something was not done.
+/// Failure of a site link operation.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LinkError {
-    /// An owner refuses.
+    /// A shard owner rejected the request.
     #[error(transparent)]
     Owner(#[from] Refused),
-    /// The catalog does.
+    /// The catalog rejected the change.
     #[error(transparent)]
     Catalog(#[from] catalog::Refused),
     /// A certificate could not be changed.
@@ -32,40 +32,38 @@ pub enum LinkError {
     /// There is no link of this site.
     #[error("the site `{0}` is not linked")]
     NotLinked(String),
-    /// Who calls is not the site, or not any more.
+    /// The caller's credentials are not valid for the site.
     #[error("{0}")]
-    Stranger(&'static str),
-    /// What is wrong with a part of the request, and where that stands.
+    Unauthenticated(&'static str),
+    /// The location of an invalid request field, and the reason.
     #[error("{1}")]
     Invalid(&'static str, String),
-    /// This cluster, or the other, is in no state for it.
+    /// The state of this cluster or the remote one does not permit the operation.
     #[error("{0}")]
     Conflict(String),
 }
 
-/// A token that is asked for.
+/// A request for a site's join token.
 #[derive(Clone, Debug)]
-pub struct Invite {
-    /// Where the site reaches this cluster.
+pub struct SiteTokenRequest {
+    /// URLs at which the site reaches this cluster.
     pub urls: Vec<String>,
-    /// How long it is good.
+    /// Lifetime of the token.
     pub ttl: Duration,
-    /// Whether the site is to trust only the authority that signed the certificate of the API.
+    /// Pins the CA that signed the API's certificate.
     pub pins: bool,
-    /// Who asks.
+    /// Name of the caller.
     pub by: String,
 }
 
-/// A link, and what waits at this end.
+/// A link and its local backlog.
 #[derive(Clone, Debug)]
 pub struct LinkStatus {
-    /// Whose.
     pub site: String,
-    /// It.
     pub link: Link,
-    /// What waits. Events are not counted, and the oldest may be one.
+    /// The count excludes events, but the oldest time includes them.
     pub backlog: Backlog,
-    /// Whether events wait.
+    /// Set if there are unsent events.
     pub has_events: bool,
 }
 
@@ -75,7 +73,7 @@ pub struct PersonDeletion {
     /// The person's events, in the caller's device scope.
     pub events: Filter,
     /// The sites whose enrollment lists lose the person.
-    pub enrollments: Reach,
+    pub enrollments: AccessScope,
 }
 
 /// The linked clusters that have not confirmed the deletion of a person.

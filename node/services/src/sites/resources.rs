@@ -1,17 +1,18 @@
-//! Resources of the catalog go down. The cloud says which are for a site and their fingerprints, and the site fetches what differs:
-//! nothing is remembered that a crash or a restore could make wrong.
+//! Syncs catalog resources from the cloud to a site. The cloud lists the site's resources with
+//! fingerprints, and the site fetches those that differ. There is no sync state that a crash or a
+//! restore could invalidate.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::{Value, json};
-use umbel_actors::sites::Party;
+use umbel_actors::sites::LinkedSite;
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
     catalog::{Change, Conditions, Kind, Resource, Verb, mirror},
     ids::Name,
-    provisioning::Authority,
-    sites::{Clash, Conflict, End, Item, Side, Why},
+    provisioning::CaSpec,
+    sites::{Conflict, ConflictReason, ConflictingWrite, FieldConflict, SyncItem, SyncSide},
     time::Timestamp,
 };
 use umbel_pki::{certificate_id, load_certificates, pem};
@@ -20,14 +21,14 @@ use super::{
     SiteService,
     dialer::Dialer,
     model::LinkError,
-    wire::{BATCH_BYTES, Call, Key, Reply, unfitting},
+    wire::{BATCH_BYTES, CloudResponse, Key, SiteRequest, unexpected_response},
 };
 use crate::{
     catalog::refused,
-    certificates::{OF_LINK, OF_RETIRED},
+    certificates::{LINK_CA_PREFIX, RETIRED_CA_PREFIX},
 };
 
-/// Resources that are asked for at once.
+/// Maximum number of resources per fetch.
 const FETCHED_MAX: usize = 256;
 
 type Resources = BTreeMap<Key, (Kind, Arc<Resource>)>;
@@ -36,8 +37,8 @@ fn kinds() -> impl Iterator<Item = Kind> {
     mirror::kinds().chain([Kind::Authority])
 }
 
-/// An authority of the cloud as a site has it: without a key, and for its own devices only.
-fn for_site(
+/// Builds a site's version of a cloud CA: without the key, and valid only for the site's devices.
+fn device_ca_resource(
     site: &str,
     certificate: &CertificateDer<'_>,
     needs_record: bool,
@@ -49,31 +50,31 @@ fn for_site(
         "only_site": true,
         "newcomers": if needs_record { "refuse" } else { "admit" },
     });
-    offer(certificate, &spec)
+    ca_resource(certificate, &spec)
 }
 
 /// The CA of a site's previous machine. Like the site's current CA, it is valid for devices that the cloud never learned of.
-fn retired(certificate: &CertificateDer<'_>) -> (Key, (Kind, Arc<Resource>)) {
+fn retired_ca_resource(certificate: &CertificateDer<'_>) -> (Key, (Kind, Arc<Resource>)) {
     let spec = json!({
         "description": "Signed devices on a previous machine of this site",
         "certificate": pem(certificate),
     });
-    offer(certificate, &spec)
+    ca_resource(certificate, &spec)
 }
 
-/// An authority for bootstrap: at a site, too, it opens nothing but enrolment.
-fn for_enrolment(certificate: &CertificateDer<'_>) -> (Key, (Kind, Arc<Resource>)) {
+/// Builds a site's version of a bootstrap CA, which permits only provisioning there too.
+fn bootstrap_ca_resource(certificate: &CertificateDer<'_>) -> (Key, (Kind, Arc<Resource>)) {
     let spec = json!({
         "description": "Opens enrolment in the cloud, and here",
         "certificate": pem(certificate),
         "bootstrap": true,
     });
-    offer(certificate, &spec)
+    ca_resource(certificate, &spec)
 }
 
-fn offer(certificate: &CertificateDer<'_>, spec: &Value) -> (Key, (Kind, Arc<Resource>)) {
+fn ca_resource(certificate: &CertificateDer<'_>, spec: &Value) -> (Key, (Kind, Arc<Resource>)) {
     let resource = Resource {
-        spec: mirror::said(&spec.to_string()),
+        spec: mirror::strip_status(&spec.to_string()),
         revision: 1,
         changed_at: Timestamp::default(),
         changed_by: String::new(),
@@ -87,9 +88,9 @@ fn offer(certificate: &CertificateDer<'_>, spec: &Value) -> (Key, (Kind, Arc<Res
 }
 
 impl SiteService {
-    /// Changes with whatever of this catalog may go down.
+    /// Returns a value that changes with any resource that is synced to sites.
     pub(super) fn edition(&self) -> u64 {
-        self.certificates.catalog.read(mirror::edition)
+        self.certificates.catalog.read(mirror::catalog_digest)
     }
 
     fn resources(&self) -> Resources {
@@ -107,52 +108,58 @@ impl SiteService {
         })
     }
 
-    /// In the cloud: all that a site is to have.
-    fn offered(&self, site: &str) -> Resources {
+    /// In the cloud: returns all resources for a site.
+    fn resources_for_site(&self, site: &str) -> Resources {
         let mut all = self.resources();
         all.retain(|(_, name), (kind, resource)| {
-            Name::parse(name).is_ok_and(|name| mirror::is_for(site, (*kind, &name), resource))
+            Name::parse(name)
+                .is_ok_and(|name| mirror::applies_to_site(site, (*kind, &name), resource))
         });
         let file = self
             .certificates
             .authorities
             .as_deref()
             .and_then(|file| load_certificates(file).ok());
-        all.extend(file.iter().flatten().map(|one| for_site(site, one, false)));
-        for known in self.signers.authorities().iter() {
+        all.extend(
+            file.iter()
+                .flatten()
+                .map(|one| device_ca_resource(site, one, false)),
+        );
+        for known in self.signers.catalog_cas().iter() {
             let said = &known.authority;
             let is_foreign = said.only_site && said.site.as_ref().map(Name::as_str) != Some(site);
             let is_trusted =
                 !said.signs_only || file.iter().flatten().any(|one| *one == known.certificate);
             if said.is_bootstrap {
-                let (key, resource) = for_enrolment(&known.certificate);
+                let (key, resource) = bootstrap_ca_resource(&known.certificate);
                 all.entry(key).or_insert(resource);
-            } else if !is_foreign && known.name.as_str().starts_with(OF_RETIRED) {
-                all.extend([retired(&known.certificate)]);
-            } else if is_trusted && !is_foreign && !known.name.as_str().starts_with(OF_LINK) {
-                all.extend([for_site(
+            } else if !is_foreign && known.name.as_str().starts_with(RETIRED_CA_PREFIX) {
+                all.extend([retired_ca_resource(&known.certificate)]);
+            } else if is_trusted && !is_foreign && !known.name.as_str().starts_with(LINK_CA_PREFIX)
+            {
+                all.extend([device_ca_resource(
                     site,
                     &known.certificate,
-                    said.first_connect.needs_record(),
+                    said.first_connect.requires_registration(),
                 )]);
             }
         }
         all
     }
 
-    pub(super) async fn manifest(&self, site: &str) -> Result<Reply, LinkError> {
-        // Another node may have told the site more than this one knows.
+    pub(super) async fn manifest(&self, site: &str) -> Result<CloudResponse, LinkError> {
+        // Another node may already have sent the site a newer catalog.
         let caught_up = self.certificates.catalog.catch_up().await;
         caught_up.map_err(|why| refused(why.into()))?;
-        let (edition, all) = (self.edition(), self.offered(site).into_iter());
+        let (edition, all) = (self.edition(), self.resources_for_site(site).into_iter());
         let all = all.map(|(key, (kind, resource))| (key, mirror::fingerprint(kind, &resource)));
-        Ok(Reply::Manifest(edition, all.collect()))
+        Ok(CloudResponse::Manifest(edition, all.collect()))
     }
 
-    pub(super) async fn fetch(&self, site: &str, keys: &[Key]) -> Result<Reply, LinkError> {
+    pub(super) async fn fetch(&self, site: &str, keys: &[Key]) -> Result<CloudResponse, LinkError> {
         let caught_up = self.certificates.catalog.catch_up().await;
         caught_up.map_err(|why| refused(why.into()))?;
-        let (all, mut specs, mut bytes) = (self.offered(site), Vec::new(), 0);
+        let (all, mut specs, mut bytes) = (self.resources_for_site(site), Vec::new(), 0);
         for key in keys.iter().take(FETCHED_MAX) {
             let spec = all
                 .get(key)
@@ -163,17 +170,20 @@ impl SiteService {
                 break;
             }
         }
-        Ok(Reply::Fetched(specs))
+        Ok(CloudResponse::Fetched(specs))
     }
 
-    /// At the site: makes the catalog as the cloud has it. Gives back the cloud's edition, and why a resource is not so.
+    /// At the site: syncs the catalog from the cloud. Returns the cloud's edition, and the reason
+    /// if a resource could not be synced.
     pub(super) async fn mirror(
         &self,
         dialer: &Dialer,
-        party: &Party,
+        party: &LinkedSite,
     ) -> Result<(u64, Option<String>), LinkError> {
-        let Reply::Manifest(edition, manifest) = dialer.call(&Call::Manifest).await? else {
-            return Err(unfitting());
+        let CloudResponse::Manifest(edition, manifest) =
+            dialer.call(&SiteRequest::Manifest).await?
+        else {
+            return Err(unexpected_response());
         };
         let (own, mut trouble) = (self.resources(), None);
         let mut wanted = Vec::new();
@@ -187,11 +197,12 @@ impl SiteService {
         }
         while !wanted.is_empty() {
             let some = wanted.iter().take(FETCHED_MAX).cloned().collect();
-            let Reply::Fetched(specs) = dialer.call(&Call::Fetch(some)).await? else {
-                return Err(unfitting());
+            let CloudResponse::Fetched(specs) = dialer.call(&SiteRequest::Fetch(some)).await?
+            else {
+                return Err(unexpected_response());
             };
             if specs.is_empty() || specs.len() > wanted.len() {
-                return Err(unfitting());
+                return Err(unexpected_response());
             }
             let keys: Vec<_> = wanted.drain(..specs.len()).collect();
             for (key, spec) in keys.into_iter().zip(specs) {
@@ -202,14 +213,14 @@ impl SiteService {
         }
         let mut gone = own;
         gone.retain(|key, (_, resource)| {
-            resource.changed_by == mirror::BY && !manifest.contains_key(key)
+            resource.changed_by == mirror::CLOUD_AUTHOR && !manifest.contains_key(key)
         });
         Ok((edition, trouble.or(self.delete(gone).await?)))
     }
 
     async fn put(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         key: Key,
         spec: String,
         current: Option<&Resource>,
@@ -225,31 +236,31 @@ impl SiteService {
         };
         let change = mirror::change((kind, name), spec.clone(), current);
         if kind == Kind::Authority {
-            // One that this cluster trusts by itself is not to be narrowed.
+            // Do not restrict a CA that this cluster already trusts.
             if current.is_none() && self.trusts(&spec) {
                 return Ok(None);
             }
         } else if let Some(current) =
-            current.filter(|one| one.revision > 0 && one.changed_by != mirror::BY)
+            current.filter(|one| one.revision > 0 && one.changed_by != mirror::CLOUD_AUTHOR)
         {
             let (kept, lost) = (
-                mirror::said(&spec),
-                mirror::said(&mirror::spec(kind, current)),
+                mirror::strip_status(&spec),
+                mirror::strip_status(&mirror::spec(kind, current)),
             );
             if kept != lost {
-                let side = |end, at, value| Side {
+                let side = |end, at, value| ConflictingWrite {
                     end,
                     at,
                     value: Some(value),
                 };
-                let clash = Clash {
+                let clash = FieldConflict {
                     member: String::new(),
-                    why: Why::CloudOwns,
-                    kept: side(End::Cloud, self.now(), kept),
-                    lost: side(End::Site, current.changed_at, lost),
+                    why: ConflictReason::CloudOwns,
+                    kept: side(SyncSide::Cloud, self.now(), kept),
+                    lost: side(SyncSide::Site, current.changed_at, lost),
                 };
-                let conflict = Conflict::new(&Item::Resource(key.0, key.1), clash, self.now());
-                self.rows()?.log(party, conflict, true).await?;
+                let conflict = Conflict::new(&SyncItem::Resource(key.0, key.1), clash, self.now());
+                self.site_store()?.log(party, conflict, true).await?;
             }
         }
         self.change_resource(change).await
@@ -262,12 +273,12 @@ impl SiteService {
             changed_at: Timestamp::default(),
             changed_by: String::new(),
         };
-        let pem = Authority::of(&resource).map(|authority| authority.certificate);
+        let pem = CaSpec::from_resource(&resource).map(|authority| authority.certificate);
         let certificate = pem.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
         certificate.is_some_and(|certificate| self.signers.trusts(&certificate))
     }
 
-    /// Some need others: it goes round as long as any goes.
+    /// Deletes resources in repeated passes while it makes progress, because some depend on others.
     async fn delete(&self, mut gone: Resources) -> Result<Option<String>, LinkError> {
         loop {
             let (before, mut trouble) = (gone.len(), None);
@@ -280,7 +291,7 @@ impl SiteService {
                     name,
                     verb: Verb::Delete,
                     conditions: Conditions::default(),
-                    by: mirror::BY.to_owned(),
+                    by: mirror::CLOUD_AUTHOR.to_owned(),
                 };
                 if let Some(why) = self.change_resource(change).await? {
                     trouble = Some(why);
@@ -293,7 +304,8 @@ impl SiteService {
         }
     }
 
-    /// Gives back why it must not be. That holds up nothing else.
+    /// Applies a change. Returns a rejection as a message, so that it does not block other
+    /// resources.
     async fn change_resource(&self, change: Change) -> Result<Option<String>, LinkError> {
         let what = format!("{} `{}`", change.kind, change.name);
         match self.certificates.catalog.change(change).await {

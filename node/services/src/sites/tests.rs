@@ -1,4 +1,4 @@
-//! Golden bytes. A sample that changes parts sites from a cloud of another release.
+//! Golden tests. A changed encoding breaks links between different releases.
 
 use std::time::Duration;
 
@@ -6,18 +6,18 @@ use serde::Serialize;
 use umbel_actors::sites::{Change, Ticket, Verdict};
 use umbel_core::{
     device::LastError,
-    events::{Filter, Part},
+    events::{EventPart, Filter},
     ids::{ClientId, DeviceId, EventId, Name, PersonId, ShardId},
     rollouts::execution::{
         self, Command, Delivery, Execution, Invocation, SiteCommand, Source, Task,
     },
-    sites::{Greeting, Item, Pace, Replica},
+    sites::{BatchHeader, Replica, SyncItem, SyncSchedule},
     time::Timestamp,
 };
 
 use super::{
     deletions::{Deletion, DeletionReport},
-    wire::{Answer, Batch, Call, Reply, *},
+    wire::{CloudResponse, SiteRequest, SyncRequest, SyncResponse, *},
 };
 
 fn hex(message: &impl Serialize) -> String {
@@ -25,7 +25,7 @@ fn hex(message: &impl Serialize) -> String {
 }
 
 #[test]
-fn calls_and_replies_keep_their_bytes() {
+fn request_and_response_encoding_is_stable() {
     let (device, now) = (DeviceId::parse("d").unwrap(), Timestamp::from_millis(5));
     let (key, ticket) = (
         ("k".to_owned(), "n".to_owned()),
@@ -35,7 +35,7 @@ fn calls_and_replies_keep_their_bytes() {
         },
     );
     let change = Change::Item {
-        item: Item::Device(device.clone()),
+        item: SyncItem::Device(device.clone()),
         replica: Replica::default(),
         version: 7,
     };
@@ -43,21 +43,21 @@ fn calls_and_replies_keep_their_bytes() {
         at: now,
         message: "m".to_owned(),
     });
-    let batch = Batch {
-        greeting: Greeting {
+    let batch = SyncRequest {
+        greeting: BatchHeader {
             number: 1,
             restores: 2,
-            pace: Pace::default(),
+            pace: SyncSchedule::default(),
             now,
             waiting: 3,
             last_error,
         },
         receipts: vec![(ticket.clone(), Verdict::Later)],
         changes: vec![change.clone()],
-        events: [(device, vec![Part::new(EventId::parse("e").unwrap())])].into(),
+        events: [(device, vec![EventPart::new(EventId::parse("e").unwrap())])].into(),
         wanted: 8,
     };
-    let answer = Answer {
+    let answer = SyncResponse {
         number: 1,
         generation: 2,
         now,
@@ -70,20 +70,20 @@ fn calls_and_replies_keep_their_bytes() {
         authority: None,
     };
     let calls = [
-        Call::Join([1; 32]),
-        Call::Sync(Box::new(batch)),
-        Call::Manifest,
-        Call::Fetch(vec![key.clone()]),
-        Call::Certify("p".to_owned()),
-        Call::Wait(6),
+        SiteRequest::Join([1; 32]),
+        SiteRequest::Sync(Box::new(batch)),
+        SiteRequest::Manifest,
+        SiteRequest::Fetch(vec![key.clone()]),
+        SiteRequest::Certify("p".to_owned()),
+        SiteRequest::Wait(6),
     ];
     let replies = [
-        Reply::Joined(2),
-        Reply::Synced(Box::new(answer)),
-        Reply::Manifest(6, [(key, 7)].into()),
-        Reply::Fetched(vec![None, Some("s".to_owned())]),
-        Reply::Certified("p".to_owned()),
-        Reply::Waited(true),
+        CloudResponse::Joined(2),
+        CloudResponse::Synced(Box::new(answer)),
+        CloudResponse::Manifest(6, [(key, 7)].into()),
+        CloudResponse::Fetched(vec![None, Some("s".to_owned())]),
+        CloudResponse::Certified("p".to_owned()),
+        CloudResponse::Waited(true),
     ];
     let all: Vec<_> = calls
         .iter()
@@ -94,7 +94,7 @@ fn calls_and_replies_keep_their_bytes() {
 }
 
 #[test]
-fn deletions_keep_their_bytes() {
+fn deletion_encoding_is_stable() {
     let filter = Filter {
         person: Some(PersonId::parse("p").unwrap()),
         until: Some(Timestamp::from_millis(5)),
@@ -109,15 +109,15 @@ fn deletions_keep_their_bytes() {
         done: vec![7],
         ordered: Vec::new(),
     };
-    assert_eq!(hex(&Call::Deletions(report)), "0106010700");
+    assert_eq!(hex(&SiteRequest::Deletions(report)), "0106010700");
     assert_eq!(
-        hex(&Reply::Deletions(vec![deletion])),
+        hex(&CloudResponse::Deletions(vec![deletion])),
         "01060107000001017000000105000106"
     );
 }
 
 #[test]
-fn commands_keep_their_bytes() {
+fn command_encoding_is_stable() {
     let (device, now) = (ClientId::parse("d").unwrap(), Timestamp::from_millis(5));
     let name = Name::parse("c").unwrap();
     let invocation = Invocation {
@@ -141,18 +141,21 @@ fn commands_keep_their_bytes() {
     let command = SiteCommand::new(&execution, now).unwrap();
     let report = command.report(Ok(execution)).unwrap();
     let calls = [
-        Call::Commands(Some(device)),
-        Call::Report(vec![report]),
-        Call::WaitWithCommands(6),
+        SiteRequest::Commands(Some(device)),
+        SiteRequest::Report(vec![report]),
+        SiteRequest::WaitWithCommands(6),
     ];
     assert_eq!(
         calls.each_ref().map(hex),
         ["0107010164", "01080101640101630500000000", "010906"]
     );
     assert_eq!(
-        [Reply::Commands(vec![command]), Reply::Reported]
-            .each_ref()
-            .map(hex),
+        [
+            CloudResponse::Commands(vec![command]),
+            CloudResponse::Reported
+        ]
+        .each_ref()
+        .map(hex),
         [
             "01070101640101630509636c6f75642d632d35000101630170017400000900000162000000",
             "0108"

@@ -1,4 +1,4 @@
-//! The token with which a site joins: who it is to be, where the cloud is, how to know it, and a secret.
+//! A site's join token: the site name, the cloud's URLs and CA, and a secret.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use hyper::Uri;
@@ -12,7 +12,7 @@ use crate::users::Secret;
 
 const PREFIX: &str = "umbel_site_";
 const URLS_MAX: usize = 16;
-/// The name of its authority has to fit, too.
+/// Leaves room for the prefix in the name of the site's CA.
 const SITE_BYTES_MAX: usize = 100;
 
 /// There is no `Debug`, because of the secret.
@@ -20,7 +20,7 @@ const SITE_BYTES_MAX: usize = 100;
 pub(super) struct Token {
     pub(super) site: String,
     pub(super) urls: Vec<String>,
-    /// The only authority that the site trusts to sign the cloud's API, in PEM.
+    /// Pinned CA of the cloud's API, in PEM.
     pub(super) ca: Option<String>,
     pub(super) secret: String,
 }
@@ -31,7 +31,7 @@ impl Token {
         Secret::new(format!("{PREFIX}{}", BASE64.encode(json)))
     }
 
-    /// Reads one, also from a mail that broke it into lines.
+    /// Parses a token. Ignores whitespace, such as line breaks from an email.
     pub(super) fn parse(text: &str) -> Result<Self, LinkError> {
         let wrong = |why: &str| LinkError::Invalid("#/token", why.to_owned());
         let text: String = text
@@ -57,7 +57,7 @@ pub(super) fn digest(secret: &str) -> Digest {
     digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// The name of a site that can be linked.
+/// Validates the name of a linked site.
 pub(super) fn site_name(site: &str) -> Result<Name, LinkError> {
     let wrong = |why| LinkError::Invalid("path:name", why);
     if site.len() > SITE_BYTES_MAX {
@@ -68,8 +68,8 @@ pub(super) fn site_name(site: &str) -> Result<Name, LinkError> {
     Name::parse(site).map_err(|why| wrong(why.to_string()))
 }
 
-/// Addresses of the cloud, each without a slash at its end.
-pub(super) fn urls(urls: &[String]) -> Result<Vec<String>, LinkError> {
+/// Validates the cloud's URLs and strips trailing slashes.
+pub(super) fn validate_urls(urls: &[String]) -> Result<Vec<String>, LinkError> {
     let wrong = |why| LinkError::Invalid("#/urls", why);
     if !(1..=URLS_MAX).contains(&urls.len()) {
         return Err(wrong(format!(
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_from_broken_lines_and_not_from_a_part() {
+    fn token_parses_with_line_breaks_but_not_truncated() {
         let token = Token {
             site: "hq".to_owned(),
             urls: vec!["https://cloud:8444".to_owned()],
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn the_cloud_is_reached_with_tls_only() {
-        let one = |url: &str| urls(&[url.to_owned()]);
+        let one = |url: &str| validate_urls(&[url.to_owned()]);
         assert_eq!(
             one(" https://cloud/umbel/ ").unwrap(),
             ["https://cloud/umbel"]

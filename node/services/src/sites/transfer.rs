@@ -1,4 +1,4 @@
-//! What both ends do alike: find what goes out next, and take in what came.
+//! Logic shared by site and cloud: collects outgoing changes and applies incoming ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,58 +9,62 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 use umbel_actors::{
     Refused,
-    sites::{Change, Incoming, Party, Ticket, Verdict},
+    sites::{Change, Incoming, LinkedSite, Ticket, Verdict},
 };
 use umbel_core::{
-    access::Rights,
+    access::Permissions,
     catalog::Kind,
     escalation::Grant,
     ids::DeviceId,
     lists::ListId,
     shadow::ShadowKind,
-    sites::{End, Item, Replica, content},
+    sites::{Replica, SyncItem, SyncSide, content},
 };
 
 use super::{SiteService, model::LinkError};
 
-/// Devices that are worked on at once: they share entries of the log.
-const AT_ONCE: usize = 64;
-/// How long a batch waits for reviews.
-const REVIEWS_WITHIN: Duration = Duration::from_secs(2);
-/// Entries of a shard's outbox that are counted with each batch.
+/// Devices are processed concurrently so that their writes share log entries.
+const DEVICE_CONCURRENCY: usize = 64;
+/// Maximum time that a batch spends on reviews.
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of outbox entries counted per shard and batch.
 pub(super) const COUNTED_MAX: u32 = 1_000;
 
-/// What goes to the other end next.
+/// The next batch for the other end.
 #[derive(Default)]
 pub(super) struct Outgoing {
     pub(super) changes: Vec<(Ticket, Change)>,
-    /// Changes behind these.
+    /// Backlog after this batch.
     pub(super) waiting: u64,
-    /// Whether anything was worked off, though it may not be sent yet.
+    /// Set if a review completed, even if its changes are not sent yet.
     pub(super) has_reviewed: bool,
 }
 
-/// What has to be taken in one after the other.
+/// Ordering key. Changes with the same key are applied sequentially.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Lane {
+enum OrderingKey {
     Device(DeviceId),
     List(String),
     Other,
 }
 
-impl Lane {
-    fn of(change: &Change) -> Self {
+impl OrderingKey {
+    fn for_change(change: &Change) -> Self {
         match (change, change.item()) {
-            (Change::Item { .. }, Item::Entry(list, _)) => Self::List(list.clone()),
+            (Change::Item { .. }, SyncItem::Entry(list, _)) => Self::List(list.clone()),
             (_, item) => item.device().cloned().map_or(Self::Other, Self::Device),
         }
     }
 }
 
 impl SiteService {
-    /// About so many bytes of what the other end lacks.
-    pub(super) async fn outgoing(&self, party: &Party, bytes: u32) -> Result<Outgoing, LinkError> {
-        let (rows, until) = (self.rows()?, Instant::now() + REVIEWS_WITHIN);
+    /// Collects about `bytes` of unsent changes.
+    pub(super) async fn collect_outgoing(
+        &self,
+        party: &LinkedSite,
+        bytes: u32,
+    ) -> Result<Outgoing, LinkError> {
+        let (rows, until) = (self.site_store()?, Instant::now() + REVIEW_TIMEOUT);
         let mut has_reviewed = false;
         let collected = loop {
             let mut collected = rows.collect(party, bytes).await?;
@@ -83,11 +87,16 @@ impl SiteService {
         })
     }
 
-    /// Has owners queue what the other end may lack of some devices and entries; whether any was done.
-    async fn review(&self, party: &Party, reviews: Vec<(Ticket, Item)>) -> Result<bool, LinkError> {
+    /// Has shard owners queue the state of these devices and list entries that the other end may
+    /// lack. Returns `true` if any review completed.
+    async fn review(
+        &self,
+        party: &LinkedSite,
+        reviews: Vec<(Ticket, SyncItem)>,
+    ) -> Result<bool, LinkError> {
         let (mut devices, mut lists) = (Vec::new(), BTreeMap::<_, (Vec<_>, BTreeMap<_, _>)>::new());
         for (ticket, item) in reviews {
-            if let Item::Entry(list, id) = item {
+            if let SyncItem::Entry(list, id) = item {
                 let (tickets, entries) = lists.entry(list).or_default();
                 tickets.push(ticket);
                 entries.insert(id, None);
@@ -96,12 +105,12 @@ impl SiteService {
             }
         }
         let devices: Vec<_> = stream::iter(devices)
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(DEVICE_CONCURRENCY)
             .collect()
             .await;
         let mut done: Vec<_> = devices.into_iter().flatten().collect();
         for (list, (tickets, entries)) in lists {
-            if self.entries(party, list, entries).await == Verdict::Settled {
+            if self.apply_list_entries(party, list, entries).await == Verdict::Settled {
                 done.extend(tickets);
             }
         }
@@ -110,52 +119,61 @@ impl SiteService {
             .map(|ticket| (ticket, Verdict::Settled))
             .collect();
         let has_any = !receipts.is_empty();
-        self.rows()?.settle(party, receipts).await?;
+        self.site_store()?.record_receipts(party, receipts).await?;
         Ok(has_any)
     }
 
-    /// Gives the ticket back if it is done.
+    /// Reviews a device and returns the ticket on success.
     async fn review_device(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         device: DeviceId,
         ticket: Ticket,
     ) -> Option<Ticket> {
         let reviewed = async {
-            if self.rows()?.review(party, &device).await? {
-                self.certificates.share_all_of(&device).await?;
+            if self.site_store()?.review(party, &device).await? {
+                self.certificates.sync_device_certificates(&device).await?;
             }
             Ok(Verdict::Settled)
         };
         let reviewed: Result<_, LinkError> = Box::pin(reviewed).await;
         if reviewed == Err(Refused::Quarantined.into()) {
-            // Nothing else of its shard would go. Its next change is sent like any other.
+            // Skip the device, or it would block its shard. Its next change is sent normally.
             tracing::warn!(site = party.site, %device, "site sync skips a quarantined device");
             return Some(ticket);
         }
-        (verdict(party, reviewed) == Verdict::Settled).then_some(ticket)
+        (defer_on_error(party, reviewed) == Verdict::Settled).then_some(ticket)
     }
 
-    /// Takes in changes of the other end; what became of each.
-    pub(super) async fn incoming(&self, party: &Party, changes: Vec<Change>) -> Vec<Verdict> {
+    /// Applies the other end's changes and returns a result for each.
+    pub(super) async fn apply_incoming(
+        &self,
+        party: &LinkedSite,
+        changes: Vec<Change>,
+    ) -> Vec<Verdict> {
         let mut verdicts = vec![Verdict::Later; changes.len()];
         let mut lanes = BTreeMap::<_, Vec<_>>::new();
         for (place, change) in changes.into_iter().enumerate() {
             lanes
-                .entry(Lane::of(&change))
+                .entry(OrderingKey::for_change(&change))
                 .or_default()
                 .push((place, change));
         }
         let guarded = if lanes.is_empty() {
             BTreeSet::new()
         } else {
-            self.guarded()
+            self.protected_memberships()
         };
         let mut work = Vec::new();
         for (lane, changes) in lanes {
-            work.push(Box::pin(self.lane(party, lane, changes, &guarded)));
+            work.push(Box::pin(
+                self.apply_in_order(party, lane, changes, &guarded),
+            ));
         }
-        let done: Vec<_> = stream::iter(work).buffer_unordered(AT_ONCE).collect().await;
+        let done: Vec<_> = stream::iter(work)
+            .buffer_unordered(DEVICE_CONCURRENCY)
+            .collect()
+            .await;
         for (place, verdict) in done.into_iter().flatten() {
             if let Some(kept) = verdicts.get_mut(place) {
                 *kept = verdict;
@@ -164,19 +182,19 @@ impl SiteService {
         verdicts
     }
 
-    async fn lane(
+    async fn apply_in_order(
         &self,
-        party: &Party,
-        lane: Lane,
+        party: &LinkedSite,
+        lane: OrderingKey,
         changes: Vec<(usize, Change)>,
         guarded: &BTreeSet<String>,
     ) -> Vec<(usize, Verdict)> {
-        if let Lane::List(list) = lane {
+        if let OrderingKey::List(list) = lane {
             let (places, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
             let mut entries = BTreeMap::new();
             for change in changes {
                 if let Change::Item {
-                    item: Item::Entry(_, id),
+                    item: SyncItem::Entry(_, id),
                     replica,
                     ..
                 } = change
@@ -184,40 +202,40 @@ impl SiteService {
                     entries.insert(id, Some(replica));
                 }
             }
-            let verdict = self.entries(party, list, entries).await;
+            let verdict = self.apply_list_entries(party, list, entries).await;
             return places.into_iter().map(|place| (place, verdict)).collect();
         }
         let mut verdicts = Vec::new();
         for (place, change) in changes {
-            let taken = Box::pin(self.take(party, change, guarded)).await;
-            verdicts.push((place, verdict(party, taken)));
+            let taken = Box::pin(self.apply_change(party, change, guarded)).await;
+            verdicts.push((place, defer_on_error(party, taken)));
         }
         verdicts
     }
 
-    async fn entries(
+    async fn apply_list_entries(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         name: String,
         entries: BTreeMap<String, Option<Replica>>,
     ) -> Verdict {
         let site = party.site.clone();
         let taken = async {
-            self.rows()?
+            self.site_store()?
                 .receive_entries(&ListId { site, name }, entries)
                 .await?;
             Ok(Verdict::Settled)
         };
-        verdict(party, taken.await)
+        defer_on_error(party, taken.await)
     }
 
-    async fn take(
+    async fn apply_change(
         &self,
-        party: &Party,
+        party: &LinkedSite,
         change: Change,
         guarded: &BTreeSet<String>,
     ) -> Result<Verdict, LinkError> {
-        let rows = self.rows()?;
+        let rows = self.site_store()?;
         let (item, replica, version) = match change {
             Change::Item {
                 item,
@@ -229,7 +247,7 @@ impl SiteService {
                 return Ok(Verdict::Settled);
             },
         };
-        let is_record = matches!(item, Item::Device(_));
+        let is_record = matches!(item, SyncItem::Device(_));
         let incoming = Incoming {
             item: item.clone(),
             replica,
@@ -241,23 +259,24 @@ impl SiteService {
             },
         };
         let (router, mut ordered) = (&self.certificates.router, None);
-        if let (End::Site, Item::Shadow(device, ShadowKind::Classic)) = (party.end, &item) {
-            ordered = router.ordered_state(device).await?;
+        if let (SyncSide::Site, SyncItem::Shadow(device, ShadowKind::Classic)) = (party.end, &item)
+        {
+            ordered = router.desired_command_state(device).await?;
         }
-        // If this node dies between the two steps, the change is not acknowledged, and comes again.
+        // If this node crashes between the two steps, the unacknowledged change is resent.
         let (verdict, wanted) = rows.receive(party, incoming).await?;
         match (item, wanted) {
-            (Item::Certificate(device, id), Some(wanted)) => {
+            (SyncItem::Certificate(device, id), Some(wanted)) => {
                 self.certificates
                     .mirror_certificate(party, (device, id), &wanted)
                     .await?;
             },
-            (Item::Ban(device), Some(wanted)) => {
+            (SyncItem::Ban(device), Some(wanted)) => {
                 self.certificates.mirror_ban(device, &wanted).await?
             },
-            (Item::Shadow(device, _), _) => {
+            (SyncItem::Shadow(device, _), _) => {
                 if let Some(before) = ordered {
-                    router.send_changed_orders(&device, &before).await?;
+                    router.send_changed_commands(&device, &before).await?;
                 }
             },
             (_, _) => {},
@@ -266,7 +285,7 @@ impl SiteService {
     }
 
     /// The group memberships that a site may not change. A site has no permission to grant policies.
-    fn guarded(&self) -> BTreeSet<String> {
+    fn protected_memberships(&self) -> BTreeSet<String> {
         self.certificates.catalog.read(|catalog| {
             let groups = catalog.list(Kind::Group, None).map(|(name, _)| name);
             let groups = groups.filter(|group| {
@@ -275,14 +294,14 @@ impl SiteService {
                     group,
                     joins: true,
                 };
-                Rights::none().check(catalog, grant).is_err()
+                Permissions::none().check(catalog, grant).is_err()
             });
-            groups.map(content::group_member).collect()
+            groups.map(content::group_path).collect()
         })
     }
 }
 
-fn verdict(party: &Party, outcome: Result<Verdict, LinkError>) -> Verdict {
+fn defer_on_error(party: &LinkedSite, outcome: Result<Verdict, LinkError>) -> Verdict {
     outcome.unwrap_or_else(|error| {
         tracing::debug!(site = party.site, %error, "a change has to wait");
         Verdict::Later

@@ -1,33 +1,34 @@
-//! Events go up, and only up. Their store has them by last change already, so a cursor for each shard is all that is kept.
+//! Forwards events from a site to the cloud, never the reverse. The event store is ordered by last
+//! change, so one cursor per shard suffices.
 
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, future::try_join_all, stream};
 use serde_json::{Value, json};
-use umbel_actors::{Refused, metrics::SITE_SKIPPED, sites::Party};
+use umbel_actors::{Refused, metrics::SITE_SKIPPED, sites::LinkedSite};
 use umbel_core::{
-    events::{Confidence, Data, Event, Outcome, Part},
+    events::{Confidence, Data, Event, EventPart, Outcome},
     ids::{DeviceId, ShardId},
-    sites::{Clash, Conflict, End, Item, Side, Why},
+    sites::{Conflict, ConflictReason, ConflictingWrite, FieldConflict, SyncItem, SyncSide},
     time::Timestamp,
 };
 
 use super::{SiteService, wire::Events};
 
-/// Events that are read of each shard for a batch.
-const OF_A_SHARD: usize = 64;
-/// Devices whose events are written at once.
-const AT_ONCE: usize = 64;
-/// By then all parts of an event have come.
+/// Events read per shard and batch.
+const EVENTS_PER_SHARD: usize = 64;
+/// Number of devices whose events are written concurrently.
+const WRITE_CONCURRENCY: usize = 64;
+/// Age at which all parts of an event are assumed to have arrived.
 const COMPLETE_AFTER: Duration = Duration::from_mins(10);
 
 /// Events that the cloud lacks.
 #[derive(Default)]
-pub(super) struct Unsent {
+pub(super) struct UnsentEvents {
     pub(super) events: Events,
     pub(super) count: usize,
     pub(super) bytes: usize,
-    /// Once the cloud has them.
+    /// Cursors to store once the cloud has acknowledged the events.
     pub(super) cursors: Vec<u64>,
 }
 
@@ -45,37 +46,39 @@ impl SiteService {
         try_join_all(asked).await
     }
 
-    /// When the oldest of the next events came, if any wait.
+    /// Returns the arrival time of the oldest event at the cursors, if any.
     pub(super) async fn oldest_event(&self, cursors: &[u64]) -> Result<Option<Timestamp>, Refused> {
         let next = self.events_after(cursors, 1).await?;
         Ok(next.iter().flatten().map(|event| event.received_at).min())
     }
 
-    /// The next ones, about so many bytes.
+    /// Returns the next unsent events, up to about `bytes`.
     pub(super) async fn unsent_events(
         &self,
         cursors: &[u64],
         bytes: u32,
-    ) -> Result<Unsent, Refused> {
-        let mut unsent = Unsent {
+    ) -> Result<UnsentEvents, Refused> {
+        let mut unsent = UnsentEvents {
             cursors: cursors.to_vec(),
-            ..Unsent::default()
+            ..UnsentEvents::default()
         };
         unsent.cursors.resize(usize::from(self.shards), 0);
-        let all = self.events_after(cursors, OF_A_SHARD).await?;
+        let all = self.events_after(cursors, EVENTS_PER_SHARD).await?;
         for (events, cursor) in all.into_iter().zip(&mut unsent.cursors) {
             for event in events {
                 if unsent.bytes >= bytes as usize {
                     break;
                 }
                 let (came, mut part) = (event.received_at, event.known);
-                // Files lie in this cluster.
+                // Attachments stay in this cluster.
                 part.attachments.clear();
-                // Without a time it is dated by its arrival in the cloud; with one, no later part can bring the right one.
-                // The part that says the kind says the time, too, if any does.
+                // The cloud dates an event without a time by its arrival, but a time that is set
+                // cannot be corrected by a later part. If any part has the time, it is the part
+                // with the kind.
                 let is_complete = part.kind.is_some() || self.now().since(came) > COMPLETE_AFTER;
                 part.at = part.at.or_else(|| is_complete.then_some(came));
-                (unsent.count, unsent.bytes) = (unsent.count + 1, unsent.bytes + part.weight());
+                (unsent.count, unsent.bytes) =
+                    (unsent.count + 1, unsent.bytes + part.encoded_size_bound());
                 unsent.events.entry(event.device).or_default().push(part);
                 *cursor = event.revision;
             }
@@ -83,41 +86,45 @@ impl SiteService {
         Ok(unsent)
     }
 
-    /// In the cloud: stores those of the site's devices, and of those that it does not know to be moved; whether none has to come again.
+    /// In the cloud: stores the events of the site's devices, including those whose move the site
+    /// has not learned of yet. Returns `false` if the site must resend.
     pub(super) async fn store_events(&self, site: &str, events: Events) -> bool {
         let mut work = Vec::new();
         for (device, parts) in events {
-            work.push(Box::pin(self.store_of(site, device, parts)));
+            work.push(Box::pin(self.store_device_events(site, device, parts)));
         }
-        let stored: Vec<_> = stream::iter(work).buffer_unordered(AT_ONCE).collect().await;
+        let stored: Vec<_> = stream::iter(work)
+            .buffer_unordered(WRITE_CONCURRENCY)
+            .collect()
+            .await;
         stored.iter().all(Result::is_ok)
     }
 
-    async fn store_of(
+    async fn store_device_events(
         &self,
         site: &str,
         device: DeviceId,
-        parts: Vec<Part>,
+        parts: Vec<EventPart>,
     ) -> Result<(), Refused> {
         let router = &self.certificates.router;
-        let cloud = Party {
+        let cloud = LinkedSite {
             site: site.to_owned(),
-            end: End::Cloud,
+            end: SyncSide::Cloud,
         };
         let view = router.device(&device).await?;
         let is_there = view.map(|view| view.record.attributes.site.as_deref() == Some(site));
         let is_taken = match is_there {
             Some(true) => true,
-            Some(false) => self.rows()?.is_leaving(&cloud, &device).await?,
+            Some(false) => self.site_store()?.is_leaving(&cloud, &device).await?,
             None => false,
         };
         if !is_taken {
             return self.log_dropped(&cloud, device, &parts).await;
         }
-        let parts = parts.into_iter().filter_map(checked).collect();
+        let parts = parts.into_iter().filter_map(sanitize_part).collect();
         let written = router.event_store()?.write(&device, parts).await?;
         let outcomes = written.into_iter().flat_map(|written| written.outcomes);
-        // One device that is full must not hold up the events of all others.
+        // One device that exceeds its storage limit must not block the events of the others.
         let rejected = outcomes
             .filter(|one| matches!(one, Outcome::Rejected(_)))
             .count();
@@ -128,36 +135,36 @@ impl SiteService {
         Ok(())
     }
 
-    /// Names the events of a device that is not the site's in the conflict log, without whom they are about.
+    /// Records the dropped events of a foreign device in the conflict log, without personal data.
     async fn log_dropped(
         &self,
-        cloud: &Party,
+        cloud: &LinkedSite,
         device: DeviceId,
-        parts: &[Part],
+        parts: &[EventPart],
     ) -> Result<(), Refused> {
         metrics::counter!(SITE_SKIPPED).increment(parts.len() as u64);
         let named = parts.iter().map(|one| json!({"id": one.id.as_str(), "kind": one.kind, "at": one.at.map(Timestamp::rfc3339)}));
         let (lost, now) = (named.collect::<Value>().to_string(), self.now());
-        let version = |end, value| Side {
+        let version = |end, value| ConflictingWrite {
             end,
             at: now,
             value,
         };
-        let clash = Clash {
+        let clash = FieldConflict {
             member: "/events".to_owned(),
-            why: Why::Refused,
-            kept: version(End::Cloud, None),
-            lost: version(End::Site, Some(lost)),
+            why: ConflictReason::Refused,
+            kept: version(SyncSide::Cloud, None),
+            lost: version(SyncSide::Site, Some(lost)),
         };
-        let conflict = Conflict::new(&Item::Device(device), clash, now);
-        self.rows()?.log(cloud, conflict, true).await
+        let conflict = Conflict::new(&SyncItem::Device(device), clash, now);
+        self.site_store()?.log(cloud, conflict, true).await
     }
 }
 
-/// Another cluster made it, and no constructor here.
-fn checked(mut part: Part) -> Option<Part> {
+/// Revalidates a part from another cluster, which has bypassed the local constructors.
+fn sanitize_part(mut part: EventPart) -> Option<EventPart> {
     part.attachments.clear();
     part.confidence = part.confidence.and_then(|one| Confidence::new(one.get()));
-    part.data = Data::of(&part.data.members()).ok()?;
+    part.data = Data::from_fields(&part.data.fields()).ok()?;
     Some(part)
 }

@@ -1,5 +1,5 @@
-//! What a site and the cloud say to each other. They are updated at different times: variants are only added at the end, and
-//! fields only with another format.
+//! Wire protocol between a site and the cloud. They are upgraded independently: only append
+//! variants, and add fields only with a new format version.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_actors::sites::{Change, Ticket, Verdict};
 use umbel_core::{
     certificates::CertificateId,
-    events::Part,
+    events::EventPart,
     ids::{ClientId, DeviceId},
     rollouts::execution::{SiteCommand, SiteReport},
-    sites::{Digest, Greeting},
+    sites::{BatchHeader, Digest},
     time::Timestamp,
 };
 use umbel_storage::codec;
@@ -21,28 +21,29 @@ use super::{
 };
 
 const FORMAT: u8 = 1;
-/// What the changes of a call or a reply weigh, about: with its receipts a call stays within the body of a request.
+/// Approximate size of the changes in one message. With its receipts, a call stays within the
+/// request body limit.
 pub(super) const BATCH_BYTES: u32 = 160 << 10;
 
 /// A resource of the catalog: its kind, and its name.
 pub(super) type Key = (String, String);
 /// Events by device, without attachments.
-pub(super) type Events = BTreeMap<DeviceId, Vec<Part>>;
+pub(super) type Events = BTreeMap<DeviceId, Vec<EventPart>>;
 
-/// What a site asks.
+/// A request from a site.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Call {
-    /// With the secret of a token: know me by this one from now on.
+pub(super) enum SiteRequest {
+    /// Registers the digest of the site's new secret. Authenticated with the join token.
     Join(Digest),
-    /// Take this, and give me yours.
-    Sync(Box<Batch>),
-    /// Which resources are for me?
+    /// Sends a batch of changes and requests the cloud's.
+    Sync(Box<SyncRequest>),
+    /// Lists the resources for this site.
     Manifest,
-    /// These, or the first of them.
+    /// Fetches resources. The reply may contain only a prefix of the list.
     Fetch(Vec<Key>),
-    /// Trust the authority of this certificate, and sign it if you can.
+    /// Asks the cloud to trust this CA certificate, and to sign it if possible.
     Certify(String),
-    /// Answer when there is something for me, or the catalog is not of this edition.
+    /// Long-polls until there are changes or the catalog edition differs.
     Wait(u64),
     /// Confirms the cloud's deletions, orders the site's, and asks for the next ones. Since release 0.3.
     Deletions(DeletionReport),
@@ -50,23 +51,23 @@ pub(super) enum Call {
     Commands(Option<ClientId>),
     /// Store these statuses of commands. Since release 0.3.
     Report(Vec<SiteReport>),
-    /// Like [`Call::Wait`], and a new command is news too. Since release 0.3.
+    /// Like [`SiteRequest::Wait`], but also returns for a new command. Since release 0.3.
     WaitWithCommands(u64),
 }
 
-/// What the cloud answers, in the same order.
+/// The cloud's responses, in the same order as the requests.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Reply {
+pub(super) enum CloudResponse {
     /// The generation.
     Joined(u64),
-    Synced(Box<Answer>),
-    /// Its edition, and the fingerprint of each.
+    Synced(Box<SyncResponse>),
+    /// The catalog edition and each resource's fingerprint.
     Manifest(u64, BTreeMap<Key, u64>),
-    /// The spec of each; `None` if it is gone.
+    /// Each resource's spec, or `None` if it was deleted.
     Fetched(Vec<Option<String>>),
     /// The certificate that is trusted.
     Certified(String),
-    /// Whether there is news.
+    /// `true` if there are changes.
     Waited(bool),
     Deletions(Vec<Deletion>),
     /// Ordered by device, then by age.
@@ -75,32 +76,32 @@ pub(super) enum Reply {
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Batch {
-    pub(super) greeting: Greeting,
-    /// What became of the changes of the answer before.
+pub(super) struct SyncRequest {
+    pub(super) greeting: BatchHeader,
+    /// Results for the changes in the previous response.
     pub(super) receipts: Vec<(Ticket, Verdict)>,
     pub(super) changes: Vec<Change>,
     pub(super) events: Events,
-    /// Bytes of changes that the answer may have.
+    /// Maximum bytes of changes in the response.
     pub(super) wanted: u32,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Answer {
+pub(super) struct SyncResponse {
     pub(super) number: u64,
     pub(super) generation: u64,
     pub(super) now: Timestamp,
-    /// What became of each change of the batch, and whether its events need not come again.
+    /// The result for each change in the batch. `has_events` acknowledges the batch's events.
     pub(super) verdicts: Vec<Verdict>,
     pub(super) has_events: bool,
     pub(super) changes: Vec<(Ticket, Change)>,
-    /// Changes behind these.
+    /// Backlog after this response.
     pub(super) waiting: u64,
-    /// Whether it is still finding out what the site lacks.
+    /// Set while the cloud still determines what the site lacks.
     pub(super) is_preparing: bool,
-    /// Of its catalog.
+    /// Edition of the cloud's catalog.
     pub(super) edition: u64,
-    /// The site's authority that it trusts.
+    /// The site CA that the cloud trusts.
     pub(super) authority: Option<CertificateId>,
 }
 
@@ -108,7 +109,7 @@ pub(super) fn encode(message: &impl Serialize) -> Result<Vec<u8>, LinkError> {
     codec::encode(FORMAT, message).map_err(|why| LinkError::Conflict(why.to_string()))
 }
 
-/// The cause is not told: it may quote biometric data.
+/// Omits the decoding error, which may quote biometric data.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, LinkError> {
     codec::decode(FORMAT, bytes).map_err(|_quotes| {
         let why =
@@ -117,7 +118,6 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, LinkError> 
     })
 }
 
-/// The cloud answered another call than was made.
-pub(super) fn unfitting() -> LinkError {
+pub(super) fn unexpected_response() -> LinkError {
     LinkError::Conflict("the cloud's response does not match the request".to_owned())
 }

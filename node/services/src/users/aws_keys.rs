@@ -1,10 +1,11 @@
 //! Tokens whose secrets sign requests of AWS clients.
 //!
-//! Whoever checks such a signature needs the secret itself, and not its hash. So a token that is made for it keeps its secret
-//! twice: as a hash, like every token, and sealed with the key of the cluster. Others stay unreadable.
+//! Verifying such a signature requires the secret, not its hash. A signing token therefore stores
+//! its secret twice: hashed, like every token, and encrypted with the cluster key. The secrets of
+//! other tokens cannot be recovered.
 
 use umbel_core::{
-    catalog::{Fault, Kind, Rejected, Verb},
+    catalog::{ChangeError, InvalidField, Kind, Verb},
     ids::Name,
     json::{Json, members, write_value},
     users::Token,
@@ -12,31 +13,31 @@ use umbel_core::{
 
 use super::{
     UserService,
-    gatekeeper::{Denied, Secret},
-    prepare::stored,
+    gatekeeper::{AuthenticationError, Secret},
+    prepare::read_stored,
 };
 use crate::{
     access::Principal,
-    catalog::{Prepared, Refused, Sealer, refused},
+    catalog::{PreparedChange, Refused, SecretCipher, refused},
     certificates::Vault,
 };
 
-/// A change of a token as it may be written down: with its secret sealed, if it is to sign and has just been made.
+/// Adds the encrypted secret to a change that gives a signing token a new secret.
 pub async fn with_signing_key(
     vault: &dyn Vault,
-    mut prepared: Prepared,
-) -> Result<Prepared, Refused> {
+    mut prepared: PreparedChange,
+) -> Result<PreparedChange, Refused> {
     let name = prepared.change.name.clone();
     let (spec, is_merge) = match &mut prepared.change.verb {
         Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => (spec, false),
         Verb::Merge(spec) => (spec, true),
         Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(prepared),
     };
-    // What is no object is refused by whoever decides.
+    // Catalog validation rejects a spec that is not an object.
     let Ok(mut said) = members(spec) else {
         return Ok(prepared);
     };
-    let token = stored(vault, Kind::Token, &name, Token::of).flatten();
+    let token = read_stored(vault, Kind::Token, &name, Token::from_resource).flatten();
     let is_wanted = match said.get("aws") {
         Some(Json::Bool(wanted)) => *wanted,
         None if is_merge => token.as_ref().is_some_and(|token| token.is_for_aws),
@@ -46,15 +47,15 @@ pub async fn with_signing_key(
     let key = match &prepared.secret {
         Some(secret) if is_wanted => {
             let with = vault.sealing_key().await.map_err(refused)?;
-            let sealed = Sealer::new(&with)
-                .and_then(|sealer| sealer.seal(&place(&name), secret.reveal()))
+            let sealed = SecretCipher::new(&with)
+                .and_then(|sealer| sealer.encrypt(&encryption_context(&name), secret.reveal()))
                 .ok_or_else(|| Refused::Internal("the sealing key cannot be used".to_owned()))?;
             Json::Text(sealed.into())
         },
         None if is_wanted && has_key => return Ok(prepared),
         None if is_wanted => {
             let detail = "only a new secret can sign requests of AWS clients, because the current one is stored only as a hash: add `\"secret\": null` to get another one";
-            return Err(Refused::Rejected(Rejected::Invalid(Fault {
+            return Err(Refused::Rejected(ChangeError::Invalid(InvalidField {
                 pointer: "/spec/aws".to_owned(),
                 detail: detail.to_owned(),
             })));
@@ -69,31 +70,34 @@ pub async fn with_signing_key(
 }
 
 impl UserService {
-    /// Opens what tokens sign with.
+    /// Sets the vault that decrypts signing keys.
     pub(crate) fn with_vault(mut self, vault: std::sync::Arc<dyn Vault>) -> Self {
         self.vault = Some(vault);
         self
     }
 
-    /// Who signs with the token of this name, and with what.
-    pub(super) fn signer_of(&self, token: &str) -> Result<(Principal, Secret), Denied> {
-        let known = self.directory.known();
+    /// Returns the principal and the signing secret of a token.
+    pub(super) fn signer_of(
+        &self,
+        token: &str,
+    ) -> Result<(Principal, Secret), AuthenticationError> {
+        let known = self.directory.snapshot();
         let name = Name::parse(token).ok();
         let pass = name.as_ref().and_then(|name| known.passes.get(name));
         let (Some(name), Some(pass)) = (name, pass) else {
-            return Err(unproven("there is no token of this name"));
+            return Err(unauthenticated("there is no token of this name"));
         };
         let Some(sealed) = pass.signing_key.as_deref() else {
             let why = "this token cannot sign requests of AWS clients: create one with `umbel token create NAME --aws`";
-            return Err(unproven(why));
+            return Err(unauthenticated(why));
         };
-        let principal = self.in_time(&pass.principal, pass.expires_at)?;
+        let principal = self.check_expiry(&pass.principal, pass.expires_at)?;
         let key = self.vault.as_ref().and_then(|all| all.known_sealing_key());
         let secret = key
-            .and_then(|key| Sealer::new(&key))
-            .and_then(|sealer| sealer.open(&place(&name), sealed));
+            .and_then(|key| SecretCipher::new(&key))
+            .and_then(|sealer| sealer.decrypt(&encryption_context(&name), sealed));
         let secret = secret.ok_or_else(|| {
-            unproven(
+            unauthenticated(
                 "the secret of this token was encrypted by another cluster: give it a new secret",
             )
         })?;
@@ -101,11 +105,11 @@ impl UserService {
     }
 }
 
-/// Where a secret is sealed for.
-fn place(name: &Name) -> String {
+/// Returns the context to which the encrypted secret is bound.
+fn encryption_context(name: &Name) -> String {
     format!("token/{name}/signing_key")
 }
 
-fn unproven(why: &'static str) -> Denied {
-    Denied::Unproven(why.into())
+fn unauthenticated(why: &'static str) -> AuthenticationError {
+    AuthenticationError::Unauthenticated(why.into())
 }

@@ -1,4 +1,4 @@
-//! The way in for whoever has none: a first user, keys for tools of AWS, and the machine's own key.
+//! Initial credentials: the first user, access keys for AWS tools, and the local admin token.
 
 use std::{
     fs::{self, OpenOptions},
@@ -14,38 +14,39 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use umbel_core::{
     backoff::{Backoff, Jitter},
-    catalog::{Change, Conditions, Kind, Rejected, Verb},
+    catalog::{Change, ChangeError, Conditions, Kind, Verb},
     ids::Name,
     users::{User, secret::Purpose},
 };
 
 use super::{
-    LOCAL, UserService, aws_keys::with_signing_key, gatekeeper::Secret, new_secret,
-    prepare::prepared, settings::UserSettings,
+    LOCAL_PRINCIPAL, UserService, aws_keys::with_signing_key, gatekeeper::Secret, new_secret,
+    prepare::prepare_change, settings::UserSettings,
 };
 use crate::{catalog::Refused, certificates::Signers};
 
-/// The file with the machine's own key, in the data folder.
+/// Name of the local admin token's file in the data directory.
 pub(super) const KEY_FILE: &str = "local-admin-token";
 /// The first user.
 pub(super) const ADMIN: &str = "admin";
-/// The token that signs for tools of AWS.
+/// Name of the token that signs requests of AWS tools.
 const AWS_TOKEN: &str = "aws";
-/// Letters and digits that nobody takes for another.
-const LETTERS: &[u8] = b"abcdefghjkmnpqrstuvwxyz23456789";
+/// Excludes characters that look alike.
+const PASSWORD_ALPHABET: &[u8] = b"abcdefghjkmnpqrstuvwxyz23456789";
 /// Groups of five: 99 bits.
-const GROUPS: usize = 4;
-/// Between two tries: the cluster may have no majority yet.
+const PASSWORD_GROUPS: usize = 4;
+/// Initial retry delay. The cluster may have no quorum yet.
 const BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(100),
     max: Duration::from_secs(10),
     jitter: Jitter::None,
 };
 
-/// How long a start waits for the first user: whoever tries a node out reads the password among the first lines.
-const FOUND_WITHIN: Duration = Duration::from_secs(3);
+/// Startup waits this long for the first user, so that the password appears in the first lines of
+/// output.
+const FIRST_USER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Writes a file that nobody but its owner reads, in the place of one that may have been open to others.
+/// Writes a file with mode 0600, replacing any existing file and its permissions.
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
     let draft = path.with_extension("draft");
     match fs::remove_file(&draft) {
@@ -58,25 +59,26 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
     fs::rename(&draft, path)
 }
 
-/// Makes a new key of this machine: whoever reads the data folder is the user who runs the node, and may do everything.
-pub(super) fn new_key(data: &Path) -> (String, PathBuf) {
+/// Generates a new local admin token. Read access to the data directory identifies the node's OS
+/// user, who has all permissions.
+pub(super) fn create_local_admin_token(data: &Path) -> (String, PathBuf) {
     let (key, path) = (new_secret(Purpose::Machine), data.join(KEY_FILE));
     if let Err(error) = write_private(&path, &key) {
-        // A node whose disk is full serves all the same.
+        // A node with a full disk must still serve.
         tracing::warn!(path = %path.display(), %error, "cannot write the machine key for local access");
     }
     (key, path)
 }
 
-/// A user who is made if there is none.
+/// Creates the initial administrator.
 pub(super) struct FirstUser {
-    /// Where the password is written, instead of into the log.
+    /// File that receives the password instead of the log.
     pub file: Option<PathBuf>,
 }
 
 impl FirstUser {
-    /// Makes `admin`, unless the cluster has a user already, and tells the password once. Of several nodes one does it.
-    pub(super) async fn found(self, people: Arc<UserService>) {
+    /// Creates `admin` unless a user exists, and reports the password once. Only one node succeeds.
+    pub(super) async fn create_if_missing(self, people: Arc<UserService>) {
         let mut made: Option<(String, String)> = None;
         let mut retries = 0;
         while !people.has_users() {
@@ -90,25 +92,25 @@ impl FirstUser {
                 continue;
             };
             match people.make_admin(hash).await {
-                Ok(()) => return self.tell(password),
-                // The answer to an earlier try may have been lost.
-                Err(Refused::Rejected(Rejected::Exists(..))) if people.is_admin(hash) => {
-                    return self.tell(password);
+                Ok(()) => return self.report_password(password),
+                // The response to an earlier attempt may have been lost.
+                Err(Refused::Rejected(ChangeError::Exists(..))) if people.is_admin_hash(hash) => {
+                    return self.report_password(password);
                 },
-                Err(Refused::Rejected(Rejected::Exists(..))) => return,
+                Err(Refused::Rejected(ChangeError::Exists(..))) => return,
                 Err(refused) => tracing::debug!(%refused, "there is no first user yet"),
             }
             sleep(BACKOFF.delay(retries, 0)).await;
             retries += 1;
         }
         if let Some((password, hash)) = &made
-            && people.is_admin(hash)
+            && people.is_admin_hash(hash)
         {
-            self.tell(password);
+            self.report_password(password);
         }
     }
 
-    fn tell(&self, password: &str) {
+    fn report_password(&self, password: &str) {
         let Some(path) = &self.file else {
             tracing::warn!(
                 user = ADMIN,
@@ -133,12 +135,13 @@ impl FirstUser {
 }
 
 impl UserService {
-    /// Gives the first user a token that signs, and writes it down as tools of AWS read keys. Of several nodes one does it.
+    /// Creates a signing token for the first user and writes an AWS credentials file. Only one node
+    /// succeeds.
     pub(crate) async fn write_aws_credentials(&self, path: &Path) {
         let (mut tried, mut retries) = (Vec::new(), 0);
         while let Err(refused) = self.make_aws_token(&mut tried).await {
             if let Refused::Rejected(why) = &refused
-                && !matches!(why, Rejected::TooOld { .. })
+                && !matches!(why, ChangeError::TooOld { .. })
             {
                 break;
             }
@@ -146,7 +149,7 @@ impl UserService {
             sleep(BACKOFF.delay(retries, 0)).await;
             retries += 1;
         }
-        // The answer to an earlier try may have been lost.
+        // The response to an earlier attempt may have been lost.
         let Ok((_, secret)) = self.signer_of(AWS_TOKEN) else {
             return;
         };
@@ -161,14 +164,14 @@ impl UserService {
         }
     }
 
-    /// Notes in `tried` the secret of a token that was made, or may have been.
+    /// Adds the secret to `tried` if the token was created or the outcome is unknown.
     async fn make_aws_token(&self, tried: &mut Vec<Secret>) -> Result<(), Refused> {
         let Some(vault) = &self.vault else {
             return Ok(());
         };
         let spec = format!(r#"{{"user":"{ADMIN}","aws":true}}"#);
-        let change = by_this_machine(Kind::Token, AWS_TOKEN, Verb::Create(spec));
-        let made = prepared(
+        let change = local_change(Kind::Token, AWS_TOKEN, Verb::Create(spec));
+        let made = prepare_change(
             &self.checks,
             self.records.as_ref(),
             self.clock.wall(),
@@ -183,47 +186,48 @@ impl UserService {
         outcome
     }
 
-    /// Whether this is the hash of the first user's password.
-    fn is_admin(&self, hash: &str) -> bool {
+    /// Returns `true` if `hash` is the first user's password hash.
+    fn is_admin_hash(&self, hash: &str) -> bool {
         let mut is_admin = false;
         self.records.read(&mut |catalog| {
             let mut users = catalog.list(Kind::User, None);
-            is_admin = users.any(|(_, user)| User::of(user).password.as_deref() == Some(hash));
+            is_admin =
+                users.any(|(_, user)| User::from_resource(user).password.as_deref() == Some(hash));
         });
         is_admin
     }
 
     async fn make_admin(&self, hash: &str) -> Result<(), Refused> {
         let spec = format!(r#"{{"password":"{hash}","roles":["admin"]}}"#);
-        let change = by_this_machine(Kind::User, ADMIN, Verb::Found(spec));
+        let change = local_change(Kind::User, ADMIN, Verb::Found(spec));
         self.change(change).await.map(drop)
     }
 }
 
-fn by_this_machine(kind: Kind, name: &str, verb: Verb) -> Change {
+fn local_change(kind: Kind, name: &str, verb: Verb) -> Change {
     Change {
         kind,
-        name: Name::parse(name).expect("our own name is one"),
+        name: Name::parse(name).expect("built-in names are valid"),
         verb,
         conditions: Conditions::default(),
-        by: LOCAL.to_owned(),
+        by: LOCAL_PRINCIPAL.to_owned(),
     }
 }
 
 fn new_password() -> String {
     let mut random = rand::rng();
     let mut letter = || {
-        let at = random.random_range(0..LETTERS.len());
-        char::from(LETTERS.get(at).copied().unwrap_or(b'x'))
+        let at = random.random_range(0..PASSWORD_ALPHABET.len());
+        char::from(PASSWORD_ALPHABET.get(at).copied().unwrap_or(b'x'))
     };
-    let groups: Vec<String> = (0..GROUPS)
+    let groups: Vec<String> = (0..PASSWORD_GROUPS)
         .map(|_| (0..5).map(|_| letter()).collect())
         .collect();
     groups.join("-")
 }
 
-/// Gives a new cluster what it needs: the authority of this machine, if its key lies beside its certificate, and a first
-/// user. A cluster that has users is not new.
+/// Initializes a new cluster: imports this machine's CA if its key is next to its certificate, and
+/// creates the first user. A cluster with users is not new.
 pub async fn bootstrap(
     settings: &UserSettings,
     people: &Arc<UserService>,
@@ -240,14 +244,14 @@ pub async fn bootstrap(
         if let Some(ca) = ca
             && !people.has_users()
         {
-            signers.take_over(&ca).await;
+            signers.import_local_ca(&ca).await;
         }
-        first.found(Arc::clone(&people)).await;
+        first.create_if_missing(Arc::clone(&people)).await;
         if let Some(file) = credentials.filter(|file| !file.exists()) {
             people.write_aws_credentials(&file).await;
         }
     }));
-    if is_standalone && timeout(FOUND_WITHIN, &mut found).await.is_err() {
+    if is_standalone && timeout(FIRST_USER_TIMEOUT, &mut found).await.is_err() {
         tracing::debug!("there is no first user yet");
     }
     found

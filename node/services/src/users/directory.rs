@@ -1,4 +1,5 @@
-//! The cache of users, API tokens and sessions: everybody there is and what proves who they are, in memory: a copy of the catalog that can be asked by the hash of a secret.
+//! In-memory cache of the catalog's users, API tokens and sessions, indexed by the hash of each
+//! secret.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +14,7 @@ use parking_lot::RwLock;
 use ring::digest::{SHA256, digest};
 use tokio::{sync::watch, time::timeout};
 use umbel_core::{
-    access::Rights,
+    access::Permissions,
     catalog::{Catalog, Kind, Resource},
     ids::Name,
     shared_map::SharedMap,
@@ -21,51 +22,50 @@ use umbel_core::{
     users::{Session, Token, User},
 };
 
-use crate::access::{Principal, Proof};
+use crate::access::{AuthMethod, Principal};
 
-/// How long a change that was just made may take to be known here.
-const KNOWN_WITHIN: Duration = Duration::from_secs(1);
+/// Maximum wait for a committed change to reach the cache.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// SHA-256 of a secret.
 pub(super) type Digest = [u8; 32];
 
-/// The hash under which a secret is kept.
-pub(super) fn hashed(secret: &str) -> Digest {
+/// Returns the hash under which a secret is stored.
+pub(super) fn hash_secret(secret: &str) -> Digest {
     let mut hash = Digest::default();
     hash.copy_from_slice(digest(&SHA256, secret.as_bytes()).as_ref());
     hash
 }
 
-fn of_hex(text: &str) -> Option<Digest> {
+fn parse_hex_digest(text: &str) -> Option<Digest> {
     hex::FromHex::from_hex(text).ok()
 }
 
-/// A person.
 #[derive(Clone, Debug)]
-pub(super) struct Person {
-    pub(super) rights: Arc<Rights>,
-    /// The hash of their password. Somebody who is kept out has none.
+pub(super) struct CachedUser {
+    pub(super) rights: Arc<Permissions>,
+    /// Password hash. `None` if the user cannot log in with a password.
     pub(super) password: Option<Arc<str>>,
-    /// Whether an identity provider says who they are.
+    /// Set if the user logs in through an identity provider.
     pub(super) is_signed_on: bool,
 }
 
-/// A token that counts.
+/// An API token of an enabled user.
 #[derive(Clone, Debug)]
-pub(super) struct Pass {
+pub(super) struct CachedToken {
     pub(super) principal: Principal,
     pub(super) expires_at: Option<Timestamp>,
-    pub(super) used: Used,
-    /// What it signs requests of AWS clients with, sealed.
+    pub(super) used: LastUse,
+    /// Encrypted key for signing AWS requests.
     pub(super) signing_key: Option<Box<str>>,
 }
 
-/// When a token was used last on this node. The copies of a token share it.
+/// Time of a token's last use on this node, shared by all cached versions of the token.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Used(Arc<AtomicU64>);
+pub(super) struct LastUse(Arc<AtomicU64>);
 
-impl Used {
-    pub(super) fn at(&self, now: Timestamp) {
+impl LastUse {
+    pub(super) fn record(&self, now: Timestamp) {
         self.0.store(now.millis(), Ordering::Relaxed);
     }
 
@@ -75,51 +75,51 @@ impl Used {
     }
 }
 
-/// A session that counts.
+/// A login session of an enabled user.
 #[derive(Clone, Debug)]
-pub(super) struct Visit {
+pub(super) struct CachedSession {
     pub(super) principal: Principal,
     pub(super) session: Session,
-    /// When its secret was made.
+    /// Creation time of the current secret.
     pub(super) since: Timestamp,
     pub(super) revision: u64,
 }
 
-/// What a secret is worth.
+/// The token or session that a secret authenticates.
 #[derive(Clone, Debug)]
-pub(super) enum Proven {
-    Pass(Arc<Pass>),
-    Visit {
-        visit: Arc<Visit>,
-        /// Whether the session has another secret by now.
+pub(super) enum CachedCredential {
+    Token(Arc<CachedToken>),
+    Session {
+        visit: Arc<CachedSession>,
+        /// Set if this secret has been replaced by rotation.
         is_old: bool,
     },
 }
 
-/// Everything, as of one revision of the catalog.
+/// Cache contents at one catalog revision.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct DirectorySnapshot {
     /// The catalog that it was read from.
     source: Catalog,
     /// Roles, and the groups that these may name.
     roles: Catalog,
-    pub(super) people: SharedMap<Name, Person>,
-    pub(super) passes: SharedMap<Name, Arc<Pass>>,
-    pub(super) visits: SharedMap<Name, Arc<Visit>>,
-    proofs: SharedMap<Digest, Proven>,
-    /// Users by who they are to an identity provider, and whether they are kept out.
+    pub(super) people: SharedMap<Name, CachedUser>,
+    pub(super) passes: SharedMap<Name, Arc<CachedToken>>,
+    pub(super) visits: SharedMap<Name, Arc<CachedSession>>,
+    proofs: SharedMap<Digest, CachedCredential>,
+    /// Maps an OIDC issuer and subject to the user name and the disabled flag.
     pub(super) identities: SharedMap<(String, String), (Name, bool)>,
 }
 
-impl Known {
-    pub(super) fn proven(&self, secret: &str) -> Option<&Proven> {
-        self.proofs.get(&hashed(secret))
+impl DirectorySnapshot {
+    pub(super) fn find_by_secret(&self, secret: &str) -> Option<&CachedCredential> {
+        self.proofs.get(&hash_secret(secret))
     }
 }
 
-impl Known {
+impl DirectorySnapshot {
     /// The state for a later catalog, or `None` if nothing differs. Reads only what the changes affect.
-    fn next(&self, catalog: &Catalog) -> Option<Self> {
+    fn updated(&self, catalog: &Catalog) -> Option<Self> {
         let changed = |kind| catalog.changed_since(&self.source, kind);
         let roles = changed(Kind::Role);
         let groups = catalog
@@ -164,7 +164,9 @@ impl Known {
                     .map(|(name, _)| name.clone())
                     .collect();
             }
-            let all = names.iter().flat_map(|name| catalog.users(kind, name));
+            let all = names
+                .iter()
+                .flat_map(|name| catalog.required_by(kind, name));
             all.filter(|(kind, _)| *kind == wanted)
                 .map(|(_, name)| name.clone())
                 .collect()
@@ -173,7 +175,7 @@ impl Known {
         tokens.extend(holders(Kind::Role, &roles, Kind::Token));
         tokens.extend(holders(Kind::User, &users, Kind::Token));
         sessions.extend(holders(Kind::User, &users, Kind::Session));
-        next.forget(&self.source, [&users, &tokens, &sessions]);
+        next.remove_entries(&self.source, [&users, &tokens, &sessions]);
         let current = |kind, names: BTreeSet<Name>| {
             names
                 .into_iter()
@@ -194,13 +196,17 @@ impl Known {
     }
 
     /// Removes what these users, tokens and sessions of an earlier catalog have added.
-    fn forget(&mut self, earlier: &Catalog, [users, tokens, sessions]: [&BTreeSet<Name>; 3]) {
+    fn remove_entries(
+        &mut self,
+        earlier: &Catalog,
+        [users, tokens, sessions]: [&BTreeSet<Name>; 3],
+    ) {
         let mut secrets = Vec::new();
         for name in users {
             self.people.set(name, None);
             if let Some(identity) = earlier
                 .get(Kind::User, name)
-                .and_then(|user| User::of(user).identity)
+                .and_then(|user| User::from_resource(user).identity)
                 && self
                     .identities
                     .get(&identity)
@@ -214,7 +220,7 @@ impl Known {
             secrets.extend(
                 earlier
                     .get(Kind::Token, name)
-                    .and_then(|token| Token::of(token)?.secret),
+                    .and_then(|token| Token::from_resource(token)?.secret),
             );
         }
         for visit in sessions
@@ -228,7 +234,7 @@ impl Known {
                     .cloned(),
             );
         }
-        for hash in secrets.iter().filter_map(|secret| of_hex(secret)) {
+        for hash in secrets.iter().filter_map(|secret| parse_hex_digest(secret)) {
             self.proofs.set(&hash, None);
         }
     }
@@ -238,13 +244,13 @@ impl Known {
         &mut self,
         name: &Name,
         resource: &Resource,
-        of_roles: &mut BTreeMap<Vec<Name>, Arc<Rights>>,
+        of_roles: &mut BTreeMap<Vec<Name>, Arc<Permissions>>,
     ) {
-        let user = User::of(resource);
+        let user = User::from_resource(resource);
         let rights = of_roles
             .entry(user.roles)
-            .or_insert_with_key(|roles| Arc::new(Rights::of_roles(&self.roles, roles)));
-        let person = Person {
+            .or_insert_with_key(|roles| Arc::new(Permissions::from_roles(&self.roles, roles)));
+        let person = CachedUser {
             rights: Arc::clone(rights),
             password: user.password.map(Arc::from),
             is_signed_on: user.identity.is_some(),
@@ -256,8 +262,8 @@ impl Known {
         self.people.set(name, (!user.is_disabled).then_some(person));
     }
 
-    fn add_token(&mut self, name: &Name, resource: &Resource, roles: &Catalog, used: Used) {
-        let Some(token) = Token::of(resource) else {
+    fn add_token(&mut self, name: &Name, resource: &Resource, roles: &Catalog, used: LastUse) {
+        let Some(token) = Token::from_resource(resource) else {
             return;
         };
         let Some(owner) = self.people.get(&token.user) else {
@@ -265,22 +271,24 @@ impl Known {
         };
         let mut rights = Arc::clone(&owner.rights);
         if !token.roles.is_empty() {
-            let scope = Rights::of_roles(roles, &token.roles);
-            rights = Arc::new(rights.as_ref().clone().only(scope));
+            let scope = Permissions::from_roles(roles, &token.roles);
+            rights = Arc::new(rights.as_ref().clone().intersection(scope));
         }
         if let Some(devices) = &token.devices {
-            // A query that cannot be read any more must not open what it closed.
+            // Fail closed if the query no longer parses.
             let scope = roles.selector(devices);
-            let scope =
-                scope.map_or_else(|_| Rights::none(), |only| Rights::everything().among(&only));
-            rights = Arc::new(rights.as_ref().clone().only(scope));
+            let scope = scope.map_or_else(
+                |_| Permissions::none(),
+                |only| Permissions::all().scoped_to(&only),
+            );
+            rights = Arc::new(rights.as_ref().clone().intersection(scope));
         }
         let principal = Principal {
             name: Arc::from(format!("token:{name}")),
-            by: Proof::Token(name.clone()),
+            by: AuthMethod::Token(name.clone()),
             rights,
         };
-        let pass = Arc::new(Pass {
+        let pass = Arc::new(CachedToken {
             principal,
             expires_at: token.expires_at,
             used,
@@ -289,26 +297,27 @@ impl Known {
                 .filter(|_| token.is_for_aws)
                 .map(String::into_boxed_str),
         });
-        if let Some(hash) = token.secret.as_deref().and_then(of_hex) {
+        if let Some(hash) = token.secret.as_deref().and_then(parse_hex_digest) {
             self.proofs
-                .set(&hash, Some(Proven::Pass(Arc::clone(&pass))));
+                .set(&hash, Some(CachedCredential::Token(Arc::clone(&pass))));
         }
         self.passes.set(name, Some(pass));
     }
 
     fn add_session(&mut self, name: &Name, resource: &Resource) {
-        let Some(session) = Session::of(resource) else {
+        let Some(session) = Session::from_resource(resource) else {
             return;
         };
         let Some(person) = self.people.get(&session.user) else {
             return;
         };
         let secrets = [(&session.previous, true), (&session.secret, false)];
-        let secrets = secrets.map(|(text, is_old)| (text.as_deref().and_then(of_hex), is_old));
-        let visit = Arc::new(Visit {
+        let secrets =
+            secrets.map(|(text, is_old)| (text.as_deref().and_then(parse_hex_digest), is_old));
+        let visit = Arc::new(CachedSession {
             principal: Principal {
                 name: Arc::from(session.user.as_str()),
-                by: Proof::Session(name.clone()),
+                by: AuthMethod::Session(name.clone()),
                 rights: Arc::clone(&person.rights),
             },
             session,
@@ -319,19 +328,19 @@ impl Known {
             if let Some(hash) = hash {
                 let visit = Arc::clone(&visit);
                 self.proofs
-                    .set(&hash, Some(Proven::Visit { visit, is_old }));
+                    .set(&hash, Some(CachedCredential::Session { visit, is_old }));
             }
         }
         self.visits.set(name, Some(visit));
     }
 }
 
-/// The copy, as of now.
+/// Holds the current cache snapshot.
 pub(super) struct Directory {
-    known: RwLock<Arc<Known>>,
-    /// The revision of the catalog that it has.
+    known: RwLock<Arc<DirectorySnapshot>>,
+    /// The catalog revision that the cache reflects.
     revision: watch::Sender<u64>,
-    /// Counts up when anybody's rights may have changed.
+    /// Incremented whenever permissions may have changed.
     changes: watch::Sender<u64>,
 }
 
@@ -346,7 +355,7 @@ impl Default for Directory {
 }
 
 impl Directory {
-    pub(super) fn known(&self) -> Arc<Known> {
+    pub(super) fn snapshot(&self) -> Arc<DirectorySnapshot> {
         Arc::clone(&self.known.read())
     }
 
@@ -359,21 +368,21 @@ impl Directory {
         self.revision.subscribe()
     }
 
-    /// Takes in what the catalog says now, as of this revision or a later one.
+    /// Updates the cache from the catalog, which is at `revision` or later.
     pub(super) fn refresh(&self, revision: u64, read: impl Fn(&mut dyn FnMut(&Catalog))) {
         let mut snapshot = Catalog::default();
         read(&mut |catalog| snapshot = catalog.clone());
-        if let Some(known) = self.known().next(&snapshot) {
+        if let Some(known) = self.snapshot().updated(&snapshot) {
             *self.known.write() = Arc::new(known);
             self.changes.send_modify(|changes| *changes += 1);
         }
         self.revision.send_replace(revision);
     }
 
-    /// Waits until a change of the catalog is known.
-    pub(super) async fn knows(&self, revision: u64) {
+    /// Waits, with a timeout, until the cache reflects `revision`.
+    pub(super) async fn wait_for_revision(&self, revision: u64) {
         let mut known = self.revision.subscribe();
         let is_known = known.wait_for(|known| *known >= revision);
-        drop(timeout(KNOWN_WITHIN, is_known).await);
+        drop(timeout(REFRESH_TIMEOUT, is_known).await);
     }
 }

@@ -1,162 +1,179 @@
-//! What the guard asks of whoever knows people, tokens and sessions.
+//! The guard's interface to users, tokens and sessions.
 
 use std::{borrow::Cow, fmt, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
 use thiserror::Error;
 use tokio::sync::watch;
 use umbel_actors::ports::BoxFuture;
-use umbel_core::{catalog::Fault, ids::Name, time::Timestamp};
+use umbel_core::{catalog::InvalidField, ids::Name, time::Timestamp};
 
 use crate::{access::Principal, catalog::Refused};
 
-/// The way to the provider.
+/// The redirect that starts a login.
 #[derive(Debug)]
 pub struct Authorization {
-    /// Which login it is: the provider says it again.
+    /// The OAuth `state`, which the provider echoes.
     pub state: String,
-    /// Where the browser goes.
+    /// The provider's authorization URL.
     pub url: String,
-    /// What this browser has to bring when it comes back, and nobody else knows.
+    /// The secret that the browser must present in the callback.
     pub secret: Secret,
 }
 
-/// Somebody who comes back from the provider.
+/// The browser's request after it returns from the provider.
 #[derive(Debug)]
 pub struct Callback {
-    /// What the provider gave them, to be exchanged for its word on who they are.
+    /// The authorization code.
     pub code: Secret,
-    /// Which [`Authorization`] they say this belongs to.
+    /// Identifies the [`Authorization`].
     pub state: String,
-    /// What their browser brings of it.
+    /// The secret from the login cookie.
     pub secret: Secret,
-    /// How the browser calls this server: `https://fleet.example.com:8444`.
+    /// This server's origin as the browser sees it: `https://fleet.example.com:8444`.
     pub origin: String,
-    /// Where the request comes from.
     pub address: IpAddr,
-    /// What the client calls itself.
+    /// The user agent.
     pub agent: Option<String>,
 }
 
-/// Knows who there is, and what proves it.
+/// Verifies credentials and manages login sessions.
 ///
-/// What is asked for each request is answered from memory, without a round trip.
+/// Per-request methods are served from memory, without a round trip.
 pub trait Gatekeeper: Send + Sync + 'static {
-    /// Whoever asks on this machine without saying who they are.
+    /// Returns the principal of local callers without credentials.
     fn local(&self) -> Principal;
-    /// The file that holds the machine's own key, for those who may read it.
+    /// Returns the path of the local admin token.
     fn key_file(&self) -> Option<&Path> {
         None
     }
-    /// Who a token speaks for: an API token, or the machine's own key.
-    fn token(&self, secret: &str) -> Result<Principal, Denied>;
-    /// Who signs requests with the token of this name, and with what secret. They are known only once
-    /// [`again`](Self::again) says so of a request whose signature is right.
-    fn signer(&self, _token: &str) -> Result<(Principal, Secret), Denied> {
-        Err(Denied::Unproven("this node has no users".into()))
+    /// Authenticates an API token or the local admin token.
+    fn token(&self, secret: &str) -> Result<Principal, AuthenticationError>;
+    /// Returns the principal and signing secret of the named token. The caller must verify the
+    /// signature and then call [`Self::revalidate`] to complete authentication.
+    fn signer(&self, _token: &str) -> Result<(Principal, Secret), AuthenticationError> {
+        Err(AuthenticationError::Unauthenticated(
+            "this node has no users".into(),
+        ))
     }
-    /// Whose session this is.
-    fn session(&self, secret: &str) -> Result<Session, Denied>;
-    /// The same principal with the rights of this moment; an error once their proof is worth nothing any more.
-    fn again(&self, principal: &Principal) -> Result<Principal, Denied>;
-    /// Counts up whenever [`again`](Self::again) may say something else than before. Proofs that end by their time need no
-    /// count: whoever keeps an answer asks again every second.
+    /// Authenticates a session secret.
+    fn session(&self, secret: &str) -> Result<Session, AuthenticationError>;
+    /// Returns the principal with its current permissions. Fails if its credential is no longer
+    /// valid.
+    fn revalidate(&self, principal: &Principal) -> Result<Principal, AuthenticationError>;
+    /// Returns a counter that increases when the result of [`Self::revalidate`] may have changed.
+    /// Expiry is not signaled, so callers also recheck every second.
     fn changes(&self) -> watch::Receiver<u64>;
 
-    /// Returns when this node knows everybody whom the cluster knew when it was asked. What proves nothing here may have been
-    /// made elsewhere a moment ago.
-    fn catch_up(&self) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Waits until this node has all credentials committed before the call. An unknown credential
+    /// may just have been created on another node.
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         Box::pin(std::future::ready(Ok(())))
     }
 
     /// Succeeds if this node knows the recent revocations. That needs no round trip, except after a pause or in a partition.
-    fn confirm(&self) -> BoxFuture<'_, Result<(), Denied>> {
+    fn confirm(&self) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Begins a session. Somebody who does not exist costs the same time as a wrong password, and gets the same answer.
-    fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, Denied>>;
-    /// Begins a session for somebody who has a login link.
-    fn login_by_link(&self, _login: LinkLogin) -> BoxFuture<'_, Result<NewSession, Denied>> {
-        Box::pin(async { Err(Denied::Unproven("this node has no users".into())) })
+    /// Creates a session. An unknown user gets the same response as a wrong password, in the same
+    /// time.
+    fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, AuthenticationError>>;
+    /// Creates a session from a login link.
+    fn login_by_link(
+        &self,
+        _login: LinkLogin,
+    ) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
+        Box::pin(async {
+            Err(AuthenticationError::Unauthenticated(
+                "this node has no users".into(),
+            ))
+        })
     }
-    /// Whether there is an identity provider.
+    /// Returns `true` if an identity provider is configured.
     fn has_provider(&self) -> bool {
         false
     }
-    /// Sends somebody to the identity provider. `origin` is how their browser calls this server.
-    fn authorize(&self, _origin: String) -> BoxFuture<'_, Result<Authorization, Denied>> {
-        Box::pin(async { Err(Denied::NoProvider) })
+    /// Starts an OIDC login. `origin` is this server's origin as the browser sees it.
+    fn authorize(
+        &self,
+        _origin: String,
+    ) -> BoxFuture<'_, Result<Authorization, AuthenticationError>> {
+        Box::pin(async { Err(AuthenticationError::NoProvider) })
     }
-    /// Begins a session for somebody who comes back from there.
-    fn callback(&self, _callback: Callback) -> BoxFuture<'_, Result<NewSession, Denied>> {
-        Box::pin(async { Err(Denied::NoProvider) })
+    /// Completes an OIDC login and creates a session.
+    fn callback(
+        &self,
+        _callback: Callback,
+    ) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
+        Box::pin(async { Err(AuthenticationError::NoProvider) })
     }
-    /// Gives a session another secret. The old one is good for some more seconds: requests with it may be on their way.
-    fn rotate<'a>(&'a self, secret: &'a str) -> BoxFuture<'a, Result<NewSession, Denied>>;
+    /// Rotates a session's secret. The old one stays valid for some seconds, for requests in
+    /// flight.
+    fn rotate<'a>(
+        &'a self,
+        secret: &'a str,
+    ) -> BoxFuture<'a, Result<NewSession, AuthenticationError>>;
     /// The sessions of one user, or of all, in the order of their ids.
     fn sessions(&self, user: Option<&str>) -> Vec<SessionView>;
     /// Ends a session, on every node; `false` if there is none.
-    fn end_session<'a>(&'a self, id: &'a Name) -> BoxFuture<'a, Result<bool, Denied>>;
-    /// Gives somebody another password who knows the present one. Their other sessions end.
-    fn change_password(&self, change: PasswordChange) -> BoxFuture<'_, Result<(), Denied>>;
+    fn end_session<'a>(&'a self, id: &'a Name) -> BoxFuture<'a, Result<bool, AuthenticationError>>;
+    /// Changes the caller's password after verifying the current one. Ends the caller's other
+    /// sessions.
+    fn change_password(
+        &self,
+        change: PasswordChange,
+    ) -> BoxFuture<'_, Result<(), AuthenticationError>>;
 }
 
-/// Somebody's session.
+/// An authenticated login session.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Whose.
     pub principal: Principal,
-    /// What a request that changes something has to bring beside the cookie.
+    /// The CSRF token that change requests must include.
     pub csrf: Arc<str>,
-    /// When it ends by itself.
+    /// Expiry time.
     pub ends_at: Timestamp,
-    /// Whether it is time for another secret.
+    /// Set if the secret is due for rotation.
     pub is_due: bool,
 }
 
-/// A session whose secret is told once.
+/// A session with its secret, which is revealed only once.
 #[derive(Debug)]
 pub struct NewSession {
-    /// What it is.
     pub session: Session,
     /// The value of its cookie.
     pub secret: Secret,
 }
 
-/// What somebody says who wants to come in.
+/// A password login request.
 #[derive(Debug)]
 pub struct Login {
-    /// The name of the user.
     pub name: String,
-    /// The password.
     pub password: Secret,
-    /// Where the request comes from.
     pub address: IpAddr,
-    /// What the client calls itself: a browser and its system.
+    /// The user agent.
     pub agent: Option<String>,
 }
 
-/// What somebody shows who has a login link.
+/// A request to log in with a link.
 #[derive(Debug)]
 pub struct LinkLogin {
-    /// The code in the link.
     pub code: Secret,
-    /// Where the request comes from.
     pub address: IpAddr,
-    /// What the client calls itself.
+    /// The user agent.
     pub agent: Option<String>,
 }
 
-/// A new password for somebody who has one.
+/// A request to change the caller's password.
 #[derive(Debug)]
 pub struct PasswordChange {
-    /// Who asks; only somebody with a session has a password of their own.
+    /// The caller, who must have a login session.
     pub principal: Principal,
-    /// The present password.
+    /// The current password.
     pub present: Secret,
-    /// The next one.
+    /// The new password.
     pub next: Secret,
-    /// Where the request comes from: wrong passwords count here, too.
+    /// The client address, for throttling wrong passwords.
     pub address: IpAddr,
 }
 
@@ -165,36 +182,32 @@ pub struct PasswordChange {
 pub struct SessionView {
     /// Its public id.
     pub id: Name,
-    /// Whose it is.
     pub user: Name,
-    /// Where its login came from.
+    /// The client address at login.
     pub address: Option<IpAddr>,
-    /// What its client called itself.
+    /// The user agent at login.
     pub agent: Option<String>,
-    /// When it began.
     pub made_at: Timestamp,
-    /// When it ends by itself.
     pub ends_at: Timestamp,
 }
 
-/// Why somebody does not come in.
+/// An authentication failure.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Denied {
-    /// What they showed proves nothing: never, or no longer.
+pub enum AuthenticationError {
+    /// The credential is invalid, expired or revoked.
     #[error("{0}")]
-    Unproven(Cow<'static, str>),
-    /// Too many wrong tries from this account or address: not before this time has passed.
+    Unauthenticated(Cow<'static, str>),
+    /// Too many failures for this account and address. Retry after this delay.
     #[error("too many failed attempts; wait {} s", .0.as_secs().max(1))]
-    Wait(Duration),
-    /// The identity provider says who they are, and they are not let in.
+    Throttled(Duration),
+    /// The identity provider authenticated the user, but the user may not log in.
     #[error("{who}: {why}")]
-    Unwelcome {
-        /// What they would be called here.
+    LoginForbidden {
+        /// The user name that the login would have had.
         who: String,
-        /// Why not.
         why: Cow<'static, str>,
     },
-    /// The identity provider does not answer, or not as it should.
+    /// The identity provider is unreachable or sent an invalid response.
     #[error("{0}; login with a password still works")]
     Provider(String),
     /// There is no identity provider.
@@ -202,23 +215,22 @@ pub enum Denied {
     NoProvider,
     /// The new password breaks a rule.
     #[error("{}", .0.detail)]
-    Invalid(Fault),
-    /// It could not be decided or written down.
+    Invalid(InvalidField),
+    /// The catalog could not be confirmed or changed.
     #[error(transparent)]
-    Undecided(#[from] Refused),
+    Catalog(#[from] Refused),
 }
 
-/// A text that nobody may read in a log.
+/// A string that is redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Keeps a text.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// Tells it, to whoever compares or hands it over.
+    /// Returns the plaintext.
     pub fn reveal(&self) -> &str {
         &self.0
     }

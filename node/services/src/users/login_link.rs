@@ -1,7 +1,7 @@
-//! Login links: a user's name and an end, signed with the machine's own key.
+//! Login links: a user name and an expiry time, signed with the local admin token.
 //!
-//! Whoever can make one can read that key, and may do everything already. The key is new at each start, so it is enough to
-//! remember in memory which links were used.
+//! Creating a link requires that token, which already has all permissions. The token changes at
+//! each start, so used links need to be tracked only in memory.
 
 use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
 
@@ -13,18 +13,18 @@ use umbel_core::{ids::Name, time::Timestamp};
 use super::{
     UserService,
     bootstrap::{ADMIN, KEY_FILE},
-    directory::{Digest, hashed},
-    gatekeeper::{Denied, LinkLogin, NewSession},
+    directory::{Digest, hash_secret},
+    gatekeeper::{AuthenticationError, LinkLogin, NewSession},
 };
 
-const GOOD_FOR: Duration = Duration::from_hours(1);
-/// Between the parts of a code; no name has it.
+const LINK_TTL: Duration = Duration::from_hours(1);
+/// Separates the parts of a code. Not allowed in names.
 const SEPARATOR: char = '~';
 
 /// The code of a link for the first user, on the node that runs in this data folder.
 pub fn login_code(data: &Path, now: Timestamp) -> io::Result<String> {
     let key = fs::read_to_string(data.join(KEY_FILE))?;
-    Ok(sign(&hashed(key.trim()), ADMIN, now + GOOD_FOR))
+    Ok(sign(&hash_secret(key.trim()), ADMIN, now + LINK_TTL))
 }
 
 fn sign(key: &Digest, user: &str, end: Timestamp) -> String {
@@ -33,7 +33,7 @@ fn sign(key: &Digest, user: &str, end: Timestamp) -> String {
     format!("{claim}{SEPARATOR}{}", URL_SAFE_NO_PAD.encode(tag))
 }
 
-/// Whose a code is, and when it ends, if this key signed it.
+/// Verifies the signature and returns the user and the expiry time.
 fn verify(key: &Digest, code: &str) -> Option<(Name, Timestamp)> {
     let (claim, tag) = code.rsplit_once(SEPARATOR)?;
     let (key, tag) = (
@@ -46,12 +46,12 @@ fn verify(key: &Digest, code: &str) -> Option<(Name, Timestamp)> {
     Some((Name::parse(user).ok()?, end))
 }
 
-/// The links that were used and have not ended.
+/// Redeemed links that have not expired yet.
 #[derive(Default)]
 pub(super) struct UsedLinks(Mutex<BTreeMap<Timestamp, Vec<Name>>>);
 
 impl UsedLinks {
-    /// Whose the code is, this once.
+    /// Consumes a single-use code and returns its user.
     fn redeem(&self, key: &Digest, code: &str, now: Timestamp) -> Result<Name, &'static str> {
         let (user, end) = verify(key, code).ok_or(
             "this link is truncated, or comes from another node or from an earlier start of this one",
@@ -71,21 +71,26 @@ impl UsedLinks {
 }
 
 impl UserService {
-    pub(super) async fn follow_link(&self, login: LinkLogin) -> Result<NewSession, Denied> {
-        let unproven = |why| Denied::Unproven(format!("{why}: log in with a password").into());
+    pub(super) async fn follow_link(
+        &self,
+        login: LinkLogin,
+    ) -> Result<NewSession, AuthenticationError> {
+        let unproven = |why| {
+            AuthenticationError::Unauthenticated(format!("{why}: log in with a password").into())
+        };
         let code = login.code.reveal();
-        // Before the link is spent: a cluster that has just begun may not have its first user yet.
+        // Check before consuming the link: a new cluster may not have its first user yet.
         if let Some((user, _)) = verify(&self.key, code) {
             let latest = self.records.catch_up().await?;
-            self.directory.knows(latest).await;
-            let known = self.directory.known();
+            self.directory.wait_for_revision(latest).await;
+            let known = self.directory.snapshot();
             let person = known.people.get(&user);
             if person.is_none_or(|person| person.password.is_none()) {
                 return Err(unproven("the user of this link cannot log in"));
             }
         }
         let user = self.used_links.redeem(&self.key, code, self.clock.wall());
-        self.open(
+        self.open_session(
             user.map_err(unproven)?,
             login.address,
             login.agent.as_deref(),
@@ -99,14 +104,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_works_once_in_its_time_and_only_as_it_was_signed() {
-        let (key, used) = (hashed("the key"), UsedLinks::default());
+    fn link_is_single_use_expires_and_rejects_tampering() {
+        let (key, used) = (hash_secret("the key"), UsedLinks::default());
         let (now, end) = (Timestamp::from_millis(1000), Timestamp::from_millis(2000));
         let code = sign(&key, "anna", end);
         for wrong in [
             code.replace("anna", "admin"),
             code.replace("~2000~", "~9000~"),
-            sign(&hashed("another key"), "anna", end),
+            sign(&hash_secret("another key"), "anna", end),
             String::new(),
         ] {
             assert!(used.redeem(&key, &wrong, now).is_err(), "{wrong}");

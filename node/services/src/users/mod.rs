@@ -2,7 +2,7 @@
 //!
 //! The catalog says who there is. [`UserService`] follows it and answers for the doors of the API ([`Gatekeeper`]) from memory;
 //! what changes people, their sessions and their tokens goes through the catalog and so holds on every node. Passwords of MQTT
-//! apps are checked in the same place ([`PasswordChecks`]).
+//! apps are checked in the same place ([`PasswordChecker`]).
 
 mod aws_keys;
 mod bootstrap;
@@ -30,21 +30,21 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::{Freshness, Source};
 use umbel_core::{
-    access::Rights,
+    access::Permissions,
     catalog::{Catalog, Change, Kind, Outcome},
     ids::Name,
     time::Timestamp,
-    users::secret::{self, Purpose, RANDOM},
+    users::secret::{self, Purpose, RANDOM_LEN},
 };
 
 use self::{
-    bootstrap::new_key,
-    directory::{Digest, Directory, hashed},
+    bootstrap::create_local_admin_token,
+    directory::{Digest, Directory, hash_secret},
     login_link::UsedLinks,
     oidc::Oidc,
 };
 use crate::{
-    access::{Principal, Proof},
+    access::{AuthMethod, Principal},
     catalog::{CatalogService, Refused},
     certificates::Vault,
 };
@@ -53,49 +53,48 @@ pub use self::{
     aws_keys::with_signing_key,
     bootstrap::bootstrap,
     gatekeeper::{
-        Callback, Denied, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange, Secret,
-        Session, SessionView,
+        AuthenticationError, Callback, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange,
+        Secret, Session, SessionView,
     },
     login_link::login_code,
-    password_checks::{PasswordChecks, PasswordError},
-    prepare::prepared,
+    password_checks::{PasswordChecker, PasswordError},
+    prepare::prepare_change,
     settings::{OidcSettings, UserSettings},
 };
 
-/// Who asks on this machine.
-const LOCAL: &str = "local";
+/// Principal name of local callers.
+const LOCAL_PRINCIPAL: &str = "local";
 
-/// What people need of the catalog.
-pub trait Records: Send + Sync + 'static {
-    /// Shows all resources.
+/// Catalog operations that user management needs.
+pub trait CatalogAccess: Send + Sync + 'static {
+    /// Calls `read` with the current catalog.
     fn read(&self, read: &mut dyn FnMut(&Catalog));
-    /// The number of the last change that is known, and word of later ones.
+    /// Subscribes to the latest known catalog revision.
     fn watch(&self) -> watch::Receiver<u64>;
-    /// Has a change made.
     fn change(&self, change: Change) -> BoxFuture<'_, Result<Outcome, Refused>>;
-    /// Returns when all is known here that the cluster knew when this was asked, with the number of the last change.
+    /// Waits until this node has every change committed before the call, and returns the revision.
     fn catch_up(&self) -> BoxFuture<'_, Result<u64, Refused>>;
-    /// When a token was used last, as far as it was noted.
+    /// Returns the last recorded use of a token.
     fn last_use(&self, token: &Name) -> Option<Timestamp>;
-    /// Notes when tokens were used last.
-    fn note_uses(&self, uses: Vec<(Name, Timestamp)>) -> BoxFuture<'_, Result<(), Refused>>;
+    /// Records the last use of tokens.
+    fn record_uses(&self, uses: Vec<(Name, Timestamp)>) -> BoxFuture<'_, Result<(), Refused>>;
 }
 
-/// See the module.
+/// Authenticates users, login sessions and API tokens.
 pub struct UserService {
-    records: Arc<dyn Records>,
-    checks: Arc<PasswordChecks>,
+    records: Arc<dyn CatalogAccess>,
+    checks: Arc<PasswordChecker>,
     clock: Arc<dyn Clock>,
     directory: Arc<Directory>,
     local: Principal,
-    /// Whoever can read the data folder.
+    /// Principal of the local admin token.
     owner: Principal,
     key: Digest,
     key_file: PathBuf,
     used_links: UsedLinks,
-    /// Who else says who people are.
+    /// The identity provider, if configured.
     oidc: Option<Oidc>,
-    /// What opens secrets that are sealed.
+    /// Provides the key that decrypts stored secrets.
     vault: Option<Arc<dyn Vault>>,
     freshness: Arc<Freshness>,
     _tasks: [TaskHandle; 2],
@@ -108,8 +107,8 @@ impl UserService {
         catalog: &CatalogService,
         freshness: &Arc<Freshness>,
     ) -> Self {
-        let (key, key_file) = new_key(&settings.data_dir);
-        let records = Arc::clone(&catalog.store) as Arc<dyn Records>;
+        let (key, key_file) = create_local_admin_token(&settings.data_dir);
+        let records = Arc::clone(&catalog.store) as Arc<dyn CatalogAccess>;
         let (checks, clock) = (Arc::clone(&catalog.checks), Arc::clone(&catalog.clock));
         Self::start(records, checks, clock, (&key, key_file))
             .with_vault(Arc::clone(&catalog.store) as Arc<dyn Vault>)
@@ -117,10 +116,11 @@ impl UserService {
             .with_provider(settings.oidc.clone().map(Oidc::new))
     }
 
-    /// Follows the catalog from now on. The key is the machine's own, and in this file: whoever shows it may do everything.
+    /// Starts watching the catalog. `key` is the local admin token, which has all permissions and
+    /// is stored in `key_file`.
     pub fn start(
-        records: Arc<dyn Records>,
-        checks: Arc<PasswordChecks>,
+        records: Arc<dyn CatalogAccess>,
+        checks: Arc<PasswordChecker>,
         clock: Arc<dyn Clock>,
         (key, key_file): (&str, PathBuf),
     ) -> Self {
@@ -135,15 +135,15 @@ impl UserService {
         let reload = task.spawn((heard, refresh), |(heard, refresh)| {
             let (revision, refresh) = (*heard.borrow(), refresh.clone());
             Box::pin(async move {
-                // With thousands of people it takes a while.
+                // A refresh can be slow with thousands of users.
                 tokio::task::spawn_blocking(move || refresh(revision)).await?;
                 Ok(Next::Scheduled)
             })
         });
         let tasks = [reload, token_usage::spawn(&records, &directory)];
         let of_here = |rights| Principal {
-            name: Arc::from(LOCAL),
-            by: Proof::Local,
+            name: Arc::from(LOCAL_PRINCIPAL),
+            by: AuthMethod::Local,
             rights: Arc::new(rights),
         };
         Self {
@@ -151,19 +151,19 @@ impl UserService {
             checks,
             clock,
             directory,
-            local: of_here(Rights::of_strangers()),
-            owner: of_here(Rights::everything()),
-            key: hashed(key),
+            local: of_here(Permissions::local_anonymous()),
+            owner: of_here(Permissions::all()),
+            key: hash_secret(key),
             key_file,
             used_links: UsedLinks::default(),
             oidc: None,
             vault: None,
-            freshness: Freshness::alone(),
+            freshness: Freshness::standalone(),
             _tasks: tasks,
         }
     }
 
-    /// Whether anybody may log in: not in a cluster that was just made.
+    /// Returns `true` if any user exists. A new cluster has none.
     pub(crate) fn has_users(&self) -> bool {
         let mut has_users = false;
         self.records.read(&mut |catalog| {
@@ -179,23 +179,23 @@ impl UserService {
         self
     }
 
-    /// Lets in whom an identity provider knows, too.
+    /// Enables login through an identity provider.
     pub(crate) fn with_provider(mut self, oidc: Option<Oidc>) -> Self {
         self.oidc = oidc;
         self
     }
 
-    /// Has a change made, and waits until it holds here.
+    /// Commits a change and waits until the local cache reflects it.
     async fn change(&self, change: Change) -> Result<Outcome, Refused> {
         let outcome = self.records.change(change).await?;
-        self.directory.knows(outcome.revision()).await;
+        self.directory.wait_for_revision(outcome.revision()).await;
         Ok(outcome)
     }
 }
 
-/// A secret that nobody can guess.
+/// Generates a random secret.
 fn new_secret(purpose: Purpose) -> String {
-    let mut random = [0; RANDOM];
+    let mut random = [0; RANDOM_LEN];
     random.fill_with(|| rand::rng().sample(Alphanumeric));
     secret::compose(purpose, &random)
 }

@@ -1,4 +1,5 @@
-//! Checks of passwords, at whichever door they are shown: each wrong one makes the next guess wait longer.
+//! Password verification for all listeners. Each failure increases the delay before the next
+//! attempt.
 
 use std::{
     net::IpAddr,
@@ -8,20 +9,19 @@ use std::{
 use parking_lot::Mutex;
 use umbel_core::{
     time::Tick,
-    users::{Delays, Guesser},
+    users::{LoginKey, LoginThrottle},
 };
 
-use super::password_hashes::{Busy, Hashes};
+use super::password_hashes::{Busy, HashPool};
 
-/// Why a password was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PasswordError {
-    /// Unknown user or wrong password; which one is not said, and takes the same time.
+    /// Unknown user or wrong password. The two cases are indistinguishable, also by timing.
     Wrong,
     /// Too many checks are waiting.
     Busy,
-    /// Too many wrong ones came for this account from this address: it was not looked at.
-    TooSoon(Duration),
+    /// Too many failures for this account from this address. The password was not checked.
+    Throttled(Duration),
 }
 
 impl From<Busy> for PasswordError {
@@ -30,26 +30,25 @@ impl From<Busy> for PasswordError {
     }
 }
 
-/// The one place where a node checks passwords and makes hashes of new ones.
+/// Verifies and hashes all passwords on a node.
 #[derive(Debug)]
-pub struct PasswordChecks {
-    hashes: Hashes,
-    delays: Mutex<Delays>,
+pub struct PasswordChecker {
+    hashes: HashPool,
+    delays: Mutex<LoginThrottle>,
     started: Instant,
 }
 
-impl PasswordChecks {
-    /// Nobody guessed yet.
+impl PasswordChecker {
     pub fn new() -> Result<Self, argon2::password_hash::Error> {
         Ok(Self {
-            hashes: Hashes::new()?,
+            hashes: HashPool::new()?,
             delays: Mutex::default(),
             started: Instant::now(),
         })
     }
 
-    /// Checks a password against the hash of an account, if there is such an account. The answer to a wrong one comes the
-    /// later the more of them there were.
+    /// Verifies a password. `hash` is `None` for an unknown account. The response to a wrong
+    /// password is delayed more after each failure.
     pub async fn check(
         &self,
         account: &str,
@@ -57,23 +56,22 @@ impl PasswordChecks {
         password: Vec<u8>,
         from: IpAddr,
     ) -> Result<(), PasswordError> {
-        let guesser = Guesser::new(account, from);
-        self.in_time(&guesser)?;
-        // Others may have been found wrong while this one waited for its turn.
+        let guesser = LoginKey::new(account, from);
+        self.check_throttle(&guesser)?;
+        // Recheck the throttle: other attempts may have failed while this one was queued.
         let right = self
             .hashes
-            .verify(hash, password, || self.in_time(&guesser));
+            .verify(hash, password, || self.check_throttle(&guesser));
         if right.await? {
-            self.delays.lock().right(&guesser);
+            self.delays.lock().record_success(&guesser);
             return Ok(());
         }
-        let delay = self.delays.lock().wrong(guesser, self.now());
+        let delay = self.delays.lock().record_failure(guesser, self.now());
         tokio::time::sleep(delay).await;
         Err(PasswordError::Wrong)
     }
 
-    /// Makes hashes of new passwords.
-    pub(crate) fn hashes(&self) -> &Hashes {
+    pub(crate) fn hashes(&self) -> &HashPool {
         &self.hashes
     }
 
@@ -81,12 +79,12 @@ impl PasswordChecks {
         Tick::from_millis(0) + self.started.elapsed()
     }
 
-    fn in_time(&self, guesser: &Guesser) -> Result<(), PasswordError> {
-        let left = self.delays.lock().left(guesser, self.now());
+    fn check_throttle(&self, guesser: &LoginKey) -> Result<(), PasswordError> {
+        let left = self.delays.lock().remaining_delay(guesser, self.now());
         if left.is_zero() {
             return Ok(());
         }
-        Err(PasswordError::TooSoon(left))
+        Err(PasswordError::Throttled(left))
     }
 }
 
@@ -96,8 +94,8 @@ mod tests {
     use umbel_pki::password::hash;
 
     #[tokio::test]
-    async fn a_guesser_is_slowed_and_the_right_user_comes_in_from_elsewhere() {
-        let (checks, right) = (PasswordChecks::new().unwrap(), hash(b"secret").unwrap());
+    async fn failed_attempts_are_throttled_per_address() {
+        let (checks, right) = (PasswordChecker::new().unwrap(), hash(b"secret").unwrap());
         let guesser = IpAddr::from([10, 0, 0, 1]);
         let check = async |password: &[u8], from| {
             let shown = password.to_vec();
@@ -107,10 +105,15 @@ mod tests {
             let judged = check(b"wrong", guesser).await;
             assert_eq!(judged, Err(PasswordError::Wrong));
         }
-        // The next answer is held back, and nothing is judged meanwhile.
+        // The next response is delayed, and further attempts are throttled meanwhile.
         let (held, refused) = tokio::join!(check(b"wrong", guesser), async {
-            let key = Guesser::new("app", guesser);
-            while checks.delays.lock().left(&key, checks.now()).is_zero() {
+            let key = LoginKey::new("app", guesser);
+            while checks
+                .delays
+                .lock()
+                .remaining_delay(&key, checks.now())
+                .is_zero()
+            {
                 tokio::task::yield_now().await;
             }
             let refused = check(b"wrong", guesser).await;
@@ -119,8 +122,8 @@ mod tests {
             refused
         });
         assert_eq!(held, Err(PasswordError::Wrong));
-        assert!(matches!(refused, Err(PasswordError::TooSoon(_))));
+        assert!(matches!(refused, Err(PasswordError::Throttled(_))));
         let right = check(b"secret", guesser).await;
-        assert_eq!(right, Ok(()), "nobody is locked out for ever");
+        assert_eq!(right, Ok(()), "the lockout is temporary");
     }
 }

@@ -1,4 +1,4 @@
-//! Hashes of passwords: argon2id, on threads of their own and only a few at a time.
+//! Argon2id password hashing on blocking threads, with bounded concurrency.
 
 use std::sync::Arc;
 
@@ -6,35 +6,35 @@ use argon2::password_hash;
 use tokio::sync::Semaphore;
 use umbel_pki::password::{hash, verify};
 
-/// Hashes computed at once: each takes 19 MiB and tens of milliseconds.
-const AT_ONCE: usize = 2;
-/// Those that may wait for their turn; more are refused at once.
+/// Each hash takes 19 MiB and tens of milliseconds.
+const HASH_CONCURRENCY: usize = 2;
+/// Queue limit. Further requests are rejected immediately.
 const WAITING_MAX: usize = 256;
 
-/// Too many wait already.
+/// The hashing queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Busy;
 
-/// The place where all hashes of a node are computed. Cheap to clone.
+/// Computes all password hashes of a node. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Hashes {
+pub(crate) struct HashPool {
     turns: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
     /// Checked for users that do not exist, so that they take as long as those that do.
     decoy: Arc<str>,
 }
 
-impl Hashes {
+impl HashPool {
     pub(crate) fn new() -> Result<Self, password_hash::Error> {
         Ok(Self {
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            turns: Arc::new(Semaphore::new(HASH_CONCURRENCY)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
             decoy: Arc::from(hash(b"nobody has this password")?),
         })
     }
 
-    /// Whether a password is the one of a hash. Without a hash it never is, and takes as long. `is_late` is asked when its
-    /// turn comes.
+    /// Verifies a password. Without a hash it returns `false` after the same time. `is_late` runs
+    /// just before hashing and can abort it.
     pub(crate) async fn verify<E: From<Busy>>(
         &self,
         hash: Option<&str>,
@@ -43,17 +43,17 @@ impl Hashes {
     ) -> Result<bool, E> {
         let known = Arc::from(hash.unwrap_or(&self.decoy));
         let is_known = hash.is_some();
-        let right = self.in_turn(is_late, move || verify(&known, &password));
+        let right = self.run_with_permit(is_late, move || verify(&known, &password));
         Ok(right.await? && is_known)
     }
 
     /// The hash of a new password, in PHC form.
     pub(crate) async fn hash(&self, password: Vec<u8>) -> Result<String, Busy> {
-        let made = self.in_turn(|| Ok::<_, Busy>(()), move || hash(&password).ok());
+        let made = self.run_with_permit(|| Ok::<_, Busy>(()), move || hash(&password).ok());
         made.await?.ok_or(Busy)
     }
 
-    async fn in_turn<T: Send + Default + 'static, E: From<Busy>>(
+    async fn run_with_permit<T: Send + Default + 'static, E: From<Busy>>(
         &self,
         is_late: impl FnOnce() -> Result<(), E>,
         work: impl FnOnce() -> T + Send + 'static,
@@ -63,7 +63,7 @@ impl Hashes {
         let turn = Arc::clone(&self.turns).acquire_owned().await;
         let turn = turn.map_err(|_closed| Busy)?;
         is_late()?;
-        // Whoever asked may be gone before the work is done: its turn ends with the work.
+        // Hold the permits until the work finishes, even if the caller cancels.
         let done = tokio::task::spawn_blocking(move || {
             let done = work();
             drop((turn, place));

@@ -1,27 +1,28 @@
-//! What becomes of a change before it goes anywhere: secrets leave as hashes, new tokens get theirs, certificates are read.
+//! Prepares catalog changes before they leave the node: hashes passwords and generates token
+//! secrets.
 
 use umbel_core::{
-    catalog::{Change, Kind, Resource, SHOWN, Verb},
+    catalog::{Change, Kind, REDACTED_SECRET, Resource, Verb},
     ids::Name,
-    json::{Json, Members, members, write_value},
+    json::{Json, JsonObject, members, write_value},
     time::Timestamp,
     users::{Token, User, secret::Purpose},
 };
 use umbel_pki::{check_credentials, password::HASH_PREFIX};
 
 use super::{
-    Records, directory::hashed, gatekeeper::Secret, new_secret, password_checks::PasswordChecks,
-    password_hashes::Busy,
+    CatalogAccess, directory::hash_secret, gatekeeper::Secret, new_secret,
+    password_checks::PasswordChecker, password_hashes::Busy,
 };
-use crate::catalog::{Prepared, Refused};
+use crate::catalog::{PreparedChange, Refused};
 
-/// A change as it may be written down, with the secret that was made for it.
-pub async fn prepared(
-    checks: &PasswordChecks,
-    records: &dyn Records,
+/// Returns the change in storable form, with the generated secret, if any.
+pub async fn prepare_change(
+    checks: &PasswordChecker,
+    records: &dyn CatalogAccess,
     now: Timestamp,
     mut change: Change,
-) -> Result<Prepared, Refused> {
+) -> Result<PreparedChange, Refused> {
     let (kind, name) = (change.kind, change.name.clone());
     let mut secret = None;
     if let Verb::Create(spec) | Verb::Replace(spec) | Verb::Merge(spec) | Verb::Found(spec) =
@@ -31,7 +32,7 @@ pub async fn prepared(
         check_credentials((kind, &name), &said, now).map_err(Refused::Rejected)?;
         match kind {
             Kind::User => hash_password(checks, records, &name, &mut said).await?,
-            Kind::Token => secret = give_secret(records, &name, &mut said),
+            Kind::Token => secret = generate_token_secret(records, &name, &mut said),
             Kind::Site
             | Kind::Sink
             | Kind::AlertRule
@@ -56,12 +57,12 @@ pub async fn prepared(
             write_value(spec, &Json::Object(said));
         }
     }
-    Ok(Prepared { change, secret })
+    Ok(PreparedChange { change, secret })
 }
 
-/// What is stored of a resource.
-pub(super) fn stored<T>(
-    records: &(impl Records + ?Sized),
+/// Applies `of` to a stored resource.
+pub(super) fn read_stored<T>(
+    records: &(impl CatalogAccess + ?Sized),
     kind: Kind,
     name: &Name,
     of: impl Fn(&Resource) -> T,
@@ -72,20 +73,23 @@ pub(super) fn stored<T>(
 }
 
 async fn hash_password(
-    checks: &PasswordChecks,
-    records: &dyn Records,
+    checks: &PasswordChecker,
+    records: &dyn CatalogAccess,
     name: &Name,
-    said: &mut Members,
+    said: &mut JsonObject,
 ) -> Result<(), Refused> {
-    let Some(plain) = said.get("password").and_then(Json::text) else {
+    let Some(plain) = said.get("password").and_then(Json::as_str) else {
         return Ok(());
     };
-    if plain == SHOWN || plain.starts_with(HASH_PREFIX) {
+    if plain == REDACTED_SECRET || plain.starts_with(HASH_PREFIX) {
         return Ok(());
     }
     let plain = plain.as_bytes().to_vec();
-    // The same password again is no change: sessions stay.
-    let current = stored(records, Kind::User, name, |user| User::of(user).password).flatten();
+    // Setting the same password is a no-op, so sessions survive.
+    let current = read_stored(records, Kind::User, name, |user| {
+        User::from_resource(user).password
+    })
+    .flatten();
     let busy = |_| Refused::Busy("too many passwords are being checked; try again");
     let is_same = match &current {
         None => false,
@@ -97,7 +101,7 @@ async fn hash_password(
         },
     };
     let next = if is_same {
-        SHOWN.to_owned()
+        REDACTED_SECRET.to_owned()
     } else {
         checks.hashes().hash(plain).await.map_err(busy)?
     };
@@ -105,16 +109,23 @@ async fn hash_password(
     Ok(())
 }
 
-/// A token gets its secret when it is made, and another one when its secret is taken away.
-fn give_secret(records: &dyn Records, name: &Name, said: &mut Members) -> Option<Secret> {
+/// Generates a secret if the token is new or the change sets its secret to null.
+fn generate_token_secret(
+    records: &dyn CatalogAccess,
+    name: &Name,
+    said: &mut JsonObject,
+) -> Option<Secret> {
     let has_one = || {
-        let token = stored(records, Kind::Token, name, Token::of).flatten();
+        let token = read_stored(records, Kind::Token, name, Token::from_resource).flatten();
         token.is_some_and(|token| token.secret.is_some())
     };
     if said.get("secret") != Some(&Json::Null) && has_one() {
         return None;
     }
     let secret = new_secret(Purpose::Token);
-    said.insert("secret", Json::Text(hex::encode(hashed(&secret)).into()));
+    said.insert(
+        "secret",
+        Json::Text(hex::encode(hash_secret(&secret)).into()),
+    );
     Some(Secret::new(secret))
 }

@@ -1,4 +1,4 @@
-//! What the doors of the API ask.
+//! Implements authentication for the API listeners.
 
 use std::{net::IpAddr, path::Path, sync::Arc, time::Duration};
 
@@ -6,40 +6,41 @@ use rand::{Rng as _, distr::Alphanumeric};
 use tokio::sync::watch;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
-    catalog::{Change, Conditions, Fault, Kind, Outcome, Rejected, Tags, Verb},
+    catalog::{Change, ChangeError, Conditions, InvalidField, Kind, Outcome, RevisionMatch, Verb},
     ids::Name,
     time::Timestamp,
     users::{
-        IDLE_MAX, LIFE_MAX, SIGNED_ON_MAX, Session as Stored, password,
+        SESSION_IDLE_TIMEOUT, SESSION_LIFETIME_MAX, SSO_SESSION_LIFETIME_MAX, Session as Stored,
+        password,
         secret::{self, Purpose},
     },
 };
 
 use super::{
     UserService,
-    directory::{Pass, Proven, Visit, hashed},
+    directory::{CachedCredential, CachedSession, CachedToken, hash_secret},
     gatekeeper::{
-        Authorization, Callback, Denied, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange,
-        Secret, Session, SessionView,
+        AuthenticationError, Authorization, Callback, Gatekeeper, LinkLogin, Login, NewSession,
+        PasswordChange, Secret, Session, SessionView,
     },
     new_secret,
     password_checks::PasswordError,
 };
 use crate::{
-    access::{Principal, Proof},
+    access::{AuthMethod, Principal},
     catalog::Refused,
 };
 
-/// Age at which a session gets another secret.
+/// Age at which a session's secret is rotated.
 const ROTATE_AFTER: Duration = Duration::from_hours(1);
-/// How long the secret before still counts: requests with it may be on their way.
-const OLD_GOOD_FOR: Duration = Duration::from_secs(30);
+/// Time for which the previous secret stays valid, for requests in flight.
+const ROTATION_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// Characters of a session's public id.
 const ID_CHARACTERS: usize = 20;
-/// What is kept of what a client calls itself.
+/// Maximum stored length of the user agent.
 const AGENT_CHARACTERS_MAX: usize = 200;
-/// How long to wait when too many passwords are being checked.
-const BUSY_FOR: Duration = Duration::from_secs(1);
+/// Retry delay when the password queue is full.
+const BUSY_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl Gatekeeper for UserService {
     fn local(&self) -> Principal {
@@ -50,50 +51,58 @@ impl Gatekeeper for UserService {
         Some(&self.key_file)
     }
 
-    fn token(&self, secret: &str) -> Result<Principal, Denied> {
-        match secret::read(secret) {
-            Some(Purpose::Machine) if hashed(secret) == self.key => return Ok(self.owner.clone()),
+    fn token(&self, secret: &str) -> Result<Principal, AuthenticationError> {
+        match secret::parse_purpose(secret) {
+            Some(Purpose::Machine) if hash_secret(secret) == self.key => {
+                return Ok(self.owner.clone());
+            },
             Some(Purpose::Machine) => {
                 let why = "this key belongs to another node, or to an earlier start of this one";
-                return Err(unproven(why));
+                return Err(unauthenticated(why));
             },
             Some(Purpose::Token) => {},
-            Some(Purpose::Session) | None => return Err(unproven("this is not a valid token")),
+            Some(Purpose::Session) | None => {
+                return Err(unauthenticated("this is not a valid token"));
+            },
         }
-        match self.directory.known().proven(secret) {
-            Some(Proven::Pass(pass)) => self.uses(pass),
-            Some(Proven::Visit { .. }) | None => Err(unproven("there is no such token")),
+        match self.directory.snapshot().find_by_secret(secret) {
+            Some(CachedCredential::Token(pass)) => self.use_token(pass),
+            Some(CachedCredential::Session { .. }) | None => {
+                Err(unauthenticated("there is no such token"))
+            },
         }
     }
 
-    fn signer(&self, token: &str) -> Result<(Principal, Secret), Denied> {
+    fn signer(&self, token: &str) -> Result<(Principal, Secret), AuthenticationError> {
         self.signer_of(token)
     }
 
-    fn session(&self, secret: &str) -> Result<Session, Denied> {
-        let known = self.directory.known();
-        let Some(Proven::Visit { visit, is_old }) = known.proven(secret) else {
-            return Err(unproven("the session has ended: log in again"));
+    fn session(&self, secret: &str) -> Result<Session, AuthenticationError> {
+        let known = self.directory.snapshot();
+        let Some(CachedCredential::Session { visit, is_old }) = known.find_by_secret(secret) else {
+            return Err(unauthenticated("the session has ended: log in again"));
         };
         let age = self.clock.wall().since(visit.since);
-        if *is_old && age > OLD_GOOD_FOR {
-            return Err(unproven("the session's secret has changed"));
+        if *is_old && age > ROTATION_GRACE_PERIOD {
+            return Err(unauthenticated("the session's secret has changed"));
         }
-        self.in_time(&visit.principal, Some(visit.session.ends_at))?;
-        Ok(shown(visit, !is_old && age > ROTATE_AFTER))
+        self.check_expiry(&visit.principal, Some(visit.session.ends_at))?;
+        Ok(to_session(visit, !is_old && age > ROTATE_AFTER))
     }
 
-    fn again(&self, principal: &Principal) -> Result<Principal, Denied> {
-        let known = self.directory.known();
+    fn revalidate(&self, principal: &Principal) -> Result<Principal, AuthenticationError> {
+        let known = self.directory.snapshot();
         match &principal.by {
-            Proof::Local | Proof::Certificate(_) | Proof::Nothing => Ok(principal.clone()),
-            Proof::Token(name) => match known.passes.get(name) {
-                Some(pass) => self.uses(pass),
-                None => Err(unproven("the token was revoked")),
+            AuthMethod::Local | AuthMethod::Certificate(_) | AuthMethod::Anonymous => {
+                Ok(principal.clone())
             },
-            Proof::Session(name) => match known.visits.get(name) {
-                Some(visit) => self.in_time(&visit.principal, Some(visit.session.ends_at)),
-                None => Err(unproven("the session has ended: log in again")),
+            AuthMethod::Token(name) => match known.passes.get(name) {
+                Some(pass) => self.use_token(pass),
+                None => Err(unauthenticated("the token was revoked")),
+            },
+            AuthMethod::Session(name) => match known.visits.get(name) {
+                Some(visit) => self.check_expiry(&visit.principal, Some(visit.session.ends_at)),
+                None => Err(unauthenticated("the session has ended: log in again")),
             },
         }
     }
@@ -102,15 +111,15 @@ impl Gatekeeper for UserService {
         self.directory.changes()
     }
 
-    fn catch_up(&self) -> BoxFuture<'_, Result<(), Denied>> {
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         Box::pin(async move {
             let latest = self.records.catch_up().await?;
-            self.directory.knows(latest).await;
+            self.directory.wait_for_revision(latest).await;
             Ok(())
         })
     }
 
-    fn confirm(&self) -> BoxFuture<'_, Result<(), Denied>> {
+    fn confirm(&self) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         Box::pin(async move {
             let is_current = self.freshness.confirm().await;
             is_current
@@ -119,31 +128,35 @@ impl Gatekeeper for UserService {
         })
     }
 
-    fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, Denied>> {
+    fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
         Box::pin(async move {
-            // It will be written down, so the cluster has to be there anyway; and a user may have been made a moment ago.
+            // The user may be new. Storing the session needs a quorum anyway.
             self.catch_up().await?;
             let user = Name::parse(&login.name).ok();
-            let user = user.filter(|user| self.directory.known().people.get(user).is_some());
+            let user = user.filter(|user| self.directory.snapshot().people.get(user).is_some());
             let password = user.as_ref().and_then(|user| self.password_of(user));
-            self.check(&login.name, login.password, login.address)
+            self.check_password(&login.name, login.password, login.address)
                 .await?;
-            let user = user.ok_or_else(|| unproven("the name or the password is wrong"))?;
-            let new = self.open(user.clone(), login.address, login.agent.as_deref());
+            let user = user.ok_or_else(|| unauthenticated("the name or the password is wrong"))?;
+            let new = self.open_session(user.clone(), login.address, login.agent.as_deref());
             let new = new.await?;
-            // Another password ends all sessions: not one that began with the old one a moment later.
+            // A password change ends all sessions, but misses one that is created concurrently with
+            // the old password.
             self.catch_up().await?;
             if self.password_of(&user) != password {
-                if let Proof::Session(id) = &new.session.principal.by {
+                if let AuthMethod::Session(id) = &new.session.principal.by {
                     self.end_session(id).await?;
                 }
-                return Err(unproven("the password was changed meanwhile"));
+                return Err(unauthenticated("the password was changed meanwhile"));
             }
             Ok(new)
         })
     }
 
-    fn login_by_link(&self, login: LinkLogin) -> BoxFuture<'_, Result<NewSession, Denied>> {
+    fn login_by_link(
+        &self,
+        login: LinkLogin,
+    ) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
         Box::pin(self.follow_link(login))
     }
 
@@ -151,36 +164,45 @@ impl Gatekeeper for UserService {
         self.oidc.is_some()
     }
 
-    fn authorize(&self, origin: String) -> BoxFuture<'_, Result<Authorization, Denied>> {
+    fn authorize(
+        &self,
+        origin: String,
+    ) -> BoxFuture<'_, Result<Authorization, AuthenticationError>> {
         Box::pin(async move { self.provider()?.authorize(&origin).await })
     }
 
-    fn callback(&self, callback: Callback) -> BoxFuture<'_, Result<NewSession, Denied>> {
+    fn callback(
+        &self,
+        callback: Callback,
+    ) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
         Box::pin(self.sign_on(callback))
     }
 
-    fn rotate<'a>(&'a self, secret: &'a str) -> BoxFuture<'a, Result<NewSession, Denied>> {
+    fn rotate<'a>(
+        &'a self,
+        secret: &'a str,
+    ) -> BoxFuture<'a, Result<NewSession, AuthenticationError>> {
         Box::pin(async move {
             self.session(secret)?;
-            let known = self.directory.known();
-            let Some(Proven::Visit {
+            let known = self.directory.snapshot();
+            let Some(CachedCredential::Session {
                 visit,
                 is_old: false,
-            }) = known.proven(secret)
+            }) = known.find_by_secret(secret)
             else {
-                return Err(unproven("the session's secret has changed"));
+                return Err(unauthenticated("the session's secret has changed"));
             };
-            let Proof::Session(name) = &visit.principal.by else {
-                return Err(unproven("there is no such session"));
+            let AuthMethod::Session(name) = &visit.principal.by else {
+                return Err(unauthenticated("there is no such session"));
             };
             let session = visit.session.clone();
-            self.begin(name.clone(), session, Some(visit.revision))
+            self.store_session(name.clone(), session, Some(visit.revision))
                 .await
         })
     }
 
     fn sessions(&self, user: Option<&str>) -> Vec<SessionView> {
-        let (known, now) = (self.directory.known(), self.clock.wall());
+        let (known, now) = (self.directory.snapshot(), self.clock.wall());
         let visits = known.visits.iter().filter(|(_, visit)| {
             user.is_none_or(|user| visit.session.user.as_str() == user)
                 && now < visit.session.ends_at
@@ -197,43 +219,47 @@ impl Gatekeeper for UserService {
             .collect()
     }
 
-    fn end_session<'a>(&'a self, id: &'a Name) -> BoxFuture<'a, Result<bool, Denied>> {
+    fn end_session<'a>(&'a self, id: &'a Name) -> BoxFuture<'a, Result<bool, AuthenticationError>> {
         Box::pin(async move {
             let ended = self.change(change(Kind::Session, id, Verb::Delete, id.as_str()));
             match ended.await {
                 Ok(_) => Ok(true),
-                Err(Refused::Rejected(Rejected::NotFound(..))) => Ok(false),
+                Err(Refused::Rejected(ChangeError::NotFound(..))) => Ok(false),
                 Err(refused) => Err(refused.into()),
             }
         })
     }
 
-    fn change_password(&self, asked: PasswordChange) -> BoxFuture<'_, Result<(), Denied>> {
+    fn change_password(
+        &self,
+        asked: PasswordChange,
+    ) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         Box::pin(async move {
-            let known = self.directory.known();
-            let Proof::Session(id) = &asked.principal.by else {
-                return Err(unproven(
+            let known = self.directory.snapshot();
+            let AuthMethod::Session(id) = &asked.principal.by else {
+                return Err(unauthenticated(
                     "only a logged-in user can change their own password",
                 ));
             };
             let visit = known.visits.get(id);
-            let visit = visit.ok_or_else(|| unproven("the session has ended: log in again"))?;
+            let visit =
+                visit.ok_or_else(|| unauthenticated("the session has ended: log in again"))?;
             let user = &visit.session.user;
-            self.check(user.as_str(), asked.present, asked.address)
+            self.check_password(user.as_str(), asked.present, asked.address)
                 .await?;
             let next = asked.next.reveal();
             password::check(user.as_str(), next).map_err(|weak| {
-                Denied::Invalid(Fault {
+                AuthenticationError::Invalid(InvalidField {
                     pointer: "/next".to_owned(),
                     detail: weak.to_string(),
                 })
             })?;
             let hash = self.checks.hashes().hash(next.as_bytes().to_vec()).await;
-            let hash = hash.map_err(|_busy| Denied::Wait(BUSY_FOR))?;
+            let hash = hash.map_err(|_busy| AuthenticationError::Throttled(BUSY_RETRY_AFTER))?;
             let patch = Verb::Merge(format!(r#"{{"password":"{hash}"}}"#));
             self.change(change(Kind::User, user, patch, user.as_str()))
                 .await?;
-            // All sessions went with the password: this one comes back as it was.
+            // The password change deleted all sessions. Restore this one.
             let same = Verb::Create(visit.session.spec());
             self.change(change(Kind::Session, id, same, user.as_str()))
                 .await?;
@@ -243,20 +269,20 @@ impl Gatekeeper for UserService {
 }
 
 impl UserService {
-    /// A token that is shown, or whose stream is open.
-    fn uses(&self, pass: &Pass) -> Result<Principal, Denied> {
-        let principal = self.in_time(&pass.principal, pass.expires_at)?;
-        pass.used.at(self.clock.wall());
+    /// Checks expiry and records the use of a token by a request or an open stream.
+    fn use_token(&self, pass: &CachedToken) -> Result<Principal, AuthenticationError> {
+        let principal = self.check_expiry(&pass.principal, pass.expires_at)?;
+        pass.used.record(self.clock.wall());
         Ok(principal)
     }
 
-    pub(super) fn in_time(
+    pub(super) fn check_expiry(
         &self,
         principal: &Principal,
         end: Option<Timestamp>,
-    ) -> Result<Principal, Denied> {
+    ) -> Result<Principal, AuthenticationError> {
         match end {
-            Some(end) if end <= self.clock.wall() => Err(Denied::Unproven(
+            Some(end) if end <= self.clock.wall() => Err(AuthenticationError::Unauthenticated(
                 format!("it expired at {}", end.rfc3339()).into(),
             )),
             Some(_) | None => Ok(principal.clone()),
@@ -264,31 +290,36 @@ impl UserService {
     }
 
     fn password_of(&self, user: &Name) -> Option<Arc<str>> {
-        let known = self.directory.known();
+        let known = self.directory.snapshot();
         known.people.get(user)?.password.clone()
     }
 
-    async fn check(&self, user: &str, password: Secret, from: IpAddr) -> Result<(), Denied> {
-        let known = self.directory.known();
+    async fn check_password(
+        &self,
+        user: &str,
+        password: Secret,
+        from: IpAddr,
+    ) -> Result<(), AuthenticationError> {
+        let known = self.directory.snapshot();
         let person = Name::parse(user).ok();
         let person = person.and_then(|user| known.people.get(&user));
         let hash = person.and_then(|person| person.password.as_deref());
         let password = password.reveal().as_bytes().to_vec();
         let checked = self.checks.check(user, hash, password, from).await;
         checked.map_err(|refused| match refused {
-            PasswordError::Wrong => unproven("the name or the password is wrong"),
-            PasswordError::Busy => Denied::Wait(BUSY_FOR),
-            PasswordError::TooSoon(left) => Denied::Wait(left),
+            PasswordError::Wrong => unauthenticated("the name or the password is wrong"),
+            PasswordError::Busy => AuthenticationError::Throttled(BUSY_RETRY_AFTER),
+            PasswordError::Throttled(left) => AuthenticationError::Throttled(left),
         })
     }
 
-    /// Begins a session of somebody who proved who they are.
-    pub(super) async fn open(
+    /// Creates a session for an authenticated user.
+    pub(super) async fn open_session(
         &self,
         user: Name,
         address: IpAddr,
         agent: Option<&str>,
-    ) -> Result<NewSession, Denied> {
+    ) -> Result<NewSession, AuthenticationError> {
         let now = self.clock.wall();
         let agent = agent.unwrap_or_default().trim();
         let agent = agent.chars().filter(|c| !c.is_control());
@@ -297,54 +328,55 @@ impl UserService {
             user,
             secret: None,
             previous: None,
-            csrf: random(ID_CHARACTERS),
+            csrf: random_alphanumeric(ID_CHARACTERS),
             address: Some(address.to_canonical()),
             agent: Some(agent).filter(|agent| !agent.trim().is_empty()),
             made_at: now,
             ends_at: now,
         };
-        let name = Name::parse(&random(ID_CHARACTERS));
+        let name = Name::parse(&random_alphanumeric(ID_CHARACTERS));
         let name = name.map_err(|error| Refused::Internal(error.to_string()))?;
-        self.begin(name, session, None).await
+        self.store_session(name, session, None).await
     }
 
-    /// Gives a session a new secret: a new one, or the one of this revision.
-    async fn begin(
+    /// Stores a session with a new secret. Replaces `revision`, or creates the session if that is
+    /// `None`.
+    async fn store_session(
         &self,
         name: Name,
         mut session: Stored,
         revision: Option<u64>,
-    ) -> Result<NewSession, Denied> {
+    ) -> Result<NewSession, AuthenticationError> {
         let secret = new_secret(Purpose::Session);
         let now = self.clock.wall();
-        session.previous = session.secret.replace(hex::encode(hashed(&secret)));
-        let known = self.directory.known();
+        session.previous = session.secret.replace(hex::encode(hash_secret(&secret)));
+        let known = self.directory.snapshot();
         let person = known.people.get(&session.user);
         let is_signed_on = person.is_some_and(|person| person.is_signed_on);
         let life = if is_signed_on {
-            SIGNED_ON_MAX
+            SSO_SESSION_LIFETIME_MAX
         } else {
-            LIFE_MAX
+            SESSION_LIFETIME_MAX
         };
-        session.ends_at = (now + IDLE_MAX).min(session.made_at + life);
+        session.ends_at = (now + SESSION_IDLE_TIMEOUT).min(session.made_at + life);
         let user = session.user.clone();
         let verb = match revision {
             None => Verb::Create(session.spec()),
             Some(_) => Verb::Replace(session.spec()),
         };
         let mut change = change(Kind::Session, &name, verb, user.as_str());
-        change.conditions.matches = revision.map(|revision| Tags::OneOf(vec![revision]));
+        change.conditions.matches = revision.map(|revision| RevisionMatch::OneOf(vec![revision]));
         let outcome: Outcome = self.change(change).await?;
-        let known = self.directory.known();
+        let known = self.directory.snapshot();
         let visit = known.visits.get(&name).cloned();
-        // Another node may know it first; whoever logs in does not wait for this one.
+        // The local cache may lag. Do not make the login wait for it.
         let visit = visit.unwrap_or_else(|| {
             let person = known.people.get(&user);
             let rights = person.map(|person| Arc::clone(&person.rights));
-            Arc::new(Visit {
+            Arc::new(CachedSession {
                 principal: Principal {
                     name: Arc::from(user.as_str()),
-                    by: Proof::Session(name.clone()),
+                    by: AuthMethod::Session(name.clone()),
                     rights: rights.unwrap_or_default(),
                 },
                 session,
@@ -353,13 +385,13 @@ impl UserService {
             })
         });
         Ok(NewSession {
-            session: shown(&visit, false),
+            session: to_session(&visit, false),
             secret: Secret::new(secret),
         })
     }
 }
 
-fn shown(visit: &Visit, is_due: bool) -> Session {
+fn to_session(visit: &CachedSession, is_due: bool) -> Session {
     Session {
         principal: visit.principal.clone(),
         csrf: Arc::from(visit.session.csrf.as_str()),
@@ -378,11 +410,11 @@ pub(super) fn change(kind: Kind, name: &Name, verb: Verb, by: &str) -> Change {
     }
 }
 
-fn unproven(why: &'static str) -> Denied {
-    Denied::Unproven(why.into())
+fn unauthenticated(why: &'static str) -> AuthenticationError {
+    AuthenticationError::Unauthenticated(why.into())
 }
 
-fn random(characters: usize) -> String {
+fn random_alphanumeric(characters: usize) -> String {
     let letters = rand::rng().sample_iter(Alphanumeric);
     letters.take(characters).map(char::from).collect()
 }

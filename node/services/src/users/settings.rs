@@ -22,16 +22,16 @@ pub struct UserSettings {
 /// See `[oidc]`.
 #[derive(Clone, Debug)]
 pub struct OidcSettings {
-    /// Without a slash at its end.
+    /// Has no trailing slash.
     pub issuer: String,
     pub client_id: String,
     pub client_secret: Option<Secret>,
-    /// With `openid`, between blanks.
+    /// Space-separated, including `openid`.
     pub scope: String,
     pub groups_claim: String,
     pub groups: BTreeMap<String, Vec<Name>>,
     pub name_claim: String,
     pub url: Option<String>,
-    /// None: whom the system trusts.
+    /// `None` uses the system roots.
     pub roots: Option<RootCertStore>,
 }

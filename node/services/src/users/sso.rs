@@ -1,38 +1,41 @@
-//! Single sign-on: people whom an identity provider lets in are users like all others: listed, kept out, and with tokens if somebody makes them
-//! some. Each login writes down what the provider says of them now.
+//! Single sign-on. Users from an identity provider are ordinary users: they are listed, can be
+//! disabled, and can have tokens. Each login updates the user from the current claims.
 
 use umbel_core::{
-    access::Rights,
-    catalog::{Kind, Rejected, Verb},
+    access::Permissions,
+    catalog::{ChangeError, Kind, Verb},
     ids::Name,
-    json::{Json, Members, write_value},
+    json::{Json, JsonObject, write_value},
 };
 
 use super::{
     UserService,
-    gatekeeper::{Callback, Denied, NewSession},
-    oidc::{Oidc, Person},
+    gatekeeper::{AuthenticationError, Callback, NewSession},
+    oidc::{Oidc, OidcUser},
     sessions::change,
 };
 use crate::catalog::Refused;
 
 impl UserService {
-    pub(super) fn provider(&self) -> Result<&Oidc, Denied> {
-        self.oidc.as_ref().ok_or(Denied::NoProvider)
+    pub(super) fn provider(&self) -> Result<&Oidc, AuthenticationError> {
+        self.oidc.as_ref().ok_or(AuthenticationError::NoProvider)
     }
 
-    /// Begins a session for somebody who comes back from the provider.
-    pub(super) async fn sign_on(&self, callback: Callback) -> Result<NewSession, Denied> {
-        let person = self.provider()?.person(&callback).await?;
-        let user = self.adopt(person).await?;
-        self.open(user, callback.address, callback.agent.as_deref())
+    /// Handles the provider's callback and creates a session.
+    pub(super) async fn sign_on(
+        &self,
+        callback: Callback,
+    ) -> Result<NewSession, AuthenticationError> {
+        let person = self.provider()?.authenticate(&callback).await?;
+        let user = self.upsert_oidc_user(person).await?;
+        self.open_session(user, callback.address, callback.agent.as_deref())
             .await
     }
 
-    /// The user who this person is, with the roles of today.
-    async fn adopt(&self, mut person: Person) -> Result<Name, Denied> {
+    /// Creates or updates the user for this identity, with its current roles.
+    async fn upsert_oidc_user(&self, mut person: OidcUser) -> Result<Name, AuthenticationError> {
         let is_there = |role: &Name| {
-            let mut is_there = Rights::built_in(role.as_str()).is_some();
+            let mut is_there = Permissions::built_in(role.as_str()).is_some();
             self.records.read(&mut |catalog| {
                 is_there |= catalog.get(Kind::Role, role).is_some();
             });
@@ -47,7 +50,7 @@ impl UserService {
         }
         let refused = |who: &Name, why: &'static str| {
             let (who, why) = (who.to_string(), why.into());
-            Err(Denied::Unwelcome { who, why })
+            Err(AuthenticationError::LoginForbidden { who, why })
         };
         if person.roles.is_empty() {
             return refused(
@@ -55,20 +58,20 @@ impl UserService {
                 "the roles of your groups do not exist yet: an administrator must create them",
             );
         }
-        let known = self.directory.known();
+        let known = self.directory.snapshot();
         let identity = (person.issuer.clone(), person.subject.clone());
         let (name, verb) = match known.identities.get(&identity) {
             Some((name, true)) => {
                 return refused(name, "an administrator has disabled your account");
             },
-            // Somebody who has another name by now stays the same user.
+            // A rename at the provider does not create a new user.
             Some((name, false)) => (name.clone(), Verb::Merge(person.spec())),
             None => (person.name.clone(), Verb::Create(person.spec())),
         };
         let by = format!("oidc:{name}");
         match self.change(change(Kind::User, &name, verb, &by)).await {
             Ok(_) => Ok(name),
-            Err(Refused::Rejected(Rejected::Exists(..))) => refused(
+            Err(Refused::Rejected(ChangeError::Exists(..))) => refused(
                 &name,
                 "another user has this name; an administrator can rename or delete that one",
             ),
@@ -77,10 +80,10 @@ impl UserService {
     }
 }
 
-impl Person {
+impl OidcUser {
     fn spec(&self) -> String {
         let text = |text: &str| Json::Text(text.into());
-        let mut members = Members::default();
+        let mut members = JsonObject::default();
         members.insert("issuer", text(&self.issuer));
         members.insert("subject", text(&self.subject));
         let roles = self.roles.iter().map(|role| text(role.as_str()));

@@ -1,4 +1,4 @@
-//! People over a catalog in memory that decides by core's rules, and a clock that is told the time.
+//! User management tests, with an in-memory catalog that applies the core rules and a manual clock.
 
 use std::{
     net::IpAddr,
@@ -9,28 +9,28 @@ use std::{
 use parking_lot::Mutex;
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
-    access::{Area, Reach, Verb as May},
-    catalog::{Conditions, Decision, Rejected, Verb, decide, gone_with},
+    access::{AccessScope, Area, Verb as May},
+    catalog::{ChangeError, Conditions, Decision, Verb, cascading_deletes, decide},
     cluster,
     ids::Name,
     time::{Tick, Timestamp},
-    users::IDLE_MAX,
+    users::SESSION_IDLE_TIMEOUT,
 };
 
 use super::{
     bootstrap::FirstUser,
-    gatekeeper::{Denied, Gatekeeper as _, Login, NewSession, PasswordChange, Secret},
+    gatekeeper::{AuthenticationError, Gatekeeper as _, Login, NewSession, PasswordChange, Secret},
     *,
 };
-use crate::{certificates::Signers, identity::Authorities};
+use crate::{certificates::Signers, identity::ClientCaStore};
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
-const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 const PASSWORD: &str = "correct horse battery";
 
-struct Told(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Told {
+impl Clock for ManualClock {
     fn wall(&self) -> Timestamp {
         Timestamp::from_millis(self.0.load(Ordering::Relaxed))
     }
@@ -40,15 +40,15 @@ impl Clock for Told {
     }
 }
 
-struct Shelf {
+struct MemoryCatalog {
     catalog: Mutex<Catalog>,
-    /// What was noted of tokens, one entry for each time.
+    /// Recorded token uses, one entry per batch.
     uses: Mutex<Vec<Vec<(Name, Timestamp)>>>,
     revision: watch::Sender<u64>,
-    clock: Arc<Told>,
+    clock: Arc<ManualClock>,
 }
 
-impl Records for Shelf {
+impl CatalogAccess for MemoryCatalog {
     fn read(&self, read: &mut dyn FnMut(&Catalog)) {
         read(&self.catalog.lock());
     }
@@ -72,13 +72,13 @@ impl Records for Shelf {
         uses.find(|(name, _)| name == token).map(|(_, at)| *at)
     }
 
-    fn note_uses(&self, uses: Vec<(Name, Timestamp)>) -> BoxFuture<'_, Result<(), Refused>> {
+    fn record_uses(&self, uses: Vec<(Name, Timestamp)>) -> BoxFuture<'_, Result<(), Refused>> {
         self.uses.lock().push(uses);
         Box::pin(std::future::ready(Ok(())))
     }
 }
 
-impl Vault for Shelf {
+impl Vault for MemoryCatalog {
     fn known_sealing_key(&self) -> Option<cluster::Secret> {
         Some(cluster::Secret::new(vec![7; 32]))
     }
@@ -88,12 +88,12 @@ impl Vault for Shelf {
     }
 }
 
-impl Shelf {
-    fn decide(&self, change: &Change) -> Result<Outcome, Rejected> {
+impl MemoryCatalog {
+    fn decide(&self, change: &Change) -> Result<Outcome, ChangeError> {
         let mut catalog = self.catalog.lock();
         let (now, revision) = (self.clock.wall(), *self.revision.borrow() + 1);
         let decision = decide(&catalog, change, revision, now)?;
-        let gone = gone_with(&catalog, change, &decision, now);
+        let gone = cascading_deletes(&catalog, change, &decision, now);
         let (resource, outcome) = match decision {
             Decision::Keep(since) => return Ok(Outcome::Unchanged(since)),
             Decision::Put(resource) => (Some(resource), Outcome::Changed(revision)),
@@ -109,9 +109,9 @@ impl Shelf {
     }
 }
 
-struct House {
-    shelf: Arc<Shelf>,
-    clock: Arc<Told>,
+struct Fixture {
+    shelf: Arc<MemoryCatalog>,
+    clock: Arc<ManualClock>,
     people: Arc<UserService>,
     key: String,
 }
@@ -120,18 +120,21 @@ fn name(text: &str) -> Name {
     Name::parse(text).expect(text)
 }
 
-impl House {
+impl Fixture {
     fn new() -> Self {
-        let clock = Arc::new(Told(AtomicU64::new(NOW.millis())));
-        let shelf = Arc::new(Shelf {
+        let clock = Arc::new(ManualClock(AtomicU64::new(NOW.millis())));
+        let shelf = Arc::new(MemoryCatalog {
             catalog: Mutex::default(),
             uses: Mutex::default(),
             revision: watch::Sender::new(0),
             clock: Arc::clone(&clock),
         });
-        let (checks, key) = (PasswordChecks::new().unwrap(), new_secret(Purpose::Machine));
+        let (checks, key) = (
+            PasswordChecker::new().unwrap(),
+            new_secret(Purpose::Machine),
+        );
         let people = UserService::start(
-            Arc::clone(&shelf) as Arc<dyn Records>,
+            Arc::clone(&shelf) as Arc<dyn CatalogAccess>,
             Arc::new(checks),
             Arc::clone(&clock) as Arc<dyn Clock>,
             (&key, "key".into()),
@@ -145,12 +148,12 @@ impl House {
         }
     }
 
-    fn later(&self, span: Duration) {
+    fn advance(&self, span: Duration) {
         let millis = u64::try_from(span.as_millis()).unwrap();
         self.clock.0.fetch_add(millis, Ordering::Relaxed);
     }
 
-    /// Changes the catalog as the API does, and waits until it holds.
+    /// Changes the catalog as the API does, and waits until the change is applied.
     async fn put(&self, kind: Kind, of: &str, spec: &str) -> Result<Option<Secret>, Refused> {
         self.change(kind, of, Verb::Replace(spec.to_owned())).await
     }
@@ -164,7 +167,8 @@ impl House {
             by: "test".to_owned(),
         };
         let now = self.clock.wall();
-        let mut prepared = prepared(&self.people.checks, self.shelf.as_ref(), now, change).await?;
+        let mut prepared =
+            prepare_change(&self.people.checks, self.shelf.as_ref(), now, change).await?;
         if kind == Kind::Token {
             prepared = with_signing_key(self.shelf.as_ref(), prepared).await?;
         }
@@ -172,11 +176,11 @@ impl House {
         Ok(prepared.secret)
     }
 
-    async fn log_in(&self, user: &str, password: &str) -> Result<NewSession, Denied> {
+    async fn log_in(&self, user: &str, password: &str) -> Result<NewSession, AuthenticationError> {
         let login = Login {
             name: user.to_owned(),
             password: Secret::new(password),
-            address: HERE,
+            address: LOOPBACK,
             agent: Some("a browser\n".to_owned()),
         };
         self.people.login(login).await
@@ -188,42 +192,48 @@ fn user(roles: &str) -> String {
 }
 
 #[tokio::test]
-async fn who_logs_in_is_known_until_the_session_ends() {
-    let house = House::new();
+async fn session_authenticates_until_it_expires() {
+    let house = Fixture::new();
     house
         .put(Kind::User, "anna", &user(r#""viewer""#))
         .await
         .unwrap();
     for (user, password) in [("anna", "wrong"), ("otto", PASSWORD), ("a b", PASSWORD)] {
         let refused = house.log_in(user, password).await;
-        assert!(matches!(refused, Err(Denied::Unproven(_))), "{user}");
+        assert!(
+            matches!(refused, Err(AuthenticationError::Unauthenticated(_))),
+            "{user}"
+        );
     }
     let made = house.log_in("anna", PASSWORD).await.unwrap();
     let secret = made.secret.reveal();
     let session = house.people.session(secret).unwrap();
     assert_eq!(session.principal.name.as_ref(), "anna");
     assert_eq!((&session.csrf, session.is_due), (&made.session.csrf, false));
-    assert!(house.people.token(secret).is_err(), "a session is no token");
+    assert!(
+        house.people.token(secret).is_err(),
+        "a session secret is not a token"
+    );
     let listed = house.people.sessions(Some("anna"));
     assert_eq!(listed[0].agent.as_deref(), Some("a browser"));
-    // Another secret for the same session; the old one is good for requests on their way.
-    house.later(Duration::from_hours(2));
+    // After rotation, the old secret stays valid for requests in flight.
+    house.advance(Duration::from_hours(2));
     assert!(house.people.session(secret).unwrap().is_due);
     let rotated = house.people.rotate(secret).await.unwrap();
     assert_eq!(rotated.session.csrf, session.csrf);
     assert!(house.people.rotate(secret).await.is_err(), "only once");
     assert!(!house.people.session(secret).unwrap().is_due);
-    house.later(Duration::from_mins(1));
+    house.advance(Duration::from_mins(1));
     assert!(house.people.session(secret).is_err());
     assert!(house.people.session(rotated.secret.reveal()).is_ok());
-    house.later(IDLE_MAX);
+    house.advance(SESSION_IDLE_TIMEOUT);
     assert!(house.people.session(rotated.secret.reveal()).is_err());
     assert!(house.people.sessions(None).is_empty());
 }
 
 #[tokio::test]
-async fn a_session_ends_everywhere_with_its_user_with_the_password_and_when_somebody_says_so() {
-    let house = House::new();
+async fn session_ends_on_user_removal_password_change_and_logout() {
+    let house = Fixture::new();
     let spec = user(r#""admin""#);
     // Otherwise Anna is the last administrator, who cannot be disabled.
     house.put(Kind::User, "ben", &spec).await.unwrap();
@@ -239,22 +249,22 @@ async fn a_session_ends_everywhere_with_its_user_with_the_password_and_when_some
     for (why, ending) in endings {
         let session = house.log_in("anna", PASSWORD).await.unwrap();
         let principal = session.session.principal;
-        assert!(house.people.again(&principal).is_ok());
+        assert!(house.people.revalidate(&principal).is_ok());
         let heard = *house.people.changes().borrow();
         house.change(Kind::User, "anna", ending).await.unwrap();
         assert!(
             house.people.session(session.secret.reveal()).is_err(),
             "{why}"
         );
-        assert!(house.people.again(&principal).is_err(), "{why}");
+        assert!(house.people.revalidate(&principal).is_err(), "{why}");
         assert!(
             *house.people.changes().borrow() > heard,
-            "streams ask again"
+            "open streams are reauthorized"
         );
         house.put(Kind::User, "anna", &spec).await.unwrap();
     }
     let session = house.log_in("anna", PASSWORD).await.unwrap();
-    let Proof::Session(id) = &session.session.principal.by else {
+    let AuthMethod::Session(id) = &session.session.principal.by else {
         panic!("{session:?}");
     };
     assert_eq!(house.people.end_session(id).await, Ok(true));
@@ -263,8 +273,8 @@ async fn a_session_ends_everywhere_with_its_user_with_the_password_and_when_some
 }
 
 #[tokio::test]
-async fn somebody_changes_the_own_password_and_stays_while_other_sessions_end() {
-    let house = House::new();
+async fn password_change_keeps_only_the_current_session() {
+    let house = Fixture::new();
     house.put(Kind::User, "anna", &user("")).await.unwrap();
     let [this, other] = [
         house.log_in("anna", PASSWORD).await.unwrap(),
@@ -275,15 +285,18 @@ async fn somebody_changes_the_own_password_and_stays_while_other_sessions_end() 
             principal: this.session.principal.clone(),
             present: Secret::new(present),
             next: Secret::new(next),
-            address: HERE,
+            address: LOOPBACK,
         };
         house.people.change_password(change).await
     };
     let next = "the next password";
     let wrong = change("wrong", next).await;
-    assert!(matches!(wrong, Err(Denied::Unproven(_))));
+    assert!(matches!(
+        wrong,
+        Err(AuthenticationError::Unauthenticated(_))
+    ));
     let weak = change(PASSWORD, "short").await;
-    assert!(matches!(weak, Err(Denied::Invalid(_))));
+    assert!(matches!(weak, Err(AuthenticationError::Invalid(_))));
     change(PASSWORD, next).await.unwrap();
     assert!(house.people.session(this.secret.reveal()).is_ok());
     assert!(house.people.session(other.secret.reveal()).is_err());
@@ -292,8 +305,8 @@ async fn somebody_changes_the_own_password_and_stays_while_other_sessions_end() 
 }
 
 #[tokio::test]
-async fn a_token_acts_for_its_user_with_no_more_than_both_may_and_not_a_second_too_long() {
-    let house = House::new();
+async fn token_has_intersected_permissions_and_expires() {
+    let house = Fixture::new();
     house
         .put(Kind::User, "anna", &user(r#""operator""#))
         .await
@@ -301,16 +314,16 @@ async fn a_token_acts_for_its_user_with_no_more_than_both_may_and_not_a_second_t
     let end = (NOW + Duration::from_mins(1)).rfc3339();
     let spec = format!(r#"{{"user":"anna","roles":["viewer"],"expires_at":"{end}"}}"#);
     let secret = house.put(Kind::Token, "deploy", &spec).await.unwrap();
-    let secret = secret.expect("a new token is told");
+    let secret = secret.expect("a new token returns its secret");
     let again = house.put(Kind::Token, "deploy", &spec).await.unwrap();
     assert_eq!(again, None, "once");
     let token = house.people.token(secret.reveal()).unwrap();
     assert_eq!(token.name.as_ref(), "token:deploy");
-    let may = |verb| token.rights.reach(Area::Devices, verb) != Reach::Nothing;
+    let may = |verb| token.rights.scope(Area::Devices, verb) != AccessScope::Nothing;
     assert_eq!((may(May::Read), may(May::Write)), (true, false));
     let mistyped = secret.reveal().replace("pat_", "pat_x");
     assert!(house.people.token(&mistyped).is_err());
-    // Another secret, and the old one is worth nothing.
+    // A new secret invalidates the old one.
     let another = house.change(
         Kind::Token,
         "deploy",
@@ -319,26 +332,26 @@ async fn a_token_acts_for_its_user_with_no_more_than_both_may_and_not_a_second_t
     let another = another.await.unwrap().expect("told");
     assert!(house.people.token(secret.reveal()).is_err());
     assert!(house.people.token(another.reveal()).is_ok());
-    house.later(Duration::from_mins(1));
+    house.advance(Duration::from_mins(1));
     let late = house
         .people
         .token(another.reveal())
         .unwrap_err()
         .to_string();
     assert!(late.contains("expired at"), "{late}");
-    assert!(house.people.again(&token).is_err());
+    assert!(house.people.revalidate(&token).is_err());
 }
 
 #[tokio::test]
-async fn only_a_token_that_is_made_for_it_signs_and_its_secret_is_stored_sealed() {
-    let house = House::new();
+async fn only_aws_tokens_sign_and_their_secret_is_encrypted() {
+    let house = Fixture::new();
     house.put(Kind::User, "anna", &user("")).await.unwrap();
     let (plain, signing) = (r#"{"user":"anna"}"#, r#"{"user":"anna","aws":true}"#);
     let merge = |patch: &str| house.change(Kind::Token, "boto", Verb::Merge(patch.to_owned()));
     let signs_with = || {
         let (principal, secret) = house.people.signer("boto")?;
         assert_eq!(principal.name.as_ref(), "token:boto");
-        Ok::<_, Denied>(secret)
+        Ok::<_, AuthenticationError>(secret)
     };
     house.put(Kind::Token, "boto", plain).await.unwrap();
     assert!(signs_with().is_err());
@@ -353,8 +366,8 @@ async fn only_a_token_that_is_made_for_it_signs_and_its_secret_is_stored_sealed(
     };
     let secret = made.expect("told");
     assert!(stored().contains("sealed:") && !stored().contains(secret.reveal()));
-    assert!(!Kind::Token.shown(&stored()).contains("sealed:"));
-    // The same document again changes nothing, and another secret signs from then on.
+    assert!(!Kind::Token.redact(&stored()).contains("sealed:"));
+    // Reapplying the document changes nothing. A new secret replaces the signing key.
     house.put(Kind::Token, "boto", signing).await.unwrap();
     assert_eq!(signs_with().unwrap(), secret);
     let another = merge(r#"{"secret":null}"#).await.unwrap().expect("told");
@@ -365,8 +378,8 @@ async fn only_a_token_that_is_made_for_it_signs_and_its_secret_is_stored_sealed(
 }
 
 #[tokio::test]
-async fn the_last_use_of_tokens_is_noted_together_and_once_an_hour() {
-    let house = House::new();
+async fn token_uses_are_batched_and_recorded_hourly() {
+    let house = Fixture::new();
     house.put(Kind::User, "anna", &user("")).await.unwrap();
     let mut secrets = Vec::new();
     for token in ["build", "deploy", "idle"] {
@@ -376,17 +389,17 @@ async fn the_last_use_of_tokens_is_noted_together_and_once_an_hour() {
     let directory = &house.people.directory;
     let mut since = Timestamp::default();
     for minutes in [0, 1, 58, 1, 1] {
-        house.later(Duration::from_mins(minutes));
+        house.advance(Duration::from_mins(minutes));
         for secret in &secrets[..2] {
             house.people.token(secret.reveal()).unwrap();
         }
-        // Another change of people makes new copies of all tokens.
+        // A user change rebuilds the cached tokens.
         let change = format!(r#"{{"full_name":"{minutes}"}}"#);
         house
             .change(Kind::User, "anna", Verb::Merge(change))
             .await
             .unwrap();
-        since = token_usage::note(house.shelf.as_ref(), directory, since)
+        since = token_usage::record_due_uses(house.shelf.as_ref(), directory, since)
             .await
             .expect("recorded");
     }
@@ -398,10 +411,10 @@ async fn the_last_use_of_tokens_is_noted_together_and_once_an_hour() {
 }
 
 #[tokio::test]
-async fn who_reads_the_data_folder_may_everything_and_who_is_only_here_not_all() {
-    let house = House::new();
+async fn local_admin_token_has_more_permissions_than_local_callers() {
+    let house = Fixture::new();
     let may = |principal: &Principal, kind| {
-        principal.rights.reach(Area::Catalog(kind), May::Write) == Reach::Everything
+        principal.rights.scope(Area::Catalog(kind), May::Write) == AccessScope::Everything
     };
     let owner = house.people.token(&house.key).unwrap();
     let local = house.people.local();
@@ -418,8 +431,8 @@ async fn who_reads_the_data_folder_may_everything_and_who_is_only_here_not_all()
 }
 
 #[tokio::test]
-async fn secrets_leave_as_hashes_and_the_same_password_again_is_no_change() {
-    let house = House::new();
+async fn secrets_are_hashed_and_the_same_password_is_a_no_op() {
+    let house = Fixture::new();
     let stored = || {
         let catalog = house.shelf.catalog.lock();
         catalog
@@ -461,7 +474,7 @@ async fn secrets_leave_as_hashes_and_the_same_password_again_is_no_change() {
         ),
     ] {
         let refused = house.put(kind, "anna", spec).await;
-        let Err(Refused::Rejected(Rejected::Invalid(fault))) = refused else {
+        let Err(Refused::Rejected(ChangeError::Invalid(fault))) = refused else {
             panic!("{spec}: {refused:?}");
         };
         assert_eq!(fault.pointer, pointer);
@@ -469,10 +482,10 @@ async fn secrets_leave_as_hashes_and_the_same_password_again_is_no_change() {
 }
 
 #[tokio::test]
-async fn the_first_user_is_made_once_and_the_password_is_for_one_reader() {
+async fn first_user_is_created_once_with_a_private_password_file() {
     use std::os::unix::fs::PermissionsExt as _;
 
-    let house = House::new();
+    let house = Fixture::new();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("admin-password");
     let first = || FirstUser {
@@ -480,22 +493,25 @@ async fn the_first_user_is_made_once_and_the_password_is_for_one_reader() {
     };
     // Two nodes of a cluster start at once.
     let people = || Arc::clone(&house.people);
-    tokio::join!(first().found(people()), first().found(people()));
+    tokio::join!(
+        first().create_if_missing(people()),
+        first().create_if_missing(people())
+    );
     let password = std::fs::read_to_string(&file).unwrap();
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let session = house.log_in("admin", password.trim()).await.unwrap();
     let rights = session.session.principal.rights;
-    assert_eq!(rights, Arc::new(Rights::everything()));
+    assert_eq!(rights, Arc::new(Permissions::all()));
     std::fs::remove_file(&file).unwrap();
-    first().found(people()).await;
-    assert!(!file.exists(), "there is one already");
+    first().create_if_missing(people()).await;
+    assert!(!file.exists(), "a user already exists");
 }
 
 /// Not a measurement: a check that walks over all tokens would take milliseconds.
 #[tokio::test]
-async fn a_check_of_a_token_does_not_depend_on_how_many_there_are() {
-    let house = House::new();
+async fn token_lookup_time_is_independent_of_token_count() {
+    let house = Fixture::new();
     let mut last = None;
     for n in 0..10 {
         let user = format!("u{n}");
@@ -520,10 +536,10 @@ async fn a_check_of_a_token_does_not_depend_on_how_many_there_are() {
     assert!(each < Duration::from_millis(1), "{each:?}");
 }
 
-/// Somebody may have brought the authority of a maker before the first node was ready.
+/// A manufacturer CA may be imported before the first node is ready.
 #[tokio::test]
-async fn a_new_cluster_takes_over_the_authority_of_its_machine_beside_that_of_a_maker() {
-    let house = House::new();
+async fn new_cluster_imports_the_local_ca_beside_a_manufacturer_ca() {
+    let house = Fixture::new();
     let maker = umbel_pki::Signer::create("maker", NOW).unwrap();
     let pem = serde_json::json!(maker.certificate().pem);
     let spec = format!(r#"{{"certificate":{pem},"key":"sealed:1","bootstrap":true}}"#);
@@ -536,14 +552,14 @@ async fn a_new_cluster_takes_over_the_authority_of_its_machine_beside_that_of_a_
     };
     house.shelf.decide(&brought).unwrap();
     let folder = tempfile::tempdir().unwrap();
-    umbel_pki::Authority::create(folder.path(), "ours", NOW).unwrap();
+    umbel_pki::CertificateAuthority::create(folder.path(), "ours", NOW).unwrap();
     let signers = Signers::new(
         Arc::clone(&house.shelf) as Arc<dyn Vault>,
         Arc::clone(&house.clock) as Arc<dyn Clock>,
-        Authorities::default(),
+        ClientCaStore::default(),
     );
     for _ in 0..2 {
-        signers.take_over(&folder.path().join("ca.pem")).await;
+        signers.import_local_ca(&folder.path().join("ca.pem")).await;
     }
     let catalog = house.shelf.catalog.lock();
     let all = catalog.list(Kind::Authority, None);

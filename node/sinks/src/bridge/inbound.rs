@@ -1,7 +1,8 @@
-//! From the other broker into this cluster.
+//! Inbound direction: from the remote broker to this cluster.
 //!
-//! Whichever node receives uses the same persistent session there, and acknowledges a message when it is published here. So the
-//! other broker keeps what comes while no node is connected, and two nodes that both think it is their turn get nothing twice.
+//! Every node uses the same persistent session, and acknowledges a message only after publishing it
+//! locally. The remote broker therefore queues messages while no node is connected, and two nodes
+//! that both consider themselves the receiver get no duplicates.
 
 use std::{collections::BTreeSet, convert::Infallible, pin::pin, sync::OnceLock, time::Duration};
 
@@ -24,35 +25,35 @@ use umbel_core::{
     topic::{device_scope, mix},
 };
 
-use super::{PUBLISHER, VIA, explain, options, short};
+use super::{PUBLISHER_PREFIX, VIA, explain, options, truncate_name};
 use crate::{
     connection::tls_config,
     delivery::BACKOFF,
-    host::{NotPublished, Opened},
+    host::{BridgePublishError, DecryptedSink},
     queue::Queue,
-    stats::{Direction, Loss},
+    stats::{Direction, LossReason},
 };
 
-/// Messages that are being published here.
+/// Maximum concurrent local publishes.
 const IN_FLIGHT_MAX: u16 = 64;
 /// Acknowledgements that wait for the socket. Mosquitto before 2.0.13 ignores Receive Maximum, and rumqttc reads up to nine
 /// packets for each that it writes, so most of a backlog waits here. The queue allocates only what it holds.
 const ACKNOWLEDGEMENTS_MAX: usize = 1 << 18;
-/// Devices whose requests are under way at once.
+/// Number of devices whose requests can be in flight concurrently.
 const LANES: u16 = 16;
-/// How often a message waits for a quota: about ten seconds in all.
+/// Retries of a message that hits a quota, about ten seconds in total.
 const BUSY_ATTEMPTS: u32 = 8;
-/// The other broker leaves out larger ones.
+/// The remote broker drops larger packets.
 const PACKET_BYTES_MAX: u32 = 1 << 20;
-/// How long the other broker is asked to keep messages for us.
+/// Session expiry interval requested from the remote broker.
 const SESSION_SECONDS: u32 = 86_400;
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Receives whenever it is the turn of this node, for ever.
+/// Receives messages whenever this node is the designated receiver. Never returns.
 pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
     let turn = async |is_wanted: bool| {
-        while queue.host.takes_inbound() != is_wanted {
-            sleep(LOOK_EVERY).await;
+        while queue.host.runs_inbound_bridges() != is_wanted {
+            sleep(ROLE_POLL_INTERVAL).await;
         }
     };
     let mut failures = 0_u32;
@@ -68,7 +69,7 @@ pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
                 queue.stats.failed(Direction::In, &why);
                 sleep(BACKOFF.delay(failures, mix(seed, failures.into()))).await;
                 failures = failures.saturating_add(1);
-                if !queue.host.takes_inbound() {
+                if !queue.host.runs_inbound_bridges() {
                     queue.stats.succeeded(Direction::In);
                 }
             },
@@ -82,14 +83,14 @@ struct Session<'a> {
     cluster: String,
     publisher: Option<ClientId>,
     client: AsyncClient,
-    /// Turns come in the order in which they were asked for.
+    /// The mutexes are FIFO, which preserves the order within a lane.
     lanes: Vec<Mutex<()>>,
-    /// From then on nothing more is published: it would come again.
+    /// Once set, nothing more is published, because the broker will redeliver it.
     failure: OnceLock<String>,
 }
 
 async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
-    let Opened { sink, cluster } = queue.host.open(name.clone()).await?;
+    let DecryptedSink { sink, cluster } = queue.host.open(name.clone()).await?;
     let Target::Mqtt(target) = sink.target else {
         return Err("the sink is no longer a bridge".to_owned());
     };
@@ -121,12 +122,13 @@ async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
         queue,
         target,
         cluster,
-        publisher: ClientId::parse(&format!("{PUBLISHER}{}", short(name))).ok(),
+        publisher: ClientId::parse(&format!("{PUBLISHER_PREFIX}{}", truncate_name(name))).ok(),
         client,
         lanes: (0..LANES).map(|_| Mutex::default()).collect(),
         failure: OnceLock::new(),
     };
-    // Two loops: the connection must not be dropped in the middle of a packet whenever a message is done.
+    // Use two loops, so that a completed publish does not cancel the event loop in the middle of a
+    // packet.
     let (arrived, arrivals) = mpsc::channel(IN_FLIGHT_MAX.into());
     tokio::select! {
         ended = Box::pin(session.read(events, arrived)) => ended,
@@ -183,7 +185,7 @@ impl Session<'_> {
         }
     }
 
-    /// The filters that were granted go on working beside one that was not.
+    /// Handles the SUBACK. Granted filters keep working if another one is rejected.
     fn subscribed(&self, codes: &[SubscribeReasonCode]) {
         let mut answers = subscriptions(&self.target.inbound).0.into_iter().zip(codes);
         let refused = answers.find(|(_, code)| !matches!(code, SubscribeReasonCode::Success(_)));
@@ -211,18 +213,19 @@ impl Session<'_> {
         Err("the connection ended".to_owned())
     }
 
-    /// Gives the packet back when it may be acknowledged.
+    /// Publishes a message, and returns the packet once it can be acknowledged.
     async fn publish(&self, packet: Publish) -> Result<Publish, String> {
         let stats = &self.queue.stats;
         let Some(message) = self.message(&packet) else {
             stats.skipped(1);
             return Ok(packet);
         };
-        // Requests to a shadow queue at its owner. Many at once would time out there, be done all the same, and come again.
+        // Shadow requests queue at the shard owner. Many concurrent ones would time out, be applied
+        // anyway, and be redelivered.
         let device = device_scope(&message.topic).filter(|_| message.topic.starts_with('$'));
         let lane = device.and_then(|device| {
             self.lanes
-                .get(usize::from(ShardId::of(device.as_str(), LANES).0))
+                .get(usize::from(ShardId::for_key(device.as_str(), LANES).0))
         });
         let _turn = match lane {
             Some(lane) => Some(lane.lock().await),
@@ -231,13 +234,13 @@ impl Session<'_> {
         if let Some(why) = self.failure.get() {
             return Err(why.clone());
         }
-        match self.publish_patiently(message).await {
+        match self.publish_with_retry(message).await {
             Ok(()) => stats.received(),
-            Err(NotPublished::Refused(why) | NotPublished::Busy(why)) => {
-                stats.lost(Loss::InboundRefused, 1);
-                stats.note(&format!("an inbound message was rejected: {why}"));
+            Err(BridgePublishError::Refused(why) | BridgePublishError::Busy(why)) => {
+                stats.lost(LossReason::InboundRefused, 1);
+                stats.record_error(&format!("an inbound message was rejected: {why}"));
             },
-            Err(NotPublished::Unavailable(why)) => {
+            Err(BridgePublishError::Unavailable(why)) => {
                 let why = || format!("an inbound message is delayed: {why}");
                 return Err(self.failure.get_or_init(why).clone());
             },
@@ -245,17 +248,18 @@ impl Session<'_> {
         Ok(packet)
     }
 
-    async fn publish_patiently(&self, message: Message) -> Result<(), NotPublished> {
+    async fn publish_with_retry(&self, message: Message) -> Result<(), BridgePublishError> {
         for attempt in 0..BUSY_ATTEMPTS {
             match self.queue.host.publish(message.clone()).await {
-                Err(NotPublished::Busy(_)) => sleep(BACKOFF.delay(attempt, 0)).await,
+                Err(BridgePublishError::Busy(_)) => sleep(BACKOFF.delay(attempt, 0)).await,
                 outcome => return outcome,
             }
         }
         self.queue.host.publish(message).await
     }
 
-    /// None if it has been here before, or if no mapping is for it.
+    /// Converts a packet. Returns `None` if it has already passed through this cluster or matches
+    /// no mapping.
     fn message(&self, packet: &Publish) -> Option<Message> {
         let topic = Mapping::apply(&self.target.inbound, str::from_utf8(&packet.topic).ok()?)?;
         let said = packet.properties.clone().unwrap_or_default();
@@ -298,20 +302,20 @@ mod tests {
     };
     use umbel_core::{
         ids::NodeId,
-        sinks::{Address, Sink, SpoolLimits, WhenFull},
+        sinks::{Address, OverflowPolicy, Sink, SpoolLimits},
         time::Timestamp,
         topic::{Filter as TopicFilter, Limits},
     };
 
     use super::*;
     use crate::{
-        host::{Host, Room},
+        host::{DiskHeadroom, Host},
         stats::Stats,
     };
 
     const SPOOL: SpoolLimits = SpoolLimits {
         bytes_max: 1 << 20,
-        when_full: WhenFull::DropNewest,
+        when_full: OverflowPolicy::DropNewest,
     };
 
     /// A node with a bridge to this port.
@@ -326,11 +330,11 @@ mod tests {
             Timestamp::default()
         }
 
-        fn room(&self) -> Room {
-            Room::Plenty
+        fn disk_headroom(&self) -> DiskHeadroom {
+            DiskHeadroom::Plenty
         }
 
-        fn open(&self, _sink: Name) -> BoxFuture<'_, Result<Opened, String>> {
+        fn open(&self, _sink: Name) -> BoxFuture<'_, Result<DecryptedSink, String>> {
             let bridge = Bridge {
                 address: Address {
                     host: "127.0.0.1".to_owned(),
@@ -355,14 +359,14 @@ mod tests {
                 tls: None,
             };
             let cluster = "test".to_owned();
-            Box::pin(ready(Ok(Opened { sink, cluster })))
+            Box::pin(ready(Ok(DecryptedSink { sink, cluster })))
         }
 
-        fn takes_inbound(&self) -> bool {
+        fn runs_inbound_bridges(&self) -> bool {
             true
         }
 
-        fn publish(&self, _message: Message) -> BoxFuture<'_, Result<(), NotPublished>> {
+        fn publish(&self, _message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>> {
             Box::pin(ready(Ok(())))
         }
     }

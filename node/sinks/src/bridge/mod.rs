@@ -1,7 +1,8 @@
-//! A bridge to another broker, as a client of MQTT 5.
+//! An MQTT 5 bridge to another broker.
 //!
-//! Every node sends what was published to it; one node receives for all. Nothing goes in a circle: what came in over a bridge
-//! does not leave over it, and what leaves gets a mark with which this cluster does not take it in again, whichever way it comes.
+//! Every node sends the messages published to it, and one node receives for the whole cluster. Two
+//! rules prevent loops: a message never leaves over the bridge on which it arrived, and outbound
+//! messages carry a marker that stops this cluster from importing them again by any route.
 
 mod inbound;
 mod outbound;
@@ -21,27 +22,27 @@ use umbel_core::{
 
 pub(crate) use self::{inbound::receive, outbound::Outbound};
 
-/// The user property that names a cluster which a message has left.
+/// User property that names a cluster through which a message has passed.
 const VIA: &str = "umbel-via";
-/// How the publisher begins of what comes in. No device has such a name.
-const PUBLISHER: &str = "$bridge/";
+/// Client ID prefix of inbound messages. No device ID can have it.
+const PUBLISHER_PREFIX: &str = "$bridge/";
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
-const CONNECT_WITHIN_SECONDS: u64 = 10;
-/// Requests that wait for the socket: more than are ever in flight.
+const CONNECT_TIMEOUT_SECONDS: u64 = 10;
+/// Capacity of the client's request queue. Exceeds the in-flight window.
 const REQUESTS_MAX: usize = 1024;
 
-/// Whether a message came in over this bridge.
-pub(crate) fn came_over(sink: &Name, message: &Message) -> bool {
+/// Returns whether a message arrived over this bridge.
+pub(crate) fn arrived_via(sink: &Name, message: &Message) -> bool {
     let publisher = message.publisher.as_ref().map(ClientId::as_str);
-    publisher.and_then(|id| id.strip_prefix(PUBLISHER)) == Some(short(sink))
+    publisher.and_then(|id| id.strip_prefix(PUBLISHER_PREFIX)) == Some(truncate_name(sink))
 }
 
-/// As much of a name as fits into a client id.
-fn short(sink: &Name) -> &str {
+/// Truncates a sink name to fit in a client ID.
+fn truncate_name(sink: &Name) -> &str {
     sink.as_str().get(..80).unwrap_or(sink.as_str())
 }
 
-/// `role` tells this connection from the others of the bridge.
+/// Builds the client options. `role` distinguishes the connections of one bridge.
 fn options(
     (sink, target): (&Name, &Bridge),
     tls: Option<ClientConfig>,
@@ -49,14 +50,14 @@ fn options(
     role: &str,
 ) -> MqttOptions {
     let id = target.client_id.clone();
-    let id = id.unwrap_or_else(|| format!("umbel-{cluster}-{}", short(sink)));
+    let id = id.unwrap_or_else(|| format!("umbel-{cluster}-{}", truncate_name(sink)));
     let Address { host, port } = &target.address;
     let mut options = MqttOptions::new(format!("{id}-{role}"), host, *port);
     let mut network = NetworkOptions::new();
     network.set_tcp_nodelay(true);
     options
         .set_keep_alive(KEEP_ALIVE)
-        .set_connection_timeout(CONNECT_WITHIN_SECONDS)
+        .set_connection_timeout(CONNECT_TIMEOUT_SECONDS)
         .set_network_options(network);
     if let Some(username) = &target.username {
         let password = target.password.as_ref();
@@ -68,7 +69,7 @@ fn options(
     options
 }
 
-/// For people.
+/// Formats a connection error for operators.
 fn explain(target: &Bridge, error: &ConnectionError) -> String {
     let address = &target.address;
     if let ConnectionError::ConnectionRefused(code) = error {

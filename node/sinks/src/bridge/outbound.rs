@@ -1,4 +1,4 @@
-//! From the spool to the other broker, with QoS 1.
+//! Outbound direction: from the spool to the remote broker, with QoS 1.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -22,20 +22,21 @@ use umbel_core::{
 
 use super::{REQUESTS_MAX, VIA, explain, options};
 use crate::{
-    classify::Verdict,
-    connection::{Connection, Failure, Item, Outcome},
+    classify::ErrorClass,
+    connection::{Connection, InFlightRecord, Outcome, SendError},
     host::Host,
     record::{Body, Record},
 };
 
 /// Messages in flight, unless the broker allows fewer.
 const WINDOW_MAX: u16 = 256;
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(30);
-/// How often a message may end a connection before it is a dead letter: some brokers refuse in no other way.
+const ACK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of disconnects that a message may cause before it becomes a dead letter. Some brokers
+/// reject a message only by disconnecting.
 const ATTEMPTS: u32 = 5;
 
-/// Records in flight, oldest first, each with its packet id once it has left.
-type Window<'a> = VecDeque<(Option<u16>, &'a mut Item)>;
+/// In-flight records, oldest first, each with its packet ID once sent.
+type Window<'a> = VecDeque<(Option<u16>, &'a mut InFlightRecord)>;
 
 /// The connection of this node.
 pub(crate) struct Outbound {
@@ -86,7 +87,7 @@ impl Outbound {
         })
     }
 
-    /// The packet for a record, or what becomes of it without one.
+    /// Builds the packet for a record, or returns the outcome of a record that is not sent.
     fn packet(&self, record: &Record) -> Result<Publish, Outcome> {
         let Body::Message(message) = &record.body else {
             return Err(Outcome::Skipped);
@@ -119,7 +120,7 @@ impl Outbound {
         };
         let packet = Publish {
             retain: message.retain && self.can_retain,
-            // Counts for its size; the client gives it the real one.
+            // Placeholder for the size calculation. The client assigns the real ID.
             pkid: 1,
             ..Publish::new(
                 topic,
@@ -137,8 +138,8 @@ impl Outbound {
         Ok(packet)
     }
 
-    /// Hands a record to the client, and tells whether there is an answer to wait for.
-    fn enqueue(&self, item: &mut Item) -> Result<bool, String> {
+    /// Queues a record in the client. Returns whether to expect an acknowledgment.
+    fn enqueue(&self, item: &mut InFlightRecord) -> Result<bool, String> {
         let packet = match self.packet(&item.record) {
             Ok(packet) => packet,
             Err(outcome) => {
@@ -158,11 +159,12 @@ impl Outbound {
         queued.map(|()| true).map_err(|error| error.to_string())
     }
 
-    /// The window moves on only when its oldest is answered: so no packet id is ever in use twice, from which rumqttc does not
-    /// recover after a refusal. A suspect is in it alone.
-    async fn slide<'a>(
+    /// Sends with a sliding window that advances only when its oldest record is acknowledged. This
+    /// prevents packet ID collisions, from which rumqttc does not recover after a rejection. A
+    /// record that has failed before is sent alone.
+    async fn send_windowed<'a>(
         &mut self,
-        items: &'a mut [Item],
+        items: &'a mut [InFlightRecord],
         window: &mut Window<'a>,
     ) -> Result<(), String> {
         let mut items = items.iter_mut().peekable();
@@ -174,8 +176,9 @@ impl Outbound {
                 window.pop_front();
             }
             while let Some(item) = items.next_if(|next| {
-                let is_plain =
-                    |(_, first): &(_, &mut Item)| first.failures == 0 && next.failures == 0;
+                let is_plain = |(_, first): &(_, &mut InFlightRecord)| {
+                    first.failures == 0 && next.failures == 0
+                };
                 window.len() < self.window && window.front().is_none_or(is_plain)
             }) {
                 if self.enqueue(item)? {
@@ -185,7 +188,7 @@ impl Outbound {
             if window.is_empty() {
                 return Ok(());
             }
-            let event = timeout(ACKNOWLEDGED_WITHIN, Box::pin(self.events.poll())).await;
+            let event = timeout(ACK_TIMEOUT, Box::pin(self.events.poll())).await;
             let event =
                 event.map_err(|_late| format!("{} does not answer", self.target.address))?;
             let event = event.map_err(|error| explain(&self.target, &error))?;
@@ -203,22 +206,22 @@ impl Outbound {
 
     fn outcome(&self, reason: PubAckReason) -> Result<Outcome, String> {
         let why = format!("{} answered {reason:?}", self.target.address);
-        match Verdict::of_mqtt(reason) {
+        match ErrorClass::from_mqtt(reason) {
             None => Ok(Outcome::Delivered),
-            Some(Verdict::DeadLetter) => Ok(Outcome::Refused(why)),
-            Some(Verdict::Suspect | Verdict::RetryLater) => Err(why),
+            Some(ErrorClass::DeadLetter) => Ok(Outcome::Refused(why)),
+            Some(ErrorClass::Suspect | ErrorClass::RetryLater) => Err(why),
         }
     }
 
-    async fn send_all(&mut self, items: &mut [Item]) -> Result<(), Failure> {
+    async fn send_all(&mut self, items: &mut [InFlightRecord]) -> Result<(), SendError> {
         let mut window = Window::new();
-        let Err(why) = self.slide(items, &mut window).await else {
+        let Err(why) = self.send_windowed(items, &mut window).await else {
             return Ok(());
         };
-        // Any of them may be the cause: each will go by itself.
+        // Any of them may be the cause, so each is retried alone.
         for (_, item) in window {
             if item.outcome.is_none() {
-                item.suspect(&why, ATTEMPTS);
+                item.record_failure(&why, ATTEMPTS);
             }
         }
         Err(why.into())
@@ -230,7 +233,10 @@ impl Connection for Outbound {
         1024
     }
 
-    fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>> {
+    fn send<'a>(
+        &'a mut self,
+        items: &'a mut [InFlightRecord],
+    ) -> BoxFuture<'a, Result<(), SendError>> {
         Box::pin(self.send_all(items))
     }
 

@@ -1,7 +1,8 @@
-//! Readings into Postgres or `TimescaleDB`: a row for each, upserted as arrays.
+//! The Postgres and `TimescaleDB` sink: one row per reading, upserted from arrays.
 //!
-//! No statement is prepared by name and no state is kept in a session, so a pooler may stand in between. Of what people and
-//! devices wrote only the name of the schema becomes part of a statement, and it has small letters, digits and `_` only.
+//! It uses no named prepared statements and no session state, so it works through a connection
+//! pooler. The only user or device input that is interpolated into SQL is the schema name, which is
+//! limited to lowercase letters, digits and `_`.
 
 mod names;
 mod partitions;
@@ -18,36 +19,36 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
 use umbel_core::sinks::Postgres;
 
-use self::{names::Names, partitions::Partitions, schema::Tables};
+use self::{names::NameTable, partitions::Partitions, schema::Tables};
 use crate::{
-    classify::Verdict,
-    connection::{Connection, Failure, Item, Outcome},
+    classify::ErrorClass,
+    connection::{Connection, InFlightRecord, Outcome, SendError},
     f2,
     queue::Queue,
     record::Body,
 };
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// For all statements of a batch, or of a migration.
-const DONE_WITHIN: Duration = Duration::from_mins(1);
-const UPKEEP_EVERY: Duration = Duration::from_hours(1);
-/// A row of a later time would get a partition or a chunk of its own.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for all statements of a batch or migration.
+const BATCH_TIMEOUT: Duration = Duration::from_mins(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_hours(1);
+/// Limit on future timestamps, which would create their own partitions or chunks.
 const AHEAD_MAX: Duration = Duration::from_hours(48);
 /// Attempts for a record whose error could also be the server's.
 const ATTEMPTS: u32 = 5;
 
-/// A connection, and what is known of the tables behind it.
+/// A connection and the cached state of its tables.
 pub(crate) struct Database {
     target: Postgres,
     queue: Arc<Queue>,
     client: Client,
-    /// Ends when the connection does.
+    /// The task that drives the connection.
     socket: AbortOnDropHandle<()>,
     tables: Tables,
-    /// If the table has partitions of ours.
+    /// Set if Umbel manages the table's partitions.
     partitions: Option<Partitions>,
-    devices: Names,
-    metrics: Names,
+    devices: NameTable,
+    metrics: NameTable,
     upkeep_at: Instant,
 }
 
@@ -57,7 +58,7 @@ pub(crate) async fn log_in(
     tls: Option<ClientConfig>,
 ) -> Result<(Client, AbortOnDropHandle<()>), String> {
     let address = &target.address;
-    let opened = timeout(CONNECT_WITHIN, Box::pin(open(target, tls))).await;
+    let opened = timeout(CONNECT_TIMEOUT, Box::pin(open(target, tls))).await;
     let opened = opened.map_err(|_late| format!("Postgres at {address} does not answer"))?;
     opened.map_err(|error| {
         format!(
@@ -76,23 +77,23 @@ impl Database {
     ) -> Result<Self, String> {
         let (client, socket) = log_in(&target, tls).await?;
         let mut database = Self {
-            tables: Tables::of(&target),
+            tables: Tables::for_target(&target),
             target,
             queue,
             client,
             socket,
             partitions: None,
-            devices: Names::new("devices"),
-            metrics: Names::new("metrics"),
+            devices: NameTable::new("devices"),
+            metrics: NameTable::new("metrics"),
             upkeep_at: Instant::now(),
         };
-        let prepared = timeout(DONE_WITHIN, Box::pin(database.prepare())).await;
+        let prepared = timeout(BATCH_TIMEOUT, Box::pin(database.prepare())).await;
         let prepared = prepared.unwrap_or_else(|_late| Err("no answer in time".to_owned()));
         let schema = &database.target.schema;
         prepared.map_err(|why| {
             format!("the tables in the schema `{schema}` cannot be created: {why}")
         })?;
-        Box::pin(database.upkeep()).await;
+        Box::pin(database.maintain()).await;
         Ok(database)
     }
 
@@ -106,7 +107,7 @@ impl Database {
                 if let Err(why) = self.tables.set_policies(&self.client, &self.target).await {
                     self.queue
                         .stats
-                        .note(&format!("TimescaleDB did not accept a policy: {why}"));
+                        .record_error(&format!("TimescaleDB did not accept a policy: {why}"));
                 }
             },
             schema::Storage::Foreign => {},
@@ -114,15 +115,15 @@ impl Database {
         Ok(())
     }
 
-    /// Makes tomorrow's partition, and deletes what is older than the retention. Both may have to wait for somebody's long
-    /// query, and rows must not: what fails is told, and tried again in an hour.
-    async fn upkeep(&mut self) {
-        self.upkeep_at = Instant::now() + UPKEEP_EVERY;
+    /// Creates tomorrow's partition and applies the retention. A long query can block both, and
+    /// must not delay inserts, so a failure is only reported and retried in an hour.
+    async fn maintain(&mut self) {
+        self.upkeep_at = Instant::now() + MAINTENANCE_INTERVAL;
         let (now, retention) = (self.queue.host.now(), self.target.retention);
-        let done = timeout(DONE_WITHIN, async {
+        let done = timeout(BATCH_TIMEOUT, async {
             if let Some(partitions) = &mut self.partitions {
                 partitions
-                    .upkeep(&self.client, &self.tables, now, retention)
+                    .maintain(&self.client, &self.tables, now, retention)
                     .await?;
             }
             match retention.filter(|_| self.target.ids.is_none()) {
@@ -135,13 +136,13 @@ impl Database {
             Ok(Err(error)) => explain(&error),
             Err(_late) => "no answer in time".to_owned(),
         };
-        self.queue.stats.note(&format!(
+        self.queue.stats.record_error(&format!(
             "partitions or the retention are not up to date: {why}"
         ));
     }
 
-    /// What becomes of a record without being sent.
-    fn screen(&self, item: &Item) -> Option<Outcome> {
+    /// Returns the outcome of a record that must not be sent.
+    fn precheck(&self, item: &InFlightRecord) -> Option<Outcome> {
         let Body::Report(report, topic) = &item.record.body else {
             return Some(Outcome::Skipped);
         };
@@ -163,23 +164,27 @@ impl Database {
         (is_expired || is_unknown).then_some(Outcome::Skipped)
     }
 
-    /// Halves what is refused until the records at fault are alone.
-    async fn send_all(&mut self, items: &mut [Item]) -> Result<(), String> {
+    /// Writes a batch. Bisects a rejected batch to isolate the offending records.
+    async fn send_all(&mut self, items: &mut [InFlightRecord]) -> Result<(), String> {
         for item in items.iter_mut() {
-            item.outcome = self.screen(item);
+            item.outcome = self.precheck(item);
         }
         let mut parts = vec![items];
         while let Some(part) = parts.pop() {
-            let written = timeout(DONE_WITHIN, Box::pin(self.write(part))).await;
+            let written = timeout(BATCH_TIMEOUT, Box::pin(self.write(part))).await;
             let outcome = match written.map_err(|_late| "Postgres does not answer".to_owned())? {
                 Ok(()) => Outcome::Delivered,
-                Err(error) if part.len() == 1 && verdict(&error) == Verdict::DeadLetter => {
+                Err(error)
+                    if part.len() == 1 && classify_error(&error) == ErrorClass::DeadLetter =>
+                {
                     Outcome::Refused(explain(&error))
                 },
-                Err(error) if part.len() == 1 || verdict(&error) == Verdict::RetryLater => {
+                Err(error)
+                    if part.len() == 1 || classify_error(&error) == ErrorClass::RetryLater =>
+                {
                     let why = explain(&error);
-                    if let ([item], Verdict::Suspect) = (part, verdict(&error)) {
-                        item.suspect(&why, ATTEMPTS);
+                    if let ([item], ErrorClass::Suspect) = (part, classify_error(&error)) {
+                        item.record_failure(&why, ATTEMPTS);
                     }
                     return Err(format!("Postgres did not accept the rows: {why}"));
                 },
@@ -206,16 +211,19 @@ impl Connection for Database {
         Duration::from_millis(100)
     }
 
-    fn send<'a>(&'a mut self, items: &'a mut [Item]) -> BoxFuture<'a, Result<(), Failure>> {
+    fn send<'a>(
+        &'a mut self,
+        items: &'a mut [InFlightRecord],
+    ) -> BoxFuture<'a, Result<(), SendError>> {
         Box::pin(async move {
             if Instant::now() >= self.upkeep_at {
-                Box::pin(self.upkeep()).await;
+                Box::pin(self.maintain()).await;
             }
             Ok(self.send_all(items).await?)
         })
     }
 
-    /// A new connection does the upkeep of a sink that has nothing to send.
+    /// Resolves when maintenance is due, so that an idle sink runs it on reconnect.
     fn idle(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async { drop(timeout_at(self.upkeep_at, &mut self.socket).await) })
     }
@@ -241,7 +249,7 @@ async fn open(
     if let Some(password) = &target.password {
         config.password(password.expose());
     }
-    // Why a connection ended is told to whoever uses it next.
+    // The next request on the client reports the connection error.
     let (client, socket) = if let Some(tls) = tls {
         let (client, socket) = Box::pin(config.connect(MakeRustlsConnect::new(tls))).await?;
         (client, tokio::spawn(async { drop(socket.await) }))
@@ -252,17 +260,19 @@ async fn open(
     Ok((client, AbortOnDropHandle::new(socket)))
 }
 
-/// A row without a partition has the code of a constraint and no name of one: somebody dropped it, and it is made again.
-fn verdict(error: &Error) -> Verdict {
+/// Classifies an error. A check violation without a constraint name means that the partition was
+/// dropped. The retry recreates it.
+fn classify_error(error: &Error) -> ErrorClass {
     match error.as_db_error() {
         Some(error) if error.code().code() != "23514" || error.constraint().is_some() => {
-            Verdict::of_postgres(error.code().code())
+            ErrorClass::from_postgres(error.code().code())
         },
-        Some(_) | None => Verdict::RetryLater,
+        Some(_) | None => ErrorClass::RetryLater,
     }
 }
 
-/// For people. The server's details are left out: they quote rows, and whoever sees a sink need not see devices.
+/// Formats an error for operators. Omits the server's details, which quote rows: permission to view
+/// a sink does not imply permission to view devices.
 fn explain(error: &Error) -> String {
     match (error.as_db_error(), std::error::Error::source(error)) {
         (Some(said), _) => format!("{} ({})", said.message(), said.code().code()),

@@ -1,16 +1,16 @@
-//! Devices and metrics have numbers in the table of readings, and their names in tables of their own.
+//! Lookup tables that map device and metric names to the numeric IDs in the readings table.
 
 use std::collections::{BTreeSet, HashMap};
 
 use tokio_postgres::{Client, Error, types::Type};
 
 /// One of these tables, as far as the current batch needs it. IDs are not cached, because users truncate these tables.
-pub(super) struct Names {
+pub(super) struct NameTable {
     table: &'static str,
     known: HashMap<Box<str>, i32>,
 }
 
-impl Names {
+impl NameTable {
     pub(super) fn new(table: &'static str) -> Self {
         Self {
             table,
@@ -22,8 +22,8 @@ impl Names {
         self.known.get(name).copied()
     }
 
-    /// Makes all of these known, and gives those a number that have none.
-    pub(super) async fn learn(
+    /// Loads the IDs of these names, and inserts the missing names.
+    pub(super) async fn resolve(
         &mut self,
         client: &Client,
         schema: &str,
@@ -36,7 +36,7 @@ impl Names {
         if names.is_empty() {
             return Ok(());
         }
-        // In one order on every node, so that two do not wait for each other.
+        // Insert in sorted order to avoid deadlocks between nodes.
         let insert = format!(
             "INSERT INTO {table} (name) SELECT new.name FROM unnest($1) AS new (name) ORDER BY new.name ON CONFLICT DO NOTHING"
         );

@@ -1,5 +1,5 @@
-//! Without `TimescaleDB`: a partition for each day in UTC, and one for everything before the first, so that a device whose
-//! clock is years behind makes no tables.
+//! Partitioning without `TimescaleDB`: one partition per UTC day, and a catch-all for earlier
+//! times, so that a device whose clock is years behind creates no tables.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,9 +9,9 @@ use umbel_core::time::Timestamp;
 use super::schema::{LOCK, Tables};
 
 const DAY_MILLIS: u64 = 86_400_000;
-/// How far back days get partitions of their own in a new table.
+/// Number of past days that get their own partitions in a new table.
 const DAYS_BACK: u64 = 31;
-/// In the name of the partition for what is older.
+/// Marks the name of the catch-all partition.
 const BEFORE: &str = "before_";
 
 /// Days since 1970.
@@ -19,16 +19,16 @@ pub(super) const fn day(at: Timestamp) -> u64 {
     at.millis() / DAY_MILLIS
 }
 
-/// The partitions there are.
+/// The existing partitions.
 #[derive(Debug, Default)]
 pub(super) struct Partitions {
-    /// The days before this one lie together.
+    /// Earlier days share the catch-all partition.
     first: u64,
     days: BTreeSet<u64>,
 }
 
 impl Partitions {
-    /// Looks which there are, and makes the one for what is older.
+    /// Loads the existing partitions, and creates the catch-all if it is missing.
     pub(super) async fn find(
         client: &Client,
         tables: &Tables,
@@ -36,7 +36,7 @@ impl Partitions {
     ) -> Result<Self, Error> {
         let mut found = Self::default();
         client.batch_execute(&format!("BEGIN; {LOCK}")).await?;
-        if let Some(first) = found.look(client, tables).await? {
+        if let Some(first) = found.reload(client, tables).await? {
             found.first = first;
         } else {
             let usual = day(now).saturating_sub(DAYS_BACK);
@@ -44,8 +44,11 @@ impl Partitions {
                 .days
                 .first()
                 .map_or(usual, |oldest| usual.min(*oldest));
-            let (before, table, end) =
-                (found.before(tables), tables.readings(), start(found.first));
+            let (before, table, end) = (
+                found.catch_all_name(tables),
+                tables.readings(),
+                start(found.first),
+            );
             let statement = format!(
                 "CREATE TABLE {before} PARTITION OF {table} FOR VALUES FROM (MINVALUE) TO ('{end}')"
             );
@@ -55,8 +58,8 @@ impl Partitions {
         Ok(found)
     }
 
-    /// Makes those of today and tomorrow, and deletes what has expired.
-    pub(super) async fn upkeep(
+    /// Creates the partitions for today and tomorrow, and deletes expired data.
+    pub(super) async fn maintain(
         &mut self,
         client: &Client,
         tables: &Tables,
@@ -64,7 +67,7 @@ impl Partitions {
         retention: Option<Duration>,
     ) -> Result<(), Error> {
         let today = day(now);
-        self.look(client, tables).await?;
+        self.reload(client, tables).await?;
         self.ensure(client, tables, BTreeSet::from([today, today + 1]))
             .await?;
         let Some(retention) = retention else {
@@ -78,7 +81,11 @@ impl Partitions {
                 .batch_execute(&format!("{LOCK}; DROP TABLE IF EXISTS {partition}"))
                 .await?;
         }
-        let (before, time, start) = (self.before(tables), tables.time_column(), start(kept_from));
+        let (before, time, start) = (
+            self.catch_all_name(tables),
+            tables.time_column(),
+            start(kept_from),
+        );
         client
             .batch_execute(&format!(
                 "{LOCK}; DELETE FROM {before} WHERE \"{time}\" < '{start}'"
@@ -86,11 +93,11 @@ impl Partitions {
             .await
     }
 
-    fn before(&self, tables: &Tables) -> String {
+    fn catch_all_name(&self, tables: &Tables) -> String {
         tables.partition(&format!("{BEFORE}{}", digits(self.first)))
     }
 
-    /// Makes the partitions that these days lack.
+    /// Creates the missing partitions for these days.
     pub(super) async fn ensure(
         &mut self,
         client: &Client,
@@ -115,8 +122,8 @@ impl Partitions {
         Ok(())
     }
 
-    /// Notes the days there are, and tells where the partition for what is older ends.
-    async fn look(&mut self, client: &Client, tables: &Tables) -> Result<Option<u64>, Error> {
+    /// Reloads the daily partitions and returns the end of the catch-all.
+    async fn reload(&mut self, client: &Client, tables: &Tables) -> Result<Option<u64>, Error> {
         let query = "SELECT relname::text FROM pg_class JOIN pg_inherits ON inhrelid = oid WHERE inhparent = to_regclass($1)";
         let rows = client
             .query_typed(query, &[(&tables.readings(), Type::TEXT)])
@@ -139,7 +146,7 @@ fn start(day: u64) -> String {
     Timestamp::from_millis(day * DAY_MILLIS).rfc3339()
 }
 
-/// `20270131`
+/// Formats a day like `20270131`.
 fn digits(day: u64) -> String {
     start(day)
         .chars()

@@ -1,4 +1,4 @@
-//! The rows that reports become. Writing them again changes nothing.
+//! Converts reports to rows. Writes are idempotent.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,25 +13,26 @@ use umbel_core::{streams::Report, time::Timestamp};
 
 use super::Database;
 use crate::{
-    connection::Item,
+    connection::InFlightRecord,
     f2,
     record::{Body, Record},
 };
 
-/// Value and lateness by device, metric and time with its microseconds. Postgres refuses a statement that touches a row twice, so the last one wins
-/// here; and nodes that lock rows in one order do not wait for each other.
+/// Value and late flag, keyed by device, metric and timestamp with microseconds. Postgres rejects
+/// an upsert that touches a row twice, so the last value wins here. The sorted order avoids
+/// deadlocks between nodes.
 type Rows = BTreeMap<(i32, i32, (Timestamp, u64)), (f64, bool)>;
 
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// A report, the topic that it came from, and its record.
-type Found<'a> = (&'a Report, &'a str, &'a Record);
+type ReportRef<'a> = (&'a Report, &'a str, &'a Record);
 
 impl Database {
-    /// Writes those that have no outcome yet.
-    pub(super) async fn write(&mut self, items: &[Item]) -> Result<(), Error> {
-        let mut reports: Vec<Found<'_>> = Vec::new();
-        for Item {
+    /// Writes the items that have no outcome yet.
+    pub(super) async fn write(&mut self, items: &[InFlightRecord]) -> Result<(), Error> {
+        let mut reports: Vec<ReportRef<'_>> = Vec::new();
+        for InFlightRecord {
             record, outcome, ..
         } in items
         {
@@ -46,8 +47,8 @@ impl Database {
                 devices.insert(report.device.as_str());
                 metrics.extend(report.readings.iter().map(|(name, _)| name));
             }
-            self.devices.learn(client, schema, devices).await?;
-            self.metrics.learn(client, schema, metrics).await?;
+            self.devices.resolve(client, schema, devices).await?;
+            self.metrics.resolve(client, schema, metrics).await?;
             self.write_events(&reports).await?;
         }
         let rows = self.rows(&reports);
@@ -61,10 +62,11 @@ impl Database {
         self.write_readings(&rows).await
     }
 
-    fn rows(&self, reports: &[Found<'_>]) -> Rows {
+    fn rows(&self, reports: &[ReportRef<'_>]) -> Rows {
         let mut rows = Rows::new();
         for (report, topic, record) in reports {
-            // A device that empties its queue has many reports arrive in one millisecond, and none replaces another.
+            // A device that drains its queue delivers many reports in one millisecond. Keep them
+            // from overwriting each other.
             let is_stamped_here = report.at == report.received_at && self.target.ids.is_none();
             let micros = if is_stamped_here {
                 record.id.number % 1000
@@ -129,7 +131,7 @@ impl Database {
             .map(drop)
     }
 
-    async fn write_events(&self, reports: &[Found<'_>]) -> Result<(), Error> {
+    async fn write_events(&self, reports: &[ReportRef<'_>]) -> Result<(), Error> {
         let (mut ids, mut times, mut late) = (Vec::new(), Vec::new(), Vec::new());
         let [mut devices, mut streams] = <[Vec<&str>; 2]>::default();
         let (mut kinds, mut data) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! The tables, and the migrations that make them. All nodes connect at once, so whoever changes a table holds a lock.
+//! Tables and migrations. All nodes connect concurrently, so schema changes take a lock.
 
 use std::time::Duration;
 
@@ -7,38 +7,39 @@ use umbel_core::sinks::Postgres;
 
 use super::explain;
 
-/// Takes our advisory lock ("umbel" in ASCII) until the transaction ends. One that is left open is ended; and a change of a table
-/// does not wait long for somebody's query, because rows queue behind it.
+/// Takes the advisory lock ("umbel" in ASCII) until the transaction ends. The timeouts end an
+/// abandoned transaction, and keep DDL from waiting long for another query, because inserts queue
+/// behind it.
 pub(super) const LOCK: &str = "SET LOCAL idle_in_transaction_session_timeout = '30s'; SET LOCAL client_min_messages = warning; \
     SELECT pg_advisory_xact_lock(504346338668); SET LOCAL lock_timeout = '2s'";
 
-/// The steps to today's tables. One that was released is never changed. `{schema}` is the schema, and `{partitioning}` what
-/// follows the columns of the table of readings.
-const UMBEL: &[&str] = &[include_str!("umbel_1.sql")];
-const F2: &[&str] = &[include_str!("f2_1.sql")];
+/// Migration steps. Never change a released step. `{schema}` is the schema, and `{partitioning}` is
+/// the partition clause of the readings table.
+const UMBEL_MIGRATIONS: &[&str] = &[include_str!("umbel_1.sql")];
+const F2_MIGRATIONS: &[&str] = &[include_str!("f2_1.sql")];
 
 /// How the table of readings is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Storage {
-    /// By days, which we make and drop.
+    /// Daily partitions that Umbel creates and drops.
     Partitions,
-    /// By `TimescaleDB`.
+    /// Managed by `TimescaleDB`.
     Hypertable,
-    /// As whoever made it likes: we only write rows.
+    /// Managed externally. Umbel only writes rows.
     Foreign,
 }
 
 /// The tables of one sink.
 pub(super) struct Tables {
-    /// In quotes.
+    /// Quoted schema name.
     pub(super) schema: String,
-    /// Of the table of readings.
+    /// Name of the readings table.
     pub(super) name: &'static str,
     is_f2: bool,
 }
 
 impl Tables {
-    pub(super) fn of(target: &Postgres) -> Self {
+    pub(super) fn for_target(target: &Postgres) -> Self {
         let is_f2 = target.ids.is_some();
         Self {
             schema: format!("\"{}\"", target.schema),
@@ -59,17 +60,25 @@ impl Tables {
         if self.is_f2 { "timestamp" } else { "time" }
     }
 
-    /// Takes the steps that are missing, all or none. Where none is, it needs no right to make anything.
+    /// Applies the missing migrations atomically. Needs no `CREATE` privilege if none is missing.
     pub(super) async fn migrate(&self, client: &Client) -> Result<Storage, String> {
         let explained = |error| explain(&error);
-        let steps = if self.is_f2 { F2 } else { UMBEL };
+        let steps = if self.is_f2 {
+            F2_MIGRATIONS
+        } else {
+            UMBEL_MIGRATIONS
+        };
         client
             .batch_execute(&format!("BEGIN; {LOCK}"))
             .await
             .map_err(explained)?;
         let (version, storage) = match self.stored(client).await.map_err(explained)? {
             Some(stored) => stored,
-            None if !self.has(client, self.name).await.map_err(explained)? => {
+            None if !self
+                .table_exists(client, self.name)
+                .await
+                .map_err(explained)? =>
+            {
                 let has_timescale = timescale(client).await.map_err(explained)?.is_some();
                 (
                     0,
@@ -88,9 +97,9 @@ impl Tables {
                 ));
             },
         };
-        // Steps only add, so the tables of a later release do for this one.
+        // Migrations only add, so this release can use the tables of a later one.
         if let Some(missing) = steps.get(version..).filter(|missing| !missing.is_empty()) {
-            let taken = self.take_steps(client, (version, missing), storage);
+            let taken = self.apply_migrations(client, (version, missing), storage);
             taken.await.map_err(explained)?;
         }
         client.batch_execute("COMMIT").await.map_err(explained)?;
@@ -98,7 +107,7 @@ impl Tables {
     }
 
     async fn stored(&self, client: &Client) -> Result<Option<(usize, Storage)>, Error> {
-        if !self.has(client, "umbel_migrations").await? {
+        if !self.table_exists(client, "umbel_migrations").await? {
             return Ok(None);
         }
         let query = format!(
@@ -120,8 +129,9 @@ impl Tables {
         row.map(read).transpose()
     }
 
-    async fn has(&self, client: &Client, table: &str) -> Result<bool, Error> {
-        // A query sees what was made while we waited for the lock; `to_regclass` may answer from a cache.
+    async fn table_exists(&self, client: &Client, table: &str) -> Result<bool, Error> {
+        // A query sees tables created while we waited for the lock, whereas `to_regclass` may use a
+        // cache.
         let query = "SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relname = $2";
         let schema = self.schema.trim_matches('"');
         let found = client
@@ -130,7 +140,7 @@ impl Tables {
         Ok(!found.is_empty())
     }
 
-    async fn take_steps(
+    async fn apply_migrations(
         &self,
         client: &Client,
         (version, steps): (usize, &[&str]),
@@ -138,7 +148,7 @@ impl Tables {
     ) -> Result<(), Error> {
         let (schema, name, time) = (&self.schema, self.name, self.time_column());
         let mut statements = Vec::new();
-        // `IF NOT EXISTS` would need the right to make schemas even where there is one.
+        // `IF NOT EXISTS` needs the privilege to create schemas even if the schema exists.
         let query = "SELECT FROM pg_namespace WHERE nspname = $1";
         if client
             .query_typed(query, &[(&schema.trim_matches('"'), Type::TEXT)])
@@ -176,8 +186,8 @@ impl Tables {
         client.batch_execute(&statements.join(";\n")).await
     }
 
-    /// Gives the hypertable the retention and compression of the sink, unless it has them. Each stands by itself, and neither
-    /// is needed to write rows: the Apache edition of `TimescaleDB` has no policies.
+    /// Applies the sink's retention and compression policies if they changed. They are independent,
+    /// and writes need neither: the Apache edition of `TimescaleDB` has no policies.
     pub(super) async fn set_policies(
         &self,
         client: &Client,
@@ -215,7 +225,7 @@ impl Tables {
             format!("SELECT {extension}.remove_{kind}_policy('{table}', if_exists => true); {add}")
         };
         let mut statements = vec![policy("retention", target.retention)];
-        // It cannot be said again once a chunk is compressed.
+        // These settings cannot be repeated once a chunk is compressed.
         if before.is_empty() {
             let (series, time) = (
                 if self.is_f2 {
@@ -243,7 +253,7 @@ impl Tables {
         client.batch_execute(&note).await.map_err(explained)
     }
 
-    /// Events are few beside readings, and lie in a plain table.
+    /// Deletes expired events. They are far fewer than readings, so their table is not partitioned.
     pub(super) async fn expire_events(
         &self,
         client: &Client,
@@ -257,8 +267,8 @@ impl Tables {
     }
 }
 
-/// The schema of `TimescaleDB`'s functions, in quotes, if the database has the extension. Another function of that name is
-/// not called: whoever may make one could have it run with our rights.
+/// Returns the quoted schema of `TimescaleDB`, if it is installed. Calls are qualified with it, so
+/// that another user's function with the same name cannot run with our privileges.
 async fn timescale(client: &Client) -> Result<Option<String>, Error> {
     let query = "SELECT quote_ident(nspname) FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace \
                  WHERE extname = 'timescaledb'";

@@ -6,15 +6,15 @@ use umbel_core::{
 };
 
 use super::*;
-use crate::host::{NotPublished, Opened};
+use crate::host::{BridgePublishError, DecryptedSink};
 
 const RESERVE: u64 = 256 << 20;
 const LIMITS: SpoolLimits = SpoolLimits {
     bytes_max: 1 << 20,
-    when_full: WhenFull::DropNewest,
+    when_full: OverflowPolicy::DropNewest,
 };
 
-/// A node with so many free bytes, if its disk tells.
+/// A mock host with this many free bytes, or `None` if unknown.
 struct Disk(Mutex<Option<u64>>);
 
 impl Host for Disk {
@@ -26,19 +26,19 @@ impl Host for Disk {
         Timestamp::default()
     }
 
-    fn room(&self) -> Room {
-        Room::of(*self.0.lock(), RESERVE, RESERVE * 2)
+    fn disk_headroom(&self) -> DiskHeadroom {
+        DiskHeadroom::from_free_bytes(*self.0.lock(), RESERVE, RESERVE * 2)
     }
 
-    fn open(&self, _sink: Name) -> BoxFuture<'_, Result<Opened, String>> {
+    fn open(&self, _sink: Name) -> BoxFuture<'_, Result<DecryptedSink, String>> {
         Box::pin(pending())
     }
 
-    fn takes_inbound(&self) -> bool {
+    fn runs_inbound_bridges(&self) -> bool {
         false
     }
 
-    fn publish(&self, _message: Message) -> BoxFuture<'_, Result<(), NotPublished>> {
+    fn publish(&self, _message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>> {
         Box::pin(pending())
     }
 }
@@ -50,25 +50,25 @@ fn queue(dir: &Path) -> (Arc<Disk>, Arc<Queue>) {
     (disk, Arc::new(Queue::new(dir, host, stats, LIMITS)))
 }
 
-/// Writes records of 10 KB one by one, and tells how many wait and how many were dropped so far.
+/// Writes 10 KB records one by one. Returns the total waiting and dropped records.
 async fn write(queue: &Arc<Queue>, count: u64) -> (u64, u64) {
     for _ in 0..count {
         let receipt = queue.push(|out| out.resize(out.len() + 10_000, 0)).unwrap();
         queue.flush().await;
         receipt.wait().await;
     }
-    queue.upkeep().await;
+    queue.maintain().await;
     let status = queue.stats.status();
     (status.waiting, status.dropped)
 }
 
 #[tokio::test]
-async fn a_spool_gives_way_before_the_reserve_is_reached() {
+async fn a_spool_shrinks_before_the_disk_reserve_is_reached() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, queue) = queue(dir.path());
     assert_eq!(write(&queue, 50).await, (50, 0));
     *disk.0.lock() = Some(RESERVE + RESERVE / 3);
-    assert_eq!(write(&queue, 10).await, (50, 10), "it grows no more");
+    assert_eq!(write(&queue, 10).await, (50, 10), "the spool stops growing");
     *disk.0.lock() = Some(RESERVE + 1);
     let (waiting, dropped) = write(&queue, 1).await;
     assert!(
@@ -82,11 +82,11 @@ async fn a_spool_gives_way_before_the_reserve_is_reached() {
 }
 
 #[tokio::test]
-async fn a_spool_keeps_its_size_where_history_would_give_way_or_the_disk_does_not_tell() {
+async fn a_spool_stops_growing_near_history_eviction_or_if_free_space_is_unknown() {
     for free in [Some(RESERVE * 2 + 1), None] {
         let dir = tempfile::tempdir().unwrap();
         let (disk, queue) = queue(dir.path());
-        let when_full = WhenFull::DropOldest;
+        let when_full = OverflowPolicy::DropOldest;
         queue.set_limits(SpoolLimits {
             when_full,
             ..LIMITS
@@ -102,7 +102,7 @@ async fn a_spool_keeps_its_size_where_history_would_give_way_or_the_disk_does_no
 }
 
 #[tokio::test]
-async fn a_disk_that_fails_or_falls_behind_holds_no_publisher() {
+async fn a_failing_or_slow_disk_does_not_block_publishers() {
     let dir = tempfile::tempdir().unwrap();
     let blocked = dir.path().join("s");
     std::fs::write(&blocked, "no folder").unwrap();

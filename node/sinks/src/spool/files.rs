@@ -9,17 +9,17 @@ use std::{
 
 use super::{Position, Segment, frame};
 
-/// Begins every segment; the last byte is the version of the format, of frames and of records.
+/// Segment header. The last byte is the format version of frames and records.
 const HEADER: &[u8; 8] = b"UMBSPOL\x01";
 pub(super) const HEADER_BYTES: u64 = HEADER.len() as u64;
-const ENDING: &str = ".seg";
+const SEGMENT_SUFFIX: &str = ".seg";
 const CURSOR: &str = "cursor";
 
 pub(super) fn path(dir: &Path, first: u64) -> PathBuf {
-    dir.join(format!("{first:020}{ENDING}"))
+    dir.join(format!("{first:020}{SEGMENT_SUFFIX}"))
 }
 
-/// What devices send is nobody else's to read.
+/// Opens a file with owner-only permissions, because it contains device data.
 fn open(dir: &Path, path: &Path) -> io::Result<File> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let mut options = OpenOptions::new();
@@ -27,7 +27,7 @@ fn open(dir: &Path, path: &Path) -> io::Result<File> {
     options.mode(0o600).open(path)
 }
 
-/// The segments there are, in order.
+/// Lists the segments in order.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<Segment>> {
     let mut segments = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -35,7 +35,7 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<Segment>> {
         let name = entry.file_name();
         let first = name
             .to_str()
-            .and_then(|name| name.strip_suffix(ENDING)?.parse().ok());
+            .and_then(|name| name.strip_suffix(SEGMENT_SUFFIX)?.parse().ok());
         if let Some(first) = first.filter(|first| path(dir, *first) == entry.path()) {
             let bytes = entry.metadata()?.len();
             segments.push(Segment { first, bytes });
@@ -50,11 +50,11 @@ pub(super) struct Head {
     pub(super) file: File,
     pub(super) bytes: u64,
     pub(super) records: u64,
-    /// Whether something was cut off that was no whole record.
+    /// A partial record was truncated.
     pub(super) was_torn: bool,
 }
 
-/// Opens or makes a segment to write to, behind its last whole record.
+/// Opens or creates a segment for appending after its last complete record.
 pub(super) fn open_head(dir: &Path, first: u64) -> io::Result<Head> {
     let path = path(dir, first);
     let file = open(dir, &path)?;
@@ -74,7 +74,7 @@ pub(super) fn open_head(dir: &Path, first: u64) -> io::Result<Head> {
         .write_all_at(HEADER, 0)
         .and_then(|()| file.set_len(bytes));
     if written.is_err() && content.is_empty() {
-        // Its name would claim numbers that the segment before it goes on with.
+        // The file's name would claim record numbers that the previous segment continues to use.
         remove(&path)?;
     }
     written?;
@@ -86,7 +86,7 @@ pub(super) fn open_head(dir: &Path, first: u64) -> io::Result<Head> {
     })
 }
 
-/// Deletes a file, unless somebody has.
+/// Deletes a file if it exists.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -94,7 +94,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Up to so many bytes from an offset on; fewer if the file is shorter or gone.
+/// Reads up to `bytes` at `offset`. Returns fewer if the file is shorter or missing.
 pub(super) fn read(path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
     use io::{Read as _, Seek as _};
     let mut file = match File::open(path) {
@@ -107,8 +107,8 @@ pub(super) fn read(path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> 
     Ok(content)
 }
 
-/// Where the first record is that still waits. It is written in place and not synced: an old or a broken one repeats records,
-/// and loses none.
+/// Stores the position of the first uncommitted record. Written in place without fsync: a stale or
+/// corrupt cursor causes duplicates but no loss.
 pub(super) struct Cursor(File);
 
 impl Cursor {
@@ -135,7 +135,8 @@ impl Cursor {
         self.0.write_all_at(&content, 0)
     }
 
-    /// At a start: a cursor from before a tail was lost must not come back, and skip what is written in its place.
+    /// Called at startup. A cursor from before a lost tail must not reappear and skip the records
+    /// written in its place.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
     }

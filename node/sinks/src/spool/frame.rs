@@ -1,4 +1,5 @@
-//! A record in a file: its length, a checksum over length and record, the record. Numbers are little-endian.
+//! Record framing: length, checksum of length and record, then the record. Numbers are
+//! little-endian.
 
 /// Bytes before each record.
 pub(super) const OVERHEAD: usize = 8;
@@ -15,13 +16,13 @@ pub(crate) fn put(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     head.copy_from_slice([length, checksum(length, record)].as_flattened());
 }
 
-/// The bytes that the first frame says it has, its own included.
+/// Returns the declared size of the first frame, including its header.
 pub(super) fn length(frames: &[u8]) -> Option<usize> {
     let length = u32::from_le_bytes(*frames.first_chunk()?);
     usize::try_from(length).ok()?.checked_add(OVERHEAD)
 }
 
-/// The first record and what follows it, if it is whole.
+/// Returns the first record and the remaining bytes, if the frame is intact.
 pub(super) fn take(frames: &[u8]) -> Option<(&[u8], &[u8])> {
     let (frame, rest) = frames.split_at_checked(length(frames)?)?;
     let (length, frame) = frame.split_first_chunk::<4>()?;
@@ -29,7 +30,8 @@ pub(super) fn take(frames: &[u8]) -> Option<(&[u8], &[u8])> {
     (*sum == checksum(*length, record)).then_some((record, rest))
 }
 
-/// Splits whole frames of about so many bytes off, one at least, and tells how many they are.
+/// Splits off whole frames up to about `bytes_max`, but at least one. Returns them, their count and
+/// the rest.
 pub(super) fn split(frames: &[u8], bytes_max: usize) -> (&[u8], u64, &[u8]) {
     let (mut end, mut count) = (0, 0);
     while let Some(next) = frames.get(end..).and_then(length) {
@@ -43,7 +45,7 @@ pub(super) fn split(frames: &[u8], bytes_max: usize) -> (&[u8], u64, &[u8]) {
     (first, count, rest)
 }
 
-/// With the length in it, zeros are no frame.
+/// Covers the length, so that all-zero bytes are not a valid frame.
 fn checksum(length: [u8; 4], record: &[u8]) -> [u8; 4] {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&length);

@@ -1,12 +1,13 @@
 //! A bounded queue of records on disk. Every call blocks.
 //!
-//! Records are numbered, and lie in segments that are only appended to and are deleted whole. The names of the segments tell
-//! how many records wait, so a start reads the last one only.
+//! Records are numbered and stored in append-only segments, which are deleted whole. The segment
+//! names give the record count, so startup reads only the last segment.
 //!
-//! # Laws
-//! * What was appended is read in order, after a restart too, until it is committed or counted as lost.
-//! * An append leaves the files no larger than its limit.
-//! * Damage costs the rest of one segment, and stops nothing.
+//! # Invariants
+//! * An appended record is read in order, also after a restart, until it is committed or counted as
+//!   lost.
+//! * An append never grows the files beyond its limit.
+//! * Corruption loses the rest of one segment and does not stop the spool.
 
 mod files;
 pub(crate) mod frame;
@@ -23,24 +24,24 @@ use std::{
 };
 
 use bytes::Bytes;
-use umbel_core::sinks::WhenFull;
+use umbel_core::sinks::OverflowPolicy;
 
 use self::files::{Cursor, HEADER_BYTES};
 
-/// A full spool loses a sixteenth of itself at once, within these bounds.
+/// Bounds of the segment size. A full spool drops one segment, a sixteenth of its limit, at a time.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 const SEGMENT_BYTES_MAX: u64 = 4 << 20;
-/// What is written, or refused, at once.
+/// Unit in which frames are written or dropped.
 const WRITE_BYTES: usize = 32 << 10;
 /// Files that are kept open until they are synced.
 const UNSYNCED_MAX: usize = 64;
 
-/// A place between two records.
+/// A position between two records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The number of the record behind it.
+    /// Number of the next record.
     number: u64,
-    /// In the segment that it was read from.
+    /// Byte offset in the segment that was read.
     offset: u64,
 }
 
@@ -50,13 +51,13 @@ struct Segment {
     bytes: u64,
 }
 
-/// The records that have waited longest.
+/// Records read from the front of the spool.
 #[derive(Debug)]
-pub(crate) struct Oldest {
-    /// The number of the first.
+pub(crate) struct SpoolBatch {
+    /// Number of the first record.
     pub(crate) first: u64,
     pub(crate) records: Vec<Bytes>,
-    /// What to commit when they are done with.
+    /// Position to commit after processing the records.
     pub(crate) end: Position,
 }
 
@@ -71,11 +72,11 @@ pub(crate) struct Losses {
 /// The queue in one folder.
 pub(crate) struct Spool {
     dir: PathBuf,
-    /// Those before the head. The cursor is in the first of all.
+    /// Segments before the head. The cursor is always in the oldest segment.
     closed: VecDeque<Segment>,
     head: Segment,
     file: Arc<File>,
-    /// Of all segments.
+    /// Total size of all segments.
     bytes: u64,
     held: Option<u64>,
     /// The number of the next record.
@@ -86,13 +87,13 @@ pub(crate) struct Spool {
     losses: Losses,
 }
 
-/// How large segments are under a limit.
+/// Returns the segment size for a size limit.
 pub(crate) fn segment_bytes(limit: u64) -> u64 {
     (limit / 16).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
 }
 
 impl Spool {
-    /// Opens or makes it. What a crash left of a last record is cut off.
+    /// Opens or creates the spool. Truncates a torn last record.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         let (saved, cursor) = Cursor::open(dir)?;
         let mut closed = VecDeque::from(files::list(dir)?);
@@ -138,7 +139,7 @@ impl Spool {
         &mut self,
         mut frames: &[u8],
         limit: u64,
-        when_full: WhenFull,
+        when_full: OverflowPolicy,
     ) -> io::Result<()> {
         let mut outcome = Ok(());
         while !frames.is_empty() {
@@ -158,10 +159,10 @@ impl Spool {
         &mut self,
         frames: &[u8],
         count: u64,
-        (limit, when_full): (u64, WhenFull),
+        (limit, when_full): (u64, OverflowPolicy),
     ) -> io::Result<()> {
         let length = frames.len() as u64;
-        // Room for the header of one more segment is kept.
+        // Reserve space for the header of one more segment.
         let needed = length + HEADER_BYTES;
         let fits = needed + HEADER_BYTES <= limit && self.shrink(limit - needed, when_full)?;
         if !fits {
@@ -188,13 +189,13 @@ impl Spool {
         Ok(())
     }
 
-    /// Deletes the oldest segments until the files have so many bytes at most, and tells whether they have. Records that wait
-    /// go only with [`WhenFull::DropOldest`].
-    pub(crate) fn shrink(&mut self, bytes_max: u64, when_full: WhenFull) -> io::Result<bool> {
+    /// Deletes the oldest segments until the size is at most `bytes_max`, and returns whether it
+    /// is. Drops undelivered records only with [`OverflowPolicy::DropOldest`].
+    pub(crate) fn shrink(&mut self, bytes_max: u64, when_full: OverflowPolicy) -> io::Result<bool> {
         while self.bytes > bytes_max {
             let waiting = self.end_of(0) - self.cursor.number;
             let is_empty = self.closed.is_empty() && self.next == self.head.first;
-            if is_empty || waiting > 0 && when_full == WhenFull::DropNewest {
+            if is_empty || waiting > 0 && when_full == OverflowPolicy::DropNewest {
                 return Ok(false);
             }
             self.delete_front()?;
@@ -203,8 +204,8 @@ impl Spool {
         Ok(true)
     }
 
-    /// The oldest records, of about so many bytes; none only if none waits.
-    pub(crate) fn read(&mut self, records_max: usize, bytes_max: u64) -> io::Result<Oldest> {
+    /// Reads about `bytes_max` of the oldest records. Returns none only if the spool is empty.
+    pub(crate) fn read(&mut self, records_max: usize, bytes_max: u64) -> io::Result<SpoolBatch> {
         loop {
             let oldest = self.read_at(0, self.cursor, records_max, bytes_max)?;
             if !oldest.records.is_empty() || self.cursor.number == self.next {
@@ -216,7 +217,7 @@ impl Spool {
         }
     }
 
-    /// The oldest records, of about so many bytes, through all segments: to be looked at only.
+    /// Reads about `bytes_max` of the oldest records across segments, for inspection only.
     pub(crate) fn peek(&self, records_max: usize, mut bytes_max: u64) -> io::Result<Vec<Bytes>> {
         let mut records = Vec::new();
         for (at, segment) in self.closed.iter().chain([&self.head]).enumerate() {
@@ -235,14 +236,14 @@ impl Spool {
         Ok(records)
     }
 
-    /// Reads in one segment.
+    /// Reads from the segment at index `at`.
     fn read_at(
         &self,
         at: usize,
         from: Position,
         records_max: usize,
         bytes_max: u64,
-    ) -> io::Result<Oldest> {
+    ) -> io::Result<SpoolBatch> {
         let (segment, mut end) = (self.closed.get(at).unwrap_or(&self.head), from);
         let (path, mut records) = (files::path(&self.dir, segment.first), Vec::new());
         let left = segment.bytes.saturating_sub(end.offset);
@@ -264,14 +265,14 @@ impl Spool {
             end.offset += (frame::OVERHEAD + record.len()) as u64;
             rest = next;
         }
-        Ok(Oldest {
+        Ok(SpoolBatch {
             first: from.number,
             records,
             end,
         })
     }
 
-    /// Forgets the records before a position, unless they are gone already.
+    /// Discards the records before `end`, unless they were already dropped.
     pub(crate) fn commit(&mut self, end: Position) -> io::Result<()> {
         while !self.closed.is_empty() && self.end_of(0) <= end.number {
             self.delete_front()?;
@@ -282,7 +283,7 @@ impl Spool {
         self.saved.save(self.cursor)
     }
 
-    /// Forgets all records.
+    /// Discards all records.
     pub(crate) fn clear(&mut self) -> io::Result<()> {
         while self.cursor.number < self.next {
             self.delete_front()?;
@@ -290,35 +291,37 @@ impl Spool {
         Ok(())
     }
 
-    /// The number of the first record that waits.
+    /// Returns the number of the oldest uncommitted record.
     pub(crate) const fn first(&self) -> u64 {
         self.cursor.number
     }
 
-    /// How many records wait, and their bytes.
+    /// Returns the count and size of the uncommitted records.
     pub(crate) fn waiting(&self) -> (u64, u64) {
         let headers = self.closed.len() as u64 * HEADER_BYTES;
         let bytes = self.bytes.saturating_sub(self.cursor.offset + headers);
         (self.next - self.cursor.number, bytes)
     }
 
-    /// The size of its files when this was first asked, or as much more than their size now as `slack`, if that is less.
-    pub(crate) fn hold(&mut self, slack: u64) -> u64 {
+    /// Freezes the size limit at the spool's size on the first call. Later calls lower it to at
+    /// most the current size plus `slack`.
+    pub(crate) fn freeze_size(&mut self, slack: u64) -> u64 {
         let held = self.held.unwrap_or(self.bytes).min(self.bytes + slack);
         *self.held.insert(held)
     }
 
-    /// The next [`Self::hold`] is a first one again.
-    pub(crate) const fn release(&mut self) {
+    /// Clears the limit that [`Self::freeze_size`] set.
+    pub(crate) const fn unfreeze_size(&mut self) {
         self.held = None;
     }
 
-    /// What was lost since this was asked last.
+    /// Returns and resets the loss counters.
     pub(crate) fn take_losses(&mut self) -> Losses {
         std::mem::take(&mut self.losses)
     }
 
-    /// What makes everything appended so far survive a power cut. It needs no hold on the spool, because it may take long.
+    /// Returns a closure that syncs all appended data. It can be slow, so it does not borrow the
+    /// spool.
     pub(crate) fn take_sync(&mut self) -> impl FnOnce() -> io::Result<()> + use<> {
         let (files, dir) = (std::mem::take(&mut self.unsynced), self.dir.clone());
         move || {
@@ -334,7 +337,7 @@ impl Spool {
         self.closed.front().copied().unwrap_or(self.head)
     }
 
-    /// The number behind the last record of a segment.
+    /// Returns the exclusive end of a segment's record numbers.
     fn end_of(&self, at: usize) -> u64 {
         if at < self.closed.len() {
             self.closed.get(at + 1).unwrap_or(&self.head).first
@@ -343,7 +346,7 @@ impl Spool {
         }
     }
 
-    /// Begins a new segment. The head must have a record: its name would be the same.
+    /// Starts a new segment. The head must not be empty, or both would have the same name.
     fn roll(&mut self) -> io::Result<()> {
         let head = files::open_head(&self.dir, self.next)?;
         self.closed.push_back(self.head);

@@ -8,7 +8,12 @@ use super::*;
 const LIMIT: u64 = 256 << 10;
 
 /// Appends records that begin with these numbers.
-fn append(spool: &mut Spool, numbers: std::ops::Range<u64>, bytes: usize, when_full: WhenFull) {
+fn append(
+    spool: &mut Spool,
+    numbers: std::ops::Range<u64>,
+    bytes: usize,
+    when_full: OverflowPolicy,
+) {
     let mut frames = Vec::new();
     for number in numbers {
         frame::put(&mut frames, |out| {
@@ -19,7 +24,7 @@ fn append(spool: &mut Spool, numbers: std::ops::Range<u64>, bytes: usize, when_f
     spool.append(&frames, LIMIT, when_full).unwrap();
 }
 
-fn numbers(oldest: &Oldest) -> impl Iterator<Item = u64> {
+fn numbers(oldest: &SpoolBatch) -> impl Iterator<Item = u64> {
     let records = oldest.records.iter();
     records.map(|record| u64::from_le_bytes(*record.first_chunk().unwrap()))
 }
@@ -35,7 +40,7 @@ fn drain(spool: &mut Spool) -> Vec<u64> {
     all
 }
 
-fn filled(count: u64, when_full: WhenFull) -> (TempDir, Spool) {
+fn filled(count: u64, when_full: OverflowPolicy) -> (TempDir, Spool) {
     let dir = TempDir::new().unwrap();
     let mut spool = Spool::open(dir.path()).unwrap();
     append(&mut spool, 0..count, 1000, when_full);
@@ -47,9 +52,9 @@ fn segments(dir: &TempDir) -> Vec<Segment> {
 }
 
 #[test]
-fn the_files_keep_their_bytes() {
-    let (dir, mut spool) = filled(0, WhenFull::DropOldest);
-    append(&mut spool, 5..6, 1, WhenFull::DropOldest);
+fn the_file_format_is_stable() {
+    let (dir, mut spool) = filled(0, OverflowPolicy::DropOldest);
+    append(&mut spool, 5..6, 1, OverflowPolicy::DropOldest);
     assert_eq!(drain(&mut spool), [5]);
     let read = |name| fs::read(dir.path().join(name)).unwrap();
     assert_eq!(
@@ -61,37 +66,37 @@ fn the_files_keep_their_bytes() {
 
 #[test]
 fn a_full_spool_loses_the_oldest_or_the_newest_and_counts_them() {
-    for when_full in [WhenFull::DropOldest, WhenFull::DropNewest] {
+    for when_full in [OverflowPolicy::DropOldest, OverflowPolicy::DropNewest] {
         let (_dir, mut spool) = filled(1000, when_full);
         let (lost, kept) = (spool.take_losses().for_room, drain(&mut spool));
         assert!(kept.len() > 150, "{}", kept.len());
         let expected = match when_full {
-            WhenFull::DropOldest => lost..1000,
-            WhenFull::DropNewest => 0..1000 - lost,
+            OverflowPolicy::DropOldest => lost..1000,
+            OverflowPolicy::DropNewest => 0..1000 - lost,
         };
         assert_eq!(kept, expected.collect::<Vec<_>>());
     }
 }
 
 #[test]
-fn a_tail_torn_anywhere_costs_only_the_record_it_was_in() {
-    let (dir, spool) = filled(0, WhenFull::DropOldest);
+fn a_torn_tail_loses_only_the_partial_record() {
+    let (dir, spool) = filled(0, OverflowPolicy::DropOldest);
     let path = files::path(dir.path(), 0);
-    append(&mut { spool }, 0..3, 4, WhenFull::DropOldest);
+    append(&mut { spool }, 0..3, 4, OverflowPolicy::DropOldest);
     let whole = fs::read(&path).unwrap();
     for length in 0..whole.len() {
         fs::write(&path, &whole[..length]).unwrap();
         fs::write(dir.path().join("cursor"), "rubbish").unwrap();
         let mut spool = Spool::open(dir.path()).unwrap();
-        append(&mut spool, 9..10, 4, WhenFull::DropOldest);
+        append(&mut spool, 9..10, 4, OverflowPolicy::DropOldest);
         let expected = (0..length.saturating_sub(8) as u64 / 20).chain([9]);
         assert_eq!(drain(&mut spool), expected.collect::<Vec<_>>(), "{length}");
     }
 }
 
 #[test]
-fn a_cursor_behind_a_lost_tail_skips_nothing_new() {
-    let (dir, mut spool) = filled(10, WhenFull::DropOldest);
+fn a_cursor_past_a_lost_tail_skips_no_new_records() {
+    let (dir, mut spool) = filled(10, OverflowPolicy::DropOldest);
     drain(&mut spool);
     let segment = File::options().write(true).open(files::path(dir.path(), 0));
     segment.unwrap().set_len(3000).unwrap();
@@ -99,15 +104,15 @@ fn a_cursor_behind_a_lost_tail_skips_nothing_new() {
         &mut Spool::open(dir.path()).unwrap(),
         10..30,
         1000,
-        WhenFull::DropOldest,
+        OverflowPolicy::DropOldest,
     );
     let again = drain(&mut Spool::open(dir.path()).unwrap());
     assert_eq!(again, (10..30).collect::<Vec<_>>());
 }
 
 #[test]
-fn damage_costs_the_rest_of_its_segment_and_is_counted() {
-    let (dir, mut spool) = filled(220, WhenFull::DropOldest);
+fn corruption_loses_the_rest_of_the_segment_and_is_counted() {
+    let (dir, mut spool) = filled(220, OverflowPolicy::DropOldest);
     let [first, second, third] = segments(&dir)[..] else {
         panic!("{:?}", segments(&dir));
     };
@@ -122,7 +127,7 @@ fn damage_costs_the_rest_of_its_segment_and_is_counted() {
         (0..5).chain(second.first..third.first).collect::<Vec<_>>()
     );
     assert_eq!(spool.take_losses().damaged, 220 - kept.len() as u64);
-    append(&mut spool, 220..221, 1, WhenFull::DropOldest);
+    append(&mut spool, 220..221, 1, OverflowPolicy::DropOldest);
     assert_eq!(drain(&mut spool), [220]);
 }
 
@@ -137,14 +142,17 @@ fn a_segment_of_a_later_release_is_left_alone() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Append(u64, usize, WhenFull),
+    Append(u64, usize, OverflowPolicy),
     Read(usize),
     Commit,
     Restart,
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let when_full = prop_oneof![Just(WhenFull::DropOldest), Just(WhenFull::DropNewest)];
+    let when_full = prop_oneof![
+        Just(OverflowPolicy::DropOldest),
+        Just(OverflowPolicy::DropNewest)
+    ];
     let bytes = prop_oneof![4 => 0..3000_usize, 1 => 0..300_000_usize];
     prop_oneof![
         4 => (1..60_u64, bytes, when_full).prop_map(|(n, bytes, full)| Step::Append(n, bytes, full)),
@@ -161,8 +169,8 @@ proptest! {
     fn records_are_read_in_order_or_counted_and_the_files_stay_within_the_limit(
         steps in prop::collection::vec(step(), 1..40)
     ) {
-        let (dir, mut spool) = filled(0, WhenFull::DropOldest);
-        let (mut sent, mut lost, mut done, mut held) = (0, 0, Vec::new(), None::<Oldest>);
+        let (dir, mut spool) = filled(0, OverflowPolicy::DropOldest);
+        let (mut sent, mut lost, mut done, mut held) = (0, 0, Vec::new(), None::<SpoolBatch>);
         for step in steps {
             match step {
                 Step::Append(count, bytes, when_full) => {

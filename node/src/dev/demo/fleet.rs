@@ -1,8 +1,8 @@
-//! Who is in the demo fleet, and where. It depends on a device's number alone, so every run has the same.
+//! Devices and sites of the demo fleet. They depend only on the device number, so every run has the
+//! same fleet.
 
 use serde_json::{Value, json};
 
-/// A place with devices.
 #[derive(Debug, PartialEq)]
 pub(super) struct Site {
     pub(super) name: &'static str,
@@ -28,7 +28,7 @@ const fn site(
 }
 
 /// The site whose uplink fails.
-pub(super) const DARK_SITE: Site = site(
+pub(super) const OUTAGE_SITE: Site = site(
     "cape-town-port",
     "mea",
     "Africa/Johannesburg",
@@ -77,28 +77,27 @@ pub(super) static SITES: [Site; 12] = [
         "Australia/Sydney",
         (-33.85, 151.05),
     ),
-    DARK_SITE,
+    OUTAGE_SITE,
 ];
 const ZONES: [&str; 3] = ["hall", "office", "yard"];
 /// Devices with a number up to this never fail: the examples of the manual use them.
-const ALWAYS_WELL: usize = 20;
-/// How far from its site a device stands, in degrees.
+const ALWAYS_HEALTHY_DEVICES: usize = 20;
+/// Maximum distance of a device from its site, in degrees.
 const SPREAD: f64 = 0.04;
 
-/// What a device is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Model {
     Thermostat,
     Meter,
     Camera,
-    /// It has no position of its own.
+    /// Has no GPS position of its own.
     Door,
-    /// It moves, and says itself where it is.
+    /// Moves and reports its own position.
     Tracker,
 }
 
 impl Model {
-    const fn word(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Thermostat => "thermostat",
             Self::Meter => "meter",
@@ -109,20 +108,19 @@ impl Model {
     }
 }
 
-/// What is wrong with a device.
+/// Simulated fault of a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// Its connection breaks again and again.
+    /// Loses its connection repeatedly.
     Flaps,
-    /// It is registered and still in its box.
+    /// Registered but not installed yet.
     NeverConnects,
-    /// Somebody switched it off to work on it.
+    /// Switched off for maintenance.
     InMaintenance,
-    /// It goes with the uplink of its site.
+    /// Goes offline when the uplink of its site fails.
     Outage,
 }
 
-/// One device of the fleet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Profile {
     pub(super) number: usize,
@@ -132,7 +130,7 @@ pub(super) struct Profile {
 }
 
 impl Site {
-    /// As the catalog has it.
+    /// Returns the site's catalog spec.
     pub(super) fn spec(&self) -> Value {
         json!({
             "description": "Simulated by `umbel dev --demo`",
@@ -144,12 +142,12 @@ impl Site {
 }
 
 impl Profile {
-    /// Of the device with this number, from 1.
-    pub(super) fn of(number: usize) -> Self {
-        let sites = SITES.len() - usize::from(number <= ALWAYS_WELL);
-        let site = SITES.get((number - 1) % sites).unwrap_or(&DARK_SITE);
+    /// Creates the profile for a 1-based device number.
+    pub(super) fn for_number(number: usize) -> Self {
+        let sites = SITES.len() - usize::from(number <= ALWAYS_HEALTHY_DEVICES);
+        let site = SITES.get((number - 1) % sites).unwrap_or(&OUTAGE_SITE);
         let fault = match number % 120 {
-            _ if *site == DARK_SITE => Some(Fault::Outage),
+            _ if *site == OUTAGE_SITE => Some(Fault::Outage),
             21 => Some(Fault::Flaps),
             22 => Some(Fault::NeverConnects),
             23 => Some(Fault::InMaintenance),
@@ -170,7 +168,7 @@ impl Profile {
         }
     }
 
-    /// What people say of it.
+    /// Returns the registry attributes that an operator would set.
     pub(super) fn record(&self) -> Value {
         let stands = !matches!(self.model, Model::Door | Model::Tracker);
         let mut location = json!({ "zone": ZONES.get(self.number / 7 % ZONES.len()) });
@@ -178,7 +176,7 @@ impl Profile {
             location.insert("gps".to_owned(), self.position(0.0));
         }
         json!({
-            "type": self.model.word(),
+            "type": self.model.as_str(),
             "site": self.site.name,
             "region": self.site.region,
             "location": location,
@@ -195,14 +193,15 @@ impl Profile {
         }
     }
 
-    /// A number from 0 to 1 that is its own. Multiples of an irrational number lie evenly.
+    /// Returns a per-device value between 0 and 1. Multiples of an irrational number are evenly
+    /// distributed modulo 1.
     pub(super) fn fraction(&self, irrational: f64) -> f64 {
-        // Devices of a site follow each other in this count.
+        // Gives the devices of a site consecutive indexes.
         let place = self.number / SITES.len() + self.number % SITES.len() * 1_000;
         (f64::from(u32::try_from(place).unwrap_or_default()) * irrational).fract()
     }
 
-    /// Where it is after going so many radians around its site.
+    /// Returns the position after moving `travelled` radians around the site.
     pub(super) fn position(&self, travelled: f64) -> Value {
         let angle = self.fraction(std::f64::consts::SQRT_2) * std::f64::consts::TAU + travelled;
         let radius = SPREAD * self.fraction(std::f64::consts::E).sqrt();
@@ -222,9 +221,13 @@ mod tests {
     const DEVICES: usize = 240;
 
     #[test]
-    fn one_region_loses_more_than_a_tenth_and_the_first_twenty_stay_well() {
-        let fleet: Vec<_> = (1..=DEVICES).map(Profile::of).collect();
-        assert!(fleet[..ALWAYS_WELL].iter().all(|one| one.fault.is_none()));
+    fn one_region_loses_over_a_tenth_and_the_first_twenty_stay_healthy() {
+        let fleet: Vec<_> = (1..=DEVICES).map(Profile::for_number).collect();
+        assert!(
+            fleet[..ALWAYS_HEALTHY_DEVICES]
+                .iter()
+                .all(|one| one.fault.is_none())
+        );
         for site in &SITES {
             let there = || fleet.iter().filter(|one| one.site.region == site.region);
             let (all, failing) = (
@@ -232,7 +235,7 @@ mod tests {
                 there().filter(|one| one.fault.is_some()).count(),
             );
             assert!(all >= 20);
-            assert_eq!(failing * 10 > all, site.region == DARK_SITE.region);
+            assert_eq!(failing * 10 > all, site.region == OUTAGE_SITE.region);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! `umbel dev --demo`: a fleet in several regions that moves and partly fails, so that every page of the console has something
-//! to show. It uses the API and MQTT as anybody would, and leaves alone what is there already.
+//! `umbel dev --demo`: a multi-region fleet with moving and failing devices, so that every console
+//! page has data. It uses only the public API and MQTT, and does not change existing resources.
 
 mod fleet;
 mod sensors;
@@ -14,59 +14,58 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use self::fleet::{DARK_SITE, Fault, Profile, SITES};
+use self::fleet::{Fault, OUTAGE_SITE, Profile, SITES};
 pub(super) use self::sensors::Sensors;
 use super::simulate::{self, Device};
 use umbel_ctl::commands::client::{Client, Method, Reply};
 
-/// Devices that are registered at a time.
-const AT_ONCE: usize = 32;
-/// Reports of all devices in a second: a large fleet reports less often.
+const REGISTRATION_CONCURRENCY: usize = 32;
+/// Fleet-wide report rate. Devices in a large fleet report less often.
 const REPORTS_PER_SECOND: usize = 200;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// From the last registration to the first outage.
 const FIRST_OUTAGE_AFTER: Duration = Duration::from_secs(15);
 const OUTAGE: Duration = Duration::from_mins(10);
 const BETWEEN_OUTAGES: Duration = Duration::from_mins(5);
-/// How long a device that flaps is there, and away.
+/// The online and offline durations of a flapping device.
 const FLAP: (Duration, Duration) = (Duration::from_secs(12), Duration::from_secs(5));
 
-/// What the newcomer is told of it.
+/// Returns the banner line for the demo fleet.
 pub(super) fn welcome(devices: usize) -> String {
     format!(
         "Demo fleet: {devices} devices at {} sites. Some fail on purpose: the site {} loses its uplink every quarter of an hour.",
         SITES.len(),
-        DARK_SITE.name
+        OUTAGE_SITE.name
     )
 }
 
-/// Registers the fleet at the API of a node and plays it until the future is dropped.
-pub(super) async fn play(devices: usize, api: SocketAddr, brokers: Vec<SocketAddr>) {
+/// Registers the fleet through a node's API and simulates it until the future is dropped.
+pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<SocketAddr>) {
     let Ok(client) = Client::new(&format!("http://{api}")).map(Arc::new) else {
         return;
     };
     raise_open_files();
     for site in &SITES {
-        define(&client, "sites", site.name, site.spec()).await;
+        create_if_missing(&client, "sites", site.name, site.spec()).await;
     }
     let versions = json!({
         "v1.0": { "setpoint": 21, "interval": 30 },
         "v1.1": { "setpoint": 20, "interval": 30, "night_setback": true },
     });
     let thermostats = json!({ "type": "thermostat", "active": "v1.0", "versions": versions });
-    define(&client, "configurations", "thermostats", thermostats).await;
+    create_if_missing(&client, "configurations", "thermostats", thermostats).await;
     let units = json!({
         "temperature": "°C", "humidity": "%", "rssi": "dBm", "power": "W",
         "voltage": "V", "cpu": "%", "battery": "%", "speed": "km/h",
     });
-    define(&client, "streams", "telemetry", json!({ "units": units })).await;
+    create_if_missing(&client, "streams", "telemetry", json!({ "units": units })).await;
 
     let interval = Duration::from_secs((devices / REPORTS_PER_SECOND) as u64);
-    let interval = interval.max(simulate::REPORT_EVERY);
+    let interval = interval.max(simulate::REPORT_INTERVAL);
     let (uplink, has_uplink) = watch::channel(true);
-    let turns = Arc::new(Semaphore::new(AT_ONCE));
+    let turns = Arc::new(Semaphore::new(REGISTRATION_CONCURRENCY));
     let mut tasks = JoinSet::new();
-    for profile in (1..=devices).map(Profile::of) {
+    for profile in (1..=devices).map(Profile::for_number) {
         let turn = Arc::clone(&turns).acquire_owned().await;
         let (client, has_uplink) = (Arc::clone(&client), has_uplink.clone());
         let brokers = simulate::rotated(&brokers, profile.number);
@@ -75,7 +74,7 @@ pub(super) async fn play(devices: usize, api: SocketAddr, brokers: Vec<SocketAdd
             Box::pin(register(&client, &id, &profile)).await;
             drop(turn);
             let device = Device::with_sensors(id, Sensors::new(profile, interval));
-            Box::pin(live(device, profile.fault, &brokers, has_uplink)).await;
+            Box::pin(run_device(device, profile.fault, &brokers, has_uplink)).await;
         });
     }
     sleep(FIRST_OUTAGE_AFTER).await;
@@ -87,8 +86,9 @@ pub(super) async fn play(devices: usize, api: SocketAddr, brokers: Vec<SocketAdd
     }
 }
 
-/// A connection that is dropped ends without a goodbye, as when a cable is pulled.
-async fn live(
+/// Runs a device with its fault. Dropped connections close without a DISCONNECT, as in a network
+/// failure.
+async fn run_device(
     mut device: Device,
     fault: Option<Fault>,
     brokers: &[SocketAddr],
@@ -114,32 +114,37 @@ async fn live(
     }
 }
 
-/// Makes a resource of the catalog, unless there is one of this name.
-async fn define(client: &Client, kind: &str, name: &str, spec: Value) {
+/// Creates a catalog resource unless it exists.
+async fn create_if_missing(client: &Client, kind: &str, name: &str, spec: Value) {
     let resource = json!({ "name": name, "spec": spec });
-    if ask(client, Method::GET, &["api", "v1", kind, name], None)
+    if request_with_retry(client, Method::GET, &["api", "v1", kind, name], None)
         .await
         .status
         == 404
     {
-        ask(client, Method::POST, &["api", "v1", kind], Some(&resource)).await;
+        request_with_retry(client, Method::POST, &["api", "v1", kind], Some(&resource)).await;
     }
 }
 
-/// Says what a device is, unless somebody has.
+/// Registers a device's attributes unless it already has a site.
 async fn register(client: &Client, id: &str, profile: &Profile) {
     let path = ["api", "v1", "devices", id];
-    let known = ask(client, Method::GET, &path, None).await;
+    let known = request_with_retry(client, Method::GET, &path, None).await;
     if known.status == 404 || known.body.get("site").is_none_or(Value::is_null) {
-        ask(client, Method::PUT, &path, Some(&profile.record())).await;
+        request_with_retry(client, Method::PUT, &path, Some(&profile.record())).await;
     }
 }
 
-/// Asks until the node can answer: shards get their owners and copies just now.
-async fn ask(client: &Client, method: Method, path: &[&str], body: Option<&Value>) -> Reply {
+/// Retries until the node can respond, since shards are still getting their owners and replicas.
+async fn request_with_retry(
+    client: &Client,
+    method: Method,
+    path: &[&str],
+    body: Option<&Value>,
+) -> Reply {
     loop {
         let text = body.map(Value::to_string);
-        match client.ask(method.clone(), path, &[], text, None).await {
+        match client.request(method.clone(), path, &[], text, None).await {
             Ok(reply) if reply.status < 500 && reply.status != 429 => {
                 if body.is_some() && reply.status >= 400 {
                     tracing::warn!(?path, answer = %reply.body, "a request to set up the demo fleet was rejected");

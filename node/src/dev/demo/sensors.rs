@@ -1,4 +1,4 @@
-//! What a device of the demo fleet measures.
+//! Simulated sensor readings of the demo fleet.
 
 use std::{f64::consts::TAU, time::Duration};
 
@@ -7,14 +7,14 @@ use tokio::time::Instant;
 
 use super::fleet::{Model, Profile};
 
-/// Values rise and fall in this time: short enough to be seen in a chart.
+/// Oscillation period of the readings, short enough to be visible in a chart.
 const PERIOD: Duration = Duration::from_mins(10);
 
-/// The instruments of one device.
+/// The sensors of one device.
 pub(in crate::dev) struct Sensors {
     profile: Profile,
     began: Instant,
-    /// Between two reports.
+    /// Time between reports.
     pub(in crate::dev) interval: Duration,
 }
 
@@ -35,7 +35,8 @@ impl Sensors {
         TAU * self.began.elapsed().div_duration_f64(PERIOD)
     }
 
-    /// What it publishes now, with the topics. What it is it says when it connects, and where it is whenever that changed.
+    /// Returns the topics and payloads to publish now. A device reports its firmware on connect,
+    /// and its location whenever it moves.
     pub(in crate::dev) fn messages(&self, device: &str, is_first: bool) -> Vec<(String, Value)> {
         let mut messages = vec![(
             format!("umbel/devices/{device}/telemetry"),

@@ -1,4 +1,4 @@
-//! A whole node, a provider that signs, and a browser between them.
+//! End-to-end tests with a node, a mock identity provider and a simulated browser.
 
 mod provider;
 
@@ -22,25 +22,25 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::sleep;
 use umbel_actors::ports::Clock as _;
-use umbel_pki::{Authority, load_certificates};
+use umbel_pki::{CertificateAuthority, load_certificates};
 
-use self::provider::{CLIENT, Key, Lie, Provider, SECRET, fields};
+use self::provider::{CLIENT, Key, Provider, SECRET, TokenFault, fields};
 use crate::{clock::SystemClock, compose::Node, config};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node whose `[oidc]` names the provider.
-struct House {
+struct Fixture {
     folder: TempDir,
     node: Node,
 }
 
-impl House {
+impl Fixture {
     async fn start(issuer: &str) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let at = |name: &str| folder.path().join(name).display().to_string();
         let now = SystemClock::start().wall();
-        let authority = Authority::create(folder.path(), "test", now).expect("an authority");
+        let authority = CertificateAuthority::create(folder.path(), "test", now).expect("a CA");
         let server = authority.issue_server(&["127.0.0.1".to_owned()], now);
         let server = server.expect("a certificate");
         server.write(folder.path(), "server").expect("written");
@@ -82,25 +82,25 @@ groups = {{ "/fleet/support" = "viewer", admins = ["admin"], ghosts = "ghost" }}
         Browser::new(address, &self.folder.path().join("ca.pem"))
     }
 
-    /// Asks as whoever may read the data folder.
-    async fn look(&self, path: &str) -> Value {
+    /// Sends a GET request with the local admin token.
+    async fn get_as_admin(&self, path: &str) -> Value {
         let key = self.folder.path().join("data/local-admin-token");
-        let key = std::fs::read_to_string(key).expect("the machine's key");
+        let key = std::fs::read_to_string(key).expect("the local admin token");
         let mut browser = self.browser();
         browser.bearer = Some(key.trim().to_owned());
         browser.get(path).await.json()
     }
 
-    /// Waits for an entry of the audit log about a session: who is refused is not kept waiting for it.
-    async fn is_logged(&self, by: &str, status: u16) {
+    /// Waits for a session entry in the audit log. Rejections are logged asynchronously.
+    async fn wait_for_audit_entry(&self, by: &str, status: u16) {
         let began = Instant::now();
         loop {
-            let entries = self.look("/api/v1/audit?kind=session").await;
+            let entries = self.get_as_admin("/api/v1/audit?kind=session").await;
             let mut items = entries["items"].as_array().expect("items").iter();
             if items.any(|one| one["by"] == by && one["status"] == status) {
                 return;
             }
-            assert!(began.elapsed() < PATIENCE, "{by}, {status}: {entries}");
+            assert!(began.elapsed() < TIMEOUT, "{by}, {status}: {entries}");
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -111,13 +111,13 @@ groups = {{ "/fleet/support" = "viewer", admins = ["admin"], ghosts = "ghost" }}
 }
 
 #[derive(Debug)]
-struct Answer {
+struct TestResponse {
     status: StatusCode,
     location: String,
     body: String,
 }
 
-impl Answer {
+impl TestResponse {
     fn json(&self) -> Value {
         serde_json::from_str(&self.body).expect(&self.body)
     }
@@ -127,7 +127,7 @@ impl Answer {
     }
 }
 
-/// Keeps cookies, and follows nothing by itself.
+/// An HTTP client that stores cookies and does not follow redirects.
 struct Browser {
     address: SocketAddr,
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
@@ -138,8 +138,8 @@ struct Browser {
 impl Browser {
     fn new(address: SocketAddr, ca: &Path) -> Self {
         let mut roots = RootCertStore::empty();
-        for one in load_certificates(ca).expect("an authority") {
-            roots.add(one).expect("an authority");
+        for one in load_certificates(ca).expect("a CA") {
+            roots.add(one).expect("a CA");
         }
         let config = ClientConfig::builder_with_provider(umbel_pki::provider());
         let config = config.with_safe_default_protocol_versions().expect("TLS");
@@ -156,11 +156,11 @@ impl Browser {
         }
     }
 
-    async fn get(&mut self, path: &str) -> Answer {
+    async fn get(&mut self, path: &str) -> TestResponse {
         self.send(Method::GET, path, String::new()).await
     }
 
-    async fn send(&mut self, method: Method, path: &str, body: String) -> Answer {
+    async fn send(&mut self, method: Method, path: &str, body: String) -> TestResponse {
         let is_ours = path.starts_with('/');
         let uri = if is_ours {
             format!("https://{}{path}", self.address)
@@ -201,14 +201,14 @@ impl Browser {
         let location = parts.headers.get(header::LOCATION);
         let location = location.map_or("", |place| place.to_str().expect("text"));
         let body = body.collect().await.expect("a whole body").to_bytes();
-        Answer {
+        TestResponse {
             status: parts.status,
             location: location.to_owned(),
             body: String::from_utf8_lossy(&body).into_owned(),
         }
     }
 
-    /// Goes to the provider, and brings what that gave to take back.
+    /// Starts a login at the provider and returns the callback path.
     async fn visit_provider(&mut self) -> String {
         let sent = self
             .get("/api/v1/login/oidc?return_to=/devices?a=1%26b=2")
@@ -217,10 +217,10 @@ impl Browser {
         let back = self.get(&sent.location).await;
         let ours = format!("https://{}", self.address);
         let path = back.location.strip_prefix(&ours);
-        path.expect("back to where it came from").to_owned()
+        path.expect("a redirect to the node").to_owned()
     }
 
-    async fn log_in(&mut self) -> Answer {
+    async fn log_in(&mut self) -> TestResponse {
         let back = self.visit_provider().await;
         self.get(&back).await
     }
@@ -231,10 +231,10 @@ fn anna(groups: &Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn somebody_whom_the_provider_knows_is_a_user_like_others_with_the_roles_of_today() {
+async fn oidc_login_creates_a_user_and_updates_its_roles() {
     let provider = Provider::start(Key::rsa()).await;
     provider.state.lock().person = anna(&json!(["others", "/fleet/support"]));
-    let house = House::start(&provider.issuer).await;
+    let house = Fixture::start(&provider.issuer).await;
     let mut browser = house.browser();
     let come = browser.log_in().await;
     assert_eq!(come.status, StatusCode::OK, "{come:?}");
@@ -243,7 +243,7 @@ async fn somebody_whom_the_provider_knows_is_a_user_like_others_with_the_roles_o
     assert_eq!(
         browser.cookies.len(),
         1,
-        "the login is over: {:?}",
+        "the login cookie is removed: {:?}",
         browser.cookies
     );
 
@@ -255,12 +255,12 @@ async fn somebody_whom_the_provider_knows_is_a_user_like_others_with_the_roles_o
     assert_eq!(me["rights"]["devices"], json!({ "read": "*" }));
     let sessions = browser.get("/api/v1/sessions").await.json();
     assert_eq!(sessions["items"][0]["is_this"], true);
-    let user = house.look("/api/v1/users/anna").await;
+    let user = house.get_as_admin("/api/v1/users/anna").await;
     assert_eq!(user["spec"]["full_name"], "Anna Schmidt");
     assert_eq!(user["changed_by"], "oidc:anna");
-    house.is_logged("anna", 200).await;
+    house.wait_for_audit_entry("anna", 200).await;
 
-    // Other groups, another name, another key of another kind: the same user.
+    // The user stays the same when groups, name and key type change.
     {
         let mut state = provider.state.lock();
         state.key = Key::curve();
@@ -285,15 +285,15 @@ async fn somebody_whom_the_provider_knows_is_a_user_like_others_with_the_roles_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_not_said_to_us_for_this_login_opens_nothing() {
+async fn invalid_or_replayed_logins_are_rejected() {
     let provider = Provider::start(Key::curve()).await;
     provider.state.lock().person = anna(&json!(["admins"]));
-    let house = House::start(&provider.issuer).await;
+    let house = Fixture::start(&provider.issuer).await;
     for (lie, why) in [
-        (Lie::Nonce, "another login"),
-        (Lie::Audience, "another client"),
-        (Lie::Expired, "expired"),
-        (Lie::ForeignKey, "signature"),
+        (TokenFault::Nonce, "another login"),
+        (TokenFault::Audience, "another client"),
+        (TokenFault::Expired, "expired"),
+        (TokenFault::ForeignKey, "signature"),
     ] {
         provider.state.lock().lie = lie;
         let mut browser = house.browser();
@@ -306,9 +306,9 @@ async fn what_was_not_said_to_us_for_this_login_opens_nothing() {
         assert!(refused.detail().contains(why), "{refused:?}");
         assert_eq!(browser.cookies.len(), 0, "{lie:?}");
     }
-    provider.state.lock().lie = Lie::Nothing;
+    provider.state.lock().lie = TokenFault::Nothing;
 
-    // A way back that was used, also with the cookie of that time, or in another browser.
+    // The callback fails in another browser, and when replayed with the original cookie.
     let mut browser = house.browser();
     let back = browser.visit_provider().await;
     let begun = browser.cookies.clone();
@@ -324,7 +324,7 @@ async fn what_was_not_said_to_us_for_this_login_opens_nothing() {
     assert_eq!(replayed.status, StatusCode::UNAUTHORIZED, "{replayed:?}");
     assert_eq!(browser.cookies.len(), 0);
 
-    // People who are known, and not to come in.
+    // Authenticated users who may not log in.
     for (person, why) in [
         (anna(&json!(["others"])), "none of your groups"),
         (
@@ -349,7 +349,7 @@ async fn what_was_not_said_to_us_for_this_login_opens_nothing() {
         assert_eq!(refused.status, StatusCode::FORBIDDEN, "{refused:?}");
         assert!(refused.detail().contains(why), "{refused:?}");
     }
-    house.is_logged("admin", 403).await;
+    house.wait_for_audit_entry("admin", 403).await;
 
     let elsewhere = house
         .browser()
@@ -360,11 +360,11 @@ async fn what_was_not_said_to_us_for_this_login_opens_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_provider_that_is_away_is_named_and_leaves_the_way_in_by_password() {
+async fn provider_outage_is_reported_and_password_login_still_works() {
     let provider = Provider::start(Key::curve()).await;
     provider.state.lock().person = anna(&json!(["admins"]));
     let issuer = provider.issuer.clone();
-    let house = House::start(&issuer).await;
+    let house = Fixture::start(&issuer).await;
     let mut browser = house.browser();
     let sent = browser.get("/api/v1/login/oidc").await;
     let (_, query) = sent.location.split_once('?').expect("a query");
@@ -390,7 +390,7 @@ async fn a_provider_that_is_away_is_named_and_leaves_the_way_in_by_password() {
     let unknown = json!({ "name": "correct-horse", "password": "x" }).to_string();
     stranger.send(Method::POST, "/api/v1/login", unknown).await;
     for (by, status) in [("admin", 200), ("admin", 401), ("anonymous", 401)] {
-        house.is_logged(by, status).await;
+        house.wait_for_audit_entry(by, status).await;
     }
     house.stop().await;
 }

@@ -1,4 +1,4 @@
-//! An identity provider that does what the standard says, and lies when a test wants it to.
+//! A mock OIDC provider that can issue faulty ID tokens.
 
 use std::{collections::HashMap, convert::Infallible, sync::Arc, time::SystemTime};
 
@@ -30,14 +30,14 @@ use tokio::{net::TcpListener, task::JoinHandle};
 pub(super) const CLIENT: &str = "umbel";
 pub(super) const SECRET: &str = "hush: 100%";
 
-/// What is wrong with what the provider says.
+/// Fault to inject into the ID token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lie {
+pub(super) enum TokenFault {
     Nothing,
     Nonce,
     Audience,
     Expired,
-    /// Signed with a key that it does not show, under the name of one that it does.
+    /// Signed with an unpublished key, under the ID of a published one.
     ForeignKey,
 }
 
@@ -47,7 +47,7 @@ pub(super) enum Key {
 }
 
 impl Key {
-    /// Always the same one: making it takes long.
+    /// Loads a fixed key, because generating one is slow.
     pub(super) fn rsa() -> Self {
         let pair = RsaKeyPair::from_pkcs8(include_bytes!("rsa.pk8"));
         Self::Rsa(Box::new(pair.expect("a key")))
@@ -67,16 +67,16 @@ impl Key {
         }
     }
 
-    /// As the provider shows it.
-    fn shown(&self, id: &str) -> Value {
+    /// Returns the public key as a JWK.
+    fn jwk(&self, id: &str) -> Value {
         match self {
             Self::Rsa(pair) => {
                 let PublicKeyComponents::<Vec<u8>> { n, e } = pair.public().into();
-                json!({ "kty": "RSA", "use": "sig", "alg": "RS256", "kid": id, "n": text(&n), "e": text(&e) })
+                json!({ "kty": "RSA", "use": "sig", "alg": "RS256", "kid": id, "n": base64url(&n), "e": base64url(&e) })
             },
             Self::Curve(pair) => {
                 let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
-                json!({ "kty": "EC", "use": "sig", "kid": id, "crv": "P-256", "x": text(x), "y": text(y) })
+                json!({ "kty": "EC", "use": "sig", "kid": id, "crv": "P-256", "x": base64url(x), "y": base64url(y) })
             },
         }
     }
@@ -99,11 +99,11 @@ impl Key {
     }
 }
 
-fn text(bytes: &[u8]) -> String {
+fn base64url(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// What belongs to a code.
+/// Parameters bound to an authorization code.
 struct Login {
     challenge: String,
     nonce: String,
@@ -113,12 +113,12 @@ struct Login {
 pub(super) struct State {
     issuer: String,
     pub(super) key: Key,
-    /// Counts up when the key is another one.
+    /// Incremented on key rotation.
     pub(super) key_id: u32,
-    pub(super) lie: Lie,
-    /// What it says of whoever logs in.
+    pub(super) lie: TokenFault,
+    /// User claims of the ID token.
     pub(super) person: Value,
-    /// What it tells only to those who ask.
+    /// The userinfo response.
     pub(super) more: Value,
     codes: HashMap<String, Login>,
 }
@@ -138,7 +138,7 @@ impl Provider {
             issuer: issuer.clone(),
             key,
             key_id: 1,
-            lie: Lie::Nothing,
+            lie: TokenFault::Nothing,
             person: json!({}),
             more: json!({}),
             codes: HashMap::new(),
@@ -147,7 +147,8 @@ impl Provider {
         let serving = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let state = Arc::clone(&shared);
-                let service = service_fn(move |request| answer(Arc::clone(&state), request));
+                let service =
+                    service_fn(move |request| handle_request(Arc::clone(&state), request));
                 let served = http1::Builder::new()
                     .keep_alive(false)
                     .serve_connection(TokioIo::new(stream), service);
@@ -161,14 +162,14 @@ impl Provider {
         }
     }
 
-    /// Goes away; its port refuses.
+    /// Stops the server and closes its port.
     pub(super) async fn stop(self) {
         self.serving.abort();
         drop(self.serving.await);
     }
 }
 
-async fn answer(
+async fn handle_request(
     state: Arc<Mutex<State>>,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
@@ -179,10 +180,10 @@ async fn answer(
     let answer = match path.expect("a path of the realm") {
         ".well-known/openid-configuration" => Ok(state.metadata()),
         "keys" => {
-            // Providers also show keys for other ends.
+            // Providers also publish keys of unsupported types.
             let id = state.key_id.to_string();
             let other = json!({ "kty": "LATTICE", "kid": id });
-            Ok(json!({ "keys": [other, state.key.shown(&id)] }))
+            Ok(json!({ "keys": [other, state.key.jwk(&id)] }))
         },
         "authorize" => {
             let place = state.authorize(&fields(parts.uri.query().expect("a query")));
@@ -193,7 +194,7 @@ async fn answer(
         },
         "token" => {
             let shown = parts.headers.get(header::AUTHORIZATION).expect("a client");
-            assert_eq!(shown.to_str().expect("text"), basic(CLIENT, SECRET));
+            assert_eq!(shown.to_str().expect("text"), basic_auth(CLIENT, SECRET));
             state.exchange(&fields(std::str::from_utf8(&body).expect("a form")))
         },
         "userinfo" => {
@@ -201,7 +202,7 @@ async fn answer(
             assert_eq!(shown, "Bearer access");
             Ok(state.more.clone())
         },
-        other => panic!("nobody asks for {other}"),
+        other => panic!("unexpected request for {other}"),
     };
     let (status, body) = match answer {
         Ok(body) => (StatusCode::OK, body),
@@ -232,7 +233,7 @@ impl State {
         })
     }
 
-    /// Whoever comes is known, and sent back with a code.
+    /// Authenticates every request and returns the redirect URL with a code.
     fn authorize(&mut self, query: &HashMap<String, String>) -> String {
         assert_eq!(query["client_id"], CLIENT);
         assert_eq!(query["response_type"], "code");
@@ -240,7 +241,7 @@ impl State {
         assert!(query["scope"].split(' ').any(|scope| scope == "openid"));
         let (code, state) = (format!("code-{}", self.codes.len()), &query["state"]);
         let redirect_uri = query["redirect_uri"].clone();
-        // What it adds is for nobody here, and must not be in the way.
+        // The node must ignore extra parameters.
         let place = format!("{redirect_uri}?state={state}&session_state=x&code={code}");
         let login = Login {
             challenge: query["code_challenge"].clone(),
@@ -257,42 +258,42 @@ impl State {
         let Some(login) = self.codes.remove(&form["code"]) else {
             return refused;
         };
-        let shown = text(digest(&SHA256, form["code_verifier"].as_bytes()).as_ref());
+        let shown = base64url(digest(&SHA256, form["code_verifier"].as_bytes()).as_ref());
         if shown != login.challenge || form["redirect_uri"] != login.redirect_uri {
             return refused;
         }
         Ok(
-            json!({ "token_type": "Bearer", "access_token": "access", "id_token": self.word(&login.nonce) }),
+            json!({ "token_type": "Bearer", "access_token": "access", "id_token": self.id_token(&login.nonce) }),
         )
     }
 
-    fn word(&self, nonce: &str) -> String {
+    fn id_token(&self, nonce: &str) -> String {
         let now = SystemTime::UNIX_EPOCH.elapsed().expect("a clock").as_secs();
         let lies = |lie| self.lie == lie;
         let mut claims = json!({
             "iss": self.issuer,
-            "aud": if lies(Lie::Audience) { "another" } else { CLIENT },
-            "exp": if lies(Lie::Expired) { now - 3600 } else { now + 300 },
+            "aud": if lies(TokenFault::Audience) { "another" } else { CLIENT },
+            "exp": if lies(TokenFault::Expired) { now - 3600 } else { now + 300 },
             "iat": now,
-            "nonce": if lies(Lie::Nonce) { "of another login" } else { nonce },
+            "nonce": if lies(TokenFault::Nonce) { "of another login" } else { nonce },
         });
         let person = self.person.as_object().expect("claims").clone();
         claims.as_object_mut().expect("an object").extend(person);
         let id = self.key_id.to_string();
         let head = json!({ "typ": "JWT", "alg": self.key.algorithm(), "kid": id });
-        let [head, claims] = [head, claims].map(|part| text(part.to_string().as_bytes()));
+        let [head, claims] = [head, claims].map(|part| base64url(part.to_string().as_bytes()));
         let message = format!("{head}.{claims}");
-        let signature = if lies(Lie::ForeignKey) {
+        let signature = if lies(TokenFault::ForeignKey) {
             Key::curve().sign(message.as_bytes())
         } else {
             self.key.sign(message.as_bytes())
         };
-        format!("{message}.{}", text(&signature))
+        format!("{message}.{}", base64url(&signature))
     }
 }
 
-/// How a client shows its secret (RFC 6749, 2.3.1).
-fn basic(client: &str, secret: &str) -> String {
+/// Builds the HTTP Basic header for client authentication (RFC 6749, 2.3.1).
+fn basic_auth(client: &str, secret: &str) -> String {
     let escaped = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
     let both = format!("{}:{}", escaped(client), escaped(secret));
     format!("Basic {}", STANDARD.encode(both))

@@ -1,11 +1,12 @@
-//! Files that were changed behind the log's back: it says so, or has everything.
+//! Corruption tests: the log must either report the damage or return all data.
 
 use std::fs;
 
 use super::*;
 
-/// Writes a log of some flushes of two groups and closes its process the hard way; the entries of each group.
-fn written(home: &Path, file_bytes: u64) -> Vec<(u64, String)> {
+/// Writes entries for two groups and copies the directory to simulate a crash. Returns the entries
+/// of each group.
+fn write_and_crash(home: &Path, file_bytes: u64) -> Vec<(u64, String)> {
     let live = home.join("live");
     let options = LogOptions {
         file_bytes,
@@ -32,8 +33,9 @@ fn log_files(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Whether the log in `dir` has everything (true) or says that it does not (false). Panics on a silent loss.
-fn whole_or_reported(dir: &Path, expected: &[(u64, String)], what: &str) -> bool {
+/// Returns `true` if the log in `dir` is intact and `false` if it reports damage. Panics on silent
+/// data loss.
+fn is_intact(dir: &Path, expected: &[(u64, String)], what: &str) -> bool {
     let log = match Log::open(&options(dir)) {
         Ok(log) => log,
         Err(OpenError::Damaged { .. } | OpenError::Lost { .. }) => return false,
@@ -58,9 +60,9 @@ fn whole_or_reported(dir: &Path, expected: &[(u64, String)], what: &str) -> bool
 }
 
 #[test]
-fn a_torn_end_is_cut_off_and_nothing_acknowledged_with_it() {
+fn a_torn_tail_is_truncated_without_losing_acknowledged_entries() {
     let home = tempfile::tempdir().expect("temporary directory");
-    let expected = written(home.path(), 1 << 20);
+    let expected = write_and_crash(home.path(), 1 << 20);
     let crashed = home.path().join("crashed");
     let last = log_files(&crashed).pop().expect("a file");
     let length = fs::read(&last).expect("readable");
@@ -79,14 +81,14 @@ fn a_torn_end_is_cut_off_and_nothing_acknowledged_with_it() {
         let case = home.path().join("case");
         copy(&crashed, &case);
         fs::write(log_files(&case).pop().expect("a file"), &bytes).expect("writable");
-        assert!(whole_or_reported(&case, &expected, "torn end"));
+        assert!(is_intact(&case, &expected, "torn end"));
         fs::remove_dir_all(&case).expect("removed");
     }
 }
 
 #[test]
 fn no_flip_cut_or_hole_in_a_log_file_goes_unnoticed() {
-    let (damages, noticed) = campaign(7);
+    let (damages, noticed) = corrupt_and_verify(7);
     assert!(
         damages > 100 && noticed > damages / 2,
         "{noticed} of {damages} noticed"
@@ -95,17 +97,17 @@ fn no_flip_cut_or_hole_in_a_log_file_goes_unnoticed() {
 
 #[test]
 #[ignore = "minutes; run by hand before a release"]
-#[expect(clippy::print_stderr, reason = "the figures are for a person")]
+#[expect(clippy::print_stderr, reason = "prints the test's statistics")]
 fn no_damage_to_a_log_file_goes_unnoticed_in_a_long_campaign() {
-    let (damages, noticed) = campaign(120);
+    let (damages, noticed) = corrupt_and_verify(120);
     assert!(damages > 1_000, "{noticed} of {damages} noticed");
     eprintln!("log: {damages} damages, {noticed} reported, the others harmless, 0 silent");
 }
 
 /// Damages each of several files, closed ones and the last, at `steps` places in three ways; panics on a silent loss.
-fn campaign(steps: usize) -> (u32, u32) {
+fn corrupt_and_verify(steps: usize) -> (u32, u32) {
     let home = tempfile::tempdir().expect("temporary directory");
-    let expected = written(home.path(), 6 << 10);
+    let expected = write_and_crash(home.path(), 6 << 10);
     let crashed = home.path().join("crashed");
     let files = log_files(&crashed);
     assert!(files.len() > 2, "several files");
@@ -134,10 +136,10 @@ fn campaign(steps: usize) -> (u32, u32) {
                 fs::write(case.join("engine").join(name), &changed).expect("writable");
                 let what = format!("{kind} at {at} of {}", file.display());
                 damages += 1;
-                noticed += u32::from(!whole_or_reported(&case, &expected, &what));
-                // a second look is not reassured by what the first one cut off
+                noticed += u32::from(!is_intact(&case, &expected, &what));
+                // Truncation by the first recovery must not hide the loss from a second one.
                 if step % 4 == 0 {
-                    whole_or_reported(&case, &expected, &format!("{what}, opened again"));
+                    is_intact(&case, &expected, &format!("{what}, opened again"));
                 }
                 fs::remove_dir_all(&case).expect("removed");
             }
@@ -149,7 +151,7 @@ fn campaign(steps: usize) -> (u32, u32) {
 #[test]
 fn a_deleted_log_is_reported_lost_until_the_loss_is_accepted() {
     let home = tempfile::tempdir().expect("temporary directory");
-    written(home.path(), 1 << 20);
+    write_and_crash(home.path(), 1 << 20);
     let crashed = home.path().join("crashed");
     fs::remove_dir_all(crashed.join("engine")).expect("removed");
     for _ in 0..2 {
@@ -176,11 +178,11 @@ fn a_second_process_on_the_directory_is_refused() {
     let home = tempfile::tempdir().expect("temporary directory");
     let log = Log::open(&options(home.path())).expect("opens");
     assert!(Log::open(&options(home.path())).is_err());
-    append(&log, G, 1, &["a"]).expect("the first one goes on");
+    append(&log, G, 1, &["a"]).expect("the first log still works");
 }
 
 #[test]
-fn what_clean_up_rewrote_is_guarded_too() {
+fn corruption_in_rewrite_files_is_detected() {
     let home = tempfile::tempdir().expect("temporary directory");
     let live = home.path().join("live");
     let small = LogOptions {
@@ -200,7 +202,7 @@ fn what_clean_up_rewrote_is_guarded_too() {
             wait(|done| log.purge(G, index, purged, done)).expect("durable");
         }
     }
-    // opening cleans up at once; the second process was killed some time after that
+    // Opening triggers a compaction. Simulate a crash after it.
     let log = Log::open(&small).expect("opens");
     let noted = || fs::read_to_string(live.join("rewritten")).unwrap_or_default();
     eventually(|| {

@@ -1,4 +1,4 @@
-//! A file system that fails on request, and what the log makes of it.
+//! Log behavior under injected file system faults.
 
 use std::{
     io::{self, Seek, SeekFrom, Write},
@@ -11,7 +11,7 @@ use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteE
 
 use super::*;
 
-/// What is to fail, and what was counted.
+/// Fault switches and counters.
 #[derive(Default)]
 struct Faults {
     sync_fails: AtomicBool,
@@ -115,18 +115,18 @@ impl FileSystem for Faulty {
     }
 }
 
-struct Rig {
+struct Fixture {
     log: Log,
     faults: Arc<Faults>,
     ends: Arc<Mutex<Vec<String>>>,
     home: tempfile::TempDir,
 }
 
-fn rig() -> Rig {
+fn rig() -> Fixture {
     let home = tempfile::tempdir().expect("temporary directory");
     let ends = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&ends);
-    let fatal: Fatal = Arc::new(move |reason| noted.lock().push(reason.to_owned()));
+    let fatal: FatalHandler = Arc::new(move |reason| noted.lock().push(reason.to_owned()));
     let options = LogOptions {
         fatal,
         ..options(home.path())
@@ -134,7 +134,7 @@ fn rig() -> Rig {
     let faults = Arc::new(Faults::default());
     let files = Arc::new(Faulty(DefaultFileSystem, Arc::clone(&faults)));
     let log = Log::open_on(&options, &files).expect("opens");
-    Rig {
+    Fixture {
         log,
         faults,
         ends,
@@ -143,8 +143,8 @@ fn rig() -> Rig {
 }
 
 #[test]
-fn a_failed_sync_ends_the_node_once_and_acknowledges_nothing() {
-    let Rig {
+fn a_failed_sync_is_fatal_once_and_acknowledges_nothing() {
+    let Fixture {
         log,
         faults,
         ends,
@@ -154,7 +154,7 @@ fn a_failed_sync_ends_the_node_once_and_acknowledges_nothing() {
     faults.sync_fails.store(true, Ordering::SeqCst);
     let outcome = append(&log, G, 2, &["b"]);
     assert!(matches!(outcome, Err(LogError::Failed(_))), "{outcome:?}");
-    // the disk is well again, but a sync that failed once is never believed again
+    // The disk works again, but a failed sync is permanent.
     faults.sync_fails.store(false, Ordering::SeqCst);
     let outcome = wait(|done| log.set_meta(G, Meta::Vote, "v".into(), done));
     assert!(matches!(outcome, Err(LogError::Failed(_))), "{outcome:?}");
@@ -171,7 +171,7 @@ fn a_failed_sync_ends_the_node_once_and_acknowledges_nothing() {
 
 #[test]
 fn every_acknowledgement_has_a_sync_before_it() {
-    let Rig { log, faults, .. } = rig();
+    let Fixture { log, faults, .. } = rig();
     for index in 1..20 {
         let before = faults.syncs.load(Ordering::SeqCst);
         append(&log, G, index, &["a"]).expect("durable");
@@ -186,8 +186,8 @@ fn every_acknowledgement_has_a_sync_before_it() {
 }
 
 #[test]
-fn a_full_disk_refuses_by_name_takes_nothing_and_recovers_by_itself() {
-    let Rig {
+fn a_full_disk_rejects_writes_cleanly_and_recovers() {
+    let Fixture {
         log,
         faults,
         ends,
@@ -198,12 +198,12 @@ fn a_full_disk_refuses_by_name_takes_nothing_and_recovers_by_itself() {
     faults.full.store(true, Ordering::SeqCst);
     assert_eq!(append(&log, G, 3, &["b", &long]), Err(LogError::Full));
     assert_eq!(log.admit(), Err(LogError::Full));
-    assert_eq!(log.range(G), 1..3, "what was refused is not there");
-    assert_eq!(all(&log, G).len(), 2, "reads go on");
+    assert_eq!(log.range(G), 1..3, "the rejected entries are absent");
+    assert_eq!(all(&log, G).len(), 2, "reads still work");
     assert_eq!(wait(|done| log.truncate(G, 2, done)), Err(LogError::Full));
     assert_eq!(log.range(G), 1..3);
     faults.full.store(false, Ordering::SeqCst);
-    append(&log, G, 3, &["c"]).expect("there is room again");
+    append(&log, G, 3, &["c"]).expect("space is free again");
     assert_eq!(ends.lock().len(), 0);
     drop(log);
     let again = Log::open(&options(home.path())).expect("opens");
@@ -214,8 +214,8 @@ fn a_full_disk_refuses_by_name_takes_nothing_and_recovers_by_itself() {
 }
 
 #[test]
-fn what_a_full_disk_refused_leaves_nothing_that_a_start_takes_for_damage() {
-    let Rig {
+fn writes_rejected_by_a_full_disk_do_not_break_recovery() {
+    let Fixture {
         log, faults, home, ..
     } = rig();
     let long = "x".repeat(5000);
@@ -225,20 +225,20 @@ fn what_a_full_disk_refused_leaves_nothing_that_a_start_takes_for_damage() {
         assert_eq!(append(&log, G, 2, &[&long]), Err(LogError::Full));
         faults.full.store(false, Ordering::SeqCst);
     }
-    append(&log, G, 2, &["b"]).expect("there is room again");
-    // The node dies: what was allocated behind the last entry is still there.
+    append(&log, G, 2, &["b"]).expect("space is free again");
+    // Simulate a crash, which leaves the preallocated tail in place.
     let copied = tempfile::tempdir().expect("temporary directory");
     copy(home.path(), copied.path());
     // Release 0.1 left an empty file behind it.
     let unused = copied.path().join("engine/0000000000000002.raftlog");
-    assert!(!unused.exists(), "the writer goes on in its file");
+    assert!(!unused.exists(), "the writer stays in the same file");
     std::fs::write(unused, "").expect("written");
     let again = Log::open(&options(copied.path())).expect("opens");
     assert_eq!(all(&again, G), [(1, long), (2, "b".into())]);
 }
 
 #[test]
-fn a_log_that_does_not_open_for_want_of_room_says_so() {
+fn opening_on_a_full_disk_returns_full() {
     let home = tempfile::tempdir().expect("temporary directory");
     let faults = Arc::new(Faults::default());
     faults.full.store(true, Ordering::SeqCst);
@@ -249,14 +249,14 @@ fn a_log_that_does_not_open_for_want_of_room_says_so() {
         "{refused:?}"
     );
     faults.full.store(false, Ordering::SeqCst);
-    let log = Log::open_on(&options(home.path()), &files).expect("there is room again");
+    let log = Log::open_on(&options(home.path()), &files).expect("space is free again");
     append(&log, G, 1, &["a"]).expect("durable");
 }
 
 #[test]
-fn files_of_the_log_are_closed_to_others() {
+fn log_files_are_restricted_to_the_owner() {
     use std::os::unix::fs::PermissionsExt as _;
-    let Rig { log, home, .. } = rig();
+    let Fixture { log, home, .. } = rig();
     append(&log, G, 1, &["a"]).expect("durable");
     for folder in [home.path().to_owned(), home.path().join("engine")] {
         for entry in std::fs::read_dir(folder).expect("readable") {
@@ -284,20 +284,20 @@ fn admission_follows_the_free_space_and_votes_still_get_through() {
     free.store(499, Ordering::SeqCst);
     assert_eq!(log.admit(), Err(LogError::Full));
     wait(|done| log.set_meta(G, Meta::Vote, "v".into(), done)).expect("the reserve is for votes");
-    append(&log, G, 1, &["under way"]).expect("and for what is under way");
+    append(&log, G, 1, &["under way"]).expect("the reserve is also for in-flight entries");
     free.store(600, Ordering::SeqCst);
     assert_eq!(log.admit(), Ok(()));
 }
 
 #[test]
 fn appends_of_many_groups_share_syncs() {
-    let Rig { log, faults, .. } = rig();
+    let Fixture { log, faults, .. } = rig();
     let (sender, receiver) = mpsc::channel();
     let before = faults.syncs.load(Ordering::SeqCst);
     for index in 1..=20 {
         for group in 0..64 {
             let sender = sender.clone();
-            let done: Done = Box::new(move |outcome| sender.send(outcome).expect("waits"));
+            let done: WriteCallback = Box::new(move |outcome| sender.send(outcome).expect("waits"));
             log.append(GroupId(group), vec![entry(index, "data")], done);
         }
     }
@@ -314,8 +314,8 @@ fn appends_of_many_groups_share_syncs() {
 }
 
 #[test]
-fn an_answer_that_panics_ends_the_log_instead_of_leaving_others_without_answers() {
-    let Rig { log, ends, .. } = rig();
+fn a_panicking_callback_fails_the_log_without_hanging_requests() {
+    let Fixture { log, ends, .. } = rig();
     append(&log, G, 1, &["a"]).expect("durable");
     log.set_meta(G, Meta::Vote, "v".into(), Box::new(|_| panic!("a defect")));
     let outcome = append(&log, G, 2, &["b"]);

@@ -1,4 +1,4 @@
-//! One suite for the log on disk and its twin, then what only a disk can do.
+//! A shared suite for the disk and in-memory logs, and disk-only tests.
 
 mod damage;
 mod faults;
@@ -15,7 +15,7 @@ use super::*;
 const G: GroupId = GroupId(3);
 
 /// Makes a request and waits for its answer.
-fn wait(request: impl FnOnce(Done)) -> Result<(), LogError> {
+fn wait(request: impl FnOnce(WriteCallback)) -> Result<(), LogError> {
     let (sender, receiver) = mpsc::channel();
     request(Box::new(move |outcome| {
         sender.send(outcome).expect("the test waits");
@@ -47,7 +47,7 @@ fn all(log: &dyn GroupLog, group: GroupId) -> Vec<(u64, String)> {
         .collect()
 }
 
-fn no_fatal() -> Fatal {
+fn no_fatal() -> FatalHandler {
     Arc::new(|reason| panic!("unexpected end: {reason}"))
 }
 

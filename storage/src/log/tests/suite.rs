@@ -1,4 +1,4 @@
-//! What every [`GroupLog`] does.
+//! Conformance tests for every [`GroupLog`].
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use strum::IntoEnumIterator as _;
 use super::*;
 use crate::memory::MemoryLog;
 
-/// A log that can lose its process.
-trait Site {
+/// A log that can simulate a crash.
+trait CrashableLog {
     fn log(&self) -> &dyn GroupLog;
-    /// What a restart after a crash finds.
+    /// Simulates a crash and reopens the log.
     fn crash(&mut self);
 }
 
 struct Memory(MemoryLog);
 
-impl Site for Memory {
+impl CrashableLog for Memory {
     fn log(&self) -> &dyn GroupLog {
         &self.0
     }
@@ -45,7 +45,7 @@ impl Disk {
     }
 }
 
-impl Site for Disk {
+impl CrashableLog for Disk {
     fn log(&self) -> &dyn GroupLog {
         self.log.as_ref().expect("open")
     }
@@ -60,17 +60,17 @@ impl Site for Disk {
     }
 }
 
-fn sites() -> Vec<Box<dyn Site>> {
+fn all_logs() -> Vec<Box<dyn CrashableLog>> {
     vec![Box::new(Memory(MemoryLog::new())), Box::new(Disk::new())]
 }
 
-fn value(site: &dyn Site, key: Meta) -> Option<Bytes> {
+fn value(site: &dyn CrashableLog, key: Meta) -> Option<Bytes> {
     site.log().meta(G, key)
 }
 
 #[test]
 fn acknowledged_entries_and_votes_survive_a_crash() {
-    for mut site in sites() {
+    for mut site in all_logs() {
         append(site.log(), G, 1, &["a", "b"]).expect("durable");
         append(site.log(), GroupId(0), 7, &["x"]).expect("durable");
         wait(|done| site.log().set_meta(G, Meta::Vote, "me".into(), done)).expect("durable");
@@ -91,8 +91,8 @@ fn acknowledged_entries_and_votes_survive_a_crash() {
 }
 
 #[test]
-fn a_truncated_end_stays_away_and_is_replaced() {
-    for mut site in sites() {
+fn truncation_survives_a_crash_and_can_be_overwritten() {
+    for mut site in all_logs() {
         append(site.log(), G, 1, &["a", "b", "c", "d"]).expect("durable");
         wait(|done| site.log().truncate(G, 3, done)).expect("durable");
         site.crash();
@@ -107,9 +107,9 @@ fn a_truncated_end_stays_away_and_is_replaced() {
 }
 
 #[test]
-fn a_log_that_was_cut_to_nothing_begins_anywhere() {
+fn a_fully_truncated_log_accepts_any_first_index() {
     for begin in [1, 2, 5, 40] {
-        for mut site in sites() {
+        for mut site in all_logs() {
             append(site.log(), G, 2, &["a", "b", "c"]).expect("durable");
             wait(|done| site.log().truncate(G, 2, done)).expect("durable");
             assert_eq!(site.log().range(G), 0..0);
@@ -127,7 +127,7 @@ fn a_log_that_was_cut_to_nothing_begins_anywhere() {
 
 #[test]
 fn purging_keeps_the_rest_and_the_purged_id() {
-    for mut site in sites() {
+    for mut site in all_logs() {
         append(site.log(), G, 1, &["a", "b", "c"]).expect("durable");
         wait(|done| site.log().purge(G, 2, "id-2".into(), done)).expect("durable");
         site.crash();
@@ -145,7 +145,7 @@ fn purging_keeps_the_rest_and_the_purged_id() {
 
 #[test]
 fn a_gap_is_refused_and_changes_nothing() {
-    for site in sites() {
+    for site in all_logs() {
         append(site.log(), G, 5, &["a"]).expect("an empty log begins anywhere");
         for index in [4, 5, 7] {
             let outcome = append(site.log(), G, index, &["b"]);
@@ -165,8 +165,8 @@ fn a_gap_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn reads_are_bounded_but_never_empty_handed() {
-    for mut site in sites() {
+fn reads_are_bounded_but_return_at_least_one_entry() {
+    for mut site in all_logs() {
         let data: Vec<_> = (0..9).map(|_| "0123456789").collect();
         append(site.log(), G, 1, &data).expect("durable");
         for _ in 0..2 {
@@ -184,7 +184,7 @@ fn reads_are_bounded_but_never_empty_handed() {
 
 #[test]
 fn a_removed_group_is_gone_and_may_begin_again() {
-    for mut site in sites() {
+    for mut site in all_logs() {
         append(site.log(), G, 1, &["a"]).expect("durable");
         wait(|done| site.log().set_meta(G, Meta::Vote, "v".into(), done)).expect("durable");
         wait(|done| site.log().remove(G, done)).expect("durable");
@@ -221,7 +221,7 @@ fn steps() -> impl Strategy<Value = Vec<(u8, Step)>> {
     prop::collection::vec((0..3u8, step), 1..40)
 }
 
-fn take(site: &mut dyn Site, group: GroupId, step: &Step) {
+fn apply_step(site: &mut dyn CrashableLog, group: GroupId, step: &Step) {
     let range = site.log().range(group);
     match step {
         Step::Append(data, count) => {
@@ -257,7 +257,7 @@ fn take(site: &mut dyn Site, group: GroupId, step: &Step) {
 
 type Content = BTreeMap<u64, (Vec<(u64, Bytes)>, Vec<Option<Bytes>>)>;
 
-fn content(site: &dyn Site) -> Content {
+fn content(site: &dyn CrashableLog) -> Content {
     let of = |group: u64| {
         let id = GroupId(group);
         let entries = site
@@ -280,8 +280,8 @@ proptest! {
         let (mut disk, mut memory) = (Disk::new(), Memory(MemoryLog::new()));
         for (group, step) in &steps {
             let group = GroupId(u64::from(*group));
-            take(&mut disk, group, step);
-            take(&mut memory, group, step);
+            apply_step(&mut disk, group, step);
+            apply_step(&mut memory, group, step);
             prop_assert_eq!(disk.log().range(group), memory.log().range(group));
         }
         prop_assert_eq!(content(&disk), content(&memory));

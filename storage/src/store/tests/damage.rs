@@ -1,4 +1,4 @@
-//! Files that were changed behind the store's back, and batches that were cut in the middle.
+//! Tests for corrupt files and partially written batches.
 
 use std::fs;
 
@@ -6,8 +6,8 @@ use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
 
 use super::*;
 
-/// Rows of every shard as they were written.
-fn filled(dir: &Path, rows: u32) -> Vec<Vec<(Table, Pairs)>> {
+/// Populates a store and returns the rows of each shard.
+fn populate(dir: &Path, rows: u32) -> Vec<Vec<(Table, Pairs)>> {
     let store = open(dir);
     for shard in 0..SHARDS {
         for index in 1..=10 {
@@ -25,9 +25,9 @@ fn filled(dir: &Path, rows: u32) -> Vec<Vec<(Table, Pairs)>> {
         .collect()
 }
 
-/// Opens a changed store: each shard has every row, or says that it is damaged, or (a store set aside) is as if it
-/// had never been, which the log knows better. Returns how many shards are whole.
-fn judge(dir: &Path, expected: &[Vec<(Table, Pairs)>], what: &str) -> usize {
+/// Opens a corrupted store and asserts that each shard is complete, reported as damaged, or at an
+/// earlier consistent state that the log can restore. Returns the number of complete shards.
+fn count_intact_shards(dir: &Path, expected: &[Vec<(Table, Pairs)>], what: &str) -> usize {
     let store = open(dir);
     let mut whole = 0;
     for (shard, rows) in (0..).map(ShardId).zip(expected) {
@@ -57,33 +57,33 @@ fn judge(dir: &Path, expected: &[Vec<(Table, Pairs)>], what: &str) -> usize {
 
 #[test]
 fn no_flip_cut_or_hole_in_sleds_file_goes_unnoticed() {
-    let (damages, hurt) = campaign(16);
+    let (damages, hurt) = corrupt_and_verify(16);
     assert!(
         damages > 30 && hurt > 10,
-        "{hurt} of {damages} did anything"
+        "{hurt} of {damages} corruptions had an effect"
     );
 }
 
 #[test]
 #[ignore = "minutes; run by hand before a release"]
-#[expect(clippy::print_stderr, reason = "the figures are for a person")]
+#[expect(clippy::print_stderr, reason = "prints the test's statistics")]
 fn no_damage_to_sleds_file_goes_unnoticed_in_a_long_campaign() {
-    let (damages, hurt) = campaign(400);
+    let (damages, hurt) = corrupt_and_verify(400);
     assert!(damages > 1_000, "{damages}");
     eprintln!("state: {damages} damages, {hurt} hurt a shard and were reported, 0 silent");
 }
 
 /// Damages sled's file at `steps` places in three ways; panics on a silent loss.
-fn campaign(steps: usize) -> (u32, u32) {
+fn corrupt_and_verify(steps: usize) -> (u32, u32) {
     let home = tempfile::tempdir().expect("temporary directory");
     let live = home.path().join("live");
-    let expected = filled(&live, 300);
+    let expected = populate(&live, 300);
     let file = |dir: &Path| dir.join("sled").join("db");
     let bytes = fs::read(file(&live)).expect("readable");
     let control = home.path().join("control");
     copy(&live, &control);
     assert_eq!(
-        judge(&control, &expected, "control"),
+        count_intact_shards(&control, &expected, "control"),
         usize::from(SHARDS),
         "nothing was damaged"
     );
@@ -107,7 +107,7 @@ fn campaign(steps: usize) -> (u32, u32) {
             copy(&live, &case);
             fs::write(file(&case), &changed).expect("writable");
             damages += 1;
-            let whole = judge(&case, &expected, &format!("{kind} at {at}"));
+            let whole = count_intact_shards(&case, &expected, &format!("{kind} at {at}"));
             hurt += u32::from(whole < usize::from(SHARDS));
             fs::remove_dir_all(&case).expect("removed");
         }
@@ -119,7 +119,7 @@ fn campaign(steps: usize) -> (u32, u32) {
 fn a_store_that_does_not_open_is_set_aside_and_rebuilt_from_snapshots() {
     let home = tempfile::tempdir().expect("temporary directory");
     let dir = home.path().join("state");
-    let expected = filled(&dir, 50);
+    let expected = populate(&dir, 50);
     {
         let store = open(&dir);
         store.snapshot(S).expect("written");
@@ -172,7 +172,7 @@ fn a_second_process_does_not_set_the_store_aside() {
     assert_eq!(value(&store, S, "a").as_deref(), Some("1"));
 }
 
-/// The store behind its back: what a crash between two operations of sled leaves.
+/// Gives direct row access, to simulate a crash between two sled operations.
 fn raw(store: &StateStore) -> MappedRwLockReadGuard<'_, Rows> {
     RwLockReadGuard::map(store.rows.read(), |rows| rows.as_ref().expect("open"))
 }
@@ -190,13 +190,14 @@ fn a_batch_cut_after_any_of_its_operations_is_replayed() {
     whole.state().apply(S, 1, b"1", &before).expect("applied");
     whole.state().apply(S, 2, b"2", &batch).expect("applied");
     let expected = all(whole.state(), S).expect("sound");
-    let intent = raw(whole.store.as_ref().expect("open")).get(&row_key(S, OWN, &[]));
+    let intent = raw(whole.store.as_ref().expect("open")).get(&row_key(S, PROGRESS_TABLE, &[]));
     let intent = intent.expect("readable").expect("written");
     for cut in 0..=4 {
         let mut disk = Disk::new();
         disk.state().apply(S, 1, b"1", &before).expect("applied");
         let rows = raw(disk.store.as_ref().expect("open"));
-        rows.put(&row_key(S, OWN, &[]), &intent).expect("written");
+        rows.put(&row_key(S, PROGRESS_TABLE, &[]), &intent)
+            .expect("written");
         // sled's order is the order of the keys within a batch
         let mut writes = batch.to_vec();
         writes.sort_by(|a, b| a.key.cmp(&b.key));
@@ -248,7 +249,8 @@ fn rows_that_vanish_change_or_move_are_found_at_start_and_by_the_scrub() {
                 .expect("written");
         }),
         ("progress gone", |rows| {
-            rows.remove(&row_key(S, OWN, &[])).expect("removed");
+            rows.remove(&row_key(S, PROGRESS_TABLE, &[]))
+                .expect("removed");
         }),
     ];
     for (what, harm) in harms {
@@ -284,7 +286,7 @@ fn rows_that_vanish_change_or_move_are_found_at_start_and_by_the_scrub() {
         .apply(S, 1, b"", &[put("a", "1"), put("b", "2")])
         .expect("applied");
     let rows = raw(disk.store.as_ref().expect("open"));
-    rows.put_raw(&key("a"), &crate::codec::seal(&key("b"), b"2"));
+    rows.put_raw(&key("a"), &crate::codec::add_checksum(&key("b"), b"2"));
     assert!(disk.state().get(S, Table::Shadow, b"a").is_err());
     assert_eq!(disk.state().damaged(), vec![S]);
 }

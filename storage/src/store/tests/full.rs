@@ -1,4 +1,4 @@
-//! A disk that is really full: a small one, which only root may mount.
+//! Tests on a real full disk. Mounting the small file system requires root.
 
 use std::{
     fs::{self, File},
@@ -10,7 +10,7 @@ use std::{
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Unmounted when dropped.
 struct SmallDisk(tempfile::TempDir);
@@ -29,7 +29,7 @@ impl SmallDisk {
         self.0.path().join("ballast")
     }
 
-    /// Leaves not one byte.
+    /// Fills the disk completely.
     fn fill(&self) {
         let mut file = File::create(self.ballast()).expect("created");
         for size in [1 << 20, 1 << 12] {
@@ -65,7 +65,7 @@ fn apply_until_refused(store: &StateStore, from: u64) -> u64 {
 
 #[test]
 #[ignore = "system: needs root"]
-fn rows_that_met_a_full_disk_go_on_in_the_same_process_once_there_is_room() {
+fn the_store_resumes_after_a_full_disk_without_a_restart() {
     let disk = SmallDisk::mount();
     let store = open(&disk.0.path().join("state"));
     store
@@ -83,26 +83,26 @@ fn rows_that_met_a_full_disk_go_on_in_the_same_process_once_there_is_room() {
     assert_eq!(
         value(&store, ShardId(2), "still").as_deref(),
         Some("1"),
-        "reads go on"
+        "reads still work"
     );
-    assert_eq!(store.resume(), [], "there is no room yet");
+    assert_eq!(store.resume(), [], "the disk is still full");
 
     disk.empty();
     let began = Instant::now();
     let mut behind = Vec::new();
     while store.is_stalled() {
         behind = store.resume();
-        assert!(began.elapsed() < PATIENCE, "it does not go on");
+        assert!(began.elapsed() < TIMEOUT, "it does not go on");
     }
-    assert_eq!(behind, [S], "what was not written is to be applied again");
+    assert_eq!(behind, [S], "lost writes need a replay");
     assert_eq!(value(&store, ShardId(2), "still").as_deref(), Some("1"));
     let old = store.get(S, Table::Shadow, b"key-1");
-    assert!(old.is_err(), "rows that went back are not shown");
+    assert!(old.is_err(), "rolled-back rows are not served");
     assert!(matches!(
         store.apply(S, refused, b"", &[row(refused)]),
         Err(StateError::Full)
     ));
-    store.begin(S);
+    store.begin_replay(S);
     let from = store.applied(S).expect("sound").index;
     assert!((50..refused).contains(&from), "{from} of {refused}");
     for index in from + 1..=refused {
@@ -118,7 +118,7 @@ fn rows_that_met_a_full_disk_go_on_in_the_same_process_once_there_is_room() {
 
 #[test]
 #[ignore = "system: needs root"]
-fn a_state_that_does_not_open_for_want_of_room_is_not_set_aside() {
+fn a_full_disk_at_open_is_not_treated_as_corruption() {
     let disk = SmallDisk::mount();
     let home = disk.0.path().join("state");
     let store = open(&home);
@@ -143,7 +143,7 @@ fn a_state_that_does_not_open_for_want_of_room_is_not_set_aside() {
 }
 
 #[test]
-fn an_opening_that_was_interrupted_leaves_nothing_that_looks_like_damage() {
+fn an_interrupted_open_is_not_treated_as_corruption() {
     let home = tempfile::tempdir().expect("temporary directory");
     let store = open(home.path());
     store.apply(S, 1, b"", &[put("a", "1")]).expect("applied");
@@ -156,7 +156,7 @@ fn an_opening_that_was_interrupted_leaves_nothing_that_looks_like_damage() {
 }
 
 #[test]
-fn large_rows_are_synced_when_they_are_applied_and_every_file_is_closed_to_others() {
+fn large_rows_are_synced_on_apply_and_all_files_are_private() {
     let home = tempfile::tempdir().expect("temporary directory");
     let store = open(home.path());
     let large = "x".repeat(300 << 10);

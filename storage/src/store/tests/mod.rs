@@ -1,4 +1,4 @@
-//! One suite for the state on disk and its twin, then what only a disk can do.
+//! A shared suite for the disk and in-memory state stores, and disk-only tests.
 
 mod damage;
 mod full;
@@ -14,16 +14,16 @@ use crate::memory::MemoryState;
 const S: ShardId = ShardId(1);
 const SHARDS: u16 = 4;
 
-/// A state that can lose its process.
-trait Site {
+/// A state store that can simulate a crash.
+trait CrashableState {
     fn state(&self) -> &dyn State;
-    /// What a restart after a crash finds.
+    /// Simulates a crash and reopens the store.
     fn crash(&mut self);
 }
 
 struct Memory(MemoryState);
 
-impl Site for Memory {
+impl CrashableState for Memory {
     fn state(&self) -> &dyn State {
         &self.0
     }
@@ -55,7 +55,7 @@ impl Disk {
     }
 }
 
-impl Site for Disk {
+impl CrashableState for Disk {
     fn state(&self) -> &dyn State {
         self.store.as_ref().expect("open")
     }
@@ -69,7 +69,7 @@ impl Site for Disk {
     }
 }
 
-fn sites() -> Vec<Box<dyn Site>> {
+fn all_stores() -> Vec<Box<dyn CrashableState>> {
     vec![Box::new(Memory(MemoryState::new())), Box::new(Disk::new())]
 }
 
@@ -110,7 +110,7 @@ fn recomputed(state: &dyn State, shard: ShardId) -> crate::state::Digest {
     let mut sum = crate::state::Digest::default();
     for (table, pairs) in all(state, shard).expect("sound") {
         for (key, value) in pairs {
-            sum = sum.plus(digest::of_row(table as u8, &key, &value));
+            sum = sum.plus(digest::hash_row(table as u8, &key, &value));
         }
     }
     sum
@@ -125,7 +125,7 @@ fn copy(from: &Path, to: &Path) {
         if path.is_dir() {
             copy(&path, &target);
         } else {
-            // A temporary file of sled may have got its name meanwhile.
+            // sled may have renamed a temporary file meanwhile.
             match std::fs::copy(&path, &target) {
                 Err(gone) if gone.kind() == std::io::ErrorKind::NotFound => {},
                 copied => drop(copied.expect("copied")),

@@ -1,13 +1,13 @@
-//! What every [`State`] does.
+//! Conformance tests for every [`State`].
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::state::{Health, Mark};
+use crate::state::{AppliedMark, Health};
 
 #[test]
 fn applied_rows_are_read_and_scanned_in_their_shard() {
-    for site in sites() {
+    for site in all_stores() {
         let state = site.state();
         let writes = [
             put("a\0", "0"),
@@ -34,13 +34,16 @@ fn applied_rows_are_read_and_scanned_in_their_shard() {
         let mark = state.applied(S).expect("sound");
         assert_eq!((mark.index, mark.meta.as_slice()), (1, b"one".as_slice()));
         assert_eq!(mark.digest, recomputed(state, S));
-        assert_eq!(state.applied(ShardId(3)).expect("sound"), Mark::default());
+        assert_eq!(
+            state.applied(ShardId(3)).expect("sound"),
+            AppliedMark::default()
+        );
     }
 }
 
 #[test]
-fn later_writes_of_an_entry_win_and_prefixes_go_as_a_whole() {
-    for site in sites() {
+fn later_writes_in_an_entry_win_including_prefix_deletes() {
+    for site in all_stores() {
         let state = site.state();
         state
             .apply(
@@ -70,7 +73,7 @@ fn later_writes_of_an_entry_win_and_prefixes_go_as_a_whole() {
 
 #[test]
 fn a_checkpoint_survives_a_crash() {
-    for mut site in sites() {
+    for mut site in all_stores() {
         site.state()
             .apply(S, 7, b"m", &[put("a", "1")])
             .expect("applied");
@@ -83,7 +86,7 @@ fn a_checkpoint_survives_a_crash() {
 
 #[test]
 fn a_snapshot_brings_back_exactly_its_rows() {
-    for mut site in sites() {
+    for mut site in all_stores() {
         let many: Vec<_> = (0..700)
             .map(|n| put(&format!("k{n:03}"), "value"))
             .collect();
@@ -113,10 +116,11 @@ fn a_snapshot_brings_back_exactly_its_rows() {
     }
 }
 
-/// The log may be cleared up to the one that waits: its rows are nowhere else.
+/// The log may already be purged up to the pending snapshot, which is then the only copy of its
+/// rows.
 #[test]
 fn a_snapshot_of_older_rows_does_not_replace_one_that_waits_to_be_installed() {
-    for (from, to) in sites().into_iter().zip(sites().into_iter().rev()) {
+    for (from, to) in all_stores().into_iter().zip(all_stores().into_iter().rev()) {
         let newer = from.state().apply(S, 9, b"nine", &[put("a", "1")]);
         newer.expect("applied");
         let sent = from.state().snapshot(S).expect("written");
@@ -139,8 +143,8 @@ fn a_snapshot_of_older_rows_does_not_replace_one_that_waits_to_be_installed() {
 }
 
 #[test]
-fn a_snapshot_travels_and_is_checked_on_arrival() {
-    for (from, to) in sites().into_iter().zip(sites().into_iter().rev()) {
+fn a_transferred_snapshot_is_verified_on_receipt() {
+    for (from, to) in all_stores().into_iter().zip(all_stores().into_iter().rev()) {
         from.state()
             .apply(S, 3, b"m", &[put("a", "1"), put("b", "2")])
             .expect("applied");
@@ -193,7 +197,7 @@ fn a_snapshot_travels_and_is_checked_on_arrival() {
 
 #[test]
 fn a_quarantined_shard_serves_nothing_until_it_is_rebuilt() {
-    for site in sites() {
+    for site in all_stores() {
         let state = site.state();
         state.apply(S, 1, b"", &[put("a", "1")]).expect("applied");
         let snapshot = state.snapshot(S).expect("written");
@@ -210,11 +214,11 @@ fn a_quarantined_shard_serves_nothing_until_it_is_rebuilt() {
         );
         assert_eq!(value(state, ShardId(0), "a"), None, "the neighbours serve");
         state.restore(&snapshot).expect("restored");
-        assert_eq!((state.health(S), state.damaged()), (Health::Sound, vec![]));
+        assert_eq!((state.health(S), state.damaged()), (Health::Intact, vec![]));
         assert_eq!(value(state, S, "a").as_deref(), Some("1"));
         state.quarantine(S, "again");
         state.drop_shard(S).expect("dropped");
-        assert_eq!(state.applied(S).expect("sound"), Mark::default());
+        assert_eq!(state.applied(S).expect("sound"), AppliedMark::default());
         assert_eq!(value(state, S, "a"), None);
         assert!(
             state.latest_snapshot(S).expect("readable").is_some(),
@@ -263,7 +267,7 @@ proptest! {
 
     #[test]
     fn replay_from_anywhere_is_idempotent(entries in entries(), back in 0..8u64) {
-        for site in sites() {
+        for site in all_stores() {
             apply_all(site.state(), &entries, 1);
             let before = all(site.state(), S).expect("sound");
             apply_all(site.state(), &entries, back);

@@ -1,4 +1,5 @@
-//! Several fleets in one process: one store that all of them see, owners that a test moves, links that it cuts.
+//! An in-process cluster of fleets with one shared store. Tests move the shard owners and cut the
+//! links.
 
 mod ports;
 
@@ -21,84 +22,83 @@ use umbel_core::{
 };
 use umbel_storage::{
     PeerError, codec,
-    ledger::{Ledger, Receipt, Refusal},
+    ledger::{Ledger, ProposeError, Receipt},
     memory::{MemoryLedger, MemoryNodes},
-    nodes::{Boot, Owner, Peer, Reach},
+    nodes::{Boot, Owner, Peer, Reachability},
     table::{Pairs, ReadError, Table, Write},
 };
 
-use self::ports::{Broker, View, Wire};
+use self::ports::{FakeBroker, FakeTransport, NodeLedger};
 use crate::{
-    Config, DeviceView, FleetRouter, LocalFleet, Refused, Rounds, Running,
+    Config, DeviceView, FleetRouter, GatewayTasks, LocalFleet, Refused, Running,
     ports::{BoxFuture, Clock, EvictReason, Outbox, Peers},
     rpc::{FleetRequest, FleetResponse},
-    tests::{ManualClock, TIMING, client, eventually, quick},
+    tests::{ManualClock, TIMING, client, eventually, fast_config},
 };
 
 pub(crate) const SHARDS: u16 = 4;
 
-/// Which question's answer is lost, and what happens instead.
-type Loss = (&'static str, Box<dyn FnOnce() + Send>);
+/// The label of the RPC whose response is lost, and a hook that runs instead.
+type ResponseLoss = (&'static str, Box<dyn FnOnce() + Send>);
 
-/// What becomes of a question on its way.
+/// The simulated network behavior for one RPC.
 #[derive(Clone)]
-pub(crate) enum Fate {
-    Passes,
-    /// It never arrives.
-    Unsent,
-    /// It is worked on, and the answer is lost.
-    Unanswered,
-    /// It is worked on, and the answer waits for this.
-    Waits(watch::Receiver<bool>),
+pub(crate) enum RpcOutcome {
+    Delivered,
+    RequestLost,
+    /// The request is processed, and the response is lost.
+    ResponseLost,
+    /// The request is processed, and the response waits for this signal.
+    Delayed(watch::Receiver<bool>),
 }
 
-type Fates = Box<dyn FnMut(&'static str) -> Fate + Send>;
+type RpcFilter = Box<dyn FnMut(&'static str) -> RpcOutcome + Send>;
 
-/// What happens when a topic is published to; the publication ends when this is over.
-type Publishing = Box<dyn FnMut(&str) -> BoxFuture<'static, ()> + Send>;
+/// Called with the topic of each publish, which completes with the returned future.
+type PublishHook = Box<dyn FnMut(&str) -> BoxFuture<'static, ()> + Send>;
 
-/// What all nodes share.
-pub(crate) struct Net {
+/// State shared by all nodes.
+pub(crate) struct TestCluster {
     pub(crate) ledger: MemoryLedger,
     pub(crate) clock: Arc<ManualClock>,
     owners: Mutex<BTreeMap<ShardId, Owner>>,
-    /// Never repeats, also over shards.
+    /// Source of terms that are unique across shards.
     terms: AtomicU64,
-    /// Owners lead, and have no lease.
+    /// When set, owners remain leaders but have no lease.
     pub(crate) is_lapsed: AtomicBool,
-    sites: Mutex<BTreeMap<NodeId, Arc<Site>>>,
-    /// Directions in which nothing passes.
+    sites: Mutex<BTreeMap<NodeId, Arc<TestNode>>>,
+    /// Blocked links, as (from, to).
     cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
-    /// Runs in place of the answer to the next question of this kind.
-    lose: Mutex<Option<Loss>>,
-    fates: Mutex<Option<Fates>>,
-    publishing: Mutex<Option<Publishing>>,
-    /// The shard whose rows are being read, and not yet to their end.
+    /// Runs instead of the response to the next RPC with this label.
+    lose: Mutex<Option<ResponseLoss>>,
+    fates: Mutex<Option<RpcFilter>>,
+    publishing: Mutex<Option<PublishHook>>,
+    /// The shard whose scans block.
     slow: Mutex<Option<ShardId>>,
-    /// How many more commits are taken before one is refused.
+    /// Number of commits to accept before one is rejected.
     taken: Mutex<Option<u32>>,
     pub(crate) asked: Mutex<Vec<(NodeId, NodeId, &'static str)>>,
     pub(crate) published: Mutex<Vec<(NodeId, String, Value)>>,
     pub(crate) config: Config,
 }
 
-/// One node, in one life.
-pub(crate) struct Site {
+/// One incarnation of a node.
+pub(crate) struct TestNode {
     pub(crate) me: NodeId,
     pub(crate) boot: u64,
     pub(crate) nodes: Arc<MemoryNodes>,
     pub(crate) router: FleetRouter,
     alive: watch::Sender<bool>,
-    running: Mutex<Option<(Rounds, Running)>>,
+    running: Mutex<Option<(GatewayTasks, Running)>>,
     /// Connections, as a broker would hold them.
     pub(crate) open: Mutex<BTreeMap<ClientId, SessionEpoch>>,
     pub(crate) evicted: Mutex<Vec<(ClientId, SessionEpoch, EvictReason)>>,
 }
 
-impl Net {
+impl TestCluster {
     /// Nodes 1 to `count`; every shard belongs to the last.
     pub(crate) async fn new(count: u64) -> Arc<Self> {
-        Self::with(count, quick()).await
+        Self::with(count, fast_config()).await
     }
 
     pub(crate) async fn with(count: u64, config: Config) -> Arc<Self> {
@@ -134,7 +134,6 @@ impl Net {
         net
     }
 
-    /// A node begins a life.
     pub(crate) async fn start(self: &Arc<Self>, node: u64, boot: u64) {
         let me = NodeId(node);
         let nodes = Arc::new(MemoryNodes::new(me, Boot(boot)));
@@ -142,12 +141,12 @@ impl Net {
             nodes.set_owner(*shard, Some(*owner));
         }
         let alive = watch::Sender::new(true);
-        let ledger = View {
+        let ledger = NodeLedger {
             me,
             net: Arc::clone(self),
             alive: alive.subscribe(),
         };
-        let outbox = Broker {
+        let outbox = FakeBroker {
             me,
             net: Arc::clone(self),
             alive: alive.subscribe(),
@@ -161,12 +160,12 @@ impl Net {
         )
         .await
         .expect("the fleet starts");
-        let wire = Wire {
+        let wire = FakeTransport {
             me,
             net: Arc::clone(self),
         };
         let (router, rounds) = FleetRouter::start(fleet, Arc::new(wire), TIMING);
-        let site = Arc::new(Site {
+        let site = Arc::new(TestNode {
             me,
             boot,
             nodes,
@@ -179,23 +178,26 @@ impl Net {
         let others: Vec<_> = self.sites.lock().values().map(Arc::clone).collect();
         for other in others {
             site.nodes
-                .set_peer(peer(other.me, other.boot, Reach::Connected));
-            other.nodes.set_peer(peer(me, boot, Reach::Connected));
+                .set_peer(peer(other.me, other.boot, Reachability::Connected));
+            other
+                .nodes
+                .set_peer(peer(me, boot, Reachability::Connected));
         }
         self.sites.lock().insert(me, Arc::clone(&site));
         site.router.local().recover().await;
     }
 
-    pub(crate) fn site(&self, node: u64) -> Arc<Site> {
+    pub(crate) fn node(&self, node: u64) -> Arc<TestNode> {
         Arc::clone(self.sites.lock().get(&NodeId(node)).expect("alive"))
     }
 
     pub(crate) fn router(&self, node: u64) -> FleetRouter {
-        self.site(node).router.clone()
+        self.node(node).router.clone()
     }
 
-    /// A node dies. The others see its link break at once; [`Self::gone`] confirms it.
-    pub(crate) fn kill(&self, node: u64) -> Arc<Site> {
+    /// Kills a node. Its peers see the link break immediately. [`Self::confirm_dead`] confirms the
+    /// failure.
+    pub(crate) fn kill(&self, node: u64) -> Arc<TestNode> {
         let site = self.sites.lock().remove(&NodeId(node)).expect("alive");
         site.alive.send_replace(false);
         let running = site.running.lock().take();
@@ -209,31 +211,33 @@ impl Net {
             let boot = site.boot;
             other
                 .nodes
-                .set_peer(peer(site.me, boot, Reach::Unreachable));
+                .set_peer(peer(site.me, boot, Reachability::Unreachable));
         }
         site
     }
 
-    /// Everybody takes a node for gone.
-    pub(crate) fn gone(&self, site: &Site) {
+    /// Marks a node as dead on all its peers.
+    pub(crate) fn confirm_dead(&self, site: &TestNode) {
         for other in self.sites.lock().values() {
-            other.nodes.set_peer(peer(site.me, site.boot, Reach::Gone));
+            other
+                .nodes
+                .set_peer(peer(site.me, site.boot, Reachability::Gone));
         }
     }
 
-    /// One node sees another in this state from now on.
-    pub(crate) fn sees(&self, node: u64, other: u64, reach: Reach) {
+    /// Sets the reachability of `other` as `node` sees it.
+    pub(crate) fn set_reachability(&self, node: u64, other: u64, reach: Reachability) {
         let boot = self
             .sites
             .lock()
             .get(&NodeId(other))
             .map_or(1, |site| site.boot);
-        self.site(node)
+        self.node(node)
             .nodes
             .set_peer(peer(NodeId(other), boot, reach));
     }
 
-    /// From now on nothing passes in this direction, or everything again.
+    /// Blocks or restores one direction of a link.
     pub(crate) fn cut(&self, from: u64, to: u64, is_cut: bool) {
         let way = (NodeId(from), NodeId(to));
         if is_cut {
@@ -243,34 +247,36 @@ impl Net {
         }
     }
 
-    /// The answer to the next question of this kind is lost, and this happens instead.
+    /// Drops the response to the next RPC with this label, and runs `then`.
     pub(crate) fn lose_next(&self, label: &'static str, then: impl FnOnce() + Send + 'static) {
         *self.lose.lock() = Some((label, Box::new(then)));
     }
 
-    /// From now on this says what becomes of each question, by its kind.
-    pub(crate) fn fates(&self, fates: impl FnMut(&'static str) -> Fate + Send + 'static) {
+    /// Sets the network behavior of RPCs by label.
+    pub(crate) fn set_rpc_filter(
+        &self,
+        fates: impl FnMut(&'static str) -> RpcOutcome + Send + 'static,
+    ) {
         *self.fates.lock() = Some(Box::new(fates));
     }
 
-    /// From now on this happens when a topic is published to.
-    pub(crate) fn publishing(
+    pub(crate) fn on_publish(
         &self,
         publishing: impl FnMut(&str) -> BoxFuture<'static, ()> + Send + 'static,
     ) {
         *self.publishing.lock() = Some(Box::new(publishing));
     }
 
-    pub(crate) fn all_pass(&self) {
+    pub(crate) fn clear_rpc_filter(&self) {
         *self.fates.lock() = None;
     }
 
-    /// From now on who reads the rows of this shard has to wait, or nobody has to.
+    /// Blocks scans of a shard. `None` unblocks them.
     pub(crate) fn read_slowly(&self, shard: Option<ShardId>) {
         *self.slow.lock() = shard;
     }
 
-    /// So many commits are taken, then one is refused.
+    /// Accepts `commits` commits, then rejects one.
     pub(crate) fn refuse_after(&self, commits: u32) {
         *self.taken.lock() = Some(commits);
     }
@@ -282,21 +288,23 @@ impl Net {
         is_refused
     }
 
-    fn fate(&self, label: &'static str) -> Fate {
+    fn rpc_outcome(&self, label: &'static str) -> RpcOutcome {
         let mut fates = self.fates.lock();
-        fates.as_mut().map_or(Fate::Passes, |fates| fates(label))
+        fates
+            .as_mut()
+            .map_or(RpcOutcome::Delivered, |fates| fates(label))
     }
 
-    /// Gives a shard to another node, or to nobody; everybody hears of it.
-    pub(crate) fn give(&self, shard: ShardId, node: Option<u64>) {
-        let owner = self.give_quietly(shard, node);
+    /// Sets or clears the owner of a shard and notifies all nodes.
+    pub(crate) fn set_owner(&self, shard: ShardId, node: Option<u64>) {
+        let owner = self.set_owner_silently(shard, node);
         for site in self.sites.lock().values() {
             site.nodes.set_owner(shard, owner);
         }
     }
 
-    /// Likewise, and nobody hears of it.
-    pub(crate) fn give_quietly(&self, shard: ShardId, node: Option<u64>) -> Option<Owner> {
+    /// Sets or clears the owner of a shard without notifying any node.
+    pub(crate) fn set_owner_silently(&self, shard: ShardId, node: Option<u64>) -> Option<Owner> {
         let term = Term(self.terms.fetch_add(2, Ordering::SeqCst) + 2);
         let owner = node.map(|node| Owner {
             node: NodeId(node),
@@ -311,9 +319,9 @@ impl Net {
         owner
     }
 
-    pub(crate) fn give_all(&self, node: Option<u64>) {
+    pub(crate) fn set_all_owners(&self, node: Option<u64>) {
         for number in 0..SHARDS {
-            self.give(ShardId(number), node);
+            self.set_owner(ShardId(number), node);
         }
     }
 
@@ -328,7 +336,7 @@ impl Net {
         id: &str,
         hello: Connect,
     ) -> Result<SessionEpoch, Refused> {
-        let site = self.site(node);
+        let site = self.node(node);
         let hello = Connect {
             gateway: site.me,
             gateway_boot: site.boot,
@@ -342,15 +350,15 @@ impl Net {
         Ok(opened.epoch)
     }
 
-    /// The end of a connection of a node.
-    pub(crate) async fn leave(
+    /// Closes a connection on a node.
+    pub(crate) async fn disconnect(
         &self,
         node: u64,
         id: &str,
         epoch: SessionEpoch,
         why: DisconnectReason,
     ) -> Result<(), Refused> {
-        let site = self.site(node);
+        let site = self.node(node);
         {
             let mut open = site.open.lock();
             if open.get(&client(id)) == Some(&epoch) {
@@ -361,7 +369,7 @@ impl Net {
         site.router.disconnect(&id, epoch, why, None, false).await
     }
 
-    /// What a node's owner says of a client.
+    /// Reads a client from its owner, through `node`.
     pub(crate) async fn view(&self, node: u64, id: &str) -> Option<DeviceView> {
         self.router(node)
             .client(&client(id))
@@ -373,9 +381,9 @@ impl Net {
         self.view(node, id).await.expect("known").record.presence
     }
 
-    /// Waits until a client's presence is this, as asked at a node.
-    pub(crate) async fn becomes(&self, node: u64, id: &str, wanted: Presence) {
-        let until = tokio::time::Instant::now() + super::super::PATIENCE;
+    /// Waits until `node` reports the wanted presence for a client.
+    pub(crate) async fn wait_for_presence(&self, node: u64, id: &str, wanted: Presence) {
+        let until = tokio::time::Instant::now() + super::super::TEST_TIMEOUT;
         loop {
             let view = self.router(node).client(&client(id)).await;
             let is = view.ok().flatten().map(|view| view.record.presence);
@@ -390,19 +398,19 @@ impl Net {
         }
     }
 
-    /// How often a topic was published to.
+    /// Counts the publishes to a topic.
     pub(crate) fn count(&self, topic: &str) -> usize {
         let published = self.published.lock();
         published.iter().filter(|said| said.1 == topic).count()
     }
 
-    pub(crate) fn asked(&self, label: &str) -> usize {
+    pub(crate) fn rpc_count(&self, label: &str) -> usize {
         let asked = self.asked.lock();
         asked.iter().filter(|asked| asked.2 == label).count()
     }
 
-    /// Whether an owner waits for a gateway to say what it holds.
-    pub(crate) fn is_calling(&self) -> bool {
+    /// Returns whether an owner is waiting for a gateway to report its connections.
+    pub(crate) fn is_resync_pending(&self) -> bool {
         let sites = self.sites.lock().clone();
         sites.values().any(|site| {
             let shards = &site.router.local().shards;
@@ -410,10 +418,10 @@ impl Net {
         })
     }
 
-    /// Waits until every node has looked around at the time that it is.
-    pub(crate) async fn looked(&self) {
+    /// Waits until the maintenance loop of every node has run at the current time.
+    pub(crate) async fn wait_for_maintenance(&self) {
         let now = self.clock.tick();
-        eventually("every node has looked around", || {
+        eventually("every node has run its maintenance", || {
             let sites = self.sites.lock().clone();
             sites.values().all(|site| {
                 let shards = &site.router.local().shards;
@@ -423,15 +431,15 @@ impl Net {
         .await;
     }
 
-    /// Waits until every owner serves what it owns.
-    pub(crate) async fn settled(&self) {
+    /// Waits until every owner serves its shards.
+    pub(crate) async fn wait_until_served(&self) {
         eventually("every shard is served by its owner", || {
             let owners = self.owners.lock().clone();
             let sites = self.sites.lock().clone();
             owners.iter().all(|(shard, owner)| {
                 let site = sites.get(&owner.node);
                 site.is_some_and(|site| {
-                    let shard = site.router.local().numbered(*shard).expect("a shard");
+                    let shard = site.router.local().shard_by_id(*shard).expect("a shard");
                     shard.term().is_ok()
                 })
             })
@@ -440,7 +448,7 @@ impl Net {
     }
 }
 
-fn peer(node: NodeId, boot: u64, reach: Reach) -> Peer {
+fn peer(node: NodeId, boot: u64, reach: Reachability) -> Peer {
     Peer {
         node,
         boot: Some(Boot(boot)),
@@ -449,5 +457,5 @@ fn peer(node: NodeId, boot: u64, reach: Reach) -> Peer {
 }
 
 pub(crate) fn shard(id: &str) -> ShardId {
-    ShardId::of(id, SHARDS)
+    ShardId::for_key(id, SHARDS)
 }

@@ -1,15 +1,15 @@
-//! What one node of a net sees of the others: the store, the links, the clients' connections.
+//! Test doubles for one node: the store, the links and the broker.
 
 use super::*;
 
-/// One store, as the node sees it that may write to its own shards only.
-pub(crate) struct View {
+/// One node's view of the shared store. It can write only to its own shards.
+pub(crate) struct NodeLedger {
     pub(crate) me: NodeId,
-    pub(crate) net: Arc<Net>,
+    pub(crate) net: Arc<TestCluster>,
     pub(crate) alive: watch::Receiver<bool>,
 }
 
-impl Ledger for View {
+impl Ledger for NodeLedger {
     fn shards(&self) -> u16 {
         SHARDS
     }
@@ -31,11 +31,11 @@ impl Ledger for View {
 
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {
         if self.net.is_refused() {
-            Receipt::ready(Err(Refusal::Busy))
+            Receipt::ready(Err(ProposeError::Busy))
         } else if self.term(shard) == Some(term) {
             self.net.ledger.propose(shard, term, writes)
         } else {
-            Receipt::ready(Err(Refusal::NotOwner))
+            Receipt::ready(Err(ProposeError::NotOwner))
         }
     }
 
@@ -52,8 +52,8 @@ impl Ledger for View {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Pairs, ReadError> {
-        // As a disk does, it keeps the thread; not for ever, so that a test that fails can end.
-        let until = std::time::Instant::now() + 2 * super::super::super::PATIENCE;
+        // Block the thread like a disk, with a limit so that a failing test terminates.
+        let until = std::time::Instant::now() + 2 * super::super::super::TEST_TIMEOUT;
         while *self.net.slow.lock() == Some(shard) && std::time::Instant::now() < until {
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -61,14 +61,14 @@ impl Ledger for View {
     }
 }
 
-/// The way from one node to the others. What passes is encoded and decoded, as on a link.
-pub(crate) struct Wire {
+/// The RPC transport of one node. Messages are encoded and decoded as on a real link.
+pub(crate) struct FakeTransport {
     pub(crate) me: NodeId,
-    pub(crate) net: Arc<Net>,
+    pub(crate) net: Arc<TestCluster>,
 }
 
-impl Wire {
-    fn to(&self, node: NodeId) -> Result<Arc<Site>, PeerError> {
+impl FakeTransport {
+    fn to(&self, node: NodeId) -> Result<Arc<TestNode>, PeerError> {
         let cut = self.net.cut.lock();
         let site = self.net.sites.lock().get(&node).map(Arc::clone);
         let site = site.filter(|_| !cut.contains(&(self.me, node)));
@@ -76,8 +76,8 @@ impl Wire {
     }
 }
 
-impl Peers for Wire {
-    fn ask(
+impl Peers for FakeTransport {
+    fn request(
         &self,
         node: NodeId,
         request: &FleetRequest,
@@ -90,12 +90,12 @@ impl Peers for Wire {
             Ok(site) => site,
             Err(why) => return Box::pin(std::future::ready(Err(why))),
         };
-        let fate = net.fate(label);
-        if matches!(fate, Fate::Unsent) {
+        let fate = net.rpc_outcome(label);
+        if matches!(fate, RpcOutcome::RequestLost) {
             return Box::pin(std::future::ready(Err(PeerError::Unknown(node))));
         }
         let request = codec::encode(1, request).expect("encodes");
-        // As on a link, what was sent is worked on whether somebody waits for it or not.
+        // As on a real link, the request is processed even if the caller stops waiting.
         let work = tokio::spawn(async move {
             let request: FleetRequest = codec::decode(1, &request).expect("decodes");
             let mut alive = site.alive.subscribe();
@@ -108,10 +108,13 @@ impl Peers for Wire {
                 then();
                 return Err(PeerError::Unknown(node));
             }
-            if let Fate::Waits(mut until) = fate.clone() {
-                until.wait_for(|is_over| *is_over).await.expect("is told");
+            if let RpcOutcome::Delayed(mut until) = fate.clone() {
+                until
+                    .wait_for(|is_over| *is_over)
+                    .await
+                    .expect("the sender is alive");
             }
-            if matches!(fate, Fate::Unanswered) || net.cut.lock().contains(&(node, me)) {
+            if matches!(fate, RpcOutcome::ResponseLost) || net.cut.lock().contains(&(node, me)) {
                 return Err(PeerError::Unknown(node));
             }
             let response = codec::encode(1, &response).expect("encodes");
@@ -125,23 +128,22 @@ impl Peers for Wire {
         })
     }
 
-    fn tell(&self, node: NodeId, request: &FleetRequest) -> Result<(), PeerError> {
-        drop(self.ask(node, request, Duration::from_secs(5)));
+    fn notify(&self, node: NodeId, request: &FleetRequest) -> Result<(), PeerError> {
+        drop(self.request(node, request, Duration::from_secs(5)));
         self.to(node).map(|_| ())
     }
 }
 
-/// What a broker would do.
-pub(crate) struct Broker {
+pub(crate) struct FakeBroker {
     pub(crate) me: NodeId,
-    pub(crate) net: Arc<Net>,
+    pub(crate) net: Arc<TestCluster>,
     pub(crate) alive: watch::Receiver<bool>,
 }
 
-impl Outbox for Broker {
+impl Outbox for FakeBroker {
     fn publish(&self, message: Arc<Message>) -> BoxFuture<'static, ()> {
         if !*self.alive.borrow() {
-            // The dead tell nobody anything.
+            // A dead node publishes nothing.
             return Box::pin(std::future::pending());
         }
         let body = serde_json::from_slice(&message.payload).unwrap_or(Value::Null);
@@ -180,7 +182,7 @@ impl Outbox for Broker {
                     }
                 });
             } else {
-                site.router.missed(client);
+                site.router.on_missed_eviction(client);
             }
         }
     }

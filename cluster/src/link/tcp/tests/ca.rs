@@ -9,12 +9,12 @@ use umbel_core::ids::NodeId;
 
 use crate::link::tls::{Credentials, node_name, role_name};
 
-pub(in crate::link) struct Authority {
+pub(in crate::link) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
 }
 
-impl Authority {
+impl TestCa {
     pub(in crate::link) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -36,12 +36,12 @@ impl Authority {
             .unwrap()
     }
 
-    /// What a node shows.
+    /// Issues node credentials.
     pub(in crate::link) fn node(&self, cluster: &str, node: NodeId) -> Credentials {
         self.with_names(vec![node_name(cluster, node), role_name(cluster)])
     }
 
-    /// A certificate with these names, from the same authority.
+    /// Issues a certificate with these DNS names.
     pub(in crate::link) fn with_names(&self, names: Vec<String>) -> Credentials {
         let mut params = CertificateParams::new(names).unwrap();
         params

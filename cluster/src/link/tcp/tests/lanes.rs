@@ -1,29 +1,29 @@
-//! Which runtime serves which lane.
+//! Tests of the assignment of lanes to runtimes.
 
 use std::thread;
 
 use bytes::Bytes;
 use tokio::runtime::Builder;
-use umbel_storage::nodes::Reach;
+use umbel_storage::nodes::Reachability;
 
 use super::{
     super::super::{
         BoxFuture, Handler, Service, Transport,
-        suite::{A, B, reach},
+        suite::{A, B, wait_for_reach},
     },
     *,
 };
 
-const WORKSHOP: &str = "workshop";
+const WORK_THREAD: &str = "workshop";
 
-/// Answers with the name of the thread it is asked on, and of the one its future runs on.
-struct WhereAmI;
+/// Responds with the names of the threads that called it and ran its future.
+struct ThreadNameHandler;
 
 fn here() -> String {
     thread::current().name().unwrap_or_default().to_owned()
 }
 
-impl Handler for WhereAmI {
+impl Handler for ThreadNameHandler {
     fn request(&self, _from: NodeId, _body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let asked = here();
         Box::pin(async move {
@@ -36,11 +36,11 @@ impl Handler for WhereAmI {
 }
 
 #[tokio::test]
-async fn f22_what_devices_ask_is_served_in_the_runtime_for_work_and_what_groups_say_is_not() {
-    let authority = Authority::new();
+async fn f22_device_traffic_uses_the_work_runtime_and_raft_traffic_does_not() {
+    let authority = TestCa::new();
     let workshop = Builder::new_multi_thread()
         .worker_threads(1)
-        .thread_name(WORKSHOP)
+        .thread_name(WORK_THREAD)
         .enable_all()
         .build()
         .unwrap();
@@ -49,18 +49,18 @@ async fn f22_what_devices_ask_is_served_in_the_runtime_for_work_and_what_groups_
     let b = TcpTransport::start(settings).await.unwrap();
     let a = start(&authority, A, Boot(1)).await;
     for service in [Service::Fleet, Service::Control] {
-        b.serve(service, Arc::new(WhereAmI));
+        b.serve(service, Arc::new(ThreadNameHandler));
     }
     introduce(&a, &b);
-    reach(&*a, B, Reach::Connected).await;
+    wait_for_reach(&*a, B, Reachability::Connected).await;
     let patience = Duration::from_secs(10);
     let ask = |service| a.request(B, service, Bytes::new(), patience);
     let answer = ask(Service::Fleet).await.unwrap();
-    assert_eq!(answer, format!("{WORKSHOP} {WORKSHOP}"));
+    assert_eq!(answer, format!("{WORK_THREAD} {WORK_THREAD}"));
     let answer = ask(Service::Control).await.unwrap();
     let answer = String::from_utf8_lossy(&answer).into_owned();
-    assert!(!answer.contains(WORKSHOP), "{answer}");
-    // Both ends of what is served there are gone before the runtime is.
+    assert!(!answer.contains(WORK_THREAD), "{answer}");
+    // Stop both transports before the runtime.
     a.shutdown().await;
     b.shutdown().await;
     workshop.shutdown_background();

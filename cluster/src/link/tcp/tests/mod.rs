@@ -1,4 +1,5 @@
-//! What only TCP can get wrong: certificates, first words, rubbish. And TCP as a world of the common suite.
+//! TCP-specific tests (certificates, handshake, malformed input) and the TCP fixture for the
+//! conformance suite.
 
 mod ca;
 mod lanes;
@@ -16,9 +17,9 @@ use std::{
 use umbel_core::{cluster::Release, ids::NodeId};
 use umbel_storage::nodes::Boot;
 
-use self::{ca::Authority, proxy::Net};
+use self::{ca::TestCa, proxy::Net};
 use super::{
-    super::{Limits, Timing, suite::World},
+    super::{Limits, Timing, suite::TestNetwork},
     Phase, TcpConfig, TcpTransport,
     handshake::{VERSIONS, Versions},
 };
@@ -26,21 +27,21 @@ use super::{
 pub(super) const CLUSTER: &str = "house";
 const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-fn config(authority: &Authority, node: NodeId, boot: Boot) -> TcpConfig {
+fn config(authority: &TestCa, node: NodeId, boot: Boot) -> TcpConfig {
     let credentials = authority.node(CLUSTER, node);
     let mut config = TcpConfig::new(node, boot, ANY_PORT, CLUSTER.to_owned(), credentials);
     config.timing = super::super::suite::quick();
     config
 }
 
-async fn start(authority: &Authority, node: NodeId, boot: Boot) -> Arc<TcpTransport> {
+async fn start(authority: &TestCa, node: NodeId, boot: Boot) -> Arc<TcpTransport> {
     TcpTransport::start(config(authority, node, boot))
         .await
         .unwrap()
 }
 
-/// Tells a node where others are.
-fn tell(node: &TcpTransport, others: &[(NodeId, SocketAddr)]) {
+/// Sets a node's address book.
+fn set_peer_addresses(node: &TcpTransport, others: &[(NodeId, SocketAddr)]) {
     let book: BTreeMap<NodeId, Vec<String>> = others
         .iter()
         .map(|(node, address)| (*node, vec![address.to_string()]))
@@ -48,33 +49,33 @@ fn tell(node: &TcpTransport, others: &[(NodeId, SocketAddr)]) {
     node.set_address_book(&book);
 }
 
-/// Two nodes that are told of each other.
+/// Adds two nodes to each other's address book.
 fn introduce(a: &TcpTransport, b: &TcpTransport) {
-    tell(a, &[(b.shared.me, b.local_addr())]);
-    tell(b, &[(a.shared.me, a.local_addr())]);
+    set_peer_addresses(a, &[(b.shared.me, b.local_addr())]);
+    set_peer_addresses(b, &[(a.shared.me, a.local_addr())]);
 }
 
-/// Ends a node without a word.
+/// Stops a node without `Goaway`.
 async fn crash(node: &TcpTransport) {
-    node.shared.phase.send_replace(Phase::Over);
+    node.shared.phase.send_replace(Phase::Stopped);
     node.shared.phase.closed().await;
 }
 
-/// TCP as a world of the suite: every connection goes through a proxy that can be cut.
+/// TCP fixture for the conformance suite. Every connection passes through a proxy that can be cut.
 pub(in crate::link) struct OverTcp {
-    authority: Authority,
+    authority: TestCa,
     limits: Limits,
     timing: Timing,
     net: Net,
     nodes: BTreeMap<NodeId, Arc<TcpTransport>>,
 }
 
-impl World for OverTcp {
+impl TestNetwork for OverTcp {
     type Node = TcpTransport;
 
     async fn new(limits: Limits, timing: Timing) -> Self {
         Self {
-            authority: Authority::new(),
+            authority: TestCa::new(),
             limits,
             timing,
             net: Net::default(),
@@ -92,9 +93,9 @@ impl World for OverTcp {
         for (from, at) in &self.nodes {
             let mut others = Vec::new();
             for to in self.nodes.keys().filter(|to| *to != from) {
-                others.push((*to, self.net.way(*from, *to).await));
+                others.push((*to, self.net.proxy_address(*from, *to).await));
             }
-            tell(at, &others);
+            set_peer_addresses(at, &others);
         }
         transport
     }

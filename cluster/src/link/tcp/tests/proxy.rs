@@ -15,13 +15,13 @@ use tokio::{
 };
 use umbel_core::ids::NodeId;
 
-type Way = (NodeId, NodeId);
+type Route = (NodeId, NodeId);
 
 #[derive(Default)]
 pub(super) struct Net {
-    cuts: watch::Sender<BTreeSet<Way>>,
+    cuts: watch::Sender<BTreeSet<Route>>,
     listens: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
-    ways: BTreeMap<Way, SocketAddr>,
+    ways: BTreeMap<Route, SocketAddr>,
     proxies: JoinSet<()>,
     accepted: Arc<Mutex<usize>>,
 }
@@ -31,8 +31,8 @@ impl Net {
         self.listens.lock().insert(node, address);
     }
 
-    /// Where one node finds another.
-    pub(super) async fn way(&mut self, from: NodeId, to: NodeId) -> SocketAddr {
+    /// Returns the proxy address that `from` uses to reach `to`.
+    pub(super) async fn proxy_address(&mut self, from: NodeId, to: NodeId) -> SocketAddr {
         if let Some(address) = self.ways.get(&(from, to)) {
             return *address;
         }
@@ -56,7 +56,7 @@ impl Net {
         address
     }
 
-    /// How many were made, on all ways.
+    /// Total number of accepted connections.
     pub(super) fn connections(&self) -> usize {
         *self.accepted.lock()
     }
@@ -73,8 +73,8 @@ impl Net {
 async fn carry(
     here: TcpStream,
     there: TcpStream,
-    (from, to): Way,
-    cuts: watch::Receiver<BTreeSet<Way>>,
+    (from, to): Route,
+    cuts: watch::Receiver<BTreeSet<Route>>,
 ) {
     let (here_in, here_out) = here.into_split();
     let (there_in, there_out) = there.into_split();
@@ -87,8 +87,8 @@ async fn carry(
 async fn pump(
     mut from: impl AsyncRead + Unpin,
     mut into: impl AsyncWrite + Unpin,
-    way: Way,
-    mut cuts: watch::Receiver<BTreeSet<Way>>,
+    way: Route,
+    mut cuts: watch::Receiver<BTreeSet<Route>>,
 ) {
     let mut buffer = vec![0; 64 << 10];
     loop {

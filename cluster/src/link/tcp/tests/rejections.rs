@@ -1,4 +1,4 @@
-//! Who is turned away, and how.
+//! Tests of connection rejection.
 
 use bytes::Bytes;
 use tokio::{
@@ -7,29 +7,32 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
-use umbel_storage::nodes::Reach;
+use umbel_storage::nodes::Reachability;
 
 use super::*;
 use crate::link::{
     Service, Transport, join,
-    metrics::Refusal,
-    suite::{A, B, Diary, Writes, reach},
+    metrics::RejectReason,
+    suite::{A, B, Recorder, RecordingHandler, wait_for_reach},
     tcp::handshake::{self, Hello, Lane, Reply},
-    tls::{self, Credentials, Sides},
+    tls::{self, Credentials, TlsConfigs},
 };
 
 const C: NodeId = NodeId(3);
-const PATIENCE: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Waits until a node has turned somebody away for this reason.
-async fn turned_away(node: &TcpTransport, reason: Refusal) {
+/// Waits until the node has rejected a connection for `reason`.
+async fn wait_for_rejection(node: &TcpTransport, reason: RejectReason) {
     let counted = async {
         while node.refusals(reason) == 0 {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    let patience = timeout(PATIENCE, counted).await;
-    assert!(patience.is_ok(), "nobody was turned away for {reason:?}");
+    let patience = timeout(TEST_TIMEOUT, counted).await;
+    assert!(
+        patience.is_ok(),
+        "no connection was rejected for {reason:?}"
+    );
 }
 
 fn hello() -> Hello {
@@ -47,66 +50,68 @@ fn hello() -> Hello {
     }
 }
 
-/// Connects as whoever these credentials say, wanting node A.
+/// Connects to node A with these credentials.
 async fn connect(
     a: &TcpTransport,
     credentials: &Credentials,
     as_node: NodeId,
 ) -> TlsStream<TcpStream> {
-    let sides = Sides::new(credentials, CLUSTER, as_node).unwrap();
+    let sides = TlsConfigs::new(credentials, CLUSTER, as_node).unwrap();
     let stream = TcpStream::connect(a.local_addr()).await.unwrap();
-    let name = tls::wanted(CLUSTER, A).unwrap();
+    let name = tls::node_server_name(CLUSTER, A).unwrap();
     let connector = TlsConnector::from(sides.client);
     connector.connect(name, stream).await.unwrap()
 }
 
 async fn reply(stream: &mut TlsStream<TcpStream>, hello: &Hello) -> Reply {
     handshake::write(stream, &hello.encode()).await.unwrap();
-    let packet = timeout(PATIENCE, handshake::read(stream)).await.unwrap();
+    let packet = timeout(TEST_TIMEOUT, handshake::read(stream))
+        .await
+        .unwrap();
     Reply::decode(packet.unwrap().unwrap()).unwrap()
 }
 
-async fn refusal(a: &TcpTransport, authority: &Authority, hello: &Hello) -> String {
+async fn refusal(a: &TcpTransport, authority: &TestCa, hello: &Hello) -> String {
     let mut stream = connect(a, &authority.node(CLUSTER, B), B).await;
     match reply(&mut stream, hello).await {
         Reply::Refused { why, .. } => why,
-        Reply::Welcome(_) => panic!("it is let in"),
+        Reply::Welcome(_) => panic!("the connection was accepted"),
     }
 }
 
 #[tokio::test]
 async fn t33_a_node_that_answers_at_the_address_of_another_is_refused() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     let c = start(&authority, C, Boot(1)).await;
-    tell(&a, &[(B, c.local_addr())]);
-    turned_away(&a, Refusal::Identity).await;
-    assert_ne!(a.peers().borrow()[0].reach, Reach::Connected);
+    set_peer_addresses(&a, &[(B, c.local_addr())]);
+    wait_for_rejection(&a, RejectReason::Identity).await;
+    assert_ne!(a.peers().borrow()[0].reach, Reachability::Connected);
 }
 
 #[tokio::test]
-async fn t33_the_certificate_of_one_node_does_not_speak_for_another() {
-    let authority = Authority::new();
+async fn t33_a_node_cannot_impersonate_another() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     let mut stream = connect(&a, &authority.node(CLUSTER, C), C).await;
     let Reply::Refused { why, .. } = reply(&mut stream, &hello()).await else {
-        panic!("C speaks for B");
+        panic!("C impersonated B");
     };
     assert!(why.contains("claims to be node 2"), "{why}");
-    assert_eq!(a.refusals(Refusal::Identity), 1);
+    assert_eq!(a.refusals(RejectReason::Identity), 1);
     let stolen = TcpConfig {
         credentials: authority.node(CLUSTER, B),
         ..config(&authority, A, Boot(1))
     };
     assert!(
         TcpTransport::start(stolen).await.is_err(),
-        "nor for oneself"
+        "a node must not start with another node's certificate"
     );
 }
 
 #[tokio::test]
-async fn a_device_certificate_of_the_same_authority_is_refused() {
-    let authority = Authority::new();
+async fn a_device_certificate_from_the_cluster_ca_is_rejected() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     for names in [
         vec!["camera-7".to_owned()],
@@ -115,27 +120,27 @@ async fn a_device_certificate_of_the_same_authority_is_refused() {
     ] {
         let device = authority.with_names(names);
         let node = authority.node(CLUSTER, B);
-        let mut sides = Sides::new(&node, CLUSTER, B).unwrap();
+        let mut sides = TlsConfigs::new(&node, CLUSTER, B).unwrap();
         let mut client = (*sides.client).clone();
         client.client_auth_cert_resolver = resolver(&device);
         sides.client = Arc::new(client);
         let stream = TcpStream::connect(a.local_addr()).await.unwrap();
         let connector = TlsConnector::from(sides.client);
-        let name = tls::wanted(CLUSTER, A).unwrap();
+        let name = tls::node_server_name(CLUSTER, A).unwrap();
         let mut stream = connector.connect(name, stream).await.unwrap();
         let reply = reply(&mut stream, &hello()).await;
         assert!(matches!(reply, Reply::Refused { .. }), "{reply:?}");
     }
-    assert_eq!(a.refusals(Refusal::Identity), 3);
+    assert_eq!(a.refusals(RejectReason::Identity), 3);
 }
 
 #[tokio::test]
 async fn a_link_is_opened_with_the_cheap_key_exchange() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
-    let sides = Sides::new(&authority.node(CLUSTER, B), CLUSTER, B).unwrap();
+    let sides = TlsConfigs::new(&authority.node(CLUSTER, B), CLUSTER, B).unwrap();
     let stream = TcpStream::connect(a.local_addr()).await.unwrap();
-    let name = tls::wanted(CLUSTER, A).unwrap();
+    let name = tls::node_server_name(CLUSTER, A).unwrap();
     let connecting = TlsConnector::from(sides.client).connect(name, stream);
     let stream = connecting.await.unwrap();
     let (_, connection) = stream.get_ref();
@@ -146,27 +151,31 @@ async fn a_link_is_opened_with_the_cheap_key_exchange() {
 }
 
 #[tokio::test]
-async fn another_certificate_is_shown_to_who_comes_next_and_breaks_no_link() {
-    let authority = Authority::new();
+async fn certificate_rotation_affects_only_new_connections() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    reach(&*a, B, Reach::Connected).await;
-    reach(&*b, A, Reach::Connected).await;
-    let calls = (a.calls(B), b.calls(A));
+    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reach(&*b, A, Reachability::Connected).await;
+    let calls = (a.inbound_connects(B), b.inbound_connects(A));
     let renewed = authority.node(CLUSTER, A);
     a.set_credentials(&renewed).unwrap();
     let shown = connect(&a, &authority.node(CLUSTER, C), C).await;
     let (_, connection) = shown.get_ref();
     let shown = connection.peer_certificates().unwrap().first();
     assert_eq!(shown, renewed.chain.first());
-    assert_eq!((a.calls(B), b.calls(A)), calls, "a link was opened anew");
+    assert_eq!(
+        (a.inbound_connects(B), b.inbound_connects(A)),
+        calls,
+        "a link reconnected"
+    );
     let stolen = a.set_credentials(&authority.node(CLUSTER, B));
     assert!(stolen.is_err(), "it is another node's");
-    // Calls of its own show the new one, too.
+    // Outbound connections use the new certificate too.
     let c = start(&authority, C, Boot(1)).await;
     introduce(&a, &c);
-    reach(&*a, C, Reach::Connected).await;
+    wait_for_reach(&*a, C, Reachability::Connected).await;
 }
 
 fn resolver(credentials: &Credentials) -> Arc<rustls::sign::SingleCertAndKey> {
@@ -178,39 +187,39 @@ fn resolver(credentials: &Credentials) -> Arc<rustls::sign::SingleCertAndKey> {
 }
 
 #[tokio::test]
-async fn another_authority_is_refused_by_both_sides() {
-    let (authority, other) = (Authority::new(), Authority::new());
+async fn a_foreign_ca_is_rejected_by_both_sides() {
+    let (authority, other) = (TestCa::new(), TestCa::new());
     let a = start(&authority, A, Boot(1)).await;
     let b = start(&other, B, Boot(1)).await;
     introduce(&a, &b);
-    turned_away(&a, Refusal::Tls).await;
-    turned_away(&b, Refusal::Tls).await;
+    wait_for_rejection(&a, RejectReason::Tls).await;
+    wait_for_rejection(&b, RejectReason::Tls).await;
     for node in [&a, &b] {
-        assert_ne!(node.peers().borrow()[0].reach, Reach::Connected);
+        assert_ne!(node.peers().borrow()[0].reach, Reachability::Connected);
     }
 }
 
 #[tokio::test]
-async fn another_cluster_under_the_same_authority_is_refused() {
-    let authority = Authority::new();
+async fn another_cluster_under_the_same_ca_is_rejected() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     let mut garden = config(&authority, B, Boot(1));
     garden.cluster_id = "garden".to_owned();
     garden.credentials = authority.node("garden", B);
     let b = TcpTransport::start(garden).await.unwrap();
     introduce(&a, &b);
-    turned_away(&a, Refusal::Identity).await;
-    turned_away(&b, Refusal::Identity).await;
+    wait_for_rejection(&a, RejectReason::Identity).await;
+    wait_for_rejection(&b, RejectReason::Identity).await;
     let mut lies = hello();
     lies.cluster = "garden".to_owned();
     let why = refusal(&a, &authority, &lies).await;
     assert!(why.contains("garden") && why.contains(CLUSTER), "{why}");
-    assert_eq!(a.refusals(Refusal::Cluster), 1);
+    assert_eq!(a.refusals(RejectReason::Cluster), 1);
 }
 
 #[tokio::test]
-async fn who_looks_for_another_node_or_has_our_own_id_is_told() {
-    let authority = Authority::new();
+async fn a_wrong_target_or_duplicate_node_id_is_rejected() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     let mut lost = hello();
     lost.to = C;
@@ -220,55 +229,59 @@ async fn who_looks_for_another_node_or_has_our_own_id_is_told() {
     twin.from = A;
     let mut stream = connect(&a, &authority.node(CLUSTER, A), A).await;
     let Reply::Refused { why, .. } = reply(&mut stream, &twin).await else {
-        panic!("it is let in");
+        panic!("the connection was accepted");
     };
     assert!(why.contains("own ID"), "{why}");
 }
 
 #[tokio::test]
-async fn the_newest_common_version_is_spoken_and_none_is_refused() {
-    let authority = Authority::new();
+async fn versions_are_negotiated_and_disjoint_ranges_are_rejected() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     // The next release speaks two versions, the one after it only newer ones.
-    let next =
-        TcpTransport::start_speaking(config(&authority, B, Boot(1)), Versions { min: 1, max: 2 })
-            .await
-            .unwrap();
+    let next = TcpTransport::start_with_versions(
+        config(&authority, B, Boot(1)),
+        Versions { min: 1, max: 2 },
+    )
+    .await
+    .unwrap();
     introduce(&a, &next);
-    reach(&*a, B, Reach::Connected).await;
-    reach(&*next, A, Reach::Connected).await;
-    let newer =
-        TcpTransport::start_speaking(config(&authority, C, Boot(1)), Versions { min: 2, max: 3 })
-            .await
-            .unwrap();
-    tell(&newer, &[(A, a.local_addr()), (B, next.local_addr())]);
-    tell(&next, &[(A, a.local_addr()), (C, newer.local_addr())]);
-    reach(&*newer, B, Reach::Connected).await;
-    reach(&*next, C, Reach::Connected).await;
-    turned_away(&a, Refusal::Version).await;
-    turned_away(&newer, Refusal::Turned).await;
+    wait_for_reach(&*a, B, Reachability::Connected).await;
+    wait_for_reach(&*next, A, Reachability::Connected).await;
+    let newer = TcpTransport::start_with_versions(
+        config(&authority, C, Boot(1)),
+        Versions { min: 2, max: 3 },
+    )
+    .await
+    .unwrap();
+    set_peer_addresses(&newer, &[(A, a.local_addr()), (B, next.local_addr())]);
+    set_peer_addresses(&next, &[(A, a.local_addr()), (C, newer.local_addr())]);
+    wait_for_reach(&*newer, B, Reachability::Connected).await;
+    wait_for_reach(&*next, C, Reachability::Connected).await;
+    wait_for_rejection(&a, RejectReason::Version).await;
+    wait_for_rejection(&newer, RejectReason::Turned).await;
 }
 
 #[tokio::test]
-async fn rubbish_on_the_port_does_nothing_and_is_counted() {
-    let authority = Authority::new();
+async fn malformed_connections_are_dropped_and_counted() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    reach(&*a, B, Reach::Connected).await;
+    wait_for_reach(&*a, B, Reachability::Connected).await;
     for rubbish in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 4096], &[0xff; 3]] {
         let mut stream = TcpStream::connect(a.local_addr()).await.unwrap();
         drop(stream.write_all(rubbish).await);
         drop(stream.shutdown().await);
         let mut rest = Vec::new();
         drop(
-            timeout(PATIENCE, stream.read_to_end(&mut rest))
+            timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest))
                 .await
                 .unwrap(),
         );
     }
-    turned_away(&a, Refusal::Tls).await;
-    // Behind TLS, too: no magic, a hello cut short, and a lane nobody knows.
+    wait_for_rejection(&a, RejectReason::Tls).await;
+    // Also inside TLS: missing magic bytes, a truncated hello, and an unknown lane.
     let mut unknown_lane = hello().encode();
     let lane = unknown_lane.len() - 2 - "a test".len();
     unknown_lane[lane] = 99;
@@ -278,18 +291,18 @@ async fn rubbish_on_the_port_does_nothing_and_is_counted() {
         drop(stream.shutdown().await);
         let mut rest = Vec::new();
         drop(
-            timeout(PATIENCE, stream.read_to_end(&mut rest))
+            timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest))
                 .await
                 .unwrap(),
         );
     }
-    turned_away(&a, Refusal::Rubbish).await;
-    assert_eq!(a.peers().borrow()[0].reach, Reach::Connected);
+    wait_for_rejection(&a, RejectReason::Rubbish).await;
+    assert_eq!(a.peers().borrow()[0].reach, Reachability::Connected);
 }
 
 #[tokio::test]
-async fn rubbish_after_a_welcome_ends_only_that_connection() {
-    let authority = Authority::new();
+async fn a_malformed_frame_closes_only_its_connection() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     let mut stream = connect(&a, &authority.node(CLUSTER, B), B).await;
     assert!(matches!(
@@ -299,35 +312,38 @@ async fn rubbish_after_a_welcome_ends_only_that_connection() {
     stream.write_all(&[0xff; 64]).await.unwrap();
     let mut rest = Vec::new();
     drop(
-        timeout(PATIENCE, stream.read_to_end(&mut rest))
+        timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest))
             .await
             .unwrap(),
     );
     let b = start(&authority, B, Boot(2)).await;
     introduce(&a, &b);
-    reach(&*b, A, Reach::Connected).await;
+    wait_for_reach(&*b, A, Reachability::Connected).await;
 }
 
 #[tokio::test]
-async fn who_says_nothing_is_shown_out_and_holds_no_place_meanwhile() {
-    let authority = Authority::new();
+async fn a_silent_client_times_out_without_blocking_peers() {
+    let authority = TestCa::new();
     let mut brisk = config(&authority, A, Boot(1));
     brisk.handshake = Duration::from_millis(500);
     let a = TcpTransport::start(brisk).await.unwrap();
     let silent = TcpStream::connect(a.local_addr()).await.unwrap();
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
-    reach(&*b, A, Reach::Connected).await;
-    turned_away(&a, Refusal::Timeout).await;
+    wait_for_reach(&*b, A, Reachability::Connected).await;
+    wait_for_rejection(&a, RejectReason::Timeout).await;
     drop(silent);
 }
 
 #[tokio::test]
-async fn a_newer_connection_of_a_node_takes_the_place_of_the_older() {
-    let authority = Authority::new();
+async fn a_new_connection_replaces_the_old_one() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
-    let diary = Diary::new(true);
-    a.serve(Service::Raft, Arc::new(Writes(Arc::clone(&diary))));
+    let diary = Recorder::new(true);
+    a.serve(
+        Service::Raft,
+        Arc::new(RecordingHandler(Arc::clone(&diary))),
+    );
     let credentials = authority.node(CLUSTER, B);
     let mut first = connect(&a, &credentials, B).await;
     assert!(matches!(
@@ -341,7 +357,7 @@ async fn a_newer_connection_of_a_node_takes_the_place_of_the_older() {
     ));
     let mut rest = Vec::new();
     drop(
-        timeout(PATIENCE, first.read_to_end(&mut rest))
+        timeout(TEST_TIMEOUT, first.read_to_end(&mut rest))
             .await
             .unwrap(),
     );
@@ -349,13 +365,13 @@ async fn a_newer_connection_of_a_node_takes_the_place_of_the_older() {
 }
 
 #[tokio::test]
-async fn who_joins_asks_one_question_of_the_right_cluster() {
-    let authority = Authority::new();
+async fn a_join_request_requires_the_pinned_ca() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     let address = a.local_addr().to_string();
     let ask = |pin, question: &'static [u8]| {
         let address = address.clone();
-        async move { join::request(&address, pin, Bytes::from_static(question), PATIENCE).await }
+        async move { join::request(&address, pin, Bytes::from_static(question), TEST_TIMEOUT).await }
     };
     a.serve_join(Arc::new(|_, question| {
         Box::pin(async move {
@@ -368,7 +384,7 @@ async fn who_joins_asks_one_question_of_the_right_cluster() {
     assert_eq!(ask(authority.sha256(), b"token").await.unwrap(), "welcome");
     let refused = ask(authority.sha256(), b"guess").await;
     assert!(matches!(refused, Err(join::JoinError::Refused(why)) if why.contains("token")));
-    let other = Authority::new();
+    let other = TestCa::new();
     let mistrusted = ask(other.sha256(), b"token").await;
     assert!(matches!(
         mistrusted,
@@ -394,7 +410,7 @@ async fn the_identity_that_founds_a_cluster_opens_the_link() {
 
 #[tokio::test]
 async fn a_cluster_id_that_is_no_dns_label_is_refused_at_the_start() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     for id in ["", "House", "a.b", "-a", "a-", &"a".repeat(64)] {
         let mut config = config(&authority, A, Boot(1));
         config.cluster_id = id.to_owned();
@@ -402,10 +418,11 @@ async fn a_cluster_id_that_is_no_dns_label_is_refused_at_the_start() {
     }
 }
 
-/// A node that runs a release which cannot read what the cluster wrote gets a reason, whoever calls whom.
+/// A release that cannot read the cluster's data is rejected with a reason, in both dial
+/// directions.
 #[tokio::test]
-async fn a_node_of_a_release_that_is_too_old_is_turned_away_and_told_why() {
-    let authority = Authority::new();
+async fn an_outdated_release_is_rejected_with_a_reason() {
+    let authority = TestCa::new();
     let a = start(&authority, A, Boot(1)).await;
     a.set_oldest_release(Release(0, 2, 0));
     let old = Hello {
@@ -422,13 +439,13 @@ async fn a_node_of_a_release_that_is_too_old_is_turned_away_and_told_why() {
         ..config(&authority, B, Boot(1))
     };
     let b = TcpTransport::start(older).await.unwrap();
-    tell(&a, &[(B, b.local_addr())]);
-    let before = a.refusals(Refusal::Version);
+    set_peer_addresses(&a, &[(B, b.local_addr())]);
+    let before = a.refusals(RejectReason::Version);
     let refused = async {
-        while a.refusals(Refusal::Version) == before {
+        while a.refusals(RejectReason::Version) == before {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    timeout(PATIENCE, refused).await.unwrap();
-    assert_ne!(a.peers().borrow()[0].reach, Reach::Connected);
+    timeout(TEST_TIMEOUT, refused).await.unwrap();
+    assert_ne!(a.peers().borrow()[0].reach, Reachability::Connected);
 }

@@ -11,7 +11,7 @@ const LAST_USE: &str = "056871=01fd006c50c4a0010000";
 const OLDER: &str = "040000000000000008=0103026871027b7d07fd006c50c4a0010000056c6f63616c";
 
 #[test]
-fn rows_keep_their_bytes() {
+fn row_format_is_stable() {
     let name = Name::parse("hq").unwrap();
     let resource = || Resource {
         spec: "{}".to_owned(),
@@ -28,13 +28,13 @@ fn rows_keep_their_bytes() {
         resource: resource(),
         older: vec![5, 7],
     };
-    let note = Note {
+    let note = ChangeRecord {
         request: RequestId(6),
         kind: Kind::Site,
         name: name.clone(),
         outcome: Outcome::Changed(7),
     };
-    let older = Older {
+    let older = OldRevision {
         kind: Kind::Role,
         name: name.clone(),
         resource: resource(),
@@ -42,7 +42,7 @@ fn rows_keep_their_bytes() {
     let written = [
         put_head(&head),
         put_current(Kind::Policy, &name, &current),
-        put_note(7, &note),
+        put_change_record(7, &note),
         put_older(8, &older),
         put_last_use(&name, Timestamp::from_millis(1_790_000_000_000)),
     ];
@@ -57,7 +57,7 @@ fn rows_keep_their_bytes() {
 }
 
 #[test]
-fn what_this_release_does_not_know_is_an_error_by_name() {
+fn unknown_formats_are_reported_as_errors() {
     let newer = decode::<Head>(row::HEAD, &[2, 0, 0, 0]).unwrap_err();
     assert_eq!(
         newer.to_string(),

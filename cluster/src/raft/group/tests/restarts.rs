@@ -1,7 +1,7 @@
-//! Many short lives of one shard, with everything going wrong in between, against a model of what was said.
+//! Model-based test of one shard across crashes and faults.
 //!
-//! Law: after any sequence of writes, lost answers, snapshots, crashes and damage, each key holds the value last
-//! acknowledged, or one proposed after it whose answer was lost.
+//! Invariant: after any sequence of writes, lost responses, snapshots, crashes and corruption, each
+//! key holds the last acknowledged value or a later unacknowledged one.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,10 @@ const KEYS: u8 = 4;
 enum Step {
     /// Writes a key and gets the answer.
     Write(u8),
-    /// Writes a key while the disk does not answer; whether it does before the next crash is chance.
+    /// Writes a key while the disk hangs, then crashes. The flag decides whether the write became
+    /// durable.
     Unanswered(u8, bool),
-    /// A batch of an owner's term that is over.
+    /// Proposes a batch with a stale term.
     Stale(u8),
     Snapshot,
     /// The process is killed: log and state are what was durable.
@@ -27,7 +28,7 @@ enum Step {
     Restart,
     /// Rows are damaged; noticed at the next start.
     Damage,
-    /// Rows and snapshot marks are gone; the log has to do, if it can.
+    /// Deletes rows and snapshots, if the log can restore them.
     Wipe,
 }
 
@@ -45,10 +46,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..40)
 }
 
-/// What a key may hold: the first is the last acknowledged value, the others were proposed later.
+/// Allowed values per key: the last acknowledged one, then later unacknowledged ones.
 type Model = BTreeMap<u8, Vec<Option<u64>>>;
 
-struct Life {
+struct Simulation {
     node: Node,
     group: Group,
     model: Model,
@@ -56,7 +57,7 @@ struct Life {
     terms: Vec<u64>,
 }
 
-impl Life {
+impl Simulation {
     async fn begin() -> Self {
         let node = Node::new();
         let group = node.start().await;
@@ -97,22 +98,22 @@ impl Life {
                 if lucky {
                     self.node.log.release();
                 }
-                self.live_again(self.node.crashed()).await;
+                self.restart_and_verify(self.node.crashed()).await;
             },
             Step::Stale(key) => {
                 let (_, batch) = self.batch(self.term() - 1, key);
-                assert_eq!(self.group.commit(batch).await, Err(Refusal::NotOwner));
+                assert_eq!(self.group.commit(batch).await, Err(ProposeError::NotOwner));
             },
             Step::Snapshot => self.group.snapshot(false).await.expect("snapshot"),
-            Step::Crash => self.live_again(self.node.crashed()).await,
+            Step::Crash => self.restart_and_verify(self.node.crashed()).await,
             Step::Restart => {
                 self.group.shutdown().await;
-                self.live_again(self.node.same()).await;
+                self.restart_and_verify(self.node.same()).await;
             },
             Step::Damage => {
                 self.group.shutdown().await;
                 self.node.state.quarantine(SHARD, "a bit fell over");
-                self.live_again(self.node.same()).await;
+                self.restart_and_verify(self.node.same()).await;
             },
             Step::Wipe => {
                 // Only while the log is whole: else this is F15, and refused.
@@ -122,13 +123,13 @@ impl Life {
                         state: MemoryState::new(),
                         ..self.node.crashed()
                     };
-                    self.live_again(empty).await;
+                    self.restart_and_verify(empty).await;
                 }
             },
         }
     }
 
-    async fn live_again(&mut self, node: Node) {
+    async fn restart_and_verify(&mut self, node: Node) {
         self.terms.push(self.term_or_last());
         self.node = node;
         self.group = self.node.start().await;
@@ -143,7 +144,7 @@ impl Life {
                 allowed.contains(&found),
                 "key {key} holds {found:?}, allowed {allowed:?}"
             );
-            // What was found is decided: it may not come and go.
+            // An observed value is final.
             *allowed = vec![found];
         }
         assert!(
@@ -152,7 +153,7 @@ impl Life {
         );
     }
 
-    /// The term of this life, or of the one before when it was cut off from its disk.
+    /// The current term, or the previous one if the group has stopped.
     fn term_or_last(&self) -> u64 {
         self.group
             .term()
@@ -175,14 +176,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn every_life_finds_what_was_acknowledged(steps in steps()) {
+    fn acknowledged_writes_survive_every_restart(steps in steps()) {
         let runtime = Builder::new_current_thread().enable_all().build().expect("runtime");
         runtime.block_on(async {
-            let mut life = Life::begin().await;
+            let mut life = Simulation::begin().await;
             for step in steps {
                 life.step(step).await;
             }
-            life.live_again(life.node.crashed()).await;
+            life.restart_and_verify(life.node.crashed()).await;
         });
     }
 }

@@ -1,17 +1,17 @@
-//! What piles up while openraft's core waits for a disk, and what becomes of a leadership that nobody ended.
+//! Tests of backpressure on a hung disk and of incomplete transfers.
 
 use super::*;
 use crate::{
     codec,
     raft::{
         group::rpc_handler::APPENDS_MAX,
-        rpc::{Answer, Append, Ask},
+        rpc::{Append, RaftRequest, RaftResponse},
     },
     shard::Shard,
 };
 
-fn beat_of(term: u64) -> Ask {
-    Ask::Append(Append {
+fn beat_of(term: u64) -> RaftRequest {
+    RaftRequest::Append(Append {
         vote: Vote::new_committed(term, 2).into(),
         prev: None,
         commit: None,
@@ -19,7 +19,7 @@ fn beat_of(term: u64) -> Ask {
     })
 }
 
-/// F17, F18: a leader that is not answered sends again and again; what it sends must not pile up where nothing is taken.
+/// F17, F18: a leader's retries must not accumulate behind a hung disk.
 #[tokio::test]
 async fn a_stuck_disk_holds_a_few_appends_and_refuses_the_others_at_once() {
     let node = Node::new();
@@ -27,68 +27,76 @@ async fn a_stuck_disk_holds_a_few_appends_and_refuses_the_others_at_once() {
     node.log.hold();
     let mut asked = tokio::task::JoinSet::new();
     for _ in 0..APPENDS_MAX + 20 {
-        asked.spawn(Arc::clone(&group).answer(NodeId(2), beat_of(99), true));
+        asked.spawn(Arc::clone(&group).handle_rpc(NodeId(2), beat_of(99), true));
     }
     for _ in 0..20 {
-        let answer = timeout(PATIENCE, asked.join_next()).await;
+        let answer = timeout(TEST_TIMEOUT, asked.join_next()).await;
         let answer = answer.expect("refused at once").expect("asked").unwrap();
-        assert!(matches!(answer, Answer::NoGroup), "{answer:?}");
+        assert!(matches!(answer, RaftResponse::NoGroup), "{answer:?}");
     }
     // The disk answers again, and so does the group.
     node.log.release();
-    while let Some(answer) = timeout(PATIENCE, asked.join_next())
+    while let Some(answer) = timeout(TEST_TIMEOUT, asked.join_next())
         .await
         .expect("answered")
     {
-        assert!(matches!(answer, Ok(Answer::Append(_))), "{answer:?}");
+        assert!(matches!(answer, Ok(RaftResponse::Append(_))), "{answer:?}");
     }
-    let again = Arc::clone(&group).answer(NodeId(2), beat_of(99), true);
-    assert!(matches!(again.await, Answer::Append(_)));
+    let again = Arc::clone(&group).handle_rpc(NodeId(2), beat_of(99), true);
+    assert!(matches!(again.await, RaftResponse::Append(_)));
 }
 
 /// A transfer that was dropped between giving the leadership away and ending it.
 #[tokio::test]
-async fn a_leadership_that_was_given_away_and_not_ended_is_ended_once() {
+async fn an_incomplete_transfer_causes_exactly_one_step_down() {
     let node = Node::new();
     let group = node.start().await;
     let leader = group.server.borrow().vote.leader_id;
-    let now = Moment::now();
+    let now = BootInstant::now();
     let later = now.plus(group.config.election_min * 2);
-    group.lease.yielded(leader);
+    group.lease.relinquish(leader);
     assert_eq!(
-        group.look(now, |_| false),
-        Act::Beat,
-        "it may be on its way"
+        group.tick(now, |_| false),
+        TickAction::Heartbeat,
+        "a transfer may be in progress"
     );
     {
         let _transfer = group.fence();
-        assert_eq!(group.look(later, |_| false), Act::Beat, "it is on its way");
+        assert_eq!(
+            group.tick(later, |_| false),
+            TickAction::Heartbeat,
+            "a transfer is in progress"
+        );
     }
-    assert_eq!(group.look(later, |_| false), Act::Beat);
+    assert_eq!(group.tick(later, |_| false), TickAction::Heartbeat);
     let later = later.plus(group.config.election_min * 2);
-    assert_eq!(group.look(later, |_| false), Act::StepDown);
+    assert_eq!(group.tick(later, |_| false), TickAction::StepDown);
     for _ in 0..100 {
-        assert_eq!(group.look(later, |_| false), Act::Wait, "once is enough");
+        assert_eq!(
+            group.tick(later, |_| false),
+            TickAction::Wait,
+            "once is enough"
+        );
     }
     group.step_down().await;
     let mut server = group.server.clone();
     let ended = server.wait_for(|server| server.state != ServerState::Leader);
     drop(
-        timeout(PATIENCE, ended)
+        timeout(TEST_TIMEOUT, ended)
             .await
             .expect("ended")
             .expect("runs"),
     );
 }
 
-/// F16: a replica that does not run is on probation too when its node has forgotten something, as soon as it does run.
+/// F16: probation also applies to a stopped replica once it starts.
 #[tokio::test]
-async fn a_replica_that_is_down_remembers_its_probation_for_when_it_runs() {
+async fn probation_is_persisted_for_a_stopped_replica() {
     let node = Node::new();
     node.append(0, b"no entry".to_vec());
     let parts = node.parts(NodeId(1));
     let limits = parts.config.limits;
-    let shard = Shard::start(SHARD, limits, parts, Begin::Waiting).await;
+    let shard = Shard::start(SHARD, limits, parts, StartMode::Waiting).await;
     assert!(shard.group().is_none() && shard.is_quarantined());
     assert_eq!(node.log.meta(GROUP, Meta::Probation), None);
     shard.begin_probation(&node.log).await.expect("remembered");
@@ -96,10 +104,10 @@ async fn a_replica_that_is_down_remembers_its_probation_for_when_it_runs() {
     assert_eq!(codec::decode_meta("probation", &noted).ok(), Some(true));
 }
 
-/// G2, F16: the disk of an only voter may be older than the membership of the others. Who tells it so may come before the vote
-/// that it cast for itself at its start.
+/// G2, F16: a sole voter's membership may be outdated. The rollback can be detected while its
+/// startup self-vote is in flight.
 #[tokio::test]
-async fn an_only_voter_in_doubt_does_not_serve_by_a_vote_that_was_under_way() {
+async fn a_sole_voter_on_probation_does_not_serve_after_an_in_flight_vote() {
     let node = Node::new();
     node.start().await.shutdown().await;
     node.log.hold();
@@ -118,7 +126,7 @@ async fn an_only_voter_in_doubt_does_not_serve_by_a_vote_that_was_under_way() {
             && server.vote.committed
             && types::owner_term(server.vote.leader_id) == group.machine.applied_term()
     });
-    timeout(PATIENCE, elected)
+    timeout(TEST_TIMEOUT, elected)
         .await
         .expect("elected")
         .expect("runs");

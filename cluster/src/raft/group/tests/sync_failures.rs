@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 use umbel_storage::{
-    log::{Done, LogError, Pace},
-    space::Purpose,
+    log::{LogError, SyncStats, WriteCallback},
+    space::WritePurpose,
 };
 
 use super::*;
 
-/// A log whose syncs fail once it is told to.
+/// A log with switchable sync failures.
 struct FailingLog {
     log: MemoryLog,
     failing: AtomicBool,
@@ -17,7 +17,7 @@ struct FailingLog {
 }
 
 impl FailingLog {
-    fn outcome(&self, done: Done) -> Done {
+    fn outcome(&self, done: WriteCallback) -> WriteCallback {
         if self.failing.load(Ordering::Relaxed) {
             Box::new(|_| done(Err(LogError::Failed("sync: input/output error".to_owned()))))
         } else {
@@ -38,33 +38,33 @@ impl GroupLog for FailingLog {
     ) -> Result<Vec<(u64, Bytes)>, LogError> {
         self.log.read(group, range, bytes_max)
     }
-    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: Done) {
-        assert!(!self.panicking.load(Ordering::Relaxed), "as asked");
+    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: WriteCallback) {
+        assert!(!self.panicking.load(Ordering::Relaxed), "deliberate panic");
         self.log.append(group, entries, self.outcome(done));
     }
-    fn truncate(&self, group: GroupId, since: u64, done: Done) {
+    fn truncate(&self, group: GroupId, since: u64, done: WriteCallback) {
         self.log.truncate(group, since, self.outcome(done));
     }
-    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: Done) {
+    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: WriteCallback) {
         self.log.purge(group, upto, purged, self.outcome(done));
     }
     fn meta(&self, group: GroupId, key: Meta) -> Option<Bytes> {
         self.log.meta(group, key)
     }
-    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: Done) {
+    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: WriteCallback) {
         self.log.set_meta(group, key, value, self.outcome(done));
     }
-    fn remove(&self, group: GroupId, done: Done) {
+    fn remove(&self, group: GroupId, done: WriteCallback) {
         self.log.remove(group, self.outcome(done));
     }
-    fn admits(&self, purpose: Purpose) -> Result<(), LogError> {
+    fn admits(&self, purpose: WritePurpose) -> Result<(), LogError> {
         self.log.admits(purpose)
     }
-    fn pace(&self) -> Pace {
-        self.log.pace()
+    fn sync_stats(&self) -> SyncStats {
+        self.log.sync_stats()
     }
-    fn wants_purge(&self) -> Vec<GroupId> {
-        self.log.wants_purge()
+    fn groups_to_purge(&self) -> Vec<GroupId> {
+        self.log.groups_to_purge()
     }
 }
 
@@ -77,18 +77,21 @@ async fn a_failed_sync_ends_the_node_and_acknowledges_nothing() {
         failing: false.into(),
         panicking: false.into(),
     });
-    let parts = Parts {
+    let parts = GroupDeps {
         log: Arc::clone(&log) as _,
         ..node.parts(NodeId(1))
     };
     let group = start(parts).await.expect("starts");
-    timeout(PATIENCE, group.settled())
+    timeout(TEST_TIMEOUT, group.settled())
         .await
         .expect("owns the shard");
     let term = group.term().expect("owned").0;
 
     log.failing.store(true, Ordering::Relaxed);
-    assert_eq!(group.commit(batch(term, "a")).await, Err(Refusal::Unknown));
+    assert_eq!(
+        group.commit(batch(term, "a")).await,
+        Err(ProposeError::Unknown)
+    );
     let fatal = node.fatal.lock().clone();
     assert!(
         fatal[0].contains("shard 5: the log failed: sync: input/output error"),
@@ -97,13 +100,13 @@ async fn a_failed_sync_ends_the_node_and_acknowledges_nothing() {
     assert_eq!(node.row("a"), None);
     assert_eq!(
         group.commit(batch(term, "b")).await,
-        Err(Refusal::Unknown),
+        Err(ProposeError::Unknown),
         "never retried"
     );
 }
 
-/// A core that panics says nothing any more: the shard has to be known as one that serves nothing, and an only voter would
-/// believe in its lease for ever.
+/// A panicked core reports no error. Without a quarantine, a sole voter would trust its lease
+/// forever.
 #[tokio::test]
 async fn a_core_that_panics_quarantines_the_shard() {
     let node = Node::new();
@@ -112,17 +115,20 @@ async fn a_core_that_panics_quarantines_the_shard() {
         failing: false.into(),
         panicking: false.into(),
     });
-    let parts = Parts {
+    let parts = GroupDeps {
         log: Arc::clone(&log) as _,
         ..node.parts(NodeId(1))
     };
     let group = start(parts).await.expect("starts");
-    timeout(PATIENCE, group.settled())
+    timeout(TEST_TIMEOUT, group.settled())
         .await
         .expect("owns the shard");
     let term = group.term().expect("owned").0;
     log.panicking.store(true, Ordering::Relaxed);
-    assert_eq!(group.commit(batch(term, "a")).await, Err(Refusal::Unknown));
+    assert_eq!(
+        group.commit(batch(term, "a")).await,
+        Err(ProposeError::Unknown)
+    );
     assert_eq!(group.term(), None);
     let why = group.quarantined().expect("quarantined");
     assert!(why.contains("ended"), "{why}");

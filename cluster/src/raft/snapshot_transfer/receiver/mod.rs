@@ -1,4 +1,4 @@
-//! Snapshots that come from other members, until they are installed.
+//! Receives and installs snapshots from peers.
 
 use std::sync::Weak;
 
@@ -10,7 +10,7 @@ use openraft::{
 use umbel_core::ids::{NodeId, ShardId};
 use umbel_storage::{crash, state::StateError};
 
-use super::{Answer, Ask, Which};
+use super::{SnapshotRef, TransferRequest, TransferResponse};
 use crate::{
     link::{BoxFuture, Handler},
     raft::{
@@ -18,25 +18,27 @@ use crate::{
         machine::snapshot_meta,
         types::{SnapshotBody, Types},
     },
-    replicas::Hosted,
+    replicas::LocalReplicas,
     wire,
 };
 
 /// Takes snapshots for the groups of this node.
-pub(crate) struct Receiver(pub(crate) Weak<Hosted>);
+pub(crate) struct Receiver(pub(crate) Weak<LocalReplicas>);
 
 impl Handler for Receiver {
     fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let hosted = self.0.upgrade();
         Box::pin(async move {
             let hosted = hosted.ok_or("the node is stopping")?;
-            let ask: Ask = wire::decode(&body).map_err(|error| error.to_string())?;
-            let (Ask::Begin(which) | Ask::Piece { which, .. } | Ask::Finish { which, .. }) = &ask;
+            let ask: TransferRequest = wire::decode(&body).map_err(|error| error.to_string())?;
+            let (TransferRequest::Begin(which)
+            | TransferRequest::Piece { which, .. }
+            | TransferRequest::Finish { which, .. }) = &ask;
             let group = u16::try_from(which.group)
                 .ok()
                 .and_then(|number| hosted.get(ShardId(number))?.group())
                 .ok_or("the node has no such group")?;
-            let answer = group.take(from, ask).await?;
+            let answer = group.handle_snapshot_request(from, ask).await?;
             Ok(wire::encode(&answer))
         })
     }
@@ -47,19 +49,23 @@ impl Handler for Receiver {
 }
 
 impl Group {
-    async fn take(&self, from: NodeId, ask: Ask) -> Result<Answer, String> {
-        // One thing after the other: two senders may have the same snapshot.
+    async fn handle_snapshot_request(
+        &self,
+        from: NodeId,
+        ask: TransferRequest,
+    ) -> Result<TransferResponse, String> {
+        // Serialize requests, because two senders may have the same snapshot.
         let _only = self.receiving.lock().await;
         let shard = self.machine.shard();
         match ask {
-            Ask::Begin(Which { id, .. }) => {
+            TransferRequest::Begin(SnapshotRef { id, .. }) => {
                 let here = self
                     .machine
-                    .blocking(move |state| state.incoming(shard, id));
-                Ok(Answer::Have(here.await.map_err(told)?))
+                    .blocking(move |state| state.begin_receive(shard, id));
+                Ok(TransferResponse::Have(here.await.map_err(error_text)?))
             },
-            Ask::Piece {
-                which: Which { id, .. },
+            TransferRequest::Piece {
+                which: SnapshotRef { id, .. },
                 offset,
                 crc,
                 bytes,
@@ -70,46 +76,51 @@ impl Group {
                 let here = self
                     .machine
                     .blocking(move |state| state.receive(shard, id, offset, &bytes));
-                Ok(Answer::Have(here.await.map_err(told)?))
+                Ok(TransferResponse::Have(here.await.map_err(error_text)?))
             },
-            Ask::Finish { which, vote } => self.finish(from, which, vote.into()).await,
+            TransferRequest::Finish { which, vote } => self.finish(from, which, vote.into()).await,
         }
     }
 
-    async fn finish(&self, from: NodeId, which: Which, vote: Vote<u64>) -> Result<Answer, String> {
+    async fn finish(
+        &self,
+        from: NodeId,
+        which: SnapshotRef,
+        vote: Vote<u64>,
+    ) -> Result<TransferResponse, String> {
         let shard = self.machine.shard();
-        let Which { id, length, .. } = which;
+        let SnapshotRef { id, length, .. } = which;
         let checking = self.machine.blocking(move |state| {
-            if state.incoming(shard, id)? != length {
+            if state.begin_receive(shard, id)? != length {
                 return Ok(None);
             }
-            state.received(shard, id).map(Some)
+            state.finish_receive(shard, id).map(Some)
         });
-        let Some(received) = checking.await.map_err(told)? else {
+        let Some(received) = checking.await.map_err(error_text)? else {
             return Err("bytes of the snapshot are missing".to_owned());
         };
-        // Its vote is on disk before the snapshot is: no log ends in a term that its vote does not know.
+        // Persist the sender's vote before the snapshot, so that the vote is never behind the log.
         let greeting = AppendEntriesRequest::<Types> {
             vote,
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         };
-        self.takes(vote.leader_id);
+        self.begin_append(vote.leader_id);
         let greeted = self.raft.append_entries(greeting).await;
         let greeted = greeted.map_err(|error| error.to_string())?;
         if let AppendEntriesResponse::HigherVote(higher) = greeted {
-            return Ok(Answer::Done(higher.into()));
+            return Ok(TransferResponse::Done(higher.into()));
         }
         crash::point("install.greeted");
-        let received = self.machine.adopt(received).await.map_err(told)?;
+        let received = self.machine.adopt(received).await.map_err(error_text)?;
         let meta = snapshot_meta(&received.mark).map_err(|damage| damage.to_string())?;
         let index = received.mark.index;
         let snapshot = Snapshot {
             meta,
             snapshot: Box::new(SnapshotBody(Some(received))),
         };
-        let taken = self.takes(vote.leader_id);
+        let taken = self.begin_append(vote.leader_id);
         match self.raft.install_full_snapshot(vote, snapshot).await {
             Ok(response) => {
                 tracing::info!(
@@ -118,21 +129,24 @@ impl Group {
                     index,
                     "snapshot received"
                 );
-                if response.vote == vote && !self.heard(vote.leader_id, taken) {
+                if response.vote == vote && !self.finish_append(vote.leader_id, taken) {
                     return Err("the receiver is a candidate in an election".to_owned());
                 }
-                Ok(Answer::Done(response.vote.into()))
+                Ok(TransferResponse::Done(response.vote.into()))
             },
             Err(error) => {
-                self.notice_end();
+                self.quarantine_if_stopped();
                 Err(error.to_string())
             },
         }
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "the shape `map_err` wants")]
-fn told(error: StateError) -> String {
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "signature required by `map_err`"
+)]
+fn error_text(error: StateError) -> String {
     error.to_string()
 }
 

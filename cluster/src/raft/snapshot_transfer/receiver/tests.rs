@@ -13,21 +13,21 @@ use umbel_storage::{
     Pairs, ReadError, Table, Write,
     log::{GroupId, GroupLog, Meta},
     memory::{MemoryLog, MemoryState},
-    state::{Health, Mark, State},
+    state::{AppliedMark, Health, State},
 };
 
 use super::*;
 use crate::{
     codec::Batch,
     config::Config,
-    raft::group::{Begin, Parts},
+    raft::group::{GroupDeps, StartMode},
 };
 
 const SHARD: ShardId = ShardId(5);
 const GROUP: GroupId = GroupId(5);
-const PATIENCE: Duration = Duration::from_secs(10);
-/// What a purge that does not wait for the snapshot needs at most.
-const A_MOMENT: Duration = Duration::from_millis(500);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Long enough for a premature purge to happen.
+const ADOPT_DELAY: Duration = Duration::from_millis(500);
 
 /// A state that takes its time to adopt a snapshot, and notes whether the log was cleared meanwhile.
 struct Slow {
@@ -46,7 +46,7 @@ impl State for Slow {
     fn adopt(&self, received: &umbel_storage::snapshot::Snapshot) -> SnapshotResult {
         let begun = std::time::Instant::now();
         let is_first = self.state.latest_snapshot(SHARD)?.is_none();
-        while is_first && begun.elapsed() < A_MOMENT && !self.is_cleared() {
+        while is_first && begun.elapsed() < ADOPT_DELAY && !self.is_cleared() {
             std::thread::yield_now();
         }
         if is_first && self.is_cleared() {
@@ -77,10 +77,10 @@ impl State for Slow {
     ) -> Result<(), StateError> {
         self.state.apply(shard, index, meta, writes)
     }
-    fn applied(&self, shard: ShardId) -> Result<Mark, StateError> {
+    fn applied(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
         self.state.applied(shard)
     }
-    fn checkpoint(&self, shard: ShardId) -> Result<Mark, StateError> {
+    fn checkpoint(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
         self.state.checkpoint(shard)
     }
     fn snapshot(&self, shard: ShardId) -> SnapshotResult {
@@ -92,8 +92,8 @@ impl State for Slow {
     ) -> Result<Option<umbel_storage::snapshot::Snapshot>, StateError> {
         self.state.latest_snapshot(shard)
     }
-    fn incoming(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
-        self.state.incoming(shard, id)
+    fn begin_receive(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
+        self.state.begin_receive(shard, id)
     }
     fn receive(
         &self,
@@ -104,8 +104,8 @@ impl State for Slow {
     ) -> Result<u64, StateError> {
         self.state.receive(shard, id, offset, bytes)
     }
-    fn received(&self, shard: ShardId, id: u64) -> SnapshotResult {
-        self.state.received(shard, id)
+    fn finish_receive(&self, shard: ShardId, id: u64) -> SnapshotResult {
+        self.state.finish_receive(shard, id)
     }
     fn restore(&self, snapshot: &umbel_storage::snapshot::Snapshot) -> Result<(), StateError> {
         self.state.restore(snapshot)
@@ -135,8 +135,8 @@ impl State for Slow {
 
 type SnapshotResult = Result<umbel_storage::snapshot::Snapshot, StateError>;
 
-async fn start(node: u64, log: &MemoryLog, state: Arc<dyn State>, begin: Begin) -> Arc<Group> {
-    let parts = Parts {
+async fn start(node: u64, log: &MemoryLog, state: Arc<dyn State>, begin: StartMode) -> Arc<Group> {
+    let parts = GroupDeps {
         log: Arc::new(log.clone()),
         state,
         fatal: Arc::new(|why| panic!("{why}")),
@@ -153,15 +153,22 @@ async fn a_received_snapshot_is_in_place_before_the_log_is_cleared() {
         1,
         &MemoryLog::new(),
         Arc::new(MemoryState::new()),
-        Begin::Alone,
+        StartMode::Alone,
     )
     .await;
-    timeout(PATIENCE, leader.settled()).await.expect("owned");
+    timeout(TEST_TIMEOUT, leader.settled())
+        .await
+        .expect("owned");
     let term = leader.term().expect("owned").0;
     let writes = [Write::put(Table::Device, "a", b"1".to_vec())];
     let batch = Batch::encode(term, [writes.as_slice()].into_iter()).expect("encodes");
     leader.commit(batch.into()).await.expect("committed");
-    let bytes = leader.cut().await.expect("taken").bytes().expect("read");
+    let bytes = leader
+        .export_snapshot()
+        .await
+        .expect("taken")
+        .bytes()
+        .expect("read");
 
     let log = MemoryLog::new();
     let state = Arc::new(Slow {
@@ -173,19 +180,19 @@ async fn a_received_snapshot_is_in_place_before_the_log_is_cleared() {
         2,
         &log,
         Arc::clone(&state) as Arc<dyn State>,
-        Begin::Waiting,
+        StartMode::Waiting,
     )
     .await;
-    let which = Which {
+    let which = SnapshotRef {
         group: GROUP.0,
         id: 7,
         length: bytes.len() as u64,
     };
-    assert_eq!(state.incoming(SHARD, which.id).expect("begun"), 0);
+    assert_eq!(state.begin_receive(SHARD, which.id).expect("begun"), 0);
     state.receive(SHARD, which.id, 0, &bytes).expect("received");
     let done = follower.finish(NodeId(1), which, Vote::new_committed(99, 1));
-    let done = timeout(PATIENCE, done).await.expect("in time");
-    assert!(matches!(done, Ok(Answer::Done(_))), "{done:?}");
+    let done = timeout(TEST_TIMEOUT, done).await.expect("in time");
+    assert!(matches!(done, Ok(TransferResponse::Done(_))), "{done:?}");
     assert!(!state.was_cleared.load(Ordering::Acquire));
     let row = state.get(SHARD, Table::Device, b"a").expect("readable");
     assert_eq!(row.as_deref(), Some(b"1".as_slice()));

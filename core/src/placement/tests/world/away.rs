@@ -1,26 +1,26 @@
-//! Nodes that are away while they are drained, removed, or for longer than the settings allow.
+//! Tests of nodes that are down during a drain or a removal, or for longer than `replace_after`.
 
 use std::time::Duration;
 
 use super::*;
-use crate::{cluster::Settings, placement::needs};
+use crate::{cluster::Settings, placement::groups_needing_node};
 
-/// Every node that is down has been so for a minute, see [`World::observe`].
-fn replacing(shards: u16, nodes: usize) -> World {
-    let mut world = updated(shards, nodes);
+/// Every node that is down has been so for a minute, see [`SimCluster::observe`].
+fn cluster_with_replacement(shards: u16, nodes: usize) -> SimCluster {
+    let mut world = upgraded_cluster(shards, nodes);
     let settings = Settings {
         replace_after: Some(Duration::from_mins(1)),
     };
-    order(&mut world.map, Command::Set { settings });
+    apply_command(&mut world.map, Command::Set { settings });
     world
 }
 
 #[test]
-fn a_lost_node_is_replaced_and_gets_copies_again_when_it_returns() {
-    let mut world = replacing(24, 5);
+fn a_lost_node_is_replaced_and_gets_replicas_when_it_returns() {
+    let mut world = cluster_with_replacement(24, 5);
     let lost = NodeId(2);
     world.down.insert(lost);
-    world.passes();
+    world.tick();
     world.settle(|| 3, 0);
     for (shard, group) in &world.groups {
         assert_eq!(group.old.len(), 3, "{shard}");
@@ -28,36 +28,39 @@ fn a_lost_node_is_replaced_and_gets_copies_again_when_it_returns() {
     }
     world.down.clear();
     world.settle(|| 3, 0);
-    world.is_as_it_should_be();
+    world.assert_converged();
     let holds = |group: &Group| group.old.contains(&lost);
-    assert!(world.groups.values().any(holds), "it has work again");
+    assert!(
+        world.groups.values().any(holds),
+        "the node has replicas again"
+    );
 }
 
 #[test]
-fn copies_that_no_other_node_can_take_stay() {
-    let mut world = replacing(12, 3);
+fn replicas_without_a_replacement_stay() {
+    let mut world = cluster_with_replacement(12, 3);
     let before = world.map.clone();
     world.down.insert(NodeId(3));
-    world.passes();
+    world.tick();
     world.settle(|| 3, 0);
     assert_eq!(world.map, before);
 }
 
-/// Its operator drains it, switches it off, and removes it.
+/// An operator drains the node, powers it off and removes it.
 #[test]
-fn a_drained_node_that_is_off_is_removed_once_others_have_its_copies() {
+fn a_powered_off_drained_node_is_removed_after_its_replicas_move() {
     for (nodes, copies) in [(3, 2), (4, 3)] {
-        let mut world = updated(12, nodes);
+        let mut world = upgraded_cluster(12, nodes);
         let leaver = NodeId(2);
-        order(&mut world.map, Command::Drain { node: leaver });
+        apply_command(&mut world.map, Command::Drain { node: leaver });
         world.settle(|| 3, 0);
         world.down.insert(leaver);
-        world.passes();
+        world.tick();
         let remove = Command::Remove {
             node: leaver,
             force: false,
         };
-        order(&mut world.map, remove);
+        apply_command(&mut world.map, remove);
         assert_eq!(world.map.nodes[&leaver].state, NodeState::Leaving);
         world.settle(|| 3, 0);
         assert_eq!(world.map.nodes[&leaver].state, NodeState::Removed);
@@ -68,55 +71,55 @@ fn a_drained_node_that_is_off_is_removed_once_others_have_its_copies() {
     }
 }
 
-/// What a dead node owned is others' already: there is nothing to wait for.
+/// Other nodes take over a dead node's shards, so the drain need not wait for it.
 #[test]
 fn a_node_that_is_down_can_be_drained() {
-    let mut world = updated(12, 3);
+    let mut world = upgraded_cluster(12, 3);
     let dead = NodeId(2);
     world.down.insert(dead);
-    order(&mut world.map, Command::Drain { node: dead });
+    apply_command(&mut world.map, Command::Drain { node: dead });
     let steps = world.steps();
     assert!(
         !steps.contains(&Step::Drained { node: dead }),
         "its shards have no owner yet"
     );
-    world.passes();
+    world.tick();
     world.settle(|| 3, 0);
     assert_eq!(world.map.nodes[&dead].state, NodeState::Drained);
 }
 
 proptest! {
-    /// Whenever it is: while the cluster grows, groups of two need both.
+    /// Holds at any point while the cluster grows. A group with two voters needs both.
     #[test]
     fn a_node_that_no_group_needs_can_be_removed_at_once(
         shards in 1_u16..12,
         who in 1_u64..4,
         fates in prop::collection::vec(0_u8..4, 0..60),
     ) {
-        let mut world = World::new(shards);
-        add(&mut world.map, "a");
-        add(&mut world.map, "a");
+        let mut world = SimCluster::new(shards);
+        add_node(&mut world.map, "a");
+        add_node(&mut world.map, "a");
         for fate in fates {
             if let Some(step) = world.steps().into_iter().next().filter(|_| fate > 0) {
-                world.obey(step, fate == 1);
+                world.execute(step, fate == 1);
             }
-            world.passes();
+            world.tick();
         }
         let node = NodeId(who);
-        if !needs(&world.map, &world.observe(), node).is_empty() {
+        if !groups_needing_node(&world.map, &world.observe(), node).is_empty() {
             world.settle(|| 3, 0);
-            let needed = needs(&world.map, &world.observe(), node);
+            let needed = groups_needing_node(&world.map, &world.observe(), node);
             prop_assert_eq!(needed, Vec::new(), "not once there are three copies");
         }
-        order(&mut world.map, Command::Remove { node, force: true });
+        apply_command(&mut world.map, Command::Remove { node, force: true });
         world.down.insert(node);
-        world.passes();
+        world.tick();
         world.settle(|| 3, 0);
-        world.is_as_it_should_be();
+        world.assert_converged();
     }
 
     #[test]
-    fn no_shard_has_fewer_copies_for_a_node_that_is_lost(
+    fn a_lost_node_never_reduces_the_replica_count(
         map in clusters(),
         lost in prop::collection::btree_set((1_u64..10).prop_map(NodeId), 0..3),
         away in prop::collection::btree_set((1_u64..10).prop_map(NodeId), 0..3),

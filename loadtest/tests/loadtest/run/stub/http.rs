@@ -29,7 +29,7 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
         stream.read_exact(&mut payload).await.unwrap();
         let path = head[0].strip_prefix("POST /").unwrap();
         let path = path.split(['?', ' ']).next().unwrap();
-        // Nobody subscribes to other paths.
+        // Other paths have no subscribers.
         let topic = path.strip_prefix("topics/").unwrap_or(path);
         shared.publish(Publish::new(topic, QoS::AtLeastOnce, payload));
         let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}";

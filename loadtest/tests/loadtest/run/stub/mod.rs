@@ -1,4 +1,4 @@
-//! A broker that can be told to fail in ways that a measurement has to notice. It counts what it did wrong.
+//! A stub broker that injects faults for the load test to detect, and counts them.
 
 mod http;
 mod shadow;
@@ -30,16 +30,15 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-/// Packets that wait for one client.
+/// Capacity of a client's outgoing queue.
 const QUEUE: usize = 100_000;
 const PACKET_MAX: usize = 1 << 20;
 
-/// What the broker does wrong with messages.
+/// The fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// Nothing.
     None,
-    /// Acknowledges every tenth message and delivers it to nobody.
+    /// Acknowledges every tenth message without delivering it.
     Loses,
     /// Delivers every tenth message twice.
     Doubles,
@@ -47,16 +46,16 @@ pub(crate) enum Fault {
     Swaps,
     /// Delivers every tenth message without its last byte.
     Cuts,
-    /// Lets nobody in.
+    /// Rejects all clients.
     Refuses,
-    /// Gives silent clients up after their keep-alive, and not after 1.5 times that.
+    /// Disconnects silent clients after the keep-alive instead of 1.5 times that.
     Hasty,
 }
 
 /// A running broker; it ends when this is dropped.
 pub(crate) struct Stub {
     pub(crate) address: SocketAddr,
-    /// Where messages can be posted.
+    /// Address for publishing over HTTP.
     pub(crate) http: SocketAddr,
     shared: Arc<Shared>,
     _runtime: Runtime,
@@ -64,14 +63,14 @@ pub(crate) struct Stub {
 
 struct Shared {
     fault: Fault,
-    /// How many messages it did wrong.
+    /// Number of messages with an injected fault.
     wrong: AtomicU64,
     messages: AtomicU64,
     connects: AtomicU64,
     accepted: AtomicU64,
-    /// Most packets that waited for a client.
+    /// Peak queue length of any client.
     behind: AtomicUsize,
-    /// While it stands still nothing is read and nothing delivered.
+    /// While set, the broker neither reads nor delivers.
     is_still: AtomicBool,
     subscribers: Mutex<Vec<(String, mpsc::Sender<Packet>)>>,
     topics: Mutex<HashMap<String, Topic>>,
@@ -88,7 +87,7 @@ impl Stub {
         Self::start_with(fault, None)
     }
 
-    /// With TLS, if there is an acceptor.
+    /// Starts the broker with optional TLS.
     pub(crate) fn start_with(fault: Fault, tls: Option<TlsAcceptor>) -> Self {
         umbel_testbed::raise_file_limit().unwrap();
         let runtime = Runtime::new().unwrap();
@@ -140,43 +139,43 @@ impl Stub {
         }
     }
 
-    /// How many messages the broker did wrong.
-    pub(crate) fn wrong(&self) -> u64 {
+    /// Returns the number of messages with an injected fault.
+    pub(crate) fn injected_faults(&self) -> u64 {
         self.shared.wrong.load(Ordering::Relaxed)
     }
 
-    /// How many messages came.
+    /// Returns the number of received messages.
     pub(crate) fn messages(&self) -> u64 {
         self.shared.messages.load(Ordering::Relaxed)
     }
 
-    /// How many clients have connected, each time counted.
+    /// Returns the number of CONNECT packets.
     pub(crate) fn connects(&self) -> u64 {
         self.shared.connects.load(Ordering::Relaxed)
     }
 
-    /// How many connections were accepted, with or without a CONNECT.
+    /// Returns the number of accepted TCP connections.
     pub(crate) fn accepted(&self) -> u64 {
         self.shared.accepted.load(Ordering::Relaxed)
     }
 
-    /// Most packets that waited for a client.
-    pub(crate) fn behind(&self) -> usize {
+    /// Returns the peak queue length of any client.
+    pub(crate) fn max_backlog(&self) -> usize {
         self.shared.behind.load(Ordering::Relaxed)
     }
 
-    /// Stands still for so long.
-    pub(crate) fn stand_still(&self, span: Duration) {
+    /// Pauses the broker for `span`.
+    pub(crate) fn stall_for(&self, span: Duration) {
         let began = Instant::now();
-        self.be_still(true);
+        self.set_stalled(true);
         while began.elapsed() < span {
             thread::park_timeout(span.saturating_sub(began.elapsed()));
         }
-        self.be_still(false);
+        self.set_stalled(false);
     }
 
-    /// Stands still, or goes on.
-    pub(crate) fn be_still(&self, is_still: bool) {
+    /// Pauses or resumes the broker.
+    pub(crate) fn set_stalled(&self, is_still: bool) {
         self.shared.is_still.store(is_still, Ordering::Relaxed);
     }
 }
@@ -195,10 +194,10 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Send + 'static, shared: Arc
         }
     });
     let mut bytes = BytesMut::new();
-    // Until the client says otherwise.
+    // Defaults until the CONNECT arrives.
     let (mut patience, mut will) = (Duration::from_mins(10), None);
     while let Ok(Some(packet)) = timeout(patience, read(&mut reader, &mut bytes)).await {
-        shared.rest().await;
+        shared.wait_while_stalled().await;
         match packet {
             Packet::Connect(connect) => {
                 patience = Duration::from_millis(u64::from(connect.keep_alive) * 1500);
@@ -240,7 +239,7 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Send + 'static, shared: Arc
 }
 
 impl Shared {
-    async fn rest(&self) {
+    async fn wait_while_stalled(&self) {
         while self.is_still.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -250,14 +249,14 @@ impl Shared {
         let nth = 1 + self.messages.fetch_add(1, Ordering::Relaxed);
         let is_wrong = nth.is_multiple_of(10);
         match self.fault {
-            Fault::Loses if is_wrong => self.did_wrong(),
+            Fault::Loses if is_wrong => self.count_fault(),
             Fault::Doubles if is_wrong => {
-                self.did_wrong();
+                self.count_fault();
                 self.deliver(&publish);
                 self.deliver(&publish);
             },
             Fault::Cuts if is_wrong => {
-                self.did_wrong();
+                self.count_fault();
                 let mut cut = publish;
                 cut.payload.truncate(cut.payload.len() - 1);
                 self.deliver(&cut);
@@ -272,7 +271,7 @@ impl Shared {
                 }
                 self.deliver(&publish);
                 if let Some(late) = topic.held_back.take() {
-                    self.did_wrong();
+                    self.count_fault();
                     self.deliver(&late);
                 }
             },
@@ -280,7 +279,7 @@ impl Shared {
         }
     }
 
-    fn did_wrong(&self) {
+    fn count_fault(&self) {
         self.wrong.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -289,7 +288,8 @@ impl Shared {
             self.deliver(&answer);
         }
         for (filter, subscriber) in &*self.subscribers.lock().unwrap() {
-            // The library's wildcards stop at topics with `$`, and so does its equality.
+            // The library's `matches` rejects topics that start with `$`, even for an identical
+            // filter.
             if publish.topic == *filter || matches(&publish.topic, filter) {
                 let mut copy = publish.clone();
                 copy.pkid = 1;
@@ -298,7 +298,7 @@ impl Shared {
         }
     }
 
-    /// A client that is gone gets nothing.
+    /// Queues a packet. Ignores disconnected clients.
     fn send(&self, client: &mpsc::Sender<Packet>, packet: Packet) {
         let _gone = client.try_send(packet);
         let behind = QUEUE - client.capacity();

@@ -3,7 +3,7 @@
 use rumqttc::mqttbytes::{QoS, v4::Publish};
 use serde_json::Value;
 
-/// What a message to a shadow's update topic causes.
+/// Returns the responses to a shadow update.
 pub(super) fn answers(publish: &Publish) -> Vec<Publish> {
     if !publish.topic.ends_with("/shadow/update") {
         return Vec::new();

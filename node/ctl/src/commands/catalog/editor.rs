@@ -9,14 +9,13 @@ use std::{
 
 use umbel_core::{catalog::Kind, json::Json};
 
-use super::{files, member, plan::number, verbs::Write};
+use super::{files, get_field, plan::number, verbs::Write};
 use crate::commands::{
-    Printed,
+    CommandOutput,
     client::{Client, Method},
-    failure::Failure,
-    noted,
+    failure::CommandError,
     show::Style,
-    yaml,
+    stderr_output, yaml,
 };
 
 pub(super) async fn edit(
@@ -24,9 +23,9 @@ pub(super) async fn edit(
     kind: Kind,
     name: &str,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     if !stdin().is_terminal() {
-        return Err(Failure::Usage(
+        return Err(CommandError::Usage(
             "an editor needs a terminal: add FIELD=VALUE arguments instead".to_owned(),
         ));
     }
@@ -34,17 +33,17 @@ pub(super) async fn edit(
         .document(&["api", "v1", kind.plural(), name], &[])
         .await?;
     let fields =
-        ["kind", "name", "spec"].map(|field| (field.into(), member(&found, field).clone()));
+        ["kind", "name", "spec"].map(|field| (field.into(), get_field(&found, field).clone()));
     let original = yaml::document(&Json::Object(fields.into_iter().collect()));
     let failed =
-        |error: io::Error| Failure::Incomplete(format!("cannot edit {kind} {name}: {error}"));
+        |error: io::Error| CommandError::Incomplete(format!("cannot edit {kind} {name}: {error}"));
     let mut file = tempfile::Builder::new()
         .prefix("umbel-")
         .suffix(".yaml")
         .tempfile()
         .map_err(failed)?;
     if !run_editor(file.path(), &original).map_err(failed)? {
-        return Ok(noted(format!("{kind} {name} unchanged\n")));
+        return Ok(stderr_output(format!("{kind} {name} unchanged\n")));
     }
     let saved = async {
         let spec = match files::read(&[file.path().to_owned()])?.as_slice() {
@@ -52,13 +51,13 @@ pub(super) async fn edit(
                 one.document.spec.clone()
             },
             _ => {
-                return Err(Failure::Usage(format!(
+                return Err(CommandError::Usage(format!(
                     "the file must contain only {kind} {name}"
                 )));
             },
         };
         // A built-in resource has revision 0, and is not stored yet.
-        let revision = Some(number(member(&found, "revision"))).filter(|revision| *revision > 0);
+        let revision = Some(number(get_field(&found, "revision"))).filter(|revision| *revision > 0);
         Write {
             method: Method::PUT,
             kind,
@@ -71,7 +70,7 @@ pub(super) async fn edit(
     };
     let saved = Box::pin(saved).await;
     file.disable_cleanup(saved.is_err());
-    saved.map_err(|failure| Failure::Partly {
+    saved.map_err(|failure| CommandError::Partial {
         shown: String::new(),
         status: failure.status(),
         refused: format!("{failure}\nYour edit is saved in {}", file.path().display()),

@@ -2,23 +2,23 @@
 
 use umbel_core::{
     catalog::document::{self, Format},
-    json::{DEPTH_MAX, Json, Members},
+    json::{DEPTH_MAX, Json, JsonObject},
 };
 
-use super::member;
-use crate::commands::{client::read_json, failure::Failure};
+use super::get_field;
+use crate::commands::{client::read_json, failure::CommandError};
 
-pub(super) fn object(assignments: &[(String, String)]) -> Result<Json, Failure> {
-    let mut fields = Members::default();
+pub(super) fn object(assignments: &[(String, String)]) -> Result<Json, CommandError> {
+    let mut fields = JsonObject::default();
     for (name, text) in assignments {
         let path: Vec<_> = name.split('.').collect();
         if path.contains(&"") || path.len() > DEPTH_MAX {
-            return Err(Failure::Usage(format!(
+            return Err(CommandError::Usage(format!(
                 "invalid field name `{name}`: write it like `query` or `targets.query`"
             )));
         }
         let value = value(text).ok_or_else(|| {
-            Failure::Usage(format!(
+            CommandError::Usage(format!(
                 "{name}: `{text}` is not valid YAML; for a string, write {name}='\"TEXT\"'"
             ))
         })?;
@@ -39,18 +39,18 @@ fn value(text: &str) -> Option<Json> {
     let file = format!("{{kind: site, name: any, spec: {{value: {text}}}}}");
     let document = document::read(file.as_bytes(), Format::Yaml).ok()?.pop()?;
     let spec = read_json(document.spec.as_bytes()).ok()?;
-    (spec.members()?.len() == 1).then(|| member(&spec, "value").clone())
+    (spec.as_object()?.len() == 1).then(|| get_field(&spec, "value").clone())
 }
 
 /// Sets a nested field, and creates the objects above it.
-pub(in crate::commands) fn set(fields: &mut Members, path: &[&str], value: Json) {
+pub(in crate::commands) fn set(fields: &mut JsonObject, path: &[&str], value: Json) {
     match path {
         [] => {},
         [name] => fields.insert(name, value),
         [name, rest @ ..] => {
             let mut inner = fields
                 .get(name)
-                .and_then(Json::members)
+                .and_then(Json::as_object)
                 .cloned()
                 .unwrap_or_default();
             set(&mut inner, rest, value);

@@ -1,4 +1,4 @@
-//! Resources in files and folders.
+//! Reads resources from files and directories.
 
 use std::{
     collections::BTreeMap,
@@ -10,60 +10,60 @@ use std::{
 
 use umbel_core::catalog::document::{self, Document, Format};
 
-use super::super::failure::Failure;
-use crate::output::complain;
+use super::super::failure::CommandError;
+use crate::output::print_error;
 
-/// What is read in a folder; everything else there is for somebody else.
-const ENDINGS: [&str; 4] = ["yaml", "yml", "json", "toml"];
+/// Extensions of the files that are read in a directory.
+const EXTENSIONS: [&str; 4] = ["yaml", "yml", "json", "toml"];
 
-/// The most warnings that are printed for one file.
+/// Maximum number of warnings per file.
 const WARNINGS_MAX: usize = 20;
 
-/// A resource and the file it stands in.
-pub(in crate::commands) struct Found {
+/// A resource document and its source file.
+pub(in crate::commands) struct SourceDocument {
     pub(in crate::commands) document: Document,
     pub(in crate::commands) file: String,
 }
 
-/// The resources of all files, in an order in which each finds what it needs.
-pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Found>, Failure> {
+/// Reads the resources of all files, in dependency order.
+pub(super) fn read(files: &[PathBuf]) -> Result<Vec<SourceDocument>, CommandError> {
     let mut found = Vec::new();
     for file in files {
         if file.is_dir() {
-            folder(file, &mut found)?;
+            read_directory(file, &mut found)?;
         } else {
-            one(file, &mut found)?;
+            read_file(file, &mut found)?;
         }
     }
     if found.is_empty() {
-        return Err(Failure::Usage(
+        return Err(CommandError::Usage(
             "there is no resource in these files".to_owned(),
         ));
     }
     let mut places = BTreeMap::new();
-    for Found { document, file } in &found {
+    for SourceDocument { document, file } in &found {
         let place = format!("{file}, document {}", document.number);
         let (kind, name) = (document.kind, &document.name);
         if let Some(other) = places.insert((kind, name.clone()), place.clone()) {
             let twice = format!("{kind} `{name}` is defined in {other} and in {place}");
-            return Err(Failure::Usage(twice));
+            return Err(CommandError::Usage(twice));
         }
     }
     found.sort_by_key(|found| found.document.kind.dependency_order());
     Ok(found)
 }
 
-fn wrong(place: &dyn Display, error: &dyn Display) -> Failure {
-    Failure::Usage(format!("{place}: {error}"))
+fn file_error(place: &dyn Display, error: &dyn Display) -> CommandError {
+    CommandError::Usage(format!("{place}: {error}"))
 }
 
-/// The files of a folder and of those in it, by name.
-fn folder(folder: &Path, found: &mut Vec<Found>) -> Result<(), Failure> {
+/// Reads a directory recursively, in name order.
+fn read_directory(folder: &Path, found: &mut Vec<SourceDocument>) -> Result<(), CommandError> {
     let shown = folder.display();
-    let entries = fs::read_dir(folder).map_err(|error| wrong(&shown, &error))?;
+    let entries = fs::read_dir(folder).map_err(|error| file_error(&shown, &error))?;
     let mut paths = Vec::new();
     for entry in entries {
-        paths.push(entry.map_err(|error| wrong(&shown, &error))?.path());
+        paths.push(entry.map_err(|error| file_error(&shown, &error))?.path());
     }
     paths.sort();
     for path in paths {
@@ -73,13 +73,13 @@ fn folder(folder: &Path, found: &mut Vec<Found>) -> Result<(), Failure> {
             continue;
         }
         if path.is_dir() {
-            self::folder(&path, found)?;
-        } else if ENDINGS.iter().any(|known| ending == *known) {
-            one(&path, found)?;
-        } else if is_meant(&name) {
+            self::read_directory(&path, found)?;
+        } else if EXTENSIONS.iter().any(|known| ending == *known) {
+            read_file(&path, found)?;
+        } else if looks_like_resource_file(&name) {
             let path = path.display();
-            let endings = ENDINGS.join(", .");
-            complain(format!(
+            let endings = EXTENSIONS.join(", .");
+            print_error(format!(
                 "{path} is ignored: file names in a folder must end with .{endings}"
             ));
         }
@@ -87,15 +87,16 @@ fn folder(folder: &Path, found: &mut Vec<Found>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether a name looks like that of resources, though it has another ending: editors add one, and programs have their own.
-fn is_meant(name: &str) -> bool {
+/// Returns whether a file looks like a resource file despite its extension, such as one that an
+/// editor appended.
+fn looks_like_resource_file(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let mut parts = name.split('.').skip(1);
-    parts.any(|part| ENDINGS.contains(&part) || ["jsonl", "ndjson"].contains(&part))
+    parts.any(|part| EXTENSIONS.contains(&part) || ["jsonl", "ndjson"].contains(&part))
 }
 
-/// What to call a file, and its bytes; `-` is standard input.
-pub(in crate::commands) fn bytes(path: &Path) -> Result<(String, Vec<u8>), Failure> {
+/// Returns a file's display name and contents. `-` is standard input.
+pub(in crate::commands) fn read_bytes(path: &Path) -> Result<(String, Vec<u8>), CommandError> {
     let file = if path == Path::new("-") {
         "standard input".to_owned()
     } else {
@@ -108,25 +109,25 @@ pub(in crate::commands) fn bytes(path: &Path) -> Result<(String, Vec<u8>), Failu
     } else {
         fs::read(path)
     };
-    let bytes = bytes.map_err(|error| wrong(&file, &error))?;
+    let bytes = bytes.map_err(|error| file_error(&file, &error))?;
     Ok((file, bytes))
 }
 
-fn one(path: &Path, found: &mut Vec<Found>) -> Result<(), Failure> {
-    let (file, bytes) = bytes(path)?;
-    let format = Format::of(&path.to_string_lossy(), &bytes);
-    let documents = document::read(&bytes, format).map_err(|error| wrong(&file, &error))?;
+fn read_file(path: &Path, found: &mut Vec<SourceDocument>) -> Result<(), CommandError> {
+    let (file, bytes) = read_bytes(path)?;
+    let format = Format::detect(&path.to_string_lossy(), &bytes);
+    let documents = document::read(&bytes, format).map_err(|error| file_error(&file, &error))?;
     let warnings = document::respelled_numbers(&bytes, format);
     for warning in warnings.iter().take(WARNINGS_MAX) {
-        complain(format!("warning: {file}, {warning}"));
+        print_error(format!("warning: {file}, {warning}"));
     }
     if warnings.len() > WARNINGS_MAX {
-        complain(format!(
+        print_error(format!(
             "warning: {file} has {} more such numbers",
             warnings.len() - WARNINGS_MAX
         ));
     }
-    found.extend(documents.into_iter().map(|document| Found {
+    found.extend(documents.into_iter().map(|document| SourceDocument {
         document,
         file: file.clone(),
     }));

@@ -6,7 +6,7 @@ use umbel_core::catalog::Kind;
 use crate::commands::{
     client::{Client, Method},
     confirm,
-    failure::Failure,
+    failure::CommandError,
     show::{Style, items},
 };
 
@@ -71,7 +71,7 @@ pub(super) async fn confirm(
     client: &Client,
     mut changes: Vec<Change<'_>>,
     style: Style,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     changes.retain(Change::reaches_devices);
     if !style.confirms || changes.is_empty() {
         return Ok(());

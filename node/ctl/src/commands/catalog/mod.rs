@@ -1,4 +1,4 @@
-//! What people define: looking at it, and bringing it to what stands in files.
+//! Commands for catalog resources: get, delete, diff and apply.
 
 mod editor;
 pub(super) mod fields;
@@ -17,9 +17,9 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 use tokio::time::sleep;
 use umbel_core::{
-    catalog::{Kind, Rejected, document::Document},
+    catalog::{ChangeError, Kind, document::Document},
     ids::Name,
-    json::{Json, Members, write_value},
+    json::{Json, JsonObject, write_value},
 };
 
 pub(super) use self::verbs::{ResourceCommand, Verb};
@@ -29,37 +29,36 @@ use self::{
 };
 pub(super) use self::{
     impact::rollout_targets,
-    show::compared,
+    show::diff_values,
     verbs::{Write, run},
 };
 use super::{
-    Printed,
+    CommandOutput,
     args::Files,
     client::{Client, Method, Reply},
-    failure::{Failure, with_place},
-    noted,
+    failure::{CommandError, with_pointer},
     pagination::Page,
-    print,
     show::Style,
+    stderr_output, stdout_output,
 };
 use crate::progress::Progress;
 
-/// How often a resource is sent again that too few nodes could decide about: as long as an election takes, and longer.
+/// Attempts per resource while quorum is unavailable. Together they outlast an election.
 const ATTEMPTS: u32 = 10;
-const PAUSE: Duration = Duration::from_secs(1);
-/// How long a resource waits for its turn where the server limits how much one may ask.
-const IN_TURN_WITHIN: Duration = Duration::from_mins(30);
-/// Resources sent at once: the cluster writes together what comes together.
-const AT_ONCE: usize = 32;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Maximum time to retry a resource that is rate limited.
+const RATE_LIMIT_TIMEOUT: Duration = Duration::from_mins(30);
+/// Concurrent requests. The cluster batches writes that arrive together.
+const APPLY_CONCURRENCY: usize = 32;
 
-/// The sessions of everybody; `sessions` are those of whoever asks.
+/// Path of the sessions of all users. `sessions` has only those of the caller.
 const SESSIONS: [&str; 3] = ["api", "v1", "user-sessions"];
 
-/// The kind of a word that somebody typed.
-pub(super) fn kind(word: &str) -> Result<Kind, Failure> {
+/// Parses a resource kind from the command line.
+pub(super) fn kind(word: &str) -> Result<Kind, CommandError> {
     Kind::parse(word).ok_or_else(|| {
         let known = Kind::ALL.map(Kind::plural).join(", ");
-        Failure::Usage(format!("there is no kind `{word}`; there are {known}"))
+        CommandError::Usage(format!("there is no kind `{word}`; there are {known}"))
     })
 }
 
@@ -70,9 +69,9 @@ pub(super) async fn get(
     name: Option<&str>,
     page: &Page,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     if kind == Kind::Session {
-        // Of somebody, if a name is said: whom one looks for has no other.
+        // For sessions, `name` filters by user.
         let user = name.into_iter().map(|user| ("user", user.to_owned()));
         let page = page.list(client, &SESSIONS, user.collect()).await?;
         return Ok(page.print(style, show::sessions));
@@ -80,9 +79,9 @@ pub(super) async fn get(
     if let Some(name) = name {
         let path = ["api", "v1", kind.plural(), name];
         let found = client.document(&path, &[]).await?;
-        return Ok(Printed {
+        return Ok(CommandOutput {
             out: show::resource(&found, style)?,
-            note: show::hidden(&found),
+            note: show::override_note(&found),
         });
     }
     let path = ["api", "v1", kind.plural()];
@@ -93,14 +92,14 @@ pub(super) async fn get(
     Ok(page.print(style, show::resources))
 }
 
-/// Takes a resource away.
+/// Deletes a resource.
 pub(super) async fn delete(
     client: &Client,
     kind: Kind,
     name: &str,
     is_forced: bool,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let path = if kind == Kind::Session {
         let [api, version, sessions] = SESSIONS;
         [api, version, sessions, name]
@@ -125,53 +124,53 @@ pub(super) async fn delete(
     client
         .send(Method::DELETE, &path, &query, None, None)
         .await?;
-    Ok(noted(format!("{kind} {name} deleted\n")))
+    Ok(stderr_output(format!("{kind} {name} deleted\n")))
 }
 
 /// Shows what would change if these files were applied.
-pub(super) async fn diff(client: &Client, files: &Files) -> Result<Printed, Failure> {
-    let plan = Plan::of(client, files::read(&files.files)?).await?;
+pub(super) async fn diff(client: &Client, files: &Files) -> Result<CommandOutput, CommandError> {
+    let plan = Plan::build(client, files::read(&files.files)?).await?;
     let mut shown = String::new();
     for step in &plan.steps {
         if let Some(refused) = &step.refused {
-            let why = if let Rejected::Invalid(fault) = refused {
-                with_place(&fault.detail, &fault.pointer)
+            let why = if let ChangeError::Invalid(fault) = refused {
+                with_pointer(&fault.detail, &fault.pointer)
             } else {
                 refused.to_string()
             };
-            return Err(Failure::Usage(format!("{}: {why}", step.place())));
+            return Err(CommandError::Usage(format!("{}: {why}", step.location())));
         }
-        shown.push_str(&show::difference(step)?);
+        shown.push_str(&show::diff_step(step)?);
     }
     if shown.is_empty() {
-        return Ok(noted(format!("{}\n", plan.counted())));
+        return Ok(stderr_output(format!("{}\n", plan.unchanged_summary())));
     }
-    Err(Failure::Different { shown })
+    Err(CommandError::Different { shown })
 }
 
-/// Brings the catalog to what stands in these files. What does not stand there stays.
+/// Creates or updates the resources in these files. Other resources are not changed.
 pub(super) async fn apply(
     client: &Client,
     files: &Files,
     style: Style,
-) -> Result<Printed, Failure> {
-    apply_found(client, files::read(&files.files)?, style).await
+) -> Result<CommandOutput, CommandError> {
+    apply_documents(client, files::read(&files.files)?, style).await
 }
 
-/// The same for resources that are read already.
-pub(super) async fn apply_found(
+/// Applies resources that are already parsed.
+pub(super) async fn apply_documents(
     client: &Client,
-    found: Vec<files::Found>,
+    found: Vec<files::SourceDocument>,
     style: Style,
-) -> Result<Printed, Failure> {
-    let plan = Plan::of(client, found).await?;
+) -> Result<CommandOutput, CommandError> {
+    let plan = Plan::build(client, found).await?;
     impact::confirm(client, plan.changes(), style).await?;
     let mut progress = Progress::start();
     let mut done = Vec::new();
     let mut refused = Vec::new();
-    // Told this once; standard output may be a table, or JSON.
+    // New tokens are shown once, on standard error, because standard output may be a table or JSON.
     let mut tokens = String::new();
-    // A resource needs none of its own kind, and those of earlier kinds are there by then.
+    // Resources never depend on their own kind, and earlier kinds are already applied.
     for same in plan.steps.chunk_by(|one, next| one.kind() == next.kind()) {
         let sent = same.iter().map(async |step| {
             if step.is_unchanged() && !step.has_secret {
@@ -179,7 +178,7 @@ pub(super) async fn apply_found(
             }
             (step, put(client, step).await)
         });
-        let mut answers = pin!(stream::iter(sent).buffered(AT_ONCE));
+        let mut answers = pin!(stream::iter(sent).buffered(APPLY_CONCURRENCY));
         while let Some((step, answer)) = answers.next().await {
             progress.update(format_args!(
                 "applied {} of {} resources",
@@ -194,13 +193,13 @@ pub(super) async fn apply_found(
                         tokens.extend([format!("token {name}, shown this once: {token}\n")]);
                     }
                 },
-                // Others may do all the same.
-                Err(Failure::Refused { status, detail }) if status < 500 => {
-                    refused.push((status, format!("{}: {detail}", step.place())));
+                // Other resources may still succeed.
+                Err(CommandError::Refused { status, detail }) if status < 500 => {
+                    refused.push((status, format!("{}: {detail}", step.location())));
                 },
                 Err(failure) => {
                     let all = plan.steps.len();
-                    return Err(stopped(
+                    return Err(aborted_error(
                         &done,
                         all,
                         &format!("{tokens}{failure}"),
@@ -213,29 +212,29 @@ pub(super) async fn apply_found(
     }
     let out = show::applied(&done, style);
     let Some((status, _)) = refused.first() else {
-        return Ok(Printed {
-            out: print(out).out,
+        return Ok(CommandOutput {
+            out: stdout_output(out).out,
             note: tokens,
         });
     };
     let status = *status;
     let refused: Vec<String> = refused.into_iter().map(|(_, why)| why).collect();
-    Err(Failure::Partly {
+    Err(CommandError::Partial {
         shown: out,
         status,
         refused: format!("{tokens}{}", refused.join("\n")),
     })
 }
 
-/// Nothing more can be done: what was confirmed stays.
-fn stopped(
+/// Builds the error for an aborted apply. Confirmed changes remain.
+fn aborted_error(
     done: &[(&Step, &str)],
     all: usize,
     why: &str,
-    failure: &Failure,
+    failure: &CommandError,
     style: Style,
-) -> Failure {
-    Failure::Partly {
+) -> CommandError {
+    CommandError::Partial {
         shown: show::applied(done, style),
         status: failure.status(),
         refused: format!(
@@ -245,8 +244,8 @@ fn stopped(
     }
 }
 
-/// Makes a resource so, and says what that was, with the token that was made for it.
-async fn put(client: &Client, step: &Step) -> Result<(&'static str, Option<String>), Failure> {
+/// Creates or replaces a resource. Returns the outcome and any token generated for it.
+async fn put(client: &Client, step: &Step) -> Result<(&'static str, Option<String>), CommandError> {
     let Document {
         kind, name, spec, ..
     } = &step.document;
@@ -261,7 +260,7 @@ async fn put(client: &Client, step: &Step) -> Result<(&'static str, Option<Strin
             retry_after,
             ..
         } = client
-            .ask(Method::PUT, &path, &[], Some(body.clone()), None)
+            .request(Method::PUT, &path, &[], Some(body.clone()), None)
             .await?;
         let token = body.get("token").and_then(Value::as_str);
         let token = token.map(str::to_owned);
@@ -271,39 +270,39 @@ async fn put(client: &Client, step: &Step) -> Result<(&'static str, Option<Strin
                 return Ok(("unchanged", token));
             },
             200 => return Ok(("changed", token)),
-            // A large catalog is more than may be asked in a minute.
-            429 if begun.elapsed() < IN_TURN_WITHIN => {
+            // A large catalog exceeds the per-minute rate limit.
+            429 if begun.elapsed() < RATE_LIMIT_TIMEOUT => {
                 attempt = 0;
-                sleep(retry_after.unwrap_or(PAUSE)).await;
+                sleep(retry_after.unwrap_or(RETRY_DELAY)).await;
             },
-            // The same twice is the same once.
-            503 | 504 if attempt < ATTEMPTS => sleep(PAUSE).await,
-            _ => return Err(Failure::of_answer(status, &body)),
+            // PUT is idempotent, so retrying is safe.
+            503 | 504 if attempt < ATTEMPTS => sleep(RETRY_DELAY).await,
+            _ => return Err(CommandError::from_response(status, &body)),
         }
     }
 }
 
-/// A member of an object.
-fn member<'a>(value: &'a Json, name: &str) -> &'a Json {
+/// Returns a field of an object, or null.
+fn get_field<'a>(value: &'a Json, name: &str) -> &'a Json {
     value
-        .members()
-        .and_then(|members: &Members| members.get(name))
+        .as_object()
+        .and_then(|members: &JsonObject| members.get(name))
         .unwrap_or(&Json::Null)
 }
 
-/// JSON without blanks.
+/// Serializes JSON without whitespace.
 fn compact(value: &Json) -> String {
     let mut text = String::new();
     write_value(&mut text, value);
     text
 }
 
-/// A value whose numbers need no more digits than programs have.
-fn plain(spec: &str) -> Value {
+/// Parses a spec whose numbers do not need arbitrary precision.
+fn parse_lossy(spec: &str) -> Value {
     serde_json::from_str(spec).unwrap_or_default()
 }
 
-/// The name in an answer.
+/// Parses the `name` field of a response.
 fn name(value: &Json) -> Option<Name> {
-    Name::parse(member(value, "name").text()?).ok()
+    Name::parse(get_field(value, "name").as_str()?).ok()
 }

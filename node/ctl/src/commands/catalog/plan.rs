@@ -1,10 +1,10 @@
-//! What files would change, found by the rules that the cluster has, on a copy of its catalog.
+//! Computes the changes of an apply by running the cluster's rules on a local copy of the catalog.
 
 use std::collections::BTreeSet;
 
 use umbel_core::{
     catalog::{
-        Catalog, Change, Conditions, Decision, Kind, Rejected, Resource, Verb, decide,
+        Catalog, Change, ChangeError, Conditions, Decision, Kind, Resource, Verb, decide,
         document::Document,
     },
     json::{Json, members},
@@ -14,31 +14,31 @@ use umbel_core::{
 use crate::clock;
 
 use super::{
-    super::{PAGE, client::Client, failure::Failure},
+    super::{PAGE_SIZE, client::Client, failure::CommandError},
     compact,
-    files::Found,
-    impact, member, name, plain,
+    files::SourceDocument,
+    get_field, impact, name, parse_lossy,
 };
 
-/// A resource of a file, and what becomes of it.
+/// The planned change of one resource.
 pub(super) struct Step {
     pub(super) document: Document,
     file: String,
-    /// What it says now, if it is there.
+    /// Current spec, if the resource exists.
     pub(super) before: Option<String>,
-    /// Since when, by the number of a change; 0 if it is not there.
+    /// Current revision, or 0 if the resource does not exist.
     pub(super) revision: u64,
-    /// What it will say, as far as that may be shown.
+    /// New spec, with secrets redacted.
     pub(super) after: String,
-    /// Whether the file tells a secret: only the server knows whether it is another one.
+    /// Whether the document contains a secret. Only the server can determine whether it changed.
     pub(super) has_secret: bool,
-    /// Why it must not be so.
-    pub(super) refused: Option<Rejected>,
+    /// Validation error, if any.
+    pub(super) refused: Option<ChangeError>,
 }
 
 impl Step {
-    /// Where it stands.
-    pub(super) fn place(&self) -> String {
+    /// Describes the source location, for error messages.
+    pub(super) fn location(&self) -> String {
         let Document {
             kind, name, number, ..
         } = &self.document;
@@ -49,20 +49,23 @@ impl Step {
         self.document.kind
     }
 
-    /// Whether it is so already, as far as that can be seen.
+    /// Returns whether the spec is unchanged, apart from secrets.
     pub(super) fn is_unchanged(&self) -> bool {
         self.refused.is_none() && self.before.as_ref() == Some(&self.after)
     }
 }
 
-/// All of them, in order.
+/// All planned changes, in apply order.
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
 }
 
 impl Plan {
-    /// Compares files with the catalog as it is.
-    pub(super) async fn of(client: &Client, found: Vec<Found>) -> Result<Self, Failure> {
+    /// Compares the documents with the current catalog.
+    pub(super) async fn build(
+        client: &Client,
+        found: Vec<SourceDocument>,
+    ) -> Result<Self, CommandError> {
         let kinds: BTreeSet<Kind> = found.iter().map(|found| found.document.kind).collect();
         let mut catalog = fetch(client, &kinds).await?;
         let steps = found.into_iter().map(|found| step(&mut catalog, found));
@@ -81,14 +84,14 @@ impl Plan {
             .map(|step| impact::Change {
                 kind: step.kind(),
                 name: step.document.name.as_str(),
-                before: step.before.as_deref().map(plain),
-                after: Some(plain(&step.after)),
+                before: step.before.as_deref().map(parse_lossy),
+                after: Some(parse_lossy(&step.after)),
             })
             .collect()
     }
 
-    /// How much was compared.
-    pub(super) fn counted(&self) -> String {
+    /// Returns the message for a diff without differences.
+    pub(super) fn unchanged_summary(&self) -> String {
         match self.steps.len() {
             1 => "the resource matches the file".to_owned(),
             all => format!("all {all} resources match the files"),
@@ -96,15 +99,15 @@ impl Plan {
     }
 }
 
-fn step(catalog: &mut Catalog, Found { document, file }: Found) -> Step {
+fn step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDocument) -> Step {
     let (kind, name) = (document.kind, document.name.clone());
     let current = catalog.get(kind, &name);
     let revision = current.map_or(0, |current| current.revision);
-    let before = current.map(|before| kind.shown(&before.spec).into_owned());
-    let shown = kind.shown(&document.spec).into_owned();
+    let before = current.map(|before| kind.redact(&before.spec).into_owned());
+    let shown = kind.redact(&document.spec).into_owned();
     let has_secret = shown != document.spec;
-    // Secrets that are sealed later are checked with the rest.
-    let is_sealed = !kind.destination().is_empty();
+    // Secrets that the server encrypts later are validated with the rest of the spec.
+    let is_sealed = !kind.destination_fields().is_empty();
     let spec = if is_sealed {
         document.spec.clone()
     } else {
@@ -117,14 +120,14 @@ fn step(catalog: &mut Catalog, Found { document, file }: Found) -> Step {
         conditions: Conditions::default(),
         by: String::new(),
     };
-    // What is no object is refused by whoever decides.
+    // `decide` rejects a spec that is not an object.
     let checked = members(&document.spec).map_or(Ok(()), |said| {
         umbel_pki::check_credentials((kind, &name), &said, clock::now())
     });
     let decided = checked.and_then(|()| decide(catalog, &change, 0, Timestamp::default()));
     let (after, refused) = match decided {
         Ok(Decision::Put(resource)) => {
-            let after = kind.shown(&resource.spec).into_owned();
+            let after = kind.redact(&resource.spec).into_owned();
             catalog.put(kind, &name, Some(resource));
             (after, None)
         },
@@ -142,44 +145,48 @@ fn step(catalog: &mut Catalog, Found { document, file }: Found) -> Step {
     }
 }
 
-/// Everything of these kinds, and of those that they may need.
-async fn fetch(client: &Client, kinds: &BTreeSet<Kind>) -> Result<Catalog, Failure> {
+/// Fetches all resources of these kinds and of the kinds that they depend on.
+async fn fetch(client: &Client, kinds: &BTreeSet<Kind>) -> Result<Catalog, CommandError> {
     let mut catalog = Catalog::default();
-    let needed = kinds.iter().flat_map(|kind| kind.needs());
+    let needed = kinds.iter().flat_map(|kind| kind.dependency_kinds());
     for kind in needed.chain(kinds).copied().collect::<BTreeSet<_>>() {
         let path = ["api", "v1", kind.plural()];
         let mut cursor: Option<String> = None;
         loop {
-            let mut query = vec![("limit", PAGE.to_string())];
+            let mut query = vec![("limit", PAGE_SIZE.to_string())];
             query.extend(cursor.map(|cursor| ("cursor", cursor)));
             let page = client.document(&path, &query).await;
-            // Every node has this list, be it empty; and for `diff` this status would mean that something differs.
-            if let Err(Failure::Refused { status: 404, .. }) = &page {
+            // Every node serves this list, even if it is empty. For `diff`, the exit code of a 404
+            // would signal a difference.
+            if let Err(CommandError::Refused { status: 404, .. }) = &page {
                 let why = format!(
                     "there is no list of {} at this address: is it Umbel's API?",
                     kind.plural()
                 );
-                return Err(Failure::Usage(why));
+                return Err(CommandError::Usage(why));
             }
-            // Most resources need none, and whoever writes them need not be allowed to see those.
-            if matches!(page, Err(Failure::Refused { status: 403, .. })) && !kinds.contains(&kind) {
+            // Most resources have no dependencies, so their writer need not have read permission on
+            // those kinds.
+            if matches!(page, Err(CommandError::Refused { status: 403, .. }))
+                && !kinds.contains(&kind)
+            {
                 break;
             }
             let page = page?;
-            let Json::Array(items) = member(&page, "items") else {
+            let Json::Array(items) = get_field(&page, "items") else {
                 break;
             };
             for item in items {
                 let Some(name) = name(item) else { continue };
                 let resource = Resource {
-                    spec: compact(member(item, "spec")),
-                    revision: number(member(item, "revision")),
+                    spec: compact(get_field(item, "spec")),
+                    revision: number(get_field(item, "revision")),
                     changed_at: Timestamp::default(),
                     changed_by: String::new(),
                 };
                 catalog.put(kind, &name, Some(resource));
             }
-            cursor = member(&page, "next").text().map(str::to_owned);
+            cursor = get_field(&page, "next").as_str().map(str::to_owned);
             if cursor.is_none() {
                 break;
             }
@@ -188,7 +195,7 @@ async fn fetch(client: &Client, kinds: &BTreeSet<Kind>) -> Result<Catalog, Failu
     Ok(catalog)
 }
 
-/// A whole number; 0 if it is none.
+/// Returns an unsigned integer, or 0 for any other value.
 pub(super) fn number(value: &Json) -> u64 {
     if let Json::Number(number) = value {
         number.as_u64().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Resources as tables, as documents and as differences.
+//! Formats resources as tables, documents and diffs.
 
 use serde_json::{Value, json};
 use similar::TextDiff;
@@ -6,16 +6,16 @@ use umbel_core::{configurations::Version, json::Json};
 
 use super::{
     super::{
-        failure::Failure,
+        failure::CommandError,
         show::{Style, cell, items, pretty, pretty_document, text},
         table::{Cell, columns},
     },
-    member, plain,
+    get_field, parse_lossy,
     plan::Step,
 };
-use crate::terminal::plain_lines;
+use crate::terminal::escape_lines;
 
-/// A table.
+/// Formats a resource list as a table.
 pub(super) fn resources(body: &Value, style: Style) -> String {
     let has = |member: &str| items(body, "items").any(|one| one.get(member).is_some());
     let is_mixed = has("hidden_by") || body.get("configured").is_some();
@@ -56,7 +56,7 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
     columns(&head, defined.chain(configured).collect(), style.is_colored)
 }
 
-/// The version of a configuration that devices should have.
+/// Returns the active version of a configuration.
 fn active(one: &Value) -> Option<String> {
     let versions = one["spec"].get("versions")?.as_object()?;
     let said = one["spec"].get("active").map(text);
@@ -68,14 +68,14 @@ fn active(one: &Value) -> Option<String> {
     })
 }
 
-/// Where a node's configuration defines something.
+/// Formats the configuration file and node that define a resource.
 fn place(place: &Value) -> String {
     format!("{} of node {}", text(&place["file"]), place["node"])
 }
 
-/// What to say of a resource that counts for nothing where it was asked for.
-pub(super) fn hidden(found: &Json) -> String {
-    let by = member(found, "hidden_by");
+/// Returns a note if the responding node's configuration overrides the resource.
+pub(super) fn override_note(found: &Json) -> String {
+    let by = get_field(found, "hidden_by");
     if matches!(by, Json::Null) {
         return String::new();
     }
@@ -83,7 +83,7 @@ pub(super) fn hidden(found: &Json) -> String {
     format!("it is in the catalog, and {place} defines the same name and takes precedence there\n")
 }
 
-/// Where people are logged in.
+/// Formats user sessions as a table.
 pub(super) fn sessions(body: &Value, style: Style) -> String {
     let members = ["id", "user", "made_at", "ends_at", "address", "agent"];
     let rows = items(body, "items").map(|one| {
@@ -94,13 +94,13 @@ pub(super) fn sessions(body: &Value, style: Style) -> String {
     columns(&head, rows.collect(), style.is_colored)
 }
 
-/// One resource, as it can stand in a file.
-pub(super) fn resource(found: &Json, style: Style) -> Result<String, Failure> {
+/// Formats a resource as a document that `apply` accepts.
+pub(super) fn resource(found: &Json, style: Style) -> Result<String, CommandError> {
     if style.is_structured() {
         return Ok(pretty_document(found));
     }
     let document = ["kind", "name", "spec"].map(|name| {
-        let value = Value::from(member(found, name).clone());
+        let value = Value::from(get_field(found, name).clone());
         (name.to_owned(), value)
     });
     yaml(
@@ -111,34 +111,35 @@ pub(super) fn resource(found: &Json, style: Style) -> Result<String, Failure> {
     )
 }
 
-fn yaml(value: &Value) -> Result<String, Failure> {
+fn yaml(value: &Value) -> Result<String, CommandError> {
     let text = serde_saphyr::to_string(value);
-    let text = text.map_err(|error| Failure::Usage(format!("invalid YAML: {error}")))?;
-    // What a terminal obeys can only be told by an escape. JSON has them, and is YAML, too.
-    if plain_lines(&text) == text {
+    let text = text.map_err(|error| CommandError::Usage(format!("invalid YAML: {error}")))?;
+    // Terminal control characters need escapes. Fall back to JSON, which has them and is valid
+    // YAML.
+    if escape_lines(&text) == text {
         Ok(text)
     } else {
         Ok(pretty(value))
     }
 }
 
-/// What is different in two values, as `diff -u` shows it; nothing if they are the same.
-pub(in super::super) fn compared(old: &Value, new: &Value) -> Result<String, Failure> {
+/// Returns a unified diff of two values. Empty if they are equal.
+pub(in super::super) fn diff_values(old: &Value, new: &Value) -> Result<String, CommandError> {
     let (old, new) = (yaml(old)?, yaml(new)?);
     let diff = TextDiff::from_lines(&old, &new);
     Ok(diff.unified_diff().to_string())
 }
 
-/// What a step changes, as `diff -u` shows it; nothing if it changes nothing.
-pub(super) fn difference(step: &Step) -> Result<String, Failure> {
+/// Returns a unified diff of a step. Empty if it changes nothing.
+pub(super) fn diff_step(step: &Step) -> Result<String, CommandError> {
     if step.is_unchanged() {
         return Ok(String::new());
     }
     let name = format!("{} {}", step.document.kind, step.document.name);
     let before = step.before.as_deref();
     let (old, new) = (
-        before.map_or_else(|| Ok(String::new()), |spec| yaml(&plain(spec)))?,
-        yaml(&plain(&step.after))?,
+        before.map_or_else(|| Ok(String::new()), |spec| yaml(&parse_lossy(spec)))?,
+        yaml(&parse_lossy(&step.after))?,
     );
     let is_new = if before.is_none() { " (new)" } else { "" };
     let diff = TextDiff::from_lines(&old, &new);
@@ -146,7 +147,7 @@ pub(super) fn difference(step: &Step) -> Result<String, Failure> {
     Ok(format!("{name}{is_new}\n{diff}"))
 }
 
-/// What was done, a line for each resource.
+/// Formats the result of an apply, one line per resource.
 pub(super) fn applied(done: &[(&Step, &str)], style: Style) -> String {
     if style.is_structured() {
         let items = done.iter().map(|(step, outcome)| {

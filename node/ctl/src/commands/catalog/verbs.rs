@@ -10,10 +10,10 @@ use super::{
     kind,
 };
 use crate::commands::{
-    Printed,
+    CommandOutput,
     args::assignment,
     client::{Client, Method},
-    failure::Failure,
+    failure::CommandError,
     pagination::Page,
     show::Style,
 };
@@ -120,7 +120,7 @@ pub(in crate::commands) async fn run(
     kind: Kind,
     verb: Verb,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let (method, args) = match verb {
         Verb::List(page) => return super::get(client, kind, None, &page, style).await,
         Verb::Get { name } => {
@@ -167,7 +167,7 @@ impl Write<'_> {
         self,
         client: &Client,
         style: Style,
-    ) -> Result<Printed, Failure> {
+    ) -> Result<CommandOutput, CommandError> {
         let Self {
             method,
             kind,
@@ -219,8 +219,8 @@ impl Write<'_> {
             .send(method, &path, &[], Some(body), revision)
             .await?;
         let token = written.get("token").and_then(Value::as_str);
-        Ok(Printed {
-            out: style.value(&written, |_, _| format!("{kind} {name} {outcome}\n")),
+        Ok(CommandOutput {
+            out: style.render(&written, |_, _| format!("{kind} {name} {outcome}\n")),
             note: token
                 .map(|token| format!("token {name}, shown this once: {token}\n"))
                 .unwrap_or_default(),

@@ -1,7 +1,7 @@
-//! Certificates for many devices at once: a cluster signs them, and each row of a list gets a row of an answer.
+//! Bulk certificate issuance. The cluster signs, and each input row produces one output line.
 //!
-//! A key is on the disk before anybody signs for it, so whoever is interrupted begins again with the same list: what is there is
-//! not asked for a second time.
+//! Each key is written to disk before its CSR is sent, so an interrupted run can be repeated with
+//! the same list. Existing certificates are skipped.
 
 use std::{
     collections::BTreeSet,
@@ -25,23 +25,23 @@ use crate::{
         client::{Client, Method},
         connection::Connection,
     },
-    output::say,
-    ownership::{Reader, create_folder, leave_to},
+    output::print_line,
+    ownership::{Reader, create_folder, grant_read},
     progress::Progress,
 };
 
-/// Requests that are under way at once: a node signs hundreds in a second, and every other client of it is served, too.
-const TOGETHER: usize = 32;
+/// Maximum number of requests in flight. A node signs hundreds per second and must still serve its
+/// other clients.
+const ISSUE_CONCURRENCY: usize = 32;
 
 /// A row that can be signed.
-struct Wanted {
+struct ValidRow {
     device: DeviceId,
     csr: Option<String>,
 }
 
-/// What came of a row.
 #[derive(Debug, Serialize)]
-struct Outcome {
+struct RowOutcome {
     line: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
@@ -53,25 +53,24 @@ struct Outcome {
     error: Option<String>,
 }
 
-/// What is made for devices that send no request.
-pub(super) struct Keys {
-    /// Where it goes, with the certificates.
+/// Key generation options for rows without a CSR.
+pub(super) struct KeyOptions {
+    /// Output directory for keys and certificates.
     pub(super) out: PathBuf,
-    /// Which keys.
     pub(super) key_type: KeyKind,
 }
 
-/// Issues what a file lists, `-` for standard input.
+/// Issues certificates for the devices listed in a file, or on standard input for `-`.
 pub(super) async fn issue(
     list: &Path,
-    keys: &Keys,
+    keys: &KeyOptions,
     connection: &Connection,
     is_dry: bool,
 ) -> Result<()> {
-    let rows = read_file(list).and_then(|bytes| wanted(&bytes));
+    let rows = read_file(list).and_then(|bytes| parse_rows(&bytes));
     let rows = rows.with_context(|| list.display().to_string())?;
-    let client = Client::of(connection)?;
-    // Whoever is not let in, or reaches nobody, hears it once and not for each row.
+    let client = Client::from_args(connection)?;
+    // Report an authentication or connection error once, not for each row.
     let first = [("limit", "1".to_owned())];
     client.get(&["api", "v1", "devices"], &first).await?;
     if !is_dry {
@@ -82,18 +81,22 @@ pub(super) async fn issue(
         match row {
             Ok(wanted) => {
                 let id = wanted.device.as_str().to_owned();
-                outcome(line, Some(id), one(client, wanted, keys, is_dry).await)
+                outcome(
+                    line,
+                    Some(id),
+                    issue_one(client, wanted, keys, is_dry).await,
+                )
             },
             Err((id, why)) => outcome(line, id, Err(why)),
         }
     });
-    let mut issued = stream::iter(issuing).buffered(TOGETHER);
+    let mut issued = stream::iter(issuing).buffered(ISSUE_CONCURRENCY);
     let (mut all, mut refused) = (0, 0);
     while let Some(outcome) = issued.next().await {
         all += 1;
         refused += usize::from(outcome.error.is_some());
         progress.clear();
-        say(serde_json::to_string(&outcome)?)?;
+        print_line(serde_json::to_string(&outcome)?)?;
         progress.update(format_args!("processed {all} of {total} devices"));
     }
     if refused > 0 {
@@ -106,12 +109,12 @@ fn outcome(
     line: usize,
     id: Option<String>,
     done: Result<(&'static str, Option<PathBuf>)>,
-) -> Outcome {
+) -> RowOutcome {
     let (status, certificate, error) = match done {
         Ok((status, certificate)) => (status, certificate, None),
         Err(why) => ("refused", None, Some(format!("{why:#}"))),
     };
-    Outcome {
+    RowOutcome {
         line,
         id,
         status,
@@ -120,7 +123,7 @@ fn outcome(
     }
 }
 
-type Read = Result<Wanted, (Option<String>, anyhow::Error)>;
+type ParsedRow = Result<ValidRow, (Option<String>, anyhow::Error)>;
 
 fn read_file(path: &Path) -> Result<Vec<u8>> {
     if path != Path::new("-") {
@@ -132,7 +135,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>> {
 }
 
 /// The checked rows of a list, with their line numbers.
-fn wanted(bytes: &[u8]) -> Result<Vec<(usize, Read)>> {
+fn parse_rows(bytes: &[u8]) -> Result<Vec<(usize, ParsedRow)>> {
     let mut seen = BTreeSet::new();
     let rows = device_list::read(bytes)?.into_iter().map(|(number, row)| {
         let row = row.map_err(|why| (None, why)).and_then(|row| {
@@ -144,7 +147,7 @@ fn wanted(bytes: &[u8]) -> Result<Vec<(usize, Read)>> {
     Ok(rows.collect())
 }
 
-fn check(row: Row, seen: &mut BTreeSet<DeviceId>) -> Result<Wanted> {
+fn check(row: Row, seen: &mut BTreeSet<DeviceId>) -> Result<ValidRow> {
     let request = row.csr.as_ref();
     let request = request.map(|csr| SigningRequest::read(csr.as_bytes()));
     let request = request.transpose()?;
@@ -162,13 +165,13 @@ fn check(row: Row, seen: &mut BTreeSet<DeviceId>) -> Result<Wanted> {
         bail!("the device is in the list twice");
     }
     let csr = row.csr;
-    Ok(Wanted { device, csr })
+    Ok(ValidRow { device, csr })
 }
 
-async fn one(
+async fn issue_one(
     client: &Client,
-    Wanted { device, csr }: Wanted,
-    Keys { out, key_type }: &Keys,
+    ValidRow { device, csr }: ValidRow,
+    KeyOptions { out, key_type }: &KeyOptions,
     is_dry: bool,
 ) -> Result<(&'static str, Option<PathBuf>)> {
     let path = out.join(format!("{device}.pem"));
@@ -183,8 +186,8 @@ async fn one(
     } else {
         let (path, device) = (out.join(format!("{device}.key")), device.clone());
         let key_type = *key_type;
-        // Files are written one beside the other: each waits for the disk.
-        spawn_blocking(move || request(&path, &device, key_type)).await??
+        // Write the files concurrently, because each write waits for the disk.
+        spawn_blocking(move || create_csr(&path, &device, key_type)).await??
     };
     let body = json!({ "device_id": device.as_str(), "csr": csr }).to_string();
     let registered = ["api", "v1", "devices", "register"];
@@ -196,17 +199,17 @@ async fn one(
     let pem = pem.context("the server's answer has no certificate")?;
     let written = spawn_blocking(move || {
         umbel_pki::write_certificate(&path, &pem)?;
-        leave_to(Reader::Server, &path)?;
+        grant_read(Reader::Server, &path)?;
         anyhow::Ok(path)
     });
     Ok(("issued", Some(written.await??)))
 }
 
-/// A request for a device whose key is made here.
-fn request(path: &Path, device: &DeviceId, key_type: KeyKind) -> Result<String> {
-    let key = DeviceKey::keep(path, device, key_type)?;
-    leave_to(Reader::Owner, key.path())?;
-    Ok(key.request()?)
+/// Loads or generates the device's key and returns a CSR for it.
+fn create_csr(path: &Path, device: &DeviceId, key_type: KeyKind) -> Result<String> {
+    let key = DeviceKey::load_or_create(path, device, key_type)?;
+    grant_read(Reader::Owner, key.path())?;
+    Ok(key.create_csr()?)
 }
 
 #[cfg(test)]
@@ -214,9 +217,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_row_is_a_device_or_says_what_is_wrong() {
+    fn each_row_yields_a_device_or_an_error() {
         let list = "id,csr\ncam-1\n\n\"cam-2\",\n{\"id\":\"cam-3\"}\n{\"device_id\":\"cam-1\"}\na b\n{\"name\":1}\ncam-4,xyz\n,,remark\n";
-        let read = wanted(list.as_bytes()).unwrap();
+        let read = parse_rows(list.as_bytes()).unwrap();
         let shown: Vec<_> = read
             .iter()
             .map(|(line, row)| match row {

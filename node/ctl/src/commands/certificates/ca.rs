@@ -1,4 +1,4 @@
-//! `umbel ca`: authorities from the command line, in a folder and in the catalog.
+//! `umbel ca`: manages CAs in a local directory and in the catalog.
 
 use std::{
     fs,
@@ -9,14 +9,17 @@ use std::{
 use anyhow::{Context, Result, bail};
 use serde_json::json;
 use umbel_core::{certificates::KeyKind, ids::DeviceId};
-use umbel_pki::{Authority, CERTIFICATE_FILE, Issued, KEY_FILE, NewKey, Signer, SigningRequest};
+use umbel_pki::{
+    CERTIFICATE_FILE, CertificateAuthority, CertificateWithKey, KEY_FILE, NewKey, Signer,
+    SigningRequest,
+};
 
 pub use super::ca_args::CaArgs;
-use super::ca_args::{CaCommand, NamedAuthority};
+use super::ca_args::{CaCommand, CatalogCaArgs};
 use crate::{
     Exit, clock, commands,
-    output::{complain, error_chain, say},
-    ownership::{Reader, create_folder, leave_to},
+    output::{error_chain, print_error, print_line},
+    ownership::{Reader, create_folder, grant_read},
 };
 
 /// Runs one command.
@@ -28,7 +31,7 @@ pub fn run(args: CaArgs) -> Exit<'static> {
                 let now = clock::now();
                 let made = Signer::create(&format!("Umbel authority {name}"), now);
                 let made = made.map(|made| (made.certificate().pem.clone(), Some(made.key())));
-                put(&name, made.map_err(Into::into), &named).await
+                store_ca(&name, made.map_err(Into::into), &named).await
             },
             CaCommand::Import {
                 name,
@@ -41,7 +44,7 @@ pub fn run(args: CaArgs) -> Exit<'static> {
                     crate::text_file::read(&path).with_context(|| path.display().to_string())
                 };
                 let pair = if certificate.is_none() && key.is_none() {
-                    // Its file may have others that are trusted.
+                    // The CA file may also contain other trusted certificates.
                     load(&folder).map(|own| {
                         let signer = own.signer();
                         (signer.certificate().pem.clone(), Some(signer.key()))
@@ -51,7 +54,7 @@ pub fn run(args: CaArgs) -> Exit<'static> {
                     let key = (!is_foreign).then(|| read(key, KEY_FILE)).transpose();
                     read(certificate, CERTIFICATE_FILE).and_then(|one| Ok((one, key?)))
                 };
-                put(&name, pair, &named).await
+                store_ca(&name, pair, &named).await
             },
             CaCommand::Issue {
                 from: Some(list),
@@ -61,34 +64,36 @@ pub fn run(args: CaArgs) -> Exit<'static> {
                 key_type,
                 ..
             } => {
-                let out = out.unwrap_or_else(|| devices_of(&folder));
-                let keys = super::bulk_issue::Keys { out, key_type };
-                ended(super::bulk_issue::issue(&list, &keys, &connection, dry_run).await)
+                let out = out.unwrap_or_else(|| default_devices_dir(&folder));
+                let keys = super::bulk_issue::KeyOptions { out, key_type };
+                to_exit_code(super::bulk_issue::issue(&list, &keys, &connection, dry_run).await)
             },
             command @ (CaCommand::Init { .. }
             | CaCommand::Issue { .. }
             | CaCommand::Sign { .. }
             | CaCommand::Intermediate { .. }
-            | CaCommand::Server { .. }) => ended(in_folder(folder, command).await.and_then(say)),
+            | CaCommand::Server { .. }) => {
+                to_exit_code(run_local(folder, command).await.and_then(print_line))
+            },
         }
     })
 }
 
-fn ended(done: Result<()>) -> ExitCode {
+fn to_exit_code(done: Result<()>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(error_chain(&error));
+            print_error(error_chain(&error));
             ExitCode::FAILURE
         },
     }
 }
 
-/// Puts an authority into the catalog.
-async fn put(
+/// Stores a CA in the catalog.
+async fn store_ca(
     name: &str,
     pair: Result<(String, Option<String>)>,
-    named: &NamedAuthority,
+    named: &CatalogCaArgs,
 ) -> ExitCode {
     match pair {
         Ok((certificate, key)) => {
@@ -97,28 +102,28 @@ async fn put(
                 "key": key,
                 "site": named.site,
                 "bootstrap": named.bootstrap.then_some(true),
-                "device_keys": named.device_keys.map(KeyKind::word),
+                "device_keys": named.device_keys.map(KeyKind::as_str),
                 "newcomers": named.newcomers,
                 "template": named.template,
                 "description": named.description,
             });
-            commands::users::put_authority(&named.asker, name, &spec).await
+            commands::users::put_ca(&named.asker, name, &spec).await
         },
         Err(error) => {
-            complain(error_chain(&error));
+            print_error(error_chain(&error));
             ExitCode::FAILURE
         },
     }
 }
 
-async fn in_folder(folder: PathBuf, command: CaCommand) -> Result<String> {
+async fn run_local(folder: PathBuf, command: CaCommand) -> Result<String> {
     let now = clock::now();
     match command {
         CaCommand::Init { name, key_type } => {
             create_folder(&folder).with_context(|| folder.display().to_string())?;
-            Authority::create_with(&folder, &name, key_type, now)?;
-            leave_to(Reader::Server, &folder.join(CERTIFICATE_FILE))?;
-            leave_to(Reader::Owner, &folder.join(KEY_FILE))?;
+            CertificateAuthority::create_with(&folder, &name, key_type, now)?;
+            grant_read(Reader::Server, &folder.join(CERTIFICATE_FILE))?;
+            grant_read(Reader::Owner, &folder.join(KEY_FILE))?;
             Ok(format!(
                 "authority: {}",
                 folder.join(CERTIFICATE_FILE).display()
@@ -133,36 +138,36 @@ async fn in_folder(folder: PathBuf, command: CaCommand) -> Result<String> {
         } => {
             let device = device.unwrap_or_default();
             let device = DeviceId::parse(&device).with_context(|| format!("`{device}`"))?;
-            let out = out.unwrap_or_else(|| devices_of(&folder));
-            let issued = issued(&load(&folder)?, &device, key_type)?;
+            let out = out.unwrap_or_else(|| default_devices_dir(&folder));
+            let issued = issue_with_new_key(&load(&folder)?, &device, key_type)?;
             let written = write(&issued, &out, device.as_str(), Reader::Owner)?;
             Ok(
                 match commands::register(&connection, &issued.certificate).await {
                     None => written,
                     Some(Ok(id)) => format!("{written}\nrecorded: {id}"),
-                    // The device may come all the same.
+                    // The device can connect even if the certificate is not registered.
                     Some(Err(why)) => format!("{written}\nnot recorded: {why}"),
                 },
             )
         },
         CaCommand::Sign { device, csr, out } => {
             let device = DeviceId::parse(&device).with_context(|| format!("`{device}`"))?;
-            let out = out.unwrap_or_else(|| devices_of(&folder));
+            let out = out.unwrap_or_else(|| default_devices_dir(&folder));
             let shown = || csr.display().to_string();
             let request = SigningRequest::read(&fs::read(&csr).with_context(shown)?);
             let request = request.with_context(shown)?;
             let signed = load(&folder)?.sign_device(&device, &request, now)?;
             create_folder(&out).with_context(|| out.display().to_string())?;
             let path = signed.write(&out, device.as_str())?;
-            leave_to(Reader::Server, &path)?;
+            grant_read(Reader::Server, &path)?;
             Ok(format!("certificate: {}", path.display()))
         },
         CaCommand::Intermediate { name, out } => {
             let above = load(&folder)?;
             create_folder(&out).with_context(|| out.display().to_string())?;
             above.intermediate(&out, &name, now)?;
-            leave_to(Reader::Server, &out.join(CERTIFICATE_FILE))?;
-            leave_to(Reader::Owner, &out.join(KEY_FILE))?;
+            grant_read(Reader::Server, &out.join(CERTIFICATE_FILE))?;
+            grant_read(Reader::Owner, &out.join(KEY_FILE))?;
             Ok(format!(
                 "authority: {}",
                 out.join(CERTIFICATE_FILE).display()
@@ -182,24 +187,30 @@ async fn in_folder(folder: PathBuf, command: CaCommand) -> Result<String> {
     }
 }
 
-fn issued(authority: &Authority, device: &DeviceId, key_type: KeyKind) -> Result<Issued> {
-    let key = NewKey::make(key_type)?;
+fn issue_with_new_key(
+    authority: &CertificateAuthority,
+    device: &DeviceId,
+    key_type: KeyKind,
+) -> Result<CertificateWithKey> {
+    let key = NewKey::generate(key_type)?;
     let now = clock::now();
-    Ok(Issued {
-        certificate: authority.sign_device(device, &key.request()?, now)?.pem,
+    Ok(CertificateWithKey {
+        certificate: authority
+            .sign_device(device, &key.signing_request()?, now)?
+            .pem,
         key: key.pem(),
     })
 }
 
-fn write(issued: &Issued, folder: &Path, name: &str, reader: Reader) -> Result<String> {
+fn write(issued: &CertificateWithKey, folder: &Path, name: &str, reader: Reader) -> Result<String> {
     create_folder(folder).with_context(|| folder.display().to_string())?;
     let note = replacement_note(folder, name);
     let (certificate, key) = issued.write(folder, name)?;
     if let Some(note) = note {
-        complain(note);
+        print_error(note);
     }
-    leave_to(Reader::Server, &certificate)?;
-    leave_to(reader, &key)?;
+    grant_read(Reader::Server, &certificate)?;
+    grant_read(reader, &key)?;
     let (certificate, key) = (certificate.display(), key.display());
     Ok(format!("certificate: {certificate}\nkey: {key}"))
 }
@@ -215,8 +226,8 @@ fn replacement_note(folder: &Path, name: &str) -> Option<String> {
     (!existing.is_empty()).then(|| format!("note: replaced {}", existing.join(" and ")))
 }
 
-fn load(folder: &Path) -> Result<Authority> {
-    Authority::load(folder).with_context(|| {
+fn load(folder: &Path) -> Result<CertificateAuthority> {
+    CertificateAuthority::load(folder).with_context(|| {
         format!(
             "no CA in {}; create one with `umbel ca init`",
             folder.display()
@@ -224,9 +235,9 @@ fn load(folder: &Path) -> Result<Authority> {
     })
 }
 
-/// Where certificates of devices go: beside a folder that is the authority's alone, as `umbel dev` makes it, and within
-/// any other, which is somebody's `/etc/umbel`.
-fn devices_of(authority: &Path) -> PathBuf {
+/// Returns the default directory for device certificates. It is next to a dedicated `ca` directory,
+/// as `umbel dev` creates it, and inside any other directory, such as `/etc/umbel`.
+fn default_devices_dir(authority: &Path) -> PathBuf {
     match authority.parent() {
         Some(parent) if authority.ends_with("ca") => parent.join("devices"),
         Some(_) | None => authority.join("devices"),
@@ -254,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_of_devices_stay_near_their_authority() {
+    fn device_directory_is_derived_from_the_ca_directory() {
         for (authority, devices) in [
             ("umbel-data/ca", "umbel-data/devices"),
             ("ca", "devices"),
@@ -267,7 +278,10 @@ mod tests {
             ("..", "../devices"),
             ("/", "/devices"),
         ] {
-            assert_eq!(devices_of(Path::new(authority)), Path::new(devices));
+            assert_eq!(
+                default_devices_dir(Path::new(authority)),
+                Path::new(devices)
+            );
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use umbel_core::certificates::KeyKind;
 
-use crate::commands::{Asker, Connection};
+use crate::commands::{ClientArgs, Connection};
 
 /// `umbel ca`
 #[derive(Debug, Args)]
@@ -20,7 +20,7 @@ pub struct CaArgs {
 
 /// Options of a CA in the catalog.
 #[derive(Debug, Args)]
-pub struct NamedAuthority {
+pub struct CatalogCaArgs {
     /// Site whose devices this CA signs. Without a site, it signs the devices that no other CA covers.
     #[arg(long, value_name = "SITE")]
     pub site: Option<String>,
@@ -42,7 +42,7 @@ pub struct NamedAuthority {
     pub description: Option<String>,
     /// Connection and output options.
     #[command(flatten)]
-    pub asker: Asker,
+    pub asker: ClientArgs,
 }
 
 /// Subcommands of `umbel ca`.
@@ -104,7 +104,7 @@ pub enum CaCommand {
         name: String,
         /// CA and connection options.
         #[command(flatten)]
-        named: NamedAuthority,
+        named: CatalogCaArgs,
     },
     /// Import a CA and its key into the catalog of a running cluster. Every node can sign with it. Reads `ca.pem` and `ca.key`
     /// from `--dir`.
@@ -120,7 +120,7 @@ pub enum CaCommand {
         key: Option<PathBuf>,
         /// CA and connection options.
         #[command(flatten)]
-        named: NamedAuthority,
+        named: CatalogCaArgs,
     },
     /// Issue a server certificate and key.
     Server {

@@ -8,24 +8,26 @@ use std::{
 use clap::Args;
 use serde_json::{Value, json};
 use umbel_core::{certificates::KeyKind, ids::DeviceId};
-use umbel_pki::{Authority, CERTIFICATE_FILE, DeviceKey, SigningRequest, write_certificate};
+use umbel_pki::{
+    CERTIFICATE_FILE, CertificateAuthority, DeviceKey, SigningRequest, write_certificate,
+};
 
 use crate::{
     clock,
     commands::{
-        Printed,
+        CommandOutput,
         client::Client,
         cluster::post,
-        failure::Failure,
+        failure::CommandError,
         show::{Style, cell, text},
         table::pairs,
     },
     output::error_chain,
-    ownership::{Reader, create_folder, leave_to},
+    ownership::{Reader, create_folder, grant_read},
     text_file,
 };
 
-/// Where the package creates its CA. The node cannot read that CA's key, but root can.
+/// Directory of the CA that the package creates. The node cannot read that CA's key, but root can.
 const INSTALLED_CA: &str = "/etc/umbel";
 const FILES: [&str; 3] = ["device.key", "device.pem", "ca.pem"];
 
@@ -54,24 +56,26 @@ pub(crate) struct Request {
 }
 
 struct LocalCa {
-    authority: Box<Authority>,
+    authority: Box<CertificateAuthority>,
     pem: String,
     directory: PathBuf,
 }
 
 impl LocalCa {
-    fn load(directory: &Path) -> Result<Self, Failure> {
+    fn load(directory: &Path) -> Result<Self, CommandError> {
         Ok(Self {
-            authority: Box::new(Authority::load(directory).map_err(failed_at(directory))?),
+            authority: Box::new(
+                CertificateAuthority::load(directory).map_err(failed_at(directory))?,
+            ),
             directory: directory.to_owned(),
             pem: text_file::read(directory.join(CERTIFICATE_FILE)).map_err(failed_at(directory))?,
         })
     }
 }
 
-fn failed_at<E: Into<anyhow::Error>>(path: &Path) -> impl Fn(E) -> Failure {
+fn failed_at<E: Into<anyhow::Error>>(path: &Path) -> impl Fn(E) -> CommandError {
     move |error| {
-        Failure::Incomplete(error_chain(
+        CommandError::Incomplete(error_chain(
             &error.into().context(path.display().to_string()),
         ))
     }
@@ -79,13 +83,13 @@ fn failed_at<E: Into<anyhow::Error>>(path: &Path) -> impl Fn(E) -> Failure {
 
 impl Request {
     /// Does the local steps first, so that their failure changes nothing on the server.
-    pub(crate) fn prepare(id: &str, args: CredentialArgs) -> Result<Self, Failure> {
+    pub(crate) fn prepare(id: &str, args: CredentialArgs) -> Result<Self, CommandError> {
         let device = DeviceId::parse(id)
-            .map_err(|error| Failure::Usage(format!("invalid device ID `{id}`: {error}")))?;
+            .map_err(|error| CommandError::Usage(format!("invalid device ID `{id}`: {error}")))?;
         let directory = args.out.unwrap_or_else(|| id.into());
         let files = FILES.map(|name| directory.join(name));
         if let Some(file) = files.iter().find(|file| file.symlink_metadata().is_ok()) {
-            return Err(Failure::Usage(format!(
+            return Err(CommandError::Usage(format!(
                 "{} already exists: choose another directory with --out",
                 file.display()
             )));
@@ -93,10 +97,10 @@ impl Request {
         let ca = args.ca_dir.as_deref().map(LocalCa::load).transpose()?;
         create_folder(&directory).map_err(failed_at(&directory))?;
         let [key, ..] = &files;
-        let csr = DeviceKey::keep(key, &device, args.key_type)
-            .and_then(|key| key.request())
+        let csr = DeviceKey::load_or_create(key, &device, args.key_type)
+            .and_then(|key| key.create_csr())
             .map_err(failed_at(key))?;
-        leave_to(Reader::Owner, key).map_err(failed_at(key))?;
+        grant_read(Reader::Owner, key).map_err(failed_at(key))?;
         Ok(Self {
             device,
             directory,
@@ -106,17 +110,21 @@ impl Request {
         })
     }
 
-    pub(crate) async fn issue(mut self, client: &Client, style: Style) -> Result<Printed, Failure> {
+    pub(crate) async fn issue(
+        mut self,
+        client: &Client,
+        style: Style,
+    ) -> Result<CommandOutput, CommandError> {
         let issued = Box::pin(self.sign(client)).await?;
         let files = FILES.map(|name| self.directory.join(name));
         let [_, certificate, ca] = &files;
         for (file, field) in [(certificate, "certificate"), (ca, "ca")] {
             let pem = issued.get(field).and_then(Value::as_str);
             let pem = pem.ok_or_else(|| {
-                Failure::Incomplete(format!("the server's response has no `{field}`"))
+                CommandError::Incomplete(format!("the server's response has no `{field}`"))
             })?;
             write_certificate(file, pem).map_err(failed_at(file))?;
-            leave_to(Reader::Owner, file).map_err(failed_at(file))?;
+            grant_read(Reader::Owner, file).map_err(failed_at(file))?;
         }
         self.is_finished = true;
         let [key, certificate, ca] = files.map(|file| file.display().to_string());
@@ -124,19 +132,19 @@ impl Request {
             "id": self.device.as_str(), "certificate_id": issued.get("id"), "expires_at": issued.get("expires_at"),
             "key_file": key, "certificate_file": certificate, "ca_file": ca, "mqtt": issued.get("mqtt"),
         });
-        Ok(Printed {
-            out: style.value(&result, show),
+        Ok(CommandOutput {
+            out: style.render(&result, show),
             note: connection_hint(&result),
         })
     }
 
-    async fn sign(&self, client: &Client) -> Result<Value, Failure> {
+    async fn sign(&self, client: &Client) -> Result<Value, CommandError> {
         if let Some(ca) = &self.ca {
             return self.sign_locally(client, ca).await;
         }
         let path = ["api", "v1", "devices", self.device.as_str(), "certificates"];
         match post(client, &path, json!({ "csr": self.csr })).await {
-            Err(Failure::Refused {
+            Err(CommandError::Refused {
                 status: 409,
                 detail,
             }) => {
@@ -149,7 +157,7 @@ impl Request {
                 let detail = format!(
                     "{detail}\nTo sign on this machine instead, add --ca-dir DIR, or use sudo on an installed node"
                 );
-                Err(Failure::Refused {
+                Err(CommandError::Refused {
                     status: 409,
                     detail,
                 })
@@ -159,7 +167,7 @@ impl Request {
     }
 
     /// Also registers the certificate, so that it can be listed and revoked before its first use.
-    async fn sign_locally(&self, client: &Client, ca: &LocalCa) -> Result<Value, Failure> {
+    async fn sign_locally(&self, client: &Client, ca: &LocalCa) -> Result<Value, CommandError> {
         let csr = SigningRequest::read(self.csr.as_bytes()).map_err(failed_at(&self.directory))?;
         let signed = ca.authority.sign_device(&self.device, &csr, clock::now());
         let pem = signed.map_err(failed_at(&self.directory))?.pem;
@@ -181,7 +189,7 @@ impl Request {
                 )
                 .await,
             );
-            return Err(Failure::Incomplete(format!(
+            return Err(CommandError::Incomplete(format!(
                 "the cluster does not trust the CA in {}: add it to `tls.ca`, or run `umbel ca import`",
                 ca.directory.display()
             )));

@@ -35,7 +35,7 @@ const CSR_HEADERS: [&str; 5] = [
 ];
 /// Labels of the summary row that spreadsheets put below a table, in lower case.
 const TOTAL_LABELS: [&str; 6] = ["total", "totals", "subtotal", "sum", "summe", "gesamt"];
-/// The most rows above the header.
+/// Maximum number of rows above the header.
 const TITLE_ROWS_MAX: usize = 10;
 
 /// One row of a device list.
@@ -67,7 +67,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
         }
         table.push('\n');
     }
-    let mut table = of_csv(&table)?;
+    let mut table = parse_csv(&table)?;
     if let [_, .., (_, last)] = table.as_mut_slice()
         && let Some(label) = last.as_ref().ok().and_then(total_label)
     {
@@ -99,7 +99,7 @@ struct Columns {
 
 impl Columns {
     /// The columns that a row names, if it is a header.
-    fn of_header(record: &Record, is_first: bool) -> Option<Self> {
+    fn from_header(record: &Record, is_first: bool) -> Option<Self> {
         let letters = |name: &&str| {
             name.to_lowercase()
                 .replace(|c: char| !c.is_alphanumeric(), "")
@@ -128,7 +128,7 @@ impl Columns {
     }
 }
 
-fn of_csv(text: &str) -> Result<Vec<(usize, Result<Row>)>> {
+fn parse_csv(text: &str) -> Result<Vec<(usize, Result<Row>)>> {
     let sheet = Sheet::new(text).map_err(|why| anyhow!(why))?;
     let records: Vec<_> = sheet
         .records()
@@ -145,12 +145,12 @@ fn of_csv(text: &str) -> Result<Vec<(usize, Result<Row>)>> {
         );
     }
     let mut top = records.iter().take(TITLE_ROWS_MAX + 1).enumerate();
-    let header = top.find_map(|(at, record)| Some((at, Columns::of_header(record, at == 0)?)));
+    let header = top.find_map(|(at, record)| Some((at, Columns::from_header(record, at == 0)?)));
     if let Some((at, columns)) = header {
         let titles = records.iter().take(at).map(|title| title.line.to_string());
         let titles: Vec<_> = titles.collect();
         if !titles.is_empty() {
-            crate::output::complain(format!(
+            crate::output::print_error(format!(
                 "ignoring the lines above the header: {}",
                 titles.join(", ")
             ));

@@ -1,4 +1,4 @@
-//! Certificates of devices: which are known, when they end, and who is thrown out.
+//! `umbel ctl certificate`: lists, issues and revokes device certificates.
 
 mod bulk_issue;
 pub mod ca;
@@ -14,15 +14,14 @@ use umbel_core::{certificates::CertificateId, time::Timestamp};
 
 use self::credentials::{CredentialArgs, Request};
 use super::{
-    Printed,
+    CommandOutput,
     client::{Client, Method},
     cluster::post,
     connection::Connection,
-    failure::Failure,
-    noted,
+    failure::CommandError,
     pagination::Page,
-    print,
     show::{Style, cell, items, text},
+    stderr_output, stdout_output,
     table::{Cell, Color, columns, pairs},
 };
 use crate::clock;
@@ -84,7 +83,7 @@ pub enum CertificateCommand {
     Revoke {
         /// One certificate, or the certificates of a device.
         #[command(flatten)]
-        which: Which,
+        which: CertificateSelector,
         /// Until this time, also reject every certificate of the device that was issued before now, even an unregistered one.
         /// Examples: 30d, 2027-03-01.
         #[arg(long, value_name = "TIME", value_parser = later, requires = "device")]
@@ -103,7 +102,7 @@ pub enum CertificateCommand {
     Activate {
         /// One certificate, or the certificates of a device.
         #[command(flatten)]
-        which: Which,
+        which: CertificateSelector,
     },
     /// Attach a policy to a certificate. The device then has only the combined permissions of the attached policies.
     Attach {
@@ -132,7 +131,7 @@ pub enum CertificateCommand {
 /// One certificate, or the certificates of a device.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
-pub struct Which {
+pub struct CertificateSelector {
     /// Certificate ID, or a certificate file (PEM).
     #[arg(value_name = "ID|FILE")]
     id: Option<String>,
@@ -147,7 +146,7 @@ async fn list_all(
     client: &Client,
     filter: CertificateFilter,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let texts = [
         ("device", filter.device),
         ("issuer", filter.issuer),
@@ -161,7 +160,7 @@ async fn list_all(
     let query: Vec<_> = texts.chain(statuses).collect();
     if filter.by_month {
         let counted = client.get(&["api", "v1", "certificates", "expiry"], &query);
-        return Ok(print(style.value(&counted.await?, months)));
+        return Ok(stdout_output(style.render(&counted.await?, months)));
     }
     let page = filter.page.list(client, &CERTIFICATES, query).await?;
     Ok(page.print(style, certificates))
@@ -171,7 +170,7 @@ pub(super) async fn run(
     client: &Client,
     command: CertificateCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         CertificateCommand::List(filter) => list_all(client, filter, style).await,
         CertificateCommand::Create {
@@ -183,18 +182,18 @@ pub(super) async fn run(
                 .await
         },
         CertificateCommand::Get { id } => {
-            let path = ["api", "v1", "certificates", &named(&id)?];
-            Ok(print(
-                style.value(&client.get(&path, &[]).await?, certificate),
+            let path = ["api", "v1", "certificates", &resolve_id(&id)?];
+            Ok(stdout_output(
+                style.render(&client.get(&path, &[]).await?, certificate),
             ))
         },
         CertificateCommand::Add { file, device } => {
-            let mut body = json!({ "pem": read(&file)?, "origin": "ctl" });
+            let mut body = json!({ "pem": read_leaf_pem(&file)?, "origin": "ctl" });
             if let (Some(device), Some(body)) = (device, body.as_object_mut()) {
                 body.insert("device".to_owned(), json!(device));
             }
             let known = post(client, &CERTIFICATES, body).await?;
-            Ok(print(style.value(&known, certificate)))
+            Ok(stdout_output(style.render(&known, certificate)))
         },
         CertificateCommand::Revoke {
             which,
@@ -205,47 +204,48 @@ pub(super) async fn run(
                 let path = ["api", "v1", "devices", device, "certificates", "revoke"];
                 post(client, &path, revocation(until, block)).await?
             } else {
-                change(client, which.id.as_deref(), "revoke").await?
+                change_status(client, which.id.as_deref(), "revoke").await?
             };
-            Ok(revoked(&done, (until, block), style))
+            Ok(revocation_output(&done, (until, block), style))
         },
         CertificateCommand::Deactivate { id } => {
-            let done = change(client, Some(&id), "deactivate").await?;
-            Ok(thrown_out(&done, style))
+            let done = change_status(client, Some(&id), "deactivate").await?;
+            Ok(status_change_output(&done, style))
         },
         CertificateCommand::Activate { which } => {
             if let Some(device) = &which.device {
                 let path = ["api", "v1", "devices", device, "certificates", "readmit"];
                 post(client, &path, json!({})).await?;
-                return Ok(noted(format!(
+                return Ok(stderr_output(format!(
                     "{device} may connect again with certificates that are not individually revoked\n"
                 )));
             }
-            let done = change(client, which.id.as_deref(), "activate").await?;
-            Ok(thrown_out(&done, style))
+            let done = change_status(client, which.id.as_deref(), "activate").await?;
+            Ok(status_change_output(&done, style))
         },
         CertificateCommand::Attach { id, policy } => {
-            govern(client, (&id, &policy), Method::PUT, style).await
+            change_policy(client, (&id, &policy), Method::PUT, style).await
         },
         CertificateCommand::Detach { id, policy } => {
-            govern(client, (&id, &policy), Method::DELETE, style).await
+            change_policy(client, (&id, &policy), Method::DELETE, style).await
         },
         CertificateCommand::Delete { id } => {
-            let id = named(&id)?;
+            let id = resolve_id(&id)?;
             let path = ["api", "v1", "certificates", &id];
             client.send(Method::DELETE, &path, &[], None, None).await?;
-            Ok(noted(format!(
+            Ok(stderr_output(format!(
                 "the record of {id} is deleted; the certificate is still refused\n"
             )))
         },
     }
 }
 
-/// Puts a certificate that was just issued on record, if a cluster is named: its id, or why it is not.
-pub(crate) async fn register(to: &Connection, pem: &str) -> Option<Result<String, Failure>> {
+/// Registers a newly issued certificate and returns its ID. Returns `None` if no server was
+/// specified.
+pub(crate) async fn register(to: &Connection, pem: &str) -> Option<Result<String, CommandError>> {
     to.server.as_ref()?;
     let known = async {
-        let client = Client::of(to)?;
+        let client = Client::from_args(to)?;
         let body = json!({ "pem": pem, "origin": "ca" });
         let known = post(&client, &CERTIFICATES, body).await?;
         Ok(known.get("id").map(text).unwrap_or_default())
@@ -253,22 +253,27 @@ pub(crate) async fn register(to: &Connection, pem: &str) -> Option<Result<String
     Some(known.await)
 }
 
-/// The id of a certificate. Of one that is at hand as a file more is known than its name, so it is told first.
-async fn introduced(client: &Client, id: &str) -> Result<String, Failure> {
-    let name = named(id)?;
+/// Resolves a certificate ID. An unknown certificate given as a file is registered first, so that
+/// its record has more than the ID.
+async fn resolve_and_register(client: &Client, id: &str) -> Result<String, CommandError> {
+    let name = resolve_id(id)?;
     if id.parse::<CertificateId>().is_err() {
         let known = client.get(&["api", "v1", "certificates", &name], &[]).await;
-        if matches!(known, Err(Failure::Refused { status: 404, .. })) {
-            let body = json!({ "pem": read(id)?, "origin": "ctl" });
+        if matches!(known, Err(CommandError::Refused { status: 404, .. })) {
+            let body = json!({ "pem": read_leaf_pem(id)?, "origin": "ctl" });
             post(client, &CERTIFICATES, body).await?;
         }
     }
     Ok(name)
 }
 
-/// Does something to one certificate.
-async fn change(client: &Client, id: Option<&str>, verb: &str) -> Result<Value, Failure> {
-    let name = introduced(client, id.unwrap_or_default()).await?;
+/// Applies `verb`, such as `revoke`, to one certificate.
+async fn change_status(
+    client: &Client,
+    id: Option<&str>,
+    verb: &str,
+) -> Result<Value, CommandError> {
+    let name = resolve_and_register(client, id.unwrap_or_default()).await?;
     post(
         client,
         &["api", "v1", "certificates", &name, verb],
@@ -277,47 +282,48 @@ async fn change(client: &Client, id: Option<&str>, verb: &str) -> Result<Value, 
     .await
 }
 
-/// Gives a policy to a certificate, or takes it away. One that is at hand as a file is known from then on.
-async fn govern(
+/// Attaches or detaches a policy. A certificate given as a file is registered first.
+async fn change_policy(
     client: &Client,
     (id, policy): (&str, &str),
     method: Method,
     style: Style,
-) -> Result<Printed, Failure> {
-    let name = introduced(client, id).await?;
+) -> Result<CommandOutput, CommandError> {
+    let name = resolve_and_register(client, id).await?;
     let path = ["api", "v1", "certificates", &name, "policies", policy];
     let known = client.send(method, &path, &[], None, None).await?;
-    Ok(print(style.value(&known, certificate)))
+    Ok(stdout_output(style.render(&known, certificate)))
 }
 
-/// The id that somebody means: itself, or that of a certificate in a file.
-fn named(id: &str) -> Result<String, Failure> {
+/// Parses a certificate ID, or computes it from a certificate file.
+fn resolve_id(id: &str) -> Result<String, CommandError> {
     if let Ok(id) = id.parse::<CertificateId>() {
         return Ok(id.to_string());
     }
     let certificates = umbel_pki::load_certificates(Path::new(id));
     let first = certificates.ok().and_then(|all| all.into_iter().next());
     let first = first.ok_or_else(|| {
-        Failure::Usage(format!(
+        CommandError::Usage(format!(
             "{id}: neither a certificate ID (64 hexadecimal digits) nor a certificate file"
         ))
     })?;
     Ok(umbel_pki::certificate_id(&first).to_string())
 }
 
-/// The first certificate of a file: what follows is its authority's.
-fn read(file: &str) -> Result<String, Failure> {
+/// Reads the first certificate of a file. The rest is its CA chain.
+fn read_leaf_pem(file: &str) -> Result<String, CommandError> {
     const END: &str = "-----END CERTIFICATE-----";
     let text = crate::text_file::read(file);
-    let text = text.map_err(|error| Failure::Usage(format!("{file}: {error}")))?;
+    let text = text.map_err(|error| CommandError::Usage(format!("{file}: {error}")))?;
     let end = text.find(END).map(|at| at + END.len());
     let begin = text.find("-----BEGIN CERTIFICATE-----");
     let part = begin.zip(end).and_then(|(begin, end)| text.get(begin..end));
-    let part = part.ok_or_else(|| Failure::Usage(format!("{file}: it holds no certificate")))?;
+    let part =
+        part.ok_or_else(|| CommandError::Usage(format!("{file}: it holds no certificate")))?;
     Ok(format!("{part}\n"))
 }
 
-/// A time to come, or how far off it is.
+/// Parses a timestamp, or a duration from now.
 fn later(text: &str) -> Result<Timestamp, String> {
     if let Some(span) = umbel_core::time::parse_span(text) {
         return Ok(clock::now() + span);
@@ -392,8 +398,12 @@ fn revocation(until: Option<Timestamp>, block: bool) -> Value {
     json!({ "until": until.map(Timestamp::rfc3339) })
 }
 
-fn revoked(done: &Value, (until, block): (Option<Timestamp>, bool), style: Style) -> Printed {
-    let mut printed = thrown_out(done, style);
+fn revocation_output(
+    done: &Value,
+    (until, block): (Option<Timestamp>, bool),
+    style: Style,
+) -> CommandOutput {
+    let mut printed = status_change_output(done, style);
     let end = until.map(|until| format!("until {}", until.rfc3339()));
     let end = end.or_else(|| block.then(|| "as long as its certificates are valid".to_owned()));
     if let Some(end) = end.filter(|_| !style.is_structured()) {
@@ -402,8 +412,8 @@ fn revoked(done: &Value, (until, block): (Option<Timestamp>, bool), style: Style
     printed
 }
 
-/// What came of a change: what it was done to, and who went.
-fn thrown_out(done: &Value, style: Style) -> Printed {
+/// Formats the changed certificates and the disconnected clients.
+fn status_change_output(done: &Value, style: Style) -> CommandOutput {
     let names = |member: &str| -> Vec<String> {
         let names = done[member].as_array().into_iter().flatten();
         names.map(text).collect()
@@ -424,9 +434,9 @@ fn thrown_out(done: &Value, style: Style) -> Printed {
     }
     let note = lines.into_iter().map(|line| line + "\n").collect();
     let out = if style.is_structured() {
-        style.value(done, |_, _| String::new())
+        style.render(done, |_, _| String::new())
     } else {
         String::new()
     };
-    Printed { out, note }
+    CommandOutput { out, note }
 }

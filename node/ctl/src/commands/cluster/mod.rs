@@ -1,4 +1,4 @@
-//! Nodes and shards: what is there, and changing it.
+//! `umbel ctl node`, `umbel ctl shard` and `umbel ctl cluster`.
 
 mod settings;
 mod show;
@@ -11,19 +11,19 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Printed,
+    CommandOutput,
     args::{ReplaceAfter, replace_after, span},
     client::{Client, Method},
-    failure::Failure,
-    noted, print,
+    failure::CommandError,
     show::Style,
+    stderr_output, stdout_output,
 };
 use crate::progress::Progress;
 
-/// How often it is looked at what was begun.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A drain that takes longer is looked at by hand: nothing is lost when the command ends.
-const DRAIN_MAX: Duration = Duration::from_hours(1);
+/// Poll interval of `--wait`.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum wait for a drain. The drain continues after the command exits.
+const DRAIN_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Subcommands of `umbel ctl node`.
 #[derive(Clone, Debug, Subcommand)]
@@ -141,29 +141,29 @@ pub(super) async fn node(
     client: &Client,
     command: NodeCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         NodeCommand::List(_) => {
             let nodes = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
-            Ok(print(style.value(&nodes, show::nodes)))
+            Ok(stdout_output(style.render(&nodes, show::nodes)))
         },
         NodeCommand::Change(NodeChange::Drain { node, wait }) => {
             change_node(client, node, "drain", json!({})).await?;
             if wait {
-                watched(client, node, is_drained).await?;
-                return Ok(noted(format!(
+                wait_for_node(client, node, is_drained).await?;
+                return Ok(stderr_output(format!(
                     "node {node} owns no shard and has no client: stop it, `umbel ctl node remove {node}`, or `umbel ctl node undrain \
                      {node}`\n"
                 )));
             }
-            Ok(noted(format!(
+            Ok(stderr_output(format!(
                 "the shards and clients of node {node} are moving to other nodes; `umbel ctl node list --watch` shows the progress\n"
             )))
         },
         NodeCommand::Change(NodeChange::Undrain { node }) => {
             change_node(client, node, "undrain", json!({})).await?;
             let told = format!("node {node} accepts shards and clients again\n");
-            Ok(noted(told))
+            Ok(stderr_output(told))
         },
         NodeCommand::Change(NodeChange::Remove { node, force, wait }) => {
             remove(client, node, force, wait).await
@@ -175,20 +175,20 @@ pub(super) async fn shard(
     client: &Client,
     command: ShardCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         ShardCommand::List(ShardFilter { trouble, .. }) => {
             let mut shards = client.get(&["api", "v1", "cluster", "shards"], &[]).await?;
             if trouble && let Some(items) = shards.get_mut("items").and_then(Value::as_array_mut) {
                 items.retain(|shard| shard["state"] != "ok");
             }
-            Ok(print(style.value(&shards, show::shards)))
+            Ok(stdout_output(style.render(&shards, show::shards)))
         },
         ShardCommand::Transfer(Transfer { shard, node }) => {
             let number = shard.to_string();
             let path = ["api", "v1", "cluster", "shards", &number, "transfer"];
             post(client, &path, json!({ "to": node })).await?;
-            Ok(noted(format!("node {node} owns shard {shard}\n")))
+            Ok(stderr_output(format!("node {node} owns shard {shard}\n")))
         },
     }
 }
@@ -197,12 +197,12 @@ pub(super) async fn run(
     client: &Client,
     command: ClusterCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         ClusterCommand::JoinToken { ttl } => {
             let (path, ttl) = (["api", "v1", "cluster", "tokens"], ttl.as_secs());
             let made = post(client, &path, json!({ "ttl_seconds": ttl })).await?;
-            Ok(print(style.value(&made, show::token)))
+            Ok(stdout_output(style.render(&made, show::token)))
         },
         ClusterCommand::Setting(SettingCommand::RotateGossipKey { dry_run: true, .. }) => {
             settings::show_gossip_key(client, style).await
@@ -216,30 +216,36 @@ pub(super) async fn run(
     }
 }
 
-async fn remove(client: &Client, node: u64, force: bool, wait: bool) -> Result<Printed, Failure> {
-    // Typed on the machine that is taken out, mostly: its node ends as soon as it is removed.
+async fn remove(
+    client: &Client,
+    node: u64,
+    force: bool,
+    wait: bool,
+) -> Result<CommandOutput, CommandError> {
+    // The command often runs against the node being removed, which exits as soon as the removal
+    // completes.
     let answers = wait
-        && find(client, node)
+        && find_node(client, node)
             .await?
             .as_ref()
             .is_some_and(|found| found["is_me"] == true);
     change_node(client, node, "remove", json!({ "force": force })).await?;
     if wait {
-        match watched(client, node, |found| found.is_none()).await {
-            Err(Failure::NoAnswer { .. }) if answers => {
-                return Ok(noted(format!(
+        match wait_for_node(client, node, |found| found.is_none()).await {
+            Err(CommandError::NoResponse { .. }) if answers => {
+                return Ok(stderr_output(format!(
                     "node {node}, which received the request, is removed and has exited; run `umbel ctl node list` against another node\n"
                 )));
             },
             watched => watched?,
         }
-    } else if find(client, node).await.ok().flatten().is_some() {
-        return Ok(noted(format!(
+    } else if find_node(client, node).await.ok().flatten().is_some() {
+        return Ok(stderr_output(format!(
             "the replicas of node {node} move to other nodes, then it is removed and exits (exit \
              code 3); `umbel ctl node list --watch` shows the progress\n"
         )));
     }
-    Ok(noted(format!(
+    Ok(stderr_output(format!(
         "node {node} is removed from the cluster, and its ID is never reused. If it runs, it \
          exits (exit code 3).\nTo use its machine again, empty its data folder and let it join \
          with a new token.\n"
@@ -251,48 +257,52 @@ async fn change_node(
     node: u64,
     verb: &'static str,
     body: Value,
-) -> Result<Value, Failure> {
+) -> Result<Value, CommandError> {
     let path = ["api", "v1", "cluster", "nodes", &node.to_string(), verb];
     post(client, &path, body).await
 }
 
-pub(super) async fn post(client: &Client, path: &[&str], body: Value) -> Result<Value, Failure> {
+pub(super) async fn post(
+    client: &Client,
+    path: &[&str],
+    body: Value,
+) -> Result<Value, CommandError> {
     let body = Some(body.to_string());
     client.send(Method::POST, path, &[], body, None).await
 }
 
-/// A node as the cluster sees it; none if it is no part of it.
-async fn find(client: &Client, node: u64) -> Result<Option<Value>, Failure> {
+/// Returns the status of a node, or `None` if it is not a member.
+async fn find_node(client: &Client, node: u64) -> Result<Option<Value>, CommandError> {
     let nodes = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
     let items = nodes.get("items").and_then(Value::as_array);
     let found = items.into_iter().flatten().find(|one| one["id"] == node);
     Ok(found.cloned())
 }
 
-/// Waits until a node that is drained is as it should be. One that was removed meanwhile always is.
-async fn watched(
+/// Polls a draining node until `is_done` holds or the node is removed.
+async fn wait_for_node(
     client: &Client,
     node: u64,
     is_done: impl Fn(Option<&Value>) -> bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let (began, mut progress) = (Instant::now(), Progress::start());
     loop {
-        let found = find(client, node).await?;
+        let found = find_node(client, node).await?;
         if is_done(found.as_ref()) {
             return Ok(());
         }
         let Some(found) = found else { return Ok(()) };
         if found.get("draining") == Some(&Value::Bool(false)) {
             let detail = format!("the drain of node {node} was cancelled");
-            return Err(Failure::Refused {
+            return Err(CommandError::Refused {
                 status: 409,
                 detail,
             });
         }
-        if began.elapsed() > DRAIN_MAX {
+        if began.elapsed() > DRAIN_TIMEOUT {
             let detail =
                 format!("node {node} is not done yet; the operation continues in the background");
-            return Err(Failure::Refused {
+            return Err(CommandError::Refused {
                 status: 503,
                 detail,
             });
@@ -302,16 +312,16 @@ async fn watched(
         progress.update(format_args!(
             "node {node} has {shards} shards, {replicas} replicas and {clients} clients"
         ));
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Whether a node owns no shard and has no client. One that says nothing has clients for all anybody knows, unless it is
-/// down.
+/// Returns whether a node owns no shard and has no client. An unresponsive node is assumed to have
+/// clients, unless it is down.
 fn is_drained(found: Option<&Value>) -> bool {
     found.is_none_or(|found| {
         let is_empty = found["connections"] == 0 && !found["version"].is_null();
-        // A node of release 0.1 does not say whether it is drained.
+        // A node of release 0.1 does not report `drained`.
         let is_drained = found["drained"]
             .as_bool()
             .unwrap_or_else(|| found["owned"] == 0 && found["state"] != "draining");

@@ -1,45 +1,48 @@
-//! What holds for the whole cluster: the key that seals gossip, and when a node that is away is replaced.
+//! Cluster-wide settings: the gossip encryption key and automatic node replacement.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{LOOK_EVERY, post};
+use super::{POLL_INTERVAL, post};
 use crate::{
     commands::{
-        Printed,
+        CommandOutput,
         args::ReplaceAfter,
         client::Client,
-        failure::Failure,
-        noted, print,
+        failure::CommandError,
         show::{Style, text},
+        stderr_output, stdout_output,
     },
     progress::Progress,
 };
 use umbel_core::time::span_text;
 
 /// A rotation takes 20 seconds, and a little more when the leader changes.
-const ROTATION_MAX: Duration = Duration::from_mins(2);
-/// Copies of a shard: a node can be replaced where there are more nodes than that.
-const COPIES: u64 = 3;
+const ROTATION_TIMEOUT: Duration = Duration::from_mins(2);
+/// Replicas per shard. Replacing a node requires more nodes than this.
+const REPLICAS: u64 = 3;
 
-async fn cluster(client: &Client) -> Result<Value, Failure> {
+async fn cluster(client: &Client) -> Result<Value, CommandError> {
     client.get(&["api", "v1", "cluster"], &[]).await
 }
 
-async fn gossip_key(client: &Client) -> Result<Value, Failure> {
-    Ok(member(&cluster(client).await?, "gossip_key"))
+async fn gossip_key(client: &Client) -> Result<Value, CommandError> {
+    Ok(get_field(&cluster(client).await?, "gossip_key"))
 }
 
-fn member(value: &Value, name: &str) -> Value {
+fn get_field(value: &Value, name: &str) -> Value {
     value.get(name).cloned().unwrap_or_default()
 }
 
-/// Shows the gossip key without the key.
-pub(super) async fn show_gossip_key(client: &Client, style: Style) -> Result<Printed, Failure> {
+/// Shows the status of the gossip key, but not the key.
+pub(super) async fn show_gossip_key(
+    client: &Client,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     let key = gossip_key(client).await?;
-    Ok(print(style.value(&key, |key, _| {
+    Ok(stdout_output(style.render(&key, |key, _| {
         let made = text(&key["created_at"]);
         if key.is_null() {
             "this node is standalone and has no gossip key\n".to_owned()
@@ -55,12 +58,15 @@ fn is_rotating(key: &Value) -> bool {
     key["rotating"] == true
 }
 
-pub(super) async fn rotate_gossip_key(client: &Client, wait: bool) -> Result<Printed, Failure> {
-    let before = member(&gossip_key(client).await?, "created_at");
+pub(super) async fn rotate_gossip_key(
+    client: &Client,
+    wait: bool,
+) -> Result<CommandOutput, CommandError> {
+    let before = get_field(&gossip_key(client).await?, "created_at");
     let path = ["api", "v1", "cluster", "gossip-key", "rotate"];
     post(client, &path, json!({})).await?;
     if !wait {
-        return Ok(noted(
+        return Ok(stderr_output(
             "every node has a new key, encrypts gossip with it in 10 seconds, and refuses the old \
              one after 10 more; `umbel ctl cluster rotate-gossip-key --dry-run` shows the progress\n"
                 .to_owned(),
@@ -69,20 +75,20 @@ pub(super) async fn rotate_gossip_key(client: &Client, wait: bool) -> Result<Pri
     let (began, mut progress) = (Instant::now(), Progress::start());
     loop {
         let key = gossip_key(client).await?;
-        // A node that is a moment behind shows the old key still.
-        if member(&key, "created_at") != before && !is_rotating(&key) {
+        // A lagging node still reports the old key.
+        if get_field(&key, "created_at") != before && !is_rotating(&key) {
             let done = "gossip is encrypted with a new key, and the old one is refused\n";
-            return Ok(noted(done.to_owned()));
+            return Ok(stderr_output(done.to_owned()));
         }
-        if began.elapsed() > ROTATION_MAX {
+        if began.elapsed() > ROTATION_TIMEOUT {
             let detail = "the rotation is not finished yet; it continues in the background, and both keys work until then";
-            return Err(Failure::Refused {
+            return Err(CommandError::Refused {
                 status: 503,
                 detail: detail.to_owned(),
             });
         }
         progress.update("waiting until all nodes reject the old key (about 20s)");
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -91,7 +97,7 @@ pub(super) async fn replace_after(
     client: &Client,
     after: Option<ReplaceAfter>,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     if let Some(after) = after {
         let seconds = match after {
             ReplaceAfter::Never => None,
@@ -99,30 +105,30 @@ pub(super) async fn replace_after(
         };
         let path = ["api", "v1", "cluster", "replace-after"];
         post(client, &path, json!({ "seconds": seconds })).await?;
-        let nodes = member(&cluster(client).await?, "nodes").as_u64();
-        return Ok(noted(meaning(seconds, nodes)));
+        let nodes = get_field(&cluster(client).await?, "nodes").as_u64();
+        return Ok(stderr_output(explain_replace_after(seconds, nodes)));
     }
     let cluster = cluster(client).await?;
-    let seconds = member(&cluster, "replace_after_seconds").as_u64();
-    let note = meaning(seconds, member(&cluster, "nodes").as_u64());
+    let seconds = get_field(&cluster, "replace_after_seconds").as_u64();
+    let note = explain_replace_after(seconds, get_field(&cluster, "nodes").as_u64());
     let shown = json!({ "replace_after_seconds": seconds });
-    let out = style.value(&shown, |_, _| {
+    let out = style.render(&shown, |_, _| {
         let text = seconds.map_or_else(|| "never".to_owned(), span);
         format!("{text}\n")
     });
-    Ok(Printed { out, note })
+    Ok(CommandOutput { out, note })
 }
 
 fn span(seconds: u64) -> String {
     span_text(Duration::from_secs(seconds))
 }
 
-fn meaning(seconds: Option<u64>, nodes: Option<u64>) -> String {
+fn explain_replace_after(seconds: Option<u64>, nodes: Option<u64>) -> String {
     let Some(seconds) = seconds else {
         return "a node that is down keeps its replicas until it is removed\n".to_owned();
     };
     let spare = match nodes {
-        Some(nodes) if nodes <= COPIES => {
+        Some(nodes) if nodes <= REPLICAS => {
             format!(
                 "; with {nodes} nodes there is no spare node, so this takes effect when you add one"
             )

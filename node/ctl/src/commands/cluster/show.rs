@@ -1,4 +1,4 @@
-//! Nodes and shards as tables: one look tells what is down and why.
+//! Formats node and shard status as tables.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::commands::{
     table::{Cell, Color, columns},
 };
 
-/// Most reasons of one cell.
+/// Maximum number of reasons in one cell.
 const REASONS_MAX: usize = 3;
 
 pub(super) fn nodes(body: &Value, style: Style) -> String {
@@ -51,7 +51,7 @@ pub(super) fn shards(body: &Value, style: Style) -> String {
         };
         let most = items(shard, "copies").filter_map(|copy| copy["lag"].as_u64());
         let most = most.max().map_or(Value::Null, Value::from);
-        let copies: Vec<_> = items(shard, "copies").map(copy).collect();
+        let copies: Vec<_> = items(shard, "copies").map(format_replica).collect();
         vec![
             cell(shard, "id"),
             state(&shard["state"]),
@@ -65,19 +65,20 @@ pub(super) fn shards(body: &Value, style: Style) -> String {
     columns(&head, rows.collect(), style.is_colored)
 }
 
-/// Alone on its line, so that a script can take it as it is.
+/// Formats only the token, so that scripts can capture it.
 pub(super) fn token(body: &Value, _style: Style) -> String {
     format!("{}\n", text(&body["token"]))
 }
 
-/// How often the owner changed. The lower bits are the owner's number, which has a column.
+/// Formats the election count of a term. The low bits are the owner's node ID, which has its own
+/// column.
 fn term(value: &Value) -> String {
     const NODE_BITS: u32 = 24;
     let changes = value.as_u64().map(|term| term >> NODE_BITS);
     changes.map_or_else(String::new, |changes| changes.to_string())
 }
 
-fn copy(copy: &Value) -> String {
+fn format_replica(copy: &Value) -> String {
     format!("{} {}", text(&copy["node"]), text(&copy["role"]))
 }
 
@@ -91,11 +92,14 @@ fn state(value: &Value) -> Cell {
     Cell::new(&word).colored(color)
 }
 
-/// A copy that is a batch behind is usual; one that is far behind is worth a look.
+/// Highlights a replica that lags far behind. A lag of one batch is normal.
 fn lag(value: &Value) -> Cell {
-    const FAR: u64 = 1000;
+    const LAG_WARNING_THRESHOLD: u64 = 1000;
     let cell = Cell::new(&text(value));
-    if value.as_u64().is_some_and(|entries| entries >= FAR) {
+    if value
+        .as_u64()
+        .is_some_and(|entries| entries >= LAG_WARNING_THRESHOLD)
+    {
         cell.colored(Color::Warning)
     } else {
         cell
@@ -106,7 +110,7 @@ fn list(value: &Value) -> String {
     joined(value, ",")
 }
 
-/// The first of them: JSON has all.
+/// Formats the first reasons. JSON output has all of them.
 fn reasons(value: &Value) -> String {
     let words: Vec<_> = value.as_array().into_iter().flatten().map(text).collect();
     let shown = words.iter().take(REASONS_MAX).cloned().collect::<Vec<_>>();

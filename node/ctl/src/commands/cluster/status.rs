@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::commands::{
-    Printed,
+    CommandOutput,
     client::{Client, Method, Reply},
-    failure::Failure,
-    print,
+    failure::CommandError,
     show::{Style, cell, items, text},
+    stdout_output,
     table::{Cell, Color, columns},
 };
 
@@ -18,29 +18,29 @@ use crate::commands::{
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The exit code depends on this node alone: a health check must not restart it because another node is down.
-pub(crate) async fn run(client: &Client, style: Style) -> Result<Printed, Failure> {
+pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, CommandError> {
     let query = [("verbose", "true".to_owned())];
     let Reply {
         status, mut body, ..
     } = client
-        .ask(Method::GET, &["readyz"], &query, None, None)
+        .request(Method::GET, &["readyz"], &query, None, None)
         .await?;
     let Some(report) = body
         .as_object_mut()
         .filter(|report| report.contains_key("checks"))
     else {
-        return Err(Failure::of_answer(status, &body));
+        return Err(CommandError::from_response(status, &body));
     };
     let cluster = tokio::join!(
         Box::pin(check(client, "nodes", nodes)),
         Box::pin(check(client, "shards", shards))
     );
     report.insert("cluster_checks".to_owned(), json!(cluster));
-    let shown = style.value(&body, table);
+    let shown = style.render(&body, table);
     if status == 200 {
-        Ok(print(shown))
+        Ok(stdout_output(shown))
     } else {
-        Err(Failure::NotReady { shown })
+        Err(CommandError::NotReady { shown })
     }
 }
 

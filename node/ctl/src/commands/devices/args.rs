@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use crate::commands::{
-    args::{ShadowText, assignment, limit},
+    args::{JsonSource, assignment, limit},
     certificates::credentials::CredentialArgs,
     rollouts::RunOptions,
 };
@@ -143,7 +143,7 @@ pub struct EditArgs {
     pub unset: Vec<String>,
     /// JSON merge patch, instead of the field options: an object, @FILE, or - for standard input.
     #[arg(long, value_name = "JSON", conflicts_with_all = ["Fields", "unset"])]
-    pub patch: Option<ShadowText>,
+    pub patch: Option<JsonSource>,
     #[command(flatten)]
     pub bulk: RunOptions,
 }

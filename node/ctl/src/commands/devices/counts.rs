@@ -1,35 +1,35 @@
-//! Numbers of devices.
+//! Device counts.
 
 use serde_json::Value;
 
 use super::args::DeviceFilter;
 use crate::commands::{
-    Printed,
+    CommandOutput,
     client::Client,
-    failure::Failure,
-    missing,
+    failure::CommandError,
+    missing_shards_note,
     show::{self, Style},
     table::{Cell, Color, columns},
 };
 
-/// Counts the devices that a list would have, by the values of a field if one is named.
+/// Counts the matching devices, optionally grouped by a field.
 pub(crate) async fn run(
     client: &Client,
     filter: &DeviceFilter,
     mut query: Vec<(&'static str, String)>,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let route = if let Some(by) = &filter.by {
         let limit = if filter.all {
-            crate::commands::PAGE
+            crate::commands::PAGE_SIZE
         } else {
             filter.limit
         };
         query.push(("by", by.clone()));
-        query.push(("limit", limit.min(crate::commands::PAGE).to_string()));
+        query.push(("limit", limit.min(crate::commands::PAGE_SIZE).to_string()));
         "counts"
     } else {
-        // Without a query it is a device that is called so.
+        // Without `q`, the path would address a device named `count`.
         if !query.iter().any(|(name, _)| *name == "q") {
             query.push(("q", "*".to_owned()));
         }
@@ -37,18 +37,18 @@ pub(crate) async fn run(
     };
     let counted = client.get(&["api", "v1", "devices", route], &query).await?;
     let shards = show::items(&counted, "missing_shards").filter_map(Value::as_u64);
-    let note = missing(&shards.collect());
+    let note = missing_shards_note(&shards.collect());
     if !note.is_empty() {
         let (count, note) = (
             show::text(counted.get("count").unwrap_or(&Value::Null)),
             note.trim_end(),
         );
-        return Err(Failure::Incomplete(format!(
+        return Err(CommandError::Incomplete(format!(
             "the count is incomplete (at least {count}): {note}"
         )));
     }
-    let out = style.value(&counted, if filter.by.is_some() { values } else { number });
-    Ok(crate::commands::print(out))
+    let out = style.render(&counted, if filter.by.is_some() { values } else { number });
+    Ok(crate::commands::stdout_output(out))
 }
 
 fn number(counted: &Value, _: Style) -> String {

@@ -8,12 +8,13 @@ use serde_json::json;
 use super::{DEVICES, args::DeleteArgs, path};
 use crate::{
     commands::{
-        Printed,
+        CommandOutput,
         client::{Client, Method},
         confirm::{self, confirm},
-        failure::Failure,
-        list, missing, noted, print,
+        failure::CommandError,
+        list, missing_shards_note,
         show::{Style, text},
+        stderr_output, stdout_output,
     },
     progress::Progress,
 };
@@ -28,15 +29,15 @@ pub(super) async fn run(
     client: &Client,
     args: &DeleteArgs,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     if let [id] = args.ids.as_slice() {
         delete(client, id, args, 0).await?;
-        return Ok(noted(format!("{id} is deleted\n")));
+        return Ok(stderr_output(format!("{id} is deleted\n")));
     }
     let ids = Vec::from_iter(select(client, args).await?);
     let devices = confirm::devices(Some(ids.len() as u64));
     let result = |verb: &str| {
-        print(style.value(&json!({ "devices": ids.len() }), |_, _| {
+        stdout_output(style.render(&json!({ "devices": ids.len() }), |_, _| {
             format!("{verb} {devices}\n")
         }))
     };
@@ -44,7 +45,7 @@ pub(super) async fn run(
         return Ok(result("would delete"));
     }
     if ids.is_empty() {
-        return Err(Failure::Unsuccessful {
+        return Err(CommandError::Unsuccessful {
             shown: String::new(),
             why: "no device matches the query".to_owned(),
         });
@@ -77,7 +78,7 @@ pub(super) async fn run(
         return Ok(result("deleted"));
     }
     let refused = format!("deleted only {deleted} of {devices}\n{}", errors.join("\n"));
-    Err(Failure::Partly {
+    Err(CommandError::Partial {
         shown: String::new(),
         status,
         refused,
@@ -85,13 +86,13 @@ pub(super) async fn run(
 }
 
 /// Resolves a query once, so that only the devices that the user confirmed are deleted.
-async fn select(client: &Client, args: &DeleteArgs) -> Result<BTreeSet<String>, Failure> {
+async fn select(client: &Client, args: &DeleteArgs) -> Result<BTreeSet<String>, CommandError> {
     let Some(query) = &args.query else {
         return Ok(args.ids.iter().cloned().collect());
     };
     // An unset shell variable must not select the fleet.
     if query.trim().is_empty() {
-        return Err(Failure::Usage(
+        return Err(CommandError::Usage(
             "the query is empty: to delete all devices, use -q '*'".to_owned(),
         ));
     }
@@ -103,14 +104,14 @@ async fn select(client: &Client, args: &DeleteArgs) -> Result<BTreeSet<String>, 
     )
     .await?;
     if found.items.len() > DEVICES_MAX {
-        return Err(Failure::Usage(format!(
+        return Err(CommandError::Usage(format!(
             "more than {DEVICES_MAX} devices match: use a narrower query"
         )));
     }
     if !found.missing.is_empty() {
-        return Err(Failure::Incomplete(format!(
+        return Err(CommandError::Incomplete(format!(
             "nothing was deleted: {}",
-            missing(&found.missing).trim_end()
+            missing_shards_note(&found.missing).trim_end()
         )));
     }
     Ok(found
@@ -125,18 +126,18 @@ async fn delete(
     id: &str,
     args: &DeleteArgs,
     mut retries: u32,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let mut query = vec![("shadows", args.shadows.to_string())];
     // Release 0.2 rejects this parameter.
     query.extend(args.retained.then(|| ("retained", "true".to_owned())));
     loop {
         let reply = client
-            .ask(Method::DELETE, &path(id), &query, None, None)
+            .request(Method::DELETE, &path(id), &query, None, None)
             .await?;
         match reply.status {
             200..300 => return Ok(()),
             429 if retries > 0 => retries -= 1,
-            status => return Err(Failure::of_answer(status, &reply.body)),
+            status => return Err(CommandError::from_response(status, &reply.body)),
         }
         tokio::time::sleep(reply.retry_after.unwrap_or(RETRY_PAUSE)).await;
     }

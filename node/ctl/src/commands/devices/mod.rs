@@ -6,18 +6,19 @@ mod delete;
 mod show;
 
 use serde_json::json;
-use umbel_core::json::{Json, Members};
+use umbel_core::json::{Json, JsonObject};
 
 use self::args::{CreateArgs, DeviceArgs, DeviceCommand, DeviceFilter, EditArgs, Fields};
 use super::{
-    Printed,
+    CommandOutput,
     catalog::fields::set,
     certificates::credentials::Request,
     client::{Client, Method},
-    failure::Failure,
-    list, print, rollouts,
+    effective_limit,
+    failure::CommandError,
+    list, rollouts,
     show::Style,
-    wanted,
+    stdout_output,
 };
 
 const DEVICES: [&str; 3] = ["api", "v1", "devices"];
@@ -30,20 +31,20 @@ pub(super) async fn run(
     client: &Client,
     args: DeviceArgs,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let command = match (args.id, args.command) {
         (None, Some(command)) => command,
         (Some(id), None) => DeviceCommand::Get { id },
         _ => {
-            return Err(Failure::Usage(
+            return Err(CommandError::Usage(
                 "write a verb and then the ID, such as `device get door-7`".to_owned(),
             ));
         },
     };
     match command {
         DeviceCommand::List(filter) => list_devices(client, &filter, style).await,
-        DeviceCommand::Get { id } => Ok(print(
-            style.value(&client.get(&path(&id), &[]).await?, show::device),
+        DeviceCommand::Get { id } => Ok(stdout_output(
+            style.render(&client.get(&path(&id), &[]).await?, show::device),
         )),
         DeviceCommand::Create(args) => create(client, args, style).await,
         DeviceCommand::Edit(args) => edit(client, args, style).await,
@@ -55,7 +56,7 @@ async fn list_devices(
     client: &Client,
     filter: &DeviceFilter,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let mut query = Vec::new();
     query.extend(filter.state.iter().map(|state| ("state", state.clone())));
     query.extend(filter.tag.iter().map(|tag| ("tag", tag.clone())));
@@ -74,12 +75,16 @@ async fn list_devices(
     if filter.count || filter.by.is_some() {
         return counts::run(client, filter, query, style).await;
     }
-    let limit = wanted(filter.limit, filter.all);
+    let limit = effective_limit(filter.limit, filter.all);
     let page = list(client, &DEVICES, query, limit).await?;
     Ok(page.print(style, show::devices))
 }
 
-async fn create(client: &Client, args: CreateArgs, style: Style) -> Result<Printed, Failure> {
+async fn create(
+    client: &Client,
+    args: CreateArgs,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     let id = &args.id;
     let request = (!args.no_certificate)
         .then(|| Request::prepare(id, args.credentials))
@@ -93,26 +98,30 @@ async fn create(client: &Client, args: CreateArgs, style: Style) -> Result<Print
             let detail = format!(
                 "device {id} already exists: use `umbel ctl device edit {id}` or `{issue}`"
             );
-            return Err(Failure::Refused {
+            return Err(CommandError::Refused {
                 status: 412,
                 detail,
             });
         },
-        status => return Err(Failure::of_answer(status, &reply.body)),
+        status => return Err(CommandError::from_response(status, &reply.body)),
     }
     let Some(request) = request else {
-        return Ok(print(style.value(&json!({ "id": id }), |_, _| {
+        return Ok(stdout_output(style.render(&json!({ "id": id }), |_, _| {
             format!("device {id} created\n")
         })));
     };
     request.issue(client, style).await.map_err(|failure| {
-        Failure::Incomplete(format!(
+        CommandError::Incomplete(format!(
             "device {id} was created without a certificate: {failure}\nRetry with `{issue}`"
         ))
     })
 }
 
-async fn edit(client: &Client, args: EditArgs, style: Style) -> Result<Printed, Failure> {
+async fn edit(
+    client: &Client,
+    args: EditArgs,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     let mut patch = args.fields.into_record();
     for field in &args.unset {
         // The name of a tag can contain dots.
@@ -125,7 +134,7 @@ async fn edit(client: &Client, args: EditArgs, style: Style) -> Result<Printed, 
     let patch = match args.patch {
         Some(text) => text.read("patch")?,
         None if patch.is_empty() => {
-            return Err(Failure::Usage(
+            return Err(CommandError::Usage(
                 "nothing to change: add an option such as --site hq or --tag floor=3".to_owned(),
             ));
         },
@@ -138,12 +147,12 @@ async fn edit(client: &Client, args: EditArgs, style: Style) -> Result<Printed, 
     let device = client
         .send(Method::PATCH, &path(&id), &[], Some(patch.to_text()), None)
         .await?;
-    Ok(print(style.value(&device, show::device)))
+    Ok(stdout_output(style.render(&device, show::device)))
 }
 
 impl Fields {
-    fn into_record(self) -> Members {
-        let mut record = Members::default();
+    fn into_record(self) -> JsonObject {
+        let mut record = JsonObject::default();
         let text = |text: String| Json::Text(text.into());
         let groups = Some(self.group).filter(|groups| !groups.is_empty());
         for (path, value) in [

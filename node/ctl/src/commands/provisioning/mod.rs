@@ -1,4 +1,4 @@
-//! Provisioning: who got an identity and who did not, and what a device would become by a template.
+//! `umbel ctl provisioning`: the provisioning log and template tests.
 
 pub mod device;
 
@@ -8,14 +8,14 @@ use clap::Subcommand;
 use serde_json::{Map, Value, json};
 
 use super::{
-    Printed,
+    CommandOutput,
     args::assignment,
     audit::{self, AuditFilter},
     client::Client,
     cluster::post,
-    failure::Failure,
-    print,
+    failure::CommandError,
     show::{Style, cell, entries, items, text},
+    stdout_output,
     table::{Cell, Color, columns, pairs},
 };
 
@@ -41,10 +41,10 @@ pub(super) async fn run(
     client: &Client,
     command: ProvisioningCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         ProvisioningCommand::Log(filter) => {
-            audit::entries(
+            audit::list_entries(
                 client,
                 &["api", "v1", "provisioning", "log"],
                 filter,
@@ -57,7 +57,7 @@ pub(super) async fn run(
             template,
             parameters,
             certificate,
-        } => attempt(client, &template, parameters, certificate, style).await,
+        } => test_template(client, &template, parameters, certificate, style).await,
     }
 }
 
@@ -78,30 +78,30 @@ fn show_log(log: &Value, style: Style) -> String {
     columns(&head, rows.collect(), style.is_colored)
 }
 
-async fn attempt(
+async fn test_template(
     client: &Client,
     template: &str,
     parameters: Vec<(String, String)>,
     certificate: Option<PathBuf>,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let parameters: Map<_, _> = parameters
         .into_iter()
         .map(|(name, value)| (name, Value::from(value)))
         .collect();
     let certificate = certificate.map(|file| {
         let read = crate::text_file::read(&file);
-        read.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))
+        read.map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))
     });
     let attempt = json!({ "parameters": parameters, "certificate": certificate.transpose()? });
     let path = ["api", "v1", "templates", template, "test"];
     let tried = post(client, &path, attempt).await?;
-    let shown = style.value(&tried, show);
+    let shown = style.render(&tried, show);
     if tried.get("allowed") == Some(&Value::Bool(true)) {
-        return Ok(print(shown));
+        return Ok(stdout_output(shown));
     }
     let whys = items(&tried, "refusals").map(|one| text(&one["why"]));
-    Err(Failure::Partly {
+    Err(CommandError::Partial {
         shown,
         status: 409,
         refused: format!(
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trial_shows_the_device_and_what_is_in_its_way() {
+    fn template_test_shows_the_device_and_rejection_reasons() {
         let tried = json!({
             "allowed": false,
             "refusals": [{"code": "AccessDenied", "why": "the certificate is revoked"}],

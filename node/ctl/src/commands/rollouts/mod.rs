@@ -22,23 +22,23 @@ use umbel_core::{
 pub(super) use self::send::{CommandArgs, CommandVerb, RunOptions};
 pub(super) use self::send::{command, edit};
 use super::{
-    Printed, catalog,
+    CommandOutput, catalog,
     client::{Client, Method},
     confirm::{self, confirm},
-    failure::Failure,
-    list, noted,
+    failure::CommandError,
+    list,
     pagination::Page,
-    print,
     show::{Style, text},
+    stderr_output, stdout_output,
 };
-use crate::terminal::plain;
+use crate::terminal::escape_text;
 
-/// Between two looks of `--wait`: it doubles up to this.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Looks in a row that may fail: a node restarts, or a shard moves.
+/// Maximum poll interval of `--wait`. The interval doubles up to this value.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Consecutive failed polls to tolerate, for example while a node restarts or a shard moves.
 const FAILURES_MAX: u32 = 30;
-/// Executions whose reasons are summed up below a status.
-const REASONS_OF: usize = 1_000;
+/// Maximum number of executions in the summary of reasons.
+const REASON_SAMPLE_SIZE: usize = 1_000;
 
 /// Subcommands of `umbel ctl rollout`.
 #[derive(Clone, Debug, Subcommand)]
@@ -65,34 +65,34 @@ pub enum RolloutCommand {
         page: Page,
     },
     /// Start a draft rollout, or start a scheduled rollout early.
-    Start(Order),
+    Start(OperationArgs),
     /// Pause a rollout, so that it starts on no more devices.
-    Pause(Order),
+    Pause(OperationArgs),
     /// Resume a paused rollout. If a gate paused it, the gate is evaluated again.
     Resume {
         #[command(flatten)]
-        order: Order,
+        order: OperationArgs,
         /// Stop waiting for released devices that are offline or have never connected: cancel their executions.
         #[arg(long)]
         skip_absent: bool,
     },
     /// Approve and start the next stage, regardless of its gate.
-    Advance(Order),
+    Advance(OperationArgs),
     /// Abort a rollout and cancel the executions that devices have not received yet.
     Abort {
         #[command(flatten)]
-        order: Order,
+        order: OperationArgs,
         /// Also cancel executions in progress.
         #[arg(long)]
         force: bool,
     },
     /// Restore each device's previous configuration, shadow or record.
-    Rollback(Order),
+    Rollback(OperationArgs),
 }
 
 /// Arguments of a rollout operation.
 #[derive(Clone, Debug, Args)]
-pub struct Order {
+pub struct OperationArgs {
     /// Rollout name.
     name: String,
     /// Reason to record in the rollout's history.
@@ -100,7 +100,11 @@ pub struct Order {
     reason: Option<String>,
 }
 
-async fn list_rollouts(client: &Client, page: &Page, style: Style) -> Result<Printed, Failure> {
+async fn list_rollouts(
+    client: &Client,
+    page: &Page,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     let mut listed = list(
         client,
         &["api", "v1", "rollouts"],
@@ -109,9 +113,9 @@ async fn list_rollouts(client: &Client, page: &Page, style: Style) -> Result<Pri
     )
     .await?;
     for item in std::mem::take(&mut listed.items) {
-        let name = text(show::member(&item, "name"));
+        let name = text(show::get_field(&item, "name"));
         match client.get(&path(&name, "status"), &[]).await {
-            Err(Failure::Refused { status: 404, .. }) => {},
+            Err(CommandError::Refused { status: 404, .. }) => {},
             found => listed.items.push(found?),
         }
     }
@@ -124,17 +128,17 @@ async fn confirm_operation(
     name: &str,
     operation: &str,
     style: Style,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     if !style.confirms || ["pause", "abort"].contains(&operation) {
         return Ok(());
     }
     let count = if operation == "start" {
         let rollout = client.get(&["api", "v1", "rollouts", name], &[]).await?;
-        catalog::rollout_targets(client, name, show::member(&rollout, "spec")).await
+        catalog::rollout_targets(client, name, show::get_field(&rollout, "spec")).await
     } else {
         // The query can match other devices by now, so count the executions.
         let status = client.get(&path(name, "status"), &[]).await?;
-        let counts = show::member(&status, "counts").as_object();
+        let counts = show::get_field(&status, "counts").as_object();
         counts.map(|counts| counts.values().filter_map(Value::as_u64).sum())
     };
     confirm(
@@ -154,7 +158,7 @@ pub(super) async fn run(
     client: &Client,
     command: RolloutCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let skips = matches!(
         command,
         RolloutCommand::Resume {
@@ -162,7 +166,7 @@ pub(super) async fn run(
             ..
         }
     );
-    let (word, Order { name, reason }, force) = match command {
+    let (word, OperationArgs { name, reason }, force) = match command {
         RolloutCommand::Resource(catalog::Verb::List(page)) => {
             return list_rollouts(client, &page, style).await;
         },
@@ -199,18 +203,26 @@ pub(super) async fn run(
         .send(Method::POST, &path(&name, word), &[], Some(body), None)
         .await?;
     if style.is_structured() {
-        return Ok(print(style.value(&found, show::status)));
+        return Ok(stdout_output(style.render(&found, show::status)));
     }
-    Ok(noted(format!("rollout {name}: {}\n", show::line(&found))))
+    Ok(stderr_output(format!(
+        "rollout {name}: {}\n",
+        show::line(&found)
+    )))
 }
 
-async fn status(client: &Client, name: &str, wait: bool, style: Style) -> Result<Printed, Failure> {
+async fn status(
+    client: &Client,
+    name: &str,
+    wait: bool,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     let is_still = |found: &Value| {
-        let state = text(show::member(found, "state"));
+        let state = text(show::get_field(found, "state"));
         ["draft", "paused", "aborted", "rolled_back", "done"].contains(&state.as_str())
     };
     let found = if wait {
-        follow(client, &path(name, "status"), is_still, show::line).await?
+        poll_until(client, &path(name, "status"), is_still, show::line).await?
     } else {
         client.get(&path(name, "status"), &[]).await?
     };
@@ -221,39 +233,44 @@ async fn status(client: &Client, name: &str, wait: bool, style: Style) -> Result
         .collect();
     let mut listed = Ok(Vec::new());
     if !filter.is_empty() {
-        listed = list(client, &path(name, "executions"), filter, REASONS_OF)
-            .await
-            .map(|page| page.items);
+        listed = list(
+            client,
+            &path(name, "executions"),
+            filter,
+            REASON_SAMPLE_SIZE,
+        )
+        .await
+        .map(|page| page.items);
     }
-    // The status is worth showing without them; a verdict is not.
+    // The status is useful without the executions, but the exit code of `--wait` depends on them.
     let listed = if wait {
         listed?
     } else {
         listed.unwrap_or_default()
     };
     let explained = [listed.clone(), absent(client, name, &found).await].concat();
-    let shown = style.value(&found, |found, style| {
+    let shown = style.render(&found, |found, style| {
         show::status(found, style) + &show::reasons(&explained, style)
     });
     let has_failed = Status::FAILURES.iter().any(|status| {
         show::count(&found, *status) > Some(0)
             || listed
                 .iter()
-                .any(|one| show::member(one, "status") == status.as_str())
+                .any(|one| show::get_field(one, "status") == status.as_str())
     });
     // Release 0.2 sends no outcome, and a scoped user gets no counts.
-    let reached_none = show::member(&found, "outcome") == Outcome::NoDevices.as_str()
+    let reached_none = show::get_field(&found, "outcome") == Outcome::NoDevices.as_str()
         || show::count(&found, Status::Succeeded) == Some(0);
-    let why = match text(show::member(&found, "state")).as_str() {
-        _ if !wait => return Ok(print(shown)),
+    let why = match text(show::get_field(&found, "state")).as_str() {
+        _ if !wait => return Ok(stdout_output(shown)),
         "done" if !has_failed && reached_none => {
             format!("rollout {name} reached no device: check its targets")
         },
-        "done" | "rolled_back" if !has_failed => return Ok(print(shown)),
+        "done" | "rolled_back" if !has_failed => return Ok(stdout_output(shown)),
         "done" | "rolled_back" => format!("rollout {name} failed on some devices"),
         state => format!("rollout {name} is {state}"),
     };
-    Err(Failure::Unsuccessful { shown, why })
+    Err(CommandError::Unsuccessful { shown, why })
 }
 
 /// Some of the executions that wait for an absent device. The status is worth showing without them.
@@ -266,22 +283,28 @@ async fn absent(client: &Client, name: &str, found: &Value) -> Vec<Value> {
     if filter.is_empty() {
         return Vec::new();
     }
-    let page = list(client, &path(name, "executions"), filter, REASONS_OF).await;
+    let page = list(
+        client,
+        &path(name, "executions"),
+        filter,
+        REASON_SAMPLE_SIZE,
+    )
+    .await;
     let mut items = page.map(|page| page.items).unwrap_or_default();
-    items.retain(|one| show::member(one, "code") == ABSENT);
+    items.retain(|one| show::get_field(one, "code") == ABSENT);
     items
 }
 
-/// Reads something until it is over, and tells on standard error how it goes.
-async fn follow(
+/// Polls `path` until `is_over` holds, and prints progress to standard error.
+async fn poll_until(
     client: &Client,
     path: &[&str],
     is_over: impl Fn(&Value) -> bool,
     line: impl Fn(&Value) -> String,
-) -> Result<Value, Failure> {
+) -> Result<Value, CommandError> {
     let backoff = Backoff {
-        first: PAUSE_MAX / 16,
-        max: PAUSE_MAX,
+        first: POLL_INTERVAL_MAX / 16,
+        max: POLL_INTERVAL_MAX,
         jitter: Jitter::None,
     };
     let (mut polls, mut failures, mut told) = (0, 0, String::new());
@@ -289,7 +312,7 @@ async fn follow(
     while !is_over(&found) {
         let now = line(&found);
         if now != told {
-            drop(writeln!(stderr(), "{}", plain(&now)));
+            drop(writeln!(stderr(), "{}", escape_text(&now)));
             told = now;
         }
         tokio::time::sleep(backoff.delay(polls, 0)).await;
@@ -297,8 +320,8 @@ async fn follow(
         match client.get(path, &[]).await {
             Ok(next) => (found, failures) = (next, 0),
             Err(
-                Failure::NoAnswer { .. }
-                | Failure::Refused {
+                CommandError::NoResponse { .. }
+                | CommandError::Refused {
                     status: 429 | 500..,
                     ..
                 },

@@ -5,20 +5,20 @@ use serde_json::{Value, json};
 use umbel_core::{json::Json, rollouts::execution::Status};
 
 use super::{
-    follow,
-    show::{self, member},
+    poll_until,
+    show::{self, get_field},
 };
 use crate::{
     clock,
     commands::{
-        Printed,
-        args::ShadowText,
+        CommandOutput,
+        args::JsonSource,
         client::{Client, Method},
         confirm::{self, confirm},
-        failure::Failure,
+        failure::CommandError,
         pagination::Page,
-        print,
         show::{Style, text},
+        stdout_output,
     },
 };
 
@@ -81,7 +81,7 @@ pub(crate) struct SendArgs {
     /// Payload: a JSON object, @FILE, or - for standard input. Default: the payload of the catalog command with this name, or
     /// else {"command": NAME}.
     #[arg(long)]
-    payload: Option<ShadowText>,
+    payload: Option<JsonSource>,
     /// Time within which a device must start the command.
     #[arg(long, default_value = "1h")]
     expires: String,
@@ -109,7 +109,8 @@ pub struct RunOptions {
     wait: bool,
 }
 
-/// An object of those members that are there. Not a `Value`: numbers of people keep every digit.
+/// Builds an object from the fields that are set. Uses `Json` rather than `Value`, so that numbers
+/// in user input keep every digit.
 fn object<const N: usize>(members: [(&str, Option<Json>); N]) -> Json {
     let members = members
         .into_iter()
@@ -117,7 +118,7 @@ fn object<const N: usize>(members: [(&str, Option<Json>); N]) -> Json {
     Json::Object(members.collect())
 }
 
-fn word(text: &str) -> Json {
+fn json_string(text: &str) -> Json {
     Json::Text(text.into())
 }
 
@@ -125,7 +126,7 @@ pub(in crate::commands) async fn command(
     client: &Client,
     command: CommandVerb,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         CommandVerb::Send(args) => send(client, args, style).await,
         CommandVerb::List { device, page } => {
@@ -140,20 +141,24 @@ pub(in crate::commands) async fn command(
             let found = client
                 .send(Method::POST, &path, &[], Some("{}".to_owned()), None)
                 .await?;
-            Ok(print(style.value(&found, show::command)))
+            Ok(stdout_output(style.render(&found, show::command)))
         },
     }
 }
 
-async fn send(client: &Client, args: SendArgs, style: Style) -> Result<Printed, Failure> {
+async fn send(
+    client: &Client,
+    args: SendArgs,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
     let named = if args.query.is_some() { 1 } else { 2 };
     let (words, parameters) = args.words.split_at(named.min(args.words.len()));
     let given = args.payload.map(|text| text.read("payload")).transpose()?;
     let payload = ("payload", with_parameters(given, parameters)?);
-    let name = ("name", words.last().map(|name| word(name)));
+    let name = ("name", words.last().map(|name| json_string(name)));
     let serial = ("serial", args.serial.then_some(Json::Bool(true)));
-    let expires = ("expires", Some(word(&args.expires)));
-    let timeout = ("timeout", Some(word(&args.timeout)));
+    let expires = ("expires", Some(json_string(&args.expires)));
+    let timeout = ("timeout", Some(json_string(&args.timeout)));
     match (words, &args.query) {
         ([_], Some(query)) => {
             let action = object([("command", Some(object([name, payload, serial])))]);
@@ -161,61 +166,64 @@ async fn send(client: &Client, args: SendArgs, style: Style) -> Result<Printed, 
             roll_out(client, "command", spec, args.options, style).await
         },
         ([device, _], None) => {
-            let id = ("id", args.options.id.as_deref().map(word));
+            let id = ("id", args.options.id.as_deref().map(json_string));
             let body = object([name, payload, serial, expires, timeout, id]);
-            to_device(client, device, &body, args.options.wait, style).await
+            send_to_device(client, device, &body, args.options.wait, style).await
         },
         _ => Err(usage()),
     }
 }
 
-fn usage() -> Failure {
+fn usage() -> CommandError {
     let usage = "name a device or a query, and the command: `command send door-7 reboot`, `command send -q site:hq reboot`, \
                  `command send door-7 open seconds=3`";
-    Failure::Usage(usage.to_owned())
+    CommandError::Usage(usage.to_owned())
 }
 
-/// A payload with each `NAME=VALUE` as a member.
-fn with_parameters(payload: Option<Json>, parameters: &[String]) -> Result<Option<Json>, Failure> {
+/// Adds each `NAME=VALUE` parameter to the payload as a field.
+fn with_parameters(
+    payload: Option<Json>,
+    parameters: &[String],
+) -> Result<Option<Json>, CommandError> {
     if parameters.is_empty() {
         return Ok(payload);
     }
     let mut members = payload
         .as_ref()
-        .and_then(Json::members)
+        .and_then(Json::as_object)
         .cloned()
         .unwrap_or_default();
     for parameter in parameters {
         let (name, value) = parameter.split_once('=').ok_or_else(usage)?;
-        members.insert(name, word(value));
+        members.insert(name, json_string(value));
     }
     Ok(Some(Json::Object(members)))
 }
 
-async fn to_device(
+async fn send_to_device(
     client: &Client,
     device: &str,
     body: &Json,
     wait: bool,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let path = ["api", "v1", "devices", device, "commands"];
     let mut found = client
         .send(Method::POST, &path, &[], Some(body.to_text()), None)
         .await?;
-    let status = |found: &Value| text(member(found, "status"));
+    let status = |found: &Value| text(get_field(found, "status"));
     if wait {
-        let id = text(member(&found, "id"));
+        let id = text(get_field(&found, "id"));
         let is_over = |found: &Value| !Status::parse(&status(found)).is_some_and(Status::is_open);
         let line = |found: &Value| format!("command {id}: {}", status(found));
-        found = follow(client, &[&path[..], &[&id]].concat(), is_over, line).await?;
+        found = poll_until(client, &[&path[..], &[&id]].concat(), is_over, line).await?;
     }
-    let shown = style.value(&found, show::command);
+    let shown = style.render(&found, show::command);
     if wait && status(&found) != Status::Succeeded.as_str() {
         let why = format!("the command did not succeed: {}", status(&found));
-        return Err(Failure::Unsuccessful { shown, why });
+        return Err(CommandError::Unsuccessful { shown, why });
     }
-    Ok(print(shown))
+    Ok(stdout_output(shown))
 }
 
 pub(in crate::commands) async fn edit(
@@ -224,14 +232,17 @@ pub(in crate::commands) async fn edit(
     patch: Json,
     options: RunOptions,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let action = object([("edit", Some(patch))]);
     let spec = object([targets(query), ("action", Some(action))]);
     roll_out(client, "edit", spec, options, style).await
 }
 
 fn targets(query: &str) -> (&'static str, Option<Json>) {
-    ("targets", Some(object([("query", Some(word(query)))])))
+    (
+        "targets",
+        Some(object([("query", Some(json_string(query)))])),
+    )
 }
 
 async fn roll_out(
@@ -240,7 +251,7 @@ async fn roll_out(
     spec: Json,
     options: RunOptions,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let made_up = || {
         format!(
             "{kind}-{:x}{:03x}",
@@ -255,11 +266,11 @@ async fn roll_out(
     let tried = client
         .send(Method::PUT, &path, &trial, Some(body.clone()), None)
         .await?;
-    let count = member(&tried, "device_count").as_u64();
+    let count = get_field(&tried, "device_count").as_u64();
     let devices = confirm::devices(count);
     let say = |line: String| {
-        print(
-            style.value(&json!({ "rollout": name, "devices": count }), |_, _| {
+        stdout_output(
+            style.render(&json!({ "rollout": name, "devices": count }), |_, _| {
                 format!("{line}\n")
             }),
         )
@@ -267,10 +278,11 @@ async fn roll_out(
     if options.dry_run {
         return Ok(say(format!("it would reach {devices}")));
     }
-    // After an edit its query may match nothing, and the same id again is no mistake.
+    // After an edit, its query may match nothing. Repeating the command with the same ID is not an
+    // error.
     if count == Some(0) && client.get(&path, &[]).await.is_err() {
         let (shown, why) = (String::new(), "no device matches the query".to_owned());
-        return Err(Failure::Unsuccessful { shown, why });
+        return Err(CommandError::Unsuccessful { shown, why });
     }
     confirm(style, &format!("This {kind} affects {devices}."))?;
     client

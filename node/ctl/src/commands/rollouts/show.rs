@@ -1,4 +1,4 @@
-//! Rollouts and executions as tables.
+//! Formats rollouts and executions as tables.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -10,15 +10,15 @@ use crate::commands::{
     table::{Cell, Color, columns, pairs},
 };
 
-/// Different reasons that are shown below a status.
+/// Maximum number of distinct reasons shown below a status.
 const REASONS_MAX: usize = 10;
 
-pub(super) fn member<'a>(found: &'a Value, name: &str) -> &'a Value {
+pub(super) fn get_field<'a>(found: &'a Value, name: &str) -> &'a Value {
     &found[name]
 }
 
 pub(super) fn count(found: &Value, status: Status) -> Option<u64> {
-    member(member(found, "counts"), status.as_str()).as_u64()
+    get_field(get_field(found, "counts"), status.as_str()).as_u64()
 }
 
 fn counts(found: &Value) -> String {
@@ -33,7 +33,7 @@ fn stage(found: &Value) -> String {
     format!("{} of {}", found["stage"], found["stages"])
 }
 
-/// The state of a rollout, or the status of an execution.
+/// Formats a rollout state or an execution status as a colored cell.
 fn colored(found: &Value, name: &str) -> Cell {
     // The outcome of a finished rollout decides the color of its state.
     let outcome = found["outcome"].as_str();
@@ -56,7 +56,7 @@ fn reason(execution: &Value) -> String {
     parts.collect::<Vec<_>>().join(": ")
 }
 
-/// A rollout in one line.
+/// Summarizes a rollout on one line.
 pub(super) fn line(found: &Value) -> String {
     let line = format!(
         "{}, stage {}: {}",
@@ -116,7 +116,7 @@ pub(super) fn status(found: &Value, style: Style) -> String {
     format!("{}\n{history}", pairs(rows, style.is_colored))
 }
 
-/// Executions summed up by their reasons, the most frequent first.
+/// Groups executions by reason, most frequent first.
 pub(super) fn reasons(executions: &[Value], style: Style) -> String {
     if executions.is_empty() {
         return String::new();
@@ -129,8 +129,8 @@ pub(super) fn reasons(executions: &[Value], style: Style) -> String {
     }
     let mut sums: Vec<_> = sums.into_values().collect();
     sums.sort_by_key(|(count, _)| Reverse(*count));
-    // Then there may be more than were read.
-    let more = if executions.len() < super::REASONS_OF {
+    // At the sample limit, the counts are lower bounds.
+    let more = if executions.len() < super::REASON_SAMPLE_SIZE {
         ""
     } else {
         "+"

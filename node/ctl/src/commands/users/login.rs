@@ -1,26 +1,26 @@
-//! Saying who one is, and remembering it: `login`, `logout`, `context`.
+//! `umbel ctl login`, `logout` and `context`.
 
 use serde_json::{Value, json};
 
 use crate::{
     commands::{
-        Printed,
+        CommandOutput,
         args::{Command, Login},
-        client::{Client, Method, is_near},
-        connection::{self, Connection, Context, Contexts, Proof, Target},
-        failure::Failure,
-        noted, print,
+        client::{Client, Method, is_loopback},
+        connection::{self, Connection, Context, Contexts, Credentials, Target},
+        failure::CommandError,
         show::Style,
+        stderr_output, stdout_output,
     },
     password,
 };
 
-/// Does what is about who asks; `None` if the command is about something else.
+/// Runs `login`, `logout` or `context`. Returns `None` for other commands.
 pub(crate) async fn run(
     said: &Connection,
     command: &Command,
     style: Style,
-) -> Option<Result<Printed, Failure>> {
+) -> Option<Result<CommandOutput, CommandError>> {
     if let Command::Login(who) = command {
         return Some(login(said, who.clone()).await);
     }
@@ -33,14 +33,14 @@ pub(crate) async fn run(
     None
 }
 
-/// Finds out whether a server takes a token or a password, and uses it from now on.
-async fn login(said: &Connection, login: Login) -> Result<Printed, Failure> {
-    let file = connection::file(said)?;
+/// Authenticates with a token or password and saves the server as the current context.
+async fn login(said: &Connection, login: Login) -> Result<CommandOutput, CommandError> {
+    let file = connection::contexts_path(said)?;
     let mut contexts = Contexts::read(&file)?;
     let ca = said.ca.as_deref().map(std::path::absolute).transpose();
-    let ca = ca.map_err(|error| Failure::Usage(format!("--ca: {error}")))?;
+    let ca = ca.map_err(|error| CommandError::Usage(format!("--ca: {error}")))?;
     let url = with_scheme(&login.url);
-    let mut target = Target::plain(&url);
+    let mut target = Target::anonymous(&url);
     target.ca.clone_from(&ca);
     let mut context = Context {
         url: url.trim_end_matches('/').to_owned(),
@@ -48,27 +48,29 @@ async fn login(said: &Connection, login: Login) -> Result<Printed, Failure> {
         ..Context::default()
     };
     let who = if let Some(token) = said.token() {
-        target.proof = Proof::Token(token.to_owned());
+        target.proof = Credentials::Token(token.to_owned());
         context.token = Some(token.to_owned());
-        let me = Client::to(&target)?.get(&["api", "v1", "me"], &[]).await?;
-        member(&me, "name")
+        let me = Client::for_target(&target)?
+            .get(&["api", "v1", "me"], &[])
+            .await?;
+        string_field(&me, "name")
     } else {
-        let user = login
-            .user
-            .ok_or_else(|| Failure::Usage("specify --user NAME or --token TOKEN".to_owned()))?;
+        let user = login.user.ok_or_else(|| {
+            CommandError::Usage("specify --user NAME or --token TOKEN".to_owned())
+        })?;
         let body = json!({ "name": user, "password": password()? }).to_string();
         let path = ["api", "v1", "login"];
-        let client = Client::to(&target)?;
+        let client = Client::for_target(&target)?;
         let reply = client
-            .ask(Method::POST, &path, &[], Some(body), None)
+            .request(Method::POST, &path, &[], Some(body), None)
             .await?;
         if reply.status != 200 {
-            return Err(Failure::of_answer(reply.status, &reply.body));
+            return Err(CommandError::from_response(reply.status, &reply.body));
         }
         context.session = reply.session;
-        context.csrf = Some(member(&reply.body, "csrf"));
+        context.csrf = Some(string_field(&reply.body, "csrf"));
         context.user = Some(user);
-        member(&reply.body, "name")
+        string_field(&reply.body, "name")
     };
     let host = context.url.rsplit('/').next().unwrap_or_default();
     let name = login.name.unwrap_or_else(|| host.to_owned());
@@ -76,72 +78,78 @@ async fn login(said: &Connection, login: Login) -> Result<Printed, Failure> {
     contexts.context.insert(name.clone(), context);
     contexts.current = Some(name.clone());
     contexts.write(&file)?;
-    Ok(noted(format!(
+    Ok(stderr_output(format!(
         "{who} is logged in to {url}; commands use this server until you switch with `umbel ctl context` (context {name})\n"
     )))
 }
 
-/// What people type is HOST:PORT. A password goes to another machine by TLS.
+/// Adds a scheme to `HOST:PORT`. Remote hosts get HTTPS, to protect the password.
 fn with_scheme(url: &str) -> String {
     if url.contains("://") {
         return url.to_owned();
     }
     let clear = format!("http://{url}");
-    if clear.parse().is_ok_and(|uri| is_near(&uri)) {
+    if clear.parse().is_ok_and(|uri| is_loopback(&uri)) {
         clear
     } else {
         format!("https://{url}")
     }
 }
 
-fn member(value: &Value, name: &str) -> String {
+fn string_field(value: &Value, name: &str) -> String {
     let text = value.get(name).and_then(Value::as_str);
     text.unwrap_or_default().to_owned()
 }
 
-/// Ends the session in use, on the server, too, and forgets it.
-async fn logout(said: &Connection) -> Result<Printed, Failure> {
-    let file = connection::file(said)?;
+/// Ends the current session on the server and deletes its context.
+async fn logout(said: &Connection) -> Result<CommandOutput, CommandError> {
+    let file = connection::contexts_path(said)?;
     let mut contexts = Contexts::read(&file)?;
     let name = contexts.current.take();
     let known = name.filter(|name| contexts.context.contains_key(name));
-    let name = known.ok_or_else(|| Failure::Usage("you are not logged in".to_owned()))?;
-    let client = Client::to(&Target::of(said)?)?;
+    let name = known.ok_or_else(|| CommandError::Usage("you are not logged in".to_owned()))?;
+    let client = Client::for_target(&Target::resolve(said)?)?;
     let path = ["api", "v1", "logout"];
     let ended = client.send(Method::POST, &path, &[], None, None).await;
     match ended {
-        // It had ended before.
-        Ok(_) | Err(Failure::Refused { status: 401, .. }) => {},
+        // 401 means that the session had already ended.
+        Ok(_) | Err(CommandError::Refused { status: 401, .. }) => {},
         Err(failure) => return Err(failure),
     }
     contexts.context.remove(&name);
     contexts.write(&file)?;
-    Ok(noted(format!(
+    Ok(stderr_output(format!(
         "{name} is removed; commands now use this machine\n"
     )))
 }
 
-/// Shows the contexts, or uses another one; `local` is a node of this machine.
-fn context(said: &Connection, wanted: Option<String>, style: Style) -> Result<Printed, Failure> {
-    let file = connection::file(said)?;
+/// Lists the contexts or switches to one. `local` is the node on this machine.
+fn context(
+    said: &Connection,
+    wanted: Option<String>,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
+    let file = connection::contexts_path(said)?;
     let mut contexts = Contexts::read(&file)?;
     let Some(wanted) = wanted else {
-        return Ok(print(shown(&contexts, style)));
+        return Ok(stdout_output(format_contexts(&contexts, style)));
     };
     let is_local = wanted == "local";
     if !is_local && !contexts.context.contains_key(&wanted) {
         let known: Vec<_> = contexts.context.keys().map(String::as_str).collect();
         let known = known.join(", ");
         let detail = format!("there is no context `{wanted}`; there are local, {known}");
-        return Err(Failure::Usage(detail));
+        return Err(CommandError::Usage(detail));
     }
     contexts.current = (!is_local).then(|| wanted.clone());
     contexts.write(&file)?;
-    Ok(noted(format!("commands now use the context {wanted}\n")))
+    Ok(stderr_output(format!(
+        "commands now use the context {wanted}\n"
+    )))
 }
 
-/// A line each, the one in use with a star. Secrets stay in the file.
-fn shown(contexts: &Contexts, style: Style) -> String {
+/// Formats one line per context and marks the current one with `*`. Secrets are omitted.
+fn format_contexts(contexts: &Contexts, style: Style) -> String {
     let all = contexts.context.iter().map(|(name, context)| {
         json!({
             "name": name,
@@ -151,13 +159,13 @@ fn shown(contexts: &Contexts, style: Style) -> String {
         })
     });
     let all = Value::Array(all.collect());
-    style.value(&all, |all, _| {
+    style.render(&all, |all, _| {
         let line = |context: &Value| {
             let star = if context["current"] == true { "*" } else { " " };
             format!(
                 "{star} {}  {}\n",
-                member(context, "name"),
-                member(context, "url")
+                string_field(context, "name"),
+                string_field(context, "url")
             )
         };
         let lines = all.as_array().into_iter().flatten().map(line);
@@ -167,8 +175,8 @@ fn shown(contexts: &Contexts, style: Style) -> String {
 }
 
 /// See [`password::read`].
-pub(crate) fn password() -> Result<String, Failure> {
-    password::read().map_err(|error| Failure::Usage(format!("the password: {error:#}")))
+pub(crate) fn password() -> Result<String, CommandError> {
+    password::read().map_err(|error| CommandError::Usage(format!("the password: {error:#}")))
 }
 
 #[cfg(test)]
@@ -176,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_without_a_scheme_is_spoken_to_by_tls_unless_it_is_this_machine() {
+    fn default_scheme_is_https_except_for_loopback() {
         for (typed, url) in [
             ("fleet.example.com:8444", "https://fleet.example.com:8444"),
             ("10.0.0.1:8444", "https://10.0.0.1:8444"),

@@ -1,4 +1,4 @@
-//! `umbel user` and `umbel token`: people and programs, one at a time.
+//! `umbel user` and `umbel token`: manage users and API tokens.
 
 pub(super) mod login;
 
@@ -8,13 +8,13 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{
-    Listed, Printed,
-    args::{Asker, Output},
+    CommandOutput, ListResult,
+    args::{ClientArgs, Output},
     client::{Client, Method},
-    conclude,
-    failure::Failure,
-    list, noted,
+    failure::CommandError,
+    list, print_result,
     show::{Style, cell, items, text},
+    stderr_output,
     table::{Cell, columns},
 };
 use crate::{Exit, clock};
@@ -66,7 +66,7 @@ pub enum UserCommand {
 pub struct TokenArgs {
     /// Connection and output options.
     #[command(flatten)]
-    pub asker: Asker,
+    pub asker: ClientArgs,
     /// Subcommand to run.
     #[command(subcommand)]
     pub command: TokenCommand,
@@ -112,31 +112,39 @@ fn lasts(text: &str) -> Result<Duration, String> {
     umbel_core::time::parse_span(text).ok_or_else(|| "write it like 12h or 90d".to_owned())
 }
 
-/// Runs one command about users.
-pub fn user(asker: &Asker, command: UserCommand) -> Exit<'_> {
+/// Runs an `umbel user` command.
+pub fn user(asker: &ClientArgs, command: UserCommand) -> Exit<'_> {
     Box::pin(async move {
         let style = style(asker.output);
-        let done = async { about_user(&Client::of(&asker.connection)?, command, style).await };
-        conclude("user", done.await, style)
+        let done = async {
+            run_user_command(&Client::from_args(&asker.connection)?, command, style).await
+        };
+        print_result("user", done.await, style)
     })
 }
 
-/// Runs one command about tokens.
+/// Runs an `umbel token` command.
 pub fn token(args: TokenArgs) -> Exit<'static> {
     Box::pin(async move {
         let style = style(args.asker.output);
-        let done =
-            async { about_token(&Client::of(&args.asker.connection)?, args.command, style).await };
-        conclude("token", done.await, style)
+        let done = async {
+            run_token_command(
+                &Client::from_args(&args.asker.connection)?,
+                args.command,
+                style,
+            )
+            .await
+        };
+        print_result("token", done.await, style)
     })
 }
 
-/// Makes an authority of the catalog, or gives it another certificate and key.
-pub(crate) async fn put_authority(asker: &Asker, name: &str, spec: &Value) -> ExitCode {
+/// Creates a CA in the catalog, or replaces its certificate and key.
+pub(crate) async fn put_ca(asker: &ClientArgs, name: &str, spec: &Value) -> ExitCode {
     let done = async {
         let path = ["api", "v1", "authorities", name];
         let body = json!({ "spec": spec }).to_string();
-        Client::of(&asker.connection)?
+        Client::from_args(&asker.connection)?
             .send(Method::PUT, &path, &[], Some(body), None)
             .await?;
         let has = |member: &str| spec.get(member).is_some_and(|member| !member.is_null());
@@ -145,9 +153,9 @@ pub(crate) async fn put_authority(asker: &Asker, name: &str, spec: &Value) -> Ex
             (false, true) => " and signs with it",
             (false, false) => "",
         };
-        Ok(noted(format!("every node trusts {name}{more}\n")))
+        Ok(stderr_output(format!("every node trusts {name}{more}\n")))
     };
-    conclude("ca", done.await, style(asker.output))
+    print_result("ca", done.await, style(asker.output))
 }
 
 fn style(output: Output) -> Style {
@@ -160,11 +168,11 @@ fn style(output: Output) -> Style {
 const USERS: [&str; 3] = ["api", "v1", "users"];
 const TOKENS: [&str; 3] = ["api", "v1", "tokens"];
 
-async fn about_user(
+async fn run_user_command(
     client: &Client,
     command: UserCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     let change = async |name: &str, spec: Value| {
         let [api, version, users] = USERS;
         let body = json!({ "spec": spec }).to_string();
@@ -186,7 +194,7 @@ async fn about_user(
             client
                 .send(Method::POST, &USERS, &[], Some(body), None)
                 .await?;
-            Ok(noted(format!("{name} is created and can log in\n")))
+            Ok(stderr_output(format!("{name} is created and can log in\n")))
         },
         UserCommand::List => {
             let page = list(client, &USERS, Vec::new(), usize::MAX).await?;
@@ -194,32 +202,34 @@ async fn about_user(
         },
         UserCommand::Password { name } => {
             change(&name, json!({ "password": login::password()? })).await?;
-            Ok(noted(format!("the password of {name} is changed\n")))
+            Ok(stderr_output(format!(
+                "the password of {name} is changed\n"
+            )))
         },
         UserCommand::Disable { name } => {
             change(&name, json!({ "disabled": true })).await?;
-            Ok(noted(format!("{name} is disabled\n")))
+            Ok(stderr_output(format!("{name} is disabled\n")))
         },
         UserCommand::Enable { name } => {
             change(&name, json!({ "disabled": null })).await?;
-            Ok(noted(format!("{name} is enabled\n")))
+            Ok(stderr_output(format!("{name} is enabled\n")))
         },
         UserCommand::Delete { name } => {
             let [api, version, users] = USERS;
             let path = [api, version, users, &name];
             client.send(Method::DELETE, &path, &[], None, None).await?;
-            Ok(noted(format!(
+            Ok(stderr_output(format!(
                 "{name} is deleted, with all sessions and tokens\n"
             )))
         },
     }
 }
 
-async fn about_token(
+async fn run_token_command(
     client: &Client,
     command: TokenCommand,
     style: Style,
-) -> Result<Printed, Failure> {
+) -> Result<CommandOutput, CommandError> {
     match command {
         TokenCommand::Create {
             name,
@@ -241,7 +251,7 @@ async fn about_token(
             let made = client
                 .send(Method::POST, &TOKENS, &[], Some(body), None)
                 .await?;
-            let shown = style.value(&made, |made, _| format!("{}\n", text(&made["token"])));
+            let shown = style.render(&made, |made, _| format!("{}\n", text(&made["token"])));
             let of_aws = if aws {
                 format!(
                     "for AWS clients: AWS_ACCESS_KEY_ID={name}, and this as AWS_SECRET_ACCESS_KEY\n"
@@ -250,23 +260,23 @@ async fn about_token(
                 String::new()
             };
             let note = format!("save it now: it cannot be shown again\n{of_aws}");
-            Ok(Printed { out: shown, note })
+            Ok(CommandOutput { out: shown, note })
         },
         TokenCommand::List => {
-            let page: Listed = list(client, &TOKENS, Vec::new(), usize::MAX).await?;
+            let page: ListResult = list(client, &TOKENS, Vec::new(), usize::MAX).await?;
             Ok(page.print(style, tokens))
         },
         TokenCommand::Revoke { name } => {
             let [api, version, tokens] = TOKENS;
             let path = [api, version, tokens, &name];
             client.send(Method::DELETE, &path, &[], None, None).await?;
-            Ok(noted(format!("{name} is revoked\n")))
+            Ok(stderr_output(format!("{name} is revoked\n")))
         },
     }
 }
 
-/// The items of a list in a spec, for a cell.
-fn words(spec: &Value, member: &str) -> Cell {
+/// Formats a list field of a spec as a cell.
+fn list_cell(spec: &Value, member: &str) -> Cell {
     let words = spec[member].as_array().into_iter().flatten();
     let words: Vec<_> = words.filter_map(Value::as_str).collect();
     Cell::new(&words.join(", "))
@@ -282,7 +292,7 @@ fn users(body: &Value, style: Style) -> String {
         };
         vec![
             cell(one, "name"),
-            words(spec, "roles"),
+            list_cell(spec, "roles"),
             Cell::new(state),
             cell(spec, "full_name"),
             cell(spec, "email"),
@@ -298,7 +308,7 @@ fn tokens(body: &Value, style: Style) -> String {
         vec![
             cell(one, "name"),
             cell(spec, "user"),
-            words(spec, "roles"),
+            list_cell(spec, "roles"),
             cell(spec, "devices"),
             cell(spec, "expires_at"),
             cell(one, "last_used_at"),

@@ -1,4 +1,4 @@
-//! Alerts and the log of deliveries. Rules, channels and silences are made and changed as every resource of the catalog is.
+//! Alerts and the delivery log. Rules, channels and silences are managed as catalog resources.
 
 pub(crate) mod model;
 pub(super) mod preview;
@@ -11,9 +11,9 @@ use serde_json::json;
 use tokio::time::sleep;
 use umbel_actors::Refused;
 use umbel_core::{
-    access::Reach,
-    alerts::{self, Listing},
-    catalog::{Change, Conditions, Kind, Tags, Verb},
+    access::AccessScope,
+    alerts::{self, AlertListQuery},
+    catalog::{Change, Conditions, Kind, RevisionMatch, Verb},
     ids::Name,
     json::members,
     time::{Timestamp, parse_span},
@@ -23,10 +23,10 @@ use umbel_services::access::{Principal, Scope};
 use self::model::{Acknowledgement, Alert, Alerts, Deliveries, Delivery, NewSilence, RuleProblem};
 use super::{
     Context,
-    body::Shape,
+    body::JsonBody,
     catalog::{ResourcePath, problem, read},
-    input::{Paging, Parameters, Segments},
-    openapi::problems::{Always, OnChange, OnOne},
+    input::{Paging, Parameters, PathParams},
+    openapi::problems::{ChangeErrors, CommonErrors, ResourceErrors},
     routes::{Route, routes},
 };
 use crate::{
@@ -34,10 +34,10 @@ use crate::{
     problem::{Kind as Trouble, Problem},
 };
 
-/// Longest silence that is made for an alert: what is quiet for longer needs another rule.
+/// Maximum duration of a silence. For anything longer, change the rule.
 const SILENCE_MAX: Duration = Duration::from_hours(366 * 24);
-/// How often, and how many times, it is looked whether the evaluator has heard of a new silence.
-const LOOKS: (Duration, usize) = (Duration::from_millis(50), 40);
+/// Interval and number of polls until the evaluator has applied a new silence.
+const SILENCE_POLLING: (Duration, usize) = (Duration::from_millis(50), 40);
 
 pub(super) fn routes() -> Vec<Route> {
     routes![
@@ -64,7 +64,7 @@ struct AlertPath {
 /// Alert filters.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct WhichAlerts {
+struct AlertFilterParams {
     /// Only alerts in this state. `open` matches every state except `resolved`.
     #[param(
         default = "all",
@@ -79,7 +79,7 @@ struct WhichAlerts {
 /// Delivery filters.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct WhichDeliveries {
+struct DeliveryFilterParams {
     /// Only deliveries through this channel.
     #[param(pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
     channel: Option<String>,
@@ -97,11 +97,11 @@ struct WhichDeliveries {
     permission = Scoped(Alerts, Read),
     operation_id = "listAlerts",
     tag = "alerts",
-    params(WhichAlerts, Paging),
+    params(AlertFilterParams, Paging),
     responses(
         (status = 200, description = "A page of alerts", body = Alerts,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 async fn list(
@@ -110,10 +110,10 @@ async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let query: WhichAlerts = parameters.parse()?;
-    let listing = Listing {
-        states: states(query.state.as_deref().unwrap_or("all"))?,
-        ..paged(&parameters, ("rule", query.rule.as_deref()), &scope)?
+    let query: AlertFilterParams = parameters.parse()?;
+    let listing = AlertListQuery {
+        states: parse_states(query.state.as_deref().unwrap_or("all"))?,
+        ..paged_listing(&parameters, ("rule", query.rule.as_deref()), &scope)?
     };
     let limit = parameters.limit()?;
     let mut page = context
@@ -122,7 +122,7 @@ async fn list(
         .alerts()?
         .list(listing)
         .await
-        .map_err(unserved)?;
+        .map_err(alert_store_problem)?;
     let last = page
         .alerts
         .get(limit - 1)
@@ -149,12 +149,12 @@ async fn list(
     operation_id = "getAlert",
     tag = "alerts",
     params(AlertPath),
-    responses((status = 200, description = "The alert", body = Alert), OnOne)
+    responses((status = 200, description = "The alert", body = Alert), ResourceErrors)
 )]
 async fn get(
     State(context): State<Context>,
     scope: Scope,
-    Segments(AlertPath { alert }): Segments<AlertPath>,
+    PathParams(AlertPath { alert }): PathParams<AlertPath>,
 ) -> Result<Json<Alert>, Problem> {
     Ok(Json(find(&context, &scope, alert).await?.into()))
 }
@@ -171,24 +171,26 @@ async fn get(
     tag = "alerts",
     params(AlertPath),
     request_body = Acknowledgement,
-    responses((status = 200, description = "The updated alert", body = Alert), OnChange)
+    responses((status = 200, description = "The updated alert", body = Alert), ChangeErrors)
 )]
 async fn acknowledge(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     scope: Scope,
-    Segments(AlertPath { alert }): Segments<AlertPath>,
-    Shape(said): Shape<Acknowledgement>,
+    PathParams(AlertPath { alert }): PathParams<AlertPath>,
+    JsonBody(said): JsonBody<Acknowledgement>,
 ) -> Result<(Extension<audit::Change>, Json<Alert>), Problem> {
-    let before = to_change(&context, &scope, alert).await?;
+    let before = find_for_update(&context, &scope, alert).await?;
     let comment = said.comment.filter(|comment| !comment.trim().is_empty());
     let store = context.services.fleet.alerts()?;
     let done = store.acknowledge(alert, principal.name.to_string(), comment.clone());
-    let done = done.await.map_err(unserved)?;
+    let done = done.await.map_err(alert_store_problem)?;
     let done = done.map_err(|why| Problem::new(Trouble::Conflict).with_detail(why.to_string()))?;
     let change = match before.acknowledged_by {
         Some(_) => audit::Change::Nothing,
-        None => audited(&json!({ "rule": done.rule, "group": done.group, "comment": comment })),
+        None => {
+            to_audit_change(&json!({ "rule": done.rule, "group": done.group, "comment": comment }))
+        },
     };
     Ok((Extension(change), Json((*done).into())))
 }
@@ -205,14 +207,14 @@ async fn acknowledge(
     tag = "alerts",
     params(AlertPath),
     request_body = NewSilence,
-    responses((status = 200, description = "The updated alert", body = Alert), OnChange)
+    responses((status = 200, description = "The updated alert", body = Alert), ChangeErrors)
 )]
 async fn silence(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     scope: Scope,
-    Segments(AlertPath { alert: id }): Segments<AlertPath>,
-    Shape(said): Shape<NewSilence>,
+    PathParams(AlertPath { alert: id }): PathParams<AlertPath>,
+    JsonBody(said): JsonBody<NewSilence>,
 ) -> Result<(Extension<audit::Change>, Json<Alert>), Problem> {
     let duration =
         parse_span(&said.duration).filter(|span| !span.is_zero() && *span <= SILENCE_MAX);
@@ -223,7 +225,7 @@ async fn silence(
             "must be like `30m`, `2h` or `7d`, and at most one year",
         )
     })?;
-    let mut alert = to_change(&context, &scope, id).await?;
+    let mut alert = find_for_update(&context, &scope, id).await?;
     let end = (context.services.clock.shared() + duration)
         .millis()
         .next_multiple_of(1000);
@@ -235,28 +237,28 @@ async fn silence(
     });
     let change = Change {
         kind: Kind::Silence,
-        name: Name::parse(&format!("alert-{id}")).expect("a word and a number are a name"),
+        name: Name::parse(&format!("alert-{id}")).expect("the silence name is valid"),
         verb: Verb::Replace(spec.to_string()),
         conditions: Conditions::default(),
         by: principal.name.to_string(),
     };
     let changed = context.services.catalog.change(change).await;
     changed.map_err(|refused| problem(refused, &Conditions::default()))?;
-    for _ in 0..LOOKS.1 {
+    for _ in 0..SILENCE_POLLING.1 {
         if !matches!(
             alert.state(),
             alerts::State::Firing | alerts::State::Acknowledged
         ) {
             break;
         }
-        sleep(LOOKS.0).await;
-        // The silence is made, whatever can be seen of it.
+        sleep(SILENCE_POLLING.0).await;
+        // The silence exists even if this read fails.
         let Ok(now) = find(&context, &scope, id).await else {
             break;
         };
         alert = now;
     }
-    Ok((Extension(audited(&spec)), Json(alert.into())))
+    Ok((Extension(to_audit_change(&spec)), Json(alert.into())))
 }
 
 /// End the silence of an alert.
@@ -270,21 +272,24 @@ async fn silence(
     operation_id = "unsilenceAlert",
     tag = "alerts",
     params(AlertPath),
-    responses((status = 204, description = "The silence was deleted"), OnChange)
+    responses((status = 204, description = "The silence was deleted"), ChangeErrors)
 )]
 async fn unsilence(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     scope: Scope,
-    Segments(AlertPath { alert: id }): Segments<AlertPath>,
+    PathParams(AlertPath { alert: id }): PathParams<AlertPath>,
 ) -> Result<StatusCode, Problem> {
-    let alert = to_change(&context, &scope, id).await?;
+    let alert = find_for_update(&context, &scope, id).await?;
     let conflict = |detail: String| Problem::new(Trouble::Conflict).with_detail(detail);
     let found = alert.silenced_by.as_ref().and_then(|name| {
         let stored = read(&context, |catalog| {
             catalog.get(Kind::Silence, name).cloned()
         })?;
-        Some((alerts::Silence::of(name, &stored)?, stored.revision))
+        Some((
+            alerts::Silence::from_resource(name, &stored)?,
+            stored.revision,
+        ))
     });
     let (silence, revision) =
         found.ok_or_else(|| conflict("the alert is not silenced".to_owned()))?;
@@ -300,7 +305,7 @@ async fn unsilence(
         name: silence.name,
         verb: Verb::Delete,
         conditions: Conditions {
-            matches: Some(Tags::OneOf(vec![revision])),
+            matches: Some(RevisionMatch::OneOf(vec![revision])),
             differs: None,
         },
         by: principal.name.to_string(),
@@ -323,11 +328,11 @@ async fn unsilence(
     permission = Scoped(Alerts, Read),
     operation_id = "listDeliveries",
     tag = "alerts",
-    params(WhichDeliveries, Paging),
+    params(DeliveryFilterParams, Paging),
     responses(
         (status = 200, description = "A page of deliveries", body = Deliveries,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 async fn deliveries(
@@ -336,11 +341,11 @@ async fn deliveries(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    // The description says `int64`.
+    // The OpenAPI type is `int64`.
     let number = |text: &str| u64::try_from(text.parse::<i64>().ok()?).ok();
-    let query: WhichDeliveries = parameters.parse()?;
+    let query: DeliveryFilterParams = parameters.parse()?;
     let alert = query.alert.as_deref().map(|text| number(text).ok_or(()));
-    let listing = Listing {
+    let listing = AlertListQuery {
         alert: alert.transpose().map_err(|()| {
             Problem::invalid(
                 "query:alert",
@@ -348,7 +353,7 @@ async fn deliveries(
                 "`alert` must be the number of an alert",
             )
         })?,
-        ..paged(&parameters, ("channel", query.channel.as_deref()), &scope)?
+        ..paged_listing(&parameters, ("channel", query.channel.as_deref()), &scope)?
     };
     let limit = parameters.limit()?;
     let mut page = context
@@ -357,7 +362,7 @@ async fn deliveries(
         .alerts()?
         .deliveries(listing)
         .await
-        .map_err(unserved)?;
+        .map_err(alert_store_problem)?;
     let last = page.get(limit - 1).filter(|_| page.len() > limit);
     let last = last.map(|last| format!("false.{}", last.id));
     page.truncate(limit);
@@ -378,11 +383,11 @@ async fn deliveries(
     operation_id = "testChannel",
     tag = "alerts",
     params(ResourcePath),
-    responses((status = 200, description = "The result", body = Delivery), OnOne)
+    responses((status = 200, description = "The result", body = Delivery), ResourceErrors)
 )]
 async fn test(
     State(context): State<Context>,
-    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<Delivery>, Problem> {
     let service = &context.services.alerts;
     let tested = service.test(&name).await;
@@ -390,7 +395,7 @@ async fn test(
     Ok(Json(tested.into()))
 }
 
-fn states(word: &str) -> Result<Vec<alerts::State>, Problem> {
+fn parse_states(word: &str) -> Result<Vec<alerts::State>, Problem> {
     let is_meant = |state: &alerts::State| {
         word == "all"
             || word == state.as_str()
@@ -405,44 +410,45 @@ fn states(word: &str) -> Result<Vec<alerts::State>, Problem> {
     Ok(states)
 }
 
-/// A page and one more, which tells whether there is a next, of what `parameter` names.
-fn paged(
+/// Builds a listing filtered by the name in `parameter`. It requests one extra item to detect a
+/// next page.
+fn paged_listing(
     parameters: &Parameters,
     (parameter, value): (&str, Option<&str>),
     scope: &Scope,
-) -> Result<Listing, Problem> {
+) -> Result<AlertListQuery, Problem> {
     let name = value.map(Name::parse).transpose();
     let wrong = |error: umbel_core::ids::NameError| {
         Problem::invalid(format!("query:{parameter}"), "malformed", error.to_string())
     };
-    Ok(Listing {
+    Ok(AlertListQuery {
         name: name.map_err(wrong)?,
         after: parameters.after(|key| {
             let (is_open, id) = key.split_once('.')?;
             Some((is_open.parse().ok()?, id.parse().ok()?))
         })?,
         limit: u32::try_from(parameters.limit()? + 1).unwrap_or(u32::MAX),
-        ..within(scope)?
+        ..scoped_listing(scope)?
     })
 }
 
-fn within(scope: &Scope) -> Result<Listing, Problem> {
+fn scoped_listing(scope: &Scope) -> Result<AlertListQuery, Problem> {
     let within = match &scope.0 {
-        Reach::Nothing => return Err(Problem::new(Trouble::Forbidden)),
-        Reach::Devices(devices) => Some(devices.clone()),
-        Reach::Everything => None,
+        AccessScope::Nothing => return Err(Problem::new(Trouble::Forbidden)),
+        AccessScope::Devices(devices) => Some(devices.clone()),
+        AccessScope::Everything => None,
     };
-    Ok(Listing {
+    Ok(AlertListQuery {
         within,
         limit: 1,
-        ..Listing::default()
+        ..AlertListQuery::default()
     })
 }
 
 async fn find(context: &Context, scope: &Scope, id: u64) -> Result<alerts::Alert, Problem> {
-    let listing = Listing {
+    let listing = AlertListQuery {
         alert: Some(id),
-        ..within(scope)?
+        ..scoped_listing(scope)?
     };
     let mut page = context
         .services
@@ -450,13 +456,17 @@ async fn find(context: &Context, scope: &Scope, id: u64) -> Result<alerts::Alert
         .alerts()?
         .list(listing)
         .await
-        .map_err(unserved)?;
+        .map_err(alert_store_problem)?;
     page.alerts
         .pop()
         .ok_or_else(|| Problem::not_found("alert", &id.to_string()))
 }
 
-async fn to_change(context: &Context, scope: &Scope, id: u64) -> Result<alerts::Alert, Problem> {
+async fn find_for_update(
+    context: &Context,
+    scope: &Scope,
+    id: u64,
+) -> Result<alerts::Alert, Problem> {
     let alert = find(context, scope, id).await?;
     if !alert.is_within(&scope.0, true) {
         let detail = "this alert is about the cluster: use credentials without a device scope";
@@ -465,12 +475,12 @@ async fn to_change(context: &Context, scope: &Scope, id: u64) -> Result<alerts::
     Ok(alert)
 }
 
-fn audited(what: &serde_json::Value) -> audit::Change {
+fn to_audit_change(what: &serde_json::Value) -> audit::Change {
     audit::Change::patched(None, &members(&what.to_string()).unwrap_or_default())
 }
 
-/// The usual words speak of a device.
-fn unserved(why: Refused) -> Problem {
+/// Replaces the default message, which mentions a device.
+fn alert_store_problem(why: Refused) -> Problem {
     if matches!(why, Refused::Unavailable | Refused::NotOwner) {
         return Problem::from(why)
             .with_detail("alerts are stored in shard 0, which is unavailable: retry later");

@@ -17,7 +17,7 @@ pub(crate) struct Alert {
     severity: &'static str,
     /// `pending`, `firing`, `acknowledged`, `silenced` or `resolved`.
     state: &'static str,
-    /// What the alert is grouped by: a device field, `rollout`, `stream`, `sink` or `site`.
+    /// The grouping key of the alert: a device field, `rollout`, `stream`, `sink` or `site`.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
     /// The value of `by`, such as the name of a region, site or rollout.
@@ -56,7 +56,7 @@ pub(crate) struct Alert {
     /// When the alert resolved.
     #[serde(skip_serializing_if = "Option::is_none")]
     resolved_at: Option<Moment>,
-    /// Who acknowledged the alert.
+    /// The user or token that acknowledged the alert.
     #[serde(skip_serializing_if = "Option::is_none")]
     acknowledged_by: Option<String>,
     /// The silence that suppresses its notifications.
@@ -73,7 +73,7 @@ pub(crate) struct AlertStep {
     at: Moment,
     /// The resulting state.
     state: &'static str,
-    /// Who made the change, if it was manual.
+    /// The user or token that made the change, if it was manual.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
     /// The finding or the comment.
@@ -222,7 +222,7 @@ pub(crate) struct Deliveries {
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct AlertRuleSpec {
-    /// What the rule monitors. `offline`, `query`, `metric` and `absent` count devices.
+    /// The type of the rule. `offline`, `query`, `metric` and `absent` count devices.
     #[schema(
         pattern = "^(offline|query|metric|absent|stream|rollout|certificate|node|sink|site)$",
         example = "offline"

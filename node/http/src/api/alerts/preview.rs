@@ -4,7 +4,7 @@ use axum::{Extension, Json, extract::State};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use umbel_core::{
-    access::{self, Area, Reach},
+    access::{self, AccessScope, Area},
     alerts::{Finding, Level, Rule},
     catalog::{Change, Conditions, Decision, Kind, Verb, decide},
     escalation,
@@ -17,9 +17,9 @@ use super::model::AlertRuleSpec;
 use crate::{
     api::{
         Context,
-        body::Shape,
+        body::JsonBody,
         catalog::{problem, read},
-        openapi::problems::OnChange,
+        openapi::problems::ChangeErrors,
     },
     audit,
     problem::{Kind as ProblemKind, Problem},
@@ -105,14 +105,14 @@ impl From<Finding> for AlertPreviewGroup {
     operation_id = "previewAlertRule",
     tag = "alerts",
     request_body = AlertPreviewRequest,
-    responses((status = 200, description = "The result", body = AlertPreview), OnChange)
+    responses((status = 200, description = "The result", body = AlertPreview), ChangeErrors)
 )]
 pub(crate) async fn preview(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Shape(request): Shape<AlertPreviewRequest>,
+    JsonBody(request): JsonBody<AlertPreviewRequest>,
 ) -> Result<(Extension<audit::Change>, Json<AlertPreview>), Problem> {
-    if principal.rights.reach(Area::Alerts, access::Verb::Read) != Reach::Everything {
+    if principal.rights.scope(Area::Alerts, access::Verb::Read) != AccessScope::Everything {
         let detail = "a preview covers the whole fleet: you need permission to read all alerts";
         return Err(Problem::new(ProblemKind::Forbidden).with_detail(detail));
     }
@@ -161,9 +161,9 @@ async fn validate(
         .change;
     let rule = read(context, |catalog| {
         decide(catalog, &change, 0, services.clock.wall()).map(|decision| match decision {
-            Decision::Put(resource) => Rule::of(&change.name, &resource),
+            Decision::Put(resource) => Rule::from_resource(&change.name, &resource),
             Decision::Keep(_) | Decision::Delete => {
-                Rule::of(&change.name, catalog.get(change.kind, &change.name)?)
+                Rule::from_resource(&change.name, catalog.get(change.kind, &change.name)?)
             },
         })
     });

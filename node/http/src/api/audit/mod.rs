@@ -1,4 +1,4 @@
-//! The audit log: in pages for people, and whole for programs that keep it elsewhere.
+//! The audit log: paginated, or exported in full as NDJSON.
 
 mod model;
 
@@ -16,7 +16,7 @@ use futures_util::{Stream, stream};
 use serde_json::json;
 use umbel_actors::{AuditPage, Refused};
 use umbel_core::{
-    audit::{Filter, Stamp},
+    audit::{AuditId, Filter},
     ids::ShardId,
     time::Timestamp,
 };
@@ -30,15 +30,15 @@ use self::model::{AuditEntries, AuditEntry};
 use super::{
     Context,
     input::{Paging, Parameters, TextFilter},
-    openapi::problems::Always,
+    openapi::problems::CommonErrors,
     routes::{Route, routes},
 };
 use crate::{audit::singular, limits::PAGE_MAX, problem::Problem};
 
 /// One JSON document a line.
 const NDJSON: &str = "application/x-ndjson";
-/// Questions for one page: of what is rare much has to be read before anything is found.
-const LOOKS: usize = 20;
+/// Maximum reads per page. A selective filter may scan many entries before it finds a match.
+const READS_PER_PAGE_MAX: usize = 20;
 
 pub(super) fn routes() -> Vec<Route> {
     routes![list]
@@ -47,7 +47,7 @@ pub(super) fn routes() -> Vec<Route> {
 /// Audit log filters.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Which {
+pub(super) struct AuditFilterParams {
     /// Only entries by this actor: a user, `token:…` or `local`.
     #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
     by: TextFilter,
@@ -78,12 +78,12 @@ pub(super) struct Which {
     permission = Scoped(Audit, Read),
     operation_id = "listAudit",
     tag = "audit",
-    params(Which, Paging),
+    params(AuditFilterParams, Paging),
     responses(
         (status = 200, description = "A page of entries",
             content((AuditEntries = "application/json"), (AuditEntry = "application/x-ndjson")),
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn list(
@@ -93,7 +93,7 @@ pub(super) async fn list(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let filter = filter(&parameters)?;
-    let before = parameters.after(Stamp::parse)?;
+    let before = parameters.after(AuditId::parse)?;
     let limit = parameters.limit()?;
     let accept = headers.get(header::ACCEPT);
     if accept.is_some_and(|accept| accept.as_bytes().starts_with(NDJSON.as_bytes())) {
@@ -101,7 +101,7 @@ pub(super) async fn list(
         return export(&context, &principal, filter, before, wanted);
     }
     let page = page(&context, &filter, before, limit).await?;
-    let next = page.next.map(Stamp::text);
+    let next = page.next.map(AuditId::text);
     Ok(parameters.page(next.as_deref(), |next| AuditEntries {
         items: page.entries.into_iter().map(AuditEntry::from).collect(),
         next,
@@ -109,18 +109,18 @@ pub(super) async fn list(
     }))
 }
 
-/// A page that is as full as a few questions make it.
+/// Fills a page as far as a bounded number of reads allows.
 pub(super) async fn page(
     context: &Context,
     filter: &Filter,
-    before: Option<Stamp>,
+    before: Option<AuditId>,
     limit: usize,
 ) -> Result<AuditPage, Refused> {
     let mut page = AuditPage {
         next: before,
         ..AuditPage::default()
     };
-    for _ in 0..LOOKS {
+    for _ in 0..READS_PER_PAGE_MAX {
         let left = limit - page.entries.len();
         let more = context
             .services
@@ -153,7 +153,7 @@ pub(super) fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
             Problem::invalid(format!("query:{name}"), "malformed", detail)
         })
     };
-    let query: Which = parameters.parse()?;
+    let query: AuditFilterParams = parameters.parse()?;
     Ok(Filter {
         by: query.by.text,
         kind: query.kind.text.map(|word| singular(&word)),
@@ -165,12 +165,12 @@ pub(super) fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
     })
 }
 
-/// Everything that fits, page by page: no more than one page is in memory.
+/// Streams all matching entries, with at most one page in memory.
 fn export(
     context: &Context,
     principal: &Principal,
     filter: Filter,
-    before: Option<Stamp>,
+    before: Option<AuditId>,
     limit: Option<usize>,
 ) -> Result<Response, Problem> {
     let export = Export {
@@ -190,8 +190,8 @@ fn export(
 struct Export {
     services: Arc<Services>,
     filter: Filter,
-    /// Before which entry the next page begins.
-    before: Option<Stamp>,
+    /// Exclusive upper bound of the next page.
+    before: Option<AuditId>,
     is_at_end: bool,
     left: usize,
     missing: Vec<ShardId>,
@@ -199,7 +199,7 @@ struct Export {
 }
 
 impl Export {
-    /// An error breaks the connection, so that nobody takes a part for the whole.
+    /// An error aborts the connection, so that clients can detect a truncated export.
     fn lines(self) -> impl Stream<Item = Result<Bytes, Refused>> + Send {
         stream::try_unfold(self, async |mut export| {
             if export.is_at_end {
@@ -234,7 +234,7 @@ impl Export {
 }
 
 fn line(value: &impl serde::Serialize) -> Bytes {
-    let mut line = serde_json::to_vec(value).expect("our own types are JSON");
+    let mut line = serde_json::to_vec(value).expect("API types serialize to JSON");
     line.push(b'\n');
     line.into()
 }

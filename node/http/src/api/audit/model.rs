@@ -65,11 +65,11 @@ pub(super) struct AuditEntry {
 impl From<Entry> for AuditEntry {
     fn from(entry: Entry) -> Self {
         let (proof, proof_id) = match entry.proof {
-            audit::Proof::Nothing => ("nothing", None),
-            audit::Proof::Local => ("local", None),
-            audit::Proof::Session(id) => ("session", Some(id)),
-            audit::Proof::Token(name) => ("token", Some(name)),
-            audit::Proof::Certificate(device) => ("certificate", Some(device)),
+            audit::AuditCredential::Nothing => ("nothing", None),
+            audit::AuditCredential::Local => ("local", None),
+            audit::AuditCredential::Session(id) => ("session", Some(id)),
+            audit::AuditCredential::Token(name) => ("token", Some(name)),
+            audit::AuditCredential::Certificate(device) => ("certificate", Some(device)),
         };
         let json = |part: Option<String>| part.and_then(|part| RawValue::from_string(part).ok());
         Self {

@@ -1,4 +1,4 @@
-//! What cameras saw, and how it is deleted before its time.
+//! Lists camera events, and deletes them before their retention ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,15 +32,15 @@ use crate::{
         Context, body,
         history::input::time,
         input::Parameters,
-        openapi::problems::{Always, OnChange},
+        openapi::problems::{ChangeErrors, CommonErrors},
     },
     audit::Change,
     problem::Problem,
 };
 
 const LIMIT_DEFAULT: usize = 50;
-/// Records that are asked for at once; some are on other nodes.
-const AT_ONCE: usize = 32;
+/// Concurrent device lookups. Some are RPCs to other nodes.
+const LOOKUP_CONCURRENCY: usize = 32;
 const DAYS_DEFAULT: u32 = 28;
 
 /// An event that a camera detected. Fields that have not been received yet are null.
@@ -76,7 +76,7 @@ struct CameraEvent {
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Wanted {
+struct CameraEventParams {
     /// Only events of this camera. An empty value matches all cameras.
     camera_id: Option<String>,
     /// Only events with this ID.
@@ -104,11 +104,11 @@ struct Wanted {
     permission = Scoped(Events, Read),
     operation_id = "listCameraEvents",
     tag = "cameras",
-    params(Wanted),
+    params(CameraEventParams),
     responses(
         (status = 200, description = "A page of events", body = Vec<CameraEvent>,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn list(
@@ -125,13 +125,13 @@ pub(super) async fn list(
             format!("`{name}` is not a valid ID"),
         )
     };
-    let query: Wanted = parameters.parse()?;
+    let query: CameraEventParams = parameters.parse()?;
     let filter = Filter {
         device: query
             .camera_id
             .as_deref()
             .filter(|text| !text.is_empty())
-            .map(super::id)
+            .map(super::parse_camera_id)
             .transpose()
             .map_err(|_no_id| invalid("camera_id"))?,
         id: query
@@ -156,7 +156,7 @@ pub(super) async fn list(
             ("to", query.to.as_deref()),
             services.clock.wall(),
         )?,
-        devices: super::cameras(&scope).query,
+        devices: super::camera_filter(&scope).query,
         person: None,
     };
     let limit = query
@@ -171,23 +171,27 @@ pub(super) async fn list(
         .await?;
     let ids: BTreeSet<_> = page.events.iter().map(|event| &event.device).collect();
     let asked: Vec<_> = ids.iter().map(|id| services.devices.get(id)).collect();
-    let devices: Vec<_> = stream::iter(asked).buffered(AT_ONCE).try_collect().await?;
+    let devices: Vec<_> = stream::iter(asked)
+        .buffered(LOOKUP_CONCURRENCY)
+        .try_collect()
+        .await?;
     let names = devices.iter().flatten().map(|one| {
         (
             one.id.as_str(),
-            cameras::name(one.id.as_str(), &one.record.attributes),
+            cameras::display_name(one.id.as_str(), &one.record.attributes),
         )
     });
     let names: BTreeMap<_, _> = names.collect();
-    let shown = |event: &Event| CameraEvent::of(event, names.get(event.device.as_str()).copied());
+    let shown =
+        |event: &Event| CameraEvent::from_event(event, names.get(event.device.as_str()).copied());
     let events: Vec<_> = page.events.iter().map(shown).collect();
     let next = page.next.map(|next| next.to_string());
     Ok(parameters.page(next.as_deref(), |_| events))
 }
 
 impl CameraEvent {
-    fn of(event: &Event, name: Option<&str>) -> Self {
-        let (known, data) = (&event.known, event.known.data.members());
+    fn from_event(event: &Event, name: Option<&str>) -> Self {
+        let (known, data) = (&event.known, event.known.data.fields());
         let text = |name| data.get(name).and_then(Value::as_str).map(str::to_owned);
         let both = known
             .at
@@ -195,7 +199,7 @@ impl CameraEvent {
             .filter(|(start, end)| start <= end);
         let seconds = both.map(|(start, end)| end.seconds() - start.seconds());
         let has_picture = known.attachments.contains_key(THUMBNAIL);
-        // Another camera may have an event of the same id, unless chance made it.
+        // Unless the ID is a UUID, another camera may use it too.
         let is_uuid = known
             .id
             .as_str()
@@ -207,8 +211,8 @@ impl CameraEvent {
         } else {
             format!("?camera_id={}", event.device)
         };
-        let thumbnail = has_picture.then(|| media::address("thumbnail", &known.id) + &whose);
-        let playlist = || media::address("playlist", &known.id) + media::PLAYLIST + &whose;
+        let thumbnail = has_picture.then(|| media::media_path("thumbnail", &known.id) + &whose);
+        let playlist = || media::media_path("playlist", &known.id) + media::PLAYLIST + &whose;
         let recording = media::has_recording(event).then(playlist);
         let file = text(RECORDING_FILE);
         Self {
@@ -282,7 +286,7 @@ struct CleanedUp {
     operation_id = "cleanUpCameraEvents",
     tag = "cameras",
     request_body(content = Option<Cleanup>),
-    responses((status = 200, description = "The numbers of deleted events and files", body = CleanedUp), OnChange)
+    responses((status = 200, description = "The numbers of deleted events and files", body = CleanedUp), ChangeErrors)
 )]
 pub(super) async fn cleanup(
     State(context): State<Context>,
@@ -293,7 +297,7 @@ pub(super) async fn cleanup(
     let Cleanup { days, dry_run } = if body.is_empty() {
         Cleanup::default()
     } else {
-        body::shape(&headers, &body)?
+        body::parse_body(&headers, &body)?
     };
     if days == 0 {
         return Err(Problem::invalid(
@@ -311,11 +315,11 @@ pub(super) async fn cleanup(
     let until = Timestamp::from_millis(until);
     let filter = Filter {
         until: Some(until),
-        devices: super::cameras(&scope).query,
+        devices: super::camera_filter(&scope).query,
         ..Filter::default()
     };
-    let events = EventService::of(&context.services)?;
-    // A camera whose clock is behind would lose today's recordings.
+    let events = EventService::from_backend(&context.services)?;
+    // Also check the arrival time, or a camera whose clock is behind would lose today's recordings.
     let is_old = move |event: &Event| event.received_at < until;
     let deleted = events.store.delete_where(filter, is_old, dry_run).await?;
     let answer = CleanedUp {
@@ -330,7 +334,7 @@ pub(super) async fn cleanup(
         Change::Nothing
     } else {
         events.collect().await;
-        Change::created(&body::members(&answer))
+        Change::created(&body::to_fields(&answer))
     };
     Ok((Extension(change), Json(answer)).into_response())
 }

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use umbel_core::{
     cameras,
     device::Presence,
-    json::{Json as Member, Members},
+    json::{Json as Member, JsonObject},
 };
 use umbel_services::access::{Principal, Scope};
 use utoipa::ToSchema;
@@ -25,10 +25,10 @@ use crate::{
     api::{
         Context, body,
         catalog::read,
-        input::Segments,
-        openapi::problems::{OnChange, OnOne},
+        input::PathParams,
+        openapi::problems::{ChangeErrors, ResourceErrors},
     },
-    audit::{About, Change},
+    audit::{AuditedDevice, Change},
     problem::{Kind, Problem},
 };
 
@@ -87,23 +87,26 @@ pub(super) struct CameraSettings {
     operation_id = "setCameraMode",
     tag = "cameras",
     params(ModePath),
-    responses((status = 200, description = "The mode was stored and published", body = CameraCommand), OnOne)
+    responses((status = 200, description = "The mode was stored and published", body = CameraCommand), ResourceErrors)
 )]
 pub(super) async fn set_mode(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     scope: Scope,
-    Segments(ModePath { id, mode }): Segments<ModePath>,
+    PathParams(ModePath { id, mode }): PathParams<ModePath>,
 ) -> Result<Response, Problem> {
-    after_last_report(&context, &id).await;
+    wait_past_last_report(&context, &id).await;
     let mode = Member::Text(mode.to_uppercase().into());
-    let parameters = Members::from_iter([("mode".into(), mode)]);
-    order(&context, (&principal, &scope), &id, "mode", &parameters).await
+    let parameters = JsonObject::from_iter([("mode".into(), mode)]);
+    send_command(&context, (&principal, &scope), &id, "mode", &parameters).await
 }
 
-/// A shadow knows only seconds, and within one the camera has the last word. So an order that follows a report waits for the next.
-async fn after_last_report(context: &Context, id: &str) {
-    let Some(id) = cameras::id(id) else { return };
+/// Waits for the next second if the camera has just reported. Shadow timestamps are in seconds, and
+/// a report wins a tie with a command.
+async fn wait_past_last_report(context: &Context, id: &str) {
+    let Some(id) = cameras::parse_camera_id(id) else {
+        return;
+    };
     let shadow = shadow(context, &id).await.unwrap_or_default();
     let reported = shadow.pointer("/metadata/reported/mode/timestamp");
     let now = context.services.clock.wall();
@@ -121,20 +124,20 @@ async fn after_last_report(context: &Context, id: &str) {
     operation_id = "rebootCamera",
     tag = "cameras",
     params(CameraPath),
-    responses((status = 200, description = "The message was published", body = CameraCommand), OnOne)
+    responses((status = 200, description = "The message was published", body = CameraCommand), ResourceErrors)
 )]
 pub(super) async fn reboot(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     scope: Scope,
-    Segments(CameraPath { id }): Segments<CameraPath>,
+    PathParams(CameraPath { id }): PathParams<CameraPath>,
 ) -> Result<Response, Problem> {
-    order(
+    send_command(
         &context,
         (&principal, &scope),
         &id,
         "reboot",
-        &Members::default(),
+        &JsonObject::default(),
     )
     .await
 }
@@ -151,18 +154,18 @@ pub(super) async fn reboot(
     tag = "cameras",
     params(CameraPath),
     request_body(content = Object, example = json!({"nightVision": "ON"})),
-    responses((status = 200, description = "The settings were stored and published", body = CameraCommand), OnChange)
+    responses((status = 200, description = "The settings were stored and published", body = CameraCommand), ChangeErrors)
 )]
 pub(super) async fn change_settings(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     scope: Scope,
-    Segments(CameraPath { id }): Segments<CameraPath>,
+    PathParams(CameraPath { id }): PathParams<CameraPath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let parameters = body::object(&headers, &body, body::JSON)?;
-    order(&context, (&principal, &scope), &id, "settings", &parameters).await
+    send_command(&context, (&principal, &scope), &id, "settings", &parameters).await
 }
 
 /// Get the settings of a camera.
@@ -173,17 +176,17 @@ pub(super) async fn change_settings(
     operation_id = "getCameraSettings",
     tag = "cameras",
     params(CameraPath),
-    responses((status = 200, description = "The settings", body = CameraSettings), OnOne)
+    responses((status = 200, description = "The settings", body = CameraSettings), ResourceErrors)
 )]
 pub(super) async fn settings(
     State(context): State<Context>,
     scope: Scope,
-    Segments(CameraPath { id }): Segments<CameraPath>,
+    PathParams(CameraPath { id }): PathParams<CameraPath>,
 ) -> Result<Json<CameraSettings>, Problem> {
-    let id = super::id(&id)?;
-    super::camera(&context, &scope, &id).await?;
+    let id = super::parse_camera_id(&id)?;
+    super::find_camera(&context, &scope, &id).await?;
     let shadow = shadow(&context, &id).await?;
-    let desired = body::members(shadow.pointer("/state/desired").unwrap_or(&Value::Null));
+    let desired = body::to_fields(shadow.pointer("/state/desired").unwrap_or(&Value::Null));
     let profile = read(&context, |catalog| {
         catalog.profile(&cameras::PROFILE.parse().ok()?)
     });
@@ -198,27 +201,31 @@ pub(super) async fn settings(
     }))
 }
 
-async fn order(
+async fn send_command(
     context: &Context,
     (principal, scope): (&Principal, &Scope),
     id: &str,
     command: &str,
-    parameters: &Members,
+    parameters: &JsonObject,
 ) -> Result<Response, Problem> {
-    let id = super::id(id)?;
-    let camera = super::camera(context, scope, &id).await.map_err(ours)?;
+    let id = super::parse_camera_id(id)?;
+    let camera = super::find_camera(context, scope, &id)
+        .await
+        .map_err(unavailable_as_internal)?;
     let ordered = async {
         context
             .services
             .fleet
             .executions()?
-            .order(&id, command, parameters, &principal.name)
+            .send_profile_command(&id, command, parameters, &principal.name)
             .await
     };
-    let ordered = ordered.await.map_err(|refused| ours(refused.into()))?;
+    let ordered = ordered
+        .await
+        .map_err(|refused| unavailable_as_internal(refused.into()))?;
     let (published, execution) =
         ordered.map_err(|why| Problem::new(Kind::InvalidRequest).with_detail(why.message))?;
-    let name = cameras::name(id.as_str(), &camera.record.attributes);
+    let name = cameras::display_name(id.as_str(), &camera.record.attributes);
     let pending_site = execution.site().map(str::to_owned);
     let message = match (camera.record.presence == Presence::Online, command) {
         _ if pending_site.is_some() => {
@@ -237,15 +244,15 @@ async fn order(
         pending_site,
     };
     Ok((
-        Extension(About(id)),
+        Extension(AuditedDevice(id)),
         Extension(Change::created(parameters)),
         Json(answer),
     )
         .into_response())
 }
 
-/// Dashboards know a broker that is away as 500.
-fn ours(mut problem: Problem) -> Problem {
+/// Maps 503 to 500, which dashboards expect when the broker is unavailable.
+fn unavailable_as_internal(mut problem: Problem) -> Problem {
     if problem.kind.status() == StatusCode::SERVICE_UNAVAILABLE {
         problem.kind = Kind::Internal;
     }

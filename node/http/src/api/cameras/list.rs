@@ -1,4 +1,4 @@
-//! The cameras, and how each is doing.
+//! Lists cameras with their status.
 
 use std::time::Duration;
 
@@ -19,13 +19,13 @@ use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use crate::{
-    api::{Context, input::Parameters, openapi::problems::Always},
+    api::{Context, input::Parameters, openapi::problems::CommonErrors},
     limits::PAGE_MAX,
     problem::Problem,
 };
 
-/// Shadows that are asked for at once; some are on other nodes.
-const AT_ONCE: usize = 32;
+/// Concurrent shadow reads. Some are RPCs to other nodes.
+const LOOKUP_CONCURRENCY: usize = 32;
 
 /// A camera.
 #[derive(Serialize, ToSchema)]
@@ -66,7 +66,7 @@ pub(super) struct Camera {
     responses(
         (status = 200, description = "A page of cameras", body = Vec<Camera>,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn list(
@@ -82,9 +82,9 @@ pub(super) async fn list(
     let services = &context.services;
     let mut page = services
         .devices
-        .list(super::cameras(&scope), after, limit)
+        .list(super::camera_filter(&scope), after, limit)
         .await?;
-    page.devices.retain(|device| scope.has(device));
+    page.devices.retain(|device| scope.contains(device));
     let ids: Vec<_> = page
         .devices
         .iter()
@@ -100,9 +100,12 @@ pub(super) async fn list(
             .counts(ids.clone(), since)
             .await?;
         let asked: Vec<_> = ids.iter().map(|id| shadow(&context, id)).collect();
-        let shadows: Vec<_> = stream::iter(asked).buffered(AT_ONCE).try_collect().await?;
+        let shadows: Vec<_> = stream::iter(asked)
+            .buffered(LOOKUP_CONCURRENCY)
+            .try_collect()
+            .await?;
         for ((device, id), shadow) in page.devices.iter().zip(&ids).zip(&shadows) {
-            cameras.push(Camera::of(
+            cameras.push(Camera::from_device(
                 device,
                 shadow,
                 counts.get(id).copied().unwrap_or_default(),
@@ -127,7 +130,7 @@ pub(super) async fn shadow(context: &Context, id: &DeviceId) -> Result<Value, Pr
 }
 
 impl Camera {
-    fn of(device: &DeviceView, shadow: &Value, activity_24h: u64) -> Self {
+    fn from_device(device: &DeviceView, shadow: &Value, activity_24h: u64) -> Self {
         let (record, attributes) = (&device.record, &device.record.attributes);
         let fact = |name| attributes.derived.first(name).map(str::to_owned);
         let (connection_status, connection_status_str) = match record.presence {
@@ -139,9 +142,9 @@ impl Camera {
         let came_or_went = session.map_or(record.since, |session| session.connected_at);
         Self {
             id: device.id.as_str().to_owned(),
-            name: cameras::name(device.id.as_str(), attributes).to_owned(),
+            name: cameras::display_name(device.id.as_str(), attributes).to_owned(),
             ip: fact("network.ip_address"),
-            status: mode(shadow, came_or_went)
+            status: effective_mode(shadow, came_or_went)
                 .unwrap_or("unknown")
                 .to_lowercase(),
             connection_status,
@@ -154,9 +157,9 @@ impl Camera {
     }
 }
 
-/// The mode that was ordered or reported last. A shadow knows only seconds: within one, the camera has the last word. An order
-/// counts anew with each connection, which restores it.
-fn mode(shadow: &Value, came_or_went: Timestamp) -> Option<&str> {
+/// Returns the mode that was desired or reported last. Shadow timestamps are in seconds, and the
+/// report wins a tie. Each connection restores the desired mode, which renews its time.
+fn effective_mode(shadow: &Value, came_or_went: Timestamp) -> Option<&str> {
     let said = |section: &str| {
         let at = shadow.pointer(&format!("/metadata/{section}/mode/timestamp"));
         let mode = shadow
@@ -184,7 +187,7 @@ mod tests {
         });
         for (connected, meant) in [(5_000, "PRIVACY"), (20_500, "PRIVACY"), (21_000, "ARMED")] {
             assert_eq!(
-                mode(&shadow, Timestamp::from_millis(connected)),
+                effective_mode(&shadow, Timestamp::from_millis(connected)),
                 Some(meant)
             );
         }

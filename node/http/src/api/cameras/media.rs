@@ -1,4 +1,5 @@
-//! Pictures, and recordings as HLS. Segments leave as they came, encrypted: the player decrypts them.
+//! Serves pictures, and recordings as HLS. Segments stay encrypted as uploaded, and the player
+//! decrypts them.
 
 use axum::{
     extract::State,
@@ -10,7 +11,7 @@ use umbel_core::{
     cameras::{self, KEY, THUMBNAIL},
     events::{Event, Filter},
     ids::EventId,
-    json::shown,
+    json::truncate_for_display,
 };
 use umbel_services::{access::Scope, events::EventService};
 
@@ -18,14 +19,14 @@ use crate::{
     api::{
         Context,
         events::download,
-        input::{Parameters, Segments},
-        openapi::problems::OnOne,
+        input::{Parameters, PathParams},
+        openapi::problems::ResourceErrors,
     },
     problem::Problem,
     server::layers,
 };
 
-/// How the name of a playlist ends.
+/// File extension of playlists.
 pub(super) const PLAYLIST: &str = ".m3u8";
 
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -46,14 +47,17 @@ pub(super) struct SegmentPath {
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Whose {
+struct CameraIdParams {
     /// The camera ID. Default: the first camera that used this event ID.
     camera_id: Option<String>,
 }
 
-/// The path of something of an event.
-pub(super) fn address(what: &str, event: &EventId) -> String {
-    format!("/api/media/{what}/{}", layers::segment(event.as_str()))
+/// Returns the URL path of an event's media.
+pub(super) fn media_path(what: &str, event: &EventId) -> String {
+    format!(
+        "/api/media/{what}/{}",
+        layers::encode_path_segment(event.as_str())
+    )
 }
 
 fn segments(event: &Event) -> Vec<(u64, &str)> {
@@ -68,28 +72,28 @@ fn has_picture(event: &Event) -> bool {
     event.known.attachments.contains_key(THUMBNAIL)
 }
 
-/// What an event has to have, and what people call that.
-type Need = (fn(&Event) -> bool, &'static str);
-const RECORDING: Need = (has_recording, "recording of the event");
+/// A predicate that an event must satisfy, and the name used in the 404 message.
+type RequiredMedia = (fn(&Event) -> bool, &'static str);
+const RECORDING: RequiredMedia = (has_recording, "recording of the event");
 
 async fn find(
     context: &Context,
     scope: &Scope,
     parameters: &Parameters,
     id: &str,
-    (has, what): Need,
+    (has, what): RequiredMedia,
 ) -> Result<Event, Problem> {
     parameters.reject_repeats()?;
-    let missing = || Problem::not_found(what, &shown(id));
+    let missing = || Problem::not_found(what, &truncate_for_display(id));
     let id = EventId::parse(id).map_err(|_no_id| missing())?;
     let (store, devices) = (
         context.services.fleet.event_store()?,
-        super::cameras(scope).query,
+        super::camera_filter(scope).query,
     );
-    let query: Whose = parameters.parse()?;
+    let query: CameraIdParams = parameters.parse()?;
     let found = if let Some(camera) = query.camera_id.as_deref() {
         let filter = Filter {
-            device: Some(super::id(camera)?),
+            device: Some(super::parse_camera_id(camera)?),
             id: Some(id),
             devices,
             ..Filter::default()
@@ -108,8 +112,14 @@ async fn respond(
     headers: &HeaderMap,
 ) -> Result<Response, Problem> {
     let attachment = event.known.attachments.get(name);
-    let attachment = attachment.ok_or_else(|| Problem::not_found("file", &shown(name)))?;
-    download::respond(&EventService::of(&context.services)?, attachment, headers).await
+    let attachment =
+        attachment.ok_or_else(|| Problem::not_found("file", &truncate_for_display(name)))?;
+    download::respond(
+        &EventService::from_backend(&context.services)?,
+        attachment,
+        headers,
+    )
+    .await
 }
 
 /// Get the thumbnail of a camera event.
@@ -119,18 +129,18 @@ async fn respond(
     permission = Scoped(Events, Read),
     operation_id = "getCameraThumbnail",
     tag = "cameras",
-    params(EventPath, Whose),
+    params(EventPath, CameraIdParams),
     responses(
         (status = 200, description = "The picture", content(("image/jpeg"), ("image/png"))),
         (status = 206, description = "The requested range"),
         (status = 416, description = "The range is not satisfiable"),
-        OnOne
+        ResourceErrors
     )
 )]
 pub(super) async fn thumbnail(
     State(context): State<Context>,
     scope: Scope,
-    Segments(EventPath { event }): Segments<EventPath>,
+    PathParams(EventPath { event }): PathParams<EventPath>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -154,18 +164,18 @@ pub(super) async fn thumbnail(
     permission = Scoped(Events, Read),
     operation_id = "getCameraPlaylist",
     tag = "cameras",
-    params(EventPath, Whose),
-    responses((status = 200, description = "The playlist", content_type = "application/vnd.apple.mpegurl"), OnOne)
+    params(EventPath, CameraIdParams),
+    responses((status = 200, description = "The playlist", content_type = "application/vnd.apple.mpegurl"), ResourceErrors)
 )]
 pub(super) async fn playlist(
     State(context): State<Context>,
     scope: Scope,
-    Segments(EventPath { event }): Segments<EventPath>,
+    PathParams(EventPath { event }): PathParams<EventPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let id = event.strip_suffix(PLAYLIST).unwrap_or(&event);
     let event = find(&context, &scope, &parameters, id, RECORDING).await?;
-    let query: Whose = parameters.parse()?;
+    let query: CameraIdParams = parameters.parse()?;
     let whose = query
         .camera_id
         .as_deref()
@@ -174,8 +184,8 @@ pub(super) async fn playlist(
     let key = known
         .attachments
         .contains_key(KEY)
-        .then(|| address("key", &known.id) + &whose);
-    let folder = address("segment", &known.id);
+        .then(|| media_path("key", &known.id) + &whose);
+    let folder = media_path("segment", &known.id);
     let segments = segments(&event).into_iter();
     let text = cameras::playlist(
         key.as_deref(),
@@ -195,18 +205,18 @@ pub(super) async fn playlist(
     permission = Scoped(Events, Read),
     operation_id = "getCameraKey",
     tag = "cameras",
-    params(EventPath, Whose),
+    params(EventPath, CameraIdParams),
     responses(
         (status = 200, description = "The key, 16 bytes", content_type = "application/octet-stream"),
         (status = 206, description = "The requested range"),
         (status = 416, description = "The range is not satisfiable"),
-        OnOne
+        ResourceErrors
     )
 )]
 pub(super) async fn key(
     State(context): State<Context>,
     scope: Scope,
-    Segments(EventPath { event }): Segments<EventPath>,
+    PathParams(EventPath { event }): PathParams<EventPath>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -223,24 +233,25 @@ pub(super) async fn key(
     permission = Scoped(Events, Read),
     operation_id = "getCameraSegment",
     tag = "cameras",
-    params(SegmentPath, Whose),
+    params(SegmentPath, CameraIdParams),
     responses(
         (status = 200, description = "The segment", content_type = "video/MP2T"),
         (status = 206, description = "The requested range"),
         (status = 416, description = "The range is not satisfiable"),
-        OnOne
+        ResourceErrors
     )
 )]
 pub(super) async fn segment(
     State(context): State<Context>,
     scope: Scope,
-    Segments(SegmentPath { event, segment }): Segments<SegmentPath>,
+    PathParams(SegmentPath { event, segment }): PathParams<SegmentPath>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let event = find(&context, &scope, &parameters, &event, RECORDING).await?;
     let mut all = segments(&event).into_iter();
     let found = all.find(|(number, _)| segment == format!("{number}.ts"));
-    let (_, name) = found.ok_or_else(|| Problem::not_found("segment", &shown(&segment)))?;
+    let (_, name) =
+        found.ok_or_else(|| Problem::not_found("segment", &truncate_for_display(&segment)))?;
     respond(&context, &event, name, &headers).await
 }

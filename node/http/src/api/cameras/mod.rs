@@ -1,5 +1,5 @@
-//! The API that dashboards of `hive-cam` cameras know, at its own paths and with its own words. Behind it are the registry, the
-//! shadows, the commands of the profile and the events that `/api/v1` has, too.
+//! Compatibility API for dashboards of `hive-cam` cameras, with their paths and field names. It
+//! uses the same registry, shadows, profile commands and events as `/api/v1`.
 
 mod activity;
 mod control;
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::problem::Problem;
 
-/// How its paths begin.
+/// Path prefixes below `/api/`.
 const PATHS: [&str; 5] = ["cameras", "events", "control/", "media/", "admin/"];
 
 pub(super) fn routes() -> Vec<Route> {
@@ -35,28 +35,34 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Whether a path is one of these: their errors have `success` and `error`.
+/// Returns `true` for a path of this API, whose errors have the fields `success` and `error`.
 pub(super) fn is_route(path: &str) -> bool {
     let rest = path.strip_prefix("/api/");
     rest.is_some_and(|rest| PATHS.iter().any(|begin| rest.starts_with(begin)))
 }
 
-/// The cameras that a right reaches to.
-fn cameras(scope: &Scope) -> Filter {
+/// Returns a filter for the cameras in the scope.
+fn camera_filter(scope: &Scope) -> Filter {
     scope.narrow(Filter {
-        query: Some(Query::parse(cameras::QUERY).expect("it is a query")),
+        query: Some(Query::parse(cameras::QUERY).expect("the camera query is valid")),
         ..Filter::default()
     })
 }
 
-/// The id of a camera in any case.
-fn id(said: &str) -> Result<DeviceId, Problem> {
-    cameras::id(said).ok_or_else(|| Problem::not_found("camera", &umbel_core::json::shown(said)))
+/// Parses a case-insensitive camera ID.
+fn parse_camera_id(said: &str) -> Result<DeviceId, Problem> {
+    cameras::parse_camera_id(said)
+        .ok_or_else(|| Problem::not_found("camera", &umbel_core::json::truncate_for_display(said)))
 }
 
-/// A camera that a right leaves out looks the same as one that is not there.
-async fn camera(context: &Context, scope: &Scope, id: &DeviceId) -> Result<DeviceView, Problem> {
+/// Looks up a camera. One outside the scope yields 404, like a missing one.
+async fn find_camera(
+    context: &Context,
+    scope: &Scope,
+    id: &DeviceId,
+) -> Result<DeviceView, Problem> {
     let device = context.services.devices.get(id).await?;
-    let camera = device.filter(|one| scope.has(one) && cameras::is_camera(&one.record.attributes));
+    let camera =
+        device.filter(|one| scope.contains(one) && cameras::is_camera(&one.record.attributes));
     camera.ok_or_else(|| Problem::not_found("camera", id.as_str()))
 }

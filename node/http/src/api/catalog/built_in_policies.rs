@@ -7,7 +7,7 @@ use umbel_core::{catalog::Kind, ids::Name, policy::built_in};
 use utoipa::ToSchema;
 
 use super::read;
-use crate::api::{Context, openapi::problems::Always};
+use crate::api::{Context, openapi::problems::CommonErrors};
 
 /// Name, document, whether it can be overridden, and description.
 const POLICIES: [(&str, &str, bool, &str); 4] = [
@@ -49,7 +49,8 @@ struct BuiltInPolicy {
     spec: Value,
     /// Whether a policy with the same name replaces this one.
     overridable: bool,
-    /// What replaces the policy: `catalog`, or the path of a file on the responding node.
+    /// The source that overrides the policy: `catalog`, or the path of a file on the responding
+    /// node.
     #[serde(skip_serializing_if = "Option::is_none")]
     overridden_by: Option<String>,
 }
@@ -68,7 +69,7 @@ pub(crate) struct BuiltInPolicies {
     permission = Scoped(Catalog(Kind::Policy), Read),
     operation_id = "listBuiltInPolicies",
     tag = "catalog",
-    responses((status = 200, description = "The policies", body = BuiltInPolicies), Always)
+    responses((status = 200, description = "The policies", body = BuiltInPolicies), CommonErrors)
 )]
 pub(crate) async fn list(State(context): State<Context>) -> Json<BuiltInPolicies> {
     let items = POLICIES.map(|(name, document, overridable, description)| BuiltInPolicy {

@@ -1,4 +1,4 @@
-//! What is known of resources and not defined: the devices of a site, the last use of a token.
+//! Computed fields of resources: a site's device count and a token's last use.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use umbel_services::access::Scope;
 
 use super::{super::Context, model::AnyResource};
 
-/// How long sites wait for their numbers. They are shown without them while a shard has no owner.
-const WITHIN: Duration = Duration::from_secs(1);
+/// After this timeout, sites are returned without counts, for example while a shard has no owner.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Adds the numbers of devices to sites, and the last use to tokens.
 pub(super) async fn add(
@@ -30,10 +30,13 @@ pub(super) async fn add(
     }
     let sites = resources.iter().map(|site| site.name.clone()).collect();
     let counting = context.services.fleet.devices_at(sites);
-    if let Ok(Ok(counts)) = tokio::time::timeout(WITHIN, counting).await {
+    if let Ok(Ok(counts)) = tokio::time::timeout(COUNT_TIMEOUT, counting).await {
         for (site, count) in resources.iter_mut().zip(counts) {
             // The count would include devices outside the scope.
-            site.device_count = scope.0.has_site(Verb::Write, &site.name).then_some(count);
+            site.device_count = scope
+                .0
+                .covers_site(Verb::Write, &site.name)
+                .then_some(count);
         }
     }
 }

@@ -3,12 +3,12 @@
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use umbel_actors::Filter as DeviceFilter;
 use umbel_core::{
-    access::{Area, Reach, Rights, Verb},
+    access::{AccessScope, Area, Permissions, Verb},
     catalog::{DEPENDENTS_MAX, Kind},
     certificates::{CertificateId, Filter, Status},
     ids::Name,
     policy::Versions,
-    provisioning::Authority,
+    provisioning::CaSpec,
     query::Query,
 };
 use umbel_pki::certificate_id;
@@ -48,10 +48,10 @@ pub(super) async fn in_shards(
         return devices(context, of_devices, None).await;
     } else if kind == Kind::Group {
         return policy_holders(context, name).await;
-    } else if kind == Kind::Policy && Versions::of(&resource).is_attached {
+    } else if kind == Kind::Policy && Versions::from_resource(&resource).is_attached {
         of_certificates.policy = Some(name.clone());
     } else if kind == Kind::Authority
-        && let Some(issuer) = Authority::of(&resource).and_then(|one| id_of(&one))
+        && let Some(issuer) = CaSpec::from_resource(&resource).and_then(|one| id_of(&one))
     {
         of_certificates.issuer = Some(issuer);
         of_certificates.statuses = vec![Status::Active];
@@ -62,7 +62,7 @@ pub(super) async fn in_shards(
     certificates(context, of_certificates).await
 }
 
-fn id_of(authority: &Authority) -> Option<CertificateId> {
+fn id_of(authority: &CaSpec) -> Option<CertificateId> {
     let certificate = CertificateDer::from_pem_slice(authority.certificate.as_bytes());
     Some(certificate_id(&certificate.ok()?))
 }
@@ -73,7 +73,7 @@ async fn policy_holders(context: &Context, group: &Name) -> Result<Vec<Dependent
         return Ok(Vec::new());
     }
     let query = Query::parse(&format!("group:\"{group}\""))
-        .and_then(|query| context.services.catalog.asked(&query))
+        .and_then(|query| context.services.catalog.resolve_query(&query))
         .map_err(|error| Problem::new(Trouble::Internal).with_detail(error.to_string()))?;
     let filter = DeviceFilter {
         query: Some(query),
@@ -133,7 +133,7 @@ async fn certificates(context: &Context, filter: Filter) -> Result<Vec<Dependent
 pub(super) fn conflict(
     (kind, name): (Kind, &Name),
     mut dependents: Vec<Dependent>,
-    rights: Option<&Rights>,
+    rights: Option<&Permissions>,
 ) -> Problem {
     let all = dependents.len();
     dependents.retain(|dependent| {
@@ -142,7 +142,7 @@ pub(super) fn conflict(
             None if dependent.kind == DEVICE => Area::Devices,
             None => Area::Certificates,
         };
-        rights.is_none_or(|rights| rights.reach(area, Verb::Read) == Reach::Everything)
+        rights.is_none_or(|rights| rights.scope(area, Verb::Read) == AccessScope::Everything)
     });
     dependents.truncate(DEPENDENTS_MAX);
     let named = dependents.iter().take(NAMED_MAX);

@@ -2,10 +2,10 @@
 
 use axum::http::HeaderMap;
 use umbel_core::{
-    catalog::{Conditions, Kind, Tags},
+    catalog::{Conditions, Kind, RevisionMatch},
     ids::Name,
     json::escape_token,
-    json::{Json, Members},
+    json::{Json, JsonObject},
     spelling::nearest,
 };
 
@@ -15,8 +15,8 @@ use crate::{
     problem::Problem,
 };
 
-/// What a resource may have, and what the API adds to it, which says nothing when it comes back.
-const MEMBERS: [&str; 10] = [
+/// Permitted top-level fields. The read-only ones are ignored on input.
+const FIELDS: [&str; 10] = [
     "kind",
     "name",
     "spec",
@@ -29,7 +29,7 @@ const MEMBERS: [&str; 10] = [
     "last_used_at",
 ];
 
-/// A resource as it is to be, or a patch of one.
+/// The desired state of a resource, or a patch.
 pub(super) struct Definition {
     pub(super) name: Name,
     /// JSON.
@@ -37,7 +37,7 @@ pub(super) struct Definition {
 }
 
 impl Definition {
-    /// From the body of a request about this one, or about a new one that names itself.
+    /// Parses a request body. Without `name` from the path, the body must name the resource.
     pub(super) fn read(
         headers: &HeaderMap,
         body: &[u8],
@@ -46,15 +46,15 @@ impl Definition {
         name: Option<&Name>,
     ) -> Result<Self, Problem> {
         let mut members = body::object(headers, body, accepted)?;
-        check_members(&members)?;
+        check_fields(&members)?;
         let wrong = |pointer: &str, detail: String| Problem::invalid(pointer, "invalid", detail);
         if let Some(said) = members.get("kind")
-            && said.text().and_then(Kind::parse) != Some(kind)
+            && said.as_str().and_then(Kind::parse) != Some(kind)
         {
             return Err(wrong("#/kind", format!("must be `{kind}`, as in the path")));
         }
         let said = members.get("name").map(|said| {
-            let said = said.text().unwrap_or_default();
+            let said = said.as_str().unwrap_or_default();
             Name::parse(said).map_err(|error| wrong("#/name", error.to_string()))
         });
         let name = match (said.transpose()?, name) {
@@ -78,12 +78,12 @@ impl Definition {
     }
 }
 
-fn check_members(members: &Members) -> Result<(), Problem> {
+fn check_fields(members: &JsonObject) -> Result<(), Problem> {
     let mut names = members.iter().map(|(name, _)| name.as_ref());
-    let Some(foreign) = names.find(|name| !MEMBERS.contains(name)) else {
+    let Some(foreign) = names.find(|name| !FIELDS.contains(name)) else {
         return Ok(());
     };
-    let meant = nearest(foreign, MEMBERS.into_iter());
+    let meant = nearest(foreign, FIELDS.into_iter());
     let meant = meant.map_or_else(
         || "the settings of a resource belong in `spec`".to_owned(),
         |meant| format!("did you mean `{meant}`?"),
@@ -96,12 +96,12 @@ fn check_members(members: &Members) -> Result<(), Problem> {
     ))
 }
 
-/// The conditions of a change, for whoever decides it.
+/// Converts the request's preconditions to catalog conditions.
 pub(super) fn conditions(headers: &HeaderMap) -> Result<Conditions, Problem> {
     let read = Preconditions::read(headers)?;
     let tags = |condition: Condition| match condition {
-        Condition::Any => Tags::Any,
-        Condition::OneOf(revisions) => Tags::OneOf(revisions),
+        Condition::Any => RevisionMatch::Any,
+        Condition::OneOf(revisions) => RevisionMatch::OneOf(revisions),
     };
     Ok(Conditions {
         matches: read.if_match.map(tags),

@@ -1,5 +1,5 @@
-//! The catalog: one set of handlers for all kinds of resources. They are described once for each kind, in its words
-//! ([`kinds`]).
+//! Catalog endpoints. One set of handlers serves all resource kinds, and [`kinds`] generates the
+//! routes and OpenAPI operations of each kind.
 
 pub(super) mod built_in_policies;
 mod configured;
@@ -23,7 +23,7 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use umbel_core::{
-    catalog::{Catalog, Conditions, Kind, Rejected, Resource, Verb},
+    catalog::{Catalog, ChangeError, Conditions, Kind, Resource, Verb},
     ids::Name,
 };
 use umbel_services::{
@@ -34,12 +34,12 @@ use umbel_services::{
 use self::{
     input::{Definition, conditions},
     model::{AnyDefinition, AnyResource, AnyResources, AnyRevisions},
-    write::Asked,
+    write::ChangeContext,
 };
 use super::{
     Context, body,
-    input::{Only, Paging, Parameters, Segments, Unless},
-    openapi::problems::{OnDevice, OnWrite},
+    input::{IfMatchHeader, IfNoneMatchHeader, Paging, Parameters, PathParams},
+    openapi::problems::{DeviceErrors, WriteErrors},
     routes::{Route, routes},
 };
 use crate::{
@@ -47,7 +47,7 @@ use crate::{
     problem::{Kind as Trouble, Problem},
 };
 
-/// Bytes of the specs on a page: it may hold a thousand resources of 64 KiB.
+/// Limit for the specs on a page, which could otherwise hold a thousand resources of 64 KiB.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Lists the routes of all kinds except sessions, which have routes of their own.
@@ -62,7 +62,7 @@ pub(super) fn routes() -> Vec<Route> {
         revisions_route,
     ];
     let mut all = routes![built_in_policies::list];
-    for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {
+    for kind in Kind::ALL.into_iter().filter(|kind| kind.is_user_writable()) {
         all.extend(per_kind.map(|route| route(kind)));
     }
     all
@@ -80,7 +80,7 @@ pub(super) struct ResourcePath {
 /// The dry-run option.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Trying {
+struct DryRunParams {
     /// Return the response without changing anything.
     #[param(required = false, default = false)]
     dry_run: bool,
@@ -89,7 +89,7 @@ struct Trying {
 /// Whether a deletion ignores dependents.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Forcing {
+struct ForceParams {
     /// Delete the resource even if resources, devices or certificates depend on it.
     #[param(required = false, default = false)]
     force: bool,
@@ -109,7 +109,7 @@ struct Forcing {
     responses(
         (status = 200, description = "A page of resources", body = AnyResources,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        OnDevice
+        DeviceErrors
     )
 )]
 async fn list(
@@ -146,7 +146,7 @@ async fn list(
     }
     counts::add(&context, &scope, kind, &mut items).await;
     super::sinks::add_status(&context, &scope, kind, &mut items).await;
-    configured::mark(&context, kind, &mut items);
+    configured::mark_overridden(&context, kind, &mut items);
     let configured = match &after {
         None => configured::list(&context, kind),
         Some(_) => Vec::new(),
@@ -169,25 +169,25 @@ async fn list(
     audit = (kind.singular(), "create"),
     operation_id = "createAny",
     tag = "catalog",
-    params(Trying),
+    params(DryRunParams),
     request_body = AnyDefinition,
     responses(
         (status = 201, description = "The resource was created", body = AnyResource,
             headers(("ETag" = String, description = "The revision"), ("Location" = String, description = "The URL path"))),
-        OnWrite
+        WriteErrors
     )
 )]
 async fn create(
     State(context): State<Context>,
-    asked: Asked,
+    asked: ChangeContext,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let definition = Definition::read(&headers, &body, body::JSON, asked.kind, None)?;
     let location = format!("/api/v1/{}/{}", asked.kind.plural(), definition.name);
     let verb = Verb::Create(definition.spec);
-    let wish = asked.wish(definition.name, verb, Conditions::default());
-    let mut response = wish.carry_out(&context).await?;
+    let wish = asked.into_request(definition.name, verb, Conditions::default());
+    let mut response = wish.execute(&context).await?;
     if let Ok(location) = HeaderValue::try_from(location) {
         response.headers_mut().insert(header::LOCATION, location);
     }
@@ -202,25 +202,25 @@ async fn create(
     permission = Scoped(Catalog(kind), Read),
     operation_id = "getAny",
     tag = "catalog",
-    params(ResourcePath, Unless),
+    params(ResourcePath, IfNoneMatchHeader),
     responses(
         (status = 200, description = "The resource", body = AnyResource,
             headers(("ETag" = String, description = "The revision"))),
         (status = 304, description = "Not modified"),
-        OnDevice
+        DeviceErrors
     )
 )]
 async fn get(
     State(context): State<Context>,
     Extension(kind): Extension<Kind>,
     scope: Scope,
-    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
     let found = read(&context, |catalog| catalog.get(kind, &name).cloned());
     let found = found.ok_or_else(|| {
-        let elsewhere = configured::elsewhere(&context, kind, &name);
+        let elsewhere = configured::describe_location(&context, kind, &name);
         elsewhere.map_or_else(
             || unknown(kind, &name),
             |detail| Problem::new(Trouble::NotFound).with_detail(detail),
@@ -233,15 +233,15 @@ async fn get(
         .if_none_match
         .is_some_and(|condition| condition.holds(revision))
     {
-        let tag = (header::ETAG, etag::of(found.revision));
+        let tag = (header::ETAG, etag::for_version(found.revision));
         return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
     }
     let mut resource = AnyResource::new(kind, &name, &found);
     let one = std::slice::from_mut(&mut resource);
     counts::add(&context, &scope, kind, one).await;
     super::sinks::add_status(&context, &scope, kind, one).await;
-    configured::mark(&context, kind, one);
-    let tag = (header::ETAG, etag::of(found.revision));
+    configured::mark_overridden(&context, kind, one);
+    let tag = (header::ETAG, etag::for_version(found.revision));
     Ok(([tag], Json(resource)).into_response())
 }
 
@@ -254,25 +254,25 @@ async fn get(
     audit = (kind.singular(), "change"),
     operation_id = "putAny",
     tag = "catalog",
-    params(ResourcePath, Trying, Only, Unless),
+    params(ResourcePath, DryRunParams, IfMatchHeader, IfNoneMatchHeader),
     request_body = AnyDefinition,
     responses(
         (status = 200, description = "The resource was updated, or was already up to date", body = AnyResource,
             headers(("ETag" = String, description = "The revision"))),
         (status = 201, description = "The resource was created", body = AnyResource,
             headers(("ETag" = String, description = "The revision"))),
-        OnWrite
+        WriteErrors
     )
 )]
 async fn put(
     State(context): State<Context>,
-    asked: Asked,
-    path: Segments<ResourcePath>,
+    asked: ChangeContext,
+    path: PathParams<ResourcePath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let wish = asked.defined(path, &headers, &body, (body::JSON, Verb::Replace))?;
-    wish.carry_out(&context).await
+    let wish = asked.into_request_with_body(path, &headers, &body, (body::JSON, Verb::Replace))?;
+    wish.execute(&context).await
 }
 
 /// Update a resource with a JSON merge patch.
@@ -284,23 +284,24 @@ async fn put(
     audit = (kind.singular(), "change"),
     operation_id = "patchAny",
     tag = "catalog",
-    params(ResourcePath, Trying, Only),
+    params(ResourcePath, DryRunParams, IfMatchHeader),
     request_body(content = AnyDefinition, content_type = "application/merge-patch+json"),
     responses(
         (status = 200, description = "The resource was updated", body = AnyResource,
             headers(("ETag" = String, description = "The revision"))),
-        OnWrite
+        WriteErrors
     )
 )]
 async fn patch(
     State(context): State<Context>,
-    asked: Asked,
-    path: Segments<ResourcePath>,
+    asked: ChangeContext,
+    path: PathParams<ResourcePath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let wish = asked.defined(path, &headers, &body, (body::MERGE_PATCH, Verb::Merge))?;
-    wish.carry_out(&context).await
+    let wish =
+        asked.into_request_with_body(path, &headers, &body, (body::MERGE_PATCH, Verb::Merge))?;
+    wish.execute(&context).await
 }
 
 /// Delete a resource.
@@ -314,20 +315,20 @@ async fn patch(
     audit = (kind.singular(), "delete"),
     operation_id = "deleteAny",
     tag = "catalog",
-    params(ResourcePath, Trying, Forcing, Only),
-    responses((status = 204, description = "Deleted"), OnWrite)
+    params(ResourcePath, DryRunParams, ForceParams, IfMatchHeader),
+    responses((status = 204, description = "Deleted"), WriteErrors)
 )]
 async fn delete(
     State(context): State<Context>,
-    asked: Asked,
-    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    asked: ChangeContext,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let conditions = conditions(&headers)?;
-    if parameters.parse::<Forcing>()?.force {
-        let wish = asked.wish(name, Verb::Delete, conditions.forced());
-        return wish.carry_out(&context).await;
+    if parameters.parse::<ForceParams>()?.force {
+        let wish = asked.into_request(name, Verb::Delete, conditions.forced());
+        return wish.execute(&context).await;
     }
     asked.delete_unused(&context, name, conditions).await
 }
@@ -341,13 +342,13 @@ async fn delete(
     operation_id = "listAnyRevisions",
     tag = "catalog",
     params(ResourcePath),
-    responses((status = 200, description = "The revisions", body = AnyRevisions), OnDevice)
+    responses((status = 200, description = "The revisions", body = AnyRevisions), DeviceErrors)
 )]
 async fn revisions(
     State(context): State<Context>,
     Extension(kind): Extension<Kind>,
     scope: Scope,
-    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<AnyRevisions>, Problem> {
     let current = read(&context, |catalog| catalog.get(kind, &name).cloned());
     let current = current.ok_or_else(|| unknown(kind, &name))?;
@@ -355,7 +356,7 @@ async fn revisions(
     let current = current.ok_or_else(|| unknown(kind, &name))?;
     let older = context.services.catalog.older(kind, &name);
     let older = older.map_err(|refused| problem(refused, &Conditions::default()))?;
-    // A change may have come between the two.
+    // The resource may have changed between the two reads.
     let older = older.into_iter().flatten();
     let older = older.filter(|older| older.revision < current.revision);
     let mut items = vec![AnyResource::new(kind, &name, &current)];
@@ -382,8 +383,8 @@ async fn visible(
     ))
 }
 
-/// The resource as a change left it, though others may have changed it since.
-fn made(
+/// Returns the resource at `revision`, even if it has changed since.
+fn resource_at_revision(
     context: &Context,
     kind: Kind,
     name: &Name,
@@ -411,33 +412,33 @@ fn unknown(kind: Kind, name: &Name) -> Problem {
     Problem::not_found(kind.singular(), name.as_str())
 }
 
-/// A refusal in the words of the API.
+/// Maps a catalog error to an API problem.
 pub(super) fn problem(refused: Refused, conditions: &Conditions) -> Problem {
     let detail = refused.to_string();
     let trouble = match refused {
         Refused::Rejected(rejected) => match rejected {
-            Rejected::NotFound(kind, name) => return unknown(kind, &name),
-            Rejected::Condition { current } => {
+            ChangeError::NotFound(kind, name) => return unknown(kind, &name),
+            ChangeError::Condition { current } => {
                 let header = match conditions.matches {
                     Some(_) => "If-Match",
                     None => "If-None-Match",
                 };
                 return Problem::precondition_failed(header, current);
             },
-            Rejected::Invalid(fault) => {
+            ChangeError::Invalid(fault) => {
                 let pointer = format!("#{}", fault.pointer);
                 return Problem::invalid(pointer, "invalid", fault.detail);
             },
-            Rejected::TooLarge { .. } => Trouble::TooLarge,
-            Rejected::InUse { by, .. } => {
+            ChangeError::TooLarge { .. } => Trouble::TooLarge,
+            ChangeError::InUse { by, .. } => {
                 let mut problem = Problem::new(Trouble::Conflict).with_detail(detail);
                 problem.dependents = dependents::of_resources(by);
                 return problem;
             },
-            Rejected::Exists(..)
-            | Rejected::Full { .. }
-            | Rejected::State(_)
-            | Rejected::TooOld { .. } => Trouble::Conflict,
+            ChangeError::Exists(..)
+            | ChangeError::Full { .. }
+            | ChangeError::State(_)
+            | ChangeError::TooOld { .. } => Trouble::Conflict,
         },
         Refused::Forbidden(_) => Trouble::Forbidden,
         Refused::NoQuorum => Trouble::NoQuorum,
@@ -461,7 +462,7 @@ mod tests {
             (Refused::Unknown, 504, "outcome-unknown"),
             (Refused::Internal("x".to_owned()), 500, "internal"),
             (
-                Rejected::TooOld {
+                ChangeError::TooOld {
                     oldest: "0.1.0".to_owned(),
                 }
                 .into(),

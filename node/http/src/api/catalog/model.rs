@@ -1,4 +1,5 @@
-//! Resources of the catalog as the API shows them. What is called `Any` here is described once for each kind, under its name.
+//! API representation of catalog resources. The OpenAPI document repeats each `Any` schema per
+//! kind, under the kind's name.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,8 @@ pub(crate) struct AnyResource {
     pub(crate) revision: u64,
     /// When the resource was last changed.
     pub(crate) changed_at: Moment,
-    /// Who made the last change. `local` is a program on a node's machine that did not have to authenticate.
+    /// The author of the last change. `local` is a program on a node's machine that did not have to
+    /// authenticate.
     pub(crate) changed_by: String,
     /// The secret of an API token. Returned only once, in the response that creates it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,11 +69,11 @@ pub(crate) struct FromFile {
 
 impl AnyResource {
     pub(crate) fn new(kind: Kind, name: &Name, resource: &Resource) -> Self {
-        let spec = RawValue::from_string(kind.shown(&resource.spec).into_owned());
+        let spec = RawValue::from_string(kind.redact(&resource.spec).into_owned());
         Self {
             kind: kind.singular(),
             name: name.to_string(),
-            // What is stored was written by us.
+            // Stored specs are always valid JSON.
             spec: spec.unwrap_or_else(|_never| RawValue::NULL.to_owned()),
             revision: resource.revision,
             changed_at: resource.changed_at.into(),
@@ -107,7 +109,7 @@ pub(crate) struct AnyRevisions {
 
 /// A resource to write. Read-only fields from a response are allowed and ignored.
 #[derive(ToSchema)]
-#[expect(dead_code, reason = "describes what is read member by member")]
+#[expect(dead_code, reason = "describes a body that is parsed field by field")]
 pub(crate) struct AnyDefinition {
     /// The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced.
     spec: AnySpec,
@@ -434,7 +436,7 @@ pub(crate) struct TemplateSpec {
     /// Whether devices can use the template.
     #[schema(required = false, default = false)]
     enabled: bool,
-    /// Policies that every device gets in addition to those in the document.
+    /// Policies attached to every device, besides those in the document.
     #[schema(required = false, max_items = 10, example = json!(["device"]))]
     policies: Vec<String>,
     /// Maximum number of devices that one bootstrap certificate can provision per minute on each node.

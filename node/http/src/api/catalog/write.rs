@@ -1,4 +1,4 @@
-//! What somebody wants of a resource, and how it is carried out.
+//! Builds and executes catalog changes.
 
 use std::sync::Arc;
 
@@ -9,68 +9,76 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use umbel_core::{
-    access::Rights,
-    catalog::{Change, Conditions, Decision, Kind, Outcome, Rejected, Verb, decide},
+    access::Permissions,
+    catalog::{Change, ChangeError, Conditions, Decision, Kind, Outcome, Verb, decide},
     escalation::Grant,
     ids::Name,
 };
 use umbel_services::{
     access::{Grantor, Principal},
-    catalog::Prepared,
+    catalog::PreparedChange,
     certificates::{Refused, policies},
     devices::registry_events::change_catalog,
 };
 
 use super::{
-    Definition, ResourcePath, conditions, dependents, made, model::AnyResource, problem, read,
+    Definition, ResourcePath, conditions, dependents, model::AnyResource, problem, read,
+    resource_at_revision,
 };
 use crate::{
     api::{
         Context,
-        input::{Parameters, Segments},
+        input::{Parameters, PathParams},
         rollouts::count_targets,
     },
     etag,
     problem::{Kind as Trouble, Problem},
 };
 
-/// Who changes something where nobody is asked for a name.
-const LOCAL: &str = "local";
+/// Author of a change that has no principal.
+const LOCAL_PRINCIPAL: &str = "local";
 
-/// What every request that changes something says beside its body.
-pub(super) struct Asked {
+/// Extractor for the kind, caller and options of a change request.
+pub(super) struct ChangeContext {
     pub(super) kind: Kind,
     by: String,
-    /// What they may do themselves; unknown where nobody is asked who they are.
-    rights: Option<Arc<Rights>>,
-    /// Nothing is to be changed.
+    /// The caller's permissions. `None` if the request has no principal.
+    rights: Option<Arc<Permissions>>,
+    /// Set for a dry run.
     is_trial: bool,
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Asked {
+impl<S: Send + Sync> FromRequestParts<S> for ChangeContext {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let kind = parts.extensions.get::<Kind>().copied();
         let by = parts.extensions.get::<Principal>();
         let rights = by.map(|principal| Arc::clone(&principal.rights));
-        let by = by.map_or(LOCAL, |principal| &principal.name).to_owned();
+        let by = by
+            .map_or(LOCAL_PRINCIPAL, |principal| &principal.name)
+            .to_owned();
         Ok(Self {
             kind: kind.ok_or_else(|| Problem::new(Trouble::Internal))?,
             by,
             rights,
             is_trial: Parameters::from_request_parts(parts, state)
                 .await?
-                .parse::<super::Trying>()?
+                .parse::<super::DryRunParams>()?
                 .dry_run,
         })
     }
 }
 
-impl Asked {
-    /// That this becomes of a resource.
-    pub(super) fn wish(self, name: Name, verb: Verb, conditions: Conditions) -> Wish {
-        Wish {
+impl ChangeContext {
+    /// Builds a change of the named resource.
+    pub(super) fn into_request(
+        self,
+        name: Name,
+        verb: Verb,
+        conditions: Conditions,
+    ) -> ChangeRequest {
+        ChangeRequest {
             change: Change {
                 kind: self.kind,
                 name,
@@ -103,8 +111,8 @@ impl Asked {
         let deleted = if kind == Kind::Policy {
             self.delete_policy(context, name.clone(), conditions).await
         } else {
-            let wish = self.wish(name.clone(), Verb::Delete, conditions);
-            wish.carry_out(context).await
+            let wish = self.into_request(name.clone(), Verb::Delete, conditions);
+            wish.execute(context).await
         };
         match deleted {
             Err(problem) if !problem.dependents.is_empty() => Err(conflict(problem.dependents)),
@@ -121,7 +129,7 @@ impl Asked {
     ) -> Result<Response, Problem> {
         let services = &context.services;
         let holder = if self.is_trial {
-            policies::holder(services, &policy).await?
+            policies::find_holder(services, &policy).await?
         } else {
             let gone = policies::delete(services, &policy, conditions.clone(), &self.by).await;
             gone.map_err(|why| {
@@ -136,34 +144,34 @@ impl Asked {
             return Err(Problem::new(Trouble::Conflict).with_detail(detail));
         }
         if self.is_trial {
-            let wish = self.wish(policy, Verb::Delete, conditions);
-            return wish.carry_out(context).await;
+            let wish = self.into_request(policy, Verb::Delete, conditions);
+            return wish.execute(context).await;
         }
         Ok(StatusCode::NO_CONTENT.into_response())
     }
 
-    /// That the resource of a path becomes what a body says, or is changed by it.
-    pub(super) fn defined(
+    /// Builds a change that replaces or patches the path's resource with the body.
+    pub(super) fn into_request_with_body(
         self,
-        Segments(ResourcePath { name }): Segments<ResourcePath>,
+        PathParams(ResourcePath { name }): PathParams<ResourcePath>,
         headers: &HeaderMap,
         body: &[u8],
         (accepted, verb): (&[&str], fn(String) -> Verb),
-    ) -> Result<Wish, Problem> {
+    ) -> Result<ChangeRequest, Problem> {
         let definition = Definition::read(headers, body, accepted, self.kind, Some(&name))?;
-        Ok(self.wish(name, verb(definition.spec), conditions(headers)?))
+        Ok(self.into_request(name, verb(definition.spec), conditions(headers)?))
     }
 }
 
-/// A change that somebody wants.
-pub(super) struct Wish {
+/// A catalog change that awaits authorization and execution.
+pub(super) struct ChangeRequest {
     change: Change,
-    rights: Option<Arc<Rights>>,
+    rights: Option<Arc<Permissions>>,
     is_trial: bool,
 }
 
-impl Wish {
-    pub(super) async fn carry_out(self, context: &Context) -> Result<Response, Problem> {
+impl ChangeRequest {
+    pub(super) async fn execute(self, context: &Context) -> Result<Response, Problem> {
         let catalog = &context.services.catalog;
         if let Some(rights) = &self.rights {
             Grantor::new(&context.services, rights).check(Grant::Change(&self.change))?;
@@ -172,9 +180,9 @@ impl Wish {
         let conditions = self.change.conditions.clone();
         let prepared = catalog.prepare(self.change).await;
         let prepared = prepared.map_err(|refused| problem(refused, &conditions))?;
-        let Prepared { change, secret } = prepared;
+        let PreparedChange { change, secret } = prepared;
         if self.is_trial {
-            let tried = tried(context, &change).await;
+            let tried = evaluate_dry_run(context, &change).await;
             return tried.map_err(|rejected| problem(rejected.into(), &conditions));
         }
         let changed = change_catalog(&context.services, change).await;
@@ -184,20 +192,20 @@ impl Wish {
             Outcome::Created(_) => StatusCode::CREATED,
             Outcome::Changed(_) | Outcome::Unchanged(_) => StatusCode::OK,
         };
-        let made = made(context, kind, &name, outcome.revision())?;
+        let made = resource_at_revision(context, kind, &name, outcome.revision())?;
         let mut shown = AnyResource::new(kind, &name, &made);
         shown.token = secret.map(|secret| secret.reveal().to_owned());
-        let tag = (header::ETAG, etag::of(made.revision));
+        let tag = (header::ETAG, etag::for_version(made.revision));
         Ok((status, [tag], Json(shown)).into_response())
     }
 }
 
-/// What a change would come to, as far as this node knows.
-async fn tried(context: &Context, change: &Change) -> Result<Response, Rejected> {
+/// Evaluates a change against the local catalog without committing it.
+async fn evaluate_dry_run(context: &Context, change: &Change) -> Result<Response, ChangeError> {
     let (kind, name, now) = (change.kind, &change.name, context.services.clock.wall());
     let (current, decided) = read(context, |catalog| {
         let current = catalog.get(kind, name).cloned();
-        // Later than what there is; nobody has been given this number.
+        // A placeholder revision above the current one.
         let revision = current.as_ref().map_or(0, |current| current.revision) + 1;
         (current, decide(catalog, change, revision, now))
     });
@@ -206,7 +214,7 @@ async fn tried(context: &Context, change: &Change) -> Result<Response, Rejected>
         (Decision::Delete, _) => return Ok(StatusCode::NO_CONTENT.into_response()),
         (Decision::Put(made), _) => Arc::new(made),
         (Decision::Keep(_), Some(current)) => current,
-        (Decision::Keep(_), None) => return Err(Rejected::NotFound(kind, name.clone())),
+        (Decision::Keep(_), None) => return Err(ChangeError::NotFound(kind, name.clone())),
     };
     let status = if is_new {
         StatusCode::CREATED

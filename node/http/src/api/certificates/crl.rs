@@ -1,4 +1,4 @@
-//! Revocation lists of authorities, for servers that are not ours.
+//! CRLs of the CAs, for external servers.
 
 use axum::{
     extract::State,
@@ -8,13 +8,13 @@ use axum::{
 use serde::Deserialize;
 use umbel_core::ids::Name;
 use umbel_pki::revocation_list_pem;
-use umbel_services::certificates::Unsigned;
+use umbel_services::certificates::IssuanceError;
 
 use crate::{
     api::{
         Context,
-        input::{Parameters, Segments},
-        openapi::problems::OnOne,
+        input::{Parameters, PathParams},
+        openapi::problems::ResourceErrors,
     },
     problem::{Kind, Problem},
 };
@@ -31,7 +31,7 @@ pub(crate) struct AuthorityPath {
 /// The encoding of a CRL.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Form {
+struct CrlFormatParams {
     /// `der` or `pem`. Default: `der`.
     #[param(pattern = "^(der|pem)$")]
     format: Option<String>,
@@ -46,19 +46,19 @@ struct Form {
     permission = Scoped(Catalog(Kind::Authority), Read),
     operation_id = "getAuthorityCrl",
     tag = "certificates",
-    params(AuthorityPath, Form),
+    params(AuthorityPath, CrlFormatParams),
     responses(
         (status = 200, description = "The CRL", body = Vec<u8>, content_type = "application/pkix-crl"),
-        OnOne
+        ResourceErrors
     )
 )]
 pub(crate) async fn get(
     State(context): State<Context>,
-    Segments(AuthorityPath { name }): Segments<AuthorityPath>,
+    PathParams(AuthorityPath { name }): PathParams<AuthorityPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let query: Form = parameters.parse()?;
+    let query: CrlFormatParams = parameters.parse()?;
     let is_pem = match query.format.as_deref() {
         None | Some("der") => false,
         Some("pem") => true,
@@ -69,7 +69,7 @@ pub(crate) async fn get(
     };
     let name = Name::parse(&name).map_err(|_no_name| Problem::not_found("authority", &name))?;
     let list = context.services.issuer.revocation_list(&name).await;
-    if let Err(Unsigned::Nobody(why)) = list {
+    if let Err(IssuanceError::NoCa(why)) = list {
         return Err(Problem::new(Kind::NotFound).with_detail(why));
     }
     let list = list?;

@@ -2,23 +2,23 @@
 
 use axum::{extract::State, http::StatusCode, response::Response};
 use umbel_core::{
-    certificates::{Filter, UNKNOWN_END},
+    certificates::{Filter, UNKNOWN_EXPIRY},
     json::Json as Value,
     time::Timestamp,
 };
 use umbel_services::time::Moment;
 
 use super::{
-    model::{Certificates, CertificatesChanged, DeviceRevocation, short},
-    told,
+    model::{Certificates, CertificatesChanged, DeviceRevocation, without_pem},
+    status_change_response,
 };
 use crate::{
     api::{
         Context,
-        body::Shape,
+        body::JsonBody,
         cluster::Plain,
-        input::{DevicePath, Paging, Parameters, Segments},
-        openapi::problems::{OnChange, OnOne},
+        input::{DevicePath, Paging, Parameters, PathParams},
+        openapi::problems::{ChangeErrors, ResourceErrors},
     },
     problem::Problem,
 };
@@ -34,12 +34,12 @@ use crate::{
     responses(
         (status = 200, description = "A page of certificates", body = Certificates,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        OnOne
+        ResourceErrors
     )
 )]
 pub(crate) async fn list(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
@@ -55,7 +55,7 @@ pub(crate) async fn list(
     let next = page.next.map(|next| next.to_string());
     let items = page.certificates.into_iter();
     Ok(parameters.page(next.as_deref(), |next| Certificates {
-        items: items.map(|one| short(one.into())).collect(),
+        items: items.map(|one| without_pem(one.into())).collect(),
         next,
     }))
 }
@@ -73,16 +73,16 @@ pub(crate) async fn list(
     tag = "certificates",
     params(DevicePath),
     request_body = DeviceRevocation,
-    responses((status = 200, description = "The result of the change", body = CertificatesChanged), OnChange)
+    responses((status = 200, description = "The result of the change", body = CertificatesChanged), ChangeErrors)
 )]
 pub(crate) async fn revoke(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
-    Shape(DeviceRevocation { until, block }): Shape<DeviceRevocation>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
+    JsonBody(DeviceRevocation { until, block }): JsonBody<DeviceRevocation>,
 ) -> Result<Response, Problem> {
     let until = until.as_deref().map(time).transpose()?;
-    // Nobody knows when an unrecorded certificate expires.
-    let until = until.or_else(|| block.then_some(UNKNOWN_END));
+    // The expiry of an unregistered certificate is unknown.
+    let until = until.or_else(|| block.then_some(UNKNOWN_EXPIRY));
     if until.is_some_and(|until| until <= context.services.clock.wall()) {
         return Err(Problem::invalid(
             "#/until",
@@ -93,7 +93,7 @@ pub(crate) async fn revoke(
     let certificates = &context.services.certificates;
     let changed = certificates.revoke_device(id, until).await?;
     let until = until.map(|until| ("until".into(), Value::Text(until.rfc3339().into())));
-    Ok(told(changed, until.into_iter().collect()))
+    Ok(status_change_response(changed, until.into_iter().collect()))
 }
 
 /// Readmit a device.
@@ -108,12 +108,12 @@ pub(crate) async fn revoke(
     tag = "certificates",
     params(DevicePath),
     request_body = Plain,
-    responses((status = 204, description = "The device was readmitted"), OnChange)
+    responses((status = 204, description = "The device was readmitted"), ChangeErrors)
 )]
 pub(crate) async fn readmit(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
-    Shape(Plain {}): Shape<Plain>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
+    JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<StatusCode, Problem> {
     context.services.certificates.readmit_device(id).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -1,4 +1,4 @@
-//! Certificates of devices: what is known of them, and who is thrown out.
+//! Endpoints for device certificates and their revocation.
 
 pub(super) mod crl;
 pub(super) mod device;
@@ -14,30 +14,31 @@ use axum::{
 use serde::Deserialize;
 use umbel_actors::CertificateError;
 use umbel_core::{
-    certificates::{Certificate, CertificateId, Conflict, Filter, Status},
+    certificates::{Certificate, CertificateConflict, CertificateId, Filter, Status},
     ids::{DeviceId, Name},
-    json::{Json as Value, Members},
+    json::{Json as Value, JsonObject},
 };
 use umbel_services::{
     access::{Grantor, Principal, Scope},
-    certificates::{Changed, Refused},
+    certificates::{Refused, StatusChange},
     time::Moment,
 };
 
 use self::model::{
-    Certificate as Shown, CertificateEnds, Certificates, CertificatesChanged, NewCertificate, short,
+    Certificate as Shown, CertificateEnds, Certificates, CertificatesChanged, NewCertificate,
+    without_pem,
 };
 use super::{
     Context,
-    body::Shape,
+    body::JsonBody,
     catalog::problem,
     cluster::Plain,
-    input::{Paging, Parameters, Segments},
-    openapi::problems::{Always, OnChange, OnOne},
+    input::{Paging, Parameters, PathParams},
+    openapi::problems::{ChangeErrors, CommonErrors, ResourceErrors},
     routes::{Route, routes},
 };
 use crate::{
-    audit::{About, Change},
+    audit::{AuditedDevice, Change},
     problem::{Kind, Problem},
 };
 
@@ -83,7 +84,7 @@ impl CertificatePath {
 /// Certificate filters.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Which {
+struct CertificateFilterParams {
     /// Only certificates with this status. Can be repeated.
     #[param(required = false, value_type = Vec<String>, style = Form, explode)]
     status: Vec<String>,
@@ -114,11 +115,11 @@ struct Which {
     permission = Scoped(Certificates, Read),
     operation_id = "listCertificates",
     tag = "certificates",
-    params(Which, Paging),
+    params(CertificateFilterParams, Paging),
     responses(
         (status = 200, description = "A page of certificates", body = Certificates,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn list(
@@ -132,10 +133,13 @@ pub(super) async fn list(
     let page = certificates
         .list(filter, after, parameters.limit()?)
         .await?;
-    let items = reached(&context, &scope, page.certificates).await;
+    let items = filter_by_scope(&context, &scope, page.certificates).await;
     let next = page.next.map(|next| next.to_string());
     Ok(parameters.page(next.as_deref(), |next| Certificates {
-        items: items.into_iter().map(|one| short(one.into())).collect(),
+        items: items
+            .into_iter()
+            .map(|one| without_pem(one.into()))
+            .collect(),
         next,
     }))
 }
@@ -147,15 +151,15 @@ pub(super) async fn list(
     permission = Scoped(Certificates, Read),
     operation_id = "countCertificateEnds",
     tag = "certificates",
-    params(Which),
-    responses((status = 200, description = "The number of certificates per month", body = CertificateEnds), Always)
+    params(CertificateFilterParams),
+    responses((status = 200, description = "The number of certificates per month", body = CertificateEnds), CommonErrors)
 )]
 pub(super) async fn expiry(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Json<CertificateEnds>, Problem> {
-    if !scope.is_whole() {
+    if !scope.is_unrestricted() {
         let detail = "this count covers the whole fleet, but you have a device scope: list the certificates of your devices instead";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
@@ -175,14 +179,14 @@ pub(super) async fn expiry(
     operation_id = "getCertificate",
     tag = "certificates",
     params(CertificatePath),
-    responses((status = 200, description = "The certificate", body = Shown), OnOne)
+    responses((status = 200, description = "The certificate", body = Shown), ResourceErrors)
 )]
 pub(super) async fn get(
     State(context): State<Context>,
     scope: Scope,
-    Segments(path): Segments<CertificatePath>,
+    PathParams(path): PathParams<CertificatePath>,
 ) -> Result<Json<Shown>, Problem> {
-    Ok(Json(known(&context, &scope, &path).await?.into()))
+    Ok(Json(find_in_scope(&context, &scope, &path).await?.into()))
 }
 
 /// Register a certificate.
@@ -196,13 +200,13 @@ pub(super) async fn get(
     operation_id = "registerCertificate",
     tag = "certificates",
     request_body = NewCertificate,
-    responses((status = 201, description = "The certificate", body = Shown), OnChange)
+    responses((status = 201, description = "The certificate", body = Shown), ChangeErrors)
 )]
 pub(super) async fn register(
     State(context): State<Context>,
     Extension(caller): Extension<Principal>,
     scope: Scope,
-    Shape(wanted): Shape<NewCertificate>,
+    JsonBody(wanted): JsonBody<NewCertificate>,
 ) -> Result<Response, Problem> {
     let certificates = &context.services.certificates;
     let read = certificates.read(&wanted.pem)?;
@@ -229,7 +233,7 @@ pub(super) async fn register(
         ..read
     };
     let id = wanted.id;
-    // Whoever says that it is another device's than it names has to reach both.
+    // To assign the certificate to another device than it names, the caller needs both in scope.
     let named = Certificate {
         device: own.or_else(|| wanted.device.clone()),
         ..wanted.clone()
@@ -239,12 +243,12 @@ pub(super) async fn register(
         .into_iter()
         .chain(recorded.clone())
         .collect();
-    if all.len() > reached(&context, &scope, all).await.len() {
+    if all.len() > filter_by_scope(&context, &scope, all).await.len() {
         let detail = "this certificate does not belong to a device in your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     let grantor = Grantor::new(&context.services, &caller.rights);
-    grantor.common_name(&wanted.common_name)?;
+    grantor.check_common_name(&wanted.common_name)?;
     // A certificate that names its device authenticates that device without a record.
     let assigned = wanted
         .device
@@ -252,11 +256,11 @@ pub(super) async fn register(
         .filter(|id| id.as_str() != wanted.common_name);
     if let Some(device) = assigned {
         grantor
-            .assignment(recorded.as_ref().unwrap_or(&wanted), device)
+            .check_assignment(recorded.as_ref().unwrap_or(&wanted), device)
             .await?;
     }
     let kept = certificates.register(wanted).await?;
-    let change = Change::created(&said(&kept));
+    let change = Change::created(&audit_fields(&kept));
     let place = HeaderValue::try_from(format!("/api/v1/certificates/{id}"));
     let place = place.map_err(|_never| Problem::new(Kind::Internal))?;
     let answer = (StatusCode::CREATED, Json(Shown::from(kept)));
@@ -275,13 +279,13 @@ pub(super) async fn register(
     tag = "certificates",
     params(CertificatePath),
     request_body = Plain,
-    responses((status = 200, description = "The result of the change", body = CertificatesChanged), OnChange)
+    responses((status = 200, description = "The result of the change", body = CertificatesChanged), ChangeErrors)
 )]
 pub(super) async fn revoke(
     State(context): State<Context>,
     scope: Scope,
-    Segments(path): Segments<CertificatePath>,
-    Shape(Plain {}): Shape<Plain>,
+    PathParams(path): PathParams<CertificatePath>,
+    JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<Response, Problem> {
     set_status(&context, &scope, &path, Status::Revoked).await
 }
@@ -298,13 +302,13 @@ pub(super) async fn revoke(
     tag = "certificates",
     params(CertificatePath),
     request_body = Plain,
-    responses((status = 200, description = "The result of the change", body = CertificatesChanged), OnChange)
+    responses((status = 200, description = "The result of the change", body = CertificatesChanged), ChangeErrors)
 )]
 pub(super) async fn deactivate(
     State(context): State<Context>,
     scope: Scope,
-    Segments(path): Segments<CertificatePath>,
-    Shape(Plain {}): Shape<Plain>,
+    PathParams(path): PathParams<CertificatePath>,
+    JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<Response, Problem> {
     set_status(&context, &scope, &path, Status::Inactive).await
 }
@@ -319,13 +323,13 @@ pub(super) async fn deactivate(
     tag = "certificates",
     params(CertificatePath),
     request_body = Plain,
-    responses((status = 200, description = "The certificate", body = CertificatesChanged), OnChange)
+    responses((status = 200, description = "The certificate", body = CertificatesChanged), ChangeErrors)
 )]
 pub(super) async fn activate(
     State(context): State<Context>,
     scope: Scope,
-    Segments(path): Segments<CertificatePath>,
-    Shape(Plain {}): Shape<Plain>,
+    PathParams(path): PathParams<CertificatePath>,
+    JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<Response, Problem> {
     set_status(&context, &scope, &path, Status::Active).await
 }
@@ -341,16 +345,16 @@ pub(super) async fn activate(
     operation_id = "deleteCertificate",
     tag = "certificates",
     params(CertificatePath),
-    responses((status = 204, description = "The certificate was deleted"), OnChange)
+    responses((status = 204, description = "The certificate was deleted"), ChangeErrors)
 )]
 pub(super) async fn delete(
     State(context): State<Context>,
     scope: Scope,
-    Segments(path): Segments<CertificatePath>,
+    PathParams(path): PathParams<CertificatePath>,
 ) -> Result<Response, Problem> {
-    let known = known(&context, &scope, &path).await?;
+    let known = find_in_scope(&context, &scope, &path).await?;
     context.services.certificates.delete(known.id).await?;
-    let change = Change::deleted(&said(&known));
+    let change = Change::deleted(&audit_fields(&known));
     Ok((StatusCode::NO_CONTENT, Extension(change)).into_response())
 }
 
@@ -361,17 +365,20 @@ async fn set_status(
     status: Status,
 ) -> Result<Response, Problem> {
     let id = path.id()?;
-    // Whoever may revoke everything need not wait until somebody has spoken of it.
-    if !scope.is_whole() {
-        known(context, scope, path).await?;
+    // A caller without a device scope may also revoke an unregistered certificate.
+    if !scope.is_unrestricted() {
+        find_in_scope(context, scope, path).await?;
     }
     let changed = context.services.certificates.set_status(id, status).await?;
-    let status = ("status".into(), Value::Text(status.word().into()));
-    Ok(told(changed, Members::from_iter([status])))
+    let status = ("status".into(), Value::Text(status.as_str().into()));
+    Ok(status_change_response(
+        changed,
+        JsonObject::from_iter([status]),
+    ))
 }
 
-/// The answer, and what the audit log says of it.
-pub(super) fn told(changed: Changed, mut said: Members) -> Response {
+/// Builds the response and its audit record.
+pub(super) fn status_change_response(changed: StatusChange, mut said: JsonObject) -> Response {
     let names = |clients: &[umbel_core::ids::ClientId]| {
         let clients = clients.iter().take(20);
         Value::Array(
@@ -386,7 +393,9 @@ pub(super) fn told(changed: Changed, mut said: Members) -> Response {
     said.insert("disconnected", names(&changed.disconnected));
     let change = Change::created(&said);
     let mut devices = changed.certificates.iter();
-    let about = devices.find_map(|one| one.device.clone()).map(About);
+    let about = devices
+        .find_map(|one| one.device.clone())
+        .map(AuditedDevice);
     let mut answer = (Extension(change), Json(CertificatesChanged::from(changed))).into_response();
     if let Some(about) = about {
         answer.extensions_mut().insert(about);
@@ -394,11 +403,11 @@ pub(super) fn told(changed: Changed, mut said: Members) -> Response {
     answer
 }
 
-/// What the audit log says of a certificate.
-fn said(certificate: &Certificate) -> Members {
+/// Returns the fields of a certificate for the audit log.
+fn audit_fields(certificate: &Certificate) -> JsonObject {
     let device = certificate.device.as_ref();
     let members = [
-        ("status", Some(certificate.status.word().to_owned())),
+        ("status", Some(certificate.status.as_str().to_owned())),
         ("device", device.map(|device| device.as_str().to_owned())),
         ("origin", Some(certificate.origin.clone())),
     ];
@@ -407,26 +416,32 @@ fn said(certificate: &Certificate) -> Members {
     members.collect()
 }
 
-/// Those of some certificates that a right reaches to.
-async fn reached(context: &Context, scope: &Scope, all: Vec<Certificate>) -> Vec<Certificate> {
+/// Keeps the certificates whose devices are in the scope.
+async fn filter_by_scope(
+    context: &Context,
+    scope: &Scope,
+    all: Vec<Certificate>,
+) -> Vec<Certificate> {
     let device = |one: &Certificate| one.device.clone();
     let named: Vec<_> = all
         .into_iter()
         .map(|one| (device(&one).map_or_else(String::new, String::from), one))
         .collect();
     let services = &context.services;
-    let reached = scope.only(services, named, |(device, _)| device).await;
+    let reached = scope
+        .filter_items(services, named, |(device, _)| device)
+        .await;
     reached.into_iter().map(|(_, one)| one).collect()
 }
 
-/// One that is known, and that the right reaches to.
-pub(super) async fn known(
+/// Returns a registered certificate that is in the scope, or 404.
+pub(super) async fn find_in_scope(
     context: &Context,
     scope: &Scope,
     path: &CertificatePath,
 ) -> Result<Certificate, Problem> {
     let found = context.services.certificates.get(path.id()?).await?;
-    let mut reached = reached(context, scope, found.into_iter().collect()).await;
+    let mut reached = filter_by_scope(context, scope, found.into_iter().collect()).await;
     reached
         .pop()
         .ok_or_else(|| Problem::not_found(CERTIFICATE, &path.id))
@@ -437,7 +452,7 @@ fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
     let malformed = |name: &str, why: &dyn std::fmt::Display| {
         Problem::invalid(format!("query:{name}"), "malformed", why.to_string())
     };
-    let query: Which = parameters.parse()?;
+    let query: CertificateFilterParams = parameters.parse()?;
     let statuses = query.status.iter().map(|word| {
         let status = word.parse::<Status>();
         status.map_err(|why| malformed("status", &why))
@@ -470,15 +485,15 @@ impl From<Refused> for Problem {
             Refused::Certificate(CertificateError::Refused(why)) => why.into(),
             Refused::Certificate(CertificateError::Conflict(why)) => {
                 let kind = match why {
-                    Conflict::TooLarge(_) => Kind::TooLarge,
-                    Conflict::Revision { .. } | Conflict::Status { .. } | Conflict::Active => {
-                        Kind::Conflict
-                    },
+                    CertificateConflict::TooLarge(_) => Kind::TooLarge,
+                    CertificateConflict::Revision { .. }
+                    | CertificateConflict::Status { .. }
+                    | CertificateConflict::Active => Kind::Conflict,
                 };
                 Self::new(kind).with_detail(why.to_string())
             },
             Refused::List(why) => problem(why, &umbel_core::catalog::Conditions::default()),
-            Refused::Nothing(why) => Self::new(Kind::NotFound).with_detail(why),
+            Refused::NotFound(why) => Self::new(Kind::NotFound).with_detail(why),
             Refused::Malformed(why) => Self::invalid("#/pem", "malformed", why),
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{certificates, ids::ClientId};
-use umbel_services::{certificates::Changed, time::Moment};
+use umbel_services::{certificates::StatusChange, time::Moment};
 use utoipa::ToSchema;
 
 /// A page of certificates.
@@ -58,7 +58,7 @@ pub(crate) struct Certificate {
 impl From<certificates::Certificate> for Certificate {
     fn from(known: certificates::Certificate) -> Self {
         let text = |text: String| (!text.is_empty()).then_some(text);
-        // Of one that nobody has shown only its name is known.
+        // For a certificate that was never presented, only the ID is known.
         let is_seen = !known.serial.is_empty();
         let policies = known.policies.iter();
         Self {
@@ -128,20 +128,20 @@ pub(super) struct CertificatesChanged {
     pub remaining: Vec<String>,
 }
 
-impl From<Changed> for CertificatesChanged {
-    fn from(changed: Changed) -> Self {
+impl From<StatusChange> for CertificatesChanged {
+    fn from(changed: StatusChange) -> Self {
         let names = |clients: Vec<ClientId>| clients.into_iter().map(String::from).collect();
         let certificates = changed.certificates.into_iter();
         Self {
-            certificates: certificates.map(|one| short(one.into())).collect(),
+            certificates: certificates.map(|one| without_pem(one.into())).collect(),
             disconnected: names(changed.disconnected),
             remaining: names(changed.remaining),
         }
     }
 }
 
-/// As lists have it.
-pub(crate) fn short(certificate: Certificate) -> Certificate {
+/// Removes the PEM, which lists omit.
+pub(crate) fn without_pem(certificate: Certificate) -> Certificate {
     Certificate {
         pem: None,
         ..certificate

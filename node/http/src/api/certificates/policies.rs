@@ -9,13 +9,13 @@ use serde::Deserialize;
 use umbel_core::{escalation::Grant, ids::Name};
 use umbel_services::{
     access::{Grantor, Principal, Scope},
-    certificates::policies::{self, Changed},
+    certificates::policies::{self, PolicyUpdate},
 };
 
-use super::{CertificatePath, known, model::Certificate as Shown};
+use super::{CertificatePath, find_in_scope, model::Certificate as Shown};
 use crate::{
-    api::{Context, input::Segments, openapi::problems::OnWrite},
-    audit::{About, policy_change},
+    api::{Context, input::PathParams, openapi::problems::WriteErrors},
+    audit::{AuditedDevice, policy_change},
     problem::Problem,
 };
 
@@ -42,18 +42,18 @@ pub(crate) struct AttachmentPath {
     operation_id = "attachPolicy",
     tag = "certificates",
     params(AttachmentPath),
-    responses((status = 200, description = "The certificate", body = Shown), OnWrite)
+    responses((status = 200, description = "The certificate", body = Shown), WriteErrors)
 )]
 pub(crate) async fn attach(
     State(context): State<Context>,
     Extension(asker): Extension<Principal>,
     scope: Scope,
-    Segments(AttachmentPath { id, policy }): Segments<AttachmentPath>,
+    PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
 ) -> Result<Response, Problem> {
-    let known = known(&context, &scope, &CertificatePath { id }).await?;
-    Grantor::new(&context.services, &asker.rights).attachment(&known, &policy)?;
+    let known = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
+    Grantor::new(&context.services, &asker.rights).check_attachment(&known, &policy)?;
     let changed = policies::attach(&context.services, known.id, &policy, &asker.name);
-    Ok(told(changed.await?))
+    Ok(policy_change_response(changed.await?))
 }
 
 /// Detach a policy from a certificate.
@@ -67,24 +67,24 @@ pub(crate) async fn attach(
     operation_id = "detachPolicy",
     tag = "certificates",
     params(AttachmentPath),
-    responses((status = 200, description = "The certificate", body = Shown), OnWrite)
+    responses((status = 200, description = "The certificate", body = Shown), WriteErrors)
 )]
 pub(crate) async fn detach(
     State(context): State<Context>,
     Extension(asker): Extension<Principal>,
     scope: Scope,
-    Segments(AttachmentPath { id, policy }): Segments<AttachmentPath>,
+    PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
 ) -> Result<Response, Problem> {
-    let known = known(&context, &scope, &CertificatePath { id }).await?;
+    let known = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
     Grantor::new(&context.services, &asker.rights).check(Grant::Detach(&policy))?;
     let changed = policies::detach(&context.services, known.id, &policy);
-    Ok(told(changed.await?))
+    Ok(policy_change_response(changed.await?))
 }
 
-fn told(changed: Changed) -> Response {
+fn policy_change_response(changed: PolicyUpdate) -> Response {
     let change = policy_change(&changed);
     let (_, now) = changed;
-    let about = now.device.clone().map(About);
+    let about = now.device.clone().map(AuditedDevice);
     let mut answer = (Extension(change), Json(Shown::from(now))).into_response();
     if let Some(about) = about {
         answer.extensions_mut().insert(about);

@@ -1,4 +1,4 @@
-//! Clients: MQTT sessions, connected or waiting.
+//! Endpoints for MQTT sessions, connected or offline.
 
 pub(crate) mod model;
 
@@ -10,7 +10,7 @@ use axum::{
 };
 use umbel_core::{
     ids::ClientId,
-    json::{Json as Value, Members},
+    json::{Json as Value, JsonObject},
 };
 use umbel_mqtt::broker::Kick;
 use umbel_services::{
@@ -22,8 +22,8 @@ use umbel_services::{
 use self::model::{Clients, Subscriptions};
 use super::{
     Context,
-    input::{ClientPath, Paging, Parameters, Segments},
-    openapi::problems::{Always, OnOne},
+    input::{ClientPath, Paging, Parameters, PathParams},
+    openapi::problems::{CommonErrors, ResourceErrors},
     routes::{Route, routes},
 };
 use crate::{audit::Change, problem::Problem};
@@ -48,7 +48,7 @@ pub(super) fn routes() -> Vec<Route> {
     responses(
         (status = 200, description = "A page of clients", body = Clients,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn list(
@@ -62,13 +62,13 @@ pub(super) async fn list(
     let prefix = parameters.text("prefix")?.unwrap_or_default();
     let mut page = match ClientId::parse(&prefix) {
         // With a device scope, the end of the pages would reveal the IDs of other clients.
-        Ok(prefix) if scope.is_whole() => seek(services, &prefix, after, limit).await?,
+        Ok(prefix) if scope.is_unrestricted() => seek(services, &prefix, after, limit).await?,
         Ok(_) | Err(_) => services.clients.list(after, limit).await,
     };
     page.clients.retain(|client| client.id.starts_with(&prefix));
     let next = page.next.as_ref().map(ClientId::as_str);
     let missing_shards: Vec<_> = page.missing.iter().map(|shard| shard.0).collect();
-    let items = scope.only(services, page.clients, |client| &client.id);
+    let items = scope.filter_items(services, page.clients, |client| &client.id);
     let items = items.await;
     Ok(parameters.page(next, |next| Clients {
         items,
@@ -116,11 +116,11 @@ async fn seek(
     operation_id = "listClientSubscriptions",
     tag = "clients",
     params(ClientPath),
-    responses((status = 200, description = "The subscriptions", body = Subscriptions), OnOne)
+    responses((status = 200, description = "The subscriptions", body = Subscriptions), ResourceErrors)
 )]
 pub(super) async fn subscriptions(
     State(context): State<Context>,
-    Segments(path): Segments<ClientPath>,
+    PathParams(path): PathParams<ClientPath>,
 ) -> Result<Json<Subscriptions>, Problem> {
     let id = path.client(CLIENT)?;
     let Some(found) = context.services.clients.subscriptions(&id).await else {
@@ -142,11 +142,11 @@ pub(super) async fn subscriptions(
     operation_id = "getClient",
     tag = "clients",
     params(ClientPath),
-    responses((status = 200, description = "The client", body = Client), OnOne)
+    responses((status = 200, description = "The client", body = Client), ResourceErrors)
 )]
 pub(super) async fn get(
     State(context): State<Context>,
-    Segments(path): Segments<ClientPath>,
+    PathParams(path): PathParams<ClientPath>,
 ) -> Result<Json<Client>, Problem> {
     let id = path.client(CLIENT)?;
     context
@@ -175,11 +175,11 @@ pub(super) async fn get(
         ("clean_session" = Option<bool>, Query, description = "Also delete the session"),
         ("prevent_will" = Option<bool>, Query, description = "Do not publish the will")
     ),
-    responses((status = 204, description = "The client was disconnected"), OnOne)
+    responses((status = 204, description = "The client was disconnected"), ResourceErrors)
 )]
 pub(super) async fn kick(
     State(context): State<Context>,
-    Segments(path): Segments<ClientPath>,
+    PathParams(path): PathParams<ClientPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let id = path.client(CLIENT)?;
@@ -194,7 +194,7 @@ pub(super) async fn kick(
             ("prevent_will", how.prevent_will),
         ];
         let said = said.into_iter().filter(|(_, is_so)| *is_so);
-        let said: Members = said
+        let said: JsonObject = said
             .map(|(name, is_so)| (name.into(), Value::Bool(is_so)))
             .collect();
         Ok((StatusCode::NO_CONTENT, Extension(Change::created(&said))).into_response())

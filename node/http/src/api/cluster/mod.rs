@@ -1,7 +1,7 @@
-//! The cluster, for those who keep it running.
+//! Endpoints for cluster operations.
 //!
-//! What changes something is a POST with a JSON body: a page of the Internet cannot make a browser send that to us without
-//! asking first, and we do not answer such questions.
+//! Every change is a POST with a JSON body. This prevents CSRF: a cross-origin request needs a CORS
+//! preflight, which the API never approves.
 
 pub(super) mod usage;
 
@@ -17,24 +17,24 @@ use axum::{
 use serde::Deserialize;
 use umbel_core::json::Json as Value;
 use umbel_services::{
-    cluster::{Cluster, Denied, Nodes, Shards, Token},
+    cluster::{Cluster, Nodes, OperatorError, Shards, Token},
     users::Secret,
 };
 use utoipa::ToSchema;
 
 use super::{
     Context,
-    body::Shape,
-    input::Segments,
-    openapi::problems::{Always, OnChange},
+    body::JsonBody,
+    input::PathParams,
+    openapi::problems::{ChangeErrors, CommonErrors},
     routes::{Route, routes},
 };
 use crate::{
-    audit::{Change, Streamed},
+    audit::{Change, StreamOutcome},
     problem::{Kind, Problem},
 };
 
-/// Longest life of a token: who can wait longer makes another.
+/// Maximum lifetime of a join token.
 const TTL_SECONDS_MAX: u64 = 7 * 24 * 3600;
 const TTL_SECONDS_DEFAULT: u64 = 3600;
 /// From half a minute, in which a node restarts, to a month.
@@ -118,10 +118,10 @@ pub(super) struct Replacement {
     seconds: Option<u64>,
 }
 
-/// Done, and what was done.
-type Changed = (StatusCode, Extension<Change>);
+/// An empty response with its audit record.
+type AuditedResponse = (StatusCode, Extension<Change>);
 
-const fn changed(change: Change) -> Changed {
+const fn changed(change: Change) -> AuditedResponse {
     (StatusCode::NO_CONTENT, Extension(change))
 }
 
@@ -138,7 +138,7 @@ const fn default_ttl() -> u64 {
     diagnostic,
     operation_id = "getCluster",
     tag = "cluster",
-    responses((status = 200, description = "The cluster", body = Cluster), Always)
+    responses((status = 200, description = "The cluster", body = Cluster), CommonErrors)
 )]
 pub(super) async fn get(State(context): State<Context>) -> Json<Cluster> {
     Json(context.services.cluster.cluster().await)
@@ -155,7 +155,7 @@ pub(super) async fn get(State(context): State<Context>) -> Json<Cluster> {
     diagnostic,
     operation_id = "listNodes",
     tag = "cluster",
-    responses((status = 200, description = "The nodes", body = Nodes), Always)
+    responses((status = 200, description = "The nodes", body = Nodes), CommonErrors)
 )]
 pub(super) async fn nodes(State(context): State<Context>) -> Json<Nodes> {
     let mut items = context.services.cluster.nodes().await;
@@ -174,7 +174,7 @@ pub(super) async fn nodes(State(context): State<Context>) -> Json<Nodes> {
     diagnostic,
     operation_id = "listShards",
     tag = "cluster",
-    responses((status = 200, description = "The shards", body = Shards), Always)
+    responses((status = 200, description = "The shards", body = Shards), CommonErrors)
 )]
 pub(super) async fn shards(State(context): State<Context>) -> Json<Shards> {
     let mut items = context.services.cluster.shards().await;
@@ -196,12 +196,12 @@ pub(super) async fn shards(State(context): State<Context>) -> Json<Shards> {
     tag = "cluster",
     params(NodePath),
     request_body = Plain,
-    responses((status = 204, description = "The drain has started"), OnChange)
+    responses((status = 204, description = "The drain has started"), ChangeErrors)
 )]
 pub(super) async fn drain(
     State(context): State<Context>,
-    Segments(NodePath { node }): Segments<NodePath>,
-    Shape(Plain {}): Shape<Plain>,
+    PathParams(NodePath { node }): PathParams<NodePath>,
+    JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<StatusCode, Problem> {
     set_draining(&context, node, true).await
 }
@@ -217,12 +217,12 @@ pub(super) async fn drain(
     tag = "cluster",
     params(NodePath),
     request_body = Plain,
-    responses((status = 204, description = "The node accepts shards and clients again"), OnChange)
+    responses((status = 204, description = "The node accepts shards and clients again"), ChangeErrors)
 )]
 pub(super) async fn undrain(
     State(context): State<Context>,
-    Segments(NodePath { node }): Segments<NodePath>,
-    Shape(Plain {}): Shape<Plain>,
+    PathParams(NodePath { node }): PathParams<NodePath>,
+    JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<StatusCode, Problem> {
     set_draining(&context, node, false).await
 }
@@ -251,16 +251,16 @@ async fn set_draining(context: &Context, node: u64, draining: bool) -> Result<St
     tag = "cluster",
     params(NodePath),
     request_body = Removal,
-    responses((status = 204, description = "The node was removed, or will be after its replicas have moved"), OnChange)
+    responses((status = 204, description = "The node was removed, or will be after its replicas have moved"), ChangeErrors)
 )]
 pub(super) async fn remove(
     State(context): State<Context>,
-    Segments(NodePath { node }): Segments<NodePath>,
-    Shape(Removal { force }): Shape<Removal>,
-) -> Result<Changed, Problem> {
+    PathParams(NodePath { node }): PathParams<NodePath>,
+    JsonBody(Removal { force }): JsonBody<Removal>,
+) -> Result<AuditedResponse, Problem> {
     context.services.cluster.remove(node, force).await?;
     tracing::info!(peer = node, force, "an operator removed a node");
-    Ok(changed(Change::of("force", Value::Bool(force))))
+    Ok(changed(Change::field("force", Value::Bool(force))))
 }
 
 /// Transfer the ownership of a shard to another replica.
@@ -274,15 +274,15 @@ pub(super) async fn remove(
     tag = "cluster",
     params(ShardPath),
     request_body = Transfer,
-    responses((status = 204, description = "The shard has a new owner"), OnChange)
+    responses((status = 204, description = "The shard has a new owner"), ChangeErrors)
 )]
 pub(super) async fn transfer(
     State(context): State<Context>,
-    Segments(ShardPath { shard }): Segments<ShardPath>,
-    Shape(Transfer { to }): Shape<Transfer>,
-) -> Result<Changed, Problem> {
+    PathParams(ShardPath { shard }): PathParams<ShardPath>,
+    JsonBody(Transfer { to }): JsonBody<Transfer>,
+) -> Result<AuditedResponse, Problem> {
     context.services.cluster.transfer(shard, to).await?;
-    Ok(changed(Change::of("to", Value::from(to))))
+    Ok(changed(Change::field("to", Value::from(to))))
 }
 
 /// Create a join token.
@@ -296,11 +296,11 @@ pub(super) async fn transfer(
     operation_id = "createJoinToken",
     tag = "cluster",
     request_body = TokenWanted,
-    responses((status = 201, description = "The token", body = Token), OnChange)
+    responses((status = 201, description = "The token", body = Token), ChangeErrors)
 )]
 pub(super) async fn create_token(
     State(context): State<Context>,
-    Shape(TokenWanted { ttl_seconds }): Shape<TokenWanted>,
+    JsonBody(TokenWanted { ttl_seconds }): JsonBody<TokenWanted>,
 ) -> Result<(StatusCode, Extension<Change>, Json<Token>), Problem> {
     if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
         let detail = format!("must be from 1 to {TTL_SECONDS_MAX}");
@@ -309,8 +309,8 @@ pub(super) async fn create_token(
     let ttl = Duration::from_secs(ttl_seconds);
     let token = context.services.cluster.create_token(ttl).await?;
     tracing::info!(ttl_seconds, "an operator created a join token");
-    // How long it is good, and never what it is.
-    let change = Change::of("ttl_seconds", Value::from(ttl_seconds));
+    // Audit the lifetime, never the token.
+    let change = Change::field("ttl_seconds", Value::from(ttl_seconds));
     Ok((StatusCode::CREATED, Extension(change), Json(token)))
 }
 
@@ -326,11 +326,11 @@ pub(super) async fn create_token(
     operation_id = "rotateGossipKey",
     tag = "cluster",
     request_body = Plain,
-    responses((status = 204, description = "The nodes have a new key"), OnChange)
+    responses((status = 204, description = "The nodes have a new key"), ChangeErrors)
 )]
 pub(super) async fn rotate_gossip_key(
     State(context): State<Context>,
-    Shape(Plain {}): Shape<Plain>,
+    JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<StatusCode, Problem> {
     context.services.cluster.rotate_gossip_key().await?;
     tracing::info!("an operator rotated the gossip key");
@@ -348,12 +348,12 @@ pub(super) async fn rotate_gossip_key(
     operation_id = "setReplaceAfter",
     tag = "cluster",
     request_body = Replacement,
-    responses((status = 204, description = "The delay was set"), OnChange)
+    responses((status = 204, description = "The delay was set"), ChangeErrors)
 )]
 pub(super) async fn set_replace_after(
     State(context): State<Context>,
-    Shape(Replacement { seconds }): Shape<Replacement>,
-) -> Result<Changed, Problem> {
+    JsonBody(Replacement { seconds }): JsonBody<Replacement>,
+) -> Result<AuditedResponse, Problem> {
     if seconds.is_some_and(|seconds| !REPLACE_AFTER_SECONDS.contains(&seconds)) {
         let (least, most) = (REPLACE_AFTER_SECONDS.start(), REPLACE_AFTER_SECONDS.end());
         let detail = format!("must be from {least} to {most}, or null");
@@ -366,7 +366,7 @@ pub(super) async fn set_replace_after(
         "an operator set the delay after which an unreachable node is replaced"
     );
     let seconds = seconds.map_or(Value::Null, Value::from);
-    Ok(changed(Change::of("seconds", seconds)))
+    Ok(changed(Change::field("seconds", seconds)))
 }
 
 /// Download a backup of the cluster.
@@ -382,11 +382,11 @@ pub(super) async fn set_replace_after(
     tag = "cluster",
     responses(
         (status = 200, description = "The backup", body = String, content_type = "application/octet-stream"),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn backup(State(context): State<Context>) -> Result<Response, Problem> {
-    saved(&context, None).await
+    backup_response(&context, None).await
 }
 
 /// The passphrase that protects the secrets in a backup.
@@ -411,32 +411,35 @@ pub(super) struct Passphrase {
     request_body = Passphrase,
     responses(
         (status = 200, description = "The backup", body = String, content_type = "application/octet-stream"),
-        OnChange
+        ChangeErrors
     )
 )]
 pub(super) async fn backup_with_keys(
     State(context): State<Context>,
-    Shape(Passphrase { passphrase }): Shape<Passphrase>,
+    JsonBody(Passphrase { passphrase }): JsonBody<Passphrase>,
 ) -> Result<Response, Problem> {
-    saved(&context, Some(Secret::new(passphrase))).await
+    backup_response(&context, Some(Secret::new(passphrase))).await
 }
 
-async fn saved(context: &Context, passphrase: Option<Secret>) -> Result<Response, Problem> {
+async fn backup_response(
+    context: &Context,
+    passphrase: Option<Secret>,
+) -> Result<Response, Problem> {
     let parts = context.services.cluster.backup(passphrase).await?;
     let kind = HeaderValue::from_static("application/octet-stream");
-    let (streamed, parts) = Streamed::watch(parts);
+    let (streamed, parts) = StreamOutcome::watch(parts);
     let body = Body::from_stream(parts);
     Ok((Extension(streamed), [(header::CONTENT_TYPE, kind)], body).into_response())
 }
 
-impl From<Denied> for Problem {
-    fn from(denied: Denied) -> Self {
+impl From<OperatorError> for Problem {
+    fn from(denied: OperatorError) -> Self {
         let kind = match &denied {
-            Denied::NotFound(_) => Kind::NotFound,
-            Denied::Conflict(_) => Kind::Conflict,
-            Denied::NoQuorum(_) => Kind::NoQuorum,
-            // The cause is for the log, which has it already.
-            Denied::Internal(_) => return Self::new(Kind::Internal),
+            OperatorError::NotFound(_) => Kind::NotFound,
+            OperatorError::Conflict(_) => Kind::Conflict,
+            OperatorError::NoQuorum(_) => Kind::NoQuorum,
+            // The cause is already logged.
+            OperatorError::Internal(_) => return Self::new(Kind::Internal),
         };
         Self::new(kind).with_detail(denied.to_string())
     }

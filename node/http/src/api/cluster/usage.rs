@@ -4,7 +4,7 @@ use axum::{Json, extract::State};
 use umbel_services::{access::Scope, cluster::ClusterUsage};
 
 use crate::{
-    api::{Context, input::Parameters, openapi::problems::Always},
+    api::{Context, input::Parameters, openapi::problems::CommonErrors},
     problem::Problem,
 };
 
@@ -18,14 +18,14 @@ use crate::{
     operation_id = "getClusterUsage",
     tag = "cluster",
     params(("limit" = Option<usize>, Query, minimum = 1, maximum = 1000, description = "Only this many of the newest samples per node. Default: all")),
-    responses((status = 200, description = "The samples", body = ClusterUsage), Always)
+    responses((status = 200, description = "The samples", body = ClusterUsage), CommonErrors)
 )]
 pub(crate) async fn get(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Json<ClusterUsage>, Problem> {
-    scope.require_whole("message rates")?;
+    scope.require_unrestricted("message rates")?;
     parameters.reject_repeats()?;
     let limit = parameters
         .one("limit")

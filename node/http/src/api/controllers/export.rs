@@ -1,4 +1,4 @@
-//! `GET /api/v1/controller-metadata`: the tables as an import takes them, streamed.
+//! `GET /api/v1/controller-metadata`: streams the tables in the import format.
 
 use std::io;
 
@@ -15,16 +15,16 @@ use umbel_core::controllers::{Table, csv_header, csv_line};
 
 use super::{MetadataRow, Tables, table};
 use crate::{
-    api::{input::Parameters, openapi::problems::Always},
+    api::{input::Parameters, openapi::problems::CommonErrors},
     problem::Problem,
 };
 
-/// A part of the answer is sent when it has so many.
-const PART_BYTES: usize = 64 << 10;
+/// Size at which a response chunk is sent.
+const CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Which {
+struct ExportParams {
     /// Export only this table, as CSV.
     #[param(pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$")]
     csv: Option<String>,
@@ -40,18 +40,18 @@ struct Which {
     permission = Scoped(Devices, Read),
     operation_id = "exportControllerMetadata",
     tag = "controllers",
-    params(Which),
+    params(ExportParams),
     responses(
         (status = 200, description = "The rows", content(
             (BTreeMap<String, Vec<MetadataRow>> = "application/json"),
             (String = "text/csv")
         )),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let query: Which = parameters.parse()?;
+    let query: ExportParams = parameters.parse()?;
     let only = query
         .csv
         .as_deref()
@@ -67,13 +67,13 @@ pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Res
         scan: None,
         has_rows: false,
     };
-    // While a refusal can still be told.
-    let first = export.part().await?;
+    // Read the first chunk while an error status can still be returned.
+    let first = export.next_chunk().await?;
     let rest = stream::try_unfold(export, async |mut export| {
         if export.left.is_empty() {
             return Ok(None);
         }
-        let part = export.part().await.map_err(io::Error::other)?;
+        let part = export.next_chunk().await.map_err(io::Error::other)?;
         Ok::<_, io::Error>(Some((part, export)))
     });
     let (kind, file) = only.map_or_else(
@@ -94,18 +94,23 @@ pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Res
 struct Export {
     tables: Tables,
     is_csv: bool,
-    /// The one under way is the last.
+    /// Remaining tables. The last is in progress.
     left: Vec<Table>,
     scan: Option<GroupScan>,
-    /// Whether that one has had any.
+    /// Set once the current table has produced a row.
     has_rows: bool,
 }
 
 impl Export {
-    /// JSON has a row on each line, for those who keep it in git.
-    async fn part(&mut self) -> Result<Bytes, Refused> {
+    /// Returns the next chunk. JSON has one row per line, for readable diffs.
+    async fn next_chunk(&mut self) -> Result<Bytes, Refused> {
         let mut out = String::new();
-        while let Some(table) = self.left.last().copied().filter(|_| out.len() < PART_BYTES) {
+        while let Some(table) = self
+            .left
+            .last()
+            .copied()
+            .filter(|_| out.len() < CHUNK_BYTES)
+        {
             let Some(scan) = &mut self.scan else {
                 let opening = if self.left.len() == Table::ALL.len() {
                     '{'
@@ -133,12 +138,12 @@ impl Export {
                 }
                 continue;
             };
-            for row in group.rows(table).map(|row| self.tables.shown(row)) {
+            for row in group.rows(table).map(|row| self.tables.redact(row)) {
                 if self.is_csv {
                     out += &csv_line(&row);
                 } else {
                     out += if self.has_rows { ",\n  " } else { "\n  " };
-                    out += &Value::Object(row.members()).to_string();
+                    out += &Value::Object(row.to_json_object()).to_string();
                 }
                 self.has_rows = true;
             }

@@ -17,12 +17,12 @@ use utoipa::ToSchema;
 
 use super::{MetadataRow, Tables, invalid, table};
 use crate::{
-    api::{body, input::Parameters, openapi::problems::OnChange},
+    api::{body, input::Parameters, openapi::problems::ChangeErrors},
     audit::Change,
     problem::{Kind, Problem},
 };
 
-/// A file says itself how its text is encoded.
+/// Accepted content types. The text encoding is detected from each file.
 const TYPES: [&str; 5] = [
     "application/json",
     "text/csv",
@@ -33,12 +33,12 @@ const TYPES: [&str; 5] = [
 
 const BYTES_MAX: usize = 8 << 20;
 
-/// Imports that are in memory as rows, which take many times the room of their text.
-static AT_ONCE: Semaphore = Semaphore::const_new(2);
+/// Limits concurrent imports, because parsed rows take many times the memory of their text.
+static IMPORT_PERMITS: Semaphore = Semaphore::const_new(2);
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct How {
+struct ImportParams {
     /// Validate and count the rows without changing anything.
     #[param(required = false)]
     dry_run: bool,
@@ -82,13 +82,13 @@ struct RowCounts {
     streamed_body,
     operation_id = "importControllerMetadata",
     tag = "controllers",
-    params(How),
+    params(ImportParams),
     request_body(
         description = "JSON with a list of rows per table, one table as `text/csv`, or files as `multipart/form-data`",
         content = BTreeMap<String, Vec<MetadataRow>>,
         example = json!({"devices": [{"deviceid": 1, "macaddress": "02005e1000a1"}]})
     ),
-    responses((status = 200, description = "The result of the import", body = MetadataImported), OnChange)
+    responses((status = 200, description = "The result of the import", body = MetadataImported), ChangeErrors)
 )]
 pub(super) async fn import(
     tables: Tables,
@@ -97,15 +97,15 @@ pub(super) async fn import(
     body: Body,
 ) -> Result<(Extension<Change>, Json<MetadataImported>), Problem> {
     parameters.reject_repeats()?;
-    let query: How = parameters.parse()?;
+    let query: ImportParams = parameters.parse()?;
     let dry_run = query.dry_run;
     let named = query
         .table
         .as_deref()
         .map(|name| table("query:table", name));
     let name = named.transpose()?.map_or("the body", |table| table.name());
-    let _turn = AT_ONCE.acquire().await;
-    let files = files(&headers, name, whole(body).await?).await?;
+    let _turn = IMPORT_PERMITS.acquire().await;
+    let files = files(&headers, name, read_body(body).await?).await?;
     let read = spawn_blocking(move || read(&files)).await;
     let import = read.map_err(|_panic| Problem::new(Kind::Internal))??;
     let mut warnings: Vec<String> = import.warnings.iter().cloned().collect();
@@ -128,7 +128,7 @@ pub(super) async fn import(
         .map(|(table, counts)| (table.to_string(), counted(counts)))
         .collect();
     let change = if is_change {
-        Change::created(&body::members(&tables))
+        Change::created(&body::to_fields(&tables))
     } else {
         Change::Nothing
     };
@@ -142,7 +142,7 @@ pub(super) async fn import(
     ))
 }
 
-async fn whole(body: Body) -> Result<Bytes, Problem> {
+async fn read_body(body: Body) -> Result<Bytes, Problem> {
     match Limited::new(body, BYTES_MAX).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
@@ -164,7 +164,7 @@ fn too_large() -> Problem {
 }
 
 fn read(files: &[(String, Bytes)]) -> Result<Import, Problem> {
-    let import = Import::of_files(
+    let import = Import::from_files(
         files
             .iter()
             .map(|(name, bytes)| (name.as_str(), bytes.as_ref())),
@@ -178,7 +178,7 @@ fn read(files: &[(String, Bytes)]) -> Result<Import, Problem> {
     Ok(import)
 }
 
-/// Each with its name.
+/// Splits the body into named files.
 async fn files(
     headers: &HeaderMap,
     name: &str,

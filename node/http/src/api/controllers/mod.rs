@@ -1,5 +1,5 @@
-//! The metadata of F2 controllers: whole tables in and out ([`import`], [`export`]), single [`rows`], and what is at the pins of
-//! one controller ([`wiring`]).
+//! Metadata of F2 controllers: [`import`] and [`export`] of tables, single [`rows`], and the
+//! [`wiring`] of one controller.
 
 mod export;
 mod import;
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use umbel_actors::ControllerStore;
 use umbel_core::{
-    access::{Area, Reach, Verb},
-    controllers::{Fault, Row, Table},
+    access::{AccessScope, Area, Verb},
+    controllers::{ImportError, Row, Table},
 };
 use umbel_services::access::Scope;
 use utoipa::ToSchema;
@@ -22,11 +22,11 @@ use super::{
     routes::{Route, routes},
 };
 use crate::{
-    auth::Asker,
+    auth::AuthContext,
     problem::{FieldError, Kind, Problem},
 };
 
-/// Whoever knows it can make a device theirs.
+/// This code is enough to claim a device.
 const SECRET_COLUMN: &str = "claimingcode";
 
 pub(super) fn routes() -> Vec<Route> {
@@ -46,7 +46,8 @@ pub(super) fn routes() -> Vec<Route> {
 #[schema(value_type = BTreeMap<String, Value>, example = json!({"connectorid": 1, "position": 1, "deviceid": 5}))]
 struct MetadataRow(Map<String, Value>);
 
-/// All tables, for somebody whose right is for all devices: any row may change what any device reports.
+/// Access to all tables. Requires a caller without a device scope, because any row can affect any
+/// device's reports.
 #[derive(Clone)]
 struct Tables {
     store: ControllerStore,
@@ -57,22 +58,25 @@ impl FromRequestParts<Context> for Tables {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
-        if !Scope::from_request_parts(parts, context).await?.is_whole() {
+        if !Scope::from_request_parts(parts, context)
+            .await?
+            .is_unrestricted()
+        {
             let detail = "these tables cover the whole fleet, but you have a device scope: use /api/v1/devices/{id}/wiring for one device";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
-        let asker = parts.extensions.get::<Asker>();
-        let reach = asker.map(|asker| asker.principal.rights.reach(Area::Devices, Verb::Write));
+        let asker = parts.extensions.get::<AuthContext>();
+        let reach = asker.map(|asker| asker.principal.rights.scope(Area::Devices, Verb::Write));
         Ok(Self {
             store: store(context)?,
-            may_change: reach == Some(Reach::Everything),
+            may_change: reach == Some(AccessScope::Everything),
         })
     }
 }
 
 impl Tables {
-    /// A row as whoever asks may see it.
-    fn shown(&self, row: &Row) -> Row {
+    /// Removes the secret column unless the caller may write.
+    fn redact(&self, row: &Row) -> Row {
         let mut row = row.clone();
         if !self.may_change {
             row.clear(SECRET_COLUMN);
@@ -94,9 +98,9 @@ fn table(pointer: &str, name: &str) -> Result<Table, Problem> {
     })
 }
 
-/// Each fault stands in `errors`, with a pointer `table/row/column`.
-fn invalid(faults: &[Fault]) -> Problem {
-    let error = |fault: &Fault| {
+/// Lists each fault in `errors`, with a pointer `table/row/column`.
+fn invalid(faults: &[ImportError]) -> Problem {
+    let error = |fault: &ImportError| {
         let place = fault.table.zip(fault.row).zip(fault.column);
         FieldError {
             pointer: place.map_or_else(
@@ -107,7 +111,10 @@ fn invalid(faults: &[Fault]) -> Problem {
             detail: fault.to_string(),
         }
     };
-    let first = faults.first().map(Fault::to_string).unwrap_or_default();
+    let first = faults
+        .first()
+        .map(ImportError::to_string)
+        .unwrap_or_default();
     let mut problem = Problem::new(Kind::InvalidRequest).with_detail(first);
     problem.errors = faults.iter().map(error).collect();
     problem

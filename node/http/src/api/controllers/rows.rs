@@ -4,23 +4,23 @@ use axum::{Extension, Json, http::StatusCode, response::Response};
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     controllers::{Id, Import, Row, Table},
-    json::Members,
+    json::JsonObject,
 };
 use utoipa::ToSchema;
 
 use super::{MetadataRow, SECRET_COLUMN, Tables, invalid, table};
 use crate::{
     api::{
-        body::{self, Shape},
-        input::{Paging, Parameters, Segments},
-        openapi::problems::{Always, OnChange, OnOne},
+        body::{self, JsonBody},
+        input::{Paging, Parameters, PathParams},
+        openapi::problems::{ChangeErrors, CommonErrors, ResourceErrors},
     },
     audit::Change,
     problem::{Kind, Problem},
 };
 
-/// Groups that one page looks at: connectors may be few among many sensors.
-const LOOKED_AT_MAX: usize = 20_000;
+/// Maximum groups scanned per page. Connectors may be sparse among sensors.
+const SCANNED_MAX: usize = 20_000;
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
@@ -88,12 +88,12 @@ struct MetadataPage {
     responses(
         (status = 200, description = "A page of rows", body = MetadataPage,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn list(
     tables: Tables,
-    Segments(path): Segments<TablePath>,
+    PathParams(path): PathParams<TablePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
@@ -103,14 +103,14 @@ pub(super) async fn list(
     let (mut items, mut looked_at, mut last, mut next) = (Vec::new(), 0, after, None);
     while let Some(group) = scan.advance().await? {
         let is_full = items.len() >= limit && group.rows(table).next().is_some();
-        if is_full || looked_at >= LOOKED_AT_MAX {
+        if is_full || looked_at >= SCANNED_MAX {
             next = last.map(|id| id.to_string());
             break;
         }
         items.extend(
             group
                 .rows(table)
-                .map(|row| MetadataRow(tables.shown(row).members())),
+                .map(|row| MetadataRow(tables.redact(row).to_json_object())),
         );
         (looked_at, last) = (looked_at + 1, Some(group.id));
     }
@@ -130,17 +130,17 @@ pub(super) async fn list(
     operation_id = "getMetadataRow",
     tag = "controllers",
     params(RowPath),
-    responses((status = 200, description = "The row", body = MetadataRow), OnOne)
+    responses((status = 200, description = "The row", body = MetadataRow), ResourceErrors)
 )]
 pub(super) async fn get(
     tables: Tables,
-    Segments(path): Segments<RowPath>,
+    PathParams(path): PathParams<RowPath>,
 ) -> Result<Json<MetadataRow>, Problem> {
     let (table, id) = path.parse()?;
     let row = stored(&tables, table, id)
         .await?
         .ok_or_else(|| no_row(table, id))?;
-    Ok(Json(MetadataRow(tables.shown(&row).members())))
+    Ok(Json(MetadataRow(tables.redact(&row).to_json_object())))
 }
 
 /// Create or replace a metadata row.
@@ -158,13 +158,13 @@ pub(super) async fn get(
     responses(
         (status = 200, description = "The updated row", body = MetadataRow),
         (status = 201, description = "The new row", body = MetadataRow),
-        OnChange
+        ChangeErrors
     )
 )]
 pub(super) async fn put(
     tables: Tables,
-    Segments(path): Segments<RowPath>,
-    Shape(MetadataRow(members)): Shape<MetadataRow>,
+    PathParams(path): PathParams<RowPath>,
+    JsonBody(MetadataRow(members)): JsonBody<MetadataRow>,
 ) -> Result<(StatusCode, Extension<Change>, Json<MetadataRow>), Problem> {
     let (table, id) = path.parse()?;
     let mut import = Import::default();
@@ -182,8 +182,15 @@ pub(super) async fn put(
     } else {
         StatusCode::CREATED
     };
-    let change = Change::replaced(before.map(|row| audited(&row)).as_ref(), &audited(&row));
-    Ok((status, Extension(change), Json(MetadataRow(row.members()))))
+    let change = Change::replaced(
+        before.map(|row| audit_fields(&row)).as_ref(),
+        &audit_fields(&row),
+    );
+    Ok((
+        status,
+        Extension(change),
+        Json(MetadataRow(row.to_json_object())),
+    ))
 }
 
 /// Delete a metadata row and its dependent rows.
@@ -198,34 +205,34 @@ pub(super) async fn put(
     operation_id = "deleteMetadataRow",
     tag = "controllers",
     params(RowPath),
-    responses((status = 204, description = "Deleted"), OnOne)
+    responses((status = 204, description = "Deleted"), ResourceErrors)
 )]
 pub(super) async fn delete(
     tables: Tables,
-    Segments(path): Segments<RowPath>,
+    PathParams(path): PathParams<RowPath>,
 ) -> Result<(StatusCode, Extension<Change>), Problem> {
     let (table, id) = path.parse()?;
     let before = stored(&tables, table, id).await?;
     if !Box::pin(tables.store.delete(table, id)).await? {
         return Err(no_row(table, id));
     }
-    let before = before.map(|row| audited(&row)).unwrap_or_default();
+    let before = before.map(|row| audit_fields(&row)).unwrap_or_default();
     Ok((StatusCode::NO_CONTENT, Extension(Change::deleted(&before))))
 }
 
 async fn stored(tables: &Tables, table: Table, id: Id) -> Result<Option<Row>, Problem> {
     let found = tables
         .store
-        .look(|snapshot| Ok(snapshot.row(table, id).map_err(|key| vec![key])?.cloned()));
+        .read_with(|snapshot| Ok(snapshot.row(table, id).map_err(|key| vec![key])?.cloned()));
     Ok(found.await?)
 }
 
-fn audited(row: &Row) -> Members {
-    let mut members = row.members();
+fn audit_fields(row: &Row) -> JsonObject {
+    let mut members = row.to_json_object();
     if let Some(secret) = members.get_mut(SECRET_COLUMN) {
-        *secret = umbel_core::catalog::SHOWN.into();
+        *secret = umbel_core::catalog::REDACTED_SECRET.into();
     }
-    body::members(&members)
+    body::to_fields(&members)
 }
 
 fn no_row(table: Table, id: Id) -> Problem {

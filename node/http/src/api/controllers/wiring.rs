@@ -4,7 +4,7 @@ use axum::{Json, extract::State};
 use futures_util::future::try_join_all;
 use serde::Serialize;
 use umbel_core::{
-    controllers::{Datapoint, Group, Mac, Missing, Row, Snapshot, Table, sensor_device},
+    controllers::{Datapoint, Group, Mac, MissingKey, Row, Snapshot, Table, sensor_device},
     ids::DeviceId,
 };
 use umbel_services::{access::Scope, time::Moment};
@@ -14,8 +14,8 @@ use super::store;
 use crate::{
     api::{
         Context,
-        input::{DevicePath, Segments},
-        openapi::problems::OnDevice,
+        input::{DevicePath, PathParams},
+        openapi::problems::DeviceErrors,
     },
     problem::Problem,
 };
@@ -96,19 +96,20 @@ struct WiredDatapoint {
     operation_id = "getWiring",
     tag = "controllers",
     params(DevicePath),
-    responses((status = 200, description = "The wiring. Empty if the controller is not in the metadata", body = Wiring), OnDevice)
+    responses((status = 200, description = "The wiring. Empty if the controller is not in the metadata", body = Wiring), DeviceErrors)
 )]
 pub(super) async fn get(
     State(context): State<Context>,
     scope: Scope,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
 ) -> Result<Json<Wiring>, Problem> {
     let services = &context.services;
-    // Rights were judged for this very name, so no other spelling of it counts.
+    // The request was authorized for this exact ID, so other spellings of the MAC address do not
+    // match.
     let found = match Mac::parse(id.as_str()).filter(|mac| mac.device() == id) {
         Some(mac) => {
             store(&context)?
-                .look(|snapshot| wiring(snapshot, mac))
+                .read_with(|snapshot| wiring(snapshot, mac))
                 .await?
         },
         None => None,
@@ -125,7 +126,7 @@ pub(super) async fn get(
         .flat_map(|connector| &mut connector.pins);
     let sensors: Vec<_> = pins.filter_map(|pin| pin.sensor.as_mut()).collect();
     let sensors = scope
-        .only(services, sensors, |sensor| sensor.device.as_str())
+        .filter_items(services, sensors, |sensor| sensor.device.as_str())
         .await;
     let asked: Vec<_> = sensors
         .iter()
@@ -142,7 +143,7 @@ pub(super) async fn get(
     Ok(Json(wiring))
 }
 
-fn wiring(snapshot: &Snapshot, mac: Mac) -> Result<Option<Wiring>, Vec<Missing>> {
+fn wiring(snapshot: &Snapshot, mac: Mac) -> Result<Option<Wiring>, Vec<MissingKey>> {
     let Some(controller) = snapshot.controller(mac).map_err(|key| vec![key])? else {
         return Ok(None);
     };
@@ -150,7 +151,7 @@ fn wiring(snapshot: &Snapshot, mac: Mac) -> Result<Option<Wiring>, Vec<Missing>>
     for connector in controller.rows(Table::Connectors) {
         let pin = |pin: &Row| WiredPin {
             pinid: pin.id(),
-            position: pin.whole("position").unwrap_or_default(),
+            position: pin.integer("position").unwrap_or_default(),
             sensor: sensor(snapshot, pin).unwrap_or_else(|key| {
                 missing.push(key);
                 None
@@ -160,7 +161,7 @@ fn wiring(snapshot: &Snapshot, mac: Mac) -> Result<Option<Wiring>, Vec<Missing>>
         pins.sort_by_key(|pin| pin.position);
         connectors.push(WiredConnector {
             connectorid: connector.id(),
-            connectornumber: connector.whole("connectornumber").unwrap_or_default(),
+            connectornumber: connector.integer("connectornumber").unwrap_or_default(),
             pins,
         });
     }
@@ -173,8 +174,8 @@ fn wiring(snapshot: &Snapshot, mac: Mac) -> Result<Option<Wiring>, Vec<Missing>>
     missing.is_empty().then_some(Some(wiring)).ok_or(missing)
 }
 
-fn sensor(snapshot: &Snapshot, pin: &Row) -> Result<Option<WiredSensor>, Missing> {
-    let id = pin.whole("deviceid");
+fn sensor(snapshot: &Snapshot, pin: &Row) -> Result<Option<WiredSensor>, MissingKey> {
+    let id = pin.integer("deviceid");
     let Some(row) = id.map_or(Ok(None), |id| snapshot.row(Table::Devices, id))? else {
         return Ok(None);
     };
@@ -187,7 +188,7 @@ fn sensor(snapshot: &Snapshot, pin: &Row) -> Result<Option<WiredSensor>, Missing
         metric,
         prepend: row.text("prepend").unwrap_or_default().to_owned(),
         append: row.text("append").unwrap_or_default().to_owned(),
-        decimals: row.whole("decimals").unwrap_or_default(),
+        decimals: row.integer("decimals").unwrap_or_default(),
         value: None,
         at: None,
     };

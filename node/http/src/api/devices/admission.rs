@@ -1,17 +1,17 @@
-//! What the catalog says to a change of a device: types are deprecated there, and some groups choose their devices themselves.
+//! Validates device changes against the catalog, which has deprecated types and dynamic groups.
 
 use bytes::Bytes;
-use umbel_core::{device::Attributes, json::Members};
-use umbel_services::{Services, devices::admitted};
+use umbel_core::{device::Attributes, json::JsonObject};
+use umbel_services::{Services, devices::validate_attributes};
 
 use super::super::body;
 use crate::problem::Problem;
 
-/// The same for a patch of what is said of a device.
-pub(super) fn patch_admitted(
+/// Validates a patch of a device's attributes.
+pub(super) fn validate_patch(
     services: &Services,
-    said: &Members,
-    patch: &Members,
+    said: &JsonObject,
+    patch: &JsonObject,
 ) -> Result<(), Problem> {
     if ["type", "groups"]
         .iter()
@@ -19,16 +19,16 @@ pub(super) fn patch_admitted(
     {
         return Ok(());
     }
-    let patched = |from: &Attributes, patch: &Members| {
+    let patched = |from: &Attributes, patch: &JsonObject| {
         let patch = Bytes::from(body::text(patch.clone()));
         from.patched(&patch)
     };
-    // The registry refuses what is no patch, and says why.
+    // The registry reports malformed patches.
     let Ok(now) = patched(&Attributes::default(), said) else {
         return Ok(());
     };
     match patched(&now, patch) {
-        Ok(next) => Ok(admitted(services, &now, &next)?),
+        Ok(next) => Ok(validate_attributes(services, &now, &next)?),
         Err(_) => Ok(()),
     }
 }

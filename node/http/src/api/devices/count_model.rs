@@ -1,7 +1,7 @@
-//! Numbers of devices.
+//! Device counts.
 
 use serde::Serialize;
-use umbel_actors::Counted;
+use umbel_actors::ClusterTally;
 use umbel_core::ids::ShardId;
 use utoipa::ToSchema;
 
@@ -46,8 +46,8 @@ pub(crate) struct ValueCount {
     pub count: u64,
 }
 
-impl From<Counted> for DeviceCount {
-    fn from(counted: Counted) -> Self {
+impl From<ClusterTally> for DeviceCount {
+    fn from(counted: ClusterTally) -> Self {
         Self {
             count: counted.tally.count,
             missing_shards: numbers(&counted.missing),
@@ -56,10 +56,10 @@ impl From<Counted> for DeviceCount {
 }
 
 impl DeviceCounts {
-    /// At most so many values of a field.
-    pub(crate) fn new(by: &str, mut counted: Counted, limit: usize) -> Self {
+    /// Keeps at most `limit` values of the field.
+    pub(crate) fn new(by: &str, mut counted: ClusterTally, limit: usize) -> Self {
         let tally = &mut counted.tally;
-        tally.shorten(limit);
+        tally.truncate(limit);
         let items = tally.ranked().into_iter().map(|(value, count)| ValueCount {
             value: value.to_owned(),
             count,

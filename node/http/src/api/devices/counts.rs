@@ -1,20 +1,20 @@
-//! How many devices there are: owners know it without reading a record.
+//! Device counts, which shard owners compute without reading records.
 
 use axum::{
     Json,
     extract::State,
     response::{IntoResponse, Response},
 };
-use umbel_actors::Counted;
+use umbel_actors::ClusterTally;
 use umbel_services::access::Scope;
 
 use super::{
     super::{Context, input::Parameters},
     count_model::{DeviceCount, DeviceCounts},
-    filter::{Which, filter},
+    filter::{DeviceFilterParams, parse_device_filter},
 };
 use crate::{
-    api::openapi::problems::Always,
+    api::openapi::problems::CommonErrors,
     problem::{Kind, Problem},
 };
 
@@ -22,7 +22,7 @@ use crate::{
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `filter` reads")]
-struct Counting {
+struct CountParams {
     /// A device query, or `*` for all devices. Without this parameter, the path refers to a device named `count`.
     #[param(
         min_length = 1,
@@ -36,8 +36,11 @@ struct Counting {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `counts` reads")]
-#[expect(clippy::struct_field_names, reason = "the parameter is called so")]
-struct By {
+#[expect(
+    clippy::struct_field_names,
+    reason = "matches the name of the query parameter"
+)]
+struct GroupByParams {
     /// The query field to group by, such as `site`, `state` or `attributes.model`. Without this parameter, the path refers to a
     /// device named `counts`.
     #[param(min_length = 1, max_length = 140, example = "site")]
@@ -62,16 +65,17 @@ struct By {
     permission = Scoped(Devices, Read),
     operation_id = "countDevices",
     tag = "devices",
-    params(Counting, Which),
-    responses((status = 200, description = "The number of devices", body = DeviceCount), Always)
+    params(CountParams, DeviceFilterParams),
+    responses((status = 200, description = "The number of devices", body = DeviceCount), CommonErrors)
 )]
 pub(crate) async fn count(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let filter = scope.narrow(filter(&parameters, &context.services.catalog)?);
-    let counted = known(context.services.devices.tally(filter, None).await?)?;
+    let filter = scope.narrow(parse_device_filter(&parameters, &context.services.catalog)?);
+    let counted =
+        reject_unreliable_zero(context.services.devices.count_devices(filter, None).await?)?;
     Ok(Json(DeviceCount::from(counted)).into_response())
 }
 
@@ -84,8 +88,8 @@ pub(crate) async fn count(
     permission = Scoped(Devices, Read),
     operation_id = "countDevicesBy",
     tag = "devices",
-    params(By, Which),
-    responses((status = 200, description = "The number of devices per value", body = DeviceCounts), Always)
+    params(GroupByParams, DeviceFilterParams),
+    responses((status = 200, description = "The number of devices per value", body = DeviceCounts), CommonErrors)
 )]
 pub(crate) async fn counts(
     State(context): State<Context>,
@@ -93,24 +97,24 @@ pub(crate) async fn counts(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let catalog = &context.services.catalog;
-    let filter = scope.narrow(filter(&parameters, catalog)?);
+    let filter = scope.narrow(parse_device_filter(&parameters, catalog)?);
     let by = parameters.one("by").unwrap_or_default();
     catalog
         .countable(by)
         .map_err(|cause| Problem::invalid("query:by", "malformed", cause))?;
     let limit = parameters.limit()?;
-    let counted = known(
+    let counted = reject_unreliable_zero(
         context
             .services
             .devices
-            .tally(filter, Some(by.to_owned()))
+            .count_devices(filter, Some(by.to_owned()))
             .await?,
     )?;
     Ok(Json(DeviceCounts::new(by, counted, limit)).into_response())
 }
 
 /// Rejects a count of zero while shards are unavailable: a script would take it for "no such devices".
-fn known(counted: Counted) -> Result<Counted, Problem> {
+fn reject_unreliable_zero(counted: ClusterTally) -> Result<ClusterTally, Problem> {
     if counted.tally.count > 0 || counted.missing.is_empty() {
         return Ok(counted);
     }

@@ -1,4 +1,4 @@
-//! Which devices a list is to have.
+//! Parses device filters from query parameters.
 
 use umbel_actors::Filter;
 use umbel_core::{
@@ -21,7 +21,7 @@ use crate::{
 /// Device filters.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Which {
+pub(crate) struct DeviceFilterParams {
     /// Only devices in one of these states.
     #[param(value_type = Vec<State>, required = false)]
     state: Vec<String>,
@@ -52,7 +52,7 @@ pub(crate) struct Which {
 /// Query filter.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Wanted {
+pub(crate) struct DeviceQueryParams {
     /// A device query in the AWS fleet indexing syntax.
     #[param(
         min_length = 1,
@@ -74,18 +74,21 @@ fn tags() -> Array {
 }
 
 /// Reads what a list is to have.
-pub(crate) fn filter(parameters: &Parameters, catalog: &CatalogService) -> Result<Filter, Problem> {
-    filter_beside(parameters, &[], catalog)
+pub(crate) fn parse_device_filter(
+    parameters: &Parameters,
+    catalog: &CatalogService,
+) -> Result<Filter, Problem> {
+    parse_device_filter_with(parameters, &[], catalog)
 }
 
-/// The same where some of the other parameters may be repeated.
-pub(crate) fn filter_beside(
+/// Parses a device filter for a route whose other parameters may be repeated.
+pub(crate) fn parse_device_filter_with(
     parameters: &Parameters,
     repeated: &[&str],
     catalog: &CatalogService,
 ) -> Result<Filter, Problem> {
     parameters.reject_repeats_except(&[&["state", "tag"][..], repeated].concat())?;
-    let options: Which = parameters.parse()?;
+    let options: DeviceFilterParams = parameters.parse()?;
     let presences = options
         .state
         .iter()
@@ -102,7 +105,7 @@ pub(crate) fn filter_beside(
         let detail = format!("at most {TAG_FILTERS_MAX} tags");
         return Err(Problem::invalid("query:tag", "too-many", detail));
     }
-    let selection: Wanted = parameters.parse()?;
+    let selection: DeviceQueryParams = parameters.parse()?;
     let mut filter = Filter {
         presences,
         flapping: None,
@@ -125,12 +128,12 @@ pub(crate) fn filter_beside(
             let wrong = |error: QueryError| {
                 Problem::invalid(format!("query:{name}"), "malformed", error.cause)
             };
-            filter = filter.among(&area.map_err(wrong)?);
+            filter = filter.within_scope(&area.map_err(wrong)?);
         }
     }
     if let Some(text) = options.search.text {
         let wrong = |detail: String| Problem::invalid("query:search", "out-of-range", detail);
-        filter = filter.among(&Query::search(&text).map_err(wrong)?);
+        filter = filter.within_scope(&Query::search(&text).map_err(wrong)?);
     }
     Ok(filter)
 }
@@ -138,10 +141,12 @@ pub(crate) fn filter_beside(
 fn query(text: &str, catalog: &CatalogService) -> Result<Query, Problem> {
     let wrong = |error: &QueryError| Problem::invalid("query:q", "malformed", error.to_string());
     let query = Query::parse_at(text, catalog.now()).map_err(|error| wrong(&error))?;
-    query.answerable().map_err(wrong)?;
-    let query = catalog.asked(&query).map_err(|error| wrong(&error))?;
-    // The query of a group may ask for what no device has yet.
-    query.answerable().map_err(wrong)?;
+    query.check_supported().map_err(wrong)?;
+    let query = catalog
+        .resolve_query(&query)
+        .map_err(|error| wrong(&error))?;
+    // Check again, because a dynamic group's query may use a field that is not available yet.
+    query.check_supported().map_err(wrong)?;
     Ok(query)
 }
 

@@ -1,4 +1,5 @@
-//! `POST /api/v1/devices/{id}/heartbeat`: a device that holds no connection says that it is there, and how it is.
+//! `POST /api/v1/devices/{id}/heartbeat`: presence and health reports of devices without an MQTT
+//! connection.
 
 use std::sync::Arc;
 
@@ -11,24 +12,24 @@ use axum::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    device::{Heartbeat, Speaker},
+    device::{Heartbeat, HeartbeatSender},
     json::Json as Value,
     streams::repair_payload,
 };
-use umbel_services::{access::Proof, time::Moment};
+use umbel_services::{access::AuthMethod, time::Moment};
 use utoipa::ToSchema;
 
 use crate::{
     api::{
         Context, body,
-        input::{DevicePath, Segments},
-        openapi::problems::OnChange,
+        input::{DevicePath, PathParams},
+        openapi::problems::ChangeErrors,
     },
     audit::Change,
-    auth::Asker,
+    auth::AuthContext,
     limits::{HEARTBEAT_BYTES_MAX, HEARTBEAT_VALUES_MAX},
     problem::{Kind, Problem},
-    server::Origin,
+    server::ClientAddress,
 };
 
 /// The body of a heartbeat: any JSON object, or `{}`. Long strings and arrays are truncated to fit 64 values and 2 KiB.
@@ -73,37 +74,37 @@ pub(crate) struct Acknowledged {
     tag = "devices",
     params(DevicePath),
     request_body = Words,
-    responses((status = 200, description = "The heartbeat was recorded", body = Acknowledged), OnChange)
+    responses((status = 200, description = "The heartbeat was recorded", body = Acknowledged), ChangeErrors)
 )]
 pub(crate) async fn send(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
-    origin: Option<Extension<Origin>>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    Extension(asker): Extension<AuthContext>,
+    origin: Option<Extension<ClientAddress>>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    if !services.fleet.takes_heartbeats() {
+    if !services.fleet.supports_heartbeats() {
         let detail = "heartbeats require release 0.2 or later on every node";
         return Err(Problem::new(Kind::NotOwner).with_detail(detail));
     }
     let (words, is_repaired) = read(&headers, &body)?;
-    let (said, loss) = fitted(&words);
+    let (said, loss) = truncate_to_fit(&words);
     let own = asker.caller().filter(|caller| caller.device == id);
     let heartbeat = Heartbeat {
         principal: match own {
             Some(caller) => caller.principal.clone(),
             None => asker.principal.name.as_ref().to_owned(),
         },
-        ip: origin.map_or_else(String::new, |Extension(Origin(ip))| {
+        ip: origin.map_or_else(String::new, |Extension(ClientAddress(ip))| {
             ip.to_canonical().to_string()
         }),
         speaker: match (own, &asker.principal.by) {
-            (Some(_), _) => Speaker::Itself,
-            // As with MQTT, who is on this machine may be any device.
-            (None, Proof::Local) => Speaker::Claim,
-            (None, _) => Speaker::Other,
+            (Some(_), _) => HeartbeatSender::Itself,
+            // As with MQTT, a local caller may claim to be any device.
+            (None, AuthMethod::Local) => HeartbeatSender::Claim,
+            (None, _) => HeartbeatSender::Other,
         },
     };
     let noted = services.fleet.heartbeat(&id, heartbeat, said).await?;
@@ -126,14 +127,14 @@ pub(crate) async fn send(
         config_update_available: noted.configuration.is_waiting,
         not_kept,
     };
-    // An entry in the audit log for each would be a commit for each.
+    // Heartbeats are not audited, because each entry costs a commit.
     Ok((Extension(Change::Nothing), Json(answer)).into_response())
 }
 
 /// Returns the body, and whether it had to be repaired. A `NaN` or a Latin-1 byte must not make its device offline.
 fn read(headers: &HeaderMap, bytes: &Bytes) -> Result<(Value, bool), Problem> {
     let object = |bytes: Bytes| {
-        let bytes = crate::api::faces::wire::unwrapped(bytes);
+        let bytes = crate::api::faces::wire::strip_envelope(bytes);
         body::object(headers, &bytes, body::JSON).map(Value::Object)
     };
     match object(bytes.clone()) {
@@ -146,7 +147,7 @@ fn read(headers: &HeaderMap, bytes: &Bytes) -> Result<(Value, bool), Problem> {
 }
 
 /// Returns the body to store, unless it is empty, and what was lost. A large body must not make its device offline.
-fn fitted(words: &Value) -> (Option<String>, Option<String>) {
+fn truncate_to_fit(words: &Value) -> (Option<String>, Option<String>) {
     let stored = |words: &Value| Some(words.to_text()).filter(|text| text != "{}");
     if fits(words) {
         return (stored(words), None);
@@ -248,7 +249,7 @@ mod tests {
     use super::*;
 
     fn stored(words: &serde_json::Value) -> (serde_json::Value, Option<String>) {
-        let (text, loss) = fitted(&Value::Object(body::members(words)));
+        let (text, loss) = truncate_to_fit(&Value::Object(body::to_fields(words)));
         let text = text.unwrap();
         assert!(text.len() <= HEARTBEAT_BYTES_MAX);
         (serde_json::from_str(&text).unwrap(), loss)

@@ -1,4 +1,4 @@
-//! What a device is made of, and where it is.
+//! Inventory and location of a device.
 
 use std::collections::BTreeMap;
 

@@ -10,12 +10,12 @@ use super::{
         Context,
         input::{Paging, Parameters},
     },
-    filter::{Wanted, Which, filter_beside},
+    filter::{DeviceFilterParams, DeviceQueryParams, parse_device_filter_with},
     model::Devices,
     with_block,
 };
 use crate::{
-    api::openapi::problems::Always,
+    api::openapi::problems::CommonErrors,
     problem::{Kind, Problem},
 };
 
@@ -45,12 +45,12 @@ struct ListOptions {
     open_to_network,
     operation_id = "listDevices",
     tag = "devices",
-    params(Which, Wanted, ListOptions, Paging),
+    params(DeviceFilterParams, DeviceQueryParams, ListOptions, Paging),
     responses(
         (status = 200, description = "A page of devices", body = Devices,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
         (status = 409, description = "This order needs release 0.3 or later on every node"),
-        Always
+        CommonErrors
     )
 )]
 pub(crate) async fn list(
@@ -59,15 +59,15 @@ pub(crate) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let mut filter = filter_beside(&parameters, &["id"], &services.catalog)?;
+    let mut filter = parse_device_filter_with(&parameters, &["id"], &services.catalog)?;
     let ids = selected_ids(&parameters)?;
     if !ids.is_empty() {
-        filter = filter.among(&Query::any_id(&ids).map_err(invalid_id)?);
+        filter = filter.within_scope(&Query::any_id(&ids).map_err(invalid_id)?);
     }
     let (mut devices, next) = read_page(services, scope.narrow(filter), &parameters).await?;
     // The query also matches IDs that differ in case.
     let is_selected = |id: &str| ids.is_empty() || ids.iter().any(|one| one.as_str() == id);
-    devices.retain(|device| scope.has(device) && is_selected(device.id.as_str()));
+    devices.retain(|device| scope.contains(device) && is_selected(device.id.as_str()));
     Ok(parameters.page(next.as_deref(), |next| Devices {
         items: devices
             .iter()

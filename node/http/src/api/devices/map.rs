@@ -1,4 +1,5 @@
-//! The map of devices, as bytes: a million of them are at most some hundred kilobytes, and nothing has to be parsed.
+//! The device map in a binary format: a million devices take at most a few hundred kilobytes and
+//! need no parsing.
 
 use axum::{
     extract::State,
@@ -15,19 +16,20 @@ use umbel_services::{Services, access::Scope, history::presence::changed_since};
 
 use super::{
     super::{Context, input::Parameters},
-    filter::{Wanted, Which, filter},
+    filter::{DeviceFilterParams, DeviceQueryParams, parse_device_filter},
 };
 use crate::{
-    api::{history::time_range, openapi::problems::Always},
+    api::{history::time_range, openapi::problems::CommonErrors},
     problem::{Kind, Problem},
 };
 
-/// The first byte of an answer.
+/// Format version, in the first byte of a response.
 const FORMAT: u8 = 1;
-/// Of the ids and states that have changed since an earlier time: a message to each owner has to hold them.
+/// Limit for the IDs and states that changed since the requested time. They must fit in one message
+/// to each shard owner.
 const CHANGED_BYTES_MAX: usize = 4 << 20;
 /// Squares of about 600 km.
-const USUAL_LEVEL: u8 = 6;
+const DEFAULT_LEVEL: u8 = 6;
 
 /// The area and time that the map shows.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
@@ -61,10 +63,10 @@ struct Viewport {
     permission = Scoped(Devices, Read),
     operation_id = "mapDevices",
     tag = "devices",
-    params(Viewport, Wanted, Which),
+    params(Viewport, DeviceQueryParams, DeviceFilterParams),
     responses(
         (status = 200, description = "The clusters", body = String, content_type = "application/octet-stream"),
-        Always
+        CommonErrors
     )
 )]
 pub(crate) async fn get(
@@ -73,7 +75,7 @@ pub(crate) async fn get(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let catalog = &context.services.catalog;
-    let filter = scope.narrow(filter(&parameters, catalog)?);
+    let filter = scope.narrow(parse_device_filter(&parameters, catalog)?);
     let mut view = view(&parameters)?;
     catalog.read(|catalog| {
         let sites = catalog.site_positions().into_iter();
@@ -86,7 +88,7 @@ pub(crate) async fn get(
     };
     let level = view.level();
     let (map, missing) = context.services.fleet.map(filter, view).await?;
-    let bytes = encoded(&map, level, missing.len() + silent);
+    let bytes = encode_map(&map, level, missing.len() + silent);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response())
 }
 
@@ -95,7 +97,7 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
     let level = query
         .level
         .as_deref()
-        .map_or(Some(USUAL_LEVEL), |text| text.parse().ok());
+        .map_or(Some(DEFAULT_LEVEL), |text| text.parse().ok());
     let level = level
         .filter(|level| *level <= MapView::LEVEL_MAX)
         .ok_or_else(|| {
@@ -112,7 +114,8 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
     Ok(MapView::new(south_west, north_east, level))
 }
 
-/// Has a view show the states of an earlier time, and says how many nodes did not tell their history.
+/// Sets a view to the states at an earlier time. Returns the number of nodes whose history is
+/// missing.
 async fn rewind(view: &mut MapView, services: &Services, text: &str) -> Result<usize, Problem> {
     let now = services.clock.shared();
     let at = time_range::time(text, &umbel_core::zone::Zone::UTC, now).ok_or_else(|| {
@@ -134,12 +137,12 @@ async fn rewind(view: &mut MapView, services: &Services, text: &str) -> Result<u
     Ok(past.missing.len())
 }
 
-fn encoded(map: &DeviceMap, level: u8, missing: usize) -> Vec<u8> {
+fn encode_map(map: &DeviceMap, level: u8, missing: usize) -> Vec<u8> {
     let mut bytes = vec![FORMAT, level];
     bytes.put_u16_le(u16::try_from(missing).unwrap_or(u16::MAX));
     bytes.put_u32_le(map.unplaced);
     for cluster in map.clusters.values() {
-        for degrees in cluster.centre().into_iter().chain(cluster.bounds()) {
+        for degrees in cluster.center().into_iter().chain(cluster.bounds()) {
             bytes.put_i32_le(degrees);
         }
         for count in cluster.counts {

@@ -1,4 +1,4 @@
-//! Devices: the registry and who is there.
+//! Endpoints for the device registry and presence.
 
 mod admission;
 pub(super) mod count_model;
@@ -23,24 +23,24 @@ use bytes::Bytes;
 use umbel_actors::{DeviceView, EditError};
 use umbel_core::{
     access::{Area, Verb},
-    device::{Attributes, ENROLMENT},
+    device::{Attributes, ENROLLMENT_ATTRIBUTE},
     ids::DeviceId,
     json::escape_token,
-    json::{Json as Value, Members},
+    json::{Json as Value, JsonObject},
 };
 use umbel_services::{
     access::{Grantor, Principal},
-    devices::{is_race, listed, outrun},
+    devices::{contention_problem, ensure_listed, is_race},
 };
 
 use self::{
-    admission::patch_admitted,
+    admission::validate_patch,
     model::{Device, LastHeartbeat, Registration},
 };
 use super::{
     Context, body,
-    input::{DevicePath, Only, Parameters, Segments, Unless},
-    openapi::problems::{OnDevice, OnWrite},
+    input::{DevicePath, IfMatchHeader, IfNoneMatchHeader, Parameters, PathParams},
+    openapi::problems::{DeviceErrors, WriteErrors},
     routes::{Route, routes},
     shadows,
     streams::model::latest_values,
@@ -51,7 +51,7 @@ use crate::{
     problem::{Kind, Problem},
 };
 
-/// How often a write begins anew after somebody else was faster.
+/// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 3;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -73,7 +73,7 @@ pub(super) fn routes() -> Vec<Route> {
 /// Options for deleting a device.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Leftovers {
+struct DeleteDeviceParams {
     /// Whether to delete the device's shadows too.
     #[param(required = false, default = false)]
     shadows: bool,
@@ -90,17 +90,17 @@ struct Leftovers {
     open_to_network,
     operation_id = "getDevice",
     tag = "devices",
-    params(DevicePath, Unless),
+    params(DevicePath, IfNoneMatchHeader),
     responses(
         (status = 200, description = "The device", body = Device,
             headers(("ETag" = String, description = "The revision of the attributes"))),
         (status = 304, description = "The attributes have not changed. The ETag does not cover presence"),
-        OnDevice
+        DeviceErrors
     )
 )]
 pub(super) async fn get(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
@@ -114,12 +114,12 @@ pub(super) async fn get(
         .if_none_match
         .is_some_and(|condition| condition.holds(Some(device.record.revision)))
     {
-        let tag = (header::ETAG, etag::of(device.record.revision));
+        let tag = (header::ETAG, etag::for_version(device.record.revision));
         return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
     }
-    // The record is worth an answer also if nobody can say this.
+    // Return the record even if these lookups fail.
     let (words, latest) = tokio::join!(
-        context.services.fleet.last_words(&id),
+        context.services.fleet.last_heartbeat_payload(&id),
         context.services.fleet.latest(&id)
     );
     let shown = Device {
@@ -127,7 +127,7 @@ pub(super) async fn get(
         metrics: latest_values(latest.unwrap_or_default()),
         ..with_block(&context, &device)
     };
-    let tag = (header::ETAG, etag::of(device.record.revision));
+    let tag = (header::ETAG, etag::for_version(device.record.revision));
     Ok(([tag], Json(shown)).into_response())
 }
 
@@ -144,8 +144,8 @@ pub(super) async fn get(
     tag = "devices",
     params(
         DevicePath,
-        Only,
-        Unless
+        IfMatchHeader,
+        IfNoneMatchHeader
     ),
     request_body = Registration,
     responses(
@@ -153,52 +153,57 @@ pub(super) async fn get(
             headers(("ETag" = String, description = "The revision of the attributes"))),
         (status = 201, description = "The device was created", body = Device,
             headers(("ETag" = String, description = "The revision of the attributes"))),
-        OnWrite
+        WriteErrors
     )
 )]
 pub(super) async fn put(
     State(context): State<Context>,
     Extension(caller): Extension<Principal>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
-    let wanted: Registration = body::shape(&headers, &body)?;
-    described(&body::members(&wanted))?;
+    let wanted: Registration = body::parse_body(&headers, &body)?;
+    validate_fields(&body::to_fields(&wanted))?;
     for _ in 0..ATTEMPTS {
         let current = context.services.devices.get(&id).await?;
         conditions.check(current.as_ref().map(|device| device.record.revision))?;
         let next = Attributes::default().patched(&body::bytes(&wanted));
         authorize(&context, &caller, (&id, current.as_ref()), next.ok()).await?;
-        let after = body::members(&wanted);
-        let before = current.as_ref().map(said).unwrap_or_default();
-        patch_admitted(&context.services, &before, &after)?;
-        // One that is not on the list yet will be, whatever was said of it.
+        let after = body::to_fields(&wanted);
+        let before = current
+            .as_ref()
+            .map(registration_fields)
+            .unwrap_or_default();
+        validate_patch(&context.services, &before, &after)?;
+        // Audit the write as a creation if the device is not registered yet.
         let known = current.as_ref().filter(|device| device.record.listed);
-        let change = Change::replaced(known.map(said).as_ref(), &after);
+        let change = Change::replaced(known.map(registration_fields).as_ref(), &after);
         let (status, written) = match current {
             None => (
                 StatusCode::CREATED,
                 context.services.devices.create(&id, body.clone()).await,
             ),
             Some(device) => {
-                let patch = replacement(&device, &wanted);
+                let patch = replacement_patch(&device, &wanted);
                 let revision = Some(device.record.revision);
                 let written = context.services.devices.patch(&id, patch, revision).await;
                 (
                     StatusCode::OK,
-                    listed(&context.services, &id, written).await,
+                    ensure_listed(&context.services, &id, written).await,
                 )
             },
         };
         match written {
-            Ok(device) => return Ok((Extension(change), answer(status, &device)).into_response()),
+            Ok(device) => {
+                return Ok((Extension(change), device_response(status, &device)).into_response());
+            },
             Err(error) if is_race(&error) => {},
             Err(error) => return Err(error.into()),
         }
     }
-    Err(outrun().into())
+    Err(contention_problem().into())
 }
 
 /// Update the attributes of a device.
@@ -214,7 +219,7 @@ pub(super) async fn put(
     tag = "devices",
     params(
         DevicePath,
-        Only
+        IfMatchHeader
     ),
     request_body(
         content = Registration,
@@ -223,29 +228,29 @@ pub(super) async fn put(
     responses(
         (status = 200, description = "The attributes were updated", body = Device,
             headers(("ETag" = String, description = "The revision of the attributes"))),
-        OnWrite
+        WriteErrors
     )
 )]
 pub(super) async fn patch(
     State(context): State<Context>,
     Extension(caller): Extension<Principal>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
     let patch = body::object(&headers, &body, body::MERGE_PATCH)?;
-    described(&patch)?;
+    validate_fields(&patch)?;
     for _ in 0..ATTEMPTS {
-        let (mut revision, before) = checked(&context, &id, &conditions).await?;
-        patch_admitted(&context.services, &before, &patch)?;
+        let (mut revision, before) = check_preconditions(&context, &id, &conditions).await?;
+        validate_patch(&context.services, &before, &patch)?;
         if !caller.rights.manages_all_devices()
             && let Some(device) = context.services.devices.get(&id).await?
         {
             let now = &device.record;
             let next = now.attributes.patched(&body);
             authorize(&context, &caller, (&id, Some(&device)), next.ok()).await?;
-            // What was judged is what is changed.
+            // Write only the revision that was authorized.
             revision = revision.or(Some(now.revision));
         }
         match context
@@ -256,14 +261,16 @@ pub(super) async fn patch(
         {
             Ok(device) => {
                 let change = Change::patched(Some(&before), &patch);
-                return Ok((Extension(change), answer(StatusCode::OK, &device)).into_response());
+                return Ok(
+                    (Extension(change), device_response(StatusCode::OK, &device)).into_response(),
+                );
             },
             Err(EditError::NotFound) => return Err(unknown(&id)),
             Err(error) if is_race(&error) => {},
             Err(error) => return Err(error.into()),
         }
     }
-    Err(outrun().into())
+    Err(contention_problem().into())
 }
 
 /// Delete a device.
@@ -281,35 +288,43 @@ pub(super) async fn patch(
     tag = "devices",
     params(
         DevicePath,
-        Only,
-        Leftovers
+        IfMatchHeader,
+        DeleteDeviceParams
     ),
-    responses((status = 204, description = "The device was deleted"), OnWrite)
+    responses((status = 204, description = "The device was deleted"), WriteErrors)
 )]
 pub(super) async fn delete(
     State(context): State<Context>,
     Extension(caller): Extension<Principal>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let query: Leftovers = parameters.parse()?;
+    let query: DeleteDeviceParams = parameters.parse()?;
     let (with_shadows, with_retained) = (query.shadows, query.retained);
     let grantor = Grantor::new(&context.services, &caller.rights);
-    if with_shadows && !grantor.reaches(&id, Area::Shadows, Verb::Delete).await? {
+    if with_shadows
+        && !grantor
+            .has_permission(&id, Area::Shadows, Verb::Delete)
+            .await?
+    {
         let detail = "`shadows=true` needs permission to delete this device's shadows";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    if with_retained && !grantor.reaches(&id, Area::Clients, Verb::Write).await? {
+    if with_retained
+        && !grantor
+            .has_permission(&id, Area::Clients, Verb::Write)
+            .await?
+    {
         let detail =
             "`retained=true` needs permission to publish for this device (write `clients`)";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     let conditions = Preconditions::read(&headers)?;
     for _ in 0..ATTEMPTS {
-        let (revision, before) = match checked(&context, &id, &conditions).await {
-            // Only shadows or retained messages may be left of it.
+        let (revision, before) = match check_preconditions(&context, &id, &conditions).await {
+            // A deleted device may still have shadows or retained messages.
             Err(problem) if problem.kind == Kind::NotFound && (with_shadows || with_retained) => {
                 Default::default()
             },
@@ -334,7 +349,7 @@ pub(super) async fn delete(
             Err(error) => return Err(error.into()),
         }
     }
-    Err(outrun().into())
+    Err(contention_problem().into())
 }
 
 /// Deletes the shadows and the retained messages of a device, as far as requested. Returns the number of shadows.
@@ -369,18 +384,19 @@ async fn authorize(
 ) -> Result<(), Problem> {
     let Some(next) = next else { return Ok(()) };
     let grantor = Grantor::new(&context.services, &caller.rights);
-    Ok(grantor.record(id, current, &next).await?)
+    Ok(grantor.check_record(id, current, &next).await?)
 }
 
-/// Names the member that the registry would refuse; it judges a patch as a whole.
-pub(super) fn described(patch: &Members) -> Result<(), Problem> {
-    let judge = |pointer: String, patch: Members| {
+/// Validates each field separately to locate an error, because the registry validates a patch as a
+/// whole.
+pub(super) fn validate_fields(patch: &JsonObject) -> Result<(), Problem> {
+    let judge = |pointer: String, patch: JsonObject| {
         let patch = Bytes::from(body::text(patch));
         let judged = Attributes::default().patched(&patch);
         judged.map_err(|error| Problem::invalid(pointer, "invalid", error.to_string()))
     };
     let only =
-        |name: &Arc<str>, value: &Value| Members::from_iter([(Arc::clone(name), value.clone())]);
+        |name: &Arc<str>, value: &Value| JsonObject::from_iter([(Arc::clone(name), value.clone())]);
     for (name, value) in patch.iter() {
         let pointer = format!("#/{}", escape_token(name));
         if let Value::Object(entries) = value {
@@ -395,35 +411,37 @@ pub(super) fn described(patch: &Members) -> Result<(), Problem> {
     Ok(())
 }
 
-/// What is said of a device now, and the revision that a conditional write must still find.
-async fn checked(
+/// Checks the preconditions. Returns the revision for a conditional write, and the current
+/// attributes.
+async fn check_preconditions(
     context: &Context,
     id: &DeviceId,
     conditions: &Preconditions,
-) -> Result<(Option<u64>, Members), Problem> {
+) -> Result<(Option<u64>, JsonObject), Problem> {
     let device = context.services.devices.get(id).await?;
     let revision = device.as_ref().map(|device| device.record.revision);
     conditions.check(revision)?;
-    // A condition can hold of nothing (`If-None-Match`), and a change of nothing is 404.
+    // `If-None-Match` can succeed for a missing device, but changing it is still 404.
     let device = device.ok_or_else(|| unknown(id))?;
     let revision = revision.filter(|_| !conditions.is_empty());
-    Ok((revision, said(&device)))
+    Ok((revision, registration_fields(&device)))
 }
 
-/// What people say of a device.
-fn said(device: &DeviceView) -> Members {
-    body::members(&Registration::from(&device.record.attributes))
+/// Returns the user-defined attributes of a device.
+fn registration_fields(device: &DeviceView) -> JsonObject {
+    body::to_fields(&Registration::from(&device.record.attributes))
 }
 
-/// The patch that makes of a device what is wanted. That it has its certificate is no word of people's, though it stands among
-/// them: only who names it changes it.
-fn replacement(device: &DeviceView, wanted: &Registration) -> Bytes {
+/// Builds the patch that replaces a device's attributes. The system-managed enrollment attribute is
+/// kept unless the request names it.
+fn replacement_patch(device: &DeviceView, wanted: &Registration) -> Bytes {
     let mut wanted = wanted.clone();
-    if let Some(enrolled) = device.record.attributes.free.get(ENROLMENT) {
-        let attributes = wanted.attributes.entry(ENROLMENT.to_owned());
+    if let Some(enrolled) = device.record.attributes.free.get(ENROLLMENT_ATTRIBUTE) {
+        let attributes = wanted.attributes.entry(ENROLLMENT_ATTRIBUTE.to_owned());
         attributes.or_insert_with(|| enrolled.clone());
     }
-    let patch = Members::replacing(&said(device), &body::members(&wanted));
+    let patch =
+        JsonObject::replacement_patch(&registration_fields(device), &body::to_fields(&wanted));
     body::text(patch).into()
 }
 
@@ -439,8 +457,8 @@ fn with_block(context: &Context, device: &DeviceView) -> Device {
     }
 }
 
-fn answer(status: StatusCode, device: &DeviceView) -> Response {
-    let tag = etag::of(device.record.revision);
+fn device_response(status: StatusCode, device: &DeviceView) -> Response {
+    let tag = etag::for_version(device.record.revision);
     (status, [(header::ETAG, tag)], Json(Device::from(device))).into_response()
 }
 

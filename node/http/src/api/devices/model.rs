@@ -1,10 +1,10 @@
-//! Devices: what the fleet tells of them, and what people say.
+//! API representation of devices: their state and attributes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use umbel_actors::{ConfigurationProgress, DeviceView, LastWords};
+use umbel_actors::{ConfigurationProgress, DeviceView, HeartbeatPayload};
 use umbel_core::{
     configurations::Version,
     device::{
@@ -155,7 +155,7 @@ pub(crate) struct LastHeartbeat {
 }
 
 impl LastHeartbeat {
-    pub(crate) fn new(words: LastWords) -> Option<Self> {
+    pub(crate) fn new(words: HeartbeatPayload) -> Option<Self> {
         Some(Self {
             at: words.at.into(),
             said: RawValue::from_string(words.said).ok()?,
@@ -189,7 +189,10 @@ impl From<&device::LastError> for LastError {
 
 /// The progress of configuration delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(clippy::struct_field_names, reason = "the member is called so")]
+#[expect(
+    clippy::struct_field_names,
+    reason = "matches the name of the JSON field"
+)]
 #[schema(as = ConfigurationProgress)]
 pub(crate) struct Following {
     /// Number of devices that report their desired configuration.
@@ -318,7 +321,8 @@ fn attributes() -> Object {
     entries(NAME, ATTRIBUTE_BYTES_MAX)
 }
 
-/// Bounds are in bytes and a schema counts characters: what it admits may still be too long.
+/// The limits are in bytes but a schema counts characters, so a value that passes the schema may
+/// still be too long.
 fn text(bytes_max: usize) -> ObjectBuilder {
     ObjectBuilder::new()
         .schema_type(Type::String)

@@ -1,4 +1,4 @@
-//! Devices whose actor failed again and again.
+//! Endpoints for quarantined devices, whose actor failed repeatedly.
 
 use axum::{
     Json,
@@ -12,8 +12,8 @@ use super::model::Quarantine;
 use crate::{
     api::{
         Context,
-        input::{ClientPath, Segments},
-        openapi::problems::{Always, OnOne},
+        input::{ClientPath, PathParams},
+        openapi::problems::{CommonErrors, ResourceErrors},
     },
     problem::Problem,
 };
@@ -30,7 +30,7 @@ const QUARANTINED: &str = "quarantined device";
     open_to_network,
     operation_id = "listQuarantine",
     tag = "operation",
-    responses((status = 200, description = "The devices", body = Quarantine), Always)
+    responses((status = 200, description = "The devices", body = Quarantine), CommonErrors)
 )]
 pub(crate) async fn list(
     State(context): State<Context>,
@@ -38,7 +38,9 @@ pub(crate) async fn list(
 ) -> Result<Json<Quarantine>, Problem> {
     let all = context.services.fleet.quarantined().await?;
     let services = &context.services;
-    let some = scope.only(services, all, |one| one.device.as_str()).await;
+    let some = scope
+        .filter_items(services, all, |one| one.device.as_str())
+        .await;
     let items = some.into_iter().map(Into::into).collect();
     Ok(Json(Quarantine { items }))
 }
@@ -55,11 +57,11 @@ pub(crate) async fn list(
     operation_id = "releaseFromQuarantine",
     tag = "operation",
     params(ClientPath),
-    responses((status = 204, description = "The device was released"), OnOne)
+    responses((status = 204, description = "The device was released"), ResourceErrors)
 )]
 pub(crate) async fn release(
     State(context): State<Context>,
-    Segments(path): Segments<ClientPath>,
+    PathParams(path): PathParams<ClientPath>,
 ) -> Result<Response, Problem> {
     let id = path.client(QUARANTINED)?;
     if context.services.fleet.release(&id).await? {

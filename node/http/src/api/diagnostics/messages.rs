@@ -1,7 +1,8 @@
-//! An MQTT test client over HTTP: publish, watch a topic filter, list what is retained.
+//! An MQTT test client over HTTP: publish, watch a topic filter, and list retained messages.
 //!
-//! All three need the right to write `clients`, which is as much as being one. Who has it for some devices only is confined to
-//! their topics. Topics of `$aws` lead to shadows and jobs, so they need the rights to those, too.
+//! All three need write permission on `clients`, which is equivalent to being a client. A caller
+//! with a device scope is limited to those devices' topics. `$aws` topics expose shadows and jobs,
+//! so they also need those permissions.
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
@@ -29,12 +30,12 @@ use umbel_core::{
     topic::{Filter, Limits, device_scope},
 };
 use umbel_mqtt::broker::{
-    PublishRefused,
+    PublishError,
     diagnostics::{Watch, holds_credentials},
 };
 use umbel_services::{
     Services,
-    access::{Caller, Principal, Proof, Scope},
+    access::{AuthMethod, Caller, Principal, Scope},
     time::Moment,
 };
 use utoipa::ToSchema;
@@ -42,7 +43,7 @@ use utoipa::ToSchema;
 use super::{
     super::{
         Context,
-        body::Shape,
+        body::JsonBody,
         catalog::read,
         input::{Paging, Parameters},
     },
@@ -51,16 +52,16 @@ use super::{
 use crate::{
     api::{
         feed::until_stop,
-        openapi::problems::{Always, OnChange},
+        openapi::problems::{ChangeErrors, CommonErrors},
     },
     audit::Change,
     metrics as names,
     problem::{Kind, Problem},
 };
 
-/// Bytes of a payload that are shown.
-const SHOWN_BYTES_MAX: usize = 4 << 10;
-/// Messages that a watcher is sent in a second: nobody reads more, and `#` may be a million.
+/// Payloads are truncated to this size.
+const PAYLOAD_BYTES_MAX: usize = 4 << 10;
+/// Messages per second sent to a watcher. The filter `#` could match a million.
 const PER_SECOND_MAX: u32 = 200;
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -111,19 +112,19 @@ struct RetainedMessages {
 
 impl MqttMessage {
     fn new(topic: String, at: Moment, retained: bool, payload: &[u8]) -> Self {
-        let shown = payload.get(..SHOWN_BYTES_MAX).unwrap_or(payload);
+        let shown = payload.get(..PAYLOAD_BYTES_MAX).unwrap_or(payload);
         Self {
             topic,
             at,
             retained,
             size: payload.len(),
-            payload: Payload::of(shown, shown.len() < payload.len()),
+            payload: Payload::from_bytes(shown, shown.len() < payload.len()),
         }
     }
 }
 
-/// Whether somebody may read or write all topics of a filter.
-pub(super) async fn check_rights(
+/// Checks that the caller may read or write all topics of a filter.
+pub(super) async fn authorize_topics(
     services: &Services,
     who: &Principal,
     topics: &str,
@@ -137,12 +138,12 @@ pub(super) async fn check_rights(
         }
     }
     for (area, verb) in needs {
-        let scope = Scope(who.rights.reach(area, verb));
+        let scope = Scope(who.rights.scope(area, verb));
         let device = match device_scope(topics).filter(|_| scope.is_partial()) {
             Some(id) => services.devices.get(&id).await?,
             None => None,
         };
-        if scope.is_whole() || device.is_some_and(|device| scope.has(&device)) {
+        if scope.is_unrestricted() || device.is_some_and(|device| scope.contains(&device)) {
             continue;
         }
         let detail = if scope.is_partial() {
@@ -151,8 +152,8 @@ pub(super) async fn check_rights(
             format!(
                 "{} has no permission to {} {}",
                 who.name,
-                verb.word(),
-                area.word()
+                verb.as_str(),
+                area.as_str()
             )
         };
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
@@ -169,12 +170,12 @@ pub(super) async fn check_rights(
     operation_id = "publishMessage",
     tag = "clients",
     request_body = NewMessage,
-    responses((status = 204, description = "The message was published"), OnChange)
+    responses((status = 204, description = "The message was published"), ChangeErrors)
 )]
 pub(super) async fn publish(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Shape(said): Shape<NewMessage>,
+    JsonBody(said): JsonBody<NewMessage>,
 ) -> Result<Response, Problem> {
     let wrong =
         |member: &str, detail: &str| Problem::invalid(format!("#/{member}"), "invalid", detail);
@@ -200,9 +201,12 @@ pub(super) async fn publish(
     let qos = *levels
         .get(usize::from(said.qos))
         .ok_or_else(|| wrong("qos", "QoS must be 0, 1 or 2"))?;
-    check_rights(&context.services, &principal, &said.topic, Verb::Write).await?;
+    authorize_topics(&context.services, &principal, &said.topic, Verb::Write).await?;
     // The payload may hold a secret, and stays out of the audit log.
-    let change = Extension(Change::of("topic", Value::Text(said.topic.as_str().into())));
+    let change = Extension(Change::field(
+        "topic",
+        Value::Text(said.topic.as_str().into()),
+    ));
     let message = Message {
         retain: said.retain,
         ..Message::from_cluster(
@@ -217,13 +221,13 @@ pub(super) async fn publish(
         None => context.services.clients.publish(message).await,
     };
     published.map_err(|refused| match refused {
-        PublishRefused::Topic(_) => wrong("topic", &refused.to_string()),
-        PublishRefused::Retain => wrong("retain", &refused.to_string()),
-        PublishRefused::QuotaExceeded => {
+        PublishError::Topic(_) => wrong("topic", &refused.to_string()),
+        PublishError::Retain => wrong("retain", &refused.to_string()),
+        PublishError::QuotaExceeded => {
             Problem::new(Kind::Overloaded).with_detail(refused.to_string())
         },
-        PublishRefused::TooLarge => Problem::new(Kind::TooLarge).with_detail(refused.to_string()),
-        PublishRefused::Unavailable => Refused::Unknown.into(),
+        PublishError::TooLarge => Problem::new(Kind::TooLarge).with_detail(refused.to_string()),
+        PublishError::Unavailable => Refused::Unknown.into(),
     })?;
     Ok((StatusCode::NO_CONTENT, change).into_response())
 }
@@ -234,18 +238,20 @@ async fn scoped_author(
     principal: &Principal,
     message: &Message,
 ) -> Result<Option<Caller>, Problem> {
-    let scope = Scope(principal.rights.reach(Area::Clients, Verb::Write));
+    let scope = Scope(principal.rights.scope(Area::Clients, Verb::Write));
     let Some(device) = device_scope(&message.topic).filter(|_| scope.is_partial()) else {
         return Ok(None);
     };
     let streams = read(context, Catalog::streams);
     let decoded = streams
         .iter()
-        .filter_map(|stream| stream.take(message, Author::Trusted));
+        .filter_map(|stream| stream.decode_message(message, Author::Trusted));
     let reports = decoded.flat_map(|decoded| decoded.reports);
     let named: BTreeSet<_> = reports.map(|report| report.device).collect();
     let (count, named) = (named.len(), Vec::from_iter(named));
-    let own = scope.only(&context.services, named, |id| id.as_str()).await;
+    let own = scope
+        .filter_items(&context.services, named, |id| id.as_str())
+        .await;
     if own.len() < count {
         let detail = "the message reports values of a device outside your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
@@ -276,7 +282,7 @@ async fn scoped_author(
     responses(
         (status = 200, description = "An event stream. The `data` of a `message` event is an MqttMessage",
             body = String, content_type = "text/event-stream"),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn watch(
@@ -294,7 +300,7 @@ pub(super) async fn watch(
             "a shared subscription would take messages away from its members".to_owned(),
         ));
     }
-    check_rights(&context.services, &principal, &text, Verb::Read).await?;
+    authorize_topics(&context.services, &principal, &text, Verb::Read).await?;
     let permit = context.stream_slot(&principal)?;
     let watch = context.services.broker.watch(&text, &principal.name).await;
     let watch = watch.map_err(|reason| {
@@ -303,18 +309,22 @@ pub(super) async fn watch(
             reason.label()
         ))
     })?;
-    let paced = Paced {
+    let paced = ThrottledWatch {
         watch,
         services: Arc::clone(&context.services),
         second_ends: Instant::now() + SECOND,
         seen: 0,
     };
-    let held = (permit, names::Open::new(names::STREAMS, "api"));
+    let held = (permit, names::GaugeGuard::new(names::STREAMS, "api"));
     let frames = stream::unfold((paced, held), |(mut paced, held)| async move {
         Some((paced.next().await?, (paced, held)))
     });
     let events = stream::iter([sse::Event::default().comment("subscribed")]).chain(frames);
-    let events = events.take_until(Box::pin(until_shut_out(context.clone(), principal, text)));
+    let events = events.take_until(Box::pin(wait_until_unauthorized(
+        context.clone(),
+        principal,
+        text,
+    )));
     let events = until_stop(events.map(Ok::<_, Infallible>), context.stop.clone());
     let heartbeat = KeepAlive::new()
         .interval(context.limits.heartbeat)
@@ -322,25 +332,25 @@ pub(super) async fn watch(
     Ok(Sse::new(events).keep_alive(heartbeat).into_response())
 }
 
-/// Rights may be taken away, and a device may leave them.
-async fn until_shut_out(context: Context, mut who: Principal, filter: String) {
-    if matches!(who.by, Proof::Local | Proof::Nothing) {
+/// Resolves when the caller loses the permission, or the device leaves the caller's scope.
+async fn wait_until_unauthorized(context: Context, mut who: Principal, filter: String) {
+    if matches!(who.by, AuthMethod::Local | AuthMethod::Anonymous) {
         return std::future::pending().await;
     }
-    while check_rights(&context.services, &who, &filter, Verb::Read)
+    while authorize_topics(&context.services, &who, &filter, Verb::Read)
         .await
         .is_ok()
     {
         sleep(SECOND).await;
-        let Ok(now) = context.gatekeeper.again(&who) else {
+        let Ok(now) = context.gatekeeper.revalidate(&who) else {
             return;
         };
         who = now;
     }
 }
 
-/// A subscription that is read to the end, and told in part.
-struct Paced {
+/// Consumes all messages of a subscription, and forwards them up to the rate limit.
+struct ThrottledWatch {
     watch: Watch,
     services: Arc<Services>,
     second_ends: Instant,
@@ -348,7 +358,7 @@ struct Paced {
     seen: u32,
 }
 
-impl Paced {
+impl ThrottledWatch {
     async fn next(&mut self) -> Option<sse::Event> {
         loop {
             if Instant::now() >= self.second_ends {
@@ -362,7 +372,7 @@ impl Paced {
                     );
                 }
             }
-            // A busy topic is always ready.
+            // Yield to the scheduler, because a busy topic is always ready.
             tokio::task::consume_budget().await;
             let Ok(message) = timeout_at(self.second_ends, self.watch.next()).await else {
                 continue;
@@ -393,15 +403,15 @@ impl Paced {
     operation_id = "listRetainedMessages",
     tag = "clients",
     params(Paging),
-    responses((status = 200, description = "A page of results", body = RetainedMessages), Always)
+    responses((status = 200, description = "A page of results", body = RetainedMessages), CommonErrors)
 )]
 pub(super) async fn retained(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    // A page is cut by topics, so its cursor would name one of somebody else's.
-    if !scope.is_whole() {
+    // Pages are keyed by topic, so a cursor could reveal a topic outside the scope.
+    if !scope.is_unrestricted() {
         let detail = "you have a device scope: subscribe to `umbel/devices/ID/#` to get the retained messages of one device";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }

@@ -8,13 +8,13 @@ use std::cmp::Reverse;
 use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
-use umbel_mqtt::broker::diagnostics::{Answer, Ask, BACKLOGS_MAX};
+use umbel_mqtt::broker::diagnostics::{BACKLOGS_MAX, DiagnosticsRequest, DiagnosticsResponse};
 use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use super::{
     Context,
-    openapi::problems::Always,
+    openapi::problems::CommonErrors,
     routes::{Route, routes},
 };
 use crate::problem::Problem;
@@ -43,8 +43,8 @@ struct Payload {
 }
 
 impl Payload {
-    /// `is_cut`: the bytes may end in the middle of a character.
-    fn of(bytes: &[u8], is_cut: bool) -> Self {
+    /// If `is_cut` is set, the bytes may end in the middle of a character.
+    fn from_bytes(bytes: &[u8], is_cut: bool) -> Self {
         let text = match std::str::from_utf8(bytes) {
             Ok(text) => Some(text),
             Err(error) if is_cut && error.error_len().is_none() => {
@@ -90,16 +90,20 @@ struct SlowConsumer {
     permission = Scoped(Clients, Read),
     operation_id = "listSlowConsumers",
     tag = "clients",
-    responses((status = 200, description = "The sessions", body = SlowConsumers), Always)
+    responses((status = 200, description = "The sessions", body = SlowConsumers), CommonErrors)
 )]
 async fn slow_consumers(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<SlowConsumers>, Problem> {
-    let diagnosis = context.services.clients.diagnose(Ask::Backlogs).await?;
+    let diagnosis = context
+        .services
+        .clients
+        .diagnose(DiagnosticsRequest::Backlogs)
+        .await?;
     let mut all = Vec::new();
     for (node, answer) in diagnosis.answers {
-        if let Answer::Backlogs(backlogs) = answer {
+        if let DiagnosticsResponse::Backlogs(backlogs) = answer {
             all.extend(backlogs.into_iter().map(|backlog| SlowConsumer {
                 client: backlog.client.to_string(),
                 node: node.0,
@@ -109,7 +113,9 @@ async fn slow_consumers(
             }));
         }
     }
-    let mut items = scope.only(&context.services, all, |one| &one.client).await;
+    let mut items = scope
+        .filter_items(&context.services, all, |one| &one.client)
+        .await;
     items.sort_by_key(|one| Reverse(one.queued));
     items.truncate(BACKLOGS_MAX);
     Ok(Json(SlowConsumers {

@@ -1,4 +1,5 @@
-//! Packet traces of one device. Every node records, because the device may come to any; a reader gets the parts of all.
+//! Packet traces of one device. Every node records, because the device may connect to any of them.
+//! A read merges all parts.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,28 +11,30 @@ use umbel_core::{
     json::Json as Value,
     time::{Timestamp, parse_span},
 };
-use umbel_mqtt::broker::diagnostics::{self as broker, Answer, Ask, Recording, TRACES_MAX};
+use umbel_mqtt::broker::diagnostics::{
+    self as broker, DiagnosticsRequest, DiagnosticsResponse, TRACES_MAX, TraceSettings,
+};
 use umbel_services::{access::Principal, clients::Diagnosis, time::Moment};
 use utoipa::ToSchema;
 
 use super::{
     super::{
         Context,
-        body::Shape,
-        input::{DevicePath, Parameters, Segments},
+        body::JsonBody,
+        input::{DevicePath, Parameters, PathParams},
     },
     Payload,
-    messages::check_rights,
+    messages::authorize_topics,
 };
 use crate::{
-    api::openapi::problems::{OnChange, OnOne},
+    api::openapi::problems::{ChangeErrors, ResourceErrors},
     audit::Change,
     cursor,
     problem::{Kind, Problem},
 };
 
-const USUAL: Duration = Duration::from_mins(5);
-const LONGEST: Duration = Duration::from_hours(1);
+const DEFAULT_DURATION: Duration = Duration::from_mins(5);
+const DURATION_MAX: Duration = Duration::from_hours(1);
 
 /// Options for a trace.
 #[derive(Deserialize, ToSchema)]
@@ -113,17 +116,20 @@ enum TraceEvent {
     tag = "clients",
     params(DevicePath),
     request_body = NewTrace,
-    responses((status = 200, description = "The trace is running", body = Trace), OnChange)
+    responses((status = 200, description = "The trace is running", body = Trace), ChangeErrors)
 )]
 pub(super) async fn start(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
-    Shape(said): Shape<NewTrace>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
+    JsonBody(said): JsonBody<NewTrace>,
 ) -> Result<(Extension<Change>, Json<Trace>), Problem> {
-    let span = said.duration.as_deref().map_or(Some(USUAL), parse_span);
+    let span = said
+        .duration
+        .as_deref()
+        .map_or(Some(DEFAULT_DURATION), parse_span);
     let span = span
-        .filter(|span| !span.is_zero() && *span <= LONGEST)
+        .filter(|span| !span.is_zero() && *span <= DURATION_MAX)
         .ok_or_else(|| {
             Problem::invalid(
                 "#/duration",
@@ -136,7 +142,7 @@ pub(super) async fn start(
         may_see_payloads(&context, &principal, &client).await?;
     }
     let now = context.services.clock.shared();
-    let recording = Recording {
+    let recording = TraceSettings {
         started_at: now,
         until: now + span,
         has_payloads: said.payloads,
@@ -144,24 +150,24 @@ pub(super) async fn start(
     let diagnosis = context
         .services
         .clients
-        .diagnose(Ask::StartTrace(client.clone(), recording))
+        .diagnose(DiagnosticsRequest::StartTrace(client.clone(), recording))
         .await?;
     if diagnosis
         .answers
         .values()
-        .any(|answer| *answer == Answer::Full)
+        .any(|answer| *answer == DiagnosticsResponse::Full)
     {
         context
             .services
             .clients
-            .diagnose(Ask::StopTrace(client))
+            .diagnose(DiagnosticsRequest::StopTrace(client))
             .await?;
         let detail =
             format!("{TRACES_MAX} traces are already running: stop one, or wait until one ends");
         return Err(Problem::new(Kind::Conflict).with_detail(detail));
     }
-    let change = Extension(Change::of("payloads", Value::Bool(said.payloads)));
-    Ok((change, Json(Trace::of(diagnosis, &[], now))))
+    let change = Extension(Change::field("payloads", Value::Bool(said.payloads)));
+    Ok((change, Json(Trace::from_diagnosis(diagnosis, &[], now))))
 }
 
 /// Get the trace of a device.
@@ -173,12 +179,12 @@ pub(super) async fn start(
     operation_id = "readTrace",
     tag = "clients",
     params(DevicePath, ("cursor" = Option<String>, Query, description = "The `cursor` of the previous response")),
-    responses((status = 200, description = "The trace", body = Trace), OnOne)
+    responses((status = 200, description = "The trace", body = Trace), ResourceErrors)
 )]
 pub(super) async fn read(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Json<Trace>, Problem> {
     parameters.reject_repeats()?;
@@ -189,25 +195,25 @@ pub(super) async fn read(
     let mut diagnosis = context
         .services
         .clients
-        .diagnose(Ask::ReadTrace(client.clone(), after.clone()))
+        .diagnose(DiagnosticsRequest::ReadTrace(client.clone(), after.clone()))
         .await?;
     if let Some(recording) = latest(&diagnosis) {
         if recording.has_payloads {
             may_see_payloads(&context, &principal, &client).await?;
         }
-        let lacks_it = |answer: &Answer| part(answer, recording).is_none();
-        // A node that started or joined meanwhile.
+        let lacks_it = |answer: &DiagnosticsResponse| part(answer, recording).is_none();
+        // Start the trace on nodes that have started or joined since.
         if now < recording.until && diagnosis.answers.values().any(lacks_it) {
             let again = context
                 .services
                 .clients
-                .diagnose(Ask::StartTrace(client, recording))
+                .diagnose(DiagnosticsRequest::StartTrace(client, recording))
                 .await?;
             let refusing = again.answers.iter().filter(|(_, answer)| lacks_it(answer));
             diagnosis.missing.extend(refusing.map(|(node, _)| *node));
         }
     }
-    Ok(Json(Trace::of(diagnosis, &after, now)))
+    Ok(Json(Trace::from_diagnosis(diagnosis, &after, now)))
 }
 
 /// Stop a trace early.
@@ -221,57 +227,57 @@ pub(super) async fn read(
     operation_id = "stopTrace",
     tag = "clients",
     params(DevicePath),
-    responses((status = 200, description = "No trace is running", body = Trace), OnOne)
+    responses((status = 200, description = "No trace is running", body = Trace), ResourceErrors)
 )]
 pub(super) async fn stop(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
 ) -> Result<Json<Trace>, Problem> {
     let diagnosis = context
         .services
         .clients
-        .diagnose(Ask::StopTrace(id.into()))
+        .diagnose(DiagnosticsRequest::StopTrace(id.into()))
         .await?;
-    Ok(Json(Trace::of(
+    Ok(Json(Trace::from_diagnosis(
         diagnosis,
         &[],
         context.services.clock.shared(),
     )))
 }
 
-/// Payloads show the device's shadows.
+/// Requires access to shadows, because payloads reveal them.
 async fn may_see_payloads(
     context: &Context,
     who: &Principal,
     client: &ClientId,
 ) -> Result<(), Problem> {
     let topics = format!("$aws/things/{client}/#");
-    check_rights(&context.services, who, &topics, Verb::Read).await
+    authorize_topics(&context.services, who, &topics, Verb::Read).await
 }
 
-/// The trace that began last. If any node heard that it was stopped, it was.
-fn latest(diagnosis: &Diagnosis) -> Option<Recording> {
+/// Returns the most recent trace. It counts as stopped if any node has stopped it.
+fn latest(diagnosis: &Diagnosis) -> Option<TraceSettings> {
     let recordings = diagnosis
         .answers
         .values()
         .filter_map(|answer| match answer {
-            Answer::Trace(part) => part.as_ref().map(|part| part.recording),
-            Answer::Full | Answer::Backlogs(_) => None,
+            DiagnosticsResponse::Trace(part) => part.as_ref().map(|part| part.recording),
+            DiagnosticsResponse::Full | DiagnosticsResponse::Backlogs(_) => None,
         });
     recordings.max_by_key(|one| (one.started_at, std::cmp::Reverse(one.until)))
 }
 
-fn part(answer: &Answer, of: Recording) -> Option<&broker::Recorded> {
+fn part(answer: &DiagnosticsResponse, of: TraceSettings) -> Option<&broker::NodeTrace> {
     match answer {
-        Answer::Trace(part) => part
+        DiagnosticsResponse::Trace(part) => part
             .as_ref()
             .filter(|part| part.recording.started_at == of.started_at),
-        Answer::Full | Answer::Backlogs(_) => None,
+        DiagnosticsResponse::Full | DiagnosticsResponse::Backlogs(_) => None,
     }
 }
 
 impl Trace {
-    fn of(diagnosis: Diagnosis, after: &[(NodeId, u64)], now: Timestamp) -> Self {
+    fn from_diagnosis(diagnosis: Diagnosis, after: &[(NodeId, u64)], now: Timestamp) -> Self {
         let recording = latest(&diagnosis);
         let mut read: BTreeMap<_, _> = after.iter().copied().collect();
         let (mut items, mut overwritten) = (Vec::new(), 0);
@@ -284,7 +290,7 @@ impl Trace {
             items.extend(
                 part.entries
                     .iter()
-                    .map(|entry| TraceEntry::of(*node, entry)),
+                    .map(|entry| TraceEntry::new(*node, entry)),
             );
         }
         // Stable: entries of one node and millisecond keep their order.
@@ -303,7 +309,7 @@ impl Trace {
 }
 
 impl TraceEntry {
-    fn of(node: NodeId, entry: &broker::TraceEntry) -> Self {
+    fn new(node: NodeId, entry: &broker::TraceEntry) -> Self {
         let event = match entry.event {
             broker::TraceEvent::Connect => TraceEvent::Connect,
             broker::TraceEvent::Connected => TraceEvent::Connected,
@@ -326,7 +332,7 @@ impl TraceEntry {
             payload: entry
                 .payload
                 .as_deref()
-                .map(|bytes| Payload::of(bytes, true)),
+                .map(|bytes| Payload::from_bytes(bytes, true)),
         }
     }
 }

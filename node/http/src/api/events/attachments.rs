@@ -9,7 +9,7 @@ use axum::{
 };
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    events::Part,
+    events::EventPart,
     ids::{DeviceId, EventId},
 };
 use umbel_services::events::is_new;
@@ -20,8 +20,8 @@ use crate::{
     api::{
         Context,
         events::download,
-        input::Segments,
-        openapi::problems::{OnDevice, OnWrite},
+        input::PathParams,
+        openapi::problems::{DeviceErrors, WriteErrors},
     },
     audit::Change,
     problem::Problem,
@@ -70,12 +70,12 @@ struct Attached {
         (status = 200, description = "The file", body = FileContent, content_type = "*/*"),
         (status = 206, description = "The requested range", body = FileContent, content_type = "*/*"),
         (status = 416, description = "The range is not satisfiable"),
-        OnDevice
+        DeviceErrors
     )
 )]
 pub(super) async fn get(
     State(context): State<Context>,
-    Segments(path): Segments<AttachmentPath>,
+    PathParams(path): PathParams<AttachmentPath>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let events = events(&context)?;
@@ -98,11 +98,11 @@ pub(super) async fn get(
     tag = "events",
     params(AttachmentPath),
     request_body(content = FileContent, content_type = "application/octet-stream"),
-    responses((status = 200, description = "The attachment is stored", body = Attached), OnWrite)
+    responses((status = 200, description = "The attachment is stored", body = Attached), WriteErrors)
 )]
 pub(super) async fn put(
     State(context): State<Context>,
-    Segments(path): Segments<AttachmentPath>,
+    PathParams(path): PathParams<AttachmentPath>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
@@ -112,7 +112,7 @@ pub(super) async fn put(
     Ok((Extension(Change::Nothing), Json(Attached { url })).into_response())
 }
 
-/// What a request says that its body is, without parameters.
+/// Returns the request's media type without parameters.
 pub(crate) fn content_type(headers: &HeaderMap) -> String {
     let said = headers.get(header::CONTENT_TYPE);
     let said = said.and_then(|value| value.to_str().ok()?.split(';').next());
@@ -121,7 +121,7 @@ pub(crate) fn content_type(headers: &HeaderMap) -> String {
         .to_ascii_lowercase()
 }
 
-/// Streams a body of at most so many bytes into an attachment; where it is served then.
+/// Streams a body of at most `bytes_max` into an attachment and returns its URL.
 pub(crate) async fn attach(
     context: &Context,
     AttachmentPath { id, event, name }: AttachmentPath,
@@ -137,7 +137,7 @@ pub(crate) async fn attach(
         return Err(Problem::invalid("#", "empty", "the file is empty"));
     }
     let url = url(id.as_str(), event.as_str(), &name);
-    let part = (Part::new(event), Some(upload.finish().await?));
+    let part = (EventPart::new(event), Some(upload.finish().await?));
     let outcomes = events.write(&id, vec![part]).await?;
     for outcome in outcomes.ok_or_else(|| Problem::not_found("device", id.as_str()))? {
         is_new(outcome)?.map_err(|why| Problem::invalid("path:name", "invalid", why))?;

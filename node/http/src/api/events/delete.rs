@@ -1,4 +1,4 @@
-//! Deleting one event, or all that is known of a person.
+//! Deletes one event, or all data of a person.
 
 use axum::{
     Extension, Json,
@@ -7,7 +7,7 @@ use axum::{
 };
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    access::{Area, Reach, Verb},
+    access::{AccessScope, Area, Verb},
     events::Filter,
     ids::PersonId,
 };
@@ -21,11 +21,11 @@ use super::{EventPath, events, stored};
 use crate::{
     api::{
         Context, body,
-        input::{Parameters, Segments},
-        openapi::problems::{Always, OnDevice},
+        input::{Parameters, PathParams},
+        openapi::problems::{CommonErrors, DeviceErrors},
     },
     audit::Change,
-    auth::Asker,
+    auth::AuthContext,
     problem::Problem,
 };
 
@@ -40,7 +40,7 @@ pub(super) struct PersonPath {
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Trial {
+struct DryRunParams {
     /// Count without deleting anything.
     #[param(required = false, default = false)]
     dry_run: bool,
@@ -72,7 +72,7 @@ async fn delete(
     context: &Context,
     filter: Filter,
     is_dry_run: bool,
-    (enrollments, reach): (u64, Reach),
+    (enrollments, reach): (u64, AccessScope),
 ) -> Result<Response, Problem> {
     let events = events(context)?;
     let deleted = events.store.delete(filter.clone(), is_dry_run).await?;
@@ -102,7 +102,7 @@ async fn delete(
         pending_sites: linked.sites,
         pending_cloud: linked.cloud,
     };
-    let audited = Extension(Change::deleted(&body::members(&answer)));
+    let audited = Extension(Change::deleted(&body::to_fields(&answer)));
     Ok((audited, Json(answer)).into_response())
 }
 
@@ -115,11 +115,11 @@ async fn delete(
     operation_id = "deleteDeviceEvent",
     tag = "events",
     params(EventPath),
-    responses((status = 200, description = "The event was deleted", body = EventsDeleted), OnDevice)
+    responses((status = 200, description = "The event was deleted", body = EventsDeleted), DeviceErrors)
 )]
 pub(super) async fn event(
     State(context): State<Context>,
-    Segments(EventPath { id, event }): Segments<EventPath>,
+    PathParams(EventPath { id, event }): PathParams<EventPath>,
 ) -> Result<Response, Problem> {
     stored(&events(&context)?, &id, &event).await?;
     let filter = Filter {
@@ -127,10 +127,10 @@ pub(super) async fn event(
         id: Some(event),
         ..Filter::default()
     };
-    delete(&context, filter, false, (0, Reach::Nothing)).await
+    delete(&context, filter, false, (0, AccessScope::Nothing)).await
 }
 
-fn about(person: PersonId, scope: &Scope) -> Filter {
+fn person_filter(person: PersonId, scope: &Scope) -> Filter {
     Filter {
         person: Some(person),
         devices: scope.narrow(umbel_actors::Filter::default()).query,
@@ -148,21 +148,21 @@ fn about(person: PersonId, scope: &Scope) -> Filter {
     audit = ("person", "purge"),
     operation_id = "deleteEventsOfPerson",
     tag = "events",
-    params(PersonPath, Trial),
-    responses((status = 200, description = "The events were deleted", body = EventsDeleted), Always)
+    params(PersonPath, DryRunParams),
+    responses((status = 200, description = "The events were deleted", body = EventsDeleted), CommonErrors)
 )]
 pub(super) async fn events_of_person(
     State(context): State<Context>,
     scope: Scope,
-    Segments(PersonPath { person }): Segments<PersonPath>,
+    PathParams(PersonPath { person }): PathParams<PersonPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     delete(
         &context,
-        about(person, &scope),
-        parameters.parse::<Trial>()?.dry_run,
-        (0, Reach::Nothing),
+        person_filter(person, &scope),
+        parameters.parse::<DryRunParams>()?.dry_run,
+        (0, AccessScope::Nothing),
     )
     .await
 }
@@ -178,25 +178,25 @@ pub(super) async fn events_of_person(
     audit = ("person", "delete"),
     operation_id = "deletePerson",
     tag = "events",
-    params(PersonPath, Trial),
-    responses((status = 200, description = "The events and enrollments were deleted", body = EventsDeleted), Always)
+    params(PersonPath, DryRunParams),
+    responses((status = 200, description = "The events and enrollments were deleted", body = EventsDeleted), CommonErrors)
 )]
 pub(super) async fn person(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AuthContext>,
     scope: Scope,
-    Segments(PersonPath { person }): Segments<PersonPath>,
+    PathParams(PersonPath { person }): PathParams<PersonPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let is_dry_run = parameters.parse::<Trial>()?.dry_run;
+    let is_dry_run = parameters.parse::<DryRunParams>()?.dry_run;
     let reach = asker.reach(Area::Enrollments, Verb::Delete)?;
     let lists = context.services.fleet.lists();
     let lists = lists.ok_or(umbel_actors::Refused::Unavailable)?;
-    let mut holding = lists.holding(person.as_str()).await?;
-    holding.retain(|list| reach.has_site(Verb::Write, &list.site));
+    let mut holding = lists.lists_with_entry(person.as_str()).await?;
+    holding.retain(|list| reach.covers_site(Verb::Write, &list.site));
     for list in holding.iter().filter(|_| !is_dry_run) {
-        // A removal meets no bound.
+        // A removal cannot exceed a limit of the list.
         drop(
             lists
                 .change(list, [(person.to_string(), None)].into())
@@ -205,7 +205,7 @@ pub(super) async fn person(
     }
     delete(
         &context,
-        about(person, &scope),
+        person_filter(person, &scope),
         is_dry_run,
         (holding.len() as u64, reach),
     )

@@ -1,4 +1,5 @@
-//! An attachment as an answer: streamed, in ranges (RFC 9110, 14), and never as something that a browser would run.
+//! Serves attachments as streams, with range requests (RFC 9110, 14), and never as content that a
+//! browser would execute.
 
 use std::{io, ops::Range};
 
@@ -14,8 +15,8 @@ use umbel_services::events::EventService;
 
 use crate::problem::Problem;
 
-/// What browsers only show or play. SVG and HTML can hold scripts.
-const SHOWN: [&str; 10] = [
+/// Types that are safe to display inline. SVG and HTML can contain scripts.
+const INLINE_TYPES: [&str; 10] = [
     "image/jpeg",
     "image/png",
     "image/gif",
@@ -28,7 +29,8 @@ const SHOWN: [&str; 10] = [
     "audio/ogg",
 ];
 
-/// Answers a request with these headers. Its first bytes are read before, so that a node which is away is a clear answer.
+/// Builds the response. Reads the first chunk beforehand, so that an unreachable node yields an
+/// error status.
 pub(crate) async fn respond(
     events: &EventService,
     attachment: &Attachment,
@@ -51,7 +53,9 @@ pub(crate) async fn respond(
     headers.insert(header::CONTENT_LENGTH, (end - start).into());
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     let said = &attachment.content_type;
-    let shown = SHOWN.iter().find(|shown| shown.eq_ignore_ascii_case(said));
+    let shown = INLINE_TYPES
+        .iter()
+        .find(|shown| shown.eq_ignore_ascii_case(said));
     let content_type = shown.copied().unwrap_or("application/octet-stream");
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     if shown.is_none() {
@@ -68,7 +72,8 @@ pub(crate) async fn respond(
     Ok((StatusCode::PARTIAL_CONTENT, part, response).into_response())
 }
 
-/// The bytes that a header asks for, which may be none. `None` for what is not one range: then all is sent.
+/// Parses a `Range` header into a possibly empty range. Returns `None` unless it is one valid
+/// range, and the whole file is then sent.
 fn range(header: &str, size: u64) -> Option<Range<u64>> {
     let (first, last) = header.strip_prefix("bytes=")?.trim().split_once('-')?;
     if first.is_empty() {
@@ -82,7 +87,7 @@ fn range(header: &str, size: u64) -> Option<Range<u64>> {
     Some(first..last.saturating_add(1).min(size))
 }
 
-/// For a body that has begun: its connection ends.
+/// Converts an error in the middle of a body, which aborts the connection.
 fn broken(error: MediaError) -> io::Error {
     io::Error::other(error)
 }

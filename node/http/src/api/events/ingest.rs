@@ -10,9 +10,10 @@ use umbel_core::{events::Confidence, time::Timestamp};
 
 use crate::api::history::time_range;
 
-/// Most events of one request.
+/// Maximum number of events per request.
 pub(crate) const EVENTS_MAX: usize = 1_000;
-/// Most bytes of one request: ten pictures of 256 KiB do not quite fit in base64, and ten usual ones do four times.
+/// Maximum request size. It holds about 40 typical pictures in base64, but not quite ten of 256
+/// KiB.
 pub(crate) const BATCH_BYTES_MAX: usize = 3 << 20;
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -20,8 +21,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Bytes in base64, also in lines or as a `data:` URL.
-pub(crate) fn decoded(member: &str, text: &str) -> Result<Bytes, String> {
+/// Decodes base64, also with line breaks or as a `data:` URL.
+pub(crate) fn decode_base64(member: &str, text: &str) -> Result<Bytes, String> {
     let url = text
         .strip_prefix("data:")
         .and_then(|url| url.split_once(','));
@@ -31,7 +32,7 @@ pub(crate) fn decoded(member: &str, text: &str) -> Result<Bytes, String> {
     bytes.map_err(|_malformed| format!("`{member}` is not base64"))
 }
 
-/// A time as devices write it. Without a zone it is UTC.
+/// Parses a device's timestamp leniently. The default time zone is UTC.
 pub(crate) fn time(member: &str, value: &Value) -> Result<Option<Timestamp>, String> {
     let counted = |text: &str| {
         let is_number = text
@@ -54,7 +55,7 @@ pub(crate) fn time(member: &str, value: &Value) -> Result<Option<Timestamp>, Str
 }
 
 pub(crate) fn confidence(value: &Value) -> Result<Option<Confidence>, String> {
-    // One less a distance may be a little outside.
+    // A confidence computed as `1 - distance` may be slightly out of range.
     let near = value
         .as_f64()
         .filter(|number| (-0.01..=1.01).contains(number));

@@ -1,4 +1,4 @@
-//! Large JSON bodies, which the edge leaves to their handlers. All of them together have a bound, too.
+//! Large JSON bodies that handlers read themselves, under a shared memory budget.
 
 use std::sync::Arc;
 
@@ -19,18 +19,18 @@ use umbel_services::access::{Permit, Pool, Principal, Requester, Shares};
 
 use crate::problem::{Kind, Problem};
 
-/// Bytes of such bodies that one listener holds at once. Reading one takes about as much again.
+/// Total body bytes that one listener buffers. Parsing needs about as much again.
 const HELD_BYTES_MAX: usize = 96 << 20;
 /// The budget is taken in steps of this size, so that a body in tiny chunks does not need a permit for each.
 const STEP_BYTES: u32 = 64 << 10;
-/// Values in one of them: each takes far more memory than text.
+/// Maximum JSON values per body. A parsed value takes far more memory than its text.
 const VALUES_MAX: usize = 100_000;
 
-/// The room for large bodies.
+/// Memory budget for large bodies.
 #[derive(Clone)]
 pub(crate) struct Budget(Arc<Pool>);
 
-/// Refuses a body that says of itself that it has more bytes.
+/// Rejects a `Content-Length` above `max`.
 pub(crate) fn check_length(headers: &HeaderMap, max: u64) -> Result<(), Problem> {
     let length = headers.get(header::CONTENT_LENGTH);
     match length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok()) {
@@ -51,7 +51,7 @@ impl Budget {
         Self(Arc::new(pool))
     }
 
-    /// Reads JSON of at most so many bytes. Its room is taken as long as the second is kept.
+    /// Reads JSON of at most `max` bytes. The returned permits hold its share of the budget.
     pub(crate) async fn read(
         &self,
         principal: &Principal,
@@ -59,7 +59,7 @@ impl Budget {
         max: usize,
     ) -> Result<(Value, Vec<Permit>), Problem> {
         check_length(headers, max as u64)?;
-        let caller = Requester::of(principal);
+        let caller = Requester::for_principal(principal);
         let (mut chunks, mut whole, mut room) = (body.into_data_stream(), Vec::new(), Vec::new());
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.map_err(|_broken| MediaError::Incomplete)?;

@@ -1,4 +1,4 @@
-//! Reading events: of the fleet, of one device, one of them, and how many.
+//! Lists, reads and counts device events.
 
 use std::str::FromStr;
 
@@ -20,10 +20,10 @@ use super::{
 use crate::{
     api::{
         Context,
-        devices::filter::{Wanted, filter},
+        devices::filter::{DeviceQueryParams, parse_device_filter},
         history::{input::time, time_range::DAY},
-        input::{DevicePath, Paging, Parameters, Segments, TextFilter},
-        openapi::problems::{Always, OnDevice},
+        input::{DevicePath, Paging, Parameters, PathParams, TextFilter},
+        openapi::problems::{CommonErrors, DeviceErrors},
     },
     problem::Problem,
 };
@@ -31,7 +31,7 @@ use crate::{
 /// Event filters.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Which {
+struct EventFilterParams {
     /// Only events about this person.
     #[param(min_length = 1, max_length = 128)]
     person: Option<String>,
@@ -48,7 +48,7 @@ struct Which {
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Whose {
+struct EventIdParams {
     /// Only events of this device.
     #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     device: Option<String>,
@@ -59,7 +59,7 @@ struct Whose {
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Order {
+struct EventOrderParams {
     /// `time`: newest first, by the device's clock. `arrival`: in order of arrival, oldest first. `arrival` allows no filters.
     #[param(default = "time", pattern = "^(time|arrival)$")]
     order: Option<String>,
@@ -67,7 +67,7 @@ struct Order {
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Since {
+struct SinceParams {
     /// Count events at or after this time.
     #[param(default = "-24h")]
     from: Option<String>,
@@ -85,9 +85,9 @@ fn id<T: FromStr<Err = IdError>>(name: &str, value: Option<&str>) -> Result<Opti
     id.map_err(|why: IdError| Problem::invalid(format!("query:{name}"), "invalid", why.to_string()))
 }
 
-fn wanted(parameters: &Parameters, now: Timestamp) -> Result<Filter, Problem> {
-    let query: Which = parameters.parse()?;
-    let options: Whose = parameters.parse()?;
+fn parse_event_filter(parameters: &Parameters, now: Timestamp) -> Result<Filter, Problem> {
+    let query: EventFilterParams = parameters.parse()?;
+    let options: EventIdParams = parameters.parse()?;
     Ok(Filter {
         device: id("device", options.device.as_deref())?,
         id: id("id", options.id.as_deref())?,
@@ -127,18 +127,18 @@ async fn latest(
     permission = Scoped(Events, Read),
     operation_id = "listDeviceEvents",
     tag = "events",
-    params(Whose, Which, Wanted, Paging),
-    responses((status = 200, description = "A page of results", body = DeviceEvents), Always)
+    params(EventIdParams, EventFilterParams, DeviceQueryParams, Paging),
+    responses((status = 200, description = "A page of results", body = DeviceEvents), CommonErrors)
 )]
 pub(super) async fn of_fleet(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let devices = filter(&parameters, &context.services.catalog)?;
+    let devices = parse_device_filter(&parameters, &context.services.catalog)?;
     let filter = Filter {
         devices: scope.narrow(devices).query,
-        ..wanted(&parameters, context.services.clock.wall())?
+        ..parse_event_filter(&parameters, context.services.clock.wall())?
     };
     latest(&context, &parameters, filter).await
 }
@@ -150,18 +150,18 @@ pub(super) async fn of_fleet(
     permission = Device(Events, Read),
     operation_id = "listEventsOfDevice",
     tag = "events",
-    params(DevicePath, Which, Order, Paging),
-    responses((status = 200, description = "A page of results", body = DeviceEvents), OnDevice)
+    params(DevicePath, EventFilterParams, EventOrderParams, Paging),
+    responses((status = 200, description = "A page of results", body = DeviceEvents), DeviceErrors)
 )]
 pub(super) async fn of_device(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let filter = wanted(&parameters, context.services.clock.wall())?;
+    let filter = parse_event_filter(&parameters, context.services.clock.wall())?;
     let wrong = |detail| Problem::invalid("query:order", "invalid", detail);
-    let query: Order = parameters.parse()?;
+    let query: EventOrderParams = parameters.parse()?;
     let is_by_arrival = match query.order.as_deref() {
         None | Some("time") => false,
         Some("arrival") if filter == Filter::default() => true,
@@ -194,11 +194,11 @@ pub(super) async fn of_device(
     operation_id = "getDeviceEvent",
     tag = "events",
     params(EventPath),
-    responses((status = 200, description = "The event", body = DeviceEvent), OnDevice)
+    responses((status = 200, description = "The event", body = DeviceEvent), DeviceErrors)
 )]
 pub(super) async fn get(
     State(context): State<Context>,
-    Segments(path): Segments<EventPath>,
+    PathParams(path): PathParams<EventPath>,
 ) -> Result<Json<DeviceEvent>, Problem> {
     let event = stored(&events(&context)?, &path.id, &path.event).await?;
     Ok(Json(event.into()))
@@ -211,18 +211,18 @@ pub(super) async fn get(
     permission = Device(Events, Read),
     operation_id = "countEventsOfDevice",
     tag = "events",
-    params(DevicePath, Since),
-    responses((status = 200, description = "The number of events", body = EventCount), OnDevice)
+    params(DevicePath, SinceParams),
+    responses((status = 200, description = "The number of events", body = EventCount), DeviceErrors)
 )]
 pub(super) async fn count(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Json<EventCount>, Problem> {
     parameters.reject_repeats()?;
     let now = context.services.clock.wall();
     let yesterday = Timestamp::from_millis(now.millis().saturating_sub(DAY));
-    let query: Since = parameters.parse()?;
+    let query: SinceParams = parameters.parse()?;
     let since = time(&parameters, ("from", query.from.as_deref()), now)?.unwrap_or(yesterday);
     let device = context.services.devices.get(&id).await?;
     device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;

@@ -1,4 +1,5 @@
-//! What devices saw and heard: their events, with pictures and recordings. What happens *to* devices is in `events`.
+//! Events that devices observe, with pictures and recordings. Umbel's own change notifications are
+//! in `events`.
 
 pub(super) mod attachments;
 mod delete;
@@ -39,7 +40,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 pub(super) fn events(context: &Context) -> Result<EventService, Problem> {
     let detail = "device events require release 0.2 or later on every node";
-    EventService::of(&context.services)
+    EventService::from_backend(&context.services)
         .map_err(|_too_old| Problem::new(Kind::NotOwner).with_detail(detail))
 }
 

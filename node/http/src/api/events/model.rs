@@ -1,4 +1,4 @@
-//! An event as the API shows it.
+//! API representation of device events.
 
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -56,9 +56,9 @@ pub(super) struct DeviceEvents {
     pub(super) next: Option<String>,
 }
 
-/// Where an attachment is served.
+/// Returns the URL of an attachment.
 pub(super) fn url(device: &str, event: &str, name: &str) -> String {
-    let [event, name] = [event, name].map(crate::server::layers::segment);
+    let [event, name] = [event, name].map(crate::server::layers::encode_path_segment);
     format!("/api/v1/devices/{device}/events/{event}/attachments/{name}")
 }
 
@@ -83,7 +83,7 @@ impl From<Event> for DeviceEvent {
             ended_at: known.ended_at.map(Into::into),
             person: known.person.map(Into::into),
             confidence: known.confidence.map(Confidence::get),
-            data: known.data.members(),
+            data: known.data.fields(),
         }
     }
 }

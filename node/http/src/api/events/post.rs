@@ -1,4 +1,4 @@
-//! `POST /api/v1/devices/{id}/events`: a device, or somebody for it, reports events.
+//! `POST /api/v1/devices/{id}/events`: ingests events from a device or on its behalf.
 
 use axum::{
     Extension, Json,
@@ -10,12 +10,12 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use umbel_core::{
-    events::{Data, Part},
+    events::{Data, EventPart},
     ids::{EventId, PersonId},
 };
 use umbel_services::{
     access::Principal,
-    events::{Incoming, Inline},
+    events::{InlineAttachment, ParsedEvent},
 };
 use utoipa::ToSchema;
 
@@ -23,8 +23,8 @@ use super::ingest::{self, BATCH_BYTES_MAX, EVENTS_MAX};
 use crate::{
     api::{
         Context, body,
-        input::{DevicePath, Segments},
-        openapi::problems::OnChange,
+        input::{DevicePath, PathParams},
+        openapi::problems::ChangeErrors,
     },
     audit::Change,
     problem::Problem,
@@ -106,20 +106,20 @@ struct EventRejected {
     error: String,
 }
 
-fn read(event: Value) -> Incoming {
+fn read(event: Value) -> ParsedEvent {
     let event: NewEvent = serde_path_to_error::deserialize(event).map_err(|why| why.to_string())?;
-    let part = Part {
+    let part = EventPart {
         kind: event.kind,
         at: ingest::time("at", &event.at)?,
         ended_at: ingest::time("ended_at", &event.ended_at)?,
         person: event.person,
         confidence: ingest::confidence(&event.confidence)?,
-        data: Data::of(&event.data.unwrap_or_default()).map_err(|why| why.to_string())?,
-        ..Part::new(event.id)
+        data: Data::from_fields(&event.data.unwrap_or_default()).map_err(|why| why.to_string())?,
+        ..EventPart::new(event.id)
     };
     let inline = |one: NewAttachment| {
-        Ok(Inline {
-            bytes: ingest::decoded("base64", &one.base64)?,
+        Ok(InlineAttachment {
+            bytes: ingest::decode_base64("base64", &one.base64)?,
             name: one.name,
             content_type: one.content_type,
         })
@@ -145,13 +145,13 @@ fn read(event: Value) -> Incoming {
     responses(
         (status = 200, description = "All events are stored", body = EventsTaken),
         (status = 207, description = "Some events were rejected, and the others are stored", body = EventsTaken),
-        OnChange
+        ChangeErrors
     )
 )]
 pub(super) async fn post(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
@@ -169,7 +169,7 @@ pub(super) async fn post(
             "the body must be a JSON object",
         ));
     }
-    let NewEvents { events: all } = body::shaped(value)?;
+    let NewEvents { events: all } = body::deserialize_json(value)?;
     if all.len() > EVENTS_MAX {
         let detail = format!("a request can have at most {EVENTS_MAX} events");
         return Err(Problem::invalid("#/events", "too-many", detail));
@@ -195,6 +195,7 @@ pub(super) async fn post(
         0 => StatusCode::OK,
         _ => StatusCode::MULTI_STATUS,
     };
-    // The events are their own record, and an entry in the audit log would be a second commit for each batch.
+    // Not audited: the events are their own record, and an entry would add a second commit per
+    // batch.
     Ok((status, Extension(Change::Nothing), Json(taken)).into_response())
 }

@@ -1,4 +1,4 @@
-//! Errors as boxes expect them.
+//! Error formats of face-recognition boxes.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +14,25 @@ use utoipa::{
 };
 
 use crate::{
-    api::openapi::problems::OnChange,
+    api::openapi::problems::ChangeErrors,
     problem::{self, Kind, Problem, ProblemBody},
 };
 
-/// How the detail begins if a device is known and has no configuration. It must not be told to register again.
+/// Prefix of the detail for a known device without a configuration. The error must not make the box
+/// register again.
 pub(crate) const NO_CONFIGURATION: &str = "no configuration applies to";
 
-/// What a request of a box is about. In its extensions.
+/// The error format of a route, stored in the request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
-    /// Its events. Only boxes use these routes, so errors have only their shape.
+    /// Event routes. Only boxes use them, so errors have only the box format.
     Events,
-    /// Itself. Others use these routes, too: errors are problem details with the members of both.
+    /// Device routes. Other clients use them too, so errors are problem details with the box fields
+    /// added.
     Device,
-    /// Likewise an entry of an enrolment list.
+    /// Enrollment list routes, with the same combined format.
     Enrollment,
-    /// No box, but the dashboard of cameras, which looks for `success` and `error`, too.
+    /// Routes of camera dashboards, which also expect `success` and `error`.
     Camera,
 }
 
@@ -49,7 +51,7 @@ pub(crate) struct FaceError {
 }
 
 #[derive(Serialize)]
-struct Both {
+struct CombinedError {
     #[serde(flatten)]
     problem: ProblemBody,
     #[serde(flatten)]
@@ -88,16 +90,20 @@ impl Dialect {
         if self == Self::Events {
             return Json(error).into_response();
         }
-        ([problem::CONTENT_TYPE], Json(Both { problem, error })).into_response()
+        (
+            [problem::CONTENT_TYPE],
+            Json(CombinedError { problem, error }),
+        )
+            .into_response()
     }
 }
 
-/// What the routes of [`Dialect::Events`] may answer besides.
-pub(super) struct OnEvents;
+/// Error responses of the [`Dialect::Events`] routes.
+pub(super) struct FaceEventErrors;
 
-impl IntoResponses for OnEvents {
+impl IntoResponses for FaceEventErrors {
     fn responses() -> BTreeMap<String, RefOr<openapi::Response>> {
-        let mut all = OnChange::responses();
+        let mut all = ChangeErrors::responses();
         for response in all.values_mut() {
             if let RefOr::T(response) = response
                 && response.content.pop().is_some()

@@ -5,29 +5,29 @@ use bytes::Bytes;
 use serde_json::Value;
 use umbel_core::access::Area;
 
-use super::{Speaker, wire};
+use super::{DeviceCaller, wire};
 use crate::{
     api::{
         Context,
         devices::heartbeat,
-        input::{DevicePath, Segments},
+        input::{DevicePath, PathParams},
     },
-    auth::Asker,
+    auth::AuthContext,
     problem::Problem,
-    server::Origin,
+    server::ClientAddress,
 };
 
 pub(super) async fn send(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
-    origin: Option<Extension<Origin>>,
+    Extension(asker): Extension<AuthContext>,
+    origin: Option<Extension<ClientAddress>>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let value: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let speaker = Speaker::of(&asker, Area::Devices, &headers)?;
+    let speaker = DeviceCaller::new(&asker, Area::Devices, &headers)?;
     let (id, _) = speaker.device(&context, wire::sender(&value)).await?;
-    let path = Segments(DevicePath { id });
+    let path = PathParams(DevicePath { id });
     heartbeat::send(
         State(context),
         Extension(asker),

@@ -1,5 +1,6 @@
-//! Face-recognition boxes, in their three generations. The later two speak under other paths ([`paths`]), wrap what they say
-//! ([`wire`]), and all expect errors of their own shape ([`errors`]). Behind that it is the code that every device meets.
+//! Compatibility layer for three generations of face-recognition boxes. The later two use other
+//! [`paths`] and a message envelope ([`wire`]). All expect their own error format ([`errors`]). The
+//! common device code does the rest.
 
 pub(crate) mod errors;
 mod heartbeat;
@@ -10,7 +11,7 @@ pub(super) mod wire;
 use axum::http::{HeaderMap, Method};
 use umbel_actors::DeviceView;
 use umbel_core::{
-    access::{Area, Reach, Verb},
+    access::{AccessScope, Area, Verb},
     ids::DeviceId,
 };
 use umbel_services::access::{Principal, Scope};
@@ -20,7 +21,7 @@ use super::{
     routes::{Route, routes},
 };
 use crate::{
-    auth::Asker,
+    auth::AuthContext,
     problem::{Kind, Problem},
     server::policy::{Permission, RoutePolicy},
 };
@@ -40,19 +41,19 @@ pub(super) fn routes() -> Vec<Route> {
     all
 }
 
-/// Somebody who may speak for some devices: one with its certificate, or whoever has a right.
-struct Speaker<'a> {
+/// A caller that acts for a device, by certificate or by permission.
+struct DeviceCaller<'a> {
     principal: &'a Principal,
     own: Option<&'a DeviceId>,
     scope: Scope,
     header: Option<&'a str>,
 }
 
-impl<'a> Speaker<'a> {
-    fn of(asker: &'a Asker, area: Area, headers: &'a HeaderMap) -> Result<Self, Problem> {
+impl<'a> DeviceCaller<'a> {
+    fn new(asker: &'a AuthContext, area: Area, headers: &'a HeaderMap) -> Result<Self, Problem> {
         let own = asker.device();
         let reach = match own {
-            Some(_) => Reach::Everything,
+            Some(_) => AccessScope::Everything,
             None => asker.reach(area, Verb::Write)?,
         };
         let header = headers
@@ -67,7 +68,8 @@ impl<'a> Speaker<'a> {
         })
     }
 
-    /// The device that is spoken for. Certificate, header and body have to agree, as far as they name one.
+    /// Resolves the target device. The certificate, header and body must agree wherever they name
+    /// one.
     async fn device(
         &self,
         context: &Context,
@@ -81,7 +83,7 @@ impl<'a> Speaker<'a> {
         let id = DeviceId::parse(name).map_err(|_no_id| unknown())?;
         let device = context.services.devices.get(&id).await?;
         let device = device
-            .filter(|device| self.scope.has(device))
+            .filter(|device| self.scope.contains(device))
             .ok_or_else(unknown)?;
         if names.flatten().any(|other| other != name) {
             let detail =

@@ -1,14 +1,14 @@
-//! Which route a box means by a path.
+//! Maps the paths that boxes use to canonical routes.
 
 use axum::http::Method;
 
 use super::errors::Dialect;
 
-/// Where the third generation sends heartbeats: the path does not name the device.
+/// Heartbeat path of the third generation, which does not name the device.
 pub(super) const HEARTBEAT: &str = "/heartbeat";
 
-/// The route that a box means, and how it expects errors there; `None` for what boxes do not ask. Its `broker_url` may have a path
-/// of its own: `prefix`.
+/// Returns the canonical route and error format, or `None` for a path that boxes do not use.
+/// `prefix` is the path in the box's `broker_url`.
 pub(crate) fn route(method: &Method, path: &str, prefix: &str) -> Option<(String, Dialect)> {
     unprefixed(method, path).or_else(|| unprefixed(method, path.strip_prefix(prefix)?))
 }
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_opens_what_boxes_ask_for_and_takes_nothing_away() {
+    fn prefix_adds_only_box_routes() {
         let meant = |path, prefix| route(&Method::POST, path, prefix).map(|(route, _)| route);
         let beat = "/api/v1/devices/a/heartbeat";
         assert_eq!(meant("/x/data/devices/a/heartbeat", "/x").unwrap(), beat);

@@ -12,8 +12,8 @@ use umbel_core::{access::Area, ids::EventId};
 use utoipa::ToSchema;
 
 use super::{
-    Speaker,
-    errors::OnEvents,
+    DeviceCaller,
+    errors::FaceEventErrors,
     wire::{self, IMAGE_BYTES_MAX, Reader, VIDEO_BYTES_MAX},
 };
 use crate::{
@@ -28,11 +28,11 @@ use crate::{
         lists::is_in_dev_mode,
     },
     audit::Change,
-    auth::Asker,
+    auth::AuthContext,
     problem::{Kind, Problem},
 };
 
-/// The largest clip in base64, and the rest of its event.
+/// Fits the largest clip in base64 with the rest of its event.
 const CLIP_BODY_BYTES_MAX: usize = 22 << 20;
 
 /// Events from a face-recognition device.
@@ -48,7 +48,7 @@ struct FaceEvents(());
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "describes what `Speaker` reads")]
-struct Sender {
+struct DeviceIdHeader {
     /// The device ID. Default: the ID in the certificate or the body.
     #[param(rename = "X-Device-ID", required = false, example = "camera-1")]
     device: String,
@@ -56,7 +56,7 @@ struct Sender {
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Belonging {
+struct MediaParams {
     /// The event ID, if the body is the raw picture or clip.
     event_id: Option<String>,
     /// The device ID, if no header has it.
@@ -112,22 +112,22 @@ struct FaceFileTaken {
     streamed_body,
     operation_id = "postFaceEvents",
     tag = "events",
-    params(Sender),
+    params(DeviceIdHeader),
     request_body = FaceEvents,
     responses(
         (status = 200, description = "All events are stored", body = FaceEventsTaken),
         (status = 207, description = "Some events were rejected, and the others are stored", body = FaceEventsTaken),
-        OnEvents
+        FaceEventErrors
     )
 )]
 pub(super) async fn batch(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AuthContext>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let speaker = Speaker::of(&asker, Area::Events, &headers)?;
-    take(&context, &speaker, (&headers, body), false).await
+    let speaker = DeviceCaller::new(&asker, Area::Events, &headers)?;
+    ingest_messages(&context, &speaker, (&headers, body), false).await
 }
 
 /// Upload a picture or a clip for a face-recognition event.
@@ -142,35 +142,35 @@ pub(super) async fn batch(
     streamed_body,
     operation_id = "postFaceMedia",
     tag = "events",
-    params(Sender, Belonging),
+    params(DeviceIdHeader, MediaParams),
     request_body = FaceEvents,
     responses(
         (status = 200, description = "All messages are stored", body = FaceEventsTaken),
         (status = 201, description = "The body is stored", body = FaceFileTaken),
         (status = 207, description = "Some events were rejected, and the others are stored", body = FaceEventsTaken),
-        OnEvents
+        FaceEventErrors
     )
 )]
 pub(super) async fn media(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AuthContext>,
     parameters: Parameters,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let speaker = Speaker::of(&asker, Area::Events, &headers)?;
+    let speaker = DeviceCaller::new(&asker, Area::Events, &headers)?;
     let (name, bytes_max) = match content_type(&headers).split_once('/') {
         Some(("image", _)) => ("image", IMAGE_BYTES_MAX),
         Some(("video", _)) => ("video", VIDEO_BYTES_MAX),
         Some(("application", "json")) => {
-            return take(&context, &speaker, (&headers, body), true).await;
+            return ingest_messages(&context, &speaker, (&headers, body), true).await;
         },
         _ => {
             let detail = "the Content-Type must be image/jpeg, video/mp4 or application/json";
             return Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail));
         },
     };
-    let query: Belonging = parameters.parse()?;
+    let query: MediaParams = parameters.parse()?;
     let (id, _) = speaker.device(&context, query.device_id.as_deref()).await?;
     let event = EventId::parse(query.event_id.as_deref().unwrap_or_default());
     let event = event.map_err(|why| {
@@ -190,9 +190,9 @@ pub(super) async fn media(
     Ok((StatusCode::CREATED, Extension(Change::Nothing), Json(taken)).into_response())
 }
 
-async fn take(
+async fn ingest_messages(
     context: &Context,
-    speaker: &Speaker<'_>,
+    speaker: &DeviceCaller<'_>,
     (headers, body): (&HeaderMap, Body),
     is_media: bool,
 ) -> Result<Response, Problem> {

@@ -1,26 +1,27 @@
-//! What boxes send. The first generation has flat events in `events`. The later ones wrap each message as
-//! `[{"header": …}, {"data": …}]`, alone or in `messages`; the header holds a key, and is never kept.
+//! Wire format of boxes. The first generation sends flat events in `events`. Later ones wrap each
+//! message as `[{"header": …}, {"data": …}]`, alone or in `messages`. The header contains a secret
+//! and is never stored.
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use umbel_core::{
-    events::{Data, Part},
+    events::{Data, EventPart},
     ids::{DeviceId, EventId, PersonId},
 };
-use umbel_services::events::{Incoming, Inline};
+use umbel_services::events::{InlineAttachment, ParsedEvent};
 
 use crate::api::{body, events::ingest};
 
-/// Most bytes of a picture. Boxes aim at 50 KiB, and send what they have if that fails.
+/// Maximum picture size. Boxes aim for 50 KiB but may send more.
 pub(super) const IMAGE_BYTES_MAX: usize = 256 << 10;
-/// Most bytes of a clip.
+/// Maximum clip size.
 pub(super) const VIDEO_BYTES_MAX: usize = 16 << 20;
 
-/// Most members of an event that are left out for their size.
-const LEFT_OUT_MAX: usize = 4;
+/// Maximum number of oversized fields dropped from an event.
+const DROPPED_FIELDS_MAX: usize = 4;
 
-/// Members that hold the name of a person, or may. Only a box in development mode has them kept.
-const NAMING: [&str; 7] = [
+/// Fields that may contain a person's name. They are stored only for a box in development mode.
+const PERSON_NAME_FIELDS: [&str; 7] = [
     "person_name",
     "display_name",
     "user_name",
@@ -34,7 +35,7 @@ fn in_envelope<'a>(message: &'a Value, member: &str) -> Option<&'a Value> {
     message.as_array()?.iter().find_map(|part| part.get(member))
 }
 
-/// The device that a body, or one message in it, says that it is from.
+/// Returns the device ID that a body or message claims.
 pub(super) fn sender(body: &Value) -> Option<&str> {
     let from = || in_envelope(body, "header")?.get("from");
     let in_data = || in_envelope(body, "data")?.get("device_id");
@@ -45,7 +46,7 @@ pub(super) fn sender(body: &Value) -> Option<&str> {
 }
 
 /// A body without its envelope, if it has one.
-pub(crate) fn unwrapped(body: Bytes) -> Bytes {
+pub(crate) fn strip_envelope(body: Bytes) -> Bytes {
     if !body.trim_ascii_start().starts_with(b"[") {
         return body;
     }
@@ -76,22 +77,22 @@ pub(super) fn messages(mut body: Value) -> Result<Vec<Value>, &'static str> {
     }
 }
 
-/// The id that a message gives its event.
+/// Returns a message's event ID.
 pub(super) fn id_of(message: &Value) -> Option<String> {
     let event = in_envelope(message, "data").unwrap_or(message);
     Some(event.get("event_id")?.as_str()?.to_owned())
 }
 
-/// How the messages of a request are read.
+/// Parses the messages of one request.
 pub(super) struct Reader<'a> {
     pub(super) device: &'a DeviceId,
     pub(super) keeps_names: bool,
-    /// Whether they may bring only the files of events.
+    /// Set on the media route, where a message may carry only an event's files.
     pub(super) is_media: bool,
 }
 
 impl Reader<'_> {
-    pub(super) fn read(&self, message: Value) -> Incoming {
+    pub(super) fn read(&self, message: Value) -> ParsedEvent {
         if sender(&message).is_some_and(|sender| sender != self.device.as_str()) {
             return Err(format!(
                 "the event is not from the device `{}`",
@@ -99,9 +100,9 @@ impl Reader<'_> {
             ));
         }
         let sent_at = in_envelope(&message, "header").and_then(|header| header.get("timestamp"));
-        // When a clip was sent says nothing about when its event happened.
+        // A clip's send time is not the time of its event.
         let sent_at = sent_at.filter(|_| !self.is_media).cloned();
-        let mut event = members(message)?;
+        let mut event = event_fields(message)?;
         let id = event.text(&["event_id"])?.ok_or("`event_id` is missing")?;
         let kind = event.text(&["event_type"])?;
         if kind.is_none() && !self.is_media {
@@ -113,7 +114,7 @@ impl Reader<'_> {
             .0
             .get("metadata")
             .and_then(|all| all.get("confidence"));
-        // It stays in the data, whatever it is.
+        // The field stays in the data even if it is invalid.
         let measured = measured.and_then(|value| ingest::confidence(value).ok()?);
         let confidence = event.take(&["confidence"]).unwrap_or_default();
         let image = event.file(&["image"], ("image", "image/jpeg"), IMAGE_BYTES_MAX);
@@ -132,13 +133,13 @@ impl Reader<'_> {
         ];
         let at = event.or_note("timestamp", ingest::time("timestamp", &at));
         let confidence = event.or_note("confidence", ingest::confidence(&confidence));
-        let part = Part {
-            kind: kind.filter(|kind| !self.is_media || !is_carrier(kind)),
+        let part = EventPart {
+            kind: kind.filter(|kind| !self.is_media || !is_media_type(kind)),
             at,
             person,
             confidence: confidence.or(measured),
             data: self.data(event.0)?,
-            ..Part::new(EventId::parse(&id).map_err(|why| why.to_string())?)
+            ..EventPart::new(EventId::parse(&id).map_err(|why| why.to_string())?)
         };
         Ok((part, files.into_iter().flatten().collect()))
     }
@@ -148,29 +149,33 @@ impl Reader<'_> {
         if !self.keeps_names {
             drop_names(&mut rest);
         }
-        // A box sends no rejected event again, so the largest members go, and the event stays.
+        // A box never resends a rejected event, so drop the largest fields and keep the event.
         let mut by_size: Vec<_> = rest
             .iter()
             .map(|(name, value)| (value.to_string().len(), name.clone()))
             .collect();
         by_size.sort_unstable();
-        for (_, name) in by_size.into_iter().rev().take(LEFT_OUT_MAX) {
-            if Data::of(&rest).is_ok() {
+        for (_, name) in by_size.into_iter().rev().take(DROPPED_FIELDS_MAX) {
+            if Data::from_fields(&rest).is_ok() {
                 break;
             }
             rest.insert(name, "(too large to keep)".into());
         }
-        Data::of(&rest).map_err(|why| why.to_string())
+        Data::from_fields(&rest).map_err(|why| why.to_string())
     }
 }
 
-/// Whether a type says what the message brings, and not what happened.
-fn is_carrier(kind: &str) -> bool {
+/// Returns `true` if the type describes the media rather than the event.
+fn is_media_type(kind: &str) -> bool {
     ["video", "video_clip", "image", "media"].contains(&kind)
 }
 
 fn drop_names(members: &mut Map<String, Value>) {
-    members.retain(|name, _| !NAMING.iter().any(|one| one.eq_ignore_ascii_case(name)));
+    members.retain(|name, _| {
+        !PERSON_NAME_FIELDS
+            .iter()
+            .any(|one| one.eq_ignore_ascii_case(name))
+    });
     let mut within: Vec<_> = members.values_mut().collect();
     while let Some(value) = within.pop() {
         match value {
@@ -181,20 +186,20 @@ fn drop_names(members: &mut Map<String, Value>) {
     }
 }
 
-/// The members of an event; what is read is taken out.
-struct Members(Map<String, Value>);
+/// The fields of an event. Reading a field removes it.
+struct EventFields(Map<String, Value>);
 
-fn members(mut message: Value) -> Result<Members, &'static str> {
+fn event_fields(mut message: Value) -> Result<EventFields, &'static str> {
     let mut parts = message.as_array_mut().into_iter().flatten();
     let data = parts.find_map(|part| part.get_mut("data").map(Value::take));
     let Value::Object(members) = data.unwrap_or(message) else {
         return Err("an event must be a JSON object");
     };
-    Ok(Members(members))
+    Ok(EventFields(members))
 }
 
-impl Members {
-    /// The first of these that says something.
+impl EventFields {
+    /// Removes all these fields and returns the first non-empty value.
     fn take(&mut self, names: &[&str]) -> Option<Value> {
         let all: Vec<_> = names
             .iter()
@@ -213,7 +218,8 @@ impl Members {
         }
     }
 
-    /// An id that is overlooked, or kept with its blanks, would be out of the reach of the person's deletion.
+    /// Extracts the person ID. Deleting the person would miss an ID that is overlooked or not
+    /// trimmed.
     fn person(&mut self) -> Result<Option<PersonId>, String> {
         let mut said = Vec::new();
         let names = ["user_id", "person_id", "employee_id"];
@@ -238,13 +244,13 @@ impl Members {
             .map(String::as_str)
             .map(str::trim)
             .filter(|id| !id.is_empty());
-        // The first that names somebody, if one does.
+        // Prefer the first ID other than `unknown`.
         let best = ids.min_by_key(|id| id.eq_ignore_ascii_case("unknown"));
         let person = best.map(PersonId::parse).transpose();
         person.map_err(|why| why.to_string())
     }
 
-    /// A box sends no rejected event again, so a member that cannot be read gives way to a note, and the event stays.
+    /// Replaces an invalid field with a note, because a box never resends a rejected event.
     fn or_note<T>(&mut self, member: &str, read: Result<Option<T>, String>) -> Option<T> {
         read.unwrap_or_else(|why| {
             let note = format!("(left out: {why})");
@@ -258,16 +264,16 @@ impl Members {
         members: &[&str],
         (name, content_type): (&str, &str),
         bytes_max: usize,
-    ) -> Result<Option<Inline>, String> {
+    ) -> Result<Option<InlineAttachment>, String> {
         let member = members.first().unwrap_or(&name);
         let Some(text) = self.take(members) else {
             return Ok(None);
         };
-        let bytes = ingest::decoded(member, text.as_str().unwrap_or("?"))?;
+        let bytes = ingest::decode_base64(member, text.as_str().unwrap_or("?"))?;
         if bytes.len() > bytes_max {
             return Err(format!("`{member}` exceeds {bytes_max} bytes"));
         }
-        Ok(Some(Inline {
+        Ok(Some(InlineAttachment {
             name: name.to_owned(),
             content_type: content_type.to_owned(),
             bytes,
@@ -281,7 +287,7 @@ mod tests {
 
     use super::*;
 
-    fn read(message: Value, keeps_names: bool) -> Result<Part, String> {
+    fn read(message: Value, keeps_names: bool) -> Result<EventPart, String> {
         let device = &DeviceId::parse("box").unwrap();
         let reader = Reader {
             device,
@@ -300,16 +306,16 @@ mod tests {
         ]);
         let part = read(message.clone(), false).unwrap();
         let kept = json!({"metadata": {"confidence": 0.7, "faces": [{}]}});
-        assert_eq!(Value::from(part.data.members()), kept);
+        assert_eq!(Value::from(part.data.fields()), kept);
         assert_eq!(part.at.unwrap().rfc3339(), "2026-12-05T08:10:00Z");
         assert_eq!(
-            read(message, true).unwrap().data.members()["person_name"],
+            read(message, true).unwrap().data.fields()["person_name"],
             "N"
         );
     }
 
     #[test]
-    fn what_is_wrong_with_an_event_is_named() {
+    fn invalid_event_error_names_the_field() {
         for (member, value, said) in [
             ("event_id", json!(""), "`event_id` is missing"),
             ("event_id", json!("x".repeat(129)), "longer than 128"),
@@ -325,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_person_is_found_in_whichever_member_names_one() {
+    fn person_id_is_found_in_any_id_field() {
         for mut event in [
             json!({"employee_id": 17}),
             json!({"user_id": "Unknown", "person_id": "17"}),
@@ -339,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_cannot_be_read_leaves_a_note_and_the_event_stays() {
+    fn invalid_field_becomes_a_note_and_the_event_is_kept() {
         for (member, value, said) in [
             ("timestamp", json!("-24h"), "`timestamp` must be a time"),
             ("confidence", json!(-0.02), "from 0 to 1"),
@@ -348,7 +354,7 @@ mod tests {
         ] {
             let mut event = json!({"event_id": "e", "event_type": "liveness_fail"});
             event[member] = value;
-            let kept = read(event, false).unwrap().data.members();
+            let kept = read(event, false).unwrap().data.fields();
             assert!(kept[member].as_str().unwrap().contains(said), "{kept:?}");
         }
     }

@@ -1,7 +1,8 @@
-//! What changed, once a second: for pages, which then read again what they show.
+//! A change digest once per second, from which console pages decide what to reload.
 //!
-//! A reader of all events costs every node work for each of them. A digest of the fleet reads none: it compares counts. Only
-//! that of one client looks through the events, a second's worth at a time.
+//! A full event stream costs every node work per event. The fleet digest reads no events and
+//! compares counts instead. Only the digest of one client scans events, one second's worth at a
+//! time.
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
@@ -18,11 +19,11 @@ use tokio::{
     task::unconstrained,
     time::{sleep, timeout},
 };
-use umbel_actors::Counted;
+use umbel_actors::ClusterTally;
 use umbel_core::access::Area;
 use umbel_services::{
-    access::{Permit, Principal, Reader},
-    feed::{CHANGES, Event, EventStream, Feed, only_seen},
+    access::{Permit, Principal, StreamPrincipal},
+    feed::{CHANGES, Event, EventStream, FeedItem, filter_visible},
 };
 
 use super::{RETRY, until_stop};
@@ -31,25 +32,25 @@ use crate::{
         Context,
         fleet::model::Digest,
         input::{Parameters, TextFilter},
-        openapi::problems::Always,
+        openapi::problems::CommonErrors,
     },
     metrics as names,
     problem::Problem,
 };
 
-const EVERY: Duration = Duration::from_secs(1);
-/// After so many looks without a change there is a digest all the same: the reader knows that the link is well.
-const QUIET_LOOKS_MAX: u32 = 5;
-/// Another node that hangs must not make this one look silent.
-const COUNTED_WITHIN: Duration = Duration::from_secs(1);
-/// Events that one look goes through, and those that it tells.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Idle polls after which an empty digest is sent as a keep-alive.
+const IDLE_POLLS_MAX: u32 = 5;
+/// A hung peer must not stall this node's stream.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of events scanned per poll.
 const SCANNED_MAX: usize = 20_000;
-const TOLD_MAX: usize = 100;
+const DIGEST_EVENTS_MAX: usize = 100;
 
 /// The subject of a digest.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Subject {
+struct DigestParams {
     /// Report on this device or app instead of the fleet.
     #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
     client: TextFilter,
@@ -65,11 +66,11 @@ struct Subject {
     permission = Scoped(Devices, Read),
     operation_id = "streamDigests",
     tag = "devices",
-    params(Subject),
+    params(DigestParams),
     responses(
         (status = 200, description = "An event stream. Each event is named `digest`, and its `data` is a Digest",
             body = String, content_type = "text/event-stream"),
-        Always
+        CommonErrors
     )
 )]
 pub(crate) async fn stream(
@@ -78,11 +79,13 @@ pub(crate) async fn stream(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let client = parameters.parse::<Subject>()?.client.text;
+    let client = parameters.parse::<DigestParams>()?.client.text;
     let permit = context.stream_slot(&principal)?;
-    let reader = Reader::new(principal);
+    let reader = StreamPrincipal::new(principal);
     let gatekeeper = Arc::clone(&context.gatekeeper);
-    let shut_out = reader.clone().until_shut_out(gatekeeper, Area::Devices);
+    let shut_out = reader
+        .clone()
+        .wait_until_unauthorized(gatekeeper, Area::Devices);
     let stop = context.stop.clone();
     let mut watcher = Watcher {
         followed: client.map(|client| (client, context.services.feed.events(None))),
@@ -90,10 +93,10 @@ pub(crate) async fn stream(
         reader,
         catalog: 0,
         states: None,
-        _held: (permit, names::Open::new(names::STREAMS, "api")),
+        _held: (permit, names::GaugeGuard::new(names::STREAMS, "api")),
     };
-    // What the first look finds is how things are, not a change.
-    let mut first = watcher.look().await;
+    // The first poll sets the baseline and is not a change.
+    let mut first = watcher.poll_changes().await;
     first.changed.retain(|_| !first.events.is_empty());
     let later = stream::unfold(watcher, async |mut watcher| {
         Some((watcher.next().await, watcher))
@@ -107,30 +110,30 @@ pub(crate) async fn stream(
     Ok(Sse::new(digests).into_response())
 }
 
-/// What one reader has been told.
+/// The state last reported to one reader.
 struct Watcher {
     context: Context,
-    reader: Reader,
+    reader: StreamPrincipal,
     followed: Option<(String, EventStream)>,
     catalog: u64,
-    states: Option<Arc<Counted>>,
-    _held: (Permit, names::Open),
+    states: Option<Arc<ClusterTally>>,
+    _held: (Permit, names::GaugeGuard),
 }
 
 impl Watcher {
     async fn next(&mut self) -> Digest {
         let mut looks = 0;
         loop {
-            sleep(EVERY).await;
+            sleep(POLL_INTERVAL).await;
             looks += 1;
-            let digest = self.look().await;
-            if !digest.changed.is_empty() || looks == QUIET_LOOKS_MAX {
+            let digest = self.poll_changes().await;
+            if !digest.changed.is_empty() || looks == IDLE_POLLS_MAX {
                 return digest;
             }
         }
     }
 
-    async fn look(&mut self) -> Digest {
+    async fn poll_changes(&mut self) -> Digest {
         let mut changed = BTreeSet::new();
         let catalog = self.context.services.catalog.revision();
         if std::mem::replace(&mut self.catalog, catalog) != catalog {
@@ -139,20 +142,20 @@ impl Watcher {
         let services = Arc::clone(&self.context.services);
         let mut events = Vec::new();
         if let Some((client, feed)) = &mut self.followed {
-            let (found, is_whole) = waiting(feed, client);
-            let found = stream::iter(found).map(Feed::Event);
-            let seen = only_seen(found, self.reader.clone(), Arc::clone(&services));
+            let (found, is_whole) = drain_client_events(feed, client);
+            let found = stream::iter(found).map(FeedItem::Event);
+            let seen = filter_visible(found, self.reader.clone(), Arc::clone(&services));
             for next in seen.collect::<Vec<_>>().await {
-                if let Feed::Event(event) = next {
+                if let FeedItem::Event(event) = next {
                     changed.insert(event.change.name());
                     events.push(event);
                 }
             }
             changed.extend(CHANGES.into_iter().filter(|_| !is_whole));
         } else {
-            let scope = self.reader.sees(Area::Devices);
+            let scope = self.reader.read_scope(Area::Devices);
             let states = self.context.summaries.states(services.as_ref(), &scope);
-            let states = timeout(COUNTED_WITHIN, states).await;
+            let states = timeout(COUNT_TIMEOUT, states).await;
             let states = states.ok().and_then(Result::ok);
             if states != self.states {
                 changed.insert("presence");
@@ -167,19 +170,19 @@ impl Watcher {
     }
 }
 
-/// The latest events of a client among those that have come, and whether none was missed.
-fn waiting(feed: &mut EventStream, client: &str) -> (Vec<Event>, bool) {
+/// Drains the available events. Returns the client's latest ones, and `true` if none was missed.
+fn drain_client_events(feed: &mut EventStream, client: &str) -> (Vec<Event>, bool) {
     let (mut found, mut is_whole) = (Vec::new(), true);
     for scanned in 1..=SCANNED_MAX {
-        // Tokio would have it pause after some, which would look like the end.
+        // Tokio's cooperative yielding would look like an empty stream.
         match unconstrained(feed.next()).now_or_never().flatten() {
-            Some(Feed::Event(event)) if event.client == client => found.push(event),
-            Some(Feed::Event(_)) => {},
-            Some(Feed::Lagged { .. }) => is_whole = false,
+            Some(FeedItem::Event(event)) if event.client == client => found.push(event),
+            Some(FeedItem::Event(_)) => {},
+            Some(FeedItem::Lagged { .. }) => is_whole = false,
             None => break,
         }
         is_whole &= scanned < SCANNED_MAX;
     }
-    let older = found.len().saturating_sub(TOLD_MAX);
+    let older = found.len().saturating_sub(DIGEST_EVENTS_MAX);
     (found.split_off(older), is_whole && older == 0)
 }

@@ -1,7 +1,7 @@
 //! Presence and shadow changes as server-sent events.
 //!
-//! A reader that is too slow loses events and is told so; it never slows the fleet down. It goes on where it was
-//! with `Last-Event-ID`, as long as the ring of past events reaches back that far.
+//! A slow reader loses events and is notified. It never applies backpressure to the fleet. A reader
+//! resumes with `Last-Event-ID` as long as the ring buffer still holds that event.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -19,14 +19,14 @@ use serde_json::json;
 use tokio::sync::watch;
 use umbel_core::access::Area;
 use umbel_services::{
-    access::{Permit, Principal, Reader},
-    feed::{CHANGES, Event, Feed, only_seen},
+    access::{Permit, Principal, StreamPrincipal},
+    feed::{CHANGES, Event, FeedItem, filter_visible},
 };
 
 use super::{
     Context,
     input::Parameters,
-    openapi::problems::Always,
+    openapi::problems::CommonErrors,
     routes::{Route, routes},
 };
 use crate::{metrics as names, problem::Problem};
@@ -34,7 +34,7 @@ use crate::{metrics as names, problem::Problem};
 pub(super) mod digest;
 
 const LAST_EVENT_ID: &str = "last-event-id";
-/// How long a reader waits before it connects again.
+/// Reconnect delay that is sent to the client.
 const RETRY: Duration = Duration::from_secs(3);
 
 pub(super) fn routes() -> Vec<Route> {
@@ -55,8 +55,8 @@ struct Filter {
     client: Option<String>,
 }
 
-/// What a reader asked for.
-struct Wanted {
+/// The parsed query parameters.
+struct StreamFilter {
     kind: Option<String>,
     client: Option<String>,
 }
@@ -79,7 +79,7 @@ struct Wanted {
     responses(
         (status = 200, description = "An event stream. Each `data` is an Event",
             body = String, content_type = "text/event-stream"),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn stream(
@@ -88,14 +88,14 @@ pub(super) async fn stream(
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let wanted = wanted(&parameters)?;
+    let wanted = parse_filter(&parameters)?;
     let permit = context.stream_slot(&principal)?;
     let feed = context.services.feed.events(last_seen(&headers));
-    let reader = Reader::new(principal);
+    let reader = StreamPrincipal::new(principal);
     let shut_out = reader
         .clone()
-        .until_shut_out(context.gatekeeper, Area::Devices);
-    let feed = only_seen(feed, reader, context.services);
+        .wait_until_unauthorized(context.gatekeeper, Area::Devices);
+    let feed = filter_visible(feed, reader, context.services);
     let events = frames(feed, wanted, permit).take_until(Box::pin(shut_out));
     let events = until_stop(events, context.stop.clone());
     let heartbeat = KeepAlive::new()
@@ -104,7 +104,7 @@ pub(super) async fn stream(
     Ok(Sse::new(events).keep_alive(heartbeat).into_response())
 }
 
-fn wanted(parameters: &Parameters) -> Result<Wanted, Problem> {
+fn parse_filter(parameters: &Parameters) -> Result<StreamFilter, Problem> {
     parameters.reject_repeats()?;
     let query: Filter = parameters.parse()?;
     let kind = query.kind;
@@ -112,13 +112,13 @@ fn wanted(parameters: &Parameters) -> Result<Wanted, Problem> {
         let detail = format!("the kind must be one of {}", CHANGES.join(", "));
         return Err(Problem::invalid("query:kind", "unknown-kind", detail));
     }
-    Ok(Wanted {
+    Ok(StreamFilter {
         kind,
         client: query.client,
     })
 }
 
-/// The number to go on after. An id that is none of ours is as old as can be: the reader is told what it missed.
+/// Parses `Last-Event-ID`. An invalid ID counts as 0, so the reader learns of what it missed.
 fn last_seen(headers: &HeaderMap) -> Option<u64> {
     let value = headers.get(LAST_EVENT_ID)?;
     Some(
@@ -131,12 +131,12 @@ fn last_seen(headers: &HeaderMap) -> Option<u64> {
 }
 
 fn frames(
-    feed: impl Stream<Item = Feed> + Send,
-    wanted: Wanted,
+    feed: impl Stream<Item = FeedItem> + Send,
+    wanted: StreamFilter,
     permit: Permit,
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> + Send {
-    let open = names::Open::new(names::STREAMS, "api");
-    // Something at once: the reader learns that it is connected, and how long to wait when it is not.
+    let open = names::GaugeGuard::new(names::STREAMS, "api");
+    // Send a frame immediately, to confirm the connection and set the reconnect delay.
     let hello = sse::Event::default().retry(RETRY).comment("umbel");
     let rest = feed.filter_map(move |next| {
         // Held for as long as the stream lives.
@@ -146,15 +146,15 @@ fn frames(
     stream::once(future::ready(hello)).chain(rest).map(Ok)
 }
 
-fn frame(next: Feed, wanted: &Wanted) -> Option<sse::Event> {
+fn frame(next: FeedItem, wanted: &StreamFilter) -> Option<sse::Event> {
     match next {
-        Feed::Event(event) => wanted.includes(&event).then(|| {
+        FeedItem::Event(event) => wanted.includes(&event).then(|| {
             let frame = sse::Event::default()
                 .id(event.sequence.to_string())
                 .event(event.change.name());
             frame.json_data(&event).ok()
         })?,
-        Feed::Lagged { next } => {
+        FeedItem::Lagged { next } => {
             metrics::counter!(names::STREAM_LAGS).increment(1);
             let id = next.saturating_sub(1).to_string();
             let data = json!({ "next": next }).to_string();
@@ -163,7 +163,7 @@ fn frame(next: Feed, wanted: &Wanted) -> Option<sse::Event> {
     }
 }
 
-impl Wanted {
+impl StreamFilter {
     fn includes(&self, event: &Event) -> bool {
         let kind = event.change.name();
         self.kind.as_ref().is_none_or(|wanted| wanted == kind)

@@ -1,20 +1,20 @@
-//! An answer that is worked out once for all whose right reaches equally far, and kept for a moment.
+//! A short-lived cache that computes a result once per device scope.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{sync::OnceCell, time::Instant};
-use umbel_core::access::Reach;
+use umbel_core::access::AccessScope;
 use umbel_services::access::Scope;
 
-const KEPT_FOR: Duration = Duration::from_secs(2);
-/// Different rights that are remembered at once; whoever has yet another one is answered without.
+const CACHE_TTL: Duration = Duration::from_secs(2);
+/// Maximum number of cached scopes. Further scopes bypass the cache.
 const SCOPES_MAX: usize = 256;
 
-/// When it was first asked for, and the answer once there is one.
+/// Creation time and the lazily computed value.
 type Slot<T> = (Instant, Arc<OnceCell<T>>);
 
-/// See the module.
+/// A single-flight cache keyed by device scope.
 pub(super) struct Cache<T>(Mutex<BTreeMap<Option<String>, Slot<T>>>);
 
 impl<T> Default for Cache<T> {
@@ -24,7 +24,7 @@ impl<T> Default for Cache<T> {
 }
 
 impl<T: Clone> Cache<T> {
-    /// Of those who ask at once, one runs `work`. A failure is not kept.
+    /// Runs `work` for only one of the concurrent callers. Errors are not cached.
     pub(super) async fn get<E>(
         &self,
         scope: &Scope,
@@ -36,13 +36,13 @@ impl<T: Clone> Cache<T> {
 
     fn cell(&self, scope: &Scope) -> Arc<OnceCell<T>> {
         let key = match &scope.0 {
-            Reach::Nothing => return Arc::default(),
-            Reach::Devices(devices) => Some(devices.to_string()),
-            Reach::Everything => None,
+            AccessScope::Nothing => return Arc::default(),
+            AccessScope::Devices(devices) => Some(devices.to_string()),
+            AccessScope::Everything => None,
         };
         let now = Instant::now();
         let mut slots = self.0.lock();
-        slots.retain(|_, (since, _)| now.duration_since(*since) < KEPT_FOR);
+        slots.retain(|_, (since, _)| now.duration_since(*since) < CACHE_TTL);
         if slots.len() >= SCOPES_MAX && !slots.contains_key(&key) {
             return Arc::default();
         }

@@ -1,4 +1,4 @@
-//! How the whole fleet is, counted once for all who look at the same time.
+//! Fleet summary, computed once for concurrent viewers.
 
 use std::{
     cmp::Reverse,
@@ -12,7 +12,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures_util::future::{try_join, try_join_all};
-use umbel_actors::{Counted, Filter, Refused};
+use umbel_actors::{ClusterTally, Filter, Refused};
 use umbel_core::query::Query;
 use umbel_services::{Services, access::Scope};
 
@@ -23,7 +23,7 @@ use self::{
 use super::{
     Context,
     devices::count_model::DeviceCounts,
-    openapi::problems::Always,
+    openapi::problems::CommonErrors,
     routes::{Route, routes},
 };
 use crate::problem::Problem;
@@ -31,16 +31,16 @@ use crate::problem::Problem;
 mod cache;
 pub(super) mod model;
 
-/// Sites, and regions, in one answer.
+/// Maximum number of sites, and of regions, per response.
 const PLACES_MAX: usize = 1000;
 const REASONS_MAX: usize = 20;
-const DOWN: &str = "state:(offline OR stale) maintenance:false";
+const DOWN_QUERY: &str = "state:(offline OR stale) maintenance:false";
 
 pub(super) fn routes() -> Vec<Route> {
     routes![get]
 }
 
-/// Which devices a number of [`StateCounts`] is of, and that number.
+/// A device query and the field of [`StateCounts`] that receives its count.
 type Class = (&'static str, fn(&mut StateCounts) -> &mut u64);
 
 const CLASSES: [Class; 5] = [
@@ -55,21 +55,21 @@ const CLASSES: [Class; 5] = [
 #[derive(Default)]
 pub(super) struct Summaries {
     whole: Cache<Arc<FleetSummary>>,
-    states: Cache<Arc<Counted>>,
+    states: Cache<Arc<ClusterTally>>,
 }
 
 impl Summaries {
-    /// How many devices are in each state: one question to each node.
+    /// Counts devices by state, with one RPC per node.
     pub(super) async fn states(
         &self,
         services: &Services,
         scope: &Scope,
-    ) -> Result<Arc<Counted>, Refused> {
+    ) -> Result<Arc<ClusterTally>, Refused> {
         let count = async {
             let all = scope.narrow(Filter::default());
             let counted = services
                 .devices
-                .tally(all, Some("state".to_owned()))
+                .count_devices(all, Some("state".to_owned()))
                 .await?;
             Ok(Arc::new(counted))
         };
@@ -86,7 +86,7 @@ impl Summaries {
     permission = Scoped(Devices, Read),
     operation_id = "getFleet",
     tag = "devices",
-    responses((status = 200, description = "The device counts", body = FleetSummary), Always)
+    responses((status = 200, description = "The device counts", body = FleetSummary), CommonErrors)
 )]
 pub(super) async fn get(State(context): State<Context>, scope: Scope) -> Result<Response, Problem> {
     let count = summary(&context.services, &scope);
@@ -97,16 +97,16 @@ pub(super) async fn get(State(context): State<Context>, scope: Scope) -> Result<
 async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>, Refused> {
     let tally = |query: &str, by: &str| {
         let filter = Filter {
-            query: Some(Query::parse(query).expect("our own query is one")),
+            query: Some(Query::parse(query).expect("built-in queries are valid")),
             ..Filter::default()
         };
         services
             .devices
-            .tally(scope.narrow(filter), Some(by.to_owned()))
+            .count_devices(scope.narrow(filter), Some(by.to_owned()))
     };
     let classes = |by| try_join_all(CLASSES.map(|(query, _)| tally(query, by)));
     let places = try_join(classes("site"), classes("region"));
-    let ((sites, regions), reasons) = try_join(places, tally(DOWN, "reason")).await?;
+    let ((sites, regions), reasons) = try_join(places, tally(DOWN_QUERY, "reason")).await?;
 
     let mut devices = StateCounts::default();
     for ((_, number), counted) in CLASSES.iter().zip(&sites) {
@@ -129,8 +129,9 @@ async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>
     }))
 }
 
-/// The places of one count for each of [`CLASSES`].
-fn worst_first(counts: &[Counted]) -> Vec<PlaceCounts> {
+/// Merges one grouped count for each of [`CLASSES`], and sorts the places by their share of devices
+/// that are down.
+fn worst_first(counts: &[ClusterTally]) -> Vec<PlaceCounts> {
     let mut places = BTreeMap::<&str, StateCounts>::new();
     for ((_, number), counted) in CLASSES.iter().zip(counts) {
         for (name, count) in &counted.tally.values {

@@ -1,4 +1,4 @@
-//! The fleet at one look.
+//! The fleet summary and the change digest.
 
 use serde::Serialize;
 use umbel_services::{feed::Event, time::Moment};
@@ -54,8 +54,9 @@ pub(crate) struct FleetSummary {
 pub(crate) struct Digest {
     /// The current time on the node.
     pub(crate) at: Moment,
-    /// What changed: `catalog`, and `presence` if the device counts by state changed. With `client`: `catalog` and the kinds of
-    /// the client's events, or all kinds if events might have been lost.
+    /// The kinds of changes: `catalog`, and `presence` if the device counts by state changed. With
+    /// `client`: `catalog` and the kinds of the client's events, or all kinds if events might have
+    /// been lost.
     pub(crate) changed: Vec<&'static str>,
     /// With `client`: up to 100 of the client's latest events.
     pub(crate) events: Vec<Event>,

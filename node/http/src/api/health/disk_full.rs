@@ -1,4 +1,4 @@
-//! What a node answers that waits for room on its disk before it starts: that it lives, what it waits for, and its metrics.
+//! Routes of a node that waits for disk space before it starts: liveness, readiness and metrics.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use super::livez;
 use crate::{
     limits::Limits,
     problem::{Kind, Problem},
-    server::{Role, layers, policy::PolicyTable},
+    server::{ListenerRole, layers, policy::PolicyTable},
 };
 
-/// The probes of a node that has nothing else to show yet. Whoever asks for more is told that its disk is full, and what
-/// `waits_for` says.
+/// Serves probes and metrics. All other requests fail with a storage-full error and the text from
+/// `waits_for`.
 pub fn waiting_router(
     waits_for: impl Fn() -> String + Send + Sync + 'static,
     metrics: impl Fn() -> String + Send + Sync + 'static,
@@ -30,15 +30,15 @@ pub fn waiting_router(
             ok: false,
             detail: readiness(),
         };
-        super::report(vec![check], Vec::new())
+        super::readiness_response(vec![check], Vec::new())
     };
     let refuse = async move || Problem::new(Kind::StorageFull).with_detail(waits_for());
     let metrics = Arc::new(metrics);
-    let metrics = async move || super::page(metrics());
+    let metrics = async move || super::metrics_response(metrics());
     let router = Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/{*path}", any(refuse));
-    layers::around(router, PolicyTable::default(), Role::Api, limits)
+    layers::with_middleware(router, PolicyTable::default(), ListenerRole::Api, limits)
 }

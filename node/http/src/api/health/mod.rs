@@ -1,4 +1,4 @@
-//! For probes and scrapers.
+//! Health probes and the metrics endpoint.
 
 pub(super) mod disk_full;
 pub(super) mod model;
@@ -16,7 +16,7 @@ use self::model::{CheckResult, Readiness};
 use super::{
     Context,
     input::Parameters,
-    openapi::problems::Always,
+    openapi::problems::CommonErrors,
     routes::{Route, routes},
 };
 use crate::problem::Problem;
@@ -36,7 +36,7 @@ pub(super) fn routes() -> Vec<Route> {
     diagnostic,
     operation_id = "livez",
     tag = "operation",
-    responses((status = 200, description = "The process is alive", body = String, content_type = "text/plain"), Always)
+    responses((status = 200, description = "The process is alive", body = String, content_type = "text/plain"), CommonErrors)
 )]
 pub(super) async fn livez() -> &'static str {
     "ok"
@@ -45,7 +45,7 @@ pub(super) async fn livez() -> &'static str {
 /// The level of detail.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Detail {
+struct ReadinessParams {
     /// Also list the checks that pass. `?verbose` needs no value.
     #[param(pattern = "^(true|false)?$")]
     verbose: Option<String>,
@@ -62,9 +62,9 @@ struct Detail {
     diagnostic,
     operation_id = "readyz",
     tag = "operation",
-    params(Detail),
+    params(ReadinessParams),
     responses(
-        Always,
+        CommonErrors,
         (status = 200, description = "The node is ready", body = Readiness),
         (status = 503, description = "The node is not ready", content(
             (Readiness = "application/json"),
@@ -85,8 +85,8 @@ pub(super) fn readiness(
     stopping: bool,
     parameters: &Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["verbose"], &[])?;
-    let query: Detail = parameters.parse()?;
+    parameters.allow_only(&["verbose"], &[])?;
+    let query: ReadinessParams = parameters.parse()?;
     let verbose = query.verbose.as_deref() == Some("") || parameters.flag("verbose")?;
     let mut checks = (services.health.checks)();
     if stopping {
@@ -102,11 +102,11 @@ pub(super) fn readiness(
     } else {
         checks.retain(|check| !check.ok);
     }
-    Ok(report(checks, warnings))
+    Ok(readiness_response(checks, warnings))
 }
 
-/// Ready is whose checks are all well.
-pub(super) fn report(checks: Vec<Check>, warnings: Vec<String>) -> Response {
+/// Builds the readiness response. The node is ready if all checks pass.
+pub(super) fn readiness_response(checks: Vec<Check>, warnings: Vec<String>) -> Response {
     let ready = checks.iter().all(|check| check.ok);
     let checks = checks.into_iter().map(|check| CheckResult {
         name: check.name.to_owned(),
@@ -135,18 +135,18 @@ pub(super) fn report(checks: Vec<Check>, warnings: Vec<String>) -> Response {
     diagnostic,
     operation_id = "metrics",
     tag = "operation",
-    responses((status = 200, description = "All metrics", body = String, content_type = "text/plain"), Always)
+    responses((status = 200, description = "All metrics", body = String, content_type = "text/plain"), CommonErrors)
 )]
 pub(super) async fn metrics(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Response, Problem> {
-    scope.require_whole("metrics")?;
-    Ok(page((context.services.health.metrics)()))
+    scope.require_unrestricted("metrics")?;
+    Ok(metrics_response((context.services.health.metrics)()))
 }
 
-/// Metrics as Prometheus reads them.
-pub(super) fn page(metrics: String) -> Response {
+/// Builds a response in the Prometheus text format.
+pub(super) fn metrics_response(metrics: String) -> Response {
     let format = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     ([(header::CONTENT_TYPE, format)], metrics).into_response()
 }

@@ -9,7 +9,7 @@ use umbel_services::Services;
 use crate::{
     api::input::Parameters,
     limits::Limits,
-    server::{Role, layers, policy::PolicyTable},
+    server::{ListenerRole, layers, policy::PolicyTable},
 };
 
 /// Serves `/livez`, `/readyz` and `/metrics`, and nothing else. `/readyz` fails once `stop` is true.
@@ -23,10 +23,15 @@ pub fn monitoring_router(
         let stopping = *stop.borrow();
         super::readiness(checked.as_ref(), stopping, &parameters)
     };
-    let metrics = async move || super::page((services.health.metrics)());
+    let metrics = async move || super::metrics_response((services.health.metrics)());
     let router = Router::new()
         .route("/livez", get(super::livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics));
-    layers::around(router, PolicyTable::default(), Role::Monitoring, limits)
+    layers::with_middleware(
+        router,
+        PolicyTable::default(),
+        ListenerRole::Monitoring,
+        limits,
+    )
 }

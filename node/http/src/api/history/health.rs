@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use umbel_core::time::Timestamp;
 use umbel_history::{Entry, Event, Kind, Query, Target, TimeRange};
-use umbel_services::history::Inquiry;
+use umbel_services::history::HistoryReader;
 
 use crate::problem::Problem;
 
@@ -14,7 +14,7 @@ const ENTRIES_PER_QUERY: u32 = 2_000;
 /// Bounds the search in a timeline that is full of other events.
 const QUERIES_MAX: usize = 10;
 
-/// What a device reported about its own health. `null` means not reported, or unknown.
+/// A device's self-reported health. `null` means not reported, or unknown.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Health {
@@ -24,7 +24,7 @@ pub(super) struct Health {
 
 /// The health at each of these heartbeat times, which are in ascending order.
 pub(super) async fn at_heartbeats(
-    inquiry: &mut Inquiry<'_>,
+    inquiry: &mut HistoryReader<'_>,
     device: &Target,
     times: &[Timestamp],
 ) -> Result<Vec<Health>, Problem> {
@@ -45,7 +45,7 @@ pub(super) async fn at_heartbeats(
             until: None,
             limit,
         };
-        let Some(answer) = inquiry.try_ask(query).await? else {
+        let Some(answer) = inquiry.try_query(query).await? else {
             limit = limit.div_ceil(4);
             continue;
         };

@@ -1,4 +1,4 @@
-//! The heartbeats of a device. Their numbers are samples like any other, marked by one more.
+//! Heartbeat history. Heartbeat metrics are ordinary samples, identified by an extra marker metric.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use umbel_core::{time::Timestamp, zone::Zone};
-use umbel_history::{Answer, Bucket, Query, Sample};
-use umbel_services::history::{HEARTBEAT, Inquiry};
+use umbel_history::{Bucket, Query, QueryResult, Sample};
+use umbel_services::history::{HEARTBEAT, HistoryReader};
 
 use super::{
     health,
-    input::{self, Cursor, During, SAMPLES_MAX},
+    input::{self, Cursor, SAMPLES_MAX, TimeRangeParams},
     model::{HeartbeatDay, HeartbeatDays, PastHeartbeat, PastHeartbeats},
     series::add_runs,
     targets::Subject,
@@ -23,7 +23,7 @@ use crate::{
     api::{
         Context,
         input::{DevicePath, Parameters},
-        openapi::problems::OnDevice,
+        openapi::problems::DeviceErrors,
     },
     problem::Problem,
 };
@@ -37,11 +37,11 @@ use crate::{
     permission = Device(Devices, Read),
     operation_id = "listHeartbeats",
     tag = "history",
-    params(DevicePath, During, Cursor),
+    params(DevicePath, TimeRangeParams, Cursor),
     responses(
         (status = 200, description = "A page of heartbeats", body = PastHeartbeats,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        OnDevice
+        DeviceErrors
     )
 )]
 pub(super) async fn list(
@@ -58,11 +58,11 @@ pub(super) async fn list(
         after: parameters.after(input::position)?,
         limit: SAMPLES_MAX,
     };
-    let mut inquiry = Inquiry::new(services);
-    let answer = inquiry.ask(query).await?;
+    let mut inquiry = HistoryReader::new(services);
+    let answer = inquiry.query(query).await?;
     let has_history = !answer.samples.is_empty() || parameters.one("cursor").is_some();
     subject
-        .is_known(services, has_history, &inquiry.gaps)
+        .ensure_exists(services, has_history, &inquiry.gaps)
         .await?;
     let samples = &answer.samples;
     let reports = samples.chunk_by(|one, other| one.position == other.position);
@@ -93,8 +93,8 @@ pub(super) async fn list(
     permission = Device(Devices, Read),
     operation_id = "listHeartbeatDays",
     tag = "history",
-    params(DevicePath, During),
-    responses((status = 200, description = "The days with heartbeats", body = HeartbeatDays), OnDevice)
+    params(DevicePath, TimeRangeParams),
+    responses((status = 200, description = "The days with heartbeats", body = HeartbeatDays), DeviceErrors)
 )]
 pub(super) async fn daily(
     State(context): State<Context>,
@@ -106,10 +106,10 @@ pub(super) async fn daily(
     let range = input::range(&parameters, services.clock.shared(), 30 * DAY)?;
     let zone = input::zone(&parameters)?;
     let runs = match zone {
-        Some(_) => input::in_steps(&parameters, range, DAY)?.1,
+        Some(_) => input::split_into_steps(&parameters, range, DAY)?.1,
         None => vec![(input::aligned(range, DAY), DAY)],
     };
-    let (mut inquiry, mut all) = (Inquiry::new(services), Answer::default());
+    let (mut inquiry, mut all) = (HistoryReader::new(services), QueryResult::default());
     add_runs(
         &mut inquiry,
         &mut all,
@@ -120,7 +120,7 @@ pub(super) async fn daily(
     let (buckets, zone) = (all.buckets, zone.unwrap_or_default());
     let has_history = !buckets.is_empty();
     subject
-        .is_known(services, has_history, &inquiry.gaps)
+        .ensure_exists(services, has_history, &inquiry.gaps)
         .await?;
     let days = buckets.chunk_by(|one, other| one.at == other.at);
     let days = HeartbeatDays {

@@ -9,15 +9,15 @@ use umbel_history::{Position, TimeRange};
 
 use super::{
     steps::{self, Run},
-    time_range::{self, DAY, HOUR, MINUTE, SECOND, TIMES},
+    time_range::{self, DAY, HOUR, MINUTE, SECOND, TIME_FORMATS_HINT},
 };
 use crate::{api::input::Parameters, problem::Problem};
 
-/// Most steps of one series.
+/// Maximum number of steps per series.
 const STEPS_MAX: u64 = 10_000;
-/// Most steps that `auto` makes: a chart has about so many points across.
+/// Maximum number of steps for `auto`: about the width of a chart in points.
 const AUTO_STEPS_MAX: u64 = 500;
-/// What `auto` chooses from. Beyond, it is whole days.
+/// Step sizes for `auto`. Larger steps are whole days.
 const AUTO_STEPS: [u64; 13] = [
     SECOND,
     5 * SECOND,
@@ -33,15 +33,15 @@ const AUTO_STEPS: [u64; 13] = [
     6 * HOUR,
     12 * HOUR,
 ];
-/// Without `to`, what was sent a moment ago is shown also if its clock is a little ahead.
-const CLOCKS_DIFFER: u64 = 2 * SECOND;
-/// About so many samples are in a page.
+/// Extends the default `to`, to include samples from a clock that is slightly ahead.
+const CLOCK_SKEW_MILLIS: u64 = 2 * SECOND;
+/// Approximate number of samples per page.
 pub(super) const SAMPLES_MAX: u32 = 10_000;
 
 /// A time range.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct During {
+pub(super) struct TimeRangeParams {
     /// The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
     #[param(example = "-24h")]
     from: Option<String>,
@@ -56,7 +56,7 @@ pub(super) struct During {
 /// The aggregation interval.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Steps {
+pub(super) struct StepParams {
     /// The step, such as `10s`, `5m`, `1h` or `1d`. `auto` gives at most 500 steps. `raw` gives single samples, where supported.
     #[param(example = "1h")]
     step: Option<String>,
@@ -74,7 +74,7 @@ pub(super) struct Cursor {
 
 /// The parameter `time_zone`.
 pub(super) fn zone(parameters: &Parameters) -> Result<Option<Zone>, Problem> {
-    let query: During = parameters.parse()?;
+    let query: TimeRangeParams = parameters.parse()?;
     let zone = query.time_zone.as_deref().map(Zone::parse).transpose();
     zone.map_err(|detail| Problem::invalid("query:time_zone", "unknown", detail))
 }
@@ -87,26 +87,26 @@ pub(crate) fn time(
     let zone = zone(parameters)?.unwrap_or_default();
     let read = value.map(|text| {
         time_range::time(text, &zone, now).ok_or_else(|| {
-            let detail = format!("`{name}` must be {}", TIMES);
+            let detail = format!("`{name}` must be {}", TIME_FORMATS_HINT);
             Problem::invalid(format!("query:{name}"), "malformed", detail)
         })
     });
     read.transpose()
 }
 
-/// `from` and `to`; without `from` it is so many milliseconds.
+/// Parses `from` and `to`. `length` is the default range in milliseconds.
 pub(super) fn range(
     parameters: &Parameters,
     now: Timestamp,
     length: u64,
 ) -> Result<TimeRange, Problem> {
-    let query: During = parameters.parse()?;
+    let query: TimeRangeParams = parameters.parse()?;
     let to = time(parameters, ("to", query.to.as_deref()), now)?;
     let end = to.unwrap_or(now).millis();
     let range = TimeRange {
         from: time(parameters, ("from", query.from.as_deref()), now)?
             .unwrap_or_else(|| Timestamp::from_millis(end.saturating_sub(length))),
-        to: to.unwrap_or_else(|| Timestamp::from_millis(end + CLOCKS_DIFFER)),
+        to: to.unwrap_or_else(|| Timestamp::from_millis(end + CLOCK_SKEW_MILLIS)),
     };
     if range.from >= range.to {
         let (from, to) = (range.from.rfc3339(), range.to.rfc3339());
@@ -118,13 +118,13 @@ pub(super) fn range(
     Ok(range)
 }
 
-/// Milliseconds of a step; `None` for single samples. `absent` is what it is unless it is said.
+/// Parses the step in milliseconds, or `None` for raw samples. `absent` is the default.
 pub(super) fn step(
     parameters: &Parameters,
     range: TimeRange,
     absent: &str,
 ) -> Result<Option<u64>, Problem> {
-    let query: Steps = parameters.parse()?;
+    let query: StepParams = parameters.parse()?;
     let text = query.step.as_deref().unwrap_or(absent).trim();
     if text.eq_ignore_ascii_case("raw") {
         return Ok(None);
@@ -142,8 +142,8 @@ pub(super) fn step(
     })
 }
 
-/// The same where there are no single samples.
-pub(super) fn some_step(parameters: &Parameters, range: TimeRange) -> Result<u64, Problem> {
+/// Parses the step and rejects `raw`.
+pub(super) fn aggregate_step(parameters: &Parameters, range: TimeRange) -> Result<u64, Problem> {
     step(parameters, range, "auto")?.ok_or_else(|| {
         let detail =
             "`raw` is supported only for the history of one device and for /api/v1/history/export";
@@ -155,7 +155,7 @@ pub(super) const fn length(range: TimeRange) -> u64 {
     range.to.millis() - range.from.millis()
 }
 
-/// Widened to whole steps, counted from 1970 in UTC.
+/// Widens a range to whole steps, counted from the Unix epoch.
 pub(super) const fn aligned(range: TimeRange, step: u64) -> TimeRange {
     let from = range.from.millis();
     TimeRange {
@@ -164,8 +164,8 @@ pub(super) const fn aligned(range: TimeRange, step: u64) -> TimeRange {
     }
 }
 
-/// The range in whole steps, if it has not too many of them.
-pub(super) fn in_steps(
+/// Divides a range into whole steps, and checks their number.
+pub(super) fn split_into_steps(
     parameters: &Parameters,
     range: TimeRange,
     step: u64,
@@ -188,7 +188,7 @@ pub(super) fn in_steps(
     Ok((whole, runs))
 }
 
-/// Every `metric`.
+/// Parses all `metric` parameters.
 pub(super) fn metrics(parameters: &Parameters) -> Result<Vec<String>, Problem> {
     let named = parameters.all("metric").map(|name| {
         is_metric_name(name).then(|| name.to_owned()).ok_or_else(|| {
@@ -201,7 +201,7 @@ pub(super) fn metrics(parameters: &Parameters) -> Result<Vec<String>, Problem> {
     named.collect()
 }
 
-/// The one `metric`.
+/// Parses the required `metric` parameter.
 pub(super) fn metric(parameters: &Parameters) -> Result<String, Problem> {
     metrics(parameters)?.pop().ok_or_else(|| {
         let detail = "`metric` is required: append /metrics to this path to list the metrics";
@@ -209,7 +209,7 @@ pub(super) fn metric(parameters: &Parameters) -> Result<String, Problem> {
     })
 }
 
-/// The key of a cursor among the samples of one device.
+/// Encodes a position in one device's samples as a cursor key.
 pub(super) fn key(position: Position) -> String {
     format!("{}-{}", position.at.millis(), position.received.millis())
 }

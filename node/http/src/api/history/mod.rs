@@ -1,4 +1,4 @@
-//! What devices measured, and what happened to them: of one device, and of those that a filter chooses.
+//! History endpoints: metrics, presence and timelines, for one device or a filtered set.
 
 mod export;
 mod health;

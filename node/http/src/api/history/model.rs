@@ -1,11 +1,11 @@
-//! What devices measured, and what happened to them.
+//! API representation of metric history, past presence and timelines.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::{Value, json};
 use umbel_core::device::Presence;
-use umbel_history::{Entry, Event, Sample, Standing, Summary};
+use umbel_history::{Entry, Event, PresenceSnapshot, Sample, Summary};
 use umbel_services::{devices::State, history::Gaps, time::Moment};
 use utoipa::ToSchema;
 
@@ -150,12 +150,12 @@ impl From<Entry> for TimelineEntry {
     }
 }
 
-fn change(before: Option<&Standing>, after: Option<&Standing>) -> (String, Value) {
+fn change(before: Option<&PresenceSnapshot>, after: Option<&PresenceSnapshot>) -> (String, Value) {
     let previous = before.map(|before| before.state.as_str());
     match after {
         None => ("deleted".to_owned(), json!({ "previous": previous })),
         Some(after) if after.state == Presence::Never => ("registered".to_owned(), json!({})),
-        Some(Standing { state, reason, .. }) => {
+        Some(PresenceSnapshot { state, reason, .. }) => {
             let state = state.as_str();
             let details = json!({ "state": state, "reason": reason, "previous": previous });
             (format!("{state}: {reason}"), details)
@@ -188,7 +188,7 @@ pub(crate) struct PastState {
 }
 
 impl PastState {
-    pub(crate) fn new(id: &str, standing: Option<Standing>) -> Self {
+    pub(crate) fn new(id: &str, standing: Option<PresenceSnapshot>) -> Self {
         Self {
             id: id.to_owned(),
             state: standing.as_ref().map(|standing| standing.state.into()),

@@ -1,4 +1,5 @@
-//! Who was there when. The past is worked out backwards from the present, so it takes no snapshots of the fleet.
+//! Presence history. Past states are computed backwards from the present, so no fleet snapshots are
+//! needed.
 
 use axum::{
     Json,
@@ -7,33 +8,35 @@ use axum::{
 };
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{device::Presence, ids::DeviceId, time::Timestamp};
-use umbel_history::{Answer, Devices, FirstChange, KeyRange, Outage, Query, Standing, TimeRange};
-use umbel_services::{access::Scope, devices, history::Inquiry};
+use umbel_history::{
+    Devices, FirstChange, KeyRange, Outage, PresenceSnapshot, Query, QueryResult, TimeRange,
+};
+use umbel_services::{access::Scope, devices, history::HistoryReader};
 
 use super::{
-    input::{self, During, Steps},
+    input::{self, StepParams, TimeRangeParams},
     model::{OutagePoint, Outages, PastDevice, PastDevices, PastState},
     steps::Run,
-    targets::{Fleet, Subject, targets},
+    targets::{DevicePager, Subject, targets},
     time_range::{DAY, SECOND},
 };
 use crate::{
     api::{
         Context,
-        devices::filter::{Wanted, Which, filter},
+        devices::filter::{DeviceFilterParams, DeviceQueryParams, parse_device_filter},
         input::{DevicePath, Paging, Parameters},
-        openapi::problems::{Always, OnDevice},
+        openapi::problems::{CommonErrors, DeviceErrors},
     },
     problem::Problem,
 };
 
-/// Pages of devices that are looked through for one page of those in some state.
-const LOOKS: usize = 20;
+/// Maximum device pages scanned to fill one page that is filtered by state.
+const SCANNED_PAGES_MAX: usize = 20;
 
 /// A point in time.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct At {
+struct PointInTimeParams {
     /// The time: RFC 3339, a date, a date and time in UTC, `now`, `-3h`, or Unix time in seconds or milliseconds.
     #[param(example = "-3h")]
     at: Option<String>,
@@ -42,7 +45,7 @@ struct At {
 /// A filter on past state.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Was {
+struct PastStateParams {
     /// Only devices that had this state at that time. All other filters apply to the current state.
     #[param(value_type = devices::State, required = false)]
     was: Option<String>,
@@ -57,8 +60,8 @@ struct Was {
     permission = Device(Devices, Read),
     operation_id = "getPastPresence",
     tag = "history",
-    params(DevicePath, At),
-    responses((status = 200, description = "The presence at that time", body = PastDevice), OnDevice)
+    params(DevicePath, PointInTimeParams),
+    responses((status = 200, description = "The presence at that time", body = PastDevice), DeviceErrors)
 )]
 pub(super) async fn of_device(
     State(context): State<Context>,
@@ -73,15 +76,20 @@ pub(super) async fn of_device(
         devices: Devices::Named(vec![subject.target.clone()]),
         after: at,
     };
-    let mut inquiry = Inquiry::new(services);
-    let change = inquiry.ask(query).await?.first_changes.into_values().next();
+    let mut inquiry = HistoryReader::new(services);
+    let change = inquiry
+        .query(query)
+        .await?
+        .first_changes
+        .into_values()
+        .next();
     let has_history = change.is_some() || view.is_some();
     subject
-        .is_known(services, has_history, &inquiry.gaps)
+        .ensure_exists(services, has_history, &inquiry.gaps)
         .await?;
     let past = PastDevice {
         at: at.into(),
-        device: PastState::new(subject.id.as_str(), standing(view.as_ref(), change, at)),
+        device: PastState::new(subject.id.as_str(), state_at(view.as_ref(), change, at)),
         gaps: inquiry.gaps,
     };
     Ok(Json(past).into_response())
@@ -97,11 +105,11 @@ pub(super) async fn of_device(
     permission = Scoped(Devices, Read),
     operation_id = "listPastPresence",
     tag = "history",
-    params(At, Was, Which, Wanted, Paging),
+    params(PointInTimeParams, PastStateParams, DeviceFilterParams, DeviceQueryParams, Paging),
     responses(
         (status = 200, description = "A page of devices", body = PastDevices,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 pub(super) async fn of_fleet(
@@ -110,21 +118,21 @@ pub(super) async fn of_fleet(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let filter = filter(&parameters, &services.catalog)?;
+    let filter = parse_device_filter(&parameters, &services.catalog)?;
     let (at, limit) = (
         moment(&parameters, services.clock.shared())?,
         parameters.limit()?,
     );
-    let options: Was = parameters.parse()?;
+    let options: PastStateParams = parameters.parse()?;
     let was = options.was.as_deref().map(|word| {
         let detail = "the state must be one of never, online, stale, offline";
         devices::presence(word)
             .ok_or_else(|| Problem::invalid("query:was", "unknown-state", detail))
     });
     let was = was.transpose()?;
-    let mut fleet = Fleet::new(filter, parameters.after(|key| DeviceId::parse(key).ok())?);
-    let (mut inquiry, mut found) = (Inquiry::new(services), Vec::new());
-    for _ in 0..LOOKS {
+    let mut fleet = DevicePager::new(filter, parameters.after(|key| DeviceId::parse(key).ok())?);
+    let (mut inquiry, mut found) = (HistoryReader::new(services), Vec::new());
+    for _ in 0..SCANNED_PAGES_MAX {
         let Some(devices) = fleet.next(services, &scope).await? else {
             break;
         };
@@ -132,10 +140,10 @@ pub(super) async fn of_fleet(
             devices: Devices::Named(targets(&devices, &scope)),
             after: at,
         };
-        let mut changes = inquiry.ask(query).await?.first_changes;
+        let mut changes = inquiry.query(query).await?.first_changes;
         let existed = devices.iter().filter(|view| view.record.created_at <= at);
         found.extend(existed.filter_map(|view| {
-            let then = standing(Some(view), changes.remove(view.id.as_str()), at);
+            let then = state_at(Some(view), changes.remove(view.id.as_str()), at);
             let state = then.as_ref().map(|then| then.state);
             (was.is_none() || was == state).then(|| (view.id.as_str().to_owned(), then))
         }));
@@ -145,7 +153,7 @@ pub(super) async fn of_fleet(
     }
     let next = match found.get(limit - 1..) {
         Some([(last, _), _, ..]) => Some(last.clone()),
-        Some(_) | None => fleet.place().map(|id| id.as_str().to_owned()),
+        Some(_) | None => fleet.cursor().map(|id| id.as_str().to_owned()),
     };
     let items = found.into_iter().take(limit);
     Ok(parameters.page(next.as_deref(), |next| PastDevices {
@@ -165,8 +173,8 @@ pub(super) async fn of_fleet(
     permission = Scoped(Devices, Read),
     operation_id = "getOutages",
     tag = "history",
-    params(Which, Wanted, During, Steps),
-    responses((status = 200, description = "The outage counts", body = Outages), Always)
+    params(DeviceFilterParams, DeviceQueryParams, TimeRangeParams, StepParams),
+    responses((status = 200, description = "The outage counts", body = Outages), CommonErrors)
 )]
 pub(super) async fn outages(
     State(context): State<Context>,
@@ -175,28 +183,28 @@ pub(super) async fn outages(
 ) -> Result<Response, Problem> {
     let services = &context.services;
     let now = services.clock.shared();
-    let filter = filter(&parameters, &services.catalog)?;
+    let filter = parse_device_filter(&parameters, &services.catalog)?;
     let range = input::range(&parameters, now, DAY)?;
-    let step = input::some_step(&parameters, range)?;
-    let (range, runs) = input::in_steps(&parameters, range, step)?;
+    let step = input::aggregate_step(&parameters, range)?;
+    let (range, runs) = input::split_into_steps(&parameters, range, step)?;
     let mut all: Vec<_> = runs
         .into_iter()
-        .map(|run| (run, Answer::default()))
+        .map(|run| (run, QueryResult::default()))
         .collect();
-    let (mut inquiry, mut offline) = (Inquiry::new(services), 0);
-    if scope.is_whole() && is_everybody(&filter) {
+    let (mut inquiry, mut offline) = (HistoryReader::new(services), 0);
+    if scope.is_unrestricted() && selects_all(&filter) {
         let filter = Filter {
             presences: vec![Presence::Offline],
             ..Filter::default()
         };
-        let counted = services.devices.tally(filter, None).await?;
+        let counted = services.devices.count_devices(filter, None).await?;
         if !counted.missing.is_empty() {
             return Err(umbel_actors::Refused::Unavailable.into());
         }
         offline = counted.tally.count;
         add_outages(&mut inquiry, &mut all, Devices::Share(KeyRange::ALL)).await?;
     } else {
-        let mut fleet = Fleet::bounded(services, filter, &scope).await?;
+        let mut fleet = DevicePager::bounded(services, filter, &scope).await?;
         while let Some(devices) = fleet.next(services, &scope).await? {
             let is_offline = |view: &&DeviceView| view.record.presence == Presence::Offline;
             offline += devices.iter().filter(is_offline).count() as u64;
@@ -205,8 +213,8 @@ pub(super) async fn outages(
         }
     }
     let runs = all.iter();
-    let points =
-        runs.flat_map(|((range, step), changes)| backwards(changes, offline, *range, *step));
+    let points = runs
+        .flat_map(|((range, step), changes)| reconstruct_outages(changes, offline, *range, *step));
     let mut points: Vec<_> = points.collect();
     points.retain(|point| point.at.0 <= now);
     let outages = Outages {
@@ -220,8 +228,8 @@ pub(super) async fn outages(
 }
 
 async fn add_outages(
-    inquiry: &mut Inquiry<'_>,
-    all: &mut [(Run, Answer)],
+    inquiry: &mut HistoryReader<'_>,
+    all: &mut [(Run, QueryResult)],
     devices: Devices,
 ) -> Result<(), Problem> {
     for ((range, step), changes) in all {
@@ -230,12 +238,12 @@ async fn add_outages(
             range: *range,
             step: *step,
         };
-        changes.merge(inquiry.ask(query.clone()).await?, &query);
+        changes.merge(inquiry.query(query.clone()).await?, &query);
     }
     Ok(())
 }
 
-fn is_everybody(filter: &Filter) -> bool {
+fn selects_all(filter: &Filter) -> bool {
     let others = Filter {
         query: None,
         ..filter.clone()
@@ -244,11 +252,16 @@ fn is_everybody(filter: &Filter) -> bool {
     others == Filter::default() && query.is_none_or(|query| query.to_string() == "*")
 }
 
-/// Takes back the changes of one step after the other, from those that are offline now.
-fn backwards(changes: &Answer, offline: u64, range: TimeRange, step: u64) -> Vec<OutagePoint> {
+/// Computes past offline counts by undoing each step's changes, starting from the current count.
+fn reconstruct_outages(
+    changes: &QueryResult,
+    offline: u64,
+    range: TimeRange,
+    step: u64,
+) -> Vec<OutagePoint> {
     let of = |at: Timestamp| changes.outages.get(&at).copied().unwrap_or_default();
     let before = |after: u64, change: Outage| {
-        // Less than none, if a node is missing that saw them come back.
+        // Could underflow if a node that saw the reconnects is missing.
         (after + change.came + change.deleted).saturating_sub(change.went)
     };
     let mut offline = before(offline, of(range.to));
@@ -270,21 +283,22 @@ fn backwards(changes: &Answer, offline: u64, range: TimeRange, step: u64) -> Vec
 }
 
 fn moment(parameters: &Parameters, now: Timestamp) -> Result<Timestamp, Problem> {
-    let query: At = parameters.parse()?;
+    let query: PointInTimeParams = parameters.parse()?;
     Ok(input::time(parameters, ("at", query.at.as_deref()), now)?
         .unwrap_or(now)
         .min(now))
 }
 
-/// How a device was until its first change after some time, or how it is. If that began later, changes are missing in between.
-fn standing(
+/// Returns a device's state at `at`: the state before its next change, or else the current one.
+/// Returns `None` if that state began later, which means that changes are missing.
+fn state_at(
     now: Option<&DeviceView>,
     change: Option<FirstChange>,
     at: Timestamp,
-) -> Option<Standing> {
+) -> Option<PresenceSnapshot> {
     let standing = match change {
         Some(change) => change.before,
-        None => now.map(|view| Standing::from(view.record.as_ref())),
+        None => now.map(|view| PresenceSnapshot::from(view.record.as_ref())),
     };
     standing.filter(|standing| standing.since <= at)
 }

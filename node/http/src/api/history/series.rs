@@ -1,26 +1,26 @@
-//! A metric over time, and which metrics there are.
+//! Time series of a metric, and metric listings.
 
 use axum::{
     Json,
     extract::State,
     response::{IntoResponse, Response},
 };
-use umbel_history::{Answer, Bucket, Query, Target, TimeRange};
-use umbel_services::{access::Scope, history::Inquiry};
+use umbel_history::{Bucket, Query, QueryResult, Target, TimeRange};
+use umbel_services::{access::Scope, history::HistoryReader};
 
 use super::{
-    input::{self, Cursor, During, SAMPLES_MAX, Steps},
+    input::{self, Cursor, SAMPLES_MAX, StepParams, TimeRangeParams},
     model::{Metric, Metrics, Point, Series},
     steps::Run,
-    targets::{Fleet, Subject, targets},
+    targets::{DevicePager, Subject, targets},
     time_range::{DAY, HOUR, SECOND},
 };
 use crate::{
     api::{
         Context,
-        devices::filter::{Wanted, Which, filter},
+        devices::filter::{DeviceFilterParams, DeviceQueryParams, parse_device_filter},
         input::{DevicePath, Parameters},
-        openapi::problems::{Always, OnDevice},
+        openapi::problems::{CommonErrors, DeviceErrors},
     },
     problem::Problem,
 };
@@ -29,7 +29,7 @@ use crate::{
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `input::metric` reads")]
-struct Named {
+struct MetricParams {
     /// The metric name.
     #[param(min_length = 1, max_length = 128, example = "temperature")]
     metric: String,
@@ -48,8 +48,8 @@ struct Named {
     permission = Device(Devices, Read),
     operation_id = "getDeviceHistory",
     tag = "history",
-    params(DevicePath, Named, During, Steps, Cursor),
-    responses((status = 200, description = "The time series", body = Series), OnDevice)
+    params(DevicePath, MetricParams, TimeRangeParams, StepParams, Cursor),
+    responses((status = 200, description = "The time series", body = Series), DeviceErrors)
 )]
 pub(super) async fn of_device(
     State(context): State<Context>,
@@ -63,9 +63,9 @@ pub(super) async fn of_device(
     let step = input::step(&parameters, range, "raw")?;
     let after = parameters.after(input::position)?;
     let (devices, metrics) = (vec![subject.target.clone()], vec![metric.clone()]);
-    let (mut inquiry, mut answer) = (Inquiry::new(services), Answer::default());
+    let (mut inquiry, mut answer) = (HistoryReader::new(services), QueryResult::default());
     let range = if let Some(step) = step {
-        let (range, runs) = input::in_steps(&parameters, range, step)?;
+        let (range, runs) = input::split_into_steps(&parameters, range, step)?;
         add_runs(&mut inquiry, &mut answer, (&devices, &metrics), &runs).await?;
         range
     } else {
@@ -76,14 +76,14 @@ pub(super) async fn of_device(
             after,
             limit: SAMPLES_MAX,
         };
-        answer = inquiry.ask(query).await?;
+        answer = inquiry.query(query).await?;
         range
     };
     let samples = answer.samples.iter().map(Point::from);
     let points: Vec<_> = samples.chain(answer.buckets.iter().map(point)).collect();
     let has_history = !points.is_empty() || after.is_some();
     subject
-        .is_known(services, has_history, &inquiry.gaps)
+        .ensure_exists(services, has_history, &inquiry.gaps)
         .await?;
     let next = answer.cut.map(input::key);
     Ok(parameters.page(next.as_deref(), |next| Series {
@@ -108,8 +108,8 @@ pub(super) async fn of_device(
     permission = Scoped(Devices, Read),
     operation_id = "getFleetHistory",
     tag = "history",
-    params(Named, Which, Wanted, During, Steps),
-    responses((status = 200, description = "The time series", body = Series), Always)
+    params(MetricParams, DeviceFilterParams, DeviceQueryParams, TimeRangeParams, StepParams),
+    responses((status = 200, description = "The time series", body = Series), CommonErrors)
 )]
 pub(super) async fn of_fleet(
     State(context): State<Context>,
@@ -117,13 +117,14 @@ pub(super) async fn of_fleet(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let filter = filter(&parameters, &services.catalog)?;
+    let filter = parse_device_filter(&parameters, &services.catalog)?;
     let metric = input::metric(&parameters)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
-    let step = input::some_step(&parameters, range)?;
-    let (range, runs) = input::in_steps(&parameters, range, step)?;
-    let mut fleet = Fleet::bounded(services, filter, &scope).await?;
-    let (mut inquiry, mut all, mut count) = (Inquiry::new(services), Answer::default(), 0);
+    let step = input::aggregate_step(&parameters, range)?;
+    let (range, runs) = input::split_into_steps(&parameters, range, step)?;
+    let mut fleet = DevicePager::bounded(services, filter, &scope).await?;
+    let (mut inquiry, mut all, mut count) =
+        (HistoryReader::new(services), QueryResult::default(), 0);
     while let Some(devices) = fleet.next(services, &scope).await? {
         count += devices.len();
         let (devices, metrics) = (targets(&devices, &scope), [metric.clone()]);
@@ -151,8 +152,8 @@ pub(super) async fn of_fleet(
     permission = Device(Devices, Read),
     operation_id = "listDeviceHistoryMetrics",
     tag = "history",
-    params(DevicePath, During),
-    responses((status = 200, description = "The metric names", body = Metrics), OnDevice)
+    params(DevicePath, TimeRangeParams),
+    responses((status = 200, description = "The metric names", body = Metrics), DeviceErrors)
 )]
 pub(super) async fn metrics_of_device(
     State(context): State<Context>,
@@ -165,7 +166,7 @@ pub(super) async fn metrics_of_device(
     let metrics = metrics(&context, vec![subject.target.clone()], range).await?;
     let has_history = !metrics.items.is_empty();
     subject
-        .is_known(services, has_history, &metrics.gaps)
+        .ensure_exists(services, has_history, &metrics.gaps)
         .await?;
     Ok(Json(metrics).into_response())
 }
@@ -179,8 +180,8 @@ pub(super) async fn metrics_of_device(
     permission = Scoped(Devices, Read),
     operation_id = "listFleetHistoryMetrics",
     tag = "history",
-    params(Which, Wanted, During),
-    responses((status = 200, description = "The metric names", body = Metrics), Always)
+    params(DeviceFilterParams, DeviceQueryParams, TimeRangeParams),
+    responses((status = 200, description = "The metric names", body = Metrics), CommonErrors)
 )]
 pub(super) async fn metrics_of_fleet(
     State(context): State<Context>,
@@ -188,9 +189,11 @@ pub(super) async fn metrics_of_fleet(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let filter = filter(&parameters, &services.catalog)?;
+    let filter = parse_device_filter(&parameters, &services.catalog)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
-    let devices = Fleet::new(filter, None).next(services, &scope).await?;
+    let devices = DevicePager::new(filter, None)
+        .next(services, &scope)
+        .await?;
     let devices = targets(&devices.unwrap_or_default(), &scope);
     Ok(Json(metrics(&context, devices, range).await?).into_response())
 }
@@ -200,11 +203,11 @@ async fn metrics(
     devices: Vec<Target>,
     range: TimeRange,
 ) -> Result<Metrics, Problem> {
-    let mut inquiry = Inquiry::new(&context.services);
+    let mut inquiry = HistoryReader::new(&context.services);
     let mut units = crate::api::catalog::read(context, umbel_core::catalog::Catalog::units);
     let range = input::aligned(range, HOUR);
-    let query = together(devices, Vec::new(), range, input::length(range));
-    let buckets = inquiry.ask(query).await?.buckets.into_iter();
+    let query = aggregate_query(devices, Vec::new(), range, input::length(range));
+    let buckets = inquiry.query(query).await?.buckets.into_iter();
     let items = buckets.map(|bucket| Metric {
         name: bucket.metric.as_ref().to_owned(),
         unit: units.remove(bucket.metric.as_ref()).flatten(),
@@ -218,19 +221,19 @@ async fn metrics(
 
 /// Adds the buckets of all devices together to `all`.
 pub(super) async fn add_runs(
-    inquiry: &mut Inquiry<'_>,
-    all: &mut Answer,
+    inquiry: &mut HistoryReader<'_>,
+    all: &mut QueryResult,
     (devices, metrics): (&[Target], &[String]),
     runs: &[Run],
 ) -> Result<(), Problem> {
     for (range, step) in runs {
-        let query = together(devices.to_vec(), metrics.to_vec(), *range, *step);
-        all.merge(inquiry.ask(query.clone()).await?, &query);
+        let query = aggregate_query(devices.to_vec(), metrics.to_vec(), *range, *step);
+        all.merge(inquiry.query(query.clone()).await?, &query);
     }
     Ok(())
 }
 
-const fn together(
+const fn aggregate_query(
     devices: Vec<Target>,
     metrics: Vec<String>,
     range: TimeRange,

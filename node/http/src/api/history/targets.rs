@@ -1,7 +1,8 @@
-//! Whose history is read, and from when.
+//! Selects the devices of a history query, and the earliest time that the caller may read.
 //!
-//! History goes by name, and outlives its device. A right that is for some devices is judged by the device that has the name now,
-//! so it does not reach to what an earlier one sent; nor does a device's own certificate.
+//! History is keyed by device ID and outlives the device. A device scope is evaluated against the
+//! current device, so it excludes the data of an earlier device with that ID. The same holds for a
+//! device's own certificate.
 
 use axum::{extract::FromRequestParts, http::request::Parts};
 use umbel_actors::{DeviceView, Filter};
@@ -12,17 +13,17 @@ use umbel_services::{Services, access::Scope, history::Gaps};
 use crate::{
     api::{
         Context,
-        input::{DevicePath, Segments},
+        input::{DevicePath, PathParams},
     },
-    auth::Asker,
+    auth::AuthContext,
     limits::PAGE_MAX,
     problem::Problem,
 };
 
-/// Most devices whose samples are added up in one answer. An export takes any number.
+/// Maximum number of devices aggregated in one response. Exports have no limit.
 const DEVICES_MAX: u64 = 100_000;
 
-/// One device, as far as whoever asks may see it.
+/// One device, limited to the history that the caller may read.
 pub(super) struct Subject {
     pub(super) id: DeviceId,
     pub(super) target: Target,
@@ -32,9 +33,9 @@ impl FromRequestParts<Context> for Subject {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
-        let Segments(DevicePath { id }) = Segments::from_request_parts(parts, context).await?;
+        let PathParams(DevicePath { id }) = PathParams::from_request_parts(parts, context).await?;
         let scope = Scope::from_request_parts(parts, context).await?;
-        let asker = parts.extensions.get::<Asker>();
+        let asker = parts.extensions.get::<AuthContext>();
         let is_itself = asker.is_some_and(|asker| asker.caller().is_some());
         Self::new(&context.services, id, &scope, is_itself).await
     }
@@ -47,14 +48,14 @@ impl Subject {
         scope: &Scope,
         is_itself: bool,
     ) -> Result<Self, Problem> {
-        let since = if scope.is_whole() && !is_itself {
+        let since = if scope.is_unrestricted() && !is_itself {
             Timestamp::default()
         } else {
             let view = services
                 .devices
                 .get(&id)
                 .await?
-                .filter(|view| scope.has(view));
+                .filter(|view| scope.contains(view));
             let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
             view.record.created_at
         };
@@ -65,8 +66,8 @@ impl Subject {
         })
     }
 
-    /// A name that has neither a device nor a history was mistyped.
-    pub(super) async fn is_known(
+    /// Fails with 404 if the ID has neither a device nor history.
+    pub(super) async fn ensure_exists(
         &self,
         services: &Services,
         has_history: bool,
@@ -82,14 +83,14 @@ impl Subject {
     }
 }
 
-/// The devices that a filter chooses now, page by page.
-pub(super) struct Fleet {
+/// Pages through the devices that currently match a filter.
+pub(super) struct DevicePager {
     filter: Filter,
     after: Option<DeviceId>,
     is_at_end: bool,
 }
 
-impl Fleet {
+impl DevicePager {
     pub(super) const fn new(filter: Filter, after: Option<DeviceId>) -> Self {
         Self {
             filter,
@@ -98,7 +99,7 @@ impl Fleet {
         }
     }
 
-    /// The same, if they are not too many to be read for one answer.
+    /// Creates a pager, unless the filter matches too many devices for one response.
     pub(super) async fn bounded(
         services: &Services,
         filter: Filter,
@@ -106,7 +107,7 @@ impl Fleet {
     ) -> Result<Self, Problem> {
         let counted = services
             .devices
-            .tally(scope.narrow(filter.clone()), None)
+            .count_devices(scope.narrow(filter.clone()), None)
             .await?;
         let count = counted.tally.count;
         if count > DEVICES_MAX {
@@ -119,8 +120,8 @@ impl Fleet {
         Ok(Self::new(filter, None))
     }
 
-    /// Where the next page begins (after it), if there may be one.
-    pub(super) const fn place(&self) -> Option<&DeviceId> {
+    /// Returns the exclusive start of the next page, if there may be one.
+    pub(super) const fn cursor(&self) -> Option<&DeviceId> {
         self.after.as_ref()
     }
 
@@ -135,7 +136,7 @@ impl Fleet {
                 .devices
                 .list(filter, self.after.take(), PAGE_MAX)
                 .await?;
-            page.devices.retain(|device| scope.has(device));
+            page.devices.retain(|device| scope.contains(device));
             self.is_at_end = page.next.is_none();
             self.after = page.next;
             if !page.devices.is_empty() {
@@ -149,7 +150,7 @@ impl Fleet {
 pub(super) fn targets(devices: &[DeviceView], scope: &Scope) -> Vec<Target> {
     let targets = devices.iter().map(|device| Target {
         device: device.id.as_str().to_owned(),
-        since: if scope.is_whole() {
+        since: if scope.is_unrestricted() {
             Timestamp::default()
         } else {
             device.record.created_at

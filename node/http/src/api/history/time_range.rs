@@ -1,14 +1,14 @@
-//! Times and spans as people type them.
+//! Parses human-friendly times and durations.
 
-use umbel_core::{text::quantity, time::Timestamp, zone::Zone};
+use umbel_core::{text::parse_quantity, time::Timestamp, zone::Zone};
 
 pub(crate) const SECOND: u64 = 1000;
 pub(crate) const MINUTE: u64 = 60 * SECOND;
 pub(crate) const HOUR: u64 = 60 * MINUTE;
 pub(crate) const DAY: u64 = 24 * HOUR;
 
-/// What a refusal advises.
-pub(crate) const TIMES: &str = "a time like 2026-11-20T17:14:33Z, 2026-11-20, 2026-11-20 17:14 (UTC), now, -24h, or seconds or \
+/// The accepted formats, for error messages.
+pub(crate) const TIME_FORMATS_HINT: &str = "a time like 2026-11-20T17:14:33Z, 2026-11-20, 2026-11-20 17:14 (UTC), now, -24h, or seconds or \
                                 milliseconds since 1970";
 
 const UNITS: [(&str, u64); 8] = [
@@ -23,16 +23,17 @@ const UNITS: [(&str, u64); 8] = [
 ];
 
 /// The end of the year 9999.
-const LAST: u64 = 253_402_300_799_999;
+const MILLIS_MAX: u64 = 253_402_300_799_999;
 /// Numbers from here on are milliseconds: as seconds they would be in the year 5138.
 const MILLIS_FROM: u64 = 100_000_000_000;
 /// Fewer digits are more likely a year or a date than a time in the 1970s.
 const EPOCH_DIGITS_MIN: usize = 9;
 
-/// Milliseconds of `90s`, `5m`, `1h`, `7d`, `2w`. A capital `M` is a month elsewhere, and so no minute here.
+/// Parses `90s`, `5m`, `1h`, `7d` or `2w` into milliseconds. Rejects a capital `M`, which means
+/// months in other tools.
 pub(crate) fn span(text: &str) -> Option<u64> {
     let text = Some(text.trim()).filter(|text| !text.ends_with('M'))?;
-    quantity(&text.to_ascii_lowercase(), &UNITS).filter(|span| *span <= LAST)
+    parse_quantity(&text.to_ascii_lowercase(), &UNITS).filter(|span| *span <= MILLIS_MAX)
 }
 
 /// A point in time. Days, and times without an offset, are those of `zone`.
@@ -48,7 +49,7 @@ pub(crate) fn time(text: &str, zone: &Zone, now: Timestamp) -> Option<Timestamp>
         match rest.split_at_checked(1) {
             None if rest.is_empty() => now,
             Some(("-", ago)) => now.saturating_sub(span(ago)?),
-            // A plus that nobody escaped comes as a blank.
+            // An unescaped plus is decoded as a space.
             Some(("+" | " ", ahead)) => now + span(ahead)?,
             Some(_) | None => return None,
         }
@@ -58,17 +59,17 @@ pub(crate) fn time(text: &str, zone: &Zone, now: Timestamp) -> Option<Timestamp>
         midnight(1)
     } else if let Some(ago) = span(text.strip_prefix('-').unwrap_or(text)) {
         now.saturating_sub(ago)
-    } else if let Some(millis) = since_1970(text) {
+    } else if let Some(millis) = parse_unix_time(text) {
         millis
     } else if Timestamp::is_local_text(text) {
         zone.instant(Timestamp::parse_lenient(text)?).millis()
     } else {
         Timestamp::parse_lenient(text)?.millis()
     };
-    (millis <= LAST).then_some(Timestamp::from_millis(millis))
+    (millis <= MILLIS_MAX).then_some(Timestamp::from_millis(millis))
 }
 
-fn since_1970(text: &str) -> Option<u64> {
+fn parse_unix_time(text: &str) -> Option<u64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     if !is_number(whole) || !is_number(fraction) || (whole.len() < EPOCH_DIGITS_MIN && text != "0")
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_read_as_people_type_it() {
+    fn common_time_formats_are_parsed() {
         let same = |expected: &str, texts: &[&str]| {
             for text in texts {
                 assert_eq!(read(text).as_deref(), Some(expected), "{text}");
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_mean_two_times_or_none_is_refused() {
+    fn ambiguous_or_invalid_times_are_rejected() {
         for text in [
             "",
             "-",

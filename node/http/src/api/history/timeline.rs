@@ -1,12 +1,12 @@
-//! What happened to a device, the latest first.
+//! The timeline of a device, newest first.
 
 use axum::{extract::State, response::Response};
 use umbel_core::time::Timestamp;
 use umbel_history::{Entry, Kind, Query, TimeRange};
-use umbel_services::history::{Inquiry, too_large};
+use umbel_services::history::{HistoryReader, too_large};
 
 use super::{
-    input::{self, During},
+    input::{self, TimeRangeParams},
     model::Timeline,
     targets::Subject,
 };
@@ -14,7 +14,7 @@ use crate::{
     api::{
         Context,
         input::{DevicePath, Paging, Parameters},
-        openapi::problems::OnDevice,
+        openapi::problems::DeviceErrors,
     },
     problem::Problem,
 };
@@ -28,14 +28,14 @@ struct Kinds {
     kind: Vec<String>,
 }
 
-/// Where a page ended: at these two times, after so many entries that have both.
+/// The end of a page: two timestamps, and the number of returned entries that share them.
 #[derive(Clone, Copy)]
-struct Place {
+struct TimelineCursor {
     times: (Timestamp, Timestamp),
     shown: u16,
 }
 
-impl Place {
+impl TimelineCursor {
     fn parse(key: &str) -> Option<Self> {
         let (position, shown) = key.split_once('/')?;
         let position = input::position(position)?;
@@ -45,8 +45,8 @@ impl Place {
         })
     }
 
-    /// Behind these entries, which begin at the times of the place before.
-    fn behind(entries: &[Entry]) -> Option<String> {
+    /// Encodes the cursor after `entries`, which start at the previous cursor's timestamps.
+    fn encode_after(entries: &[Entry]) -> Option<String> {
         let times = |entry: &Entry| (entry.at.millis(), entry.received.millis());
         let (at, received) = times(entries.last()?);
         let same = entries.iter().filter(|one| times(one) == (at, received));
@@ -64,11 +64,11 @@ impl Place {
     permission = Device(Devices, Read),
     operation_id = "getDeviceTimeline",
     tag = "history",
-    params(DevicePath, Kinds, During, Paging),
+    params(DevicePath, Kinds, TimeRangeParams, Paging),
     responses(
         (status = 200, description = "A page of entries", body = Timeline,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        OnDevice
+        DeviceErrors
     )
 )]
 pub(super) async fn list(
@@ -80,12 +80,15 @@ pub(super) async fn list(
     let services = &context.services;
     let mut range: TimeRange = input::range(&parameters, services.clock.shared(), u64::MAX)?;
     if parameters.one("to").is_none() {
-        // Also the events of a device whose clock is ahead.
+        // Include the events of a device whose clock is ahead.
         range.to = Timestamp::from_millis(u64::MAX);
     }
-    let (kinds, place) = (kinds(&parameters)?, parameters.after(Place::parse)?);
+    let (kinds, place) = (
+        kinds(&parameters)?,
+        parameters.after(TimelineCursor::parse)?,
+    );
     let shown = place.map_or(0, |place| usize::from(place.shown));
-    let (mut inquiry, mut limit) = (Inquiry::new(services), parameters.limit()?);
+    let (mut inquiry, mut limit) = (HistoryReader::new(services), parameters.limit()?);
     let mut entries = loop {
         let query = Query::Timeline {
             device: subject.target.clone(),
@@ -94,7 +97,7 @@ pub(super) async fn list(
             until: place.map(|place| place.times),
             limit: u32::try_from(shown + limit + 1).unwrap_or(u32::MAX),
         };
-        match inquiry.try_ask(query).await? {
+        match inquiry.try_query(query).await? {
             Some(answer) => break answer.entries,
             None if limit > 1 => limit = limit.div_ceil(4),
             None => return Err(too_large().into()),
@@ -102,13 +105,13 @@ pub(super) async fn list(
     };
     let has_history = !entries.is_empty() || place.is_some();
     subject
-        .is_known(services, has_history, &inquiry.gaps)
+        .ensure_exists(services, has_history, &inquiry.gaps)
         .await?;
     let is_shown = |entry: &&Entry| place.is_some_and(|at| at.times == (entry.at, entry.received));
     let shown = entries.iter().take(shown).take_while(is_shown).count();
     let has_more = entries.len() > shown + limit;
     entries.truncate(shown + limit);
-    let next = Place::behind(&entries).filter(|_| has_more);
+    let next = TimelineCursor::encode_after(&entries).filter(|_| has_more);
     Ok(parameters.page(next.as_deref(), |next| Timeline {
         items: entries.into_iter().skip(shown).map(Into::into).collect(),
         next,

@@ -1,4 +1,4 @@
-//! What people do with the entries of a list.
+//! Endpoints that read and edit list entries.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +14,19 @@ use umbel_core::access::{Area, Verb};
 use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
 
-use super::{SiteList, WhichList, check_reach, checked_id, entry::Enrollment};
+use super::{ListNameParams, SiteList, check_site_scope, entry::Enrollment, validate_id};
 use crate::{
     api::{
         body,
-        input::{Paging, Parameters, Segments, SitePath},
-        openapi::problems::{OnOne, OnWrite},
+        input::{Paging, Parameters, PathParams, SitePath},
+        openapi::problems::{ResourceErrors, WriteErrors},
     },
     audit::Change,
-    auth::Asker,
+    auth::AuthContext,
     problem::{Kind, Problem},
 };
 
-/// Changes in one request: they are one entry of the log.
+/// Maximum changes per request, which form one log entry.
 const CHANGES_MAX: usize = 1_000;
 
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -91,10 +91,10 @@ struct EnrollmentsChanged {
     permission = Scoped(Enrollments, Read),
     operation_id = "listEnrollments",
     tag = "enrollments",
-    params(SitePath, WhichList, Paging),
+    params(SitePath, ListNameParams, Paging),
     responses(
         (status = 200, description = "A page of results", body = Enrollments),
-        OnOne,
+        ResourceErrors,
     )
 )]
 pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Response, Problem> {
@@ -133,25 +133,25 @@ pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Respo
     audit = ("enrollment", "change"),
     operation_id = "changeEnrollments",
     tag = "enrollments",
-    params(SitePath, WhichList),
+    params(SitePath, ListNameParams),
     request_body = EnrollmentChanges,
     responses(
         (status = 200, description = "The changes were applied", body = EnrollmentsChanged),
-        OnWrite,
+        WriteErrors,
     )
 )]
 pub(super) async fn change(
     list: SiteList,
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AuthContext>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let EnrollmentChanges {
         additions,
         removals,
-    } = body::exact_shape(&headers, &body)?;
+    } = body::parse_body_exact(&headers, &body)?;
     if !removals.is_empty() {
-        check_reach(
+        check_site_scope(
             &Scope(asker.reach(Area::Enrollments, Verb::Delete)?),
             &list.id.site,
         )?;
@@ -177,7 +177,7 @@ pub(super) async fn change(
         add(
             &at,
             one.user_id.clone(),
-            Some(one.checked(&list.id.name, &at)?),
+            Some(one.into_entry(&list.id.name, &at)?),
         )?;
     }
     for (index, id) in removals.into_iter().enumerate() {
@@ -194,22 +194,23 @@ pub(super) async fn change(
     permission = Scoped(Enrollments, Read),
     operation_id = "getEnrollment",
     tag = "enrollments",
-    params(SitePath, EntryPath, WhichList),
+    params(SitePath, EntryPath, ListNameParams),
     responses(
         (status = 200, description = "The entry", body = Enrollment),
-        OnOne,
+        ResourceErrors,
     )
 )]
 pub(super) async fn get(
     list: SiteList,
-    Segments(EntryPath { user_id }): Segments<EntryPath>,
+    PathParams(EntryPath { user_id }): PathParams<EntryPath>,
 ) -> Result<Json<Enrollment>, Problem> {
     let body = list
         .lists
         .read(&list.id, vec![user_id.clone()])
         .await?
         .pop();
-    Enrollment::stored(&body.ok_or_else(|| Problem::not_found("enrollment", &user_id))?).map(Json)
+    Enrollment::from_stored(&body.ok_or_else(|| Problem::not_found("enrollment", &user_id))?)
+        .map(Json)
 }
 
 /// Add or replace an enrollment entry.
@@ -222,22 +223,22 @@ pub(super) async fn get(
     audit = ("enrollment", "change"),
     operation_id = "putEnrollment",
     tag = "enrollments",
-    params(SitePath, EntryPath, WhichList),
+    params(SitePath, EntryPath, ListNameParams),
     request_body = Enrollment,
     responses(
         (status = 200, description = "The entry was replaced, or was already up to date", body = EnrollmentsChanged),
         (status = 201, description = "The entry was added", body = EnrollmentsChanged),
-        OnWrite,
+        WriteErrors,
     )
 )]
 pub(super) async fn put(
     list: SiteList,
-    Segments(EntryPath { user_id }): Segments<EntryPath>,
+    PathParams(EntryPath { user_id }): PathParams<EntryPath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    checked_id("path:user_id", &user_id)?;
-    let mut one: Enrollment = body::exact_shape(&headers, &body)?;
+    validate_id("path:user_id", &user_id)?;
+    let mut one: Enrollment = body::parse_body_exact(&headers, &body)?;
     if !one.user_id.is_empty() && one.user_id != user_id {
         return Err(Problem::invalid(
             "#/user_id",
@@ -246,7 +247,7 @@ pub(super) async fn put(
         ));
     }
     one.user_id.clone_from(&user_id);
-    let entry = one.checked(&list.id.name, "#")?;
+    let entry = one.into_entry(&list.id.name, "#")?;
     let (audited, changed) = commit(list, &headers, [(user_id, Some(entry))].into()).await?;
     let status = if changed.added.is_empty() {
         StatusCode::OK
@@ -266,15 +267,15 @@ pub(super) async fn put(
     audit = ("enrollment", "delete"),
     operation_id = "deleteEnrollment",
     tag = "enrollments",
-    params(SitePath, EntryPath, WhichList),
+    params(SitePath, EntryPath, ListNameParams),
     responses(
         (status = 204, description = "The entry was removed"),
-        OnWrite,
+        WriteErrors,
     )
 )]
 pub(super) async fn delete(
     list: SiteList,
-    Segments(EntryPath { user_id }): Segments<EntryPath>,
+    PathParams(EntryPath { user_id }): PathParams<EntryPath>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let (audited, changed) = commit(list, &headers, [(user_id.clone(), None)].into()).await?;
@@ -284,7 +285,7 @@ pub(super) async fn delete(
     Ok((audited, StatusCode::NO_CONTENT).into_response())
 }
 
-/// The audit log gets the ids, and nothing of what entries hold.
+/// Applies the changes. The audit log gets only the IDs, never the contents.
 async fn commit(
     list: SiteList,
     headers: &HeaderMap,
@@ -313,7 +314,7 @@ async fn commit(
     let audited = if is_same {
         Change::Nothing
     } else {
-        Change::created(&body::members(&changed))
+        Change::created(&body::to_fields(&changed))
     };
     Ok((Extension(audited), changed))
 }

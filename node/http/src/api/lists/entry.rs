@@ -1,4 +1,5 @@
-//! An entry of a list, as people send it and devices get it. A device discards a whole answer for one bad entry, so none gets in.
+//! Format and validation of list entries. A device discards a whole response if one entry is
+//! invalid, so invalid entries must never be stored.
 
 use std::ops::RangeInclusive;
 
@@ -13,13 +14,13 @@ use umbel_actors::lists::Entry;
 use umbel_core::lists::{Content, ENTRY_BYTES_MAX, FACES};
 use utoipa::ToSchema;
 
-use super::checked_id;
+use super::validate_id;
 use crate::{
     api::body,
     problem::{Kind, Problem},
 };
 
-/// How many numbers devices take for a face.
+/// Embedding dimensions that devices accept for a face.
 const FACE_DIMENSIONS: RangeInclusive<usize> = 128..=2048;
 
 /// An entry of an enrollment list. Entries of the list `faces` require `embedding` and `model`.
@@ -68,7 +69,7 @@ impl Embedding {
                 .flat_map(|number| number.to_le_bytes())
                 .collect(),
             Self::Base64(text) => {
-                // Tools break lines, and some leave the padding out.
+                // Accept line breaks and missing padding.
                 let text: String = text.split_ascii_whitespace().collect();
                 STANDARD_NO_PAD
                     .decode(text.trim_end_matches('='))
@@ -95,16 +96,16 @@ impl Embedding {
 }
 
 impl Enrollment {
-    /// One that was stored.
-    pub(super) fn stored(body: &str) -> Result<Self, Problem> {
+    /// Parses a stored entry.
+    pub(super) fn from_stored(body: &str) -> Result<Self, Problem> {
         serde_json::from_str(body).map_err(|_damaged| {
             Problem::new(Kind::Internal).with_detail("a stored entry cannot be read")
         })
     }
 
-    /// As it is stored in a list. `at` is its place in the request.
-    pub(super) fn checked(mut self, list: &str, at: &str) -> Result<Entry, Problem> {
-        checked_id(&format!("{at}/user_id"), &self.user_id)?;
+    /// Validates the entry and converts it for storage. `at` is its JSON pointer in the request.
+    pub(super) fn into_entry(mut self, list: &str, at: &str) -> Result<Entry, Problem> {
+        validate_id(&format!("{at}/user_id"), &self.user_id)?;
         let wrong = |member: &str, why: &str| {
             Problem::invalid(
                 format!("{at}/{member}"),
@@ -129,7 +130,7 @@ impl Enrollment {
             ));
         }
         match &self.model {
-            Some(model) => checked_id(&format!("{at}/model"), model)?,
+            Some(model) => validate_id(&format!("{at}/model"), model)?,
             None if list == FACES => {
                 return Err(wrong(
                     "model",

@@ -1,5 +1,6 @@
-//! Enrolment sync: the lists that all devices of a site hold. People change them ([`entries`]), devices fetch what they lack
-//! ([`sync`]), and a shadow of each device says how far it is ([`status`]). How devices get certificates is in `enrolment`.
+//! Enrollment sync: the lists that all devices of a site hold. Users edit them ([`entries`]),
+//! devices fetch the changes ([`sync`]), and a shadow tracks each device's progress ([`status`]).
+//! Certificate provisioning is in `enrolment`.
 
 mod entries;
 mod entry;
@@ -18,7 +19,7 @@ use umbel_services::access::Scope;
 pub(super) use self::status::is_in_dev_mode;
 use super::{
     Context,
-    input::{Parameters, Segments, SitePath},
+    input::{Parameters, PathParams, SitePath},
     routes::{Route, routes},
 };
 use crate::problem::{Kind, Problem};
@@ -40,7 +41,7 @@ pub(super) fn routes() -> Vec<Route> {
 /// Selects an enrollment list.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct WhichList {
+struct ListNameParams {
     /// The name of the site's enrollment list.
     #[param(default = "faces", pattern = "^[a-z0-9_-]{1,32}$")]
     list: Option<String>,
@@ -48,7 +49,7 @@ struct WhichList {
 
 fn list_name(parameters: &Parameters) -> Result<String, Problem> {
     parameters.reject_repeats()?;
-    let query: WhichList = parameters.parse()?;
+    let query: ListNameParams = parameters.parse()?;
     let name = query.list.as_deref().unwrap_or(FACES);
     check_name(name).map_err(|why| Problem::invalid("query:list", "invalid", why))?;
     Ok(name.to_owned())
@@ -63,16 +64,16 @@ fn lists(context: &Context) -> Result<Lists, Problem> {
         .ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
 }
 
-/// Refuses what cannot name an entry, a site or a model.
-fn checked_id(pointer: &str, id: &str) -> Result<(), Problem> {
+/// Validates the ID of an entry, a site or a model.
+fn validate_id(pointer: &str, id: &str) -> Result<(), Problem> {
     let member = pointer.rsplit(['/', ':']).next().unwrap_or_default();
     check_id(id).map_err(|why| Problem::invalid(pointer, "invalid", format!("`{member}` {why}")))
 }
 
-/// Refuses a right that is not for all devices that a site could have. Even to look, less is not enough: `type:door` would open
-/// the lists of all sites.
-fn check_reach(scope: &Scope, site: &str) -> Result<(), Problem> {
-    if scope.0.has_site(Verb::Write, site) {
+/// Requires a scope that covers every possible device of the site, even for reads. Otherwise
+/// `type:door` would expose the lists of all sites.
+fn check_site_scope(scope: &Scope, site: &str) -> Result<(), Problem> {
+    if scope.0.covers_site(Verb::Write, site) {
         return Ok(());
     }
     let detail =
@@ -80,7 +81,7 @@ fn check_reach(scope: &Scope, site: &str) -> Result<(), Problem> {
     Err(Problem::new(Kind::Forbidden).with_detail(detail))
 }
 
-/// The list that a request names by its path, if whoever asks may have it.
+/// Extractor that resolves and authorizes the list in the request's path.
 struct SiteList {
     lists: Lists,
     id: ListId,
@@ -90,10 +91,10 @@ impl FromRequestParts<Context> for SiteList {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
-        let Segments(SitePath { name: site }) =
-            Segments::from_request_parts(parts, context).await?;
-        checked_id("path:name", &site)?;
-        check_reach(&Scope::from_request_parts(parts, context).await?, &site)?;
+        let PathParams(SitePath { name: site }) =
+            PathParams::from_request_parts(parts, context).await?;
+        validate_id("path:name", &site)?;
+        check_site_scope(&Scope::from_request_parts(parts, context).await?, &site)?;
         let name = list_name(&Parameters::from_request_parts(parts, context).await?)?;
         Ok(Self {
             lists: lists(context)?,

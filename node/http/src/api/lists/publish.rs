@@ -1,4 +1,5 @@
-//! `POST /api/v1/enrollments/publish`: has all devices that should hold an entry get it again, and soon.
+//! `POST /api/v1/enrollments/publish`: prompts all devices that should hold an entry to fetch it
+//! again.
 
 use axum::{
     Extension, Json,
@@ -12,20 +13,20 @@ use umbel_core::lists::ListId;
 use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
-use super::{WhichList, check_reach, list_name, lists, status};
+use super::{ListNameParams, check_site_scope, list_name, lists, status};
 use crate::{
     api::{
         Context,
-        body::{self, Shape},
+        body::{self, JsonBody},
         input::Parameters,
-        openapi::problems::OnChange,
+        openapi::problems::ChangeErrors,
     },
     audit::Change,
     limits::PAGE_MAX,
     problem::Problem,
 };
 
-/// Devices that one request looks at. Others get the entry when they ask by themselves.
+/// Maximum devices notified per request. The others get the entry at their next sync.
 const DEVICES_MAX: usize = 10_000;
 
 /// Selects the entry to publish.
@@ -71,23 +72,23 @@ struct Notified {
     audit = ("enrollment", "publish"),
     operation_id = "publishEnrollment",
     tag = "enrollments",
-    params(WhichList),
+    params(ListNameParams),
     request_body = EnrollmentToPublish,
     responses(
         (status = 200, description = "The message was published", body = EnrollmentPublished),
-        OnChange,
+        ChangeErrors,
     )
 )]
 pub(super) async fn publish(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
-    Shape(EnrollmentToPublish { employee_id }): Shape<EnrollmentToPublish>,
+    JsonBody(EnrollmentToPublish { employee_id }): JsonBody<EnrollmentToPublish>,
 ) -> Result<Response, Problem> {
-    super::checked_id("#/employee_id", &employee_id)?;
+    super::validate_id("#/employee_id", &employee_id)?;
     let (lists, name) = (lists(&context)?, list_name(&parameters)?);
-    let mut holding = lists.holding(&employee_id).await?;
-    holding.retain(|list| list.name == name && check_reach(&scope, &list.site).is_ok());
+    let mut holding = lists.lists_with_entry(&employee_id).await?;
+    holding.retain(|list| list.name == name && check_site_scope(&scope, &list.site).is_ok());
     if holding.is_empty() {
         return Err(Problem::not_found("enrollment", &employee_id));
     }
@@ -102,7 +103,7 @@ pub(super) async fn publish(
         employee_id,
         devices_notified,
     };
-    let audited = Extension(Change::created(&body::members(&data)));
+    let audited = Extension(Change::created(&body::to_fields(&data)));
     Ok((
         audited,
         Json(EnrollmentPublished {
@@ -114,7 +115,8 @@ pub(super) async fn publish(
         .into_response())
 }
 
-/// How many were reached. The entry has its version already, so a failure here only costs time.
+/// Returns the number of notified devices. The entry already has its new version, so a failure only
+/// delays the sync.
 async fn notify(context: &Context, list: &ListId, version: u64, budget: &mut usize) -> usize {
     let (mut after, mut notified) = (None, 0);
     while *budget > 0 {
@@ -132,7 +134,7 @@ async fn notify(context: &Context, list: &ListId, version: u64, budget: &mut usi
         let prompts: Vec<_> = ids
             .map(|id| status::prompt(context, id, &list.name, version))
             .collect();
-        let mut prompts = stream::iter(prompts).buffer_unordered(status::AT_ONCE);
+        let mut prompts = stream::iter(prompts).buffer_unordered(status::SHADOW_CONCURRENCY);
         while let Some(prompted) = prompts.next().await {
             notified += usize::from(matches!(prompted, Ok(true)));
         }

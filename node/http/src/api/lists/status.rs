@@ -1,4 +1,4 @@
-//! How far devices are with a list. It stands in a shadow of each: `enrollment-` and the name of the list.
+//! Sync status of devices, stored in each device's shadow `enrollment-<list>`.
 
 use axum::{Json, extract::State, response::Response};
 use bytes::Bytes;
@@ -13,20 +13,20 @@ use umbel_core::{
 };
 use utoipa::ToSchema;
 
-use super::{SiteList, WhichList, list_name, lists};
+use super::{ListNameParams, SiteList, list_name, lists};
 use crate::{
     api::{
         Context, body,
-        input::{DevicePath, Paging, Parameters, Segments, SitePath},
-        openapi::problems::OnChange,
+        input::{DevicePath, Paging, Parameters, PathParams, SitePath},
+        openapi::problems::ChangeErrors,
     },
     problem::{Kind, Problem},
 };
 
-/// The attribute that has a device told the names of people.
+/// The attribute that lets a device receive personal names.
 const DEV_MODE: &str = "dev-mode";
-/// Shadows that are asked at once.
-pub(super) const AT_ONCE: usize = 32;
+/// Concurrent shadow requests.
+pub(super) const SHADOW_CONCURRENCY: usize = 32;
 
 /// The sync status of a device.
 #[derive(Serialize, ToSchema)]
@@ -113,15 +113,15 @@ async fn own_version(
     permission = DeviceOrSelf(Enrollments, Read),
     operation_id = "getDeviceEnrollmentStatus",
     tag = "enrollments",
-    params(DevicePath, WhichList),
+    params(DevicePath, ListNameParams),
     responses(
         (status = 200, description = "The sync status", body = DeviceSyncState),
-        OnChange,
+        ChangeErrors,
     )
 )]
 pub(super) async fn of_device(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Json<DeviceSyncState>, Problem> {
     let name = list_name(&parameters)?;
@@ -159,10 +159,10 @@ pub(super) async fn of_device(
     permission = Scoped(Enrollments, Read),
     operation_id = "listEnrollmentStatus",
     tag = "enrollments",
-    params(SitePath, WhichList, Paging),
+    params(SitePath, ListNameParams, Paging),
     responses(
         (status = 200, description = "A page of devices", body = SyncStates),
-        OnChange,
+        ChangeErrors,
     )
 )]
 pub(super) async fn of_site(
@@ -192,7 +192,10 @@ pub(super) async fn of_site(
             })
         });
     }
-    let items = stream::iter(states).buffered(AT_ONCE).try_collect().await?;
+    let items = stream::iter(states)
+        .buffered(SHADOW_CONCURRENCY)
+        .try_collect()
+        .await?;
     Ok(
         parameters.page(page.next.as_ref().map(DeviceId::as_str), |next| {
             SyncStates { items, next }
@@ -208,7 +211,7 @@ pub(super) fn devices_of(list: &ListId) -> Filter {
     }
 }
 
-/// What a device is to hold a copy of.
+/// Identifies the list contents that a device should hold.
 pub(super) fn source(device: &DeviceView, model: Option<String>) -> Result<Source, Problem> {
     let said = &device.record.attributes;
     let site = said.site.clone().ok_or_else(|| {
@@ -224,13 +227,13 @@ pub(super) fn source(device: &DeviceView, model: Option<String>) -> Result<Sourc
     })
 }
 
-/// Whether names of people may go to a device, and be kept of what it says.
+/// Returns `true` if personal names may be sent to the device and stored from its events.
 pub(crate) fn is_in_dev_mode(device: &DeviceView) -> bool {
     let mode = device.record.attributes.free.get(DEV_MODE);
     mode.is_some_and(|mode| mode.eq_ignore_ascii_case("true"))
 }
 
-/// What a device was told last; nothing, if its shadow does not say.
+/// Reads the status of the last sync, or the default if the shadow has none.
 pub(super) async fn read(context: &Context, id: &DeviceId, list: &str) -> Result<Status, Problem> {
     let Reply::Accepted(answer) = context
         .services
@@ -248,7 +251,7 @@ pub(super) async fn read(context: &Context, id: &DeviceId, list: &str) -> Result
     Ok(serde_json::from_value(reported).unwrap_or_default())
 }
 
-/// Notes what a device is told. Whoever asked it to sync has what they wanted.
+/// Records a sync, and clears any pending sync request in `desired`.
 pub(super) async fn write(
     context: &Context,
     id: &DeviceId,

@@ -1,4 +1,4 @@
-//! `GET /api/v1/enrollments/sync`: a device says which version of a list it has, and gets what it lacks.
+//! `GET /api/v1/enrollments/sync`: returns the changes since a device's version of a list.
 
 use std::io;
 
@@ -13,30 +13,30 @@ use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use umbel_actors::{DeviceView, Lists};
 use umbel_core::{
-    access::{Area, Reach, Verb},
+    access::{AccessScope, Area, Verb},
     ids::DeviceId,
-    lists::{FACES, ListId, Source, is_for},
+    lists::{FACES, ListId, Source, matches_model},
 };
 use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
 
-use super::{WhichList, entry::Enrollment, list_name, lists, status};
+use super::{ListNameParams, entry::Enrollment, list_name, lists, status};
 use crate::{
     api::{
         Context, body,
         input::{Parameters, TextFilter},
-        openapi::problems::OnChange,
+        openapi::problems::ChangeErrors,
     },
-    auth::Asker,
+    auth::AuthContext,
     problem::{Kind, Problem},
 };
 
-/// How an answer ends, after its additions.
+/// Closes the JSON response after the additions.
 const END: &[u8] = b"]}";
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Having {
+struct SyncParams {
     /// The device ID. Default: the ID in the `X-Device-ID` header or the certificate.
     #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     #[expect(
@@ -70,7 +70,7 @@ struct EnrollmentSync {
     /// The IDs of the entries to remove.
     removals: Vec<String>,
     /// Entries to add or replace.
-    // Last, because they are written into the text as they are read.
+    // Must be the last field, because the additions are streamed into it.
     additions: Vec<Enrollment>,
 }
 
@@ -85,21 +85,21 @@ struct EnrollmentSync {
     permission = InHandler,
     operation_id = "syncEnrollments",
     tag = "enrollments",
-    params(Having, WhichList),
+    params(SyncParams, ListNameParams),
     responses(
         (status = 200, description = "The changes to apply", body = EnrollmentSync),
-        OnChange,
+        ChangeErrors,
     )
 )]
 pub(super) async fn sync(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AuthContext>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let (id, device) = who(&context, &asker, &parameters, &headers).await?;
+    let (id, device) = resolve_device(&context, &asker, &parameters, &headers).await?;
     let (lists, name) = (lists(&context)?, list_name(&parameters)?);
-    let query: Having = parameters.parse()?;
+    let query: SyncParams = parameters.parse()?;
     let since: u64 = query
         .since_version
         .as_deref()
@@ -120,7 +120,7 @@ pub(super) async fn sync(
     let before = status::read(&context, &id, &list.name).await?;
     let before = before.issued_by(lists.issuer().await.ok());
     let is_forced = match query.force_full.as_deref() {
-        // As Python writes them.
+        // Python's spelling of booleans.
         Some("True") => true,
         Some("False") => false,
         _ => parameters.flag("force_full")?,
@@ -150,10 +150,10 @@ pub(super) async fn sync(
     };
     let first = [
         answer.strip_suffix(END).unwrap_or_default(),
-        &additions.part().await?,
+        &additions.next_chunk().await?,
     ]
     .concat();
-    // Asking for lists that nobody made must not fill a device with shadows.
+    // Requests for nonexistent lists must not create shadows.
     let is_made =
         additions.list.name == FACES || summary.total > 0 || !before.sync_history.is_empty();
     let noted = if is_made {
@@ -161,7 +161,8 @@ pub(super) async fn sync(
     } else {
         Ok(())
     };
-    // Removals reach a device even while nothing can be written, unless the next answer depends on this note.
+    // Deliver removals even if the write fails, unless the next sync depends on the recorded
+    // status.
     if after.source != before.source || after.reset {
         noted?;
     }
@@ -169,19 +170,19 @@ pub(super) async fn sync(
         (header::CONTENT_TYPE, "application/json"),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    Ok((headers, additions.after(first)).into_response())
+    Ok((headers, additions.into_body(first)).into_response())
 }
 
-/// The device for which somebody asks, if they may.
-async fn who(
+/// Resolves the device to sync and authorizes the caller.
+async fn resolve_device(
     context: &Context,
-    asker: &Asker,
+    asker: &AuthContext,
     parameters: &Parameters,
     headers: &HeaderMap,
 ) -> Result<(DeviceId, DeviceView), Problem> {
     let own = asker.device();
     let reach = if own.is_some() {
-        Reach::Everything
+        AccessScope::Everything
     } else {
         asker.reach(Area::Enrollments, Verb::Read)?
     };
@@ -203,15 +204,16 @@ async fn who(
         .devices
         .get(&id)
         .await?
-        .filter(|device| Scope(reach).has(device));
+        .filter(|device| Scope(reach).contains(device));
     Ok((
         id,
         device.ok_or_else(|| Problem::not_found("device", named))?,
     ))
 }
 
-/// The additions of an answer, read a part at a time: a whole list has tens of megabytes, and all devices of a site ask at once.
-/// An entry that changes meanwhile goes as it is by then, and comes again with the next sync.
+/// Streams the additions in chunks, because a full list has tens of megabytes and all devices of a
+/// site sync at the same time. An entry that changes meanwhile is sent in its new state, and again
+/// in the next sync.
 struct Additions {
     lists: Lists,
     list: ListId,
@@ -221,12 +223,12 @@ struct Additions {
 }
 
 impl Additions {
-    async fn part(&mut self) -> Result<Vec<u8>, Problem> {
+    async fn next_chunk(&mut self) -> Result<Vec<u8>, Problem> {
         let ids = self.ids.by_ref().take(Lists::READ_MAX).collect();
         let mut part = Vec::new();
         for stored in self.lists.read(&self.list, ids).await? {
-            let mut entry = Enrollment::stored(&stored)?;
-            if !is_for(entry.model.as_deref(), self.source.model.as_deref()) {
+            let mut entry = Enrollment::from_stored(&stored)?;
+            if !matches_model(entry.model.as_deref(), self.source.model.as_deref()) {
                 continue;
             }
             entry.display_name = entry.display_name.filter(|_| self.source.dev_mode);
@@ -241,8 +243,9 @@ impl Additions {
         Ok(part)
     }
 
-    /// The whole answer. If a later part cannot be read the connection breaks, and what came is no JSON.
-    fn after(self, first: Vec<u8>) -> Body {
+    /// Builds the response body. If a later chunk fails, the connection aborts and the JSON is
+    /// incomplete.
+    fn into_body(self, first: Vec<u8>) -> Body {
         if self.ids.len() == 0 {
             return first.into();
         }
@@ -250,7 +253,7 @@ impl Additions {
             if this.ids.len() == 0 {
                 return Ok(None);
             }
-            match this.part().await {
+            match this.next_chunk().await {
                 Ok(part) => Ok(Some((part, this))),
                 Err(problem) => Err(io::Error::other(problem.kind.title())),
             }

@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use umbel_services::feed::Event;
 use utoipa::OpenApi;
 
-use self::security::Proofs;
+use self::security::SecuritySchemes;
 use super::{catalog, faces, routes::Description};
 use crate::problem::{Kind, Problem, ProblemBody};
 
@@ -28,8 +28,8 @@ use crate::problem::{Kind, Problem, ProblemBody};
         contact(name = "Umbel")
     ),
     components(schemas(ProblemBody, Event, super::fleet::model::Digest, faces::errors::FaceError)),
-    modifiers(&Proofs),
-    // On the machine of a node nothing has to be shown.
+    modifiers(&SecuritySchemes),
+    // The local listener needs no credentials.
     security((), ("token" = []), ("session" = [], "csrf" = [])),
     tags(
         (name = "devices", description = "The device registry and presence"),

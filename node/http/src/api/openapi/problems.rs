@@ -17,28 +17,28 @@ use crate::problem::{Kind, Problem};
 
 type Responses = BTreeMap<String, RefOr<utoipa::openapi::Response>>;
 
-/// What any operation may answer.
-pub(crate) struct Always;
+/// Error responses of every operation.
+pub(crate) struct CommonErrors;
 
-/// What an operation on one thing may answer besides.
-pub(crate) struct OnOne;
+/// Error responses of an operation on one resource.
+pub(crate) struct ResourceErrors;
 
-/// What a read of one shadow or device may answer besides.
-pub(crate) struct OnDevice;
+/// Error responses of a read of one shadow or device.
+pub(crate) struct DeviceErrors;
 
-/// What a conditional write may answer besides.
-pub(crate) struct OnWrite;
+/// Error responses of a conditional write.
+pub(crate) struct WriteErrors;
 
-/// What a change of the cluster may answer besides.
-pub(crate) struct OnChange;
+/// Error responses of an operation that changes state.
+pub(crate) struct ChangeErrors;
 
-/// What the way in, and what is somebody's own, may answer besides.
-pub(crate) struct OnLogin;
+/// Error responses of login and of operations on the caller's own account.
+pub(crate) struct LoginErrors;
 
-/// What the way in by an identity provider may answer besides.
-pub(crate) struct OnProvider;
+/// Error responses of login through an identity provider.
+pub(crate) struct OidcErrors;
 
-const ALWAYS: [Kind; 10] = [
+const COMMON_KINDS: [Kind; 10] = [
     Kind::InvalidRequest,
     Kind::Unauthorized,
     Kind::Forbidden,
@@ -51,29 +51,29 @@ const ALWAYS: [Kind; 10] = [
     Kind::OutcomeUnknown,
 ];
 
-impl IntoResponses for Always {
+impl IntoResponses for CommonErrors {
     fn responses() -> Responses {
-        declare(&ALWAYS)
+        declare(&COMMON_KINDS)
     }
 }
 
-impl IntoResponses for OnOne {
+impl IntoResponses for ResourceErrors {
     fn responses() -> Responses {
-        let mut responses = declare(&ALWAYS);
+        let mut responses = declare(&COMMON_KINDS);
         responses.extend(declare(&[Kind::NotFound]));
         responses
     }
 }
 
-impl IntoResponses for OnDevice {
+impl IntoResponses for DeviceErrors {
     fn responses() -> Responses {
-        OnOne::responses()
+        ResourceErrors::responses()
     }
 }
 
-impl IntoResponses for OnWrite {
+impl IntoResponses for WriteErrors {
     fn responses() -> Responses {
-        let mut responses = OnDevice::responses();
+        let mut responses = DeviceErrors::responses();
         responses.extend(declare(&[
             Kind::Conflict,
             Kind::PreconditionFailed,
@@ -83,25 +83,25 @@ impl IntoResponses for OnWrite {
     }
 }
 
-impl IntoResponses for OnLogin {
+impl IntoResponses for LoginErrors {
     fn responses() -> Responses {
-        let mut responses = OnOne::responses();
+        let mut responses = ResourceErrors::responses();
         responses.extend(declare(&[Kind::UnsupportedMediaType]));
         responses
     }
 }
 
-impl IntoResponses for OnProvider {
+impl IntoResponses for OidcErrors {
     fn responses() -> Responses {
-        let mut responses = OnOne::responses();
+        let mut responses = ResourceErrors::responses();
         responses.extend(declare(&[Kind::Conflict, Kind::IdentityProvider]));
         responses
     }
 }
 
-impl IntoResponses for OnChange {
+impl IntoResponses for ChangeErrors {
     fn responses() -> Responses {
-        let mut responses = OnOne::responses();
+        let mut responses = ResourceErrors::responses();
         responses.extend(declare(&[Kind::Conflict, Kind::UnsupportedMediaType]));
         responses
     }
@@ -117,7 +117,7 @@ fn declared(kind: Kind) -> (String, RefOr<utoipa::openapi::Response>) {
         .schema(Some(Ref::from_schema_name("Problem")))
         .build();
     let mut response = ResponseBuilder::new().description(kind.title());
-    // Over HTTP/1.1 the server refuses a head that is too large before there is a request, and without a body.
+    // The HTTP/1.1 server rejects oversized headers before routing, without a body.
     if !matches!(kind, Kind::HeadersTooLarge) {
         response = response.content("application/problem+json", content);
     }

@@ -1,4 +1,4 @@
-//! How the description of the API says who may ask.
+//! Security schemes of the OpenAPI document.
 
 use utoipa::{
     Modify,
@@ -8,10 +8,10 @@ use utoipa::{
     },
 };
 
-/// Adds every proof that a request can bring.
-pub(super) struct Proofs;
+/// Adds all authentication methods.
+pub(super) struct SecuritySchemes;
 
-impl Modify for Proofs {
+impl Modify for SecuritySchemes {
     fn modify(&self, document: &mut OpenApi) {
         let components = document.components.get_or_insert_default();
         let token = HttpBuilder::new()

@@ -1,5 +1,5 @@
-//! What a profile makes of a message, and which commands the profile of a device has. Profiles themselves are resources of the
-//! catalog, and their counters are those of their streams.
+//! Tests a profile against a message, and lists the commands of a device's profile. Profiles are
+//! catalog resources, and their counters are those of their streams.
 
 pub(super) mod model;
 
@@ -13,7 +13,7 @@ use umbel_core::{
     controllers::SensorTopic,
     ids::{ClientId, Name},
     message::{Message, Qos},
-    profiles::{CommandRule, Profile, Trial},
+    profiles::{CommandRule, DryRun, Profile},
     streams::F2_SENSORS,
 };
 use umbel_services::access::Principal;
@@ -22,8 +22,8 @@ use utoipa::ToSchema;
 use super::{
     Context, body,
     catalog::read,
-    input::{DevicePath, Segments},
-    openapi::problems::{OnChange, OnDevice},
+    input::{DevicePath, PathParams},
+    openapi::problems::{ChangeErrors, DeviceErrors},
     routes::{Route, routes},
     streams::{decode_frame, trial_payload},
 };
@@ -60,7 +60,7 @@ struct ProfileTrial {
 
 /// The result of a profile test.
 #[derive(ToSchema)]
-#[expect(dead_code, reason = "describes what core tells")]
+#[expect(dead_code, reason = "describes a result of the core crate")]
 struct ProfileTried {
     /// The device that the message belongs to.
     device: Option<String>,
@@ -94,16 +94,16 @@ struct ProfileTried {
     tag = "catalog",
     params(ProfilePath),
     request_body = ProfileTrial,
-    responses((status = 200, description = "The result", body = ProfileTried), OnChange)
+    responses((status = 200, description = "The result", body = ProfileTried), ChangeErrors)
 )]
 async fn attempt(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Segments(ProfilePath { name }): Segments<ProfilePath>,
+    PathParams(ProfilePath { name }): PathParams<ProfilePath>,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<(Extension<Change>, Json<Trial>), Problem> {
-    let trial: ProfileTrial = body::shape(&headers, &body)?;
+) -> Result<(Extension<Change>, Json<DryRun>), Problem> {
+    let trial: ProfileTrial = body::parse_body(&headers, &body)?;
     let profile = read(&context, |catalog| catalog.profile(&name));
     let profile = profile.or_else(|| Profile::shipped(name.as_str()));
     let profile = profile.ok_or_else(|| Problem::not_found("profile", name.as_str()))?;
@@ -111,7 +111,7 @@ async fn attempt(
         let client = trial.client.as_deref().map(ClientId::parse).transpose();
         let client = client.map_err(|error| error.to_string())?;
         let (payload, now) = (Bytes::from(payload), context.services.clock.wall());
-        let tried = profile.trial(&trial.topic, payload.clone(), client, now);
+        let tried = profile.dry_run(&trial.topic, payload.clone(), client, now);
         Ok((
             tried,
             Message::from_cluster(trial.topic, payload, Qos::AtMostOnce, now),
@@ -119,18 +119,18 @@ async fn attempt(
     });
     let tried = match tried {
         Ok((tried, message)) => with_sensor(&context, &principal, tried, &message).await?,
-        Err(why) => Trial::failed(why),
+        Err(why) => DryRun::failed(why),
     };
     Ok((Extension(Change::Nothing), Json(tried)))
 }
 
-/// The frame of a controller's sensor is decoded by the metadata, and its values are the sensor's.
+/// Decodes a controller's sensor frame with the metadata, and attributes the values to the sensor.
 async fn with_sensor(
     context: &Context,
     principal: &Principal,
-    mut tried: Trial,
+    mut tried: DryRun,
     message: &Message,
-) -> Result<Trial, Problem> {
+) -> Result<DryRun, Problem> {
     let is_frame = tried.error.is_none() && SensorTopic::parse(&message.topic).is_some();
     let name = Name::parse(F2_SENSORS).ok().filter(|_| is_frame);
     let Some(stream) = name.and_then(|name| read(context, |catalog| catalog.stream(&name))) else {
@@ -165,7 +165,7 @@ struct DeviceProfile {
 struct ProfileCommand {
     /// The command name.
     name: String,
-    /// What the command does.
+    /// Description of the command.
     description: Option<String>,
     /// Sorted by name.
     parameters: Vec<CommandParameter>,
@@ -208,16 +208,16 @@ impl ProfileCommand {
     operation_id = "getDeviceProfile",
     tag = "devices",
     params(DevicePath),
-    responses((status = 200, description = "The profile, if the device has one", body = DeviceProfile), OnDevice)
+    responses((status = 200, description = "The profile, if the device has one", body = DeviceProfile), DeviceErrors)
 )]
 async fn of_device(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
 ) -> Result<Json<DeviceProfile>, Problem> {
     let view = context.services.devices.get(&id).await?;
     let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let profiles = read(&context, umbel_core::catalog::Catalog::profiles);
-    let profile = profiles.of(&view.record.attributes);
+    let profile = profiles.for_device(&view.record.attributes);
     let commands = profile.iter().flat_map(|profile| profile.commands());
     Ok(Json(DeviceProfile {
         name: profile.map(|profile| profile.name.to_string()),

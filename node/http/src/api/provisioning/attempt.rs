@@ -1,4 +1,5 @@
-//! One request at a door over HTTPS: who came, for the provisioning log, and the brake on those who are refused again and again.
+//! Context of an HTTPS provisioning request: identifies the caller for the provisioning log, and
+//! throttles repeated rejections.
 
 use std::sync::Arc;
 
@@ -10,48 +11,48 @@ use axum::{
 use rustls::pki_types::CertificateDer;
 use tokio::time::Instant;
 use umbel_core::ids::DeviceId;
-use umbel_pki::Bearer;
+use umbel_pki::CertificateIdentity;
 use umbel_services::{
-    access::{Principal, Scope, of_address},
-    provisioning::enrolment::Proof,
+    access::{Principal, Scope, address_key},
+    provisioning::enrolment::EnrolmentCredential,
 };
 
 use crate::{
     api::Context,
-    audit::About,
-    auth::Asker,
+    audit::AuditedDevice,
+    auth::AuthContext,
     problem::{Kind, Problem},
-    server::{Origin, Peer},
+    server::{ClientAddress, Peer},
 };
 
-/// Refusals in a minute after which a certificate has to wait. They are counted by address, too: a whole batch of devices has one
-/// certificate for bootstrap, and whoever stole it must not shut the others out.
+/// Rejections per minute after which a client is throttled. They are counted per certificate and
+/// address: many devices share a bootstrap certificate, and a thief must not lock them out.
 pub(crate) const REFUSALS_PER_MINUTE: u32 = 120;
 
-/// See the module.
-pub(crate) struct Visit {
+/// Extractor that authenticates and throttles a provisioning request.
+pub(crate) struct EnrolmentContext {
     pub(super) context: Context,
-    /// Who came, as far as that is known by now.
+    /// The caller, updated during authentication.
     pub(super) principal: Principal,
-    /// The device that is asked for, once the request has been read.
+    /// The requested device, once the request is parsed.
     pub(super) device: Option<DeviceId>,
-    /// The device whose own certificate was shown.
+    /// The device whose certificate the client presented.
     own: Option<DeviceId>,
     chain: Vec<CertificateDer<'static>>,
     address: String,
-    /// Under which name a refusal is counted.
+    /// Rate limit key for rejections.
     account: Option<String>,
 }
 
-impl FromRequestParts<Context> for Visit {
+impl FromRequestParts<Context> for EnrolmentContext {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Problem> {
-        let asker = parts.extensions.get::<Asker>();
+        let asker = parts.extensions.get::<AuthContext>();
         let asker = asker.ok_or_else(|| Problem::new(Kind::Internal))?;
         let (peer, origin) = (
             parts.extensions.get::<Peer>(),
-            parts.extensions.get::<Origin>(),
+            parts.extensions.get::<ClientAddress>(),
         );
         Ok(Self {
             context: context.clone(),
@@ -61,25 +62,32 @@ impl FromRequestParts<Context> for Visit {
             chain: peer
                 .map(|peer| peer.certificates.to_vec())
                 .unwrap_or_default(),
-            address: origin.map(|Origin(ip)| of_address(*ip)).unwrap_or_default(),
+            address: origin
+                .map(|ClientAddress(ip)| address_key(*ip))
+                .unwrap_or_default(),
             account: None,
         })
     }
 }
 
-impl Visit {
-    /// What the visitor has shown; `scope` is how far a token or session of theirs reaches.
-    pub(super) fn proof(&mut self, scope: &Scope) -> Result<Proof, Problem> {
+impl EnrolmentContext {
+    /// Authenticates the caller. `scope` is the device scope of its token or session.
+    pub(super) fn authenticate(&mut self, scope: &Scope) -> Result<EnrolmentCredential, Problem> {
         let leaf = self.chain.first().cloned();
         if let Some(device) = self.own.clone() {
-            return Ok(Proof::Own(device, leaf));
+            return Ok(EnrolmentCredential::Renewal(device, leaf));
         }
         if !scope.is_empty() {
-            return Ok(Proof::Person(Arc::clone(&self.principal.rights)));
+            return Ok(EnrolmentCredential::User(Arc::clone(
+                &self.principal.rights,
+            )));
         }
         let refused = |kind, why: String| Problem::new(kind).with_detail(why);
-        let Some(bearer) = leaf.as_ref().and_then(|leaf| Bearer::of(leaf).ok()) else {
-            if let umbel_services::access::Proof::Token(name) = &self.principal.by {
+        let Some(bearer) = leaf
+            .as_ref()
+            .and_then(|leaf| CertificateIdentity::from_certificate(leaf).ok())
+        else {
+            if let umbel_services::access::AuthMethod::Token(name) = &self.principal.by {
                 return Err(refused(
                     Kind::Forbidden,
                     format!("token:{name} has no permission to write devices"),
@@ -90,7 +98,7 @@ impl Visit {
         };
         self.principal = Principal::with_certificate(&bearer.common_name);
         let account = format!("{} {}", bearer.certificate_id, self.address);
-        if let Some(wait) = self.context.refusals.wait(&account, Instant::now()) {
+        if let Some(wait) = self.context.refusals.retry_after(&account, Instant::now()) {
             let why = format!(
                 "the certificate {} was refused too often from this address: fix its request, or revoke it",
                 bearer.certificate_id
@@ -100,19 +108,19 @@ impl Visit {
         self.account = Some(account);
         let judged = self.context.services.issuer.judge_bootstrap(&self.chain);
         judged.map_err(|why| refused(Kind::Unauthorized, why))?;
-        Ok(Proof::Bootstrap(leaf))
+        Ok(EnrolmentCredential::Bootstrap(leaf))
     }
 
-    /// The answer, with what the log has to know.
-    pub(super) fn end(self, outcome: Result<Response, Problem>) -> Response {
+    /// Builds the response and attaches the data for the audit log.
+    pub(super) fn finish(self, outcome: Result<Response, Problem>) -> Response {
         let mut response = outcome.into_response();
         if let Some(account) = self.account.filter(|_| response.status().is_client_error()) {
-            // The next visit is the one that waits.
-            let _left = self.context.refusals.take(&account, Instant::now());
+            // The limit applies to the next request.
+            let _left = self.context.refusals.try_acquire(&account, Instant::now());
         }
         response.extensions_mut().insert(self.principal);
         if let Some(device) = self.device {
-            response.extensions_mut().insert(About(device));
+            response.extensions_mut().insert(AuditedDevice(device));
         }
         response
     }

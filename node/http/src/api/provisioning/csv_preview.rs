@@ -5,13 +5,13 @@ use bytes::Bytes;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 use umbel_core::{
-    spreadsheet::{Record, Sheet, unguarded},
+    spreadsheet::{Record, Sheet, unescape_formulas},
     text,
 };
 use utoipa::ToSchema;
 
 use crate::{
-    api::openapi::problems::Always,
+    api::openapi::problems::CommonErrors,
     audit::Change,
     problem::{Kind, Problem},
 };
@@ -43,7 +43,7 @@ struct CsvRow {
     operation_id = "previewCsv",
     tag = "devices",
     request_body(description = "The file. Its content type is ignored", content = String, content_type = "text/plain", example = "id,site\ndoor-7,hq"),
-    responses((status = 200, description = "The rows", body = CsvPreview), Always)
+    responses((status = 200, description = "The rows", body = CsvPreview), CommonErrors)
 )]
 pub(crate) async fn preview(body: Bytes) -> Result<(Extension<Change>, Json<CsvPreview>), Problem> {
     let rows = spawn_blocking(move || rows(&body)).await;
@@ -62,7 +62,7 @@ fn rows(file: &[u8]) -> Result<Vec<CsvRow>, String> {
             .fields()
             .into_iter()
             .map(str::trim)
-            .map(unguarded)
+            .map(unescape_formulas)
             .collect(),
     };
     sheet.records().map(|record| record.map(row)).collect()

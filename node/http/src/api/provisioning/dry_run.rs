@@ -1,5 +1,5 @@
-//! `POST /api/v1/templates/{name}/test`: what a device would become by a template, or why it would not. Nothing is made, and
-//! nobody outside is asked.
+//! `POST /api/v1/templates/{name}/test`: dry run of a provisioning template. It creates nothing and
+//! calls no hook.
 
 use std::collections::BTreeMap;
 
@@ -13,20 +13,20 @@ use umbel_core::{
     catalog::Kind as Resource,
     certificates::CertificateId,
     ids::Name,
-    provisioning::{Described, Said, TemplateSpec as Template},
+    provisioning::{EnrollmentAttributes, ResolvedTemplate, TemplateSpec as Template},
 };
 use umbel_pki::{certificate_id, template_parameters};
 use umbel_services::{
     access::Scope,
-    certificates::{CertificateIssuer, Door, policies::names},
-    provisioning::enrolment::{Declined, Proof, decide},
+    certificates::{CertificateIssuer, EnrolmentMethod, policies::names},
+    provisioning::enrolment::{EnrolmentCredential, EnrolmentError, plan_enrolment},
 };
 use utoipa::ToSchema;
 
 use crate::{
-    api::{Context, body, input::Segments, openapi::problems::OnChange},
+    api::{Context, body, input::PathParams, openapi::problems::ChangeErrors},
     audit::Change,
-    auth::Asker,
+    auth::AuthContext,
     problem::{Kind, Problem},
 };
 
@@ -119,25 +119,25 @@ pub(crate) struct Outlook {
     tag = "devices",
     params(TemplatePath),
     request_body = Attempt,
-    responses((status = 200, description = "The test result", body = Tried), OnChange)
+    responses((status = 200, description = "The test result", body = Tried), ChangeErrors)
 )]
 pub(crate) async fn attempt(
     State(context): State<Context>,
-    Segments(TemplatePath { name }): Segments<TemplatePath>,
-    Extension(asker): Extension<Asker>,
+    PathParams(TemplatePath { name }): PathParams<TemplatePath>,
+    Extension(asker): Extension<AuthContext>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<(Extension<Change>, Json<Tried>), Problem> {
-    let attempt: Attempt = body::shape(&headers, &body)?;
+    let attempt: Attempt = body::parse_body(&headers, &body)?;
     let mut found = None;
     context.services.catalog.read(|catalog| {
         let template = catalog.get(Resource::Template, &name);
-        found = template.and_then(|template| Template::of(template));
+        found = template.and_then(|template| Template::from_resource(template));
     });
     let template = found.ok_or_else(|| Problem::not_found("template", name.as_str()))?;
     let signers = &context.services.issuer;
-    // The right to the route is one to templates.
-    let scope = Scope(asker.principal.rights.reach(Area::Devices, Verb::Read));
+    // The route checks only the permission on templates.
+    let scope = Scope(asker.principal.rights.scope(Area::Devices, Verb::Read));
     let chain = attempt
         .certificate
         .as_deref()
@@ -148,19 +148,19 @@ pub(crate) async fn attempt(
         .first()
         .map(|_| signers.try_proof(&chain, &name))
         .transpose();
-    let is_first_connect = judged == Ok(Some(Door::FirstConnect));
-    let mut refusals = Vec::from_iter(closed(&template, &name, is_first_connect));
+    let is_first_connect = judged == Ok(Some(EnrolmentMethod::FirstConnect));
+    let mut refusals = Vec::from_iter(check_template_usable(&template, &name, is_first_connect));
     refusals.extend(judged.err().map(|why| Hindrance::new("AccessDenied", why)));
     let (certificate, parameters) = if let Some(leaf) = chain.first().filter(|_| is_first_connect) {
         (certificate_id(leaf), template_parameters(leaf))
     } else {
-        refusals.extend(unasked(signers, &template));
-        // Which certificate it will be is not known yet.
+        refusals.extend(check_hook_configured(signers, &template));
+        // The certificate ID is not known yet.
         (CertificateId::new([0; 32]), attempt.parameters)
     };
-    let device = match template.claimed(&certificate.to_string(), parameters) {
+    let device = match template.resolve_claim(&certificate.to_string(), parameters) {
         Ok(described) => {
-            let (device, refusal) = outlook(&context, &scope, described).await?;
+            let (device, refusal) = preview_device(&context, &scope, described).await?;
             refusals.extend(refusal);
             Some(device)
         },
@@ -185,8 +185,12 @@ impl Hindrance {
     }
 }
 
-/// Whether devices may come by a template at all.
-fn closed(template: &Template, name: &Name, is_first_connect: bool) -> Option<Hindrance> {
+/// Returns a rejection if the template is disabled or is for another provisioning method.
+fn check_template_usable(
+    template: &Template,
+    name: &Name,
+    is_first_connect: bool,
+) -> Option<Hindrance> {
     let why = if !template.is_enabled {
         format!("the template `{name}` is not enabled: set `enabled: true`")
     } else if template.is_for_first_connect && !is_first_connect {
@@ -211,29 +215,35 @@ fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
     })
 }
 
-/// Whether the hook of a template is somebody whom this node can ask.
-fn unasked(signers: &CertificateIssuer, template: &Template) -> Option<Hindrance> {
+/// Returns a rejection if the template's hook is not configured on this node.
+fn check_hook_configured(signers: &CertificateIssuer, template: &Template) -> Option<Hindrance> {
     let hook = template.hook.as_deref()?;
     let why = format!("`[provisioning] hooks` in this node's configuration does not list `{hook}`");
     (!signers.has_hook(hook)).then(|| Hindrance::new("InvocationError", why))
 }
 
-/// What a device would be, and why it would not.
-async fn outlook(
+/// Previews the resulting device, with the rejection if there is one.
+async fn preview_device(
     context: &Context,
     scope: &Scope,
-    described: Described,
+    described: ResolvedTemplate,
 ) -> Result<(Outlook, Option<Hindrance>), Problem> {
     let thing = described.thing;
     let current = context.services.devices.get(&thing.name).await?;
-    if current.as_ref().is_some_and(|device| !scope.has(device)) {
+    if current
+        .as_ref()
+        .is_some_and(|device| !scope.contains(device))
+    {
         let detail = "the resulting device is outside your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    let (device, said) = ((&thing.name, current.as_ref()), Said::from(&thing));
-    let decided = decide(
+    let (device, said) = (
+        (&thing.name, current.as_ref()),
+        EnrollmentAttributes::from(&thing),
+    );
+    let decided = plan_enrolment(
         &context.services,
-        &Proof::Bootstrap(None),
+        &EnrolmentCredential::Bootstrap(None),
         device,
         &said,
         false,
@@ -244,7 +254,7 @@ async fn outlook(
             (RawValue::from_string(patch).ok(), None)
         },
         Err(why) => {
-            let declined = Declined::from(why);
+            let declined = EnrolmentError::from(why);
             (None, Some(Hindrance::new(declined.code(), declined.why)))
         },
     };
@@ -254,7 +264,7 @@ async fn outlook(
         changes,
         groups: thing.groups,
         policies: names(&described.policies),
-        certificate: described.status.word(),
+        certificate: described.status.as_str(),
         configuration: described.configuration,
     };
     Ok((outlook, refusal))

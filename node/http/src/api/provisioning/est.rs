@@ -1,7 +1,7 @@
-//! Enrolment over Secure Transport (RFC 7030, 8951): certificates for devices that know nothing of us.
+//! Enrollment over Secure Transport (EST; RFC 7030, 8951), for devices without Umbel-specific code.
 //!
-//! A label in the path names the authority that is to sign. Clients are old and strict: answers have a length, the exact
-//! content type, and base64 in lines.
+//! A label in the path selects the signing CA. EST clients are old and strict: responses need a
+//! length, the exact content type, and line-wrapped base64.
 
 use axum::{
     extract::{Path, State},
@@ -12,32 +12,32 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
 use umbel_core::{
-    access::{Area, Reach, Verb},
+    access::{AccessScope, Area, Verb},
     ids::{DeviceId, Name},
-    provisioning::Said,
+    provisioning::EnrollmentAttributes,
 };
 use umbel_pki::{SigningRequest, certificates_only};
 use umbel_services::{
-    access::{Proof, Scope},
-    certificates::Door,
-    provisioning::enrolment::{Declined, Paper, Wish, enrol},
+    access::{AuthMethod, Scope},
+    certificates::EnrolmentMethod,
+    provisioning::enrolment::{CertificateSource, EnrolmentError, EnrolmentRequest, enrol},
 };
 
-use super::attempt::Visit;
+use super::attempt::EnrolmentContext;
 use crate::{
     api::{Context, routes::Route},
     problem::{Kind, Problem},
     server::policy::{AuditRule, Permission, RoutePolicy},
 };
 
-/// Characters of a line: `openssl base64 -d` reads nothing from a longer one.
-const LINE: usize = 64;
+/// `openssl base64 -d` cannot read longer lines.
+const BASE64_LINE_LENGTH: usize = 64;
 
 /// The routes, for a listener with TLS.
 pub(crate) fn routes() -> Vec<Route> {
     // The handlers validate credentials themselves.
     let read = RoutePolicy::new(Permission::Public);
-    let write = read.audit(AuditRule::Provisioning(Door::Est));
+    let write = read.audit(AuditRule::Provisioning(EnrolmentMethod::Est));
     let routes = |prefix| {
         let path = |operation| format!("{prefix}/{operation}");
         let no_attributes = async || StatusCode::NO_CONTENT;
@@ -52,7 +52,7 @@ pub(crate) fn routes() -> Vec<Route> {
     prefixes.into_iter().flat_map(routes).collect()
 }
 
-/// Whom devices are to trust.
+/// Returns the CAs that devices should trust.
 async fn authorities(
     State(context): State<Context>,
     headers: HeaderMap,
@@ -61,19 +61,19 @@ async fn authorities(
     Ok(bundle(&headers, &authorities, "application/pkcs7-mime"))
 }
 
-/// A certificate for the device that the request names, by whoever may have it.
+/// Issues a certificate for the device that the CSR names.
 async fn sign(
-    mut visit: Visit,
+    mut visit: EnrolmentContext,
     label: Option<Path<String>>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    let outcome = signed(&mut visit, label, &headers, body).await;
-    visit.end(outcome)
+    let outcome = try_sign(&mut visit, label, &headers, body).await;
+    visit.finish(outcome)
 }
 
-async fn signed(
-    visit: &mut Visit,
+async fn try_sign(
+    visit: &mut EnrolmentContext,
     label: Option<Path<String>>,
     headers: &HeaderMap,
     body: Bytes,
@@ -81,13 +81,14 @@ async fn signed(
     if let Some(token) = password(headers) {
         visit.principal = visit.context.gatekeeper.token(&token)?;
     }
-    // A browser adds the cookie of a session by itself, also for another site's page.
-    let reach = if matches!(visit.principal.by, Proof::Token(_)) {
-        visit.principal.rights.reach(Area::Devices, Verb::Write)
+    // Accept only tokens. A browser sends a session cookie automatically, even for another site's
+    // page.
+    let reach = if matches!(visit.principal.by, AuthMethod::Token(_)) {
+        visit.principal.rights.scope(Area::Devices, Verb::Write)
     } else {
-        Reach::Nothing
+        AccessScope::Nothing
     };
-    let proof = visit.proof(&Scope(reach))?;
+    let proof = visit.authenticate(&Scope(reach))?;
     let request = SigningRequest::read(&body).map_err(|error| bad(error.to_string()))?;
     let device = request.common_name().unwrap_or_default();
     let device = DeviceId::parse(device).map_err(|error| {
@@ -100,11 +101,11 @@ async fn signed(
     let authority = authority
         .transpose()
         .map_err(|error| bad(error.to_string()))?;
-    // A bootstrap certificate asks for another name than its own, and may only name an authority that signs devices.
-    let wish = Wish {
+    // A bootstrap client requests an ID other than its own, and may select only a device CA.
+    let wish = EnrolmentRequest {
         device,
-        paper: Paper::New { request, authority },
-        said: Said::default(),
+        paper: CertificateSource::New { request, authority },
+        said: EnrollmentAttributes::default(),
         door: "est",
     };
     let enrolled = enrol(&visit.context.services, &proof, wish).await?;
@@ -113,7 +114,7 @@ async fn signed(
     Ok(bundle(headers, &certificate, kind))
 }
 
-/// The password of HTTP's own login, which is a token; the name counts for nothing.
+/// Returns the HTTP Basic password, which is an API token. The user name is ignored.
 fn password(headers: &HeaderMap) -> Option<String> {
     let given = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (_, digits) = given
@@ -123,12 +124,13 @@ fn password(headers: &HeaderMap) -> Option<String> {
     text.split_once(':').map(|(_, token)| token.to_owned())
 }
 
-/// Certificates as EST clients read them.
+/// Encodes certificates as an EST response.
 fn bundle(asked: &HeaderMap, certificates: &[CertificateDer<'_>], kind: &'static str) -> Response {
     let digits = BASE64.encode(certificates_only(certificates));
-    // Clients built on OpenSSL need lines. strongSwan, which names no agent, takes a line break for a digit.
+    // OpenSSL-based clients need line breaks. strongSwan, which sends no user agent, misreads them
+    // as data.
     let body = if asked.contains_key(header::USER_AGENT) {
-        let lines = digits.as_bytes().chunks(LINE);
+        let lines = digits.as_bytes().chunks(BASE64_LINE_LENGTH);
         lines.fold(String::new(), |body, line| {
             body + &String::from_utf8_lossy(line) + "\n"
         })
@@ -149,8 +151,8 @@ fn bad(detail: String) -> Problem {
     Problem::new(Kind::InvalidRequest).with_detail(detail)
 }
 
-/// Puts a refusal into the words of EST: a status and a line of text.
-pub(crate) async fn in_plain_text(mut response: Response) -> Response {
+/// Renders an error for EST, as a status and one line of text.
+pub(crate) async fn render_plain_error(mut response: Response) -> Response {
     let Some(problem) = response.extensions_mut().remove::<Problem>() else {
         return response;
     };
@@ -160,5 +162,5 @@ pub(crate) async fn in_plain_text(mut response: Response) -> Response {
         let how = HeaderValue::from_static(r#"Basic realm="est""#);
         head.headers.insert(header::WWW_AUTHENTICATE, how);
     }
-    (head, format!("{}\n", Declined::from(problem).why)).into_response()
+    (head, format!("{}\n", EnrolmentError::from(problem).why)).into_response()
 }

@@ -12,23 +12,23 @@ use rustls::{
     server::ParsedCertificate,
 };
 use serde::{Deserialize, Serialize};
-use umbel_core::provisioning::Said;
+use umbel_core::provisioning::EnrollmentAttributes;
 use umbel_pki::{SigningRequest, certificate_id, has_signed, pem, server_names};
 use umbel_services::{
     access::Principal,
-    certificates::{Door, Unsigned},
-    provisioning::enrolment::{Paper, Proof, Wish, enrol},
+    certificates::{EnrolmentMethod, IssuanceError},
+    provisioning::enrolment::{CertificateSource, EnrolmentCredential, EnrolmentRequest, enrol},
     time::Moment,
 };
 use utoipa::ToSchema;
 
-use super::wrong_request;
+use super::invalid_csr;
 use crate::{
     api::{
         Context,
-        body::Shape,
-        input::{DevicePath, Segments},
-        openapi::problems::OnChange,
+        body::JsonBody,
+        input::{DevicePath, PathParams},
+        openapi::problems::ChangeErrors,
     },
     problem::Problem,
     server::layers::without_port,
@@ -111,48 +111,48 @@ impl MqttEndpoint {
     post,
     path = "/api/v1/devices/{id}/certificates",
     permission = Device(Devices, Write),
-    audit = AuditRule::Provisioning(Door::Register),
+    audit = AuditRule::Provisioning(EnrolmentMethod::Register),
     operation_id = "issueDeviceCertificate",
     tag = "certificates",
     params(DevicePath),
     request_body = CertificateRequest,
-    responses((status = 201, description = "The certificate was issued", body = IssuedCertificate), OnChange)
+    responses((status = 201, description = "The certificate was issued", body = IssuedCertificate), ChangeErrors)
 )]
 pub(crate) async fn issue(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     uri: Uri,
     headers: HeaderMap,
-    Shape(CertificateRequest { csr }): Shape<CertificateRequest>,
+    JsonBody(CertificateRequest { csr }): JsonBody<CertificateRequest>,
 ) -> Result<Response, Problem> {
     let signers = &context.services.issuer;
     let device = context.services.devices.get(&id).await?;
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let (request, private_key) = if let Some(csr) = csr {
         let request = SigningRequest::read(csr.as_bytes());
-        (request.map_err(|error| wrong_request(&error))?, None)
+        (request.map_err(|error| invalid_csr(&error))?, None)
     } else {
         let key = signers
             .new_key(device.record.attributes.site.as_deref())
             .await?;
         let request = key
-            .request()
-            .map_err(|error| Unsigned::Failed(error.to_string()))?;
+            .signing_request()
+            .map_err(|error| IssuanceError::Failed(error.to_string()))?;
         (request, Some(key.pem()))
     };
     // Before signing: a later failure would lose the key of a valid certificate.
     let (chain, cas) = (signers.server_chain().await?, signers.authorities());
-    let wish = Wish {
+    let wish = EnrolmentRequest {
         device: id,
-        paper: Paper::New {
+        paper: CertificateSource::New {
             request,
             authority: None,
         },
-        said: Said::default(),
-        door: Door::Register.word(),
+        said: EnrollmentAttributes::default(),
+        door: EnrolmentMethod::Register.as_str(),
     };
-    let proof = Proof::Person(principal.rights);
+    let proof = EnrolmentCredential::User(principal.rights);
     let certificate = enrol(&context.services, &proof, wish).await?.certificate;
     let endpoint = |port| MqttEndpoint::new((host(&uri, &headers), port), &chain, &cas);
     let issued = IssuedCertificate {

@@ -1,16 +1,16 @@
-//! The provisioning log: the entries of the audit log that the doors for new devices made.
+//! The provisioning log: the audit entries of provisioning requests.
 
 use axum::{extract::State, response::Response};
-use umbel_core::audit::{Filter, Stamp};
-use umbel_services::{access::Scope, certificates::Door};
+use umbel_core::audit::{AuditId, Filter};
+use umbel_services::{access::Scope, certificates::EnrolmentMethod};
 
 use super::model::{ProvisioningEntry, ProvisioningLog};
 use crate::{
     api::{
         Context,
-        audit::{self, Which},
+        audit::{self, AuditFilterParams},
         input::{Paging, Parameters},
-        openapi::problems::Always,
+        openapi::problems::CommonErrors,
     },
     problem::Problem,
 };
@@ -25,11 +25,11 @@ use crate::{
     permission = Scoped(Certificates, Read),
     operation_id = "listProvisioningLog",
     tag = "certificates",
-    params(Which, Paging),
+    params(AuditFilterParams, Paging),
     responses(
         (status = 200, description = "A page of entries", body = ProvisioningLog,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 pub(crate) async fn list(
@@ -38,14 +38,14 @@ pub(crate) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let filter = Filter {
-        verbs: [Door::Claim, Door::Register]
+        verbs: [EnrolmentMethod::Claim, EnrolmentMethod::Register]
             .map(|door| door.verb().to_owned())
             .into(),
         ..audit::filter(&parameters)?
     };
-    let (before, limit) = (parameters.after(Stamp::parse)?, parameters.limit()?);
+    let (before, limit) = (parameters.after(AuditId::parse)?, parameters.limit()?);
     let page = audit::page(&context, &filter, before, limit).await?;
-    let entries = scope.only(&context.services, page.entries, |entry| {
+    let entries = scope.filter_items(&context.services, page.entries, |entry| {
         entry.device.as_deref().unwrap_or_default()
     });
     let items = entries
@@ -53,7 +53,7 @@ pub(crate) async fn list(
         .into_iter()
         .map(ProvisioningEntry::from)
         .collect();
-    let (next, missing_shards) = (page.next.map(Stamp::text), audit::numbers(&page.missing));
+    let (next, missing_shards) = (page.next.map(AuditId::text), audit::numbers(&page.missing));
     Ok(parameters.page(next.as_deref(), |next| ProvisioningLog {
         items,
         missing_shards,

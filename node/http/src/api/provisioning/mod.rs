@@ -9,8 +9,8 @@ pub(super) mod log;
 mod model;
 pub(super) mod register;
 
-use umbel_pki::{RequestError, SigningRequest};
-use umbel_services::provisioning::enrolment::Proof;
+use umbel_pki::{CsrError, SigningRequest};
+use umbel_services::provisioning::enrolment::EnrolmentCredential;
 
 use super::routes::{Route, routes};
 use crate::problem::Problem;
@@ -24,15 +24,17 @@ pub(super) fn routes() -> Vec<Route> {
         dry_run::attempt
     ]
 }
-/// The key that a device proved to have in its handshake, for one that sends no request.
-fn key_of(proof: &Proof) -> Result<SigningRequest, Problem> {
-    if let Proof::Own(_, Some(leaf)) | Proof::Bootstrap(Some(leaf)) = proof {
-        return SigningRequest::of_certificate(leaf).map_err(|error| wrong_request(&error));
+/// Uses the public key from the TLS handshake for a device that sends no CSR.
+fn csr_from_handshake(proof: &EnrolmentCredential) -> Result<SigningRequest, Problem> {
+    if let EnrolmentCredential::Renewal(_, Some(leaf))
+    | EnrolmentCredential::Bootstrap(Some(leaf)) = proof
+    {
+        return SigningRequest::from_certificate(leaf).map_err(|error| invalid_csr(&error));
     }
     let detail = "is required: a certificate signing request (PKCS #10, PEM)";
     Err(Problem::invalid("#/csr", "required", detail))
 }
 
-fn wrong_request(error: &RequestError) -> Problem {
+fn invalid_csr(error: &CsrError) -> Problem {
     Problem::invalid("#/csr", "invalid", error.to_string())
 }

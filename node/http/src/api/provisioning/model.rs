@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use umbel_core::audit::{Entry, Proof};
+use umbel_core::audit::{AuditCredential, Entry};
 use umbel_services::time::Moment;
 use utoipa::ToSchema;
 
@@ -58,7 +58,7 @@ impl From<Entry> for ProvisioningEntry {
             at: entry.stamp.at.into(),
             door: text("door"),
             by: entry.by,
-            certificate: if let Proof::Certificate(shown) = entry.proof {
+            certificate: if let AuditCredential::Certificate(shown) = entry.proof {
                 Some(shown)
             } else {
                 None

@@ -1,4 +1,5 @@
-//! `POST /api/v1/devices/register`: a device says who it is and gets its certificate, its configuration, and where to go.
+//! `POST /api/v1/devices/register`: a device registers and receives its certificate, configuration
+//! and endpoints.
 
 use axum::{
     Json,
@@ -13,22 +14,22 @@ use umbel_core::{
     device::REGISTRATION,
     ids::{DeviceId, ShadowName},
     json::Json as Exact,
-    provisioning::Said,
+    provisioning::EnrollmentAttributes,
 };
 use umbel_pki::{SigningRequest, pem};
 use umbel_services::{
     access::Scope,
-    provisioning::enrolment::{Enrolled, Paper, Wish, enrol},
+    provisioning::enrolment::{CertificateSource, Enrolled, EnrolmentRequest, enrol},
     time::Moment,
 };
 use utoipa::ToSchema;
 
-use super::{attempt::Visit, key_of, wrong_request};
+use super::{attempt::EnrolmentContext, csr_from_handshake, invalid_csr};
 use crate::{
     api::{
         Context, body, configurations,
         devices::{self, model::Registration},
-        openapi::problems::OnChange,
+        openapi::problems::ChangeErrors,
         shadows,
     },
     problem::Problem,
@@ -118,7 +119,7 @@ pub(crate) struct Endpoints {
     post,
     path = "/api/v1/devices/register",
     permission = Provisioning,
-    audit = AuditRule::Provisioning(Door::Register),
+    audit = AuditRule::Provisioning(EnrolmentMethod::Register),
     operation_id = "registerDevice",
     tag = "devices",
     request_body = Newcomer,
@@ -126,43 +127,43 @@ pub(crate) struct Endpoints {
         (status = 200, description = "Renewed. The old certificate is valid until the new one is first used", body = Provisioned),
         (status = 201, description = "The certificate was issued", body = Provisioned,
             headers(("Location" = String, description = "The URL path"))),
-        OnChange
+        ChangeErrors
     )
 )]
 pub(crate) async fn register(
-    mut visit: Visit,
+    mut visit: EnrolmentContext,
     scope: Scope,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    let body = crate::api::faces::wire::unwrapped(body);
+    let body = crate::api::faces::wire::strip_envelope(body);
     let outcome = provision(&mut visit, scope, headers, body).await;
-    visit.end(outcome)
+    visit.finish(outcome)
 }
 
 async fn provision(
-    visit: &mut Visit,
+    visit: &mut EnrolmentContext,
     scope: Scope,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let proof = visit.proof(&scope)?;
+    let proof = visit.authenticate(&scope)?;
     let context = &visit.context;
-    let newcomer: Newcomer = body::shape(&headers, &body)?;
+    let newcomer: Newcomer = body::parse_body(&headers, &body)?;
     let device = DeviceId::parse(&newcomer.device_id)
         .map_err(|error| Problem::invalid("#/device_id", "invalid", error.to_string()))?;
     visit.device = Some(device.clone());
     let request = match &newcomer.csr {
-        Some(csr) => SigningRequest::read(csr.as_bytes()).map_err(|error| wrong_request(&error))?,
-        None => key_of(&proof)?,
+        Some(csr) => SigningRequest::read(csr.as_bytes()).map_err(|error| invalid_csr(&error))?,
+        None => csr_from_handshake(&proof)?,
     };
-    let wish = Wish {
+    let wish = EnrolmentRequest {
         device: device.clone(),
-        paper: Paper::New {
+        paper: CertificateSource::New {
             request,
             authority: None,
         },
-        said: said(&newcomer)?,
+        said: requested_attributes(&newcomer)?,
         door: "register",
     };
     let Enrolled {
@@ -170,7 +171,7 @@ async fn provision(
         is_renewal,
     } = enrol(&context.services, &proof, wish).await?;
     report(context, &device, &body).await?;
-    let config = configurations::first(&context.services, &device).await;
+    let config = configurations::initial_configuration(&context.services, &device).await;
     let signers = &context.services.issuer;
     let trusted: String = signers.authorities().iter().map(pem).collect();
     let path = format!("/api/v1/devices/{device}");
@@ -205,8 +206,8 @@ async fn provision(
     Ok((status, [(header::LOCATION, path)], Json(answer)).into_response())
 }
 
-/// What a device says of itself, as people would.
-fn said(newcomer: &Newcomer) -> Result<Said, Problem> {
+/// Converts a device's self-description to registry attributes.
+fn requested_attributes(newcomer: &Newcomer) -> Result<EnrollmentAttributes, Problem> {
     let zone = newcomer.location.zone.clone();
     let zone = zone.map(|zone| ("zone".to_owned(), zone));
     let said = Registration {
@@ -215,16 +216,16 @@ fn said(newcomer: &Newcomer) -> Result<Said, Problem> {
         attributes: zone.into_iter().collect(),
         ..Registration::default()
     };
-    devices::described(&body::members(&said))?;
-    Ok(Said {
+    devices::validate_fields(&body::to_fields(&said))?;
+    Ok(EnrollmentAttributes {
         r#type: said.r#type,
         site: said.site,
         attributes: said.attributes,
-        ..Said::default()
+        ..EnrollmentAttributes::default()
     })
 }
 
-/// Keeps everything that a device said, with every digit.
+/// Stores the request's remaining fields in the registration shadow, with full numeric precision.
 async fn report(context: &Context, device: &DeviceId, body: &[u8]) -> Result<(), Problem> {
     let Exact::Object(mut facts) = body::read(body)? else {
         return Ok(());
@@ -239,5 +240,5 @@ async fn report(context: &Context, device: &DeviceId, body: &[u8]) -> Result<(),
 }
 
 fn shadow(name: &str) -> ShadowName {
-    ShadowName::parse(name).expect("our own name is one")
+    ShadowName::parse(name).expect("built-in shadow names are valid")
 }

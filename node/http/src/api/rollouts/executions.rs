@@ -1,4 +1,4 @@
-//! Commands to one device, and what became of them and of rollouts there.
+//! Endpoints for one device's commands and rollout executions.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use axum::{
 use bytes::Bytes;
 use ring::rand::{SystemRandom, generate};
 use serde::Deserialize;
-use umbel_actors::rollouts::{Listing, Of};
+use umbel_actors::rollouts::{ExecutionScope, Listing};
 use umbel_core::{
-    access::Reach,
+    access::AccessScope,
     ids::{DeviceId, Name},
     json::Json as Value,
     rollouts::execution::{
@@ -27,23 +27,23 @@ use super::model::{Execution, Executions, NewCommand};
 use crate::{
     api::{
         Context,
-        body::{self, Shape},
+        body::{self, JsonBody},
         catalog::read,
         cluster::Plain,
-        input::{DevicePath, Paging, Parameters, Segments},
-        openapi::problems::{OnChange, OnOne},
+        input::{DevicePath, Paging, Parameters, PathParams},
+        openapi::problems::{ChangeErrors, ResourceErrors},
     },
     audit::Change,
     problem::{Kind, Problem},
 };
 
-/// `expires` and `timeout` of a command that names none.
-const USUAL_LIMIT: Duration = Duration::from_hours(1);
+/// Default `expires` and `timeout` of a command.
+const DEFAULT_TIME_LIMIT: Duration = Duration::from_hours(1);
 
 /// Execution filters.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct ByStatus {
+pub(crate) struct StatusFilterParams {
     /// Only executions with one of these statuses.
     #[param(required = false, example = json!(["failed"]))]
     status: Vec<String>,
@@ -76,24 +76,24 @@ pub(super) struct CommandPath {
     responses(
         (status = 201, description = "The new execution, or the existing one with this ID", body = Execution,
             headers(("Location" = String, description = "The URL path"))),
-        OnChange
+        ChangeErrors
     )
 )]
 pub(super) async fn send(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Segments(DevicePath { id: device }): Segments<DevicePath>,
+    PathParams(DevicePath { id: device }): PathParams<DevicePath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let said: NewCommand = body::shape(&headers, &body)?;
+    let said: NewCommand = body::parse_body(&headers, &body)?;
     let mut members = body::object(&headers, &body, body::JSON)?;
-    // It may hold a secret, and the rest goes into the audit log.
+    // The payload may hold a secret. The other fields go into the audit log.
     let payload = members
         .remove("payload")
         .filter(|payload| *payload != Value::Null);
-    let name = named("#/name", &said.name)?;
-    let id = named(
+    let name = parse_name("#/name", &said.name)?;
+    let id = parse_name(
         "#/id",
         &said
             .id
@@ -110,8 +110,8 @@ pub(super) async fn send(
             ..read(&context, |catalog| catalog.command(&name, payload.as_ref()))
         },
         delivery: Delivery::UntilAnswered,
-        expires: limit("expires", said.expires.as_deref())?,
-        timeout: Some(limit("timeout", said.timeout.as_deref())?),
+        expires: parse_time_limit("expires", said.expires.as_deref())?,
+        timeout: Some(parse_time_limit("timeout", said.timeout.as_deref())?),
         by: principal.name.to_string(),
         annotations: String::new(),
     };
@@ -120,16 +120,17 @@ pub(super) async fn send(
         format!("/api/v1/devices/{device}/commands/{id}"),
     )];
     members.insert("id", Value::Text(id.as_str().into()));
-    let execution = ask(&context, device, Request::Invoke(id, Box::new(invocation))).await?;
+    let execution =
+        request_execution(&context, device, Request::Invoke(id, Box::new(invocation))).await?;
     let change = Extension(Change::created(&members));
     Ok((StatusCode::CREATED, location, change, execution).into_response())
 }
 
-fn named(pointer: &str, text: &str) -> Result<Name, Problem> {
+fn parse_name(pointer: &str, text: &str) -> Result<Name, Problem> {
     Name::parse(text).map_err(|error| Problem::invalid(pointer, "malformed", error.to_string()))
 }
 
-/// It begins with the time, so that lists are in the order of sending.
+/// Generates an ID that starts with the time, so that lists are in sending order.
 fn new_id(now: Timestamp) -> Result<String, Problem> {
     let random = generate(&SystemRandom::new()).map_err(|_none| Problem::new(Kind::Internal))?;
     Ok(format!(
@@ -139,8 +140,8 @@ fn new_id(now: Timestamp) -> Result<String, Problem> {
     ))
 }
 
-fn limit(member: &str, text: Option<&str>) -> Result<Duration, Problem> {
-    let span = text.map_or(Some(USUAL_LIMIT), parse_span);
+fn parse_time_limit(member: &str, text: Option<&str>) -> Result<Duration, Problem> {
+    let span = text.map_or(Some(DEFAULT_TIME_LIMIT), parse_span);
     let span = span.filter(|span| !span.is_zero() && *span <= COMMAND_RETENTION);
     span.ok_or_else(|| {
         Problem::invalid(
@@ -160,19 +161,19 @@ fn limit(member: &str, text: Option<&str>) -> Result<Duration, Problem> {
     permission = Device(Devices, Read),
     operation_id = "listDeviceCommands",
     tag = "rollouts",
-    params(DevicePath, ByStatus, Paging),
-    responses((status = 200, description = "A page of executions", body = Executions), OnOne)
+    params(DevicePath, StatusFilterParams, Paging),
+    responses((status = 200, description = "A page of executions", body = Executions), ResourceErrors)
 )]
 pub(super) async fn commands(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     page(
         &context,
         &parameters,
-        Of::CommandsOf(id.into()),
-        Reach::Everything,
+        ExecutionScope::CommandsOf(id.into()),
+        AccessScope::Everything,
     )
     .await
 }
@@ -186,19 +187,19 @@ pub(super) async fn commands(
     permission = Device(Devices, Read),
     operation_id = "listDeviceExecutions",
     tag = "rollouts",
-    params(DevicePath, ByStatus, Paging),
-    responses((status = 200, description = "A page of executions", body = Executions), OnOne)
+    params(DevicePath, StatusFilterParams, Paging),
+    responses((status = 200, description = "A page of executions", body = Executions), ResourceErrors)
 )]
 pub(super) async fn of_rollouts(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     page(
         &context,
         &parameters,
-        Of::RolloutsOf(id.into()),
-        Reach::Everything,
+        ExecutionScope::RolloutsOf(id.into()),
+        AccessScope::Everything,
     )
     .await
 }
@@ -211,13 +212,13 @@ pub(super) async fn of_rollouts(
     operation_id = "getDeviceCommand",
     tag = "rollouts",
     params(CommandPath),
-    responses((status = 200, description = "The execution", body = Execution), OnOne)
+    responses((status = 200, description = "The execution", body = Execution), ResourceErrors)
 )]
 pub(super) async fn get(
     State(context): State<Context>,
-    Segments(CommandPath { id, execution }): Segments<CommandPath>,
+    PathParams(CommandPath { id, execution }): PathParams<CommandPath>,
 ) -> Result<Json<Execution>, Problem> {
-    ask(&context, id, Request::Get(Source::Command(execution))).await
+    request_execution(&context, id, Request::Get(Source::Command(execution))).await
 }
 
 /// Cancel a command.
@@ -232,12 +233,12 @@ pub(super) async fn get(
     tag = "rollouts",
     params(CommandPath),
     request_body = Plain,
-    responses((status = 200, description = "The execution", body = Execution), OnChange)
+    responses((status = 200, description = "The execution", body = Execution), ChangeErrors)
 )]
 pub(super) async fn cancel(
     State(context): State<Context>,
-    Segments(CommandPath { id, execution }): Segments<CommandPath>,
-    Shape(Plain {}): Shape<Plain>,
+    PathParams(CommandPath { id, execution }): PathParams<CommandPath>,
+    JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<Json<Execution>, Problem> {
     let request = Request::Cancel {
         source: Source::Command(execution),
@@ -245,10 +246,10 @@ pub(super) async fn cancel(
         expected_version: None,
         details: None,
     };
-    ask(&context, id, request).await
+    request_execution(&context, id, request).await
 }
 
-async fn ask(
+async fn request_execution(
     context: &Context,
     device: DeviceId,
     request: Request,
@@ -266,15 +267,15 @@ async fn ask(
     Ok(Json(execution.into()))
 }
 
-/// A page of those executions whose devices the asker may see.
+/// Returns a page of executions, limited to the devices that the caller may read.
 pub(crate) async fn page(
     context: &Context,
     parameters: &Parameters,
-    of: Of,
-    sight: Reach,
+    of: ExecutionScope,
+    sight: AccessScope,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats_except(&["status"])?;
-    let query: ByStatus = parameters.parse()?;
+    let query: StatusFilterParams = parameters.parse()?;
     let statuses: Option<_> = query
         .status
         .iter()
@@ -292,9 +293,9 @@ pub(crate) async fn page(
         })?,
         command: None,
         among: match sight {
-            Reach::Everything => None,
-            Reach::Devices(devices) => Some(devices),
-            Reach::Nothing => {
+            AccessScope::Everything => None,
+            AccessScope::Devices(devices) => Some(devices),
+            AccessScope::Nothing => {
                 return Err(Problem::new(Kind::Forbidden)
                     .with_detail("this request needs permission to read devices"));
             },

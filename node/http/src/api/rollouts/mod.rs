@@ -1,26 +1,26 @@
-//! Watching and steering rollouts. They are made, changed and deleted as every resource of the catalog is.
+//! Status and control of rollouts. Their definitions are managed as catalog resources.
 
 use axum::{Extension, Json, extract::State, response::Response};
 use futures_util::future::try_join_all;
-use umbel_actors::{Filter, rollouts::Of};
+use umbel_actors::{Filter, rollouts::ExecutionScope};
 use umbel_core::{
-    access::{self, Area, Reach},
+    access::{self, AccessScope, Area},
     catalog::{Change, Conditions, Kind, Verb},
     ids::{ClientId, Name},
-    rollouts::{Cancel, Order, Rollout, Steer},
+    rollouts::{Cancel, Rollout, RolloutControl, RolloutOperation},
 };
 use umbel_services::access::{Principal, Scope, visibility::is_visible};
 
 use self::{
-    executions::ByStatus,
+    executions::StatusFilterParams,
     model::{Executions, RolloutOrder, RolloutStatus},
 };
 use super::{
     Context,
-    body::Shape,
+    body::JsonBody,
     catalog::{ResourcePath, problem, read},
-    input::{Paging, Parameters, Segments},
-    openapi::problems::{OnChange, OnOne},
+    input::{Paging, Parameters, PathParams},
+    openapi::problems::{ChangeErrors, ResourceErrors},
     routes::{Route, routes},
 };
 use crate::problem::Problem;
@@ -30,8 +30,8 @@ pub(super) mod model;
 pub(super) mod overview;
 mod skip;
 
-/// Records that are asked for at once; some are on other nodes.
-const AT_ONCE: usize = 64;
+/// Concurrent device lookups. Some are RPCs to other nodes.
+const LOOKUP_CONCURRENCY: usize = 64;
 
 pub(super) fn routes() -> Vec<Route> {
     routes![
@@ -60,19 +60,20 @@ pub(super) fn routes() -> Vec<Route> {
     operation_id = "getRolloutStatus",
     tag = "rollouts",
     params(ResourcePath),
-    responses((status = 200, description = "The status of the rollout", body = RolloutStatus), OnOne)
+    responses((status = 200, description = "The status of the rollout", body = RolloutStatus), ResourceErrors)
 )]
 async fn status(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     scope: Scope,
-    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<RolloutStatus>, Problem> {
     let rollout = find_visible(&context, &scope, &name).await?;
     let mut observed = None;
-    if let (Reach::Everything, Ok(executions)) =
-        (sight(&principal), context.services.fleet.executions())
-    {
+    if let (AccessScope::Everything, Ok(executions)) = (
+        readable_devices(&principal),
+        context.services.fleet.executions(),
+    ) {
         let progress = executions.progress(&[&rollout]).await.unwrap_or_default();
         observed = progress.first().map(|progress| progress.observed);
     }
@@ -92,21 +93,21 @@ async fn status(
     permission = Scoped(Catalog(Kind::Rollout), Read),
     operation_id = "listRolloutExecutions",
     tag = "rollouts",
-    params(ResourcePath, ByStatus, Paging),
-    responses((status = 200, description = "A page of executions", body = Executions), OnOne)
+    params(ResourcePath, StatusFilterParams, Paging),
+    responses((status = 200, description = "A page of executions", body = Executions), ResourceErrors)
 )]
 async fn list(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     scope: Scope,
-    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let of = Of::Rollout(find_visible(&context, &scope, &name).await?.id());
-    executions::page(&context, &parameters, of, sight(&principal)).await
+    let of = ExecutionScope::Rollout(find_visible(&context, &scope, &name).await?.id());
+    executions::page(&context, &parameters, of, readable_devices(&principal)).await
 }
 
-/// The route of an order.
+/// Defines the handler for a rollout control action.
 macro_rules! order {
     ($(#[$doc:meta])* $handler:ident, $path:literal, $id:literal, $order:expr) => {
         $(#[$doc])*
@@ -119,63 +120,63 @@ macro_rules! order {
             tag = "rollouts",
             params(ResourcePath),
             request_body = RolloutOrder,
-            responses((status = 200, description = "The new status of the rollout", body = RolloutStatus), OnChange)
+            responses((status = 200, description = "The new status of the rollout", body = RolloutStatus), ChangeErrors)
         )]
         async fn $handler(
             State(context): State<Context>,
             Extension(principal): Extension<Principal>,
-            Segments(ResourcePath { name }): Segments<ResourcePath>,
-            Shape(said): Shape<RolloutOrder>,
+            PathParams(ResourcePath { name }): PathParams<ResourcePath>,
+            JsonBody(said): JsonBody<RolloutOrder>,
         ) -> Result<Json<RolloutStatus>, Problem> {
-            steer(&context, &principal, name, $order, said).await
+            control_rollout(&context, &principal, name, $order, said).await
         }
     };
 }
 
 order! {
     /// Start a draft rollout, or start a scheduled rollout early.
-    start, "/api/v1/rollouts/{name}/start", "startRollout", Order::Start
+    start, "/api/v1/rollouts/{name}/start", "startRollout", RolloutOperation::Start
 }
 order! {
     /// Pause a rollout.
     ///
     /// The rollout releases no more devices. Devices that were already released continue.
-    pause, "/api/v1/rollouts/{name}/pause", "pauseRollout", Order::Pause
+    pause, "/api/v1/rollouts/{name}/pause", "pauseRollout", RolloutOperation::Pause
 }
 order! {
     /// Resume a paused rollout.
     ///
     /// If a gate paused the rollout, Umbel evaluates the gate again.
-    resume, "/api/v1/rollouts/{name}/resume", "resumeRollout", Order::Resume
+    resume, "/api/v1/rollouts/{name}/resume", "resumeRollout", RolloutOperation::Resume
 }
 order! {
     /// Start the next stage of a rollout, regardless of its gate.
     ///
     /// Use this to approve a stage manually.
-    advance, "/api/v1/rollouts/{name}/advance", "advanceRollout", Order::Advance
+    advance, "/api/v1/rollouts/{name}/advance", "advanceRollout", RolloutOperation::Advance
 }
 order! {
     /// Abort a rollout.
     ///
     /// Cancels the executions that devices have not received yet.
-    abort, "/api/v1/rollouts/{name}/abort", "abortRollout", Order::Abort(Cancel::Queued)
+    abort, "/api/v1/rollouts/{name}/abort", "abortRollout", RolloutOperation::Abort(Cancel::Queued)
 }
 order! {
     /// Roll back a rollout.
     ///
     /// Restores the previous configuration, shadow or record of each device.
-    rollback, "/api/v1/rollouts/{name}/rollback", "rollBackRollout", Order::RollBack
+    rollback, "/api/v1/rollouts/{name}/rollback", "rollBackRollout", RolloutOperation::RollBack
 }
 
-async fn steer(
+async fn control_rollout(
     context: &Context,
     principal: &Principal,
     name: Name,
-    order: Order,
+    order: RolloutOperation,
     said: RolloutOrder,
 ) -> Result<Json<RolloutStatus>, Problem> {
     if said.skip_absent {
-        if order != Order::Resume {
+        if order != RolloutOperation::Resume {
             return Err(Problem::invalid(
                 "#/skip_absent",
                 "invalid",
@@ -184,7 +185,7 @@ async fn steer(
         }
         let rollout = find(context, &name)?;
         if rollout.status.state.is_live() {
-            skip::absent(context, &rollout).await?;
+            skip::cancel_absent(context, &rollout).await?;
         }
         if rollout.status.state == umbel_core::rollouts::State::Running {
             return Ok(Json(RolloutStatus::new(
@@ -195,7 +196,7 @@ async fn steer(
         }
     }
     let order = match (order, said.force) {
-        (Order::Abort(_), true) => Order::Abort(Cancel::All),
+        (RolloutOperation::Abort(_), true) => RolloutOperation::Abort(Cancel::All),
         (_, true) => {
             return Err(Problem::invalid(
                 "#/force",
@@ -208,7 +209,7 @@ async fn steer(
     let change = Change {
         kind: Kind::Rollout,
         name: name.clone(),
-        verb: Verb::Steer(Steer {
+        verb: Verb::Steer(RolloutControl {
             reason: said.reason,
             ..order.into()
         }),
@@ -239,18 +240,18 @@ async fn find_visible(context: &Context, scope: &Scope, name: &Name) -> Result<R
     find(context, name)
 }
 
-fn sight(principal: &Principal) -> Reach {
-    principal.rights.reach(Area::Devices, access::Verb::Read)
+fn readable_devices(principal: &Principal) -> AccessScope {
+    principal.rights.scope(Area::Devices, access::Verb::Read)
 }
 
-/// How many devices the targets of a rollout are now; `None` while not all owners answer.
+/// Counts a rollout's current target devices. Returns `None` while a shard owner is unavailable.
 pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Option<u64> {
     let (services, selector) = (&context.services, rollout.selector.as_ref());
     let mut count = 0;
     if let Some(selector) = selector {
         let counted = services
             .devices
-            .tally(Filter::default().among(selector), None)
+            .count_devices(Filter::default().within_scope(selector), None)
             .await
             .ok()?;
         count = counted.missing.is_empty().then_some(counted.tally.count)?;
@@ -262,7 +263,7 @@ pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Optio
         .iter()
         .filter_map(ClientId::as_device)
         .collect();
-    for some in named.chunks(AT_ONCE) {
+    for some in named.chunks(LOOKUP_CONCURRENCY) {
         let asked: Vec<_> = some
             .iter()
             .map(|device| services.devices.get(device))

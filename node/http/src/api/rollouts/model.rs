@@ -99,7 +99,7 @@ pub(crate) struct RolloutStatus {
     /// Why the rollout entered this state or stage.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
-    /// What the rollout is waiting for.
+    /// The condition that the rollout is waiting for.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<String>,
     /// Number of stages that have started.
@@ -119,7 +119,7 @@ pub(crate) struct RolloutStatus {
 pub(crate) struct RolloutTransition {
     /// The timestamp.
     at: Moment,
-    /// Who requested the change. `$umbel` is the cluster itself.
+    /// The user or token that requested the change. `$umbel` is the cluster itself.
     by: String,
     /// The state after the change.
     state: &'static str,
@@ -145,7 +145,7 @@ impl RolloutStatus {
         };
         Self {
             name: rollout.name.to_string(),
-            action: rollout.definition.action.word(),
+            action: rollout.definition.action.field_name(),
             state: status.state.as_str(),
             outcome: rollout
                 .outcome(observed.map(|observed| observed.counts))
@@ -188,7 +188,7 @@ pub(crate) struct NewCommand {
     /// profile: the parameters of the profile's command.
     #[expect(
         dead_code,
-        reason = "read by itself, so that its numbers keep every digit"
+        reason = "parsed separately to keep the precision of numbers"
     )]
     payload: Option<Value>,
     /// The execution ID and idempotency key. Umbel does not resend the same command with the same ID.

@@ -1,4 +1,4 @@
-//! How far all rollouts are, with one question to each node.
+//! Progress of all rollouts, with one RPC per node.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -6,31 +6,31 @@ use axum::{Extension, Json, extract::State};
 use parking_lot::Mutex;
 use serde::Serialize;
 use umbel_core::{
-    access::Reach,
+    access::AccessScope,
     catalog::Kind,
     rollouts::{Rollout, Rollouts},
 };
 use umbel_services::access::{Principal, Scope, visibility};
 use utoipa::ToSchema;
 
-use super::{model::RolloutStatus, sight};
+use super::{model::RolloutStatus, readable_devices};
 use crate::{
     api::{
         Context,
         catalog::read,
         input::{Parameters, page_size},
-        openapi::problems::Always,
+        openapi::problems::CommonErrors,
     },
     problem::Problem,
 };
 
-/// All rollouts. Each is read from its spec only when it has changed: there may be 2,000.
-pub(crate) type Parsed = Mutex<Rollouts>;
+/// Parsed rollouts. A spec is parsed again only when it changes, because there may be 2,000.
+pub(crate) type RolloutCache = Mutex<Rollouts>;
 
 /// Rollout filters.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Which {
+struct StatusListParams {
     /// Whether to include rollouts that are done, aborted or rolled back.
     #[param(required = false, default = false)]
     ended: bool,
@@ -57,8 +57,8 @@ pub(super) struct RolloutStatuses {
     permission = Scoped(Catalog(Kind::Rollout), Read),
     operation_id = "listRolloutStatuses",
     tag = "rollouts",
-    params(Which),
-    responses((status = 200, description = "The statuses", body = RolloutStatuses), Always)
+    params(StatusListParams),
+    responses((status = 200, description = "The statuses", body = RolloutStatuses), CommonErrors)
 )]
 pub(super) async fn statuses(
     State(context): State<Context>,
@@ -66,7 +66,7 @@ pub(super) async fn statuses(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Json<RolloutStatuses>, Problem> {
-    let query: Which = parameters.parse()?;
+    let query: StatusListParams = parameters.parse()?;
     let (with_ended, limit) = (query.ended, page_size(query.limit.as_deref())?);
     let mut rollouts = current(&context);
     let hidden = visibility::hidden(&context.services, &scope, Kind::Rollout).await?;
@@ -75,9 +75,10 @@ pub(super) async fn statuses(
     rollouts.sort_by_key(|rollout| (rollout.status.state.has_ended(), Reverse(rollout.revision)));
     let shown: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();
     let mut progress = Vec::new();
-    if let (Reach::Everything, Ok(executions)) =
-        (sight(&principal), context.services.fleet.executions())
-        && !shown.is_empty()
+    if let (AccessScope::Everything, Ok(executions)) = (
+        readable_devices(&principal),
+        context.services.fleet.executions(),
+    ) && !shown.is_empty()
     {
         progress = executions.progress(&shown).await.unwrap_or_default();
     }
@@ -93,6 +94,6 @@ pub(super) async fn statuses(
 
 fn current(context: &Context) -> Vec<Arc<Rollout>> {
     let mut parsed = context.rollouts.lock();
-    *parsed = read(context, |catalog| parsed.next(catalog, 0));
+    *parsed = read(context, |catalog| parsed.updated(catalog, 0));
     parsed.iter().cloned().collect()
 }

@@ -1,25 +1,25 @@
 //! Cancels the executions that wait for absent devices, so that a rollout can continue.
 
 use futures_util::future::try_join_all;
-use umbel_actors::rollouts::{Listing, Of};
+use umbel_actors::rollouts::{ExecutionScope, Listing};
 use umbel_core::rollouts::{
     Rollout,
     execution::{ABSENT, Request, Status},
 };
 
-use super::{super::Context, AT_ONCE};
+use super::{super::Context, LOOKUP_CONCURRENCY};
 use crate::problem::Problem;
 
 /// Cancels the released executions whose device is offline or has never connected. Idempotent.
-pub(super) async fn absent(context: &Context, rollout: &Rollout) -> Result<(), Problem> {
+pub(super) async fn cancel_absent(context: &Context, rollout: &Rollout) -> Result<(), Problem> {
     let executions = context.services.fleet.executions()?;
     let mut listing = Listing {
-        of: Of::Rollout(rollout.id()),
+        of: ExecutionScope::Rollout(rollout.id()),
         statuses: vec![Status::Queued, Status::Sent],
         command: None,
         among: None,
         after: None,
-        limit: 8 * AT_ONCE,
+        limit: 8 * LOOKUP_CONCURRENCY,
     };
     loop {
         let page = executions.list(listing.clone()).await?;
@@ -37,7 +37,7 @@ pub(super) async fn absent(context: &Context, rollout: &Rollout) -> Result<(), P
             executions.request(&one.key.device, request)
         });
         let canceled: Vec<_> = canceled.collect();
-        // An owner rejects the request for a device that has come online and started since, which is right.
+        // The shard owner correctly rejects the cancellation if the device has started since.
         drop(try_join_all(canceled).await?);
         listing.after = page.next;
         if listing.after.is_none() {

@@ -1,5 +1,5 @@
-//! Shadows: what devices are and should be. The rules of merge, delta and version are `umbel-core`'s; here its
-//! requests are built from resources and its answers taken apart.
+//! Shadow endpoints. `umbel-core` implements merge, delta and versioning. This module converts
+//! between REST resources and its requests and replies.
 
 pub(crate) mod model;
 mod update;
@@ -15,19 +15,22 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use umbel_core::{
     ids::{DeviceId, ShadowName},
-    json::{Json as Value, Members},
+    json::{Json as Value, JsonObject},
     shadow::{Origin, Reply, Request, ShadowError, Verb},
 };
 use umbel_services::devices::CLASSIC;
 
 use self::{
     model::{Shadow, ShadowSections, ShadowWritten, Shadows},
-    update::{misplaced, replacement},
+    update::{find_invalid_field, replacement},
 };
 use super::{
     Context, body,
-    input::{Consistency, DevicePath, Only, Paging, Parameters, Segments, ShadowPath, Unless},
-    openapi::problems::{OnDevice, OnWrite},
+    input::{
+        Consistency, DevicePath, IfMatchHeader, IfNoneMatchHeader, Paging, Parameters, PathParams,
+        ShadowPath,
+    },
+    openapi::problems::{DeviceErrors, WriteErrors},
     routes::{Route, routes},
 };
 use crate::{
@@ -37,26 +40,26 @@ use crate::{
     problem::{Kind, Problem},
 };
 
-/// How often a write begins anew after somebody else was faster.
+/// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 3;
 
 pub(super) fn routes() -> Vec<Route> {
     routes![list, get, put, patch, delete]
 }
 
-/// A document as the shadow service answers it. Its parts pass as they are: a number may have more digits
-/// than any type of ours.
+/// A document from the shadow service. Its sections stay raw, because a number may exceed the
+/// precision of any Rust type.
 #[derive(Deserialize)]
-struct Accepted {
+struct ShadowReply {
     version: u64,
     #[serde(default)]
     state: Sections,
     metadata: Option<Box<RawValue>>,
 }
 
-/// What counts of the answer to a write; the rest repeats what was sent, nulls included.
+/// The relevant part of a write's reply. The rest echoes the request, including nulls.
 #[derive(Deserialize)]
-struct Done {
+struct WriteReply {
     version: u64,
 }
 
@@ -67,8 +70,8 @@ struct Sections {
     delta: Option<Box<RawValue>>,
 }
 
-/// A part of a document; without members it is absent there and `{}` here.
-fn part(part: Option<Box<RawValue>>) -> Box<RawValue> {
+/// The shadow service omits an empty section, but the API returns `{}`.
+fn section_or_empty(part: Option<Box<RawValue>>) -> Box<RawValue> {
     part.unwrap_or_else(|| RawValue::from_string("{}".to_owned()).expect("an empty object is JSON"))
 }
 
@@ -86,12 +89,12 @@ fn part(part: Option<Box<RawValue>>) -> Box<RawValue> {
     responses(
         (status = 200, description = "A page of names", body = Shadows,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        OnDevice
+        DeviceErrors
     )
 )]
 pub(super) async fn list(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
@@ -99,7 +102,7 @@ pub(super) async fn list(
     let after = parameters.after(|key| ShadowName::parse(key).ok())?;
     let classic = classic_of(id);
     let shows_classic = after.is_none() && read(&context, &classic).await?.is_some();
-    // A page that ended with the classic shadow goes on with the first named one.
+    // After a page that ended with the classic shadow, continue with the first named one.
     let after = after.filter(|name| *name != classic.name);
     let room = limit - usize::from(shows_classic);
     let page = context
@@ -134,30 +137,30 @@ pub(super) async fn list(
     params(
         ShadowPath,
         Consistency,
-        Unless
+        IfNoneMatchHeader
     ),
     responses(
         (status = 200, description = "The shadow", body = Shadow,
             headers(("ETag" = String, description = "The shadow version"))),
         (status = 304, description = "Not modified"),
-        OnDevice
+        DeviceErrors
     )
 )]
 pub(super) async fn get(
     State(context): State<Context>,
-    Segments(path): Segments<ShadowPath>,
+    PathParams(path): PathParams<ShadowPath>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let any_copy = parameters.may_be_stale()?;
     let conditions = Preconditions::read(&headers)?;
     let accepted = if any_copy {
-        read_any_copy(&context, &path).await?
+        read_stale(&context, &path).await?
     } else {
         read(&context, &path).await?
     };
     let accepted = accepted.ok_or_else(|| unknown(&path))?;
-    let tag = (header::ETAG, etag::of(accepted.version));
+    let tag = (header::ETAG, etag::for_version(accepted.version));
     if conditions
         .if_none_match
         .is_some_and(|condition| condition.holds(Some(accepted.version)))
@@ -168,10 +171,10 @@ pub(super) async fn get(
         device: path.id.into(),
         name: path.name.into(),
         version: accepted.version,
-        desired: part(accepted.state.desired),
-        reported: part(accepted.state.reported),
-        delta: part(accepted.state.delta),
-        metadata: part(accepted.metadata),
+        desired: section_or_empty(accepted.state.desired),
+        reported: section_or_empty(accepted.state.reported),
+        delta: section_or_empty(accepted.state.delta),
+        metadata: section_or_empty(accepted.metadata),
     };
     Ok(([tag], Json(shadow)).into_response())
 }
@@ -189,18 +192,18 @@ pub(super) async fn get(
     tag = "shadows",
     params(
         ShadowPath,
-        Only
+        IfMatchHeader
     ),
     request_body(content = ShadowSections, content_type = "application/merge-patch+json"),
     responses(
         (status = 200, description = "The shadow was updated", body = ShadowWritten,
             headers(("ETag" = String, description = "The new version"))),
-        OnWrite
+        WriteErrors
     )
 )]
 pub(super) async fn patch(
     State(context): State<Context>,
-    Segments(path): Segments<ShadowPath>,
+    PathParams(path): PathParams<ShadowPath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
@@ -215,7 +218,7 @@ pub(super) async fn patch(
     let done = write(&context, &path, state, version).await?;
     Ok((
         Extension(change),
-        written(StatusCode::OK, path, done.version),
+        write_response(StatusCode::OK, path, done.version),
     )
         .into_response())
 }
@@ -233,8 +236,8 @@ pub(super) async fn patch(
     tag = "shadows",
     params(
         ShadowPath,
-        Only,
-        Unless
+        IfMatchHeader,
+        IfNoneMatchHeader
     ),
     request_body = ShadowSections,
     responses(
@@ -242,12 +245,12 @@ pub(super) async fn patch(
             headers(("ETag" = String, description = "The new version"))),
         (status = 201, description = "The shadow was created", body = ShadowWritten,
             headers(("ETag" = String, description = "The new version"))),
-        OnWrite
+        WriteErrors
     )
 )]
 pub(super) async fn put(
     State(context): State<Context>,
-    Segments(path): Segments<ShadowPath>,
+    PathParams(path): PathParams<ShadowPath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
@@ -262,15 +265,19 @@ pub(super) async fn put(
         } else {
             StatusCode::CREATED
         };
-        // Version 0 is "never written". A deleted shadow goes on counting and its number is not told, so that
-        // after one refusal, and still without a shadow, the write goes without a version.
+        // Version 0 means "never written". A deleted shadow keeps a hidden version, so if there is
+        // still no shadow after one conflict, write unconditionally.
         let version = version.or_else(|| (attempt == 0).then_some(0));
         let before = current.map(sections).transpose()?;
         let state = replacement(before.as_ref(), &wanted);
         let change = Change::patched(before.as_ref(), &state);
         match write(&context, &path, state, version).await {
             Ok(done) => {
-                return Ok((Extension(change), written(status, path, done.version)).into_response());
+                return Ok((
+                    Extension(change),
+                    write_response(status, path, done.version),
+                )
+                    .into_response());
             },
             Err(problem) if problem.kind == Kind::PreconditionFailed => {},
             Err(problem) => return Err(problem),
@@ -293,13 +300,13 @@ pub(super) async fn put(
     tag = "shadows",
     params(
         ShadowPath,
-        Only
+        IfMatchHeader
     ),
-    responses((status = 204, description = "Deleted"), OnWrite)
+    responses((status = 204, description = "Deleted"), WriteErrors)
 )]
 pub(super) async fn delete(
     State(context): State<Context>,
-    Segments(path): Segments<ShadowPath>,
+    PathParams(path): PathParams<ShadowPath>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
@@ -307,17 +314,17 @@ pub(super) async fn delete(
     let current = read(&context, &path).await?;
     let version = current.as_ref().map(|current| current.version);
     conditions.check(version)?;
-    // What was written since is not to go with it.
+    // Do not delete data that was written since the read.
     if let Some(version) = version.filter(|_| !conditions.is_empty()) {
         payload = format!(r#"{{"version":{version}}}"#).into();
     }
-    let Done { .. } = ask(&context, &path, Verb::Delete, payload).await?;
+    let WriteReply { .. } = call_shadow(&context, &path, Verb::Delete, payload).await?;
     let before = current.map(sections).transpose()?;
     let change = Change::deleted(&before.unwrap_or_default());
     Ok((StatusCode::NO_CONTENT, Extension(change)).into_response())
 }
 
-/// Deletes every shadow of a device, and says how many there were.
+/// Deletes every shadow of a device and returns their number.
 pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize, Problem> {
     let mut names = vec![classic_of(id.clone()).name];
     let mut deleted = 0;
@@ -328,8 +335,8 @@ pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize
                 id: id.clone(),
                 name,
             };
-            match ask(context, &path, Verb::Delete, Bytes::new()).await {
-                Ok(Done { .. }) => deleted += 1,
+            match call_shadow(context, &path, Verb::Delete, Bytes::new()).await {
+                Ok(WriteReply { .. }) => deleted += 1,
                 Err(problem) if problem.kind == Kind::NotFound => {},
                 Err(problem) => return Err(problem),
             }
@@ -343,33 +350,33 @@ pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize
             return Ok(deleted);
         }
         names = page.names;
-        // Once through: a device that goes on reporting is not chased.
+        // Make a single pass, even if the device keeps creating shadows.
         after = names.last().cloned();
     }
 }
 
-/// Merges what a device said into what it reports in a named shadow.
+/// Merges `facts` into the `reported` section of a named shadow.
 pub(super) async fn report(
     context: &Context,
     id: &DeviceId,
     name: ShadowName,
-    facts: Members,
+    facts: JsonObject,
 ) -> Result<(), Problem> {
     let id = id.clone();
-    let state = Members::from_iter([("reported".into(), Value::Object(facts))]);
+    let state = JsonObject::from_iter([("reported".into(), Value::Object(facts))]);
     let written = write(context, &ShadowPath { id, name }, state, None).await;
     written.map(drop)
 }
 
 fn classic_of(id: DeviceId) -> ShadowPath {
-    let name = ShadowName::parse(CLASSIC).expect("the classic shadow's name is a name");
+    let name = ShadowName::parse(CLASSIC).expect("the classic shadow's name is valid");
     ShadowPath { id, name }
 }
 
-/// What a shadow says in both sections.
-fn sections(current: Accepted) -> Result<Members, Problem> {
+/// Returns the `desired` and `reported` sections.
+fn sections(current: ShadowReply) -> Result<JsonObject, Problem> {
     let state = current.state;
-    let mut sections = Members::default();
+    let mut sections = JsonObject::default();
     for (name, section) in [("desired", state.desired), ("reported", state.reported)] {
         if let Some(section) = section {
             sections.insert(name, body::read(section.get().as_bytes())?);
@@ -378,21 +385,21 @@ fn sections(current: Accepted) -> Result<Members, Problem> {
     Ok(sections)
 }
 
-async fn read(context: &Context, path: &ShadowPath) -> Result<Option<Accepted>, Problem> {
-    found(ask(context, path, Verb::Get, Bytes::new()).await)
+async fn read(context: &Context, path: &ShadowPath) -> Result<Option<ShadowReply>, Problem> {
+    not_found_to_none(call_shadow(context, path, Verb::Get, Bytes::new()).await)
 }
 
-async fn read_any_copy(context: &Context, path: &ShadowPath) -> Result<Option<Accepted>, Problem> {
+async fn read_stale(context: &Context, path: &ShadowPath) -> Result<Option<ShadowReply>, Problem> {
     let request = request(path, Verb::Get, Bytes::new());
     let reply = context
         .services
         .fleet
         .shadow_stale(&path.id, request)
         .await?;
-    found(told(reply, path))
+    not_found_to_none(decode_reply(reply, path))
 }
 
-fn found<T>(told: Result<T, Problem>) -> Result<Option<T>, Problem> {
+fn not_found_to_none<T>(told: Result<T, Problem>) -> Result<Option<T>, Problem> {
     match told {
         Ok(found) => Ok(Some(found)),
         Err(problem) if problem.kind == Kind::NotFound => Ok(None),
@@ -403,13 +410,13 @@ fn found<T>(told: Result<T, Problem>) -> Result<Option<T>, Problem> {
 async fn write(
     context: &Context,
     path: &ShadowPath,
-    state: Members,
+    state: JsonObject,
     if_version: Option<u64>,
-) -> Result<Done, Problem> {
+) -> Result<WriteReply, Problem> {
     let version = if_version.map_or_else(String::new, |version| format!(r#","version":{version}"#));
-    let misplaced = misplaced(&state);
+    let misplaced = find_invalid_field(&state);
     let payload = Bytes::from(format!(r#"{{"state":{}{version}}}"#, body::text(state)));
-    let done = ask(context, path, Verb::Update, payload).await;
+    let done = call_shadow(context, path, Verb::Update, payload).await;
     done.map_err(|mut problem: Problem| {
         for (error, pointer) in problem.errors.iter_mut().zip(misplaced) {
             error.pointer = pointer;
@@ -418,14 +425,14 @@ async fn write(
     })
 }
 
-async fn ask<T: DeserializeOwned>(
+async fn call_shadow<T: DeserializeOwned>(
     context: &Context,
     path: &ShadowPath,
     verb: Verb,
     payload: Bytes,
 ) -> Result<T, Problem> {
     let request = request(path, verb, payload);
-    told(
+    decode_reply(
         context.services.devices.shadow(&path.id, request).await?,
         path,
     )
@@ -440,7 +447,7 @@ fn request(path: &ShadowPath, verb: Verb, payload: Bytes) -> Request {
     }
 }
 
-fn told<T: DeserializeOwned>(reply: Reply, path: &ShadowPath) -> Result<T, Problem> {
+fn decode_reply<T: DeserializeOwned>(reply: Reply, path: &ShadowPath) -> Result<T, Problem> {
     match reply {
         Reply::Accepted(body) => serde_json::from_slice(&body).map_err(|error| {
             tracing::error!(%error, "cannot decode the reply of the shadow service");
@@ -456,7 +463,7 @@ fn rejected(error: ShadowError, path: &ShadowPath) -> Problem {
         400 => return Problem::invalid("#", "invalid", error.message),
         404 => return unknown(path),
         401 | 403 => Kind::Forbidden,
-        // A version is only ever sent for the sake of a condition.
+        // A version is sent only for conditional requests.
         409 => Kind::PreconditionFailed,
         413 => Kind::TooLarge,
         415 => Kind::UnsupportedMediaType,
@@ -467,13 +474,18 @@ fn rejected(error: ShadowError, path: &ShadowPath) -> Problem {
     Problem::new(kind).with_detail(error.message)
 }
 
-fn written(status: StatusCode, path: ShadowPath, version: u64) -> Response {
+fn write_response(status: StatusCode, path: ShadowPath, version: u64) -> Response {
     let body = ShadowWritten {
         device: path.id.into(),
         name: path.name.into(),
         version,
     };
-    (status, [(header::ETAG, etag::of(version))], Json(body)).into_response()
+    (
+        status,
+        [(header::ETAG, etag::for_version(version))],
+        Json(body),
+    )
+        .into_response()
 }
 
 fn unknown(path: &ShadowPath) -> Problem {

@@ -2,21 +2,21 @@
 
 use umbel_core::{
     json::escape_token,
-    json::{Json as Value, Members},
+    json::{Json as Value, JsonObject},
 };
 
 /// The sections of an update that turns `current` into `wanted`.
-pub(super) fn replacement(current: Option<&Members>, wanted: &Members) -> Members {
+pub(super) fn replacement(current: Option<&JsonObject>, wanted: &JsonObject) -> JsonObject {
     let mut state = wanted.clone();
-    let nothing = Members::default();
+    let nothing = JsonObject::default();
     for name in ["desired", "reported"] {
-        let old = current.and_then(|current| current.get(name)?.members());
+        let old = current.and_then(|current| current.get(name)?.as_object());
         let old = old.unwrap_or(&nothing);
         let section = match state.remove(name) {
             None | Some(Value::Null) if old.is_empty() => continue,
             None | Some(Value::Null) => Value::Null,
-            Some(Value::Object(new)) => Value::Object(Members::replacing(old, &new)),
-            // Not a section: the shadow service says so in its own words.
+            Some(Value::Object(new)) => Value::Object(JsonObject::replacement_patch(old, &new)),
+            // The shadow service rejects the invalid section.
             Some(other) => other,
         };
         state.insert(name, section);
@@ -24,9 +24,9 @@ pub(super) fn replacement(current: Option<&Members>, wanted: &Members) -> Member
     state
 }
 
-/// Where the first member stands that no shadow can hold: beside the sections, not an object in place of one, or a null
-/// inside an array.
-pub(super) fn misplaced(state: &Members) -> Option<String> {
+/// Returns the pointer to the first invalid field: one outside the sections, a section that is not
+/// an object, or a null in an array.
+pub(super) fn find_invalid_field(state: &JsonObject) -> Option<String> {
     fn null_in_array(value: &Value, pointer: &str, is_inside: bool) -> Option<String> {
         let below = |part: &str, value, is_inside| {
             let pointer = format!("{pointer}/{}", escape_token(part));

@@ -1,10 +1,10 @@
-//! How sinks are doing, and their dead letters. Sinks are made, changed and deleted as every resource of the catalog is.
+//! Status and dead letters of sinks. Their definitions are managed as catalog resources.
 
 pub(super) mod model;
 
 use axum::{Extension, Json, extract::State};
 use umbel_core::{
-    access::{Area, Reach, Verb},
+    access::{AccessScope, Area, Verb},
     catalog::Kind,
     ids::Name,
     sinks::{self, Status},
@@ -18,8 +18,8 @@ use self::model::{DeadLetterCount, DeadLetters, SinkStatus};
 use super::{
     Context,
     catalog::{ResourcePath, model::AnyResource, read},
-    input::{Parameters, Segments, page_size},
-    openapi::problems::OnOne,
+    input::{Parameters, PathParams, page_size},
+    openapi::problems::ResourceErrors,
     routes::{Route, routes},
 };
 use crate::problem::{Kind as Trouble, Problem};
@@ -30,7 +30,7 @@ pub(super) fn routes() -> Vec<Route> {
     routes![list, delete, retry, test]
 }
 
-/// Says of sinks how they are doing.
+/// Adds the runtime status to sink resources.
 pub(super) async fn add_status(
     context: &Context,
     scope: &Scope,
@@ -38,7 +38,7 @@ pub(super) async fn add_status(
     resources: &mut [AnyResource],
 ) {
     // The counts and errors are about all devices.
-    let is_asked = kind == Kind::Sink && scope.is_whole() && !resources.is_empty();
+    let is_asked = kind == Kind::Sink && scope.is_unrestricted() && !resources.is_empty();
     if !is_asked {
         return;
     }
@@ -59,7 +59,7 @@ pub(super) async fn add_status(
 struct SinkTest {
     /// Whether the test succeeded.
     ok: bool,
-    /// What the test verified, or why it failed.
+    /// A description of the successful test, or the cause of the failure.
     detail: String,
     /// The node that ran the test.
     node: u64,
@@ -77,11 +77,11 @@ struct SinkTest {
     operation_id = "testSink",
     tag = "catalog",
     params(ResourcePath),
-    responses((status = 200, description = "The result", body = SinkTest), OnOne)
+    responses((status = 200, description = "The result", body = SinkTest), ResourceErrors)
 )]
 async fn test(
     State(context): State<Context>,
-    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<SinkTest>, Problem> {
     let (node, result) = sinks(&context, &name)?.test(name).await;
     Ok(Json(SinkTest {
@@ -110,15 +110,15 @@ struct Limit {
     operation_id = "listDeadLetters",
     tag = "catalog",
     params(ResourcePath, Limit),
-    responses((status = 200, description = "The dead letters", body = DeadLetters), OnOne)
+    responses((status = 200, description = "The dead letters", body = DeadLetters), ResourceErrors)
 )]
 async fn list(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
     parameters: Parameters,
 ) -> Result<Json<DeadLetters>, Problem> {
-    let sees = |area| principal.rights.reach(area, Verb::Read) == Reach::Everything;
+    let sees = |area| principal.rights.scope(area, Verb::Read) == AccessScope::Everything;
     if ![Area::Devices, Area::Shadows, Area::Clients]
         .into_iter()
         .all(sees)
@@ -153,11 +153,11 @@ async fn list(
     operation_id = "retryDeadLetters",
     tag = "catalog",
     params(ResourcePath),
-    responses((status = 200, description = "The number of requeued records", body = DeadLetterCount), OnOne)
+    responses((status = 200, description = "The number of requeued records", body = DeadLetterCount), ResourceErrors)
 )]
 async fn retry(
     State(context): State<Context>,
-    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<DeadLetterCount>, Problem> {
     Ok(counted(
         &sinks(&context, &name)?.retry_dead_letters(name).await,
@@ -173,18 +173,18 @@ async fn retry(
     operation_id = "deleteDeadLetters",
     tag = "catalog",
     params(ResourcePath),
-    responses((status = 200, description = "The number of deleted records", body = DeadLetterCount), OnOne)
+    responses((status = 200, description = "The number of deleted records", body = DeadLetterCount), ResourceErrors)
 )]
 async fn delete(
     State(context): State<Context>,
-    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<DeadLetterCount>, Problem> {
     Ok(counted(
         &sinks(&context, &name)?.delete_dead_letters(name).await,
     ))
 }
 
-/// Who to ask about a sink, if there is one of this name.
+/// Returns the sink service, or 404 if the sink does not exist.
 fn sinks<'a>(context: &'a Context, name: &Name) -> Result<&'a SinkService, Problem> {
     let is_there = read(context, |catalog| catalog.get(Kind::Sink, name).is_some());
     let sinks = is_there.then_some(&context.services.sinks);

@@ -1,4 +1,4 @@
-//! Sinks: what people say of them, how they are doing, and what their servers refused.
+//! API representation of sinks: spec, status and dead letters.
 
 use std::collections::BTreeMap;
 

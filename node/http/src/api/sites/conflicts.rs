@@ -7,7 +7,7 @@ use umbel_core::{
     access::{Area, Verb},
     catalog,
     ids::DeviceId,
-    sites::{Conflict, Item, Side},
+    sites::{Conflict, ConflictingWrite, SyncItem},
 };
 use umbel_services::{
     access::{Principal, Scope},
@@ -19,8 +19,8 @@ use super::site_links;
 use crate::{
     api::{
         Context,
-        input::{Paging, Parameters, Segments, SitePath},
-        openapi::problems::OnOne,
+        input::{Paging, Parameters, PathParams, SitePath},
+        openapi::problems::ResourceErrors,
     },
     problem::{Kind, Problem},
 };
@@ -28,7 +28,7 @@ use crate::{
 /// Conflict filters.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Whose {
+struct ConflictFilterParams {
     /// Only conflicts of this device.
     #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     device: Option<String>,
@@ -57,7 +57,7 @@ struct SiteConflict {
 /// One of the two writes in a conflict.
 #[derive(Serialize, ToSchema)]
 struct SiteWrite {
-    /// Where the write was made: `site` or `cloud`.
+    /// The side that made the write: `site` or `cloud`.
     end: &'static str,
     /// The time of the write, by the clock of that side.
     at: Moment,
@@ -75,9 +75,9 @@ struct SiteConflicts {
     next: Option<String>,
 }
 
-impl From<Side> for SiteWrite {
-    fn from(side: Side) -> Self {
-        // The other end wrote the text.
+impl From<ConflictingWrite> for SiteWrite {
+    fn from(side: ConflictingWrite) -> Self {
+        // The text comes from the other side and may not be valid JSON.
         let json = |text: String| {
             serde_json::from_str(&text)
                 .or_else(|_no_json| to_raw_value(&text))
@@ -94,13 +94,15 @@ impl From<Side> for SiteWrite {
 impl From<Conflict> for SiteConflict {
     fn from(conflict: Conflict) -> Self {
         let (kind, name) = match &conflict.item {
-            Item::Device(_) => ("device", None),
-            Item::Shadow(_, kind) => ("shadow", Some(kind.name().unwrap_or("$classic").to_owned())),
-            Item::Presence(_) => ("presence", None),
-            Item::Certificate(_, id) => ("certificate", Some(id.to_string())),
-            Item::Ban(_) => ("ban", None),
-            Item::Entry(list, id) => ("enrollment", Some(format!("{list}/{id}"))),
-            Item::Resource(kind, name) => ("resource", Some(format!("{kind}/{name}"))),
+            SyncItem::Device(_) => ("device", None),
+            SyncItem::Shadow(_, kind) => {
+                ("shadow", Some(kind.name().unwrap_or("$classic").to_owned()))
+            },
+            SyncItem::Presence(_) => ("presence", None),
+            SyncItem::Certificate(_, id) => ("certificate", Some(id.to_string())),
+            SyncItem::Ban(_) => ("ban", None),
+            SyncItem::Entry(list, id) => ("enrollment", Some(format!("{list}/{id}"))),
+            SyncItem::Resource(kind, name) => ("resource", Some(format!("{kind}/{name}"))),
         };
         Self {
             at: conflict.at.into(),
@@ -116,14 +118,16 @@ impl From<Conflict> for SiteConflict {
     }
 }
 
-/// The right that shows an item.
-fn area(item: &Item) -> Area {
+/// Returns the permission area needed to read an item.
+fn area(item: &SyncItem) -> Area {
     match item {
-        Item::Device(_) | Item::Presence(_) => Area::Devices,
-        Item::Shadow(..) => Area::Shadows,
-        Item::Certificate(..) | Item::Ban(_) => Area::Certificates,
-        Item::Entry(..) => Area::Enrollments,
-        Item::Resource(kind, _) => catalog::Kind::parse(kind).map_or(Area::Cluster, Area::Catalog),
+        SyncItem::Device(_) | SyncItem::Presence(_) => Area::Devices,
+        SyncItem::Shadow(..) => Area::Shadows,
+        SyncItem::Certificate(..) | SyncItem::Ban(_) => Area::Certificates,
+        SyncItem::Entry(..) => Area::Enrollments,
+        SyncItem::Resource(kind, _) => {
+            catalog::Kind::parse(kind).map_or(Area::Cluster, Area::Catalog)
+        },
     }
 }
 
@@ -136,23 +140,23 @@ fn area(item: &Item) -> Area {
     permission = Scoped(Shadows, Read),
     operation_id = "listSiteConflicts",
     tag = "sites",
-    params(SitePath, Whose, Paging),
-    responses((status = 200, description = "A page of results", body = SiteConflicts), OnOne)
+    params(SitePath, ConflictFilterParams, Paging),
+    responses((status = 200, description = "A page of results", body = SiteConflicts), ResourceErrors)
 )]
 pub(super) async fn list(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     scope: Scope,
-    Segments(SitePath { name }): Segments<SitePath>,
+    PathParams(SitePath { name }): PathParams<SitePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    // As for a write: the right has to be for all devices that the site could have.
-    if !scope.0.has_site(Verb::Write, &name) {
+    // As for a write, the scope must cover every possible device of the site.
+    if !scope.0.covers_site(Verb::Write, &name) {
         let detail = "to access the conflicts of a site, your device scope must include all devices of that site";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    let query: Whose = parameters.parse()?;
+    let query: ConflictFilterParams = parameters.parse()?;
     let device = query.device.as_deref().map(DeviceId::parse).transpose();
     let device =
         device.map_err(|why| Problem::invalid("query:device", "invalid", why.to_string()))?;
@@ -167,8 +171,8 @@ pub(super) async fn list(
     let is_shown = |one: &Conflict| {
         principal
             .rights
-            .reach(area(&one.item), Verb::Read)
-            .has_site(Verb::Write, &name)
+            .scope(area(&one.item), Verb::Read)
+            .covers_site(Verb::Write, &name)
     };
     let items = page
         .conflicts

@@ -1,4 +1,4 @@
-//! Making, watching and ending links.
+//! Creates, inspects and removes site links.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use serde_json::Value;
 use umbel_core::{
     access::Verb,
     json,
-    sites::{Pace, Role},
+    sites::{Role, SyncSchedule},
     time::Timestamp,
 };
 use umbel_services::{
     access::{Principal, Scope},
-    sites::{Invite, LinkError, LinkStatus},
+    sites::{LinkError, LinkStatus, SiteTokenRequest},
     time::Moment,
     users::Secret,
 };
@@ -28,16 +28,16 @@ use super::site_links;
 use crate::{
     api::{
         Context,
-        body::{self, Shape},
-        input::{Segments, SitePath},
-        openapi::problems::{Always, OnChange, OnOne},
+        body::{self, JsonBody},
+        input::{PathParams, SitePath},
+        openapi::problems::{ChangeErrors, CommonErrors, ResourceErrors},
     },
     audit::Change,
     problem::Problem,
 };
 
-const TTL: u64 = 86_400;
-const TTL_MAX: u64 = 30 * TTL;
+const TTL_DEFAULT: u64 = 86_400;
+const TTL_MAX: u64 = 30 * TTL_DEFAULT;
 
 /// The link between an edge site and the cloud, as this cluster sees it.
 #[derive(Serialize, ToSchema)]
@@ -87,7 +87,7 @@ impl SiteLink {
         let (link, backlog) = (status.link, status.backlog);
         Self {
             site: status.site,
-            end: link.end().as_str(),
+            end: link.side().as_str(),
             state: link.state(backlog, now).as_str(),
             to_send: backlog.count,
             events_to_send: status.has_events,
@@ -157,10 +157,14 @@ pub(super) struct SitePace {
 }
 
 impl SitePace {
-    fn over(&self, before: Pace) -> Result<Pace, Problem> {
+    fn apply_to(&self, before: SyncSchedule) -> Result<SyncSchedule, Problem> {
         let every = self.every_seconds.unwrap_or(before.every.as_secs());
-        Ok(Pace {
-            every: seconds("#/every_seconds", every, Pace::EVERY_MAX.as_secs())?,
+        Ok(SyncSchedule {
+            every: seconds(
+                "#/every_seconds",
+                every,
+                SyncSchedule::INTERVAL_MAX.as_secs(),
+            )?,
             is_live: self.live.unwrap_or(before.is_live),
         })
     }
@@ -179,13 +183,13 @@ async fn status(context: &Context, site: &str) -> Result<LinkStatus, Problem> {
     Ok(found.ok_or_else(|| LinkError::NotLinked(site.to_owned()))?)
 }
 
-async fn shown(context: &Context, site: &str) -> Result<Json<SiteLink>, Problem> {
+async fn link_response(context: &Context, site: &str) -> Result<Json<SiteLink>, Problem> {
     let status = status(context, site).await?;
     Ok(Json(SiteLink::new(status, context.services.clock.shared())))
 }
 
-fn check_reach(scope: &Scope, site: &str) -> Result<(), LinkError> {
-    let is_shown = scope.0.has_site(Verb::Read, site);
+fn check_site_scope(scope: &Scope, site: &str) -> Result<(), LinkError> {
+    let is_shown = scope.0.covers_site(Verb::Read, site);
     is_shown
         .then_some(())
         .ok_or_else(|| LinkError::NotLinked(site.to_owned()))
@@ -200,7 +204,7 @@ fn check_reach(scope: &Scope, site: &str) -> Result<(), LinkError> {
     permission = Scoped(Catalog(Kind::Site), Read),
     operation_id = "listSiteLinks",
     tag = "sites",
-    responses((status = 200, description = "All links", body = SiteLinks), Always)
+    responses((status = 200, description = "All links", body = SiteLinks), CommonErrors)
 )]
 pub(super) async fn list(
     State(context): State<Context>,
@@ -212,7 +216,7 @@ pub(super) async fn list(
     };
     let all = all
         .into_iter()
-        .filter(|one| check_reach(&scope, &one.site).is_ok());
+        .filter(|one| check_site_scope(&scope, &one.site).is_ok());
     let now = context.services.clock.shared();
     let items = all.map(|one| SiteLink::new(one, now)).collect();
     Ok(Json(SiteLinks { items }))
@@ -230,20 +234,23 @@ pub(super) async fn list(
     operation_id = "joinCloud",
     tag = "sites",
     request_body = SiteJoin,
-    responses((status = 201, description = "The site has joined", body = SiteLink), OnChange)
+    responses((status = 201, description = "The site has joined", body = SiteLink), ChangeErrors)
 )]
 pub(super) async fn join(
     State(context): State<Context>,
-    Shape(wish): Shape<SiteJoin>,
+    JsonBody(wish): JsonBody<SiteJoin>,
 ) -> Result<(StatusCode, Extension<Change>, Json<SiteLink>), Problem> {
     let pace = SitePace {
         every_seconds: wish.every_seconds,
         live: wish.live,
     };
-    let (links, pace) = (site_links(&context)?, pace.over(Pace::default())?);
+    let (links, pace) = (
+        site_links(&context)?,
+        pace.apply_to(SyncSchedule::default())?,
+    );
     let site = links.join(Secret::new(wish.token), wish.urls, pace).await?;
-    let link = shown(&context, &site).await?;
-    let change = Change::created(&body::members(&link.0));
+    let link = link_response(&context, &site).await?;
+    let change = Change::created(&body::to_fields(&link.0));
     Ok((StatusCode::CREATED, Extension(change), link))
 }
 
@@ -255,15 +262,15 @@ pub(super) async fn join(
     operation_id = "getSiteLink",
     tag = "sites",
     params(SitePath),
-    responses((status = 200, description = "The link", body = SiteLink), OnOne)
+    responses((status = 200, description = "The link", body = SiteLink), ResourceErrors)
 )]
 pub(super) async fn get(
     State(context): State<Context>,
     scope: Scope,
-    Segments(SitePath { name }): Segments<SitePath>,
+    PathParams(SitePath { name }): PathParams<SitePath>,
 ) -> Result<Json<SiteLink>, Problem> {
-    check_reach(&scope, &name)?;
-    shown(&context, &name).await
+    check_site_scope(&scope, &name)?;
+    link_response(&context, &name).await
 }
 
 /// Change how often a site syncs.
@@ -278,20 +285,20 @@ pub(super) async fn get(
     tag = "sites",
     params(SitePath),
     request_body(content = SitePace, content_type = "application/merge-patch+json"),
-    responses((status = 200, description = "The link", body = SiteLink), OnChange)
+    responses((status = 200, description = "The link", body = SiteLink), ChangeErrors)
 )]
 pub(super) async fn set(
     State(context): State<Context>,
-    Segments(SitePath { name }): Segments<SitePath>,
+    PathParams(SitePath { name }): PathParams<SitePath>,
     headers: HeaderMap,
     patch: Bytes,
 ) -> Result<(Extension<Change>, Json<SiteLink>), Problem> {
     let patch = body::object(&headers, &patch, body::MERGE_PATCH)?;
-    let wish: SitePace = body::shaped(Value::from(json::Json::Object(patch)))?;
-    let pace = wish.over(status(&context, &name).await?.link.pace)?;
+    let wish: SitePace = body::deserialize_json(Value::from(json::Json::Object(patch)))?;
+    let pace = wish.apply_to(status(&context, &name).await?.link.pace)?;
     site_links(&context)?.sync(&name, Some(pace)).await?;
-    let change = Change::created(&body::members(&wish));
-    Ok((Extension(change), shown(&context, &name).await?))
+    let change = Change::created(&body::to_fields(&wish));
+    Ok((Extension(change), link_response(&context, &name).await?))
 }
 
 /// Delete a site link on this side.
@@ -306,11 +313,11 @@ pub(super) async fn set(
     operation_id = "deleteSiteLink",
     tag = "sites",
     params(SitePath),
-    responses((status = 204, description = "The link was deleted"), OnChange)
+    responses((status = 204, description = "The link was deleted"), ChangeErrors)
 )]
 pub(super) async fn unlink(
     State(context): State<Context>,
-    Segments(SitePath { name }): Segments<SitePath>,
+    PathParams(SitePath { name }): PathParams<SitePath>,
 ) -> Result<StatusCode, Problem> {
     site_links(&context)?.unlink(&name).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -328,18 +335,22 @@ pub(super) async fn unlink(
     tag = "sites",
     params(SitePath),
     request_body = SiteTokenWanted,
-    responses((status = 201, description = "The token", body = SiteToken), OnChange)
+    responses((status = 201, description = "The token", body = SiteToken), ChangeErrors)
 )]
 pub(super) async fn invite(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Segments(SitePath { name }): Segments<SitePath>,
-    Shape(wish): Shape<SiteTokenWanted>,
+    PathParams(SitePath { name }): PathParams<SitePath>,
+    JsonBody(wish): JsonBody<SiteTokenWanted>,
 ) -> Result<(StatusCode, Extension<Change>, Json<SiteToken>), Problem> {
-    let change = Change::created(&body::members(&wish));
-    let invite = Invite {
+    let change = Change::created(&body::to_fields(&wish));
+    let invite = SiteTokenRequest {
         urls: wish.urls,
-        ttl: seconds("#/ttl_seconds", wish.ttl_seconds.unwrap_or(TTL), TTL_MAX)?,
+        ttl: seconds(
+            "#/ttl_seconds",
+            wish.ttl_seconds.unwrap_or(TTL_DEFAULT),
+            TTL_MAX,
+        )?,
         pins: !wish.system_roots,
         by: principal.name.to_string(),
     };
@@ -365,20 +376,20 @@ pub(super) async fn invite(
     responses(
         (status = 200, description = "A sync that started after the request has finished", body = SiteLink),
         (status = 202, description = "The sync is still running", body = SiteLink),
-        OnChange,
+        ChangeErrors,
     )
 )]
 pub(super) async fn sync(
     State(context): State<Context>,
     scope: Scope,
-    Segments(SitePath { name }): Segments<SitePath>,
+    PathParams(SitePath { name }): PathParams<SitePath>,
 ) -> Result<(StatusCode, Json<SiteLink>), Problem> {
-    check_reach(&scope, &name)?;
+    check_site_scope(&scope, &name)?;
     let is_over = site_links(&context)?.sync(&name, None).await?;
     let status = if is_over {
         StatusCode::OK
     } else {
         StatusCode::ACCEPTED
     };
-    Ok((status, shown(&context, &name).await?))
+    Ok((status, link_response(&context, &name).await?))
 }

@@ -1,5 +1,5 @@
-//! Sites that run a cluster of their own: their links ([`links`]), what was lost in a merge ([`conflicts`]), and the door at which
-//! they call.
+//! Endpoints for edge sites: [`links`], merge [`conflicts`], and the exchange endpoint that sites
+//! call.
 
 mod conflicts;
 mod links;
@@ -19,7 +19,7 @@ use umbel_services::{
 
 use super::{
     Context,
-    input::{Segments, SitePath},
+    input::{PathParams, SitePath},
     routes::{Route, routes},
 };
 use crate::problem::{Kind, Problem};
@@ -38,14 +38,15 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Not behind the guard and not described: only a site's own secret opens it, and what it carries is no JSON.
+/// Bypasses the guard and is not in the OpenAPI document: it authenticates by the site's secret,
+/// and its body is not JSON.
 pub(super) fn exchange() -> Router<Context> {
-    Router::new().route(&exchange_path("{name}"), post(answer))
+    Router::new().route(&exchange_path("{name}"), post(handle_exchange))
 }
 
-async fn answer(
+async fn handle_exchange(
     State(context): State<Context>,
-    Segments(SitePath { name }): Segments<SitePath>,
+    PathParams(SitePath { name }): PathParams<SitePath>,
     headers: HeaderMap,
     call: Bytes,
 ) -> Result<Vec<u8>, Problem> {
@@ -53,14 +54,14 @@ async fn answer(
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok());
     let secret = shown.and_then(|shown| shown.strip_prefix("Bearer "));
-    let secret = secret.ok_or(LinkError::Stranger(
+    let secret = secret.ok_or(LinkError::Unauthenticated(
         "only a linked site can call this endpoint",
     ))?;
     context.gatekeeper.confirm().await?;
     let mut stop = context.stop.clone();
     tokio::select! {
         answer = site_links(&context)?.answer(&name, secret, &call) => Ok(answer?),
-        // A live site would hold up the end of this node, and each call may be repeated.
+        // A long poll would delay shutdown, and every call can be retried.
         Ok(_) = stop.wait_for(|is_stopping| *is_stopping) => Err(Problem::new(Kind::Stopping)),
     }
 }
@@ -78,7 +79,7 @@ impl From<LinkError> for Problem {
             LinkError::Catalog(why) => Refused::List(why).into(),
             LinkError::Certificate(why) => why.into(),
             LinkError::NotLinked(_) => Self::new(Kind::NotFound).with_detail(error.to_string()),
-            LinkError::Stranger(why) => Self::new(Kind::Unauthorized).with_detail(why),
+            LinkError::Unauthenticated(why) => Self::new(Kind::Unauthorized).with_detail(why),
             LinkError::Invalid(pointer, why) => Self::invalid(pointer, "invalid", why),
             LinkError::Conflict(why) => Self::new(Kind::Conflict).with_detail(why),
         }

@@ -17,10 +17,10 @@ use utoipa::ToSchema;
 use crate::{
     api::{
         Context,
-        input::{Segments, SitePath},
-        openapi::problems::OnOne,
+        input::{PathParams, SitePath},
+        openapi::problems::ResourceErrors,
     },
-    auth::Asker,
+    auth::AuthContext,
     problem::Problem,
 };
 
@@ -65,12 +65,12 @@ struct Site {
     operation_id = "listZones",
     tag = "devices",
     params(SitePath),
-    responses((status = 200, description = "The zones", body = ZoneCounts), OnOne)
+    responses((status = 200, description = "The zones", body = ZoneCounts), ResourceErrors)
 )]
 pub(crate) async fn list(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
-    Segments(SitePath { name }): Segments<SitePath>,
+    Extension(asker): Extension<AuthContext>,
+    PathParams(SitePath { name }): PathParams<SitePath>,
 ) -> Result<Json<ZoneCounts>, Problem> {
     let mut site: Option<Site> = None;
     context.services.catalog.read(|catalog| {
@@ -89,7 +89,7 @@ pub(crate) async fn list(
         context
             .services
             .devices
-            .tally(scope.narrow(filter), Some("zone".to_owned()))
+            .count_devices(scope.narrow(filter), Some("zone".to_owned()))
     };
     let (all, online) = (
         count(Vec::new()).await?,

@@ -1,4 +1,4 @@
-//! `POST /api/v1/streams/{name}/test`: what a stream makes of a message, or why nothing. Nothing is published or kept.
+//! `POST /api/v1/streams/{name}/test`: decodes a test message without publishing or storing it.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +23,12 @@ use umbel_services::{
 use utoipa::ToSchema;
 
 use crate::{
-    api::{Context, body, controllers, input::Segments, openapi::problems::OnChange},
+    api::{Context, body, controllers, input::PathParams, openapi::problems::ChangeErrors},
     audit::Change,
     problem::Problem,
 };
 
-/// Who publishes if nobody is named.
+/// Default client ID of the test message.
 const CLIENT: &str = "test-client";
 
 /// The path of a stream.
@@ -139,16 +139,16 @@ impl From<Decoded> for StreamTried {
     tag = "catalog",
     params(StreamPath),
     request_body = StreamTrial,
-    responses((status = 200, description = "The result", body = StreamTried), OnChange)
+    responses((status = 200, description = "The result", body = StreamTried), ChangeErrors)
 )]
 pub(super) async fn attempt(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Segments(StreamPath { name }): Segments<StreamPath>,
+    PathParams(StreamPath { name }): PathParams<StreamPath>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<(Extension<Change>, Json<StreamTried>), Problem> {
-    let trial: StreamTrial = body::shape(&headers, &body)?;
+    let trial: StreamTrial = body::parse_body(&headers, &body)?;
     let found = context
         .services
         .catalog
@@ -190,7 +190,7 @@ impl StreamTrial {
     }
 }
 
-/// The payload of a message that is tried.
+/// Returns a test message's payload from its text or base64 form.
 pub(crate) fn payload(text: Option<String>, encoded: Option<String>) -> Result<Vec<u8>, String> {
     match (text, encoded) {
         (Some(_), Some(_)) => {
@@ -204,15 +204,15 @@ pub(crate) fn payload(text: Option<String>, encoded: Option<String>) -> Result<V
     }
 }
 
-/// By the metadata of controllers as it is now.
+/// Decodes a sensor frame with the current controller metadata.
 pub(crate) async fn decode_frame(
     context: &Context,
     principal: &Principal,
     stream: &Stream,
     message: &Message,
 ) -> Result<Result<Decoded, String>, Problem> {
-    Scope(principal.rights.reach(Area::Devices, Verb::Read))
-        .require_whole("the controller tables")?;
+    Scope(principal.rights.scope(Area::Devices, Verb::Read))
+        .require_unrestricted("the controller tables")?;
     let Some(topic) = SensorTopic::parse(&message.topic) else {
         let example = "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1";
         return Ok(Err(format!(
@@ -220,17 +220,17 @@ pub(crate) async fn decode_frame(
         )));
     };
     let store = controllers::store(context)?;
-    let frame = store.look(|snapshot| {
+    let frame = store.read_with(|snapshot| {
         umbel_core::controllers::decode(snapshot, stream, topic, message).map_err(|key| vec![key])
     });
     Ok(Ok(frame.await?.decoded))
 }
 
 fn decode(stream: &Stream, message: &Message) -> Result<Decoded, String> {
-    let is_heartbeat = stream.takes_heartbeats() && message.topic.ends_with("/heartbeat");
+    let is_heartbeat = stream.accepts_heartbeats() && message.topic.ends_with("/heartbeat");
     let decoded = match device_scope(&message.topic).filter(|_| is_heartbeat) {
-        Some(device) => Some(stream.take_heartbeat(&device, message)),
-        None => stream.take(message, Author::Trusted),
+        Some(device) => Some(stream.decode_heartbeat(&device, message)),
+        None => stream.decode_message(message, Author::Trusted),
     };
     decoded.ok_or_else(|| {
         format!(

@@ -1,4 +1,4 @@
-//! What devices send: their latest values, how streams are doing, and what a stream makes of a payload.
+//! Telemetry endpoints: latest values, stream status and stream tests.
 
 mod dry_run;
 pub(super) mod model;
@@ -14,8 +14,8 @@ pub(super) use self::dry_run::{decode_frame, payload as trial_payload};
 use self::model::{LatestValue, latest_values};
 use super::{
     Context,
-    input::{DevicePath, Segments},
-    openapi::problems::OnDevice,
+    input::{DevicePath, PathParams},
+    openapi::problems::DeviceErrors,
     routes::{Route, routes},
 };
 use crate::problem::Problem;
@@ -42,11 +42,11 @@ struct LatestValues {
     operation_id = "getLatestValues",
     tag = "devices",
     params(DevicePath),
-    responses((status = 200, description = "The latest values", body = LatestValues), OnDevice)
+    responses((status = 200, description = "The latest values", body = LatestValues), DeviceErrors)
 )]
 async fn latest(
     State(context): State<Context>,
-    Segments(DevicePath { id }): Segments<DevicePath>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
 ) -> Result<Json<LatestValues>, Problem> {
     let metrics = latest_values(context.services.fleet.latest(&id).await?);
     if metrics.is_empty() && context.services.devices.get(&id).await?.is_none() {

@@ -1,18 +1,18 @@
-//! `GET /api/v1/stream-status`: how each stream is doing, summed over all nodes. The built-in ones are no resources, so this is
-//! no part of the catalog's routes.
+//! `GET /api/v1/stream-status`: stream counters summed over all nodes. It is not a catalog route,
+//! because built-in streams are not resources.
 
 use axum::{Extension, Json, extract::State};
 use serde::Serialize;
 use umbel_core::{
-    access::{Area, Reach, Verb},
+    access::{AccessScope, Area, Verb},
     streams::{F2_SENSORS, Failure, HEARTBEATS, TELEMETRY},
 };
 use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
 
 use crate::{
-    api::{Context, openapi::problems::Always},
-    auth::Asker,
+    api::{Context, openapi::problems::CommonErrors},
+    auth::AuthContext,
     problem::Problem,
 };
 
@@ -102,19 +102,19 @@ fn text(bytes: &[u8]) -> Option<&str> {
     permission = Scoped(Catalog(Kind::Stream), Read),
     operation_id = "listStreamStatuses",
     tag = "catalog",
-    responses((status = 200, description = "All streams", body = StreamStatuses), Always)
+    responses((status = 200, description = "All streams", body = StreamStatuses), CommonErrors)
 )]
 pub(super) async fn list(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AuthContext>,
     scope: Scope,
 ) -> Result<Json<StreamStatuses>, Problem> {
-    scope.require_whole("stream counters")?;
+    scope.require_unrestricted("stream counters")?;
     let mut counted = context.services.fleet.stream_statuses().await;
     let streams = context.services.catalog.read(|catalog| catalog.streams());
     let sees_messages = [Area::Devices, Area::Shadows, Area::Clients, Area::Events]
         .into_iter()
-        .all(|area| asker.principal.rights.reach(area, Verb::Read) == Reach::Everything);
+        .all(|area| asker.principal.rights.scope(area, Verb::Read) == AccessScope::Everything);
     let items = streams.into_iter().map(|stream| {
         let status = counted.streams.remove(&*stream.name).unwrap_or_default();
         StreamStatus {

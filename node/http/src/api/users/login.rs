@@ -1,4 +1,4 @@
-//! The way in and out, and who somebody is.
+//! Login, logout and the current user.
 
 use axum::{
     Extension, Json,
@@ -13,8 +13,8 @@ use umbel_core::{
     ids::Name,
 };
 use umbel_services::{
-    access::{Principal, Proof},
-    users::{Denied, Login, NewSession, PasswordChange, Secret},
+    access::{AuthMethod, Principal},
+    users::{AuthenticationError, Login, NewSession, PasswordChange, Secret},
 };
 use utoipa::ToSchema;
 
@@ -22,12 +22,12 @@ use super::model::Me;
 use crate::{
     api::{
         Context, body, catalog,
-        openapi::problems::{Always, OnLogin, OnWrite},
+        openapi::problems::{CommonErrors, LoginErrors, WriteErrors},
     },
-    auth::{Asker, Cookie},
+    auth::{AuthContext, Cookie},
     limits::AGENT_CHARS_MAX,
     problem::{Kind, Problem},
-    server::Origin,
+    server::ClientAddress,
 };
 
 /// Login credentials.
@@ -70,35 +70,45 @@ pub(crate) struct Passwords {
     responses(
         (status = 200, description = "Logged in", body = Me,
             headers(("Set-Cookie" = String, description = "The session cookie `__Host-umbel`"))),
-        OnLogin
+        LoginErrors
     )
 )]
 pub(crate) async fn login(
     State(context): State<Context>,
-    Extension(Origin(address)): Extension<Origin>,
+    Extension(ClientAddress(address)): Extension<ClientAddress>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let Credentials { name, password } = body::shape(&headers, &body)?;
+    let Credentials { name, password } = body::parse_body(&headers, &body)?;
     let login = Login {
         name: name.clone(),
         password: Secret::new(password),
         address,
-        agent: agent(&headers),
+        agent: user_agent(&headers),
     };
     let new = match context.gatekeeper.login(login).await {
         Ok(new) => new,
         Err(denied) => {
             let mut response = Problem::from(denied).into_response();
-            response.extensions_mut().extend(claimed(&context, &name));
+            response
+                .extensions_mut()
+                .extend(claimed_principal(&context, &name));
             return Ok(response);
         },
     };
-    Ok(come_in(&context, &new, Json(Me::of_session(&new.session))))
+    Ok(session_response(
+        &context,
+        &new,
+        Json(Me::from_session(&new.session)),
+    ))
 }
 
-/// The answer that gives somebody their session. The audit log knows them from it.
-pub(crate) fn come_in(context: &Context, new: &NewSession, answer: impl IntoResponse) -> Response {
+/// Adds the session cookie to a response, and the principal for the audit log.
+pub(crate) fn session_response(
+    context: &Context,
+    new: &NewSession,
+    answer: impl IntoResponse,
+) -> Response {
     let mut response = answer.into_response();
     let cookie = Cookie::set(new, context.services.clock.wall());
     let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
@@ -108,9 +118,9 @@ pub(crate) fn come_in(context: &Context, new: &NewSession, answer: impl IntoResp
     response
 }
 
-/// Whom the audit log names for a try that failed. A name that nobody has may be a password that was typed into the wrong
-/// field, and is not kept.
-fn claimed(context: &Context, name: &str) -> Extensions {
+/// Returns the principal to audit for a failed login. An unknown name is omitted, because it may be
+/// a password typed into the wrong field.
+fn claimed_principal(context: &Context, name: &str) -> Extensions {
     let mut is_known = false;
     if let Ok(name) = Name::parse(name) {
         context.services.catalog.read(|catalog| {
@@ -124,8 +134,8 @@ fn claimed(context: &Context, name: &str) -> Extensions {
     claimed
 }
 
-/// What a client calls itself, short enough for a list.
-pub(crate) fn agent(headers: &HeaderMap) -> Option<String> {
+/// Returns the truncated user agent.
+pub(crate) fn user_agent(headers: &HeaderMap) -> Option<String> {
     let agent = headers.get(header::USER_AGENT)?.to_str().ok()?;
     Some(agent.chars().take(AGENT_CHARS_MAX).collect())
 }
@@ -140,16 +150,16 @@ pub(crate) fn agent(headers: &HeaderMap) -> Option<String> {
     audit = ("session", "delete"),
     operation_id = "logout",
     tag = "people",
-    responses((status = 204, description = "The session has ended on all nodes"), OnLogin)
+    responses((status = 204, description = "The session has ended on all nodes"), LoginErrors)
 )]
 pub(crate) async fn logout(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AuthContext>,
 ) -> Result<(StatusCode, [(HeaderName, HeaderValue); 1]), Problem> {
-    if let Proof::Session(id) = &asker.principal.by {
+    if let AuthMethod::Session(id) = &asker.principal.by {
         context.gatekeeper.end_session(id).await?;
     }
-    let cookie = [(header::SET_COOKIE, Cookie::forget())];
+    let cookie = [(header::SET_COOKIE, Cookie::clear())];
     Ok((StatusCode::NO_CONTENT, cookie))
 }
 
@@ -161,14 +171,14 @@ pub(crate) async fn logout(
     diagnostic,
     operation_id = "getMe",
     tag = "people",
-    responses((status = 200, description = "The caller", body = Me), Always)
+    responses((status = 200, description = "The caller", body = Me), CommonErrors)
 )]
 pub(crate) async fn me(
     State(context): State<Context>,
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AuthContext>,
 ) -> Json<Me> {
     let mut me = Me::new(&asker.principal, asker.csrf.as_deref(), asker.ends_at);
-    if asker.principal.by == Proof::Local {
+    if asker.principal.by == AuthMethod::Local {
         let file = context.gatekeeper.key_file();
         me.key_file = file.and_then(|file| Some(file.to_str()?.to_owned()));
     }
@@ -186,17 +196,17 @@ pub(crate) async fn me(
     operation_id = "changePassword",
     tag = "people",
     request_body = Passwords,
-    responses((status = 204, description = "The password was changed"), OnWrite)
+    responses((status = 204, description = "The password was changed"), WriteErrors)
 )]
 pub(crate) async fn change_password(
     State(context): State<Context>,
-    Extension(Origin(address)): Extension<Origin>,
-    Extension(asker): Extension<Asker>,
+    Extension(ClientAddress(address)): Extension<ClientAddress>,
+    Extension(asker): Extension<AuthContext>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<StatusCode, Problem> {
-    let Passwords { present, next } = body::shape(&headers, &body)?;
-    if !matches!(asker.principal.by, Proof::Session(_)) {
+    let Passwords { present, next } = body::parse_body(&headers, &body)?;
+    if !matches!(asker.principal.by, AuthMethod::Session(_)) {
         let detail = "only a user who logged in with a password can change it here; otherwise see `umbel user`";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
@@ -210,21 +220,29 @@ pub(crate) async fn change_password(
     Ok(StatusCode::NO_CONTENT)
 }
 
-impl From<Denied> for Problem {
-    fn from(denied: Denied) -> Self {
+impl From<AuthenticationError> for Problem {
+    fn from(denied: AuthenticationError) -> Self {
         let detail = denied.to_string();
         match denied {
-            Denied::Unproven(_) => Self::new(Kind::Unauthorized).with_detail(detail),
-            Denied::Wait(left) => Self::new(Kind::TooManyRequests)
+            AuthenticationError::Unauthenticated(_) => {
+                Self::new(Kind::Unauthorized).with_detail(detail)
+            },
+            AuthenticationError::Throttled(left) => Self::new(Kind::TooManyRequests)
                 .with_detail(detail)
                 .retry_after(left),
-            Denied::Unwelcome { .. } => Self::new(Kind::Forbidden).with_detail(detail),
-            Denied::Provider(_) => Self::new(Kind::IdentityProvider).with_detail(detail),
-            Denied::NoProvider => Self::new(Kind::NotFound).with_detail(detail),
-            Denied::Invalid(fault) => {
+            AuthenticationError::LoginForbidden { .. } => {
+                Self::new(Kind::Forbidden).with_detail(detail)
+            },
+            AuthenticationError::Provider(_) => {
+                Self::new(Kind::IdentityProvider).with_detail(detail)
+            },
+            AuthenticationError::NoProvider => Self::new(Kind::NotFound).with_detail(detail),
+            AuthenticationError::Invalid(fault) => {
                 Self::invalid(format!("#{}", fault.pointer), "invalid", fault.detail)
             },
-            Denied::Undecided(refused) => catalog::problem(refused, &Conditions::default()),
+            AuthenticationError::Catalog(refused) => {
+                catalog::problem(refused, &Conditions::default())
+            },
         }
     }
 }

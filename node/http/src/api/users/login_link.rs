@@ -1,4 +1,4 @@
-//! What a login page needs beside the password: which other ways in there are, and the way in by a link.
+//! Lists the login methods, and handles login links.
 
 use axum::{Extension, Json, extract::State, http::HeaderMap, response::Response};
 use bytes::Bytes;
@@ -7,16 +7,16 @@ use umbel_services::users::{LinkLogin, Secret};
 use utoipa::ToSchema;
 
 use super::{
-    login::{agent, come_in},
+    login::{session_response, user_agent},
     model::Me,
 };
 use crate::{
     api::{
         Context, body,
-        openapi::problems::{Always, OnLogin},
+        openapi::problems::{CommonErrors, LoginErrors},
     },
     problem::Problem,
-    server::Origin,
+    server::ClientAddress,
 };
 
 /// The login methods that are available in addition to passwords.
@@ -43,7 +43,7 @@ pub(crate) struct LoginCode {
     operation_id = "getLoginMethods",
     tag = "people",
     security(()),
-    responses((status = 200, description = "The login methods", body = LoginMethods), Always)
+    responses((status = 200, description = "The login methods", body = LoginMethods), CommonErrors)
 )]
 pub(crate) async fn methods(State(context): State<Context>) -> Json<LoginMethods> {
     let oidc = context.gatekeeper.has_provider();
@@ -65,21 +65,25 @@ pub(crate) async fn methods(State(context): State<Context>) -> Json<LoginMethods
     responses(
         (status = 200, description = "Logged in", body = Me,
             headers(("Set-Cookie" = String, description = "The session cookie `__Host-umbel`"))),
-        OnLogin
+        LoginErrors
     )
 )]
 pub(crate) async fn login(
     State(context): State<Context>,
-    Extension(Origin(address)): Extension<Origin>,
+    Extension(ClientAddress(address)): Extension<ClientAddress>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let LoginCode { code } = body::shape(&headers, &body)?;
+    let LoginCode { code } = body::parse_body(&headers, &body)?;
     let login = LinkLogin {
         code: Secret::new(code),
         address,
-        agent: agent(&headers),
+        agent: user_agent(&headers),
     };
     let new = context.gatekeeper.login_by_link(login).await?;
-    Ok(come_in(&context, &new, Json(Me::of_session(&new.session))))
+    Ok(session_response(
+        &context,
+        &new,
+        Json(Me::from_session(&new.session)),
+    ))
 }

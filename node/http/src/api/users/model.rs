@@ -1,14 +1,14 @@
-//! Who asks, as our API shows it.
+//! API representation of the caller and of login sessions.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 use umbel_core::{
-    access::{Area, Reach, Rights, Verb},
+    access::{AccessScope, Area, Permissions, Verb},
     time::Timestamp,
 };
 use umbel_services::{
-    access::{Principal, Proof},
+    access::{AuthMethod, Principal},
     time::Moment,
     users::{Session, SessionView},
 };
@@ -54,14 +54,14 @@ pub(crate) enum How {
     Nothing,
 }
 
-impl From<&Proof> for How {
-    fn from(proof: &Proof) -> Self {
+impl From<&AuthMethod> for How {
+    fn from(proof: &AuthMethod) -> Self {
         match proof {
-            Proof::Session(_) => Self::Session,
-            Proof::Token(_) => Self::Token,
-            Proof::Certificate(_) => Self::Certificate,
-            Proof::Local => Self::Local,
-            Proof::Nothing => Self::Nothing,
+            AuthMethod::Session(_) => Self::Session,
+            AuthMethod::Token(_) => Self::Token,
+            AuthMethod::Certificate(_) => Self::Certificate,
+            AuthMethod::Local => Self::Local,
+            AuthMethod::Anonymous => Self::Nothing,
         }
     }
 }
@@ -82,7 +82,7 @@ impl Me {
         }
     }
 
-    pub(crate) fn of_session(session: &Session) -> Self {
+    pub(crate) fn from_session(session: &Session) -> Self {
         Self::new(
             &session.principal,
             Some(&session.csrf),
@@ -91,16 +91,16 @@ impl Me {
     }
 }
 
-fn rights(rights: &Rights) -> BTreeMap<String, BTreeMap<String, String>> {
-    let reach = |area, verb| match rights.reach(area, verb) {
-        Reach::Nothing => None,
-        Reach::Devices(devices) => Some(devices.to_string()),
-        Reach::Everything => Some("*".to_owned()),
+fn rights(rights: &Permissions) -> BTreeMap<String, BTreeMap<String, String>> {
+    let reach = |area, verb| match rights.scope(area, verb) {
+        AccessScope::Nothing => None,
+        AccessScope::Devices(devices) => Some(devices.to_string()),
+        AccessScope::Everything => Some("*".to_owned()),
     };
     let areas = Area::all().map(|area| {
         let verbs = Verb::ALL.into_iter();
-        let verbs = verbs.filter_map(|verb| Some((verb.word().to_owned(), reach(area, verb)?)));
-        (area.word().to_owned(), verbs.collect::<BTreeMap<_, _>>())
+        let verbs = verbs.filter_map(|verb| Some((verb.as_str().to_owned(), reach(area, verb)?)));
+        (area.as_str().to_owned(), verbs.collect::<BTreeMap<_, _>>())
     });
     areas.filter(|(_, verbs)| !verbs.is_empty()).collect()
 }

@@ -1,4 +1,4 @@
-//! The way in for people whom an identity provider knows (OpenID Connect).
+//! Login through an identity provider (OpenID Connect).
 
 use axum::{
     Extension,
@@ -9,30 +9,30 @@ use axum::{
 use umbel_core::{
     catalog::Kind as Resource,
     ids::Name,
-    json::{Json as Value, Members},
+    json::{Json as Value, JsonObject},
     users::User,
 };
 use umbel_services::{
     access::Principal,
-    users::{Callback, Denied, Secret},
+    users::{AuthenticationError, Callback, Secret},
 };
 
-use super::login::{agent, come_in};
+use super::login::{session_response, user_agent};
 use crate::{
-    api::{Context, input::Parameters, openapi::problems::OnProvider},
+    api::{Context, input::Parameters, openapi::problems::OidcErrors},
     audit::Change,
-    auth::{LoginCookie, is_own},
+    auth::{LoginCookie, is_local_path},
     problem::{Kind, Problem},
-    server::Origin,
+    server::ClientAddress,
 };
 
-/// Where somebody goes on who did not say where.
-const AFTERWARDS: &str = "/api/v1/me";
+/// Default redirect target after login.
+const DEFAULT_RETURN_PATH: &str = "/api/v1/me";
 
 /// The redirect target after a login.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Afterwards {
+pub(crate) struct AuthorizeParams {
     /// The path on this server to open after the login.
     #[param(pattern = "^/", default = "/api/v1/me")]
     return_to: Option<String>,
@@ -41,7 +41,7 @@ pub(crate) struct Afterwards {
 /// The callback parameters from the identity provider. Other parameters are allowed.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Returning {
+pub(crate) struct CallbackParams {
     /// The authorization code.
     code: Option<String>,
     /// Identifies the login attempt.
@@ -62,11 +62,11 @@ pub(crate) struct Returning {
     operation_id = "authorize",
     tag = "people",
     security(()),
-    params(Afterwards),
+    params(AuthorizeParams),
     responses(
         (status = 303, description = "A redirect to the identity provider",
             headers(("Location" = String, description = "The provider's login page"))),
-        OnProvider
+        OidcErrors
     )
 )]
 pub(crate) async fn authorize(
@@ -74,9 +74,9 @@ pub(crate) async fn authorize(
     headers: HeaderMap,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let query: Afterwards = parameters.parse()?;
-    let path = query.return_to.as_deref().unwrap_or(AFTERWARDS);
-    if !is_own(path) {
+    let query: AuthorizeParams = parameters.parse()?;
+    let path = query.return_to.as_deref().unwrap_or(DEFAULT_RETURN_PATH);
+    if !is_local_path(path) {
         let detail = "must be a path of this server, such as /devices";
         return Err(Problem::invalid("query:return_to", "foreign", detail));
     }
@@ -106,36 +106,36 @@ pub(crate) async fn authorize(
     operation_id = "callback",
     tag = "people",
     security(()),
-    params(Returning),
+    params(CallbackParams),
     responses(
         (status = 200, description = "Logged in. Opens the page where login began", content_type = "text/html", body = String,
             headers(("Set-Cookie" = String, description = "The session cookie `__Host-umbel`"))),
-        OnProvider
+        OidcErrors
     )
 )]
 pub(crate) async fn callback(
     State(context): State<Context>,
-    Extension(Origin(address)): Extension<Origin>,
+    Extension(ClientAddress(address)): Extension<ClientAddress>,
     headers: HeaderMap,
     parameters: Parameters,
 ) -> Response {
-    let came = come_back(&context, address, &headers, &parameters).await;
+    let came = complete_login(&context, address, &headers, &parameters).await;
     let mut response = came.unwrap_or_else(IntoResponse::into_response);
-    // A login is begun once and ended once.
+    // The login cookie is single-use.
     let headers = response.headers_mut();
-    let forget = parameters.one("state").and_then(LoginCookie::forget);
+    let forget = parameters.one("state").and_then(LoginCookie::clear);
     headers.extend(forget.map(|cookie| (header::SET_COOKIE, cookie)));
     response
 }
 
-async fn come_back(
+async fn complete_login(
     context: &Context,
     address: std::net::IpAddr,
     headers: &HeaderMap,
     parameters: &Parameters,
 ) -> Result<Response, Problem> {
     let origin = context.origin(headers)?;
-    let query: Returning = parameters.parse()?;
+    let query: CallbackParams = parameters.parse()?;
     if let Some(error) = query.error.as_deref() {
         let words = query.error_description.as_deref().unwrap_or_default();
         let detail = format!("the identity provider rejected the login: {error} {words}");
@@ -145,7 +145,7 @@ async fn come_back(
     let state = query.state.as_deref().ok_or_else(|| missing("state"))?;
     let begun = LoginCookie::read(headers, state).ok_or_else(|| {
         let why = "this login has expired, or was started in another browser; start again: GET /api/v1/login/oidc";
-        Denied::Unproven(why.into())
+        AuthenticationError::Unauthenticated(why.into())
     })?;
     let callback = Callback {
         code: Secret::new(query.code.as_deref().ok_or_else(|| missing("code"))?),
@@ -153,17 +153,17 @@ async fn come_back(
         secret: begun.secret,
         origin,
         address,
-        agent: agent(headers),
+        agent: user_agent(headers),
     };
     match context.gatekeeper.callback(callback).await {
         Ok(new) => {
             let roles = Change::created(&roles(context, &new.session.principal.name));
-            let answer = (Extension(roles), Html(onwards(&begun.path)));
-            Ok(come_in(context, &new, answer))
+            let answer = (Extension(roles), Html(redirect_page(&begun.path)));
+            Ok(session_response(context, &new, answer))
         },
         Err(denied) => {
             let mut claimed = Extensions::new();
-            if let Denied::Unwelcome { who, .. } = &denied {
+            if let AuthenticationError::LoginForbidden { who, .. } = &denied {
                 claimed.insert(Principal::claimed(who));
             }
             let mut response = Problem::from(denied).into_response();
@@ -173,22 +173,23 @@ async fn come_back(
     }
 }
 
-/// What the provider's word made of somebody, for the audit log: nobody else has said it.
-fn roles(context: &Context, user: &str) -> Members {
+/// Returns the roles mapped from the provider's claims, for the audit log. No other entry records
+/// them.
+fn roles(context: &Context, user: &str) -> JsonObject {
     let mut roles = Vec::new();
     if let Ok(name) = Name::parse(user) {
         context.services.catalog.read(|catalog| {
             let user = catalog.get(Resource::User, &name);
-            roles = user.map_or_else(Vec::new, |user| User::of(user).roles);
+            roles = user.map_or_else(Vec::new, |user| User::from_resource(user).roles);
         });
     }
     let roles = roles.iter().map(|role| Value::Text(role.as_str().into()));
-    Members::from_iter([("roles".into(), Value::Array(roles.collect()))])
+    JsonObject::from_iter([("roles".into(), Value::Array(roles.collect()))])
 }
 
-/// A page that goes on by itself. The browser sends the cookie of a session only where one of our own pages leads; a redirect
-/// from here would still count as the provider's.
-fn onwards(path: &str) -> String {
+/// Returns a page that redirects with a meta refresh. The browser sends the session cookie only on
+/// same-site navigation, and an HTTP redirect would still count as coming from the provider.
+fn redirect_page(path: &str) -> String {
     let path = path.replace('&', "&amp;");
     format!(
         "<!doctype html><title>Umbel</title><meta http-equiv=\"refresh\" content=\"0;url={path}\"><a href=\"{path}\">Go on</a>\n"
@@ -196,7 +197,7 @@ fn onwards(path: &str) -> String {
 }
 
 impl Context {
-    /// How a browser calls this server. What it keeps of a login, it keeps for HTTPS.
+    /// Returns the origin that the browser uses. Requires HTTPS, because the login cookie does.
     fn origin(&self, headers: &HeaderMap) -> Result<String, Problem> {
         if !self.is_secure {
             let detail = "login with an identity provider requires the HTTPS listener: see [api]";

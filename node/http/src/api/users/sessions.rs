@@ -1,10 +1,10 @@
-//! Sessions: where people are logged in, and the way to end that, for themselves and for administrators.
+//! Lists and ends login sessions, for their owners and for administrators.
 
 use axum::{Extension, Json, extract::State, http::StatusCode, response::Response};
 use serde::Deserialize;
 use umbel_core::ids::Name;
 use umbel_services::{
-    access::{Principal, Proof},
+    access::{AuthMethod, Principal},
     users::SessionView,
 };
 
@@ -12,8 +12,8 @@ use super::model::{LoginSession, LoginSessions, UserSessions};
 use crate::{
     api::{
         Context,
-        input::{Paging, Parameters, Segments},
-        openapi::problems::{Always, OnLogin, OnOne},
+        input::{Paging, Parameters, PathParams},
+        openapi::problems::{CommonErrors, LoginErrors, ResourceErrors},
     },
     problem::Problem,
 };
@@ -34,14 +34,16 @@ pub(crate) struct SessionPath {
     permission = Authenticated,
     operation_id = "listSessions",
     tag = "people",
-    responses((status = 200, description = "The caller's sessions", body = LoginSessions), Always)
+    responses((status = 200, description = "The caller's sessions", body = LoginSessions), CommonErrors)
 )]
 pub(crate) async fn list(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
 ) -> Json<LoginSessions> {
-    let sessions = own(&context, &principal);
-    let items = sessions.iter().map(|session| shown(session, &principal));
+    let sessions = own_sessions(&context, &principal);
+    let items = sessions
+        .iter()
+        .map(|session| to_login_session(session, &principal));
     Json(LoginSessions {
         items: items.collect(),
     })
@@ -58,14 +60,14 @@ pub(crate) async fn list(
     operation_id = "endSession",
     tag = "people",
     params(SessionPath),
-    responses((status = 204, description = "The session has ended"), OnLogin)
+    responses((status = 204, description = "The session has ended"), LoginErrors)
 )]
 pub(crate) async fn end(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
-    Segments(SessionPath { id }): Segments<SessionPath>,
+    PathParams(SessionPath { id }): PathParams<SessionPath>,
 ) -> Result<StatusCode, Problem> {
-    let own = own(&context, &principal);
+    let own = own_sessions(&context, &principal);
     let is_own = own.iter().any(|session| session.id == id);
     if is_own && context.gatekeeper.end_session(&id).await? {
         Ok(StatusCode::NO_CONTENT)
@@ -77,7 +79,7 @@ pub(crate) async fn end(
 /// Session filters.
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Whose {
+pub(crate) struct UserFilterParams {
     /// Only sessions of this user.
     #[param(min_length = 1, max_length = 128, example = "anna")]
     user: Option<String>,
@@ -92,11 +94,11 @@ pub(crate) struct Whose {
     permission = Scoped(Catalog(Kind::Session), Read),
     operation_id = "listUserSessions",
     tag = "people",
-    params(Whose, Paging),
+    params(UserFilterParams, Paging),
     responses(
         (status = 200, description = "A page of sessions", body = UserSessions,
             headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
-        Always
+        CommonErrors
     )
 )]
 pub(crate) async fn list_all(
@@ -106,7 +108,7 @@ pub(crate) async fn list_all(
 ) -> Result<Response, Problem> {
     let limit = parameters.limit()?;
     let after = parameters.after(|key| Name::parse(key).ok())?;
-    let query: Whose = parameters.parse()?;
+    let query: UserFilterParams = parameters.parse()?;
     let user = query.user.as_deref();
     if user.is_some_and(|user| Name::parse(user).is_err()) {
         let detail = "`user` is not a valid user name";
@@ -116,7 +118,9 @@ pub(crate) async fn list_all(
     sessions.retain(|session| after.as_ref().is_none_or(|after| session.id > *after));
     let is_more = sessions.len() > limit;
     sessions.truncate(limit);
-    let items = sessions.iter().map(|session| shown(session, &principal));
+    let items = sessions
+        .iter()
+        .map(|session| to_login_session(session, &principal));
     let items = items.collect();
     let last = sessions.last().filter(|_| is_more);
     let last = last.map(|session| session.id.as_str());
@@ -134,11 +138,11 @@ pub(crate) async fn list_all(
     operation_id = "endUserSession",
     tag = "people",
     params(SessionPath),
-    responses((status = 204, description = "The session has ended"), OnOne)
+    responses((status = 204, description = "The session has ended"), ResourceErrors)
 )]
 pub(crate) async fn end_any(
     State(context): State<Context>,
-    Segments(SessionPath { id }): Segments<SessionPath>,
+    PathParams(SessionPath { id }): PathParams<SessionPath>,
 ) -> Result<StatusCode, Problem> {
     if context.gatekeeper.end_session(&id).await? {
         Ok(StatusCode::NO_CONTENT)
@@ -147,15 +151,18 @@ pub(crate) async fn end_any(
     }
 }
 
-fn shown(session: &SessionView, principal: &Principal) -> LoginSession {
-    let is_this = principal.by == Proof::Session(session.id.clone());
+fn to_login_session(session: &SessionView, principal: &Principal) -> LoginSession {
+    let is_this = principal.by == AuthMethod::Session(session.id.clone());
     LoginSession::new(session, is_this)
 }
 
-/// The sessions of whoever asks from one.
-fn own(context: &Context, principal: &Principal) -> Vec<SessionView> {
+/// Returns the caller's sessions, if the caller authenticated with a session.
+fn own_sessions(context: &Context, principal: &Principal) -> Vec<SessionView> {
     match principal.by {
-        Proof::Session(_) => context.gatekeeper.sessions(Some(&principal.name)),
-        Proof::Token(_) | Proof::Certificate(_) | Proof::Local | Proof::Nothing => Vec::new(),
+        AuthMethod::Session(_) => context.gatekeeper.sessions(Some(&principal.name)),
+        AuthMethod::Token(_)
+        | AuthMethod::Certificate(_)
+        | AuthMethod::Local
+        | AuthMethod::Anonymous => Vec::new(),
     }
 }

@@ -1,4 +1,4 @@
-//! `RegisterCACertificate`: an authority of somebody else, whose devices are registered from now on.
+//! `RegisterCACertificate`: imports an external CA whose devices must be registered.
 
 use axum::{
     Extension,
@@ -10,10 +10,12 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::{catalog::Verb as Becomes, ids::Name};
-use umbel_pki::{Bearer, certificate_id, check_authority, has_signed, subject};
-use umbel_services::{access::Scope, json::both};
+use umbel_pki::{
+    CertificateIdentity, certificate_id, has_signed, subject, validate_ca_certificate,
+};
+use umbel_services::{access::Scope, json::merge_objects};
 
-use super::cas::{Registration, is_known, registration_code, whole};
+use super::cas::{RegistrationConfig, authorize_unscoped, is_known, registration_code};
 use crate::aws::{
     call::Call,
     catalog::AUTHORITIES,
@@ -21,7 +23,7 @@ use crate::aws::{
     input::Parameters,
     routes::{Route, routes},
     tags::{Tag, store},
-    wire::{answer, shape},
+    wire::{json_response, parse_body},
 };
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
@@ -31,34 +33,33 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
     }
 }
 
-/// What `RegisterCACertificate` says.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Brought {
+struct RegisterCaCertificateRequest {
     ca_certificate: String,
     verification_certificate: Option<String>,
-    registration_config: Option<Registration>,
+    registration_config: Option<RegistrationConfig>,
     certificate_mode: Option<String>,
     tags: Vec<Tag>,
 }
 
-/// `RegisterCACertificate`. In the catalog it is called as its certificate is.
+/// `RegisterCACertificate`. The certificate ID becomes the catalog name.
 async fn register(
     call: Call,
     Extension(scope): Extension<Scope>,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    whole(&scope)?;
-    let brought: Brought = shape(&body)?;
-    let tags = store::checked(&brought.tags)?;
+    authorize_unscoped(&scope)?;
+    let brought: RegisterCaCertificateRequest = parse_body(&body)?;
+    let tags = store::validate_tags(&brought.tags)?;
     let pem = brought.ca_certificate;
     let unfit = |why: String| {
         let why = format!("caCertificate: {why}");
         AwsError::new(Exception::CertificateValidation, why)
     };
     let now = call.services.clock.wall();
-    check_authority(&pem, now).map_err(|why| unfit(why.to_string()))?;
+    validate_ca_certificate(&pem, now).map_err(|why| unfit(why.to_string()))?;
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
     let certificate = certificate.map_err(|_foreign| unfit("it cannot be read".to_owned()))?;
     let id = certificate_id(&certificate);
@@ -80,14 +81,14 @@ async fn register(
         "sni_only": is_sni_only,
         "description": Some(subject(&certificate)).filter(|name| !name.trim().is_empty()),
     });
-    let spec = both(Value::Object(registration.said(&call)?), said).to_string();
+    let spec = merge_objects(Value::Object(registration.into_spec(&call)?), said).to_string();
     let called = Name::parse(&name).map_err(|error| AwsError::invalid(error.to_string()))?;
     AUTHORITIES
         .change(&call, &called, Becomes::Create(spec), None)
         .await?;
     store::set(&call, AUTHORITIES, &called, tags).await?;
-    let mut made = answer(json!({ "certificateArn": arn, "certificateId": name }));
-    // The audit log finds what was made by it.
+    let mut made = json_response(json!({ "certificateArn": arn, "certificateId": name }));
+    // The audit log takes the new resource's name from this header.
     if let Ok(place) = HeaderValue::try_from(format!("/cacertificate/{name}")) {
         made.headers_mut().insert(header::LOCATION, place);
     }
@@ -105,7 +106,7 @@ fn is_sni_only(mode: Option<&str>) -> Result<bool, AwsError> {
     }
 }
 
-/// In the mode `SNI_ONLY` nobody has to show that they have the key of an authority.
+/// Checks the proof of key possession, which the mode `SNI_ONLY` does not require.
 async fn check_proof(
     call: &Call,
     authority: &CertificateDer<'_>,
@@ -123,7 +124,7 @@ async fn check_proof(
     Err(AwsError::invalid(why))
 }
 
-/// Whether whoever brings an authority has its key.
+/// Verifies that the CA signed the registration code.
 async fn verify(call: &Call, authority: &CertificateDer<'_>, proof: &str) -> Result<(), AwsError> {
     let wrong = |why: &str| {
         let why = format!("verificationCertificate: {why}");
@@ -131,7 +132,8 @@ async fn verify(call: &Call, authority: &CertificateDer<'_>, proof: &str) -> Res
     };
     let proof = CertificateDer::from_pem_slice(proof.as_bytes());
     let proof = proof.map_err(|_foreign| wrong("it is not a certificate in PEM format"))?;
-    let bearer = Bearer::of(&proof).map_err(|error| wrong(&error.to_string()))?;
+    let bearer =
+        CertificateIdentity::from_certificate(&proof).map_err(|error| wrong(&error.to_string()))?;
     if !has_signed(authority, &proof) {
         return Err(wrong("the CA did not sign it"));
     }

@@ -1,7 +1,8 @@
-//! Authorities whose devices are registered: resources of the catalog, which `umbel ctl get authorities` shows, too.
+//! CA certificates, stored as catalog resources that `umbel ctl get authorities` also lists.
 //!
-//! One that was brought by these calls says `newcomers: register`, or `refuse`. Those that admit whomever they signed are shown
-//! here, and changed with our own tools: AWS has no word for them.
+//! A CA registered through this API has `newcomers: register` or `refuse`. CAs that accept every
+//! certificate they signed have no AWS equivalent: they are listed here, but can be changed only
+//! with Umbel's tools.
 
 use std::sync::Arc;
 
@@ -17,11 +18,11 @@ use umbel_core::{
     catalog::{Resource, Verb as Becomes},
     certificates::{CertificateId, Filter, Status},
     ids::Name,
-    provisioning::{Authority, Newcomers, Recipe},
+    provisioning::{CaSpec, JitTemplate, UnregisteredPolicy},
     time::Timestamp,
 };
-use umbel_pki::{Period, certificate_id};
-use umbel_services::{access::Scope, json::both};
+use umbel_pki::{ValidityPeriod, certificate_id};
+use umbel_services::{access::Scope, json::merge_objects};
 
 use super::refused as certificate_refused;
 use crate::{
@@ -31,9 +32,9 @@ use crate::{
         catalog::{AUTHORITIES, TEMPLATES},
         error::{AwsError, Exception},
         input::{Parameters, Segment},
-        pagination::Marked,
+        pagination::MarkerPaging,
         routes::{Route, routes},
-        wire::{answer, shape},
+        wire::{json_response, parse_body},
     },
 };
 
@@ -52,16 +53,16 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
     }
 }
 
-/// An authority of the catalog.
-struct Known {
+/// A CA in the catalog.
+struct CatalogCa {
     name: Name,
     resource: Arc<Resource>,
-    authority: Authority,
+    authority: CaSpec,
     certificate: CertificateDer<'static>,
     id: CertificateId,
 }
 
-impl Known {
+impl CatalogCa {
     const fn status(&self) -> &'static str {
         if self.authority.first_connect.is_inactive {
             "INACTIVE"
@@ -70,42 +71,42 @@ impl Known {
         }
     }
 
-    fn made_at(&self, call: &Call) -> Timestamp {
-        AUTHORITIES.made_at(call, &self.name, &self.resource)
+    fn created_at(&self, call: &Call) -> Timestamp {
+        AUTHORITIES.created_at(call, &self.name, &self.resource)
     }
 
-    fn shown(&self, call: &Call) -> Value {
+    fn summary(&self, call: &Call) -> Value {
         let id = self.id.to_string();
         json!({
             "certificateArn": call.arn("cacert", &id),
             "certificateId": id,
             "status": self.status(),
-            "creationDate": self.made_at(call).seconds(),
+            "creationDate": self.created_at(call).seconds(),
         })
     }
 }
 
-/// What becomes of newcomers, as `registrationConfig` says it.
+/// The `registrationConfig` for just-in-time provisioning.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Registration {
+pub(crate) struct RegistrationConfig {
     template_name: Option<String>,
     template_body: Option<String>,
     role_arn: Option<String>,
 }
 
-/// Members of an authority.
-pub(crate) type Members = Map<String, Value>;
+/// Fields of a CA's spec.
+pub(crate) type SpecFields = Map<String, Value>;
 
-impl Registration {
-    /// The members of an authority that say the same.
-    pub(crate) fn said(self, call: &Call) -> Result<Members, AwsError> {
+impl RegistrationConfig {
+    /// Converts the settings to fields of a CA's spec.
+    pub(crate) fn into_spec(self, call: &Call) -> Result<SpecFields, AwsError> {
         let template = match (self.template_name, self.template_body) {
             (Some(_), Some(_)) => {
                 let why = "registrationConfig must have either templateName or templateBody";
                 return Err(AwsError::invalid(why));
             },
-            (Some(name), None) => Some(TEMPLATES.known(call, &name)?.0.into()),
+            (Some(name), None) => Some(TEMPLATES.require(call, &name)?.0.into()),
             (None, body) => body,
         };
         let said = [("template", template), ("role_arn", self.role_arn)];
@@ -117,15 +118,15 @@ impl Registration {
 
 /// `GetRegistrationCode`.
 async fn code(call: Call, Extension(scope): Extension<Scope>) -> Result<Response, AwsError> {
-    whole(&scope)?;
+    authorize_unscoped(&scope)?;
     let code = registration_code(&call).await?;
-    Ok(answer(json!({ "registrationCode": code })))
+    Ok(json_response(json!({ "registrationCode": code })))
 }
 
-/// `DeleteRegistrationCode`. The code is the cluster's, and stays.
+/// `DeleteRegistrationCode`. A no-op, because the cluster's code is fixed.
 async fn keep_code(Extension(scope): Extension<Scope>) -> Result<Response, AwsError> {
-    whole(&scope)?;
-    Ok((Extension(audit::Change::Nothing), answer(json!({}))).into_response())
+    authorize_unscoped(&scope)?;
+    Ok((Extension(audit::Change::Nothing), json_response(json!({}))).into_response())
 }
 
 /// `DescribeCACertificate`.
@@ -134,33 +135,33 @@ async fn describe(
     Extension(scope): Extension<Scope>,
     Segment(id): Segment,
 ) -> Result<Response, AwsError> {
-    whole(&scope)?;
-    let one = known(&call, &id)?;
+    authorize_unscoped(&scope)?;
+    let one = find_ca(&call, &id)?;
     let said: Value = serde_json::from_str(&one.resource.spec).unwrap_or_default();
     let is_sni_only = said.get("sni_only") == Some(&Value::Bool(true));
     let first = &one.authority.first_connect;
     let (name, body) = match &first.recipe {
-        Some(Recipe::Named(name)) => (Some(name.as_str()), None),
-        Some(Recipe::Document(body)) => (None, Some(body)),
+        Some(JitTemplate::Named(name)) => (Some(name.as_str()), None),
+        Some(JitTemplate::Document(body)) => (None, Some(body)),
         None => (None, None),
     };
     let role = said.get("role_arn");
     let registration = (first.recipe.is_some() || role.is_some())
         .then(|| json!({ "templateName": name, "templateBody": body, "roleArn": role }));
-    let validity = Period::of(&one.certificate).ok();
+    let validity = ValidityPeriod::from_certificate(&one.certificate).ok();
     let validity = validity
         .map(|period| json!({ "notBefore": period.not_before, "notAfter": period.not_after }));
     let more = json!({
         "certificatePem": one.authority.certificate,
-        // Whoever is admitted without a word is registered, too.
-        "autoRegistrationStatus": if first.newcomers == Newcomers::Refuse { "DISABLE" } else { "ENABLE" },
+        // A CA that accepts unknown certificates also registers them.
+        "autoRegistrationStatus": if first.newcomers == UnregisteredPolicy::Refuse { "DISABLE" } else { "ENABLE" },
         "lastModifiedDate": one.resource.changed_at.seconds(),
         "customerVersion": one.resource.revision,
         "certificateMode": if is_sni_only { "SNI_ONLY" } else { "DEFAULT" },
         "validity": validity,
     });
-    let shown = both(one.shown(&call), more);
-    Ok(answer(
+    let shown = merge_objects(one.summary(&call), more);
+    Ok(json_response(
         json!({ "certificateDescription": shown, "registrationConfig": registration }),
     ))
 }
@@ -171,22 +172,24 @@ async fn list(
     Extension(scope): Extension<Scope>,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    whole(&scope)?;
-    let marked = Marked::read(&parameters)?;
+    authorize_unscoped(&scope)?;
+    let marked = MarkerPaging::read(&parameters)?;
     let wanted = parameters.get("templateName");
     let mut all = all(&call);
     all.retain(|one| {
         let recipe = &one.authority.first_connect.recipe;
         let named = match recipe {
-            Some(Recipe::Named(name)) => Some(name.as_str()),
-            Some(Recipe::Document(_)) | None => None,
+            Some(JitTemplate::Named(name)) => Some(name.as_str()),
+            Some(JitTemplate::Document(_)) | None => None,
         };
         wanted.is_none() || wanted == named
     });
-    let (all, next) = marked.page(all, |one| one.id, |one| one.made_at(&call));
-    let shown = all.iter().map(|one| one.shown(&call));
+    let (all, next) = marked.page(all, |one| one.id, |one| one.created_at(&call));
+    let shown = all.iter().map(|one| one.summary(&call));
     let shown: Vec<_> = shown.collect();
-    Ok(answer(json!({ "certificates": shown, "nextMarker": next })))
+    Ok(json_response(
+        json!({ "certificates": shown, "nextMarker": next }),
+    ))
 }
 
 /// `ListCertificatesByCA`.
@@ -200,18 +203,18 @@ async fn signed(
         issuer: Some(id_of(&id)?),
         ..Filter::default()
     };
-    super::listed(&call, &scope, &parameters, filter).await
+    super::list_response(&call, &scope, &parameters, filter).await
 }
 
-/// What `UpdateCACertificate` says beside its parameters.
+/// Body of `UpdateCACertificate`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Update {
-    registration_config: Option<Registration>,
+struct UpdateCaCertificateRequest {
+    registration_config: Option<RegistrationConfig>,
     remove_auto_registration: bool,
 }
 
-/// `UpdateCACertificate`. Whoever is on record goes on, whatever becomes of the authority.
+/// `UpdateCACertificate`. Registered certificates keep working.
 async fn update(
     call: Call,
     Extension(scope): Extension<Scope>,
@@ -219,10 +222,13 @@ async fn update(
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    whole(&scope)?;
-    let one = known(&call, &id)?;
-    let update: Update = shape(&body)?;
-    let mut patch = update.registration_config.unwrap_or_default().said(&call)?;
+    authorize_unscoped(&scope)?;
+    let one = find_ca(&call, &id)?;
+    let update: UpdateCaCertificateRequest = parse_body(&body)?;
+    let mut patch = update
+        .registration_config
+        .unwrap_or_default()
+        .into_spec(&call)?;
     let mut say = |member: &str, value| drop(patch.insert(member.to_owned(), value));
     match parameters.get("newStatus") {
         None => {},
@@ -244,21 +250,21 @@ async fn update(
         say("template", Value::Null);
         say("role_arn", Value::Null);
     }
-    only_registered(&one)?;
+    ensure_registration_required(&one)?;
     let verb = Becomes::Merge(Value::Object(patch).to_string());
     AUTHORITIES.change(&call, &one.name, verb, None).await?;
-    Ok(answer(json!({})))
+    Ok(json_response(json!({})))
 }
 
-/// `DeleteCACertificate`. With it all that it signed is worth nothing here, so none of that may be active any more.
+/// `DeleteCACertificate`. This invalidates all certificates of the CA, so none may be active.
 async fn delete(
     call: Call,
     Extension(scope): Extension<Scope>,
     Segment(id): Segment,
 ) -> Result<Response, AwsError> {
-    whole(&scope)?;
-    let one = known(&call, &id)?;
-    only_registered(&one)?;
+    authorize_unscoped(&scope)?;
+    let one = find_ca(&call, &id)?;
+    ensure_registration_required(&one)?;
     let state = |why: &str| Err(AwsError::new(Exception::CertificateState, why));
     if !one.authority.first_connect.is_inactive {
         return state("The CA certificate is active: make it INACTIVE before you delete it");
@@ -272,7 +278,7 @@ async fn delete(
         .change(&call, &one.name, Becomes::Delete, None)
         .await?;
     crate::aws::tags::store::set(&call, AUTHORITIES, &one.name, Map::new()).await?;
-    Ok(answer(json!({})))
+    Ok(json_response(json!({})))
 }
 
 async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError> {
@@ -295,9 +301,9 @@ async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError
     }
 }
 
-/// Devices of the others come in without a record: what AWS's words mean for theirs would lock these out.
-fn only_registered(one: &Known) -> Result<(), AwsError> {
-    if one.authority.first_connect.needs_record() {
+/// Rejects a CA whose devices need no registration, because the AWS settings would lock them out.
+fn ensure_registration_required(one: &CatalogCa) -> Result<(), AwsError> {
+    if one.authority.first_connect.requires_registration() {
         return Ok(());
     }
     let name = &one.name;
@@ -307,28 +313,28 @@ fn only_registered(one: &Known) -> Result<(), AwsError> {
     )))
 }
 
-/// What whoever brings an authority has it sign.
+/// Returns the code that a CA must sign as proof of key possession.
 pub(crate) async fn registration_code(call: &Call) -> Result<String, AwsError> {
     let signers = &call.services.issuer;
     let code = signers.registration_code().await;
     code.map_err(|error| AwsError::new(Exception::ServiceUnavailable, error.to_string()))
 }
 
-/// Authorities are for those whose rights are for all devices.
-pub(crate) fn whole(scope: &Scope) -> Result<(), AwsError> {
-    if scope.is_whole() {
+/// Requires permission on CAs without a device scope.
+pub(crate) fn authorize_unscoped(scope: &Scope) -> Result<(), AwsError> {
+    if scope.is_unrestricted() {
         return Ok(());
     }
     let why = "a CA can sign for any device: use credentials without a device scope";
     Err(AwsError::new(Exception::Forbidden, why))
 }
 
-fn all(call: &Call) -> Vec<Known> {
+fn all(call: &Call) -> Vec<CatalogCa> {
     let all = AUTHORITIES.all(call);
     let read = |(name, resource): (Name, Arc<Resource>)| {
-        let authority = Authority::of(&resource)?;
+        let authority = CaSpec::from_resource(&resource)?;
         let certificate = CertificateDer::from_pem_slice(authority.certificate.as_bytes()).ok()?;
-        Some(Known {
+        Some(CatalogCa {
             id: certificate_id(&certificate),
             name,
             resource,
@@ -343,15 +349,15 @@ pub(crate) fn is_known(call: &Call, id: CertificateId) -> bool {
     all(call).iter().any(|one| one.id == id)
 }
 
-fn known(call: &Call, id: &str) -> Result<Known, AwsError> {
+fn find_ca(call: &Call, id: &str) -> Result<CatalogCa, AwsError> {
     let wanted = id_of(id)?;
     let found = all(call).into_iter().find(|one| one.id == wanted);
     found.ok_or_else(|| AwsError::not_found(format!("CA certificate {id} does not exist")))
 }
 
-/// The name in the catalog of the authority with this certificate ID.
+/// Returns the catalog name of the CA with this certificate ID.
 pub(crate) fn name_of(call: &Call, id: &str) -> Result<Name, AwsError> {
-    known(call, id).map(|one| one.name)
+    find_ca(call, id).map(|one| one.name)
 }
 
 fn id_of(id: &str) -> Result<CertificateId, AwsError> {

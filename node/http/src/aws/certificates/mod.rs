@@ -17,31 +17,33 @@ use serde_json::{Value, json};
 use umbel_actors::CertificateError;
 use umbel_core::{
     access::{Area, Verb},
-    certificates::{ByAge, Certificate, CertificateId, Conflict, Filter, Status},
-    json::{Json, Members},
+    certificates::{
+        AgePageRequest, Certificate, CertificateConflict, CertificateId, Filter, Status,
+    },
+    json::{Json, JsonObject},
     time::Timestamp,
 };
 use umbel_pki::SigningRequest;
 use umbel_services::{
     access::Scope,
-    certificates::{Made, Refused},
+    certificates::{Refused, UnattachedCertificate},
     devices::arn::arn,
-    json::both,
+    json::merge_objects,
 };
 
 use super::{
     call::Call,
     error::{AwsError, Exception},
     input::{Parameters, Segment},
-    pagination::{self, Marked, marker},
-    provisioning::unsigned,
+    pagination::{self, MarkerPaging, marker},
+    provisioning::map_signing_error,
     routes::{Route, routes},
-    wire::{answer, shape},
+    wire::{json_response, parse_body},
 };
 use crate::{audit::Change, problem::Problem};
 
-/// By which door these certificates came.
-const DOOR: &str = "aws";
+/// Recorded as the origin of these certificates.
+const CERTIFICATE_ORIGIN: &str = "aws";
 /// Longest certificate signing request that AWS takes.
 const REQUEST_BYTES_MAX: usize = 4096;
 
@@ -62,15 +64,14 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-/// `CreateKeysAndCertificate`. The private key is told once and kept nowhere.
+/// `CreateKeysAndCertificate`. The private key is returned once and never stored.
 async fn create_with_keys(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     make(&call, &parameters, None).await
 }
 
-/// What `CreateCertificateFromCsr` says.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Wanted {
+struct CreateCertificateFromCsrRequest {
     certificate_signing_request: String,
 }
 
@@ -80,7 +81,7 @@ async fn create_from_request(
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let wanted: Wanted = shape(&body)?;
+    let wanted: CreateCertificateFromCsrRequest = parse_body(&body)?;
     let request = wanted.certificate_signing_request;
     if request.len() > REQUEST_BYTES_MAX {
         let why = format!("certificateSigningRequest has more than {REQUEST_BYTES_MAX} bytes");
@@ -100,7 +101,10 @@ async fn make(
     parameters: &Parameters,
     request: Option<SigningRequest>,
 ) -> Result<Response, AwsError> {
-    if !call.may(Verb::Write, Area::Certificates)?.is_whole() {
+    if !call
+        .authorize(Verb::Write, Area::Certificates)?
+        .is_unrestricted()
+    {
         let why =
             "a new certificate belongs to no device yet: use credentials without a device scope";
         return Err(AwsError::new(Exception::Forbidden, why));
@@ -111,12 +115,12 @@ async fn make(
         Status::Inactive
     };
     let signers = &call.services.issuer;
-    let made = signers.make(request, status, DOOR).await;
-    let Made { certificate, keys } = made.map_err(unsigned)?;
-    let change = Change::created(&said(&certificate));
+    let made = signers.make(request, status, CERTIFICATE_ORIGIN).await;
+    let UnattachedCertificate { certificate, keys } = made.map_err(map_signing_error)?;
+    let change = Change::created(&audit_fields(&certificate));
     let id = certificate.id.to_string();
     let keys = keys.map(|keys| json!({ "PublicKey": keys.public, "PrivateKey": keys.private }));
-    let made = answer(json!({
+    let made = json_response(json!({
         "certificateArn": call.arn("cert", &id),
         "certificateId": id,
         "certificatePem": certificate.pem,
@@ -125,22 +129,23 @@ async fn make(
     Ok((Extension(change), made).into_response())
 }
 
-/// What `RegisterCertificate` and `RegisterCertificateWithoutCA` say.
+/// Body of `RegisterCertificate` and `RegisterCertificateWithoutCA`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Brought {
+struct RegisterCertificateRequest {
     certificate_pem: String,
     status: Option<String>,
 }
 
-/// `RegisterCertificate` and `RegisterCertificateWithoutCA`: one that somebody else signed whom we trust.
+/// `RegisterCertificate` and `RegisterCertificateWithoutCA`. A trusted CA must have signed the
+/// certificate.
 async fn register(
     call: Call,
     Extension(scope): Extension<Scope>,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let brought: Brought = shape(&body)?;
+    let brought: RegisterCertificateRequest = parse_body(&body)?;
     let certificates = &call.services.certificates;
     let read = certificates.read(&brought.certificate_pem);
     let read = read.map_err(|refused| {
@@ -154,16 +159,16 @@ async fn register(
         return Err(AwsError::new(Exception::CertificateValidation, why));
     }
     let status = match &brought.status {
-        Some(word) => settable(word)?,
+        Some(word) => parse_settable_status(word)?,
         None if parameters.flag("setAsActive")? => Status::Active,
         None => Status::Inactive,
     };
     let id = read.id;
-    if !is_reached(&call, &scope, &read).await {
+    if !is_in_scope(&call, &scope, &read).await {
         let why = "this certificate does not belong to a device in your device scope";
         return Err(AwsError::new(Exception::Forbidden, why));
     }
-    call.grantor().common_name(&read.common_name)?;
+    call.grantor().check_common_name(&read.common_name)?;
     let name = id.to_string();
     let arn = call.arn("cert", &name);
     if certificates.get(id).await.map_err(refused)?.is_some() {
@@ -172,12 +177,12 @@ async fn register(
     }
     let wanted = Certificate {
         status,
-        origin: DOOR.to_owned(),
+        origin: CERTIFICATE_ORIGIN.to_owned(),
         ..read
     };
     let kept = certificates.register(wanted).await.map_err(refused)?;
-    let change = Change::created(&said(&kept));
-    let made = answer(json!({ "certificateArn": arn, "certificateId": name }));
+    let change = Change::created(&audit_fields(&kept));
+    let made = json_response(json!({ "certificateArn": arn, "certificateId": name }));
     Ok((Extension(change), made).into_response())
 }
 
@@ -187,7 +192,7 @@ async fn describe(
     Extension(scope): Extension<Scope>,
     Segment(id): Segment,
 ) -> Result<Response, AwsError> {
-    let one = known(&call, &scope, &id).await?;
+    let one = find_certificate(&call, &scope, &id).await?;
     let more = json!({
         "caCertificateId": one.issuer.map(|issuer| issuer.to_string()),
         "certificatePem": Some(&one.pem).filter(|pem| !pem.is_empty()),
@@ -196,8 +201,8 @@ async fn describe(
         "certificateMode": "DEFAULT",
         "validity": { "notBefore": one.not_before.seconds(), "notAfter": one.not_after.seconds() },
     });
-    let shown = both(shown(&one, &call.region), more);
-    Ok(answer(json!({ "certificateDescription": shown })))
+    let shown = merge_objects(certificate_summary(&one, &call.region), more);
+    Ok(json_response(json!({ "certificateDescription": shown })))
 }
 
 /// `ListCertificates`.
@@ -206,23 +211,28 @@ async fn list(
     Extension(scope): Extension<Scope>,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    listed(&call, &scope, &parameters, Filter::default()).await
+    list_response(&call, &scope, &parameters, Filter::default()).await
 }
 
-/// A page of certificates as lists show them.
-pub(super) async fn listed(
+/// Responds with a page of certificate summaries.
+pub(super) async fn list_response(
     call: &Call,
     scope: &Scope,
     parameters: &Parameters,
     filter: Filter,
 ) -> Result<Response, AwsError> {
-    let (certificates, next) = page(call, scope, Marked::read(parameters)?, filter).await?;
-    let shown = certificates.iter().map(|one| shown(one, &call.region));
+    let (certificates, next) = page(call, scope, MarkerPaging::read(parameters)?, filter).await?;
+    let shown = certificates
+        .iter()
+        .map(|one| certificate_summary(one, &call.region));
     let shown: Vec<_> = shown.collect();
-    Ok(answer(json!({ "certificates": shown, "nextMarker": next })))
+    Ok(json_response(
+        json!({ "certificates": shown, "nextMarker": next }),
+    ))
 }
 
-/// `UpdateCertificate`. When it returns, connections that the certificate opened are over if it lets nobody in any more.
+/// `UpdateCertificate`. If the certificate is no longer active, its connections are closed on
+/// return.
 async fn update(
     call: Call,
     Extension(scope): Extension<Scope>,
@@ -230,16 +240,17 @@ async fn update(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let status = parameters.get("newStatus");
-    let status = settable(status.ok_or_else(|| AwsError::invalid("newStatus is missing"))?)?;
-    let one = known(&call, &scope, &id).await?;
+    let status =
+        parse_settable_status(status.ok_or_else(|| AwsError::invalid("newStatus is missing"))?)?;
+    let one = find_certificate(&call, &scope, &id).await?;
     let changed = call.services.certificates.set_status(one.id, status);
     changed.await.map_err(refused)?;
     let next = Certificate {
         status,
         ..one.clone()
     };
-    let change = Change::replaced(Some(&said(&one)), &said(&next));
-    Ok((Extension(change), answer(json!({}))).into_response())
+    let change = Change::replaced(Some(&audit_fields(&one)), &audit_fields(&next));
+    Ok((Extension(change), json_response(json!({}))).into_response())
 }
 
 /// `DeleteCertificate`.
@@ -249,7 +260,7 @@ async fn delete(
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let one = known(&call, &scope, &id).await?;
+    let one = find_certificate(&call, &scope, &id).await?;
     if one.status == Status::Active {
         let why = "The certificate is active: make it INACTIVE before you delete it";
         return Err(AwsError::new(Exception::CertificateState, why));
@@ -268,31 +279,33 @@ async fn delete(
     }
     let deleted = call.services.certificates.delete(one.id);
     deleted.await.map_err(refused)?;
-    let change = Change::deleted(&said(&one));
-    Ok((Extension(change), answer(json!({}))).into_response())
+    let change = Change::deleted(&audit_fields(&one));
+    Ok((Extension(change), json_response(json!({}))).into_response())
 }
 
-/// The thing that somebody attached a certificate to. One that names its device is not attached to it, and cannot be detached.
+/// Returns the explicitly attached thing. A certificate that names its device is not attached and
+/// cannot be detached.
 pub(super) fn attached(one: &Certificate) -> Option<&str> {
     let device = one.device.as_ref()?.as_str();
     (device != one.common_name).then_some(device)
 }
 
-/// A page of certificates, and the `nextMarker`. They come by age only if an order is asked for, because that reads them all.
+/// Returns a page and the `nextMarker`. Sorts by age only on request, because that scans all
+/// certificates.
 pub(super) async fn page(
     call: &Call,
     scope: &Scope,
-    marked: Marked<CertificateId>,
+    marked: MarkerPaging<CertificateId>,
     filter: Filter,
 ) -> Result<(Vec<Certificate>, Option<String>), AwsError> {
-    let Marked {
+    let MarkerPaging {
         limit,
         is_ascending,
         after,
     } = marked;
     let certificates = &call.services.certificates;
     let (found, next) = if let Some(is_ascending) = is_ascending {
-        let order = ByAge {
+        let order = AgePageRequest {
             is_ascending,
             after,
             limit: u16::try_from(limit + 1).unwrap_or(u16::MAX),
@@ -305,11 +318,15 @@ pub(super) async fn page(
         let next = page.next.map(|id| marker(Timestamp::default(), &id));
         (page.certificates, next)
     };
-    Ok((reached(call, scope, found).await, next))
+    Ok((filter_by_scope(call, scope, found).await, next))
 }
 
-/// One that is known, and that the right reaches to.
-pub(super) async fn known(call: &Call, scope: &Scope, id: &str) -> Result<Certificate, AwsError> {
+/// Returns a registered certificate that is in the scope, or a not-found error.
+pub(super) async fn find_certificate(
+    call: &Call,
+    scope: &Scope,
+    id: &str,
+) -> Result<Certificate, AwsError> {
     let unknown = || AwsError::not_found(format!("The certificate given ID {id} was not found."));
     let id: CertificateId =
         id.parse()
@@ -317,24 +334,32 @@ pub(super) async fn known(call: &Call, scope: &Scope, id: &str) -> Result<Certif
                 AwsError::invalid(why.to_string())
             })?;
     let found = call.services.certificates.get(id).await.map_err(refused)?;
-    let found = reached(call, scope, found.into_iter().collect()).await;
+    let found = filter_by_scope(call, scope, found.into_iter().collect()).await;
     found.into_iter().next().ok_or_else(unknown)
 }
 
-pub(super) async fn is_reached(call: &Call, scope: &Scope, one: &Certificate) -> bool {
-    !reached(call, scope, vec![one.clone()]).await.is_empty()
+pub(super) async fn is_in_scope(call: &Call, scope: &Scope, one: &Certificate) -> bool {
+    !filter_by_scope(call, scope, vec![one.clone()])
+        .await
+        .is_empty()
 }
 
-/// Those that a right reaches to; what is nobody's is there for those who reach to all.
-pub(super) async fn reached(call: &Call, scope: &Scope, all: Vec<Certificate>) -> Vec<Certificate> {
+/// Keeps the certificates in the scope. Unattached ones are visible only without a device scope.
+pub(super) async fn filter_by_scope(
+    call: &Call,
+    scope: &Scope,
+    all: Vec<Certificate>,
+) -> Vec<Certificate> {
     let services = &call.services;
     let name = |one: &Certificate| one.device.clone().map_or_else(String::new, String::from);
     let named: Vec<_> = all.into_iter().map(|one| (name(&one), one)).collect();
-    let reached = scope.only(services, named, |(device, _)| device).await;
+    let reached = scope
+        .filter_items(services, named, |(device, _)| device)
+        .await;
     reached.into_iter().map(|(_, one)| one).collect()
 }
 
-fn settable(word: &str) -> Result<Status, AwsError> {
+fn parse_settable_status(word: &str) -> Result<Status, AwsError> {
     let status = word.parse().ok();
     status
         .filter(|status| *status != Status::PendingActivation)
@@ -345,20 +370,20 @@ fn settable(word: &str) -> Result<Status, AwsError> {
         })
 }
 
-fn shown(one: &Certificate, region: &str) -> Value {
+fn certificate_summary(one: &Certificate, region: &str) -> Value {
     let id = one.id.to_string();
     json!({
         "certificateArn": arn(region, "cert", &id),
         "certificateId": id,
-        "status": one.status.word().to_uppercase(),
+        "status": one.status.as_str().to_uppercase(),
         "creationDate": one.made_at.seconds(),
     })
 }
 
-/// What the audit log says of a certificate.
-pub(super) fn said(one: &Certificate) -> Members {
+/// Returns the fields of a certificate for the audit log.
+pub(super) fn audit_fields(one: &Certificate) -> JsonObject {
     let text = |text: &str| Json::Text(text.into());
-    let mut said = Members::from_iter([("status".into(), text(one.status.word()))]);
+    let mut said = JsonObject::from_iter([("status".into(), text(one.status.as_str()))]);
     if let Some(device) = &one.device {
         said.insert("device", text(device.as_str()));
     }
@@ -367,7 +392,10 @@ pub(super) fn said(one: &Certificate) -> Members {
 
 pub(super) fn refused(refused: Refused) -> AwsError {
     if let Refused::Certificate(CertificateError::Conflict(why)) = &refused
-        && matches!(why, Conflict::Status { .. } | Conflict::Active)
+        && matches!(
+            why,
+            CertificateConflict::Status { .. } | CertificateConflict::Active
+        )
     {
         return AwsError::new(Exception::CertificateState, why.to_string());
     }

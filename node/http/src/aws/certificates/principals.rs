@@ -1,6 +1,7 @@
-//! Whose a certificate is.
+//! Attachments of certificates to things.
 //!
-//! A certificate belongs to one thing here, because its common name or its record says which device comes with it.
+//! In Umbel a certificate belongs to one thing, because its common name or its record identifies
+//! the device.
 
 use axum::{
     Extension,
@@ -15,7 +16,7 @@ use umbel_core::{
 };
 use umbel_services::access::Scope;
 
-use super::{attached, known, reached, refused, said};
+use super::{attached, audit_fields, filter_by_scope, find_certificate, refused};
 use crate::{
     audit::Change,
     aws::{
@@ -25,13 +26,13 @@ use crate::{
         pagination::{after, limit},
         routes::{Route, routes},
         things,
-        wire::answer,
+        wire::json_response,
     },
     cursor,
 };
 
 const PRINCIPAL: &str = "x-amzn-principal";
-/// What AWS calls a certificate that belongs to one thing.
+/// AWS's attachment type for a certificate that belongs to one thing.
 const EXCLUSIVE: &str = "EXCLUSIVE_THING";
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
@@ -46,15 +47,15 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
     }
 }
 
-/// `AttachThingPrincipal`. The same again changes nothing.
+/// `AttachThingPrincipal`. Idempotent.
 async fn attach(
     call: Call,
     Segment(thing): Segment,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let (thing, one) = both(&call, &thing, &headers).await?;
+    let (thing, one) = resolve_thing_and_principal(&call, &thing, &headers).await?;
     match &one.device {
-        Some(device) if *device == thing => return Ok(done(Change::Nothing)),
+        Some(device) if *device == thing => return Ok(change_response(Change::Nothing)),
         Some(device) => {
             let why = format!(
                 "The certificate belongs to {device}, and Umbel allows only one thing per certificate"
@@ -63,19 +64,19 @@ async fn attach(
         },
         None => {},
     }
-    call.grantor().assignment(&one, &thing).await?;
+    call.grantor().check_assignment(&one, &thing).await?;
     assign(&call, one, Some(thing)).await
 }
 
-/// `DetachThingPrincipal`. One that is not attached is detached already.
+/// `DetachThingPrincipal`. Idempotent.
 async fn detach(
     call: Call,
     Segment(thing): Segment,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let (thing, one) = both(&call, &thing, &headers).await?;
+    let (thing, one) = resolve_thing_and_principal(&call, &thing, &headers).await?;
     if one.device.as_ref() != Some(&thing) {
-        return Ok(done(Change::Nothing));
+        return Ok(change_response(Change::Nothing));
     }
     if attached(&one).is_none() {
         let why = "The certificate names this thing, so it cannot belong to another: make it INACTIVE instead";
@@ -91,7 +92,9 @@ async fn of_thing(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let (arns, next) = arns(&call, &thing, &parameters).await?;
-    Ok(answer(json!({ "principals": arns, "nextToken": next })))
+    Ok(json_response(
+        json!({ "principals": arns, "nextToken": next }),
+    ))
 }
 
 /// `ListThingPrincipalsV2`.
@@ -102,7 +105,7 @@ async fn of_thing_v2(
 ) -> Result<Response, AwsError> {
     let (arns, next) = arns(&call, &thing, &parameters).await?;
     let all = with_type("principal", arns, &parameters)?;
-    Ok(answer(
+    Ok(json_response(
         json!({ "thingPrincipalObjects": all, "nextToken": next }),
     ))
 }
@@ -116,10 +119,10 @@ async fn things_of_v2(
 ) -> Result<Response, AwsError> {
     let one = principal(&call, &scope, &headers).await?;
     let all = with_type("thingName", one.device.map(String::from), &parameters)?;
-    Ok(answer(json!({ "principalThingObjects": all })))
+    Ok(json_response(json!({ "principalThingObjects": all })))
 }
 
-/// Attachments with their type, if that is the one asked for.
+/// Adds the attachment type to each item, and applies the `thingPrincipalType` filter.
 fn with_type(
     member: &str,
     all: impl IntoIterator<Item = String>,
@@ -141,9 +144,9 @@ async fn arns(
     thing: &str,
     parameters: &Parameters,
 ) -> Result<(Vec<String>, Option<String>), AwsError> {
-    let scope = call.may(Verb::Read, Area::Certificates)?;
+    let scope = call.authorize(Verb::Read, Area::Certificates)?;
     let thing = input::thing(thing)?;
-    things::found(call, &call.may(Verb::Read, Area::Devices)?, &thing).await?;
+    things::find_thing(call, &call.authorize(Verb::Read, Area::Devices)?, &thing).await?;
     let filter = Filter {
         device: Some(thing),
         ..Filter::default()
@@ -151,7 +154,7 @@ async fn arns(
     let (after, limit) = (after(parameters)?, limit(parameters, "maxResults")?);
     let page = call.services.certificates.list(filter, after, limit);
     let page = page.await.map_err(refused)?;
-    let found = reached(call, &scope, page.certificates).await;
+    let found = filter_by_scope(call, &scope, page.certificates).await;
     let arns = found
         .iter()
         .map(|one| call.arn("cert", &one.id.to_string()));
@@ -167,10 +170,10 @@ async fn things_of(
 ) -> Result<Response, AwsError> {
     let one = principal(&call, &scope, &headers).await?;
     let thing = one.device.as_ref().map(DeviceId::as_str);
-    Ok(answer(json!({ "things": Vec::from_iter(thing) })))
+    Ok(json_response(json!({ "things": Vec::from_iter(thing) })))
 }
 
-/// Whether somebody attached a certificate to a thing, which is then not deleted.
+/// Returns `true` if a certificate is attached to the thing, which prevents its deletion.
 pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, AwsError> {
     let certificates = &call.services.certificates;
     let mut after = None;
@@ -180,7 +183,7 @@ pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, 
             ..Filter::default()
         };
         let page = certificates
-            .list(filter, after, AT_ONCE)
+            .list(filter, after, SCAN_PAGE_SIZE)
             .await
             .map_err(refused)?;
         if page.certificates.iter().any(|one| attached(one).is_some()) {
@@ -193,18 +196,18 @@ pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, 
     }
 }
 
-/// Certificates that are looked at together.
-const AT_ONCE: usize = 250;
+const SCAN_PAGE_SIZE: usize = 250;
 
-/// The thing of the path and the certificate of the header, both of which whoever asks may change.
-async fn both(
+/// Resolves the thing in the path and the certificate in the header, and checks the caller's
+/// permissions.
+async fn resolve_thing_and_principal(
     call: &Call,
     thing: &str,
     headers: &HeaderMap,
 ) -> Result<(DeviceId, Certificate), AwsError> {
-    let scope = call.may(Verb::Write, Area::Certificates)?;
+    let scope = call.authorize(Verb::Write, Area::Certificates)?;
     let thing = input::thing(thing)?;
-    things::found(call, &call.may(Verb::Read, Area::Devices)?, &thing).await?;
+    things::find_thing(call, &call.authorize(Verb::Read, Area::Devices)?, &thing).await?;
     let one = principal(call, &scope, headers).await?;
     Ok((thing, one))
 }
@@ -225,7 +228,7 @@ async fn principal(
             format!("{named} is not the ARN of a certificate: other principals are not supported");
         return Err(AwsError::invalid(why));
     };
-    known(call, scope, id).await
+    find_certificate(call, scope, id).await
 }
 
 async fn assign(
@@ -233,12 +236,15 @@ async fn assign(
     one: Certificate,
     device: Option<DeviceId>,
 ) -> Result<Response, AwsError> {
-    let before = said(&one);
+    let before = audit_fields(&one);
     let kept = call.services.certificates.assign(one, device).await;
     let kept = kept.map_err(refused)?;
-    Ok(done(Change::replaced(Some(&before), &said(&kept))))
+    Ok(change_response(Change::replaced(
+        Some(&before),
+        &audit_fields(&kept),
+    )))
 }
 
-fn done(change: Change) -> Response {
-    (Extension(change), answer(json!({}))).into_response()
+fn change_response(change: Change) -> Response {
+    (Extension(change), json_response(json!({}))).into_response()
 }

@@ -1,4 +1,4 @@
-//! Which things are in which groups.
+//! Memberships of things in groups.
 
 use std::collections::BTreeSet;
 
@@ -16,24 +16,24 @@ use umbel_core::{
 };
 use umbel_services::access::Scope;
 
-use super::{is_dynamic, shown};
+use super::{check_group_type, group_summary};
 use crate::{
     aws::{
         call::Call,
-        catalog::{GROUPS, named, read},
+        catalog::{GROUPS, parse_name, read},
         error::AwsError,
         input::{self, Parameters, Segment},
         names::name_of,
         pagination::{after, limit, page},
         routes::{Route, routes},
-        things::{edit, found},
-        wire::{answer, shape},
+        things::{edit, find_thing},
+        wire::{json_response, parse_body},
     },
     cursor,
 };
 
-/// Groups that are asked for at once: a query with more would be too long for other nodes.
-const AT_ONCE_MAX: usize = 1000;
+/// A query with more groups would be too long to send to other nodes.
+const QUERY_GROUPS_MAX: usize = 1000;
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
     routes! {
@@ -45,10 +45,10 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
     }
 }
 
-/// What calls say that put things into groups. Things and groups are named by name or by ARN.
+/// Body of the membership operations. Things and groups are identified by name or ARN.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Said {
+struct MembershipRequest {
     #[serde(rename = "thingName")]
     name: Option<String>,
     #[serde(rename = "thingArn")]
@@ -63,7 +63,7 @@ struct Said {
     old: Vec<String>,
 }
 
-impl Said {
+impl MembershipRequest {
     fn group(&self) -> Result<String, AwsError> {
         name_of(
             "thinggroup",
@@ -73,44 +73,44 @@ impl Said {
     }
 }
 
-/// `AddThingToThingGroup`. The same again changes nothing.
+/// `AddThingToThingGroup`. Idempotent.
 async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: Said = shape(&body)?;
+    let said: MembershipRequest = parse_body(&body)?;
     regroup(&call, &said, &[said.group()?], &[]).await
 }
 
-/// `RemoveThingFromThingGroup`. The same again changes nothing.
+/// `RemoveThingFromThingGroup`. Idempotent.
 async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: Said = shape(&body)?;
+    let said: MembershipRequest = parse_body(&body)?;
     regroup(&call, &said, &[], &[said.group()?]).await
 }
 
 /// `UpdateThingGroupsForThing`.
 async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: Said = shape(&body)?;
+    let said: MembershipRequest = parse_body(&body)?;
     regroup(&call, &said, &said.new, &said.old).await
 }
 
 async fn regroup(
     call: &Call,
-    said: &Said,
+    said: &MembershipRequest,
     new: &[String],
     old: &[String],
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Write, Area::Devices)?;
+    let scope = call.authorize(Verb::Write, Area::Devices)?;
     let thing = name_of("thing", said.name.as_deref(), said.arn.as_deref())?;
     let thing = input::thing(&thing)?;
     let mut wanted = BTreeSet::new();
     for name in new {
-        let (name, group) = GROUPS.known(call, name)?;
-        is_dynamic(&group, false)?;
+        let (name, group) = GROUPS.require(call, name)?;
+        check_group_type(&group, false)?;
         wanted.insert(name);
     }
-    let old = old.iter().map(|name| named(name));
+    let old = old.iter().map(|name| parse_name(name));
     let old: BTreeSet<Name> = old.collect::<Result<_, _>>()?;
     edit(call, &scope, &thing, |device| {
         let now = &device.record.attributes.groups;
-        // A group that is in no catalog any more can still be left.
+        // A thing can leave a group that was deleted from the catalog.
         let unknown = old.difference(now);
         let mut unknown = unknown.filter(|name| GROUPS.find(call, name).is_none());
         if let Some(name) = unknown.next() {
@@ -124,7 +124,7 @@ async fn regroup(
     .await
 }
 
-/// `ListThingGroupsForThing`: those that somebody put it into, and those whose query it matches.
+/// `ListThingGroupsForThing`: both static and dynamic groups.
 async fn groups_of(
     call: Call,
     Extension(scope): Extension<Scope>,
@@ -134,7 +134,7 @@ async fn groups_of(
     let limit = limit(&parameters, "maxResults")?;
     let after = after(&parameters)?;
     let thing = input::thing(&thing)?;
-    let device = found(&call, &scope, &thing).await?;
+    let device = find_thing(&call, &scope, &thing).await?;
     let all: BTreeSet<Name> = read(&call, |catalog| {
         let groups = device.record.attributes.groups.iter();
         let known = groups.filter(|name| catalog.get(Kind::Group, name).is_some());
@@ -145,11 +145,16 @@ async fn groups_of(
     let (groups, next) = page(rest.take(limit + 1).collect(), limit, |name| {
         cursor::encode(name.as_str())
     });
-    let groups: Vec<_> = groups.iter().map(|name| shown(&call, name)).collect();
-    Ok(answer(json!({ "thingGroups": groups, "nextToken": next })))
+    let groups: Vec<_> = groups
+        .iter()
+        .map(|name| group_summary(&call, name))
+        .collect();
+    Ok(json_response(
+        json!({ "thingGroups": groups, "nextToken": next }),
+    ))
 }
 
-/// `ListThingsInThingGroup`. A page may hold fewer than it could and still have a next one.
+/// `ListThingsInThingGroup`. A short page may still have a successor.
 async fn things_of(
     call: Call,
     Extension(scope): Extension<Scope>,
@@ -157,35 +162,39 @@ async fn things_of(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let limit = limit(&parameters, "maxResults")?;
-    let (name, group) = GROUPS.known(&call, &name)?;
+    let (name, group) = GROUPS.require(&call, &name)?;
     let after = after(&parameters)?;
     let mut groups = vec![name.clone()];
     if parameters.flag("recursive")? {
-        groups.extend(read(&call, |catalog| catalog.below(&name, true)));
+        groups.extend(read(&call, |catalog| {
+            catalog.group_descendants(&name, true)
+        }));
     }
     let filter = scope.narrow(Filter {
         query: query(&call, &groups)?,
         ..Filter::default()
     });
     let page = call.services.devices.list(filter, after, limit).await?;
-    // Queries do not tell `A` from `a`.
-    let has_query = Group::of(&group).query.is_some();
+    // Queries ignore case, but group names do not.
+    let has_query = Group::from_resource(&group).query.is_some();
     let is_in = |device: &DeviceView| {
         let of = &device.record.attributes.groups;
         has_query || groups.iter().any(|name| of.contains(name))
     };
     let things = page.devices.iter();
-    let things = things.filter(|device| scope.has(device) && is_in(device));
+    let things = things.filter(|device| scope.contains(device) && is_in(device));
     let things: Vec<_> = things.map(|device| device.id.as_str()).collect();
     let next = page.next.map(|next| cursor::encode(next.as_str()));
-    Ok(answer(json!({ "things": things, "nextToken": next })))
+    Ok(json_response(
+        json!({ "things": things, "nextToken": next }),
+    ))
 }
 
-/// What the owners of devices are asked for, who then leave out those that are in none of these groups.
+/// Builds the query with which shard owners select the devices in any of these groups.
 fn query(call: &Call, groups: &[Name]) -> Result<Option<Query>, AwsError> {
-    if groups.len() > AT_ONCE_MAX {
+    if groups.len() > QUERY_GROUPS_MAX {
         let why = format!(
-            "the group has more than {AT_ONCE_MAX} groups below it: request each one separately"
+            "the group has more than {QUERY_GROUPS_MAX} groups below it: request each one separately"
         );
         return Err(AwsError::invalid(why));
     }
@@ -195,10 +204,10 @@ fn query(call: &Call, groups: &[Name]) -> Result<Option<Query>, AwsError> {
         let one = Query::parse(&format!("group:\"{name}\"")).map_err(|error| wrong(&error))?;
         all = Some(all.map_or_else(|| one.clone(), |all| all.or(&one)));
     }
-    let asked = all.map(|all| call.services.catalog.asked(&all));
+    let asked = all.map(|all| call.services.catalog.resolve_query(&all));
     let asked = asked.transpose().map_err(|error| wrong(&error))?;
     if let Some(asked) = &asked {
-        asked.answerable().map_err(wrong)?;
+        asked.check_supported().map_err(wrong)?;
     }
     Ok(asked)
 }

@@ -1,4 +1,4 @@
-//! Thing groups, which are groups of the catalog. What AWS calls a dynamic one has a query there.
+//! Thing groups, stored as catalog groups. A dynamic group is a group with a query.
 
 pub(super) mod members;
 pub(super) mod policies;
@@ -16,20 +16,20 @@ use umbel_core::{
     ids::Name,
     query::Query,
 };
-use umbel_services::json::{both, member, said};
+use umbel_services::json::{merge_objects, spec_field, spec_fields};
 
 use super::{
     call::Call,
-    catalog::{GROUPS, named, read, untagged},
+    catalog::{GROUPS, parse_name, read, untagged},
     error::{AwsError, Exception},
     input::{Parameters, Segment},
     routes::{Route, routes},
     tags::{Tag, entries},
     things::{AttributePayload, expected_version},
-    wire::{answer, shape},
+    wire::{json_response, parse_body},
 };
 
-/// There is one index, and one language to ask it.
+/// The only supported index.
 const INDEX: &str = "AWS_Things";
 const QUERY_VERSION: &str = "2017-09-30";
 
@@ -52,10 +52,10 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-/// What calls say of a group.
+/// Body of the operations that create or update a group.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Said {
+struct ThingGroupRequest {
     parent_group_name: Option<String>,
     thing_group_properties: Properties,
     tags: Vec<Tag>,
@@ -72,7 +72,7 @@ struct Properties {
     attribute_payload: Option<AttributePayload>,
 }
 
-impl Said {
+impl ThingGroupRequest {
     /// The query of a dynamic group, if one is named.
     fn query(&self) -> Result<Option<&str>, AwsError> {
         let index = self.index_name.as_deref().unwrap_or(INDEX);
@@ -92,7 +92,7 @@ impl Said {
 }
 
 impl Properties {
-    /// The patch of what a group says, whose attributes have these names now.
+    /// Builds the patch of a group's spec. `now` lists its current attribute names.
     fn patch<'a>(&self, now: impl Iterator<Item = &'a str>) -> Value {
         let mut patch = serde_json::Map::new();
         if let Some(text) = &self.thing_group_description {
@@ -108,10 +108,10 @@ impl Properties {
 
 /// `CreateThingGroup`.
 async fn create(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let wanted: Said = shape(&body)?;
+    let wanted: ThingGroupRequest = parse_body(&body)?;
     if let Some(parent) = &wanted.parent_group_name {
-        let (_, parent) = GROUPS.known(&call, parent)?;
-        is_dynamic(&parent, false)?;
+        let (_, parent) = GROUPS.require(&call, parent)?;
+        check_group_type(&parent, false)?;
     }
     make(&call, &name, &wanted, None).await
 }
@@ -122,7 +122,7 @@ async fn create_dynamic(
     Segment(name): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let wanted: Said = shape(&body)?;
+    let wanted: ThingGroupRequest = parse_body(&body)?;
     let query = wanted.query()?;
     let query = query.ok_or_else(|| AwsError::invalid("queryString is missing"))?;
     make(&call, &name, &wanted, Some(query)).await
@@ -131,32 +131,32 @@ async fn create_dynamic(
 async fn make(
     call: &Call,
     name: &str,
-    wanted: &Said,
+    wanted: &ThingGroupRequest,
     query: Option<&str>,
 ) -> Result<Response, AwsError> {
-    GROUPS.need(call, access::Verb::Write)?;
-    let name = named(name)?;
+    GROUPS.authorize(call, access::Verb::Write)?;
+    let name = parse_name(name)?;
     let tags: BTreeMap<_, _> = entries(&wanted.tags).collect();
     let more = json!({
         "parent": wanted.parent_group_name,
         "query": query,
         "tags": Some(tags).filter(|tags| !tags.is_empty()),
     });
-    let says = both(
+    let says = merge_objects(
         wanted.thing_group_properties.patch(std::iter::empty()),
         more,
     );
-    GROUPS.make(call, &name, &says).await?;
+    GROUPS.create(call, &name, &says).await?;
     let made = json!({
         "thingGroupName": name.as_str(),
         "thingGroupArn": GROUPS.arn(call, &name),
         "thingGroupId": GROUPS.id(&name),
     });
-    Ok(answer(both(made, asked(query))))
+    Ok(json_response(merge_objects(made, query_fields(query))))
 }
 
-/// What a dynamic group has that others have not.
-fn asked(query: Option<&str>) -> Value {
+/// Returns the response fields specific to dynamic groups.
+fn query_fields(query: Option<&str>) -> Value {
     json!({
         "indexName": query.map(|_| INDEX),
         "queryString": query,
@@ -166,13 +166,13 @@ fn asked(query: Option<&str>) -> Value {
 
 /// `DescribeThingGroup`.
 async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    let (name, group) = GROUPS.known(&call, &name)?;
-    let above = read(&call, |catalog| catalog.above(&name));
-    let from_root = above.iter().rev().map(|name| shown(&call, name));
+    let (name, group) = GROUPS.require(&call, &name)?;
+    let above = read(&call, |catalog| catalog.group_ancestors(&name));
+    let from_root = above.iter().rev().map(|name| group_summary(&call, name));
     let from_root: Vec<_> = from_root.collect();
-    let query = Group::of(&group).query;
-    let says = said(&group);
-    let attributes = member(&says, "attributes");
+    let query = Group::from_resource(&group).query;
+    let says = spec_fields(&group);
+    let attributes = spec_field(&says, "attributes");
     // Terraform reads an empty payload as a block that its configuration lacks.
     let has_attributes = attributes.as_object().is_some_and(|all| !all.is_empty());
     let described = json!({
@@ -181,23 +181,23 @@ async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsErr
         "thingGroupId": GROUPS.id(&name),
         "version": group.revision,
         "thingGroupProperties": {
-            "thingGroupDescription": member(&says, "description"),
+            "thingGroupDescription": spec_field(&says, "description"),
             "attributePayload": has_attributes.then(|| json!({ "attributes": attributes })),
         },
         "thingGroupMetadata": {
             "parentGroupName": above.first().map(Name::as_str),
             "rootToParentThingGroups": Some(&from_root).filter(|all| !all.is_empty()),
-            "creationDate": GROUPS.made_at(&call, &name, &group).seconds(),
+            "creationDate": GROUPS.created_at(&call, &name, &group).seconds(),
         },
         "status": query.as_ref().map(|_| "ACTIVE"),
     });
-    let more = asked(query.as_ref().map(Query::as_str));
-    Ok(answer(both(described, more)))
+    let more = query_fields(query.as_ref().map(Query::as_str));
+    Ok(json_response(merge_objects(described, more)))
 }
 
 /// `UpdateThingGroup`.
 async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    change(&call, &name, &shape(&body)?, false).await
+    change(&call, &name, &parse_body(&body)?, false).await
 }
 
 /// `UpdateDynamicThingGroup`.
@@ -206,32 +206,32 @@ async fn update_dynamic(
     Segment(name): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    change(&call, &name, &shape(&body)?, true).await
+    change(&call, &name, &parse_body(&body)?, true).await
 }
 
 async fn change(
     call: &Call,
     name: &str,
-    wanted: &Said,
+    wanted: &ThingGroupRequest,
     with_query: bool,
 ) -> Result<Response, AwsError> {
-    GROUPS.need(call, access::Verb::Write)?;
-    let (name, group) = GROUPS.known(call, name)?;
-    is_dynamic(&group, with_query)?;
-    let says = said(&group);
-    let now = says.get("attributes").and_then(|now| now.members());
-    let now = now.into_iter().flat_map(umbel_core::json::Members::iter);
+    GROUPS.authorize(call, access::Verb::Write)?;
+    let (name, group) = GROUPS.require(call, name)?;
+    check_group_type(&group, with_query)?;
+    let says = spec_fields(&group);
+    let now = says.get("attributes").and_then(|now| now.as_object());
+    let now = now.into_iter().flat_map(umbel_core::json::JsonObject::iter);
     let now = now.map(|(name, _)| name.as_ref());
     let mut patch = wanted.thing_group_properties.patch(now);
     if let Some(query) = wanted.query()?.filter(|_| with_query) {
-        patch = both(patch, json!({ "query": query }));
+        patch = merge_objects(patch, json!({ "query": query }));
     }
     let verb = Verb::Merge(patch.to_string());
     let expected = wanted.expected_version;
     let expected = expected.map(|version| revision_of(call, &name, &group, version));
     let changed = GROUPS.change(call, &name, verb, expected);
     let version = changed.await?;
-    Ok(answer(json!({ "version": version })))
+    Ok(json_response(json!({ "version": version })))
 }
 
 /// The revision that a caller's `expectedVersion` stands for. Tags and policy attachments create revisions here, but do not
@@ -247,7 +247,7 @@ fn revision_of(call: &Call, name: &Name, group: &Resource, version: u64) -> u64 
     }
 }
 
-/// `DeleteThingGroup`. One that is not there is gone already.
+/// `DeleteThingGroup`. Idempotent.
 async fn delete(
     call: Call,
     Segment(name): Segment,
@@ -271,11 +271,11 @@ async fn remove(
     parameters: &Parameters,
     with_query: bool,
 ) -> Result<Response, AwsError> {
-    let name = named(name)?;
+    let name = parse_name(name)?;
     let expected = expected_version(parameters)?;
     if let Some(group) = GROUPS.find(call, &name) {
-        is_dynamic(&group, with_query)?;
-        let below = read(call, |catalog| catalog.below(&name, false));
+        check_group_type(&group, with_query)?;
+        let below = read(call, |catalog| catalog.group_descendants(&name, false));
         if let Some(child) = below.first() {
             let why = format!("Cannot delete {name}: the group {child} belongs to it");
             return Err(AwsError::invalid(why));
@@ -284,36 +284,42 @@ async fn remove(
         let gone = GROUPS.change(call, &name, Verb::Delete, expected);
         gone.await?;
     }
-    Ok(answer(json!({})))
+    Ok(json_response(json!({})))
 }
 
-/// `ListThingGroups`. Without `recursive` all below a parent are shown, or all there are.
+/// `ListThingGroups`. `recursive` defaults to true.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let prefix = parameters.get("namePrefixFilter").unwrap_or_default();
     let is_deep = parameters.get("recursive").is_none() || parameters.flag("recursive")?;
     let parent = parameters.get("parentGroup");
-    let parent = parent.map(|parent| GROUPS.known(&call, parent));
+    let parent = parent.map(|parent| GROUPS.require(&call, parent));
     let parent = parent.transpose()?.map(|(parent, _)| parent);
-    let below = parent.map(|parent| read(&call, |catalog| catalog.below(&parent, is_deep)));
+    let below =
+        parent.map(|parent| read(&call, |catalog| catalog.group_descendants(&parent, is_deep)));
     let (groups, next) = GROUPS.list(&call, &parameters, |name, group| {
         let is_there = match &below {
             Some(below) => below.contains(name),
-            None => is_deep || Group::of(group).parent.is_none(),
+            None => is_deep || Group::from_resource(group).parent.is_none(),
         };
         name.as_str().starts_with(prefix) && is_there
     })?;
-    let groups: Vec<_> = groups.iter().map(|(name, _)| shown(&call, name)).collect();
-    Ok(answer(json!({ "thingGroups": groups, "nextToken": next })))
+    let groups: Vec<_> = groups
+        .iter()
+        .map(|(name, _)| group_summary(&call, name))
+        .collect();
+    Ok(json_response(
+        json!({ "thingGroups": groups, "nextToken": next }),
+    ))
 }
 
-/// A group as lists have it.
-fn shown(call: &Call, name: &Name) -> Value {
+/// Builds a group's list item.
+fn group_summary(call: &Call, name: &Name) -> Value {
     json!({ "groupName": name.as_str(), "groupArn": GROUPS.arn(call, name) })
 }
 
-/// Refuses a call that is for the other sort of groups.
-fn is_dynamic(group: &Resource, wanted: bool) -> Result<(), AwsError> {
-    match (Group::of(group).query.is_some(), wanted) {
+/// Rejects a static group operation on a dynamic group, and the reverse.
+fn check_group_type(group: &Resource, wanted: bool) -> Result<(), AwsError> {
+    match (Group::from_resource(group).query.is_some(), wanted) {
         (true, false) => Err(AwsError::invalid(
             "this is a dynamic thing group: its query selects its members. Use the calls for dynamic groups to change it",
         )),
@@ -322,7 +328,7 @@ fn is_dynamic(group: &Resource, wanted: bool) -> Result<(), AwsError> {
     }
 }
 
-/// Nobody pays for things here.
+/// Rejects all billing group operations.
 async fn no_billing() -> AwsError {
     AwsError::invalid("billing groups are not supported: use thing groups or tags")
 }

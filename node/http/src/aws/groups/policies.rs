@@ -9,7 +9,7 @@ use axum::{
 use serde_json::json;
 use umbel_core::{
     access::{Area, Verb},
-    catalog::{self, Rejected},
+    catalog::{self, ChangeError},
     groups::Group,
     ids::Name,
 };
@@ -21,12 +21,12 @@ use crate::{
         call::Call,
         catalog::{GROUPS, read},
         error::{AwsError, Exception},
-        wire::answer,
+        wire::json_response,
     },
-    json::members,
+    json::to_fields,
 };
 
-/// How often a change begins anew after somebody else was faster.
+/// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 3;
 
 /// The group that an ARN names, if it names one.
@@ -41,15 +41,18 @@ pub(crate) async fn set(
     policy: &Name,
     is_attached: bool,
 ) -> Result<Response, AwsError> {
-    GROUPS.need(call, Verb::Write)?;
-    if !call.may(Verb::Write, Area::Certificates)?.is_whole() {
+    GROUPS.authorize(call, Verb::Write)?;
+    if !call
+        .authorize(Verb::Write, Area::Certificates)?
+        .is_unrestricted()
+    {
         let why = "this group can contain any device: use credentials without a device scope";
         return Err(AwsError::new(Exception::Forbidden, why));
     }
     let mut attempts = 0;
     loop {
-        let (name, now) = GROUPS.known(call, group)?;
-        let before = Group::of(&now).policies;
+        let (name, now) = GROUPS.require(call, group)?;
+        let before = Group::from_resource(&now).policies;
         let others = before.iter().filter(|one| *one != policy);
         let after: BTreeSet<_> = others.chain(is_attached.then_some(policy)).collect();
         let patch = json!({ "policies": Some(&after).filter(|all| !all.is_empty()) });
@@ -59,15 +62,17 @@ pub(crate) async fn set(
             .try_change(call, &name, verb, Some(now.revision))
             .await
         {
-            Err(Refused::Rejected(Rejected::Condition { .. })) if attempts < ATTEMPTS => continue,
-            Err(why) => return Err(GROUPS.refused(call, why)),
+            Err(Refused::Rejected(ChangeError::Condition { .. })) if attempts < ATTEMPTS => {
+                continue;
+            },
+            Err(why) => return Err(GROUPS.map_error(call, why)),
             Ok(revision) if revision == now.revision => Change::Nothing,
             Ok(_) => Change::replaced(
-                Some(&members(&json!({ "policies": before }))),
-                &members(&json!({ "policies": after, "group": name })),
+                Some(&to_fields(&json!({ "policies": before }))),
+                &to_fields(&json!({ "policies": after, "group": name })),
             ),
         };
-        return Ok((Extension(change), answer(json!({}))).into_response());
+        return Ok((Extension(change), json_response(json!({}))).into_response());
     }
 }
 
@@ -77,21 +82,23 @@ pub(crate) fn of_group(
     group: &str,
     is_recursive: bool,
 ) -> Result<Vec<Name>, AwsError> {
-    GROUPS.need(call, Verb::Read)?;
-    let (name, group) = GROUPS.known(call, group)?;
+    GROUPS.authorize(call, Verb::Read)?;
+    let (name, group) = GROUPS.require(call, group)?;
     if !is_recursive {
-        return Ok(Group::of(&group).policies);
+        return Ok(Group::from_resource(&group).policies);
     }
     let all = read(call, |catalog| catalog.policies_of_group(&name));
     Ok(BTreeSet::from_iter(all).into_iter().collect())
 }
 
-/// The ARNs of the groups that have a policy, for whoever may see groups.
+/// Returns the ARNs of the groups that have a policy, if the caller may read groups.
 pub(crate) fn holders(call: &Call, policy: &Name) -> Vec<String> {
-    if GROUPS.need(call, Verb::Read).is_err() || !read(call, catalog::Catalog::has_group_policies) {
+    if GROUPS.authorize(call, Verb::Read).is_err()
+        || !read(call, catalog::Catalog::has_group_policies)
+    {
         return Vec::new();
     }
     let all = GROUPS.all(call).into_iter();
-    let holders = all.filter(|(_, group)| Group::of(group).policies.contains(policy));
+    let holders = all.filter(|(_, group)| Group::from_resource(group).policies.contains(policy));
     holders.map(|(name, _)| GROUPS.arn(call, &name)).collect()
 }

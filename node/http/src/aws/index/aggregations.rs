@@ -1,4 +1,4 @@
-//! Numbers of the fleet index: how many things a query wants, and what the values of a field come to.
+//! Fleet index aggregations: counts and statistics of a field.
 
 use axum::response::Response;
 use bytes::Bytes;
@@ -9,15 +9,15 @@ use umbel_core::{
     index::Tally,
 };
 
-use super::{filter, looked};
+use super::{filter, read_only_response};
 use crate::aws::{
     call::Call,
     error::{AwsError, Exception},
     routes::{Route, routes},
-    wire::shape,
+    wire::parse_body,
 };
 
-/// What is aggregated if nobody says by what.
+/// Default aggregation field.
 const FIELD_DEFAULT: &str = "registry.version";
 const PERCENTS_DEFAULT: [f64; 7] = [1.0, 5.0, 25.0, 50.0, 75.0, 95.0, 99.0];
 const BUCKETS_DEFAULT: usize = 10;
@@ -33,7 +33,7 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Said {
+struct AggregationRequest {
     index_name: Option<String>,
     query_string: String,
     aggregation_field: Option<String>,
@@ -53,13 +53,15 @@ struct Terms {
     max_buckets: Option<usize>,
 }
 
-/// `GetStatistics`. Of values that are no numbers only the count is known.
+/// `GetStatistics`. Returns only the count for a non-numeric field.
 async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let tally = tally(&call, &shape(&body)?).await?;
-    whole(&tally)?;
+    let tally = tally(&call, &parse_body(&body)?).await?;
+    ensure_complete(&tally)?;
     let count = tally.count - tally.without;
     let Some(values) = numbers(&tally).filter(|values| !values.is_empty()) else {
-        return Ok(looked(json!({ "statistics": { "count": count } })));
+        return Ok(read_only_response(
+            json!({ "statistics": { "count": count } }),
+        ));
     };
     let all = values.iter().map(|(_, devices)| devices).sum::<f64>();
     let sum = values.iter().map(|(value, devices)| value * devices);
@@ -70,7 +72,7 @@ async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let squares = squares.sum::<f64>();
     let average = sum / all;
     let variance = (squares / all - average * average).max(0.0);
-    Ok(looked(json!({ "statistics": {
+    Ok(read_only_response(json!({ "statistics": {
         "count": count,
         "average": average,
         "sum": sum,
@@ -84,16 +86,18 @@ async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
 
 /// `GetCardinality`: how many different values there are.
 async fn cardinality(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let tally = tally(&call, &shape(&body)?).await?;
-    whole(&tally)?;
-    Ok(looked(json!({ "cardinality": tally.values.len() })))
+    let tally = tally(&call, &parse_body(&body)?).await?;
+    ensure_complete(&tally)?;
+    Ok(read_only_response(
+        json!({ "cardinality": tally.values.len() }),
+    ))
 }
 
 /// `GetPercentiles`.
 async fn percentiles(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: Said = shape(&body)?;
+    let said: AggregationRequest = parse_body(&body)?;
     let tally = tally(&call, &said).await?;
-    whole(&tally)?;
+    ensure_complete(&tally)?;
     let values = numbers(&tally).ok_or_else(|| {
         let why = "percentiles need numbers, but this field also has other values";
         AwsError::new(Exception::InvalidAggregation, why)
@@ -111,12 +115,12 @@ async fn percentiles(call: Call, body: Bytes) -> Result<Response, AwsError> {
         });
         found.extend(value.map(|(value, _)| json!({ "percent": percent, "value": value })));
     }
-    Ok(looked(json!({ "percentiles": found })))
+    Ok(read_only_response(json!({ "percentiles": found })))
 }
 
-/// `GetBucketsAggregation`: how many things have each value, those first that most have.
+/// `GetBucketsAggregation`: counts things per value, most frequent first.
 async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: Said = shape(&body)?;
+    let said: AggregationRequest = parse_body(&body)?;
     let most = said.buckets_aggregation_type.terms_aggregation.max_buckets;
     let most = most.unwrap_or(BUCKETS_DEFAULT);
     if !(1..=Tally::VALUES_MAX).contains(&most) {
@@ -130,13 +134,13 @@ async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let ranked = tally.ranked().into_iter().take(most);
     let ranked = ranked.map(|(value, count)| json!({ "keyValue": value, "count": count }));
     let buckets: Vec<_> = ranked.collect();
-    Ok(looked(
+    Ok(read_only_response(
         json!({ "totalCount": tally.count, "buckets": buckets }),
     ))
 }
 
-async fn tally(call: &Call, said: &Said) -> Result<Tally, AwsError> {
-    let scope = call.may(Verb::Read, Area::Devices)?;
+async fn tally(call: &Call, said: &AggregationRequest) -> Result<Tally, AwsError> {
+    let scope = call.authorize(Verb::Read, Area::Devices)?;
     let catalog = &call.services.catalog;
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
     let filter = scope.narrow(filter);
@@ -147,18 +151,18 @@ async fn tally(call: &Call, said: &Said) -> Result<Tally, AwsError> {
     let counted = call
         .services
         .devices
-        .tally(filter, Some(by.to_owned()))
+        .count_devices(filter, Some(by.to_owned()))
         .await?;
     if counted.missing.is_empty() {
         return Ok(counted.tally);
     }
-    // AWS has no word for a part that is missing.
+    // The AWS API cannot express a partial result.
     let why = "some shards have no leader, so their things cannot be counted: retry later";
     Err(AwsError::new(Exception::ServiceUnavailable, why))
 }
 
-/// Refuses a field of which not all values were told.
-fn whole(tally: &Tally) -> Result<(), AwsError> {
+/// Rejects an aggregation whose values were truncated.
+fn ensure_complete(tally: &Tally) -> Result<(), AwsError> {
     if tally.others == 0 {
         return Ok(());
     }

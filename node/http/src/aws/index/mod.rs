@@ -1,4 +1,4 @@
-//! The fleet index: things by a query.
+//! The fleet index: searches things by query.
 
 pub(super) mod aggregations;
 
@@ -25,16 +25,16 @@ use super::{
     error::{AwsError, Exception},
     input::{self, Segment},
     routes::{Route, routes},
-    things::found,
-    wire::{answer, shape},
+    things::find_thing,
+    wire::{json_response, parse_body},
 };
 use crate::{audit::Change, cursor};
 
-/// The one there is.
+/// The only index.
 const NAME: &str = "AWS_Things";
-/// What AWS gives on a page at most; whoever asks for more gets this.
+/// AWS's maximum page size. Larger requests are clamped.
 const PAGE_MAX: usize = 100;
-/// What scripts may set. It changes nothing.
+/// Accepted indexing modes. They have no effect.
 const MODES: [&str; 3] = ["OFF", "REGISTRY", "REGISTRY_AND_SHADOW"];
 
 pub(super) fn routes() -> Vec<Route> {
@@ -51,7 +51,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Search {
+struct SearchIndexRequest {
     index_name: Option<String>,
     query_string: String,
     next_token: Option<String>,
@@ -60,23 +60,23 @@ struct Search {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Configuration {
-    thing_indexing_configuration: Option<OfThings>,
+struct UpdateIndexingRequest {
+    thing_indexing_configuration: Option<ThingIndexingConfiguration>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct OfThings {
+struct ThingIndexingConfiguration {
     thing_indexing_mode: String,
 }
 
-/// `SearchIndex`. A page may hold fewer than it could and still have a next one.
+/// `SearchIndex`. A short page may still have a successor.
 async fn search(
     call: Call,
     Extension(scope): Extension<Scope>,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let said: Search = shape(&body)?;
+    let said: SearchIndexRequest = parse_body(&body)?;
     let catalog = &call.services.catalog;
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
     let filter = scope.narrow(filter);
@@ -94,15 +94,17 @@ async fn search(
         .devices
         .list(filter, after.transpose()?, limit);
     let page = page.await?;
-    let things = page.devices.iter().filter(|device| scope.has(device));
-    let things: Vec<_> = things.map(shown).collect();
+    let things = page.devices.iter().filter(|device| scope.contains(device));
+    let things: Vec<_> = things.map(thing_document).collect();
     let next = page.next.map(|next| cursor::encode(next.as_str()));
-    Ok(looked(json!({ "things": things, "nextToken": next })))
+    Ok(read_only_response(
+        json!({ "things": things, "nextToken": next }),
+    ))
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Connectivity {
+struct ConnectivityDataRequest {
     include_socket_information: bool,
 }
 
@@ -113,8 +115,10 @@ async fn connectivity(
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let wanted: Connectivity = shape(&body)?;
-    let record = found(&call, &scope, &input::thing(&thing)?).await?.record;
+    let wanted: ConnectivityDataRequest = parse_body(&body)?;
+    let record = find_thing(&call, &scope, &input::thing(&thing)?)
+        .await?
+        .record;
     let session = record.session.as_ref();
     let socket = session.filter(|_| wanted.include_socket_information);
     let otherwise = if record.is_connected() {
@@ -122,7 +126,7 @@ async fn connectivity(
     } else {
         "UNKNOWN"
     };
-    Ok(looked(json!({
+    Ok(read_only_response(json!({
         "thingName": thing,
         "connected": record.is_connected(),
         "timestamp": record.connection_changed().map(Timestamp::seconds),
@@ -137,20 +141,20 @@ async fn connectivity(
 
 /// `ListIndices`.
 async fn list() -> Result<Response, AwsError> {
-    Ok(answer(json!({ "indexNames": [NAME] })))
+    Ok(json_response(json!({ "indexNames": [NAME] })))
 }
 
-/// `DescribeIndex`. It is made while devices change, so it is always there.
+/// `DescribeIndex`. The index is maintained incrementally, so it is always active.
 async fn describe(Segment(name): Segment) -> Result<Response, AwsError> {
-    is_known(Some(&name))?;
-    Ok(answer(json!({
+    check_index_name(Some(&name))?;
+    Ok(json_response(json!({
         "indexName": NAME,
         "indexStatus": "ACTIVE",
         "schema": "REGISTRY_AND_CONNECTIVITY_STATUS",
     })))
 }
 
-/// `GetIndexingConfiguration`: what things can be asked for.
+/// `GetIndexingConfiguration`: lists the searchable fields.
 async fn configuration() -> Result<Response, AwsError> {
     let fields = [
         ("thingName", "String"),
@@ -162,7 +166,7 @@ async fn configuration() -> Result<Response, AwsError> {
         ("connectivity.disconnectReason", "String"),
     ];
     let fields = fields.map(|(name, kind)| json!({ "name": name, "type": kind }));
-    Ok(answer(json!({
+    Ok(json_response(json!({
         "thingIndexingConfiguration": {
             "thingIndexingMode": "REGISTRY",
             "thingConnectivityIndexingMode": "STATUS",
@@ -175,9 +179,10 @@ async fn configuration() -> Result<Response, AwsError> {
     })))
 }
 
-/// `UpdateIndexingConfiguration`. Scripts call it before they search; it changes nothing, for what can be kept always is.
+/// `UpdateIndexingConfiguration`. A no-op for scripts that call it before searching, because
+/// indexing is always on.
 async fn configure(body: Bytes) -> Result<Response, AwsError> {
-    let said: Configuration = shape(&body)?;
+    let said: UpdateIndexingRequest = parse_body(&body)?;
     if let Some(of_things) = said.thing_indexing_configuration
         && !MODES.contains(&of_things.thing_indexing_mode.as_str())
     {
@@ -186,34 +191,36 @@ async fn configure(body: Bytes) -> Result<Response, AwsError> {
             "thingIndexingMode must be one of {modes}"
         )));
     }
-    Ok(looked(json!({})))
+    Ok(read_only_response(json!({})))
 }
 
-/// What a query of a request asks for.
+/// Parses a request's query into a device filter.
 pub(super) fn filter(
     catalog: &CatalogService,
     index: Option<&str>,
     query: &str,
 ) -> Result<Filter, AwsError> {
-    is_known(index)?;
+    check_index_name(index)?;
     let wrong = |error: &QueryError| AwsError::new(Exception::InvalidQuery, error.to_string());
     let query = Query::parse_at(query, catalog.now()).map_err(|error| wrong(&error))?;
-    query.answerable().map_err(wrong)?;
-    let query = catalog.asked(&query).map_err(|error| wrong(&error))?;
-    // The query of a group may ask for what no device has yet.
-    query.answerable().map_err(wrong)?;
+    query.check_supported().map_err(wrong)?;
+    let query = catalog
+        .resolve_query(&query)
+        .map_err(|error| wrong(&error))?;
+    // Check again, because a dynamic group's query may use a field that is not available yet.
+    query.check_supported().map_err(wrong)?;
     Ok(Filter {
         query: Some(query),
         ..Filter::default()
     })
 }
 
-/// An answer to a question that came as a POST: nothing was changed.
-pub(super) fn looked(body: Value) -> Response {
-    (Extension(Change::Nothing), answer(body)).into_response()
+/// Builds the response to a read-only POST, which is not audited.
+pub(super) fn read_only_response(body: Value) -> Response {
+    (Extension(Change::Nothing), json_response(body)).into_response()
 }
 
-fn is_known(index: Option<&str>) -> Result<(), AwsError> {
+fn check_index_name(index: Option<&str>) -> Result<(), AwsError> {
     match index {
         None | Some(NAME) => Ok(()),
         Some(name) => Err(AwsError::not_found(format!(
@@ -222,14 +229,14 @@ fn is_known(index: Option<&str>) -> Result<(), AwsError> {
     }
 }
 
-fn shown(device: &DeviceView) -> Value {
+fn thing_document(device: &DeviceView) -> Value {
     let record = &device.record;
     json!({
         "thingName": device.id.as_str(),
         "thingId": thing_id(device),
         "thingTypeName": record.attributes.device_type,
         "thingGroupNames": record.attributes.groups,
-        "attributes": record.attributes.of_thing().collect::<BTreeMap<_, _>>(),
+        "attributes": record.attributes.thing_attributes().collect::<BTreeMap<_, _>>(),
         "connectivity": {
             "connected": record.is_connected(),
             "timestamp": record.connection_changed().map(Timestamp::millis),

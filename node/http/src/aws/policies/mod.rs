@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 use umbel_core::{
-    catalog::{self, Conditions, Rejected},
+    catalog::{self, ChangeError, Conditions},
     ids::Name,
     json::{self, Json},
     policy::{Version, Versions},
@@ -22,10 +22,10 @@ use super::{
     certificates::refused,
     error::{AwsError, Exception},
     input::{Parameters, Segment},
-    pagination::Marked,
+    pagination::MarkerPaging,
     routes::{Route, routes},
     tags::{Tag, store},
-    wire::{answer, shape},
+    wire::{json_response, parse_body},
 };
 
 pub(super) fn routes() -> Vec<Route> {
@@ -39,24 +39,24 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-/// What `CreatePolicy` and `CreatePolicyVersion` say.
+/// Body of `CreatePolicy` and `CreatePolicyVersion`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Wanted {
+pub(super) struct CreatePolicyRequest {
     pub(super) policy_document: String,
     tags: Vec<Tag>,
 }
 
 /// `CreatePolicy`.
 async fn create(call: Call, Segment(text): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let wanted: Wanted = shape(&body)?;
+    let wanted: CreatePolicyRequest = parse_body(&body)?;
     let name = name(&text)?;
-    let tags = store::checked(&wanted.tags)?;
+    let tags = store::validate_tags(&wanted.tags)?;
     let document = wanted.policy_document;
     let create = catalog::Verb::Create(document.clone());
     POLICIES.change(&call, &name, create, None).await?;
     store::set(&call, POLICIES, &name, tags).await?;
-    Ok(answer(json!({
+    Ok(json_response(json!({
         "policyName": text,
         "policyArn": POLICIES.arn(&call, &name),
         "policyDocument": document,
@@ -66,9 +66,9 @@ async fn create(call: Call, Segment(text): Segment, body: Bytes) -> Result<Respo
 
 /// `GetPolicy`.
 async fn get(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
-    let (revision, versions) = found(&call, &name(&text)?)?;
+    let (revision, versions) = find_policy(&call, &name(&text)?)?;
     let holds = versions.all.get(&versions.default);
-    Ok(answer(json!({
+    Ok(json_response(json!({
         "policyName": text,
         "policyArn": call.arn("policy", &text),
         "policyDocument": holds.map(document),
@@ -82,13 +82,13 @@ async fn get(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
 /// `ListPolicies`.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let names = POLICIES.all(&call).into_iter().map(|(name, _)| name);
-    listed(&call, &parameters, names.collect())
+    policy_list_response(&call, &parameters, names.collect())
 }
 
-/// `DeletePolicy`. One that a certificate has stays, and so does one with other versions.
+/// `DeletePolicy`. Fails if the policy is attached or has other versions.
 async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
     let name = name(&text)?;
-    let (_, versions) = found(&call, &name)?;
+    let (_, versions) = find_policy(&call, &name)?;
     let conflict = |why: String| AwsError::new(Exception::DeleteConflict, why);
     if versions.all.len() > 1 {
         let why = "Cannot delete the policy because it has one or more policy versions attached to it: delete those that are not the default first";
@@ -98,7 +98,7 @@ async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError
     let gone = policies::delete(&call.services, &name, Conditions::default(), by).await;
     let holder = gone.map_err(|why| {
         use umbel_services::certificates::Refused::List;
-        if matches!(why, List(Refused::Rejected(Rejected::InUse { .. }))) {
+        if matches!(why, List(Refused::Rejected(ChangeError::InUse { .. }))) {
             return conflict(why.to_string());
         }
         refused(why)
@@ -111,7 +111,7 @@ async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError
         return Err(conflict(why));
     }
     store::set(&call, POLICIES, &name, serde_json::Map::new()).await?;
-    Ok(answer(json!({})))
+    Ok(json_response(json!({})))
 }
 
 /// The name of a policy.
@@ -120,7 +120,7 @@ pub(super) fn name(text: &str) -> Result<Name, AwsError> {
 }
 
 /// A policy and its revision.
-pub(super) fn found(call: &Call, name: &Name) -> Result<(u64, Versions), AwsError> {
+pub(super) fn find_policy(call: &Call, name: &Name) -> Result<(u64, Versions), AwsError> {
     let found = policies::versions(&call.services, name);
     found.ok_or_else(|| AwsError::not_found(format!("Policy not found (name={name})")))
 }
@@ -133,18 +133,20 @@ pub(super) fn document(version: &Version) -> String {
 }
 
 /// A page of these policies.
-pub(super) fn listed(
+pub(super) fn policy_list_response(
     call: &Call,
     parameters: &Parameters,
     names: Vec<Name>,
 ) -> Result<Response, AwsError> {
     let made_at = |name: &Name| {
-        found(call, name)
+        find_policy(call, name)
             .map(|(_, one)| one.created_at)
             .unwrap_or_default()
     };
-    let (names, next) = Marked::read(parameters)?.page(names, Name::clone, made_at);
+    let (names, next) = MarkerPaging::read(parameters)?.page(names, Name::clone, made_at);
     let shown = |name: &Name| json!({ "policyName": name, "policyArn": POLICIES.arn(call, name) });
     let shown: Vec<_> = names.iter().map(shown).collect();
-    Ok(answer(json!({ "policies": shown, "nextMarker": next })))
+    Ok(json_response(
+        json!({ "policies": shown, "nextMarker": next }),
+    ))
 }

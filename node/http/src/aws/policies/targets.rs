@@ -11,31 +11,31 @@ use serde_json::json;
 use umbel_actors::CertificateError;
 use umbel_core::{
     access::{Area, Verb},
-    certificates::{Certificate, CertificateId, Conflict, Filter},
+    certificates::{Certificate, CertificateConflict, CertificateId, Filter},
     escalation::Grant,
     time::Timestamp,
 };
 use umbel_services::certificates::{
     Refused,
-    policies::{self, Changed},
+    policies::{self, PolicyUpdate},
 };
 
-use super::{found, listed, name};
+use super::{find_policy, name, policy_list_response};
 use crate::{
-    audit::{About, Change, policy_change},
+    audit::{AuditedDevice, Change, policy_change},
     aws::{
         call::Call,
-        certificates::{self, known},
+        certificates::{self, find_certificate},
         error::{AwsError, Exception},
         groups::policies as groups,
         input::{Parameters, Segment},
-        pagination::{Marked, marker},
+        pagination::{MarkerPaging, marker},
         routes::{Route, routes},
-        wire::{answer, shape},
+        wire::{json_response, parse_body},
     },
 };
 
-/// Where the older calls name the certificate, and one of them the policy.
+/// The older operations pass the certificate, and in one case the policy, in a header.
 const PRINCIPAL: &str = "x-amzn-iot-principal";
 const POLICY: &str = "x-amzn-iot-policy";
 
@@ -54,17 +54,17 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
     }
 }
 
-/// What `AttachPolicy` and `DetachPolicy` say.
+/// Body of `AttachPolicy` and `DetachPolicy`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Target {
+struct PolicyTargetRequest {
     target: String,
 }
 
-/// `AttachPolicy`. The same again changes nothing.
+/// `AttachPolicy`. Idempotent.
 async fn attach(call: Call, Segment(policy): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let Target { target } = shape(&body)?;
-    give(&call, &policy, &target).await
+    let PolicyTargetRequest { target } = parse_body(&body)?;
+    attach_policy(&call, &policy, &target).await
 }
 
 /// `AttachPrincipalPolicy`.
@@ -73,13 +73,13 @@ async fn attach_to_principal(
     Segment(policy): Segment,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    give(&call, &policy, header(&headers, PRINCIPAL)?).await
+    attach_policy(&call, &policy, header(&headers, PRINCIPAL)?).await
 }
 
-/// `DetachPolicy`. A policy that is not attached, or is not there, is detached already.
+/// `DetachPolicy`. Succeeds even if the policy is not attached or does not exist.
 async fn detach(call: Call, Segment(policy): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let Target { target } = shape(&body)?;
-    take(&call, &policy, &target).await
+    let PolicyTargetRequest { target } = parse_body(&body)?;
+    detach_policy(&call, &policy, &target).await
 }
 
 /// `DetachPrincipalPolicy`.
@@ -88,7 +88,7 @@ async fn detach_from_principal(
     Segment(policy): Segment,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    take(&call, &policy, header(&headers, PRINCIPAL)?).await
+    detach_policy(&call, &policy, header(&headers, PRINCIPAL)?).await
 }
 
 /// `ListAttachedPolicies`.
@@ -116,7 +116,7 @@ async fn targets(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     // Groups come first. A marker names one of them, or a certificate.
-    let marked = Marked::<String>::read(&parameters)?;
+    let marked = MarkerPaging::<String>::read(&parameters)?;
     let is_among_groups = marked
         .after
         .as_ref()
@@ -124,14 +124,14 @@ async fn targets(
     let (mut targets, rest) = if is_among_groups {
         let all = groups::holders(&call, &name(&policy)?);
         let (some, _) = marked.page(all, String::clone, |_| Timestamp::default());
-        let rest = Marked {
+        let rest = MarkerPaging {
             limit: marked.limit - some.len(),
             is_ascending: None,
             after: None,
         };
         (some, rest)
     } else {
-        (Vec::new(), Marked::read(&parameters)?)
+        (Vec::new(), MarkerPaging::read(&parameters)?)
     };
     let next = if rest.limit == 0 {
         targets
@@ -142,7 +142,7 @@ async fn targets(
         targets.extend(certificates);
         next
     };
-    let page = answer(json!({ "targets": targets, "nextMarker": next }));
+    let page = json_response(json!({ "targets": targets, "nextMarker": next }));
     Ok((Extension(Change::Nothing), page).into_response())
 }
 
@@ -153,25 +153,29 @@ async fn principals(
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
     let policy = header(&headers, POLICY)?;
-    let (arns, next) = holders(&call, policy, Marked::read(&parameters)?).await?;
-    Ok(answer(json!({ "principals": arns, "nextMarker": next })))
+    let (arns, next) = holders(&call, policy, MarkerPaging::read(&parameters)?).await?;
+    Ok(json_response(
+        json!({ "principals": arns, "nextMarker": next }),
+    ))
 }
 
-async fn give(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
-    call.may(Verb::Write, Area::Certificates)?;
+async fn attach_policy(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
+    call.authorize(Verb::Write, Area::Certificates)?;
     let policy = name(policy)?;
-    found(call, &policy)?;
+    find_policy(call, &policy)?;
     if let Some(group) = groups::target(target) {
         return groups::set(call, group, &policy, true).await;
     }
     let one = certificate(call, Verb::Write, target).await?;
-    call.grantor().attachment(&one, &policy)?;
+    call.grantor().check_attachment(&one, &policy)?;
     let (services, by) = (&call.services, call.principal.name.as_ref());
     let changed = policies::attach(services, one.id, &policy, by).await;
-    changed.map(|changed| done(&changed)).map_err(refused)
+    changed
+        .map(|changed| change_response(&changed))
+        .map_err(refused)
 }
 
-async fn take(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
+async fn detach_policy(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
     if let Some(group) = groups::target(target) {
         return groups::set(call, group, &name(policy)?, false).await;
     }
@@ -179,7 +183,9 @@ async fn take(call: &Call, policy: &str, target: &str) -> Result<Response, AwsEr
     let policy = name(policy)?;
     call.grantor().check(Grant::Detach(&policy))?;
     let changed = policies::detach(&call.services, one.id, &policy).await;
-    changed.map(|changed| done(&changed)).map_err(refused)
+    changed
+        .map(|changed| change_response(&changed))
+        .map_err(refused)
 }
 
 async fn attached(
@@ -191,8 +197,8 @@ async fn attached(
         Some(group) => groups::of_group(call, group, parameters.flag("recursive")?)?,
         None => certificate(call, Verb::Read, target).await?.policies,
     };
-    let page = listed(call, parameters, names)?;
-    // Some of these calls ask with POST.
+    let page = policy_list_response(call, parameters, names)?;
+    // Some of these read operations use POST.
     Ok((Extension(Change::Nothing), page).into_response())
 }
 
@@ -200,11 +206,11 @@ async fn attached(
 async fn holders(
     call: &Call,
     policy: &str,
-    marked: Marked<CertificateId>,
+    marked: MarkerPaging<CertificateId>,
 ) -> Result<(Vec<String>, Option<String>), AwsError> {
-    let scope = call.may(Verb::Read, Area::Certificates)?;
+    let scope = call.authorize(Verb::Read, Area::Certificates)?;
     let policy = name(policy)?;
-    found(call, &policy)?;
+    find_policy(call, &policy)?;
     let filter = Filter {
         policy: Some(policy),
         ..Filter::default()
@@ -218,14 +224,14 @@ async fn holders(
 
 /// The certificate that an ARN names.
 async fn certificate(call: &Call, verb: Verb, target: &str) -> Result<Certificate, AwsError> {
-    let scope = call.may(verb, Area::Certificates)?;
+    let scope = call.authorize(verb, Area::Certificates)?;
     let Some((_, id)) = target.split_once(":cert/") else {
         let why = format!(
             "{target} is not the ARN of a certificate or thing group: other policy targets are not supported"
         );
         return Err(AwsError::invalid(why));
     };
-    known(call, &scope, id).await
+    find_certificate(call, &scope, id).await
 }
 
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, AwsError> {
@@ -234,17 +240,18 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, AwsError> {
     value.ok_or_else(|| AwsError::invalid(format!("the header {name} is missing")))
 }
 
-fn done(changed: &Changed) -> Response {
+fn change_response(changed: &PolicyUpdate) -> Response {
     let change = policy_change(changed);
-    let mut done = (Extension(change), answer(json!({}))).into_response();
+    let mut done = (Extension(change), json_response(json!({}))).into_response();
     if let Some(device) = changed.1.device.clone() {
-        done.extensions_mut().insert(About(device));
+        done.extensions_mut().insert(AuditedDevice(device));
     }
     done
 }
 
 fn refused(why: Refused) -> AwsError {
-    if let Refused::Certificate(CertificateError::Conflict(Conflict::TooLarge(_))) = &why {
+    if let Refused::Certificate(CertificateError::Conflict(CertificateConflict::TooLarge(_))) = &why
+    {
         return AwsError::new(Exception::LimitExceeded, why.to_string());
     }
     certificates::refused(why)

@@ -1,4 +1,4 @@
-//! Versions of policies: up to five, of which one holds.
+//! Policy versions: up to five, of which one is the default.
 
 use axum::{
     extract::{FromRequestParts, Path},
@@ -8,21 +8,21 @@ use axum::{
 use bytes::Bytes;
 use serde_json::json;
 use umbel_core::{
-    catalog::{self, Rejected},
+    catalog::{self, ChangeError},
     ids::Name,
     json::members,
-    policy::{Revise, VERSIONS_MAX},
+    policy::{PolicyOperation, VERSIONS_MAX},
 };
 use umbel_services::catalog::Refused;
 
-use super::{Wanted, document, found, name};
+use super::{CreatePolicyRequest, document, find_policy, name};
 use crate::aws::{
     call::Call,
     catalog::POLICIES,
     error::{AwsError, Exception},
     input::{Parameters, Segment},
     routes::{Route, routes},
-    wire::{answer, shape},
+    wire::{json_response, parse_body},
 };
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
@@ -39,9 +39,9 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
 }
 
 /// The version that a path names.
-pub(crate) struct Named(Name, u64);
+pub(crate) struct PolicyVersionPath(Name, u64);
 
-impl<S: Send + Sync> FromRequestParts<S> for Named {
+impl<S: Send + Sync> FromRequestParts<S> for PolicyVersionPath {
     type Rejection = AwsError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, AwsError> {
@@ -63,30 +63,30 @@ async fn create(
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let wanted: Wanted = shape(&body)?;
+    let wanted: CreatePolicyRequest = parse_body(&body)?;
     let (name, is_default) = (name(&text)?, parameters.flag("setAsDefault")?);
     let document = wanted.policy_document;
-    let add = catalog::Verb::Revise(Revise::Add {
+    let add = catalog::Verb::Revise(PolicyOperation::Add {
         document: document.clone(),
         is_default,
     });
     let added = POLICIES.try_change(&call, &name, add, None).await;
     added.map_err(|why| {
-        if let Refused::Rejected(Rejected::Full { max, .. }) = &why
+        if let Refused::Rejected(ChangeError::Full { max, .. }) = &why
             && *max == VERSIONS_MAX
         {
             let why =
                 format!("The policy {name} already has the maximum number of versions ({max})");
             return AwsError::new(Exception::VersionsLimitExceeded, why);
         }
-        POLICIES.refused(&call, why)
+        POLICIES.map_error(&call, why)
     })?;
-    let (_, versions) = found(&call, &name)?;
+    let (_, versions) = find_policy(&call, &name)?;
     let said = members(&document).unwrap_or_default();
-    // Numbers rise: of several that say the same this is the latest.
+    // Of several identical versions, the highest number is the new one.
     let mut latest = versions.all.iter().rev();
     let made = latest.find(|(_, version)| version.document == said);
-    Ok(answer(json!({
+    Ok(json_response(json!({
         "policyArn": call.arn("policy", &text),
         "policyDocument": document,
         "policyVersionId": made.map(|(number, _)| number.to_string()),
@@ -95,11 +95,14 @@ async fn create(
 }
 
 /// `GetPolicyVersion`.
-async fn get(call: Call, Named(name, number): Named) -> Result<Response, AwsError> {
-    let (revision, versions) = found(&call, &name)?;
+async fn get(
+    call: Call,
+    PolicyVersionPath(name, number): PolicyVersionPath,
+) -> Result<Response, AwsError> {
+    let (revision, versions) = find_policy(&call, &name)?;
     let version = versions.all.get(&number);
     let version = version.ok_or_else(|| unknown(&name, number))?;
-    Ok(answer(json!({
+    Ok(json_response(json!({
         "policyArn": call.arn("policy", name.as_str()),
         "policyName": name.as_str(),
         "policyDocument": document(version),
@@ -113,7 +116,7 @@ async fn get(call: Call, Named(name, number): Named) -> Result<Response, AwsErro
 
 /// `ListPolicyVersions`, the latest first.
 async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
-    let (_, versions) = found(&call, &name(&text)?)?;
+    let (_, versions) = find_policy(&call, &name(&text)?)?;
     let shown = versions.all.iter().rev().map(|(number, version)| {
         json!({
             "versionId": number.to_string(),
@@ -122,38 +125,38 @@ async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> 
         })
     });
     let shown: Vec<_> = shown.collect();
-    Ok(answer(json!({ "policyVersions": shown })))
+    Ok(json_response(json!({ "policyVersions": shown })))
 }
 
-/// `SetDefaultPolicyVersion`. Connections go on under it.
-async fn choose(call: Call, named: Named) -> Result<Response, AwsError> {
-    revised(&call, named, Revise::Choose).await
+/// `SetDefaultPolicyVersion`. It also applies to open connections.
+async fn choose(call: Call, named: PolicyVersionPath) -> Result<Response, AwsError> {
+    revise_policy(&call, named, PolicyOperation::Choose).await
 }
 
-/// `DeletePolicyVersion`. The default one stays.
-async fn delete(call: Call, named: Named) -> Result<Response, AwsError> {
-    revised(&call, named, Revise::Remove).await
+/// `DeletePolicyVersion`. The default version cannot be deleted.
+async fn delete(call: Call, named: PolicyVersionPath) -> Result<Response, AwsError> {
+    revise_policy(&call, named, PolicyOperation::Remove).await
 }
 
-async fn revised(
+async fn revise_policy(
     call: &Call,
-    Named(name, number): Named,
-    how: fn(u64) -> Revise,
+    PolicyVersionPath(name, number): PolicyVersionPath,
+    how: fn(u64) -> PolicyOperation,
 ) -> Result<Response, AwsError> {
     let verb = catalog::Verb::Revise(how(number));
     let revised = POLICIES.try_change(call, &name, verb, None).await;
     revised.map_err(|why| {
-        // Nothing but the number can be wrong.
-        if matches!(why, Refused::Rejected(Rejected::Invalid(_))) {
+        // Only the version number can be invalid.
+        if matches!(why, Refused::Rejected(ChangeError::Invalid(_))) {
             return unknown(&name, number);
         }
-        if matches!(why, Refused::Rejected(Rejected::InUse { .. })) {
+        if matches!(why, Refused::Rejected(ChangeError::InUse { .. })) {
             let why = "Cannot delete the default version of a policy";
             return AwsError::new(Exception::DeleteConflict, why);
         }
-        POLICIES.refused(call, why)
+        POLICIES.map_error(call, why)
     })?;
-    Ok(answer(json!({})))
+    Ok(json_response(json!({})))
 }
 
 fn unknown(name: &Name, number: u64) -> AwsError {

@@ -1,18 +1,19 @@
-//! A certificate with which somebody brings new devices in by hand: good for minutes, and for one template.
+//! Temporary claim certificates for manual provisioning, valid for a few minutes and for one
+//! template.
 
 use axum::{Extension, response::Response};
 use serde_json::json;
 use umbel_core::{escalation::Grant, provisioning::TemplateSpec as Template};
 use umbel_services::access::Scope;
 
-use super::{found, named, unsigned};
+use super::{find_template, map_signing_error, parse_template_name};
 use crate::aws::{
     call::Call,
     catalog::TEMPLATES,
     error::{AwsError, Exception},
     input::Segment,
     routes::{Route, routes},
-    wire::answer,
+    wire::json_response,
 };
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
@@ -22,27 +23,28 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
     }
 }
 
-/// `CreateProvisioningClaim`. The private key is told once and kept nowhere, and no list has the certificate.
+/// `CreateProvisioningClaim`. The private key is returned once and never stored. The certificate is
+/// not registered.
 async fn create(
     call: Call,
     Extension(scope): Extension<Scope>,
     Segment(name): Segment,
 ) -> Result<Response, AwsError> {
-    if !scope.is_whole() {
+    if !scope.is_unrestricted() {
         let why = "a claim can provision any new device: use credentials without a device scope";
         return Err(AwsError::new(Exception::Forbidden, why));
     }
-    let name = named(&name)?;
-    found(&call, &name)?;
+    let name = parse_template_name(&name)?;
+    find_template(&call, &name)?;
     if let Some(template) = TEMPLATES
         .find(&call, &name)
-        .and_then(|one| Template::of(&one))
+        .and_then(|one| Template::from_resource(&one))
     {
         call.grantor().check(Grant::Claim(&template))?;
     }
     let signers = &call.services.issuer;
-    let claim = signers.claim(&name).map_err(unsigned)?;
-    Ok(answer(json!({
+    let claim = signers.claim(&name).map_err(map_signing_error)?;
+    Ok(json_response(json!({
         "certificateId": claim.id.to_string(),
         "certificatePem": claim.pem,
         "keyPair": { "PublicKey": claim.keys.public, "PrivateKey": claim.keys.private },

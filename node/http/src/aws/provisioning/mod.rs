@@ -1,6 +1,7 @@
-//! Provisioning templates: resources of the catalog, by which new devices get their identity.
+//! Provisioning templates, stored in the catalog.
 //!
-//! A body is judged when it comes and not when the first device asks by it. Its versions stand in the resource.
+//! A template body is validated when it is saved, not on first use. The resource contains all its
+//! versions.
 
 pub(super) mod claim;
 pub(super) mod register;
@@ -16,12 +17,12 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::{
-    catalog::{self, Rejected, Resource},
+    catalog::{self, ChangeError, Resource},
     ids::Name,
-    json::{self, Json, Members, write_value},
+    json::{self, Json, JsonObject, write_value},
     provisioning::{TemplateSpec as Template, TemplateVersions, VersionError},
 };
-use umbel_services::{catalog::Refused, certificates::Unsigned, json::both};
+use umbel_services::{catalog::Refused, certificates::IssuanceError, json::merge_objects};
 
 use super::{
     call::Call,
@@ -30,12 +31,12 @@ use super::{
     input::{Parameters, Segment},
     routes::{Route, routes},
     tags::{Tag, store},
-    wire::{answer, shape},
+    wire::{json_response, parse_body},
 };
 
-/// How often a change begins anew after somebody else was faster.
+/// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 3;
-/// The only form in which hooks are asked.
+/// The only supported payload version for hooks.
 const PAYLOAD_VERSION: &str = "2020-04-01";
 const FLEET: &str = "FLEET_PROVISIONING";
 const FIRST_CONNECT: &str = "JITP";
@@ -53,10 +54,10 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-/// What `CreateProvisioningTemplate` and `UpdateProvisioningTemplate` say.
+/// Body of `CreateProvisioningTemplate` and `UpdateProvisioningTemplate`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Said {
+struct TemplateRequest {
     template_name: String,
     template_body: String,
     description: Option<String>,
@@ -76,9 +77,9 @@ struct Hook {
     target_arn: String,
 }
 
-impl Said {
-    /// Has a spec say so.
-    fn write(&self, spec: &mut Members) -> Result<(), AwsError> {
+impl TemplateRequest {
+    /// Applies the request's fields to a spec.
+    fn apply_to(&self, spec: &mut JsonObject) -> Result<(), AwsError> {
         let texts = [
             ("description", &self.description),
             ("role_arn", &self.provisioning_role_arn),
@@ -115,10 +116,10 @@ impl Said {
 
 /// `CreateProvisioningTemplate`.
 async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: Said = shape(&body)?;
-    let name = named(&said.template_name)?;
-    let mut spec = Members::default();
-    said.write(&mut spec)?;
+    let said: TemplateRequest = parse_body(&body)?;
+    let name = parse_template_name(&said.template_name)?;
+    let mut spec = JsonObject::default();
+    said.apply_to(&mut spec)?;
     match said.r#type.as_deref() {
         None | Some(FLEET) => {},
         Some(FIRST_CONNECT) => spec.insert("first_connect", Json::Bool(true)),
@@ -129,80 +130,90 @@ async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
     }
     let versions = TemplateVersions::first(&said.template_body, call.services.clock.wall());
     versions.write(&mut spec);
-    let tags = store::checked(&said.tags)?;
+    let tags = store::validate_tags(&said.tags)?;
     let verb = catalog::Verb::Create(text(spec));
     TEMPLATES.change(&call, &name, verb, None).await?;
     store::set(&call, TEMPLATES, &name, tags).await?;
     let location = [(header::LOCATION, format!("/provisioning-templates/{name}"))];
-    let made = answer(json!({
+    let made = json_response(json!({
         "templateArn": TEMPLATES.arn(&call, &name),
         "templateName": name.as_str(),
-        "defaultVersionId": versions.holding(),
+        "defaultVersionId": versions.default_number(),
     }));
     Ok((location, made).into_response())
 }
 
 /// `DescribeProvisioningTemplate`.
 async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    let name = named(&name)?;
-    let resource = found(&call, &name)?;
+    let name = parse_template_name(&name)?;
+    let resource = find_template(&call, &name)?;
     let (spec, versions) = read(&resource)?;
-    let said = |member: &str| spec.get(member).and_then(Json::text);
+    let said = |member: &str| spec.get(member).and_then(Json::as_str);
     let hook = said("hook");
     let hook = hook.map(|hook| json!({ "payloadVersion": PAYLOAD_VERSION, "targetArn": hook }));
-    let body = versions.get(versions.holding()).map_err(refused)?.text();
+    let body = versions
+        .get(versions.default_number())
+        .map_err(refused)?
+        .text();
     let more = json!({
-        "defaultVersionId": versions.holding(),
+        "defaultVersionId": versions.default_number(),
         "templateBody": body,
         "provisioningRoleArn": said("role_arn"),
         "preProvisioningHook": hook,
     });
-    Ok(answer(both(shown(&call, &name, &resource)?, more)))
+    Ok(json_response(merge_objects(
+        template_summary(&call, &name, &resource)?,
+        more,
+    )))
 }
 
 /// `ListProvisioningTemplates`, in the order of their names.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let (all, next) = TEMPLATES.list(&call, &parameters, |_, _| true)?;
-    let all = all.iter().map(|(name, one)| shown(&call, name, one));
+    let all = all
+        .iter()
+        .map(|(name, one)| template_summary(&call, name, one));
     let all = all.collect::<Result<Vec<_>, _>>()?;
-    Ok(answer(json!({ "templates": all, "nextToken": next })))
+    Ok(json_response(
+        json!({ "templates": all, "nextToken": next }),
+    ))
 }
 
 /// `UpdateProvisioningTemplate`.
 async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let name = named(&name)?;
-    let said: Said = shape(&body)?;
+    let name = parse_template_name(&name)?;
+    let said: TemplateRequest = parse_body(&body)?;
     edit(&call, &name, |spec, versions| {
         if let Some(number) = said.default_version_id {
-            versions.hold(number).map_err(refused)?;
+            versions.set_default(number).map_err(refused)?;
         }
-        said.write(spec)
+        said.apply_to(spec)
     })
     .await?;
-    Ok(answer(json!({})))
+    Ok(json_response(json!({})))
 }
 
 /// `DeleteProvisioningTemplate`, with all its versions.
 async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    let name = named(&name)?;
+    let name = parse_template_name(&name)?;
     let deleted = TEMPLATES.change(&call, &name, catalog::Verb::Delete, None);
     deleted.await?;
     store::set(&call, TEMPLATES, &name, serde_json::Map::new()).await?;
-    Ok(answer(json!({})))
+    Ok(json_response(json!({})))
 }
 
-/// Changes what a template says, on what it says now.
+/// Updates a template with a conditional read-modify-write.
 async fn edit<T>(
     call: &Call,
     name: &Name,
-    edit: impl Fn(&mut Members, &mut TemplateVersions) -> Result<T, AwsError>,
+    edit: impl Fn(&mut JsonObject, &mut TemplateVersions) -> Result<T, AwsError>,
 ) -> Result<T, AwsError> {
     for _ in 0..ATTEMPTS {
-        let now = found(call, name)?;
+        let now = find_template(call, name)?;
         let (mut spec, before) = read(&now)?;
         let mut versions = before.clone();
         let done = edit(&mut spec, &mut versions)?;
-        // What people wrote down without versions stays so as long as there is one.
+        // A template written without versions keeps that form while it has only one.
         if versions != before {
             versions.write(&mut spec);
         }
@@ -212,34 +223,34 @@ async fn edit<T>(
             .await
         {
             Ok(_) => return Ok(done),
-            Err(Refused::Rejected(Rejected::Condition { .. })) => {},
-            Err(refused) => return Err(TEMPLATES.refused(call, refused)),
+            Err(Refused::Rejected(ChangeError::Condition { .. })) => {},
+            Err(refused) => return Err(TEMPLATES.map_error(call, refused)),
         }
     }
     let why = "concurrent requests keep changing this template: retry";
     Err(AwsError::new(Exception::ConflictingResourceUpdate, why))
 }
 
-fn found(call: &Call, name: &Name) -> Result<Arc<Resource>, AwsError> {
-    TEMPLATES.known(call, name.as_str()).map(|(_, one)| one)
+fn find_template(call: &Call, name: &Name) -> Result<Arc<Resource>, AwsError> {
+    TEMPLATES.require(call, name.as_str()).map(|(_, one)| one)
 }
 
-fn read(resource: &Resource) -> Result<(Members, TemplateVersions), AwsError> {
+fn read(resource: &Resource) -> Result<(JsonObject, TemplateVersions), AwsError> {
     let spec = json::members(&resource.spec).ok();
-    let both = spec.zip(TemplateVersions::of(resource));
+    let both = spec.zip(TemplateVersions::from_resource(resource));
     both.ok_or_else(|| AwsError::new(Exception::InternalFailure, "the template cannot be read"))
 }
 
-/// What lists have of a template.
-fn shown(call: &Call, name: &Name, resource: &Resource) -> Result<Value, AwsError> {
+/// Builds a template's list item.
+fn template_summary(call: &Call, name: &Name, resource: &Resource) -> Result<Value, AwsError> {
     let (spec, versions) = read(resource)?;
-    let template = Template::of(resource);
+    let template = Template::from_resource(resource);
     let is_for_first_connect = template.is_some_and(|template| template.is_for_first_connect);
     let first = versions.all().iter().filter_map(|one| one.made_at).min();
     Ok(json!({
         "templateArn": TEMPLATES.arn(call, name),
         "templateName": name.as_str(),
-        "description": spec.get("description").and_then(Json::text),
+        "description": spec.get("description").and_then(Json::as_str),
         "enabled": spec.get("enabled") == Some(&Json::Bool(true)),
         "type": if is_for_first_connect { FIRST_CONNECT } else { FLEET },
         "creationDate": first.unwrap_or(resource.changed_at).seconds(),
@@ -247,12 +258,12 @@ fn shown(call: &Call, name: &Name, resource: &Resource) -> Result<Value, AwsErro
     }))
 }
 
-/// The name of a template. One that cannot be is that of none.
-fn named(name: &str) -> Result<Name, AwsError> {
+/// Parses a template name.
+fn parse_template_name(name: &str) -> Result<Name, AwsError> {
     Name::parse(name).map_err(|error| AwsError::invalid(format!("templateName: {error}")))
 }
 
-fn text(spec: Members) -> String {
+fn text(spec: JsonObject) -> String {
     let mut text = String::new();
     write_value(&mut text, &Json::Object(spec));
     text
@@ -262,18 +273,20 @@ fn refused(error: VersionError) -> AwsError {
     let exception = match error {
         VersionError::Full => Exception::VersionsLimitExceeded,
         VersionError::Unknown(_) => Exception::ResourceNotFound,
-        VersionError::Holds(_) => Exception::DeleteConflict,
+        VersionError::IsDefault(_) => Exception::DeleteConflict,
     };
     AwsError::new(exception, error.to_string())
 }
 
-pub(super) fn unsigned(error: Unsigned) -> AwsError {
+pub(super) fn map_signing_error(error: IssuanceError) -> AwsError {
     match error {
-        Unsigned::Unwritten(refused) => refused.into(),
-        Unsigned::Failed(why) => {
+        IssuanceError::Storage(refused) => refused.into(),
+        IssuanceError::Failed(why) => {
             tracing::warn!(%why, "cannot issue a certificate");
             AwsError::new(Exception::InternalFailure, why)
         },
-        Unsigned::Nobody(_) | Unsigned::Unknown(_) => AwsError::invalid(error.to_string()),
+        IssuanceError::NoCa(_) | IssuanceError::UnknownCa(_) => {
+            AwsError::invalid(error.to_string())
+        },
     }
 }

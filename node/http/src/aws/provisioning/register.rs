@@ -1,4 +1,4 @@
-//! `RegisterThing`: a thing, its certificate and their policies from one document, as scripts make them one by one.
+//! `RegisterThing`: creates a thing, its certificate and its policies from one template document.
 
 use std::collections::BTreeMap;
 
@@ -11,38 +11,38 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use umbel_core::{
     access::{Area, Verb},
-    catalog::Rejected,
+    catalog::ChangeError,
     certificates::{Certificate, CertificateId, Status},
     escalation::Grant,
     ids::Name,
-    policy::{Holder, OF_DEVICES},
-    provisioning::{self, Described, Rights, Source, Template},
+    policy::{DEFAULT_DEVICE_POLICY, Holder},
+    provisioning::{self, ResolvedTemplate, Source, Template, TemplatePolicy},
 };
 use umbel_pki::SigningRequest;
 use umbel_services::{
     catalog::Refused,
-    certificates::{Waiting, policies::of_template},
+    certificates::{PendingCertificate, policies::ensure_template_policies},
     error::ServiceError,
-    provisioning::enrolment::{Declined, assign, check_assignment},
+    provisioning::enrolment::{EnrolmentError, assign, check_assignment},
 };
 
-use super::unsigned;
+use super::map_signing_error;
 use crate::{
-    audit::{About, Change},
+    audit::{AuditedDevice, Change},
     aws::{
         call::Call,
         catalog::{GROUPS, POLICIES},
-        certificates::{known, refused},
+        certificates::{find_certificate, refused},
         error::{AwsError, Exception},
         routes::{Route, routes},
-        wire::{answer, shape},
+        wire::{json_response, parse_body},
     },
-    json::members,
+    json::to_fields,
     problem::{self},
 };
 
-/// By which door these certificates came.
-const DOOR: &str = "aws";
+/// Recorded as the origin of these certificates.
+const CERTIFICATE_ORIGIN: &str = "aws";
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
     routes! {
@@ -54,32 +54,34 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
     }
 }
 
-/// What `RegisterThing` says.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Said {
+struct RegisterThingRequest {
     template_body: String,
     parameters: BTreeMap<String, String>,
 }
 
-/// `RegisterThing`. If the thing cannot be made, neither is a certificate.
+/// `RegisterThing`. If the thing cannot be created, no new certificate remains.
 async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: Said = shape(&body)?;
+    let said: RegisterThingRequest = parse_body(&body)?;
     let template = Template::parse(&said.template_body);
     let template = template.map_err(|why| AwsError::invalid(format!("templateBody: {why}")))?;
-    let described = template.describe(&said.parameters);
+    let described = template.evaluate(&said.parameters);
     let described = described.map_err(|why| AwsError::invalid(why.to_string()))?;
     let thing = &described.thing;
     let mut groups = thing.groups.iter();
-    if let Some(group) = groups.find(|group| GROUPS.known(&call, group).is_err()) {
+    if let Some(group) = groups.find(|group| GROUPS.require(&call, group).is_err()) {
         return Err(failed(format!("The thing group {group} does not exist")));
     }
-    let (rights, wanted) = (&call.principal.rights, provisioning::Said::from(thing));
+    let (rights, wanted) = (
+        &call.principal.rights,
+        provisioning::EnrollmentAttributes::from(thing),
+    );
     // All checks come before the first write, so that a refused request leaves nothing behind.
     let origin = origin(&call, &described.source).await?;
     let attached = check(&call, &described, origin.certificate())?;
     let checked = check_assignment(&call.services, rights, &thing.name, &wanted, attached);
-    checked.await.map_err(told)?;
+    checked.await.map_err(map_registration_error)?;
     let named = policies(&call, &described).await?;
     let (certificate, is_new) = certificate(&call, origin).await?;
     let is_its_own = certificate.device.as_ref() == Some(&thing.name);
@@ -88,7 +90,7 @@ async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
     policies.extend(named);
     policies.sort_unstable();
     policies.dedup();
-    let waiting = Waiting {
+    let waiting = PendingCertificate {
         certificate,
         status,
         policies,
@@ -98,26 +100,26 @@ async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let pem = match made {
         Ok(pem) => pem,
         Err(problem) => {
-            forget(&call, id, is_new).await;
-            return Err(told(problem));
+            roll_back_certificate(&call, id, is_new).await;
+            return Err(map_registration_error(problem));
         },
     };
-    // Last, and not with the rest: every node has to hear of it.
+    // Change the status last and separately, because it must reach every node.
     if status != described.status {
         let certificates = &call.services.certificates;
         let changed = certificates.set_status(id, described.status);
         changed.await.map_err(refused)?;
     }
-    let change = members(&json!({ "type": thing.r#type, "attributes": thing.attributes }));
-    let answer = answer(json!({
+    let change = to_fields(&json!({ "type": thing.r#type, "attributes": thing.attributes }));
+    let answer = json_response(json!({
         "certificatePem": pem,
         "resourceArns": arns(&call, &template, &described, &id.to_string()),
     }));
-    let about = Extension(About(thing.name.clone()));
+    let about = Extension(AuditedDevice(thing.name.clone()));
     Ok((about, Extension(Change::created(&change)), answer).into_response())
 }
 
-/// The family of `StartThingRegistrationTask`.
+/// Rejects `StartThingRegistrationTask` and related operations.
 async fn no_tasks() -> AwsError {
     AwsError::invalid(
         "registration tasks are not supported, because they need S3: call RegisterThing for \
@@ -125,25 +127,25 @@ async fn no_tasks() -> AwsError {
     )
 }
 
-/// The policies that a document names. They have to be there.
-async fn policies(call: &Call, described: &Described) -> Result<Vec<Name>, AwsError> {
+/// Resolves the document's policies. Named ones must exist.
+async fn policies(call: &Call, described: &ResolvedTemplate) -> Result<Vec<Name>, AwsError> {
     let rights = described.policies.clone();
-    let named = of_template(&call.services, rights, "RegisterThing").await;
+    let named = ensure_template_policies(&call.services, rights, "RegisterThing").await;
     named.map_err(|refused| {
-        if let Refused::Rejected(Rejected::NotFound(_, name)) = refused {
+        if let Refused::Rejected(ChangeError::NotFound(_, name)) = refused {
             return failed(format!("The policy {name} does not exist"));
         }
         failed(refused.to_string())
     })
 }
 
-/// Where the certificate of a document comes from.
+/// The source of a document's certificate.
 enum Origin {
-    /// It is on record.
+    /// Already registered.
     Recorded(Certificate),
-    /// A trusted CA signed it, and it is not on record.
+    /// Signed by a trusted CA but not registered.
     Unrecorded(Certificate),
-    /// It is to be signed.
+    /// A CSR to sign.
     Request(SigningRequest),
 }
 
@@ -157,11 +159,11 @@ impl Origin {
 }
 
 async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
-    let scope = call.may(Verb::Write, Area::Certificates)?;
+    let scope = call.authorize(Verb::Write, Area::Certificates)?;
     let certificates = &call.services.certificates;
     match source {
-        Source::Id(id) => Ok(Origin::Recorded(known(call, &scope, id).await?)),
-        Source::Request(request) => SigningRequest::read(request.as_bytes())
+        Source::Id(id) => Ok(Origin::Recorded(find_certificate(call, &scope, id).await?)),
+        Source::Csr(request) => SigningRequest::read(request.as_bytes())
             .map(Origin::Request)
             .map_err(|why| AwsError::invalid(format!("CertificateSigningRequest: {why}"))),
         Source::Pem(pem) => {
@@ -175,7 +177,7 @@ async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
                 return Ok(Origin::Unrecorded(read));
             }
             Ok(Origin::Recorded(
-                known(call, &scope, &read.id.to_string()).await?,
+                find_certificate(call, &scope, &read.id.to_string()).await?,
             ))
         },
     }
@@ -184,20 +186,20 @@ async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
 /// Checks the certificate and the policies of a document. Returns the policies that the certificate has already.
 fn check<'a>(
     call: &Call,
-    described: &Described,
+    described: &ResolvedTemplate,
     certificate: Option<&'a Certificate>,
 ) -> Result<&'a [Name], AwsError> {
     let (grantor, thing) = (call.grantor(), &described.thing.name);
     let holder = Holder::Device(Some(thing.as_str()));
     for policy in &described.policies {
         match policy {
-            Rights::Named(name) => {
-                if name.as_str() != OF_DEVICES && POLICIES.find(call, name).is_none() {
+            TemplatePolicy::Named(name) => {
+                if name.as_str() != DEFAULT_DEVICE_POLICY && POLICIES.find(call, name).is_none() {
                     return Err(failed(format!("The policy {name} does not exist")));
                 }
                 grantor.check(Grant::Attach(name, holder))?;
             },
-            Rights::Document(document) => grantor.check(Grant::Inline(document, holder))?,
+            TemplatePolicy::Document(document) => grantor.check(Grant::Inline(document, holder))?,
         }
     }
     let status = certificate.map_or(Status::PendingActivation, |one| one.status);
@@ -210,7 +212,7 @@ fn check<'a>(
     let Some(certificate) = certificate else {
         return Ok(&[]);
     };
-    grantor.common_name(&certificate.common_name)?;
+    grantor.check_common_name(&certificate.common_name)?;
     if let Some(other) = certificate.device.as_ref().filter(|other| *other != thing) {
         let why = format!(
             "The certificate belongs to {other}, and Umbel allows only one thing per certificate"
@@ -226,13 +228,13 @@ async fn certificate(call: &Call, origin: Origin) -> Result<(Certificate, bool),
         Origin::Recorded(certificate) => Ok((certificate, false)),
         Origin::Request(request) => {
             let signers = &call.services.issuer;
-            let made = signers.make(Some(request), Status::PendingActivation, DOOR);
-            Ok((made.await.map_err(unsigned)?.certificate, true))
+            let made = signers.make(Some(request), Status::PendingActivation, CERTIFICATE_ORIGIN);
+            Ok((made.await.map_err(map_signing_error)?.certificate, true))
         },
         Origin::Unrecorded(read) => {
-            // A device may be using it already, so it stays active whatever becomes of this request.
+            // A device may already use it, so it stays active even if this request fails.
             let wanted = Certificate {
-                origin: DOOR.to_owned(),
+                origin: CERTIFICATE_ORIGIN.to_owned(),
                 ..read
             };
             let kept = call.services.certificates.register(wanted).await;
@@ -241,21 +243,26 @@ async fn certificate(call: &Call, origin: Origin) -> Result<(Certificate, bool),
     }
 }
 
-/// Takes back what was made for a thing that there is not.
-async fn forget(call: &Call, id: CertificateId, is_new: bool) {
+/// Deletes a newly signed certificate after a failed registration.
+async fn roll_back_certificate(call: &Call, id: CertificateId, is_new: bool) {
     if is_new && let Err(error) = call.services.certificates.delete(id).await {
         tracing::debug!(certificate = %id, %error, "cannot delete an unused certificate");
     }
 }
 
-/// What was made, by the names that the document has for it.
-fn arns(call: &Call, template: &Template, described: &Described, certificate: &str) -> Value {
+/// Returns the resources' ARNs, keyed by their labels in the document.
+fn arns(
+    call: &Call,
+    template: &Template,
+    described: &ResolvedTemplate,
+    certificate: &str,
+) -> Value {
     let arn = |kind: &str, name: &str| Value::from(call.arn(kind, name));
     let labels = template.labels();
     let policies = labels.policies.iter().zip(&described.policies);
     let policies = policies.filter_map(|(label, rights)| match rights {
-        Rights::Named(name) => Some((label, arn("policy", name.as_str()))),
-        Rights::Document(_) => None,
+        TemplatePolicy::Named(name) => Some((label, arn("policy", name.as_str()))),
+        TemplatePolicy::Document(_) => None,
     });
     let own = [
         (&labels.thing, arn("thing", described.thing.name.as_str())),
@@ -272,9 +279,9 @@ fn failed(why: impl Into<String>) -> AwsError {
     AwsError::new(Exception::ResourceRegistrationFailure, why)
 }
 
-fn told(problem: ServiceError) -> AwsError {
+fn map_registration_error(problem: ServiceError) -> AwsError {
     if matches!(problem.kind, problem::Kind::Conflict) {
-        failed(Declined::from(problem).why)
+        failed(EnrolmentError::from(problem).why)
     } else {
         problem.into()
     }

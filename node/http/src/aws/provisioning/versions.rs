@@ -1,4 +1,4 @@
-//! Versions of a template: one holds, others wait or are over.
+//! Template versions, of which one is the default.
 
 use axum::{
     extract::{FromRequestParts, Path},
@@ -13,9 +13,9 @@ use umbel_core::{
     ids::Name,
     provisioning::{TemplateVersion, TemplateVersions},
 };
-use umbel_services::json::both;
+use umbel_services::json::merge_objects;
 
-use super::{TEMPLATES, edit, found, named, read, refused};
+use super::{TEMPLATES, edit, find_template, parse_template_name, read, refused};
 use crate::{
     aws::{
         call::Call,
@@ -23,7 +23,7 @@ use crate::{
         input::{Parameters, Segment},
         pagination::limit,
         routes::{Route, routes},
-        wire::{answer, shape},
+        wire::{json_response, parse_body},
     },
     cursor,
 };
@@ -42,12 +42,12 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
 }
 
 /// A version in a path.
-pub(super) struct Place {
+pub(super) struct TemplateVersionPath {
     template: Name,
     number: u64,
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Place {
+impl<S: Send + Sync> FromRequestParts<S> for TemplateVersionPath {
     type Rejection = AwsError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, AwsError> {
@@ -58,16 +58,15 @@ impl<S: Send + Sync> FromRequestParts<S> for Place {
         let number =
             number.map_err(|_foreign| AwsError::invalid("versionId must be a whole number"))?;
         Ok(Self {
-            template: named(&template)?,
+            template: parse_template_name(&template)?,
             number,
         })
     }
 }
 
-/// What `CreateProvisioningTemplateVersion` says.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Said {
+struct CreateTemplateVersionRequest {
     template_body: String,
 }
 
@@ -78,19 +77,19 @@ async fn create(
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let name = named(&name)?;
-    let said: Said = shape(&body)?;
+    let name = parse_template_name(&name)?;
+    let said: CreateTemplateVersionRequest = parse_body(&body)?;
     let is_default = parameters.flag("setAsDefault")?;
     let now = call.services.clock.wall();
     let made = edit(&call, &name, |_, versions| {
         let number = versions.add(&said.template_body, now).map_err(refused)?;
         if is_default {
-            versions.hold(number).map_err(refused)?;
+            versions.set_default(number).map_err(refused)?;
         }
         Ok(number)
     });
     let number = made.await?;
-    Ok(answer(json!({
+    Ok(json_response(json!({
         "templateArn": TEMPLATES.arn(&call, &name),
         "templateName": name.as_str(),
         "versionId": number,
@@ -99,12 +98,15 @@ async fn create(
 }
 
 /// `DescribeProvisioningTemplateVersion`.
-async fn describe(call: Call, version: Place) -> Result<Response, AwsError> {
-    let resource = found(&call, &version.template)?;
+async fn describe(call: Call, version: TemplateVersionPath) -> Result<Response, AwsError> {
+    let resource = find_template(&call, &version.template)?;
     let (_, versions) = read(&resource)?;
     let version = versions.get(version.number).map_err(refused)?;
     let more = json!({ "templateBody": version.text() });
-    Ok(answer(both(shown(&resource, &versions, version), more)))
+    Ok(json_response(merge_objects(
+        version_summary(&resource, &versions, version),
+        more,
+    )))
 }
 
 /// `ListProvisioningTemplateVersions`, in the order of their numbers.
@@ -117,7 +119,7 @@ async fn list(
     let after = parameters.next_token()?;
     let after = after.map(|after| after.parse::<u64>()).transpose();
     let after = after.map_err(|_foreign| AwsError::invalid("Invalid nextToken"))?;
-    let resource = found(&call, &named(&name)?)?;
+    let resource = find_template(&call, &parse_template_name(&name)?)?;
     let (_, versions) = read(&resource)?;
     let later = versions.all().iter();
     let later = later.filter(|one| after.is_none_or(|after| one.number > after));
@@ -125,24 +127,32 @@ async fn list(
     let is_more = later.count() > page.len();
     let next = page.last().filter(|_| is_more);
     let next = next.map(|last| cursor::encode(&last.number.to_string()));
-    let page = page.iter().map(|one| shown(&resource, &versions, one));
+    let page = page
+        .iter()
+        .map(|one| version_summary(&resource, &versions, one));
     let page: Vec<_> = page.collect();
-    Ok(answer(json!({ "versions": page, "nextToken": next })))
+    Ok(json_response(
+        json!({ "versions": page, "nextToken": next }),
+    ))
 }
 
 /// `DeleteProvisioningTemplateVersion`.
-async fn delete(call: Call, version: Place) -> Result<Response, AwsError> {
+async fn delete(call: Call, version: TemplateVersionPath) -> Result<Response, AwsError> {
     let deleted = edit(&call, &version.template, |_, versions| {
         versions.remove(version.number).map_err(refused)
     });
     deleted.await?;
-    Ok(answer(json!({})))
+    Ok(json_response(json!({})))
 }
 
-fn shown(resource: &Resource, versions: &TemplateVersions, one: &TemplateVersion) -> Value {
+fn version_summary(
+    resource: &Resource,
+    versions: &TemplateVersions,
+    one: &TemplateVersion,
+) -> Value {
     json!({
         "versionId": one.number,
         "creationDate": one.made_at.unwrap_or(resource.changed_at).seconds(),
-        "isDefaultVersion": one.number == versions.holding(),
+        "isDefaultVersion": one.number == versions.default_number(),
     })
 }

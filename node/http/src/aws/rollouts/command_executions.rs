@@ -1,4 +1,4 @@
-//! Commands to one thing or client, and what became of them.
+//! Command executions on one thing or client.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use ring::rand::{SystemRandom, generate};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use umbel_actors::rollouts::{Listing, Of};
+use umbel_actors::rollouts::{ExecutionScope, Listing};
 use umbel_core::{
     access::{Area, Verb},
     ids::{ClientId, DeviceId, Name},
@@ -21,31 +21,31 @@ use umbel_core::{
     },
     time::Timestamp,
 };
-use umbel_services::{devices::arn, json::both};
+use umbel_services::{devices::arn, json::merge_objects};
 
 use super::{
-    command_parameters::Typed,
+    command_parameters::TypedValue,
     command_template::Template,
     commands::{NAMESPACE, stored},
-    executions::{ask, listing, page, reached, unknown},
+    executions::{authorize_thing, listing, page, request_execution, unknown},
 };
 use crate::{
-    audit::{About, Change},
+    audit::{AuditedDevice, Change},
     aws::{
         call::Call,
-        catalog::{COMMANDS, named, read},
+        catalog::{COMMANDS, parse_name, read},
         error::{AwsError, Exception},
         input::{self, Parameters, Segment},
         names::name_of,
-        pagination::Marked,
+        pagination::MarkerPaging,
         routes::{Route, routes},
-        wire::{answer, moment, one_of, shape},
+        wire::{json_response, one_of, parse_body, parse_time},
     },
 };
 
-/// How long a device has, if nobody says, and at most (AWS: the same).
-const SECONDS: u64 = 10;
-const SECONDS_MAX: u64 = 43_200;
+/// The default and the maximum timeout are the same as on AWS.
+const TIMEOUT_SECONDS_DEFAULT: u64 = 10;
+const TIMEOUT_SECONDS_MAX: u64 = 43_200;
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
     routes! {
@@ -58,37 +58,37 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Start {
+struct StartCommandExecutionRequest {
     target_arn: Option<String>,
     command_arn: Option<String>,
-    parameters: BTreeMap<String, Typed>,
+    parameters: BTreeMap<String, TypedValue>,
     execution_timeout_seconds: Option<u64>,
     client_token: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Wanted {
+struct ListCommandExecutionsRequest {
     target_arn: Option<String>,
     command_arn: Option<String>,
     namespace: Option<String>,
     status: Option<String>,
     sort_order: Option<String>,
-    started_time_filter: Between,
-    completed_time_filter: Between,
+    started_time_filter: TimeFilter,
+    completed_time_filter: TimeFilter,
 }
 
 #[derive(Default, Deserialize)]
-struct Between {
+struct TimeFilter {
     after: Option<String>,
     before: Option<String>,
 }
 
-impl Between {
-    /// Tells whether a time is inside. What has not happened is inside no bound.
-    fn test(&self) -> Result<impl Fn(Option<Timestamp>) -> bool, AwsError> {
-        let after = self.after.as_deref().map(moment).transpose()?;
-        let before = self.before.as_deref().map(moment).transpose()?;
+impl TimeFilter {
+    /// Returns a predicate for the range. A missing time fails any bound.
+    fn predicate(&self) -> Result<impl Fn(Option<Timestamp>) -> bool, AwsError> {
+        let after = self.after.as_deref().map(parse_time).transpose()?;
+        let before = self.before.as_deref().map(parse_time).transpose()?;
         Ok(move |at: Option<Timestamp>| {
             at >= after && before.is_none_or(|before| at.is_some_and(|at| at < before))
         })
@@ -102,28 +102,30 @@ async fn start_or_list(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     if call.is_for_jobs_data {
-        return start(&call, shape(&body)?).await;
+        return start(&call, parse_body(&body)?).await;
     }
-    let listed = list(&call, &parameters, shape(&body)?).await;
+    let listed = list(&call, &parameters, parse_body(&body)?).await;
     Ok((Extension(Change::Nothing), listed).into_response())
 }
 
-async fn start(call: &Call, said: Start) -> Result<Response, AwsError> {
+async fn start(call: &Call, said: StartCommandExecutionRequest) -> Result<Response, AwsError> {
     let (device, delivery) = target(call, Verb::Write, said.target_arn.as_deref()).await?;
-    let (name, resource) = COMMANDS.known(
+    let (name, resource) = COMMANDS.require(
         call,
         &name_of(COMMANDS.word, None, said.command_arn.as_deref())?,
     )?;
     if read(call, |catalog| catalog.is_deprecated(&name)) {
         return Err(AwsError::invalid(format!("Command {name} is deprecated.")));
     }
-    let seconds = said.execution_timeout_seconds.unwrap_or(SECONDS);
-    if !(1..=SECONDS_MAX).contains(&seconds) {
+    let seconds = said
+        .execution_timeout_seconds
+        .unwrap_or(TIMEOUT_SECONDS_DEFAULT);
+    if !(1..=TIMEOUT_SECONDS_MAX).contains(&seconds) {
         return Err(AwsError::invalid(format!(
-            "executionTimeoutSeconds must be from 1 to {SECONDS_MAX}"
+            "executionTimeoutSeconds must be from 1 to {TIMEOUT_SECONDS_MAX}"
         )));
     }
-    let filled = Template::of(&resource)?.command(&name, &said.parameters, seconds)?;
+    let filled = Template::from_resource(&resource)?.command(&name, &said.parameters, seconds)?;
     let invocation = Invocation {
         command: filled.map_or_else(|| stored(call, &name), Ok)?,
         delivery,
@@ -137,7 +139,7 @@ async fn start(call: &Call, said: Start) -> Result<Response, AwsError> {
         },
     };
     let id = id(call, said.client_token)?;
-    ask(
+    request_execution(
         call,
         &device,
         Request::Invoke(id.clone(), Box::new(invocation)),
@@ -145,24 +147,24 @@ async fn start(call: &Call, said: Start) -> Result<Response, AwsError> {
     .await?;
     // For the audit log. Parameters may be secret.
     let location = [(header::LOCATION, format!("/command-executions/{id}"))];
-    let change = Extension(Change::of("name", Json::Text(name.as_str().into())));
+    let change = Extension(Change::field("name", Json::Text(name.as_str().into())));
     Ok((
         location,
         change,
-        about(&device),
-        answer(json!({ "executionId": id })),
+        audited_device(&device),
+        json_response(json!({ "executionId": id })),
     )
         .into_response())
 }
 
-/// The same caller with the same `clientToken` means the same execution.
+/// Derives the execution ID from the caller and its `clientToken`, for idempotency.
 fn id(call: &Call, token: Option<String>) -> Result<Name, AwsError> {
     let random =
         || Some(u128::from_be_bytes(generate(&SystemRandom::new()).ok()?.expose()).to_string());
     let token = token.or_else(random).ok_or_else(|| {
         AwsError::new(Exception::InternalFailure, "cannot generate random numbers")
     })?;
-    named(&arn::id(&format!("{}/{token}", call.principal.name)))
+    parse_name(&arn::id(&format!("{}/{token}", call.principal.name)))
 }
 
 /// `GetCommandExecution`.
@@ -172,7 +174,12 @@ async fn get(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let (device, _) = target(&call, Verb::Read, parameters.get("targetArn")).await?;
-    let one = ask(&call, &device, Request::Get(Source::Command(named(&id)?))).await?;
+    let one = request_execution(
+        &call,
+        &device,
+        Request::Get(Source::Command(parse_name(&id)?)),
+    )
+    .await?;
     let invocation = one.invocation().ok_or_else(unknown)?;
     let with_result = parameters.flag("includeResult")?;
     let reason = one
@@ -187,10 +194,10 @@ async fn get(
         "lastUpdatedAt": one.updated_at.seconds(),
         "timeToLive": completed_at(&one).map(|at| at.seconds() + COMMAND_RETENTION.as_secs()),
     });
-    Ok(answer(both(summary(&call, &one), more)))
+    Ok(json_response(merge_objects(summary(&call, &one), more)))
 }
 
-/// Devices write the types `s`, `b` and `bin`; here they are capitals.
+/// Converts the type keys `s`, `b` and `bin` that devices send to uppercase.
 fn result(said: &str) -> Option<Value> {
     let said: BTreeMap<String, BTreeMap<String, Value>> = serde_json::from_str(said).ok()?;
     let entries = said.into_iter().map(|(name, typed)| {
@@ -202,7 +209,7 @@ fn result(said: &str) -> Option<Value> {
     Some(entries.collect())
 }
 
-/// `DeleteCommandExecution`, of one that has finished. One that is not there is gone already.
+/// `DeleteCommandExecution`. Idempotent. The execution must have finished.
 async fn delete(
     call: Call,
     Segment(id): Segment,
@@ -210,47 +217,56 @@ async fn delete(
 ) -> Result<Response, AwsError> {
     let (device, _) = target(&call, Verb::Write, parameters.get("targetArn")).await?;
     let request = Request::Delete {
-        source: Source::Command(named(&id)?),
+        source: Source::Command(parse_name(&id)?),
         force: false,
     };
-    let nothing = match ask(&call, &device, request).await {
+    let nothing = match request_execution(&call, &device, request).await {
         Err(error) if error.is(Exception::ResourceNotFound) => Some(Extension(Change::Nothing)),
         deleted => deleted.map(|_| None)?,
     };
-    Ok((nothing, about(&device), answer(json!({}))).into_response())
+    Ok((nothing, audited_device(&device), json_response(json!({}))).into_response())
 }
 
-async fn list(call: &Call, parameters: &Parameters, wanted: Wanted) -> Result<Response, AwsError> {
+async fn list(
+    call: &Call,
+    parameters: &Parameters,
+    wanted: ListCommandExecutionsRequest,
+) -> Result<Response, AwsError> {
     one_of("namespace", wanted.namespace.as_deref(), &[NAMESPACE])?;
     let of = match &wanted.target_arn {
-        Some(arn) => Of::CommandsOf(target(call, Verb::Read, Some(arn)).await?.0),
-        None => Of::Commands,
+        Some(arn) => ExecutionScope::CommandsOf(target(call, Verb::Read, Some(arn)).await?.0),
+        None => ExecutionScope::Commands,
     };
-    let mut listing = listing(call, of, wanted.status.as_deref(), Status::of_command)?;
+    let mut listing = listing(
+        call,
+        of,
+        wanted.status.as_deref(),
+        Status::aws_command_status,
+    )?;
     if let Some(arn) = &wanted.command_arn {
-        listing.command = Some(named(&name_of(COMMANDS.word, None, Some(arn))?)?);
+        listing.command = Some(parse_name(&name_of(COMMANDS.word, None, Some(arn))?)?);
     }
     let (started, completed) = (
-        wanted.started_time_filter.test()?,
-        wanted.completed_time_filter.test()?,
+        wanted.started_time_filter.predicate()?,
+        wanted.completed_time_filter.predicate()?,
     );
     let is_wanted = |one: &Execution| started(Some(one.queued_at)) && completed(completed_at(one));
     let (found, next) = if wanted.target_arn.is_some() || wanted.sort_order.is_some() {
-        let marked = Marked::by_age(parameters, wanted.sort_order.as_deref())?;
+        let marked = MarkerPaging::by_age(parameters, wanted.sort_order.as_deref())?;
         by_age(call, &marked, listing, is_wanted).await?
     } else {
         page(call, parameters, listing, is_wanted).await?
     };
     let shown: Value = found.iter().map(|one| summary(call, one)).collect();
-    Ok(answer(
+    Ok(json_response(
         json!({ "commandExecutions": shown, "nextToken": next }),
     ))
 }
 
-/// They are stored by device and id, so this reads them all, and keeps a page.
+/// Scans all executions and keeps one page, because they are stored by device and ID.
 async fn by_age(
     call: &Call,
-    marked: &Marked<String>,
+    marked: &MarkerPaging<String>,
     mut listing: Listing,
     is_wanted: impl Fn(&Execution) -> bool,
 ) -> Result<(Vec<Execution>, Option<String>), AwsError> {
@@ -272,15 +288,15 @@ async fn by_age(
     }
 }
 
-/// Whom an ARN names, if the caller may do this with them. Who is there for some devices only reaches no other clients.
+/// Resolves and authorizes a target ARN. A caller with a device scope can target only its devices.
 async fn target(
     call: &Call,
     verb: Verb,
     arn: Option<&str>,
 ) -> Result<(ClientId, Delivery), AwsError> {
-    let scope = call.may(verb, Area::Devices)?;
+    let scope = call.authorize(verb, Area::Devices)?;
     let (thing, delivery) = match (name_of("client", None, arn), name_of("thing", None, arn)) {
-        (Ok(client), _) if scope.is_whole() => {
+        (Ok(client), _) if scope.is_unrestricted() => {
             return Ok((input::client(&client)?, Delivery::OnceToClient));
         },
         (Ok(client), _) => (client, Delivery::OnceToClient),
@@ -291,13 +307,16 @@ async fn target(
             ));
         },
     };
-    Ok((reached(call, verb, &input::thing(&thing)?).await?, delivery))
+    Ok((
+        authorize_thing(call, verb, &input::thing(&thing)?).await?,
+        delivery,
+    ))
 }
 
-fn about(client: &ClientId) -> Option<Extension<About>> {
+fn audited_device(client: &ClientId) -> Option<Extension<AuditedDevice>> {
     DeviceId::parse(client.as_str())
         .ok()
-        .map(About)
+        .map(AuditedDevice)
         .map(Extension)
 }
 
@@ -312,7 +331,7 @@ fn summary(call: &Call, one: &Execution) -> Value {
         "executionId": one.name,
         "commandArn": sent.map(|sent| COMMANDS.arn(call, &sent.command.name)),
         "targetArn": call.arn(if is_to_client { "client" } else { "thing" }, one.key.device.as_str()),
-        "status": one.status.of_command(),
+        "status": one.status.aws_command_status(),
         "createdAt": one.queued_at.seconds(),
         "startedAt": one.started_at.map(Timestamp::seconds),
         "completedAt": completed_at(one).map(Timestamp::seconds),

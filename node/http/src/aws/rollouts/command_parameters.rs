@@ -7,7 +7,7 @@ use serde_json::{Number, Value};
 
 /// A value with its type.
 #[derive(Deserialize, Serialize)]
-pub(super) enum Typed {
+pub(super) enum TypedValue {
     #[serde(rename = "S")]
     Text(String),
     #[serde(rename = "B")]
@@ -43,8 +43,8 @@ pub(super) struct Parameter {
     pub(super) name: String,
     r#type: Option<Type>,
     description: Option<String>,
-    value: Option<Typed>,
-    default_value: Option<Typed>,
+    value: Option<TypedValue>,
+    default_value: Option<TypedValue>,
     value_conditions: Option<Vec<Condition>>,
 }
 
@@ -70,7 +70,7 @@ enum Operator {
     NotInRange,
 }
 
-/// Numbers come as texts.
+/// AWS encodes numbers as strings.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 enum Operand {
@@ -81,7 +81,7 @@ enum Operand {
     NumberRange { min: String, max: String },
 }
 
-impl Typed {
+impl TypedValue {
     fn plain(&self) -> Option<(Type, Value)> {
         Some(match self {
             Self::Text(text) => (Type::String, text.as_str().into()),
@@ -96,16 +96,16 @@ impl Typed {
 }
 
 impl Parameter {
-    /// What it is if an execution does not say.
-    pub(super) fn usual(&self) -> Option<&Typed> {
+    /// Returns the value to use if the execution gives none.
+    pub(super) fn fallback(&self) -> Option<&TypedValue> {
         self.value.as_ref().or(self.default_value.as_ref())
     }
 
-    /// What goes into the payload, or what is wrong.
-    pub(super) fn resolve(&self, given: Option<&Typed>) -> Result<Value, String> {
+    /// Returns the validated value for the payload.
+    pub(super) fn resolve(&self, given: Option<&TypedValue>) -> Result<Value, String> {
         let wrong = |why: &str| format!("the parameter {} {why}", self.name);
         let typed = given
-            .or_else(|| self.usual())
+            .or_else(|| self.fallback())
             .ok_or_else(|| wrong("is missing"))?;
         let fitting = typed
             .plain()
@@ -123,7 +123,7 @@ impl Parameter {
 }
 
 impl Condition {
-    /// `None` if operator, operand and value do not go together.
+    /// Returns `None` if the operator, operand and value are incompatible.
     fn holds(&self, value: &Value) -> Option<bool> {
         let order = || {
             let Operand::Number(other) = &self.operand else {
@@ -160,7 +160,7 @@ impl Operand {
     }
 }
 
-/// Whole numbers are compared with all their digits.
+/// Compares integers without loss of precision.
 fn compare(value: &Value, other: &str) -> Option<Ordering> {
     match (
         value.as_number().and_then(Number::as_i128),

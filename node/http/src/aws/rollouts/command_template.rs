@@ -13,12 +13,12 @@ use umbel_core::{
     topic::aws::Format,
 };
 
-use super::command_parameters::{Parameter, Typed};
+use super::command_parameters::{Parameter, TypedValue};
 use crate::aws::{catalog::value, error::AwsError};
 
 const OPENING: &str = "${aws:iot:commandexecution::";
 
-/// The members of a command that make its payload at each execution.
+/// The fields of a command that generate its payload for each execution.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Template {
@@ -43,7 +43,7 @@ enum Output {
 }
 
 impl Template {
-    pub(super) fn of(command: &Resource) -> Result<Self, AwsError> {
+    pub(super) fn from_resource(command: &Resource) -> Result<Self, AwsError> {
         let read = value(command)
             .get("annotations")
             .map(Self::deserialize)
@@ -52,7 +52,7 @@ impl Template {
             .map_err(|error| AwsError::invalid(format!("annotations of the command: {error}")))
     }
 
-    pub(super) const fn is_there(&self) -> bool {
+    pub(super) const fn is_present(&self) -> bool {
         self.text.is_some()
     }
 
@@ -60,24 +60,26 @@ impl Template {
         self.parameters.iter().any(|one| one.name == parameter)
     }
 
-    /// Finds what would fail each execution.
+    /// Detects errors that would fail every execution.
     pub(super) fn check(&self) -> Result<(), AwsError> {
-        if !self.is_there() && !self.parameters.is_empty() {
+        if !self.is_present() && !self.parameters.is_empty() {
             return Err(AwsError::invalid(
                 "mandatoryParameters need a payloadTemplate",
             ));
         }
-        let tried = self.filled(0, |one| {
-            one.usual().map_or(Ok(Value::Null), |_| one.resolve(None))
+        let tried = self.render(0, |one| {
+            one.fallback()
+                .map_or(Ok(Value::Null), |_| one.resolve(None))
         });
         tried.map(drop).map_err(AwsError::invalid)
     }
 
-    /// What is sent for these parameters and this time limit; `None` for a command with a fixed payload.
+    /// Renders the command for these parameters and this timeout. Returns `None` for a fixed
+    /// payload.
     pub(super) fn command(
         &self,
         name: &Name,
-        given: &BTreeMap<String, Typed>,
+        given: &BTreeMap<String, TypedValue>,
         seconds: u64,
     ) -> Result<Option<Command>, AwsError> {
         if let Some(odd) = given.keys().find(|name| !self.has(name)) {
@@ -91,7 +93,7 @@ impl Template {
             }) => (Format::Cbor, "application/cbor"),
             Some(_) | None => (Format::Json, "application/json"),
         };
-        let filled = self.filled(seconds, |one| one.resolve(given.get(&one.name)));
+        let filled = self.render(seconds, |one| one.resolve(given.get(&one.name)));
         Ok(filled.map_err(AwsError::invalid)?.map(|filled| Command {
             name: name.clone(),
             payload: payload::write(format, &filled),
@@ -100,7 +102,7 @@ impl Template {
         }))
     }
 
-    fn filled(
+    fn render(
         &self,
         seconds: u64,
         resolve: impl Fn(&Parameter) -> Result<Value, String>,
@@ -129,7 +131,7 @@ impl Template {
 
 struct Filler {
     values: BTreeMap<String, Value>,
-    /// Bytes that may still be put in: a long value may be named many times.
+    /// Remaining bytes for substitutions. A template may repeat a long value many times.
     room: usize,
 }
 

@@ -1,4 +1,5 @@
-//! Commands of the catalog. What only AWS has of them lies in their `annotations`, under AWS's names.
+//! Commands, stored in the catalog. AWS-specific fields are kept in `annotations` under their AWS
+//! names.
 
 use std::collections::BTreeMap;
 
@@ -12,21 +13,21 @@ use umbel_core::{
     ids::Name,
     rollouts::execution::Command,
 };
-use umbel_services::json::both;
+use umbel_services::json::merge_objects;
 
 use super::command_template::Template;
 use crate::aws::{
     call::Call,
-    catalog::{COMMANDS, named, read, spec, value},
+    catalog::{COMMANDS, parse_name, read, spec, value},
     error::{AwsError, Exception},
     input::{Parameters, Segment},
-    pagination::Marked,
+    pagination::MarkerPaging,
     routes::{Route, routes},
     tags::{Tag, entries},
-    wire::{answer, one_of, shape, strip},
+    wire::{json_response, one_of, parse_body, strip_nulls},
 };
 
-/// The other one is for vehicles.
+/// AWS's other namespace is for vehicles.
 pub(super) const NAMESPACE: &str = "AWS-IoT";
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
@@ -42,10 +43,10 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
     }
 }
 
-/// What `CreateCommand` and `UpdateCommand` say, beside a [`Template`].
+/// Body of `CreateCommand` and `UpdateCommand`, without the fields of [`Template`].
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Said {
+struct CommandRequest {
     namespace: Option<String>,
     display_name: Option<String>,
     description: Option<String>,
@@ -63,9 +64,10 @@ struct Payload {
 
 /// `CreateCommand`.
 async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let (name, said, template): (_, Said, Template) = (named(&id)?, shape(&body)?, shape(&body)?);
+    let (name, said, template): (_, CommandRequest, Template) =
+        (parse_name(&id)?, parse_body(&body)?, parse_body(&body)?);
     one_of("namespace", said.namespace.as_deref(), &[NAMESPACE])?;
-    if said.payload.content.is_some() == template.is_there() {
+    if said.payload.content.is_some() == template.is_present() {
         return Err(AwsError::invalid(
             "a command must have either payload or payloadTemplate",
         ));
@@ -76,22 +78,22 @@ async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
         "description": said.description,
         "payload_base64": said.payload.content,
         "content_type": said.payload.content_type,
-        "annotations": both(json!(template), json!({ "displayName": said.display_name, "tags": tags })),
+        "annotations": merge_objects(json!(template), json!({ "displayName": said.display_name, "tags": tags })),
     });
-    strip(&mut wanted);
+    strip_nulls(&mut wanted);
     COMMANDS
         .change(&call, &name, Verb::Create(wanted.to_string()), None)
         .await?;
-    Ok(answer(
+    Ok(json_response(
         json!({ "commandId": name, "commandArn": COMMANDS.arn(&call, &name) }),
     ))
 }
 
 /// `GetCommand`.
 async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
-    let (name, resource) = COMMANDS.known(&call, &id)?;
-    let template = Template::of(&resource)?;
-    let payload = if template.is_there() {
+    let (name, resource) = COMMANDS.require(&call, &id)?;
+    let template = Template::from_resource(&resource)?;
+    let payload = if template.is_present() {
         json!(template)
     } else {
         let Command {
@@ -101,13 +103,16 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
         } = stored(&call, &name)?;
         json!({ "payload": { "content": STANDARD.encode(payload), "contentType": content_type } })
     };
-    Ok(answer(both(summary(&call, &name, &resource), payload)))
+    Ok(json_response(merge_objects(
+        summary(&call, &name, &resource),
+        payload,
+    )))
 }
 
 /// `UpdateCommand`.
 async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let (name, _) = COMMANDS.known(&call, &id)?;
-    let said: Said = shape(&body)?;
+    let (name, _) = COMMANDS.require(&call, &id)?;
+    let said: CommandRequest = parse_body(&body)?;
     let patch = spec(&json!({
         "description": said.description,
         "deprecated": said.deprecated,
@@ -116,18 +121,18 @@ async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
     COMMANDS
         .change(&call, &name, Verb::Merge(patch), None)
         .await?;
-    let (_, now) = COMMANDS.known(&call, &id)?;
-    Ok(answer(summary(&call, &name, &now)))
+    let (_, now) = COMMANDS.require(&call, &id)?;
+    Ok(json_response(summary(&call, &name, &now)))
 }
 
-/// `DeleteCommand`: at once, as executions have their own copy. One that is not there is gone already.
+/// `DeleteCommand`. Idempotent, and immediate because executions hold their own copy.
 async fn delete(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
     match COMMANDS
-        .change(&call, &named(&id)?, Verb::Delete, None)
+        .change(&call, &parse_name(&id)?, Verb::Delete, None)
         .await
     {
         Err(error) if !error.is(Exception::ResourceNotFound) => Err(error),
-        Ok(_) | Err(_) => Ok(answer(json!({}))),
+        Ok(_) | Err(_) => Ok(json_response(json!({}))),
     }
 }
 
@@ -136,22 +141,26 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
     one_of("namespace", parameters.get("namespace"), &[NAMESPACE])?;
     let mut all = COMMANDS.all(&call);
     if let Some(wanted) = parameters.get("commandParameterName") {
-        all.retain(|(_, one)| Template::of(one).is_ok_and(|template| template.has(wanted)));
+        all.retain(|(_, one)| {
+            Template::from_resource(one).is_ok_and(|template| template.has(wanted))
+        });
     }
-    let wanted = Marked::by_age(&parameters, parameters.get("sortOrder"))?;
+    let wanted = MarkerPaging::by_age(&parameters, parameters.get("sortOrder"))?;
     let (found, next) = wanted.page(
         all,
         |(name, _)| name.clone(),
-        |(name, one)| COMMANDS.made_at(&call, name, one),
+        |(name, one)| COMMANDS.created_at(&call, name, one),
     );
     let shown: Value = found
         .iter()
         .map(|(name, one)| summary(&call, name, one))
         .collect();
-    Ok(answer(json!({ "commands": shown, "nextToken": next })))
+    Ok(json_response(
+        json!({ "commands": shown, "nextToken": next }),
+    ))
 }
 
-/// What is sent for a command without a template.
+/// Returns the fixed payload of a command without a template.
 pub(super) fn stored(call: &Call, name: &Name) -> Result<Command, AwsError> {
     let command = read(call, |catalog| {
         catalog
@@ -171,7 +180,7 @@ fn summary(call: &Call, name: &Name, resource: &Resource) -> Value {
         "description": said.get("description"),
         "deprecated": said.get("deprecated") == Some(&Value::Bool(true)),
         "pendingDeletion": false,
-        "createdAt": COMMANDS.made_at(call, name, resource).seconds(),
+        "createdAt": COMMANDS.created_at(call, name, resource).seconds(),
         "lastUpdatedAt": resource.changed_at.seconds(),
     })
 }

@@ -1,32 +1,33 @@
-//! What executions of jobs and of commands have in common.
+//! Code shared by job executions and command executions.
 
-use umbel_actors::rollouts::{Listing, Of};
+use umbel_actors::rollouts::{ExecutionScope, Listing};
 use umbel_core::{
-    access::{Area, Reach, Verb},
+    access::{AccessScope, Area, Verb},
     ids::{ClientId, DeviceId},
     rollouts::execution::{Execution, Request, Status},
 };
 
 use crate::{
-    aws::{call::Call, error::AwsError, input::Parameters, pagination::limit, things::found},
+    aws::{call::Call, error::AwsError, input::Parameters, pagination::limit, things::find_thing},
     cursor,
 };
 
-/// How often the owners are asked to fill one page: theirs may be short, and many scripts look at the first only.
-const LOOKS_MAX: usize = 16;
+/// Maximum reads to fill one page. Shard owners may return short pages, and many scripts read only
+/// the first page.
+const READS_PER_PAGE_MAX: usize = 16;
 
-/// A thing that the caller may do this with.
-pub(super) async fn reached(
+/// Checks that the thing exists and that the caller has the permission for it.
+pub(super) async fn authorize_thing(
     call: &Call,
     verb: Verb,
     thing: &DeviceId,
 ) -> Result<ClientId, AwsError> {
-    found(call, &call.may(verb, Area::Devices)?, thing).await?;
+    find_thing(call, &call.authorize(verb, Area::Devices)?, thing).await?;
     Ok(thing.clone().into())
 }
 
-/// The execution that a request is about, as it is afterwards.
-pub(super) async fn ask(
+/// Sends a request and returns the resulting execution.
+pub(super) async fn request_execution(
     call: &Call,
     device: &ClientId,
     request: Request,
@@ -48,15 +49,16 @@ pub(super) fn unknown() -> AwsError {
     AwsError::not_found("The execution cannot be found.")
 }
 
-/// On AWS there is none before.
+/// On AWS, an execution does not exist until it is released.
 const fn is_released(execution: &Execution) -> bool {
     execution.number > 0
 }
 
-/// Asks for all that the caller may see, or for those whose `status` is this `word`.
+/// Builds a listing within the caller's scope, optionally filtered by `status`. `word` maps a
+/// status to its AWS name.
 pub(super) fn listing(
     call: &Call,
-    of: Of,
+    of: ExecutionScope,
     status: Option<&str>,
     word: fn(Status) -> &'static str,
 ) -> Result<Listing, AwsError> {
@@ -66,9 +68,9 @@ pub(super) fn listing(
     if statuses.is_empty() {
         return Err(AwsError::invalid("status is not a valid execution status"));
     }
-    let among = match call.may(Verb::Read, Area::Devices)?.0 {
-        Reach::Devices(devices) => Some(devices),
-        Reach::Nothing | Reach::Everything => None,
+    let among = match call.authorize(Verb::Read, Area::Devices)?.0 {
+        AccessScope::Devices(devices) => Some(devices),
+        AccessScope::Nothing | AccessScope::Everything => None,
     };
     Ok(Listing {
         of,
@@ -80,7 +82,7 @@ pub(super) fn listing(
     })
 }
 
-/// A page of those that are wanted, and the `nextToken`.
+/// Returns a filtered page and the `nextToken`.
 pub(super) async fn page(
     call: &Call,
     parameters: &Parameters,
@@ -89,7 +91,7 @@ pub(super) async fn page(
 ) -> Result<(Vec<Execution>, Option<String>), AwsError> {
     let (limit, mut after) = (limit(parameters, "maxResults")?, parameters.next_token()?);
     let mut found = Vec::new();
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..READS_PER_PAGE_MAX {
         let rest = Listing {
             after,
             limit: limit - found.len(),

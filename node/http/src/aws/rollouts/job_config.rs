@@ -1,4 +1,4 @@
-//! Rate, abort rules, time limit and retries: in the words of a job, and in those of a rollout.
+//! Converts rate, abort rules, timeout and retries between AWS jobs and rollouts.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -6,13 +6,13 @@ use umbel_core::rollouts::{self, Definition, Failure};
 
 use crate::aws::{error::AwsError, wire::one_of};
 
-/// The rate of a job that names none (AWS: the same).
+/// Default rollout rate, as on AWS.
 pub(super) const PER_MINUTE: u32 = 1_000;
 const MINUTES_MAX: u64 = 10_080;
 
-/// What may change while a job runs.
+/// The settings that can change while a job runs.
 #[derive(Default, Deserialize, Serialize)]
-pub(super) struct Pace {
+pub(super) struct JobSettings {
     #[serde(rename = "jobExecutionsRolloutConfig")]
     rate: Option<Rate>,
     #[serde(rename = "abortConfig")]
@@ -35,12 +35,12 @@ struct Rate {
 struct Growth {
     base_rate_per_minute: u32,
     increment_factor: f64,
-    rate_increase_criteria: Every,
+    rate_increase_criteria: RateIncreaseCriteria,
 }
 
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-enum Every {
+enum RateIncreaseCriteria {
     NumberOfNotifiedThings(u64),
     NumberOfSucceededThings(u64),
 }
@@ -73,20 +73,20 @@ struct Retry {
     number_of_retries: u8,
 }
 
-impl Pace {
-    pub(super) fn of(definition: &Definition) -> Self {
+impl JobSettings {
+    pub(super) fn from_definition(definition: &Definition) -> Self {
         let minutes = definition.timeout.map(|limit| limit.as_secs().div_ceil(60));
         Self {
-            rate: definition.rate.as_ref().map(Rate::of),
-            abort: Criteria::of(definition.abort.iter().map(Abort::of).collect()),
+            rate: definition.rate.as_ref().map(Rate::from_rollout),
+            abort: Criteria::non_empty(definition.abort.iter().map(Abort::from_rollout).collect()),
             timeout: Some(Timeout {
                 in_progress_timeout_in_minutes: minutes,
             }),
-            retries: Criteria::of(Retry::of(definition.retries)),
+            retries: Criteria::non_empty(Retry::from_rollout(definition.retries)),
         }
     }
 
-    /// Makes a rollout say what is said here, and leaves the rest.
+    /// Builds a rollout patch from the settings that are present.
     pub(super) fn patch(&self) -> Result<Map<String, Value>, AwsError> {
         let mut patch = Map::new();
         if let Some(rate) = &self.rate {
@@ -116,22 +116,22 @@ impl Pace {
 }
 
 impl<T> Criteria<T> {
-    fn of(criteria_list: Vec<T>) -> Option<Self> {
+    fn non_empty(criteria_list: Vec<T>) -> Option<Self> {
         (!criteria_list.is_empty()).then_some(Self { criteria_list })
     }
 }
 
 impl Rate {
-    fn of(rate: &rollouts::Rate) -> Self {
+    fn from_rollout(rate: &rollouts::Rate) -> Self {
         Self {
             maximum_per_minute: Some(rate.per_minute),
             exponential_rate: rate.growth.as_ref().map(|growth| Growth {
                 base_rate_per_minute: growth.start,
                 increment_factor: growth.factor,
                 rate_increase_criteria: if growth.by_success {
-                    Every::NumberOfSucceededThings(growth.every)
+                    RateIncreaseCriteria::NumberOfSucceededThings(growth.every)
                 } else {
-                    Every::NumberOfNotifiedThings(growth.every)
+                    RateIncreaseCriteria::NumberOfNotifiedThings(growth.every)
                 },
             }),
         }
@@ -140,8 +140,8 @@ impl Rate {
     fn spec(&self) -> Value {
         let growth = self.exponential_rate.as_ref().map(|growth| {
             let (every, of) = match growth.rate_increase_criteria {
-                Every::NumberOfNotifiedThings(every) => (every, "released"),
-                Every::NumberOfSucceededThings(every) => (every, "succeeded"),
+                RateIncreaseCriteria::NumberOfNotifiedThings(every) => (every, "released"),
+                RateIncreaseCriteria::NumberOfSucceededThings(every) => (every, "succeeded"),
             };
             let (start, factor) = (growth.base_rate_per_minute, growth.increment_factor);
             json!({ "start": start, "factor": factor, "every": every, "of": of })
@@ -151,11 +151,11 @@ impl Rate {
 }
 
 impl Abort {
-    fn of(rule: &rollouts::AbortRule) -> Self {
+    fn from_rollout(rule: &rollouts::AbortRule) -> Self {
         Self {
             failure_type: match rule.failure {
                 Failure::Any => "ALL".into(),
-                Failure::Only(status) => status.of_job().into(),
+                Failure::Only(status) => status.aws_job_status().into(),
             },
             action: "CANCEL".into(),
             threshold_percentage: rule.threshold,
@@ -180,7 +180,7 @@ impl Abort {
 }
 
 impl Retry {
-    fn of(retries: rollouts::Retries) -> Vec<Self> {
+    fn from_rollout(retries: rollouts::Retries) -> Vec<Self> {
         let each = if retries.total < retries.failed + retries.timed_out {
             vec![("ALL", retries.total)]
         } else {

@@ -1,10 +1,10 @@
-//! What became of a job on each thing. Of several attempts the last is kept.
+//! Job executions. Only the last attempt on each thing is stored.
 
 use axum::{http::Method, response::Response};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use umbel_actors::rollouts::Of;
+use umbel_actors::rollouts::ExecutionScope;
 use umbel_core::{
     access::Verb::{Read, Write},
     ids::{ClientId, Name},
@@ -14,12 +14,12 @@ use umbel_core::{
     },
     time::Timestamp,
 };
-use umbel_services::json::both;
+use umbel_services::json::merge_objects;
 
 use super::{
-    executions::{ask, listing, page, reached, unknown},
+    executions::{authorize_thing, listing, page, request_execution, unknown},
     jobs::Job,
-    jobs_data::{ALL, Asking, ONE},
+    jobs_data::{JOB_PATH, JOBS_PATH, JobsDataRequest},
 };
 use crate::aws::{
     call::Call,
@@ -27,16 +27,16 @@ use crate::aws::{
     error::AwsError,
     input::{self, Parameters, Segment, Segments},
     routes::{Route, routes},
-    wire::{answer, shape},
+    wire::{json_response, parse_body},
 };
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
     routes! {
         GET "/jobs/{name}/things" => of_job, Scoped(Catalog(Kind::Rollout), Read);
-        GET ALL => of_either_plane, InHandler;
-        GET ONE => of_either_plane, InHandler;
-        PUT ONE => of_either_plane, InHandler, ("execution", "start");
-        POST ONE => of_either_plane, InHandler, ("execution", "change");
+        GET JOBS_PATH => of_either_plane, InHandler;
+        GET JOB_PATH => of_either_plane, InHandler;
+        PUT JOB_PATH => of_either_plane, InHandler, ("execution", "start");
+        POST JOB_PATH => of_either_plane, InHandler, ("execution", "change");
         PUT "/things/{id}/jobs/{name}/cancel" => cancel,
             Scoped(Catalog(Kind::Rollout), Write), ("execution", "cancel");
         DELETE "/things/{id}/jobs/{name}/executionNumber/{number}" => delete,
@@ -45,30 +45,35 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
 }
 
 /// `ListJobExecutionsForThing`, `DescribeJobExecution`, and the calls of `iot-jobs-data` that a token signs.
-async fn of_either_plane(call: Call, asking: Asking) -> Result<Response, AwsError> {
+async fn of_either_plane(call: Call, asking: JobsDataRequest) -> Result<Response, AwsError> {
     let verb = if asking.method == Method::GET {
         Read
     } else {
         Write
     };
-    let device = reached(&call, verb, &asking.thing).await?;
+    let device = authorize_thing(&call, verb, &asking.thing).await?;
     if call.is_for_jobs_data || verb == Write {
-        // Answers hold the document of the job.
-        JOBS.need(&call, Read)?;
-        return asking.answer(&call.services).await;
+        // Responses include the job document.
+        JOBS.authorize(&call, Read)?;
+        return asking.execute(&call.services).await;
     }
     let parameters = &asking.parameters;
     let Some(job) = &asking.job else {
-        return list(&call, parameters, Of::RolloutsOf(device), |one| {
-            let namespace = parameters.get("namespaceId");
-            matches!(&one.task, Task::Job(own) if own.as_ref().map(Name::as_str) == namespace)
-                && parameters
-                    .get("jobId")
-                    .is_none_or(|job| job == one.name.as_str())
-        })
+        return list(
+            &call,
+            parameters,
+            ExecutionScope::RolloutsOf(device),
+            |one| {
+                let namespace = parameters.get("namespaceId");
+                matches!(&one.task, Task::Job(own) if own.as_ref().map(Name::as_str) == namespace)
+                    && parameters
+                        .get("jobId")
+                        .is_none_or(|job| job == one.name.as_str())
+            },
+        )
         .await;
     };
-    let one = found(&call, &device, job, parameters.get("executionNumber")).await?;
+    let one = find_execution(&call, &device, job, parameters.get("executionNumber")).await?;
     let deadline = one.deadline.filter(|_| one.status == Status::InProgress);
     let more = json!({
         "forceCanceled": (one.status == Status::Canceled).then_some(one.started_at.is_some()),
@@ -76,8 +81,8 @@ async fn of_either_plane(call: Call, asking: Asking) -> Result<Response, AwsErro
         "versionNumber": one.version,
         "approximateSecondsBeforeTimedOut": deadline.map(|at| at.since(call.services.clock.wall()).as_secs()),
     });
-    Ok(answer(
-        json!({ "execution": both(both(names(&call, &one), summary(&one)), more) }),
+    Ok(json_response(
+        json!({ "execution": merge_objects(merge_objects(names(&call, &one), summary(&one)), more) }),
     ))
 }
 
@@ -87,7 +92,7 @@ async fn of_job(
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let of = Of::Rollout(Job::visible(&call, &id).await?.rollout.id());
+    let of = ExecutionScope::Rollout(Job::find_visible(&call, &id).await?.rollout.id());
     list(&call, &parameters, of, |_| true).await
 }
 
@@ -100,20 +105,20 @@ async fn cancel(
 ) -> Result<Response, AwsError> {
     #[derive(Default, Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct Said {
+    struct CancelJobExecutionRequest {
         expected_version: Option<u64>,
         status_details: Option<Value>,
     }
-    let device = reached(&call, Write, &input::thing(&thing)?).await?;
-    let said: Said = shape(&body)?;
+    let device = authorize_thing(&call, Write, &input::thing(&thing)?).await?;
+    let said: CancelJobExecutionRequest = parse_body(&body)?;
     let request = Request::Cancel {
-        source: found(&call, &device, &job, None).await?.key.source,
+        source: find_execution(&call, &device, &job, None).await?.key.source,
         force: parameters.flag("force")?,
         expected_version: said.expected_version,
         details: said.status_details.as_ref().map(details).transpose()?,
     };
-    ask(&call, &device, request).await?;
-    Ok(answer(json!({})))
+    request_execution(&call, &device, request).await?;
+    Ok(json_response(json!({})))
 }
 
 /// `DeleteJobExecution`.
@@ -122,23 +127,26 @@ async fn delete(
     Segments((thing, job, number)): Segments<(String, String, String)>,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let device = reached(&call, Write, &input::thing(&thing)?).await?;
+    let device = authorize_thing(&call, Write, &input::thing(&thing)?).await?;
     let request = Request::Delete {
-        source: found(&call, &device, &job, Some(&number)).await?.key.source,
+        source: find_execution(&call, &device, &job, Some(&number))
+            .await?
+            .key
+            .source,
         force: parameters.flag("force")?,
     };
-    ask(&call, &device, request).await?;
-    Ok(answer(json!({})))
+    request_execution(&call, &device, request).await?;
+    Ok(json_response(json!({})))
 }
 
-async fn found(
+async fn find_execution(
     call: &Call,
     device: &ClientId,
     job: &str,
     number: Option<&str>,
 ) -> Result<Execution, AwsError> {
-    let source = Source::Rollout(Job::known(call, job)?.rollout.id());
-    let execution = ask(call, device, Request::Get(source)).await?;
+    let source = Source::Rollout(Job::find(call, job)?.rollout.id());
+    let execution = request_execution(call, device, Request::Get(source)).await?;
     let is_meant = number.is_none_or(|number| number.parse() == Ok(execution.number));
     is_meant.then_some(execution).ok_or_else(unknown)
 }
@@ -146,19 +154,19 @@ async fn found(
 async fn list(
     call: &Call,
     parameters: &Parameters,
-    of: Of,
+    of: ExecutionScope,
     is_wanted: impl Fn(&Execution) -> bool,
 ) -> Result<Response, AwsError> {
-    let listing = listing(call, of, parameters.get("status"), Status::of_job)?;
+    let listing = listing(call, of, parameters.get("status"), Status::aws_job_status)?;
     let (found, next) = page(call, parameters, listing, is_wanted).await?;
     let shown = |one| {
-        both(
+        merge_objects(
             names(call, one),
             json!({ "jobExecutionSummary": summary(one) }),
         )
     };
     let shown: Value = found.iter().map(shown).collect();
-    Ok(answer(
+    Ok(json_response(
         json!({ "executionSummaries": shown, "nextToken": next }),
     ))
 }
@@ -170,7 +178,7 @@ fn names(call: &Call, one: &Execution) -> Value {
 fn summary(one: &Execution) -> Value {
     let (after_failures, after_timeouts) = one.retries;
     json!({
-        "status": one.status.of_job(),
+        "status": one.status.aws_job_status(),
         "queuedAt": one.queued_at.seconds(),
         "startedAt": one.started_at.map(Timestamp::seconds),
         "lastUpdatedAt": one.updated_at.seconds(),

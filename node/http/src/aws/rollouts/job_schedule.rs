@@ -1,4 +1,5 @@
-//! `schedulingConfig`. Windows of rollouts come back each week, so those cron expressions are taken that do.
+//! `schedulingConfig`. Rollout windows repeat weekly, so only weekly cron expressions are
+//! supported.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -7,7 +8,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::aws::{error::AwsError, wire::moment};
+use crate::aws::{error::AwsError, wire::parse_time};
 
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -35,7 +36,7 @@ enum End {
 }
 
 impl Scheduling {
-    pub(super) fn of(schedule: &Schedule) -> Self {
+    pub(super) fn from_rollout(schedule: &Schedule) -> Self {
         let minute = |at: Timestamp| {
             at.rfc3339()
                 .chars()
@@ -50,13 +51,13 @@ impl Scheduling {
                 Cancel::Queued => End::Cancel,
                 Cancel::All => End::ForceCancel,
             }),
-            maintenance_windows: schedule.windows.iter().map(Window::of).collect(),
+            maintenance_windows: schedule.windows.iter().map(Window::from_rollout).collect(),
         }
     }
 
     /// The `schedule` of a rollout.
     pub(super) fn spec(&self) -> Result<Value, AwsError> {
-        let time = |text: &str| moment(text).map(Timestamp::rfc3339);
+        let time = |text: &str| parse_time(text).map(Timestamp::rfc3339);
         let windows = self.maintenance_windows.iter().map(|window| {
             window.spec().ok_or_else(|| {
                 let like = "one time on days of the week, like cron(30 22 ? * MON-FRI *)";
@@ -81,7 +82,7 @@ impl Scheduling {
 }
 
 impl Window {
-    fn of(window: &rollouts::Window) -> Self {
+    fn from_rollout(window: &rollouts::Window) -> Self {
         let days = (0..)
             .zip(DAYS)
             .filter(|(number, _)| window.days.contains(number));
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_of_cron_begin_on_sunday_and_ranges_go_round() {
+    fn cron_days_start_on_sunday_and_ranges_wrap() {
         assert_eq!(days("?").unwrap(), DAYS);
         assert_eq!(days("1-7").unwrap(), DAYS);
         assert_eq!(days("1,wed,WED").unwrap(), ["wed", "sun"]);

@@ -13,29 +13,29 @@ use umbel_core::{
     },
     catalog::{Resource, Verb},
     ids::Name,
-    rollouts::{Cancel, Order, Rollout, State, Steer},
+    rollouts::{Cancel, Rollout, RolloutControl, RolloutOperation, State},
     time::Timestamp,
 };
 use umbel_services::{
     access::{Scope, visibility},
-    json::both,
+    json::merge_objects,
 };
 
 use super::{
-    executions::reached,
-    job_config::{self, Pace},
+    executions::authorize_thing,
+    job_config::{self, JobSettings},
     job_schedule::Scheduling,
 };
 use crate::aws::{
     call::Call,
-    catalog::{GROUPS, JOBS, named, read, spec, value},
+    catalog::{GROUPS, JOBS, parse_name, read, spec, value},
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
     names::name_of,
-    pagination::Marked,
+    pagination::MarkerPaging,
     routes::{Route, routes},
     tags::{Tag, entries},
-    wire::{answer, one_of, shape},
+    wire::{json_response, one_of, parse_body},
 };
 
 const SELECTIONS: [&str; 2] = ["CONTINUOUS", "SNAPSHOT"];
@@ -46,7 +46,7 @@ const STATUSES: [&str; 5] = [
     "CANCELED",
     "DELETION_IN_PROGRESS",
 ];
-/// Most targets in one call (AWS: the same).
+/// Maximum targets per request, as on AWS.
 const TARGETS_MAX: usize = 100;
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
@@ -66,10 +66,10 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
     }
 }
 
-/// What the calls say that make or change a job, beside its [`Pace`].
+/// Body of the operations that create or change a job, without the fields of [`JobSettings`].
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Said {
+struct JobRequest {
     targets: Vec<String>,
     target_selection: Option<String>,
     document: Option<String>,
@@ -84,8 +84,8 @@ struct Said {
     destination_package_versions: Vec<String>,
 }
 
-impl Said {
-    /// The document, unless the job counts on another service of AWS.
+impl JobRequest {
+    /// Returns the job document. Fails if the job depends on another AWS service.
     fn document(&self) -> Result<&str, AwsError> {
         let why = match &self.document {
             _ if self.document_source.is_some() => {
@@ -107,7 +107,7 @@ impl Said {
     }
 }
 
-/// Things and groups, as they were named.
+/// The things and groups that the caller named.
 #[derive(Default)]
 struct Targets {
     things: BTreeSet<String>,
@@ -115,7 +115,7 @@ struct Targets {
 }
 
 impl Targets {
-    async fn and(mut self, call: &Call, arns: &[String]) -> Result<Self, AwsError> {
+    async fn with_arns(mut self, call: &Call, arns: &[String]) -> Result<Self, AwsError> {
         if !(1..=TARGETS_MAX).contains(&arns.len()) {
             return Err(AwsError::invalid(format!(
                 "targets must be 1 to {TARGETS_MAX} ARNs"
@@ -123,9 +123,9 @@ impl Targets {
         }
         for arn in arns {
             if let Ok(group) = name_of(GROUPS.word, None, Some(arn)) {
-                self.groups.insert(GROUPS.known(call, &group)?.0);
+                self.groups.insert(GROUPS.require(call, &group)?.0);
             } else if let Ok(thing) = name_of("thing", None, Some(arn)) {
-                reached(call, Write, &input::thing(&thing)?).await?;
+                authorize_thing(call, Write, &input::thing(&thing)?).await?;
                 self.things.insert(thing);
             } else {
                 return Err(AwsError::invalid(format!(
@@ -136,11 +136,11 @@ impl Targets {
         Ok(self)
     }
 
-    /// As a rollout has them. A job is for the groups below those that are named, too.
+    /// Converts to rollout targets. A job also applies to the descendants of its groups.
     fn spec(&self, call: &Call, is_continuous: bool) -> Value {
         let mut groups = self.groups.clone();
         for group in &self.groups {
-            groups.extend(read(call, |catalog| catalog.below(group, true)));
+            groups.extend(read(call, |catalog| catalog.group_descendants(group, true)));
         }
         json!({ "devices": self.things, "groups": groups, "continuous": is_continuous })
     }
@@ -160,7 +160,7 @@ pub(super) struct Job {
 }
 
 impl Job {
-    fn of(call: &Call, name: &Name, resource: &Resource) -> Option<Self> {
+    fn from_resource(call: &Call, name: &Name, resource: &Resource) -> Option<Self> {
         let rollout = read(call, |catalog| catalog.rollout_of(name, resource))?;
         rollout.definition.action.document()?;
         Some(Self {
@@ -170,21 +170,25 @@ impl Job {
         })
     }
 
-    pub(super) fn known(call: &Call, id: &str) -> Result<Self, AwsError> {
-        let (name, resource) = JOBS.known(call, id)?;
-        Self::of(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))
+    pub(super) fn find(call: &Call, id: &str) -> Result<Self, AwsError> {
+        let (name, resource) = JOBS.require(call, id)?;
+        Self::from_resource(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))
     }
 
     /// The job as a caller with read permission sees it.
-    pub(super) async fn visible(call: &Call, id: &str) -> Result<Self, AwsError> {
-        let (services, scope) = (&call.services, call.may(Read, Area::Catalog(JOBS.kind))?);
-        let (name, resource) = JOBS.known(call, id)?;
+    pub(super) async fn find_visible(call: &Call, id: &str) -> Result<Self, AwsError> {
+        let (services, scope) = (
+            &call.services,
+            call.authorize(Read, Area::Catalog(JOBS.kind))?,
+        );
+        let (name, resource) = JOBS.require(call, id)?;
         if !visibility::is_visible(services, &scope, (JOBS.kind, &name), &resource).await? {
             return Err(JOBS.unknown(id));
         }
-        let mut job = Self::of(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))?;
+        let mut job =
+            Self::from_resource(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))?;
         let named = &mut job.rollout.definition.targets.devices;
-        let own = scope.only(services, Vec::from_iter(named.clone()), |id| id.as_str());
+        let own = scope.filter_items(services, Vec::from_iter(named.clone()), |id| id.as_str());
         *named = own.await.into_iter().collect();
         Ok(job)
     }
@@ -230,7 +234,7 @@ impl Job {
             "lastUpdatedAt": self.changed_at.seconds(),
             "completedAt": status.ended_at.map(Timestamp::seconds),
         });
-        both(heading(call, name, self.text("/description")), more)
+        merge_objects(heading(call, name, self.text("/description")), more)
     }
 
     fn check_open(&self) -> Result<(), AwsError> {
@@ -248,7 +252,11 @@ impl Job {
     ) -> Result<Response, AwsError> {
         let name = &self.rollout.name;
         JOBS.change(call, name, verb, expected).await?;
-        Ok(answer(heading(call, name, self.text("/description"))))
+        Ok(json_response(heading(
+            call,
+            name,
+            self.text("/description"),
+        )))
     }
 }
 
@@ -258,13 +266,14 @@ fn heading(call: &Call, name: &Name, description: Option<&str>) -> Value {
 
 /// `CreateJob`.
 async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let (name, said, pace): (_, Said, Pace) = (named(&id)?, shape(&body)?, shape(&body)?);
+    let (name, said, pace): (_, JobRequest, JobSettings) =
+        (parse_name(&id)?, parse_body(&body)?, parse_body(&body)?);
     let selection = one_of(
         "targetSelection",
         said.target_selection.as_deref(),
         &SELECTIONS,
     )?;
-    let targets = Targets::default().and(&call, &said.targets).await?;
+    let targets = Targets::default().with_arns(&call, &said.targets).await?;
     let tags: BTreeMap<_, _> = entries(&said.tags).collect();
     let wanted = json!({
         "description": said.description,
@@ -274,20 +283,27 @@ async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
         "schedule": said.scheduling_config.as_ref().map(Scheduling::spec).transpose()?,
         "annotations": { "groups": targets.groups, "tags": tags },
     });
-    let wanted = spec(&both(wanted, pace.patch()?.into()));
+    let wanted = spec(&merge_objects(wanted, pace.patch()?.into()));
     JOBS.change(&call, &name, Verb::Create(wanted), None)
         .await?;
-    Ok(answer(heading(&call, &name, said.description.as_deref())))
+    Ok(json_response(heading(
+        &call,
+        &name,
+        said.description.as_deref(),
+    )))
 }
 
 /// `DescribeJob`.
 async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
-    let job = Job::visible(&call, &id).await?;
+    let job = Job::find_visible(&call, &id).await?;
     let Rollout {
         definition, status, ..
     } = &job.rollout;
     let mut progress = Vec::new();
-    if call.may(Read, Area::Catalog(JOBS.kind))?.is_whole() {
+    if call
+        .authorize(Read, Area::Catalog(JOBS.kind))?
+        .is_unrestricted()
+    {
         progress = call
             .services
             .fleet
@@ -303,27 +319,30 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
         "reasonCode": cause.map(|cause| &cause.code),
         "comment": cause.map(|cause| &cause.reason),
         "jobProcessDetails": progress.first().map(|all| all.observed.counts.job_process_details()),
-        "schedulingConfig": job.said.get("schedule").map(|_| Scheduling::of(&definition.schedule)),
+        "schedulingConfig": job.said.get("schedule").map(|_| Scheduling::from_rollout(&definition.schedule)),
     });
-    let shown = both(both(job.summary(&call), more), json!(Pace::of(definition)));
-    Ok(answer(json!({ "job": shown })))
+    let shown = merge_objects(
+        merge_objects(job.summary(&call), more),
+        json!(JobSettings::from_definition(definition)),
+    );
+    Ok(json_response(json!({ "job": shown })))
 }
 
-/// `GetJobDocument`: as it was written.
+/// `GetJobDocument`: returns the document verbatim.
 async fn document(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
-    let job = Job::visible(&call, &id).await?;
+    let job = Job::find_visible(&call, &id).await?;
     let sent = job.rollout.definition.action.document();
-    Ok(answer(
+    Ok(json_response(
         json!({ "document": job.text("/action/job/document").or(sent) }),
     ))
 }
 
 /// `UpdateJob`.
 async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let job = Job::known(&call, &id)?;
+    let job = Job::find(&call, &id)?;
     job.check_open()?;
-    let mut patch = shape::<Pace>(&body)?.patch()?;
-    if let Some(description) = shape::<Said>(&body)?.description {
+    let mut patch = parse_body::<JobSettings>(&body)?.patch()?;
+    if let Some(description) = parse_body::<JobRequest>(&body)?.description {
         patch.insert("description".into(), description.into());
     }
     job.change(&call, Verb::Merge(Value::from(patch).to_string()), None)
@@ -332,18 +351,18 @@ async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
 
 /// `AssociateTargetsWithJob`.
 async fn associate(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    /// The driver changes a rollout, too, and so may other callers.
+    /// The rollout driver and other callers may change the rollout concurrently.
     const ATTEMPTS: usize = 8;
-    let said: Said = shape(&body)?;
+    let said: JobRequest = parse_body(&body)?;
     for _ in 0..ATTEMPTS {
-        let job = Job::known(&call, &id)?;
+        let job = Job::find(&call, &id)?;
         job.check_open()?;
         if !job.rollout.definition.targets.is_continuous {
             return Err(AwsError::invalid(
                 "Targets can be added only to a CONTINUOUS job.",
             ));
         }
-        let targets = job.targets().and(&call, &said.targets).await?;
+        let targets = job.targets().with_arns(&call, &said.targets).await?;
         let patch = json!({ "targets": targets.spec(&call, true), "annotations": { "groups": targets.groups } });
         match job
             .change(
@@ -370,18 +389,18 @@ async fn cancel(
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let said: Said = shape(&body)?;
+    let said: JobRequest = parse_body(&body)?;
     let which = if parameters.flag("force")? {
         Cancel::All
     } else {
         Cancel::Queued
     };
-    let steer = Steer {
-        order: Order::Abort(which),
+    let steer = RolloutControl {
+        order: RolloutOperation::Abort(which),
         reason: said.comment,
         code: said.reason_code,
     };
-    Job::known(&call, &id)?
+    Job::find(&call, &id)?
         .change(&call, Verb::Steer(steer), None)
         .await
 }
@@ -392,7 +411,7 @@ async fn delete(
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let job = Job::known(&call, &id)?;
+    let job = Job::find(&call, &id)?;
     if !parameters.flag("force")? && job.rollout.status.state.is_live() {
         let why = "The job is IN_PROGRESS: cancel it first, or use force.";
         return Err(AwsError::new(Exception::InvalidStateTransition, why));
@@ -407,7 +426,7 @@ async fn list(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let hidden = visibility::hidden(&call.services, &scope, JOBS.kind).await?;
-    let wanted = Marked::by_age(&parameters, None)?;
+    let wanted = MarkerPaging::by_age(&parameters, None)?;
     let status = one_of("status", parameters.get("status"), &STATUSES)?;
     let selection = one_of(
         "targetSelection",
@@ -415,12 +434,12 @@ async fn list(
         &SELECTIONS,
     )?;
     let group = match parameters.get("thingGroupName") {
-        Some(name) => Some(GROUPS.id(&GROUPS.known(&call, name)?.0)),
+        Some(name) => Some(GROUPS.id(&GROUPS.require(&call, name)?.0)),
         None => parameters.get("thingGroupId").map(str::to_owned),
     };
     let is_for = |job: &Job, id: &str| job.targets().groups.iter().any(|one| GROUPS.id(one) == id);
     let all = JOBS.all(&call).into_iter().filter_map(|(name, resource)| {
-        let job = Job::of(&call, &name, &resource)?;
+        let job = Job::from_resource(&call, &name, &resource)?;
         let is_wanted = !hidden.contains(&name)
             && status.is_none_or(|status| status == job.status())
             && selection.is_none_or(|selection| selection == job.selection())
@@ -436,5 +455,5 @@ async fn list(
     });
     let (jobs, next) = wanted.page(all.collect(), |(id, ..)| *id, |(_, at, _)| *at);
     let jobs: Vec<_> = jobs.into_iter().map(|(.., summary)| summary).collect();
-    Ok(answer(json!({ "jobs": jobs, "nextToken": next })))
+    Ok(json_response(json!({ "jobs": jobs, "nextToken": next })))
 }

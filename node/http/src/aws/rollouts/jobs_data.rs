@@ -1,5 +1,5 @@
-//! Jobs for devices without MQTT: `iot-jobs-data`. Two of its calls have method and path of calls of the control plane; the
-//! service that a request is signed for tells them apart.
+//! Jobs for devices without MQTT: `iot-jobs-data`. Two of its operations share method and path with
+//! the control plane. The service name in the signature distinguishes them.
 
 use axum::{
     Extension,
@@ -16,13 +16,13 @@ use tower::ServiceExt as _;
 use umbel_core::{
     ids::DeviceId,
     policy::Action,
-    rollouts::jobs::{self, Form, NEXT, Operation},
+    rollouts::jobs::{self, JobTransport, NEXT, Operation},
 };
 use umbel_services::{Services, access::Caller};
 
 use crate::{
     aws::{
-        Plane,
+        DataPlane,
         error::{AwsError, Exception},
         input::{self, Parameters, Segments},
         signature::Signature,
@@ -30,19 +30,19 @@ use crate::{
     server::Peer,
 };
 
-/// The jobs of a thing.
-pub(crate) const ALL: &str = "/things/{id}/jobs";
-/// One of them.
-pub(crate) const ONE: &str = "/things/{id}/jobs/{name}";
+/// Path of a thing's jobs.
+pub(crate) const JOBS_PATH: &str = "/things/{id}/jobs";
+/// Path of one job of a thing.
+pub(crate) const JOB_PATH: &str = "/things/{id}/jobs/{name}";
 
 #[derive(Deserialize)]
-struct Place {
+struct JobPathParams {
     id: String,
     name: Option<String>,
 }
 
-/// A request to [`ALL`] or [`ONE`].
-pub(crate) struct Asking {
+/// A request to [`JOBS_PATH`] or [`JOB_PATH`].
+pub(crate) struct JobsDataRequest {
     pub(crate) thing: DeviceId,
     pub(crate) job: Option<String>,
     pub(crate) method: Method,
@@ -50,12 +50,13 @@ pub(crate) struct Asking {
     body: Bytes,
 }
 
-impl<S: Send + Sync> FromRequest<S> for Asking {
+impl<S: Send + Sync> FromRequest<S> for JobsDataRequest {
     type Rejection = Response;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
-        let (method, Segments(Place { id, name }), parameters, body) =
-            <(Method, Segments<Place>, Parameters, Bytes)>::from_request(request, state).await?;
+        let (method, Segments(JobPathParams { id, name }), parameters, body) =
+            <(Method, Segments<JobPathParams>, Parameters, Bytes)>::from_request(request, state)
+                .await?;
         let thing = input::thing(&id).map_err(IntoResponse::into_response)?;
         Ok(Self {
             thing,
@@ -67,8 +68,8 @@ impl<S: Send + Sync> FromRequest<S> for Asking {
     }
 }
 
-impl Asking {
-    /// What is asked, and what policies call it.
+impl JobsDataRequest {
+    /// Returns the operation and its policy action.
     fn operation(&self) -> Result<(Operation<'_>, Action), AwsError> {
         Ok(match (self.method.as_str(), self.job.as_deref()) {
             ("GET", None) => (Operation::Pending, Action::GetPendingJobExecutions),
@@ -84,8 +85,8 @@ impl Asking {
         })
     }
 
-    /// Does it, for somebody who may.
-    pub(crate) async fn answer(&self, services: &Services) -> Result<Response, AwsError> {
+    /// Executes the request. The caller must have authorized it.
+    pub(crate) async fn execute(&self, services: &Services) -> Result<Response, AwsError> {
         let (operation, _) = self.operation()?;
         let body = if self.method == Method::GET {
             let said = json!({
@@ -103,23 +104,23 @@ impl Asking {
             .executions()?
             .request(&device, request?)
             .await??;
-        let body = asked.accepted(&reply, Form::Http, services.clock.wall());
+        let body = asked.accepted(&reply, JobTransport::Http, services.clock.wall());
         Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
     }
 }
 
-/// All four calls, for whoever shows a certificate.
+/// Handles all four operations for a caller with a client certificate.
 pub(crate) async fn by_certificate(
-    State(plane): State<Plane>,
+    State(plane): State<DataPlane>,
     Extension(caller): Extension<Caller>,
-    asking: Asking,
+    asking: JobsDataRequest,
 ) -> Result<Response, AwsError> {
     let (_, action) = asking.operation()?;
-    caller.need(action, asking.thing.as_str())?;
-    asking.answer(&plane.services).await
+    caller.authorize(action, asking.thing.as_str())?;
+    asking.execute(&plane.services).await
 }
 
-/// Keeps from the control plane what a device asks with its certificate.
+/// Routes certificate-authenticated device requests to the data plane instead of the control plane.
 pub(crate) async fn divert(
     State(devices): State<MethodRouter>,
     path: MatchedPath,
@@ -127,7 +128,7 @@ pub(crate) async fn divert(
     next: Next,
 ) -> Response {
     let peer = request.extensions().get::<Peer>();
-    let is_of_device = [ALL, ONE].contains(&path.as_str())
+    let is_of_device = [JOBS_PATH, JOB_PATH].contains(&path.as_str())
         && peer.is_some_and(|peer| !peer.certificates.is_empty())
         && !matches!(Signature::read(request.headers()), Ok(Some(signed)) if !signed.is_for_jobs_data);
     if is_of_device {

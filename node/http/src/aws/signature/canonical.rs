@@ -1,4 +1,4 @@
-//! The text of a request that is signed: the same whoever writes it down.
+//! The canonical form of a request, which client and server derive identically.
 
 use std::fmt::Write as _;
 
@@ -22,7 +22,7 @@ pub(super) fn request(request: &Parts, signed: &[&str], hash: &str) -> String {
     text
 }
 
-/// The path as it came, without empty and dotted parts, and encoded once more than it came.
+/// Normalizes empty and dot segments, and percent-encodes the path a second time.
 fn path(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
@@ -53,7 +53,7 @@ fn query(query: &str) -> String {
     pairs.collect::<Vec<_>>().join("&")
 }
 
-/// All values of a header, each without blanks that say nothing.
+/// Joins all values of a header, with whitespace collapsed.
 fn values(request: &Parts, name: &str) -> String {
     let given = request.headers.get_all(name).into_iter();
     let plain = |value: &HeaderValue| {

@@ -1,7 +1,7 @@
-//! Signed requests: version 4 of AWS's signatures, with HMAC-SHA256.
+//! Verification of AWS Signature Version 4 (HMAC-SHA256).
 //!
-//! AWS's own crate only signs, and brings a runtime of its own for it. What a server needs of the published algorithm is a text
-//! made of the request ([`canonical`]) and five HMACs.
+//! AWS's crate only signs, and needs its own runtime. A server needs only the [`canonical`] request
+//! and five HMACs.
 
 mod canonical;
 #[cfg(test)]
@@ -16,25 +16,25 @@ use ring::{
 };
 use umbel_core::time::Timestamp;
 
-/// How every signed request begins its `Authorization`.
+/// Prefix of the `Authorization` header.
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-/// How far the clocks of client and node may be apart, as with AWS.
+/// Maximum clock skew between client and node, as on AWS.
 const SKEW_MAX: Duration = Duration::from_mins(5);
 /// Names in `SignedHeaders`; clients sign about five.
 const HEADERS_MAX: usize = 64;
 const DATE: &str = "x-amz-date";
 const BODY_HASH: &str = "x-amz-content-sha256";
-/// What proxies and runtimes add after a request was signed.
+/// Proxies and runtimes add this header after signing.
 const TRACE: &str = "x-amzn-trace-id";
 
-/// What a request says of its signature.
+/// A parsed request signature.
 #[derive(Debug)]
 pub(super) struct Signature<'a> {
-    /// Who says that they signed.
+    /// The claimed access key ID.
     pub(super) access_key: &'a str,
-    /// The region that the client was set up for; ours has none.
+    /// The client's configured region. Umbel itself has none.
     pub(super) region: &'a str,
-    /// It is for the service `iot-jobs-data`, which shares paths with `iot`.
+    /// Set for the service `iot-jobs-data`, which shares paths with `iot`.
     pub(super) is_for_jobs_data: bool,
     /// `20261224/eu-central-1/iot/aws4_request`.
     scope: &'a str,
@@ -44,17 +44,17 @@ pub(super) struct Signature<'a> {
     tag: Vec<u8>,
 }
 
-/// Why a signature counts for nothing, in words for people.
+/// A human-readable reason why a signature is invalid.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Fault(pub(super) String);
+pub(super) struct SignatureError(pub(super) String);
 
-fn fault<T>(why: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault(why.into()))
+fn fault<T>(why: impl Into<String>) -> Result<T, SignatureError> {
+    Err(SignatureError(why.into()))
 }
 
 impl<'a> Signature<'a> {
-    /// The signature of a request; `None` if it has none of this kind.
-    pub(super) fn read(headers: &'a HeaderMap) -> Result<Option<Self>, Fault> {
+    /// Parses the signature. Returns `None` if the request has no version 4 signature.
+    pub(super) fn read(headers: &'a HeaderMap) -> Result<Option<Self>, SignatureError> {
         let given = headers.get(header::AUTHORIZATION);
         let given = given.and_then(|given| given.to_str().ok());
         let Some(said) = given.and_then(|given| given.strip_prefix(ALGORITHM)) else {
@@ -63,7 +63,7 @@ impl<'a> Signature<'a> {
         let part = |name: &str| {
             let mut parts = said.split(',').map(str::trim);
             let found = parts.find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
-            found.ok_or_else(|| Fault(format!("`Authorization` has no {name}")))
+            found.ok_or_else(|| SignatureError(format!("`Authorization` has no {name}")))
         };
         let credential = part("Credential")?;
         let scope = credential.split_once('/');
@@ -92,12 +92,12 @@ impl<'a> Signature<'a> {
             scope,
             date,
             headers: names,
-            tag: of_hex(part("Signature")?),
+            tag: decode_hex(part("Signature")?),
         }))
     }
 
-    /// Whether this is of now, and covers what has to be covered.
-    pub(super) fn check(&self, request: &Parts, now: Timestamp) -> Result<(), Fault> {
+    /// Checks the timestamp, and that the body and all required headers are signed.
+    pub(super) fn check(&self, request: &Parts, now: Timestamp) -> Result<(), SignatureError> {
         let Some(signed_at) = time(self.date) else {
             return fault("X-Amz-Date must be like 20270131T120000Z");
         };
@@ -124,14 +124,14 @@ impl<'a> Signature<'a> {
         Ok(())
     }
 
-    /// Whether the owner of this secret signed this request. Takes as long whatever is wrong.
-    pub(super) fn is_by(&self, secret: &str, request: &Parts, body: &[u8]) -> bool {
+    /// Verifies the signature with `secret`, in constant time.
+    pub(super) fn verify(&self, secret: &str, request: &Parts, body: &[u8]) -> bool {
         let text = canonical::request(request, &self.headers, &hex::encode(digest(&SHA256, body)));
-        let text = self.to_sign(&text);
+        let text = self.string_to_sign(&text);
         hmac::verify(&self.key(secret), text.as_bytes(), &self.tag).is_ok()
     }
 
-    fn to_sign(&self, canonical: &str) -> String {
+    fn string_to_sign(&self, canonical: &str) -> String {
         let hash = hex::encode(digest(&SHA256, canonical.as_bytes()));
         format!("{ALGORITHM}\n{}\n{}\n{hash}", self.date, self.scope)
     }
@@ -157,7 +157,7 @@ fn time(text: &str) -> Option<Timestamp> {
     Timestamp::parse(&text).filter(|_| is_whole)
 }
 
-/// What is no hex is the signature of nothing.
-fn of_hex(text: &str) -> Vec<u8> {
+/// Invalid hex yields an empty tag, which never verifies.
+fn decode_hex(text: &str) -> Vec<u8> {
     hex::decode(text).unwrap_or_default()
 }

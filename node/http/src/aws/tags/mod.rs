@@ -1,4 +1,4 @@
-//! Tags of resources. Those of things are the tags by which devices are chosen.
+//! Resource tags. The tags of a thing are the device tags that queries select by.
 
 pub(super) mod store;
 
@@ -15,17 +15,19 @@ use umbel_core::{
     catalog,
     ids::{self, DeviceId},
 };
-use umbel_services::json::said;
+use umbel_services::json::spec_fields;
 
 use super::{
     call::Call,
-    catalog::{AUTHORITIES, COMMANDS, GROUPS, JOBS, POLICIES, Sort, TEMPLATES, TYPES, value},
+    catalog::{
+        AUTHORITIES, AwsResourceType, COMMANDS, GROUPS, JOBS, POLICIES, TEMPLATES, TYPES, value,
+    },
     certificates::cas,
     error::AwsError,
     input::{self, Parameters},
     routes::{Route, routes},
-    things::{edit, found},
-    wire::{answer, shape},
+    things::{edit, find_thing},
+    wire::{json_response, parse_body},
 };
 use crate::audit::Change;
 
@@ -45,30 +47,30 @@ pub(super) struct Tag {
     value: String,
 }
 
-/// Names and texts of tags.
+/// Yields key-value pairs.
 pub(super) fn entries(tags: &[Tag]) -> impl Iterator<Item = (String, String)> {
     tags.iter().map(|tag| (tag.key.clone(), tag.value.clone()))
 }
 
-/// What calls say that change tags.
+/// Body of `TagResource` and `UntagResource`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Said {
+struct TagRequest {
     resource_arn: String,
     tags: Vec<Tag>,
     tag_keys: Vec<String>,
 }
 
-/// What has tags.
-enum Tagged {
+/// A resource that can be tagged.
+enum TagTarget {
     Thing(DeviceId),
-    Defined(Sort, String),
+    InSpec(AwsResourceType, String),
     /// Its tags are in the [`store`].
-    Stored(Sort, String),
+    Stored(AwsResourceType, String),
 }
 
-impl Tagged {
-    fn of_arn(arn: &str) -> Result<Self, AwsError> {
+impl TagTarget {
+    fn from_arn(arn: &str) -> Result<Self, AwsError> {
         let resource = arn.splitn(6, ':').nth(5);
         let resource = resource.and_then(|resource| resource.split_once('/'));
         let Some((word, name)) = resource else {
@@ -87,42 +89,42 @@ impl Tagged {
         let sort = sort.ok_or_else(|| {
             AwsError::invalid(format!("{arn}: this type of resource has no tags"))
         })?;
-        Ok(Self::Defined(sort, name.to_owned()))
+        Ok(Self::InSpec(sort, name.to_owned()))
     }
 }
 
 /// The name in the catalog of the resource that an ARN ends with.
-fn stored_name(call: &Call, sort: Sort, text: &str) -> Result<ids::Name, AwsError> {
+fn stored_name(call: &Call, sort: AwsResourceType, text: &str) -> Result<ids::Name, AwsError> {
     if sort.kind == AUTHORITIES.kind {
         return cas::name_of(call, text);
     }
-    sort.known(call, text).map(|(name, _)| name)
+    sort.require(call, text).map(|(name, _)| name)
 }
 
-/// Whether its tags lie with all else that only AWS has, in `annotations`.
-fn is_annotated(sort: Sort) -> bool {
+/// Returns `true` if the kind stores its tags in `annotations`, with the other AWS-specific fields.
+fn is_annotated(sort: AwsResourceType) -> bool {
     [JOBS.kind, COMMANDS.kind].contains(&sort.kind)
 }
 
 /// `TagResource`.
 async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: Said = shape(&body)?;
+    let said: TagRequest = parse_body(&body)?;
     let tags = entries(&said.tags).map(|(name, value)| (name, Value::from(value)));
     change(&call, &said.resource_arn, tags.collect()).await
 }
 
-/// `UntagResource`. A tag that is not there is gone already.
+/// `UntagResource`. Idempotent.
 async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let said: Said = shape(&body)?;
+    let said: TagRequest = parse_body(&body)?;
     let tags = said.tag_keys.into_iter().map(|name| (name, Value::Null));
     change(&call, &said.resource_arn, tags.collect()).await
 }
 
 async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Response, AwsError> {
     let patch = json!({ "tags": tags });
-    match Tagged::of_arn(arn)? {
-        Tagged::Thing(thing) => {
-            let scope = call.may(Verb::Write, Area::Devices)?;
+    match TagTarget::from_arn(arn)? {
+        TagTarget::Thing(thing) => {
+            let scope = call.authorize(Verb::Write, Area::Devices)?;
             let patch = Bytes::from(patch.to_string());
             edit(call, &scope, &thing, |device| {
                 let now = &device.record.attributes;
@@ -131,16 +133,16 @@ async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Resp
             })
             .await
         },
-        Tagged::Stored(sort, name) => {
-            sort.need(call, Verb::Write)?;
+        TagTarget::Stored(sort, name) => {
+            sort.authorize(call, Verb::Write)?;
             let name = stored_name(call, sort, &name)?;
             store::merge(call, sort, &name, tags).await?;
             let location = format!("/api/v1/{}/{name}", sort.kind.plural());
-            Ok(([(header::LOCATION, location)], answer(json!({}))).into_response())
+            Ok(([(header::LOCATION, location)], json_response(json!({}))).into_response())
         },
-        Tagged::Defined(sort, name) => {
-            sort.need(call, Verb::Write)?;
-            let (name, before) = sort.known(call, &name)?;
+        TagTarget::InSpec(sort, name) => {
+            sort.authorize(call, Verb::Write)?;
+            let (name, before) = sort.require(call, &name)?;
             let patch = if is_annotated(sort) {
                 json!({ "annotations": patch })
             } else {
@@ -149,34 +151,34 @@ async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Resp
             let verb = catalog::Verb::Merge(patch.to_string());
             sort.change(call, &name, verb, None).await?;
             let after = sort.find(call, &name);
-            let after = after.map(|after| said(&after)).unwrap_or_default();
-            let change = Change::replaced(Some(&said(&before)), &after);
-            // The audit log takes the name from there.
+            let after = after.map(|after| spec_fields(&after)).unwrap_or_default();
+            let change = Change::replaced(Some(&spec_fields(&before)), &after);
+            // The audit log takes the name from this header.
             let location = format!("/api/v1/{}/{name}", sort.kind.plural());
             let location = [(header::LOCATION, location)];
-            Ok((location, Extension(change), answer(json!({}))).into_response())
+            Ok((location, Extension(change), json_response(json!({}))).into_response())
         },
     }
 }
 
-/// `ListTagsForResource`: all of them at once.
+/// `ListTagsForResource`. Not paginated.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let arn = parameters.get("resourceArn");
     let arn = arn.ok_or_else(|| AwsError::invalid("resourceArn is missing"))?;
-    let tags = match Tagged::of_arn(arn)? {
-        Tagged::Thing(thing) => {
-            let scope = call.may(Verb::Read, Area::Devices)?;
-            let device = found(&call, &scope, &thing).await?;
+    let tags = match TagTarget::from_arn(arn)? {
+        TagTarget::Thing(thing) => {
+            let scope = call.authorize(Verb::Read, Area::Devices)?;
+            let device = find_thing(&call, &scope, &thing).await?;
             json!(device.record.attributes.tags)
         },
-        Tagged::Stored(sort, name) => {
-            sort.need(&call, Verb::Read)?;
+        TagTarget::Stored(sort, name) => {
+            sort.authorize(&call, Verb::Read)?;
             let name = stored_name(&call, sort, &name)?;
             Value::Object(store::get(&call, sort, &name).await?)
         },
-        Tagged::Defined(sort, name) => {
-            sort.need(&call, Verb::Read)?;
-            let (_, one) = sort.known(&call, &name)?;
+        TagTarget::InSpec(sort, name) => {
+            sort.authorize(&call, Verb::Read)?;
+            let (_, one) = sort.require(&call, &name)?;
             let place = if is_annotated(sort) {
                 "/annotations/tags"
             } else {
@@ -187,5 +189,5 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
     };
     let tags = tags.as_object().into_iter().flatten();
     let tags = tags.map(|(name, value)| json!({ "Key": name, "Value": value }));
-    Ok(answer(json!({ "tags": tags.collect::<Vec<_>>() })))
+    Ok(json_response(json!({ "tags": tags.collect::<Vec<_>>() })))
 }

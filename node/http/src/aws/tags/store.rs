@@ -5,18 +5,18 @@ use umbel_actors::{KvStore, Refused};
 use umbel_core::ids::Name;
 
 use super::{Tag, entries};
-use crate::aws::{call::Call, catalog::Sort, error::AwsError};
+use crate::aws::{call::Call, catalog::AwsResourceType, error::AwsError};
 
 /// The limits of AWS.
 const TAGS_MAX: usize = 50;
 const KEY_CHARS_MAX: usize = 128;
 const VALUE_CHARS_MAX: usize = 256;
-/// How often a change is tried when others change the same tags.
+/// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 3;
 
 type Tags = Map<String, Value>;
 
-fn key(sort: Sort, name: &Name) -> String {
+fn key(sort: AwsResourceType, name: &Name) -> String {
     format!("aws-tags/{}/{name}", sort.word)
 }
 
@@ -26,7 +26,7 @@ fn parsed(stored: Option<&str>) -> Tags {
 }
 
 /// The tags of a request that creates a resource.
-pub(crate) fn checked(tags: &[Tag]) -> Result<Tags, AwsError> {
+pub(crate) fn validate_tags(tags: &[Tag]) -> Result<Tags, AwsError> {
     let tags = entries(tags).map(|(key, value)| (key, Value::from(value)));
     let tags = tags.collect();
     check(&tags).map(|()| tags)
@@ -45,23 +45,28 @@ fn check(tags: &Tags) -> Result<(), AwsError> {
     )))
 }
 
-pub(crate) async fn get(call: &Call, sort: Sort, name: &Name) -> Result<Tags, AwsError> {
+pub(crate) async fn get(call: &Call, sort: AwsResourceType, name: &Name) -> Result<Tags, AwsError> {
     let stored = call.services.fleet.kv()?.get(&key(sort, name)).await?;
     Ok(parsed(stored.as_deref()))
 }
 
 /// Sets the tags of a new resource, or removes those of a deleted one.
-pub(crate) async fn set(call: &Call, sort: Sort, name: &Name, tags: Tags) -> Result<(), AwsError> {
+pub(crate) async fn set(
+    call: &Call,
+    sort: AwsResourceType,
+    name: &Name,
+    tags: Tags,
+) -> Result<(), AwsError> {
     let has_none = tags.is_empty();
     let stored = update(call, sort, name, |old| old.clone_from(&tags)).await;
-    // The resource itself has changed, and the caller asked for no tags.
+    // Ignore a failure if there are no tags to store, because the resource has already changed.
     if has_none { Ok(()) } else { stored }
 }
 
 /// Adds tags, and removes those whose value is `null`.
 pub(crate) async fn merge(
     call: &Call,
-    sort: Sort,
+    sort: AwsResourceType,
     name: &Name,
     patch: Tags,
 ) -> Result<(), AwsError> {
@@ -74,7 +79,7 @@ pub(crate) async fn merge(
 
 async fn update(
     call: &Call,
-    sort: Sort,
+    sort: AwsResourceType,
     name: &Name,
     edit: impl Fn(&mut Tags),
 ) -> Result<(), AwsError> {

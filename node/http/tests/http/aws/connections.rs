@@ -1,4 +1,4 @@
-//! Connections: shown, ended, listed, and spoken to.
+//! Tests of the connection endpoints: get, disconnect, list subscriptions and send direct messages.
 
 use super::*;
 
@@ -24,7 +24,7 @@ async fn a_connection_is_shown_without_its_socket_unless_asked() {
         (&socket["targetIp"], &socket["targetPort"]),
         (&json!("198.51.100.1"), &json!(8883))
     );
-    is_error(
+    assert_aws_error(
         &aws.get("/connections/b").await,
         404,
         "ResourceNotFoundException",
@@ -32,7 +32,7 @@ async fn a_connection_is_shown_without_its_socket_unless_asked() {
 }
 
 #[tokio::test]
-async fn a_past_connection_tells_when_and_why_it_ended() {
+async fn closed_connection_reports_time_and_reason() {
     let aws = Aws::open().await;
     aws.node.connect("a").await.lose_connection().await;
     let gone = aws.get("/connections/a").await.json();
@@ -42,7 +42,7 @@ async fn a_past_connection_tells_when_and_why_it_ended() {
 }
 
 #[tokio::test]
-async fn a_connection_is_ended_as_asked() {
+async fn disconnect_applies_its_options() {
     let aws = Aws::open().await;
     let mut wills = aws.node.subscribe("watcher", &["wills/#"]).await;
     let client = aws.node.connect("a/ü").await;
@@ -52,7 +52,7 @@ async fn a_connection_is_ended_as_asked() {
     assert!(!aws.node.has_session("a/ü"));
     aws.node.connect("b").await.lose_connection().await;
     assert_eq!(wills.message().await.topic, "wills/b", "the first will");
-    is_error(&aws.delete(uri).await, 404, "ResourceNotFoundException");
+    assert_aws_error(&aws.delete(uri).await, 404, "ResourceNotFoundException");
 }
 
 #[tokio::test]
@@ -77,7 +77,7 @@ async fn subscriptions_are_listed_in_pages() {
         second,
         json!({"subscriptions": [{"topicFilter": "c", "qos": 1}]})
     );
-    is_error(
+    assert_aws_error(
         &aws.get("/connections/b/subscriptions").await,
         404,
         "ResourceNotFoundException",
@@ -97,17 +97,17 @@ async fn a_direct_message_goes_to_one_client() {
         .await;
     assert_eq!(sent.status, 200);
     assert_eq!(client.message().await.topic, "x/y");
-    is_error(
+    assert_aws_error(
         &aws.post("/connections/b/messages?topic=x", &[], "").await,
         404,
         "ResourceNotFoundException",
     );
-    is_error(
+    assert_aws_error(
         &aws.post("/connections/a/messages", &[], "").await,
         400,
         "InvalidRequestException",
     );
-    is_error(
+    assert_aws_error(
         &aws.post("/connections/a/messages?topic=%23", &[], "").await,
         400,
         "InvalidRequestException",
@@ -115,11 +115,11 @@ async fn a_direct_message_goes_to_one_client() {
 }
 
 #[tokio::test]
-async fn a_confirmation_that_cannot_be_given_is_refused() {
+async fn unsupported_confirmation_is_rejected() {
     let aws = Aws::open().await;
     let mut client = aws.node.connect("a").await;
     let uri = "/connections/a/messages?topic=x&confirmation=true&timeout=2";
-    let message = is_error(
+    let message = assert_aws_error(
         &aws.post(uri, &[], "").await,
         400,
         "InvalidRequestException",

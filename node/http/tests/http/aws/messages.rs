@@ -1,4 +1,4 @@
-//! Publishing, and retained messages.
+//! Tests of publishing and retained messages.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ async fn a_topic_may_be_sent_without_escapes() {
 }
 
 #[tokio::test]
-async fn a_publish_that_makes_no_sense_is_refused() {
+async fn invalid_publish_is_rejected() {
     let aws = Aws::open().await;
     let mut client = aws.node.subscribe("watcher", &["#"]).await;
     for uri in [
@@ -63,7 +63,7 @@ async fn a_publish_that_makes_no_sense_is_refused() {
         "/topics/a?messageExpiry=x",
         "/topics/a?responseTopic=a%2F%2B",
     ] {
-        is_error(
+        assert_aws_error(
             &aws.post(uri, &[], "").await,
             400,
             "InvalidRequestException",
@@ -74,19 +74,19 @@ async fn a_publish_that_makes_no_sense_is_refused() {
         ("x-amz-mqtt5-payload-format-indicator", "TEXT"),
         ("x-amz-mqtt5-correlation-data", "?"),
     ] {
-        is_error(
+        assert_aws_error(
             &aws.post("/topics/a", &[(name, value)], "").await,
             400,
             "InvalidRequestException",
         );
     }
     let large = "x".repeat(128 * 1024 + 1);
-    is_error(
+    assert_aws_error(
         &aws.post("/topics/a", &[], &large).await,
         413,
         "RequestEntityTooLargeException",
     );
-    is_error(
+    assert_aws_error(
         &aws.post("/topics/", &[], "").await,
         404,
         "ResourceNotFoundException",
@@ -112,12 +112,12 @@ async fn retained_messages_are_read_and_listed() {
         "lastModifiedTime": NOW.millis(), "userProperties": null
     });
     assert_eq!(one, expected);
-    is_error(
+    assert_aws_error(
         &aws.get("/retainedMessage/x").await,
         404,
         "ResourceNotFoundException",
     );
-    is_error(
+    assert_aws_error(
         &aws.get("/retainedMessage/%23").await,
         400,
         "InvalidRequestException",
@@ -133,7 +133,7 @@ async fn retained_messages_are_read_and_listed() {
         .json();
     assert_eq!(second["retainedTopics"][0]["topic"], "b");
     assert_eq!(second.get("nextToken"), None::<&Value>);
-    is_error(
+    assert_aws_error(
         &aws.get("/retainedMessage?maxResults=201").await,
         400,
         "InvalidRequestException",

@@ -1,4 +1,4 @@
-//! The AWS data plane, as boto3 speaks to it.
+//! Tests of the AWS data plane, with requests as boto3 sends them.
 
 mod connections;
 mod doors;
@@ -18,7 +18,7 @@ use umbel_http::{Limits, aws_router};
 
 use crate::{
     node::{NOW, TestNode},
-    support::{Answer, aws_as, call},
+    support::{TestResponse, aws_as, call},
 };
 
 struct Aws {
@@ -37,21 +37,21 @@ impl Aws {
         Self { node, router }
     }
 
-    async fn get(&self, uri: &str) -> Answer {
+    async fn get(&self, uri: &str) -> TestResponse {
         call(&self.router, "GET", uri, &[], "").await
     }
 
-    async fn post(&self, uri: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+    async fn post(&self, uri: &str, headers: &[(&str, &str)], body: &str) -> TestResponse {
         call(&self.router, "POST", uri, headers, body.to_owned()).await
     }
 
-    async fn delete(&self, uri: &str) -> Answer {
+    async fn delete(&self, uri: &str) -> TestResponse {
         call(&self.router, "DELETE", uri, &[], "").await
     }
 }
 
 #[track_caller]
-fn is_error(answer: &Answer, status: u16, exception: &str) -> String {
+fn assert_aws_error(answer: &TestResponse, status: u16, exception: &str) -> String {
     assert_eq!(answer.status, status, "{answer:?}");
     assert_eq!(answer.header("x-amzn-errortype"), exception);
     assert_eq!(answer.header("content-type"), "application/json");

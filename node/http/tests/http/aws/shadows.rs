@@ -25,17 +25,17 @@ async fn a_shadow_is_updated_read_and_deleted() {
 }
 
 #[tokio::test]
-async fn shadow_errors_have_awss_exceptions_and_words() {
+async fn shadow_errors_match_aws_exceptions_and_messages() {
     let aws = Aws::open().await;
-    let message = is_error(&aws.get(SHADOW).await, 404, "ResourceNotFoundException");
+    let message = assert_aws_error(&aws.get(SHADOW).await, 404, "ResourceNotFoundException");
     assert_eq!(message, "No shadow exists with name: 'thing-1'");
-    let message = is_error(
+    let message = assert_aws_error(
         &aws.get(&format!("{SHADOW}?name=n")).await,
         404,
         "ResourceNotFoundException",
     );
     assert_eq!(message, "No shadow exists with name: 'n'");
-    let message = is_error(
+    let message = assert_aws_error(
         &aws.post(SHADOW, &[], "{}").await,
         400,
         "InvalidRequestException",
@@ -43,20 +43,20 @@ async fn shadow_errors_have_awss_exceptions_and_words() {
     assert_eq!(message, "Missing required node: state");
     let conflict = aws.post(SHADOW, &[], r#"{"state":{},"version":5}"#).await;
     assert_eq!(
-        is_error(&conflict, 409, "ConflictException"),
+        assert_aws_error(&conflict, 409, "ConflictException"),
         "Version conflict"
     );
     let large = format!(
         r#"{{"state":{{"desired":{{"a":"{}"}}}}}}"#,
         "x".repeat(9000)
     );
-    is_error(
+    assert_aws_error(
         &aws.post(SHADOW, &[], &large).await,
         413,
         "RequestEntityTooLargeException",
     );
     let latin1 = call(&aws.router, "POST", SHADOW, &[], vec![b'"', 0xe4, b'"']).await;
-    is_error(&latin1, 415, "UnsupportedDocumentEncodingException");
+    assert_aws_error(&latin1, 415, "UnsupportedDocumentEncodingException");
 }
 
 #[tokio::test]
@@ -70,10 +70,10 @@ async fn names_are_checked_because_boto3_does_not() {
         "/things/a/shadow?name=a%2Fb",
         "/connections/%24x",
     ] {
-        is_error(&aws.get(uri).await, 400, "InvalidRequestException");
+        assert_aws_error(&aws.get(uri).await, 400, "InvalidRequestException");
     }
     // AWS's own named shadows have a dollar sign, and boto3 escapes it.
-    is_error(
+    assert_aws_error(
         &aws.get(&format!("{SHADOW}?name=%24package")).await,
         404,
         "ResourceNotFoundException",
@@ -81,7 +81,7 @@ async fn names_are_checked_because_boto3_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusals_of_the_fleet_have_exceptions() {
+async fn refused_maps_to_aws_exceptions() {
     let aws = Aws::open().await;
     for (refused, status, exception, waits) in [
         (Refused::TooManyInFlight, 429, "ThrottlingException", true),
@@ -98,7 +98,7 @@ async fn refusals_of_the_fleet_have_exceptions() {
             "ServiceUnavailableException",
             true,
         ),
-        // 503 would promise that nothing was done.
+        // 503 would imply that the request was not applied.
         (Refused::Unknown, 500, "InternalFailureException", false),
         (
             Refused::TooLarge,
@@ -110,7 +110,7 @@ async fn refusals_of_the_fleet_have_exceptions() {
     ] {
         aws.node.fail_owners(refused);
         let answer = aws.post(SHADOW, &[], r#"{"state":{}}"#).await;
-        is_error(&answer, status, exception);
+        assert_aws_error(&answer, status, exception);
         assert_eq!(!answer.header("retry-after").is_empty(), waits);
     }
 }
@@ -141,7 +141,7 @@ async fn named_shadows_are_listed_in_pages() {
         json!([])
     );
     for bad in ["pageSize=0", "pageSize=101", "nextToken=x"] {
-        is_error(
+        assert_aws_error(
             &aws.get(&format!("{list}/thing-1?{bad}")).await,
             400,
             "InvalidRequestException",

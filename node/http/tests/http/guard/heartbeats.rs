@@ -1,8 +1,8 @@
-//! Who may say that a device is there.
+//! Tests of heartbeat authorization.
 
 use super::{
-    ask,
-    people::{Door, role},
+    people::{SecureApi, role},
+    send_request,
 };
 use crate::{
     node::device,
@@ -12,14 +12,18 @@ use crate::{
 const LAMP: &str = "/api/v1/devices/lamp/heartbeat";
 
 #[tokio::test]
-async fn a_device_speaks_for_itself_and_for_no_other() {
-    let door = Door::new().await;
+async fn device_sends_only_its_own_heartbeat() {
+    let door = SecureApi::new().await;
     let lamp = door.as_device("lamp");
     let send = async |uri: &str| call(&lamp, "POST", uri, &[JSON], "{}".to_owned()).await;
-    assert_eq!(send(LAMP).await.status, 200, "it need not be known");
+    assert_eq!(
+        send(LAMP).await.status,
+        200,
+        "the device need not be registered"
+    );
     door.node.add_device("door", "{}").await;
     let refused = send("/api/v1/devices/door/heartbeat").await;
-    let refused = refused.is_problem(403, "forbidden");
+    let refused = refused.assert_problem(403, "forbidden");
     let detail = "a device certificate gives access only to the resources of that device";
     assert_eq!(refused["detail"], detail);
     let state = async |id: &str| {
@@ -38,19 +42,19 @@ async fn a_device_speaks_for_itself_and_for_no_other() {
 }
 
 #[tokio::test]
-async fn others_need_the_right_to_change_the_device() {
-    let door = Door::new().await;
+async fn other_callers_need_write_permission() {
+    let door = SecureApi::new().await;
     door.node.add_device("lamp", "{}").await;
-    ask(&door, "POST", LAMP, &[JSON], "{}")
+    send_request(&door, "POST", LAMP, &[JSON], "{}")
         .await
-        .is_problem(401, "unauthorized");
+        .assert_problem(401, "unauthorized");
     for (name, status) in [("viewer", 403), ("operator", 200)] {
         let token = door.people.token(name, role(name));
         let token = (token.0, token.1.as_str());
-        let answer = ask(&door, "POST", LAMP, &[token, JSON], "{}").await;
+        let answer = send_request(&door, "POST", LAMP, &[token, JSON], "{}").await;
         assert_eq!(answer.status, status, "{name}");
         let unknown = "/api/v1/devices/nowhere/heartbeat";
-        let answer = ask(&door, "POST", unknown, &[token, JSON], "{}").await;
+        let answer = send_request(&door, "POST", unknown, &[token, JSON], "{}").await;
         assert_eq!(answer.status, if status == 200 { 404 } else { 403 });
     }
 }

@@ -1,4 +1,4 @@
-//! Who is let in, and how far.
+//! Tests of authentication and authorization.
 
 mod console;
 mod heartbeats;
@@ -14,70 +14,79 @@ use axum::{Extension, body::Body};
 use futures_util::StreamExt;
 use serde_json::json;
 use tokio::{sync::watch, time::timeout};
-use umbel_core::access::Rights;
-use umbel_http::{Limits, auth::Guard, router, server::Origin};
-use umbel_services::{catalog::Refused, users::Denied};
+use umbel_core::access::Permissions;
+use umbel_http::{Limits, auth::Guard, router, server::ClientAddress};
+use umbel_services::{catalog::Refused, users::AuthenticationError};
 
-use self::people::{Door, PASSWORD, People, at_hq, role};
+use self::people::{MockAuthenticator, PASSWORD, SecureApi, hq_operator, role};
 use crate::{
     node::TestNode,
-    support::{Answer, JSON, MERGE, call, raw},
+    support::{JSON, MERGE, TestResponse, call, call_streaming},
 };
 
 type Header<'a> = (&'a str, &'a str);
 
-async fn ask(door: &Door, method: &str, uri: &str, headers: &[Header<'_>], body: &str) -> Answer {
+async fn send_request(
+    door: &SecureApi,
+    method: &str,
+    uri: &str,
+    headers: &[Header<'_>],
+    body: &str,
+) -> TestResponse {
     call(&door.router, method, uri, headers, body.to_owned()).await
 }
 
-fn names(answer: &Answer) -> Vec<String> {
+fn names(answer: &TestResponse) -> Vec<String> {
     let items = answer.json()["items"].as_array().expect("items").clone();
     let names = items.iter().map(|item| item["id"].as_str().expect("an id"));
     names.map(str::to_owned).collect()
 }
 
 #[tokio::test]
-async fn who_does_not_say_who_they_are_is_asked_to() {
-    let door = Door::new().await;
+async fn missing_credentials_are_401() {
+    let door = SecureApi::new().await;
     for uri in ["/api/v1/devices", "/api/v1/me", "/metrics"] {
-        let refused = ask(&door, "GET", uri, &[], "").await;
-        refused.is_problem(401, "unauthorized");
+        let refused = send_request(&door, "GET", uri, &[], "").await;
+        refused.assert_problem(401, "unauthorized");
         assert_eq!(refused.header("www-authenticate"), "Bearer");
     }
     let wrong = [("authorization", "Bearer umbel_pat_nobody")];
-    let refused = ask(&door, "GET", "/api/v1/devices", &wrong, "").await;
-    let refused = refused.is_problem(401, "unauthorized");
+    let refused = send_request(&door, "GET", "/api/v1/devices", &wrong, "").await;
+    let refused = refused.assert_problem(401, "unauthorized");
     assert_eq!(refused["detail"], "there is no such token");
-    // Probes ask nobody, and what is not there is not there for anybody.
-    assert_eq!(ask(&door, "GET", "/livez", &[], "").await.status, 200);
-    let nowhere = ask(&door, "GET", "/api/v1/nowhere", &[], "").await;
-    nowhere.is_problem(404, "not-found");
+    // Probes need no credentials, and an unknown path is 404 for every caller.
+    assert_eq!(
+        send_request(&door, "GET", "/livez", &[], "").await.status,
+        200
+    );
+    let nowhere = send_request(&door, "GET", "/api/v1/nowhere", &[], "").await;
+    nowhere.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
-async fn a_token_that_was_just_made_elsewhere_is_never_refused() {
-    let door = Door::new().await;
+async fn token_just_created_on_another_node_is_not_rejected() {
+    let door = SecureApi::new().await;
     let late = [("authorization", "Bearer umbel_pat_late")];
     let hears = |heard| *door.people.late.lock().expect("no panic") = Some(heard);
-    hears(Err(Denied::Undecided(Refused::NoQuorum)));
-    let asked = ask(&door, "GET", "/api/v1/devices", &late, "").await;
-    asked.is_problem(503, "no-quorum");
+    hears(Err(AuthenticationError::Catalog(Refused::NoQuorum)));
+    let asked = send_request(&door, "GET", "/api/v1/devices", &late, "").await;
+    asked.assert_problem(503, "no-quorum");
     assert!(!asked.header("retry-after").is_empty());
     hears(Ok(None));
-    let asked = ask(&door, "GET", "/api/v1/devices", &late, "").await;
-    asked.is_problem(401, "unauthorized");
+    let asked = send_request(&door, "GET", "/api/v1/devices", &late, "").await;
+    asked.assert_problem(401, "unauthorized");
     hears(Ok(Some("late")));
-    let asked = ask(&door, "GET", "/api/v1/devices", &late, "").await;
+    let asked = send_request(&door, "GET", "/api/v1/devices", &late, "").await;
     assert_eq!(asked.status, 200);
 }
 
 #[tokio::test]
-async fn a_viewer_looks_and_changes_nothing() {
-    let door = Door::new().await;
+async fn viewer_is_read_only() {
+    let door = SecureApi::new().await;
     door.node.add_device("lamp", "{}").await;
     let token = door.people.token("watch", role("viewer"));
     let token = (token.0, token.1.as_str());
-    let device = ask(&door, "GET", "/api/v1/devices/lamp", &[token], "").await;
+    let device = send_request(&door, "GET", "/api/v1/devices/lamp", &[token], "").await;
     assert_eq!(device.status, 200);
     for (method, uri) in [
         ("PATCH", "/api/v1/devices/lamp"),
@@ -86,48 +95,50 @@ async fn a_viewer_looks_and_changes_nothing() {
         ("POST", "/api/v1/cluster/tokens"),
         ("GET", "/api/v1/cluster/backup"),
     ] {
-        let refused = ask(&door, method, uri, &[token, JSON], "{}").await;
-        let refused = refused.is_problem(403, "forbidden");
+        let refused = send_request(&door, method, uri, &[token, JSON], "{}").await;
+        let refused = refused.assert_problem(403, "forbidden");
         let detail = refused["detail"].as_str().expect("text");
         assert!(
             detail.starts_with("token:watch has no permission to "),
             "{detail}"
         );
     }
-    let me = ask(&door, "GET", "/api/v1/me", &[token], "").await.json();
+    let me = send_request(&door, "GET", "/api/v1/me", &[token], "")
+        .await
+        .json();
     assert_eq!(me["name"], "token:watch");
     assert_eq!(me["rights"]["devices"], json!({ "read": "*" }));
 }
 
 #[tokio::test]
-async fn who_is_there_for_one_site_sees_and_changes_only_that() {
-    let door = Door::new().await;
+async fn site_scope_limits_device_access() {
+    let door = SecureApi::new().await;
     door.node.add_device("here", r#"{"site":"hq"}"#).await;
     door.node.add_device("there", r#"{"site":"plant"}"#).await;
     for client in ["here", "there", "an app"] {
         door.node.connect(client).await;
     }
-    let token = door.people.token("hq", at_hq());
+    let token = door.people.token("hq", hq_operator());
     let token = (token.0, token.1.as_str());
-    let get = async |uri: &str| ask(&door, "GET", uri, &[token], "").await;
+    let get = async |uri: &str| send_request(&door, "GET", uri, &[token], "").await;
     assert_eq!(names(&get("/api/v1/devices").await), ["here"]);
     assert_eq!(names(&get("/api/v1/clients").await), ["here"]);
     for count in ["count?q=*", "counts?by=site"] {
         let counted = get(&format!("/api/v1/devices/{count}")).await.json();
         assert_eq!(counted["count"], 1, "{count}");
     }
-    // What is hidden looks like what is not there.
+    // A device outside the scope is indistinguishable from a missing one.
     for name in ["there", "nowhere"] {
         for path in ["devices/{}", "devices/{}/shadows/$classic", "clients/{}"] {
             let uri = format!("/api/v1/{}", path.replace("{}", name));
-            let hidden = get(&uri).await.is_problem(404, "not-found");
+            let hidden = get(&uri).await.assert_problem(404, "not-found");
             assert_eq!(hidden["detail"], format!("there is no device `{name}`"));
         }
     }
     let change = async |method: &str, name: &str, body: &str| {
         let kind = if method == "PUT" { JSON } else { MERGE };
         let uri = format!("/api/v1/devices/{name}");
-        ask(&door, method, &uri, &[token, kind], body).await
+        send_request(&door, method, &uri, &[token, kind], body).await
     };
     assert_eq!(
         change("PATCH", "here", r#"{"type":"lamp"}"#).await.status,
@@ -135,29 +146,31 @@ async fn who_is_there_for_one_site_sees_and_changes_only_that() {
     );
     change("PATCH", "there", "{}")
         .await
-        .is_problem(404, "not-found");
-    // Nobody gives away, or takes, what is not theirs.
+        .assert_problem(404, "not-found");
+    // A caller cannot move or create a device outside its scope.
     for (method, name) in [("PATCH", "here"), ("PUT", "here"), ("PUT", "new")] {
         let refused = change(method, name, r#"{"site":"plant"}"#).await;
-        refused.is_problem(403, "forbidden");
+        refused.assert_problem(403, "forbidden");
     }
     assert_eq!(change("PUT", "new", r#"{"site":"hq"}"#).await.status, 201);
     assert_eq!(names(&get("/api/v1/devices").await), ["here", "new"]);
 }
 
 #[tokio::test]
-async fn who_is_there_for_one_site_sees_that_site_and_changes_no_other() {
-    let door = Door::new().await;
+async fn site_scope_limits_site_access() {
+    let door = SecureApi::new().await;
     let admin = door.people.token("admin", role("admin"));
-    let hq = door.people.token("hq", at_hq());
+    let hq = door.people.token("hq", hq_operator());
     let (admin, hq) = ((admin.0, admin.1.as_str()), (hq.0, hq.1.as_str()));
     let body = r#"{"spec":{"description":"x"}}"#;
     for site in ["hq", "plant"] {
         let uri = format!("/api/v1/sites/{site}");
-        let made = ask(&door, "PUT", &uri, &[admin, JSON], body).await;
+        let made = send_request(&door, "PUT", &uri, &[admin, JSON], body).await;
         assert_eq!(made.status, 201);
     }
-    let sites = ask(&door, "GET", "/api/v1/sites", &[hq], "").await.json();
+    let sites = send_request(&door, "GET", "/api/v1/sites", &[hq], "")
+        .await
+        .json();
     assert_eq!(sites["items"].as_array().map(Vec::len), Some(1));
     assert_eq!(sites["items"][0]["name"], "hq");
     let changed = r#"{"spec":{"description":"y"}}"#;
@@ -167,24 +180,24 @@ async fn who_is_there_for_one_site_sees_that_site_and_changes_no_other() {
         ("PATCH", MERGE),
         ("DELETE", JSON),
     ] {
-        let hidden = ask(&door, method, "/api/v1/sites/plant", &[hq, kind], changed).await;
-        hidden.is_problem(404, "not-found");
+        let hidden = send_request(&door, method, "/api/v1/sites/plant", &[hq, kind], changed).await;
+        hidden.assert_problem(404, "not-found");
     }
-    let change = ask(&door, "PUT", "/api/v1/sites/hq", &[hq, JSON], changed).await;
+    let change = send_request(&door, "PUT", "/api/v1/sites/hq", &[hq, JSON], changed).await;
     assert_eq!(change.status, 200);
     let made = r#"{"name":"quay","spec":{}}"#;
-    let refused = ask(&door, "POST", "/api/v1/sites", &[hq, JSON], made).await;
-    refused.is_problem(403, "forbidden");
+    let refused = send_request(&door, "POST", "/api/v1/sites", &[hq, JSON], made).await;
+    refused.assert_problem(403, "forbidden");
 }
 
 #[tokio::test]
-async fn a_stream_shows_what_its_reader_may_see_and_ends_with_the_right() {
-    let door = Door::new().await;
+async fn event_stream_follows_permission_changes() {
+    let door = SecureApi::new().await;
     door.node.add_device("here", r#"{"site":"hq"}"#).await;
     door.node.add_device("there", r#"{"site":"plant"}"#).await;
-    let token = door.people.token("hq", at_hq());
+    let token = door.people.token("hq", hq_operator());
     let headers = [(token.0, token.1.as_str())];
-    let stream = raw(
+    let stream = call_streaming(
         &door.router,
         "GET",
         "/api/v1/events",
@@ -210,7 +223,7 @@ async fn a_stream_shows_what_its_reader_may_see_and_ends_with_the_right() {
     door.node.update_shadow("here").await;
     let (seen, _) = read_until("\"here\"").await;
     assert!(!seen.contains("there"), "{seen}");
-    // Another right holds for the stream that is open.
+    // A permission change applies to the open stream.
     door.people.token("hq", role("viewer"));
     door.node.update_shadow("there").await;
     read_until("\"there\"").await;
@@ -219,14 +232,14 @@ async fn a_stream_shows_what_its_reader_may_see_and_ends_with_the_right() {
 }
 
 #[tokio::test]
-async fn a_session_is_a_cookie_and_a_change_needs_more_than_that() {
-    let door = Door::new().await;
+async fn session_writes_require_a_csrf_token() {
+    let door = SecureApi::new().await;
     let login = |password: &str| json!({ "name": "anna", "password": password }).to_string();
     let ask = async |method: &str, uri: &str, headers: &[Header<'_>], body: &str| {
-        ask(&door, method, uri, headers, body).await
+        send_request(&door, method, uri, headers, body).await
     };
     let wrong = ask("POST", "/api/v1/login", &[JSON], &login("horse")).await;
-    wrong.is_problem(401, "unauthorized");
+    wrong.assert_problem(401, "unauthorized");
     let come = ask("POST", "/api/v1/login", &[JSON], &login(PASSWORD)).await;
     assert_eq!(come.status, 200, "{come:?}");
     let cookie = come.header("set-cookie");
@@ -248,10 +261,10 @@ async fn a_session_is_a_cookie_and_a_change_needs_more_than_that() {
         200
     );
     let forged = ask("PUT", device, &[cookie, JSON], "{}").await;
-    forged.is_problem(403, "forbidden");
+    forged.assert_problem(403, "forbidden");
     let guessed = ("x-csrf-token", "one-tokem");
     let guessed = ask("PUT", device, &[cookie, JSON, guessed], "{}").await;
-    guessed.is_problem(403, "forbidden");
+    guessed.assert_problem(403, "forbidden");
     let csrf = ("x-csrf-token", me["csrf"].as_str().expect("a token"));
     assert_eq!(
         ask("PUT", device, &[cookie, JSON, csrf], "{}").await.status,
@@ -266,7 +279,7 @@ async fn a_session_is_a_cookie_and_a_change_needs_more_than_that() {
         &passwords,
     )
     .await;
-    let short = short.is_problem(400, "invalid-request");
+    let short = short.assert_problem(400, "invalid-request");
     assert_eq!(short["errors"][0]["pointer"], "#/next");
 
     let sessions = ask("GET", "/api/v1/sessions", &[cookie], "").await.json();
@@ -275,40 +288,40 @@ async fn a_session_is_a_cookie_and_a_change_needs_more_than_that() {
     assert_eq!(out.status, 204);
     assert!(out.header("set-cookie").contains("Max-Age=0"));
     let over = ask("GET", "/api/v1/devices", &[cookie], "").await;
-    over.is_problem(401, "unauthorized");
+    over.assert_problem(401, "unauthorized");
 }
 
 #[tokio::test]
-async fn an_administrator_sees_who_is_logged_in_and_ends_that_with_open_streams() {
-    let door = Door::new().await;
+async fn admin_lists_and_ends_sessions_with_their_streams() {
+    let door = SecureApi::new().await;
     let mut cookies = Vec::new();
     for name in ["anna", "ben"] {
         let login = json!({ "name": name, "password": PASSWORD }).to_string();
-        let come = ask(&door, "POST", "/api/v1/login", &[JSON], &login).await;
+        let come = send_request(&door, "POST", "/api/v1/login", &[JSON], &login).await;
         let cookie = come.header("set-cookie").split(';').next();
         cookies.push(cookie.expect("a pair").to_owned());
     }
     let anna = [("cookie", cookies[0].as_str())];
-    let stream = raw(&door.router, "GET", "/api/v1/events", &anna, Body::empty()).await;
+    let stream = call_streaming(&door.router, "GET", "/api/v1/events", &anna, Body::empty()).await;
     let mut stream = stream.into_body().into_data_stream();
 
     let viewer = door.people.token("watch", role("viewer"));
     let viewer = [(viewer.0, viewer.1.as_str())];
-    let refused = ask(&door, "GET", "/api/v1/user-sessions", &viewer, "").await;
-    refused.is_problem(403, "forbidden");
+    let refused = send_request(&door, "GET", "/api/v1/user-sessions", &viewer, "").await;
+    refused.assert_problem(403, "forbidden");
     let admin = door.people.token("boss", role("admin"));
     let admin = [(admin.0, admin.1.as_str())];
-    let first = ask(&door, "GET", "/api/v1/user-sessions?limit=1", &admin, "").await;
+    let first = send_request(&door, "GET", "/api/v1/user-sessions?limit=1", &admin, "").await;
     let first = first.json();
     assert_eq!(first["items"][0]["user"], "anna");
     let next = first["next"].as_str().expect("a second page");
     let uri = format!("/api/v1/user-sessions?limit=1&cursor={next}");
-    let second = ask(&door, "GET", &uri, &admin, "").await.json();
+    let second = send_request(&door, "GET", &uri, &admin, "").await.json();
     assert_eq!(
         (&second["items"][0]["user"], second.get("next")),
         (&json!("ben"), None)
     );
-    let one = ask(&door, "GET", "/api/v1/user-sessions?user=anna", &admin, "").await;
+    let one = send_request(&door, "GET", "/api/v1/user-sessions?user=anna", &admin, "").await;
     let one = one.json();
     assert_eq!(one["items"].as_array().map(Vec::len), Some(1));
 
@@ -316,25 +329,28 @@ async fn an_administrator_sees_who_is_logged_in_and_ends_that_with_open_streams(
         "/api/v1/user-sessions/{}",
         one["items"][0]["id"].as_str().expect("an id")
     );
-    let refused = ask(&door, "DELETE", &uri, &viewer, "").await;
-    refused.is_problem(403, "forbidden");
-    assert_eq!(ask(&door, "DELETE", &uri, &admin, "").await.status, 204);
-    let again = ask(&door, "DELETE", &uri, &admin, "").await;
-    again.is_problem(404, "not-found");
+    let refused = send_request(&door, "DELETE", &uri, &viewer, "").await;
+    refused.assert_problem(403, "forbidden");
+    assert_eq!(
+        send_request(&door, "DELETE", &uri, &admin, "").await.status,
+        204
+    );
+    let again = send_request(&door, "DELETE", &uri, &admin, "").await;
+    again.assert_problem(404, "not-found");
     let over = async { while stream.next().await.is_some() {} };
     let over = timeout(Duration::from_secs(10), over).await;
     over.expect("the stream ends with the session");
-    let out = ask(&door, "GET", "/api/v1/me", &anna, "").await;
-    out.is_problem(401, "unauthorized");
+    let out = send_request(&door, "GET", "/api/v1/me", &anna, "").await;
+    out.assert_problem(401, "unauthorized");
 }
 
 #[tokio::test]
-async fn a_session_gets_another_secret_in_time() {
-    let door = Door::new().await;
+async fn session_secret_is_rotated() {
+    let door = SecureApi::new().await;
     let login = json!({ "name": "anna", "password": PASSWORD }).to_string();
-    let come = ask(&door, "POST", "/api/v1/login", &[JSON], &login).await;
+    let come = send_request(&door, "POST", "/api/v1/login", &[JSON], &login).await;
     let pair = come.header("set-cookie").split(';').next().expect("a pair");
-    let get = async || ask(&door, "GET", "/api/v1/devices", &[("cookie", pair)], "").await;
+    let get = async || send_request(&door, "GET", "/api/v1/devices", &[("cookie", pair)], "").await;
     assert_eq!(get().await.header("set-cookie"), "");
     door.people.is_due.store(true, Ordering::Relaxed);
     let fresh = get().await;
@@ -346,21 +362,21 @@ async fn a_session_gets_another_secret_in_time() {
 }
 
 #[tokio::test]
-async fn after_wrong_tries_one_has_to_wait() {
-    let door = Door::new().await;
+async fn failed_logins_are_throttled() {
+    let door = SecureApi::new().await;
     let login = json!({ "name": "anna", "password": "?" }).to_string();
     for _ in 0..3 {
-        let wrong = ask(&door, "POST", "/api/v1/login", &[JSON], &login).await;
-        wrong.is_problem(401, "unauthorized");
+        let wrong = send_request(&door, "POST", "/api/v1/login", &[JSON], &login).await;
+        wrong.assert_problem(401, "unauthorized");
     }
-    let late = ask(&door, "POST", "/api/v1/login", &[JSON], &login).await;
-    late.is_problem(429, "too-many-requests");
+    let late = send_request(&door, "POST", "/api/v1/login", &[JSON], &login).await;
+    late.assert_problem(429, "too-many-requests");
     assert_eq!(late.header("retry-after"), "8");
 }
 
 #[tokio::test]
-async fn a_device_opens_what_is_its_own() {
-    let door = Door::new().await;
+async fn device_accesses_only_its_own_resources() {
+    let door = SecureApi::new().await;
     door.node.add_device("lamp", "{}").await;
     door.node.add_device("door", "{}").await;
     let lamp = door.as_device("lamp");
@@ -384,35 +400,37 @@ async fn a_device_opens_what_is_its_own() {
 }
 
 #[tokio::test]
-async fn who_asks_too_often_waits_and_is_told_how_long() {
-    let door = Door::with_quota(60).await;
+async fn rate_limit_returns_retry_after() {
+    let door = SecureApi::with_quota(60).await;
     let token = door.people.token("eager", role("viewer"));
     let headers = [(token.0, token.1.as_str())];
-    let first = ask(&door, "GET", "/api/v1/me", &headers, "").await;
+    let first = send_request(&door, "GET", "/api/v1/me", &headers, "").await;
     assert_eq!(first.header("ratelimit-policy"), "\"default\";q=60;w=60");
     assert_eq!(first.header("ratelimit"), "\"default\";r=59;t=1");
     let mut last = first;
     for _ in 0..200 {
-        last = ask(&door, "GET", "/api/v1/me", &headers, "").await;
+        last = send_request(&door, "GET", "/api/v1/me", &headers, "").await;
         if last.status != 200 {
             break;
         }
     }
-    last.is_problem(429, "too-many-requests");
+    last.assert_problem(429, "too-many-requests");
     assert_eq!(last.header("retry-after"), "1");
     assert!(last.header("ratelimit").contains("r=0"));
     let other = door.people.token("calm", role("viewer"));
     let other = [(other.0, other.1.as_str())];
     assert_eq!(
-        ask(&door, "GET", "/api/v1/me", &other, "").await.status,
+        send_request(&door, "GET", "/api/v1/me", &other, "")
+            .await
+            .status,
         200
     );
 }
 
 #[tokio::test]
-async fn browsers_are_told_to_run_and_frame_nothing() {
-    let door = Door::new().await;
-    let answer = ask(
+async fn security_headers_are_set() {
+    let door = SecureApi::new().await;
+    let answer = send_request(
         &door,
         "GET",
         "/livez",
@@ -430,15 +448,15 @@ async fn browsers_are_told_to_run_and_frame_nothing() {
     ] {
         assert_eq!(answer.header(name), value);
     }
-    // It would hold for all ports of the host, those without TLS, too.
+    // HSTS would apply to all ports of the host, including those without TLS.
     assert_eq!(answer.header("strict-transport-security"), "");
 }
 
 #[tokio::test]
-async fn a_listener_without_tls_offers_little_to_a_network_and_takes_no_secrets_from_it() {
-    let people = Arc::new(People::default());
+async fn plaintext_listener_restricts_remote_callers_and_rejects_their_secrets() {
+    let people = Arc::new(MockAuthenticator::default());
     let (_stop, stopped) = watch::channel(false);
-    let gatekeeper = Arc::<People>::clone(&people);
+    let gatekeeper = Arc::<MockAuthenticator>::clone(&people);
     let guard = Guard::plain(gatekeeper);
     let node = TestNode::new().await;
     let plain = router(
@@ -447,9 +465,9 @@ async fn a_listener_without_tls_offers_little_to_a_network_and_takes_no_secrets_
         &Limits::default(),
         stopped,
     );
-    let from = |ip: Ipv4Addr| plain.clone().layer(Extension(Origin(ip.into())));
+    let from = |ip: Ipv4Addr| plain.clone().layer(Extension(ClientAddress(ip.into())));
     let (here, far) = (from(Ipv4Addr::LOCALHOST), from(Ipv4Addr::new(192, 0, 2, 7)));
-    let token = people.token("all", Rights::everything());
+    let token = people.token("all", Permissions::all());
     let token = (token.0, token.1.as_str());
     let login = json!({ "name": "anna", "password": PASSWORD }).to_string();
     for (method, uri, headers, body, status) in [
@@ -459,7 +477,7 @@ async fn a_listener_without_tls_offers_little_to_a_network_and_takes_no_secrets_
         ("GET", "/api/v1/me", &[], "", [200, 403]),
         ("POST", "/api/v1/login", &[JSON], &login, [200, 403]),
         ("GET", "/api/v1/devices", &[token], "", [200, 401]),
-        // Another program's secret means nothing here, as ever.
+        // A bearer token of another program is ignored.
         (
             "GET",
             "/api/v1/devices",

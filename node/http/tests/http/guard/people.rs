@@ -1,4 +1,4 @@
-//! A few people, tokens and sessions in memory.
+//! In-memory users, tokens and sessions.
 
 use std::{
     collections::BTreeMap,
@@ -11,20 +11,23 @@ use axum::{Extension, Router};
 use tokio::sync::watch;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
-    access::{Rights, Selector},
-    catalog::Fault,
+    access::{Permissions, Selector},
+    catalog::InvalidField,
     ids::Name,
     time::Timestamp,
 };
 use umbel_http::{
     Limits,
-    auth::{Guard, Strangers},
+    auth::{Guard, LocalOnlyGatekeeper},
     router,
-    server::Origin,
+    server::ClientAddress,
 };
 use umbel_services::{
-    access::{Principal, Proof},
-    users::{Denied, Gatekeeper, Login, NewSession, PasswordChange, Secret, Session, SessionView},
+    access::{AuthMethod, Principal},
+    users::{
+        AuthenticationError, Gatekeeper, Login, NewSession, PasswordChange, Secret, Session,
+        SessionView,
+    },
 };
 
 use crate::node::{NOW, TestNode};
@@ -32,37 +35,37 @@ use crate::node::{NOW, TestNode};
 pub const PASSWORD: &str = "correct horse battery";
 const HOUR: u64 = 3_600_000;
 
-/// Knows everybody whom a test names.
+/// A mock `Gatekeeper` that holds the tokens and sessions of a test.
 #[derive(Default)]
-pub struct People {
+pub struct MockAuthenticator {
     tokens: Mutex<BTreeMap<String, Principal>>,
     sessions: Mutex<BTreeMap<String, Session>>,
     changes: watch::Sender<u64>,
     wrong_tries: Mutex<u64>,
     pub is_due: std::sync::atomic::AtomicBool,
-    /// What this node hears when it asks the others: of a token that was made elsewhere, of nothing new, or nothing.
-    pub late: Mutex<Option<Result<Option<&'static str>, Denied>>>,
+    /// Result of the next `catch_up`: a token created on another node, no change, or an error.
+    pub late: Mutex<Option<Result<Option<&'static str>, AuthenticationError>>>,
 }
 
 fn name(text: &str) -> Name {
     Name::parse(text).expect("a name")
 }
 
-pub fn role(role: &str) -> Rights {
-    Rights::built_in(role).expect("a role")
+pub fn role(role: &str) -> Permissions {
+    Permissions::built_in(role).expect("a role")
 }
 
-pub fn at_hq() -> Rights {
-    role("operator").among(&Selector::parse("site:hq").expect("a query"))
+pub fn hq_operator() -> Permissions {
+    role("operator").scoped_to(&Selector::parse("site:hq").expect("a query"))
 }
 
-impl People {
-    /// A token for these rights, and what to send with it.
-    pub fn token(&self, about: &str, rights: Rights) -> (&'static str, String) {
+impl MockAuthenticator {
+    /// Creates a token with these permissions and returns its `Authorization` header.
+    pub fn token(&self, about: &str, rights: Permissions) -> (&'static str, String) {
         let secret = format!("umbel_pat_{about}");
         let principal = Principal {
             name: format!("token:{about}").into(),
-            by: Proof::Token(name(about)),
+            by: AuthMethod::Token(name(about)),
             rights: Arc::new(rights),
         };
         let mut tokens = self.tokens.lock().expect("no panic");
@@ -77,12 +80,12 @@ impl People {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    fn begin(&self, user: &str, number: usize) -> NewSession {
+    fn create_session(&self, user: &str, number: usize) -> NewSession {
         let secret = format!("umbel_ses_{user}_{number}");
         let session = Session {
             principal: Principal {
                 name: user.into(),
-                by: Proof::Session(name(&format!("s{number}"))),
+                by: AuthMethod::Session(name(&format!("s{number}"))),
                 rights: Arc::new(role("admin")),
             },
             csrf: "one-token".into(),
@@ -98,25 +101,25 @@ impl People {
     }
 }
 
-fn unproven<T>(why: &'static str) -> Result<T, Denied> {
-    Err(Denied::Unproven(why.into()))
+fn unauthenticated<T>(why: &'static str) -> Result<T, AuthenticationError> {
+    Err(AuthenticationError::Unauthenticated(why.into()))
 }
 
-impl Gatekeeper for People {
+impl Gatekeeper for MockAuthenticator {
     fn local(&self) -> Principal {
-        Strangers::default().local()
+        LocalOnlyGatekeeper::default().local()
     }
 
-    fn token(&self, secret: &str) -> Result<Principal, Denied> {
+    fn token(&self, secret: &str) -> Result<Principal, AuthenticationError> {
         let tokens = self.tokens.lock().expect("no panic");
         let known = tokens.get(secret).cloned();
-        known.map_or_else(|| unproven("there is no such token"), Ok)
+        known.map_or_else(|| unauthenticated("there is no such token"), Ok)
     }
 
-    fn session(&self, secret: &str) -> Result<Session, Denied> {
+    fn session(&self, secret: &str) -> Result<Session, AuthenticationError> {
         let sessions = self.sessions.lock().expect("no panic");
         let Some(session) = sessions.get(secret) else {
-            return unproven("the session is over");
+            return unauthenticated("the session is over");
         };
         Ok(Session {
             is_due: self.is_due.load(std::sync::atomic::Ordering::Relaxed),
@@ -124,20 +127,20 @@ impl Gatekeeper for People {
         })
     }
 
-    fn again(&self, principal: &Principal) -> Result<Principal, Denied> {
+    fn revalidate(&self, principal: &Principal) -> Result<Principal, AuthenticationError> {
         let tokens = self.tokens.lock().expect("no panic");
         let sessions = self.sessions.lock().expect("no panic");
         let sessions = sessions.values().map(|session| &session.principal);
         let mut known = tokens.values().chain(sessions);
         let known = known.find(|known| known.by == principal.by);
-        known.map_or_else(|| unproven("it is gone"), |known| Ok(known.clone()))
+        known.map_or_else(|| unauthenticated("it is gone"), |known| Ok(known.clone()))
     }
 
     fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    fn catch_up(&self) -> BoxFuture<'_, Result<(), Denied>> {
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         let late = self.late.lock().expect("no panic").take();
         let late = late.unwrap_or(Ok(None));
         let known = late.map(|late| {
@@ -148,30 +151,33 @@ impl Gatekeeper for People {
         Box::pin(std::future::ready(known))
     }
 
-    fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, Denied>> {
+    fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
         let mut wrong = self.wrong_tries.lock().expect("no panic");
         let result = if *wrong > 2 {
-            Err(Denied::Wait(Duration::from_millis(7_001)))
+            Err(AuthenticationError::Throttled(Duration::from_millis(7_001)))
         } else if login.password.reveal() == PASSWORD {
             let number = self.sessions.lock().expect("no panic").len();
-            Ok(self.begin(&login.name, number))
+            Ok(self.create_session(&login.name, number))
         } else {
             *wrong += 1;
-            unproven("wrong name or password")
+            unauthenticated("wrong name or password")
         };
         Box::pin(std::future::ready(result))
     }
 
-    fn rotate<'a>(&'a self, secret: &'a str) -> BoxFuture<'a, Result<NewSession, Denied>> {
+    fn rotate<'a>(
+        &'a self,
+        secret: &'a str,
+    ) -> BoxFuture<'a, Result<NewSession, AuthenticationError>> {
         let session = self.session(secret);
-        let fresh = session.map(|session| self.begin(&session.principal.name, 99));
+        let fresh = session.map(|session| self.create_session(&session.principal.name, 99));
         Box::pin(std::future::ready(fresh))
     }
 
     fn sessions(&self, user: Option<&str>) -> Vec<SessionView> {
         let sessions = self.sessions.lock().expect("no panic");
         let all = sessions.values().filter_map(|session| {
-            let Proof::Session(id) = &session.principal.by else {
+            let AuthMethod::Session(id) = &session.principal.by else {
                 return None;
             };
             Some(SessionView {
@@ -187,19 +193,22 @@ impl Gatekeeper for People {
             .collect()
     }
 
-    fn end_session<'a>(&'a self, id: &'a Name) -> BoxFuture<'a, Result<bool, Denied>> {
+    fn end_session<'a>(&'a self, id: &'a Name) -> BoxFuture<'a, Result<bool, AuthenticationError>> {
         let mut sessions = self.sessions.lock().expect("no panic");
         let before = sessions.len();
-        sessions.retain(|_, session| session.principal.by != Proof::Session(id.clone()));
+        sessions.retain(|_, session| session.principal.by != AuthMethod::Session(id.clone()));
         self.changes.send_modify(|count| *count += 1);
         Box::pin(std::future::ready(Ok(sessions.len() < before)))
     }
 
-    fn change_password(&self, change: PasswordChange) -> BoxFuture<'_, Result<(), Denied>> {
+    fn change_password(
+        &self,
+        change: PasswordChange,
+    ) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         let result = if change.present.reveal() != PASSWORD {
-            unproven("wrong name or password")
+            unauthenticated("wrong name or password")
         } else if change.next.reveal().len() < 10 {
-            Err(Denied::Invalid(Fault {
+            Err(AuthenticationError::Invalid(InvalidField {
                 pointer: "/next".to_owned(),
                 detail: "too short".to_owned(),
             }))
@@ -210,23 +219,26 @@ impl Gatekeeper for People {
     }
 }
 
-/// Our API behind TLS, as somebody far away finds it.
-pub struct Door {
+/// The API on a TLS listener, as a remote caller sees it.
+pub struct SecureApi {
     pub node: TestNode,
-    pub people: Arc<People>,
+    pub people: Arc<MockAuthenticator>,
     pub router: Router,
     _stop: watch::Sender<bool>,
 }
 
-impl Door {
+impl SecureApi {
     pub async fn new() -> Self {
         Self::with_quota(10_000).await
     }
 
     pub async fn with_quota(requests_per_minute: u32) -> Self {
-        let (node, people) = (TestNode::new().await, Arc::new(People::default()));
+        let (node, people) = (
+            TestNode::new().await,
+            Arc::new(MockAuthenticator::default()),
+        );
         let (stop, stopped) = watch::channel(false);
-        let gatekeeper = Arc::<People>::clone(&people);
+        let gatekeeper = Arc::<MockAuthenticator>::clone(&people);
         let guard = Guard::secure(
             gatekeeper,
             Arc::clone(&node.services.identity),
@@ -243,12 +255,12 @@ impl Door {
         Self {
             node,
             people,
-            router: router.layer(Extension(Origin(far))),
+            router: router.layer(Extension(ClientAddress(far))),
             _stop: stop,
         }
     }
 
-    /// The same for a device that shows its certificate.
+    /// Returns a router whose requests carry the certificate of this device.
     pub fn as_device(&self, name: &str) -> Router {
         self.router.clone().layer(Extension(self.node.peer(name)))
     }

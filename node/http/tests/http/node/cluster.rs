@@ -12,11 +12,11 @@ use umbel_core::{
     cluster::{ClusterMap, Command},
     ids::{NodeId, ShardId, Term},
 };
-use umbel_services::cluster::{ControlPlane, Denied, Standalone, Token};
+use umbel_services::cluster::{ControlPlane, OperatorError, Standalone, Token};
 use umbel_storage::{
     Boot, PeerError,
     memory::MemoryNodes,
-    nodes::{Owner, Peer, Reach},
+    nodes::{Owner, Peer, Reachability},
 };
 
 use super::{NOW, SHARDS, TestNode};
@@ -30,7 +30,7 @@ pub struct ScriptedCluster {
     /// The requests that the control plane received.
     pub requests: Mutex<Vec<String>>,
     /// The control plane rejects all requests with this error.
-    pub denied: Mutex<Option<Denied>>,
+    pub denied: Mutex<Option<OperatorError>>,
     owner_error: Mutex<Refused>,
 }
 
@@ -54,7 +54,7 @@ impl ScriptedCluster {
         self.nodes.set_peer(Peer {
             node,
             boot: Some(Boot(1)),
-            reach: Reach::Connected,
+            reach: Reachability::Connected,
         });
     }
 
@@ -68,7 +68,7 @@ impl ScriptedCluster {
         );
     }
 
-    fn record(&self, request: String) -> Result<(), Denied> {
+    fn record(&self, request: String) -> Result<(), OperatorError> {
         self.requests.lock().push(request);
         self.denied.lock().clone().map_or(Ok(()), Err)
     }
@@ -83,7 +83,7 @@ impl ControlPlane for ScriptedCluster {
         clippy::wildcard_enum_match_arm,
         reason = "the API sends no other command"
     )]
-    fn command(&self, command: Command) -> BoxFuture<'_, Result<(), Denied>> {
+    fn command(&self, command: Command) -> BoxFuture<'_, Result<(), OperatorError>> {
         let request = match command {
             Command::Drain { node } => format!("draining {node} true"),
             Command::Undrain { node } => format!("draining {node} false"),
@@ -105,7 +105,7 @@ impl ControlPlane for ScriptedCluster {
         Box::pin(ready(self.record(request)))
     }
 
-    fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, Denied>> {
+    fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, OperatorError>> {
         let token = Token {
             token: "secret".to_owned(),
             expires_at: NOW.into(),
@@ -116,7 +116,7 @@ impl ControlPlane for ScriptedCluster {
 }
 
 impl Peers for ScriptedCluster {
-    fn ask(
+    fn request(
         &self,
         _: NodeId,
         _: &FleetRequest,
@@ -125,7 +125,7 @@ impl Peers for ScriptedCluster {
         Box::pin(ready(Ok(FleetResponse::Refused(*self.owner_error.lock()))))
     }
 
-    fn tell(&self, _: NodeId, _: &FleetRequest) -> Result<(), PeerError> {
+    fn notify(&self, _: NodeId, _: &FleetRequest) -> Result<(), PeerError> {
         Ok(())
     }
 }

@@ -20,7 +20,7 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_http::server::Peer;
-use umbel_pki::Authority;
+use umbel_pki::CertificateAuthority;
 use umbel_services::{Services, health::Check};
 use umbel_storage::memory::{MemoryLedger, MemoryLog};
 
@@ -43,7 +43,7 @@ pub struct TestNode {
     pub cluster: Arc<ScriptedCluster>,
     pub health: Arc<Health>,
     /// The CA that the node trusts. Its files are in `folder`.
-    pub ca: Authority,
+    pub ca: CertificateAuthority,
     pub folder: TempDir,
     fleet: Mutex<Option<Running>>,
     _tasks: Box<dyn Send + Sync>,

@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
-use umbel_actors::{FleetRouter, LocalFleet, Rounds, Running, Timing, ports::Clock};
+use umbel_actors::{FleetRouter, GatewayTasks, LocalFleet, Running, Timing, ports::Clock};
 use umbel_cluster::{
     Shards,
     meta::{CatalogStore, Freshness, RevocationStore, ShardGroups},
@@ -19,17 +19,17 @@ use umbel_core::{
     time::{Tick, Timestamp},
 };
 use umbel_mqtt::broker::{self, Broker};
-use umbel_pki::{Authority, load_certificates};
+use umbel_pki::{CertificateAuthority, load_certificates};
 use umbel_services::{
     Dependencies, ServiceSettings, Services,
     certificates::revocations,
-    cluster::{ClusterService, Cuts, LocalNode, UsageLog},
+    cluster::{ClusterService, LocalNode, SnapshotReaders, UsageLog},
     events::{LocalMedia, MediaSettings},
     health::HealthProbes,
     history::LocalHistory,
     identity::{AccessControl, IdentitySettings},
     sinks::{SinkRunner, SinkSettings},
-    users::PasswordChecks,
+    users::PasswordChecker,
 };
 use umbel_storage::{
     memory::{MemoryLedger, MemoryLog, MemoryState},
@@ -75,13 +75,13 @@ async fn start(policy: Policy) -> TestNode {
     let nodes = Arc::clone(&cluster.nodes) as Arc<dyn Nodes>;
     let (shards, catalog, revocations) = start_raft(&log).await;
     let (broker, fleet, running, rounds) = start_fleet(&ledger, &cluster, &clock).await;
-    let ca = Authority::create(folder.path(), "test", NOW).expect("a CA");
+    let ca = CertificateAuthority::create(folder.path(), "test", NOW).expect("a CA");
     let (access, passwords) = identity(policy, folder.path(), &clock);
-    access.refuse(Arc::clone(&revocations) as _);
+    access.set_revocation_list(Arc::clone(&revocations) as _);
     let follower = revocations::follow(
         &access,
         &revocations,
-        &Freshness::alone(),
+        &Freshness::standalone(),
         &broker,
         Box::new(|| ()),
     );
@@ -104,7 +104,7 @@ async fn start(policy: Policy) -> TestNode {
         control_plane: Arc::clone(&cluster) as _,
         clocks: None,
         started_at: NOW,
-        cuts: Cuts::default(),
+        cuts: SnapshotReaders::default(),
         usage: UsageLog::default(),
         sinks: Arc::clone(&sinks.sinks),
         shards,
@@ -143,12 +143,12 @@ async fn start_raft(log: &MemoryLog) -> (Arc<Shards>, Arc<CatalogStore>, Arc<Rev
     let shards = Shards::start(umbel_cluster::Config::new(ME, 2), log, state, None, fatal())
         .await
         .expect("Raft groups");
-    shards.found().await.expect("a new cluster");
+    shards.bootstrap().await.expect("a new cluster");
     shards.settled().await;
     let groups = || Arc::new(ShardGroups(Arc::clone(&shards)));
-    let catalog = CatalogStore::alone(groups(), Arc::new(|| NOW), fatal()).expect("a catalog");
-    let revocations =
-        RevocationStore::alone(groups(), Arc::new(|| NOW), fatal()).expect("a revocation list");
+    let catalog = CatalogStore::standalone(groups(), Arc::new(|| NOW), fatal()).expect("a catalog");
+    let revocations = RevocationStore::standalone(groups(), Arc::new(|| NOW), fatal())
+        .expect("a revocation list");
     (shards, Arc::new(catalog), Arc::new(revocations))
 }
 
@@ -156,9 +156,9 @@ async fn start_fleet(
     ledger: &MemoryLedger,
     cluster: &Arc<ScriptedCluster>,
     clock: &Arc<dyn Clock>,
-) -> (Arc<Broker>, FleetRouter, Running, Rounds) {
+) -> (Arc<Broker>, FleetRouter, Running, GatewayTasks) {
     let ledger = || Arc::new(ledger.clone());
-    let broker = Broker::alone(broker::Config::default(), ledger(), Arc::clone(clock));
+    let broker = Broker::standalone(broker::Config::default(), ledger(), Arc::clone(clock));
     let crash = |id: &ClientId| assert!(id.as_str() != CRASHING_DEVICE, "panicked");
     let config = umbel_actors::Config {
         feed_capacity: FEED_CAPACITY,
@@ -184,12 +184,12 @@ fn identity(
     policy: Policy,
     folder: &Path,
     clock: &Arc<dyn Clock>,
-) -> (Arc<AccessControl>, Arc<PasswordChecks>) {
+) -> (Arc<AccessControl>, Arc<PasswordChecker>) {
     let settings = IdentitySettings {
         device_policy: Some(policy),
         ..IdentitySettings::default()
     };
-    let passwords = Arc::new(PasswordChecks::new().expect("a password hasher"));
+    let passwords = Arc::new(PasswordChecker::new().expect("a password hasher"));
     let access = AccessControl::new(settings, Arc::clone(clock), Arc::clone(&passwords));
     let trusted = load_certificates(&folder.join("ca.pem")).expect("the CA");
     access
@@ -230,7 +230,7 @@ fn probes(health: &Arc<Health>) -> HealthProbes {
         metrics: Box::new(move || {
             assert!(
                 !metrics.metrics_panic.load(Ordering::Relaxed),
-                "a planted panic"
+                "injected panic"
             );
             "# TYPE umbel_build_info gauge\numbel_build_info 1\n".to_owned()
         }),

@@ -1,20 +1,20 @@
-//! Who is connected, as both APIs and the stream of events show it.
+//! Tests of connection state in both APIs and in the event stream.
 
 use axum::body::Body;
 use futures_util::StreamExt;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::{TIMEOUT, World};
-use crate::support::{MERGE, call, raw};
+use super::{Fixture, TIMEOUT};
+use crate::support::{MERGE, call, call_streaming};
 
 #[tokio::test]
 async fn a_device_that_connects_is_online_with_its_session() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     world
         .get("/api/v1/devices/camera-1")
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
     let _session = world.node.connect("camera-1").await;
     let device = world.get("/api/v1/devices/camera-1").await.json();
     assert_eq!(device["state"], "online");
@@ -35,7 +35,7 @@ async fn a_device_that_connects_is_online_with_its_session() {
 
 #[tokio::test]
 async fn a_client_is_shown_connected_and_then_gone() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     let session = world.node.connect("camera-1").await;
     let client = world.get("/api/v1/clients/camera-1").await.json();
     assert_eq!(
@@ -66,8 +66,8 @@ async fn a_client_is_shown_connected_and_then_gone() {
 }
 
 #[tokio::test]
-async fn a_kicked_client_is_told_to_go() {
-    let world = World::new().await;
+async fn disconnect_succeeds_only_for_a_known_client() {
+    let world = Fixture::new().await;
     let _session = world.node.connect("camera-1").await;
     assert_eq!(
         world
@@ -79,13 +79,13 @@ async fn a_kicked_client_is_told_to_go() {
     let nobody = world
         .send("DELETE", "/api/v1/clients/nobody", &[], "")
         .await;
-    nobody.is_problem(404, "not-found");
+    nobody.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
 async fn presence_and_shadow_changes_reach_the_stream() {
-    let world = World::new().await;
-    let response = raw(&world.api, "GET", "/api/v1/events", &[], Body::empty()).await;
+    let world = Fixture::new().await;
+    let response = call_streaming(&world.api, "GET", "/api/v1/events", &[], Body::empty()).await;
     let mut body = response.into_body().into_data_stream();
     let _session = world.node.connect("camera-1").await;
     let uri = "/api/v1/devices/camera-1/shadows/config";
@@ -95,7 +95,7 @@ async fn presence_and_shadow_changes_reach_the_stream() {
     let mut text = String::new();
     while !text.contains("event: shadow") {
         let next = timeout(TIMEOUT, body.next()).await.expect("in time");
-        let chunk = next.expect("no end").expect("a chunk");
+        let chunk = next.expect("the stream is open").expect("a chunk");
         text.push_str(std::str::from_utf8(&chunk).expect("UTF-8"));
     }
     assert!(

@@ -1,13 +1,13 @@
-//! What is kept: registrations, shadows and retained messages.
+//! Tests of stored data: registrations, shadows and retained messages.
 
 use serde_json::json;
 
-use super::World;
+use super::Fixture;
 use crate::support::{JSON, MERGE, call};
 
 #[tokio::test]
 async fn a_registration_is_written_under_its_revision() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     let once = [JSON, ("if-none-match", "*")];
     let body = r#"{"type":"camera","tags":{"model":"x2"},"attributes":{"serial":"7"}}"#;
     let created = world.send("PUT", "/api/v1/devices/new", &once, body).await;
@@ -15,7 +15,7 @@ async fn a_registration_is_written_under_its_revision() {
     assert_eq!(created.json()["state"], "never");
     assert_eq!(created.json()["listed"], true);
     let again = world.send("PUT", "/api/v1/devices/new", &once, body).await;
-    again.is_problem(412, "precondition-failed");
+    again.assert_problem(412, "precondition-failed");
     let tag = created.header("etag").to_owned();
     let at = [MERGE, ("if-match", tag.as_str())];
     let changed = world
@@ -25,7 +25,7 @@ async fn a_registration_is_written_under_its_revision() {
     let stale = world
         .send("PATCH", "/api/v1/devices/new", &at, r#"{"site":"x"}"#)
         .await;
-    stale.is_problem(412, "precondition-failed");
+    stale.assert_problem(412, "precondition-failed");
     let replaced = world
         .send(
             "PUT",
@@ -46,7 +46,7 @@ async fn a_registration_is_written_under_its_revision() {
     let bad = world
         .send("PATCH", "/api/v1/devices/new", &[MERGE], r#"{"typo":1}"#)
         .await;
-    bad.is_problem(400, "invalid-request");
+    bad.assert_problem(400, "invalid-request");
     assert_eq!(
         world
             .send("DELETE", "/api/v1/devices/new", &[], "")
@@ -57,12 +57,12 @@ async fn a_registration_is_written_under_its_revision() {
     world
         .get("/api/v1/devices/new")
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
 }
 
 #[tokio::test]
 async fn both_apis_see_the_same_shadow() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     let uri = "/api/v1/devices/camera-1/shadows/$classic";
     let body = r#"{"desired":{"a":1}}"#;
     assert_eq!(world.send("PATCH", uri, &[MERGE], body).await.status, 200);
@@ -79,7 +79,7 @@ async fn both_apis_see_the_same_shadow() {
 
 #[tokio::test]
 async fn a_publish_to_a_shadow_topic_is_a_shadow_request() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     let topic = "/topics/$aws/things/camera-1/shadow/update?qos=1";
     let body = r#"{"state":{"desired":{"a":1}}}"#;
     assert_eq!(call(&world.aws, "POST", topic, &[], body).await.status, 200);
@@ -89,7 +89,7 @@ async fn a_publish_to_a_shadow_topic_is_a_shadow_request() {
 
 #[tokio::test]
 async fn a_retained_message_is_kept_listed_and_deleted() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     let publish = "/topics/a/b?qos=1&retain=true";
     assert_eq!(
         call(&world.aws, "POST", publish, &[], "hello").await.status,

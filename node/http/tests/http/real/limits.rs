@@ -1,24 +1,24 @@
-//! What is refused, and that it is refused by name.
+//! Tests that rejected requests report a specific problem type.
 
 use serde_json::json;
 use tokio::time::timeout;
-use umbel_storage::ledger::Refusal;
+use umbel_storage::ledger::ProposeError;
 
-use super::{TIMEOUT, World};
+use super::{Fixture, TIMEOUT};
 use crate::support::{MERGE, call};
 
 #[tokio::test]
-async fn a_full_disk_refuses_writes_by_name_and_reads_go_on() {
-    let world = World::new().await;
+async fn full_disk_rejects_writes_and_allows_reads() {
+    let world = Fixture::new().await;
     let uri = "/api/v1/devices/camera-1/shadows/$classic";
     world
         .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
-    world.node.ledger.refuse(Some(Refusal::StorageFull));
+    world.node.ledger.refuse(Some(ProposeError::StorageFull));
     let refused = world
         .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":2}}"#)
         .await;
-    refused.is_problem(503, "storage-full");
+    refused.assert_problem(503, "storage-full");
     let refused = call(
         &world.aws,
         "POST",
@@ -44,7 +44,7 @@ async fn a_full_disk_refuses_writes_by_name_and_reads_go_on() {
 
 #[tokio::test]
 async fn too_many_requests_of_one_device_are_429() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     let uri = "/api/v1/devices/camera-1/shadows/$classic";
     world.node.ledger.hold();
     let many = futures_util::future::join_all((0..102).map(async |_| {
@@ -67,8 +67,8 @@ async fn too_many_requests_of_one_device_are_429() {
 }
 
 #[tokio::test]
-async fn a_stopped_fleet_refuses_by_name() {
-    let world = World::new().await;
+async fn stopped_fleet_is_503() {
+    let world = Fixture::new().await;
     world.node.stop_fleet().await;
     let uri = "/api/v1/devices/camera-1/shadows/$classic";
     let refused = world

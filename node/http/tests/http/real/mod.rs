@@ -17,37 +17,43 @@ use umbel_http::Limits;
 
 use crate::{
     node::{TIMEOUT, TestNode},
-    support::{Answer, aws_as, call, open},
+    support::{TestResponse, aws_as, call, unauthenticated_router},
 };
 
-struct World {
+struct Fixture {
     api: Router,
     aws: Router,
     node: TestNode,
     _stop: watch::Sender<bool>,
 }
 
-impl World {
+impl Fixture {
     async fn new() -> Self {
         let node = TestNode::with_policy(Policy::open()).await;
         let (stop, stopped) = watch::channel(false);
         Self {
             aws: aws_as("anybody", &node),
-            api: open(&node, &Limits::default(), stopped),
+            api: unauthenticated_router(&node, &Limits::default(), stopped),
             node,
             _stop: stop,
         }
     }
 
-    async fn get(&self, uri: &str) -> Answer {
+    async fn get(&self, uri: &str) -> TestResponse {
         call(&self.api, "GET", uri, &[], "").await
     }
 
-    async fn send(&self, method: &str, uri: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+    async fn send(
+        &self,
+        method: &str,
+        uri: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> TestResponse {
         call(&self.api, method, uri, headers, body.to_owned()).await
     }
 
-    /// Waits until an answer looks as it should.
+    /// Polls `uri` until the response satisfies `looks`.
     async fn eventually(&self, uri: &str, looks: impl Fn(&Value) -> bool) -> Value {
         let wait = async {
             loop {

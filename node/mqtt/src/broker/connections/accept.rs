@@ -1,4 +1,5 @@
-//! What a client's message does: requests to shadows go to the fleet, and every message goes to its subscribers.
+//! Dispatches a client's publish: shadow requests go to the fleet, and every message goes to its
+//! subscribers.
 
 use std::{num::NonZeroU16, sync::Arc};
 
@@ -9,9 +10,9 @@ use crate::{
         fleet::FleetError,
         mailbox::{Inbound, Mailbox},
         reject::Rejection,
-        retry::Patience,
+        retry::RetryPolicy,
         routing::Attempt,
-        ticket::{Outcome, Pending, Settler, start},
+        ticket::{Completer, Outcome, Pending, start},
     },
     reason::ReasonCode,
 };
@@ -23,8 +24,8 @@ use umbel_core::{
 };
 
 impl Connections {
-    /// A message of a client, its rights judged. As AWS does, a request to a shadow is also seen by those who subscribe
-    /// to its topic. A client that `is_patient` rather waits for its acknowledgement than loses its connection.
+    /// Handles an authorized publish. As on AWS, subscribers of a shadow request's topic also
+    /// receive it. With `is_patient`, a late acknowledgment is preferred to a disconnect.
     pub(crate) fn accept(
         self: &Arc<Self>,
         message: Message,
@@ -36,32 +37,32 @@ impl Connections {
         }
         let request = shadow_request(&message);
         let patience = if is_patient {
-            Patience::Untold
+            RetryPolicy::NeverLegacyClient
         } else {
-            Patience::Never
+            RetryPolicy::Never
         };
         let Some((device, request)) = request else {
-            let executed = self.execute(&message);
+            let executed = self.handle_execution_message(&message);
             let routed = self.routing.route_from(message, attempt, patience);
             return match executed {
                 Some(executed) => routed.and(executed),
                 None => routed,
             };
         };
-        let asked = Asked {
+        let asked = ShadowRequestSource {
             client: message.publisher.clone(),
             topic: message.topic.clone(),
         };
         let routed = self.routing.route_from(message, attempt, patience);
-        routed.and(self.ask(device, request, is_patient, asked))
+        routed.and(self.send_shadow_request(device, request, is_patient, asked))
     }
 
-    fn ask(
+    fn send_shadow_request(
         self: &Arc<Self>,
         device: DeviceId,
         request: Request,
         is_patient: bool,
-        message: Asked,
+        message: ShadowRequestSource,
     ) -> Pending {
         let Some(fleet) = self.common.fleet() else {
             return Pending::Ready(Outcome::Unavailable);
@@ -72,7 +73,8 @@ impl Connections {
             match asked.await {
                 Ok(()) => Outcome::Done,
                 Err(FleetError::Rejected(why)) => {
-                    // its acknowledgement says that all is well, and many clients listen to nothing else
+                    // Report to operators: the acknowledgment signals success, and many clients
+                    // check nothing else.
                     message.rejected(&common, &why.to_string());
                     Outcome::Done
                 },
@@ -84,43 +86,46 @@ impl Connections {
         }))
     }
 
-    /// When the effect of a QoS 2 message is done, remembers its identifier, durably if the session is durable, and then
-    /// says so. The effect is committed first: a crash between the two repeats it, one before it would lose it.
+    /// After the effect of a QoS 2 message completes, records its packet identifier (durably for a
+    /// durable session) and completes the ticket. The effect commits first, so a crash in between
+    /// duplicates the message instead of losing it.
     pub(crate) fn remember_identifier(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
         id: NonZeroU16,
         effect: Pending,
-        settler: Settler,
+        settler: Completer,
     ) {
         let connections = Arc::clone(self);
         let mailbox = Arc::clone(mailbox);
         drop(start(Box::pin(async move {
             let mut outcome = effect.outcome().await;
-            if outcome.is_done() && mailbox.is_window() {
-                let remembered = connections.ask_remember(&mailbox, epoch, id).await;
+            if outcome.is_done() && mailbox.is_proxy() {
+                let remembered = connections.persist_inbound_id(&mailbox, epoch, id).await;
                 if !remembered.is_done() {
                     outcome = remembered;
                 }
             }
-            // first: whoever took the session over holds a ticket, and this entry stands for the ticket
-            settler.settle(outcome);
+            // Complete first: a connection that took the session over holds a ticket, which this
+            // entry represents.
+            settler.complete(outcome);
             let mut state = mailbox.lock();
             drop(state.inbound(id));
-            state.tidy();
+            state.shrink_if_idle();
             drop(state);
             outcome
         })));
     }
 
-    /// The home of a window of this node learns what is under way, for the next connection of the client.
-    pub(crate) fn receiving(mailbox: &Mailbox, id: NonZeroU16, effect: &Pending) {
+    /// Registers an in-flight QoS 2 message with a local durable session, for the client's next
+    /// connection.
+    pub(crate) fn track_inbound(mailbox: &Mailbox, id: NonZeroU16, effect: &Pending) {
         let home = mailbox
             .lock()
             .link
             .as_ref()
-            .and_then(|link| link.here().cloned());
+            .and_then(|link| link.local_session().cloned());
         if let Some(home) = home {
             let entry = Inbound::Committing(effect.clone());
             home.lock().inbound.insert(id, entry);
@@ -128,13 +133,13 @@ impl Connections {
     }
 }
 
-/// Who asked a shadow for something, and where.
-struct Asked {
+/// The sender and topic of a shadow request.
+struct ShadowRequestSource {
     client: Option<ClientId>,
     topic: String,
 }
 
-impl Asked {
+impl ShadowRequestSource {
     fn rejected(&self, common: &Common, detail: &str) {
         if let Some(client) = &self.client {
             let rejection = Rejection {
@@ -153,8 +158,8 @@ fn shadow_request(message: &Message) -> Option<(DeviceId, Request)> {
         return None;
     };
     let verb = topic.request()?;
-    let client = message.publisher.clone()?; // what the cluster says asks nothing of a shadow
-    let origin = match message.came_through() {
+    let client = message.publisher.clone()?; // The cluster's own messages are not shadow requests.
+    let origin = match message.publisher_epoch() {
         Some(epoch) => Origin::Connection { client, epoch },
         None => Origin::Mqtt { client },
     };

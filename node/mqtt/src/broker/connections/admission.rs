@@ -1,8 +1,8 @@
-//! Whether a client whose identity was established gets a session.
+//! Admission checks for authenticated clients.
 
 use umbel_core::{
     ids::ClientId,
-    topic::{check_name, is_bridge_state, keeps_retained},
+    topic::{allows_retained, check_name, is_bridge_state},
 };
 
 use super::Connections;
@@ -13,16 +13,16 @@ use crate::{
     reason::{ProtocolVersion, ReasonCode},
 };
 
-/// Why a client is not let in: for its program, the topic it is about, and words for a person.
-pub(super) type Objection<'a> = (ReasonCode, &'a str, &'static str);
+/// Reason code, topic concerned and human-readable detail of a rejected CONNECT.
+pub(super) type AdmissionError<'a> = (ReasonCode, &'a str, &'static str);
 
 impl Connections {
-    /// Everything that is judged before the fleet is asked, and before anybody is taken over (T11).
+    /// Runs all checks that precede the fleet request and any takeover (T11).
     pub(super) fn check<'a>(
         &self,
         connect: &'a Connect,
         identity: &Identity,
-    ) -> Result<(), Objection<'a>> {
+    ) -> Result<(), AdmissionError<'a>> {
         let is_nameless = connect.client_id.is_empty();
         if is_nameless && connect.version < ProtocolVersion::V5 && !connect.clean_start {
             let detail = "an empty client id needs a clean session"; // MQTT-3.1.3-8
@@ -61,14 +61,15 @@ impl Connections {
         }
     }
 
-    /// Connections of this node, and sessions that wait here for theirs, are bounded. Who has a session here is not new.
+    /// Returns whether the limit on connections or durable sessions is reached. A client's existing
+    /// session does not count as new.
     fn is_full_for(&self, client: &ClientId) -> bool {
         let most = self.common.config.sessions_max;
         self.connected.len() >= most
             || self.sessions.homes.len() >= most && self.sessions.homes.get(client).is_none()
     }
 
-    /// A will is a publish that happens later: what may not be published now may not be left behind (T10).
+    /// Validates and authorizes a will like a publish (T10).
     fn check_will(
         &self,
         will: &Will,
@@ -79,7 +80,7 @@ impl Connections {
             return Err((ReasonCode::TopicNameInvalid, detail));
         }
         let is_bridge = is_bridge_state(identity.client.as_str(), &will.topic, &will.payload);
-        let is_kept = !will.retain || keeps_retained(&will.topic);
+        let is_kept = !will.retain || allows_retained(&will.topic);
         let is_allowed = is_kept && identity.policy.may_publish(&will.topic, will.retain);
         if !is_bridge && !is_allowed {
             metrics::refused("will");

@@ -1,5 +1,5 @@
-//! Opening and ending connections. Of two connections of one client the higher epoch wins, whatever the order in which
-//! their tasks get here.
+//! Opens and closes connections. Of two connections of one client, the higher epoch wins regardless
+//! of task order.
 
 use std::sync::Arc;
 
@@ -14,32 +14,32 @@ use umbel_core::{
 
 use super::{
     Connections,
-    window::{Link, NoHome},
+    window::{AttachError, ProxyLink},
 };
 use crate::{
     authenticate::{Denied, Identity},
     broker::{
-        fleet::{End, FleetError, Opened},
-        mailbox::{Connection, Eviction, Mailbox, Role},
+        fleet::{ConnectionEnd, FleetError, Opened},
+        mailbox::{ConnectionInfo, Eviction, Mailbox, Role},
         metrics,
         reject::Rejection,
-        retry::Patience,
+        retry::RetryPolicy,
     },
     close::{Close, CloseCause},
     packet::{ConnAck, Connect},
     peer::Peer,
     reason::{ProtocolVersion, ReasonCode},
-    session::{Parts, Session},
+    session::{Session, SessionParts},
 };
 
-/// Characters of an assigned client id behind its prefix.
+/// Number of random characters in an assigned client ID.
 const ASSIGNED_CHARACTERS: usize = 20;
 
-/// When a client may try again that came at a bad moment: an election is over by then, and most of a crowd.
+/// Range of the suggested retry delay. It outlasts an election and most of a reconnect storm.
 const RETRY_SECONDS: std::ops::RangeInclusive<u32> = 2..=10;
 
-/// What a client gets.
-struct Terms {
+/// Negotiated session expiry and keep-alive, in seconds.
+struct NegotiatedSettings {
     expiry: u32,
     keep_alive: u16,
 }
@@ -67,7 +67,7 @@ impl Connections {
                 topic,
                 detail,
             };
-            // who may not connect under this name has not proved that it is its own: its record is not for them to write
+            // A client that may not use this ID must not be able to write to its record.
             if identity.policy.may_connect(&identity.client) {
                 self.common.rejected(&identity.client, rejection);
             } else {
@@ -89,7 +89,7 @@ impl Connections {
             tracing::error!(%error, "cannot open a session");
             Err(ReasonCode::UnspecifiedError)
         });
-        opened.map_err(refusal)
+        opened.map_err(build_rejection)
     }
 
     /// See [`Broker::deny`](crate::broker::Broker::deny).
@@ -98,7 +98,7 @@ impl Connections {
         self.announce_refusal(&denied.client, denied.kind, &denied.principal, peer);
     }
 
-    /// Tells watchers that a client was refused for want of rights.
+    /// Publishes the lifecycle event for an unauthorized connect.
     pub(crate) fn announce_refusal(
         self: &Arc<Self>,
         client: &ClientId,
@@ -107,11 +107,11 @@ impl Connections {
         peer: &Peer,
     ) {
         let topic = LifecycleEvent::ConnectFailed.topic(client);
-        if !topic.is_some_and(|topic| self.routing.is_wanted(&topic)) {
+        if !topic.is_some_and(|topic| self.routing.has_subscribers(&topic)) {
             return;
         }
         let now = self.common.now();
-        // no epoch was given: the time tells attempts apart
+        // No epoch was assigned, so the time distinguishes attempts.
         let epoch = SessionEpoch(now.millis());
         let subject = events::Subject {
             client,
@@ -121,7 +121,7 @@ impl Connections {
         };
         let address = peer.address.ip().to_string();
         if let Some(message) = events::connect_failed(subject, &address, now) {
-            drop(self.routing.route(message, Patience::Never));
+            drop(self.routing.route(message, RetryPolicy::Never));
         }
     }
 
@@ -131,10 +131,10 @@ impl Connections {
         identity: Identity,
         peer: Peer,
     ) -> Result<(Session, ConnAck), ReasonCode> {
-        let terms = self.terms(&connect);
+        let terms = self.negotiate(&connect);
         let client = identity.client.clone();
         let fleet = self.common.fleet().ok_or(ReasonCode::ServerUnavailable)?;
-        let request = self.request(&connect, &identity, &peer, &terms);
+        let request = self.build_connect_request(&connect, &identity, &peer, &terms);
         let opened = match fleet.connect(client.clone(), request).await {
             Ok(opened) => opened,
             Err(FleetError::Superseded) => Opened::SUPERSEDED,
@@ -144,7 +144,7 @@ impl Connections {
             .receive_maximum
             .get()
             .min(self.common.config.inflight_max.max(1));
-        let connection = Connection {
+        let connection = ConnectionInfo {
             kind: identity.kind,
             protocol: connect.version.level(),
             clean_start: connect.clean_start,
@@ -158,7 +158,7 @@ impl Connections {
             window,
         };
         let link = (terms.expiry > 0 || opened.session_present).then(|| {
-            Box::new(Link::new(
+            Box::new(ProxyLink::new(
                 self.common.nodes.me(),
                 !opened.session_present,
                 window,
@@ -166,8 +166,8 @@ impl Connections {
         });
         let is_durable = link.is_some();
         let mailbox = self.take_over(&client, &opened, link, connection);
-        let answer = self.answer(&connect, &identity, &terms, opened.session_present);
-        let session = Session::new(Parts {
+        let answer = self.build_connack(&connect, &identity, &terms, opened.session_present);
+        let session = Session::new(SessionParts {
             broker: Arc::clone(&self),
             mailbox: Arc::clone(&mailbox),
             epoch: opened.epoch,
@@ -180,7 +180,7 @@ impl Connections {
                 .topic_alias_maximum
                 .min(self.common.config.topic_alias_out_max),
             expiry: terms.expiry,
-            // by the clock that the certificate was judged by
+            // Use the clock that validated the certificate.
             until: identity
                 .until
                 .map(|until| self.common.clock.tick() + until.since(self.common.clock.wall())),
@@ -190,21 +190,21 @@ impl Connections {
         } else {
             Ok(())
         };
-        if attached == Err(NoHome::Stale) {
-            // accepted, and taken over by a newer connection before its client heard of it: as if it had been told in time
+        if attached == Err(AttachError::Stale) {
+            // Taken over before CONNACK. Behave as if the CONNACK had been sent first.
             mailbox.evict(opened.epoch, Eviction::TAKEN_OVER);
         } else if let Err(why) = attached {
-            // nobody was told that this connection was accepted: it ends without a word
+            // No CONNACK was sent, so close without a DISCONNECT.
             session.close(Close::silent(CloseCause::Refused)).await;
             return Err(match why {
-                NoHome::Unavailable | NoHome::Stale => ReasonCode::ServerUnavailable,
-                NoHome::Full => ReasonCode::QuotaExceeded,
+                AttachError::Unavailable | AttachError::Stale => ReasonCode::ServerUnavailable,
+                AttachError::Full => ReasonCode::QuotaExceeded,
             });
         }
         Ok((session, answer))
     }
 
-    fn terms(&self, connect: &Connect) -> Terms {
+    fn negotiate(&self, connect: &Connect) -> NegotiatedSettings {
         let longest = self.expiry_max();
         let expiry = match connect.version {
             ProtocolVersion::V5 => connect.session_expiry.unwrap_or(0).min(longest),
@@ -218,20 +218,20 @@ impl Connections {
             0 => longest.max(1),
             seconds => seconds.min(longest.max(1)),
         };
-        Terms { expiry, keep_alive }
+        NegotiatedSettings { expiry, keep_alive }
     }
 
-    /// Longest life of a session without a connection, in seconds.
+    /// Returns the maximum session expiry in seconds.
     pub(crate) fn expiry_max(&self) -> u32 {
         u32::try_from(self.common.config.session_expiry_max.as_secs()).unwrap_or(u32::MAX)
     }
 
-    fn request(
+    fn build_connect_request(
         &self,
         connect: &Connect,
         identity: &Identity,
         peer: &Peer,
-        terms: &Terms,
+        terms: &NegotiatedSettings,
     ) -> device::Connect {
         let will = connect.will.as_ref().map(|will| device::Will {
             message: Message {
@@ -258,7 +258,7 @@ impl Connections {
             principal: identity.principal.clone(),
             ip: peer.address.ip().to_string(),
             listener: match identity.profile.as_ref().filter(|by| by.is_shared) {
-                Some(by) => format!("{}{}{}", peer.listener, device::SHARED_MARK, by.name),
+                Some(by) => format!("{}{}{}", peer.listener, device::PROFILE_SEPARATOR, by.name),
                 None => peer.listener.to_string(),
             },
             gateway: self.common.nodes.me(),
@@ -266,8 +266,8 @@ impl Connections {
         }
     }
 
-    /// What a connection has that a newer one took over before its client was told that it is accepted: its session ends when
-    /// it looks.
+    /// Builds an ended mailbox for a connection that was taken over before its CONNACK. The session
+    /// closes on its first poll.
     fn superseded(&self, client: &ClientId, epoch: SessionEpoch) -> Mailbox {
         let shard = self.common.shard_of(client);
         let mailbox = Mailbox::connected(client.clone(), shard, Role::Clean, epoch);
@@ -275,23 +275,23 @@ impl Connections {
         mailbox
     }
 
-    /// Makes the connection the one that speaks for the client on this node, unless a newer one does already: then this one
-    /// is over when its session looks. A session with a `link` has its home elsewhere, or in the other table.
+    /// Makes this the client's current connection on this node. If a newer one exists, this session
+    /// closes on its first poll. With a `link`, the mailbox is the proxy of a durable session.
     fn take_over(
         self: &Arc<Self>,
         client: &ClientId,
         opened: &Opened,
-        link: Option<Box<Link>>,
-        connection: Connection,
+        link: Option<Box<ProxyLink>>,
+        connection: ConnectionInfo,
     ) -> Arc<Mailbox> {
         let epoch = opened.epoch;
         if epoch == Opened::SUPERSEDED.epoch {
             return Arc::new(self.superseded(client, epoch));
         }
         if !opened.session_present {
-            // the fleet has ended it, and says so; if that comes late, nothing of it is met here
+            // The fleet's notification that the old session ended may arrive late, so end it now.
             self.sessions
-                .end_home(client, SessionEpoch(epoch.0.saturating_sub(1)));
+                .end_durable(client, SessionEpoch(epoch.0.saturating_sub(1)));
         }
         let mut place = self.connected.lock(client);
         if let Some(known) = place.get(client) {
@@ -302,9 +302,9 @@ impl Connections {
             if state.connection.is_some() {
                 metrics::taken_over();
             }
-            let goes_on = opened.session_present && known.is_window() && link.is_some();
+            let goes_on = opened.session_present && known.is_proxy() && link.is_some();
             if goes_on && !state.ended {
-                // its QoS 2 messages that are under way are the new connection's
+                // The new connection inherits the in-flight QoS 2 messages.
                 known.attach(&mut state, epoch, Box::new(connection));
                 state.link = link;
                 drop(state);
@@ -316,7 +316,7 @@ impl Connections {
         }
         let shard = self.common.shard_of(client);
         let role = if link.is_some() {
-            Role::Window
+            Role::Proxy
         } else {
             Role::Clean
         };
@@ -330,11 +330,11 @@ impl Connections {
         mailbox
     }
 
-    fn answer(
+    fn build_connack(
         &self,
         connect: &Connect,
         identity: &Identity,
-        terms: &Terms,
+        terms: &NegotiatedSettings,
         session_present: bool,
     ) -> ConnAck {
         let (client, policy) = (&identity.client, &identity.policy);
@@ -350,7 +350,7 @@ impl Connections {
             assigned_client_id: is_nameless.then(|| client.as_str().to_owned()),
             topic_alias_maximum: self.common.config.topic_alias_max,
             server_keep_alive: (connect.keep_alive != terms.keep_alive).then_some(terms.keep_alive),
-            // a topic that the client may not use would only mislead it
+            // Do not advertise a topic that the client may not subscribe to.
             response_information: prefix
                 .filter(|_| connect.request_response_information)
                 .map(|prefix| format!("{prefix}/{client}"))
@@ -363,7 +363,8 @@ impl Connections {
         }
     }
 
-    /// The connection of this epoch is gone. False if another speaks for the client by now: nobody need be told.
+    /// Removes the connection of this epoch. Returns false if it was superseded, in which case no
+    /// notification is needed.
     pub(crate) fn disconnect(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
@@ -381,18 +382,19 @@ impl Connections {
         }
         self.sessions.dispose(mailbox, None);
         drop(place);
-        // its subscriptions are gone: another member gets them
-        self.sessions.leave(std::mem::take(&mut left.leavings));
+        // The subscriptions are gone, so other group members get the shared messages.
+        self.sessions
+            .handle_undelivered(std::mem::take(&mut left.leavings));
         self.close_link(mailbox, epoch, &mut left);
         true
     }
 
-    /// Tells the fleet that a connection ended.
+    /// Notifies the fleet of a disconnect.
     pub(crate) fn fleet_disconnect(
         &self,
         client: ClientId,
         epoch: SessionEpoch,
-        end: End,
+        end: ConnectionEnd,
     ) -> BoxFuture<'static, ()> {
         match self.common.fleet() {
             Some(fleet) => fleet.disconnect(client, epoch, end),
@@ -400,7 +402,7 @@ impl Connections {
         }
     }
 
-    /// Tells the fleet that a connection was sent away and its client will come back.
+    /// Notifies the fleet that a connection was drained and its client will reconnect.
     pub(crate) fn fleet_moved(
         &self,
         client: ClientId,
@@ -412,9 +414,9 @@ impl Connections {
         }
     }
 
-    /// The session of this epoch, or an older one, is over.
+    /// Ends the session of this or an older epoch.
     pub(crate) fn end(self: &Arc<Self>, client: &ClientId, epoch: SessionEpoch) {
-        self.sessions.end_home(client, epoch);
+        self.sessions.end_durable(client, epoch);
         let mut place = self.connected.lock(client);
         if place
             .get(client)
@@ -426,9 +428,9 @@ impl Connections {
     }
 }
 
-/// What a client is told that gets no session. Who may try again is told when, each another time: MQTT has a code for
-/// "busy", but no field for how long.
-fn refusal(reason: ReasonCode) -> ConnAck {
+/// Builds a rejecting CONNACK. Retryable errors get a random delay in the reason string, because
+/// MQTT has no retry-after field.
+fn build_rejection(reason: ReasonCode) -> ConnAck {
     let mut answer = ConnAck::refused(reason);
     if matches!(
         reason,

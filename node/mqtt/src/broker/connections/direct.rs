@@ -1,4 +1,4 @@
-//! A message to one client, whatever it subscribed to.
+//! Direct messages to one client, regardless of its subscriptions.
 
 use std::{num::NonZeroU32, sync::Arc};
 
@@ -10,7 +10,7 @@ use umbel_core::{
 
 use super::Connections;
 use crate::{
-    broker::{Queued, mailbox::Delivered, reject::Rejection},
+    broker::{Queued, mailbox::EnqueueResult, reject::Rejection},
     reason::ReasonCode,
 };
 
@@ -62,7 +62,7 @@ impl Connections {
                 let now = this.common.now();
                 let message = Message::from_cluster(topic.clone(), payload, Qos::AtMostOnce, now);
                 if !this.send_with(&client, message, ids) && this.connected.get(&client).is_some() {
-                    this.common.queue_is_full(&client, &topic, 1);
+                    this.common.record_queue_overflow(&client, &topic, 1);
                 }
             }
         });
@@ -87,8 +87,8 @@ impl Connections {
             share: None,
         };
         match mailbox.deliver(delivery, &self.common.bounds) {
-            Delivered::Queued { .. } | Delivered::Known(_) => true,
-            Delivered::ToStore { .. } | Delivered::Full | Delivered::Absent => false,
+            EnqueueResult::Queued { .. } | EnqueueResult::Duplicate(_) => true,
+            EnqueueResult::ToStore { .. } | EnqueueResult::Full | EnqueueResult::Absent => false,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Connections that others end: a newer one of the client, the fleet, or an operator.
+//! Eviction of connections by a takeover, the fleet or an operator.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,15 +9,15 @@ use umbel_core::ids::{ClientId, SessionEpoch};
 use super::Connections;
 use crate::broker::{Kick, Mailbox, mailbox::Eviction};
 
-/// A connection has read what came within this, or it is taken over as it is.
-const READ_WITHIN: Duration = Duration::from_millis(500);
-/// From the end of a connection until the fleet hears of it: microseconds, unless the node is busy.
-const SAID_WITHIN: Duration = Duration::from_millis(20);
+/// Time for a connection to read its pending input before a takeover.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time for a closed connection to notify the fleet. It takes microseconds unless the node is busy.
+const DISCONNECT_REPORT_DELAY: Duration = Duration::from_millis(20);
 
 impl Connections {
     /// Ends a connection of this node.
-    pub(crate) fn evict_here(&self, client: &ClientId, epoch: SessionEpoch, reason: EvictReason) {
-        let eviction = Eviction::Asked {
+    pub(crate) fn evict_local(&self, client: &ClientId, epoch: SessionEpoch, reason: EvictReason) {
+        let eviction = Eviction::Requested {
             reason,
             prevent_will: false,
             end_session: false,
@@ -25,19 +25,19 @@ impl Connections {
         let mailbox = self.connected.get(client);
         let is_here = mailbox.is_some_and(|mailbox| mailbox.evict(epoch, eviction));
         if !is_here && let Some(fleet) = self.common.fleet() {
-            // It may be on its way to being opened: the owner's word came first.
-            fleet.missed(client);
+            // The eviction may have overtaken the opening of the connection.
+            fleet.on_missed_eviction(client);
         }
     }
 
-    /// Resolves when a connection of this node has read what came before now, and said that it is over if it is.
+    /// Waits until a local connection has read its pending input and reported any disconnect.
     pub(crate) async fn catch_up(&self, client: &ClientId, epoch: SessionEpoch) {
         let asked = self.connected.get(client);
-        let Some(read) = asked.and_then(|mailbox| mailbox.roll_call(epoch)) else {
-            // It has just read a goodbye, and says so in a moment.
-            return sleep(SAID_WITHIN).await;
+        let Some(read) = asked.and_then(|mailbox| mailbox.request_catch_up(epoch)) else {
+            // The connection has just read a DISCONNECT and is about to report it.
+            return sleep(DISCONNECT_REPORT_DELAY).await;
         };
-        if timeout(READ_WITHIN, read).await.is_err() {
+        if timeout(CATCH_UP_TIMEOUT, read).await.is_err() {
             tracing::debug!(%client, "timed out reading a connection before its takeover");
         }
     }
@@ -47,7 +47,7 @@ impl Connections {
         let Some(mailbox) = self.connected.get(client) else {
             return false;
         };
-        let eviction = Eviction::Asked {
+        let eviction = Eviction::Requested {
             reason: EvictReason::Administrative,
             prevent_will: kick.prevent_will,
             end_session: kick.clean_session,
@@ -55,8 +55,11 @@ impl Connections {
         mailbox.evict(mailbox.epoch(), eviction)
     }
 
-    /// The connections of clients that were let in for one of these principals.
-    fn let_in_for(&self, is_one: &dyn Fn(&str) -> bool) -> Vec<(Arc<Mailbox>, SessionEpoch)> {
+    /// Returns the connections that authenticated as a matching principal.
+    fn find_by_principal(
+        &self,
+        is_one: &dyn Fn(&str) -> bool,
+    ) -> Vec<(Arc<Mailbox>, SessionEpoch)> {
         let mut found = Vec::new();
         self.connected.for_each(|mailbox| {
             let state = mailbox.lock();
@@ -68,30 +71,30 @@ impl Connections {
         found
     }
 
-    /// See [`Broker::end_revoked`](crate::broker::Broker::end_revoked).
-    pub(crate) fn end_revoked(&self, is_revoked: &dyn Fn(&str) -> bool) -> usize {
-        let eviction = Eviction::Asked {
+    /// See [`Broker::disconnect_revoked`](crate::broker::Broker::disconnect_revoked).
+    pub(crate) fn disconnect_revoked(&self, is_revoked: &dyn Fn(&str) -> bool) -> usize {
+        let eviction = Eviction::Requested {
             reason: EvictReason::NotAuthorized,
             prevent_will: false,
             end_session: false,
         };
-        let found = self.let_in_for(is_revoked);
+        let found = self.find_by_principal(is_revoked);
         let ended = found
             .iter()
             .filter(|(mailbox, epoch)| mailbox.evict(*epoch, eviction));
         ended.count()
     }
 
-    /// See [`Broker::judge_again`](crate::broker::Broker::judge_again).
-    pub(crate) fn judge_again(&self, is_one: &dyn Fn(&str) -> bool) {
-        for (mailbox, _) in self.let_in_for(is_one) {
-            mailbox.summon();
+    /// See [`Broker::reauthorize`](crate::broker::Broker::reauthorize).
+    pub(crate) fn reauthorize(&self, is_one: &dyn Fn(&str) -> bool) {
+        for (mailbox, _) in self.find_by_principal(is_one) {
+            mailbox.request_reauthorization();
         }
     }
 
-    /// See [`Broker::bearers`](crate::broker::Broker::bearers).
-    pub(crate) fn bearers(&self, is_one: &dyn Fn(&str) -> bool) -> Vec<ClientId> {
-        let found = self.let_in_for(is_one);
+    /// See [`Broker::clients_of_principals`](crate::broker::Broker::clients_of_principals).
+    pub(crate) fn clients_of_principals(&self, is_one: &dyn Fn(&str) -> bool) -> Vec<ClientId> {
+        let found = self.find_by_principal(is_one);
         let clients = found.iter().map(|(mailbox, _)| mailbox.client().clone());
         clients.collect()
     }

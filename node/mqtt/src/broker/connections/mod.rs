@@ -1,8 +1,8 @@
-//! Connections of this node: who gets one, what it has of its session, and how it ends.
+//! The connections of this node: admission, session state and disconnects.
 //!
-//! [`connect`] lets a client in and replaces its older connection, [`accept`] takes what it publishes. A session that ends with
-//! its connection is here as a whole; of one that outlives it there is a [`window`], which attaches to the [`Sessions`] of
-//! the node that owns the client's shard, this one or another.
+//! [`connect`] accepts a client and replaces its older connection. [`accept`] handles its
+//! publishes. A clean session lives entirely here. A durable session has a proxy here ([`window`]),
+//! which attaches to the [`Sessions`] of the client's shard owner, local or remote.
 
 mod accept;
 mod admission;
@@ -20,24 +20,23 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use umbel_actors::TakeOvers;
+use umbel_actors::TakeoverLimiter;
 
-pub(crate) use self::window::{Link, Verdicts};
+pub(crate) use self::window::{FilterResults, ProxyLink};
 use super::{
     common::Common, config::Config, mailbox::Mailboxes, metrics::Meters, routing::Routing,
     sessions::Sessions,
 };
 
-/// See the module.
 pub(crate) struct Connections {
     pub(crate) common: Arc<Common>,
     pub(crate) routing: Arc<Routing>,
     pub(crate) sessions: Arc<Sessions>,
-    /// What connections of this node have of their sessions.
+    /// The mailboxes of this node's connections.
     pub(super) connected: Arc<Mailboxes>,
-    windows: window::Windows,
-    take_overs: TakeOvers,
-    /// Where clients that are sent away may go.
+    windows: window::ProxyShared,
+    take_overs: TakeoverLimiter,
+    /// Server references for drained clients.
     pub(super) other_servers: Mutex<Vec<String>>,
     meters: Meters,
     /// For callers that only have a reference.
@@ -45,7 +44,7 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// No connections yet, and the sessions below them.
+    /// Also creates the session and routing layers.
     pub(super) fn new(common: Arc<Common>) -> Arc<Self> {
         let connected = Arc::<Mailboxes>::default();
         let sessions = Sessions::new(Arc::clone(&common), Arc::clone(&connected));
@@ -54,15 +53,14 @@ impl Connections {
             routing: Arc::clone(&sessions.routing),
             sessions,
             connected,
-            windows: window::Windows::default(),
-            take_overs: TakeOvers::default(),
+            windows: window::ProxyShared::default(),
+            take_overs: TakeoverLimiter::default(),
             other_servers: Mutex::default(),
             meters: Meters::new(),
             this: Weak::clone(this),
         })
     }
 
-    /// What is allowed.
     pub(crate) fn config(&self) -> &Config {
         &self.common.config
     }

@@ -1,4 +1,4 @@
-//! Subscriptions, as clients ask for them and watchers are told.
+//! SUBSCRIBE, UNSUBSCRIBE and their lifecycle events.
 
 use std::sync::Arc;
 
@@ -8,31 +8,32 @@ use umbel_core::{
     topic::{Filter, aws::LifecycleEvent},
 };
 
-use super::{Connections, window::Verdicts};
+use super::{Connections, window::FilterResults};
 use crate::broker::{
     mailbox::Mailbox,
-    retry::Patience,
-    sessions::Asked,
+    retry::RetryPolicy,
+    sessions::NewSubscription,
     ticket::{Outcome, Pending, start},
 };
 
 impl Connections {
-    /// Adds subscriptions; done when they are kept as long as the session is. `None`: another connection speaks for the
-    /// client. What cannot be kept is taken back. The verdicts say which of them found room.
+    /// Adds subscriptions. Completes when they are as durable as the session, and rolls back on
+    /// failure. The results show which filters were within the limit. Returns `None` if the
+    /// connection was superseded.
     pub(crate) fn subscribe(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        asked: &[Asked],
-    ) -> Option<(Verdicts, Pending)> {
+        asked: &[NewSubscription],
+    ) -> Option<(FilterResults, Pending)> {
         if asked.is_empty() {
-            return Some((Verdicts::default(), Pending::Ready(Outcome::Done)));
+            return Some((FilterResults::default(), Pending::Ready(Outcome::Done)));
         }
-        let (verdicts, kept) = if mailbox.is_window() {
+        let (verdicts, kept) = if mailbox.is_proxy() {
             drop(mailbox.lock_as(epoch)?);
-            self.ask_subscribe(mailbox, epoch, asked)
+            self.request_subscribe(mailbox, epoch, asked)
         } else {
-            let (granted, kept) = self.sessions.keep(mailbox, epoch, asked)?;
+            let (granted, kept) = self.sessions.add_subscriptions(mailbox, epoch, asked)?;
             (Arc::new(std::sync::OnceLock::from(granted)), kept)
         };
         let (connections, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
@@ -52,7 +53,7 @@ impl Connections {
             if outcome.is_done() {
                 let granted = granted.get().map(Vec::as_slice);
                 connections.announce(&mailbox, &filters, granted, LifecycleEvent::Subscribed);
-                connections.listens(mailbox.client(), &filters);
+                connections.on_command_subscription(mailbox.client(), &filters);
                 let all = filters.into_iter().zip(ids).enumerate();
                 let is_granted = |index| granted.is_none_or(|each| each.get(index) == Some(&true));
                 let new = all.filter_map(|(index, one)| is_granted(index).then_some(one));
@@ -72,20 +73,22 @@ impl Connections {
         Some((verdicts, kept.and(noted)))
     }
 
-    /// Removes subscriptions; done when a restart will not bring them back. `None`: another connection speaks for the
-    /// client. The verdicts say which existed.
+    /// Removes subscriptions. Completes when the removal is durable. The results show which filters
+    /// existed. Returns `None` if the connection was superseded.
     pub(crate) fn unsubscribe(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
         filters: &[Filter],
-    ) -> Option<(Verdicts, Pending)> {
-        let (verdicts, forgotten) = if mailbox.is_window() {
+    ) -> Option<(FilterResults, Pending)> {
+        let (verdicts, forgotten) = if mailbox.is_proxy() {
             drop(mailbox.lock_as(epoch)?);
-            self.ask_unsubscribe(mailbox, epoch, filters)
+            self.request_unsubscribe(mailbox, epoch, filters)
         } else {
             let filters: Vec<_> = filters.iter().cloned().map(Some).collect();
-            let (existed, forgotten) = self.sessions.forget(mailbox, epoch, &filters)?;
+            let (existed, forgotten) = self
+                .sessions
+                .remove_subscriptions(mailbox, epoch, &filters)?;
             (Arc::new(std::sync::OnceLock::from(existed)), forgotten)
         };
         let (connections, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
@@ -101,7 +104,7 @@ impl Connections {
         Some((verdicts, forgotten))
     }
 
-    /// Tells watchers what a client subscribed to or no longer does, if any watch.
+    /// Publishes a subscription lifecycle event, if it has subscribers.
     fn announce(
         self: &Arc<Self>,
         mailbox: &Mailbox,
@@ -122,7 +125,7 @@ impl Connections {
         let is_watched = !filters.is_empty()
             && event
                 .topic(mailbox.client())
-                .is_some_and(|topic| self.routing.is_wanted(&topic));
+                .is_some_and(|topic| self.routing.has_subscribers(&topic));
         let connection = mailbox.lock().connection.clone().filter(|_| is_watched);
         let Some(connection) = connection else { return };
         let subject = events::Subject {
@@ -137,7 +140,7 @@ impl Connections {
             events::unsubscribed(subject, &filters, self.common.now())
         };
         if let Some(message) = message {
-            drop(self.routing.route(message, Patience::Never));
+            drop(self.routing.route(message, RetryPolicy::Never));
         }
     }
 }

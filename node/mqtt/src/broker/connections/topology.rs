@@ -1,4 +1,5 @@
-//! What follows when shards move and nodes come and go: homes do with their shards, windows attach to where those are.
+//! Reacts to shard moves and membership changes. Durable sessions move with their shards, and
+//! proxies reattach.
 
 use std::{
     collections::BTreeMap,
@@ -13,29 +14,29 @@ use umbel_storage::nodes::{Owner, Peer};
 
 use super::Connections;
 
-/// How often it is looked whether something changed of which nobody told.
+/// Poll interval for changes that caused no notification.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Ticks between two comparisons of windows with their homes.
-const HOLD_TICKS: u32 = 5;
+/// Ticks between two reconciliations of proxies with their durable sessions.
+const RECONCILE_TICKS: u32 = 5;
 
-/// What was seen when it was last looked.
+/// The cluster state at the last check.
 #[derive(Default)]
-struct Seen {
+struct ObservedCluster {
     owners: BTreeMap<ShardId, Owner>,
-    /// The other nodes, and how often each has called.
+    /// The peers, with the number of times that each has connected.
     peers: Vec<(Peer, u64)>,
     ticks: u32,
 }
 
 impl Connections {
-    /// Follows the cluster. Only the first call counts.
+    /// Starts following the cluster. Later calls are ignored.
     pub(crate) fn follow(self: &Arc<Self>) {
         if !self.sessions.homes.begin_following() {
             return;
         }
         let connections = Weak::clone(&self.this);
-        let (mut seen, mut next_tick) = (Seen::default(), Instant::now());
+        let (mut seen, mut next_tick) = (ObservedCluster::default(), Instant::now());
         let task = Task::new("mqtt_session_placement")
             .every(TICK)
             .on(self.common.nodes.changes());
@@ -57,8 +58,8 @@ impl Connections {
         task.spawn_fn(run).detach();
     }
 
-    /// Windows attach to where the homes are now.
-    fn follow_owners(self: &Arc<Self>, seen: &mut Seen) {
+    /// Reattaches proxies to the current shard owners.
+    fn follow_owners(self: &Arc<Self>, seen: &mut ObservedCluster) {
         let mut has_moved = false;
         for shard in (0..self.common.ledger.shards()).map(ShardId) {
             let owner = self.common.nodes.owner(shard);
@@ -68,27 +69,29 @@ impl Connections {
             };
             has_moved |= before != owner;
         }
-        if has_moved || seen.ticks >= HOLD_TICKS {
+        if has_moved || seen.ticks >= RECONCILE_TICKS {
             self.attach_moved();
         }
     }
 
-    /// After a break, nobody knows what was lost in it: windows are compared with their homes.
-    fn follow_peers(self: &Arc<Self>, seen: &mut Seen) {
+    /// Reconciles proxies after a link break, which may have lost messages.
+    fn follow_peers(self: &Arc<Self>, seen: &mut ObservedCluster) {
         let nodes = &self.common.nodes;
         let peers = nodes.peers();
-        // who stood still may not have noticed a break, but was called anew after it
-        let called = peers.iter().map(|peer| (*peer, nodes.calls(peer.node)));
+        // A paused node may have missed the break, but it sees the peer's new connection.
+        let called = peers
+            .iter()
+            .map(|peer| (*peer, nodes.inbound_connects(peer.node)));
         let called: Vec<_> = called.collect();
         let has_changed = called != seen.peers;
         if has_changed {
             self.sessions.follow_gateways(&peers);
             seen.peers = called;
         }
-        if has_changed || seen.ticks >= HOLD_TICKS {
-            // A home takes for lost what was on its way at one comparison and is not there at the next.
-            seen.ticks = if has_changed { HOLD_TICKS - 1 } else { 0 };
-            self.compare_windows();
+        if has_changed || seen.ticks >= RECONCILE_TICKS {
+            // The owner considers a message lost if it is still missing at the next reconciliation.
+            seen.ticks = if has_changed { RECONCILE_TICKS - 1 } else { 0 };
+            self.reconcile_proxies();
         }
     }
 }

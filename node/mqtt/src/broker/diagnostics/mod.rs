@@ -1,7 +1,7 @@
-//! What operators use to find out why a client misbehaves: a trace of its packets, a subscription of their own, and the sessions
-//! whose queues grow.
+//! Client diagnostics for operators: packet traces, ad hoc subscriptions and slow consumers.
 //!
-//! [`Ask`] and [`Answer`] travel between nodes since release 0.2: variants and fields are only added at the end.
+//! [`DiagnosticsRequest`] and [`DiagnosticsResponse`] are sent between nodes since release 0.2, so
+//! only append variants and fields.
 
 mod trace;
 mod watch;
@@ -11,46 +11,44 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 use umbel_core::ids::{ClientId, NodeId};
 
-pub(crate) use self::trace::{Seen, Tracer};
+pub(crate) use self::trace::{TraceInput, Tracer};
 pub use self::{
-    trace::{Recorded, Recording, TRACES_MAX, TraceEntry, TraceEvent, holds_credentials},
+    trace::{NodeTrace, TRACES_MAX, TraceEntry, TraceEvent, TraceSettings, holds_credentials},
     watch::Watch,
 };
 use super::{Broker, mailbox::Mailbox};
 
-/// Most slow consumers that a node names.
+/// Maximum number of slow consumers that a node reports.
 pub const BACKLOGS_MAX: usize = 100;
 
-/// What every node is asked.
+/// A diagnostics request, sent to every node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// Records what a client does here. The same recording again changes nothing; another one replaces it.
-    StartTrace(ClientId, Recording),
-    /// Ends that now. What was recorded stays.
+pub enum DiagnosticsRequest {
+    /// Starts tracing a client. Idempotent for the same recording. A different recording replaces
+    /// it.
+    StartTrace(ClientId, TraceSettings),
+    /// Stops the trace and keeps its entries.
     StopTrace(ClientId),
-    /// What was recorded, after the entry of some number of each node.
+    /// Reads the entries after a per-node cursor.
     ReadTrace(ClientId, Vec<(NodeId, u64)>),
-    /// The sessions for which most messages wait.
+    /// Lists the sessions with the longest queues.
     Backlogs,
 }
 
-/// What a node says to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
-    /// Its trace of the client, if it has one. Entries are only in the answer to [`Ask::ReadTrace`].
-    Trace(Option<Recorded>),
-    /// It runs as many traces as it may.
+pub enum DiagnosticsResponse {
+    /// Its trace of the client, if it has one. Entries are only in the answer to [`DiagnosticsRequest::ReadTrace`].
+    Trace(Option<NodeTrace>),
+    /// The node has reached its limit of traces.
     Full,
     /// The longest queue first.
     Backlogs(Vec<Backlog>),
 }
 
-/// What waits for a client.
+/// The queue lengths of one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
-    /// For which.
     pub client: ClientId,
-    /// Whether it has a connection.
     pub is_connected: bool,
     /// Messages that were sent and not acknowledged.
     pub inflight: u64,
@@ -59,26 +57,34 @@ pub struct Backlog {
 }
 
 impl Broker {
-    /// This node's answer, and who it is.
-    pub fn diagnose(&self, ask: &Ask) -> (NodeId, Answer) {
+    /// Handles a diagnostics request. Returns this node's ID and its response.
+    pub fn diagnose(&self, ask: &DiagnosticsRequest) -> (NodeId, DiagnosticsResponse) {
         let (tracer, me) = (&self.common.tracer, self.common.nodes.me());
         let answer = match ask {
-            Ask::StartTrace(client, recording) if !tracer.start(client, *recording) => Answer::Full,
-            Ask::StartTrace(client, _) => Answer::Trace(tracer.read(client, u64::MAX)),
-            Ask::StopTrace(client) => {
+            DiagnosticsRequest::StartTrace(client, recording)
+                if !tracer.start(client, *recording) =>
+            {
+                DiagnosticsResponse::Full
+            },
+            DiagnosticsRequest::StartTrace(client, _) => {
+                DiagnosticsResponse::Trace(tracer.read(client, u64::MAX))
+            },
+            DiagnosticsRequest::StopTrace(client) => {
                 tracer.stop(client);
-                Answer::Trace(tracer.read(client, u64::MAX))
+                DiagnosticsResponse::Trace(tracer.read(client, u64::MAX))
             },
-            Ask::ReadTrace(client, after) => {
+            DiagnosticsRequest::ReadTrace(client, after) => {
                 let after = after.iter().find(|(node, _)| *node == me);
-                Answer::Trace(tracer.read(client, after.map_or(0, |(_, number)| *number)))
+                DiagnosticsResponse::Trace(
+                    tracer.read(client, after.map_or(0, |(_, number)| *number)),
+                )
             },
-            Ask::Backlogs => Answer::Backlogs(self.backlogs()),
+            DiagnosticsRequest::Backlogs => DiagnosticsResponse::Backlogs(self.backlogs()),
         };
         (me, answer)
     }
 
-    /// Looks at each session, as a scrape does.
+    /// Scans all sessions, like a metrics scrape.
     fn backlogs(&self) -> Vec<Backlog> {
         let mut all = Vec::new();
         let mut look = |mailbox: &Mailbox, is_connected| {
@@ -93,8 +99,8 @@ impl Broker {
             }
         };
         self.connections.connected.for_each(|mailbox| {
-            // a window repeats what its home has
-            if !mailbox.is_window() {
+            // A proxy's messages are counted with its durable session.
+            if !mailbox.is_proxy() {
                 look(mailbox, true);
             }
         });
@@ -106,7 +112,6 @@ impl Broker {
         all
     }
 
-    /// Who records packets of clients here.
     pub(crate) fn tracer(&self) -> &Tracer {
         &self.common.tracer
     }

@@ -1,6 +1,7 @@
-//! Packet traces of single clients, for some minutes, in memory. While none runs, a packet costs one atomic load.
+//! In-memory packet traces of single clients, lasting a few minutes. Without an active trace, a
+//! packet costs one atomic load.
 //!
-//! Never recorded: passwords, authentication data, and payloads that carry keys.
+//! Passwords, authentication data and payloads with keys are never recorded.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,65 +20,56 @@ use umbel_core::{ids::ClientId, message::Qos, time::Timestamp};
 
 use crate::packet::Packet;
 
-/// Traces that a node holds. One that has ended gives way to a new one.
+/// Maximum number of traces per node. A finished trace is evicted for a new one.
 pub const TRACES_MAX: usize = 16;
-/// Entries of a trace on one node; the oldest give way.
+/// Maximum number of entries per trace and node. The oldest are overwritten.
 const ENTRIES_MAX: usize = 1_000;
-/// Characters of a topic or a detail, and bytes of a payload, that are kept.
+/// Truncation limit: characters of a topic or detail, and bytes of a payload.
 const TEXT_MAX: usize = 256;
 /// How long a trace can be read after its end.
 const RETENTION: Duration = Duration::from_hours(1);
 
-/// The terms of a trace, the same on all nodes.
+/// Trace settings, identical on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recording {
-    /// When somebody asked for it. It tells traces of a client apart.
+pub struct TraceSettings {
+    /// Also distinguishes the traces of one client.
     pub started_at: Timestamp,
-    /// When it ends, or did.
     pub until: Timestamp,
     /// Whether the beginning of payloads is kept.
     pub has_payloads: bool,
 }
 
-/// What happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TraceEvent {
-    /// CONNECT came.
     Connect,
-    /// The client was let in.
+    /// The client was accepted.
     Connected,
-    /// It asked for a filter.
     Subscribe,
-    /// It gave one up.
     Unsubscribe,
-    /// It sent a message.
+    /// The client sent a message.
     Publish,
-    /// It was sent one.
+    /// The broker sent the client a message.
     Deliver,
-    /// It acknowledged one.
+    /// The client sent an acknowledgment.
     Acknowledge,
-    /// PINGREQ came.
     Ping,
-    /// Something was refused to it.
+    /// The broker rejected a request.
     Refused,
-    /// A message for it was not sent.
+    /// The broker dropped a message for the client.
     Dropped,
-    /// Its connection ended.
     Disconnected,
 }
 
 /// One line of a trace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceEntry {
-    /// Rises on its node, over restarts too.
+    /// Increases per node, also across restarts.
     pub number: u64,
-    /// When.
     pub at: Timestamp,
-    /// What.
     pub event: TraceEvent,
     /// The topic or filter; may be empty.
     pub topic: String,
-    /// For people.
+    /// Human-readable description.
     pub detail: String,
     /// The beginning of the payload.
     pub payload: Option<Bytes>,
@@ -85,17 +77,15 @@ pub struct TraceEntry {
 
 /// A node's part of a trace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recorded {
-    /// Its terms.
-    pub recording: Recording,
+pub struct NodeTrace {
+    pub recording: TraceSettings,
     /// The oldest first.
     pub entries: Vec<TraceEntry>,
-    /// Entries that gave way to later ones.
     pub overwritten: u64,
 }
 
-/// What somebody saw a client do. Made only while the client is traced.
-pub(crate) struct Seen<'a> {
+/// An event to record. Built only while the client is traced.
+pub(crate) struct TraceInput<'a> {
     event: TraceEvent,
     topic: &'a str,
     detail: String,
@@ -103,7 +93,7 @@ pub(crate) struct Seen<'a> {
 }
 
 struct Trace {
-    recording: Recording,
+    recording: TraceSettings,
     entries: VecDeque<TraceEntry>,
     overwritten: u64,
 }
@@ -111,7 +101,7 @@ struct Trace {
 /// The traces of a node.
 pub(crate) struct Tracer {
     clock: Arc<dyn Clock>,
-    /// The latest end of a trace in milliseconds; 0 once that was seen to have passed.
+    /// The latest end time of any trace in milliseconds. Reset to 0 after it passes.
     until: AtomicU64,
     numbers: AtomicU64,
     traces: RwLock<BTreeMap<String, Mutex<Trace>>>,
@@ -124,7 +114,7 @@ pub fn holds_credentials(topic: &str) -> bool {
         .any(|prefix| topic.starts_with(prefix))
 }
 
-impl<'a> Seen<'a> {
+impl<'a> TraceInput<'a> {
     pub(crate) fn new(event: TraceEvent, topic: &'a str, detail: impl Into<String>) -> Self {
         Self {
             event,
@@ -144,7 +134,7 @@ impl<'a> Seen<'a> {
         let retained = if retain { ", retained" } else { "" };
         let detail = format!("QoS {}, {} bytes{retained}", qos as u8, payload.len());
         Self {
-            // Behind an alias the topic is not known here, and may be any.
+            // With an alias the topic is unknown here, so the payload may contain credentials.
             payload: (!topic.is_empty() && !holds_credentials(topic)).then_some(payload),
             ..Self::new(event, topic, detail)
         }
@@ -161,8 +151,8 @@ impl Tracer {
         }
     }
 
-    /// False if as many run as may.
-    pub(super) fn start(&self, client: &ClientId, recording: Recording) -> bool {
+    /// Starts a trace. Returns false if the limit of active traces is reached.
+    pub(super) fn start(&self, client: &ClientId, recording: TraceSettings) -> bool {
         let now = self.clock.shared();
         let mut traces = self.traces.write();
         let known = traces
@@ -204,21 +194,21 @@ impl Tracer {
             .store(ends.max().unwrap_or_default(), Ordering::Relaxed);
     }
 
-    pub(super) fn read(&self, client: &ClientId, after: u64) -> Option<Recorded> {
+    pub(super) fn read(&self, client: &ClientId, after: u64) -> Option<NodeTrace> {
         let now = self.clock.shared();
         let mut traces = self.traces.write();
         traces.retain(|_, trace| now < trace.get_mut().recording.until + RETENTION);
         let trace = traces.get_mut(client.as_str())?.get_mut();
         let entries = trace.entries.iter().filter(|entry| entry.number > after);
-        Some(Recorded {
+        Some(NodeTrace {
             recording: trace.recording,
             entries: entries.cloned().collect(),
             overwritten: trace.overwritten,
         })
     }
 
-    /// Records something if the client is traced.
-    pub(crate) fn note<'a>(&self, client: &str, seen: impl FnOnce() -> Seen<'a>) {
+    /// Records an event if the client is traced.
+    pub(crate) fn record<'a>(&self, client: &str, seen: impl FnOnce() -> TraceInput<'a>) {
         let until = self.until.load(Ordering::Relaxed);
         if until == 0 {
             return;
@@ -253,14 +243,14 @@ impl Tracer {
     }
 
     /// Records a packet of an open connection if its client is traced.
-    pub(crate) fn note_packet(&self, client: &ClientId, packet: &Packet) {
+    pub(crate) fn record_packet(&self, client: &ClientId, packet: &Packet) {
         if self.until.load(Ordering::Relaxed) == 0 {
             return;
         }
         let client = client.as_str();
         match packet {
-            Packet::Publish(publish) => self.note(client, || {
-                Seen::message(
+            Packet::Publish(publish) => self.record(client, || {
+                TraceInput::message(
                     TraceEvent::Publish,
                     &publish.topic,
                     publish.qos,
@@ -270,27 +260,29 @@ impl Tracer {
             }),
             Packet::Subscribe(subscribe) => {
                 for wanted in &subscribe.filters {
-                    self.note(client, || {
+                    self.record(client, || {
                         let detail = format!("QoS {}", wanted.options.qos as u8);
-                        Seen::new(TraceEvent::Subscribe, &wanted.filter, detail)
+                        TraceInput::new(TraceEvent::Subscribe, &wanted.filter, detail)
                     });
                 }
             },
             Packet::Unsubscribe(unsubscribe) => {
                 for filter in &unsubscribe.filters {
-                    self.note(client, || Seen::new(TraceEvent::Unsubscribe, filter, ""));
+                    self.record(client, || {
+                        TraceInput::new(TraceEvent::Unsubscribe, filter, "")
+                    });
                 }
             },
             Packet::PubAck(ack)
             | Packet::PubRec(ack)
             | Packet::PubRel(ack)
             | Packet::PubComp(ack) => {
-                self.note(client, || {
+                self.record(client, || {
                     let detail = format!("{} {}", packet.kind().label(), ack.packet_id);
-                    Seen::new(TraceEvent::Acknowledge, "", detail)
+                    TraceInput::new(TraceEvent::Acknowledge, "", detail)
                 });
             },
-            Packet::PingReq => self.note(client, || Seen::new(TraceEvent::Ping, "", "")),
+            Packet::PingReq => self.record(client, || TraceInput::new(TraceEvent::Ping, "", "")),
             // These end the connection, which is recorded with its cause.
             Packet::Disconnect(_)
             | Packet::Connect(_)

@@ -43,7 +43,8 @@ pub struct Watch {
 }
 
 impl Broker {
-    /// Subscribes for a caller whose rights were judged. When it returns, what is published anywhere from then on comes.
+    /// Subscribes for an already authorized caller. Messages published on any node after this
+    /// returns are delivered.
     pub async fn watch(&self, filter: &str, principal: &str) -> Result<Watch, ReasonCode> {
         // No client may have a name that begins with `$`.
         let name = format!("$watch.{:016x}", rand::random::<u64>());
@@ -103,7 +104,7 @@ impl Watch {
         let session = self.session.as_mut().ok_or(ReasonCode::UnspecifiedError)?;
         let asked = session.handle(subscribe, self.clock.tick(), &mut self.out);
         asked.map_err(|close| close.reason)?;
-        // Messages may come before the SUBACK does: they stay where they are.
+        // Messages may precede the SUBACK. Leave them in the buffer.
         let mut from = 0;
         loop {
             let rest = self.out.bytes().get(from..).unwrap_or_default();
@@ -119,7 +120,8 @@ impl Watch {
             }
             match Decoder::opened(VERSION, u32::MAX).decode(rest) {
                 Ok(Decoded::Packet(_, length)) => from += length,
-                // A busy topic fills the buffer before the SUBACK is due. Nothing was promised yet.
+                // A busy topic filled the buffer before the SUBACK. Discarding is safe, because the
+                // subscription is not confirmed yet.
                 Ok(Decoded::Incomplete { .. }) | Err(_) if self.out.is_full() => {
                     self.out.buffer_mut().clear();
                     from = 0;
@@ -129,7 +131,7 @@ impl Watch {
         }
     }
 
-    /// Waits until the session has said something.
+    /// Waits until the session produces output.
     async fn fill(&mut self) -> Result<(), ReasonCode> {
         let session = self.session.as_mut().ok_or(ReasonCode::UnspecifiedError)?;
         poll_fn(|cx| {

@@ -1,33 +1,33 @@
-//! Whether a client has room for more messages, for those who choose among several.
+//! Load hints for choosing a member of a shared subscription.
 
 use std::sync::atomic::Ordering;
 
-use umbel_core::share::Standing;
+use umbel_core::share::MemberReadiness;
 
 use super::{Mailbox, State};
 
 impl Mailbox {
-    /// How ready this member of a shared group is to take a message. A hint: it may change before the caller acts on it.
-    pub(crate) fn standing(&self) -> Standing {
+    /// Returns this member's readiness for a message. The result may be outdated immediately.
+    pub(crate) fn readiness(&self) -> MemberReadiness {
         match (self.is_connected(), self.busy.load(Ordering::Acquire)) {
-            (true, false) => Standing::Free,
-            (true, true) => Standing::Busy,
-            (false, _) => Standing::Away,
+            (true, false) => MemberReadiness::Free,
+            (true, true) => MemberReadiness::Busy,
+            (false, _) => MemberReadiness::Offline,
         }
     }
 
-    /// The session is over, and does not go on at another home.
-    pub(crate) fn set_over(&self) {
+    /// Marks the session as ended permanently, as opposed to moved.
+    pub(crate) fn set_terminated(&self) {
         self.over.store(true, Ordering::Release);
     }
 
-    /// See [`Self::set_over`].
-    pub(crate) fn is_over(&self) -> bool {
+    /// See [`Self::set_terminated`].
+    pub(crate) fn is_terminated(&self) -> bool {
         self.over.load(Ordering::Acquire)
     }
 
-    /// Messages came, went or were acknowledged: says whether the client has room for more.
-    pub(crate) fn note_room(&self, state: &State) {
+    /// Updates the busy hint. Call after each change of the queue.
+    pub(crate) fn update_busy(&self, state: &State) {
         let (inflight, queued) = state.backlog();
         let is_busy = state.window > 0 && inflight as u64 + queued >= u64::from(state.window);
         if self.busy.load(Ordering::Relaxed) != is_busy {

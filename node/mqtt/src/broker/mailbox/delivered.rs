@@ -1,35 +1,33 @@
-//! What a mailbox says of a message that it was given.
+//! The result of offering a message to a mailbox.
 
 use crate::broker::ticket::Pending;
 
-/// What became of a message for one client.
 #[derive(Clone, Debug)]
-pub(crate) enum Delivered {
-    /// It waits in the client's queue; older ones may have gone for it.
+pub(crate) enum EnqueueResult {
+    /// Queued, possibly by evicting older messages.
     Queued {
-        /// QoS 0 messages that had to go.
+        /// Evicted QoS 0 messages.
         dropped: usize,
-        /// Messages that had expired and made room.
+        /// Evicted expired messages.
         expired: usize,
     },
-    /// It waits for its row to be committed under this sequence number.
+    /// Accepted. Its row must be committed under this sequence number.
     ToStore {
-        /// Names the row.
         sequence: u64,
-        /// What it counts against the bound in bytes.
+        /// Accounted size in bytes.
         cost: usize,
     },
-    /// The client was given it as a retained message just now. This says whether that one is kept.
-    Known(Pending),
-    /// The queue is full.
+    /// The client just received the message as a retained one. Holds the outcome of storing that
+    /// copy.
+    Duplicate(Pending),
     Full,
     /// The client is not connected and its session does not keep such messages, or the session is over.
     Absent,
 }
 
-impl Delivered {
-    /// Whether the session has it now.
-    pub(crate) const fn is_taken(&self) -> bool {
+impl EnqueueResult {
+    /// Returns whether the session accepted the message.
+    pub(crate) const fn is_accepted(&self) -> bool {
         matches!(self, Self::Queued { .. } | Self::ToStore { .. })
     }
 }

@@ -1,13 +1,14 @@
-//! The part of a session that others than its connection may touch: what waits for the client, what it subscribed to,
-//! and which connection speaks for it now.
+//! The session state that is shared with other tasks: the queue, the subscriptions and the current
+//! connection.
 //!
-//! A session that ends with its connection has one mailbox, on the node of the connection. A session that outlives it
-//! has a *home* on the node that owns the client's shard, with rows in storage, and, while the client is connected, a
-//! *window* on the node of the connection, which holds what the home has pushed and the client has not acknowledged.
+//! A clean session has one mailbox, on the gateway. A durable session has one on the shard owner
+//! (`home`), backed by rows in storage. While its client is connected, it also has a proxy on the
+//! gateway (`window`), which buffers pushed messages until the client acknowledges them.
 //!
 //! # Locks
-//! The session tables' locks come before a mailbox's, a home's before a window's, a mailbox's before the router's and
-//! the retained index's. Nobody takes a mailbox lock while holding the router's: a publish collects its receivers first.
+//! The lock order is: session tables, durable session, proxy, then the router and the retained
+//! index. Never lock a mailbox while holding the router's lock. A publish collects its receivers
+//! first.
 
 mod capacity;
 mod delivered;
@@ -37,24 +38,24 @@ use umbel_core::{
     time::Timestamp,
     topic::Filter,
 };
-use umbel_storage::Refusal;
+use umbel_storage::ProposeError;
 
 pub(crate) use self::{
-    delivered::Delivered,
-    remainder::{Ended, Left},
+    delivered::EnqueueResult,
+    remainder::{DetachedConnection, EndedSession},
     table::{Locked, Mailboxes},
 };
 use crate::peer::ListenerId;
 
 use super::{
-    connections::Link,
-    delivery::{Bounds, Delivery, cost},
-    outbound::{Leavings, Offered, Outbound, RowsLeft},
-    sessions::{Backfill, Gateway},
+    connections::ProxyLink,
+    delivery::{Delivery, QueueLimits, cost},
+    outbound::{OfferResult, Outbound, RemainingRows, Undelivered},
+    sessions::{AttachedProxy, Backfill},
     ticket::Pending,
 };
 
-/// What one subscription asked for.
+/// Subscription options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Options {
     pub(crate) qos: Qos,
@@ -63,42 +64,41 @@ pub(crate) struct Options {
     pub(crate) id: Option<NonZeroU32>,
 }
 
-/// Why a connection has to go, and what that means for its session.
+/// The reason for evicting a connection, and the effect on its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Eviction {
-    /// Somebody asked for its end.
-    Asked {
+    Requested {
         reason: EvictReason,
         prevent_will: bool,
         end_session: bool,
     },
-    /// This node sends its clients to others, or has them begin anew.
+    /// This node drains its clients or makes them reconnect.
     Moved,
 }
 
 impl Eviction {
-    /// A newer connection speaks for the client.
-    pub(crate) const TAKEN_OVER: Self = Self::Asked {
+    /// A newer connection of the client has taken over.
+    pub(crate) const TAKEN_OVER: Self = Self::Requested {
         reason: EvictReason::TakenOver,
         prevent_will: false,
         end_session: false,
     };
 }
 
-/// Which part of a session a mailbox is.
+/// The part of a session that a mailbox represents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// All of a session that ends with its connection.
+    /// A whole session that ends with its connection.
     Clean,
-    /// The connected part of a session that outlives its connection.
-    Window,
-    /// The lasting part of a session that outlives its connection.
-    Home,
+    /// The gateway's part of a durable session.
+    Proxy,
+    /// The shard owner's part of a durable session.
+    Durable,
 }
 
 /// A connection, as operators see it.
 #[derive(Clone, Debug)]
-pub(crate) struct Connection {
+pub(crate) struct ConnectionInfo {
     pub(crate) kind: Kind,
     pub(crate) protocol: u8,
     pub(crate) clean_start: bool,
@@ -109,71 +109,72 @@ pub(crate) struct Connection {
     pub(crate) listener: ListenerId,
     pub(crate) principal: Arc<str>,
     pub(crate) since: Timestamp,
-    /// Most unacknowledged messages it takes.
+    /// Maximum number of unacknowledged messages to the client.
     pub(crate) window: u16,
 }
 
-/// A QoS 2 message of the client whose identifier is not free yet.
+/// An inbound QoS 2 message whose packet identifier is still in use.
 #[derive(Clone, Debug)]
 pub(crate) enum Inbound {
-    /// Its effect, or the row that remembers the identifier, is being committed; PUBREC waits for this.
+    /// The message's effect or its identifier is being committed. PUBREC waits for this.
     Committing(Pending),
     /// PUBREC may be sent; PUBREL is awaited.
     Received,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     client: ClientId,
     shard: ShardId,
     role: Role,
-    /// Of a home: the term in which this node took it up. Rows of another term are not its to write.
+    /// Durable session only: the term in which this node loaded it. It writes rows only in this
+    /// term.
     term: Term,
-    /// Of a home: the connection with which its session began, if that is known.
+    /// Durable session only: the epoch in which it began, if known.
     began: SessionEpoch,
-    /// Which connection speaks for the session; older ones have to go.
+    /// Epoch of the current connection. Older connections must close.
     epoch: AtomicU64,
     connected: AtomicBool,
-    /// As much waits for the client, or for its acknowledgement, as it takes at once. A hint, see [`Self::standing`].
+    /// Queued and in-flight messages fill the client's receive window. A hint, see
+    /// [`Self::readiness`].
     busy: AtomicBool,
-    /// The session is over; if not, one that ended here goes on at another home.
+    /// The session has ended permanently, as opposed to moving to another owner.
     over: AtomicBool,
-    /// Other rules hold for its client: the connection is to be judged again.
+    /// The client's policies changed, so the connection must be reauthorized.
     summoned: AtomicBool,
     state: Mutex<State>,
 }
 
-/// What the lock of a mailbox guards. Rare parts are boxed: most sessions are idle.
+/// The state under a mailbox's lock. Rarely used parts are boxed, because most sessions are idle.
 #[derive(Debug)]
 pub(crate) struct State {
-    /// The session is over, or not here any more; nothing may be added to it.
+    /// The session has ended or moved. Nothing may be added.
     pub(crate) ended: bool,
-    /// Of a window: its home may have more that is not in memory.
+    /// Proxy only: the durable session may have more messages in storage.
     pub(crate) hungry: bool,
-    /// Of a home: its storage is being read for a window on another node.
+    /// Durable session only: storage is being read for a remote proxy.
     pub(crate) reading: bool,
-    /// Of a window: the way to its home.
-    pub(crate) link: Option<Box<Link>>,
-    /// Of a home: the window it pushes to, while the client is connected.
-    pub(crate) gateway: Option<Box<Gateway>>,
+    /// Proxy only: the link to the durable session.
+    pub(crate) link: Option<Box<ProxyLink>>,
+    /// Durable session only: the attached proxy, while the client is connected.
+    pub(crate) gateway: Option<Box<AttachedProxy>>,
     pub(crate) eviction: Option<Eviction>,
-    /// Dropped when the connection has read what came before it was set.
+    /// Dropped once the connection has read the input that was pending when this was set.
     pub(crate) roll_call: Option<oneshot::Sender<()>>,
     pub(crate) waker: Option<Waker>,
-    /// Most unacknowledged messages the client takes; 0: nobody is connected.
+    /// Maximum number of unacknowledged messages to the client. 0 while offline.
     pub(crate) window: u16,
     /// Sorted by filter.
     pub(crate) subscriptions: Vec<(Filter, Options)>,
     pub(crate) inbound: BTreeMap<NonZeroU16, Inbound>,
-    pub(crate) connection: Option<Box<Connection>>,
+    pub(crate) connection: Option<Box<ConnectionInfo>>,
     pub(crate) backfill: Option<Box<Backfill>>,
     outbound: Option<Box<Outbound>>,
     next_sequence: u64,
 }
 
 impl Mailbox {
-    /// What a connection has of its session: all of it, or the window of one that has a home.
+    /// Creates the mailbox of a connection: a clean session or a proxy.
     pub(crate) fn connected(
         client: ClientId,
         shard: ShardId,
@@ -186,8 +187,8 @@ impl Mailbox {
         }
     }
 
-    /// A home nobody is connected to; sequence numbers begin at `first`.
-    pub(crate) fn home(
+    /// Creates an offline durable session whose sequence numbers start at `first`.
+    pub(crate) fn durable(
         client: ClientId,
         shard: ShardId,
         term: Term,
@@ -197,7 +198,7 @@ impl Mailbox {
         Self {
             term,
             began,
-            ..Self::new(client, shard, Role::Home, first)
+            ..Self::new(client, shard, Role::Durable, first)
         }
     }
 
@@ -233,64 +234,58 @@ impl Mailbox {
         }
     }
 
-    /// Whose session.
     pub(crate) const fn client(&self) -> &ClientId {
         &self.client
     }
 
-    /// Where its rows are.
     pub(crate) const fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// The term in which this node took the home up.
     pub(crate) const fn term(&self) -> Term {
         self.term
     }
 
-    /// The connection with which the home's session began; the lowest one if that is not known.
-    pub(crate) const fn began(&self) -> SessionEpoch {
+    /// Returns the epoch in which the durable session began, or the lowest epoch if unknown.
+    pub(crate) const fn start_epoch(&self) -> SessionEpoch {
         self.began
     }
 
-    /// Whether this is the lasting part of a session.
-    pub(crate) const fn is_home(&self) -> bool {
-        matches!(self.role, Role::Home)
+    pub(crate) const fn is_durable(&self) -> bool {
+        matches!(self.role, Role::Durable)
     }
 
-    /// Whether this is the connected part of a session whose home is elsewhere, or in the other table.
-    pub(crate) const fn is_window(&self) -> bool {
-        matches!(self.role, Role::Window)
+    pub(crate) const fn is_proxy(&self) -> bool {
+        matches!(self.role, Role::Proxy)
     }
 
-    /// The connection that speaks for the session.
+    /// Returns the epoch of the current connection.
     pub(crate) fn epoch(&self) -> SessionEpoch {
         SessionEpoch(self.epoch.load(Ordering::Acquire))
     }
 
-    /// Whether somebody is connected. A hint: it may change before the caller acts on it.
+    /// Returns whether the client is connected. The result may be outdated immediately.
     pub(crate) fn is_connected(&self) -> bool {
         self.connected.load(Ordering::Acquire)
     }
 
-    /// The guarded part.
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 
-    /// The guarded part, if this connection still speaks for the session.
+    /// Locks the state if `epoch` is the current connection and the session has not ended.
     pub(crate) fn lock_as(&self, epoch: SessionEpoch) -> Option<MutexGuard<'_, State>> {
         let state = self.state.lock();
         (self.epoch() == epoch && !state.ended).then_some(state)
     }
 
-    /// A connection takes the session over, or begins it. What an older one had in flight is forgotten: a home pushes it
-    /// again.
+    /// Makes a connection current. In-flight messages of the previous one are dropped here, and the
+    /// durable session pushes them again.
     pub(crate) fn attach(
         &self,
         state: &mut State,
         epoch: SessionEpoch,
-        connection: Box<Connection>,
+        connection: Box<ConnectionInfo>,
     ) {
         self.epoch.store(epoch.0, Ordering::Release);
         self.connected.store(true, Ordering::Release);
@@ -302,13 +297,13 @@ impl Mailbox {
         state.eviction = None;
         state.window = connection.window;
         state.connection = Some(connection);
-        self.note_room(state);
+        self.update_busy(state);
         state.wake();
     }
 
-    /// The connection of this epoch is gone; `None` if another speaks for the session by now. Says how many messages were
-    /// lost with it, and what its home has to know.
-    pub(crate) fn detach(&self, epoch: SessionEpoch) -> Option<Left> {
+    /// Detaches the connection of this epoch. Returns its undelivered messages and the state to
+    /// report to the durable session, or `None` if it was superseded.
+    pub(crate) fn detach(&self, epoch: SessionEpoch) -> Option<DetachedConnection> {
         let mut state = self.lock_as(epoch)?;
         self.connected.store(false, Ordering::Release);
         state.ended = true;
@@ -319,33 +314,33 @@ impl Mailbox {
         let outbound = state.outbound.take();
         let outbound = outbound.map_or_else(Outbound::default, |outbound| *outbound);
         let (sent, qos0) = (outbound.highest_sent(), outbound.waiting().1);
-        let mut leavings = outbound.leave();
-        if self.is_window() {
-            leavings.lost = qos0; // its home has the others
+        let mut leavings = outbound.into_undelivered();
+        if self.is_proxy() {
+            leavings.lost = qos0; // The durable session still has the others.
         }
-        Some(Left {
+        Some(DetachedConnection {
             leavings,
             sent,
             link: state.link.take(),
         })
     }
 
-    /// The connection of this epoch speaks for the session from here on.
-    pub(crate) fn listen_to(&self, epoch: SessionEpoch) {
+    /// Makes `epoch` the current connection.
+    pub(crate) fn set_epoch(&self, epoch: SessionEpoch) {
         self.epoch.store(epoch.0, Ordering::Release);
     }
 
-    /// A window takes what this home pushes from here on.
-    pub(crate) fn open_window(&self, state: &mut State, gateway: Box<Gateway>) {
+    /// Attaches a proxy to this durable session.
+    pub(crate) fn attach_proxy(&self, state: &mut State, gateway: Box<AttachedProxy>) {
         self.connected.store(true, Ordering::Release);
         state.window = gateway.window();
         state.gateway = Some(gateway);
-        self.note_room(state);
+        self.update_busy(state);
     }
 
-    /// The window is gone: what was in flight will be pushed again. `sent`: the highest sequence number the client was
-    /// sent, if that is known. Says how many messages were lost with it.
-    pub(crate) fn close_window(&self, state: &mut State, sent: Option<u64>) -> usize {
+    /// Detaches the proxy. In-flight messages will be pushed again. `sent` is the highest sequence
+    /// number sent to the client, if known. Returns the number of lost messages.
+    pub(crate) fn detach_proxy(&self, state: &mut State, sent: Option<u64>) -> usize {
         self.connected.store(false, Ordering::Release);
         state.gateway = None;
         state.window = 0;
@@ -354,13 +349,13 @@ impl Mailbox {
             .outbound
             .as_mut()
             .map_or(0, |outbound| outbound.detach(sent));
-        state.tidy();
+        state.shrink_if_idle();
         lost
     }
 
-    /// The session is over. Gives back its subscriptions, for the router to forget; the connection that may still be
-    /// there learns of it when it looks. What waited in memory alone is left to others.
-    pub(crate) fn end(&self, superseded_by: Option<SessionEpoch>) -> Ended {
+    /// Ends the session. Returns its subscriptions, to be removed from the router, and its
+    /// memory-only messages. An open connection notices on its next poll.
+    pub(crate) fn end(&self, superseded_by: Option<SessionEpoch>) -> EndedSession {
         let mut state = self.state.lock();
         state.ended = true;
         self.connected.store(false, Ordering::Release);
@@ -370,7 +365,7 @@ impl Mailbox {
         let outbound = state.outbound.take();
         let rows = outbound
             .as_ref()
-            .map_or_else(RowsLeft::default, |outbound| outbound.rows_left());
+            .map_or_else(RemainingRows::default, |outbound| outbound.rows_left());
         let outbound = outbound.filter(|_| self.role == Role::Clean);
         state.inbound = BTreeMap::new();
         state.backfill = None;
@@ -378,14 +373,15 @@ impl Mailbox {
         state.gateway = None;
         state.link = None;
         state.wake();
-        Ended {
+        EndedSession {
             subscriptions: std::mem::take(&mut state.subscriptions),
             rows,
-            leavings: outbound.map_or_else(Leavings::default, |outbound| outbound.leave()),
+            leavings: outbound
+                .map_or_else(Undelivered::default, |outbound| outbound.into_undelivered()),
         }
     }
 
-    /// The connection of this epoch or an older one has to go.
+    /// Evicts the connection if it has this or an older epoch.
     pub(crate) fn evict(&self, epoch: SessionEpoch, eviction: Eviction) -> bool {
         let mut state = self.state.lock();
         if self.epoch() > epoch || state.connection.is_none() {
@@ -396,8 +392,9 @@ impl Mailbox {
         true
     }
 
-    /// Has the connection of this epoch read on; resolves, with an error, when it has.
-    pub(crate) fn roll_call(&self, epoch: SessionEpoch) -> Option<oneshot::Receiver<()>> {
+    /// Asks the connection of this epoch to read its pending input. The receiver resolves, with an
+    /// error, when it has.
+    pub(crate) fn request_catch_up(&self, epoch: SessionEpoch) -> Option<oneshot::Receiver<()>> {
         let (asked, read) = oneshot::channel();
         let mut state = self.state.lock();
         if self.epoch() != epoch || state.connection.is_none() {
@@ -408,35 +405,35 @@ impl Mailbox {
         Some(read)
     }
 
-    /// Takes a message for the client.
-    pub(crate) fn deliver(&self, delivery: Delivery, bounds: &Bounds) -> Delivered {
+    /// Queues a message for the client.
+    pub(crate) fn deliver(&self, delivery: Delivery, bounds: &QueueLimits) -> EnqueueResult {
         let mut state = self.state.lock();
-        if let Some(kept) = state.had_as_retained(&delivery) {
-            return Delivered::Known(kept);
+        if let Some(kept) = state.take_backfill_duplicate(&delivery) {
+            return EnqueueResult::Duplicate(kept);
         }
         let is_noted = state.backfill.is_some() && delivery.share.is_none();
         let message = is_noted.then(|| Arc::clone(&delivery.message));
         let delivered = self.enqueue(&mut state, delivery, bounds);
-        if let Some(message) = message.filter(|_| delivered.is_taken()) {
-            state.note_latest(&message);
+        if let Some(message) = message.filter(|_| delivered.is_accepted()) {
+            state.record_live(&message);
         }
         delivered
     }
 
-    /// As [`Self::deliver`], whatever came before.
+    /// Like [`Self::deliver`], without deduplication against retained messages.
     pub(crate) fn enqueue(
         &self,
         state: &mut State,
         delivery: Delivery,
-        bounds: &Bounds,
-    ) -> Delivered {
+        bounds: &QueueLimits,
+    ) -> EnqueueResult {
         if state.ended {
-            return Delivered::Absent;
+            return EnqueueResult::Absent;
         }
         let connected = state.connection.is_some() || state.gateway.is_some();
-        let is_durable = self.is_home() && delivery.qos > Qos::AtMostOnce;
+        let is_durable = self.is_durable() && delivery.qos > Qos::AtMostOnce;
         if !connected && !is_durable {
-            return Delivered::Absent;
+            return EnqueueResult::Absent;
         }
         let size = cost(&delivery.message);
         let offered = if is_durable {
@@ -445,50 +442,61 @@ impl Mailbox {
             let has_rows = self.role != Role::Clean;
             state.outbound().offer(delivery, bounds, has_rows)
         };
-        self.note_room(state);
+        self.update_busy(state);
         match offered {
-            Offered::Queued => {
+            OfferResult::Queued => {
                 state.wake();
-                Delivered::Queued {
+                EnqueueResult::Queued {
                     dropped: 0,
                     expired: 0,
                 }
             },
-            Offered::QueuedInsteadOf { dropped, expired } => {
+            OfferResult::QueuedInsteadOf { dropped, expired } => {
                 state.wake();
-                Delivered::Queued { dropped, expired }
+                EnqueueResult::Queued { dropped, expired }
             },
-            Offered::ToStore(sequence) => Delivered::ToStore {
+            OfferResult::ToStore(sequence) => EnqueueResult::ToStore {
                 sequence,
                 cost: size,
             },
-            Offered::Full => Delivered::Full,
+            OfferResult::Full => EnqueueResult::Full,
         }
     }
 
-    /// Whether a message would find room now.
-    pub(crate) fn has_room(&self, state: &mut State, delivery: &Delivery, bounds: &Bounds) -> bool {
-        let is_durable = self.is_home() && delivery.qos > Qos::AtMostOnce;
+    /// Returns whether the queue can accept the message.
+    pub(crate) fn has_capacity(
+        &self,
+        state: &mut State,
+        delivery: &Delivery,
+        bounds: &QueueLimits,
+    ) -> bool {
+        let is_durable = self.is_durable() && delivery.qos > Qos::AtMostOnce;
         state
             .outbound()
-            .has_room(cost(&delivery.message), bounds, is_durable)
+            .has_capacity(cost(&delivery.message), bounds, is_durable)
     }
 
-    /// The row of a message is committed, or will never be, or nobody knows: then it counts as acknowledged, and the
-    /// caller has it deleted. False: the session ended meanwhile and the row is a stray.
-    pub(crate) fn settle(&self, sequence: u64, cost: usize, outcome: Result<(), Refusal>) -> bool {
+    /// Records the commit outcome of a message's row. If it is unknown, the message counts as
+    /// acknowledged and the caller must delete the row. Returns false if the session has ended and
+    /// the row is orphaned.
+    pub(crate) fn settle(
+        &self,
+        sequence: u64,
+        cost: usize,
+        outcome: Result<(), ProposeError>,
+    ) -> bool {
         let mut state = self.state.lock();
         if state.ended {
             return false;
         }
         let outbound = state.outbound();
         outbound.settle(sequence, cost, outcome.is_ok());
-        if outcome == Err(Refusal::Unknown) {
-            // it was not counted: read all the same, it would be taken for another that is there
+        if outcome == Err(ProposeError::Unknown) {
+            // The row is not counted, so reading it would displace one that is.
             outbound.begin_delete(sequence);
         }
-        state.tidy();
-        self.note_room(&state);
+        state.shrink_if_idle();
+        self.update_busy(&state);
         state.wake();
         true
     }

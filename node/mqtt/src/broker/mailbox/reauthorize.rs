@@ -1,19 +1,19 @@
-//! One connection that is to be judged again, because something changed that is about its client alone.
+//! Reauthorization of a single connection, after a change that affects only its client.
 
 use std::sync::atomic::Ordering;
 
 use super::Mailbox;
 
 impl Mailbox {
-    /// Has the connection judged again as soon as it looks, which is now.
-    pub(crate) fn summon(&self) {
+    /// Sets the flag and wakes the connection.
+    pub(crate) fn request_reauthorization(&self) {
         self.summoned.store(true, Ordering::Release);
         self.lock().wake();
     }
 
-    /// Whether the connection is to be judged again; says so once.
-    pub(crate) fn is_summoned(&self) -> bool {
-        // Every turn of every connection asks: mostly it only reads.
+    /// Returns and clears the flag.
+    pub(crate) fn take_reauthorization_request(&self) -> bool {
+        // Called on every poll of every connection, so read before writing.
         self.summoned.load(Ordering::Relaxed) && self.summoned.swap(false, Ordering::AcqRel)
     }
 }

@@ -1,27 +1,25 @@
-//! What is left of a session.
+//! State that remains after a session or a connection ends.
 
 use umbel_core::topic::Filter;
 
-use super::{Link, Options};
-use crate::broker::outbound::{Leavings, RowsLeft};
+use super::{Options, ProxyLink};
+use crate::broker::outbound::{RemainingRows, Undelivered};
 
-/// What a session that is over leaves behind.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct EndedSession {
     pub(crate) subscriptions: Vec<(Filter, Options)>,
-    /// Of a home.
-    pub(crate) rows: RowsLeft,
-    /// What was only in memory.
-    pub(crate) leavings: Leavings,
+    /// Durable session only.
+    pub(crate) rows: RemainingRows,
+    /// Messages that were only in memory.
+    pub(crate) leavings: Undelivered,
 }
 
-/// What a connection leaves behind.
 #[derive(Debug)]
-pub(crate) struct Left {
-    /// What was only in memory.
-    pub(crate) leavings: Leavings,
+pub(crate) struct DetachedConnection {
+    /// Messages that were only in memory.
+    pub(crate) leavings: Undelivered,
     /// The highest sequence number the client was sent.
     pub(crate) sent: u64,
-    /// Of a window: the way to its home.
-    pub(crate) link: Option<Box<Link>>,
+    /// Proxy only: the link to the durable session.
+    pub(crate) link: Option<Box<ProxyLink>>,
 }

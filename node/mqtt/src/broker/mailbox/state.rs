@@ -1,24 +1,24 @@
-//! The guarded part of a mailbox.
+//! Methods of a mailbox's locked state.
 
 use std::num::NonZeroU16;
 
 use super::{Inbound, State};
-use crate::broker::{delivery::Bounds, outbound::Outbound};
+use crate::broker::{delivery::QueueLimits, outbound::Outbound};
 
 impl State {
-    /// What waits for the client.
+    /// Returns the outbound queue, and allocates it if necessary.
     pub(crate) fn outbound(&mut self) -> &mut Outbound {
         let next = self.next_sequence;
         self.outbound
             .get_or_insert_with(|| Box::new(Outbound::starting_at(next)))
     }
 
-    /// What waits for the client, if anything does.
+    /// Returns the outbound queue if it is allocated.
     pub(crate) fn outbound_if_any(&mut self) -> Option<&mut Outbound> {
         self.outbound.as_deref_mut()
     }
 
-    /// Puts back what a restart found.
+    /// Installs a recovered queue.
     pub(crate) fn restore(&mut self, outbound: Outbound) {
         self.next_sequence = outbound.next_sequence();
         self.outbound = Some(Box::new(outbound));
@@ -38,8 +38,8 @@ impl State {
             .map_or((0, 0), |outbound| (outbound.inflight(), outbound.queued()))
     }
 
-    /// Gives memory back when nothing waits.
-    pub(crate) fn tidy(&mut self) {
+    /// Frees the queue if it is idle.
+    pub(crate) fn shrink_if_idle(&mut self) {
         if let Some(outbound) = &self.outbound
             && outbound.is_idle()
         {
@@ -48,29 +48,29 @@ impl State {
         }
     }
 
-    /// Asks the connection to look.
+    /// Wakes the connection's task.
     pub(crate) fn wake(&mut self) {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
     }
 
-    /// Whether retained messages are owed to the client.
-    pub(crate) fn is_owed(&self) -> bool {
+    pub(crate) fn has_pending_retained(&self) -> bool {
         self.backfill.as_ref().is_some_and(|owed| owed.is_due())
     }
 
-    /// Whether storage has to be read for the client to get more.
-    pub(crate) fn wants_refill(&self, bounds: &Bounds) -> bool {
+    /// Returns whether further deliveries need a read from storage.
+    pub(crate) fn wants_refill(&self, bounds: &QueueLimits) -> bool {
         match &self.outbound {
             Some(outbound) => {
-                outbound.wants_page(bounds).is_some() || self.is_owed() && outbound.queued() == 0
+                outbound.wants_page(bounds).is_some()
+                    || self.has_pending_retained() && outbound.queued() == 0
             },
-            None => self.is_owed(),
+            None => self.has_pending_retained(),
         }
     }
 
-    /// How far a QoS 2 message of the client has come. One whose work ended is what it ended as.
+    /// Returns the state of an inbound QoS 2 message, after applying a finished commit.
     pub(crate) fn inbound(&mut self, id: NonZeroU16) -> Option<Inbound> {
         let entry = self.inbound.get_mut(&id)?;
         if let Inbound::Committing(pending) = entry

@@ -1,4 +1,4 @@
-//! Mailboxes by their clients.
+//! A lock-striped map from client ID to mailbox.
 
 use std::{
     collections::BTreeMap,
@@ -14,17 +14,16 @@ use umbel_core::ids::{ClientId, ShardId};
 
 use super::Mailbox;
 
-/// Locks the table is spread over. Unrelated to shards: two clients of one shard need not wait for each other.
+/// Number of lock stripes. Independent of shards, so that clients of one shard need not contend.
 const STRIPES: u16 = 64;
 
 type Stripe = BTreeMap<ClientId, Arc<Mailbox>>;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Mailboxes {
     stripes: Box<[Mutex<Stripe>]>,
     count: AtomicUsize,
-    /// How many of them are windows.
+    /// Number of proxies.
     windows: AtomicUsize,
 }
 
@@ -39,24 +38,22 @@ impl Default for Mailboxes {
     }
 }
 
-/// One stripe, locked: whoever decides which session a client has holds this.
+/// A locked stripe. Hold it while deciding which session a client has.
 pub(crate) struct Locked<'a> {
     stripe: MutexGuard<'a, Stripe>,
     table: &'a Mailboxes,
 }
 
 impl Mailboxes {
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// The session of a client.
     pub(crate) fn get(&self, client: &ClientId) -> Option<Arc<Mailbox>> {
         self.stripe(client).lock().get(client).cloned()
     }
 
-    /// Locks the place of a client.
+    /// Locks the stripe of a client.
     pub(crate) fn lock(&self, client: &ClientId) -> Locked<'_> {
         Locked {
             stripe: self.stripe(client).lock(),
@@ -80,18 +77,18 @@ impl Mailboxes {
         page
     }
 
-    /// Looks at every session, stripe by stripe.
+    /// Visits every session, one stripe at a time.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&Arc<Mailbox>)) {
         for stripe in &self.stripes {
             stripe.lock().values().for_each(&mut visit);
         }
     }
 
-    /// Looks at every window of a durable session. Costs nothing where there is none, however many clients there are.
-    pub(crate) fn for_each_window(&self, mut visit: impl FnMut(&Arc<Mailbox>)) {
+    /// Visits every proxy. Skips the scan if there are none.
+    pub(crate) fn for_each_proxy(&self, mut visit: impl FnMut(&Arc<Mailbox>)) {
         if self.windows.load(Ordering::Acquire) > 0 {
             self.for_each(|mailbox| {
-                if mailbox.is_window() {
+                if mailbox.is_proxy() {
                     visit(mailbox);
                 }
             });
@@ -99,7 +96,7 @@ impl Mailboxes {
     }
 
     fn stripe(&self, client: &ClientId) -> &Mutex<Stripe> {
-        let index = usize::from(ShardId::of(client.as_str(), STRIPES).0);
+        let index = usize::from(ShardId::for_key(client.as_str(), STRIPES).0);
         self.stripes.get(index).unwrap_or_else(|| {
             unreachable!("a hash modulo {STRIPES} is below {STRIPES}") // the number of stripes is a constant
         })
@@ -112,22 +109,21 @@ impl Locked<'_> {
         self.stripe.get(client)
     }
 
-    /// Puts a session in the place of the one before.
+    /// Inserts or replaces a session.
     pub(crate) fn insert(&mut self, mailbox: Arc<Mailbox>) {
         let Mailboxes { count, windows, .. } = self.table;
-        windows.fetch_add(mailbox.is_window().into(), Ordering::AcqRel);
+        windows.fetch_add(mailbox.is_proxy().into(), Ordering::AcqRel);
         match self.stripe.insert(mailbox.client().clone(), mailbox) {
-            Some(before) => windows.fetch_sub(before.is_window().into(), Ordering::AcqRel),
+            Some(before) => windows.fetch_sub(before.is_proxy().into(), Ordering::AcqRel),
             None => count.fetch_add(1, Ordering::Relaxed),
         };
     }
 
-    /// Removes the session of a client.
     pub(crate) fn remove(&mut self, client: &ClientId) -> Option<Arc<Mailbox>> {
         let removed = self.stripe.remove(client)?;
         let Mailboxes { count, windows, .. } = self.table;
         count.fetch_sub(1, Ordering::Relaxed);
-        windows.fetch_sub(removed.is_window().into(), Ordering::AcqRel);
+        windows.fetch_sub(removed.is_proxy().into(), Ordering::AcqRel);
         Some(removed)
     }
 }

@@ -1,4 +1,4 @@
-//! Messages whose time is over make room: they are worth nothing to the client, and would keep out others.
+//! Removes expired messages, so that they do not take queue capacity from others.
 
 use umbel_core::{message::Qos, time::Timestamp};
 
@@ -6,7 +6,7 @@ use super::{Outbound, Row};
 use crate::broker::delivery::cost;
 
 impl Outbound {
-    /// When the first of the rows expires, if any does. A hint: that one may be gone.
+    /// Returns the earliest expiry of a row. A hint: that row may be deleted already.
     pub(crate) const fn first_expiry(&self) -> Option<Timestamp> {
         self.first_expiry
     }
@@ -16,7 +16,7 @@ impl Outbound {
         self.keeps_expired || self.first_expiry.is_some_and(|at| at <= now)
     }
 
-    /// All rows are going to be looked at: only what is noted from here on counts.
+    /// Resets the expiry hints before a scan of all rows.
     pub(crate) const fn begin_sweep(&mut self) {
         self.first_expiry = None;
         self.keeps_expired = false;
@@ -27,7 +27,7 @@ impl Outbound {
         self.first_expiry = at;
     }
 
-    /// A row that expires then was added.
+    /// Records the expiry of a new row.
     pub(crate) fn note_expiry(&mut self, at: Option<Timestamp>) {
         self.first_expiry = match (self.first_expiry, at) {
             (Some(known), Some(at)) => Some(known.min(at)),
@@ -35,7 +35,7 @@ impl Outbound {
         };
     }
 
-    /// Drops what expired among messages that only wait in memory, and says how many.
+    /// Drops expired memory-only messages and returns their number.
     pub(super) fn drop_expired(&mut self, now: Timestamp, has_rows: bool) -> usize {
         let is_over = |at: Timestamp| at <= now;
         let before = self.waiting.len();
@@ -62,8 +62,9 @@ impl Outbound {
         first.is_none_or(|first| *first >= sequence)
     }
 
-    /// These rows expired. Says which of them go: not those that are in memory, which are looked at when they are sent. What
-    /// an earlier connection may have been sent is sent again, however late (MQTT-4.4.0-1), unless it keeps out others.
+    /// Returns which of these expired rows to delete. Rows in memory are checked when they are sent
+    /// instead. Rows that an earlier connection may have been sent are resent despite expiry
+    /// (MQTT-4.4.0-1), unless the queue is full.
     pub(crate) fn expire(&mut self, rows: &[Row], is_full: bool) -> Vec<u64> {
         let mut gone = Vec::new();
         for row in rows {

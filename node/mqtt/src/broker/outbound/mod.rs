@@ -1,14 +1,16 @@
-//! What waits for one client: messages in order, the window of those sent and not acknowledged, and the count of
-//! those that only storage holds.
+//! The outbound queue of one client: waiting messages, the in-flight window, and the count of
+//! messages that are only in storage.
 //!
-//! Pure: no clock, no storage, no socket. The owner of the mailbox asks it what to do and does it.
+//! This is a pure state machine without clock, storage or socket. The mailbox performs the I/O.
 //!
-//! Every QoS 1 and 2 message of a session takes the next *sequence number*; its packet identifier follows from it, so
-//! that a restart finds the same identifier (MQTT-4.4.0-1). Sequence numbers of a durable session name rows in
-//! [`umbel_storage::Table::Queue`]: a message is sent only when its row, and every row before it, is committed.
+//! Each QoS 1 and 2 message gets the session's next *sequence number*. The packet identifier is
+//! derived from it, so it is the same after a restart (MQTT-4.4.0-1). In a durable session,
+//! sequence numbers identify rows in [`umbel_storage::Table::Queue`]. A message is sent only after
+//! its row and all earlier rows are committed.
 //!
-//! The home of a durable session uses it to decide what is pushed, and what is pushed counts as sent; the window of
-//! the session uses another one for what came ([`Outbound::take`]) and what the client acknowledged.
+//! A durable session uses this type to decide what to push, and counts pushed messages as sent. Its
+//! proxy has a second instance for the messages that it received ([`Outbound::accept_pushed`]) and
+//! their acknowledgments.
 
 mod acknowledge;
 mod expire;
@@ -21,43 +23,42 @@ use std::collections::{BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 use umbel_core::{message::Qos, time::Timestamp};
 
-pub(crate) use self::remainder::{Leavings, RowsLeft};
-use self::sequence::follow;
-use super::delivery::{Bounds, Delivery, IDENTIFIERS, Lender, cost, packet_id};
+pub(crate) use self::remainder::{RemainingRows, Undelivered};
+use self::sequence::continue_sequence;
+use super::delivery::{Delivery, Lender, PACKET_ID_COUNT, QueueLimits, cost, packet_id};
 
-/// What became of a message that was offered.
+/// The result of offering a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Offered {
-    /// It waits in memory.
+pub(crate) enum OfferResult {
+    /// Queued in memory.
     Queued,
-    /// It waits in memory, and older messages had to go for it.
+    /// Queued in memory by evicting older messages.
     QueuedInsteadOf {
-        /// QoS 0 messages that went.
+        /// Evicted QoS 0 messages.
         dropped: usize,
-        /// Messages that had expired.
+        /// Evicted expired messages.
         expired: usize,
     },
-    /// It took this sequence number; its row has to be committed before it is sent.
+    /// Assigned this sequence number. The row must be committed before the message is sent.
     ToStore(u64),
-    /// There was no room.
     Full,
 }
 
-/// How far a QoS 1 or 2 message has come.
+/// The delivery stage of a QoS 1 or 2 message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     /// PUBLISH sent, or about to be.
     Sent,
-    /// PUBREC came; the row that says so is not committed yet.
+    /// PUBREC received, but not committed yet.
     Received,
     /// PUBREL sent.
     Released,
 }
 
-/// Rows that are read at once.
+/// Maximum number of rows per read.
 const PAGE_MAX: usize = 1_000;
-/// Bytes of messages of shared subscriptions that are kept in memory while a client without a durable session has not
-/// acknowledged them. One message may be larger.
+/// Memory limit for unacknowledged shared-subscription messages of a clean session. A single
+/// message may exceed it.
 const SHARED_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Clone, Debug)]
@@ -66,35 +67,35 @@ struct InFlight {
     cost: usize,
     qos: Qos,
     stage: Stage,
-    /// The message, if another member of its shared subscription gets it should this session end.
+    /// Kept for redelivery to another member of the shared subscription if this session ends.
     shared: Option<Box<Delivery>>,
 }
 
-/// What an acknowledgement did.
+/// The effect of an acknowledgment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Acknowledged {
-    /// The message is done; a durable session's row can go.
+pub(crate) enum AckEffect {
+    /// The delivery is complete, and a durable session can delete the row.
     Finished(u64),
-    /// PUBREC came for the first time: the row has to say so before PUBREL is sent.
+    /// First PUBREC. It must be persisted before PUBREL is sent.
     Received(u64),
-    /// PUBREC came again: PUBREL is due again.
-    Again,
+    /// Duplicate PUBREC. Resend PUBREL.
+    Duplicate,
     /// Nothing in flight has this identifier, or not in this stage.
     Unknown,
 }
 
-/// Which rows to read next.
+/// The next range of rows to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PageRequest {
-    /// Rows above this.
+    /// Exclusive lower bound.
     pub(crate) after: u64,
-    /// Rows from here on may have gaps that will be filled: they are not taken from this page.
+    /// Exclusive upper bound. Later rows may have gaps that pending commits will fill.
     pub(crate) before: u64,
-    /// Most rows.
     pub(crate) limit: usize,
-    /// Rows that were being deleted when the reading began: it may have met them, also if they are gone by its end.
+    /// Rows pending deletion when the read began. The read may return them even if they are deleted
+    /// before it ends.
     deleting: BTreeSet<u64>,
-    /// Of which reading this is a part.
+    /// The read generation of this request.
     turn: u64,
 }
 
@@ -107,7 +108,6 @@ pub(crate) struct Row {
     pub(crate) released: bool,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Outbound {
     waiting: VecDeque<Delivery>,
@@ -115,13 +115,14 @@ pub(crate) struct Outbound {
     waiting_qos0: usize,
     inflight: VecDeque<InFlight>,
     inflight_bytes: usize,
-    /// Those of them that are kept for other members of shared subscriptions.
+    /// The part of `inflight_bytes` that is kept for other members of shared subscriptions.
     shared_bytes: usize,
     /// Sequence numbers whose rows are proposed and not committed, ascending.
     uncommitted: VecDeque<u64>,
     /// Acknowledged rows whose deletion is not committed: they must not be read again.
     deleting: BTreeSet<u64>,
-    /// Those of them that are no longer this client's, and stay until another member of their group has the message.
+    /// The part of `deleting` that is being reassigned. These rows stay until another group member
+    /// has the message.
     of_others: BTreeSet<u64>,
     next_sequence: u64,
     /// Rows up to here belong to an earlier session of this client.
@@ -138,13 +139,15 @@ pub(crate) struct Outbound {
     highest: u64,
     /// Some rows came by shared subscriptions.
     has_shared: bool,
-    /// When the first row expires, if that is known of any.
+    /// Earliest known expiry of a row.
     first_expiry: Option<Timestamp>,
     /// Some rows expired, and stay because the client may have been sent them.
     keeps_expired: bool,
-    /// Messages that the client is done with, or must not be given to another, and of which another node keeps copies.
+    /// Messages whose backup on another node can be released, because they are acknowledged or must
+    /// not be redelivered.
     returned: Vec<Lender>,
-    /// Counts how often rows are read from the start: what was read for an earlier window is not taken by a later one.
+    /// Read generation. Incremented when reading restarts, so that a new proxy ignores pages read
+    /// for an earlier one.
     turn: u64,
 }
 
@@ -160,8 +163,8 @@ impl Outbound {
         }
     }
 
-    /// What a restart knows from the rows it found: any of the first `window` may have been sent before. New messages
-    /// take numbers from `first` on, or above the rows.
+    /// Rebuilds the state from stored rows. The first `window` rows may have been sent before. New
+    /// sequence numbers start at `first` or above the rows.
     pub(crate) fn recovered(rows: &[(u64, usize)], window: usize, first: u64) -> Self {
         let last = rows.last().map_or(0, |(sequence, _)| *sequence);
         let sent = rows
@@ -171,7 +174,7 @@ impl Outbound {
             .map_or(0, |(sequence, _)| *sequence);
         let count = rows.len() as u64;
         Self {
-            next_sequence: follow(last, first),
+            next_sequence: continue_sequence(last, first),
             spilled: count,
             stored_messages: count,
             stored_bytes: rows.iter().map(|(_, cost)| *cost as u64).sum(),
@@ -180,14 +183,15 @@ impl Outbound {
         }
     }
 
-    /// Takes a message for a session that keeps nothing beyond its connection, or of QoS 0. When full, QoS 0 goes
-    /// first, then the newest. `has_rows`: those with a number have rows, which only their home may give up.
+    /// Queues a message of a clean session, or of QoS 0. A full queue drops QoS 0 messages first,
+    /// then the newest. With `has_rows`, numbered messages are stored and only the durable session
+    /// may drop them.
     pub(crate) fn offer(
         &mut self,
         mut delivery: Delivery,
-        bounds: &Bounds,
+        bounds: &QueueLimits,
         has_rows: bool,
-    ) -> Offered {
+    ) -> OfferResult {
         let size = cost(&delivery.message);
         let mut dropped = 0;
         let expired = if self.is_full(size, bounds) {
@@ -197,7 +201,7 @@ impl Outbound {
         };
         while self.is_full(size, bounds) {
             if delivery.qos == Qos::AtMostOnce || !self.drop_oldest_qos0() {
-                return Offered::Full;
+                return OfferResult::Full;
             }
             dropped += 1;
         }
@@ -207,23 +211,23 @@ impl Outbound {
         }
         self.push(delivery, size);
         if dropped + expired == 0 {
-            Offered::Queued
+            OfferResult::Queued
         } else {
-            Offered::QueuedInsteadOf { dropped, expired }
+            OfferResult::QueuedInsteadOf { dropped, expired }
         }
     }
 
-    /// Takes a QoS 1 or 2 message for a durable session. It is kept in memory too if the client is connected and
-    /// nothing older is only in storage.
+    /// Queues a QoS 1 or 2 message for a durable session. It also stays in memory if the client is
+    /// connected and no older message is spilled.
     pub(crate) fn offer_durable(
         &mut self,
         mut delivery: Delivery,
-        bounds: &Bounds,
+        bounds: &QueueLimits,
         connected: bool,
-    ) -> Offered {
+    ) -> OfferResult {
         let size = cost(&delivery.message);
         if self.is_store_full(size, bounds) {
-            return Offered::Full;
+            return OfferResult::Full;
         }
         let sequence = self.next_sequence;
         self.next_sequence += 1;
@@ -234,16 +238,16 @@ impl Outbound {
         self.has_shared |= delivery.share.is_some();
         if connected && self.spilled == 0 && !self.is_full(size, bounds) {
             delivery.sequence = sequence;
-            delivery.share = None; // the row has it
+            delivery.share = None; // The row keeps the shared subscription.
             self.loaded = sequence;
             self.push(delivery, size);
         } else {
             self.spilled += 1;
         }
-        Offered::ToStore(sequence)
+        OfferResult::ToStore(sequence)
     }
 
-    /// The row of a message is committed, or will never be.
+    /// Records whether a message's row was committed.
     pub(crate) fn settle(&mut self, sequence: u64, size: usize, is_stored: bool) {
         if let Ok(index) = self.uncommitted.binary_search(&sequence) {
             self.uncommitted.remove(index);
@@ -266,7 +270,8 @@ impl Outbound {
         }
     }
 
-    /// The next message to send, if the window of `window` unacknowledged ones has room. QoS 1 and 2 enter the window.
+    /// Pops the next message to send. QoS 1 and 2 messages need a free place in the in-flight
+    /// `window`.
     pub(crate) fn next(&mut self, window: usize) -> Option<Delivery> {
         let head = self.waiting.front()?;
         if head.qos > Qos::AtMostOnce && !self.may_send(head.sequence, window) {
@@ -279,11 +284,12 @@ impl Outbound {
         let delivery = self.waiting.pop_front()?;
         self.forget(&delivery);
         if delivery.qos == Qos::ExactlyOnce {
-            // the client may have it from here on: nobody else gets it (MQTT-4.8.2-5)
-            self.give_back(&delivery);
+            // The client may have the message from now on, so no other member may get it
+            // (MQTT-4.8.2-5).
+            self.release_backup(&delivery);
         }
         if delivery.qos > Qos::AtMostOnce {
-            self.enter(InFlight {
+            self.add_inflight(InFlight {
                 sequence: delivery.sequence,
                 cost: cost(&delivery.message),
                 qos: delivery.qos,
@@ -303,8 +309,8 @@ impl Outbound {
         sequence <= self.sent
     }
 
-    /// What to read next, if memory has room and storage has more.
-    pub(crate) fn wants_page(&self, bounds: &Bounds) -> Option<PageRequest> {
+    /// Returns the next page to read, if memory is available and storage has more rows.
+    pub(crate) fn wants_page(&self, bounds: &QueueLimits) -> Option<PageRequest> {
         let room = bounds.window_messages.saturating_sub(self.waiting.len());
         let before = self
             .uncommitted
@@ -324,13 +330,14 @@ impl Outbound {
         })
     }
 
-    /// Takes the rows that were read for a request, in order. `is_last`: storage had no more.
+    /// Appends the rows that were read for `request`, in order. `is_last` means that storage had no
+    /// more.
     pub(crate) fn page_in(
         &mut self,
         request: &PageRequest,
         rows: Vec<Delivery>,
         is_last: bool,
-        bounds: &Bounds,
+        bounds: &QueueLimits,
     ) {
         if (request.turn, request.after) != (self.turn, self.loaded) {
             return; // the connection changed meanwhile
@@ -349,7 +356,7 @@ impl Outbound {
             self.spilled = self.spilled.saturating_sub(1);
             self.push(row, size);
         }
-        // a count that drifted must not make us read an empty table for ever
+        // A drifted count must not cause endless reads of an empty table.
         if is_last && request.before == self.next_sequence {
             self.spilled = 0;
         }
@@ -360,7 +367,7 @@ impl Outbound {
         (self.waiting.len(), self.waiting_qos0)
     }
 
-    /// Whether nothing is left to remember but the next sequence number.
+    /// Returns whether the next sequence number is the only remaining state.
     pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty()
             && self.inflight.is_empty()
@@ -369,7 +376,7 @@ impl Outbound {
             && self.stored_messages == 0
     }
 
-    /// Up to which row this was read, if only storage held something.
+    /// Returns the highest sequence number loaded from storage.
     pub(crate) const fn loaded(&self) -> u64 {
         self.loaded
     }
@@ -394,61 +401,61 @@ impl Outbound {
             .uncommitted
             .front()
             .is_none_or(|first| *first > sequence);
-        is_committed && self.inflight.len() < window && self.is_distinct(sequence)
+        is_committed && self.inflight.len() < window && self.is_packet_id_free(sequence)
     }
 
-    /// Whether no message in flight has the packet identifier of this one, nor one of which the row is not gone for good:
-    /// after a crash, what is left of that one would be said with the same identifier. However wide the window, one
-    /// that is never acknowledged blocks the reuse of its identifier; and the numbers of two homes of a session, one
-    /// after the other, are far apart, so that their identifiers may meet.
-    fn is_distinct(&self, sequence: u64) -> bool {
+    /// Returns whether the packet identifier of `sequence` is free. It must not belong to an
+    /// in-flight message, or to an undeleted row, which a crash would resend. Collisions are
+    /// possible with any window size: one message may never be acknowledged, and sequence numbers
+    /// jump when the owner changes.
+    fn is_packet_id_free(&self, sequence: u64) -> bool {
         let oldest = self.inflight.front().map(|oldest| oldest.sequence);
         let oldest = oldest
             .into_iter()
             .chain(self.deleting.first().copied())
             .min();
-        let is_near = oldest.is_none_or(|oldest| sequence.wrapping_sub(oldest) < IDENTIFIERS);
+        let is_near = oldest.is_none_or(|oldest| sequence.wrapping_sub(oldest) < PACKET_ID_COUNT);
         let id = packet_id(sequence);
         is_near
             || self.position(id).is_none()
                 && !self.deleting.iter().any(|gone| packet_id(*gone) == id)
     }
 
-    /// Whether the next message waits for another's row to go.
+    /// Returns whether the next message is blocked by a packet identifier in use.
     pub(crate) fn waits_for_identifier(&self) -> bool {
         self.waiting
             .front()
-            .is_some_and(|head| head.sequence > 0 && !self.is_distinct(head.sequence))
+            .is_some_and(|head| head.sequence > 0 && !self.is_packet_id_free(head.sequence))
     }
 
-    fn give_back(&mut self, done: &Delivery) {
+    fn release_backup(&mut self, done: &Delivery) {
         let lender = done.share.as_ref().and_then(|share| share.lender);
         self.returned.extend(lender);
     }
 
-    /// What other nodes need not keep any more.
+    /// Takes the backups that other nodes can release.
     pub(crate) fn take_returned(&mut self) -> Vec<Lender> {
         std::mem::take(&mut self.returned)
     }
 
-    fn enter(&mut self, one: InFlight) {
+    fn add_inflight(&mut self, one: InFlight) {
         self.inflight_bytes += one.cost;
         self.shared_bytes += one.shared.as_ref().map_or(0, |_| one.cost);
         self.highest = self.highest.max(one.sequence);
         self.inflight.push_back(one);
     }
 
-    /// Whether a message of this size would find room.
-    pub(crate) fn has_room(&self, size: usize, bounds: &Bounds, durable: bool) -> bool {
+    /// Returns whether a message of this size fits.
+    pub(crate) fn has_capacity(&self, size: usize, bounds: &QueueLimits, durable: bool) -> bool {
         !(self.is_full(size, bounds) || durable && self.is_store_full(size, bounds))
     }
 
-    const fn is_store_full(&self, size: usize, bounds: &Bounds) -> bool {
+    const fn is_store_full(&self, size: usize, bounds: &QueueLimits) -> bool {
         self.stored_messages >= bounds.stored_messages
             || self.stored_bytes + size as u64 > bounds.stored_bytes
     }
 
-    fn is_full(&self, size: usize, bounds: &Bounds) -> bool {
+    fn is_full(&self, size: usize, bounds: &QueueLimits) -> bool {
         self.waiting.len() >= bounds.window_messages
             || self.waiting_bytes + size > bounds.window_bytes && !self.waiting.is_empty()
     }

@@ -1,4 +1,4 @@
-//! What is left of a queue when its session ends with the connection.
+//! The undelivered messages of an ended session.
 
 use std::collections::BTreeSet;
 
@@ -7,20 +7,19 @@ use umbel_core::{message::Qos, share};
 use super::{Outbound, Stage};
 use crate::broker::delivery::{Delivery, Lender};
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Leavings {
+pub(crate) struct Undelivered {
     /// Messages of shared subscriptions, in order: other members get them.
     pub(crate) shared: Vec<Delivery>,
-    /// Messages that nobody gets any more.
+    /// Number of messages that are lost.
     pub(crate) lost: usize,
-    /// What other nodes need not keep any more.
+    /// Backups that other nodes can release.
     pub(crate) returned: Vec<Lender>,
 }
 
-/// Which rows a durable session leaves when it is over; by default none.
+/// The remaining rows of an ended durable session. Empty by default.
 #[derive(Debug, Default)]
-pub(crate) struct RowsLeft {
+pub(crate) struct RemainingRows {
     /// Some came by a shared subscription.
     pub(crate) has_shared: bool,
     /// Rows up to here are of an earlier session.
@@ -29,20 +28,20 @@ pub(crate) struct RowsLeft {
     pub(crate) next: u64,
     /// Up to here the client may have been sent them.
     pub(crate) sent: u64,
-    /// Proposed and not known to be committed, or seen to already.
+    /// Rows that are not known to be committed, or are already being reassigned.
     pub(crate) unsettled: BTreeSet<u64>,
     /// Acknowledged.
     pub(crate) deleting: BTreeSet<u64>,
 }
 
 impl Outbound {
-    /// What a restart found: some rows came by shared subscriptions.
+    /// Records whether recovery found rows from shared subscriptions.
     pub(crate) const fn set_has_shared(&mut self, has_shared: bool) {
         self.has_shared = has_shared;
     }
 
-    /// A row that only storage holds is another member's to get.
-    pub(crate) fn leave_out(&mut self, sequence: u64, cost: usize) {
+    /// Reassigns a spilled row to another member.
+    pub(crate) fn reassign_row(&mut self, sequence: u64, cost: usize) {
         self.spilled = self.spilled.saturating_sub(1);
         self.uncount(cost);
         self.deleting.insert(sequence);
@@ -54,21 +53,21 @@ impl Outbound {
         self.has_shared && self.stored_messages > 0
     }
 
-    /// As [`Self::leave_out`], until it is [taken back](Self::take_back). False if the row is not there to be given: not
-    /// committed, in memory, or given already.
-    pub(crate) fn lend(&mut self, sequence: u64, cost: usize) -> bool {
+    /// Like [`Self::reassign_row`], but can be [undone](Self::restore_row). Returns false if the
+    /// row is uncommitted, in memory or already reassigned.
+    pub(crate) fn try_reassign_row(&mut self, sequence: u64, cost: usize) -> bool {
         let is_there = sequence > self.loaded
             && sequence < self.next_sequence
             && !self.deleting.contains(&sequence)
             && self.uncommitted.binary_search(&sequence).is_err();
         if is_there {
-            self.leave_out(sequence, cost);
+            self.reassign_row(sequence, cost);
         }
         is_there
     }
 
-    /// Nobody else took it.
-    pub(crate) fn take_back(&mut self, sequence: u64, cost: usize) {
+    /// Restores a row that no other member accepted.
+    pub(crate) fn restore_row(&mut self, sequence: u64, cost: usize) {
         if self.deleting.remove(&sequence) {
             self.of_others.remove(&sequence);
             self.spilled += 1;
@@ -77,9 +76,9 @@ impl Outbound {
         }
     }
 
-    /// See [`RowsLeft`].
-    pub(crate) fn rows_left(&self) -> RowsLeft {
-        RowsLeft {
+    /// See [`RemainingRows`].
+    pub(crate) fn rows_left(&self) -> RemainingRows {
+        RemainingRows {
             has_shared: self.has_shared,
             base: self.base,
             next: self.next_sequence,
@@ -94,14 +93,15 @@ impl Outbound {
         }
     }
 
-    /// The session is over. Only messages whose content is in memory can be left to others: rows are their home's business.
-    pub(crate) fn leave(self) -> Leavings {
-        let mut left = Leavings {
+    /// Ends the queue. Only in-memory messages are returned for redelivery. The durable session
+    /// handles stored rows.
+    pub(crate) fn into_undelivered(self) -> Undelivered {
+        let mut left = Undelivered {
             returned: self.returned,
-            ..Leavings::default()
+            ..Undelivered::default()
         };
         for one in self.inflight {
-            // after PUBREC the message is the client's
+            // After PUBREC, the client owns the message.
             let Some(delivery) = one.shared.filter(|_| one.stage == Stage::Sent) else {
                 continue;
             };
@@ -114,10 +114,10 @@ impl Outbound {
     }
 }
 
-impl Leavings {
+impl Undelivered {
     fn add(&mut self, delivery: Delivery, was_sent: bool) {
         let qos = delivery.qos;
-        if delivery.share.is_some() && share::goes_on(qos, was_sent) {
+        if delivery.share.is_some() && share::should_reassign(qos, was_sent) {
             self.shared.push(delivery);
         } else {
             self.lost += usize::from(qos > Qos::AtMostOnce || !was_sent);

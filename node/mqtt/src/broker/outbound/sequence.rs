@@ -1,19 +1,19 @@
-//! Sequence numbers of one home after another.
+//! Sequence numbers across owner changes.
 
-use crate::broker::delivery::IDENTIFIERS;
+use crate::broker::delivery::PACKET_ID_COUNT;
 
-/// The lowest number from `first` on, and above `last`, of which the packet identifier follows that of `last`: as if there
-/// were no gap, so that identifiers of rows and of new messages do not meet before they have gone round.
-pub(super) const fn follow(last: u64, first: u64) -> u64 {
+/// Returns the lowest number, at least `first` and above `last`, whose packet identifier follows
+/// that of `last`. Identifiers of stored and new messages then collide only after wrapping around.
+pub(super) const fn continue_sequence(last: u64, first: u64) -> u64 {
     let next = last + 1;
     if first <= next {
         return next;
     }
-    let ahead = (first - next) % IDENTIFIERS;
+    let ahead = (first - next) % PACKET_ID_COUNT;
     if ahead == 0 {
         first
     } else {
-        first + (IDENTIFIERS - ahead)
+        first + (PACKET_ID_COUNT - ahead)
     }
 }
 
@@ -23,7 +23,7 @@ mod tests {
     use crate::broker::delivery::packet_id;
 
     #[test]
-    fn numbers_of_the_next_home_go_on_with_the_identifiers_of_the_last() {
+    fn packet_identifiers_are_contiguous_across_owners() {
         for (last, first) in [
             (0, 1),
             (7, 1),
@@ -32,8 +32,8 @@ mod tests {
             (7, 1 << 32),
             ((1 << 32) + 5, 2 << 32),
         ] {
-            let next = follow(last, first);
-            assert!(next > last && next >= first && next - first < IDENTIFIERS + last);
+            let next = continue_sequence(last, first);
+            assert!(next > last && next >= first && next - first < PACKET_ID_COUNT + last);
             assert_eq!(packet_id(next), packet_id(last + 1));
         }
     }

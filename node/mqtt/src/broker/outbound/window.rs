@@ -1,14 +1,15 @@
-//! Between a home and its window: what is pushed, what came, and what is left of it when one of them loses the other.
+//! Queue operations between a durable session and its proxy: push, receive, detach and resume.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use umbel_core::message::Qos;
 
 use super::{InFlight, Outbound, Row, Stage};
-use crate::broker::delivery::{Bounds, Delivery, cost};
+use crate::broker::delivery::{Delivery, QueueLimits, cost};
 
 impl Outbound {
-    /// As [`Self::next`], and what is unacknowledged is bounded in bytes, too: a window holds it in memory.
+    /// Like [`Self::next`], but also limits the unacknowledged bytes, which the proxy holds in
+    /// memory.
     pub(crate) fn next_within(&mut self, window: usize, bytes: usize) -> Option<Delivery> {
         let head = self.waiting.front()?;
         let is_bound = head.qos > Qos::AtMostOnce && !self.inflight.is_empty();
@@ -18,9 +19,9 @@ impl Outbound {
         self.next(window)
     }
 
-    /// A window takes what its home pushed. The home bounds messages with a number; of those without, the oldest go when
-    /// it is too much, and it says how many. One that came before is not taken again.
-    pub(crate) fn take(&mut self, delivery: Delivery, bounds: &Bounds) -> usize {
+    /// Queues a pushed message in a proxy, ignoring duplicates. The owner limits numbered messages.
+    /// If the queue is full, the oldest QoS 0 messages are dropped. Returns the number dropped.
+    pub(crate) fn accept_pushed(&mut self, delivery: Delivery, bounds: &QueueLimits) -> usize {
         let size = cost(&delivery.message);
         let mut dropped = 0;
         if delivery.qos > Qos::AtMostOnce {
@@ -40,7 +41,7 @@ impl Outbound {
         dropped
     }
 
-    /// Every numbered message that came and is not done, and how far it is.
+    /// Returns the sequence number and stage of each unfinished message.
     pub(crate) fn unacknowledged(&self) -> Vec<(u64, Stage)> {
         let waiting = self.waiting.iter().filter(|one| one.sequence > 0);
         let waiting = waiting.map(|one| {
@@ -55,9 +56,10 @@ impl Outbound {
         inflight.chain(waiting).collect()
     }
 
-    /// A window that lost its home, or its way there, says what it has: `unacknowledged` up to the sequence number
-    /// `highest`. `rows` are all rows up to there, and `deleting` those that were being deleted when they were read. Those
-    /// the window has stay in flight; the others are done. Says which rows have to go.
+    /// Resumes with a reattaching proxy, which holds `unacknowledged` and has received up to
+    /// `highest`. `rows` are all rows up to `highest`, and `deleting` those pending deletion when
+    /// they were read. Rows that the proxy holds stay in flight. Returns the others, which must be
+    /// deleted.
     pub(crate) fn resume(
         &mut self,
         rows: &[Row],
@@ -73,7 +75,7 @@ impl Outbound {
             }
             self.spilled = self.spilled.saturating_sub(1);
             if unacknowledged.contains_key(&row.sequence) {
-                self.enter(InFlight {
+                self.add_inflight(InFlight {
                     sequence: row.sequence,
                     cost: row.cost,
                     qos: row.qos,
@@ -91,7 +93,7 @@ impl Outbound {
             }
         }
         self.loaded = self.loaded.max(highest);
-        // numbers that a client may know are not given out again, whatever was recovered
+        // Never reuse a number that the client may know, regardless of what was recovered.
         self.next_sequence = self.next_sequence.max(highest + 1);
         done
     }
@@ -106,7 +108,7 @@ impl Outbound {
         self.base
     }
 
-    /// Up to which sequence number an earlier connection may have been sent.
+    /// Returns the highest sequence number that an earlier connection may have been sent.
     pub(crate) const fn sent(&self) -> u64 {
         self.sent
     }
@@ -121,8 +123,9 @@ impl Outbound {
         self.highest
     }
 
-    /// The window of a home is gone. The rows stay and are read again for the next one. `sent`: how far the client was
-    /// sent messages, if that is known; else all that was pushed may have been.
+    /// Resets the queue after its proxy detached. The rows are read again for the next one. `sent`
+    /// is the highest sequence number sent to the client. If it is unknown, all pushed messages
+    /// count as sent.
     pub(crate) fn detach(&mut self, sent: Option<u64>) -> usize {
         let lost = self.waiting_qos0;
         self.sent = self.sent.max(sent.unwrap_or(self.highest));

@@ -1,8 +1,8 @@
-//! What gateways and homes of durable sessions say to each other.
+//! RPCs between gateways and the owners of durable sessions.
 //!
-//! A *home* keeps what outlives a connection: the queue, the subscriptions, the identifiers of QoS 2 messages that were
-//! received. A *gateway* has the connection. Everything here names the connection by its epoch: a home listens to the
-//! highest one it has heard of.
+//! The owner stores the queue, the subscriptions and the identifiers of inbound QoS 2 messages. The
+//! gateway holds the connection. Messages identify the connection by epoch, and the owner accepts
+//! the highest epoch that it has seen.
 
 use std::{
     num::{NonZeroU16, NonZeroU32},
@@ -20,61 +20,57 @@ use crate::broker::ticket::Outcome;
 
 pub use crate::broker::outbound::Stage;
 
-/// A connection of a client whose session has a home.
+/// Identifies one connection of a client with a durable session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Speaker {
-    /// Whose.
+pub struct ConnectionRef {
     pub client: ClientId,
-    /// Which of its connections.
     pub epoch: SessionEpoch,
 }
 
-/// A gateway asks to be the one the home pushes to.
+/// A gateway's request to receive the pushes of a session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Attach {
-    /// For which connection.
-    pub speaker: Speaker,
-    /// Names this attempt: what is pushed carries it. Rises with each attempt of a gateway.
+    pub speaker: ConnectionRef,
+    /// Identifies this attempt in pushes. Increases with each attempt of a gateway.
     pub generation: u64,
-    /// The life of the gateway that has the connection.
+    /// The gateway's incarnation.
     pub boot: Boot,
-    /// The session begins with this connection; what an older one left is gone.
+    /// The session is new, and any earlier state is discarded.
     pub fresh: bool,
-    /// Most unacknowledged messages the client takes.
+    /// Maximum number of unacknowledged messages to the client.
     pub window: u16,
-    /// What the gateway holds and the client has not acknowledged.
+    /// Messages that the gateway holds and the client has not acknowledged.
     pub unacknowledged: Vec<(u64, Stage)>,
     /// The highest sequence number that was pushed for this connection.
     pub highest: u64,
-    /// Up to which sequence number an earlier connection may have been sent, if a home has said so.
+    /// Highest sequence number that an earlier connection may have been sent, if an owner reported
+    /// it.
     pub sent: Option<u64>,
 }
 
-/// What a gateway has to know of the session.
+/// The session state that the gateway needs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Attached {
     /// Identifiers of QoS 2 messages that were received and not released.
     pub inbound: Vec<NonZeroU16>,
-    /// How many subscriptions there are.
     pub subscriptions: usize,
 }
 
-/// A subscription that is asked for and may be given.
+/// An authorized subscription request.
 #[expect(
     clippy::struct_excessive_bools,
-    reason = "each is one the protocol has: MQTT 5.0, 3.8.3.1"
+    reason = "subscription options of MQTT 5.0, 3.8.3.1"
 )]
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Wanted {
-    /// The filter's text.
+pub struct SubscriptionRequest {
     pub filter: String,
     /// Highest quality of service.
     pub qos: Qos,
-    /// Not what the client published itself.
+    /// Do not deliver the client's own messages.
     pub no_local: bool,
     /// Keeps the publisher's retain flag.
     pub retain_as_published: bool,
-    /// The client's identifier for it.
+    /// Subscription identifier.
     pub id: Option<NonZeroU32>,
     /// Retained messages are due even if the subscription was there already.
     pub retained_if_known: bool,
@@ -82,131 +78,119 @@ pub struct Wanted {
     pub retained_if_new: bool,
 }
 
-/// How far a window of a gateway got.
+/// The progress of a proxy, for reconciliation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Held {
-    /// Which.
-    pub speaker: Speaker,
-    /// Its attempt that was answered.
+pub struct ProxyProgress {
+    pub speaker: ConnectionRef,
+    /// The generation of the successful attach.
     pub generation: u64,
-    /// Messages that came.
+    /// Number of messages received.
     pub received: u64,
-    /// Messages that were acknowledged to the home.
+    /// Number of acknowledgments forwarded to the owner.
     pub acked: u64,
 }
 
-/// A question.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Ask {
-    /// Push to me.
+pub enum SessionRequest {
+    /// Attaches the gateway's proxy.
     Attach(Box<Attach>),
-    /// PUBREC came for this message: let its row say so.
-    Received(Speaker, u64),
-    /// The effect of a QoS 2 message is done: remember its identifier.
-    Remember(Speaker, NonZeroU16),
-    /// PUBREL came: the identifier is free.
-    Free(Speaker, NonZeroU16),
-    /// The client subscribes.
-    Subscribe(Speaker, Vec<Wanted>),
-    /// The client unsubscribes.
-    Unsubscribe(Speaker, Vec<String>),
-    /// This is how far my windows are: which of them have to attach again?
-    Hold(Vec<Held>),
+    /// Persists the PUBREC of a message.
+    Received(ConnectionRef, u64),
+    /// Persists the identifier of a processed QoS 2 message.
+    Remember(ConnectionRef, NonZeroU16),
+    /// Releases an identifier after PUBREL.
+    Free(ConnectionRef, NonZeroU16),
+    Subscribe(ConnectionRef, Vec<SubscriptionRequest>),
+    Unsubscribe(ConnectionRef, Vec<String>),
+    /// Reports the progress of proxies, to learn which must reattach.
+    Hold(Vec<ProxyProgress>),
 }
 
-/// Its answer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Reply {
-    /// From here on it is pushed to the gateway.
+pub enum SessionResponse {
+    /// The owner now pushes to the gateway.
     Attached(Box<Attached>),
-    /// This is how it ended.
-    Settled(Settled),
-    /// The subscriptions that found room, and how keeping them ended.
-    Subscribed(Vec<bool>, Settled),
-    /// Which subscriptions existed, and how forgetting them ended.
-    Unsubscribed(Vec<bool>, Settled),
-    /// The positions of the windows that have to attach again.
+    Settled(CommitOutcome),
+    /// Whether each subscription was within the limit, and the commit outcome.
+    Subscribed(Vec<bool>, CommitOutcome),
+    /// Whether each subscription existed, and the commit outcome.
+    Unsubscribed(Vec<bool>, CommitOutcome),
+    /// Indexes of the proxies that must reattach.
     Lost(Vec<u32>),
-    /// This node is not the session's home, or not yet.
+    /// This node does not own the session, or has not loaded it yet.
     NotHere,
     /// The connection is not attached: attach again.
     NotAttached,
-    /// A newer connection speaks for the client.
+    /// A newer connection has taken over.
     Stale,
-    /// There are too many sessions here.
+    /// The session limit is reached.
     Full,
 }
 
-/// How a piece of work ended.
+/// The outcome of a durable operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Settled {
-    /// It is done, and durable.
+pub enum CommitOutcome {
+    /// Committed.
     Done,
-    /// Not done: a bound was reached.
     QuotaExceeded,
-    /// Not done: larger than a log entry may be.
+    /// Exceeds the size of a log entry.
     TooLarge,
-    /// Not done, or not known to be.
+    /// Failed, or the outcome is unknown.
     Unavailable,
 }
 
-/// A message on its way to a window.
+/// A message pushed to a proxy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Item {
-    /// Place in the order of the session's QoS 1 and 2 messages; 0 for QoS 0.
+pub struct PushedMessage {
+    /// Position among the session's QoS 1 and 2 messages. 0 for QoS 0.
     pub sequence: u64,
-    /// The message.
     pub message: Arc<Message>,
-    /// As the client gets it.
+    /// QoS of this delivery.
     pub qos: Qos,
-    /// As the client gets it.
+    /// Retain flag of this delivery.
     pub retain: bool,
-    /// Of all subscriptions that matched.
+    /// Identifiers of all matching subscriptions.
     pub subscription_ids: Vec<NonZeroU32>,
-    /// The client has it: only PUBREL is left to send.
+    /// PUBREC was received, so only PUBREL remains to be sent.
     pub released: bool,
 }
 
-/// Messages for a window.
+/// A batch of messages for a proxy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Push {
-    /// Which.
-    pub speaker: Speaker,
-    /// The attempt to attach that was answered.
+    pub speaker: ConnectionRef,
+    /// The generation of the successful attach.
     pub generation: u64,
-    /// How many messages were pushed before these: a gap is seen.
+    /// Number of messages pushed before this batch, for gap detection.
     pub before: u64,
-    /// Up to which sequence number an earlier connection may have been sent.
+    /// Highest sequence number that an earlier connection may have been sent.
     pub sent: u64,
     /// In order.
-    pub items: Vec<Item>,
+    pub items: Vec<PushedMessage>,
 }
 
 /// Acknowledgements of one client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Acked {
-    /// Whose.
-    pub speaker: Speaker,
-    /// The attempt to attach that was answered.
+    pub speaker: ConnectionRef,
+    /// The generation of the successful attach.
     pub generation: u64,
-    /// Which messages.
     pub sequences: Vec<u64>,
 }
 
-/// A notice.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Tell {
-    /// Home to gateway: messages.
+pub enum SessionNotification {
+    /// Owner to gateway: messages.
     Push(Box<Push>),
-    /// Gateway to home: the client is done with these.
+    /// Gateway to owner: acknowledgments.
     Acked(Vec<Acked>),
-    /// Gateway to home: the connection is gone. It was sent messages up to this number, if that is known.
-    Detach(Speaker, Option<u64>),
-    /// Home to gateway: this connection, or an older one, no longer speaks for the client.
-    Ended(Speaker),
+    /// Gateway to owner: the connection closed. Carries the highest sequence number sent, if known.
+    Detach(ConnectionRef, Option<u64>),
+    /// Owner to gateway: connections up to this epoch are superseded.
+    Ended(ConnectionRef),
 }
 
-impl From<Outcome> for Settled {
+impl From<Outcome> for CommitOutcome {
     fn from(outcome: Outcome) -> Self {
         match outcome {
             Outcome::Done | Outcome::NoMatch => Self::Done,
@@ -217,13 +201,13 @@ impl From<Outcome> for Settled {
     }
 }
 
-impl From<Settled> for Outcome {
-    fn from(settled: Settled) -> Self {
+impl From<CommitOutcome> for Outcome {
+    fn from(settled: CommitOutcome) -> Self {
         match settled {
-            Settled::Done => Self::Done,
-            Settled::QuotaExceeded => Self::QuotaExceeded,
-            Settled::TooLarge => Self::TooLarge,
-            Settled::Unavailable => Self::Unavailable,
+            CommitOutcome::Done => Self::Done,
+            CommitOutcome::QuotaExceeded => Self::QuotaExceeded,
+            CommitOutcome::TooLarge => Self::TooLarge,
+            CommitOutcome::Unavailable => Self::Unavailable,
         }
     }
 }

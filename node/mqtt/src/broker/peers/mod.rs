@@ -1,7 +1,7 @@
-//! What the brokers of a cluster say to each other, and the port through which they say it.
+//! RPC messages between brokers, and their transport interface.
 //!
-//! The types are the wire: `node` encodes them. A variant is never removed or moved as long as an older release may be
-//! spoken to; new ones go to the end.
+//! These types define the wire format, and `node` encodes them. Only append variants, as long as
+//! older releases are supported.
 
 pub mod home;
 pub mod routes;
@@ -13,72 +13,69 @@ use umbel_actors::ports::BoxFuture;
 use umbel_core::ids::NodeId;
 use umbel_storage::PeerError;
 
-/// A question to the broker of another node.
+/// A request to another node's broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Ask {
-    /// About messages and who wants them.
-    Routes(routes::Ask),
-    /// About a session whose home the other node is.
-    Home(home::Ask),
+pub enum PeerRequest {
+    Routes(routes::RouteRequest),
+    /// For a durable session that the receiver owns.
+    Home(home::SessionRequest),
 }
 
-/// Its answer. It is of the kind of the question.
+/// The response. Its variant matches the request's.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Reply {
-    /// About messages and who wants them.
-    Routes(routes::Reply),
-    /// About a session whose home the other node is.
-    Home(home::Reply),
+pub enum PeerResponse {
+    Routes(routes::RouteResponse),
+    /// From the owner of a durable session.
+    Home(home::SessionResponse),
 }
 
-/// A notice to the broker of another node, lost if the link breaks.
+/// A one-way message to another node's broker. Lost if the link breaks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Tell {
-    /// About messages and who wants them.
-    Routes(routes::Tell),
-    /// About a session whose home or gateway the other node is.
-    Home(home::Tell),
+pub enum PeerNotification {
+    Routes(routes::RouteNotification),
+    /// Between the owner of a durable session and its gateway.
+    Home(home::SessionNotification),
 }
 
-/// Speaks to the brokers of other nodes. What is asked and told one node arrives in the order of the calls, as long as
-/// the link holds; the answers come in any order.
+/// Transport to other brokers. Requests and notifications to one node arrive in call order while
+/// the link is up. Responses arrive in any order.
 pub trait Peers: Send + Sync + 'static {
-    /// Asks. On its way before this returns.
-    fn ask(
+    /// Sends a request. It is enqueued before this returns.
+    fn request(
         &self,
         to: NodeId,
-        ask: Ask,
+        ask: PeerRequest,
         within: Duration,
-    ) -> BoxFuture<'static, Result<Reply, PeerError>>;
+    ) -> BoxFuture<'static, Result<PeerResponse, PeerError>>;
 
-    /// Tells. `Ok` means on its way.
-    fn tell(&self, to: NodeId, tell: Tell) -> Result<(), PeerError>;
+    /// Sends a notification. `Ok` means that it was enqueued.
+    fn notify(&self, to: NodeId, tell: PeerNotification) -> Result<(), PeerError>;
 
-    /// Whether there will never be anybody to speak to: the broker then keeps nothing for others.
-    fn is_alone(&self) -> bool {
+    /// Returns whether this node can never have peers. The broker then keeps no state for them.
+    fn is_standalone(&self) -> bool {
         false
     }
 }
 
-/// A node that is alone has nobody to speak to.
+/// The transport of a standalone node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoPeers;
 
 impl Peers for NoPeers {
-    fn ask(
+    fn request(
         &self,
         to: NodeId,
-        _ask: Ask,
+        _ask: PeerRequest,
         _within: Duration,
-    ) -> BoxFuture<'static, Result<Reply, PeerError>> {
+    ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
         Box::pin(std::future::ready(Err(PeerError::NotConnected(to))))
     }
 
-    fn tell(&self, to: NodeId, _tell: Tell) -> Result<(), PeerError> {
+    fn notify(&self, to: NodeId, _tell: PeerNotification) -> Result<(), PeerError> {
         Err(PeerError::NotConnected(to))
     }
 
-    fn is_alone(&self) -> bool {
+    fn is_standalone(&self) -> bool {
         true
     }
 }

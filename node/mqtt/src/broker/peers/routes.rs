@@ -1,4 +1,4 @@
-//! What nodes say to each other about messages and who wants them.
+//! RPCs for subscription advertisements, message forwarding and retained messages.
 
 use std::sync::Arc;
 
@@ -10,261 +10,237 @@ use umbel_core::{
 };
 use umbel_storage::Boot;
 
-/// Whose sessions want something, as far as another node has to know.
+/// A routing destination: a set of sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Dest {
-    /// Clean sessions of a node: they end with it.
+    /// The clean sessions of a node, which end with the node.
     Node(NodeId),
-    /// Durable sessions of a shard: whoever owns it has them.
+    /// The durable sessions of a shard, on its current owner.
     Shard(ShardId),
 }
 
-/// One word about what is wanted. Each may be said twice.
+/// One update in an advertisement. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Item {
-    /// From here on everything that is wanted is said anew.
+pub enum RouteUpdate {
+    /// Starts a snapshot of all filters of a destination.
     Open {
-        /// By whom.
         dest: Dest,
-        /// The term in which the shard is owned; nothing for a node.
+        /// The owner's term. Unused for a node.
         term: Term,
     },
-    /// This is wanted.
+    /// Adds a filter.
     Put {
-        /// By whom.
         dest: Dest,
-        /// What, with the group of a shared subscription.
+        /// Includes the group of a shared subscription.
         filter: String,
         /// Whether a member of the shared group is connected.
         connected: bool,
     },
-    /// This is not wanted any more.
-    Remove {
-        /// By whom.
-        dest: Dest,
-        /// What.
-        filter: String,
-    },
-    /// That was everything: what was said before the last [`Item::Open`] is not wanted any more.
+    /// Removes a filter.
+    Remove { dest: Dest, filter: String },
+    /// Ends the snapshot. Filters from before the last [`RouteUpdate::Open`] are removed.
     Close {
-        /// By whom.
         dest: Dest,
-        /// As it was opened.
+        /// The term of the matching `Open`.
         term: Term,
     },
 }
 
-/// What a node's sessions want, in one stream of messages per listener. A listener that misses one asks for all of it.
+/// One message of a node's subscription stream to a peer. A peer that misses one requests a full
+/// resync.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Advertisement {
-    /// The speaker's life.
+    /// The sender's incarnation.
     pub boot: Boot,
-    /// Which of its streams to this listener; each begins with everything.
+    /// Identifies the stream to this peer. Each stream starts with a snapshot.
     pub stream: u64,
-    /// Counts the messages of a stream from 0. One at a time is on its way; it may come twice.
+    /// Position in the stream, from 0. One message is in flight at a time, and it may arrive twice.
     pub sequence: u64,
-    /// What is said.
-    pub items: Vec<Item>,
+    pub items: Vec<RouteUpdate>,
 }
 
-/// Names a message of the node that asks, for as long as that node lives.
+/// Identifies a message within one incarnation of the sending node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MessageId {
-    /// The asking node's life.
+    /// The sender's incarnation.
     pub boot: Boot,
-    /// Counts its messages.
+    /// The sender's message counter.
     pub count: u64,
 }
 
-/// A message for sessions of the asked node.
+/// A message for sessions of the receiving node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deliver {
-    /// Names it: who asks again does not deliver twice.
+    /// Deduplicates retries.
     pub id: MessageId,
-    /// What.
     pub message: Arc<Message>,
-    /// To clean sessions.
+    /// Deliver to clean sessions.
     pub clean: bool,
-    /// To durable sessions of these shards.
+    /// Deliver to the durable sessions of these shards.
     pub shards: Vec<ShardId>,
-    /// To filters by which a device looks at its own topics.
-    pub own: Own,
-    /// A busy shard is waited for.
+    /// Delivery to a device's subscriptions to its own topics.
+    pub own: OwnTopicScope,
+    /// Retry while a shard is busy.
     pub is_patient: bool,
 }
 
 /// A message for one member of a shared group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pick {
-    /// Names it: who asks again does not deliver twice.
+    /// Deduplicates retries.
     pub id: MessageId,
-    /// What.
     pub message: Arc<Message>,
     /// The shared filter.
     pub filter: String,
-    /// Among whose sessions.
     pub dest: Dest,
-    /// A durable session takes it if its client is away.
+    /// Offline durable sessions are eligible too.
     pub absent_too: bool,
-    /// A busy shard is waited for.
+    /// Retry while a shard is busy.
     pub is_patient: bool,
 }
 
-/// Asks for retained messages.
+/// A request for a page of retained messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PageAsk {
-    /// Whose topics match this.
+pub struct RetainedPageRequest {
     pub filter: String,
-    /// Of topics in these shards.
     pub shards: Vec<ShardId>,
-    /// Behind this topic.
+    /// Pagination cursor: the last topic of the previous page.
     pub after: Option<String>,
-    /// At most so many.
     pub limit: usize,
-    /// Only what is committed.
+    /// Return only committed messages.
     pub committed: bool,
 }
 
 /// Retained messages in the order of their topics.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainedPage {
-    /// The messages.
     pub messages: Vec<Message>,
-    /// Where to go on, if there may be more.
+    /// Cursor for the next page, if there may be one.
     pub next: Option<String>,
-    /// Shards that are not here: nothing was said of their topics.
+    /// Shards that the node does not serve. Their topics are missing from the page.
     pub refused: Vec<ShardId>,
 }
 
-/// What became of a [`Pick`].
+/// The result of a [`Pick`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Picked {
     /// A member was picked.
-    Taken(Delivered),
-    /// There is no such member.
+    Taken(DeliveryOutcome),
+    /// No member is eligible.
     Nobody,
 }
 
-/// Which of the device's own filters a message is for.
+/// The scope of delivery to a device's subscriptions to its own topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Own {
+pub enum OwnTopicScope {
     /// None: the topic belongs to no device, or another node delivers to it.
     #[default]
     None,
-    /// The asked node owns the device: wherever it is.
+    /// The receiver owns the device and delivers wherever it is connected.
     Everywhere,
-    /// Those of a clean session that is connected to the asked node.
+    /// Only a clean session that is connected to the receiver.
     Here,
 }
 
-/// A question.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Ask {
-    /// Listen to what is wanted here.
+pub enum RouteRequest {
+    /// Updates the receiver's copy of the sender's subscriptions.
     Advertise(Advertisement),
     /// Deliver a message.
     Deliver(Deliver),
     /// Deliver a message to a member of a shared group.
     Pick(Pick),
-    /// Keep a retained message, or with an empty payload forget the one before.
+    /// Stores a retained message. An empty payload deletes it.
     Retain {
-        /// The message.
         message: Arc<Message>,
-        /// A busy shard is waited for.
+        /// Retry while a shard is busy.
         is_patient: bool,
     },
-    /// Which retained messages are there?
-    RetainedPage(PageAsk),
-    /// Members of shared groups are done with these messages: no copies are needed any more. Since release 0.2.
+    /// Lists retained messages.
+    RetainedPage(RetainedPageRequest),
+    /// Releases the backups of shared-subscription messages that members have acknowledged. Since
+    /// release 0.2.
     Returned(Vec<MessageId>),
-    /// As [`Self::Retain`], of a client's connection: it replaces nothing that came through a newer one. Since release 0.2.
+    /// Like [`Self::Retain`], but never replaces a message from a newer connection of the client.
+    /// Since release 0.2.
     RetainFrom {
-        /// The message.
         message: Arc<Message>,
-        /// A busy shard is waited for.
+        /// Retry while a shard is busy.
         is_patient: bool,
-        /// The connection.
+        /// The epoch of the publishing connection.
         epoch: SessionEpoch,
     },
     /// Delete the retained messages that use the quota of a client. Since release 0.3.
     ClearRetained {
-        /// The client.
         client: ClientId,
-        /// The shards that the asked node must own.
+        /// The shards that the receiver must own.
         shards: Vec<ShardId>,
     },
 }
 
-/// How a delivery ended.
+/// The result of a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Delivered {
-    /// It is committed for every durable session and in the queue of every other; nobody may have been there.
+pub enum DeliveryOutcome {
+    /// Committed for every durable session and queued for every other.
     Done {
-        /// Somebody was.
+        /// At least one session matched.
         matched: bool,
     },
-    /// Not delivered: a bound was reached.
     QuotaExceeded,
     /// Not delivered: it is larger than can be stored.
     TooLarge,
-    /// Not, or not known to be, delivered to everybody.
+    /// The delivery failed for some session, or the outcome is unknown.
     Unavailable,
 }
 
-/// Its answer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Reply {
-    /// Heard.
+pub enum RouteResponse {
+    /// Acknowledged.
     Heard,
-    /// Something was missed: say everything again.
+    /// The stream has a gap. The sender must resend all subscriptions.
     Missed,
-    /// What became of the message for each part of those it was for.
+    /// The result for each class of recipients.
     Delivered {
         /// Clean sessions.
-        others: Delivered,
+        others: DeliveryOutcome,
         /// The device to which the topic belongs.
-        own: Delivered,
+        own: DeliveryOutcome,
         /// Durable sessions, by shard.
-        shards: Vec<(ShardId, Delivered)>,
+        shards: Vec<(ShardId, DeliveryOutcome)>,
     },
-    /// What became of the message for a shared group.
+    /// The result for a shared subscription.
     Picked(Picked),
-    /// What became of a retained message.
-    Kept(Delivered),
-    /// Retained messages.
+    /// The result of storing a retained message.
+    Kept(DeliveryOutcome),
     RetainedPage(RetainedPage),
 }
 
-/// A notice.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Tell {
-    /// Deliver a message that nobody waits for.
+pub enum RouteNotification {
+    /// Delivers a message without a response.
     Deliver(Deliver),
-    /// Deliver a message to a member of a shared group; nobody waits for it.
+    /// Delivers to a member of a shared subscription without a response.
     Pick(Pick),
-    /// A connection has to go.
+    /// Closes a connection.
     Evict {
-        /// Whose.
         client: ClientId,
-        /// The newest that has to go.
+        /// Connections up to this epoch are closed.
         epoch: SessionEpoch,
-        /// Why.
-        reason: Reason,
+        reason: WireEvictReason,
     },
 }
 
-/// Why a connection has to go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reason {
+pub enum WireEvictReason {
     /// A newer connection of the same client took over.
     TakenOver,
     /// An operator asked for it.
     Administrative,
-    /// The client lost its right to be here.
+    /// The client is no longer authorized.
     NotAuthorized,
 }
 
-impl From<EvictReason> for Reason {
+impl From<EvictReason> for WireEvictReason {
     fn from(reason: EvictReason) -> Self {
         match reason {
             EvictReason::TakenOver => Self::TakenOver,
@@ -274,12 +250,12 @@ impl From<EvictReason> for Reason {
     }
 }
 
-impl From<Reason> for EvictReason {
-    fn from(reason: Reason) -> Self {
+impl From<WireEvictReason> for EvictReason {
+    fn from(reason: WireEvictReason) -> Self {
         match reason {
-            Reason::TakenOver => Self::TakenOver,
-            Reason::Administrative => Self::Administrative,
-            Reason::NotAuthorized => Self::NotAuthorized,
+            WireEvictReason::TakenOver => Self::TakenOver,
+            WireEvictReason::Administrative => Self::Administrative,
+            WireEvictReason::NotAuthorized => Self::NotAuthorized,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Sessions and what they want: the router of this node knows it at once, the other nodes soon after.
+//! Adds and removes subscriptions: immediately in the local router, and asynchronously on other
+//! nodes.
 
 use std::sync::Arc;
 
@@ -11,9 +12,10 @@ use crate::broker::{
 };
 
 impl Routing {
-    /// A session wants this from now on, or in another way than before. Done when every connected node knows, or soon
-    /// after without: what is published on another node from then on gets here. May be called under the mailbox's lock.
-    pub(crate) fn join(
+    /// Adds or updates a subscription. Completes when every connected node knows it, or after a
+    /// short timeout. Messages published on those nodes then reach this one. May be called under
+    /// the mailbox's lock.
+    pub(crate) fn add_subscription(
         &self,
         filter: &Filter,
         mailbox: &Arc<Mailbox>,
@@ -25,25 +27,28 @@ impl Routing {
         known
     }
 
-    /// A session does not want this any more.
-    pub(crate) fn leave(&self, filter: &Filter, mailbox: &Arc<Mailbox>) {
+    pub(crate) fn remove_subscription(&self, filter: &Filter, mailbox: &Arc<Mailbox>) {
         if self.router.remove(filter, mailbox.client()) {
             self.withdraw(filter, mailbox);
             self.refresh_group(filter, mailbox);
         }
     }
 
-    /// A session is over.
-    pub(crate) fn leave_all(&self, subscriptions: &[(Filter, Options)], mailbox: &Arc<Mailbox>) {
+    /// Removes all subscriptions of an ended session.
+    pub(crate) fn remove_subscriptions(
+        &self,
+        subscriptions: &[(Filter, Options)],
+        mailbox: &Arc<Mailbox>,
+    ) {
         for (filter, _) in subscriptions {
-            self.leave(filter, mailbox);
+            self.remove_subscription(filter, mailbox);
         }
     }
 
-    /// A durable session is connected now, or is not any more: other nodes prefer members of shared groups that are. Not
-    /// under the mailbox's lock.
+    /// Advertises that a durable session connected or disconnected, because other nodes prefer
+    /// connected members of shared subscriptions. Do not call under the mailbox's lock.
     pub(crate) fn groups_changed(&self, mailbox: &Arc<Mailbox>) {
-        if self.common.is_alone() {
+        if self.common.is_standalone() {
             return;
         }
         let shared: Vec<_> = {

@@ -1,8 +1,9 @@
-//! Routing: who gets a message, on this node and on others, and what is retained.
+//! Message routing on this node and across the cluster, and retained messages.
 //!
-//! [`publish`] is the way of a message, once streams and sinks have seen it ([`tap`]): kept if it is to be retained, then handed to every receiver the [`router`] of this
-//! node finds, to one member of each shared group ([`share`]), and to the nodes that [`routes`] knows to have more.
-//! Sessions stand above it: they [join](Routing::join) with what they want, and lend their [`Queues`].
+//! A message first passes streams and sinks ([`tap`]). [`publish`] then stores it if it is
+//! retained, and delivers it to the local subscribers from the [`router`], to one member of each
+//! shared subscription ([`share`]), and to the nodes in [`routes`]. The session layer above
+//! [registers](Routing::add_subscription) subscriptions and provides the [`Queues`].
 
 mod join;
 mod publish;
@@ -28,27 +29,25 @@ use super::{
     batch::Queues,
     common::Common,
     mailbox::Mailboxes,
-    peers::routes::{Ask, Reply},
+    peers::routes::{RouteRequest, RouteResponse},
 };
 
-/// See the module.
 pub(crate) struct Routing {
     common: Arc<Common>,
-    /// What the connections of this node have of their sessions.
+    /// The mailboxes of this node's connections.
     connected: Arc<Mailboxes>,
     queues: Weak<dyn Queues>,
     pub(super) router: router::Router,
-    pub(super) retained: retained::Retained,
+    pub(super) retained: retained::RetainedStore,
     routes: routes::Routes,
-    pub(super) lent: share::Lent,
-    /// Somebody subscribed to what this node says of itself.
+    pub(super) lent: share::SharedBackups,
+    /// A client subscribed to this node's status topics.
     status_asked: AtomicBool,
     /// For callers that only have a reference.
     this: Weak<Self>,
 }
 
 impl Routing {
-    /// Knows nobody who wants anything.
     pub(super) fn new(
         common: Arc<Common>,
         connected: Arc<Mailboxes>,
@@ -65,59 +64,59 @@ impl Routing {
             },
         };
         Arc::new_cyclic(|this| Self {
-            retained: retained::Retained::new(
+            retained: retained::RetainedStore::new(
                 Arc::clone(&common.ledger),
                 quota,
-                !common.is_alone(),
+                !common.is_standalone(),
             ),
             routes: routes::Routes::new(&common),
             common,
             connected,
             queues,
             router: router::Router::default(),
-            lent: share::Lent::default(),
+            lent: share::SharedBackups::default(),
             status_asked: AtomicBool::new(false),
             this: Weak::clone(this),
         })
     }
 
-    /// See [`Broker::serve_ask`](super::Broker::serve_ask).
-    pub(super) fn serve_ask(
+    /// See [`Broker::handle_request`](super::Broker::handle_request).
+    pub(super) fn handle_request(
         self: &Arc<Self>,
         from: NodeId,
-        ask: Ask,
-    ) -> BoxFuture<'static, Result<Reply, String>> {
+        ask: RouteRequest,
+    ) -> BoxFuture<'static, Result<RouteResponse, String>> {
         match ask {
-            Ask::Advertise(advertisement) => {
-                let reply = self.hear(from, &advertisement);
+            RouteRequest::Advertise(advertisement) => {
+                let reply = self.apply_advertisement(from, &advertisement);
                 Box::pin(std::future::ready(Ok(reply)))
             },
-            Ask::Deliver(deliver) => self.deliver_for(from, &deliver),
-            Ask::Pick(pick) => self.pick_for(from, pick),
-            Ask::Retain {
+            RouteRequest::Deliver(deliver) => self.handle_deliver(from, &deliver),
+            RouteRequest::Pick(pick) => self.handle_pick(from, pick),
+            RouteRequest::Retain {
                 message,
                 is_patient,
-            } => self.keep_for(&message, is_patient),
-            Ask::RetainFrom {
+            } => self.handle_retain(&message, is_patient),
+            RouteRequest::RetainFrom {
                 message,
                 is_patient,
                 epoch,
             } => {
                 let mut message = Arc::unwrap_or_clone(message);
                 message.epoch = epoch;
-                self.keep_for(&message, is_patient)
+                self.handle_retain(&message, is_patient)
             },
-            Ask::RetainedPage(asked) => {
+            RouteRequest::RetainedPage(asked) => {
                 let page = self.retained_page(&asked);
-                Box::pin(std::future::ready(Ok(Reply::RetainedPage(page))))
+                Box::pin(std::future::ready(Ok(RouteResponse::RetainedPage(page))))
             },
-            Ask::ClearRetained { client, shards } => {
-                let cleared = Arc::clone(self).clear_here(client, shards);
-                Box::pin(async move { Ok(Reply::Kept(cleared.await.into())) })
+            RouteRequest::ClearRetained { client, shards } => {
+                let cleared = Arc::clone(self).clear_local(client, shards);
+                Box::pin(async move { Ok(RouteResponse::Kept(cleared.await.into())) })
             },
-            Ask::Returned(names) => {
+            RouteRequest::Returned(names) => {
                 self.lent.forget(from, &names);
-                Box::pin(std::future::ready(Ok(Reply::Heard)))
+                Box::pin(std::future::ready(Ok(RouteResponse::Heard)))
             },
         }
     }

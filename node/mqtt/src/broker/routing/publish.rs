@@ -1,47 +1,48 @@
-//! A message on its way to everybody who gets it.
+//! Delivery of a published message to all subscribers.
 
 use std::sync::Arc;
 
 use umbel_core::{
     cluster::Release,
     message::{Message, Qos},
-    topic::keeps_retained,
+    topic::allows_retained,
 };
-use umbel_storage::Refusal;
+use umbel_storage::ProposeError;
 
 use super::{
     Routing,
-    retained_quota::{Full, holder},
+    retained_quota::{RetainQuotaError, holder},
     router::{Receiver, Scope},
 };
 use crate::broker::{
     batch::Batch,
     delivery::Delivery,
-    retry::Patience,
+    retry::RetryPolicy,
     ticket::{Outcome, Pending, start},
 };
 
 impl Routing {
-    /// Routes a message. Done when it is committed for every durable session that gets it and, if it is to be
-    /// retained, in its topic's shard, and handed to the queue of every other receiver.
+    /// Routes a message. Completes when it is committed for every matching durable session, queued
+    /// for every other subscriber and, if retained, committed in its topic's shard.
     ///
-    /// Without a durable receiver this touches no log, starts no task and is done when it returns. Two messages of one
-    /// caller reach each receiver in the order of the calls.
+    /// Without a durable subscriber this completes synchronously, with no log write and no task.
+    /// Messages of one caller reach each subscriber in call order.
     pub(super) fn route_to_subscribers(
         self: &Arc<Self>,
         message: Message,
-        patience: Patience,
+        patience: RetryPolicy,
     ) -> Pending {
-        let message = match self.hold_back(message, patience) {
+        let message = match self.queue_behind_retain(message, patience) {
             Ok(pending) => return pending,
             Err(message) => message,
         };
-        // retained before the receivers are looked up: who subscribes meanwhile gets it by the one or the other
-        let retained = if message.retain && keeps_retained(&message.topic) {
+        // Retain before looking up subscribers, so that a concurrent subscriber gets the message
+        // one way or the other.
+        let retained = if message.retain && allows_retained(&message.topic) {
             match self.retain(&message, patience) {
-                Ok(pending) => self.or_elsewhere(pending, &message, patience),
-                Err(_full) if is_said_once(&message, patience) => {
-                    self.common.cannot_keep(&message);
+                Ok(pending) => self.retry_at_new_owner(pending, &message, patience),
+                Err(_full) if is_never_resent(&message, patience) => {
+                    self.common.report_not_retained(&message);
                     Pending::Ready(Outcome::QuotaExceeded)
                 },
                 Err(_full) => return Pending::Ready(Outcome::QuotaExceeded),
@@ -49,24 +50,25 @@ impl Routing {
         } else {
             Pending::Ready(Outcome::NoMatch)
         };
-        self.route_on(message, patience, retained)
+        self.fan_out(message, patience, retained)
     }
 
-    /// A topic whose shard moved on while its message was being kept: what nobody says again follows it.
-    fn or_elsewhere(
+    /// Retries storing a retained message at the new owner if the shard moved. Applies only to
+    /// messages that are never resent.
+    fn retry_at_new_owner(
         self: &Arc<Self>,
         kept: Pending,
         message: &Message,
-        patience: Patience,
+        patience: RetryPolicy,
     ) -> Pending {
         let is_kept = matches!(&kept, Pending::Ready(outcome) if outcome.is_done());
-        if is_kept || patience != Patience::WhileBusy || self.common.is_alone() {
+        if is_kept || patience != RetryPolicy::WhileBusy || self.common.is_standalone() {
             return kept;
         }
         let (routing, message) = (Arc::clone(self), message.clone());
         start(Box::pin(async move {
             match kept.outcome().await {
-                Outcome::Unavailable => routing.keep_there(message, patience).await,
+                Outcome::Unavailable => routing.retain_at_owner(message, patience).await,
                 outcome @ (Outcome::Done
                 | Outcome::NoMatch
                 | Outcome::QuotaExceeded
@@ -75,15 +77,15 @@ impl Routing {
         }))
     }
 
-    /// Routes a message of which this became as a retained one.
-    pub(super) fn route_on(
+    /// Delivers a message to subscribers. `retained` is the outcome of storing it.
+    pub(super) fn fan_out(
         self: &Arc<Self>,
         message: Message,
-        patience: Patience,
+        patience: RetryPolicy,
         retained: Pending,
     ) -> Pending {
-        if !self.common.is_alone() {
-            return self.route_far(message, patience, retained);
+        if !self.common.is_standalone() {
+            return self.route_in_cluster(message, patience, retained);
         }
         let mut shared = Vec::new();
         let publisher = message.publisher.as_ref();
@@ -106,7 +108,7 @@ impl Routing {
             Outcome::Done
         };
         for receiver in receivers {
-            self.give(&message, receiver, &mut batch);
+            self.enqueue_for(&message, receiver, &mut batch);
         }
         let committed = if batch.is_empty() {
             Pending::Ready(matched)
@@ -117,23 +119,28 @@ impl Routing {
         committed.and(shared).and(retained)
     }
 
-    /// Takes a message to sessions of this node.
-    pub(super) fn batch(&self, patience: Patience) -> Batch {
+    /// Starts a fan-out to local sessions.
+    pub(super) fn batch(&self, patience: RetryPolicy) -> Batch {
         Batch::new(self.queues.upgrade(), patience)
     }
 
-    /// A message to one receiver: into its queue, or into the batch of rows to be committed.
-    pub(super) fn give(&self, message: &Arc<Message>, receiver: Receiver, batch: &mut Batch) {
+    /// Queues a message for one receiver, and adds its row to the batch if needed.
+    pub(super) fn enqueue_for(
+        &self,
+        message: &Arc<Message>,
+        receiver: Receiver,
+        batch: &mut Batch,
+    ) {
         let mailbox = Arc::clone(&receiver.mailbox);
         let delivery = self.delivery_for(message, receiver);
-        batch.give(&mailbox, delivery, &self.common);
+        batch.offer_or_report(&mailbox, delivery, &self.common);
     }
 
-    /// A message as one receiver gets it.
+    /// Builds the delivery of a message for one receiver.
     pub(super) fn delivery_for(&self, message: &Arc<Message>, receiver: Receiver) -> Delivery {
         // nodes of the first release do not read rows that name their group
         let keeps_share =
-            !receiver.mailbox.is_home() || self.common.nodes.oldest_release() >= Release::V0_2;
+            !receiver.mailbox.is_durable() || self.common.nodes.oldest_release() >= Release::V0_2;
         Delivery {
             sequence: 0,
             message: Arc::clone(message),
@@ -151,34 +158,36 @@ impl Routing {
     pub(super) fn retain(
         self: &Arc<Self>,
         message: &Message,
-        patience: Patience,
-    ) -> Result<Pending, Full> {
+        patience: RetryPolicy,
+    ) -> Result<Pending, RetainQuotaError> {
         let mut change = self.retained.change(message).inspect_err(|full| {
-            if let (Full::Client(quota, limit), Some(client)) = (*full, holder(message)) {
+            if let (RetainQuotaError::Client(quota, limit), Some(client)) = (*full, holder(message))
+            {
                 self.common
                     .quota_exceeded(&client, &message.topic, quota, limit);
             }
         })?;
-        let again = (patience == Patience::WhileBusy).then(|| message.clone());
+        let again = (patience == RetryPolicy::WhileBusy).then(|| message.clone());
         let routing = Arc::clone(self);
         Ok(start(Box::pin(async move {
-            let mut tries = Patience::tries();
+            let mut tries = RetryPolicy::attempts();
             loop {
                 let (receipt, topic, version) = change.into_parts();
                 let outcome = receipt.await;
                 if outcome.is_ok() {
-                    routing.retained.settle(&topic, version);
+                    routing.retained.mark_committed(&topic, version);
                     return Outcome::Done;
                 }
                 routing.retained.undo(&topic, version);
                 let again = again
                     .as_ref()
-                    .filter(|_| outcome == Err(Refusal::Busy) && tries.next().is_some());
+                    .filter(|_| outcome == Err(ProposeError::Busy) && tries.next().is_some());
                 let Some(message) = again else {
                     return Outcome::from(outcome);
                 };
-                Patience::pause().await;
-                // A will that waits must not replace what its device has said since it is back.
+                RetryPolicy::pause().await;
+                // A retried will must not replace a message that its device published after
+                // reconnecting.
                 if routing.retained.is_replaced(&topic, version) {
                     return Outcome::Done;
                 }
@@ -191,7 +200,8 @@ impl Routing {
     }
 }
 
-/// Whether nobody will publish this again. It reaches subscribers also if there is no room to keep it for later ones.
-pub(crate) fn is_said_once(message: &Message, patience: Patience) -> bool {
-    message.qos == Qos::AtMostOnce || patience == Patience::WhileBusy
+/// Returns whether the message is never resent. Such a message is delivered even if the retained
+/// store is full.
+pub(crate) fn is_never_resent(message: &Message, patience: RetryPolicy) -> bool {
+    message.qos == Qos::AtMostOnce || patience == RetryPolicy::WhileBusy
 }

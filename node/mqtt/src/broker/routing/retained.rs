@@ -1,8 +1,8 @@
-//! Retained messages: storage holds them, memory knows which there are.
+//! Retained messages, kept in storage with an in-memory index.
 //!
-//! The index is changed when a write is proposed, and repaired from storage when the proposal fails: so the bounds count
-//! what is on its way. Until a message is committed the index holds it too: a client that subscribes in between was not
-//! there when it was routed, and storage does not have it yet.
+//! The index is updated when a write is proposed and repaired from storage if the proposal fails,
+//! so limits include pending writes. The index also holds the message until it is committed.
+//! Otherwise a client that subscribes between routing and the commit would miss it.
 
 use std::sync::Arc;
 
@@ -14,30 +14,31 @@ use umbel_core::{
     time::Timestamp,
     topic::{Filter, RetainedIndex, ScanLimit},
 };
-use umbel_storage::{Ledger, Receipt, Refusal, Table, Write};
+use umbel_storage::{Ledger, ProposeError, Receipt, Table, Write};
 
 use super::{
-    retained_quota::{Amount, Full, Usage, holder},
+    retained_quota::{Amount, RetainQuotaError, Usage, holder},
     writers::Writers,
 };
 use crate::broker::{delivery::cost, lifetime::Moment, rows};
 
-/// Topics looked at in one step of a scan, matching or not: a wildcard may look at many and find none.
+/// Topics visited per scan call, matching or not. A wildcard may visit many without a match.
 const SCAN_STEPS: usize = 2_000;
 
-/// Topics looked at in one pass of the sweep.
+/// Topics visited per sweep pass.
 const SWEEP_STEPS: usize = 5_000;
 
-/// Most expired messages removed at a time: each is a proposal, made while publishers of retained messages wait.
+/// Maximum number of expired messages removed at a time. Each is a proposal made under the lock
+/// that publishers need.
 const PURGE_MAX: usize = 256;
 
 #[derive(Debug)]
 struct Entry {
-    /// Which write made it: a failed older write must not undo a newer one.
+    /// Version of the write, so that a failed older write does not undo a newer one.
     version: u64,
     bytes: u64,
     expires_at: Option<Timestamp>,
-    /// The message, while storage does not have it. Bounded by what storage lets wait.
+    /// The message until it is committed. Storage backpressure bounds their total.
     on_its_way: Option<Arc<Message>>,
     /// The client whose quota the message uses.
     holder: Option<ClientId>,
@@ -45,7 +46,7 @@ struct Entry {
 
 impl Entry {
     /// The entry of a committed message.
-    fn of(message: &Message, version: u64) -> Self {
+    fn committed(message: &Message, version: u64) -> Self {
         Self {
             version,
             bytes: cost(message) as u64,
@@ -61,7 +62,7 @@ struct Inner {
     index: RetainedIndex<Entry>,
     bytes: u64,
     version: u64,
-    /// Expired messages are looked for at most this often when a bound is hit.
+    /// Time of the last purge. Limits the rate of purges while a quota is exceeded.
     purged_at: Timestamp,
     writers: Writers,
     usage: Usage,
@@ -74,23 +75,22 @@ pub(crate) struct Quota {
     pub(crate) client: Amount,
 }
 
-/// See the module.
-pub(crate) struct Retained {
+pub(crate) struct RetainedStore {
     ledger: Arc<dyn Ledger>,
     quota: Quota,
-    /// Whether another node may own a topic next, which has to know through which connection it was written.
+    /// Store the publisher's epoch, which the next owner needs. False on a standalone node.
     names_writers: bool,
     inner: RwLock<Inner>,
 }
 
-/// A write on its way to storage.
+/// A proposed write.
 pub(crate) struct Change {
     pub(crate) receipt: Receipt,
     pub(crate) topic: String,
     version: u64,
 }
 
-impl Retained {
+impl RetainedStore {
     pub(crate) fn new(ledger: Arc<dyn Ledger>, quota: Quota, names_writers: bool) -> Self {
         let inner = Inner {
             index: RetainedIndex::new(),
@@ -108,18 +108,18 @@ impl Retained {
         }
     }
 
-    /// How many, and how many bytes.
+    /// Returns the number and total size of the messages.
     pub(crate) fn totals(&self) -> (usize, u64) {
         let inner = self.inner.read();
         (inner.index.len(), inner.bytes)
     }
 
-    /// Keeps a message in place of the one before, or with an empty payload removes that one (MQTT-3.3.1-6).
-    /// Proposals are made under the lock, so that storage sees them in the order the index did.
-    pub(crate) fn change(&self, message: &Message) -> Result<Change, Full> {
+    /// Replaces a topic's message, or deletes it if the payload is empty (MQTT-3.3.1-6). Proposes
+    /// under the lock, so that storage and the index see the same order.
+    pub(crate) fn change(&self, message: &Message) -> Result<Change, RetainQuotaError> {
         let mut inner = self.inner.write();
         if inner.writers.is_late(message) {
-            // as if it had come in time: the newer one has replaced it
+            // Act as if the message had arrived in time and been replaced by the newer one.
             return Ok(Change {
                 receipt: Receipt::ready(Ok(())),
                 topic: message.topic.clone(),
@@ -129,20 +129,20 @@ impl Retained {
         if message.payload.is_empty() {
             inner.remove(&message.topic);
         } else {
-            self.make_room(&mut inner, message)?;
+            self.ensure_capacity(&mut inner, message)?;
             let entry = Entry {
                 on_its_way: Some(Arc::new(message.clone())),
-                ..Entry::of(message, inner.version + 1)
+                ..Entry::committed(message, inner.version + 1)
             };
             inner.insert(&message.topic, entry);
         }
         let write = self.row(message);
         inner.version += 1;
-        inner.writers.note(message, Instant::now());
+        inner.writers.record(message, Instant::now());
         let shard = self.shard(&message.topic);
         let receipt = match self.ledger.term(shard) {
             Some(term) => self.ledger.propose(shard, term, vec![write]),
-            None => Receipt::ready(Err(Refusal::NotOwner)),
+            None => Receipt::ready(Err(ProposeError::NotOwner)),
         };
         Ok(Change {
             receipt,
@@ -151,7 +151,7 @@ impl Retained {
         })
     }
 
-    /// A change was refused: the index says again what storage says.
+    /// Restores the index entry from storage after a failed write.
     pub(crate) fn undo(&self, topic: &str, version: u64) {
         let mut inner = self.inner.write();
         if inner.is_replaced(topic, version) {
@@ -159,17 +159,17 @@ impl Retained {
         }
         inner.remove(topic);
         if let Some(message) = self.read(topic) {
-            inner.insert(topic, Entry::of(&message, version));
+            inner.insert(topic, Entry::committed(&message, version));
         }
     }
 
-    /// Whether a newer message has taken the place of the one that this change was to bring.
+    /// Returns whether a newer write has replaced this version.
     pub(crate) fn is_replaced(&self, topic: &str, version: u64) -> bool {
         self.inner.read().is_replaced(topic, version)
     }
 
-    /// A change was committed: storage has it.
-    pub(crate) fn settle(&self, topic: &str, version: u64) {
+    /// Drops the in-memory copy after the commit.
+    pub(crate) fn mark_committed(&self, topic: &str, version: u64) {
         let mut inner = self.inner.write();
         let entry = inner.index.get_mut(topic);
         if let Some(entry) = entry.filter(|entry| entry.version == version) {
@@ -179,9 +179,9 @@ impl Retained {
 
     fn row(&self, message: &Message) -> Write {
         let topic = message.topic.as_bytes();
-        match message.came_through().filter(|_| self.names_writers) {
+        match message.publisher_epoch().filter(|_| self.names_writers) {
             Some(epoch) => {
-                let row = rows::encode_written(message, epoch);
+                let row = rows::encode_retained_with_epoch(message, epoch);
                 Write::put(Table::Retained, topic, row)
             },
             None if message.payload.is_empty() => Write::delete(Table::Retained, topic),
@@ -189,48 +189,49 @@ impl Retained {
         }
     }
 
-    /// Puts back what a restart, or a new owner, found. False if it only says that a topic was cleared.
+    /// Indexes a recovered message. Returns false for a tombstone.
     pub(crate) fn restore(&self, message: &Message, now: Timestamp) -> bool {
         let mut inner = self.inner.write();
         let age = now.since(message.received_at);
-        inner.writers.found(message, age, Instant::now());
+        inner.writers.record_recovered(message, age, Instant::now());
         if message.payload.is_empty() {
             return false;
         }
-        inner.insert(&message.topic, Entry::of(message, 0));
+        inner.insert(&message.topic, Entry::committed(message, 0));
         true
     }
 
-    /// The topics of a shard are another node's now.
-    pub(crate) fn lose(&self, shard: ShardId) {
+    /// Removes the topics of a shard that this node no longer owns.
+    pub(crate) fn unload_shard(&self, shard: ShardId) {
         let shards = self.ledger.shards();
         let mut inner = self.inner.write();
         let gone = inner
             .index
-            .remove_if(|topic, _| ShardId::of(topic, shards) == shard);
+            .remove_if(|topic, _| ShardId::for_key(topic, shards) == shard);
         for entry in gone {
             inner.release(&entry);
         }
     }
 
-    /// What a new subscriber of a topic gets: the latest message, also if it is not committed yet. As to those who were
-    /// there when it was published, it is only its publisher who is not told before the commit.
+    /// Returns the latest message for a new subscriber, even if uncommitted. Existing subscribers
+    /// also get it before the commit. Only the publisher waits.
     pub(crate) fn latest(&self, topic: &str, moment: Moment) -> Option<Message> {
         let latest = self.inner.read().index.get(topic)?.on_its_way.clone();
         let latest = match latest {
             Some(message) => Some(Arc::unwrap_or_clone(message)),
             None => self.read(topic),
         };
-        latest.filter(|message| !moment.is_after(message))
+        latest.filter(|message| !moment.has_expired(message))
     }
 
-    /// The retained message of a topic as it is committed, if it is worth delivering.
+    /// Returns the committed message of a topic, unless it has expired.
     pub(crate) fn get(&self, topic: &str, moment: Moment) -> Option<Message> {
         self.inner.read().index.get(topic)?;
-        self.read(topic).filter(|message| !moment.is_after(message))
+        self.read(topic)
+            .filter(|message| !moment.has_expired(message))
     }
 
-    /// Topics with a retained message that match, in order, and where to go on if there may be more.
+    /// Returns a sorted page of matching topics and the cursor for the next page.
     pub(crate) fn topics(
         &self,
         filter: &Filter,
@@ -275,9 +276,10 @@ impl Retained {
         (topics, next.map(str::to_owned))
     }
 
-    /// Removes expired messages behind a topic. Says where to go on, if that was not all, and how many had to stay for now.
+    /// Removes expired messages after a topic. Returns the next cursor, if any, and the number of
+    /// expired messages left for later.
     pub(crate) fn sweep(&self, after: Option<&str>, now: Timestamp) -> (Option<String>, usize) {
-        self.forget_cleared();
+        self.delete_tombstones();
         let Ok(all) = Filter::parse("#", &umbel_core::topic::Limits::default()) else {
             return (None, 0);
         };
@@ -308,8 +310,8 @@ impl Retained {
         (after, rest.len())
     }
 
-    /// Removes the rows of cleared topics that no late message can come for any more.
-    fn forget_cleared(&self) {
+    /// Deletes tombstones that are no longer needed to reject late messages.
+    fn delete_tombstones(&self) {
         let now = Instant::now();
         if !self.inner.read().writers.may_forget(now) {
             return;
@@ -318,7 +320,7 @@ impl Retained {
         for topic in inner.writers.forget(PURGE_MAX, now) {
             let shard = self.shard(&topic);
             let term = self.ledger.term(shard);
-            // what was written since has taken the row's place
+            // A newer message may have replaced the tombstone.
             if let Some(term) = term.filter(|_| inner.index.get(&topic).is_none()) {
                 let write = Write::delete(Table::Retained, topic.into_bytes());
                 drop(self.ledger.propose(shard, term, vec![write]));
@@ -326,7 +328,11 @@ impl Retained {
         }
     }
 
-    fn make_room(&self, inner: &mut Inner, message: &Message) -> Result<(), Full> {
+    fn ensure_capacity(
+        &self,
+        inner: &mut Inner,
+        message: &Message,
+    ) -> Result<(), RetainQuotaError> {
         if self.fits(inner, message).is_ok() {
             return Ok(());
         }
@@ -338,12 +344,12 @@ impl Retained {
         self.fits(inner, message)
     }
 
-    fn fits(&self, inner: &Inner, message: &Message) -> Result<(), Full> {
+    fn fits(&self, inner: &Inner, message: &Message) -> Result<(), RetainQuotaError> {
         let (before, bytes) = (inner.index.get(&message.topic), cost(message) as u64);
         let count = inner.index.len() + usize::from(before.is_none());
         let total = inner.bytes - before.map_or(0, |entry| entry.bytes) + bytes;
         if count > self.quota.node.messages || total > self.quota.node.bytes {
-            return Err(Full::Node);
+            return Err(RetainQuotaError::Node);
         }
         let Some(holder) = holder(message) else {
             return Ok(());
@@ -353,7 +359,7 @@ impl Retained {
         inner.usage.admit(&holder, sizes, self.quota.client)
     }
 
-    /// Removes what expired, as far as it goes at once.
+    /// Removes up to `PURGE_MAX` expired messages.
     fn purge(&self, inner: &mut Inner, now: Timestamp) {
         let mut expired = Vec::new();
         if let Ok(all) = Filter::parse("#", &umbel_core::topic::Limits::default()) {
@@ -371,8 +377,7 @@ impl Retained {
         self.remove_expired(inner, expired, now);
     }
 
-    /// A deletion that is refused leaves a row behind that nobody is shown; the next start or the next message of its topic
-    /// removes it.
+    /// A failed deletion leaves an invisible row, until the next start or the topic's next message.
     fn remove_expired(&self, inner: &mut Inner, topics: Vec<String>, now: Timestamp) {
         for topic in topics {
             let expires_at = inner.index.get(&topic).and_then(|entry| entry.expires_at);
@@ -404,12 +409,12 @@ impl Retained {
     }
 
     fn shard(&self, topic: &str) -> ShardId {
-        ShardId::of(topic, self.ledger.shards())
+        ShardId::for_key(topic, self.ledger.shards())
     }
 }
 
 impl Change {
-    /// What [`Retained::undo`] needs.
+    /// Returns the receipt and the arguments for [`RetainedStore::undo`].
     pub(crate) fn into_parts(self) -> (Receipt, String, u64) {
         (self.receipt, self.topic, self.version)
     }

@@ -12,7 +12,7 @@ use umbel_core::{
 use super::{RetainedUnavailable, Routing};
 use crate::broker::{
     peers::{self, routes},
-    retry::Patience,
+    retry::RetryPolicy,
     ticket::Outcome,
 };
 
@@ -31,11 +31,16 @@ impl Routing {
             left.retain(|shard| !shards.contains(shard));
             let client = client.clone();
             let outcome = if node == common.nodes.me() {
-                Arc::clone(self).clear_here(client, shards).await
+                Arc::clone(self).clear_local(client, shards).await
             } else if common.nodes.oldest_release() >= Release::V0_3 {
-                let ask = peers::Ask::Routes(routes::Ask::ClearRetained { client, shards });
-                match common.peers.ask(node, ask, TIMEOUT).await {
-                    Ok(peers::Reply::Routes(routes::Reply::Kept(kept))) => kept.into(),
+                let ask = peers::PeerRequest::Routes(routes::RouteRequest::ClearRetained {
+                    client,
+                    shards,
+                });
+                match common.peers.request(node, ask, TIMEOUT).await {
+                    Ok(peers::PeerResponse::Routes(routes::RouteResponse::Kept(kept))) => {
+                        kept.into()
+                    },
                     Ok(_) | Err(_) => Outcome::Unavailable,
                 }
             } else {
@@ -48,7 +53,7 @@ impl Routing {
         left.is_empty().then_some(()).ok_or(RetainedUnavailable)
     }
 
-    pub(super) async fn clear_here(
+    pub(super) async fn clear_local(
         self: Arc<Self>,
         client: ClientId,
         shards: Vec<ShardId>,
@@ -60,7 +65,7 @@ impl Routing {
             let now = self.common.now();
             let deletions = topics.into_iter().filter_map(|topic| {
                 let empty = Message::from_cluster(topic, Bytes::new(), Qos::AtLeastOnce, now);
-                self.retain(&empty, Patience::WhileBusy).ok()
+                self.retain(&empty, RetryPolicy::WhileBusy).ok()
             });
             for deletion in deletions.collect::<Vec<_>>() {
                 if !deletion.outcome().await.is_done() {

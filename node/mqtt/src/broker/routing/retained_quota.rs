@@ -6,7 +6,7 @@ use umbel_core::{ids::ClientId, message::Message, quota::Quota, topic::device_sc
 
 /// The reason why a retained message was not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Full {
+pub(crate) enum RetainQuotaError {
     /// The store of the node is full.
     Node,
     /// The message's holder has reached this quota, which has this value.
@@ -67,13 +67,16 @@ impl Usage {
         holder: &ClientId,
         (bytes, replaced): (u64, Option<u64>),
         max: Amount,
-    ) -> Result<(), Full> {
+    ) -> Result<(), RetainQuotaError> {
         let used = self.0.get(holder).copied().unwrap_or_default();
         if replaced.is_none() && used.messages >= max.messages {
-            return Err(Full::Client(Quota::RetainedMessages, max.messages as u64));
+            return Err(RetainQuotaError::Client(
+                Quota::RetainedMessages,
+                max.messages as u64,
+            ));
         }
         if used.bytes - replaced.unwrap_or(0) + bytes > max.bytes.max(used.bytes) {
-            return Err(Full::Client(Quota::RetainedBytes, max.bytes));
+            return Err(RetainQuotaError::Client(Quota::RetainedBytes, max.bytes));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The retained messages of all nodes, as operators and the HTTP edge see them.
+//! Cluster-wide reads of retained messages for the HTTP API.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,38 +10,36 @@ use umbel_core::{
 };
 
 use super::Routing;
-use crate::broker::peers::routes::PageAsk;
+use crate::broker::peers::routes::RetainedPageRequest;
 
-/// Most entries of a page.
+/// Maximum page size.
 const PAGE_MAX: usize = 1_000;
 
-/// How long a shard without an owner is waited for.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+/// Timeout for a shard without an owner.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Before an owner is asked again.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Retained messages in the order of their topics.
 #[derive(Clone, Debug, Default)]
 pub struct RetainedPage {
-    /// The messages.
     pub messages: Vec<Message>,
-    /// Where the next page begins, if there may be one.
+    /// Cursor for the next page, if there may be one.
     pub next: Option<String>,
 }
 
-/// The owner of a shard does not answer, or there is none: what is retained there is not known.
+/// A shard has no owner, or its owner does not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("a shard of retained messages cannot be read now")]
 pub struct RetainedUnavailable;
 
 impl Routing {
-    /// The retained message of a topic, as it is committed.
+    /// Returns the committed retained message of a topic.
     pub(crate) async fn retained_get(
         &self,
         topic: &str,
     ) -> Result<Option<Message>, RetainedUnavailable> {
-        let shard = ShardId::of(topic, self.common.ledger.shards());
+        let shard = ShardId::for_key(topic, self.common.ledger.shards());
         let page = self.gather(topic, BTreeSet::from([shard]), None, 1).await?;
         Ok(page.messages.into_iter().next())
     }
@@ -56,7 +54,7 @@ impl Routing {
         self.gather("#", all, after, limit.clamp(1, PAGE_MAX)).await
     }
 
-    /// Asks the owners of some shards, and puts their answers together.
+    /// Queries the owners of the shards and merges their pages.
     async fn gather(
         &self,
         filter: &str,
@@ -64,15 +62,15 @@ impl Routing {
         after: Option<&str>,
         limit: usize,
     ) -> Result<RetainedPage, RetainedUnavailable> {
-        let until = Instant::now() + WAIT_MAX;
+        let until = Instant::now() + OWNER_TIMEOUT;
         let mut changes = self.common.nodes.changes();
         let mut found = Vec::new();
-        // behind the least of these not everything is known
+        // The smallest cursor. Results beyond it are incomplete.
         let mut horizon: Option<String> = None;
         loop {
             changes.mark_unchanged();
             let asked = self.by_owner(&shards).into_iter().map(|(node, shards)| {
-                let asked = PageAsk {
+                let asked = RetainedPageRequest {
                     filter: filter.to_owned(),
                     shards,
                     after: after.map(str::to_owned),
@@ -80,9 +78,9 @@ impl Routing {
                     committed: true,
                 };
                 let of = asked.shards.clone();
-                (of, self.ask_page(node, asked))
+                (of, self.request_page(node, asked))
             });
-            // all of them first, so that they work side by side
+            // Send all requests first, so that they run concurrently.
             let asked: Vec<_> = asked.collect();
             for (of, answer) in asked {
                 let Some(page) = answer.await else { continue };
@@ -96,12 +94,12 @@ impl Routing {
                 };
             }
             if shards.is_empty() {
-                return Ok(cut(found, horizon, limit));
+                return Ok(merge_page(found, horizon, limit));
             }
             if Instant::now() >= until {
                 return Err(RetainedUnavailable);
             }
-            drop(time::timeout(AGAIN_AFTER, changes.changed()).await);
+            drop(time::timeout(RETRY_DELAY, changes.changed()).await);
         }
     }
 
@@ -116,8 +114,8 @@ impl Routing {
     }
 }
 
-/// The first of the messages, as far as everything before them is known.
-fn cut(mut messages: Vec<Message>, horizon: Option<String>, limit: usize) -> RetainedPage {
+/// Sorts the messages and truncates them at `horizon` and `limit`.
+fn merge_page(mut messages: Vec<Message>, horizon: Option<String>, limit: usize) -> RetainedPage {
     messages.sort_by(|one, other| one.topic.cmp(&other.topic));
     messages.dedup_by(|one, other| one.topic == other.topic);
     if let Some(horizon) = &horizon {

@@ -1,4 +1,4 @@
-//! Which sessions get a message.
+//! Matches topics against this node's subscriptions.
 
 use std::{
     collections::BTreeMap,
@@ -13,16 +13,16 @@ use parking_lot::RwLock;
 use umbel_core::{
     ids::{ClientId, ShardId, Term},
     message::Qos,
-    share::Standing,
+    share::MemberReadiness,
     topic::{Filter, Group, Match, Trie, mix},
 };
 
 use crate::broker::mailbox::{Mailbox, Options};
 
-/// Most members of a shared group that are counted to give each its turn.
+/// Cap on the member count that is used for load balancing a shared subscription.
 const MEMBERS_COUNTED: usize = 256;
 
-/// A session that gets a message, and how: what its matching subscriptions say together.
+/// A session that gets a message, with the merged options of its matching subscriptions.
 #[derive(Debug)]
 pub(crate) struct Receiver {
     pub(crate) mailbox: Arc<Mailbox>,
@@ -37,34 +37,32 @@ pub(crate) struct Receiver {
 struct Target {
     mailbox: Arc<Mailbox>,
     options: Options,
-    /// The client looks at the topics of its own device.
+    /// The filter covers the topics of the client's own device.
     is_own: bool,
-    /// Of a shared subscription.
+    /// The filter, for a shared subscription.
     shared: Option<Arc<Filter>>,
 }
 
-/// Which of the sessions of this node a message is for. All of them, where nobody else delivers to some.
+/// The local sessions to deliver to. Excludes those that another path delivers to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scope<'a> {
-    /// Clean sessions.
     pub(crate) clean: bool,
-    /// Durable sessions.
     pub(crate) durable: Shards<'a>,
-    /// Clean sessions, by filters for the topics of their own device.
+    /// Clean sessions that match through their own device's topics.
     pub(crate) own_clean: bool,
-    /// The same of durable sessions.
+    /// Durable sessions that match through their own device's topics.
     pub(crate) own_durable: bool,
 }
 
-/// Some shards.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shards<'a> {
     All,
-    /// Of these, homes of the term beside them: others are still being read, or are over.
+    /// Sessions of the chosen shards that were loaded in the given term. Others are still
+    /// recovering or obsolete.
     Of(&'a BTreeMap<ShardId, Term>, Choice<'a>),
 }
 
-/// Some of the shards beside it.
+/// A selection of shards.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Choice<'a> {
     Only(&'a [ShardId]),
@@ -80,18 +78,18 @@ impl Scope<'_> {
         own_durable: true,
     };
 
-    fn holds(&self, target: &Target) -> bool {
-        match (target.is_own, target.mailbox.is_home()) {
+    fn includes(&self, target: &Target) -> bool {
+        match (target.is_own, target.mailbox.is_durable()) {
             (true, true) => self.own_durable,
             (true, false) => self.own_clean,
-            (false, true) => self.durable.hold(&target.mailbox),
+            (false, true) => self.durable.includes(&target.mailbox),
             (false, false) => self.clean,
         }
     }
 }
 
 impl Shards<'_> {
-    fn hold(&self, home: &Mailbox) -> bool {
+    fn includes(&self, home: &Mailbox) -> bool {
         let shard = home.shard();
         let (homes, choice) = match self {
             Self::All => return true,
@@ -114,7 +112,7 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    /// Adds a subscription, or replaces its options: then false.
+    /// Adds a subscription. Returns false if it only replaced the options of an existing one.
     pub(crate) fn insert(&self, filter: &Filter, mailbox: &Arc<Mailbox>, options: Options) -> bool {
         let target = Target {
             mailbox: Arc::clone(mailbox),
@@ -138,16 +136,17 @@ impl Router {
         self.trie.read().subscribers()
     }
 
-    /// Whether anybody would get a message of this topic.
-    pub(crate) fn is_wanted(&self, topic: &str) -> bool {
+    /// Returns whether any subscription matches the topic.
+    pub(crate) fn has_subscribers(&self, topic: &str) -> bool {
         let mut wanted = false;
         self.trie.read().for_each_match(topic, |_| wanted = true);
         wanted
     }
 
-    /// Who gets a message. One read lock; no allocation when nobody does. A client appears once for all of its own
-    /// subscriptions that match (MQTT-3.3.5-1 leaves the choice, this one spares the client duplicates), and once
-    /// more for each shared group that picks it: `shared` hears of the groups.
+    /// Returns the receivers of a message, with one read lock and no allocation if there are none.
+    /// Overlapping subscriptions of a client are merged to avoid duplicates (MQTT-3.3.5-1 allows
+    /// both). Matching shared subscriptions are passed to `shared`, and each may pick the client
+    /// once more.
     pub(crate) fn receivers(
         &self,
         topic: &str,
@@ -160,7 +159,7 @@ impl Router {
             Match::Direct(client, target) => {
                 // MQTT-3.8.3-3
                 let is_echo = target.options.no_local && publisher == Some(client);
-                if scope.holds(target) && !is_echo {
+                if scope.includes(target) && !is_echo {
                     receivers.push(Receiver::new(target));
                 }
             },
@@ -180,7 +179,7 @@ impl Router {
         receivers
     }
 
-    /// One member of a shared group that `holds` and whose client has room for a message.
+    /// Picks a member of a shared subscription that satisfies `holds` and is not busy.
     pub(crate) fn free_member(
         &self,
         filter: &Filter,
@@ -188,27 +187,29 @@ impl Router {
     ) -> Option<Receiver> {
         let draw = self.next_turn();
         let trie = self.trie.read();
-        let mut is_free =
-            |target: &Target| target.mailbox.standing() == Standing::Free && holds(&target.mailbox);
+        let mut is_free = |target: &Target| {
+            target.mailbox.readiness() == MemberReadiness::Free && holds(&target.mailbox)
+        };
         let (_, picked) = trie
             .group(filter)?
             .pick(draw, |_, target| is_free(target))?;
-        // where nobody is preferred, anybody is picked
+        // `pick` falls back to any member if none is free.
         is_free(picked).then(|| Receiver::new(picked))
     }
 
-    /// All members of a shared group that `holds`, up to a standing: the best first, and those of one standing in turn.
+    /// Returns the members that satisfy `holds` and are at least as ready as `worst`. The readiest
+    /// come first, and ties rotate.
     pub(crate) fn members(
         &self,
         filter: &Filter,
         mut holds: impl FnMut(&Mailbox) -> bool,
-        worst: Standing,
+        worst: MemberReadiness,
     ) -> Vec<Receiver> {
         let draw = self.next_turn();
         let trie = self.trie.read();
         let members = trie.group(filter).into_iter().flat_map(Group::iter);
         let mut members: Vec<_> = members
-            .map(|(_, target)| (target.mailbox.standing(), target))
+            .map(|(_, target)| (target.mailbox.readiness(), target))
             .filter(|(standing, target)| *standing <= worst && holds(&target.mailbox))
             .collect();
         let first = mix(draw, 0).checked_rem(members.len() as u64);
@@ -218,8 +219,8 @@ impl Router {
         receivers.collect()
     }
 
-    /// How many members of a shared group have this standing, if there are any members; more than a few hundred are not
-    /// told apart.
+    /// Counts the members that satisfy `counts`, up to `MEMBERS_COUNTED`. Returns `None` if the
+    /// group has no members.
     pub(crate) fn count_members(
         &self,
         filter: &Filter,
@@ -231,7 +232,7 @@ impl Router {
         u32::try_from(counted.take(MEMBERS_COUNTED).count()).ok()
     }
 
-    /// A turn in choosing among nodes.
+    /// Advances the round-robin counter.
     pub(crate) fn next_turn(&self) -> u64 {
         self.turn.fetch_add(1, Ordering::Relaxed)
     }

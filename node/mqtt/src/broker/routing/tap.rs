@@ -1,8 +1,9 @@
-//! Where a message enters the cluster: streams and sinks see it here, once, before its subscribers do.
+//! The entry point of a message into the cluster. Streams and sinks see it here once, before
+//! subscribers do.
 
 use std::sync::Arc;
 
-use umbel_actors::{Committed, Refused, Tapped};
+use umbel_actors::{Committed, Refused, TapOutcome};
 use umbel_core::{
     message::{Message, Qos},
     streams::Author,
@@ -10,39 +11,39 @@ use umbel_core::{
 
 use super::Routing;
 use crate::broker::{
-    retry::Patience,
+    retry::RetryPolicy,
     ticket::{Outcome, Pending, start},
 };
 
-/// Whether a message is new to this node.
+/// Distinguishes a new message from a retry.
 #[derive(Clone, Copy)]
 pub(crate) enum Attempt<'a> {
-    /// It is, and this is who stands behind it.
     First(Author<'a>),
-    /// A subscriber or an owner could not take it before. Streams and sinks have it.
-    Again(Author<'a>),
+    /// A subscriber or an owner rejected the message earlier. Streams and sinks already have it.
+    Retry(Author<'a>),
 }
 
 impl Routing {
     /// Routes a message of the cluster, or a will.
-    pub(crate) fn route(self: &Arc<Self>, message: Message, patience: Patience) -> Pending {
-        self.route_from(message, Attempt::First(Author::Unproven), patience)
+    pub(crate) fn route(self: &Arc<Self>, message: Message, patience: RetryPolicy) -> Pending {
+        self.route_from(message, Attempt::First(Author::Unverified), patience)
     }
 
-    /// Done when it is in the spools of its sinks, what a profile makes of it is committed, and [its subscribers](Self::route_to_subscribers) have it.
+    /// Completes when the message is in its sinks' spools, a profile's result is committed, and
+    /// [its subscribers](Self::route_to_subscribers) have it.
     pub(crate) fn route_from(
         self: &Arc<Self>,
         message: Message,
         attempt: Attempt<'_>,
-        patience: Patience,
+        patience: RetryPolicy,
     ) -> Pending {
         let tapped = match (attempt, self.common.fleet()) {
             (Attempt::First(author), Some(fleet)) => fleet.tap(&message, author),
-            (Attempt::Again(author), Some(fleet)) => Tapped {
+            (Attempt::Retry(author), Some(fleet)) => TapOutcome {
                 committed: fleet.interpret_again(&message, author),
-                ..Tapped::default()
+                ..TapOutcome::default()
             },
-            (_, None) => Tapped::default(),
+            (_, None) => TapOutcome::default(),
         };
         let has_work = !tapped.spooled.is_empty() || tapped.committed.is_some();
         let is_awaited = has_work && message.qos > Qos::AtMostOnce;

@@ -1,9 +1,10 @@
-//! Through which connection each topic's retained message was written lately.
+//! Tracks which connection last wrote each retained topic, to reject late writes.
 //!
-//! A gateway that stood still, or was cut off, goes on with what it had from its clients. They are at other nodes by then, and
-//! may have said something newer: what comes late through the older connection must not replace that. The owner of a topic
-//! remembers, for a while: as long as the epochs of a client are sure to compare, for its record outlives it by an hour. The next
-//! owner finds it in the topic's row, which is why a topic that was cleared keeps one for as long.
+//! A gateway that was paused or partitioned continues with messages that it had already read. Its
+//! clients may have reconnected elsewhere and published newer ones, which must not be replaced. The
+//! topic's owner remembers the writer only while a client's epochs are sure to be comparable: a
+//! client's record outlives it by an hour. The next owner reads the writer from the topic's row, so
+//! a cleared topic keeps a tombstone for the same time.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -14,9 +15,10 @@ use umbel_core::{
 };
 
 /// A topic is remembered for this long, and for twice as long at most.
-const REMEMBERED_FOR: Duration = Duration::from_mins(15);
+const WRITER_RETENTION: Duration = Duration::from_mins(15);
 
-/// So many topics are remembered in one such time, of about 150 bytes each. Of more, the older half is forgotten early.
+/// Maximum number of topics per generation, at about 150 bytes each. At the limit, the older
+/// generation is dropped early.
 const TOPICS_MAX: usize = 20_000;
 
 #[derive(Debug)]
@@ -26,7 +28,6 @@ struct Writer {
     has_cleared: bool,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Writers {
     recent: HashMap<String, Writer>,
@@ -46,22 +47,22 @@ impl Writers {
         }
     }
 
-    /// Whether a newer connection of the same client has written, or cleared, what this message would replace.
+    /// Returns whether a newer connection of the same client has written or cleared the topic.
     pub(super) fn is_late(&self, message: &Message) -> bool {
-        let (Some(client), Some(epoch)) = (&message.publisher, message.came_through()) else {
+        let (Some(client), Some(epoch)) = (&message.publisher, message.publisher_epoch()) else {
             return false;
         };
         let known = self.writer(&message.topic);
         known.is_some_and(|known| known.client == *client && known.epoch > epoch)
     }
 
-    /// A message is written.
-    pub(super) fn note(&mut self, message: &Message, now: Instant) {
-        let (Some(client), Some(epoch)) = (&message.publisher, message.came_through()) else {
+    /// Records the writer of a message.
+    pub(super) fn record(&mut self, message: &Message, now: Instant) {
+        let (Some(client), Some(epoch)) = (&message.publisher, message.publisher_epoch()) else {
             return;
         };
         if self.is_due(now) || self.recent.len() >= TOPICS_MAX {
-            self.turn(now);
+            self.rotate(now);
         }
         let writer = Writer {
             client: client.clone(),
@@ -76,10 +77,10 @@ impl Writers {
         }
     }
 
-    /// A message of this age, or the mark of a cleared topic, was found when the shard came here.
-    pub(super) fn found(&mut self, message: &Message, age: Duration, now: Instant) {
-        if age < REMEMBERED_FOR {
-            self.note(message, now);
+    /// Records a message or tombstone found during shard recovery.
+    pub(super) fn record_recovered(&mut self, message: &Message, age: Duration, now: Instant) {
+        if age < WRITER_RETENTION {
+            self.record(message, now);
         } else if message.payload.is_empty() {
             self.forgotten.push(message.topic.clone());
         }
@@ -90,10 +91,10 @@ impl Writers {
         !self.forgotten.is_empty() || self.is_due(now)
     }
 
-    /// Forgets what is too old. Says which cleared topics need no row any more, up to `max` at a time.
+    /// Drops old entries. Returns up to `max` topics whose tombstones can be deleted.
     pub(super) fn forget(&mut self, max: usize, now: Instant) -> Vec<String> {
         if self.is_due(now) {
-            self.turn(now);
+            self.rotate(now);
         }
         let rest = self.forgotten.len().saturating_sub(max);
         let mut topics = self.forgotten.split_off(rest);
@@ -102,10 +103,10 @@ impl Writers {
     }
 
     fn is_due(&self, now: Instant) -> bool {
-        now - self.turned >= REMEMBERED_FOR
+        now - self.turned >= WRITER_RETENTION
     }
 
-    fn turn(&mut self, now: Instant) {
+    fn rotate(&mut self, now: Instant) {
         let recent = std::mem::take(&mut self.recent);
         let oldest = std::mem::replace(&mut self.before, recent);
         let cleared = oldest.into_iter().filter(|(_, writer)| writer.has_cleared);
@@ -137,14 +138,14 @@ mod tests {
     fn only_an_older_connection_of_the_same_client_is_late_and_only_for_a_while() {
         let mut writers = Writers::new();
         let began = Instant::now();
-        writers.note(&message("t", "a", 7), began);
+        writers.record(&message("t", "a", 7), began);
         assert!(writers.is_late(&message("t", "a", 6)));
         for other in [("t", "a", 7), ("t", "b", 6), ("u", "a", 6)] {
             assert!(!writers.is_late(&message(other.0, other.1, other.2)));
         }
-        writers.note(&message("u", "a", 7), began + REMEMBERED_FOR);
+        writers.record(&message("u", "a", 7), began + WRITER_RETENTION);
         assert!(writers.is_late(&message("t", "a", 6)));
-        writers.note(&message("u", "a", 7), began + 2 * REMEMBERED_FOR);
+        writers.record(&message("u", "a", 7), began + 2 * WRITER_RETENTION);
         assert!(!writers.is_late(&message("t", "a", 6)));
         assert!(writers.is_late(&message("u", "a", 6)));
     }
@@ -154,24 +155,24 @@ mod tests {
         let mut writers = Writers::new();
         let began = Instant::now();
         for topic in ["cleared", "again"] {
-            writers.note(&message(topic, "a", 7), began);
+            writers.record(&message(topic, "a", 7), began);
         }
-        let old = REMEMBERED_FOR * 2;
-        writers.found(&message("found", "a", 7), old, began);
+        let old = WRITER_RETENTION * 2;
+        writers.record_recovered(&message("found", "a", 7), old, began);
         assert_eq!(writers.forget(9, began), ["found"]);
-        writers.note(&message("again", "a", 7), began + REMEMBERED_FOR);
-        assert!(!writers.may_forget(began + REMEMBERED_FOR));
-        assert!(writers.may_forget(began + 2 * REMEMBERED_FOR));
-        assert_eq!(writers.forget(9, began + 2 * REMEMBERED_FOR), ["cleared"]);
+        writers.record(&message("again", "a", 7), began + WRITER_RETENTION);
+        assert!(!writers.may_forget(began + WRITER_RETENTION));
+        assert!(writers.may_forget(began + 2 * WRITER_RETENTION));
+        assert_eq!(writers.forget(9, began + 2 * WRITER_RETENTION), ["cleared"]);
         assert!(writers.is_late(&message("again", "a", 6)));
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn the_number_of_tracked_topics_is_bounded() {
         let mut writers = Writers::new();
         let now = Instant::now();
         for number in 0..3 * TOPICS_MAX {
-            writers.note(&message(&number.to_string(), "a", 7), now);
+            writers.record(&message(&number.to_string(), "a", 7), now);
         }
         assert!(writers.recent.len() + writers.before.len() <= 2 * TOPICS_MAX);
         assert!(writers.is_late(&message(&(2 * TOPICS_MAX).to_string(), "a", 6)));

@@ -1,7 +1,7 @@
-//! Rows of sessions that are over, on their way out of storage.
+//! Tracks the deletion of the rows of ended sessions.
 //!
-//! A client that begins anew is told so when they are gone: if the owner of its shard died before, the next one would take
-//! what the old session left for the new one's.
+//! A client that starts a new session gets its CONNACK only after the deletion commits. Otherwise,
+//! after a failover, the next owner would attribute the old rows to the new session.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +14,21 @@ use crate::broker::{
     ticket::{Outcome, Pending},
 };
 
-/// Fewer than this are not looked through for those that are done.
-const TIDY_MIN: usize = 64;
+/// Minimum map size at which finished entries are pruned.
+const PRUNE_THRESHOLD_MIN: usize = 64;
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Clearing(Mutex<Inner>);
+pub(crate) struct PendingCleanups(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
     sessions: BTreeMap<ClientId, Pending>,
-    /// Looked through when there are so many: twice as many as were left the last time.
+    /// Size at which to prune next: twice the size after the last pruning.
     tidy_at: usize,
 }
 
-impl Clearing {
-    /// What a client's session left is being deleted.
+impl PendingCleanups {
+    /// Registers the pending deletion of a client's rows.
     pub(super) fn add(&self, client: &ClientId, cleared: Pending) {
         if cleared.known().is_some_and(Outcome::is_done) {
             return;
@@ -38,12 +37,12 @@ impl Clearing {
         let Inner { sessions, tidy_at } = &mut *inner;
         if sessions.len() >= *tidy_at {
             sessions.retain(|_, cleared| cleared.known().is_none());
-            *tidy_at = (sessions.len() * 2).max(TIDY_MIN);
+            *tidy_at = (sessions.len() * 2).max(PRUNE_THRESHOLD_MIN);
         }
         sessions.insert(client.clone(), cleared);
     }
 
-    fn of(&self, client: &ClientId) -> Option<Pending> {
+    fn for_client(&self, client: &ClientId) -> Option<Pending> {
         let mut inner = self.0.lock();
         let cleared = inner.sessions.get(client).cloned()?;
         if cleared.known().is_some() {
@@ -54,9 +53,9 @@ impl Clearing {
 }
 
 impl Sessions {
-    /// Done when nothing is left of the sessions before this one, which has just begun.
-    pub(super) fn is_cleared(&self, home: &Mailbox) -> Pending {
-        let Some(cleared) = self.clearing.of(home.client()) else {
+    /// Completes when all rows of the client's earlier sessions are deleted.
+    pub(super) fn wait_for_cleanup(&self, home: &Mailbox) -> Pending {
+        let Some(cleared) = self.clearing.for_client(home.client()) else {
             return Pending::Ready(Outcome::Done);
         };
         let is_refused = cleared.known().is_some_and(|outcome| !outcome.is_done());
@@ -64,6 +63,6 @@ impl Sessions {
             return cleared;
         }
         self.purge(home);
-        self.clearing.of(home.client()).unwrap_or(cleared)
+        self.clearing.for_client(home.client()).unwrap_or(cleared)
     }
 }

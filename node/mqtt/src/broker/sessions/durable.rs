@@ -1,4 +1,4 @@
-//! Rows on their way to storage.
+//! Writes and deletes the rows of durable sessions.
 
 use std::{
     mem,
@@ -11,26 +11,27 @@ use std::{
 
 use parking_lot::Mutex;
 use umbel_core::ids::{ShardId, Term};
-use umbel_storage::{Receipt, Refusal, Table, Write};
+use umbel_storage::{ProposeError, Receipt, Table, Write};
 
 use super::{Sessions, redistribute::Leftover};
 use crate::broker::{
     batch::Row,
     mailbox::Mailbox,
-    metrics::{self, Drop},
+    metrics::{self, DropReason},
     rows,
     ticket::{Outcome, Pending, start},
 };
 
-/// Most rows deleted by one proposal: a log entry of that many keys stays far below its limit.
+/// Maximum number of deletions per proposal, which keeps the log entry far below its limit.
 const DELETIONS_MAX: usize = 5_000;
 
-/// How long deletions wait that were refused.
+/// Delay before rejected deletions are retried.
 const DELETE_RETRY: Duration = Duration::from_secs(1);
 
 impl Sessions {
-    /// Proposes writes to a shard of this node, in the term in which it took the homes of the shard up. A home of a term
-    /// that is over writes no more, also if the shard came back meanwhile: the next homes do not know its rows.
+    /// Proposes writes in the term in which the shard's sessions were loaded. A session from an old
+    /// term must not write, even if this node regained the shard, because the reloaded sessions
+    /// would not know its rows.
     pub(crate) fn propose(&self, shard: ShardId, term: Term, mut writes: Vec<Write>) -> Receipt {
         let generation = self.homes.unwritten_generation(shard);
         writes.extend(generation.map(rows::generation));
@@ -41,43 +42,48 @@ impl Sessions {
         };
         match term {
             Some(term) => self.common.ledger.propose(shard, term, writes),
-            None => Receipt::ready(Err(Refusal::NotOwner)),
+            None => Receipt::ready(Err(ProposeError::NotOwner)),
         }
     }
 
-    /// Whether this node still has the shard in the term in which it took this home up.
+    /// Returns whether the shard is still in the term in which the session was loaded.
     pub(super) fn may_write(&self, home: &Mailbox) -> bool {
         !self.homes.is_following() || self.common.ledger.term(home.shard()) == Some(home.term())
     }
 
-    /// Proposes writes of a home.
+    /// Proposes writes of a session.
     pub(crate) fn propose_for(&self, home: &Mailbox, writes: Vec<Write>) -> Receipt {
         self.propose(home.shard(), home.term(), writes)
     }
 
-    /// Proposes writes of a home; done when they are committed.
+    /// Proposes writes of a session. Completes when they are committed.
     pub(crate) fn write(&self, home: &Mailbox, writes: Vec<Write>) -> Pending {
         let receipt = self.propose_for(home, writes);
         start(Box::pin(async move { Outcome::from(receipt.await) }))
     }
 
-    /// See [`Queues::settle`](crate::broker::batch::Queues::settle).
-    pub(super) fn settle(&self, rows: Vec<Row>, outcome: Result<(), Refusal>) {
+    /// See [`Queues::complete_batch`](crate::broker::batch::Queues::complete_batch).
+    pub(super) fn settle(&self, rows: Vec<Row>, outcome: Result<(), ProposeError>) {
         if outcome.is_err() {
-            metrics::dropped(Drop::NotStored, rows.len());
+            metrics::dropped(DropReason::NotStored, rows.len());
         }
         for row in rows {
             let is_known = row.mailbox.settle(row.sequence, row.cost, outcome);
             if is_known {
                 self.feed(&row.mailbox);
-                if outcome == Err(Refusal::Unknown) {
-                    // whoever sent it sends it again, as another row: should this one come to be, it goes
+                if outcome == Err(ProposeError::Unknown) {
+                    // The sender retries with a new row, so delete this one in case it commits.
                     self.delete_soon(&row.mailbox, row.sequence);
                 }
             } else if outcome.is_ok() {
-                // the session ended between the offer and the commit: its rows were deleted before this one came
-                if let Some(delivery) = row.shared.filter(|_| row.mailbox.is_over()) {
-                    self.leave_to_others(vec![Leftover::of(*delivery, &row.mailbox, row.sequence)]);
+                // The session ended between the offer and the commit, so its deletion missed this
+                // row.
+                if let Some(delivery) = row.shared.filter(|_| row.mailbox.is_terminated()) {
+                    self.redistribute(vec![Leftover::with_row(
+                        *delivery,
+                        &row.mailbox,
+                        row.sequence,
+                    )]);
                 } else {
                     self.delete_soon(&row.mailbox, row.sequence);
                 }
@@ -85,8 +91,8 @@ impl Sessions {
         }
     }
 
-    /// Removes what a session that ended left in storage. The fleet did so too; rows that were on their way then come
-    /// before this in the log.
+    /// Deletes the rows of an ended session. The fleet does this too, but this deletion also covers
+    /// rows that were in flight then.
     pub(crate) fn purge(&self, mailbox: &Mailbox) {
         let prefix = rows::prefix(mailbox.client());
         let writes = [Table::Subscription, Table::Queue, Table::Inbound]
@@ -99,8 +105,8 @@ impl Sessions {
     }
 }
 
-/// Acknowledged rows that wait to be deleted together. Losing them in a crash costs a duplicate, which QoS 1 allows and
-/// which a released QoS 2 row does not cause.
+/// Acknowledged rows that are deleted in batches. A crash before the deletion causes a duplicate
+/// for QoS 1, which is allowed, and none for a released QoS 2 row.
 #[derive(Debug, Default)]
 pub(crate) struct Deletions {
     waiting: Mutex<Vec<(Arc<Mailbox>, u64)>>,
@@ -108,7 +114,7 @@ pub(crate) struct Deletions {
 }
 
 impl Sessions {
-    /// A row is acknowledged: it will be deleted soon.
+    /// Schedules the deletion of an acknowledged row.
     pub(crate) fn delete_soon(&self, mailbox: &Arc<Mailbox>, sequence: u64) {
         self.deletions
             .waiting
@@ -133,11 +139,11 @@ impl Sessions {
 
     /// See [`Broker::finish`](crate::broker::Broker::finish).
     pub(crate) async fn finish(&self) {
-        self.finish_passing_on().await;
+        self.finish_redistribution().await;
         self.delete_now().await;
     }
 
-    /// Deletes the acknowledged rows that wait.
+    /// Deletes all scheduled rows.
     pub(crate) async fn delete_now(&self) {
         let mut waiting = mem::take(&mut *self.deletions.waiting.lock());
         let home = |mailbox: &Mailbox| (mailbox.shard(), mailbox.term());
@@ -163,14 +169,15 @@ impl Sessions {
                         outbound.end_delete(*sequence);
                         is_waited_for = outbound.waits_for_identifier();
                     }
-                    state.tidy();
+                    state.shrink_if_idle();
                     drop(state);
                     if is_waited_for {
                         self.feed(mailbox);
                     }
                 }
             } else {
-                // also rows of sessions that are over: the next owner would take them for messages that wait
+                // Retry for ended sessions too, because the next owner would treat the rows as
+                // queued messages.
                 refused.extend(
                     rows.iter()
                         .filter(|(home, _)| self.may_write(home))

@@ -1,4 +1,4 @@
-//! The end of a session, or of the part of it that is here.
+//! Ends a session, or its local part.
 
 use std::sync::Arc;
 
@@ -7,13 +7,13 @@ use umbel_core::ids::{ClientId, SessionEpoch};
 use super::Sessions;
 use crate::broker::{
     mailbox::Mailbox,
-    metrics::{self, Drop},
-    outbound::Leavings,
+    metrics::{self, DropReason},
+    outbound::Undelivered,
 };
 
 impl Sessions {
-    /// The session of this epoch, or an older one, is over: its lasting part, if that is here.
-    pub(crate) fn end_home(self: &Arc<Self>, client: &ClientId, epoch: SessionEpoch) {
+    /// Ends the local durable session of this or an older epoch.
+    pub(crate) fn end_durable(self: &Arc<Self>, client: &ClientId, epoch: SessionEpoch) {
         if self.homes.get(client).is_none() {
             return; // most clients have none
         }
@@ -25,29 +25,32 @@ impl Sessions {
         }
     }
 
-    /// Sees to what a queue in memory held when its session ended. May be called under any lock.
-    pub(crate) fn leave(&self, left: Leavings) {
-        metrics::dropped(Drop::ConnectionEnded, left.lost);
-        self.leave_to_others(left.shared);
-        self.routing.give_back(left.returned);
+    /// Redistributes or drops the in-memory messages of an ended session. May be called under any
+    /// lock.
+    pub(crate) fn handle_undelivered(&self, left: Undelivered) {
+        metrics::dropped(DropReason::ConnectionEnded, left.lost);
+        self.redistribute(left.shared);
+        self.routing.release_backups(left.returned);
     }
 
-    /// Forgets a part of a session. The caller holds its place in the table, so nothing of a newer session is hit.
+    /// Destroys a mailbox. The caller holds the client's table lock, so a newer session is not
+    /// affected.
     pub(crate) fn dispose(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
         superseded_by: Option<SessionEpoch>,
     ) {
-        mailbox.set_over();
+        mailbox.set_terminated();
         let next = mailbox.lock().next_sequence();
         let ended = mailbox.end(superseded_by);
-        self.routing.leave_all(&ended.subscriptions, mailbox);
-        self.leave(ended.leavings);
-        if mailbox.is_home() {
+        self.routing
+            .remove_subscriptions(&ended.subscriptions, mailbox);
+        self.handle_undelivered(ended.leavings);
+        if mailbox.is_durable() {
             self.homes.raise_floor(mailbox.shard(), next);
-            // also rows of an earlier session of the client may wait for other members of its groups
+            // Rows of an earlier session may also await redistribution.
             if ended.rows.has_shared || self.leftovers.has_rows_of(mailbox.client()) {
-                self.leave_rows(Arc::clone(mailbox), ended.rows);
+                self.redistribute_rows(Arc::clone(mailbox), ended.rows);
             } else {
                 self.purge(mailbox);
             }

@@ -1,8 +1,9 @@
-//! Durable sessions: what outlives a connection, in the shard of its client and on the node that owns it.
+//! Durable sessions. They are stored in the client's shard and served by its owner.
 //!
-//! [`home`] has the sessions and feeds the connections that attach to them, [`durable`] writes their rows, [`recover`] reads
-//! them again after a restart or a change of owner. [`Routing`] stands below and brings messages by the [`Queues`] that are
-//! lent to it here; connections stand above, and are reached only as the windows that they attach.
+//! [`home`] holds the sessions and pushes to attached connections. [`durable`] writes their rows,
+//! and [`recover`] reloads them after a restart or an owner change. The [`Routing`] layer below
+//! delivers through [`Queues`]. The connection layer above is reached only through attached
+//! proxies.
 
 mod backfill;
 mod cleanup;
@@ -20,33 +21,32 @@ mod wills;
 use std::sync::{Arc, Weak};
 
 use umbel_core::ids::{ShardId, Term};
-use umbel_storage::{Receipt, Refusal, Write};
+use umbel_storage::{ProposeError, Receipt, Write};
 
 pub(crate) use self::{
     backfill::Backfill,
-    home::{Gateway, NotAttached},
-    subscriptions::Asked,
+    home::{AttachRejection, AttachedProxy},
+    subscriptions::NewSubscription,
     sweep::Backlog,
 };
-pub use self::{recover::Recovered, wills::Rights};
+pub use self::{recover::Recovered, wills::PolicyResolver};
 use super::{
     batch::{Batch, Queues, Row},
     common::Common,
     delivery::Delivery,
-    mailbox::{Delivered, Mailbox, Mailboxes},
-    retry::Patience,
+    mailbox::{EnqueueResult, Mailbox, Mailboxes},
+    retry::RetryPolicy,
     routing::Routing,
 };
 
-/// See the module.
 pub(crate) struct Sessions {
     common: Arc<Common>,
     pub(super) routing: Arc<Routing>,
-    /// The lasting parts of sessions whose clients' shards this node owns.
-    pub(super) homes: home::Homes,
+    /// The durable sessions of the shards that this node owns.
+    pub(super) homes: home::DurableSessions,
     deletions: durable::Deletions,
-    clearing: cleanup::Clearing,
-    away: offline_members::Away,
+    clearing: cleanup::PendingCleanups,
+    away: offline_members::OfflineMembers,
     pub(super) leftovers: redistribute::Leftovers,
     wills: wills::Wills,
     /// For callers that only have a reference.
@@ -54,7 +54,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// No sessions yet, and the routing below them; `connected` is what connections of this node have of theirs.
+    /// Also creates the routing layer. `connected` holds the mailboxes of this node's connections.
     pub(super) fn new(common: Arc<Common>, connected: Arc<Mailboxes>) -> Arc<Self> {
         Arc::new_cyclic(|this: &Weak<Self>| Self {
             routing: Routing::new(
@@ -62,26 +62,26 @@ impl Sessions {
                 connected,
                 Weak::clone(this) as Weak<dyn Queues>,
             ),
-            homes: home::Homes::new(common.ledger.shards()),
+            homes: home::DurableSessions::new(common.ledger.shards()),
             common,
             deletions: durable::Deletions::default(),
-            clearing: cleanup::Clearing::default(),
-            away: offline_members::Away::default(),
+            clearing: cleanup::PendingCleanups::default(),
+            away: offline_members::OfflineMembers::default(),
             leftovers: redistribute::Leftovers::default(),
             wills: wills::Wills::default(),
             this: Weak::clone(this),
         })
     }
 
-    /// Takes messages to sessions of this node.
-    fn batch(&self, patience: Patience) -> Batch {
+    /// Starts a fan-out to local sessions.
+    fn batch(&self, patience: RetryPolicy) -> Batch {
         let queues = self.this.upgrade();
         Batch::new(queues.map(|queues| queues as Arc<dyn Queues>), patience)
     }
 }
 
 impl Queues for Sessions {
-    fn offer(&self, mailbox: &Arc<Mailbox>, delivery: &Delivery) -> Delivered {
+    fn offer(&self, mailbox: &Arc<Mailbox>, delivery: &Delivery) -> EnqueueResult {
         self.offer_to(mailbox, delivery)
     }
 
@@ -89,7 +89,7 @@ impl Queues for Sessions {
         self.propose(shard, term, writes)
     }
 
-    fn settle(&self, rows: Vec<Row>, outcome: Result<(), Refusal>) {
+    fn settle(&self, rows: Vec<Row>, outcome: Result<(), ProposeError>) {
         self.settle(rows, outcome);
     }
 }

@@ -9,9 +9,9 @@ use super::Sessions;
 use crate::broker::{
     delivery::cost,
     mailbox::Mailbox,
-    metrics::{self, Drop},
+    metrics::{self, DropReason},
     outbound::Row,
-    retry::Patience,
+    retry::RetryPolicy,
 };
 
 /// Rows read at a time.
@@ -22,7 +22,7 @@ impl Sessions {
     pub(crate) async fn drop_obsolete(self: Arc<Self>, obsolete: Vec<Obsolete>) -> bool {
         let mut queues = Vec::new();
         for one in obsolete {
-            if !self.home_ready(self.common.shard_of(&one.device)) {
+            if !self.is_shard_ready(self.common.shard_of(&one.device)) {
                 return false;
             }
             let home = self.homes.get(&one.device);
@@ -39,11 +39,11 @@ impl Sessions {
             return true;
         }
         // A message that was published a moment ago cannot be read before its row is committed.
-        for _ in Patience::tries() {
+        for _ in RetryPolicy::attempts() {
             if queues.iter().all(|(home, next, _)| is_stored(home, *next)) {
                 break;
             }
-            Patience::pause().await;
+            RetryPolicy::pause().await;
         }
         let sessions = Arc::clone(&self);
         let dropped = spawn_blocking(move || {
@@ -85,7 +85,7 @@ impl Sessions {
                 let queue = state.outbound_if_any();
                 queue.map_or_else(Vec::new, |queue| queue.expire(&rows, true))
             };
-            metrics::dropped(Drop::Withdrawn, removed.len());
+            metrics::dropped(DropReason::Withdrawn, removed.len());
             for sequence in removed {
                 self.delete_soon(home, sequence);
             }

@@ -1,8 +1,8 @@
-//! What waits for members of shared groups that are away: others that are connected and have room get it.
+//! Redistributes the messages of offline members of shared subscriptions to connected members.
 //!
-//! A message that came when nobody was connected was given to one of the absent ones. Another may come back first, and that
-//! one may never. So each owner looks from time to time whether its absent members have such messages, and offers them to
-//! those who are there, as [`umbel_core::share`] says. A row stays until another member has its message.
+//! If no member is connected, a message is queued for an offline one, which may never return. Each
+//! owner therefore periodically offers such messages to connected members, by the rules in
+//! [`umbel_core::share`]. A row stays until another member has its message.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::{self, Instant};
 use umbel_core::{
     ids::ClientId,
-    share::{self, Standing},
+    share::{self, MemberReadiness},
     topic::Filter,
 };
 
@@ -25,36 +25,36 @@ use crate::broker::{
     ticket::Outcome,
 };
 
-/// What its client may have been sent already stays for so long with a member that is away: most are back by then, and
-/// nobody does the same work twice.
-const MAY_BE_BACK: Duration = Duration::from_secs(30);
+/// Time for which possibly sent messages stay with an offline member. Most clients reconnect by
+/// then, which avoids duplicate work.
+const RECONNECT_GRACE: Duration = Duration::from_secs(30);
 
-/// Most members of which messages are offered to others at a time.
+/// Maximum number of members whose messages are redistributed concurrently.
 const OFFERING_MAX: usize = 64;
 
-/// Most members that are looked at in one pass; others have their turn when these have nothing left.
-pub(super) const LOOKED_AT_MAX: usize = 1_000;
+/// Maximum number of members per pass. Others follow when these have no messages left.
+pub(super) const MEMBERS_PER_PASS_MAX: usize = 1_000;
 
 /// Rows read at a time.
 const PAGE: usize = 32;
 
-/// Before those who had no room are asked again.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Delay before busy members are tried again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Members that are away, of whose messages others could have some.
+/// Offline members with messages that may be redistributed.
 #[derive(Debug, Default)]
-pub(crate) struct Away(Mutex<BTreeMap<ClientId, Known>>);
+pub(crate) struct OfflineMembers(Mutex<BTreeMap<ClientId, OfflineMember>>);
 
 #[derive(Debug)]
-struct Known {
+struct OfflineMember {
     since: Instant,
     is_offering: bool,
 }
 
 impl Sessions {
-    /// Begins to offer what absent members have to those who are there. `away`: the homes without a connection that have
-    /// messages of shared groups.
-    pub(super) fn offer_of_absent(&self, away: Vec<Arc<Mailbox>>) {
+    /// Starts redistribution tasks. `away` holds the offline sessions with shared subscription
+    /// messages.
+    pub(super) fn redistribute_offline(&self, away: Vec<Arc<Mailbox>>) {
         let mut known = self.away.0.lock();
         if away.is_empty() && known.is_empty() {
             return;
@@ -63,21 +63,21 @@ impl Sessions {
         let mut still = BTreeMap::new();
         for home in away {
             let client = home.client().clone();
-            let mut one = known.remove(&client).unwrap_or_else(|| Known {
+            let mut one = known.remove(&client).unwrap_or_else(|| OfflineMember {
                 since: Instant::now(),
                 is_offering: false,
             });
             let may_begin = !one.is_offering && offering < OFFERING_MAX;
-            if may_begin && self.has_connected_colleague(&home) {
+            if may_begin && self.has_connected_group_member(&home) {
                 one.is_offering = true;
                 offering += 1;
-                let may_be_back = one.since.elapsed() < MAY_BE_BACK;
+                let may_be_back = one.since.elapsed() < RECONNECT_GRACE;
                 let (sessions, home) = (Weak::clone(&self.this), Arc::clone(&home));
                 tokio::spawn(async move { offer(sessions, home, may_be_back).await });
             }
             still.insert(client, one);
         }
-        // those whose messages are being offered say themselves when that is over
+        // Keep entries with a running task, which clears the flag when it ends.
         still.extend(
             std::mem::take(&mut *known)
                 .into_iter()
@@ -86,7 +86,7 @@ impl Sessions {
         *known = still;
     }
 
-    fn has_connected_colleague(&self, home: &Mailbox) -> bool {
+    fn has_connected_group_member(&self, home: &Mailbox) -> bool {
         let groups: Vec<Filter> = {
             let state = home.lock();
             let filters = state.subscriptions.iter().map(|(filter, _)| filter);
@@ -99,8 +99,8 @@ impl Sessions {
         groups.any(|group| self.routing.has_connected_member(group))
     }
 
-    /// Offers the messages behind a sequence number. Says behind which it is worth to try again: nobody had room for the
-    /// next.
+    /// Offers the messages after a sequence number. Returns the position to retry from if a message
+    /// was not accepted.
     async fn offer_from(
         &self,
         home: &Arc<Mailbox>,
@@ -117,7 +117,8 @@ impl Sessions {
                 };
                 let was_sent = home.lock().outbound().was_sent(row.sequence);
                 let is_own = row.released || was_sent && may_be_back;
-                if is_own || !share::goes_on(row.qos, was_sent) || refused.contains(&filter) {
+                if is_own || !share::should_reassign(row.qos, was_sent) || refused.contains(&filter)
+                {
                     continue;
                 }
                 if !self.offer_one(home, row, &filter).await {
@@ -125,22 +126,30 @@ impl Sessions {
                     refused.push(filter);
                 }
             }
-            if is_last || home.standing() != Standing::Away {
+            if is_last || home.readiness() != MemberReadiness::Offline {
                 return again;
             }
         }
     }
 
-    /// Offers one message. False: it stays where it is, and so do those behind it of its group.
+    /// Offers one message. On false, it and the later messages of its group stay queued.
     async fn offer_one(&self, home: &Arc<Mailbox>, row: Delivery, filter: &Filter) -> bool {
         let (sequence, size) = (row.sequence, cost(&row.message));
         {
             let mut state = home.lock();
-            if state.ended || state.gateway.is_some() || !state.outbound().lend(sequence, size) {
+            if state.ended
+                || state.gateway.is_some()
+                || !state.outbound().try_reassign_row(sequence, size)
+            {
                 return false;
             }
         }
-        if self.routing.find_free(&row.message, filter).await == Outcome::Done {
+        if self
+            .routing
+            .offer_to_free_member(&row.message, filter)
+            .await
+            == Outcome::Done
+        {
             self.delete_soon(home, sequence);
             return true;
         }
@@ -148,19 +157,21 @@ impl Sessions {
             let mut state = home.lock();
             let is_back = state.ended || state.gateway.is_some();
             if !is_back {
-                state.outbound().take_back(sequence, size);
+                state.outbound().restore_row(sequence, size);
             }
             is_back
         };
         if is_back {
-            // its client was not shown this row: it is for any member, also for that one
-            self.leave_to_others(vec![Leftover::of(row, home, sequence)]);
+            // The returning client did not see this row, so offer it to all members, including that
+            // client.
+            self.redistribute(vec![Leftover::with_row(row, home, sequence)]);
         }
         false
     }
 }
 
-/// Offers the messages of one absent member, until it is back, nobody else is there, or all are gone.
+/// Offers an offline member's messages until it returns, no other member is connected, or none are
+/// left.
 async fn offer(sessions: Weak<Sessions>, home: Arc<Mailbox>, may_be_back: bool) {
     let mut from = Some(0);
     while let Some(after) = from {
@@ -168,7 +179,8 @@ async fn offer(sessions: Weak<Sessions>, home: Arc<Mailbox>, may_be_back: bool) 
             return;
         };
         from = sessions.offer_from(&home, after, may_be_back).await;
-        let goes_on = home.standing() == Standing::Away && sessions.has_connected_colleague(&home);
+        let goes_on = home.readiness() == MemberReadiness::Offline
+            && sessions.has_connected_group_member(&home);
         if from.is_none() || !goes_on {
             if let Some(known) = sessions.away.0.lock().get_mut(home.client()) {
                 known.is_offering = false;
@@ -176,6 +188,6 @@ async fn offer(sessions: Weak<Sessions>, home: Arc<Mailbox>, may_be_back: bool) 
             return;
         }
         drop(sessions);
-        time::sleep(PAUSE).await;
+        time::sleep(RETRY_DELAY).await;
     }
 }

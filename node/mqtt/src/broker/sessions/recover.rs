@@ -1,4 +1,4 @@
-//! What a restart finds: sessions that outlived it, what waits for them, and the retained messages.
+//! Recovers durable sessions, their queues and retained messages from storage.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,51 +16,49 @@ use umbel_storage::{Pairs, ReadError, Table, record};
 use super::Sessions;
 use crate::broker::{
     delivery::{Delivery, cost},
-    fleet::Known,
+    fleet::SessionLookup,
     mailbox::{Inbound, Mailbox},
-    metrics::{self, Drop},
+    metrics::{self, DropReason},
     outbound::Outbound,
     rows,
 };
 
 /// Rows read at a time.
 const PAGE: usize = 1_000;
-/// Stored wills for which others are asked at the same time.
-const JUDGED_AT_ONCE: usize = 32;
+/// Maximum number of concurrent policy lookups for stored wills.
+const WILL_CHECK_CONCURRENCY: usize = 32;
 
-/// What was found.
+/// Statistics of a broker recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// Persistent sessions.
     pub sessions: usize,
-    /// Their subscriptions.
     pub subscriptions: usize,
-    /// Messages that wait in them.
+    /// Queued messages.
     pub queued: usize,
-    /// Retained messages.
     pub retained: usize,
     /// Rows that do not decode, and tables that cannot be read.
     pub unreadable: usize,
 }
 
-/// What the queue of one client holds.
+/// Summary of one client's stored queue.
 #[derive(Debug, Default)]
 struct Queue {
-    /// Numbers and sizes.
+    /// Sequence number and size of each row.
     rows: Vec<(u64, usize)>,
     /// The shared subscriptions by which some rows came.
     groups: BTreeSet<Arc<Filter>>,
     first_expiry: Option<Timestamp>,
 }
 
-/// What the queues of a shard hold.
+/// Summary of a shard's stored queues.
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
     rows: BTreeMap<ClientId, Queue>,
     unreadable: usize,
     /// The table could be read to its end.
     pub(crate) is_whole: bool,
-    /// Of the home before; see [`super::home`].
+    /// The previous owner's generation. See [`super::durable`].
     pub(crate) generation: u64,
     /// The highest sequence number.
     pub(crate) highest: u64,
@@ -96,7 +94,7 @@ impl Sessions {
             .for_each(|mailbox| recovered.push(mailbox.client().clone()));
         recovered.retain(|client| is_known(client) == Some(false));
         for client in &recovered {
-            self.end_home(client, SessionEpoch::default());
+            self.end_durable(client, SessionEpoch::default());
         }
         if !recovered.is_empty() {
             tracing::warn!(
@@ -107,7 +105,7 @@ impl Sessions {
         recovered.len()
     }
 
-    /// Takes up what one shard holds, the queues of which were read.
+    /// Loads the sessions and retained messages of a shard whose queues were already read.
     pub(crate) fn recover_shard(
         self: &Arc<Self>,
         shard: ShardId,
@@ -121,7 +119,7 @@ impl Sessions {
         let mut members = Vec::new();
         for (client, queue) in queues.rows {
             found.queued += queue.rows.len();
-            let home = self.recovered(&client, shard, term);
+            let home = self.get_or_create_session(&client, shard, term);
             let mut state = home.lock();
             let mut outbound = Outbound::recovered(&queue.rows, window, floor);
             outbound.set_first_expiry(queue.first_expiry);
@@ -133,7 +131,7 @@ impl Sessions {
             }
         }
         self.recover_inbound(shard, term, found);
-        // last: from here on messages come
+        // Subscriptions come last, because they start the delivery of messages.
         self.recover_subscriptions(shard, term, found);
         for (home, groups) in members {
             let is_member = {
@@ -141,7 +139,7 @@ impl Sessions {
                 groups.iter().all(|filter| state.is_subscribed(filter))
             };
             if !is_member {
-                self.leave_rows_of_others(&home);
+                self.redistribute_orphaned_rows(&home);
             }
         }
         self.recover_retained(shard, found);
@@ -163,9 +161,9 @@ impl Sessions {
                 let (Some(filter), Ok(options)) = (filter, rows::decode_subscription(value)) else {
                     return false;
                 };
-                let home = self.recovered(&client, shard, term);
+                let home = self.get_or_create_session(&client, shard, term);
                 home.lock().subscribe(&filter, options);
-                drop(self.routing.join(&filter, &home, options));
+                drop(self.routing.add_subscription(&filter, &home, options));
                 subscriptions += 1;
                 true
             },
@@ -173,7 +171,7 @@ impl Sessions {
         found.subscriptions += subscriptions;
     }
 
-    /// The queues of a shard, by the numbers and sizes of their rows.
+    /// Scans the queues of a shard.
     pub(crate) fn read_queues(&self, shard: ShardId) -> Queues {
         let mut queues = Queues::default();
         let (mut rows, mut generation, mut highest) = (BTreeMap::new(), 0, 0);
@@ -190,7 +188,7 @@ impl Sessions {
                 return false;
             };
             highest = highest.max(sequence);
-            // a row that does not decode still takes its number: it must not be given out again
+            // An undecodable row still reserves its sequence number.
             let row = rows::decode_queued(sequence, value);
             let size = row.as_ref().map_or(value.len(), |row| cost(&row.message));
             let queue: &mut Queue = rows.entry(client).or_default();
@@ -219,7 +217,7 @@ impl Sessions {
             let Some((client, id)) = place else {
                 return false;
             };
-            self.recovered(&client, shard, term)
+            self.get_or_create_session(&client, shard, term)
                 .lock()
                 .inbound
                 .insert(id, Inbound::Received);
@@ -239,20 +237,21 @@ impl Sessions {
         found.retained += retained;
     }
 
-    /// The session a row belongs to.
-    fn recovered(&self, client: &ClientId, shard: ShardId, term: Term) -> Arc<Mailbox> {
+    /// Returns the session that a row belongs to, and creates it if necessary.
+    fn get_or_create_session(&self, client: &ClientId, shard: ShardId, term: Term) -> Arc<Mailbox> {
         let mut place = self.homes.lock(client);
         if let Some(known) = place.get(client) {
             if known.term() == term {
                 return Arc::clone(known);
             }
-            // of a term that is over: it came in when the homes of that term had been given up
+            // A stale session, inserted after the sessions of its term were unloaded.
             let old = Arc::clone(known);
             let ended = old.end(None);
-            self.routing.leave_all(&ended.subscriptions, &old);
+            self.routing
+                .remove_subscriptions(&ended.subscriptions, &old);
         }
         let floor = self.homes.floor(shard);
-        let home = Arc::new(Mailbox::home(
+        let home = Arc::new(Mailbox::durable(
             client.clone(),
             shard,
             term,
@@ -263,9 +262,9 @@ impl Sessions {
         home
     }
 
-    /// Looks at the records of clients: judges stored wills, and takes up durable sessions that have no rows. Without
-    /// subscriptions, and with nothing that waits, only their clients' records know of them. Reads the disk; when the fleet
-    /// knows its records, and not before a shard serves.
+    /// Scans the client records to reauthorize stored wills and to load durable sessions without
+    /// rows. A session without subscriptions or messages exists only in its client's record. Reads
+    /// the disk. Call after the fleet has recovered and the shard is served.
     pub(crate) fn adopt_sessions(self: &Arc<Self>, shard: ShardId) {
         let Some(fleet) = self.common.fleet() else {
             return;
@@ -275,9 +274,9 @@ impl Sessions {
             let client = std::str::from_utf8(key).ok();
             let client = client.and_then(|text| ClientId::parse(text).ok());
             let (Some(client), Ok(record)) = (client, record::decode_device(value)) else {
-                return true; // those who keep records say which cannot be read
+                return true; // The fleet reports unreadable records.
             };
-            unjudged.extend(self.judge_wills(&client, &record));
+            unjudged.extend(self.reauthorize_wills(&client, &record));
             if record.session.is_some_and(|session| session.durable)
                 && self.homes.get(&client).is_none()
             {
@@ -286,20 +285,24 @@ impl Sessions {
             true
         });
         if !unjudged.is_empty() {
-            let judging = stream::iter(unjudged).for_each_concurrent(JUDGED_AT_ONCE, |one| one);
+            let judging =
+                stream::iter(unjudged).for_each_concurrent(WILL_CHECK_CONCURRENCY, |one| one);
             drop(tokio::spawn(judging));
         }
         for client in rowless {
             let mut place = self.homes.lock(&client);
-            // what was read may be over by now: a session that ends later takes this with it
+            // The session may have ended since the scan. If it ends later, this mailbox is removed
+            // with it.
             let is_one = place.get(&client).is_none()
                 && self.homes.len() < self.common.config.sessions_max
-                && self.home_ready(shard)
-                && fleet.known(&client) == Known::Session;
+                && self.is_shard_ready(shard)
+                && fleet.lookup_session(&client) == SessionLookup::Session;
             if is_one {
-                let (term, floor) = (self.term_in_office(shard), self.homes.floor(shard));
+                let (term, floor) = (self.loaded_term(shard), self.homes.floor(shard));
                 let epoch = SessionEpoch::default();
-                place.insert(Arc::new(Mailbox::home(client, shard, term, epoch, floor)));
+                place.insert(Arc::new(Mailbox::durable(
+                    client, shard, term, epoch, floor,
+                )));
             }
         }
     }
@@ -344,7 +347,8 @@ impl Sessions {
         self.common.ledger.scan(shard, table, &[], after, PAGE)
     }
 
-    /// Up to `limit` rows of a client's queue behind a sequence number, and whether these were the last.
+    /// Reads up to `limit` queued messages after a sequence number. Also returns whether they are
+    /// the last.
     pub(crate) fn read_queue(
         &self,
         mailbox: &Mailbox,
@@ -369,7 +373,7 @@ impl Sessions {
             let (_, rest) = rows::split(&key)?;
             rows::decode_queued(rows::sequence(rest)?, &value)
                 .inspect_err(|error| {
-                    metrics::dropped(Drop::Unreadable, 1);
+                    metrics::dropped(DropReason::Unreadable, 1);
                     tracing::warn!(%error, "cannot decode a queued message");
                 })
                 .ok()

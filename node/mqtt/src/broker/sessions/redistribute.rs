@@ -1,8 +1,9 @@
-//! What members of shared groups had not acknowledged when their sessions ended: other members get it.
+//! Redistributes the unacknowledged shared subscription messages of ended sessions to other
+//! members.
 //!
-//! What a session had only in memory waits in memory. The rows of a durable session stay where they are until another member
-//! has the message, so that a crash loses none of them: the next owner of the shard finds rows of a session that is over, and
-//! does the same.
+//! Memory-only messages wait in memory. The rows of a durable session stay until another member has
+//! the message, so a crash loses none: the next owner finds the rows of the ended session and
+//! continues.
 
 use std::{
     collections::BTreeMap,
@@ -22,29 +23,29 @@ use super::Sessions;
 use crate::broker::{
     delivery::{Delivery, Share, cost},
     mailbox::Mailbox,
-    metrics::{self, Drop},
-    outbound::RowsLeft,
+    metrics::{self, DropReason},
+    outbound::RemainingRows,
     rows,
     ticket::{Outcome, Pending, Ticket, start},
 };
 
-/// How long a message waits for a group without members: a worker that restarts is back by then.
-const ORPHANED_MAX: Duration = Duration::from_secs(30);
+/// Time that a message waits for a group without members. Long enough for a worker to restart.
+const NO_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Rows of an ended session that are read at a time.
 const PAGE: usize = 256;
 
-/// Between two looks for a member that has room.
-const PAUSE: Duration = Duration::from_millis(250);
+/// Delay between attempts to find a member with capacity.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Most bytes of messages that wait in memory for another member. Each was in a queue before, so this is rarely more than
-/// a few of those.
+/// Memory limit for messages that await redistribution. They come from session queues, so the total
+/// rarely exceeds a few queues.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How long a node that stops looks for members on others.
-const STOPS_WITHIN: Duration = Duration::from_secs(3);
+/// Time spent on redistribution during shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A row that is not for its client any more.
+/// A row that no longer belongs to its client.
 #[derive(Clone, Debug)]
 struct Row {
     home: Arc<Mailbox>,
@@ -60,8 +61,7 @@ pub(crate) struct Leftover {
 }
 
 impl Leftover {
-    /// A message that has a row.
-    pub(crate) fn of(delivery: Delivery, home: &Arc<Mailbox>, sequence: u64) -> Self {
+    pub(crate) fn with_row(delivery: Delivery, home: &Arc<Mailbox>, sequence: u64) -> Self {
         let row = Row {
             home: Arc::clone(home),
             sequence,
@@ -82,13 +82,13 @@ impl From<Delivery> for Leftover {
     }
 }
 
-/// How much waits for another member.
+/// Accounting of the messages that await redistribution.
 #[derive(Debug, Default)]
 pub(crate) struct Leftovers {
     messages: AtomicUsize,
     bytes: AtomicUsize,
     is_stopping: AtomicBool,
-    /// Whose rows wait, and how many; those that are being looked through count as one.
+    /// Number of pending rows per client. A running scan counts as one.
     rows: Mutex<BTreeMap<ClientId, usize>>,
 }
 
@@ -102,7 +102,7 @@ impl Leftovers {
         *self.rows.lock().entry(client.clone()).or_default() += 1;
     }
 
-    fn let_row_go(&self, client: &ClientId) {
+    fn release_row(&self, client: &ClientId) {
         let mut rows = self.rows.lock();
         if let Some(count) = rows.get_mut(client) {
             *count -= 1;
@@ -112,7 +112,6 @@ impl Leftovers {
         }
     }
 
-    /// How many messages wait.
     pub(crate) fn len(&self) -> usize {
         self.messages.load(Ordering::Relaxed)
     }
@@ -132,7 +131,7 @@ impl Leftovers {
 
     fn remove(&self, Leftover { delivery, row }: &Leftover) {
         if let Some(row) = row {
-            self.let_row_go(row.home.client());
+            self.release_row(row.home.client());
         }
         self.bytes
             .fetch_sub(cost(&delivery.message), Ordering::Relaxed);
@@ -142,31 +141,31 @@ impl Leftovers {
 
 #[cfg(test)]
 impl Leftovers {
-    /// Leaves no room.
+    /// Exhausts the memory limit.
     pub(crate) fn fill(&self) {
         self.bytes.fetch_add(BYTES_MAX, Ordering::Relaxed);
     }
 }
 
 impl Sessions {
-    /// Looks for members that take what an ended one left. May be called under any lock: nothing is done before this
-    /// returns.
-    pub(crate) fn leave_to_others<T: Into<Leftover>>(&self, left: Vec<T>) {
+    /// Redistributes messages to other members. May be called under any lock, because the work runs
+    /// in spawned tasks.
+    pub(crate) fn redistribute<T: Into<Leftover>>(&self, left: Vec<T>) {
         if left.is_empty() {
             return;
         }
         let left = left.into_iter().map(Into::into);
         let (left, gone): (Vec<Leftover>, Vec<_>) = left.partition(|one| self.leftovers.add(one));
-        metrics::dropped(Drop::QueueFull, gone.len());
+        metrics::dropped(DropReason::QueueFull, gone.len());
         let lenders = gone
             .into_iter()
             .filter_map(|one| one.delivery.share?.lender);
-        self.routing.give_back(lenders.collect());
+        self.routing.release_backups(lenders.collect());
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-            metrics::dropped(Drop::ConnectionEnded, left.len());
+            metrics::dropped(DropReason::ConnectionEnded, left.len());
             return; // the process ends
         };
-        // a group without room holds up no other
+        // One task per group, so that a full group blocks no other.
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for one in left {
             let share = one.delivery.share.as_ref();
@@ -174,14 +173,14 @@ impl Sessions {
             groups.entry(group).or_default().push(one);
         }
         for left in groups.into_values() {
-            runtime.spawn(pass_on(Weak::clone(&self.this), left));
+            runtime.spawn(redistribute_group(Weak::clone(&self.this), left));
         }
     }
 
-    /// What waits for another member has to be taken before this node stops.
-    pub(crate) async fn finish_passing_on(&self) {
+    /// Waits for pending redistributions before shutdown.
+    pub(crate) async fn finish_redistribution(&self) {
         self.leftovers.is_stopping.store(true, Ordering::Release);
-        let until = Instant::now() + STOPS_WITHIN;
+        let until = Instant::now() + SHUTDOWN_TIMEOUT;
         let is_done = || self.leftovers.len() == 0 && self.routing.lent.is_settled();
         while !is_done() && Instant::now() < until {
             time::sleep(Duration::from_millis(10)).await;
@@ -194,24 +193,31 @@ impl Sessions {
         }
     }
 
-    /// `None`: it has to be tried again.
-    async fn pass_on_one(&self, one: &Leftover, orphaned: &mut Option<Instant>) -> Option<Outcome> {
+    /// Tries to redistribute one message. Returns `None` if it must be retried.
+    async fn redistribute_one(
+        &self,
+        one: &Leftover,
+        orphaned: &mut Option<Instant>,
+    ) -> Option<Outcome> {
         let delivery = &one.delivery;
-        if self.common.moment().is_after(&delivery.message) {
-            metrics::dropped(Drop::Expired, 1);
+        if self.common.moment().has_expired(&delivery.message) {
+            metrics::dropped(DropReason::Expired, 1);
             return Some(Outcome::NoMatch);
         }
         let filter = &delivery.share.as_ref()?.filter;
-        let outcome = self.routing.find_another(&delivery.message, filter).await;
+        let outcome = self
+            .routing
+            .redeliver_shared(&delivery.message, filter)
+            .await;
         let is_stopping = self.leftovers.is_stopping.load(Ordering::Acquire);
         match outcome {
             Outcome::NoMatch => {
-                // one clock for all that waits for the group, as long as it has no member
+                // All messages of a group share one timeout while it has no member.
                 let since = orphaned.get_or_insert_with(Instant::now);
-                if !is_stopping && since.elapsed() <= ORPHANED_MAX {
+                if !is_stopping && since.elapsed() <= NO_MEMBER_TIMEOUT {
                     return None;
                 }
-                metrics::dropped(Drop::ConnectionEnded, 1);
+                metrics::dropped(DropReason::ConnectionEnded, 1);
                 Some(Outcome::NoMatch)
             },
             Outcome::Done => {
@@ -225,9 +231,9 @@ impl Sessions {
         }
     }
 
-    /// The rows of a durable session that is over: those of shared groups wait for another member, the others go. Reads the
-    /// disk; numbers of rows are never given out twice, so a session that begins meanwhile is not touched.
-    pub(crate) fn leave_rows(self: &Arc<Self>, home: Arc<Mailbox>, rows: RowsLeft) {
+    /// Redistributes the shared subscription rows of an ended durable session and deletes the
+    /// others. Reads the disk. Sequence numbers are never reused, so a new session is not affected.
+    pub(crate) fn redistribute_rows(self: &Arc<Self>, home: Arc<Mailbox>, rows: RemainingRows) {
         let writes = [Table::Subscription, Table::Inbound]
             .map(|table| Write::delete_prefix(table, rows::prefix(home.client())));
         let receipt = self.propose_for(&home, writes.into());
@@ -241,17 +247,17 @@ impl Sessions {
         self.leftovers.hold_row(home.client());
         let sessions = Arc::clone(self);
         drop(runtime.spawn_blocking(move || {
-            let gone = sessions.sort_rows(&home, &rows);
-            sessions.leftovers.let_row_go(home.client());
+            let gone = sessions.triage_rows(&home, &rows);
+            sessions.leftovers.release_row(home.client());
             drop(gone.then(|outcome| {
-                settler.settle(outcome);
+                settler.complete(outcome);
                 outcome
             }));
         }));
     }
 
-    /// Done when those that are for nobody are gone.
-    fn sort_rows(&self, home: &Arc<Mailbox>, rows: &RowsLeft) -> Pending {
+    /// Completes when the rows that are not redistributed are deleted.
+    fn triage_rows(&self, home: &Arc<Mailbox>, rows: &RemainingRows) -> Pending {
         let mut all_gone = Pending::Ready(Outcome::Done);
         let (shard, prefix) = (home.shard(), rows::prefix(home.client()));
         let mut after = rows::queue_key(home.client(), rows.base);
@@ -275,21 +281,23 @@ impl Sessions {
                     continue;
                 };
                 if sequence >= rows.next || rows.unsettled.contains(&sequence) {
-                    continue; // of the next session, or seen to when it is committed
+                    continue; // The row belongs to the next session, or is handled when it commits.
                 }
                 let delivery = rows::decode_queued(sequence, &value).ok();
                 let was_sent = sequence <= rows.sent;
                 let goes_on = |one: &Delivery| {
-                    one.share.is_some() && !one.released && share::goes_on(one.qos, was_sent)
+                    one.share.is_some()
+                        && !one.released
+                        && share::should_reassign(one.qos, was_sent)
                 };
                 match delivery.filter(|_| !rows.deleting.contains(&sequence)) {
                     Some(delivery) if goes_on(&delivery) => {
-                        left.push(Leftover::of(delivery, home, sequence));
+                        left.push(Leftover::with_row(delivery, home, sequence));
                     },
                     unwanted => {
-                        // a client that may have it does not acknowledge it any more, and nobody else may get it
+                        // The client may have received the message, so no other member may get it.
                         let had_share = unwanted.is_some_and(|one| one.share.is_some());
-                        metrics::dropped(Drop::ConnectionEnded, usize::from(had_share));
+                        metrics::dropped(DropReason::ConnectionEnded, usize::from(had_share));
                         gone.push(Write::delete(Table::Queue, key));
                     },
                 }
@@ -297,16 +305,16 @@ impl Sessions {
             if !gone.is_empty() {
                 all_gone = all_gone.and(self.write(home, gone));
             }
-            self.leave_to_others(left);
+            self.redistribute(left);
             if is_last {
                 return all_gone;
             }
         }
     }
 
-    /// A session that was recovered is no member of the groups by which some of its rows came: an earlier session of the
-    /// client was, and another member gets them. Before a window attaches.
-    pub(crate) fn leave_rows_of_others(&self, home: &Arc<Mailbox>) {
+    /// Redistributes the recovered rows from groups that the session does not subscribe to. They
+    /// belong to an earlier session of the client. Call before a proxy attaches.
+    pub(crate) fn redistribute_orphaned_rows(&self, home: &Arc<Mailbox>) {
         let (mut left, mut after) = (Vec::new(), 0);
         loop {
             let (page, is_last) = self.read_queue(home, after, PAGE);
@@ -321,11 +329,11 @@ impl Sessions {
                 let sequence = row.sequence;
                 let outbound = state.outbound();
                 let was_sent = outbound.was_sent(sequence);
-                outbound.leave_out(sequence, cost(&row.message));
-                if share::goes_on(row.qos, was_sent) {
-                    left.push(Leftover::of(row, home, sequence));
+                outbound.reassign_row(sequence, cost(&row.message));
+                if share::should_reassign(row.qos, was_sent) {
+                    left.push(Leftover::with_row(row, home, sequence));
                 } else {
-                    metrics::dropped(Drop::ConnectionEnded, 1);
+                    metrics::dropped(DropReason::ConnectionEnded, 1);
                     self.delete_soon(home, sequence);
                 }
             }
@@ -334,12 +342,12 @@ impl Sessions {
                 break;
             }
         }
-        self.leave_to_others(left);
+        self.redistribute(left);
     }
 }
 
-/// Looks for members of one group.
-async fn pass_on(sessions: Weak<Sessions>, left: Vec<Leftover>) {
+/// Redistributes the messages of one group.
+async fn redistribute_group(sessions: Weak<Sessions>, left: Vec<Leftover>) {
     let mut orphaned = None;
     for one in left {
         loop {
@@ -351,7 +359,7 @@ async fn pass_on(sessions: Weak<Sessions>, left: Vec<Leftover>) {
                 .as_ref()
                 .is_none_or(|row| sessions.may_write(&row.home));
             let outcome = if is_mine {
-                sessions.pass_on_one(&one, &mut orphaned).await
+                sessions.redistribute_one(&one, &mut orphaned).await
             } else {
                 Some(Outcome::Unavailable) // the next owner of the shard has it
             };
@@ -361,11 +369,13 @@ async fn pass_on(sessions: Weak<Sessions>, left: Vec<Leftover>) {
                     sessions.delete_soon(&row.home, row.sequence);
                 }
                 let lender = one.delivery.share.and_then(|share| share.lender);
-                sessions.routing.give_back(lender.into_iter().collect());
+                sessions
+                    .routing
+                    .release_backups(lender.into_iter().collect());
                 break;
             }
             drop(sessions);
-            time::sleep(PAUSE).await;
+            time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The subscriptions of a session, where its lasting part is: in memory at once, in storage before the client is told.
+//! Changes the subscriptions of a session: in memory immediately, and in storage before the
+//! acknowledgment.
 
 use std::{mem, sync::Arc};
 
@@ -12,13 +13,13 @@ use crate::broker::{
     ticket::{Outcome, Pending},
 };
 
-/// Up to so many subscriptions a session has room for exactly those it holds: most have a few, and there are many
-/// sessions.
+/// Up to this many subscriptions, the vector has no spare capacity. There are many sessions, and
+/// most have few subscriptions.
 const EXACT_MAX: usize = 16;
 
-/// A subscription that was asked for and may be given.
+/// An authorized subscription request.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct NewSubscription {
     pub(crate) filter: Filter,
     pub(crate) options: Options,
     /// Retained messages are due even if the subscription was there already (retain handling 0).
@@ -28,12 +29,12 @@ pub(crate) struct Asked {
 }
 
 impl Sessions {
-    /// The subscriptions themselves, where the session's lasting part is. Says which found room.
-    pub(crate) fn keep(
+    /// Adds subscriptions to a clean or durable session. Returns which were within the limit.
+    pub(crate) fn add_subscriptions(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        asked: &[Asked],
+        asked: &[NewSubscription],
     ) -> Option<(Vec<bool>, Pending)> {
         let mut granted = Vec::with_capacity(asked.len());
         let mut replaced = Vec::with_capacity(asked.len());
@@ -50,14 +51,18 @@ impl Sessions {
                     continue;
                 }
                 let before = state.subscribe(&one.filter, one.options);
-                self.routing.note_status_asked(&one.filter);
-                // under the mailbox's lock: a session that ends now takes this entry with it
-                known = known.and(self.routing.join(&one.filter, mailbox, one.options));
+                self.routing.record_status_subscription(&one.filter);
+                // Under the mailbox's lock, so that a session that ends now also removes this
+                // entry.
+                known = known.and(
+                    self.routing
+                        .add_subscription(&one.filter, mailbox, one.options),
+                );
                 if one.retained_if_known || before.is_none() && one.retained_if_new {
                     let backfill = state.backfill.get_or_insert_default();
-                    owed.push(backfill.expect(one.filter.clone(), one.options));
+                    owed.push(backfill.register(one.filter.clone(), one.options));
                 }
-                if mailbox.is_home() {
+                if mailbox.is_durable() {
                     let key = rows::subscription_key(mailbox.client(), one.filter.as_str());
                     let row = rows::encode_subscription(one.options);
                     writes.push(Write::put(Table::Subscription, key, row));
@@ -65,39 +70,40 @@ impl Sessions {
                 replaced.push((one.filter.clone(), before));
             }
             if known.known().is_some() {
-                state.owe(&mem::take(&mut owed));
+                state.activate_backfill(&mem::take(&mut owed));
             }
-            // proposed under the lock: the deletions of a session that ends now come behind these rows
+            // Propose under the lock, so that the deletions of a session that ends now follow these
+            // rows.
             if writes.is_empty() {
                 Pending::Ready(Outcome::Done)
             } else {
                 self.write(mailbox, writes)
             }
         };
-        // what is retained is read when every node sends what comes from then on: a message that is kept behind the reading
-        // and routed by a node that has not heard of the filter would come in neither way
+        // Read retained messages only after every node knows the filter. Otherwise a message that
+        // is stored after the read and routed by an unaware node would be missed.
         let known = if owed.is_empty() {
             known
         } else {
             let (sessions, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
             known.then(move |outcome| {
-                mailbox.lock().owe(&owed);
-                sessions.look_again(&mailbox);
+                mailbox.lock().activate_backfill(&owed);
+                sessions.resume_delivery(&mailbox);
                 outcome
             })
         };
         let (sessions, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
         let kept = kept.then(move |outcome| {
             if !outcome.is_done() {
-                sessions.take_back(&mailbox, replaced);
+                sessions.roll_back_subscriptions(&mailbox, replaced);
             }
             outcome
         });
         Some((granted, kept.and(known)))
     }
 
-    /// The other way round of [`Self::keep`]. Says which existed.
-    pub(crate) fn forget(
+    /// The inverse of [`Self::add_subscriptions`]. Returns which subscriptions existed.
+    pub(crate) fn remove_subscriptions(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
@@ -111,12 +117,13 @@ impl Sessions {
                 let before = filter.as_ref().and_then(|filter| state.unsubscribe(filter));
                 existed.push(before.is_some());
                 if let (Some(filter), Some(options)) = (filter, before) {
-                    self.routing.leave(filter, mailbox);
+                    self.routing.remove_subscription(filter, mailbox);
                     removed.push((filter.clone(), Some(options)));
                 }
             }
-            // under the lock: these deletions do not come behind a row of the client's next session
-            if !mailbox.is_home() || removed.is_empty() {
+            // Propose under the lock, so that these deletions precede any row of the client's next
+            // session.
+            if !mailbox.is_durable() || removed.is_empty() {
                 Pending::Ready(Outcome::Done)
             } else {
                 let writes = removed.iter().map(|(filter, _)| {
@@ -129,41 +136,44 @@ impl Sessions {
         let (sessions, mailbox) = (Arc::clone(self), Arc::clone(mailbox));
         let forgotten = forgotten.then(move |outcome| {
             if !outcome.is_done() {
-                sessions.take_back(&mailbox, removed);
+                sessions.roll_back_subscriptions(&mailbox, removed);
             }
             outcome
         });
         Some((existed, forgotten))
     }
 
-    /// Storage refused a change: each filter is again what it was.
-    fn take_back(&self, mailbox: &Arc<Mailbox>, before: Vec<(Filter, Option<Options>)>) {
+    /// Restores the previous subscriptions after a failed commit.
+    fn roll_back_subscriptions(
+        &self,
+        mailbox: &Arc<Mailbox>,
+        before: Vec<(Filter, Option<Options>)>,
+    ) {
         let mut state = mailbox.lock();
         if state.ended {
             return;
         }
-        // the last first: a filter that was named twice ends as what it was before both
+        // Reverse order, so that a filter that appears twice gets its original state.
         for (filter, options) in before.into_iter().rev() {
             if let Some(options) = options {
                 state.subscribe(&filter, options);
-                drop(self.routing.join(&filter, mailbox, options));
+                drop(self.routing.add_subscription(&filter, mailbox, options));
             } else {
                 state.unsubscribe(&filter);
-                self.routing.leave(&filter, mailbox);
+                self.routing.remove_subscription(&filter, mailbox);
             }
         }
     }
 }
 
 impl State {
-    /// Whether there is a subscription to this filter.
     pub(crate) fn is_subscribed(&self, filter: &Filter) -> bool {
         self.subscriptions
             .binary_search_by(|(known, _)| known.cmp(filter))
             .is_ok()
     }
 
-    /// Keeps a subscription; gives back what it replaced.
+    /// Inserts a subscription and returns the options that it replaced.
     pub(crate) fn subscribe(&mut self, filter: &Filter, options: Options) -> Option<Options> {
         match self
             .subscriptions
@@ -183,7 +193,7 @@ impl State {
         }
     }
 
-    /// Forgets a subscription and the retained messages still owed to it.
+    /// Removes a subscription and its pending retained messages.
     pub(crate) fn unsubscribe(&mut self, filter: &Filter) -> Option<Options> {
         if let Some(backfill) = &mut self.backfill {
             backfill.remove(filter);

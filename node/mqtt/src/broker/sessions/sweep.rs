@@ -1,7 +1,8 @@
-//! Removes what has expired and nobody asks for: messages in queues of absent clients, and retained messages. Looks, too, for
-//! messages of shared groups that wait for members which are [away].
+//! Background removal of expired queued and retained messages. Also starts the redistribution of
+//! shared messages of members that are [away].
 //!
-//! Each owner sweeps what it owns, a budget at a time, so that neither the disk nor publishers wait for it.
+//! Each owner sweeps its shards with a budget per pass, so that it delays neither the disk nor
+//! publishers.
 
 use std::{
     sync::{Arc, Weak},
@@ -9,29 +10,29 @@ use std::{
 };
 
 use umbel_actors::tasks::{Next, Task, TaskResult};
-use umbel_core::{ids::ShardId, share::Standing, time::Timestamp};
+use umbel_core::{ids::ShardId, share::MemberReadiness, time::Timestamp};
 
 use super::{Sessions, offline_members};
 use crate::broker::{
     delivery::cost,
     mailbox::Mailbox,
-    metrics::{self, Drop},
+    metrics::{self, DropReason},
     outbound::{Outbound, Row},
 };
 
-/// Between two passes when nothing waits.
-const EVERY: Duration = Duration::from_secs(1);
+/// Interval between passes without a backlog.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Between two passes when more waits.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// Interval between passes with a backlog.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Rows of queues that are read in one pass, about: a queue is read to its end.
-const ROWS: usize = 2_000;
+/// Approximate number of queue rows per pass. A queue is always read to its end.
+const ROWS_PER_PASS: usize = 2_000;
 
 /// Rows read at a time.
 const PAGE: usize = 256;
 
-/// What waits for the next pass.
+/// Work left for the next pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Backlog {
     /// Queues with expired messages.
@@ -41,8 +42,8 @@ pub(crate) struct Backlog {
 }
 
 impl Sessions {
-    /// See [`Broker::start_upkeep`](crate::broker::Broker::start_upkeep).
-    pub(crate) fn start_upkeep(self: &Arc<Self>) {
+    /// See [`Broker::start_maintenance`](crate::broker::Broker::start_maintenance).
+    pub(crate) fn start_maintenance(self: &Arc<Self>) {
         if !self.homes.is_following() {
             let sessions = Arc::clone(self);
             drop(tokio::task::spawn_blocking(move || {
@@ -53,14 +54,14 @@ impl Sessions {
         }
         let state = (Weak::clone(&self.this), None);
         Task::new("mqtt_expiry")
-            .every(EVERY)
+            .every(SWEEP_INTERVAL)
             .spawn(state, |(sessions, cursor)| {
                 Box::pin(sweep(sessions, cursor))
             })
             .detach();
     }
 
-    /// One pass; `after` is the topic up to which retained messages were looked at. Reads the disk.
+    /// Runs one pass. `after` is the cursor of the retained message scan. Reads the disk.
     pub(crate) fn sweep(&self, after: &mut Option<String>) -> Backlog {
         let now = self.common.now();
         let (mut due, mut away) = (Vec::new(), Vec::new());
@@ -68,14 +69,16 @@ impl Sessions {
             if is_due(home, now) {
                 due.push(Arc::clone(home));
             }
-            if away.len() < offline_members::LOOKED_AT_MAX && has_messages_of_groups(home) {
+            if away.len() < offline_members::MEMBERS_PER_PASS_MAX
+                && is_offline_with_shared_rows(home)
+            {
                 away.push(Arc::clone(home));
             }
         });
-        self.offer_of_absent(away);
+        self.redistribute_offline(away);
         let (mut read, mut queues) = (0, due.len());
         for home in due {
-            if read >= ROWS {
+            if read >= ROWS_PER_PASS {
                 break;
             }
             read += self.sweep_queue(&home, false).1;
@@ -86,10 +89,10 @@ impl Sessions {
         Backlog { queues, retained }
     }
 
-    /// A queue is full: whether removing what expired in it made room.
-    pub(crate) fn make_room(&self, home: &Arc<Mailbox>) -> bool {
+    /// Removes expired messages from a full queue. Returns whether any were removed.
+    pub(crate) fn evict_expired(&self, home: &Arc<Mailbox>) -> bool {
         let now = self.common.now();
-        let may_help = home.is_home() && {
+        let may_help = home.is_durable() && {
             let mut state = home.lock();
             let outbound = state.outbound_if_any();
             outbound.is_some_and(|outbound| outbound.has_expired(now))
@@ -97,7 +100,8 @@ impl Sessions {
         may_help && self.sweep_queue(home, true).0 > 0
     }
 
-    /// Removes what expired in one queue. Says how many messages went, and how many rows were read.
+    /// Removes expired messages from one queue. Returns the numbers of removed messages and of rows
+    /// read.
     fn sweep_queue(&self, home: &Arc<Mailbox>, is_full: bool) -> (usize, usize) {
         let moment = self.common.moment();
         let (mut gone, mut read) = (0, 0);
@@ -116,8 +120,9 @@ impl Sessions {
                 return (gone, read);
             };
             after = last.sequence;
-            let (expired, alive): (Vec<_>, Vec<_>) =
-                page.iter().partition(|row| moment.is_after(&row.message));
+            let (expired, alive): (Vec<_>, Vec<_>) = page
+                .iter()
+                .partition(|row| moment.has_expired(&row.message));
             let next = alive.iter().filter_map(|row| row.message.expires_at).min();
             let expired: Vec<_> = expired
                 .into_iter()
@@ -137,7 +142,7 @@ impl Sessions {
                 outbound.note_expiry(next);
                 outbound.expire(&expired, is_full)
             };
-            metrics::dropped(Drop::Expired, removed.len());
+            metrics::dropped(DropReason::Expired, removed.len());
             gone += removed.len();
             for sequence in removed {
                 self.delete_soon(home, sequence);
@@ -157,10 +162,11 @@ fn is_due(home: &Mailbox, now: Timestamp) -> bool {
     first.is_some_and(|at| at <= now)
 }
 
-/// Whether a member of a shared group is away, and messages of the group wait for it.
-fn has_messages_of_groups(home: &Mailbox) -> bool {
+/// Returns whether the session is offline and has shared subscription messages.
+fn is_offline_with_shared_rows(home: &Mailbox) -> bool {
     let has_some = |outbound: &mut Outbound| outbound.has_shared_rows();
-    home.standing() == Standing::Away && home.lock().outbound_if_any().is_some_and(has_some)
+    home.readiness() == MemberReadiness::Offline
+        && home.lock().outbound_if_any().is_some_and(has_some)
 }
 
 async fn sweep(sessions: &Weak<Sessions>, cursor: &mut Option<String>) -> TaskResult {
@@ -174,7 +180,7 @@ async fn sweep(sessions: &Weak<Sessions>, cursor: &mut Option<String>) -> TaskRe
     *cursor = next;
     metrics::record_backlog(&backlog);
     Ok(if has_more {
-        Next::After(AGAIN_AFTER)
+        Next::After(BACKLOG_INTERVAL)
     } else {
         Next::Scheduled
     })

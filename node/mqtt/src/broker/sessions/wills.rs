@@ -1,6 +1,8 @@
-//! Wills that an earlier run of the node accepted. What a client may leave behind is judged when it connects, by a policy
-//! that is read at start: what was stored under another one is judged again, and a will that is forbidden now does not go
-//! out. A retained message stays: it was published when its author might, and whoever may publish to its topic replaces it.
+//! Reauthorizes wills that were stored before a restart.
+//!
+//! A will is authorized at connect time, with a policy that is read at start-up. A stored will that
+//! the current policy denies is not published. Retained messages stay: they were authorized when
+//! published, and any authorized publisher can replace them.
 
 use std::{
     collections::BTreeMap,
@@ -21,30 +23,29 @@ use umbel_core::{
 use super::Sessions;
 use crate::broker::metrics;
 
-/// By which policy the author of a stored session is judged now; `None` if nobody can tell. Mostly this is known at once, and
-/// sometimes another node has to be asked.
-pub type Rights =
+/// Resolves the current policy of a stored session's client, or `None` if it is unknown. Usually
+/// ready immediately, but may need another node.
+pub type PolicyResolver =
     dyn Fn(&ClientId, &Session) -> BoxFuture<'static, Option<Arc<Compiled>>> + Send + Sync;
 
-/// See the module.
 #[derive(Default)]
 pub(crate) struct Wills {
-    rights: OnceLock<Box<Rights>>,
-    /// The connections that left them: a later will with the same words may be allowed.
+    rights: OnceLock<Box<PolicyResolver>>,
+    /// Epochs of the denied wills. An identical will of a later connection may be allowed.
     forbidden: Mutex<BTreeMap<ClientId, Vec<SessionEpoch>>>,
 }
 
 impl Sessions {
-    /// See [`Broker::judge_wills_by`](crate::broker::Broker::judge_wills_by).
-    pub(crate) fn judge_wills_by(&self, rights: Box<Rights>) {
+    /// See [`Broker::set_will_authorizer`](crate::broker::Broker::set_will_authorizer).
+    pub(crate) fn set_will_authorizer(&self, rights: Box<PolicyResolver>) {
         if self.wills.rights.set(rights).is_err() {
             tracing::warn!("an authorizer for stored wills is already attached");
         }
     }
 
-    /// Judges what a client left behind. What comes back is still to be done, because others are asked for the policy; a will
-    /// that is due before they answer goes out as its client was allowed to leave it.
-    pub(crate) fn judge_wills(
+    /// Reauthorizes a client's stored wills. Returns a future if the policy lookup is pending. A
+    /// will that is due before it completes is published under its original authorization.
+    pub(crate) fn reauthorize_wills(
         self: &Arc<Self>,
         client: &ClientId,
         record: &DeviceRecord,
@@ -70,7 +71,7 @@ impl Sessions {
         }))
     }
 
-    /// Notes which wills their author may not leave behind any more.
+    /// Records the wills that the policy denies.
     fn forbid<'a>(
         &self,
         client: &ClientId,
@@ -81,7 +82,7 @@ impl Sessions {
             return;
         };
         let is_allowed = |will: &Message| {
-            // as at CONNECT, no policy has to speak of a bridge's word on itself
+            // As at CONNECT, a bridge's state message needs no permission.
             is_bridge_state(client.as_str(), &will.topic, &will.payload)
                 || policy.may_publish(&will.topic, will.retain)
         };
@@ -95,7 +96,7 @@ impl Sessions {
         }
     }
 
-    /// Whether a will may not go out any more.
+    /// Returns whether a stored will is now denied.
     pub(crate) fn is_forbidden_will(&self, epoch: SessionEpoch, will: &Message) -> bool {
         let Some(author) = &will.publisher else {
             return false;
@@ -115,7 +116,7 @@ impl Sessions {
 
 #[cfg(test)]
 impl Sessions {
-    /// How many clients left wills that are forbidden now.
+    /// Counts the clients with denied wills.
     pub(crate) fn forbidden_wills(&self) -> usize {
         self.wills.forbidden.lock().len()
     }

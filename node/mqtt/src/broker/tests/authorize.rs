@@ -1,8 +1,8 @@
-//! Rights: at CONNECT, PUBLISH, SUBSCRIBE and delivery; and what no policy can give.
+//! Authorization of CONNECT, PUBLISH, SUBSCRIBE and delivery, and actions that no policy can allow.
 
 use umbel_core::{ids::ClientId, message::Qos, policy::Policy};
 
-use super::fixture::{Said, V3, V5, World, hello, messages};
+use super::fixture::{Fixture, ServerPacket, V3, V5, connect_as, messages};
 use crate::{close::CloseCause, packet::Packet, reason::ReasonCode};
 
 fn policy(statements: &str) -> Policy {
@@ -31,41 +31,41 @@ fn narrow() -> Policy {
 }
 
 #[tokio::test]
-async fn a_client_without_the_right_to_connect_is_refused_before_anybody_is_taken_over() {
-    let world = World::new();
-    let mut victim = world.connect(hello("victim", V5)).await;
+async fn an_unauthorized_connect_is_rejected_before_any_takeover() {
+    let world = Fixture::new();
+    let mut victim = world.connect(connect_as("victim", V5)).await;
     for version in [V3, V5] {
-        let thief = hello("victim", version).policy(Policy::deny_all());
+        let thief = connect_as("victim", version).policy(Policy::deny_all());
         let refusal = world.try_connect(thief).await.err().expect("refused");
         assert_eq!(refusal.reason, ReasonCode::NotAuthorized);
     }
-    assert!(victim.hear().is_empty(), "T11: the victim stays");
+    assert!(victim.receive().is_empty(), "T11: the victim stays");
 }
 
 #[tokio::test]
-async fn a_publish_without_right_is_refused_by_reason_or_by_closing() {
-    let world = World::new();
-    let mut five = world.connect(hello("five", V5).policy(narrow())).await;
+async fn an_unauthorized_publish_gets_a_reason_code_or_a_disconnect() {
+    let world = Fixture::new();
+    let mut five = world.connect(connect_as("five", V5).policy(narrow())).await;
     assert_eq!(
         five.publish("mine/a", "x", Qos::AtLeastOnce),
-        [Said::PubAck(1, 0x10)]
+        [ServerPacket::PubAck(1, 0x10)]
     );
     assert_eq!(
         five.publish("other", "x", Qos::AtLeastOnce),
-        [Said::PubAck(2, 0x87)]
+        [ServerPacket::PubAck(2, 0x87)]
     );
     assert_eq!(
         five.publish("other", "x", Qos::ExactlyOnce),
-        [Said::PubRec(3, 0x87)]
+        [ServerPacket::PubRec(3, 0x87)]
     );
     assert!(five.publish("other", "x", Qos::AtMostOnce).is_empty());
     assert_eq!(
         five.pubrel(3),
-        [Said::PubComp(3, 0x92)],
+        [ServerPacket::PubComp(3, 0x92)],
         "a refused identifier is free"
     );
     for qos in [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce] {
-        let mut old = world.connect(hello("old", V3).policy(narrow())).await;
+        let mut old = world.connect(connect_as("old", V3).policy(narrow())).await;
         let publish = old.message("other", "x", qos);
         let close = old.try_send(Packet::Publish(publish)).expect_err("closes");
         assert_eq!(close.cause, CloseCause::NotAuthorized);
@@ -74,22 +74,22 @@ async fn a_publish_without_right_is_refused_by_reason_or_by_closing() {
 
 #[tokio::test]
 async fn an_alias_does_not_get_around_the_policy() {
-    let world = World::new();
-    let mut five = world.connect(hello("five", V5).policy(narrow())).await;
+    let world = Fixture::new();
+    let mut five = world.connect(connect_as("five", V5).policy(narrow())).await;
     for topic in ["other", ""] {
         let publish = five.message_with(topic, "x", Qos::AtLeastOnce, |said| {
             said.topic_alias = std::num::NonZeroU16::new(1);
         });
         assert!(matches!(
             five.send(Packet::Publish(publish))[..],
-            [Said::PubAck(_, 0x87)]
+            [ServerPacket::PubAck(_, 0x87)]
         ));
     }
 }
 
 #[tokio::test]
-async fn a_filter_without_right_is_refused_and_its_neighbours_are_granted() {
-    let world = World::new();
+async fn an_unauthorized_filter_is_rejected_and_the_others_are_granted() {
+    let world = Fixture::new();
     let only_mine = policy(
         &[
             allow(r#""iot:Connect","iot:Receive""#, r#""*""#),
@@ -102,17 +102,17 @@ async fn a_filter_without_right_is_refused_and_its_neighbours_are_granted() {
     );
     for (version, code) in [(V3, 0x80), (V5, 0x87)] {
         let mut client = world
-            .connect(hello("client", version).policy(only_mine.clone()))
+            .connect(connect_as("client", version).policy(only_mine.clone()))
             .await;
         for filter in ["#", "other", "$share/g/other", "+/a"] {
             assert!(
-                matches!(&client.subscribe(filter, Qos::AtMostOnce)[..], [Said::SubAck(_, codes)] if *codes == [code]),
+                matches!(&client.subscribe(filter, Qos::AtMostOnce)[..], [ServerPacket::SubAck(_, codes)] if *codes == [code]),
                 "{filter}"
             );
         }
         for filter in ["mine/#", "$share/g/mine/a"] {
             assert!(
-                matches!(&client.subscribe(filter, Qos::AtMostOnce)[..], [Said::SubAck(_, codes)] if *codes == [0]),
+                matches!(&client.subscribe(filter, Qos::AtMostOnce)[..], [ServerPacket::SubAck(_, codes)] if *codes == [0]),
                 "{filter}"
             );
         }
@@ -120,11 +120,13 @@ async fn a_filter_without_right_is_refused_and_its_neighbours_are_granted() {
 }
 
 #[tokio::test]
-async fn delivery_is_judged_message_by_message() {
-    let world = World::new();
-    let mut client = world.connect(hello("client", V5).policy(narrow())).await;
+async fn delivery_is_authorized_per_message() {
+    let world = Fixture::new();
+    let mut client = world
+        .connect(connect_as("client", V5).policy(narrow()))
+        .await;
     client.subscribe("#", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("mine/1", "yes", Qos::AtLeastOnce);
     writer.publish("other", "no", Qos::AtLeastOnce);
     writer.publish("other", "no", Qos::AtMostOnce);
@@ -133,33 +135,33 @@ async fn delivery_is_judged_message_by_message() {
     assert_eq!(
         world.broker.totals().inflight,
         1,
-        "what was not sent takes no place in the window"
+        "a denied message does not count as in flight"
     );
 }
 
 #[tokio::test]
-async fn a_right_that_was_taken_away_ends_delivery_of_what_waits() {
-    let world = World::new();
-    let mut away = world.connect(hello("away", V5).persistent()).await;
+async fn a_revoked_permission_applies_to_queued_messages() {
+    let world = Fixture::new();
+    let mut away = world.connect(connect_as("away", V5).persistent()).await;
     away.subscribe("#", Qos::AtLeastOnce);
-    away.lose().await;
-    let mut writer = world.connect(hello("writer", V5)).await;
+    away.lose_connection().await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("other", "no", Qos::AtLeastOnce);
     writer.publish("mine/1", "yes", Qos::AtLeastOnce);
     let mut back = world
-        .connect(hello("away", V5).persistent().policy(narrow()))
+        .connect(connect_as("away", V5).persistent().policy(narrow()))
         .await;
     assert_eq!(back.payloads(), ["yes"]);
 }
 
 #[tokio::test]
-async fn no_policy_lets_a_client_speak_for_the_cluster() {
-    let world = World::new();
-    let mut watcher = world.connect(hello("watcher", V5)).await;
+async fn no_policy_allows_publishing_to_server_topics() {
+    let world = Fixture::new();
+    let mut watcher = world.connect(connect_as("watcher", V5)).await;
     watcher.subscribe("$aws/#", Qos::AtMostOnce);
     watcher.subscribe("$SYS/#", Qos::AtMostOnce);
-    watcher.hear();
-    let mut writer = world.connect(hello("writer", V5)).await;
+    watcher.receive();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for topic in [
         "$SYS/uptime",
         "$aws/events/presence/connected/d1",
@@ -169,34 +171,37 @@ async fn no_policy_lets_a_client_speak_for_the_cluster() {
         "$aws/things/d1/shadow/get/rejected",
     ] {
         let said = writer.publish(topic, "lie", Qos::AtLeastOnce);
-        assert!(matches!(said[..], [Said::PubAck(_, 0x87)]), "{topic}");
+        assert!(
+            matches!(said[..], [ServerPacket::PubAck(_, 0x87)]),
+            "{topic}"
+        );
     }
-    assert!(watcher.hear().is_empty());
+    assert!(watcher.receive().is_empty());
 }
 
 #[tokio::test]
 async fn wildcards_see_no_reserved_topic() {
-    let world = World::new();
-    let mut all = world.connect(hello("all", V3)).await;
+    let world = Fixture::new();
+    let mut all = world.connect(connect_as("all", V3)).await;
     for filter in ["#", "+/#", "+/things/#", "/#"] {
         all.subscribe(filter, Qos::AtMostOnce);
     }
-    let mut exact = world.connect(hello("exact", V3)).await;
+    let mut exact = world.connect(connect_as("exact", V3)).await;
     exact.subscribe("$aws/things/+/shadow/#", Qos::AtMostOnce);
-    let mut device = world.connect(hello("d1", V3)).await;
+    let mut device = world.connect(connect_as("d1", V3)).await;
     device.publish("$aws/things/d1/shadow/update", "{}", Qos::AtMostOnce);
-    assert!(all.hear().is_empty(), "T7");
+    assert!(all.receive().is_empty(), "T7");
     assert_eq!(
         exact.messages().len(),
         1,
-        "requests are seen by those who ask for them"
+        "explicit subscribers receive shadow requests"
     );
 }
 
 #[tokio::test]
 async fn shadow_requests_reach_the_fleet_and_nothing_else_does() {
-    let world = World::new();
-    let mut device = world.connect(hello("d1", V5)).await;
+    let world = Fixture::new();
+    let mut device = world.connect(connect_as("d1", V5)).await;
     for (topic, qos, code) in [
         ("$aws/things/d1/shadow/update", Qos::AtLeastOnce, 0),
         ("$aws/things/d1/shadow/name/n/get", Qos::AtMostOnce, 0),
@@ -206,7 +211,7 @@ async fn shadow_requests_reach_the_fleet_and_nothing_else_does() {
         let said = device.publish(topic, "{}", qos);
         if qos > Qos::AtMostOnce {
             assert!(
-                matches!(said[..], [Said::PubAck(_, said)] if said == code),
+                matches!(said[..], [ServerPacket::PubAck(_, said)] if said == code),
                 "{topic} {said:?}"
             );
         }
@@ -226,28 +231,30 @@ async fn shadow_requests_reach_the_fleet_and_nothing_else_does() {
 }
 
 #[tokio::test]
-async fn a_will_is_judged_when_it_is_left() {
-    let world = World::new();
+async fn a_will_is_authorized_at_connect() {
+    let world = Fixture::new();
     for (topic, retain) in [
         ("other", false),
         ("$SYS/x", false),
         ("$aws/things/d/shadow/update/accepted", false),
         ("$aws/things/d/shadow/update", true),
     ] {
-        let hello = hello("client", V5).policy(narrow()).will(topic, retain);
+        let hello = connect_as("client", V5)
+            .policy(narrow())
+            .will(topic, retain);
         let refusal = world.try_connect(hello).await.err().expect("refused");
         assert_eq!(refusal.reason, ReasonCode::NotAuthorized, "{topic}");
     }
-    let mut watcher = world.connect(hello("watcher", V5)).await;
+    let mut watcher = world.connect(connect_as("watcher", V5)).await;
     watcher.subscribe("mine/#", Qos::AtMostOnce);
     let client = world
         .connect(
-            hello("client", V5)
+            connect_as("client", V5)
                 .policy(narrow())
                 .will("mine/will", false),
         )
         .await;
-    client.lose().await;
+    client.lose_connection().await;
     assert_eq!(watcher.payloads(), ["gone"]);
-    assert!(messages(watcher.hear()).is_empty());
+    assert!(messages(watcher.receive()).is_empty());
 }

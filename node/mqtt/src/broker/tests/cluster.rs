@@ -2,25 +2,25 @@
 
 use umbel_actors::ports::Outbox;
 use umbel_core::{ids::ShardId, message::Qos};
-use umbel_storage::Reach;
+use umbel_storage::Reachability;
 
 use super::{
-    fixture::{V5, hello, messages},
+    fixture::{V5, connect_as, messages},
     homes::{durable, publish, subscribe, take},
-    net::{Net, SHARDS, a_while, eventually, message, payloads_of},
+    net::{SHARDS, TestCluster, eventually, message, payloads_of, sleep_briefly},
 };
-use crate::broker::PublishRefused;
+use crate::broker::PublishError;
 
 const ALL: [Qos; 3] = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
 
 fn shard_of(key: &str) -> ShardId {
-    ShardId::of(key, SHARDS)
+    ShardId::for_key(key, SHARDS)
 }
 
 #[tokio::test]
 async fn a_message_reaches_a_clean_session_of_another_node_at_each_quality_of_service() {
-    let net = Net::new(2).await;
-    let mut there = net.connect(2, hello("there", V5)).await;
+    let net = TestCluster::new(2).await;
+    let mut there = net.connect(2, connect_as("there", V5)).await;
     subscribe(&mut there, "a/+", Qos::ExactlyOnce).await;
     for qos in ALL {
         let done = net
@@ -34,11 +34,13 @@ async fn a_message_reaches_a_clean_session_of_another_node_at_each_quality_of_se
 }
 
 #[tokio::test]
-async fn who_is_granted_a_subscription_gets_what_is_published_on_another_node_from_then_on() {
-    let net = Net::new(3).await;
+async fn a_subscription_is_effective_on_all_nodes_after_suback() {
+    let net = TestCluster::new(3).await;
     for round in 0..20 {
         let filter = format!("round/{round}");
-        let mut there = net.connect(2, hello(&format!("there{round}"), V5)).await;
+        let mut there = net
+            .connect(2, connect_as(&format!("there{round}"), V5))
+            .await;
         subscribe(&mut there, &filter, Qos::AtLeastOnce).await;
         let home = net.name_at(1 + round % 3, &format!("home{round}-"));
         let mut kept = net.connect(3, durable(&home)).await;
@@ -55,7 +57,7 @@ async fn who_is_granted_a_subscription_gets_what_is_published_on_another_node_fr
 
 #[tokio::test]
 async fn a_durable_session_gets_what_was_acknowledged_while_it_was_away() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     let name = net.name_at(3, "sleeper");
     let mut sleeper = net.connect(2, durable(&name)).await;
     subscribe(&mut sleeper, "a/#", Qos::ExactlyOnce).await;
@@ -76,13 +78,13 @@ async fn a_durable_session_gets_what_was_acknowledged_while_it_was_away() {
 
 #[tokio::test]
 async fn messages_of_one_publisher_keep_their_order_over_the_link() {
-    let net = Net::new(2).await;
-    let mut there = net.connect(2, hello("there", V5)).await;
+    let net = TestCluster::new(2).await;
+    let mut there = net.connect(2, connect_as("there", V5)).await;
     subscribe(&mut there, "#", Qos::AtMostOnce).await;
     let mut sent = Vec::new();
     for number in 0..200 {
         let payload = format!("{number}");
-        // not waited for
+        // Not awaited.
         let qos = ALL[number % 2];
         drop(net.broker(1).publish(message("a", &payload, qos).into()));
         sent.push(payload);
@@ -91,13 +93,13 @@ async fn messages_of_one_publisher_keep_their_order_over_the_link() {
 }
 
 #[tokio::test]
-async fn what_nobody_elsewhere_wants_does_not_leave_the_node() {
-    let net = Net::new(3).await;
-    let mut here = net.connect(1, hello("here", V5)).await;
+async fn a_message_without_remote_subscribers_is_not_forwarded() {
+    let net = TestCluster::new(3).await;
+    let mut here = net.connect(1, connect_as("here", V5)).await;
     subscribe(&mut here, "mine/#", Qos::AtLeastOnce).await;
-    let mut there = net.connect(2, hello("there", V5)).await;
+    let mut there = net.connect(2, connect_as("there", V5)).await;
     subscribe(&mut there, "yours/#", Qos::AtLeastOnce).await;
-    let before = net.parcels();
+    let before = net.sent_count();
     for number in 0..50 {
         let topic = format!("mine/{number}");
         let done = net
@@ -106,13 +108,17 @@ async fn what_nobody_elsewhere_wants_does_not_leave_the_node() {
         assert_eq!(done.await, Ok(()));
     }
     assert_eq!(payloads_of(&mut here, 50).await.len(), 50);
-    // reminders apart
-    assert!(net.parcels() - before < 10, "{}", net.parcels() - before);
+    // Allow for advertisement probes.
+    assert!(
+        net.sent_count() - before < 10,
+        "{}",
+        net.sent_count() - before
+    );
 }
 
 #[tokio::test]
-async fn a_device_hears_its_own_topics_on_whatever_node_it_is() {
-    let net = Net::new(3).await;
+async fn a_device_receives_its_own_topics_on_any_node() {
+    let net = TestCluster::new(3).await;
     // owner, gateway and publisher on one, two and three nodes
     for (owner, gateway) in [(1, 1), (1, 2), (2, 1), (2, 2), (2, 3), (3, 1)] {
         for is_durable in [false, true] {
@@ -120,7 +126,7 @@ async fn a_device_hears_its_own_topics_on_whatever_node_it_is() {
             let connect = if is_durable {
                 durable(&name)
             } else {
-                hello(&name, V5)
+                connect_as(&name, V5)
             };
             let mut device = net.connect(gateway, connect).await;
             let filter = format!("$aws/things/{name}/shadow/update/delta");
@@ -135,23 +141,23 @@ async fn a_device_hears_its_own_topics_on_whatever_node_it_is() {
                 assert_eq!(got, ["to you"], "owner {owner}, gateway {gateway}");
             }
             let others = net.broker(1).routes_len() + net.broker(2).routes_len();
-            assert_eq!(others, 0, "nobody else has to know");
+            assert_eq!(others, 0, "the filter is not advertised");
         }
     }
 }
 
 #[tokio::test]
-async fn what_a_device_says_of_itself_makes_no_way_by_its_owner() {
-    let net = Net::new(2).await;
+async fn a_publish_to_own_topics_bypasses_the_owner() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(2, "device");
-    let mut device = net.connect(1, hello(&name, V5)).await;
+    let mut device = net.connect(1, connect_as(&name, V5)).await;
     subscribe(
         &mut device,
         &format!("umbel/devices/{name}/#"),
         Qos::AtLeastOnce,
     )
     .await;
-    let before = net.parcels();
+    let before = net.sent_count();
     let mut heard = 0;
     for number in 0..50 {
         let topic = format!("umbel/devices/{name}/telemetry");
@@ -160,17 +166,21 @@ async fn what_a_device_says_of_itself_makes_no_way_by_its_owner() {
     }
     heard += device.messages().len();
     assert_eq!(heard, 50);
-    assert!(net.parcels() - before < 10, "{}", net.parcels() - before);
+    assert!(
+        net.sent_count() - before < 10,
+        "{}",
+        net.sent_count() - before
+    );
 }
 
 #[tokio::test]
-async fn what_an_owner_says_of_a_device_arrives_in_order() {
-    let net = Net::new(2).await;
+async fn messages_from_the_owner_arrive_in_order() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(1, "device");
-    let mut device = net.connect(2, hello(&name, V5)).await;
+    let mut device = net.connect(2, connect_as(&name, V5)).await;
     let topic = format!("$aws/things/{name}/shadow/update/delta");
     subscribe(&mut device, &topic, Qos::AtMostOnce).await;
-    let mut watcher = net.connect(2, hello("watcher", V5)).await;
+    let mut watcher = net.connect(2, connect_as("watcher", V5)).await;
     subscribe(&mut watcher, "$aws/things/+/shadow/#", Qos::AtMostOnce).await;
     let said: Vec<_> = (0..100).map(|number| number.to_string()).collect();
     for payload in &said {
@@ -184,8 +194,8 @@ async fn what_an_owner_says_of_a_device_arrives_in_order() {
 }
 
 #[tokio::test]
-async fn a_device_that_matches_twice_at_home_gets_one_message() {
-    let net = Net::new(2).await;
+async fn overlapping_durable_subscriptions_deliver_once() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(2, "device");
     let mut device = net.connect(2, durable(&name)).await;
     let topic = format!("umbel/devices/{name}/x");
@@ -201,13 +211,13 @@ async fn a_device_that_matches_twice_at_home_gets_one_message() {
 }
 
 #[tokio::test]
-async fn what_was_missed_while_a_link_was_broken_is_told_when_it_is_back() {
-    let net = Net::new(2).await;
-    let mut there = net.connect(2, hello("there", V5)).await;
+async fn subscriptions_are_advertised_after_a_link_heals() {
+    let net = TestCluster::new(2).await;
+    let mut there = net.connect(2, connect_as("there", V5)).await;
     subscribe(&mut there, "old", Qos::AtLeastOnce).await;
-    for reach in [Reach::Unreachable, Reach::Gone] {
+    for reach in [Reachability::Unreachable, Reachability::Gone] {
         net.break_link(1, 2, reach);
-        // granted: a node that is not there is not waited for
+        // The SUBACK does not wait for an unreachable node.
         subscribe(&mut there, &format!("{reach:?}"), Qos::AtLeastOnce).await;
         net.heal(1, 2);
         net.converged().await;
@@ -223,13 +233,13 @@ async fn what_was_missed_while_a_link_was_broken_is_told_when_it_is_back() {
 }
 
 #[tokio::test]
-async fn a_node_that_cannot_be_reached_keeps_nobody_from_publishing() {
-    let net = Net::new(3).await;
-    let mut cut_off = net.connect(2, hello("cut off", V5)).await;
+async fn an_unreachable_node_does_not_block_publishers() {
+    let net = TestCluster::new(3).await;
+    let mut cut_off = net.connect(2, connect_as("cut off", V5)).await;
     subscribe(&mut cut_off, "a", Qos::AtLeastOnce).await;
-    let mut there = net.connect(3, hello("there", V5)).await;
+    let mut there = net.connect(3, connect_as("there", V5)).await;
     subscribe(&mut there, "a", Qos::AtLeastOnce).await;
-    net.break_link(1, 2, Reach::Unreachable);
+    net.break_link(1, 2, Reachability::Unreachable);
     for qos in ALL {
         let done = net.broker(1).publish_external(message("a", "x", qos)).await;
         assert_eq!(done, Ok(()));
@@ -238,10 +248,10 @@ async fn a_node_that_cannot_be_reached_keeps_nobody_from_publishing() {
 }
 
 #[tokio::test]
-async fn who_stayed_connected_to_a_node_out_of_reach_gets_what_was_acknowledged_meanwhile() {
-    for reach in [Reach::Unreachable, Reach::Gone] {
-        let net = Net::new(2).await;
-        let mut there = net.connect(2, hello("there", V5)).await;
+async fn clients_of_an_unreachable_node_get_queued_messages_when_it_returns() {
+    for reach in [Reachability::Unreachable, Reachability::Gone] {
+        let net = TestCluster::new(2).await;
+        let mut there = net.connect(2, connect_as("there", V5)).await;
         subscribe(&mut there, "a", Qos::ExactlyOnce).await;
         net.break_link(1, 2, reach);
         let mut sent = Vec::new();
@@ -249,7 +259,11 @@ async fn who_stayed_connected_to_a_node_out_of_reach_gets_what_was_acknowledged_
             let payload = number.to_string();
             let qos = ALL[1 + number % 2];
             let done = net.broker(1).publish_external(message("a", &payload, qos));
-            assert_eq!(done.await, Ok(()), "nobody waits for that node");
+            assert_eq!(
+                done.await,
+                Ok(()),
+                "the publisher does not wait for the node"
+            );
             sent.push(payload);
         }
         net.heal(1, 2);
@@ -260,15 +274,15 @@ async fn who_stayed_connected_to_a_node_out_of_reach_gets_what_was_acknowledged_
     }
 }
 
-/// G5: nobody says it a second time.
+/// G5: a delta is never resent.
 #[tokio::test]
-async fn a_device_hears_a_delta_that_was_said_while_its_gateway_was_out_of_reach() {
-    let net = Net::new(2).await;
+async fn a_delta_is_delivered_after_a_gateway_partition() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(1, "device");
-    let mut device = net.connect(2, hello(&name, V5)).await;
+    let mut device = net.connect(2, connect_as(&name, V5)).await;
     let topic = format!("$aws/things/{name}/shadow/update/delta");
     subscribe(&mut device, &topic, Qos::AtLeastOnce).await;
-    net.break_link(1, 2, Reach::Unreachable);
+    net.break_link(1, 2, Reachability::Unreachable);
     for version in ["1", "2"] {
         let said = message(&topic, version, Qos::AtLeastOnce);
         assert_eq!(net.broker(1).publish_external(said).await, Ok(()));
@@ -278,13 +292,13 @@ async fn a_device_hears_a_delta_that_was_said_while_its_gateway_was_out_of_reach
 }
 
 #[tokio::test]
-async fn who_missed_more_than_is_kept_connects_anew() {
-    let net = Net::new(2).await;
-    let mut there = net.connect(2, hello("there", V5)).await;
+async fn a_retry_queue_overflow_disconnects_affected_clients() {
+    let net = TestCluster::new(2).await;
+    let mut there = net.connect(2, connect_as("there", V5)).await;
     subscribe(&mut there, "a", Qos::AtLeastOnce).await;
-    let mut own = net.connect(2, hello("own", V5)).await;
+    let mut own = net.connect(2, connect_as("own", V5)).await;
     subscribe(&mut own, "umbel/devices/own/x", Qos::AtLeastOnce).await;
-    net.break_link(1, 2, Reach::Gone);
+    net.break_link(1, 2, Reachability::Gone);
     for number in 0..10_001 {
         let payload = number.to_string();
         let done = net
@@ -296,7 +310,7 @@ async fn who_missed_more_than_is_kept_connects_anew() {
     net.heal(1, 2);
     let mut end = None;
     eventually("its connection ends", || {
-        end = there.try_hear().err();
+        end = there.try_receive().err();
         end.is_some()
     })
     .await;
@@ -305,16 +319,16 @@ async fn who_missed_more_than_is_kept_connects_anew() {
         crate::close::CloseCause::Moved
     );
     net.converged().await;
-    assert!(own.try_hear().is_ok(), "it missed nothing");
+    assert!(own.try_receive().is_ok(), "it missed nothing");
 }
 
 #[tokio::test]
 async fn a_message_waits_for_the_next_owner_and_later_ones_wait_behind_it() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(3, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
-    let mut writer = net.connect(1, hello("writer", V5)).await;
+    let mut writer = net.connect(1, connect_as("writer", V5)).await;
     let shard = shard_of(&name);
     for site in &net.sites {
         site.nodes.set_owner(shard, None);
@@ -322,12 +336,12 @@ async fn a_message_waits_for_the_next_owner_and_later_ones_wait_behind_it() {
     for payload in ["1", "2", "3"] {
         assert_eq!(writer.publish("a", payload, Qos::AtLeastOnce), []);
     }
-    a_while().await;
-    assert_eq!(writer.hear(), [], "not acknowledged before it is kept");
+    sleep_briefly().await;
+    assert_eq!(writer.receive(), [], "not acknowledged before the commit");
     net.move_shard(shard, 3);
     let mut acknowledged = Vec::new();
     eventually("the messages are acknowledged", || {
-        acknowledged.extend(writer.hear());
+        acknowledged.extend(writer.receive());
         acknowledged.len() == 3
     })
     .await;
@@ -337,43 +351,47 @@ async fn a_message_waits_for_the_next_owner_and_later_ones_wait_behind_it() {
 }
 
 #[tokio::test]
-async fn without_an_owner_a_publisher_is_told_in_time() {
-    let net = Net::new(2).await;
+async fn a_publish_to_a_leaderless_shard_times_out() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(2, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
-    net.site_of(1).nodes.set_owner(shard_of(&name), None);
+    net.node(1).nodes.set_owner(shard_of(&name), None);
     let before = tokio::time::Instant::now();
     let done = net
         .broker(1)
         .publish_external(message("a", "x", Qos::AtLeastOnce))
         .await;
-    assert_eq!(done, Err(PublishRefused::Unavailable));
+    assert_eq!(done, Err(PublishError::Unavailable));
     assert!(before.elapsed() < std::time::Duration::from_secs(5));
     let elsewhere = net
         .broker(1)
         .publish_external(message("b", "x", Qos::AtLeastOnce))
         .await;
-    assert_eq!(elsewhere, Ok(()), "nobody there wants it");
+    assert_eq!(
+        elsewhere,
+        Ok(()),
+        "the topic has no subscriber in that shard"
+    );
 }
 
 #[tokio::test]
 async fn a_message_whose_answer_was_lost_is_delivered_once() {
-    let net = Net::new(2).await;
+    let net = TestCluster::new(2).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(2, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::ExactlyOnce).await;
-    let mut writer = net.connect(1, hello("writer", V5)).await;
+    let mut writer = net.connect(1, connect_as("writer", V5)).await;
     // the message arrives, its answer does not
     net.ledger.hold();
     writer.publish("a", "once", Qos::ExactlyOnce);
     eventually("the message is proposed", || net.ledger.held() > 0).await;
-    net.break_link(1, 2, Reach::Unreachable);
+    net.break_link(1, 2, Reachability::Unreachable);
     net.ledger.release();
     net.heal(1, 2);
     let mut said = Vec::new();
     eventually("the message is received", || {
-        said.extend(writer.hear());
+        said.extend(writer.receive());
         !said.is_empty()
     })
     .await;
@@ -388,13 +406,13 @@ async fn a_message_whose_answer_was_lost_is_delivered_once() {
 
 #[tokio::test]
 async fn a_client_that_connects_elsewhere_ends_its_older_connection() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     let name = net.name_at(3, "wanderer");
-    let mut older = net.connect(1, hello(&name, V5)).await;
-    let _newer = net.connect(2, hello(&name, V5)).await;
+    let mut older = net.connect(1, connect_as(&name, V5)).await;
+    let _newer = net.connect(2, connect_as(&name, V5)).await;
     let mut end = None;
     eventually("the older connection ends", || {
-        end = older.try_hear().err();
+        end = older.try_receive().err();
         end.is_some()
     })
     .await;
@@ -403,29 +421,29 @@ async fn a_client_that_connects_elsewhere_ends_its_older_connection() {
 }
 
 #[tokio::test]
-async fn events_that_only_another_node_watches_are_said() {
-    let net = Net::new(2).await;
-    let mut watcher = net.connect(2, hello("watcher", V5)).await;
+async fn events_are_published_for_remote_subscribers() {
+    let net = TestCluster::new(2).await;
+    let mut watcher = net.connect(2, connect_as("watcher", V5)).await;
     let mut said = messages(watcher.subscribe("$aws/events/subscriptions/#", Qos::AtMostOnce));
-    eventually("its own subscription is said", || {
+    eventually("the watcher's own subscription event arrives", || {
         said.extend(watcher.messages());
         !said.is_empty()
     })
     .await;
     net.converged().await;
-    let mut client = net.connect(1, hello("client", V5)).await;
+    let mut client = net.connect(1, connect_as("client", V5)).await;
     subscribe(&mut client, "x", Qos::AtMostOnce).await;
     let got = take(&mut watcher, 1).await.remove(0);
     assert_eq!(got.topic, "$aws/events/subscriptions/subscribed/client");
 }
 
 #[tokio::test]
-async fn a_publish_is_acknowledged_when_a_moving_home_has_it() {
-    let net = Net::new(3).await;
+async fn acknowledged_publishes_survive_session_moves() {
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
-    let mut writer = net.connect(3, hello("writer", V5)).await;
+    let mut writer = net.connect(3, connect_as("writer", V5)).await;
     let mut sent = Vec::new();
     for number in 0..30 {
         if number % 10 == 5 {
@@ -441,14 +459,14 @@ async fn a_publish_is_acknowledged_when_a_moving_home_has_it() {
     assert_eq!(payloads, sent);
 }
 
-/// Prints what a publish that nobody wants costs on a node that is alone and on one of three: run with
+/// Prints the cost of a publish without subscribers, standalone and in a cluster of three. Run with
 /// `--run-ignored all --no-capture`.
 #[tokio::test]
 #[ignore = "prints a figure"]
-#[expect(clippy::print_stdout, reason = "that is its purpose")]
-async fn what_a_cluster_adds_to_a_publish_that_stays_here() {
-    let world = super::fixture::World::new();
-    let net = Net::new(3).await;
+#[expect(clippy::print_stdout, reason = "the test prints a measurement")]
+async fn measure_cluster_overhead_of_a_local_publish() {
+    let world = super::fixture::Fixture::new();
+    let net = TestCluster::new(3).await;
     for (what, broker) in [("alone", &world.broker), ("one of three", net.broker(1))] {
         for topic in ["a/b/c", "umbel/devices/d/telemetry"] {
             let began = std::time::Instant::now();

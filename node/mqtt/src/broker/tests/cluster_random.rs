@@ -1,16 +1,17 @@
-//! Publishers on every node under random schedules: links break and heal, shards move, and what was acknowledged comes.
+//! Property test with publishers on every node, link failures and shard moves. Every acknowledged
+//! message must be delivered.
 
 use std::{collections::BTreeMap, sync::Arc, task::Poll};
 
 use proptest::prelude::*;
 use tokio::task::JoinHandle;
 use umbel_core::{ids::ShardId, message::Qos};
-use umbel_storage::Reach;
+use umbel_storage::Reachability;
 
 use super::{
-    fixture::{Client, Said, V5, ack, hello},
+    fixture::{Client, ServerPacket, V5, ack, connect_as},
     homes::{durable, subscribe},
-    net::{Net, SHARDS, message},
+    net::{SHARDS, TestCluster, message},
 };
 use crate::{close::Close, packet::Packet};
 
@@ -39,9 +40,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 10..80)
 }
 
-/// Who gets everything, and what it got.
+/// A subscriber to all messages, and the payloads that it received.
 struct Reader {
-    /// Sent away while its home moves; it comes back.
+    /// `None` while disconnected by a shard move.
     client: Option<Client>,
     name: String,
     node: u64,
@@ -50,22 +51,22 @@ struct Reader {
 }
 
 impl Reader {
-    fn hear(&mut self) {
-        if self.try_hear().is_err() {
-            assert!(self.is_durable, "who has no home is not sent away");
+    fn receive(&mut self) {
+        if self.try_receive().is_err() {
+            assert!(self.is_durable, "a clean session is not disconnected");
             self.client = None;
         }
     }
 
-    fn try_hear(&mut self) -> Result<(), Close> {
+    fn try_receive(&mut self) -> Result<(), Close> {
         let Some(client) = &mut self.client else {
             return Ok(());
         };
-        let mut said = client.try_hear()?;
+        let mut said = client.try_receive()?;
         while !said.is_empty() {
             match said.remove(0) {
-                Said::Publish(got) => {
-                    // what was kept may come again, as that
+                ServerPacket::Publish(got) => {
+                    // A retained message may arrive again with the retain flag.
                     if !got.retain {
                         self.got.push(got.payload);
                     }
@@ -76,14 +77,16 @@ impl Reader {
                     };
                     said.extend(client.try_send(answer)?);
                 },
-                Said::PubRel(id, _) => said.extend(client.try_send(Packet::PubComp(ack(id)))?),
+                ServerPacket::PubRel(id, _) => {
+                    said.extend(client.try_send(Packet::PubComp(ack(id)))?)
+                },
                 other => panic!("{other:?}"),
             }
         }
         Ok(())
     }
 
-    async fn come_back(&mut self, net: &Net) {
+    async fn reconnect(&mut self, net: &TestCluster) {
         if self.client.is_none() {
             self.client = net.try_connect(self.node, durable(&self.name)).await.ok();
         }
@@ -91,7 +94,7 @@ impl Reader {
 }
 
 struct Run {
-    net: Net,
+    net: TestCluster,
     readers: Vec<Reader>,
     published: Vec<(String, JoinHandle<bool>)>,
     sent: BTreeMap<u64, u32>,
@@ -101,13 +104,13 @@ struct Run {
 
 impl Run {
     async fn new() -> Self {
-        let net = Net::new(NODES).await;
+        let net = TestCluster::new(NODES).await;
         let mut readers = Vec::new();
         for node in 1..=NODES {
             let name = net.name_at(node % NODES + 1, "durable");
             for (hello, is_durable) in [
                 (durable(&name), true),
-                (hello(&format!("clean{node}"), V5), false),
+                (connect_as(&format!("clean{node}"), V5), false),
             ] {
                 let name = hello.name.clone();
                 let mut client = net.connect(node, hello).await;
@@ -139,16 +142,16 @@ impl Run {
             Step::Break(node, is_gone) => {
                 let (one, other) = (*node, node % NODES + 1);
                 let reach = if *is_gone {
-                    Reach::Gone
+                    Reachability::Gone
                 } else {
-                    Reach::Unreachable
+                    Reachability::Unreachable
                 };
                 self.net.break_link(one, other, reach);
                 self.broken.push((one, other));
                 self.was_broken = true;
             },
             Step::Heal => self.heal(),
-            Step::Hear => self.readers.iter_mut().for_each(Reader::hear),
+            Step::Hear => self.readers.iter_mut().for_each(Reader::receive),
             Step::Wait => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
         }
     }
@@ -159,7 +162,7 @@ impl Run {
         }
     }
 
-    /// Not waited for: the next one may follow at once.
+    /// Publishes without waiting for the result.
     async fn publish(&mut self, node: u64, qos: Qos, is_kept: bool) {
         let number = self.sent.entry(node).or_default();
         *number += 1;
@@ -189,7 +192,7 @@ impl Run {
         let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(30);
         for reader in &mut self.readers {
             loop {
-                reader.hear();
+                reader.receive();
                 let missing = acknowledged
                     .iter()
                     .find(|payload| !reader.got.contains(payload));
@@ -203,10 +206,10 @@ impl Run {
                     reader.name, reader.got
                 );
                 tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-                reader.come_back(&self.net).await;
+                reader.reconnect(&self.net).await;
             }
         }
-        // what was on a link when it broke comes after what followed
+        // A message in flight on a breaking link may be overtaken.
         let in_order = self
             .readers
             .iter()
@@ -227,7 +230,7 @@ impl Run {
     }
 }
 
-/// A twentieth of what `PROPTEST_CASES` asks for: each takes its time.
+/// Returns a twentieth of `PROPTEST_CASES`, because each case is slow.
 fn cases() -> u32 {
     ProptestConfig::default().cases / 20
 }
@@ -235,7 +238,7 @@ fn cases() -> u32 {
 proptest! {
     #![proptest_config(ProptestConfig { cases: cases(), max_shrink_iters: 64, ..ProptestConfig::default() })]
     #[test]
-    fn what_was_acknowledged_on_any_node_comes_to_every_session(steps in steps()) {
+    fn every_acknowledged_message_reaches_every_session(steps in steps()) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

@@ -4,15 +4,15 @@ use umbel_actors::ports::Outbox;
 use umbel_core::{ids::ShardId, message::Qos};
 
 use super::{
-    fixture::{Said, V5, hello, messages},
+    fixture::{ServerPacket, V5, connect_as, messages},
     homes::{durable, subscribe},
-    net::{Net, SHARDS, eventually, message, payloads_of},
+    net::{SHARDS, TestCluster, eventually, message, payloads_of},
 };
 
 const ALL: [Qos; 3] = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
 
 fn shard_of(key: &str) -> ShardId {
-    ShardId::of(key, SHARDS)
+    ShardId::for_key(key, SHARDS)
 }
 
 fn retained(topic: &str, payload: &str) -> umbel_core::message::Message {
@@ -24,7 +24,7 @@ fn retained(topic: &str, payload: &str) -> umbel_core::message::Message {
 
 #[tokio::test]
 async fn a_retained_message_is_found_from_every_node() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     for number in 0..12 {
         let topic = format!("kept/{number:02}");
         let published = net
@@ -35,7 +35,7 @@ async fn a_retained_message_is_found_from_every_node() {
     for node in 1..=3 {
         let told = net.broker(node).retained_get("kept/07").await;
         assert_eq!(told.expect("readable").expect("there").payload, "7");
-        let mut literal = net.connect(node, hello(&format!("l{node}"), V5)).await;
+        let mut literal = net.connect(node, connect_as(&format!("l{node}"), V5)).await;
         let mut said = messages(literal.subscribe("kept/05", Qos::AtLeastOnce));
         eventually("the retained message comes", || {
             said.extend(literal.messages());
@@ -44,7 +44,7 @@ async fn a_retained_message_is_found_from_every_node() {
         .await;
         let got = said.remove(0);
         assert_eq!((got.payload.as_str(), got.retain), ("5", true));
-        let mut wildcard = net.connect(node, hello(&format!("w{node}"), V5)).await;
+        let mut wildcard = net.connect(node, connect_as(&format!("w{node}"), V5)).await;
         let mut said = messages(wildcard.subscribe("kept/+", Qos::AtLeastOnce));
         eventually("all retained messages come", || {
             said.extend(wildcard.messages());
@@ -61,7 +61,7 @@ async fn a_retained_message_is_found_from_every_node() {
     let name = net.name_at(2, "keeper");
     let mut kept = net.connect(1, durable(&name)).await;
     let mut said = messages(kept.subscribe("kept/#", Qos::AtLeastOnce));
-    eventually("all retained messages come to the home", || {
+    eventually("the durable session gets all retained messages", || {
         said.extend(kept.messages());
         said.len() >= 12
     })
@@ -71,7 +71,7 @@ async fn a_retained_message_is_found_from_every_node() {
 
 #[tokio::test]
 async fn retained_messages_of_all_nodes_are_listed_in_order_page_by_page() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     for number in 0..10 {
         let topic = format!("t/{number}");
         let published = net.broker(1).publish_external(retained(&topic, "x"));
@@ -94,8 +94,8 @@ async fn retained_messages_of_all_nodes_are_listed_in_order_page_by_page() {
 }
 
 #[tokio::test]
-async fn an_empty_message_from_any_node_removes_what_was_kept() {
-    let net = Net::new(3).await;
+async fn an_empty_payload_from_any_node_deletes_the_retained_message() {
+    let net = TestCluster::new(3).await;
     for node in 1..=3 {
         let published = net.broker(node).publish_external(retained("a", "x"));
         assert_eq!(published.await, Ok(()));
@@ -110,9 +110,9 @@ async fn an_empty_message_from_any_node_removes_what_was_kept() {
 
 #[tokio::test]
 async fn retained_and_other_messages_of_a_topic_keep_their_order() {
-    let net = Net::new(2).await;
+    let net = TestCluster::new(2).await;
     let topic = net.name_at(2, "topic");
-    let mut there = net.connect(2, hello("there", V5)).await;
+    let mut there = net.connect(2, connect_as("there", V5)).await;
     subscribe(&mut there, &topic, Qos::AtMostOnce).await;
     let mut sent = Vec::new();
     for number in 0..60 {
@@ -129,7 +129,7 @@ async fn retained_and_other_messages_of_a_topic_keep_their_order() {
 
 #[tokio::test]
 async fn retained_messages_move_with_their_shard() {
-    let net = Net::new(2).await;
+    let net = TestCluster::new(2).await;
     let topic = net.name_at(1, "topic");
     let published = net.broker(2).publish_external(retained(&topic, "x"));
     assert_eq!(published.await, Ok(()));
@@ -138,7 +138,7 @@ async fn retained_messages_move_with_their_shard() {
         let told = net.broker(node).retained_get(&topic).await;
         assert_eq!(told.expect("readable").expect("there").payload, "x");
     }
-    eventually("the node before forgets it", || {
+    eventually("the previous owner unloads the message", || {
         net.broker(1).totals().retained == 0 && net.broker(2).totals().retained == 1
     })
     .await;
@@ -148,21 +148,22 @@ async fn retained_messages_move_with_their_shard() {
     assert_eq!(told.expect("readable").expect("there").payload, "y");
 }
 
-/// The older connection's gateway is cut off with a message under way; its client is elsewhere by then.
+/// The old connection's gateway is partitioned with a message in flight, and the client reconnects
+/// elsewhere.
 #[tokio::test]
-async fn g8_what_comes_late_through_an_older_connection_replaces_nothing_newer() {
+async fn g8_a_late_write_from_an_old_connection_replaces_nothing_newer() {
     let cases = ["off", ""].map(|newest| [(newest, false), (newest, true)]);
     for (newest, moves) in cases.into_iter().flatten() {
-        let net = Net::new(3).await;
+        let net = TestCluster::new(3).await;
         let topic = net.name_at(3, "topic");
-        let mut older = net.connect(1, hello("lamp", V5)).await;
+        let mut older = net.connect(1, connect_as("lamp", V5)).await;
         net.hold(1, 3);
         assert_eq!(older.retain(&topic, "on"), []);
-        let mut newer = net.connect(2, hello("lamp", V5)).await;
+        let mut newer = net.connect(2, connect_as("lamp", V5)).await;
         let mut said = newer.retain(&topic, newest);
         eventually("the newer message is kept", || {
-            said.extend(newer.hear());
-            matches!(said[..], [Said::PubAck(..)])
+            said.extend(newer.receive());
+            matches!(said[..], [ServerPacket::PubAck(..)])
         })
         .await;
         if moves {
@@ -177,26 +178,26 @@ async fn g8_what_comes_late_through_an_older_connection_replaces_nothing_newer()
     }
 }
 
-/// What is kept after the retained messages were read for a new subscription, and routed by a node that has not heard of
-/// the subscription yet, comes all the same.
+/// The message is stored after the subscription began, and routed by a node that does not know the
+/// subscription yet.
 #[tokio::test]
-async fn what_is_kept_while_a_subscription_makes_its_way_is_missed_by_nobody() {
+async fn a_message_retained_during_subscription_propagation_is_delivered() {
     for is_durable in [false, true] {
-        let net = Net::new(3).await;
+        let net = TestCluster::new(3).await;
         let topic = net.name_at(3, "topic");
         let name = net.name_at(2, "reader");
         let hello = if is_durable {
             durable(&name)
         } else {
-            hello(&name, V5)
+            connect_as(&name, V5)
         };
         let mut reader = net.connect(2, hello).await;
         net.hold(2, 1);
         assert_eq!(reader.subscribe(&topic, Qos::AtLeastOnce), []);
-        // it may read what there is, and be told of it
+        // Give the session the chance to read retained messages too early.
         for _ in 0..100 {
             tokio::task::yield_now().await;
-            assert_eq!(reader.hear(), []);
+            assert_eq!(reader.receive(), []);
         }
         let kept = net.broker(1).publish_external(retained(&topic, "kept"));
         assert_eq!(kept.await, Ok(()));
@@ -212,9 +213,9 @@ async fn what_is_kept_while_a_subscription_makes_its_way_is_missed_by_nobody() {
 }
 
 #[tokio::test]
-async fn what_another_node_has_no_room_to_keep_reaches_subscribers() {
-    let net = Net::with(2, |config| config.retained_messages_max = 1).await;
-    let mut reader = net.connect(1, hello("reader", V5)).await;
+async fn a_message_over_a_remote_retained_quota_is_still_delivered() {
+    let net = TestCluster::with(2, |config| config.retained_messages_max = 1).await;
+    let mut reader = net.connect(1, connect_as("reader", V5)).await;
     subscribe(&mut reader, "#", Qos::AtLeastOnce).await;
     net.converged().await;
     for payload in ["kept", "a", "b"] {
@@ -226,10 +227,10 @@ async fn what_another_node_has_no_room_to_keep_reaches_subscribers() {
 }
 
 #[tokio::test]
-async fn what_nobody_repeats_reaches_subscribers_though_too_much_waits_to_be_kept_elsewhere() {
-    let net = Net::new(2).await;
+async fn a_cluster_message_is_delivered_when_the_retain_queue_is_full() {
+    let net = TestCluster::new(2).await;
     let topic = net.name_at(2, "live");
-    let mut reader = net.connect(1, hello("reader", V5)).await;
+    let mut reader = net.connect(1, connect_as("reader", V5)).await;
     subscribe(&mut reader, &topic, Qos::AtLeastOnce).await;
     net.hold(1, 2);
     let large = "x".repeat(1024 * 1024);

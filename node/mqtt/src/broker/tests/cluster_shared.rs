@@ -6,18 +6,18 @@ use umbel_core::{
     ids::ShardId,
     message::{Message, Qos},
 };
-use umbel_storage::{Ledger, Reach, Refusal, Table};
+use umbel_storage::{Ledger, ProposeError, Reachability, Table};
 
 use super::{
-    fixture::{V5, hello, messages},
+    fixture::{V5, connect_as, messages},
     homes::{durable, payloads, subscribe, take},
-    net::{Net, SHARDS, a_while, eventually, message, payloads_of},
+    net::{SHARDS, TestCluster, eventually, message, payloads_of, sleep_briefly},
 };
 
 const ALL: [Qos; 3] = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
 
-/// Publishes from a node and says what became of it.
-async fn done(net: &Net, node: u64, topic: &str, payload: &str, qos: Qos) {
+/// Publishes from a node and asserts success.
+async fn publish_ok(net: &TestCluster, node: u64, topic: &str, payload: &str, qos: Qos) {
     let published = net
         .broker(node)
         .publish_external(message(topic, payload, qos));
@@ -26,17 +26,17 @@ async fn done(net: &Net, node: u64, topic: &str, payload: &str, qos: Qos) {
 
 #[tokio::test]
 async fn one_member_of_a_group_in_the_whole_cluster_gets_each_message() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     let mut members = Vec::new();
     for node in 1..=3 {
-        let mut member = net.connect(node, hello(&format!("m{node}"), V5)).await;
+        let mut member = net.connect(node, connect_as(&format!("m{node}"), V5)).await;
         subscribe(&mut member, "$share/g/a", Qos::AtLeastOnce).await;
         members.push(member);
     }
     net.converged().await;
     // all publishers are on one node
     for number in 0..90 {
-        done(&net, 1, "a", &number.to_string(), ALL[number % 3]).await;
+        publish_ok(&net, 1, "a", &number.to_string(), ALL[number % 3]).await;
     }
     let mut shares = [0; 3];
     eventually("each message comes", || {
@@ -52,14 +52,14 @@ async fn one_member_of_a_group_in_the_whole_cluster_gets_each_message() {
 
 #[tokio::test]
 async fn members_on_other_nodes_take_turns() {
-    let net = Net::new(3).await;
-    let mut two = net.connect(2, hello("two", V5)).await;
-    let mut three = net.connect(3, hello("three", V5)).await;
+    let net = TestCluster::new(3).await;
+    let mut two = net.connect(2, connect_as("two", V5)).await;
+    let mut three = net.connect(3, connect_as("three", V5)).await;
     subscribe(&mut two, "$share/g/a", Qos::AtLeastOnce).await;
     subscribe(&mut three, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
     for number in 0..20 {
-        done(&net, 1, "a", &number.to_string(), ALL[number % 3]).await;
+        publish_ok(&net, 1, "a", &number.to_string(), ALL[number % 3]).await;
     }
     let (mut first, mut second) = (0, 0);
     eventually("each message comes", || {
@@ -74,22 +74,22 @@ async fn members_on_other_nodes_take_turns() {
 
 #[tokio::test]
 async fn an_absent_member_takes_a_message_only_if_nobody_is_connected() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "absent");
     let mut absent = net.connect(2, durable(&name)).await;
     subscribe(&mut absent, "$share/g/a", Qos::AtLeastOnce).await;
     absent.disconnect().await;
-    let mut present = net.connect(3, hello("present", V5)).await;
+    let mut present = net.connect(3, connect_as("present", V5)).await;
     subscribe(&mut present, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
     for number in 0..6 {
-        done(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
+        publish_ok(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
     assert_eq!(take(&mut present, 6).await.len(), 6);
     present.disconnect().await;
     net.converged().await;
     for number in 6..9 {
-        done(
+        publish_ok(
             &net,
             1 + number % 3,
             "a",
@@ -102,38 +102,38 @@ async fn an_absent_member_takes_a_message_only_if_nobody_is_connected() {
     let got = take(&mut absent, 3).await;
     let payloads: Vec<_> = got.iter().map(|got| got.payload.as_str()).collect();
     assert_eq!(payloads, ["6", "7", "8"]);
-    // it is connected now, and that is known
+    // Wait until the member is advertised as connected.
     net.converged().await;
-    done(&net, 3, "a", "9", Qos::AtMostOnce).await;
+    publish_ok(&net, 3, "a", "9", Qos::AtMostOnce).await;
     assert_eq!(payloads_of(&mut absent, 1).await, ["9"]);
 }
 
 #[tokio::test]
 async fn a_group_whose_node_is_gone_falls_through_to_the_next() {
-    let net = Net::new(3).await;
-    let mut two = net.connect(2, hello("two", V5)).await;
-    let mut three = net.connect(3, hello("three", V5)).await;
+    let net = TestCluster::new(3).await;
+    let mut two = net.connect(2, connect_as("two", V5)).await;
+    let mut three = net.connect(3, connect_as("three", V5)).await;
     subscribe(&mut two, "$share/g/a", Qos::AtLeastOnce).await;
     subscribe(&mut three, "$share/g/a", Qos::AtLeastOnce).await;
-    net.break_link(1, 2, Reach::Unreachable);
+    net.break_link(1, 2, Reachability::Unreachable);
     for number in 0..12 {
-        done(&net, 1, "a", &number.to_string(), ALL[number % 3]).await;
+        publish_ok(&net, 1, "a", &number.to_string(), ALL[number % 3]).await;
     }
     assert_eq!(payloads_of(&mut three, 12).await.len(), 12);
 }
 
 #[tokio::test]
-async fn what_a_member_had_when_its_node_died_goes_to_another() {
-    let mut net = Net::new(3).await;
-    let mut dies = net.connect(2, hello("dies", V5)).await;
+async fn messages_of_a_member_on_a_dead_node_are_redelivered() {
+    let mut net = TestCluster::new(3).await;
+    let mut dies = net.connect(2, connect_as("dies", V5)).await;
     subscribe(&mut dies, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
     for number in 0..10 {
-        done(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
+        publish_ok(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
     let got = payloads_of(&mut dies, 10).await;
     assert_eq!(got.len(), 10);
-    let mut works = net.connect(3, hello("works", V5)).await;
+    let mut works = net.connect(3, connect_as("works", V5)).await;
     subscribe(&mut works, "$share/g/a", Qos::AtLeastOnce).await;
     net.kill(2, 3);
     let _nobody_closes_it = dies;
@@ -143,47 +143,49 @@ async fn what_a_member_had_when_its_node_died_goes_to_another() {
 }
 
 #[tokio::test]
-async fn what_a_member_acknowledged_is_not_kept_for_others() {
-    let mut net = Net::new(3).await;
-    let mut dies = net.connect(2, hello("dies", V5)).await;
+async fn an_acknowledgment_releases_the_backup() {
+    let mut net = TestCluster::new(3).await;
+    let mut dies = net.connect(2, connect_as("dies", V5)).await;
     subscribe(&mut dies, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
     for number in 0..4 {
-        done(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
+        publish_ok(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
     take(&mut dies, 4).await;
-    eventually("the publisher's node hears of it", || {
-        net.broker(1).copies_lent() == 0
+    eventually("the publisher's node drops its backups", || {
+        net.broker(1).backup_count() == 0
     })
     .await;
-    let mut works = net.connect(3, hello("works", V5)).await;
+    let mut works = net.connect(3, connect_as("works", V5)).await;
     subscribe(&mut works, "$share/g/a", Qos::AtLeastOnce).await;
     net.kill(2, 3);
     let _nobody_closes_it = dies;
-    done(&net, 1, "a", "next", Qos::AtLeastOnce).await;
+    publish_ok(&net, 1, "a", "next", Qos::AtLeastOnce).await;
     assert_eq!(payloads_of(&mut works, 1).await, ["next"]);
 }
 
 #[tokio::test]
-async fn nothing_is_kept_for_others_of_what_a_member_never_acknowledges() {
-    let net = Net::new(2).await;
-    let mut listens = net.connect(2, hello("listens", V5)).await;
+async fn a_qos_0_delivery_releases_the_backup() {
+    let net = TestCluster::new(2).await;
+    let mut listens = net.connect(2, connect_as("listens", V5)).await;
     subscribe(&mut listens, "$share/g/a", Qos::AtMostOnce).await;
     net.converged().await;
     for number in 0..4 {
-        done(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
+        publish_ok(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
     assert_eq!(payloads_of(&mut listens, 4).await.len(), 4);
     eventually("the publisher's node forgets them", || {
-        net.broker(1).copies_lent() == 0
+        net.broker(1).backup_count() == 0
     })
     .await;
 }
 
 #[tokio::test]
-async fn nothing_is_kept_for_others_of_what_expired_while_a_member_hung() {
-    let net = Net::with(2, |config| config.queue_messages_max = 2).await;
-    let mut hangs = net.connect(2, hello("hangs", V5).receive_maximum(1)).await;
+async fn expiry_releases_the_backup() {
+    let net = TestCluster::with(2, |config| config.queue_messages_max = 2).await;
+    let mut hangs = net
+        .connect(2, connect_as("hangs", V5).receive_maximum(1))
+        .await;
     subscribe(&mut hangs, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
     let now = net.broker(1).now();
@@ -193,7 +195,7 @@ async fn nothing_is_kept_for_others_of_what_expired_while_a_member_hung() {
             ..message("a", "old", Qos::AtLeastOnce)
         };
         assert_eq!(net.broker(1).publish_external(old).await, Ok(()));
-        hangs.hear();
+        hangs.receive();
     }
     net.clock.advance_seconds(6);
     let new = Message {
@@ -201,48 +203,51 @@ async fn nothing_is_kept_for_others_of_what_expired_while_a_member_hung() {
         ..message("a", "new", Qos::AtLeastOnce)
     };
     assert_eq!(net.broker(1).publish_external(new).await, Ok(()));
-    let mut works = net.connect(2, hello("works", V5)).await;
+    let mut works = net.connect(2, connect_as("works", V5)).await;
     subscribe(&mut works, "$share/g/a", Qos::AtLeastOnce).await;
-    hangs.lose().await;
+    hangs.lose_connection().await;
     assert_eq!(payloads(&take(&mut works, 1).await), ["new"]);
     eventually("the publisher's node forgets them", || {
-        net.broker(1).copies_lent() == 0
+        net.broker(1).backup_count() == 0
     })
     .await;
 }
 
 #[tokio::test]
-async fn nothing_is_kept_for_others_of_what_finds_no_room_to_wait_for_them() {
-    let net = Net::new(2).await;
-    let mut leaves = net.connect(2, hello("leaves", V5)).await;
+async fn a_redistribution_overflow_releases_the_backup() {
+    let net = TestCluster::new(2).await;
+    let mut leaves = net.connect(2, connect_as("leaves", V5)).await;
     subscribe(&mut leaves, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
-    done(&net, 1, "a", "x", Qos::AtLeastOnce).await;
+    publish_ok(&net, 1, "a", "x", Qos::AtLeastOnce).await;
     assert_eq!(payloads_of(&mut leaves, 1).await, ["x"]);
-    assert_eq!(net.broker(1).copies_lent(), 1);
+    assert_eq!(net.broker(1).backup_count(), 1);
     net.broker(2).fill_leftovers();
-    leaves.lose().await;
+    leaves.lose_connection().await;
     eventually("the publisher's node forgets it", || {
-        net.broker(1).copies_lent() == 0
+        net.broker(1).backup_count() == 0
     })
     .await;
 }
 
 #[tokio::test]
-async fn what_another_member_took_does_not_come_again_though_its_row_stayed_for_a_while() {
-    let net = Net::new(2).await;
+async fn a_delayed_row_deletion_does_not_duplicate_a_redistributed_message() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(1, "gone");
-    let shard = ShardId::of(&name, SHARDS);
+    let shard = ShardId::for_key(&name, SHARDS);
     let mut gone = net.connect(1, durable(&name)).await;
     subscribe(&mut gone, "$share/g/a", Qos::AtLeastOnce).await;
-    gone.lose().await;
+    gone.lose_connection().await;
     net.converged().await;
-    done(&net, 2, "a", "job", Qos::AtLeastOnce).await;
-    // its session ends, and a member comes that takes what it left
-    net.connect(1, hello(&name, V5)).await.disconnect().await;
-    net.ledger.refuse(Some(Refusal::Busy));
+    publish_ok(&net, 2, "a", "job", Qos::AtLeastOnce).await;
+    // The session ends, and a new member takes its message.
+    net.connect(1, connect_as(&name, V5))
+        .await
+        .disconnect()
+        .await;
+    net.ledger.refuse(Some(ProposeError::Busy));
     let proposals = net.ledger.proposals();
-    let mut works = net.connect(2, hello("works", V5)).await;
+    let mut works = net.connect(2, connect_as("works", V5)).await;
     let mut got = messages(works.subscribe("$share/g/a", Qos::AtLeastOnce));
     eventually("it comes", || {
         got.extend(works.messages());
@@ -265,20 +270,20 @@ async fn what_another_member_took_does_not_come_again_though_its_row_stayed_for_
     .await;
     net.move_shard(shard, 2);
     net.converged().await;
-    done(&net, 1, "a", "next", Qos::AtLeastOnce).await;
+    publish_ok(&net, 1, "a", "next", Qos::AtLeastOnce).await;
     assert_eq!(payloads(&take(&mut works, 1).await), ["next"]);
 }
 
 #[tokio::test]
 async fn a_worker_that_moves_from_node_to_node_misses_nothing() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     let name = net.name_at(1, "worker");
     let mut worker = net.connect(1, durable(&name)).await;
     subscribe(&mut worker, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
     let mut got = std::collections::BTreeSet::new();
     for round in 0..30_u64 {
-        // nobody waits until the others have heard that it comes or goes
+        // Do not wait for the advertisements.
         let publish = |node: u64| {
             let payload = format!("{round}-{node}");
             net.broker(node)
@@ -310,111 +315,111 @@ async fn a_worker_that_moves_from_node_to_node_misses_nothing() {
 }
 
 #[tokio::test]
-async fn a_client_that_began_anew_gets_nothing_of_its_old_session_when_its_shard_moves() {
-    let net = Net::new(3).await;
+async fn a_clean_start_gets_no_old_messages_after_a_shard_move() {
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "worker");
     let mut worker = net.connect(1, durable(&name)).await;
     subscribe(&mut worker, "$share/g/a", Qos::AtLeastOnce).await;
-    worker.lose().await;
+    worker.lose_connection().await;
     net.converged().await;
     let sent: Vec<_> = (0..3).map(|number| number.to_string()).collect();
     for payload in &sent {
-        done(&net, 3, "a", payload, Qos::AtLeastOnce).await;
+        publish_ok(&net, 3, "a", payload, Qos::AtLeastOnce).await;
     }
     let anew = durable(&name).change(|connect| connect.clean_start = true);
     let mut anew = net.connect(1, anew).await;
     subscribe(&mut anew, "b", Qos::AtLeastOnce).await;
-    // nobody took what the old session left
-    let shard = ShardId::of(&name, SHARDS);
+    // No member has taken the old session's message.
+    let shard = ShardId::for_key(&name, SHARDS);
     net.move_shard(shard, 3);
     net.converged().await;
-    done(&net, 1, "b", "new", Qos::AtLeastOnce).await;
+    publish_ok(&net, 1, "b", "new", Qos::AtLeastOnce).await;
     assert_eq!(payloads(&take(&mut anew, 1).await), ["new"]);
-    let mut other = net.connect(1, hello("other", V5)).await;
+    let mut other = net.connect(1, connect_as("other", V5)).await;
     subscribe(&mut other, "$share/g/a", Qos::AtLeastOnce).await;
     let mut got = payloads_of(&mut other, 3).await;
     got.sort();
     assert_eq!(got, sent);
-    anew.lose().await;
+    anew.lose_connection().await;
     net.move_shard(shard, 2);
     net.converged().await;
     let mut anew = net.connect(1, durable(&name)).await;
-    done(&net, 1, "b", "last", Qos::AtLeastOnce).await;
+    publish_ok(&net, 1, "b", "last", Qos::AtLeastOnce).await;
     assert_eq!(payloads(&take(&mut anew, 1).await), ["last"]);
 }
 
 #[tokio::test]
-async fn what_waits_for_another_member_outlives_also_the_next_sessions_of_its_client() {
-    let net = Net::new(3).await;
+async fn rows_awaiting_redistribution_survive_later_sessions_of_the_client() {
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "worker");
     let mut worker = net.connect(1, durable(&name)).await;
     subscribe(&mut worker, "$share/g/a", Qos::AtLeastOnce).await;
-    worker.lose().await;
+    worker.lose_connection().await;
     net.converged().await;
-    done(&net, 3, "a", "left", Qos::AtLeastOnce).await;
+    publish_ok(&net, 3, "a", "left", Qos::AtLeastOnce).await;
     let anew = || durable(&name).change(|connect| connect.clean_start = true);
     for round in 0..3 {
         let mut anew = net.connect(1, anew()).await;
         subscribe(&mut anew, "b", Qos::AtLeastOnce).await;
         if round == 1 {
-            anew.lose().await;
+            anew.lose_connection().await;
             net.converged().await;
-            done(&net, 3, "b", "for nobody", Qos::AtLeastOnce).await;
+            publish_ok(&net, 3, "b", "for nobody", Qos::AtLeastOnce).await;
         }
     }
     // no other member has come yet, and what the owner had in memory is lost
-    let shard = ShardId::of(&name, SHARDS);
+    let shard = ShardId::for_key(&name, SHARDS);
     net.move_shard(shard, 3);
     net.converged().await;
-    let mut other = net.connect(1, hello("other", V5)).await;
+    let mut other = net.connect(1, connect_as("other", V5)).await;
     subscribe(&mut other, "$share/g/a", Qos::AtLeastOnce).await;
     assert_eq!(payloads_of(&mut other, 1).await, ["left"]);
     let mut again = net.connect(1, durable(&name)).await;
-    a_while().await;
+    sleep_briefly().await;
     assert!(again.messages().is_empty());
 }
 
 #[tokio::test]
-async fn what_came_while_all_members_were_away_goes_to_whoever_is_back_first() {
-    let net = Net::new(3).await;
+async fn messages_for_an_offline_group_go_to_the_first_member_to_return() {
+    let net = TestCluster::new(3).await;
     let names = [1, 2, 3].map(|node| net.name_at(node, "worker"));
     for name in &names {
         let mut worker = net.connect(1, durable(name)).await;
         subscribe(&mut worker, "$share/g/a", Qos::ExactlyOnce).await;
-        worker.lose().await;
+        worker.lose_connection().await;
     }
     net.converged().await;
     let mut sent = Vec::new();
     for number in 10..40 {
-        done(&net, 1, "a", &number.to_string(), ALL[1 + number % 2]).await;
+        publish_ok(&net, 1, "a", &number.to_string(), ALL[1 + number % 2]).await;
         sent.push(number.to_string());
     }
     for site in &net.sites {
-        site.broker.start_upkeep();
+        site.broker.start_maintenance();
     }
     let mut back = net.connect(2, durable(&names[0]).receive_maximum(4)).await;
     let got = take(&mut back, 30).await;
     let mut got = payloads(&got);
     got.sort_unstable();
     assert_eq!(got, sent, "each once");
-    // and whoever comes later finds nothing of it
+    // Members that return later get nothing.
     for name in &names[1..] {
         let mut late = net.connect(3, durable(name)).await;
-        a_while().await;
+        sleep_briefly().await;
         assert!(late.messages().is_empty());
     }
 }
 
 #[tokio::test]
-async fn a_full_group_whose_members_are_away_on_another_node_holds_nobody_up() {
-    let net = Net::with(2, |config| config.stored_messages_max = 2).await;
+async fn a_full_remote_offline_group_does_not_block_publishers() {
+    let net = TestCluster::with(2, |config| config.stored_messages_max = 2).await;
     let name = net.name_at(2, "away");
     let mut away = net.connect(2, durable(&name)).await;
     subscribe(&mut away, "$share/g/a", Qos::AtLeastOnce).await;
-    away.lose().await;
+    away.lose_connection().await;
     net.converged().await;
     for number in 0..4 {
-        done(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
+        publish_ok(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
     let mut away = net.connect(1, durable(&name)).await;
     assert_eq!(payloads(&take(&mut away, 2).await), ["0", "1"]);

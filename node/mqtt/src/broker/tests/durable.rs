@@ -1,33 +1,37 @@
-//! Persistent sessions: what was acknowledged outlives the connection, and the power.
+//! Persistent sessions: acknowledged data survives disconnects and power loss.
 
 use std::time::Duration;
 
 use umbel_core::message::Qos;
-use umbel_storage::Refusal;
+use umbel_storage::ProposeError;
 
-use super::fixture::{Said, V3, V5, World, hello, messages};
+use super::fixture::{Fixture, ServerPacket, V3, V5, connect_as, messages};
 use crate::packet::Packet;
 
 #[tokio::test]
-async fn what_is_published_while_a_session_waits_is_kept_through_a_crash() {
+async fn messages_for_an_offline_session_survive_a_crash() {
     for version in [V3, V5] {
-        let world = World::new();
-        let mut away = world.connect(hello("away", version).persistent()).await;
+        let world = Fixture::new();
+        let mut away = world
+            .connect(connect_as("away", version).persistent())
+            .await;
         assert!(!away.answer.session_present);
         away.subscribe("a/#", Qos::ExactlyOnce);
-        away.lose().await;
-        let mut writer = world.connect(hello("writer", V5)).await;
+        away.lose_connection().await;
+        let mut writer = world.connect(connect_as("writer", V5)).await;
         assert_eq!(
             writer.publish("a/1", "one", Qos::AtLeastOnce),
-            [Said::PubAck(1, 0)]
+            [ServerPacket::PubAck(1, 0)]
         );
         assert_eq!(
             writer.publish("a/2", "two", Qos::ExactlyOnce),
-            [Said::PubRec(2, 0)]
+            [ServerPacket::PubRec(2, 0)]
         );
         writer.publish("a/3", "zero", Qos::AtMostOnce);
         let world = world.crash();
-        let mut back = world.connect(hello("away", version).persistent()).await;
+        let mut back = world
+            .connect(connect_as("away", version).persistent())
+            .await;
         assert!(back.answer.session_present);
         let got = back.messages();
         let heard: Vec<_> = got
@@ -35,7 +39,7 @@ async fn what_is_published_while_a_session_waits_is_kept_through_a_crash() {
             .map(|got| (got.payload.as_str(), got.qos))
             .collect();
         assert_eq!(heard, [("one", 1), ("two", 2)]);
-        let mut writer = world.connect(hello("writer", V5)).await;
+        let mut writer = world.connect(connect_as("writer", V5)).await;
         writer.publish("a/4", "subscribed still", Qos::AtMostOnce);
         assert_eq!(back.payloads(), ["subscribed still"]);
     }
@@ -43,30 +47,30 @@ async fn what_is_published_while_a_session_waits_is_kept_through_a_crash() {
 
 #[tokio::test]
 async fn a_clean_start_forgets_subscriptions_and_messages() {
-    let world = World::new();
-    let mut away = world.connect(hello("away", V5).persistent()).await;
+    let world = Fixture::new();
+    let mut away = world.connect(connect_as("away", V5).persistent()).await;
     away.subscribe("a", Qos::AtLeastOnce);
-    away.lose().await;
-    let mut writer = world.connect(hello("writer", V5)).await;
+    away.lose_connection().await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "x", Qos::AtLeastOnce);
-    let mut clean = world.connect(hello("away", V5)).await;
+    let mut clean = world.connect(connect_as("away", V5)).await;
     assert!(!clean.answer.session_present);
     writer.publish("a", "y", Qos::AtLeastOnce);
-    assert!(clean.hear().is_empty());
-    clean.lose().await;
+    assert!(clean.receive().is_empty());
+    clean.lose_connection().await;
     let world = world.crash();
-    let mut back = world.connect(hello("away", V5).persistent()).await;
+    let mut back = world.connect(connect_as("away", V5).persistent()).await;
     assert!(!back.answer.session_present);
-    assert!(back.hear().is_empty());
+    assert!(back.receive().is_empty());
     assert_eq!(world.broker.totals().subscriptions, 0);
 }
 
 #[tokio::test]
 async fn an_unacknowledged_message_comes_again_with_the_same_identifier_and_dup() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5).persistent()).await;
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
     reader.subscribe("a", Qos::ExactlyOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for (payload, qos) in [
         ("1", Qos::AtLeastOnce),
         ("2", Qos::ExactlyOnce),
@@ -78,31 +82,31 @@ async fn an_unacknowledged_message_comes_again_with_the_same_identifier_and_dup(
     assert!(first.iter().all(|got| !got.dup));
     reader.puback(first[0].id);
     world.broker.delete_now().await;
-    reader.lose().await;
-    let again = |mut got: super::fixture::Got| {
+    reader.lose_connection().await;
+    let again = |mut got: super::fixture::ReceivedMessage| {
         got.dup = true;
         got
     };
     let expected: Vec<_> = first.into_iter().skip(1).map(again).collect();
     for world in [world.crash(), world] {
-        let mut back = world.connect(hello("reader", V5).persistent()).await;
+        let mut back = world.connect(connect_as("reader", V5).persistent()).await;
         assert_eq!(back.messages(), expected);
     }
 }
 
 #[tokio::test]
 async fn a_message_that_was_never_sent_comes_without_dup_on_the_next_connection() {
-    let world = World::new();
+    let world = Fixture::new();
     let mut reader = world
-        .connect(hello("reader", V5).persistent().receive_maximum(1))
+        .connect(connect_as("reader", V5).persistent().receive_maximum(1))
         .await;
     reader.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "sent", Qos::AtLeastOnce);
     writer.publish("a", "unsent", Qos::AtLeastOnce);
     assert_eq!(reader.payloads(), ["sent"]);
-    reader.lose().await;
-    let mut back = world.connect(hello("reader", V5).persistent()).await;
+    reader.lose_connection().await;
+    let mut back = world.connect(connect_as("reader", V5).persistent()).await;
     let flags: Vec<_> = back
         .messages()
         .into_iter()
@@ -115,88 +119,97 @@ async fn a_message_that_was_never_sent_comes_without_dup_on_the_next_connection(
 }
 
 #[tokio::test]
-async fn the_publisher_is_told_and_the_subscriber_gets_it_only_after_the_commit() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5).persistent()).await;
+async fn acknowledgment_and_delivery_wait_for_the_commit() {
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
     reader.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     world.ledger.hold();
     assert!(writer.publish("a", "1", Qos::AtLeastOnce).is_empty());
     assert!(writer.publish("a", "2", Qos::AtLeastOnce).is_empty());
-    assert!(reader.hear().is_empty());
+    assert!(reader.receive().is_empty());
     world.ledger.release_one();
     world.settle().await;
-    assert_eq!(writer.hear(), [Said::PubAck(1, 0)]);
+    assert_eq!(writer.receive(), [ServerPacket::PubAck(1, 0)]);
     assert_eq!(reader.payloads(), ["1"]);
     world.ledger.release();
     world.settle().await;
-    assert_eq!(writer.hear(), [Said::PubAck(2, 0)]);
+    assert_eq!(writer.receive(), [ServerPacket::PubAck(2, 0)]);
     assert_eq!(reader.payloads(), ["2"]);
 }
 
 #[tokio::test]
-async fn what_cannot_be_stored_is_refused_and_is_not_delivered() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5).persistent()).await;
+async fn a_message_that_cannot_be_stored_is_rejected_and_not_delivered() {
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
     reader.subscribe("a", Qos::AtLeastOnce);
-    let mut five = world.connect(hello("five", V5)).await;
-    world.ledger.refuse(Some(Refusal::StorageFull));
+    let mut five = world.connect(connect_as("five", V5)).await;
+    world.ledger.refuse(Some(ProposeError::StorageFull));
     assert_eq!(
         five.publish("a", "x", Qos::AtLeastOnce),
-        [Said::PubAck(1, 0x97)]
+        [ServerPacket::PubAck(1, 0x97)]
     );
     assert_eq!(
         five.publish("b", "x", Qos::AtLeastOnce),
-        [Said::PubAck(2, 0x10)]
+        [ServerPacket::PubAck(2, 0x10)]
     );
     world.ledger.refuse(None);
-    assert!(reader.hear().is_empty());
+    assert!(reader.receive().is_empty());
     assert_eq!(
         five.publish("a", "y", Qos::AtLeastOnce),
-        [Said::PubAck(3, 0)]
+        [ServerPacket::PubAck(3, 0)]
     );
     assert_eq!(reader.payloads(), ["y"]);
 }
 
 #[tokio::test]
-async fn a_subscription_is_granted_when_it_is_kept() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5).persistent()).await;
+async fn suback_waits_for_the_commit() {
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
     world.ledger.hold();
     assert!(reader.subscribe("a", Qos::AtLeastOnce).is_empty());
     world.ledger.release();
     world.settle().await;
-    assert_eq!(reader.hear(), [Said::SubAck(1, vec![1])]);
-    world.ledger.refuse(Some(Refusal::Busy));
+    assert_eq!(reader.receive(), [ServerPacket::SubAck(1, vec![1])]);
+    world.ledger.refuse(Some(ProposeError::Busy));
     assert_eq!(
         reader.subscribe("b", Qos::AtLeastOnce),
-        [Said::SubAck(2, vec![0x97])]
+        [ServerPacket::SubAck(2, vec![0x97])]
     );
-    assert_eq!(reader.unsubscribe("a"), [Said::UnsubAck(3, vec![0x83])]);
+    assert_eq!(
+        reader.unsubscribe("a"),
+        [ServerPacket::UnsubAck(3, vec![0x83])]
+    );
     world.ledger.refuse(None);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     assert_eq!(
         writer.publish("b", "x", Qos::AtLeastOnce),
-        [Said::PubAck(1, 0x10)],
-        "taken back"
+        [ServerPacket::PubAck(1, 0x10)],
+        "the subscription was rolled back"
     );
     assert_eq!(
         writer.publish("a", "x", Qos::AtLeastOnce),
-        [Said::PubAck(2, 0)],
+        [ServerPacket::PubAck(2, 0)],
         "still there"
     );
     assert_eq!(reader.payloads(), ["x"]);
-    assert_eq!(reader.unsubscribe("a"), [Said::UnsubAck(4, vec![0])]);
-    assert_eq!(reader.unsubscribe("a"), [Said::UnsubAck(5, vec![0x11])]);
+    assert_eq!(
+        reader.unsubscribe("a"),
+        [ServerPacket::UnsubAck(4, vec![0])]
+    );
+    assert_eq!(
+        reader.unsubscribe("a"),
+        [ServerPacket::UnsubAck(5, vec![0x11])]
+    );
     assert_eq!(world.crash().broker.totals().subscriptions, 0);
 }
 
 #[tokio::test]
 async fn acknowledged_rows_are_deleted_together_and_later() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5).persistent()).await;
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
     reader.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for _ in 0..20 {
         writer.publish("a", "x", Qos::AtLeastOnce);
     }
@@ -212,31 +225,31 @@ async fn acknowledged_rows_are_deleted_together_and_later() {
 
 #[tokio::test]
 async fn deletions_that_are_refused_are_tried_again_and_nothing_is_sent_twice() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5).persistent()).await;
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
     reader.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "x", Qos::AtLeastOnce);
     let id = reader.messages()[0].id;
     reader.puback(id);
-    world.ledger.refuse(Some(Refusal::Busy));
+    world.ledger.refuse(Some(ProposeError::Busy));
     world.broker.delete_now().await;
-    reader.lose().await;
-    let mut back = world.connect(hello("reader", V5).persistent()).await;
-    assert!(back.hear().is_empty(), "acknowledged on this node");
+    reader.lose_connection().await;
+    let mut back = world.connect(connect_as("reader", V5).persistent()).await;
+    assert!(back.receive().is_empty(), "acknowledged on this node");
     world.ledger.refuse(None);
     world.broker.delete_now().await;
     assert_eq!(world.crash().broker.totals().queued, 0);
 }
 
 #[tokio::test]
-async fn identifiers_do_not_meet_however_many_messages_pass() {
-    let world = World::with(|config| config.inflight_max = 2);
-    let mut reader = world.connect(hello("reader", V5).persistent()).await;
+async fn packet_identifiers_never_collide() {
+    let world = Fixture::with(|config| config.inflight_max = 2);
+    let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
     reader.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     let mut seen = std::collections::BTreeSet::new();
-    let mut held: Vec<super::fixture::Got> = Vec::new();
+    let mut held: Vec<super::fixture::ReceivedMessage> = Vec::new();
     for number in 0..300 {
         writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
         held.extend(reader.messages());
@@ -252,11 +265,11 @@ async fn identifiers_do_not_meet_however_many_messages_pass() {
 
 #[tokio::test]
 async fn a_message_that_expires_while_it_waits_is_not_sent() {
-    let world = World::new();
-    let mut away = world.connect(hello("away", V5).persistent()).await;
+    let world = Fixture::new();
+    let mut away = world.connect(connect_as("away", V5).persistent()).await;
     away.subscribe("a", Qos::AtLeastOnce);
-    away.lose().await;
-    let mut writer = world.connect(hello("writer", V5)).await;
+    away.lose_connection().await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for (payload, seconds) in [("short", 5), ("long", 60)] {
         let publish = writer.message_with("a", payload, Qos::AtLeastOnce, |said| {
             said.message_expiry = Some(seconds);
@@ -264,7 +277,7 @@ async fn a_message_that_expires_while_it_waits_is_not_sent() {
         writer.send(Packet::Publish(publish));
     }
     world.clock.advance_seconds(10);
-    let mut back = world.connect(hello("away", V5).persistent()).await;
+    let mut back = world.connect(connect_as("away", V5).persistent()).await;
     let got = back.messages();
     assert_eq!(got.len(), 1);
     assert_eq!((got[0].payload.as_str(), got[0].expiry), ("long", Some(50)));
@@ -275,15 +288,15 @@ async fn a_message_that_expires_while_it_waits_is_not_sent() {
 
 #[tokio::test]
 async fn retained_messages_of_a_durable_subscription_are_kept_like_any_other() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "x");
-    let mut reader = world.connect(hello("reader", V3).persistent()).await;
+    let mut reader = world.connect(connect_as("reader", V3).persistent()).await;
     let got = messages(reader.subscribe("a", Qos::AtLeastOnce));
     assert_eq!((got.len(), got[0].retain), (1, true));
     let mut back = world
         .crash()
-        .connect(hello("reader", V3).persistent())
+        .connect(connect_as("reader", V3).persistent())
         .await;
     let again = back.messages();
     assert_eq!(
@@ -294,19 +307,19 @@ async fn retained_messages_of_a_durable_subscription_are_kept_like_any_other() {
 
 #[tokio::test]
 async fn a_fan_out_to_many_durable_sessions_shares_proposals() {
-    let world = World::new();
+    let world = Fixture::new();
     for number in 0..50 {
         let mut away = world
-            .connect(hello(&format!("away{number}"), V3).persistent())
+            .connect(connect_as(&format!("away{number}"), V3).persistent())
             .await;
         away.subscribe("a", Qos::AtLeastOnce);
-        away.lose().await;
+        away.lose_connection().await;
     }
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     let before = world.ledger.proposals();
     assert_eq!(
         writer.publish("a", "x", Qos::AtLeastOnce),
-        [Said::PubAck(1, 0)]
+        [ServerPacket::PubAck(1, 0)]
     );
     assert!(world.ledger.proposals() - before <= 4, "one for each shard");
     assert_eq!(world.crash().broker.totals().queued, 50);
@@ -315,23 +328,23 @@ async fn a_fan_out_to_many_durable_sessions_shares_proposals() {
 #[tokio::test]
 async fn an_identifier_of_a_session_that_is_over_does_not_swallow_a_message_of_the_next() {
     let gate = std::sync::Arc::new(tokio::sync::Semaphore::new(0));
-    let world = World::with_gate(&gate);
+    let world = Fixture::with_gate(&gate);
     let topic = "$aws/things/pump/shadow/update";
-    let mut before = world.connect(hello("pump", V5).persistent()).await;
+    let mut before = world.connect(connect_as("pump", V5).persistent()).await;
     assert!(before.publish(topic, "{}", Qos::ExactlyOnce).is_empty());
-    before.lose().await;
+    before.lose_connection().await;
     let forgetful = |connect: &mut crate::packet::Connect| connect.clean_start = true;
-    let fresh = hello("pump", V5).persistent().change(forgetful);
+    let fresh = connect_as("pump", V5).persistent().change(forgetful);
     let fresh = world.connect(fresh).await;
     assert!(!fresh.answer.session_present);
     gate.add_permits(8);
     world.settle().await;
     let world = world.crash();
-    let mut back = world.connect(hello("pump", V5).persistent()).await;
+    let mut back = world.connect(connect_as("pump", V5).persistent()).await;
     assert!(back.answer.session_present);
     assert_eq!(
         back.publish(topic, "{}", Qos::ExactlyOnce),
-        [Said::PubRec(1, 0)]
+        [ServerPacket::PubRec(1, 0)]
     );
     assert_eq!(
         world.fleet.requests.lock().len(),
@@ -341,14 +354,16 @@ async fn an_identifier_of_a_session_that_is_over_does_not_swallow_a_message_of_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_cluster_says_waits_for_a_busy_shard() {
-    let world = World::new();
-    let mut away = world.connect(hello("away", V5).persistent()).await;
+async fn cluster_messages_are_retried_on_a_busy_shard() {
+    let world = Fixture::new();
+    let mut away = world.connect(connect_as("away", V5).persistent()).await;
     away.subscribe("a", Qos::AtLeastOnce);
-    away.lose().await;
-    let leaver = world.connect(hello("leaver", V5).will("a", true)).await;
-    world.ledger.refuse(Some(Refusal::Busy));
-    let lost = tokio::spawn(leaver.lose());
+    away.lose_connection().await;
+    let leaver = world
+        .connect(connect_as("leaver", V5).will("a", true))
+        .await;
+    world.ledger.refuse(Some(ProposeError::Busy));
+    let lost = tokio::spawn(leaver.lose_connection());
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(!lost.is_finished());
     world.ledger.refuse(None);
@@ -362,98 +377,109 @@ async fn what_the_cluster_says_waits_for_a_busy_shard() {
             .is_some(),
         "kept"
     );
-    let mut back = world.crash().connect(hello("away", V5).persistent()).await;
+    let mut back = world
+        .crash()
+        .connect(connect_as("away", V5).persistent())
+        .await;
     assert_eq!(back.messages().len(), 1, "and in the queue");
 }
 
 #[tokio::test]
-async fn a_message_for_many_sessions_does_not_wait_in_memory_for_the_last_of_them() {
-    let world = World::new();
+async fn a_large_fan_out_is_split_into_proposals() {
+    let world = Fixture::new();
     for number in 0..40 {
-        let hello = hello(&format!("away{number}"), V5).persistent();
+        let hello = connect_as(&format!("away{number}"), V5).persistent();
         let mut away = world.connect(hello).await;
         away.subscribe("a", Qos::AtLeastOnce);
-        away.lose().await;
+        away.lose_connection().await;
     }
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     let before = world.ledger.proposals();
     let large = "x".repeat(150_000);
     assert_eq!(
         writer.publish("a", &large, Qos::AtLeastOnce),
-        [Said::PubAck(1, 0)]
+        [ServerPacket::PubAck(1, 0)]
     );
     let proposals = world.ledger.proposals() - before;
     assert!((6..=12).contains(&proposals), "{proposals}: by megabytes");
-    let mut back = world.connect(hello("away7", V5).persistent()).await;
+    let mut back = world.connect(connect_as("away7", V5).persistent()).await;
     assert_eq!(back.messages().len(), 1);
 }
 
-/// A message of an older client cannot be stored: it hears nothing for a while.
-async fn refused_for_a_moment(world: &World, qos: Qos) -> super::fixture::Client {
-    let mut reader = world.connect(hello("reader", V5).persistent()).await;
+/// Makes storage reject the messages of an MQTT 3.1.1 client, which gets no response for ten
+/// seconds.
+async fn refused_for_a_moment(world: &Fixture, qos: Qos) -> super::fixture::Client {
+    let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
     reader.subscribe("a", Qos::ExactlyOnce);
-    reader.lose().await;
-    let mut old = world.connect(hello("old", V3)).await;
-    world.ledger.refuse(Some(Refusal::StorageFull));
+    reader.lose_connection().await;
+    let mut old = world.connect(connect_as("old", V3)).await;
+    world.ledger.refuse(Some(ProposeError::StorageFull));
     for payload in ["1", "2"] {
         assert!(old.publish("a", payload, qos).is_empty());
     }
     for _ in 0..10 {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(old.hear().is_empty(), "it is neither told nor thrown out");
+        assert!(
+            old.receive().is_empty(),
+            "neither acknowledged nor disconnected"
+        );
     }
     old
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_client_waits_for_its_acknowledgement_while_nothing_can_be_stored() {
+async fn a_v3_client_waits_while_storage_is_full() {
     for qos in [Qos::AtLeastOnce, Qos::ExactlyOnce] {
-        let world = World::new();
+        let world = Fixture::new();
         let mut old = refused_for_a_moment(&world, qos).await;
         world.ledger.refuse(None);
         let mut said = Vec::new();
         for _ in 0..10 {
             tokio::time::sleep(Duration::from_millis(300)).await;
-            said.extend(old.hear());
+            said.extend(old.receive());
         }
         let expected = if qos == Qos::AtLeastOnce {
-            [Said::PubAck(1, 0), Said::PubAck(2, 0)]
+            [ServerPacket::PubAck(1, 0), ServerPacket::PubAck(2, 0)]
         } else {
-            [Said::PubRec(1, 0), Said::PubRec(2, 0)]
+            [ServerPacket::PubRec(1, 0), ServerPacket::PubRec(2, 0)]
         };
         assert_eq!(said, expected);
-        let mut reader = world.connect(hello("reader", V5).persistent()).await;
+        let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
         assert_eq!(reader.payloads(), ["1", "2"]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_client_is_sent_away_if_nothing_can_be_stored_for_long() {
-    let world = World::new();
+async fn a_v3_client_is_disconnected_if_storage_stays_full() {
+    let world = Fixture::new();
     let mut old = refused_for_a_moment(&world, Qos::AtLeastOnce).await;
     let mut closed = None;
     for _ in 0..15 {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        closed = closed.or_else(|| old.try_hear().err());
+        closed = closed.or_else(|| old.try_receive().err());
     }
     assert!(closed.is_some(), "it sends its messages again elsewhere");
 }
 
 #[tokio::test]
 async fn a_refused_subscribe_that_names_a_filter_twice_leaves_nothing() {
-    let world = World::new();
-    let mut app = world.connect(hello("app", V5).persistent()).await;
+    let world = Fixture::new();
+    let mut app = world.connect(connect_as("app", V5).persistent()).await;
     let mut packet = app.subscribe_packet("a", None, |_| {});
     if let Packet::Subscribe(subscribe) = &mut packet {
         subscribe.filters.extend(subscribe.filters.clone());
     }
-    world.ledger.refuse(Some(Refusal::StorageFull));
+    world.ledger.refuse(Some(ProposeError::StorageFull));
     let mut said = app.send(packet);
     world.settle().await;
-    said.extend(app.hear());
-    assert_eq!(said, [Said::SubAck(1, vec![0x97, 0x97])]);
+    said.extend(app.receive());
+    assert_eq!(said, [ServerPacket::SubAck(1, vec![0x97, 0x97])]);
     world.ledger.refuse(None);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     let said = writer.publish("a", "x", Qos::AtLeastOnce);
-    assert_eq!(said, [Said::PubAck(1, 0x10)], "nobody subscribes to it");
+    assert_eq!(
+        said,
+        [ServerPacket::PubAck(1, 0x10)],
+        "no subscription remains"
+    );
 }

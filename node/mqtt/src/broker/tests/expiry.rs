@@ -1,4 +1,4 @@
-//! What has expired makes room and goes.
+//! Expired messages are removed and free their capacity.
 
 use umbel_core::{
     ids::ClientId,
@@ -6,12 +6,12 @@ use umbel_core::{
 };
 
 use super::{
-    fixture::{Client, V5, World, hello, messages},
+    fixture::{Client, Fixture, V5, connect_as, messages},
     homes::take,
 };
 use crate::packet::Packet;
 
-/// Publishes so many messages that expire soon.
+/// Publishes `count` messages that expire soon.
 fn publish_briefly(writer: &mut Client, count: usize) {
     for _ in 0..count {
         let publish = writer.message_with("a", "old", Qos::AtLeastOnce, |said| {
@@ -22,40 +22,40 @@ fn publish_briefly(writer: &mut Client, count: usize) {
 }
 
 #[tokio::test]
-async fn expired_messages_keep_no_new_ones_out_and_are_swept() {
-    let world = World::with(|config| {
+async fn expired_messages_are_evicted_for_new_ones() {
+    let world = Fixture::with(|config| {
         config.stored_messages_max = 10;
         config.inflight_max = 2;
     });
-    let mut away = world.connect(hello("away", V5).persistent()).await;
+    let mut away = world.connect(connect_as("away", V5).persistent()).await;
     away.subscribe("a", Qos::AtLeastOnce);
-    away.lose().await;
-    let mut writer = world.connect(hello("writer", V5)).await;
+    away.lose_connection().await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     publish_briefly(&mut writer, 10);
     world.clock.advance_seconds(6);
-    // also what a restart finds
+    // Also test the state after a restart.
     for world in [world.crash(), world] {
-        let mut writer = world.connect(hello("writer", V5)).await;
+        let mut writer = world.connect(connect_as("writer", V5)).await;
         for number in 0..10 {
             writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
         }
-        let mut back = world.connect(hello("away", V5).persistent()).await;
+        let mut back = world.connect(connect_as("away", V5).persistent()).await;
         let got = take(&mut back, 10).await;
         let got: Vec<_> = got.into_iter().map(|got| got.payload).collect();
         let new: Vec<_> = (0..10).map(|number| number.to_string()).collect();
         assert_eq!(got, new);
-        back.lose().await;
+        back.lose_connection().await;
     }
 }
 
 /// MQTT-3.3.2-5: a machine started with its hardware clock in local time, and NTP corrected it.
 #[tokio::test]
-async fn what_expired_stays_expired_when_the_clock_is_set_back() {
-    let world = World::new();
-    let mut away = world.connect(hello("away", V5).persistent()).await;
+async fn messages_stay_expired_when_the_clock_is_set_back() {
+    let world = Fixture::new();
+    let mut away = world.connect(connect_as("away", V5).persistent()).await;
     away.subscribe("a", Qos::AtLeastOnce);
-    away.lose().await;
-    let mut writer = world.connect(hello("writer", V5)).await;
+    away.lose_connection().await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     publish_briefly(&mut writer, 1);
     let mut retained = writer.message_with("b", "old", Qos::AtLeastOnce, |said| {
         said.message_expiry = Some(5);
@@ -65,20 +65,20 @@ async fn what_expired_stays_expired_when_the_clock_is_set_back() {
     world.clock.set_back_seconds(900);
     world.clock.advance_seconds(6);
     writer.publish("a", "new", Qos::AtLeastOnce);
-    let mut back = world.connect(hello("away", V5).persistent()).await;
+    let mut back = world.connect(connect_as("away", V5).persistent()).await;
     let got = take(&mut back, 1).await;
     assert_eq!(got[0].payload, "new");
-    let mut reader = world.connect(hello("reader", V5)).await;
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     assert!(messages(reader.subscribe("b", Qos::AtLeastOnce)).is_empty());
 }
 
 #[tokio::test]
 async fn a_sweep_removes_what_expired_in_queues_and_among_retained_messages() {
-    let world = World::new();
-    let mut away = world.connect(hello("away", V5).persistent()).await;
+    let world = Fixture::new();
+    let mut away = world.connect(connect_as("away", V5).persistent()).await;
     away.subscribe("a/#", Qos::AtLeastOnce);
-    away.lose().await;
-    let mut writer = world.connect(hello("writer", V5)).await;
+    away.lose_connection().await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for number in 0..300 {
         let topic = format!("a/{number}");
         let mut publish = writer.message_with(&topic, "x", Qos::AtLeastOnce, |said| {
@@ -107,22 +107,22 @@ async fn a_sweep_removes_what_expired_in_queues_and_among_retained_messages() {
 }
 
 #[tokio::test]
-async fn what_expired_in_a_slow_session_takes_no_room_for_good() {
-    let world = World::with(|config| {
+async fn expired_messages_of_a_slow_session_release_their_capacity() {
+    let world = Fixture::with(|config| {
         config.queue_messages_max = 4;
         config.stored_messages_max = 10;
     });
-    let slow = hello("slow", V5).persistent().receive_maximum(1);
+    let slow = connect_as("slow", V5).persistent().receive_maximum(1);
     let mut slow = world.connect(slow).await;
     slow.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     publish_briefly(&mut writer, 5);
     let first = slow.messages();
     world.clock.advance_seconds(6);
     writer.publish("a", "at most once", Qos::AtMostOnce);
     slow.puback(first[0].id);
     world.settle().await;
-    slow.hear();
+    slow.receive();
     world.settle().await;
     for number in 0..10 {
         writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
@@ -134,12 +134,12 @@ async fn what_expired_in_a_slow_session_takes_no_room_for_good() {
 }
 
 #[tokio::test]
-async fn a_direct_message_takes_no_place_of_those_that_a_home_has_pushed() {
-    let world = World::with(|config| config.queue_messages_max = 4);
-    let slow = hello("slow", V5).persistent().receive_maximum(5);
+async fn a_direct_message_does_not_evict_pushed_messages() {
+    let world = Fixture::with(|config| config.queue_messages_max = 4);
+    let slow = connect_as("slow", V5).persistent().receive_maximum(5);
     let mut slow = world.connect(slow).await;
     slow.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     publish_briefly(&mut writer, 5);
     world.clock.advance_seconds(6);
     let direct = Message::from_cluster(
@@ -150,7 +150,7 @@ async fn a_direct_message_takes_no_place_of_those_that_a_home_has_pushed() {
     );
     let client = ClientId::parse("slow").expect("valid");
     world.broker.send_direct(&client, direct);
-    slow.hear();
+    slow.receive();
     world.settle().await;
     writer.publish("a", "new", Qos::AtLeastOnce);
     assert_eq!(take(&mut slow, 1).await[0].payload, "new");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use umbel_actors::{
-    Config as FleetConfig, FleetRouter, LocalFleet, Rounds, Running, Timing,
+    Config as FleetConfig, FleetRouter, GatewayTasks, LocalFleet, Running, Timing,
     ports::{BoxFuture, NoPeers, Outbox},
 };
 use umbel_core::{
@@ -18,7 +18,10 @@ use umbel_storage::{
     nodes::Boot,
 };
 
-use super::fixture::{Client, Got, Hello, Said, TestClock, V3, V5, connect_to, hello};
+use super::fixture::{
+    Client, ConnectBuilder, ReceivedMessage, ServerPacket, TestClock, V3, V5, connect_as,
+    connect_to,
+};
 use crate::{
     authenticate::Identity,
     broker::{Broker, Config, peers},
@@ -32,7 +35,7 @@ struct Node {
     broker: Arc<Broker>,
     clock: Arc<TestClock>,
     running: Running,
-    rounds: Rounds,
+    rounds: GatewayTasks,
     boot: Boot,
 }
 
@@ -76,7 +79,7 @@ impl Node {
         Self::start(MemoryLedger::new(SHARDS), Arc::default(), Boot(1)).await
     }
 
-    /// The power goes and comes back.
+    /// Simulates a power loss and a restart.
     async fn crash(self) -> Self {
         let (ledger, clock) = (self.ledger.crash_copy(), Arc::clone(&self.clock));
         let next = Self::start(ledger, clock, Boot(self.boot.0 + 1)).await;
@@ -87,7 +90,7 @@ impl Node {
         next
     }
 
-    async fn connect(&self, hello: Hello) -> Client {
+    async fn connect(&self, hello: ConnectBuilder) -> Client {
         let client = ClientId::parse(&hello.name).expect("valid");
         let identity = Identity {
             until: None,
@@ -104,23 +107,26 @@ impl Node {
     }
 }
 
-/// Hears until `enough` is true of what was heard.
-async fn hear_until(client: &mut Client, enough: impl Fn(&[Said]) -> bool) -> Vec<Said> {
+/// Receives packets until they satisfy `enough`.
+async fn receive_until(
+    client: &mut Client,
+    enough: impl Fn(&[ServerPacket]) -> bool,
+) -> Vec<ServerPacket> {
     let mut heard = Vec::new();
     for _ in 0..2_000 {
-        heard.extend(client.hear());
+        heard.extend(client.receive());
         if enough(&heard) {
             return heard;
         }
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
-    panic!("not enough was heard: {heard:?}");
+    panic!("timed out after receiving {heard:?}");
 }
 
-fn messages(said: &[Said]) -> Vec<&Got> {
+fn messages(said: &[ServerPacket]) -> Vec<&ReceivedMessage> {
     said.iter()
         .filter_map(|said| match said {
-            Said::Publish(got) => Some(got),
+            ServerPacket::Publish(got) => Some(got),
             _ => None,
         })
         .collect()
@@ -129,7 +135,7 @@ fn messages(said: &[Said]) -> Vec<&Got> {
 #[tokio::test]
 async fn a_shadow_update_is_answered_and_acknowledged() {
     let node = Node::new().await;
-    let mut device = node.connect(hello("d1", V5)).await;
+    let mut device = node.connect(connect_as("d1", V5)).await;
     let shadow = "$aws/things/d1/shadow";
     device.subscribe(&format!("{shadow}/update/+"), Qos::AtLeastOnce);
     device.publish(
@@ -137,8 +143,11 @@ async fn a_shadow_update_is_answered_and_acknowledged() {
         r#"{"state":{"desired":{"on":true}},"clientToken":"t"}"#,
         Qos::AtLeastOnce,
     );
-    let heard = hear_until(&mut device, |heard| {
-        messages(heard).len() == 3 && heard.iter().any(|said| matches!(said, Said::PubAck(2, 0)))
+    let heard = receive_until(&mut device, |heard| {
+        messages(heard).len() == 3
+            && heard
+                .iter()
+                .any(|said| matches!(said, ServerPacket::PubAck(2, 0)))
     })
     .await;
     let topics: Vec<_> = messages(&heard)
@@ -148,7 +157,7 @@ async fn a_shadow_update_is_answered_and_acknowledged() {
     let order = ["delta", "documents", "accepted"];
     assert_eq!(topics, order.map(|last| format!("{shadow}/update/{last}")));
     device.publish(&format!("{shadow}/update"), "no json", Qos::AtMostOnce);
-    let heard = hear_until(&mut device, |heard| !messages(heard).is_empty()).await;
+    let heard = receive_until(&mut device, |heard| !messages(heard).is_empty()).await;
     assert_eq!(
         messages(&heard)[0].topic,
         format!("{shadow}/update/rejected")
@@ -156,16 +165,16 @@ async fn a_shadow_update_is_answered_and_acknowledged() {
 }
 
 #[tokio::test]
-async fn updates_of_one_connection_are_worked_on_in_their_order() {
+async fn updates_of_one_connection_are_processed_in_order() {
     let node = Node::new().await;
-    let mut device = node.connect(hello("d1", V3)).await;
-    let mut app = node.connect(hello("app", V5)).await;
+    let mut device = node.connect(connect_as("d1", V3)).await;
+    let mut app = node.connect(connect_as("app", V5)).await;
     app.subscribe("$aws/things/d1/shadow/update/accepted", Qos::AtLeastOnce);
     for number in 0..8 {
         let body = format!(r#"{{"state":{{"reported":{{"n":{number}}}}}}}"#);
         device.publish("$aws/things/d1/shadow/update", &body, Qos::AtLeastOnce);
     }
-    let heard = hear_until(&mut app, |heard| messages(heard).len() == 8).await;
+    let heard = receive_until(&mut app, |heard| messages(heard).len() == 8).await;
     for (number, got) in messages(&heard).iter().enumerate() {
         assert!(
             got.payload.contains(&format!(r#""n":{number}"#)),
@@ -184,12 +193,14 @@ async fn updates_of_one_connection_are_worked_on_in_their_order() {
 #[tokio::test]
 async fn a_lost_connection_announces_itself_and_leaves_its_will() {
     let node = Node::new().await;
-    let mut watcher = node.connect(hello("watcher", V5)).await;
+    let mut watcher = node.connect(connect_as("watcher", V5)).await;
     watcher.subscribe("$aws/events/presence/+/d1", Qos::AtMostOnce);
     watcher.subscribe("wills/#", Qos::AtMostOnce);
-    let device = node.connect(hello("d1", V3).will("wills/d1", true)).await;
-    device.lose().await;
-    let heard = hear_until(&mut watcher, |heard| messages(heard).len() == 3).await;
+    let device = node
+        .connect(connect_as("d1", V3).will("wills/d1", true))
+        .await;
+    device.lose_connection().await;
+    let heard = receive_until(&mut watcher, |heard| messages(heard).len() == 3).await;
     let topics: Vec<_> = messages(&heard)
         .iter()
         .map(|got| got.topic.clone())
@@ -204,9 +215,11 @@ async fn a_lost_connection_announces_itself_and_leaves_its_will() {
             .expect("readable")
             .is_some()
     );
-    let device = node.connect(hello("d1", V3).will("wills/d1", false)).await;
+    let device = node
+        .connect(connect_as("d1", V3).will("wills/d1", false))
+        .await;
     device.disconnect().await;
-    let heard = hear_until(&mut watcher, |heard| messages(heard).len() == 2).await;
+    let heard = receive_until(&mut watcher, |heard| messages(heard).len() == 2).await;
     assert!(
         messages(&heard)
             .iter()
@@ -217,34 +230,34 @@ async fn a_lost_connection_announces_itself_and_leaves_its_will() {
 #[tokio::test]
 async fn sessions_and_take_over_go_by_the_fleets_epochs() {
     let node = Node::new().await;
-    let mut older = node.connect(hello("d1", V5).persistent()).await;
+    let mut older = node.connect(connect_as("d1", V5).persistent()).await;
     older.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = node.connect(hello("writer", V5)).await;
+    let mut writer = node.connect(connect_as("writer", V5)).await;
     writer.publish("a", "x", Qos::AtLeastOnce);
     let sent = older.messages().remove(0);
-    let mut newer = node.connect(hello("d1", V5).persistent()).await;
+    let mut newer = node.connect(connect_as("d1", V5).persistent()).await;
     assert!(newer.answer.session_present);
     assert_eq!(
-        older.try_hear().expect_err("ends").cause,
+        older.try_receive().expect_err("ends").cause,
         CloseCause::TakenOver
     );
-    older.lose().await;
+    older.lose_connection().await;
     let again = newer.messages().remove(0);
     assert_eq!((again.id, again.dup), (sent.id, true));
-    newer.lose().await;
+    newer.lose_connection().await;
     writer.publish("a", "y", Qos::AtLeastOnce);
 
     let node = node.crash().await;
-    let mut back = node.connect(hello("d1", V5).persistent()).await;
+    let mut back = node.connect(connect_as("d1", V5).persistent()).await;
     assert!(back.answer.session_present);
     assert_eq!(back.payloads(), ["x", "y"]);
-    let mut clean = node.connect(hello("d1", V5)).await;
+    let mut clean = node.connect(connect_as("d1", V5)).await;
     assert!(!clean.answer.session_present);
     assert_eq!(
-        back.try_hear().expect_err("ends").cause,
+        back.try_receive().expect_err("ends").cause,
         CloseCause::TakenOver
     );
-    assert!(clean.hear().is_empty());
+    assert!(clean.receive().is_empty());
     assert_eq!(node.broker.totals().subscriptions, 0);
     clean.disconnect().await;
     assert!(
@@ -252,23 +265,25 @@ async fn sessions_and_take_over_go_by_the_fleets_epochs() {
             .client(&ClientId::parse("d1").expect("valid"))
             .is_none()
     );
-    let again = node.connect(hello("d1", V5).persistent()).await;
+    let again = node.connect(connect_as("d1", V5).persistent()).await;
     assert!(!again.answer.session_present);
 }
 
 #[tokio::test]
-async fn g8_a_take_over_on_a_node_without_others_is_announced_and_leaves_the_will() {
+async fn g8_a_standalone_takeover_publishes_the_event_and_the_will() {
     let node = Node::new().await;
-    let mut watcher = node.connect(hello("watcher", V5)).await;
+    let mut watcher = node.connect(connect_as("watcher", V5)).await;
     watcher.subscribe("$aws/events/presence/disconnected/d1", Qos::AtMostOnce);
     watcher.subscribe("wills/#", Qos::AtMostOnce);
-    let mut older = node.connect(hello("d1", V5).will("wills/d1", false)).await;
-    let _newer = node.connect(hello("d1", V5)).await;
+    let mut older = node
+        .connect(connect_as("d1", V5).will("wills/d1", false))
+        .await;
+    let _newer = node.connect(connect_as("d1", V5)).await;
     assert_eq!(
-        older.try_hear().expect_err("ends").cause,
+        older.try_receive().expect_err("ends").cause,
         CloseCause::TakenOver
     );
-    let heard = hear_until(&mut watcher, |heard| messages(heard).len() == 2).await;
+    let heard = receive_until(&mut watcher, |heard| messages(heard).len() == 2).await;
     let heard = messages(&heard);
     let ended = heard
         .iter()
@@ -283,21 +298,21 @@ async fn g8_a_take_over_on_a_node_without_others_is_announced_and_leaves_the_wil
 }
 
 #[tokio::test]
-async fn a_session_that_is_to_end_with_its_connection_does() {
+async fn a_session_resumed_with_zero_expiry_ends_with_its_connection() {
     let node = Node::new().await;
-    let mut device = node.connect(hello("d1", V5).persistent()).await;
+    let mut device = node.connect(connect_as("d1", V5).persistent()).await;
     device.subscribe("a", Qos::AtLeastOnce);
-    device.lose().await;
-    // continued, but no longer kept
-    let last = hello("d1", V5)
+    device.lose_connection().await;
+    // Resume the session with an expiry of zero.
+    let last = connect_as("d1", V5)
         .persistent()
         .change(|connect| connect.session_expiry = None);
     let mut device = node.connect(last).await;
     assert!(device.answer.session_present);
-    let mut writer = node.connect(hello("writer", V5)).await;
+    let mut writer = node.connect(connect_as("writer", V5)).await;
     writer.publish("a", "x", Qos::AtLeastOnce);
     assert_eq!(device.payloads(), ["x"]);
-    device.lose().await;
+    device.lose_connection().await;
     let gone = ClientId::parse("d1").expect("valid");
     for _ in 0..2_000 {
         if node.broker.client(&gone).is_none() {
@@ -319,11 +334,14 @@ async fn a_session_that_is_to_end_with_its_connection_does() {
 #[tokio::test]
 async fn a_durable_session_without_subscriptions_is_shown_after_a_restart() {
     let node = Node::new().await;
-    let waits = node.connect(hello("waits", V5).persistent()).await;
-    waits.lose().await;
-    node.connect(hello("over", V5)).await.lose().await;
+    let waits = node.connect(connect_as("waits", V5).persistent()).await;
+    waits.lose_connection().await;
+    node.connect(connect_as("over", V5))
+        .await
+        .lose_connection()
+        .await;
     let node = node.crash().await;
-    node.broker.start_upkeep();
+    node.broker.start_maintenance();
     super::net::eventually("it is known", || !node.broker.clients(None, 10).is_empty()).await;
     let clients = node.broker.clients(None, 10);
     let names: Vec<_> = clients.iter().map(|view| view.client.as_str()).collect();
@@ -336,10 +354,10 @@ async fn of_two_connections_at_the_same_moment_both_are_accepted_and_one_stays()
     let node = Node::new().await;
     for round in 0..20 {
         let version = if round % 2 == 0 { V3 } else { V5 };
-        let twin = || node.connect(hello(&format!("twin-{round}"), version));
+        let twin = || node.connect(connect_as(&format!("twin-{round}"), version));
         let (mut one, mut other) = tokio::join!(twin(), twin());
         super::net::eventually("one is taken over", || {
-            let closed = [one.try_hear().err(), other.try_hear().err()];
+            let closed = [one.try_receive().err(), other.try_receive().err()];
             let closed: Vec<_> = closed.into_iter().flatten().collect();
             assert!(closed.len() < 2, "the other stays");
             closed
@@ -350,8 +368,9 @@ async fn of_two_connections_at_the_same_moment_both_are_accepted_and_one_stays()
     }
 }
 
-/// A node that came back, with a policy that allows no stored will, and the connection of each client before.
-async fn with_forbidden_wills(hellos: Vec<Hello>) -> (Node, Vec<SessionEpoch>) {
+/// Restarts a node with a policy that denies stored wills, except for the client `good`. Also
+/// returns the clients' previous epochs.
+async fn with_forbidden_wills(hellos: Vec<ConnectBuilder>) -> (Node, Vec<SessionEpoch>) {
     let node = Node::new().await;
     let mut epochs = Vec::new();
     let mut nobody_says_goodbye = Vec::new();
@@ -373,30 +392,30 @@ async fn with_forbidden_wills(hellos: Vec<Hello>) -> (Node, Vec<SessionEpoch>) {
         let policy = policy.compile(&Context::new(client.clone()));
         let judged: BoxFuture<'static, _> = Box::pin(async move {
             if !is_good {
-                // Somebody else has to be asked.
+                // Simulate a remote lookup.
                 tokio::task::yield_now().await;
             }
             Some(policy)
         });
         judged
     };
-    node.broker.judge_wills_by(Box::new(rights));
-    node.broker.start_upkeep();
+    node.broker.set_will_authorizer(Box::new(rights));
+    node.broker.start_maintenance();
     (node, epochs)
 }
 
-/// A name that is judged after all that begin with an earlier letter.
-fn judged_last() -> String {
+/// Returns a client ID that is scanned after all that begin with an earlier letter.
+fn last_scanned_id() -> String {
     let mut names = (0..1_000).map(|number| format!("z{number}"));
-    let is_last = |name: &String| ShardId::of(name, SHARDS) == ShardId(SHARDS - 1);
+    let is_last = |name: &String| ShardId::for_key(name, SHARDS) == ShardId(SHARDS - 1);
     names.find(is_last).expect("one of many")
 }
 
 #[tokio::test]
-async fn a_stored_will_that_the_policy_of_today_forbids_does_not_go_out() {
+async fn a_stored_will_denied_by_the_current_policy_is_not_published() {
     let state = "$SYS/broker/connection/edge/state";
-    let bad = judged_last();
-    let bridge = hello("edge", V5).will(state, true).change(|connect| {
+    let bad = last_scanned_id();
+    let bridge = connect_as("edge", V5).will(state, true).change(|connect| {
         let will = connect.will.as_mut().expect("there");
         will.payload = "0".into();
     });
@@ -406,13 +425,16 @@ async fn a_stored_will_that_the_policy_of_today_forbids_does_not_go_out() {
         ("good", "wills/good", "gone"),
     ];
     let hellos = vec![
-        hello(&bad, V5).will("wills/bad", false),
+        connect_as(&bad, V5).will("wills/bad", false),
         bridge,
-        hello("good", V5).will("wills/good", false),
+        connect_as("good", V5).will("wills/good", false),
     ];
     let (node, epochs) = with_forbidden_wills(hellos).await;
-    super::net::eventually("they are judged", || node.broker.forbidden_wills() == 1).await;
-    let mut watcher = node.connect(hello("watcher", V5)).await;
+    super::net::eventually("the wills are reauthorized", || {
+        node.broker.forbidden_wills() == 1
+    })
+    .await;
+    let mut watcher = node.connect(connect_as("watcher", V5)).await;
     watcher.subscribe("wills/#", Qos::AtMostOnce);
     watcher.subscribe(state, Qos::AtMostOnce);
     for ((name, topic, payload), epoch) in wills.into_iter().zip(epochs) {
@@ -422,7 +444,7 @@ async fn a_stored_will_that_the_policy_of_today_forbids_does_not_go_out() {
         };
         node.broker.publish_will(epoch, Arc::new(will)).await;
     }
-    let heard = hear_until(&mut watcher, |heard| messages(heard).len() >= 2).await;
+    let heard = receive_until(&mut watcher, |heard| messages(heard).len() >= 2).await;
     let topics: Vec<_> = messages(&heard).iter().map(|got| &got.topic).collect();
     assert_eq!(
         topics,
@@ -432,14 +454,17 @@ async fn a_stored_will_that_the_policy_of_today_forbids_does_not_go_out() {
 }
 
 #[tokio::test]
-async fn a_will_goes_out_although_an_earlier_one_with_the_same_words_was_forbidden() {
-    let will = || hello("d1", V5).will("wills/d1", false);
+async fn a_new_will_is_published_although_an_identical_one_was_denied() {
+    let will = || connect_as("d1", V5).will("wills/d1", false);
     let (node, _) = with_forbidden_wills(vec![will()]).await;
-    super::net::eventually("it is judged", || node.broker.forbidden_wills() == 1).await;
-    let mut watcher = node.connect(hello("watcher", V5)).await;
+    super::net::eventually("the will is reauthorized", || {
+        node.broker.forbidden_wills() == 1
+    })
+    .await;
+    let mut watcher = node.connect(connect_as("watcher", V5)).await;
     watcher.subscribe("wills/#", Qos::AtMostOnce);
-    // by the policy of this connection it is allowed
-    node.connect(will()).await.lose().await;
-    let heard = hear_until(&mut watcher, |heard| !messages(heard).is_empty()).await;
+    // The policy of this connection allows the will.
+    node.connect(will()).await.lose_connection().await;
+    let heard = receive_until(&mut watcher, |heard| !messages(heard).is_empty()).await;
     assert_eq!(messages(&heard).len(), 1);
 }

@@ -1,24 +1,24 @@
-//! F12: what goes on where no disk has room.
+//! F12: behavior when all disks are full.
 
 use umbel_actors::ports::Outbox;
 use umbel_core::{
     ids::ShardId,
     message::{Message, Qos},
 };
-use umbel_storage::{Ledger, Refusal, Table};
+use umbel_storage::{Ledger, ProposeError, Table};
 
 use super::{
     homes::{durable, payloads, subscribe, take},
-    net::{Net, SHARDS, eventually, message},
+    net::{SHARDS, TestCluster, eventually, message},
 };
-use crate::broker::{PublishRefused, rows};
+use crate::broker::{PublishError, rows};
 
-/// Its new owner has no room for the row with which its homes begin, and serves what needs none.
+/// The new owner cannot write its generation row, and still serves everything that needs no write.
 #[tokio::test]
 async fn f12_a_shard_that_moves_while_all_disks_are_full_is_served() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     let name = net.name_at(1, "device");
-    let shard = ShardId::of(&name, SHARDS);
+    let shard = ShardId::for_key(&name, SHARDS);
     let generation = || {
         let row = net.ledger.get(shard, Table::Queue, &rows::generation_key());
         let row = row.expect("healthy").expect("written");
@@ -37,7 +37,7 @@ async fn f12_a_shard_that_moves_while_all_disks_are_full_is_served() {
     assert_eq!(net.broker(2).publish_external(kept).await, Ok(()));
     let before = generation();
 
-    net.ledger.refuse(Some(Refusal::StorageFull));
+    net.ledger.refuse(Some(ProposeError::StorageFull));
     net.move_shard(shard, 2);
     net.converged().await;
     eventually("the device gets its shadow", || {
@@ -52,9 +52,10 @@ async fn f12_a_shard_that_moves_while_all_disks_are_full_is_served() {
         net.broker(3)
             .publish_external(message("jobs", payload, Qos::AtLeastOnce))
     };
-    assert_eq!(job("refused").await, Err(PublishRefused::QuotaExceeded));
+    assert_eq!(job("refused").await, Err(PublishError::QuotaExceeded));
 
-    // the first row that finds room brings the generation: the next owner gives none of these numbers out again
+    // The first successful write includes the generation, so the next owner reuses no sequence
+    // number.
     net.ledger.refuse(None);
     assert_eq!(job("1").await, Ok(()));
     assert_eq!(generation(), before + 1);

@@ -1,4 +1,4 @@
-//! Where clients are sent that have to go.
+//! Server references for drained clients.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,13 +11,13 @@ use crate::broker::{Broker, Config};
 fn broker(servers: &[&str]) -> Arc<Broker> {
     let clock = Arc::new(TestClock::default());
     let ledger = Arc::new(MemoryLedger::new(1));
-    let broker = Broker::alone(Config::default(), ledger, clock);
+    let broker = Broker::standalone(Config::default(), ledger, clock);
     *broker.connections.other_servers.lock() = servers.iter().map(|s| (*s).to_owned()).collect();
     broker
 }
 
 #[tokio::test]
-async fn each_other_server_gets_its_share_of_the_clients_and_a_client_the_same_each_time() {
+async fn server_references_are_balanced_and_stable() {
     let broker = broker(&["a:1", "b:1", "c:1"]);
     let mut shares = BTreeMap::new();
     for number in 0..3_000 {
@@ -34,7 +34,7 @@ async fn each_other_server_gets_its_share_of_the_clients_and_a_client_the_same_e
 }
 
 #[tokio::test]
-async fn nobody_is_named_if_nobody_is_known() {
+async fn there_is_no_server_reference_without_servers() {
     let client = ClientId::parse("client").expect("an id");
     assert_eq!(broker(&[]).server_reference(&client), None);
 }

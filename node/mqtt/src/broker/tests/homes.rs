@@ -1,18 +1,18 @@
-//! Durable sessions whose client is connected to another node than the one that keeps them.
+//! Durable sessions whose gateway is not their shard owner.
 
 use umbel_core::message::Qos;
 
 use super::{
-    fixture::{Client, Got, Hello, Said, V3, V5, hello},
-    net::{Net, a_while, eventually},
+    fixture::{Client, ConnectBuilder, ReceivedMessage, ServerPacket, V3, V5, connect_as},
+    net::{TestCluster, eventually, sleep_briefly},
 };
 use crate::{close::CloseCause, packet::Packet, reason::ReasonCode};
 
-/// Hears at least so many things.
-pub(super) async fn heard(client: &mut Client, count: usize) -> Vec<Said> {
+/// Receives at least `count` packets.
+pub(super) async fn receive_at_least(client: &mut Client, count: usize) -> Vec<ServerPacket> {
     let mut said = Vec::new();
-    eventually("the client hears enough", || {
-        said.extend(client.hear());
+    eventually("the client receives enough packets", || {
+        said.extend(client.receive());
         said.len() >= count
     })
     .await;
@@ -23,13 +23,13 @@ pub(super) async fn heard(client: &mut Client, count: usize) -> Vec<Said> {
 pub(super) async fn subscribe(client: &mut Client, filter: &str, qos: Qos) {
     let mut said = client.subscribe(filter, qos);
     if said.is_empty() {
-        said = heard(client, 1).await;
+        said = receive_at_least(client, 1).await;
     }
-    let granted = matches!(&said[..], [Said::SubAck(_, codes)] if codes == &[qos as u8]);
+    let granted = matches!(&said[..], [ServerPacket::SubAck(_, codes)] if codes == &[qos as u8]);
     assert!(granted, "{said:?}");
 }
 
-/// Publishes and waits until that is acknowledged; QoS 2 to its end.
+/// Publishes and completes the acknowledgment flow.
 pub(super) async fn publish(client: &mut Client, topic: &str, payload: &str, qos: Qos) {
     let mut said = client.publish(topic, payload, qos);
     if qos == Qos::AtMostOnce {
@@ -37,26 +37,26 @@ pub(super) async fn publish(client: &mut Client, topic: &str, payload: &str, qos
     }
     loop {
         if said.is_empty() {
-            said = heard(client, 1).await;
+            said = receive_at_least(client, 1).await;
         }
         match said.remove(0) {
-            Said::PubAck(_, 0) | Said::PubComp(_, 0) => return,
-            Said::PubRec(id, 0) => said = client.pubrel(id),
+            ServerPacket::PubAck(_, 0) | ServerPacket::PubComp(_, 0) => return,
+            ServerPacket::PubRec(id, 0) => said = client.pubrel(id),
             other => panic!("{other:?}"),
         }
     }
 }
 
-/// Takes so many messages and acknowledges each, QoS 2 to its end.
-pub(super) async fn take(client: &mut Client, count: usize) -> Vec<Got> {
+/// Receives `count` messages and completes their acknowledgment flows.
+pub(super) async fn take(client: &mut Client, count: usize) -> Vec<ReceivedMessage> {
     let mut got = Vec::new();
     let mut open = 0;
-    let mut said = client.hear();
+    let mut said = client.receive();
     eventually("the client gets its messages", || {
-        said.extend(client.hear());
+        said.extend(client.receive());
         while !said.is_empty() {
             match said.remove(0) {
-                Said::Publish(message) => {
+                ServerPacket::Publish(message) => {
                     let next = match message.qos {
                         1 => client.puback(message.id),
                         2 => {
@@ -68,7 +68,7 @@ pub(super) async fn take(client: &mut Client, count: usize) -> Vec<Got> {
                     said.extend(next);
                     got.push(message);
                 },
-                Said::PubRel(id, _) => {
+                ServerPacket::PubRel(id, _) => {
                     open -= 1;
                     said.extend(client.pubcomp(id));
                 },
@@ -81,26 +81,26 @@ pub(super) async fn take(client: &mut Client, count: usize) -> Vec<Got> {
     got
 }
 
-pub(super) fn payloads(got: &[Got]) -> Vec<&str> {
+pub(super) fn payloads(got: &[ReceivedMessage]) -> Vec<&str> {
     got.iter().map(|got| got.payload.as_str()).collect()
 }
 
-pub(super) fn durable(name: &str) -> Hello {
-    hello(name, V5).persistent()
+pub(super) fn durable(name: &str) -> ConnectBuilder {
+    connect_as(name, V5).persistent()
 }
 
 #[tokio::test]
-async fn what_an_absent_session_was_sent_comes_once_and_in_order_on_any_node() {
+async fn offline_messages_arrive_once_and_in_order_on_any_node() {
     for version in [V3, V5] {
-        let net = Net::new(3).await;
+        let net = TestCluster::new(3).await;
         let name = net.name_at(2, "reader");
-        let reader = || hello(&name, version).persistent();
+        let reader = || connect_as(&name, version).persistent();
         let mut first = net.connect(1, reader()).await;
         assert!(!first.answer.session_present);
         subscribe(&mut first, "a/#", Qos::ExactlyOnce).await;
-        first.lose().await;
+        first.lose_connection().await;
         net.converged().await;
-        let mut writer = net.connect(3, hello("writer", V5)).await;
+        let mut writer = net.connect(3, connect_as("writer", V5)).await;
         let sent: Vec<_> = (0..20).map(|number| number.to_string()).collect();
         for (number, payload) in sent.iter().enumerate() {
             let qos = [Qos::AtLeastOnce, Qos::ExactlyOnce][number % 2];
@@ -123,49 +123,49 @@ async fn what_an_absent_session_was_sent_comes_once_and_in_order_on_any_node() {
 }
 
 #[tokio::test]
-async fn a_connected_session_with_a_far_home_gets_every_quality_and_says_goodbye() {
-    let net = Net::new(3).await;
+async fn a_remote_session_supports_every_qos_and_disconnect() {
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::ExactlyOnce).await;
     net.converged().await;
-    let mut writer = net.connect(3, hello("writer", V5)).await;
+    let mut writer = net.connect(3, connect_as("writer", V5)).await;
     for qos in [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce] {
         publish(&mut writer, "a", "x", qos).await;
         assert_eq!(take(&mut reader, 1).await[0].qos, qos as u8);
     }
     let said = reader.unsubscribe("never");
     let said = if said.is_empty() {
-        heard(&mut reader, 1).await
+        receive_at_least(&mut reader, 1).await
     } else {
         said
     };
-    assert!(matches!(&said[..], [Said::UnsubAck(_, codes)] if codes == &[0x11]));
+    assert!(matches!(&said[..], [ServerPacket::UnsubAck(_, codes)] if codes == &[0x11]));
     reader.disconnect().await;
-    eventually("the home knows", || {
+    eventually("the owner sees the disconnect", || {
         net.broker(2).totals().offline == 1 && net.broker(1).totals().connected == 0
     })
     .await;
 }
 
 #[tokio::test]
-async fn no_more_is_in_flight_than_the_client_takes() {
-    let net = Net::new(2).await;
+async fn the_receive_maximum_limits_in_flight_messages() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(1, durable(&name).receive_maximum(3)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
-    let mut writer = net.connect(2, hello("writer", V5)).await;
+    let mut writer = net.connect(2, connect_as("writer", V5)).await;
     for number in 0..10 {
         publish(&mut writer, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
-    let mut seen: Vec<Got> = Vec::new();
+    let mut seen: Vec<ReceivedMessage> = Vec::new();
     eventually("three come", || {
         seen.extend(reader.messages());
         seen.len() >= 3
     })
     .await;
-    a_while().await;
-    assert!(reader.hear().is_empty() && seen.len() == 3, "{seen:?}");
+    sleep_briefly().await;
+    assert!(reader.receive().is_empty() && seen.len() == 3, "{seen:?}");
     for got in seen {
         reader.puback(got.id);
     }
@@ -174,19 +174,19 @@ async fn no_more_is_in_flight_than_the_client_takes() {
 }
 
 #[tokio::test]
-async fn a_connection_on_another_node_takes_over_and_goes_on() {
-    let net = Net::new(3).await;
+async fn a_takeover_on_another_node_resumes_the_session() {
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
     let mut older = net.connect(1, durable(&name)).await;
     subscribe(&mut older, "a", Qos::AtLeastOnce).await;
-    let mut writer = net.connect(2, hello("writer", V5)).await;
+    let mut writer = net.connect(2, connect_as("writer", V5)).await;
     publish(&mut writer, "a", "one", Qos::AtLeastOnce).await;
-    let unacknowledged = heard(&mut older, 1).await;
+    let unacknowledged = receive_at_least(&mut older, 1).await;
     let mut newer = net.connect(3, durable(&name)).await;
     assert!(newer.answer.session_present);
     let mut close = None;
     eventually("the older one ends", || {
-        close = older.try_hear().err();
+        close = older.try_receive().err();
         close.is_some()
     })
     .await;
@@ -194,7 +194,7 @@ async fn a_connection_on_another_node_takes_over_and_goes_on() {
         close.map(|close| (close.reason, close.cause)),
         Some((ReasonCode::SessionTakenOver, CloseCause::TakenOver))
     );
-    older.lose().await;
+    older.lose_connection().await;
     publish(&mut writer, "a", "two", Qos::AtLeastOnce).await;
     let got = take(&mut newer, 2).await;
     let flags: Vec<_> = got
@@ -202,47 +202,56 @@ async fn a_connection_on_another_node_takes_over_and_goes_on() {
         .map(|got| (got.payload.as_str(), got.dup))
         .collect();
     assert_eq!(flags, [("one", true), ("two", false)]);
-    assert!(matches!(&unacknowledged[..], [Said::Publish(first)] if first.id == got[0].id));
+    assert!(matches!(&unacknowledged[..], [ServerPacket::Publish(first)] if first.id == got[0].id));
     assert_eq!(net.broker(1).totals().connected, 0);
 }
 
 #[tokio::test]
 async fn a_received_exactly_once_message_has_no_second_effect_on_another_node() {
-    let net = Net::new(3).await;
-    let mut reader = net.connect(2, hello("reader", V5)).await;
+    let net = TestCluster::new(3).await;
+    let mut reader = net.connect(2, connect_as("reader", V5)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     let name = net.name_at(2, "writer");
     let mut writer = net.connect(1, durable(&name)).await;
     let message = writer.message("a", "x", Qos::ExactlyOnce);
     let mut said = writer.send(Packet::Publish(message.clone()));
     if said.is_empty() {
-        said = heard(&mut writer, 1).await;
+        said = receive_at_least(&mut writer, 1).await;
     }
-    assert_eq!(said, [Said::PubRec(1, 0)]);
-    writer.lose().await;
+    assert_eq!(said, [ServerPacket::PubRec(1, 0)]);
+    writer.lose_connection().await;
     let mut writer = net.connect(3, durable(&name)).await;
     let mut again = message.clone();
     again.dup = true;
-    assert_eq!(writer.send(Packet::Publish(again)), [Said::PubRec(1, 0)]);
+    assert_eq!(
+        writer.send(Packet::Publish(again)),
+        [ServerPacket::PubRec(1, 0)]
+    );
     assert!(writer.pubrel(1).is_empty());
-    assert_eq!(heard(&mut writer, 1).await, [Said::PubComp(1, 0)]);
+    assert_eq!(
+        receive_at_least(&mut writer, 1).await,
+        [ServerPacket::PubComp(1, 0)]
+    );
     // the identifier belongs to the next message
     writer.send(Packet::Publish(message));
-    assert_eq!(heard(&mut writer, 1).await, [Said::PubRec(1, 0)]);
+    assert_eq!(
+        receive_at_least(&mut writer, 1).await,
+        [ServerPacket::PubRec(1, 0)]
+    );
     assert_eq!(take(&mut reader, 2).await.len(), 2);
 }
 
 #[tokio::test]
 async fn a_clean_start_elsewhere_forgets_the_session() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
     let mut away = net.connect(1, durable(&name)).await;
     subscribe(&mut away, "a", Qos::AtLeastOnce).await;
-    away.lose().await;
+    away.lose_connection().await;
     net.converged().await;
-    let mut writer = net.connect(2, hello("writer", V5)).await;
+    let mut writer = net.connect(2, connect_as("writer", V5)).await;
     publish(&mut writer, "a", "old", Qos::AtLeastOnce).await;
-    let clean = net.connect(3, hello(&name, V5)).await;
+    let clean = net.connect(3, connect_as(&name, V5)).await;
     assert!(!clean.answer.session_present);
     assert_eq!(net.broker(2).totals().subscriptions, 0);
     clean.disconnect().await;
@@ -254,8 +263,8 @@ async fn a_clean_start_elsewhere_forgets_the_session() {
 }
 
 #[tokio::test]
-async fn a_far_home_bounds_subscriptions_and_queued_messages() {
-    let net = Net::with(2, |config| {
+async fn a_remote_owner_limits_subscriptions_and_queued_messages() {
+    let net = TestCluster::with(2, |config| {
         config.subscriptions_max = 1;
         config.stored_messages_max = 5;
     })
@@ -264,13 +273,13 @@ async fn a_far_home_bounds_subscriptions_and_queued_messages() {
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     reader.subscribe("b", Qos::AtLeastOnce);
-    let said = heard(&mut reader, 1).await;
+    let said = receive_at_least(&mut reader, 1).await;
     assert!(
-        matches!(&said[..], [Said::SubAck(_, codes)] if codes == &[0x97]),
+        matches!(&said[..], [ServerPacket::SubAck(_, codes)] if codes == &[0x97]),
         "{said:?}"
     );
-    reader.lose().await;
-    let mut writer = net.connect(2, hello("writer", V5)).await;
+    reader.lose_connection().await;
+    let mut writer = net.connect(2, connect_as("writer", V5)).await;
     for number in 0..9 {
         publish(&mut writer, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
@@ -282,11 +291,11 @@ async fn a_far_home_bounds_subscriptions_and_queued_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_of_a_drained_node_are_sent_away_at_a_rate_and_find_their_sessions_elsewhere() {
-    let net = Net::new(2).await;
+async fn draining_is_rate_limited_and_sessions_resume_elsewhere() {
+    let net = TestCluster::new(2).await;
     let mut clients = Vec::new();
     for (number, version) in [V5, V3, V5, V5, V3, V5].into_iter().enumerate() {
-        let reader = hello(&format!("reader{number}"), version).persistent();
+        let reader = connect_as(&format!("reader{number}"), version).persistent();
         let mut client = net.connect(1, reader).await;
         subscribe(&mut client, "a", Qos::AtLeastOnce).await;
         clients.push(client);
@@ -295,18 +304,18 @@ async fn clients_of_a_drained_node_are_sent_away_at_a_rate_and_find_their_sessio
     let drain = tokio::spawn(async move {
         let began = tokio::time::Instant::now();
         let others = ["one:1883", "other:1883"].map(str::to_owned);
-        let sent = broker.hand_over(20, others.into()).await;
+        let sent = broker.drain_connections(20, others.into()).await;
         (sent, began.elapsed())
     });
     let mut servers = Vec::new();
     for mut client in clients {
         let mut close = None;
-        eventually("it is sent away", || {
-            close = client.try_hear().err();
+        eventually("the client is disconnected", || {
+            close = client.try_receive().err();
             close.is_some()
         })
         .await;
-        let close = close.expect("sent away");
+        let close = close.expect("disconnected");
         assert_eq!(
             (close.reason, close.cause),
             (ReasonCode::UseAnotherServer, CloseCause::Moved)
@@ -327,7 +336,7 @@ async fn clients_of_a_drained_node_are_sent_away_at_a_rate_and_find_their_sessio
     assert_eq!(sent, 6);
     assert!(took >= std::time::Duration::from_millis(200), "{took:?}");
     assert_eq!(net.broker(1).totals().connected, 0);
-    let mut writer = net.connect(2, hello("writer", V5)).await;
+    let mut writer = net.connect(2, connect_as("writer", V5)).await;
     publish(&mut writer, "a", "x", Qos::AtLeastOnce).await;
     for number in 0..6 {
         let mut back = net.connect(2, durable(&format!("reader{number}"))).await;
@@ -337,17 +346,17 @@ async fn clients_of_a_drained_node_are_sent_away_at_a_rate_and_find_their_sessio
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_an_owner_answers_come_soon_and_say_no() {
-    let net = Net::new(3).await;
+async fn requests_fail_promptly_without_an_owner() {
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
-    net.break_link(1, 2, umbel_storage::Reach::Unreachable);
+    net.break_link(1, 2, umbel_storage::Reachability::Unreachable);
     let began = tokio::time::Instant::now();
     assert!(reader.subscribe("b", Qos::AtLeastOnce).is_empty());
-    let said = heard(&mut reader, 1).await;
+    let said = receive_at_least(&mut reader, 1).await;
     assert!(
-        matches!(&said[..], [Said::SubAck(_, codes)] if codes == &[0x83]),
+        matches!(&said[..], [ServerPacket::SubAck(_, codes)] if codes == &[0x83]),
         "{said:?}"
     );
     assert!(began.elapsed() < std::time::Duration::from_secs(5));
@@ -358,8 +367,8 @@ async fn without_an_owner_answers_come_soon_and_say_no() {
         Some(ReasonCode::ServerUnavailable)
     );
     assert!(began.elapsed() < std::time::Duration::from_secs(10));
-    // it tries again, here or elsewhere: nobody may call it offline meanwhile (G7)
-    let fleet = &net.site_of(1).fleet;
+    // G7: the client will retry on some node, so it must not be reported offline.
+    let fleet = &net.node(1).fleet;
     assert_eq!(*fleet.moved.lock(), [other.as_str()]);
     assert!(fleet.ends.lock().is_empty());
     assert!(
@@ -367,24 +376,24 @@ async fn without_an_owner_answers_come_soon_and_say_no() {
             .client(&umbel_core::ids::ClientId::parse(&other).expect("valid"))
             .is_none()
     );
-    // what it publishes goes on, and deliveries come when the way is there again
+    // Publishing still works, and deliveries resume when the link heals.
     publish(&mut reader, "x", "to nobody", Qos::AtMostOnce).await;
     net.heal(1, 2);
-    let mut writer = net.connect(2, hello("writer", V5)).await;
+    let mut writer = net.connect(2, connect_as("writer", V5)).await;
     publish(&mut writer, "a", "again", Qos::AtLeastOnce).await;
     assert_eq!(payloads(&take(&mut reader, 1).await), ["again"]);
 }
 
 #[tokio::test]
-async fn many_that_come_back_at_once_to_all_nodes_get_their_messages() {
-    let net = std::sync::Arc::new(Net::new(3).await);
+async fn clients_in_a_reconnect_storm_get_their_messages() {
+    let net = std::sync::Arc::new(TestCluster::new(3).await);
     let mut clients = Vec::new();
     for number in 0..60 {
         let mut client = net.connect(1, durable(&format!("reader{number}"))).await;
         subscribe(&mut client, "a", Qos::ExactlyOnce).await;
         clients.push(client);
     }
-    let mut writer = net.connect(3, hello("writer", V5)).await;
+    let mut writer = net.connect(3, connect_as("writer", V5)).await;
     publish(&mut writer, "a", "one", Qos::ExactlyOnce).await;
     // the older connections are still there: each is taken over
     let storm = (0..60).map(|number| {
@@ -403,7 +412,7 @@ async fn many_that_come_back_at_once_to_all_nodes_get_their_messages() {
         assert_eq!(got, ["one"]);
     }
     for mut client in clients {
-        eventually("the older one ends", || client.try_hear().is_err()).await;
-        client.lose().await;
+        eventually("the older one ends", || client.try_receive().is_err()).await;
+        client.lose_connection().await;
     }
 }

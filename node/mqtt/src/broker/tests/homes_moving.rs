@@ -1,35 +1,35 @@
 //! Durable sessions while nodes die, links break and shards move.
 
 use umbel_core::{ids::ShardId, message::Qos};
-use umbel_storage::Reach;
+use umbel_storage::Reachability;
 
 use super::{
-    fixture::{Got, Said, V5, hello},
-    homes::{durable, heard, payloads, publish, subscribe, take},
-    net::{Net, SHARDS, a_while, eventually, message},
+    fixture::{ReceivedMessage, ServerPacket, V5, connect_as},
+    homes::{durable, payloads, publish, receive_at_least, subscribe, take},
+    net::{SHARDS, TestCluster, eventually, message, sleep_briefly},
 };
 use crate::close::CloseCause;
 
 #[tokio::test]
-async fn a_home_that_dies_mid_stream_loses_nothing_and_repeats_nothing() {
-    let mut net = Net::new(3).await;
+async fn an_owner_failure_mid_stream_loses_and_repeats_nothing() {
+    let mut net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(1, durable(&name).receive_maximum(6)).await;
     subscribe(&mut reader, "a", Qos::ExactlyOnce).await;
     net.converged().await;
-    let mut writer = net.connect(3, hello("writer", V5)).await;
+    let mut writer = net.connect(3, connect_as("writer", V5)).await;
     for number in 0..12 {
         let qos = [Qos::ExactlyOnce, Qos::AtLeastOnce][number % 2];
         publish(&mut writer, "a", &number.to_string(), qos).await;
     }
     // in every stage: received and not acknowledged, PUBREC sent, PUBREL sent, done
-    let mut said = heard(&mut reader, 6).await;
+    let mut said = receive_at_least(&mut reader, 6).await;
     let first: Vec<_> = publishes(&said);
     said.extend(reader.pubrec(first[0].id));
     said.extend(reader.puback(first[1].id));
     eventually("the release comes", || {
-        said.extend(reader.hear());
-        said.contains(&Said::PubRel(first[0].id, 0))
+        said.extend(reader.receive());
+        said.contains(&ServerPacket::PubRel(first[0].id, 0))
     })
     .await;
     said.extend(reader.pubrec(first[2].id));
@@ -42,14 +42,14 @@ async fn a_home_that_dies_mid_stream_loses_nothing_and_repeats_nothing() {
     let mut answered = 0;
     let answered_already: Vec<_> = first[..4].iter().map(|got| got.payload.clone()).collect();
     eventually("all comes to its end", || {
-        said.extend(reader.hear());
+        said.extend(reader.receive());
         while let Some(next) = said.get(answered).cloned() {
             answered += 1;
             match next {
-                Said::Publish(got) if answered_already.contains(&got.payload) => {},
-                Said::Publish(got) if got.qos == 1 => said.extend(reader.puback(got.id)),
-                Said::Publish(got) => said.extend(reader.pubrec(got.id)),
-                Said::PubRel(id, 0) => said.extend(reader.pubcomp(id)),
+                ServerPacket::Publish(got) if answered_already.contains(&got.payload) => {},
+                ServerPacket::Publish(got) if got.qos == 1 => said.extend(reader.puback(got.id)),
+                ServerPacket::Publish(got) => said.extend(reader.pubrec(got.id)),
+                ServerPacket::PubRel(id, 0) => said.extend(reader.pubcomp(id)),
                 other => panic!("{other:?}"),
             }
         }
@@ -64,40 +64,46 @@ async fn a_home_that_dies_mid_stream_loses_nothing_and_repeats_nothing() {
     assert!(numbers.is_sorted(), "{numbers:?}");
     numbers.dedup();
     assert_eq!(numbers, (0..16).collect::<Vec<_>>());
-    // what was in flight is not sent again on a connection that lives
+    // In-flight messages are not resent on a live connection.
     assert!(got.len() == 16 && got.iter().all(|got| !got.dup));
 }
 
-fn publishes(said: &[Said]) -> Vec<Got> {
+fn publishes(said: &[ServerPacket]) -> Vec<ReceivedMessage> {
     let publishes = said.iter().filter_map(|said| match said {
-        Said::Publish(got) => Some(got.clone()),
+        ServerPacket::Publish(got) => Some(got.clone()),
         _ => None,
     });
     publishes.collect()
 }
 
 #[tokio::test]
-async fn a_gateway_that_dies_leaves_the_rest_to_the_next_one() {
-    let mut net = Net::new(3).await;
+async fn delivery_resumes_on_the_next_gateway() {
+    let mut net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(1, durable(&name).receive_maximum(4)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     net.converged().await;
-    let mut writer = net.connect(3, hello("writer", V5)).await;
+    let mut writer = net.connect(3, connect_as("writer", V5)).await;
     for number in 0..8 {
         publish(&mut writer, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
-    let mut got: Vec<Got> = Vec::new();
+    let mut got: Vec<ReceivedMessage> = Vec::new();
     eventually("four come", || {
         got.extend(reader.messages());
         got.len() == 4
     })
     .await;
     reader.puback(got[0].id);
-    eventually("the home hears", || net.broker(2).totals().queued == 3).await;
+    eventually("the owner gets the acknowledgment", || {
+        net.broker(2).totals().queued == 3
+    })
+    .await;
     net.kill(1, 3);
     let _nobody_closes_it = reader;
-    eventually("the home lets go", || net.broker(2).totals().offline == 1).await;
+    eventually("the owner detaches the proxy", || {
+        net.broker(2).totals().offline == 1
+    })
+    .await;
     publish(&mut writer, "a", "8", Qos::AtLeastOnce).await;
     let mut reader = net.connect(3, durable(&name)).await;
     let got = take(&mut reader, 8).await;
@@ -106,19 +112,19 @@ async fn a_gateway_that_dies_leaves_the_rest_to_the_next_one() {
 }
 
 #[tokio::test]
-async fn a_link_that_breaks_and_heals_is_made_good() {
-    let net = Net::new(3).await;
+async fn lost_pushes_are_resent_after_a_link_heals() {
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::ExactlyOnce).await;
     net.converged().await;
-    let mut writer = net.connect(3, hello("writer", V5)).await;
+    let mut writer = net.connect(3, connect_as("writer", V5)).await;
     publish(&mut writer, "a", "0", Qos::AtLeastOnce).await;
     assert_eq!(payloads(&take(&mut reader, 1).await), ["0"]);
-    // lost on the way, and nobody hears of a break
+    // The push is lost in transit without an error.
     net.hold(2, 1);
     publish(&mut writer, "a", "1", Qos::ExactlyOnce).await;
-    net.break_link(1, 2, Reach::Unreachable);
+    net.break_link(1, 2, Reachability::Unreachable);
     publish(&mut writer, "a", "2", Qos::AtLeastOnce).await;
     net.release(2, 1);
     net.heal(1, 2);
@@ -128,10 +134,10 @@ async fn a_link_that_breaks_and_heals_is_made_good() {
 }
 
 #[tokio::test]
-async fn a_shard_that_goes_and_comes_back_gives_out_no_number_twice() {
-    let net = Net::new(2).await;
+async fn a_returning_shard_reuses_no_sequence_number() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(2, "reader");
-    let shard = ShardId::of(&name, SHARDS);
+    let shard = ShardId::for_key(&name, SHARDS);
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     let mut sent = Vec::new();
@@ -153,8 +159,8 @@ async fn a_shard_that_goes_and_comes_back_gives_out_no_number_twice() {
 }
 
 #[tokio::test]
-async fn subscriptions_and_sessions_survive_all_homes() {
-    let mut net = Net::new(3).await;
+async fn subscriptions_and_sessions_survive_owner_failures() {
+    let mut net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
@@ -168,35 +174,35 @@ async fn subscriptions_and_sessions_survive_all_homes() {
 }
 
 #[tokio::test]
-async fn an_older_connection_is_told_though_the_way_to_its_node_is_full_for_a_moment() {
-    let net = Net::new(3).await;
+async fn an_eviction_is_retried_while_the_link_is_full() {
+    let net = TestCluster::new(3).await;
     let name = net.name_at(2, "twice");
-    let mut older = net.connect(1, hello(&name, V5)).await;
-    net.crowd(2, 1, true);
-    let _newer = net.connect(3, hello(&name, V5)).await;
-    net.crowd(2, 1, false);
-    eventually("the older one is told", || {
-        let closed = older.try_hear().err();
+    let mut older = net.connect(1, connect_as(&name, V5)).await;
+    net.set_link_full(2, 1, true);
+    let _newer = net.connect(3, connect_as(&name, V5)).await;
+    net.set_link_full(2, 1, false);
+    eventually("the older connection is evicted", || {
+        let closed = older.try_receive().err();
         closed.is_some_and(|close| close.cause == CloseCause::TakenOver)
     })
     .await;
 }
 
 #[tokio::test]
-async fn who_begins_anew_gets_nothing_of_the_old_session_though_its_owner_dies_at_that_moment() {
+async fn a_clean_start_gets_no_old_messages_despite_an_owner_failure() {
     for gateway in [1, 2] {
-        let net = Net::new(3).await;
+        let net = TestCluster::new(3).await;
         let name = net.name_at(2, "reader");
-        let shard = ShardId::of(&name, SHARDS);
+        let shard = ShardId::for_key(&name, SHARDS);
         let mut reader = net.connect(1, durable(&name)).await;
         subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
-        reader.lose().await;
+        reader.lose_connection().await;
         net.converged().await;
         let old = net
             .broker(3)
             .publish_external(message("a", "old", Qos::AtLeastOnce));
         assert_eq!(old.await, Ok(()));
-        // what is deleted from now on was not, when the next owner looks
+        // Stall commits, so that the next owner does not see the deletions.
         let term = net.owner(shard).term;
         net.stall(shard, term);
         let anew = durable(&name).change(|connect| connect.clean_start = true);
@@ -204,7 +210,7 @@ async fn who_begins_anew_gets_nothing_of_the_old_session_though_its_owner_dies_a
             while net.stalled(shard, term) == 0 {
                 tokio::task::yield_now().await;
             }
-            a_while().await;
+            sleep_briefly().await;
             net.move_shard(shard, 3);
             net.refuse(shard, term);
         };

@@ -1,17 +1,17 @@
-//! A durable session under random schedules: connections come and go on all nodes, links break, the home moves, and what
-//! was acknowledged to publishers comes, QoS 1 at least once, QoS 2 once, each for the first time in the order in which
-//! it was published.
+//! Property test of a durable session with reconnects, link failures and shard moves. Acknowledged
+//! messages must arrive: QoS 1 at least once, QoS 2 exactly once, and first deliveries in publish
+//! order.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use umbel_core::{ids::ShardId, message::Qos};
-use umbel_storage::Reach;
+use umbel_storage::Reachability;
 
 use super::{
-    fixture::{Client, Said, ack},
+    fixture::{Client, ServerPacket, ack},
     homes::durable,
-    net::{Net, SHARDS, eventually, message},
+    net::{SHARDS, TestCluster, eventually, message},
 };
 use crate::{
     close::{Close, CloseCause},
@@ -27,13 +27,13 @@ enum Step {
     Lose,
     /// The client forgets the connection without closing it.
     Abandon,
-    /// Hears what there is; each bit says whether one message is acknowledged at once.
+    /// Receives pending packets. Each bit selects an immediate acknowledgment for one of them.
     Hear(u8),
     AcknowledgeLate,
     Move(u64),
     Break(u64),
     Heal,
-    /// The home's messages are on their way for a while.
+    /// Delays the messages from the owner to a node.
     Hold(u64),
     Arrive,
     Wait,
@@ -57,7 +57,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 10..60)
 }
 
-/// A client as the standard wants it, and what it got.
+/// A conforming MQTT client and the messages that it received.
 #[derive(Default)]
 struct Reader {
     client: Option<Client>,
@@ -78,7 +78,7 @@ impl Reader {
         }
     }
 
-    async fn send(&mut self, packet: Packet) -> Vec<Said> {
+    async fn send(&mut self, packet: Packet) -> Vec<ServerPacket> {
         let Some(client) = &mut self.client else {
             return Vec::new();
         };
@@ -91,10 +91,10 @@ impl Reader {
         }
     }
 
-    /// Hears and answers; messages for which `at_once` has no bit are answered later.
-    async fn hear(&mut self, at_once: u8) {
+    /// Receives and acknowledges packets. Those without a bit in `at_once` are acknowledged later.
+    async fn receive(&mut self, at_once: u8) {
         let heard = match &mut self.client {
-            Some(client) => client.try_hear(),
+            Some(client) => client.try_receive(),
             None => return,
         };
         let mut said = match heard {
@@ -123,13 +123,13 @@ impl Reader {
         }
     }
 
-    fn answer_to(&mut self, said: Said) -> Packet {
+    fn answer_to(&mut self, said: ServerPacket) -> Packet {
         match said {
-            Said::Publish(got) if got.qos == 1 => {
+            ServerPacket::Publish(got) if got.qos == 1 => {
                 self.got.push((got.payload, 1));
                 Packet::PubAck(ack(got.id))
             },
-            Said::Publish(got) => {
+            ServerPacket::Publish(got) => {
                 if let Some(known) = self.received.get(&got.id) {
                     assert_eq!(*known, got.payload, "an identifier in use");
                 } else {
@@ -138,7 +138,7 @@ impl Reader {
                 }
                 Packet::PubRec(ack(got.id))
             },
-            Said::PubRel(id, _) => {
+            ServerPacket::PubRel(id, _) => {
                 self.received.remove(&id);
                 Packet::PubComp(ack(id))
             },
@@ -148,9 +148,9 @@ impl Reader {
 }
 
 async fn run(steps: Vec<Step>) {
-    let net = Net::new(NODES).await;
+    let net = TestCluster::new(NODES).await;
     let name = "reader";
-    let shard = ShardId::of(name, SHARDS);
+    let shard = ShardId::for_key(name, SHARDS);
     let mut reader = Reader::default();
     let mut first = net.connect(1, durable(name).receive_maximum(5)).await;
     super::homes::subscribe(&mut first, "a", Qos::ExactlyOnce).await;
@@ -182,18 +182,18 @@ async fn run(steps: Vec<Step>) {
                 reader.abandoned.extend(reader.client.take());
                 reader.late.clear();
             },
-            Step::Hear(at_once) => reader.hear(at_once).await,
+            Step::Hear(at_once) => reader.receive(at_once).await,
             Step::AcknowledgeLate => reader.acknowledge_late().await,
             Step::Move(node) => {
                 net.move_shard(shard, node);
-                eventually("the new home is there", || {
-                    net.broker(node).home_ready(shard)
+                eventually("the new owner has loaded the shard", || {
+                    net.broker(node).is_shard_ready(shard)
                 })
                 .await;
             },
             Step::Break(node) => {
                 let other = node % NODES + 1;
-                net.break_link(node, other, Reach::Unreachable);
+                net.break_link(node, other, Reachability::Unreachable);
             },
             Step::Heal => heal(&net),
             Step::Hold(node) => net.hold(net.owner(shard).node.0, node),
@@ -206,13 +206,13 @@ async fn run(steps: Vec<Step>) {
     finish(&net, &mut reader, &sent).await;
 }
 
-fn heal(net: &Net) {
+fn heal(net: &TestCluster) {
     for node in 1..=NODES {
         net.heal(node, node % NODES + 1);
     }
 }
 
-fn release(net: &Net) {
+fn release(net: &TestCluster) {
     for from in 1..=NODES {
         for to in 1..=NODES {
             net.release(from, to);
@@ -220,12 +220,12 @@ fn release(net: &Net) {
     }
 }
 
-async fn finish(net: &Net, reader: &mut Reader, sent: &[(String, u8)]) {
+async fn finish(net: &TestCluster, reader: &mut Reader, sent: &[(String, u8)]) {
     reader.late.clear();
     reader.abandoned.extend(reader.client.take());
     let last = net.connect(2, durable("reader").receive_maximum(5)).await;
     reader.client = Some(last);
-    let is_done = |net: &Net| {
+    let is_done = |net: &TestCluster| {
         (1..=NODES).all(|node| {
             let totals = net.broker(node).totals();
             totals.queued == 0 && totals.inflight == 0
@@ -233,7 +233,7 @@ async fn finish(net: &Net, reader: &mut Reader, sent: &[(String, u8)]) {
     };
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_mins(1);
     loop {
-        reader.hear(0xff).await;
+        reader.receive(0xff).await;
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         let has_all = sent.iter().all(|one| reader.got.contains(one));
         if has_all && is_done(net) {
@@ -265,7 +265,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_acknowledged_is_lost_and_nothing_once_comes_twice(steps in steps()) {
+    fn acknowledged_messages_are_never_lost_and_qos_2_is_never_duplicated(steps in steps()) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)

@@ -1,4 +1,4 @@
-//! What tests look at inside the parts of a broker.
+//! Test access to broker internals.
 
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
@@ -8,7 +8,7 @@ use umbel_core::{
 
 use crate::broker::{
     Broker,
-    peers::home::{Ask, Reply},
+    peers::home::{SessionRequest, SessionResponse},
     sessions::Backlog,
 };
 
@@ -17,67 +17,60 @@ impl Broker {
         self.common.now()
     }
 
-    /// Whether every connected node knows what is wanted here, and this one what is wanted there.
-    pub(super) fn is_all_told(&self) -> bool {
-        self.routing.is_all_told()
+    pub(super) fn is_converged(&self) -> bool {
+        self.routing.is_converged()
     }
 
-    /// Whether this node can speak to every other and to every owner.
-    pub(super) fn sees_everybody(&self) -> bool {
-        self.routing.sees_everybody()
+    pub(super) fn sees_all_subscriptions(&self) -> bool {
+        self.routing.sees_all_subscriptions()
     }
 
-    /// How many messages wait for an owner.
     pub(super) fn waiting_for_owners(&self) -> usize {
         self.routing.waiting_for_owners()
     }
 
-    /// How many filters of other nodes are known here.
     pub(super) fn routes_len(&self) -> usize {
         self.routing.routes_len()
     }
 
-    /// How many copies are kept for members on other nodes.
-    pub(super) fn copies_lent(&self) -> usize {
-        self.routing.copies_lent()
+    pub(super) fn backup_count(&self) -> usize {
+        self.routing.backup_count()
     }
 
-    /// From now on nothing finds room to wait for another member of its shared group.
+    /// Exhausts the memory limit for redistribution.
     pub(super) fn fill_leftovers(&self) {
         self.sessions.leftovers.fill();
     }
 
-    /// Whether the homes of a shard are here now.
-    pub(super) fn home_ready(&self, shard: ShardId) -> bool {
-        self.sessions.home_ready(shard)
+    pub(super) fn is_shard_ready(&self, shard: ShardId) -> bool {
+        self.sessions.is_shard_ready(shard)
     }
 
-    /// Looks at once which shards came and went.
+    /// Applies shard ownership changes immediately.
     pub(super) fn follow_shards(&self) {
         self.sessions.follow_shards();
     }
 
-    /// Has a home answer a gateway.
-    pub(super) fn serve_home(&self, from: NodeId, ask: Ask) -> BoxFuture<'static, Reply> {
-        self.sessions.serve_home(from, ask)
+    pub(super) fn handle_session_request(
+        &self,
+        from: NodeId,
+        ask: SessionRequest,
+    ) -> BoxFuture<'static, SessionResponse> {
+        self.sessions.handle_request(from, ask)
     }
 
-    /// Deletes the acknowledged rows that wait.
     pub(super) async fn delete_now(&self) {
         self.sessions.delete_now().await;
     }
 
-    /// One pass over what has expired.
     pub(super) fn sweep(&self, after: &mut Option<String>) -> Backlog {
         self.sessions.sweep(after)
     }
 
-    /// How many clients left wills that are forbidden now.
     pub(super) fn forbidden_wills(&self) -> usize {
         self.sessions.forbidden_wills()
     }
 
-    /// Where a client that is sent away should go.
     pub(super) fn server_reference(&self, client: &ClientId) -> Option<String> {
         self.connections.server_reference(client)
     }

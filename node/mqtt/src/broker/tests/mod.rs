@@ -1,9 +1,9 @@
-//! The broker and its sessions, driven by packets, over a ledger in memory. A crash is a new broker on what the ledger
-//! had committed.
+//! Packet-level tests of the broker over an in-memory ledger. A crash is simulated by a new broker
+//! on the committed data.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "tests look at what they are about"
+    reason = "tests match only the relevant variants"
 )]
 
 mod authorize;

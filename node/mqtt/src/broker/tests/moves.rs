@@ -1,4 +1,4 @@
-//! What was acknowledged arrives, also if a shard moves in the middle of it.
+//! Acknowledged messages arrive even if a shard moves during delivery.
 
 use std::sync::Arc;
 
@@ -7,26 +7,26 @@ use umbel_core::{
     ids::{ClientId, NodeId, ShardId, Term},
     message::Qos,
 };
-use umbel_storage::{Boot, Reach, Table};
+use umbel_storage::{Boot, Reachability, Table};
 
 use super::{
-    fixture::{Said, V5, hello},
-    homes::{durable, heard, payloads, subscribe, take},
-    net::{Net, SHARDS, eventually, message, payloads_of},
+    fixture::{ServerPacket, V5, connect_as},
+    homes::{durable, payloads, receive_at_least, subscribe, take},
+    net::{SHARDS, TestCluster, eventually, message, payloads_of},
 };
 use crate::broker::{
-    PublishRefused,
-    peers::home::{Ask, Attach, Reply, Speaker, Stage},
+    PublishError,
+    peers::home::{Attach, ConnectionRef, SessionRequest, SessionResponse, Stage},
 };
 
 fn shard_of(key: &str) -> ShardId {
-    ShardId::of(key, SHARDS)
+    ShardId::for_key(key, SHARDS)
 }
 
-/// Everything that can go on does, as far as it gets.
-async fn go_on() {
+/// Lets all runnable tasks make progress.
+async fn run_pending_tasks() {
     for _ in 0..100 {
-        // what reads does so on threads of its own
+        // Reads run on blocking threads.
         tokio::task::spawn_blocking(std::thread::yield_now)
             .await
             .expect("no panic");
@@ -34,8 +34,14 @@ async fn go_on() {
     }
 }
 
-/// Publishes on the first node while a shard leaves it: proposed before, answered after.
-async fn publish_while_it_leaves(net: &Net, shard: ShardId, topic: &str, payload: &str, qos: Qos) {
+/// Publishes on node 1, and moves the shard between the proposal and its result.
+async fn publish_while_it_leaves(
+    net: &TestCluster,
+    shard: ShardId,
+    topic: &str,
+    payload: &str,
+    qos: Qos,
+) {
     assert_eq!(net.owner(shard).node, NodeId(1));
     net.ledger.hold();
     let broker = Arc::clone(net.broker(1));
@@ -49,9 +55,9 @@ async fn publish_while_it_leaves(net: &Net, shard: ShardId, topic: &str, payload
 
 /// G1: a message of a device's own topics, such as a delta, follows the device's session to the next owner.
 #[tokio::test]
-async fn what_a_device_hears_of_itself_follows_its_session_to_the_next_owner() {
+async fn own_topic_messages_follow_the_session_to_the_next_owner() {
     for qos in [Qos::AtLeastOnce, Qos::ExactlyOnce] {
-        let net = Net::new(3).await;
+        let net = TestCluster::new(3).await;
         let name = net.name_at(1, "device");
         let topic = format!("$aws/things/{name}/shadow/update/delta");
         let mut device = net.connect(3, durable(&name)).await;
@@ -63,10 +69,10 @@ async fn what_a_device_hears_of_itself_follows_its_session_to_the_next_owner() {
     }
 }
 
-/// The same for one who listens to its own topics and to those of all devices: one message.
+/// A client that subscribes to its own topics and to those of all devices gets one message.
 #[tokio::test]
-async fn who_matches_twice_gets_what_follows_it_once() {
-    let net = Net::new(3).await;
+async fn overlapping_subscriptions_get_a_rerouted_message_once() {
+    let net = TestCluster::new(3).await;
     let name = net.name_at(1, "device");
     let topic = format!("umbel/devices/{name}/x");
     let mut device = net.connect(3, durable(&name)).await;
@@ -81,11 +87,12 @@ async fn who_matches_twice_gets_what_follows_it_once() {
     assert_eq!(payloads_of(&mut device, 2).await, ["1", "2"]);
 }
 
-/// G1: a member of a shared group whose home leaves in the middle gets the message there, or another member does.
+/// G1: if a member's shard moves during delivery, the member gets the message at the new owner, or
+/// another member does.
 #[tokio::test]
-async fn a_member_of_a_shared_group_gets_what_its_home_could_not_keep() {
+async fn a_shared_message_survives_a_shard_move() {
     for qos in [Qos::AtLeastOnce, Qos::ExactlyOnce] {
-        let net = Net::new(3).await;
+        let net = TestCluster::new(3).await;
         let name = net.name_at(1, "member");
         let mut member = net.connect(1, durable(&name)).await;
         subscribe(&mut member, "$share/g/a", qos).await;
@@ -96,45 +103,45 @@ async fn a_member_of_a_shared_group_gets_what_its_home_could_not_keep() {
     }
 }
 
-/// F9: a node that lost a shard and has it again, without having noticed, does not say for it that nobody is there.
+/// F9: a node that lost and regained a shard without noticing must not report that it has no
+/// subscribers.
 #[tokio::test]
 async fn a_node_that_lost_a_shard_and_has_it_again_reads_it_before_it_answers() {
-    let net = Net::new(3).await;
+    let net = TestCluster::new(3).await;
     let name = net.name_at(1, "reader");
     let shard = shard_of(&name);
-    net.move_shard_unheard(shard, 2, 1);
+    net.move_shard_without_notifying(shard, 2, 1);
     let mut reader = net.connect(2, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     eventually("the third node knows", || net.broker(3).routes_len() == 1).await;
-    net.move_shard_unheard(shard, 1, 1);
+    net.move_shard_without_notifying(shard, 1, 1);
     let broker = Arc::clone(net.broker(3));
     let said = message("a", "x", Qos::AtLeastOnce);
     let published = tokio::spawn(async move { broker.publish_external(said).await });
-    // in vain, as long as the first node knows nothing of its luck
+    // The delivery fails until node 1 learns that it owns the shard again.
     eventually("it was asked", || {
         published.is_finished() || net.broker(3).waiting_for_owners() > 0
     })
     .await;
-    net.site_of(1)
-        .nodes
-        .set_owner(shard, Some(net.owner(shard)));
+    net.node(1).nodes.set_owner(shard, Some(net.owner(shard)));
     assert_eq!(published.await.expect("no panic"), Ok(()));
     assert_eq!(payloads_of(&mut reader, 1).await, ["x"]);
 }
 
-/// A home that is still being read takes no message by the way: the one that waits for it is enough.
+/// A session that is still loading must not get the message directly, because the queued retry
+/// delivers it.
 #[tokio::test]
-async fn a_message_for_a_home_that_is_being_read_comes_once() {
-    let net = Net::new(2).await;
+async fn a_message_for_a_loading_session_arrives_once() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(1, "reader");
     let shard = shard_of(&name);
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::ExactlyOnce).await;
     net.converged().await;
-    // the last of what is read
+    // The last table that recovery reads.
     net.read_slowly(shard, Table::Retained, true);
     net.move_shard(shard, 2);
-    eventually("the next home is there in part", || {
+    eventually("the new owner has partly loaded the shard", || {
         net.broker(2).totals().subscriptions == 1
     })
     .await;
@@ -150,10 +157,10 @@ async fn a_message_for_a_home_that_is_being_read_comes_once() {
     assert_eq!(payloads(&got), ["once", "end"]);
 }
 
-/// F3: an owner that becomes owner again while it still reads the rows for its term before takes them up once.
+/// F3: an owner that is reelected while it still loads the previous term loads the sessions once.
 #[tokio::test]
-async fn two_terms_in_a_row_take_the_homes_up_one_after_the_other() {
-    let net = Net::new(2).await;
+async fn consecutive_terms_load_the_sessions_sequentially() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(1, "reader");
     let shard = shard_of(&name);
     let mut reader = net.connect(1, durable(&name)).await;
@@ -165,22 +172,22 @@ async fn two_terms_in_a_row_take_the_homes_up_one_after_the_other() {
     eventually("the first term begins", || net.stalled(shard, first) == 1).await;
     net.move_shard(shard, 2);
     // the second would be done by now if it did not wait for the first
-    go_on().await;
-    net.go_on(shard, first).await;
-    eventually("the second term has its homes", || {
-        net.broker(2).home_ready(shard)
+    run_pending_tasks().await;
+    net.resume(shard, first).await;
+    eventually("the sessions are loaded in the second term", || {
+        net.broker(2).is_shard_ready(shard)
     })
     .await;
-    go_on().await;
+    run_pending_tasks().await;
     let said = message("a", "x", Qos::AtLeastOnce);
     assert_eq!(net.broker(2).publish_external(said).await, Ok(()));
     assert_eq!(payloads_of(&mut reader, 1).await, ["x"]);
 }
 
-/// A subscription that is asked for while its home moves is kept by the next home.
+/// A subscription made during a shard move is stored by the next owner.
 #[tokio::test]
-async fn what_a_home_could_not_write_is_asked_of_the_next_one() {
-    let net = Net::new(3).await;
+async fn a_failed_subscribe_is_retried_at_the_next_owner() {
+    let net = TestCluster::new(3).await;
     let name = net.name_at(1, "reader");
     let shard = shard_of(&name);
     let mut reader = net.connect(3, durable(&name)).await;
@@ -189,10 +196,10 @@ async fn what_a_home_could_not_write_is_asked_of_the_next_one() {
     assert_eq!(reader.subscribe("a", Qos::AtLeastOnce), []);
     eventually("it is proposed", || net.stalled(shard, term) == 1).await;
     net.move_shard(shard, 2);
-    net.go_on(shard, term).await;
-    let said = heard(&mut reader, 1).await;
+    net.resume(shard, term).await;
+    let said = receive_at_least(&mut reader, 1).await;
     assert!(
-        matches!(&said[..], [Said::SubAck(_, codes)] if codes == &[1]),
+        matches!(&said[..], [ServerPacket::SubAck(_, codes)] if codes == &[1]),
         "{said:?}"
     );
     net.converged().await;
@@ -201,33 +208,33 @@ async fn what_a_home_could_not_write_is_asked_of_the_next_one() {
     assert_eq!(payloads_of(&mut reader, 1).await, ["x"]);
 }
 
-/// A node that cannot speak to everybody does not claim that nobody subscribed.
+/// A node that cannot reach all peers must not report "no matching subscribers".
 #[tokio::test]
-async fn who_is_cut_off_does_not_say_that_nobody_is_there() {
-    let net = Net::new(2).await;
-    let mut writer = net.connect(1, hello("writer", V5)).await;
+async fn a_partitioned_node_does_not_report_no_subscribers() {
+    let net = TestCluster::new(2).await;
+    let mut writer = net.connect(1, connect_as("writer", V5)).await;
     let mut code_of = || match &writer.publish("nobody", "x", Qos::AtLeastOnce)[..] {
-        [Said::PubAck(_, code)] => *code,
+        [ServerPacket::PubAck(_, code)] => *code,
         other => panic!("{other:?}"),
     };
     let mut codes = vec![code_of()];
-    for reach in [Reach::Unreachable, Reach::Gone] {
+    for reach in [Reachability::Unreachable, Reachability::Gone] {
         net.break_link(1, 2, reach);
-        eventually("it notices", || !net.broker(1).sees_everybody()).await;
+        eventually("it notices", || !net.broker(1).sees_all_subscriptions()).await;
         codes.push(code_of());
         net.heal(1, 2);
-        eventually("it is over", || net.broker(1).sees_everybody()).await;
+        eventually("it is over", || net.broker(1).sees_all_subscriptions()).await;
         codes.push(code_of());
     }
     assert_eq!(codes, [0x10, 0, 0x10, 0, 0x10]);
 }
 
-/// G1: a shard that leaves while it is looked who wants a message, after the table was read and before the router was.
+/// G1: the shard leaves between the table lookup and the router lookup.
 #[tokio::test]
-async fn a_message_follows_a_shard_that_leaves_under_it() {
+async fn a_message_follows_a_shard_that_moves_during_the_lookup() {
     for qos in [Qos::AtLeastOnce, Qos::ExactlyOnce] {
         for filter in ["umbel/devices/+/x", "$share/g/umbel/devices/+/x"] {
-            let net = Net::new(3).await;
+            let net = TestCluster::new(3).await;
             let device = net.name_at(1, "device");
             let mut names = (0..).map(|number| net.name_at(1, &format!("reader{number}-")));
             let name = names.find(|name| shard_of(name) != shard_of(&device));
@@ -236,9 +243,9 @@ async fn a_message_follows_a_shard_that_leaves_under_it() {
             subscribe(&mut reader, filter, qos).await;
             net.converged().await;
             let (links, ledger) = (Arc::clone(&net.links), net.ledger.clone());
-            let nodes = Arc::clone(&net.site_of(1).nodes);
+            let nodes = Arc::clone(&net.node(1).nodes);
             let (broker, shard) = (Arc::clone(net.broker(1)), shard_of(&name));
-            net.on_look(1, shard_of(&device), move || {
+            net.on_term_check(1, shard_of(&device), move || {
                 let owner = links.move_shard(&ledger, shard, NodeId(2));
                 nodes.set_owner(shard, Some(owner));
                 broker.follow_shards();
@@ -246,7 +253,7 @@ async fn a_message_follows_a_shard_that_leaves_under_it() {
             let said = message(&format!("umbel/devices/{device}/x"), "x", qos);
             let published = net.broker(1).publish_external(said);
             let mut published = std::pin::pin!(published);
-            // nobody else looks before
+            // Poll before any other task runs.
             let is_over = futures_util::poll!(&mut published);
             assert!(is_over.is_pending(), "it waits for the next owner");
             for site in &net.sites {
@@ -259,10 +266,11 @@ async fn a_message_follows_a_shard_that_leaves_under_it() {
     }
 }
 
-/// F3: a will or a delta waits longer for the next owner than a client does, who is told to say it again.
+/// F3: a will or delta waits longer for the next owner than a client's message, which the client
+/// can resend.
 #[tokio::test]
-async fn what_nobody_says_again_waits_for_a_late_owner() {
-    let net = Net::new(2).await;
+async fn cluster_messages_wait_longer_for_an_owner() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(1, "reader");
     let shard = shard_of(&name);
     let mut reader = net.connect(2, durable(&name)).await;
@@ -270,24 +278,22 @@ async fn what_nobody_says_again_waits_for_a_late_owner() {
         subscribe(&mut reader, filter, Qos::AtLeastOnce).await;
     }
     net.converged().await;
-    net.site_of(2).nodes.set_owner(shard, None);
+    net.node(2).nodes.set_owner(shard, None);
     let will = message("will", "will", Qos::AtLeastOnce);
     let willed = tokio::spawn(net.broker(2).publish(Arc::new(will)));
     let said = message("said", "said", Qos::AtLeastOnce);
     let refused = net.broker(2).publish_external(said).await;
-    assert_eq!(refused, Err(PublishRefused::Unavailable));
+    assert_eq!(refused, Err(PublishError::Unavailable));
     assert!(!willed.is_finished());
-    net.site_of(2)
-        .nodes
-        .set_owner(shard, Some(net.owner(shard)));
+    net.node(2).nodes.set_owner(shard, Some(net.owner(shard)));
     willed.await.expect("no panic");
     assert_eq!(payloads_of(&mut reader, 1).await, ["will"]);
 }
 
-/// Of two attempts of one window to attach, one in the middle of the other, one counts: nothing is in flight twice.
+/// Of two overlapping attach attempts only one succeeds, so no message is in flight twice.
 #[tokio::test]
-async fn an_attempt_to_attach_that_another_came_into_begins_again() {
-    let net = Net::new(2).await;
+async fn an_interleaved_attach_attempt_is_retried() {
+    let net = TestCluster::new(2).await;
     let name = net.name_at(1, "reader");
     let client = ClientId::parse(&name).expect("an id");
     let mut reader = net.connect(2, durable(&name)).await;
@@ -302,8 +308,8 @@ async fn an_attempt_to_attach_that_another_came_into_begins_again() {
         .and_then(|view| view.connection);
     let epoch = view.expect("connected").epoch;
     let attempt = |generation| {
-        Ask::Attach(Box::new(Attach {
-            speaker: Speaker {
+        SessionRequest::Attach(Box::new(Attach {
+            speaker: ConnectionRef {
                 client: client.clone(),
                 epoch,
             },
@@ -318,12 +324,18 @@ async fn an_attempt_to_attach_that_another_came_into_begins_again() {
     };
     let (broker, older) = (Arc::clone(net.broker(1)), attempt(100));
     net.on_read(1, shard_of(&name), move || {
-        drop(broker.serve_home(NodeId(2), older));
+        drop(broker.handle_session_request(NodeId(2), older));
     });
-    let newer = net.broker(1).serve_home(NodeId(2), attempt(101)).await;
-    assert!(matches!(newer, Reply::NotHere), "{newer:?}");
+    let newer = net
+        .broker(1)
+        .handle_session_request(NodeId(2), attempt(101))
+        .await;
+    assert!(matches!(newer, SessionResponse::NotHere), "{newer:?}");
     assert_eq!(net.broker(1).totals().inflight, 1);
-    let newer = net.broker(1).serve_home(NodeId(2), attempt(102)).await;
-    assert!(matches!(newer, Reply::Attached(_)), "{newer:?}");
+    let newer = net
+        .broker(1)
+        .handle_session_request(NodeId(2), attempt(102))
+        .await;
+    assert!(matches!(newer, SessionResponse::Attached(_)), "{newer:?}");
     assert_eq!(net.broker(1).totals().inflight, 1);
 }

@@ -11,16 +11,16 @@ use umbel_core::{
 };
 
 use super::{
-    fixture::{V5, World, hello},
+    fixture::{Fixture, V5, connect_as},
     homes::take,
 };
 
 #[tokio::test]
 async fn a_resumed_session_gets_everything_but_obsolete_deltas_also_after_a_restart() {
-    let world = World::new();
-    let mut away = world.connect(hello("away", V5).persistent()).await;
+    let world = Fixture::new();
+    let mut away = world.connect(connect_as("away", V5).persistent()).await;
     away.subscribe("a/#", Qos::AtLeastOnce);
-    away.lose().await;
+    away.lose_connection().await;
     for (topic, version) in [("a/delta", 1), ("a/other", 1), ("a/delta", 2)] {
         let payload = format!(r#"{{"version":{version}}}"#).into();
         let now = Timestamp::from_millis(0);
@@ -35,10 +35,10 @@ async fn a_resumed_session_gets_everything_but_obsolete_deltas_also_after_a_rest
     assert!(world.broker.drop_obsolete(vec![obsolete]).await);
     for world in [world.crash(), world] {
         assert_eq!(world.broker.totals().queued, 2);
-        let mut back = world.connect(hello("away", V5).persistent()).await;
+        let mut back = world.connect(connect_as("away", V5).persistent()).await;
         let got = take(&mut back, 2).await;
         assert_eq!(got[0].topic, "a/other");
         assert_eq!(got[1].payload, r#"{"version":2}"#);
-        back.lose().await;
+        back.lose_connection().await;
     }
 }

@@ -1,4 +1,5 @@
-//! Laws of what waits for one client, under random offers, commits, acknowledgements, pages and broken connections.
+//! Invariants of the outbound queue under random offers, commits, acknowledgments, reads and
+//! reconnects.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,11 +11,11 @@ use umbel_core::{
 };
 
 use crate::broker::{
-    delivery::{Bounds, Delivery, cost, packet_id},
-    outbound::{Acknowledged, Offered, Outbound, PageRequest},
+    delivery::{Delivery, QueueLimits, cost, packet_id},
+    outbound::{AckEffect, OfferResult, Outbound, PageRequest},
 };
 
-const BOUNDS: Bounds = Bounds {
+const BOUNDS: QueueLimits = QueueLimits {
     window_messages: 6,
     window_bytes: 100_000,
     stored_messages: 40,
@@ -135,7 +136,7 @@ impl Model {
     fn offer(&mut self) {
         self.offered += 1;
         let delivery = message(self.offered);
-        if let Offered::ToStore(sequence) =
+        if let OfferResult::ToStore(sequence) =
             self.outbound.offer_durable(delivery.clone(), &BOUNDS, true)
         {
             let delivery = Delivery {
@@ -159,7 +160,7 @@ impl Model {
         }
     }
 
-    /// Nobody knows what became of a row, and it is committed after all.
+    /// Reports an unknown outcome for a row that does commit.
     fn lose(&mut self, sequence: Option<u64>) {
         let Some(sequence) = sequence else { return };
         let delivery = self.proposed.get(&sequence).expect("proposed").clone();
@@ -175,7 +176,7 @@ impl Model {
         self.take();
     }
 
-    /// Storage is read without the lock: everything may happen before what was read is taken.
+    /// Reads storage without the lock, so any step may run before the page is applied.
     fn read(&mut self) {
         let Some(request) = self.outbound.wants_page(&BOUNDS) else {
             return;
@@ -216,7 +217,7 @@ impl Model {
         let earlier = self.rows.range(..sequence).map(|(sequence, _)| *sequence);
         for earlier in earlier {
             let is_past = self.sent.contains(&earlier) || self.done.contains(&earlier);
-            assert!(is_past, "{earlier} was passed over by {sequence}");
+            assert!(is_past, "{earlier} was overtaken by {sequence}");
         }
         self.sent.push(sequence);
         assert!(self.sent.len() <= WINDOW, "the window is exceeded");
@@ -225,7 +226,7 @@ impl Model {
     fn acknowledge(&mut self, sequence: Option<u64>) {
         let Some(sequence) = sequence else { return };
         let done = self.outbound.finish(packet_id(sequence), Qos::AtLeastOnce);
-        assert_eq!(done, Acknowledged::Finished(sequence));
+        assert_eq!(done, AckEffect::Finished(sequence));
         self.outbound.begin_delete(sequence);
         self.sent.retain(|sent| *sent != sequence);
         self.acknowledged.push(sequence);
@@ -259,7 +260,8 @@ impl Model {
         self.done.clear();
     }
 
-    /// Everything proposed is committed and the client takes everything: what was committed arrives.
+    /// Commits all proposals, acknowledges everything, and checks that every committed message
+    /// arrived.
     fn drain(&mut self) {
         while let Some(sequence) = self.proposed.keys().next().copied() {
             self.settle(Some(sequence), true);
@@ -311,17 +313,20 @@ fn packet_identifiers_are_never_zero_and_follow_from_the_sequence() {
 
 #[test]
 fn a_stuck_message_blocks_the_reuse_of_its_identifier() {
-    let bounds = Bounds {
+    let bounds = QueueLimits {
         window_messages: 10,
         ..BOUNDS
     };
     let mut outbound = Outbound::starting_at(1);
-    assert_eq!(outbound.offer(message(0), &bounds, false), Offered::Queued);
+    assert_eq!(
+        outbound.offer(message(0), &bounds, false),
+        OfferResult::Queued
+    );
     let stuck = outbound.next(10).expect("sent").sequence;
     for number in 1..65_535 {
         assert_eq!(
             outbound.offer(message(number), &bounds, false),
-            Offered::Queued
+            OfferResult::Queued
         );
         let sequence = outbound.next(10).expect("sent").sequence;
         assert_ne!(packet_id(sequence), packet_id(stuck));
@@ -337,7 +342,7 @@ fn a_stuck_message_blocks_the_reuse_of_its_identifier() {
 }
 
 #[test]
-fn a_row_that_goes_while_it_is_read_is_neither_sent_again_nor_counted_twice() {
+fn a_row_deleted_during_a_read_is_neither_resent_nor_counted_twice() {
     let mut model = Model::new();
     for _ in 0..3 {
         model.run(Step::Offer);
@@ -346,7 +351,7 @@ fn a_row_that_goes_while_it_is_read_is_neither_sent_again_nor_counted_twice() {
     model.run(Step::Send);
     model.run(Step::AcknowledgeOldest);
     model.run(Step::Reconnect);
-    model.run(Step::Read); // meets all three rows
+    model.run(Step::Read); // The read sees all three rows.
     model.run(Step::Delete);
     model.run(Step::Take);
     assert_eq!(model.outbound.queued(), 2);

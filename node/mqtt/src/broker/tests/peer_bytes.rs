@@ -1,5 +1,5 @@
-//! Golden bytes of what brokers of two releases say to each other while a cluster is updated. A sample that changes breaks
-//! that; a new variant gets a sample at the end, and is sent only once every member knows it.
+//! Golden bytes of the RPCs between brokers. A changed sample breaks rolling upgrades. Append a
+//! sample for each new variant, and send the variant only once every node supports it.
 
 use std::{
     num::{NonZeroU16, NonZeroU32},
@@ -16,11 +16,14 @@ use umbel_core::{
 use umbel_storage::{Boot, codec};
 
 use crate::broker::peers::{
-    Ask, Reply, Tell,
-    home::{self, Acked, Attach, Attached, Held, Push, Settled, Speaker, Stage, Wanted},
+    PeerNotification, PeerRequest, PeerResponse,
+    home::{
+        self, Acked, Attach, Attached, CommitOutcome, ConnectionRef, ProxyProgress, Push, Stage,
+        SubscriptionRequest,
+    },
     routes::{
-        self, Advertisement, Deliver, Delivered, Dest, MessageId, Own, PageAsk, Pick, Picked,
-        Reason, RetainedPage,
+        self, Advertisement, Deliver, DeliveryOutcome, Dest, MessageId, OwnTopicScope, Pick,
+        Picked, RetainedPage, RetainedPageRequest, WireEvictReason,
     },
 };
 
@@ -35,8 +38,8 @@ fn client() -> ClientId {
     ClientId::parse("a").expect("an id")
 }
 
-fn speaker() -> Speaker {
-    Speaker {
+fn speaker() -> ConnectionRef {
+    ConnectionRef {
         client: client(),
         epoch: SessionEpoch(7),
     }
@@ -63,7 +66,7 @@ fn message() -> Arc<Message> {
     })
 }
 
-fn deliver(own: Own) -> Deliver {
+fn deliver(own: OwnTopicScope) -> Deliver {
     Deliver {
         id: ID,
         message: message(),
@@ -85,42 +88,42 @@ fn pick() -> Pick {
     }
 }
 
-fn asks_about_routes() -> Vec<routes::Ask> {
+fn route_requests() -> Vec<routes::RouteRequest> {
     let (filter, term) = ("f".to_owned(), Term(5));
     vec![
-        routes::Ask::Advertise(Advertisement {
+        routes::RouteRequest::Advertise(Advertisement {
             boot: Boot(2),
             stream: 3,
             sequence: 4,
             items: vec![
-                routes::Item::Open { dest: NODE, term },
-                routes::Item::Put {
+                routes::RouteUpdate::Open { dest: NODE, term },
+                routes::RouteUpdate::Put {
                     dest: SHARD,
                     filter: filter.clone(),
                     connected: true,
                 },
-                routes::Item::Remove {
+                routes::RouteUpdate::Remove {
                     dest: NODE,
                     filter: filter.clone(),
                 },
-                routes::Item::Close { dest: SHARD, term },
+                routes::RouteUpdate::Close { dest: SHARD, term },
             ],
         }),
-        routes::Ask::Deliver(deliver(Own::None)),
-        routes::Ask::Pick(pick()),
-        routes::Ask::Retain {
+        routes::RouteRequest::Deliver(deliver(OwnTopicScope::None)),
+        routes::RouteRequest::Pick(pick()),
+        routes::RouteRequest::Retain {
             message: message(),
             is_patient: true,
         },
-        routes::Ask::RetainedPage(PageAsk {
+        routes::RouteRequest::RetainedPage(RetainedPageRequest {
             filter,
             shards: vec![ShardId(3)],
             after: Some("t".to_owned()),
             limit: 9,
             committed: true,
         }),
-        routes::Ask::Returned(vec![ID]),
-        routes::Ask::RetainFrom {
+        routes::RouteRequest::Returned(vec![ID]),
+        routes::RouteRequest::RetainFrom {
             message: message(),
             is_patient: true,
             epoch: SessionEpoch(7),
@@ -128,10 +131,10 @@ fn asks_about_routes() -> Vec<routes::Ask> {
     ]
 }
 
-fn asks_about_sessions() -> Vec<home::Ask> {
+fn session_requests() -> Vec<home::SessionRequest> {
     let packet = NonZeroU16::MIN;
     vec![
-        home::Ask::Attach(Box::new(Attach {
+        home::SessionRequest::Attach(Box::new(Attach {
             speaker: speaker(),
             generation: 1,
             boot: Boot(2),
@@ -141,12 +144,12 @@ fn asks_about_sessions() -> Vec<home::Ask> {
             highest: 6,
             sent: Some(5),
         })),
-        home::Ask::Received(speaker(), 4),
-        home::Ask::Remember(speaker(), packet),
-        home::Ask::Free(speaker(), packet),
-        home::Ask::Subscribe(
+        home::SessionRequest::Received(speaker(), 4),
+        home::SessionRequest::Remember(speaker(), packet),
+        home::SessionRequest::Free(speaker(), packet),
+        home::SessionRequest::Subscribe(
             speaker(),
-            vec![Wanted {
+            vec![SubscriptionRequest {
                 filter: "f".to_owned(),
                 qos: Qos::ExactlyOnce,
                 no_local: true,
@@ -156,8 +159,8 @@ fn asks_about_sessions() -> Vec<home::Ask> {
                 retained_if_new: true,
             }],
         ),
-        home::Ask::Unsubscribe(speaker(), vec!["f".to_owned()]),
-        home::Ask::Hold(vec![Held {
+        home::SessionRequest::Unsubscribe(speaker(), vec!["f".to_owned()]),
+        home::SessionRequest::Hold(vec![ProxyProgress {
             speaker: speaker(),
             generation: 1,
             received: 4,
@@ -166,23 +169,23 @@ fn asks_about_sessions() -> Vec<home::Ask> {
     ]
 }
 
-fn replies_about_routes() -> Vec<routes::Reply> {
-    let delivered = routes::Reply::Delivered {
-        others: Delivered::Done { matched: true },
-        own: Delivered::QuotaExceeded,
+fn route_responses() -> Vec<routes::RouteResponse> {
+    let delivered = routes::RouteResponse::Delivered {
+        others: DeliveryOutcome::Done { matched: true },
+        own: DeliveryOutcome::QuotaExceeded,
         shards: vec![
-            (ShardId(3), Delivered::TooLarge),
-            (ShardId(4), Delivered::Unavailable),
+            (ShardId(3), DeliveryOutcome::TooLarge),
+            (ShardId(4), DeliveryOutcome::Unavailable),
         ],
     };
     vec![
-        routes::Reply::Heard,
-        routes::Reply::Missed,
+        routes::RouteResponse::Heard,
+        routes::RouteResponse::Missed,
         delivered,
-        routes::Reply::Picked(Picked::Taken(Delivered::Unavailable)),
-        routes::Reply::Picked(Picked::Nobody),
-        routes::Reply::Kept(Delivered::Done { matched: false }),
-        routes::Reply::RetainedPage(RetainedPage {
+        routes::RouteResponse::Picked(Picked::Taken(DeliveryOutcome::Unavailable)),
+        routes::RouteResponse::Picked(Picked::Nobody),
+        routes::RouteResponse::Kept(DeliveryOutcome::Done { matched: false }),
+        routes::RouteResponse::RetainedPage(RetainedPage {
             messages: vec![Message::clone(&message())],
             next: Some("t".to_owned()),
             refused: vec![ShardId(3)],
@@ -190,35 +193,35 @@ fn replies_about_routes() -> Vec<routes::Reply> {
     ]
 }
 
-fn replies_about_sessions() -> Vec<home::Reply> {
+fn session_responses() -> Vec<home::SessionResponse> {
     vec![
-        home::Reply::Attached(Box::new(Attached {
+        home::SessionResponse::Attached(Box::new(Attached {
             inbound: vec![NonZeroU16::MIN],
             subscriptions: 2,
         })),
-        home::Reply::Settled(Settled::Done),
-        home::Reply::Settled(Settled::QuotaExceeded),
-        home::Reply::Settled(Settled::TooLarge),
-        home::Reply::Settled(Settled::Unavailable),
-        home::Reply::Subscribed(vec![true], Settled::Done),
-        home::Reply::Unsubscribed(vec![false], Settled::Done),
-        home::Reply::Lost(vec![1]),
-        home::Reply::NotHere,
-        home::Reply::NotAttached,
-        home::Reply::Stale,
-        home::Reply::Full,
+        home::SessionResponse::Settled(CommitOutcome::Done),
+        home::SessionResponse::Settled(CommitOutcome::QuotaExceeded),
+        home::SessionResponse::Settled(CommitOutcome::TooLarge),
+        home::SessionResponse::Settled(CommitOutcome::Unavailable),
+        home::SessionResponse::Subscribed(vec![true], CommitOutcome::Done),
+        home::SessionResponse::Unsubscribed(vec![false], CommitOutcome::Done),
+        home::SessionResponse::Lost(vec![1]),
+        home::SessionResponse::NotHere,
+        home::SessionResponse::NotAttached,
+        home::SessionResponse::Stale,
+        home::SessionResponse::Full,
     ]
 }
 
-fn notices() -> Vec<Tell> {
+fn notices() -> Vec<PeerNotification> {
     let evict = |reason| {
-        Tell::Routes(routes::Tell::Evict {
+        PeerNotification::Routes(routes::RouteNotification::Evict {
             client: client(),
             epoch: SessionEpoch(7),
             reason,
         })
     };
-    let item = home::Item {
+    let item = home::PushedMessage {
         sequence: 4,
         message: message(),
         qos: Qos::AtLeastOnce,
@@ -239,21 +242,25 @@ fn notices() -> Vec<Tell> {
         sequences: vec![4],
     };
     vec![
-        Tell::Routes(routes::Tell::Deliver(deliver(Own::Everywhere))),
-        Tell::Routes(routes::Tell::Deliver(deliver(Own::Here))),
-        Tell::Routes(routes::Tell::Pick(pick())),
-        evict(Reason::TakenOver),
-        evict(Reason::Administrative),
-        evict(Reason::NotAuthorized),
-        Tell::Home(home::Tell::Push(Box::new(push))),
-        Tell::Home(home::Tell::Acked(vec![acked])),
-        Tell::Home(home::Tell::Detach(speaker(), Some(4))),
-        Tell::Home(home::Tell::Ended(speaker())),
+        PeerNotification::Routes(routes::RouteNotification::Deliver(deliver(
+            OwnTopicScope::Everywhere,
+        ))),
+        PeerNotification::Routes(routes::RouteNotification::Deliver(deliver(
+            OwnTopicScope::Here,
+        ))),
+        PeerNotification::Routes(routes::RouteNotification::Pick(pick())),
+        evict(WireEvictReason::TakenOver),
+        evict(WireEvictReason::Administrative),
+        evict(WireEvictReason::NotAuthorized),
+        PeerNotification::Home(home::SessionNotification::Push(Box::new(push))),
+        PeerNotification::Home(home::SessionNotification::Acked(vec![acked])),
+        PeerNotification::Home(home::SessionNotification::Detach(speaker(), Some(4))),
+        PeerNotification::Home(home::SessionNotification::Ended(speaker())),
     ]
 }
 
-/// The bytes behind the format byte; they are read as what was written.
-fn said<T: Serialize + DeserializeOwned>(message: &T) -> String {
+/// Checks the round trip, and returns the bytes after the format byte as hex.
+fn encode_hex<T: Serialize + DeserializeOwned>(message: &T) -> String {
     let bytes = codec::encode(1, message).expect("encodes");
     let read: T = codec::decode(1, &bytes).expect("it reads what it writes");
     assert_eq!(codec::encode(1, &read).as_ref(), Ok(&bytes));
@@ -261,28 +268,28 @@ fn said<T: Serialize + DeserializeOwned>(message: &T) -> String {
 }
 
 #[test]
-fn questions_between_brokers_keep_their_bytes() {
-    let routes = asks_about_routes().into_iter().map(Ask::Routes);
-    let asks = routes.chain(asks_about_sessions().into_iter().map(Ask::Home));
-    let said: Vec<_> = asks.map(|ask| said(&ask)).collect();
-    assert_eq!(said, ASKS, "{said:#?}");
+fn request_encoding_is_stable() {
+    let routes = route_requests().into_iter().map(PeerRequest::Routes);
+    let asks = routes.chain(session_requests().into_iter().map(PeerRequest::Home));
+    let said: Vec<_> = asks.map(|ask| encode_hex(&ask)).collect();
+    assert_eq!(said, REQUESTS, "{said:#?}");
 }
 
 #[test]
-fn answers_between_brokers_keep_their_bytes() {
-    let routes = replies_about_routes().into_iter().map(Reply::Routes);
-    let replies = routes.chain(replies_about_sessions().into_iter().map(Reply::Home));
-    let said: Vec<_> = replies.map(|reply| said(&reply)).collect();
+fn response_encoding_is_stable() {
+    let routes = route_responses().into_iter().map(PeerResponse::Routes);
+    let replies = routes.chain(session_responses().into_iter().map(PeerResponse::Home));
+    let said: Vec<_> = replies.map(|reply| encode_hex(&reply)).collect();
     assert_eq!(said, REPLIES, "{said:#?}");
 }
 
 #[test]
-fn notices_between_brokers_keep_their_bytes() {
-    let said: Vec<_> = notices().iter().map(said).collect();
+fn notification_encoding_is_stable() {
+    let said: Vec<_> = notices().iter().map(encode_hex).collect();
     assert_eq!(said, NOTICES, "{said:#?}");
 }
 
-const ASKS: [&str; 14] = [
+const REQUESTS: [&str; 14] = [
     "00000203040400000205010103016601020002016603010305",
     "000102fb2c0101740170010101016106010801010101016301017201016401016b01760101030000",
     "000202fb2c0101740170010101016106010801010101016301017201016401016b0176016601030100",

@@ -1,26 +1,26 @@
-//! What MQTT 5 lets a message and a subscription say.
+//! MQTT 5 message properties and subscription options.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
 use bytes::Bytes;
 use umbel_core::message::{Message, Qos};
 
-use super::fixture::{Client, Said, V3, V5, World, hello, messages};
+use super::fixture::{Client, Fixture, ServerPacket, V3, V5, connect_as, messages};
 use crate::{
-    broker::PublishRefused,
+    broker::PublishError,
     packet::{Packet, Subscription, Unsubscribe},
 };
 
 #[tokio::test]
 async fn overlapping_subscriptions_give_one_message_with_all_identifiers() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5)).await;
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe_with("a/#", Some(1), |options| options.qos = Qos::AtMostOnce);
     reader.subscribe_with("a/+", Some(2), |options| options.qos = Qos::AtLeastOnce);
     reader.subscribe_with("a/b", None, |options| options.qos = Qos::AtMostOnce);
-    let mut other = world.connect(hello("other", V5)).await;
+    let mut other = world.connect(connect_as("other", V5)).await;
     other.subscribe("#", Qos::AtMostOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a/b", "x", Qos::ExactlyOnce);
     let got = reader.messages();
     assert_eq!(got.len(), 1, "MQTT-3.3.4-2");
@@ -33,11 +33,11 @@ async fn overlapping_subscriptions_give_one_message_with_all_identifiers() {
 
 #[tokio::test]
 async fn subscribing_again_replaces_options_and_identifier() {
-    let world = World::new();
-    let mut client = world.connect(hello("client", V5)).await;
+    let world = Fixture::new();
+    let mut client = world.connect(connect_as("client", V5)).await;
     client.subscribe_with("a", Some(1), |options| options.qos = Qos::AtMostOnce);
     client.subscribe_with("a", Some(7), |options| options.qos = Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "x", Qos::AtLeastOnce);
     let got = client.messages();
     assert_eq!(
@@ -49,8 +49,8 @@ async fn subscribing_again_replaces_options_and_identifier() {
 
 #[tokio::test]
 async fn no_local_spares_a_client_its_own_messages() {
-    let world = World::new();
-    let mut client = world.connect(hello("client", V5)).await;
+    let world = Fixture::new();
+    let mut client = world.connect(connect_as("client", V5)).await;
     client.subscribe_with("a", None, |options| options.no_local = true);
     client.subscribe("b", Qos::AtMostOnce);
     let said = client.publish("a", "own", Qos::AtMostOnce);
@@ -59,19 +59,19 @@ async fn no_local_spares_a_client_its_own_messages() {
         messages(client.publish("b", "own", Qos::AtMostOnce)).len(),
         1
     );
-    let mut other = world.connect(hello("other", V5)).await;
+    let mut other = world.connect(connect_as("other", V5)).await;
     other.publish("a", "other's", Qos::AtMostOnce);
     assert_eq!(client.payloads(), ["other's"]);
 }
 
 #[tokio::test]
-async fn what_a_publisher_says_travels_with_the_message() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5)).await;
-    let mut old = world.connect(hello("old", V3)).await;
+async fn publish_properties_are_forwarded() {
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
+    let mut old = world.connect(connect_as("old", V3)).await;
     reader.subscribe("a", Qos::AtMostOnce);
     old.subscribe("a", Qos::AtMostOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     let publish = writer.message_with("a", "x", Qos::AtMostOnce, |said| {
         said.message.user = vec![
             ("k".to_owned(), "1".to_owned()),
@@ -94,46 +94,46 @@ async fn what_a_publisher_says_travels_with_the_message() {
 }
 
 #[tokio::test]
-async fn a_message_that_waits_longer_than_it_lives_is_dropped() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5)).await;
+async fn a_message_that_expires_in_the_queue_is_dropped() {
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     let publish = writer.message_with("a", "x", Qos::AtLeastOnce, |said| {
         said.message_expiry = Some(1);
     });
     writer.send(Packet::Publish(publish));
     world.clock.advance_seconds(2);
-    assert!(reader.hear().is_empty());
+    assert!(reader.receive().is_empty());
     assert_eq!(world.broker.totals().inflight, 0);
 }
 
 #[tokio::test]
 async fn a_message_larger_than_the_client_takes_is_dropped_and_the_next_one_comes() {
-    let world = World::new();
-    let reader = hello("reader", V5)
+    let world = Fixture::new();
+    let reader = connect_as("reader", V5)
         .persistent()
         .receive_maximum(1)
         .change(|connect| connect.maximum_packet_size = NonZeroU32::new(100));
     let mut reader = world.connect(reader).await;
     reader.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", &"x".repeat(200), Qos::AtLeastOnce);
     writer.publish("a", "small", Qos::AtLeastOnce);
     assert_eq!(reader.payloads(), ["small"], "MQTT-3.1.2-25");
 }
 
 #[tokio::test]
-async fn text_that_is_none_is_refused() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
+async fn an_invalid_utf8_payload_is_rejected() {
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     let mut publish = writer.message_with("a", "", Qos::AtLeastOnce, |said| {
         said.message.payload_is_utf8 = Some(true);
     });
     publish.payload = Bytes::from_static(&[0xff, 0xfe]);
     assert_eq!(
         writer.send(Packet::Publish(publish)),
-        [Said::PubAck(1, 0x99)]
+        [ServerPacket::PubAck(1, 0x99)]
     );
 }
 
@@ -153,19 +153,19 @@ fn subscribe_to(client: &mut Client, filters: &[&str]) -> Vec<u8> {
         })
         .collect();
     match client.send(Packet::Subscribe(all)).remove(0) {
-        Said::SubAck(_, codes) => codes,
+        ServerPacket::SubAck(_, codes) => codes,
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
-async fn a_filter_that_finds_no_room_is_refused_beside_those_that_do() {
-    let world = World::with(|config| config.subscriptions_max = 3);
+async fn only_filters_over_the_limit_are_rejected() {
+    let world = Fixture::with(|config| config.subscriptions_max = 3);
     for version in [V3, V5] {
-        let mut client = world.connect(hello("client", version)).await;
+        let mut client = world.connect(connect_as("client", version)).await;
         let no = if version == V5 { 0x97 } else { 0x80 };
         assert_eq!(subscribe_to(&mut client, &["a", "b", "a"]), [0, 0, 0]);
-        // what is there already takes no room
+        // Existing filters do not count again.
         assert_eq!(
             subscribe_to(&mut client, &["b", "a", "c", "d"]),
             [0, 0, 0, no]
@@ -175,8 +175,8 @@ async fn a_filter_that_finds_no_room_is_refused_beside_those_that_do() {
 
 #[tokio::test]
 async fn thousands_of_filters_come_in_one_packet_and_go_in_another() {
-    let world = World::new();
-    let mut client = world.connect(hello("client", V3)).await;
+    let world = Fixture::new();
+    let mut client = world.connect(connect_as("client", V3)).await;
     let filters: Vec<_> = (0..5_000).map(|n| format!("plant/{n}")).collect();
     let filters: Vec<_> = filters.iter().map(String::as_str).collect();
     assert_eq!(subscribe_to(&mut client, &filters), vec![0; 5_000]);
@@ -190,10 +190,10 @@ async fn thousands_of_filters_come_in_one_packet_and_go_in_another() {
 }
 
 #[tokio::test]
-async fn a_filter_that_is_none_is_refused_beside_those_that_are() {
-    let world = World::new();
+async fn only_invalid_filters_are_rejected() {
+    let world = Fixture::new();
     for (version, no) in [(V3, 0x80), (V5, 0x8f)] {
-        let mut client = world.connect(hello("client", version)).await;
+        let mut client = world.connect(connect_as("client", version)).await;
         let odd = [
             "a/#/b",
             "a#",
@@ -220,18 +220,18 @@ async fn a_filter_that_is_none_is_refused_beside_those_that_are() {
 
 #[tokio::test]
 async fn filters_and_topics_beyond_the_limits_are_refused() {
-    let world = World::with(|config| config.topics.levels_max = 3);
-    let mut client = world.connect(hello("client", V5)).await;
+    let world = Fixture::with(|config| config.topics.levels_max = 3);
+    let mut client = world.connect(connect_as("client", V5)).await;
     let said = client.subscribe("a/b/c/d", Qos::AtMostOnce);
-    assert!(matches!(&said[..], [Said::SubAck(_, codes)] if *codes == [0x8f]));
+    assert!(matches!(&said[..], [ServerPacket::SubAck(_, codes)] if *codes == [0x8f]));
     let said = client.publish("a/b/c/d", "x", Qos::AtLeastOnce);
-    assert!(matches!(said[..], [Said::PubAck(_, 0x90)]));
+    assert!(matches!(said[..], [ServerPacket::PubAck(_, 0x90)]));
 }
 
 #[tokio::test]
 async fn a_message_from_outside_is_routed_like_a_clients() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5)).await;
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe("a", Qos::AtLeastOnce);
     let message = |topic: &str, retain| Message {
         retain,
@@ -255,9 +255,9 @@ async fn a_message_from_outside_is_routed_like_a_clients() {
     );
     assert_eq!(world.fleet.requests.lock().len(), 1);
     let refused = world.broker.publish_external(message(shadow, true)).await;
-    assert_eq!(refused, Err(PublishRefused::Retain));
+    assert_eq!(refused, Err(PublishError::Retain));
     assert!(matches!(
         world.broker.publish_external(message("a/+", false)).await,
-        Err(PublishRefused::Topic(_))
+        Err(PublishError::Topic(_))
     ));
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use umbel_core::message::Qos;
 
-use super::fixture::{Got, Said, V3, V5, World, ack, hello, messages, only};
+use super::fixture::{
+    Fixture, ReceivedMessage, ServerPacket, V3, V5, ack, connect_as, messages, only,
+};
 use crate::{
     packet::{Ack, Packet},
     reason::ReasonCode,
@@ -12,16 +14,16 @@ use crate::{
 
 #[tokio::test]
 async fn a_message_is_delivered_with_the_lower_of_both_qualities() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5)).await;
-    let mut writer = world.connect(hello("writer", V3)).await;
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V3)).await;
     for (filter, granted) in [
         ("zero", Qos::AtMostOnce),
         ("one", Qos::AtLeastOnce),
         ("two", Qos::ExactlyOnce),
     ] {
         assert!(
-            matches!(only(&reader.subscribe(filter, granted)), Said::SubAck(_, codes) if *codes == [granted as u8])
+            matches!(only(&reader.subscribe(filter, granted)), ServerPacket::SubAck(_, codes) if *codes == [granted as u8])
         );
     }
     for qos in [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce] {
@@ -35,70 +37,76 @@ async fn a_message_is_delivered_with_the_lower_of_both_qualities() {
 }
 
 #[tokio::test]
-async fn a_publish_nobody_wants_is_acknowledged_in_the_same_turn_without_log_work() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
+async fn a_publish_without_subscribers_is_acknowledged_immediately_without_a_log_write() {
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     let proposals = world.ledger.proposals();
     assert_eq!(
         writer.publish("a", "x", Qos::AtLeastOnce),
-        [Said::PubAck(1, 0x10)]
+        [ServerPacket::PubAck(1, 0x10)]
     );
-    let mut old = world.connect(hello("old", V3)).await;
+    let mut old = world.connect(connect_as("old", V3)).await;
     assert_eq!(
         old.publish("a", "x", Qos::AtLeastOnce),
-        [Said::PubAck(1, 0)]
+        [ServerPacket::PubAck(1, 0)]
     );
-    let mut reader = world.connect(hello("reader", V5)).await;
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe("a", Qos::AtLeastOnce);
     assert_eq!(
         writer.publish("a", "x", Qos::AtLeastOnce),
-        [Said::PubAck(2, 0)]
+        [ServerPacket::PubAck(2, 0)]
     );
     assert_eq!(world.ledger.proposals(), proposals);
 }
 
 #[tokio::test]
-async fn exactly_once_from_a_client_has_one_effect_whatever_is_repeated() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5)).await;
+async fn a_repeated_qos_2_publish_has_one_effect() {
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe("a", Qos::AtMostOnce);
-    let mut writer = world.connect(hello("writer", V3)).await;
+    let mut writer = world.connect(connect_as("writer", V3)).await;
     let publish = writer.message("a", "once", Qos::ExactlyOnce);
     assert_eq!(
         writer.send(Packet::Publish(publish.clone())),
-        [Said::PubRec(1, 0)]
+        [ServerPacket::PubRec(1, 0)]
     );
     let mut again = publish.clone();
     again.dup = true;
-    assert_eq!(writer.send(Packet::Publish(again)), [Said::PubRec(1, 0)]);
-    assert_eq!(writer.pubrel(1), [Said::PubComp(1, 0)]);
-    assert_eq!(writer.pubrel(1), [Said::PubComp(1, 0)]);
+    assert_eq!(
+        writer.send(Packet::Publish(again)),
+        [ServerPacket::PubRec(1, 0)]
+    );
+    assert_eq!(writer.pubrel(1), [ServerPacket::PubComp(1, 0)]);
+    assert_eq!(writer.pubrel(1), [ServerPacket::PubComp(1, 0)]);
     assert_eq!(reader.payloads(), ["once"]);
     // the identifier is free again
-    assert_eq!(writer.send(Packet::Publish(publish)), [Said::PubRec(1, 0)]);
+    assert_eq!(
+        writer.send(Packet::Publish(publish)),
+        [ServerPacket::PubRec(1, 0)]
+    );
     assert_eq!(reader.payloads(), ["once"]);
 }
 
 #[tokio::test]
-async fn a_release_of_an_unknown_identifier_says_so_in_version_five() {
-    let world = World::new();
-    let mut five = world.connect(hello("five", V5)).await;
-    assert_eq!(five.pubrel(9), [Said::PubComp(9, 0x92)]);
-    assert_eq!(five.pubrec(9), [Said::PubRel(9, 0x92)]);
+async fn an_unknown_packet_identifier_gets_a_reason_code_in_v5() {
+    let world = Fixture::new();
+    let mut five = world.connect(connect_as("five", V5)).await;
+    assert_eq!(five.pubrel(9), [ServerPacket::PubComp(9, 0x92)]);
+    assert_eq!(five.pubrec(9), [ServerPacket::PubRel(9, 0x92)]);
     assert!(five.puback(9).is_empty());
     assert!(five.pubcomp(9).is_empty());
 }
 
 #[tokio::test]
 async fn exactly_once_to_a_client_goes_through_release_and_completion() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5)).await;
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe("a", Qos::ExactlyOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "x", Qos::ExactlyOnce);
     let id = reader.messages()[0].id;
-    assert_eq!(reader.pubrec(id), [Said::PubRel(id, 0)]);
-    assert_eq!(reader.pubrec(id), [Said::PubRel(id, 0)]);
+    assert_eq!(reader.pubrec(id), [ServerPacket::PubRel(id, 0)]);
+    assert_eq!(reader.pubrec(id), [ServerPacket::PubRel(id, 0)]);
     assert!(
         reader.puback(id).is_empty(),
         "the wrong acknowledgement changes nothing"
@@ -109,11 +117,13 @@ async fn exactly_once_to_a_client_goes_through_release_and_completion() {
 }
 
 #[tokio::test]
-async fn a_message_the_client_refuses_on_receipt_is_done_with() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5).receive_maximum(1)).await;
+async fn an_error_pubrec_completes_the_delivery() {
+    let world = Fixture::new();
+    let mut reader = world
+        .connect(connect_as("reader", V5).receive_maximum(1))
+        .await;
     reader.subscribe("a", Qos::ExactlyOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "1", Qos::ExactlyOnce);
     writer.publish("a", "2", Qos::ExactlyOnce);
     let first = reader.messages().remove(0);
@@ -132,19 +142,21 @@ async fn a_message_the_client_refuses_on_receipt_is_done_with() {
 #[tokio::test]
 async fn the_clients_receive_maximum_is_never_exceeded() {
     for qos in [Qos::AtLeastOnce, Qos::ExactlyOnce] {
-        let world = World::new();
-        let mut reader = world.connect(hello("reader", V5).receive_maximum(3)).await;
+        let world = Fixture::new();
+        let mut reader = world
+            .connect(connect_as("reader", V5).receive_maximum(3))
+            .await;
         reader.subscribe("a", qos);
-        let mut writer = world.connect(hello("writer", V5)).await;
+        let mut writer = world.connect(connect_as("writer", V5)).await;
         for number in 0..20 {
             writer.publish("a", &number.to_string(), qos);
             writer.pubrel(number + 1);
         }
-        let mut held: Vec<Got> = reader.messages();
+        let mut held: Vec<ReceivedMessage> = reader.messages();
         let mut heard: Vec<String> = held.iter().map(|got| got.payload.clone()).collect();
         while !held.is_empty() {
             assert!(held.len() <= 3);
-            assert!(reader.hear().is_empty());
+            assert!(reader.receive().is_empty());
             let id = held.remove(0).id;
             let said = if qos == Qos::AtLeastOnce {
                 reader.puback(id)
@@ -152,7 +164,7 @@ async fn the_clients_receive_maximum_is_never_exceeded() {
                 let said = reader.pubrec(id);
                 assert_eq!(
                     said,
-                    [Said::PubRel(id, 0)],
+                    [ServerPacket::PubRel(id, 0)],
                     "PUBREC does not open the window"
                 );
                 reader.pubcomp(id)
@@ -167,21 +179,21 @@ async fn the_clients_receive_maximum_is_never_exceeded() {
 }
 
 #[tokio::test]
-async fn a_client_that_sends_more_at_once_than_it_was_told_loses_neither_messages_nor_connection() {
+async fn exceeding_the_receive_maximum_loses_neither_messages_nor_the_connection() {
     for version in [V3, V5] {
-        let world = World::with(|config| config.receive_maximum = 2);
-        let mut reader = world.connect(hello("reader", V5)).await;
+        let world = Fixture::with(|config| config.receive_maximum = 2);
+        let mut reader = world.connect(connect_as("reader", V5)).await;
         reader.subscribe("a", Qos::AtMostOnce);
-        let mut writer = world.connect(hello("writer", version)).await;
+        let mut writer = world.connect(connect_as("writer", version)).await;
         let told = writer.answer.receive_maximum.map(std::num::NonZero::get);
         assert_eq!(told, Some(2));
-        // as libraries do that send everything again when they are back
+        // Some libraries resend everything at once after a reconnect.
         for id in 1..=50 {
             let said = writer.publish("a", &id.to_string(), Qos::ExactlyOnce);
-            assert_eq!(said, [Said::PubRec(id, 0)]);
+            assert_eq!(said, [ServerPacket::PubRec(id, 0)]);
         }
         for id in 1..=50 {
-            assert_eq!(writer.pubrel(id), [Said::PubComp(id, 0)]);
+            assert_eq!(writer.pubrel(id), [ServerPacket::PubComp(id, 0)]);
         }
         let all: Vec<_> = (1..=50).map(|id: u16| id.to_string()).collect();
         assert_eq!(reader.payloads(), all);
@@ -189,19 +201,19 @@ async fn a_client_that_sends_more_at_once_than_it_was_told_loses_neither_message
 }
 
 #[tokio::test]
-async fn completed_messages_make_room_in_the_servers_receive_maximum() {
-    let world = World::with(|config| config.receive_maximum = 1);
-    let mut writer = world.connect(hello("writer", V5)).await;
+async fn completed_messages_free_the_receive_maximum() {
+    let world = Fixture::with(|config| config.receive_maximum = 1);
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for round in 0..5 {
         let id = round * 2 + 1;
         assert_eq!(
             writer.publish("a", "x", Qos::ExactlyOnce),
-            [Said::PubRec(id, 0x10)]
+            [ServerPacket::PubRec(id, 0x10)]
         );
-        assert_eq!(writer.pubrel(id), [Said::PubComp(id, 0)]);
+        assert_eq!(writer.pubrel(id), [ServerPacket::PubComp(id, 0)]);
         assert_eq!(
             writer.publish("a", "x", Qos::AtLeastOnce),
-            [Said::PubAck(id + 1, 0x10)]
+            [ServerPacket::PubAck(id + 1, 0x10)]
         );
     }
 }
@@ -209,8 +221,8 @@ async fn completed_messages_make_room_in_the_servers_receive_maximum() {
 #[tokio::test]
 async fn acknowledgements_leave_in_the_order_of_the_messages() {
     let gate = Arc::new(tokio::sync::Semaphore::new(0));
-    let world = World::with_gate(&gate);
-    let mut device = world.connect(hello("d1", V5)).await;
+    let world = Fixture::with_gate(&gate);
+    let mut device = world.connect(connect_as("d1", V5)).await;
     let update = "$aws/things/d1/shadow/update";
     assert!(device.publish(update, "{}", Qos::AtLeastOnce).is_empty());
     assert!(
@@ -221,12 +233,15 @@ async fn acknowledgements_leave_in_the_order_of_the_messages() {
     assert!(device.subscribe("b", Qos::AtLeastOnce).is_empty());
     gate.add_permits(1);
     world.settle().await;
-    assert_eq!(device.hear(), [Said::PubAck(1, 0), Said::PubAck(2, 0x10)]);
+    assert_eq!(
+        device.receive(),
+        [ServerPacket::PubAck(1, 0), ServerPacket::PubAck(2, 0x10)]
+    );
     gate.add_permits(1);
     world.settle().await;
     assert_eq!(
-        device.hear(),
-        [Said::PubAck(3, 0), Said::SubAck(4, vec![1])]
+        device.receive(),
+        [ServerPacket::PubAck(3, 0), ServerPacket::SubAck(4, vec![1])]
     );
     let verbs: Vec<_> = world
         .fleet
@@ -241,8 +256,8 @@ async fn acknowledgements_leave_in_the_order_of_the_messages() {
 #[tokio::test]
 async fn a_connection_with_much_to_acknowledge_is_not_read() {
     let gate = Arc::new(tokio::sync::Semaphore::new(0));
-    let world = World::with_gate(&gate);
-    let mut device = world.connect(hello("d1", V3)).await;
+    let world = Fixture::with_gate(&gate);
+    let mut device = world.connect(connect_as("d1", V3)).await;
     device.publish("$aws/things/d1/shadow/update", "{}", Qos::AtLeastOnce);
     for _ in 1..200 {
         assert!(
@@ -261,7 +276,7 @@ async fn a_connection_with_much_to_acknowledge_is_not_read() {
     );
     gate.add_permits(200);
     world.settle().await;
-    assert_eq!(device.hear().len(), 200);
+    assert_eq!(device.receive().len(), 200);
     assert!(
         device
             .session
@@ -273,8 +288,8 @@ async fn a_connection_with_much_to_acknowledge_is_not_read() {
 #[tokio::test]
 async fn a_burst_of_shadow_requests_is_read_as_the_owners_answer() {
     let gate = Arc::new(tokio::sync::Semaphore::new(0));
-    let world = World::with_gate(&gate);
-    let mut device = world.connect(hello("d1", V3)).await;
+    let world = Fixture::with_gate(&gate);
+    let mut device = world.connect(connect_as("d1", V3)).await;
     let mut bursts = Vec::new();
     for _ in 0..2 {
         let mut read = 0;
@@ -285,7 +300,7 @@ async fn a_burst_of_shadow_requests_is_read_as_the_owners_answer() {
         }
         gate.add_permits(read);
         world.settle().await;
-        assert_eq!(device.hear().len(), read);
+        assert_eq!(device.receive().len(), read);
         bursts.push(read);
     }
     assert!(bursts[0] == 32 && bursts[1] > 32, "{bursts:?}");
@@ -293,10 +308,10 @@ async fn a_burst_of_shadow_requests_is_read_as_the_owners_answer() {
 
 #[tokio::test]
 async fn messages_of_one_publisher_stay_in_order() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V3)).await;
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V3)).await;
     reader.subscribe("#", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V3)).await;
+    let mut writer = world.connect(connect_as("writer", V3)).await;
     let mut sent = Vec::new();
     for number in 0..100 {
         let qos = if number % 2 == 0 {
@@ -329,10 +344,10 @@ async fn messages_of_one_publisher_stay_in_order() {
 
 #[tokio::test]
 async fn an_alias_stands_for_the_topic_it_was_given_with() {
-    let world = World::with(|config| config.topic_alias_max = 2);
-    let mut reader = world.connect(hello("reader", V5)).await;
+    let world = Fixture::with(|config| config.topic_alias_max = 2);
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe("#", Qos::AtMostOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     assert_eq!(writer.answer.topic_alias_maximum, 2);
     let alias = |number| std::num::NonZeroU16::new(number);
     for (topic, number) in [
@@ -357,13 +372,13 @@ async fn an_alias_stands_for_the_topic_it_was_given_with() {
 
 #[tokio::test]
 async fn an_alias_above_the_maximum_or_unknown_ends_the_connection() {
-    let world = World::with(|config| config.topic_alias_max = 2);
+    let world = Fixture::with(|config| config.topic_alias_max = 2);
     for (topic, number, reason) in [
         ("a", 3, ReasonCode::TopicAliasInvalid),
         ("", 3, ReasonCode::TopicAliasInvalid),
         ("", 2, ReasonCode::ProtocolError),
     ] {
-        let mut writer = world.connect(hello("writer", V5)).await;
+        let mut writer = world.connect(connect_as("writer", V5)).await;
         let publish = writer.message_with(topic, "x", Qos::AtMostOnce, |said| {
             said.topic_alias = std::num::NonZeroU16::new(number);
         });
@@ -376,11 +391,11 @@ async fn an_alias_above_the_maximum_or_unknown_ends_the_connection() {
 
 #[tokio::test]
 async fn the_server_uses_aliases_up_to_what_the_client_takes() {
-    let world = World::new();
-    let reader = hello("reader", V5).change(|connect| connect.topic_alias_maximum = 1);
+    let world = Fixture::new();
+    let reader = connect_as("reader", V5).change(|connect| connect.topic_alias_maximum = 1);
     let mut reader = world.connect(reader).await;
     reader.subscribe("#", Qos::AtMostOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for topic in ["long/one", "long/one", "long/two", "long/one"] {
         writer.publish(topic, "x", Qos::AtMostOnce);
     }
@@ -406,12 +421,12 @@ async fn the_server_uses_aliases_up_to_what_the_client_takes() {
 
 #[tokio::test]
 async fn a_quality_above_the_maximum_ends_the_connection() {
-    let world = World::with(|config| config.maximum_qos = Qos::AtLeastOnce);
-    let mut client = world.connect(hello("client", V5)).await;
+    let world = Fixture::with(|config| config.maximum_qos = Qos::AtLeastOnce);
+    let mut client = world.connect(connect_as("client", V5)).await;
     assert_eq!(client.answer.maximum_qos, Qos::AtLeastOnce);
     assert_eq!(
         client.subscribe("a", Qos::ExactlyOnce),
-        [Said::SubAck(1, vec![1])]
+        [ServerPacket::SubAck(1, vec![1])]
     );
     let publish = client.message("a", "x", Qos::ExactlyOnce);
     let close = client
@@ -421,11 +436,11 @@ async fn a_quality_above_the_maximum_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn what_only_a_server_says_ends_the_connection() {
-    let world = World::new();
-    let mut client = world.connect(hello("client", V5)).await;
+async fn a_server_only_packet_closes_the_connection() {
+    let world = Fixture::new();
+    let mut client = world.connect(connect_as("client", V5)).await;
     let close = client.try_send(Packet::PingResp).expect_err("closes");
     assert_eq!(close.reason, ReasonCode::ProtocolError);
-    let mut client = world.connect(hello("client", V5)).await;
-    assert_eq!(client.send(Packet::PingReq), [Said::Pong]);
+    let mut client = world.connect(connect_as("client", V5)).await;
+    assert_eq!(client.send(Packet::PingReq), [ServerPacket::Pong]);
 }

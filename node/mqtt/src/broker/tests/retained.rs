@@ -7,21 +7,21 @@ use umbel_core::{
     ids::SessionEpoch,
     message::{Message, Qos},
 };
-use umbel_storage::Refusal;
+use umbel_storage::ProposeError;
 
-use super::fixture::{Said, V3, V5, World, hello, messages};
+use super::fixture::{Fixture, ServerPacket, V3, V5, connect_as, messages};
 use crate::packet::{Packet, RetainHandling};
 
 #[tokio::test]
 async fn a_retained_message_reaches_later_subscribers_and_survives_a_crash() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
-    assert_eq!(writer.retain("a/b", "old"), [Said::PubAck(1, 0x10)]);
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
+    assert_eq!(writer.retain("a/b", "old"), [ServerPacket::PubAck(1, 0x10)]);
     writer.retain("a/b", "new");
     writer.retain("a/c", "other");
     let world = world.crash();
     for filter in ["a/b", "a/+", "#"] {
-        let mut reader = world.connect(hello("reader", V3)).await;
+        let mut reader = world.connect(connect_as("reader", V3)).await;
         let got = messages(reader.subscribe(filter, Qos::AtMostOnce));
         assert_eq!(
             (got[0].topic.as_str(), got[0].payload.as_str()),
@@ -35,10 +35,10 @@ async fn a_retained_message_reaches_later_subscribers_and_survives_a_crash() {
 
 #[tokio::test]
 async fn an_empty_payload_removes_and_is_delivered() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5)).await;
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe("a", Qos::AtMostOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "x");
     writer.retain("a", "");
     let got = reader.messages();
@@ -61,15 +61,15 @@ async fn an_empty_payload_removes_and_is_delivered() {
 
 #[tokio::test]
 async fn retain_handling_decides_what_a_subscription_brings() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "x");
     for (handling, first, second) in [
         (RetainHandling::Send, 1, 1),
         (RetainHandling::SendIfNew, 1, 0),
         (RetainHandling::Never, 0, 0),
     ] {
-        let mut reader = world.connect(hello("reader", V5)).await;
+        let mut reader = world.connect(connect_as("reader", V5)).await;
         for expected in [first, second] {
             let said =
                 reader.subscribe_with("a", None, |options| options.retain_handling = handling);
@@ -80,10 +80,10 @@ async fn retain_handling_decides_what_a_subscription_brings() {
 
 #[tokio::test]
 async fn retain_as_published_keeps_the_flag() {
-    let world = World::new();
-    let mut reader = world.connect(hello("reader", V5)).await;
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe_with("a", None, |options| options.retain_as_published = true);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "x");
     writer.publish("a", "y", Qos::AtMostOnce);
     let flags: Vec<_> = reader.messages().iter().map(|got| got.retain).collect();
@@ -92,67 +92,67 @@ async fn retain_as_published_keeps_the_flag() {
 
 #[tokio::test]
 async fn shared_subscriptions_bring_no_retained_messages() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "x");
-    let mut reader = world.connect(hello("reader", V3)).await;
+    let mut reader = world.connect(connect_as("reader", V3)).await;
     assert!(messages(reader.subscribe("$share/g/a", Qos::AtMostOnce)).is_empty());
 }
 
 #[tokio::test]
 async fn retained_messages_are_bounded_by_count_and_bytes() {
-    let world = World::with(|config| {
+    let world = Fixture::with(|config| {
         config.retained_messages_max = 2;
         config.retained_bytes_max = 1_000;
     });
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "1");
     writer.retain("b", "1");
-    assert_eq!(writer.retain("c", "1"), [Said::PubAck(3, 0x97)]);
+    assert_eq!(writer.retain("c", "1"), [ServerPacket::PubAck(3, 0x97)]);
     assert_eq!(
         writer.retain("a", "2"),
-        [Said::PubAck(4, 0x10)],
-        "replacing needs no room"
+        [ServerPacket::PubAck(4, 0x10)],
+        "a replacement does not count against the limit"
     );
     assert_eq!(
         writer.retain("a", &"x".repeat(900)),
-        [Said::PubAck(5, 0x97)]
+        [ServerPacket::PubAck(5, 0x97)]
     );
     writer.retain("b", "");
-    assert_eq!(writer.retain("c", "1"), [Said::PubAck(7, 0x10)]);
+    assert_eq!(writer.retain("c", "1"), [ServerPacket::PubAck(7, 0x10)]);
 }
 
 #[tokio::test]
-async fn an_expired_retained_message_is_not_delivered_and_makes_room() {
-    let world = World::with(|config| config.retained_messages_max = 1);
-    let mut writer = world.connect(hello("writer", V5)).await;
+async fn an_expired_retained_message_is_not_delivered_and_frees_quota() {
+    let world = Fixture::with(|config| config.retained_messages_max = 1);
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     let mut publish = writer.message_with("a", "x", Qos::AtLeastOnce, |said| {
         said.message_expiry = Some(10);
     });
     publish.retain = true;
     writer.send(Packet::Publish(publish));
     world.clock.advance_seconds(4);
-    let mut reader = world.connect(hello("reader", V5)).await;
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     assert_eq!(
         messages(reader.subscribe("a", Qos::AtMostOnce))[0].expiry,
         Some(6),
         "counted down"
     );
-    assert_eq!(writer.retain("b", "x"), [Said::PubAck(2, 0x97)]);
+    assert_eq!(writer.retain("b", "x"), [ServerPacket::PubAck(2, 0x97)]);
     world.clock.advance_seconds(6);
     assert!(messages(reader.subscribe("a", Qos::AtMostOnce)).is_empty());
-    assert_eq!(writer.retain("b", "x"), [Said::PubAck(3, 0x10)]);
+    assert_eq!(writer.retain("b", "x"), [ServerPacket::PubAck(3, 0x10)]);
 }
 
 #[tokio::test]
 async fn a_retained_message_that_cannot_be_stored_is_refused_and_the_old_one_stays() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "old");
-    world.ledger.refuse(Some(Refusal::StorageFull));
-    assert_eq!(writer.retain("a", "new"), [Said::PubAck(2, 0x97)]);
-    assert_eq!(writer.retain("b", "new"), [Said::PubAck(3, 0x97)]);
-    assert_eq!(writer.retain("a", ""), [Said::PubAck(4, 0x97)]);
+    world.ledger.refuse(Some(ProposeError::StorageFull));
+    assert_eq!(writer.retain("a", "new"), [ServerPacket::PubAck(2, 0x97)]);
+    assert_eq!(writer.retain("b", "new"), [ServerPacket::PubAck(3, 0x97)]);
+    assert_eq!(writer.retain("a", ""), [ServerPacket::PubAck(4, 0x97)]);
     world.ledger.refuse(None);
     let old = world
         .broker
@@ -165,10 +165,10 @@ async fn a_retained_message_that_cannot_be_stored_is_refused_and_the_old_one_sta
 }
 
 #[tokio::test]
-async fn a_will_that_is_tried_again_does_not_replace_what_its_device_says_since() {
-    let world = World::new();
-    let mut device = world.connect(hello("device", V5)).await;
-    world.ledger.refuse(Some(Refusal::Busy));
+async fn a_retried_will_does_not_replace_a_newer_message() {
+    let world = Fixture::new();
+    let mut device = world.connect(connect_as("device", V5)).await;
+    world.ledger.refuse(Some(ProposeError::Busy));
     let will = Message {
         topic: "state".to_owned(),
         payload: "offline".into(),
@@ -183,7 +183,10 @@ async fn a_will_that_is_tried_again_does_not_replace_what_its_device_says_since(
     let told = world.broker.publish(Arc::new(will));
     world.settle().await;
     world.ledger.refuse(None);
-    assert_eq!(device.retain("state", "online"), [Said::PubAck(1, 0x10)]);
+    assert_eq!(
+        device.retain("state", "online"),
+        [ServerPacket::PubAck(1, 0x10)]
+    );
     told.await;
     let kept = world.broker.retained_get("state").await.expect("readable");
     assert_eq!(kept.expect("kept").payload.as_ref(), b"online");
@@ -191,29 +194,33 @@ async fn a_will_that_is_tried_again_does_not_replace_what_its_device_says_since(
 
 #[tokio::test]
 async fn a_retained_message_is_committed_before_it_is_acknowledged() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     world.ledger.hold();
     assert!(writer.retain("a", "x").is_empty());
     assert_eq!(world.crash().broker.totals().retained, 0);
     world.ledger.release();
     world.settle().await;
-    assert_eq!(writer.hear(), [Said::PubAck(1, 0)]);
+    assert_eq!(writer.receive(), [ServerPacket::PubAck(1, 0)]);
     assert_eq!(world.crash().broker.totals().retained, 1);
 }
 
 #[tokio::test]
-async fn who_subscribes_while_a_retained_message_is_being_committed_gets_it() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
+async fn a_new_subscriber_gets_an_uncommitted_retained_message() {
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "old");
     world.ledger.hold();
     writer.retain("a", "new");
     writer.retain("b", "first");
-    let mut reader = world.connect(hello("reader", V5)).await;
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     for (topic, latest) in [("a", "new"), ("b", "first")] {
         let got = messages(reader.subscribe(topic, Qos::AtMostOnce));
-        assert_eq!(got.len(), 1, "{topic}: it was not there when it was routed");
+        assert_eq!(
+            got.len(),
+            1,
+            "{topic}: the subscriber missed the live delivery"
+        );
         assert_eq!((got[0].payload.as_str(), got[0].retain), (latest, true));
     }
     let told = world
@@ -240,12 +247,14 @@ async fn who_subscribes_while_a_retained_message_is_being_committed_gets_it() {
 
 #[tokio::test]
 async fn a_filter_that_matches_more_than_a_queue_holds_brings_everything_in_pages() {
-    let world = World::with(|config| config.queue_messages_max = 10);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let world = Fixture::with(|config| config.queue_messages_max = 10);
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for number in 0..500 {
         writer.retain(&format!("t/{number:03}"), "x");
     }
-    let mut reader = world.connect(hello("reader", V5).receive_maximum(5)).await;
+    let mut reader = world
+        .connect(connect_as("reader", V5).receive_maximum(5))
+        .await;
     let mut heard = messages(reader.subscribe("t/#", Qos::AtLeastOnce));
     let mut done = 0;
     while done < heard.len() {
@@ -253,21 +262,21 @@ async fn a_filter_that_matches_more_than_a_queue_holds_brings_everything_in_page
         heard.extend(more);
         done += 1;
     }
-    // a queue of ten takes pages of thirty-two only as far as it has room: nothing beyond it is promised at once
+    // A queue of 10 takes a page of 32 only as capacity allows.
     let topics: std::collections::BTreeSet<_> = heard.iter().map(|got| got.topic.clone()).collect();
     assert_eq!(topics.len(), heard.len());
     assert_eq!(topics.len(), 500);
 }
 
 #[tokio::test]
-async fn reserved_topics_keep_nothing() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
+async fn reserved_topics_cannot_be_retained() {
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     assert_eq!(
         writer.retain("$aws/things/writer/shadow/update", "{}"),
-        [Said::PubAck(1, 0x87)]
+        [ServerPacket::PubAck(1, 0x87)]
     );
-    let mut old = world.connect(hello("old", V3)).await;
+    let mut old = world.connect(connect_as("old", V3)).await;
     let mut publish = old.message("$aws/things/old/shadow/update", "{}", Qos::AtMostOnce);
     publish.retain = true;
     assert!(old.try_send(Packet::Publish(publish)).is_err());
@@ -276,8 +285,8 @@ async fn reserved_topics_keep_nothing() {
 
 #[tokio::test]
 async fn retained_messages_are_listed_in_the_order_of_their_topics() {
-    let world = World::new();
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let world = Fixture::new();
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for topic in ["b", "a/1", "c"] {
         writer.retain(topic, topic);
     }
@@ -298,17 +307,17 @@ async fn retained_messages_are_listed_in_the_order_of_their_topics() {
 }
 
 #[tokio::test]
-async fn what_nobody_repeats_reaches_subscribers_though_there_is_no_room_to_keep_it() {
-    let world = World::with(|config| config.retained_messages_max = 1);
-    let mut reader = world.connect(hello("reader", V5)).await;
+async fn a_message_that_is_never_resent_is_delivered_despite_the_retained_quota() {
+    let world = Fixture::with(|config| config.retained_messages_max = 1);
+    let mut reader = world.connect(connect_as("reader", V5)).await;
     reader.subscribe("#", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "kept");
     let mut publish = writer.message("b", "live", Qos::AtMostOnce);
     publish.retain = true;
     writer.send(Packet::Publish(publish));
-    let dies = world.connect(hello("dies", V3).will("c", true)).await;
-    dies.lose().await;
+    let dies = world.connect(connect_as("dies", V3).will("c", true)).await;
+    dies.lose_connection().await;
     assert_eq!(reader.payloads(), ["kept", "live", "gone"]);
     assert_eq!(world.broker.totals().retained, 1);
     let told = "retain refused: delivered, but not retained: a quota is exceeded: b";

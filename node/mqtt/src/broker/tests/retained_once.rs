@@ -1,4 +1,5 @@
-//! A retained message also goes to those who are there: who subscribes meanwhile gets it once, and nothing older after it.
+//! A client that subscribes during a retained publish gets the message once, and nothing older
+//! after it.
 
 use std::{
     collections::BTreeMap,
@@ -16,12 +17,14 @@ use umbel_core::{
 };
 
 use super::{
-    fixture::{Client, Got, Hello, Said, V5, World, hello, messages},
+    fixture::{
+        Client, ConnectBuilder, Fixture, ReceivedMessage, ServerPacket, V5, connect_as, messages,
+    },
     homes::{durable, subscribe},
-    net::{Net, a_while, eventually, message},
+    net::{TestCluster, eventually, message, sleep_briefly},
 };
 
-/// Accepted at about the time that the clocks of the tests say.
+/// Builds a retained message with a receive time near the test clock.
 fn retained(topic: &str, number: u64) -> Message {
     Message {
         retain: true,
@@ -30,13 +33,13 @@ fn retained(topic: &str, number: u64) -> Message {
     }
 }
 
-/// Everything that came, acknowledged.
-fn take(client: &mut Client) -> Vec<Got> {
+/// Receives and acknowledges all pending messages.
+fn take(client: &mut Client) -> Vec<ReceivedMessage> {
     let mut got = Vec::new();
-    let mut said = client.hear();
+    let mut said = client.receive();
     while !said.is_empty() {
         for one in std::mem::take(&mut said) {
-            if let Said::Publish(message) = one {
+            if let ServerPacket::Publish(message) = one {
                 if message.qos == 1 {
                     said.extend(client.puback(message.id));
                 }
@@ -47,21 +50,20 @@ fn take(client: &mut Client) -> Vec<Got> {
     got
 }
 
-fn payloads(got: &[Got]) -> Vec<&str> {
+fn payloads(got: &[ReceivedMessage]) -> Vec<&str> {
     got.iter().map(|got| got.payload.as_str()).collect()
 }
 
-/// A clean session, and one that has its home on the node of its connection.
-fn readers(net: &Net) -> [Hello; 2] {
-    let clean = hello("clean", V5);
+/// Returns a clean session, and a durable session whose owner is its gateway.
+fn readers(net: &TestCluster) -> [ConnectBuilder; 2] {
+    let clean = connect_as("clean", V5);
     [clean, durable(&net.name_at(2, "durable"))]
 }
 
 #[tokio::test]
-async fn who_subscribes_while_states_are_being_replaced_sees_each_once_and_none_after_a_newer_one()
-{
+async fn subscribing_during_updates_yields_no_duplicate_or_stale_state() {
     const TOPICS: u64 = 32;
-    let world = World::new();
+    let world = Fixture::new();
     let is_over = Arc::new(AtomicBool::new(false));
     let writer = {
         let (broker, is_over) = (Arc::clone(&world.broker), Arc::clone(&is_over));
@@ -78,12 +80,12 @@ async fn who_subscribes_while_states_are_being_replaced_sees_each_once_and_none_
         })
     };
     for round in 0..50 {
-        let mut reader = world.connect(hello("reader", V5)).await;
+        let mut reader = world.connect(connect_as("reader", V5)).await;
         let mut got = messages(reader.subscribe("t/#", Qos::AtMostOnce));
         while got.len() < 40 {
             got.extend(reader.messages());
         }
-        reader.lose().await;
+        reader.lose_connection().await;
         let mut latest = BTreeMap::new();
         for got in got {
             let number: u64 = got.payload.parse().expect("a number");
@@ -96,16 +98,16 @@ async fn who_subscribes_while_states_are_being_replaced_sees_each_once_and_none_
 }
 
 #[tokio::test]
-async fn what_came_by_itself_is_not_read_again_from_another_node() {
+async fn a_live_message_is_not_backfilled_from_another_node() {
     for reader in [0, 1] {
-        let net = Net::new(3).await;
+        let net = TestCluster::new(3).await;
         let topic = net.name_at(3, "kept/");
         let [clean, durable] = readers(&net);
         let mut reader = net
             .connect(2, if reader == 0 { clean } else { durable })
             .await;
         subscribe(&mut reader, "kept/#", Qos::AtLeastOnce).await;
-        // the first page is on its way, and the last not asked for
+        // The first page is in flight, and the last is not requested yet.
         net.hold(2, 1);
         assert_eq!(
             net.broker(1).publish_external(retained(&topic, 1)).await,
@@ -119,7 +121,7 @@ async fn what_came_by_itself_is_not_read_again_from_another_node() {
         .await;
         net.release(2, 1);
         for _ in 0..5 {
-            a_while().await;
+            sleep_briefly().await;
             got.extend(take(&mut reader));
         }
         assert_eq!(payloads(&got), ["1"]);
@@ -127,16 +129,16 @@ async fn what_came_by_itself_is_not_read_again_from_another_node() {
 }
 
 #[tokio::test]
-async fn what_was_read_from_another_node_does_not_come_by_itself_as_well() {
+async fn a_message_backfilled_from_another_node_is_not_delivered_live() {
     for reader in [0, 1] {
-        let net = Net::new(3).await;
+        let net = TestCluster::new(3).await;
         let topic = net.name_at(3, "kept/");
         let [clean, durable] = readers(&net);
         let mut reader = net
             .connect(2, if reader == 0 { clean } else { durable })
             .await;
         for round in 1..=3 {
-            // what is retained is read when the client listens
+            // Retained messages are read when the client polls.
             assert_eq!(reader.subscribe(&topic, Qos::AtLeastOnce), []);
             net.converged().await;
             net.hold(1, 2);
@@ -157,12 +159,12 @@ async fn what_was_read_from_another_node_does_not_come_by_itself_as_well() {
             .await;
             net.release(1, 2);
             published.await;
-            a_while().await;
+            sleep_briefly().await;
             got.extend(take(&mut reader));
             assert_eq!(payloads(&got), [now]);
             reader.unsubscribe(&topic);
-            a_while().await;
-            reader.hear();
+            sleep_briefly().await;
+            reader.receive();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Connections and sessions: who speaks for a client, and how it ends.
+//! Connection and session lifecycle: takeover, eviction and disconnect.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use umbel_core::{
     message::Qos,
 };
 
-use super::fixture::{Said, V3, V5, World, hello};
+use super::fixture::{Fixture, ServerPacket, V3, V5, connect_as};
 use crate::{
     broker::{Broker, Kick},
     close::{Close, CloseCause},
@@ -22,53 +22,56 @@ fn id(name: &str) -> ClientId {
 }
 
 #[tokio::test]
-async fn a_newer_connection_takes_over_and_the_older_is_told() {
-    let world = World::new();
-    let mut older = world.connect(hello("client", V5).persistent()).await;
+async fn a_takeover_disconnects_the_older_connection() {
+    let world = Fixture::new();
+    let mut older = world.connect(connect_as("client", V5).persistent()).await;
     older.subscribe("a", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "x", Qos::AtLeastOnce);
     let unacknowledged = older.messages().remove(0);
-    let mut newer = world.connect(hello("client", V5).persistent()).await;
+    let mut newer = world.connect(connect_as("client", V5).persistent()).await;
     assert!(newer.answer.session_present);
-    let close = older.try_hear().expect_err("ends");
+    let close = older.try_receive().expect_err("ends");
     assert_eq!(
         (close.reason, close.cause),
         (ReasonCode::SessionTakenOver, CloseCause::TakenOver)
     );
     let again = newer.messages().remove(0);
     assert_eq!((again.id, again.dup), (unacknowledged.id, true));
-    // the older one may still say things; they change nothing
+    // Packets from the old connection have no effect.
     assert!(
         older
             .try_send(Packet::PubAck(super::fixture::ack(again.id)))
             .is_err()
     );
-    older.lose().await;
+    older.lose_connection().await;
     assert_eq!(world.broker.totals().inflight, 1);
     newer.puback(again.id);
     assert_eq!(world.broker.totals().inflight, 0);
-    assert!(world.fleet.ends.lock().is_empty(), "a take-over is no end");
+    assert!(
+        world.fleet.ends.lock().is_empty(),
+        "a takeover is not reported as a disconnect"
+    );
 }
 
 #[tokio::test]
 async fn a_clean_take_over_forgets_the_older_session() {
     for version in [V3, V5] {
-        let world = World::new();
-        let mut older = world.connect(hello("client", version)).await;
+        let world = Fixture::new();
+        let mut older = world.connect(connect_as("client", version)).await;
         older.subscribe("a", Qos::AtLeastOnce);
-        let mut newer = world.connect(hello("client", version)).await;
-        let close = older.try_hear().expect_err("ends");
+        let mut newer = world.connect(connect_as("client", version)).await;
+        let close = older.try_receive().expect_err("ends");
         assert_eq!(close.cause, CloseCause::TakenOver);
         newer.subscribe("b", Qos::AtLeastOnce);
-        older.lose().await;
+        older.lose_connection().await;
         assert_eq!(
             world.broker.totals().subscriptions,
             1,
             "the older one took nothing with it"
         );
         assert_eq!(world.broker.totals().connected, 1);
-        let mut writer = world.connect(hello("writer", V5)).await;
+        let mut writer = world.connect(connect_as("writer", V5)).await;
         writer.publish("a", "old", Qos::AtLeastOnce);
         writer.publish("b", "new", Qos::AtLeastOnce);
         assert_eq!(newer.payloads(), ["new"]);
@@ -77,10 +80,10 @@ async fn a_clean_take_over_forgets_the_older_session() {
 
 #[tokio::test]
 async fn many_connections_of_one_client_at_once_leave_one() {
-    let world = std::sync::Arc::new(World::new());
+    let world = std::sync::Arc::new(Fixture::new());
     let mut clients = Vec::new();
     let attempts = (0..20).map(|number| {
-        let hello = hello("client", V5);
+        let hello = connect_as("client", V5);
         let hello = if number % 2 == 0 {
             hello
         } else {
@@ -99,7 +102,7 @@ async fn many_connections_of_one_client_at_once_leave_one() {
     let mut alive = 0;
     for mut client in clients {
         let epoch = client.session.as_ref().map(crate::session::Session::epoch);
-        match client.try_hear() {
+        match client.try_receive() {
             Ok(_) => {
                 alive += 1;
                 assert_eq!(epoch, Some(newest));
@@ -107,11 +110,11 @@ async fn many_connections_of_one_client_at_once_leave_one() {
             },
             Err(close) => {
                 assert_eq!(close.cause, CloseCause::TakenOver);
-                client.lose().await;
+                client.lose_connection().await;
                 continue;
             },
         }
-        client.lose().await;
+        client.lose_connection().await;
     }
     assert_eq!(alive, 1);
     let totals = world.broker.totals();
@@ -123,9 +126,9 @@ async fn many_connections_of_one_client_at_once_leave_one() {
 }
 
 #[tokio::test]
-async fn a_session_that_keeps_nothing_is_gone_with_its_connection() {
-    let world = World::new();
-    let mut client = world.connect(hello("client", V5)).await;
+async fn a_clean_session_ends_with_its_connection() {
+    let world = Fixture::new();
+    let mut client = world.connect(connect_as("client", V5)).await;
     client.subscribe("a", Qos::AtLeastOnce);
     client.disconnect().await;
     assert!(world.broker.client(&id("client")).is_none());
@@ -140,13 +143,13 @@ async fn a_session_that_keeps_nothing_is_gone_with_its_connection() {
 }
 
 #[tokio::test]
-async fn the_last_word_on_expiry_is_the_clients_within_limits() {
-    let world = World::with(|config| config.session_expiry_max = Duration::from_secs(100));
-    let client = world.connect(hello("client", V5).persistent()).await;
+async fn disconnect_overrides_the_session_expiry_within_limits() {
+    let world = Fixture::with(|config| config.session_expiry_max = Duration::from_secs(100));
+    let client = world.connect(connect_as("client", V5).persistent()).await;
     assert_eq!(
         client.answer.session_expiry,
         Some(100),
-        "capped, and said so"
+        "CONNACK reports the capped value"
     );
     let goodbye = |expiry| {
         let mut goodbye = Disconnect::new(ReasonCode::NORMAL_DISCONNECTION);
@@ -159,29 +162,31 @@ async fn the_last_word_on_expiry_is_the_clients_within_limits() {
     assert_eq!(world.fleet.ends.lock()[0].2.expiry, Some(100));
     assert!(world.broker.client(&id("client")).is_some());
 
-    let mut client = world.connect(hello("client", V5).persistent()).await;
+    let mut client = world.connect(connect_as("client", V5).persistent()).await;
     let close = client.try_send(goodbye(0)).expect_err("closes");
     client.session.take().expect("connected").close(close).await;
     assert!(
         world.broker.client(&id("client")).is_none(),
-        "it wanted to be forgotten"
+        "the client asked to delete its session"
     );
 
-    let mut client = world.connect(hello("client", V5)).await;
+    let mut client = world.connect(connect_as("client", V5)).await;
     let close = client.try_send(goodbye(5)).expect_err("closes");
     assert_eq!(close.reason, ReasonCode::ProtocolError, "MQTT-3.1.2-23");
 }
 
 #[tokio::test]
-async fn a_goodbye_with_will_is_an_end_with_will() {
-    let world = World::new();
-    let mut watcher = world.connect(hello("watcher", V5)).await;
+async fn disconnect_with_will_publishes_the_will() {
+    let world = Fixture::new();
+    let mut watcher = world.connect(connect_as("watcher", V5)).await;
     watcher.subscribe("will", Qos::AtMostOnce);
     for (reason, expected) in [
         (ReasonCode::NORMAL_DISCONNECTION, 0),
         (ReasonCode::DisconnectWithWill, 1),
     ] {
-        let mut client = world.connect(hello("client", V5).will("will", true)).await;
+        let mut client = world
+            .connect(connect_as("client", V5).will("will", true))
+            .await;
         let goodbye = Packet::Disconnect(Box::new(Disconnect::new(reason)));
         let close = client.try_send(goodbye).expect_err("closes");
         assert!(!close.send_disconnect);
@@ -201,8 +206,8 @@ async fn a_goodbye_with_will_is_an_end_with_will() {
 
 #[tokio::test]
 async fn a_connection_task_that_dies_ends_its_connection() {
-    let world = World::new();
-    let client = world.connect(hello("client", V5)).await;
+    let world = Fixture::new();
+    let client = world.connect(connect_as("client", V5)).await;
     drop(client);
     world.settle().await;
     assert!(world.broker.client(&id("client")).is_none());
@@ -212,11 +217,11 @@ async fn a_connection_task_that_dies_ends_its_connection() {
 }
 
 #[tokio::test]
-async fn a_kicked_client_is_told_and_may_lose_session_and_will() {
-    let world = World::new();
+async fn a_kick_can_delete_the_session_and_suppress_the_will() {
+    let world = Fixture::new();
     assert!(!world.broker.kick(&id("nobody"), Kick::default()));
     let mut client = world
-        .connect(hello("client", V5).persistent().will("will", false))
+        .connect(connect_as("client", V5).persistent().will("will", false))
         .await;
     assert!(world.broker.kick(
         &id("client"),
@@ -225,7 +230,7 @@ async fn a_kicked_client_is_told_and_may_lose_session_and_will() {
             prevent_will: true
         }
     ));
-    let close = client.try_hear().expect_err("ends");
+    let close = client.try_receive().expect_err("ends");
     assert_eq!(close.reason, ReasonCode::AdministrativeAction);
     client.session.take().expect("connected").close(close).await;
     let end = world.fleet.ends.lock()[0].2;
@@ -238,43 +243,48 @@ async fn a_kicked_client_is_told_and_may_lose_session_and_will() {
 }
 
 #[tokio::test]
-async fn who_was_let_in_for_what_is_revoked_is_told_and_keeps_session_and_will() {
-    let world = World::new();
+async fn revocation_disconnects_but_keeps_session_and_will() {
+    let world = Fixture::new();
     let mut client = world
-        .connect(hello("client", V5).persistent().will("will", false))
+        .connect(connect_as("client", V5).persistent().will("will", false))
         .await;
     assert_eq!(
-        world.broker.end_revoked(&|principal| principal == "other"),
+        world
+            .broker
+            .disconnect_revoked(&|principal| principal == "other"),
         0
     );
-    assert!(client.hear().is_empty());
+    assert!(client.receive().is_empty());
     let is_theirs = |principal: &str| principal == "tester";
-    assert_eq!(world.broker.bearers(&is_theirs), [id("client")]);
-    assert_eq!(world.broker.end_revoked(&is_theirs), 1);
-    let close = client.try_hear().expect_err("ends");
+    assert_eq!(
+        world.broker.clients_of_principals(&is_theirs),
+        [id("client")]
+    );
+    assert_eq!(world.broker.disconnect_revoked(&is_theirs), 1);
+    let close = client.try_receive().expect_err("ends");
     assert_eq!(close.reason, ReasonCode::NotAuthorized);
     client.session.take().expect("connected").close(close).await;
     let end = world.fleet.ends.lock()[0].2;
     assert_eq!(end.reason, DisconnectReason::AuthError);
     assert!(end.with_will && end.expiry.is_none());
-    assert!(world.broker.bearers(&is_theirs).is_empty());
+    assert!(world.broker.clients_of_principals(&is_theirs).is_empty());
 }
 
 #[tokio::test]
-async fn who_was_let_in_for_something_is_judged_again_once() {
-    let world = World::new();
-    let client = world.connect(hello("client", V5)).await;
+async fn reauthorization_is_requested_once_for_matching_principals() {
+    let world = Fixture::new();
+    let client = world.connect(connect_as("client", V5)).await;
     let session = client.session.as_ref().expect("connected");
-    world.broker.judge_again(&|principal| principal == "other");
-    assert!(!session.is_summoned());
-    world.broker.judge_again(&|principal| principal == "tester");
-    assert!(session.is_summoned() && !session.is_summoned());
+    world.broker.reauthorize(&|principal| principal == "other");
+    assert!(!session.take_reauthorization_request());
+    world.broker.reauthorize(&|principal| principal == "tester");
+    assert!(session.take_reauthorization_request() && !session.take_reauthorization_request());
 }
 
 #[tokio::test]
 async fn an_eviction_of_an_older_epoch_does_not_hit_the_newer() {
-    let world = World::new();
-    let mut client = world.connect(hello("client", V5)).await;
+    let world = Fixture::new();
+    let mut client = world.connect(connect_as("client", V5)).await;
     let epoch = client
         .session
         .as_ref()
@@ -285,11 +295,11 @@ async fn an_eviction_of_an_older_epoch_does_not_hit_the_newer() {
         .broker
         .evict(&id("client"), older, NodeId(1), EvictReason::Administrative);
     world.broker.end_session(&id("client"), older);
-    assert!(client.hear().is_empty());
+    assert!(client.receive().is_empty());
     world
         .broker
         .evict(&id("client"), epoch, NodeId(1), EvictReason::NotAuthorized);
-    let close = client.try_hear().expect_err("ends");
+    let close = client.try_receive().expect_err("ends");
     assert_eq!(
         (close.reason, close.cause),
         (ReasonCode::NotAuthorized, CloseCause::NotAuthorized)
@@ -298,32 +308,32 @@ async fn an_eviction_of_an_older_epoch_does_not_hit_the_newer() {
 
 #[tokio::test]
 async fn the_end_of_a_session_takes_its_subscriptions_and_rows_along() {
-    let world = World::new();
-    let mut client = world.connect(hello("client", V5).persistent()).await;
+    let world = Fixture::new();
+    let mut client = world.connect(connect_as("client", V5).persistent()).await;
     client.subscribe("a", Qos::AtLeastOnce);
-    client.lose().await;
-    let mut writer = world.connect(hello("writer", V5)).await;
-    // a row on its way while the session ends
+    client.lose_connection().await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
+    // A row is in flight while the session ends.
     world.ledger.hold();
     assert!(writer.publish("a", "x", Qos::AtLeastOnce).is_empty());
     world.broker.end_session(&id("client"), SessionEpoch(1));
     world.ledger.release();
     world.settle().await;
-    assert_eq!(writer.hear(), [Said::PubAck(1, 0)]);
+    assert_eq!(writer.receive(), [ServerPacket::PubAck(1, 0)]);
     assert_eq!(
         writer.publish("a", "y", Qos::AtLeastOnce),
-        [Said::PubAck(2, 0x10)]
+        [ServerPacket::PubAck(2, 0x10)]
     );
     let found = world.crash().broker.totals();
     assert_eq!((found.subscriptions, found.queued), (0, 0));
 }
 
 #[tokio::test]
-async fn a_nameless_client_gets_a_name_unless_it_wants_to_be_remembered() {
-    let world = World::new();
+async fn an_empty_client_id_is_assigned_except_for_a_persistent_v3_session() {
+    let world = Fixture::new();
     let nameless = |version| {
         let name = Broker::assign_client_id();
-        hello(&name, version).change(|connect| connect.client_id = String::new())
+        connect_as(&name, version).change(|connect| connect.client_id = String::new())
     };
     let client = world.connect(nameless(V5)).await;
     let assigned = client.answer.assigned_client_id.clone().expect("assigned");
@@ -336,15 +346,15 @@ async fn a_nameless_client_gets_a_name_unless_it_wants_to_be_remembered() {
 }
 
 #[tokio::test]
-async fn connack_tells_what_differs_from_what_was_asked() {
-    let world = World::with(|config| config.keep_alive_max = Duration::from_secs(100));
-    let plain = world.connect(hello("a", V5)).await.answer;
+async fn connack_reports_overridden_settings() {
+    let world = Fixture::with(|config| config.keep_alive_max = Duration::from_secs(100));
+    let plain = world.connect(connect_as("a", V5)).await.answer;
     assert_eq!(
         (plain.server_keep_alive, plain.session_expiry),
         (None, None)
     );
     assert_eq!(plain.response_information, None);
-    let asked = hello("b", V5).change(|connect| {
+    let asked = connect_as("b", V5).change(|connect| {
         connect.keep_alive = 0;
         connect.request_response_information = true;
     });
@@ -360,10 +370,10 @@ async fn connack_tells_what_differs_from_what_was_asked() {
 }
 
 #[tokio::test]
-async fn without_a_longest_keep_alive_clients_have_what_they_ask_for() {
-    let world = World::with(|config| config.keep_alive_max = Duration::ZERO);
+async fn keep_alive_is_unchanged_without_a_maximum() {
+    let world = Fixture::with(|config| config.keep_alive_max = Duration::ZERO);
     for seconds in [0, 7, u16::MAX] {
-        let asked = hello("a", V5).change(|connect| connect.keep_alive = seconds);
+        let asked = connect_as("a", V5).change(|connect| connect.keep_alive = seconds);
         let answer = world.connect(asked).await.answer;
         assert_eq!(answer.server_keep_alive, None);
     }
@@ -371,21 +381,21 @@ async fn without_a_longest_keep_alive_clients_have_what_they_ask_for() {
 
 #[tokio::test]
 async fn sessions_are_bounded() {
-    let world = World::with(|config| config.sessions_max = 1);
-    let _first = world.connect(hello("first", V5)).await;
+    let world = Fixture::with(|config| config.sessions_max = 1);
+    let _first = world.connect(connect_as("first", V5)).await;
     let refusal = world
-        .try_connect(hello("second", V5))
+        .try_connect(connect_as("second", V5))
         .await
         .err()
         .expect("refused");
     assert_eq!(refusal.reason, ReasonCode::QuotaExceeded);
-    world.connect(hello("first", V5)).await;
+    world.connect(connect_as("first", V5)).await;
 }
 
 #[tokio::test]
 async fn extended_authentication_is_refused() {
-    let world = World::new();
-    let hello = hello("client", V5)
+    let world = Fixture::new();
+    let hello = connect_as("client", V5)
         .change(|connect| connect.authentication_method = Some("SCRAM".to_owned()));
     let refusal = world.try_connect(hello).await.err().expect("refused");
     assert_eq!(refusal.reason, ReasonCode::BadAuthenticationMethod);
@@ -393,14 +403,14 @@ async fn extended_authentication_is_refused() {
 
 #[tokio::test]
 async fn operators_see_clients_in_the_order_of_their_ids() {
-    let world = World::new();
+    let world = Fixture::new();
     let mut kept = Vec::new();
     for name in ["c", "a", "d", "b"] {
-        let mut client = world.connect(hello(name, V3).persistent()).await;
+        let mut client = world.connect(connect_as(name, V3).persistent()).await;
         client.subscribe("x/+", Qos::AtLeastOnce);
         kept.push(client);
     }
-    kept.pop().expect("b").lose().await;
+    kept.pop().expect("b").lose_connection().await;
     let page = world.broker.clients(None, 3);
     let names: Vec<_> = page.iter().map(|view| view.client.as_str()).collect();
     assert_eq!(names, ["a", "b", "c"]);
@@ -425,11 +435,11 @@ async fn operators_see_clients_in_the_order_of_their_ids() {
 }
 
 #[tokio::test]
-async fn watchers_of_subscription_events_are_told() {
-    let world = World::new();
-    let mut watcher = world.connect(hello("watcher", V5)).await;
+async fn subscription_events_are_published() {
+    let world = Fixture::new();
+    let mut watcher = world.connect(connect_as("watcher", V5)).await;
     watcher.subscribe("$aws/events/subscriptions/+/d1", Qos::AtMostOnce);
-    let mut device = world.connect(hello("d1", V5)).await;
+    let mut device = world.connect(connect_as("d1", V5)).await;
     device.subscribe("a/b", Qos::AtMostOnce);
     device.unsubscribe("a/b");
     device.unsubscribe("never");
@@ -451,23 +461,23 @@ async fn watchers_of_subscription_events_are_told() {
 
 #[tokio::test]
 async fn an_older_connection_that_closes_late_does_not_end_the_newer() {
-    let world = World::new();
-    let mut older = world.connect(hello("client", V3).persistent()).await;
-    let mut newer = world.connect(hello("client", V3).persistent()).await;
+    let world = Fixture::new();
+    let mut older = world.connect(connect_as("client", V3).persistent()).await;
+    let mut newer = world.connect(connect_as("client", V3).persistent()).await;
     newer.subscribe("a", Qos::AtLeastOnce);
     let close = Close::silent(CloseCause::ConnectionLost);
     older.session.take().expect("connected").close(close).await;
     assert!(world.fleet.ends.lock().is_empty());
-    assert!(newer.hear().is_empty());
+    assert!(newer.receive().is_empty());
     assert_eq!(world.broker.totals().connected, 1);
 }
 
 #[tokio::test]
-async fn watchers_are_told_of_a_client_that_was_refused() {
-    let world = World::new();
-    let mut watcher = world.connect(hello("watcher", V5)).await;
+async fn a_rejected_connect_publishes_an_event() {
+    let world = Fixture::new();
+    let mut watcher = world.connect(connect_as("watcher", V5)).await;
     watcher.subscribe("$aws/events/presence/connect_failed/+", Qos::AtMostOnce);
-    let thief = hello("thief", V3).policy(umbel_core::policy::Policy::deny_all());
+    let thief = connect_as("thief", V3).policy(umbel_core::policy::Policy::deny_all());
     assert!(world.try_connect(thief).await.is_err());
     let got = watcher.messages();
     assert_eq!(got[0].topic, "$aws/events/presence/connect_failed/thief");
@@ -486,12 +496,12 @@ fn an_idle_session_is_small() {
 }
 
 #[tokio::test]
-async fn two_that_throw_each_other_out_without_end_are_slowed_down() {
-    let world = World::new();
-    let mut last = world.connect(hello("twin", V5)).await;
+async fn a_takeover_loop_is_throttled() {
+    let world = Fixture::new();
+    let mut last = world.connect(connect_as("twin", V5)).await;
     let mut accepted = 0;
     let refusal = loop {
-        match world.try_connect(hello("twin", V5)).await {
+        match world.try_connect(connect_as("twin", V5)).await {
             Ok(next) => last = next,
             Err(refusal) => break refusal,
         }
@@ -499,19 +509,19 @@ async fn two_that_throw_each_other_out_without_end_are_slowed_down() {
         assert!(accepted < 1_000, "there is a bound");
     };
     assert_eq!(refusal.reason, ReasonCode::ConnectionRateExceeded);
-    assert!(last.try_hear().is_ok(), "who was there stays");
-    assert!(accepted >= 10, "a bad network is no war");
+    assert!(last.try_receive().is_ok(), "the current connection stays");
+    assert!(accepted >= 10, "ordinary reconnects are not throttled");
     world.clock.advance_seconds(1);
-    world.connect(hello("twin", V5)).await;
+    world.connect(connect_as("twin", V5)).await;
 }
 
 #[tokio::test]
 async fn rows_that_outlived_their_session_are_removed_after_a_restart() {
-    let world = World::new();
+    let world = Fixture::new();
     for name in ["known", "orphan", "unclear"] {
-        let mut client = world.connect(hello(name, V5).persistent()).await;
+        let mut client = world.connect(connect_as(name, V5).persistent()).await;
         client.subscribe("a", Qos::AtLeastOnce);
-        client.lose().await;
+        client.lose_connection().await;
     }
     let world = world.crash();
     let ended = world.broker.end_orphans(|client| match client.as_str() {

@@ -2,17 +2,17 @@
 
 use umbel_core::message::Qos;
 
-use super::fixture::{V3, V5, World, hello, messages};
+use super::fixture::{Fixture, V3, V5, connect_as, messages};
 
 #[tokio::test]
 async fn a_client_that_does_not_read_costs_no_more_than_its_bounds() {
-    let world = World::with(|config| {
+    let world = Fixture::with(|config| {
         config.queue_messages_max = 50;
         config.queue_bytes_max = 20_000;
     });
-    let mut slow = world.connect(hello("slow", V5)).await;
+    let mut slow = world.connect(connect_as("slow", V5)).await;
     slow.subscribe("#", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for _ in 0..2_000 {
         writer.publish("a", "small", Qos::AtLeastOnce);
     }
@@ -27,10 +27,10 @@ async fn a_client_that_does_not_read_costs_no_more_than_its_bounds() {
 
 #[tokio::test]
 async fn when_a_queue_is_full_qos_zero_goes_first_then_the_newest() {
-    let world = World::with(|config| config.queue_messages_max = 4);
-    let mut slow = world.connect(hello("slow", V3)).await;
+    let world = Fixture::with(|config| config.queue_messages_max = 4);
+    let mut slow = world.connect(connect_as("slow", V3)).await;
     slow.subscribe("#", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for (payload, qos) in [
         ("0a", Qos::AtMostOnce),
         ("1a", Qos::AtLeastOnce),
@@ -48,12 +48,12 @@ async fn when_a_queue_is_full_qos_zero_goes_first_then_the_newest() {
 
 #[tokio::test]
 async fn a_durable_session_spills_to_storage_and_pages_back_in_order() {
-    let world = World::with(|config| config.queue_messages_max = 8);
+    let world = Fixture::with(|config| config.queue_messages_max = 8);
     let mut slow = world
-        .connect(hello("slow", V5).persistent().receive_maximum(3))
+        .connect(connect_as("slow", V5).persistent().receive_maximum(3))
         .await;
     slow.subscribe("#", Qos::AtLeastOnce);
-    let mut writer = world.connect(hello("writer", V5)).await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for number in 0..100 {
         writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
     }
@@ -79,19 +79,19 @@ async fn a_durable_session_spills_to_storage_and_pages_back_in_order() {
 
 #[tokio::test]
 async fn a_durable_queue_is_bounded_by_messages_and_bytes() {
-    let world = World::with(|config| {
+    let world = Fixture::with(|config| {
         config.stored_messages_max = 10;
         config.stored_bytes_max = 5_000;
     });
-    let mut away = world.connect(hello("away", V3).persistent()).await;
+    let mut away = world.connect(connect_as("away", V3).persistent()).await;
     away.subscribe("#", Qos::AtLeastOnce);
-    away.lose().await;
-    let mut writer = world.connect(hello("writer", V5)).await;
+    away.lose_connection().await;
+    let mut writer = world.connect(connect_as("writer", V5)).await;
     for number in 0..15 {
         let said = writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
         assert_eq!(said.len(), 1);
     }
-    let mut back = world.connect(hello("away", V3).persistent()).await;
+    let mut back = world.connect(connect_as("away", V3).persistent()).await;
     let got = back.messages();
     let payloads: Vec<_> = got.iter().map(|got| got.payload.clone()).collect();
     assert_eq!(
@@ -101,7 +101,7 @@ async fn a_durable_queue_is_bounded_by_messages_and_bytes() {
     for message in got {
         back.puback(message.id);
     }
-    back.lose().await;
+    back.lose_connection().await;
     for _ in 0..10 {
         writer.publish("a", &"x".repeat(1_000), Qos::AtLeastOnce);
     }

@@ -1,4 +1,5 @@
-//! A client library of other people against listener, driver, session, broker and fleet together.
+//! End-to-end tests of listener, driver, session, broker and fleet with a third-party client
+//! library.
 
 use std::{
     net::SocketAddr,
@@ -18,7 +19,7 @@ use tokio::{
     net::TcpStream,
 };
 use umbel_actors::{
-    Config as FleetConfig, FleetRouter, LocalFleet, Rounds, Running, Timing,
+    Config as FleetConfig, FleetRouter, GatewayTasks, LocalFleet, Running, Timing,
     ports::{BoxFuture, NoPeers, Outbox},
 };
 use umbel_core::{
@@ -36,15 +37,15 @@ use crate::{
     admission::BrokerAdmission,
     authenticate::{AuthError, Authenticator, Credentials, Identity},
     broker::{Broker, CatalogLease, Config},
-    edge::Edge,
+    edge::ServerContext,
     limits::Limits,
-    listener::{ListenerConfig, Listeners, Wire},
+    listener::{ListenerConfig, Listeners, TransportConfig},
     peer::ListenerId,
 };
 
-struct Anyone;
+struct AllowAll;
 
-impl Authenticator for Anyone {
+impl Authenticator for AllowAll {
     fn identify<'a>(
         &'a self,
         shown: Credentials<'a>,
@@ -68,7 +69,7 @@ struct Node {
     broker: Arc<Broker>,
     address: SocketAddr,
     _running: Running,
-    _rounds: Rounds,
+    _rounds: GatewayTasks,
     _listeners: Listeners<BrokerAdmission>,
 }
 
@@ -76,7 +77,7 @@ impl Node {
     async fn start() -> Self {
         let clock: Arc<TestClock> = Arc::default();
         let ledger: Arc<dyn Ledger> = Arc::new(MemoryLedger::new(4));
-        let broker = Broker::alone(
+        let broker = Broker::standalone(
             Config::default(),
             Arc::clone(&ledger),
             Arc::clone(&clock) as _,
@@ -95,12 +96,15 @@ impl Node {
         let (router, rounds) = FleetRouter::start(fleet, Arc::new(NoPeers), Timing::default());
         broker.attach(Arc::new(router.clone()));
         router.local().recover().await;
-        let admission = Arc::new(BrokerAdmission::new(Arc::clone(&broker), Arc::new(Anyone)));
-        let edge = Edge::new(admission, clock, Limits::default());
+        let admission = Arc::new(BrokerAdmission::new(
+            Arc::clone(&broker),
+            Arc::new(AllowAll),
+        ));
+        let edge = ServerContext::new(admission, clock, Limits::default());
         let config = ListenerConfig {
             id: ListenerId::new("test"),
             bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-            wire: Wire::Tcp,
+            wire: TransportConfig::Tcp,
             proxy_protocol: false,
             tls_record_bytes_max: None,
         };
@@ -115,23 +119,23 @@ impl Node {
         }
     }
 
-    fn old(&self, name: &str, clean: bool) -> (AsyncClient, EventLoop) {
+    fn v3_client(&self, name: &str, clean: bool) -> (AsyncClient, EventLoop) {
         let mut options =
             MqttOptions::new(name, self.address.ip().to_string(), self.address.port());
         options.set_clean_session(clean);
         AsyncClient::new(options, 100)
     }
 
-    fn five(&self, name: &str) -> (v5::AsyncClient, v5::EventLoop) {
+    fn v5_client(&self, name: &str) -> (v5::AsyncClient, v5::EventLoop) {
         let host = self.address.ip().to_string();
         let options = v5::MqttOptions::new(name, host, self.address.port());
         v5::AsyncClient::new(options, 100)
     }
 }
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Turns the client's wheel until something is seen.
+/// Polls the client's event loop until `seen` returns a value.
 async fn until<T>(events: &mut EventLoop, seen: impl Fn(&Incoming) -> Option<T>) -> T {
     let turning = async {
         loop {
@@ -142,7 +146,7 @@ async fn until<T>(events: &mut EventLoop, seen: impl Fn(&Incoming) -> Option<T>)
             }
         }
     };
-    tokio::time::timeout(PATIENCE, turning)
+    tokio::time::timeout(TEST_TIMEOUT, turning)
         .await
         .expect("seen in time")
 }
@@ -157,7 +161,7 @@ async fn until_five<T>(events: &mut v5::EventLoop, seen: impl Fn(&PacketV5) -> O
             }
         }
     };
-    tokio::time::timeout(PATIENCE, turning)
+    tokio::time::timeout(TEST_TIMEOUT, turning)
         .await
         .expect("seen in time")
 }
@@ -183,14 +187,14 @@ async fn messages_that_arrive_together_wait_for_one_confirmation_of_the_catalog(
     const PUBLISH: &[u8] = b"\x30\x04\0\x01tx";
     const PINGREQ: &[u8] = b"\xc0\0";
     let (node, lease) = (Node::start().await, Arc::new(SlowLease::default()));
-    node.broker.require(Arc::clone(&lease) as _);
+    node.broker.require_lease(Arc::clone(&lease) as _);
     let mut stream = TcpStream::connect(node.address).await.expect("connects");
     stream.write_all(CONNECT).await.expect("sent");
     assert_eq!(stream.read_u32().await.expect("CONNACK"), 0x2002_0000);
     for waits in 1..=2 {
         let burst = [PUBLISH, PUBLISH, PUBLISH, PINGREQ].concat();
         stream.write_all(&burst).await.expect("sent");
-        let answer = tokio::time::timeout(PATIENCE, stream.read_u16()).await;
+        let answer = tokio::time::timeout(TEST_TIMEOUT, stream.read_u16()).await;
         assert_eq!(answer.expect("in time").expect("PINGRESP"), 0xd000);
         assert_eq!(lease.0.load(Ordering::Relaxed), waits);
     }
@@ -199,7 +203,7 @@ async fn messages_that_arrive_together_wait_for_one_confirmation_of_the_catalog(
 #[tokio::test]
 async fn a_shadow_is_updated_over_a_socket() {
     let node = Node::start().await;
-    let (client, mut events) = node.five("d1");
+    let (client, mut events) = node.v5_client("d1");
     let shadow = "$aws/things/d1/shadow/update";
     client
         .subscribe(
@@ -226,9 +230,9 @@ async fn a_shadow_is_updated_over_a_socket() {
 }
 
 #[tokio::test]
-async fn every_quality_crosses_versions_and_waits_for_who_was_away() {
+async fn every_qos_crosses_versions_and_is_queued_for_offline_clients() {
     let node = Node::start().await;
-    let (reader, mut reading) = node.old("reader", false);
+    let (reader, mut reading) = node.v3_client("reader", false);
     reader
         .subscribe("a/#", QoS::ExactlyOnce)
         .await
@@ -240,7 +244,7 @@ async fn every_quality_crosses_versions_and_waits_for_who_was_away() {
     reader.disconnect().await.expect("asked");
     while reading.poll().await.is_ok() {}
 
-    let (writer, mut writing) = node.five("writer");
+    let (writer, mut writing) = node.v5_client("writer");
     let qualities = [
         v5::mqttbytes::QoS::AtLeastOnce,
         v5::mqttbytes::QoS::ExactlyOnce,
@@ -260,7 +264,7 @@ async fn every_quality_crosses_versions_and_waits_for_who_was_away() {
     })
     .await;
 
-    let (_reader, mut reading) = node.old("reader", false);
+    let (_reader, mut reading) = node.v3_client("reader", false);
     let present = until(&mut reading, |incoming| match incoming {
         Incoming::ConnAck(answer) => Some(answer.session_present),
         _ => None,
@@ -279,7 +283,7 @@ async fn every_quality_crosses_versions_and_waits_for_who_was_away() {
         matches!(incoming, Incoming::PubRel(_)).then_some(())
     })
     .await;
-    let (late, mut later) = node.old("late", true);
+    let (late, mut later) = node.v3_client("late", true);
     late.subscribe("a/1", QoS::AtMostOnce).await.expect("asked");
     let retained = until(&mut later, |incoming| match incoming {
         Incoming::Publish(publish) => Some(publish.retain),

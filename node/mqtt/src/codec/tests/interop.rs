@@ -1,4 +1,4 @@
-//! What only a server writes, read by a client that is not ours.
+//! Server packets, decoded by a third-party client library.
 
 use std::num::NonZeroU16;
 
@@ -33,12 +33,12 @@ fn read(out: &Outgoing) -> Foreign {
 
 fn written(packet: &Packet) -> Foreign {
     let mut out = Outgoing::new(ProtocolVersion::V5, None, true);
-    // Below the door that takes no code which a packet does not have.
+    // Bypass `Outgoing`, which asserts that reason codes are allowed.
     encode(packet, ProtocolVersion::V5, u32::MAX, out.buffer_mut()).expect("fits");
     read(&out)
 }
 
-fn words() -> AckProperties {
+fn ack_properties() -> AckProperties {
     let user = vec![("k".to_owned(), "v".to_owned())];
     AckProperties {
         reason_string: Some("why".to_owned()),
@@ -47,7 +47,7 @@ fn words() -> AckProperties {
 }
 
 #[test]
-fn connack_says_everything() {
+fn connack_encodes_all_properties() {
     let ack = ConnAck {
         session_expiry: Some(7),
         receive_maximum: NonZeroU16::new(100),
@@ -93,7 +93,7 @@ fn connack_says_everything() {
 }
 
 #[test]
-fn a_client_of_mqtt_3_1_is_told_nothing_of_its_session() {
+fn mqtt_3_1_gets_no_session_present_flag() {
     let ack = Packet::ConnAck(Box::new(ConnAck::accepted(true)));
     for (version, flags) in [(ProtocolVersion::V31, 0), (ProtocolVersion::V311, 1)] {
         let mut bytes = BytesMut::new();
@@ -103,7 +103,7 @@ fn a_client_of_mqtt_3_1_is_told_nothing_of_its_session() {
 }
 
 #[test]
-fn refusals_are_always_told() {
+fn every_rejection_is_encodable() {
     let code = |reason| {
         let packet = Packet::ConnAck(Box::new(ConnAck::refused(reason)));
         let Foreign::ConnAck(theirs) = written(&packet) else {
@@ -121,7 +121,7 @@ fn refusals_are_always_told() {
         ConnectReturnCode::ServerUnavailable
     );
 
-    let legal = |reason: &&ReasonCode| reason.may_stand_in(PacketKind::Disconnect);
+    let legal = |reason: &&ReasonCode| reason.is_allowed_in(PacketKind::Disconnect);
     for &reason in ReasonCode::ALL.iter().filter(legal) {
         let goodbye = Packet::Disconnect(Box::new(Disconnect::new(reason)));
         let mut out = Outgoing::new(ProtocolVersion::V5, None, true);
@@ -145,7 +145,7 @@ fn answers_to_subscriptions_keep_their_order() {
     let ack = SubAck {
         packet_id: ID,
         reasons,
-        properties: Some(Box::new(words())),
+        properties: Some(Box::new(ack_properties())),
     };
     let Foreign::SubAck(theirs) = written(&Packet::SubAck(Box::new(ack))) else {
         panic!("a SUBACK");
@@ -172,9 +172,9 @@ fn answers_to_subscriptions_keep_their_order() {
 }
 
 #[test]
-fn words_go_before_the_packet_does() {
+fn optional_properties_are_dropped_to_fit() {
     let ack = Ack {
-        properties: Some(Box::new(words())),
+        properties: Some(Box::new(ack_properties())),
         ..Ack::new(ID, ReasonCode::QuotaExceeded)
     };
     let packet = Packet::PubAck(ack);
@@ -183,18 +183,18 @@ fn words_go_before_the_packet_does() {
     };
     assert_eq!(theirs.reason, PubAckReason::QuotaExceeded);
     assert_eq!(theirs.properties.expect("words").user_properties.len(), 1);
-    // Too little room, and a client that wants no words.
+    // A small size limit, and a client that requests no problem information.
     for mut out in [
         Outgoing::new(ProtocolVersion::V5, std::num::NonZeroU32::new(6), true),
         Outgoing::new(ProtocolVersion::V5, None, false),
     ] {
-        out.push(&packet).expect("fits without words");
+        out.push(&packet).expect("fits without properties");
         assert_eq!(out.bytes(), [0x40, 3, 0xFF, 0xFF, 0x97]);
     }
 }
 
 #[test]
-fn deliveries_carry_what_the_publisher_and_the_subscription_said() {
+fn deliveries_carry_message_and_subscription_properties() {
     let properties = Properties {
         payload_is_utf8: Some(false),
         content_type: Some("text".to_owned()),

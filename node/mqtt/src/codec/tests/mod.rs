@@ -1,4 +1,4 @@
-//! The codec from outside: a table of everything it refuses, and laws that hold for everything else.
+//! Black-box tests of the codec: a table of rejections, and property tests.
 
 mod interop;
 mod mutations;
@@ -21,7 +21,6 @@ fn s(text: impl AsRef<[u8]>) -> Vec<u8> {
     bytes.to_vec()
 }
 
-/// Parts in a row.
 fn cat(parts: &[&[u8]]) -> Vec<u8> {
     parts.concat()
 }

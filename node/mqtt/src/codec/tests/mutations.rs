@@ -1,4 +1,4 @@
-//! A million packets that are almost right, the same ones in every run.
+//! Deterministic fuzzing with a million mutated packets.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::{
 
 const PACKETS: usize = 1_000_000;
 
-/// Small, fast, and good enough to spread changes (xorshift64).
-struct Chance(u64);
+/// An xorshift64 generator.
+struct Xorshift(u64);
 
-impl Chance {
+impl Xorshift {
     fn below(&mut self, bound: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -82,8 +82,9 @@ fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// One to three bytes changed, dropped or added; the length is made right in three of four, so that bodies are reached.
-fn spoil(seed: &[u8], chance: &mut Chance) -> Vec<u8> {
+/// Changes, drops or inserts one to three bytes. Fixes the length in three of four cases, so that
+/// body parsing is reached.
+fn mutate(seed: &[u8], chance: &mut Xorshift) -> Vec<u8> {
     let mut bytes = seed.to_vec();
     for _ in 0..=chance.below(3) {
         let at = chance.below(bytes.len());
@@ -101,17 +102,17 @@ fn spoil(seed: &[u8], chance: &mut Chance) -> Vec<u8> {
 }
 
 #[test]
-fn a_million_spoiled_packets_are_read_or_refused() {
+fn a_million_mutated_packets_are_decoded_or_rejected() {
     let decoders = [
         Decoder::new(8_192),
         Decoder::opened(ProtocolVersion::V31, 65_536),
         Decoder::opened(ProtocolVersion::V311, 65_536),
         Decoder::opened(ProtocolVersion::V5, 65_536),
     ];
-    let (seeds, mut chance) = (seeds(), Chance(0x9E37_79B9_7F4A_7C15));
+    let (seeds, mut chance) = (seeds(), Xorshift(0x9E37_79B9_7F4A_7C15));
     let (mut read, mut incomplete, mut refused) = (0, 0, BTreeMap::new());
     for _ in 0..PACKETS {
-        let bytes = spoil(&seeds[chance.below(seeds.len())], &mut chance);
+        let bytes = mutate(&seeds[chance.below(seeds.len())], &mut chance);
         match decoders[chance.below(decoders.len())].decode(&bytes) {
             Ok(Decoded::Packet(_, len)) => {
                 assert!(len <= bytes.len());
@@ -124,7 +125,7 @@ fn a_million_spoiled_packets_are_read_or_refused() {
             Err(malformed) => *refused.entry(malformed.cause).or_insert(0) += 1,
         }
     }
-    // What was compared, so that a test that reaches nothing cannot pass.
+    // Check the coverage, so that a vacuous run fails.
     assert!(
         read > 10_000 && incomplete > 10_000,
         "{read} read, {incomplete} incomplete"

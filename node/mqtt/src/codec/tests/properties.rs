@@ -1,4 +1,4 @@
-//! Laws of the codec, each a property test that bears its name.
+//! Property tests of the codec.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -273,8 +273,8 @@ fn client_packet() -> impl Strategy<Value = Packet> {
     ]
 }
 
-/// What is left of a packet of MQTT 5 for a client of 3.1.1; `None` if it has no such packet.
-fn older(packet: Packet) -> Option<Packet> {
+/// Converts an MQTT 5 packet to 3.1.1. Returns `None` if there is no equivalent.
+fn to_v311(packet: Packet) -> Option<Packet> {
     let bare = |ack: Ack| Ack::new(ack.packet_id, ReasonCode::Success);
     Some(match packet {
         Packet::Connect(mut connect) => {
@@ -346,7 +346,7 @@ fn encoded(packet: &Packet, version: ProtocolVersion) -> BytesMut {
     buffer
 }
 
-fn comes_back(packet: Packet, version: ProtocolVersion) -> Result<(), TestCaseError> {
+fn assert_round_trip(packet: Packet, version: ProtocolVersion) -> Result<(), TestCaseError> {
     let decoder = decoder(&packet, version);
     let mut bytes = encoded(&packet, version);
     let len = bytes.len();
@@ -360,10 +360,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn what_is_written_is_read(packet in client_packet()) {
-        comes_back(packet.clone(), ProtocolVersion::V5)?;
-        if let Some(packet) = older(packet) {
-            comes_back(packet, ProtocolVersion::V311)?;
+    fn packets_round_trip(packet in client_packet()) {
+        assert_round_trip(packet.clone(), ProtocolVersion::V5)?;
+        if let Some(packet) = to_v311(packet) {
+            assert_round_trip(packet, ProtocolVersion::V311)?;
         }
     }
 
@@ -371,7 +371,7 @@ proptest! {
     fn a_packet_cut_anywhere_waits_for_the_rest(packet in client_packet()) {
         for (packet, version) in [
             (Some(packet.clone()), ProtocolVersion::V5),
-            (older(packet), ProtocolVersion::V311),
+            (to_v311(packet), ProtocolVersion::V311),
         ] {
             let Some(packet) = packet else { continue };
             let decoder = decoder(&packet, version);

@@ -1,4 +1,4 @@
-//! Bytes in any cut, writes in one piece, bounds that hold.
+//! Fragmented input, batched writes and backpressure.
 
 use std::{
     io,
@@ -15,18 +15,19 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{Serve, serve, served, served_with};
+use super::{ConnectionTask, serve, served, served_with};
 use crate::{
     admission::BrokerAdmission,
     limits::Limits,
     reason::ProtocolVersion,
     testing::{
-        TestAdmission, TestSession, accepted, connect, eventually, expect, greet, publish, rest,
+        TestAdmission, TestSession, accepted, connect, eventually, expect, mqtt_handshake, publish,
+        read_remaining,
     },
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_conversation_may_be_cut_at_any_byte() {
+async fn input_may_be_split_at_any_byte() {
     let mut bytes = connect(ProtocolVersion::V5, 0);
     bytes.extend(publish(ProtocolVersion::V5, 1, 300));
     bytes.extend(publish(ProtocolVersion::V5, 2, 0));
@@ -84,7 +85,7 @@ impl AsyncWrite for Counted {
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_of_one_turn_leave_in_one_write() {
+async fn responses_of_one_poll_share_one_write() {
     let admission = TestAdmission::default();
     let edge = admission.edge(Limits::default());
     let (mut client, stream) = tokio::io::duplex(1 << 20);
@@ -96,7 +97,7 @@ async fn answers_of_one_turn_leave_in_one_write() {
             writes: Arc::clone(&writes),
         },
     );
-    greet(&mut client, ProtocolVersion::V311, 0).await;
+    mqtt_handshake(&mut client, ProtocolVersion::V311, 0).await;
     assert_eq!(writes.load(Ordering::Relaxed), 1);
     let (mut asked, mut answers) = (Vec::new(), Vec::new());
     for id in 1..=100_u16 {
@@ -117,9 +118,9 @@ async fn a_flood_of_one_client_does_not_delay_another() {
     let _loud_task = serve(&edge, server);
     let (mut calm, server) = tokio::io::duplex(1 << 20);
     let _calm_task = serve(&edge, server);
-    greet(&mut loud, ProtocolVersion::V5, 0).await;
-    greet(&mut calm, ProtocolVersion::V5, 0).await;
-    // One thread serves both, and the calm client is a task like they are.
+    mqtt_handshake(&mut loud, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut calm, ProtocolVersion::V5, 0).await;
+    // One thread runs both connections and the quiet client's task.
     loud.write_all(&publish(ProtocolVersion::V5, 1, 0).repeat(FLOOD))
         .await
         .expect("open");
@@ -137,7 +138,7 @@ async fn a_flood_of_one_client_does_not_delay_another() {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_read_while_the_client_does_not_read() {
     let mut served = served_with(Limits::default(), 64);
-    greet(&mut served.client, ProtocolVersion::V311, 0).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V311, 0).await;
     served.admission.deliver(1_000);
     tokio::task::yield_now().await;
     let mut sent = 0;
@@ -159,7 +160,7 @@ async fn nothing_is_read_while_the_client_does_not_read() {
 #[tokio::test(start_paused = true)]
 async fn a_session_that_wants_no_input_gets_none_and_loses_none() {
     let mut served = served();
-    greet(&mut served.client, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
     served.admission.change(|script| script.is_busy = true);
     tokio::task::yield_now().await;
     served
@@ -176,7 +177,7 @@ async fn a_session_that_wants_no_input_gets_none_and_loses_none() {
 #[tokio::test(start_paused = true)]
 async fn large_packets_arrive_whole_and_leave_no_buffer() {
     let mut served = served_with(Limits::default(), 4_096);
-    greet(&mut served.client, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
     for _ in 0..3 {
         served
             .client
@@ -188,23 +189,23 @@ async fn large_packets_arrive_whole_and_leave_no_buffer() {
     let above = publish(ProtocolVersion::V5, 9, 256 * 1024);
     // The refusal comes while we are still sending.
     drop(served.client.write_all(&above).await);
-    assert_eq!(rest(&mut served.client).await, [0xE0, 2, 0x95, 0]);
+    assert_eq!(read_remaining(&mut served.client).await, [0xE0, 2, 0x95, 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drain_says_goodbye_to_everyone() {
+async fn a_drain_sends_disconnect_to_every_client() {
     let admission = TestAdmission::default();
     let edge = admission.edge(Limits::default());
     let mut clients = Vec::new();
     for _ in 0..20 {
         let (mut client, server) = tokio::io::duplex(1024);
         serve(&edge, server);
-        greet(&mut client, ProtocolVersion::V5, 0).await;
+        mqtt_handshake(&mut client, ProtocolVersion::V5, 0).await;
         clients.push(client);
     }
     edge.registry.drain(std::time::Duration::from_secs(1)).await;
     for mut client in clients {
-        assert_eq!(rest(&mut client).await, [0xE0, 2, 0x8B, 0]);
+        assert_eq!(read_remaining(&mut client).await, [0xE0, 2, 0x8B, 0]);
     }
     eventually("all sessions closed", || admission.closed().len() == 20).await;
     assert_eq!(edge.open_connections(), 0);
@@ -212,9 +213,9 @@ async fn a_drain_says_goodbye_to_everyone() {
 
 #[test]
 fn an_open_connection_is_small() {
-    // Without the session, which belongs to the broker; the whole of it beside.
-    let size = size_of::<Serve<TcpStream, TestAdmission>>() - size_of::<TestSession>();
+    // Check the size without and with the broker's session.
+    let size = size_of::<ConnectionTask<TcpStream, TestAdmission>>() - size_of::<TestSession>();
     assert!(size <= 320, "{size} bytes");
-    let size = size_of::<Serve<TcpStream, BrokerAdmission>>();
+    let size = size_of::<ConnectionTask<TcpStream, BrokerAdmission>>();
     assert!(size <= 448, "{size} bytes with the broker's session");
 }

@@ -9,9 +9,9 @@ use std::{net::SocketAddr, sync::Arc};
 
 use tokio::{io::DuplexStream, task::JoinHandle};
 
-use super::{Serve, Stream, open};
+use super::{ConnectionTask, Stream, open};
 use crate::{
-    edge::Edge,
+    edge::ServerContext,
     limits::Limits,
     peer::{ListenerId, Peer, Transport},
     testing::TestAdmission,
@@ -28,24 +28,24 @@ fn peer() -> Peer {
 }
 
 /// Serves one stream.
-fn serve<S: Stream>(edge: &Arc<Edge<TestAdmission>>, stream: S) -> JoinHandle<()> {
+fn serve<S: Stream>(edge: &Arc<ServerContext<TestAdmission>>, stream: S) -> JoinHandle<()> {
     let peer = peer();
     let admitted = edge
         .half_open
         .admit(Some(peer.address.ip()), edge.now())
-        .expect("room for one");
+        .expect("below the limit");
     let permit = Arc::clone(&edge.connections)
         .try_acquire_owned()
-        .expect("room for one");
+        .expect("below the limit");
     let opening = Box::pin(open(stream, peer, Arc::clone(edge), admitted));
-    tokio::spawn(Serve::new(opening, permit))
+    tokio::spawn(ConnectionTask::new(opening, permit))
 }
 
 /// A client, and the task that serves it.
 struct Served {
     client: DuplexStream,
     admission: TestAdmission,
-    edge: Arc<Edge<TestAdmission>>,
+    edge: Arc<ServerContext<TestAdmission>>,
     task: JoinHandle<()>,
 }
 

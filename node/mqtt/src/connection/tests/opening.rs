@@ -1,4 +1,4 @@
-//! What comes before a connection is open.
+//! Tests of the CONNECT phase.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::{
     close::CloseCause,
     limits::Limits,
     reason::{ProtocolVersion, ReasonCode},
-    testing::{Event, accepted, connect, expect, greet, rest},
+    testing::{Event, accepted, connect, expect, mqtt_handshake, read_remaining},
 };
 
 #[tokio::test(start_paused = true)]
@@ -23,7 +23,7 @@ async fn each_version_opens_and_is_answered_in_its_own_form() {
         ProtocolVersion::V5,
     ] {
         let mut served = served();
-        greet(&mut served.client, version, 60).await;
+        mqtt_handshake(&mut served.client, version, 60).await;
         served.client.write_all(&[0xC0, 0]).await.expect("open");
         expect(&mut served.client, &[0xD0, 0]).await;
         let Some(Event::Opened(connect)) = served.admission.events().into_iter().next() else {
@@ -32,7 +32,7 @@ async fn each_version_opens_and_is_answered_in_its_own_form() {
         assert_eq!((connect.version, connect.keep_alive), (version, 60));
         assert_eq!(served.edge.open_connections(), 1);
         served.client.write_all(&[0xE0, 0]).await.expect("open");
-        assert_eq!(rest(&mut served.client).await, b"");
+        assert_eq!(read_remaining(&mut served.client).await, b"");
         served.task.await.expect("no panic");
         assert_eq!(served.edge.open_connections(), 0);
         assert_eq!(served.edge.half_open.len(), 0);
@@ -40,7 +40,7 @@ async fn each_version_opens_and_is_answered_in_its_own_form() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connect_that_comes_byte_by_byte_is_cut_after_its_time() {
+async fn a_slow_connect_times_out() {
     let mut served = served();
     let start = Instant::now();
     let bytes = connect(ProtocolVersion::V5, 60);
@@ -51,7 +51,7 @@ async fn a_connect_that_comes_byte_by_byte_is_cut_after_its_time() {
         }
         sleep(Duration::from_secs(1)).await;
     }
-    assert_eq!(rest(&mut served.client).await, b"");
+    assert_eq!(read_remaining(&mut served.client).await, b"");
     assert!(start.elapsed() >= Duration::from_secs(10));
     assert!(served.admission.events().is_empty());
     served.task.await.expect("no panic");
@@ -65,7 +65,7 @@ async fn a_connect_above_the_limit_is_answered_at_its_first_bytes() {
         // 65,536 bytes and a header are too many
         let start = [0x10, 0x80, 0x80, 4, 0, 4, b'M', b'Q', b'T', b'T', level];
         served.client.write_all(&start).await.expect("open");
-        let answer = rest(&mut served.client).await;
+        let answer = read_remaining(&mut served.client).await;
         assert_eq!(
             answer.get(3).copied(),
             code,
@@ -81,7 +81,7 @@ async fn refusals_have_the_codes_of_their_version() {
     let reply = |bytes: Vec<u8>| async move {
         let mut served = served();
         served.client.write_all(&bytes).await.expect("open");
-        let answer = rest(&mut served.client).await;
+        let answer = read_remaining(&mut served.client).await;
         served.task.await.expect("no panic");
         assert!(served.admission.events().is_empty(), "{bytes:?}");
         answer
@@ -94,7 +94,7 @@ async fn refusals_have_the_codes_of_their_version() {
     assert_eq!(reply(with_level(3)).await, [0x20, 2, 0, 1]);
     assert_eq!(reply(with_level(0x85)).await, [0x20, 2, 0, 1]);
     assert_eq!(reply(with_level(6)).await[3], 0x84);
-    // A bad protocol name, and bad flags before MQTT 5: closed without a word.
+    // A bad protocol name, or bad flags before MQTT 5, get no CONNACK.
     assert_eq!(
         reply(b"\x10\x0D\0\x04HTTP\x04\x02\0\0\0\x01c".to_vec()).await,
         b""
@@ -117,7 +117,7 @@ async fn refusals_have_the_codes_of_their_version() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_goes_before_it_is_let_in_was_never_connected() {
+async fn a_client_that_leaves_during_admission_was_never_connected() {
     let mut served = served();
     let bytes = connect(ProtocolVersion::V311, 0);
     served.client.write_all(&bytes).await.expect("open");
@@ -126,10 +126,10 @@ async fn a_client_that_goes_before_it_is_let_in_was_never_connected() {
     assert_eq!(served.admission.closed(), [CloseCause::Abandoned]);
 }
 
-/// Devices that never wait for an answer: connect, publish, say goodbye, close.
+/// Some devices connect, publish, disconnect and close without reading any response.
 #[tokio::test(start_paused = true)]
-async fn all_that_a_client_sent_before_it_closed_counts() {
-    // More than fits a turn, and more than is read at once.
+async fn packets_sent_before_a_close_are_processed() {
+    // Exceed the packets per poll and the size of one read.
     for packets in [1, 500, 50_000] {
         for (goodbye, cause) in [
             (&[0xE0, 0][..], CloseCause::ClientDisconnect),
@@ -150,17 +150,17 @@ async fn all_that_a_client_sent_before_it_closed_counts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_limit_above_what_is_read_at_once_lets_clients_in() {
+async fn the_connect_limit_may_exceed_the_read_buffer() {
     let limits = Limits {
         connect_bytes_max: 1 << 20,
         ..Limits::default()
     };
     let mut served = served_with(limits, 1 << 20);
-    greet(&mut served.client, ProtocolVersion::V5, 60).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 60).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_admission_refuses_is_told() {
+async fn an_admission_rejection_is_sent_as_connack() {
     for (version, answer) in [
         (ProtocolVersion::V311, &[0x20, 2, 0, 5][..]),
         (ProtocolVersion::V5, &[0x20, 3, 0, 0x87, 0]),
@@ -174,15 +174,15 @@ async fn what_the_admission_refuses_is_told() {
             .write_all(&connect(version, 0))
             .await
             .expect("open");
-        assert_eq!(rest(&mut served.client).await, answer);
+        assert_eq!(read_remaining(&mut served.client).await, answer);
         served.task.await.expect("no panic");
         assert_eq!(served.edge.open_connections(), 0);
     }
 }
 
-/// As AWS does it with devices that have to come again: many clients do not after a refusal.
+/// Matches AWS for devices that must retry. Many clients do not retry after a rejection.
 #[tokio::test(start_paused = true)]
-async fn who_is_to_come_again_sees_the_connection_end_and_no_answer() {
+async fn a_silent_rejection_closes_without_connack() {
     for version in [ProtocolVersion::V311, ProtocolVersion::V5] {
         let mut served = served();
         served.admission.change(|script| {
@@ -191,13 +191,13 @@ async fn who_is_to_come_again_sees_the_connection_end_and_no_answer() {
         });
         let hello = connect(version, 0);
         served.client.write_all(&hello).await.expect("open");
-        assert_eq!(rest(&mut served.client).await, b"");
+        assert_eq!(read_remaining(&mut served.client).await, b"");
         served.task.await.expect("no panic");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_place_that_is_needed_is_taken_from_who_does_nothing() {
+async fn an_idle_half_open_connection_is_evicted() {
     let limits = Limits {
         half_open_per_address_max: 1,
         ..Limits::default()
@@ -206,9 +206,9 @@ async fn a_place_that_is_needed_is_taken_from_who_does_nothing() {
     sleep(Duration::from_secs(3)).await;
     let (mut client, server) = tokio::io::duplex(1024);
     let task = super::serve(&idle.edge, server);
-    assert_eq!(rest(&mut idle.client).await, b"");
+    assert_eq!(read_remaining(&mut idle.client).await, b"");
     idle.task.await.expect("no panic");
-    greet(&mut client, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut client, ProtocolVersion::V5, 0).await;
     drop(client);
     task.await.expect("no panic");
 }

@@ -1,4 +1,4 @@
-//! Packets that must not come, or not now.
+//! Forbidden and out-of-order packets.
 
 use std::{
     io,
@@ -17,7 +17,7 @@ use crate::{
     close::{Close, CloseCause},
     limits::Limits,
     reason::{ProtocolVersion, ReasonCode},
-    testing::{TestAdmission, greet, rest},
+    testing::{TestAdmission, mqtt_handshake, read_remaining},
 };
 
 #[tokio::test(start_paused = true)]
@@ -31,14 +31,14 @@ async fn nothing_but_connect_comes_first() {
             continue;
         }
         served.client.write_all(&bytes).await.expect("open");
-        assert_eq!(rest(&mut served.client).await, b"", "type {kind}");
+        assert_eq!(read_remaining(&mut served.client).await, b"", "type {kind}");
         served.task.await.expect("no panic");
         assert!(served.admission.events().is_empty());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_only_a_server_sends_ends_the_connection() {
+async fn a_server_only_packet_closes_the_connection() {
     use CloseCause::{MalformedPacket, ProtocolError};
     let rows: [(&[u8], u8, CloseCause); 9] = [
         (&[0x00, 0], 0x81, MalformedPacket),
@@ -61,11 +61,11 @@ async fn what_only_a_server_sends_ends_the_connection() {
     ];
     for (bytes, code, cause) in rows {
         let mut served = served();
-        greet(&mut served.client, ProtocolVersion::V5, 0).await;
+        mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
         served.client.write_all(bytes).await.expect("open");
         served.client.shutdown().await.expect("open");
         assert_eq!(
-            rest(&mut served.client).await,
+            read_remaining(&mut served.client).await,
             [0xE0, 2, code, 0],
             "{bytes:?}"
         );
@@ -84,19 +84,19 @@ async fn before_version_5_the_connection_just_ends() {
         b"\x10\x0D\0\x04MQTT",
     ] {
         let mut served = served();
-        greet(&mut served.client, ProtocolVersion::V311, 0).await;
+        mqtt_handshake(&mut served.client, ProtocolVersion::V311, 0).await;
         served.client.write_all(bytes).await.expect("open");
         served.client.shutdown().await.expect("open");
-        assert_eq!(rest(&mut served.client).await, b"", "{bytes:?}");
+        assert_eq!(read_remaining(&mut served.client).await, b"", "{bytes:?}");
         served.task.await.expect("no panic");
         assert_eq!(served.admission.closed().len(), 1);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_already_earned_are_written_before_the_goodbye() {
+async fn buffered_responses_are_written_before_disconnect() {
     let mut served = served();
-    greet(&mut served.client, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
     served
         .client
         .write_all(b"\x32\x06\0\x01t\0\x07\0\xC0\0\x00\0")
@@ -104,14 +104,14 @@ async fn answers_already_earned_are_written_before_the_goodbye() {
         .expect("open");
     served.client.shutdown().await.expect("open");
     assert_eq!(
-        rest(&mut served.client).await,
+        read_remaining(&mut served.client).await,
         b"\x40\x02\0\x07\xD0\0\xE0\x02\x81\0"
     );
     assert_eq!(served.admission.closed(), [CloseCause::MalformedPacket]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn goodbyes_are_told_apart() {
+async fn disconnect_reasons_map_to_close_causes() {
     let rows: [(ProtocolVersion, &[u8], CloseCause); 4] = [
         (
             ProtocolVersion::V311,
@@ -132,22 +132,22 @@ async fn goodbyes_are_told_apart() {
     ];
     for (version, bytes, cause) in rows {
         let mut served = served();
-        greet(&mut served.client, version, 0).await;
+        mqtt_handshake(&mut served.client, version, 0).await;
         served.client.write_all(bytes).await.expect("open");
-        // What follows a DISCONNECT is not looked at.
+        // Input after a DISCONNECT is ignored.
         served
             .client
             .write_all(&[0x00; 3][..bytes.len().min(3)])
             .await
             .expect("open");
         served.client.shutdown().await.expect("open");
-        assert_eq!(rest(&mut served.client).await, b"");
+        assert_eq!(read_remaining(&mut served.client).await, b"");
         served.task.await.expect("no panic");
         assert_eq!(served.admission.closed(), [cause]);
     }
 }
 
-/// Counts goodbyes that are written when the session knows of its end.
+/// Counts DISCONNECT packets that are written after the session was closed.
 struct Watched {
     stream: DuplexStream,
     admission: TestAdmission,
@@ -185,9 +185,10 @@ impl AsyncWrite for Watched {
     }
 }
 
-/// A client that is sent away is at another node within milliseconds, where it would throw itself out.
+/// A drained client reconnects elsewhere within milliseconds, and would otherwise take over its own
+/// connection.
 #[tokio::test(start_paused = true)]
-async fn g6_nobody_is_told_to_go_before_it_is_known_to_be_gone() {
+async fn g6_the_session_closes_before_disconnect_is_sent() {
     let admission = TestAdmission::default();
     let edge = admission.edge(Limits::default());
     let (mut client, stream) = tokio::io::duplex(1 << 20);
@@ -198,10 +199,10 @@ async fn g6_nobody_is_told_to_go_before_it_is_known_to_be_gone() {
         in_order: Arc::clone(&in_order),
     };
     let task = serve(&edge, watched);
-    greet(&mut client, ProtocolVersion::V5, 0).await;
-    let close = Close::because(ReasonCode::UseAnotherServer, CloseCause::Moved);
+    mqtt_handshake(&mut client, ProtocolVersion::V5, 0).await;
+    let close = Close::with_reason(ReasonCode::UseAnotherServer, CloseCause::Moved);
     admission.change(|script| script.end = Some(close));
-    assert_eq!(rest(&mut client).await, [0xE0, 2, 0x9C, 0]);
+    assert_eq!(read_remaining(&mut client).await, [0xE0, 2, 0x9C, 0]);
     drop(client);
     task.await.expect("no panic");
     assert_eq!(in_order.load(Ordering::Relaxed), 1);

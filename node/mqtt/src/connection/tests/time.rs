@@ -1,4 +1,4 @@
-//! Silence, and clients that do not read.
+//! Keep-alive, write stalls and credential expiry.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::{
     close::{Close, CloseCause},
     limits::Limits,
     reason::{ProtocolVersion, ReasonCode},
-    testing::{Script, expect, greet, publish, rest},
+    testing::{Script, expect, mqtt_handshake, publish, read_remaining},
 };
 
 #[tokio::test(start_paused = true)]
 async fn silence_ends_a_connection_after_one_and_a_half_keep_alives() {
     let mut served = served();
-    greet(&mut served.client, ProtocolVersion::V5, 10).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 10).await;
     for _ in 0..5 {
         sleep(Duration::from_secs(14)).await;
         served
@@ -30,7 +30,7 @@ async fn silence_ends_a_connection_after_one_and_a_half_keep_alives() {
         expect(&mut served.client, &[0xD0, 0]).await;
     }
     let start = Instant::now();
-    assert_eq!(rest(&mut served.client).await, [0xE0, 2, 0x8D, 0]);
+    assert_eq!(read_remaining(&mut served.client).await, [0xE0, 2, 0x8D, 0]);
     let silence = start.elapsed();
     assert!(silence >= Duration::from_secs(15), "{silence:?}");
     assert!(silence < Duration::from_millis(15_100), "{silence:?}");
@@ -38,9 +38,9 @@ async fn silence_ends_a_connection_after_one_and_a_half_keep_alives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bytes_that_are_no_whole_packet_do_not_count_as_life() {
+async fn trickled_bytes_do_not_reset_the_keep_alive() {
     let mut served = served();
-    greet(&mut served.client, ProtocolVersion::V311, 10).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V311, 10).await;
     let start = Instant::now();
     for byte in [
         0x32, 0x10, 0, 1, b't', 0, 7, b'x', b'x', b'x', b'x', b'x', b'x', b'x', b'x', b'x',
@@ -50,7 +50,7 @@ async fn bytes_that_are_no_whole_packet_do_not_count_as_life() {
         }
         sleep(Duration::from_secs(2)).await;
     }
-    assert_eq!(rest(&mut served.client).await, b"");
+    assert_eq!(read_remaining(&mut served.client).await, b"");
     assert!(start.elapsed() < Duration::from_secs(20));
     assert_eq!(served.admission.closed(), [CloseCause::KeepAliveTimeout]);
 }
@@ -58,7 +58,7 @@ async fn bytes_that_are_no_whole_packet_do_not_count_as_life() {
 #[tokio::test(start_paused = true)]
 async fn a_client_that_sends_a_large_packet_over_a_slow_link_is_alive() {
     let mut served = served();
-    greet(&mut served.client, ProtocolVersion::V311, 10).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V311, 10).await;
     for part in publish(ProtocolVersion::V311, 7, 40_000).chunks(1_500) {
         served.client.write_all(part).await.expect("still open");
         sleep(Duration::from_secs(6)).await;
@@ -68,7 +68,7 @@ async fn a_client_that_sends_a_large_packet_over_a_slow_link_is_alive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_ends_with_what_its_client_proved_however_lively_it_is() {
+async fn an_active_connection_closes_when_its_credentials_expire() {
     for (version, told) in [
         (ProtocolVersion::V5, &[0xE0, 2, 0x87, 0][..]),
         (ProtocolVersion::V311, b""),
@@ -78,14 +78,14 @@ async fn a_connection_ends_with_what_its_client_proved_however_lively_it_is() {
         served
             .admission
             .change(|script| script.authorized_until = Some(end));
-        greet(&mut served.client, version, 10).await;
+        mqtt_handshake(&mut served.client, version, 10).await;
         let start = Instant::now();
         for _ in 0..2 {
             sleep(Duration::from_secs(12)).await;
             served.client.write_all(&[0xC0, 0]).await.expect("open");
             expect(&mut served.client, &[0xD0, 0]).await;
         }
-        assert_eq!(rest(&mut served.client).await, told);
+        assert_eq!(read_remaining(&mut served.client).await, told);
         assert_eq!(start.elapsed().as_secs(), 25);
         assert_eq!(served.admission.closed(), [CloseCause::CredentialsExpired]);
     }
@@ -105,7 +105,7 @@ async fn the_servers_keep_alive_wins() {
             .expect("open");
         expect(&mut served.client, &[0x20, 2, 0, 0]).await;
         let start = Instant::now();
-        assert_eq!(rest(&mut served.client).await, b"");
+        assert_eq!(read_remaining(&mut served.client).await, b"");
         assert_eq!(start.elapsed().as_secs(), 45);
     }
 }
@@ -113,7 +113,7 @@ async fn the_servers_keep_alive_wins() {
 #[tokio::test(start_paused = true)]
 async fn without_keep_alive_silence_lasts() {
     let mut served = served();
-    greet(&mut served.client, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
     sleep(Duration::from_secs(1_000_000)).await;
     served
         .client
@@ -126,7 +126,7 @@ async fn without_keep_alive_silence_lasts() {
 #[tokio::test(start_paused = true)]
 async fn a_client_that_does_not_read_is_cut_after_the_stall_limit() {
     let mut served = served_with(Limits::default(), 1024);
-    greet(&mut served.client, ProtocolVersion::V5, 10).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 10).await;
     let start = Instant::now();
     for _ in 0..100 {
         served.admission.deliver(10_000);
@@ -135,7 +135,7 @@ async fn a_client_that_does_not_read_is_cut_after_the_stall_limit() {
     let stalled = start.elapsed();
     assert!((20..=22).contains(&stalled.as_secs()), "{stalled:?}");
     assert_eq!(served.admission.closed(), [CloseCause::WriteStalled]);
-    // One turn of output was taken, the rest stayed where it was.
+    // Only one poll's worth of output was buffered.
     let left = served.admission.change(|script| script.deliveries.len());
     assert!(left >= 90, "{left}");
 }
@@ -143,11 +143,11 @@ async fn a_client_that_does_not_read_is_cut_after_the_stall_limit() {
 #[tokio::test(start_paused = true)]
 async fn the_session_can_end_a_connection_that_is_stalled() {
     let mut served = served_with(Limits::default(), 1024);
-    greet(&mut served.client, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
     served.admission.deliver(10_000);
     sleep(Duration::from_secs(1)).await;
     let start = Instant::now();
-    let close = Close::because(ReasonCode::SessionTakenOver, CloseCause::TakenOver);
+    let close = Close::with_reason(ReasonCode::SessionTakenOver, CloseCause::TakenOver);
     served.admission.change(|script| script.end = Some(close));
     crate::testing::eventually("closed", || !served.admission.closed().is_empty()).await;
     assert!(
@@ -163,9 +163,9 @@ async fn the_session_can_end_a_connection_that_is_stalled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_we_do_not_listen_to_is_not_called_silent() {
+async fn backpressure_suspends_the_keep_alive_timeout() {
     let mut served = served();
-    greet(&mut served.client, ProtocolVersion::V5, 10).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 10).await;
     served.admission.change(|script| script.is_busy = true);
     sleep(Duration::from_secs(1)).await;
     served.client.write_all(&[0xC0, 0]).await.expect("open");
@@ -176,27 +176,27 @@ async fn a_client_we_do_not_listen_to_is_not_called_silent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_ends_when_what_its_client_proved_is_not_trusted_any_more() {
+async fn a_connection_closes_when_its_credentials_are_distrusted() {
     let mut served = served();
-    greet(&mut served.client, ProtocolVersion::V5, 0).await;
-    served.edge.judge_again().await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
+    served.edge.reauthorize_all().await;
     served.client.write_all(&[0xC0, 0]).await.expect("open");
     expect(&mut served.client, &[0xD0, 0]).await;
-    // idle, and woken for it
+    // An idle connection is woken for the check.
     served
         .admission
         .change(|script| script.is_distrusted = true);
-    served.edge.judge_again().await;
+    served.edge.reauthorize_all().await;
     served.task.await.expect("no panic");
-    let goodbye = rest(&mut served.client).await;
+    let goodbye = read_remaining(&mut served.client).await;
     assert_eq!((goodbye[0], goodbye[2]), (0xE0, 0x87));
     assert_eq!(served.admission.closed(), [CloseCause::CredentialsExpired]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_connection_is_judged_again_when_other_rules_hold_for_it_alone() {
+async fn a_single_connection_can_be_reauthorized() {
     let mut served = served();
-    greet(&mut served.client, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
     let summon = |script: &mut Script| script.is_summoned = true;
     served.admission.change(summon);
     served.client.write_all(&[0xC0, 0]).await.expect("open");

@@ -1,14 +1,14 @@
-//! Out of files.
+//! File descriptor exhaustion.
 
 use std::{env, fs, io::Read, net::TcpStream, process::Command, thread, time::Duration};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::{Wire, run};
+use super::{TransportConfig, run};
 use crate::{
     limits::Limits,
     reason::ProtocolVersion,
-    testing::{connect, eventually, greet},
+    testing::{connect, eventually, mqtt_handshake},
 };
 
 fn open_files() -> u64 {
@@ -48,12 +48,12 @@ async fn without_files_the_loop_waits_refuses_and_recovers() {
     if !is_own_process() {
         return;
     }
-    let running = run(Wire::Tcp, false, Limits::default());
-    // The loop is there, and has its reserve.
+    let running = run(TransportConfig::Tcp, false, Limits::default());
+    // Ensures that the loop runs and holds its spare descriptor.
     let mut established = tokio::net::TcpStream::connect(running.address)
         .await
         .expect("open");
-    greet(&mut established, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut established, ProtocolVersion::V5, 0).await;
     // They wait in the kernel's queue: nothing runs on this thread until the limit is lowered.
     let mut waiting: Vec<TcpStream> = (0..60)
         .map(|_| TcpStream::connect(running.address).expect("queued"))
@@ -68,7 +68,7 @@ async fn without_files_the_loop_waits_refuses_and_recovers() {
     };
     setrlimit(Resource::Nofile, lowered).expect("lowering is allowed");
     let cpu = cpu_ticks();
-    // Over which its processor time is measured.
+    // Measure the CPU time over this period.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let opened = running.admission.change(|script| script.peers.len());
     assert!(opened < 10, "{opened} were opened with 3 files");

@@ -7,17 +7,17 @@ mod web;
 
 use std::net::SocketAddr;
 
-use super::{ListenerConfig, Listeners, Wire};
+use super::{ListenerConfig, Listeners, TransportConfig};
 use crate::{limits::Limits, peer::ListenerId, testing::TestAdmission};
 
-/// A listener, and what it lets in.
+/// A running listener and its test admission.
 struct Running {
     admission: TestAdmission,
     listeners: Listeners<TestAdmission>,
     address: SocketAddr,
 }
 
-fn run(wire: Wire, proxy_protocol: bool, limits: Limits) -> Running {
+fn run(wire: TransportConfig, proxy_protocol: bool, limits: Limits) -> Running {
     let config = ListenerConfig {
         id: ListenerId::new("test"),
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),

@@ -8,13 +8,15 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Running, Wire, run};
+use super::{Running, TransportConfig, run};
 use crate::{
     limits::Limits,
     listener::{ListenerConfig, Listeners},
     peer::{ListenerId, Transport},
     reason::ProtocolVersion,
-    testing::{TestAdmission, connect, eventually, expect, greet, publish, rest},
+    testing::{
+        TestAdmission, connect, eventually, expect, mqtt_handshake, publish, read_remaining,
+    },
 };
 
 async fn client(running: &Running) -> TcpStream {
@@ -25,9 +27,9 @@ async fn client(running: &Running) -> TcpStream {
 
 #[tokio::test]
 async fn a_client_is_served_and_its_address_known() {
-    let running = run(Wire::Tcp, false, Limits::default());
+    let running = run(TransportConfig::Tcp, false, Limits::default());
     let mut stream = client(&running).await;
-    greet(&mut stream, ProtocolVersion::V311, 60).await;
+    mqtt_handshake(&mut stream, ProtocolVersion::V311, 60).await;
     stream
         .write_all(&publish(ProtocolVersion::V311, 5, 512))
         .await
@@ -49,12 +51,12 @@ async fn above_the_connection_limit_sockets_are_closed_at_once() {
         connections_max: 1,
         ..Limits::default()
     };
-    let running = run(Wire::Tcp, false, limits);
+    let running = run(TransportConfig::Tcp, false, limits);
     let mut first = client(&running).await;
-    greet(&mut first, ProtocolVersion::V5, 0).await;
-    assert_eq!(rest(&mut client(&running).await).await, b"");
+    mqtt_handshake(&mut first, ProtocolVersion::V5, 0).await;
+    assert_eq!(read_remaining(&mut client(&running).await).await, b"");
     first.write_all(&[0xE0, 0]).await.expect("open");
-    assert_eq!(rest(&mut first).await, b"");
+    assert_eq!(read_remaining(&mut first).await, b"");
     // The place is free again once the connection's task has ended.
     loop {
         let mut next = client(&running).await;
@@ -62,15 +64,15 @@ async fn above_the_connection_limit_sockets_are_closed_at_once() {
             .write_all(&connect(ProtocolVersion::V5, 0))
             .await
             .is_ok()
-            && rest_within(&mut next).await.starts_with(&[0x20])
+            && read_once(&mut next).await.starts_with(&[0x20])
         {
             break;
         }
     }
 }
 
-/// What comes within a moment.
-async fn rest_within(stream: &mut TcpStream) -> Vec<u8> {
+/// Reads once, with a timeout.
+async fn read_once(stream: &mut TcpStream) -> Vec<u8> {
     let mut bytes = vec![0; 64];
     let read = tokio::io::AsyncReadExt::read(stream, &mut bytes);
     let count = timeout(Duration::from_secs(5), read)
@@ -88,7 +90,7 @@ async fn half_open_connections_of_one_address_are_bounded() {
         half_open_patience: Duration::from_millis(300),
         ..Limits::default()
     };
-    let running = run(Wire::Tcp, false, limits);
+    let running = run(TransportConfig::Tcp, false, limits);
     let mut dribblers = Vec::new();
     for _ in 0..3 {
         let mut stream = client(&running).await;
@@ -98,21 +100,25 @@ async fn half_open_connections_of_one_address_are_bounded() {
     let half_open = &running.listeners.edge.half_open;
     eventually("all are waiting", || half_open.len() == 3).await;
     assert_eq!(
-        rest(&mut client(&running).await).await,
+        read_remaining(&mut client(&running).await).await,
         b"",
-        "no place, nobody idle for long"
+        "the limit is reached and no connection can be evicted"
     );
-    // Only time makes them idle for long.
+    // Wait until the connections can be evicted.
     tokio::time::sleep(Duration::from_millis(400)).await;
     let mut honest = client(&running).await;
-    greet(&mut honest, ProtocolVersion::V5, 0).await;
-    assert_eq!(rest(&mut dribblers[0]).await, b"", "the oldest made room");
+    mqtt_handshake(&mut honest, ProtocolVersion::V5, 0).await;
+    assert_eq!(
+        read_remaining(&mut dribblers[0]).await,
+        b"",
+        "the oldest is evicted"
+    );
     eventually("two are left", || half_open.len() == 2).await;
 }
 
 #[tokio::test]
-async fn a_proxy_header_tells_who_connects() {
-    let running = run(Wire::Tcp, true, Limits::default());
+async fn a_proxy_header_sets_the_client_address() {
+    let running = run(TransportConfig::Tcp, true, Limits::default());
     let mut stream = client(&running).await;
     let header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0C\xC0\0\x02\x07\x7F\0\0\x01\x30\x39\x07\x5B";
     // In one piece with CONNECT: not a byte of it may be lost.
@@ -128,16 +134,20 @@ async fn a_proxy_header_tells_who_connects() {
         .await
         .expect("open");
     check.shutdown().await.expect("open");
-    assert_eq!(rest(&mut check).await, b"", "a health check is no error");
+    assert_eq!(
+        read_remaining(&mut check).await,
+        b"",
+        "a health check is no error"
+    );
 
     let mut bare = client(&running).await;
     bare.write_all(&connect(ProtocolVersion::V311, 0))
         .await
         .expect("open");
     assert_eq!(
-        rest(&mut bare).await,
+        read_remaining(&mut bare).await,
         b"",
-        "without a header nobody comes in"
+        "a connection without a header is rejected"
     );
     assert_eq!(running.admission.change(|script| script.peers.len()), 1);
 }
@@ -148,15 +158,15 @@ async fn a_proxy_header_has_to_come_in_time() {
         handshake_timeout: Duration::from_millis(200),
         ..Limits::default()
     };
-    let running = run(Wire::Tcp, true, limits);
+    let running = run(TransportConfig::Tcp, true, limits);
     let mut stream = client(&running).await;
     stream.write_all(b"\r\n\r\n").await.expect("open");
-    assert_eq!(rest(&mut stream).await, b"");
+    assert_eq!(read_remaining(&mut stream).await, b"");
 }
 
 #[tokio::test]
-async fn a_drain_stops_accepting_and_says_goodbye_within_its_window() {
-    let running = run(Wire::Tcp, false, Limits::default());
+async fn a_drain_stops_accepting_and_disconnects_within_its_window() {
+    let running = run(TransportConfig::Tcp, false, Limits::default());
     let mut clients = Vec::new();
     for index in 0..20 {
         let version = if index % 2 == 0 {
@@ -165,14 +175,14 @@ async fn a_drain_stops_accepting_and_says_goodbye_within_its_window() {
             ProtocolVersion::V311
         };
         let mut stream = client(&running).await;
-        greet(&mut stream, version, 0).await;
+        mqtt_handshake(&mut stream, version, 0).await;
         clients.push((stream, version));
     }
     let mut half_open = client(&running).await;
     let readers: Vec<_> = clients
         .into_iter()
         .map(|(mut stream, version)| {
-            tokio::spawn(async move { (rest(&mut stream).await, version) })
+            tokio::spawn(async move { (read_remaining(&mut stream).await, version) })
         })
         .collect();
     let start = Instant::now();
@@ -198,23 +208,23 @@ async fn a_drain_stops_accepting_and_says_goodbye_within_its_window() {
     );
     assert!(
         TcpStream::connect(address).await.is_err(),
-        "nobody is accepted any more"
+        "the listener is closed"
     );
     assert_eq!(
-        rest(&mut half_open).await,
+        read_remaining(&mut half_open).await,
         b"",
-        "who has not said hello goes, too"
+        "half-open connections are closed too"
     );
     drain.await.expect("no panic");
 }
 
 #[tokio::test]
 async fn a_port_in_use_is_named_and_nothing_is_accepted() {
-    let running = run(Wire::Tcp, false, Limits::default());
+    let running = run(TransportConfig::Tcp, false, Limits::default());
     let config = |bind| ListenerConfig {
         id: ListenerId::new("second"),
         bind,
-        wire: Wire::Tcp,
+        wire: TransportConfig::Tcp,
         proxy_protocol: false,
         tls_record_bytes_max: None,
     };
@@ -226,15 +236,15 @@ async fn a_port_in_use_is_named_and_nothing_is_accepted() {
     );
 }
 
-/// Limits of T1: a crowd that dribbles on sockets of one address, and an honest client of another.
+/// T1: a slowloris attack from one address, and a legitimate client from another.
 #[tokio::test]
-async fn a_crowd_of_dribblers_does_not_keep_an_honest_client_out() {
+async fn slowloris_clients_do_not_block_other_addresses() {
     let limits = Limits {
         half_open_per_address_max: 50,
         half_open_max: 100,
         ..Limits::default()
     };
-    let running = run(Wire::Tcp, false, limits);
+    let running = run(TransportConfig::Tcp, false, limits);
     let mut crowd = Vec::new();
     for _ in 0..200 {
         let mut stream = client(&running).await;
@@ -248,6 +258,6 @@ async fn a_crowd_of_dribblers_does_not_keep_an_honest_client_out() {
     assert_eq!(crowd.len(), 200);
     let mut honest = socket.connect(running.address).await.expect("it listens");
     let start = Instant::now();
-    greet(&mut honest, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut honest, ProtocolVersion::V5, 0).await;
     assert!(start.elapsed() < Duration::from_secs(2));
 }

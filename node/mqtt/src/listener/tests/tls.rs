@@ -1,4 +1,4 @@
-//! TLS: certificates, tickets, names, patience, reload.
+//! TLS: certificates, session tickets, ALPN, timeouts and reload.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -13,21 +13,21 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use super::{ListenerConfig, Running, Wire, run, run_as};
+use super::{ListenerConfig, Running, TransportConfig, run, run_as};
 use crate::{
     limits::Limits,
     peer::{ListenerId, Transport},
     reason::ProtocolVersion,
-    testing::{expect, greet, publish, rest},
-    transport::tls::{ClientCertificates, Inside, TlsHandle, server_config},
+    testing::{expect, mqtt_handshake, publish, read_remaining},
+    transport::tls::{ApplicationProtocol, ClientCertificates, TlsHandle, server_config},
 };
 
-pub(super) struct Authority {
+pub(super) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     pub(super) roots: Arc<RootCertStore>,
 }
 
-impl Authority {
+impl TestCa {
     pub(super) fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -37,7 +37,7 @@ impl Authority {
         let key = KeyPair::generate().expect("a key");
         let certificate = params.self_signed(&key).expect("signed");
         let mut roots = RootCertStore::empty();
-        roots.add(certificate.der().clone()).expect("an authority");
+        roots.add(certificate.der().clone()).expect("a CA");
         Self {
             issuer: Issuer::new(params, key),
             roots: Arc::new(roots),
@@ -53,7 +53,11 @@ impl Authority {
         (vec![certificate.der().clone()], key)
     }
 
-    pub(super) fn handle(&self, clients: ClientCertificates, inside: Inside) -> TlsHandle {
+    pub(super) fn handle(
+        &self,
+        clients: ClientCertificates,
+        inside: ApplicationProtocol,
+    ) -> TlsHandle {
         let (chain, key) = self.issue("localhost");
         TlsHandle::new(server_config(chain, key, clients, inside).expect("usable"))
     }
@@ -86,9 +90,9 @@ pub(super) async fn dial(
     connector.connect(name, stream).await
 }
 
-/// A connection that asks for something and gets an answer.
-async fn works(stream: &mut TlsStream<TcpStream>) {
-    greet(stream, ProtocolVersion::V5, 0).await;
+/// Checks that CONNECT and PUBLISH work on the stream.
+async fn assert_usable(stream: &mut TlsStream<TcpStream>) {
+    mqtt_handshake(stream, ProtocolVersion::V5, 0).await;
     stream
         .write_all(&publish(ProtocolVersion::V5, 1, 200_000))
         .await
@@ -98,31 +102,31 @@ async fn works(stream: &mut TlsStream<TcpStream>) {
 
 #[tokio::test]
 async fn a_required_certificate_reaches_the_admission_also_when_the_session_resumes() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let clients = ClientCertificates::Required(Arc::clone(&authority.roots));
-    let wire = Wire::Tls(authority.handle(clients, Inside::Mqtt));
+    let wire = TransportConfig::Tls(authority.handle(clients, ApplicationProtocol::Mqtt));
     let running = run(wire, false, Limits::default());
     let connector = authority.client(Some("device-1"), &[]);
     for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
         let mut stream = dial(&running, &connector).await.expect("trusted");
-        works(&mut stream).await;
+        assert_usable(&mut stream).await;
         assert_eq!(stream.get_ref().1.handshake_kind(), Some(kind));
         let peer = running
             .admission
             .change(|script| script.peers.pop())
-            .expect("let in");
+            .expect("accepted");
         assert_eq!(peer.transport, Transport::Tls);
         assert_eq!(peer.certificates.expect("shown").len(), 1);
     }
 }
 
 #[tokio::test]
-async fn without_or_with_a_foreign_certificate_nobody_comes_in() {
-    let authority = Authority::new();
+async fn a_missing_or_untrusted_certificate_is_rejected() {
+    let authority = TestCa::new();
     let clients = ClientCertificates::Required(Arc::clone(&authority.roots));
-    let wire = Wire::Tls(authority.handle(clients, Inside::Mqtt));
+    let wire = TransportConfig::Tls(authority.handle(clients, ApplicationProtocol::Mqtt));
     let running = run(wire, false, Limits::default());
-    let foreign = Authority::new().issue("device-1");
+    let foreign = TestCa::new().issue("device-1");
     let foreign = ClientConfig::builder_with_provider(umbel_pki::provider())
         .with_safe_default_protocol_versions()
         .expect("versions")
@@ -133,14 +137,14 @@ async fn without_or_with_a_foreign_certificate_nobody_comes_in() {
         authority.client(None, &[]),
         TlsConnector::from(Arc::new(foreign)),
     ] {
-        // In TLS 1.3 the client has finished before the server judges its certificate.
+        // In TLS 1.3 the client finishes before the server verifies its certificate.
         if let Ok(mut stream) = dial(&running, &connector).await {
             drop(
                 stream
                     .write_all(&crate::testing::connect(ProtocolVersion::V5, 0))
                     .await,
             );
-            assert_eq!(rest(&mut stream).await, b"");
+            assert_eq!(read_remaining(&mut stream).await, b"");
         }
     }
     assert_eq!(running.admission.change(|script| script.peers.len()), 0);
@@ -148,33 +152,34 @@ async fn without_or_with_a_foreign_certificate_nobody_comes_in() {
 
 #[tokio::test]
 async fn an_optional_certificate_may_be_missing() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let clients = ClientCertificates::Optional(Arc::clone(&authority.roots));
-    let wire = Wire::Tls(authority.handle(clients, Inside::Mqtt));
+    let wire = TransportConfig::Tls(authority.handle(clients, ApplicationProtocol::Mqtt));
     let running = run(wire, false, Limits::default());
     for name in [None, Some("device-2")] {
         let mut stream = dial(&running, &authority.client(name, &[]))
             .await
             .expect("trusted");
-        works(&mut stream).await;
+        assert_usable(&mut stream).await;
         let peer = running
             .admission
             .change(|script| script.peers.pop())
-            .expect("let in");
+            .expect("accepted");
         assert_eq!(peer.certificates.is_some(), name.is_some());
     }
 }
 
 #[tokio::test]
-async fn names_of_the_protocol_are_checked_if_sent() {
-    let authority = Authority::new();
-    let wire = Wire::Tls(authority.handle(ClientCertificates::None, Inside::Mqtt));
+async fn alpn_is_checked_if_offered() {
+    let authority = TestCa::new();
+    let wire =
+        TransportConfig::Tls(authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
     let running = run(wire, false, Limits::default());
     for name in [&b"x-amzn-mqtt-ca"[..], b"mqtt"] {
         let connector = authority.client(None, &[b"h2", name]);
         let mut stream = dial(&running, &connector).await.expect("trusted");
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(name));
-        works(&mut stream).await;
+        assert_usable(&mut stream).await;
     }
     assert!(
         dial(&running, &authority.client(None, &[b"h2"]))
@@ -184,9 +189,10 @@ async fn names_of_the_protocol_are_checked_if_sent() {
 }
 
 #[tokio::test]
-async fn a_handshake_that_does_not_come_is_cut_and_plain_bytes_are_refused() {
-    let authority = Authority::new();
-    let wire = Wire::Tls(authority.handle(ClientCertificates::None, Inside::Mqtt));
+async fn a_handshake_times_out_and_plaintext_is_rejected() {
+    let authority = TestCa::new();
+    let wire =
+        TransportConfig::Tls(authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
     let limits = Limits {
         handshake_timeout: Duration::from_millis(300),
         ..Limits::default()
@@ -202,16 +208,17 @@ async fn a_handshake_that_does_not_come_is_cut_and_plain_bytes_are_refused() {
         .write_all(&crate::testing::connect(ProtocolVersion::V5, 0))
         .await
         .expect("open");
-    assert_eq!(rest(&mut silent).await, b"");
-    rest(&mut plain).await; // an alert, then the end
+    assert_eq!(read_remaining(&mut silent).await, b"");
+    read_remaining(&mut plain).await; // an alert, then the end
     assert_eq!(running.admission.change(|script| script.peers.len()), 0);
 }
 
-/// Half a handshake must not keep others from theirs: with one permit for all, it gives it back after a while.
+/// A stalled handshake must release its permit after a while, so that others can proceed.
 #[tokio::test]
-async fn a_permit_is_not_held_by_who_waits() {
-    let authority = Authority::new();
-    let wire = Wire::Tls(authority.handle(ClientCertificates::None, Inside::Mqtt));
+async fn a_stalled_handshake_releases_its_permit() {
+    let authority = TestCa::new();
+    let wire =
+        TransportConfig::Tls(authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
     let limits = Limits {
         handshakes_max: 1,
         handshake_hold: Duration::from_millis(200),
@@ -235,10 +242,10 @@ async fn a_permit_is_not_held_by_who_waits() {
     let mut stream = dial(&running, &authority.client(None, &[]))
         .await
         .expect("trusted");
-    works(&mut stream).await;
+    assert_usable(&mut stream).await;
 }
 
-/// The payloads of the records that a server sends: it writes 20,000 bytes to the client.
+/// Delivers 20,000 bytes and returns the size of the largest TLS record from the server.
 async fn largest_record(running: &Running, connector: &TlsConnector) -> usize {
     let server = TcpStream::connect(running.address).await;
     let (mut from_server, mut to_server) = server.expect("it listens").into_split();
@@ -260,7 +267,7 @@ async fn largest_record(running: &Running, connector: &TlsConnector) -> usize {
     });
     let name = ServerName::try_from("localhost").expect("a name");
     let mut stream = connector.connect(name, client).await.expect("trusted");
-    greet(&mut stream, ProtocolVersion::V5, 0).await;
+    mqtt_handshake(&mut stream, ProtocolVersion::V5, 0).await;
     running.admission.deliver(20_000);
     let mut payload = vec![0; 20_000];
     stream.read_exact(&mut payload).await.expect("delivered");
@@ -270,12 +277,14 @@ async fn largest_record(running: &Running, connector: &TlsConnector) -> usize {
 
 /// RSA chains and retained messages do not fit into the receive buffer of a small device.
 #[tokio::test]
-async fn records_are_as_small_as_their_listener_says() {
-    let authority = Authority::new();
+async fn records_respect_the_configured_size_limit() {
+    let authority = TestCa::new();
     let config = |tls_record_bytes_max| ListenerConfig {
         id: ListenerId::new("test"),
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-        wire: Wire::Tls(authority.handle(ClientCertificates::None, Inside::Mqtt)),
+        wire: TransportConfig::Tls(
+            authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt),
+        ),
         proxy_protocol: false,
         tls_record_bytes_max,
     };
@@ -289,21 +298,30 @@ async fn records_are_as_small_as_their_listener_says() {
 
 #[tokio::test]
 async fn a_new_certificate_counts_from_the_next_handshake_on() {
-    let (old, new) = (Authority::new(), Authority::new());
-    let handle = old.handle(ClientCertificates::None, Inside::Mqtt);
-    let running = run(Wire::Tls(handle.clone()), false, Limits::default());
+    let (old, new) = (TestCa::new(), TestCa::new());
+    let handle = old.handle(ClientCertificates::None, ApplicationProtocol::Mqtt);
+    let running = run(
+        TransportConfig::Tls(handle.clone()),
+        false,
+        Limits::default(),
+    );
     let mut before = dial(&running, &old.client(None, &[]))
         .await
         .expect("trusted");
-    works(&mut before).await;
+    assert_usable(&mut before).await;
     let (chain, key) = new.issue("localhost");
-    let config = server_config(chain, key, ClientCertificates::None, Inside::Mqtt);
+    let config = server_config(
+        chain,
+        key,
+        ClientCertificates::None,
+        ApplicationProtocol::Mqtt,
+    );
     handle.replace(config.expect("usable"));
     assert!(dial(&running, &old.client(None, &[])).await.is_err());
     let mut after = dial(&running, &new.client(None, &[]))
         .await
         .expect("trusted");
-    works(&mut after).await;
+    assert_usable(&mut after).await;
     before.write_all(&[0xC0, 0]).await.expect("still open");
     expect(&mut before, &[0xD0, 0]).await;
 }

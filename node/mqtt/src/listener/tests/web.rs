@@ -16,8 +16,8 @@ use tokio_tungstenite::{
 use umbel_core::device::DisconnectReason;
 
 use super::{
-    Running, Wire, run,
-    tls::{Authority, dial},
+    Running, TransportConfig, run,
+    tls::{TestCa, dial},
 };
 use crate::{
     close::{Close, CloseCause},
@@ -26,7 +26,7 @@ use crate::{
     reason::ProtocolVersion,
     testing::{accepted, connect, eventually, publish},
     transport::{
-        tls::{ClientCertificates, Inside},
+        tls::{ApplicationProtocol, ClientCertificates},
         websocket::Origins,
     },
 };
@@ -76,7 +76,11 @@ async fn expect<S: AsyncRead + AsyncWrite + Unpin>(
 
 #[tokio::test]
 async fn packets_may_be_cut_and_joined_by_messages() {
-    let running = run(Wire::Ws(Origins::default()), false, Limits::default());
+    let running = run(
+        TransportConfig::Ws(Origins::default()),
+        false,
+        Limits::default(),
+    );
     let (mut socket, response) = upgrade(stream(&running).await, "/mqtt", &[MQTT])
         .await
         .expect("upgraded");
@@ -112,7 +116,11 @@ async fn packets_may_be_cut_and_joined_by_messages() {
 
 #[tokio::test]
 async fn the_subprotocol_is_asked_for_and_answered() {
-    let running = run(Wire::Ws(Origins::default()), false, Limits::default());
+    let running = run(
+        TransportConfig::Ws(Origins::default()),
+        false,
+        Limits::default(),
+    );
     let rows: [(&str, &str, Option<&str>); 5] = [
         ("/mqtt", "mqttv3.1", Some("mqttv3.1")),
         ("/", "chat, mqtt", Some("mqtt")),
@@ -137,10 +145,10 @@ async fn the_subprotocol_is_asked_for_and_answered() {
 }
 
 #[tokio::test]
-async fn web_pages_need_to_be_allowed() {
+async fn browser_origins_must_be_allowed() {
     let run = |listed: &str| {
         let origins = Origins::new(vec![listed.to_owned()]);
-        run(Wire::Ws(origins), false, Limits::default())
+        run(TransportConfig::Ws(origins), false, Limits::default())
     };
     let (named, local) = (run("https://console.example"), run("localhost"));
     for (running, origin, is_allowed) in [
@@ -163,7 +171,7 @@ async fn web_pages_need_to_be_allowed() {
 #[tokio::test]
 async fn a_listener_without_authentication_rejects_a_rebound_host_name() {
     let origins = Origins::new(vec!["http://listed.example".to_owned()]).with_host_check(true);
-    let running = run(Wire::Ws(origins), false, Limits::default());
+    let running = run(TransportConfig::Ws(origins), false, Limits::default());
     for (host, origin, is_allowed) in [
         ("localhost:8083", "http://localhost:8083", true),
         ("[::1]:8083", "http://[::1]:8083", true),
@@ -182,7 +190,7 @@ async fn a_message_may_hold_more_than_a_packet_may() {
         packet_bytes_max: 1_000,
         ..Limits::default()
     };
-    let running = run(Wire::Ws(Origins::default()), false, limits);
+    let running = run(TransportConfig::Ws(Origins::default()), false, limits);
     let (mut socket, _) = upgrade(stream(&running).await, "/mqtt", &[MQTT])
         .await
         .expect("upgraded");
@@ -198,8 +206,12 @@ async fn a_message_may_hold_more_than_a_packet_may() {
 }
 
 #[tokio::test]
-async fn a_page_that_is_closed_is_not_a_lost_connection() {
-    let running = run(Wire::Ws(Origins::default()), false, Limits::default());
+async fn a_websocket_close_is_not_a_lost_connection() {
+    let running = run(
+        TransportConfig::Ws(Origins::default()),
+        false,
+        Limits::default(),
+    );
     let (mut socket, _) = upgrade(stream(&running).await, "/mqtt", &[MQTT])
         .await
         .expect("upgraded");
@@ -223,7 +235,7 @@ async fn text_and_oversize_packets_end_the_connection() {
         packet_bytes_max: 1_000,
         ..Limits::default()
     };
-    let running = run(Wire::Ws(Origins::default()), false, limits);
+    let running = run(TransportConfig::Ws(Origins::default()), false, limits);
     for (index, bad) in [
         Message::text("hello"),
         Message::binary(vec![0x30, 0xE8, 0x07]),
@@ -246,12 +258,12 @@ async fn text_and_oversize_packets_end_the_connection() {
 }
 
 #[tokio::test]
-async fn what_is_no_upgrade_is_answered_or_cut() {
+async fn a_request_without_an_upgrade_is_rejected() {
     let limits = Limits {
         handshake_timeout: std::time::Duration::from_millis(300),
         ..Limits::default()
     };
-    let running = run(Wire::Ws(Origins::default()), false, limits);
+    let running = run(TransportConfig::Ws(Origins::default()), false, limits);
     for bytes in [
         &b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"[..],
         b"GET /",
@@ -260,7 +272,7 @@ async fn what_is_no_upgrade_is_answered_or_cut() {
     ] {
         let mut stream = stream(&running).await;
         stream.write_all(bytes).await.expect("open");
-        let answer = crate::testing::rest(&mut stream).await;
+        let answer = crate::testing::read_remaining(&mut stream).await;
         assert!(!answer.starts_with(b"HTTP/1.1 101"));
     }
     assert_eq!(running.admission.change(|script| script.peers.len()), 0);
@@ -268,11 +280,11 @@ async fn what_is_no_upgrade_is_answered_or_cut() {
 
 #[tokio::test]
 async fn websocket_runs_over_tls_with_a_certificate() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let clients = ClientCertificates::Optional(std::sync::Arc::clone(&authority.roots));
-    let handle = authority.handle(clients, Inside::WebSocket);
+    let handle = authority.handle(clients, ApplicationProtocol::WebSocket);
     let running = run(
-        Wire::Wss(handle, Origins::default()),
+        TransportConfig::Wss(handle, Origins::default()),
         false,
         Limits::default(),
     );

@@ -1,4 +1,4 @@
-//! TLS: what a listener offers, and how one handshake is bounded.
+//! TLS configuration of listeners, and handshake limits.
 
 mod record_size;
 
@@ -20,41 +20,37 @@ use tokio::{
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, server::TlsStream};
 use umbel_pki::ServerTls;
 
-use self::record_size::Recorded;
+use self::record_size::RecordingStream;
 use crate::limits::Limits;
 
-/// Names by which MQTT is asked for in a handshake: AWS's clients on port 443, and everybody else.
+/// ALPN names for MQTT: the one that AWS clients use on port 443, and the standard one.
 const ALPN_MQTT: [&[u8]; 2] = [b"x-amzn-mqtt-ca", b"mqtt"];
-/// And by which the HTTP below WebSocket is.
+/// ALPN name for WebSocket listeners.
 const ALPN_HTTP: [&[u8]; 1] = [b"http/1.1"];
 
-/// Which certificates clients have to show.
+/// The client certificate requirement of a listener.
 #[derive(Clone, Debug)]
 pub enum ClientCertificates {
-    /// None is asked for.
     None,
-    /// One may be shown, and has to be good if it is.
+    /// A certificate is optional, but must be valid if presented.
     Optional(Arc<RootCertStore>),
-    /// One has to be shown.
     Required(Arc<RootCertStore>),
 }
 
-/// What runs inside TLS.
+/// The protocol inside TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Inside {
-    /// MQTT itself.
+pub enum ApplicationProtocol {
     Mqtt,
-    /// HTTP that becomes WebSocket.
+    /// HTTP with an upgrade to WebSocket.
     WebSocket,
 }
 
-/// Why a TLS configuration is unusable.
 #[derive(Debug, Error)]
 pub enum TlsConfigError {
-    /// Certificate and key do not fit, or are not supported.
+    /// The certificate and key do not match, or are not supported.
     #[error("certificate or key is not usable")]
     Certificate(#[source] rustls::Error),
-    /// The authorities for client certificates are not usable.
+    /// The CAs for client certificates are not usable.
     #[error("client certificate authorities are not usable")]
     ClientAuthorities(#[source] rustls::server::VerifierBuilderError),
     /// No ticket keys could be made.
@@ -62,14 +58,14 @@ pub enum TlsConfigError {
     Tickets(#[source] rustls::Error),
 }
 
-/// Builds what a listener offers: TLS 1.3 and the authenticated ciphers of 1.2, sessions that resume. A session that
-/// resumes brings the certificates of its first handshake, unchecked: see
-/// [`Authenticator`](crate::authenticate::Authenticator).
+/// Builds a listener's configuration: TLS 1.3, the AEAD ciphers of TLS 1.2, and session resumption.
+/// A resumed session carries the certificates of its first handshake without verifying them again.
+/// See [`Authenticator`](crate::authenticate::Authenticator).
 pub fn server_config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     clients: ClientCertificates,
-    inside: Inside,
+    inside: ApplicationProtocol,
 ) -> Result<Arc<ServerTls>, TlsConfigError> {
     let verifier = match clients {
         ClientCertificates::None => Ok(WebPkiClientVerifier::no_client_auth()),
@@ -78,8 +74,8 @@ pub fn server_config(
     };
     let verifier = verifier.map_err(TlsConfigError::ClientAuthorities)?;
     let names: &[&[u8]] = match inside {
-        Inside::Mqtt => &ALPN_MQTT,
-        Inside::WebSocket => &ALPN_HTTP,
+        ApplicationProtocol::Mqtt => &ALPN_MQTT,
+        ApplicationProtocol::WebSocket => &ALPN_HTTP,
     };
     ServerTls::new(move |provider| {
         let mut config = ServerConfig::builder_with_provider(provider)
@@ -89,24 +85,24 @@ pub fn server_config(
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(TlsConfigError::Certificate)?;
         config.alpn_protocols = names.iter().map(|name| name.to_vec()).collect();
-        // Tickets make a reconnecting fleet cost a third; one is enough, as a connection lives long.
+        // Tickets cut the cost of a reconnect to a third. One is enough, because connections are
+        // long-lived.
         config.ticketer = ring::Ticketer::new().map_err(TlsConfigError::Tickets)?;
         config.send_tls13_tickets = 1;
         Ok(config)
     })
 }
 
-/// What a record takes beside its payload, as rustls counts it.
+/// Record overhead that rustls includes in its fragment size.
 const RECORD_HEADER_BYTES: usize = 5;
-/// Longest payload of a record (RFC 8446, 5.1). A client may name a larger one, which only says that it has no limit.
+/// Maximum record payload (RFC 8446, 5.1). A larger value from a client means no limit.
 const PAYLOAD_BYTES_MAX: usize = 16_384;
 
-/// What a listener offers, replaceable while it runs. Connections keep what they were opened with.
+/// A listener's reloadable TLS configuration. Open connections keep their original one.
 #[derive(Clone)]
 pub struct TlsHandle(Arc<ArcSwap<ServerTls>>);
 
 impl TlsHandle {
-    /// Offers `config` from the start.
     pub fn new(config: Arc<ServerTls>) -> Self {
         Self(Arc::new(ArcSwap::new(config)))
     }
@@ -123,7 +119,6 @@ impl fmt::Debug for TlsHandle {
     }
 }
 
-/// Why a handshake failed.
 #[derive(Debug, Error)]
 pub(crate) enum HandshakeError {
     #[error("tls handshake failed: {0}")]
@@ -134,10 +129,11 @@ pub(crate) enum HandshakeError {
     Stopping,
 }
 
-/// Runs one handshake. Records have payloads of at most `record_bytes_max`, or what the client asks for if that is less.
+/// Runs one handshake. Record payloads are limited to `record_bytes_max`, or to the client's limit
+/// if it is lower.
 ///
-/// Reading the client's first message costs nothing and holds nothing. What follows computes, so it takes one of the
-/// permits; a client that lets us wait keeps its permit for `handshake_hold` only, then goes on without one.
+/// Reading the `ClientHello` is cheap and needs no permit. The rest is CPU-intensive and takes one.
+/// A slow client loses its permit after `handshake_hold` and continues without it.
 pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     (handle, record_bytes_max): (&TlsHandle, Option<usize>),
@@ -145,11 +141,11 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     limits: &Limits,
 ) -> Result<TlsStream<S>, HandshakeError> {
     let handshake = async {
-        let recorded = Recorded::new(&mut stream);
+        let recorded = RecordingStream::new(&mut stream);
         let start = LazyConfigAcceptor::new(Acceptor::default(), recorded)
             .await
             .map_err(HandshakeError::Tls)?;
-        let asked = record_size::asked(&start.io.seen);
+        let asked = record_size::parse_record_limit(&start.io.seen);
         let accepted = start.accepted;
         let start = StartHandshake::from_parts(accepted, stream);
         let mut config = handle.0.load().for_client(&start.client_hello());

@@ -1,7 +1,7 @@
-//! How large a record a client can take.
+//! Reads a client's TLS record size limit from its `ClientHello`.
 //!
-//! Small devices have receive buffers of a few KiB and say so in their first message. rustls reads neither of the two
-//! extensions and answers neither, but smaller records may be sent to anybody: so they are.
+//! Small devices have receive buffers of a few KiB and announce this in an extension. rustls
+//! neither reads nor acknowledges the two extensions, but a server may always send smaller records.
 
 use std::{
     io,
@@ -11,7 +11,8 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Most bytes of a first message that are looked at: with a session ticket and a post-quantum key it has some 2 KiB.
+/// Maximum number of `ClientHello` bytes to inspect. With a session ticket and a post-quantum key
+/// it has about 2 KiB.
 const SEEN_BYTES_MAX: usize = 8 * 1024;
 
 /// `max_fragment_length` (RFC 6066, 4).
@@ -22,12 +23,12 @@ const RECORD_SIZE_LIMIT: u16 = 28;
 const LIMIT_MIN: u16 = 64;
 
 /// A stream that remembers the start of what was read from it.
-pub(super) struct Recorded<'a, S> {
+pub(super) struct RecordingStream<'a, S> {
     stream: &'a mut S,
     pub(super) seen: Vec<u8>,
 }
 
-impl<'a, S> Recorded<'a, S> {
+impl<'a, S> RecordingStream<'a, S> {
     pub(super) const fn new(stream: &'a mut S) -> Self {
         Self {
             stream,
@@ -36,7 +37,7 @@ impl<'a, S> Recorded<'a, S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Recorded<'_, S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<'_, S> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -53,7 +54,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Recorded<'_, S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Recorded<'_, S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<'_, S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -71,22 +72,23 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Recorded<'_, S> {
     }
 }
 
-/// The payload of a record that a client asks for in its first message, if it does.
-pub(super) fn asked(records: &[u8]) -> Option<usize> {
+/// Returns the maximum record payload that the `ClientHello` requests, if any.
+pub(super) fn parse_record_limit(records: &[u8]) -> Option<usize> {
     let hello = handshake(records);
     let mut rest = hello.as_slice();
     // type and length, version and random
     take(&mut rest, 4 + 2 + 32)?;
     let session_id = usize::from(*take(&mut rest, 1)?.first()?);
     take(&mut rest, session_id)?;
-    let cipher_suites = two(&mut rest)?;
+    let cipher_suites = take_u16(&mut rest)?;
     take(&mut rest, usize::from(cipher_suites))?;
     let compressions = usize::from(*take(&mut rest, 1)?.first()?);
     take(&mut rest, compressions)?;
-    two(&mut rest)?;
+    take_u16(&mut rest)?;
     let mut least = None;
-    while let Some(kind) = two(&mut rest) {
-        let Some(value) = two(&mut rest).and_then(|len| take(&mut rest, usize::from(len))) else {
+    while let Some(kind) = take_u16(&mut rest) {
+        let Some(value) = take_u16(&mut rest).and_then(|len| take(&mut rest, usize::from(len)))
+        else {
             break;
         };
         let payload = match (kind, value) {
@@ -102,12 +104,14 @@ pub(super) fn asked(records: &[u8]) -> Option<usize> {
     least
 }
 
-/// What the records of a handshake hold, one behind the other.
+/// Concatenates the payloads of the handshake records.
 fn handshake(mut records: &[u8]) -> Vec<u8> {
     let mut message = Vec::new();
     // type and version, then the length
     while take(&mut records, 3).is_some_and(|head| head.first() == Some(&22)) {
-        let Some(len) = two(&mut records) else { break };
+        let Some(len) = take_u16(&mut records) else {
+            break;
+        };
         let len = usize::from(len).min(records.len());
         message.extend_from_slice(take(&mut records, len).unwrap_or_default());
     }
@@ -120,7 +124,7 @@ fn take<'a>(bytes: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
     Some(taken)
 }
 
-fn two(bytes: &mut &[u8]) -> Option<u16> {
+fn take_u16(bytes: &mut &[u8]) -> Option<u16> {
     let (taken, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
     Some(u16::from_be_bytes(*taken))
@@ -159,7 +163,7 @@ mod tests {
     fn both_extensions_are_read_wherever_the_message_is_cut() {
         let name = [0, 0, 0, 3, b'a', b'b', b'c'];
         for record in [3, 20, 200] {
-            let asked = |extensions: &[u8]| asked(&hello(extensions, record));
+            let asked = |extensions: &[u8]| parse_record_limit(&hello(extensions, record));
             assert_eq!(asked(&name), None);
             assert_eq!(asked(&[&name[..], &[0, 1, 0, 1, 1]].concat()), Some(512));
             assert_eq!(asked(&[0, 1, 0, 1, 4]), Some(4_096));
@@ -173,8 +177,8 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..200)) {
-            asked(&bytes);
-            asked(&[&[22, 3, 1, 0, 200][..], &bytes].concat());
+            parse_record_limit(&bytes);
+            parse_record_limit(&[&[22, 3, 1, 0, 200][..], &bytes].concat());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whom a reverse proxy forwards: `X-Forwarded-For`, and `Forwarded` of RFC 7239.
+//! The client address from a reverse proxy: `X-Forwarded-For`, or `Forwarded` (RFC 7239).
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -6,8 +6,9 @@ use tokio_tungstenite::tungstenite::http::{HeaderMap, header::FORWARDED};
 
 const X_FORWARDED_FOR: &str = "x-forwarded-for";
 
-/// The client of the last proxy, which appends to what the client claims; unspecified if the proxy hides it, `None` if the
-/// request was not forwarded. To be believed only of a proxy that is trusted.
+/// Returns the last address in the header, which the nearest proxy appended. Returns the
+/// unspecified address if the proxy hides it, and `None` without a header. Use only behind a
+/// trusted proxy.
 pub(super) fn client(headers: &HeaderMap) -> Option<IpAddr> {
     let last = |name| headers.get_all(name).iter().next_back();
     let value = last(X_FORWARDED_FOR).or_else(|| last(FORWARDED.as_str()))?;
@@ -36,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_proxy_says_who_its_client_is() {
+    fn the_last_forwarded_address_is_used() {
         for (name, value, expected) in [
             ("x-forwarded-for", "203.0.113.5", "203.0.113.5"),
             ("x-forwarded-for", "127.0.0.1, 203.0.113.5", "203.0.113.5"),

@@ -1,5 +1,5 @@
-//! Frames of clients (RFC 6455, 5) to the bytes in them, as they come: no frame or message is gathered, so none is too
-//! large.
+//! A streaming decoder for client frames (RFC 6455, 5). Frames and messages are not buffered, so
+//! their size is unlimited.
 
 use bytes::{BufMut, BytesMut};
 use thiserror::Error;
@@ -8,7 +8,8 @@ use thiserror::Error;
 const HEADER_BYTES_MAX: usize = 14;
 /// Longest payload of a control frame.
 const CONTROL_BYTES_MAX: usize = 125;
-/// Answers that wait for the socket; a ping beyond is not answered (RFC 6455, 5.5.3 asks for the latest only).
+/// Limit of buffered control responses. Further pings are ignored (RFC 6455, 5.5.3 requires a pong
+/// only for the latest).
 const ANSWERS_BYTES_MAX: usize = 1_024;
 
 mod opcode {
@@ -27,16 +28,16 @@ mod status {
     pub(super) const UNSUPPORTED: u16 = 1003;
 }
 
-/// The end of a WebSocket whose socket is still there.
+/// The reason why a WebSocket ended while its socket is still open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub(crate) enum Ended {
+pub(crate) enum WebSocketEnd {
     /// A Close frame came.
     #[error("the client closed the websocket")]
     ByClient,
     /// MQTT goes in binary messages (MQTT-6.0.0-1).
     #[error("received a websocket text message, but mqtt requires binary messages")]
     Text,
-    /// Bytes that are no frame a client may send now.
+    /// A malformed or unexpected frame.
     #[error("not a valid websocket frame")]
     Invalid,
 }
@@ -46,33 +47,32 @@ pub(crate) enum Ended {
 struct Frame {
     opcode: u8,
     left: u64,
-    /// Turned so that its first byte is for the next byte of the payload.
+    /// Rotated so that its first byte applies to the next payload byte.
     mask: [u8; 4],
 }
 
 /// The state between two reads.
 #[derive(Debug, Default)]
-pub(super) struct Frames {
+pub(super) struct FrameDecoder {
     /// A header that has not come completely.
     header: [u8; HEADER_BYTES_MAX],
     header_len: usize,
     frame: Option<Frame>,
     /// The payload of a control frame that has not come completely.
     control: Vec<u8>,
-    /// The message goes on in the next frame.
+    /// The message continues in the next frame.
     is_unfinished: bool,
-    ended: Option<Ended>,
+    ended: Option<WebSocketEnd>,
 }
 
-impl Frames {
-    /// Why nothing more comes.
-    pub(super) const fn ended(&self) -> Option<Ended> {
+impl FrameDecoder {
+    pub(super) const fn ended(&self) -> Option<WebSocketEnd> {
         self.ended
     }
 
-    /// Moves the payloads in `bytes` to its start and says how long they are. What has to be answered is appended to
-    /// `answers`.
-    pub(super) fn take(&mut self, bytes: &mut [u8], answers: &mut BytesMut) -> usize {
+    /// Unmasks the payloads in `bytes`, moves them to its start and returns their length. Appends
+    /// control responses to `answers`.
+    pub(super) fn decode(&mut self, bytes: &mut [u8], answers: &mut BytesMut) -> usize {
         let (mut from, mut payload) = (0, 0);
         while let Some(rest) = bytes.get_mut(from..).filter(|rest| !rest.is_empty()) {
             if self.ended.is_some() {
@@ -100,7 +100,7 @@ impl Frames {
         payload
     }
 
-    /// Takes bytes of a header and says how many.
+    /// Consumes header bytes and returns their number.
     fn take_header(&mut self, bytes: &[u8], answers: &mut BytesMut) -> usize {
         let mut taken = 0;
         for byte in bytes {
@@ -128,7 +128,7 @@ impl Frames {
         taken
     }
 
-    fn begin(&mut self, first: u8, second: u8, extended: usize) -> Result<Frame, Ended> {
+    fn begin(&mut self, first: u8, second: u8, extended: usize) -> Result<Frame, WebSocketEnd> {
         let (is_final, reserved, opcode) = (first & 0x80 != 0, first & 0x70, first & 0x0F);
         let mut rest = self.header.into_iter().skip(2);
         let left = match extended {
@@ -145,14 +145,14 @@ impl Frames {
         let is_good = match opcode {
             opcode::CONTINUE => self.is_unfinished,
             opcode::BINARY => !self.is_unfinished,
-            opcode::TEXT => return Err(Ended::Text),
+            opcode::TEXT => return Err(WebSocketEnd::Text),
             opcode::CLOSE | opcode::PING | opcode::PONG => {
                 is_final && left <= CONTROL_BYTES_MAX as u64
             },
             _ => false,
         };
         if second & 0x80 == 0 || reserved != 0 || !is_good {
-            return Err(Ended::Invalid);
+            return Err(WebSocketEnd::Invalid);
         }
         if opcode & 0x8 == 0 {
             self.is_unfinished = !is_final;
@@ -170,20 +170,20 @@ impl Frames {
                 put_frame(answers, opcode::PONG, &control);
             },
             opcode::CLOSE => {
-                self.ended = Some(Ended::ByClient);
-                // the status comes back; the words beside it are for us
+                self.ended = Some(WebSocketEnd::ByClient);
+                // Echo the status code but not the reason.
                 put_frame(answers, opcode::CLOSE, control.get(..2).unwrap_or_default());
             },
             _ => {},
         }
     }
 
-    fn end(&mut self, why: Ended, answers: &mut BytesMut) {
+    fn end(&mut self, why: WebSocketEnd, answers: &mut BytesMut) {
         self.ended = Some(why);
         let status = match why {
-            Ended::ByClient => status::NORMAL,
-            Ended::Text => status::UNSUPPORTED,
-            Ended::Invalid => status::PROTOCOL_ERROR,
+            WebSocketEnd::ByClient => status::NORMAL,
+            WebSocketEnd::Text => status::UNSUPPORTED,
+            WebSocketEnd::Invalid => status::PROTOCOL_ERROR,
         };
         put_frame(answers, opcode::CLOSE, &status.to_be_bytes());
     }
@@ -194,7 +194,7 @@ pub(super) fn put_message(out: &mut BytesMut, payload: &[u8]) {
     put_frame(out, opcode::BINARY, payload);
 }
 
-/// Appends the end of a WebSocket that has done its work.
+/// Appends a normal Close frame.
 pub(super) fn put_close(out: &mut BytesMut) {
     put_frame(out, opcode::CLOSE, &status::NORMAL.to_be_bytes());
 }
@@ -244,12 +244,13 @@ mod tests {
         [&out[..header], &mask, &masked].concat()
     }
 
-    /// What comes out when the bytes come in pieces.
-    fn read(bytes: &[u8], piece: usize) -> (Vec<u8>, BytesMut, Option<Ended>) {
-        let (mut frames, mut answers, mut read) = (Frames::default(), BytesMut::new(), Vec::new());
+    /// Decodes `bytes` in chunks of size `piece`.
+    fn read(bytes: &[u8], piece: usize) -> (Vec<u8>, BytesMut, Option<WebSocketEnd>) {
+        let (mut frames, mut answers, mut read) =
+            (FrameDecoder::default(), BytesMut::new(), Vec::new());
         for piece in bytes.chunks(piece) {
             let mut piece = piece.to_vec();
-            let count = frames.take(&mut piece, &mut answers);
+            let count = frames.decode(&mut piece, &mut answers);
             read.extend_from_slice(&piece[..count]);
         }
         (read, answers, frames.ended())
@@ -285,16 +286,40 @@ mod tests {
     }
 
     #[test]
-    fn what_came_before_the_end_is_read_and_nothing_after_it() {
+    fn only_data_before_the_end_is_read() {
         let cases = [
-            (frame(0x88, b"\x03\xE9gone"), Ended::ByClient, [0x03, 0xE9]),
-            (frame(0x81, b"text"), Ended::Text, [0x03, 0xEB]),
-            (frame(0x80, b"goes on?"), Ended::Invalid, [0x03, 0xEA]),
-            (frame(0x09, b"half a ping"), Ended::Invalid, [0x03, 0xEA]),
-            (frame(0xC2, b"compressed"), Ended::Invalid, [0x03, 0xEA]),
-            (frame(0x83, b"reserved"), Ended::Invalid, [0x03, 0xEA]),
-            (frame(0x89, &[0; 126]), Ended::Invalid, [0x03, 0xEA]),
-            (vec![0x82, 1, 0, 0, 0, 0, 0], Ended::Invalid, [0x03, 0xEA]),
+            (
+                frame(0x88, b"\x03\xE9gone"),
+                WebSocketEnd::ByClient,
+                [0x03, 0xE9],
+            ),
+            (frame(0x81, b"text"), WebSocketEnd::Text, [0x03, 0xEB]),
+            (
+                frame(0x80, b"goes on?"),
+                WebSocketEnd::Invalid,
+                [0x03, 0xEA],
+            ),
+            (
+                frame(0x09, b"half a ping"),
+                WebSocketEnd::Invalid,
+                [0x03, 0xEA],
+            ),
+            (
+                frame(0xC2, b"compressed"),
+                WebSocketEnd::Invalid,
+                [0x03, 0xEA],
+            ),
+            (
+                frame(0x83, b"reserved"),
+                WebSocketEnd::Invalid,
+                [0x03, 0xEA],
+            ),
+            (frame(0x89, &[0; 126]), WebSocketEnd::Invalid, [0x03, 0xEA]),
+            (
+                vec![0x82, 1, 0, 0, 0, 0, 0],
+                WebSocketEnd::Invalid,
+                [0x03, 0xEA],
+            ),
         ];
         for (end, why, status) in cases {
             let bytes = [frame(0x82, b"before"), end, frame(0x82, b"after")].concat();
@@ -305,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn pings_that_nobody_reads_the_answers_of_cost_no_memory() {
+    fn unread_pongs_use_bounded_memory() {
         let pings = frame(0x89, &[0; 100]).repeat(1_000);
         assert!(read(&pings, usize::MAX).1.len() < 2 * ANSWERS_BYTES_MAX);
     }

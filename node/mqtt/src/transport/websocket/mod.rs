@@ -22,7 +22,7 @@ use tokio_tungstenite::{
 };
 
 pub(crate) use self::{
-    frames::Ended,
+    frames::WebSocketEnd,
     stream::{WebSocketBytes, ended},
 };
 use crate::limits::Limits;
@@ -30,16 +30,16 @@ use crate::limits::Limits;
 /// Subprotocols, in our order of preference. The second is what clients of 3.1 ask for.
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 
-/// Paths at which WebSocket is spoken: AWS's, and what others are used to.
+/// Accepted request paths: the one that AWS uses, and common alternatives.
 const PATHS: [&str; 3] = ["/mqtt", "/ws", "/"];
 
 /// Read buffer of a handshake; the library allocates it at once.
 const READ_BUFFER_BYTES: usize = 1_024;
 
-/// Stands for every page of this machine.
+/// Matches every origin on this machine.
 const LOCAL: &str = "localhost";
 
-/// Which web pages may connect. Programs that are no browser send no `Origin` and are not concerned.
+/// The allowed browser origins. Other clients send no `Origin` and are not affected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origins {
     allowed: Vec<String>,
@@ -89,7 +89,7 @@ impl Origins {
     }
 }
 
-/// Whether a page comes from this machine: a name that only it can have.
+/// Returns whether the host is a loopback name or address.
 fn is_local(authority: &str) -> bool {
     let name = without_port(authority);
     name.eq_ignore_ascii_case(LOCAL) || name == "127.0.0.1" || name == "[::1]"
@@ -107,7 +107,6 @@ fn without_port(authority: &str) -> &str {
     }
 }
 
-/// Why a handshake failed.
 #[derive(Debug, Error)]
 pub(crate) enum UpgradeError {
     #[error("websocket handshake failed: {0}")]
@@ -116,7 +115,7 @@ pub(crate) enum UpgradeError {
     Timeout,
 }
 
-/// Answers an upgrade request. Also returns whom a reverse proxy says that it is for.
+/// Handles an upgrade request. Also returns the client address that a reverse proxy reports.
 pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     origins: &Origins,
@@ -127,7 +126,7 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     #[expect(clippy::result_large_err, reason = "the library's signature")]
     let judge = |request: &Request, response| {
         client = forwarded::client(request.headers());
-        judge(request, response, origins)
+        validate_upgrade(request, response, origins)
     };
     let upgrade = accept_hdr_async_with_config(stream, judge, Some(config));
     match timeout(limits.handshake_timeout, upgrade).await {
@@ -139,16 +138,16 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 #[expect(clippy::result_large_err, reason = "the library's signature")]
-fn judge(
+fn validate_upgrade(
     request: &Request,
     mut response: Response,
     origins: &Origins,
 ) -> Result<Response, ErrorResponse> {
     if !PATHS.contains(&request.uri().path()) {
-        return Err(refusal(StatusCode::NOT_FOUND));
+        return Err(error_response(StatusCode::NOT_FOUND));
     }
     if !origins.allow(request.headers()) {
-        return Err(refusal(StatusCode::FORBIDDEN));
+        return Err(error_response(StatusCode::FORBIDDEN));
     }
     let offered = request.headers().get_all(header::SEC_WEBSOCKET_PROTOCOL);
     let offered: Vec<&str> = offered
@@ -157,9 +156,10 @@ fn judge(
         .flat_map(|value| value.split(','))
         .map(str::trim)
         .collect();
-    // A client has to ask for it (MQTT-6.0.0-3), and is told which one it got (MQTT-6.0.0-4).
+    // The client must offer the subprotocol (MQTT-6.0.0-3), and the response names the selected one
+    // (MQTT-6.0.0-4).
     let Some(chosen) = SUBPROTOCOLS.into_iter().find(|ours| offered.contains(ours)) else {
-        return Err(refusal(StatusCode::BAD_REQUEST));
+        return Err(error_response(StatusCode::BAD_REQUEST));
     };
     let chosen = HeaderValue::from_static(chosen);
     response
@@ -168,7 +168,7 @@ fn judge(
     Ok(response)
 }
 
-fn refusal(status: StatusCode) -> ErrorResponse {
+fn error_response(status: StatusCode) -> ErrorResponse {
     let mut response = ErrorResponse::new(None);
     *response.status_mut() = status;
     response

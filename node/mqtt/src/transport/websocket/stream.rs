@@ -9,27 +9,27 @@ use std::{
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::frames::{self, Ended, Frames};
+use super::frames::{self, FrameDecoder, WebSocketEnd};
 
-/// Largest message written: one turn of output rarely is more.
+/// Maximum size of an outgoing message. One poll rarely writes more.
 const MESSAGE_BYTES: usize = 64 * 1024;
 
-/// See the module. Where messages begin and end means nothing to MQTT (MQTT-6.0.0-2).
+/// Hides message boundaries, which have no meaning for MQTT (MQTT-6.0.0-2).
 pub(crate) struct WebSocketBytes<S> {
     stream: S,
-    frames: Frames,
-    /// Frames on their way to the socket.
+    frames: FrameDecoder,
+    /// Encoded frames that are not written yet.
     out: BytesMut,
-    /// The last frame is on its way, or gone.
+    /// The Close frame is queued or sent.
     is_closing: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketBytes<S> {
-    /// On a stream whose handshake is done.
+    /// Wraps a stream after its handshake.
     pub(super) fn new(stream: S) -> Self {
         Self {
             stream,
-            frames: Frames::default(),
+            frames: FrameDecoder::default(),
             out: BytesMut::new(),
             is_closing: false,
         }
@@ -57,7 +57,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketBytes<S> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         loop {
-            // Answers to control frames; what the socket does not take now goes with the next turn.
+            // Flush control responses. The rest is written on the next poll.
             let _is_drained = this.poll_drain(cx)?;
             if let Some(why) = this.frames.ended() {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, why)));
@@ -68,7 +68,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketBytes<S> {
             if came.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            let count = this.frames.take(came, &mut this.out);
+            let count = this.frames.decode(came, &mut this.out);
             if count > 0 {
                 buffer.advance(count);
                 return Poll::Ready(Ok(()));
@@ -115,7 +115,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocketBytes<S> {
     }
 }
 
-/// Why reading failed, if it was not the socket.
-pub(crate) fn ended(error: &io::Error) -> Option<Ended> {
-    error.get_ref()?.downcast_ref::<Ended>().copied()
+/// Extracts the WebSocket-level cause from a read error.
+pub(crate) fn ended(error: &io::Error) -> Option<WebSocketEnd> {
+    error.get_ref()?.downcast_ref::<WebSocketEnd>().copied()
 }

@@ -6,10 +6,10 @@ use futures_util::future::join_all;
 use umbel_actors::ports::BoxFuture;
 use umbel_cluster::link::Service;
 use umbel_core::{cluster::Release, ids::NodeId};
-use umbel_storage::nodes::Reach;
+use umbel_storage::nodes::Reachability;
 
 use super::{NodeRequest, NodeResponse, WireRequest, server::dispatch};
-use crate::cluster::{ClusterService, peers::asked};
+use crate::cluster::{ClusterService, peers::send_request};
 
 /// The result of a call to several nodes.
 pub(crate) struct Replies<T> {
@@ -109,7 +109,7 @@ impl ClusterService {
             if !self.all_nodes_run(since) {
                 return Err(format!("the request needs release {since} on all nodes"));
             }
-            let response = asked(transport, node, Service::Operator, &request, timeout);
+            let response = send_request(transport, node, Service::Operator, &request, timeout);
             response.await.map_err(|error| error.to_string())
         })
     }
@@ -128,7 +128,7 @@ impl ClusterService {
             for &node in &nodes {
                 let is_down = peers
                     .iter()
-                    .any(|peer| peer.node == node && peer.reach != Reach::Connected);
+                    .any(|peer| peer.node == node && peer.reach != Reachability::Connected);
                 let call = (!is_down).then(|| self.send(node, request.clone(), since, timeout));
                 calls.push(async move {
                     let call = call.ok_or("not connected")?;

@@ -15,13 +15,15 @@ use crate::{
         SendDirect,
     },
     cluster::{
-        report::Report,
+        report::NodeReport,
         service::{FindCertificateClients, GetReport},
-        snapshot_readers::{Cut, Part, ReadSnapshot, SnapshotCatalog, SnapshotShard},
+        snapshot_readers::{
+            ReadSnapshot, SnapshotCatalog, SnapshotChunk, SnapshotHandle, SnapshotShard,
+        },
         usage::{GetUsage, Usage},
     },
     events::peers::{MediaRequest, MediaResponse},
-    feed::peers::{Events, PollFeed},
+    feed::peers::{EventBatch, PollFeed},
     history::service::QueryHistory,
     sinks::rpc::{SinkRequest, SinkResponse},
 };
@@ -52,19 +54,19 @@ requests! {
 responses! {
     #[derive(Clone, Debug, Serialize, Deserialize)]
     pub(crate) enum NodeResponse {
-        Report(Report),
+        Report(NodeReport),
         Clients(Vec<ClientView>),
         Client(Option<ClientView>),
         Subscriptions(Option<Vec<SubscriptionView>>),
         Done(bool),
-        Snapshot(Cut),
-        SnapshotPart(Part),
-        Feed(Events),
+        Snapshot(SnapshotHandle),
+        SnapshotPart(SnapshotChunk),
+        Feed(EventBatch),
         Connection((Option<ClientView>, Option<SocketAddr>)),
         ClientIds(Vec<ClientId>),
-        Diagnosis(diagnostics::Answer),
+        Diagnosis(diagnostics::DiagnosticsResponse),
         Sinks(SinkResponse),
-        History(Box<umbel_history::Answer>),
+        History(Box<umbel_history::QueryResult>),
         Media(MediaResponse),
         Usage(Vec<(Timestamp, Usage)>),
     }

@@ -16,13 +16,13 @@ use crate::cluster::{
     service::{ClusterService, LocalNode},
 };
 
-/// Lets other nodes ask this one.
+/// Registers the RPC handler.
 pub fn serve(transport: &Arc<dyn Transport>, cluster: &ClusterService) {
     let handler = OperatorHandler(Arc::downgrade(&cluster.0));
     transport.serve(Service::Operator, Arc::new(handler));
 }
 
-/// The transport outlives what it serves, and must not keep it alive.
+/// Holds a weak reference, because the transport outlives the service.
 struct OperatorHandler(Weak<LocalNode>);
 
 impl Handler for OperatorHandler {
@@ -40,7 +40,7 @@ impl Handler for OperatorHandler {
     }
 
     fn notice(&self, from: NodeId, _body: Bytes) {
-        // There are none in this release.
+        // This release defines no one-way messages.
         tracing::debug!(peer = from.0, "ignored a one-way operator message");
     }
 }

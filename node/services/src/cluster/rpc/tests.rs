@@ -1,4 +1,4 @@
-//! What nodes ask each other on behalf of operators keeps its bytes: any of two releases may be asked.
+//! Golden tests of the operator RPC encoding, which must be stable across releases.
 
 use std::fmt::Debug;
 
@@ -21,13 +21,15 @@ use crate::{
         SendDirect,
     },
     cluster::{
-        report::{CopyReport, Report},
+        report::{NodeReport, ReplicaReport},
         service::{FindCertificateClients, GetReport},
-        snapshot_readers::{Cut, Part, ReadSnapshot, SnapshotCatalog, SnapshotShard},
+        snapshot_readers::{
+            ReadSnapshot, SnapshotCatalog, SnapshotChunk, SnapshotHandle, SnapshotShard,
+        },
         usage::{GetUsage, Usage},
     },
     events::peers::{CollectMedia, MediaRequest, MediaResponse, ReadMedia},
-    feed::peers::{Events, PollFeed},
+    feed::peers::{EventBatch, PollFeed},
     history::service::QueryHistory,
     identity::Attachment,
     sinks::rpc::{
@@ -38,10 +40,10 @@ use crate::{
 
 const NOW: Timestamp = Timestamp::from_millis(6);
 
-fn keeps<T: Serialize + DeserializeOwned + Debug>(message: &T, golden: &str) {
+fn assert_encoding<T: Serialize + DeserializeOwned + Debug>(message: &T, golden: &str) {
     let bytes = wire::encode(message);
     assert_eq!(hex::encode(&bytes), format!("01{golden}"), "{message:?}");
-    let read: T = wire::decode(&bytes).expect("it reads what it writes");
+    let read: T = wire::decode(&bytes).expect("round trip");
     assert_eq!(format!("{read:?}"), format!("{message:?}"));
 }
 
@@ -50,7 +52,7 @@ fn client() -> ClientId {
 }
 
 #[test]
-fn what_is_asked_for_operators_keeps_its_bytes() {
+fn request_encoding_is_stable() {
     let (client, after) = (client(), Some(client()));
     let kick = Kick {
         clean_session: true,
@@ -112,12 +114,12 @@ fn what_is_asked_for_operators_keeps_its_bytes() {
             "0cID0306010161",
         ),
     ] {
-        keeps(&ask, &golden.replace("ID", &"ab".repeat(32)));
+        assert_encoding(&ask, &golden.replace("ID", &"ab".repeat(32)));
     }
 }
 
-fn report() -> Report {
-    let copy = CopyReport {
+fn report() -> NodeReport {
+    let copy = ReplicaReport {
         shard: ShardId(3),
         role: "o".to_owned(),
         term: Some(Term(4)),
@@ -126,7 +128,7 @@ fn report() -> Report {
         damage: Some("d".to_owned()),
         members: Some((vec![NodeId(1)], Vec::new())),
     };
-    Report {
+    NodeReport {
         version: "v".to_owned(),
         started_at: NOW,
         connections: 7,
@@ -160,7 +162,7 @@ fn client_view() -> ClientView {
 }
 
 #[test]
-fn what_is_answered_for_operators_keeps_its_bytes() {
+fn response_encoding_is_stable() {
     let subscription = SubscriptionView {
         filter: "f".to_owned(),
         qos: Qos::ExactlyOnce,
@@ -168,16 +170,16 @@ fn what_is_answered_for_operators_keeps_its_bytes() {
         retain_as_published: false,
     };
     let event = r#"{"at_ms":6,"client":"a","change":"{}"}"#;
-    let events = Events {
+    let events = EventBatch {
         told: vec![serde_json::from_str(event).expect("an event")],
         next: 7,
         has_gap: false,
     };
-    let part = Part {
+    let part = SnapshotChunk {
         bytes: Bytes::from_static(b"ab"),
         is_last: true,
     };
-    let cut = Cut {
+    let cut = SnapshotHandle {
         ticket: 1,
         index: 300,
     };
@@ -205,16 +207,17 @@ fn what_is_answered_for_operators_keeps_its_bytes() {
             "080001000a00000109",
         ),
     ] {
-        keeps(&answer, golden);
+        assert_encoding(&answer, golden);
     }
 }
 
 #[test]
-fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
+fn diagnostics_encoding_is_stable() {
     use diagnostics::{
-        Answer as Told, Ask as Asked, Backlog, Recorded, Recording, TraceEntry, TraceEvent,
+        Backlog, DiagnosticsRequest as Asked, DiagnosticsResponse as Told, NodeTrace, TraceEntry,
+        TraceEvent, TraceSettings,
     };
-    let recording = Recording {
+    let recording = TraceSettings {
         started_at: NOW,
         until: NOW,
         has_payloads: true,
@@ -228,7 +231,7 @@ fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
         ),
         (Asked::Backlogs, "03"),
     ] {
-        keeps(
+        assert_encoding(
             &NodeRequest::Diagnose(Diagnose(ask)),
             &format!("0d{golden}"),
         );
@@ -249,7 +252,7 @@ fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
     };
     for (told, golden) in [
         (
-            Told::Trace(Some(Recorded {
+            Told::Trace(Some(NodeTrace {
                 recording,
                 entries,
                 overwritten: 4,
@@ -259,12 +262,12 @@ fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
         (Told::Full, "01"),
         (Told::Backlogs(vec![backlog]), "02010161010203"),
     ] {
-        keeps(&NodeResponse::Diagnosis(told), &format!("0a{golden}"));
+        assert_encoding(&NodeResponse::Diagnosis(told), &format!("0a{golden}"));
     }
 }
 
 #[test]
-fn what_is_said_of_sinks_keeps_its_bytes() {
+fn sink_encoding_is_stable() {
     use umbel_core::sinks::{DeadLetter, LastError, State, Status};
     let sink = || "s".parse().expect("a name");
     let limit = 2;
@@ -280,7 +283,7 @@ fn what_is_said_of_sinks_keeps_its_bytes() {
         (SinkRequest::Retry(RetryDeadLetters(sink())), "020173"),
         (SinkRequest::Delete(DeleteDeadLetters(sink())), "030173"),
     ] {
-        keeps(&NodeRequest::Sinks(ask), &format!("0e{golden}"));
+        assert_encoding(&NodeRequest::Sinks(ask), &format!("0e{golden}"));
     }
     let (at, node, text) = (NOW, NodeId(7), |text: &str| text.to_owned());
     let status = Status {
@@ -323,12 +326,12 @@ fn what_is_said_of_sinks_keeps_its_bytes() {
         ),
         (SinkResponse::Count(3), "0203"),
     ] {
-        keeps(&NodeResponse::Sinks(answer), &format!("0b{golden}"));
+        assert_encoding(&NodeResponse::Sinks(answer), &format!("0b{golden}"));
     }
 }
 
 #[test]
-fn what_is_asked_of_histories_keeps_its_bytes() {
+fn history_query_encoding_is_stable() {
     use umbel_history::{Devices, KeyRange, Kind, Position, Query, Target, TimeRange};
     let (at, device, since) = (NOW, "a".to_owned(), NOW);
     let (target, range) = (Target { device, since }, TimeRange { from: at, to: at });
@@ -381,16 +384,16 @@ fn what_is_asked_of_histories_keeps_its_bytes() {
         "03000101610606",
         "040100fdffffffff0f000000060603",
     );
-    keeps(&queries, golden);
+    assert_encoding(&queries, golden);
     let [.., named, _] = queries;
-    keeps(
+    assert_encoding(
         &NodeRequest::History(QueryHistory(Box::new(named))),
         "0f03000101610606",
     );
 }
 
 #[test]
-fn what_histories_answer_keeps_its_bytes() {
+fn history_response_encoding_is_stable() {
     use umbel_history::{Bucket, Entry, Event, FirstChange, Outage, Position, Sample, Summary};
     let at = NOW;
     let position = Position {
@@ -407,7 +410,7 @@ fn what_histories_answer_keeps_its_bytes() {
         before: None,
         is_deleted: true,
     };
-    let answer = umbel_history::Answer {
+    let answer = umbel_history::QueryResult {
         samples: vec![Sample {
             position,
             metric: "t".into(),
@@ -418,7 +421,7 @@ fn what_histories_answer_keeps_its_bytes() {
             device: 1,
             at,
             metric: "t".into(),
-            summary: Summary::of(0.0),
+            summary: Summary::from_sample(0.0),
         }],
         entries: vec![Entry {
             at,
@@ -436,44 +439,44 @@ fn what_histories_answer_keeps_its_bytes() {
         )]
         .into(),
         is_damaged: true,
-        exceeded: Some(umbel_history::Exceeded::Time),
+        exceeded: Some(umbel_history::LimitExceeded::Time),
     };
     let zero = "00".repeat(8);
     let golden = format!(
         "010106060174{zero}00010106017401{zero}{zero}{zero}0106060000000101610600010106010203010101"
     );
-    keeps(
+    assert_encoding(
         &NodeResponse::History(Box::new(answer)),
         &format!("0c{golden}"),
     );
 }
 
 #[test]
-fn questions_about_media_keep_their_bytes() {
-    use umbel_core::events::{FileId, MediaFile, Place};
+fn media_encoding_is_stable() {
+    use umbel_core::events::{FileId, MediaFile, MediaLocation};
 
     let id = FileId::parse(&format!("{:016x}{:016x}", 1, 2)).expect("a name");
-    let place = Place::Node(NodeId(3));
+    let place = MediaLocation::Node(NodeId(3));
     let read = MediaRequest::Read(ReadMedia {
         file: MediaFile { id, place },
         offset: 4,
         bytes: 5,
     });
-    keeps(&NodeRequest::Media(read), "1000010200030405");
-    keeps(
+    assert_encoding(&NodeRequest::Media(read), "1000010200030405");
+    assert_encoding(
         &NodeRequest::Media(MediaRequest::Collect(CollectMedia)),
         "1001",
     );
-    keeps(
+    assert_encoding(
         &NodeResponse::Media(MediaResponse::Chunk("a".into())),
         "0d000161",
     );
-    keeps(&NodeResponse::Media(MediaResponse::Gone), "0d01");
-    keeps(&NodeResponse::Media(MediaResponse::Collected(())), "0d02");
+    assert_encoding(&NodeResponse::Media(MediaResponse::Gone), "0d01");
+    assert_encoding(&NodeResponse::Media(MediaResponse::Collected(())), "0d02");
 }
 
 #[test]
-fn usage_messages_keep_their_bytes() {
+fn usage_encoding_is_stable() {
     let usage = Usage {
         cpu_cores_used: Some(2.0),
         cpu_cores: Some(1),
@@ -486,9 +489,9 @@ fn usage_messages_keep_their_bytes() {
         sent_per_second: None,
         dropped_per_second: Some(2.0),
     };
-    keeps(&NodeRequest::Usage(GetUsage { limit: 7 }), "1107");
+    assert_encoding(&NodeRequest::Usage(GetUsage { limit: 7 }), "1107");
     let (zero, two) = ("010000000000000000", "010000000000000040");
-    keeps(
+    assert_encoding(
         &NodeResponse::Usage(vec![(NOW, usage)]),
         &format!("0e0106{two}010101020103010401050106{zero}00{two}"),
     );

@@ -1,4 +1,4 @@
-//! A cluster of three with two shards, as it looks when something is wrong.
+//! Health views of a cluster with three nodes and two shards.
 
 use umbel_core::{
     cluster::{Addresses, Assignment, Node as Member, Profile, Roles},
@@ -45,10 +45,10 @@ fn map() -> ClusterMap {
 }
 
 /// Node 1 owns everything.
-fn report(node: u64) -> Report {
+fn report(node: u64) -> NodeReport {
     let owns = node == 1;
     let voters: Vec<_> = (1..=3).map(NodeId).collect();
-    let copy = |shard| CopyReport {
+    let copy = |shard| ReplicaReport {
         shard,
         role: if owns { "owner" } else { "follower" }.to_owned(),
         term: owns.then_some(Term(7)),
@@ -58,7 +58,7 @@ fn report(node: u64) -> Report {
         members: Some((voters.clone(), Vec::new())),
     };
     let shards = SHARDS.map(ShardId).into_iter().chain([ShardId::META]);
-    Report {
+    NodeReport {
         version: "0".to_owned(),
         started_at: Timestamp::from_millis(1),
         connections: 5,
@@ -67,7 +67,7 @@ fn report(node: u64) -> Report {
     }
 }
 
-fn peer(node: u64, reach: Reach) -> Peer {
+fn peer(node: u64, reach: Reachability) -> Peer {
     Peer {
         node: NodeId(node),
         boot: Some(Boot(1)),
@@ -75,30 +75,33 @@ fn peer(node: u64, reach: Reach) -> Peer {
     }
 }
 
-struct Scene {
+struct Fixture {
     map: ClusterMap,
     peers: Vec<Peer>,
-    reports: BTreeMap<NodeId, Report>,
+    reports: BTreeMap<NodeId, NodeReport>,
 }
 
-impl Scene {
+impl Fixture {
     fn healthy() -> Self {
         Self {
             map: map(),
-            peers: vec![peer(2, Reach::Connected), peer(3, Reach::Connected)],
+            peers: vec![
+                peer(2, Reachability::Connected),
+                peer(3, Reachability::Connected),
+            ],
             reports: (1..=3).map(|id| (NodeId(id), report(id))).collect(),
         }
     }
 
-    fn without(mut self, node: u64, reach: Reach) -> Self {
+    fn without(mut self, node: u64, reach: Reachability) -> Self {
         self.reports.remove(&NodeId(node));
         self.peers.retain(|peer| peer.node != NodeId(node));
         self.peers.push(peer(node, reach));
         self
     }
 
-    fn world(&self) -> World {
-        World {
+    fn world(&self) -> ClusterObservation {
+        ClusterObservation {
             me: NodeId(1),
             map: Arc::new(self.map.clone()),
             peers: self.peers.clone(),
@@ -106,18 +109,18 @@ impl Scene {
         }
     }
 
-    fn copy(&mut self, node: u64, shard: u16) -> &mut CopyReport {
-        let report = self.reports.get_mut(&NodeId(node)).expect("it spoke");
+    fn copy(&mut self, node: u64, shard: u16) -> &mut ReplicaReport {
+        let report = self.reports.get_mut(&NodeId(node)).expect("a report");
         let mut copies = report.copies.iter_mut();
         copies
             .find(|copy| copy.shard == ShardId(shard))
-            .expect("a copy")
+            .expect("a replica")
     }
 }
 
 #[test]
 fn a_healthy_cluster_looks_healthy() {
-    let scene = Scene::healthy();
+    let scene = Fixture::healthy();
     let world = scene.world();
     assert!(world.nodes().iter().all(|node| node.state == NodeState::Up));
     assert!(
@@ -140,7 +143,7 @@ fn a_healthy_cluster_looks_healthy() {
 
 #[test]
 fn a_node_that_is_gone_is_down_and_its_shards_are_degraded() {
-    let scene = Scene::healthy().without(3, Reach::Gone);
+    let scene = Fixture::healthy().without(3, Reachability::Gone);
     let world = scene.world();
     assert_eq!(world.nodes()[2].state, NodeState::Down);
     assert_eq!(world.nodes()[2].why, ["there is no link to it"]);
@@ -151,10 +154,10 @@ fn a_node_that_is_gone_is_down_and_its_shards_are_degraded() {
 }
 
 #[test]
-fn a_majority_that_is_gone_takes_the_quorum_with_it() {
-    let mut scene = Scene::healthy()
-        .without(2, Reach::Unreachable)
-        .without(3, Reach::Gone);
+fn losing_two_of_three_nodes_loses_quorum() {
+    let mut scene = Fixture::healthy()
+        .without(2, Reachability::Unreachable)
+        .without(3, Reachability::Gone);
     for shard in SHARDS {
         scene.copy(1, shard).term = None;
     }
@@ -167,8 +170,8 @@ fn a_majority_that_is_gone_takes_the_quorum_with_it() {
 }
 
 #[test]
-fn a_shard_between_two_owners_is_told_from_one_without_quorum() {
-    let mut scene = Scene::healthy();
+fn election_is_distinguished_from_quorum_loss() {
+    let mut scene = Fixture::healthy();
     scene.copy(1, 0).term = None;
     assert_eq!(
         scene.world().shards()[0].why,
@@ -182,7 +185,7 @@ fn a_shard_between_two_owners_is_told_from_one_without_quorum() {
 
 #[test]
 fn damage_and_lag_are_named() {
-    let mut scene = Scene::healthy();
+    let mut scene = Fixture::healthy();
     scene.copy(2, 1).damage = Some("a row is damaged".to_owned());
     scene.copy(1, 0).last_log = Some(5000);
     let world = scene.world();
@@ -201,8 +204,8 @@ fn damage_and_lag_are_named() {
 }
 
 #[test]
-fn copies_on_their_way_and_nodes_being_emptied_are_no_trouble() {
-    let mut scene = Scene::healthy();
+fn moving_and_draining_are_not_degraded() {
+    let mut scene = Fixture::healthy();
     let row = scene.map.shards.get_mut(&ShardId(0)).expect("a shard");
     row.replicas = vec![NodeId(1), NodeId(2)];
     scene.map.nodes.get_mut(&NodeId(3)).expect("a node").state = Stage::Draining;
@@ -220,10 +223,10 @@ fn a_node_is_drained_when_the_cluster_says_so_and_not_when_it_is_silent() {
         (Stage::Drained, true),
     ] {
         for is_silent in [false, true] {
-            let mut scene = Scene::healthy();
+            let mut scene = Fixture::healthy();
             scene.map.nodes.get_mut(&NodeId(3)).expect("a node").state = stage;
             if is_silent {
-                scene = scene.without(3, Reach::Unreachable);
+                scene = scene.without(3, Reachability::Unreachable);
             } else {
                 scene.copy(3, 0).damage = Some("a row is damaged".to_owned());
             }
@@ -235,22 +238,22 @@ fn a_node_is_drained_when_the_cluster_says_so_and_not_when_it_is_silent() {
 }
 
 #[test]
-fn a_node_that_is_down_is_shown_with_the_copies_that_others_count_on() {
-    let world = Scene::healthy().without(3, Reach::Gone).world();
+fn down_node_shows_its_assigned_replicas() {
+    let world = Fixture::healthy().without(3, Reachability::Gone).world();
     let node = &world.nodes()[2];
     assert_eq!((node.owned, node.copies), (0, 2));
 }
 
 #[test]
-fn of_two_that_call_themselves_owner_the_later_one_is_believed() {
-    let mut scene = Scene::healthy();
+fn owner_with_the_higher_term_wins() {
+    let mut scene = Fixture::healthy();
     scene.copy(2, 0).term = Some(Term(9));
     assert_eq!(scene.world().shards()[0].owner, Some(2));
 }
 
 #[test]
-fn a_node_that_is_there_and_knows_no_leader_of_the_cluster_is_not_up() {
-    let mut scene = Scene::healthy();
+fn node_without_a_meta_leader_is_degraded() {
+    let mut scene = Fixture::healthy();
     scene.reports.retain(|node, _| *node == NodeId(2));
     let world = scene.world();
     let node = world.nodes().into_iter().find(|node| node.id == 2);
@@ -259,17 +262,17 @@ fn a_node_that_is_there_and_knows_no_leader_of_the_cluster_is_not_up() {
     assert_eq!(node.why, ["it is not part of a quorum"]);
 }
 
-/// F12: it is read, and that is all.
+/// F12: the shard becomes read-only.
 #[test]
-fn a_shard_takes_no_writes_while_most_of_its_copies_are_on_full_disks() {
-    let mut scene = Scene::healthy();
+fn shard_rejects_writes_when_a_quorum_of_disks_is_full() {
+    let mut scene = Fixture::healthy();
     let is_full = umbel_cluster::Health {
         full: true,
         ..Default::default()
     };
     for (node, said) in [(2, "if it loses another one"), (3, "it rejects writes: ")] {
-        let report = scene.reports.get_mut(&NodeId(node)).expect("it spoke");
-        report.ailments = report::ailments(is_full);
+        let report = scene.reports.get_mut(&NodeId(node)).expect("a report");
+        report.ailments = report::describe_disk_problems(is_full);
         let shard = &scene.world().shards()[0];
         assert_eq!(shard.state, ShardState::Degraded);
         assert!(shard.why[0].contains(said), "{:?}", shard.why);

@@ -1,37 +1,36 @@
-//! From what a provider says of somebody to who they are here.
+//! Maps OIDC claims to a user and roles.
 
 use serde_json::{Map, Value};
 use umbel_core::{ids::Name, users::User};
 
-use super::client::Failure;
-use crate::users::{gatekeeper::Denied, settings::OidcSettings};
+use super::client::OidcError;
+use crate::users::{gatekeeper::AuthenticationError, settings::OidcSettings};
 
-/// What is kept of a full name.
+/// Maximum stored length of a full name.
 const FULL_NAME_CHARACTERS: usize = 200;
 
-/// What a provider says of somebody.
+/// Claims from the ID token and the userinfo endpoint.
 #[derive(Debug)]
 pub(super) struct Claims(pub(super) Map<String, Value>);
 
-/// Somebody whom the provider knows and who may come in.
+/// A user whom the provider authenticated and who may log in.
 #[derive(Debug, PartialEq, Eq)]
-pub(in super::super) struct Person {
-    /// The provider.
+pub(in super::super) struct OidcUser {
     pub(in super::super) issuer: String,
-    /// Its name for them, which stays when they are called something else.
+    /// The provider's user ID, which is stable across renames.
     pub(in super::super) subject: String,
-    /// What to call them here.
+    /// User name in Umbel.
     pub(in super::super) name: Name,
     pub(in super::super) full_name: Option<String>,
     pub(in super::super) email: Option<String>,
-    /// What their groups give.
+    /// Roles mapped from the user's groups.
     pub(in super::super) roles: Vec<Name>,
 }
 
 impl Claims {
-    /// What one claim says; `a.b` is `b` in `a`, unless there is a claim of that name.
+    /// Returns a claim. `a.b` selects `b` in `a`, unless a claim has that exact name.
     pub(super) fn get(&self, claim: &str) -> Option<&Value> {
-        // Anybody may write down an address that nobody checks.
+        // An unverified address can be forged.
         if claim == "email" && self.is_email_verified() == Some(false) {
             return None;
         }
@@ -54,7 +53,8 @@ impl Claims {
         Some(said.as_bool() == Some(true) || said.as_str().is_some_and(is_true))
     }
 
-    /// Whether the claim that decides the roles is present. An address counts only if the provider has verified it.
+    /// Returns `true` if the claim that decides the roles is present. An email address counts only
+    /// if verified.
     pub(super) fn has_groups(&self, claim: &str) -> bool {
         self.get(claim).is_some() && (claim != "email" || self.is_email_verified() == Some(true))
     }
@@ -63,9 +63,9 @@ impl Claims {
         self.get(claim)?.as_str()
     }
 
-    /// What a signature does not say (OpenID Connect Core 1.0, 3.1.3.7).
-    pub(super) fn check(&self, nonce: &str, client: &str) -> Result<(), Failure> {
-        let word = |why: &str| Err(Failure::Word(why.to_owned()));
+    /// Validates the nonce and the authorized party (OpenID Connect Core 1.0, 3.1.3.7).
+    pub(super) fn check(&self, nonce: &str, client: &str) -> Result<(), OidcError> {
+        let word = |why: &str| Err(OidcError::InvalidToken(why.to_owned()));
         if self.text("nonce") != Some(nonce) {
             return word("it belongs to another login");
         }
@@ -78,13 +78,15 @@ impl Claims {
         }
     }
 
-    /// Adds what the provider says besides, of the same person. What it signed stays.
-    pub(super) fn add(&mut self, more: Self) -> Result<(), Failure> {
+    /// Merges userinfo claims for the same subject. Signed claims take precedence.
+    pub(super) fn merge_userinfo(&mut self, more: Self) -> Result<(), OidcError> {
         if more.text("sub") != self.text("sub") {
-            return Err(Failure::Provider("it names two different users".to_owned()));
+            return Err(OidcError::Provider(
+                "it names two different users".to_owned(),
+            ));
         }
         let mut more = more;
-        // The flag is about the address beside it, which need not be the one that is kept.
+        // `email_verified` applies only to the address from the same source.
         if self
             .0
             .get("email")
@@ -100,8 +102,8 @@ impl Claims {
         Ok(())
     }
 
-    /// The texts of a claim: one, or a list.
-    fn words(&self, claim: &str) -> Vec<&str> {
+    /// Returns the values of a claim that is a string or a list of strings.
+    fn strings(&self, claim: &str) -> Vec<&str> {
         match self.get(claim) {
             Some(Value::String(word)) => vec![word],
             Some(Value::Array(words)) => words.iter().filter_map(Value::as_str).collect(),
@@ -110,17 +112,20 @@ impl Claims {
     }
 }
 
-impl Person {
-    /// Somebody who is in a group that has a role; others are refused.
-    pub(super) fn of(claims: &Claims, settings: &OidcSettings) -> Result<Self, Denied> {
+impl OidcUser {
+    /// Builds the user from claims. Fails unless one of the user's groups maps to a role.
+    pub(super) fn from_claims(
+        claims: &Claims,
+        settings: &OidcSettings,
+    ) -> Result<Self, AuthenticationError> {
         let subject = claims.text("sub").unwrap_or_default();
         let names = [settings.name_claim.as_str(), "email", "sub"].into_iter();
         let names = names.filter_map(|claim| claims.text(claim));
-        let mut fit = names.clone().filter_map(User::name);
+        let mut fit = names.clone().filter_map(User::parse_name);
         let refused = |why: String| {
             let who = names.clone().next().unwrap_or(subject).to_owned();
             let why = why.into();
-            Err(Denied::Unwelcome { who, why })
+            Err(AuthenticationError::LoginForbidden { who, why })
         };
         let Some(name) = fit.next() else {
             return refused(
@@ -131,7 +136,7 @@ impl Person {
             let why = "the identity provider does not confirm that your email address is verified (`email_verified`): verify it there, and log in again";
             return refused(why.to_owned());
         }
-        let groups = claims.words(&settings.groups_claim);
+        let groups = claims.strings(&settings.groups_claim);
         let roles = groups
             .iter()
             .filter_map(|group| settings.groups.get(*group));
@@ -167,7 +172,7 @@ impl Person {
             full_name: full_name.filter(|name| !name.trim().is_empty()),
             email: claims
                 .text("email")
-                .filter(|mail| User::is_address(mail))
+                .filter(|mail| User::is_email_address(mail))
                 .map(str::to_owned),
             roles,
         })
@@ -199,6 +204,6 @@ mod tests {
         }
         let mut token = claims(json!({ "sub": "1", "email": "anna@example.com" }));
         let other = json!({ "sub": "1", "email": "eve@example.com", "email_verified": true });
-        assert!(token.add(claims(other)).is_ok() && !token.has_groups("email"));
+        assert!(token.merge_userinfo(claims(other)).is_ok() && !token.has_groups("email"));
     }
 }

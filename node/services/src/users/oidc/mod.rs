@@ -1,9 +1,9 @@
-//! Login with an identity provider: the authorization code flow of OpenID Connect, with PKCE.
+//! Login with an identity provider: the OIDC authorization code flow with PKCE.
 //!
-//! Nothing of a login is kept here: what belongs to one follows from a secret in the browser's cookie, so the browser may come
-//! back to any node. Nor is anything of the provider: its keys and addresses are asked for with each login, so they are always
-//! those of today. Signatures are checked by `jsonwebtoken` with the cryptography that TLS uses; the crate `openidconnect` would
-//! bring a second one, and eighty more.
+//! The flow is stateless. All per-login values derive from a secret in the browser's cookie, so the
+//! callback can reach any node. The provider's keys and endpoints are fetched for each login, so
+//! they are never stale. `jsonwebtoken` verifies signatures with the crypto library that TLS uses.
+//! `openidconnect` would add a second library and eighty more crates.
 
 mod claims;
 mod client;
@@ -18,34 +18,34 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::{sync::Semaphore, time::timeout};
 
-pub(super) use self::claims::Person;
+pub(super) use self::claims::OidcUser;
 use self::{
     claims::Claims,
-    client::{Failure, Web},
+    client::{OidcError, ProviderClient},
 };
 use super::{
-    directory::hashed,
-    gatekeeper::{Authorization, Callback, Denied, Secret},
+    directory::hash_secret,
+    gatekeeper::{AuthenticationError, Authorization, Callback, Secret},
     settings::OidcSettings,
 };
 
-/// Where browsers come back to.
+/// Path of the redirect URI.
 const CALLBACK: &str = "/api/v1/login/oidc/callback";
-/// Logins that ask the provider at once. Anybody may begin one.
-const AT_ONCE: usize = 32;
-/// How long a step of a login may take. Its browser waits.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// Limits concurrent requests to the provider, because starting a login needs no authentication.
+const LOGIN_CONCURRENCY: usize = 32;
+/// Timeout of one login step, during which the browser waits.
+const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 /// 190 bits.
 const SECRET_CHARACTERS: usize = 32;
 
 /// The identity provider.
 pub(crate) struct Oidc {
     settings: OidcSettings,
-    web: Web,
+    web: ProviderClient,
     places: Semaphore,
 }
 
-/// What a provider says of itself (OpenID Connect Discovery 1.0).
+/// Provider metadata (OpenID Connect Discovery 1.0).
 #[derive(Debug, Deserialize)]
 struct Metadata {
     issuer: String,
@@ -57,7 +57,7 @@ struct Metadata {
     token_endpoint_auth_methods_supported: Vec<String>,
 }
 
-/// What a code is exchanged for.
+/// Response of the token endpoint.
 #[derive(Deserialize)]
 struct Tokens {
     id_token: String,
@@ -75,20 +75,23 @@ struct Keys {
 impl Oidc {
     pub(crate) fn new(settings: OidcSettings) -> Self {
         Self {
-            web: Web::new(settings.roots.clone()),
+            web: ProviderClient::new(settings.roots.clone()),
             settings,
-            places: Semaphore::new(AT_ONCE),
+            places: Semaphore::new(LOGIN_CONCURRENCY),
         }
     }
 
     /// Begins a login.
-    pub(super) async fn authorize(&self, origin: &str) -> Result<Authorization, Denied> {
+    pub(super) async fn authorize(
+        &self,
+        origin: &str,
+    ) -> Result<Authorization, AuthenticationError> {
         let letters = rand::rng().sample_iter(Alphanumeric);
         let secret: String = letters.take(SECRET_CHARACTERS).map(char::from).collect();
-        let login = Login(&secret);
-        let metadata = self.in_time(self.metadata()).await?;
+        let login = LoginSecret(&secret);
+        let metadata = self.run_step(self.metadata()).await?;
         let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, login.verifier().as_bytes()));
-        let query = client::form(&[
+        let query = client::encode_form(&[
             ("response_type", "code"),
             ("client_id", &self.settings.client_id),
             ("redirect_uri", &self.redirect_uri(origin)),
@@ -107,82 +110,90 @@ impl Oidc {
         })
     }
 
-    /// Finds out who comes back.
-    pub(super) async fn person(&self, callback: &Callback) -> Result<Person, Denied> {
-        let login = Login(callback.secret.reveal());
+    /// Validates a callback and returns the authenticated user.
+    pub(super) async fn authenticate(
+        &self,
+        callback: &Callback,
+    ) -> Result<OidcUser, AuthenticationError> {
+        let login = LoginSecret(callback.secret.reveal());
         if login.state() != callback.state {
             let why = "your browser started another login, not this one; log in again";
-            return Err(Denied::Unproven(why.into()));
+            return Err(AuthenticationError::Unauthenticated(why.into()));
         }
-        let claims = self.in_time(self.claims(callback, &login)).await?;
-        Person::of(&claims, &self.settings)
+        let claims = self.run_step(self.claims(callback, &login)).await?;
+        OidcUser::from_claims(&claims, &self.settings)
     }
 
-    /// Does a step in turn and in time.
-    async fn in_time<T>(
+    /// Runs a step under the concurrency limit and the timeout.
+    async fn run_step<T>(
         &self,
-        step: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Denied> {
-        let busy = |_full| Denied::Wait(Duration::from_secs(1));
+        step: impl Future<Output = Result<T, OidcError>>,
+    ) -> Result<T, AuthenticationError> {
+        let busy = |_full| AuthenticationError::Throttled(Duration::from_secs(1));
         let _place = self.places.try_acquire().map_err(busy)?;
-        let done = timeout(PATIENCE, step).await;
+        let done = timeout(STEP_TIMEOUT, step).await;
         let failure = match done {
             Ok(Ok(done)) => return Ok(done),
             Ok(Err(failure)) => failure,
-            Err(_elapsed) => Failure::Provider("no answer in time".to_owned()),
+            Err(_elapsed) => OidcError::Provider("no answer in time".to_owned()),
         };
         let issuer = &self.settings.issuer;
         match failure {
-            Failure::Provider(why) => {
+            OidcError::Provider(why) => {
                 tracing::warn!(issuer, why, "a request to the identity provider failed");
-                Err(Denied::Provider(format!(
+                Err(AuthenticationError::Provider(format!(
                     "the identity provider {issuer}: {why}"
                 )))
             },
-            Failure::Word(why) => {
+            OidcError::InvalidToken(why) => {
                 tracing::warn!(
                     issuer,
                     why,
                     "the identity provider's response failed validation"
                 );
-                Err(Denied::Unproven(
+                Err(AuthenticationError::Unauthenticated(
                     format!("the identity provider's ID token is invalid: {why}").into(),
                 ))
             },
         }
     }
 
-    async fn metadata(&self) -> Result<Metadata, Failure> {
+    async fn metadata(&self) -> Result<Metadata, OidcError> {
         let issuer = &self.settings.issuer;
         let place = format!("{issuer}/.well-known/openid-configuration");
         let metadata: Metadata = self.web.get(&place, None).await?;
-        // Whoever answers there must not speak for another provider.
+        // The discovery document must name the configured issuer.
         if metadata.issuer.trim_end_matches('/') == issuer {
             Ok(metadata)
         } else {
             let other = &metadata.issuer;
-            Err(Failure::Provider(format!("it calls itself `{other}`")))
+            Err(OidcError::Provider(format!("it calls itself `{other}`")))
         }
     }
 
-    async fn claims(&self, callback: &Callback, login: &Login<'_>) -> Result<Claims, Failure> {
+    async fn claims(
+        &self,
+        callback: &Callback,
+        login: &LoginSecret<'_>,
+    ) -> Result<Claims, OidcError> {
         let metadata = self.metadata().await?;
         let tokens = self.exchange(&metadata, callback, login).await?;
-        // Later than the token, so that they have the key it was signed with.
+        // Fetch the keys after the token, so that they include its signing key.
         let keys: Keys = self.web.get(&metadata.jwks_uri, None).await?;
         let client = &self.settings.client_id;
-        let said = signature::verified(&tokens.id_token, &keys.keys, &metadata.issuer, client)?;
+        let said =
+            signature::verify_id_token(&tokens.id_token, &keys.keys, &metadata.issuer, client)?;
         let mut claims = Claims(said);
         claims.check(&login.nonce(), client)?;
-        // Some tell groups, or names, only to those who ask.
+        // Some providers return groups or names only from the userinfo endpoint.
         let has_groups = claims.has_groups(&self.settings.groups_claim);
         if (!has_groups || claims.get(&self.settings.name_claim).is_none())
             && let (Some(place), Some(token)) = (&metadata.userinfo_endpoint, &tokens.access_token)
         {
             match self.web.get(place, Some(&format!("Bearer {token}"))).await {
-                Ok(more) => claims.add(Claims(more))?,
+                Ok(more) => claims.merge_userinfo(Claims(more))?,
                 // Only the name is missing, and the address or the subject can replace it.
-                Err(Failure::Provider(why) | Failure::Word(why)) if has_groups => {
+                Err(OidcError::Provider(why) | OidcError::InvalidToken(why)) if has_groups => {
                     tracing::info!(
                         why,
                         "the userinfo request failed; the login uses the ID token only"
@@ -194,13 +205,13 @@ impl Oidc {
         Ok(claims)
     }
 
-    /// Exchanges a code for the provider's word (RFC 6749, 4.1.3; RFC 7636, 4.5).
+    /// Exchanges an authorization code for tokens (RFC 6749, 4.1.3; RFC 7636, 4.5).
     async fn exchange(
         &self,
         metadata: &Metadata,
         callback: &Callback,
-        login: &Login<'_>,
-    ) -> Result<Tokens, Failure> {
+        login: &LoginSecret<'_>,
+    ) -> Result<Tokens, OidcError> {
         let (redirect_uri, verifier) = (self.redirect_uri(&callback.origin), login.verifier());
         let client = self.settings.client_id.as_str();
         let mut form = vec![
@@ -213,13 +224,13 @@ impl Oidc {
         let is_basic = methods.is_empty() || methods.iter().any(|one| one == "client_secret_basic");
         let mut basic = None;
         match &self.settings.client_secret {
-            Some(secret) if is_basic => basic = Some(client::basic(client, secret.reveal())),
+            Some(secret) if is_basic => basic = Some(client::basic_auth(client, secret.reveal())),
             Some(secret) => {
                 form.extend([("client_id", client), ("client_secret", secret.reveal())]);
             },
             None => form.push(("client_id", client)),
         }
-        let form = client::form(&form);
+        let form = client::encode_form(&form);
         self.web
             .post(&metadata.token_endpoint, basic.as_deref(), form)
             .await
@@ -231,25 +242,25 @@ impl Oidc {
     }
 }
 
-/// A login, by the secret that its browser keeps. What others see of it tells nothing about the rest.
-struct Login<'a>(&'a str);
+/// Derives per-login values from the browser's secret. One value reveals nothing about the others.
+struct LoginSecret<'a>(&'a str);
 
-impl Login<'_> {
+impl LoginSecret<'_> {
     fn derived(&self, what: &str) -> String {
-        hex::encode(hashed(&format!("{what} {}", self.0)))
+        hex::encode(hash_secret(&format!("{what} {}", self.0)))
     }
 
-    /// Comes back with the browser.
+    /// Returned in the callback URL.
     fn state(&self) -> String {
         self.derived("state")
     }
 
-    /// Comes back in the provider's word.
+    /// Returned in the ID token.
     fn nonce(&self) -> String {
         self.derived("nonce")
     }
 
-    /// Proves to the provider that it is we who exchange the code.
+    /// The PKCE code verifier.
     fn verifier(&self) -> String {
         self.derived("verifier")
     }

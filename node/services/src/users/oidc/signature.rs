@@ -1,4 +1,4 @@
-//! Whether a token is from the provider, for us, and of now.
+//! Verifies the signature, issuer, audience and validity period of ID tokens.
 
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind, Validation,
@@ -11,13 +11,13 @@ use jsonwebtoken::{
 use ring::signature as checks;
 use serde_json::{Map, Value};
 
-use super::client::Failure;
+use super::client::OidcError;
 
-/// Keys that are tried for a token that does not name its own.
+/// Maximum number of keys to try for a token without a key ID.
 const KEYS_MAX: usize = 16;
 
-/// Checks signatures as TLS does here, and signs nothing.
-static BY_RING: CryptoProvider = CryptoProvider {
+/// Verify-only provider backed by `ring`, which TLS also uses.
+static RING_PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
     verifier_factory: |algorithm, key| {
         let (algorithm, key) = (*algorithm, key.clone());
@@ -26,8 +26,8 @@ static BY_RING: CryptoProvider = CryptoProvider {
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-/// What the signatures of a provider may be. A secret that both know is none.
-static BY_RSA: [(Algorithm, &checks::RsaParameters); 6] = [
+/// Accepted RSA algorithms. Shared-secret algorithms are not accepted.
+static RSA_ALGORITHMS: [(Algorithm, &checks::RsaParameters); 6] = [
     (Algorithm::RS256, &checks::RSA_PKCS1_2048_8192_SHA256),
     (Algorithm::RS384, &checks::RSA_PKCS1_2048_8192_SHA384),
     (Algorithm::RS512, &checks::RSA_PKCS1_2048_8192_SHA512),
@@ -35,7 +35,7 @@ static BY_RSA: [(Algorithm, &checks::RsaParameters); 6] = [
     (Algorithm::PS384, &checks::RSA_PSS_2048_8192_SHA384),
     (Algorithm::PS512, &checks::RSA_PSS_2048_8192_SHA512),
 ];
-static BY_CURVE: [(Algorithm, &dyn checks::VerificationAlgorithm); 3] = [
+static CURVE_ALGORITHMS: [(Algorithm, &dyn checks::VerificationAlgorithm); 3] = [
     (Algorithm::ES256, &checks::ECDSA_P256_SHA256_FIXED),
     (Algorithm::ES384, &checks::ECDSA_P384_SHA384_FIXED),
     (Algorithm::EdDSA, &checks::ED25519),
@@ -54,9 +54,13 @@ impl JwtVerifier for Verifier {
 
 impl signature::Verifier<Vec<u8>> for Verifier {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
-        let by_rsa = BY_RSA.iter().find(|(known, _)| *known == self.algorithm);
-        let by_curve = BY_CURVE.iter().find(|(known, _)| *known == self.algorithm);
-        // A key of one kind never checks what another kind signed.
+        let by_rsa = RSA_ALGORITHMS
+            .iter()
+            .find(|(known, _)| *known == self.algorithm);
+        let by_curve = CURVE_ALGORITHMS
+            .iter()
+            .find(|(known, _)| *known == self.algorithm);
+        // The key type must match the algorithm.
         let checked = match (self.key.kind(), by_rsa, by_curve) {
             (DecodingKeyKind::RsaModulusExponent { n, e }, Some((_, by)), _) => {
                 checks::RsaPublicKeyComponents { n, e }.verify(by, message, signature)
@@ -70,22 +74,22 @@ impl signature::Verifier<Vec<u8>> for Verifier {
     }
 }
 
-/// What a token says, if one of these keys signed it, and it was issued by this provider to this client.
-pub(super) fn verified(
+/// Returns the claims if one of `keys` signed the token and `issuer` issued it to `client`.
+pub(super) fn verify_id_token(
     token: &str,
     keys: &[Value],
     issuer: &str,
     client: &str,
-) -> Result<Map<String, Value>, Failure> {
-    // Once in a process; it is the same each time.
-    BY_RING.install_default().unwrap_or_default();
-    let odd = |error: Error| Failure::Word(told(&error));
+) -> Result<Map<String, Value>, OidcError> {
+    // Only the first call in a process has an effect.
+    RING_PROVIDER.install_default().unwrap_or_default();
+    let odd = |error: Error| OidcError::InvalidToken(describe_error(&error));
     let header = decode_header(token).map_err(odd)?;
     if matches!(
         header.alg,
         Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512
     ) {
-        return Err(Failure::Word(format!(
+        return Err(OidcError::InvalidToken(format!(
             "the ID token is signed with the client secret ({:?}), which Umbel does not accept: select an RSA or EC signing key at the provider",
             header.alg
         )));
@@ -95,7 +99,7 @@ pub(super) fn verified(
     validation.set_issuer(&[issuer]);
     validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
     validation.validate_nbf = true;
-    // Keys of kinds that are not known here are somebody else's.
+    // Skip unsupported key types.
     let keys = keys
         .iter()
         .filter_map(|key| serde_json::from_value::<Jwk>(key.clone()).ok());
@@ -103,8 +107,9 @@ pub(super) fn verified(
         let is_named = header.kid.is_none() || key.common.key_id == header.kid;
         is_named && key.common.public_key_use != Some(PublicKeyUse::Encryption)
     });
-    let mut why =
-        Failure::Word("it was signed with a key that the provider does not publish".to_owned());
+    let mut why = OidcError::InvalidToken(
+        "it was signed with a key that the provider does not publish".to_owned(),
+    );
     for key in fitting.take(KEYS_MAX) {
         let Ok(key) = DecodingKey::from_jwk(&key) else {
             continue;
@@ -119,9 +124,9 @@ pub(super) fn verified(
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "the crate has words of its own for what is rare"
+    reason = "rare errors use the crate's message"
 )]
-fn told(error: &Error) -> String {
+fn describe_error(error: &Error) -> String {
     let why = match error.kind() {
         ErrorKind::ExpiredSignature => "it has expired, or the clocks differ",
         ErrorKind::ImmatureSignature => "it is not valid yet, or the clocks differ",
@@ -143,7 +148,9 @@ mod tests {
     #[test]
     fn a_token_signed_with_the_client_secret_names_the_setting_to_change() {
         // The header is {"alg":"HS256"}.
-        let failure = verified("eyJhbGciOiJIUzI1NiJ9.e30.c2ln", &[], "issuer", "client");
-        assert!(matches!(failure, Err(Failure::Word(why)) if why.contains("signing key")));
+        let failure = verify_id_token("eyJhbGciOiJIUzI1NiJ9.e30.c2ln", &[], "issuer", "client");
+        assert!(
+            matches!(failure, Err(OidcError::InvalidToken(why)) if why.contains("signing key"))
+        );
     }
 }

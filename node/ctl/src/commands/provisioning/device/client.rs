@@ -1,4 +1,4 @@
-//! One request to the server of a device, step by step: whoever stands beside the device hears which one failed.
+//! Sends the registration request in separate steps, so that an error names the step that failed.
 
 use std::{error::Error, io, path::Path, sync::Arc, time::Duration};
 
@@ -17,55 +17,53 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use umbel_pki::load_certificates;
 
-use super::error::Trouble;
+use super::error::DeviceCommandError;
 use crate::clock;
 
-/// How long a connection may take: mobile networks have seconds of their own.
-const CONNECT_WITHIN: Duration = Duration::from_secs(15);
-/// How long an answer may take: longer than the server takes at most.
-const ANSWER_WITHIN: Duration = Duration::from_secs(35);
-/// How long a connection that broke may take to say why.
-const LAST_WORDS_WITHIN: Duration = Duration::from_secs(1);
-/// A configuration has as much as a shadow at most.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// Generous, because mobile networks add seconds of latency.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Longer than the server's own response timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
+/// Time to wait for a broken connection to report its error.
+const CLOSE_ERROR_TIMEOUT: Duration = Duration::from_secs(1);
+/// A configuration is at most as large as a shadow.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
-/// Whom a device believes that it is the server.
+/// Trust anchors for the server certificate.
 #[derive(Clone, Debug)]
 pub(super) enum Trust {
-    /// Whoever has a certificate of these.
-    These(Vec<CertificateDer<'static>>),
-    /// Whoever everybody believes.
+    /// The given CAs.
+    Custom(Vec<CertificateDer<'static>>),
+    /// The system roots.
     System,
 }
 
 impl Trust {
-    /// The authorities of a file, or those of the system.
-    pub(super) fn of(ca: Option<&Path>) -> Result<Self, Trouble> {
+    /// Loads the CAs of a file. Without a file, uses the system roots.
+    pub(super) fn load(ca: Option<&Path>) -> Result<Self, DeviceCommandError> {
         let named = ca.map(load_certificates).transpose()?;
-        Ok(named.map_or(Self::System, Self::These))
+        Ok(named.map_or(Self::System, Self::Custom))
     }
 
     fn roots(&self) -> RootCertStore {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(match self {
-            Self::These(all) => all.clone(),
+            Self::Custom(all) => all.clone(),
             Self::System => rustls_native_certs::load_native_certs().certs,
         });
         roots
     }
 }
 
-/// What a device shows.
-pub(super) enum Shown {
-    /// A certificate, and what leads from it to its authority.
+pub(super) enum ClientCredentials {
+    /// A client certificate chain and its key.
     Certificate(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>),
-    /// A token.
     Token(String),
 }
 
-/// A server that can be asked.
+/// A registration server, with the TLS settings and credentials for it.
 pub(super) struct Server {
-    /// Its address, as people write it.
+    /// The URL as the user wrote it.
     pub(super) url: String,
     host: String,
     port: u16,
@@ -74,35 +72,38 @@ pub(super) struct Server {
     token: Option<String>,
 }
 
-/// A connection to it.
 pub(super) struct Connection {
     asking: http1::SendRequest<Full<Bytes>>,
-    /// What it showed, leaf first.
+    /// The server's certificate chain, leaf first.
     shown: Vec<CertificateDer<'static>>,
-    /// How it ends.
+    /// The task that drives the connection.
     end: JoinHandle<hyper::Result<()>>,
 }
 
-/// What it answered.
-pub(super) struct Answer {
+pub(super) struct RawResponse {
     pub(super) status: u16,
-    /// When to ask again, if it says so.
+    /// Value of the `Retry-After` header.
     pub(super) wait: Option<Duration>,
     pub(super) body: Bytes,
 }
 
 impl Server {
-    /// The one at this address, before whom something is shown.
-    pub(super) fn new(url: &str, trust: Trust, shown: Shown) -> Result<Self, Trouble> {
+    /// Validates the URL and builds the TLS configuration.
+    pub(super) fn new(
+        url: &str,
+        trust: Trust,
+        shown: ClientCredentials,
+    ) -> Result<Self, DeviceCommandError> {
         let url = url.trim_end_matches('/');
-        let wrong = || Trouble::Usage(format!("--server {url}: must be https://HOST:PORT"));
+        let wrong =
+            || DeviceCommandError::Usage(format!("--server {url}: must be https://HOST:PORT"));
         let uri: Uri = url.parse().map_err(|_odd| wrong())?;
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         if uri.scheme_str() != Some("https") || host.is_empty() || uri.path().len() > 1 {
             return Err(wrong());
         }
         let unfit = |error: rustls::Error| {
-            Trouble::Usage(format!(
+            DeviceCommandError::Usage(format!(
                 "the certificate cannot be used with this key: {error}"
             ))
         };
@@ -111,11 +112,11 @@ impl Server {
             .map_err(unfit)?
             .with_root_certificates(trust.roots());
         let (tls, token) = match shown {
-            Shown::Certificate(chain, key) => (
+            ClientCredentials::Certificate(chain, key) => (
                 config.with_client_auth_cert(chain, key).map_err(unfit)?,
                 None,
             ),
-            Shown::Token(token) => (config.with_no_client_auth(), Some(token)),
+            ClientCredentials::Token(token) => (config.with_no_client_auth(), Some(token)),
         };
         Ok(Self {
             host: host.to_owned(),
@@ -127,27 +128,27 @@ impl Server {
         })
     }
 
-    /// Finds it, and sees that it is the one.
-    pub(super) async fn connect(&self) -> Result<Connection, Trouble> {
-        let connecting = timeout(CONNECT_WITHIN, self.dial()).await;
-        let late = |_elapsed| self.unreached(&"no answer in time");
+    /// Resolves the host, connects and verifies the server certificate.
+    pub(super) async fn connect(&self) -> Result<Connection, DeviceCommandError> {
+        let connecting = timeout(CONNECT_TIMEOUT, self.dial()).await;
+        let late = |_elapsed| self.connect_error(&"no answer in time");
         connecting.map_err(late)?
     }
 
-    async fn dial(&self) -> Result<Connection, Trouble> {
+    async fn dial(&self) -> Result<Connection, DeviceCommandError> {
         let found = lookup_host((self.host.as_str(), self.port)).await;
-        let found: Vec<_> = found.map_err(|error| self.nameless(&error))?.collect();
+        let found: Vec<_> = found.map_err(|error| self.resolve_error(&error))?.collect();
         let stream = TcpStream::connect(found.as_slice()).await;
-        let stream = stream.map_err(|error| self.unreached(&error))?;
+        let stream = stream.map_err(|error| self.connect_error(&error))?;
         let name = ServerName::try_from(self.host.clone());
-        let name = name.map_err(|error| self.nameless(&error))?;
+        let name = name.map_err(|error| self.resolve_error(&error))?;
         let connector = TlsConnector::from(Arc::clone(&self.tls));
         let stream = connector.connect(name, stream).await;
-        let stream = stream.map_err(|error| self.failed(&error))?;
+        let stream = stream.map_err(|error| self.classify_error(&error))?;
         let shown = stream.get_ref().1.peer_certificates();
         let shown = shown.unwrap_or_default().to_vec();
         let connected = http1::handshake(TokioIo::new(stream)).await;
-        let (asking, connection) = connected.map_err(|error| self.failed(&error))?;
+        let (asking, connection) = connected.map_err(|error| self.classify_error(&error))?;
         Ok(Connection {
             asking,
             shown,
@@ -155,12 +156,12 @@ impl Server {
         })
     }
 
-    /// Has a device registered.
+    /// Sends the registration request.
     pub(super) async fn register(
         &self,
         connection: &mut Connection,
         body: String,
-    ) -> Result<Answer, Trouble> {
+    ) -> Result<RawResponse, DeviceCommandError> {
         let host = self.url.trim_start_matches("https://");
         let mut request = Request::post("/api/v1/devices/register")
             .header(header::HOST, host)
@@ -169,30 +170,35 @@ impl Server {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request.body(Full::new(Bytes::from(body)));
-        let request = request.map_err(|error| Trouble::Usage(format!("--token: {error}")))?;
+        let request =
+            request.map_err(|error| DeviceCommandError::Usage(format!("--token: {error}")))?;
         let asking = async {
             let answer = match connection.asking.send_request(request).await {
                 Ok(answer) => answer,
-                Err(error) => return Err(self.broken(&mut connection.end, &error).await),
+                Err(error) => {
+                    return Err(self
+                        .classify_request_error(&mut connection.end, &error)
+                        .await);
+                },
             };
             let wait = answer.headers().get(header::RETRY_AFTER);
             let wait = wait.and_then(|wait| wait.to_str().ok()?.parse().ok());
             let status = answer.status().as_u16();
-            let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect();
-            let body = body.await.map_err(|error| self.failed(&*error))?;
-            Ok::<_, Trouble>(Answer {
+            let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX).collect();
+            let body = body.await.map_err(|error| self.classify_error(&*error))?;
+            Ok::<_, DeviceCommandError>(RawResponse {
                 status,
                 wait: wait.map(Duration::from_secs),
                 body: body.to_bytes(),
             })
         };
-        let answered = timeout(ANSWER_WITHIN, asking).await;
-        answered.map_err(|_elapsed| self.silent(&"no answer in time"))?
+        let answered = timeout(RESPONSE_TIMEOUT, asking).await;
+        answered.map_err(|_elapsed| self.no_response(&"no answer in time"))?
     }
 
-    /// Of the authorities that were named, those that the server's certificate needs.
+    /// Returns the given CAs that signed a certificate in the server's chain.
     pub(super) fn signers(&self, connection: &Connection) -> Vec<CertificateDer<'static>> {
-        let Trust::These(all) = &self.trust else {
+        let Trust::Custom(all) = &self.trust else {
             return Vec::new();
         };
         let has_signed = |one: &&CertificateDer<'static>| {
@@ -202,62 +208,62 @@ impl Server {
         all.iter().filter(has_signed).cloned().collect()
     }
 
-    /// Whether everybody believes the server, as far as the device knows.
-    pub(super) const fn is_known_to_system(&self) -> bool {
+    /// Returns whether the server is verified with the system roots.
+    pub(super) const fn uses_system_roots(&self) -> bool {
         matches!(self.trust, Trust::System)
     }
 
-    fn nameless(&self, why: &dyn std::fmt::Display) -> Trouble {
-        Trouble::Nameless {
+    fn resolve_error(&self, why: &dyn std::fmt::Display) -> DeviceCommandError {
+        DeviceCommandError::Resolve {
             host: self.host.clone(),
             why: why.to_string(),
         }
     }
 
-    fn unreached(&self, why: &dyn std::fmt::Display) -> Trouble {
-        Trouble::Unreached {
+    fn connect_error(&self, why: &dyn std::fmt::Display) -> DeviceCommandError {
+        DeviceCommandError::Connect {
             server: self.url.clone(),
             why: why.to_string(),
         }
     }
 
-    fn silent(&self, why: &dyn std::fmt::Display) -> Trouble {
-        Trouble::Silent {
+    fn no_response(&self, why: &dyn std::fmt::Display) -> DeviceCommandError {
+        DeviceCommandError::NoResponse {
             server: self.url.clone(),
             why: why.to_string(),
         }
     }
 
-    /// What a request failed of. That the server refuses a certificate comes after the handshake, and may be told to the
-    /// connection only.
-    async fn broken(
+    /// Classifies a request error. The server rejects a client certificate after the handshake, and
+    /// the alert may reach only the connection task.
+    async fn classify_request_error(
         &self,
         end: &mut JoinHandle<hyper::Result<()>>,
         error: &hyper::Error,
-    ) -> Trouble {
-        if of_tls(error).is_none()
-            && let Ok(Ok(Err(end))) = timeout(LAST_WORDS_WITHIN, end).await
-            && of_tls(&end).is_some()
+    ) -> DeviceCommandError {
+        if find_tls_error(error).is_none()
+            && let Ok(Ok(Err(end))) = timeout(CLOSE_ERROR_TIMEOUT, end).await
+            && find_tls_error(&end).is_some()
         {
-            return self.failed(&end);
+            return self.classify_error(&end);
         }
-        self.failed(error)
+        self.classify_error(error)
     }
 
-    /// What a connection failed of.
-    fn failed(&self, error: &(dyn Error + 'static)) -> Trouble {
+    /// Classifies a connection error.
+    fn classify_error(&self, error: &(dyn Error + 'static)) -> DeviceCommandError {
         let server = self.url.clone();
-        let Some(cause) = of_tls(error) else {
-            return self.silent(&innermost(error));
+        let Some(cause) = find_tls_error(error) else {
+            return self.no_response(&root_cause(error));
         };
         if let rustls::Error::AlertReceived(alert) = cause
             && self.token.is_none()
         {
             let why = format!("{alert:?}");
-            return Trouble::Shut { server, why };
+            return DeviceCommandError::ClientCertificateRejected { server, why };
         }
         let rustls::Error::InvalidCertificate(wrong) = cause else {
-            return self.unreached(cause);
+            return self.connect_error(cause);
         };
         let is_elsewhere = matches!(
             wrong,
@@ -270,25 +276,25 @@ impl Server {
                 | CertificateError::NotValidYet
                 | CertificateError::NotValidYetContext { .. }
         );
-        // An authority of the same name may have signed it, but not this one.
+        // `BadSignature` can mean that a different CA with the same name signed the certificate.
         if matches!(
             wrong,
             CertificateError::UnknownIssuer | CertificateError::BadSignature
         ) {
-            Trouble::Untrusted(server)
+            DeviceCommandError::Untrusted(server)
         } else if is_elsewhere {
-            Trouble::OtherName(server)
+            DeviceCommandError::HostnameMismatch(server)
         } else if is_of_another_time {
             let now = clock::now().rfc3339();
-            Trouble::Time { server, now }
+            DeviceCommandError::ServerCertificateValidity { server, now }
         } else {
-            self.unreached(cause)
+            self.connect_error(cause)
         }
     }
 }
 
-/// What rustls said, if it was asked.
-fn of_tls<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+/// Finds a rustls error in the source chain.
+fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let mut next = Some(error);
     while let Some(cause) = next {
         let inner = cause
@@ -304,8 +310,8 @@ fn of_tls<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     None
 }
 
-/// The innermost cause says what people can act on.
-fn innermost(error: &(dyn Error + 'static)) -> String {
+/// Returns the innermost error, which users can act on.
+fn root_cause(error: &(dyn Error + 'static)) -> String {
     let mut cause = error;
     while let Some(next) = cause.source() {
         cause = next;

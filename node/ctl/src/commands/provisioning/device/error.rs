@@ -1,137 +1,118 @@
-//! What can go wrong beside a device, and what to do about it.
+//! Errors of `umbel device`.
 
 use std::{io, path::PathBuf};
 
 use thiserror::Error;
 use umbel_pki::PkiError;
 
-/// Why a device has no certificate yet. Each text ends with what helps.
+/// A registration or renewal error. Messages end with the remedy.
 #[derive(Debug, Error)]
-pub(super) enum Trouble {
-    /// The arguments cannot be meant.
+pub(super) enum DeviceCommandError {
+    /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
-    /// A file of the device, or one that was named.
+    /// A key or certificate file cannot be used.
     #[error(transparent)]
     File(#[from] PkiError),
-    /// The same, of the system.
+    /// A file system operation failed.
     #[error("{path}: {source}")]
-    System {
-        /// Which file or folder.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// Nobody has registered here.
+    Io { path: PathBuf, source: io::Error },
+    /// The directory has no registered device.
     #[error(
         "there is no device in {0}: specify its folder with --dir, or create one with `umbel device register`"
     )]
-    Nobody(PathBuf),
-    /// A part of the folder is missing.
+    NotRegistered(PathBuf),
+    /// A file of the directory is missing or damaged.
     #[error("{0}: copy the whole folder as its owner, or run `umbel device register` again")]
     Incomplete(String),
-    /// Two commands would make two identities.
+    /// Another command holds the lock. Two concurrent commands would create two identities.
     #[error("another command is using {0}: wait for it")]
     InUse(PathBuf),
-    /// The name of the server leads nowhere.
+    /// The server's host name cannot be resolved.
     #[error(
         "cannot resolve {host} ({why}): is the name right, and is this machine on the network?"
     )]
-    Nameless {
-        /// The name.
-        host: String,
-        /// What the system said.
-        why: String,
-    },
-    /// Nobody listens there, or nobody lets us through.
+    Resolve { host: String, why: String },
+    /// The connection was refused or blocked.
     #[error(
         "cannot connect to {server} ({why}): is the port that of [api], and does a firewall let this machine through?"
     )]
-    Unreached {
-        /// Where.
-        server: String,
-        /// What happened.
-        why: String,
-    },
-    /// The server may be anybody.
+    Connect { server: String, why: String },
+    /// No trusted CA signed the server certificate.
     #[error("the certificate of {0} is not signed by a trusted CA: specify the CA with --ca FILE")]
     Untrusted(String),
-    /// The server is somebody else.
+    /// The server certificate does not match the host name.
     #[error("the certificate of {0} is for other names: use a host name that it contains")]
-    OtherName(String),
-    /// One of two clocks is wrong, or the server's certificate has ended.
+    HostnameMismatch(String),
+    /// The server certificate has expired, or one of the two clocks is wrong.
     #[error(
         "the certificate of {server} is not valid at {now}, the time on this machine: set the \
          clock, or have the server's certificate renewed"
     )]
-    Time {
-        /// Who showed it.
+    ServerCertificateValidity {
         server: String,
-        /// Now, as this machine sees it.
+        /// The current time on this machine.
         now: String,
     },
-    /// The certificate that was shown opens nothing.
+    /// The server rejected the client certificate.
     #[error(
         "{server} refuses the certificate of the client ({why}): it has expired, or its CA is not \
          trusted; `umbel ca import FOLDER --bootstrap` adds a manufacturer's CA"
     )]
-    Shut {
-        /// Who refuses it.
+    ClientCertificateRejected {
         server: String,
-        /// The alert of TLS.
+        /// The TLS alert.
         why: String,
     },
-    /// Nobody knows whether the server did it.
+    /// No valid response arrived, so the outcome is unknown.
     #[error(
         "{server}: {why}: run the same command again, the device stays the same; if that does not help, is the port that of [api]?"
     )]
-    Silent {
-        /// Who was asked.
-        server: String,
-        /// What happened.
-        why: String,
-    },
-    /// The server said no.
+    NoResponse { server: String, why: String },
+    /// The server returned an error status.
     #[error("{detail} ({status})")]
     Refused {
         /// HTTP status.
         status: u16,
-        /// The server's words, which say what to do.
+        /// The server's error message, including the remedy.
         detail: String,
     },
-    /// The certificate of the device has ended.
+    /// The device certificate has expired.
     #[error(
         "the certificate of {device} expired at {end}: have its attribute `enrolment` set to `allowed`, then register it again"
     )]
-    Ended {
-        /// Whose it is.
+    Expired {
         device: String,
-        /// When.
+        /// Expiry time.
         end: String,
     },
-    /// Standard output is gone.
+    /// Writing to standard output failed.
     #[error("{0}")]
     Output(String),
 }
 
-impl Trouble {
-    /// As of `umbel ctl`: 1 may be better later, 2 it was asked wrongly, 3 the device is not in the state for it.
+impl DeviceCommandError {
+    /// Returns the exit code, as in `umbel ctl`: 1 if a retry may help, 2 for an invalid request, 3
+    /// if the device is in the wrong state.
     pub(super) const fn exit_code(&self) -> u8 {
         match self {
-            Self::Usage(_) | Self::Untrusted(_) | Self::OtherName(_) | Self::Shut { .. } => 2,
-            Self::Ended { .. } | Self::Nobody(_) | Self::Incomplete(_) => 3,
+            Self::Usage(_)
+            | Self::Untrusted(_)
+            | Self::HostnameMismatch(_)
+            | Self::ClientCertificateRejected { .. } => 2,
+            Self::Expired { .. } | Self::NotRegistered(_) | Self::Incomplete(_) => 3,
             Self::Refused { status, .. } => match status {
                 404 | 409 | 412 => 3,
                 400 | 401 | 403 | 413 | 415 => 2,
                 _ => 1,
             },
             Self::File(_)
-            | Self::System { .. }
+            | Self::Io { .. }
             | Self::InUse(_)
-            | Self::Nameless { .. }
-            | Self::Unreached { .. }
-            | Self::Time { .. }
-            | Self::Silent { .. }
+            | Self::Resolve { .. }
+            | Self::Connect { .. }
+            | Self::ServerCertificateValidity { .. }
+            | Self::NoResponse { .. }
             | Self::Output(_) => 1,
         }
     }

@@ -1,8 +1,9 @@
-//! `umbel device`: a new device gets its certificate and keeps it good, on the device itself or on the laptop of whoever
-//! brings it in.
+//! `umbel device`: obtains and renews a device certificate, on the device or on an installer's
+//! laptop.
 //!
-//! A line for each step goes to standard output. Whatever ends the command, the next one goes on with the same key, and a server
-//! knows a device by its key: there is one identity. Exit codes are those of `umbel ctl`.
+//! Each step prints a line to standard output. After an interruption, the next run reuses the key.
+//! The server recognizes a device by its key, so no second identity is created. Exit codes are
+//! those of `umbel ctl`.
 
 mod args;
 mod client;
@@ -17,27 +18,30 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json, value::RawValue};
 use tokio::time::sleep;
 use umbel_core::{certificates::KeyKind, ids::DeviceId};
-use umbel_pki::{DeviceKey, Period, PkiError, load_certificates, load_key, pem, shown};
+use umbel_pki::{
+    DeviceKey, PkiError, ValidityPeriod, format_unix_time, load_certificates, load_key, pem,
+};
 
 pub use self::args::{ProvisionArgs, ProvisionCommand, RegisterArgs, RenewArgs};
 use self::{
-    client::{Answer, Server, Shown, Trust},
-    error::Trouble,
-    folder::{Folder, Held, Home, Told},
+    client::{ClientCredentials, RawResponse, Server, Trust},
+    error::DeviceCommandError,
+    folder::{DeviceDir, DeviceSettings, ServerSettings, StoredCertificate},
 };
 use crate::{Exit, clock, output};
 
-/// How often a busy server is asked.
-const TRIES: u32 = 5;
-/// The wait between, if it names none, and the longest that somebody beside a device is kept waiting.
-const WAIT: Duration = Duration::from_secs(1);
-const WAIT_MAX: Duration = Duration::from_secs(20);
+/// Maximum number of attempts while the server is busy.
+const ATTEMPTS_MAX: u32 = 5;
+/// Retry delay without `Retry-After`. `RETRY_DELAY_MAX` caps the delay, because an installer is
+/// waiting.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(20);
 
 /// Runs one command.
 pub fn run(args: ProvisionArgs) -> Exit<'static> {
     Box::pin(async move {
         let is_new = matches!(args.command, ProvisionCommand::Register(_));
-        let done = match Folder::open(args.dir, is_new) {
+        let done = match DeviceDir::open(args.dir, is_new) {
             Ok(folder) => match args.command {
                 ProvisionCommand::Register(asked) => register(&folder, &asked).await,
                 ProvisionCommand::Renew(asked) => renew(&folder, &asked).await,
@@ -47,110 +51,115 @@ pub fn run(args: ProvisionArgs) -> Exit<'static> {
         match done {
             Ok(()) => ExitCode::SUCCESS,
             Err(trouble) => {
-                output::complain(&trouble);
+                output::print_error(&trouble);
                 ExitCode::from(trouble.exit_code())
             },
         }
     })
 }
 
-fn say(text: impl std::fmt::Display) -> Result<(), Trouble> {
-    output::say(text).map_err(|error| Trouble::Output(format!("{error:#}")))
+fn print_step(text: impl std::fmt::Display) -> Result<(), DeviceCommandError> {
+    output::print_line(text).map_err(|error| DeviceCommandError::Output(format!("{error:#}")))
 }
 
-async fn register(folder: &Folder, asked: &RegisterArgs) -> Result<(), Trouble> {
+async fn register(folder: &DeviceDir, asked: &RegisterArgs) -> Result<(), DeviceCommandError> {
     let device = DeviceId::parse(&asked.device)
-        .map_err(|error| Trouble::Usage(format!("`{}`: {error}", asked.device)))?;
+        .map_err(|error| DeviceCommandError::Usage(format!("`{}`: {error}", asked.device)))?;
     let now = clock::now();
     if let Some(held) = folder.certificate()? {
         if held.device != device {
-            return Err(Trouble::Usage(format!(
+            return Err(DeviceCommandError::Usage(format!(
                 "{} is the folder of {}: choose another one with --dir",
                 folder.path().display(),
                 held.device
             )));
         }
-        match folder.lacks(&held) {
-            Some(what) => say(format!("{what}: {device} is registered again"))?,
-            None if now < held.period.end() && !asked.again => {
-                let end = shown(held.period.not_after);
+        match folder.find_defect(&held) {
+            Some(what) => print_step(format!("{what}: {device} is registered again"))?,
+            None if now < held.period.expires_at() && !asked.again => {
+                let end = format_unix_time(held.period.not_after);
                 let again = "if its certificate was revoked, add --again";
-                return say(format!(
+                return print_step(format!(
                     "{device} is registered already, until {end}; {again}"
                 ));
             },
             None => {},
         }
     }
-    let facts = facts(asked)?;
-    let trust = Trust::of(asked.ca.as_deref())?;
-    let server = Server::new(&asked.server, trust, pass(asked)?)?;
+    let facts = device_facts(asked)?;
+    let trust = Trust::load(asked.ca.as_deref())?;
+    let server = Server::new(&asked.server, trust, provisioning_credentials(asked)?)?;
     let key = folder.key(&device, asked.key_type)?;
-    say(format!("key: {}", key.path().display()))?;
-    bring(folder, &server, (&device, &key), facts).await
+    print_step(format!("key: {}", key.path().display()))?;
+    request_certificate(folder, &server, (&device, &key), facts).await
 }
 
-async fn renew(folder: &Folder, asked: &RenewArgs) -> Result<(), Trouble> {
+async fn renew(folder: &DeviceDir, asked: &RenewArgs) -> Result<(), DeviceCommandError> {
     let Some(held) = folder.certificate()? else {
-        return Err(Trouble::Nobody(folder.path().to_owned()));
+        return Err(DeviceCommandError::NotRegistered(folder.path().to_owned()));
     };
-    if let Some(what) = folder.lacks(&held) {
-        return Err(Trouble::Incomplete(what));
+    if let Some(what) = folder.find_defect(&held) {
+        return Err(DeviceCommandError::Incomplete(what));
     }
-    let Held {
+    let StoredCertificate {
         device,
         chain,
         period,
     } = held;
     let now = clock::now();
-    if now >= period.end() {
-        return Err(Trouble::Ended {
+    if now >= period.expires_at() {
+        return Err(DeviceCommandError::Expired {
             device: device.to_string(),
-            end: shown(period.not_after),
+            end: format_unix_time(period.not_after),
         });
     }
     let due = period.renewal_due();
     if now < due && !asked.force {
-        let (end, due) = (shown(period.not_after), due.rfc3339());
-        return say(format!(
+        let (end, due) = (format_unix_time(period.not_after), due.rfc3339());
+        return print_step(format!(
             "the certificate of {device} is valid until {end}, and renewal is due at {due}"
         ));
     }
-    let home = folder.home()?;
-    let known = folder.authorities(&home);
-    let trust = Trust::of(asked.ca.as_deref().or(known.as_deref()))?;
+    let home = folder.server_settings()?;
+    let known = folder.ca_file(&home);
+    let trust = Trust::load(asked.ca.as_deref().or(known.as_deref()))?;
     let key = folder.key(&device, KeyKind::default())?;
-    let pass = Shown::Certificate(chain, load_key(key.path())?);
+    let pass = ClientCredentials::Certificate(chain, load_key(key.path())?);
     let server = Server::new(&home.broker_url, trust, pass)?;
-    bring(folder, &server, (&device, &key), Map::new()).await
+    request_certificate(folder, &server, (&device, &key), Map::new()).await
 }
 
-/// What lets a new device in.
-fn pass(asked: &RegisterArgs) -> Result<Shown, Trouble> {
+/// Loads the provisioning credentials: a bootstrap certificate or a token.
+fn provisioning_credentials(asked: &RegisterArgs) -> Result<ClientCredentials, DeviceCommandError> {
     if let (Some(certificate), Some(key)) = (&asked.cert, &asked.key) {
-        let unfit = |error: PkiError| Trouble::Usage(error.to_string());
+        let unfit = |error: PkiError| DeviceCommandError::Usage(error.to_string());
         let chain = load_certificates(certificate).map_err(unfit)?;
-        return Ok(Shown::Certificate(chain, load_key(key).map_err(unfit)?));
+        return Ok(ClientCredentials::Certificate(
+            chain,
+            load_key(key).map_err(unfit)?,
+        ));
     }
     let token = asked.token.as_deref().map(str::trim);
     let token = token.filter(|token| !token.is_empty());
     let token = token.ok_or_else(|| {
         let why = "no provisioning credentials: give the manufacturer's certificate with --cert \
                    and --key, or an API token that may change devices with --token";
-        Trouble::Usage(why.to_owned())
+        DeviceCommandError::Usage(why.to_owned())
     })?;
-    Ok(Shown::Token(token.to_owned()))
+    Ok(ClientCredentials::Token(token.to_owned()))
 }
 
-/// What a device says of itself.
-fn facts(asked: &RegisterArgs) -> Result<Map<String, Value>, Trouble> {
+/// Collects the device's attributes from `--facts` and the other options.
+fn device_facts(asked: &RegisterArgs) -> Result<Map<String, Value>, DeviceCommandError> {
     let mut facts = match &asked.facts {
         None => Map::new(),
         Some(path) => {
-            let text = std::fs::read(path)
-                .map_err(|error| Trouble::Usage(format!("{}: {error}", path.display())))?;
-            serde_json::from_slice(&text)
-                .map_err(|error| Trouble::Usage(format!("{}: {error}", path.display())))?
+            let text = std::fs::read(path).map_err(|error| {
+                DeviceCommandError::Usage(format!("{}: {error}", path.display()))
+            })?;
+            serde_json::from_slice(&text).map_err(|error| {
+                DeviceCommandError::Usage(format!("{}: {error}", path.display()))
+            })?
         },
     };
     if let Some(kind) = &asked.kind {
@@ -163,51 +172,49 @@ fn facts(asked: &RegisterArgs) -> Result<Map<String, Value>, Trouble> {
     Ok(facts)
 }
 
-/// What a server gives a device.
 #[derive(Deserialize)]
-struct Given {
-    certificate: Papers,
-    /// What it is to run.
+struct RegistrationResponse {
+    certificate: CertificateBundle,
     #[serde(default)]
     config: BTreeMap<String, Box<RawValue>>,
-    /// Where it goes from here.
     broker_endpoints: Box<RawValue>,
 }
 
-/// Certificates: PEM, in base64.
+/// Certificates as base64-encoded PEM.
 #[derive(Deserialize)]
-struct Papers {
+struct CertificateBundle {
     device_cert: String,
     ca_chain: String,
 }
 
-/// Gets a certificate for a key that is there, and stores all that comes with it.
-async fn bring(
-    folder: &Folder,
+/// Requests a certificate for an existing key, and stores it with the CA chain and the
+/// configuration.
+async fn request_certificate(
+    folder: &DeviceDir,
     server: &Server,
     (device, key): (&DeviceId, &DeviceKey),
     mut body: Map<String, Value>,
-) -> Result<(), Trouble> {
+) -> Result<(), DeviceCommandError> {
     body.insert("device_id".to_owned(), json!(device.as_str()));
-    body.insert("csr".to_owned(), json!(key.request()?));
+    body.insert("csr".to_owned(), json!(key.create_csr()?));
     let body = Value::Object(body).to_string();
-    let mut left = TRIES;
+    let mut left = ATTEMPTS_MAX;
     let (given, signers) = loop {
         left -= 1;
         let mut connection = server.connect().await?;
-        say(format!("connected: {}", server.url))?;
+        print_step(format!("connected: {}", server.url))?;
         let answer = server.register(&mut connection, body.clone()).await?;
         if !matches!(answer.status, 429 | 503) || left == 0 {
-            break (read(&answer)?, server.signers(&connection));
+            break (parse_response(&answer)?, server.signers(&connection));
         }
-        let wait = answer.wait.unwrap_or(WAIT).min(WAIT_MAX);
-        say(format!(
+        let wait = answer.wait.unwrap_or(RETRY_DELAY).min(RETRY_DELAY_MAX);
+        print_step(format!(
             "the server is busy: retrying in {} s",
             wait.as_secs()
         ))?;
         sleep(wait).await;
     };
-    let odd = |what: &str| Trouble::Silent {
+    let odd = |what: &str| DeviceCommandError::NoResponse {
         server: server.url.clone(),
         why: format!("invalid response: {what}"),
     };
@@ -219,25 +226,29 @@ async fn bring(
     let certificate = certificate.ok_or_else(|| odd("there is no certificate"))?;
     let leaf = CertificateDer::from_pem_slice(certificate.as_bytes());
     let leaf = leaf.map_err(|_foreign| odd("the certificate cannot be read"))?;
-    if !key.fits(&leaf) {
+    if !key.matches(&leaf) {
         return Err(odd("the certificate is for another key"));
     }
-    let period = Period::of(&leaf).map_err(|error| odd(&error.to_string()))?;
-    say(format!("certificate: until {}", shown(period.not_after)))?;
+    let period =
+        ValidityPeriod::from_certificate(&leaf).map_err(|error| odd(&error.to_string()))?;
+    print_step(format!(
+        "certificate: until {}",
+        format_unix_time(period.not_after)
+    ))?;
     let trusted = text(&given.certificate.ca_chain);
     let trusted = trusted.ok_or_else(|| odd("there are no CA certificates"))?;
-    let home = Home::new(&server.url, server.is_known_to_system());
-    let trusted = with(trusted, &signers);
-    let told = Told {
+    let home = ServerSettings::new(&server.url, server.uses_system_roots());
+    let trusted = append_cas(trusted, &signers);
+    let told = DeviceSettings {
         config: given.config,
         endpoints: given.broker_endpoints,
     };
     folder.store(device, (&home, told), &trusted, &certificate)?;
-    say(format!("stored: {}", folder.path().display()))
+    print_step(format!("stored: {}", folder.path().display()))
 }
 
-fn read(answer: &Answer) -> Result<Given, Trouble> {
-    let refused = |detail: String| Trouble::Refused {
+fn parse_response(answer: &RawResponse) -> Result<RegistrationResponse, DeviceCommandError> {
+    let refused = |detail: String| DeviceCommandError::Refused {
         status: answer.status,
         detail,
     };
@@ -252,8 +263,8 @@ fn read(answer: &Answer) -> Result<Given, Trouble> {
     read.map_err(|error| refused(format!("this is not an Umbel server: {error}")))
 }
 
-/// Authorities, and those that the server needs beside them.
-fn with(mut trusted: String, signers: &[CertificateDer<'static>]) -> String {
+/// Appends the server's CAs to a PEM bundle, unless it already has them.
+fn append_cas(mut trusted: String, signers: &[CertificateDer<'static>]) -> String {
     let known: Vec<_> = CertificateDer::pem_slice_iter(trusted.as_bytes())
         .filter_map(Result::ok)
         .collect();

@@ -5,7 +5,7 @@ use std::{borrow::Cow, fmt::Write as _};
 use axum::http::{HeaderMap, header};
 use serde_json::{Value, json};
 use umbel_core::{spreadsheet, time::Timestamp};
-use umbel_history::{Answer, Target};
+use umbel_history::{QueryResult, Target};
 use umbel_services::{history::Gaps, time::Moment};
 
 use crate::{
@@ -19,12 +19,15 @@ const NDJSON: &str = "application/x-ndjson";
 pub(super) enum Format {
     /// RFC 4180, in UTF-8.
     Csv,
-    /// A JSON object a line.
+    /// One JSON object per line.
     Ndjson,
 }
 
 impl Format {
-    pub(super) fn of(parameters: &Parameters, headers: &HeaderMap) -> Result<Self, Problem> {
+    pub(super) fn from_request(
+        parameters: &Parameters,
+        headers: &HeaderMap,
+    ) -> Result<Self, Problem> {
         let accept = headers.get(header::ACCEPT);
         let wants_lines = accept.is_some_and(|one| one.as_bytes().starts_with(NDJSON.as_bytes()));
         let said = parameters.one("format").map(str::to_ascii_lowercase);
@@ -46,7 +49,7 @@ impl Format {
         }
     }
 
-    pub(super) const fn ending(self) -> &'static str {
+    pub(super) const fn extension(self) -> &'static str {
         match self {
             Self::Csv => "csv",
             Self::Ndjson => "ndjson",
@@ -68,7 +71,7 @@ impl Format {
         }
     }
 
-    pub(super) fn lines(self, answer: &Answer, devices: &[Target]) -> String {
+    pub(super) fn lines(self, answer: &QueryResult, devices: &[Target]) -> String {
         let mut out = String::new();
         let name = |index: u32| devices.get(index as usize).map_or("", |one| &one.device);
         for sample in &answer.samples {
@@ -113,9 +116,9 @@ impl Format {
     }
 }
 
-/// A name as a CSV field. Devices choose the names of their metrics.
+/// Escapes a name as a CSV field. Metric names are untrusted device input.
 fn field(name: &str) -> Cow<'_, str> {
-    let guarded = spreadsheet::guarded(name);
+    let guarded = spreadsheet::escape_formulas(name);
     if guarded == name && !name.contains([',', ';', '"', '\t', '\r', '\n']) {
         return guarded;
     }

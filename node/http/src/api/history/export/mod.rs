@@ -1,6 +1,6 @@
-//! History as a file, of any size: no more than one answer of the nodes is in memory.
+//! Streams history exports of any size, with at most one query result in memory.
 //!
-//! Whatever goes wrong on the way breaks the connection, so that nobody takes a part for the whole.
+//! An error during streaming aborts the connection, so that clients can detect a truncated file.
 
 mod format;
 
@@ -23,34 +23,34 @@ use umbel_core::{
 };
 use umbel_history::{Position, Query, Target, TimeRange};
 use umbel_services::{
-    access::{Permit, Principal, Proof, Scope},
-    history::{Gaps, Inquiry, too_large},
+    access::{AuthMethod, Permit, Principal, Scope},
+    history::{Gaps, HistoryReader, too_large},
 };
 
 use self::format::Format;
 use super::{
-    input::{self, During, SAMPLES_MAX, Steps},
-    targets::{Fleet, Subject, targets},
+    input::{self, SAMPLES_MAX, StepParams, TimeRangeParams},
+    targets::{DevicePager, Subject, targets},
     time_range::DAY,
 };
 use crate::{
     api::{
         Context,
-        devices::filter::{Wanted, Which, filter_beside},
+        devices::filter::{DeviceFilterParams, DeviceQueryParams, parse_device_filter_with},
         input::Parameters,
-        openapi::problems::OnOne,
+        openapi::problems::ResourceErrors,
     },
     problem::Problem,
 };
 
-/// Names the nodes whose part is not in the file, or not all of it.
+/// Lists the nodes whose data is partly or wholly missing.
 const INCOMPLETE: HeaderName = HeaderName::from_static("umbel-incomplete-nodes");
 
 /// The content and format of an export.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `download` reads")]
-struct What {
+struct ExportParams {
     /// Export one device instead of using a filter. The device can be a deleted one.
     #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     device: String,
@@ -75,11 +75,11 @@ struct What {
     permission = Scoped(Devices, Read),
     operation_id = "exportHistory",
     tag = "history",
-    params(What, Which, Wanted, During, Steps),
+    params(ExportParams, DeviceFilterParams, DeviceQueryParams, TimeRangeParams, StepParams),
     responses(
         (status = 200, description = "One line per sample or step",
             content((String = "text/csv"), (String = "application/x-ndjson"))),
-        OnOne
+        ResourceErrors
     )
 )]
 pub(super) async fn download(
@@ -90,16 +90,16 @@ pub(super) async fn download(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let services = Arc::clone(&context.services);
-    let filter = filter_beside(&parameters, &["metric"], &services.catalog)?;
+    let filter = parse_device_filter_with(&parameters, &["metric"], &services.catalog)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
     let (format, metrics) = (
-        Format::of(&parameters, &headers)?,
+        Format::from_request(&parameters, &headers)?,
         input::metrics(&parameters)?,
     );
     let runs = match step {
         Some(step) if input::zone(&parameters)?.is_some() => {
-            let (_, runs) = input::in_steps(&parameters, range, step)?;
+            let (_, runs) = input::split_into_steps(&parameters, range, step)?;
             let runs = runs.into_iter();
             runs.map(|(range, step)| (range, Some(step))).collect()
         },
@@ -118,21 +118,21 @@ pub(super) async fn download(
         format,
         metrics,
         runs,
-        fleet: subject.is_none().then(|| Fleet::new(filter, None)),
+        fleet: subject.is_none().then(|| DevicePager::new(filter, None)),
         parts: Vec::new(),
         gaps: Gaps::default(),
     };
     if let Some(subject) = &subject {
         export.add(std::slice::from_ref(&subject.target));
     }
-    // Before the head of the answer, which can still say what is wrong.
+    // Read the first chunk while an error status can still be returned.
     let mut first = export.next().await?.unwrap_or_default();
     while first.is_empty() && subject.is_some() && !export.parts.is_empty() {
         first = export.next().await?.unwrap_or_default();
     }
     if let Some(subject) = &subject {
         let has_history = !first.is_empty();
-        let known = subject.is_known(services.as_ref(), has_history, &export.gaps);
+        let known = subject.ensure_exists(services.as_ref(), has_history, &export.gaps);
         known.await?;
     }
     let headers = head(format, subject.as_ref(), &export.gaps);
@@ -153,9 +153,9 @@ fn device(parameters: &Parameters, filter: &Filter) -> Result<Option<DeviceId>, 
 
 fn head(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> HeaderMap {
     let whose = subject.map_or("history", |subject| subject.id.as_str());
-    // A browser shows no header.
+    // Also mark the file name, because browsers do not show headers.
     let mark = if gaps.is_empty() { "" } else { "-incomplete" };
-    let name = format!("{}{mark}.{}", whose.replace(':', "_"), format.ending());
+    let name = format!("{}{mark}.{}", whose.replace(':', "_"), format.extension());
     let nodes = gaps.missing_nodes.union(&gaps.damaged_nodes);
     let nodes: Vec<_> = nodes.map(u64::to_string).collect();
     let texts = [
@@ -171,17 +171,17 @@ fn head(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> HeaderMap {
         .collect()
 }
 
-/// What is still to be asked for.
-struct Part {
+/// A pending query of the export.
+struct PendingQuery {
     devices: Vec<Target>,
     range: TimeRange,
     step: Option<u64>,
     after: Option<Position>,
 }
 
-impl Part {
-    /// Its earlier and its later half: by devices, or of one device by time.
-    fn halves(mut self) -> Option<[Self; 2]> {
+impl PendingQuery {
+    /// Splits the query in two: by devices or, for a single device, by time.
+    fn split(mut self) -> Option<[Self; 2]> {
         let step = self.step?;
         let (mut range, steps) = (self.range, input::length(self.range) / step);
         let devices = if self.devices.len() > 1 {
@@ -209,12 +209,12 @@ struct Export {
     scope: Scope,
     format: Format,
     metrics: Vec<String>,
-    /// The ranges with their steps. There are several if the clocks of the time zone change.
+    /// The ranges with their steps. There are several if the zone's UTC offset changes.
     runs: Vec<(TimeRange, Option<u64>)>,
-    /// Where more devices come from.
-    fleet: Option<Fleet>,
-    /// The next one last.
-    parts: Vec<Part>,
+    /// Source of further devices.
+    fleet: Option<DevicePager>,
+    /// A stack: the next query is last.
+    parts: Vec<PendingQuery>,
     gaps: Gaps,
     _permit: Permit,
 }
@@ -225,7 +225,7 @@ impl Export {
         let together = if self.runs.len() > 1 { 1 } else { usize::MAX };
         for devices in devices.chunks(together).rev() {
             self.parts
-                .extend(self.runs.iter().rev().map(|(range, step)| Part {
+                .extend(self.runs.iter().rev().map(|(range, step)| PendingQuery {
                     devices: devices.to_vec(),
                     range: *range,
                     step: *step,
@@ -234,7 +234,7 @@ impl Export {
         }
     }
 
-    /// The next lines, which may be none; `None` at the end.
+    /// Returns the next lines, which may be empty, or `None` at the end.
     async fn next(&mut self) -> Result<Option<String>, Problem> {
         let services = Arc::clone(&self.context.services);
         if self.parts.is_empty()
@@ -244,18 +244,18 @@ impl Export {
             self.add(&targets(&devices, &self.scope));
         }
         while let Some(part) = self.parts.pop() {
-            let mut inquiry = Inquiry::new(services.as_ref());
+            let mut inquiry = HistoryReader::new(services.as_ref());
             inquiry.gaps = std::mem::take(&mut self.gaps);
-            let answer = inquiry.try_ask(self.query(&part)).await;
+            let answer = inquiry.try_query(self.query(&part)).await;
             self.gaps = inquiry.gaps;
             let Some(answer) = answer? else {
-                let halves = part.halves().ok_or_else(too_large)?;
+                let halves = part.split().ok_or_else(too_large)?;
                 self.parts.extend(halves.into_iter().rev());
                 continue;
             };
             let lines = self.format.lines(&answer, &part.devices);
-            self.parts.extend(answer.cut.map(|cut| Part {
-                // Those that are done need not be looked at again.
+            self.parts.extend(answer.cut.map(|cut| PendingQuery {
+                // Skip the finished devices.
                 devices: part.devices.into_iter().skip(cut.device as usize).collect(),
                 range: part.range,
                 step: part.step,
@@ -266,7 +266,7 @@ impl Export {
         Ok(None)
     }
 
-    fn query(&self, part: &Part) -> Query {
+    fn query(&self, part: &PendingQuery) -> Query {
         let (devices, metrics) = (part.devices.clone(), self.metrics.clone());
         match part.step {
             Some(step) => Query::Series {
@@ -291,7 +291,7 @@ impl Export {
             let Some(mut export) = export else {
                 return Ok(None);
             };
-            match export.go_on().await {
+            match export.next_checked().await {
                 Ok(Some(lines)) => Ok(Some((Bytes::from(lines), Some(export)))),
                 Ok(None) => Ok(Some((export.format.tail(&export.gaps).into(), None))),
                 Err(why) => {
@@ -302,14 +302,14 @@ impl Export {
         })
     }
 
-    /// As [`Self::next`], once the head of the answer is out.
-    async fn go_on(&mut self) -> Result<Option<String>, String> {
+    /// Like [`Self::next`], with the checks needed after the response headers are sent.
+    async fn next_checked(&mut self) -> Result<Option<String>, String> {
         if *self.context.stop.borrow() {
             return Err("the node is stopping".to_owned());
         }
-        if !matches!(self.principal.by, Proof::Local | Proof::Nothing) {
-            let now = self.context.gatekeeper.again(&self.principal).ok();
-            let reach = now.map(|now| now.rights.reach(Area::Devices, Verb::Read));
+        if !matches!(self.principal.by, AuthMethod::Local | AuthMethod::Anonymous) {
+            let now = self.context.gatekeeper.revalidate(&self.principal).ok();
+            let reach = now.map(|now| now.rights.scope(Area::Devices, Verb::Read));
             if reach.as_ref() != Some(&self.scope.0) {
                 return Err("the caller's permissions have changed".to_owned());
             }

@@ -1,4 +1,4 @@
-//! A window finds its home, and finds it again when it moved.
+//! Attaches a proxy to its durable session, and reattaches it after an owner change.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -9,96 +9,93 @@ use umbel_core::{
 };
 use umbel_storage::nodes::Owner;
 
-use super::{Link, Way};
+use super::{LinkState, ProxyLink};
 use crate::broker::{
     connections::Connections,
     mailbox::{Inbound, Mailbox},
     peers::{
         self,
-        home::{Acked, Ask, Attach, Held, Reply, Speaker},
+        home::{Acked, Attach, ConnectionRef, ProxyProgress, SessionRequest, SessionResponse},
     },
-    sessions::NotAttached,
+    sessions::AttachRejection,
 };
 
-/// How long a home may take to attach a window.
-const ATTACH_WITHIN: Duration = Duration::from_secs(2);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a client that connects waits for its home: an election and the reading of a shard.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(4);
+/// Time that a CONNECT waits for the session owner. Covers an election and a shard recovery.
+const FIRST_ATTACH_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Between two attempts: at first, and at most.
+/// Initial delay between attempts.
 const BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(20),
     max: Duration::from_secs(1),
     jitter: Jitter::None,
 };
 
-/// Windows that are compared with their homes by one question.
-const HELD_MAX: usize = 1_000;
+/// Maximum number of proxies per reconciliation request.
+const RECONCILE_BATCH_SIZE: usize = 1_000;
 
-/// What came of an attempt.
-enum Attempt {
+enum AttachOutcome {
     Attached(Vec<(std::num::NonZeroU16, Inbound)>),
-    /// The home is not there, or not yet.
-    Again,
-    /// A newer connection speaks for the client.
+    /// The owner is not available yet.
+    Retry,
+    /// A newer connection has taken over.
     Stale,
     Full,
     /// The connection is gone.
     Gone,
 }
 
-/// Why a new connection gets no home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoHome {
-    /// Nobody serves the client's shard now.
+pub(crate) enum AttachError {
+    /// No node serves the client's shard.
     Unavailable,
-    /// A newer connection was quicker.
+    /// A newer connection has taken over.
     Stale,
-    /// Its home has too many.
+    /// The owner has reached its session limit.
     Full,
 }
 
 impl Connections {
-    /// Attaches the window of a new connection.
+    /// Attaches the proxy of a new connection.
     pub(crate) async fn attach_first(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
-    ) -> Result<(), NoHome> {
-        let deadline = Instant::now() + CONNECT_PATIENCE;
+    ) -> Result<(), AttachError> {
+        let deadline = Instant::now() + FIRST_ATTACH_TIMEOUT;
         let mut retries = 0;
         loop {
             let pause = BACKOFF.delay(retries, 0);
             match self.attach_once(window, epoch).await {
-                Attempt::Attached(inbound) => {
+                AttachOutcome::Attached(inbound) => {
                     let mut state = window.lock();
                     for (id, entry) in inbound {
                         state.inbound.entry(id).or_insert(entry);
                     }
                     return Ok(());
                 },
-                Attempt::Stale | Attempt::Gone => return Err(NoHome::Stale),
-                Attempt::Full => return Err(NoHome::Full),
-                Attempt::Again if Instant::now() + pause > deadline => {
-                    return Err(NoHome::Unavailable);
+                AttachOutcome::Stale | AttachOutcome::Gone => return Err(AttachError::Stale),
+                AttachOutcome::Full => return Err(AttachError::Full),
+                AttachOutcome::Retry if Instant::now() + pause > deadline => {
+                    return Err(AttachError::Unavailable);
                 },
-                Attempt::Again => {},
+                AttachOutcome::Retry => {},
             }
             tokio::time::sleep(pause).await;
             retries += 1;
         }
     }
 
-    /// The way to the home is lost: looks for it until it is found, or the connection ends.
-    pub(crate) fn attach_again(self: &Arc<Self>, window: &Arc<Mailbox>, epoch: SessionEpoch) {
+    /// Reattaches in the background, until it succeeds or the connection closes.
+    pub(crate) fn reattach(self: &Arc<Self>, window: &Arc<Mailbox>, epoch: SessionEpoch) {
         {
             let Some(mut state) = window.lock_as(epoch) else {
                 return;
             };
             match &mut state.link {
-                Some(link) if link.way != Way::Attaching => link.way = Way::Attaching,
-                _ => return, // somebody does so already
+                Some(link) if link.way != LinkState::Attaching => link.way = LinkState::Attaching,
+                _ => return, // A reattachment is already running.
             }
         }
         let (connections, window) = (Arc::clone(self), Arc::clone(window));
@@ -109,21 +106,25 @@ impl Connections {
                     Err(_closed) => return,
                 };
                 match attempt {
-                    Attempt::Attached(_) if connections.is_where_it_was(&window, epoch) => return,
-                    Attempt::Gone => return,
-                    Attempt::Stale => {
-                        let client = window.client().clone();
-                        return connections.window_ended(&Speaker { client, epoch });
+                    AttachOutcome::Attached(_)
+                        if connections.is_owner_unchanged(&window, epoch) =>
+                    {
+                        return;
                     },
-                    Attempt::Attached(_) | Attempt::Again | Attempt::Full => {},
+                    AttachOutcome::Gone => return,
+                    AttachOutcome::Stale => {
+                        let client = window.client().clone();
+                        return connections.on_proxy_superseded(&ConnectionRef { client, epoch });
+                    },
+                    AttachOutcome::Attached(_) | AttachOutcome::Retry | AttachOutcome::Full => {},
                 }
                 tokio::time::sleep(BACKOFF.delay(retries, 0)).await;
             }
         });
     }
 
-    /// Who has the home of a shard, as far as is known.
-    pub(super) fn home_of(&self, shard: ShardId) -> Option<Owner> {
+    /// Returns the last known owner of a shard's durable sessions.
+    pub(super) fn session_owner(&self, shard: ShardId) -> Option<Owner> {
         if self.sessions.homes.is_following() {
             return self.common.nodes.owner(shard);
         }
@@ -133,49 +134,58 @@ impl Connections {
         })
     }
 
-    async fn attach_once(self: &Arc<Self>, window: &Arc<Mailbox>, epoch: SessionEpoch) -> Attempt {
-        let Some(owner) = self.home_of(window.shard()) else {
-            return Attempt::Again;
+    async fn attach_once(
+        self: &Arc<Self>,
+        window: &Arc<Mailbox>,
+        epoch: SessionEpoch,
+    ) -> AttachOutcome {
+        let Some(owner) = self.session_owner(window.shard()) else {
+            return AttachOutcome::Retry;
         };
         let Some(request) = self.attach_request(window, epoch, owner) else {
-            return Attempt::Gone;
+            return AttachOutcome::Gone;
         };
         if owner.node == self.common.nodes.me() {
-            return match self.sessions.attach_here(&request, window) {
+            return match self.sessions.attach_local(&request, window) {
                 Ok(attachment) => {
                     if !attachment.cleared.outcome().await.is_done() {
-                        return Attempt::Again;
+                        return AttachOutcome::Retry;
                     }
                     let home = Arc::clone(&attachment.home);
-                    if self.open_way(window, epoch, request.generation, Some(attachment.home)) {
+                    if self.open_link(window, epoch, request.generation, Some(attachment.home)) {
                         self.sessions.feed(&home);
                     }
-                    Attempt::Attached(attachment.inbound)
+                    AttachOutcome::Attached(attachment.inbound)
                 },
-                Err(NotAttached::NotHere) => Attempt::Again,
-                Err(NotAttached::Stale) => Attempt::Stale,
-                Err(NotAttached::Full) => Attempt::Full,
+                Err(AttachRejection::NotOwner) => AttachOutcome::Retry,
+                Err(AttachRejection::Stale) => AttachOutcome::Stale,
+                Err(AttachRejection::Full) => AttachOutcome::Full,
             };
         }
         let generation = request.generation;
-        let ask = peers::Ask::Home(Ask::Attach(Box::new(request)));
-        match self.common.peers.ask(owner.node, ask, ATTACH_WITHIN).await {
-            Ok(peers::Reply::Home(Reply::Attached(attached))) => {
-                self.open_way(window, epoch, generation, None);
+        let ask = peers::PeerRequest::Home(SessionRequest::Attach(Box::new(request)));
+        match self
+            .common
+            .peers
+            .request(owner.node, ask, ATTACH_TIMEOUT)
+            .await
+        {
+            Ok(peers::PeerResponse::Home(SessionResponse::Attached(attached))) => {
+                self.open_link(window, epoch, generation, None);
                 let received = attached.inbound.into_iter();
-                Attempt::Attached(received.map(|id| (id, Inbound::Received)).collect())
+                AttachOutcome::Attached(received.map(|id| (id, Inbound::Received)).collect())
             },
-            Ok(peers::Reply::Home(Reply::Stale)) => Attempt::Stale,
-            Ok(peers::Reply::Home(Reply::Full)) => Attempt::Full,
-            Ok(_) => Attempt::Again,
+            Ok(peers::PeerResponse::Home(SessionResponse::Stale)) => AttachOutcome::Stale,
+            Ok(peers::PeerResponse::Home(SessionResponse::Full)) => AttachOutcome::Full,
+            Ok(_) => AttachOutcome::Retry,
             Err(error) => {
                 tracing::debug!(%error, "the session owner is unreachable");
-                Attempt::Again
+                AttachOutcome::Retry
             },
         }
     }
 
-    /// Begins an attempt: what is pushed for an older one is not taken from here on.
+    /// Starts an attach attempt. Pushes for older attempts are ignored from now on.
     fn attach_request(
         &self,
         window: &Mailbox,
@@ -186,18 +196,18 @@ impl Connections {
         let unacknowledged = state
             .outbound_if_any()
             .map_or(Vec::new(), |outbound| outbound.unacknowledged());
-        let highest = state.next_sequence() - 1; // a window's is one above what came
+        let highest = state.next_sequence() - 1; // A proxy's next sequence number is one above the highest that it received.
         let link = state.link.as_mut()?;
-        link.way = Way::Attaching;
+        link.way = LinkState::Attaching;
         link.node = owner.node;
         link.term = owner.term;
         link.home = None;
         link.generation = self.windows.next_generation();
         link.received = 0;
         link.acked = 0;
-        link.late.clear(); // told by not being unacknowledged
+        link.late.clear(); // Late acknowledgments are implied by their absence from `unacknowledged`.
         Some(Attach {
-            speaker: Speaker {
+            speaker: ConnectionRef {
                 client: window.client().clone(),
                 epoch,
             },
@@ -211,8 +221,8 @@ impl Connections {
         })
     }
 
-    /// A home listens. False if this attempt is over.
-    fn open_way(
+    /// Marks the link as open. Returns false if this attempt is obsolete.
+    fn open_link(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
@@ -220,7 +230,7 @@ impl Connections {
         home: Option<Arc<Mailbox>>,
     ) -> bool {
         let Some(mut state) = window.lock_as(epoch) else {
-            // the connection ended meanwhile, and told a home that did not know it yet
+            // The connection closed meanwhile, and its detach reached the owner before the attach.
             self.forget_attached(window, epoch, home.as_ref());
             return false;
         };
@@ -234,14 +244,14 @@ impl Connections {
         let sequences = std::mem::take(&mut link.late);
         link.acked += sequences.len() as u64;
         link.home.clone_from(&home);
-        // a push may have shown a gap before the answer was here
-        let is_whole = link.way == Way::Attaching;
-        link.way = Way::Open;
+        // A push may have revealed a gap before the response arrived.
+        let is_whole = link.way == LinkState::Attaching;
+        link.way = LinkState::Open;
         link.is_fresh = false;
         let node = link.node;
         drop(state);
         let acked = Acked {
-            speaker: Speaker {
+            speaker: ConnectionRef {
                 client: window.client().clone(),
                 epoch,
             },
@@ -250,45 +260,46 @@ impl Connections {
         };
         match home {
             _ if acked.sequences.is_empty() => {},
-            Some(home) => self.sessions.acked_here(&home, &acked),
-            None => self.tell_acked(node, acked),
+            Some(home) => self.sessions.apply_acks(&home, &acked),
+            None => self.queue_acks(node, acked),
         }
         if !is_whole {
-            self.attach_again(window, epoch);
+            self.reattach(window, epoch);
         }
         true
     }
 
     fn forget_attached(&self, window: &Mailbox, epoch: SessionEpoch, home: Option<&Arc<Mailbox>>) {
         if let Some(home) = home {
-            self.sessions.detach_here(home, epoch, None);
-        } else if let Some(owner) = self.home_of(window.shard()) {
-            let speaker = Speaker {
+            self.sessions.detach_proxy(home, epoch, None);
+        } else if let Some(owner) = self.session_owner(window.shard()) {
+            let speaker = ConnectionRef {
                 client: window.client().clone(),
                 epoch,
             };
-            let tell = peers::home::Tell::Detach(speaker, None);
-            drop(self.sessions.tell_home(owner.node, tell));
+            let tell = peers::home::SessionNotification::Detach(speaker, None);
+            drop(self.sessions.notify_peer(owner.node, tell));
         }
     }
 
-    /// Windows whose home is elsewhere by now attach there.
+    /// Reattaches the proxies whose owner has changed.
     pub(crate) fn attach_moved(self: &Arc<Self>) {
         let mut moved = Vec::new();
-        self.connected.for_each_window(|window| {
+        self.connected.for_each_proxy(|window| {
             let epoch = window.epoch();
-            if !self.is_where_it_was(window, epoch) {
+            if !self.is_owner_unchanged(window, epoch) {
                 moved.push((Arc::clone(window), epoch));
             }
         });
         for (window, epoch) in moved {
-            self.attach_again(&window, epoch);
+            self.reattach(&window, epoch);
         }
     }
 
-    /// Whether the home is where this window attached to it, as far as is known. A window without a way is where it was.
-    fn is_where_it_was(&self, window: &Mailbox, epoch: SessionEpoch) -> bool {
-        let Some(owner) = self.home_of(window.shard()) else {
+    /// Returns whether the owner is unchanged since the proxy attached. True if the owner is
+    /// unknown or there is no link.
+    fn is_owner_unchanged(&self, window: &Mailbox, epoch: SessionEpoch) -> bool {
+        let Some(owner) = self.session_owner(window.shard()) else {
             return true;
         };
         window.lock_as(epoch).is_none_or(|state| {
@@ -299,15 +310,15 @@ impl Connections {
         })
     }
 
-    /// Compares the windows of this node with their homes on others.
-    pub(crate) fn compare_windows(self: &Arc<Self>) {
-        let mut held: BTreeMap<NodeId, Vec<(Arc<Mailbox>, Held)>> = BTreeMap::new();
-        self.connected.for_each_window(|window| {
+    /// Reconciles this node's proxies with their remote durable sessions.
+    pub(crate) fn reconcile_proxies(self: &Arc<Self>) {
+        let mut held: BTreeMap<NodeId, Vec<(Arc<Mailbox>, ProxyProgress)>> = BTreeMap::new();
+        self.connected.for_each_proxy(|window| {
             let state = window.lock();
-            let open = |link: &&Link| link.way == Way::Open && link.home.is_none();
+            let open = |link: &&ProxyLink| link.way == LinkState::Open && link.home.is_none();
             if let Some(link) = state.link.as_deref().filter(open) {
-                let one = Held {
-                    speaker: Speaker {
+                let one = ProxyProgress {
+                    speaker: ConnectionRef {
                         client: window.client().clone(),
                         epoch: window.epoch(),
                     },
@@ -323,19 +334,23 @@ impl Connections {
         for (node, held) in held {
             let connections = Arc::clone(self);
             tokio::spawn(async move {
-                for page in held.chunks(HELD_MAX) {
-                    connections.compare_with(node, page).await;
+                for page in held.chunks(RECONCILE_BATCH_SIZE) {
+                    connections.reconcile_with(node, page).await;
                 }
             });
         }
     }
 
-    async fn compare_with(self: &Arc<Self>, node: NodeId, page: &[(Arc<Mailbox>, Held)]) {
+    async fn reconcile_with(
+        self: &Arc<Self>,
+        node: NodeId,
+        page: &[(Arc<Mailbox>, ProxyProgress)],
+    ) {
         let held = page.iter().map(|(_, held)| held.clone()).collect();
-        let ask = peers::Ask::Home(Ask::Hold(held));
-        let answer = self.common.peers.ask(node, ask, ATTACH_WITHIN).await;
-        let Ok(peers::Reply::Home(Reply::Lost(lost))) = answer else {
-            return; // a node that is out of reach is asked again
+        let ask = peers::PeerRequest::Home(SessionRequest::Hold(held));
+        let answer = self.common.peers.request(node, ask, ATTACH_TIMEOUT).await;
+        let Ok(peers::PeerResponse::Home(SessionResponse::Lost(lost))) = answer else {
+            return; // An unreachable node is retried in the next round.
         };
         for index in lost {
             let Some((window, held)) = page.get(index as usize) else {
@@ -346,7 +361,7 @@ impl Connections {
                 .and_then(|state| Some(state.link.as_ref()?.generation))
                 == Some(held.generation);
             if is_same {
-                self.attach_again(window, held.speaker.epoch);
+                self.reattach(window, held.speaker.epoch);
             }
         }
     }

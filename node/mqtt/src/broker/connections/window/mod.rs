@@ -1,8 +1,10 @@
-//! Session proxy: the *window* of a durable session is its connected part, on the node of the connection.
+//! Session proxy. The proxy (`window`) on the gateway represents a durable session (`home`) on the
+//! shard owner.
 //!
-//! A window holds what its home pushed and the client has not acknowledged, and asks the home for everything that has to
-//! last. While the way to the home is lost, or the home moves, the connection goes on: what the client publishes is
-//! routed, what it acknowledges is told the next home, and what it asks for waits a little.
+//! A proxy buffers the messages that the owner pushed until the client acknowledges them, and
+//! forwards all durable changes to the owner. The connection stays open while the owner is
+//! unreachable or changes: publishes are routed, acknowledgments are reported to the next owner,
+//! and requests wait briefly.
 
 mod attach;
 mod push;
@@ -20,58 +22,57 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use umbel_core::ids::{NodeId, Term};
 
-pub(crate) use self::{attach::NoHome, request::Verdicts};
+pub(crate) use self::{attach::AttachError, request::FilterResults};
 use crate::broker::{mailbox::Mailbox, peers::home::Acked};
 
-/// Windows that attach at once: more are a storm for the homes that just took over.
+/// Maximum number of concurrent reattachments, so that a new owner is not flooded.
 const ATTACHING_MAX: usize = 64;
 
-/// The way of a window to its home.
+/// The attachment of a proxy to its durable session.
 #[derive(Debug)]
-pub(crate) struct Link {
-    /// Which node has the home, and in which term.
+pub(crate) struct ProxyLink {
+    /// The owner of the durable session in `term`.
     node: NodeId,
     term: Term,
-    /// The home itself, if that is this node.
+    /// The durable session, if it is on this node.
     home: Option<Arc<Mailbox>>,
-    /// Names the attempt to attach; what is pushed for another is not taken.
+    /// Identifies the attach attempt. Pushes for other generations are ignored.
     pub(crate) generation: u64,
-    way: Way,
-    /// The window never was attached, and its session begins with it.
+    way: LinkState,
+    /// The proxy was never attached, and the session is new.
     is_fresh: bool,
-    /// Messages that came in this generation.
+    /// Messages received in this generation.
     received: u64,
-    /// Acknowledgements told in this generation.
+    /// Acknowledgments forwarded in this generation.
     acked: u64,
-    /// Up to which number an earlier connection may have been sent, as a home said.
+    /// Highest sequence number that an earlier connection may have been sent, according to the
+    /// owner.
     pub(crate) sent: Option<u64>,
-    /// Acknowledged while no home was attached, or not yet.
+    /// Sequence numbers acknowledged while the proxy was not attached.
     late: Vec<u64>,
     window: u16,
 }
 
-/// Whether a home listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    /// The home pushes, and may be asked.
+enum LinkState {
+    /// The owner pushes messages and accepts requests.
     Open,
-    /// It is being attached to.
     Attaching,
-    /// It has to be attached to again.
+    /// The proxy must reattach.
     Lost,
 }
 
-/// What all windows of a node share.
+/// State shared by all proxies of a node.
 #[derive(Debug)]
-pub(crate) struct Windows {
+pub(crate) struct ProxyShared {
     generation: AtomicU64,
     attaching: Arc<Semaphore>,
-    /// Acknowledgements on their way to other nodes.
+    /// Acknowledgments to forward to other nodes.
     acked: Mutex<BTreeMap<NodeId, Vec<Acked>>>,
     is_telling: AtomicBool,
 }
 
-impl Default for Windows {
+impl Default for ProxyShared {
     fn default() -> Self {
         Self {
             generation: AtomicU64::new(0),
@@ -82,26 +83,26 @@ impl Default for Windows {
     }
 }
 
-impl Windows {
+impl ProxyShared {
     fn next_generation(&self) -> u64 {
         self.generation.fetch_add(1, Ordering::Relaxed) + 1
     }
 }
 
-impl Link {
-    /// The home, if it is on this node and listens.
-    pub(crate) fn here(&self) -> Option<&Arc<Mailbox>> {
-        self.home.as_ref().filter(|_| self.way == Way::Open)
+impl ProxyLink {
+    /// Returns the durable session if it is local and attached.
+    pub(crate) fn local_session(&self) -> Option<&Arc<Mailbox>> {
+        self.home.as_ref().filter(|_| self.way == LinkState::Open)
     }
 
-    /// A way nobody has gone yet.
+    /// Creates an unattached link.
     pub(super) fn new(me: NodeId, is_fresh: bool, window: u16) -> Self {
         Self {
             node: me,
             term: Term::default(),
             home: None,
             generation: 0,
-            way: Way::Lost,
+            way: LinkState::Lost,
             is_fresh,
             received: 0,
             acked: 0,

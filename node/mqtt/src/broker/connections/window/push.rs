@@ -1,24 +1,24 @@
-//! What homes push, and what is told them in return.
+//! Receives pushes from session owners and forwards acknowledgments to them.
 
 use std::sync::{Arc, atomic::Ordering};
 
 use umbel_core::ids::{NodeId, SessionEpoch};
 
-use super::Way;
+use super::LinkState;
 use crate::broker::{
     connections::Connections,
     delivery::Delivery,
-    mailbox::{Eviction, Left, Mailbox},
-    metrics::{self, Drop},
-    peers::home::{Acked, Push, Speaker, Tell},
+    mailbox::{DetachedConnection, Eviction, Mailbox},
+    metrics::{self, DropReason},
+    peers::home::{Acked, ConnectionRef, Push, SessionNotification},
 };
 
-/// Acknowledgements of one notice: beyond, the next one goes.
+/// Maximum number of acknowledgment entries per notification.
 const ACKED_MAX: usize = 500;
 
 impl Connections {
-    /// A home on another node pushes messages.
-    pub(crate) fn pushed(self: &Arc<Self>, from: NodeId, push: Push) {
+    /// Handles messages pushed by a remote session owner.
+    pub(crate) fn on_push(self: &Arc<Self>, from: NodeId, push: Push) {
         let Push {
             speaker,
             generation,
@@ -27,24 +27,24 @@ impl Connections {
             items,
         } = push;
         let window = self.connected.get(&speaker.client);
-        let Some(window) = window.filter(|window| window.is_window()) else {
-            return self.is_not_here(from, speaker);
+        let Some(window) = window.filter(|window| window.is_proxy()) else {
+            return self.reject_push(from, speaker);
         };
         let Some(mut state) = window.lock_as(speaker.epoch) else {
-            return self.is_not_here(from, speaker);
+            return self.reject_push(from, speaker);
         };
         let Some(link) = state
             .link
             .as_mut()
             .filter(|link| link.generation == generation)
         else {
-            return; // of an attempt that is over
+            return; // The push belongs to an obsolete attempt.
         };
         if link.received != before {
-            // something was lost on the way: what is missing is pushed again
-            link.way = Way::Lost;
+            // A push was lost. Reattaching makes the owner resend it.
+            link.way = LinkState::Lost;
             drop(state);
-            return self.attach_again(&window, speaker.epoch);
+            return self.reattach(&window, speaker.epoch);
         }
         link.received += items.len() as u64;
         link.sent = Some(sent);
@@ -52,25 +52,28 @@ impl Connections {
         outbound.set_sent(sent);
         let mut dropped = 0;
         for item in items {
-            dropped += outbound.take(Delivery::from(item), &self.common.bounds);
+            dropped += outbound.accept_pushed(Delivery::from(item), &self.common.bounds);
         }
         state.wake();
         drop(state);
-        metrics::dropped(Drop::QueueFull, dropped);
+        metrics::dropped(DropReason::QueueFull, dropped);
     }
 
-    /// A push for a connection that is gone: its home has not heard.
-    fn is_not_here(&self, from: NodeId, speaker: Speaker) {
+    /// Sends a detach to an owner that pushed to a closed connection.
+    fn reject_push(&self, from: NodeId, speaker: ConnectionRef) {
         let is_newer = self
             .connected
             .get(&speaker.client)
             .is_some_and(|known| known.epoch() > speaker.epoch);
         if !is_newer {
-            drop(self.sessions.tell_home(from, Tell::Detach(speaker, None)));
+            drop(
+                self.sessions
+                    .notify_peer(from, SessionNotification::Detach(speaker, None)),
+            );
         }
     }
 
-    /// The client is done with messages.
+    /// Forwards a client's acknowledgment to the session owner.
     pub(crate) fn acknowledged(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
@@ -83,13 +86,13 @@ impl Connections {
         let Some(link) = state.link.as_mut() else {
             return;
         };
-        if link.way != Way::Open {
+        if link.way != LinkState::Open {
             link.late.push(sequence);
             return;
         }
         link.acked += 1;
         let acked = Acked {
-            speaker: Speaker {
+            speaker: ConnectionRef {
                 client: window.client().clone(),
                 epoch,
             },
@@ -99,13 +102,13 @@ impl Connections {
         let (node, home) = (link.node, link.home.clone());
         drop(state);
         match home {
-            Some(home) => self.sessions.acked_here(&home, &acked),
-            None => self.tell_acked(node, acked),
+            Some(home) => self.sessions.apply_acks(&home, &acked),
+            None => self.queue_acks(node, acked),
         }
     }
 
-    /// Acknowledgements go together: what many clients say in a moment is one notice.
-    pub(super) fn tell_acked(self: &Arc<Self>, node: NodeId, acked: Acked) {
+    /// Queues acknowledgments, so that those of many clients share one notification.
+    pub(super) fn queue_acks(self: &Arc<Self>, node: NodeId, acked: Acked) {
         {
             let mut waiting = self.windows.acked.lock();
             let waiting = waiting.entry(node).or_default();
@@ -128,17 +131,20 @@ impl Connections {
                 .windows
                 .is_telling
                 .store(false, Ordering::Release);
-            connections.tell_all_acked();
+            connections.flush_acks();
         });
     }
 
-    fn tell_all_acked(&self) {
+    fn flush_acks(&self) {
         let waiting = std::mem::take(&mut *self.windows.acked.lock());
         for (node, mut acked) in waiting {
             while !acked.is_empty() {
                 let rest = acked.split_off(acked.len().min(ACKED_MAX));
-                // what is lost is found when windows and homes are compared
-                if let Err(error) = self.sessions.tell_home(node, Tell::Acked(acked)) {
+                // Reconciliation detects lost acknowledgments.
+                if let Err(error) = self
+                    .sessions
+                    .notify_peer(node, SessionNotification::Acked(acked))
+                {
                     tracing::debug!(%error, "cannot forward acknowledgements yet");
                     break;
                 }
@@ -147,32 +153,37 @@ impl Connections {
         }
     }
 
-    /// The connection of a window is gone: its home is told.
-    pub(crate) fn close_link(&self, window: &Mailbox, epoch: SessionEpoch, left: &mut Left) {
+    /// Detaches the proxy of a closed connection from its durable session.
+    pub(crate) fn close_link(
+        &self,
+        window: &Mailbox,
+        epoch: SessionEpoch,
+        left: &mut DetachedConnection,
+    ) {
         let Some(link) = left.link.take() else {
             return;
         };
         if let Some(home) = link.home {
-            self.sessions.detach_here(&home, epoch, Some(left.sent));
+            self.sessions.detach_proxy(&home, epoch, Some(left.sent));
             return;
         }
-        let speaker = Speaker {
+        let speaker = ConnectionRef {
             client: window.client().clone(),
             epoch,
         };
-        // before the goodbye: a home that is not attached to any more takes no acknowledgements
-        self.tell_all_acked();
-        // lost with the link, the home learns it when it pushes
-        drop(
-            self.sessions
-                .tell_home(link.node, Tell::Detach(speaker, Some(left.sent))),
-        );
+        // Flush first: a detached session accepts no acknowledgments.
+        self.flush_acks();
+        // If this is lost, the owner finds out on its next push.
+        drop(self.sessions.notify_peer(
+            link.node,
+            SessionNotification::Detach(speaker, Some(left.sent)),
+        ));
     }
 
-    /// A home says that a connection no longer speaks for its client.
-    pub(crate) fn window_ended(&self, speaker: &Speaker) {
+    /// Evicts a connection that the session owner reports as superseded.
+    pub(crate) fn on_proxy_superseded(&self, speaker: &ConnectionRef) {
         let window = self.connected.get(&speaker.client);
-        if let Some(window) = window.filter(|window| window.is_window()) {
+        if let Some(window) = window.filter(|window| window.is_proxy()) {
             window.evict(speaker.epoch, Eviction::TAKEN_OVER);
         }
     }

@@ -1,5 +1,5 @@
-//! What a window asks of its home. While the home moves, a question waits a little and is asked again: each may be done
-//! twice without harm.
+//! Requests from a proxy to the session owner. All are idempotent, and are retried while the owner
+//! changes.
 
 use std::{
     num::NonZeroU16,
@@ -13,231 +13,244 @@ use umbel_core::{
     topic::Filter,
 };
 
-use super::Way;
+use super::LinkState;
 use crate::broker::{
     connections::Connections,
     mailbox::Mailbox,
     peers::{
         self,
-        home::{Ask, Reply, Settled, Speaker, Wanted},
+        home::{
+            CommitOutcome, ConnectionRef, SessionRequest, SessionResponse, SubscriptionRequest,
+        },
     },
-    sessions::Asked,
+    sessions::NewSubscription,
     ticket::{Outcome, Pending, start},
 };
 
-/// How long a question waits for a home. As long as a publish waits for one that moves.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Total retry time. Matches the time that a publish waits for an owner.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a question waits for a home whose refusal would end the connection: MQTT has no word for it.
-const PATIENCE_WITHOUT_REFUSAL: Duration = Duration::from_secs(20);
+/// Total retry time for requests that MQTT cannot reject, where a failure closes the connection.
+const LONG_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a home may take for an answer.
-const WITHIN: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Between two tries.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// What the home says of each filter, once it has said something.
-pub(crate) type Verdicts = Arc<OnceLock<Vec<bool>>>;
+/// The result for each filter, set when the owner responds.
+pub(crate) type FilterResults = Arc<OnceLock<Vec<bool>>>;
 
-/// Where a question goes.
 enum Route {
-    Here,
-    There(NodeId),
-    Nowhere,
+    Local,
+    Remote(NodeId),
+    Unavailable,
 }
 
 impl Connections {
-    /// PUBREC came: the row has to say so before PUBREL is sent.
-    pub(crate) fn ask_received(
+    /// Persists a PUBREC. This must complete before PUBREL is sent.
+    pub(crate) fn persist_pubrec(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
         sequence: u64,
     ) -> Pending {
-        self.ask_settled(window, epoch, |speaker| Ask::Received(speaker, sequence))
+        self.request_outcome(window, epoch, |speaker| {
+            SessionRequest::Received(speaker, sequence)
+        })
     }
 
-    /// The effect of a QoS 2 message is done: its identifier has to be remembered, also if the connection that sent it is
-    /// gone by now.
-    pub(crate) async fn ask_remember(
+    /// Persists the identifier of a processed QoS 2 message, even if its connection has closed.
+    pub(crate) async fn persist_inbound_id(
         self: &Arc<Self>,
         window: &Mailbox,
         epoch: SessionEpoch,
         id: NonZeroU16,
     ) -> Outcome {
         let began = Instant::now();
-        let speaker = speaker(window, epoch);
+        let speaker = identify_connection(window, epoch);
         loop {
-            let ask = Ask::Remember(speaker.clone(), id);
-            let reply = match self.home_of(window.shard()) {
+            let ask = SessionRequest::Remember(speaker.clone(), id);
+            let reply = match self.session_owner(window.shard()) {
                 Some(owner) if owner.node == self.common.nodes.me() => {
-                    Some(self.sessions.serve_home(owner.node, ask).await)
+                    Some(self.sessions.handle_request(owner.node, ask).await)
                 },
-                Some(owner) => self.ask_node(owner.node, ask).await,
+                Some(owner) => self.request_remote(owner.node, ask).await,
                 None => None,
             };
             match reply {
-                Some(Reply::Settled(settled)) if !self.is_worth_asking_again(settled) => {
+                Some(SessionResponse::Settled(settled)) if !self.is_retryable(settled) => {
                     return settled.into();
                 },
-                _ if began.elapsed() > PATIENCE_WITHOUT_REFUSAL => return Outcome::Unavailable,
-                _ => tokio::time::sleep(PAUSE).await,
+                _ if began.elapsed() > LONG_RETRY_TIMEOUT => return Outcome::Unavailable,
+                _ => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
 
-    /// PUBREL came: the identifier has to be free before PUBCOMP is sent.
-    pub(crate) fn ask_free(
+    /// Releases a packet identifier after PUBREL. This must complete before PUBCOMP is sent.
+    pub(crate) fn release_inbound_id(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
         id: NonZeroU16,
     ) -> Pending {
-        self.ask_settled(window, epoch, |speaker| Ask::Free(speaker, id))
+        self.request_outcome(window, epoch, |speaker| SessionRequest::Free(speaker, id))
     }
 
-    /// Subscribes; the verdicts say which filters found room.
-    pub(crate) fn ask_subscribe(
+    /// Subscribes. The results show which filters were within the limit.
+    pub(crate) fn request_subscribe(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        asked: &[Asked],
-    ) -> (Verdicts, Pending) {
-        let wanted: Vec<_> = asked.iter().map(Wanted::from).collect();
-        self.ask_verdicts(window, epoch, PATIENCE, |speaker| {
-            Ask::Subscribe(speaker, wanted)
+        asked: &[NewSubscription],
+    ) -> (FilterResults, Pending) {
+        let wanted: Vec<_> = asked.iter().map(SubscriptionRequest::from).collect();
+        self.request_filter_results(window, epoch, RETRY_TIMEOUT, |speaker| {
+            SessionRequest::Subscribe(speaker, wanted)
         })
     }
 
-    /// Unsubscribes; the verdicts say which subscriptions existed.
-    pub(crate) fn ask_unsubscribe(
+    /// Unsubscribes. The results show which subscriptions existed.
+    pub(crate) fn request_unsubscribe(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
         filters: &[Filter],
-    ) -> (Verdicts, Pending) {
+    ) -> (FilterResults, Pending) {
         let filters = filters.iter().map(|filter| filter.as_str().to_owned());
         let filters = filters.collect();
-        self.ask_verdicts(window, epoch, PATIENCE_WITHOUT_REFUSAL, |speaker| {
-            Ask::Unsubscribe(speaker, filters)
+        self.request_filter_results(window, epoch, LONG_RETRY_TIMEOUT, |speaker| {
+            SessionRequest::Unsubscribe(speaker, filters)
         })
     }
 
-    fn ask_settled(
+    fn request_outcome(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        ask: impl FnOnce(Speaker) -> Ask,
+        ask: impl FnOnce(ConnectionRef) -> SessionRequest,
     ) -> Pending {
-        let ask = ask(speaker(window, epoch));
-        let answer = self.ask_until(window, epoch, PATIENCE_WITHOUT_REFUSAL, ask);
+        let ask = ask(identify_connection(window, epoch));
+        let answer = self.request_with_retries(window, epoch, LONG_RETRY_TIMEOUT, ask);
         start(Box::pin(async move {
             match answer.await {
-                Some(Reply::Settled(settled)) => settled.into(),
+                Some(SessionResponse::Settled(settled)) => settled.into(),
                 _ => Outcome::Unavailable,
             }
         }))
     }
 
-    fn ask_verdicts(
+    fn request_filter_results(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
         patience: Duration,
-        ask: impl FnOnce(Speaker) -> Ask,
-    ) -> (Verdicts, Pending) {
-        let answer = self.ask_until(window, epoch, patience, ask(speaker(window, epoch)));
-        let verdicts = Verdicts::default();
+        ask: impl FnOnce(ConnectionRef) -> SessionRequest,
+    ) -> (FilterResults, Pending) {
+        let answer = self.request_with_retries(
+            window,
+            epoch,
+            patience,
+            ask(identify_connection(window, epoch)),
+        );
+        let verdicts = FilterResults::default();
         let said = Arc::clone(&verdicts);
         let settled = start(Box::pin(async move {
             let (each, settled) = match answer.await {
-                Some(Reply::Subscribed(each, settled) | Reply::Unsubscribed(each, settled)) => {
-                    (each, settled)
-                },
-                _ => (Vec::new(), Settled::Unavailable),
+                Some(
+                    SessionResponse::Subscribed(each, settled)
+                    | SessionResponse::Unsubscribed(each, settled),
+                ) => (each, settled),
+                _ => (Vec::new(), CommitOutcome::Unavailable),
             };
-            // said once: this is the only answer
+            // This is the only writer.
             said.get_or_init(|| each);
             settled.into()
         }));
         (verdicts, settled)
     }
 
-    /// Asks until a home answers, the connection is gone, or it took too long.
-    fn ask_until(
+    /// Retries until the owner responds, the connection closes or the timeout expires.
+    fn request_with_retries(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
         patience: Duration,
-        ask: Ask,
-    ) -> impl Future<Output = Option<Reply>> + Send + 'static + use<> {
+        ask: SessionRequest,
+    ) -> impl Future<Output = Option<SessionResponse>> + Send + 'static + use<> {
         let (connections, window) = (Arc::clone(self), Arc::clone(window));
         let began = Instant::now();
         async move {
             loop {
-                match connections.ask_once(&window, epoch, ask.clone()).await? {
-                    Some(Reply::Stale) => {
+                match connections
+                    .request_once(&window, epoch, ask.clone())
+                    .await?
+                {
+                    Some(SessionResponse::Stale) => {
                         let client = window.client().clone();
-                        connections.window_ended(&Speaker { client, epoch });
+                        connections.on_proxy_superseded(&ConnectionRef { client, epoch });
                         return None;
                     },
-                    Some(Reply::NotHere | Reply::NotAttached) => {
-                        connections.attach_again(&window, epoch);
+                    Some(SessionResponse::NotHere | SessionResponse::NotAttached) => {
+                        connections.reattach(&window, epoch);
                     },
                     Some(
-                        Reply::Settled(settled)
-                        | Reply::Subscribed(_, settled)
-                        | Reply::Unsubscribed(_, settled),
-                    ) if connections.is_worth_asking_again(settled) => {},
+                        SessionResponse::Settled(settled)
+                        | SessionResponse::Subscribed(_, settled)
+                        | SessionResponse::Unsubscribed(_, settled),
+                    ) if connections.is_retryable(settled) => {},
                     Some(reply) => return Some(reply),
                     None => {},
                 }
                 if began.elapsed() > patience {
                     return None;
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    /// A home that could not write may have lost its shard: the next one can.
-    fn is_worth_asking_again(&self, settled: Settled) -> bool {
-        settled == Settled::Unavailable && self.sessions.homes.is_following()
+    /// An owner that could not write may have lost its shard, so the next owner may succeed.
+    fn is_retryable(&self, settled: CommitOutcome) -> bool {
+        settled == CommitOutcome::Unavailable && self.sessions.homes.is_following()
     }
 
-    /// `Some(None)`: no home answers now. `None`: the connection is gone.
-    async fn ask_once(
+    /// Returns `Some(None)` if no owner responds, and `None` if the connection is closed.
+    async fn request_once(
         self: &Arc<Self>,
         window: &Mailbox,
         epoch: SessionEpoch,
-        ask: Ask,
-    ) -> Option<Option<Reply>> {
+        ask: SessionRequest,
+    ) -> Option<Option<SessionResponse>> {
         let route = {
             let state = window.lock_as(epoch)?;
             let link = state.link.as_ref()?;
             match (link.way, &link.home) {
-                (Way::Open, Some(_)) => Route::Here,
-                (Way::Open, None) => Route::There(link.node),
-                (Way::Attaching | Way::Lost, _) => Route::Nowhere,
+                (LinkState::Open, Some(_)) => Route::Local,
+                (LinkState::Open, None) => Route::Remote(link.node),
+                (LinkState::Attaching | LinkState::Lost, _) => Route::Unavailable,
             }
         };
         Some(match route {
-            Route::Here => Some(self.sessions.serve_home(self.common.nodes.me(), ask).await),
-            Route::There(node) => self.ask_node(node, ask).await,
-            Route::Nowhere => None,
+            Route::Local => Some(
+                self.sessions
+                    .handle_request(self.common.nodes.me(), ask)
+                    .await,
+            ),
+            Route::Remote(node) => self.request_remote(node, ask).await,
+            Route::Unavailable => None,
         })
     }
 
-    async fn ask_node(&self, node: NodeId, ask: Ask) -> Option<Reply> {
+    async fn request_remote(&self, node: NodeId, ask: SessionRequest) -> Option<SessionResponse> {
         match self
             .common
             .peers
-            .ask(node, peers::Ask::Home(ask), WITHIN)
+            .request(node, peers::PeerRequest::Home(ask), RPC_TIMEOUT)
             .await
         {
-            Ok(peers::Reply::Home(reply)) => Some(reply),
-            Ok(peers::Reply::Routes(_)) => None,
+            Ok(peers::PeerResponse::Home(reply)) => Some(reply),
+            Ok(peers::PeerResponse::Routes(_)) => None,
             Err(error) => {
                 tracing::debug!(%error, "the session owner is unreachable");
                 None
@@ -246,8 +259,8 @@ impl Connections {
     }
 }
 
-fn speaker(window: &Mailbox, epoch: SessionEpoch) -> Speaker {
-    Speaker {
+fn identify_connection(window: &Mailbox, epoch: SessionEpoch) -> ConnectionRef {
+    ConnectionRef {
         client: window.client().clone(),
         epoch,
     }

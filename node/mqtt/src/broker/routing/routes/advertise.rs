@@ -1,4 +1,4 @@
-//! Advertisement of subscriptions: tells the other nodes the filters of this one, and hears theirs.
+//! Advertises this node's filters to its peers, and receives theirs.
 
 use std::{
     collections::BTreeSet,
@@ -14,83 +14,84 @@ use umbel_core::{
     time::Timestamp,
     topic::Filter,
 };
-use umbel_storage::{Boot, Peer, PeerError, Reach};
+use umbel_storage::{Boot, Peer, PeerError, Reachability};
 
 use super::{
     Routing,
-    local::{Cursor, Said},
+    local::{Cursor, UpdateBatch},
     table::Applied,
 };
 use crate::broker::{
     mailbox::{Eviction, Mailbox},
     metrics,
     peers::{
-        Ask, Reply, routes as words,
+        PeerRequest, PeerResponse, routes as words,
         routes::{Advertisement, Dest},
     },
     ticket::{Outcome, Pending, start},
 };
 
-/// How long a subscription waits until every connected node knows it.
-const KNOWN_WITHIN: Duration = Duration::from_secs(1);
+/// Maximum time that a SUBSCRIBE waits for all connected nodes to acknowledge it.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a peer may take to hear one message.
-const HEARD_WITHIN: Duration = Duration::from_secs(5);
+/// Timeout of one advertisement.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often a peer is asked whether it still knows what it was told, when there is nothing new.
-const REMIND_EVERY: Duration = Duration::from_secs(5);
-/// With more peers each is asked more seldom: the questions would grow with the square of the nodes. One that called anew is
-/// asked all the same, because it may have stood still and forgotten this node meanwhile.
-const REMINDED_OFTEN: usize = 10;
+/// Interval of empty advertisements, which check that a peer still has this node's filters.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// Above this many peers, probes become less frequent, to avoid quadratic traffic. A peer that
+/// reconnected is probed regardless, because it may have been paused and dropped this node's
+/// filters.
+const PEERS_PER_PROBE_INTERVAL: usize = 10;
 
-/// Before a peer that did not hear is spoken to again.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 const REJECTED_BACKOFF: Backoff = Backoff {
-    first: AGAIN_AFTER,
-    max: HEARD_WITHIN,
+    first: RETRY_DELAY,
+    max: RPC_TIMEOUT,
     jitter: Jitter::None,
 };
 
 impl Routing {
-    /// Starts to speak and to listen. Once, and not for a broker that is alone.
+    /// Starts advertising. Call once. Does nothing on a standalone node.
     pub(crate) fn start_routes(self: &Arc<Self>) {
-        if !self.common.is_alone() {
+        if !self.common.is_standalone() {
             let (routing, mut spoken_to) = (Weak::clone(&self.this), BTreeSet::new());
             Task::new("mqtt_route_peers")
                 .on(self.common.nodes.changes())
-                .spawn_fn(move || follow(&routing, &mut spoken_to))
+                .spawn_fn(move || watch_peers(&routing, &mut spoken_to))
                 .detach();
         }
     }
 
-    /// Takes what another node's sessions want.
-    pub(in crate::broker::routing) fn hear(
+    /// Applies another node's advertisement.
+    pub(in crate::broker::routing) fn apply_advertisement(
         &self,
         from: NodeId,
         said: &Advertisement,
-    ) -> words::Reply {
-        let applied = self.routes.table.write().hear(from, said);
+    ) -> words::RouteResponse {
+        let applied = self.routes.table.write().apply(from, said);
         match applied {
-            Applied::Yes => words::Reply::Heard,
-            Applied::Missed => words::Reply::Missed,
+            Applied::Yes => words::RouteResponse::Heard,
+            Applied::Missed => words::RouteResponse::Missed,
         }
     }
 
-    /// Whose sessions a mailbox counts among; `None` for what no other node has to know.
+    /// Returns the destination to advertise a subscription under, or `None` if peers do not need
+    /// it.
     fn dest(&self, filter: &Filter, mailbox: &Mailbox) -> Option<Dest> {
-        if self.common.is_alone() || filter.is_own(mailbox.client()) {
+        if self.common.is_standalone() || filter.is_own(mailbox.client()) {
             return None;
         }
-        Some(if mailbox.is_home() {
+        Some(if mailbox.is_durable() {
             Dest::Shard(mailbox.shard())
         } else {
             Dest::Node(self.common.nodes.me())
         })
     }
 
-    /// A session wants this; done when every node that is connected knows, or after a second. May be called under the
-    /// mailbox's lock.
+    /// Advertises a subscription. Completes when all connected nodes have it, or after a second.
+    /// May be called under the mailbox's lock.
     pub(in crate::broker::routing) fn advertise(
         &self,
         filter: &Filter,
@@ -105,33 +106,33 @@ impl Routing {
                 local.add(dest, filter);
             }
         });
-        self.known(version)
+        self.wait_for_propagation(version)
     }
 
-    /// A session does not want this any more.
+    /// Withdraws the advertisement of a subscription.
     pub(in crate::broker::routing) fn withdraw(&self, filter: &Filter, mailbox: &Mailbox) {
         if let Some(dest) = self.dest(filter, mailbox) {
             self.routes.change(|local| local.remove(dest, filter));
         }
     }
 
-    /// Says whether a member of a shared group is connected.
+    /// Advertises whether a shared subscription has a connected member in the mailbox's shard.
     pub(in crate::broker::routing) fn refresh_group(&self, filter: &Filter, mailbox: &Mailbox) {
-        if self.common.is_alone() || filter.group().is_none() || !mailbox.is_home() {
+        if self.common.is_standalone() || filter.group().is_none() || !mailbox.is_durable() {
             return;
         }
         let shard = mailbox.shard();
         let counts =
-            |other: &Mailbox| other.is_home() && other.shard() == shard && other.is_connected();
+            |other: &Mailbox| other.is_durable() && other.shard() == shard && other.is_connected();
         let connected = self.router.count_members(filter, counts);
         let is_connected = connected.is_some_and(|connected| connected > 0);
         self.routes
             .change(|local| local.set_connected(Dest::Shard(shard), filter, is_connected));
     }
 
-    fn known(&self, version: u64) -> Pending {
+    fn wait_for_propagation(&self, version: u64) -> Pending {
         let peers = self.common.nodes.peers();
-        if is_known(&self.routes.heard.borrow(), &peers, version) {
+        if is_propagated(&self.routes.heard.borrow(), &peers, version) {
             return Pending::Ready(Outcome::Done);
         }
         let nodes = Arc::clone(&self.common.nodes);
@@ -139,27 +140,27 @@ impl Routing {
         start(Box::pin(async move {
             let mut changes = nodes.changes();
             let waiting = async {
-                while !is_known(&heard.borrow_and_update(), &nodes.peers(), version) {
+                while !is_propagated(&heard.borrow_and_update(), &nodes.peers(), version) {
                     tokio::select! {
                         news = heard.changed() => if news.is_err() { return },
                         news = changes.changed() => if news.is_err() { return },
                     }
                 }
             };
-            if time::timeout(KNOWN_WITHIN, waiting).await.is_err() {
+            if time::timeout(PROPAGATION_TIMEOUT, waiting).await.is_err() {
                 tracing::debug!("timed out announcing a subscription to a node");
             }
             Outcome::Done
         }))
     }
 
-    /// Whether anybody would get a message of this topic, here or elsewhere.
-    pub(crate) fn is_wanted(&self, topic: &str) -> bool {
-        self.router.is_wanted(topic) || self.routes.table.read().is_wanted(topic)
+    /// Returns whether the topic has a subscriber on any node.
+    pub(crate) fn has_subscribers(&self, topic: &str) -> bool {
+        self.router.has_subscribers(topic) || self.routes.table.read().has_subscribers(topic)
     }
 
-    /// Whether every node and shard told once what its sessions want. Until then messages go everywhere: a node that was
-    /// just started had better not be given clients.
+    /// Returns whether every node and shard has advertised its subscriptions once. Until then
+    /// messages are broadcast, so a starting node should not get clients yet.
     pub(crate) fn knows_routes(&self) -> bool {
         let is_oriented = &self.routes.is_oriented;
         if !is_oriented.load(Ordering::Acquire) && self.routes.table.read().blind() == 0 {
@@ -168,21 +169,21 @@ impl Routing {
         is_oriented.load(Ordering::Acquire)
     }
 
-    /// Whether somebody would be known here who wants a message: a node that cannot be spoken to may have been asked for
-    /// it meanwhile.
-    pub(crate) fn sees_everybody(&self) -> bool {
+    /// Returns whether all subscriptions are known. An unreachable node may have gained new ones.
+    pub(crate) fn sees_all_subscriptions(&self) -> bool {
         self.routes.sees_all.load(Ordering::Acquire)
     }
 
-    fn life_of(&self, node: NodeId) -> Option<Boot> {
+    fn boot_of(&self, node: NodeId) -> Option<Boot> {
         let peers = self.common.nodes.peers();
         let peer = peers.iter().find(|peer| peer.node == node)?;
         peer.boot
     }
 
-    /// Another node forgot what is wanted here, though it was not started again: it gave this node up, and messages with it.
-    /// Clients that may have missed some, and have no durable session, connect anew: so they know.
-    fn was_given_up(&self, by: NodeId, back_since: Timestamp) {
+    /// Handles a peer that dropped this node's filters without restarting: it gave up on this node
+    /// and discarded messages. Disconnects clean sessions that may have missed some, so that their
+    /// clients notice.
+    fn on_dropped_by_peer(&self, by: NodeId, back_since: Timestamp) {
         let mut deaf = Vec::new();
         self.connected.for_each(|mailbox| {
             let state = mailbox.lock();
@@ -190,7 +191,7 @@ impl Routing {
             let was_there = connection.is_some_and(|connection| connection.since <= back_since);
             let mut wanted = state.subscriptions.iter();
             if was_there
-                && !mailbox.is_window()
+                && !mailbox.is_proxy()
                 && wanted.any(|(filter, _)| self.dest(filter, mailbox).is_some())
             {
                 deaf.push((Arc::clone(mailbox), mailbox.epoch()));
@@ -208,11 +209,14 @@ impl Routing {
         }
     }
 
-    fn can_speak_to_all(&self, peers: &[Peer]) -> bool {
-        let is_told = |peer: &Peer| matches!(peer.reach, Reach::Connected | Reach::Gone);
+    fn can_reach_all(&self, peers: &[Peer]) -> bool {
+        let is_told =
+            |peer: &Peer| matches!(peer.reach, Reachability::Connected | Reachability::Gone);
         let me = self.common.nodes.me();
         let is_near = |node: NodeId| {
-            let mut there = peers.iter().filter(|peer| peer.reach == Reach::Connected);
+            let mut there = peers
+                .iter()
+                .filter(|peer| peer.reach == Reachability::Connected);
             node == me || there.any(|peer| peer.node == node)
         };
         let mut shards = (0..self.common.ledger.shards()).map(ShardId);
@@ -223,16 +227,16 @@ impl Routing {
             })
     }
 
-    /// Sets the gauges of what is known of other nodes.
+    /// Updates the routing gauges.
     pub(crate) fn record_routes(&self) {
-        if self.common.is_alone() {
+        if self.common.is_standalone() {
             return;
         }
         let (elsewhere, blind) = {
             let table = self.routes.table.read();
             (table.len(), table.blind())
         };
-        metrics::record_routes(&metrics::Known {
+        metrics::record_routes(&metrics::RouteStats {
             elsewhere,
             blind,
             here: self.routes.local.lock().len(),
@@ -240,7 +244,7 @@ impl Routing {
         });
     }
 
-    /// All durable sessions of a shard are here, in this term.
+    /// Records that all durable sessions of a shard are loaded in this term.
     pub(crate) fn shard_ready(&self, shard: ShardId, term: Term) {
         Arc::make_mut(&mut *self.routes.homes.write()).insert(shard, term);
         self.routes.table.write().gained(shard, term);
@@ -248,76 +252,83 @@ impl Routing {
             .change(|local| local.claim(Dest::Shard(shard), term));
     }
 
-    /// The durable sessions of a shard are not here any more, or soon will not be.
+    /// Records that the durable sessions of a shard are being unloaded.
     pub(crate) fn shard_lost(&self, shard: ShardId) {
         let dest = Dest::Shard(shard);
         self.routes.change(|local| {
-            self.routes.table.write().lost(shard, local.wanted(dest));
+            self.routes
+                .table
+                .write()
+                .lost(shard, local.filters_of(dest));
             local.renounce(dest);
         });
         Arc::make_mut(&mut *self.routes.homes.write()).remove(&shard);
         self.routes.recent.forget(dest);
-        self.retained.lose(shard);
+        self.retained.unload_shard(shard);
     }
 }
 
 #[cfg(test)]
 impl Routing {
-    /// Whether every connected node knows what is wanted here, and this one what is wanted there.
-    pub(crate) fn is_all_told(&self) -> bool {
+    /// Returns whether this node and all connected peers know each other's subscriptions.
+    pub(crate) fn is_converged(&self) -> bool {
         let version = self.routes.local.lock().version();
-        is_known(
+        is_propagated(
             &self.routes.heard.borrow(),
             &self.common.nodes.peers(),
             version,
         ) && self.routes.table.read().blind() == 0
     }
 
-    /// How many messages wait for an owner.
+    /// Counts the messages in the retry queues.
     pub(crate) fn waiting_for_owners(&self) -> usize {
         self.routes.lanes.len()
     }
 
-    /// How many filters of other nodes are known here.
+    /// Counts the known remote filters.
     pub(crate) fn routes_len(&self) -> usize {
         self.routes.table.read().len()
     }
 }
 
-fn is_known(heard: &std::collections::BTreeMap<NodeId, u64>, peers: &[Peer], version: u64) -> bool {
+fn is_propagated(
+    heard: &std::collections::BTreeMap<NodeId, u64>,
+    peers: &[Peer],
+    version: u64,
+) -> bool {
     peers
         .iter()
-        .filter(|peer| peer.reach == Reach::Connected)
+        .filter(|peer| peer.reach == Reachability::Connected)
         .all(|peer| heard.get(&peer.node).is_some_and(|upto| *upto >= version))
 }
 
-/// Keeps an eye on who is there, and speaks to whoever appears.
-fn follow(routing: &Weak<Routing>, spoken_to: &mut BTreeSet<NodeId>) -> tasks::Next {
+/// Watches the membership and starts an advertiser task for each new peer.
+fn watch_peers(routing: &Weak<Routing>, spoken_to: &mut BTreeSet<NodeId>) -> tasks::Next {
     let Some(routing) = routing.upgrade() else {
         return tasks::Next::Stop;
     };
     let peers = routing.common.nodes.peers();
-    routing.routes.table.write().peers(&peers);
-    let sees_all = routing.can_speak_to_all(&peers);
+    routing.routes.table.write().update_peers(&peers);
+    let sees_all = routing.can_reach_all(&peers);
     routing.routes.sees_all.store(sees_all, Ordering::Release);
     for peer in peers {
         if spoken_to.insert(peer.node) {
-            tokio::spawn(speak(Weak::clone(&routing.this), peer.node));
+            tokio::spawn(advertise_to(Weak::clone(&routing.this), peer.node));
         }
     }
     tasks::Next::Scheduled
 }
 
-/// What is to be done for one peer.
-enum Next {
-    Say(Said),
-    Rest,
-    /// It is not there.
+enum NextAction {
+    Advertise(UpdateBatch),
+    Idle,
+    /// The peer is not connected.
     Wait,
 }
 
-/// Tells one peer what it does not know, one message at a time: what changes meanwhile goes together in the next.
-async fn speak(routing: Weak<Routing>, to: NodeId) {
+/// Advertises to one peer, one message at a time. Changes made meanwhile are batched into the next
+/// message.
+async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
     let (mut cursor, mut stream, mut sequence) = (Cursor::default(), 0, 0);
     let (mut changes, mut news) = {
         let Some(routing) = routing.upgrade() else {
@@ -328,9 +339,10 @@ async fn speak(routing: Weak<Routing>, to: NodeId) {
             routing.routes.version.subscribe(),
         )
     };
-    // after a break the peer may have forgotten what it was told
+    // After a link break, the peer may have dropped this node's filters.
     let (mut is_reminder_due, mut calls) = (false, 0);
-    // the life in which it last heard, and since when it can be spoken to again
+    // The peer's incarnation at its last acknowledgment, and the time at which it became reachable
+    // again.
     let (mut heard_in, mut back_since) = (None, None);
     loop {
         changes.mark_unchanged();
@@ -342,8 +354,8 @@ async fn speak(routing: Weak<Routing>, to: NodeId) {
             next_for(&routing, to, &mut cursor)
         };
         let said = match next {
-            Next::Say(said) => said,
-            Next::Wait => {
+            NextAction::Advertise(said) => said,
+            NextAction::Wait => {
                 is_reminder_due = true;
                 if changes.changed().await.is_err() {
                     return;
@@ -351,8 +363,8 @@ async fn speak(routing: Weak<Routing>, to: NodeId) {
                 back_since = routing.upgrade().map(|routing| routing.common.now());
                 continue;
             },
-            Next::Rest if is_reminder_due => remind(),
-            Next::Rest => tokio::select! {
+            NextAction::Idle if is_reminder_due => build_probe(),
+            NextAction::Idle => tokio::select! {
                 heard = news.changed() => match heard {
                     Ok(()) => continue,
                     Err(_) => return,
@@ -361,20 +373,20 @@ async fn speak(routing: Weak<Routing>, to: NodeId) {
                     Ok(()) => continue,
                     Err(_) => return,
                 },
-                () = reminder(&routing, to, &mut calls) => remind(),
+                () = wait_for_probe(&routing, to, &mut calls) => build_probe(),
             },
         };
         is_reminder_due = false;
         if said.is_first {
             (stream, sequence) = (stream + 1, 0);
         }
-        let Some(heard) = say(&routing, to, (stream, sequence), said).await else {
+        let Some(heard) = send_advertisement(&routing, to, (stream, sequence), said).await else {
             return;
         };
         let Some(routing) = routing.upgrade() else {
             return;
         };
-        let life = routing.life_of(to);
+        let life = routing.boot_of(to);
         if heard {
             sequence += 1;
             (heard_in, back_since) = (life, None);
@@ -382,60 +394,61 @@ async fn speak(routing: Weak<Routing>, to: NodeId) {
         }
         cursor.restart();
         if life.is_some() && life == heard_in {
-            routing.was_given_up(to, back_since.unwrap_or_else(|| routing.common.now()));
+            routing.on_dropped_by_peer(to, back_since.unwrap_or_else(|| routing.common.now()));
         }
     }
 }
 
-/// Waits until a peer is to be asked whether it still knows what it was told.
-async fn reminder(routing: &Weak<Routing>, to: NodeId, calls: &mut u64) {
+/// Waits until a peer is due for a probe.
+async fn wait_for_probe(routing: &Weak<Routing>, to: NodeId, calls: &mut u64) {
     for rests in 1.. {
-        time::sleep(REMIND_EVERY).await;
+        time::sleep(PROBE_INTERVAL).await;
         let Some(routing) = routing.upgrade() else {
             return;
         };
         let nodes = &routing.common.nodes;
-        let has_called = std::mem::replace(calls, nodes.calls(to)) != *calls;
-        if has_called || rests >= nodes.peers().len().div_ceil(REMINDED_OFTEN) {
+        let has_called = std::mem::replace(calls, nodes.inbound_connects(to)) != *calls;
+        if has_called || rests >= nodes.peers().len().div_ceil(PEERS_PER_PROBE_INTERVAL) {
             return;
         }
     }
 }
 
-/// Nothing, said to find out whether the peer still knows the rest.
-const fn remind() -> Said {
-    Said {
+/// Builds an empty advertisement, which checks that the peer still has the earlier ones.
+const fn build_probe() -> UpdateBatch {
+    UpdateBatch {
         items: Vec::new(),
         is_first: false,
     }
 }
 
-fn next_for(routing: &Routing, to: NodeId, cursor: &mut Cursor) -> Next {
-    let is_connected = |peer: &Peer| peer.node == to && peer.reach == Reach::Connected;
+fn next_for(routing: &Routing, to: NodeId, cursor: &mut Cursor) -> NextAction {
+    let is_connected = |peer: &Peer| peer.node == to && peer.reach == Reachability::Connected;
     if !routing.common.nodes.peers().iter().any(is_connected) {
-        return Next::Wait;
+        return NextAction::Wait;
     }
-    // what was read before is heard by now
+    // Everything read before has been acknowledged.
     let covered = cursor.covered();
     routing.routes.heard.send_if_modified(|heard| {
         let before = heard.insert(to, covered);
         before != Some(covered)
     });
-    // read first: what follows takes the lock again
+    // Read into a local first, because the recursion takes the lock again.
     let read = cursor.read(&routing.routes.local.lock());
     match read {
-        Some(said) => Next::Say(said),
+        Some(said) => NextAction::Advertise(said),
         None if cursor.covered() > covered => next_for(routing, to, cursor),
-        None => Next::Rest,
+        None => NextAction::Idle,
     }
 }
 
-/// Says it until it is heard; false if the peer missed something before it, `None` if this node is gone.
-async fn say(
+/// Sends an advertisement until the peer responds. Returns false if the peer reports a gap, and
+/// `None` on shutdown.
+async fn send_advertisement(
     routing: &Weak<Routing>,
     to: NodeId,
     (stream, sequence): (u64, u64),
-    said: Said,
+    said: UpdateBatch,
 ) -> Option<bool> {
     let mut advertisement = Advertisement {
         boot: Boot::default(),
@@ -448,27 +461,27 @@ async fn say(
         let (asked, mut changes) = {
             let routing = routing.upgrade()?;
             advertisement.boot = routing.routes.boot;
-            let ask = Ask::Routes(words::Ask::Advertise(advertisement.clone()));
+            let ask = PeerRequest::Routes(words::RouteRequest::Advertise(advertisement.clone()));
             let changes = routing.common.nodes.changes();
-            (routing.common.peers.ask(to, ask, HEARD_WITHIN), changes)
+            (routing.common.peers.request(to, ask, RPC_TIMEOUT), changes)
         };
         match asked.await {
-            Ok(Reply::Routes(words::Reply::Heard)) => return Some(true),
+            Ok(PeerResponse::Routes(words::RouteResponse::Heard)) => return Some(true),
             Ok(_) => return Some(false),
             Err(PeerError::Refused { why, .. }) => {
                 let pause = REJECTED_BACKOFF.delay(rejections, 0);
-                // a node that is starting listens soon
-                if pause == HEARD_WITHIN {
+                // A starting node accepts advertisements soon.
+                if pause == RPC_TIMEOUT {
                     tracing::warn!(%to, why, "a node rejected this node's subscription update");
                 }
                 time::sleep(pause).await;
                 rejections += 1;
             },
             Err(PeerError::NotConnected(_)) => {
-                // what is said to it waits here until it is back
-                drop(time::timeout(HEARD_WITHIN, changes.changed()).await);
+                // Wait until the peer reconnects.
+                drop(time::timeout(RPC_TIMEOUT, changes.changed()).await);
             },
-            Err(PeerError::Busy(_) | PeerError::Unknown(_)) => time::sleep(AGAIN_AFTER).await,
+            Err(PeerError::Busy(_) | PeerError::Unknown(_)) => time::sleep(RETRY_DELAY).await,
         }
     }
 }

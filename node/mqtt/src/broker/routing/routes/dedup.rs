@@ -1,4 +1,4 @@
-//! Messages that other nodes handed over lately, so that one that is handed over again is not delivered twice.
+//! Deduplicates messages that other nodes forward more than once.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,26 +13,26 @@ use crate::broker::{
     ticket::Pending,
 };
 
-/// Messages that are remembered for each destination. A message is asked for again within seconds, while its shard is in
-/// trouble: that many do not come in between.
-const REMEMBERED: usize = 4_096;
+/// Message IDs kept per destination. Retries arrive within seconds, and a failing shard gets fewer
+/// messages than this in between.
+const ENTRIES_PER_DEST_MAX: usize = 4_096;
 
-/// A message and the part of it that went to a shard: to its sessions, or to one device of it.
-pub(in crate::broker) type Name = (NodeId, MessageId, bool);
+/// Sender, message ID, and whether the delivery is for the topic's own device rather than the
+/// shard's sessions.
+pub(in crate::broker) type DedupKey = (NodeId, MessageId, bool);
 
 #[derive(Debug, Default)]
-struct Handed {
-    outcomes: BTreeMap<Name, Pending>,
-    order: VecDeque<Name>,
+struct DedupWindow {
+    outcomes: BTreeMap<DedupKey, Pending>,
+    order: VecDeque<DedupKey>,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct Recent(Mutex<BTreeMap<Dest, Handed>>);
+pub(in crate::broker) struct RecentDeliveries(Mutex<BTreeMap<Dest, DedupWindow>>);
 
-impl Recent {
-    /// What became of it, or becomes: `None` if it did not come by, or if it failed then.
-    pub(in crate::broker) fn outcome(&self, dest: Dest, name: &Name) -> Option<Pending> {
+impl RecentDeliveries {
+    /// Returns the outcome of an earlier delivery, or `None` if there was none or it failed.
+    pub(in crate::broker) fn outcome(&self, dest: Dest, name: &DedupKey) -> Option<Pending> {
         let shards = self.0.lock();
         let pending = shards.get(&dest)?.outcomes.get(name)?;
         let mut cx = Context::from_waker(Waker::noop());
@@ -42,21 +42,21 @@ impl Recent {
         }
     }
 
-    /// It came by, and this becomes of it.
-    pub(in crate::broker) fn remember(&self, dest: Dest, name: Name, outcome: Pending) {
+    /// Records the outcome of a delivery.
+    pub(in crate::broker) fn remember(&self, dest: Dest, name: DedupKey, outcome: Pending) {
         let mut shards = self.0.lock();
         let shard = shards.entry(dest).or_default();
         if shard.outcomes.insert(name, outcome).is_none() {
             shard.order.push_back(name);
         }
-        if shard.order.len() > REMEMBERED
+        if shard.order.len() > ENTRIES_PER_DEST_MAX
             && let Some(oldest) = shard.order.pop_front()
         {
             shard.outcomes.remove(&oldest);
         }
     }
 
-    /// The sessions are not here any more.
+    /// Drops the entries of a destination that left this node.
     pub(in crate::broker) fn forget(&self, dest: Dest) {
         self.0.lock().remove(&dest);
     }

@@ -1,11 +1,12 @@
-//! Messages that wait for the owner of a shard, or for a node that cannot be reached.
+//! Retries messages for shards without a ready owner and for unreachable nodes.
 //!
-//! A shard whose owner is gone, or is not ready yet, has a new one within seconds. Until then a message for one of its
-//! durable sessions waits here, and later ones wait behind it; then all go, in the order they came.
+//! A shard gets a new owner within seconds. Until then, messages for its durable sessions are
+//! queued here, and then sent in order.
 //!
-//! A node that stood still for some seconds, or was cut off, still has its connections. What their clients should have had
-//! meanwhile waits here, too, though no publisher waits for it. If it becomes too much or takes too long, the node is given
-//! up: it learns so when it speaks again ([`super::advertise`]), and has those clients begin anew.
+//! A node that is paused or partitioned for a few seconds keeps its connections. Messages for its
+//! clients are queued too, but publishers do not wait for them. If the queue overflows or times
+//! out, this node gives up on the peer. The peer finds out with its next advertisement
+//! ([`super::advertise`]) and disconnects the affected clients.
 
 use std::{
     sync::{Arc, Weak},
@@ -15,73 +16,79 @@ use std::{
 use tokio::time::{self, Instant};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::ids::{NodeId, ShardId};
-use umbel_storage::{Boot, PeerError, Reach};
+use umbel_storage::{Boot, PeerError, Reachability};
 
 use super::{
-    forward::{Part, WITHIN},
-    lanes::{Answered, Awaited, Letter, Pieces},
+    forward::{FORWARD_TIMEOUT, NodeRecipients},
+    lanes::{Envelope, Recipients, RetryOutcome, RetryTarget},
 };
 use crate::broker::{
-    metrics::{self, Drop},
+    metrics::{self, DropReason},
     peers::{
-        Ask, Reply,
-        routes::{self as words, Delivered, Own},
+        PeerRequest, PeerResponse,
+        routes::{self as words, DeliveryOutcome, OwnTopicScope},
     },
     routing::Routing,
     ticket::{Outcome, Pending},
 };
 
-/// Before an owner is asked again, if no other is heard of.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// Delay between retries, unless the cluster changes first.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Messages sent at once when there is somebody again.
-const AT_ONCE: usize = 256;
+/// Maximum number of messages per retry batch.
+const RETRY_BATCH_SIZE: usize = 256;
 
-/// Between two portions for a node that is back.
+/// Delay between batches for a node that has returned.
 const NODE_PAUSE: Duration = Duration::from_millis(20);
 
 impl Routing {
-    /// A message for a shard waits until an owner takes it, or for as long as it may.
+    /// Queues a message until the shard's owner accepts it or it times out.
     pub(super) fn wait_for_owner(
         &self,
         shard: ShardId,
-        pieces: Pieces,
-        letter: &Letter,
+        pieces: Recipients,
+        letter: &Envelope,
     ) -> Pending {
-        let awaited = Awaited::Owner(shard);
+        let awaited = RetryTarget::Owner(shard);
         let (pending, is_first) = self.routes.lanes.add(awaited, pieces, letter);
         if is_first {
-            tokio::spawn(serve(Weak::clone(&self.this), awaited));
+            tokio::spawn(drain_queue(Weak::clone(&self.this), awaited));
         }
         pending
     }
 
-    /// A message waits until a node can be reached that may still have the connections of those who want it. Nobody else
-    /// waits for that.
-    pub(super) fn wait_for_node(&self, node: NodeId, pieces: Pieces, letter: &Letter) -> Outcome {
+    /// Queues a message for an unreachable node that may still have its connections. The publisher
+    /// does not wait.
+    pub(super) fn wait_for_node(
+        &self,
+        node: NodeId,
+        pieces: Recipients,
+        letter: &Envelope,
+    ) -> Outcome {
         let life = self.routes.table.read().boot_of(node);
         let Some(boot) = life.filter(|_| !pieces.is_none()) else {
-            metrics::dropped(Drop::NodeUnreachable, 1);
+            metrics::dropped(DropReason::NodeUnreachable, 1);
             return Outcome::NoMatch;
         };
-        let awaited = Awaited::Node(node, boot);
+        let awaited = RetryTarget::Node(node, boot);
         let (pending, is_first) = self.routes.lanes.add(awaited, pieces, letter);
         if pending.known().is_some() {
-            metrics::dropped(Drop::NodeUnreachable, 1);
-            self.give_node_up(node, boot);
+            metrics::dropped(DropReason::NodeUnreachable, 1);
+            self.abandon_node(node, boot);
             return Outcome::NoMatch;
         }
         if is_first {
-            tokio::spawn(serve(Weak::clone(&self.this), awaited));
+            tokio::spawn(drain_queue(Weak::clone(&self.this), awaited));
         }
         Outcome::Done
     }
 
-    /// A node missed more than is kept. Forgetting what it told lets it know.
-    fn give_node_up(&self, node: NodeId, boot: Boot) {
+    /// Drops the queue of a node that missed too much. Also drops its filters, which is how the
+    /// node finds out.
+    fn abandon_node(&self, node: NodeId, boot: Boot) {
         self.routes.table.write().forget(node, boot);
-        let lost = self.routes.lanes.give_up(Awaited::Node(node, boot));
-        metrics::dropped(Drop::NodeUnreachable, lost);
+        let lost = self.routes.lanes.give_up(RetryTarget::Node(node, boot));
+        metrics::dropped(DropReason::NodeUnreachable, lost);
         tracing::warn!(
             %node,
             messages = lost,
@@ -90,28 +97,32 @@ impl Routing {
         );
     }
 
-    /// Hands a message to whoever is there now.
-    fn hand_on(
+    /// Sends a queued message to its current destination.
+    fn redeliver(
         self: &Arc<Self>,
-        awaited: Awaited,
-        letter: &Letter,
-        pieces: Pieces,
-    ) -> BoxFuture<'static, Result<Reply, PeerError>> {
+        awaited: RetryTarget,
+        letter: &Envelope,
+        pieces: Recipients,
+    ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
         match awaited {
-            Awaited::Owner(shard) => self.hand_to_owner(shard, letter, pieces),
-            Awaited::Node(node, boot) if self.may_still_live(node, boot) => {
-                let part = Part {
+            RetryTarget::Owner(shard) => self.deliver_to_owner(shard, letter, pieces),
+            RetryTarget::Node(node, boot) if self.may_still_live(node, boot) => {
+                let part = NodeRecipients {
                     clean: pieces.sessions,
-                    own: if pieces.own { Own::Here } else { Own::None },
-                    ..Part::default()
+                    own: if pieces.own {
+                        OwnTopicScope::Here
+                    } else {
+                        OwnTopicScope::None
+                    },
+                    ..NodeRecipients::default()
                 };
-                let ask = Ask::Routes(words::Ask::Deliver(letter.deliver(&part)));
-                self.common.peers.ask(node, ask, WITHIN)
+                let ask = PeerRequest::Routes(words::RouteRequest::Deliver(letter.deliver(&part)));
+                self.common.peers.request(node, ask, FORWARD_TIMEOUT)
             },
-            Awaited::Node(..) => {
-                let nobody = Delivered::Done { matched: false };
-                Box::pin(std::future::ready(Ok(Reply::Routes(
-                    words::Reply::Delivered {
+            RetryTarget::Node(..) => {
+                let nobody = DeliveryOutcome::Done { matched: false };
+                Box::pin(std::future::ready(Ok(PeerResponse::Routes(
+                    words::RouteResponse::Delivered {
                         others: nobody,
                         own: nobody,
                         shards: Vec::new(),
@@ -121,42 +132,42 @@ impl Routing {
         }
     }
 
-    /// Whether a node's process may still be the one that it was.
+    /// Returns whether this incarnation of the node may still be running.
     fn may_still_live(&self, node: NodeId, boot: Boot) -> bool {
         let peers = self.common.nodes.peers();
         let mut there = peers.iter().filter(|peer| peer.node == node);
         there.any(|peer| peer.boot.is_none_or(|now| now <= boot))
     }
 
-    fn hand_to_owner(
+    fn deliver_to_owner(
         self: &Arc<Self>,
         shard: ShardId,
-        letter: &Letter,
-        pieces: Pieces,
-    ) -> BoxFuture<'static, Result<Reply, PeerError>> {
-        let deliver = letter.deliver(&Part {
+        letter: &Envelope,
+        pieces: Recipients,
+    ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
+        let deliver = letter.deliver(&NodeRecipients {
             clean: false,
             shards: pieces.sessions.then_some(shard).into_iter().collect(),
             own: if pieces.own {
-                Own::Everywhere
+                OwnTopicScope::Everywhere
             } else {
-                Own::None
+                OwnTopicScope::None
             },
         });
         match self.common.nodes.owner(shard) {
             Some(owner) if owner.node == self.routes.me => {
-                let delivered = self.deliver_for(self.routes.me, &deliver);
+                let delivered = self.handle_deliver(self.routes.me, &deliver);
                 let me = self.routes.me;
                 Box::pin(async move {
                     let delivered = delivered.await;
                     delivered
-                        .map(Reply::Routes)
+                        .map(PeerResponse::Routes)
                         .map_err(|why| PeerError::Refused { node: me, why })
                 })
             },
             Some(owner) => {
-                let ask = Ask::Routes(words::Ask::Deliver(deliver));
-                self.common.peers.ask(owner.node, ask, WITHIN)
+                let ask = PeerRequest::Routes(words::RouteRequest::Deliver(deliver));
+                self.common.peers.request(owner.node, ask, FORWARD_TIMEOUT)
             },
             None => Box::pin(std::future::ready(Err(PeerError::NotConnected(
                 self.routes.me,
@@ -164,41 +175,41 @@ impl Routing {
         }
     }
 
-    /// How many are worth trying now.
-    fn at_once(&self, awaited: Awaited) -> usize {
-        let Awaited::Node(node, _) = awaited else {
-            return AT_ONCE;
+    /// Returns the size of the next batch: one message while a node is disconnected.
+    fn retry_batch_size(&self, awaited: RetryTarget) -> usize {
+        let RetryTarget::Node(node, _) = awaited else {
+            return RETRY_BATCH_SIZE;
         };
         let peers = self.common.nodes.peers();
         let is_away =
-            |peer: &umbel_storage::Peer| peer.node == node && peer.reach != Reach::Connected;
+            |peer: &umbel_storage::Peer| peer.node == node && peer.reach != Reachability::Connected;
         if peers.iter().any(is_away) {
             1
         } else {
-            AT_ONCE
+            RETRY_BATCH_SIZE
         }
     }
 }
 
-/// Sees to the messages for one shard or node until none waits.
-async fn serve(routing: Weak<Routing>, awaited: Awaited) {
+/// Retries the messages for one shard or node until its queue is empty.
+async fn drain_queue(routing: Weak<Routing>, awaited: RetryTarget) {
     loop {
         let (mut changes, sent) = {
             let Some(routing) = routing.upgrade() else {
                 return;
             };
-            if let Awaited::Node(node, boot) = awaited
+            if let RetryTarget::Node(node, boot) = awaited
                 && routing.routes.lanes.is_overdue(awaited, Instant::now())
             {
-                return routing.give_node_up(node, boot);
+                return routing.abandon_node(node, boot);
             }
             let changes = routing.common.nodes.changes();
-            let at_once = routing.at_once(awaited);
-            let first = routing.routes.lanes.first(awaited, at_once);
+            let at_once = routing.retry_batch_size(awaited);
+            let first = routing.routes.lanes.peek_batch(awaited, at_once);
             let sent: Vec<_> = first
                 .iter()
                 .map(|(letter, pieces)| {
-                    let answer = routing.hand_on(awaited, letter, *pieces);
+                    let answer = routing.redeliver(awaited, letter, *pieces);
                     (letter.id.count, *pieces, answer)
                 })
                 .collect();
@@ -206,7 +217,7 @@ async fn serve(routing: Weak<Routing>, awaited: Awaited) {
         };
         let mut outcomes = Vec::with_capacity(sent.len());
         for (count, pieces, answer) in sent {
-            outcomes.push(Answered {
+            outcomes.push(RetryOutcome {
                 count,
                 pieces,
                 outcome: outcome_of(answer.await),
@@ -225,15 +236,16 @@ async fn serve(routing: Weak<Routing>, awaited: Awaited) {
             }
         }
         if is_stuck {
-            drop(time::timeout(AGAIN_AFTER, changes.changed()).await);
-        } else if matches!(awaited, Awaited::Node(..)) {
+            drop(time::timeout(RETRY_DELAY, changes.changed()).await);
+        } else if matches!(awaited, RetryTarget::Node(..)) {
             time::sleep(NODE_PAUSE).await;
         }
     }
 }
 
-fn outcome_of(answer: Result<Reply, PeerError>) -> Outcome {
-    let Ok(Reply::Routes(words::Reply::Delivered { own, shards, .. })) = answer else {
+fn outcome_of(answer: Result<PeerResponse, PeerError>) -> Outcome {
+    let Ok(PeerResponse::Routes(words::RouteResponse::Delivered { own, shards, .. })) = answer
+    else {
         return Outcome::Unavailable;
     };
     let shards = shards.into_iter().map(|(_, delivered)| delivered);

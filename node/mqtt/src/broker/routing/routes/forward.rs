@@ -1,4 +1,4 @@
-//! A message on its way to sessions of other nodes.
+//! Forwards messages to the sessions of other nodes.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -9,18 +9,18 @@ use umbel_core::{
 };
 
 use super::{
-    Homes,
-    lanes::{Letter, Pieces},
-    settle::{Flight, Kept},
-    table::Found,
+    LoadedShards,
+    lanes::{Envelope, Recipients},
+    settle::{LocalCommits, RemoteDelivery},
+    table::RemoteMatches,
 };
 use crate::broker::{
-    metrics::{self, Drop, Forwarded},
+    metrics::{self, DropReason, Forwarded},
     peers::{
-        Ask, Tell,
-        routes::{self as words, Dest, Own},
+        PeerNotification, PeerRequest,
+        routes::{self as words, Dest, OwnTopicScope},
     },
-    retry::Patience,
+    retry::RetryPolicy,
     routing::{
         Routing,
         router::{Choice, Receiver, Scope, Shards},
@@ -28,65 +28,65 @@ use crate::broker::{
     ticket::{Outcome, Pending, start},
 };
 
-/// How long a node may take to commit a message. Longer than a patient one waits for a busy shard.
-pub(in crate::broker) const WITHIN: Duration = Duration::from_secs(3);
+/// Timeout for a node to commit a message. Exceeds the retry time for a busy shard.
+pub(in crate::broker) const FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What one node is to deliver to.
+/// The recipients of a message on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct NodeRecipients {
     pub(super) clean: bool,
     pub(super) shards: Vec<ShardId>,
-    pub(super) own: Own,
+    pub(super) own: OwnTopicScope,
 }
 
-impl Part {
-    /// What the node has in its memory alone.
-    pub(super) fn volatile(&self) -> Pieces {
-        Pieces {
+impl NodeRecipients {
+    /// Returns the recipients that exist only in the node's memory.
+    pub(super) fn volatile(&self) -> Recipients {
+        Recipients {
             sessions: self.clean,
-            own: self.own == Own::Here,
+            own: self.own == OwnTopicScope::Here,
         }
     }
 }
 
-/// Where a message goes.
+/// The destinations of a message.
 #[derive(Debug, Default)]
-struct Plan {
-    parts: BTreeMap<NodeId, Part>,
-    /// What has to wait for an owner.
-    held_up: BTreeMap<ShardId, Pieces>,
-    /// Shards of which the durable sessions are reached in another way than by the router of this node.
+struct DeliveryPlan {
+    parts: BTreeMap<NodeId, NodeRecipients>,
+    /// Recipients whose shard has no ready owner.
+    held_up: BTreeMap<ShardId, Recipients>,
+    /// Shards whose durable sessions the local router must skip.
     elsewhere: Vec<ShardId>,
     own_clean: bool,
     own_durable: bool,
 }
 
-impl Plan {
-    fn part(&mut self, node: NodeId) -> &mut Part {
+impl DeliveryPlan {
+    fn part(&mut self, node: NodeId) -> &mut NodeRecipients {
         self.parts.entry(node).or_default()
     }
 
-    fn hold_up(&mut self, shard: ShardId, pieces: Pieces) {
+    fn defer(&mut self, shard: ShardId, pieces: Recipients) {
         *self.held_up.entry(shard).or_default() |= pieces;
     }
 }
 
 impl Routing {
-    /// As [`Routing::route`], in a cluster; `retained` is what became of the message as a retained one.
-    pub(in crate::broker) fn route_far(
+    /// The cluster part of [`Routing::route`]. `retained` is the outcome of storing the message.
+    pub(in crate::broker) fn route_in_cluster(
         self: &Arc<Self>,
         message: Message,
-        patience: Patience,
+        patience: RetryPolicy,
         retained: Pending,
     ) -> Pending {
-        let mut found = Found::default();
+        let mut found = RemoteMatches::default();
         let losses = {
             let table = self.routes.table.read();
             table.find(&message.topic, &mut found);
             table.losses()
         };
-        // after the table was read: what has come here since then is in the one or the other, and may be in both
-        let homes = self.routes.homes();
+        // Read after the table, so that a newly acquired shard is in at least one of the two.
+        let homes = self.routes.loaded_shards();
         let mut plan = self.plan(&homes, &message, &found);
         let elsewhere = std::mem::take(&mut plan.elsewhere);
         let scope = Scope {
@@ -102,14 +102,14 @@ impl Routing {
             .receivers(&message.topic, publisher, &scope, |group| {
                 shared.push(group.clone());
             });
-        let seen = Seen {
+        let seen = FirstLookup {
             losses,
             dests: &found.dests,
         };
         for candidate in found.shared {
             add_shared(candidate.filter, &mut shared);
         }
-        self.follow_lost(&message.topic, &seen, (&mut plan, &mut shared));
+        self.reroute_lost_shards(&message.topic, &seen, (&mut plan, &mut shared));
         let is_for_nobody = plan.parts.is_empty() && plan.held_up.is_empty() && shared.is_empty();
         if is_for_nobody && receivers.is_empty() {
             return match retained {
@@ -117,39 +117,40 @@ impl Routing {
                 other @ (Pending::Ready(_) | Pending::Waiting(_)) => other,
             };
         }
-        let letter = Letter {
-            id: self.routes.name(),
+        let letter = Envelope {
+            id: self.routes.next_message_id(),
             message: Arc::new(message),
             patience,
             lender: None,
         };
         let is_matched = !receivers.is_empty();
-        let own = own_home(&letter.message, &receivers);
+        let own = own_session_shard(&letter.message, &receivers);
         let mut batch = self.batch(patience);
         for receiver in receivers {
-            self.give(&letter.message, receiver, &mut batch);
+            self.enqueue_for(&letter.message, receiver, &mut batch);
         }
-        // a home that went before this message had its place in it took nothing
+        // A session that was unloaded before the enqueue did not get the message.
         let topic = &letter.message.topic;
-        self.follow_lost(topic, &seen, (&mut plan, &mut shared));
+        self.reroute_lost_shards(topic, &seen, (&mut plan, &mut shared));
         let rows = batch.commit_each();
-        // what is sent elsewhere says itself whether anybody was there, but is not waited for by what is known already
+        // Remote deliveries report their own matches, and outcomes that are already known do not
+        // wait for them.
         let otherwise = if is_matched {
             Outcome::Done
         } else {
             Outcome::NoMatch
         };
-        let unheard = self.share_unheard(&letter, &shared, otherwise);
+        let unheard = self.share_with_late_groups(&letter, &shared, otherwise);
         let shared = self.share(&letter.message, shared, patience, otherwise);
         let shared = shared.and(unheard);
-        self.send(letter, plan, Kept { rows, own }, is_matched)
+        self.send(letter, plan, LocalCommits { rows, own }, is_matched)
             .and(shared)
             .and(retained)
     }
 
-    /// Finds the nodes for everybody who wants a message.
-    fn plan(&self, homes: &Homes, message: &Message, found: &Found) -> Plan {
-        let mut plan = Plan::default();
+    /// Maps the destinations of a message to nodes.
+    fn plan(&self, homes: &LoadedShards, message: &Message, found: &RemoteMatches) -> DeliveryPlan {
+        let mut plan = DeliveryPlan::default();
         for dest in &found.dests {
             let shard = match dest {
                 Dest::Node(node) => {
@@ -158,46 +159,47 @@ impl Routing {
                 },
                 Dest::Shard(shard) => *shard,
             };
-            match self.place(homes, shard, message.qos) {
-                Place::Here => continue, // the local router has them
-                Place::At(node) => plan.part(node).shards.push(shard),
-                Place::Nowhere => plan.hold_up(shard, Pieces::SESSIONS),
+            match self.route_to_shard(homes, shard, message.qos) {
+                ShardRoute::Local => continue, // the local router has them
+                ShardRoute::Remote(node) => plan.part(node).shards.push(shard),
+                ShardRoute::Unavailable => plan.defer(shard, Recipients::SESSIONS),
             }
             plan.elsewhere.push(shard);
         }
         if let Some(device) = device_scope(&message.topic) {
             let client = ClientId::from(device);
             if message.publisher.as_ref() == Some(&client) && self.is_clean_here(&client) {
-                // a device about itself, most of what there is: all it has of a session is on this node
+                // Common case: a device with a clean session publishes to its own topic, so its
+                // whole session is local.
                 plan.own_clean = true;
                 return plan;
             }
             let shard = self.common.shard_of(&client);
-            match self.place(homes, shard, message.qos) {
-                Place::Here => {
+            match self.route_to_shard(homes, shard, message.qos) {
+                ShardRoute::Local => {
                     plan.own_durable = true;
                     match self.gateway_of(&client) {
                         Some(node) if node == self.routes.me => plan.own_clean = true,
-                        Some(node) => plan.part(node).own = Own::Here,
+                        Some(node) => plan.part(node).own = OwnTopicScope::Here,
                         None => {},
                     }
                 },
-                Place::At(node) => plan.part(node).own = Own::Everywhere,
-                Place::Nowhere => plan.hold_up(shard, Pieces::OWN),
+                ShardRoute::Remote(node) => plan.part(node).own = OwnTopicScope::Everywhere,
+                ShardRoute::Unavailable => plan.defer(shard, Recipients::OWN),
             }
         }
         plan
     }
 
-    /// Shards that went to another node since it was looked who wants a message: neither the table of then nor the router
-    /// of now need have their sessions, and a home that is not here any more takes nothing. The message follows them.
-    fn follow_lost(
+    /// Queues the message for shards that left this node since the lookup. Their sessions may be in
+    /// neither the earlier table nor the current router, and an unloaded session accepts nothing.
+    fn reroute_lost_shards(
         &self,
         topic: &str,
-        seen: &Seen<'_>,
-        (plan, shared): (&mut Plan, &mut Vec<Filter>),
+        seen: &FirstLookup<'_>,
+        (plan, shared): (&mut DeliveryPlan, &mut Vec<Filter>),
     ) {
-        let mut found = Found::default();
+        let mut found = RemoteMatches::default();
         {
             let table = self.routes.table.read();
             if table.losses() == seen.losses {
@@ -208,7 +210,7 @@ impl Routing {
         for dest in &found.dests {
             match dest {
                 Dest::Shard(gone) if !seen.dests.contains(dest) => {
-                    plan.hold_up(*gone, Pieces::SESSIONS);
+                    plan.defer(*gone, Recipients::SESSIONS);
                 },
                 Dest::Shard(_) | Dest::Node(_) => {},
             }
@@ -218,25 +220,25 @@ impl Routing {
         }
         let own = device_scope(topic).filter(|_| plan.own_durable);
         let own = own.map(|device| self.common.shard_of(&ClientId::from(device)));
-        if let Some(gone) = own.filter(|shard| !self.routes.is_home(*shard)) {
-            plan.hold_up(gone, Pieces::OWN);
+        if let Some(gone) = own.filter(|shard| !self.routes.is_loaded(*shard)) {
+            plan.defer(gone, Recipients::OWN);
         }
     }
 
-    fn place(&self, homes: &Homes, shard: ShardId, qos: Qos) -> Place {
-        if qos > Qos::AtMostOnce && self.routes.lanes.holds(shard) {
-            return Place::Nowhere; // not before those that wait already
+    fn route_to_shard(&self, homes: &LoadedShards, shard: ShardId, qos: Qos) -> ShardRoute {
+        if qos > Qos::AtMostOnce && self.routes.lanes.has_for_shard(shard) {
+            return ShardRoute::Unavailable; // Do not overtake queued messages.
         }
         match self.common.nodes.owner(shard) {
-            Some(owner) if owner.node != self.routes.me => Place::At(owner.node),
-            Some(_) if self.is_served(homes, shard) => Place::Here,
-            Some(_) | None => Place::Nowhere,
+            Some(owner) if owner.node != self.routes.me => ShardRoute::Remote(owner.node),
+            Some(_) if self.is_served(homes, shard) => ShardRoute::Local,
+            Some(_) | None => ShardRoute::Unavailable,
         }
     }
 
     fn is_clean_here(&self, client: &ClientId) -> bool {
         let session = self.connected.get(client);
-        session.is_some_and(|session| !session.is_window() && session.is_connected())
+        session.is_some_and(|session| !session.is_proxy() && session.is_connected())
     }
 
     pub(super) fn gateway_of(&self, client: &ClientId) -> Option<NodeId> {
@@ -245,24 +247,26 @@ impl Routing {
             .and_then(|fleet| fleet.gateway_of(client))
     }
 
-    /// Hands the parts to their nodes. Everything takes its place before this returns.
+    /// Sends each node its part. Everything is enqueued before this returns.
     fn send(
         self: &Arc<Self>,
-        letter: Letter,
-        mut plan: Plan,
-        kept: Kept,
+        letter: Envelope,
+        mut plan: DeliveryPlan,
+        kept: LocalCommits,
         is_matched: bool,
     ) -> Pending {
         if letter.message.qos == Qos::AtMostOnce {
             for (node, part) in plan.parts {
-                let tell = Tell::Routes(words::Tell::Deliver(letter.deliver(&part)));
-                if self.common.peers.tell(node, tell).is_err() {
-                    metrics::dropped(Drop::NodeUnreachable, 1);
+                let tell = PeerNotification::Routes(words::RouteNotification::Deliver(
+                    letter.deliver(&part),
+                ));
+                if self.common.peers.notify(node, tell).is_err() {
+                    metrics::dropped(DropReason::NodeUnreachable, 1);
                 } else {
-                    metrics::forwarded(Forwarded::Untold);
+                    metrics::forwarded(Forwarded::Unacknowledged);
                 }
             }
-            metrics::dropped(Drop::NodeUnreachable, plan.held_up.len());
+            metrics::dropped(DropReason::NodeUnreachable, plan.held_up.len());
             return Pending::Ready(Outcome::Done);
         }
         let mut known = Pending::Ready(if is_matched {
@@ -273,28 +277,32 @@ impl Routing {
         for (shard, pieces) in plan.held_up {
             known = known.and(self.wait_for_owner(shard, pieces, &letter));
         }
-        let Kept { mut rows, own } = kept;
+        let LocalCommits { mut rows, own } = kept;
         rows.retain(
             |(_, pending)| !matches!(pending, Pending::Ready(outcome) if outcome.is_done()),
         );
-        let kept = Kept { rows, own };
+        let kept = LocalCommits { rows, own };
         for (node, part) in &mut plan.parts {
             let volatile = part.volatile();
-            if !volatile.is_none() && self.routes.lanes.holds_for(*node) {
-                // not before those that wait already
+            if !volatile.is_none() && self.routes.lanes.has_for_node(*node) {
+                // Do not overtake queued messages.
                 known = known.and(Pending::Ready(self.wait_for_node(*node, volatile, &letter)));
                 part.clean = false;
-                part.own = if volatile.own { Own::None } else { part.own };
+                part.own = if volatile.own {
+                    OwnTopicScope::None
+                } else {
+                    part.own
+                };
             }
         }
         let flights: Vec<_> = plan
             .parts
             .into_iter()
-            .filter(|(_, part)| *part != Part::default())
+            .filter(|(_, part)| *part != NodeRecipients::default())
             .map(|(node, part)| {
-                let ask = Ask::Routes(words::Ask::Deliver(letter.deliver(&part)));
-                let answer = self.common.peers.ask(node, ask, WITHIN);
-                Flight { node, part, answer }
+                let ask = PeerRequest::Routes(words::RouteRequest::Deliver(letter.deliver(&part)));
+                let answer = self.common.peers.request(node, ask, FORWARD_TIMEOUT);
+                RemoteDelivery { node, part, answer }
             })
             .collect();
         if flights.is_empty() && kept.rows.is_empty() {
@@ -302,45 +310,44 @@ impl Routing {
         }
         let routing = Arc::clone(self);
         known.and(start(Box::pin(async move {
-            routing.settle_parts(&letter, kept, flights).await
+            routing.await_deliveries(&letter, kept, flights).await
         })))
     }
 
-    /// A message of a device's topic to the node it is connected to.
-    pub(super) fn pass_on(
+    /// Forwards a message on a device's own topic to the device's gateway.
+    pub(super) fn forward_to_gateway(
         self: &Arc<Self>,
         node: NodeId,
         message: &Arc<Message>,
-        patience: Patience,
+        patience: RetryPolicy,
     ) -> Pending {
-        let letter = Letter {
-            id: self.routes.name(),
+        let letter = Envelope {
+            id: self.routes.next_message_id(),
             message: Arc::clone(message),
             patience,
             lender: None,
         };
-        let part = Part {
-            own: Own::Here,
-            ..Part::default()
+        let part = NodeRecipients {
+            own: OwnTopicScope::Here,
+            ..NodeRecipients::default()
         };
-        let plan = Plan {
+        let plan = DeliveryPlan {
             parts: BTreeMap::from([(node, part)]),
-            ..Plan::default()
+            ..DeliveryPlan::default()
         };
-        self.send(letter, plan, Kept::default(), false)
+        self.send(letter, plan, LocalCommits::default(), false)
     }
 }
 
-/// Who takes messages for a shard.
-enum Place {
-    Here,
-    At(NodeId),
-    /// Nobody, now.
-    Nowhere,
+/// The route to a shard's owner.
+enum ShardRoute {
+    Local,
+    Remote(NodeId),
+    Unavailable,
 }
 
-/// Who was found when it was first looked.
-struct Seen<'a> {
+/// The result of the first table lookup.
+struct FirstLookup<'a> {
     losses: u64,
     dests: &'a [Dest],
 }
@@ -351,10 +358,10 @@ fn add_shared(filter: Filter, shared: &mut Vec<Filter>) {
     }
 }
 
-/// The shard of the device a message's topic belongs to, if its durable session is among those who get it here.
-fn own_home(message: &Message, receivers: &[Receiver]) -> Option<ShardId> {
+/// Returns the shard of the topic's device if its durable session is among the local receivers.
+fn own_session_shard(message: &Message, receivers: &[Receiver]) -> Option<ShardId> {
     let device = ClientId::from(device_scope(&message.topic)?);
     let own = receivers.iter().map(|receiver| &receiver.mailbox);
-    let mut own = own.filter(|mailbox| mailbox.is_home() && *mailbox.client() == device);
+    let mut own = own.filter(|mailbox| mailbox.is_durable() && *mailbox.client() == device);
     own.next().map(|home| home.shard())
 }

@@ -1,4 +1,4 @@
-//! What waits, and in which order: no link and no task.
+//! Ordered retry queues, without I/O or tasks.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -10,58 +10,57 @@ use umbel_core::{
 };
 use umbel_storage::Boot;
 
-use super::forward::Part;
+use super::forward::NodeRecipients;
 use crate::broker::{
     delivery::cost,
     peers::routes::{Deliver, MessageId},
-    retry::Patience,
-    ticket::{Outcome, Pending, Settler, Ticket},
+    retry::RetryPolicy,
+    ticket::{Completer, Outcome, Pending, Ticket},
 };
 
-/// How long a message waits for a node that may still have its connections. A client that hears nothing for as long has left
-/// by itself, unless its keep-alive is long.
-const NODE_WITHIN: Duration = Duration::from_mins(1);
+/// Timeout for a node that may still have its connections. By then its clients have disconnected,
+/// unless their keep-alive is long.
+const NODE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Bytes of messages sent at once to a node that is back: its clients read what waited as it comes, or their queues run over.
-const NODE_BYTES: usize = 128 * 1024;
+/// Batch size for a node that has returned. Its clients must keep up, or their queues overflow.
+const NODE_BATCH_BYTES: usize = 128 * 1024;
 
-/// Most messages, and bytes of messages, that wait for one shard or node. Beyond, publishers are told to try later, or the
-/// node is given up.
+/// Limit per shard or node, together with `BYTES_MAX`. Beyond it, publishers get a retryable error
+/// or the node is abandoned.
 const MESSAGES_MAX: usize = 10_000;
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Most bytes of messages that wait for anybody: with many shards and no owners, each may not have its fill.
+/// Limit over all queues, for when many shards have no owner.
 const ALL_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// A message with its name.
+/// A message with its ID and retry policy.
 #[derive(Clone, Debug)]
-pub(in crate::broker) struct Letter {
+pub(in crate::broker) struct Envelope {
     pub(in crate::broker) id: MessageId,
     pub(in crate::broker) message: Arc<Message>,
-    pub(in crate::broker) patience: Patience,
+    pub(in crate::broker) patience: RetryPolicy,
     /// The node that keeps a copy until the client has acknowledged it, if one does.
     pub(in crate::broker) lender: Option<NodeId>,
 }
 
-/// Who is waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Awaited {
+pub(super) enum RetryTarget {
     /// The next owner of a shard.
     Owner(ShardId),
-    /// A node in this life: the sessions that end with their connections are gone in the next.
+    /// One incarnation of a node. Its clean sessions do not survive a restart.
     Node(NodeId, Boot),
 }
 
-/// What of a shard or node a message is for.
+/// The recipients of a message within a shard or node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Pieces {
-    /// The durable sessions of a shard; of a node those that end with their connections.
+pub(super) struct Recipients {
+    /// The durable sessions of a shard, or the clean sessions of a node.
     pub(super) sessions: bool,
     /// The device the topic belongs to.
     pub(super) own: bool,
 }
 
-impl Pieces {
+impl Recipients {
     pub(super) const SESSIONS: Self = Self {
         sessions: true,
         own: false,
@@ -83,83 +82,82 @@ impl Pieces {
     }
 }
 
-impl std::ops::BitOrAssign for Pieces {
+impl std::ops::BitOrAssign for Recipients {
     fn bitor_assign(&mut self, other: Self) {
         self.sessions |= other.sessions;
         self.own |= other.own;
     }
 }
 
-impl Letter {
-    pub(super) fn deliver(&self, part: &Part) -> Deliver {
+impl Envelope {
+    pub(super) fn deliver(&self, part: &NodeRecipients) -> Deliver {
         Deliver {
             id: self.id,
             message: Arc::clone(&self.message),
             clean: part.clean,
             shards: part.shards.clone(),
             own: part.own,
-            is_patient: self.patience == Patience::WhileBusy,
+            is_patient: self.patience == RetryPolicy::WhileBusy,
         }
     }
 }
 
 #[derive(Debug)]
 struct Waiting {
-    letter: Letter,
-    pieces: Pieces,
+    letter: Envelope,
+    pieces: Recipients,
     until: Instant,
-    /// Who waits, and for what.
-    settlers: Vec<(Pieces, Settler)>,
+    /// The waiters, each with the recipients that it waits for.
+    settlers: Vec<(Recipients, Completer)>,
 }
 
-/// What was handed to an owner, and what became of it.
+/// The outcome of one retry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Answered {
+pub(super) struct RetryOutcome {
     pub(super) count: u64,
-    pub(super) pieces: Pieces,
+    pub(super) pieces: Recipients,
     pub(super) outcome: Outcome,
 }
 
 #[derive(Debug, Default)]
-struct Lane {
-    /// By the counts of their names: in the order in which they came.
+struct RetryQueue {
+    /// Keyed by message counter, which is the arrival order.
     waiting: BTreeMap<u64, Waiting>,
     bytes: usize,
 }
 
 #[derive(Debug, Default)]
-struct All {
-    lanes: BTreeMap<Awaited, Lane>,
+struct QueueMap {
+    lanes: BTreeMap<RetryTarget, RetryQueue>,
     bytes: usize,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Lanes(Mutex<All>);
+pub(super) struct RetryQueues(Mutex<QueueMap>);
 
-impl Lanes {
-    /// Whether messages for a shard wait.
-    pub(super) fn holds(&self, shard: ShardId) -> bool {
-        self.0.lock().lanes.contains_key(&Awaited::Owner(shard))
+impl RetryQueues {
+    /// Returns whether messages are queued for a shard.
+    pub(super) fn has_for_shard(&self, shard: ShardId) -> bool {
+        self.0.lock().lanes.contains_key(&RetryTarget::Owner(shard))
     }
 
-    /// Whether messages for a node wait.
-    pub(super) fn holds_for(&self, node: NodeId) -> bool {
+    /// Returns whether messages are queued for a node.
+    pub(super) fn has_for_node(&self, node: NodeId) -> bool {
         let all = self.0.lock();
-        let lives = Awaited::Node(node, Boot(0))..=Awaited::Node(node, Boot(u64::MAX));
+        let lives = RetryTarget::Node(node, Boot(0))..=RetryTarget::Node(node, Boot(u64::MAX));
         all.lanes.range(lives).next().is_some()
     }
 
-    /// Whether one has waited for as long as it may.
-    pub(super) fn is_overdue(&self, awaited: Awaited, now: Instant) -> bool {
+    /// Returns whether the oldest message has timed out.
+    pub(super) fn is_overdue(&self, awaited: RetryTarget, now: Instant) -> bool {
         let all = self.0.lock();
         let waiting = all.lanes.get(&awaited);
         let first = waiting.and_then(|lane| lane.waiting.values().next());
         first.is_some_and(|first| first.until <= now)
     }
 
-    /// Gives up what waits; says how much it was.
-    pub(super) fn give_up(&self, awaited: Awaited) -> usize {
+    /// Drops a queue and returns its length.
+    pub(super) fn give_up(&self, awaited: RetryTarget) -> usize {
         let mut all = self.0.lock();
         let Some(lane) = all.lanes.remove(&awaited) else {
             return 0;
@@ -168,30 +166,36 @@ impl Lanes {
         lane.waiting.len()
     }
 
-    /// How many wait.
+    /// Counts all queued messages.
     pub(super) fn len(&self) -> usize {
         let all = self.0.lock();
         all.lanes.values().map(|lane| lane.waiting.len()).sum()
     }
 
-    /// Adds a message; true if it is the first, and somebody has to see to it.
-    pub(super) fn add(&self, awaited: Awaited, pieces: Pieces, letter: &Letter) -> (Pending, bool) {
+    /// Queues a message. Also returns true if the queue is new, so the caller must start its task.
+    pub(super) fn add(
+        &self,
+        awaited: RetryTarget,
+        pieces: Recipients,
+        letter: &Envelope,
+    ) -> (Pending, bool) {
         let mut all = self.0.lock();
-        let All {
+        let QueueMap {
             lanes,
             bytes: total,
         } = &mut *all;
         let bytes = cost(&letter.message);
-        let is_full =
-            |lane: &Lane| lane.waiting.len() >= MESSAGES_MAX || lane.bytes + bytes > BYTES_MAX;
+        let is_full = |lane: &RetryQueue| {
+            lane.waiting.len() >= MESSAGES_MAX || lane.bytes + bytes > BYTES_MAX
+        };
         let known = lanes.get(&awaited);
         let is_first = known.is_none();
         if known.is_some_and(is_full) || *total + bytes > ALL_BYTES_MAX {
             return (Pending::Ready(Outcome::Unavailable), false);
         }
         let within = match awaited {
-            Awaited::Owner(_) => letter.patience.waits_for_owner(),
-            Awaited::Node(..) => NODE_WITHIN,
+            RetryTarget::Owner(_) => letter.patience.owner_timeout(),
+            RetryTarget::Node(..) => NODE_TIMEOUT,
         };
         let lane = lanes.entry(awaited).or_default();
         let waiting = lane.waiting.entry(letter.id.count).or_insert_with(|| {
@@ -199,7 +203,7 @@ impl Lanes {
             *total += bytes;
             Waiting {
                 letter: letter.clone(),
-                pieces: Pieces::default(),
+                pieces: Recipients::default(),
                 until: Instant::now() + within,
                 settlers: Vec::new(),
             }
@@ -210,14 +214,18 @@ impl Lanes {
         (Pending::Waiting(ticket), is_first)
     }
 
-    /// The first that wait.
-    pub(super) fn first(&self, awaited: Awaited, at_once: usize) -> Vec<(Letter, Pieces)> {
+    /// Returns the next batch without removing it.
+    pub(super) fn peek_batch(
+        &self,
+        awaited: RetryTarget,
+        at_once: usize,
+    ) -> Vec<(Envelope, Recipients)> {
         let all = self.0.lock();
         let waiting = all.lanes.get(&awaited).into_iter();
         let waiting = waiting.flat_map(|lane| lane.waiting.values());
         let mut bytes = match awaited {
-            Awaited::Owner(_) => usize::MAX,
-            Awaited::Node(..) => NODE_BYTES,
+            RetryTarget::Owner(_) => usize::MAX,
+            RetryTarget::Node(..) => NODE_BATCH_BYTES,
         };
         let fits = |waiting: &&Waiting| {
             let is_within = bytes > 0;
@@ -231,12 +239,17 @@ impl Lanes {
             .collect()
     }
 
-    /// What became of some of them; those that are not done wait on if there is time, and so does what was added to one
-    /// while the rest of it was on its way. False when nobody waits.
-    pub(super) fn settle(&self, awaited: Awaited, answers: &[Answered], now: Instant) -> bool {
+    /// Applies retry outcomes. Undelivered messages stay until their timeout, and recipients added
+    /// during the retry stay too. Returns false when the queue is empty.
+    pub(super) fn settle(
+        &self,
+        awaited: RetryTarget,
+        answers: &[RetryOutcome],
+        now: Instant,
+    ) -> bool {
         let mut done = Vec::new();
         let mut all = self.0.lock();
-        let All {
+        let QueueMap {
             lanes,
             bytes: total,
         } = &mut *all;
@@ -247,13 +260,13 @@ impl Lanes {
             let Some(waiting) = lane.waiting.get_mut(&answer.count) else {
                 continue;
             };
-            let goes_on = waiting.until > now || matches!(awaited, Awaited::Node(..));
+            let goes_on = waiting.until > now || matches!(awaited, RetryTarget::Node(..));
             if answer.outcome == Outcome::Unavailable && goes_on {
                 continue;
             }
             waiting.pieces = waiting.pieces.without(answer.pieces);
             let is_open =
-                |(pieces, _): &mut (Pieces, Settler)| pieces.without(answer.pieces).is_none();
+                |(pieces, _): &mut (Recipients, Completer)| pieces.without(answer.pieces).is_none();
             let settled = waiting.settlers.extract_if(.., is_open);
             done.extend(settled.map(|(_, settler)| (settler, answer.outcome)));
             if waiting.pieces.is_none() {
@@ -269,7 +282,7 @@ impl Lanes {
         }
         drop(all);
         for (settler, outcome) in done {
-            settler.settle(outcome);
+            settler.complete(outcome);
         }
         goes_on
     }

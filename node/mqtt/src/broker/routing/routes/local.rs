@@ -1,8 +1,8 @@
-//! What the sessions of this node want, as other nodes are told: which filters, not how often or by whom.
+//! The set of filters that this node advertises, without subscriber counts or identities.
 //!
-//! Pure: no clock, no task, no link. A [`Cursor`] per peer reads what that peer has not heard yet. What it reads is the
-//! state of now and not the history: a filter that came and went in between costs one word, and every message may be said
-//! twice.
+//! This is a pure state machine. One [`Cursor`] per peer reads the changes that the peer lacks. It
+//! reads the current state rather than the history, so a filter that was added and removed in
+//! between costs one update, and every message is idempotent.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,19 +11,19 @@ use std::{
 
 use umbel_core::{ids::Term, topic::Filter};
 
-use crate::broker::peers::routes::{Dest, Item};
+use crate::broker::peers::routes::{Dest, RouteUpdate};
 
-/// Changes that are remembered. Who is further behind is told everything again.
+/// Length of the change log. A peer that is further behind gets a full snapshot.
 const LOG_MAX: usize = 65_536;
 
-/// Bytes of filters in one message, about: it shares the link with messages of clients.
+/// Approximate size limit of one advertisement, which shares the link with client messages.
 const MESSAGE_BYTES: usize = 64 * 1024;
 
-/// What an item costs beside its filter's text.
+/// Overhead of an update, in addition to its filter text.
 const ITEM_BYTES: usize = 12;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Held {
+struct FilterEntry {
     count: u32,
     /// Whether a member of this shared group is connected.
     connected: bool,
@@ -35,46 +35,46 @@ enum Change {
     Filter(Dest, Filter),
 }
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Local {
-    filters: BTreeMap<Dest, BTreeMap<Filter, Held>>,
-    /// What is advertised at all: this node's own sessions always, those of a shard once all of them are known here.
+pub(super) struct LocalFilters {
+    filters: BTreeMap<Dest, BTreeMap<Filter, FilterEntry>>,
+    /// The advertised destinations: always this node, and each shard once its sessions are loaded.
     claims: BTreeMap<Dest, Term>,
     log: VecDeque<Change>,
-    /// How many changes there were; the last of `log` has this number.
+    /// Total number of changes, which is the version of the last entry of `log`.
     version: u64,
 }
 
-impl Local {
-    /// The number of the latest change: who heard it heard everything up to now.
+impl LocalFilters {
+    /// Returns the latest version. A peer that acknowledged it is up to date.
     pub(super) const fn version(&self) -> u64 {
         self.version
     }
 
-    /// How many filters are held.
     pub(super) fn len(&self) -> usize {
         self.filters.values().map(BTreeMap::len).sum()
     }
 
-    /// Everything of this destination is known here, in this term, and said from now on.
+    /// Starts advertising a destination that is fully loaded in this term.
     pub(super) fn claim(&mut self, dest: Dest, term: Term) {
         self.claims.insert(dest, term);
-        self.note(Change::Claim(dest, term));
+        self.append(Change::Claim(dest, term));
     }
 
-    /// Nothing of this destination is said any more, not even that it went: whoever has it next says what there is.
+    /// Stops advertising a destination, without withdrawing its filters. The next owner's snapshot
+    /// replaces them.
     pub(super) fn renounce(&mut self, dest: Dest) {
         self.claims.remove(&dest);
     }
 
-    /// What is wanted by a destination, and of a shared group whether a member is connected.
-    pub(super) fn wanted(&self, dest: Dest) -> impl Iterator<Item = (&Filter, bool)> {
+    /// Returns a destination's filters and, for shared subscriptions, whether a member is
+    /// connected.
+    pub(super) fn filters_of(&self, dest: Dest) -> impl Iterator<Item = (&Filter, bool)> {
         let filters = self.filters.get(&dest).into_iter().flatten();
         filters.map(|(filter, held)| (filter, held.connected))
     }
 
-    /// One more session wants this.
+    /// Increments a filter's subscriber count.
     pub(super) fn add(&mut self, dest: Dest, filter: &Filter) {
         let held = self
             .filters
@@ -84,13 +84,13 @@ impl Local {
             .or_default();
         held.count += 1;
         if held.count == 1 {
-            // who connects to a node is there; who has a home may be away, which is said apart
+            // Clean sessions are always connected. Durable sessions report that separately.
             held.connected = matches!(dest, Dest::Node(_));
             self.changed(dest, filter);
         }
     }
 
-    /// One session less wants this.
+    /// Decrements a filter's subscriber count.
     pub(super) fn remove(&mut self, dest: Dest, filter: &Filter) {
         let Some(filters) = self.filters.get_mut(&dest) else {
             return;
@@ -109,7 +109,7 @@ impl Local {
         self.changed(dest, filter);
     }
 
-    /// Whether a member of a shared group is connected.
+    /// Sets whether a shared subscription has a connected member.
     pub(super) fn set_connected(&mut self, dest: Dest, filter: &Filter, connected: bool) {
         let held = self
             .filters
@@ -123,11 +123,11 @@ impl Local {
 
     fn changed(&mut self, dest: Dest, filter: &Filter) {
         if self.claims.contains_key(&dest) {
-            self.note(Change::Filter(dest, filter.clone()));
+            self.append(Change::Filter(dest, filter.clone()));
         }
     }
 
-    fn note(&mut self, change: Change) {
+    fn append(&mut self, change: Change) {
         self.version += 1;
         self.log.push_back(change);
         if self.log.len() > LOG_MAX {
@@ -135,25 +135,25 @@ impl Local {
         }
     }
 
-    /// The change of this number, if it is remembered.
+    /// Returns the change with this version, if it is still in the log.
     fn change(&self, version: u64) -> Option<&Change> {
         let back = usize::try_from(self.version.checked_sub(version)?).ok()?;
         self.log.get(self.log.len().checked_sub(back + 1)?)
     }
 
-    fn item(&self, dest: Dest, filter: &Filter) -> Item {
+    fn item(&self, dest: Dest, filter: &Filter) -> RouteUpdate {
         let held = self
             .filters
             .get(&dest)
             .and_then(|filters| filters.get(filter));
         let filter = filter.as_str().to_owned();
         match held {
-            Some(held) => Item::Put {
+            Some(held) => RouteUpdate::Put {
                 dest,
                 filter,
                 connected: held.connected,
             },
-            None => Item::Remove { dest, filter },
+            None => RouteUpdate::Remove { dest, filter },
         }
     }
 }
@@ -166,39 +166,38 @@ struct Dump {
     after: Option<Filter>,
 }
 
-/// How much one peer was told.
+/// The progress of advertising to one peer.
 #[derive(Debug, Default)]
 pub(super) struct Cursor {
-    /// Told up to this change, if no dump is left.
+    /// The last version read, not counting pending snapshots.
     reached: u64,
-    /// As `reached`, dumps included.
+    /// The last version that is fully read, including snapshots.
     covered: u64,
     dumps: VecDeque<Dump>,
     begun: bool,
 }
 
-/// What a peer is told next.
+/// The next updates for a peer.
 #[derive(Debug)]
-pub(super) struct Said {
-    /// The words.
-    pub(super) items: Vec<Item>,
-    /// The peer has to forget how far it was: everything is said again.
+pub(super) struct UpdateBatch {
+    pub(super) items: Vec<RouteUpdate>,
+    /// The batch starts a new stream with a full snapshot.
     pub(super) is_first: bool,
 }
 
 impl Cursor {
-    /// When what was read so far is heard, every change up to this number is.
+    /// Returns the version that the peer has once it acknowledges everything read so far.
     pub(super) const fn covered(&self) -> u64 {
         self.covered
     }
 
-    /// The peer does not know what it was told.
+    /// Starts over with a full snapshot.
     pub(super) fn restart(&mut self) {
         *self = Self::default();
     }
 
-    /// Reads on; `None`: there is nothing to say.
-    pub(super) fn read(&mut self, local: &Local) -> Option<Said> {
+    /// Reads the next batch. Returns `None` if the peer is up to date.
+    pub(super) fn read(&mut self, local: &LocalFilters) -> Option<UpdateBatch> {
         let mut is_first = false;
         if !self.begun || self.reached < local.version && local.change(self.reached + 1).is_none() {
             is_first = true;
@@ -218,21 +217,21 @@ impl Cursor {
         if self.dumps.is_empty() {
             self.covered = self.reached;
         }
-        (is_first || !items.is_empty()).then_some(Said { items, is_first })
+        (is_first || !items.is_empty()).then_some(UpdateBatch { items, is_first })
     }
 
-    fn read_dump(&mut self, local: &Local, items: &mut Vec<Item>, room: &mut usize) {
+    fn read_dump(&mut self, local: &LocalFilters, items: &mut Vec<RouteUpdate>, room: &mut usize) {
         let Some(dump) = self.dumps.front_mut() else {
             return;
         };
         let (dest, term) = (dump.dest, dump.term);
         if local.claims.get(&dest) != Some(&term) {
-            self.dumps.pop_front(); // it has another owner by now, or another term: that one is in the log
+            self.dumps.pop_front(); // The destination has a new owner, or a new term whose claim is in the log.
             return;
         }
         if !dump.opened {
             dump.opened = true;
-            items.push(Item::Open { dest, term });
+            items.push(RouteUpdate::Open { dest, term });
         }
         let after = dump.after.take();
         let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -244,19 +243,24 @@ impl Cursor {
                 return;
             }
             *room = room.saturating_sub(filter.as_str().len() + ITEM_BYTES);
-            items.push(Item::Put {
+            items.push(RouteUpdate::Put {
                 dest,
                 filter: filter.as_str().to_owned(),
                 connected: held.connected,
             });
             last = Some(filter);
         }
-        items.push(Item::Close { dest, term });
+        items.push(RouteUpdate::Close { dest, term });
         self.dumps.pop_front();
     }
 
     /// False when there is no further change.
-    fn read_change(&mut self, local: &Local, items: &mut Vec<Item>, room: &mut usize) -> bool {
+    fn read_change(
+        &mut self,
+        local: &LocalFilters,
+        items: &mut Vec<RouteUpdate>,
+        room: &mut usize,
+    ) -> bool {
         let Some(change) = local
             .change(self.reached + 1)
             .filter(|_| self.reached < local.version)

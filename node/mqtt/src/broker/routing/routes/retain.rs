@@ -1,8 +1,8 @@
-//! Retained messages over all nodes: each is written, and read, at the owner of its topic's shard.
+//! Cluster-wide retained messages. Each is written and read at the owner of its topic's shard.
 //!
-//! A message is kept before it is routed, on whatever node: who subscribes meanwhile gets it by the one or the other. So a
-//! message whose topic another node owns waits here until it is kept there, and later messages of the same topic wait
-//! behind it.
+//! A message is stored before it is routed, so that a concurrent subscriber gets it one way or the
+//! other. A message for a remote owner therefore waits here until it is stored, and later messages
+//! of the topic queue behind it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,42 +19,41 @@ use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     ids::{NodeId, ShardId},
     message::Message,
-    topic::{Filter, Limits, keeps_retained},
+    topic::{Filter, Limits, allows_retained},
 };
 
-use super::forward::WITHIN;
+use super::forward::FORWARD_TIMEOUT;
 use crate::broker::{
     delivery::cost,
     peers::{
-        Ask, Reply,
-        routes::{self as words, PageAsk, RetainedPage},
+        PeerRequest, PeerResponse,
+        routes::{self as words, RetainedPage, RetainedPageRequest},
     },
-    retry::Patience,
-    routing::{Routing, publish::is_said_once},
-    ticket::{Outcome, Pending, Settler, Ticket, start},
+    retry::RetryPolicy,
+    routing::{Routing, publish::is_never_resent},
+    ticket::{Completer, Outcome, Pending, Ticket, start},
 };
 
-/// Before an owner is asked again.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Most messages, and bytes of messages, that wait for their topics' owners.
+/// Maximum number of messages that wait for their topics' owners.
 const WAITING_MAX: usize = 10_000;
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Most messages, and bytes of messages, in a page that is sent to another node.
+/// Maximum number of messages in a page for another node.
 const PAGE_MESSAGES: usize = 1_000;
 const PAGE_BYTES: usize = 512 * 1024;
 
 #[derive(Debug)]
 struct Waiting {
     message: Message,
-    patience: Patience,
-    settler: Settler,
+    patience: RetryPolicy,
+    settler: Completer,
 }
 
-/// Messages that wait until one before them is kept, by topic.
+/// Per-topic queues of messages that wait for a retained write.
 #[derive(Debug, Default)]
-pub(super) struct Topics {
+pub(super) struct TopicQueues {
     waiting: Mutex<Queues>,
     count: AtomicUsize,
 }
@@ -65,22 +64,22 @@ struct Queues {
     bytes: usize,
 }
 
-/// What [`Topics::add`] did with a message.
+/// The result of [`TopicQueues::add`].
 enum Added {
-    /// It waits behind others.
+    /// Queued behind other messages.
     Behind(Pending),
-    /// It waits, and somebody has to see to it.
+    /// Queued first, so the caller must start the topic's task.
     First(Pending),
-    /// There are too many; given back if none before it of its topic waits.
+    /// The limit is reached. Returns the message if its topic has no queue.
     Full(Option<Box<Message>>),
 }
 
-impl Topics {
+impl TopicQueues {
     fn holds(&self, topic: &str) -> bool {
         self.count.load(Ordering::Acquire) > 0 && self.waiting.lock().topics.contains_key(topic)
     }
 
-    fn add(&self, message: Message, patience: Patience) -> Added {
+    fn add(&self, message: Message, patience: RetryPolicy) -> Added {
         let mut waiting = self.waiting.lock();
         let bytes = cost(&message);
         let is_full = self.count.load(Ordering::Acquire) >= WAITING_MAX
@@ -107,15 +106,15 @@ impl Topics {
         }
     }
 
-    /// The next of a topic stays in its place, so that what comes meanwhile goes behind it.
-    fn first(&self, topic: &str) -> Option<(Message, Patience)> {
+    /// Peeks at a topic's next message. It stays queued, so that new messages line up behind it.
+    fn first(&self, topic: &str) -> Option<(Message, RetryPolicy)> {
         let waiting = self.waiting.lock();
         let first = waiting.topics.get(topic)?.front()?;
         Some((first.message.clone(), first.patience))
     }
 
-    /// The first of a topic was routed. `None` when there is no other.
-    fn done(&self, topic: &str) -> (Option<Settler>, bool) {
+    /// Pops a topic's first message. Returns its completer and whether more are queued.
+    fn done(&self, topic: &str) -> (Option<Completer>, bool) {
         let mut waiting = self.waiting.lock();
         let Queues { topics, bytes } = &mut *waiting;
         let Some(queue) = topics.get_mut(topic) else {
@@ -134,17 +133,19 @@ impl Topics {
 }
 
 impl Routing {
-    /// Takes a message that cannot be routed before it, or one before it, is kept elsewhere; gives it back otherwise.
-    pub(in crate::broker) fn hold_back(
+    /// Queues a message that must wait for a remote retained write, its own or an earlier one.
+    /// Otherwise returns it.
+    pub(in crate::broker) fn queue_behind_retain(
         self: &Arc<Self>,
         message: Message,
-        patience: Patience,
+        patience: RetryPolicy,
     ) -> Result<Pending, Message> {
-        if self.common.is_alone() {
+        if self.common.is_standalone() {
             return Err(message);
         }
-        let is_kept_elsewhere =
-            message.retain && keeps_retained(&message.topic) && !self.is_kept_here(&message.topic);
+        let is_kept_elsewhere = message.retain
+            && allows_retained(&message.topic)
+            && !self.is_retained_locally(&message.topic);
         if !is_kept_elsewhere && !self.routes.topics.holds(&message.topic) {
             return Err(message);
         }
@@ -152,53 +153,59 @@ impl Routing {
         Ok(match self.routes.topics.add(message, patience) {
             Added::Behind(pending) => pending,
             Added::First(pending) => {
-                tokio::spawn(serve(Weak::clone(&self.this), topic));
+                tokio::spawn(drain_topic(Weak::clone(&self.this), topic));
                 pending
             },
-            Added::Full(Some(message)) if is_said_once(&message, patience) => {
-                self.common.cannot_keep(&message);
-                self.route_on(*message, patience, Pending::Ready(Outcome::QuotaExceeded))
+            Added::Full(Some(message)) if is_never_resent(&message, patience) => {
+                self.common.report_not_retained(&message);
+                self.fan_out(*message, patience, Pending::Ready(Outcome::QuotaExceeded))
             },
             Added::Full(_) => Pending::Ready(Outcome::QuotaExceeded),
         })
     }
 
-    fn is_kept_here(&self, topic: &str) -> bool {
-        let shard = ShardId::of(topic, self.common.ledger.shards());
-        self.keeper(topic) == Some(self.routes.me) && self.is_served(&self.routes.homes(), shard)
+    fn is_retained_locally(&self, topic: &str) -> bool {
+        let shard = ShardId::for_key(topic, self.common.ledger.shards());
+        self.topic_owner(topic) == Some(self.routes.me)
+            && self.is_served(&self.routes.loaded_shards(), shard)
     }
 
     /// Whether this node has loaded the retained messages of all these shards.
     pub(in crate::broker) fn serves_all(&self, shards: &[ShardId]) -> bool {
-        let is_served = |shard: &ShardId| self.is_served(&self.routes.homes(), *shard);
-        self.common.is_alone() || shards.iter().all(is_served)
+        let is_served = |shard: &ShardId| self.is_served(&self.routes.loaded_shards(), *shard);
+        self.common.is_standalone() || shards.iter().all(is_served)
     }
 
     /// The owner of a topic's shard.
-    fn keeper(&self, topic: &str) -> Option<NodeId> {
-        let shard = ShardId::of(topic, self.common.ledger.shards());
+    fn topic_owner(&self, topic: &str) -> Option<NodeId> {
+        let shard = ShardId::for_key(topic, self.common.ledger.shards());
         self.common.nodes.owner(shard).map(|owner| owner.node)
     }
 
-    /// Keeps a message at its topic's owner, whoever that is while it is tried.
-    pub(in crate::broker) async fn keep_there(
+    /// Stores a retained message at its topic's owner, and retries across owner changes.
+    pub(in crate::broker) async fn retain_at_owner(
         self: Arc<Self>,
         message: Message,
-        patience: Patience,
+        patience: RetryPolicy,
     ) -> Outcome {
-        let until = Instant::now() + patience.waits_for_owner();
+        let until = Instant::now() + patience.owner_timeout();
         let mut changes = self.common.nodes.changes();
         let message = Arc::new(message);
         loop {
             changes.mark_unchanged();
             let me = self.common.nodes.me();
-            let outcome = match self.keeper(&message.topic) {
-                Some(node) if node == me => self.retain_here(&message, patience).outcome().await,
+            let outcome = match self.topic_owner(&message.topic) {
+                Some(node) if node == me => self.retain_local(&message, patience).outcome().await,
                 Some(node) => {
-                    let is_patient = patience == Patience::WhileBusy;
-                    let ask = retain(Arc::clone(&message), is_patient);
-                    match self.common.peers.ask(node, Ask::Routes(ask), WITHIN).await {
-                        Ok(Reply::Routes(words::Reply::Kept(kept))) => kept.into(),
+                    let is_patient = patience == RetryPolicy::WhileBusy;
+                    let ask = build_retain_request(Arc::clone(&message), is_patient);
+                    match self
+                        .common
+                        .peers
+                        .request(node, PeerRequest::Routes(ask), FORWARD_TIMEOUT)
+                        .await
+                    {
+                        Ok(PeerResponse::Routes(words::RouteResponse::Kept(kept))) => kept.into(),
                         Ok(_) | Err(_) => Outcome::Unavailable,
                     }
                 },
@@ -207,33 +214,33 @@ impl Routing {
             if outcome != Outcome::Unavailable || Instant::now() >= until {
                 return outcome;
             }
-            drop(time::timeout(AGAIN_AFTER, changes.changed()).await);
+            drop(time::timeout(RETRY_DELAY, changes.changed()).await);
         }
     }
 
-    /// Keeps a message whose topic this node owns.
-    fn retain_here(self: &Arc<Self>, message: &Message, patience: Patience) -> Pending {
-        let shard = ShardId::of(&message.topic, self.common.ledger.shards());
-        if !self.is_served(&self.routes.homes(), shard) {
-            return Pending::Ready(Outcome::Unavailable); // what is kept is not all known here yet
+    /// Stores a retained message whose topic this node owns.
+    fn retain_local(self: &Arc<Self>, message: &Message, patience: RetryPolicy) -> Pending {
+        let shard = ShardId::for_key(&message.topic, self.common.ledger.shards());
+        if !self.is_served(&self.routes.loaded_shards(), shard) {
+            return Pending::Ready(Outcome::Unavailable); // The shard's retained messages are not loaded yet.
         }
         self.retain(message, patience)
             .unwrap_or(Pending::Ready(Outcome::QuotaExceeded))
     }
 
-    /// Keeps a message for another node.
-    pub(in crate::broker) fn keep_for(
+    /// Handles another node's request to store a retained message.
+    pub(in crate::broker) fn handle_retain(
         self: &Arc<Self>,
         message: &Message,
         is_patient: bool,
-    ) -> BoxFuture<'static, Result<words::Reply, String>> {
-        let kept = self.retain_here(message, Patience::of(is_patient));
-        Box::pin(async move { Ok(words::Reply::Kept(kept.outcome().await.into())) })
+    ) -> BoxFuture<'static, Result<words::RouteResponse, String>> {
+        let kept = self.retain_local(message, RetryPolicy::from_retry_flag(is_patient));
+        Box::pin(async move { Ok(words::RouteResponse::Kept(kept.outcome().await.into())) })
     }
 
     /// Retained messages of some shards, in the order of their topics.
-    pub(in crate::broker) fn retained_page(&self, asked: &PageAsk) -> RetainedPage {
-        let is_here = |shard: &ShardId| self.is_served(&self.routes.homes(), *shard);
+    pub(in crate::broker) fn retained_page(&self, asked: &RetainedPageRequest) -> RetainedPage {
+        let is_here = |shard: &ShardId| self.is_served(&self.routes.loaded_shards(), *shard);
         let mut page = RetainedPage::default();
         let Ok(filter) = Filter::parse(&asked.filter, &Limits::default()) else {
             return page;
@@ -252,7 +259,7 @@ impl Routing {
                 page.next = reached;
                 break;
             }
-            if asked.shards.contains(&ShardId::of(&topic, shards)) {
+            if asked.shards.contains(&ShardId::for_key(&topic, shards)) {
                 let message = if asked.committed {
                     self.retained.get(&topic, moment)
                 } else {
@@ -265,54 +272,57 @@ impl Routing {
             }
             reached = Some(topic);
         }
-        // after the page is made: a node that lost a shard meanwhile does not answer for it
+        // Check after reading, so that a shard lost meanwhile is not included.
         let refused = asked.shards.iter().filter(|shard| !is_here(shard));
         page.refused = refused.copied().collect();
         if !page.refused.is_empty() {
-            page.messages
-                .retain(|message| !page.refused.contains(&ShardId::of(&message.topic, shards)));
+            page.messages.retain(|message| {
+                !page
+                    .refused
+                    .contains(&ShardId::for_key(&message.topic, shards))
+            });
         }
         page
     }
 
     /// Asks a node, maybe this one, for a page.
-    pub(in crate::broker) fn ask_page(
+    pub(in crate::broker) fn request_page(
         &self,
         node: NodeId,
-        asked: PageAsk,
+        asked: RetainedPageRequest,
     ) -> BoxFuture<'static, Option<RetainedPage>> {
         if node == self.common.nodes.me() {
             let page = self.retained_page(&asked);
             return Box::pin(std::future::ready(Some(page)));
         }
-        let ask = Ask::Routes(words::Ask::RetainedPage(asked));
-        let answer = self.common.peers.ask(node, ask, WITHIN);
+        let ask = PeerRequest::Routes(words::RouteRequest::RetainedPage(asked));
+        let answer = self.common.peers.request(node, ask, FORWARD_TIMEOUT);
         Box::pin(async move {
             match answer.await {
-                Ok(Reply::Routes(words::Reply::RetainedPage(page))) => Some(page),
+                Ok(PeerResponse::Routes(words::RouteResponse::RetainedPage(page))) => Some(page),
                 Ok(_) | Err(_) => None,
             }
         })
     }
 }
 
-/// The question to keep a message, with the connection it came through.
-fn retain(message: Arc<Message>, is_patient: bool) -> words::Ask {
-    match message.came_through() {
-        Some(epoch) => words::Ask::RetainFrom {
+/// Builds the request to store a message, with its publisher's epoch.
+fn build_retain_request(message: Arc<Message>, is_patient: bool) -> words::RouteRequest {
+    match message.publisher_epoch() {
+        Some(epoch) => words::RouteRequest::RetainFrom {
             message,
             is_patient,
             epoch,
         },
-        None => words::Ask::Retain {
+        None => words::RouteRequest::Retain {
             message,
             is_patient,
         },
     }
 }
 
-/// Sees to the messages of one topic until none waits.
-async fn serve(routing: Weak<Routing>, topic: String) {
+/// Stores and routes a topic's messages until its queue is empty.
+async fn drain_topic(routing: Weak<Routing>, topic: String) {
     loop {
         let Some(routing) = routing.upgrade() else {
             return;
@@ -323,24 +333,25 @@ async fn serve(routing: Weak<Routing>, topic: String) {
         let mut kept = Outcome::NoMatch;
         if message.retain {
             kept = Arc::clone(&routing)
-                .keep_there(message.clone(), patience)
+                .retain_at_owner(message.clone(), patience)
                 .await;
         }
-        // as with an owner that is here: what cannot be kept for want of room is refused whole, if it will be said again
+        // As with a local owner, a message over the quota is not delivered either if its publisher
+        // will resend it.
         let is_full = kept == Outcome::QuotaExceeded;
-        let pending = if is_full && !is_said_once(&message, patience) {
+        let pending = if is_full && !is_never_resent(&message, patience) {
             Pending::Ready(kept)
         } else {
             if is_full {
-                routing.common.cannot_keep(&message);
+                routing.common.report_not_retained(&message);
             }
-            routing.route_on(message, patience, Pending::Ready(kept))
+            routing.fan_out(message, patience, Pending::Ready(kept))
         };
         let (settler, goes_on) = routing.routes.topics.done(&topic);
         if let Some(settler) = settler {
             drop(start(Box::pin(async move {
                 let outcome = pending.outcome().await;
-                settler.settle(outcome);
+                settler.complete(outcome);
                 outcome
             })));
         }
@@ -357,8 +368,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_waits_to_be_kept_is_bounded_in_bytes() {
-        let topics = Topics::default();
+    fn pending_retained_writes_are_bounded_in_bytes() {
+        let topics = TopicQueues::default();
         let add = |number: usize| {
             let message = Message::from_cluster(
                 format!("topic/{}", number % 7),
@@ -366,12 +377,15 @@ mod tests {
                 Qos::AtLeastOnce,
                 Timestamp::default(),
             );
-            !matches!(topics.add(message, Patience::Never), Added::Full(_))
+            !matches!(topics.add(message, RetryPolicy::Never), Added::Full(_))
         };
         let taken = (0..100).filter(|number| add(*number)).count();
         assert!((60..64).contains(&taken), "{taken}");
         let (settler, _) = topics.done("topic/0");
         assert!(settler.is_some());
-        assert!(add(100) && !add(101), "room for one when one is done");
+        assert!(
+            add(100) && !add(101),
+            "completing one message frees one place"
+        );
     }
 }

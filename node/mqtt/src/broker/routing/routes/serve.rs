@@ -1,4 +1,4 @@
-//! A message that another node hands over for sessions of this one.
+//! Delivers messages that other nodes forward to this node's sessions.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use umbel_core::{
     topic::device_scope,
 };
 
-use super::{Homes, dedup::Name};
+use super::{LoadedShards, dedup::DedupKey};
 use crate::broker::{
-    peers::routes::{Deliver, Delivered, Dest, Own, Reply},
-    retry::Patience,
+    peers::routes::{Deliver, DeliveryOutcome, Dest, OwnTopicScope, RouteResponse},
+    retry::RetryPolicy,
     routing::{
         Routing,
         router::{Choice, Scope, Shards},
@@ -20,61 +20,61 @@ use crate::broker::{
     ticket::{Outcome, Pending},
 };
 
-/// What becomes of it.
-struct Served {
+/// The outcome for each class of recipients.
+struct PendingDelivery {
     others: Pending,
     own: Pending,
     shards: Vec<(ShardId, Pending)>,
 }
 
-/// Which part of a shard a message is for, and whether it came before.
-enum Part {
-    /// Not yet: it is to be delivered.
+/// The deduplication result for one shard.
+enum DedupResult {
+    /// New, and must be delivered.
     Fresh,
-    /// It came before, or it cannot be delivered here.
+    /// A duplicate, or not deliverable on this node.
     Known(Pending),
 }
 
-/// Where a device hears its own topics.
+/// The location of a device's subscriptions to its own topics.
 #[derive(Default)]
-struct OwnPlace {
-    /// Its shard, if this node delivers as its owner.
+struct OwnTopicRoute {
+    /// The device's shard, if this node delivers as its owner.
     shard: Option<ShardId>,
-    /// A clean session of this node.
+    /// Deliver to a local clean session.
     is_here: bool,
-    /// The node of its connection, if it is another.
+    /// The device's gateway, if it is another node.
     gateway: Option<NodeId>,
 }
 
 impl Routing {
-    /// Delivers for another node. Everything has its place when this returns.
-    pub(in crate::broker) fn deliver_for(
+    /// Delivers a forwarded message. Everything is enqueued before this returns.
+    pub(in crate::broker) fn handle_deliver(
         self: &Arc<Self>,
         from: NodeId,
         deliver: &Deliver,
-    ) -> BoxFuture<'static, Result<Reply, String>> {
+    ) -> BoxFuture<'static, Result<RouteResponse, String>> {
         let served = self.serve_delivery(from, deliver);
         Box::pin(async move { Ok(served.reply().await) })
     }
 
-    fn serve_delivery(self: &Arc<Self>, from: NodeId, deliver: &Deliver) -> Served {
+    fn serve_delivery(self: &Arc<Self>, from: NodeId, deliver: &Deliver) -> PendingDelivery {
         let is_named = deliver.message.qos > Qos::AtMostOnce;
         let sessions = (from, deliver.id, false);
         let device = (from, deliver.id, true);
         let (mut known, mut fresh) = (Vec::new(), Vec::new());
-        let homes = self.routes.homes();
+        let homes = self.routes.loaded_shards();
         for shard in &deliver.shards {
-            match self.part(&homes, *shard, (&sessions, is_named)) {
-                Part::Fresh => fresh.push(*shard),
-                Part::Known(pending) => known.push((*shard, pending)),
+            match self.deduplicate(&homes, *shard, (&sessions, is_named)) {
+                DedupResult::Fresh => fresh.push(*shard),
+                DedupResult::Known(pending) => known.push((*shard, pending)),
             }
         }
         let mut own = Pending::Ready(Outcome::NoMatch);
-        let place = match self.own_place(&homes, deliver, &device) {
+        let place = match self.own_topic_route(&homes, deliver, &device) {
             Ok(place) => place,
             Err(pending) => {
                 own = pending;
-                OwnPlace::default()
+                OwnTopicRoute::default()
             },
         };
         let scope = Scope {
@@ -83,9 +83,10 @@ impl Routing {
             own_clean: place.is_here,
             own_durable: place.shard.is_some(),
         };
-        let patience = Patience::of(deliver.is_patient);
-        let (matched, committed) = self.deliver_here(&deliver.message, &scope, patience);
-        // a node that does not own the shard any more, or has it anew, may not even say that nobody is there
+        let patience = RetryPolicy::from_retry_flag(deliver.is_patient);
+        let (matched, committed) = self.deliver_local(&deliver.message, &scope, patience);
+        // A node that lost or just regained the shard must not even report that there are no
+        // subscribers.
         let of = |shard: ShardId| {
             if !self.is_served(&homes, shard) {
                 return Pending::Ready(Outcome::Unavailable);
@@ -95,7 +96,7 @@ impl Routing {
                 all.and(one.clone())
             })
         };
-        let remember = |shard: ShardId, name: Name, outcome: &Pending| {
+        let remember = |shard: ShardId, name: DedupKey, outcome: &Pending| {
             if is_named {
                 let dest = Dest::Shard(shard);
                 self.routes.recent.remember(dest, name, outcome.clone());
@@ -109,20 +110,25 @@ impl Routing {
         if let Some(shard) = place.shard {
             own = of(shard);
             if let Some(node) = place.gateway {
-                own = own.and(self.pass_on(node, &deliver.message, patience));
+                own = own.and(self.forward_to_gateway(node, &deliver.message, patience));
             }
             remember(shard, device, &own);
         }
-        Served {
+        PendingDelivery {
             others: Pending::Ready(matched),
             own,
             shards: known,
         }
     }
 
-    fn part(&self, homes: &Homes, shard: ShardId, (name, is_named): (&Name, bool)) -> Part {
+    fn deduplicate(
+        &self,
+        homes: &LoadedShards,
+        shard: ShardId,
+        (name, is_named): (&DedupKey, bool),
+    ) -> DedupResult {
         if !self.is_served(homes, shard) {
-            return Part::Known(Pending::Ready(Outcome::Unavailable));
+            return DedupResult::Known(Pending::Ready(Outcome::Unavailable));
         }
         match self
             .routes
@@ -130,13 +136,13 @@ impl Routing {
             .outcome(Dest::Shard(shard), name)
             .filter(|_| is_named)
         {
-            Some(known) => Part::Known(known),
-            None => Part::Fresh,
+            Some(known) => DedupResult::Known(known),
+            None => DedupResult::Fresh,
         }
     }
 
-    /// Whether sessions that end with their connections have not had a message yet. It comes again when its answer was lost.
-    fn is_first(&self, deliver: &Deliver, name: Name) -> bool {
+    /// Returns whether the message is new for clean sessions. A lost response causes a retry.
+    fn is_first(&self, deliver: &Deliver, name: DedupKey) -> bool {
         if deliver.message.qos == Qos::AtMostOnce {
             return true;
         }
@@ -148,46 +154,48 @@ impl Routing {
         is_first
     }
 
-    /// Where the device is that a topic belongs to, or what became of the message when it came before.
-    fn own_place(
+    /// Locates the topic's device. For a duplicate or an unserved shard, returns the outcome as the
+    /// error.
+    fn own_topic_route(
         &self,
-        homes: &Homes,
+        homes: &LoadedShards,
         deliver: &Deliver,
-        name: &Name,
-    ) -> Result<OwnPlace, Pending> {
+        name: &DedupKey,
+    ) -> Result<OwnTopicRoute, Pending> {
         match deliver.own {
-            Own::None => return Ok(OwnPlace::default()),
-            Own::Here => {
-                return Ok(OwnPlace {
+            OwnTopicScope::None => return Ok(OwnTopicRoute::default()),
+            OwnTopicScope::Here => {
+                return Ok(OwnTopicRoute {
                     is_here: self.is_first(deliver, *name),
-                    ..OwnPlace::default()
+                    ..OwnTopicRoute::default()
                 });
             },
-            Own::Everywhere => {},
+            OwnTopicScope::Everywhere => {},
         }
         let Some(device) = device_scope(&deliver.message.topic) else {
-            return Ok(OwnPlace::default());
+            return Ok(OwnTopicRoute::default());
         };
         let client = ClientId::from(device);
         let shard = self.common.shard_of(&client);
         let is_named = deliver.message.qos > Qos::AtMostOnce;
-        if let Part::Known(pending) = self.part(homes, shard, (name, is_named)) {
+        if let DedupResult::Known(pending) = self.deduplicate(homes, shard, (name, is_named)) {
             return Err(pending);
         }
         let node = self.gateway_of(&client);
-        Ok(OwnPlace {
+        Ok(OwnTopicRoute {
             shard: Some(shard),
             is_here: node == Some(self.routes.me),
             gateway: node.filter(|node| *node != self.routes.me),
         })
     }
 
-    /// A message to the sessions of this node that are meant: whether there are any, and the rows of the durable ones.
-    fn deliver_here(
+    /// Delivers to the local sessions in `scope`. Returns whether any matched, and the commits of
+    /// the durable ones.
+    fn deliver_local(
         &self,
         message: &Arc<Message>,
         scope: &Scope<'_>,
-        patience: Patience,
+        patience: RetryPolicy,
     ) -> (Outcome, Vec<(ShardId, Pending)>) {
         let publisher = message.publisher.as_ref();
         let receivers = self
@@ -200,19 +208,19 @@ impl Routing {
         };
         let mut batch = self.batch(patience);
         for receiver in receivers {
-            self.give(message, receiver, &mut batch);
+            self.enqueue_for(message, receiver, &mut batch);
         }
         (matched, batch.commit_each())
     }
 }
 
-impl Served {
-    async fn reply(self) -> Reply {
+impl PendingDelivery {
+    async fn reply(self) -> RouteResponse {
         let mut shards = Vec::with_capacity(self.shards.len());
         for (shard, pending) in self.shards {
             shards.push((shard, pending.outcome().await.into()));
         }
-        Reply::Delivered {
+        RouteResponse::Delivered {
             others: self.others.outcome().await.into(),
             own: self.own.outcome().await.into(),
             shards,
@@ -220,19 +228,19 @@ impl Served {
     }
 }
 
-impl From<Delivered> for Outcome {
-    fn from(delivered: Delivered) -> Self {
+impl From<DeliveryOutcome> for Outcome {
+    fn from(delivered: DeliveryOutcome) -> Self {
         match delivered {
-            Delivered::Done { matched: true } => Self::Done,
-            Delivered::Done { matched: false } => Self::NoMatch,
-            Delivered::QuotaExceeded => Self::QuotaExceeded,
-            Delivered::TooLarge => Self::TooLarge,
-            Delivered::Unavailable => Self::Unavailable,
+            DeliveryOutcome::Done { matched: true } => Self::Done,
+            DeliveryOutcome::Done { matched: false } => Self::NoMatch,
+            DeliveryOutcome::QuotaExceeded => Self::QuotaExceeded,
+            DeliveryOutcome::TooLarge => Self::TooLarge,
+            DeliveryOutcome::Unavailable => Self::Unavailable,
         }
     }
 }
 
-impl From<Outcome> for Delivered {
+impl From<Outcome> for DeliveryOutcome {
     fn from(outcome: Outcome) -> Self {
         match outcome {
             Outcome::Done => Self::Done { matched: true },

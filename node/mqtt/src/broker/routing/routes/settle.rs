@@ -1,4 +1,4 @@
-//! What became of a message with those who were to have it, and what is tried again.
+//! Collects the delivery outcomes of a message and retries the failed parts.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,53 +11,53 @@ use umbel_core::{
 use umbel_storage::PeerError;
 
 use super::{
-    forward::Part,
-    lanes::{Letter, Pieces},
+    forward::NodeRecipients,
+    lanes::{Envelope, Recipients},
 };
 use crate::broker::{
     metrics::{self, Forwarded},
     peers::{
-        Reply,
-        routes::{self as words, Delivered, Own},
+        PeerResponse,
+        routes::{self as words, DeliveryOutcome, OwnTopicScope},
     },
     routing::Routing,
     ticket::{Outcome, Pending},
 };
 
-/// What was proposed on this node.
+/// The proposals made on this node.
 #[derive(Debug, Default)]
-pub(super) struct Kept {
+pub(super) struct LocalCommits {
     /// The rows of a message, by shard.
     pub(super) rows: Vec<(ShardId, Pending)>,
-    /// The shard in which there is one for the device the topic belongs to.
+    /// The shard with a row for the topic's own device.
     pub(super) own: Option<ShardId>,
 }
 
-/// A part that was handed over.
-pub(super) struct Flight {
+/// An in-flight delivery to another node.
+pub(super) struct RemoteDelivery {
     pub(super) node: NodeId,
-    pub(super) part: Part,
-    pub(super) answer: BoxFuture<'static, Result<Reply, PeerError>>,
+    pub(super) part: NodeRecipients,
+    pub(super) answer: BoxFuture<'static, Result<PeerResponse, PeerError>>,
 }
 
-/// What has to be tried again.
+/// The recipients to retry, by shard.
 #[derive(Default)]
-struct Failed(BTreeMap<ShardId, Pieces>);
+struct Failed(BTreeMap<ShardId, Recipients>);
 
 impl Failed {
-    fn add(&mut self, shard: ShardId, pieces: Pieces) {
+    fn add(&mut self, shard: ShardId, pieces: Recipients) {
         *self.0.entry(shard).or_default() |= pieces;
     }
 }
 
 impl Routing {
-    /// Waits until everybody has the message. What a shard's owner could not take goes where the shard goes, at once: it has
-    /// to have its place there before later messages do, whoever else is slow.
-    pub(super) async fn settle_parts(
+    /// Waits for all deliveries. A part that an owner rejects is queued for retry immediately,
+    /// without waiting for slower parts, so that it stays ahead of later messages.
+    pub(super) async fn await_deliveries(
         self: Arc<Self>,
-        letter: &Letter,
-        kept: Kept,
-        flights: Vec<Flight>,
+        letter: &Envelope,
+        kept: LocalCommits,
+        flights: Vec<RemoteDelivery>,
     ) -> Outcome {
         let device = device_scope(&letter.message.topic).map(ClientId::from);
         let own_shard = device.map(|client| self.common.shard_of(&client));
@@ -69,34 +69,36 @@ impl Routing {
                 let mut outcome = pending.outcome().await;
                 if outcome == Outcome::Unavailable {
                     outcome = Outcome::NoMatch;
-                    failed.add(shard, Pieces::SESSIONS);
+                    failed.add(shard, Recipients::SESSIONS);
                     if own == Some(shard) {
-                        failed.add(shard, Pieces::OWN);
+                        failed.add(shard, Recipients::OWN);
                     }
                 }
                 outcome.and(routing.try_again(letter, failed).await)
             }
         });
-        let flights = flights.into_iter().map(|Flight { node, part, answer }| {
-            let routing = &self;
-            async move {
-                let mut failed = Failed::default();
-                let answer = answer.await;
-                let is_lost = answer.is_err() && !part.volatile().is_none();
-                let mut outcome = judge(&part, answer, &mut failed, own_shard);
-                if is_lost {
-                    outcome = outcome.and(routing.wait_for_node(node, part.volatile(), letter));
+        let flights = flights
+            .into_iter()
+            .map(|RemoteDelivery { node, part, answer }| {
+                let routing = &self;
+                async move {
+                    let mut failed = Failed::default();
+                    let answer = answer.await;
+                    let is_lost = answer.is_err() && !part.volatile().is_none();
+                    let mut outcome = evaluate_response(&part, answer, &mut failed, own_shard);
+                    if is_lost {
+                        outcome = outcome.and(routing.wait_for_node(node, part.volatile(), letter));
+                    }
+                    outcome.and(routing.try_again(letter, failed).await)
                 }
-                outcome.and(routing.try_again(letter, failed).await)
-            }
-        });
+            });
         let (rows, flights) = tokio::join!(join_all(rows), join_all(flights));
         let all = rows.into_iter().chain(flights);
         all.fold(Outcome::NoMatch, Outcome::and)
     }
 
-    async fn try_again(&self, letter: &Letter, failed: Failed) -> Outcome {
-        // all of them first: each takes its place before those that come later
+    async fn try_again(&self, letter: &Envelope, failed: Failed) -> Outcome {
+        // Queue all parts before awaiting any, to keep them ahead of later messages.
         let waiting: Vec<Pending> = failed
             .0
             .into_iter()
@@ -110,16 +112,16 @@ impl Routing {
     }
 }
 
-/// What an answer means; what has to be tried again is added to `failed`.
-fn judge(
-    part: &Part,
-    answer: Result<Reply, PeerError>,
+/// Returns the outcome of a response, and adds the parts to retry to `failed`.
+fn evaluate_response(
+    part: &NodeRecipients,
+    answer: Result<PeerResponse, PeerError>,
     failed: &mut Failed,
     own_shard: Option<ShardId>,
 ) -> Outcome {
     let mut outcome = Outcome::NoMatch;
     let mut is_taken = true;
-    if let Ok(Reply::Routes(words::Reply::Delivered {
+    if let Ok(PeerResponse::Routes(words::RouteResponse::Delivered {
         others,
         own,
         shards,
@@ -127,17 +129,17 @@ fn judge(
     {
         outcome = outcome.and(others.into());
         for (shard, delivered) in shards {
-            if delivered == Delivered::Unavailable {
+            if delivered == DeliveryOutcome::Unavailable {
                 is_taken = false;
-                failed.add(shard, Pieces::SESSIONS);
+                failed.add(shard, Recipients::SESSIONS);
             } else {
                 outcome = outcome.and(delivered.into());
             }
         }
         match (own, own_shard) {
-            (Delivered::Unavailable, Some(shard)) => {
+            (DeliveryOutcome::Unavailable, Some(shard)) => {
                 is_taken = false;
-                failed.add(shard, Pieces::OWN);
+                failed.add(shard, Recipients::OWN);
             },
             (own, _) => outcome = outcome.and(own.into()),
         }
@@ -150,10 +152,10 @@ fn judge(
     }
     metrics::forwarded(Forwarded::Lost);
     for shard in &part.shards {
-        failed.add(*shard, Pieces::SESSIONS);
+        failed.add(*shard, Recipients::SESSIONS);
     }
-    if let Some(shard) = own_shard.filter(|_| part.own == Own::Everywhere) {
-        failed.add(shard, Pieces::OWN);
+    if let Some(shard) = own_shard.filter(|_| part.own == OwnTopicScope::Everywhere) {
+        failed.add(shard, Recipients::OWN);
     }
     outcome
 }

@@ -1,10 +1,12 @@
-//! What the sessions of other nodes want.
+//! The routing table of remote subscriptions.
 //!
-//! Pure: no clock, no task, no link. One entry per filter and destination, whoever and however many want it there. What a
-//! node said of itself is forgotten when it is known to have been started again, or [given up](Table::forget); what was said of a shard stays until its next owner has said everything anew, so a
-//! message for a durable session finds its way (or waits for it) while the shard has no owner.
+//! This is a pure state machine with one entry per filter and destination. A node's entries are
+//! removed when it restarts or is [abandoned](RouteTable::forget). A shard's entries stay until its
+//! next owner has sent a full snapshot, so messages for durable sessions are still routed or queued
+//! while the shard has no owner.
 //!
-//! Of a destination that has not said everything yet it is not known what it wants: it is *blind*, and gets every message.
+//! A destination without a complete snapshot is *blind*: its filters are unknown, so it gets every
+//! message.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +14,16 @@ use umbel_core::{
     ids::{NodeId, ShardId, Term},
     topic::{Filter, Group, Limits, Match, Trie},
 };
-use umbel_storage::{Boot, Peer, Reach};
+use umbel_storage::{Boot, Peer, Reachability};
 
-use crate::broker::peers::routes::{Advertisement, Dest, Item};
+use crate::broker::peers::routes::{Advertisement, Dest, RouteUpdate};
 
-/// Counts how often everything was said anew, over all destinations.
+/// Counts snapshots over all destinations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Generation(u32);
 
 #[derive(Clone, Copy, Debug)]
-struct Wanted(Generation);
+struct DirectEntry(Generation);
 
 #[derive(Clone, Debug)]
 struct Member {
@@ -30,24 +32,24 @@ struct Member {
     filter: Filter,
 }
 
-/// How much of one node's stream was heard.
+/// The last received position in a node's stream.
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct StreamPosition {
     boot: Boot,
     stream: u64,
     sequence: u64,
 }
 
-/// What is known of one destination.
+/// The state of one destination.
 #[derive(Clone, Copy, Debug)]
 struct Source {
-    /// Who speaks for it.
+    /// The node that advertises it.
     from: NodeId,
     term: Term,
     generation: Generation,
-    /// Everything was said once.
+    /// A full snapshot has been received.
     is_complete: bool,
-    /// Everything is being said anew.
+    /// A snapshot is in progress.
     is_open: bool,
     /// There were too many filters to keep: it gets every message.
     is_coarse: bool,
@@ -56,7 +58,7 @@ struct Source {
     fresh: usize,
 }
 
-/// A shared group that a topic hits, and where its members are.
+/// A matching shared subscription, and a destination with members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) filter: Filter,
@@ -64,46 +66,45 @@ pub(crate) struct Candidate {
     pub(crate) connected: bool,
 }
 
-/// Who elsewhere wants a message.
+/// The remote destinations of a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Found {
-    /// Each once.
+pub(crate) struct RemoteMatches {
+    /// Without duplicates.
     pub(crate) dests: Vec<Dest>,
-    /// In no order.
+    /// Unordered.
     pub(crate) shared: Vec<Candidate>,
 }
 
-/// See the module.
 #[derive(Debug)]
-pub(in crate::broker) struct Table {
+pub(in crate::broker) struct RouteTable {
     me: NodeId,
     shards: u16,
     entries_max: usize,
-    direct: Trie<Dest, Wanted>,
+    direct: Trie<Dest, DirectEntry>,
     shared: Trie<Dest, Member>,
     sources: BTreeMap<Dest, Source>,
-    heard: BTreeMap<NodeId, Heard>,
+    heard: BTreeMap<NodeId, StreamPosition>,
     /// Connected nodes.
     connected: Vec<NodeId>,
-    /// Nodes that are gone, and may come back with the connections they had. Members of shared groups there get nothing.
+    /// Nodes that count as dead but may return with their connections. Their shared subscription
+    /// members get no messages.
     gone: Vec<NodeId>,
-    /// See the module.
+    /// Destinations that get every message.
     blind: Vec<Dest>,
     generation: Generation,
-    /// How many shards went from here to other nodes.
+    /// Number of times that a shard left this node.
     losses: u64,
 }
 
-/// What came of a message of a stream.
+/// The result of applying an advertisement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Applied {
-    /// It counts.
     Yes,
-    /// One before it is missing.
+    /// An earlier advertisement is missing.
     Missed,
 }
 
-impl Table {
+impl RouteTable {
     pub(super) fn new(me: NodeId, shards: u16, entries_max: usize) -> Self {
         let mut table = Self {
             me,
@@ -119,27 +120,27 @@ impl Table {
             generation: Generation::default(),
             losses: 0,
         };
-        table.look_around();
+        table.update_blind();
         table
     }
 
-    /// How many entries there are.
     pub(super) const fn len(&self) -> usize {
         self.direct.subscribers() + self.shared.subscribers()
     }
 
-    /// How many shards went from here: who found nobody there while this changed has to look again.
+    /// Returns how often a shard left this node. If the value changed during a lookup, repeat the
+    /// lookup.
     pub(in crate::broker) const fn losses(&self) -> u64 {
         self.losses
     }
 
-    /// How many destinations get every message.
+    /// Counts the destinations that get every message.
     pub(super) const fn blind(&self) -> usize {
         self.blind.len()
     }
 
-    /// Who elsewhere wants a message. No allocation when nobody does.
-    pub(in crate::broker) fn find(&self, topic: &str, found: &mut Found) {
+    /// Finds the remote destinations of a topic. Does not allocate if there are none.
+    pub(in crate::broker) fn find(&self, topic: &str, found: &mut RemoteMatches) {
         found.dests.extend_from_slice(&self.blind);
         self.direct.for_each_match(topic, |hit| {
             if let Match::Direct(dest, _) = hit
@@ -160,7 +161,8 @@ impl Table {
         });
     }
 
-    /// Where the members of a shared group are, and how many of them are connected there.
+    /// Returns the destinations of a shared subscription, each with 1 if a member is connected
+    /// there.
     pub(in crate::broker) fn members(&self, filter: &Filter) -> impl Iterator<Item = (Dest, u32)> {
         let members = self.shared.group(filter).into_iter().flat_map(Group::iter);
         let there = members.filter(|(dest, _)| !self.is_gone(dest));
@@ -171,13 +173,13 @@ impl Table {
         matches!(dest, Dest::Node(node) if self.gone.contains(node))
     }
 
-    /// The life of a node, as it was last heard of.
+    /// Returns a node's last advertised incarnation.
     pub(in crate::broker) fn boot_of(&self, node: NodeId) -> Option<Boot> {
         self.heard.get(&node).map(|heard| heard.boot)
     }
 
-    /// Whether every destination has said everything that is wanted there.
-    pub(in crate::broker) fn is_whole(&self) -> bool {
+    /// Returns whether every destination has sent a full snapshot.
+    pub(in crate::broker) fn is_complete(&self) -> bool {
         let is_complete = |dest| {
             self.sources
                 .get(dest)
@@ -186,16 +188,16 @@ impl Table {
         self.blind.iter().all(is_complete)
     }
 
-    /// Whether anybody elsewhere wants messages of a topic, or may.
-    pub(super) fn is_wanted(&self, topic: &str) -> bool {
+    /// Returns whether the topic may have a remote subscriber.
+    pub(super) fn has_subscribers(&self, topic: &str) -> bool {
         let mut wanted = !self.blind.is_empty();
         self.direct.for_each_match(topic, |_| wanted = true);
         self.shared.for_each_match(topic, |_| wanted = true);
         wanted
     }
 
-    /// The other nodes are like this now.
-    pub(super) fn peers(&mut self, peers: &[Peer]) {
+    /// Applies the current membership.
+    pub(super) fn update_peers(&mut self, peers: &[Peer]) {
         let alive = |node: &NodeId, boot: Boot| {
             let mut there = peers.iter().filter(|peer| peer.node == *node);
             there.any(|peer| peer.boot.is_none_or(|now| now <= boot))
@@ -207,20 +209,21 @@ impl Table {
             .map(|(node, _)| *node)
             .collect();
         self.forget_all(&dead);
-        let those = |reach: Reach| {
+        let those = |reach: Reachability| {
             let them = peers.iter().filter(move |peer| peer.reach == reach);
             them.map(|peer| peer.node).collect()
         };
-        self.connected = those(Reach::Connected);
-        self.gone = those(Reach::Gone);
-        self.look_around();
+        self.connected = those(Reachability::Connected);
+        self.gone = those(Reachability::Gone);
+        self.update_blind();
     }
 
-    /// Forgets what a node said in this life. It is told so when it next speaks.
+    /// Removes the filters of one incarnation of a node. Its next advertisement is rejected as a
+    /// gap.
     pub(super) fn forget(&mut self, node: NodeId, boot: Boot) {
         if self.boot_of(node) == Some(boot) {
             self.forget_all(&[node]);
-            self.look_around();
+            self.update_blind();
         }
     }
 
@@ -236,10 +239,10 @@ impl Table {
         }
     }
 
-    /// The sessions of this shard are homed on this node, in this term: its router knows what they want.
+    /// Records that this node loaded a shard in `term`, so the local router has its subscriptions.
     pub(super) fn gained(&mut self, shard: ShardId, term: Term) {
         let dest = Dest::Shard(shard);
-        // who has it by now has spoken already: this node took too long over its rows
+        // Recovery took so long that a newer owner has already advertised.
         if self
             .sources
             .get(&dest)
@@ -260,10 +263,11 @@ impl Table {
             self.direct.retain(|held, _| *held != dest);
             self.shared.retain(|held, _| *held != dest);
         }
-        self.look_around();
+        self.update_blind();
     }
 
-    /// Another node has the shard now, or will. Until it has said what is wanted there, it is what was wanted here.
+    /// Records that a shard left this node. Its current filters apply until the next owner
+    /// advertises.
     pub(super) fn lost<'a>(
         &mut self,
         shard: ShardId,
@@ -278,12 +282,12 @@ impl Table {
         for (filter, connected) in wanted {
             self.put(self.me, dest, filter.as_str(), connected);
         }
-        self.look_around();
+        self.update_blind();
     }
 
-    /// Takes a message of a stream.
-    pub(super) fn hear(&mut self, from: NodeId, said: &Advertisement) -> Applied {
-        let now = Heard {
+    /// Applies an advertisement.
+    pub(super) fn apply(&mut self, from: NodeId, said: &Advertisement) -> Applied {
+        let now = StreamPosition {
             boot: said.boot,
             stream: said.stream,
             sequence: said.sequence,
@@ -292,7 +296,7 @@ impl Table {
         let place = before.map(|heard| (heard.boot, heard.stream, heard.sequence));
         let follows = match place {
             Some((boot, stream, _)) if (boot, stream) > (now.boot, now.stream) => {
-                return Applied::Missed; // of a life or a stream that is over
+                return Applied::Missed; // From an old incarnation or stream.
             },
             Some((boot, stream, sequence)) if (boot, stream) == (now.boot, now.stream) => {
                 if now.sequence < sequence {
@@ -308,26 +312,26 @@ impl Table {
         self.heard.insert(from, now);
         let mut is_closed = false;
         for item in &said.items {
-            is_closed |= self.take(from, item);
+            is_closed |= self.apply_update(from, item);
         }
         if is_closed {
             self.sweep();
-            self.look_around();
+            self.update_blind();
         }
         Applied::Yes
     }
 
-    /// True when something was said to the end.
-    fn take(&mut self, from: NodeId, item: &Item) -> bool {
+    /// Applies one update. Returns true if it completes a snapshot.
+    fn apply_update(&mut self, from: NodeId, item: &RouteUpdate) -> bool {
         match item {
-            Item::Open { dest, term } => self.open(from, *dest, *term),
-            Item::Put {
+            RouteUpdate::Open { dest, term } => self.open(from, *dest, *term),
+            RouteUpdate::Put {
                 dest,
                 filter,
                 connected,
             } => self.put(from, *dest, filter, *connected),
-            Item::Remove { dest, filter } => self.remove(from, *dest, filter),
-            Item::Close { dest, term } => {
+            RouteUpdate::Remove { dest, filter } => self.remove(from, *dest, filter),
+            RouteUpdate::Close { dest, term } => {
                 let source = self.sources.get_mut(dest);
                 if let Some(source) = source.filter(|source| source.is_of(from, *term)) {
                     source.is_complete = true;
@@ -345,9 +349,10 @@ impl Table {
         }
         let generation = self.next_generation();
         match self.sources.get_mut(&dest) {
-            Some(source) if source.term > term => {}, // it speaks of a time that is over
+            Some(source) if source.term > term => {}, // Outdated term.
             Some(source) => {
-                // what was wanted here is in the router and not in this table: it must hear the rest first
+                // The filters of a local shard are in the router, not in this table, so wait for
+                // the full snapshot.
                 let was_here = source.from == self.me;
                 source.is_complete &= !was_here;
                 source.from = from;
@@ -358,7 +363,7 @@ impl Table {
                 source.fresh = 0;
                 if was_here {
                     self.losses += 1;
-                    self.look_around();
+                    self.update_blind();
                 }
             },
             None => {
@@ -373,7 +378,7 @@ impl Table {
         let Some(source) = self.sources.get_mut(&dest) else {
             return;
         };
-        // a node of a later release may know more of filters than this one: what it cannot read, it cannot judge
+        // A later release may allow filters that this one cannot parse, and thus cannot match.
         let filter = Filter::parse(filter, &Limits::default()).ok();
         let filter = filter.filter(|filter| !is_full || filter.group().is_some());
         let Some(filter) = filter else {
@@ -383,7 +388,7 @@ impl Table {
                     ?dest,
                     "too many topic filters: forwarding all messages to this destination"
                 );
-                self.look_around();
+                self.update_blind();
             }
             return;
         };
@@ -402,7 +407,7 @@ impl Table {
                 .map(|old| old.generation)
         } else {
             self.direct
-                .insert(&filter, dest, Wanted(generation))
+                .insert(&filter, dest, DirectEntry(generation))
                 .map(|old| old.0)
         };
         source.entries += usize::from(before.is_none());
@@ -425,7 +430,7 @@ impl Table {
         source.fresh -= usize::from(removed == Some(source.generation));
     }
 
-    /// Forgets what was not said again.
+    /// Removes entries that the latest snapshot did not repeat.
     fn sweep(&mut self) {
         let is_stale = |source: &Source| !source.is_open && source.entries > source.fresh;
         if !self.sources.values().any(is_stale) {
@@ -447,8 +452,8 @@ impl Table {
         }
     }
 
-    /// Finds out again who is blind.
-    fn look_around(&mut self) {
+    /// Recomputes the blind destinations.
+    fn update_blind(&mut self) {
         let is_seen = |dest: &Dest| {
             let source = self.sources.get(dest);
             source.is_some_and(|source| source.is_complete && !source.is_coarse)

@@ -1,5 +1,5 @@
-//! Shared subscriptions: one member in the whole cluster gets each message. [`umbel_core::share`] has the rule and decides
-//! who is asked next; this asks.
+//! Shared subscriptions: one member in the cluster gets each message. [`umbel_core::share`] selects
+//! the next candidate, and this module sends the offers.
 
 mod receive;
 mod remote_inflight;
@@ -10,70 +10,66 @@ use tokio::time::{self, Instant};
 use umbel_core::{
     ids::NodeId,
     message::{Message, Qos},
-    share::{Answer, Place, Search, Standing, Verdict},
+    share::{MemberPlacement, MemberReadiness, MemberSearch, OfferResult, SearchOutcome},
     topic::Filter,
 };
 use umbel_storage::PeerError;
 
-pub(crate) use self::remote_inflight::Lent;
+pub(crate) use self::remote_inflight::SharedBackups;
 use super::{
     Routing,
     router::Receiver,
-    routes::{Found, Letter, WITHIN},
+    routes::{Envelope, FORWARD_TIMEOUT, RemoteMatches},
 };
 use crate::broker::{
     delivery::Delivery,
-    mailbox::{Delivered, Mailbox},
-    metrics::{self, Drop},
+    mailbox::{EnqueueResult, Mailbox},
+    metrics::{self, DropReason},
     peers::{
-        Ask, Reply, Tell,
+        PeerNotification, PeerRequest, PeerResponse,
         routes::{self as words, Dest, Picked},
     },
-    retry::Patience,
+    retry::RetryPolicy,
     ticket::{Outcome, Pending, start},
 };
 
-/// Before those who may have a member are asked again.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Where members are.
+/// The location of group members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
-    /// On this node.
-    Here,
-    Elsewhere(Dest),
+enum MemberLocation {
+    Local,
+    Remote(Dest),
 }
 
-/// Where the members of a group are, as far as is known.
-struct Seen {
-    places: Vec<Place<At>>,
-    /// How many shards had gone from here when it was looked.
+/// The known locations of a group's members.
+struct MemberLookup {
+    places: Vec<MemberPlacement<MemberLocation>>,
+    /// The table's shard loss counter at the time of the lookup.
     losses: u64,
 }
 
-/// What became of offering a message to members of this node.
-enum Given {
-    /// One took it; durable when this is done.
-    Taken(Pending),
-    /// None has room.
+/// The result of offering a message to local members.
+enum LocalOffer {
+    /// A member accepted the message. It is durable when this completes.
+    Accepted(Pending),
     Full,
-    /// There is none.
-    Nobody,
+    NoMember,
 }
 
 impl Routing {
-    /// Gives a message to one member of each group. What can be done at once is done before this returns. `otherwise` is what
-    /// a group without members comes to: others may have the message.
+    /// Delivers a message to one member of each group, synchronously where possible. A group
+    /// without members yields `otherwise`, the outcome of the other deliveries.
     pub(super) fn share(
         self: &Arc<Self>,
         message: &Arc<Message>,
         filters: Vec<Filter>,
-        patience: Patience,
+        patience: RetryPolicy,
         otherwise: Outcome,
     ) -> Pending {
         let mut all = Pending::Ready(otherwise);
         for filter in filters {
-            let letter = self.letter(message, patience);
+            let letter = self.new_envelope(message, patience);
             if message.qos == Qos::AtMostOnce {
                 all = all.and(Pending::Ready(self.share_at_most_once(&letter, &filter)));
                 continue;
@@ -85,13 +81,13 @@ impl Routing {
                     Outcome::NoMatch => return otherwise,
                     Outcome::Done => {},
                     Outcome::QuotaExceeded | Outcome::TooLarge => {
-                        metrics::dropped(Drop::QueueFull, 1);
-                        let is_told = patience == Patience::Never;
+                        metrics::dropped(DropReason::QueueFull, 1);
+                        let is_told = patience == RetryPolicy::Never;
                         if !(is_told && routing.has_connected_member(&filter)) {
                             return Outcome::Done; // as with any subscriber whose queue is full
                         }
                     },
-                    Outcome::Unavailable => metrics::dropped(Drop::NodeUnreachable, 1),
+                    Outcome::Unavailable => metrics::dropped(DropReason::NodeUnreachable, 1),
                 }
                 outcome
             })));
@@ -99,24 +95,24 @@ impl Routing {
         all
     }
 
-    /// A node or shard that has not said yet what it wants gets every message, but may not pick members of groups on its own:
-    /// those it tells of within a moment get theirs then.
-    pub(super) fn share_unheard(
+    /// Waits briefly for missing snapshots, then delivers to the groups that they reveal. A blind
+    /// destination gets every message but must not pick group members itself.
+    pub(super) fn share_with_late_groups(
         self: &Arc<Self>,
-        letter: &Letter,
+        letter: &Envelope,
         known: &[Filter],
         otherwise: Outcome,
     ) -> Pending {
-        if letter.message.qos == Qos::AtMostOnce || self.routes.table().is_whole() {
+        if letter.message.qos == Qos::AtMostOnce || self.routes.table().is_complete() {
             return Pending::Ready(otherwise);
         }
         let (routing, letter, known) = (Arc::clone(self), letter.clone(), known.to_vec());
         start(Box::pin(async move {
-            let until = Instant::now() + Patience::Never.waits_for_owner();
-            while !routing.routes.table().is_whole() && Instant::now() < until {
-                time::sleep(AGAIN_AFTER).await;
+            let until = Instant::now() + RetryPolicy::Never.owner_timeout();
+            while !routing.routes.table().is_complete() && Instant::now() < until {
+                time::sleep(RETRY_DELAY).await;
             }
-            let mut found = Found::default();
+            let mut found = RemoteMatches::default();
             routing
                 .routes
                 .table()
@@ -130,126 +126,136 @@ impl Routing {
         }))
     }
 
-    /// Each group's message is one of its own, with a name of its own.
-    fn letter(&self, message: &Arc<Message>, patience: Patience) -> Letter {
-        Letter {
-            id: self.routes.name(),
+    /// Wraps a message with a new ID, because each group's delivery is deduplicated separately.
+    fn new_envelope(&self, message: &Arc<Message>, patience: RetryPolicy) -> Envelope {
+        Envelope {
+            id: self.routes.next_message_id(),
             message: Arc::clone(message),
             patience,
             lender: None,
         }
     }
 
-    /// Nobody waits for an answer: the first that may have a connected member gets it.
-    fn share_at_most_once(self: &Arc<Self>, letter: &Letter, filter: &Filter) -> Outcome {
-        let mut search = Search::new(Qos::AtMostOnce);
-        search.begin(
-            &self.look_for_members(filter).places,
-            self.router.next_turn(),
-        );
+    /// Sends a QoS 0 message to the first location that may have a connected member, without a
+    /// response.
+    fn share_at_most_once(self: &Arc<Self>, letter: &Envelope, filter: &Filter) -> Outcome {
+        let mut search = MemberSearch::new(Qos::AtMostOnce);
+        search.begin(&self.locate_members(filter).places, self.router.next_turn());
         while let Some((at, worst)) = search.next_step() {
             let dest = match at {
-                At::Here => match self.give_to_one(letter, filter, |_| true, worst) {
-                    Given::Taken(_) => return Outcome::Done,
-                    Given::Full | Given::Nobody => continue,
+                MemberLocation::Local => {
+                    match self.offer_to_local_members(letter, filter, |_| true, worst) {
+                        LocalOffer::Accepted(_) => return Outcome::Done,
+                        LocalOffer::Full | LocalOffer::NoMember => continue,
+                    }
                 },
-                At::Elsewhere(dest) => dest,
+                MemberLocation::Remote(dest) => dest,
             };
-            let Some(node) = self.node_of(dest).filter(|_| worst == Standing::Free) else {
+            let Some(node) = self
+                .node_of(dest)
+                .filter(|_| worst == MemberReadiness::Free)
+            else {
                 continue;
             };
-            let pick = Tell::Routes(words::Tell::Pick(letter.pick(filter, dest, false)));
-            match self.common.peers.tell(node, pick) {
+            let pick = PeerNotification::Routes(words::RouteNotification::Pick(
+                letter.pick(filter, dest, false),
+            ));
+            match self.common.peers.notify(node, pick) {
                 Ok(()) => return Outcome::Done,
-                Err(_unreachable) => metrics::dropped(Drop::NodeUnreachable, 1),
+                Err(_unreachable) => metrics::dropped(DropReason::NodeUnreachable, 1),
             }
         }
         Outcome::NoMatch
     }
 
-    /// Finds another member for a message that one had not acknowledged when its session ended.
-    pub(crate) async fn find_another(
+    /// Redelivers a message that a member had not acknowledged when its session ended.
+    pub(crate) async fn redeliver_shared(
         self: &Arc<Self>,
         message: &Arc<Message>,
         filter: &Filter,
     ) -> Outcome {
-        let letter = self.letter(message, Patience::Never);
+        let letter = self.new_envelope(message, RetryPolicy::Never);
         self.find_member(&letter, filter).await
     }
 
-    /// Gives a message to a member that is connected and has room now, if there is one; it waits with another meanwhile.
-    pub(crate) async fn find_free(
+    /// Offers a message that is queued for one member to another that is connected and not busy.
+    pub(crate) async fn offer_to_free_member(
         self: &Arc<Self>,
         message: &Arc<Message>,
         filter: &Filter,
     ) -> Outcome {
-        let letter = self.letter(message, Patience::Never);
-        let mut search = Search::new(message.qos);
-        let places = self.look_for_members(filter).places;
+        let letter = self.new_envelope(message, RetryPolicy::Never);
+        let mut search = MemberSearch::new(message.qos);
+        let places = self.locate_members(filter).places;
         search.begin(&places, self.router.next_turn());
         while let Some(step) = search.next_step()
-            && step.1 == Standing::Free
+            && step.1 == MemberReadiness::Free
         {
             let answer = self.offer(&letter, filter, step).await;
-            search.hear(step, answer);
+            search.record_result(step, answer);
         }
-        match search.verdict() {
-            Verdict::Taken => Outcome::Done,
-            Verdict::NoMember | Verdict::Full | Verdict::Undecided => Outcome::NoMatch,
+        match search.outcome() {
+            SearchOutcome::Taken => Outcome::Done,
+            SearchOutcome::NoMember | SearchOutcome::Full | SearchOutcome::Undecided => {
+                Outcome::NoMatch
+            },
         }
     }
 
-    /// Asks until a member has the message, there is none, or it took too long.
-    async fn find_member(self: &Arc<Self>, letter: &Letter, filter: &Filter) -> Outcome {
-        let until = Instant::now() + letter.patience.waits_for_owner();
+    /// Offers a message until a member accepts it, no member exists or the timeout expires.
+    async fn find_member(self: &Arc<Self>, letter: &Envelope, filter: &Filter) -> Outcome {
+        let until = Instant::now() + letter.patience.owner_timeout();
         let mut changes = self.common.nodes.changes();
-        let mut search = Search::new(letter.message.qos);
+        let mut search = MemberSearch::new(letter.message.qos);
         loop {
             changes.mark_unchanged();
-            let seen = self.look_for_members(filter);
+            let seen = self.locate_members(filter);
             search.begin(&seen.places, self.router.next_turn());
             while let Some(step) = search.next_step() {
                 let answer = self.offer(letter, filter, step).await;
-                search.hear(step, answer);
+                search.record_result(step, answer);
             }
-            let refusal = match search.verdict() {
-                Verdict::Taken => return Outcome::Done,
-                Verdict::NoMember if self.has_seen_all(&seen) => return Outcome::NoMatch,
-                Verdict::NoMember | Verdict::Undecided => Outcome::Unavailable,
-                Verdict::Full => Outcome::QuotaExceeded,
+            let refusal = match search.outcome() {
+                SearchOutcome::Taken => return Outcome::Done,
+                SearchOutcome::NoMember if self.has_seen_all(&seen) => return Outcome::NoMatch,
+                SearchOutcome::NoMember | SearchOutcome::Undecided => Outcome::Unavailable,
+                SearchOutcome::Full => Outcome::QuotaExceeded,
             };
-            // nobody waits for a worker that is away, nor the cluster for one that is slow
+            // Never wait for an offline member. The cluster's own messages do not wait for a slow
+            // one either.
             let is_room_near =
-                || letter.patience != Patience::WhileBusy && self.has_connected_member(filter);
+                || letter.patience != RetryPolicy::WhileBusy && self.has_connected_member(filter);
             let is_final = refusal == Outcome::QuotaExceeded && self.has_seen_all(&seen);
             if is_final && !is_room_near() || Instant::now() >= until {
                 return refusal;
             }
-            drop(time::timeout(AGAIN_AFTER, changes.changed()).await);
+            drop(time::timeout(RETRY_DELAY, changes.changed()).await);
         }
     }
 
-    fn look_for_members(&self, filter: &Filter) -> Seen {
-        // the table first: a shard that comes here is in the router before it leaves the table
+    fn locate_members(&self, filter: &Filter) -> MemberLookup {
+        // Read the table first: an acquired shard enters the router before it leaves the table.
         let (mut places, losses) = {
             let table = self.routes.table();
-            let members = table.members(filter).map(|(dest, connected)| Place {
-                at: At::Elsewhere(dest),
-                connected,
-            });
+            let members = table
+                .members(filter)
+                .map(|(dest, connected)| MemberPlacement {
+                    at: MemberLocation::Remote(dest),
+                    connected,
+                });
             (members.collect::<Vec<_>>(), table.losses())
         };
-        let is_free = |member: &Mailbox| member.standing() == Standing::Free;
+        let is_free = |member: &Mailbox| member.readiness() == MemberReadiness::Free;
         if let Some(connected) = self.router.count_members(filter, is_free) {
-            places.push(Place {
-                at: At::Here,
+            places.push(MemberPlacement {
+                at: MemberLocation::Local,
                 connected,
             });
         }
-        Seen { places, losses }
+        MemberLookup { places, losses }
     }
 
-    /// Whether a member may soon have room again.
+    /// Returns whether a member is connected, and so may soon have capacity.
     pub(crate) fn has_connected_member(&self, filter: &Filter) -> bool {
         let is_connected_elsewhere = {
             let table = self.routes.table();
@@ -259,10 +265,10 @@ impl Routing {
         is_connected_elsewhere || connected.is_some_and(|connected| connected > 0)
     }
 
-    /// Whether nobody can have been missed: a shard that went from here meanwhile may be in neither list.
-    fn has_seen_all(&self, seen: &Seen) -> bool {
+    /// Returns whether the lookup was complete. A shard that left meanwhile may be in neither list.
+    fn has_seen_all(&self, seen: &MemberLookup) -> bool {
         let table = self.routes.table();
-        table.losses() == seen.losses && table.is_whole()
+        table.losses() == seen.losses && table.is_complete()
     }
 
     fn node_of(&self, dest: Dest) -> Option<NodeId> {
@@ -274,87 +280,90 @@ impl Routing {
 
     async fn offer(
         self: &Arc<Self>,
-        letter: &Letter,
+        letter: &Envelope,
         filter: &Filter,
-        (at, worst): (At, Standing),
-    ) -> Answer {
+        (at, worst): (MemberLocation, MemberReadiness),
+    ) -> OfferResult {
         let dest = match at {
-            At::Here => {
-                return match self.give_to_one(letter, filter, |_| true, worst) {
-                    Given::Taken(pending) => match pending.outcome().await {
-                        Outcome::QuotaExceeded => Answer::NotNow, // its shard has no room, its queue has
+            MemberLocation::Local => {
+                return match self.offer_to_local_members(letter, filter, |_| true, worst) {
+                    LocalOffer::Accepted(pending) => match pending.outcome().await {
+                        Outcome::QuotaExceeded => OfferResult::Unavailable, // The shard is at capacity, not the member's queue.
                         outcome @ (Outcome::Done
                         | Outcome::NoMatch
                         | Outcome::TooLarge
                         | Outcome::Unavailable) => answer_of(outcome),
                     },
-                    Given::Full => Answer::Full,
-                    Given::Nobody => Answer::Nobody,
+                    LocalOffer::Full => OfferResult::Full,
+                    LocalOffer::NoMember => OfferResult::NoMember,
                 };
             },
-            At::Elsewhere(dest) => dest,
+            MemberLocation::Remote(dest) => dest,
         };
         let Some(node) = self.node_of(dest) else {
-            return Answer::NotNow;
+            return OfferResult::Unavailable;
         };
-        let pick = letter.pick(filter, dest, worst == Standing::Away);
+        let pick = letter.pick(filter, dest, worst == MemberReadiness::Offline);
         if node == self.common.nodes.me() {
             // the shard came here meanwhile
-            let picked = self.pick_for(node, pick).await;
-            return picked.map_or(Answer::NotNow, |reply| judge(Ok(&Reply::Routes(reply))));
+            let picked = self.handle_pick(node, pick).await;
+            return picked.map_or(OfferResult::Unavailable, |reply| {
+                evaluate_response(Ok(&PeerResponse::Routes(reply)))
+            });
         }
         let is_lent = matches!(dest, Dest::Node(_));
         if is_lent {
             let copy = Delivery::copy_of(letter, Arc::new(filter.clone()).into());
-            if !self.lend(node, letter.id, copy) {
-                return Answer::Full;
+            if !self.keep_backup(node, letter.id, copy) {
+                return OfferResult::Full;
             }
         }
-        let asked = self
-            .common
-            .peers
-            .ask(node, Ask::Routes(words::Ask::Pick(pick)), WITHIN);
-        let answer = judge(asked.await.as_ref());
-        if is_lent && answer != Answer::Taken {
+        let asked = self.common.peers.request(
+            node,
+            PeerRequest::Routes(words::RouteRequest::Pick(pick)),
+            FORWARD_TIMEOUT,
+        );
+        let answer = evaluate_response(asked.await.as_ref());
+        if is_lent && answer != OfferResult::Taken {
             self.lent.forget(node, &[letter.id]);
         }
         answer
     }
 
-    /// Gives a message to a member of this node, one that `holds` and is of this standing at least.
-    fn give_to_one(
+    /// Offers a message to local members that satisfy `holds` and are at least as ready as `worst`.
+    fn offer_to_local_members(
         self: &Arc<Self>,
-        letter: &Letter,
+        letter: &Envelope,
         filter: &Filter,
         holds: impl Fn(&Mailbox) -> bool,
-        worst: Standing,
-    ) -> Given {
+        worst: MemberReadiness,
+    ) -> LocalOffer {
         if let Some(member) = self.router.free_member(filter, &holds)
-            && let Given::Taken(pending) = self.give_member(letter, member)
+            && let LocalOffer::Accepted(pending) = self.offer_to_member(letter, member)
         {
-            return Given::Taken(pending);
+            return LocalOffer::Accepted(pending);
         }
-        if worst == Standing::Free {
-            return Given::Nobody;
+        if worst == MemberReadiness::Free {
+            return LocalOffer::NoMember;
         }
         let mut full = None;
         for member in self.router.members(filter, &holds, worst) {
             let mailbox = Arc::clone(&member.mailbox);
-            match self.give_member(letter, member) {
-                Given::Taken(pending) => return Given::Taken(pending),
-                Given::Full => full = Some(mailbox),
-                Given::Nobody => {},
+            match self.offer_to_member(letter, member) {
+                LocalOffer::Accepted(pending) => return LocalOffer::Accepted(pending),
+                LocalOffer::Full => full = Some(mailbox),
+                LocalOffer::NoMember => {},
             }
         }
         let Some(member) = full else {
-            return Given::Nobody;
+            return LocalOffer::NoMember;
         };
         self.common
-            .has_no_room(member.client(), &letter.message.topic);
-        Given::Full
+            .report_full_queue(member.client(), &letter.message.topic);
+        LocalOffer::Full
     }
 
-    fn give_member(self: &Arc<Self>, letter: &Letter, member: Receiver) -> Given {
+    fn offer_to_member(self: &Arc<Self>, letter: &Envelope, member: Receiver) -> LocalOffer {
         let mailbox = Arc::clone(&member.mailbox);
         let mut batch = self.batch(letter.patience);
         let mut delivery = self.delivery_for(&letter.message, member);
@@ -364,39 +373,43 @@ impl Routing {
             share.lender = lender.filter(|_| is_acknowledged);
         }
         match batch.offer(&mailbox, delivery) {
-            Delivered::Queued { .. } => {
+            EnqueueResult::Queued { .. } => {
                 if !is_acknowledged {
-                    self.give_back(lender.into_iter().collect()); // nobody will say that it has it
+                    self.release_backups(lender.into_iter().collect()); // A QoS 0 delivery is never acknowledged.
                 }
-                Given::Taken(Pending::Ready(Outcome::Done))
+                LocalOffer::Accepted(Pending::Ready(Outcome::Done))
             },
-            Delivered::ToStore { .. } | Delivered::Known(_) => Given::Taken(batch.commit()),
-            Delivered::Full => Given::Full,
-            Delivered::Absent => Given::Nobody,
+            EnqueueResult::ToStore { .. } | EnqueueResult::Duplicate(_) => {
+                LocalOffer::Accepted(batch.commit())
+            },
+            EnqueueResult::Full => LocalOffer::Full,
+            EnqueueResult::Absent => LocalOffer::NoMember,
         }
     }
 }
 
-/// What a member's queue, or its log, says of a message.
-const fn answer_of(outcome: Outcome) -> Answer {
+/// Maps the outcome of a member's enqueue or commit.
+const fn answer_of(outcome: Outcome) -> OfferResult {
     match outcome {
-        Outcome::Done | Outcome::NoMatch => Answer::Taken,
-        Outcome::QuotaExceeded | Outcome::TooLarge => Answer::Full,
-        Outcome::Unavailable => Answer::Unknown,
+        Outcome::Done | Outcome::NoMatch => OfferResult::Taken,
+        Outcome::QuotaExceeded | Outcome::TooLarge => OfferResult::Full,
+        Outcome::Unavailable => OfferResult::Unknown,
     }
 }
 
-/// What the answer of another node means.
-fn judge(answer: Result<&Reply, &PeerError>) -> Answer {
+/// Maps the response of another node.
+fn evaluate_response(answer: Result<&PeerResponse, &PeerError>) -> OfferResult {
     match answer {
-        Ok(Reply::Routes(words::Reply::Picked(Picked::Nobody))) => Answer::Nobody,
-        Ok(Reply::Routes(words::Reply::Picked(Picked::Taken(delivered)))) => {
+        Ok(PeerResponse::Routes(words::RouteResponse::Picked(Picked::Nobody))) => {
+            OfferResult::NoMember
+        },
+        Ok(PeerResponse::Routes(words::RouteResponse::Picked(Picked::Taken(delivered)))) => {
             answer_of((*delivered).into())
         },
-        Err(PeerError::Unknown(_)) => Answer::Unknown,
-        Ok(Reply::Routes(_) | Reply::Home(_))
+        Err(PeerError::Unknown(_)) => OfferResult::Unknown,
+        Ok(PeerResponse::Routes(_) | PeerResponse::Home(_))
         | Err(PeerError::NotConnected(_) | PeerError::Busy(_) | PeerError::Refused { .. }) => {
-            Answer::NotNow
+            OfferResult::Unavailable
         },
     }
 }

@@ -1,4 +1,4 @@
-//! A message that another node has for a member of this one.
+//! Handles shared subscription offers from other nodes.
 
 use std::sync::Arc;
 
@@ -7,58 +7,58 @@ use umbel_core::{
     cluster::Release,
     ids::NodeId,
     message::Qos,
-    share::Standing,
+    share::MemberReadiness,
     topic::{Filter, Limits},
 };
 
-use super::Given;
+use super::LocalOffer;
 use crate::broker::{
     mailbox::Mailbox,
-    peers::routes::{Delivered, Dest, Pick, Picked, Reply},
-    retry::Patience,
-    routing::{Routing, routes::Letter},
+    peers::routes::{DeliveryOutcome, Dest, Pick, Picked, RouteResponse},
+    retry::RetryPolicy,
+    routing::{Routing, routes::Envelope},
     ticket::Outcome,
 };
 
 impl Routing {
     /// Picks a member for another node.
-    pub(in crate::broker) fn pick_for(
+    pub(in crate::broker) fn handle_pick(
         self: &Arc<Self>,
         from: NodeId,
         pick: Pick,
-    ) -> BoxFuture<'static, Result<Reply, String>> {
-        let given = match self.pick_here(from, pick) {
+    ) -> BoxFuture<'static, Result<RouteResponse, String>> {
+        let given = match self.pick_local(from, pick) {
             Ok(given) => given,
             Err(why) => return Box::pin(std::future::ready(Err(why))),
         };
         Box::pin(async move {
-            Ok(Reply::Picked(match given {
-                Given::Taken(pending) => match pending.outcome().await {
-                    // said as an outcome, it would mean that the member's queue is full
+            Ok(RouteResponse::Picked(match given {
+                LocalOffer::Accepted(pending) => match pending.outcome().await {
+                    // As an outcome, this would mean that the member's queue is full.
                     Outcome::QuotaExceeded => return Err("the shard is at capacity".to_owned()),
                     outcome @ (Outcome::Done
                     | Outcome::NoMatch
                     | Outcome::TooLarge
                     | Outcome::Unavailable) => Picked::Taken(outcome.into()),
                 },
-                Given::Full => Picked::Taken(Delivered::QuotaExceeded),
-                Given::Nobody => Picked::Nobody,
+                LocalOffer::Full => Picked::Taken(DeliveryOutcome::QuotaExceeded),
+                LocalOffer::NoMember => Picked::Nobody,
             }))
         })
     }
 
-    fn pick_here(self: &Arc<Self>, from: NodeId, pick: Pick) -> Result<Given, String> {
+    fn pick_local(self: &Arc<Self>, from: NodeId, pick: Pick) -> Result<LocalOffer, String> {
         let filter =
             Filter::parse(&pick.filter, &Limits::default()).map_err(|error| error.to_string())?;
-        let worst = self.worst_for(&pick);
-        let letter = Letter {
+        let worst = self.min_readiness(&pick);
+        let letter = Envelope {
             id: pick.id,
             message: pick.message,
-            patience: Patience::of(pick.is_patient),
+            patience: RetryPolicy::from_retry_flag(pick.is_patient),
             lender: matches!(pick.dest, Dest::Node(_)).then_some(from),
         };
         if let Dest::Shard(shard) = pick.dest
-            && !self.is_served(&self.routes.homes(), shard)
+            && !self.is_served(&self.routes.loaded_shards(), shard)
         {
             return Err("the shard is not on this node".to_owned());
         }
@@ -66,14 +66,14 @@ impl Routing {
         let name = (from, pick.id, false);
         let known = self.routes.recent.outcome(pick.dest, &name);
         if let Some(known) = known.filter(|_| is_named) {
-            return Ok(Given::Taken(known));
+            return Ok(LocalOffer::Accepted(known));
         }
         let holds = |member: &Mailbox| match pick.dest {
-            Dest::Node(_) => !member.is_home(),
-            Dest::Shard(shard) => member.is_home() && member.shard() == shard,
+            Dest::Node(_) => !member.is_durable(),
+            Dest::Shard(shard) => member.is_durable() && member.shard() == shard,
         };
-        let given = self.give_to_one(&letter, &filter, holds, worst);
-        if let Given::Taken(taken) = &given
+        let given = self.offer_to_local_members(&letter, &filter, holds, worst);
+        if let LocalOffer::Accepted(taken) = &given
             && is_named
         {
             self.routes.recent.remember(pick.dest, name, taken.clone());
@@ -81,20 +81,20 @@ impl Routing {
         Ok(given)
     }
 
-    /// Which members the asking node means. The first release takes the answer that nobody is there for the last word: it
-    /// gets a connected member also if its window is full, and so does a message that nobody asks for again.
-    fn worst_for(&self, pick: &Pick) -> Standing {
+    /// Returns the lowest eligible readiness. Busy members are eligible if the offer is not
+    /// repeated: for QoS 0, and for the first release, which treats "no member" as final.
+    fn min_readiness(&self, pick: &Pick) -> MemberReadiness {
         let is_final = pick.message.qos == Qos::AtMostOnce
             || self.common.nodes.oldest_release() < Release::V0_2;
         match (pick.absent_too, is_final) {
-            (true, _) => Standing::Away,
-            (false, true) => Standing::Busy,
-            (false, false) => Standing::Free,
+            (true, _) => MemberReadiness::Offline,
+            (false, true) => MemberReadiness::Busy,
+            (false, false) => MemberReadiness::Free,
         }
     }
 }
 
-impl Letter {
+impl Envelope {
     pub(super) fn pick(&self, filter: &Filter, dest: Dest, absent_too: bool) -> Pick {
         Pick {
             id: self.id,
@@ -102,7 +102,7 @@ impl Letter {
             filter: filter.as_str().to_owned(),
             dest,
             absent_too,
-            is_patient: self.patience == Patience::WhileBusy,
+            is_patient: self.patience == RetryPolicy::WhileBusy,
         }
     }
 }

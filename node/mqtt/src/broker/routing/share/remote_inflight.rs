@@ -1,6 +1,8 @@
-//! Messages in the memory of another node. A session that ends with its connection keeps nothing on a disk, so the node that
-//! gave its member a message keeps a copy until the member has acknowledged it: if the other node dies, another member gets
-//! it. Nodes of the first release do not say what was acknowledged; nothing is kept for theirs.
+//! Backups of shared subscription messages sent to clean sessions on other nodes.
+//!
+//! A clean session stores nothing, so the sender keeps a copy until the member acknowledges the
+//! message. If the member's node fails, another member gets it. The first release does not report
+//! acknowledgments, so no backups are kept for it.
 
 use std::{
     collections::BTreeMap,
@@ -10,55 +12,53 @@ use std::{
 
 use parking_lot::Mutex;
 use umbel_core::{cluster::Release, ids::NodeId, message::Qos};
-use umbel_storage::{Boot, Reach};
+use umbel_storage::{Boot, Reachability};
 
 use crate::broker::{
     delivery::{Delivery, Lender, Share, cost},
     peers::{
-        Ask, Reply,
+        PeerRequest, PeerResponse,
         routes::{self as words, MessageId},
     },
     routing::{
         Routing,
-        routes::{Letter, WITHIN},
+        routes::{Envelope, FORWARD_TIMEOUT},
     },
 };
 
-/// Most bytes that are kept for members on other nodes. Beyond, members elsewhere count as full: their clients are that far
-/// behind.
+/// Maximum total size of backups. Beyond it, remote members count as full, because their clients
+/// are that far behind.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Most names in one question.
-const NAMES_MAX: usize = 5_000;
+/// Maximum number of message IDs per request.
+const RELEASE_BATCH_SIZE: usize = 5_000;
 
-/// Before a node that did not hear is told again.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-struct Copy {
-    /// The life of the other node.
+struct Backup {
+    /// The incarnation of the member's node.
     boot: Boot,
     delivery: Delivery,
 }
 
 #[derive(Debug, Default)]
-struct Copies {
-    nodes: BTreeMap<NodeId, BTreeMap<MessageId, Copy>>,
+struct BackupMap {
+    nodes: BTreeMap<NodeId, BTreeMap<MessageId, Backup>>,
     bytes: usize,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Lent {
-    copies: Mutex<Copies>,
-    /// Names of messages that members of this node have acknowledged, by the node that keeps a copy. An entry is there as long
-    /// as somebody tells that node.
+pub(crate) struct SharedBackups {
+    copies: Mutex<BackupMap>,
+    /// IDs of messages that local members acknowledged, by the node with the backup. An entry
+    /// exists while a task reports to that node.
     returns: Mutex<BTreeMap<NodeId, Vec<MessageId>>>,
 }
 
-impl Lent {
-    /// Keeps a copy; false if there are too many.
-    fn keep(&self, node: NodeId, id: MessageId, copy: Copy) -> bool {
+impl SharedBackups {
+    /// Stores a backup. Returns false if the limit is reached.
+    fn keep(&self, node: NodeId, id: MessageId, copy: Backup) -> bool {
         let bytes = cost(&copy.delivery.message);
         let mut copies = self.copies.lock();
         if copies.bytes + bytes > BYTES_MAX {
@@ -76,10 +76,10 @@ impl Lent {
         true
     }
 
-    /// These copies are of no use any more.
+    /// Drops backups.
     pub(crate) fn forget(&self, node: NodeId, ids: &[MessageId]) {
         let mut copies = self.copies.lock();
-        let Copies { nodes, bytes } = &mut *copies;
+        let BackupMap { nodes, bytes } = &mut *copies;
         let Some(of_node) = nodes.get_mut(&node) else {
             return;
         };
@@ -93,10 +93,10 @@ impl Lent {
         }
     }
 
-    /// What members had that died with their nodes.
+    /// Takes the backups for members on failed nodes.
     fn lost(&self, is_lost: impl Fn(NodeId, Boot) -> bool) -> Vec<Delivery> {
         let mut copies = self.copies.lock();
-        let Copies { nodes, bytes } = &mut *copies;
+        let BackupMap { nodes, bytes } = &mut *copies;
         let mut lost = Vec::new();
         for (node, of_node) in nodes.iter_mut() {
             let gone = of_node.extract_if(.., |_, copy| is_lost(*node, copy.boot));
@@ -107,25 +107,25 @@ impl Lent {
         lost
     }
 
-    /// Whether every node was told what was acknowledged.
+    /// Returns whether all acknowledgments have been reported.
     pub(crate) fn is_settled(&self) -> bool {
         self.returns.lock().is_empty()
     }
 }
 
 impl Routing {
-    /// Keeps a copy of a message for a member of another node; false if there are too many.
-    pub(super) fn lend(&self, node: NodeId, id: MessageId, delivery: Delivery) -> bool {
+    /// Stores a backup of a message for a remote member. Returns false if the limit is reached.
+    pub(super) fn keep_backup(&self, node: NodeId, id: MessageId, delivery: Delivery) -> bool {
         if self.common.nodes.oldest_release() < Release::V0_2 {
             return true;
         }
         let Some(boot) = self.routes.table().boot_of(node) else {
-            return true; // it is gone already
+            return true; // The node is already gone.
         };
-        self.lent.keep(node, id, Copy { boot, delivery })
+        self.lent.keep(node, id, Backup { boot, delivery })
     }
 
-    /// Nodes died: what members there had, for others to get.
+    /// Takes the messages of members on failed nodes, for redelivery.
     pub(crate) fn reclaim(&self, is_lost: impl Fn(NodeId, Boot) -> bool) -> Vec<Delivery> {
         let lost = self.lent.lost(is_lost);
         if !lost.is_empty() {
@@ -137,8 +137,8 @@ impl Routing {
         lost
     }
 
-    /// Members of this node are done with these.
-    pub(crate) fn give_back(&self, returned: Vec<Lender>) {
+    /// Notifies other nodes that they can drop these backups.
+    pub(crate) fn release_backups(&self, returned: Vec<Lender>) {
         if returned.is_empty() || self.common.nodes.oldest_release() < Release::V0_2 {
             return;
         }
@@ -157,7 +157,7 @@ impl Routing {
             return; // the process ends
         };
         for node in first {
-            runtime.spawn(tell(Weak::clone(&self.this), node));
+            runtime.spawn(report_acks(Weak::clone(&self.this), node));
         }
     }
 
@@ -165,7 +165,7 @@ impl Routing {
         let peers = self.common.nodes.peers();
         peers.iter().any(|peer| {
             peer.node == node
-                && peer.reach != Reach::Gone
+                && peer.reach != Reachability::Gone
                 && peer.boot.is_none_or(|now| now <= boot)
         })
     }
@@ -173,15 +173,15 @@ impl Routing {
 
 #[cfg(test)]
 impl Routing {
-    /// How many copies are kept for members on other nodes.
-    pub(crate) fn copies_lent(&self) -> usize {
+    /// Counts the backups for remote members.
+    pub(crate) fn backup_count(&self) -> usize {
         let copies = self.lent.copies.lock();
         copies.nodes.values().map(BTreeMap::len).sum()
     }
 }
 
-/// Tells a node what was acknowledged until there is nothing more: what goes on in a moment is one question.
-async fn tell(routing: Weak<Routing>, node: NodeId) {
+/// Reports acknowledgments to a node in batches, until none are left.
+async fn report_acks(routing: Weak<Routing>, node: NodeId) {
     loop {
         tokio::task::yield_now().await;
         let names = {
@@ -192,7 +192,7 @@ async fn tell(routing: Weak<Routing>, node: NodeId) {
             let Some(waiting) = returns.get_mut(&node) else {
                 return;
             };
-            let rest = waiting.split_off(waiting.len().min(NAMES_MAX));
+            let rest = waiting.split_off(waiting.len().min(RELEASE_BATCH_SIZE));
             let names = std::mem::replace(waiting, rest);
             if names.is_empty() {
                 returns.remove(&node);
@@ -209,20 +209,23 @@ async fn tell(routing: Weak<Routing>, node: NodeId) {
                 if !routing.is_alive(node, boot) {
                     break;
                 }
-                let ask = Ask::Routes(words::Ask::Returned(names.clone()));
-                routing.common.peers.ask(node, ask, WITHIN)
+                let ask = PeerRequest::Routes(words::RouteRequest::Returned(names.clone()));
+                routing.common.peers.request(node, ask, FORWARD_TIMEOUT)
             };
-            if matches!(asked.await, Ok(Reply::Routes(words::Reply::Heard))) {
+            if matches!(
+                asked.await,
+                Ok(PeerResponse::Routes(words::RouteResponse::Heard))
+            ) {
                 break;
             }
-            tokio::time::sleep(AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
 impl Delivery {
-    /// A copy of a message for a member of a shared group, whoever that is.
-    pub(super) fn copy_of(letter: &Letter, share: Share) -> Self {
+    /// Builds a backup that is not tied to a particular member.
+    pub(super) fn copy_of(letter: &Envelope, share: Share) -> Self {
         Self {
             sequence: 0,
             message: Arc::clone(&letter.message),

@@ -1,4 +1,5 @@
-//! The latest message that a session had of each topic, while retained messages are owed to it or came just now.
+//! The latest message that a session received on each topic, tracked during and shortly after a
+//! backfill.
 
 use std::{
     collections::BTreeMap,
@@ -12,47 +13,46 @@ use umbel_core::{
 
 use crate::broker::{delivery::Delivery, ticket::Pending};
 
-/// Topics that are remembered.
+/// Maximum number of tracked topics.
 pub(super) const TOPICS_MAX: usize = 10_000;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Latest {
-    topics: BTreeMap<String, Had>,
-    /// Counts what came, and the subscriptions in between.
+    topics: BTreeMap<String, TopicEntry>,
+    /// Logical clock over messages and subscriptions.
     place: u64,
-    /// Copies up to here have been awaited for a while.
+    /// Backfilled entries up to this position expire in the next round.
     awaited: u64,
 }
 
 #[derive(Debug)]
-struct Had {
+struct TopicEntry {
     place: u64,
     accepted: Timestamp,
-    /// It was read as a retained one, and may be on its way by itself.
-    copy: Option<Copy>,
+    /// Set if the message was backfilled and may still arrive live.
+    copy: Option<Backfilled>,
 }
 
 #[derive(Debug)]
-struct Copy {
-    /// Tells it from others of its topic.
+struct Backfilled {
+    /// Fingerprint that distinguishes messages of one topic.
     print: u64,
     qos: Qos,
-    /// Whether it is kept as long as the session is.
+    /// The outcome of storing the message in the session.
     kept: Pending,
 }
 
 impl Latest {
-    /// A subscription is made; gives its place among what comes.
-    pub(super) const fn next_place(&mut self) -> u64 {
+    /// Advances the logical clock.
+    pub(super) const fn next_position(&mut self) -> u64 {
         self.place += 1;
         self.place
     }
 
-    /// A message came by itself. False if there is no room to remember it.
-    pub(super) fn came(&mut self, topic: &str, accepted: Timestamp) -> bool {
-        let place = self.next_place();
-        let had = Had {
+    /// Records a live message. Returns false if the topic limit is reached.
+    pub(super) fn record_live(&mut self, topic: &str, accepted: Timestamp) -> bool {
+        let place = self.next_position();
+        let had = TopicEntry {
             place,
             accepted,
             copy: None,
@@ -60,7 +60,7 @@ impl Latest {
         self.put(topic, had)
     }
 
-    fn put(&mut self, topic: &str, had: Had) -> bool {
+    fn put(&mut self, topic: &str, had: TopicEntry) -> bool {
         if let Some(known) = self.topics.get_mut(topic) {
             *known = had;
         } else if self.topics.len() < TOPICS_MAX {
@@ -71,35 +71,36 @@ impl Latest {
         true
     }
 
-    /// Whether the session had this one, or a later one of its topic, by itself since the subscription of this place.
+    /// Returns whether this or a later message of the topic arrived live after position `since`.
     pub(super) fn covers(&self, retained: &Message, since: u64) -> bool {
         self.topics.get(&retained.topic).is_some_and(|had| {
             had.copy.is_none() && had.place > since && had.accepted >= retained.received_at
         })
     }
 
-    /// The session is given a retained message that may be on its way by itself, too.
-    pub(super) fn gave(&mut self, retained: &Delivery, kept: &Pending) {
-        let place = self.next_place();
-        let had = Had {
+    /// Records a backfilled message that may also arrive live.
+    pub(super) fn record_backfilled(&mut self, retained: &Delivery, kept: &Pending) {
+        let place = self.next_position();
+        let had = TopicEntry {
             place,
             accepted: retained.message.received_at,
-            copy: Some(Copy {
-                print: print(retained),
+            copy: Some(Backfilled {
+                print: compute_fingerprint(retained),
                 qos: retained.qos,
                 kept: kept.clone(),
             }),
         };
-        // without room it comes twice
+        // At the topic limit, the message may arrive twice.
         self.put(&retained.message.topic, had);
     }
 
-    /// Whether this came as a retained message, and nothing of its topic since then; and whether that one is kept.
-    pub(super) fn had_copy(&mut self, delivery: &Delivery) -> Option<Pending> {
+    /// If this message was backfilled and is still the topic's latest, returns the outcome of
+    /// storing it.
+    pub(super) fn take_duplicate(&mut self, delivery: &Delivery) -> Option<Pending> {
         let had = self.topics.get_mut(&delivery.message.topic)?;
-        let is_it = |copy: &mut Copy| {
+        let is_it = |copy: &mut Backfilled| {
             let is_lost = copy.kept.known().is_some_and(|kept| !kept.is_done());
-            !is_lost && copy.qos >= delivery.qos && copy.print == print(delivery)
+            !is_lost && copy.qos >= delivery.qos && copy.print == compute_fingerprint(delivery)
         };
         let copy = had.copy.take_if(is_it)?;
         self.place += 1;
@@ -107,36 +108,37 @@ impl Latest {
         Some(copy.kept)
     }
 
-    /// As [`Self::came`], when nothing is read any more: whatever comes behind it is news again.
+    /// Replaces [`Self::record_live`] after the backfill has ended. Later messages of the topic
+    /// count as new.
     pub(super) fn forget(&mut self, topic: &str) {
         self.topics.remove(topic);
     }
 
-    /// Nothing is read any more: only copies are still awaited.
-    pub(super) fn forget_others(&mut self) {
+    /// Drops the live entries after the backfill has ended.
+    pub(super) fn drop_live_entries(&mut self) {
         self.topics.retain(|_, had| had.copy.is_some());
     }
 
-    /// Copies that were awaited for a while do not come any more.
-    pub(super) fn forget_copies(&mut self) {
+    /// Drops the backfilled entries that are older than one round.
+    pub(super) fn expire_backfilled(&mut self) {
         let awaited = std::mem::replace(&mut self.awaited, self.place);
         self.topics
             .retain(|_, had| had.copy.is_none() || had.place > awaited);
     }
 
-    /// Whether nothing is remembered.
     pub(super) fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
 
-    /// There are too many topics.
+    /// Drops all entries. Used at the topic limit.
     pub(super) fn clear(&mut self) {
         self.topics = BTreeMap::new();
     }
 }
 
-/// Two messages of one topic that were published alike in the same millisecond are one to this; the second comes again.
-fn print(delivery: &Delivery) -> u64 {
+/// Identical messages on one topic in the same millisecond have the same fingerprint. Only one of
+/// them is suppressed.
+fn compute_fingerprint(delivery: &Delivery) -> u64 {
     let message = &delivery.message;
     let mut hasher = DefaultHasher::new();
     message.received_at.hash(&mut hasher);

@@ -1,19 +1,19 @@
-//! Retained messages for a new subscription.
+//! Delivers retained messages to a new subscription.
 //!
-//! A filter may match more retained messages than a queue holds. They are read in pages as the client takes them, so
-//! that subscribing to `#` costs the broker a cursor and not a copy of everything. Each page is read at the node that
-//! owns the topics' shards.
+//! A filter may match more retained messages than a queue holds. They are read in pages as the
+//! client consumes them, so subscribing to `#` costs a cursor instead of a full copy. Each page is
+//! read from the owner of its shards.
 //!
-//! # The rule
-//! A message that is published with RETAIN has two ways to a session that has just subscribed: by itself, and among the
-//! retained ones. So the session remembers, of each topic, the latest message that it had since it subscribed ([`latest`]):
-//! * what is read as retained is left out unless it was accepted later than that;
-//! * what comes by itself is left out if it is that very message, and was read as retained.
+//! # Deduplication
+//! A message with RETAIN can reach a new subscription live or through the backfill. The session
+//! therefore tracks the latest message of each topic since it subscribed ([`latest`]):
+//! * A backfilled message is skipped unless it was accepted later than that message.
+//! * A live message is skipped if the backfill already delivered it.
 //!
-//! So each message comes once, and no older state of a topic follows a newer one. What is remembered is bounded: beyond it a
-//! message may come twice, but still nothing older comes after it. *When* a message was accepted is what the clock of its
-//! publisher's node said: where two nodes write to one topic, in the same moment and with clocks that disagree, the order is
-//! theirs.
+//! Each message thus arrives once, and an older state of a topic never follows a newer one. Beyond
+//! the tracking limit a message may arrive twice, but still never out of order. The accept time
+//! comes from the publisher's node, so clock skew decides the order of concurrent writes through
+//! two nodes.
 
 mod latest;
 mod pending;
@@ -27,29 +27,29 @@ use tokio::time;
 use umbel_core::{ids::SessionEpoch, message::Message, topic::Filter};
 
 pub(crate) use self::pending::Backfill;
-use self::pending::{Leg, Next};
+use self::pending::{Next, ShardCursor};
 use super::Sessions;
 use crate::broker::{
     delivery::Delivery,
-    mailbox::{Delivered, Mailbox, Options},
-    peers::routes::PageAsk,
-    retry::Patience,
+    mailbox::{EnqueueResult, Mailbox, Options},
+    peers::routes::RetainedPageRequest,
+    retry::RetryPolicy,
     ticket::{Pending, Ticket},
 };
 
 /// Retained messages read for one client at a time.
 const PAGE: usize = 32;
 
-/// Before an owner that did not answer, or a shard without one, is asked again.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// Retry delay for an unresponsive or missing owner.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// How long a message may be on its way by itself after it was accepted: as long as a shard without an owner is waited for,
-/// and some more.
-const ON_ITS_WAY_MAX: Duration = Duration::from_secs(10);
+/// Upper bound on the delay of a live delivery: the timeout for a shard without an owner, plus a
+/// margin.
+const LIVE_DELAY_MAX: Duration = Duration::from_secs(10);
 
 impl Sessions {
-    /// Hands over retained messages of new subscriptions, as many as there is room for. False when there is nothing, or
-    /// nothing yet: the session is called when there is.
+    /// Queues as many pending retained messages as fit. Returns false if none are ready. The
+    /// session is woken when some are.
     pub(crate) fn backfill(self: &Arc<Self>, mailbox: &Arc<Mailbox>, epoch: SessionEpoch) -> bool {
         let next = {
             let Some(mut state) = mailbox.lock_as(epoch) else {
@@ -64,7 +64,7 @@ impl Sessions {
         };
         match next {
             None | Some(Next::Nothing) => false,
-            Some(Next::HandOver) => self.hand_over_page(mailbox),
+            Some(Next::Enqueue) => self.enqueue_retained_page(mailbox),
             Some(Next::Read {
                 leg,
                 filter,
@@ -73,14 +73,14 @@ impl Sessions {
         }
     }
 
-    /// True if the page is there already.
+    /// Starts reading a page. Returns true if it is available immediately.
     fn read_page(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
-        (leg, filter): (Leg, &Filter),
+        (leg, filter): (ShardCursor, &Filter),
         serial: u64,
     ) -> bool {
-        let asked = PageAsk {
+        let asked = RetainedPageRequest {
             filter: filter.as_str().to_owned(),
             shards: leg.shards.clone(),
             after: leg.after,
@@ -97,11 +97,11 @@ impl Sessions {
             if page.refused.is_empty() {
                 return mailbox
                     .lock()
-                    .with_backfill(|owed| owed.arrived(serial, Some(page)))
+                    .with_backfill(|owed| owed.on_page(serial, Some(page)))
                     .is_some();
             }
         }
-        let answer = node.map(|node| self.routing.ask_page(node, asked));
+        let answer = node.map(|node| self.routing.request_page(node, asked));
         let (sessions, mailbox) = (Arc::downgrade(self), Arc::clone(mailbox));
         tokio::spawn(async move {
             let page = match answer {
@@ -110,89 +110,87 @@ impl Sessions {
             };
             let is_stuck = page.as_ref().is_none_or(|page| !page.refused.is_empty());
             if is_stuck {
-                time::sleep(AGAIN_AFTER).await;
+                time::sleep(RETRY_DELAY).await;
             }
             let Some(sessions) = sessions.upgrade() else {
                 return;
             };
-            // whichever connection speaks for the session by now
+            // Applies to whichever connection is current now.
             let mut state = mailbox.lock();
-            state.with_backfill(|owed| owed.arrived(serial, page));
+            state.with_backfill(|owed| owed.on_page(serial, page));
             drop(state);
-            sessions.look_again(&mailbox);
+            sessions.resume_delivery(&mailbox);
         });
         false
     }
 
-    /// True if there may be more to hand over, or to read.
-    fn hand_over_page(&self, mailbox: &Arc<Mailbox>) -> bool {
-        let mut batch = self.batch(Patience::Never);
-        // whoever brings one of these by itself meanwhile waits for this one's row
+    /// Queues messages from the current page. Returns true if there may be more to queue or read.
+    fn enqueue_retained_page(&self, mailbox: &Arc<Mailbox>) -> bool {
+        let mut batch = self.batch(RetryPolicy::Never);
+        // A live duplicate of one of these messages waits for this commit.
         let (settler, ticket) = Ticket::pair();
         let kept = Pending::Waiting(ticket);
         let mut is_progress = false;
         let goes_on = loop {
-            match self.hand_over_one(mailbox, &kept) {
-                HandedOver::Given(delivered, delivery) => {
-                    batch.took(mailbox, &delivered, *delivery);
+            match self.enqueue_retained(mailbox, &kept) {
+                BackfillStep::Queued(delivered, delivery) => {
+                    batch.record_offer(mailbox, &delivered, *delivery);
                     is_progress = true;
                 },
-                // the rest comes when the client took these
-                HandedOver::NoRoom => break is_progress,
-                HandedOver::Over => break true,
+                // Continue after the client has consumed these.
+                BackfillStep::QueueFull => break is_progress,
+                BackfillStep::EndOfPage => break true,
             }
         };
         drop(batch.commit().then(move |outcome| {
-            settler.settle(outcome);
+            settler.complete(outcome);
             outcome
         }));
         let mut state = mailbox.lock();
-        let is_first = state.with_backfill(Backfill::begins_to_wait);
+        let is_first = state.with_backfill(Backfill::claim_expiry_task);
         drop(state);
         if is_first == Some(true) {
-            tokio::spawn(forget_copies(Arc::downgrade(mailbox)));
+            tokio::spawn(expire_backfilled(Arc::downgrade(mailbox)));
         }
         goes_on
     }
 
-    /// Under one lock: what comes by itself is before this or behind it.
-    fn hand_over_one(&self, mailbox: &Mailbox, kept: &Pending) -> HandedOver {
+    /// Queues one message under a single lock, so that live deliveries cannot interleave.
+    fn enqueue_retained(&self, mailbox: &Mailbox, kept: &Pending) -> BackfillStep {
         let mut state = mailbox.lock();
         let next = state.with_backfill(|owed| owed.take(mailbox.client()));
         let Some((message, options)) = next.flatten().filter(|_| !state.ended) else {
-            return HandedOver::Over;
+            return BackfillStep::EndOfPage;
         };
         let delivery = retained_delivery(message, options);
-        if !mailbox.has_room(&mut state, &delivery, &self.common.bounds) {
+        if !mailbox.has_capacity(&mut state, &delivery, &self.common.bounds) {
             state.with_backfill(|owed| owed.put_back(delivery.message));
-            return HandedOver::NoRoom;
+            return BackfillStep::QueueFull;
         }
         let delivered = mailbox.enqueue(&mut state, delivery.clone(), &self.common.bounds);
-        let is_young = delivery.message.received_at + ON_ITS_WAY_MAX > self.common.now();
-        if is_young && delivered.is_taken() {
-            state.with_backfill(|owed| owed.gave(&delivery, kept));
+        let is_young = delivery.message.received_at + LIVE_DELAY_MAX > self.common.now();
+        if is_young && delivered.is_accepted() {
+            state.with_backfill(|owed| owed.record_backfilled(&delivery, kept));
         }
-        HandedOver::Given(delivered, Box::new(delivery))
+        BackfillStep::Queued(delivered, Box::new(delivery))
     }
 }
 
-/// What became of the next retained message of a page.
-enum HandedOver {
-    Given(Delivered, Box<Delivery>),
-    /// It waits.
-    NoRoom,
-    /// There is none.
-    Over,
+/// The result of queuing the next retained message of a page.
+enum BackfillStep {
+    Queued(EnqueueResult, Box<Delivery>),
+    QueueFull,
+    EndOfPage,
 }
 
-/// Lets go of what a session remembers of messages that it was given as retained ones, when they cannot come any more.
-async fn forget_copies(mailbox: Weak<Mailbox>) {
+/// Drops the deduplication state of backfilled messages once no live duplicate can arrive.
+async fn expire_backfilled(mailbox: Weak<Mailbox>) {
     loop {
-        time::sleep(ON_ITS_WAY_MAX).await;
+        time::sleep(LIVE_DELAY_MAX).await;
         let Some(mailbox) = mailbox.upgrade() else {
             return;
         };
-        let is_over = mailbox.lock().with_backfill(Backfill::forget_copies);
+        let is_over = mailbox.lock().with_backfill(Backfill::expire_backfilled);
         if is_over.unwrap_or(true) {
             return;
         }

@@ -1,77 +1,76 @@
-//! Who a home pushes to: windows come, go and are replaced, by epoch and then by attempt.
+//! Attaches and detaches proxies. The highest epoch wins, then the latest attempt.
 
 use std::sync::Arc;
 
 use umbel_core::ids::{ClientId, NodeId, SessionEpoch};
 
-use super::{Attachment, Gateway, Sink};
+use super::{AttachedProxy, Attachment, ProxyLocation};
 use crate::broker::{
     delivery::cost,
     mailbox::{Mailbox, State},
-    metrics::{self, Drop},
+    metrics::{self, DropReason},
     outbound::Row,
     peers::{
         self,
-        home::{Attach, Speaker, Tell},
+        home::{Attach, ConnectionRef, SessionNotification},
     },
     sessions::Sessions,
     ticket::{Outcome, Pending},
 };
 
-/// Rows read at a time when a window comes back.
+/// Rows per read when a proxy reattaches.
 const RESUME_PAGE: usize = 256;
 
-/// Why a window was not attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotAttached {
-    /// This node is not the home, or not yet.
-    NotHere,
-    /// A newer connection, or a newer attempt of this one, was quicker.
+pub(crate) enum AttachRejection {
+    /// This node does not own the session, or has not loaded it yet.
+    NotOwner,
+    /// A newer connection or attempt has already attached.
     Stale,
     /// There are too many sessions.
     Full,
 }
 
 impl Sessions {
-    /// Attaches a window of this node. Nothing is pushed before [`Self::feed`] is called.
-    pub(crate) fn attach_here(
+    /// Attaches a local proxy. Nothing is pushed before [`Self::feed`] is called.
+    pub(crate) fn attach_local(
         self: &Arc<Self>,
         request: &Attach,
         window: &Arc<Mailbox>,
-    ) -> Result<Attachment, NotAttached> {
-        self.attach_window(request, Sink::Here(Arc::downgrade(window)))
+    ) -> Result<Attachment, AttachRejection> {
+        self.attach_proxy(request, ProxyLocation::Local(Arc::downgrade(window)))
     }
 
-    /// Attaches a window of another node. Nothing is pushed before [`Self::feed`] is called.
-    pub(super) fn attach_there(
+    /// Attaches a remote proxy. Nothing is pushed before [`Self::feed`] is called.
+    pub(super) fn attach_remote(
         self: &Arc<Self>,
         request: &Attach,
         node: NodeId,
-    ) -> Result<Attachment, NotAttached> {
-        self.attach_window(request, Sink::There(node))
+    ) -> Result<Attachment, AttachRejection> {
+        self.attach_proxy(request, ProxyLocation::Remote(node))
     }
 
-    fn attach_window(
+    fn attach_proxy(
         self: &Arc<Self>,
         request: &Attach,
-        sink: Sink,
-    ) -> Result<Attachment, NotAttached> {
-        let Speaker { client, epoch } = &request.speaker;
-        if !self.home_ready(self.common.shard_of(client)) {
-            return Err(NotAttached::NotHere);
+        sink: ProxyLocation,
+    ) -> Result<Attachment, AttachRejection> {
+        let ConnectionRef { client, epoch } = &request.speaker;
+        if !self.is_shard_ready(self.common.shard_of(client)) {
+            return Err(AttachRejection::NotOwner);
         }
-        if self.is_over(client, *epoch) {
-            return Err(NotAttached::Stale);
+        if self.is_superseded(client, *epoch) {
+            return Err(AttachRejection::Stale);
         }
-        let home = self.home_for(request)?;
-        // whoever was attached is not any more; what comes meanwhile waits in storage
+        let home = self.session_for(request)?;
+        // Detach the current proxy. Messages that arrive meanwhile wait in storage.
         let (deleting, base) = {
             let mut state = home.lock();
             check(&home, &state, request)?;
             let before = state.gateway.take();
             self.supersede(&home, before.filter(|_| home.epoch() < *epoch).as_deref());
-            home.close_window(&mut state, None);
-            home.listen_to(*epoch);
+            home.detach_proxy(&mut state, None);
+            home.set_epoch(*epoch);
             if let Some(sent) = request.sent {
                 state.outbound().set_sent(sent);
             }
@@ -84,7 +83,7 @@ impl Sessions {
         let mut state = home.lock();
         check(&home, &state, request)?;
         if state.gateway.is_some() {
-            return Err(NotAttached::NotHere); // another attempt came in between: what was read is not what is left
+            return Err(AttachRejection::NotOwner); // Another attempt attached meanwhile, so the rows that were read are outdated.
         }
         let mut done = Vec::new();
         if request.highest > 0 {
@@ -93,7 +92,7 @@ impl Sessions {
                     .outbound()
                     .resume(&rows, &deleting, &request.unacknowledged, request.highest);
         }
-        home.open_window(&mut state, Box::new(Gateway::new(request, sink)));
+        home.attach_proxy(&mut state, Box::new(AttachedProxy::new(request, sink)));
         let ids: Vec<_> = state.inbound.keys().copied().collect();
         let inbound = ids
             .into_iter()
@@ -106,7 +105,7 @@ impl Sessions {
         }
         self.routing.groups_changed(&home);
         let cleared = if request.fresh {
-            self.is_cleared(&home)
+            self.wait_for_cleanup(&home)
         } else {
             Pending::Ready(Outcome::Done)
         };
@@ -118,21 +117,22 @@ impl Sessions {
         })
     }
 
-    /// Whether the fleet's record of a client is of a later connection than this.
-    fn is_over(&self, client: &ClientId, epoch: SessionEpoch) -> bool {
+    /// Returns whether the fleet's record of the client has a higher epoch.
+    fn is_superseded(&self, client: &ClientId, epoch: SessionEpoch) -> bool {
         self.common
             .fleet()
             .and_then(|fleet| fleet.current_epoch(client))
             .is_some_and(|current| current > epoch)
     }
 
-    /// The home of a session, a new one if it has none. What an older session left goes when a new one begins.
-    fn home_for(self: &Arc<Self>, request: &Attach) -> Result<Arc<Mailbox>, NotAttached> {
-        let Speaker { client, epoch } = &request.speaker;
+    /// Returns the client's durable session, and creates it if necessary. A fresh start destroys
+    /// the old one.
+    fn session_for(self: &Arc<Self>, request: &Attach) -> Result<Arc<Mailbox>, AttachRejection> {
+        let ConnectionRef { client, epoch } = &request.speaker;
         let mut place = self.homes.lock(client);
         if let Some(known) = place.get(client).cloned() {
             if known.epoch() > *epoch {
-                return Err(NotAttached::Stale);
+                return Err(AttachRejection::Stale);
             }
             let is_over = request.fresh && known.epoch() < *epoch || known.lock().ended;
             if !is_over {
@@ -141,29 +141,30 @@ impl Sessions {
             place.remove(client);
             self.dispose(&known, Some(*epoch));
         } else if self.homes.len() >= self.common.config.sessions_max {
-            return Err(NotAttached::Full);
+            return Err(AttachRejection::Full);
         }
         let shard = self.common.shard_of(client);
-        let (term, floor) = (self.term_in_office(shard), self.homes.floor(shard));
+        let (term, floor) = (self.loaded_term(shard), self.homes.floor(shard));
         let began = if request.fresh {
             *epoch
         } else {
             SessionEpoch::default()
         };
-        let home = Arc::new(Mailbox::home(client.clone(), shard, term, began, floor));
+        let home = Arc::new(Mailbox::durable(client.clone(), shard, term, began, floor));
         place.insert(Arc::clone(&home));
         Ok(home)
     }
 
-    /// Tells the window of an older connection that it is over. The fleet does so, too: whoever comes first.
-    fn supersede(&self, home: &Mailbox, before: Option<&Gateway>) {
-        if let Some(Sink::There(node)) = before.map(|before| &before.sink) {
-            let speaker = Speaker {
+    /// Notifies the proxy of an older connection that it is superseded. The fleet also evicts it,
+    /// and the first notice wins.
+    fn supersede(&self, home: &Mailbox, before: Option<&AttachedProxy>) {
+        if let Some(ProxyLocation::Remote(node)) = before.map(|before| &before.sink) {
+            let speaker = ConnectionRef {
                 client: home.client().clone(),
                 epoch: home.epoch(),
             };
-            // lost with the link, it closes when it attaches again
-            drop(self.tell_home(*node, Tell::Ended(speaker)));
+            // If this is lost, the proxy closes when it tries to reattach.
+            drop(self.notify_peer(*node, SessionNotification::Ended(speaker)));
         }
     }
 
@@ -187,25 +188,25 @@ impl Sessions {
         rows
     }
 
-    /// A window of this node is gone.
-    pub(crate) fn detach_here(&self, home: &Arc<Mailbox>, epoch: SessionEpoch, sent: Option<u64>) {
+    /// Detaches the proxy of this epoch.
+    pub(crate) fn detach_proxy(&self, home: &Arc<Mailbox>, epoch: SessionEpoch, sent: Option<u64>) {
         let Some(mut state) = home.lock_as(epoch) else {
             return;
         };
-        let lost = home.close_window(&mut state, sent);
+        let lost = home.detach_proxy(&mut state, sent);
         drop(state);
-        metrics::dropped(Drop::ConnectionEnded, lost);
+        metrics::dropped(DropReason::ConnectionEnded, lost);
         self.routing.groups_changed(home);
     }
 
-    /// A gateway says that a connection is gone.
-    pub(crate) fn detached(&self, speaker: &Speaker, sent: Option<u64>) {
+    /// Handles a detach from a remote gateway.
+    pub(crate) fn on_detach(&self, speaker: &ConnectionRef, sent: Option<u64>) {
         if let Some(home) = self.homes.get(&speaker.client) {
-            self.detach_here(&home, speaker.epoch, sent);
+            self.detach_proxy(&home, speaker.epoch, sent);
         }
     }
 
-    /// Detaches the windows of gateways that are gone.
+    /// Detaches the proxies of failed gateways.
     pub(super) fn detach_lost(&self, is_lost: impl Fn(NodeId, umbel_storage::nodes::Boot) -> bool) {
         let mut lost = Vec::new();
         self.homes.for_each(|home| {
@@ -214,11 +215,11 @@ impl Sessions {
                 .gateway
                 .as_ref()
                 .is_some_and(|gateway| match gateway.sink {
-                    Sink::There(node) => is_lost(node, gateway.boot),
-                    Sink::Here(_) => false,
+                    ProxyLocation::Remote(node) => is_lost(node, gateway.boot),
+                    ProxyLocation::Local(_) => false,
                 });
             if gone {
-                home.close_window(&mut state, None);
+                home.detach_proxy(&mut state, None);
                 drop(state);
                 lost.push(Arc::clone(home));
             }
@@ -234,20 +235,22 @@ impl Sessions {
         }
     }
 
-    /// Says something to the broker of another node about homes and windows.
-    pub(crate) fn tell_home(
+    /// Sends a session notification to another node.
+    pub(crate) fn notify_peer(
         &self,
         node: NodeId,
-        tell: Tell,
+        tell: SessionNotification,
     ) -> Result<(), umbel_storage::PeerError> {
-        self.common.peers.tell(node, peers::Tell::Home(tell))
+        self.common
+            .peers
+            .notify(node, peers::PeerNotification::Home(tell))
     }
 }
 
-/// Whether this attempt still counts.
-fn check(home: &Mailbox, state: &State, request: &Attach) -> Result<(), NotAttached> {
+/// Checks that an attach attempt is still current.
+fn check(home: &Mailbox, state: &State, request: &Attach) -> Result<(), AttachRejection> {
     if state.ended {
-        return Err(NotAttached::NotHere);
+        return Err(AttachRejection::NotOwner);
     }
     let is_over = home.epoch() > request.speaker.epoch
         || home.epoch() == request.speaker.epoch
@@ -256,13 +259,13 @@ fn check(home: &Mailbox, state: &State, request: &Attach) -> Result<(), NotAttac
                 .as_ref()
                 .is_some_and(|gateway| gateway.generation > request.generation);
     if is_over {
-        return Err(NotAttached::Stale);
+        return Err(AttachRejection::Stale);
     }
     Ok(())
 }
 
-impl Gateway {
-    fn new(request: &Attach, sink: Sink) -> Self {
+impl AttachedProxy {
+    fn new(request: &Attach, sink: ProxyLocation) -> Self {
         Self {
             sink,
             boot: request.boot,

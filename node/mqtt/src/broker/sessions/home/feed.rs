@@ -1,19 +1,19 @@
-//! From a home into its window: what the window of unacknowledged messages has room for, in order.
+//! Pushes messages from a durable session to its proxy, in order and within the in-flight window.
 
 use std::sync::Arc;
 
 use umbel_core::ids::{NodeId, SessionEpoch};
 
-use super::{Gateway, Sink};
+use super::{AttachedProxy, ProxyLocation};
 use crate::broker::{
     delivery::{Delivery, cost},
-    mailbox::{Delivered, Mailbox, State},
-    metrics::{self, Drop},
-    peers::home::{Item, Push, Speaker, Tell},
+    mailbox::{EnqueueResult, Mailbox, State},
+    metrics::{self, DropReason},
+    peers::home::{ConnectionRef, Push, PushedMessage, SessionNotification},
     sessions::Sessions,
 };
 
-/// Bytes of messages told another node at once.
+/// Size of one push to another node.
 const PUSH_BYTES: usize = 256 * 1024;
 
 impl Sessions {
@@ -22,38 +22,38 @@ impl Sessions {
         &self,
         mailbox: &Arc<Mailbox>,
         delivery: &Delivery,
-    ) -> Delivered {
+    ) -> EnqueueResult {
         let bounds = &self.common.bounds;
         let mut delivered = mailbox.deliver(delivery.clone(), bounds);
-        if matches!(delivered, Delivered::Full) && self.make_room(mailbox) {
+        if matches!(delivered, EnqueueResult::Full) && self.evict_expired(mailbox) {
             delivered = mailbox.deliver(delivery.clone(), bounds);
         }
-        if let Delivered::Queued { dropped, expired } = delivered {
+        if let EnqueueResult::Queued { dropped, expired } = delivered {
             let (client, topic) = (mailbox.client(), &delivery.message.topic);
-            self.common.queue_is_full(client, topic, dropped);
-            metrics::dropped(Drop::Expired, expired);
-            if mailbox.is_home() {
+            self.common.record_queue_overflow(client, topic, dropped);
+            metrics::dropped(DropReason::Expired, expired);
+            if mailbox.is_durable() {
                 self.feed(mailbox);
             }
         }
         delivered
     }
 
-    /// There may be more for the client, or more room: retained messages were read, or a row was committed.
-    pub(crate) fn look_again(&self, mailbox: &Arc<Mailbox>) {
-        if mailbox.is_home() {
+    /// Resumes delivery after retained messages were read or a row was committed.
+    pub(crate) fn resume_delivery(&self, mailbox: &Arc<Mailbox>) {
+        if mailbox.is_durable() {
             self.feed(mailbox);
         } else {
             mailbox.lock().wake();
         }
     }
 
-    /// Pushes what there is room for.
+    /// Pushes as many messages as the in-flight window allows.
     pub(crate) fn feed(&self, home: &Arc<Mailbox>) {
         let mut state = home.lock();
         let is_far = self.push(home, &mut state);
-        home.note_room(&state);
-        // a window of this node reads for itself, on the task of its connection
+        home.update_busy(&state);
+        // A local proxy reads storage itself, on its connection's task.
         let must_read = is_far && !state.reading && state.wants_refill(&self.common.bounds);
         state.reading |= must_read;
         drop(state);
@@ -63,7 +63,7 @@ impl Sessions {
         }
     }
 
-    /// Reads on for a window on another node, until there is nothing or no room.
+    /// Reads from storage for a remote proxy until nothing is left or the queue is full.
     async fn read_for(self: Arc<Self>, home: &Arc<Mailbox>) {
         loop {
             let is_there = {
@@ -81,38 +81,39 @@ impl Sessions {
         home.lock().reading = false;
     }
 
-    /// See [`Self::feed`]. True if the window is on another node.
+    /// See [`Self::feed`]. Returns true if the proxy is remote.
     fn push(&self, home: &Arc<Mailbox>, state: &mut State) -> bool {
         let Some(mut gateway) = state.gateway.take() else {
             return false;
         };
         let goes_on = match gateway.sink.clone() {
-            Sink::Here(window) => {
+            ProxyLocation::Local(window) => {
                 if let Some(window) = window.upgrade() {
-                    self.push_here(&window, home.epoch(), state, &mut gateway);
+                    self.push_local(&window, home.epoch(), state, &mut gateway);
                 }
                 Ok(false)
             },
-            Sink::There(node) => self
-                .push_there(node, home, state, &mut gateway)
+            ProxyLocation::Remote(node) => self
+                .push_remote(node, home, state, &mut gateway)
                 .map(|()| true),
         };
         if let Ok(is_far) = goes_on {
             state.gateway = Some(gateway);
             return is_far;
         }
-        // what was taken for sent may be lost: the gateway finds out when it says how far it is
-        let lost = home.close_window(state, None);
-        metrics::dropped(Drop::ConnectionEnded, lost);
+        // Messages that count as sent may be lost. The gateway finds out at its next
+        // reconciliation.
+        let lost = home.detach_proxy(state, None);
+        metrics::dropped(DropReason::ConnectionEnded, lost);
         false
     }
 
-    fn push_here(
+    fn push_local(
         &self,
         window: &Mailbox,
         epoch: SessionEpoch,
         state: &mut State,
-        gateway: &mut Gateway,
+        gateway: &mut AttachedProxy,
     ) {
         let Some(mut there) = window.lock_as(epoch) else {
             return;
@@ -133,25 +134,25 @@ impl Sessions {
             {
                 let taker = there.outbound();
                 taker.set_sent(sent);
-                dropped += taker.take(next, &self.common.bounds);
+                dropped += taker.accept_pushed(next, &self.common.bounds);
                 gateway.pushed += 1;
             }
         }
-        state.tidy();
+        state.shrink_if_idle();
         there.hungry |= state.wants_refill(&self.common.bounds);
         if there.hungry || there.outbound_if_any().is_some() {
             there.wake();
         }
         drop(there);
-        metrics::dropped(Drop::QueueFull, dropped);
+        metrics::dropped(DropReason::QueueFull, dropped);
     }
 
-    fn push_there(
+    fn push_remote(
         &self,
         node: NodeId,
         home: &Mailbox,
         state: &mut State,
-        gateway: &mut Gateway,
+        gateway: &mut AttachedProxy,
     ) -> Result<(), ()> {
         loop {
             let Some(outbound) = state.outbound_if_any() else {
@@ -163,15 +164,15 @@ impl Sessions {
                     outbound.next_within(gateway.window, self.common.bounds.window_bytes)
             {
                 bytes += cost(&next.message);
-                items.push(Item::from(next));
+                items.push(PushedMessage::from(next));
             }
             if items.is_empty() {
-                state.tidy();
+                state.shrink_if_idle();
                 return Ok(());
             }
             let count = items.len() as u64;
             let push = Push {
-                speaker: Speaker {
+                speaker: ConnectionRef {
                     client: home.client().clone(),
                     epoch: home.epoch(),
                 },
@@ -180,21 +181,21 @@ impl Sessions {
                 sent: outbound.sent(),
                 items,
             };
-            self.tell_home(node, Tell::Push(Box::new(push)))
+            self.notify_peer(node, SessionNotification::Push(Box::new(push)))
                 .map_err(|error| tracing::debug!(%error, "the gateway is unreachable"))?;
             gateway.pushed += count;
         }
     }
 
-    /// Reads more for a client whose queue has room: rows of its durable queue, then retained messages of its new
-    /// subscriptions. False when there is nothing, or nothing yet.
+    /// Refills a client's queue: first stored rows, then retained messages for new subscriptions.
+    /// Returns false if nothing is available now.
     pub(crate) fn refill(self: &Arc<Self>, mailbox: &Arc<Mailbox>, epoch: SessionEpoch) -> bool {
         self.page_in(mailbox, epoch) || self.backfill(mailbox, epoch)
     }
 
     fn page_in(&self, mailbox: &Mailbox, epoch: SessionEpoch) -> bool {
         let request = mailbox.lock_as(epoch).and_then(|mut state| {
-            state.gateway.as_ref()?; // clean sessions have no rows, and homes nobody is connected to read none
+            state.gateway.as_ref()?; // Clean sessions have no rows, and offline sessions read none.
             state
                 .outbound_if_any()
                 .and_then(|outbound| outbound.wants_page(&self.common.bounds))
@@ -214,7 +215,7 @@ impl Sessions {
     }
 }
 
-impl From<Delivery> for Item {
+impl From<Delivery> for PushedMessage {
     fn from(delivery: Delivery) -> Self {
         Self {
             sequence: delivery.sequence,
@@ -227,8 +228,8 @@ impl From<Delivery> for Item {
     }
 }
 
-impl From<Item> for Delivery {
-    fn from(item: Item) -> Self {
+impl From<PushedMessage> for Delivery {
+    fn from(item: PushedMessage) -> Self {
         Self {
             sequence: item.sequence,
             message: item.message,
@@ -236,7 +237,7 @@ impl From<Item> for Delivery {
             retain: item.retain,
             subscription_ids: item.subscription_ids,
             released: item.released,
-            share: None, // its home has the row
+            share: None, // The durable session has the row.
         }
     }
 }

@@ -1,23 +1,27 @@
-//! Session store: the *home* of a durable session is its lasting part, on the node that owns the shard of the client.
+//! Session store. A durable session (`home`) lives on the owner of its client's shard.
 //!
-//! A home has rows in its shard and decides what is sent and in which order; the *window* of the gateway has the
-//! connection. A home pushes to one window, the one of the highest epoch that attached.
+//! The session has rows in its shard and decides what is sent in which order. Its proxy (`window`)
+//! on the gateway holds the connection. The session pushes only to the attached proxy with the
+//! highest epoch.
 //!
 //! # Sequence numbers
-//! A message of QoS 1 or 2 takes a number that names its row. Numbers of one client are never given out twice, in this
-//! session or the next, by this home or the next, because
-//! * within a home's time in office (a term) each session counts upwards, and one that begins starts above all that ended
-//!   in this shard since ([`Homes::floor`]);
-//! * a node that takes a shard up commits, at the latest with the first row that it writes, a *generation* above that of
-//!   every home before it and above the upper half of every number among the rows. Numbers begin at `generation << 32`.
-//!   Homes before it cannot have come further: 2³² numbers last for thirteen years at ten messages a second. A window
-//!   hears of a number when its row is committed: where the disks are full, of none without its generation.
+//! Each QoS 1 or 2 message gets a number that identifies its row. A client's numbers are never
+//! reused, across sessions and owners:
+//! * Within a term, each session counts upward, and a new session starts above all that ended in
+//!   the shard ([`DurableSessions::floor`]).
+//! * A new owner commits a *generation*, at the latest with its first row. It exceeds all earlier
+//!   generations and the upper half of every stored number.
 //!
-//! So a window that attaches can name what its client acknowledged by "not above `highest`, and not unacknowledged",
-//! and that never hits a message of which it has not heard. Packet identifiers of two generations may still meet:
-//! [`crate::broker::outbound`] does not send a message while its identifier is in flight.
+//! Numbers start at `generation << 32`. Earlier owners cannot have reached that, because 2³²
+//! numbers last thirteen years at ten messages per second. A proxy sees a number only after its row
+//! is committed, so even with full disks it sees none without its generation.
 //!
-//! A node that is alone needs no generations: the windows of a process end with it.
+//! An attaching proxy can therefore describe the acknowledged messages as "at most `highest` and
+//! not unacknowledged", which never includes a message that it has not seen. Packet identifiers of
+//! two generations may still collide, so [`crate::broker::outbound`] holds a message back while its
+//! identifier is in flight.
+//!
+//! A standalone node needs no generations, because its proxies end with the process.
 
 mod attach;
 mod feed;
@@ -30,52 +34,49 @@ use std::sync::{Arc, Weak};
 use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
 
-pub(crate) use self::{attach::NotAttached, shards::Homes};
+pub(crate) use self::{attach::AttachRejection, shards::DurableSessions};
 use crate::broker::{
     mailbox::{Inbound, Mailbox},
     ticket::Pending,
 };
 
-/// The window a home pushes to.
+/// The proxy that a durable session pushes to.
 #[derive(Debug)]
-pub(crate) struct Gateway {
-    sink: Sink,
-    /// The life of the node that has the window.
+pub(crate) struct AttachedProxy {
+    sink: ProxyLocation,
+    /// The gateway's incarnation.
     boot: Boot,
-    /// Names the attempt to attach: older ones are over.
+    /// Identifies the attach attempt. Older ones are obsolete.
     generation: u64,
     window: usize,
     /// Messages pushed.
     pushed: u64,
-    /// Messages pushed when the gateway last said how far it is.
+    /// The value of `pushed` at the last reconciliation.
     pushed_before: u64,
-    /// Acknowledgements that came.
+    /// Acknowledgments received.
     acked: u64,
-    /// Acknowledgements that the gateway had sent when it last said how far it is.
+    /// Acknowledgments that the gateway reported as sent at the last reconciliation.
     acked_before: u64,
 }
 
-impl Gateway {
-    /// Most unacknowledged messages the client takes.
+impl AttachedProxy {
+    /// Returns the maximum number of unacknowledged messages to the client.
     pub(crate) fn window(&self) -> u16 {
         u16::try_from(self.window).unwrap_or(u16::MAX)
     }
 }
 
-/// Where a window is.
 #[derive(Clone, Debug)]
-enum Sink {
-    /// On this node.
-    Here(Weak<Mailbox>),
-    /// On another one.
-    There(NodeId),
+enum ProxyLocation {
+    Local(Weak<Mailbox>),
+    Remote(NodeId),
 }
 
-/// A home that was attached to, and the identifiers that are not free.
+/// The result of an attach: the session and its inbound packet identifiers in use.
 pub(crate) struct Attachment {
     pub(crate) home: Arc<Mailbox>,
     pub(crate) inbound: Vec<(std::num::NonZeroU16, Inbound)>,
     pub(crate) subscriptions: usize,
-    /// Done when nothing is left of the session before.
+    /// Completes when the rows of the previous session are deleted.
     pub(crate) cleared: Pending,
 }

@@ -1,4 +1,4 @@
-//! Shards that come to this node and go, and what follows for homes.
+//! Loads and unloads durable sessions as shard ownership changes.
 
 use std::{
     collections::BTreeMap,
@@ -8,24 +8,24 @@ use std::{
 
 use umbel_core::ids::{NodeId, SessionEpoch, ShardId, Term};
 use umbel_storage::{
-    Refusal,
-    nodes::{Boot, Peer, Reach},
+    ProposeError,
+    nodes::{Boot, Peer, Reachability},
 };
 
 use super::shards::{GENERATION_SHIFT, Readiness};
 use crate::broker::{
-    fleet::Known,
+    fleet::SessionLookup,
     sessions::{Sessions, recover::Recovered},
 };
 
-/// Between two tries to take a shard up, and between two questions to the fleet.
+/// Retry delay for loading a shard and for queries to the fleet.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How often it is tried to learn of the fleet whether a recovered session is one.
+/// Maximum number of attempts to learn from the fleet whether a recovered session exists.
 const ORPHAN_TRIES: u32 = 60;
 
 impl Sessions {
-    /// Takes up shards this node owns now, and gives up those it does not.
+    /// Loads newly owned shards and unloads lost ones.
     pub(in crate::broker) fn follow_shards(self: &Arc<Self>) {
         for shard in (0..self.common.ledger.shards()).map(ShardId) {
             let (before, term) = (self.homes.readiness(shard), self.common.ledger.term(shard));
@@ -33,16 +33,20 @@ impl Sessions {
                 (Readiness::Ready(known) | Readiness::Recovering(known), Some(term))
                     if known == term => {},
                 (_, Some(term)) => {
-                    if self.homes.turn(shard, before, Readiness::Recovering(term)) {
-                        self.retire(shard, before);
+                    if self
+                        .homes
+                        .transition(shard, before, Readiness::Recovering(term))
+                    {
+                        self.unload_shard(shard, before);
                         let sessions = Arc::clone(self);
-                        tokio::spawn(async move { sessions.take_up(shard, term).await });
+                        tokio::spawn(async move { sessions.load_shard(shard, term).await });
                     }
                 },
-                // a lease may lapse for a moment: the homes stay, and answer nobody, until another owner is known
-                (Readiness::Ready(known), None) if self.is_elsewhere(shard, known) => {
-                    if self.homes.turn(shard, before, Readiness::Absent) {
-                        self.retire(shard, before);
+                // A lease may lapse briefly. The sessions stay loaded but unserved until another
+                // owner is known.
+                (Readiness::Ready(known), None) if self.has_newer_owner(shard, known) => {
+                    if self.homes.transition(shard, before, Readiness::Absent) {
+                        self.unload_shard(shard, before);
                     }
                 },
                 (_, None) => {},
@@ -50,15 +54,15 @@ impl Sessions {
         }
     }
 
-    fn is_elsewhere(&self, shard: ShardId, known: Term) -> bool {
+    fn has_newer_owner(&self, shard: ShardId, known: Term) -> bool {
         self.common
             .nodes
             .owner(shard)
             .is_some_and(|owner| owner.term > known && owner.node != self.common.nodes.me())
     }
 
-    /// The homes of a shard are elsewhere. Their rows stay: they are the next home's.
-    fn retire(self: &Arc<Self>, shard: ShardId, before: Readiness) {
+    /// Unloads the sessions of a shard. Their rows stay for the next owner.
+    fn unload_shard(self: &Arc<Self>, shard: ShardId, before: Readiness) {
         if let Readiness::Ready(term) = before {
             self.routing.shard_lost(shard);
             tracing::debug!(%shard, term = term.0, "sessions unloaded");
@@ -78,17 +82,18 @@ impl Sessions {
                 place.remove(home.client());
             }
             let ended = home.end(None);
-            self.routing.leave_all(&ended.subscriptions, &home);
+            self.routing
+                .remove_subscriptions(&ended.subscriptions, &home);
         }
     }
 
-    /// Reads what the homes before left, and begins to serve.
-    async fn take_up(self: Arc<Self>, shard: ShardId, term: Term) {
+    /// Loads the sessions of a shard and starts serving them.
+    async fn load_shard(self: Arc<Self>, shard: ShardId, term: Term) {
         let recovering = Readiness::Recovering(term);
         let is_taken_up = {
-            // a reading for a term that is over may still go on: what it leaves has to be cleared away before
-            let _turn = self.homes.take_turn(shard).await;
-            self.homes.readiness(shard) == recovering && self.take_up_now(shard, term).await
+            // A load for an older term may still be running and must clean up first.
+            let _turn = self.homes.lock_for_load(shard).await;
+            self.homes.readiness(shard) == recovering && self.try_load_shard(shard, term).await
         };
         if is_taken_up {
             self.end_orphans_of(shard).await;
@@ -96,20 +101,20 @@ impl Sessions {
             drop(tokio::task::spawn_blocking(move || sessions.adopt_sessions(shard)).await);
             return;
         }
-        // the next look tries again, if the shard is still ours
+        // The next check retries if this node still owns the shard.
         tokio::time::sleep(TICK).await;
-        self.homes.turn(shard, recovering, Readiness::Absent);
+        self.homes.transition(shard, recovering, Readiness::Absent);
     }
 
-    async fn take_up_now(self: &Arc<Self>, shard: ShardId, term: Term) -> bool {
+    async fn try_load_shard(self: &Arc<Self>, shard: ShardId, term: Term) -> bool {
         let recovering = Readiness::Recovering(term);
         let found = self.recover_in(shard, term).await;
         let found = found.filter(|_| {
             let ready = Readiness::Ready(term);
-            self.homes.turn(shard, recovering, ready)
+            self.homes.transition(shard, recovering, ready)
         });
         let Some(found) = found else {
-            self.retire(shard, recovering);
+            self.unload_shard(shard, recovering);
             return false;
         };
         self.routing.shard_ready(shard, term);
@@ -129,15 +134,15 @@ impl Sessions {
             .await
             .ok()?;
         if !queues.is_whole {
-            return None; // without every number known, one might be given out again
+            return None; // An incomplete scan could lead to a reused sequence number.
         }
-        // above every number that was given out: see the module
+        // Exceeds every sequence number used so far. See the parent module.
         let generation = queues.generation.max(queues.highest >> GENERATION_SHIFT) + 1;
         self.homes.begin_generation(shard, generation);
         match self.propose(shard, term, Vec::new()).await {
             Ok(()) => self.homes.generation_written(shard, generation),
-            // who only reads is served all the same
-            Err(Refusal::StorageFull) => {
+            // Reads are still served while the disk is full.
+            Err(ProposeError::StorageFull) => {
                 let sessions = Weak::clone(&self.this);
                 tokio::spawn(write_generation(sessions, (shard, term), generation));
             },
@@ -153,7 +158,8 @@ impl Sessions {
         .ok()
     }
 
-    /// Ends recovered sessions of a shard that the fleet does not know, once the fleet knows its own.
+    /// Ends the shard's recovered sessions that the fleet does not know, once the fleet has
+    /// recovered.
     async fn end_orphans_of(self: &Arc<Self>, shard: ShardId) {
         let mut recovered = Vec::new();
         self.homes.for_each(|home| {
@@ -162,17 +168,16 @@ impl Sessions {
             }
         });
         let (mut tries, mut ended) = (0, 0_usize);
-        while !recovered.is_empty() && tries < ORPHAN_TRIES && self.home_ready(shard) {
+        while !recovered.is_empty() && tries < ORPHAN_TRIES && self.is_shard_ready(shard) {
             recovered.retain(|home| {
-                let known = self
-                    .common
-                    .fleet()
-                    .map_or(Known::Unclear, |fleet| fleet.known(home.client()));
-                if known == Known::NoSession && home.epoch() == SessionEpoch::default() {
-                    self.end_home(home.client(), SessionEpoch::default());
+                let known = self.common.fleet().map_or(SessionLookup::Unknown, |fleet| {
+                    fleet.lookup_session(home.client())
+                });
+                if known == SessionLookup::NoSession && home.epoch() == SessionEpoch::default() {
+                    self.end_durable(home.client(), SessionEpoch::default());
                     ended += 1;
                 }
-                known == Known::Unclear
+                known == SessionLookup::Unknown
             });
             tries += 1;
             tokio::time::sleep(TICK).await;
@@ -182,20 +187,21 @@ impl Sessions {
         }
     }
 
-    /// Windows of gateways that are gone are no windows, and what members of shared groups had there is for others.
+    /// Detaches the proxies of failed gateways and redistributes their shared subscription
+    /// messages.
     pub(in crate::broker) fn follow_gateways(&self, peers: &[Peer]) {
         let state: BTreeMap<NodeId, Peer> = peers.iter().map(|peer| (peer.node, *peer)).collect();
         let is_lost = |node, boot: Boot| {
             state.get(&node).is_none_or(|peer| {
-                peer.reach == Reach::Gone || peer.boot.is_some_and(|now| now > boot)
+                peer.reach == Reachability::Gone || peer.boot.is_some_and(|now| now > boot)
             })
         };
         self.detach_lost(is_lost);
-        self.leave_to_others(self.routing.reclaim(is_lost));
+        self.redistribute(self.routing.reclaim(is_lost));
     }
 }
 
-/// Writes a generation for which there was no room, unless a row of a session does so before.
+/// Retries writing a generation after the disk was full. A session's row may carry it first.
 async fn write_generation(
     sessions: Weak<Sessions>,
     (shard, term): (ShardId, Term),
@@ -211,8 +217,10 @@ async fn write_generation(
         };
         match written.await {
             Ok(()) => break,
-            Err(Refusal::StorageFull | Refusal::Busy | Refusal::Unknown) => {},
-            Err(Refusal::NotOwner | Refusal::TooLarge | Refusal::Quarantined) => return,
+            Err(ProposeError::StorageFull | ProposeError::Busy | ProposeError::Unknown) => {},
+            Err(ProposeError::NotOwner | ProposeError::TooLarge | ProposeError::Quarantined) => {
+                return;
+            },
         }
     }
     if let Some(sessions) = sessions.upgrade() {

@@ -1,4 +1,4 @@
-//! What a home does when a gateway asks. The gateway may be this node: the questions are the same.
+//! The session owner's handlers for requests from local and remote gateways.
 
 use std::{
     num::{NonZeroU16, NonZeroU32},
@@ -12,49 +12,58 @@ use umbel_core::{
 };
 use umbel_storage::{Table, Write};
 
-use super::{NotAttached, Sink};
+use super::{AttachRejection, ProxyLocation};
 use crate::broker::{
     mailbox::{Inbound, Mailbox, Options},
-    peers::home::{Acked, Ask, Attach, Attached, Held, Reply, Speaker, Wanted},
+    peers::home::{
+        Acked, Attach, Attached, ConnectionRef, ProxyProgress, SessionRequest, SessionResponse,
+        SubscriptionRequest,
+    },
     rows,
-    sessions::{Asked, Sessions},
+    sessions::{NewSubscription, Sessions},
     ticket::{Outcome, Pending},
 };
 
 impl Sessions {
-    /// Answers a gateway. What has a place in an order takes it before this returns.
-    pub(crate) fn serve_home(
+    /// Handles a gateway's request. Ordered operations are enqueued before this returns.
+    pub(crate) fn handle_request(
         self: &Arc<Self>,
         from: NodeId,
-        ask: Ask,
-    ) -> BoxFuture<'static, Reply> {
+        ask: SessionRequest,
+    ) -> BoxFuture<'static, SessionResponse> {
         let answer = match ask {
-            Ask::Attach(request) => return self.serve_attach(from, &request),
-            Ask::Received(speaker, sequence) => self.received(&speaker, sequence),
-            Ask::Remember(speaker, id) => self.remember(&speaker, id),
-            Ask::Free(speaker, id) => self.free(&speaker, id),
-            Ask::Subscribe(speaker, wanted) => return self.serve_subscribe(&speaker, wanted),
-            Ask::Unsubscribe(speaker, filters) => {
+            SessionRequest::Attach(request) => return self.serve_attach(from, &request),
+            SessionRequest::Received(speaker, sequence) => self.persist_pubrec(&speaker, sequence),
+            SessionRequest::Remember(speaker, id) => self.persist_inbound_id(&speaker, id),
+            SessionRequest::Free(speaker, id) => self.release_inbound_id(&speaker, id),
+            SessionRequest::Subscribe(speaker, wanted) => {
+                return self.serve_subscribe(&speaker, wanted);
+            },
+            SessionRequest::Unsubscribe(speaker, filters) => {
                 return self.serve_unsubscribe(&speaker, &filters);
             },
-            Ask::Hold(held) => Err(Reply::Lost(self.compare(from, &held))),
+            SessionRequest::Hold(held) => Err(SessionResponse::Lost(self.reconcile(from, &held))),
         };
         Box::pin(async move {
             match answer {
-                Ok(pending) => Reply::Settled(pending.outcome().await.into()),
+                Ok(pending) => SessionResponse::Settled(pending.outcome().await.into()),
                 Err(reply) => reply,
             }
         })
     }
 
-    fn serve_attach(self: &Arc<Self>, from: NodeId, request: &Attach) -> BoxFuture<'static, Reply> {
-        let attachment = match self.attach_there(request, from) {
+    fn serve_attach(
+        self: &Arc<Self>,
+        from: NodeId,
+        request: &Attach,
+    ) -> BoxFuture<'static, SessionResponse> {
+        let attachment = match self.attach_remote(request, from) {
             Ok(attachment) => attachment,
             Err(why) => {
                 let reply = match why {
-                    NotAttached::NotHere => Reply::NotHere,
-                    NotAttached::Stale => Reply::Stale,
-                    NotAttached::Full => Reply::Full,
+                    AttachRejection::NotOwner => SessionResponse::NotHere,
+                    AttachRejection::Stale => SessionResponse::Stale,
+                    AttachRejection::Full => SessionResponse::Full,
                 };
                 return Box::pin(std::future::ready(reply));
             },
@@ -67,18 +76,21 @@ impl Sessions {
         self.feed(&attachment.home);
         Box::pin(async move {
             if attachment.cleared.outcome().await.is_done() {
-                Reply::Attached(Box::new(attached))
+                SessionResponse::Attached(Box::new(attached))
             } else {
-                Reply::NotHere
+                SessionResponse::NotHere
             }
         })
     }
 
-    /// The home that listens to this connection, or what its gateway has to be told.
-    fn listening(&self, speaker: &Speaker) -> Result<Arc<Mailbox>, Reply> {
-        let home = self.homes.get(&speaker.client).ok_or(Reply::NotAttached)?;
+    /// Returns the session that this connection is attached to, or the error response.
+    fn attached_session(&self, speaker: &ConnectionRef) -> Result<Arc<Mailbox>, SessionResponse> {
+        let home = self
+            .homes
+            .get(&speaker.client)
+            .ok_or(SessionResponse::NotAttached)?;
         if home.epoch() > speaker.epoch {
-            return Err(Reply::Stale);
+            return Err(SessionResponse::Stale);
         }
         let is_attached = home
             .lock_as(speaker.epoch)
@@ -86,21 +98,28 @@ impl Sessions {
         if is_attached {
             Ok(home)
         } else {
-            Err(Reply::NotAttached)
+            Err(SessionResponse::NotAttached)
         }
     }
 
-    /// PUBREC came: the row says that only PUBREL is left.
-    fn received(self: &Arc<Self>, speaker: &Speaker, sequence: u64) -> Result<Pending, Reply> {
-        let home = self.listening(speaker)?;
-        let mut state = home.lock_as(speaker.epoch).ok_or(Reply::NotAttached)?;
+    /// Persists a PUBREC, after which only PUBREL remains to be sent.
+    fn persist_pubrec(
+        self: &Arc<Self>,
+        speaker: &ConnectionRef,
+        sequence: u64,
+    ) -> Result<Pending, SessionResponse> {
+        let home = self.attached_session(speaker)?;
+        let mut state = home
+            .lock_as(speaker.epoch)
+            .ok_or(SessionResponse::NotAttached)?;
         let is_due = state
             .outbound_if_any()
             .is_some_and(|outbound| outbound.awaits_release(sequence));
         if !is_due {
-            return Ok(Pending::Ready(Outcome::Done)); // the row says so already
+            return Ok(Pending::Ready(Outcome::Done)); // Already persisted.
         }
-        // under the lock: the row does not come behind the deletions of a session that ends now
+        // Propose under the lock, so that the row cannot follow the deletions of a session that
+        // ends now.
         let key = rows::queue_key(home.client(), sequence);
         let row = Write::put(Table::Queue, key, rows::encode_released());
         let written = self.write(&home, vec![row]);
@@ -115,20 +134,25 @@ impl Sessions {
         }))
     }
 
-    /// The effect of a QoS 2 message is done. It is the session's and not the connection's: also one that was taken over
-    /// may say so. Under the lock, and not if the session is over: the row would come behind the deletions of the
-    /// session's end, and a message of the client's next session would be taken for one that came before.
-    fn remember(self: &Arc<Self>, speaker: &Speaker, id: NonZeroU16) -> Result<Pending, Reply> {
+    /// Persists the identifier of a processed QoS 2 message. It belongs to the session, so a
+    /// superseded connection may request this too. The write happens under the lock and only for a
+    /// live session. Otherwise the row could outlive the session, and a message of the next one
+    /// would count as a duplicate.
+    fn persist_inbound_id(
+        self: &Arc<Self>,
+        speaker: &ConnectionRef,
+        id: NonZeroU16,
+    ) -> Result<Pending, SessionResponse> {
         let shard = self.common.shard_of(&speaker.client);
-        if !self.home_ready(shard) {
-            return Err(Reply::NotHere);
+        if !self.is_shard_ready(shard) {
+            return Err(SessionResponse::NotHere);
         }
         let over = || Ok(Pending::Ready(Outcome::Done));
         let Some(home) = self.homes.get(&speaker.client) else {
             return over();
         };
         let state = home.lock();
-        if state.ended || speaker.epoch < home.began() {
+        if state.ended || speaker.epoch < home.start_epoch() {
             return over();
         }
         let key = rows::inbound_key(home.client(), id);
@@ -143,9 +167,13 @@ impl Sessions {
         }))
     }
 
-    /// PUBREL came: the identifier is free once its row is gone.
-    fn free(self: &Arc<Self>, speaker: &Speaker, id: NonZeroU16) -> Result<Pending, Reply> {
-        let home = self.listening(speaker)?;
+    /// Handles PUBREL. The identifier is free once its row is deleted.
+    fn release_inbound_id(
+        self: &Arc<Self>,
+        speaker: &ConnectionRef,
+        id: NonZeroU16,
+    ) -> Result<Pending, SessionResponse> {
+        let home = self.attached_session(speaker)?;
         let row = Write::delete(Table::Inbound, rows::inbound_key(home.client(), id));
         Ok(self.write(&home, vec![row]).then(move |outcome| {
             if outcome.is_done() {
@@ -157,21 +185,21 @@ impl Sessions {
 
     fn serve_subscribe(
         self: &Arc<Self>,
-        speaker: &Speaker,
-        wanted: Vec<Wanted>,
-    ) -> BoxFuture<'static, Reply> {
-        let asked: Vec<_> = wanted.into_iter().map(Asked::try_from).collect();
-        let kept = self.listening(speaker).and_then(|home| {
-            // the gateway judged them: only a broken one sends what does not parse
+        speaker: &ConnectionRef,
+        wanted: Vec<SubscriptionRequest>,
+    ) -> BoxFuture<'static, SessionResponse> {
+        let asked: Vec<_> = wanted.into_iter().map(NewSubscription::try_from).collect();
+        let kept = self.attached_session(speaker).and_then(|home| {
+            // The gateway validated the filters, so only a faulty one sends an invalid filter.
             let valid: Vec<_> = asked.iter().flatten().cloned().collect();
-            self.keep(&home, speaker.epoch, &valid)
+            self.add_subscriptions(&home, speaker.epoch, &valid)
                 .map(|(granted, kept)| {
                     let mut granted = granted.into_iter();
                     let of = |one: &Result<_, _>| one.is_ok() && granted.next().unwrap_or(false);
                     let granted: Vec<_> = asked.iter().map(of).collect();
                     (home, granted, kept)
                 })
-                .ok_or(Reply::NotAttached)
+                .ok_or(SessionResponse::NotAttached)
         });
         let sessions = Arc::clone(self);
         let (home, granted, kept) = match kept {
@@ -179,34 +207,32 @@ impl Sessions {
             Err(reply) => return Box::pin(std::future::ready(reply)),
         };
         sessions.feed(&home);
-        Box::pin(async move { Reply::Subscribed(granted, kept.outcome().await.into()) })
+        Box::pin(async move { SessionResponse::Subscribed(granted, kept.outcome().await.into()) })
     }
 
     fn serve_unsubscribe(
         self: &Arc<Self>,
-        speaker: &Speaker,
+        speaker: &ConnectionRef,
         filters: &[String],
-    ) -> BoxFuture<'static, Reply> {
+    ) -> BoxFuture<'static, SessionResponse> {
         let filters: Vec<_> = filters
             .iter()
             .map(|text| Filter::parse(text, &Limits::default()).ok())
             .collect();
-        let forgotten = self.listening(speaker).and_then(|home| {
-            self.forget(&home, speaker.epoch, &filters)
-                .ok_or(Reply::NotAttached)
+        let forgotten = self.attached_session(speaker).and_then(|home| {
+            self.remove_subscriptions(&home, speaker.epoch, &filters)
+                .ok_or(SessionResponse::NotAttached)
         });
         match forgotten {
-            Ok((existed, forgotten)) => {
-                Box::pin(
-                    async move { Reply::Unsubscribed(existed, forgotten.outcome().await.into()) },
-                )
-            },
+            Ok((existed, forgotten)) => Box::pin(async move {
+                SessionResponse::Unsubscribed(existed, forgotten.outcome().await.into())
+            }),
             Err(reply) => Box::pin(std::future::ready(reply)),
         }
     }
 
-    /// A window of this node has these acknowledged.
-    pub(crate) fn acked_here(self: &Arc<Self>, home: &Arc<Mailbox>, acked: &Acked) {
+    /// Applies a proxy's acknowledgments.
+    pub(crate) fn apply_acks(self: &Arc<Self>, home: &Arc<Mailbox>, acked: &Acked) {
         let Some(mut state) = home.lock_as(acked.speaker.epoch) else {
             return;
         };
@@ -235,16 +261,16 @@ impl Sessions {
         self.feed(home);
     }
 
-    /// A gateway has these acknowledged.
-    pub(crate) fn acked_from(self: &Arc<Self>, acked: &Acked) {
+    /// Handles acknowledgments from a remote gateway.
+    pub(crate) fn on_remote_acks(self: &Arc<Self>, acked: &Acked) {
         if let Some(home) = self.homes.get(&acked.speaker.client) {
-            self.acked_here(&home, acked);
+            self.apply_acks(&home, acked);
         }
     }
 
-    /// Which windows of a gateway have to attach again: those nobody pushes to, and those that miss what was pushed, or
-    /// whose acknowledgements are missed, since the gateway asked last.
-    fn compare(&self, from: NodeId, held: &[Held]) -> Vec<u32> {
+    /// Returns the indexes of the proxies that must reattach: those that are not attached, and
+    /// those with pushes or acknowledgments missing since the last reconciliation.
+    fn reconcile(&self, from: NodeId, held: &[ProxyProgress]) -> Vec<u32> {
         let mut lost = Vec::new();
         for (index, held) in (0..).zip(held) {
             let home = self.homes.get(&held.speaker.client);
@@ -253,7 +279,7 @@ impl Sessions {
                     state
                         .gateway
                         .as_mut()
-                        .is_some_and(|gateway| gateway.is_whole(from, held))
+                        .is_some_and(|gateway| gateway.is_in_sync(from, held))
                 })
             });
             if !is_whole {
@@ -264,10 +290,10 @@ impl Sessions {
     }
 }
 
-impl super::Gateway {
-    fn is_whole(&mut self, from: NodeId, held: &Held) -> bool {
+impl super::AttachedProxy {
+    fn is_in_sync(&mut self, from: NodeId, held: &ProxyProgress) -> bool {
         let is_it = self.generation == held.generation
-            && matches!(self.sink, Sink::There(node) if node == from);
+            && matches!(self.sink, ProxyLocation::Remote(node) if node == from);
         let is_whole =
             is_it && held.received >= self.pushed_before && self.acked >= self.acked_before;
         self.pushed_before = self.pushed;
@@ -276,10 +302,10 @@ impl super::Gateway {
     }
 }
 
-impl TryFrom<Wanted> for Asked {
+impl TryFrom<SubscriptionRequest> for NewSubscription {
     type Error = umbel_core::topic::TopicError;
 
-    fn try_from(wanted: Wanted) -> Result<Self, Self::Error> {
+    fn try_from(wanted: SubscriptionRequest) -> Result<Self, Self::Error> {
         Ok(Self {
             filter: Filter::parse(&wanted.filter, &Limits::default())?,
             options: Options {
@@ -294,8 +320,8 @@ impl TryFrom<Wanted> for Asked {
     }
 }
 
-impl From<&Asked> for Wanted {
-    fn from(asked: &Asked) -> Self {
+impl From<&NewSubscription> for SubscriptionRequest {
+    fn from(asked: &NewSubscription) -> Self {
         let id: Option<NonZeroU32> = asked.options.id;
         Self {
             filter: asked.filter.as_str().to_owned(),

@@ -1,4 +1,4 @@
-//! Which homes there are, and for which shards this node may have any.
+//! The table of durable sessions and the load state of each shard.
 
 use std::sync::{
     Arc,
@@ -16,40 +16,38 @@ use crate::broker::{
 /// Bits of a sequence number below its generation.
 pub(super) const GENERATION_SHIFT: u32 = 32;
 
-/// How far a shard is.
+/// The load state of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Readiness {
-    /// Not owned, or not looked at.
+    /// Not owned, or not loaded yet.
     #[default]
     Absent,
     /// Its rows are being read in this term.
     Recovering(Term),
-    /// Its homes are here in this term.
+    /// The sessions are loaded in this term.
     Ready(Term),
 }
 
 #[derive(Debug, Default)]
 struct Shard {
     readiness: Readiness,
-    /// No session that begins takes a number below this.
+    /// The lowest sequence number for a new session.
     floor: u64,
-    /// The generation of the homes, while its row may not be committed.
+    /// The current generation, until its row is known to be committed.
     generation: Option<u64>,
 }
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Homes {
+pub(crate) struct DurableSessions {
     table: Mailboxes,
-    /// Shards come and go. If not, the node is alone and all are here.
+    /// Shard ownership can change. False on a standalone node.
     following: AtomicBool,
     shards: Box<[Mutex<Shard>]>,
-    /// Held while the rows of a shard are read: of two terms, one after the other, one reads at a time.
+    /// Serializes the loads of a shard across terms.
     taking_up: Box<[tokio::sync::Mutex<()>]>,
 }
 
-impl Homes {
-    /// No home, for so many shards.
+impl DurableSessions {
     pub(crate) fn new(shards: u16) -> Self {
         Self {
             table: Mailboxes::default(),
@@ -59,17 +57,15 @@ impl Homes {
         }
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// The home of a client.
     pub(crate) fn get(&self, client: &ClientId) -> Option<Arc<Mailbox>> {
         self.table.get(client)
     }
 
-    /// Locks the place of a client.
+    /// Locks the client's stripe of the table.
     pub(crate) fn lock(&self, client: &ClientId) -> Locked<'_> {
         self.table.lock(client)
     }
@@ -79,17 +75,16 @@ impl Homes {
         self.table.page(after, limit)
     }
 
-    /// Looks at every home.
     pub(crate) fn for_each(&self, visit: impl FnMut(&Arc<Mailbox>)) {
         self.table.for_each(visit);
     }
 
-    /// From now on shards come and go; false if that was said before.
+    /// Enables ownership tracking. Returns false if it was already enabled.
     pub(crate) fn begin_following(&self) -> bool {
         !self.following.swap(true, Ordering::AcqRel)
     }
 
-    /// Whether shards come and go.
+    /// Returns whether shard ownership can change.
     pub(crate) fn is_following(&self) -> bool {
         self.following.load(Ordering::Acquire)
     }
@@ -99,8 +94,8 @@ impl Homes {
             .map_or(Readiness::Absent, |shard| shard.lock().readiness)
     }
 
-    /// Changes how far a shard is, if it is as expected.
-    pub(super) fn turn(&self, shard: ShardId, from: Readiness, to: Readiness) -> bool {
+    /// Compare-and-set of a shard's load state.
+    pub(super) fn transition(&self, shard: ShardId, from: Readiness, to: Readiness) -> bool {
         let Some(shard) = self.shard(shard) else {
             return false;
         };
@@ -112,8 +107,8 @@ impl Homes {
         is_so
     }
 
-    /// Waits until nobody reads the rows of a shard; nobody else does while the guard is held.
-    pub(super) async fn take_turn(
+    /// Acquires a shard's load lock.
+    pub(super) async fn lock_for_load(
         &self,
         shard: ShardId,
     ) -> Option<tokio::sync::MutexGuard<'_, ()>> {
@@ -121,13 +116,13 @@ impl Homes {
         Some(turn.lock().await)
     }
 
-    /// Where the numbers of a session begin that begins now.
+    /// Returns the first sequence number for a new session.
     pub(crate) fn floor(&self, shard: ShardId) -> u64 {
         self.shard(shard)
             .map_or(1, |shard| shard.lock().floor.max(1))
     }
 
-    /// Sessions that begin from now on take no number below this.
+    /// Raises the first sequence number for new sessions.
     pub(crate) fn raise_floor(&self, shard: ShardId, floor: u64) {
         if let Some(shard) = self.shard(shard) {
             let mut shard = shard.lock();
@@ -135,7 +130,7 @@ impl Homes {
         }
     }
 
-    /// From now on numbers are of this generation, and its row goes with whatever is written.
+    /// Starts a generation. Its row is added to every write until it is committed.
     pub(super) fn begin_generation(&self, shard: ShardId, generation: u64) {
         self.raise_floor(shard, generation << GENERATION_SHIFT);
         if let Some(shard) = self.shard(shard) {
@@ -143,12 +138,12 @@ impl Homes {
         }
     }
 
-    /// The generation that the next row of a shard has to bring along.
+    /// Returns the generation that the shard's next write must include.
     pub(crate) fn unwritten_generation(&self, shard: ShardId) -> Option<u64> {
         self.shard(shard).and_then(|shard| shard.lock().generation)
     }
 
-    /// The row of a generation is committed.
+    /// Records that a generation's row is committed.
     pub(super) fn generation_written(&self, shard: ShardId, generation: u64) {
         if let Some(shard) = self.shard(shard) {
             // a later term may have begun another
@@ -165,8 +160,8 @@ impl Homes {
 }
 
 impl Sessions {
-    /// Whether the homes of a shard are here now.
-    pub(crate) fn home_ready(&self, shard: ShardId) -> bool {
+    /// Returns whether the shard's sessions are loaded in its current term.
+    pub(crate) fn is_shard_ready(&self, shard: ShardId) -> bool {
         if !self.homes.is_following() {
             return true;
         }
@@ -176,8 +171,8 @@ impl Sessions {
         }
     }
 
-    /// The term in which this node has a shard's homes.
-    pub(crate) fn term_in_office(&self, shard: ShardId) -> Term {
+    /// Returns the term in which the shard's sessions were loaded.
+    pub(crate) fn loaded_term(&self, shard: ShardId) -> Term {
         match self.homes.readiness(shard) {
             Readiness::Ready(term) | Readiness::Recovering(term) => term,
             Readiness::Absent => Term::default(),

@@ -1,53 +1,52 @@
-//! Links that keep the order, and break, wait and heal when a test says so.
+//! Ordered links that tests can break, delay and heal.
 
 use super::*;
 
-/// What is on a link.
-enum Parcel {
-    Ask(Vec<u8>, oneshot::Sender<Result<Vec<u8>, String>>),
-    Tell(Vec<u8>),
+enum LinkMessage {
+    Request(Vec<u8>, oneshot::Sender<Result<Vec<u8>, String>>),
+    Notification(Vec<u8>),
 }
 
-/// Most parcels on one way.
-const ON_THE_WAY_MAX: usize = 100_000;
+/// Capacity of one direction of a link.
+const LINK_CAPACITY: usize = 100_000;
 
-type Way = (NodeId, NodeId);
+type Direction = (NodeId, NodeId);
 
-/// A proposal that nobody has answered.
-pub(super) type Stalled = (Vec<Write>, oneshot::Sender<Result<(), Refusal>>);
+/// A held proposal.
+pub(super) type Stalled = (Vec<Write>, oneshot::Sender<Result<(), ProposeError>>);
 
 #[derive(Default)]
 pub(super) struct Inner {
     pub(super) brokers: BTreeMap<NodeId, Weak<Broker>>,
     pub(super) owners: BTreeMap<ShardId, Owner>,
-    /// Terms in which nothing is answered, and what was proposed in them.
+    /// Stalled terms and their held proposals.
     pub(super) stalled: BTreeMap<(ShardId, Term), Vec<Stalled>>,
-    /// Tables that nobody comes to the end of.
+    /// Tables whose scans block.
     pub(super) slow: BTreeSet<(ShardId, Table)>,
-    pub(super) broken: BTreeSet<Way>,
-    pub(super) held: BTreeSet<Way>,
-    pub(super) full: BTreeSet<Way>,
-    /// Counts how often a way broke: what was on it then is lost.
-    pub(super) breaks: BTreeMap<Way, u64>,
-    ways: BTreeMap<Way, mpsc::Sender<(u64, Parcel)>>,
+    pub(super) broken: BTreeSet<Direction>,
+    pub(super) held: BTreeSet<Direction>,
+    pub(super) full: BTreeSet<Direction>,
+    /// Number of breaks per direction. A break loses the messages in flight.
+    pub(super) breaks: BTreeMap<Direction, u64>,
+    ways: BTreeMap<Direction, mpsc::Sender<(u64, LinkMessage)>>,
     pub(super) parcels: u64,
 }
 
-/// What happens when a node next looks whether it owns a shard.
-pub(super) type OnLook = (NodeId, ShardId, Box<dyn FnOnce() + Send>);
+/// A one-shot hook for a node's next access to a shard.
+pub(super) type ShardHook = (NodeId, ShardId, Box<dyn FnOnce() + Send>);
 
-/// The links between all nodes, and who owns what.
+/// All links and the shard ownership.
 #[derive(Default)]
 pub(in super::super) struct Links {
     pub(super) inner: Mutex<Inner>,
     pub(super) changed: Notify,
-    pub(super) on_look: Mutex<Option<OnLook>>,
-    /// The same, when it next reads rows of a shard.
-    pub(super) on_read: Mutex<Option<OnLook>>,
+    pub(super) on_look: Mutex<Option<ShardHook>>,
+    /// Runs on the next scan.
+    pub(super) on_read: Mutex<Option<ShardHook>>,
 }
 
 impl Links {
-    /// A shard has another owner, which nobody was told yet.
+    /// Moves a shard without notifying any node.
     pub(in super::super) fn move_shard(
         &self,
         ledger: &MemoryLedger,
@@ -69,12 +68,14 @@ impl Links {
         shards: u16,
     ) -> Option<(NodeId, Arc<Broker>)> {
         let inner = self.inner.lock();
-        let owner = inner.owners.get(&ShardId::of(client.as_str(), shards))?;
+        let owner = inner
+            .owners
+            .get(&ShardId::for_key(client.as_str(), shards))?;
         let broker = inner.brokers.get(&owner.node)?.upgrade()?;
         Some((owner.node, broker))
     }
 
-    fn post(self: &Arc<Self>, way: Way, parcel: Parcel) -> Result<(), PeerError> {
+    fn post(self: &Arc<Self>, way: Direction, parcel: LinkMessage) -> Result<(), PeerError> {
         let mut inner = self.inner.lock();
         if inner.broken.contains(&way) {
             return Err(PeerError::NotConnected(way.1));
@@ -85,7 +86,7 @@ impl Links {
         inner.parcels += 1;
         let breaks = inner.breaks.get(&way).copied().unwrap_or_default();
         let sender = inner.ways.entry(way).or_insert_with(|| {
-            let (sender, receiver) = mpsc::channel(ON_THE_WAY_MAX);
+            let (sender, receiver) = mpsc::channel(LINK_CAPACITY);
             tokio::spawn(carry(Arc::downgrade(self), way, receiver));
             sender
         });
@@ -94,17 +95,21 @@ impl Links {
             .map_err(|_full| PeerError::Busy(way.1))
     }
 
-    fn is_lost(&self, way: Way, breaks: u64) -> bool {
+    fn is_lost(&self, way: Direction, breaks: u64) -> bool {
         let inner = self.inner.lock();
         inner.breaks.get(&way).copied().unwrap_or_default() != breaks
     }
 
-    fn is_held(&self, way: Way) -> bool {
+    fn is_held(&self, way: Direction) -> bool {
         self.inner.lock().held.contains(&way)
     }
 }
 
-async fn carry(links: Weak<Links>, way: Way, mut parcels: mpsc::Receiver<(u64, Parcel)>) {
+async fn carry(
+    links: Weak<Links>,
+    way: Direction,
+    mut parcels: mpsc::Receiver<(u64, LinkMessage)>,
+) {
     while let Some((breaks, parcel)) = parcels.recv().await {
         let Some(links) = links.upgrade() else { return };
         loop {
@@ -122,9 +127,11 @@ async fn carry(links: Weak<Links>, way: Way, mut parcels: mpsc::Receiver<(u64, P
             continue;
         };
         match parcel {
-            Parcel::Tell(bytes) => broker.serve_tell(way.0, decode::<Tell>(&bytes)),
-            Parcel::Ask(bytes, answer) => {
-                let mut served = broker.serve_ask(way.0, decode::<Ask>(&bytes));
+            LinkMessage::Notification(bytes) => {
+                broker.handle_notification(way.0, decode::<PeerNotification>(&bytes))
+            },
+            LinkMessage::Request(bytes, answer) => {
+                let mut served = broker.handle_request(way.0, decode::<PeerRequest>(&bytes));
                 // the first poll follows at once
                 let first = futures_util::poll!(&mut served);
                 let links = Arc::clone(&links);
@@ -149,27 +156,27 @@ fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
 }
 
 fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> T {
-    let (_, body) = codec::format_of(bytes).expect("a format");
+    let (_, body) = codec::split_format(bytes).expect("a format");
     codec::decode_body(body).expect("decodes")
 }
 
 /// One node's end of the links.
-pub(super) struct Plug {
+pub(super) struct TestPeers {
     pub(super) me: NodeId,
     pub(super) links: Arc<Links>,
 }
 
-impl Peers for Plug {
-    fn ask(
+impl Peers for TestPeers {
+    fn request(
         &self,
         to: NodeId,
-        ask: Ask,
+        ask: PeerRequest,
         within: Duration,
-    ) -> BoxFuture<'static, Result<Reply, PeerError>> {
+    ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
         let (sender, receiver) = oneshot::channel();
         let posted = self
             .links
-            .post((self.me, to), Parcel::Ask(encode(&ask), sender));
+            .post((self.me, to), LinkMessage::Request(encode(&ask), sender));
         Box::pin(async move {
             posted?;
             match tokio::time::timeout(within, receiver).await {
@@ -180,7 +187,8 @@ impl Peers for Plug {
         })
     }
 
-    fn tell(&self, to: NodeId, tell: Tell) -> Result<(), PeerError> {
-        self.links.post((self.me, to), Parcel::Tell(encode(&tell)))
+    fn notify(&self, to: NodeId, tell: PeerNotification) -> Result<(), PeerError> {
+        self.links
+            .post((self.me, to), LinkMessage::Notification(encode(&tell)))
     }
 }

@@ -1,6 +1,6 @@
-//! Several brokers in one process. What they say to each other goes through bytes, over links that keep the order, and
-//! that break, wait and heal when a test says so. One ledger stands for the replicated log: a node may write to a shard as
-//! long as it owns it.
+//! An in-process cluster of brokers. RPCs are encoded and sent over ordered links that tests can
+//! break, delay and heal. One shared ledger replaces the replicated log, and a node may write to
+//! the shards that it owns.
 
 mod links;
 
@@ -19,33 +19,33 @@ use umbel_core::{
     policy::{Context as PolicyContext, Policy},
 };
 use umbel_storage::{
-    Boot, Ledger, Nodes, Owner, Pairs, Peer, PeerError, Reach, ReadError, Receipt, Refusal, Table,
-    Write, codec,
+    Boot, Ledger, Nodes, Owner, Pairs, Peer, PeerError, ProposeError, Reachability, ReadError,
+    Receipt, Table, Write, codec,
     memory::{MemoryLedger, MemoryNodes},
 };
 
 pub(super) use self::links::Links;
-use self::links::{OnLook, Plug};
-use super::fixture::{Client, Hello, Port, TestClock, TestFleet, connect_to};
+use self::links::{ShardHook, TestPeers};
+use super::fixture::{Client, ConnectBuilder, Port, TestClock, TestFleet, connect_to};
 use crate::{
     authenticate::Identity,
     broker::{
         Broker, Config,
-        peers::{Ask, Peers, Reply, Tell},
+        peers::{PeerNotification, PeerRequest, PeerResponse, Peers},
     },
     packet::ConnAck,
 };
 
-/// A node's view of the one ledger: it owns what the links say.
-struct View {
+/// One node's view of the shared ledger, with its shard ownership.
+struct NodeLedger {
     me: NodeId,
     shared: MemoryLedger,
     links: Arc<Links>,
 }
 
-impl View {
-    fn happens(&self, when: &Mutex<Option<OnLook>>, shard: ShardId) {
-        let is_it = |(node, looked_at, _): &mut OnLook| (*node, *looked_at) == (self.me, shard);
+impl NodeLedger {
+    fn run_hook(&self, when: &Mutex<Option<ShardHook>>, shard: ShardId) {
+        let is_it = |(node, looked_at, _): &mut ShardHook| (*node, *looked_at) == (self.me, shard);
         let happens = when.lock().take_if(is_it);
         if let Some((_, _, happen)) = happens {
             happen();
@@ -53,13 +53,13 @@ impl View {
     }
 }
 
-impl Ledger for View {
+impl Ledger for NodeLedger {
     fn shards(&self) -> u16 {
         self.shared.shards()
     }
 
     fn term(&self, shard: ShardId) -> Option<Term> {
-        self.happens(&self.links.on_look, shard);
+        self.run_hook(&self.links.on_look, shard);
         let inner = self.links.inner.lock();
         let owner = inner.owners.get(&shard)?;
         (owner.node == self.me).then_some(owner.term)
@@ -88,7 +88,7 @@ impl Ledger for View {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Pairs, ReadError> {
-        self.happens(&self.links.on_read, shard);
+        self.run_hook(&self.links.on_read, shard);
         while self.links.inner.lock().slow.contains(&(shard, table)) {
             std::thread::park_timeout(Duration::from_millis(1));
         }
@@ -96,19 +96,17 @@ impl Ledger for View {
     }
 }
 
-/// One node.
-pub(super) struct Site {
+pub(super) struct TestNode {
     pub(super) id: NodeId,
     pub(super) broker: Arc<Broker>,
     pub(super) fleet: Arc<TestFleet>,
     pub(super) nodes: Arc<MemoryNodes>,
 }
 
-/// See the module.
-pub(super) struct Net {
+pub(super) struct TestCluster {
     pub(super) ledger: MemoryLedger,
     pub(super) clock: Arc<TestClock>,
-    pub(super) sites: Vec<Site>,
+    pub(super) sites: Vec<TestNode>,
     pub(super) links: Arc<Links>,
     records: Arc<Mutex<BTreeMap<ClientId, super::fixture::Record>>>,
     config: Config,
@@ -116,8 +114,8 @@ pub(super) struct Net {
 
 pub(super) const SHARDS: u16 = 8;
 
-impl Net {
-    /// So many nodes, with ids from 1, each connected to each; the shards are owned in turn.
+impl TestCluster {
+    /// Starts fully connected nodes with IDs from 1. Shards are assigned round-robin.
     pub(super) async fn new(nodes: u64) -> Self {
         Self::with(nodes, |_| {}).await
     }
@@ -144,7 +142,7 @@ impl Net {
             config,
         };
         for id in (1..=nodes).map(NodeId) {
-            let site = net.site(id, Boot(1), nodes);
+            let site = net.build_node(id, Boot(1), nodes);
             net.sites.push(site);
         }
         for site in &net.sites {
@@ -154,13 +152,13 @@ impl Net {
         net
     }
 
-    fn site(&self, id: NodeId, boot: Boot, nodes: u64) -> Site {
+    fn build_node(&self, id: NodeId, boot: Boot, nodes: u64) -> TestNode {
         let view = Arc::new(MemoryNodes::new(id, boot));
         for other in (1..=nodes).map(NodeId).filter(|other| *other != id) {
             let peer = Peer {
                 node: other,
                 boot: Some(Boot(1)),
-                reach: Reach::Connected,
+                reach: Reachability::Connected,
             };
             view.set_peer(peer);
         }
@@ -168,12 +166,12 @@ impl Net {
         for (shard, owner) in &owners {
             view.set_owner(*shard, Some(*owner));
         }
-        let ledger = View {
+        let ledger = NodeLedger {
             me: id,
             shared: self.ledger.clone(),
             links: Arc::clone(&self.links),
         };
-        let plug = Plug {
+        let plug = TestPeers {
             me: id,
             links: Arc::clone(&self.links),
         };
@@ -193,7 +191,7 @@ impl Net {
         broker.attach(Arc::new(Port(Arc::clone(&fleet))));
         let weak = Arc::downgrade(&broker);
         self.links.inner.lock().brokers.insert(id, weak);
-        Site {
+        TestNode {
             id,
             broker,
             fleet,
@@ -202,21 +200,25 @@ impl Net {
     }
 
     /// A node, by its number from 1.
-    pub(super) fn site_of(&self, id: u64) -> &Site {
+    pub(super) fn node(&self, id: u64) -> &TestNode {
         let found = self.sites.iter().find(|site| site.id == NodeId(id));
         found.expect("a node of the net")
     }
 
     pub(super) fn broker(&self, id: u64) -> &Arc<Broker> {
-        &self.site_of(id).broker
+        &self.node(id).broker
     }
 
     /// Connects a client to a node.
-    pub(super) async fn connect(&self, node: u64, hello: Hello) -> Client {
+    pub(super) async fn connect(&self, node: u64, hello: ConnectBuilder) -> Client {
         self.try_connect(node, hello).await.expect("accepted")
     }
 
-    pub(super) async fn try_connect(&self, node: u64, hello: Hello) -> Result<Client, ConnAck> {
+    pub(super) async fn try_connect(
+        &self,
+        node: u64,
+        hello: ConnectBuilder,
+    ) -> Result<Client, ConnAck> {
         let client = ClientId::parse(&hello.name).expect("valid client id");
         let identity = Identity {
             until: None,
@@ -230,8 +232,8 @@ impl Net {
         connect_to(self.broker(node), hello, identity).await
     }
 
-    /// The links between two nodes break; each sees the other like this.
-    pub(super) fn break_link(&self, one: u64, other: u64, reach: Reach) {
+    /// Breaks the link between two nodes. Each sees the other as `reach`.
+    pub(super) fn break_link(&self, one: u64, other: u64, reach: Reachability) {
         let (one, other) = (NodeId(one), NodeId(other));
         {
             let mut inner = self.links.inner.lock();
@@ -240,11 +242,11 @@ impl Net {
                 *inner.breaks.entry(way).or_default() += 1;
             }
         }
-        self.see(one, other, reach);
-        self.see(other, one, reach);
+        self.set_reachability(one, other, reach);
+        self.set_reachability(other, one, reach);
     }
 
-    /// The links between two nodes are there again.
+    /// Restores the link between two nodes.
     pub(super) fn heal(&self, one: u64, other: u64) {
         let (one, other) = (NodeId(one), NodeId(other));
         {
@@ -252,21 +254,21 @@ impl Net {
             inner.broken.remove(&(one, other));
             inner.broken.remove(&(other, one));
         }
-        self.see(one, other, Reach::Connected);
-        self.see(other, one, Reach::Connected);
+        self.set_reachability(one, other, Reachability::Connected);
+        self.set_reachability(other, one, Reachability::Connected);
     }
 
-    /// One node sees another like this.
-    pub(super) fn see(&self, from: NodeId, of: NodeId, reach: Reach) {
+    /// Sets the reachability of one node as another sees it.
+    pub(super) fn set_reachability(&self, from: NodeId, of: NodeId, reach: Reachability) {
         let peer = Peer {
             node: of,
             boot: Some(Boot(1)),
             reach,
         };
-        self.site_of(from.0).nodes.set_peer(peer);
+        self.node(from.0).nodes.set_peer(peer);
     }
 
-    /// What one node sends another stays on the way.
+    /// Delays the messages in one direction.
     pub(super) fn hold(&self, from: u64, to: u64) {
         self.links
             .inner
@@ -275,7 +277,7 @@ impl Net {
             .insert((NodeId(from), NodeId(to)));
     }
 
-    /// It arrives.
+    /// Delivers the delayed messages.
     pub(super) fn release(&self, from: u64, to: u64) {
         self.links
             .inner
@@ -285,8 +287,8 @@ impl Net {
         self.links.changed.notify_waiters();
     }
 
-    /// What one node wants to send another finds no room, or does again.
-    pub(super) fn crowd(&self, from: u64, to: u64, is_full: bool) {
+    /// Sets whether sends in one direction fail as busy.
+    pub(super) fn set_link_full(&self, from: u64, to: u64, is_full: bool) {
         let way = (NodeId(from), NodeId(to));
         let mut inner = self.links.inner.lock();
         if is_full {
@@ -296,17 +298,16 @@ impl Net {
         }
     }
 
-    /// Who owns a shard.
     pub(super) fn owner(&self, shard: ShardId) -> Owner {
         self.links.inner.lock().owners[&shard]
     }
 
-    /// A shard has another owner from now on, as all nodes hear at once.
+    /// Moves a shard and notifies all nodes.
     pub(super) fn move_shard(&self, shard: ShardId, to: u64) -> Owner {
-        self.move_shard_heard_by(shard, to, |_| true)
+        self.move_shard_notifying(shard, to, |_| true)
     }
 
-    fn move_shard_heard_by(&self, shard: ShardId, to: u64, hears: impl Fn(u64) -> bool) -> Owner {
+    fn move_shard_notifying(&self, shard: ShardId, to: u64, hears: impl Fn(u64) -> bool) -> Owner {
         let owner = self.links.move_shard(&self.ledger, shard, NodeId(to));
         for site in self.sites.iter().filter(|site| hears(site.id.0)) {
             site.nodes.set_owner(shard, Some(owner));
@@ -314,25 +315,26 @@ impl Net {
         owner
     }
 
-    /// As [`Self::move_shard`], and one node does not hear of it.
-    pub(super) fn move_shard_unheard(&self, shard: ShardId, to: u64, deaf: u64) {
-        self.move_shard_heard_by(shard, to, |node| node != deaf);
+    /// Like [`Self::move_shard`], but does not notify the node `deaf`.
+    pub(super) fn move_shard_without_notifying(&self, shard: ShardId, to: u64, deaf: u64) {
+        self.move_shard_notifying(shard, to, |node| node != deaf);
     }
 
-    /// What is proposed to a shard in one term waits until it is to [go on](Self::go_on), whatever becomes of others.
+    /// Holds the proposals of one term until they are [resumed](Self::resume). Other terms are not
+    /// affected.
     pub(super) fn stall(&self, shard: ShardId, term: Term) {
         let mut inner = self.links.inner.lock();
         inner.stalled.insert((shard, term), Vec::new());
     }
 
-    /// How much waits in a term that is stalled.
+    /// Counts the held proposals of a term.
     pub(super) fn stalled(&self, shard: ShardId, term: Term) -> usize {
         let inner = self.links.inner.lock();
         inner.stalled.get(&(shard, term)).map_or(0, Vec::len)
     }
 
-    /// What waited is proposed.
-    pub(super) async fn go_on(&self, shard: ShardId, term: Term) {
+    /// Submits the held proposals.
+    pub(super) async fn resume(&self, shard: ShardId, term: Term) {
         let waiting = self.links.inner.lock().stalled.remove(&(shard, term));
         for (writes, answer) in waiting.into_iter().flatten() {
             let outcome = self.ledger.propose(shard, term, writes).await;
@@ -340,15 +342,15 @@ impl Net {
         }
     }
 
-    /// What waited is refused: the term is over.
+    /// Rejects the held proposals with `NotOwner`.
     pub(super) fn refuse(&self, shard: ShardId, term: Term) {
         let waiting = self.links.inner.lock().stalled.remove(&(shard, term));
         for (_, answer) in waiting.into_iter().flatten() {
-            let _not_everybody_waits = answer.send(Err(Refusal::NotOwner));
+            let _not_everybody_waits = answer.send(Err(ProposeError::NotOwner));
         }
     }
 
-    /// Whoever reads a table of a shard, on a thread where that may take long, waits; or goes on.
+    /// Blocks or unblocks scans of one table of a shard.
     pub(super) fn read_slowly(&self, shard: ShardId, table: Table, is_slow: bool) {
         let mut inner = self.links.inner.lock();
         if is_slow {
@@ -358,8 +360,8 @@ impl Net {
         }
     }
 
-    /// This happens when a node next looks whether it owns a shard: in the middle of something.
-    pub(super) fn on_look(
+    /// Runs a hook when a node next checks its ownership of a shard.
+    pub(super) fn on_term_check(
         &self,
         node: u64,
         shard: ShardId,
@@ -368,7 +370,7 @@ impl Net {
         *self.links.on_look.lock() = Some((NodeId(node), shard, Box::new(happen)));
     }
 
-    /// This happens when a node next reads rows of a shard.
+    /// Runs a hook when a node next scans a shard.
     pub(super) fn on_read(
         &self,
         node: u64,
@@ -378,36 +380,36 @@ impl Net {
         *self.links.on_read.lock() = Some((NodeId(node), shard, Box::new(happen)));
     }
 
-    /// How many asks and notices were sent so far.
-    pub(super) fn parcels(&self) -> u64 {
+    /// Counts the requests and notifications sent so far.
+    pub(super) fn sent_count(&self) -> u64 {
         self.links.inner.lock().parcels
     }
 
-    /// Every node knows what the others want.
+    /// Waits until all shards are loaded and all subscriptions are advertised.
     pub(super) async fn converged(&self) {
-        eventually("every shard has its homes", || self.are_homes_ready()).await;
-        eventually("every node has heard of every filter", || {
-            self.sites.iter().all(|site| site.broker.is_all_told())
+        eventually("every shard is loaded", || self.are_shards_loaded()).await;
+        eventually("every node knows every filter", || {
+            self.sites.iter().all(|site| site.broker.is_converged())
         })
         .await;
     }
 
-    /// Whether each shard's owner, if it lives, has taken it up.
-    fn are_homes_ready(&self) -> bool {
+    /// Returns whether every live owner has loaded its shards.
+    fn are_shards_loaded(&self) -> bool {
         let owners = self.links.inner.lock().owners.clone();
         owners.into_iter().all(|(shard, owner)| {
             self.sites
                 .iter()
                 .find(|site| site.id == owner.node)
-                .is_none_or(|site| site.broker.home_ready(shard))
+                .is_none_or(|site| site.broker.is_shard_ready(shard))
         })
     }
 
-    /// A node dies: nobody hears from it, and another takes its shards over. Its clients have to be forgotten, not closed.
+    /// Kills a node and moves its shards to `heir`. Tests must not close its clients.
     pub(super) fn kill(&mut self, node: u64, heir: u64) {
         let others: Vec<_> = self.sites.iter().map(|site| site.id.0).collect();
         for other in others.into_iter().filter(|other| *other != node) {
-            self.break_link(node, other, Reach::Gone);
+            self.break_link(node, other, Reachability::Gone);
         }
         self.sites.retain(|site| site.id != NodeId(node));
         for shard in (0..SHARDS).map(ShardId) {
@@ -417,20 +419,21 @@ impl Net {
         }
     }
 
-    /// A client id of which this node owns the shard.
+    /// Returns a client ID whose shard `node` owns.
     pub(super) fn name_at(&self, node: u64, prefix: &str) -> String {
-        let is_there = |name: &String| self.owner(ShardId::of(name, SHARDS)).node == NodeId(node);
+        let is_there =
+            |name: &String| self.owner(ShardId::for_key(name, SHARDS)).node == NodeId(node);
         let mut names = (0..1_000).map(|number| format!("{prefix}{number}"));
         names.find(is_there).expect("one of many")
     }
 }
 
-/// What must not happen has its time to happen. This is time and not a state, because nothing tells that nothing happened.
-pub(super) async fn a_while() {
+/// Sleeps before a test asserts that something did not happen, because there is no state to wait
+/// for.
+pub(super) async fn sleep_briefly() {
     tokio::time::sleep(Duration::from_millis(50)).await;
 }
 
-/// Waits until a condition holds.
 pub(super) async fn eventually(why: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     while !condition() {
@@ -439,7 +442,7 @@ pub(super) async fn eventually(why: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Waits until a client hears something of this kind, and gives everything heard until then.
+/// Waits for at least `count` messages and returns their payloads.
 pub(super) async fn payloads_of(client: &mut Client, count: usize) -> Vec<String> {
     let mut heard = Vec::new();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);

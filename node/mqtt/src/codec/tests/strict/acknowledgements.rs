@@ -4,7 +4,7 @@ use super::*;
 use crate::reason::ReasonCode;
 
 #[test]
-fn acknowledgements_are_judged() {
+fn acknowledgments_are_validated() {
     for first in [0x40, 0x50, 0x62, 0x70] {
         for version in [V3, V5] {
             refuses(version, "id 0", &packet(first, &[0, 0]), Cause::PacketId);

@@ -1,4 +1,4 @@
-//! CONNECT, bit by bit, and what is said to versions that nobody speaks.
+//! Validation of CONNECT, and responses to unsupported versions.
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn connect5(flags: u8, properties: &[u8], payload: &[u8]) -> Vec<u8> {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table")]
-fn connect_is_judged_bit_by_bit() {
+fn connect_is_validated() {
     let id = s("c");
     let will = cat(&[&id, &s("t"), &s("m")]);
     let rows: Vec<(&str, Vec<u8>, Cause)> = vec![
@@ -261,7 +261,7 @@ fn mqtt_3_1_ignores_the_bits_it_does_not_use() {
         "will flags without will"
     );
     let Ok(Decoded::Packet(Packet::Connect(said), _)) = old(0x10, 0b1100_0010, &id) else {
-        panic!("the length has the last word over the user name's flag");
+        panic!("the packet length overrides the user name flag");
     };
     assert_eq!((&said.username, &said.password), (&None, &None));
 
@@ -313,7 +313,7 @@ fn a_connect_that_is_too_large_is_answered_before_it_has_come() {
 }
 
 #[test]
-fn refused_versions_say_in_which_form_to_answer() {
+fn errors_carry_the_version_for_the_response() {
     let version = |bytes: &[u8]| {
         Decoder::new(LIMIT)
             .decode(bytes)
@@ -328,7 +328,7 @@ fn refused_versions_say_in_which_form_to_answer() {
 }
 
 #[test]
-fn first_bytes_decide_before_the_rest_comes() {
+fn invalid_headers_are_rejected_before_the_body_arrives() {
     for version in [V3, V5] {
         refuses(version, "type 0", &[0x00], Cause::PacketType);
         for first in [0x20, 0x90, 0xB0, 0xD0] {

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table")]
-fn publish_is_judged() {
+fn publish_is_validated() {
     for (version, none) in [(V3, &[][..]), (V5, &[0][..])] {
         let with = |topic: &[u8]| packet(0x30, &cat(&[&s(topic), none, b"x"]));
         refuses(version, "plus", &with(b"a/+"), Cause::TopicName);

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table")]
-fn subscribe_is_judged() {
+fn subscribe_is_validated() {
     let id = [0, 1];
     for (version, none) in [(V3, &[][..]), (V5, &[0][..])] {
         let with =
@@ -12,7 +12,7 @@ fn subscribe_is_judged() {
         let without = |filter: &[u8]| packet(0xA2, &cat(&[&id, none, &s(filter)]));
         refuses(version, "no filter", &with(b"", 0), Cause::TopicFilter);
         refuses(version, "no filter", &without(b""), Cause::TopicFilter);
-        // the others are answered one by one
+        // Other invalid filters are reported individually in SUBACK.
         for filter in [&b"#"[..], b"$share/g/#", b"$SYS/#", b"a#", b"$share"] {
             accepts(version, "filter", &with(filter, 2));
             accepts(version, "filter", &without(filter));

@@ -1,4 +1,4 @@
-//! What nodes tell each other, without nodes: speakers and listeners joined by hand, and by chance.
+//! Scripted and randomized tests of the advertisement protocol, without I/O.
 
 mod random;
 
@@ -8,11 +8,11 @@ use umbel_core::{
     ids::{NodeId, ShardId, Term},
     topic::{Filter, Limits},
 };
-use umbel_storage::{Boot, Peer, Reach};
+use umbel_storage::{Boot, Peer, Reachability};
 
 use super::{
-    local::{Cursor, Local},
-    table::{Applied, Candidate, Found, Table},
+    local::{Cursor, LocalFilters},
+    table::{Applied, Candidate, RemoteMatches, RouteTable},
 };
 use crate::broker::peers::routes::{Advertisement, Dest};
 
@@ -23,23 +23,23 @@ fn filter(text: &str) -> Filter {
     Filter::parse(text, &Limits::default()).expect("a filter")
 }
 
-fn find(table: &Table, topic: &str) -> BTreeSet<Dest> {
-    let mut found = Found::default();
+fn find(table: &RouteTable, topic: &str) -> BTreeSet<Dest> {
+    let mut found = RemoteMatches::default();
     table.find(topic, &mut found);
     found.dests.into_iter().collect()
 }
 
-/// One node's words for one listener, in the order in which they are said.
-struct Mouth {
+/// The sending side of one advertisement stream.
+struct Advertiser {
     boot: Boot,
     cursor: Cursor,
     stream: u64,
     sequence: u64,
-    /// Said, and not known to be heard.
+    /// Sent but not acknowledged.
     open: Option<Advertisement>,
 }
 
-impl Mouth {
+impl Advertiser {
     fn new(boot: Boot) -> Self {
         Self {
             boot,
@@ -50,8 +50,8 @@ impl Mouth {
         }
     }
 
-    /// What is said next; the same again as long as it is not heard.
-    fn next(&mut self, local: &Local) -> Option<Advertisement> {
+    /// Returns the next advertisement, and repeats it until it is acknowledged.
+    fn next(&mut self, local: &LocalFilters) -> Option<Advertisement> {
         if self.open.is_none() {
             let said = self.cursor.read(local)?;
             if said.is_first {
@@ -75,16 +75,16 @@ impl Mouth {
         }
     }
 
-    /// Says everything there is to say to a listener that hears all of it.
-    fn tell(&mut self, local: &Local, from: NodeId, table: &mut Table) {
+    /// Sends all pending advertisements without loss.
+    fn send_all(&mut self, local: &LocalFilters, from: NodeId, table: &mut RouteTable) {
         while let Some(said) = self.next(local) {
-            let answer = table.hear(from, &said);
+            let answer = table.apply(from, &said);
             self.answered(answer);
         }
     }
 }
 
-fn peer(node: NodeId, boot: u64, reach: Reach) -> Peer {
+fn peer(node: NodeId, boot: u64, reach: Reachability) -> Peer {
     Peer {
         node,
         boot: Some(Boot(boot)),
@@ -92,34 +92,34 @@ fn peer(node: NodeId, boot: u64, reach: Reach) -> Peer {
     }
 }
 
-/// A node that says what it wants, and one that listens and knows nothing of shards.
-fn speaker_and_listener() -> (Local, Mouth, Table) {
-    let mut local = Local::default();
+/// Builds a sender, and a receiver without shards.
+fn sender_and_receiver() -> (LocalFilters, Advertiser, RouteTable) {
+    let mut local = LocalFilters::default();
     local.claim(Dest::Node(A), Term::default());
-    let mut table = Table::new(B, 0, 1_000);
-    table.peers(&[peer(A, 1, Reach::Connected)]);
-    (local, Mouth::new(Boot(1)), table)
+    let mut table = RouteTable::new(B, 0, 1_000);
+    table.update_peers(&[peer(A, 1, Reachability::Connected)]);
+    (local, Advertiser::new(Boot(1)), table)
 }
 
 #[test]
-fn who_has_not_said_everything_yet_gets_every_message() {
-    let (mut local, mut mouth, mut table) = speaker_and_listener();
+fn a_destination_without_a_snapshot_gets_every_message() {
+    let (mut local, mut mouth, mut table) = sender_and_receiver();
     assert_eq!(find(&table, "x"), [Dest::Node(A)].into());
     local.add(Dest::Node(A), &filter("a/+"));
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     assert_eq!(find(&table, "x"), [].into());
     assert_eq!(find(&table, "a/b"), [Dest::Node(A)].into());
 }
 
 #[test]
-fn a_filter_is_said_once_and_taken_back_with_its_last_session() {
-    let (mut local, mut mouth, mut table) = speaker_and_listener();
-    mouth.tell(&local, A, &mut table);
+fn a_filter_is_advertised_once_and_withdrawn_with_its_last_session() {
+    let (mut local, mut mouth, mut table) = sender_and_receiver();
+    mouth.send_all(&local, A, &mut table);
     local.add(Dest::Node(A), &filter("a"));
     local.add(Dest::Node(A), &filter("a"));
     let said = mouth.next(&local).expect("news");
     assert_eq!(said.items.len(), 1);
-    table.hear(A, &said);
+    table.apply(A, &said);
     mouth.answered(Applied::Yes);
     local.remove(Dest::Node(A), &filter("a"));
     assert!(
@@ -127,39 +127,39 @@ fn a_filter_is_said_once_and_taken_back_with_its_last_session() {
         "another session still wants it"
     );
     local.remove(Dest::Node(A), &filter("a"));
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     assert_eq!((find(&table, "a"), table.len()), ([].into(), 0));
 }
 
 #[test]
 fn a_burst_of_subscriptions_goes_in_one_message() {
-    let (mut local, mut mouth, mut table) = speaker_and_listener();
-    mouth.tell(&local, A, &mut table);
+    let (mut local, mut mouth, mut table) = sender_and_receiver();
+    mouth.send_all(&local, A, &mut table);
     for number in 0..500 {
         local.add(Dest::Node(A), &filter(&format!("a/{number}")));
     }
     let said = mouth.next(&local).expect("news");
     assert_eq!(said.items.len(), 500);
-    table.hear(A, &said);
+    table.apply(A, &said);
     mouth.answered(Applied::Yes);
     assert!(mouth.next(&local).is_none());
     assert_eq!(mouth.cursor.covered(), local.version());
 }
 
 #[test]
-fn many_filters_are_said_in_pieces() {
-    let (mut local, mut mouth, mut table) = speaker_and_listener();
+fn a_large_snapshot_is_split_into_messages() {
+    let (mut local, mut mouth, mut table) = sender_and_receiver();
     for number in 0..10_000 {
         local.add(Dest::Node(A), &filter(&format!("a/{number}")));
     }
-    let mut table_of_many = Table::new(B, 0, 100_000);
-    table_of_many.peers(&[peer(A, 1, Reach::Connected)]);
+    let mut table_of_many = RouteTable::new(B, 0, 100_000);
+    table_of_many.update_peers(&[peer(A, 1, Reachability::Connected)]);
     std::mem::swap(&mut table, &mut table_of_many);
     let mut messages = 0;
     while let Some(said) = mouth.next(&local) {
         assert!(said.items.len() < 5_000);
         messages += 1;
-        let answer = table.hear(A, &said);
+        let answer = table.apply(A, &said);
         mouth.answered(answer);
     }
     assert!(messages > 2, "{messages}");
@@ -168,19 +168,19 @@ fn many_filters_are_said_in_pieces() {
 }
 
 #[test]
-fn a_listener_that_missed_something_asks_for_all_of_it_and_forgets_the_rest() {
-    let (mut local, mut mouth, mut table) = speaker_and_listener();
+fn a_gap_triggers_a_snapshot_that_replaces_old_filters() {
+    let (mut local, mut mouth, mut table) = sender_and_receiver();
     local.add(Dest::Node(A), &filter("old"));
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     local.remove(Dest::Node(A), &filter("old"));
-    drop(mouth.next(&local).expect("news")); // lost, and taken for heard
+    drop(mouth.next(&local).expect("news")); // Lose the message, but treat it as acknowledged.
     mouth.answered(Applied::Yes);
     local.add(Dest::Node(A), &filter("new"));
     let said = mouth.next(&local).expect("news");
-    assert_eq!(table.hear(A, &said), Applied::Missed);
+    assert_eq!(table.apply(A, &said), Applied::Missed);
     mouth.answered(Applied::Missed);
     assert_eq!(find(&table, "old"), [Dest::Node(A)].into());
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     assert_eq!(find(&table, "old"), [].into());
     assert_eq!(find(&table, "new"), [Dest::Node(A)].into());
     assert_eq!(table.len(), 1);
@@ -188,102 +188,108 @@ fn a_listener_that_missed_something_asks_for_all_of_it_and_forgets_the_rest() {
 
 #[test]
 fn a_message_that_comes_twice_or_late_changes_nothing() {
-    let (mut local, mut mouth, mut table) = speaker_and_listener();
-    mouth.tell(&local, A, &mut table);
+    let (mut local, mut mouth, mut table) = sender_and_receiver();
+    mouth.send_all(&local, A, &mut table);
     local.add(Dest::Node(A), &filter("a"));
     let first = mouth.next(&local).expect("news");
-    table.hear(A, &first);
-    assert_eq!(table.hear(A, &first), Applied::Yes);
+    table.apply(A, &first);
+    assert_eq!(table.apply(A, &first), Applied::Yes);
     mouth.answered(Applied::Yes);
     local.remove(Dest::Node(A), &filter("a"));
-    mouth.tell(&local, A, &mut table);
-    assert_eq!(table.hear(A, &first), Applied::Yes, "late, and over");
+    mouth.send_all(&local, A, &mut table);
+    assert_eq!(
+        table.apply(A, &first),
+        Applied::Yes,
+        "a late duplicate is ignored"
+    );
     assert_eq!((find(&table, "a"), table.len()), ([].into(), 0));
 }
 
 #[test]
-fn what_a_node_said_of_itself_is_known_until_it_is_given_up() {
-    let (mut local, mut mouth, mut table) = speaker_and_listener();
+fn filters_of_a_node_stay_until_it_is_abandoned() {
+    let (mut local, mut mouth, mut table) = sender_and_receiver();
     local.add(Dest::Node(A), &filter("a"));
-    mouth.tell(&local, A, &mut table);
-    table.peers(&[peer(A, 1, Reach::Unreachable)]);
+    mouth.send_all(&local, A, &mut table);
+    table.update_peers(&[peer(A, 1, Reachability::Unreachable)]);
     assert_eq!(table.len(), 1, "a break may be short");
-    table.peers(&[peer(A, 1, Reach::Gone)]);
+    table.update_peers(&[peer(A, 1, Reachability::Gone)]);
     assert_eq!(find(&table, "a"), [Dest::Node(A)].into(), "it may be back");
     table.forget(A, Boot(0));
-    assert_eq!(table.len(), 1, "of another life");
+    assert_eq!(table.len(), 1, "another incarnation is not affected");
     table.forget(A, Boot(1));
     assert_eq!((find(&table, "a"), table.len()), ([].into(), 0));
-    // it is back, and does not know that it was taken for gone
-    table.peers(&[peer(A, 1, Reach::Connected)]);
+    // The node returns, unaware that it was abandoned.
+    table.update_peers(&[peer(A, 1, Reachability::Connected)]);
     assert_eq!(find(&table, "x"), [Dest::Node(A)].into());
     local.add(Dest::Node(A), &filter("b"));
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     assert_eq!(find(&table, "a"), [Dest::Node(A)].into());
     assert_eq!(find(&table, "x"), [].into());
 }
 
 #[test]
-fn a_node_that_was_started_again_begins_anew() {
-    let (mut local, mut mouth, mut table) = speaker_and_listener();
+fn a_restart_resets_the_filters_of_a_node() {
+    let (mut local, mut mouth, mut table) = sender_and_receiver();
     local.add(Dest::Node(A), &filter("a"));
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     let last = mouth.next(&local);
     assert!(last.is_none());
-    let mut reborn = Local::default();
+    let mut reborn = LocalFilters::default();
     reborn.claim(Dest::Node(A), Term::default());
     reborn.add(Dest::Node(A), &filter("b"));
-    table.peers(&[peer(A, 2, Reach::Connected)]);
-    Mouth::new(Boot(2)).tell(&reborn, A, &mut table);
+    table.update_peers(&[peer(A, 2, Reachability::Connected)]);
+    Advertiser::new(Boot(2)).send_all(&reborn, A, &mut table);
     assert_eq!((find(&table, "a"), table.len()), ([].into(), 1));
     local.add(Dest::Node(A), &filter("c"));
-    let late = mouth.next(&local).expect("words of the life before");
-    assert_eq!(table.hear(A, &late), Applied::Missed);
+    let late = mouth
+        .next(&local)
+        .expect("an advertisement of the old incarnation");
+    assert_eq!(table.apply(A, &late), Applied::Missed);
     assert_eq!(find(&table, "c"), [].into());
 }
 
 #[test]
-fn what_was_said_of_a_shard_stays_until_its_next_owner_said_everything() {
+fn filters_of_a_shard_stay_until_the_next_owner_sends_a_snapshot() {
     let shard = Dest::Shard(ShardId(0));
-    let mut table = Table::new(NodeId(3), 1, 1_000);
-    let (mut first, mut second) = (Local::default(), Local::default());
+    let mut table = RouteTable::new(NodeId(3), 1, 1_000);
+    let (mut first, mut second) = (LocalFilters::default(), LocalFilters::default());
     first.add(shard, &filter("old"));
     first.add(shard, &filter("both"));
     first.claim(shard, Term(1));
-    Mouth::new(Boot(1)).tell(&first, A, &mut table);
-    table.peers(&[peer(A, 1, Reach::Gone)]);
+    Advertiser::new(Boot(1)).send_all(&first, A, &mut table);
+    table.update_peers(&[peer(A, 1, Reachability::Gone)]);
     assert_eq!(find(&table, "old"), [shard].into(), "the owner died");
 
     second.add(shard, &filter("both"));
     second.add(shard, &filter("new"));
     second.claim(shard, Term(2));
-    let mut mouth = Mouth::new(Boot(1));
-    mouth.tell(&second, B, &mut table);
+    let mut mouth = Advertiser::new(Boot(1));
+    mouth.send_all(&second, B, &mut table);
     assert_eq!(find(&table, "old"), [].into());
     assert_eq!(find(&table, "both"), [shard].into());
     assert_eq!(find(&table, "new"), [shard].into());
 
-    // the one before wakes up and has not heard
+    // The previous owner resumes, unaware of the change.
     first.add(shard, &filter("ghost"));
-    Mouth::new(Boot(1)).tell(&first, A, &mut table);
+    Advertiser::new(Boot(1)).send_all(&first, A, &mut table);
     assert_eq!(find(&table, "ghost"), [].into());
     assert_eq!(find(&table, "old"), [].into());
 }
 
 #[test]
-fn a_shard_that_leaves_this_node_is_wanted_as_before_until_the_next_owner_speaks() {
+fn a_lost_shard_keeps_its_filters_until_the_next_owner_advertises() {
     let shard = ShardId(0);
-    let mut table = Table::new(A, 1, 1_000);
+    let mut table = RouteTable::new(A, 1, 1_000);
     assert_eq!(table.blind(), 1);
     table.gained(shard, Term(1));
     assert_eq!((table.blind(), find(&table, "a")), (0, [].into()));
     table.lost(shard, [(&filter("a"), false)]);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());
     assert_eq!(find(&table, "b"), [].into());
-    let mut next = Local::default();
+    let mut next = LocalFilters::default();
     next.add(Dest::Shard(shard), &filter("b"));
     next.claim(Dest::Shard(shard), Term(2));
-    Mouth::new(Boot(1)).tell(&next, B, &mut table);
+    Advertiser::new(Boot(1)).send_all(&next, B, &mut table);
     assert_eq!(find(&table, "a"), [].into());
     assert_eq!(find(&table, "b"), [Dest::Shard(shard)].into());
     table.gained(shard, Term(3));
@@ -291,17 +297,17 @@ fn a_shard_that_leaves_this_node_is_wanted_as_before_until_the_next_owner_speaks
 }
 
 #[test]
-fn whether_a_member_of_a_group_is_connected_is_said_when_it_changes() {
+fn group_connectivity_is_advertised_on_change() {
     let shard = Dest::Shard(ShardId(0));
     let group = filter("$share/g/a");
-    let mut local = Local::default();
-    let mut table = Table::new(B, 1, 1_000);
-    let mut mouth = Mouth::new(Boot(1));
+    let mut local = LocalFilters::default();
+    let mut table = RouteTable::new(B, 1, 1_000);
+    let mut mouth = Advertiser::new(Boot(1));
     local.claim(shard, Term(1));
     local.add(shard, &group);
-    mouth.tell(&local, A, &mut table);
-    let members = |table: &Table| {
-        let mut found = Found::default();
+    mouth.send_all(&local, A, &mut table);
+    let members = |table: &RouteTable| {
+        let mut found = RemoteMatches::default();
         table.find("a", &mut found);
         found.shared
     };
@@ -312,39 +318,39 @@ fn whether_a_member_of_a_group_is_connected_is_said_when_it_changes() {
     };
     assert_eq!(members(&table), [member(false)]);
     local.set_connected(shard, &group, true);
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     assert_eq!(members(&table), [member(true)]);
     local.set_connected(shard, &group, true);
     assert!(mouth.next(&local).is_none());
 }
 
 #[test]
-fn a_destination_that_wants_too_much_gets_everything() {
-    let (mut local, mut mouth, _) = speaker_and_listener();
-    let mut table = Table::new(B, 0, 10);
-    table.peers(&[peer(A, 1, Reach::Connected)]);
+fn a_destination_with_too_many_filters_gets_every_message() {
+    let (mut local, mut mouth, _) = sender_and_receiver();
+    let mut table = RouteTable::new(B, 0, 10);
+    table.update_peers(&[peer(A, 1, Reachability::Connected)]);
     for number in 0..20 {
         local.add(Dest::Node(A), &filter(&format!("a/{number}")));
     }
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     assert_eq!(table.len(), 10);
     assert_eq!(find(&table, "anything"), [Dest::Node(A)].into());
     assert_eq!(find(&table, "a/19"), [Dest::Node(A)].into());
 }
 
 #[test]
-fn a_log_that_was_cut_is_made_up_for_by_saying_everything() {
-    let (mut local, mut mouth, _) = speaker_and_listener();
-    let mut table = Table::new(B, 0, 200_000);
-    table.peers(&[peer(A, 1, Reach::Connected)]);
-    mouth.tell(&local, A, &mut table);
+fn a_truncated_log_triggers_a_snapshot() {
+    let (mut local, mut mouth, _) = sender_and_receiver();
+    let mut table = RouteTable::new(B, 0, 200_000);
+    table.update_peers(&[peer(A, 1, Reachability::Connected)]);
+    mouth.send_all(&local, A, &mut table);
     for number in 0..70_000 {
         local.add(Dest::Node(A), &filter(&format!("a/{number}")));
     }
     for number in 0..69_999 {
         local.remove(Dest::Node(A), &filter(&format!("a/{number}")));
     }
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     assert_eq!(table.len(), 1);
     assert_eq!(find(&table, "a/69999"), [Dest::Node(A)].into());
 }
@@ -352,15 +358,15 @@ fn a_log_that_was_cut_is_made_up_for_by_saying_everything() {
 /// Prints what a filter of another node costs: run with `--run-ignored all --no-capture`.
 #[test]
 #[ignore = "prints a figure"]
-#[expect(clippy::print_stdout, reason = "that is its purpose")]
-fn what_a_million_filters_cost() {
+#[expect(clippy::print_stdout, reason = "the test prints a measurement")]
+fn measure_memory_of_a_million_filters() {
     let resident = || {
         let statm = std::fs::read_to_string("/proc/self/statm").expect("linux");
         let pages = statm.split(' ').nth(1).and_then(|text| text.parse().ok());
         pages.map_or(0, |pages: u64| pages * 4096)
     };
-    let (mut local, mut mouth, _) = speaker_and_listener();
-    let mut table = Table::new(B, 0, 2_000_000);
+    let (mut local, mut mouth, _) = sender_and_receiver();
+    let mut table = RouteTable::new(B, 0, 2_000_000);
     for number in 0..1_000_000 {
         local.add(
             Dest::Node(A),
@@ -368,25 +374,25 @@ fn what_a_million_filters_cost() {
         );
     }
     let before = resident();
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     let bytes = (resident() - before) / 1_000_000;
     println!("{bytes} bytes for each of {} filters", table.len());
 }
 
 #[test]
-fn who_takes_long_over_its_rows_does_not_speak_for_a_shard_that_has_gone_on() {
+fn a_late_recovery_does_not_override_a_newer_owner() {
     let shard = ShardId(0);
-    let mut local = Local::default();
+    let mut local = LocalFilters::default();
     local.claim(Dest::Node(A), Term::default());
     local.claim(Dest::Shard(shard), Term(2));
-    let mut mouth = Mouth::new(Boot(1));
-    let mut table = Table::new(B, 1, 1_000);
-    table.peers(&[peer(A, 1, Reach::Connected)]);
-    mouth.tell(&local, A, &mut table);
-    // this node was the owner before, and comes to the end of its reading
+    let mut mouth = Advertiser::new(Boot(1));
+    let mut table = RouteTable::new(B, 1, 1_000);
+    table.update_peers(&[peer(A, 1, Reachability::Connected)]);
+    mouth.send_all(&local, A, &mut table);
+    // This node, the previous owner, finishes its recovery late.
     table.gained(shard, Term(1));
     local.add(Dest::Shard(shard), &filter("a"));
-    mouth.tell(&local, A, &mut table);
+    mouth.send_all(&local, A, &mut table);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());
     table.lost(shard, []);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());

@@ -1,5 +1,5 @@
-//! Three nodes that subscribe, tell each other, miss things and take shards over, by chance: in the end their tables say
-//! what a plain model says.
+//! Property test: three nodes subscribe, advertise, lose responses and move shards. Their tables
+//! must converge to a simple model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,15 +7,14 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What can happen to three nodes and what they tell each other.
 #[derive(Clone, Debug)]
 enum Step {
     Add(usize, u8),
     Remove(usize, u8),
-    /// Messages from one to another, some of them lost with their answers.
-    Tell(usize, usize, Vec<bool>),
+    /// Sends advertisements. Each flag drops one response.
+    Advertise(usize, usize, Vec<bool>),
     /// One sees another as gone, then as connected.
-    TakeForGone(usize, usize),
+    MarkDead(usize, usize),
     /// A shard goes to a node.
     Move(u8, usize),
 }
@@ -26,20 +25,20 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (node.clone(), 0..12_u8).prop_map(|(node, filter)| Step::Add(node, filter)),
         3 => (node.clone(), 0..12_u8).prop_map(|(node, filter)| Step::Remove(node, filter)),
         4 => (node.clone(), node.clone(), prop::collection::vec(any::<bool>(), 1..4))
-            .prop_map(|(from, to, lost)| Step::Tell(from, to, lost)),
-        1 => (node.clone(), node.clone()).prop_map(|(from, to)| Step::TakeForGone(from, to)),
+            .prop_map(|(from, to, lost)| Step::Advertise(from, to, lost)),
+        1 => (node.clone(), node.clone()).prop_map(|(from, to)| Step::MarkDead(from, to)),
         1 => (0..2_u8, node).prop_map(|(shard, node)| Step::Move(shard, node)),
     ]
 }
 
-/// Three nodes, two shards, and the plain truth beside them.
+/// Three nodes and two shards, with the reference model.
 struct Cluster {
-    locals: Vec<Local>,
-    tables: Vec<Table>,
-    mouths: BTreeMap<(usize, usize), Mouth>,
+    locals: Vec<LocalFilters>,
+    tables: Vec<RouteTable>,
+    mouths: BTreeMap<(usize, usize), Advertiser>,
     owners: [usize; 2],
     terms: [u64; 2],
-    /// By whom, how often.
+    /// Subscriber count by destination and filter.
     wanted: BTreeMap<(Dest, u8), u32>,
 }
 
@@ -75,18 +74,20 @@ impl Cluster {
             wanted: BTreeMap::new(),
         };
         for node in 0..3 {
-            let mut local = Local::default();
+            let mut local = LocalFilters::default();
             local.claim(Dest::Node(id(node)), Term::default());
             cluster.locals.push(local);
-            let mut table = Table::new(id(node), 2, 1_000);
+            let mut table = RouteTable::new(id(node), 2, 1_000);
             let others = (0..3).filter(|other| *other != node);
             let peers: Vec<_> = others
-                .map(|other| peer(id(other), 1, Reach::Connected))
+                .map(|other| peer(id(other), 1, Reachability::Connected))
                 .collect();
-            table.peers(&peers);
+            table.update_peers(&peers);
             cluster.tables.push(table);
             for other in (0..3).filter(|other| *other != node) {
-                cluster.mouths.insert((node, other), Mouth::new(Boot(1)));
+                cluster
+                    .mouths
+                    .insert((node, other), Advertiser::new(Boot(1)));
             }
         }
         for (shard, owner) in [(0_u16, 0_usize), (1, 1)] {
@@ -96,7 +97,7 @@ impl Cluster {
         cluster
     }
 
-    /// Who has the sessions: the node itself, or the shard's owner.
+    /// Returns the node with the sessions: `node` itself, or the shard's owner.
     fn holder(&self, node: usize, number: u8) -> usize {
         match dest_of(node, number) {
             Dest::Node(_) => node,
@@ -122,38 +123,38 @@ impl Cluster {
                     self.locals[holder].remove(dest, &filter(&text(*number)));
                 }
             },
-            Step::Tell(from, to, lost) => {
+            Step::Advertise(from, to, lost) => {
                 for lost in lost {
-                    self.tell(*from, *to, *lost);
+                    self.advertise(*from, *to, *lost);
                 }
             },
-            Step::TakeForGone(from, to) if from != to => {
-                for reach in [Reach::Gone, Reach::Connected] {
+            Step::MarkDead(from, to) if from != to => {
+                for reach in [Reachability::Gone, Reachability::Connected] {
                     let peers: Vec<_> = (0..3)
                         .filter(|other| other != from)
                         .map(|other| {
                             let reach = if other == *to {
                                 reach
                             } else {
-                                Reach::Connected
+                                Reachability::Connected
                             };
                             peer(id(other), 1, reach)
                         })
                         .collect();
-                    self.tables[*from].peers(&peers);
+                    self.tables[*from].update_peers(&peers);
                 }
             },
-            Step::TakeForGone(..) => {},
+            Step::MarkDead(..) => {},
             Step::Move(shard, to) => self.move_shard(*shard, *to),
         }
     }
 
-    fn tell(&mut self, from: usize, to: usize, is_answer_lost: bool) {
+    fn advertise(&mut self, from: usize, to: usize, is_answer_lost: bool) {
         let Some(mouth) = self.mouths.get_mut(&(from, to)) else {
             return;
         };
         if let Some(said) = mouth.next(&self.locals[from]) {
-            let answer = self.tables[to].hear(id(from), &said);
+            let answer = self.tables[to].apply(id(from), &said);
             if !is_answer_lost {
                 mouth.answered(answer);
             }
@@ -169,7 +170,7 @@ impl Cluster {
         self.terms[at] += 1;
         self.owners[at] = to;
         let wanted: Vec<_> = self.locals[from]
-            .wanted(dest)
+            .filters_of(dest)
             .map(|(filter, connected)| (filter.clone(), connected))
             .collect();
         let wanted_here = wanted
@@ -188,12 +189,12 @@ impl Cluster {
         self.locals[to].claim(dest, term);
     }
 
-    /// Everybody hears everything.
+    /// Delivers all advertisements.
     fn settle(&mut self) {
         for from in 0..3 {
             for to in (0..3).filter(|to| *to != from) {
-                // as the reminder does: whoever was taken for gone notices
-                let mouth = self.mouths.get_mut(&(from, to)).expect("a mouth");
+                // Send a probe, so that an abandoned node notices.
+                let mouth = self.mouths.get_mut(&(from, to)).expect("an advertiser");
                 if mouth.next(&self.locals[from]).is_none() {
                     let reminder = Advertisement {
                         boot: Boot(1),
@@ -201,10 +202,10 @@ impl Cluster {
                         sequence: mouth.sequence,
                         items: Vec::new(),
                     };
-                    let answer = self.tables[to].hear(id(from), &reminder);
+                    let answer = self.tables[to].apply(id(from), &reminder);
                     mouth.answered(answer);
                 }
-                mouth.tell(&self.locals[from], id(from), &mut self.tables[to]);
+                mouth.send_all(&self.locals[from], id(from), &mut self.tables[to]);
             }
         }
     }
@@ -215,7 +216,7 @@ impl Cluster {
             assert_eq!(table.blind(), 0, "node {node}");
             let mut entries = 0;
             for topic in ["a/0", "a/1", "a/2", "a/3", "b/0", "b/1", "b/2"] {
-                let mut found = Found::default();
+                let mut found = RemoteMatches::default();
                 table.find(topic, &mut found);
                 let (mut dests, mut shared) = (BTreeSet::new(), BTreeSet::new());
                 for ((dest, number), count) in &self.wanted {
@@ -258,7 +259,7 @@ impl Cluster {
 
 proptest! {
     #[test]
-    fn tables_come_to_say_what_is_wanted(steps in prop::collection::vec(step(), 0..120)) {
+    fn tables_converge_to_the_model(steps in prop::collection::vec(step(), 0..120)) {
         let mut cluster = Cluster::new();
         for step in &steps {
             cluster.run(step);

@@ -1,6 +1,6 @@
-//! Which retained messages are owed to a session, how far they were read, and which are left out.
+//! Backfill state of a session: pending subscriptions, read cursors and deduplication.
 //!
-//! Pure: no clock, no task, no link.
+//! This is a pure state machine.
 
 use std::{collections::VecDeque, mem, sync::Arc};
 
@@ -18,68 +18,65 @@ use crate::broker::{
     ticket::Pending,
 };
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Backfill {
-    /// Subscriptions that some node may not know of yet: what is read too early may miss what that node sends elsewhere.
+    /// Subscriptions that some node may not know yet. Reading earlier could miss that node's
+    /// messages.
     expected: Vec<Cursor>,
     /// Subscriptions whose retained messages are still to be read, in the order they were made.
     cursors: VecDeque<Cursor>,
-    /// Tells a page of the first cursor as it is now from one of a cursor that is gone.
+    /// Changes when the current read is abandoned, so that its page is ignored.
     serial: u64,
     step: Step,
     latest: Latest,
-    /// Somebody lets go of the copies that are awaited.
+    /// A task that expires backfilled entries is running.
     is_waiting: bool,
 }
 
-/// How far the retained messages of one subscription were read.
+/// The backfill progress of one subscription.
 #[derive(Clone, Debug)]
 struct Cursor {
     filter: Filter,
     options: Options,
-    /// Its place among what came to the session.
+    /// The subscription's position on the session's logical clock.
     since: u64,
     /// Shards that are still to be read; `None`: all of them.
-    legs: Option<VecDeque<Leg>>,
+    legs: Option<VecDeque<ShardCursor>>,
 }
 
-/// Some shards, read so far alike.
+/// Shards that share a read position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Leg {
+pub(super) struct ShardCursor {
     pub(super) shards: Vec<ShardId>,
-    /// Behind this topic.
+    /// The last topic read.
     pub(super) after: Option<String>,
 }
 
 #[derive(Debug, Default)]
 enum Step {
-    /// Nothing is on its way.
     #[default]
     Idle,
-    /// Somebody reads.
     Reading,
-    /// These are handed over as there is room.
+    /// Messages to queue as capacity allows.
     Page(VecDeque<Arc<Message>>),
 }
 
-/// What is to be done next.
 pub(super) enum Next {
     Nothing,
-    HandOver,
+    Enqueue,
     Read {
-        leg: Leg,
+        leg: ShardCursor,
         filter: Filter,
         serial: u64,
     },
 }
 
 impl Backfill {
-    /// A subscription is made, or made again: its retained messages are owed from the beginning, once they are
-    /// [due](Self::are_due). Gives its place.
-    pub(crate) fn expect(&mut self, filter: Filter, options: Options) -> u64 {
+    /// Registers a new or repeated subscription and returns its position. Its backfill starts from
+    /// the beginning once it is [activated](Self::activate).
+    pub(crate) fn register(&mut self, filter: Filter, options: Options) -> u64 {
         self.remove(&filter);
-        let since = self.latest.next_place();
+        let since = self.latest.next_position();
         self.expected.push(Cursor {
             filter,
             options,
@@ -89,13 +86,13 @@ impl Backfill {
         since
     }
 
-    /// Every node knows of the subscriptions of these places, if they are still there.
-    fn are_due(&mut self, places: &[u64]) {
+    /// Activates the subscriptions at these positions, which every node now knows.
+    fn activate(&mut self, places: &[u64]) {
         let is_due = |cursor: &mut Cursor| places.contains(&cursor.since);
         self.cursors.extend(self.expected.extract_if(.., is_due));
     }
 
-    /// The subscription is gone.
+    /// Cancels the backfill of a subscription.
     pub(crate) fn remove(&mut self, filter: &Filter) {
         let front = self.cursors.front();
         if front.is_some_and(|front| front.filter == *filter) {
@@ -105,12 +102,12 @@ impl Backfill {
         self.expected.retain(|cursor| cursor.filter != *filter);
     }
 
-    /// Whether there is something to read or to hand over.
+    /// Returns whether there are messages to read or queue.
     pub(crate) fn is_due(&self) -> bool {
         !self.cursors.is_empty()
     }
 
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.cursors.is_empty() && self.expected.is_empty()
     }
 
@@ -119,11 +116,11 @@ impl Backfill {
         self.step = Step::Idle;
     }
 
-    /// Where to read next: the first shards left, as far as one node owns them.
+    /// Returns the next action. A read covers the first remaining shards that share an owner.
     pub(super) fn next(&mut self, shards: u16, owner: impl Fn(ShardId) -> Option<NodeId>) -> Next {
         match self.step {
             Step::Reading => return Next::Nothing,
-            Step::Page(_) => return Next::HandOver,
+            Step::Page(_) => return Next::Enqueue,
             Step::Idle => {},
         }
         let Some(cursor) = self.cursors.front_mut() else {
@@ -134,9 +131,9 @@ impl Backfill {
             let all = if filter.has_wildcards() {
                 (0..shards).map(ShardId).collect()
             } else {
-                vec![ShardId::of(filter.pattern(), shards)]
+                vec![ShardId::for_key(filter.pattern(), shards)]
             };
-            let leg = Leg {
+            let leg = ShardCursor {
                 shards: all,
                 after: None,
             };
@@ -153,7 +150,7 @@ impl Backfill {
             .partition(|shard| owner(*shard) == first);
         let others: Vec<_> = others;
         if !others.is_empty() {
-            legs.push_front(Leg {
+            legs.push_front(ShardCursor {
                 shards: others,
                 after: leg.after.clone(),
             });
@@ -168,8 +165,8 @@ impl Backfill {
         }
     }
 
-    /// A page of the first leg came; `None`: nobody answered.
-    pub(super) fn arrived(&mut self, serial: u64, page: Option<RetainedPage>) {
+    /// Handles the result of a read. `None` means that the owner did not respond.
+    pub(super) fn on_page(&mut self, serial: u64, page: Option<RetainedPage>) {
         if self.serial != serial {
             return;
         }
@@ -184,8 +181,8 @@ impl Backfill {
         if let Some(mut leg) = legs.pop_front() {
             if !page.refused.is_empty() {
                 leg.shards.retain(|shard| !page.refused.contains(shard));
-                // later: they have a new owner by then
-                legs.push_back(Leg {
+                // Retry these last, when they have a new owner.
+                legs.push_back(ShardCursor {
                     shards: page.refused,
                     after: leg.after.clone(),
                 });
@@ -198,7 +195,7 @@ impl Backfill {
         self.step = Step::Page(page.messages.into_iter().map(Arc::new).collect());
     }
 
-    /// The next message of the page that the client is to have, and how. `None`: there is no other.
+    /// Pops the page's next deliverable message, with the subscription's options.
     pub(super) fn take(&mut self, client: &ClientId) -> Option<(Arc<Message>, Options)> {
         let (Step::Page(page), Some(cursor)) = (&mut self.step, self.cursors.front()) else {
             return None;
@@ -217,34 +214,34 @@ impl Backfill {
         None
     }
 
-    /// There was no room for it.
+    /// Puts back a message that did not fit in the queue.
     pub(super) fn put_back(&mut self, message: Arc<Message>) {
         if let Step::Page(page) = &mut self.step {
             page.push_front(message);
         }
     }
 
-    /// The client is given a retained message that may be on its way by itself, too; `kept` says whether that lasts.
-    pub(super) fn gave(&mut self, retained: &Delivery, kept: &Pending) {
-        self.latest.gave(retained, kept);
+    /// Records a backfilled message that may also arrive live. `kept` is the outcome of storing it.
+    pub(super) fn record_backfilled(&mut self, retained: &Delivery, kept: &Pending) {
+        self.latest.record_backfilled(retained, kept);
     }
 
-    /// Whether the client had this message as a retained one, so that it need not have it by itself; and whether that is
-    /// kept.
-    fn had_copy(&mut self, delivery: &Delivery) -> Option<Pending> {
-        self.latest.had_copy(delivery)
+    /// If a live message was already backfilled, returns the outcome of storing that copy.
+    fn take_duplicate(&mut self, delivery: &Delivery) -> Option<Pending> {
+        self.latest.take_duplicate(delivery)
     }
 
-    /// A message that is retained, too, came by itself.
-    fn came(&mut self, message: &Message) {
+    /// Records a live message with the retain flag.
+    fn record_live(&mut self, message: &Message) {
         let (topic, accepted) = (&message.topic, message.received_at);
-        if self.is_over() {
+        if self.is_finished() {
             return self.latest.forget(topic);
         }
-        if self.latest.came(topic, accepted) {
+        if self.latest.record_live(topic, accepted) {
             return;
         }
-        // what was read by now is compared for the last time, and what is being read is read again
+        // At the topic limit, filter the current page one last time and repeat any read in
+        // progress.
         match (&mut self.step, self.cursors.front()) {
             (Step::Page(page), Some(cursor)) => {
                 page.retain(|message| !self.latest.covers(message, cursor.since));
@@ -253,32 +250,32 @@ impl Backfill {
             (Step::Page(_) | Step::Idle, _) => {},
         }
         self.latest.clear();
-        self.latest.came(topic, accepted);
+        self.latest.record_live(topic, accepted);
     }
 
-    /// True if nobody lets go of awaited copies yet, and somebody has to from now on.
-    pub(super) fn begins_to_wait(&mut self) -> bool {
+    /// Returns true if the caller must start the task that expires backfilled entries.
+    pub(super) fn claim_expiry_task(&mut self) -> bool {
         !self.latest.is_empty() && !mem::replace(&mut self.is_waiting, true)
     }
 
-    /// Some time has passed. True if there is nothing left to let go of.
-    pub(super) fn forget_copies(&mut self) -> bool {
-        self.latest.forget_copies();
+    /// Runs one expiry round. Returns true if no entries remain.
+    pub(super) fn expire_backfilled(&mut self) -> bool {
+        self.latest.expire_backfilled();
         self.is_waiting = !self.latest.is_empty();
         !self.is_waiting
     }
 }
 
 impl State {
-    /// Changes what is owed, and forgets it when nothing is.
+    /// Updates the backfill state, and frees it when it is empty.
     pub(super) fn with_backfill<R>(
         &mut self,
         change: impl FnOnce(&mut Backfill) -> R,
     ) -> Option<R> {
         let owed = self.backfill.as_deref_mut()?;
         let result = change(owed);
-        if owed.is_over() {
-            owed.latest.forget_others();
+        if owed.is_finished() {
+            owed.latest.drop_live_entries();
             if owed.latest.is_empty() {
                 self.backfill = None;
             }
@@ -286,23 +283,24 @@ impl State {
         Some(result)
     }
 
-    /// Retained messages of the subscriptions of these places may be read.
-    pub(crate) fn owe(&mut self, places: &[u64]) {
-        self.with_backfill(|owed| owed.are_due(places));
+    /// Starts the backfill of the subscriptions at these positions.
+    pub(crate) fn activate_backfill(&mut self, places: &[u64]) {
+        self.with_backfill(|owed| owed.activate(places));
     }
 
-    /// See [`Backfill::had_copy`].
-    pub(crate) fn had_as_retained(&mut self, delivery: &Delivery) -> Option<Pending> {
+    /// See [`Backfill::take_duplicate`].
+    pub(crate) fn take_backfill_duplicate(&mut self, delivery: &Delivery) -> Option<Pending> {
         if !delivery.message.retain || delivery.share.is_some() {
             return None;
         }
-        self.with_backfill(|owed| owed.had_copy(delivery)).flatten()
+        self.with_backfill(|owed| owed.take_duplicate(delivery))
+            .flatten()
     }
 
-    /// A message came by itself: what is retained of its topic may be older.
-    pub(crate) fn note_latest(&mut self, message: &Message) {
+    /// Records a live message, which may be newer than the topic's retained one.
+    pub(crate) fn record_live(&mut self, message: &Message) {
         if message.retain {
-            self.with_backfill(|owed| owed.came(message));
+            self.with_backfill(|owed| owed.record_live(message));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What is read where, and what is left out.
+//! Tests of backfill pagination and deduplication.
 
 use bytes::Bytes;
 use umbel_core::{message::Qos, time::Timestamp, topic::Limits};
@@ -47,8 +47,8 @@ fn owner(shard: ShardId) -> Option<NodeId> {
 }
 
 fn subscribe(owed: &mut Backfill, text: &str) {
-    let place = owed.expect(filter(text), Options::default());
-    owed.are_due(&[place]);
+    let place = owed.register(filter(text), Options::default());
+    owed.activate(&[place]);
 }
 
 fn owed(text: &str) -> Backfill {
@@ -62,7 +62,7 @@ fn leg(owed: &mut Backfill) -> Option<(Vec<u16>, Option<String>)> {
         Next::Read { leg, .. } => {
             Some((leg.shards.iter().map(|shard| shard.0).collect(), leg.after))
         },
-        Next::Nothing | Next::HandOver => None,
+        Next::Nothing | Next::Enqueue => None,
     }
 }
 
@@ -73,11 +73,11 @@ fn arrive(owed: &mut Backfill, topics: &[(&str, u64)], next: Option<&str>, refus
         next: next.map(str::to_owned),
         refused: refused.iter().map(|shard| ShardId(*shard)).collect(),
     };
-    owed.arrived(owed.serial, Some(page));
+    owed.on_page(owed.serial, Some(page));
 }
 
-/// Hands over so many of a page, and says which were wanted.
-fn hand_over(owed: &mut Backfill, count: usize) -> Vec<String> {
+/// Takes up to `count` messages from the page and returns their topics.
+fn take_topics(owed: &mut Backfill, count: usize) -> Vec<String> {
     let client = ClientId::parse("reader").expect("valid");
     let taken = std::iter::from_fn(|| owed.take(&client)).take(count);
     taken.map(|(message, _)| message.topic.clone()).collect()
@@ -89,32 +89,36 @@ fn each_owner_is_asked_for_its_shards_page_by_page() {
     assert_eq!(leg(&mut owed), Some((vec![0, 2], None)));
     assert_eq!(leg(&mut owed), None, "one page at a time");
     arrive(&mut owed, &[("a", 0), ("b", 0)], Some("b"), &[]);
-    assert_eq!(hand_over(&mut owed, 1), ["a"]);
-    assert_eq!(hand_over(&mut owed, 9), ["b"], "what had no room waits");
+    assert_eq!(take_topics(&mut owed, 1), ["a"]);
+    assert_eq!(
+        take_topics(&mut owed, 9),
+        ["b"],
+        "the rest of the page is kept"
+    );
     assert_eq!(leg(&mut owed), Some((vec![0, 2], Some("b".to_owned()))));
     arrive(&mut owed, &[], None, &[]);
-    assert!(hand_over(&mut owed, 9).is_empty());
+    assert!(take_topics(&mut owed, 9).is_empty());
     assert_eq!(leg(&mut owed), Some((vec![1, 3], None)));
     arrive(&mut owed, &[("c", 0)], None, &[]);
-    assert_eq!(hand_over(&mut owed, 9), ["c"]);
-    assert!(owed.is_over());
+    assert_eq!(take_topics(&mut owed, 9), ["c"]);
+    assert!(owed.is_finished());
 }
 
 #[test]
 fn a_filter_without_wildcards_asks_one_shard() {
-    let shard = ShardId::of("a/b", SHARDS);
+    let shard = ShardId::for_key("a/b", SHARDS);
     assert_eq!(leg(&mut owed("a/b")), Some((vec![shard.0], None)));
 }
 
 #[test]
 fn nothing_is_read_before_every_node_knows_the_subscription() {
     let mut owed = Backfill::default();
-    let early = owed.expect(filter("a"), Options::default());
+    let early = owed.register(filter("a"), Options::default());
     assert!(!owed.is_due() && leg(&mut owed).is_none());
-    let place = owed.expect(filter("a"), Options::default());
-    owed.are_due(&[early]);
-    assert!(!owed.is_due(), "it was made again");
-    owed.are_due(&[place]);
+    let place = owed.register(filter("a"), Options::default());
+    owed.activate(&[early]);
+    assert!(!owed.is_due(), "the subscription was replaced");
+    owed.activate(&[place]);
     assert!(leg(&mut owed).is_some());
 }
 
@@ -123,28 +127,32 @@ fn a_shard_that_moved_is_read_on_at_its_next_owner() {
     let mut owed = owed("#");
     assert_eq!(leg(&mut owed), Some((vec![0, 2], None)));
     arrive(&mut owed, &[("a", 0)], Some("a"), &[2]);
-    assert_eq!(hand_over(&mut owed, 9), ["a"]);
+    assert_eq!(take_topics(&mut owed, 9), ["a"]);
     assert_eq!(leg(&mut owed), Some((vec![0], Some("a".to_owned()))));
     arrive(&mut owed, &[], None, &[]);
-    hand_over(&mut owed, 9);
+    take_topics(&mut owed, 9);
     assert_eq!(leg(&mut owed), Some((vec![1, 3], None)));
     arrive(&mut owed, &[], None, &[]);
-    hand_over(&mut owed, 9);
+    take_topics(&mut owed, 9);
     assert_eq!(leg(&mut owed), Some((vec![2], None)));
-    owed.arrived(owed.serial, None);
-    assert_eq!(leg(&mut owed), Some((vec![2], None)), "nobody answered");
+    owed.on_page(owed.serial, None);
+    assert_eq!(
+        leg(&mut owed),
+        Some((vec![2], None)),
+        "an unanswered read is retried"
+    );
     arrive(&mut owed, &[("d", 0)], None, &[]);
-    assert_eq!(hand_over(&mut owed, 9), ["d"]);
-    assert!(owed.is_over());
+    assert_eq!(take_topics(&mut owed, 9), ["d"]);
+    assert!(owed.is_finished());
 }
 
 #[test]
-fn what_came_by_itself_since_the_subscription_is_left_out_unless_what_is_retained_is_newer() {
+fn a_live_message_suppresses_retained_ones_that_are_not_newer() {
     let mut owed = owed("#");
-    owed.came(&message("same", 5));
+    owed.record_live(&message("same", 5));
     leg(&mut owed);
-    owed.came(&message("newer", 6));
-    owed.came(&message("older", 4));
+    owed.record_live(&message("newer", 6));
+    owed.record_live(&message("older", 4));
     let page = [
         ("newer", 5),
         ("older", 5),
@@ -153,73 +161,73 @@ fn what_came_by_itself_since_the_subscription_is_left_out_unless_what_is_retaine
         ("waits", 5),
     ];
     arrive(&mut owed, &page, None, &[]);
-    assert_eq!(hand_over(&mut owed, 2), ["older", "other"]);
-    owed.came(&message("waits", 6));
-    assert!(hand_over(&mut owed, 9).is_empty());
+    assert_eq!(take_topics(&mut owed, 2), ["older", "other"]);
+    owed.record_live(&message("waits", 6));
+    assert!(take_topics(&mut owed, 9).is_empty());
     leg(&mut owed);
-    // also of a later page, and not for a later subscription
+    // This also applies to later pages, but not to a later subscription.
     subscribe(&mut owed, "s/#");
     arrive(&mut owed, &[("same", 5)], None, &[]);
-    assert!(hand_over(&mut owed, 9).is_empty());
+    assert!(take_topics(&mut owed, 9).is_empty());
     leg(&mut owed);
     arrive(&mut owed, &[("same", 5)], None, &[]);
-    assert_eq!(hand_over(&mut owed, 9), ["same"]);
+    assert_eq!(take_topics(&mut owed, 9), ["same"]);
 }
 
 #[test]
-fn what_was_given_as_a_retained_message_is_not_wanted_by_itself() {
+fn a_backfilled_message_suppresses_its_live_duplicate() {
     let mut owed = owed("a");
     let kept = Pending::Ready(Outcome::Done);
     let first = |qos| delivery(message("a", 5), qos);
-    owed.gave(&first(Qos::AtLeastOnce), &kept);
+    owed.record_backfilled(&first(Qos::AtLeastOnce), &kept);
     assert!(
-        owed.had_copy(&first(Qos::ExactlyOnce)).is_none(),
-        "it was promised more"
+        owed.take_duplicate(&first(Qos::ExactlyOnce)).is_none(),
+        "the live message has a higher QoS"
     );
     assert!(
-        owed.had_copy(&delivery(message("a", 6), Qos::AtMostOnce))
+        owed.take_duplicate(&delivery(message("a", 6), Qos::AtMostOnce))
             .is_none()
     );
-    assert!(owed.had_copy(&first(Qos::AtLeastOnce)).is_some());
+    assert!(owed.take_duplicate(&first(Qos::AtLeastOnce)).is_some());
     assert!(
-        owed.had_copy(&first(Qos::AtLeastOnce)).is_none(),
+        owed.take_duplicate(&first(Qos::AtLeastOnce)).is_none(),
         "published twice"
     );
-    owed.gave(&first(Qos::AtLeastOnce), &kept);
-    owed.came(&message("a", 4));
+    owed.record_backfilled(&first(Qos::AtLeastOnce), &kept);
+    owed.record_live(&message("a", 4));
     assert!(
-        owed.had_copy(&first(Qos::AtLeastOnce)).is_none(),
+        owed.take_duplicate(&first(Qos::AtLeastOnce)).is_none(),
         "the latest state comes last"
     );
-    owed.gave(
+    owed.record_backfilled(
         &first(Qos::AtLeastOnce),
         &Pending::Ready(Outcome::Unavailable),
     );
     assert!(
-        owed.had_copy(&first(Qos::AtLeastOnce)).is_none(),
-        "it was not kept"
+        owed.take_duplicate(&first(Qos::AtLeastOnce)).is_none(),
+        "the backfilled copy was not stored"
     );
 }
 
 #[test]
-fn beyond_what_is_remembered_something_may_come_twice_and_nothing_too_late() {
+fn the_topic_limit_allows_duplicates_but_no_stale_messages() {
     for is_on_its_way in [true, false] {
         let mut owed = owed("#");
         leg(&mut owed);
-        owed.came(&message("a", 6));
+        owed.record_live(&message("a", 6));
         let serial = owed.serial;
         let page = [("a", 5), ("b", 5)];
         if !is_on_its_way {
             arrive(&mut owed, &page, None, &[]);
         }
         for number in 0..TOPICS_MAX {
-            owed.came(&message(&number.to_string(), 6));
+            owed.record_live(&message(&number.to_string(), 6));
         }
         if is_on_its_way {
-            owed.arrived(serial, Some(RetainedPage::default()));
+            owed.on_page(serial, Some(RetainedPage::default()));
             assert_eq!(leg(&mut owed), Some((vec![0, 2], None)), "read again");
         } else {
-            assert_eq!(hand_over(&mut owed, 9), ["b"]);
+            assert_eq!(take_topics(&mut owed, 9), ["b"]);
         }
     }
 }
@@ -231,7 +239,7 @@ fn a_page_of_a_subscription_that_is_gone_is_dropped() {
     leg(&mut owed);
     let serial = owed.serial;
     owed.remove(&filter("a/#"));
-    owed.arrived(serial, Some(RetainedPage::default()));
+    owed.on_page(serial, Some(RetainedPage::default()));
     assert!(
         matches!(owed.next(SHARDS, owner), Next::Read { filter: wanted, .. } if wanted == filter("b/#"))
     );
